@@ -1,7 +1,7 @@
-// Command tenants is a service that keeps notes for its users. README.md says how to try it.
+// Command tenants is an example service that stores notes for its users. See README.md.
 //
 //	tenants                  runs three replicas
-//	tenants --replica 1      runs the first of them
+//	tenants --replica 1      runs only the first
 package main
 
 import (
@@ -23,7 +23,7 @@ import (
 	"github.com/leasenode/leasenode/lease/tenant"
 )
 
-// ttl is for how long nobody has the tenants of a replica that has died.
+// ttl determines how long the tenants of a crashed replica are unavailable.
 const ttl = 5 * time.Second
 
 // settings are the flags.
@@ -34,15 +34,15 @@ type settings struct {
 
 func main() {
 	var s settings
-	flag.StringVar(&s.endpoints, "endpoints", "127.0.0.1:7201,127.0.0.1:7202,127.0.0.1:7203", "client addresses of the cluster")
-	flag.StringVar(&s.dir, "dir", "tenants-data", "folder for the bucket, which all replicas share, and for the databases")
-	flag.IntVar(&s.port, "port", 8081, "port of the first replica; the others have the next ones")
-	flag.IntVar(&s.replica, "replica", 0, "number of the only replica to run; 0 runs three, each as a process")
+	flag.StringVar(&s.endpoints, "endpoints", "127.0.0.1:7201,127.0.0.1:7202,127.0.0.1:7203", "leasenode endpoints")
+	flag.StringVar(&s.dir, "dir", "tenants-data", "directory for the shared bucket and the databases")
+	flag.IntVar(&s.port, "port", 8081, "port of the first replica; the others use the following ports")
+	flag.IntVar(&s.replica, "replica", 0, "run only this replica (default: run three, as child processes)")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	run := s.serve
 	if s.replica == 0 {
-		run = s.startThree
+		run = s.startReplicas
 	}
 	err := run(ctx)
 	stop()
@@ -79,20 +79,21 @@ func (s settings) serve(ctx context.Context) error {
 	})
 }
 
-// secret is what the ids of tenants are derived with. Yours is a secret.
+// secret is the key that tenant IDs are derived with. In production, load it from a secret store.
 const secret = "32 bytes that everybody may know"
 
-// locate derives everything from who the user is. A real service learns that from a login, and not from the URL.
-func (s settings) locate(user string) (service.Place, error) {
+// locate derives a user's lease key and directory. A real service authenticates the user instead of
+// trusting the URL.
+func (s settings) locate(user string) (service.Location, error) {
 	id, err := tenant.DeriveID([]byte(secret), tenant.Identity{Issuer: "https://login.example.com", Subject: user})
 	if err != nil {
-		return service.Place{}, err
+		return service.Location{}, err
 	}
 	t := tenant.Ref{Organization: "notes", Tenant: id}
 	key, err := t.LeaseKey()
 	if err != nil {
-		return service.Place{}, err
+		return service.Location{}, err
 	}
 	dir, err := t.StateRoot(filepath.Join(s.dir, s.name()))
-	return service.Place{Key: key, Dir: dir}, err
+	return service.Location{Key: key, Dir: dir}, err
 }

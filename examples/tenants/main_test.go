@@ -104,7 +104,7 @@ func start(t *testing.T, name string, args ...string) *bufio.Scanner {
 }
 
 // ask repeats a request until it is answered.
-func ask(t *testing.T, method, url string) (result service.Answer) {
+func ask(t *testing.T, method, url string) (result service.Response) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()

@@ -10,27 +10,28 @@ import (
 	_ "modernc.org/sqlite" // the driver
 )
 
-// Note is a row: written once, and never changed.
+// Note is an immutable row.
 type Note struct {
-	// Number counts the notes of a tenant: 1, 2, 3 and on.
+	// Number is the note's sequence number within its tenant, starting at 1.
 	Number int `json:"number"`
-	// Epoch is that of the lease under which it was written.
+	// Epoch is the lease epoch at which the note was written.
 	Epoch uint64 `json:"epoch"`
 	Name  string `json:"name"`
 	Text  string `json:"text"`
 }
 
-// database is a SQLite file. It need not survive this machine, nor this process: the image in the bucket does.
+// database is a local SQLite file. It is disposable: the checkpoint in the bucket is the durable
+// copy.
 type database struct {
 	*sql.DB
 	path string
 }
 
-// openDatabase makes the database in dir from an image; nil is an empty one. Whatever dir had is of a former
-// lease, and deleted.
-func openDatabase(ctx context.Context, dir string, image []byte) (*database, error) {
+// openDatabase restores a database in dir from a checkpoint, or creates an empty one if that is
+// nil. It deletes anything that a previous lease left in dir.
+func openDatabase(ctx context.Context, dir string, checkpoint []byte) (*database, error) {
 	path := filepath.Join(dir, "notes.sqlite")
-	if err := errors.Join(os.RemoveAll(dir), os.MkdirAll(dir, 0o700), os.WriteFile(path, image, 0o600)); err != nil {
+	if err := errors.Join(os.RemoveAll(dir), os.MkdirAll(dir, 0o700), os.WriteFile(path, checkpoint, 0o600)); err != nil {
 		return nil, err
 	}
 	db, err := sql.Open("sqlite", "file:"+path+"?_pragma=synchronous(off)")
@@ -45,14 +46,14 @@ func openDatabase(ctx context.Context, dir string, image []byte) (*database, err
 	return &database{db, path}, nil
 }
 
-// image returns the whole database. Between two transactions that is its file.
-func (d *database) image() ([]byte, error) { return os.ReadFile(d.path) }
+// checkpoint returns the database file. Call it only between transactions.
+func (d *database) checkpoint() ([]byte, error) { return os.ReadFile(d.path) }
 
 // add writes a note, unless there is one of that name, and reports whether it did.
 func (d *database) add(ctx context.Context, n Note) (bool, error) {
 	result, err := d.ExecContext(ctx, `INSERT INTO notes (epoch, name, text) VALUES (?, ?, ?) ON CONFLICT DO NOTHING`, n.Epoch, n.Name, n.Text)
 	if err != nil {
-		return true, err // perhaps
+		return true, err // the write may have succeeded
 	}
 	rows, err := result.RowsAffected()
 	return rows > 0, err

@@ -1,11 +1,11 @@
-// Package service is one replica of a service that keeps notes for its users. Each user is a tenant with a
-// SQLite database of its own, which one replica has at a time: the owner of the tenant's lease. The others send
-// clients there.
+// Package service implements one replica of a note service. Each user is a tenant with its own
+// SQLite database, served by the replica that holds the tenant's lease. Other replicas redirect to
+// it.
 //
-//	PUT /{user}/{note}   writes a note, once: to repeat the request does no harm
-//	GET /{user}          returns all notes of the user
+//	PUT /{user}/{note}   creates a note; safe to retry
+//	GET /{user}          returns all of the user's notes
 //
-// An answer with code 200 is a promise: whatever happens to this replica, the next owner has the notes in it.
+// A 200 response guarantees that every later owner has the notes it contains.
 //
 // Start reading at tenant.do, in tenant.go.
 package service
@@ -26,26 +26,25 @@ import (
 )
 
 const (
-	// requestTimeout bounds a request, also while the cluster or the bucket cannot be reached.
+	// requestTimeout limits a request, even if the cluster or the bucket is unreachable.
 	requestTimeout = 5 * time.Second
 	maxNoteBytes   = 64 << 10
-	// urlAttribute is the attribute of a lease that says where its owner serves.
+	// urlAttribute is the lease attribute that holds the owner's URL.
 	urlAttribute = "url"
 )
 
-// Config is what a replica is told.
+// Config configures a replica.
 type Config struct {
 	Cluster lease.Store
 	// Bucket is the same for all replicas.
 	Bucket statestore.ObjectStore
-	// Holder has the name of the replica and the ttl of its leases.
+	// Holder sets the replica's name and the TTL of its leases.
 	Holder holder.Config
-	// Locate says where the tenant of a user is.
-	Locate func(user string) (Place, error)
+	// Locate maps a user to a tenant.
+	Locate func(user string) (Location, error)
 }
 
-// Run is the life of a replica: it answers at listener until ctx ends. Then it finishes the requests that it
-// has, and hands its tenants over.
+// Run serves on listener until ctx is done. It then drains requests and releases its tenants.
 func Run(ctx context.Context, listener net.Listener, c Config) error {
 	url := "http://" + listener.Addr().String()
 	c.Holder.Attributes = map[string]string{urlAttribute: url}
@@ -70,7 +69,7 @@ func Run(ctx context.Context, listener net.Listener, c Config) error {
 	defer cancel()
 	err = web.Shutdown(ctx)
 	<-served
-	return errors.Join(err, s.handOver(ctx))
+	return errors.Join(err, s.shutdown(ctx))
 }
 
 // server is one replica.
@@ -84,7 +83,7 @@ type server struct {
 }
 
 func (s *server) list(w http.ResponseWriter, r *http.Request) {
-	s.result(w, r, func(ctx context.Context, db *database, _ uint64) ([]Note, bool, error) {
+	s.respond(w, r, func(ctx context.Context, db *database, _ uint64) ([]Note, bool, error) {
 		notes, err := db.notes(ctx, "")
 		return notes, false, err
 	})
@@ -96,7 +95,7 @@ func (s *server) write(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
-	s.result(w, r, func(ctx context.Context, db *database, epoch uint64) ([]Note, bool, error) {
+	s.respond(w, r, func(ctx context.Context, db *database, epoch uint64) ([]Note, bool, error) {
 		name := r.PathValue("note")
 		wrote, err := db.add(ctx, Note{Epoch: epoch, Name: name, Text: string(text)})
 		if err != nil {
@@ -107,14 +106,14 @@ func (s *server) write(w http.ResponseWriter, r *http.Request) {
 	})
 }
 
-// Answer is the body of each answer with code 200.
-type Answer struct {
-	Owner string `json:"owner"` // the replica that has the tenant
+// Response is the body of a 200 response.
+type Response struct {
+	Owner string `json:"owner"` // the replica that owns the tenant
 	Notes []Note `json:"notes"`
 }
 
-// result runs use under the tenant's lease, and answers with the notes that it returns.
-func (s *server) result(w http.ResponseWriter, r *http.Request, use func(context.Context, *database, uint64) ([]Note, bool, error)) {
+// respond runs use under the tenant's lease, and responds with the notes that it returns.
+func (s *server) respond(w http.ResponseWriter, r *http.Request, use func(context.Context, *database, uint64) ([]Note, bool, error)) {
 	ctx, cancel := context.WithTimeout(r.Context(), requestTimeout)
 	defer cancel()
 	t, err := s.tenantOf(r.PathValue("user"))
@@ -122,7 +121,7 @@ func (s *server) result(w http.ResponseWriter, r *http.Request, use func(context
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
-	a := Answer{Owner: s.config.Holder.Owner}
+	a := Response{Owner: s.config.Holder.Owner}
 	err = t.do(ctx, func(db *database, epoch uint64) (wrote bool, err error) {
 		a.Notes, wrote, err = use(ctx, db, epoch)
 		return wrote, err
@@ -132,10 +131,10 @@ func (s *server) result(w http.ResponseWriter, r *http.Request, use func(context
 		return
 	}
 	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(a) // a client that has gone repeats its request
+	_ = json.NewEncoder(w).Encode(a) // a disconnected client retries
 }
 
-// reject sends the client to the owner, or has it repeat the request later.
+// reject redirects the client to the owner, or responds with 503 so that it retries.
 func (s *server) reject(w http.ResponseWriter, r *http.Request, err error) {
 	if held, ok := errors.AsType[*lease.HeldError](err); ok {
 		if url := held.Record.Attributes[urlAttribute]; url != "" && url != s.url {
@@ -144,27 +143,27 @@ func (s *server) reject(w http.ResponseWriter, r *http.Request, err error) {
 		}
 	}
 	w.Header().Set("Retry-After", "1")
-	http.Error(w, "Repeat the request: it may be done or not. "+err.Error(), http.StatusServiceUnavailable)
+	http.Error(w, "outcome unknown, retry the request: "+err.Error(), http.StatusServiceUnavailable)
 }
 
 func (s *server) tenantOf(user string) (*tenant, error) {
-	place, err := s.config.Locate(user)
+	location, err := s.config.Locate(user)
 	if err != nil {
 		return nil, err
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	t := s.tenants[place.Key]
+	t := s.tenants[location.Key]
 	if t == nil {
-		t = &tenant{Place: place, holder: s.holder, bucket: s.config.Bucket, turn: make(chan struct{}, 1)}
-		s.tenants[place.Key] = t
+		t = &tenant{Location: location, holder: s.holder, bucket: s.config.Bucket, sem: make(chan struct{}, 1)}
+		s.tenants[location.Key] = t
 	}
 	return t, nil
 }
 
-// handOver ships what was not shipped yet, and gives all leases back, so that others need not wait until they
-// expire.
-func (s *server) handOver(ctx context.Context) error {
+// shutdown publishes pending writes and releases all leases, so that other replicas need not wait
+// for them to expire.
+func (s *server) shutdown(ctx context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var errs []error

@@ -10,34 +10,34 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Place says where a tenant is: the key of its lease, and the folder for its database on this machine.
-type Place struct{ Key, Dir string }
+// Location is a tenant's lease key and local database directory.
+type Location struct{ Key, Dir string }
 
-// tenant is a database that this replica has while it holds the lease.
+// tenant is a database that this replica serves while it holds the lease.
 type tenant struct {
-	Place
+	Location
 	holder *holder.Holder
 	bucket statestore.ObjectStore
 
-	turn  chan struct{} // has a value while a request uses what follows
+	sem   chan struct{} // guards the fields below
 	lease *holder.Lease
 	state *statestore.State
 	db    *database
-	// unshipped says that the database has writes that the bucket may not have.
-	unshipped bool
-	images    int
+	// dirty means that the database has writes that may not be in the bucket.
+	dirty       bool
+	checkpoints int
 }
 
-// sweepEvery is after how many images the old ones are deleted.
-const sweepEvery = 20
+// gcEvery is the number of checkpoints between garbage collections.
+const gcEvery = 20
 
-// do runs use on the database. It returns nil once the bucket has all that use can have seen or written,
-// under a lease that is still held: only then may anybody be told of it. After an error the writes of use
-// may be done or not.
+// do runs use on the database. It returns nil once everything that use read or wrote is in the
+// bucket, and the lease is still held. Only then is it safe to respond. After an error, the outcome
+// of any write is unknown.
 func (t *tenant) do(ctx context.Context, use func(db *database, epoch uint64) (wrote bool, err error)) error {
 	select {
-	case t.turn <- struct{}{}:
-		defer func() { <-t.turn }()
+	case t.sem <- struct{}{}:
+		defer func() { <-t.sem }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
@@ -45,23 +45,23 @@ func (t *tenant) do(ctx context.Context, use func(db *database, epoch uint64) (w
 		return err
 	}
 	wrote, err := use(t.db, t.lease.Epoch())
-	t.unshipped = t.unshipped || wrote
+	t.dirty = t.dirty || wrote
 	if err != nil {
 		return err
 	}
-	if err := t.ship(ctx); err != nil {
+	if err := t.publish(ctx); err != nil {
 		return err
 	}
 	return t.lease.Check()
 }
 
-// own returns nil if this replica owns the tenant. If nobody does, it becomes the owner, and begins with the
-// newest image in the bucket.
+// own returns nil if this replica owns the tenant. If the tenant has no owner, own acquires the
+// lease and restores the latest checkpoint.
 func (t *tenant) own(ctx context.Context) error {
 	if t.lease != nil {
 		err := t.lease.Check()
 		if fenced, _ := errors.AsType[*lease.FencedError](err); fenced == nil || fenced.Reason == lease.ReasonExpiredLocally {
-			return err // a lease that has expired locally comes back if nobody else gets it
+			return err // a locally expired lease can still resume
 		}
 		t.leave(ctx)
 	}
@@ -69,53 +69,52 @@ func (t *tenant) own(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	state, image, err := statestore.Open(ctx, t.bucket, l)
+	state, checkpoint, err := statestore.Open(ctx, t.bucket, l)
 	if err == nil {
-		t.db, err = openDatabase(ctx, t.Dir, image)
+		t.db, err = openDatabase(ctx, t.Dir, checkpoint)
 	}
-	t.lease, t.state, t.unshipped = l, state, false
+	t.lease, t.state, t.dirty = l, state, false
 	if err != nil {
 		t.leave(ctx)
 	}
 	return err
 }
 
-// ship publishes the database, if it has changed.
-func (t *tenant) ship(ctx context.Context) error {
-	if !t.unshipped {
+// publish uploads a checkpoint if the database has changed.
+func (t *tenant) publish(ctx context.Context) error {
+	if !t.dirty {
 		return nil
 	}
-	image, err := t.db.image()
+	checkpoint, err := t.db.checkpoint()
 	if err != nil {
 		return err
 	}
-	if err := t.state.Publish(ctx, image); err != nil {
+	if err := t.state.Publish(ctx, checkpoint); err != nil {
 		return err
 	}
-	t.unshipped = false
-	if t.images++; t.images%sweepEvery == 0 {
-		_ = t.state.GarbageCollect(ctx) // the next one deletes what this one leaves
+	t.dirty = false
+	if t.checkpoints++; t.checkpoints%gcEvery == 0 {
+		_ = t.state.GarbageCollect(ctx) // the next collection retries
 	}
 	return nil
 }
 
-// leave closes the database and gives the lease back.
+// leave closes the database and releases the lease.
 func (t *tenant) leave(ctx context.Context) {
 	if t.db != nil {
-		_ = t.db.Close() // the bucket has what counts
+		_ = t.db.Close() // the bucket has all acknowledged writes
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 	defer cancel()
-	_ = t.lease.Release(ctx) // else it expires
+	_ = t.lease.Release(ctx) // on failure, the lease expires
 	t.lease, t.state, t.db = nil, nil, nil
 }
 
-// close is for the end of the replica, when there are no more requests. The lease is given back later, together
-// with all others.
+// close runs at shutdown, after requests have drained. The caller releases the lease.
 func (t *tenant) close(ctx context.Context) error {
 	if t.lease == nil {
 		return nil
 	}
-	_ = t.ship(ctx) // what is left to ship was not acknowledged
+	_ = t.publish(ctx) // unpublished writes were never acknowledged
 	return t.db.Close()
 }

@@ -54,8 +54,8 @@ func (w *world) start(name string) *replica {
 		defer close(ended)
 		err := service.Run(ctx, listener, service.Config{
 			Cluster: r.cluster, Bucket: w.bucket, Holder: holder.Config{Owner: name, TTL: ttl, Clock: w.clock},
-			Locate: func(user string) (service.Place, error) {
-				return service.Place{Key: "notes/" + user, Dir: filepath.Join(dir, user)}, nil
+			Locate: func(user string) (service.Location, error) {
+				return service.Location{Key: "notes/" + user, Dir: filepath.Join(dir, user)}, nil
 			},
 		})
 		if err != nil {
@@ -98,7 +98,7 @@ func (r *replica) askWith(client *http.Client, method, path string) string {
 	if response.StatusCode != http.StatusOK {
 		return fmt.Sprintf("%d", response.StatusCode)
 	}
-	var result service.Answer
+	var result service.Response
 	if err := json.Unmarshal(body, &result); err != nil {
 		r.Fatalf("%s: %v", body, err)
 	}

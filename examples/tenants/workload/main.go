@@ -1,8 +1,8 @@
-// Command workload has the chaos harness judge the service: README.md says how. It runs a replica as a process of
-// its own, stops and kills it again and again, and writes one note after the other there.
+// Command workload tests the service under the chaos harness; see README.md. It runs a replica as a
+// child process, and repeatedly pauses and kills it while writing notes to it.
 //
-// Each note has the number that its database gave it: 1, 2, 3 and on. If an acknowledged note is lost, or two
-// replicas write at once, a number is given twice, and the harness sees that.
+// The database numbers notes consecutively. If an acknowledged note is lost, or two replicas write
+// concurrently, the harness detects a duplicate number.
 package main
 
 import (
@@ -16,14 +16,14 @@ import (
 	"time"
 )
 
-// settleTime is how long it may take, in the end, to find out whether the last note is written.
+// settleTime limits the wait for the outcome of the last write.
 const settleTime = 3 * time.Second
 
 func main() {
-	asReplica := flag.Bool("replica", false, "be the replica, until standard input ends")
-	missesPauses := flag.Bool("misses-pauses", false, "take the check of the lease out: measure it with a clock that does not see pauses")
+	asReplica := flag.Bool("replica", false, "run as the replica until standard input is closed")
+	missesPauses := flag.Bool("misses-pauses", false, "break the lease check by using a clock that ignores process pauses")
 	flag.Parse()
-	run := judge
+	run := drive
 	if *asReplica {
 		run = func() error { return serve(*missesPauses) }
 	}
@@ -33,8 +33,8 @@ func main() {
 	}
 }
 
-// judge writes notes until SIGTERM, through one replica after the other.
-func judge() error {
+// drive writes notes until SIGTERM, and restarts the replica after each kill.
+func drive() error {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	w := newWriter()
@@ -43,13 +43,13 @@ func judge() error {
 		if err != nil {
 			return err
 		}
-		harmed := make(chan bool, 1)
-		go func() { harmed <- r.harm(ctx) }()
+		disrupted := make(chan bool, 1)
+		go func() { disrupted <- r.disrupt(ctx) }()
 		killed, ended := false, false
 		for !ended {
 			w.write(context.Background(), r.url)
 			select {
-			case killed = <-harmed:
+			case killed = <-disrupted:
 				ended = true
 			default:
 			}

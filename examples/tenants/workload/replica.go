@@ -52,13 +52,13 @@ func startReplica() (*replica, error) {
 	}
 	url, err := bufio.NewReader(stdout).ReadString('\n')
 	if err != nil {
-		return nil, errors.Join(errors.New("the replica has not said its URL"), err, r.stop())
+		return nil, errors.Join(errors.New("replica did not print its URL"), err, r.stop())
 	}
 	r.url = strings.TrimSpace(url)
 	return r, nil
 }
 
-// stop has it hand its tenants over.
+// stop shuts the replica down gracefully.
 func (r *replica) stop() error { return errors.Join(r.stdin.Close(), r.cmd.Wait()) }
 
 const (
@@ -67,9 +67,9 @@ const (
 	stopTime = 2 * ttl
 )
 
-// harm stops the process some times, each time for longer than its lease lasts, and then kills it. When ctx
-// ends before, it leaves the process running, and returns false.
-func (r *replica) harm(ctx context.Context) (killed bool) {
+// disrupt pauses the process three times for longer than the TTL, and then kills it. If ctx is done
+// first, it leaves the process running and returns false.
+func (r *replica) disrupt(ctx context.Context) (killed bool) {
 	for range 3 {
 		wait(ctx, time.Duration(rand.Int64N(int64(4*time.Second))))
 		_ = r.cmd.Process.Signal(syscall.SIGSTOP)
@@ -80,7 +80,7 @@ func (r *replica) harm(ctx context.Context) (killed bool) {
 		return false
 	}
 	_ = r.cmd.Process.Kill()
-	_ = r.cmd.Wait() // it was killed, as it should be
+	_ = r.cmd.Wait() // reports the kill
 	return true
 }
 
@@ -91,9 +91,9 @@ func wait(ctx context.Context, d time.Duration) {
 	}
 }
 
-// serve is the replica: it has one tenant, whose key the harness has chosen.
+// serve runs a replica with a single tenant, whose key comes from the harness.
 func serve(missesPauses bool) error {
-	signal.Ignore(os.Interrupt, syscall.SIGTERM) // the harness asks all processes to end, and this one is the last
+	signal.Ignore(os.Interrupt, syscall.SIGTERM) // the harness signals all processes, but this one must exit last
 	ctx, cancel := context.WithCancel(context.Background())
 	go func() {
 		_, _ = io.Copy(io.Discard, os.Stdin)
@@ -123,29 +123,29 @@ func serve(missesPauses bool) error {
 	fmt.Printf("http://%s\n", listener.Addr())
 	return service.Run(ctx, listener, service.Config{
 		Cluster: cluster, Bucket: bucket, Holder: config,
-		Locate: func(string) (service.Place, error) {
-			return service.Place{Key: os.Getenv("LEASENODE_KEY"), Dir: filepath.Join(dir, owner)}, nil
+		Locate: func(string) (service.Location, error) {
+			return service.Location{Key: os.Getenv("LEASENODE_KEY"), Dir: filepath.Join(dir, owner)}, nil
 		},
 	})
 }
 
-// blindClock does not see the time for which its process was stopped. With it, a lease that has ended meanwhile
-// looks held until the cluster says otherwise.
+// blindClock ignores process pauses, so a lease that expired during one appears held until the
+// cluster reports otherwise.
 type blindClock struct {
 	lease.Clock
 	mu         sync.Mutex
 	last, seen time.Duration
 }
 
-// mostSeen is the longest time between two readings that is not taken for a pause.
-const mostSeen = 50 * time.Millisecond
+// maxStep limits how far the clock advances between two readings.
+const maxStep = 50 * time.Millisecond
 
 // Monotonic implements [lease.Clock].
 func (c *blindClock) Monotonic() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := c.Clock.Monotonic()
-	c.seen += min(now-c.last, mostSeen)
+	c.seen += min(now-c.last, maxStep)
 	c.last = now
 	return c.seen
 }

@@ -12,26 +12,26 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/reporter"
 )
 
-// retryPause is before a request is repeated.
-const retryPause = 20 * time.Millisecond
+// retryBackoff is the delay before a retry.
+const retryBackoff = 20 * time.Millisecond
 
-// writer writes notes, one at a time, and tells the harness of each that is acknowledged.
+// writer writes one note at a time and reports acknowledged writes to the harness.
 type writer struct {
 	lines  *reporter.Reporter
 	client *http.Client
-	note   int // the present one
-	// unsettled says that the present note may be written. It is asked for until the replica says its number:
-	// that writes it only if it is not there.
+	note   int // the current note
+	// unsettled means that the outcome of the current write is unknown. The write is idempotent,
+	// and is retried until it returns the note's number.
 	unsettled bool
 }
 
 func newWriter() *writer {
-	// It writes while its own replica is the owner, and follows no redirect to another.
+	// Ignore redirects: write only while this workload's replica is the owner.
 	stay := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 	return &writer{lines: reporter.New(os.Stdout), client: &http.Client{CheckRedirect: stay}}
 }
 
-// write asks once for the present note to be written.
+// write makes one attempt to write the current note.
 func (w *writer) write(ctx context.Context, url string) {
 	owner := os.Getenv("LEASENODE_HOLDER")
 	request, err := http.NewRequestWithContext(ctx, http.MethodPut, fmt.Sprintf("%s/user/%s-%d", url, owner, w.note), nil)
@@ -44,7 +44,7 @@ func (w *writer) write(ctx context.Context, url string) {
 		return
 	}
 	defer response.Body.Close()
-	var result service.Answer
+	var result service.Response
 	switch {
 	case response.StatusCode == http.StatusTemporaryRedirect: // not written now
 	case response.StatusCode == http.StatusOK && json.NewDecoder(response.Body).Decode(&result) == nil:
@@ -57,5 +57,5 @@ func (w *writer) write(ctx context.Context, url string) {
 	default:
 		w.unsettled = true
 	}
-	time.Sleep(retryPause)
+	time.Sleep(retryBackoff)
 }

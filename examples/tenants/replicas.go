@@ -10,8 +10,8 @@ import (
 	"syscall"
 )
 
-// startThree runs three replicas, each in a process of its own, until ctx ends.
-func (s settings) startThree(ctx context.Context) error {
+// startReplicas runs three replicas, each in a process of its own, until ctx ends.
+func (s settings) startReplicas(ctx context.Context) error {
 	self, err := os.Executable()
 	if err != nil {
 		return err
@@ -29,7 +29,7 @@ func (s settings) startThree(ctx context.Context) error {
 		fmt.Printf("%s  http://%s  process %d\n", name, s.listen(), cmd.Process.Pid)
 		all.Go(func() {
 			if err := cmd.Wait(); ctx.Err() == nil {
-				fmt.Printf("%s has ended: %v\n", name, err)
+				fmt.Printf("%s exited: %v\n", name, err)
 			}
 		})
 	}
