@@ -135,14 +135,14 @@ func TestWhatANodeHasAnsweredIsToldFromSilence(t *testing.T) {
 		return nil, wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err()
 	}
 	c := dial(t, node)
-	answered := func() bool {
+	fromServer := func() bool {
 		_, err := c.Get(within(t, time.Second), lease.GetRequest{Key: "k"})
 		wantCode(t, "get", err, lease.CodeUnavailable)
 		return client.IsServerError(err)
 	}
-	polltest.Eventually(t, long, "the node has answered", answered)
+	polltest.Eventually(t, long, "the node has answered", fromServer)
 	node.server.Stop()
-	if answered() {
+	if fromServer() {
 		t.Error("a node that has stopped has answered")
 	}
 }

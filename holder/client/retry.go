@@ -173,9 +173,9 @@ func (t *lastError) onlyForeign(c *conns, addr string, failed error) bool {
 
 // add considers err, which explains the failure of an attempt.
 func (t *lastError) add(ctx context.Context, failed, err error) {
-	answered := wire.IsServerStatus(failed)
-	if t.err == nil || ctx.Err() == nil && (answered || !t.fromServer) {
-		t.err, t.fromServer = err, answered
+	fromServer := wire.IsServerStatus(failed)
+	if t.err == nil || ctx.Err() == nil && (fromServer || !t.fromServer) {
+		t.err, t.fromServer = err, fromServer
 	}
 }
 

@@ -14,7 +14,7 @@ import (
 // Of the failures of several tries the one that a node has answered is told, not that
 // another could not be reached; and nothing of a try that was cut off.
 func TestTheMostTellingErrorIsKept(t *testing.T) {
-	answered := wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err()
+	fromServer := wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err()
 	rejected := errors.New("connection refused")
 	ended, end := context.WithCancel(t.Context())
 	end()
@@ -27,9 +27,9 @@ func TestTheMostTellingErrorIsKept(t *testing.T) {
 		attempts []try
 		want     error
 	}{
-		"answered, then not reached": {[]try{{t.Context(), answered, told}, {t.Context(), rejected, unreached}}, told},
-		"not reached, then answered": {[]try{{t.Context(), rejected, unreached}, {t.Context(), answered, told}}, told},
-		"answered twice":             {[]try{{t.Context(), answered, told}, {t.Context(), answered, later}}, later},
+		"answered, then not reached": {[]try{{t.Context(), fromServer, told}, {t.Context(), rejected, unreached}}, told},
+		"not reached, then answered": {[]try{{t.Context(), rejected, unreached}, {t.Context(), fromServer, told}}, told},
+		"answered twice":             {[]try{{t.Context(), fromServer, told}, {t.Context(), fromServer, later}}, later},
 		"cut off at last":            {[]try{{t.Context(), rejected, unreached}, {ended, rejected, cut}}, unreached},
 		"only cut off":               {[]try{{ended, rejected, cut}}, cut},
 	} {

@@ -1,12 +1,11 @@
-// Package bubble runs a test in a bubble of testing/synctest without crashing the race detector.
+// Package bubble runs testing/synctest bubbles without crashing the race detector.
 //
-// In Go 1.26 the timers of a bubble share one context of the race detector. If two threads fire
-// such timers at once, the detector ends the program with "ThreadSanitizer: CHECK failed" or a
-// segmentation fault (see golang/go#78156). On one thread it still reports data races, since it
-// looks for accesses that nothing orders, not for those that happen at one instant.
+// In Go 1.26, a bubble's timers share one race detector context. If two threads fire them
+// concurrently, the process crashes with "ThreadSanitizer: CHECK failed" or a segmentation fault
+// (golang/go#78156). The detector still finds races on a single thread, because it tracks
+// happens-before order.
 //
-// It is for tests only. They call [Test] in place of [synctest.Test], and the rest of synctest as
-// usual.
+// Tests call [Test] instead of [synctest.Test], and use the rest of synctest as usual.
 package bubble
 
 import (

@@ -1,5 +1,5 @@
-// Package clustertest runs clusters of real processes for tests. A cluster ends with its
-// test, and a test that fails shows the logs of its nodes.
+// Package clustertest runs multi-process clusters for tests. A cluster stops with its test, and
+// prints its logs if the test failed.
 package clustertest
 
 import (
@@ -18,21 +18,21 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Timeout is how long processes may take for anything, on a busy machine.
+// Timeout limits every wait, and allows for a busy machine.
 const Timeout = 90 * time.Second
 
-// Cluster is a cluster on loopback. Nodes are named by their index; node 0 is called n1. Its
-// methods fail the test if they cannot do their work, and are for the goroutine of the test.
+// Cluster is a cluster on loopback. Node 0 has the ID n1. Methods fail the test on error, and must
+// be called from the test's goroutine.
 type Cluster struct {
 	T *testing.T
 	// Binary is the path of leasenode.
 	Binary string
-	// Nodes, Peers (their --cluster) and Flags (more of serve, nil for none) can be changed
-	// while a node does not run, and apply to its next start.
+	// Nodes, Peers (the --cluster value) and Flags (optional extra serve flags) can be changed
+	// while a node is stopped, and apply to its next start.
 	Nodes []proccluster.Node
 	Peers string
 	Flags func(node int) []string
-	// LogStores are the values of --log-store of the nodes, in turns; none for the default.
+	// LogStores are --log-store values, assigned round-robin. Empty selects the default.
 	LogStores []string
 	// Options are those of the clients that Dial returns.
 	Options []client.Option
@@ -43,10 +43,10 @@ type Cluster struct {
 	runs  []*proccluster.Process // the latest of each node, nil before the first
 }
 
-// New returns a cluster of n nodes that do not run yet.
-func New(t *testing.T, program string, n int) *Cluster {
+// New returns a cluster of n stopped nodes.
+func New(t *testing.T, binary string, n int) *Cluster {
 	t.Helper()
-	c := &Cluster{T: t, Binary: program, ports: porttest.Claim(t), runs: make([]*proccluster.Process, n)}
+	c := &Cluster{T: t, Binary: binary, ports: porttest.Claim(t), runs: make([]*proccluster.Process, n)}
 	logs := t.TempDir()
 	for k := range n {
 		id := proccluster.NodeID(k)
@@ -57,8 +57,8 @@ func New(t *testing.T, program string, n int) *Cluster {
 	c.Peers = proccluster.ClusterFlag(c.Nodes)
 	t.Cleanup(func() {
 		for k, run := range c.runs {
-			if run != nil && t.Failed() { // before the others end too
-				t.Logf("the end of the log of %s:\n%s", c.Nodes[k].ID, run.LastLines(30))
+			if run != nil && t.Failed() { // before any node is killed
+				t.Logf("last log lines of %s:\n%s", c.Nodes[k].ID, run.LastLines(30))
 			}
 		}
 		for k := range c.runs {
@@ -68,10 +68,10 @@ func New(t *testing.T, program string, n int) *Cluster {
 	return c
 }
 
-// Start returns a cluster of n nodes that serves.
-func Start(t *testing.T, program string, n int) *Cluster {
+// Start starts a cluster of n nodes and waits until it is serving.
+func Start(t *testing.T, binary string, n int) *Cluster {
 	t.Helper()
-	c := New(t, program, n)
+	c := New(t, binary, n)
 	c.StartAll()
 	c.AwaitServing()
 	return c
@@ -87,7 +87,7 @@ func (c *Cluster) FreeAddr() string {
 	return addrs[0]
 }
 
-// Start starts a node that does not run.
+// Start starts a stopped node.
 func (c *Cluster) Start(node int) *proccluster.Process {
 	c.T.Helper()
 	n := c.Nodes[node]
@@ -157,7 +157,7 @@ func (c *Cluster) Restart(node int) {
 	})
 }
 
-// Run returns the latest run of a node.
+// Run returns the latest process of a node.
 func (c *Cluster) Run(node int) *proccluster.Process { return c.runs[node] }
 
 // Signal sends a signal to a node.
@@ -168,7 +168,7 @@ func (c *Cluster) Signal(node int, s syscall.Signal) {
 	}
 }
 
-// Kill kills a node, if it runs, and returns when it has ended.
+// Kill kills a node if it is running, and waits for it to exit.
 func (c *Cluster) Kill(node int) {
 	c.T.Helper()
 	if run := c.runs[node]; run != nil {
@@ -189,14 +189,14 @@ func (c *Cluster) KillAll() {
 	}
 }
 
-// AwaitExit waits until a node has ended on its own, and returns its exit code and output.
+// AwaitExit waits for a node to exit, and returns its exit code and output.
 func (c *Cluster) AwaitExit(node int) (code int, output string) {
 	c.T.Helper()
 	run := c.runs[node]
 	select {
 	case <-run.Done():
 	case <-time.After(Timeout):
-		c.T.Fatalf("%s does not exit:\n%s", run, run.LastLines(30))
+		c.T.Fatalf("%s did not exit:\n%s", run, run.LastLines(30))
 	}
 	return run.ExitCode(), run.Output()
 }
@@ -226,7 +226,7 @@ func (c *Cluster) Dial(nodes ...int) *client.Client {
 	return client
 }
 
-// AwaitServing waits until the cluster answers a linearizable read.
+// AwaitServing waits until a linearizable read succeeds.
 func (c *Cluster) AwaitServing() {
 	c.T.Helper()
 	client := c.Dial()
@@ -273,13 +273,13 @@ func (c *Cluster) AwaitAgreement() {
 			digests[digest] = true
 		}
 		if len(digests) > 1 {
-			c.T.Fatalf("the nodes differ at index %d: %v", status.DigestIndex, status.Digests)
+			c.T.Fatalf("nodes diverged at index %d: %v", status.DigestIndex, status.Digests)
 		}
 		return true
 	})
 }
 
-// Eventually polls until holds returns true. Each call of it has a context of some seconds.
+// Eventually polls until holds returns true. Each call has a timeout of 10 seconds.
 func (c *Cluster) Eventually(what string, holds func(ctx context.Context) bool) {
 	c.T.Helper()
 	polltest.Eventually(c.T, Timeout, what, func() bool {

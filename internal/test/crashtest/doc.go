@@ -1,4 +1,3 @@
-// Package crashtest has no code, only tests: of clusters of real processes that are
-// killed, stopped, wiped and copied, and of what is left of them; and of clusters that are
-// flooded, and whose certificates are replaced.
+// Package crashtest contains multi-process tests of crashes, pauses, wiped and copied data
+// directories, request floods and certificate rotation.
 package crashtest

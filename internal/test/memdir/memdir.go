@@ -1,7 +1,4 @@
-// Package memdir gives a test a directory in memory, where an fsync takes no time, whatever other
-// tests do to the disk.
-//
-// It is for tests only.
+// Package memdir provides in-memory test directories, where fsync is fast regardless of disk load.
 package memdir
 
 import (
@@ -9,8 +6,8 @@ import (
 	"testing"
 )
 
-// New returns an empty directory that is removed when the test ends. It is in memory if the system
-// has such a file system with room in it, and else that of [testing.T.TempDir].
+// New returns an empty directory that is removed after the test. It falls back to
+// [testing.T.TempDir] if no in-memory file system has enough space.
 func New(t testing.TB) string {
 	t.Helper()
 	if root, ok := inMemory(); ok {

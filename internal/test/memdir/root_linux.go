@@ -2,10 +2,10 @@ package memdir
 
 import "syscall"
 
-// inMemory returns a file system in memory, and whether it has room for all tests that run at a
-// time. That of a container often has 64 MiB only.
+// inMemory returns an in-memory file system, and whether it has enough space for parallel tests.
+// Containers often provide only 64 MiB.
 func inMemory() (root string, ok bool) {
-	const shm, room = "/dev/shm", 1 << 30
+	const shm, minFree = "/dev/shm", 1 << 30
 	var fs syscall.Statfs_t
-	return shm, syscall.Statfs(shm, &fs) == nil && fs.Bavail*uint64(fs.Bsize) >= room
+	return shm, syscall.Statfs(shm, &fs) == nil && fs.Bavail*uint64(fs.Bsize) >= minFree
 }

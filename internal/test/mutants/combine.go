@@ -13,7 +13,7 @@ import (
 	"strings"
 )
 
-// Selector is the environment variable that names the active mutant of a combined program.
+// Selector is the environment variable that selects the active mutant in a combined binary.
 const Selector = "MUTANT"
 
 // Combine writes one overlay for many mutants, so that they are compiled once: each edited function

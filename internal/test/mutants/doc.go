@@ -1,8 +1,7 @@
-// Package mutants has the rules of the product that simulation must not let anybody
-// leave out: each mutant is the product with one rule left out or turned round, and
-// has to be caught. The product has no hooks for that: its source is replaced while it
-// is compiled, by the -overlay of the go command.
+// Package mutants contains the mutation tests. Each mutant removes or inverts one rule of
+// leasenode, and names the test that must then fail. Mutants are applied at compile time with the
+// go command's -overlay flag, so production code needs no hooks.
 //
-// Read the table to see which rules are covered, and by what; a mutant whose old text
-// is not found exactly once in its file is out of date, and fails the test.
+// Start reading at [Table]. A mutant whose pattern does not match exactly once is outdated, and
+// fails the test.
 package mutants

@@ -3,7 +3,7 @@ package mutants
 // OperatorFaults is the test of operator faults, which takes seeds as [Seeds] does.
 const OperatorFaults = "TestOperatorFaults"
 
-// members are mutants of how the members change.
+// members are mutants of membership changes.
 func members() []Mutant {
 	return []Mutant{
 		{
@@ -39,21 +39,21 @@ func members() []Mutant {
 	}
 }
 
-// versions are mutants of how different programs work together.
+// versions are mutants of version negotiation.
 func versions() []Mutant {
 	return []Mutant{
 		{
-			Name: "later-entries-not-refused", Rule: "what needs a later version of entries is refused",
+			Name: "later-entries-not-refused", Rule: "operations that need a newer entry version are rejected",
 			Edits:   []Edit{{"raftnet/settings.go", "settings.EntryVersion >= version {", "settings.EntryVersion > 0 {"}},
 			Package: "./raftnet", Test: "TestUnsupportedOperationIsRejected",
 		},
 		{
-			Name: "version-raised-without-learners", Rule: "the version of entries is raised only when learners support it too",
+			Name: "version-raised-without-learners", Rule: "the entry version is raised only when learners support it too",
 			Edits: []Edit{{"internal/consensus/peer/admission.go", "lowest = min(lowest, p.supportedLocked(m))", "if !m.Learner {\n\t\t\tlowest = min(lowest, p.supportedLocked(m))\n\t\t}"}},
 			Test:  "TestALearnerWithAnEarlierProgram",
 		},
 		{
-			Name: "limit-of-the-program", Rule: "the limits of apply are those of the state, not of the program",
+			Name: "limit-of-the-program", Rule: "apply uses the replicated limits, not the binary's defaults",
 			Edits:   []Edit{{"fsm/apply.go", "keys >= s.batch.meta.settings.MaxKeys:", "keys >= DefaultSettings().MaxKeys:"}},
 			Package: "./fsm", Test: "TestScenarios",
 		},

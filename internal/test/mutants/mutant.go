@@ -8,35 +8,35 @@ import (
 	"strings"
 )
 
-// Mutant is the product with one rule left out.
+// Mutant is a source patch that breaks one rule.
 type Mutant struct {
 	Name string
-	// Rule is what is left out or turned round, in half a sentence.
+	// Rule describes the rule that the mutant breaks.
 	Rule  string
 	Edits []Edit
-	// Package has the test, as a path from the root of the module; empty for [Simulation].
+	// Package is the test's package, relative to the module root. Empty means [Simulation].
 	Package string
-	// Test is the test that has to fail: in package sim one scenario, or [Seeds].
+	// Test is the test that must fail, such as a simulation scenario or [Seeds].
 	Test string
-	// Check, if set, is the check that a seed has to fail. Other failures do not count.
+	// Check, if set, is the checker that must fail. Other failures do not count.
 	Check string
 }
 
 // Simulation is the package whose tests catch most mutants.
 const Simulation = "./jepsen-like/internal/sim"
 
-// Seeds is the Test of a mutant that has to be caught by a schedule of some seed.
+// Seeds is the Test of a mutant that a random simulation must catch.
 const Seeds = "TestSeeds"
 
-// Edit replaces one text in a file, which has it exactly once.
+// Edit replaces text that occurs exactly once in a file.
 type Edit struct {
 	// File is its path from the root of the module.
 	File     string
 	Old, New string
 }
 
-// Overlay writes the changed files of m into dir, and a file for the go command's
-// -overlay that puts them in place of those under root; it returns the latter's path.
+// Overlay writes m's edited files to dir, and returns the path of an -overlay file that substitutes
+// them for those under root.
 func (m Mutant) Overlay(root, dir string) (string, error) {
 	changed, err := m.apply(root)
 	if err != nil {
@@ -58,7 +58,7 @@ func (m Mutant) apply(root string) (map[string]string, error) {
 			text = string(raw)
 		}
 		if n := strings.Count(text, e.Old); n != 1 {
-			return nil, fmt.Errorf("mutant %s is out of date: its text is %d times in %s, and has to be there once:\n%s", m.Name, n, e.File, e.Old)
+			return nil, fmt.Errorf("mutant %s is out of date: pattern occurs %d times in %s, want once:\n%s", m.Name, n, e.File, e.Old)
 		}
 		changed[e.File] = strings.Replace(text, e.Old, e.New, 1)
 	}

@@ -1,7 +1,7 @@
 package mutants
 
-// operators are mutants of what operators do: evicting, retiring, and restoring from a backup.
-// Tests of the state machine catch most: they are quicker and surer than a simulation.
+// operators are mutants of eviction, retirement and restore. State machine tests catch most of
+// them, faster and more reliably than a simulation.
 func operators() []Mutant {
 	const (
 		state   = "./fsm"
@@ -22,7 +22,7 @@ func operators() []Mutant {
 			Package: state, Test: texts,
 		},
 		{
-			Name: "no-base-at-a-retirement", Rule: "a retired key never gets one of its epochs again",
+			Name: "no-base-at-a-retirement", Rule: "a retired key never reuses an epoch",
 			Edits: []Edit{
 				{admin, "\tm.base = max(m.base, s.record.Epoch)\n", ""},
 				{write, " || c.before.record.Epoch > m.base:", ":"},
@@ -30,7 +30,7 @@ func operators() []Mutant {
 			Package: state, Test: texts,
 		},
 		{
-			Name: "held-key-is-retired", Rule: "apply retires no key whose lease is not over, whatever the leader chose",
+			Name: "held-key-is-retired", Rule: "apply never retires a held key, even if the leader proposes it",
 			Edits: []Edit{
 				{admin, "case !s.record.ExpiredAt(now):", "case false:"},
 				{write, " || !c.before.record.ExpiredAt(m.now)", ""},
@@ -43,7 +43,7 @@ func operators() []Mutant {
 			Package: state, Test: texts,
 		},
 		{
-			Name: "floor-is-retired", Rule: "apply retires no key with a forgotten floor, unless that was asked for",
+			Name: "floor-is-retired", Rule: "apply retires a key with a forgotten floor only on request",
 			Edits:   []Edit{{admin, "case s.mutation.Mode != lease.RetireWithFloor && s.record.ForgottenAtEpoch > 0:", "case false:"}},
 			Package: state, Test: texts,
 		},
@@ -56,12 +56,12 @@ func operators() []Mutant {
 			Package: state, Test: steps,
 		},
 		{
-			Name: "restored-epochs-not-checked", Rule: "a restore refuses an epoch that is not below all that follow",
+			Name: "restored-epochs-not-checked", Rule: "a restore rejects epochs at or above the new base epoch",
 			Edits:   []Edit{{restore, "if r.Epoch >= b.meta.base {", "if false {"}},
 			Package: state, Test: "TestRestoresThatAreRejected",
 		},
 		{
-			Name: "restored-without-the-time", Rule: "a backup that is restored again gives no epoch of the cluster that was restored before",
+			Name: "restored-without-the-time", Rule: "a second restore of a backup does not reuse the epochs of the first",
 			Edits: []Edit{{"internal/app/backup/restore.go", "begin.BaseEpoch = max(highest+o.Jump, clockEpoch(o.Now))", "begin.BaseEpoch = highest + 1_000_000_000"}},
 			Test:  "TestADisaster",
 		},
@@ -76,7 +76,7 @@ func operators() []Mutant {
 			Package: state, Test: steps,
 		},
 		{
-			Name: "restored-over-grants", Rule: "a cluster that has granted anything refuses a restore",
+			Name: "restored-over-grants", Rule: "a cluster that has granted a lease rejects a restore",
 			Edits:   []Edit{{restore, "case m.keys > 0 || m.base > 0:", "case false:"}},
 			Package: state, Test: "TestRestoresThatAreRejected",
 		},

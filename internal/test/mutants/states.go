@@ -1,6 +1,6 @@
 package mutants
 
-// states are mutants of how the state of a key is handed from owner to owner.
+// states are mutants of state handoff.
 func states() []Mutant {
 	const (
 		pkg     = "./holder/statestore"
@@ -10,47 +10,47 @@ func states() []Mutant {
 	)
 	return []Mutant{
 		{
-			Name: "state-without-an-opening", Rule: "an owner that begins fixes with which image, before anything that arrives later",
+			Name: "state-without-an-opening", Rule: "a new owner pins its starting checkpoint, so that late uploads are ignored",
 			Edits:   []Edit{{open, "if _, err := s.put(ctx, h, nil); err != nil {", "if false {"}},
 			Package: pkg, Test: "TestRandomRuns",
 		},
 		{
-			Name: "state-opened-unconfirmed", Rule: "an owner begins only if it had the lease when its opening was there",
+			Name: "state-opened-unconfirmed", Rule: "Open confirms the lease after storing the open marker",
 			Edits:   []Edit{{open, "return checkpoint, s.confirm(ctx)", "return checkpoint, s.lease.Check()"}},
 			Package: pkg, Test: "TestAFormerOwnerOpensNothing",
 		},
 		{
-			Name: "state-forgotten-and-restored", Rule: "what was written at the forgotten floor or below is erased",
+			Name: "state-forgotten-and-restored", Rule: "state at or below the forgotten floor is erased",
 			Edits:   []Edit{{open, "r.epoch > s.lease.ForgottenAtEpoch() && ", ""}},
 			Package: pkg, Test: "TestForgottenStateIsNotRestored",
 		},
 		{
-			Name: "state-acknowledged-unchecked", Rule: "an image counts only if the lease was held when it was there",
+			Name: "state-acknowledged-unchecked", Rule: "a checkpoint is acknowledged only if the lease is held after the upload",
 			Edits:   []Edit{{publish, "return reject(LeaseEnded, err)", "return nil"}},
 			Package: pkg, Test: "TestATakeoverDuringAnUpload",
 		},
 		{
-			Name: "state-unknown-is-not-published", Rule: "an upload without an answer may arrive",
+			Name: "state-unknown-is-not-published", Rule: "an upload without a response may have succeeded",
 			Edits:   []Edit{{publish, "outcome = Unknown", "outcome = NotPublished"}},
 			Package: pkg, Test: "TestRandomRuns",
 		},
 		{
-			Name: "state-of-an-earlier-run", Rule: "what an earlier run publishes under the same lease does not count",
+			Name: "state-of-an-earlier-run", Rule: "an older generation cannot publish under the same lease",
 			Edits:   []Edit{{publish, "newer != s.marker.generation {", "false {"}},
 			Package: pkg, Test: "TestTwoStatesOfOneLease",
 		},
 		{
-			Name: "state-reopened-during-an-upload", Rule: "an image counts only if the state was not opened again before it was stored",
+			Name: "state-reopened-during-an-upload", Rule: "a checkpoint is acknowledged only if the state was not reopened during the upload",
 			Edits:   []Edit{{publish, "case conflict != nil:", "case false:"}},
 			Package: pkg, Test: "TestRandomInterleavingsUnderOneLease",
 		},
 		{
-			Name: "state-swept-unconfirmed", Rule: "a sweep deletes only if later owners are known to see the newest image",
+			Name: "state-swept-unconfirmed", Rule: "garbage collection runs only if later owners will see the newest checkpoint",
 			Edits:   []Edit{{sweep, "s.confirm(ctx)", "s.lease.Check()"}},
 			Package: pkg, Test: "TestAFormerOwnerSweepsNothing",
 		},
 		{
-			Name: "state-swept-with-the-rest", Rule: "a sweep leaves the newest image, also of an earlier epoch",
+			Name: "state-swept-with-the-rest", Rule: "garbage collection retains the newest checkpoint, even from an older epoch",
 			Edits:   []Edit{{sweep, "kept := []ref{newest, s.marker}", "kept := []ref{s.marker}"}},
 			Package: pkg, Test: "TestRandomRuns",
 		},

@@ -15,17 +15,17 @@ func rules() []Mutant {
 	const file = "fsm/apply.go"
 	return []Mutant{
 		{
-			Name: "no-term-check", Rule: "an entry stamped in another term than the log's is refused",
+			Name: "no-term-check", Rule: "an entry whose stamp and log terms do not match is rejected",
 			Edits: []Edit{{file, "if e.stamp.Term != m.term {", "if false {"}},
 			Test:  "TestALeaderThatComesBack",
 		},
 		{
-			Name: "refused-entry-moves-clock", Rule: "what is refused because of its term does not move the clock",
+			Name: "refused-entry-moves-clock", Rule: "an entry rejected for its term does not advance the clock",
 			Edits: []Edit{{file, "return effects{meta: m, response: &TermError{", "m.now = max(m.now, e.stamp.Reading)\n\t\treturn effects{meta: m, response: &TermError{"}},
 			Test:  "TestALeaderThatComesBack",
 		},
 		{
-			Name: "wall-clock-of-proposer", Rule: "the wall time of an opening counts only where the state has no clock yet",
+			Name: "wall-clock-of-proposer", Rule: "an opening entry's wall time only initializes the cluster clock",
 			Edits:   []Edit{{file, "\t\treturn effects{meta: m, response: Opened{", "\t\tm.now = max(m.now, lease.Instant(wallNanos(e.opening.Wall)))\n\t\treturn effects{meta: m, response: Opened{"}},
 			Package: spec, Test: replay,
 		},
@@ -43,19 +43,19 @@ func rules() []Mutant {
 			Package: spec, Test: replay,
 		},
 		{
-			Name: "renew-after-the-end", Rule: "a lease that is over is not renewed",
+			Name: "renew-after-the-end", Rule: "an expired lease is not renewed",
 			Edits:   []Edit{{file, "if !s.current() || s.record.ExpiredAt(s.batch.meta.now) || s.record.Evicted {", "if !s.current() || s.record.Evicted {"}},
 			Package: spec, Test: replay,
 		},
 		{
-			Name: "renewal-leaves-no-trace", Rule: "a renewal that does not make the lease longer is in the history",
+			Name: "renewal-leaves-no-trace", Rule: "a renewal is recorded in the history even if it does not extend the lease",
 			Edits:   []Edit{{file, "longer := end > s.record.LeaseUntil", "longer := end > s.record.LeaseUntil\n\tif !longer {\n\t\treturn s.unchanged(ttl), nil\n\t}"}},
 			Package: spec, Test: replay,
 		},
 	}
 }
 
-// leaders are mutants of how a leader keeps the clock and proves that it leads.
+// leaders are mutants of the leader's clock and of leadership confirmation.
 func leaders() []Mutant {
 	const (
 		lead    = "raftnet/term.go"
@@ -64,7 +64,7 @@ func leaders() []Mutant {
 	)
 	return []Mutant{
 		{
-			Name: "clock-anchored-early", Rule: "the leader's clock is noted only after the opening's answer",
+			Name: "clock-anchored-early", Rule: "the leader anchors its clock only after the opening entry is applied",
 			Edits: []Edit{
 				{lead, "\tentry := fsm.EncodeOpening(", "\tanchor := n.cfg.Clock.Monotonic()\n\tentry := fsm.EncodeOpening("},
 				{lead, "anchor: n.cfg.Clock.Monotonic()}", "anchor: anchor}"},
@@ -83,29 +83,29 @@ func leaders() []Mutant {
 			Test: "TestABatchThatWaits",
 		},
 		{
-			Name: "no-tick-before-a-read", Rule: "a read that calls a lease over writes the clock first",
+			Name: "no-tick-before-a-read", Rule: "a read commits the clock before it reports a lease as expired",
 			Edits: []Edit{{"api/read.go", "case result.consistentAt(reading):", "case true:"}},
 			Test:  "TestAReadThatCallsALeaseOver",
 		},
 		{
-			Name: "earlier-answers-confirm", Rule: "only answers to requests sent after the read count (trap C)",
+			Name: "earlier-answers-confirm", Rule: "only responses to requests sent after a read confirm it (RW03)",
 			Edits: []Edit{{acks, "a.term == b.Term && a.sent > b.after", "a.term == b.Term"}},
 			Test:  "TestADeposedLeaderIsRead",
 		},
 		{
-			Name: "verify-leader-confirms", Rule: "raft's VerifyLeader is no proof (trap C)",
+			Name: "verify-leader-confirms", Rule: "raft's VerifyLeader does not prove leadership (RW03)",
 			Edits: []Edit{{"raftnet/readindex.go", "err := n.runBarrier(prompt)", "err := n.await(n.ctx, n.raft.VerifyLeader())"}},
 			Test:  "TestADeposedLeaderIsAskedToVerify",
 		},
 		{
-			Name: "heartbeat-fast-path", Rule: "heartbeats go through raft's main loop (trap B)",
+			Name: "heartbeat-fast-path", Rule: "heartbeats go through raft's main loop (RW01)",
 			Edits: []Edit{{"raftnet/internal/raftcompat/fastpath.go", "func (t noFastPaths) SetHeartbeatHandler(func(raft.RPC)) {}", "func (t noFastPaths) SetHeartbeatHandler(f func(raft.RPC)) { t.Transport.SetHeartbeatHandler(f) }"}},
 			Test:  "TestAHeartbeatInTheMidst",
 		},
 	}
 }
 
-// identities are mutants of who a node is.
+// identities are mutants of node identity.
 func identities() []Mutant {
 	const (
 		admission  = "internal/consensus/peer/admission.go"
@@ -125,30 +125,30 @@ func identities() []Mutant {
 			Test: "TestAWipedNodeComesBack",
 		},
 		{
-			Name: "founded-by-a-majority", Rule: "a cluster is founded only when all have met all",
+			Name: "founded-by-a-majority", Rule: "bootstrap requires a handshake between every pair of initial members",
 			Edits: []Edit{
 				{bootstrap, "\tslices.Sort(ids)\n", "\tif 2*len(ids) < len(b.list) {\n\t\treturn nil\n\t}\n"},
 			},
 			Test: "TestAWipedMajority",
 		},
 		{
-			Name: "replaced-node-votes-for-its-name", Rule: "a node that has replaced a member is another server to raft",
+			Name: "replaced-node-votes-for-its-name", Rule: "a replacement node has a new raft ID",
 			Edits: []Edit{{admission, "if m := p.membership(); m.Exists() && m.ServerID(h.ID, h.Incarnation) != id {", "if false {"}},
 			Test:  "TestReplacedNodesDoNotVoteForTheirNames",
 		},
 	}
 }
 
-// holders are mutants of how a holder counts.
+// holders are mutants of the holder's deadline.
 func holders() []Mutant {
 	return []Mutant{
 		{
-			Name: "counted-from-the-receipt", Rule: "a holder counts from the send, not from the answer",
+			Name: "counted-from-the-receipt", Rule: "a holder measures a lease from the request, not the response",
 			Edits: []Edit{{"holder/attempts.go", "sent = result.SentAt", "sent = h.clock.Monotonic()"}},
 			Test:  "TestAnAnswerThatComesLate",
 		},
 		{
-			Name: "counted-without-what-remains", Rule: "a holder counts what the answer says remains, not the ttl that it asked for",
+			Name: "counted-without-what-remains", Rule: "a holder uses the result's remaining time, not the requested TTL",
 			Edits:   []Edit{{"holder/acquire.go", "min(result.Remaining, q.req.TTL)", "q.req.TTL"}},
 			Package: spec, Test: replay,
 		},

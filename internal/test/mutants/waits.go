@@ -1,6 +1,6 @@
 package mutants
 
-// waits are mutants of the wait queues and of handing keys over.
+// waits are mutants of wait queues and handoffs.
 func waits() []Mutant {
 	const (
 		handover = "raftnet/waitqueue_grant.go"
@@ -11,17 +11,17 @@ func waits() []Mutant {
 	)
 	return []Mutant{
 		{
-			Name: "latest-poll-is-answered", Rule: "a grant answers only the poll that was in the entry, and no later one",
+			Name: "latest-poll-is-answered", Rule: "a grant is delivered only to the poll in its entry",
 			Edits: []Edit{{handover, "\t\tqs.respond(p, outcome)\n\t\tw.delivered = true\n", "\t\tif latest := w.newest(); latest != nil {\n\t\t\tp = latest\n\t\t}\n\t\tqs.respond(p, outcome)\n\t\tw.delivered = true\n"}},
 			Test:  long,
 		},
 		{
-			Name: "wait-counted-from-the-receipt", Rule: "a lease that was waited for counts from the sending of a poll, not from the answer",
+			Name: "wait-counted-from-the-receipt", Rule: "a waiter measures its lease from the request, not the response",
 			Edits: []Edit{{wait, "result.SentAt = r.sentAt", "result.SentAt = w.clock.Monotonic()"}},
 			Test:  long,
 		},
 		{
-			Name: "wait-counted-from-the-newest-poll", Rule: "a lease that was waited for counts from the sending of the poll that was granted",
+			Name: "wait-counted-from-the-newest-poll", Rule: "a waiter measures its lease from the poll that was granted",
 			Edits: []Edit{
 				{wait, "// the number of the latest poll\n", "// the number of the latest poll\n\tnewest time.Duration\n"},
 				{wait, "\tw.inFlight++\n", "\tw.inFlight++\n\tw.newest = w.clock.Monotonic()\n"},
@@ -30,12 +30,12 @@ func waits() []Mutant {
 			Test: long,
 		},
 		{
-			Name: "given-back-though-told", Rule: "a grant that a later poll has learned of is not released",
+			Name: "given-back-though-told", Rule: "a grant delivered to a later poll is not released",
 			Edits: []Edit{{queue, "w.grant != nil && !w.delivered && !w.plainAcquire", "w.grant != nil && !w.plainAcquire"}},
 			Test:  later,
 		},
 		{
-			Name: "given-back-though-claimed", Rule: "a grant that another acquire can learn of is not released",
+			Name: "given-back-though-claimed", Rule: "a grant that another acquire can observe is not released",
 			Edits:   []Edit{{queue, "w.grant != nil && !w.delivered && !w.plainAcquire", "w.grant != nil && !w.delivered"}},
 			Package: "./raftnet", Test: "TestAnOvertakenAcquireKeepsItsWaitersGrant",
 		},
@@ -46,7 +46,7 @@ func waits() []Mutant {
 func failovers() []Mutant {
 	return []Mutant{
 		{
-			Name: "suspicion-is-enough", Rule: "a leader is gone only if a majority finds it gone, not a single node",
+			Name: "suspicion-is-enough", Rule: "a leader is replaced only if a quorum suspects it",
 			Edits: []Edit{{"raftnet/internal/failover/poll.go", "t.votes <= t.voters/2 {", "t.votes == 0 || s.Leader == \"\" && t.votes <= t.voters/2 {"}},
 			Test:  "TestOneLinkThatRejects",
 		},

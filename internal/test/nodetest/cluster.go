@@ -36,14 +36,14 @@ type Cluster struct {
 	APIs  []string
 	// InitialMembers is how many of Peers bootstrap the cluster. The others join it.
 	InitialMembers int
-	// ManualInit leaves init to the test. Otherwise the cluster is initialized once, when all
-	// founders run for the first time.
+	// ManualInit leaves init to the test. Otherwise the cluster is initialized as soon as all
+	// initial members are running.
 	ManualInit bool
 	// IgnoreCloseErrors is for nodes whose disks are made to fail.
 	IgnoreCloseErrors bool
 
 	t           testing.TB
-	configure   func(i int, cfg *node.Config, parts *node.Deps)
+	configure   func(i int, cfg *node.Config, deps *node.Deps)
 	initialized atomic.Bool
 
 	mu        sync.Mutex
@@ -52,9 +52,9 @@ type Cluster struct {
 	nodes     map[string]*node.Node   // by id
 }
 
-// New returns a cluster of n nodes, n1 and so on, none of them started. Each time before node i
-// opens, configure can change what it opens with. The cluster closes when the test ends.
-func New(t testing.TB, n int, configure func(i int, cfg *node.Config, parts *node.Deps)) *Cluster {
+// New returns a cluster of n stopped nodes, named n1, n2 and so on. configure runs before each
+// start of a node. The cluster closes when the test ends.
+func New(t testing.TB, n int, configure func(i int, cfg *node.Config, deps *node.Deps)) *Cluster {
 	t.Helper()
 	c := &Cluster{
 		Dir: t.TempDir(), InitialMembers: n, t: t, configure: configure, ports: porttest.Claim(t),
@@ -68,8 +68,8 @@ func New(t testing.TB, n int, configure func(i int, cfg *node.Config, parts *nod
 	return c
 }
 
-// Reserve returns a loopback address, and keeps it for the first node that listens on it.
-// Nobody else gets it while that node is down.
+// Reserve reserves a loopback address for the first node that listens on it. It stays reserved
+// while that node is down.
 func (c *Cluster) Reserve() string {
 	c.t.Helper()
 	c.mu.Lock()
@@ -111,13 +111,13 @@ func (c *Cluster) Config(i int) node.Config {
 
 // Open opens node i, which the caller has to close.
 func (c *Cluster) Open(ctx context.Context, i int) (*node.Node, error) {
-	cfg, parts := c.Config(i), node.SystemDeps(hclog.NewNullLogger())
-	parts.Listen = c.listen
+	cfg, deps := c.Config(i), node.SystemDeps(hclog.NewNullLogger())
+	deps.Listen = c.listen
 	// A leader stays until the test stops it. The nodes of many tests share the threads of one process,
 	// where on a busy machine a response can wait for a second.
-	parts.Tuning.MinSilence = parts.Tuning.ElectionTimeout
-	c.configure(i, &cfg, &parts)
-	n, err := node.Start(ctx, cfg, parts)
+	deps.Tuning.MinSilence = deps.Tuning.ElectionTimeout
+	c.configure(i, &cfg, &deps)
+	n, err := node.Start(ctx, cfg, deps)
 	if err != nil {
 		return nil, err
 	}
@@ -173,8 +173,8 @@ func (c *Cluster) Start(i int) {
 	}
 }
 
-// StartNodes starts all nodes at once, and ends the test if it has failed. An election has
-// begun then, but there may be no leader yet.
+// StartNodes starts all nodes concurrently, and stops the test if it has failed. It does not wait
+// for a leader.
 func (c *Cluster) StartNodes() {
 	c.t.Helper()
 	c.forEach(c.Start)

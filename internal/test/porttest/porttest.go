@@ -1,4 +1,4 @@
-// Package porttest gives tests ports of their own, for as long as they run.
+// Package porttest reserves ports for the duration of a test.
 package porttest
 
 import (
@@ -7,7 +7,7 @@ import (
 	"github.com/leasenode/leasenode/internal/base/portblock"
 )
 
-// Claim returns a block that is t's until it ends.
+// Claim reserves a block of ports.
 func Claim(t testing.TB) *portblock.Block {
 	t.Helper()
 	ports, err := portblock.Claim()
@@ -18,7 +18,7 @@ func Claim(t testing.TB) *portblock.Block {
 	return ports
 }
 
-// Addrs returns n addresses that are t's until it ends.
+// Addrs reserves n addresses.
 func Addrs(t *testing.T, n int) []string {
 	t.Helper()
 	addrs, err := Claim(t).Addrs(n)
@@ -28,7 +28,7 @@ func Addrs(t *testing.T, n int) []string {
 	return addrs
 }
 
-// Row returns the first of n consecutive ports that are t's until it ends.
+// Row reserves n consecutive ports and returns the first.
 func Row(t *testing.T, n int) int {
 	t.Helper()
 	first, err := Claim(t).Row(n)

@@ -1,7 +1,5 @@
-// Package proctest is for tests, also those of bench, that run programs of this module as
-// processes.
+// Package proctest provides this module's binaries to tests that run them as processes.
 //
-// "make test" builds the programs once for the tests of all packages, and names their
-// folder in an environment variable. Without it, as in a plain "go test", a test program
-// builds what it needs when it first asks for it.
+// "make test" builds them once and sets [DirEnv]. With plain "go test", each package builds them on
+// first use.
 package proctest

@@ -6,14 +6,12 @@ import (
 	"syscall"
 )
 
-// DefaultSignals has the processes that this one starts begin with the default actions of
-// all signals, also where this one was started with some ignored, as under nohup or in the
-// background of a script: a process inherits that. TestMain calls it. This process goes on
-// ignoring them.
+// DefaultSignals prevents child processes from inheriting ignored signals, as they would under
+// nohup or in a background job. This process continues to ignore them. Call it from TestMain.
 func DefaultSignals() {
-	for _, s := range []os.Signal{syscall.SIGHUP, syscall.SIGINT} { // Go does not keep others ignored
+	for _, s := range []os.Signal{syscall.SIGHUP, syscall.SIGINT} { // Go preserves the ignored state only for these
 		if signal.Ignored(s) {
-			// What is caught is at its default after an exec. Nobody reads what was caught.
+			// exec resets handled signals to their default action. The channel is never read.
 			signal.Notify(make(chan os.Signal, 1), s)
 		}
 	}

@@ -1,5 +1,4 @@
-// Package quotetest has what tests of output need: characters that a terminal does not show
-// as they are, and a search for them that does not rely on package quote.
+// Package quotetest finds unescaped characters in output, independently of package quote.
 package quotetest
 
 import (
@@ -7,18 +6,18 @@ import (
 	"unicode/utf8"
 )
 
-// Deceptive returns characters that a terminal does not show as they are.
+// Deceptive returns characters that are invisible or misleading in a terminal.
 func Deceptive() []string {
 	return []string{
-		"\u202e", "\u202d", "\u2066", "\u2069", "\u200e", "\u061c", // change the direction
-		"\u200b", "\u200c", "\u200d", "\u2060", "\ufeff", "\u00ad", "\u034f", "\ufe0f", "\u180e", "\U000e0041", "\U000e0100", // no width
+		"\u202e", "\u202d", "\u2066", "\u2069", "\u200e", "\u061c", // bidirectional controls
+		"\u200b", "\u200c", "\u200d", "\u2060", "\ufeff", "\u00ad", "\u034f", "\ufe0f", "\u180e", "\U000e0041", "\U000e0100", // zero width
 		"\u00a0", "\u2003", "\u3000", "\u3164", "\u115f", "\uffa0", "\u2800", "\u2028", // spaces and blanks
 		"\ue000", "\U0001ffff", // not assigned
 	}
 }
 
-// Raw returns the first character of s that a terminal does not show as it is, "" if there
-// is none. Line ends are none.
+// Raw returns a deceptive character in s, a description if s has invalid UTF-8 or a control
+// character other than newline, or else "".
 func Raw(s string) string {
 	for _, d := range Deceptive() {
 		if strings.Contains(s, d) {

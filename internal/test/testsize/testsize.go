@@ -1,7 +1,7 @@
-// Package testsize lets a test do less under -short, as in "make test", than in "make test-long".
+// Package testsize scales tests down under -short.
 //
-// It is for tests only. The short size has to reach the same code as the long one: fewer rounds,
-// seeds or callers, and never less than a limit that the test is about.
+// The short size must cover the same code as the long one. Reduce rounds, seeds or callers, but
+// never below a limit that the test exercises.
 package testsize
 
 import "testing"
