@@ -9,7 +9,7 @@ const (
 	// An entry should be applied within applyTarget, or on a slow disk within applyWrites log writes.
 	applyTarget = 20 * time.Millisecond
 	applyWrites = 4
-	// At or above throttleSaturation, an entry holds at most minNormalItems non-renewal items.
+	// At throttleSaturation, the non-renewal items per entry fall to minNormalItems; see normalLimit.
 	throttleSaturation, minNormalItems = 0.5, 32
 )
 
