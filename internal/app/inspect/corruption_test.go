@@ -67,10 +67,10 @@ func (s stopped) checkCorruption(t *testing.T) {
 		}, Problem{Kind: Corrupt, Part: PartIdentity, File: "identity.json", Message: "is corrupt"}, "complete"},
 		{"an identity of a newer format", func(t *testing.T, dir string) {
 			alter(t, filepath.Join(dir, "identity.json"), func(b []byte) []byte {
-				b = bytes.Replace(b, []byte(`"format": 4`), []byte(`"format": 7`), 1)
+				b = bytes.Replace(b, []byte(`"format": 5`), []byte(`"format": 7`), 1)
 				return resealed(b)
 			})
-		}, Problem{Kind: Corrupt, Part: PartIdentity, File: "identity.json", Message: "has format 7"}, "complete"},
+		}, Problem{Kind: Unsupported, Part: PartIdentity, File: "identity.json", Message: "has format 7"}, "complete"},
 		{
 			"no identity", func(t *testing.T, dir string) { remove(t, filepath.Join(dir, "identity.json")) },
 			Problem{Kind: Corrupt, Part: PartIdentity, File: "identity.json", Message: "missing"},
@@ -81,7 +81,7 @@ func (s stopped) checkCorruption(t *testing.T) {
 			dir := copyOf(t, filepath.Join(s.dir, "n1"))
 			c.change(t, dir)
 			result := checked(t, dir)
-			check(t, "found", verdictOf(result), Corrupt)
+			check(t, "found", verdictOf(result), c.want.Kind)
 			expectProblem(t, result, c.want)
 			state := "none"
 			if st := result.Nodes[0].State; st != nil && st.Complete {

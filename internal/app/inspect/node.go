@@ -118,6 +118,9 @@ func (n *dataDir) readIdentity() error {
 		return nil
 	case errors.As(err, &failed):
 		return err
+	case errors.Is(err, errors.ErrUnsupported):
+		n.addProblem(Problem{Kind: Unsupported, Part: PartIdentity, File: path, Location: "file contents", Message: err.Error()})
+		return nil
 	case err != nil:
 		n.addProblem(Problem{Kind: Corrupt, Part: PartIdentity, File: path, Location: "file contents", Message: err.Error()})
 		return nil

@@ -11,7 +11,7 @@ const (
 	Corrupt = "corrupt"
 	// Diverged means that nodes contradict each other.
 	Diverged = "diverged"
-	// Unsupported means that a newer binary wrote the data, so this one cannot verify it.
+	// Unsupported means that another version wrote the data, so this one cannot verify it.
 	Unsupported = "unsupported"
 )
 

@@ -75,7 +75,7 @@ func (e *RejectedError) Error() string {
 }
 
 const (
-	handshakeMagic    = 0x4c4e5031 // "LNP1"
+	handshakeMagic    = 0x4c4e5032 // "LNP2"; change it when a JSON key is renamed, because unknown keys are ignored
 	maxHandshakeBytes = 64 << 10
 )
 

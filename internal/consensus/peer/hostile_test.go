@@ -138,7 +138,7 @@ func sendHandshake(t *testing.T, addr string, config *tls.Config, h peer.Handsha
 		conn = tls.Client(conn, &tls.Config{Certificates: config.Certificates, InsecureSkipVerify: true})
 	}
 	_ = conn.SetDeadline(time.Now().Add(10 * time.Second))
-	_, _ = conn.Write(append(binary.BigEndian.AppendUint32([]byte("LNP1"), uint32(len(text))), text...))
+	_, _ = conn.Write(append(binary.BigEndian.AppendUint32([]byte("LNP2"), uint32(len(text))), text...))
 	result, err := io.ReadAll(conn)
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Error("the connection stays open")
@@ -215,7 +215,7 @@ func TestSlowHandshakesDelayNobody(t *testing.T) {
 	ps := newPeers(t, "n1", "n2")
 	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
 	ps.mustBootstrap(n1, n2)
-	head := binary.BigEndian.AppendUint32([]byte("LNP1"), 64<<10) // the largest that there is
+	head := binary.BigEndian.AppendUint32([]byte("LNP2"), 64<<10) // the largest that there is
 	var slow []net.Conn
 	for _, begun := range []string{"", "L", string(head), string(head) + `{"id":"` + strings.Repeat("n", 60_000), "\x16\x03\x01"} {
 		for range 20 {

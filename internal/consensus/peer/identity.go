@@ -127,7 +127,7 @@ type LastStart struct {
 const (
 	// IdentityFile is the file in a data directory that contains the [Identity].
 	IdentityFile   = "identity.json"
-	identityFormat = 4
+	identityFormat = 5
 )
 
 // OpenIdentity reads the identity in dir, or creates one if dir has none, and increments its
@@ -162,7 +162,7 @@ func OpenIdentity(dir, id string) (*Identity, error) {
 }
 
 // ReadIdentity reads the identity in dir without changing it. If there is none, the error is
-// [fs.ErrNotExist].
+// [fs.ErrNotExist]; if it has another format, [errors.ErrUnsupported].
 func ReadIdentity(dir string) (*Identity, error) {
 	path := filepath.Join(dir, IdentityFile)
 	raw, err := os.ReadFile(path)
@@ -180,7 +180,7 @@ func ReadIdentity(dir string) (*Identity, error) {
 		return nil, corrupt(err.Error())
 	}
 	if identity.Format != identityFormat {
-		return nil, fmt.Errorf("%s has format %d, this binary supports %d: use the leasenode version that wrote it", path, identity.Format, identityFormat)
+		return nil, fmt.Errorf("%w: %s has format %d, this binary supports %d: use the leasenode version that wrote it", errors.ErrUnsupported, path, identity.Format, identityFormat)
 	}
 	// The file must have exactly the bytes that encode returns.
 	if written, err := identity.encode(); err != nil || !bytes.Equal(written, raw) {

@@ -28,10 +28,11 @@ func TestIdentityRejects(t *testing.T) {
 	path := filepath.Join(dir, "identity.json")
 	for _, c := range []struct{ name, id, content, want string }{
 		{"another node", "n2", "", `belongs to node "n1"`},
-		{"a newer format", "n1", seal(`{"format": 5, "id": "n1", "new": "x", "checksum": ""}`), "has format 5"},
-		{"a newer format that is damaged", "n1", strings.Replace(seal(`{"format": 5, "id": "n1", "new": "x", "checksum": ""}`), "x", "y", 1), "corrupt"},
+		{"a newer format", "n1", seal(`{"format": 6, "id": "n1", "new": "x", "checksum": ""}`), "has format 6"},
+		{"a newer format that is damaged", "n1", strings.Replace(seal(`{"format": 6, "id": "n1", "new": "x", "checksum": ""}`), "x", "y", 1), "corrupt"},
 		{"an earlier format", "n1", seal(`{"format": 1, "id": "n1", "checksum": ""}`), "has format 1"},
-		{"other white space", "n1", seal(`{"format": 4,"id": "n1", "incarnation": "x", "start_count": 1, "process_nonce": "b", "checksum": ""}`), "corrupt"},
+		{"the format with the old keys", "n1", seal(`{"format": 4, "id": "n1", "starts": 1, "boot": "b", "checksum": ""}`), "has format 4"},
+		{"other white space", "n1", seal(`{"format": 5,"id": "n1", "incarnation": "x", "start_count": 1, "process_nonce": "b", "checksum": ""}`), "corrupt"},
 		{"no checksum", "n1", `{"format":2,"id":"n1","incarnation":"x","start_count":1}`, "corrupt"},
 		{"damage", "n1", `{"format":2,`, "corrupt"},
 		{"no incarnation", "n1", `{"format":2,"id":"n1"}`, "corrupt"},

@@ -164,7 +164,7 @@ func TestPortSurvivesNoise(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer silent.Close()
-	for _, noise := range []string{"GET / HTTP/1.1\r\n\r\n", strings.Repeat("\xff", 100), "LNP1\x00\x00\x00\x05hello", "LNP1\xff\xff\xff\xff"} {
+	for _, noise := range []string{"GET / HTTP/1.1\r\n\r\n", strings.Repeat("\xff", 100), "LNP2\x00\x00\x00\x05hello", "LNP2\xff\xff\xff\xff"} {
 		conn, err := net.Dial("tcp", n1.addr)
 		if err != nil {
 			t.Fatal(err)
