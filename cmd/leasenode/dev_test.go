@@ -241,7 +241,7 @@ func TestDevWithoutMajority(t *testing.T) {
 	together := launch(t, "dev", "restart", "n3", "n2", "n4", "n3", "--data-dir", d.dir).finish(t)
 	check(t, "code with one that is not there", together.code, exitFailed)
 	check(t, "lines", strings.Count(together.stdout, "\n"), 2)
-	check(t, "one named twice is restarted once", strings.Contains(together.stderr, "ended"), false)
+	check(t, "one named twice is restarted once", strings.Contains(together.stderr, "exited"), false)
 	if !strings.HasPrefix(together.stdout, "restarted n2: process ") || !strings.Contains(together.stdout, "\nrestarted n3: process ") || !strings.Contains(together.stderr, `no node "n4": the nodes are`) {
 		t.Errorf("%+v", together)
 	}

@@ -93,7 +93,7 @@ func TestAHolderThatNobodyAnswersSaysSo(t *testing.T) {
 			ended <- h.Run(t.Context(), aKey, func(context.Context, *holder.Lease) error { return nil })
 		}()
 		time.Sleep(4 * time.Second)
-		says(t, &log, 0, "does not answer")
+		says(t, &log, 0, complaint)
 		time.Sleep(3 * time.Second)
 		says(t, &log, 1, complaint)
 		says(t, &log, 1, "endpoints="+aName)

@@ -177,7 +177,7 @@ func TestBothCAsAreReplacedWhileLeasesAreRenewed(t *testing.T) {
 	}
 	c.Eventually("the connections of the former CA are closed", func(context.Context) bool {
 		logs := c.Run(0).Output() + c.Run(1).Output() + c.Run(2).Output() // either side may be first
-		return strings.Contains(logs, "no longer trusted: with=clients") && strings.Contains(logs, "no longer trusted: with=peers")
+		return strings.Contains(logs, "no longer trusted: certificate=client") && strings.Contains(logs, "no longer trusted: certificate=peer")
 	})
 	r.await(c)
 	for node := range c.Nodes {
