@@ -53,10 +53,13 @@ test: TESTRUN_FLAGS = -defer $(TEST_BIN)/skipped
 test: test-programs ## run the short tests of the root module; needs only Go; ARGS="-run X"
 	@$(GO_TEST) $(SHORT_FLAGS) $(ARGS) $(SLOW_PACKAGES) ./...
 
+# Without npm, the tests of the TypeScript client skip themselves, which fails under STRICT=1.
+TYPESCRIPT = $(if $(shell command -v npm),typescript)
+
 .PHONY: test-slow
 test-slow: STRICT = 1
 test-slow: TESTRUN_FLAGS = -resume $(TEST_BIN)/skipped
-test-slow: test-programs ## run the tests that the last "make test STRICT=1" skipped
+test-slow: test-programs $(TYPESCRIPT) ## run the tests that the last "make test STRICT=1" skipped
 	@$(GO_TEST) $(PARALLEL_PACKAGES) -timeout 20m $(ARGS)
 
 # The packages in bench put clusters under load, so they run one at a time.
@@ -68,7 +71,7 @@ test-modules: test-programs ## test the other Go modules; MODULES=examples/tenan
 	@$(call in-each,$(filter-out .,$(MODULES)),$(GO_TEST) $(MODULE_FLAGS) ./... $(ARGS))
 
 .PHONY: test-clients
-test-clients: test-programs ## test the TypeScript and Python clients; ARGS="-run TypeScript"
+test-clients: test-programs $(TYPESCRIPT) ## test the TypeScript and Python clients; ARGS="-run TypeScript"
 	@$(GO_TEST) ./clients -count=1 -v -timeout 20m $(ARGS)
 
 # The race detector would only slow these packages down: they process files or histories, or test
@@ -164,10 +167,9 @@ format: ## format the code
 generate: ## regenerate Go code and the OpenAPI document from the .proto files; needs buf
 	buf generate
 
-# npm keeps the modules beside the package, where git ignores them.
 .PHONY: typescript
-typescript: ## build clients/typescript, whose JavaScript is committed, and check its types
-	cd clients/typescript && npm ci --no-audit --no-fund && npm run build && npx tsc -p test
+typescript: ## build the TypeScript client into clients/typescript/dist; needs npm
+	cd clients/typescript && npm ci --prefer-offline --no-audit --no-fund && npm run build && npx tsc -p test
 
 .PHONY: manifests
 manifests: ## regenerate the Kubernetes manifests from the Helm chart
@@ -197,8 +199,8 @@ lint: ## run staticcheck on the published modules
 	@$(call in-each,$(LINT_MODULES),$(CURDIR)/bin/staticcheck ./...)
 
 .PHONY: verify-generated
-verify-generated: generate typescript ## check that generated code is up to date
-	git diff --exit-code -- '*.pb.go' '*.pb.gw.go' '*.openapi.json' clients/typescript/dist
+verify-generated: generate ## check that generated code is up to date
+	git diff --exit-code -- '*.pb.go' '*.pb.gw.go' '*.openapi.json'
 
 .PHONY: verify-systems
 verify-systems: ## cross-compile for macOS and Windows, where no tests run
@@ -248,7 +250,7 @@ nightly: ## run everything that takes too long for CI; takes hours
 
 # Without the race detector, these tests explore more cases in the same time.
 .PHONY: test-long
-test-long: test-programs ## run the root module's tests at full length: seeds, mutants, crash loops
+test-long: test-programs $(TYPESCRIPT) ## run the root module's tests at full length: seeds, mutants, crash loops
 	@$(GO_TEST) $(PARALLEL_PACKAGES) -timeout 40m $(ARGS) $(LONG_PACKAGES) ./...
 
 # HOLDER is the language of the holders under test. Go holders are built into the harness.
@@ -258,7 +260,7 @@ CHAOS_typescript = --workload-command "node $(CURDIR)/clients/typescript/test/ch
 CHAOS_python = --workload-command "env PYTHONPATH=$(CURDIR)/clients/python/src \
 	$(or $(shell clients/python/tests/find-python),$(error HOLDER=python needs Python and aiohttp)) $(CURDIR)/clients/python/tests/chaos.py"
 .PHONY: chaos
-chaos: ## inject faults into a real cluster and check the history; HOLDER=go|typescript|python ARGS="--nodes 5 --seed 7"
+chaos: $(filter typescript,$(HOLDER)) ## inject faults into a real cluster and check the history; HOLDER=go|typescript|python ARGS="--nodes 5 --seed 7"
 	$(if $(filter go typescript python,$(HOLDER)),,$(error HOLDER must be go, typescript or python))
 	@echo "building the harness; the first time, this takes about a minute" >&2
 	$(GO) run ./jepsen-like $(CHAOS_$(HOLDER)) $(ARGS)

@@ -22,17 +22,16 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// command returns a command that ends with the test, and with it all processes that it starts. It
-// skips the test if there is no such program, or if the program is too old or lacks a package: then
-// it fails with the arguments check.
+// command is like groupCommand, but skips the test if the program is missing or fails when run with
+// the arguments in check.
 func command(t *testing.T, program string, check []string, args ...string) *exec.Cmd {
 	t.Helper()
 	path, err := exec.LookPath(program)
 	if err != nil {
-		t.Skipf("there is no %s here: %v", program, err)
+		t.Skipf("%s is not installed: %v", program, err)
 	}
 	if out, err := exec.CommandContext(t.Context(), path, check...).CombinedOutput(); err != nil {
-		t.Skipf("this %s is too old, or lacks a package: %v\n%s", program, err, out)
+		t.Skipf("%s is too old or lacks a package: %v\n%s", program, err, out)
 	}
 	return groupCommand(t, path, args...)
 }
@@ -51,9 +50,8 @@ func TestTypeScript(t *testing.T) {
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no tests: %v", err)
 	}
-	supported := []string{"--eval", "if (!process.getBuiltinModule || !URL.canParse) throw new Error(process.version)"}
 	args := append([]string{"--test", "--test-concurrency=1", "--test-timeout=300000", "--test-reporter=spec"}, files...)
-	cmd := command(t, "node", supported, args...)
+	cmd := nodeCommand(t, args...)
 	cmd.Env = append(os.Environ(), "LEASENODE_PROGRAM="+programs.Leasenode(t))
 	runSuite(t, cmd, nodeComplete)
 }

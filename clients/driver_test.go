@@ -18,6 +18,7 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/test/clustertest"
+	"github.com/leasenode/leasenode/internal/test/proctest"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -42,7 +43,8 @@ func languages() []language {
 
 func nodeCommand(t *testing.T, args ...string) *exec.Cmd {
 	t.Helper()
-	return command(t, "node", []string{"--eval", "process.getBuiltinModule('node:os')"}, args...)
+	proctest.RequireTypeScript(t, "typescript")
+	return groupCommand(t, "node", args...)
 }
 
 type driverConfig struct {

@@ -10,6 +10,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/leasenode/leasenode/internal/test/proctest"
 )
 
 // quickStarts returns the code blocks of a page that start with prefix, with addr in place of local addresses.
@@ -55,6 +57,7 @@ func TestTypeScriptQuickStart(t *testing.T) {
 		t.Skip("packs and installs the package")
 	}
 	t.Parallel()
+	proctest.RequireTypeScript(t, "typescript")
 	project := t.TempDir()
 	npm := func(dir string, args ...string) string {
 		args = append(args, "--offline", "--silent", "--no-audit", "--ignore-scripts", "--cache", t.TempDir())

@@ -68,7 +68,7 @@ func TestClientsRereadTheirToken(t *testing.T) {
 	}
 	run("Python", func(t *testing.T, web string) { outputIn(t, ".", python(t, nil, "-c", pythonHolds, web)) })
 	run("TypeScript", func(t *testing.T, web string) {
-		if out, err := command(t, "node", []string{"--eval", "URL.canParse('')"}, "--input-type=module", "--eval", typeScriptCalls, web).CombinedOutput(); err != nil {
+		if out, err := nodeCommand(t, "--input-type=module", "--eval", typeScriptCalls, web).CombinedOutput(); err != nil {
 			t.Errorf("%v\n%s", err, out)
 		}
 	})

@@ -1,10 +1,10 @@
 package main
 
 import (
-	"os/exec"
 	"path/filepath"
 	"testing"
 
+	"github.com/leasenode/leasenode/internal/test/proctest"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
@@ -19,15 +19,12 @@ func TestCorrectWorkloadPasses(t *testing.T) {
 func TestTheHolderInJavaScriptPasses(t *testing.T) {
 	notShort(t)
 	t.Parallel()
-	node, err := exec.LookPath("node")
-	if err != nil {
-		t.Skipf("SKIPPED: there is no node here: %v", err)
-	}
+	proctest.RequireTypeScript(t, "../clients/typescript")
 	script, err := filepath.Abs("../clients/typescript/test/chaos.js")
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := chaosWith(t, t.Context(), "--workload-command", node+" "+script, "--workload-instances", "3",
+	r := chaosWith(t, t.Context(), "--workload-command", "node "+script, "--workload-instances", "3",
 		"--clients", "1", "--time", "45s", "--seed", "6", "--faults", "pause-holder,kill-leader,isolate-leader,client-cut")
 	r.expect(t, exitPass, "PASS", "3 holders")
 }

@@ -21,7 +21,7 @@ jobs:
         # The steps of .ci/run, split into parallel jobs.
         targets:
           - verify verify-api spec
-          - typescript test test-slow test-flood
+          - test test-slow test-flood
           - test-modules
           - test-race
           - test-release
