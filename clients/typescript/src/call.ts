@@ -1,12 +1,12 @@
 import { HeldError, InvalidError, LeaseError, LostError, OutcomeUnknownError, UnavailableError, WrongClusterError, isUnserved } from './errors.js';
 import { Limit, settled } from './limit.js';
 import { backoff, minAttemptMs } from './retry.js';
-import { unanswered, type Request, type Transport } from './transport.js';
+import { noResponseError, type Request, type Transport } from './transport.js';
 
 const maxOpenAttempts = 8;
-/** How often a call that has not been served is reported, at least. */
+/** The maximum interval between reports of a delayed call. */
 const maxReportMs = 2000;
-/** Bulk requests skip the shortest pauses, and start at 77 ms. */
+/** Bulk requests skip the shortest backoffs and start at 77 ms. */
 const bulkBackoffSteps = 15;
 
 /**
@@ -49,7 +49,7 @@ interface Attempt {
   began: number;
 }
 
-/** Call is the attempts of one request. They have no timeout of their own, and the first success wins. */
+/** Call runs the attempts of one request. They have no individual timeout, and the first success wins. */
 class Call<T> {
   readonly #transport: Transport;
   readonly #request: Request<T>;
@@ -86,7 +86,7 @@ class Call<T> {
     this.#start(first);
     this.#schedule(this.#hedgeDelay);
     await settled(new Promise(() => {}), this.#attempts.signal);
-    await Promise.all(this.#open.values()); // cancelled attempts can make the outcome unknown
+    await Promise.all(this.#open.values()); // canceled attempts can make the outcome unknown
     await this.#probing;
     clearInterval(reports);
     clearTimeout(this.#timer);
@@ -94,7 +94,7 @@ class Call<T> {
     if (this.#success) {
       return this.#success.value;
     }
-    throw this.#rejection ? keepUnknown(this.#request, this.#rejection) : givenUp(this.#request, this.#limit, this.#error!);
+    throw this.#rejection ? keepUnknown(this.#request, this.#rejection) : finalError(this.#request, this.#limit, this.#error!);
   }
 
   get #hedgeDelay(): number { return this.#transport.hedges.delay(this.#limit.leftMs); }
@@ -105,7 +105,7 @@ class Call<T> {
     return mismatch ? keepUnknown(this.#request, mismatch) : this.#request.unknown ?? this.#latest;
   }
 
-  #finish(): void { this.#finished.abort('the attempt was cancelled'); }
+  #finish(): void { this.#finished.abort('the attempt was canceled'); }
 
   #schedule(ms: number, step = () => this.#advance()): void {
     clearTimeout(this.#timer);
@@ -140,7 +140,7 @@ class Call<T> {
     const request: Request<void> = { operation, path, mutates, body, read: () => {} };
     const probe = new Call(this.#transport, request, this.#attempts);
     const node = await probe.run(open().at(-1)).then(() => probe.#success!.node, () => undefined);
-    this.#request.unknown ??= node ? unanswered(this.#request, node, 'only the first item was served') : request.unknown;
+    this.#request.unknown ??= node ? noResponseError(this.#request, node, 'only the first item was served') : request.unknown;
     if (node && !open().includes(node) && this.#open.size < maxOpenAttempts && !this.#rejection && !this.#attempts.signal.aborted) {
       this.#start(node);
     }
@@ -194,7 +194,7 @@ class Call<T> {
     this.#responded(attempt);
     this.#measure(attempt);
     if (this.#success && this.#request.mutates) { // it may have applied items of a batch that the winner did not
-      this.#request.unknown ??= unanswered(this.#request, attempt.node, 'the response was discarded');
+      this.#request.unknown ??= noResponseError(this.#request, attempt.node, 'the response was discarded');
     }
     this.#success ??= { value, node: attempt.node };
     this.#finish();
@@ -213,7 +213,7 @@ class Call<T> {
     if (this.#open.size === 0 || (!this.#request.mutates && !overloaded)) {
       this.#finish();
     } else if (isInconclusive(this.#rejection)) {
-      clearTimeout(this.#timer); // only the open attempts can tell the outcome
+      clearTimeout(this.#timer); // only the open attempts can determine the outcome
     } else {
       this.#schedule(performance.now() - attempt.began + this.#hedgeDelay, () => this.#finish());
     }
@@ -251,7 +251,7 @@ class Call<T> {
     let error = this.#error;
     for (const { node, began } of this.#open.keys()) {
       if (!error || performance.now() - began >= this.#reportMs) {
-        error = unanswered(this.#request, node, 'no response yet');
+        error = noResponseError(this.#request, node, 'no response yet');
         this.#transport.warnings.failed(node, error);
       }
     }
@@ -259,7 +259,7 @@ class Call<T> {
   }
 }
 
-/** Reasons for which a repetition is turned away, and which say nothing about an earlier try. */
+/** A retry that is rejected for one of these reasons says nothing about earlier attempts. */
 const inconclusive = new Set(['UNAVAILABLE', 'EXHAUSTED', 'FORBIDDEN', 'UNAUTHENTICATED', 'WRONG_CLUSTER']);
 
 function isInconclusive(rejection: LeaseError): boolean {
@@ -267,10 +267,10 @@ function isInconclusive(rejection: LeaseError): boolean {
   return inconclusive.has(rejection.reason) || bySetting;
 }
 
-/** Returns `rejection`, or an unknown outcome if an earlier try of `request` may have been done all the same. */
+/** Returns `rejection`, or an unknown outcome if an earlier attempt may still have been applied. */
 export function keepUnknown(request: Request<unknown>, rejection: LeaseError): LeaseError {
   return request.unknown && isInconclusive(rejection)
-    ? new OutcomeUnknownError(`${request.unknown.message}; a repetition was refused: ${rejection.message}`, rejection, requestIdOf(request))
+    ? new OutcomeUnknownError(`${request.unknown.message}; retry rejected: ${rejection.message}`, rejection, requestIdOf(request))
     : rejection;
 }
 
@@ -278,8 +278,8 @@ function requestIdOf(request: Request<unknown>): string | undefined {
   return request.body?.['request_id'] as string | undefined;
 }
 
-function givenUp(request: Request<unknown>, limit: Limit, error: LeaseError): LeaseError {
-  const text = `${error.message}; given up${limit.signal.aborted ? '' : ', since there is no time for another try'}`;
+function finalError(request: Request<unknown>, limit: Limit, error: LeaseError): LeaseError {
+  const text = `${error.message}; giving up${limit.signal.aborted ? '' : ': no time left to retry'}`;
   const cause = limit.signal.aborted ? limit.signal.reason : error.cause;
   if (error instanceof WrongClusterError) {
     return new WrongClusterError(error.expected, error.actual, error.successor, cause);

@@ -1,34 +1,34 @@
-// What callers give is checked before anything is sent: a misspelt option would be dropped
-// silently, and with it, for instance, a safe retry.
+// Arguments are validated before sending. Ignoring a misspelled `requestId`, for example, would make a retry
+// unsafe.
 
 import { InvalidError } from './errors.js';
 
 const utf8 = new TextEncoder();
 
-/** Rejects options that there are not. */
+/** Rejects unknown options. */
 export function checkNames<T extends object>(options: T, known: readonly (keyof T & string)[]): void {
   if (typeof options !== 'object' || options === null) {
     throw new InvalidError('options', `are ${show(options)}`, `an object with ${known.join(', ')}`);
   }
   for (const name of Object.keys(options)) {
     if (!known.includes(name as keyof T & string)) {
-      throw new InvalidError(name, 'is not an option here', `one of ${known.join(', ')}`);
+      throw new InvalidError(name, 'is not a known option', `one of ${known.join(', ')}`);
     }
   }
 }
 
-/** Returns a text of 1 to `most` bytes without control characters. */
-export function checkText(field: string, value: unknown, most: number): string {
-  const limit = `a string of 1 to ${most} bytes without control characters`;
+/** Validates a string of 1 to `max` bytes without control characters. */
+export function checkText(field: string, value: unknown, max: number): string {
+  const limit = `a string of 1 to ${max} bytes without control characters`;
   if (typeof value !== 'string') {
     throw new InvalidError(field, `is ${show(value)}`, limit);
   }
   const bytes = utf8.encode(value).length;
-  if (bytes < 1 || bytes > most) {
+  if (bytes < 1 || bytes > max) {
     throw new InvalidError(field, `has ${bytes} bytes`, limit);
   }
   if (/[\p{Cc}\p{Surrogate}]/u.test(value)) {
-    throw new InvalidError(field, 'has a control character or half of a character', limit);
+    throw new InvalidError(field, 'has a control character or an unpaired surrogate', limit);
   }
   return value;
 }
@@ -40,7 +40,7 @@ export function checkKey(key: unknown): string {
 export function checkOwner(owner: unknown): string {
   const text = checkText('owner', owner, 256);
   if (text.trim() === '') {
-    throw new InvalidError('owner', 'is blank', 'more than white space');
+    throw new InvalidError('owner', 'is blank', 'a string with a non-whitespace character');
   }
   return text;
 }
@@ -54,18 +54,18 @@ export function checkClusterId(id: unknown): string {
 
 const maxEpoch = 2n ** 63n - 1n;
 
-/** Returns an epoch as it is sent. Numbers are refused: they are not exact beyond 2^53. */
+/** Returns an epoch in wire format. Numbers are rejected because they lose precision above 2^53. */
 export function checkEpoch(epoch: unknown): string {
   if (typeof epoch !== 'bigint' || epoch < 1n || epoch > maxEpoch) {
-    throw new InvalidError('epoch', `is ${show(epoch)}`, `a bigint from 1n to ${maxEpoch}n, as answers have it`);
+    throw new InvalidError('epoch', `is ${show(epoch)}`, `a bigint from 1n to ${maxEpoch}n`);
   }
   return String(epoch);
 }
 
 /** Returns a whole number of milliseconds. */
-export function checkMs(field: string, value: unknown, least: number, most: number): number {
-  if (typeof value !== 'number' || !Number.isInteger(value) || value < least || value > most) {
-    throw new InvalidError(field, `is ${show(value)}`, `a whole number of milliseconds from ${least} to ${most}`);
+export function checkMs(field: string, value: unknown, min: number, max: number): number {
+  if (typeof value !== 'number' || !Number.isInteger(value) || value < min || value > max) {
+    throw new InvalidError(field, `is ${show(value)}`, `a whole number of milliseconds from ${min} to ${max}`);
   }
   return value;
 }
@@ -76,7 +76,7 @@ export function checkTTL(ttlMs: unknown): number {
   return checkMs('ttlMs', ttlMs, 100, maxTTLMs);
 }
 
-/** Returns how long something may take: what timers can do, or Infinity. */
+/** Validates a timeout, which must fit a timer or be Infinity. */
 export function checkTimeout(field: string, value: unknown): number {
   if (typeof value !== 'number' || !(value >= 0) || (value >= 2 ** 31 && value !== Infinity)) {
     throw new InvalidError(field, `is ${show(value)}`, 'a number of milliseconds below 2^31, or Infinity');
@@ -84,7 +84,7 @@ export function checkTimeout(field: string, value: unknown): number {
   return value;
 }
 
-/** Returns attributes, all of them strings. Their sizes are checked by the cluster. */
+/** Validates that all attributes are strings. The cluster checks their sizes. */
 export function checkAttributes(attributes: unknown): Record<string, string> {
   const limit = 'an object of strings';
   if (typeof attributes !== 'object' || attributes === null || Array.isArray(attributes)) {

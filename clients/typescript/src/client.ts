@@ -7,7 +7,7 @@ import { InvalidError, LeaseError, type HeldError, type RolledBackError, type Wr
 import { Identity } from './identity.js';
 import { Limit } from './limit.js';
 import { Transport, type Fetch, type Request } from './transport.js';
-import type { Answer, CallOptions, HistoryEntry, LeaseName, LeaseRecord, Page, RenewBatchOptions, Waiter, WatchMessage } from './types.js';
+import type { Result, CallOptions, HistoryEntry, LeaseName, LeaseRecord, Page, RenewBatchOptions, Waiter, WatchMessage } from './types.js';
 import { Wait } from './wait.js';
 import type { Warnings } from './warnings.js';
 import { watch } from './watch.js';
@@ -17,7 +17,7 @@ export interface ClientOptions {
   /** The cluster to use, as shown by `leasenode status`. By default, the first one that responds. */
   clusterId?: string | undefined;
   /**
-   * Is called for each attempt that fails because a node belongs to another cluster or the cluster was
+   * Called for each attempt that fails because a node belongs to another cluster or the cluster was
    * rolled back. Waits, renewals and watches may keep retrying until an operator intervenes.
    */
   onClusterError?: (error: WrongClusterError | RolledBackError, endpoint: string) => void;
@@ -27,17 +27,17 @@ export interface ClientOptions {
    * Warnings are repeated rarely. By default they go to stderr, or the browser's console.
    */
   onWarning?: (message: string) => void;
-  /** How long a call may take, with all its tries; 10 s by default. */
+  /** The timeout of a call, including retries. Default: 10 s. */
   timeoutMs?: number;
-  /** Shows the nodes who this is, if they want to know. A function is called for each try. */
+  /** The bearer token. A function is called for every attempt. */
   token?: string | (() => string | Promise<string>);
-  /** Sends the requests in place of the platform's: for client certificates, proxies and tests. */
+  /** Replaces the global `fetch`, for client certificates, proxies or tests. */
   fetch?: Fetch;
-  /** Measures the leases in place of the system's; for tests. */
+  /** Replaces the system clock in tests. */
   clock?: Clock;
 }
 
-/** What is asked for with {@link Client.acquire}. */
+/** Options of {@link Client.acquire}. */
 export interface AcquireOptions extends CallOptions {
   key: string;
   owner: string;
@@ -48,42 +48,39 @@ export interface AcquireOptions extends CallOptions {
   /** Retry `EXHAUSTED` errors that have a retry delay, until the timeout. A wait always retries them. */
   retryExhausted?: boolean;
   /**
-   * Names the attempt, so that another call with it is the same attempt: 1 to 64 bytes. It is a
-   * secret: who knows it can take the lease. The tries of one call always have the same.
+   * The idempotency key, 1 to 64 bytes. Keep it secret: anyone who knows it can claim the lease. Default: a
+   * random ID that the call's retries share.
    */
   requestId?: string;
-  /** What the owner tells about itself: at most 32 pairs, and 4096 bytes. */
+  /** Metadata about the owner: at most 32 pairs and 4096 bytes. */
   attributes?: Record<string, string>;
-  /**
-   * How long to wait in line for the key; may be Infinity. Without it, a held key is refused.
-   * `timeoutMs` does not include it.
-   */
+  /** How long to wait for a held key, in addition to `timeoutMs`. May be Infinity. Default: 0. */
   waitMs?: number;
-  /** Is called when it becomes known who has the key, and when that or the place in line changes. */
+  /** Called with the current owner and the queue position, and again when either changes. */
   onWaiting?: (held: HeldError) => void;
 }
 
-/** Which keys are listed. */
+/** Options of {@link Client.list}. */
 export interface ListOptions extends CallOptions {
-  /** All keys without it. */
+  /** Selects keys by prefix. Default: all keys. */
   prefix?: string;
-  /** Only keys whose lease is not over. */
+  /** Selects only keys with an unexpired lease. */
   heldOnly?: boolean;
   /** 1 to 1000; 100 by default. */
   pageSize?: number;
-  /** The `nextPageToken` of the page before. */
+  /** The `nextPageToken` of the previous page. */
   pageToken?: string;
 }
 
-/** What is watched: one key, or all that begin with a prefix. */
+/** Options of a watch. Set either `key` or `prefix`. */
 export interface WatchOptions {
   key?: string;
   prefix?: string;
-  /** Tell renewals, too. */
+  /** Includes renewal events. */
   renewals?: boolean;
-  /** Begin with a listing of what there is. If events are missed, there is a new listing. */
+  /** Starts with a listing of the current state, and lists again if events were missed. */
   sync?: boolean;
-  /** Go on after this position. */
+  /** Resumes after this position. */
   after?: string;
   /** Ends the watch. */
   signal?: AbortSignal;
@@ -93,19 +90,18 @@ const callOptions = ['signal', 'timeoutMs'] as const;
 const leaseName = ['key', 'owner', 'epoch'] as const;
 
 /**
- * A client of a cluster. Each call is retried and hedged across the nodes until it is served, or its
- * time is over. The error says which: "UNAVAILABLE" if it was certainly not done, and
- * "OUTCOME_UNKNOWN" if it may have been.
+ * A client of a leasenode cluster. Calls are retried and hedged across nodes until they time out. They then
+ * throw "UNAVAILABLE" if the request was not applied, or "OUTCOME_UNKNOWN" if it may have been.
  *
- * An answer is no right to act for longer than it says. To own keys, use a Holder.
+ * A Client does not renew leases automatically or track their expiry. Use a Holder for that.
  */
 export class Client {
-  /** Measures `sentAt` of the answers. */
+  /** The clock of {@link Result.sentAt}. */
   readonly clock: Clock;
   readonly #transport: Transport;
   readonly #timeoutMs: number;
 
-  /** Takes the addresses of nodes, in any order: `http://10.0.0.1:7401`. It does not connect. */
+  /** Takes node URLs such as `http://10.0.0.1:7401`, in any order. Connects on first use. */
   constructor(endpoints: readonly string[], options: ClientOptions = {}) {
     checkNames(options, ['clusterId', 'onClusterError', 'onWarning', 'timeoutMs', 'token', 'fetch', 'clock']);
     const { token = '', clusterId, onClusterError = () => {} } = options;
@@ -125,7 +121,7 @@ export class Client {
   get clusterId(): string { return this.#transport.identity.id; }
 
   /**
-   * Is aborted with a {@link RolledBackError} when the client detects a rollback. Once the client has
+   * Aborted with a {@link RolledBackError} when the client detects a rollback. Once the client has
    * followed a restore, this is a new signal.
    */
   get rolledBack(): AbortSignal { return this.#transport.identity.rolledBack; }
@@ -133,16 +129,16 @@ export class Client {
   /** @internal */
   get warnings(): Warnings { return this.#transport.warnings; }
 
-  /** Acquires a key. If it is held, throws a {@link HeldError}, or waits in line with `waitMs`. */
-  async acquire(options: AcquireOptions): Promise<Answer> {
+  /** Acquires a key. If it is held, waits up to `waitMs` and then throws a {@link HeldError}. */
+  async acquire(options: AcquireOptions): Promise<Result> {
     checkNames(options, ['key', 'owner', 'ttlMs', 'atLeastMs', 'retryExhausted', 'requestId', 'attributes', 'waitMs', 'onWaiting', ...callOptions]);
     const { requestId, ttlMs, atLeastMs = 0, attributes = {}, waitMs = 0, onWaiting = () => {}, signal } = options;
     const body = {
       key: checkKey(options.key), owner: checkOwner(options.owner), ttl_ms: Math.max(checkTTL(ttlMs), checkMs('atLeastMs', atLeastMs, 0, maxTTLMs)),
       request_id: requestId === undefined ? newRequestId() : checkText('requestId', requestId, 64), attributes: checkAttributes(attributes),
     };
-    const request = { ...this.#change('acquire', body), read: convert.answer };
-    // An attempt that was granted, and whose lease is over before anybody knew of it, is made again.
+    const request = { ...this.#mutation('acquire', body), read: convert.result };
+    // If a grant expired before its response arrived, acquire again with a new request ID.
     const renew = (): boolean => {
       if (requestId === undefined) {
         body.request_id = newRequestId();
@@ -158,16 +154,16 @@ export class Client {
     return this.#call(request, options, renew, options.retryExhausted && waitMs === 0 ? pacedCall : call);
   }
 
-  /** Renews a lease: it then lasts `ttlMs` from now. */
-  renew(options: LeaseName & { ttlMs: number } & CallOptions): Promise<Answer> {
+  /** Extends a lease to at least `ttlMs` from now. */
+  renew(options: LeaseName & { ttlMs: number } & CallOptions): Promise<Result> {
     return this.#checked(() => {
       checkNames(options, [...leaseName, 'ttlMs', ...callOptions]);
-      return this.#call({ ...this.#change('renew', renewal(options)), read: convert.answer }, options);
+      return this.#call({ ...this.#mutation('renew', renewal(options)), read: convert.result }, options);
     });
   }
 
-  /** Renews up to 1000 leases in one request. There is an answer or an error for each, in order. */
-  renewBatch(renewals: readonly (LeaseName & { ttlMs: number })[], options: RenewBatchOptions = {}): Promise<(Answer | LeaseError)[]> {
+  /** Renews up to 1000 leases in one request. Returns a result or an error for each, in order. */
+  renewBatch(renewals: readonly (LeaseName & { ttlMs: number })[], options: RenewBatchOptions = {}): Promise<(Result | LeaseError)[]> {
     return this.#checked(() => {
       checkNames(options, [...callOptions, 'onDelay']);
       const all = checkBatch('renewals', renewals).map((one) => {
@@ -179,19 +175,19 @@ export class Client {
   }
 
   /**
-   * Ends a lease, so that others need not wait for its end. Only for the owner itself, once it has
-   * stopped. With `to`, the key goes to that owner if it waits, and else nothing is done.
+   * Releases a lease. Only the owner should call this, after it has stopped working. With `to`, the key is
+   * handed off to that waiter; if it is not waiting, the call fails and the lease is unchanged.
    */
-  release(options: LeaseName & { to?: string } & CallOptions): Promise<Answer> {
+  release(options: LeaseName & { to?: string } & CallOptions): Promise<Result> {
     return this.#checked(() => {
       checkNames(options, [...leaseName, 'to', ...callOptions]);
       const to = options.to === undefined ? {} : { to: checkOwner(options.to) };
-      return this.#call({ ...this.#change('release', { ...name(options), ...to }), read: convert.answer }, options);
+      return this.#call({ ...this.#mutation('release', { ...name(options), ...to }), read: convert.result }, options);
     });
   }
 
-  /** Ends up to 1000 leases in one request. */
-  releaseBatch(releases: readonly LeaseName[], options: CallOptions = {}): Promise<(Answer | LeaseError)[]> {
+  /** Releases up to 1000 leases in one request. */
+  releaseBatch(releases: readonly LeaseName[], options: CallOptions = {}): Promise<(Result | LeaseError)[]> {
     return this.#checked(() => {
       checkNames(options, callOptions);
       const all = checkBatch('releases', releases).map((one) => {
@@ -202,23 +198,23 @@ export class Client {
     });
   }
 
-  /** Declares the state of a key erased that was written up to this epoch. It cannot be undone. */
-  forget(options: LeaseName & CallOptions): Promise<Answer> {
+  /** Marks the key's state written up to this epoch as erased. This cannot be undone. */
+  forget(options: LeaseName & CallOptions): Promise<Result> {
     return this.#checked(() => {
       checkNames(options, [...leaseName, ...callOptions]);
-      return this.#call({ ...this.#change('forget', name(options)), read: convert.answer }, options);
+      return this.#call({ ...this.#mutation('forget', name(options)), read: convert.result }, options);
     });
   }
 
   /** Reads a key. One that was never granted has epoch 0n. */
-  get(key: string, options: CallOptions = {}): Promise<Answer> {
+  get(key: string, options: CallOptions = {}): Promise<Result> {
     return this.#checked(() => {
       checkNames(options, callOptions);
-      return this.#read('get', '/v1/lease', { key: checkKey(key) }, options, convert.answer);
+      return this.#read('get', '/v1/lease', { key: checkKey(key) }, options, convert.result);
     });
   }
 
-  /** Lists keys, in the order of their bytes, a page at a time. */
+  /** Returns one page of keys, in byte order. */
   list(options: ListOptions = {}): Promise<Page<LeaseRecord>> {
     return this.#checked(() => {
       checkNames(options, ['prefix', 'heldOnly', 'pageSize', 'pageToken', ...callOptions]);
@@ -227,10 +223,7 @@ export class Client {
     });
   }
 
-  /**
-   * Reads what was granted for a key, for those with a prefix, or for all, in the order of the log, and
-   * from an index on.
-   */
+  /** Returns one page of the history of a key, a prefix or all keys, in log order. */
   history(options: { key?: string; prefix?: string; fromIndex?: bigint; pageSize?: number; pageToken?: string } & CallOptions = {}): Promise<Page<HistoryEntry>> {
     return this.#checked(() => {
       checkNames(options, ['key', 'prefix', 'fromIndex', 'pageSize', 'pageToken', ...callOptions]);
@@ -239,7 +232,7 @@ export class Client {
     });
   }
 
-  /** Lists who waits for a key: the first 100, and how many there are. */
+  /** Returns the first 100 waiters for a key and the length of its wait queue. */
   waiters(key: string, options: CallOptions = {}): Promise<{ waiters: Waiter[]; total: number }> {
     return this.#checked(() => {
       checkNames(options, callOptions);
@@ -248,8 +241,7 @@ export class Client {
   }
 
   /**
-   * Watches keys. It goes on at another node when one fails, and ends when `signal` is aborted, or
-   * you leave the loop:
+   * Watches keys until `signal` is aborted or you exit the loop. Resumes on another node after a failure.
    *
    *     for await (const { records, events } of client.watch({ prefix: 'orders/', sync: true })) {}
    */
@@ -258,15 +250,15 @@ export class Client {
     return watch(this.#transport, options);
   }
 
-  /** Makes of an error in what was asked for a rejected promise. */
+  /** Turns a validation error into a rejected promise. */
   async #checked<T>(run: () => Promise<T>): Promise<T> { return run(); }
 
-  #change(operation: string, body: Record<string, unknown>): Omit<Request<never>, 'read'> {
+  #mutation(operation: string, body: Record<string, unknown>): Omit<Request<never>, 'read'> {
     return { operation: `${operation} ${JSON.stringify(body['key'])}`, path: `/v1/${operation}`, body, mutates: true };
   }
 
-  async #batch(operation: string, bodies: Pick<Request<never>, 'body' | 'probe'>, size: number, options: RenewBatchOptions): Promise<(Answer | LeaseError)[]> {
-    const request: Request<(Answer | LeaseError)[]> = {
+  async #batch(operation: string, bodies: Pick<Request<never>, 'body' | 'probe'>, size: number, options: RenewBatchOptions): Promise<(Result | LeaseError)[]> {
+    const request: Request<(Result | LeaseError)[]> = {
       operation: `${operation} ${size} leases`, path: `/v1/${operation}-batch`, ...bodies, mutates: true,
       onDelay: options.onDelay,
       read: (fields, sentAt) => convert.outcomes(fields, sentAt, size),
@@ -289,7 +281,7 @@ export class Client {
   }
 }
 
-/** Returns the query of a URL, without what is undefined. */
+/** Returns a URL query string, omitting undefined values. */
 export function queryOf(values: Record<string, unknown>): string {
   const query = new URLSearchParams();
   for (const [field, value] of Object.entries(values)) {
@@ -310,12 +302,12 @@ function renewal(lease: LeaseName & { ttlMs: number }): Record<string, unknown> 
 
 function checkBatch<T>(field: string, items: readonly T[]): readonly T[] {
   if (!Array.isArray(items) || items.length < 1 || items.length > 1000) {
-    throw new InvalidError(field, `has ${items?.length ?? 'no'} items`, 'a list of 1 to 1000');
+    throw new InvalidError(field, `has ${items?.length ?? 'no'} items`, 'an array of 1 to 1000 items');
   }
   return items;
 }
 
-/** Returns what nobody can guess. (randomUUID is missing in pages that came over plain HTTP.) */
+/** Returns an unguessable ID. randomUUID is unavailable in pages served over plain HTTP. */
 function newRequestId(): string {
   return Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, '0')).join('');
 }

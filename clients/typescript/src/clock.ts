@@ -1,16 +1,15 @@
-/** Milliseconds that never go back. Only differences count. */
+/** A monotonic clock in milliseconds. Only differences between readings are meaningful. */
 export type Clock = () => number;
 
-/** Wall clocks are corrected in steps: less than this is no sleep. */
+/** Smaller wall clock jumps are treated as corrections, not as a suspend. */
 const sleepMs = 250;
 
 /**
- * Returns a clock that goes on while the machine sleeps, where that can be known.
+ * Returns a clock that includes time spent suspended, where that is detectable.
  *
- * `performance.now()` stands still then in Node on Linux, and in some browsers: a laptop that is
- * opened after an hour would take its leases for its own. So the time since boot is looked at as
- * well, which includes sleep. A page has none: there, a wall clock that has moved further than
- * the monotonic one counts as sleep. If somebody has set it, leases end too early, and never late.
+ * `performance.now()` stops during a suspend in Node.js on Linux and in some browsers, so expired leases
+ * would appear valid afterward. In Node.js the system uptime corrects for this. In browsers, a forward jump
+ * of the wall clock counts as a suspend, so setting the clock forward fences leases early.
  */
 export function systemClock(): Clock {
   const { process } = globalThis as { process?: NodeProcess };
@@ -28,14 +27,14 @@ interface NodeProcess {
 }
 
 /**
- * Returns a clock that is `fine`, and is set forward when `uptime` gets further ahead of it. The
- * steps of `uptime`, 10 ms on Linux, are how much of a sleep may be left out.
+ * Returns `fine`, advanced whenever `uptime` gains on it. The error after a suspend is at most the resolution
+ * of `uptime`, 10 ms on Linux.
  */
 export function withUptime(fine: Clock, uptime: Clock): Clock {
   let ahead = -Infinity;
   return () => {
-    // In this order, a pause between the two makes the difference too small, which the next
-    // reading corrects. Too large, it would hide a later sleep.
+    // Order matters: a pause between the reads underestimates the offset, which the next reading corrects. An
+    // overestimate would hide a later suspend.
     const up = uptime();
     const now = fine();
     ahead = Math.max(ahead, up - now);
@@ -43,7 +42,7 @@ export function withUptime(fine: Clock, uptime: Clock): Clock {
   };
 }
 
-/** Returns a clock that is `fine`, plus by how much `wall` has jumped forward between readings. */
+/** Returns `fine` plus the forward jumps of `wall`. */
 export function withWallClock(fine: Clock, wall: Clock): Clock {
   let slept = 0;
   let last = wall() - fine();

@@ -1,16 +1,16 @@
-// From the JSON of the cluster. What is not as expected throws: the caller knows whether the
-// outcome is unknown then.
+// Conversion to and from the HTTP API. Malformed responses throw, and the caller decides whether that makes
+// the outcome unknown.
 
 import { HeldError, InvalidError, LeaseError, LostError, OutcomeUnknownError, UnavailableError, WrongClusterError } from './errors.js';
-import type { Answer, HistoryEntry, LeaseRecord, Page, Waiter, WatchEvent, WatchMessage, WatchRecord } from './types.js';
+import type { Result, HistoryEntry, LeaseRecord, Page, Waiter, WatchEvent, WatchMessage, WatchRecord } from './types.js';
 
-/** An object of JSON, with a typed way to each of its fields. */
+/** A JSON object with type-checked accessors. */
 export class Fields {
   readonly #object: Record<string, unknown>;
 
   constructor(value: unknown) {
     if (typeof value !== 'object' || value === null || Array.isArray(value)) {
-      throw new TypeError('the answer is not as the HTTP interface describes it');
+      throw new TypeError('invalid response: expected a JSON object');
     }
     this.#object = value as Record<string, unknown>;
   }
@@ -18,7 +18,7 @@ export class Fields {
   #field<T>(name: string, type: string): T {
     const value = this.#object[name];
     if (typeof value !== type) {
-      throw new TypeError(`the answer has no ${type} ${name}`);
+      throw new TypeError(`invalid response: missing ${type} ${name}`);
     }
     return value as T;
   }
@@ -27,11 +27,11 @@ export class Fields {
   number(name: string): number { return this.#field(name, 'number'); }
   flag(name: string): boolean { return this.#field(name, 'boolean'); }
 
-  /** A number that may be too large for JavaScript's: the cluster writes it as a string. */
+  /** Reads a 64-bit integer, which is encoded as a string. */
   bigint(name: string): bigint {
     const digits = this.text(name);
     if (!/^\d+$/.test(digits)) {
-      throw new TypeError(`the answer has ${name} ${JSON.stringify(digits)}`);
+      throw new TypeError(`invalid response: ${name} is ${JSON.stringify(digits)}`);
     }
     return BigInt(digits);
   }
@@ -39,7 +39,7 @@ export class Fields {
   list<T>(name: string, convert: (item: Fields) => T): T[] {
     const items = this.#object[name];
     if (!Array.isArray(items)) {
-      throw new TypeError(`the answer has no list ${name}`);
+      throw new TypeError(`invalid response: missing list ${name}`);
     }
     return items.map((item) => convert(new Fields(item)));
   }
@@ -63,17 +63,17 @@ export function leaseRecord(f: Fields): LeaseRecord {
   return { ...watchRecord(f), remainingMs: f.number('remaining_ms') };
 }
 
-export function answer(f: Fields, sentAt: number): Answer {
+export function result(f: Fields, sentAt: number): Result {
   return { ...leaseRecord(f), changed: f.flag('changed'), sentAt };
 }
 
-/** Returns one answer or error for each request of a batch of `size`. */
-export function outcomes(f: Fields, sentAt: number, size: number): (Answer | LeaseError)[] {
-  const results = f.list('results', (result) => result.has('error')
-    ? failure(result.object('error'))
-    : { ...leaseRecord(result.object('lease')), changed: result.flag('changed'), sentAt });
+/** Returns one result or error for each request of a batch of `size`. */
+export function outcomes(f: Fields, sentAt: number, size: number): (Result | LeaseError)[] {
+  const results = f.list('results', (item) => item.has('error')
+    ? failure(item.object('error'))
+    : { ...leaseRecord(item.object('lease')), changed: item.flag('changed'), sentAt });
   if (results.length !== size) {
-    throw new TypeError(`a batch of ${size} has ${results.length} results`);
+    throw new TypeError(`invalid response: a batch of ${size} has ${results.length} results`);
   }
   return results;
 }
@@ -107,7 +107,7 @@ export function watchMessage(f: Fields): WatchMessage {
   };
 }
 
-/** Returns the error for a failure that a node has told. */
+/** Converts a node's error response. */
 export function failure(f: Fields): LeaseError {
   const reason = f.text('reason');
   const message = f.text('message');
@@ -121,7 +121,7 @@ export function failure(f: Fields): LeaseError {
     case 'OUTCOME_UNKNOWN':
       return new OutcomeUnknownError(message);
     case 'INVALID': {
-      const { field = 'request', problem = message, limit = 'as the HTTP interface describes it' } = f.texts('metadata');
+      const { field = 'request', problem = message, limit = 'valid for the HTTP API' } = f.texts('metadata');
       return new InvalidError(field, problem, limit);
     }
     case 'WRONG_CLUSTER': {

@@ -64,9 +64,9 @@ export class Endpoints {
 }
 
 function checkEndpoints(endpoints: readonly string[]): string[] {
-  const limit = 'the addresses of one or more nodes, as in ["http://10.0.0.1:7401"]';
+  const limit = 'one or more node URLs, such as ["http://10.0.0.1:7401"]';
   if (!Array.isArray(endpoints) || endpoints.length === 0) {
-    throw new InvalidError('endpoints', 'is not a list with addresses', limit);
+    throw new InvalidError('endpoints', 'is empty or not an array', limit);
   }
   return endpoints.map((endpoint) => {
     if (typeof endpoint !== 'string' || !/^https?:\/\/[^/?#]+[^?#]*$/.test(endpoint) || !URL.canParse(endpoint)) {

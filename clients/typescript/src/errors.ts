@@ -1,17 +1,17 @@
 import type { LeaseRecord } from './types.js';
 
-/** Why something was not done. The names are stable. */
+/** A stable error code. */
 export type Reason =
   | 'LEASE_HELD' | 'LEASE_LOST' | 'FENCED' | 'UNAVAILABLE' | 'OUTCOME_UNKNOWN' | 'INVALID'
   | 'EXHAUSTED' | 'NOT_WAITING' | 'RESTORING' | 'NOT_SUPPORTED' | 'UNAUTHENTICATED' | 'FORBIDDEN'
   | 'COMPACTED' | 'WATCH_TOO_SLOW' | 'WRONG_CLUSTER' | 'ROLLED_BACK';
 
-/** The error of everything here. `reason` says what it is. */
+/** The base class of this package's errors. */
 export class LeaseError extends Error {
   override readonly name: string = 'LeaseError';
-  /** One of {@link Reason}, or one that a later cluster knows. */
+  /** One of {@link Reason}, or a code added by a newer server. */
   readonly reason: Reason | (string & {});
-  /** What it is about, by name. */
+  /** Details that depend on the reason. */
   readonly metadata: Record<string, string>;
 
   constructor(reason: string, message: string, options?: { cause?: unknown; metadata?: Record<string, string> }) {
@@ -26,37 +26,37 @@ export class LeaseError extends Error {
   }
 }
 
-/** Somebody has an unexpired lease of the key; it may be the same owner. */
+/** The key has an unexpired lease, possibly of the same owner. */
 export class HeldError extends LeaseError {
   override readonly name = 'HeldError';
   declare readonly reason: 'LEASE_HELD';
 
   constructor(
     message: string,
-    /** The lease in the way. */
+    /** The current lease. */
     readonly record: LeaseRecord,
-    /** The place in line of an acquire that waits: 1 if it is next, 0 if it does not wait. */
-    readonly place: number,
+    /** The position in the wait queue: 1 if next, 0 if the acquire did not wait. */
+    readonly queuePosition: number,
   ) {
     super('LEASE_HELD', message);
   }
 }
 
-/** The lease is over, or was never that of this owner at this epoch. */
+/** The lease has ended, or never belonged to this owner and epoch. */
 export class LostError extends LeaseError {
   override readonly name = 'LostError';
   declare readonly reason: 'LEASE_LOST';
 
   constructor(
     message: string,
-    /** What there is now; its epoch is 0n if the key was never granted. */
+    /** The current record. Its epoch is 0n if the key was never granted. */
     readonly record: LeaseRecord,
   ) {
     super('LEASE_LOST', message);
   }
 }
 
-/** It was certainly not done. Trying again is safe. */
+/** The request was not applied, and is safe to retry. */
 export class UnavailableError extends LeaseError {
   override readonly name = 'UnavailableError';
   declare readonly reason: 'UNAVAILABLE';
@@ -67,8 +67,7 @@ export class UnavailableError extends LeaseError {
 }
 
 /**
- * It may have been done, and the answer was lost. Repeat it unchanged, an acquire with the same
- * request id; or read the key.
+ * The request may have been applied. Read the key, or retry unchanged (an acquire with the same request ID).
  */
 export class OutcomeUnknownError extends LeaseError {
   override readonly name = 'OutcomeUnknownError';
@@ -77,20 +76,20 @@ export class OutcomeUnknownError extends LeaseError {
   constructor(
     message: string,
     cause?: unknown,
-    /** With it, another acquire is the same attempt. Undefined for other operations. */
+    /** Pass this to `acquire` to retry safely. Undefined for other operations. */
     readonly requestId?: string,
   ) {
     super('OUTCOME_UNKNOWN', message, { cause });
   }
 }
 
-/** The request is outside a limit, or misspelt. Nothing was sent, or nothing was done. */
+/** The request has an invalid or unknown option, and was not applied. */
 export class InvalidError extends LeaseError {
   override readonly name = 'InvalidError';
   declare readonly reason: 'INVALID';
 
   constructor(
-    /** The option at fault. */
+    /** The invalid option. */
     readonly field: string,
     problem: string,
     limit: string,
@@ -99,7 +98,7 @@ export class InvalidError extends LeaseError {
   }
 }
 
-/** The node belongs to a different cluster than the client. Nothing was done. */
+/** The node belongs to a different cluster than the client. The request was not applied. */
 export class WrongClusterError extends LeaseError {
   override readonly name = 'WrongClusterError';
   declare readonly reason: 'WRONG_CLUSTER';
@@ -139,15 +138,15 @@ export class RolledBackError extends LeaseError {
 }
 
 /**
- * How a lease has ended. After "lease_expired_locally" it can be held again, if a renewal gets
- * through; the others are final.
+ * Why a lease is not held. A renewal can resume it after "lease_expired_locally"; the other reasons are
+ * final.
  */
 export type FenceReason = 'lease_expired_locally' | 'lease_lost' | 'lease_released' | 'holder_closed';
 
-/** What brought the end about. */
+/** The event that fenced a lease. */
 export type FenceCause = 'unreachable' | 'rejected' | 'superseded' | 'expired' | 'evicted' | 'rolled_back' | 'released' | 'closed';
 
-/** This process is not the owner, or cannot know that it is: it has to stop. */
+/** This process can no longer be sure that it owns the key, and must stop working on it. */
 export class FencedError extends LeaseError {
   override readonly name = 'FencedError';
   declare readonly reason: 'FENCED';
@@ -159,11 +158,11 @@ export class FencedError extends LeaseError {
     readonly fenceCause: FenceCause,
     cause?: unknown,
   ) {
-    super('FENCED', `${JSON.stringify(key)} is not held any more at epoch ${epoch} (${fenceReason}, ${fenceCause}): stop`, { cause });
+    super('FENCED', `${JSON.stringify(key)} is no longer held at epoch ${epoch} (${fenceReason}, ${fenceCause})`, { cause });
   }
 }
 
-/** Reports whether a try with this error was not served: another may be, here or elsewhere. */
+/** Reports whether no node served the attempt, so that it should be retried. */
 export function isUnserved(error: unknown): error is UnavailableError | OutcomeUnknownError | WrongClusterError {
   return error instanceof UnavailableError || error instanceof OutcomeUnknownError || error instanceof WrongClusterError;
 }

@@ -12,19 +12,19 @@ import type { CallOptions } from './types.js';
 
 /** Options of a {@link Holder}. */
 export interface HolderOptions {
-  /** The name of this process, for people and other holders. Make it unique, for instance with the host's. */
+  /** The name of this process. Make it unique, for example by including the host name. */
   owner: string;
   /**
-   * How long a lease lasts without a renewal. If this process dies, its keys are free after that. If
-   * the cluster cannot be reached for that time, less the margin, this process stops. 10,000 is a
-   * good value; below 7000 expect an occasional fence when the leader changes.
+   * How long a lease lasts without a renewal, and so how long a crashed process blocks its keys. An outage of
+   * this length minus the margin fences the lease. 10,000 is a good value; below 7000, a leader change
+   * occasionally fences leases.
    */
   ttlMs: number;
-  /** How long before the end of a lease this process stops; a fifth of the ttl by default. */
+  /** How long before its expiry a lease is fenced. Default: a fifth of the TTL. */
   marginMs?: number;
-  /** What others can read about this process, such as its address. */
+  /** Metadata that other clients can read, such as this process's address. */
   attributes?: Record<string, string>;
-  /** Is called when a renewal has failed, and at least every 2 s while no node serves it. Renewals continue until the leases end. */
+  /** Called when a renewal has failed, and at least every 2 s while no node serves it. Renewals continue until the leases end. */
   onRenewalError?: (error: LeaseError, leases: Lease[]) => void;
 }
 
@@ -39,11 +39,11 @@ export interface HoldOptions {
 
 /** Options of a wait for a key. */
 export interface WaitForOptions extends HoldOptions {
-  /** Ends the wait, or the work. */
+  /** Cancels the wait or the work. */
   signal?: AbortSignal;
-  /** How long to wait; without an end by default. */
+  /** How long to wait. Default: Infinity. */
   waitMs?: number;
-  /** Is called when it becomes known who has the key, and when that or the place in line changes. */
+  /** Called with the current owner and the queue position, and again when either changes. */
   onWaiting?: (held: HeldError) => void;
 }
 
@@ -59,22 +59,22 @@ export interface RunOptions extends WaitForOptions {
 /** What {@link Holder.run} runs while it holds a lease. */
 export type Work<T> = (signal: AbortSignal, lease: Lease) => T | Promise<T>;
 
-/** How long it may take to give a lease back after its work. */
+/** The timeout for releasing a lease after its work returns. */
 const releaseMs = 3000;
 const waitOptions = ['signal', 'waitMs', 'onWaiting', 'atLeastMs'] as const;
 
 /**
- * A holder owns keys: it renews its leases, and knows by its own clock when this process has to
- * stop. One is enough for a process. While it has leases, it keeps the process running.
+ * A Holder renews leases in the background and fences them by its local clock. Use one per process. It keeps
+ * the process alive while it has leases.
  */
 export class Holder {
   readonly #client: Client;
   readonly #options: HolderOptions;
   readonly #host: SessionHost;
   readonly #schedule: Schedule;
-  /** The works of `run`, by their leases. */
+  /** The active work of `run`, by lease. */
   readonly #runs = new Map<Lease, Promise<unknown>>();
-  /** Ends the works of `run`, and what waits for a key. */
+  /** Cancels active work and pending acquires. */
   readonly #stopping = new AbortController();
   readonly #closing = new AbortController();
   /** Open acquires. Each releases a grant that arrives during a shutdown. */
@@ -87,7 +87,7 @@ export class Holder {
     const ttlMs = checkTTL(options.ttlMs);
     const { marginMs = ttlMs / 5 } = options;
     if (typeof marginMs !== 'number' || !(marginMs > 0 && marginMs < ttlMs)) {
-      throw new InvalidError('marginMs', `is ${String(marginMs)}`, `more than 0 and less than the ttl of ${ttlMs}`);
+      throw new InvalidError('marginMs', `is ${String(marginMs)}`, `more than 0 and less than the TTL of ${ttlMs}`);
     }
     this.#client = client;
     this.#options = { ...options, attributes: checkAttributes(options.attributes ?? {}) };
@@ -96,26 +96,28 @@ export class Holder {
     this.#host = { client, timing, wake: (s) => this.#schedule.wake(s), ended: (s) => this.#schedule.remove(s) };
   }
 
-  /** Acquires a key, or throws a HeldError at once if it is held, also if this holder has it. It retries overload rejections until its timeout. */
+  /**
+   * Acquires a key, or throws a HeldError if it is held, even by this holder. Retries overload rejections
+   * until the timeout.
+   */
   async acquire(key: string, options: CallOptions & HoldOptions = {}): Promise<Lease> {
     checkNames(options, ['signal', 'timeoutMs', 'atLeastMs']);
     return this.#acquire(key, options);
   }
 
-  /** Waits in line for a key, first come, first served, and acquires it. */
+  /** Acquires a key, waiting in its FIFO queue if it is held. */
   async waitFor(key: string, options: WaitForOptions = {}): Promise<Lease> {
     checkNames(options, waitOptions);
     return this.#waitFor(key, options);
   }
 
   /**
-   * Waits for a key, runs `work` as its owner, and releases the key when that has ended: leader
-   * election in one call. The signal that `work` gets is aborted when the lease is not held any more,
-   * and with `options.signal`. Then it has to stop soon: the margin is all the time there is.
+   * Waits for a key, runs `work` as its owner, and then releases the key. The signal passed to `work` is
+   * aborted when the lease is fenced or `options.signal` is aborted. `work` must then stop within the margin.
    *
-   * Returns what `work` returns, if the lease was held to the end. Otherwise it throws the
-   * FencedError, with what `work` has thrown as its cause. To continue, set `reacquire`. After a rollback
-   * it waits until a restore has replaced the cluster.
+   * Returns the result of `work` if the lease was held throughout. Otherwise, unless `reacquire` is set,
+   * throws a FencedError whose cause is any error from `work`. After a rollback, waits until a restore has
+   * replaced the cluster.
    */
   async run<T>(key: string, work: Work<T>, options: RunOptions = {}): Promise<T> {
     if (typeof work !== 'function') {
@@ -143,9 +145,8 @@ export class Holder {
   }
 
   /**
-   * Ends the works of `run` and waits for them, releases all leases, and closes the holder. Returns
-   * those that the cluster may still have, since it could not be reached in time: they run out.
-   * A second call returns the result of the first.
+   * Cancels the work of `run`, waits for it, releases all leases and closes the holder. Returns the leases
+   * that could not be released in time and are left to expire. Later calls return the same result.
    */
   async shutdown(options: CallOptions = {}): Promise<Lease[]> {
     checkNames(options, ['signal', 'timeoutMs']);
@@ -154,7 +155,7 @@ export class Holder {
     return this.#shutdown;
   }
 
-  /** Closes the holder and releases nothing: others wait until the leases are over. */
+  /** Closes the holder without releasing its leases, which are left to expire. */
   close(): void {
     this.#stopping.abort(new UnavailableError('the holder is closed'));
     this.#closing.abort(new UnavailableError('the holder is closed'));
@@ -167,7 +168,7 @@ export class Holder {
     this.#stopping.abort(new UnavailableError('the holder is shutting down'));
     const leases = [...this.#schedule.sessions];
     const kept = new Set(leases.filter((lease) => lease.kept));
-    // A work that does not end still acts for its key: that is not released.
+    // Never release a key whose work is still running.
     const idle = leases.filter((lease) => !this.#runs.has(lease));
     idle.forEach((lease) => lease.stop('lease_released', 'released'));
     const released = [...batches(idle.filter((lease) => !kept.has(lease)))].map((batch) => this.#release(batch, limit));
@@ -227,7 +228,7 @@ export class Holder {
         this.#schedule.add(session, granted.sentAt);
         return session;
       }
-      await session.release({ timeoutMs: releaseMs }).catch(() => {}); // it runs out
+      await session.release({ timeoutMs: releaseMs }).catch(() => {}); // on failure, it expires
       throw new LostError(`${JSON.stringify(key)} was granted too late to be used, and was released`, granted);
     } finally {
       limit.end();
@@ -265,7 +266,7 @@ async function hold<T>(lease: Session, work: Work<T>, { stop, resume }: { stop: 
       }
     }
   } finally {
-    await lease.release({ timeoutMs: releaseMs }).catch(() => {}); // it runs out
+    await lease.release({ timeoutMs: releaseMs }).catch(() => {}); // on failure, it expires
   }
 }
 

@@ -9,7 +9,7 @@ export interface Expectation {
   readonly index: bigint;
 }
 
-/** Identity pins a client to one cluster, and detects when that cluster goes back in time. */
+/** Identity pins a client to one cluster and detects rollbacks. */
 export class Identity {
   #id: string;
   /** The highest log index that the pinned cluster has reported. */

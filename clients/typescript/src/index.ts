@@ -1,5 +1,5 @@
 /**
- * Owns keys of a leasenode cluster over its HTTP interface: see README.md.
+ * A client and lease holder for the leasenode HTTP API. See README.md.
  *
  * @module
  */
@@ -13,5 +13,5 @@ export {
   type FenceCause, type FenceReason, type Reason,
 } from './errors.js';
 export type {
-  Answer, CallOptions, HistoryEntry, LeaseName, LeaseRecord, Page, RenewBatchOptions, Waiter, WatchEvent, WatchMessage, WatchRecord,
+  Result, CallOptions, HistoryEntry, LeaseName, LeaseRecord, Page, RenewBatchOptions, Waiter, WatchEvent, WatchMessage, WatchRecord,
 } from './types.js';

@@ -1,25 +1,25 @@
 import type { CallOptions } from './types.js';
 
 /**
- * A key that this process owns, for as long as `check()` does not throw. It is renewed by itself
- * until it is released or lost.
+ * Ownership of a key, valid while `check()` does not throw. It is renewed automatically until it is released
+ * or lost.
  */
 export interface Lease {
   readonly key: string;
   readonly owner: string;
   /**
-   * The fencing token. Give it to every resource that must not have two writers, and have that
-   * refuse a lower one than it has seen.
+   * The fencing token. Send it with every write, and have the resource reject epochs below the highest it has
+   * seen.
    */
   readonly epoch: bigint;
   /** State of the key that was written at this epoch or a lower one counts as erased. Renewals refresh it. */
   readonly forgottenAtEpoch: bigint;
   /**
-   * Throws a FencedError if this process is not the owner any more. Call it before each act
-   * that must be exclusive, without an `await` between the two.
+   * Throws a FencedError unless the lease is held. Call it before each exclusive action, with no `await` in
+   * between.
    *
-   * It reads the clock and relies on no timer: after a pause of the process, or a long computation,
-   * the first call throws. It cannot cover the time after it: the epoch does.
+   * It reads the clock instead of relying on a timer, so it is correct after a process pause or a long
+   * computation. Only the epoch protects against a pause after the check.
    */
   check(): void;
   /** Whether `check()` would not throw. */
@@ -27,17 +27,17 @@ export interface Lease {
   /** How long this process stays the owner without another renewal; 0 if it is not. */
   readonly remainingMs: number;
   /**
-   * Is aborted when the lease is no longer held, with the FencedError as its reason. It relies on a
-   * timer: see `check()`. After a lease was resumed there is a new one here.
+   * Aborted with a FencedError when the lease is no longer held. Unlike `check()`, it relies on a timer and
+   * can be late. A resumed lease has a new signal.
    */
   readonly signal: AbortSignal;
   /** Renews the lease now, which is rarely needed. The default timeout is the TTL minus the margin. */
   renew(options?: CallOptions): Promise<void>;
-  /** Declares erased what was written for the key so far, for all later owners. */
+  /** Marks the key's state up to this epoch as erased for all later owners. */
   forget(options?: CallOptions): Promise<void>;
   /**
-   * Ends the lease: here at once, so finish the work before, and then at the cluster. If that fails,
-   * call it again, or let the lease run out. Before `atLeastMs` has passed, it only ends the lease here.
+   * Fences the lease immediately and then releases it, so finish the work first. On failure, retry or let the
+   * lease expire. Before `atLeastMs` has passed, it only fences the lease.
    */
   release(options?: CallOptions): Promise<void>;
 }

@@ -1,7 +1,4 @@
-/**
- * Limit is the time that something may take: it ends with any of other signals, or after a time.
- * Call `end` when it is not needed any more.
- */
+/** Limit combines a timeout and parent signals into one signal. Call `end` to free its resources. */
 export class Limit {
   readonly signal: AbortSignal;
   readonly #controller = new AbortController();
@@ -20,15 +17,15 @@ export class Limit {
       return;
     }
     if (ms !== Infinity) {
-      // After a stall of the event loop, timers come before answers that have arrived. So there is
-      // a second one, for these to be read.
+      // After an event loop stall, timers run before pending I/O. The second timer lets responses that have
+      // already arrived be read.
       this.#timer = setTimeout(() => {
-        this.#timer = setTimeout(() => this.#controller.abort(new Error(`no answer within ${Math.ceil(ms)} ms`)), lateAnswerMs);
+        this.#timer = setTimeout(() => this.#controller.abort(new Error(`no response within ${Math.ceil(ms)} ms`)), lateResponseMs);
       }, ms);
     }
   }
 
-  /** Ends it if one of the other signals has ended. */
+  /** Propagates a parent's abort. */
   readonly #abort = (): void => {
     const ended = this.#parents.find((parent) => parent.aborted);
     if (ended) {
@@ -36,7 +33,7 @@ export class Limit {
     }
   };
 
-  /** How much is left. */
+  /** The time until the timeout. */
   get leftMs(): number {
     return this.signal.aborted ? 0 : Math.max(0, this.#until - performance.now());
   }
@@ -47,9 +44,9 @@ export class Limit {
   }
 }
 
-const lateAnswerMs = 5;
+const lateResponseMs = 5;
 
-/** Who listens to a signal. Node warns of a leak when there are more than ten at one. */
+/** Callbacks share one listener per signal, because Node.js warns of a leak above ten. */
 const listeners = new WeakMap<AbortSignal, Set<() => void>>();
 
 /** Calls `aborted` when `signal` is aborted, unless the returned function was called before. */
@@ -70,8 +67,8 @@ export function onAbort(signal: AbortSignal | undefined, aborted: () => void): (
 }
 
 /**
- * Settles as `promise` does, and rejects as soon as `signal` is aborted. A fetch should do so by
- * itself, but that of Node misses the abort at times, once it has a response.
+ * Settles like `promise`, but rejects as soon as `signal` is aborted. The fetch of Node.js sometimes misses
+ * an abort once it has a response.
  */
 export async function unlessAborted<T>(promise: Promise<T>, signal: AbortSignal): Promise<T> {
   let forget!: () => void;

@@ -1,6 +1,6 @@
 import type { LeaseError } from './errors.js';
 import { settled, sleep } from './limit.js';
-import { requestedPause } from './retry.js';
+import { requestedDelay } from './retry.js';
 
 const minSpacingMs = 1;
 const maxSpacingMs = 1000;
@@ -14,10 +14,10 @@ export class Pacer {
   /** Resolves to true when it is time to retry, or to false when `signal` is aborted. */
   async wait(rejection: LeaseError, signal: AbortSignal): Promise<boolean> {
     if (rejection.metadata['quota'] || rejection.metadata['key']) { // not a sign of overload
-      return sleep(requestedPause(rejection), signal);
+      return sleep(requestedDelay(rejection), signal);
     }
     this.#spacingMs = Math.min(Math.max(2 * this.#spacingMs, minSpacingMs), maxSpacingMs);
-    await sleep(requestedPause(rejection), signal);
+    await sleep(requestedDelay(rejection), signal);
     this.#queue = this.#queue.then(async () => {
       if (await sleep(Math.max(0, this.#retriedAt + this.#spacingMs - performance.now()), signal)) {
         this.#retriedAt = performance.now();

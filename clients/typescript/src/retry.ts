@@ -15,13 +15,15 @@ const hedgeBurst = 10;
 const hedgesPerCall = 0.1;
 const hedgesPerSecond = 1;
 
-/** Returns the jittered pause before retry `n`, from 0. It grows slowly, so that it adds little to an outage. */
+/**
+ * Returns the jittered delay before retry `n`, from 0. It grows slowly, so that it adds little to an outage.
+ */
 export function backoff(n: number): number {
   return (Math.min(500, 5 * 1.2 ** n) * (1 + Math.random())) / 2;
 }
 
-/** Returns the pause that the server has requested, or 0. Jitter adds up to half. */
-export function requestedPause(error: { retryAfterMs: number }): number {
+/** Returns the retry delay that the server requested, or 0. Jitter adds up to half. */
+export function requestedDelay(error: { retryAfterMs: number }): number {
   return error.retryAfterMs * (1 + Math.random() / 2);
 }
 

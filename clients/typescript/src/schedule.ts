@@ -14,7 +14,7 @@ export class Schedule {
   /** Leases that are due and wait for an open bulk request to end. */
   readonly #queue = new Set<Session>();
   #openBulk = 0;
-  /** The time of the next round. It does not depend on responses, so an outage does not synchronise holders. */
+  /** The time of the next round. It does not depend on responses, so an outage does not synchronize holders. */
   #round = 0;
   #timer: ReturnType<typeof setTimeout> | undefined;
   #wakesAt = Infinity;

@@ -5,28 +5,28 @@ import { FencedError, isUnserved, LeaseError, LostError, OutcomeUnknownError, Un
 import type { Lease } from './lease.js';
 import { Limit, onAbort, settled } from './limit.js';
 import type { Timing } from './timing.js';
-import type { Answer, CallOptions, LeaseName } from './types.js';
+import type { Result, CallOptions, LeaseName } from './types.js';
 
 /** How much faster than the cluster clock the holder's clock may run. */
 const maxDrift = 0.01;
 
-/** What a session needs of its holder. */
+/** A session's view of its holder. */
 export interface SessionHost {
   readonly client: Client;
   readonly timing: Timing;
   /** `wakeAt` of the session has changed. */
   wake(session: Session): void;
-  /** The lease has ended for good. */
+  /** The lease has ended permanently. */
   ended(session: Session): void;
 }
 
-/** Session is the mechanics of a {@link Lease}. */
+/** Session implements {@link Lease}. */
 export class Session implements Lease {
   readonly key: string;
   readonly owner: string;
   readonly epoch: bigint;
   readonly #host: SessionHost;
-  /** When the cluster may end the lease. It never goes back. */
+  /** The earliest time at which the cluster may expire the lease. It never decreases. */
   #end: number;
   /** Why the lease is not held. Once it is final, it does not change. */
   #fence: FencedError | undefined;
@@ -45,13 +45,13 @@ export class Session implements Lease {
   /** Wakes the caller of `resumed`. */
   #changed: (() => void) | undefined;
   #controller: AbortController | undefined;
-  /** Calls go one at a time, in order. Automatic renewals neither wait for them nor delay them. */
+  /** Serializes explicit calls. Automatic renewals neither wait for them nor delay them. */
   #last: Promise<void> = Promise.resolve();
   /** The numbers of the latest renewal, and of the latest that succeeded. */
   #started = 0;
   #succeeded = 0;
 
-  constructor(host: SessionHost, granted: Answer) {
+  constructor(host: SessionHost, granted: Result) {
     this.#host = host;
     this.key = granted.key;
     this.owner = granted.owner;
@@ -88,7 +88,7 @@ export class Session implements Lease {
   async renew(options: CallOptions = {}): Promise<void> {
     checkNames(options, ['signal', 'timeoutMs']);
     this.#checkFinal();
-    await this.#inTurn(async () => {
+    await this.#serialize(async () => {
       this.#checkEnded();
       const [error] = await renewAll(this.#host, [this], options);
       if (error) {
@@ -100,13 +100,13 @@ export class Session implements Lease {
   async forget(options: CallOptions = {}): Promise<void> {
     checkNames(options, ['signal', 'timeoutMs']);
     this.check();
-    await this.#inTurn(async () => {
+    await this.#serialize(async () => {
       if (this.#now() >= this.#deadline) {
         this.check();
       }
       this.#checkEnded();
-      const answer = await this.#host.client.forget({ ...this.name, timeoutMs: Math.ceil(this.#host.timing.window), ...options });
-      this.#raiseFloor(answer);
+      const result = await this.#host.client.forget({ ...this.name, timeoutMs: Math.ceil(this.#host.timing.window), ...options });
+      this.#raiseFloor(result);
     }, options.signal);
   }
 
@@ -118,14 +118,14 @@ export class Session implements Lease {
     }
     const limit = new Limit(options.timeoutMs ?? this.#host.timing.release(this.#end, this.#now()), options.signal);
     try {
-      await this.#inTurn(async () => {
+      await this.#serialize(async () => {
         if (!this.#ended) {
           await this.#host.client.release({ ...this.name, timeoutMs: Math.ceil(limit.leftMs), signal: limit.signal });
           this.#ended = true;
         }
       }, limit.signal);
     } catch (error) {
-      if (!(error instanceof LostError)) { // which says that it had ended before
+      if (!(error instanceof LostError)) { // a lost lease needs no release
         throw error;
       }
     } finally {
@@ -141,7 +141,7 @@ export class Session implements Lease {
   /** Whether the cluster no longer has the lease. */
   get ended(): boolean { return this.#ended; }
 
-  /** When the holder has to look at the lease again. */
+  /** The time of the next renewal or deadline. */
   get wakeAt(): number {
     return Math.min(this.#renewBy, this.#fence ? Infinity : this.#deadline);
   }
@@ -171,23 +171,23 @@ export class Session implements Lease {
       this.#ended = true; // a release could end another grant of the same epoch
       this.#finish('lease_lost', 'rolled_back', this.#rolledBack.reason);
     } else if (!this.#fence && this.#now() >= this.#deadline) {
-      const unanswered = this.#started > this.#succeeded;
-      this.#setFence('lease_expired_locally', this.#rejected ? 'rejected' : unanswered ? 'unreachable' : 'expired', this.#failure);
+      const pending = this.#started > this.#succeeded;
+      this.#setFence('lease_expired_locally', this.#rejected ? 'rejected' : pending ? 'unreachable' : 'expired', this.#failure);
     }
     return this.#fence;
   }
 
-  /** Ends the lease here, for good. */
+  /** Fences the lease permanently. */
   stop(reason: FenceReason, why: FenceCause): void {
     this.fence();
     this.#finish(reason, why);
   }
 
-  /** Resolves when all requests of earlier calls have been answered. */
+  /** Resolves when all earlier calls have completed. */
   idle(): Promise<void> { return this.#last; }
 
   /** Handles the outcome of a release. */
-  released(outcome: Answer | LeaseError): void { this.#ended ||= !(outcome instanceof LeaseError) || outcome instanceof LostError; }
+  released(outcome: Result | LeaseError): void { this.#ended ||= !(outcome instanceof LeaseError) || outcome instanceof LostError; }
 
   /** Records that a renewal waits to be sent. */
   queueRenewal(): void { this.#renewBy = Infinity; }
@@ -209,8 +209,8 @@ export class Session implements Lease {
   }
 
   /** Handles the outcome of a renewal, in any order. Returns its error. */
-  renewed(number: number, outcome: Answer | LeaseError): LeaseError | undefined {
-    // First the deadline: whoever was told that the lease is held is told of any gap.
+  renewed(number: number, outcome: Result | LeaseError): LeaseError | undefined {
+    // Check the deadline first, so that listeners see any gap in ownership.
     this.fence();
     if (outcome instanceof LostError) {
       this.#lost(outcome);
@@ -219,10 +219,10 @@ export class Session implements Lease {
     const { timing } = this.#host;
     if (outcome instanceof LeaseError || outcome.epoch !== this.epoch || outcome.owner !== this.owner) {
       if (number === this.#started) {
-        this.#renewBy = this.#now() + Math.max(timing.pause(timing.left(this.#end, this.#now())), this.#inBulk ? timing.bulkPause : 0);
+        this.#renewBy = this.#now() + Math.max(timing.retryDelay(timing.left(this.#end, this.#now())), this.#inBulk ? timing.bulkRetryDelay : 0);
         this.#inBulk = false;
       }
-      return outcome instanceof LeaseError ? outcome : new OutcomeUnknownError(`renew ${JSON.stringify(this.key)}: the answer is about another grant`);
+      return outcome instanceof LeaseError ? outcome : new OutcomeUnknownError(`renew ${JSON.stringify(this.key)}: the response is for a different grant`);
     }
     this.#failure = undefined;
     this.#raiseFloor(outcome);
@@ -243,10 +243,10 @@ export class Session implements Lease {
   get #deadline(): number { return this.#host.timing.deadline(this.#end); }
   #now(): number { return this.#host.client.clock(); }
 
-  /** Counts from the sending of the answered try, and never more than was asked for. */
-  #endOf(answer: Answer): number { return answer.sentAt + Math.min(answer.remainingMs, this.#host.timing.ttlMs); }
+  /** Counts from when the successful attempt was sent, for at most the requested TTL. */
+  #endOf(result: Result): number { return result.sentAt + Math.min(result.remainingMs, this.#host.timing.ttlMs); }
 
-  #raiseFloor({ forgottenAtEpoch }: Answer): void {
+  #raiseFloor({ forgottenAtEpoch }: Result): void {
     if (forgottenAtEpoch > this.#floor) { // responses arrive in any order
       this.#floor = forgottenAtEpoch;
     }
@@ -289,14 +289,14 @@ export class Session implements Lease {
     }
   }
 
-  /** Sends a request when those of earlier calls have been answered. */
-  async #inTurn(send: () => Promise<void>, signal: AbortSignal | undefined): Promise<void> {
+  /** Sends a request after all earlier calls have completed. */
+  async #serialize(send: () => Promise<void>, signal: AbortSignal | undefined): Promise<void> {
     const turn = this.#last;
     let end!: () => void;
     this.#last = new Promise((resolve) => { end = resolve; });
     try {
       if (!(await settled(turn, signal))) {
-        throw new UnavailableError(`${JSON.stringify(this.key)}: an earlier request was not answered in time, and this one was not sent`, signal?.reason);
+        throw new UnavailableError(`${JSON.stringify(this.key)}: request not sent: an earlier request is still pending`, signal?.reason);
       }
       await send();
     } catch (error) {

@@ -1,5 +1,4 @@
-// The rules of a holder's time, in milliseconds on its own clock. They are those of the Go package
-// holder: see deadline.go there.
+// Timing rules, in milliseconds on the holder's clock. They match the Go package holder.
 
 /** Timing has the durations of a holder's leases. Invariant: 0 < marginMs < ttlMs. */
 export class Timing {
@@ -15,8 +14,8 @@ export class Timing {
   get interval(): number { return Math.min(this.ttlMs / 3, this.window / 2); }
 
   /**
-   * How much time there is to save a lease: until its deadline; after that until its end, since a
-   * renewal can still resume it; and after its end a whole window, since there is no hurry.
+   * The time left to renew: until the deadline, or else until the expiry, because a renewal can still resume
+   * the lease. After the expiry, a full window.
    */
   left(end: number, now: number): number {
     if (this.deadline(end) > now) {
@@ -31,12 +30,12 @@ export class Timing {
   /** The interval with the most jitter. */
   get maxInterval(): number { return this.interval + this.interval / 10; }
 
-  /** The shortest pause after a failed bulk request. */
-  get bulkPause(): number { return Math.min(this.interval / 8, 1000); }
+  /** The minimum delay after a failed bulk request. */
+  get bulkRetryDelay(): number { return Math.min(this.interval / 8, 1000); }
 
-  /** The time between a renewal that failed and the next. */
-  pause(left: number): number { return Math.max(Math.min(left / 8, 1000), Math.min(20, this.window / 32)); }
+  /** The delay after a failed renewal. Unlike a backoff, it shrinks as the deadline approaches. */
+  retryDelay(left: number): number { return Math.max(Math.min(left / 8, 1000), Math.min(20, this.window / 32)); }
 
-  /** How long to try to release a lease: as long as something is left of it, and at least once. */
+  /** The release timeout: the rest of the lease, but long enough for one attempt. */
   release(end: number, now: number): number { return Math.ceil(Math.max(end - now, Math.min(this.window / 3, 1000))); }
 }

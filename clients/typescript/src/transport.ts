@@ -8,28 +8,28 @@ import { Pacer } from './pacer.js';
 import { HedgePolicy } from './retry.js';
 import { Warnings } from './warnings.js';
 
-/** The `fetch` of the platform, or one that does the same. */
+/** A function compatible with the global `fetch`. */
 export type Fetch = (url: string, init: RequestInit) => Promise<Response>;
 
-/** A request of the HTTP interface, and what to make of its answer. */
+/** An HTTP API request and the decoder of its response. */
 export interface Request<T> {
   /** For messages: `acquire "orders/7"`. */
   operation: string;
   /** With a body it is a POST. */
   path: string;
   body?: Record<string, unknown>;
-  /** It changes something, so that without an answer its outcome is unknown. */
+  /** Whether a missing response makes the outcome unknown. */
   mutates: boolean;
-  /** The body that is hedged in place of that of a bulk request. */
+  /** A small body to hedge instead of a bulk request. */
   probe?: Record<string, unknown> | undefined;
   /** Removes the connection from the pool afterwards. */
   closeConnection?: boolean;
-  /** Is called at least every 2 s until a node has served the call. */
+  /** Called at least every 2 s until a node has served the call. */
   onDelay?: (error: LeaseError) => void;
-  /** The error of the latest try whose outcome is unknown. Those who send the request set it. */
+  /** Set by the sender to the error of the latest attempt with an unknown outcome. */
   unknown?: LeaseError | undefined;
-  /** Has to be safe to call again. */
-  read: (answer: Fields, sentAt: number) => T;
+  /** Decodes a response. May be called more than once. */
+  read: (response: Fields, sentAt: number) => T;
 }
 
 interface TransportOptions {
@@ -94,7 +94,7 @@ export class Transport {
       verify();
       return request.read(body, sentAt);
     } catch (error) {
-      throw error instanceof LeaseError ? error : unanswered(request, node, error);
+      throw error instanceof LeaseError ? error : noResponseError(request, node, error);
     }
   }
 
@@ -105,7 +105,7 @@ export class Transport {
     }
     const { response: { body }, verify } = await this.#exchange(node, { operation: 'watch', path, mutates: false }, headers, signal);
     if (!body) {
-      throw new UnavailableError(`${node} does not answer with events`);
+      throw new UnavailableError(`${node} did not return an event stream`);
     }
     return { body, verify };
   }
@@ -128,13 +128,13 @@ export class Transport {
     const close = request.closeConnection || this.endpoints.isStale(node);
     const headers = await this.#headers(close ? { ...extra, connection: 'close' } : extra, signal);
     if (signal.aborted) {
-      throw new UnavailableError(`${request.operation}: it was not sent: ${describe(signal.reason)}`, signal.reason);
+      throw new UnavailableError(`${request.operation}: request not sent: ${describe(signal.reason)}`, signal.reason);
     }
     if (request.mutates) {
       this.identity.rolledBack.throwIfAborted(); // detected while waiting for the token
     }
     const sent = this.identity.expectation;
-    const sentAt = this.clock(); // not after the sending: the lease counts from here
+    const sentAt = this.clock(); // read before sending: the lease counts from here
     const response = await unlessAborted(this.#fetch(node + request.path, {
       method: body === null ? 'GET' : 'POST', headers: sent.id === '' ? headers : { ...headers, [clusterIdHeader]: sent.id },
       body, signal, cache: 'no-store', redirect: 'error',
@@ -172,7 +172,7 @@ export class Transport {
       const token = await unlessAborted(Promise.resolve(this.#token()), signal);
       return token === '' ? headers : { ...headers, authorization: `Bearer ${token}` };
     } catch (error) {
-      throw new UnavailableError(`nothing was sent, since there is no token: ${describe(error)}`, error);
+      throw new UnavailableError(`request not sent: cannot get the token: ${describe(error)}`, error);
     }
   }
 }
@@ -184,25 +184,25 @@ async function bodyOf(response: Response): Promise<Fields> {
   try {
     body = new Fields(JSON.parse(text));
   } catch {
-    throw new NotANode(response.status);
+    throw new UnexpectedResponseError(response.status);
   }
   if (!response.ok && !body.has('error')) {
-    throw new NotANode(response.status);
+    throw new UnexpectedResponseError(response.status);
   }
   return body;
 }
 
-/** The answer of something else than a node, such as a proxy in front of it. */
-class NotANode extends Error {
+/** A response that did not come from a node, for example a proxy's error page. */
+class UnexpectedResponseError extends Error {
   constructor(readonly status: number) {
-    super(`the answer, with status ${status}, is not that of a node: is this the address of its --web-addr?`);
+    super(`unexpected response with status ${status}: check that the endpoint is a node's --web-addr`);
   }
 }
 
-/** Returns the error for a try that no node has answered. */
-export function unanswered({ operation, mutates }: Pick<Request<never>, 'operation' | 'mutates'>, node: string, error: unknown): LeaseError {
+/** Returns the error for an attempt without a response from a node. */
+export function noResponseError({ operation, mutates }: Pick<Request<never>, 'operation' | 'mutates'>, node: string, error: unknown): LeaseError {
   const text = `${operation} at ${node}: ${describe(error)}${hint(error)}`;
-  return mutates && !isCertain(error) ? new OutcomeUnknownError(text, error) : new UnavailableError(text, error);
+  return mutates && !wasNotDelivered(error) ? new OutcomeUnknownError(text, error) : new UnavailableError(text, error);
 }
 
 interface SystemError { code?: string; syscall?: string; message?: string; errors?: unknown[]; cause?: unknown }
@@ -222,14 +222,14 @@ function describe(error: unknown): string {
 }
 
 /** Reports whether a request that failed with `error` has certainly not reached a node. */
-function isCertain(error: unknown): boolean {
-  if (error instanceof NotANode) {
+function wasNotDelivered(error: unknown): boolean {
+  if (error instanceof UnexpectedResponseError) {
     return error.status >= 400 && error.status < 500;
   }
-  const cause = (error as SystemError)?.cause as SystemError | undefined; // of the fetch of Node
+  const cause = (error as SystemError)?.cause as SystemError | undefined; // set by Node.js
   const causes = (cause?.errors ?? [cause]) as (SystemError | undefined)[];
   return causes.every((c) => c?.syscall === 'connect' || c?.syscall === 'getaddrinfo' || notConnected.test(c?.code ?? ''));
 }
 
-/** Codes of connections that were not made, the certificate of the node among the reasons. */
+/** Error codes of failed connection attempts, including certificate errors. */
 const notConnected = /^(UND_ERR_CONNECT_TIMEOUT|ERR_TLS_CERT_|CERT_|UNABLE_TO_|SELF_SIGNED_|DEPTH_ZERO_|HOSTNAME_MISMATCH)/;

@@ -1,50 +1,50 @@
 import type { LeaseError } from './errors.js';
 
-/** What the cluster keeps of a key. */
+/** The stored state of a key. */
 export interface LeaseRecord {
-  /** What is owned: 1 to 512 bytes. */
+  /** 1 to 512 bytes. */
   key: string;
-  /** Who has the latest lease. */
+  /** The owner of the latest lease. */
   owner: string;
-  /** The fencing token: one more at each grant. 0n if the key has no record. */
+  /** The fencing token, incremented by each grant. 0n if the key has no record. */
   epoch: bigint;
-  /** How long the lease has to go at most; 0 if the key is free. */
+  /** The maximum time left on the lease; 0 if the key is free. */
   remainingMs: number;
-  /** When the lease is over, on the cluster clock. Do not compare it with a clock of yours. */
+  /** The expiry on the cluster clock. Do not compare it with a local clock. */
   leaseUntilMs: number;
   /** State written at or below this epoch counts as erased; 0n for none. */
   forgottenAtEpoch: bigint;
-  /** The lease was taken away from its owner, and cannot be renewed. */
+  /** The owner was evicted and cannot renew the lease. */
   evicted: boolean;
-  /** What the owner tells about itself. Empty in the result of a renewal and in a "renewed" event. */
+  /** Metadata about the owner. Empty in the result of a renewal and in a "renewed" event. */
   attributes: Record<string, string>;
 }
 
-/** The answer to a call about one key. */
-export interface Answer extends LeaseRecord {
-  /** False if a change found its work done already. */
+/** The result of an operation on one key. */
+export interface Result extends LeaseRecord {
+  /** False if the operation was a no-op. */
   changed: boolean;
   /**
-   * When the answered try was sent, on the clock of the client: a lease has `remainingMs` from
-   * then on, and not from the arrival of the answer.
+   * When the successful attempt was sent, on the client's clock. Count `remainingMs` from this time, not from
+   * the arrival of the response.
    */
   sentAt: number;
 }
 
-/** Bounds of a call. */
+/** Options of every call. */
 export interface CallOptions {
-  /** Ends the call. The error then has the signal's reason as its cause. */
+  /** Cancels the call. The signal's reason becomes the error's cause. */
   signal?: AbortSignal | undefined;
-  /** How long the call may take, with all its tries; that of the client by default. */
+  /** The timeout, including retries. Default: the client's timeout. */
   timeoutMs?: number | undefined;
 }
 
 export interface RenewBatchOptions extends CallOptions {
-  /** Is called at least every 2 s until a node has served the call, with the reason for the delay. */
+  /** Called at least every 2 s until a node has served the call, with the reason for the delay. */
   onDelay?: (error: LeaseError) => void;
 }
 
-/** Names a lease. */
+/** Identifies a lease. */
 export interface LeaseName {
   key: string;
   owner: string;
@@ -69,47 +69,47 @@ export interface HistoryEntry {
   epoch: bigint;
   /** The cluster clock at which it was decided. */
   atMs: number;
-  /** The leader's time of day, for people to read. */
+  /** The leader's wall clock time, for display only. */
   wallTime: string;
-  /** Who has evicted the owner or retired the key; empty if that is not known. */
+  /** Who evicted the owner or retired the key; empty if unknown. */
   by: string;
 }
 
-/** One who waits for a key. */
+/** An entry in a key's wait queue. */
 export interface Waiter {
   /** 1 for the next to be granted the key. */
   position: number;
   owner: string;
   waitedMs: number;
-  /** It has no request with the leader now: it is between two, or gone. */
+  /** The waiter has no open poll: it is between polls or has disconnected. */
   absent: boolean;
 }
 
-/** A record as a watch tells it: what a lease has to go is `leaseUntilMs - nowMs`. */
+/** A record in a watch. The time left on its lease is `leaseUntilMs - nowMs`. */
 export type WatchRecord = Omit<LeaseRecord, 'remainingMs'>;
 
-/** Something that has happened to a key. */
+/** A change to a key. */
 export interface WatchEvent {
   /** "acquired", "renewed", "released", "forgotten", "expired", "evicted", "retired", "restored". */
   event: string;
-  /** The record after it. That of a retired key is from before. */
+  /** The record after the event, or before it for a retired key. */
   record: WatchRecord;
   index: bigint;
   atMs: number;
   wallTime: string;
 }
 
-/** One message of a watch. One comes at least every 5 seconds, also if nothing happens. */
+/** One message of a watch. Even an idle watch receives one at least every 5 seconds. */
 export interface WatchMessage {
-  /** A listing begins: what was told before counts no longer. */
+  /** A listing begins: discard all previously received state. */
   reset: boolean;
-  /** Parts of the listing. The last of a key counts; one of epoch 0n takes back an earlier one. */
+  /** Part of the listing. A key's last record wins, and epoch 0n removes the key. */
   records: WatchRecord[];
   /** The listing is complete. */
   synced: boolean;
-  /** What has happened, in order. */
+  /** Events in log order. */
   events: WatchEvent[];
-  /** Where a later watch can go on; empty if it cannot go on here. */
+  /** Pass it as `after` to resume the watch. Empty if the watch cannot resume here. */
   position: string;
   /** The cluster clock at the position. */
   nowMs: number;

@@ -2,12 +2,12 @@ import { keepUnknown } from './call.js';
 import { HeldError, LeaseError, LostError, OutcomeUnknownError, UnavailableError, isUnserved } from './errors.js';
 import { Limit, onAbort } from './limit.js';
 import { backoff, pollHedgeMs } from './retry.js';
-import { unanswered, type Request, type Transport } from './transport.js';
-import type { Answer } from './types.js';
+import { noResponseError, type Request, type Transport } from './transport.js';
+import type { Result } from './types.js';
 
-/** When the second poll is sent: the cluster answers the first one then, and says who has the key. */
+/** The second poll makes the cluster respond to the first, which reveals the current owner. */
 const secondPollMs = 10;
-/** How long the first poll stays in line if the second is late. */
+/** How long the first poll stays queued if the second is late. */
 const firstPollMs = 250;
 const maxPollMs = 10_000;
 /** With less time left, the wait is over. */
@@ -35,24 +35,23 @@ interface WaitOptions {
 }
 
 /**
- * Wait is an acquire that waits in line. It sends polls with one request id, each before the one
- * before it is over: the cluster passes over who has none there. The lease counts from the sending
- * of the poll that is granted.
+ * Wait is an acquire in a key's wait queue. It sends overlapping polls with one request ID, because the
+ * cluster skips waiters without an open poll. The lease counts from when the granted poll was sent.
  */
 export class Wait {
   readonly #transport: Transport;
-  readonly #request: Request<Answer>;
+  readonly #request: Request<Result>;
   readonly #options: WaitOptions;
   readonly #began = performance.now();
   readonly #polls = new AbortController();
   #timer: ReturnType<typeof setTimeout> | undefined;
-  #settle: { resolve: (granted: Answer | undefined) => void; reject: (error: unknown) => void } | undefined;
+  #settle: { resolve: (granted: Result | undefined) => void; reject: (error: unknown) => void } | undefined;
   #sent = 0;
   /** The endpoint of the newest poll. */
   #sentTo = '';
   /** The newest poll with an unknown outcome. Older ones say nothing about it. */
   #unknownPoll = 0;
-  /** The first poll of the present attempt. */
+  /** The first poll with the current request ID. */
   #attempt = 1;
   /** The numbers of the open polls that are not overdue. */
   readonly #inFlight = new Set<number>();
@@ -64,25 +63,24 @@ export class Wait {
   #held: HeldError | undefined;
   #latest: LeaseError | undefined;
 
-  constructor(transport: Transport, request: Request<Answer>, options: WaitOptions) {
+  constructor(transport: Transport, request: Request<Result>, options: WaitOptions) {
     this.#transport = transport;
     this.#request = request;
     this.#options = options;
   }
 
   /**
-   * Waits for the key. Returns undefined if the wait is over and nobody has said who has the key:
-   * then another request, which does not wait, has to find out. If a poll may have been granted,
-   * and its answer lost, `unknown` of the request has its error.
+   * Waits for the key. Returns undefined if the wait ended inconclusively; the caller must then send a
+   * non-waiting acquire. Sets the request's `unknown` if a poll may have been granted.
    */
-  async run(): Promise<Answer | undefined> {
+  async run(): Promise<Result | undefined> {
     const { signal } = this.#options;
-    const forget = onAbort(signal, () => this.#settle?.reject(this.#cancelled()));
+    const forget = onAbort(signal, () => this.#settle?.reject(this.#canceled()));
     try {
       return await new Promise((resolve, reject) => {
         this.#settle = { resolve, reject };
         if (signal?.aborted) {
-          reject(this.#cancelled());
+          reject(this.#canceled());
         } else {
           this.#next();
         }
@@ -120,9 +118,9 @@ export class Wait {
     const request = { ...this.#request, body: { ...this.#request.body, wait_ms: ms, waited_ms: waited } };
     const limit = new Limit(ms + Math.min(maxPollTimeoutMs, Math.max(minPollTimeoutMs, this.#options.ttlMs)), this.#polls.signal);
     const { hedges } = this.#transport;
-    const deliver = (outcome: Answer | LeaseError): void => this.#receive(outcome, { number, node, early: performance.now() - began < ms / 2 });
+    const deliver = (outcome: Result | LeaseError): void => this.#receive(outcome, { number, node, early: performance.now() - began < ms / 2 });
     // An overdue poll counts as failed, so that the next goes elsewhere. It stays open: it may carry the grant.
-    const overdue = setTimeout(() => deliver(unanswered(request, node, 'no response yet')), ms + Math.max(pollHedgeMs, hedges.delay()));
+    const overdue = setTimeout(() => deliver(noResponseError(request, node, 'no response yet')), ms + Math.max(pollHedgeMs, hedges.delay()));
     this.#inFlight.add(number);
     this.#sentTo = node;
     const outcome = await this.#transport.send(node, request, limit.signal).catch((error: LeaseError) => error);
@@ -136,7 +134,7 @@ export class Wait {
     }
   }
 
-  #receive(outcome: Answer | LeaseError, poll: Poll): void {
+  #receive(outcome: Result | LeaseError, poll: Poll): void {
     this.#inFlight.delete(poll.number);
     if (this.#settle && poll.number >= this.#attempt) { // a grant for an abandoned request ID has already ended
       if (isUnserved(outcome)) {
@@ -163,14 +161,14 @@ export class Wait {
       if (poll.number >= this.#unknownPoll) {
         this.#request.unknown = undefined;
       }
-      this.#tell(error);
+      this.#notify(error);
     } else if (error instanceof LostError && this.#options.renew()) {
-      // A poll was granted, its answer was lost, and the lease is over: nobody has used it.
+      // A poll was granted, but its response was lost and the lease expired unused.
       this.#attempt = this.#sent + 1;
       this.#request.unknown = undefined;
       this.#failures++;
     } else if (error.metadata['quota'] && error.retryAfterMs === 0) {
-      this.#overQuota = true; // an open poll may be granted: the last request tells the outcome
+      this.#overQuota = true; // an open poll may be granted: the last request determines the outcome
       this.#failures++;
     } else if (isUnserved(error) || error.retryAfterMs > 0 || error.reason === 'RESTORING' || (error.reason === 'EXHAUSTED' && poll.number > this.#attempt)) {
       this.#failures++;
@@ -186,14 +184,14 @@ export class Wait {
       this.#settle?.reject(keepUnknown(this.#request, error));
       return;
     }
-    this.#hasten(poll, error);
+    this.#reschedule(poll, error);
   }
 
-  /** Sends the next poll earlier than planned if there may be none in line. */
-  #hasten(poll: Poll, error: LeaseError): void {
+  /** Sends the next poll early if none may be queued. */
+  #reschedule(poll: Poll, error: LeaseError): void {
     const stranded = isUnserved(error) && poll.node === this.#sentTo; // the newest poll is at a node that does not serve
     if (poll.number < this.#sent && this.#sent >= this.#attempt && !stranded) {
-      return; // a newer one is there
+      return; // a newer poll is queued
     }
     if (error.retryAfterMs > 0) {
       void this.#pace(error);
@@ -216,11 +214,11 @@ export class Wait {
     }
   }
 
-  #tell(held: HeldError): void {
+  #notify(held: HeldError): void {
     const before = this.#held;
     this.#held = held;
-    const { record, place } = held;
-    if (before && before.record.epoch === record.epoch && before.record.owner === record.owner && before.place === place) {
+    const { record, queuePosition } = held;
+    if (before && before.record.epoch === record.epoch && before.record.owner === record.owner && before.queuePosition === queuePosition) {
       return;
     }
     try {
@@ -241,15 +239,15 @@ export class Wait {
     }
   }
 
-  /** Returns the error of a wait whose caller has ended it. */
-  #cancelled(): LeaseError {
+  /** Returns the error of a canceled wait. */
+  #canceled(): LeaseError {
     const cause: unknown = this.#options.signal?.reason;
-    const text = `${this.#request.operation}: the wait was cancelled`;
-    const latest = this.#latest ? `; the latest try that failed: ${this.#latest.message}` : '';
+    const text = `${this.#request.operation}: the wait was canceled`;
+    const latest = this.#latest ? `; last error: ${this.#latest.message}` : '';
     if (!this.#request.unknown && this.#inFlight.size === 0) {
       return new UnavailableError(text + latest, cause);
     }
     const requestId = this.#request.body!['request_id'] as string;
-    return new OutcomeUnknownError(`${text}; if the key was granted at that moment, it is released, or expires${latest}`, cause, requestId);
+    return new OutcomeUnknownError(`${text}; if the key was granted at that moment, it will be released or expire${latest}`, cause, requestId);
   }
 }

@@ -2,17 +2,17 @@ import { queryOf, type WatchOptions } from './client.js';
 import { Fields, failure, watchMessage } from './convert.js';
 import { LeaseError, UnavailableError } from './errors.js';
 import { Limit, onAbort, sleep, unlessAborted } from './limit.js';
-import { backoff, requestedPause } from './retry.js';
-import { unanswered, type Transport } from './transport.js';
+import { backoff, requestedDelay } from './retry.js';
+import { noResponseError, type Transport } from './transport.js';
 import type { WatchMessage } from './types.js';
 
-/** A message comes at least every 5 s: after this time the connection is dead. */
+/** Messages arrive at least every 5 s, so a connection that is silent for this long is dead. */
 const maxSilenceMs = 12_000;
 
-/** Failures that pass, at this node or another. */
-const passing = new Set(['UNAVAILABLE', 'OUTCOME_UNKNOWN', 'EXHAUSTED', 'WATCH_TOO_SLOW', 'WRONG_CLUSTER']);
+/** Errors after which a watch reconnects. */
+const transient = new Set(['UNAVAILABLE', 'OUTCOME_UNKNOWN', 'EXHAUSTED', 'WATCH_TOO_SLOW', 'WRONG_CLUSTER']);
 
-/** Watches keys, at one node after the other. */
+/** Watches keys, failing over between nodes. */
 export async function* watch(transport: Transport, options: WatchOptions): AsyncGenerator<WatchMessage, void> {
   const { signal } = options;
   const path = `/v1/watch${queryOf({ key: options.key, prefix: options.prefix, renewals: options.renewals, sync: options.sync })}`;
@@ -32,11 +32,11 @@ export async function* watch(transport: Transport, options: WatchOptions): Async
       if (signal?.aborted) {
         return;
       }
-      if (error instanceof LeaseError && !passing.has(error.reason)) {
+      if (error instanceof LeaseError && !transient.has(error.reason)) {
         throw error;
       }
-      requested = error instanceof LeaseError ? requestedPause(error) : 0;
-      transport.failed(node, error instanceof LeaseError ? error : unanswered({ operation: 'watch', mutates: false }, node, error));
+      requested = error instanceof LeaseError ? requestedDelay(error) : 0;
+      transport.failed(node, error instanceof LeaseError ? error : noResponseError({ operation: 'watch', mutates: false }, node, error));
     } finally {
       connection.abort();
     }
@@ -58,14 +58,14 @@ async function* messages(transport: Transport, c: Connection): AsyncGenerator<Wa
   let reader: ReadableStreamDefaultReader<Uint8Array> | undefined;
   try {
     const headers: Record<string, string> = c.position === '' ? {} : { 'last-event-id': c.position };
-    const { body, verify } = await inTime(c, transport.open(c.node, c.path, headers, c.connection.signal));
+    const { body, verify } = await withIdleTimeout(c, transport.open(c.node, c.path, headers, c.connection.signal));
     reader = body.getReader();
     const events = new EventParser();
     const listed = new Map<string, Record<string, string>>();
     for (;;) {
-      const { done, value } = await inTime(c, reader.read());
+      const { done, value } = await withIdleTimeout(c, reader.read());
       if (done) {
-        throw new UnavailableError(`${c.node} has ended the watch`);
+        throw new UnavailableError(`${c.node} closed the watch`);
       }
       for (const event of events.add(value)) {
         verify();
@@ -78,7 +78,7 @@ async function* messages(transport: Transport, c: Connection): AsyncGenerator<Wa
     }
   } finally {
     forget();
-    reader?.cancel().catch(() => {}); // which ends the connection if it is still there
+    reader?.cancel().catch(() => {}); // closes the connection if it is still open
   }
 }
 
@@ -98,8 +98,8 @@ function withAttributes(message: WatchMessage, listed: Map<string, Record<string
   return message;
 }
 
-/** Ends the connection if it is silent for too long while something is read from it. */
-async function inTime<T>(c: Connection, reading: Promise<T>): Promise<T> {
+/** Aborts the connection if a read takes too long. */
+async function withIdleTimeout<T>(c: Connection, reading: Promise<T>): Promise<T> {
   const silence = new Limit(maxSilenceMs);
   silence.signal.addEventListener('abort', () => c.connection.abort(silence.signal.reason));
   try {
@@ -109,12 +109,12 @@ async function inTime<T>(c: Connection, reading: Promise<T>): Promise<T> {
   }
 }
 
-/** Makes server-sent events of bytes. */
+/** Parses a stream of server-sent events. */
 class EventParser {
   readonly #utf8 = new TextDecoder();
   #text = '';
 
-  /** Returns the events that are complete with `bytes`. */
+  /** Appends `bytes` and returns the completed events. */
   add(bytes: Uint8Array): { type: string; data: string }[] {
     this.#text += this.#utf8.decode(bytes, { stream: true });
     const blocks = this.#text.split('\n\n');

@@ -1,10 +1,9 @@
-// A program that the chaos harness can judge (see docs/guides/chaos-testing.md): it owns a key by the holder, and
-// tells on its standard output until when it is certain to. In a clone:
+// A workload for the chaos harness (see docs/guides/chaos-testing.md). It holds a key and reports its
+// local view on stdout:
 //
 //     make chaos HOLDER=typescript
 //
-// A number of milliseconds as its argument has it believe for so much longer, which is a fault that
-// the harness has to notice.
+// The optional argument overruns each lease by that many milliseconds, a bug that the checker must catch.
 
 import { Client, Holder } from 'leasenode';
 

@@ -183,7 +183,7 @@ export class Network {
   down = false;
   /** Answers are lost, also of what is done. */
   deaf = false;
-  /** Is called when an answer has come, before the client gets it. */
+  /** Called when a response has come, before the client gets it. */
   onAnswer = () => {};
   /** Paths of the requests that got through. */
   requests = [];
@@ -205,7 +205,7 @@ export class Network {
       const text = await response.text();
       await this.onAnswer(sentAt);
       if (this.deaf) {
-        throw new TypeError('the answer was lost by the test');
+        throw new TypeError('the response was lost by the test');
       }
       return new Response(text, { status: response.status, headers: response.headers });
     } finally {

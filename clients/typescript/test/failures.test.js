@@ -125,7 +125,7 @@ test('a repetition that is turned away leaves the outcome unknown', async () => 
     let tries = 0;
     return cluster.client({ timeoutMs: patienceMs, fetch: async () => {
       if (tries++ === 0) {
-        throw new TypeError('the answer was lost by the test');
+        throw new TypeError('the response was lost by the test');
       }
       return Response.json(later, { status });
     } });

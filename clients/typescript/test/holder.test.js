@@ -74,11 +74,11 @@ test('the lease counts from the sending of the try that was answered', async () 
   network.onAnswer = (sentAt) => {
     clock.ms = Math.max(clock.ms, sentAt + 1000); // on the way
     if (sentAt === began) {
-      throw new TypeError('the answer was lost by the test');
+      throw new TypeError('the response was lost by the test');
     }
   };
   const answer = await client.acquire({ key: 'sent', owner: 'r1', ttlMs });
-  assert.equal(answer.sentAt, began + 1000, 'neither the first try nor the answer');
+  assert.equal(answer.sentAt, began + 1000, 'neither the first try nor the response');
   assert.deepEqual(await ops('sent'), ['acquire 1'], 'both tries were one attempt');
   assert.ok((await holder.acquire('sent/lease')).remainingMs <= windowMs - 1000);
 });
@@ -143,7 +143,7 @@ test('a renewal after the end of the lease finds it lost, for good', async () =>
   await assert.rejects(lease.renew(), (error) => error instanceof FencedError && error.fenceReason === 'lease_lost');
 });
 
-test('after a takeover the new owner has the next epoch, and the old one is refused', async () => {
+test('after a takeover the new owner has the next epoch, and the old one is rejected', async () => {
   const a = replica('r1', { ttl: 500 });
   const first = await a.holder.waitFor('takeover');
   a.network.down = true;
@@ -282,12 +282,12 @@ test('the signal of a work fires at the fence, and run waits for the work and sa
 
 test('whoever waits is served in turn, and knows who has the key', async () => {
   const first = await replica('r1').holder.acquire('line');
-  const places = [];
-  const second = replica('r2').holder.waitFor('line', { onWaiting: ({ record, place }) => places.push([record.owner, place]) });
-  await eventually('r2 waits', () => places.length > 0);
+  const positions = [];
+  const second = replica('r2').holder.waitFor('line', { onWaiting: ({ record, queuePosition }) => positions.push([record.owner, queuePosition]) });
+  await eventually('r2 waits', () => positions.length > 0);
   const third = replica('r3').holder.waitFor('line');
   await eventually('r3 waits', async () => (await cluster.client().waiters('line')).total === 2);
-  assert.deepEqual(places[0], ['r1', 1]);
+  assert.deepEqual(positions[0], ['r1', 1]);
   await first.release();
   const lease = await second;
   assert.equal(lease.epoch, 2n);
@@ -296,7 +296,7 @@ test('whoever waits is served in turn, and knows who has the key', async () => {
   assert.equal((await third).epoch, 3n);
 });
 
-test('a wait that is cancelled leaves the line', async () => {
+test('a wait that is canceled leaves the line', async () => {
   const lease = await replica('r1').holder.acquire('cancel');
   const cancel = new AbortController();
   const { holder, network } = replica('r2');

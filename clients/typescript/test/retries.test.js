@@ -7,7 +7,7 @@ import { Schedule } from '../dist/schedule.js';
 
 const request = { key: 'k', owner: 'o', ttlMs: 10_000 };
 const record = { key: 'k', owner: 'o', epoch: '1', lease_until_ms: 0, forgotten_at_epoch: '0', evicted: false, attributes: {}, remaining_ms: 10_000, changed: true };
-const failure = (reason) => ({ error: { reason, message: reason, metadata: {}, record, place: 0 } });
+const failure = (reason) => ({ error: { reason, message: reason, metadata: {}, record, queue_position: 0 } });
 const never = () => new Promise(() => {});
 const after = (ms, body = { ...record, results: [{ lease: record, changed: true }] }) => new Promise((resolve) => { setTimeout(() => resolve(body), ms); });
 
@@ -86,7 +86,7 @@ for (const [rejection, firstMs, outcome] of [
   });
 }
 
-test('a cancelled attempt leaves the outcome of a batch item unknown', async (t) => {
+test('a canceled attempt leaves the outcome of a batch item unknown', async (t) => {
   const { client, run } = simulate(t, (n) => (n === 0 ? never() : { results: [failure('EXHAUSTED')] }));
   assert.equal((await run(client.renewBatch([{ ...request, epoch: 1n }])))[0].reason, 'OUTCOME_UNKNOWN');
 });
@@ -177,7 +177,7 @@ test('a slow bulk request is overlapped only by rounds, and not after the fence'
   await run(after(15_000));
   assert.deepEqual(batches, [101, 101]);
   assert.equal(warnings.length, 1);
-  assert.match(warnings[0], /"k" is not held/);
+  assert.match(warnings[0], /"k" is no longer held/);
   holder.close();
 });
 

@@ -1,4 +1,4 @@
-// What needs no cluster: what is refused before it is sent, and clocks.
+// What needs no cluster: what is rejected before it is sent, and clocks.
 
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
@@ -18,7 +18,7 @@ async function invalid(call, field) {
   await assert.rejects(async () => call(), (error) => error instanceof InvalidError && error.reason === 'INVALID' && error.field === field, field);
 }
 
-test('a misspelt option is an error, and nothing is sent', async () => {
+test('a misspelled option is an error, and nothing is sent', async () => {
   await invalid(() => client.acquire({ key: 'k', owner: 'o', ttlMs: 1000, request_id: 'a' }), 'request_id');
   await invalid(() => client.acquire({ key: 'k', owner: 'o', ttl: 1000 }), 'ttl');
   await invalid(() => client.renew({ ...lease, ttlMs: 1000, Epoch: 1n }), 'Epoch');
@@ -98,7 +98,7 @@ test('what has certainly not reached a node is UNAVAILABLE, and all else may hav
   }
 });
 
-test('the answer of a proxy is none of a node', async () => {
+test('the response of a proxy is none of a node', async () => {
   const outcome = async (status, text) => {
     const fetch = async () => new Response(text, { status });
     return new Client(['http://127.0.0.1:7401'], { fetch, timeoutMs: 1 }).release(lease).catch(({ reason }) => reason);
@@ -115,7 +115,7 @@ test('renewals come every third of the ttl, and faster as the time runs out', ()
   assert.equal(new Timing(10_000, 8000).interval, 1000, 'a small window has two');
   assert.equal(timing.deadline(20_000), 18_000);
   assert.deepEqual([10_000, 18_000, 20_000].map((now) => timing.left(20_000, now)), [8000, 2000, 8000]);
-  assert.deepEqual([8000, 800, 8].map((left) => timing.pause(left)), [1000, 100, 20]);
+  assert.deepEqual([8000, 800, 8].map((left) => timing.retryDelay(left)), [1000, 100, 20]);
 });
 
 test('each failure has its own type and a stable reason', () => {
@@ -157,7 +157,7 @@ test('in a page, a wall clock that jumps forward counts as sleep, and nothing el
   assert.equal(clock() - began, 61_000);
 });
 
-test('an answer that comes while the event loop stalls is read before its time is over', async () => {
+test('a response that comes while the event loop stalls is read before its time is over', async () => {
   const answered = new Int32Array(new SharedArrayBuffer(4));
   const server = new Worker(`
     const { parentPort, workerData } = require('node:worker_threads');

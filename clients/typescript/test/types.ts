@@ -20,7 +20,7 @@ export function wrong(): void {
   void client.renew({ key: 'k', owner: 'o', epoch: 1, ttlMs: 1000 });
   // @ts-expect-error: and no string
   void client.release({ key: 'k', owner: 'o', epoch: '1' });
-  // @ts-expect-error: a misspelt option
+  // @ts-expect-error: a misspelled option
   void client.acquire({ key: 'k', owner: 'o', ttlMs: 1000, request_id: 'a' });
   // @ts-expect-error: an owner is missing
   new Holder(client, { ttlMs: 1000 });

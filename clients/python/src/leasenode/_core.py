@@ -134,7 +134,7 @@ class Core:
             try:
                 return await Call(self._transport, request, end - now()).run()
             except LeaseError as error:
-                pause = backoff(0, error)
-                if not error.retry_after or now() + pause >= end:
+                delay = backoff(0, error)
+                if not error.retry_after or now() + delay >= end:
                     raise
-            await asyncio.sleep(pause)
+            await asyncio.sleep(delay)

@@ -36,7 +36,7 @@ class Timing:
 
 
 class Stop:
-    """Tells the work to stop.
+    """Signals the work to stop.
 
     Future and Event take a lock, which KeyboardInterrupt can leave held. That would block the client's loop.
     """

@@ -108,7 +108,7 @@ class Holder:
             await caller.finish_async()
 
     def shutdown(self, timeout: float = 10.0) -> list[Record]:
-        """Ends all waits, tells blocks and work to stop, waits for them, and releases all leases.
+        """Ends all waits, signals blocks and work to stop, waits for them, and releases all leases.
 
         Returns the grants that it could not release within timeout, including those whose work is
         still running. They are fenced, and expire. It does nothing once the client is closed.

@@ -61,7 +61,7 @@ class Lease:
         return True
 
     def release(self) -> None:
-        """Fences the lease at once and releases the key. Call it after the work has stopped.
+        """Fences the lease immediately and releases the key. Call it after the work has stopped.
 
         After a LeaseError, call it again or let the lease expire. It sends nothing before at_least
         has passed, in a forked child, or after the client is closed.

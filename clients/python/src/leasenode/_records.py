@@ -35,7 +35,7 @@ class WatchMessage:
     """Part of a listing, events, or a heartbeat with neither."""
 
     reset: bool
-    """A listing begins: discard what you know."""
+    """A listing begins: discard all previously received state."""
     records: list[Record]
     synced: bool
     """The listing is complete."""
@@ -43,7 +43,7 @@ class WatchMessage:
 
 
 def parse_record(data: JSON, now_ms: int | None = None) -> Record:
-    """Watches send now_ms in place of each record's remaining_ms."""
+    """Watches send now_ms instead of each record's remaining_ms."""
     remaining_ms = data["remaining_ms"] if now_ms is None else data["lease_until_ms"] - now_ms
     return Record(
         data["key"], data["owner"], int(data["epoch"]), max(0, remaining_ms) / 1000,

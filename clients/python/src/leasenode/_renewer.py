@@ -203,9 +203,9 @@ class Renewer:
             grant.retry_at = None
 
     def _failed(self, batch: list[Grant], error: LeaseError, began: float) -> None:
-        pause = max(0.02, min(1, self._timing.interval / 8))
+        delay = max(0.02, min(1, self._timing.interval / 8))
         # Aligned to a grid, so that leases that fail together are retried together.
-        retry_at = math.ceil((now() + max(pause, error.retry_after)) / pause) * pause
+        retry_at = math.ceil((now() + max(delay, error.retry_after)) / delay) * delay
         for grant in batch:
             if grant in self.grants and grant.retry_at:
                 if began == grant.renewal_began:

@@ -9,8 +9,8 @@ from ._errors import LeaseError
 
 
 def backoff(failures: int, error: LeaseError) -> float:
-    pause = min(0.5, 0.005 * 1.2 ** min(failures, 30)) * random.uniform(0.5, 1)
-    return max(pause, error.retry_after * random.uniform(1, 1.5))
+    delay = min(0.5, 0.005 * 1.2 ** min(failures, 30)) * random.uniform(0.5, 1)
+    return max(delay, error.retry_after * random.uniform(1, 1.5))
 
 
 class Hedges:
