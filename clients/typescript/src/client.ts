@@ -7,7 +7,7 @@ import { InvalidError, LeaseError, type HeldError, type RolledBackError, type Wr
 import { Identity } from './identity.js';
 import { Limit } from './limit.js';
 import { Transport, type Fetch, type Request } from './transport.js';
-import type { Result, CallOptions, HistoryEntry, LeaseName, LeaseRecord, Page, RenewBatchOptions, Waiter, WatchMessage } from './types.js';
+import type { CallOptions, HistoryEntry, LeaseName, LeaseRecord, Page, Result, Waiter, WatchMessage, WatchOptions } from './types.js';
 import { Wait } from './wait.js';
 import type { Warnings } from './warnings.js';
 import { watch } from './watch.js';
@@ -72,18 +72,10 @@ export interface ListOptions extends CallOptions {
   pageToken?: string;
 }
 
-/** Options of a watch. Set either `key` or `prefix`. */
-export interface WatchOptions {
-  key?: string;
-  prefix?: string;
-  /** Includes renewal events. */
-  renewals?: boolean;
-  /** Starts with a listing of the current state, and lists again if events were missed. */
-  sync?: boolean;
-  /** Resumes after this position. */
-  after?: string;
-  /** Ends the watch. */
-  signal?: AbortSignal;
+/** Options of {@link Client.renewBatch}. */
+export interface RenewBatchOptions extends CallOptions {
+  /** Called at least every 2 s until a node has served the call, with the reason for the delay. */
+  onDelay?: (error: LeaseError) => void;
 }
 
 const callOptions = ['signal', 'timeoutMs'] as const;
@@ -268,7 +260,7 @@ export class Client {
   }
 
   #read<T>(operation: string, path: string, query: Record<string, unknown>, options: CallOptions, read: Request<T>['read']): Promise<T> {
-    return this.#call({ operation, path: `${path}${queryOf(query)}`, mutates: false, read }, options);
+    return this.#call({ operation, path: `${path}${convert.queryOf(query)}`, mutates: false, read }, options);
   }
 
   async #call<T>(request: Request<T>, options: CallOptions, renew?: () => boolean, send = call): Promise<T> {
@@ -279,17 +271,6 @@ export class Client {
       limit.end();
     }
   }
-}
-
-/** Returns a URL query string, omitting undefined values. */
-export function queryOf(values: Record<string, unknown>): string {
-  const query = new URLSearchParams();
-  for (const [field, value] of Object.entries(values)) {
-    if (value !== undefined) {
-      query.set(field, String(value));
-    }
-  }
-  return query.size === 0 ? '' : `?${query}`;
 }
 
 function name(lease: LeaseName): { key: string; owner: string; epoch: string } {

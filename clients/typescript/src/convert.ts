@@ -132,3 +132,14 @@ export function failure(f: Fields): LeaseError {
       return new LeaseError(reason, message, { metadata: f.texts('metadata') });
   }
 }
+
+/** Returns a URL query string, omitting undefined values. */
+export function queryOf(values: Record<string, unknown>): string {
+  const query = new URLSearchParams();
+  for (const [field, value] of Object.entries(values)) {
+    if (value !== undefined) {
+      query.set(field, String(value));
+    }
+  }
+  return query.size === 0 ? '' : `?${query}`;
+}

@@ -3,7 +3,7 @@
  *
  * @module
  */
-export { Client, type AcquireOptions, type ClientOptions, type ListOptions, type WatchOptions } from './client.js';
+export { Client, type AcquireOptions, type ClientOptions, type ListOptions, type RenewBatchOptions } from './client.js';
 export { Holder, type HolderOptions, type HoldOptions, type RunOptions, type WaitForOptions, type Work } from './holder.js';
 export type { Lease } from './lease.js';
 export type { Clock } from './clock.js';
@@ -13,5 +13,5 @@ export {
   type FenceCause, type FenceReason, type Reason,
 } from './errors.js';
 export type {
-  Result, CallOptions, HistoryEntry, LeaseName, LeaseRecord, Page, RenewBatchOptions, Waiter, WatchEvent, WatchMessage, WatchRecord,
+  CallOptions, HistoryEntry, LeaseName, LeaseRecord, Page, Result, Waiter, WatchEvent, WatchMessage, WatchOptions, WatchRecord,
 } from './types.js';

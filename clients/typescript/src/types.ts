@@ -1,5 +1,3 @@
-import type { LeaseError } from './errors.js';
-
 /** The stored state of a key. */
 export interface LeaseRecord {
   /** 1 to 512 bytes. */
@@ -37,11 +35,6 @@ export interface CallOptions {
   signal?: AbortSignal | undefined;
   /** The timeout, including retries. Default: the client's timeout. */
   timeoutMs?: number | undefined;
-}
-
-export interface RenewBatchOptions extends CallOptions {
-  /** Called at least every 2 s until a node has served the call, with the reason for the delay. */
-  onDelay?: (error: LeaseError) => void;
 }
 
 /** Identifies a lease. */
@@ -113,4 +106,18 @@ export interface WatchMessage {
   position: string;
   /** The cluster clock at the position. */
   nowMs: number;
+}
+
+/** Options of a watch. Set either `key` or `prefix`. */
+export interface WatchOptions {
+  key?: string;
+  prefix?: string;
+  /** Includes renewal events. */
+  renewals?: boolean;
+  /** Starts with a listing of the current state, and lists again if events were missed. */
+  sync?: boolean;
+  /** Resumes after this position. */
+  after?: string;
+  /** Ends the watch. */
+  signal?: AbortSignal;
 }

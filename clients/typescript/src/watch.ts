@@ -1,10 +1,9 @@
-import { queryOf, type WatchOptions } from './client.js';
-import { Fields, failure, watchMessage } from './convert.js';
+import { Fields, failure, queryOf, watchMessage } from './convert.js';
 import { LeaseError, UnavailableError } from './errors.js';
 import { Limit, onAbort, sleep, unlessAborted } from './limit.js';
 import { backoff, requestedDelay } from './retry.js';
 import { noResponseError, type Transport } from './transport.js';
-import type { WatchMessage } from './types.js';
+import type { WatchMessage, WatchOptions } from './types.js';
 
 /** Messages arrive at least every 5 s, so a connection that is silent for this long is dead. */
 const maxSilenceMs = 12_000;
