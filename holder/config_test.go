@@ -38,7 +38,7 @@ func TestWhatLeavesNoUsableWindowIsRejectedBeforeTheStoreSeesIt(t *testing.T) {
 		}
 		_, err := w.holder("r1", w.replica()).Acquire(t.Context(), "a\nb")
 		wantCode(t, "a bad key", err, lease.CodeInvalid)
-		want(t, "requests", w.faulty.Peak(), 0)
+		want(t, "requests", w.faulty.MaxInFlight(), 0)
 	})
 }
 

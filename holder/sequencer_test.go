@@ -43,7 +43,7 @@ func TestRequestsOfALeaseGoOneAtATimeInCallOrder(t *testing.T) {
 		}
 		want(t, "asked after the release", fence(errs[5]), "lease_released, released")
 		want(t, "history", history(t, w.memory, aKey), "acquire:1 renew:1 renew:1 forget:1 renew:1 release:1")
-		want(t, "most requests at once", w.faulty.Peak(), 1)
+		want(t, "most requests at once", w.faulty.MaxInFlight(), 1)
 	})
 }
 

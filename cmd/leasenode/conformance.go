@@ -178,7 +178,7 @@ func (a *app) runChecks(ctx context.Context, subject leasetest.Subject, run *con
 	defer done()
 	for _, check := range slices.Concat(leasetest.Checks(), leasetest.WatchChecks()) {
 		callCtx, cancel := context.WithTimeoutCause(ctx, checkTimeout, &timeoutError{checkTimeout})
-		err := check.Against(callCtx, subject)
+		err := check.Run(callCtx, subject)
 		cancel()
 		result := checkResultJSON{Name: check.Name, Result: "passed"}
 		switch {

@@ -112,7 +112,7 @@ func TestManyKeysCostFewRequestsAtATime(t *testing.T) {
 		s.latency = time.Millisecond
 		first := s.start("r1", many)
 		time.Sleep(settled)
-		if n := first.store.Peak(); n > 64+10 {
+		if n := first.store.MaxInFlight(); n > 64+10 {
 			t.Errorf("%d requests at a time", n)
 		}
 		calls := first.store.Calls(leasetest.BatchRenew) + first.store.Calls(leasetest.Renew)

@@ -10,46 +10,45 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// BrokenStores returns, by name, functions that wrap a store so that it breaks one promise of
-// [lease.Store]. They show that a check can fail, and what a program does on top of a wrong
-// store.
+// BrokenStores returns named wrappers that each violate one guarantee of [lease.Store]. Use them to
+// verify that a check can fail, or to see how an application behaves on an incorrect store.
 func BrokenStores() map[string]func(lease.Store) lease.Store {
 	return map[string]func(lease.Store) lease.Store{
 		// Grants.
 		"EvictsHolder":      acquires(evictsHolder),      // grants a held key by ending its lease
 		"AdmitsHolderAgain": acquires(admitsHolderAgain), // two processes with one owner name both hold
 		"ConstantEpoch":     acquires(constantEpoch),     // every grant has epoch 1: no fencing token
-		"GrantsRetryAnew":   acquires(grantsRetryAgain),  // a repeated attempt whose grant has ended gets another
-		"IgnoresRequestIDs": acquires(ignoresRequestIDs), // who loses an answer waits for the end of its own lease
+		"GrantsRetryAgain":  acquires(grantsRetryAgain),  // grants a retry again after its first grant ended
+		"IgnoresRequestIDs": acquires(ignoresRequestIDs), // a retry is blocked by its own grant
 		"ExpiresEarly":      acquires(expiresEarly),      // a lease ends a millisecond early
-		"ClampsTTL":         acquires(clampsTTL),         // a ttl outside the limits is changed, not refused
-		"KeepsAttributes":   acquires(keepsAttributes),   // a grant has the attributes of the previous one, too
+		"ClampsTTL":         acquires(clampsTTL),         // clamps an invalid TTL instead of rejecting it
+		"KeepsAttributes":   acquires(keepsAttributes),   // a grant inherits the previous grant's attributes
 
 		// Holding.
 		"RenewsForAnyone":     renews(renewsForAnyone),     // a stale holder renews its successor's lease
-		"RenewsAfterEnd":      renews(renewsAfterEnd),      // a finished lease is revived if nobody else has come
-		"ShortensLease":       renews(shortensLease),       // a renewal moves the end back
-		"OverstatesRemaining": renews(overstatesRemaining), // a renewal promises a millisecond too much
+		"RenewsAfterExpiry":   renews(renewsAfterExpiry),   // a renewal revives an expired lease
+		"ShortensLease":       renews(shortensLease),       // a renewal moves the expiry earlier
+		"OverstatesRemaining": renews(overstatesRemaining), // a renewal reports a millisecond too much
 		"ReleasesForAnyone":   releases(releasesForAnyone), // a late release ends the successor's lease
-		"ReleasesOnce":        releases(releasesOnce),      // a repeated release is refused
-		"DropsFloor":          dropsFloor,                  // the forgotten floor is gone with the next grant
+		"ReleasesOnce":        releases(releasesOnce),      // rejects a retried release
+		"DropsFloor":          dropsFloor,                  // the next grant resets ForgottenAtEpoch
 		"ForgetsForAnyone":    forgetsForAnyone,            // a stale holder erases what its successor writes
 
 		// Batches and reads.
 		"ReversesBatch":   reversesBatch,   // the outcomes of a batch are in the wrong order
 		"ReversesHistory": reversesHistory, // history is in the wrong order
-		"ListsFinished":   listsFinished,   // a listing of held leases has finished ones
+		"ListsExpired":    listsExpired,    // HeldOnly includes expired leases
 
 		// Waiting.
-		"PollsForTurn":     pollsForTurn,                   // there is no queue: waiters try again and again
-		"GrantsTheDead":    acquires(grantsTheDead),        // a waiter whose caller has gone is granted
-		"HidesPlace":       acquires(hidesQueuePosition),   // a wait that is over has no position in the queue
-		"ForgetsPlace":     acquires(forgetsQueuePosition), // who waits again begins at the end of the queue
-		"HidesSending":     acquires(hidesSending),         // an answer does not say when its try was sent
-		"SendsLater":       acquires(sendsLater),           // an answer says that its try was sent later
-		"ReleasesToAnyone": releases(releasesToAnyone),     // a release to a waiter goes to the first waiter
-		"ClampsWait":       acquires(clampsWait),           // a wait outside the limits is changed, not refused
-		"ForgetsEnds":      acquires(forgetsEnds),          // only a release hands over, and not the end of a lease
+		"PollsWithoutQueue":    pollsWithoutQueue,              // waiters poll instead of queuing
+		"GrantsCanceledWaiter": acquires(grantsCanceledWaiter), // grants the key to a canceled waiter
+		"HidesQueuePosition":   acquires(hidesQueuePosition),   // a timed-out wait reports no queue position
+		"ForgetsQueuePosition": acquires(forgetsQueuePosition), // a retried wait goes to the back of the queue
+		"OmitsSentAt":          acquires(omitsSentAt),          // a result has no SentAt
+		"OverstatesSentAt":     acquires(overstatesSentAt),     // SentAt is too late
+		"ReleasesToAnyone":     releases(releasesToAnyone),     // a release to a waiter goes to the first waiter
+		"ClampsWait":           acquires(clampsWait),           // clamps an invalid wait instead of rejecting it
+		"NoHandoffOnExpiry":    acquires(noHandoffOnExpiry),    // hands off on release, but not on expiry
 	}
 }
 
@@ -77,7 +76,7 @@ func releases(release func(context.Context, lease.Store, lease.ReleaseRequest) (
 	}
 }
 
-// evictsHolder releases for the holder first, also where it could wait.
+// evictsHolder releases the current lease instead of waiting for it.
 func evictsHolder(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Result, error) {
 	req.Wait = 0
 	result, err := s.Acquire(ctx, req)
@@ -156,7 +155,7 @@ func renewsForAnyone(ctx context.Context, s lease.Store, req lease.RenewRequest)
 	return result, err
 }
 
-func renewsAfterEnd(ctx context.Context, s lease.Store, req lease.RenewRequest) (lease.Result, error) {
+func renewsAfterExpiry(ctx context.Context, s lease.Store, req lease.RenewRequest) (lease.Result, error) {
 	result, err := s.Renew(ctx, req)
 	lost, ok := errors.AsType[*lease.LostError](err)
 	if !ok || lost.Record.Owner != req.Owner || lost.Record.Epoch != req.Epoch {
@@ -249,7 +248,7 @@ func reversesHistory(s lease.Store) lease.Store {
 	}}
 }
 
-func listsFinished(s lease.Store) lease.Store {
+func listsExpired(s lease.Store) lease.Store {
 	return Override{Store: s, OnList: func(ctx context.Context, req lease.ListRequest) (lease.ListPage, error) {
 		req.Selection = lease.AllRecords
 		return s.List(ctx, req)

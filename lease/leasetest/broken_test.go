@@ -40,36 +40,36 @@ func brokenStores(t *testing.T) map[string]brokenCase {
 func brokenGrants() map[string]brokenCase {
 	return map[string]brokenCase{
 		"EvictsHolder": {
-			red:   []string{"an unexpired lease excludes everyone else", "an unexpired lease excludes its own holder", "of many who ask at once, one is granted"},
-			green: []string{"the grant after an expiry has the next epoch", "a renewal by another owner or for another epoch is refused"},
+			red:   []string{"an unexpired lease excludes everyone else", "an unexpired lease excludes its own holder", "exactly one of many concurrent acquires succeeds"},
+			green: []string{"the grant after an expiry has the next epoch", "a renewal with the wrong owner or epoch is rejected"},
 		},
 		"AdmitsHolderAgain": {
 			red:   []string{"an unexpired lease excludes its own holder"},
-			green: []string{"an unexpired lease excludes everyone else", "a lease is over at its end instant, not a millisecond before"},
+			green: []string{"an unexpired lease excludes everyone else", "a lease expires exactly at its expiry time"},
 		},
 		"ConstantEpoch": {
-			red:   []string{"the grant after an expiry has the next epoch", "the grant after a release has the next epoch", "epochs start at 1, move by one and never repeat", "a superseded holder is refused everywhere"},
+			red:   []string{"the grant after an expiry has the next epoch", "the grant after a release has the next epoch", "epochs start at 1, increase by one and never repeat", "all mutations by a superseded holder are rejected"},
 			green: []string{"an unexpired lease excludes everyone else", "a renewal never shortens a lease"},
 		},
-		"GrantsRetryAnew": {
-			red:   []string{"a repeated attempt is lost once its grant has ended", "a repeated attempt is lost while and after others held the key", "an attempt is remembered for as long as its grant is in the history"},
-			green: []string{"a repeated attempt is answered with its own grant while that lasts", "an unexpired lease excludes everyone else"},
+		"GrantsRetryAgain": {
+			red:   []string{"a retried acquire is lost after its grant has ended", "a retried acquire is lost after a grant to another owner", "a request ID is remembered while its grant is in the history"},
+			green: []string{"a retried acquire returns its original grant while that is held", "an unexpired lease excludes everyone else"},
 		},
 		"IgnoresRequestIDs": {
-			red:   []string{"a repeated attempt is answered with its own grant while that lasts", "request ids are held to their limits"},
+			red:   []string{"a retried acquire returns its original grant while that is held", "request IDs are validated"},
 			green: []string{"an unexpired lease excludes its own holder"},
 		},
 		"ExpiresEarly": {
-			red:   []string{"a lease is over at its end instant, not a millisecond before", "an unexpired lease excludes everyone else"},
-			green: []string{"the grant after a release has the next epoch", "a renewal at or after the end is refused", "keys are independent"},
+			red:   []string{"a lease expires exactly at its expiry time", "an unexpired lease excludes everyone else"},
+			green: []string{"the grant after a release has the next epoch", "a renewal at or after the expiry is rejected", "keys are independent"},
 		},
 		"ClampsTTL": {
-			red:   []string{"ttls are held to their limits, to the millisecond"},
-			green: []string{"keys are held to their limits", "a lease is over at its end instant, not a millisecond before"},
+			red:   []string{"TTLs are validated to the millisecond"},
+			green: []string{"keys are validated", "a lease expires exactly at its expiry time"},
 		},
 		"KeepsAttributes": {
 			red:   []string{"attributes belong to the grant and are replaced by the next"},
-			green: []string{"attributes are held to their limits", "the grant after an expiry has the next epoch"},
+			green: []string{"attributes are validated", "the grant after an expiry has the next epoch"},
 		},
 	}
 }
@@ -77,90 +77,90 @@ func brokenGrants() map[string]brokenCase {
 func brokenHolding() map[string]brokenCase {
 	return map[string]brokenCase{
 		"RenewsForAnyone": {
-			red:   []string{"a renewal by another owner or for another epoch is refused", "a superseded holder is refused everywhere"},
-			green: []string{"a renewal at or after the end is refused", "an unexpired lease excludes everyone else"},
+			red:   []string{"a renewal with the wrong owner or epoch is rejected", "all mutations by a superseded holder are rejected"},
+			green: []string{"a renewal at or after the expiry is rejected", "an unexpired lease excludes everyone else"},
 		},
-		"RenewsAfterEnd": {
-			red:   []string{"a renewal at or after the end is refused"},
-			green: []string{"a renewal by another owner or for another epoch is refused", "a superseded holder is refused everywhere"},
+		"RenewsAfterExpiry": {
+			red:   []string{"a renewal at or after the expiry is rejected"},
+			green: []string{"a renewal with the wrong owner or epoch is rejected", "all mutations by a superseded holder are rejected"},
 		},
 		"ShortensLease": {
 			red:   []string{"a renewal never shortens a lease"},
-			green: []string{"a renewal moves the end to ttl from now and keeps the epoch"},
+			green: []string{"a renewal extends the lease by its TTL from now and keeps the epoch"},
 		},
 		"OverstatesRemaining": {
-			red:   []string{"remaining is never above the ttl asked for, nor negative", "a renewal moves the end to ttl from now and keeps the epoch"},
-			green: []string{"a renewal at or after the end is refused"},
+			red:   []string{"the remaining time is between zero and the requested TTL", "a renewal extends the lease by its TTL from now and keeps the epoch"},
+			green: []string{"a renewal at or after the expiry is rejected"},
 		},
 		"ReleasesForAnyone": {
-			red:   []string{"a release by another owner or for another epoch is refused", "a superseded holder is refused everywhere"},
-			green: []string{"a release ends the lease at once", "releasing one's own finished lease again changes nothing"},
+			red:   []string{"a release with the wrong owner or epoch is rejected", "all mutations by a superseded holder are rejected"},
+			green: []string{"a release ends the lease immediately", "releasing a released or expired lease is a no-op"},
 		},
 		"ReleasesOnce": {
-			red:   []string{"releasing one's own finished lease again changes nothing"},
-			green: []string{"a release ends the lease at once", "a release by another owner or for another epoch is refused"},
+			red:   []string{"releasing a released or expired lease is a no-op"},
+			green: []string{"a release ends the lease immediately", "a release with the wrong owner or epoch is rejected"},
 		},
 		"DropsFloor": {
-			red:   []string{"the floor outlives its holder and never goes back"},
-			green: []string{"only the holder of an unexpired lease sets the floor", "forgetting again changes nothing"},
+			red:   []string{"the forgotten epoch outlives its holder and never decreases"},
+			green: []string{"only the holder of an unexpired lease can forget", "forget is idempotent"},
 		},
 		"ForgetsForAnyone": {
-			red:   []string{"only the holder of an unexpired lease sets the floor", "a superseded holder is refused everywhere"},
-			green: []string{"forgetting again changes nothing"},
+			red:   []string{"only the holder of an unexpired lease can forget", "all mutations by a superseded holder are rejected"},
+			green: []string{"forget is idempotent"},
 		},
 		"ReversesBatch": {
-			red:   []string{"a batch of renewals has its outcomes in order, each on its own", "renewals of one key in a batch are decided in order", "a batch of releases has its outcomes in order, each on its own"},
+			red:   []string{"batch renewals have independent outcomes, in request order", "batch renewals of one key are applied in order", "batch releases have independent outcomes, in request order"},
 			green: []string{"a batch has at most 1000 renewals", "a batch has at most 1000 releases"},
 		},
 		"ReversesHistory": {
-			red:   []string{"history tells every granted operation in order", "the history of all keys tells the same, in one order", "the pages of a history make up the whole"},
+			red:   []string{"history lists every applied operation in order", "global history is consistent with per-key history", "history pagination is complete"},
 			green: []string{"an unexpired lease excludes everyone else"},
 		},
-		"ListsFinished": {
-			red:   []string{"a listing of what is held leaves out what is over"},
-			green: []string{"a listing is in the order of the bytes, by a prefix of bytes"},
+		"ListsExpired": {
+			red:   []string{"a held-only list omits expired and released leases"},
+			green: []string{"list filters by byte prefix and sorts in byte order"},
 		},
 	}
 }
 
 func brokenWaiting() map[string]brokenCase {
-	const inOrder, overtakes = "who waits is granted in the order of coming, by the release", "who does not wait is not served before those who do"
+	const inOrder, overtakes = "a release grants the key to waiters in FIFO order", "a non-waiting acquire does not overtake waiters"
 	return map[string]brokenCase{
-		"PollsForTurn": {
-			red:   []string{inOrder, overtakes, "a wait that is over is refused with the place in line"},
-			green: []string{"waits are held to their limits", "an unexpired lease excludes everyone else"},
+		"PollsWithoutQueue": {
+			red:   []string{inOrder, overtakes, "a timed-out wait reports its queue position"},
+			green: []string{"wait durations are validated", "an unexpired lease excludes everyone else"},
 		},
-		"GrantsTheDead": {
-			red:   []string{"who leaves the line is not granted"},
+		"GrantsCanceledWaiter": {
+			red:   []string{"a canceled waiter is not granted the key"},
 			green: []string{inOrder, overtakes},
 		},
-		"HidesPlace": {
-			red:   []string{"a wait that is over is refused with the place in line"},
+		"HidesQueuePosition": {
+			red:   []string{"a timed-out wait reports its queue position"},
 			green: []string{inOrder, overtakes},
 		},
-		"ForgetsPlace": {
-			red:   []string{"an attempt that waits again has its place"},
+		"ForgetsQueuePosition": {
+			red:   []string{"a retried wait keeps its queue position"},
 			green: []string{inOrder, overtakes},
 		},
-		"HidesSending": {
-			red:   []string{"a lease that was waited for is counted on the caller's clock"},
+		"OmitsSentAt": {
+			red:   []string{"a grant after a wait is timed on the caller's clock"},
 			green: []string{inOrder, overtakes},
 		},
-		"SendsLater": {
-			red:   []string{"a lease that was waited for is counted on the caller's clock"},
+		"OverstatesSentAt": {
+			red:   []string{"a grant after a wait is timed on the caller's clock"},
 			green: []string{inOrder, overtakes},
 		},
 		"ReleasesToAnyone": {
-			red:   []string{"a release to a waiter hands over out of turn, to anyone else it does nothing"},
+			red:   []string{"a targeted release bypasses the queue, but only for a waiter"},
 			green: []string{inOrder, overtakes},
 		},
 		"ClampsWait": {
-			red:   []string{"waits are held to their limits"},
+			red:   []string{"wait durations are validated"},
 			green: []string{inOrder, overtakes},
 		},
-		"ForgetsEnds": {
-			red:   []string{"a lease that ends is handed to the first in line"},
-			green: []string{inOrder, "who leaves the line is not granted"},
+		"NoHandoffOnExpiry": {
+			red:   []string{"an expiry grants the key to the first waiter"},
+			green: []string{inOrder, "a canceled waiter is not granted the key"},
 		},
 	}
 }

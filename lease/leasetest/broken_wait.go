@@ -9,12 +9,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// pollsForTurn tries again and again while somebody waits. Later waiters try more often, so
-// they overtake, and so does who does not wait.
-func pollsForTurn(s lease.Store) lease.Store {
+// pollsWithoutQueue implements waiting by polling. Later waiters poll faster, so they and
+// non-waiting acquires overtake earlier ones.
+func pollsWithoutQueue(s lease.Store) lease.Store {
 	var waits atomic.Int64
 	return acquires(func(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Result, error) {
-		pause := max(10*time.Millisecond, time.Second>>waits.Add(1))
+		delay := max(10*time.Millisecond, time.Second>>waits.Add(1))
 		wait, end := req.Wait, time.Now().Add(req.Wait)
 		if wait < 0 || wait > lease.MaxWait {
 			return s.Acquire(ctx, req)
@@ -34,14 +34,14 @@ func pollsForTurn(s lease.Store) lease.Store {
 			}
 			select {
 			case <-ctx.Done():
-			case <-time.After(min(pause, time.Until(end))):
+			case <-time.After(min(delay, time.Until(end))):
 			}
 		}
 	})(s)
 }
 
-// grantsTheDead answers when the caller leaves, and waits on.
-func grantsTheDead(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Result, error) {
+// grantsCanceledWaiter returns when the caller cancels, but stays in the queue.
+func grantsCanceledWaiter(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Result, error) {
 	if req.Wait <= 0 {
 		return s.Acquire(ctx, req)
 	}
@@ -73,13 +73,13 @@ func forgetsQueuePosition(ctx context.Context, s lease.Store, req lease.AcquireR
 	return s.Acquire(ctx, req)
 }
 
-func hidesSending(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Result, error) {
+func omitsSentAt(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Result, error) {
 	result, err := s.Acquire(ctx, req)
 	result.SentAt = 0
 	return result, err
 }
 
-func sendsLater(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Result, error) {
+func overstatesSentAt(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Result, error) {
 	result, err := s.Acquire(ctx, req)
 	if result.SentAt != 0 {
 		result.SentAt += time.Hour
@@ -97,8 +97,8 @@ func clampsWait(ctx context.Context, s lease.Store, req lease.AcquireRequest) (l
 	return s.Acquire(ctx, req)
 }
 
-// forgetsEnds gives up a wait that was not ended by a release.
-func forgetsEnds(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Result, error) {
+// noHandoffOnExpiry fails a wait unless a release ended it.
+func noHandoffOnExpiry(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Result, error) {
 	result, err := s.Acquire(ctx, req)
 	if err != nil || req.Wait <= 0 {
 		return result, err

@@ -12,24 +12,23 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// maxSilence is how long a watch may not tell what a check waits for.
+// maxSilence is how long a check waits for an expected watch update.
 const maxSilence = 30 * time.Second
 
-var errSilence = fmt.Errorf("what was awaited did not come in %v", maxSilence)
+var errSilence = fmt.Errorf("no matching update within %v", maxSilence)
 
-// checkedWatch is a watch under way. Each update that is taken is held against the rules
-// that hold for all.
+// checkedWatch is an open watch that checks the invariants of every update that it receives.
 type checkedWatch struct {
 	t    *checkRun
 	pull func() (lease.WatchUpdate, error, bool)
 	end  context.CancelCauseFunc
 
-	position lease.Position // the latest
-	entry    uint64         // of the latest event
-	within   bool           // a listing that is not complete
+	position  lease.Position // the latest
+	entry     uint64         // of the latest event
+	inListing bool           // a listing is in progress
 }
 
-// watch begins a watch. It is ended with its run.
+// watch starts a watch that lasts until the end of the run.
 func (t *checkRun) watch(req lease.WatchRequest) *checkedWatch {
 	w := &checkedWatch{t: t, end: func(error) {}}
 	if t.err != nil {
@@ -37,18 +36,18 @@ func (t *checkRun) watch(req lease.WatchRequest) *checkedWatch {
 	}
 	t.steps = append(t.steps, fmt.Sprintf("watch %+v", req))
 	if t.subject.Watcher == nil {
-		t.failf("want a store that can be watched, got none")
+		t.failf("this check requires Subject.Watcher")
 		return w
 	}
 	ctx, cancel := context.WithCancelCause(t.ctx)
 	next, stop := iter.Pull2(t.subject.Watcher.Watch(ctx, req))
-	t.atEnd = append(t.atEnd, func() { cancel(context.Canceled); stop() })
+	t.cleanups = append(t.cleanups, func() { cancel(context.Canceled); stop() })
 	w.pull, w.end, w.position = next, cancel, req.After
 	return w
 }
 
-// awaits bounds what is done until the function that it returns is called.
-func (w *checkedWatch) awaits() func() bool {
+// startTimeout cancels the watch after maxSilence, unless the returned function is called first.
+func (w *checkedWatch) startTimeout() func() bool {
 	return time.AfterFunc(maxSilence, func() { w.end(errSilence) }).Stop
 }
 
@@ -60,36 +59,36 @@ func (w *checkedWatch) nextUpdate() (lease.WatchUpdate, bool) {
 	u, err, more := w.pull()
 	switch {
 	case !more:
-		w.t.failf("want the watch end with an error, got none")
+		w.t.failf("watch ended without an error")
 	case err != nil:
-		w.t.failf("want the watch go on, got %w", err)
+		w.t.failf("watch failed: %w", err)
 	default:
-		w.examine(u)
+		w.checkUpdate(u)
 	}
 	return u, w.t.err == nil
 }
 
-// examine holds an update against the rules of all updates.
-func (w *checkedWatch) examine(u lease.WatchUpdate) {
+// checkUpdate checks the invariants of all updates.
+func (w *checkedWatch) checkUpdate(u lease.WatchUpdate) {
 	t := w.t
-	w.within = (w.within || u.Reset) && !u.Synced
+	w.inListing = (w.inListing || u.Reset) && !u.Synced
 	if u.Reset {
 		w.position, w.entry = lease.Position{}, 0
 	}
 	switch none := u.Position == (lease.Position{}); {
-	case w.within && (!none || len(u.Events) > 0):
+	case w.inListing && (!none || len(u.Events) > 0):
 		t.failf("want neither events nor a position within a listing, got %+v", u)
-	case !w.within && none && len(u.Events) > 0:
+	case !w.inListing && none && len(u.Events) > 0:
 		t.failf("want a position, got %+v", u)
 	case !none && (u.Position.Index < w.position.Index || w.position.ClusterID != "" && u.Position.ClusterID != w.position.ClusterID):
-		t.failf("want no position from before %v, got %v", w.position, u.Position)
-	case !u.Synced && !w.within && len(u.Records) > 0:
+		t.failf("position decreased or changed cluster: %v, then %v", w.position, u.Position)
+	case !u.Synced && !w.inListing && len(u.Records) > 0:
 		t.failf("want records in a listing only, got %+v", u)
 	}
 	for i, e := range u.Events {
-		w.examineEvent(e, u.Events[:i])
+		w.checkEvent(e, u.Events[:i])
 	}
-	if !w.within {
+	if !w.inListing {
 		if n := len(u.Events); n > 0 {
 			w.entry = u.Events[n-1].Index
 		}
@@ -97,19 +96,19 @@ func (w *checkedWatch) examine(u lease.WatchUpdate) {
 			w.position = u.Position
 		}
 		if w.position.Index < w.entry {
-			t.failf("want a position after entry %d, which was told, got %v", w.entry, w.position)
+			t.failf("want a position at or after delivered entry %d, got %v", w.entry, w.position)
 		}
 	}
 }
 
-// examineEvent holds an event against those before it in its update.
-func (w *checkedWatch) examineEvent(e lease.Event, before []lease.Event) {
+// checkEvent checks an event against those that precede it in its update.
+func (w *checkedWatch) checkEvent(e lease.Event, before []lease.Event) {
 	t := w.t
 	switch {
 	case e.Index <= w.position.Index:
-		t.failf("want no event up to %v, which was told, got %+v", w.position, e)
+		t.failf("want only events after position %v, got %+v", w.position, e)
 	case e.Kind == lease.Expired && e.At.Millis() < e.Record.LeaseUntil.Millis():
-		t.failf("want it expire at its end, got %+v", e)
+		t.failf("expiry event precedes the lease's expiry: %+v", e)
 	}
 	if len(before) == 0 {
 		return
@@ -120,34 +119,33 @@ func (w *checkedWatch) examineEvent(e lease.Event, before []lease.Event) {
 		t.failf("want events in log order, got %+v after %+v", e, last)
 	case e.Index > last.Index || e.Kind != lease.Expired:
 	case last.Kind != lease.Expired:
-		t.failf("want an entry tell first what has expired, got %+v after %+v", e, last)
+		t.failf("want expiry events first in an entry, got %+v after %+v", e, last)
 	case e.Record.LeaseUntil.Millis() < last.Record.LeaseUntil.Millis():
-		t.failf("want what has expired in the order of the ends, got %+v after %+v", e, last)
+		t.failf("want expiry events ordered by expiry time, got %+v after %+v", e, last)
 	}
 }
 
-// begun takes the first update of a watch after which nothing has happened, and returns
-// its position.
-func (w *checkedWatch) begun() lease.Position {
-	defer w.awaits()()
+// initialPosition returns the position in the first update of an idle watch.
+func (w *checkedWatch) initialPosition() lease.Position {
+	defer w.startTimeout()()
 	u, ok := w.nextUpdate()
 	if ok && (len(u.Events)+len(u.Records) > 0 || u.Position == (lease.Position{})) {
-		w.t.failf("want a watch begin with a position, and nothing else as nothing has happened, got %+v", u)
+		w.t.failf("want only a position in the first update, got %+v", u)
 	}
 	return u.Position
 }
 
-// theLast is the owner whose grant ends what a check looks at.
-const theLast = "the last"
+// sentinelOwner is the owner of the grant that marks the end of a check's events.
+const sentinelOwner = "the last"
 
-// last has a grant of key be the last thing that a check looks at.
-func (t *checkRun) last(key string) { t.done(t.claimant(theLast).of(key).acquire()) }
+// markEnd grants key to sentinelOwner.
+func (t *checkRun) markEnd(key string) { t.done(t.claimant(sentinelOwner).of(key).acquire()) }
 
-// updates returns the updates up to that with the last event, which is left out.
+// updates returns the updates up to the sentinel event, which it omits.
 func (w *checkedWatch) updates() (updates []lease.WatchUpdate) {
-	defer w.awaits()()
-	var told []renewal
-	defer func() { w.t.renewals(told) }()
+	defer w.startTimeout()()
+	var reported []renewal
+	defer func() { w.t.noteRenewals(reported) }()
 	for {
 		u, ok := w.nextUpdate()
 		if !ok {
@@ -155,11 +153,11 @@ func (w *checkedWatch) updates() (updates []lease.WatchUpdate) {
 		}
 		for _, e := range u.Events {
 			if e.Kind == lease.Renewed {
-				told = append(told, renewal{e.Record.Key, e.Record.Epoch, e.At.Millis()})
+				reported = append(reported, renewal{e.Record.Key, e.Record.Epoch, e.At.Millis()})
 			}
 		}
 		for i, e := range u.Events {
-			if e.Record.Owner == theLast && strings.HasPrefix(e.Record.Key, w.t.keys) {
+			if e.Record.Owner == sentinelOwner && strings.HasPrefix(e.Record.Key, w.t.keys) {
 				u.Events = u.Events[:i]
 				return append(updates, u)
 			}
@@ -168,7 +166,7 @@ func (w *checkedWatch) updates() (updates []lease.WatchUpdate) {
 	}
 }
 
-// events returns the events up to the last.
+// events returns the events before the sentinel.
 func (w *checkedWatch) events() (events []lease.Event) {
 	for _, u := range w.updates() {
 		events = append(events, u.Events...)
@@ -176,16 +174,16 @@ func (w *checkedWatch) events() (events []lease.Event) {
 	return events
 }
 
-// listing is what a watch has listed.
+// listing is the state that a watch has listed.
 type listing struct {
 	records map[string]lease.Record
 	at      lease.Position
 	now     lease.Instant
 }
 
-// listing takes a listing, from its beginning to its end.
+// listing reads a complete listing.
 func (w *checkedWatch) listing() listing {
-	defer w.awaits()()
+	defer w.startTimeout()()
 	l := listing{records: map[string]lease.Record{}}
 	for first := true; ; first = false {
 		u, ok := w.nextUpdate()
@@ -205,26 +203,26 @@ func (w *checkedWatch) listing() listing {
 	}
 }
 
-// fails takes what there is, and returns the error that the watch ends with.
-func (w *checkedWatch) fails() error {
-	defer w.awaits()()
+// wantError drains the watch and returns its error.
+func (w *checkedWatch) wantError() error {
+	defer w.startTimeout()()
 	for w.t.err == nil {
 		u, err, more := w.pull()
 		switch {
 		case !more:
-			w.t.failf("want the watch end with an error, got none")
+			w.t.failf("watch ended without an error")
 		case err != nil && errors.Is(err, errSilence):
-			w.t.failf("want the watch fail, got %w", err)
+			w.t.failf("want the watch to fail, got %w", err)
 		case err != nil:
 			return err
 		default:
-			w.t.steps = append(w.t.steps, fmt.Sprintf("was told %+v", u))
+			w.t.steps = append(w.t.steps, fmt.Sprintf("received %+v", u))
 		}
 	}
 	return errStopped
 }
 
-// describeEvents returns events as words, with the clock in ms after the first.
+// describeEvents formats events, with times in milliseconds since the first.
 func (t *checkRun) describeEvents(events []lease.Event) (words []string) {
 	for _, e := range events {
 		words = append(words, fmt.Sprintf("%s %s %s %d @%d", e.Kind, claimant{t: t, key: e.Record.Key}.shortKey(), e.Record.Owner, e.Record.Epoch, e.At.Millis()-events[0].At.Millis()))

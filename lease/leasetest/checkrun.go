@@ -10,34 +10,34 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// ttl is what checks ask for where its length does not matter.
+// ttl is the default TTL in checks.
 const ttl = 10 * time.Second
 
-// checkRun is one run of one check. After the first fault it does nothing more and
-// asks the store nothing more, so that a check reads as a plain list of steps.
+// checkRun is one run of a check. After the first failure all steps are no-ops, so checks need no
+// error handling.
 type checkRun struct {
-	ctx     context.Context // for the length of the run
-	subject Subject
-	keys    string   // what all keys of this run begin with
-	steps   []string // what was done so far
-	err     error    // the first fault
-	atEnd   []func() // what ends what the check has left going on
-	// repeated says that every fault is what a call comes to that was tried again.
-	repeated bool
-	// began is when the run did. partly says that a part of it was not run for want of a clock.
-	began  time.Time
-	partly bool
-	// polled says that any fault may come of a wait whose polls were late.
+	ctx      context.Context // the run's lifetime
+	subject  Subject
+	keys     string   // the prefix of this run's keys
+	steps    []string // the steps so far
+	err      error    // the first failure
+	cleanups []func() // cancel open waits and watches
+	// retried means that a retry by the store's client explains every failure.
+	retried bool
+	// began is the start time. partial means that steps were skipped for lack of Subject.Advance.
+	began   time.Time
+	partial bool
+	// polled means that late polls may explain a failure.
 	polled bool
-	// renewedTwice says that any fault may come of a renewal that was tried again: each try that
-	// is granted is in the history.
+	// renewedTwice means that a retried renewal, which appears twice in the history, may explain a
+	// failure.
 	renewedTwice bool
 }
 
-// errStopped stands for what a run that has failed did not ask any more.
-var errStopped = errors.New("the check has failed before")
+// errStopped is returned by steps that are skipped after a failure.
+var errStopped = errors.New("skipped after an earlier failure")
 
-// failf records a fault, together with the steps that led to it.
+// failf records a failure and the steps that led to it.
 func (t *checkRun) failf(format string, args ...any) {
 	if t.err != nil {
 		return
@@ -50,58 +50,56 @@ func (t *checkRun) failf(format string, args ...any) {
 	t.err = fmt.Errorf("%w; steps: %s", fmt.Errorf(format, args...), strings.Join(steps, ", "))
 }
 
-// inTime says that what follows hangs from waits whose polls come in time. Over a way they
-// may not, however well the store keeps the queue: it passes over who has no poll with it.
-func (t *checkRun) inTime() { t.polled = t.subject.Retries }
+// needsTimelyPolls marks the run as sensitive to network delays: even a correct store skips a
+// waiter that has no open poll.
+func (t *checkRun) needsTimelyPolls() { t.polled = t.subject.Retries }
 
-// renewal is what two tries of one renewal have in common.
+// renewal identifies a renewal across attempts.
 type renewal struct {
 	key   string
 	epoch uint64
-	at    int64 // in ms of a cluster clock that stands still; 0 if it runs
+	at    int64 // cluster clock in milliseconds; 0 with a live clock
 }
 
-// renewals takes note of the renewals that the store tells of.
-func (t *checkRun) renewals(told []renewal) {
+// noteRenewals detects duplicates among the renewals that the store reports.
+func (t *checkRun) noteRenewals(reported []renewal) {
 	seen := map[renewal]bool{}
-	for _, r := range told {
-		if t.runs() {
-			r.at = 0 // the tries differ in it
+	for _, r := range reported {
+		if t.liveClock() {
+			r.at = 0 // differs between attempts
 		}
 		t.renewedTwice = t.renewedTwice || t.subject.Retries && seen[r]
 		seen[r] = true
 	}
 }
 
-// repeatedf records a fault that may only come from a call that was tried again on the
-// way, if the subject does that.
-func (t *checkRun) repeatedf(format string, args ...any) {
+// retryableFailf records a failure that a retry by the store's client could explain.
+func (t *checkRun) retryableFailf(format string, args ...any) {
 	if t.err == nil {
 		t.failf(format, args...)
-		t.repeated = t.subject.Retries
+		t.retried = t.subject.Retries
 	}
 }
 
-// part runs some steps as a run of their own, so that one that fails does not
-// keep the others from being tried.
-func (t *checkRun) part(name string, run func(*checkRun)) {
+// subtest runs steps in a separate run, so that their failure does not stop other subtests.
+func (t *checkRun) subtest(name string, run func(*checkRun)) {
 	p := &checkRun{ctx: t.ctx, subject: t.subject, keys: t.keys + unique() + "/", began: t.began}
 	run(p)
 	p.end()
 	t.renewedTwice = t.renewedTwice || p.renewedTwice
-	t.partly = t.partly || p.partly
+	t.partial = t.partial || p.partial
 	if p.err != nil && !p.stopped() {
 		if t.stopped() {
-			t.err = nil // a fault counts for more
+			t.err = nil // a failure takes precedence
 		}
-		t.repeated = p.repeated && (t.repeated || t.err == nil)
+		t.retried = p.retried && (t.retried || t.err == nil)
 		t.err = errors.Join(t.err, fmt.Errorf("%s: %w", name, p.err))
 	}
 }
 
-// end ends what is still going on.
+// end runs the cleanup functions.
 func (t *checkRun) end() {
-	for _, end := range t.atEnd {
+	for _, end := range t.cleanups {
 		end()
 	}
 }
@@ -109,74 +107,73 @@ func (t *checkRun) end() {
 // key returns a key of this run.
 func (t *checkRun) key(name string) string { return t.keys + name }
 
-// runs reports whether the store's clock runs by itself.
-func (t *checkRun) runs() bool { return t.subject.Advance == nil }
+// liveClock reports whether the store's clock runs in real time.
+func (t *checkRun) liveClock() bool { return t.subject.Advance == nil }
 
-// late reports whether leases that the check relies on may have ended, since it took so long.
-func (t *checkRun) late() bool { return t.runs() && time.Since(t.began) > ttl/2 }
+// late reports whether the check took so long that its leases may have expired.
+func (t *checkRun) late() bool { return t.liveClock() && time.Since(t.began) > ttl/2 }
 
-// stopped reports whether the run has ended without a fault, where it needed a clock.
+// stopped reports whether the run ended early only because it needs Subject.Advance.
 func (t *checkRun) stopped() bool { return t.err == ErrNeedsClock } //nolint:errorlint // not what wraps it
 
-// near returns want if got is as near to it as a running clock allows, and otherwise got: of what
-// remains of a lease, no more can be gone than the time that the check has taken.
+// near returns want if the real time elapsed during the check explains why got is smaller.
+// Otherwise it returns got.
 func (t *checkRun) near(got, want time.Duration) time.Duration {
-	if t.runs() && got > 0 && got <= want && want-got <= time.Since(t.began)+time.Millisecond {
+	if t.liveClock() && got > 0 && got <= want && want-got <= time.Since(t.began)+time.Millisecond {
 		return want
 	}
 	return got
 }
 
-// standsStill ends the run here if the store's clock runs: what follows has to happen at one
-// instant.
-func (t *checkRun) standsStill() {
-	if t.runs() && t.err == nil {
-		t.partly, t.err = true, ErrNeedsClock
+// requireManualClock stops the run if the store has a live clock.
+func (t *checkRun) requireManualClock() {
+	if t.liveClock() && t.err == nil {
+		t.partial, t.err = true, ErrNeedsClock
 	}
 }
 
-// advance moves the store's clock. Without one that can be moved, the run ends here.
+// advance moves the store's clock, or stops the run if it cannot.
 func (t *checkRun) advance(d time.Duration) {
-	t.standsStill()
+	t.requireManualClock()
 	_, err := do(t, fmt.Sprintf("advance %v", d), func() (struct{}, error) { return struct{}{}, t.subject.Advance(t.ctx, d) })
 	if err != nil {
 		t.failf("advance: %w", err)
 	}
 }
 
-// do asks the store something, unless the run has failed before.
-func do[T any](t *checkRun, step string, ask func() (T, error)) (T, error) {
+// do records and runs a step, unless the run has already failed.
+func do[T any](t *checkRun, step string, send func() (T, error)) (T, error) {
 	var none T
 	if t.ctx.Err() != nil {
-		t.failf("the run was ended: %w", context.Cause(t.ctx))
+		t.failf("check canceled: %w", context.Cause(t.ctx))
 	}
 	if t.err != nil {
 		return none, errStopped
 	}
 	t.steps = append(t.steps, step)
-	return ask()
+	return send()
 }
 
 // done expects success.
 func (t *checkRun) done(result lease.Result, err error) lease.Result {
 	if err != nil {
-		t.failf("want it done, got %w", err)
+		t.failf("want success, got %w", err)
 	}
 	return result
 }
 
-// changed expects an operation to have done something.
+// changed expects Result.Changed to be set.
 func (t *checkRun) changed(result lease.Result) {
 	if !result.Changed {
-		t.repeatedf("want changed true, got false")
+		t.retryableFailf("want changed true, got false")
 	}
 }
 
-// handedOver expects the success of a release to somebody who waits. The same again would
-// be lost: the next epoch exists.
+// handedOver expects a release with waiters to succeed. A retry of it would be lost, because the
+// next epoch already exists.
 func (t *checkRun) handedOver(result lease.Result, err error) {
 	if _, lost := errors.AsType[*lease.LostError](err); lost {
-		t.repeatedf("want it released, got %w", err)
+		t.retryableFailf("want a successful release, got %w", err)
 	}
 	t.done(result, err)
 }
@@ -185,7 +182,7 @@ func (t *checkRun) handedOver(result lease.Result, err error) {
 func (t *checkRun) held(result lease.Result, err error) lease.HeldError {
 	var held *lease.HeldError
 	if !errors.As(err, &held) {
-		t.failf("want it refused as held, got %w", outcome(result, err))
+		t.failf("want HeldError, got %w", outcome(result, err))
 		return lease.HeldError{}
 	}
 	return *held
@@ -195,7 +192,7 @@ func (t *checkRun) held(result lease.Result, err error) lease.HeldError {
 func (t *checkRun) lost(result lease.Result, err error) lease.LostError {
 	var lost *lease.LostError
 	if !errors.As(err, &lost) {
-		t.failf("want it refused as lost, got %w", outcome(result, err))
+		t.failf("want LostError, got %w", outcome(result, err))
 		return lease.LostError{}
 	}
 	return *lost
@@ -206,11 +203,11 @@ func (t *checkRun) invalid(field string, err error) {
 	var invalid *lease.InvalidError
 	switch {
 	case !errors.As(err, &invalid):
-		t.failf("want it refused as an invalid %s, got %w", field, orDone(err))
+		t.failf("want InvalidError for %s, got %w", field, orSuccess(err))
 	case invalid.Field != field:
-		t.failf("want the field %q named, got %q: %w", field, invalid.Field, err)
+		t.failf("want invalid field %q, got %q: %w", field, invalid.Field, err)
 	case invalid.Limit == "" || !strings.Contains(err.Error(), invalid.Limit):
-		t.failf("want the limit named, got %w", err)
+		t.failf("want an error that states the limit, got %w", err)
 	}
 }
 
@@ -218,25 +215,25 @@ func (t *checkRun) invalid(field string, err error) {
 func (t *checkRun) notWaiting(owner string, err error) {
 	var rejected *lease.NotWaitingError
 	if !errors.As(err, &rejected) || rejected.Owner != owner {
-		t.failf("want it refused because %q does not wait, got %w", owner, orDone(err))
+		t.failf("want NotWaitingError for %q, got %w", owner, orSuccess(err))
 	}
 }
 
-var errDone = errors.New("it done")
+var errSuccess = errors.New("success")
 
-func orDone(err error) error {
+func orSuccess(err error) error {
 	if err == nil {
-		return errDone
+		return errSuccess
 	}
 	return err
 }
 
-// outcome returns what came of an operation as an error, whatever it was.
+// outcome returns err, or an error that describes the unexpected success.
 func outcome(result lease.Result, err error) error {
 	if err != nil {
 		return err
 	}
-	return fmt.Errorf("it done: %+v", result)
+	return fmt.Errorf("success: %+v", result)
 }
 
 // equal expects got to be want.
@@ -254,14 +251,13 @@ type expectedRecord struct {
 	floor uint64
 }
 
-// shows expects an answer to show this state, with Remaining and the instants in
-// agreement.
-func (t *checkRun) shows(result lease.Result, want expectedRecord) {
+// wantState expects result to have this state, and a Remaining that matches its timestamps.
+func (t *checkRun) wantState(result lease.Result, want expectedRecord) {
 	r := result.Record
 	left := max(0, time.Duration(r.LeaseUntil.Millis()-result.Now.Millis())*time.Millisecond)
 	got := expectedRecord{r.Owner, r.Epoch, t.near(left, want.left), r.ForgottenAtEpoch}
 	if got.left > want.left && got == (expectedRecord{want.owner, want.epoch, got.left, want.floor}) {
-		t.repeatedf("want state %v, got %v", want, got) // a duplicate of a renewal may have arrived late
+		t.retryableFailf("want state %v, got %v", want, got) // a duplicate of a renewal may have arrived late
 	}
 	equal(t, "state", got, want)
 	equal(t, "remaining", t.near(result.Remaining, want.left), want.left)

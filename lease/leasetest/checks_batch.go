@@ -9,22 +9,22 @@ import (
 
 func batchChecks() []Check {
 	return []Check{
-		{"a batch of renewals has its outcomes in order, each on its own", batchInOrder},
-		{"renewals of one key in a batch are decided in order", batchOfOneKey},
+		{"batch renewals have independent outcomes, in request order", batchInOrder},
+		{"batch renewals of one key are applied in order", batchOfOneKey},
 		{"a batch has at most 1000 renewals", batchSize},
-		{"a batch of releases has its outcomes in order, each on its own", releasesInOrder},
-		{"a batch of releases can be repeated", releasesRepeated},
+		{"batch releases have independent outcomes, in request order", releasesInOrder},
+		{"a batch release is safe to retry", releasesRepeated},
 		{"a batch has at most 1000 releases", releasesSize},
 	}
 }
 
-// batch renews and expects as many outcomes.
+// batch sends a batch of renewals and expects one outcome for each.
 func (t *checkRun) batch(reqs ...lease.RenewRequest) []lease.Outcome {
 	outcomes, err := do(t, fmt.Sprintf("batch of %d renewals", len(reqs)), func() ([]lease.Outcome, error) {
 		return t.subject.Store.BatchRenew(t.ctx, reqs)
 	})
 	if err != nil {
-		t.failf("want an outcome of each renewal, got %w", err)
+		t.failf("batch renew: %w", err)
 	}
 	equal(t, "number of outcomes", len(outcomes), len(reqs))
 	if t.err != nil {
@@ -51,21 +51,21 @@ func batchInOrder(t *checkRun) {
 		a.of(keys[1]).renewal(1),
 	)
 	t.renewed(out[0], keys[2], ttl)
-	equal(t, "key refused", t.lost(out[1].Result, out[1].Err).Record.Key, keys[1])
-	equal(t, "key never granted", t.lost(out[2].Result, out[2].Err).Record.Key, keys[3])
+	equal(t, "rejected key", t.lost(out[1].Result, out[1].Err).Record.Key, keys[1])
+	equal(t, "unknown key", t.lost(out[2].Result, out[2].Err).Record.Key, keys[3])
 	t.renewed(out[3], keys[0], time.Minute)
 	t.invalid("ttl", out[4].Err)
-	equal(t, "key that is over", t.lost(out[5].Result, out[5].Err).Record.Key, keys[4])
+	equal(t, "expired key", t.lost(out[5].Result, out[5].Err).Record.Key, keys[4])
 	t.renewed(out[6], keys[1], ttl)
-	t.shows(a.of(keys[0]).read(), expectedRecord{owner: "a", epoch: 1, left: time.Minute})
-	t.shows(a.of(keys[1]).read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
+	t.wantState(a.of(keys[0]).read(), expectedRecord{owner: "a", epoch: 1, left: time.Minute})
+	t.wantState(a.of(keys[1]).read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
 }
 
 func (t *checkRun) renewed(out lease.Outcome, key string, left time.Duration) {
 	result := t.done(out.Result, out.Err)
-	equal(t, "key renewed", result.Record.Key, key)
+	equal(t, "renewed key", result.Record.Key, key)
 	t.changed(result)
-	t.shows(result, expectedRecord{owner: "a", epoch: 1, left: left})
+	t.wantState(result, expectedRecord{owner: "a", epoch: 1, left: left})
 }
 
 func batchOfOneKey(t *checkRun) {
@@ -77,16 +77,16 @@ func batchOfOneKey(t *checkRun) {
 	t.renewed(out[1], a.key, time.Minute)
 	t.lost(out[2].Result, out[2].Err)
 	equal(t, "changed", t.done(out[3].Result, out[3].Err).Changed, false)
-	t.shows(a.read(), expectedRecord{owner: "a", epoch: 1, left: time.Minute})
+	t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1, left: time.Minute})
 }
 
-// releases releases and expects as many outcomes.
+// releases sends a batch of releases and expects one outcome for each.
 func (t *checkRun) releases(reqs ...lease.ReleaseRequest) []lease.Outcome {
 	outcomes, err := do(t, fmt.Sprintf("batch of %d releases", len(reqs)), func() ([]lease.Outcome, error) {
 		return t.subject.Store.BatchRelease(t.ctx, reqs)
 	})
 	if err != nil {
-		t.failf("want an outcome of each release, got %w", err)
+		t.failf("batch release: %w", err)
 	}
 	equal(t, "number of outcomes", len(outcomes), len(reqs))
 	if t.err != nil {
@@ -97,9 +97,9 @@ func (t *checkRun) releases(reqs ...lease.ReleaseRequest) []lease.Outcome {
 
 func (t *checkRun) released(out lease.Outcome, key string) {
 	result := t.done(out.Result, out.Err)
-	equal(t, "key released", result.Record.Key, key)
+	equal(t, "released key", result.Record.Key, key)
 	t.changed(result)
-	t.shows(result, expectedRecord{owner: "a", epoch: 1})
+	t.wantState(result, expectedRecord{owner: "a", epoch: 1})
 }
 
 func releasesInOrder(t *checkRun) {
@@ -120,14 +120,14 @@ func releasesInOrder(t *checkRun) {
 		a.of(keys[1]).releaseRequest(2),
 	)
 	t.released(out[0], keys[2])
-	equal(t, "key refused", t.lost(out[1].Result, out[1].Err).Record.Key, keys[1])
-	equal(t, "key never granted", t.lost(out[2].Result, out[2].Err).Record.Key, keys[3])
+	equal(t, "rejected key", t.lost(out[1].Result, out[1].Err).Record.Key, keys[1])
+	equal(t, "unknown key", t.lost(out[2].Result, out[2].Err).Record.Key, keys[3])
 	t.released(out[3], keys[0])
 	t.invalid("epoch", out[4].Err)
 	t.invalid("to", out[5].Err)
 	t.lost(out[6].Result, out[6].Err)
 	for _, held := range []string{keys[1], keys[4]} {
-		t.shows(a.of(held).read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
+		t.wantState(a.of(held).read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
 	}
 	b.of(keys[0]).granted(2)
 }
@@ -145,7 +145,7 @@ func releasesRepeated(t *checkRun) {
 	out = t.releases(again.releaseRequest(1), taken.releaseRequest(1))
 	equal(t, "changed", t.done(out[0].Result, out[0].Err).Changed, false)
 	equal(t, "owner", t.lost(out[1].Result, out[1].Err).Record.Owner, "b")
-	t.shows(b.of(taken.key).read(), expectedRecord{owner: "b", epoch: 2, left: ttl})
+	t.wantState(b.of(taken.key).read(), expectedRecord{owner: "b", epoch: 2, left: ttl})
 }
 
 func releasesSize(t *checkRun) {
@@ -156,13 +156,13 @@ func releasesSize(t *checkRun) {
 	for i := range reqs {
 		reqs[i] = a.releaseRequest(1)
 	}
-	_, err := do(t, "batch of one too many", func() ([]lease.Outcome, error) {
+	_, err := do(t, "oversized batch", func() ([]lease.Outcome, error) {
 		return t.subject.Store.BatchRelease(t.ctx, reqs)
 	})
 	t.invalid("releases", err)
-	t.shows(a.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
+	t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
 	for _, out := range t.releases(reqs[1:]...) {
-		t.shows(t.done(out.Result, out.Err), expectedRecord{owner: "a", epoch: 1})
+		t.wantState(t.done(out.Result, out.Err), expectedRecord{owner: "a", epoch: 1})
 	}
 }
 
@@ -176,12 +176,12 @@ func batchSize(t *checkRun) {
 		reqs[i] = a.renewal(1)
 	}
 	for _, out := range t.batch(reqs...) {
-		t.shows(t.done(out.Result, out.Err), expectedRecord{owner: "a", epoch: 1, left: ttl})
+		t.wantState(t.done(out.Result, out.Err), expectedRecord{owner: "a", epoch: 1, left: ttl})
 	}
 	t.advance(time.Second)
-	_, err := do(t, "batch of one too many", func() ([]lease.Outcome, error) {
+	_, err := do(t, "oversized batch", func() ([]lease.Outcome, error) {
 		return t.subject.Store.BatchRenew(t.ctx, append(reqs, a.renewal(1)))
 	})
 	t.invalid("renewals", err)
-	t.shows(a.read(), expectedRecord{owner: "a", epoch: 1, left: ttl - time.Second})
+	t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1, left: ttl - time.Second})
 }

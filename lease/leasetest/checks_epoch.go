@@ -10,8 +10,8 @@ func epochChecks() []Check {
 	return []Check{
 		{"the grant after an expiry has the next epoch", nextEpochAfterExpiry},
 		{"the grant after a release has the next epoch", nextEpochAfterRelease},
-		{"epochs start at 1, move by one and never repeat", epochsNeverRepeat},
-		{"a superseded holder is refused everywhere", supersededIsRejected},
+		{"epochs start at 1, increase by one and never repeat", epochsNeverRepeat},
+		{"all mutations by a superseded holder are rejected", supersededIsRejected},
 	}
 }
 
@@ -22,7 +22,7 @@ func nextEpochAfterExpiry(t *checkRun) {
 	b.granted(2)
 	t.advance(ttl)
 	b.granted(3)
-	t.shows(b.read(), expectedRecord{owner: "b", epoch: 3, left: ttl})
+	t.wantState(b.read(), expectedRecord{owner: "b", epoch: 3, left: ttl})
 }
 
 func nextEpochAfterRelease(t *checkRun) {
@@ -32,7 +32,7 @@ func nextEpochAfterRelease(t *checkRun) {
 	b.granted(2)
 	t.done(b.release(2))
 	b.granted(3)
-	t.shows(b.read(), expectedRecord{owner: "b", epoch: 3, left: ttl})
+	t.wantState(b.read(), expectedRecord{owner: "b", epoch: 3, left: ttl})
 }
 
 func epochsNeverRepeat(t *checkRun) {
@@ -53,7 +53,7 @@ func epochsNeverRepeat(t *checkRun) {
 			t.done(owner.release(epoch))
 		}
 	}
-	equal(t, "epoch at the end", owners[0].read().Record.Epoch, 10)
+	equal(t, "final epoch", owners[0].read().Record.Epoch, 10)
 }
 
 func supersededIsRejected(t *checkRun) {
@@ -63,13 +63,13 @@ func supersededIsRejected(t *checkRun) {
 	b.granted(2)
 	t.advance(ttl / 2)
 	for _, epoch := range []uint64{1, 2} {
-		for _, ask := range []func(uint64) (lease.Result, error){a.renew, a.release, a.forget} {
-			lost := t.lost(ask(epoch))
-			t.shows(lease.Result{Record: lost.Record, Now: a.read().Now, Remaining: lost.Remaining}, expectedRecord{owner: "b", epoch: 2, left: ttl / 2})
+		for _, send := range []func(uint64) (lease.Result, error){a.renew, a.release, a.forget} {
+			lost := t.lost(send(epoch))
+			t.wantState(lease.Result{Record: lost.Record, Now: a.read().Now, Remaining: lost.Remaining}, expectedRecord{owner: "b", epoch: 2, left: ttl / 2})
 		}
 	}
 	t.held(a.acquire())
-	t.shows(b.read(), expectedRecord{owner: "b", epoch: 2, left: ttl / 2})
+	t.wantState(b.read(), expectedRecord{owner: "b", epoch: 2, left: ttl / 2})
 	t.done(b.renew(2))
 	t.done(b.release(2))
 	t.lost(a.release(1))

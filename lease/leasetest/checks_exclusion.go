@@ -13,8 +13,8 @@ func exclusionChecks() []Check {
 	return []Check{
 		{"an unexpired lease excludes everyone else", excludesOthers},
 		{"an unexpired lease excludes its own holder", excludesItsHolder},
-		{"a lease is over at its end instant, not a millisecond before", overAtItsEnd},
-		{"of many who ask at once, one is granted", oneOfMany},
+		{"a lease expires exactly at its expiry time", expiresOnTime},
+		{"exactly one of many concurrent acquires succeeds", oneOfMany},
 		{"keys are independent", keysAreIndependent},
 	}
 }
@@ -27,8 +27,8 @@ func excludesOthers(t *checkRun) {
 		t.advance(d)
 		left -= d
 		held := t.held(b.acquire())
-		t.shows(lease.Result{Record: held.Record, Now: a.read().Now, Remaining: held.Remaining}, expectedRecord{owner: "a", epoch: 1, left: left})
-		t.shows(a.read(), expectedRecord{owner: "a", epoch: 1, left: left})
+		t.wantState(lease.Result{Record: held.Record, Now: a.read().Now, Remaining: held.Remaining}, expectedRecord{owner: "a", epoch: 1, left: left})
+		t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1, left: left})
 	}
 	t.done(a.renew(1))
 	t.held(b.acquire())
@@ -37,27 +37,26 @@ func excludesOthers(t *checkRun) {
 func excludesItsHolder(t *checkRun) {
 	a := t.claimant("a")
 	a.granted(1)
-	// A client library may fill in ids where there are none: these are attempts of
-	// their own all the same.
-	for _, again := range []claimant{a, a.attempt("one"), a.attempt("two")} {
+	// Each is a distinct request, even if a client library generates the missing request IDs.
+	for _, again := range []claimant{a, a.withRequestID("one"), a.withRequestID("two")} {
 		held := t.held(again.acquire())
 		equal(t, "holder", held.Record.Owner, "a")
 		equal(t, "epoch", held.Record.Epoch, 1)
 	}
-	t.shows(a.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
+	t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
 }
 
-func overAtItsEnd(t *checkRun) {
+func expiresOnTime(t *checkRun) {
 	a, b := t.claimant("a"), t.claimant("b")
 	for _, length := range []time.Duration{lease.MinTTL, 12345 * time.Millisecond} {
-		t.part(length.String(), func(t *checkRun) {
+		t.subtest(length.String(), func(t *checkRun) {
 			a, b := t.claimant("a").forTTL(length), t.claimant("b")
 			a.granted(1)
 			t.advance(length - time.Millisecond)
-			t.shows(a.read(), expectedRecord{owner: "a", epoch: 1, left: time.Millisecond})
+			t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1, left: time.Millisecond})
 			t.held(b.acquire())
 			t.advance(time.Millisecond)
-			t.shows(a.read(), expectedRecord{owner: "a", epoch: 1})
+			t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1})
 			b.granted(2)
 		})
 	}
@@ -81,7 +80,7 @@ func oneOfMany(t *checkRun) {
 		})
 	}
 	group.Wait()
-	t.steps = append(t.steps, fmt.Sprintf("%d acquires at once", contenders))
+	t.steps = append(t.steps, fmt.Sprintf("%d concurrent acquires", contenders))
 	holder := t.claimant("any").read().Record.Owner
 	granted := 0
 	for i := range contenders {
@@ -89,11 +88,11 @@ func oneOfMany(t *checkRun) {
 		switch {
 		case errs[i] == nil:
 			granted++
-			t.shows(results[i], expectedRecord{owner: holder, epoch: 1, left: ttl})
+			t.wantState(results[i], expectedRecord{owner: holder, epoch: 1, left: ttl})
 		case errors.As(errs[i], &held):
-			equal(t, "holder named to the others", held.Record.Owner, holder)
+			equal(t, "owner in HeldError", held.Record.Owner, holder)
 		default:
-			t.failf("want it granted or held, got %w", errs[i])
+			t.failf("want success or HeldError, got %w", errs[i])
 		}
 	}
 	equal(t, "number of grants", granted, 1)
@@ -113,6 +112,6 @@ func keysAreIndependent(t *checkRun) {
 		if name == "a/" {
 			want = expectedRecord{owner: "other", epoch: 2, left: ttl}
 		}
-		t.shows(t.claimant("").of(t.key(name)).read(), want)
+		t.wantState(t.claimant("").of(t.key(name)).read(), want)
 	}
 }

@@ -11,30 +11,29 @@ import (
 
 func historyChecks() []Check {
 	return []Check{
-		{"history tells every granted operation in order", historyInOrder},
-		{"operations that were refused or found their work done leave no entry", historyOfWorkDone},
-		{"a renewal that does not make the lease longer is in the history", historyOfRenewals},
-		{"the history of all keys tells the same, in one order", historyOfAllKeys},
-		{"a history is of one key, or of a prefix of bytes", historyByBytes},
-		{"a history begins at the index that is asked for", historyFromIndex},
-		{"the pages of a history make up the whole", historyPages},
-		{"of a key's grants the latest are kept, each whole", keptGrants},
-		{"of a key's renewals the latest are kept, and no grant leaves for them", keptRenewals},
+		{"history lists every applied operation in order", historyInOrder},
+		{"history omits rejected operations and no-ops", historyOmitsNoOps},
+		{"history includes renewals that do not extend the lease", historyOfRenewals},
+		{"global history is consistent with per-key history", historyOfAllKeys},
+		{"history filters by key or byte prefix", historyByBytes},
+		{"history starts at the requested index", historyFromIndex},
+		{"history pagination is complete", historyPages},
+		{"history retains a key's latest grants in full", keptGrants},
+		{"history retains a key's latest renewals without displacing grants", keptRenewals},
 	}
 }
 
-// history reads a whole history, page by page, and returns its entries below this
-// run's keys.
+// history reads all pages and returns the entries of this run's keys.
 func (t *checkRun) history(req lease.HistoryRequest) []lease.HistoryEntry {
 	var entries []lease.HistoryEntry
 	defer func() {
-		var told []renewal
+		var reported []renewal
 		for _, e := range entries {
 			if e.Op == lease.OpRenew {
-				told = append(told, renewal{e.Key, e.Epoch, e.At.Millis()})
+				reported = append(reported, renewal{e.Key, e.Epoch, e.At.Millis()})
 			}
 		}
-		t.renewals(told)
+		t.noteRenewals(reported)
 	}()
 	for {
 		page, err := do(t, fmt.Sprintf("history %.20q", req.PageToken), func() (lease.HistoryPage, error) {
@@ -62,7 +61,7 @@ func (t *checkRun) history(req lease.HistoryRequest) []lease.HistoryEntry {
 	}
 }
 
-// describeEntries returns entries as words, with the clock in ms after the first grant.
+// describeEntries formats entries, with times in milliseconds since the first.
 func (t *checkRun) describeEntries(entries []lease.HistoryEntry) []string {
 	var words []string
 	for _, e := range entries {
@@ -88,24 +87,24 @@ func historyInOrder(t *checkRun) {
 	})
 	for i := 1; i < len(entries); i++ {
 		if entries[i].Index < entries[i-1].Index {
-			t.failf("want indexes that never go back, got %d after %d", entries[i].Index, entries[i-1].Index)
+			t.failf("want non-decreasing indexes, got %d after %d", entries[i].Index, entries[i-1].Index)
 		}
 	}
 }
 
-func historyOfWorkDone(t *checkRun) {
-	a := t.workBesideRejections()
+func historyOmitsNoOps(t *checkRun) {
+	a := t.mutateWithNoOps()
 	t.sequence("history", t.describeEntries(a.history()), []string{"acquire k a 1 @0", "forget k a 1 @0", "release k a 1 @0"})
 }
 
-// historyOfRenewals has a clock that stands still, so that no renewal moves the end.
+// historyOfRenewals does not advance the clock, so no renewal extends the lease.
 func historyOfRenewals(t *checkRun) {
-	a := t.renewsInPlace()
+	a := t.renewWithoutExtending()
 	t.sequence("history", t.describeEntries(a.history()), []string{"acquire k a 1 @0", "renew k a 1 @0", "renew k a 1 @0", "release k a 1 @0"})
 }
 
-// renewsInPlace has a key acquired, renewed twice and released at one instant.
-func (t *checkRun) renewsInPlace() claimant {
+// renewWithoutExtending acquires a key, renews it twice and releases it, all at one instant.
+func (t *checkRun) renewWithoutExtending() claimant {
 	a := t.claimant("a")
 	a.granted(1)
 	t.done(a.renew(1))
@@ -114,10 +113,10 @@ func (t *checkRun) renewsInPlace() claimant {
 	return a
 }
 
-// workBesideRejections has a key acquired, forgotten and released by the claimant that it
-// returns, and beside that all that is refused or finds its work done.
-func (t *checkRun) workBesideRejections() claimant {
-	a, b := t.claimant("a").attempt("one"), t.claimant("b")
+// mutateWithNoOps acquires, forgets and releases a key, interleaved with rejected operations and
+// no-ops. It returns the owner.
+func (t *checkRun) mutateWithNoOps() claimant {
+	a, b := t.claimant("a").withRequestID("one"), t.claimant("b")
 	a.granted(1)
 	t.done(a.acquire())
 	t.held(b.acquire())
@@ -212,7 +211,7 @@ func historyPages(t *checkRun) {
 	}
 	for _, size := range []int{1, 5, len(want) - 1, len(want), len(want) + 1, 0, lease.MaxPageSize} {
 		got := t.history(lease.HistoryRequest{Key: a.key, PageSize: size})
-		t.sequence(fmt.Sprintf("history by %d", size), t.describeEntries(got), want)
+		t.sequence(fmt.Sprintf("history with page size %d", size), t.describeEntries(got), want)
 	}
 }
 
@@ -241,7 +240,7 @@ func keptRenewals(t *checkRun) {
 	for epoch := 1; epoch <= grants; epoch++ {
 		a.granted(uint64(epoch))
 		want = append(want, fmt.Sprintf("acquire k a %d @%d", epoch, now))
-		// The first of these renewals leave; the last epoch alone has as many as stay.
+		// The last epoch's renewals displace all earlier ones.
 		for range kept {
 			t.advance(time.Millisecond)
 			now++

@@ -8,11 +8,11 @@ import (
 
 func renewChecks() []Check {
 	return []Check{
-		{"a renewal moves the end to ttl from now and keeps the epoch", renewalExtends},
+		{"a renewal extends the lease by its TTL from now and keeps the epoch", renewalExtends},
 		{"a renewal never shortens a lease", renewalNeverShortens},
-		{"a renewal by another owner or for another epoch is refused", renewalOfAnother},
-		{"a renewal at or after the end is refused", renewalAfterEnd},
-		{"remaining is never above the ttl asked for, nor negative", remainingIsBounded},
+		{"a renewal with the wrong owner or epoch is rejected", renewalOfAnother},
+		{"a renewal at or after the expiry is rejected", renewalAfterEnd},
+		{"the remaining time is between zero and the requested TTL", remainingIsBounded},
 	}
 }
 
@@ -22,9 +22,9 @@ func renewalExtends(t *checkRun) {
 	for _, length := range []time.Duration{ttl, time.Minute} {
 		t.advance(ttl - time.Millisecond)
 		renewed := t.done(a.forTTL(length).renew(1))
-		t.shows(renewed, expectedRecord{owner: "a", epoch: 1, left: length})
+		t.wantState(renewed, expectedRecord{owner: "a", epoch: 1, left: length})
 		t.changed(renewed)
-		t.shows(a.read(), expectedRecord{owner: "a", epoch: 1, left: length})
+		t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1, left: length})
 	}
 	t.advance(time.Minute - time.Millisecond)
 	t.held(b.acquire())
@@ -35,14 +35,14 @@ func renewalNeverShortens(t *checkRun) {
 	end := a.granted(1).Record.LeaseUntil.Millis()
 	for _, length := range []time.Duration{lease.MinTTL, ttl, time.Minute} {
 		if length == time.Minute {
-			t.standsStill()
+			t.requireManualClock()
 		}
 		renewed := t.done(a.forTTL(length).renew(1))
-		equal(t, "end of the lease, in ms,", renewed.Record.LeaseUntil.Millis(), end)
+		equal(t, "expiry (ms)", renewed.Record.LeaseUntil.Millis(), end)
 		equal(t, "changed", renewed.Changed, false)
 		equal(t, "remaining", renewed.Remaining, length)
 	}
-	t.shows(a.read(), expectedRecord{owner: "a", epoch: 1, left: time.Minute})
+	t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1, left: time.Minute})
 }
 
 func renewalOfAnother(t *checkRun) {
@@ -52,24 +52,24 @@ func renewalOfAnother(t *checkRun) {
 	t.advance(ttl / 2)
 	for _, other := range []string{"b", "A", "a ", " a", "aa", "\u0430"} {
 		lost := t.lost(t.claimant(other).renew(1))
-		equal(t, "holder named", lost.Record.Owner, "a")
+		equal(t, "owner in LostError", lost.Record.Owner, "a")
 	}
 	t.lost(a.renew(2))
 	t.lost(a.renew(lease.MaxEpoch))
-	t.shows(a.read(), expectedRecord{owner: "a", epoch: 1, left: ttl / 2})
+	t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1, left: ttl / 2})
 }
 
 func renewalAfterEnd(t *checkRun) {
 	a := t.claimant("a")
 	for _, late := range []time.Duration{0, time.Millisecond, time.Hour} {
-		t.part(late.String(), func(t *checkRun) {
+		t.subtest(late.String(), func(t *checkRun) {
 			a := t.claimant("a")
 			a.granted(1)
 			t.advance(ttl + late)
 			lost := t.lost(a.renew(1))
-			equal(t, "epoch named", lost.Record.Epoch, 1)
+			equal(t, "epoch in LostError", lost.Record.Epoch, 1)
 			equal(t, "remaining", lost.Remaining, 0)
-			t.shows(a.read(), expectedRecord{owner: "a", epoch: 1})
+			t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1})
 			a.granted(2)
 		})
 	}
@@ -80,7 +80,7 @@ func renewalAfterEnd(t *checkRun) {
 }
 
 func remainingIsBounded(t *checkRun) {
-	a := t.claimant("a").attempt("one")
+	a := t.claimant("a").withRequestID("one")
 	bounded := func(result lease.Result, most time.Duration) {
 		if result.Remaining < 0 || result.Remaining > most {
 			t.failf("want remaining from 0 to %v, got %v", most, result.Remaining)
@@ -102,9 +102,9 @@ func remainingIsBounded(t *checkRun) {
 
 func releaseChecks() []Check {
 	return []Check{
-		{"a release ends the lease at once", releaseEnds},
-		{"releasing one's own finished lease again changes nothing", releaseIsIdempotent},
-		{"a release by another owner or for another epoch is refused", releaseOfAnother},
+		{"a release ends the lease immediately", releaseEnds},
+		{"releasing a released or expired lease is a no-op", releaseIsIdempotent},
+		{"a release with the wrong owner or epoch is rejected", releaseOfAnother},
 	}
 }
 
@@ -113,10 +113,10 @@ func releaseEnds(t *checkRun) {
 	a.granted(1)
 	t.advance(ttl / 4)
 	released := t.done(a.release(1))
-	t.shows(released, expectedRecord{owner: "a", epoch: 1})
-	equal(t, "end of the lease, in ms,", released.Record.LeaseUntil.Millis(), released.Now.Millis())
+	t.wantState(released, expectedRecord{owner: "a", epoch: 1})
+	equal(t, "expiry (ms)", released.Record.LeaseUntil.Millis(), released.Now.Millis())
 	t.changed(released)
-	t.shows(a.read(), expectedRecord{owner: "a", epoch: 1})
+	t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1})
 	b.granted(2)
 }
 
@@ -129,13 +129,13 @@ func releaseIsIdempotent(t *checkRun) {
 	t.advance(ttl)
 	for range 2 {
 		again := t.done(released.release(1))
-		t.shows(again, expectedRecord{owner: "a", epoch: 1})
+		t.wantState(again, expectedRecord{owner: "a", epoch: 1})
 		equal(t, "changed", again.Changed, false)
-		equal(t, "end of the lease, in ms,", again.Record.LeaseUntil.Millis(), end.Millis())
+		equal(t, "expiry (ms)", again.Record.LeaseUntil.Millis(), end.Millis())
 		equal(t, "changed", t.done(expired.release(1)).Changed, false)
 	}
-	equal(t, "number of entries of the released", len(released.history()), 2)
-	equal(t, "number of entries of the expired", len(expired.history()), 1)
+	equal(t, "history length of the released key", len(released.history()), 2)
+	equal(t, "history length of the expired key", len(expired.history()), 1)
 }
 
 func releaseOfAnother(t *checkRun) {
@@ -146,10 +146,10 @@ func releaseOfAnother(t *checkRun) {
 	t.lost(t.claimant("b").release(1))
 	t.lost(t.claimant("A").release(1))
 	t.lost(a.release(2))
-	t.shows(a.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
+	t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
 	t.done(a.release(1))
 	t.lost(t.claimant("b").release(1))
 	a.granted(2)
 	t.lost(a.release(1))
-	t.shows(a.read(), expectedRecord{owner: "a", epoch: 2, left: ttl})
+	t.wantState(a.read(), expectedRecord{owner: "a", epoch: 2, left: ttl})
 }

@@ -11,17 +11,17 @@ import (
 
 func limitChecks() []Check {
 	return []Check{
-		{"keys are held to their limits", keyLimits},
-		{"owners are held to their limits", ownerLimits},
-		{"request ids are held to their limits", requestIDLimits},
-		{"ttls are held to their limits, to the millisecond", ttlLimits},
-		{"attributes are held to their limits", attributeLimits},
-		{"epochs are held to their limits", epochLimits},
-		{"pages, prefixes and page tokens are held to their limits", pageLimits},
+		{"keys are validated", keyLimits},
+		{"owners are validated", ownerLimits},
+		{"request IDs are validated", requestIDLimits},
+		{"TTLs are validated to the millisecond", ttlLimits},
+		{"attributes are validated", attributeLimits},
+		{"epochs are validated", epochLimits},
+		{"page sizes, prefixes and page tokens are validated", pageLimits},
 	}
 }
 
-// badText is what no key, owner, request id or attribute may contain.
+// badText returns strings that are invalid in a key, owner, request ID or attribute.
 func badText() []string {
 	return []string{"\x00", "a\x00b", "a\n", "\ta", "a\x7f", "a\u0085", "a\xff", "a\xed\xa0\x80", "\xc0\x80", "a\xe7\x94"}
 }
@@ -36,13 +36,13 @@ func keyLimits(t *checkRun) {
 		bad = append(bad, t.key(text))
 	}
 	for _, key := range bad {
-		t.part(fmt.Sprintf("key of %d bytes, %.20q", len(key), strings.TrimPrefix(key, t.keys)), func(t *checkRun) {
+		t.subtest(fmt.Sprintf("key of %d bytes, %.20q", len(key), strings.TrimPrefix(key, t.keys)), func(t *checkRun) {
 			c := t.claimant("a").of(key)
 			t.rejectedEverywhere("key", c)
 			_, err := do(t, "get", func() (lease.Result, error) { return t.subject.Store.Get(t.ctx, lease.GetRequest{Key: key}) })
 			t.invalid("key", err)
 			if key == "" {
-				return // asks for the history of all keys
+				return // valid: selects all keys
 			}
 			_, err = do(t, "history", func() (lease.HistoryPage, error) {
 				return t.subject.Store.History(t.ctx, lease.HistoryRequest{Key: key})
@@ -53,12 +53,12 @@ func keyLimits(t *checkRun) {
 	t.sequence("keys granted", t.list(lease.ListRequest{Prefix: t.keys}), []string{claimant{t: t, key: longest}.shortKey()})
 }
 
-// rejectedEverywhere expects every mutation that c asks for to be refused.
+// rejectedEverywhere expects every mutation by c to be rejected as invalid.
 func (t *checkRun) rejectedEverywhere(field string, c claimant) {
 	_, err := c.acquire()
 	t.invalid(field, err)
-	for _, ask := range []func(uint64) (lease.Result, error){c.renew, c.release, c.forget} {
-		_, err := ask(1)
+	for _, send := range []func(uint64) (lease.Result, error){c.renew, c.release, c.forget} {
+		_, err := send(1)
 		t.invalid(field, err)
 	}
 }
@@ -74,24 +74,24 @@ func ownerLimits(t *checkRun) {
 	}
 	bad := append(badText(), "", " ", "\u00a0\u2003", strings.Repeat("o", lease.MaxOwnerBytes+1), strings.Repeat("é", lease.MaxOwnerBytes/2)+"o")
 	for _, owner := range bad {
-		t.part(fmt.Sprintf("owner of %d bytes, %.20q", len(owner), owner), func(t *checkRun) {
+		t.subtest(fmt.Sprintf("owner of %d bytes, %.20q", len(owner), owner), func(t *checkRun) {
 			t.rejectedEverywhere("owner", t.claimant(owner))
-			t.shows(t.claimant("a").read(), expectedRecord{})
+			t.wantState(t.claimant("a").read(), expectedRecord{})
 		})
 	}
 }
 
 func requestIDLimits(t *checkRun) {
 	for _, id := range []string{"i", strings.Repeat("i", lease.MaxRequestIDBytes)} {
-		c := t.claimant("a").of(t.key(fmt.Sprint(len(id)))).attempt(id)
+		c := t.claimant("a").of(t.key(fmt.Sprint(len(id)))).withRequestID(id)
 		c.granted(1)
 		equal(t, "changed", t.done(c.acquire()).Changed, false)
 	}
 	for _, id := range append(badText(), strings.Repeat("i", lease.MaxRequestIDBytes+1)) {
-		t.part(fmt.Sprintf("request id of %d bytes, %.20q", len(id), id), func(t *checkRun) {
-			_, err := t.claimant("a").attempt(id).acquire()
+		t.subtest(fmt.Sprintf("request id of %d bytes, %.20q", len(id), id), func(t *checkRun) {
+			_, err := t.claimant("a").withRequestID(id).acquire()
 			t.invalid("request_id", err)
-			t.shows(t.claimant("a").read(), expectedRecord{})
+			t.wantState(t.claimant("a").read(), expectedRecord{})
 		})
 	}
 }
@@ -101,21 +101,21 @@ func ttlLimits(t *checkRun) {
 		c := t.claimant("a").of(t.key(length.String())).forTTL(length)
 		c.granted(1)
 		t.advance(time.Millisecond)
-		t.shows(t.done(c.renew(1)), expectedRecord{owner: "a", epoch: 1, left: length})
+		t.wantState(t.done(c.renew(1)), expectedRecord{owner: "a", epoch: 1, left: length})
 	}
 	for _, length := range []time.Duration{
 		lease.MinTTL - time.Millisecond, lease.MinTTL - 1, lease.MinTTL + 1, lease.MaxTTL + 1, lease.MaxTTL + time.Millisecond,
 		0, 1, -1, -time.Second, time.Second + time.Microsecond, math.MaxInt64, math.MinInt64,
 	} {
-		t.part(fmt.Sprintf("ttl %v", length), func(t *checkRun) {
+		t.subtest(fmt.Sprintf("ttl %v", length), func(t *checkRun) {
 			c := t.claimant("a")
 			_, err := c.forTTL(length).acquire()
 			t.invalid("ttl", err)
-			t.shows(c.read(), expectedRecord{})
+			t.wantState(c.read(), expectedRecord{})
 			c.granted(1)
 			_, err = c.forTTL(length).renew(1)
 			t.invalid("ttl", err)
-			t.shows(c.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
+			t.wantState(c.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
 		})
 	}
 }
@@ -142,11 +142,11 @@ func attributeLimits(t *checkRun) {
 		bad[fmt.Sprintf("value %q", text)] = map[string]string{"n": text}
 	}
 	for what, attributes := range bad {
-		t.part(what, func(t *checkRun) {
+		t.subtest(what, func(t *checkRun) {
 			c := t.claimant("a").with(attributes)
 			_, err := c.acquire()
 			t.invalid("attributes", err)
-			t.shows(c.read(), expectedRecord{})
+			t.wantState(c.read(), expectedRecord{})
 		})
 	}
 }
@@ -154,23 +154,23 @@ func attributeLimits(t *checkRun) {
 func epochLimits(t *checkRun) {
 	c := t.claimant("a")
 	c.granted(1)
-	for _, ask := range []func(uint64) (lease.Result, error){c.renew, c.release, c.forget} {
-		t.lost(ask(lease.MaxEpoch))
+	for _, send := range []func(uint64) (lease.Result, error){c.renew, c.release, c.forget} {
+		t.lost(send(lease.MaxEpoch))
 		for _, epoch := range []uint64{0, lease.MaxEpoch + 1, math.MaxUint64} {
-			_, err := ask(epoch)
+			_, err := send(epoch)
 			t.invalid("epoch", err)
 		}
 	}
-	t.shows(c.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
+	t.wantState(c.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
 }
 
 func pageLimits(t *checkRun) {
 	listing := func(req lease.ListRequest) error {
-		_, err := do(t, fmt.Sprintf("list by %d", req.PageSize), func() (lease.ListPage, error) { return t.subject.Store.List(t.ctx, req) })
+		_, err := do(t, fmt.Sprintf("list with page size %d", req.PageSize), func() (lease.ListPage, error) { return t.subject.Store.List(t.ctx, req) })
 		return err
 	}
 	history := func(req lease.HistoryRequest) error {
-		_, err := do(t, fmt.Sprintf("history by %d", req.PageSize), func() (lease.HistoryPage, error) { return t.subject.Store.History(t.ctx, req) })
+		_, err := do(t, fmt.Sprintf("history with page size %d", req.PageSize), func() (lease.HistoryPage, error) { return t.subject.Store.History(t.ctx, req) })
 		return err
 	}
 	key := t.key("k")

@@ -10,11 +10,11 @@ import (
 
 func readChecks() []Check {
 	return []Check{
-		{"a key that was never granted has epoch 0 and is no error", neverGranted},
-		{"a stale read is answered", staleReads},
-		{"a listing is in the order of the bytes, by a prefix of bytes", listByBytes},
-		{"a listing of what is held leaves out what is over", listHeldOnly},
-		{"the pages of a listing make up the whole", listPages},
+		{"reading an unknown key returns epoch 0", neverGranted},
+		{"stale reads succeed", staleReads},
+		{"list filters by byte prefix and sorts in byte order", listByBytes},
+		{"a held-only list omits expired and released leases", listHeldOnly},
+		{"list pagination is complete", listPages},
 	}
 }
 
@@ -24,15 +24,15 @@ func neverGranted(t *checkRun) {
 		result := a.read()
 		equal(t, "key", result.Record.Key, a.key)
 		equal(t, "attributes", len(result.Record.Attributes), 0)
-		t.shows(result, expectedRecord{})
+		t.wantState(result, expectedRecord{})
 		equal(t, "number of entries", len(a.history()), 0)
 		equal(t, "number listed", len(t.list(lease.ListRequest{Prefix: a.key})), 0)
 	}
 	untouched()
-	for _, ask := range []func(uint64) (lease.Result, error){a.renew, a.release, a.forget} {
-		lost := t.lost(ask(1))
-		equal(t, "key refused", lost.Record.Key, a.key)
-		equal(t, "epoch refused", lost.Record.Epoch, 0)
+	for _, send := range []func(uint64) (lease.Result, error){a.renew, a.release, a.forget} {
+		lost := t.lost(send(1))
+		equal(t, "key in LostError", lost.Record.Key, a.key)
+		equal(t, "epoch in LostError", lost.Record.Epoch, 0)
 		untouched()
 	}
 }
@@ -51,8 +51,7 @@ func staleReads(t *checkRun) {
 	t.history(lease.HistoryRequest{Key: a.key, Consistency: lease.Stale})
 }
 
-// list reads a whole listing, page by page, and returns its keys without what all
-// keys of the run begin with.
+// list reads all pages and returns the keys without the run's prefix.
 func (t *checkRun) list(req lease.ListRequest) []string {
 	var keys []string
 	for {
@@ -67,7 +66,7 @@ func (t *checkRun) list(req lease.ListRequest) []string {
 			t.failf("want at most %d in a page, got %d", req.PageSize, len(page.Results))
 		}
 		for _, result := range page.Results {
-			equal(t, "now of a page's record, in ms,", result.Now.Millis(), page.Now.Millis())
+			equal(t, "cluster time of a listed record (ms)", result.Now.Millis(), page.Now.Millis())
 			keys = append(keys, claimant{t: t, key: result.Record.Key}.shortKey())
 		}
 		if page.NextPageToken == "" {
@@ -80,21 +79,21 @@ func (t *checkRun) list(req lease.ListRequest) []string {
 	}
 }
 
-// ofClock is the end of a word that says when something happened.
-var ofClock = regexp.MustCompile(` @\d+$`)
+// timeSuffix matches the timestamp of a formatted event or entry.
+var timeSuffix = regexp.MustCompile(` @\d+$`)
 
-// withoutClock returns words without what says when something happened.
+// withoutClock strips the timestamps.
 func withoutClock(words []string) []string {
 	words = slices.Clone(words)
 	for i, word := range words {
-		words[i] = ofClock.ReplaceAllString(word, "")
+		words[i] = timeSuffix.ReplaceAllString(word, "")
 	}
 	return words
 }
 
-// sequence expects got to be want. When something happened matters only if the clock stands still.
+// sequence expects got to equal want. With a live clock, it ignores timestamps.
 func (t *checkRun) sequence(what string, got, want []string) {
-	if t.runs() {
+	if t.liveClock() {
 		got, want = withoutClock(got), withoutClock(want)
 	}
 	if !slices.Equal(got, want) {
@@ -103,8 +102,7 @@ func (t *checkRun) sequence(what string, got, want []string) {
 }
 
 func listByBytes(t *checkRun) {
-	// Longer names before the bytes that end them, capitals first, and U+FFFD before
-	// an emoji, which the order of UTF-16 turns round.
+	// In byte order, upper case comes first, and U+FFFD precedes an emoji, unlike in UTF-16.
 	inOrder := []string{"B", "a", "a b", "a/", "a/b", "ab", "è", "é", "\ufffd", "😀"}
 	shuffled := slices.Clone(inOrder)
 	slices.Reverse(shuffled)
@@ -141,9 +139,9 @@ func listHeldOnly(t *checkRun) {
 	t.sequence("held", t.list(held), []string{"held", "renewed", "retaken"})
 	t.sequence("all", t.list(lease.ListRequest{Prefix: t.keys}), []string{"expired", "held", "released", "renewed", "retaken"})
 	t.advance(ttl - lease.MinTTL)
-	t.sequence("held at the end of the others", t.list(held), []string{"renewed"})
+	t.sequence("held keys after one TTL", t.list(held), []string{"renewed"})
 	t.advance(ttl)
-	t.sequence("held at the end", t.list(held), nil)
+	t.sequence("held keys after two TTLs", t.list(held), nil)
 }
 
 func listPages(t *checkRun) {
@@ -160,8 +158,8 @@ func listPages(t *checkRun) {
 	}
 	for _, size := range []int{1, 5, 6, 11, 12, 13, 0, lease.MaxPageSize} {
 		all := lease.ListRequest{Prefix: t.keys, PageSize: size}
-		t.sequence(fmt.Sprintf("listing by %d", size), t.list(all), want)
+		t.sequence(fmt.Sprintf("keys with page size %d", size), t.list(all), want)
 		all.Selection = lease.HeldOnly
-		t.sequence(fmt.Sprintf("held by %d", size), t.list(all), held)
+		t.sequence(fmt.Sprintf("held keys with page size %d", size), t.list(all), held)
 	}
 }

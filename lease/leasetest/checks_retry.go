@@ -13,32 +13,32 @@ import (
 
 func retryChecks() []Check {
 	return []Check{
-		{"a repeated attempt is answered with its own grant while that lasts", retryWhileHeld},
-		{"a repeated attempt is lost once its grant has ended", retryAfterEnd},
-		{"a repeated attempt is lost while and after others held the key", retryAfterOthers},
-		{"an attempt is remembered for as long as its grant is in the history", retryIsRemembered},
-		{"a request id means nothing for another owner or key", requestIDIsTheOwners},
-		{"a call whose context has ended does nothing", endedContextDoesNothing},
+		{"a retried acquire returns its original grant while that is held", retryWhileHeld},
+		{"a retried acquire is lost after its grant has ended", retryAfterEnd},
+		{"a retried acquire is lost after a grant to another owner", retryAfterOthers},
+		{"a request ID is remembered while its grant is in the history", retryIsRemembered},
+		{"a request ID is scoped to its owner and key", requestIDIsTheOwners},
+		{"a call with a canceled context has no effect", endedContextDoesNothing},
 	}
 }
 
 func retryWhileHeld(t *checkRun) {
-	a := t.claimant("a").attempt("one")
+	a := t.claimant("a").withRequestID("one")
 	a.granted(1)
 	again := func(left time.Duration) {
 		repeated := t.done(a.acquire())
 		equal(t, "changed", repeated.Changed, false)
 		equal(t, "remaining", t.near(repeated.Remaining, min(left, ttl)), min(left, ttl))
 		repeated.Remaining = left
-		t.shows(repeated, expectedRecord{owner: "a", epoch: 1, left: left})
-		t.shows(a.read(), expectedRecord{owner: "a", epoch: 1, left: left})
+		t.wantState(repeated, expectedRecord{owner: "a", epoch: 1, left: left})
+		t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1, left: left})
 	}
 	again(ttl)
 	t.advance(ttl - time.Millisecond)
 	again(time.Millisecond)
 	t.done(a.forTTL(time.Minute).renew(1))
 	again(time.Minute)
-	t.shows(t.done(a.forTTL(time.Hour).acquire()), expectedRecord{owner: "a", epoch: 1, left: time.Minute})
+	t.wantState(t.done(a.forTTL(time.Hour).acquire()), expectedRecord{owner: "a", epoch: 1, left: time.Minute})
 	equal(t, "number of entries", len(a.history()), 2)
 }
 
@@ -47,64 +47,64 @@ func retryAfterEnd(t *checkRun) {
 		"expired":  func(t *checkRun, _ claimant) { t.advance(ttl) },
 		"released": func(t *checkRun, a claimant) { t.done(a.release(1)) },
 	} {
-		t.part(how, func(t *checkRun) {
-			a := t.claimant("a").attempt("one")
+		t.subtest(how, func(t *checkRun) {
+			a := t.claimant("a").withRequestID("one")
 			a.granted(1)
 			end(t, a)
 			for range 2 {
 				lost := t.lost(a.acquire())
-				equal(t, "epoch named", lost.Record.Epoch, 1)
+				equal(t, "epoch in LostError", lost.Record.Epoch, 1)
 				equal(t, "remaining", lost.Remaining, 0)
 			}
-			t.shows(a.read(), expectedRecord{owner: "a", epoch: 1})
-			a.attempt("two").granted(2)
+			t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1})
+			a.withRequestID("two").granted(2)
 			t.lost(a.acquire())
-			// A later grant of the same owner, asked for without an id, is neither's.
+			// A later grant to the same owner without a request ID matches neither request.
 			t.advance(ttl)
 			t.claimant("a").granted(3)
 			t.lost(a.acquire())
-			t.lost(a.attempt("two").acquire())
+			t.lost(a.withRequestID("two").acquire())
 		})
 	}
 }
 
 func retryAfterOthers(t *checkRun) {
-	a, b := t.claimant("a").attempt("one"), t.claimant("b").attempt("two")
+	a, b := t.claimant("a").withRequestID("one"), t.claimant("b").withRequestID("two")
 	a.granted(1)
 	t.done(a.release(1))
 	b.granted(2)
 	t.lost(a.acquire())
-	t.shows(b.read(), expectedRecord{owner: "b", epoch: 2, left: ttl})
+	t.wantState(b.read(), expectedRecord{owner: "b", epoch: 2, left: ttl})
 	t.advance(ttl)
 	t.lost(a.acquire())
 	t.lost(b.acquire())
-	t.shows(b.read(), expectedRecord{owner: "b", epoch: 2})
-	a.attempt("three").granted(3)
+	t.wantState(b.read(), expectedRecord{owner: "b", epoch: 2})
+	a.withRequestID("three").granted(3)
 	t.lost(a.acquire())
 	t.lost(b.acquire())
-	equal(t, "epoch at the end", a.read().Record.Epoch, 3)
+	equal(t, "final epoch", a.read().Record.Epoch, 3)
 }
 
 func retryIsRemembered(t *checkRun) {
-	a, b := t.claimant("a").attempt("one"), t.claimant("b")
+	a, b := t.claimant("a").withRequestID("one"), t.claimant("b")
 	a.granted(1)
 	for epoch := uint64(2); epoch <= uint64(t.subject.Retention.Grants); epoch++ {
 		t.advance(ttl)
 		t.lost(a.acquire())
-		b.attempt(fmt.Sprint("b", epoch)).granted(epoch)
+		b.withRequestID(fmt.Sprint("b", epoch)).granted(epoch)
 	}
 	t.advance(ttl)
 	t.lost(a.acquire())
 }
 
 func requestIDIsTheOwners(t *checkRun) {
-	a, b := t.claimant("a").attempt("secret-one"), t.claimant("b").attempt("secret-one")
+	a, b := t.claimant("a").withRequestID("secret-one"), t.claimant("b").withRequestID("secret-one")
 	a.granted(1)
 	held := t.held(b.acquire())
 	if strings.Contains(held.Error(), "secret-one") {
 		t.failf("want no request id in a rejection, got %w", &held)
 	}
-	t.held(t.claimant("A").attempt("secret-one").acquire())
+	t.held(t.claimant("A").withRequestID("secret-one").acquire())
 	a.of(t.key("other")).granted(1)
 	t.advance(ttl)
 	b.granted(2)
@@ -119,11 +119,11 @@ func endedContextDoesNothing(t *checkRun) {
 	a := t.claimant("a")
 	ctx, cancel := context.WithCancel(t.ctx)
 	cancel()
-	_, err := do(t, "acquire with an ended context", func() (lease.Result, error) {
+	_, err := do(t, "acquire with a canceled context", func() (lease.Result, error) {
 		return t.subject.Store.Acquire(ctx, lease.AcquireRequest{Key: a.key, Owner: a.owner, TTL: ttl})
 	})
 	if !errors.Is(err, lease.ErrUnavailable) && !errors.Is(err, lease.ErrOutcomeUnknown) {
-		t.failf("want it not done or not known, got %w", orDone(err))
+		t.failf("want ErrUnavailable or ErrOutcomeUnknown, got %w", orSuccess(err))
 	}
 	equal(t, "epoch", a.read().Record.Epoch, 0)
 }
@@ -131,7 +131,7 @@ func endedContextDoesNothing(t *checkRun) {
 func attributeChecks() []Check {
 	return []Check{
 		{"attributes belong to the grant and are replaced by the next", attributesOfTheGrant},
-		{"answers are copies", answersAreCopies},
+		{"results are copies", resultsAreCopies},
 	}
 }
 
@@ -154,14 +154,14 @@ func attributesOfTheGrant(t *checkRun) {
 	t.attributes(a.read(), nil)
 }
 
-// attributes expects an answer to have these attributes.
+// attributes expects result to have these attributes.
 func (t *checkRun) attributes(result lease.Result, want map[string]string) {
 	if !maps.Equal(result.Record.Attributes, want) {
 		t.failf("want attributes %q, got %q", want, result.Record.Attributes)
 	}
 }
 
-func answersAreCopies(t *checkRun) {
+func resultsAreCopies(t *checkRun) {
 	want := map[string]string{"n": "v"}
 	given := maps.Clone(want)
 	a := t.claimant("a").with(given)

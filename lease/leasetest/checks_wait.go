@@ -11,33 +11,33 @@ import (
 
 func waitChecks() []Check {
 	return []Check{
-		{"who waits is granted in the order of coming, by the release", waitsInOrder},
-		{"who does not wait is not served before those who do", plainDoesNotOvertake},
-		{"a lease that ends is handed to the first in line", handedOverAtTheEnd},
-		{"who leaves the line is not granted", leavesTheQueue},
-		{"a wait that is over is refused with the place in line", waitIsOver},
-		{"an attempt that waits again has its place", keepsQueuePosition},
-		{"a release to a waiter hands over out of turn, to anyone else it does nothing", handsOverTo},
-		{"a lease that was waited for is counted on the caller's clock", countsOnTheCallersClock},
-		{"waits are held to their limits", waitLimits},
+		{"a release grants the key to waiters in FIFO order", waitsInOrder},
+		{"a non-waiting acquire does not overtake waiters", plainDoesNotOvertake},
+		{"an expiry grants the key to the first waiter", handedOverAtTheEnd},
+		{"a canceled waiter is not granted the key", leavesTheQueue},
+		{"a timed-out wait reports its queue position", waitIsOver},
+		{"a retried wait keeps its queue position", keepsQueuePosition},
+		{"a targeted release bypasses the queue, but only for a waiter", handsOverTo},
+		{"a grant after a wait is timed on the caller's clock", countsOnTheCallersClock},
+		{"wait durations are validated", waitLimits},
 	}
 }
 
 // longWait is longer than any check takes.
 const longWait = 5 * time.Minute
 
-// pendingAcquire is a call that waits. It is ended with its run.
+// pendingAcquire is a waiting acquire. It is canceled at the end of the run.
 type pendingAcquire struct {
 	who    claimant
 	leave  context.CancelFunc
-	joined chan lease.HeldError // told while waiting; the latest is enough
+	joined chan lease.HeldError // queue updates; dropped if the channel is full
 	ended  chan struct{}
 	result lease.Result // set before ended is closed
 	err    error
 }
 
-// waits has c wait for the key, and returns when it is in the queue, or was answered.
-func (c claimant) waits(wait time.Duration) *pendingAcquire {
+// startWait starts a waiting acquire, and returns once it is queued or complete.
+func (c claimant) startWait(wait time.Duration) *pendingAcquire {
 	w := &pendingAcquire{who: c, leave: func() {}, joined: make(chan lease.HeldError, 1), ended: make(chan struct{})}
 	if c.t.err != nil || c.t.ctx.Err() != nil {
 		w.err = errStopped
@@ -47,8 +47,8 @@ func (c claimant) waits(wait time.Duration) *pendingAcquire {
 	c.t.steps = append(c.t.steps, c.step("wait for", 0))
 	ctx, cancel := context.WithCancel(c.t.ctx)
 	w.leave = cancel
-	c.t.atEnd = append(c.t.atEnd, func() { cancel(); <-w.ended })
-	onTry := lease.WaitObserver(func(held lease.HeldError) {
+	c.t.cleanups = append(c.t.cleanups, func() { cancel(); <-w.ended })
+	onAttempt := lease.WaitObserver(func(held lease.HeldError) {
 		select {
 		case w.joined <- held:
 		default:
@@ -57,45 +57,45 @@ func (c claimant) waits(wait time.Duration) *pendingAcquire {
 	go func() {
 		defer close(w.ended)
 		w.result, w.err = c.t.subject.Store.Acquire(ctx, lease.AcquireRequest{
-			Key: c.key, Owner: c.owner, TTL: c.ttl, RequestID: c.requestID, Attributes: c.attributes, Wait: wait, Clock: c.clock, OnAttempt: onTry,
+			Key: c.key, Owner: c.owner, TTL: c.ttl, RequestID: c.requestID, Attributes: c.attributes, Wait: wait, Clock: c.clock, OnAttempt: onAttempt,
 		})
 	}()
 	select {
 	case held := <-w.joined:
 		if held.QueuePosition < 1 {
-			c.t.failf("want %q told its place in line, got %d", c.owner, held.QueuePosition)
+			c.t.failf("want a queue position for %q, got %d", c.owner, held.QueuePosition)
 		}
 	case <-w.ended:
 	}
 	return w
 }
 
-// placed waits until the caller is told that this is the place in the queue now.
-func (w *pendingAcquire) placed(place int) {
+// awaitPosition waits until the store reports this queue position.
+func (w *pendingAcquire) awaitPosition(position int) {
 	t := w.who.t
 	if t.err != nil {
 		return
 	}
-	timer := time.NewTimer(patience)
+	timer := time.NewTimer(asyncTimeout)
 	defer timer.Stop()
 	for {
 		select {
 		case held := <-w.joined:
-			if held.QueuePosition == place {
+			if held.QueuePosition == position {
 				return
 			}
 		case <-w.ended:
-			t.failf("want %q told of place %d, got %w", w.who.owner, place, outcome(w.result, w.err))
+			t.failf("want %q at queue position %d, got %w", w.who.owner, position, outcome(w.result, w.err))
 			return
 		case <-timer.C:
-			t.failf("want %q told of place %d, was not in %v", w.who.owner, place, patience)
+			t.failf("%q did not reach queue position %d within %v", w.who.owner, position, asyncTimeout)
 			return
 		}
 	}
 }
 
-// patience is how long a store may take for what it does by itself.
-const patience = 30 * time.Second
+// asyncTimeout is how long a check waits for an asynchronous effect.
+const asyncTimeout = 30 * time.Second
 
 // granted waits for the grant of this epoch.
 func (w *pendingAcquire) granted(epoch uint64) lease.Result {
@@ -106,7 +106,7 @@ func (w *pendingAcquire) granted(epoch uint64) lease.Result {
 	equal(t, "epoch", result.Record.Epoch, epoch)
 	t.changed(result)
 	if result.Remaining <= 0 || result.Remaining > w.who.ttl {
-		t.failf("want it remain for up to %v, got %v", w.who.ttl, result.Remaining)
+		t.failf("want a positive remaining time of at most %v, got %v", w.who.ttl, result.Remaining)
 	}
 	return result
 }
@@ -117,44 +117,44 @@ func (w *pendingAcquire) rejected() lease.HeldError {
 	return w.who.t.held(w.result, w.err)
 }
 
-// await waits for the answer, unless the run has ended.
+// await waits for the result, or cancels the call if the run has failed.
 func (w *pendingAcquire) await() {
 	if w.who.t.err != nil {
 		w.leave()
 		<-w.ended
 		return
 	}
-	timer := time.NewTimer(patience)
+	timer := time.NewTimer(asyncTimeout)
 	defer timer.Stop()
 	select {
 	case <-w.ended:
 	case <-timer.C:
-		w.who.t.failf("want an answer to %q, who waits, got none in %v", w.who.owner, patience)
+		w.who.t.failf("waiter %q got no response within %v", w.who.owner, asyncTimeout)
 		w.leave()
 		<-w.ended
 	}
 }
 
-// goesOn expects that there is no answer yet.
-func (w *pendingAcquire) goesOn() {
+// stillWaiting expects the call not to have returned.
+func (w *pendingAcquire) stillWaiting() {
 	select {
 	case <-w.ended:
-		w.who.t.failf("want %q wait on, got %w", w.who.owner, outcome(w.result, w.err))
+		w.who.t.failf("want %q to still be waiting, got %w", w.who.owner, outcome(w.result, w.err))
 	default:
 	}
 }
 
 func waitsInOrder(t *checkRun) {
-	t.inTime()
+	t.needsTimelyPolls()
 	a := t.claimant("a")
 	a.granted(1)
-	b, c, d := t.claimant("b").waits(longWait), t.claimant("c").waits(longWait), t.claimant("d").waits(longWait)
+	b, c, d := t.claimant("b").startWait(longWait), t.claimant("c").startWait(longWait), t.claimant("d").startWait(longWait)
 	t.handedOver(a.release(1))
 	b.granted(2)
-	c.goesOn()
+	c.stillWaiting()
 	t.handedOver(t.claimant("b").release(2))
 	c.granted(3)
-	d.goesOn()
+	d.stillWaiting()
 	t.handedOver(t.claimant("c").release(3))
 	d.granted(4)
 	entries := a.history()
@@ -165,10 +165,10 @@ func waitsInOrder(t *checkRun) {
 }
 
 func plainDoesNotOvertake(t *checkRun) {
-	t.inTime()
+	t.needsTimelyPolls()
 	a, x := t.claimant("a"), t.claimant("x")
 	a.granted(1)
-	b, c := t.claimant("b").waits(longWait), t.claimant("c").waits(longWait)
+	b, c := t.claimant("b").startWait(longWait), t.claimant("c").startWait(longWait)
 	t.held(x.acquire())
 	t.handedOver(a.release(1))
 	equal(t, "holder", t.held(x.acquire()).Record.Owner, "b")
@@ -179,77 +179,76 @@ func plainDoesNotOvertake(t *checkRun) {
 }
 
 func handedOverAtTheEnd(t *checkRun) {
-	t.inTime()
+	t.needsTimelyPolls()
 	t.claimant("a").granted(1)
-	b, c := t.claimant("b").waits(longWait), t.claimant("c").waits(longWait)
+	b, c := t.claimant("b").startWait(longWait), t.claimant("c").startWait(longWait)
 	t.advance(ttl - time.Millisecond)
-	b.goesOn()
+	b.stillWaiting()
 	t.advance(time.Millisecond)
 	b.granted(2)
-	c.goesOn()
+	c.stillWaiting()
 }
 
 func leavesTheQueue(t *checkRun) {
-	t.inTime()
+	t.needsTimelyPolls()
 	a := t.claimant("a")
 	a.granted(1)
-	b, c := t.claimant("b").waits(longWait), t.claimant("c").waits(longWait)
+	b, c := t.claimant("b").startWait(longWait), t.claimant("c").startWait(longWait)
 	b.leave()
 	b.await()
 	if b.err == nil {
-		t.failf("want an error for who left the line, got epoch %d", b.result.Record.Epoch)
+		t.failf("want an error for the canceled waiter, got epoch %d", b.result.Record.Epoch)
 	}
-	c.placed(1) // a store that is far hears of it a little later
+	c.awaitPosition(1) // the cancellation takes time to reach a remote store
 	t.handedOver(a.release(1))
 	c.granted(2)
 }
 
 func waitIsOver(t *checkRun) {
-	t.inTime()
+	t.needsTimelyPolls()
 	t.claimant("a").granted(1)
-	b := t.claimant("b").waits(longWait)
-	held := t.claimant("c").waits(100 * time.Millisecond).rejected()
-	equal(t, "place", held.QueuePosition, 2)
+	b := t.claimant("b").startWait(longWait)
+	held := t.claimant("c").startWait(100 * time.Millisecond).rejected()
+	equal(t, "queue position", held.QueuePosition, 2)
 	equal(t, "holder", held.Record.Owner, "a")
-	b.goesOn()
+	b.stillWaiting()
 }
 
 func keepsQueuePosition(t *checkRun) {
-	t.inTime()
+	t.needsTimelyPolls()
 	a := t.claimant("a")
 	a.granted(1)
-	b := t.claimant("b").attempt("attempt of b")
-	first := b.waits(1500 * time.Millisecond)
-	c := t.claimant("c").waits(longWait)
-	equal(t, "place", first.rejected().QueuePosition, 1)
-	again := b.waits(longWait)
+	b := t.claimant("b").withRequestID("attempt of b")
+	first := b.startWait(1500 * time.Millisecond)
+	c := t.claimant("c").startWait(longWait)
+	equal(t, "queue position", first.rejected().QueuePosition, 1)
+	again := b.startWait(longWait)
 	t.handedOver(a.release(1))
 	again.granted(2)
-	c.goesOn()
+	c.stillWaiting()
 }
 
-// countsOnTheCallersClock holds that the answer says when the granted try was sent: after
-// the call began, and before it returned. How well it says it, no check from without can
-// tell.
+// countsOnTheCallersClock checks that SentAt falls within the call. A black-box check cannot be
+// more precise.
 func countsOnTheCallersClock(t *checkRun) {
-	t.inTime()
+	t.needsTimelyPolls()
 	a := t.claimant("a")
 	a.granted(1)
 	clock := lease.NewSystemClock()
 	b := t.claimant("b")
 	b.clock = clock
-	time.Sleep(time.Millisecond) // no reading is 0
+	time.Sleep(time.Millisecond) // avoid a reading of 0
 	began := clock.Monotonic()
-	waiting := b.waits(longWait)
+	waiting := b.startWait(longWait)
 	t.handedOver(a.release(1))
 	result := waiting.granted(2)
 	if ended := clock.Monotonic(); result.SentAt < began || result.SentAt > ended {
-		t.failf("want the granted try sent between %v and %v, got %v", began, ended, result.SentAt)
+		t.failf("want SentAt between %v and %v, got %v", began, ended, result.SentAt)
 	}
 }
 
 func handsOverTo(t *checkRun) {
-	t.inTime()
+	t.needsTimelyPolls()
 	a := t.claimant("a")
 	a.granted(1)
 	release := func(owner string) (lease.Result, error) {
@@ -258,14 +257,14 @@ func handsOverTo(t *checkRun) {
 		})
 	}
 	to := func(owner string) error { _, err := release(owner); return err }
-	b, c := t.claimant("b").waits(longWait), t.claimant("c").waits(longWait)
+	b, c := t.claimant("b").startWait(longWait), t.claimant("c").startWait(longWait)
 	t.invalid("to", to(" "))
 	t.invalid("to", to(strings.Repeat("o", lease.MaxOwnerBytes+1)))
 	t.notWaiting("nobody", to("nobody"))
-	t.shows(a.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
+	t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
 	t.handedOver(release("c"))
 	c.granted(2)
-	b.goesOn()
+	b.stillWaiting()
 }
 
 func waitLimits(t *checkRun) {
@@ -274,7 +273,7 @@ func waitLimits(t *checkRun) {
 		_, err := do(t, "wait "+wait.String(), func() (lease.Result, error) { return t.subject.Store.Acquire(t.ctx, req) })
 		t.invalid("wait", err)
 	}
-	result, err := do(t, "wait the longest", func() (lease.Result, error) {
+	result, err := do(t, "acquire with the maximum wait", func() (lease.Result, error) {
 		return t.subject.Store.Acquire(t.ctx, lease.AcquireRequest{Key: t.key("k"), Owner: "a", TTL: ttl, Wait: lease.MaxWait})
 	})
 	if errors.Is(err, errStopped) {

@@ -9,23 +9,23 @@ import (
 
 func eventChecks() []Check {
 	return []Check{
-		{"a watch tells what happens to keys, each with its record, entry and clock", reportsChanges},
-		{"what was refused or found its work done is not told", reportsWorkDone},
-		{"a renewal that does not make the lease longer is told", reportsRenewals},
-		{"renewals are told only if they are asked for", reportsRenewalsIfAsked},
-		{"a watch is of one key, or of a prefix of bytes", watchesByBytes},
-		{"a lease that was not released expires once, at its end", expiresOnce},
+		{"a watch reports each change with its record, index and time", reportsChanges},
+		{"a watch omits rejected operations and no-ops", watchOmitsNoOps},
+		{"a watch reports renewals that do not extend the lease", reportsRenewals},
+		{"a watch reports renewals only on request", reportsRenewalsOnRequest},
+		{"a watch filters by key or byte prefix", watchesByBytes},
+		{"an unreleased lease produces one event when it expires", expiresOnce},
 	}
 }
 
-// all is a watch of all keys of the run.
+// all returns a request to watch all keys of the run.
 func (t *checkRun) all() lease.WatchRequest {
 	return lease.WatchRequest{Prefix: t.keys, Renewals: true}
 }
 
 func reportsChanges(t *checkRun) {
 	w := t.watch(t.all())
-	w.begun()
+	w.initialPosition()
 	a, b := t.claimant("a").with(map[string]string{"addr": "h:1", "v": "é"}), t.claimant("b")
 	var results []lease.Result
 	did := func(result lease.Result) { results = append(results, result) }
@@ -39,8 +39,8 @@ func reportsChanges(t *checkRun) {
 	did(granted)
 	t.advance(ttl)
 	granted.Now = granted.Record.LeaseUntil
-	did(granted) // as it was, and then over
-	t.last(a.key)
+	did(granted) // the expiry event has the same record
+	t.markEnd(a.key)
 	got := w.events()
 	t.sequence("events", t.describeEvents(got), []string{
 		"acquired k a 1 @0", "renewed k a 1 @1000", "forgotten k a 1 @1000", "released k a 1 @2000", "acquired k b 2 @2000", "expired k b 2 @12000",
@@ -50,44 +50,44 @@ func reportsChanges(t *checkRun) {
 	}
 	for i, e := range got {
 		t.sameRecord(fmt.Sprintf("the record of event %d", i+1), e.Record, results[i].Record)
-		equal(t, fmt.Sprintf("the clock of event %d, in ms,", i+1), e.At.Millis(), results[i].Now.Millis())
+		equal(t, fmt.Sprintf("time of event %d (ms)", i+1), e.At.Millis(), results[i].Now.Millis())
 	}
 }
 
-func reportsWorkDone(t *checkRun) {
+func watchOmitsNoOps(t *checkRun) {
 	w := t.watch(t.all())
-	w.begun()
-	a := t.workBesideRejections()
-	t.last(a.key)
+	w.initialPosition()
+	a := t.mutateWithNoOps()
+	t.markEnd(a.key)
 	t.sequence("events", t.describeEvents(w.events()), []string{"acquired k a 1 @0", "forgotten k a 1 @0", "released k a 1 @0"})
 }
 
 func reportsRenewals(t *checkRun) {
 	w := t.watch(t.all())
-	w.begun()
-	a := t.renewsInPlace()
-	t.last(a.key)
+	w.initialPosition()
+	a := t.renewWithoutExtending()
+	t.markEnd(a.key)
 	t.sequence("events", t.describeEvents(w.events()), []string{"acquired k a 1 @0", "renewed k a 1 @0", "renewed k a 1 @0", "released k a 1 @0"})
 }
 
-func reportsRenewalsIfAsked(t *checkRun) {
+func reportsRenewalsOnRequest(t *checkRun) {
 	every, few := t.watch(lease.WatchRequest{Key: t.key("k"), Renewals: true}), t.watch(lease.WatchRequest{Key: t.key("k")})
-	every.begun()
-	few.begun()
+	every.initialPosition()
+	few.initialPosition()
 	a := t.claimant("a")
 	a.granted(1)
 	t.advance(time.Second)
 	t.done(a.renew(1))
 	t.batch(a.forTTL(ttl + time.Second).renewal(1))
 	t.done(a.release(1))
-	t.last(a.key)
+	t.markEnd(a.key)
 	t.sequence("events", t.describeEvents(every.events()), []string{"acquired k a 1 @0", "renewed k a 1 @1000", "renewed k a 1 @1000", "released k a 1 @1000"})
 	t.sequence("events without renewals", t.describeEvents(few.events()), []string{"acquired k a 1 @0", "released k a 1 @1000"})
 }
 
 func watchesByBytes(t *checkRun) {
 	e := "é"
-	at := t.watch(lease.WatchRequest{Prefix: t.keys}).begun()
+	at := t.watch(lease.WatchRequest{Prefix: t.keys}).initialPosition()
 	names := []string{"b", "ab", "a/b", "a/", "a", "A", "è", "é"}
 	for _, name := range names {
 		t.claimant("o").of(t.key(name)).granted(1)
@@ -97,7 +97,7 @@ func watchesByBytes(t *checkRun) {
 		if name != "c" {
 			t.done(c.release(1))
 		}
-		t.last(c.key)
+		t.markEnd(c.key)
 	}
 	for _, c := range []struct {
 		req  lease.WatchRequest
@@ -124,7 +124,7 @@ func watchesByBytes(t *checkRun) {
 
 func expiresOnce(t *checkRun) {
 	w := t.watch(lease.WatchRequest{Prefix: t.keys})
-	w.begun()
+	w.initialPosition()
 	kept, renewed, released := t.claimant("a").of(t.key("kept")), t.claimant("b").of(t.key("renewed")), t.claimant("c").of(t.key("released"))
 	kept.granted(1)
 	renewed.granted(1)
@@ -135,12 +135,12 @@ func expiresOnce(t *checkRun) {
 	t.advance(ttl - time.Second - time.Millisecond)
 	t.done(renewed.forget(1))
 	t.advance(time.Millisecond)
-	t.done(kept.release(1)) // it is over, and stays so
+	t.done(kept.release(1)) // a no-op, because the lease has expired
 	t.advance(time.Second)
 	kept.granted(2)
 	t.done(kept.release(2))
 	t.advance(ttl)
-	t.last(kept.key)
+	t.markEnd(kept.key)
 	t.sequence("events", t.describeEvents(w.events()), []string{
 		"acquired kept a 1 @0", "acquired renewed b 1 @0", "acquired released c 1 @0", "released released c 1 @1000", "forgotten renewed b 1 @9999",
 		"expired kept a 1 @10000", "expired renewed b 1 @11000", "acquired kept a 2 @11000", "released kept a 2 @11000",

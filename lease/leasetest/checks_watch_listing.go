@@ -10,14 +10,14 @@ import (
 func listingChecks() []Check {
 	return []Check{
 		{"a watch can begin with a listing of the state at a position", listsTheState},
-		{"what follows a listing makes of it the state that follows", followsTheListing},
-		{"a listing of what is held leaves out what nobody holds", listsWhatIsHeld},
-		{"a listing of one key has only that, and nothing if it was never granted", listsOneKey},
-		{"with a position, nothing is listed while what comes after it is kept", listsNothingIfItIsKept},
+		{"applying events to a listing yields the current state", followsTheListing},
+		{"a held-only watch listing omits free keys", listsWhatIsHeld},
+		{"a single-key watch lists only that key, if it exists", listsOneKey},
+		{"a resumed watch skips the listing if its events are retained", listsNothingIfItIsKept},
 	}
 }
 
-// state reads what is there, page by page.
+// listed reads the current state with List.
 func (t *checkRun) listed(selection lease.Selection) listing {
 	l := listing{records: map[string]lease.Record{}}
 	req := lease.ListRequest{Prefix: t.keys, Selection: selection, PageSize: lease.MaxPageSize}
@@ -45,7 +45,7 @@ func (t *checkRun) sameRecords(got, want listing) {
 	equal(t, "number of listed records", len(got.records), len(want.records))
 }
 
-// populate leaves keys of all kinds: held, released, ended, renewed and forgotten.
+// populate creates held, released, expired, renewed and forgotten keys.
 func (t *checkRun) populate() {
 	for i, name := range []string{"a", "a/b", "ab", "b", "é"} {
 		c := t.claimant("o").of(t.key(name)).with(map[string]string{"n": fmt.Sprint(i)})
@@ -72,8 +72,8 @@ func listsTheState(t *checkRun) {
 	want := t.listed(lease.AllRecords)
 	equal(t, "number of records", len(want.records), 6)
 	t.sameRecords(got, want)
-	equal(t, "the clock of the listing, in ms,", got.now.Millis(), want.now.Millis())
-	t.last(t.key("k"))
+	equal(t, "time of the listing (ms)", got.now.Millis(), want.now.Millis())
+	t.markEnd(t.key("k"))
 	t.sequence("events", t.describeEvents(w.events()), nil)
 	t.sequence("events after the position of the listing", t.describeEvents(t.watch(lease.WatchRequest{Prefix: t.keys, After: got.at}).events()), nil)
 }
@@ -94,7 +94,7 @@ func followsTheListing(t *checkRun) {
 		again.granted(2)
 	}
 	want := t.listed(lease.AllRecords)
-	t.last(t.key("k"))
+	t.markEnd(t.key("k"))
 	for _, e := range w.events() {
 		if e.Kind == lease.Renewed {
 			t.attributes(lease.Result{Record: e.Record}, nil)
@@ -114,7 +114,7 @@ func listsWhatIsHeld(t *checkRun) {
 	ab := t.claimant("p").of(t.key("ab"))
 	t.done(ab.acquire())
 	t.done(ab.release(2))
-	t.last(t.key("k"))
+	t.markEnd(t.key("k"))
 	t.sequence("events", t.describeEvents(w.events()), []string{"acquired ab p 2 @0", "released ab p 2 @0"})
 }
 
@@ -135,7 +135,7 @@ func listsNothingIfItIsKept(t *checkRun) {
 	a.granted(1)
 	at := t.watch(lease.WatchRequest{Key: a.key, Sync: true}).listing().at
 	t.done(a.release(1))
-	t.last(a.key)
+	t.markEnd(a.key)
 	w := t.watch(lease.WatchRequest{Key: a.key, Sync: true, After: at})
 	var got []lease.Event
 	for _, u := range w.updates() {

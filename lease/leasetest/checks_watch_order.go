@@ -10,15 +10,15 @@ import (
 
 func orderChecks() []Check {
 	return []Check{
-		{"leases that have ended are told in the order of end and key, before what their entry did", reportsEndsFirst},
-		{"what one entry did comes in one update", reportsEntriesWhole},
-		{"events are what the history has, in its order", reportsHistory},
+		{"expiry events come first in an entry, ordered by time and key", reportsEndsFirst},
+		{"the events of one log entry arrive in one update", reportsEntriesWhole},
+		{"events match the history, in order", reportsHistory},
 	}
 }
 
 func reportsEndsFirst(t *checkRun) {
-	at := t.watch(lease.WatchRequest{}).begun()
-	next := t.claimant("next").of(t.key("a")) // comes before all others if the order is that of keys alone
+	at := t.watch(lease.WatchRequest{}).initialPosition()
+	next := t.claimant("next").of(t.key("a")) // would come first if events were sorted by key alone
 	for _, c := range []struct {
 		key string
 		ttl time.Duration
@@ -27,8 +27,8 @@ func reportsEndsFirst(t *checkRun) {
 	}
 	t.advance(400 * time.Millisecond)
 	next.granted(1)
-	t.last(t.key("k"))
-	// Of all keys: somebody else's event may be in the entry that finds the ends.
+	t.markEnd(t.key("k"))
+	// Watch all keys, because another client's entry may be the one that detects the expiries.
 	var ends []lease.Event
 	for _, e := range t.watch(lease.WatchRequest{After: at}).events() {
 		if strings.HasPrefix(e.Record.Key, t.keys) && (e.Kind == lease.Expired || e.Record.Owner == next.owner) {
@@ -39,13 +39,13 @@ func reportsEndsFirst(t *checkRun) {
 		"expired d o 1 @0", "expired x o 1 @0", "expired y o 1 @0", "expired z o 1 @0", "expired c o 1 @0", "expired b o 1 @0", "acquired a next 1 @0",
 	})
 	for i := 1; t.err == nil && i < len(ends)-1; i++ {
-		equal(t, "entry of an end", ends[i].Index, ends[0].Index)
+		equal(t, "index of an expiry event", ends[i].Index, ends[0].Index)
 	}
 }
 
 func reportsEntriesWhole(t *checkRun) {
 	w := t.watch(t.all())
-	at := w.begun()
+	at := w.initialPosition()
 	var renewals []lease.RenewRequest
 	for _, name := range []string{"c", "a", "b"} {
 		c := t.claimant("o").of(t.key(name))
@@ -54,30 +54,30 @@ func reportsEntriesWhole(t *checkRun) {
 	}
 	t.batch(renewals...)
 	t.advance(ttl + time.Second)
-	t.last(t.key("k"))
+	t.markEnd(t.key("k"))
 	for name, w := range map[string]*checkedWatch{"as it happens": w, "afterwards": t.watch(lease.WatchRequest{Prefix: t.keys, Renewals: true, After: at})} {
 		entries := map[uint64]int{}
 		most := 0
 		for _, u := range w.updates() {
-			told := map[uint64]int{}
+			reported := map[uint64]int{}
 			for _, e := range u.Events {
-				told[e.Index]++
-				most = max(most, told[e.Index])
+				reported[e.Index]++
+				most = max(most, reported[e.Index])
 			}
-			for index, n := range told {
+			for index, n := range reported {
 				if entries[index] > 0 {
 					t.failf("%s: want the events of entry %d in one update, got %d and then %d", name, index, entries[index], n)
 				}
 				entries[index] = n
 			}
 		}
-		equal(t, name+": most events of one entry", most, len(renewals))
+		equal(t, name+": maximum events per entry", most, len(renewals))
 	}
 }
 
 func reportsHistory(t *checkRun) {
 	w := t.watch(t.all())
-	w.begun()
+	w.initialPosition()
 	for i := range 12 {
 		c := t.claimant(fmt.Sprintf("o%d", i)).of(t.key(fmt.Sprint(i % 3)))
 		epoch := uint64(i/3 + 1)
@@ -94,7 +94,7 @@ func reportsHistory(t *checkRun) {
 			t.done(c.release(epoch))
 		}
 	}
-	t.last(t.key("k"))
+	t.markEnd(t.key("k"))
 	var got, want []string
 	for _, e := range w.events() {
 		if e.Kind != lease.Expired {
@@ -102,7 +102,7 @@ func reportsHistory(t *checkRun) {
 		}
 	}
 	for _, e := range t.history(lease.HistoryRequest{PageSize: lease.MaxPageSize}) {
-		if e.Owner != theLast {
+		if e.Owner != sentinelOwner {
 			want = append(want, fmt.Sprintf("%d %s %s %s %d @%d %d", e.Index, lease.EventKindOf(e.Op), e.Key, e.Owner, e.Epoch, e.At.Millis(), e.Wall.UnixMilli()))
 		}
 	}

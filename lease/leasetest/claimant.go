@@ -8,8 +8,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// claimant asks for one key under one owner's name. It is a value: a check changes
-// a copy to ask in another way.
+// claimant sends requests for one key and owner. Its builder methods return modified copies.
 type claimant struct {
 	t          *checkRun
 	key        string
@@ -20,30 +19,30 @@ type claimant struct {
 	clock      lease.Clock // of a wait; may be nil
 }
 
-// claimant returns one of the run's usual key.
+// claimant returns a claimant for the run's default key.
 func (t *checkRun) claimant(owner string) claimant {
 	return claimant{t: t, key: t.key("k"), owner: owner, ttl: ttl}
 }
 
-// of returns c asking for another key.
+// of returns c with another key.
 func (c claimant) of(key string) claimant {
 	c.key = key
 	return c
 }
 
-// forTTL returns c asking for another ttl.
+// forTTL returns c with another TTL.
 func (c claimant) forTTL(ttl time.Duration) claimant {
 	c.ttl = ttl
 	return c
 }
 
-// attempt returns c asking with a request id.
-func (c claimant) attempt(requestID string) claimant {
+// withRequestID returns c with a request ID.
+func (c claimant) withRequestID(requestID string) claimant {
 	c.requestID = requestID
 	return c
 }
 
-// with returns c asking with attributes.
+// with returns c with attributes.
 func (c claimant) with(attributes map[string]string) claimant {
 	c.attributes = attributes
 	return c
@@ -71,7 +70,6 @@ func (c claimant) release(epoch uint64) (lease.Result, error) {
 	})
 }
 
-// releaseRequest is the request that gives the lease of an epoch back.
 func (c claimant) releaseRequest(epoch uint64) lease.ReleaseRequest {
 	return lease.ReleaseRequest{Key: c.key, Owner: c.owner, Epoch: epoch}
 }
@@ -82,23 +80,23 @@ func (c claimant) forget(epoch uint64) (lease.Result, error) {
 	})
 }
 
-// read returns what the store says of the key.
+// read gets the key.
 func (c claimant) read() lease.Result {
 	return c.t.done(do(c.t, fmt.Sprintf("get %q", c.shortKey()), func() (lease.Result, error) {
 		return c.t.subject.Store.Get(c.t.ctx, lease.GetRequest{Key: c.key})
 	}))
 }
 
-// granted acquires and expects the grant of this epoch, for all of the ttl.
+// granted acquires the key and expects this epoch and the full TTL.
 func (c claimant) granted(epoch uint64) lease.Result {
 	result := c.t.done(c.acquire())
 	equal(c.t, "key", result.Record.Key, c.key)
-	c.t.shows(result, expectedRecord{owner: c.owner, epoch: epoch, left: c.ttl, floor: result.Record.ForgottenAtEpoch})
+	c.t.wantState(result, expectedRecord{owner: c.owner, epoch: epoch, left: c.ttl, floor: result.Record.ForgottenAtEpoch})
 	c.t.changed(result)
 	return result
 }
 
-// history returns what the store says was granted of the key.
+// history returns the key's history.
 func (c claimant) history() []lease.HistoryEntry {
 	return c.t.history(lease.HistoryRequest{Key: c.key, PageSize: lease.MaxPageSize})
 }
@@ -116,7 +114,7 @@ func (c claimant) step(op string, epoch uint64) string {
 	return step
 }
 
-// shortKey leaves out what all keys of the run begin with.
+// shortKey returns the key without the run's prefix.
 func (c claimant) shortKey() string {
 	return fmt.Sprintf("%.40s", strings.TrimPrefix(c.key, c.t.keys))
 }

@@ -10,11 +10,11 @@ import (
 
 var (
 	_ lease.Clock = (*ManualClock)(nil)
-	_ lease.Clock = (*TrippingClock)(nil)
+	_ lease.Clock = (*JumpingClock)(nil)
 )
 
-// ManualClock is a [lease.Clock] that stands still until it is told to move. It is
-// safe for concurrent use. Make one with [NewManualClock].
+// ManualClock is a [lease.Clock] that moves only when the test advances it. It is safe for
+// concurrent use. Create one with [NewManualClock].
 type ManualClock struct {
 	mu        sync.Mutex
 	monotonic time.Duration
@@ -26,23 +26,21 @@ type ManualClock struct {
 // of day.
 func NewManualClock(wall time.Time) *ManualClock { return &ManualClock{wall: wall} }
 
-// Monotonic returns the sum of what the clock was advanced by.
+// Monotonic returns the total time by which the clock has advanced.
 func (c *ManualClock) Monotonic() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.monotonic
 }
 
-// Wall returns the time of day: what was set last, and what the clock was advanced
-// by since.
+// Wall returns the wall time that was last set, plus any advances since.
 func (c *ManualClock) Wall() time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.wall
 }
 
-// Advance moves the clock, its time of day included, by d. It panics if d is
-// negative: a monotonic clock never goes back.
+// Advance moves both the monotonic and the wall time forward by d. It panics if d is negative.
 func (c *ManualClock) Advance(d time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -71,7 +69,7 @@ func (c *ManualClock) moved() <-chan struct{} {
 	return c.moves
 }
 
-// movedOf returns that channel of a clock that has one, or nil.
+// movedOf returns the clock's moved channel, or nil if it has none.
 func movedOf(clock lease.Clock) <-chan struct{} {
 	if c, ok := clock.(interface{ moved() <-chan struct{} }); ok {
 		return c.moved()
@@ -79,34 +77,31 @@ func movedOf(clock lease.Clock) <-chan struct{} {
 	return nil
 }
 
-// SetWall sets the time of day, forward or back, as an administrator or a time
-// server may. The monotonic reading stays.
+// SetWall steps the wall time in either direction, as NTP might. The monotonic time is unaffected.
 func (c *ManualClock) SetWall(wall time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.wall = wall
 }
 
-// TrippingClock is a [ManualClock] that can also jump by itself between two
-// readings: it makes time pass in the middle of a call, where no test could get
-// in. It is safe for concurrent use. Make one with [NewTrippingClock].
-type TrippingClock struct {
+// JumpingClock is a [ManualClock] that can jump between two readings, to simulate a pause in the
+// middle of a call. It is safe for concurrent use. Create one with [NewJumpingClock].
+type JumpingClock struct {
 	ManualClock
-	armed bool // under mu, as the two below
+	armed bool // mu also guards these fields
 	reads int
 	jump  time.Duration
 }
 
-// NewTrippingClock returns a clock that is not armed, with a monotonic reading of
+// NewJumpingClock returns a clock that is not armed, with a monotonic reading of
 // 0 and the given time of day.
-func NewTrippingClock(wall time.Time) *TrippingClock {
-	return &TrippingClock{ManualClock: ManualClock{wall: wall}}
+func NewJumpingClock(wall time.Time) *JumpingClock {
+	return &JumpingClock{ManualClock: ManualClock{wall: wall}}
 }
 
-// Arm lets reads more monotonic readings pass and has the one after them advance
-// the clock by jump before it is taken. That happens once; arming again replaces
-// what was armed. It panics if jump is negative.
-func (c *TrippingClock) Arm(reads int, jump time.Duration) {
+// Arm schedules a single jump: after reads more calls to Monotonic, the next call first advances
+// the clock by jump. It replaces any pending jump, and panics if jump is negative.
+func (c *JumpingClock) Arm(reads int, jump time.Duration) {
 	if jump < 0 {
 		panic(fmt.Sprintf("leasetest: a monotonic clock cannot jump by %v", jump))
 	}
@@ -115,9 +110,9 @@ func (c *TrippingClock) Arm(reads int, jump time.Duration) {
 	c.armed, c.reads, c.jump = true, reads, jump
 }
 
-// Monotonic returns the reading, after the jump if this is the one to jump at.
-// Readings of the time of day do not count.
-func (c *TrippingClock) Monotonic() time.Duration {
+// Monotonic applies the jump if it is due, and returns the monotonic time. Calls to Wall do not
+// count toward a jump.
+func (c *JumpingClock) Monotonic() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch {

@@ -28,7 +28,7 @@ func TestManualClockMovesOnlyWhenTold(t *testing.T) {
 func TestClocksDoNotGoBack(t *testing.T) {
 	for name, back := range map[string]func(){
 		"advance": func() { newClock().Advance(-1) },
-		"jump":    func() { leasetest.NewTrippingClock(time.Time{}).Arm(0, -1) },
+		"jump":    func() { leasetest.NewJumpingClock(time.Time{}).Arm(0, -1) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			defer func() {
@@ -65,8 +65,8 @@ func TestManualClockConcurrently(t *testing.T) {
 	}
 }
 
-func TestTrippingClockJumpsOnceAfterItsReads(t *testing.T) {
-	clock := leasetest.NewTrippingClock(time.Unix(1_764_000_000, 0))
+func TestJumpingClockJumpsOnceAfterItsReads(t *testing.T) {
+	clock := leasetest.NewJumpingClock(time.Unix(1_764_000_000, 0))
 	clock.Arm(2, time.Second)
 	for i, want := range []time.Duration{0, 0, time.Second, time.Second} {
 		clock.Wall() // does not count

@@ -116,7 +116,7 @@ func runOnly(t *testing.T, s leasetest.Subject, names []string) (failures []leas
 		if !slices.Contains(names, check.Name) {
 			continue
 		}
-		if err := check.Against(t.Context(), s); err != nil {
+		if err := check.Run(t.Context(), s); err != nil {
 			failures = append(failures, leasetest.Failure{Check: check.Name, Err: err})
 		}
 	}

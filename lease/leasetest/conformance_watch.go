@@ -5,12 +5,11 @@ import (
 	"slices"
 )
 
-// WatchChecks returns the checks of the contract of [lease.Watcher]. As those of
-// [Checks], they are independent of each other and share the subject's clock. Each
-// fails for a [Subject] without a Watcher.
+// WatchChecks returns the checks of [lease.Watcher]. They require [Subject.Watcher] and, like
+// [Checks], must not run concurrently.
 func WatchChecks() []Check {
 	return slices.Concat(eventChecks(), orderChecks(), resumeChecks(), listingChecks())
 }
 
-// RunWatch runs the checks of watching against s, as [Run] does those of the store.
+// RunWatch is like [Run], but runs [WatchChecks].
 func RunWatch(ctx context.Context, s Subject) []Failure { return run(ctx, s, WatchChecks()) }

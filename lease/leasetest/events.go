@@ -7,20 +7,19 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// maxEvents is how many events a [Memory] keeps; those of the latest log entry in any
-// case.
+// maxEvents is how many events a [Memory] retains. The latest entry is always retained in full.
 const maxEvents = 10_000
 
-// events are what the watches of a [Memory] tell. They are under its lock.
+// events is the watch event buffer of a [Memory], guarded by its mutex.
 type events struct {
-	ends    []expiry      // of the leases that are not over, in their order
-	entries []entryEvents // the latest, in log order
-	kept    int           // how many events they have
-	gone    uint64        // the index up to which something is kept no longer
-	news    chan struct{}
+	expiries  []expiry      // pending expiries, sorted
+	entries   []entryEvents // the latest, in log order
+	kept      int           // the number of events in entries
+	compacted uint64        // the highest compacted index
+	news      chan struct{}
 }
 
-// expiry is where a lease ends.
+// expiry is the time at which a key's lease expires.
 type expiry struct {
 	at  lease.Instant
 	key string
@@ -37,27 +36,27 @@ type entryEvents struct {
 	events []lease.Event
 }
 
-// changed notes what one operation of an entry made of a key.
+// changed records an operation's event and updates the key's expiry.
 func (e *events) changed(s step, index uint64, op lease.Op, before, after lease.Record) {
-	if at, found := slices.BinarySearchFunc(e.ends, expiry{before.LeaseUntil, before.Key}, expiry.compare); found {
-		e.ends = slices.Delete(e.ends, at, at+1)
+	if at, found := slices.BinarySearchFunc(e.expiries, expiry{before.LeaseUntil, before.Key}, expiry.compare); found {
+		e.expiries = slices.Delete(e.expiries, at, at+1)
 	}
 	if !after.ExpiredAt(s.now) {
 		ends := expiry{after.LeaseUntil, after.Key}
-		at, _ := slices.BinarySearchFunc(e.ends, ends, expiry.compare)
-		e.ends = slices.Insert(e.ends, at, ends)
+		at, _ := slices.BinarySearchFunc(e.expiries, ends, expiry.compare)
+		e.expiries = slices.Insert(e.expiries, at, ends)
 	}
 	e.add(s, lease.Event{Kind: lease.EventKindOf(op), Record: after, Index: index, At: s.now, Wall: s.wall})
 }
 
-// takeOver removes and returns the leases that are over at now, in their order.
-func (e *events) takeOver(now lease.Instant) []expiry {
+// takeExpired removes and returns the expiries that are due at now, in order.
+func (e *events) takeExpired(now lease.Instant) []expiry {
 	n := 0
-	for n < len(e.ends) && e.ends[n].at <= now {
+	for n < len(e.expiries) && e.expiries[n].at <= now {
 		n++
 	}
-	over := slices.Clone(e.ends[:n])
-	e.ends = slices.Delete(e.ends, 0, n)
+	over := slices.Clone(e.expiries[:n])
+	e.expiries = slices.Delete(e.expiries, 0, n)
 	return over
 }
 
@@ -78,11 +77,11 @@ func (e *events) add(s step, event lease.Event) {
 	}
 }
 
-// drop gives up the oldest entry.
+// drop discards the oldest entry.
 func (e *events) drop() {
-	e.gone = e.entries[0].index
+	e.compacted = e.entries[0].index
 	e.kept -= len(e.entries[0].events)
-	e.entries[0] = entryEvents{} // so that it is not held by what it was cut from
+	e.entries[0] = entryEvents{} // let the events be garbage-collected
 	e.entries = e.entries[1:]
 }
 
@@ -100,30 +99,28 @@ func (e *events) awaited() <-chan struct{} {
 	return e.news
 }
 
-// findEndsLocked tells, as the first thing in an entry, which leases its clock has
-// found over. A second time in one entry there are none.
-func (m *Memory) findEndsLocked(s step) {
-	for _, over := range m.events.takeOver(s.now) {
+// expireLocked emits the expiry events that precede an entry's operations. It is idempotent within
+// an entry.
+func (m *Memory) expireLocked(s step) {
+	for _, over := range m.events.takeExpired(s.now) {
 		m.events.add(s, lease.Event{Kind: lease.Expired, Record: m.keys[over.key].record, Index: m.index, At: s.now, Wall: s.wall})
 	}
 }
 
-// tickLocked makes an entry for the leases that are over, if there are any, so that
-// what a watch is told does not wait for somebody's operation. It returns the instant up
-// to which they were found.
+// tickLocked creates an entry if any lease has expired, so that watches need not wait for the next
+// operation. It returns the time up to which expiries have been emitted.
 func (m *Memory) tickLocked() lease.Instant {
 	now := m.nowLocked()
-	if ends := m.events.ends; len(ends) > 0 && ends[0].at <= now {
+	if ends := m.events.expiries; len(ends) > 0 && ends[0].at <= now {
 		s := m.stepLocked()
-		m.findEndsLocked(s)
+		m.expireLocked(s)
 		return s.now
 	}
 	return now
 }
 
-// Compact gives up all events that are kept, as happens by itself to all but the latest
-// 10,000: a watch that goes on after a position from before the last of them ends with a
-// [*lease.CompactedError], or begins anew with a listing.
+// Compact discards all retained events; normally the latest 10,000 are retained. A watch that needs
+// a discarded event fails with a [*lease.CompactedError], or lists again if it set Sync.
 func (m *Memory) Compact() {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -15,7 +15,7 @@ var _ lease.Store = (*Faulty)(nil)
 // Method names a method of [lease.Store].
 type Method string
 
-// The methods.
+// The methods of [lease.Store].
 const (
 	Acquire      Method = "Acquire"
 	Renew        Method = "Renew"
@@ -28,34 +28,30 @@ const (
 	History      Method = "History"
 )
 
-// Fault is what goes wrong with a call. The zero fault is none.
+// Fault describes how a call fails. The zero value injects nothing.
 type Fault struct {
-	// DelayBefore passes before the inner store is asked. A context that ends
-	// meanwhile gives [lease.ErrUnavailable]: nothing was done.
+	// DelayBefore delays the request. If the context is done first, the call has no effect and
+	// returns [lease.ErrUnavailable].
 	DelayBefore time.Duration
-	// Err is returned instead of asking the inner store.
+	// Err is returned instead of calling the inner store.
 	Err error
-	// DelayAfter passes between what the inner store did and its answer. A context
-	// that ends meanwhile loses the answer; with a delay longer than any context,
-	// the call is accepted and never answered.
+	// DelayAfter delays the response. If the context is done first, the response is lost.
 	DelayAfter time.Duration
-	// LoseResponse has the inner store do it, and loses what it answered: a mutation
-	// returns [lease.ErrOutcomeUnknown], a read [lease.ErrUnavailable].
+	// LoseResponse calls the inner store and discards its response. A mutation then returns
+	// [lease.ErrOutcomeUnknown], and a read [lease.ErrUnavailable].
 	LoseResponse bool
 }
 
-// Faulty is a [lease.Store] in front of another, with everything between them
-// that a network does to a caller. Without a fault it changes nothing. It is safe
-// for concurrent use and obeys contexts also while it delays. Make one with
-// [NewFaulty].
+// Faulty wraps a [lease.Store] and injects network faults. It is safe for concurrent use. Create
+// one with [NewFaulty].
 //
-// Delays are counted by package time, whatever clock the inner store has.
+// Delays respect the context, and use package time instead of the inner store's clock.
 type Faulty struct {
 	inner lease.Store
 
 	mu       sync.Mutex
 	outage   outage
-	healed   chan struct{} // closed when the outage ends, or becomes another
+	healed   chan struct{} // closed when outage changes
 	next     map[Method][]Fault
 	standing map[Method]Fault
 	calls    map[Method]int
@@ -64,37 +60,33 @@ type Faulty struct {
 	acquired func(lease.Result)
 }
 
-// NewFaulty returns inner without any fault.
+// NewFaulty wraps inner, initially without faults.
 func NewFaulty(inner lease.Store) *Faulty {
 	return &Faulty{inner: inner, next: map[Method][]Fault{}, standing: map[Method]Fault{}, calls: map[Method]int{}}
 }
 
-// outage is what becomes of every call.
+// outage is a fault that affects all calls.
 type outage uint8
 
 const (
-	noOutage outage = iota
-	refusing        // it fails at once
-	hanging         // it is not answered
+	noOutage    outage = iota
+	partitioned        // calls fail immediately
+	hanging            // calls block
 )
 
-// Partition begins an outage of the kind that is noticed at once, like a closed port: until
-// [Faulty.Heal], calls return [lease.ErrUnavailable] without reaching the inner store.
-// Of a call that is under way, the effect is prevented if it is still to come, and else
-// the answer is lost.
-func (f *Faulty) Partition() { f.begins(refusing) }
+// Partition simulates a closed port: until [Faulty.Heal], calls return [lease.ErrUnavailable]
+// without reaching the inner store. A call that has already reached it loses its response.
+func (f *Faulty) Partition() { f.setOutage(partitioned) }
 
-// Hang begins an outage of the kind that is not noticed, like a network that loses
-// everything: a call that comes, or whose answer is due, waits until [Faulty.Heal], and
-// then goes on. If its context ends first, a mutation returns [lease.ErrOutcomeUnknown],
-// as that of a client that has sent it and heard nothing, and a read
-// [lease.ErrUnavailable].
-func (f *Faulty) Hang() { f.begins(hanging) }
+// Hang simulates a network that drops all packets: requests and responses block until
+// [Faulty.Heal]. If the context is done first, a mutation returns [lease.ErrOutcomeUnknown], and a
+// read [lease.ErrUnavailable].
+func (f *Faulty) Hang() { f.setOutage(hanging) }
 
 // Heal ends the outage.
-func (f *Faulty) Heal() { f.begins(noOutage) }
+func (f *Faulty) Heal() { f.setOutage(noOutage) }
 
-func (f *Faulty) begins(o outage) {
+func (f *Faulty) setOutage(o outage) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.healed != nil {
@@ -103,25 +95,23 @@ func (f *Faulty) begins(o outage) {
 	f.outage, f.healed = o, make(chan struct{})
 }
 
-// FailNext gives the next call of method this fault. Faults given before it is
-// called are used up in their order, one a call, and come before a standing fault.
+// FailNext queues a fault for one call of method. Queued faults apply in order, and take precedence
+// over [Faulty.FailAll].
 func (f *Faulty) FailNext(method Method, fault Fault) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.next[method] = append(f.next[method], fault)
 }
 
-// FailAll gives every later call of method this fault, until it is replaced; the
-// zero fault ends it.
+// FailAll injects fault into all later calls of method. Pass the zero Fault to stop.
 func (f *Faulty) FailAll(method Method, fault Fault) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.standing[method] = fault
 }
 
-// AfterAcquire has hook called with the answer of every acquire that the inner
-// store granted, before the caller is told; nil ends it. It runs on the caller's
-// goroutine, possibly several at a time, and may use the Faulty.
+// AfterAcquire sets a hook that receives each grant of the inner store before the caller does; nil
+// removes it. The hook runs on the caller's goroutine, possibly concurrently, and may use f.
 func (f *Faulty) AfterAcquire(hook func(lease.Result)) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -135,8 +125,8 @@ func (f *Faulty) Calls(method Method) int {
 	return f.calls[method]
 }
 
-// Peak returns how many calls were under way at once at most, of all methods.
-func (f *Faulty) Peak() int {
+// MaxInFlight returns the highest number of concurrent calls so far, across all methods.
+func (f *Faulty) MaxInFlight() int {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.peak
@@ -168,30 +158,30 @@ func (f *Faulty) presentOutage() (outage, chan struct{}) {
 	return f.outage, f.healed
 }
 
-// through sends one call through its fault to the inner store and back.
-func through[T any](ctx context.Context, f *Faulty, method Method, call func(context.Context) (T, error)) (T, error) {
+// inject runs call with the faults that apply to method.
+func inject[T any](ctx context.Context, f *Faulty, method Method, call func(context.Context) (T, error)) (T, error) {
 	var none T
 	fault := f.begin(method)
 	defer f.end()
 	if err := f.wait(ctx, fault.DelayBefore); errors.Is(err, errHung) {
-		return none, fmt.Errorf("%s was not answered: %w: %w", method, lossOf(method), err)
+		return none, fmt.Errorf("%s got no response: %w: %w", method, lossOf(method), err)
 	} else if err != nil {
-		return none, fmt.Errorf("%s did not get through: %w: %w", method, lease.ErrUnavailable, err)
+		return none, fmt.Errorf("%s was not sent: %w: %w", method, lease.ErrUnavailable, err)
 	}
 	if fault.Err != nil {
 		return none, fault.Err
 	}
 	result, err := call(ctx)
 	if err := f.wait(ctx, fault.DelayAfter); err != nil {
-		return none, fmt.Errorf("%s was not answered: %w: %w", method, lossOf(method), err)
+		return none, fmt.Errorf("%s got no response: %w: %w", method, lossOf(method), err)
 	}
 	if fault.LoseResponse {
-		return none, fmt.Errorf("%s was not answered: %w: %w", method, lossOf(method), errAnswerLost)
+		return none, fmt.Errorf("%s got no response: %w: %w", method, lossOf(method), errResponseLost)
 	}
 	return result, err
 }
 
-// lossOf returns what a caller knows who gets no answer.
+// lossOf returns the error for a lost response.
 func lossOf(method Method) error {
 	switch method {
 	case Get, List, History:
@@ -201,7 +191,7 @@ func lossOf(method Method) error {
 	}
 }
 
-// wait returns after d, or why no one will hear of the call any more.
+// wait sleeps for d and then applies the current outage.
 func (f *Faulty) wait(ctx context.Context, d time.Duration) error {
 	if d > 0 {
 		timer := time.NewTimer(d)
@@ -217,8 +207,8 @@ func (f *Faulty) wait(ctx context.Context, d time.Duration) error {
 		switch outage {
 		case noOutage:
 			return nil
-		case refusing:
-			return errCut
+		case partitioned:
+			return errPartitioned
 		}
 		select {
 		case <-healed:
@@ -229,14 +219,14 @@ func (f *Faulty) wait(ctx context.Context, d time.Duration) error {
 }
 
 var (
-	errCut        = errors.New("injected outage")
-	errHung       = errors.New("injected outage, in which calls hang")
-	errAnswerLost = errors.New("injected loss of the answer")
+	errPartitioned  = errors.New("injected outage")
+	errHung         = errors.New("injected hang")
+	errResponseLost = errors.New("injected response loss")
 )
 
 // Acquire implements [lease.Store].
 func (f *Faulty) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
-	return through(ctx, f, Acquire, func(ctx context.Context) (lease.Result, error) {
+	return inject(ctx, f, Acquire, func(ctx context.Context) (lease.Result, error) {
 		result, err := f.inner.Acquire(ctx, req)
 		if err == nil {
 			f.runHook(result)
@@ -256,40 +246,40 @@ func (f *Faulty) runHook(result lease.Result) {
 
 // Renew implements [lease.Store].
 func (f *Faulty) Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
-	return through(ctx, f, Renew, func(ctx context.Context) (lease.Result, error) { return f.inner.Renew(ctx, req) })
+	return inject(ctx, f, Renew, func(ctx context.Context) (lease.Result, error) { return f.inner.Renew(ctx, req) })
 }
 
 // BatchRenew implements [lease.Store].
 func (f *Faulty) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]lease.Outcome, error) {
-	return through(ctx, f, BatchRenew, func(ctx context.Context) ([]lease.Outcome, error) { return f.inner.BatchRenew(ctx, reqs) })
+	return inject(ctx, f, BatchRenew, func(ctx context.Context) ([]lease.Outcome, error) { return f.inner.BatchRenew(ctx, reqs) })
 }
 
 // Release implements [lease.Store].
 func (f *Faulty) Release(ctx context.Context, req lease.ReleaseRequest) (lease.Result, error) {
-	return through(ctx, f, Release, func(ctx context.Context) (lease.Result, error) { return f.inner.Release(ctx, req) })
+	return inject(ctx, f, Release, func(ctx context.Context) (lease.Result, error) { return f.inner.Release(ctx, req) })
 }
 
 // BatchRelease implements [lease.Store].
 func (f *Faulty) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) ([]lease.Outcome, error) {
-	return through(ctx, f, BatchRelease, func(ctx context.Context) ([]lease.Outcome, error) { return f.inner.BatchRelease(ctx, reqs) })
+	return inject(ctx, f, BatchRelease, func(ctx context.Context) ([]lease.Outcome, error) { return f.inner.BatchRelease(ctx, reqs) })
 }
 
 // Forget implements [lease.Store].
 func (f *Faulty) Forget(ctx context.Context, req lease.ForgetRequest) (lease.Result, error) {
-	return through(ctx, f, Forget, func(ctx context.Context) (lease.Result, error) { return f.inner.Forget(ctx, req) })
+	return inject(ctx, f, Forget, func(ctx context.Context) (lease.Result, error) { return f.inner.Forget(ctx, req) })
 }
 
 // Get implements [lease.Store].
 func (f *Faulty) Get(ctx context.Context, req lease.GetRequest) (lease.Result, error) {
-	return through(ctx, f, Get, func(ctx context.Context) (lease.Result, error) { return f.inner.Get(ctx, req) })
+	return inject(ctx, f, Get, func(ctx context.Context) (lease.Result, error) { return f.inner.Get(ctx, req) })
 }
 
 // List implements [lease.Store].
 func (f *Faulty) List(ctx context.Context, req lease.ListRequest) (lease.ListPage, error) {
-	return through(ctx, f, List, func(ctx context.Context) (lease.ListPage, error) { return f.inner.List(ctx, req) })
+	return inject(ctx, f, List, func(ctx context.Context) (lease.ListPage, error) { return f.inner.List(ctx, req) })
 }
 
 // History implements [lease.Store].
 func (f *Faulty) History(ctx context.Context, req lease.HistoryRequest) (lease.HistoryPage, error) {
-	return through(ctx, f, History, func(ctx context.Context) (lease.HistoryPage, error) { return f.inner.History(ctx, req) })
+	return inject(ctx, f, History, func(ctx context.Context) (lease.HistoryPage, error) { return f.inner.History(ctx, req) })
 }

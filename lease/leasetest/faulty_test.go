@@ -258,7 +258,7 @@ func TestFaultyCountsCallsAtOnce(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		faulty := newFaulty()
 		callAll(t.Context(), faulty)
-		if peak := faulty.Peak(); peak != 1 {
+		if peak := faulty.MaxInFlight(); peak != 1 {
 			t.Errorf("one call after the other were %d at once", peak)
 		}
 		faulty.FailAll(leasetest.Get, leasetest.Fault{DelayBefore: time.Second})
@@ -267,7 +267,7 @@ func TestFaultyCountsCallsAtOnce(t *testing.T) {
 			group.Go(func() { epochOf(t, faulty, "k") })
 		}
 		group.Wait()
-		if peak, calls := faulty.Peak(), faulty.Calls(leasetest.Get); peak != 5 || calls != 6 {
+		if peak, calls := faulty.MaxInFlight(), faulty.Calls(leasetest.Get); peak != 5 || calls != 6 {
 			t.Errorf("%d of %d reads were at once, want 5 of 6", peak, calls)
 		}
 	})

@@ -13,59 +13,59 @@ import (
 // flawedStores has a flaw for each check that none of [leasetest.BrokenStores] is about.
 func flawedStores() map[string]brokenCase {
 	return map[string]brokenCase{
-		"ignores contexts": {wrap: ignoresContexts, red: []string{"a call whose context has ended does nothing"}},
+		"ignores contexts": {wrap: ignoresContexts, red: []string{"a call with a canceled context has no effect"}},
 		"splits batches":   {wrap: splitsBatches, red: []string{"a batch has at most 1000 renewals"}},
 		"splits releases":  {wrap: splitsReleases, red: []string{"a batch has at most 1000 releases"}},
 		"releases for anyone, in batches": {
 			wrap:  releasesForAnyone,
-			red:   []string{"a batch of releases has its outcomes in order, each on its own", "a batch of releases can be repeated"},
+			red:   []string{"batch releases have independent outcomes, in request order", "a batch release is safe to retry"},
 			green: []string{"a batch has at most 1000 releases"},
 		},
 		"unknown keys are errors": {
 			wrap: rejectsUnknownKeys,
-			red:  []string{"a key that was never granted has epoch 0 and is no error"},
+			red:  []string{"reading an unknown key returns epoch 0"},
 		},
-		"no stale reads": {wrap: rejectsStaleReads, red: []string{"a stale read is answered"}},
+		"no stale reads": {wrap: rejectsStaleReads, red: []string{"stale reads succeed"}},
 		"lists by path": {
 			wrap: listsByPath,
-			red:  []string{"a listing is in the order of the bytes, by a prefix of bytes"},
+			red:  []string{"list filters by byte prefix and sorts in byte order"},
 		},
 		"loses the last of a page": {
 			wrap:  losesTheLastOfAPage,
-			red:   []string{"the pages of a listing make up the whole"},
-			green: []string{"the pages of a history make up the whole"},
+			red:   []string{"list pagination is complete"},
+			green: []string{"history pagination is complete"},
 		},
 		"cuts long text": {
 			wrap: cutsLongText,
-			red:  []string{"keys are held to their limits", "owners are held to their limits", "attributes are held to their limits"},
+			red:  []string{"keys are validated", "owners are validated", "attributes are validated"},
 		},
-		"clamps pages": {wrap: clampsPages, red: []string{"pages, prefixes and page tokens are held to their limits"}},
+		"clamps pages": {wrap: clampsPages, red: []string{"page sizes, prefixes and page tokens are validated"}},
 		"folds case": {
 			wrap: foldsCase,
 			red:  []string{"keys are independent"},
 		},
-		"shares attributes": {wrap: sharesAttributes, red: []string{"answers are copies"}},
+		"shares attributes": {wrap: sharesAttributes, red: []string{"results are copies"}},
 		"request ids are global": {
 			wrap: globalRequestIDs,
-			red:  []string{"a request id means nothing for another owner or key"},
+			red:  []string{"a request ID is scoped to its owner and key"},
 		},
 		"keeps no renewals": {
 			wrap: keepsNoRenewals,
-			red:  []string{"of a key's renewals the latest are kept, and no grant leaves for them"},
+			red:  []string{"history retains a key's latest renewals without displacing grants"},
 		},
 		"keeps longer leases only": {
 			wrap:  keepsLongerLeases,
-			red:   []string{"a renewal that does not make the lease longer is in the history"},
-			green: []string{"history tells every granted operation in order", "operations that were refused or found their work done leave no entry"},
+			red:   []string{"history includes renewals that do not extend the lease"},
+			green: []string{"history lists every applied operation in order", "history omits rejected operations and no-ops"},
 		},
-		"has one history": {wrap: hasOneHistory, red: []string{"a history is of one key, or of a prefix of bytes"}},
+		"has one history": {wrap: hasOneHistory, red: []string{"history filters by key or byte prefix"}},
 		"begins history anew": {
 			wrap:  restartsHistory,
-			red:   []string{"a history begins at the index that is asked for"},
-			green: []string{"a history is of one key, or of a prefix of bytes"},
+			red:   []string{"history starts at the requested index"},
+			green: []string{"history filters by key or byte prefix"},
 		},
-		"keeps few grants": {wrap: keepsFewGrants, red: []string{"of a key's grants the latest are kept, each whole"}},
-		"forgets anew":     {wrap: forgetsAgain, red: []string{"forgetting again changes nothing"}},
+		"keeps few grants": {wrap: keepsFewGrants, red: []string{"history retains a key's latest grants in full"}},
+		"forgets anew":     {wrap: forgetsAgain, red: []string{"forget is idempotent"}},
 	}
 }
 

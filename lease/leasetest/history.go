@@ -6,27 +6,26 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// How much history is kept. Of a key: the latest grants, each with its releases
-// and forgets, and the latest renewals of those grants. Of all keys together: the
-// latest operations.
+// History retention of a [Memory]. Per key, it retains the latest grants with their releases and
+// forgets, and the latest renewals of those grants. The global history retains the latest 10,000
+// operations.
 const (
 	RetainedGrants   = 16
 	RetainedRenewals = 8
 	maxLogged        = 10_000
 )
 
-// logged is an entry and what of it is nobody's business.
+// logged is a history entry with its private fields.
 type logged struct {
 	lease.HistoryEntry
-	number    uint64 // of all entries of the store, from 1
+	number    uint64 // global sequence number, from 1
 	requestID string // of an acquire
 }
 
 // keyHistory is the history of one key, in order. Its methods never change it in place.
 type keyHistory []logged
 
-// with returns the history with one more entry, trimmed: the oldest renewal leaves
-// first, and the oldest grant leaves together with all of its epoch.
+// with appends e and applies the retention limits. Dropping a grant drops all entries of its epoch.
 func (t keyHistory) with(e logged) keyHistory {
 	t = append(slices.Clone(t), e)
 	if t.count(lease.OpRenew) > RetainedRenewals {
@@ -50,7 +49,7 @@ func (t keyHistory) count(op lease.Op) int {
 	return n
 }
 
-// isKnownRequest reports whether a grant in the history was made by this attempt.
+// isKnownRequest reports whether this request created a grant in the history.
 func (t keyHistory) isKnownRequest(owner, requestID string) bool {
 	return requestID != "" && slices.ContainsFunc(t, func(e logged) bool {
 		return e.Op == lease.OpAcquire && e.Owner == owner && e.requestID == requestID

@@ -12,33 +12,31 @@ import (
 
 var _ lease.Store = (*Memory)(nil)
 
-// Memory is a [lease.Store] in memory: the rules, and nothing else. It is one
-// node that is always the leader, so both consistencies are one, and its clock
-// never loses time. It has no limit on the number of keys. It is safe for
-// concurrent use; operations happen one after the other. Make one with
-// [NewMemory].
+// Memory is an in-memory [lease.Store] and [lease.Watcher]. It behaves like a single node that is
+// always the leader: all reads are linearizable, and an outcome is never unknown. It has no key
+// limit and is safe for concurrent use. Create one with [NewMemory].
 //
-// A call whose context has ended before it began does nothing and returns
-// [lease.ErrUnavailable] with the context's cause; one whose context ends while it
-// waits in the queue returns its [*lease.HeldError] with the cause. An outcome is never
-// unknown. It can be watched: see [Memory.Watch]. Waits are counted by package time, whatever the clock; a lease that ends
-// by the clock is handed over within 100 ms.
+// A call whose context is already done has no effect and returns [lease.ErrUnavailable]. A wait
+// whose context is canceled returns a [*lease.HeldError]. Both also wrap the context's cause.
+//
+// Wait durations use package time instead of the store's clock. An expired lease is handed to a
+// waiter within 100 ms.
 type Memory struct {
 	clock  lease.Clock
 	origin lease.Instant // the instant at which clock's monotonic reading is 0
-	// cluster is the id in positions, so that none is taken for one of another store.
+	// cluster is a random ID that distinguishes this store's watch positions.
 	cluster string
 
 	mu         sync.Mutex
 	index      uint64
 	entries    uint64 // how many entries were ever logged
 	keys       map[string]*keyState
-	waitQueues map[string][]*waiter // by key, in the order of their coming
+	waitQueues map[string][]*waiter // by key, in arrival order
 	log        []logged             // of all keys, at most maxLogged
 	events     events
 }
 
-// keyState is what is kept of one key.
+// keyState is the stored state of one key.
 type keyState struct {
 	record    lease.Record
 	requestID string // of the current grant
@@ -78,8 +76,8 @@ func (m *Memory) Forget(ctx context.Context, req lease.ForgetRequest) (lease.Res
 	return m.one(ctx, req.Mutation())
 }
 
-// BatchRenew implements [lease.Store]. All renewals are decided at one instant and
-// have one index. A renewal outside a limit fails alone.
+// BatchRenew implements [lease.Store]. All renewals share one timestamp and index. An invalid
+// renewal does not affect the others.
 func (m *Memory) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]lease.Outcome, error) {
 	if len(reqs) > lease.MaxBatchRenew {
 		return nil, &lease.InvalidError{Field: "renewals", Problem: fmt.Sprintf("has %d", len(reqs)), Limit: fmt.Sprintf("at most %d", lease.MaxBatchRenew)}
@@ -91,28 +89,28 @@ func (m *Memory) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]l
 	return m.apply(ctx, batch)
 }
 
-// BatchRelease implements [lease.Store]. All releases are decided at one instant, and
-// those outside a limit fail alone.
+// BatchRelease implements [lease.Store]. All releases share one timestamp. An invalid release does
+// not affect the others.
 func (m *Memory) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) ([]lease.Outcome, error) {
 	if len(reqs) > lease.MaxBatchRelease {
 		return nil, &lease.InvalidError{Field: "releases", Problem: fmt.Sprintf("has %d", len(reqs)), Limit: fmt.Sprintf("at most %d", lease.MaxBatchRelease)}
 	}
 	all := make([]lease.Outcome, len(reqs))
 	var valid []lease.Mutation
-	var places []int
+	var indexes []int
 	for i, req := range reqs {
 		if err := req.ValidateInBatch(); err != nil {
 			all[i].Err = err
 			continue
 		}
-		valid, places = append(valid, req.Mutation()), append(places, i)
+		valid, indexes = append(valid, req.Mutation()), append(indexes, i)
 	}
 	outcomes, err := m.apply(ctx, valid)
 	if err != nil {
 		return nil, err
 	}
 	for i, outcome := range outcomes {
-		all[places[i]] = outcome
+		all[indexes[i]] = outcome
 	}
 	return all, nil
 }
@@ -129,7 +127,7 @@ func (m *Memory) one(ctx context.Context, mutation lease.Mutation) (lease.Result
 }
 
 func (m *Memory) apply(ctx context.Context, batch []lease.Mutation) ([]lease.Outcome, error) {
-	if err := ended(ctx); err != nil {
+	if err := contextError(ctx); err != nil {
 		return nil, err
 	}
 	m.mu.Lock()
@@ -151,7 +149,7 @@ func (m *Memory) apply(ctx context.Context, batch []lease.Mutation) ([]lease.Out
 	return outcomes, nil
 }
 
-// step is when a batch of mutations is decided.
+// step is the time at which a batch is applied.
 type step struct {
 	now  lease.Instant
 	wall time.Time
@@ -161,7 +159,7 @@ func (m *Memory) decideLocked(s step, mutation lease.Mutation) lease.Outcome {
 	if err := mutation.Validate(); err != nil {
 		return lease.Outcome{Err: err}
 	}
-	m.findEndsLocked(s)
+	m.expireLocked(s)
 	before := keyState{record: lease.Record{Key: mutation.Key}}
 	if state, known := m.keys[mutation.Key]; known {
 		before = *state
@@ -170,12 +168,12 @@ func (m *Memory) decideLocked(s step, mutation lease.Mutation) lease.Outcome {
 	if err != nil {
 		return lease.Outcome{Err: err}
 	}
-	if changed || mutation.Op == lease.OpRenew { // of renewals, each is in the history
+	if changed || mutation.Op == lease.OpRenew { // the history includes no-op renewals
 		after.history = before.history.with(m.logLocked(s, after.record.Epoch, mutation))
 		m.keys[mutation.Key] = &after
 		m.events.changed(s, m.index, mutation.Op, before.record, after.record)
 	}
-	result := answerAt(after.record, s.now)
+	result := resultAt(after.record, s.now)
 	if mutation.Op == lease.OpRenew {
 		result.Record.Attributes = nil
 	}
@@ -188,14 +186,14 @@ func (m *Memory) decideLocked(s step, mutation lease.Mutation) lease.Outcome {
 
 func (m *Memory) nowLocked() lease.Instant { return m.origin.Add(m.clock.Monotonic()) }
 
-// answerAt gives out a copy, so that no caller can reach into the store.
-func answerAt(record lease.Record, now lease.Instant) lease.Result {
+// resultAt returns a result that shares no memory with the store.
+func resultAt(record lease.Record, now lease.Instant) lease.Result {
 	record.Attributes = maps.Clone(record.Attributes)
 	return lease.Result{Record: record, Now: now, Remaining: record.RemainingAt(now)}
 }
 
-// ended returns the error of a call whose context is over before anything was done.
-func ended(ctx context.Context) error {
+// contextError returns ErrUnavailable with the cause if ctx is done.
+func contextError(ctx context.Context) error {
 	if ctx.Err() != nil {
 		return fmt.Errorf("%w: %w", lease.ErrUnavailable, context.Cause(ctx))
 	}

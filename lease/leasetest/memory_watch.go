@@ -16,18 +16,17 @@ import (
 var _ lease.Watcher = (*Memory)(nil)
 
 const (
-	// markEvery is how long a watch is silent at most: it tells its position then.
-	markEvery = 4 * time.Second
-	// listedTogether is how many records one update of a listing has.
-	listedTogether = 100
+	// progressInterval is how often an idle watch reports its position.
+	progressInterval = 4 * time.Second
+	// recordsPerUpdate is the page size of a listing.
+	recordsPerUpdate = 100
 )
 
-// Watch implements [lease.Watcher]. It runs on the goroutine that takes its elements,
-// and begins when the first is asked for. Each log entry is one update, however many
-// events it has.
+// Watch implements [lease.Watcher]. The watch starts when iteration does, and runs on the caller's
+// goroutine. Each log entry produces at most one update.
 //
-// The end of a lease is told when the clock has passed it: at once if that is a
-// [ManualClock] or built on one, else within 100 ms by package time.
+// Expiries are reported immediately if the clock is or embeds a [ManualClock], and otherwise within
+// 100 ms.
 func (m *Memory) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq2[lease.WatchUpdate, error] {
 	return func(yield func(lease.WatchUpdate, error) bool) {
 		w := memoryWatch{store: m, request: req}
@@ -39,14 +38,14 @@ func (m *Memory) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq2[le
 
 // memoryWatch is one watch of a [Memory].
 type memoryWatch struct {
-	store   *Memory
-	request lease.WatchRequest
-	lists   bool      // a listing is next
-	at      uint64    // the index up to which everything was told
-	told    time.Time // when the last update was made; zero before the first
+	store      *Memory
+	request    lease.WatchRequest
+	lists      bool      // a listing is next
+	at         uint64    // the last delivered index
+	lastUpdate time.Time // zero before the first update
 }
 
-// run returns nil if the caller wants no more, and else why there is no more.
+// run delivers updates. It returns nil only if the caller stops iterating.
 func (w *memoryWatch) run(ctx context.Context, yield func(lease.WatchUpdate, error) bool) error {
 	if err := w.begin(); err != nil {
 		return err
@@ -55,7 +54,7 @@ func (w *memoryWatch) run(ctx context.Context, yield func(lease.WatchUpdate, err
 		if ctx.Err() != nil {
 			return w.ended(ctx)
 		}
-		updates, pause, err := w.next()
+		updates, wake, err := w.next()
 		if err != nil {
 			return err
 		}
@@ -65,7 +64,7 @@ func (w *memoryWatch) run(ctx context.Context, yield func(lease.WatchUpdate, err
 			}
 		}
 		if len(updates) == 0 {
-			pause.wait(ctx)
+			wake.wait(ctx)
 		}
 	}
 }
@@ -82,7 +81,7 @@ func (w *memoryWatch) begin() error {
 	case after == (lease.Position{}):
 		w.at, w.lists = m.index, w.request.Sync
 	case after.ClusterID != m.cluster:
-		return &lease.InvalidError{Field: "after", Problem: fmt.Sprintf("is of cluster %.80q", after.ClusterID), Limit: fmt.Sprintf("a position of this one, %q", m.cluster)}
+		return &lease.InvalidError{Field: "after", Problem: fmt.Sprintf("belongs to cluster %.80q", after.ClusterID), Limit: fmt.Sprintf("a position in cluster %q", m.cluster)}
 	case after.Index > m.index:
 		return &lease.InvalidError{Field: "after", Problem: fmt.Sprintf("is index %d, which does not exist yet", after.Index), Limit: fmt.Sprintf("a position from a watch, at most %d now", m.index)}
 	default:
@@ -91,29 +90,28 @@ func (w *memoryWatch) begin() error {
 	return nil
 }
 
-// ended returns ctx's error with its cause. Until the first update is made, nobody has
-// served the watch.
+// ended returns ctx's error and cause, and also ErrUnavailable before the first update.
 func (w *memoryWatch) ended(ctx context.Context) error {
 	err := context.Cause(ctx)
 	if !errors.Is(err, ctx.Err()) {
 		err = fmt.Errorf("%w: %w", ctx.Err(), err)
 	}
-	if w.told.IsZero() {
+	if w.lastUpdate.IsZero() {
 		err = fmt.Errorf("%w: %w", lease.ErrUnavailable, err)
 	}
 	return err
 }
 
-// next returns the updates that are next, or for what to wait.
-func (w *memoryWatch) next() ([]lease.WatchUpdate, pause, error) {
+// next returns the pending updates, or the condition to wait for.
+func (w *memoryWatch) next() ([]lease.WatchUpdate, wakeup, error) {
 	m := w.store
-	moved := movedOf(m.clock) // before the clock is looked at
+	moved := movedOf(m.clock) // subscribe before reading the clock
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	now := m.tickLocked()
-	if w.at < m.events.gone {
+	if w.at < m.events.compacted {
 		if !w.request.Sync {
-			return nil, pause{}, &lease.CompactedError{After: m.position(w.at), Oldest: m.position(m.events.gone)}
+			return nil, wakeup{}, &lease.CompactedError{After: m.position(w.at), Oldest: m.position(m.events.compacted)}
 		}
 		w.lists = true
 	}
@@ -121,18 +119,17 @@ func (w *memoryWatch) next() ([]lease.WatchUpdate, pause, error) {
 	if w.lists {
 		updates = m.listingLocked(w.request, now)
 		w.lists, w.at = false, m.index
-	} else if u := w.eventsLocked(now); len(u.Events) > 0 || time.Since(w.told) >= markEvery {
+	} else if u := w.eventsLocked(now); len(u.Events) > 0 || time.Since(w.lastUpdate) >= progressInterval {
 		updates = []lease.WatchUpdate{u}
 	}
 	if len(updates) == 0 {
-		return nil, pause{news: m.events.awaited(), moved: moved, most: min(markEvery-time.Since(w.told), m.untilEndLocked(moved, now))}, nil
+		return nil, wakeup{news: m.events.awaited(), moved: moved, most: min(progressInterval-time.Since(w.lastUpdate), m.pollDelayLocked(moved, now))}, nil
 	}
-	w.told = time.Now()
-	return updates, pause{}, nil
+	w.lastUpdate = time.Now()
+	return updates, wakeup{}, nil
 }
 
-// eventsLocked returns the update with what the next entry of interest did, or else
-// one with nothing but the position.
+// eventsLocked returns the events of the next matching entry, or else only the position.
 func (w *memoryWatch) eventsLocked(now lease.Instant) lease.WatchUpdate {
 	m := w.store
 	for _, entry := range m.events.after(w.at) {
@@ -145,7 +142,7 @@ func (w *memoryWatch) eventsLocked(now lease.Instant) lease.WatchUpdate {
 	return lease.WatchUpdate{Position: m.position(w.at), Now: now}
 }
 
-// wanted returns copies of the events that req asks for.
+// wanted returns copies of the events that match req.
 func wanted(req lease.WatchRequest, events []lease.Event) (wanted []lease.Event) {
 	for _, e := range events {
 		if e.Kind == lease.Renewed && !req.Renewals || !watches(req, e.Record.Key) {
@@ -167,17 +164,17 @@ func watches(req lease.WatchRequest, key string) bool {
 	return strings.HasPrefix(key, req.Prefix)
 }
 
-// listingLocked returns the updates of a listing of what there is now.
+// listingLocked returns a listing of the current state.
 func (m *Memory) listingLocked(req lease.WatchRequest, now lease.Instant) []lease.WatchUpdate {
 	var records []lease.Record
 	for _, key := range slices.Sorted(maps.Keys(m.keys)) {
-		r := answerAt(m.keys[key].record, now).Record
+		r := resultAt(m.keys[key].record, now).Record
 		if watches(req, key) && (req.Selection == lease.AllRecords || !r.ExpiredAt(now)) {
 			records = append(records, r)
 		}
 	}
 	var updates []lease.WatchUpdate
-	for part := range slices.Chunk(records, listedTogether) {
+	for part := range slices.Chunk(records, recordsPerUpdate) {
 		updates = append(updates, lease.WatchUpdate{Records: part})
 	}
 	updates = append(updates, lease.WatchUpdate{Synced: true, Position: m.position(m.index), Now: now})
@@ -189,21 +186,21 @@ func (m *Memory) position(index uint64) lease.Position {
 	return lease.Position{ClusterID: m.cluster, Index: index}
 }
 
-// untilEndLocked returns when to look at a clock that does not say when it moves.
-func (m *Memory) untilEndLocked(moved <-chan struct{}, now lease.Instant) time.Duration {
-	if moved != nil || len(m.events.ends) == 0 {
-		return markEvery
+// pollDelayLocked returns when to poll a clock that does not signal its advances.
+func (m *Memory) pollDelayLocked(moved <-chan struct{}, now lease.Instant) time.Duration {
+	if moved != nil || len(m.events.expiries) == 0 {
+		return progressInterval
 	}
-	return min(max(m.events.ends[0].at.Sub(now), time.Millisecond), recheck)
+	return min(max(m.events.expiries[0].at.Sub(now), time.Millisecond), recheck)
 }
 
-// pause is what a watch that has told everything waits for.
-type pause struct {
+// wakeup is the condition that an idle watch waits for.
+type wakeup struct {
 	news, moved <-chan struct{}
 	most        time.Duration
 }
 
-func (p pause) wait(ctx context.Context) {
+func (p wakeup) wait(ctx context.Context) {
 	timer := time.NewTimer(p.most)
 	defer timer.Stop()
 	select {

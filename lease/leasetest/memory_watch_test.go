@@ -58,7 +58,7 @@ func TestMemoryTellsAnEndWhenAManualClockPassesIt(t *testing.T) {
 	for name, clock := range map[string]interface {
 		lease.Clock
 		Advance(time.Duration)
-	}{"manual": newClock(), "tripping": leasetest.NewTrippingClock(time.Now()), "built on one": struct{ *leasetest.ManualClock }{newClock()}} {
+	}{"manual": newClock(), "tripping": leasetest.NewJumpingClock(time.Now()), "built on one": struct{ *leasetest.ManualClock }{newClock()}} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
 				store := leasetest.NewMemory(clock)

@@ -24,15 +24,15 @@ type Override struct {
 
 var _ lease.Store = Override{}
 
-// call calls on, or kept if on is nil.
-func call[Request, Response any](ctx context.Context, req Request, on, kept func(context.Context, Request) (Response, error)) (Response, error) {
+// call calls on, or fallback if on is nil.
+func call[Request, Response any](ctx context.Context, req Request, on, fallback func(context.Context, Request) (Response, error)) (Response, error) {
 	if on != nil {
 		return on(ctx, req)
 	}
-	return kept(ctx, req)
+	return fallback(ctx, req)
 }
 
-// Acquire implements [lease.Store], as do the methods below.
+// Acquire calls OnAcquire.
 func (s Override) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 	return call(ctx, req, s.OnAcquire, s.Store.Acquire)
 }

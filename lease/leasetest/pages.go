@@ -18,7 +18,7 @@ func (m *Memory) Get(ctx context.Context, req lease.GetRequest) (lease.Result, e
 	if err := lease.ValidateKey(req.Key); err != nil {
 		return lease.Result{}, err
 	}
-	if err := ended(ctx); err != nil {
+	if err := contextError(ctx); err != nil {
 		return lease.Result{}, err
 	}
 	m.mu.Lock()
@@ -27,11 +27,10 @@ func (m *Memory) Get(ctx context.Context, req lease.GetRequest) (lease.Result, e
 	if state, known := m.keys[req.Key]; known {
 		record = state.record
 	}
-	return answerAt(record, m.nowLocked()), nil
+	return resultAt(record, m.nowLocked()), nil
 }
 
-// List implements [lease.Store]. A token stays good for ever: it stands for the
-// last key that was seen.
+// List implements [lease.Store]. Page tokens never expire.
 func (m *Memory) List(ctx context.Context, req lease.ListRequest) (lease.ListPage, error) {
 	if err := lease.ValidatePrefix(req.Prefix); err != nil {
 		return lease.ListPage{}, err
@@ -44,14 +43,14 @@ func (m *Memory) List(ctx context.Context, req lease.ListRequest) (lease.ListPag
 	if err != nil {
 		return lease.ListPage{}, err
 	}
-	if err := ended(ctx); err != nil {
+	if err := contextError(ctx); err != nil {
 		return lease.ListPage{}, err
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	page := lease.ListPage{Now: m.nowLocked()}
 	for _, key := range slices.Sorted(maps.Keys(m.keys)) {
-		result := answerAt(m.keys[key].record, page.Now)
+		result := resultAt(m.keys[key].record, page.Now)
 		if key <= seen || !strings.HasPrefix(key, req.Prefix) || (req.Selection == lease.HeldOnly && result.Remaining == 0) {
 			continue
 		}
@@ -64,8 +63,7 @@ func (m *Memory) List(ctx context.Context, req lease.ListRequest) (lease.ListPag
 	return page, nil
 }
 
-// History implements [lease.Store]. A token stays good for ever: it stands for
-// the last entry that was seen, also when that has been trimmed.
+// History implements [lease.Store]. Page tokens stay valid even after their entry is trimmed.
 func (m *Memory) History(ctx context.Context, req lease.HistoryRequest) (lease.HistoryPage, error) {
 	if err := req.Validate(); err != nil {
 		return lease.HistoryPage{}, err
@@ -78,7 +76,7 @@ func (m *Memory) History(ctx context.Context, req lease.HistoryRequest) (lease.H
 	if err != nil {
 		return lease.HistoryPage{}, err
 	}
-	if err := ended(ctx); err != nil {
+	if err := contextError(ctx); err != nil {
 		return lease.HistoryPage{}, err
 	}
 	m.mu.Lock()
@@ -106,7 +104,7 @@ func (m *Memory) History(ctx context.Context, req lease.HistoryRequest) (lease.H
 	return page, nil
 }
 
-// tokenKind keeps the token of one reading from being taken for that of another.
+// tokenKind distinguishes List tokens from History tokens.
 type tokenKind string
 
 const (
@@ -144,5 +142,5 @@ func openHistoryToken(token string) (uint64, error) {
 }
 
 func invalidToken(token string) error {
-	return &lease.InvalidError{Field: "page_token", Problem: fmt.Sprintf("is %.80q", token), Limit: "empty, or the next page token of the page before"}
+	return &lease.InvalidError{Field: "page_token", Problem: fmt.Sprintf("is %.80q", token), Limit: "empty or the token from the previous page"}
 }

@@ -9,8 +9,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// rebased shows a store in which the epochs of new keys continue after a base as one in which they
-// begin at 1, as checks expect it.
+// rebased subtracts a base from a store's epochs, because checks expect new keys to start at 1.
 type rebased struct {
 	store   lease.Store
 	watcher lease.Watcher
@@ -22,16 +21,16 @@ var (
 	_ lease.Watcher = rebased{}
 )
 
-// shown returns an epoch of the store as checks see it. 0 is none.
-func (s rebased) shown(epoch uint64) uint64 {
+// fromStore converts a store epoch to a check epoch. It preserves 0.
+func (s rebased) fromStore(epoch uint64) uint64 {
 	if epoch <= s.base {
 		return epoch
 	}
 	return epoch - s.base
 }
 
-// asked returns an epoch of a check as the store has it. One that no key can have stays.
-func (s rebased) asked(epoch uint64) uint64 {
+// toStore converts a check epoch to a store epoch. It preserves out-of-range values.
+func (s rebased) toStore(epoch uint64) uint64 {
 	if epoch == 0 || epoch > lease.MaxEpoch-s.base {
 		return epoch
 	}
@@ -39,7 +38,7 @@ func (s rebased) asked(epoch uint64) uint64 {
 }
 
 func (s rebased) record(r lease.Record) lease.Record {
-	r.Epoch, r.ForgottenAtEpoch = s.shown(r.Epoch), s.shown(r.ForgottenAtEpoch)
+	r.Epoch, r.ForgottenAtEpoch = s.fromStore(r.Epoch), s.fromStore(r.ForgottenAtEpoch)
 	return r
 }
 
@@ -80,33 +79,33 @@ func (s rebased) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.R
 }
 
 func (s rebased) Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
-	req.Epoch = s.asked(req.Epoch)
+	req.Epoch = s.toStore(req.Epoch)
 	return s.outcome(s.store.Renew(ctx, req))
 }
 
 func (s rebased) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]lease.Outcome, error) {
 	reqs = slices.Clone(reqs)
 	for i := range reqs {
-		reqs[i].Epoch = s.asked(reqs[i].Epoch)
+		reqs[i].Epoch = s.toStore(reqs[i].Epoch)
 	}
 	return s.outcomes(s.store.BatchRenew(ctx, reqs))
 }
 
 func (s rebased) Release(ctx context.Context, req lease.ReleaseRequest) (lease.Result, error) {
-	req.Epoch = s.asked(req.Epoch)
+	req.Epoch = s.toStore(req.Epoch)
 	return s.outcome(s.store.Release(ctx, req))
 }
 
 func (s rebased) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) ([]lease.Outcome, error) {
 	reqs = slices.Clone(reqs)
 	for i := range reqs {
-		reqs[i].Epoch = s.asked(reqs[i].Epoch)
+		reqs[i].Epoch = s.toStore(reqs[i].Epoch)
 	}
 	return s.outcomes(s.store.BatchRelease(ctx, reqs))
 }
 
 func (s rebased) Forget(ctx context.Context, req lease.ForgetRequest) (lease.Result, error) {
-	req.Epoch = s.asked(req.Epoch)
+	req.Epoch = s.toStore(req.Epoch)
 	return s.outcome(s.store.Forget(ctx, req))
 }
 
@@ -127,7 +126,7 @@ func (s rebased) History(ctx context.Context, req lease.HistoryRequest) (lease.H
 	page, err := s.store.History(ctx, req)
 	page.Entries = slices.Clone(page.Entries)
 	for i := range page.Entries {
-		page.Entries[i].Epoch = s.shown(page.Entries[i].Epoch)
+		page.Entries[i].Epoch = s.fromStore(page.Entries[i].Epoch)
 	}
 	return page, err
 }

@@ -70,7 +70,7 @@ func against(t *testing.T, check leasetest.Check, retries bool, lost func(mutati
 			t.Fatal(err)
 		}
 		s.Store, s.Retries = &triesAgain{Store: s.Store, lost: lost}, retries
-		err = check.Against(t.Context(), s)
+		err = check.Run(t.Context(), s)
 	})
 	return err
 }
@@ -78,12 +78,12 @@ func against(t *testing.T, check leasetest.Check, retries bool, lost func(mutati
 // looksAtChanges are the checks that see whether a call was tried again.
 var looksAtChanges = []string{
 	"an unexpired lease excludes everyone else",
-	"a renewal moves the end to ttl from now and keeps the epoch",
-	"a release ends the lease at once",
-	"forgetting again changes nothing",
-	"a batch of renewals has its outcomes in order, each on its own",
-	"who waits is granted in the order of coming, by the release",
-	"a release to a waiter hands over out of turn, to anyone else it does nothing",
+	"a renewal extends the lease by its TTL from now and keeps the epoch",
+	"a release ends the lease immediately",
+	"forget is idempotent",
+	"batch renewals have independent outcomes, in request order",
+	"a release grants the key to waiters in FIFO order",
+	"a targeted release bypasses the queue, but only for a waiter",
 	whatHappens,
 }
 
@@ -121,7 +121,7 @@ func TestLateDuplicateOfARenewalIsNoFault(t *testing.T) {
 					return inner.Get(ctx, req)
 				},
 			}
-			if err := check.Against(t.Context(), s); (err == nil) != retries {
+			if err := check.Run(t.Context(), s); (err == nil) != retries {
 				t.Errorf("Retries is %v: got %v", retries, err)
 			}
 		})
@@ -141,7 +141,7 @@ func TestCallsAreNotAlwaysTriedAgain(t *testing.T) {
 // What was wrong once is a fault, also beside what was tried again.
 func TestAFaultIsNotTriedUntilItIsGone(t *testing.T) {
 	for _, check := range leasetest.Checks() {
-		if check.Name != "a lease is over at its end instant, not a millisecond before" { // which has parts
+		if check.Name != "a lease expires exactly at its expiry time" { // which has parts
 			continue
 		}
 		for _, again := range []int{0, 2} { // mutation 2 is the first of the part that follows
@@ -160,7 +160,7 @@ func TestAFaultIsNotTriedUntilItIsGone(t *testing.T) {
 						return result, err
 					},
 				}}
-				if check.Against(t.Context(), s) == nil {
+				if check.Run(t.Context(), s) == nil {
 					t.Errorf("mutation %d was tried again: passed", again)
 				}
 			})

@@ -6,8 +6,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// decide is the contract as a pure function: what a valid mutation makes of a
-// key's state at now, whether that is a change, or why it is refused.
+// decide applies a valid mutation to a key's state. It is the store's contract as a pure function.
 func decide(before keyState, m lease.Mutation, now lease.Instant) (after keyState, changed bool, err error) {
 	if m.Op == lease.OpAcquire {
 		return acquire(before, m, now)
@@ -39,7 +38,7 @@ func acquire(before keyState, m lease.Mutation, now lease.Instant) (after keySta
 	case before.isCurrentAttempt(m) || before.history.isKnownRequest(m.Owner, m.RequestID):
 		return before, false, lost(r, now)
 	case !r.ExpiredAt(now):
-		return before, false, &lease.HeldError{Record: answerAt(r, now).Record, Remaining: r.RemainingAt(now)}
+		return before, false, &lease.HeldError{Record: resultAt(r, now).Record, Remaining: r.RemainingAt(now)}
 	}
 	after = before
 	after.requestID = m.RequestID
@@ -50,12 +49,11 @@ func acquire(before keyState, m lease.Mutation, now lease.Instant) (after keySta
 	return after, true, nil
 }
 
-// isCurrentAttempt reports whether m repeats the acquire that made the current
-// grant. An absent request id repeats nothing.
+// isCurrentAttempt reports whether m is a retry of the acquire that created the current grant.
 func (s keyState) isCurrentAttempt(m lease.Mutation) bool {
 	return m.RequestID != "" && m.RequestID == s.requestID && m.Owner == s.record.Owner
 }
 
 func lost(r lease.Record, now lease.Instant) error {
-	return &lease.LostError{Record: answerAt(r, now).Record, Remaining: r.RemainingAt(now)}
+	return &lease.LostError{Record: resultAt(r, now).Record, Remaining: r.RemainingAt(now)}
 }

@@ -41,19 +41,19 @@ func running(wrap func(lease.Store) lease.Store) leasetest.Subject {
 func TestChecksOfARunningClock(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := running(healthy)
-		whole, partly := 0, 0
+		whole, partial := 0, 0
 		for _, check := range slices.Concat(leasetest.Checks(), leasetest.WatchChecks()) {
-			switch err := check.Against(t.Context(), s); {
+			switch err := check.Run(t.Context(), s); {
 			case err == nil:
 				whole++
 			case errors.Is(err, leasetest.ErrNeedsClock):
-				partly++
+				partial++
 			default:
 				t.Errorf("%s: %v", check.Name, err)
 			}
 		}
-		if whole < partly/2 || partly == 0 {
-			t.Errorf("%d checks ran as a whole, %d in part", whole, partly)
+		if whole < partial/2 || partial == 0 {
+			t.Errorf("%d checks ran as a whole, %d in part", whole, partial)
 		}
 		if keys, err := s.Store.List(t.Context(), lease.ListRequest{Selection: lease.AllRecords}); err != nil || len(keys.Results) == 0 || keys.Results[0].Record.Key[:5] != "mine/" {
 			t.Errorf("the keys are not below the prefix: %v", err)
@@ -63,7 +63,7 @@ func TestChecksOfARunningClock(t *testing.T) {
 
 // Only what a store does wrong at the end of a lease needs a clock to be seen.
 func TestBrokenStoresFailWithARunningClock(t *testing.T) {
-	hidden := []string{"ExpiresEarly", "ForgetsEnds"}
+	hidden := []string{"ExpiresEarly", "NoHandoffOnExpiry"}
 	few := append([]string{"AdmitsHolderAgain", "ReleasesOnce", "RenewsForAnyone"}, hidden...)
 	for name, wrap := range leasetest.BrokenStores() {
 		if testing.Short() && !slices.Contains(few, name) {

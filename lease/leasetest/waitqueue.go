@@ -9,11 +9,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// waiter is an attempt in the queue for a key, in a [Memory].
+// waiter is an entry in a key's wait queue.
 type waiter struct {
 	mutation lease.Mutation
 	call     *waitingCall // nil between two calls
-	until    time.Time    // when the place is lost, between two calls
+	until    time.Time    // when a waiter without a call loses its position
 }
 
 // waitingCall is a call that waits. Its outcome is set before done is closed.
@@ -21,21 +21,19 @@ type waitingCall struct {
 	ctx     context.Context
 	done    chan struct{}
 	outcome lease.Outcome
-	// sentAt is a reading of the clock that the call names, before it is granted; 0 if it
-	// names none.
+	// sentAt is a reading of the request's clock from before the grant, or 0 without a clock.
 	sentAt time.Duration
 }
 
-// recheck is how often a waiting call looks at the clock, which may be one that only
-// the test moves.
+// recheck is how often a waiting call polls the clock, which may be a manual one.
 const recheck = 100 * time.Millisecond
 
-// wait is an acquire that waits its turn.
+// wait implements a waiting acquire.
 func (m *Memory) wait(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 	if err := req.Validate(); err != nil {
 		return lease.Result{}, err
 	}
-	if err := ended(ctx); err != nil {
+	if err := contextError(ctx); err != nil {
 		return lease.Result{}, err
 	}
 	end := time.Now().Add(req.Wait)
@@ -64,7 +62,7 @@ func (m *Memory) wait(ctx context.Context, req lease.AcquireRequest) (lease.Resu
 		if w.call == call {
 			held = m.heldLocked(w)
 			if over || ctx.Err() != nil {
-				m.pauseLocked(w)
+				m.detachLocked(w)
 			}
 		}
 		m.mu.Unlock()
@@ -97,7 +95,7 @@ func (m *Memory) stepLocked() step {
 	return step{now: m.nowLocked(), wall: m.clock.Wall()}
 }
 
-// joinLocked puts the attempt into the queue, or finds it there and ends its earlier call.
+// joinLocked enqueues the request. A retry keeps its position and ends the previous call.
 func (m *Memory) joinLocked(mutation lease.Mutation, call *waitingCall) *waiter {
 	for _, w := range m.waitQueues[mutation.Key] {
 		if mutation.RequestID == "" || w.mutation.Owner != mutation.Owner || w.mutation.RequestID != mutation.RequestID {
@@ -115,9 +113,9 @@ func (m *Memory) joinLocked(mutation lease.Mutation, call *waitingCall) *waiter 
 	return w
 }
 
-// pauseLocked ends the call of w. Without a request id to find it by, or if the caller
-// has gone, w has left the queue.
-func (m *Memory) pauseLocked(w *waiter) {
+// detachLocked ends w's call. w keeps its position only if it has a request ID and was not
+// canceled.
+func (m *Memory) detachLocked(w *waiter) {
 	gone := w.call.ctx.Err() != nil
 	w.call = nil
 	w.until = time.Now().Add(lease.MaxPollFor(w.mutation.TTL))
@@ -136,12 +134,11 @@ func (m *Memory) leaveLocked(w *waiter) {
 
 // heldLocked is the rejection of w, which is in the queue.
 func (m *Memory) heldLocked(w *waiter) *lease.HeldError {
-	result := answerAt(m.keys[w.mutation.Key].record, m.nowLocked())
+	result := resultAt(m.keys[w.mutation.Key].record, m.nowLocked())
 	return &lease.HeldError{Record: result.Record, Remaining: result.Remaining, QueuePosition: slices.Index(m.waitQueues[w.mutation.Key], w) + 1}
 }
 
-// headLocked returns the first in the queue whose call goes on, of that owner unless it is
-// empty, or nil.
+// headLocked returns the first waiter with an active call, or nil. A non-empty owner must match.
 func (m *Memory) headLocked(key, owner string) *waiter {
 	for _, w := range slices.Clone(m.waitQueues[key]) {
 		switch {
@@ -154,7 +151,7 @@ func (m *Memory) headLocked(key, owner string) *waiter {
 	return nil
 }
 
-// serveLocked grants the key to the first in the queue if nobody has it.
+// serveLocked grants a free key to its first waiter.
 func (m *Memory) serveLocked(key string) {
 	state := m.keys[key]
 	if state == nil || !state.record.ExpiredAt(m.nowLocked()) {
@@ -165,7 +162,7 @@ func (m *Memory) serveLocked(key string) {
 	}
 }
 
-// grantLocked decides the acquire of w and tells its call.
+// grantLocked applies w's acquire and completes its call.
 func (m *Memory) grantLocked(s step, w *waiter) {
 	w.call.outcome = m.decideLocked(s, w.mutation)
 	w.call.outcome.Result.SentAt = w.call.sentAt
@@ -173,12 +170,12 @@ func (m *Memory) grantLocked(s step, w *waiter) {
 	m.leaveLocked(w)
 }
 
-// releaseTo releases and grants the key to owner to, who waits for it.
+// releaseTo hands the key off to the waiter req.To.
 func (m *Memory) releaseTo(ctx context.Context, req lease.ReleaseRequest) (lease.Result, error) {
 	if err := req.Validate(); err != nil {
 		return lease.Result{}, err
 	}
-	if err := ended(ctx); err != nil {
+	if err := contextError(ctx); err != nil {
 		return lease.Result{}, err
 	}
 	m.mu.Lock()

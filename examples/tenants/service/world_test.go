@@ -23,13 +23,13 @@ const ttl = 10 * time.Second
 // world is a cluster and a bucket, whose clock moves when a test says so.
 type world struct {
 	*testing.T
-	clock  *leasetest.TrippingClock
+	clock  *leasetest.JumpingClock
 	leases *leasetest.Memory
 	bucket *statestoretest.Faulty
 }
 
 func newWorld(t *testing.T) *world {
-	clock := leasetest.NewTrippingClock(time.Now())
+	clock := leasetest.NewJumpingClock(time.Now())
 	return &world{t, clock, leasetest.NewMemory(clock), statestoretest.NewFaulty(statestoretest.NewMemory())}
 }
 

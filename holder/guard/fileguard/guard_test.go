@@ -26,7 +26,7 @@ type folder struct {
 
 func (f folder) Write(ctx context.Context, w guardtest.Write) error {
 	return f.guard.Do(ctx, w.Token, func(context.Context) error {
-		w.Between()
+		w.BeforeWrite()
 		file := filepath.Join(f.dir, nameOf(w.Token.Key))
 		if err := os.WriteFile(file+".new", []byte(w.Value), 0o600); err != nil {
 			return err
@@ -71,10 +71,10 @@ func TestConformance(t *testing.T) {
 	// Locks of files have no queue: who comes first is a matter of chance.
 	for _, check := range guardtest.Checks() {
 		for range 4 {
-			if !strings.Contains(check.Name, "has waited") {
+			if !strings.Contains(check.Name, "blocked write") {
 				break
 			}
-			if err := check.Against(t.Context(), subject); err != nil {
+			if err := check.Run(t.Context(), subject); err != nil {
 				t.Errorf("%s: %v", check.Name, err)
 			}
 		}

@@ -90,7 +90,7 @@ func (i *instance) Write(ctx context.Context, w guardtest.Write) error {
 		return err
 	}
 	id := fmt.Sprintf("%p", &w)
-	i.data.between.Store(id, w.Between)
+	i.data.between.Store(id, w.BeforeWrite)
 	defer i.data.between.Delete(id)
 	_, err := i.call(grpcguard.WithToken(ctx, w.Token), putMethod, map[string]any{"key": w.Token.Key, "value": w.Value, "between": id})
 	return grpcguard.ErrorOf(err)

@@ -11,28 +11,28 @@ import (
 	"github.com/leasenode/leasenode/holder/guard"
 )
 
-// Broken returns new subjects, by name, whose guards break one rule each.
-func Broken() map[string]Subject {
+// BrokenSubjects returns new subjects, by name, whose guards each violate one rule.
+func BrokenSubjects() map[string]Subject {
 	return map[string]Subject{
-		"ChecksNothing":           ruled(checksNothing),           // every write is done
+		"ChecksNothing":           ruled(checksNothing),           // accepts every write
 		"ChecksWithoutLock":       wrapped(checksWithoutLock),     // another write comes between the check and the write
 		"ChecksBeforeItWaits":     checksBeforeItWaits(),          // a newer write comes while it waits for the lock
-		"SharesKeys":              wrapped(sharesKeys),            // keys that differ by upper case only are one
+		"SharesKeys":              wrapped(sharesKeys),            // treats keys as case-insensitive
 		"ForgetsAtRestart":        forgetsAtRestart(),             // each process begins without a token
 		"ComparesAsText":          ruled(comparesAsText),          // "9" is newer than "10"
-		"ComparesAsFloats":        ruled(comparesAsFloats),        // large epochs are equal to their neighbours
-		"AdmitsOlderAfterEqual":   ruled(admitsOlderAfterEqual),   // an equal token clears what was seen
-		"RemembersWhatItRejected": ruled(remembersWhatItRejected), // a refused token is the newest one
-		"RejectsEqual":            ruled(rejectsEqual),            // an owner writes once
-		"TakesAnyToken":           takesAnyToken(),                // epochs outside of the limits are remembered
-		"RestoresWithoutTokens":   restoresWithoutTokens(),        // a backup has the data only
+		"ComparesAsFloats":        ruled(comparesAsFloats),        // loses precision on large epochs
+		"AdmitsOlderAfterEqual":   ruled(admitsOlderAfterEqual),   // an equal token clears the stored epoch
+		"RemembersWhatItRejected": ruled(remembersWhatItRejected), // stores a rejected token
+		"RejectsEqual":            ruled(rejectsEqual),            // allows only one write per epoch
+		"TakesAnyToken":           takesAnyToken(),                // stores invalid epochs
+		"RestoresWithoutTokens":   restoresWithoutTokens(),        // backups omit the tokens
 	}
 }
 
-// wrapped returns a subject whose processes share a Memory that do asks in a wrong way.
+// wrapped returns a subject whose processes share a Memory, which do misuses.
 func wrapped(do func(context.Context, *Memory, guard.Token, func(context.Context) error) error) Subject {
 	m := NewMemory()
-	return Guarded(func(context.Context) (guard.Guard, error) {
+	return ForGuard(func(context.Context) (guard.Guard, error) {
 		return guardFunc(func(ctx context.Context, token guard.Token, write func(context.Context) error) error {
 			return do(ctx, m, token, write)
 		}), nil
@@ -49,7 +49,7 @@ func (f guardFunc) Do(ctx context.Context, token guard.Token, write func(context
 func ruled(admit func(guard.Token, uint64) (uint64, error)) Subject {
 	m := NewMemory()
 	m.admit = admit
-	return Guarded(func(context.Context) (guard.Guard, error) { return m, nil })
+	return ForGuard(func(context.Context) (guard.Guard, error) { return m, nil })
 }
 
 func checksWithoutLock(ctx context.Context, m *Memory, token guard.Token, write func(context.Context) error) error {
@@ -64,7 +64,7 @@ func checksBeforeItWaits() Subject {
 	lock.admit = checksNothing
 	var mu sync.Mutex
 	newest := map[string]uint64{}
-	return Guarded(func(context.Context) (guard.Guard, error) {
+	return ForGuard(func(context.Context) (guard.Guard, error) {
 		return guardFunc(func(ctx context.Context, token guard.Token, write func(context.Context) error) error {
 			mu.Lock()
 			err := errors.Join(token.Validate(), token.CheckAgainst(newest[token.Key]))
@@ -93,7 +93,7 @@ func sharesKeys(ctx context.Context, m *Memory, token guard.Token, write func(co
 }
 
 func forgetsAtRestart() Subject {
-	return Guarded(func(context.Context) (guard.Guard, error) { return NewMemory(), nil })
+	return ForGuard(func(context.Context) (guard.Guard, error) { return NewMemory(), nil })
 }
 
 func restoresWithoutTokens() Subject {
@@ -125,8 +125,8 @@ func comparesAsFloats(token guard.Token, newest uint64) (uint64, error) {
 	return token.Epoch, nil
 }
 
-// admitsOlderAfterEqual is what comes of a database that counts the rows that an UPDATE has
-// changed: an equal token changes none, which looks like a key without a row.
+// admitsOlderAfterEqual mimics a database that counts changed rows: an UPDATE with an equal token
+// changes none, which looks like a missing row.
 func admitsOlderAfterEqual(token guard.Token, newest uint64) (uint64, error) {
 	if token.Epoch == newest {
 		return 0, nil
@@ -149,5 +149,5 @@ func rejectsEqual(token guard.Token, newest uint64) (uint64, error) {
 func takesAnyToken() Subject {
 	m := NewMemory()
 	m.validate = func(guard.Token) error { return nil }
-	return Guarded(func(context.Context) (guard.Guard, error) { return m, nil })
+	return ForGuard(func(context.Context) (guard.Guard, error) { return m, nil })
 }

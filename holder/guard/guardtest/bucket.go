@@ -12,8 +12,7 @@ import (
 	"github.com/leasenode/leasenode/holder/guard/objectguard"
 )
 
-// Bucket is an [objectguard.Bucket] in memory, for tests of programs that use one. As in S3, the
-// version of an object is a hash of its body.
+// Bucket is an in-memory [objectguard.Bucket]. As in S3, an object's version is a hash of its body.
 type Bucket struct {
 	mu      sync.Mutex
 	objects map[string][]byte
@@ -24,7 +23,7 @@ var _ objectguard.Bucket = (*Bucket)(nil)
 // NewBucket returns an empty bucket.
 func NewBucket() *Bucket { return &Bucket{objects: map[string][]byte{}} }
 
-// Get returns the object of this name.
+// Get returns the named object.
 func (b *Bucket) Get(_ context.Context, name string) (objectguard.Object, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -35,7 +34,7 @@ func (b *Bucket) Get(_ context.Context, name string) (objectguard.Object, error)
 	return objectguard.Object{Body: bytes.Clone(body), Version: versionOf(body)}, nil
 }
 
-// Put writes the object of this name if its version is still object.Version.
+// Put writes the named object if its version is still object.Version.
 func (b *Bucket) Put(_ context.Context, name string, object objectguard.Object) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()

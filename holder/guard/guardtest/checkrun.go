@@ -10,18 +10,18 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// checkRun is one run of one check. After the first fault it does nothing more, so that a check reads
-// as a list of steps.
+// checkRun is one run of a check. After the first failure all steps are no-ops, so checks need no
+// error handling.
 type checkRun struct {
-	ctx     context.Context // for the length of the run
+	ctx     context.Context // the run's lifetime
 	subject Subject
-	keys    string // what all keys of this run begin with
+	keys    string // the prefix of this run's keys
 	opened  []*process
-	steps   []string // what was done so far
-	err     error    // the first fault
+	steps   []string // the steps so far
+	err     error    // the first failure
 }
 
-// process is the resource as one process of a run has it open.
+// process is a simulated process with its own handle to the resource.
 type process struct {
 	*checkRun
 	name     string
@@ -58,7 +58,7 @@ func (t *checkRun) open() *process {
 	return p
 }
 
-// close closes what is open.
+// close closes all open handles.
 func (t *checkRun) close() {
 	for _, p := range t.opened {
 		if p.resource == nil {
@@ -76,60 +76,59 @@ func (t *checkRun) token(name string, epoch uint64) guard.Token {
 	return guard.Token{Key: t.keys + name, Epoch: epoch}
 }
 
-// write makes value the value of the token's key, and calls between before.
-func (p *process) write(ctx context.Context, token guard.Token, value string, between func()) error {
-	return p.resource.Write(ctx, Write{Token: token, Value: value, Between: between})
+// write sets the value of the token's key.
+func (p *process) write(ctx context.Context, token guard.Token, value string, beforeWrite func()) error {
+	return p.resource.Write(ctx, Write{Token: token, Value: value, BeforeWrite: beforeWrite})
 }
 
-// nothing happens between the check and the write.
+// nothing is a no-op BeforeWrite hook.
 func nothing() {}
 
-// done expects a write to be done, and to be read.
-func (p *process) done(token guard.Token, value string) {
-	if !p.step("%s writes %.40q under %d", p.name, value, token.Epoch) {
+// accepted expects a write to succeed and be visible.
+func (p *process) accepted(token guard.Token, value string) {
+	if !p.step("%s writes %.40q at epoch %d", p.name, value, token.Epoch) {
 		return
 	}
 	if err := p.write(p.ctx, token, value, nothing); err != nil {
-		p.failf("want the write done, got %w", err)
+		p.failf("want a successful write, got %w", err)
 		return
 	}
 	p.has(token.Key, value)
 }
 
-// rejected expects a write to be refused, because newest was seen, and to change nothing.
+// rejected is like stale, and also expects the error to report newest.
 func (p *process) rejected(token guard.Token, newest uint64) {
 	stale := p.stale(token)
 	if want := (guard.StaleError{Key: token.Key, Epoch: token.Epoch, Newest: newest}); p.err == nil && stale != want {
-		p.failf("want the error to say %+v, got %+v", want, stale)
+		p.failf("want error %+v, got %+v", want, stale)
 	}
 }
 
-// stale expects a write to be refused with a [*guard.StaleError], which it returns, and to change
-// nothing.
+// stale expects a write to have no effect and fail with a [*guard.StaleError], which it returns.
 func (p *process) stale(token guard.Token) guard.StaleError {
 	before := p.value(token.Key)
-	if !p.step("%s writes under %d", p.name, token.Epoch) {
+	if !p.step("%s writes at epoch %d", p.name, token.Epoch) {
 		return guard.StaleError{}
 	}
-	err := p.write(p.ctx, token, "refused", nothing)
+	err := p.write(p.ctx, token, "rejected", nothing)
 	stale, ok := errors.AsType[*guard.StaleError](err)
 	if !ok {
-		p.failf("want the write refused with a *guard.StaleError, got %w", outcome(err))
+		p.failf("want *guard.StaleError, got %w", outcome(err))
 		return guard.StaleError{}
 	}
 	p.has(token.Key, before)
 	return *stale
 }
 
-// invalid expects a write to be refused for a token that no lease has, and to change nothing.
+// invalid expects a write with an invalid token to be rejected and have no effect.
 func (p *process) invalid(token guard.Token, field string) {
 	before := p.value(p.token("", 1).Key)
-	if !p.step("%s writes under %d", p.name, token.Epoch) {
+	if !p.step("%s writes at epoch %d", p.name, token.Epoch) {
 		return
 	}
-	err := p.write(p.ctx, token, "refused", nothing)
+	err := p.write(p.ctx, token, "rejected", nothing)
 	if invalid, ok := errors.AsType[*lease.InvalidError](err); !ok || invalid.Field != field {
-		p.failf("want the write refused with a *lease.InvalidError about the %s, got %w", field, outcome(err))
+		p.failf("want *lease.InvalidError for %s, got %w", field, outcome(err))
 	}
 	p.has(p.token("", 1).Key, before)
 }
@@ -153,12 +152,12 @@ func (p *process) value(key string) string {
 	return value
 }
 
-var errDone = errors.New("it done")
+var errSuccess = errors.New("success")
 
-// outcome returns what came of a write as an error, whatever it was.
+// outcome returns err, or an error that describes the unexpected success.
 func outcome(err error) error {
 	if err == nil {
-		return errDone
+		return errSuccess
 	}
 	return err
 }

@@ -15,49 +15,49 @@ func Checks() []Check {
 
 func ruleChecks() []Check {
 	return []Check{
-		{"an older token is refused after a newer one", olderIsRejected},
-		{"an older token is refused after an equal one", olderIsRejectedAfterEqual},
-		{"a refused write does not count", rejectedDoesNotCount},
-		{"keys are independent, whatever they differ by", keysAreIndependent},
+		{"an older token is rejected after a newer one", olderIsRejected},
+		{"an older token is rejected after an equal one", olderIsRejectedAfterEqual},
+		{"a rejected write does not change the stored token", rejectedDoesNotCount},
+		{"similar keys are independent", keysAreIndependent},
 		{"epochs are compared as numbers", epochsAreNumbers},
-		{"the epochs of a restored cluster are newer than those before", restoredClusterIsNewer},
-		{"a token that no lease has is refused and not remembered", invalidIsRejected},
+		{"the epochs of a restored cluster supersede earlier ones", restoredClusterIsNewer},
+		{"an invalid token is rejected and not stored", invalidIsRejected},
 	}
 }
 
 func olderIsRejected(t *checkRun) {
 	p := t.open()
-	p.done(t.token("", 5), "a")
+	p.accepted(t.token("", 5), "a")
 	p.rejected(t.token("", 4), 5)
-	p.done(t.token("", 7), "b")
+	p.accepted(t.token("", 7), "b")
 	p.rejected(t.token("", 5), 7)
 	p.rejected(t.token("", 6), 7)
 }
 
 func olderIsRejectedAfterEqual(t *checkRun) {
 	p := t.open()
-	p.done(t.token("", 5), "a")
-	p.done(t.token("", 5), "b")
+	p.accepted(t.token("", 5), "a")
+	p.accepted(t.token("", 5), "b")
 	p.rejected(t.token("", 4), 5)
-	p.done(t.token("", 5), "b") // which changes nothing
+	p.accepted(t.token("", 5), "b") // which changes nothing
 	p.rejected(t.token("", 4), 5)
 }
 
 func rejectedDoesNotCount(t *checkRun) {
 	p := t.open()
-	p.done(t.token("", 5), "a")
+	p.accepted(t.token("", 5), "a")
 	p.rejected(t.token("", 2), 5)
 	p.rejected(t.token("", 3), 5)
-	p.done(t.token("", 5), "b")
+	p.accepted(t.token("", 5), "b")
 }
 
-// keysAreIndependent uses keys that databases and file systems like to take for one.
+// keysAreIndependent uses keys that databases and file systems often conflate.
 func keysAreIndependent(t *checkRun) {
 	p := t.open()
 	names := []string{"Orders/7", "orders/7", "orders/7 ", "orders-7", "orders/7/", "orders%2F7", "órders/7", "o\u0301rders/7", "orders/77"}
 	names = append(names, strings.Repeat("o", lease.MaxKeyBytes-len(t.keys)), strings.Repeat("o", lease.MaxKeyBytes-len(t.keys)-1))
 	for i, name := range names {
-		p.done(t.token(name, uint64(100-i)), name)
+		p.accepted(t.token(name, uint64(100-i)), name)
 	}
 	for i, name := range names {
 		p.rejected(t.token(name, uint64(99-i)), uint64(100-i))
@@ -67,43 +67,43 @@ func keysAreIndependent(t *checkRun) {
 
 func epochsAreNumbers(t *checkRun) {
 	p := t.open()
-	p.done(t.token("", 9), "a")
-	p.done(t.token("", 10), "b")
+	p.accepted(t.token("", 9), "a")
+	p.accepted(t.token("", 10), "b")
 	p.rejected(t.token("", 9), 10)
-	p.done(t.token("", 100), "c")
+	p.accepted(t.token("", 100), "c")
 	p.rejected(t.token("", 99), 100)
-	// Floating-point numbers, and those of JavaScript, do not tell these apart.
-	p.done(t.token("", 1<<53+1), "d")
+	// These epochs are equal as float64 values or JavaScript numbers.
+	p.accepted(t.token("", 1<<53+1), "d")
 	p.rejected(t.token("", 1<<53), 1<<53+1)
-	p.done(t.token("", lease.MaxEpoch), "e")
+	p.accepted(t.token("", lease.MaxEpoch), "e")
 	p.rejected(t.token("", lease.MaxEpoch-1), lease.MaxEpoch)
 }
 
-// restoredClusterIsNewer: a cluster that was restored from a backup counts on from the time, in
+// restoredClusterIsNewer uses the epochs of a restored cluster, which start at the Unix time in
 // microseconds.
 func restoredClusterIsNewer(t *checkRun) {
 	p := t.open()
 	const restored = 1_800_000_000_000_000
-	p.done(t.token("", 3), "a")
-	p.done(t.token("", restored+1), "b")
+	p.accepted(t.token("", 3), "a")
+	p.accepted(t.token("", restored+1), "b")
 	p.rejected(t.token("", 4), restored+1)
-	p.done(t.token("", restored+2), "c")
+	p.accepted(t.token("", restored+2), "c")
 	p.rejected(t.token("", restored+1), restored+2)
 }
 
 func invalidIsRejected(t *checkRun) {
 	p := t.open()
-	p.done(t.token("", 5), "a")
+	p.accepted(t.token("", 5), "a")
 	for _, epoch := range []uint64{0, lease.MaxEpoch + 1, 1<<64 - 1} {
 		p.invalid(t.token("", epoch), "epoch")
 	}
 	p.invalid(guard.Token{Epoch: 9}, "key")
-	p.done(t.token("", 5), "b")
+	p.accepted(t.token("", 5), "b")
 }
 
 func memoryChecks() []Check {
 	return []Check{
-		{"the newest token outlives the process that has written", newestOutlivesProcess},
+		{"the newest token survives a process restart", newestOutlivesProcess},
 		{"the newest token is known to every process", newestIsShared},
 		{"a restored resource has the token of its data", restoredResourceHasItsToken},
 	}
@@ -111,26 +111,26 @@ func memoryChecks() []Check {
 
 func newestOutlivesProcess(t *checkRun) {
 	p := t.open()
-	p.done(t.token("", 5), "a")
+	p.accepted(t.token("", 5), "a")
 	p.rejected(t.token("", 4), 5)
 	t.close()
 	p = t.open()
 	p.rejected(t.token("", 4), 5)
-	p.done(t.token("", 5), "b")
+	p.accepted(t.token("", 5), "b")
 	t.close()
 	p = t.open()
-	p.done(t.token("", 6), "c")
+	p.accepted(t.token("", 6), "c")
 	p.rejected(t.token("", 5), 6)
 }
 
 func newestIsShared(t *checkRun) {
 	first, second := t.open(), t.open()
-	first.done(t.token("", 5), "a")
-	second.done(t.token("", 6), "b")
+	first.accepted(t.token("", 5), "a")
+	second.accepted(t.token("", 6), "b")
 	first.rejected(t.token("", 5), 6)
-	first.done(t.token("", 7), "c")
+	first.accepted(t.token("", 7), "c")
 	second.rejected(t.token("", 6), 7)
-	second.done(t.token("", 7), "d")
+	second.accepted(t.token("", 7), "d")
 }
 
 func restoredResourceHasItsToken(t *checkRun) {
@@ -138,7 +138,7 @@ func restoredResourceHasItsToken(t *checkRun) {
 		return
 	}
 	p := t.open()
-	p.done(t.token("", 5), "a")
+	p.accepted(t.token("", 5), "a")
 	t.close()
 	if !t.step("back up") {
 		return
@@ -149,7 +149,7 @@ func restoredResourceHasItsToken(t *checkRun) {
 		return
 	}
 	p = t.open()
-	p.done(t.token("", 7), "b")
+	p.accepted(t.token("", 7), "b")
 	t.close()
 	if !t.step("restore") {
 		return
@@ -161,6 +161,6 @@ func restoredResourceHasItsToken(t *checkRun) {
 	p = t.open()
 	p.has(t.token("", 5).Key, "a")
 	p.stale(t.token("", 4)) // a guard may remember more than was saved
-	p.done(t.token("", 7), "c")
+	p.accepted(t.token("", 7), "c")
 	p.rejected(t.token("", 5), 7)
 }

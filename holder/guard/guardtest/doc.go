@@ -1,15 +1,11 @@
-// Package guardtest examines guards: those of this module, and yours.
+// Package guardtest provides test doubles and a conformance suite for fencing guards.
 //
-//   - [Run] runs all [Checks] on a [Subject], which is any resource that checks tokens.
-//   - [Guarded] makes a subject of a [guard.Guard].
-//   - [Memory] is a guard in memory that is meant to be read, and for tests of programs that use
-//     one.
-//   - [Objects] makes a subject of your [objectguard.Bucket], and [NewBucket] returns one in
-//     memory.
-//   - [Broken] returns subjects that each break one rule. They show that the checks can fail.
+// To test an application, use [Memory] as its guard or [Bucket] as its object store.
 //
-// It does not show that a token survives a loss of power, only that it survives its process.
+// To test a guard, pass a [Subject] to [Run]. [ForGuard] creates one for a [guard.Guard], and
+// [ForBucket] for an [objectguard.Bucket]. For anything else that checks tokens, implement
+// [Resource]. [BrokenSubjects] demonstrate that the checks can fail.
 //
-// Anyone may import it. Like package leasetest, it does not import the package testing, so that a
-// program can examine a live resource. Start reading at [Subject].
+// The suite verifies that tokens survive a process restart, but not that they survive a power
+// failure. It does not import package testing, so a program can also check a live resource.
 package guardtest

@@ -8,9 +8,9 @@ import (
 	"github.com/leasenode/leasenode/holder/guard"
 )
 
-// Guarded returns a subject whose values are in memory, and whose writes are run by a guard. open
-// opens the guard as one more process does. If that is an [io.Closer], it is closed.
-func Guarded(open func(context.Context) (guard.Guard, error)) Subject {
+// ForGuard returns a subject that protects in-memory values with a guard. open is called once per
+// simulated process. A guard that implements [io.Closer] is closed after use.
+func ForGuard(open func(context.Context) (guard.Guard, error)) Subject {
 	s, _ := guardedValues(open)
 	return s
 }
@@ -38,7 +38,7 @@ type guarded struct {
 
 func (g *guarded) Write(ctx context.Context, w Write) error {
 	return g.guard.Do(ctx, w.Token, func(context.Context) error {
-		w.Between()
+		w.BeforeWrite()
 		g.values.mu.Lock()
 		defer g.values.mu.Unlock()
 		g.values.byKey[w.Token.Key] = w.Value

@@ -12,7 +12,7 @@ import (
 
 func TestMemoryKeepsTheRules(t *testing.T) {
 	m := guardtest.NewMemory()
-	subject := guardtest.Guarded(func(context.Context) (guard.Guard, error) { return m, nil })
+	subject := guardtest.ForGuard(func(context.Context) (guard.Guard, error) { return m, nil })
 	for _, failure := range guardtest.Run(t.Context(), subject) {
 		t.Errorf("%s: %v", failure.Check, failure.Err)
 	}
@@ -22,20 +22,20 @@ func TestMemoryKeepsTheRules(t *testing.T) {
 // a broken guard passes the checks that are about something else.
 func TestBrokenGuardsAreCaught(t *testing.T) {
 	const (
-		older      = "an older token is refused after a newer one"
-		afterEqual = "an older token is refused after an equal one"
-		rejected   = "a refused write does not count"
-		keys       = "keys are independent, whatever they differ by"
+		older      = "an older token is rejected after a newer one"
+		afterEqual = "an older token is rejected after an equal one"
+		rejected   = "a rejected write does not change the stored token"
+		keys       = "similar keys are independent"
 		numbers    = "epochs are compared as numbers"
-		restored   = "the epochs of a restored cluster are newer than those before"
-		invalid    = "a token that no lease has is refused and not remembered"
-		restart    = "the newest token outlives the process that has written"
+		restored   = "the epochs of a restored cluster supersede earlier ones"
+		invalid    = "an invalid token is rejected and not stored"
+		restart    = "the newest token survives a process restart"
 		processes  = "the newest token is known to every process"
 		backup     = "a restored resource has the token of its data"
-		slow       = "a slow write of an older owner does not replace one of a newer owner"
-		repetition = "a slow write of the same value does not bring the older token back"
-		waiting    = "a write that has waited is refused if a newer one came before it"
-		race       = "of many writers at once, the newest wins"
+		slow       = "a slow write by an older owner does not overwrite a newer write"
+		repetition = "a slow write of the same value does not restore the older token"
+		waiting    = "a blocked write is rejected if a newer one overtakes it"
+		race       = "the newest of many concurrent writers wins"
 	)
 	cases := map[string]struct{ red, green []string }{
 		"ChecksNothing":           {[]string{older, afterEqual}, []string{invalid}},
@@ -52,7 +52,7 @@ func TestBrokenGuardsAreCaught(t *testing.T) {
 		"RestoresWithoutTokens":   {[]string{backup}, []string{older, restart, slow}},
 	}
 	var caught []string
-	for name, subject := range guardtest.Broken() {
+	for name, subject := range guardtest.BrokenSubjects() {
 		t.Run(name, func(t *testing.T) {
 			if slices.Contains(cases[name].red, slow) {
 				subject.Wait = time.Minute // the newer write does not wait, so nothing takes that long
@@ -64,7 +64,7 @@ func TestBrokenGuardsAreCaught(t *testing.T) {
 						t.Errorf("it passes %q", check.Name)
 					}
 				case slices.Contains(cases[name].green, check.Name):
-					if err := check.Against(t.Context(), subject); err != nil {
+					if err := check.Run(t.Context(), subject); err != nil {
 						t.Errorf("it does not pass %q: %v", check.Name, err)
 					}
 				}
@@ -83,7 +83,7 @@ func TestBrokenGuardsAreCaught(t *testing.T) {
 func fails(t *testing.T, check guardtest.Check, subject guardtest.Subject) bool {
 	t.Helper()
 	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); {
-		if check.Against(t.Context(), subject) != nil {
+		if check.Run(t.Context(), subject) != nil {
 			return true
 		}
 	}

@@ -8,11 +8,11 @@ import (
 	"github.com/leasenode/leasenode/holder/guard"
 )
 
-// Memory is a [guard.Guard] that remembers tokens for as long as it exists. It shows what a guard
-// does, and serves in tests of programs that use one.
+// Memory is an in-memory [guard.Guard], and the reference implementation. It is safe for concurrent
+// use. Create one with [NewMemory].
 type Memory struct {
-	// validate and admit are the rules; [Broken] has others. admit returns what to remember as the
-	// newest epoch, also with an error.
+	// [BrokenSubjects] replaces validate and admit. admit returns the epoch to store, even on
+	// error.
 	validate func(guard.Token) error
 	admit    func(token guard.Token, newest uint64) (uint64, error)
 
@@ -22,9 +22,9 @@ type Memory struct {
 
 var _ guard.Guard = (*Memory)(nil)
 
-// memoryKey is what a Memory knows of a key. Who has put an element into turn may use newest.
+// memoryKey is the state of one key. The semaphore lock guards newest.
 type memoryKey struct {
-	turn   chan struct{}
+	lock   chan struct{}
 	newest uint64
 }
 
@@ -40,18 +40,18 @@ func admit(token guard.Token, newest uint64) (uint64, error) {
 	return token.Epoch, nil
 }
 
-// Do runs write under token: see [guard.Guard]. One write runs at a time for each key.
+// Do implements [guard.Guard]. It serializes the writes to each key.
 func (m *Memory) Do(ctx context.Context, token guard.Token, write func(context.Context) error) error {
 	if err := m.validate(token); err != nil {
 		return err
 	}
 	key := m.key(token.Key)
 	select {
-	case key.turn <- struct{}{}:
+	case key.lock <- struct{}{}:
 	case <-ctx.Done():
 		return fmt.Errorf("wait for another write to %q: %w", token.Key, context.Cause(ctx))
 	}
-	defer func() { <-key.turn }()
+	defer func() { <-key.lock }()
 	newest, err := m.admit(token, key.newest)
 	key.newest = newest
 	if err != nil {
@@ -64,7 +64,7 @@ func (m *Memory) key(name string) *memoryKey {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.keys[name] == nil {
-		m.keys[name] = &memoryKey{turn: make(chan struct{}, 1)}
+		m.keys[name] = &memoryKey{lock: make(chan struct{}, 1)}
 	}
 	return m.keys[name]
 }

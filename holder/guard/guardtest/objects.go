@@ -10,9 +10,9 @@ import (
 	"github.com/leasenode/leasenode/holder/guard/objectguard"
 )
 
-// Objects returns a subject of guarded objects, one for each key, in a bucket. With it you examine
-// your [objectguard.Bucket]. open connects to the bucket as one more process does.
-func Objects(open func(context.Context) (objectguard.Bucket, error)) Subject {
+// ForBucket returns a subject that tests an [objectguard.Bucket] by storing one guarded object per
+// key. open is called once per simulated process.
+func ForBucket(open func(context.Context) (objectguard.Bucket, error)) Subject {
 	return Subject{Open: func(ctx context.Context) (Resource, error) {
 		bucket, err := open(ctx)
 		if err != nil {
@@ -26,7 +26,7 @@ type objects struct{ guard *objectguard.Guard }
 
 func (o objects) Write(ctx context.Context, w Write) error {
 	_, err := o.guard.Update(ctx, objectName(w.Token.Key), w.Token, func([]byte) ([]byte, error) {
-		w.Between()
+		w.BeforeWrite()
 		return []byte(w.Value), nil
 	})
 	return err
@@ -42,7 +42,7 @@ func (o objects) Read(ctx context.Context, key string) (string, error) {
 
 func (objects) Close() error { return nil }
 
-// objectName returns a name that every store takes, and takes for no other.
+// objectName returns a name that is valid and unique in any object store.
 func objectName(key string) string {
 	hash := sha256.Sum256([]byte(key))
 	return "guardtest-" + hex.EncodeToString(hash[:])

@@ -12,31 +12,31 @@ import (
 
 func raceChecks() []Check {
 	return []Check{
-		{"a slow write of an older owner does not replace one of a newer owner", slowWriteIsOvertaken},
-		{"a slow write of the same value does not bring the older token back", slowRepetitionIsOvertaken},
-		{"a write that has waited is refused if a newer one came before it", waitingWriteIsCheckedAgain},
-		{"of many writers at once, the newest wins", newestWins},
+		{"a slow write by an older owner does not overwrite a newer write", slowWriteIsOvertaken},
+		{"a slow write of the same value does not restore the older token", slowRepetitionIsOvertaken},
+		{"a blocked write is rejected if a newer one overtakes it", waitingWriteIsCheckedAgain},
+		{"the newest of many concurrent writers wins", newestWins},
 	}
 }
 
 func slowWriteIsOvertaken(t *checkRun) {
 	older, newer := t.open(), t.open()
-	older.done(t.token("", 5), "before")
+	older.accepted(t.token("", 5), "before")
 	t.overtake(older, newer, "older", "newer")
 }
 
-// slowRepetitionIsOvertaken: to an object store whose versions are hashes of the content, nothing
-// has changed, unless the token is in the content.
+// slowRepetitionIsOvertaken targets stores whose versions are content hashes. They see no change
+// unless the content includes the token.
 func slowRepetitionIsOvertaken(t *checkRun) {
 	older, newer := t.open(), t.open()
-	older.done(t.token("", 5), "same")
+	older.accepted(t.token("", 5), "same")
 	t.overtake(older, newer, "same", "same")
 }
 
-// overtake has older write under 5 and, after its token was checked, newer under 6. Either the
-// newer write waits for the older one, or the older one fails.
+// overtake starts a write at epoch 6 after one at epoch 5 has passed its token check. Either the
+// newer write must wait, or the older one must fail.
 func (t *checkRun) overtake(older, newer *process, olderValue, newerValue string) {
-	if !t.step("%s writes %q under 5, and before that is written, %s writes %q under 6", older.name, olderValue, newer.name, newerValue) {
+	if !t.step("%s starts writing %q at epoch 5 while %s writes %q at epoch 6", older.name, olderValue, newer.name, newerValue) {
 		return
 	}
 	result := make(chan error, 1)
@@ -56,19 +56,19 @@ func (t *checkRun) overtake(older, newer *process, olderValue, newerValue string
 		})
 	})
 	once.Do(func() {
-		t.failf("Between was not called; the write returned %w", outcome(olderErr))
+		t.failf("BeforeWrite was not called; the write returned %w", outcome(olderErr))
 		result <- nil
 	})
 	newerErr := <-result
 	switch {
 	case overtaken && olderErr == nil:
-		t.failf("the write under 5 was done after the one under 6")
+		t.failf("the write at epoch 5 succeeded after the one at epoch 6")
 	case newerErr == nil:
 		newer.has(t.token("", 6).Key, newerValue)
 	case isStale(newerErr):
 		t.failf("the newer write: %w", newerErr)
 	}
-	newer.done(t.token("", 6), newerValue)
+	newer.accepted(t.token("", 6), newerValue)
 	older.rejected(t.token("", 5), 6)
 }
 
@@ -77,8 +77,8 @@ func isStale(err error) bool {
 	return stale
 }
 
-// waitingWriteIsCheckedAgain has an older and a newer owner wait for a write that is under way. The
-// older one has come in time, but may get its turn only after the newer one.
+// waitingWriteIsCheckedAgain blocks an older and a newer owner behind a slow write. The older token
+// is valid on arrival, but may be stale by the time it gets the lock.
 func waitingWriteIsCheckedAgain(t *checkRun) {
 	const rounds = 6
 	writing, older, newer := t.open(), t.open(), t.open()
@@ -94,7 +94,7 @@ func waitingWriteIsCheckedAgain(t *checkRun) {
 				newer.has(six.Key, "6")
 			}
 		}
-		newer.done(six, "last")
+		newer.accepted(six, "last")
 	}
 }
 
@@ -102,13 +102,13 @@ func waitingWriteIsCheckedAgain(t *checkRun) {
 type waiter struct {
 	*process
 	token guard.Token
-	err   error // what has come of the write
+	err   error // the result of the write
 }
 
-// writeBefore writes under token, and before that is written has waiters write their epochs, in
-// their order as far as that can be told. It returns when all of them have.
+// writeBefore starts the waiters' writes in the middle of a write with token, and waits for all of
+// them.
 func (p *process) writeBefore(token guard.Token, waiters []*waiter) {
-	if !p.step("%s writes under %d, and before that is written, %s under %d, and %s under %d", p.name, token.Epoch,
+	if !p.step("%s starts writing at epoch %d while %s writes at epoch %d and %s at epoch %d", p.name, token.Epoch,
 		waiters[0].name, waiters[0].token.Epoch, waiters[1].name, waiters[1].token.Epoch) {
 		return
 	}
@@ -118,19 +118,19 @@ func (p *process) writeBefore(token guard.Token, waiters []*waiter) {
 		once.Do(func() {
 			for _, w := range waiters {
 				writes.Go(func() { w.err = w.write(w.ctx, w.token, strconv.FormatUint(w.token.Epoch, 10), nothing) })
-				time.Sleep(10 * time.Millisecond) // any order is right; this makes it likely to be that of waiters
+				time.Sleep(10 * time.Millisecond) // favors the given order, but any order is valid
 			}
 		})
 	})
 	writes.Wait()
 }
 
-// newestWins has owners with different epochs write at once, several times each, and reads
-// meanwhile: the epochs that are read never go back.
+// newestWins runs concurrent writers with different epochs, and checks that reads never see the
+// epoch decrease.
 func newestWins(t *checkRun) {
 	const owners, writes = 6, 4
 	first, second := t.open(), t.open()
-	if !t.step("%d owners write at once", owners) {
+	if !t.step("%d owners write concurrently", owners) {
 		return
 	}
 	key := t.token("", 1).Key
@@ -160,10 +160,10 @@ func newestWins(t *checkRun) {
 	close(outcomes)
 	for err := range outcomes {
 		if stale, ok := errors.AsType[*guard.StaleError](err); ok && stale.Newest <= stale.Epoch {
-			t.failf("refused for no reason: %w", err)
+			t.failf("a current token was rejected: %w", err)
 		}
 	}
-	first.done(t.token("", owners), "last")
+	first.accepted(t.token("", owners), "last")
 	second.rejected(t.token("", owners-1), owners)
 }
 

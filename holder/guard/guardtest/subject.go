@@ -10,23 +10,22 @@ import (
 
 // Subject is a guarded resource under test: a set of values by key.
 type Subject struct {
-	// Open opens the resource as one more process does: what it returns shares nothing in memory
-	// with what was opened before, which may still be in use.
+	// Open opens the resource as a separate process would. The handle must share no memory with
+	// earlier handles, which may still be in use.
 	Open func(context.Context) (Resource, error)
-	// Wait is how long a check has a newer owner wait for an older one that is in the middle of its
-	// write; 0 means 100 ms. A guard that is right makes it wait all that time, and several checks
-	// do so. One that is wrong may be found only if it answers within that time.
+	// Wait is how long checks stall an older owner's write to see whether a newer one overtakes it.
+	// It must exceed the write latency, or races can go undetected. Larger values slow the suite
+	// down. Default: 100 ms.
 	Wait time.Duration
-	// Backup saves the resource, tokens included, and returns a function that restores it while
-	// nobody has it open. Without Backup, no check restores anything.
+	// Backup saves the resource, including its tokens, and returns a function that restores it
+	// while no handle is open. If Backup is nil, restores are not checked.
 	Backup func(context.Context) (restore func(context.Context) error, err error)
 }
 
-// Resource is the resource as one process has it open. Its methods are called concurrently.
+// Resource is one process's handle to a guarded resource. It must be safe for concurrent use.
 type Resource interface {
-	// Write has the guard check the token, and sets the value of the token's key, as a program that
-	// holds the lease does. It returns the guard's error, and any other if the value may not have
-	// been written.
+	// Write checks the token and sets the value of its key. It returns the guard's error on
+	// rejection, and another error if the value may not have been written.
 	Write(context.Context, Write) error
 	// Read returns the value of a key, or "" if it has none. It sees every write that has returned.
 	Read(ctx context.Context, key string) (string, error)
@@ -38,15 +37,14 @@ type Resource interface {
 type Write struct {
 	Token guard.Token
 	Value string
-	// Between is called after the guard has checked the token, and before the value is written or,
-	// where both are done at once, before that. It may take its time. If the write begins again, it
-	// is called again.
-	Between func()
+	// BeforeWrite must be called between the token check and the write, or before both if they are
+	// atomic, and again on each retry. It may block.
+	BeforeWrite func()
 }
 
-// Check is one rule that a guard keeps.
+// Check verifies one rule of a guard.
 type Check struct {
-	// Name is a sentence that says the rule, unique and stable.
+	// Name states the rule. It is unique and stable.
 	Name string
 	run  func(*checkRun)
 }
@@ -54,13 +52,13 @@ type Check struct {
 // Failure is a check that a subject did not pass.
 type Failure struct {
 	Check string
-	// Err says what was done, what was expected and what happened.
+	// Err describes the expected and actual results, and the steps that led to them.
 	Err error
 }
 
-// Against runs the check, and returns what is wrong, or nil. It uses keys of its own, which begin
-// with "guardtest/", and leaves their values behind. ctx bounds all of it.
-func (c Check) Against(ctx context.Context, s Subject) error {
+// Run runs the check against s and returns nil if it passes. It creates random keys under
+// "guardtest/" and does not remove them.
+func (c Check) Run(ctx context.Context, s Subject) error {
 	if s.Wait == 0 {
 		s.Wait = 100 * time.Millisecond
 	}
@@ -70,12 +68,11 @@ func (c Check) Against(ctx context.Context, s Subject) error {
 	return t.err
 }
 
-// Run runs all checks on s, one after the other, and returns every failure. There is none if the
-// guard is right.
+// Run runs all [Checks] against s sequentially and returns the failures.
 func Run(ctx context.Context, s Subject) []Failure {
 	var failures []Failure
 	for _, check := range Checks() {
-		if err := check.Against(ctx, s); err != nil {
+		if err := check.Run(ctx, s); err != nil {
 			failures = append(failures, Failure{Check: check.Name, Err: err})
 		}
 	}

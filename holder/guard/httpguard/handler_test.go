@@ -67,7 +67,7 @@ func (i instance) Write(ctx context.Context, w guardtest.Write) error {
 		return err
 	}
 	id := fmt.Sprintf("%p", &w)
-	i.data.between.Store(id, w.Between)
+	i.data.between.Store(id, w.BeforeWrite)
 	defer i.data.between.Delete(id)
 	r, err := http.NewRequestWithContext(ctx, http.MethodPut, i.URL+"?key="+url.QueryEscape(w.Token.Key), strings.NewReader(w.Value))
 	if err != nil {

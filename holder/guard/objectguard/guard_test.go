@@ -16,7 +16,7 @@ import (
 
 func TestConformance(t *testing.T) {
 	bucket := guardtest.NewBucket()
-	subject := guardtest.Objects(func(context.Context) (objectguard.Bucket, error) { return bucket, nil })
+	subject := guardtest.ForBucket(func(context.Context) (objectguard.Bucket, error) { return bucket, nil })
 	for _, failure := range guardtest.Run(t.Context(), subject) {
 		t.Errorf("%s: %v", failure.Check, failure.Err)
 	}

@@ -62,7 +62,7 @@ func codeOf(err error) string {
 
 func TestS3(t *testing.T) {
 	bucket := seaweedFS(t)
-	subject := guardtest.Objects(func(context.Context) (objectguard.Bucket, error) { return bucket, nil })
+	subject := guardtest.ForBucket(func(context.Context) (objectguard.Bucket, error) { return bucket, nil })
 	for _, failure := range guardtest.Run(t.Context(), subject) {
 		t.Errorf("%s: %v", failure.Check, failure.Err)
 	}

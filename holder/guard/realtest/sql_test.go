@@ -30,7 +30,7 @@ func (d table) Write(ctx context.Context, w guardtest.Write) error {
 	if err := d.dialect.Check(ctx, tx, w.Token); err != nil {
 		return err
 	}
-	w.Between()
+	w.BeforeWrite()
 	if _, err := tx.ExecContext(ctx, d.put, w.Token.Key, w.Value); err != nil {
 		return err
 	}
@@ -77,7 +77,7 @@ func (d checkedApart) Write(ctx context.Context, w guardtest.Write) error {
 	if err := tx.Commit(); err != nil {
 		return err
 	}
-	w.Between()
+	w.BeforeWrite()
 	_, err = d.db.ExecContext(ctx, d.put, w.Token.Key, w.Value)
 	return err
 }
@@ -139,7 +139,7 @@ func testWhatIsReadAfterTheCheckIsFinal(t *testing.T, d table) {
 	newer := make(chan result, 1)
 	err := d.Write(t.Context(), guardtest.Write{
 		Token: guard.Token{Key: key, Epoch: 1}, Value: "of the older owner",
-		Between: func() {
+		BeforeWrite: func() {
 			go func() {
 				value, err := d.readFirst(t.Context(), guard.Token{Key: key, Epoch: 2})
 				newer <- result{value, err}

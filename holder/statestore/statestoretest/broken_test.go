@@ -181,12 +181,12 @@ const pageSize = 30
 
 // TestBrokenStoresAreCaught holds that each check can fail, and which one does.
 func TestBrokenStoresAreCaught(t *testing.T) {
-	const together = "of many puts of one name at once, one succeeds"
+	const together = "exactly one of many concurrent puts succeeds"
 	t.Run("looks, then puts", func(t *testing.T) {
 		bubble.Test(t, func(t *testing.T) {
 			subject := statestoretest.Subject{Store: looksThenPuts(statestoretest.NewMemory())}
 			for _, check := range statestoretest.Checks() {
-				if check.Name == together && check.Against(t.Context(), subject) == nil {
+				if check.Name == together && check.Run(t.Context(), subject) == nil {
 					t.Errorf("%q has to fail", together)
 				}
 			}
@@ -200,17 +200,17 @@ func TestBrokenStoresAreCaught(t *testing.T) {
 		check    string
 	}{
 		"replaces objects":      {replacesObjects, nil, "an object is never replaced"},
-		"puts in parts":         {putsInParts, nil, "no part of an object is ever seen"},
-		"answers with nothing":  {answersWithNothing, nil, "a name without an object is not found"},
+		"puts in parts":         {putsInParts, nil, "a partial object is never visible"},
+		"answers with nothing":  {answersWithNothing, nil, "a missing object returns ErrNotFound"},
 		"keeps slices":          {keepsSlices, nil, "slices belong to the caller"},
-		"trims space":           {trimsSpace, nil, "an object comes back as it was put"},
-		"forgets at a restart":  {same, statestoretest.NewMemory(), "an object outlasts the store"},
-		"lists one page":        {listsOnePage, nil, "a listing is whole, however long it is"},
-		"lists late":            {listsLate, nil, "a listing has at once what was put and deleted"},
-		"lists folders":         {listsFolders, nil, "a listing has what begins with the prefix, and nothing else"},
-		"deletes folders":       {deletesFolders, nil, "a deletion takes what begins with the prefix, and nothing else"},
-		"deletes once":          {deletesOnce, nil, "a deletion can be repeated, and a name is free after it"},
-		"keeps deleted objects": {keepsTombstones, nil, "a deletion can be repeated, and a name is free after it"},
+		"trims space":           {trimsSpace, nil, "get returns the bytes that were put"},
+		"forgets at a restart":  {same, statestoretest.NewMemory(), "an object survives reopening the store"},
+		"lists one page":        {listsOnePage, nil, "list returns all pages"},
+		"lists late":            {listsLate, nil, "list reflects puts and deletes immediately"},
+		"lists folders":         {listsFolders, nil, "list returns exactly the names with the prefix"},
+		"deletes folders":       {deletesFolders, nil, "delete removes exactly the names with the prefix"},
+		"deletes once":          {deletesOnce, nil, "delete is idempotent and frees the name"},
+		"keeps deleted objects": {keepsTombstones, nil, "delete is idempotent and frees the name"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			store := broken.wrap(statestoretest.NewMemory())

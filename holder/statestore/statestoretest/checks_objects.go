@@ -11,19 +11,19 @@ import (
 
 func objectChecks() []Check {
 	return []Check{
-		{"an object comes back as it was put", comesBack},
+		{"get returns the bytes that were put", roundTrips},
 		{"an object is never replaced", neverReplaced},
-		{"of many puts of one name at once, one succeeds", oneSucceeds},
-		{"no part of an object is ever seen", neverInPart},
-		{"an object outlasts the store", outlasts},
-		{"a name without an object is not found", notFound},
+		{"exactly one of many concurrent puts succeeds", oneSucceeds},
+		{"a partial object is never visible", putIsAtomic},
+		{"an object survives reopening the store", survivesReopen},
+		{"a missing object returns ErrNotFound", notFound},
 		{"slices belong to the caller", slicesAreTheCallers},
 	}
 }
 
-// sized returns n bytes in which all values occur, and which differ by seed.
+// sized returns n bytes of a pattern that depends on seed and includes every byte value.
 func sized(n int, seed byte) []byte {
-	pattern := make([]byte, 257) // which no power of two can shift onto itself
+	pattern := make([]byte, 257) // a prime period exposes shifts by a power of two
 	for i := range pattern {
 		pattern[i] = byte(i) + seed
 	}
@@ -33,15 +33,15 @@ func sized(n int, seed byte) []byte {
 func (t checkRun) wantObject(ctx context.Context, store statestore.ObjectStore, name string, want []byte) error {
 	got, err := store.Get(ctx, t.name(name))
 	if err != nil {
-		return fmt.Errorf("get %s, which was put: %w", name, err)
+		return fmt.Errorf("get %s after put: %w", name, err)
 	}
 	if !bytes.Equal(got, want) {
-		return fmt.Errorf("%s had %d bytes when it was put, and comes back with %d, or others", name, len(want), len(got))
+		return fmt.Errorf("content of %s differs: put %d bytes, got %d", name, len(want), len(got))
 	}
 	return nil
 }
 
-func comesBack(ctx context.Context, t checkRun) error {
+func roundTrips(ctx context.Context, t checkRun) error {
 	for _, size := range []int{0, 1, 1 << 20, t.PartSize + 2} {
 		name := fmt.Sprintf("a/%d", size)
 		object := sized(size, 0)
@@ -64,7 +64,7 @@ func neverReplaced(ctx context.Context, t checkRun) error {
 		}
 		for _, seed := range []byte{0, 1} {
 			if err := t.Store.PutIfAbsent(ctx, t.name(name), sized(size, seed)); !errors.Is(err, statestore.ErrExists) {
-				return fmt.Errorf("put %d bytes where there is an object: got %v, want ErrExists", size, err)
+				return fmt.Errorf("put %d bytes over an existing object: got %v, want ErrExists", size, err)
 			}
 		}
 		if err := t.wantObject(ctx, t.Store, name, first); err != nil {
@@ -93,7 +93,7 @@ func oneSucceeds(ctx context.Context, t checkRun) error {
 		for i, result := range results {
 			switch err := <-result; {
 			case err == nil && winner >= 0:
-				fault = fmt.Errorf("two puts of %s have succeeded", name)
+				fault = fmt.Errorf("two puts of %s succeeded", name)
 			case err == nil:
 				winner = i
 			case !errors.Is(err, statestore.ErrExists):
@@ -101,7 +101,7 @@ func oneSucceeds(ctx context.Context, t checkRun) error {
 			}
 		}
 		if fault == nil && winner < 0 {
-			fault = fmt.Errorf("none of %d puts of %s has succeeded", putters, name)
+			fault = fmt.Errorf("none of %d puts of %s succeeded", putters, name)
 		}
 		if fault != nil {
 			return fault
@@ -113,7 +113,7 @@ func oneSucceeds(ctx context.Context, t checkRun) error {
 	return nil
 }
 
-func neverInPart(ctx context.Context, t checkRun) error {
+func putIsAtomic(ctx context.Context, t checkRun) error {
 	object := sized(1<<20, 0)
 	for round := range 3 {
 		name := fmt.Sprintf("a/%d", round)
@@ -144,7 +144,7 @@ func neverInPart(ctx context.Context, t checkRun) error {
 	return nil
 }
 
-func outlasts(ctx context.Context, t checkRun) error {
+func survivesReopen(ctx context.Context, t checkRun) error {
 	if t.Reopen == nil {
 		return nil
 	}
@@ -157,10 +157,10 @@ func outlasts(ctx context.Context, t checkRun) error {
 		return err
 	}
 	if err := t.wantObject(ctx, again, "a/1", object); err != nil {
-		return fmt.Errorf("after the store was opened again: %w", err)
+		return fmt.Errorf("after reopening: %w", err)
 	}
 	if err := again.PutIfAbsent(ctx, t.name("a/1"), nil); !errors.Is(err, statestore.ErrExists) {
-		return fmt.Errorf("put where there is an object from before the store was opened again: got %v, want ErrExists", err)
+		return fmt.Errorf("put over an existing object after reopening: got %v, want ErrExists", err)
 	}
 	return nil
 }
@@ -171,7 +171,7 @@ func notFound(ctx context.Context, t checkRun) error {
 	}
 	for _, name := range []string{"a/2", "b/1", "a/11"} {
 		if object, err := t.Store.Get(ctx, t.name(name)); !errors.Is(err, statestore.ErrNotFound) {
-			return fmt.Errorf("get %s, which was never put: got %d bytes, %v, want ErrNotFound", name, len(object), err)
+			return fmt.Errorf("get missing object %s: got %d bytes, %v, want ErrNotFound", name, len(object), err)
 		}
 	}
 	return nil
@@ -183,7 +183,7 @@ func slicesAreTheCallers(ctx context.Context, t checkRun) error {
 		return err
 	}
 	if string(object) != "object" {
-		return errors.New("the put has changed what it was given")
+		return errors.New("put modified the caller's slice")
 	}
 	object[0] = 'x'
 	got, err := t.Store.Get(ctx, t.name("a/1"))

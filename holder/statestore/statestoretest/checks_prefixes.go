@@ -12,15 +12,15 @@ import (
 
 func prefixChecks() []Check {
 	return []Check{
-		{"a listing has what begins with the prefix, and nothing else", listsPrefix},
-		{"a listing has at once what was put and deleted", listsAtOnce},
-		{"a listing is whole, however long it is", listsAll},
-		{"a deletion takes what begins with the prefix, and nothing else", deletesPrefix},
-		{"a deletion can be repeated, and a name is free after it", deletesAgain},
+		{"list returns exactly the names with the prefix", listsPrefix},
+		{"list reflects puts and deletes immediately", listIsConsistent},
+		{"list returns all pages", listsAll},
+		{"delete removes exactly the names with the prefix", deletesPrefix},
+		{"delete is idempotent and frees the name", deletesAgain},
 	}
 }
 
-// tree are names in which prefixes end at a slash, within a part and at the end.
+// tree has names whose shared prefixes end at a slash, within a segment and at the end of a name.
 var tree = []string{"a/01/01", "a/01/02", "a/01/12", "a/02/01", "ab/01", "b"}
 
 func (t checkRun) wantNames(ctx context.Context, prefix string, want ...string) error {
@@ -54,7 +54,7 @@ func listsPrefix(ctx context.Context, t checkRun) error {
 	)
 }
 
-func listsAtOnce(ctx context.Context, t checkRun) error {
+func listIsConsistent(ctx context.Context, t checkRun) error {
 	for i := range 5 {
 		name := fmt.Sprintf("a/%d", i)
 		if err := t.put(ctx, []byte("x"), name); err != nil {
@@ -98,7 +98,7 @@ func listsAll(ctx context.Context, t checkRun) error {
 	}
 	slices.Sort(got)
 	if len(slices.Compact(got)) != len(names) {
-		return fmt.Errorf("%d objects were put, and %d are listed", len(names), len(got))
+		return fmt.Errorf("put %d objects, but listed %d", len(names), len(got))
 	}
 	if err := t.Store.DeletePrefix(ctx, t.name("a/")); err != nil {
 		return err
@@ -126,7 +126,7 @@ func deletesPrefix(ctx context.Context, t checkRun) error {
 		}
 	}
 	if _, err := t.Store.Get(ctx, t.name("a/02/01")); !errors.Is(err, statestore.ErrNotFound) {
-		return fmt.Errorf("get what was deleted: got %v, want ErrNotFound", err)
+		return fmt.Errorf("get deleted object: got %v, want ErrNotFound", err)
 	}
 	return nil
 }
@@ -141,7 +141,7 @@ func deletesAgain(ctx context.Context, t checkRun) error {
 		}
 		for range 2 {
 			if err := t.Store.DeletePrefix(ctx, t.name("a/")); err != nil {
-				return fmt.Errorf("delete, or delete again: %w", err)
+				return fmt.Errorf("delete: %w", err)
 			}
 		}
 	}

@@ -11,7 +11,7 @@ func conform(t *testing.T, s statestoretest.Subject) {
 	t.Helper()
 	for _, check := range statestoretest.Checks() {
 		t.Run(check.Name, func(t *testing.T) {
-			if err := check.Against(t.Context(), s); err != nil {
+			if err := check.Run(t.Context(), s); err != nil {
 				t.Error(err)
 			}
 		})

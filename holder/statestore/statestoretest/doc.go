@@ -1,10 +1,11 @@
-// Package statestoretest is for tests of programs that keep state with package statestore, and of
-// object stores.
+// Package statestoretest provides test doubles and a conformance suite for
+// [statestore.ObjectStore].
 //
-// [Memory] is a store without a disk. [Faulty] is in front of another store, and fails when it is told
-// to. [Run] checks a store of your own against the contract of [statestore.ObjectStore]: a put that
-// replaces an object, a listing that ends after its first page, and the like lose state, and only on a
-// bad day.
+// To test an application, use [Memory] as its object store, and wrap it in [Faulty] to inject
+// failures.
 //
-// It is for tests only, and imports package statestore and the standard library.
+// To test an object store, call [Run]. It finds bugs that lose state only under rare conditions,
+// such as a put that overwrites an object or a listing that stops after one page.
+//
+// The package imports only package statestore and the standard library.
 package statestoretest

@@ -13,45 +13,44 @@ import (
 
 var _ statestore.ObjectStore = (*Faulty)(nil)
 
-// Faulty is a [statestore.ObjectStore] in front of another, which fails when it is told to. Without a
-// fault it changes nothing. It is safe for concurrent use. Make one with [NewFaulty].
+// Faulty wraps a [statestore.ObjectStore] and injects faults. It is safe for concurrent use. Create
+// one with [NewFaulty].
 //
-// A call meets its faults in this order: the outage; the wait of a slow put; the failure of the next
-// put; the conflict of the next put, or the hook before the next list, or the failure of the next
-// delete; the other store; the loss of the answer. Each "next" is used up by the call that it hits. An
-// outage that begins during a call does not concern it.
+// Faults apply in this order: Partition; SlowPuts; FailNextPut; ConflictNextPut, BeforeNextList or
+// FailNextDelete; and, after the inner store was called, LoseNextResponse. Each "Next" fault
+// affects one call. A partition does not affect calls in progress.
 type Faulty struct {
 	inner statestore.ObjectStore
 
 	mu           sync.Mutex
-	cut          bool
+	partitioned  bool
 	slow         *regexp.Regexp
 	wait         func(context.Context)
 	failPut      *regexp.Regexp
 	conflictPut  *regexp.Regexp
 	beforeList   func(context.Context)
 	failDelete   bool
-	loseAnswerOf *regexp.Regexp
-	told         error
+	loseResponse *regexp.Regexp
+	lossErr      error
 }
 
-// NewFaulty returns inner without any fault.
+// NewFaulty wraps inner, initially without faults.
 func NewFaulty(inner statestore.ObjectStore) *Faulty { return &Faulty{inner: inner} }
 
 // Partition begins an outage: every call fails with [statestore.ErrUnavailable] until [Faulty.Heal].
-func (f *Faulty) Partition() { f.set(func() { f.cut = true }) }
+func (f *Faulty) Partition() { f.set(func() { f.partitioned = true }) }
 
 // Heal ends the outage.
-func (f *Faulty) Heal() { f.set(func() { f.cut = false }) }
+func (f *Faulty) Heal() { f.set(func() { f.partitioned = false }) }
 
-// SlowPuts has each put whose name matches call wait before anything is put, until it is called with nil
-// for both. wait can block until the test wants the upload to arrive, or be that of [Delay]. If the
-// context of the put ends meanwhile, nothing is put and the outcome is unknown.
+// SlowPuts makes every put with a matching name call wait first. wait can block until the test
+// releases it, or come from [Delay]. If the context is done by then, the put stores nothing and
+// returns [statestore.ErrOutcomeUnknown]. SlowPuts(nil, nil) removes the fault.
 func (f *Faulty) SlowPuts(match *regexp.Regexp, wait func(context.Context)) {
 	f.set(func() { f.slow, f.wait = match, wait })
 }
 
-// Delay returns a function for [Faulty.SlowPuts] that takes this long, or until the context ends.
+// Delay returns a function for [Faulty.SlowPuts] that sleeps for d or until the context is done.
 func Delay(d time.Duration) func(context.Context) {
 	return func(ctx context.Context) {
 		timer := time.NewTimer(d)
@@ -63,25 +62,25 @@ func Delay(d time.Duration) func(context.Context) {
 	}
 }
 
-// FailNextPut has the next put whose name matches fail with [statestore.ErrUnavailable].
+// FailNextPut fails the next matching put with [statestore.ErrUnavailable].
 func (f *Faulty) FailNextPut(match *regexp.Regexp) { f.set(func() { f.failPut = match }) }
 
-// ConflictNextPut has the next put whose name matches put nothing and return [statestore.ErrExists], as
-// if somebody else had been faster.
+// ConflictNextPut fails the next matching put with [statestore.ErrExists], as if it had lost a
+// race. Nothing is stored.
 func (f *Faulty) ConflictNextPut(match *regexp.Regexp) { f.set(func() { f.conflictPut = match }) }
 
-// BeforeNextList has the next list call hook before it looks: to have another replica put something, or
-// delete something, just then. The hook may use the Faulty.
+// BeforeNextList calls hook just before the next list, for example to simulate another replica's
+// write. The hook may use f.
 func (f *Faulty) BeforeNextList(hook func(context.Context)) { f.set(func() { f.beforeList = hook }) }
 
-// FailNextDelete has the next delete fail with [statestore.ErrUnavailable].
+// FailNextDelete fails the next delete with [statestore.ErrUnavailable].
 func (f *Faulty) FailNextDelete() { f.set(func() { f.failDelete = true }) }
 
-// LoseNextResponse has the next put or delete whose name or prefix matches be done, and then return told:
-// [statestore.ErrOutcomeUnknown], or [statestore.ErrUnavailable] for a store that says what it cannot
-// know.
-func (f *Faulty) LoseNextResponse(match *regexp.Regexp, told error) {
-	f.set(func() { f.loseAnswerOf, f.told = match, told })
+// LoseNextResponse applies the next matching put or delete, but makes it fail with err. Pass
+// [statestore.ErrOutcomeUnknown], or [statestore.ErrUnavailable] to simulate a store that
+// misreports the outcome.
+func (f *Faulty) LoseNextResponse(match *regexp.Regexp, err error) {
+	f.set(func() { f.loseResponse, f.lossErr = match, err })
 }
 
 func (f *Faulty) set(change func()) {
@@ -92,7 +91,7 @@ func (f *Faulty) set(change func()) {
 
 var errInjected = errors.New("injected fault")
 
-// takeMatch reports whether fault concerns name, and uses it up.
+// takeMatch reports whether fault matches name, and clears it if so.
 func (f *Faulty) takeMatch(fault **regexp.Regexp, name string) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -106,19 +105,19 @@ func (f *Faulty) takeMatch(fault **regexp.Regexp, name string) bool {
 func (f *Faulty) outage() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.cut {
+	if f.partitioned {
 		return fmt.Errorf("%w: %w: outage", statestore.ErrUnavailable, errInjected)
 	}
 	return nil
 }
 
-// result loses the answer err of a call, if it is to.
+// result returns err, unless the call's response should be lost.
 func (f *Faulty) result(name string, err error) error {
 	f.mu.Lock()
-	told := f.told
+	lossErr := f.lossErr
 	f.mu.Unlock()
-	if f.takeMatch(&f.loseAnswerOf, name) {
-		return fmt.Errorf("%w: %w: the answer for %s is lost", told, errInjected, name)
+	if f.takeMatch(&f.loseResponse, name) {
+		return fmt.Errorf("%w: %w: lost the response for %s", lossErr, errInjected, name)
 	}
 	return err
 }

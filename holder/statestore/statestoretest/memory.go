@@ -13,14 +13,14 @@ import (
 
 var _ statestore.ObjectStore = (*Memory)(nil)
 
-// Memory is a [statestore.ObjectStore] in memory, for the replicas of one process. Make one with
+// Memory is an in-memory [statestore.ObjectStore]. It is safe for concurrent use. Create one with
 // [NewMemory].
 type Memory struct {
 	mu      sync.Mutex
 	objects map[string][]byte
 }
 
-// NewMemory returns a store without objects.
+// NewMemory returns an empty store.
 func NewMemory() *Memory { return &Memory{objects: map[string][]byte{}} }
 
 // PutIfAbsent implements [statestore.ObjectStore].

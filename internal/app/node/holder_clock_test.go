@@ -273,8 +273,8 @@ func oneRequestAtATime(s *stopped) {
 		}
 		s.fencedBy(err, lease.ReasonReleased) // it was asked after the release
 	}
-	if sent := s.store.Calls(leasetest.Renew); sent != answered || s.store.Peak() != 1 {
-		s.Errorf("%d renewals were sent and %d succeeded, with %d requests at once", sent, answered, s.store.Peak())
+	if sent := s.store.Calls(leasetest.Renew); sent != answered || s.store.MaxInFlight() != 1 {
+		s.Errorf("%d renewals were sent and %d succeeded, with %d requests at once", sent, answered, s.store.MaxInFlight())
 	}
 	s.nodesHave(1, 0)
 }

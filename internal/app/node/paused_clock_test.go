@@ -33,8 +33,8 @@ func TestBrokenStoresFailOnRealNodes(t *testing.T) {
 		red   []string
 	}{
 		"evicts the holder":     {relay{acquire: evictHolder}, []string{"an unexpired lease excludes everyone else", "an unexpired lease excludes its own holder"}},
-		"has one epoch for all": {relay{acquire: constantEpoch}, []string{"epochs start at 1, move by one and never repeat", "a superseded holder is refused everywhere"}},
-		"renews for anyone":     {relay{renew: renewForAnyone}, []string{"a renewal by another owner or for another epoch is refused", "a superseded holder is refused everywhere"}},
+		"has one epoch for all": {relay{acquire: constantEpoch}, []string{"epochs start at 1, increase by one and never repeat", "all mutations by a superseded holder are rejected"}},
+		"renews for anyone":     {relay{renew: renewForAnyone}, []string{"a renewal with the wrong owner or epoch is rejected", "all mutations by a superseded holder are rejected"}},
 	} {
 		broken, found := subject, 0
 		broken.Store = c.relayed(lie.relay)
@@ -43,10 +43,10 @@ func TestBrokenStoresFailOnRealNodes(t *testing.T) {
 				continue
 			}
 			found++
-			if err := check.Against(c.within(time.Minute), subject); err != nil {
+			if err := check.Run(c.within(time.Minute), subject); err != nil {
 				t.Errorf("the truth: %s: %v", check.Name, err)
 			}
-			if check.Against(c.within(time.Minute), broken) == nil {
+			if check.Run(c.within(time.Minute), broken) == nil {
 				t.Errorf("a store that %s passed %q", name, check.Name)
 			}
 		}

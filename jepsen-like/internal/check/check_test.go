@@ -49,8 +49,8 @@ func onlyTheOrder(v check.Verdict) bool {
 func broken() map[string]func(lease.Store) lease.Store {
 	stores := leasetest.BrokenStores()
 	for _, other := range []string{
-		"ClampsTTL", "KeepsAttributes", "ReversesBatch", "ListsFinished",
-		"PollsForTurn", "GrantsTheDead", "HidesPlace", "ForgetsPlace", "HidesSending", "SendsLater", "ReleasesToAnyone", "ClampsWait", "ForgetsEnds",
+		"ClampsTTL", "KeepsAttributes", "ReversesBatch", "ListsExpired",
+		"PollsWithoutQueue", "GrantsCanceledWaiter", "HidesQueuePosition", "ForgetsQueuePosition", "OmitsSentAt", "OverstatesSentAt", "ReleasesToAnyone", "ClampsWait", "NoHandoffOnExpiry",
 	} {
 		delete(stores, other)
 	}

@@ -97,7 +97,7 @@ func TestAPassingRun(t *testing.T) {
 
 func TestAFailingRun(t *testing.T) {
 	dir := out(t, "fail")
-	run := example(time.Minute, 16, keys(6), leasetest.BrokenStores()["RenewsAfterEnd"])
+	run := example(time.Minute, 16, keys(6), leasetest.BrokenStores()["RenewsAfterExpiry"])
 	verdict, page := write(t, dir, run, check.Options{PerKey: 5 * time.Second})
 	if verdict.Status() != check.Fail {
 		t.Fatalf("%s", verdict.Summary())
@@ -133,7 +133,7 @@ func TestALongRun(t *testing.T) {
 
 func TestHTMLIsEscaped(t *testing.T) {
 	const evil = `</script><img src=x onerror="boom()">'"` + "\u2028" + `{{.}}`
-	run := example(20*time.Second, 4, []string{evil}, leasetest.BrokenStores()["RenewsAfterEnd"])
+	run := example(20*time.Second, 4, []string{evil}, leasetest.BrokenStores()["RenewsAfterExpiry"])
 	for i := range run.Ops {
 		if run.Ops[i].Record.Owner != "" {
 			run.Ops[i].Record.Owner += evil
