@@ -59,7 +59,7 @@ inline staleEntry() {
 #define current (epoch != 0 && (owner == argOwner || !rule(MatchOwner)) && \
                  (epoch == argEpoch || !rule(MatchEpoch)))
 
-inline answer(r) { result = r; remaining = max(left, 0) }
+inline setResult(r) { result = r; remaining = max(left, 0) }
 
 inline grant() {
   witness(Expiry, epoch != 0 && owner == OURS && !released);
@@ -72,15 +72,15 @@ inline grant() {
   owner = argOwner; left = argTTL; evicted = false;
   known[0] = max(known[0] - 1, 0); known[1] = max(known[1] - 1, 0);
   if :: step != Stray -> known[H] = HISTORY :: else fi;
-  answer(Written)
+  setResult(Written)
 }
 
 /* These run inside a d_step, where the first true guard is taken, as in a Go switch. */
 inline acquire() {
   if
-  :: isRetry && owner == argOwner && !over && !evicted -> answer(Unchanged)
-  :: isKnown && rule(RememberRequests) -> answer(Lost)
-  :: !over && rule(WaitForExpiry) -> answer(Held)
+  :: isRetry && owner == argOwner && !over && !evicted -> setResult(Unchanged)
+  :: isKnown && rule(RememberRequests) -> setResult(Lost)
+  :: !over && rule(WaitForExpiry) -> setResult(Held)
   :: restoring -> result = Restoring; remaining = holdOff
   :: else -> grant()
   fi
@@ -88,7 +88,7 @@ inline acquire() {
 
 inline renew() {
   if
-  :: !current || over && rule(NoRenewalAfterEnd) || evicted && rule(NoRenewalIfEvicted) -> answer(Lost)
+  :: !current || over && rule(NoRenewalAfterEnd) || evicted && rule(NoRenewalIfEvicted) -> setResult(Lost)
   :: else ->
      require(EndIsFinal, !over && !evicted);
      left = (rule(NeverShorten) -> max(left, argTTL) : argTTL);
@@ -98,25 +98,25 @@ inline renew() {
 
 inline release() {
   if
-  :: !current -> answer(Lost)
-  :: over -> answer(Unchanged)
-  :: else -> left = 0; answer(Written)
+  :: !current -> setResult(Lost)
+  :: over -> setResult(Unchanged)
+  :: else -> left = 0; setResult(Written)
   fi
 }
 
 inline forget() {
   if
-  :: !current || over -> answer(Lost)
-  :: forgotten == epoch -> answer(Unchanged)
-  :: else -> forgotten = epoch; answer(Written)
+  :: !current || over -> setResult(Lost)
+  :: forgotten == epoch -> setResult(Unchanged)
+  :: else -> forgotten = epoch; setResult(Written)
   fi
 }
 
 inline evict() {
   if
-  :: epoch != argEpoch -> answer(Lost)
-  :: over || evicted -> answer(Unchanged)
-  :: else -> evicted = true; left = (rule(EvictAtEnd) -> left : 0); answer(Written)
+  :: epoch != argEpoch -> setResult(Lost)
+  :: over || evicted -> setResult(Unchanged)
+  :: else -> evicted = true; left = (rule(EvictAtEnd) -> left : 0); setResult(Written)
   fi
 }
 
@@ -126,13 +126,13 @@ inline removeRecord() {
 
 inline retire() {
   if
-  :: epoch == 0 -> answer(Unchanged)
-  :: !over && rule(RetireOnlyFree) -> answer(Held)
+  :: epoch == 0 -> setResult(Unchanged)
+  :: !over && rule(RetireOnlyFree) -> setResult(Held)
   :: restoring || op == RetireIdle && left + IDLE > 0 || op != RetireWithFloor && forgotten > 0 ->
      result = InUse
   :: else ->
      base = (rule(RetireRaisesBase) -> max(base, epoch) : base);
-     removeRecord(); answer(Written)
+     removeRecord(); setResult(Written)
   fi
 }
 

@@ -2,7 +2,7 @@
 ;
 ; The model follows one arbitrary grant and one arbitrary attempt to acquire or renew it. That is
 ; enough, because a holder's deadline is the latest of those of its successful attempts.
-; Times are real numbers of milliseconds. Each check prints its expected answer first.
+; Times are real numbers of milliseconds. Each check prints its expected result first.
 
 ; The margins of the code. A test in package holder compares them.
 (define-fun default-margin () Real (/ 1.0 5.0)) ; of the TTL
@@ -12,7 +12,7 @@
   (Rule none count-from-send stamp-after-arrival term-check late-anchor retry-remaining round-down
         never-shorten await-expiry stop-before-release hold-off margin scale-margin drift-bound)
   (Action wait send stamp open tick acquire retry renew release restore regrant)
-  (Attempt unsent sent stamped answered)
+  (Attempt unsent sent stamped replied)
   (Grant pending current restored replaced)))
 (declare-const disabled Rule)
 (define-fun on ((r Rule)) Bool (distinct disabled r))
@@ -49,13 +49,13 @@
 (define-fun step ((i Int) (j Int)) Bool
   (let ((responds (or (does i acquire) (does i retry) (does i renew))))
   (let ((applies (or responds (does i tick) (does i release) (does i regrant)))
-        (answers (and responds (ours i)))
+        (replies (and responds (ours i)))
         (in-term (= (entry-term i) (term i)))
         (end (+ (now j) (ttl i)))) (and
     (> (ttl i) 0.0) (<= 1 (entry-term i) (term i))
     (ite (does i wait) (>= (time j) (time i)) (= (time j) (time i)))
 
-    ; raftnet/clock.go, term.go. A new leader continues from the log; its clock stands still until
+    ; raftnet/clock.go, term.go. A new leader continues from the log; its clock is paused until
     ; it reads its anchor. A restored cluster starts at any time.
     (= (term j) (+ (term i) (ite (or (does i open) (does i restore)) 1 0)))
     (ite (does i wait) (<= 0.0 (- (clock j) (clock i)) (- (time j) (time i)))
@@ -69,10 +69,10 @@
            (=> in-term (ite (on stamp-after-arrival)
              (= (stamp-reading j) (clock i)) (<= (now i) (stamp-reading j) (clock i)))))
       (and (= (stamp-term j) (stamp-term i)) (= (stamp-reading j) (stamp-reading i))))
-    (= (attempt j) (ite (does i send) sent (ite (does i stamp) stamped (ite answers answered (attempt i)))))
+    (= (attempt j) (ite (does i send) sent (ite (does i stamp) stamped (ite replies replied (attempt i)))))
 
     ; fsm/apply.go. Entries are applied after any delay, in any order. A rejected mutation is a tick.
-    (ite answers
+    (ite replies
       (and (= (attempt i) stamped) (= (entry-term i) (stamp-term i)) (= (reading i) (stamp-reading i)))
       (=> in-term (<= (reading i) (clock i))))
     (=> applies (on term-check) in-term)
@@ -88,17 +88,17 @@
       (= (until j) (ite (does i acquire) end
         (ite (does i renew) (ite (on never-shorten) (greater (until i) end) end)
         (ite (does i release) (now j) (until i))))))
-    (ite answers ; internal/rpc/wire/result.go rounds to milliseconds
+    (ite replies ; internal/rpc/wire/result.go rounds to milliseconds
       (<= 0.0 (remaining j) (ite (and (does i retry) (on retry-remaining))
         (lesser (ttl i) (+ (- (until i) (now j)) (ite (on round-down) 0.0 0.5))) (ttl i)))
       (= (remaining j) (remaining i)))
 
     ; Package holder. The response can arrive at any later time, or never.
-    (= (sent-at j) (ite (or (does i send) (and answers (not (on count-from-send)))) (time i) (sent-at i)))
+    (= (sent-at j) (ite (or (does i send) (and replies (not (on count-from-send)))) (time i) (sent-at i)))
     (= (stopped j) (or (stopped i) (and (does i release) (on stop-before-release))))))))
 
 (define-fun elapsed ((i Int)) Real (- (time i) (sent-at i)))
-(define-fun relies ((i Int)) Bool (and (= (attempt i) answered) (not (stopped i))))
+(define-fun relies ((i Int)) Bool (and (= (attempt i) replied) (not (stopped i))))
 (define-fun superseded ((i Int)) Bool (and (relies i) (= (grant i) replaced)))
 
 (define-fun invariant ((i Int)) Bool (and
@@ -139,7 +139,7 @@
 ; To see one, add (get-value ((action 0) (action 1) ...)) after its check-sat.
 (assert (and (initial 0) (step 0 1) (step 1 2) (step 2 3) (step 3 4) (step 4 5) (step 5 6) (step 6 7)))
 (define-fun reaches ((a Action)) Bool (and (= disabled none) (does 3 a)
-  (= (attempt 7) answered) (= (remaining 7) 10000.0) (= (grant 4) (ite (= a restore) restored current)) (= (grant 7) replaced)))
+  (= (attempt 7) replied) (= (remaining 7) 10000.0) (= (grant 4) (ite (= a restore) restored current)) (= (grant 7) replaced)))
 (define-fun overlaps-without ((rule Rule)) Bool (and (= disabled rule) (superseded 7)
   (< (slowest (elapsed 7) default-margin (ite (= rule drift-bound) 1.01 1.0))
      (ite (= rule margin) (lesser (remaining 7) 10000.0)
