@@ -184,7 +184,7 @@ func (o *etcdOwner) attach(l *etcdLease, key string) error {
 func (o *etcdOwner) keepAlive(l *etcdLease) {
 	confirm := sync.OnceFunc(func() { close(l.confirmed) })
 	defer confirm()
-	// A context that can be cancelled would cost the client another goroutine per lease.
+	// A context that can be canceled would cost the client another goroutine per lease.
 	if responses, err := o.client.KeepAlive(context.Background(), l.id); err == nil {
 		for open := true; open; {
 			select {
