@@ -44,6 +44,9 @@ func WriteBackup(ctx context.Context, dir string, w io.Writer) (err error) {
 
 func (n *dataDir) writeBackup(ctx context.Context, w io.Writer) error {
 	if n.empty || n.report == nil || n.identity == nil {
+		if len(n.problems) > 0 {
+			return n.unusable()
+		}
 		return fmt.Errorf("no node data in %s", n.Dir)
 	}
 	r, err := n.newReplay(math.MaxUint64)

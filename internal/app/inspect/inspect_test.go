@@ -3,6 +3,7 @@ package inspect
 import (
 	"errors"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -12,6 +13,7 @@ import (
 	"github.com/gofrs/flock"
 	"github.com/hashicorp/raft"
 
+	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
 
@@ -118,6 +120,15 @@ func TestCheck(t *testing.T) {
 	t.Run("logs in files", func(t *testing.T) { s.checkWAL(t) })
 	t.Run("content", func(t *testing.T) { s.checkContent(t) })
 	t.Run("several nodes", func(t *testing.T) { s.checkSeveral(t) })
+	t.Run("backup with a corrupt identity", func(t *testing.T) {
+		dir := copyOf(t, filepath.Join(s.dir, "n1"))
+		if err := os.WriteFile(filepath.Join(dir, peer.IdentityFile), []byte("{"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if err := WriteBackup(t.Context(), dir, io.Discard); err == nil || !strings.Contains(err.Error(), "is corrupt") {
+			t.Errorf("got %v, want the corruption to be reported", err)
+		}
+	})
 	t.Run("superseded entries", func(t *testing.T) { s.checkSuperseded(t) })
 	t.Run("in use", func(t *testing.T) { s.checkInUse(t) })
 }
