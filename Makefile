@@ -30,8 +30,8 @@ run: build ## run a local three-node cluster until Ctrl-C; ARGS="--api-port 7211
 
 # The binaries that tests start, built once for all packages.
 TEST_BIN = $(CURDIR)/bin/test
-.PHONY: test-programs
-test-programs:
+.PHONY: test-binaries
+test-binaries:
 	@$(GO) build -o $(TEST_BIN)/ ./cmd/leasenode ./jepsen-like/chaosnode ./jepsen-like/example
 	@$(if $(STRICT),$(GO) build -C tools -o $(TEST_BIN)/ ./testrun)
 
@@ -50,7 +50,7 @@ LONG_PACKAGES = ./internal/test/crashtest ./internal/test/mutants ./clients $(SL
 
 .PHONY: test
 test: TESTRUN_FLAGS = -defer $(TEST_BIN)/skipped
-test: test-programs ## run the short tests of the root module; needs only Go; ARGS="-run X"
+test: test-binaries ## run the short tests of the root module; needs only Go; ARGS="-run X"
 	@$(GO_TEST) $(SHORT_FLAGS) $(ARGS) $(SLOW_PACKAGES) ./...
 
 # Without npm, the tests of the TypeScript client skip themselves, which fails under STRICT=1.
@@ -59,19 +59,19 @@ TYPESCRIPT = $(if $(shell command -v npm),typescript)
 .PHONY: test-slow
 test-slow: STRICT = 1
 test-slow: TESTRUN_FLAGS = -resume $(TEST_BIN)/skipped
-test-slow: test-programs $(TYPESCRIPT) ## run the tests that the last "make test STRICT=1" skipped
+test-slow: test-binaries $(TYPESCRIPT) ## run the tests that the last "make test STRICT=1" skipped
 	@$(GO_TEST) $(PARALLEL_PACKAGES) -timeout 20m $(ARGS)
 
 # The packages in bench put clusters under load, so they run one at a time.
 MODULE_FLAGS = -timeout 20m $$([ $$dir != bench ] || echo -p 1)
 BROWSER_TESTS = internal/server/webui/browsertest
 .PHONY: test-modules
-test-modules: test-programs ## test the other Go modules; MODULES=examples/tenants selects one
+test-modules: test-binaries ## test the other Go modules; MODULES=examples/tenants selects one
 	$(if $(filter $(BROWSER_TESTS),$(MODULES)),cd $(BROWSER_TESTS) && npm ci --no-audit --no-fund)
 	@$(call in-each,$(filter-out .,$(MODULES)),$(GO_TEST) $(MODULE_FLAGS) ./... $(ARGS))
 
 .PHONY: test-clients
-test-clients: test-programs $(TYPESCRIPT) ## test the TypeScript and Python clients; ARGS="-run TypeScript"
+test-clients: test-binaries $(TYPESCRIPT) ## test the TypeScript and Python clients; ARGS="-run TypeScript"
 	@$(GO_TEST) ./clients -count=1 -v -timeout 20m $(ARGS)
 
 # The race detector would only slow these packages down: they process files or histories, or test
@@ -91,16 +91,16 @@ RACE_FLAGS = -race -gcflags='all=-dwarf=false -d=checkptr=0' -gcflags='./...=-dw
 .PHONY: test-race
 test-race: export GORACE ?= atexit_sleep_ms=0 clear_shadow_mmap_threshold=67108864
 test-race: TESTRUN =
-test-race: test-programs ## run the short tests with the race detector; needs a C compiler
+test-race: test-binaries ## run the short tests with the race detector; needs a C compiler
 	@$(GO_TEST) $(SHORT_FLAGS) $(RACE_FLAGS) $(ARGS) $(RACE_PACKAGES)
 
 FLOOD_TEST = $(GO_TEST) ./internal/test/crashtest -run 'TestAFlood/$(FLOOD)' -count=1 -v -timeout 10m
 .PHONY: test-flood
-test-flood: test-programs ## check that leases survive request floods (Linux); FLOOD=watch selects one
+test-flood: test-binaries ## check that leases survive request floods (Linux); FLOOD=watch selects one
 	@$(FLOOD_TEST) -flood 5s
 
 .PHONY: test-images
-test-images: test-programs ## test the container images and deploy/compose; needs Docker
+test-images: test-binaries ## test the container images and deploy/compose; needs Docker
 	@$(GO_TEST) ./deploy/containertest -count=1 -v -timeout 20m $(ARGS)
 
 HOST_TARGET = linux_$(shell $(GO) env GOHOSTARCH)
@@ -250,7 +250,7 @@ nightly: ## run everything that takes too long for CI; takes hours
 
 # Without the race detector, these tests explore more cases in the same time.
 .PHONY: test-long
-test-long: test-programs $(TYPESCRIPT) ## run the root module's tests at full length: seeds, mutants, crash loops
+test-long: test-binaries $(TYPESCRIPT) ## run the root module's tests at full length: seeds, mutants, crash loops
 	@$(GO_TEST) $(PARALLEL_PACKAGES) -timeout 40m $(ARGS) $(LONG_PACKAGES) ./...
 
 # HOLDER is the language of the holders under test. Go holders are built into the harness.
@@ -317,7 +317,7 @@ bench: ## run the Go benchmarks
 	$(GO) test -run '^$$' -bench . -benchmem ./...
 
 .PHONY: bench-flood
-bench-flood: test-programs ## measure renewal latency with and without each request flood (Linux)
+bench-flood: test-binaries ## measure renewal latency with and without each request flood (Linux)
 	@$(FLOOD_TEST) -flood 10s -flood-baseline 3s
 
 # $(call run-bench,PACKAGE) builds and runs a command in bench/. ARGS=--help lists its options.

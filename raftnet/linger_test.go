@@ -33,7 +33,7 @@ func TestAnOwnerThatQueuesAgainNeedsNoEntryOfItsOwn(t *testing.T) {
 			return
 		}
 	}
-	t.Errorf("two handovers took %d entries, three %d", used[0], used[1])
+	t.Errorf("two handoffs took %d entries, three %d", used[0], used[1])
 }
 
 // A new attempt gets an entry of its own at most maxLinger after its first poll. It gets one at

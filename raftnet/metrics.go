@@ -17,7 +17,7 @@ type Metrics struct {
 	commit          prometheus.Histogram
 	rounds          prometheus.Counter
 	failovers       *prometheus.CounterVec
-	handovers       *prometheus.CounterVec
+	handoffs        *prometheus.CounterVec
 	rejected        prometheus.Counter
 	retired         prometheus.Counter
 	integrityChecks prometheus.Histogram
@@ -42,8 +42,8 @@ func NewMetrics(registry prometheus.Registerer) *Metrics {
 			Name: "leasenode_failover_events_total", Help: "Decisions of the failure detector: suspected, recovered, campaigned or handed_over.",
 		}, []string{"event"}),
 	}
-	m.handovers = prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "leasenode_handovers_total", Help: "Grants delivered to waiting acquires, by what freed the key: release, expiry, or named (a release to a named owner).",
+	m.handoffs = prometheus.NewCounterVec(prometheus.CounterOpts{
+		Name: "leasenode_handoffs_total", Help: "Grants delivered to waiting acquires, by what freed the key: release, expiry, or named (a release to a named owner).",
 	}, []string{"cause"})
 	m.retired = prometheus.NewCounter(prometheus.CounterOpts{
 		Name: "leasenode_retired_keys_total", Help: "Idle keys retired by this node as leader, according to retire-after-ms.",
@@ -61,9 +61,9 @@ func NewMetrics(registry prometheus.Registerer) *Metrics {
 		m.entries.WithLabelValues(string(outcome))
 	}
 	for _, why := range []grantCause{causeRelease, causeExpiry, causeNamed} {
-		m.handovers.WithLabelValues(string(why))
+		m.handoffs.WithLabelValues(string(why))
 	}
-	registry.MustRegister(m.entries, m.mutations, m.commit, m.rounds, m.failovers, m.handovers, m.retired, m.rejected, m.integrityChecks)
+	registry.MustRegister(m.entries, m.mutations, m.commit, m.rounds, m.failovers, m.handoffs, m.retired, m.rejected, m.integrityChecks)
 	return m
 }
 
@@ -95,7 +95,7 @@ const handedOver failover.Event = "handed_over"
 
 func (m *Metrics) failoverEvent(e failover.Event) { m.failovers.WithLabelValues(string(e)).Inc() }
 
-func (m *Metrics) grantedToWaiter(why grantCause) { m.handovers.WithLabelValues(string(why)).Inc() }
+func (m *Metrics) grantedToWaiter(why grantCause) { m.handoffs.WithLabelValues(string(why)).Inc() }
 
 // registerGauges registers the gauges, which read from n.
 func (m *Metrics) registerGauges(n *Node) {
@@ -118,7 +118,7 @@ func (m *Metrics) registerGauges(n *Node) {
 	gauge("leasenode_applied_index", "Index of the last applied log entry.", func() float64 { return float64(n.cfg.FSM.AppliedIndex()) })
 	gauge("leasenode_keys", "Keys that have been granted and not retired.", func() float64 { return float64(n.cfg.FSM.Keys()) })
 	gauge("leasenode_leases_held", "Leases held as of the last applied entry.", func() float64 { return float64(n.cfg.FSM.EventLog().Held()) })
-	gauge("leasenode_max_keys", "Limit on keys: --max-keys at bootstrap. 0 until this node has applied the cluster's first entry.", func() float64 {
+	gauge("leasenode_max_keys", "Maximum number of keys, from the max-keys setting. 0 until this node has applied the cluster's first entry.", func() float64 {
 		settings, _ := n.cfg.FSM.Settings()
 		return float64(settings.MaxKeys)
 	})

@@ -64,8 +64,8 @@ func TestEntriesAreCountedByOutcome(t *testing.T) {
 	})
 }
 
-// A grant to a call that had ended is released, and does not count as a handover.
-func TestAReleasedGrantIsNoHandover(t *testing.T) {
+// A grant to a call that had ended is released, and does not count as a handoff.
+func TestAReleasedGrantIsNoHandoff(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, _ *cluster, l *member) {
 		a, b := l.poll("a", 10*time.Second, 0), l.poll("b", 10*time.Second, 0)
 		resume := l.log.hang()
@@ -79,8 +79,8 @@ func TestAReleasedGrantIsNoHandover(t *testing.T) {
 			t.Fatal(err)
 		}
 		b.granted(t, "b", 3) // a had epoch 2
-		if got := l.metric(t, "leasenode_handovers_total", "release").GetCounter().GetValue(); got != 1 {
-			t.Errorf("%v handovers are counted", got)
+		if got := l.metric(t, "leasenode_handoffs_total", "release").GetCounter().GetValue(); got != 1 {
+			t.Errorf("%v handoffs are counted", got)
 		}
 		if got := l.metric(t, "leasenode_waiters", "").GetGauge().GetValue(); got != 0 {
 			t.Errorf("%v wait", got)

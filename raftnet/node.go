@@ -208,7 +208,7 @@ func Open(cfg Config) (*Node, error) {
 		n.joined.Go(n.membersLoop)
 	}
 	n.joined.Go(n.watchMainLoop)
-	n.joined.Go(n.handoverLoop)
+	n.joined.Go(n.handoffLoop)
 	n.joined.Go(n.quorumLoop)
 	n.joined.Go(func() { n.detector.Run(n.ctx) })
 	return n, nil

@@ -16,7 +16,7 @@ import (
 func (c *cluster) write(d time.Duration) (latency time.Duration) {
 	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(200 * time.Millisecond) {
 		began := time.Now()
-		_, _ = c.leader().do(acquire(fmt.Sprint(began), "o", time.Hour)) // may fail in a handover
+		_, _ = c.leader().do(acquire(fmt.Sprint(began), "o", time.Hour)) // may fail in a handoff
 		latency = time.Since(began)
 	}
 	return latency

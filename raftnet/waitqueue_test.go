@@ -26,7 +26,7 @@ func TestWaitersAreServedInOrder(t *testing.T) {
 		l.must(t, release("a", 2))
 		b.granted(t, "b", 3)
 		if used := l.fsm.AppliedIndex() - before; used != 2 {
-			t.Errorf("two handovers took %d entries", used)
+			t.Errorf("two handoffs took %d entries", used)
 		}
 		history := l.history(t)
 		i := before + 1
@@ -59,7 +59,7 @@ func TestAPollEndsWithItsPosition(t *testing.T) {
 }
 
 // When a lease expires, the key goes at once to the first waiter that has a poll.
-func TestHandoverAtTheEnd(t *testing.T) {
+func TestHandoffAtTheEnd(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
 		end := time.Now().Add(heldTTL)
 		gone := l.poll("gone", time.Second, 0)
@@ -214,8 +214,8 @@ func TestStoppingEndsWaits(t *testing.T) {
 	})
 }
 
-// A thousand handovers cost a thousand entries, with no refused acquires.
-func TestAHandoverCostsOneEntry(t *testing.T) {
+// A thousand handoffs cost a thousand entries, with no refused acquires.
+func TestAHandoffCostsOneEntry(t *testing.T) {
 	withHeldKey(t, 1, func(t *testing.T, c *cluster, l *member) {
 		const n = 1000
 		order := make(chan string, n)
@@ -232,7 +232,7 @@ func TestAHandoverCostsOneEntry(t *testing.T) {
 			l.must(t, release(who, uint64(i+2)))
 		}
 		if used := l.fsm.AppliedIndex() - before; used > n+n/10 { // a tick now and then
-			t.Errorf("%d entries for %d handovers", used, n)
+			t.Errorf("%d entries for %d handoffs", used, n)
 		}
 	})
 }

@@ -35,7 +35,7 @@ func TestGapAndRecovery(t *testing.T) {
 	}{
 		"outage":            {[]time.Duration{ms, never, ms}, 1100 * ms, 2 * time.Second},
 		"outage to the end": {[]time.Duration{ms, never, never}, 2099 * ms, never},
-		"handover":          {[]time.Duration{ms, 81 * ms, 81 * ms, 2 * ms}, 180 * ms, 3 * time.Second},
+		"handoff":           {[]time.Duration{ms, 81 * ms, 81 * ms, 2 * ms}, 180 * ms, 3 * time.Second},
 		"one fast second":   {[]time.Duration{ms, ms, 3 * ms, 3 * ms}, 102 * ms, never},
 	} {
 		var all writes

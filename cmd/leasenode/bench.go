@@ -26,19 +26,19 @@ one client, and each has one request in flight.
   acquire     acquires new keys
   renew, get  use --keys keys that are acquired in advance
   release     releases each such key once, and stops when none is left
-  handover    passes one key among --waiters owners, timing release to next grant
+  handoff     passes one key among --waiters owners, timing release to next grant
 
 If the cluster does not respond for --timeout, the command prints partial results and
 exits with code 5. Each run has a unique prefix; clean up with "leasenode retire --prefix".`,
 		Example: `  leasenode bench --op acquire,renew --clients 64 --duration 10s
-  leasenode bench --op handover --waiters 1000
+  leasenode bench --op handoff --waiters 1000
   leasenode bench --op get --stale --count 100000 -o json`,
 		Args: noArguments,
 	}
 	flags := cmd.Flags()
-	flags.StringSliceVar(&plan.ops, "op", benchOps[:4], "operations to measure: acquire, renew, release, get, handover")
+	flags.StringSliceVar(&plan.ops, "op", benchOps[:4], "operations to measure: acquire, renew, release, get, handoff")
 	flags.IntVar(&plan.clients, "clients", 32, "number of concurrent callers")
-	flags.IntVar(&plan.waiters, "waiters", 64, "number of waiters for handover")
+	flags.IntVar(&plan.waiters, "waiters", 64, "number of waiters for handoff")
 	flags.DurationVar(&plan.duration, "duration", 5*time.Second, "how long to measure each operation")
 	flags.IntVar(&plan.count, "count", 0, "requests per operation, instead of --duration")
 	flags.IntVar(&plan.keys, "keys", 1000, "keys to acquire in advance; release uses at least --count")
@@ -61,7 +61,7 @@ exits with code 5. Each run has a unique prefix; clean up with "leasenode retire
 }
 
 // benchOps are the operations. By default, all but the last are measured.
-var benchOps = []string{"acquire", "renew", "release", "get", "handover"}
+var benchOps = []string{"acquire", "renew", "release", "get", "handoff"}
 
 // completeOps completes the last operation of a list.
 func completeOps(_ *cobra.Command, _ []string, typed string) ([]string, cobra.ShellCompDirective) {
@@ -137,7 +137,7 @@ func (a *app) bench(ctx context.Context, plan benchPlan) error {
 	return a.withCluster(func(c clusterClient) error {
 		b := newBench(c, plan)
 		result := benchJSON{Prefix: b.prefix, Clients: plan.clients, Results: []benchResultJSON{}}
-		if len(plan.ops) == 1 && plan.ops[0] == "handover" {
+		if len(plan.ops) == 1 && plan.ops[0] == "handoff" {
 			result.Clients = plan.waiters
 		}
 		var failure error

@@ -98,17 +98,17 @@ func TestBenchInterrupted(t *testing.T) {
 	})
 }
 
-func TestBenchMeasuresHandovers(t *testing.T) {
+func TestBenchMeasuresHandoffs(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		store := leasetest.NewMemory(lease.NewSystemClock())
-		got := invocation{cluster: fakeCluster{Store: store}}.run("bench", "--op", "handover", "--count", "50", "--waiters", "5", "-o", "json")
+		got := invocation{cluster: fakeCluster{Store: store}}.run("bench", "--op", "handoff", "--count", "50", "--waiters", "5", "-o", "json")
 		check(t, "code", got.code, exitOK)
 		var result benchJSON
 		if err := json.Unmarshal([]byte(got.stdout), &result); err != nil {
 			t.Fatal(err)
 		}
 		check(t, "clients", result.Clients, 5)
-		if r := result.Results[0]; r.Operations != 49 || len(r.Errors) != 0 { // the first was no handover
+		if r := result.Results[0]; r.Operations != 49 || len(r.Errors) != 0 { // the first was no handoff
 			t.Errorf("%+v", r)
 		}
 	})

@@ -76,7 +76,7 @@ func timedCommands() []string {
 		"conformance", "status", "watch", "watch --key k", "watch --sync", "audit", "audit --follow", "audit k --after c:1",
 		"lock k -- true", "lock k --wait 0s -- true", "lock k --wait 200ms -- true",
 		"bench", "bench --op renew", "bench --op release", "bench --op get --stale", "bench --op acquire --count 1000000 --clients 2",
-		"bench --op handover", "bench --op handover --count 10", "bench --op handover --duration 100ms", "bench --duration 100ms",
+		"bench --op handoff", "bench --op handoff --count 10", "bench --op handoff --duration 100ms", "bench --duration 100ms",
 	}
 }
 

@@ -54,7 +54,7 @@ inline receive() {
   :: attempt[slot].outcome == Lost -> drop()
   :: token[H] == 0 ->
      token[H] = attempt[slot].granted; ends[H] = max(proven, 0); newRequestID();
-     witness(Handover, usable(H) > 0 && token[1 - H] != 0);
+     witness(Handoff, usable(H) > 0 && token[1 - H] != 0);
      if :: usable(H) == 0 -> giveUp() :: else fi   /* granted too late */
   :: else ->
      witness(Resumption, usable(H) == 0 && proven > MARGIN);

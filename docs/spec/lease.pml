@@ -25,7 +25,7 @@ mtype = { CountFromSend, CountRemaining, Margin, StopBeforeRelease, FreshRequest
 /* Properties, and witnesses that the model is not vacuous. A search without a goal checks all
  * properties. One with a goal looks only for that violation or witness. */
 mtype = { Exclusion, EpochsIncrease, OneGrantPerRequest, EndIsFinal };
-mtype = { Handover, Expiry, Resumption, RetriedAcquire, ReorderedRenewals, DeposedLeader,
+mtype = { Handoff, Expiry, Resumption, RetriedAcquire, ReorderedRenewals, DeposedLeader,
           EvictedHolder, GrantAfterRetire, GrantAfterRestore };
 #define require(p, c) assert((c) || (goal != 0 && goal != p))
 #define witness(w, c) assert(!(c) || goal != w)

@@ -127,7 +127,7 @@ func TestJWTExpiryStopsOnlyClientsThatDoNotRotate(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	watchHandover := func(s *client.Client) error {
+	watchHandoff := func(s *client.Client) error {
 		for update, err := range s.Watch(ctx, lease.WatchRequest{Key: "k"}) {
 			for _, event := range update.Events {
 				if event.Record.Owner == "b" {
@@ -157,9 +157,9 @@ func TestJWTExpiryStopsOnlyClientsThatDoNotRotate(t *testing.T) {
 		return err
 	}
 	stale := c.withToken(client.WithToken(issuer.Token("client", lifetime)))
-	expect("watch with one token", lease.CodeUnauthenticated, func() error { return watchHandover(stale) })
+	expect("watch with one token", lease.CodeUnauthenticated, func() error { return watchHandoff(stale) })
 	expect("call stream with one token", lease.CodeUnauthenticated, func() error { return keepCalling(stale, "stale/") })
-	expect("watch", "", func() error { return watchHandover(worker) })
+	expect("watch", "", func() error { return watchHandoff(worker) })
 	expect("wait", "", func() error {
 		_, err := worker.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "b", TTL: time.Minute, Wait: time.Minute})
 		return err

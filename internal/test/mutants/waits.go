@@ -3,16 +3,16 @@ package mutants
 // waits are mutants of wait queues and handoffs.
 func waits() []Mutant {
 	const (
-		handover = "raftnet/waitqueue_grant.go"
-		queue    = "raftnet/waitqueue.go"
-		wait     = "holder/client/wait.go"
-		long     = "TestAHandOverThatTakesLong"
-		later    = "TestAGrantThatALaterPollIsToldOf"
+		handoff = "raftnet/waitqueue_grant.go"
+		queue   = "raftnet/waitqueue.go"
+		wait    = "holder/client/wait.go"
+		long    = "TestAHandOverThatTakesLong"
+		later   = "TestAGrantThatALaterPollIsToldOf"
 	)
 	return []Mutant{
 		{
 			Name: "latest-poll-is-answered", Rule: "a grant is delivered only to the poll in its entry",
-			Edits: []Edit{{handover, "\t\tqs.respond(p, outcome)\n\t\tw.delivered = true\n", "\t\tif latest := w.newest(); latest != nil {\n\t\t\tp = latest\n\t\t}\n\t\tqs.respond(p, outcome)\n\t\tw.delivered = true\n"}},
+			Edits: []Edit{{handoff, "\t\tqs.respond(p, outcome)\n\t\tw.delivered = true\n", "\t\tif latest := w.newest(); latest != nil {\n\t\t\tp = latest\n\t\t}\n\t\tqs.respond(p, outcome)\n\t\tw.delivered = true\n"}},
 			Test:  long,
 		},
 		{

@@ -10,19 +10,19 @@ import (
 )
 
 const (
-	handoverPoll = 200 * time.Millisecond
-	// A voter is clearly healthier if it is handoverFactor times as fast, by a margin. The margin for
+	handoffPoll = 200 * time.Millisecond
+	// A voter is clearly healthier if it is handoffFactor times as fast, by a margin. The margin for
 	// links is larger, because the load on any leader lengthens its round trips.
-	handoverFactor = 3
-	diskMargin     = 5 * time.Millisecond
-	linkMargin     = 100 * time.Millisecond
-	// The advantage must last for handoverAfter times Tuning.MinSilence, and for handoverWrites
+	handoffFactor = 3
+	diskMargin    = 5 * time.Millisecond
+	linkMargin    = 100 * time.Millisecond
+	// The advantage must last for handoffAfter times Tuning.MinSilence, and for handoffWrites
 	// leader writes.
-	handoverAfter  = 10
-	handoverWrites = 2
-	// handoverBackoff is the minimum time between transfers by one node. It limits flapping if
+	handoffAfter  = 10
+	handoffWrites = 2
+	// handoffBackoff is the minimum time between transfers by one node. It limits flapping if
 	// leadership itself causes the slowness.
-	handoverBackoff = 30 * time.Second
+	handoffBackoff = 30 * time.Second
 )
 
 // advantage records when a voter became clearly healthier than this leader.
@@ -32,16 +32,16 @@ type advantage struct {
 	index  uint64 // the leader's last index at that time
 }
 
-// handoverLoop transfers the leadership while this node is slow and a voter is not. A leader that is
+// handoffLoop transfers the leadership while this node is slow and a voter is not. A leader that is
 // too stalled for that is deposed by its followers: see package failover.
-func (n *Node) handoverLoop() {
+func (n *Node) handoffLoop() {
 	var advantages map[string]advantage
 	var attemptedAt time.Time
-	n.pollUntil(n.ctx, handoverPoll, func() bool {
+	n.pollUntil(n.ctx, handoffPoll, func() bool {
 		advantages = n.healthierVoters(advantages)
 		for id, a := range advantages {
-			lasting := time.Since(a.since) >= handoverAfter*n.cfg.Tuning.MinSilence && n.writes.recent().Count() >= a.writes+handoverWrites
-			if lasting && n.matched(raft.ServerID(id)) > a.index && time.Since(attemptedAt) >= handoverBackoff {
+			lasting := time.Since(a.since) >= handoffAfter*n.cfg.Tuning.MinSilence && n.writes.recent().Count() >= a.writes+handoffWrites
+			if lasting && n.matched(raft.ServerID(id)) > a.index && time.Since(attemptedAt) >= handoffBackoff {
 				n.handOver(id)
 				attemptedAt = time.Now()
 			}
@@ -74,8 +74,8 @@ func (n *Node) healthierVoters(previous map[string]advantage) map[string]advanta
 
 func clearlyHealthier(p failover.Peer, own failover.Report) bool {
 	// The round trip to the peer includes this node's scheduling delay, which also inflates its writes.
-	disk := own.WriteLatency > handoverFactor*(p.WriteLatency+max(p.RoundTrip, p.QuorumRoundTrip))+diskMargin
-	link := own.WriteLatency+own.QuorumRoundTrip > handoverFactor*(p.WriteLatency+p.QuorumRoundTrip)+linkMargin
+	disk := own.WriteLatency > handoffFactor*(p.WriteLatency+max(p.RoundTrip, p.QuorumRoundTrip))+diskMargin
+	link := own.WriteLatency+own.QuorumRoundTrip > handoffFactor*(p.WriteLatency+p.QuorumRoundTrip)+linkMargin
 	return p.Responsive && p.Electable && (disk || link)
 }
 

@@ -11,17 +11,17 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// handovers passes one key among waiting owners. Latency is measured from sending a release to
+// handoffs passes one key among waiting owners. Latency is measured from sending a release to
 // receiving the next grant. It fails if there is no grant within the plan's timeout.
-func (b *bench) handovers(ctx context.Context) *measurement {
+func (b *bench) handoffs(ctx context.Context) *measurement {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	if b.plan.duration > 0 {
 		defer time.AfterFunc(b.plan.duration, func() { cancel(errMeasured) }).Stop()
 	}
 	noGrant := &timeoutError{b.plan.timeout}
-	h := &handover{
-		bench: b, key: b.prefix + "handover", began: time.Now(), done: func() { cancel(errMeasured) },
+	h := &handoff{
+		bench: b, key: b.prefix + "handoff", began: time.Now(), done: func() { cancel(errMeasured) },
 		idle: time.AfterFunc(b.plan.timeout, func() { cancel(noGrant) }),
 	}
 	defer h.idle.Stop()
@@ -46,11 +46,11 @@ func (b *bench) handovers(ctx context.Context) *measurement {
 	return whole
 }
 
-// errMeasured ends handovers after the plan's duration or count.
+// errMeasured ends handoffs after the plan's duration or count.
 var errMeasured = errors.New("measurement finished")
 
-// handover is one key that passes from owner to owner.
-type handover struct {
+// handoff is one key that passes from owner to owner.
+type handoff struct {
 	bench    *bench
 	key      string
 	began    time.Time
@@ -61,7 +61,7 @@ type handover struct {
 }
 
 // acquireAndRelease acquires and releases the key until ctx is done.
-func (h *handover) acquireAndRelease(ctx context.Context, i int) *measurement {
+func (h *handoff) acquireAndRelease(ctx context.Context, i int) *measurement {
 	part, plan := newMeasurement(), h.bench.plan
 	for ctx.Err() == nil {
 		wait := min(lease.MaxWait, max(plan.duration, plan.timeout))
