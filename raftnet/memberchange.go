@@ -234,7 +234,7 @@ func (m *memberChange) replace(ctx context.Context) error {
 	case candidate == nil && alive:
 		return m.alreadyDone(ctx)
 	case candidate == nil:
-		return m.reject("no replacement is waiting to join: start one with the same --id, an empty data directory and --join")
+		return m.reject("no replacement is waiting to join: start one with the same --id, an empty data directory and --cluster or --join")
 	case alive:
 		return m.reject("member is still running: stop it first, or remove it (leasenode member remove %s)", m.ID)
 	}

@@ -46,7 +46,7 @@ rotate a key, remove NAME-key.pem first.`,
 		}),
 	}, &cobra.Command{
 		Use: "node NODE HOST...", Short: "Issue a node certificate",
-		Long:    "Issue a node certificate for client and peer connections. Each HOST is a DNS name or IP\naddress that clients use to reach the node.",
+		Long:    "Issue a node certificate for client and peer connections. Each HOST is a DNS name or IP\naddress that clients use to reach the node.\n\nThe printed flags secure only the client port. To secure the peer port, also pass the\nsame files as --peer-tls-cert, --peer-tls-key and --peer-tls-ca.",
 		Example: "  leasenode cert node n1 10.0.0.1 n1.example.com", Args: arguments{what: "NODE and a HOST", min: 2}.check,
 		RunE: a.action(func(_ context.Context, args []string) error {
 			if err := lease.ValidateMemberID(args[0]); err != nil {
@@ -110,7 +110,7 @@ func (a *app) issue(dir string, r certs.Request) error {
 		return err
 	}
 	if err := certs.Issue(dir, r, time.Now()); errors.Is(err, os.ErrNotExist) {
-		return fmt.Errorf(`%w; create a CA with "%s"`, err, a.commandLine("cert", "init", "--dir", dir))
+		return fmt.Errorf(`%w; set --dir to the directory with the CA and its key, or create a CA with "%s"`, err, a.commandLine("cert", "init", "--dir", dir))
 	} else if err != nil {
 		return err
 	}

@@ -37,10 +37,10 @@ func (s stopped) checkCorruption(t *testing.T) {
 	}{
 		{"an entry", func(t *testing.T, dir string) {
 			alter(t, filepath.Join(dir, storage.LogFile), func(b []byte) []byte { return bytes.ReplaceAll(b, []byte("orders/3"), []byte("orders/X")) })
-		}, Problem{Kind: Corrupt, Part: PartLog, File: storage.LogFile, Message: "restore the directory"}, "partial"},
+		}, Problem{Kind: Corrupt, Part: PartLog, File: storage.LogFile, Message: "move the data directory aside"}, "partial"},
 		{"a truncated log", func(t *testing.T, dir string) {
 			alter(t, filepath.Join(dir, storage.LogFile), func(b []byte) []byte { return b[:5*4096] })
-		}, Problem{Kind: Corrupt, Part: PartLog, File: storage.LogFile, Message: "restore the directory"}, "partial"},
+		}, Problem{Kind: Corrupt, Part: PartLog, File: storage.LogFile, Message: "move the data directory aside"}, "partial"},
 		{"an empty log", func(t *testing.T, dir string) {
 			alter(t, filepath.Join(dir, storage.LogFile), func([]byte) []byte { return nil })
 		}, Problem{Kind: Corrupt, Part: PartLog, File: storage.LogFile, Message: "empty"}, "partial"},

@@ -87,9 +87,9 @@ func (s stopped) checkWAL(t *testing.T) {
 		change func([]byte) []byte
 		want   Problem
 	}{
-		"an entry": {segment, func(b []byte) []byte { return bytes.Replace(b, []byte("orders/3"), []byte("orders/X"), 1) }, Problem{Kind: Corrupt, Part: PartLog, File: segment, Message: "restore the directory"}},
-		"the end":  {segment, func(b []byte) []byte { return b[:len(b)/2] }, Problem{Kind: Corrupt, Part: PartLog, File: segment, Message: "restore the directory"}},
-		"the mark": {filepath.Join(storage.WALDir, "mark"), func([]byte) []byte { return nil }, Problem{Kind: Corrupt, Part: PartLog, File: "mark", Message: "restore the directory"}},
+		"an entry": {segment, func(b []byte) []byte { return bytes.Replace(b, []byte("orders/3"), []byte("orders/X"), 1) }, Problem{Kind: Corrupt, Part: PartLog, File: segment, Message: "move the data directory aside"}},
+		"the end":  {segment, func(b []byte) []byte { return b[:len(b)/2] }, Problem{Kind: Corrupt, Part: PartLog, File: segment, Message: "move the data directory aside"}},
+		"the mark": {filepath.Join(storage.WALDir, "mark"), func([]byte) []byte { return nil }, Problem{Kind: Corrupt, Part: PartLog, File: "mark", Message: "move the data directory aside"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			corrupt := copyOf(t, filepath.Join(dir, "n1"))

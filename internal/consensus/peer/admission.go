@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-const noClusterYet = "this node does not belong to a cluster yet"
+const noClusterYet = "the peer is starting or does not belong to a cluster yet"
 
 // admit returns an error if a connection from another node is rejected.
 func (p *Port) admit(h Handshake) error {

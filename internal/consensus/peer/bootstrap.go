@@ -239,7 +239,7 @@ type ReplacedError struct {
 }
 
 func (e *ReplacedError) Error() string {
-	return fmt.Sprintf("cluster %s knows %q with another data directory: restore it or, if it is lost, replace the member (leasenode member replace %s)", e.Members.ClusterID(), e.ID, e.ID)
+	return fmt.Sprintf("cluster %s knows %q with another data directory: use that directory (never an older copy) or, if it is lost or corrupt, replace the member (leasenode member replace %s)", e.Members.ClusterID(), e.ID, e.ID)
 }
 
 func (b *bootstrapper) newTable() Table {

@@ -213,7 +213,7 @@ func (j *joiner) receive(addr string, h Handshake) {
 	case other:
 		j.log(addr, hclog.Error, "join target belongs to another cluster; check --join", "node", h.ID, "cluster", h.Cluster, "expected_cluster", cluster)
 	case known:
-		j.log("", hclog.Warn, "a member with this name has another data directory; restore it or, if it is lost, replace the member",
+		j.log("", hclog.Warn, "a member with this name has another data directory; use that directory (never an older copy) or, if it is lost or corrupt, replace the member",
 			"cluster", h.Cluster, "peer_addr", member.Addr, "command", "leasenode member replace "+own.ID)
 	default:
 		j.log("", hclog.Info, "waiting to be added to the cluster", "cluster", h.Cluster, "command", "leasenode member add "+own.ID)

@@ -72,7 +72,7 @@ func (o *original) check(t *testing.T, dir string) (rejected bool, err error) {
 		if kindOf(t) == storage.LogWAL {
 			wrong = !strings.HasPrefix(corrupt.File, filepath.Join(dir, storage.WALDir))
 		}
-		if wrong || corrupt.Location == "" || !strings.Contains(err.Error(), "restore the directory") {
+		if wrong || corrupt.Location == "" || !strings.Contains(err.Error(), "move the data directory aside") {
 			return true, fmt.Errorf("it says only: %w", err)
 		}
 		return true, nil

@@ -6,7 +6,7 @@ import (
 )
 
 // recoveryAdvice is appended to errors that report data loss.
-const recoveryAdvice = "restore the directory as it was when the node stopped or, if it is lost, start with an empty one and replace the member (leasenode member replace)"
+const recoveryAdvice = "move the data directory aside, start with an empty one and replace the member (leasenode member replace); never restore an older copy; see docs/operations/data-corruption.md"
 
 // CorruptError means that a file failed verification. Unverified data is never used.
 type CorruptError struct {
