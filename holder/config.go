@@ -44,7 +44,7 @@ type Config struct {
 	// When the queue is full, records are dropped and a warning reports how many. [Holder.Close]
 	// and [Holder.Shutdown] flush it.
 	Logger *slog.Logger
-	// OnChange, if not nil, is called forevery state change of every lease, sequentially and in
+	// OnChange, if not nil, is called for every state change of every lease, sequentially and in
 	// order, on a dedicated goroutine. It may use the leases, but must not close the holder.
 	//
 	// A slow callback delays only later callbacks. If more than 10,000 changes are pending, it

@@ -12,7 +12,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// MaxSlots is the limit of [WithSlots]. A waiting call is a waiter forevery slot.
+// MaxSlots is the limit of [WithSlots]. A waiting call is a waiter for every slot.
 const MaxSlots = 64
 
 // WithSlots makes the key a semaphore: the call acquires one of the n keys KEY/0 to KEY/n-1, each

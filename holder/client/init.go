@@ -15,7 +15,7 @@ import (
 // at each endpoint belongs to it. It is safe to retry. Never call it automatically on nodes that
 // may have lost their data: the new cluster would reuse the old one's epochs.
 //
-// It first waits forevery endpoint. If they are not all initial or current members of the same
+// It first waits for every endpoint. If they are not all initial or current members of the same
 // cluster, or if that cluster exists with a different floor, it changes nothing and returns a
 // [*lease.InitError]. If ctx ends, the errors are those of [Client.ChangeMember].
 func (c *Client) Init(ctx context.Context, epochFloor uint64) (lease.InitResult, error) {

@@ -83,7 +83,7 @@ func WriteError(w http.ResponseWriter, err error) {
 	http.Error(w, "cannot check the fencing token; not applied, safe to retry", http.StatusServiceUnavailable)
 }
 
-// ErrorOf returns the [*guard.StaleError] that a response reports, and nil forevery other
+// ErrorOf returns the [*guard.StaleError] that a response reports, and nil for every other
 // response.
 func ErrorOf(r *http.Response) error {
 	if r.StatusCode != http.StatusPreconditionFailed {

@@ -59,11 +59,11 @@ func (n *dataDir) compareIdentity(witness *dataDir) {
 	evidence := n.identity.RollbackEvidence(witness.identity.LastStarts[n.identity.ServerID()])
 	switch {
 	case listed && member.Incarnation != n.identity.Incarnation && n.identity.ClusterID() == "":
-		p.Message = fmt.Sprintf("%s is a new directory, but member %s joined with a different one: restore the original or, if it is lost, start the node and replace the member (leasenode member replace %s)", n.Dir, n.ID, n.ID)
+		p.Message = fmt.Sprintf("%s is a new directory, but member %s joined with a different one: reattach the original or, if it is lost, start the node and replace the member (leasenode member replace %s)", n.Dir, n.ID, n.ID)
 	case listed && member.Incarnation != n.identity.Incarnation:
-		p.Message = fmt.Sprintf("%s is not the current directory of member %s: restore that directory or, if it is lost, replace the member (leasenode member replace %s)", n.Dir, n.ID, n.ID)
+		p.Message = fmt.Sprintf("%s is not the current directory of member %s: reattach that directory or, if it is lost, replace the member (leasenode member replace %s)", n.Dir, n.ID, n.ID)
 	case evidence != "":
-		p.Message = fmt.Sprintf("%s is an older copy, according to %s: %s; restore the newest, or see docs/operations/disaster-recovery.md", n.Dir, witness.ID, evidence)
+		p.Message = fmt.Sprintf("%s is an older copy, according to %s: %s; reattach the newest, or see docs/operations/disaster-recovery.md", n.Dir, witness.ID, evidence)
 	default:
 		return
 	}
@@ -75,7 +75,7 @@ func (n *dataDir) reportMissing(witness *peer.Identity) {
 	if _, listed := witness.Current().Members.Member(n.ID); listed {
 		n.addProblemOnce(Problem{
 			Kind: Corrupt, Part: PartIdentity, File: n.path(peer.IdentityFile), Location: "directory entry",
-			Message: fmt.Sprintf("member %s has no data in %s: restore its directory or, if it is lost, replace the member (leasenode member replace %s)", n.ID, n.Dir, n.ID),
+			Message: fmt.Sprintf("member %s has no data in %s: reattach its directory or, if it is lost, replace the member (leasenode member replace %s)", n.ID, n.Dir, n.ID),
 		})
 	}
 }

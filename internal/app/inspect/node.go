@@ -113,7 +113,7 @@ func (n *dataDir) readIdentity() error {
 	case errors.Is(err, fs.ErrNotExist):
 		n.addProblem(Problem{
 			Kind: Corrupt, Part: PartIdentity, File: path, Location: "directory entry",
-			Message: fmt.Sprintf("identity file %s is missing: restore an up-to-date copy, or replace the member (leasenode member replace)", path),
+			Message: fmt.Sprintf("identity file %s is missing: replace the member (leasenode member replace)", path),
 		})
 		return nil
 	case errors.As(err, &failed):

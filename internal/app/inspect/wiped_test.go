@@ -47,7 +47,7 @@ func TestCheckOfWipedDirectory(t *testing.T) {
 	result := checked(t, dirs[0], wiped)
 	check(t, "found", verdictOf(result), Corrupt)
 	expectProblem(t, result, Problem{
-		Kind: Diverged, Part: PartIdentity, File: filepath.Join(wiped, peer.IdentityFile), Message: "restore the original or, if it is lost, start the node and replace the member",
+		Kind: Diverged, Part: PartIdentity, File: filepath.Join(wiped, peer.IdentityFile), Message: "reattach the original or, if it is lost, start the node and replace the member",
 	})
 	check(t, "problems", len(result.Problems), 1)
 	result = checked(t, wiped, dirs[0], dirs[2])

@@ -121,7 +121,7 @@ func rejectReason(h Handshake, members Membership, seen LastStart) string {
 	case !known:
 		return fmt.Sprintf("node is not a member of the cluster; the members are %s", strings.Join(members.Members.Names(), ", "))
 	case h.Incarnation != member.Incarnation:
-		return fmt.Sprintf("data directory of member %q was wiped or replaced: restore the original, or replace the member (leasenode member replace %s)", h.ID, h.ID)
+		return fmt.Sprintf("data directory of member %q was wiped or replaced: reattach the original, or replace the member (leasenode member replace %s)", h.ID, h.ID)
 	default:
 		return h.rollbackEvidence(seen)
 	}

@@ -43,7 +43,7 @@ func members() []Mutant {
 func versions() []Mutant {
 	return []Mutant{
 		{
-			Name: "later-entries-not-refused", Rule: "operations that need a newer entry version are rejected",
+			Name: "newer-entries-accepted", Rule: "operations that need a newer entry version are rejected",
 			Edits:   []Edit{{"raftnet/settings.go", "settings.EntryVersion >= version {", "settings.EntryVersion > 0 {"}},
 			Package: "./raftnet", Test: "TestUnsupportedOperationIsRejected",
 		},

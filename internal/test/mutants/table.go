@@ -20,7 +20,7 @@ func rules() []Mutant {
 			Test:  "TestALeaderThatComesBack",
 		},
 		{
-			Name: "refused-entry-moves-clock", Rule: "an entry rejected for its term does not advance the clock",
+			Name: "rejected-entry-moves-clock", Rule: "an entry rejected for its term does not advance the clock",
 			Edits: []Edit{{file, "return effects{meta: m, response: &TermError{", "m.now = max(m.now, e.stamp.Reading)\n\t\treturn effects{meta: m, response: &TermError{"}},
 			Test:  "TestALeaderThatComesBack",
 		},
@@ -88,7 +88,7 @@ func leaders() []Mutant {
 			Test:  "TestAReadThatCallsALeaseOver",
 		},
 		{
-			Name: "earlier-answers-confirm", Rule: "only responses to requests sent after a read confirm it (RW03)",
+			Name: "older-responses-confirm", Rule: "only responses to requests sent after a read confirm it (RW03)",
 			Edits: []Edit{{acks, "a.term == b.Term && a.sent > b.after", "a.term == b.Term"}},
 			Test:  "TestADeposedLeaderIsRead",
 		},
@@ -125,7 +125,7 @@ func identities() []Mutant {
 			Test: "TestAWipedNodeComesBack",
 		},
 		{
-			Name: "founded-by-a-majority", Rule: "bootstrap requires a handshake between every pair of initial members",
+			Name: "bootstrapped-by-a-quorum", Rule: "bootstrap requires a handshake between every pair of initial members",
 			Edits: []Edit{
 				{bootstrap, "\tslices.Sort(ids)\n", "\tif 2*len(ids) < len(b.list) {\n\t\treturn nil\n\t}\n"},
 			},

@@ -11,7 +11,7 @@ func waits() []Mutant {
 	)
 	return []Mutant{
 		{
-			Name: "latest-poll-is-answered", Rule: "a grant is delivered only to the poll in its entry",
+			Name: "grant-goes-to-latest-poll", Rule: "a grant is delivered only to the poll in its entry",
 			Edits: []Edit{{handoff, "\t\tqs.respond(p, outcome)\n\t\tw.delivered = true\n", "\t\tif latest := w.newest(); latest != nil {\n\t\t\tp = latest\n\t\t}\n\t\tqs.respond(p, outcome)\n\t\tw.delivered = true\n"}},
 			Test:  long,
 		},
