@@ -203,6 +203,9 @@ backup. "leasenode status" shows the time left; "leasenode backup end-hold-off" 
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		options := backup.Options{Jump: jump, Now: time.Now()}
 		if cmd.Flags().Changed("hold-off") || noHoldersLeft {
+			if holdOff == 0 && !noHoldersLeft {
+				return usagef("--hold-off must be positive; to skip the hold-off, use --no-holders-left")
+			}
 			options.HoldOff = &holdOff
 		}
 		return a.action(func(ctx context.Context, args []string) error { return a.restoreBackup(ctx, args[0], options) })(cmd, args)

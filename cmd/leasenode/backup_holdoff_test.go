@@ -11,6 +11,7 @@ func TestHoldOffIsShownAndEnded(t *testing.T) {
 	t.Parallel()
 	d, file := startStopped(t, 1), filepath.Join(t.TempDir(), "backup")
 	check(t, "save", d.client(t, "backup", "save", file).code, exitOK)
+	check(t, "skip without confirmation", d.client(t, "backup", "restore", file, "--hold-off", "0").code, exitUsage)
 	check(t, "restore", d.client(t, "backup", "restore", file, "--hold-off", "2h").code, exitOK)
 	d.advance(t, "1h")
 	check(t, "end without confirmation", d.client(t, "backup", "end-hold-off").code, exitUsage)

@@ -134,13 +134,14 @@ func TestOptionsOfARestore(t *testing.T) {
 		" --jump":    {Jump: fsm.MaxBase / 2},            // the backup has epochs
 		"--jump ":    {Now: time.Unix(1_700_000_000, 0)}, // before the backup
 		"--hold-off": {Jump: 1000, HoldOff: &day}, " --hold-off": {Jump: 1000, HoldOff: &negative},
+		"--hold-off ": {Jump: 1000, HoldOff: &second}, // the backup has a longer TTL
 	} {
 		if invalid, ok := errors.AsType[*lease.InvalidError](errorOf(backup.Prepare(path, o))); !ok || invalid.Field != string(bytes.TrimSpace([]byte(field))) {
 			t.Errorf("%s: %v", field, invalid)
 		}
 	}
 	now := time.Unix(1_800_000_100, 0)
-	for want, o := range map[time.Duration]backup.Options{time.Hour: {Now: now}, second: {Now: now, HoldOff: &second}} {
+	for want, o := range map[time.Duration]backup.Options{time.Hour: {Now: now}, 2 * time.Hour: {Now: now, HoldOff: new(2 * time.Hour)}} {
 		restore, err := backup.Prepare(path, o)
 		if err != nil {
 			t.Fatal(err)

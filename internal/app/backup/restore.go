@@ -26,7 +26,8 @@ type Options struct {
 	Jump uint64
 	Now  time.Time
 	// HoldOff is how long acquires are rejected after the restore. If nil, it is the longest of
-	// [fsm.Backup.LongestTTL], the backup's remaining hold-off, and [MinHoldOff].
+	// [fsm.Backup.LongestTTL], the backup's remaining hold-off, and [MinHoldOff]. A value below
+	// either of the first two is invalid, except 0, which asserts that all old holders have stopped.
 	HoldOff *time.Duration
 	// StepBytes is the approximate size of a step; 0 means 256 KiB. A larger one would delay the
 	// other entries.
@@ -64,8 +65,8 @@ func plan(b fsm.Backup, o Options) (*fsm.RestoreBegin, error) {
 	if o.HoldOff != nil {
 		begin.HoldOff = *o.HoldOff
 	}
-	if begin.HoldOff < 0 || begin.HoldOff > fsm.MaxHoldOff {
-		return nil, &lease.InvalidError{Field: "--hold-off", Problem: fmt.Sprintf("is %v", begin.HoldOff), Limit: fmt.Sprintf("0 to %v", fsm.MaxHoldOff)}
+	if least := max(b.LongestTTL, b.HoldOff); begin.HoldOff != 0 && begin.HoldOff < least || begin.HoldOff > fsm.MaxHoldOff {
+		return nil, &lease.InvalidError{Field: "--hold-off", Problem: fmt.Sprintf("is %v", begin.HoldOff), Limit: fmt.Sprintf("%v (so that the backup's leases expire) to %v", least, fsm.MaxHoldOff)}
 	}
 	highest := max(b.BaseEpoch, b.HighestEpoch)
 	// Half of the epochs are left for later restores.
