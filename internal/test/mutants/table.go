@@ -88,17 +88,17 @@ func leaders() []Mutant {
 			Test:  "TestAReadThatCallsALeaseOver",
 		},
 		{
-			Name: "older-responses-confirm", Rule: "only responses to requests sent after a read confirm it (RW03)",
+			Name: "older-responses-confirm", Rule: "only responses to requests sent after a read confirm it",
 			Edits: []Edit{{acks, "a.term == b.Term && a.sent > b.after", "a.term == b.Term"}},
 			Test:  "TestADeposedLeaderIsRead",
 		},
 		{
-			Name: "verify-leader-confirms", Rule: "raft's VerifyLeader does not prove leadership (RW03)",
+			Name: "verify-leader-confirms", Rule: "raft's VerifyLeader does not prove leadership",
 			Edits: []Edit{{"raftnet/readindex.go", "err := n.runBarrier(prompt)", "err := n.await(n.ctx, n.raft.VerifyLeader())"}},
 			Test:  "TestADeposedLeaderIsAskedToVerify",
 		},
 		{
-			Name: "heartbeat-fast-path", Rule: "heartbeats go through raft's main loop (RW01)",
+			Name: "heartbeat-fast-path", Rule: "heartbeats go through raft's main loop",
 			Edits: []Edit{{"raftnet/internal/raftcompat/fastpath.go", "func (t noFastPaths) SetHeartbeatHandler(func(raft.RPC)) {}", "func (t noFastPaths) SetHeartbeatHandler(f func(raft.RPC)) { t.Transport.SetHeartbeatHandler(f) }"}},
 			Test:  "TestAHeartbeatInTheMidst",
 		},
