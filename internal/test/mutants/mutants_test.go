@@ -123,7 +123,7 @@ func try(t *testing.T, root string, m mutants.Mutant, build func() (string, erro
 		return r
 	case m.Test != mutants.Seeds && m.Test != mutants.OperatorFaults:
 		// raft randomizes its timers, so one run of a scenario can miss its moment.
-		r.run(t, dir, binary, "-test.run=^"+m.Test+"$", "-test.count=5", "-test.failfast")
+		r.run(t, dir, binary, "-test.run=^"+m.Test+"$", "-test.count=20", "-test.failfast")
 		return r
 	}
 	const step = 4
