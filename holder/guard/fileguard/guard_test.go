@@ -68,15 +68,14 @@ func TestConformance(t *testing.T) {
 	for _, failure := range guardtest.Run(t.Context(), subject) {
 		t.Errorf("%s: %v", failure.Check, failure.Err)
 	}
-	// Locks of files have no queue: who comes first is a matter of chance.
-	for _, check := range guardtest.Checks() {
-		for range 4 {
-			if !strings.Contains(check.Name, "blocked write") {
-				break
-			}
-			if err := check.Run(t.Context(), subject); err != nil {
-				t.Errorf("%s: %v", check.Name, err)
-			}
+	// File locks have no queue, so repeat the checks that depend on who acquires one first.
+	racy := slices.DeleteFunc(guardtest.Checks(), func(c guardtest.Check) bool { return !strings.Contains(c.Name, "blocked write") })
+	if len(racy) == 0 {
+		t.Fatal("no check has a blocked write")
+	}
+	for _, check := range slices.Repeat(racy, 4) {
+		if err := check.Run(t.Context(), subject); err != nil {
+			t.Errorf("%s: %v", check.Name, err)
 		}
 	}
 }
