@@ -14,7 +14,7 @@ import (
 )
 
 // The guards run on real databases in ../realtest, which is a module of its own: make
-// verify-guards.
+// test-modules.
 
 func TestAnInvalidTokenDoesNotReachTheDatabase(t *testing.T) {
 	for _, d := range []sqlguard.Dialect{sqlguard.PostgreSQL, sqlguard.MySQL, sqlguard.SQLite} {
