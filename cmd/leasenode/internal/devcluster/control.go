@@ -64,20 +64,24 @@ const (
 // RestartTimeout is enough for [Restart]: it stops a node, starts it, and waits for it.
 const RestartTimeout = stopTimeout + restartTimeout + 5*time.Second
 
+// openControl listens and writes the control file. Requests wait in the listen backlog until start.
 func openControl(f *clusterDir, c *cluster) (*controlServer, error) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return nil, fmt.Errorf("open control port: %w", err)
 	}
-	ctx, stop := context.WithCancel(context.Background())
-	s := &controlServer{dir: f, cluster: c, token: rand.Text(), listener: listener, stop: stop}
+	s := &controlServer{dir: f, cluster: c, token: rand.Text(), listener: listener, stop: func() {}}
 	point := controlPoint{PID: os.Getpid(), Address: listener.Addr().String(), Token: s.token}
 	if err := f.write(controlFile, point); err != nil {
-		stop()
 		return nil, errors.Join(err, listener.Close())
 	}
-	s.serving.Go(func() { s.acceptLoop(ctx) })
 	return s, nil
+}
+
+func (s *controlServer) start() {
+	ctx, stop := context.WithCancel(context.Background())
+	s.stop = stop
+	s.serving.Go(func() { s.acceptLoop(ctx) })
 }
 
 // close removes the control file, cancels in-flight requests and waits for them.

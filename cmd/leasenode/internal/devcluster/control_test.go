@@ -26,6 +26,7 @@ func TestControlRejects(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	server.start()
 	info, err := os.Stat(filepath.Join(f.dir, controlFile))
 	if err != nil {
 		t.Fatal(err)
@@ -72,4 +73,27 @@ func send(t *testing.T, server *controlServer, request string) controlReply {
 		t.Fatal(err)
 	}
 	return reply
+}
+
+// A script that got a response from a node may run "dev restart" at once.
+func TestControlFilePrecedesNodes(t *testing.T) {
+	dir := t.TempDir()
+	control := filepath.Join(dir, controlFile)
+	cfg := configWith()
+	cfg.Plan = Plan{Dir: dir, Nodes: 1}
+	cfg.Print = func(string, ...any) { // announces that the nodes are about to start
+		if _, err := os.Stat(control); err != nil {
+			t.Error(err)
+		}
+	}
+	// A file in place of the node's directory makes its start fail.
+	if err := os.WriteFile(filepath.Join(dir, "n1"), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := Run(t.Context(), cfg); err == nil || !strings.Contains(err.Error(), "create the directory of n1") {
+		t.Errorf("Run returned %v", err)
+	}
+	if _, err := os.Stat(control); !os.IsNotExist(err) {
+		t.Errorf("control file after a failed start: %v", err)
+	}
 }

@@ -110,6 +110,12 @@ func Run(ctx context.Context, cfg Config) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, c.stopAll()) }()
+	// Nodes serve clients before startAll returns, and such a client may send a control request next.
+	server, err := openControl(f, c)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, server.close()) }()
 	ready, err := c.startAll(ctx)
 	if err != nil {
 		if ctx.Err() != nil {
@@ -117,13 +123,10 @@ func Run(ctx context.Context, cfg Config) (err error) {
 		}
 		return err
 	}
-	server, err := openControl(f, c)
-	if err != nil {
+	server.start()
+	if err := cfg.OnReady(ready); err != nil {
 		return err
 	}
-	if err := cfg.OnReady(ready); err != nil {
-		return errors.Join(err, server.close())
-	}
 	c.watch(ctx)
-	return server.close()
+	return nil
 }
