@@ -47,7 +47,7 @@ func TestTheLeaderLogsWhoHasChangedTheCluster(t *testing.T) {
 		f.leader, f.leads = api.Leader{ID: "n1", APIAddr: "n1:7201"}, n.ID == "n1"
 	}
 	leader, follower := startWith(t, "n1", policed), startWith(t, "n2", policed)
-	follower.locked(func() { follower.peers["n1"] = streamed(t, leader.peer) })
+	follower.locked(func() { follower.peers["n1"] = leader.streamed(t, leader.peer) })
 	ctx := metadata.AppendToOutgoingContext(within(t), "authorization", "Bearer secret", "leasenode-identity-bin", "mallory")
 	for _, n := range []*running{leader, follower} {
 		if _, err := leasepb.NewClusterServiceClient(n.public).ChangeSettings(ctx, &leasepb.ChangeSettingsRequest{Settings: map[string]uint64{"max-keys": 7}}); err != nil {

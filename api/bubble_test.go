@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"net"
+	"strconv"
 	"testing"
 
 	"github.com/hashicorp/go-hclog"
@@ -39,6 +40,46 @@ func startInBubble(t *testing.T, bounds eventlog.Limits, times watch.Options, ch
 	go func() { defer close(served); _ = server.Serve(&addressed{Listener: n.listener}) }()
 	t.Cleanup(func() { server.Stop(); <-served; f.eventLog.Close() })
 	return n
+}
+
+// startPairInBubble is startPair with in-memory connections. Call it in a bubble.
+func startPairInBubble(t *testing.T) (leader, follower *running) {
+	t.Helper()
+	named := api.Leader{ID: "n1", APIAddr: "n1:7201"}
+	leader = startWith(t, "n1", func(f *fakeNode, _ *api.Node) {
+		f.network, f.leader, f.leads = memoryNetwork{}, named, true
+	})
+	follower = startWith(t, "n2", func(f *fakeNode, _ *api.Node) {
+		f.network, f.leader, f.peers["n1"] = leader.network, named, leader.streamed(t, leader.peer)
+	})
+	awaitReady(t, follower)
+	return leader, follower
+}
+
+// memoryNetwork has in-memory listeners by address. A nil network uses loopback TCP instead.
+type memoryNetwork map[string]*bufconn.Listener
+
+func (m memoryNetwork) listen(t *testing.T) (l net.Listener, addr string) {
+	t.Helper()
+	if m != nil {
+		addr = strconv.Itoa(len(m))
+		m[addr] = bufconn.Listen(256 << 10)
+		return m[addr], addr
+	}
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return l, l.Addr().String()
+}
+
+func (m memoryNetwork) connect(t *testing.T, addr string) *grpc.ClientConn {
+	t.Helper()
+	if m == nil {
+		return connect(t, addr)
+	}
+	l := m[addr]
+	return connect(t, addr, grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return l.DialContext(ctx) }))
 }
 
 // addressed has each connection come from an address of its own.

@@ -3,7 +3,6 @@ package api_test
 import (
 	"context"
 	"errors"
-	"net"
 	"slices"
 	"strings"
 	"sync"
@@ -58,6 +57,8 @@ type fakeNode struct {
 
 	peers map[string]grpc.ClientConnInterface
 	asked []string // the peers to which a connection was wanted
+
+	network memoryNetwork // nil for loopback TCP
 
 	answerBudget int             // in bytes; 0 for the default
 	access       *access.Control // in a bubble
@@ -287,6 +288,10 @@ func startWith(t *testing.T, id string, change func(*fakeNode, *api.Node)) *runn
 	f := &fakeNode{id: id, applied: 42, now: lease.InstantFromMillis(1_000_000), reading: lease.InstantFromMillis(1_000_000), peers: map[string]grpc.ClientConnInterface{}}
 	f.members = []api.Member{{ID: "n1", PeerAddr: "p1:1", Role: api.RoleVoter}, {ID: "n2", PeerAddr: "p2:1", Role: api.RoleVoter}, {ID: "n3", PeerAddr: "p3:1", Role: api.RoleLearner}}
 	node := api.Node{ID: id, APIAddr: id + ":7201", Backend: f.backend, Peers: f, Logger: hclog.NewNullLogger(), Rejections: api.NewRejectionLog(), Calls: api.NewCallBudget(1 << 30)}
+	// A slow link to a non-member raises the timeout of peer queries from half a second to over eight.
+	node.Condition = func() api.Condition {
+		return api.Condition{RoundTrips: map[string]time.Duration{"distant": 4 * time.Second}}
+	}
 	change(f, &node)
 	r := &running{fakeNode: f, health: api.NewHealth(node), registry: prometheus.NewRegistry()}
 	public, err := api.NewPublicServer(node, r.health, r.registry)
@@ -296,24 +301,21 @@ func startWith(t *testing.T, id string, change func(*fakeNode, *api.Node)) *runn
 	r.gateway = public.Gateway
 	peer := api.NewPeerServer(node)
 	r.peerStop = peer.Stop
-	r.public, r.peer = serve(t, public.Server), serve(t, peer)
-	r.leases = leasepb.NewLeaseServiceClient(streamed(t, r.public))
+	r.public, r.peer = f.serve(t, public.Server), f.serve(t, peer)
+	r.leases = leasepb.NewLeaseServiceClient(f.streamed(t, r.public))
 	r.health.Start()
 	t.Cleanup(r.health.Close)
 	return r
 }
 
-// serve runs server on a loopback port until the test ends, and connects to it.
-func serve(t *testing.T, server *grpc.Server) *grpc.ClientConn {
+// serve runs server on the node's network until the test ends, and connects to it.
+func (f *fakeNode) serve(t *testing.T, server *grpc.Server) *grpc.ClientConn {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	l, addr := f.network.listen(t)
 	served := make(chan struct{})
 	go func() { defer close(served); _ = server.Serve(l) }()
 	t.Cleanup(func() { server.Stop(); <-served })
-	return connect(t, l.Addr().String())
+	return f.network.connect(t, addr)
 }
 
 // connect makes a connection to addr as nodes have it to each other.
@@ -329,9 +331,9 @@ func connect(t *testing.T, addr string, options ...grpc.DialOption) *grpc.Client
 }
 
 // streamed returns a connection to where conn goes, of which calls travel on a call stream.
-func streamed(t *testing.T, conn *grpc.ClientConn) *callstream.Conn {
+func (f *fakeNode) streamed(t *testing.T, conn *grpc.ClientConn) *callstream.Conn {
 	t.Helper()
-	b := callstream.Over(connect(t, strings.TrimPrefix(conn.Target(), "passthrough:///")))
+	b := callstream.Over(f.network.connect(t, strings.TrimPrefix(conn.Target(), "passthrough:///")))
 	t.Cleanup(func() { _ = b.Close() })
 	return b
 }
@@ -355,7 +357,7 @@ func awaitReady(t *testing.T, n *running) {
 func startPair(t *testing.T) (leader, follower *running) {
 	leader, follower = startLeader(t), start(t, "n2")
 	follower.locked(func() {
-		follower.leader, follower.peers["n1"] = api.Leader{ID: "n1", APIAddr: "n1:7201"}, streamed(t, leader.peer)
+		follower.leader, follower.peers["n1"] = api.Leader{ID: "n1", APIAddr: "n1:7201"}, leader.streamed(t, leader.peer)
 	})
 	awaitReady(t, follower)
 	return leader, follower

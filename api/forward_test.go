@@ -12,6 +12,7 @@ import (
 	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -179,7 +180,17 @@ func TestWhatWasSentAndNotHeardOfIsUnknown(t *testing.T) {
 		if effectOf(method) == wire.Reads {
 			want = lease.CodeUnavailable
 		}
-		wantCode(t, beforeDeadline(t, method, call), effectOf(method), want)
+		bubble.Test(t, func(t *testing.T) {
+			leader, follower := startPairInBubble(t)
+			reached := hangCalls(leader)
+			ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
+			defer cancel()
+			_, err := call(ctx, follower.leases)
+			if len(reached) == 0 || ctx.Err() != nil {
+				t.Errorf("%s did not reach the leader, or was not answered before its deadline: %v", method, err)
+			}
+			wantCode(t, err, effectOf(method), want)
+		})
 	}
 	leader, follower := startPair(t)
 	reached := hangCalls(leader)
@@ -197,27 +208,6 @@ func hangCalls(leader *running) <-chan struct{} {
 		leader.confirm = hang
 	})
 	return reached
-}
-
-// beforeDeadline has a call that hangs at the leader end at its deadline, and returns
-// what the follower answered just before. On a busy machine the call may not reach the leader in
-// time, or the answer may miss the deadline. Then it tries again, with nodes that no late call
-// can reach.
-func beforeDeadline(t *testing.T, method string, call func(context.Context, leasepb.LeaseServiceClient) (proto.Message, error)) error {
-	t.Helper()
-	for range 10 {
-		leader, follower := startPair(t)
-		reached := hangCalls(leader)
-		ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
-		_, err := call(ctx, follower.leases)
-		inTime := ctx.Err() == nil && len(reached) > 0
-		cancel()
-		if inTime {
-			return err
-		}
-	}
-	t.Fatalf("%s: none of ten calls has reached the leader and was answered before its deadline", method)
-	return nil
 }
 
 // A leader that was cut off does not hear of its end: what was forwarded to it ends when

@@ -3,11 +3,12 @@ package api_test
 import (
 	"context"
 	"testing"
-	"time"
+	"testing/synctest"
 
 	"google.golang.org/grpc"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -51,10 +52,14 @@ func seconds(t *testing.T, n *running, method string) uint64 {
 // one that runs out of time was not served. Unary and on a call stream, at the leader and
 // through a follower.
 func TestGivenUpIsNotUnserved(t *testing.T) {
-	leader, follower := startPair(t)
+	bubble.Test(t, testGivenUpIsNotUnserved)
+}
+
+func testGivenUpIsNotUnserved(t *testing.T) {
+	leader, follower := startPairInBubble(t)
 	begun := hang(leader)
 	for name, n := range map[string]*running{"leader": leader, "follower": follower} {
-		for way, conn := range map[string]grpc.ClientConnInterface{"unary": n.public, "on a stream": streamed(t, n.public)} {
+		for way, conn := range map[string]grpc.ClientConnInterface{"unary": n.public, "on a stream": n.streamed(t, n.public)} {
 			client := leasepb.NewLeaseServiceClient(conn)
 			for method, call := range map[string]struct {
 				unserved string
@@ -75,53 +80,27 @@ func TestGivenUpIsNotUnserved(t *testing.T) {
 				if err := call.do(ctx); err == nil {
 					t.Errorf("%s %s %s: no error", name, method, way)
 				}
-				awaitCount(t, func() bool { return counted(t, n, method, "Canceled") == given+1 }, name, method, way, "given up")
+				synctest.Wait()
+				if got := counted(t, n, method, "Canceled"); got != given+1 {
+					t.Errorf("%s %s %s, given up: %v more are canceled", name, method, way, got-given)
+				}
 				if got := counted(t, n, method, call.unserved); got != unserved || seconds(t, n, method) != timed {
 					t.Errorf("%s %s %s, given up: %v more are not served, and %d more have a time", name, method, way, got-unserved, seconds(t, n, method)-timed)
 				}
-				runOutOfTime(t, begun, call.do, func() float64 { return counted(t, n, method, call.unserved) }, func() float64 { return counted(t, n, method, "Canceled") })
+				if err := call.do(within(t)); err == nil {
+					t.Errorf("%s %s %s, out of time: no error", name, method, way)
+				}
+				await(t, "begun", begun, 1)
+				synctest.Wait()
+				if got := counted(t, n, method, call.unserved); got != unserved+1 {
+					t.Errorf("%s %s %s, out of time: %v more are not served", name, method, way, got-unserved)
+				}
 			}
 		}
 	}
 	for _, n := range []*running{leader, follower} {
 		if got := counted(t, n, "CallStreamService/Stream", "Internal"); got != 0 {
 			t.Errorf("%v streams are faults", got)
-		}
-	}
-}
-
-// runOutOfTime makes calls, each with more time than the one before, until one is counted as
-// not served. One that has not arrived when its time is over is not counted so, nor is one
-// whose client gives up before the node has noticed that its time is over: that is Canceled.
-func runOutOfTime(t *testing.T, begun <-chan struct{}, do func(ctx context.Context) error, unserved, canceled func() float64) {
-	t.Helper()
-	served, all := unserved(), within(t)
-	for timeout := 200 * time.Millisecond; unserved() == served; timeout *= 2 {
-		givenUp := canceled()
-		ctx, cancel := context.WithTimeout(all, timeout)
-		if err := do(ctx); err == nil {
-			t.Error("out of time: no error")
-		}
-		cancel()
-		select {
-		case <-begun:
-			awaitCount(t, func() bool { return unserved() > served || canceled() > givenUp }, "out of time")
-		default:
-		}
-		if all.Err() != nil {
-			t.Fatal("no call that is out of time is counted as not served")
-		}
-	}
-}
-
-// awaitCount waits until holds does.
-func awaitCount(t *testing.T, holds func() bool, what ...string) {
-	t.Helper()
-	for ctx := within(t); !holds(); {
-		select {
-		case <-ctx.Done():
-			t.Fatalf("never counted: %v", what)
-		case <-time.After(2 * time.Millisecond):
 		}
 	}
 }

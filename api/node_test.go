@@ -98,8 +98,8 @@ func TestWhoIsBehindIsNotHealthy(t *testing.T) {
 }
 
 func TestStatusNeedsNobodyElse(t *testing.T) {
-	n := start(t, "n2")
-	silent, err := net.Listen("tcp", "127.0.0.1:0") // never answers
+	n := startWith(t, "n2", func(_ *fakeNode, n *api.Node) { n.Condition = nil }) // the shortest timeout
+	silent, err := net.Listen("tcp", "127.0.0.1:0")                               // never answers
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -228,7 +228,7 @@ func TestLogsNameNobodyAboveDebug(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	conn := serve(t, server.Server)
+	conn := f.serve(t, server.Server)
 	f.confirm = func(context.Context) error { return lease.ErrUnavailable }
 	_, _ = leasepb.NewLeaseServiceClient(conn).Get(within(t), &leasepb.GetRequest{Key: []byte("secret")})
 	server.Stop()

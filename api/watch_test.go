@@ -21,6 +21,7 @@ import (
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/server/watch"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
+	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
@@ -124,7 +125,12 @@ func drain(stream grpc.ServerStreamingClient[leasepb.WatchResponse]) (last lease
 func position(index uint64) lease.Position { return lease.Position{ClusterID: "c-1", Index: index} }
 
 func TestWatchSendsPositionAtStartAndWhenIdle(t *testing.T) {
-	n := startWatched(t, eventlog.Limits{}, watch.Options{ProgressInterval: 50 * time.Millisecond})
+	bubble.Test(t, testWatchSendsPositionAtStartAndWhenIdle)
+}
+
+func testWatchSendsPositionAtStartAndWhenIdle(t *testing.T) {
+	n := startInBubble(t, eventlog.Limits{}, watch.Options{ProgressInterval: 50 * time.Millisecond}, func(*fakeNode) {})
+	n.leases, _ = n.client()
 	n.happen(granted("before", nil))
 	stream := n.watch(t, &leasepb.WatchRequest{})
 	if u := take(t, stream); u.Position != position(1) || len(u.Events) > 0 || u.Now != at(1_000_000) {
