@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/consensus/peer"
+	"github.com/leasenode/leasenode/internal/test/memdir"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -60,7 +61,7 @@ func (ps *testPeers) mustBootstrap(who ...*testPeer) {
 
 func TestThreeNodesBootstrapOneCluster(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
-	all := []*testPeer{ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir()), ps.open("n3", t.TempDir())}
+	all := []*testPeer{ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t)), ps.open("n3", memdir.New(t))}
 	ps.mustBootstrap(all...)
 	for _, p := range all {
 		again, err := peer.OpenIdentity(p.dir, p.identity.ID)
@@ -84,7 +85,7 @@ func TestThreeNodesBootstrapOneCluster(t *testing.T) {
 
 func TestNothingIsBootstrappedWhileANodeIsMissing(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
-	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
+	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))
 	_, errs := ps.bootstrap(within(t, time.Second), n1, n2)
 	for _, err := range errs {
 		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "n3") {
@@ -95,11 +96,11 @@ func TestNothingIsBootstrappedWhileANodeIsMissing(t *testing.T) {
 
 func TestWipedNodesCannotBootstrapASecondCluster(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
-	all := []*testPeer{ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir()), ps.open("n3", t.TempDir())}
+	all := []*testPeer{ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t)), ps.open("n3", memdir.New(t))}
 	ps.mustBootstrap(all...)
 	all[0].close()
 	all[1].close()
-	wiped := []*testPeer{ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())}
+	wiped := []*testPeer{ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))}
 	_, errs := ps.bootstrap(within(t, time.Minute), wiped...)
 	for i, err := range errs {
 		if err == nil || !strings.Contains(err.Error(), "another data directory") {
@@ -110,8 +111,8 @@ func TestWipedNodesCannotBootstrapASecondCluster(t *testing.T) {
 
 func TestANodeThatHadNotWrittenTheTableAdoptsIt(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
-	n3 := ps.open("n3", t.TempDir())
-	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
+	n3 := ps.open("n3", memdir.New(t))
+	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))
 	ps.mustBootstrap(n1, n2, n3)
 	n3.close()
 	// as if n3 had crashed before it wrote the table
@@ -134,7 +135,7 @@ func TestTheSettingsOfTheBootstrapStay(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
 	agreed := fsm.DefaultSettings()
 	agreed.MaxKeys = 20
-	all := []*testPeer{ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir()), ps.open("n3", t.TempDir())}
+	all := []*testPeer{ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t)), ps.open("n3", memdir.New(t))}
 	for _, p := range all {
 		p.settings = agreed
 	}
@@ -157,8 +158,8 @@ func TestTheSettingsOfTheBootstrapStay(t *testing.T) {
 // An earlier handshake with a node does not count after it has restarted with other settings.
 func TestANodeThatComesBackWithOtherSettingsBootstrapsNothing(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
-	n1 := ps.startInitialMember("n1", t.TempDir(), fsm.DefaultSettings())
-	n2 := ps.startInitialMember("n2", t.TempDir(), fsm.DefaultSettings())
+	n1 := ps.startInitialMember("n1", memdir.New(t), fsm.DefaultSettings())
+	n2 := ps.startInitialMember("n2", memdir.New(t), fsm.DefaultSettings())
 	n1.awaitLog(t, "waiting_for=n3") // and no longer for n2
 	if err := n2.stop(); !errors.Is(err, context.Canceled) {
 		t.Fatal(err)
@@ -166,7 +167,7 @@ func TestANodeThatComesBackWithOtherSettingsBootstrapsNothing(t *testing.T) {
 	n2.close()
 	other := fsm.DefaultSettings()
 	other.MaxKeys = 5
-	all := []*initialMember{n1, ps.startInitialMember("n2", n2.dir, other), ps.startInitialMember("n3", t.TempDir(), fsm.DefaultSettings())}
+	all := []*initialMember{n1, ps.startInitialMember("n2", n2.dir, other), ps.startInitialMember("n3", memdir.New(t), fsm.DefaultSettings())}
 	for _, f := range all {
 		f.awaitLog(t, "5 at n2")
 	}
@@ -230,7 +231,7 @@ func TestDifferingListsBootstrapNothing(t *testing.T) {
 			ps := newPeers(t, "n1", "n2")
 			ps.log = &log
 			other := &testPeers{t: t, addrs: others(ps.addrs), log: &otherLog}
-			n1, n2 := ps.open("n1", t.TempDir()), other.openAt("n2", ps.addrs["n2"], t.TempDir())
+			n1, n2 := ps.open("n1", memdir.New(t)), other.openAt("n2", ps.addrs["n2"], memdir.New(t))
 			ctx, stop := context.WithCancel(t.Context())
 			began := time.Now()
 			var founding sync.WaitGroup

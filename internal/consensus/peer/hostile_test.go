@@ -19,6 +19,7 @@ import (
 	"github.com/leasenode/leasenode/internal/base/certs"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/internal/consensus/peer"
+	"github.com/leasenode/leasenode/internal/test/memdir"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
@@ -49,7 +50,7 @@ func secured(t *testing.T, name string) *peer.Security {
 // newCA returns the folder of a CA.
 func newCA(t *testing.T) string {
 	t.Helper()
-	dir := t.TempDir()
+	dir := memdir.New(t)
 	if err := certs.CreateCA(dir, time.Now()); err != nil {
 		t.Fatal(err)
 	}
@@ -76,7 +77,7 @@ func TestBothSidesSayThatOneUsesNoTLS(t *testing.T) {
 	log := &buffer{}
 	ps := newPeers(t, "n1", "n2")
 	ps.log = log
-	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
+	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))
 	ps.mustBootstrap(n1, n2)
 	n1.close()
 	ps.security = map[string]*peer.Security{"n1": secured(t, "n1")}
@@ -98,7 +99,7 @@ func TestBothSidesSayThatOneUsesNoTLS(t *testing.T) {
 func TestAForgedHandshakeGetsNothing(t *testing.T) {
 	ps, ca := newPeers(t, "n1", "n2"), newCA(t)
 	ps.security = map[string]*peer.Security{"n1": issued(t, ca, "n1"), "n2": issued(t, ca, "n2")}
-	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
+	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))
 	ps.mustBootstrap(n1, n2)
 	n2.close() // or it would answer in place of the forger
 	forged := peer.Handshake{ID: "n2", Incarnation: n2.identity.Incarnation, Cluster: n2.identity.ClusterID(), StartCount: 1 << 40}
@@ -162,7 +163,7 @@ func (r recorded) Write(b []byte) (int, error) {
 func TestAReplayedHandshakeGetsNothing(t *testing.T) {
 	sent := &buffer{}
 	ps := newPeers(t, "n1", "n2")
-	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
+	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))
 	ps.mustBootstrap(n1, n2)
 	n2.close()
 	ps.dial = func(ctx context.Context, addr string) (net.Conn, error) {
@@ -213,7 +214,7 @@ func TestAReplayedHandshakeGetsNothing(t *testing.T) {
 // time for a large one.
 func TestSlowHandshakesDelayNobody(t *testing.T) {
 	ps := newPeers(t, "n1", "n2")
-	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
+	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))
 	ps.mustBootstrap(n1, n2)
 	head := binary.BigEndian.AppendUint32([]byte("LNP2"), 64<<10) // the largest that there is
 	var slow []net.Conn

@@ -8,14 +8,15 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/internal/consensus/peer"
+	"github.com/leasenode/leasenode/internal/test/memdir"
 )
 
 // A copy of a directory from before its last start is refused however often it is started:
 // its own starts do not make up for the one that it does not have.
 func TestAnOldCopyIsRejectedHoweverOftenItIsStarted(t *testing.T) {
 	ps := newPeers(t, "n1", "n2")
-	dir, old := t.TempDir(), t.TempDir()
-	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", dir)
+	dir, old := memdir.New(t), memdir.New(t)
+	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", dir)
 	ps.mustBootstrap(n1, n2)
 	n2.close()
 	if err := os.CopyFS(old, os.DirFS(dir)); err != nil {

@@ -20,6 +20,7 @@ import (
 
 	"github.com/leasenode/leasenode/fsm"
 
+	"github.com/leasenode/leasenode/internal/test/memdir"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/internal/test/porttest"
 )
@@ -102,12 +103,12 @@ func (p *testPeer) close() { _ = p.port.Close() }
 
 func TestUnknownMembersAreRejectedInBothDirections(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
-	dirs := map[string]string{"n1": t.TempDir(), "n2": t.TempDir(), "n3": t.TempDir()}
+	dirs := map[string]string{"n1": memdir.New(t), "n2": memdir.New(t), "n3": memdir.New(t)}
 	all := []*testPeer{ps.open("n1", dirs["n1"]), ps.open("n2", dirs["n2"]), ps.open("n3", dirs["n3"])}
 	ps.mustBootstrap(all...)
 	members := all[0].identity.Current()
 	reopen := func(change func(identity *peer.Identity)) *testPeer {
-		identity, err := peer.OpenIdentity(t.TempDir(), "n3")
+		identity, err := peer.OpenIdentity(memdir.New(t), "n3")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -157,7 +158,7 @@ func TestUnknownMembersAreRejectedInBothDirections(t *testing.T) {
 
 func TestPortSurvivesNoise(t *testing.T) {
 	ps := newPeers(t, "n1", "n2")
-	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
+	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))
 	ps.mustBootstrap(n1, n2)
 	silent, err := net.Dial("tcp", n1.addr) // holds its connection open and says nothing
 	if err != nil {
@@ -187,7 +188,7 @@ func TestPortSurvivesNoise(t *testing.T) {
 // first process at the known address, and reject the copy.
 func TestACopyOfARunningNodeIsRejected(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
-	all := []*testPeer{ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir()), ps.open("n3", t.TempDir())}
+	all := []*testPeer{ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t)), ps.open("n3", memdir.New(t))}
 	ps.mustBootstrap(all...)
 	elsewhere := &testPeers{t: t, addrs: map[string]string{"n1": ps.addrs["n1"], "n2": ps.addrs["n2"], "n3": newPeers(t, "n3").addrs["n3"]}}
 	copied := elsewhere.open("n3", copyDir(t, all[2].dir))
@@ -206,7 +207,7 @@ func TestACopyOfARunningNodeIsRejected(t *testing.T) {
 // also after its own restart. It also rejects a second process with the same start count.
 func TestAnOlderCopyIsRejected(t *testing.T) {
 	ps := newPeers(t, "n1", "n2")
-	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
+	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))
 	ps.mustBootstrap(n1, n2)
 	older := copyDir(t, n2.dir)
 	meet := func() {
@@ -234,7 +235,7 @@ func TestAnOlderCopyIsRejected(t *testing.T) {
 
 func copyDir(t *testing.T, dir string) string {
 	t.Helper()
-	copied := t.TempDir()
+	copied := memdir.New(t)
 	if err := os.CopyFS(copied, os.DirFS(dir)); err != nil {
 		t.Fatal(err)
 	}
@@ -244,7 +245,7 @@ func copyDir(t *testing.T, dir string) string {
 // Pipelined replication can stop for good when a follower falls behind.
 func TestTheTransportHasNoPipeline(t *testing.T) {
 	ps := newPeers(t, "n1", "n2")
-	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
+	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))
 	ps.mustBootstrap(n1, n2)
 	transport := peer.NewTransport(n1.port, hclog.NewNullLogger())
 	defer transport.Close()
@@ -255,7 +256,7 @@ func TestTheTransportHasNoPipeline(t *testing.T) {
 
 func TestANodeWithoutEntriesLearnsOfItsRemoval(t *testing.T) {
 	ps := newPeers(t, "n1", "n2")
-	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
+	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))
 	ps.mustBootstrap(n1, n2)
 	err := n2.port.Contact(t.Context())
 	m := n1.identity.Current()
@@ -276,7 +277,7 @@ func TestCloseClosesPooledConnections(t *testing.T) {
 		}
 		return conn, err
 	}
-	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
+	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))
 	ps.mustBootstrap(n1, n2)
 	from, to := peer.NewTransport(n1.port, hclog.NewNullLogger()), peer.NewTransport(n2.port, hclog.NewNullLogger())
 	defer to.Close()

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/internal/consensus/peer"
+	"github.com/leasenode/leasenode/internal/test/memdir"
 )
 
 // hostsFile is a resolver that the test controls. Dialing a name without an address fails with
@@ -58,7 +59,7 @@ func restartElsewhere(t *testing.T) (hosts *hostsFile, n1, n2 *testPeer) {
 	at := newPeers(t, "n1", "n2", "n2 later").addrs
 	hosts = &hostsFile{addrs: map[string]string{nameOfN1: at["n1"], nameOfN2: at["n2"]}}
 	ps := &testPeers{t: t, addrs: map[string]string{"n1": nameOfN1, "n2": nameOfN2}, dial: hosts.dial}
-	n1, n2 = ps.openAt("n1", at["n1"], t.TempDir()), ps.openAt("n2", at["n2"], t.TempDir())
+	n1, n2 = ps.openAt("n1", at["n1"], memdir.New(t)), ps.openAt("n2", at["n2"], memdir.New(t))
 	ps.mustBootstrap(n1, n2)
 	n2.close()
 	hosts.set(nameOfN2, "")

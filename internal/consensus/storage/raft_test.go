@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/leasenode/leasenode/internal/consensus/storage"
+	"github.com/leasenode/leasenode/internal/test/memdir"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
@@ -132,7 +133,7 @@ func apply(t *testing.T, peers []*peer, n int) {
 func TestRaftContinuesAfterASnapshot(t *testing.T) { onEach(t, testRaftContinuesAfterASnapshot) }
 
 func testRaftContinuesAfterASnapshot(t *testing.T) {
-	dirs := []string{t.TempDir(), t.TempDir(), t.TempDir()}
+	dirs := []string{memdir.New(t), memdir.New(t), memdir.New(t)}
 	peers := startPeers(t, dirs)
 	apply(t, peers, 10)
 	stopPeers(t, peers)
