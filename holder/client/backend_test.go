@@ -52,6 +52,9 @@ type backend struct {
 // real one, so that fewer are needed to exceed it.
 const maxStreams = 500
 
+// closedAddr refuses connections. The port of a stopped node could be reused by another test.
+const closedAddr = "127.0.0.1:1"
+
 // startNode runs a node that names itself as the leader.
 func startNode(t *testing.T, id string, store lease.Store) *backend {
 	t.Helper()

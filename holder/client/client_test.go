@@ -15,7 +15,6 @@ import (
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/test/bubble"
-	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -129,22 +128,25 @@ func TestUnavailableNamesTheLeaderToGoTo(t *testing.T) {
 // Whoever has to say what is wrong can tell a cluster without a leader from addresses at
 // which nobody is.
 func TestWhatANodeHasAnsweredIsToldFromSilence(t *testing.T) {
-	t.Parallel()
-	node := startNode(t, "a", leasetest.NewMemory(lease.NewSystemClock()))
-	node.fault = func(context.Context, int, serveCall) (any, error) {
-		return nil, wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err()
-	}
-	c := dial(t, node)
-	fromServer := func() bool {
-		_, err := c.Get(within(t, time.Second), lease.GetRequest{Key: "k"})
-		wantCode(t, "get", err, lease.CodeUnavailable)
-		return client.IsServerError(err)
-	}
-	polltest.Eventually(t, long, "the node has answered", fromServer)
-	node.server.Stop()
-	if fromServer() {
-		t.Error("a node that has stopped has answered")
-	}
+	bubble.Test(t, func(t *testing.T) {
+		nodes, c := startInBubble(t, 1, leasetest.NewMemory(lease.NewSystemClock()), rarelyHedge())
+		node := nodes[0]
+		node.fault = func(context.Context, int, serveCall) (any, error) {
+			return nil, wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err()
+		}
+		fromServer := func() bool {
+			_, err := c.Get(within(t, time.Second), lease.GetRequest{Key: "k"})
+			wantCode(t, "get", err, lease.CodeUnavailable)
+			return client.IsServerError(err)
+		}
+		if !fromServer() {
+			t.Error("the response of a node counts as silence")
+		}
+		node.server.Stop()
+		if fromServer() {
+			t.Error("a node that has stopped has answered")
+		}
+	})
 }
 
 func TestADeadLeaderIsLeft(t *testing.T) {

@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"iter"
-	"net"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -23,18 +21,18 @@ func endOf[T any](seq iter.Seq2[T, error]) (last error) {
 }
 
 // endServed returns the error with which a watch ends when its context, made by end, does.
-// served has the time at which the node began to serve it: a context that has ended before
-// that, on a busy machine, is followed by a longer one.
-func endServed(t *testing.T, end func(context.Context, time.Duration) (context.Context, context.CancelFunc), served *atomic.Int64, watch func(context.Context) error) error {
+// A context that ends before the first update has arrived is followed by a longer one.
+func endServed[T any](t *testing.T, end func(context.Context, time.Duration) (context.Context, context.CancelFunc), watch func(context.Context) iter.Seq2[T, error]) (last error) {
 	t.Helper()
 	for after := 100 * time.Millisecond; after < time.Minute; after = after * 3 / 2 {
-		served.Store(0)
-		began := time.Now()
 		ctx, cancel := end(t.Context(), after)
-		err := watch(ctx)
+		served := false
+		for _, last = range watch(ctx) {
+			served = served || last == nil
+		}
 		cancel()
-		if at := served.Load(); at > 0 && time.Duration(at-began.UnixNano()) < after/2 {
-			return err
+		if served {
+			return last
 		}
 	}
 	t.Fatal("the node does not serve")
@@ -63,16 +61,14 @@ func TestTheEndOfAContextIsNoFailureOfTheCluster(t *testing.T) {
 		"cancelled": {cancelAfter(nil), []error{context.Canceled}, "context canceled"},
 		"cause":     {cancelAfter(stopped), []error{context.Canceled, stopped}, "stopped"},
 	} {
-		var served atomic.Int64
-		_, client := startWatchNodes(t, func(_ lease.WatchRequest, send func(lease.WatchUpdate)) error {
-			send(lease.WatchUpdate{Position: placeAt(5)})
-			served.CompareAndSwap(0, time.Now().UnixNano())
+		_, client := startWatchNodes(t, func(req lease.WatchRequest, send func(lease.WatchUpdate)) error {
+			send(lease.WatchUpdate{Synced: req.Sync, Position: placeAt(5)})
 			return nil
 		})
-		watched := endServed(t, c.end, &served, func(ctx context.Context) error {
-			return endOf(client.Watch(ctx, lease.WatchRequest{Key: "k"}))
+		watched := endServed(t, c.end, func(ctx context.Context) iter.Seq2[lease.WatchUpdate, error] {
+			return client.Watch(ctx, lease.WatchRequest{Key: "k"})
 		})
-		observed := endServed(t, c.end, &served, func(ctx context.Context) error { return endOf(client.Observe(ctx, "k")) })
+		observed := endServed(t, c.end, func(ctx context.Context) iter.Seq2[lease.Result, error] { return client.Observe(ctx, "k") })
 		for subject, err := range map[string]error{`watch "k"`: watched, `observe "k"`: observed} {
 			if want := subject + ": context done: " + c.reason; err == nil || err.Error() != want {
 				t.Errorf("%s: got %v, want %s", name, err, want)
@@ -93,14 +89,7 @@ func TestTheEndOfAContextIsNoFailureOfTheCluster(t *testing.T) {
 // few words, why.
 func TestErrorsOfTheWayBeginWithWhatWasDone(t *testing.T) {
 	t.Parallel()
-	closed, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	addr := closed.Addr().String()
-	if err := closed.Close(); err != nil {
-		t.Fatal(err)
-	}
+	const addr = closedAddr
 	c, err := client.Dial([]string{addr}, rarelyHedge())
 	if err != nil {
 		t.Fatal(err)

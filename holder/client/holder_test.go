@@ -132,35 +132,38 @@ func TestALeaseFromAStoreThatDoesNotSayCountsFromTheCall(t *testing.T) {
 
 // What stands between a holder and its client passes on what the client says.
 func TestALeaseThroughAnotherStoreCountsFromTheTryThatWasAnswered(t *testing.T) {
-	const ttl, window, firstTry = 3 * time.Second, 2400 * time.Millisecond, 750 * time.Millisecond
-	nodes, _ := startCluster(t, 1)
-	h := newHolder(t, leasetest.NewFaulty(dial(t, nodes[0])), holder.Config{Owner: "r1", TTL: ttl})
-	hangOnce(nodes[0])
-	if left := acquire(t, h, aKey).Remaining(); left < window-firstTry/2 {
-		t.Errorf("%v left of %v: counted from the first try", left, window)
-	}
+	bubble.Test(t, func(t *testing.T) {
+		const ttl, window, firstTry = 3 * time.Second, 2400 * time.Millisecond, 750 * time.Millisecond
+		nodes, client := startInBubble(t, 1, leasetest.NewMemory(lease.NewSystemClock()), rarelyHedge())
+		h := newHolder(t, leasetest.NewFaulty(client), holder.Config{Owner: "r1", TTL: ttl, Clock: lease.NewSystemClock()})
+		hangOnce(nodes[0])
+		if left := acquire(t, h, aKey).Remaining(); left < window-firstTry/2 {
+			t.Errorf("%v left of %v: counted from the first try", left, window)
+		}
+	})
 }
 
 // A node that takes renewals and answers none, for ever: there are others.
 func TestALeaseIsKeptThroughAnotherNode(t *testing.T) {
-	t.Parallel()
-	const ttl = 3 * time.Second
-	nodes, _ := startCluster(t, 2)
-	h := newHolder(t, dial(t, nodes...), holder.Config{Owner: "r1", TTL: ttl})
-	l := acquire(t, h, aKey)
-	work := l.Context()
-	nodes[0].set(func() {
-		nodes[0].fault = func(ctx context.Context, _ int, _ serveCall) (any, error) {
-			<-ctx.Done()
-			return nil, ctx.Err()
+	bubble.Test(t, func(t *testing.T) {
+		const ttl = 3 * time.Second
+		nodes, client := startInBubble(t, 2, leasetest.NewMemory(lease.NewSystemClock()), rarelyHedge())
+		h := newHolder(t, client, holder.Config{Owner: "r1", TTL: ttl, Clock: lease.NewSystemClock()})
+		l := acquire(t, h, aKey)
+		work := l.Context()
+		nodes[0].set(func() {
+			nodes[0].fault = func(ctx context.Context, _ int, _ serveCall) (any, error) {
+				<-ctx.Done()
+				return nil, ctx.Err()
+			}
+		})
+		select {
+		case <-work.Done():
+			t.Errorf("%v", context.Cause(work))
+		case <-time.After(ttl * 3 / 2):
 		}
+		succeed(t, "check", l.Check())
 	})
-	select {
-	case <-work.Done():
-		t.Errorf("%v", context.Cause(work))
-	case <-time.After(ttl * 3 / 2):
-	}
-	succeed(t, "check", l.Check())
 }
 
 func TestASlowRenewalIsNotAbandoned(t *testing.T) {
@@ -191,59 +194,62 @@ func TestASlowRenewalIsNotAbandoned(t *testing.T) {
 
 // Through the wire, many leases at once.
 func TestManyLeasesThroughAClient(t *testing.T) {
-	t.Parallel()
-	nodes, _ := startCluster(t, 1)
-	client := dial(t, nodes[0])
-	h := newHolder(t, client, holder.Config{Owner: "r1", TTL: 3 * time.Second})
-	var leases []*holder.Lease
-	for i := range 100 {
-		leases = append(leases, acquire(t, h, fmt.Sprint("k", i)))
-	}
-	for deadline := time.Now().Add(time.Minute); h.Stats().Renewed < 300; time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("%+v", h.Stats())
+	bubble.Test(t, func(t *testing.T) {
+		_, client := startInBubble(t, 1, leasetest.NewMemory(lease.NewSystemClock()), rarelyHedge())
+		h := newHolder(t, client, holder.Config{Owner: "r1", TTL: 3 * time.Second, Clock: lease.NewSystemClock()})
+		var leases []*holder.Lease
+		for i := range 100 {
+			leases = append(leases, acquire(t, h, fmt.Sprint("k", i)))
 		}
-	}
-	for _, l := range leases {
-		succeed(t, "check", l.Check())
-	}
-	if stats := h.Stats(); stats.Requests > 100+stats.Renewed/5 {
-		t.Errorf("%+v", stats)
-	}
-	succeed(t, "release", leases[0].Release(within(t, time.Minute)))
-	result, err := client.Get(within(t, time.Minute), lease.GetRequest{Key: leases[0].Key()})
-	if err != nil || result.Remaining != 0 {
-		t.Errorf("%v, %v", result, err)
-	}
+		for deadline := time.Now().Add(time.Minute); h.Stats().Renewed < 300; time.Sleep(10 * time.Millisecond) {
+			if time.Now().After(deadline) {
+				t.Fatalf("%+v", h.Stats())
+			}
+		}
+		for _, l := range leases {
+			succeed(t, "check", l.Check())
+		}
+		if stats := h.Stats(); stats.Requests > 100+stats.Renewed/5 {
+			t.Errorf("%+v", stats)
+		}
+		succeed(t, "release", leases[0].Release(within(t, time.Minute)))
+		result, err := client.Get(within(t, time.Minute), lease.GetRequest{Key: leases[0].Key()})
+		if err != nil || result.Remaining != 0 {
+			t.Errorf("%v, %v", result, err)
+		}
+	})
 }
 
 // The lease is counted from the sending of the poll that was answered: not from a later
 // one, which is on its way too, and not from the beginning of the wait.
 func TestAWaitIsCountedFromTheAnsweredPoll(t *testing.T) {
-	node, store := liveNode(t)
-	const asked, late = 2 * time.Second, 600 * time.Millisecond
-	var granted sync.Once
-	node.fault = func(_ context.Context, n int, serve serveCall) (any, error) {
-		resp, err := serve()
-		if err == nil {
-			granted.Do(func() { time.Sleep(late) }) // meanwhile a later poll is sent
+	bubble.Test(t, func(t *testing.T) {
+		store := liveStore(t)
+		nodes, client := startInBubble(t, 1, store, rarelyHedge())
+		const asked, late = 2 * time.Second, 600 * time.Millisecond
+		delay := sync.OnceValue(func() context.Context { return within(t, late) })
+		nodes[0].fault = func(_ context.Context, n int, serve serveCall) (any, error) {
+			resp, err := serve()
+			if err == nil {
+				<-delay().Done() // meanwhile a later poll is sent
+			}
+			return resp, err
 		}
-		return resp, err
-	}
-	h := newHolder(t, dial(t, node), holder.Config{Owner: "o", TTL: asked, Margin: asked / 10})
-	time.AfterFunc(3*time.Second, func() { releaseFirst(t, store) })
-	l, err := h.Await(within(t, long), "k")
-	if err != nil {
-		t.Fatal(err)
-	}
-	left := l.Remaining()
-	record, err := store.Get(t.Context(), lease.GetRequest{Key: "k"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if left <= 0 || left > record.Remaining-asked/10 {
-		t.Errorf("%v left of a lease that has %v at the store", left, record.Remaining)
-	}
+		h := newHolder(t, client, holder.Config{Owner: "o", TTL: asked, Margin: asked / 10, Clock: lease.NewSystemClock()})
+		time.AfterFunc(3*time.Second, func() { releaseFirst(t, store) })
+		l, err := h.Await(within(t, long), "k")
+		if err != nil {
+			t.Fatal(err)
+		}
+		left := l.Remaining()
+		record, err := store.Get(t.Context(), lease.GetRequest{Key: "k"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if left <= 0 || left > record.Remaining-asked/10 {
+			t.Errorf("%v left of a lease that has %v at the store", left, record.Remaining)
+		}
+	})
 }
 
 // Who cancels a Run that waits is told just that, and why, once.

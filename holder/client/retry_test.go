@@ -5,7 +5,6 @@ import (
 	"errors"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -176,7 +175,6 @@ func wantEnd(t *testing.T, err error, want lease.Code) {
 }
 
 func TestWhatWasSentAndNeverAnsweredIsUnknown(t *testing.T) {
-	t.Parallel()
 	for what, fault := range map[string]func(context.Context, int, serveCall) (any, error){
 		"reset":   func(context.Context, int, serveCall) (any, error) { return nil, errReset },
 		"hanging": func(ctx context.Context, _ int, _ serveCall) (any, error) { <-ctx.Done(); return nil, ctx.Err() },
@@ -188,16 +186,12 @@ func TestWhatWasSentAndNeverAnsweredIsUnknown(t *testing.T) {
 		},
 	} {
 		for name := range operations(nil) {
-			nodes, _ := startCluster(t, 1)
-			var arrived atomic.Bool
-			nodes[0].fault = func(ctx context.Context, n int, serve serveCall) (any, error) {
-				arrived.Store(true)
-				return fault(ctx, n, serve)
-			}
 			var err error
-			for deadline := 200 * time.Millisecond; !arrived.Load(); deadline *= 2 { // a busy machine may not even have sent it
-				err = operations(dial(t, nodes...))[name](within(t, deadline))
-			}
+			bubble.Test(t, func(t *testing.T) {
+				nodes, c := startInBubble(t, 1, leasetest.NewMemory(lease.NewSystemClock()), rarelyHedge())
+				nodes[0].fault = fault
+				err = operations(c)[name](within(t, 200*time.Millisecond))
+			})
 			want := lease.CodeOutcomeUnknown
 			if isRead(name) {
 				want = lease.CodeUnavailable
@@ -212,9 +206,7 @@ func TestWhatWasSentAndNeverAnsweredIsUnknown(t *testing.T) {
 
 func TestWhatWasNeverSentIsUnavailable(t *testing.T) {
 	t.Parallel()
-	nodes, _ := startCluster(t, 1)
-	nodes[0].server.Stop()
-	for name, call := range operations(dial(t, nodes...)) {
+	for name, call := range operations(dialAddrs(t, closedAddr)) {
 		err := call(within(t, 200*time.Millisecond))
 		t.Run(name, func(t *testing.T) { wantEnd(t, err, lease.CodeUnavailable) })
 	}

@@ -129,25 +129,27 @@ func TestAWaitWhoseContextEnds(t *testing.T) {
 // After a poll that may have been granted unheard, the outcome of a cancelled wait is unknown. Its
 // error says why the latest poll failed.
 func TestACancelledWaitSaysWhyPollsFailed(t *testing.T) {
-	node, _ := liveNode(t)
-	node.fault = func(_ context.Context, n int, _ serveCall) (any, error) {
-		if n == 1 {
-			return nil, wire.StatusOf(lease.ErrOutcomeUnknown, wire.Leader{}).Err()
+	bubble.Test(t, func(t *testing.T) {
+		nodes, c := startInBubble(t, 1, liveStore(t), rarelyHedge())
+		nodes[0].fault = func(_ context.Context, n int, _ serveCall) (any, error) {
+			if n == 1 {
+				return nil, wire.StatusOf(lease.ErrOutcomeUnknown, wire.Leader{}).Err()
+			}
+			return nil, wire.StatusOf(fmt.Errorf("no leader is known: %w", lease.ErrUnavailable), wire.Leader{}).Err()
 		}
-		return nil, wire.StatusOf(fmt.Errorf("no leader is known: %w", lease.ErrUnavailable), wire.Leader{}).Err()
-	}
-	ctx, cancel := context.WithCancelCause(t.Context())
-	enough, attempts := errors.New("enough"), 0
-	onAttempt := func(error) {
-		if attempts++; attempts == 4 {
-			cancel(enough)
+		ctx, cancel := context.WithCancelCause(t.Context())
+		enough, attempts := errors.New("enough"), 0
+		onAttempt := func(error) {
+			if attempts++; attempts == 4 {
+				cancel(enough)
+			}
 		}
-	}
-	_, err := dial(t, node).Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long, OnAttempt: onAttempt})
-	wantCode(t, "cancelled", err, lease.CodeOutcomeUnknown)
-	if errors.Is(err, lease.ErrUnavailable) || !errors.Is(err, enough) || !strings.Contains(err.Error(), "no leader is known") {
-		t.Errorf("%v", err)
-	}
+		_, err := c.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long, OnAttempt: onAttempt})
+		wantCode(t, "cancelled", err, lease.CodeOutcomeUnknown)
+		if errors.Is(err, lease.ErrUnavailable) || !errors.Is(err, enough) || !strings.Contains(err.Error(), "no leader is known") {
+			t.Errorf("%v", err)
+		}
+	})
 }
 
 // When the leader goes, the wait goes on at another, under the same request id; when
