@@ -54,7 +54,7 @@ func ExampleHolder_Run() {
 	var replicas sync.WaitGroup
 	for i := range 3 {
 		replicas.Go(func() {
-			h, err := holder.New(store, holder.Config{Owner: fmt.Sprintf("replica-%d", i), TTL: time.Second})
+			h, err := holder.New(store, holder.Config{Owner: fmt.Sprintf("replica-%d", i), TTL: 10 * time.Second})
 			if err != nil {
 				panic(err)
 			}

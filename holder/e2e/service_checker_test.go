@@ -2,6 +2,7 @@ package e2e_test
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"os"
 	"slices"
@@ -36,6 +37,11 @@ func (s *service) during(e event) {
 	e.happen(s)
 	s.allOwned()
 	ended, after := reporter.Now(), s.latest()
+	s.Eventually("a probe has seen the end of the outage", func(context.Context) bool {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		return len(s.probes) > 0 && s.probes[len(s.probes)-1].until >= ended
+	})
 	granted := 0
 	for key := range after {
 		if after[key].epoch != before[key].epoch {
