@@ -51,13 +51,15 @@ function isLost(error) {
   return error instanceof LostError || (error instanceof FencedError && error.fenceReason === 'lease_lost');
 }
 
-test('it stops a margin before the end: held one tick before, and not on the tick', async () => {
+test('it stops a margin before the end: held one tick before, and not on the tick', async (t) => {
   const clock = new ManualClock();
   const { holder, client } = replica('r1', { clock });
+  const acquire = t.mock.method(client, 'acquire');
   const lease = await holder.acquire('deadline');
   assert.equal(lease.epoch, 1n);
   const left = lease.remainingMs;
-  assert.ok(left > windowMs - 1000 && left <= windowMs, `${left}`);
+  assert.equal(left, (await acquire.mock.calls[0].result).remainingMs - marginMs); // a retry gets less than the TTL
+  assert.ok(left > windowMs / 2 && left <= windowMs, `${left}`);
   clock.ms += left - 1;
   lease.check();
   assert.equal(lease.held, true);
@@ -266,10 +268,19 @@ test('run has its work hold the key, and gives it back', async () => {
 
 test('the signal of a work fires at the fence, and run waits for the work and says so', async () => {
   const failures = [];
-  const { holder, network } = replica('r1', { ttl: 1000, onRenewalError: ({ reason }, [{ key }]) => failures.push(`${key} ${reason}`) });
+  const clock = new ManualClock();
+  const onRenewalError = ({ reason }, [{ key }]) => {
+    failures.push(`${key} ${reason}`);
+    clock.ms += windowMs;
+  };
+  const { holder, client, network } = replica('r1', { clock, onRenewalError });
+  const { renewBatch, release } = client; // they fail without retries
+  client.renewBatch = (batch, options) => renewBatch.call(client, batch, { ...options, timeoutMs: 1 });
+  client.release = (options) => release.call(client, { ...options, timeoutMs: 1 });
   let ended = false;
   const run = holder.run('fence', async (signal, lease) => {
     network.down = true;
+    clock.ms += windowMs / 2; // a renewal is due
     await new Promise((resolve) => { signal.addEventListener('abort', resolve); });
     assert.equal(lease.held, false);
     ended = true;

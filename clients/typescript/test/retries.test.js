@@ -17,6 +17,8 @@ function simulate(t, respond) {
   t.mock.timers.enable({ apis: ['setTimeout', 'setInterval'] });
   performance.now = () => now;
   t.after(() => { delete performance.now; });
+  let seed = 123_456_789; // the same jitter in every run
+  t.mock.method(Math, 'random', () => (seed = (seed * 48_271) % 0x7fff_ffff) / 0x7fff_ffff);
   const attempts = [];
   const warnings = [];
   const client = new Client(['http://a', 'http://b', 'http://c'], {
