@@ -19,8 +19,6 @@ import (
 
 	"github.com/go-jose/go-jose/v4"
 	"github.com/go-jose/go-jose/v4/jwt"
-
-	"github.com/leasenode/leasenode/internal/base/atomicfile"
 )
 
 // DiscoveryToken is the bearer token that the issuer requires.
@@ -114,7 +112,9 @@ func (i *Issuer) Sign(claims jwt.Claims, algorithm jose.SignatureAlgorithm, key 
 func (i *Issuer) Project(subject string, lifetime time.Duration) (path string) {
 	path = filepath.Join(i.t.TempDir(), "token")
 	replace := func() {
-		i.check(atomicfile.Write(path, []byte(i.Token(subject, lifetime)), 0o600))
+		// No fsync: it can take longer than the token lives.
+		i.check(os.WriteFile(path+".new", []byte(i.Token(subject, lifetime)), 0o600))
+		i.check(os.Rename(path+".new", path))
 	}
 	replace()
 	done := make(chan struct{})
