@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
@@ -20,11 +21,20 @@ import (
 	"github.com/leasenode/leasenode/internal/app/node"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/internal/test/nodetest"
+	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
 )
 
 // patience is how long anything may take on a busy machine.
 const patience = 90 * time.Second
+
+// A snapshot is due after snapshotEntries. The log keeps trailingEntries, which reach back to the
+// older snapshot because the writer waits for all nodes after every pace calls.
+const (
+	snapshotEntries = 60
+	trailingEntries = 100
+	pace            = 10
+)
 
 // stopped is the folder of a cluster that has run, with its last status.
 type stopped struct {
@@ -39,12 +49,14 @@ type stopped struct {
 // truncated log, and stops them.
 func stoppedCluster(t *testing.T) stopped {
 	t.Helper()
-	c := nodetest.New(t, 3, func(_ int, _ *node.Config, parts *node.Deps) {
-		parts.Tuning.SnapshotEntries, parts.Tuning.SnapshotInterval, parts.Tuning.TrailingEntries = 60, 20*time.Millisecond, 100
+	registries := make([]*prometheus.Registry, 3)
+	c := nodetest.New(t, 3, func(i int, _ *node.Config, parts *node.Deps) {
+		parts.Tuning.SnapshotEntries, parts.Tuning.SnapshotInterval, parts.Tuning.TrailingEntries = snapshotEntries, 20*time.Millisecond, trailingEntries
+		registries[i] = parts.Registry
 	})
 	c.StartNodes()
 	s := stopped{dir: c.Dir, keys: map[string]lease.Record{}, held: map[string]bool{}}
-	s.fill(t, c.APIs)
+	s.fill(t, c.APIs, registries)
 	for i := range c.Peers {
 		c.Stop(i)
 	}
@@ -52,7 +64,7 @@ func stoppedCluster(t *testing.T) stopped {
 }
 
 // fill acquires and releases keys until there are enough snapshots.
-func (s *stopped) fill(t *testing.T, apis []string) {
+func (s *stopped) fill(t *testing.T, apis []string, registries []*prometheus.Registry) {
 	t.Helper()
 	client, err := nodetest.Dial(apis)
 	if err != nil {
@@ -74,12 +86,31 @@ func (s *stopped) fill(t *testing.T, apis []string) {
 		if s.held[key] = true; result.Remaining == 0 {
 			delete(s.held, key)
 		}
+		if (i+1)%pace == 0 {
+			polltest.Eventually(t, patience, "all nodes keep up", func() bool { return keepUp(t, registries) })
+		}
 	}
 	for ; !s.agrees(ctx, client); time.Sleep(20 * time.Millisecond) {
 		if ctx.Err() != nil {
 			t.Fatalf("the nodes do not agree: %+v", s.status)
 		}
 	}
+}
+
+// keepUp reports whether no node lags or has a snapshot due.
+func keepUp(t *testing.T, registries []*prometheus.Registry) bool {
+	gauges := map[string][]float64{}
+	for _, registry := range registries {
+		families, err := registry.Gather()
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, f := range families {
+			gauges[f.GetName()] = append(gauges[f.GetName()], f.GetMetric()[0].GetGauge().GetValue())
+		}
+	}
+	applied := gauges["leasenode_applied_index"]
+	return slices.Max(applied)-slices.Min(applied) < pace && slices.Max(gauges["leasenode_log_replay_entries"]) < snapshotEntries
 }
 
 // agrees reports whether all nodes have applied the same entries, and sets the status.

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -120,6 +121,7 @@ func (s stopped) checkBits(t *testing.T) {
 			files = append(files, strings.TrimPrefix(path, original))
 		}
 	}
+	slices.Sort(files) // so that a seed always selects the same file
 	seeds := uint64(40)
 	if testing.Short() {
 		seeds = uint64(len(files))
