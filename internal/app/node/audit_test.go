@@ -41,6 +41,7 @@ func TestAnAuditLogIsTheHistory(t *testing.T) {
 	for part, keys := range []int{3, 20} {
 		leader := c.leader()
 		c.live(client, fmt.Sprint("part ", part), keys)
+		c.catchUp() // a lagging node would serve the events without a gap
 		c.Stop(leader)
 		write()
 		c.Start(leader)

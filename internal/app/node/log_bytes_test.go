@@ -116,15 +116,18 @@ func TestTheLogIsBoundedInBytes(t *testing.T) {
 	c := startLogCluster(t, 1)
 	c.write(8 << 10)
 	for i, p := range c.Peers {
+		c.caughtUp(i)
 		c.eventually(p.ID+" shortens its log", func(context.Context) bool {
-			// An entry takes the client's bytes at the least.
-			return c.gauge(i, "leasenode_log_replay_bytes") <= 1<<20 && c.gauge(i, "leasenode_log_replay_entries") < c.gauge(i, "leasenode_log_entries") && c.gauge(i, "leasenode_snapshot_bytes") > 0
+			m := c.gather(t, p.ID)
+			if m.count("leasenode_log_replay_entries") >= m.count("leasenode_log_entries") {
+				c.write(128) // a node that was sent a snapshot has no tail until it takes one itself
+				return false
+			}
+			// The log has 1 MiB after the snapshot, 1 MiB before it, and what came while it was taken.
+			return m.count("leasenode_log_replay_bytes") <= 1<<20 && m.count("leasenode_log_data_bytes") <= 5<<20 && m.count("leasenode_snapshot_bytes") > 0
 		})
 		if got := c.gauge(i, "leasenode_log_entries"); got > 10000 {
 			t.Errorf("%s has %v entries: the test is of bytes", p.ID, got)
-		}
-		if got := c.gauge(i, "leasenode_log_data_bytes"); got > 5<<20 {
-			t.Errorf("%s keeps %v bytes of entries: 1 MiB after the snapshot and 1 MiB before it were to be, and what came while it was taken", p.ID, got)
 		}
 	}
 }
@@ -133,10 +136,15 @@ func TestTheLogIsBoundedInBytes(t *testing.T) {
 func (c *logCluster) writeToSnapshot() {
 	c.t.Helper()
 	const replay = "leasenode_log_replay_bytes"
-	for before := 0.0; c.gauge(c.leader(), replay) >= before; {
-		before = c.gauge(c.leader(), replay)
-		c.write(128)
+	leader := c.leader()
+	for before := 0.0; ; c.write(128) {
+		now := c.gauge(leader, replay)
+		if now < before || now >= 1<<20 { // it is taken, or due
+			break
+		}
+		before = now
 	}
+	c.eventually("the snapshot is taken", func(context.Context) bool { return c.gauge(leader, replay) < 1<<20 })
 }
 
 // TestAFollowerCatchesUpFromTheTail is told from one that is further behind.
@@ -160,6 +168,7 @@ func TestAFollowerCatchesUpFromTheTail(t *testing.T) {
 	c.Stop(behind)
 	before = c.sent.Load()
 	c.write(5 << 10)
+	c.eventually("the leader shortens its log", func(context.Context) bool { return c.gauge(c.leader(), "leasenode_log_data_bytes") < 4<<20 })
 	c.Start(behind)
 	c.caughtUp(behind)
 	if got := c.sent.Load() - before; got == 0 {
@@ -177,6 +186,8 @@ func TestMembersAreKnownBehindASnapshot(t *testing.T) {
 		c.eventually(p.ID+" drops the beginning of its log", func(context.Context) bool {
 			return c.gauge(i, "leasenode_log_entries") < c.gauge(i, "leasenode_applied_index")
 		})
+	}
+	for i := range c.Peers { // only now: a lagging node needs a leader
 		c.Stop(i)
 	}
 	c.startAll()

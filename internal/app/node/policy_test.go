@@ -537,17 +537,19 @@ func permissionRevoked(err error) bool {
 	return code == lease.CodeForbidden || code == lease.CodeOutcomeUnknown && strings.Contains(err.Error(), "does not have permission")
 }
 
-// policies returns the policy of each node, as status has it.
+// policies returns the policy of each node, from a status for which all have responded.
 func (c *policedCluster) policies() []string {
 	c.t.Helper()
-	status, err := c.dial().Status(c.within(time.Minute))
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	client := c.dial()
 	var all []string
-	for _, m := range status.Members {
-		all = append(all, m.Policy)
-	}
+	c.eventually("all nodes report their policy", func(ctx context.Context) bool {
+		status, err := client.Status(ctx)
+		all = nil
+		for _, m := range status.Members {
+			all = append(all, m.Policy)
+		}
+		return err == nil && !slices.Contains(all, "")
+	})
 	return all
 }
 

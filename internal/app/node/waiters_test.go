@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -19,9 +20,10 @@ import (
 func (c *cluster) queueUp(ctx context.Context, client *client.Client, owners ...string) {
 	c.t.Helper()
 	for _, owner := range owners {
-		inLine := make(chan struct{}, 8)
+		inLine := make(chan struct{})
+		joined := sync.OnceFunc(func() { close(inLine) })
 		go func() {
-			onTry := lease.WaitObserver(func(lease.HeldError) { inLine <- struct{}{} })
+			onTry := lease.WaitObserver(func(lease.HeldError) { joined() })
 			_, err := client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: owner, TTL: 20 * time.Second, RequestID: "secret-of-" + owner, Wait: 5 * time.Minute, OnAttempt: onTry})
 			if err != nil && ctx.Err() == nil {
 				c.t.Errorf("%s: %v", owner, err)

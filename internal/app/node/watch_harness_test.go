@@ -68,6 +68,14 @@ func (c *cluster) here(client *client.Client) lease.Position {
 	return c.mustWatchTo(client, lease.WatchRequest{}, 0).position
 }
 
+// catchUp waits until every node has the events of all acknowledged calls.
+func (c *cluster) catchUp() {
+	c.t.Helper()
+	for i := range c.Peers {
+		c.here(c.only(i)) // a watch begins where the leader is
+	}
+}
+
 // live does all there is to do to keys, a few times each, and leaves some leases to end.
 func (c *cluster) live(client *client.Client, prefix string, keys int) {
 	c.t.Helper()

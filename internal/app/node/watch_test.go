@@ -248,6 +248,7 @@ func TestWatchOfNothingKept(t *testing.T) {
 	start := c.here(client)
 	const keys = 15 // with four or five events each, besides a renewal
 	c.live(client, "k", keys)
+	c.catchUp() // a lagging node would still have the first events
 	_, err := c.watchTo(client, lease.WatchRequest{After: start}, 1<<62)
 	compacted, ok := errors.AsType[*lease.CompactedError](err)
 	if !ok || compacted.After != start || compacted.Oldest.Index <= start.Index || compacted.Oldest.ClusterID != start.ClusterID {

@@ -20,8 +20,8 @@ import (
 )
 
 // webStore is a [lease.Store] and a [lease.Watcher] on the HTTP interface of one node, made of
-// net/http and encoding/json only, as a program in another language would be. It does not try
-// again by itself.
+// net/http and encoding/json only, as a program in another language would be. It retries only
+// waits, and watches that have not begun.
 type webStore struct {
 	base   string // URL
 	client *http.Client

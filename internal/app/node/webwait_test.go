@@ -32,21 +32,28 @@ func (s webStore) wait(ctx context.Context, r lease.AcquireRequest) (lease.Resul
 	began, results, inFlight := time.Now(), make(chan webPoll), 0
 	next := time.NewTimer(0)
 	defer next.Stop()
-	length := min(50*time.Millisecond, lease.MaxPollFor(r.TTL)) // soon answered: who has the key?
 	var held *lease.HeldError
-	for {
-		left := (r.Wait - time.Since(began)).Truncate(time.Millisecond)
+	first, last := true, false
+	for !last || inFlight > 0 {
 		select {
 		case <-ctx.Done():
 			return lease.Result{}, context.Cause(ctx)
 		case <-next.C:
-			if length = min(length, left); length <= 0 {
-				continue
-			}
+			left := max(r.Wait-time.Since(began), time.Millisecond)
+			length := min(left, lease.MaxPollFor(r.TTL))
 			inFlight++
 			go s.poll(polls, r, clock, length, time.Since(began), results)
-			next.Reset(length * 3 / 4)
-			length = lease.MaxPollFor(r.TTL)
+			switch {
+			case first:
+				// The second request makes the leader respond to the first, so the caller learns who has
+				// the key while it still has a request in line.
+				first = false
+				next.Reset(min(40*time.Millisecond, length/2))
+			case length < left:
+				next.Reset(length / 2)
+			default:
+				last = true
+			}
 		case p := <-results:
 			inFlight--
 			switch {
@@ -63,11 +70,12 @@ func (s webStore) wait(ctx context.Context, r lease.AcquireRequest) (lease.Resul
 				}
 				return p.result, nil
 			}
-			if inFlight == 0 && left <= 0 && held != nil {
-				return lease.Result{}, held
-			}
 		}
 	}
+	if held == nil {
+		return lease.Result{}, lease.ErrUnavailable
+	}
+	return lease.Result{}, held
 }
 
 func (s webStore) poll(ctx context.Context, r lease.AcquireRequest, clock lease.Clock, length, waited time.Duration, results chan<- webPoll) {

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -103,7 +104,11 @@ func (s webStore) Watch(ctx context.Context, r lease.WatchRequest) iter.Seq2[lea
 		if r.After != (lease.Position{}) {
 			query.Set("after", r.After.String())
 		}
-		err := s.follow(ctx, query, func(u lease.WatchUpdate) bool { served = true; return yield(u, nil) })
+		var err error
+		polltest.Until(time.Minute, func() bool { // a follower cannot begin a watch while the leader is slow to answer
+			err = s.follow(ctx, query, func(u lease.WatchUpdate) bool { served = true; return yield(u, nil) })
+			return served || ctx.Err() != nil || lease.CodeOf(err) != lease.CodeUnavailable
+		})
 		if ctx.Err() != nil {
 			err = fmt.Errorf("%w: %w", ctx.Err(), context.Cause(ctx))
 			if !served {
