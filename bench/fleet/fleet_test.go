@@ -12,6 +12,7 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/peer"
 	"github.com/leasenode/leasenode/bench/internal/proc"
 	"github.com/leasenode/leasenode/internal/test/bubble"
+	"github.com/leasenode/leasenode/internal/test/memdir"
 	"github.com/leasenode/leasenode/internal/test/proctest"
 )
 
@@ -104,7 +105,7 @@ func TestTrials(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			c.dir, c.leasenode = t.TempDir(), programs.Leasenode(t)
+			c.dir, c.leasenode = memdir.New(t), programs.Leasenode(t)
 			r := measureAll(t.Context(), c)[0]
 			if !errors.Is(r.err, want.err) {
 				t.Fatalf("got %v, want %v", r.err, want.err)

@@ -122,7 +122,7 @@ func await(ctx context.Context, timeout time.Duration, done func() bool) bool {
 	defer cancel()
 	for !done() {
 		if !peer.Sleep(ctx, pollInterval) {
-			return false
+			return done()
 		}
 	}
 	return true

@@ -20,7 +20,8 @@ var ErrNoWork = errors.New("nothing left to work on")
 type End uint8
 
 const (
-	// LetFinish waits for them.
+	// LetFinish waits for them. The window also stays open until a call has returned in it, so that
+	// a stall is measured as a low rate.
 	LetFinish End = iota
 	// Cancel cancels their context. Use it for calls that wait for each other.
 	Cancel
@@ -68,7 +69,7 @@ func (r Result) Rate() float64 {
 func (l Load) Run(ctx context.Context, call Call) (Result, error) {
 	callCtx, cut := context.WithCancel(ctx)
 	defer cut()
-	r := running{call: call, dry: make(chan struct{})}
+	r := running{call: call, dry: make(chan struct{}), returned: make(chan struct{})}
 	done := make([]*work, l.Clients)
 	var clients sync.WaitGroup
 	for i := range done {
@@ -80,7 +81,15 @@ func (l Load) Run(ctx context.Context, call Call) (Result, error) {
 		r.wait(ctx, l.Warm)
 	}
 	window.from = l.edge()
+	r.open.Store(true)
 	r.wait(ctx, l.Window)
+	if l.End == LetFinish {
+		select {
+		case <-r.returned:
+		case <-r.dry:
+		case <-ctx.Done():
+		}
+	}
 	window.to = l.edge()
 	r.over.Store(true)
 	if l.End == Cancel {
@@ -139,6 +148,10 @@ type running struct {
 	over    atomic.Bool
 	runsDry sync.Once
 	dry     chan struct{} // closed at the first ErrNoWork
+
+	open     atomic.Bool
+	returns  sync.Once
+	returned chan struct{} // closed when the first call returns in the window
 }
 
 // wait returns after d, when ctx is done, or when the work runs out.
@@ -156,7 +169,11 @@ func (r *running) clientLoop(ctx context.Context, client int, w *work) {
 	for !r.over.Load() && ctx.Err() == nil {
 		sent := time.Now()
 		err := r.call(ctx, client)
+		open := r.open.Load()
 		now := time.Now()
+		if open {
+			r.returns.Do(func() { close(r.returned) })
+		}
 		switch {
 		case err == nil:
 			w.successes = append(w.successes, success{at: now, took: now.Sub(sent)})

@@ -42,6 +42,17 @@ func TestLoadCountsUnits(t *testing.T) {
 	})
 }
 
+func TestLoadOutlastsAStall(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		// As on a real clock, the window closes slightly after the call returns.
+		load := measure.Load{Clients: 1, Window: time.Second, AtEdge: func() { time.Sleep(time.Millisecond) }}
+		result, err := load.Run(t.Context(), sleepy(4*time.Second))
+		if err != nil || result.Rate() != 0.25 {
+			t.Errorf("got %+v, %v; want one call in 4 s", result, err)
+		}
+	})
+}
+
 func TestLoadEndsWhenItRunsDry(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var left atomic.Int64

@@ -135,6 +135,17 @@ func (c *Cluster) Leader(ctx context.Context) (int, error) {
 	return 0, fmt.Errorf("%s: no leader: %w", c.name, errors.Join(failed, ctx.Err()))
 }
 
+// AwaitLeader is like [Cluster.Leader], but waits for an election to end.
+func (c *Cluster) AwaitLeader(ctx context.Context) (int, error) {
+	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
+	defer cancel()
+	for {
+		if leader, err := c.Leader(ctx); err == nil || !Sleep(ctx, probeInterval) {
+			return leader, err
+		}
+	}
+}
+
 func (c *Cluster) probeOnce(ctx context.Context, addr string) (role, error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()

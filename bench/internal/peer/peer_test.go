@@ -67,7 +67,7 @@ func killLeader(t *testing.T, cluster *peer.Cluster) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	leader, err := cluster.Leader(ctx)
+	leader, err := cluster.AwaitLeader(ctx)
 	if err != nil {
 		t.Fatal(err)
 	}

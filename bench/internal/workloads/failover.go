@@ -140,7 +140,7 @@ func (t Target) killUnder(ctx context.Context, w *writing) (killed time.Time, me
 	if err := w.awaitWriteAfter(ctx, time.Now()); err != nil {
 		return killed, 0, fmt.Errorf("before the kill: %w", err)
 	}
-	member, err = t.Cluster.Leader(ctx)
+	member, err = t.Cluster.AwaitLeader(ctx)
 	if err != nil {
 		return killed, 0, err
 	}

@@ -157,7 +157,7 @@ func values(samples []sample, value func(sample) float64) []float64 {
 // measure takes one sample of one system.
 func (l *Load) measure(ctx context.Context, p plan.Plan, w workload, by system, call measure.Call) (sample, error) {
 	cluster := l.clusters.of(by.name)
-	leader, err := cluster.Leader(ctx)
+	leader, err := cluster.AwaitLeader(ctx)
 	if err != nil {
 		return sample{}, err
 	}

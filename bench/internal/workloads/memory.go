@@ -146,7 +146,7 @@ func (f Fill) resident(ctx context.Context, settle time.Duration) ([]float64, er
 // restartLeader kills the leader, acquires a key on its successor, and returns how long the
 // restarted member takes to replicate that key.
 func (f Fill) restartLeader(ctx context.Context, filler client.Filler) (time.Duration, error) {
-	member, err := f.Cluster.Leader(ctx)
+	member, err := f.Cluster.AwaitLeader(ctx)
 	if err != nil {
 		return 0, err
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/plan"
 	"github.com/leasenode/leasenode/bench/internal/report"
 	"github.com/leasenode/leasenode/bench/internal/workloads"
+	"github.com/leasenode/leasenode/internal/test/memdir"
 	"github.com/leasenode/leasenode/internal/test/proctest"
 )
 
@@ -60,7 +61,8 @@ func closeCluster(t *testing.T, cluster *peer.Cluster) {
 // TestEveryPartOfARun is small: what it measures means nothing, but that it can be
 // measured does.
 func TestEveryPartOfARun(t *testing.T) {
-	clusters := start(t, peer.Home{Dir: t.TempDir()})
+	// A slow fsync could cause an election, which fails the calls to etcd.
+	clusters := start(t, peer.Home{Dir: memdir.New(t)})
 	progress := func(line string) { t.Log(line) }
 	t.Run("load", func(t *testing.T) {
 		load := workloads.NewLoad(clusters, progress)
@@ -71,7 +73,8 @@ func TestEveryPartOfARun(t *testing.T) {
 		}()
 		// More clients than this do nothing at all in a short time on a busy machine.
 		load.Keep(func(name string) bool { return !strings.Contains(name, "512") && !strings.Contains(name, "1000") })
-		found := load.Run(t.Context(), plan.Plan{Rounds: 1, WarmUp: 200 * time.Millisecond, Warm: 20 * time.Millisecond, Window: 500 * time.Millisecond})
+		// Without a Warm period, in which the releases could use up all leases.
+		found := load.Run(t.Context(), plan.Plan{Rounds: 1, WarmUp: 200 * time.Millisecond, Window: 500 * time.Millisecond})
 		check(t, found)
 		if len(found.Costs) == 0 {
 			t.Error("there are no costs")
@@ -96,7 +99,7 @@ func TestEveryPartOfARun(t *testing.T) {
 
 // checkCostOfTLS starts clusters with TLS next to those without, and wants a ratio of the two.
 func checkCostOfTLS(t *testing.T, clusters workloads.Clusters) {
-	home, err := peer.Home{Dir: t.TempDir()}.WithTLS()
+	home, err := peer.Home{Dir: memdir.New(t)}.WithTLS()
 	if err != nil {
 		t.Fatal(err)
 	}
