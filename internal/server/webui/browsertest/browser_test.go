@@ -17,6 +17,8 @@ import (
 	"github.com/chromedp/cdproto/runtime"
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
+
+	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
 // timeout is how long the page may take for anything, on a busy machine.
@@ -65,6 +67,7 @@ func open(t *testing.T, url string, s screen) *page {
 	options := []chromedp.ExecAllocatorOption{
 		chromedp.ExecPath(chromium(t)), chromedp.Flag("disable-gpu", true), chromedp.Flag("disable-quic", true),
 		chromedp.Flag("disable-component-update", true), chromedp.Flag("hide-scrollbars", true),
+		chromedp.WSURLReadTimeout(timeout),
 		chromedp.IgnoreCertErrors, // those of tests are of no authority that a browser knows
 	}
 	if os.Geteuid() == 0 { // as root it does not start with its sandbox
@@ -165,17 +168,39 @@ func (p *page) press(keys string) {
 	}
 }
 
-// click clicks the first element with a text that can be seen.
+// aim is a function that returns the center of an element, or null. It discards the next click if
+// that misses the element, and records the outcome in window.hit.
+const aim = `((selector, text) => {
+	const find = () => [...document.querySelectorAll(selector)].find((e) => e.checkVisibility() && e.innerText.includes(text));
+	const found = find();
+	if (!found) return null;
+	window.hit = false;
+	removeEventListener('click', window.checkHit, true);
+	window.checkHit = (event) => {
+		window.hit = Boolean(find()?.contains(event.target));
+		if (window.hit) return;
+		event.preventDefault();
+		event.stopPropagation();
+	};
+	addEventListener('click', window.checkHit, {capture: true, once: true});
+	found.scrollIntoView({block: 'nearest'});
+	const {x, y, width, height} = found.getBoundingClientRect();
+	return {X: x + width / 2, Y: y + height / 2};
+})`
+
+// click clicks the first visible element with a text, exactly once. It aims again if an update of
+// the page moves or replaces the element before the mouse button is released.
 func (p *page) click(selector, text string) {
 	p.t.Helper()
 	p.awaitText(selector, text)
-	at := read[struct{ X, Y float64 }](p, fmt.Sprintf(`(() => {
-		const found = [...document.querySelectorAll(%s)].find((e) => e.checkVisibility() && e.innerText.includes(%s));
-		found.scrollIntoView({block: 'nearest'});
-		const {x, y, width, height} = found.getBoundingClientRect();
-		return {X: x + width / 2, Y: y + height / 2};
-	})()`, quote(selector), quote(text)))
-	p.do("click "+text, chromedp.MouseClickXY(at.X, at.Y))
+	polltest.Eventually(p.t, timeout, fmt.Sprintf("a click hits %q in %s", text, selector), func() bool {
+		at := read[*struct{ X, Y float64 }](p, fmt.Sprintf("%s(%s, %s)", aim, quote(selector), quote(text)))
+		if at == nil {
+			return false
+		}
+		p.do("click "+text, chromedp.MouseClickXY(at.X, at.Y))
+		return read[bool](p, "window.hit")
+	})
 }
 
 func quote(s string) string {

@@ -1,7 +1,9 @@
 package browsertest
 
 import (
+	"context"
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -15,7 +17,8 @@ func TestAPersonFollowsAKey(t *testing.T) {
 	first := c.acquire(lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Hour})
 	c.acquire(lease.AcquireRequest{Key: "mail/1", Owner: "mailer", TTL: time.Hour})
 	c.waits("orders/7", "worker-2", time.Hour)
-	url := c.urls[c.follower()]
+	node := c.follower()
+	url := c.urls[node]
 	pages := []*page{open(t, url, desktop()), open(t, url, phone().dark())}
 	for _, p := range pages {
 		p.awaitText(".by-key", "mail/1")
@@ -34,7 +37,17 @@ func TestAPersonFollowsAKey(t *testing.T) {
 		p.await("the details are closed", "document.querySelector('#details').hidden")
 		p.awaitText(".by-key", "worker-2")
 	}
-	leader := c.Leader()
+	// Starting the browsers can cause an election. The pages must know the leader, and outlive it.
+	var leader int
+	c.Eventually("the pages show another node as the leader", func(ctx context.Context) bool {
+		if leader = c.Leader(); leader == node {
+			_ = c.c.ChangeMember(ctx, lease.MemberChange{Action: lease.MemberTransfer, ID: c.Nodes[(node+1)%3].ID}) // the next poll checks it
+			return false
+		}
+		return !slices.ContainsFunc(pages, func(p *page) bool {
+			return !containsAll(read[string](p, "document.querySelector('#summary').textContent"), "leader "+c.Nodes[leader].ID)
+		})
+	})
 	c.Kill(leader)
 	for _, p := range pages {
 		p.awaitText("#news", "is now the leader")
@@ -54,6 +67,8 @@ func TestWhatIsOldSaysSo(t *testing.T) {
 	p := open(t, c.urls[node]+"#/leases?key=orders%2F7", desktop())
 	p.awaitText(".by-key", "worker-1")
 	p.awaitText(".now.held", "holds the lease")
+	p.awaitText(".epochs", "current")
+	p.awaitText("#summary", "3 of 3 nodes")
 	c.Kill(node)
 	p.awaitText("#trouble", "is not responding")
 	c.release(held)
@@ -103,6 +118,7 @@ func TestAnOperatorChangesThings(t *testing.T) {
 	p.click("#details button", "Evict…")
 	p.click("dialog label", "End the lease immediately")
 	p.click("dialog button", "Evict now")
+	p.await("the dialog is closed", "document.querySelector('dialog') === null")
 	p.awaitText(".now", "Free")
 	p.awaitText(".epochs", "evicted by web UI")
 
