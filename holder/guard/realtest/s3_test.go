@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"net"
+	"strings"
 	"testing"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
@@ -17,6 +17,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder/guard/guardtest"
 	"github.com/leasenode/leasenode/holder/guard/objectguard"
+	"github.com/leasenode/leasenode/internal/test/porttest"
 )
 
 // s3Bucket implements objectguard.Bucket for S3. docs/guides/fencing.md links to it.
@@ -74,32 +75,25 @@ func seaweedFS(t testing.TB) s3Bucket {
 	s := newServer(t)
 	s.as = nil // weed can run as root, and may be installed where other users cannot read it
 	args := []string{"server", "-dir=" + s.dir, "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.volumeSizeLimitMB=64", "-filer", "-s3", "-s3.port.iceberg=0"}
-	ports := freePorts(t, 8)
+	first, err := porttest.Claim(t).Row(8)
+	if err != nil {
+		t.Fatal(err)
+	}
 	for i, part := range []string{"master", "volume", "filer", "s3"} {
-		args = append(args, fmt.Sprintf("-%s.port=%d", part, ports[2*i]), fmt.Sprintf("-%s.port.grpc=%d", part, ports[2*i+1]))
+		args = append(args, fmt.Sprintf("-%s.port=%d", part, first+2*i), fmt.Sprintf("-%s.port.grpc=%d", part, first+2*i+1))
 	}
 	b := s3Bucket{name: "guarded", client: s3.New(s3.Options{
-		BaseEndpoint: aws.String(fmt.Sprintf("http://127.0.0.1:%d", ports[6])), UsePathStyle: true, Region: "none",
+		BaseEndpoint: aws.String(fmt.Sprintf("http://127.0.0.1:%d", first+6)), UsePathStyle: true, Region: "none",
 		Credentials: credentials.NewStaticCredentialsProvider("test", "test", ""),
 	})}
 	s.start(t, func(ctx context.Context) error {
 		_, err := b.client.CreateBucket(ctx, &s3.CreateBucketInput{Bucket: &b.name})
+		if err != nil && !strings.HasPrefix(codeOf(err), "BucketAlready") {
+			return err
+		}
+		// Unlike a bucket, an object needs the volume server, which starts independently.
+		_, err = b.client.PutObject(ctx, &s3.PutObjectInput{Bucket: &b.name, Key: aws.String("ready"), Body: strings.NewReader("ready")})
 		return err
 	}, path, args...)
 	return b
-}
-
-// freePorts returns ports of 127.0.0.1 that are free now.
-func freePorts(t testing.TB, n int) []int {
-	t.Helper()
-	var ports []int
-	for range n {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer l.Close()
-		ports = append(ports, l.Addr().(*net.TCPAddr).Port)
-	}
-	return ports
 }

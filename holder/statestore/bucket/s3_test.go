@@ -76,7 +76,11 @@ func startS3(t *testing.T) *s3.Client {
 	defer cancel()
 	for {
 		_, err := client.CreateBucket(ctx, &s3.CreateBucketInput{Bucket: aws.String("state")})
-		if err == nil || strings.Contains(err.Error(), "BucketAlreadyOwnedByYou") {
+		if err == nil || strings.Contains(err.Error(), "BucketAlready") {
+			// Unlike a bucket, an object needs the volume server, which starts independently.
+			_, err = client.PutObject(ctx, &s3.PutObjectInput{Bucket: aws.String("state"), Key: aws.String("ready"), Body: strings.NewReader("ready")})
+		}
+		if err == nil {
 			return client
 		}
 		select {
