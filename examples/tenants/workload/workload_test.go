@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/leasenode/leasenode/internal/test/memdir"
 	"github.com/leasenode/leasenode/internal/test/proctest"
 )
 
@@ -46,7 +47,7 @@ func (h harness) check(seed int, flags string) (verdict string) {
 	h.Helper()
 	cmd := exec.CommandContext(h.Context(), filepath.Join(h.dir, "jepsen-like"), "--leasenode", binaries.Leasenode(h),
 		"--workload-command", filepath.Join(h.dir, "workload")+flags, "--clients", "1", "--faults", "kill-leader,client-cut",
-		"--time", "15s", "--seed", strconv.Itoa(seed), "--out", h.TempDir())
+		"--time", "15s", "--seed", strconv.Itoa(seed), "--out", memdir.New(h)) // a slow fsync could outlast settleTime
 	out, err := cmd.Output()
 	_, verdict, found := strings.Cut(string(out), "\n\n")
 	if !found {
