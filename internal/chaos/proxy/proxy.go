@@ -93,13 +93,6 @@ func (p *Proxy) Close() {
 	p.joined.Wait()
 }
 
-// Reset resets all connections.
-func (p *Proxy) Reset() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.resetLocked(func(*connection) bool { return true })
-}
-
 func (p *Proxy) resetLocked(which func(*connection) bool) {
 	for cn := range p.conns {
 		if which(cn) {
@@ -205,13 +198,13 @@ func (p *Proxy) acceptLoop(ln net.Listener) {
 
 func (p *Proxy) serve(conn *net.TCPConn) {
 	cn := newConnection(p, conn)
-	_, silent := p.holds()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.ctx.Err() != nil {
 		abort(conn)
 		return
 	}
+	_, silent := p.holds() // under the lock, so that linkChanged cannot miss the connection
 	cn.silent.Store(silent)
 	p.conns[cn] = struct{}{}
 	p.joined.Go(func() {
@@ -275,7 +268,20 @@ func (p *Proxy) resetLoop() {
 		case <-forthChanged:
 		case <-backChanged:
 		case <-due:
-			p.Reset()
+			p.resetUnless(forthChanged, backChanged)
 		}
+	}
+}
+
+// resetUnless resets all connections unless a link has changed. It checks under the lock, so no reset
+// follows a [Link.Set] that has ended the fault.
+func (p *Proxy) resetUnless(forthChanged, backChanged <-chan struct{}) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	select {
+	case <-forthChanged:
+	case <-backChanged:
+	default:
+		p.resetLocked(func(*connection) bool { return true })
 	}
 }

@@ -85,7 +85,8 @@ func TestConnectingThroughACut(t *testing.T) {
 			link(s).Set(faults.LinkState{Cut: true})
 			given := s.dial()
 			s.send(given, "?")
-			_ = given.Close()
+			_ = given.CloseWrite()
+			s.expectReset(given) // the proxy has noticed
 			client := s.dial()
 			s.send(client, "!hello")
 			s.silence(client)
@@ -183,6 +184,7 @@ func TestHalfOpen(t *testing.T) {
 	s.silence(server)
 	s.silence(client)
 	late := s.dial()
+	polltest.Eventually(t, patience, "the proxy has accepted it", func() bool { return s.proxy.Connections() == 2 })
 	s.send(late, "!")
 	s.silence(late)
 	s.back.Set(faults.LinkState{})
