@@ -42,10 +42,11 @@ func TestBackupsOnFullDisks(t *testing.T) {
 	defer cancel()
 	progress, err := restore.Run(ctx, c.Dial(), func(p lease.RestoreProgress) {
 		if p.Keys > 0 {
-			fill(t, filler, 0)
+			fill(t, filler, 20<<20) // a node exits if the disk fills completely between two checks
 			for i := range c.Nodes {
 				c.logged(i, "full")
 			}
+			fill(t, filler, 0)
 			time.AfterFunc(2*time.Second, cancel) // so long it tries the next step
 		}
 	})

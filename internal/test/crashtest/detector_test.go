@@ -55,11 +55,12 @@ func TestAFollowerThatRestartsChangesNothing(t *testing.T) {
 	}
 }
 
-// timedOut reports whether one of the nodes has suspected a silent leader, as happens
+// timedOut reports whether one of the nodes has found the leader silent or slow, as happens
 // on a machine that is too busy.
 func (c *cluster) timedOut(nodes ...int) bool {
 	return slices.ContainsFunc(nodes, func(i int) bool {
-		return strings.Contains(c.Run(i).Output(), "not responding to pings")
+		log := c.Run(i).Output()
+		return strings.Contains(log, "not responding to pings") || strings.Contains(log, "state machine stalled") || strings.Contains(log, "leader is slow")
 	})
 }
 

@@ -23,6 +23,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/base/certs"
 	"github.com/leasenode/leasenode/internal/base/proccluster"
 	"github.com/leasenode/leasenode/lease"
@@ -100,7 +101,7 @@ func (f *flooder) start(spec string) (err error) {
 		}
 		stubs = append(stubs, leasepb.NewLeaseServiceClient(conn))
 	}
-	if err := f.acquireKeys(stubs); err != nil {
+	if err := f.acquireKeys(len(stubs)); err != nil {
 		return err
 	}
 	fmt.Println("started")
@@ -141,13 +142,27 @@ func (f *flooder) dial(addr string) (*grpc.ClientConn, error) {
 func floodKey(i int) []byte { return fmt.Append(nil, "flooder/", i) }
 
 // acquireKeys gives the flood leases to renew and wait for, and large pages to read.
-func (f *flooder) acquireKeys(stubs []leasepb.LeaseServiceClient) error {
-	errs := make([]error, len(stubs))
+// Unlike the flood, it uses a client that retries, so it survives an election.
+func (f *flooder) acquireKeys(workers int) error {
+	var endpoints []string
+	for _, n := range f.Nodes {
+		endpoints = append(endpoints, n.APIAddr)
+	}
+	cert, private := certs.Paths(f.CertDir, "flooder")
+	store, err := client.Dial(endpoints, client.WithTLS(client.TLSFiles{Cert: cert, Key: private, CA: filepath.Join(f.CertDir, certs.CAFile)}))
+	if err != nil {
+		return err
+	}
+	defer store.Close()
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	attributes := map[string]string{string(f.attributes[0].GetName()): string(f.attributes[0].GetValue())}
+	errs := make([]error, workers)
 	var done sync.WaitGroup
-	for i, stub := range stubs {
+	for i := range workers {
 		done.Go(func() {
-			for key := i; key < floodKeys && errs[i] == nil; key += len(stubs) {
-				_, errs[i] = stub.Acquire(context.Background(), &leasepb.AcquireRequest{Key: floodKey(key), Owner: []byte("holder"), TtlMs: time.Hour.Milliseconds(), Attributes: f.attributes})
+			for key := i; key < floodKeys && errs[i] == nil; key += workers {
+				_, errs[i] = store.Acquire(ctx, lease.AcquireRequest{Key: string(floodKey(key)), Owner: "holder", TTL: time.Hour, Attributes: attributes})
 			}
 		})
 	}

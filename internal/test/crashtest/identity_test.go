@@ -8,6 +8,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -168,8 +169,18 @@ func TestADirectoryOfAnotherNodeIsRejected(t *testing.T) {
 	}
 }
 
+// copyOf returns a consistent copy of the directory of node i. It pauses a running node, which would
+// otherwise rename and rewrite files during the copy.
 func (c *cluster) copyOf(i int) (dir string) {
 	c.T.Helper()
+	if run := c.Run(i); run.Running() {
+		c.Signal(i, syscall.SIGSTOP)
+		defer c.Signal(i, syscall.SIGCONT)
+		c.Eventually("the node is paused", func(context.Context) bool {
+			pid, _ := syscall.Wait4(run.PID(), nil, syscall.WUNTRACED|syscall.WNOHANG, nil)
+			return pid == run.PID()
+		})
+	}
 	dir = c.T.TempDir()
 	if err := os.CopyFS(dir, os.DirFS(c.Nodes[i].DataDir)); err != nil {
 		c.T.Fatal(err)
