@@ -71,7 +71,7 @@ func TestTheClockOfANode(t *testing.T) {
 	s.do(s.SetClock(0, faults.ClockState{Rate: 9}))
 	s.runsFast(client)
 	s.do(s.SetClock(0, faults.ClockState{}))
-	from, began := s.now(client), time.Now()
+	began, from := time.Now(), s.now(client)
 	s.do(s.SetClock(0, faults.ClockState{Jump: 10 * time.Minute}))
 	jumped := s.now(client).Sub(from)
 	if most := 10*time.Minute + 2*time.Since(began) + time.Second; jumped < 10*time.Minute || jumped > most {
@@ -136,19 +136,29 @@ func TestANodeIsKilledInTheMiddleOfASnapshot(t *testing.T) {
 	s := start(t, chaos)
 	client := s.client(s.Endpoints()...)
 	node := (s.leader(-1) + 1) % s.Nodes()
-	died := func(at string) func() bool {
-		return func() bool {
-			s.acquire(client, rand.Text())
-			return slices.ContainsFunc(s.told(), func(e history.NodeEvent) bool {
-				return e.Node == s.Names()[node] && e.What == control.Killed && strings.HasPrefix(e.Detail, "at a "+at)
-			})
-		}
+	// The log is still too short for a snapshot, so this node cannot die before its disk heals.
+	healed := (node + 1) % s.Nodes()
+	s.do(s.SetDisk(healed, faults.DiskDeadly))
+	s.do(s.SetDisk(healed, faults.DiskHealthy))
+	died := func(at string) bool {
+		return slices.ContainsFunc(s.told(), func(e history.NodeEvent) bool {
+			return e.Node == s.Names()[node] && e.What == control.Killed && strings.HasPrefix(e.Detail, "at a "+at)
+		})
 	}
 	s.do(s.SetDisk(node, faults.DiskDeadly))
-	s.eventually("it is killed", died(control.SnapshotTaken))
-	if slices.Contains(s.whats(node), "exited") {
-		t.Errorf("%v", s.whats(node))
-	}
+	direct := s.client(s.Direct()[node])
+	key := s.acquire(client, rand.Text()).Record.Key
+	s.eventually("it is killed", func() bool {
+		// Write no faster than the node applies. If it lagged, it would receive a snapshot first.
+		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+		defer cancel()
+		if got, err := direct.Get(ctx, lease.GetRequest{Key: key, Consistency: lease.Stale}); err == nil && got.Record.Epoch > 0 {
+			for range 8 { // fewer than the entries that the leader keeps after a snapshot
+				key = s.acquire(client, rand.Text()).Record.Key
+			}
+		}
+		return died(control.SnapshotTaken)
+	})
 	for range 200 { // until the others have forgotten what it needs
 		s.acquire(client, rand.Text())
 	}
@@ -158,22 +168,32 @@ func TestANodeIsKilledInTheMiddleOfASnapshot(t *testing.T) {
 		s.acquire(client, rand.Text())
 		return len(slices.DeleteFunc(s.told(), func(e history.NodeEvent) bool { return !others(e) })) > before+4
 	})
-	s.do(s.Start(node))
-	s.eventually("it is killed again", died(control.SnapshotReceived))
+	s.eventually("it is killed again", func() bool {
+		_, running := s.PID(node)
+		if died(control.SnapshotReceived) {
+			return true
+		}
+		if !running { // it may also die in a snapshot of its own before the leader's arrives
+			s.do(s.Start(node))
+		}
+		s.acquire(client, rand.Text())
+		return false
+	})
 	s.do(s.SetDisk(node, faults.DiskHealthy))
 	s.do(s.Start(node))
 	s.ready()
-	pid, _ := s.PID(node)
-	s.do(s.SetDisk(node, faults.DiskDeadly))
-	s.do(s.SetDisk(node, faults.DiskHealthy))
 	taken := len(s.told())
 	s.eventually("it goes on to take snapshots", func() bool {
 		s.acquire(client, rand.Text())
 		return slices.ContainsFunc(s.told()[taken:], func(e history.NodeEvent) bool { return e.Node == s.Names()[node] && e.What == control.SnapshotTaken })
 	})
-	if again, _ := s.PID(node); again != pid {
-		t.Error("it was started anew")
+	if slices.Contains(s.whats(node), "exited") {
+		t.Errorf("%v", s.whats(node))
 	}
+	s.eventually("the healed node has completed a snapshot", func() bool {
+		return slices.Contains(s.whats(healed), control.SnapshotTaken)
+	})
+	s.ready() // fails if a node has died
 }
 
 func TestTheDiskOfANodeHangs(t *testing.T) {

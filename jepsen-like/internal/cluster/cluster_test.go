@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/jepsen-like/internal/cluster"
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
@@ -116,11 +117,13 @@ func TestClientPartition(t *testing.T) {
 		t.Error("it answers through the cut")
 	}
 	s.acquire(s.client(s.Endpoints()[follower]), "a")
-	status, err := s.client(s.Direct()[follower]).Status(s.within())
-	if err != nil {
-		t.Fatal(err)
-	}
-	for i, m := range status.Members {
+	direct := s.client(s.Direct()[follower])
+	var members []client.Member
+	s.eventually("all members report their addresses", func() bool {
+		members = s.status(direct).Members
+		return !slices.ContainsFunc(members, func(m client.Member) bool { return m.APIAddr == "" })
+	})
+	for i, m := range members {
 		if m.APIAddr != s.Endpoints()[i] {
 			t.Errorf("clients are told that %s is at %s", m.ID, m.APIAddr)
 		}

@@ -58,7 +58,8 @@ func (m *member) running() *process {
 // exitTimeout is the grace period between SIGTERM and SIGKILL.
 const exitTimeout = 15 * time.Second
 
-// diskExitTimeout is how long a node may take to exit after a fatal disk fault.
+// diskExitTimeout is how long to wait for an exit after a fatal disk fault if the node has not
+// reported a failed write.
 const diskExitTimeout = time.Second
 
 // start starts the node unless it is running. It first waits for a process that is exiting.
@@ -119,12 +120,12 @@ func (m *member) markStart() error {
 func (m *member) awaitExit(p *process) (running bool, err error) {
 	wait := time.Duration(0)
 	switch {
-	case p.terminating:
+	case p.terminating, p.writeFailed && !p.stopped:
 		wait = exitTimeout
 	case m.diskFailed && !p.stopped:
 		wait = diskExitTimeout
 	}
-	m.diskFailed = false
+	m.diskFailed, p.writeFailed = false, false
 	select {
 	case <-p.exited:
 		return false, nil

@@ -19,8 +19,8 @@ type process struct {
 	// exited is closed after the process's exit has been recorded.
 	exited chan struct{}
 	joined sync.WaitGroup
-	// terminating and stopped belong to the goroutine of the target's methods.
-	terminating, stopped bool
+	// terminating, stopped and writeFailed belong to the goroutine of the target's methods.
+	terminating, stopped, writeFailed bool
 
 	// commands and responses connect to a chaosnode. They are nil for leasenode.
 	commands  io.WriteCloser
@@ -123,6 +123,7 @@ func (p *process) sendCommand(c control.Command) error {
 			case a.Error != "":
 				return errors.New(a.Error)
 			case a.Number >= c.Number:
+				p.writeFailed = a.DiskFailed
 				return nil
 			}
 		case <-timeout.C:

@@ -25,6 +25,8 @@ type Response struct {
 	Number int    `json:"number"`
 	Error  string `json:"error,omitempty"`
 	Event  *Event `json:"event,omitempty"`
+	// DiskFailed means that a log write has failed, so the node is about to exit.
+	DiskFailed bool `json:"disk_failed,omitempty"`
 }
 
 // Event is something that happened to the node.
@@ -55,6 +57,7 @@ type (
 	}
 	Disk interface {
 		Set(state faults.DiskState) error
+		Failed() bool
 	}
 )
 
@@ -71,7 +74,7 @@ func Serve(in io.Reader, out io.Writer, clock Clock, disk Disk) error {
 		if err == nil && c.Disk != nil {
 			err = disk.Set(*c.Disk)
 		}
-		response := Response{Number: c.Number}
+		response := Response{Number: c.Number, DiskFailed: disk.Failed()}
 		if err != nil {
 			response.Error = err.Error()
 		}

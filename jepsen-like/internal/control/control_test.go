@@ -24,6 +24,8 @@ func (d *disk) Set(state faults.DiskState) error {
 	return nil
 }
 
+func (*disk) Failed() bool { return false }
+
 func TestWriteEvent(t *testing.T) {
 	var out strings.Builder
 	if err := control.WriteEvent(&out, control.Event{What: control.Killed, Detail: "why"}); err != nil || out.String() != `{"number":0,"event":{"what":"killed","detail":"why"}}`+"\n" {

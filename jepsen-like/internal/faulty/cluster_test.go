@@ -22,14 +22,15 @@ const patience = time.Minute
 // scene is a cluster of real nodes in this process, on faulty disks.
 type scene struct {
 	*nodetest.Cluster
-	t     *testing.T
-	disks []*faulty.Disk
+	t      *testing.T
+	disks  []*faulty.Disk
+	broken bool
 }
 
 // start returns a cluster of n nodes that serves, broken in a way unless mode is empty.
 func start(t *testing.T, n int, mode string) *scene {
 	t.Helper()
-	s := &scene{t: t}
+	s := &scene{t: t, broken: mode != ""}
 	for range n {
 		s.disks = append(s.disks, faulty.NewDisk())
 	}
@@ -47,6 +48,15 @@ func start(t *testing.T, n int, mode string) *scene {
 	s.StartNodes()
 	s.leader()
 	return s
+}
+
+// symptomTimeout returns how long to wait for the symptom of a bug. Only a correct cluster, which
+// never shows it, gets the short timeout.
+func (s *scene) symptomTimeout(short time.Duration) time.Duration {
+	if s.broken {
+		return patience
+	}
+	return short
 }
 
 func (s *scene) within() context.Context {

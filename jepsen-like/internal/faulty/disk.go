@@ -36,6 +36,7 @@ type Disk struct {
 	mu      sync.Mutex
 	state   faults.DiskState
 	changed chan struct{} // closed when the state changes
+	failed  bool
 }
 
 // NewDisk returns a healthy disk.
@@ -60,6 +61,21 @@ func (d *Disk) Set(state faults.DiskState) error {
 func (d *Disk) current() (faults.DiskState, <-chan struct{}) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	return d.state, d.changed
+}
+
+// Failed reports whether a log write has failed or is about to.
+func (d *Disk) Failed() bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.failed
+}
+
+// beginWrite is like current, and records whether the state makes a log write fail.
+func (d *Disk) beginWrite() (faults.DiskState, <-chan struct{}) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.failed = d.failed || d.state == faults.DiskFailing || d.state == faults.DiskReadOnly
 	return d.state, d.changed
 }
 
@@ -93,7 +109,7 @@ type faultyBackend struct {
 
 func (m faultyBackend) Write(c storage.LogChange) error {
 	for {
-		state, changed := m.faults.current()
+		state, changed := m.faults.beginWrite()
 		switch state {
 		case faults.DiskFailing:
 			return ErrInjected

@@ -84,7 +84,7 @@ func readsWithoutALeader(s *scene) bool {
 		status, err := client.Status(s.within())
 		return err == nil && status.Leader == ""
 	})
-	ctx, cancel := context.WithTimeout(s.t.Context(), time.Second)
+	ctx, cancel := context.WithTimeout(s.t.Context(), s.symptomTimeout(time.Second))
 	defer cancel()
 	_, err := client.Get(ctx, lease.GetRequest{Key: "k"})
 	return err == nil
@@ -170,7 +170,7 @@ func stopsItself(s *scene) bool {
 		s.Start(last)
 	}
 	s.acquireMany(300)
-	for deadline := time.Now().Add(5 * time.Second); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(s.symptomTimeout(5 * time.Second)); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
 		for i := range s.Peers {
 			n := s.Node(i)
 			if n.Err() == nil {
