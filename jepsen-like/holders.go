@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bufio"
 	"errors"
 	"fmt"
 	"io"
@@ -41,6 +42,7 @@ type holderProcess struct {
 	cmd         *exec.Cmd
 	stdin       io.Closer
 	log         *os.File
+	started     chan struct{} // closed at its first output, or at EOF
 	done        chan struct{} // closed once it has exited and its output is consumed
 	protocolErr error         // protocol error; read after done
 
@@ -51,7 +53,7 @@ type holderProcess struct {
 }
 
 func (ps *holderSet) start(p holderSpec) error {
-	hp := &holderProcess{name: p.name, cmd: exec.Command(p.args[0], p.args[1:]...), done: make(chan struct{})}
+	hp := &holderProcess{name: p.name, cmd: exec.Command(p.args[0], p.args[1:]...), started: make(chan struct{}), done: make(chan struct{})}
 	hp.cmd.Env = append(os.Environ(), p.env...)
 	ownGroup(hp.cmd)
 	var err error
@@ -76,8 +78,11 @@ func (ps *holderSet) start(p holderSpec) error {
 }
 
 // follow consumes a holder's output until it exits.
-func (ps *holderSet) follow(hp *holderProcess, stdout io.Reader) {
+func (ps *holderSet) follow(hp *holderProcess, pipe io.Reader) {
 	defer close(hp.done)
+	stdout := bufio.NewReader(pipe)
+	_, _ = stdout.Peek(1) // Scan reports the error
+	close(hp.started)
 	hp.protocolErr = workload.Scan(stdout, func(line workload.Line) { ps.ledger.Take(hp.name, line) })
 	if hp.protocolErr != nil {
 		hp.protocolErr = fmt.Errorf("%s: invalid workload output: %w", hp.name, hp.protocolErr)
@@ -140,9 +145,23 @@ func (hp *holderProcess) hasExited() bool {
 	}
 }
 
+// awaitStarted waits up to stopTimeout for each holder's first output. After a short run, SIGTERM
+// could otherwise precede the first line, and its absence is a protocol error.
+func (ps *holderSet) awaitStarted() {
+	timeout := time.After(stopTimeout)
+	for _, hp := range ps.running {
+		select {
+		case <-hp.started:
+		case <-timeout:
+			return
+		}
+	}
+}
+
 // stop terminates all holders and waits for them. It returns their protocol errors and unexpected
 // exits.
 func (ps *holderSet) stop() error {
+	ps.awaitStarted()
 	for _, hp := range ps.running {
 		hp.mu.Lock()
 		hp.terminating = !hp.hasExited()

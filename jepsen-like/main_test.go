@@ -61,14 +61,9 @@ func chaosWith(t *testing.T, ctx context.Context, args ...string) ran {
 	return chaosIn(t, ctx, filepath.Join(clusterDir(t), "run"), args...)
 }
 
-// clusterDir returns a cluster directory. Under -short it is in memory, because other tests can
-// make an fsync outlast raft's leader lease, which fails the liveness check.
-func clusterDir(t *testing.T) string {
-	if testing.Short() {
-		return memdir.New(t)
-	}
-	return t.TempDir()
-}
+// clusterDir returns a cluster directory. It is in memory, because other tests can stall an fsync
+// for seconds, which fails the liveness and slow checks.
+func clusterDir(t *testing.T) string { return memdir.New(t) }
 
 // chaosIn is chaosWith for a test that inspects the directory during the run.
 func chaosIn(t *testing.T, ctx context.Context, dir string, args ...string) ran {
