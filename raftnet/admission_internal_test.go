@@ -134,3 +134,19 @@ func TestABusyLeaderPacksFewAcquires(t *testing.T) {
 		}
 	}
 }
+
+func TestOneLateEntryDoesNotCloseAdmission(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		l := newRenewalLoad(DefaultLimits().RenewalLoad)
+		for i, want := range []bool{false, true} {
+			renewal := callOf(laneName{priorityRenewal, "owner"}, 1, 1)
+			renewal.arrived, renewal.ttl = time.Now(), 10*time.Second
+			time.Sleep(time.Second) // the process is paused
+			l.record([]*item{&renewal.items[0]}, 0, time.Millisecond)
+			time.Sleep(loadInterval)
+			if s := l.saturation(); s >= 1 != want {
+				t.Errorf("saturation after %d late entries: %.2f", i+1, s)
+			}
+		}
+	})
+}

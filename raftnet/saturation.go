@@ -76,17 +76,20 @@ func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) 
 	for c := range renewals {
 		busy = max(busy, now.Sub(c.arrived))
 	}
-	weight := (1 - decay(min(busy, now.Sub(l.applied), maxEntryTime), loadWindow)) / float64(cost)
+	share := 1 - decay(min(busy, now.Sub(l.applied), maxEntryTime), loadWindow)
+	weight := share / float64(cost)
+	// However late it is, an entry counts no more than a full one that took maxEntryTime.
+	lateLimit := min(maxLate, (1-decay(maxEntryTime, loadWindow))/share)
 	l.applied = now
 	var latest float64
 	for c, count := range renewals {
 		delay := now.Sub(c.arrived) - normalCommits*commit
-		late := float64(delay) / float64(max(c.ttl/lateShare, minLate))
-		l.flows[flow.Of(c.ctx)] += weight * float64(count) * max(min(1, fill), min(maxLate, late))
+		late := min(lateLimit, float64(delay)/float64(max(c.ttl/lateShare, minLate)))
+		l.flows[flow.Of(c.ctx)] += weight * float64(count) * max(min(1, fill), late)
 		if delay >= max(c.ttl/overdueShare, minOverdue) {
 			l.overdue += weight * float64(count)
 		}
-		latest = max(latest, min(maxLate, late))
+		latest = max(latest, late)
 	}
 	// Other mutations are load as far as renewals are late. Otherwise a surge of acquires would
 	// dilute the very signal that must stop it.

@@ -7,7 +7,6 @@ package nodetest
 import (
 	"context"
 	"fmt"
-	"math"
 	"net"
 	"path/filepath"
 	"sync"
@@ -117,8 +116,6 @@ func (c *Cluster) Open(ctx context.Context, i int) (*node.Node, error) {
 	// A leader stays until the test stops it. The nodes of many tests share the threads of one process,
 	// where on a busy machine a response can wait for a second.
 	deps.Tuning.MinSilence = deps.Tuning.ElectionTimeout
-	// One renewal that waits that long would count as saturation, and acquires would be rejected.
-	deps.Tuning.RenewalLoad = math.Inf(1)
 	c.configure(i, &cfg, &deps)
 	n, err := node.Start(ctx, cfg, deps)
 	if err != nil {
