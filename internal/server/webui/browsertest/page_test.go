@@ -125,10 +125,16 @@ func TestAnOperatorChangesThings(t *testing.T) {
 	next := c.Nodes[c.follower()].ID
 	p.press("\x1b")
 	p.press("3")
-	p.click(fmt.Sprintf("button[aria-label='Change %s']", next), "Change…")
+	change := fmt.Sprintf("button[aria-label='Change %s']", next)
+	p.click(change, "Change…")
+	read[bool](p, fmt.Sprintf("Boolean(window.clicked = document.querySelector(%s))", quote(change)))
 	p.click("dialog button", "Make "+next+" the leader")
 	p.awaitText(".tiles", next)
 	p.awaitText("#summary", "leader "+next)
+	p.awaitText(".members tr.leader", next)
+	if !read[bool](p, "window.clicked.isConnected") {
+		t.Error("an update of the table replaced a button, which drops its focus")
+	}
 	if leader := c.Nodes[c.Leader()].ID; leader != next {
 		t.Errorf("%s leads, and not %s", leader, next)
 	}

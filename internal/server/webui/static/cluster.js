@@ -77,11 +77,17 @@ export class ClusterView {
       return { m, cells: [m.id, m.role, m.healthy ? 'healthy' : m.problem || 'unreachable or lagging', m.healthy ? `${count(BigInt(m.applied_index))}${behind > 100n ? `, ${count(behind)} behind` : ''}` : '', (status.digests[m.id] ?? '').slice(0, 8), m.api_addr, m.peer_addr, m.version, ...(hasPolicy ? [m.policy] : [])] };
     });
     const titles = ['Node', 'Role', 'Health', 'Applied index', 'Digest', 'API address', 'Peer address', 'Version', ...(hasPolicy ? ['Policy'] : [])];
-    replaceIfChanged(this.#members, JSON.stringify(rows), () => [h('table', { class: 'members' },
+    // Update cells in place: replacing a button would drop its focus, or a click in progress.
+    replaceIfChanged(this.#members, JSON.stringify([titles, rows.map(({ m }) => m.id)]), () => [h('table', { class: 'members' },
       h('thead', {}, h('tr', {}, titles.map((title) => h('th', { scope: 'col' }, title)), h('td', {}))),
-      h('tbody', {}, rows.map(({ m, cells }) => h('tr', { class: m.healthy ? m.role : 'down' },
-        cells.map((text, i) => (i === 0 ? h('th', { scope: 'row' }, text) : h('td', { 'data-title': titles[i] }, text))),
+      h('tbody', {}, rows.map(({ m }) => h('tr', {},
+        titles.map((title, i) => (i === 0 ? h('th', { scope: 'row' }) : h('td', { 'data-title': title }))),
         h('td', {}, h('button', { type: 'button', 'aria-label': `Change ${m.id}`, click: () => this.#change(m.id) }, 'Change…'))))))]);
+    this.#members.querySelectorAll('tbody tr').forEach((row, at) => {
+      const { m, cells } = rows[at];
+      row.className = m.healthy ? m.role : 'down';
+      cells.forEach((text, i) => setText(row.cells[i], text));
+    });
   }
 
   #showPending(status) {
