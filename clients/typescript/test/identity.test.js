@@ -39,7 +39,8 @@ test('real clusters', async (t) => {
   await t.test('a client stays with the first cluster when its addresses lead to another', async () => {
     let target = old;
     let reported;
-    const moved = old.client({
+    // One endpoint, because a hedge that is still in flight would make the outcome unknown.
+    const moved = new Client(old.endpoints.slice(0, 1), {
       timeoutMs: patienceMs, onClusterError: (error) => { reported = error; },
       fetch: (url, init) => fetch(url.replace(new URL(url).origin, target.endpoints[0]), init),
     });
