@@ -11,6 +11,7 @@ import (
 	"github.com/leasenode/leasenode/internal/app/inspect"
 	"github.com/leasenode/leasenode/internal/app/node"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
+	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
 func TestCheckOfWhatIsNoNode(t *testing.T) {
@@ -36,6 +37,12 @@ func TestCheckOfDev(t *testing.T) {
 	d := startDev(t, 3)
 	var item recordJSON
 	d.must(t, &item, "acquire", "orders/3", "--owner", "o", "--ttl", "1h")
+	for _, n := range d.ready.Nodes { // the grant needed only two of them
+		polltest.Eventually(t, patience, n.ID+" has applied the grant", func() bool {
+			got := launch(t, "get", "orders/3", "--stale", "--endpoints", n.APIAddr, "-o", "json").finish(t)
+			return strings.Contains(got.stdout, `"owner":"o"`)
+		})
+	}
 	running := launch(t, "check", d.dir).finish(t)
 	if running.code != exitFailed || !strings.Contains(running.stderr, "a node is running in "+filepath.Join(d.dir, "n1")) {
 		t.Errorf("%+v", running)

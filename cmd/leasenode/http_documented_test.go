@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/devcluster"
 	"github.com/leasenode/leasenode/internal/base/portblock"
+	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/internal/test/porttest"
 )
 
@@ -44,10 +45,15 @@ func TestHTTPExamples(t *testing.T) {
 			if command == address {
 				continue
 			}
-			cmd := exec.CommandContext(t.Context(), "sh", "-c", command)
-			cmd.Env = append(os.Environ(), "url=http://"+portblock.Addr(web))
-			got, err := cmd.Output()
-			if err != nil && !strings.Contains(command, "--max-time") {
+			watches := strings.Contains(command, "--max-time")
+			var got []byte
+			polltest.Until(patience, func() bool { // on a busy machine a watch may time out before its first message
+				cmd := exec.CommandContext(t.Context(), "sh", "-c", command)
+				cmd.Env = append(os.Environ(), "url=http://"+portblock.Addr(web))
+				got, err = cmd.Output()
+				return !watches || err == nil || strings.Contains(string(got), "data:")
+			})
+			if err != nil && !watches {
 				t.Errorf("%s: %v", command, err)
 			}
 			if got, want := changing.ReplaceAllString(strings.TrimSpace(string(got)), "…"), changing.ReplaceAllString(want, "…"); got != want {

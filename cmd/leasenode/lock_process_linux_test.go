@@ -301,7 +301,7 @@ func lockLeftovers(t *testing.T, d *devCluster) {
 		(trap '' TERM; sleep 100) & echo $! >child
 		setsid sh -c 'sleep 100 & echo $! >deep; wait' & echo $! >daemon
 		while ! test -s deep; do sleep 0.02; done
-		exit 3`, "--ttl", "2s")
+		exit 3`)
 	got := l.ends(t, 3, `released "leftovers"`)
 	if strings.Contains(got.stderr, "killed sh") {
 		t.Errorf("%s", got.stderr)
@@ -371,7 +371,10 @@ func lockDescriptors(t *testing.T, d *devCluster) {
 
 func lockNotExecutable(t *testing.T, d *devCluster) {
 	path := filepath.Join(t.TempDir(), "broken")
-	if err := os.WriteFile(path, []byte("#!/no/such/interpreter\n"), 0o700); err != nil {
+	syscall.ForkLock.RLock() // a child that inherited the open file would cause ETXTBSY
+	err := os.WriteFile(path, []byte("#!/no/such/interpreter\n"), 0o700)
+	syscall.ForkLock.RUnlock()
+	if err != nil {
 		t.Fatal(err)
 	}
 	got := launch(t, "lock", "broken", "--endpoints", d.endpoints(), "--", path).finish(t)
@@ -400,7 +403,7 @@ func (l *locked) lastBeat(t *testing.T) time.Time {
 // one that does not, and one whose guard is stopped.
 func lockLosesCluster(t *testing.T, d *devCluster) {
 	const ttl = 8 * time.Second // of which commands have a tenth to stop, on a busy machine
-	meek := d.lock(t, "meek", `trap 'echo asked; exit 0' TERM; echo $$ >self; `+beats, "--quiet", "--ttl", ttl.String())
+	meek := d.lock(t, "meek", `trap 'echo asked; exit 0' TERM; : >beat; echo $$ >self; `+beats, "--quiet", "--ttl", ttl.String())
 	tough := d.lock(t, "tough", stubborn, "--ttl", ttl.String())
 	unguarded := d.lock(t, "unguarded", stubborn, "--ttl", ttl.String())
 	pids := map[string]int{}

@@ -181,17 +181,17 @@ func (d *devCluster) must(t *testing.T, result any, args ...string) {
 	}
 }
 
-// pidOf returns the process id of a node, from its file.
-func (d *devCluster) pidOf(t *testing.T, id string) int {
+// pidOf returns the process id of a running node, from its file. A node serves before it writes
+// the file, which until then is missing, empty, or left by a killed process.
+func (d *devCluster) pidOf(t *testing.T, id string) (pid int) {
 	t.Helper()
-	text, err := os.ReadFile(filepath.Join(d.dir, id, pidFile))
-	if err != nil {
-		t.Fatal(err)
-	}
-	pid, err := strconv.Atoi(strings.TrimSpace(string(text)))
-	if err != nil {
-		t.Fatal(err)
-	}
+	polltest.Eventually(t, patience, id+" writes its process id", func() bool {
+		text, err := os.ReadFile(filepath.Join(d.dir, id, pidFile))
+		if err == nil {
+			pid, err = strconv.Atoi(strings.TrimSpace(string(text)))
+		}
+		return err == nil && !gone(pid)
+	})
 	return pid
 }
 

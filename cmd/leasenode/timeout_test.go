@@ -24,14 +24,7 @@ import (
 // deadEndpoints returns endpoints without a cluster.
 func deadEndpoints(t *testing.T) map[string]string {
 	t.Helper()
-	rejected, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	nobody := rejected.Addr().String()
-	if err := rejected.Close(); err != nil {
-		t.Fatal(err)
-	}
+	nobody := porttest.Addrs(t, 1)[0]
 	hole := blackHole(t)
 	return map[string]string{"refused": nobody, "black hole": hole, "both": nobody + "," + hole}
 }
