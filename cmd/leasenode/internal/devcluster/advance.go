@@ -41,6 +41,9 @@ func Advance(ctx context.Context, dir string, by, timeout time.Duration) (lease.
 		return 0, &lease.InvalidError{Field: "duration", Problem: fmt.Sprintf("%v is out of range", by), Limit: fmt.Sprintf("a whole number of milliseconds from 0 to %v", MaxAdvance)}
 	}
 	now, err := AdvanceTo(ctx, dir, 0, timeout)
+	if unknown, ok := errors.AsType[*AdvanceError](err); ok {
+		unknown.To = unknown.To.Add(by) // the retry must also perform this advance
+	}
 	if err != nil || by == 0 {
 		return now, err
 	}

@@ -2,11 +2,16 @@ package devcluster
 
 import (
 	"encoding/json"
+	"errors"
 	"net"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/lease"
 )
 
 // TestControlRejects checks that a caller without the token cannot restart a node, and that
@@ -95,5 +100,32 @@ func TestControlFilePrecedesNodes(t *testing.T) {
 	}
 	if _, err := os.Stat(control); !os.IsNotExist(err) {
 		t.Errorf("control file after a failed start: %v", err)
+	}
+}
+
+func TestAdvanceErrorNamesTheRequestedInstant(t *testing.T) {
+	f, err := openDir(Plan{Dir: t.TempDir(), Nodes: 1})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = f.close() }()
+	clock := newTestClock()
+	now, err := clock.advance(lease.InstantFromMillis(5000)) // no node will apply it
+	if err != nil {
+		t.Fatal(err)
+	}
+	server, err := openControl(f, &cluster{clock: clock})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = server.close() }()
+	server.start()
+	var unknown *AdvanceError
+	polltest.Eventually(t, time.Minute, "an attempt reads the clock before it times out", func() bool {
+		_, err := Advance(t.Context(), f.dir, time.Second, 100*time.Millisecond)
+		return errors.As(err, &unknown)
+	})
+	if want := now.Add(time.Second); unknown.To != want {
+		t.Errorf("retry with %d, want %d", unknown.To.Millis(), want.Millis())
 	}
 }
