@@ -141,7 +141,7 @@ func TestOneLateEntryDoesNotCloseAdmission(t *testing.T) {
 		for i, want := range []bool{false, true} {
 			renewal := callOf(laneName{priorityRenewal, "owner"}, 1, 1)
 			renewal.arrived, renewal.ttl = time.Now(), 10*time.Second
-			time.Sleep(time.Second) // the process is paused
+			time.Sleep(3 * time.Second) // the process is paused
 			l.record([]*item{&renewal.items[0]}, 0, time.Millisecond)
 			time.Sleep(loadInterval)
 			if s := l.saturation(); s >= 1 != want {

@@ -78,8 +78,11 @@ func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) 
 	}
 	share := 1 - decay(min(busy, now.Sub(l.applied), maxEntryTime), loadWindow)
 	weight := share / float64(cost)
-	// However late it is, an entry counts no more than a full one that took maxEntryTime.
-	lateLimit := min(maxLate, (1-decay(maxEntryTime, loadWindow))/share)
+	lateLimit := float64(maxLate)
+	if l.peak < l.limit/2 {
+		// Under light load, a late entry counts no more than a full one that took maxEntryTime.
+		lateLimit = min(maxLate, (1-decay(maxEntryTime, loadWindow))/share)
+	}
 	l.applied = now
 	var latest float64
 	for c, count := range renewals {
