@@ -71,16 +71,19 @@ func (l Load) Run(ctx context.Context, call Call) (Result, error) {
 	defer cut()
 	r := running{call: call, dry: make(chan struct{}), returned: make(chan struct{})}
 	done := make([]*work, l.Clients)
+	var window interval
+	if l.Warm <= 0 {
+		window.from = l.edge()
+	}
 	var clients sync.WaitGroup
 	for i := range done {
 		done[i] = &work{}
 		clients.Go(func() { r.clientLoop(callCtx, i, done[i]) })
 	}
-	var window interval
 	if l.Warm > 0 {
 		r.wait(ctx, l.Warm)
+		window.from = l.edge()
 	}
-	window.from = l.edge()
 	r.open.Store(true)
 	r.wait(ctx, l.Window)
 	if l.End == LetFinish {

@@ -47,7 +47,7 @@ func TestLoadOutlastsAStall(t *testing.T) {
 		// As on a real clock, the window closes slightly after the call returns.
 		load := measure.Load{Clients: 1, Window: time.Second, AtEdge: func() { time.Sleep(time.Millisecond) }}
 		result, err := load.Run(t.Context(), sleepy(4*time.Second))
-		if err != nil || result.Rate() != 0.25 {
+		if err != nil || result.Units != 1 || result.Window.Truncate(time.Second) != 4*time.Second {
 			t.Errorf("got %+v, %v; want one call in 4 s", result, err)
 		}
 	})
