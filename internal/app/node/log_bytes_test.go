@@ -137,6 +137,8 @@ func (c *logCluster) writeToSnapshot() {
 	c.t.Helper()
 	const replay = "leasenode_log_replay_bytes"
 	leader := c.leader()
+	noneDue := func(context.Context) bool { return c.gauge(leader, replay) < 1<<20 }
+	c.eventually("no earlier snapshot is pending", noneDue)
 	for before := 0.0; ; c.write(128) {
 		now := c.gauge(leader, replay)
 		if now < before || now >= 1<<20 { // it is taken, or due
@@ -144,7 +146,7 @@ func (c *logCluster) writeToSnapshot() {
 		}
 		before = now
 	}
-	c.eventually("the snapshot is taken", func(context.Context) bool { return c.gauge(leader, replay) < 1<<20 })
+	c.eventually("the snapshot is taken", noneDue)
 }
 
 // TestAFollowerCatchesUpFromTheTail is told from one that is further behind.

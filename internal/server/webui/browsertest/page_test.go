@@ -48,6 +48,9 @@ func TestAPersonFollowsAKey(t *testing.T) {
 			return !containsAll(read[string](p, "document.querySelector('#summary').textContent"), "leader "+c.Nodes[leader].ID)
 		})
 	})
+	for _, p := range pages {
+		p.await("no earlier election is announced", "!document.querySelector('#news').textContent.includes('is now the leader')")
+	}
 	c.Kill(leader)
 	for _, p := range pages {
 		p.awaitText("#news", "is now the leader")
