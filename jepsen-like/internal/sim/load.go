@@ -81,7 +81,7 @@ func (r *runner) hold(ctx context.Context, i int, ledger *workload.Ledger, resou
 
 func (r *runner) churn(ctx context.Context) {
 	workload.Churn(ctx, workload.ChurnOptions{
-		Seed: r.seed, Prefix: "b/" + strings.Repeat("x", r.profile.keyPadding), Endpoints: r.endpoints, Now: r.cluster.Now, Sink: r.recorder,
+		Seed: r.seed, Prefix: churnPrefix + strings.Repeat("x", r.profile.keyPadding), Endpoints: r.endpoints, Now: r.cluster.Now, Sink: r.recorder,
 	})
 }
 

@@ -41,6 +41,8 @@ type profile struct {
 	keyPadding int
 	// clients is the number of clients that send random operations.
 	clients int
+	// keyQuota limits the keys of featureChurn, unless it is 0.
+	keyQuota uint64
 }
 
 func drawProfile(seed uint64) profile {
@@ -51,9 +53,10 @@ func drawProfile(seed uint64) profile {
 		failpoints:    drawFailpoints(random),
 		historyGrants: oneOf(random, 1, 3, 16), historyRenewals: oneOf(random, 1, 2, 8),
 		keyPadding: oneOf(random, 0, maxKeyPadding), clients: oneOf(random, 2, 3, 5),
+		keyQuota: oneOf[uint64](random, 0, 0, 10, 25),
 	}
 	if isSlowSeed(seed) {
-		p.failpoints = nil
+		p.failpoints, p.keyQuota = nil, 0
 		p.features = slices.DeleteFunc(p.features, func(f feature) bool { return f == featureSettings })
 	}
 	return p

@@ -19,6 +19,9 @@ import (
 // electLifetime is the mean lifetime of a holder of [Elect].
 const electLifetime = 5 * time.Second
 
+// semaphoreKey is the key whose slots all candidates contend for, some of the time.
+const semaphoreKey = "h/slots"
+
 // Elect is like [Hold], but contends for o.Key and the other keys with a single holder, mostly
 // through [holder.Holder.Run]. Each holder has a random configuration, and is shut down or closed
 // while its calls are in progress.
@@ -54,6 +57,7 @@ func electOnce(ctx context.Context, random *rand.Rand, o HoldOptions, keys []str
 		all.Go(func() { failures[i] = c.loop(open) })
 	}
 	sleep(ctx, around(random, electLifetime))
+	config.Logger.Info("stopping", "metrics", h.Metrics()) // a scrape while leases change
 	if random.IntN(4) > 0 {
 		timed, cancel := context.WithTimeout(context.WithoutCancel(ctx), oneOf(random, time.Millisecond, o.TTL, o.TTL))
 		config.Logger.Info("shut down", "error", h.Shutdown(timed), "stats", h.Stats())
@@ -99,6 +103,9 @@ func (c *candidate) contend(ctx context.Context) error {
 		holder.WithWaitObserver(func(held lease.HeldError) { c.log.Info("waiting", "for", held.Record.Owner) }),
 	}
 	options = slices.DeleteFunc(options, func(holder.RunOption) bool { return c.random.IntN(2) == 0 })
+	if c.random.IntN(3) == 0 {
+		return c.holder.Run(ctx, semaphoreKey, c.work, append(options, holder.WithSlots(2))...)
+	}
 	return c.holder.Run(ctx, c.Key, c.work, options...)
 }
 

@@ -164,12 +164,12 @@ func (s *session) writeNow() error {
 }
 
 func (s *session) writeTo() error {
-	w, err := s.Resource.Write(reporter.Write{Holder: s.Name, Key: s.Key, Token: s.grant.Epoch})
+	w, err := s.Resource.Write(reporter.Write{Holder: s.Name, Key: s.grant.Key, Token: s.grant.Epoch})
 	if errors.Is(err, reporter.ErrBusy) {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("write to the resource of %q: %w", s.Key, err)
+		return fmt.Errorf("write to the resource of %q: %w", s.grant.Key, err)
 	}
 	s.Sink.Wrote(w)
 	return nil
