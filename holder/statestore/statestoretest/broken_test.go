@@ -73,18 +73,22 @@ func looksThenPuts(s statestore.ObjectStore) statestore.ObjectStore {
 	}}
 }
 
+// putsInParts completes an object only after a reader has seen its first half.
 func putsInParts(s statestore.ObjectStore) statestore.ObjectStore {
+	seen := make(chan struct{})
+	see := sync.OnceFunc(func() { close(seen) })
 	return override{ObjectStore: s, put: func(ctx context.Context, name string, object []byte) error {
-		for part := len(object) / 10; part > 0 && part < len(object); part += len(object) / 10 {
-			err := s.PutIfAbsent(ctx, name, object[:part])
-			if part == len(object)/10 && err != nil {
-				return err
-			}
-			if err := s.DeletePrefix(ctx, name); err != nil {
-				return err
-			}
+		if err := s.PutIfAbsent(ctx, name, object[:len(object)/2]); err != nil {
+			return err
 		}
-		return s.PutIfAbsent(ctx, name, object)
+		<-seen
+		return replace(ctx, s, name, object)
+	}, get: func(ctx context.Context, name string) ([]byte, error) {
+		object, err := s.Get(ctx, name)
+		if err == nil {
+			see()
+		}
+		return object, err
 	}}
 }
 
@@ -181,18 +185,22 @@ const pageSize = 30
 
 // TestBrokenStoresAreCaught holds that each check can fail, and which one does.
 func TestBrokenStoresAreCaught(t *testing.T) {
-	const together = "exactly one of many concurrent puts succeeds"
-	t.Run("looks, then puts", func(t *testing.T) {
-		bubble.Test(t, func(t *testing.T) {
-			subject := statestoretest.Subject{Store: looksThenPuts(statestoretest.NewMemory())}
-			for _, check := range statestoretest.Checks() {
-				if check.Name == together && check.Run(t.Context(), subject) == nil {
-					t.Errorf("%q has to fail", together)
+	caught := map[string]bool{}
+	// These stores force an interleaving, so each runs only under its own check.
+	concurrent := map[string]func(statestore.ObjectStore) statestore.ObjectStore{
+		"exactly one of many concurrent puts succeeds": looksThenPuts,
+		"a partial object is never visible":            putsInParts,
+	}
+	for _, check := range statestoretest.Checks() {
+		if wrap, ok := concurrent[check.Name]; ok {
+			caught[check.Name] = true
+			bubble.Test(t, func(t *testing.T) {
+				if check.Run(t.Context(), statestoretest.Subject{Store: wrap(statestoretest.NewMemory())}) == nil {
+					t.Errorf("%q has to fail", check.Name)
 				}
-			}
-		})
-	})
-	caught := map[string]bool{together: true}
+			})
+		}
+	}
 	for name, broken := range map[string]struct {
 		wrap func(statestore.ObjectStore) statestore.ObjectStore
 		// reopened is what there is after a restart; nil for the same.
@@ -200,7 +208,6 @@ func TestBrokenStoresAreCaught(t *testing.T) {
 		check    string
 	}{
 		"replaces objects":      {replacesObjects, nil, "an object is never replaced"},
-		"puts in parts":         {putsInParts, nil, "a partial object is never visible"},
 		"answers with nothing":  {answersWithNothing, nil, "a missing object returns ErrNotFound"},
 		"keeps slices":          {keepsSlices, nil, "slices belong to the caller"},
 		"trims space":           {trimsSpace, nil, "get returns the bytes that were put"},
