@@ -3,6 +3,7 @@ package workload
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
 	"math/rand/v2"
@@ -57,7 +58,9 @@ func electOnce(ctx context.Context, random *rand.Rand, o HoldOptions, keys []str
 		all.Go(func() { failures[i] = c.loop(open) })
 	}
 	sleep(ctx, around(random, electLifetime))
-	config.Logger.Info("stopping", "metrics", h.Metrics()) // a scrape while leases change
+	if m := h.Metrics(); m.MinRemaining > o.TTL || (m.Held > 0) != (m.MinRemaining > 0) {
+		err = fmt.Errorf("%s: invalid metrics for a TTL of %v: %+v", o.Name, o.TTL, m)
+	}
 	if random.IntN(4) > 0 {
 		timed, cancel := context.WithTimeout(context.WithoutCancel(ctx), oneOf(random, time.Millisecond, o.TTL, o.TTL))
 		config.Logger.Info("shut down", "error", h.Shutdown(timed), "stats", h.Stats())
@@ -66,7 +69,7 @@ func electOnce(ctx context.Context, random *rand.Rand, o HoldOptions, keys []str
 	h.Close()
 	stop()
 	all.Wait()
-	return errors.Join(failures...)
+	return errors.Join(append(failures, err)...)
 }
 
 // candidate contends for one key of a holder.
