@@ -112,7 +112,7 @@ func TestANodeIsAddedPromotedAndLeads(t *testing.T) {
 	c.changeMember(client, lease.MemberPromote, "n4")
 	c.roles(client, "n1,n2,n3,n4|")
 	c.changeMember(client, lease.MemberTransfer, "n4")
-	c.eventually("n4 is known to lead", func(context.Context) bool { return c.leader() == n4 })
+	c.eventually("n4 is the leader", func(context.Context) bool { return c.leader() == n4 })
 	result, err := c.dial(n4).Get(c.within(time.Minute), lease.GetRequest{Key: "before"})
 	if err != nil || result.Record.Epoch != 1 {
 		t.Errorf("%v, %v", result, err)

@@ -46,7 +46,7 @@ func (s webStore) wait(ctx context.Context, r lease.AcquireRequest) (lease.Resul
 			switch {
 			case first:
 				// The second request makes the leader respond to the first, so the caller learns who has
-				// the key while it still has a request in line.
+				// the key while it still has a request in the queue.
 				first = false
 				next.Reset(min(40*time.Millisecond, length/2))
 			case length < left:

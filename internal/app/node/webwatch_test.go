@@ -105,7 +105,7 @@ func (s webStore) Watch(ctx context.Context, r lease.WatchRequest) iter.Seq2[lea
 			query.Set("after", r.After.String())
 		}
 		var err error
-		polltest.Until(time.Minute, func() bool { // a follower cannot begin a watch while the leader is slow to answer
+		polltest.Until(time.Minute, func() bool { // a follower cannot begin a watch while the leader is slow to respond
 			err = s.follow(ctx, query, func(u lease.WatchUpdate) bool { served = true; return yield(u, nil) })
 			return served || ctx.Err() != nil || lease.CodeOf(err) != lease.CodeUnavailable
 		})
