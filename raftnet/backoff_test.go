@@ -42,7 +42,7 @@ func writeAfterOutage(t *testing.T, fault string, outage time.Duration) {
 	logs := map[raft.ServerID]*fullLog{}
 	c := openClusterWith(t, 3, func(cfg *raftnet.Config) {
 		log := &fullLog{LogStore: cfg.Stores.Logs}
-		logs[raft.ServerID(cfg.ID)], cfg.Stores.Logs, cfg.Tuning.TrailingEntries = log, log, 1
+		logs[raft.ServerID(cfg.ID)], cfg.Stores.Logs, cfg.Tuning.TrailingBytes = log, log, 1
 	})
 	defer c.close()
 	leader := c.leader()
@@ -62,7 +62,7 @@ func writeAfterOutage(t *testing.T, fault string, outage time.Duration) {
 		write(key)
 	}
 	if fault == "needs a snapshot" {
-		if err := raftnet.Raft(leader.Node).Snapshot().Error(); err != nil {
+		if err := raftnet.TakeSnapshot(leader.Node); err != nil {
 			t.Error(err)
 		}
 	}

@@ -85,7 +85,11 @@ type memTransport struct {
 	*raft.InmemTransport
 	id  raft.ServerID
 	net *network
+	// entryDelay is added to requests with entries.
+	entryDelay atomic.Int64
 }
+
+func (*memTransport) SetTermFunc(func() uint64) {}
 
 func (t *memTransport) over(to raft.ServerID, call func() error) error {
 	if !t.net.pass(link{t.id, to}) {
@@ -101,6 +105,9 @@ func (t *memTransport) over(to raft.ServerID, call func() error) error {
 }
 
 func (t *memTransport) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	if len(args.Entries) > 0 {
+		time.Sleep(time.Duration(t.entryDelay.Load()))
+	}
 	return t.over(id, func() error { return t.InmemTransport.AppendEntries(id, target, args, resp) })
 }
 

@@ -20,3 +20,6 @@ func Campaign(n *Node) { n.raft.Campaign(func() bool { return true }) }
 
 // ClassifyChangeError maps raft's error for a configuration change.
 func ClassifyChangeError(err error) error { return classifyChangeError(err) }
+
+// TakeSnapshot takes a snapshot and truncates the log, whether or not that is due.
+func TakeSnapshot(n *Node) error { return n.raft.TakeSnapshot(n.setTrailingLogs) }

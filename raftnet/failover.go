@@ -1,6 +1,10 @@
 package raftnet
 
-import "github.com/leasenode/leasenode/raftnet/internal/failover"
+import (
+	"errors"
+
+	"github.com/leasenode/leasenode/raftnet/internal/failover"
+)
 
 func (n *Node) newFailureDetector() *failover.Detector {
 	return failover.New(failover.Config{
@@ -24,6 +28,9 @@ func (n failoverNode) Status() failover.Status {
 
 // ProbeDisk implements [failover.Node].
 func (n failoverNode) ProbeDisk() error {
+	if n.cfg.Abstain() { // the probe would succeed in the reserved space, but entries would not
+		return errors.New("disk is full")
+	}
 	return n.stores.SetUint64([]byte("DiskProbe"), uint64(n.writes.recent().Count()))
 }
 

@@ -37,7 +37,7 @@ func withFollower(t *testing.T, test func(t *testing.T, f *follower)) {
 		f.stores, _ = openStores(t)
 		c := &cluster{t: t, net: newNetwork(), change: func(cfg *raftnet.Config) {
 			useStores(t, cfg, f.stores)
-			cfg.Tuning.ElectionTimeout, cfg.Tuning.SnapshotEntries = time.Hour, 20
+			cfg.Tuning.ElectionTimeout, cfg.Tuning.SnapshotBytes = time.Hour, 20*150 // about 20 entries
 			cfg.OnFailure = func(err error) { f.failures <- err }
 		}}
 		_, own := raft.NewInmemTransport("n0")
@@ -47,7 +47,7 @@ func withFollower(t *testing.T, test func(t *testing.T, f *follower)) {
 		for _, id := range []string{"n0", "n1", "n2"} {
 			table = append(table, peer.Member{ID: id, Addr: id, Incarnation: id})
 		}
-		f.member = c.openMember(table, "n0", own)
+		f.member = c.openMember(table, "n0", &memTransport{InmemTransport: own, id: "n0", net: c.net})
 		c.members = append(c.members, f.member)
 		defer c.close()
 		test(t, f)

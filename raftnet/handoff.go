@@ -11,11 +11,10 @@ import (
 
 const (
 	handoffPoll = 200 * time.Millisecond
-	// A voter is clearly healthier if it is handoffFactor times as fast, by a margin. The margin for
-	// links is larger, because the load on any leader lengthens its round trips.
+	// A voter is clearly healthier if its disk is handoffFactor times as fast, by a margin. Slow links
+	// are no reason, because leadership itself loads them.
 	handoffFactor = 3
 	diskMargin    = 5 * time.Millisecond
-	linkMargin    = 100 * time.Millisecond
 	// The advantage must last for handoffAfter times Tuning.MinSilence, and for handoffWrites
 	// leader writes.
 	handoffAfter  = 10
@@ -32,8 +31,8 @@ type advantage struct {
 	index  uint64 // the leader's last index at that time
 }
 
-// handoffLoop transfers the leadership while this node is slow and a voter is not. A leader that is
-// too stalled for that is deposed by its followers: see package failover.
+// handoffLoop transfers the leadership while this node's disk is slow and a voter's is not. A leader
+// that is too stalled for that is deposed by its followers: see package failover.
 func (n *Node) handoffLoop() {
 	var advantages map[string]advantage
 	var attemptedAt time.Time
@@ -55,12 +54,11 @@ func (n *Node) healthierVoters(previous map[string]advantage) map[string]advanta
 	if !n.IsLeader() {
 		return nil
 	}
-	own, writes := n.detector.Report(), n.writes.recent()
-	// When all disks become slow, the leader writes first. Its fastest write errs on the side of staying.
-	own.WriteLatency = writes.Min()
+	writes := n.writes.recent()
 	current := map[string]advantage{}
 	for id, p := range n.detector.Peers() {
-		if !clearlyHealthier(p, own) {
+		// When all disks become slow, the leader writes first. Its fastest write errs on the side of staying.
+		if !clearlyHealthier(p, writes.Min()) {
 			continue
 		}
 		a, ok := previous[id]
@@ -72,11 +70,9 @@ func (n *Node) healthierVoters(previous map[string]advantage) map[string]advanta
 	return current
 }
 
-func clearlyHealthier(p failover.Peer, own failover.Report) bool {
+func clearlyHealthier(p failover.Peer, ownWrite time.Duration) bool {
 	// The round trip to the peer includes this node's scheduling delay, which also inflates its writes.
-	disk := own.WriteLatency > handoffFactor*(p.WriteLatency+max(p.RoundTrip, p.QuorumRoundTrip))+diskMargin
-	link := own.WriteLatency+own.QuorumRoundTrip > handoffFactor*(p.WriteLatency+p.QuorumRoundTrip)+linkMargin
-	return p.Responsive && p.Electable && (disk || link)
+	return p.Responsive && p.Electable && ownWrite > handoffFactor*(p.WriteLatency+max(p.RoundTrip, p.QuorumRoundTrip))+diskMargin
 }
 
 func (n *Node) handOver(id string) {
@@ -92,8 +88,7 @@ func (n *Node) handOver(id string) {
 	}
 	n.cfg.Metrics.failoverEvent(handedOver)
 	n.cfg.Logger.Warn("leader is slow; transferring leadership to a healthier voter", "to", peer.NodeName(id),
-		"write_latency", own.WriteLatency, "quorum_round_trip", own.QuorumRoundTrip,
-		"peer_write_latency", other.WriteLatency, "peer_quorum_round_trip", other.QuorumRoundTrip)
+		"write_latency", own.WriteLatency, "peer_write_latency", other.WriteLatency)
 	if err := n.transferTo(n.ctx, raft.ServerID(id)); err != nil {
 		n.cfg.Logger.Warn("leadership transfer failed", "error", err)
 	}

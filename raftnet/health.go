@@ -30,10 +30,14 @@ func (n *Node) progress() failover.Progress {
 	writing, _ := n.writes.running()
 	applying, _ := n.applies.running()
 	looping, _ := n.mainLoop.running()
+	var committing time.Duration
+	if committed := n.raft.CommitIndex(); n.Elected() && committed < n.raft.LastIndex() {
+		committing = n.commitWait.at(n.Term(), committed)
+	}
 	return failover.Progress{
 		WriteLatency:  max(n.writes.recent().Median(), writing),
 		CommitLatency: n.commits.recent().Median(),
-		Stalled:       max(writing, applying, looping),
+		Stalled:       max(writing, applying, looping, committing),
 	}
 }
 
@@ -60,6 +64,24 @@ func (n *Node) watchMainLoop() {
 		n.raft.PingMainLoop()
 		return false
 	})
+}
+
+// commitWait measures how long a leader with pending entries stays at one commit index. The failure
+// detector's polling sets its resolution. It is safe for concurrent use.
+type commitWait struct {
+	mu          sync.Mutex
+	term, index uint64
+	since       time.Time
+}
+
+// at returns the time since it was first called with these values.
+func (w *commitWait) at(term, index uint64) time.Duration {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if term != w.term || index != w.index {
+		w.term, w.index, w.since = term, index, time.Now()
+	}
+	return time.Since(w.since)
 }
 
 // stopwatch times operations that run one at a time. It is safe for concurrent use.

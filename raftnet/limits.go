@@ -7,19 +7,21 @@ import (
 )
 
 // Limits are the sizes, counts and intervals at which a node switches to another code path, besides
-// those of snapshots in [Tuning]. All must be positive. Nodes may use different values. The
-// simulation draws tiny ones to reach rare paths.
+// those of snapshots in [Tuning]. All but LogRatio must be positive. Nodes may use different
+// values. The simulation draws tiny ones to reach rare paths.
 type Limits struct {
 	// AppendEntries is how many entries raft reads at a time for a lagging follower, and how many
 	// it applies at a time: at most 1024.
 	AppendEntries int
 	// AppendBytes limits the entries of one AppendEntries request, unless a single entry is larger.
-	// The request must arrive within its timeout on a slow network too.
 	AppendBytes uint64
 	// CacheEntries and CacheBytes limit the entries that are kept in memory for followers and for
 	// the state machine.
 	CacheEntries int
 	CacheBytes   uint64
+	// LogRatio raises SnapshotBytes and TrailingBytes of [Tuning] to at least that multiple of the
+	// newest snapshot's size.
+	LogRatio float64
 	// BatchBytes limits the mutations of one entry, unless a single mutation is larger: at most
 	// [fsm.MaxEntryBytes].
 	BatchBytes int
@@ -41,7 +43,7 @@ type Limits struct {
 // DefaultLimits returns the limits of a production node.
 func DefaultLimits() Limits {
 	return Limits{
-		AppendEntries: 64, AppendBytes: 4 << 20, CacheEntries: 256, CacheBytes: 8 << 20,
+		AppendEntries: 64, AppendBytes: 4 << 20, CacheEntries: 256, CacheBytes: 8 << 20, LogRatio: 1,
 		BatchBytes: fsm.MaxEntryBytes, QueueBytes: 64 << 20, RenewalLoad: 0.55, PromotionLag: 1000,
 		MaintenanceInterval: time.Minute, RetireKeys: 256, RetireExamined: 4096,
 	}

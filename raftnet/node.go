@@ -78,24 +78,18 @@ type Tuning struct {
 	// MinSilence is the shortest time for which a leader must miss pings to be replaced. The
 	// failure detector raises it on slow links and busy machines.
 	MinSilence time.Duration
-	// Tick is how often the leader commits its clock while leases are held and nothing else is
-	// written. A failover extends leases by at most Tick plus the time without a leader.
+	// Tick is how often the leader commits its clock while leases are held. A failover extends leases
+	// by at most Tick plus the time without a leader.
 	Tick time.Duration
-	// SnapshotEntries and SnapshotBytes are the number and size of new entries that trigger a
-	// snapshot. Larger values cost time and memory at startup; smaller ones write the state more
-	// often. SnapshotInterval is how often the entry count is checked and a failed snapshot is
-	// retried.
-	SnapshotEntries  uint64
+	// SnapshotBytes is the size of new entries that triggers a snapshot. A larger value costs time
+	// at startup; a smaller one writes the state more often. SnapshotInterval is how soon a failed
+	// or corrupt snapshot is taken again.
 	SnapshotBytes    uint64
 	SnapshotInterval time.Duration
-	// TrailingEntries and TrailingBytes limit the entries that stay in the log after a
-	// snapshot, so that a follower that lags a little, or is receiving a snapshot, can catch
-	// up from the log. With too few, a busy cluster sends one snapshot after another.
-	//
-	// If the newest snapshot is larger than SnapshotBytes or TrailingBytes, its size is the
-	// limit instead, up to four times the setting.
-	TrailingEntries uint64
-	TrailingBytes   uint64
+	// TrailingBytes limits the entries that stay in the log after a snapshot, so that a follower
+	// that lags a little, or is receiving a snapshot, can catch up from the log. Both sizes grow
+	// with the state: see LogRatio.
+	TrailingBytes uint64
 	// VersionDelay is how long all members must support a newer entry version before the cluster
 	// switches to it. Until then, members can be downgraded.
 	VersionDelay time.Duration
@@ -106,8 +100,8 @@ type Tuning struct {
 func DefaultTuning() Tuning {
 	return Tuning{
 		ElectionTimeout: peer.DefaultTimeout, MinSilence: 300 * time.Millisecond, Tick: time.Second,
-		SnapshotEntries: 8192, SnapshotBytes: 64 << 20, SnapshotInterval: 30 * time.Second,
-		TrailingEntries: 10240, TrailingBytes: 64 << 20, VersionDelay: time.Minute, Limits: DefaultLimits(),
+		SnapshotBytes: 64 << 20, SnapshotInterval: 30 * time.Second,
+		TrailingBytes: 64 << 20, VersionDelay: time.Minute, Limits: DefaultLimits(),
 	}
 }
 
@@ -153,6 +147,7 @@ type Node struct {
 	// These time the writes to the stores, the batches of the state machine, raft's main loop, and
 	// the entries that this node proposes.
 	writes, applies, mainLoop, commits stopwatch
+	commitWait                         commitWait
 
 	// started is closed once the field raft is set. raft's goroutines start before that.
 	started chan struct{}
@@ -173,7 +168,7 @@ type Node struct {
 	leadershipChanged chan struct{}
 	// clockAdvanced signals retireLoop that a test clock has moved.
 	clockAdvanced chan struct{}
-	// entries counts the proposed entries, for tickLoop.
+	// entries numbers the proposed entries.
 	entries atomic.Uint64
 
 	closing sync.Once

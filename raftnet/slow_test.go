@@ -59,16 +59,11 @@ func TestUniformSlownessCausesNoElection(t *testing.T) {
 }
 
 func TestASlowLeaderHandsOverOnce(t *testing.T) {
-	for name, slow := range map[string]func(*cluster, *member){
-		"disk 20ms":  func(_ *cluster, l *member) { slowDisks(20*time.Millisecond, l) },
-		"disk 1s":    func(_ *cluster, l *member) { slowDisks(time.Second, l) },
-		"disk 3s":    func(_ *cluster, l *member) { slowDisks(3*time.Second, l) },
-		"link 200ms": func(c *cluster, l *member) { c.setRoundTrip(200*time.Millisecond, l) },
-	} {
-		t.Run(name, func(t *testing.T) {
+	for _, delay := range []time.Duration{20 * time.Millisecond, time.Second, 3 * time.Second} {
+		t.Run(delay.String(), func(t *testing.T) {
 			inBubble(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
 				term := l.Term()
-				slow(c, l)
+				slowDisks(delay, l)
 				if latency := c.write(10 * time.Second); latency > time.Millisecond {
 					t.Errorf("a write still takes %v", latency)
 				}

@@ -8,14 +8,11 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// snapshotGrowth is the maximum factor by which a large snapshot raises the log's byte limits.
-const snapshotGrowth = 4
-
 // applyWait is the retry delay when a snapshot has nothing new because the latest entries are not
 // yet applied.
 const applyWait = time.Second
 
-// snapshotLoop takes a snapshot when the log since the last one exceeds a limit in entries or
+// snapshotLoop takes a snapshot when the log since the last one exceeds a limit in
 // bytes; raft then truncates the log. raft itself counts only entries (RW06), which can be 512 KiB
 // each.
 //
@@ -49,8 +46,8 @@ func (n *Node) snapshotLoop() {
 }
 
 func (n *Node) snapshotIsDue() bool {
-	bytes, entries := n.raft.Log.After(n.raft.SnapshotIndex())
-	return n.raft.SnapshotLost() || entries >= n.cfg.Tuning.SnapshotEntries || bytes >= n.scaleToSnapshot(n.cfg.Tuning.SnapshotBytes)
+	bytes, _ := n.raft.Log.After(n.raft.SnapshotIndex())
+	return n.raft.SnapshotLost() || bytes >= n.scaleToSnapshot(n.cfg.Tuning.SnapshotBytes)
 }
 
 // setTrailingLogs sets how many entries raft leaves in the log after the next snapshot, for
@@ -59,19 +56,18 @@ func (n *Node) snapshotIsDue() bool {
 func (n *Node) setTrailingLogs() error {
 	conf := n.raftConfig()
 	return n.raft.ReloadConfig(raft.ReloadableConfig{
-		TrailingLogs:     min(n.cfg.Tuning.TrailingEntries, n.raft.Log.Tail(n.scaleToSnapshot(n.cfg.Tuning.TrailingBytes))),
+		TrailingLogs:     n.raft.Log.Tail(n.scaleToSnapshot(n.cfg.Tuning.TrailingBytes)),
 		SnapshotInterval: conf.SnapshotInterval, SnapshotThreshold: conf.SnapshotThreshold,
 		HeartbeatTimeout: conf.HeartbeatTimeout, ElectionTimeout: conf.ElectionTimeout,
 	})
 }
 
-// scaleToSnapshot returns a limit in bytes, raised to the size of the newest snapshot but to no
-// more than snapshotGrowth times the limit.
+// scaleToSnapshot returns a limit in bytes, raised in proportion to the newest snapshot.
 func (n *Node) scaleToSnapshot(limit uint64) uint64 {
 	if n.cfg.Stores.SnapshotBytes == nil {
 		return limit
 	}
-	return min(max(limit, n.cfg.Stores.SnapshotBytes()), limit*snapshotGrowth)
+	return max(limit, uint64(n.cfg.Tuning.LogRatio*float64(n.cfg.Stores.SnapshotBytes())))
 }
 
 // noAutomaticSnapshots keeps raft from taking snapshots itself: snapshotLoop decides when.

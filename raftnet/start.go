@@ -42,7 +42,6 @@ func (n *Node) raftConfig() *raft.Config {
 	conf.LeaderLeaseTimeout = n.cfg.Tuning.ElectionTimeout
 	conf.MaxAppendEntries = n.cfg.Tuning.AppendEntries
 	conf.BatchApplyCh = true
-	conf.TrailingLogs = n.cfg.Tuning.TrailingEntries
 	conf.SnapshotThreshold = noAutomaticSnapshots
 	conf.SnapshotInterval = n.cfg.Tuning.SnapshotInterval
 	conf.ShutdownOnRemove = false // the node exits once its removal is known to be committed

@@ -82,26 +82,22 @@ func (n *Node) openTerm() error {
 	return nil
 }
 
-// tickLoop commits the leader's clock while leases run and nothing else is written.
+// tickLoop commits the leader's clock while leases run. Under load, a tick shares its entry.
 func (n *Node) tickLoop() {
 	ticker := time.NewTicker(n.cfg.Tuning.Tick)
 	defer ticker.Stop()
-	last := uint64(0)
 	for {
 		select {
 		case <-n.ctx.Done():
 			return
 		case <-ticker.C:
 		}
-		entries := n.entries.Load()
-		if now, latestEnd := n.cfg.FSM.Clock(); n.IsLeader() && entries == last && now < latestEnd {
+		if now, latestEnd := n.cfg.FSM.Clock(); n.IsLeader() && now < latestEnd {
 			ctx, cancel := context.WithTimeout(n.ctx, n.cfg.Tuning.Tick)
 			if err := n.Tick(ctx); err != nil {
 				n.cfg.Logger.Debug("tick", "error", err)
 			}
 			cancel()
-			entries = n.entries.Load()
 		}
-		last = entries
 	}
 }

@@ -46,7 +46,9 @@ func (n *Node) transferTo(ctx context.Context, id raft.ServerID) error {
 		return fmt.Errorf("lost leadership before the transfer to %q", name) // TimeoutNow would depose the successor
 	}
 	header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(n.cfg.ID), Addr: n.cfg.Transport.EncodePeer(raft.ServerID(n.cfg.ID), n.cfg.Transport.LocalAddr())}
-	if err := n.cfg.Transport.TimeoutNow(id, raft.ServerAddress(id), &raft.TimeoutNowRequest{RPCHeader: header}, &raft.TimeoutNowResponse{}); err != nil {
+	if err := n.await(ctx, futureFunc(func() error {
+		return n.cfg.Transport.TimeoutNow(id, raft.ServerAddress(id), &raft.TimeoutNowRequest{RPCHeader: header}, &raft.TimeoutNowResponse{})
+	})); err != nil {
 		return fmt.Errorf("%q %w (%w)", name, errMayBeElected, err)
 	}
 	if !n.pollUntil(ctx, transferPoll, func() bool { return n.raft.State() != raft.Leader }) {
@@ -55,6 +57,11 @@ func (n *Node) transferTo(ctx context.Context, id raft.ServerID) error {
 	n.cfg.Logger.Info("transferred leadership", "to", name)
 	return nil
 }
+
+// futureFunc adapts a blocking call to raft.Future.
+type futureFunc func() error
+
+func (f futureFunc) Error() error { return f() }
 
 // pollUntil returns true as soon as condition holds, and false if ctx is done first.
 func (n *Node) pollUntil(ctx context.Context, interval time.Duration, condition func() bool) bool {

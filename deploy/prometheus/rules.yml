@@ -210,10 +210,10 @@ groups:
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodesnapshotsfail
 
       # Uses log growth instead of age, because an idle cluster needs no snapshots. One is due
-      # after 8,192 entries or --snapshot-mib (64 MiB by default, up to fourfold for a large state).
-      # If you raise --snapshot-mib, set the second threshold to eight times its value.
+      # after --snapshot-mib (64 MiB by default) or the size of the last one, whichever is larger.
+      # If you raise --snapshot-mib, set the first threshold to four times its value.
       - alert: LeasenodeSnapshotOld
-        expr: leasenode_log_replay_entries > 4 * 8192 or leasenode_log_replay_bytes > 8 * 64 * 2^20
+        expr: leasenode_log_replay_bytes > 4 * 64 * 2^20 unless leasenode_log_replay_bytes < 4 * leasenode_snapshot_bytes
         for: 10m
         labels: {severity: warning}
         annotations:

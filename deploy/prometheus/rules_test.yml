@@ -478,21 +478,21 @@ tests:
               summary: 'Node n1 of cluster c cannot write snapshots: its log is growing'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodesnapshotsfail
 
-  - name: the log grows beyond several snapshots, by entries and by bytes
+  - name: the log grows beyond several snapshots, but not on n3, whose state is large
     interval: 1m
     input_series:
-      - series: 'leasenode_log_replay_entries{job="leasenode",cluster="c",instance="n1"}'
-        values: '40000x20'
-      - series: 'leasenode_log_replay_entries{job="leasenode",cluster="c",instance="n2"}'
-        values: '9000x20'
-      - series: 'leasenode_log_replay_entries{job="leasenode",cluster="c",instance="n3"}'
-        values: '9000x20'
-      - series: 'leasenode_log_replay_bytes{job="leasenode",cluster="c",instance="n1"}'
+      - series: 'leasenode_snapshot_bytes{job="leasenode",cluster="c",instance="n2"}'
         values: '9000000x20'
+      - series: 'leasenode_snapshot_bytes{job="leasenode",cluster="c",instance="n3"}'
+        values: '500000000x20'
+      - series: 'leasenode_log_replay_bytes{job="leasenode",cluster="c",instance="n1"}'
+        values: '300000000x20'
       - series: 'leasenode_log_replay_bytes{job="leasenode",cluster="c",instance="n2"}'
         values: '600000000x20'
       - series: 'leasenode_log_replay_bytes{job="leasenode",cluster="c",instance="n3"}'
-        values: '268435456x20'
+        values: '600000000x20'
+      - series: 'leasenode_log_replay_bytes{job="leasenode",cluster="c",instance="n4"}'
+        values: '9000000x20'
     alert_rule_test:
       - eval_time: 5m
         alertname: LeasenodeSnapshotOld

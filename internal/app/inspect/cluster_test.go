@@ -28,12 +28,12 @@ import (
 // patience is how long anything may take on a busy machine.
 const patience = 90 * time.Second
 
-// A snapshot is due after snapshotEntries. The log keeps trailingEntries, which reach back to the
+// A snapshot is due after snapshotBytes. The log keeps trailingBytes, which reach back to the
 // older snapshot because the writer waits for all nodes after every pace calls.
 const (
-	snapshotEntries = 60
-	trailingEntries = 100
-	pace            = 10
+	snapshotBytes = 12 << 10
+	trailingBytes = 20 << 10
+	pace          = 10
 )
 
 // stopped is the folder of a cluster that has run, with its last status.
@@ -51,7 +51,7 @@ func stoppedCluster(t *testing.T) stopped {
 	t.Helper()
 	registries := make([]*prometheus.Registry, 3)
 	c := nodetest.New(t, 3, func(i int, _ *node.Config, parts *node.Deps) {
-		parts.Tuning.SnapshotEntries, parts.Tuning.SnapshotInterval, parts.Tuning.TrailingEntries = snapshotEntries, 20*time.Millisecond, trailingEntries
+		parts.Tuning.SnapshotBytes, parts.Tuning.TrailingBytes, parts.Tuning.LogRatio = snapshotBytes, trailingBytes, 0
 		registries[i] = parts.Registry
 	})
 	c.StartNodes()
@@ -110,7 +110,7 @@ func keepUp(t *testing.T, registries []*prometheus.Registry) bool {
 		}
 	}
 	applied := gauges["leasenode_applied_index"]
-	return slices.Max(applied)-slices.Min(applied) < pace && slices.Max(gauges["leasenode_log_replay_entries"]) < snapshotEntries
+	return slices.Max(applied)-slices.Min(applied) < pace && slices.Max(gauges["leasenode_log_replay_bytes"]) < snapshotBytes
 }
 
 // agrees reports whether all nodes have applied the same entries, and sets the status.

@@ -60,7 +60,7 @@ type Config struct {
 	// follower may need a second one to catch up.
 	//
 	// Both range from 1 to [MaxLogMiB]; 0 means [DefaultLogMiB]. Each grows to the size of the
-	// latest snapshot, up to four times the configured value.
+	// latest snapshot.
 	SnapshotMiB, LogTailMiB uint64
 	// CallsMiB limits the memory of in-flight requests, from 1 to [MaxCallsMiB]; 0 means
 	// [DefaultCallsMiB]. A quarter is reserved for renewals and releases. A request counts as 16

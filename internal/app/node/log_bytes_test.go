@@ -107,7 +107,6 @@ func (c *logCluster) caughtUp(i int) {
 	c.eventually("the node catches up", func(context.Context) bool { return c.gauge(i, applied) >= c.gauge(c.leader(), applied) })
 }
 
-// TestTheLogIsBoundedInBytes has 8 MiB in fewer entries than the bounds in number.
 func TestTheLogIsBoundedInBytes(t *testing.T) {
 	if testing.Short() {
 		t.Skip("TestMembersAreKnownBehindASnapshot has logs that lose their beginning, too")
@@ -126,9 +125,6 @@ func TestTheLogIsBoundedInBytes(t *testing.T) {
 			// The log has 1 MiB after the snapshot, 1 MiB before it, and what came while it was taken.
 			return m.count("leasenode_log_replay_bytes") <= 1<<20 && m.count("leasenode_log_data_bytes") <= 5<<20 && m.count("leasenode_snapshot_bytes") > 0
 		})
-		if got := c.gauge(i, "leasenode_log_entries"); got > 10000 {
-			t.Errorf("%s has %v entries: the test is of bytes", p.ID, got)
-		}
 	}
 }
 

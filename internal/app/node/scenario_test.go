@@ -48,7 +48,7 @@ func TestEpochGoesOnByEveryRoad(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	c.change = func(_ *node.Config, deps *node.Deps) {
-		deps.Tuning.SnapshotEntries, deps.Tuning.SnapshotInterval, deps.Tuning.TrailingEntries = 30, 50*time.Millisecond, 5
+		deps.Tuning.SnapshotBytes, deps.Tuning.TrailingBytes, deps.Tuning.LogRatio = 6<<10, 1<<10, 0
 	}
 	c.startAll()
 	away := (c.leader() + 1) % 3

@@ -42,7 +42,8 @@ type PortConfig struct {
 	// Expelled is called with the error of [Identity.Usable] when this node must stop. It must not
 	// block. May be nil.
 	Expelled func(error)
-	// Timeout limits a raft RPC; a handshake gets three fifths of it. 0 means [DefaultTimeout].
+	// Timeout is how long a raft RPC may make no progress. A handshake gets three fifths of it.
+	// 0 means [DefaultTimeout].
 	Timeout time.Duration
 	Logger  hclog.Logger
 }

@@ -281,6 +281,7 @@ func TestCloseClosesPooledConnections(t *testing.T) {
 	ps.mustBootstrap(n1, n2)
 	from, to := peer.NewTransport(n1.port, hclog.NewNullLogger()), peer.NewTransport(n2.port, hclog.NewNullLogger())
 	defer to.Close()
+	from.SetTermFunc(func() uint64 { return 1 })
 	go func() {
 		rpc := <-to.Consumer()
 		rpc.Respond(&raft.TimeoutNowResponse{}, nil)

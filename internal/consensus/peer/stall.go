@@ -1,59 +1,162 @@
 package peer
 
 import (
+	"bufio"
+	"errors"
 	"net"
+	"sync/atomic"
 	"time"
 )
 
+// A raft request may take any time, and fails only for lack of progress (RW30). The sender cannot
+// observe progress, because its kernel buffers megabytes. So the receiver sends keepalives from the
+// first byte of a request until its response, and either side closes the connection when it has
+// waited a whole timeout for a byte.
 const (
-	// stallTimeout is how long a message between nodes may make no progress before its connection is
-	// closed. raft's transport has no deadline for receiving, and hours for sending a large snapshot (RW30).
-	stallTimeout = 5 * time.Second
-	// sendStallTimeout is the same for the sender, which sees progress only in large steps: Linux
-	// wakes a writer when a third of the send buffer, of up to 4 MiB, has drained. That takes 16 s at
-	// the lowest rate that raft's deadline allows.
-	sendStallTimeout = 30 * time.Second
-	// progressBytes is how much must be written within sendStallTimeout.
-	progressBytes = 64 << 10
+	// keepalive cannot be the start of a response, which is a MessagePack string.
+	keepalive            = 0
+	keepalivesPerTimeout = 5
 )
 
-// watchStall closes conn after timeout, unless the returned timer is stopped first. Unlike a
-// deadline, it leaves those of raft's transport in place.
-func watchStall(conn net.Conn, timeout time.Duration) *time.Timer {
-	return time.AfterFunc(timeout, func() { _ = conn.Close() })
+var errRequestCanceled = errors.New("request canceled: its term has ended, or this node is stopping")
+
+// senderConn is a connection that sends raft's requests, one at a time. It is not safe for
+// concurrent use.
+type senderConn struct {
+	net.Conn
+	reader  *bufio.Reader
+	timeout time.Duration
+	// term returns the current term, or 0 once the node is stopping.
+	term func() uint64
+	// await returns when the response begins or the request has failed. It is nil between requests.
+	await func() error
 }
 
-// senderConn is a connection that sends raft's requests.
-type senderConn struct{ net.Conn }
-
-func (c senderConn) Write(b []byte) (written int, err error) {
-	for err == nil && written < len(b) {
-		stall := watchStall(c.Conn, sendStallTimeout)
-		var n int
-		n, err = c.Conn.Write(b[written:min(len(b), written+progressBytes)])
-		stall.Stop()
-		written += n
+func (c *senderConn) Write(b []byte) (int, error) {
+	if c.await == nil {
+		term := c.term()
+		_ = c.SetReadDeadline(time.Now().Add(c.timeout))
+		c.await = runWithin(c.timeout/keepalivesPerTimeout, func() error { return c.skipKeepalives(term) })
 	}
-	return written, err
+	n, err := c.Conn.Write(b)
+	if err != nil {
+		_ = c.Conn.Close()
+		if cause := c.endRequest(); cause != nil && !errors.Is(cause, net.ErrClosed) {
+			err = cause
+		}
+	}
+	return n, err
+}
+
+func (c *senderConn) Read(b []byte) (int, error) {
+	if err := c.endRequest(); err != nil {
+		return 0, err
+	}
+	return c.reader.Read(b)
+}
+
+func (c *senderConn) Close() error {
+	err := c.Conn.Close()
+	_ = c.endRequest()
+	return err
+}
+
+func (c *senderConn) endRequest() error {
+	await := c.await
+	if c.await = nil; await == nil {
+		return nil
+	}
+	return await()
+}
+
+// skipKeepalives reads up to the response to a request of that term. If it fails, it closes the
+// connection, which interrupts Write.
+func (c *senderConn) skipKeepalives(term uint64) error {
+	for {
+		b, err := c.reader.ReadByte()
+		if err == nil && b != keepalive {
+			return c.reader.UnreadByte()
+		}
+		if err == nil && (term == 0 || term != c.term()) {
+			err = errRequestCanceled
+		}
+		if err != nil {
+			_ = c.Conn.Close()
+			return err
+		}
+		_ = c.SetReadDeadline(time.Now().Add(c.timeout))
+	}
 }
 
 // receiverConn is a connection that receives raft's requests, one at a time. Between requests it may
 // be idle indefinitely, in the sender's pool.
 type receiverConn struct {
 	net.Conn
-	// inRequest is set from the first byte of a request until its response.
-	inRequest bool
+	timeout time.Duration
+	// stopKeepalives is nil between requests. Close can run while a snapshot is being read.
+	stopKeepalives atomic.Pointer[func()]
 }
 
 func (c *receiverConn) Read(b []byte) (int, error) {
-	if c.inRequest {
-		defer watchStall(c.Conn, stallTimeout).Stop()
+	var deadline time.Time
+	idle := c.stopKeepalives.Load() == nil
+	if !idle {
+		deadline = time.Now().Add(c.timeout)
 	}
-	c.inRequest = true
-	return c.Conn.Read(b)
+	_ = c.SetReadDeadline(deadline)
+	n, err := c.Conn.Read(b)
+	if err != nil {
+		_ = c.Conn.Close() // the rest of the request must not be parsed as the next one
+	} else if idle {
+		stop := make(chan struct{})
+		await := runWithin(c.timeout/keepalivesPerTimeout, func() error { return c.sendKeepalives(stop) })
+		c.stopKeepalives.Store(new(func() { close(stop); _ = await() }))
+	}
+	return n, err
 }
 
 func (c *receiverConn) Write(b []byte) (int, error) {
-	c.inRequest = false
+	c.endRequest()
 	return c.Conn.Write(b)
+}
+
+func (c *receiverConn) Close() error {
+	defer c.endRequest()
+	return c.Conn.Close()
+}
+
+func (c *receiverConn) endRequest() {
+	if stop := c.stopKeepalives.Swap(nil); stop != nil {
+		(*stop)()
+	}
+}
+
+func (c *receiverConn) sendKeepalives(stop <-chan struct{}) error {
+	for {
+		select {
+		case <-stop:
+			return nil
+		default:
+		}
+		if _, err := c.Conn.Write([]byte{keepalive}); err != nil {
+			return err
+		}
+		select {
+		case <-stop:
+		case <-time.After(c.timeout / keepalivesPerTimeout):
+		}
+	}
+}
+
+// runWithin runs f once: after the delay, or in await if that is called first. A fast request
+// therefore needs no goroutine. await returns the result of f, and must be called exactly once.
+func runWithin(delay time.Duration, f func() error) (await func() error) {
+	result := make(chan error, 1)
+	timer := time.AfterFunc(delay, func() { result <- f() })
+	return func() error {
+		if timer.Stop() {
+			return f()
+		}
+		return <-result
+	}
 }

@@ -1,49 +1,112 @@
 package peer
 
 import (
+	"bufio"
+	"errors"
 	"io"
 	"net"
+	"os"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
-func TestAReceiverClosesOnlyStalledRequests(t *testing.T) {
+const requestBytes = 100
+
+// raftConns are both ends of a connection in term 1.
+type raftConns struct {
+	sender   *senderConn
+	receiver *receiverConn
+	term     atomic.Uint64
+	wg       sync.WaitGroup
+}
+
+func withRaftConns(t *testing.T, test func(*testing.T, *raftConns)) {
 	bubble.Test(t, func(t *testing.T) {
-		sender, accepted := net.Pipe()
-		go func() {
-			for _, length := range []int{3, 1} { // a slow request, and one that stalls
-				time.Sleep(time.Hour) // idle in the pool
-				for range length {
-					time.Sleep(stallTimeout - time.Millisecond)
-					_, _ = sender.Write([]byte{0})
-				}
-				_, _ = sender.Read([]byte{0})
-			}
-		}()
-		conn, request := &receiverConn{Conn: accepted}, make([]byte, 3)
-		if _, err := io.ReadFull(conn, request); err != nil {
-			t.Fatal(err)
+		dialed, accepted := net.Pipe()
+		c := &raftConns{receiver: &receiverConn{Conn: accepted, timeout: DefaultTimeout}}
+		c.sender = &senderConn{Conn: dialed, reader: bufio.NewReader(dialed), timeout: DefaultTimeout, term: c.term.Load}
+		c.term.Store(1)
+		test(t, c)
+		_, _ = c.sender.Close(), c.receiver.Close()
+		c.wg.Wait()
+	})
+}
+
+// serveSlowly reads a request at one byte per second, and responds a minute later.
+func (c *raftConns) serveSlowly() {
+	for range requestBytes {
+		if _, err := c.receiver.Read([]byte{0}); err != nil {
+			return
 		}
-		_, _ = conn.Write([]byte{0})
-		if n, err := io.ReadFull(conn, request); n != 1 || err == nil {
-			t.Errorf("read %d bytes: %v", n, err)
+		time.Sleep(time.Second)
+	}
+	time.Sleep(time.Minute)
+	_, _ = c.receiver.Write([]byte{1, keepalive})
+}
+
+func (c *raftConns) call() (response [2]byte, err error) {
+	if _, err = c.sender.Write(make([]byte, requestBytes)); err == nil {
+		_, err = io.ReadFull(c.sender, response[:])
+	}
+	return response, err
+}
+
+func TestRequestWithProgressNeverTimesOut(t *testing.T) {
+	withRaftConns(t, func(t *testing.T, c *raftConns) {
+		for range 2 {
+			c.wg.Go(c.serveSlowly)
+			time.Sleep(time.Hour) // idle in the pool
+			c.term.Add(1)
+			if got, err := c.call(); err != nil || got != [2]byte{1, keepalive} {
+				t.Errorf("call() = %v, %v, want [1 0]", got, err)
+			}
 		}
 	})
 }
 
-func TestASenderClosesOnlyStalledRequests(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
-		dialed, receiver := net.Pipe()
-		go func() {
-			for range 3 {
-				time.Sleep(16 * time.Second) // a third of a full send buffer drains at 85 KiB/s
-				_, _ = io.CopyN(io.Discard, receiver, progressBytes)
-			}
-		}()
-		if n, err := (senderConn{dialed}).Write(make([]byte, 4*progressBytes)); n != 3*progressBytes || err == nil {
-			t.Errorf("wrote %d bytes: %v", n, err)
+func TestRequestWithoutProgressTimesOut(t *testing.T) {
+	for name, stall := range map[string]func(*raftConns) error{
+		"receiver does not read": func(c *raftConns) error {
+			_, err := c.call()
+			return err
+		},
+		"request is lost": func(c *raftConns) error {
+			c.wg.Go(func() { _, _ = io.Copy(io.Discard, c.receiver.Conn) })
+			_, err := c.call()
+			return err
+		},
+		"sender stops halfway": func(c *raftConns) error {
+			c.wg.Go(func() { _, _ = c.sender.Conn.Write([]byte{0}) })
+			_, err := io.ReadFull(c.receiver, make([]byte, 2))
+			return err
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withRaftConns(t, func(t *testing.T, c *raftConns) {
+				began := time.Now()
+				if err := stall(c); !errors.Is(err, os.ErrDeadlineExceeded) || time.Since(began) != DefaultTimeout {
+					t.Errorf("got %v after %v, want a timeout after %v", err, time.Since(began), DefaultTimeout)
+				}
+			})
+		})
+	}
+}
+
+func TestRequestIsCanceledWithItsTerm(t *testing.T) {
+	for _, at := range []time.Duration{10 * time.Second, 2 * time.Minute} { // while writing, while waiting
+		for _, term := range []uint64{0, 2} {
+			withRaftConns(t, func(t *testing.T, c *raftConns) {
+				c.wg.Go(c.serveSlowly)
+				time.AfterFunc(at, func() { c.term.Store(term) })
+				began := time.Now()
+				if _, err := c.call(); !errors.Is(err, errRequestCanceled) || time.Since(began) > at+time.Second {
+					t.Errorf("term %d at %v: got %v after %v, want a cancellation within 1s", term, at, err, time.Since(began))
+				}
+			})
 		}
-	})
+	}
 }

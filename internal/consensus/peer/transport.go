@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"bufio"
 	"context"
 	"net"
 	"time"
@@ -12,21 +13,30 @@ import (
 // NewTransport returns raft's transport over port. It dials nodes by ID, so their addresses are
 // resolved again each time. Closing the transport closes the port's raft connections.
 func NewTransport(port *Port, logger hclog.Logger) *Transport {
-	return &Transport{raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+	stream := &streamLayer{Listener: port.Listener(PurposeRaft), port: port}
+	return &Transport{stream: stream, NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		ServerAddressProvider: idAddresses{},
-		Stream:                &streamLayer{Listener: port.Listener(PurposeRaft), port: port},
+		Stream:                stream,
 		MaxPool:               3,
-		Timeout:               port.cfg.Timeout,
+		Timeout:               0, // the connections have their own
 		// Pipelining can permanently stop replication to a lagging follower (RW02).
 		MaxRPCsInFlight: 1,
 		Logger:          logger,
 	})}
 }
 
-// Transport is raft's network transport, except that Close also closes the pooled connections
-// (RW29).
-type Transport struct{ *raft.NetworkTransport }
+// Transport is raft's network transport, except that requests time out only for lack of progress,
+// and can be canceled.
+type Transport struct {
+	*raft.NetworkTransport
+	stream *streamLayer
+}
 
+// SetTermFunc sets the source of the current term. It must be called before the first request. A
+// request is canceled within a fifth of the port's timeout once term returns another value, or 0.
+func (t *Transport) SetTermFunc(term func() uint64) { t.stream.term = term }
+
+// Close also closes the pooled connections (RW29).
 func (t *Transport) Close() error {
 	err := t.NetworkTransport.Close()
 	t.CloseStreams()
@@ -43,16 +53,17 @@ func (idAddresses) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
 type streamLayer struct {
 	net.Listener
 	port *Port
+	term func() uint64
 }
 
-func (s *streamLayer) Dial(id raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(s.port.ctx, timeout)
+func (s *streamLayer) Dial(id raft.ServerAddress, _ time.Duration) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(s.port.ctx, s.port.cfg.Timeout)
 	defer cancel()
 	conn, err := s.port.Dial(ctx, string(id), PurposeRaft)
 	if err != nil {
 		return nil, err
 	}
-	return senderConn{conn}, nil
+	return &senderConn{Conn: conn, reader: bufio.NewReader(conn), timeout: s.port.cfg.Timeout, term: s.term}, nil
 }
 
 func (s *streamLayer) Accept() (net.Conn, error) {
@@ -60,5 +71,5 @@ func (s *streamLayer) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &receiverConn{Conn: conn}, nil
+	return &receiverConn{Conn: conn, timeout: s.port.cfg.Timeout}, nil
 }

@@ -28,7 +28,7 @@ func rarePaths() []Mutant {
 		},
 		{
 			Name: "transfer-never-times-out", Rule: "a snapshot transfer without progress is aborted",
-			Edits: []Edit{{"internal/consensus/peer/stall.go", "if c.inRequest {", "if false {"}},
+			Edits: []Edit{{"internal/consensus/peer/stall.go", "if !idle {", "if false {"}},
 			Test:  Seeds, Check: "catch-up",
 		},
 		{

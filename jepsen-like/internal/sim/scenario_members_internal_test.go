@@ -4,6 +4,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/lease"
@@ -126,6 +127,7 @@ func TestAPromotionThatIsNotCommitted(t *testing.T) {
 	starveVoters := func(c *Cluster) { // a learner that stores no entries is not promoted
 		foundedBy(3)(c)
 		for _, m := range c.machines {
+			m.limits.tuning.MinSilence = time.Minute // keeps the stalled leader in office
 			m.filter = func(msg message) bool {
 				return msg.heartbeat || !starved.Load() || strings.Contains(string(msg.to), "@")
 			}

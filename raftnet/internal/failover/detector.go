@@ -18,7 +18,7 @@ type Node interface {
 	Status() Status
 	// LastEntry returns the term and the index of the last entry in the log.
 	LastEntry() (term, index uint64)
-	// ProbeDisk makes one durable write.
+	// ProbeDisk makes one durable write. It fails if the node could not store an entry.
 	ProbeDisk() error
 	// Campaign starts an election without a pre-vote, and reports whether it did. It calls allowed when
 	// raft has processed all earlier requests, and does nothing if that returns false.
@@ -92,7 +92,9 @@ type Detector struct {
 	verdict verdict
 	// schedulingDelay is how late Run was woken; ownStall is this node's Progress.Stalled.
 	schedulingDelay, ownStall peak
+	leaderStall               stallBackoff
 	probedAt                  time.Time // when the latest successful ProbeDisk began
+	probeFailedAt             time.Time
 	// electionAt is when this node last campaigned or saw a new term. elections counts the terms
 	// since it last had a working leader.
 	electionAt time.Time
@@ -248,8 +250,10 @@ func (d *Detector) probeDisk() {
 	err := d.cfg.Node.ProbeDisk()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if err == nil { // the store reports its own failure
+	if err == nil {
 		d.probedAt = began
+	} else { // the store reports its own failure
+		d.probeFailedAt = began
 	}
 	select {
 	case <-d.probe: // requested again while this one ran

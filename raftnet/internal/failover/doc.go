@@ -9,7 +9,8 @@
 //   - reports that it is no longer the leader;
 //   - is silent for longer than a threshold. The threshold follows the peaks of the measured round
 //     trips and of this node's own scheduling delays, as in Lifeguard (Dadgar et al., 2018);
-//   - reports that it is stalled, while this node has verified that its own disk works.
+//   - reports that it is stalled, for whatever reason, while this node has verified that its own
+//     disk works. This threshold backs off, in case the next leader does no better.
 //
 // A leaderless node polls the voters with further pings. It campaigns if a quorum is leaderless and
 // would vote for it, after giving better candidates time to do so. A minority therefore cannot depose

@@ -39,7 +39,7 @@ type Progress struct {
 	// CommitLatency is the leader's typical recent time from proposing an entry to applying it.
 	CommitLatency time.Duration `json:"commit_latency,omitempty"`
 	// Stalled is how long raft's main loop, a log write or the state machine has been busy with one
-	// operation.
+	// operation, or a leader has had pending entries without committing any.
 	Stalled time.Duration `json:"stalled,omitempty"`
 }
 

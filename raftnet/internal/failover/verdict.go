@@ -43,6 +43,7 @@ func (d *Detector) updateVerdictLocked(s Status) {
 	if !d.verdict.leaderless() {
 		d.verdict.leaderlessAt = now
 	}
+	d.leaderStall.observe(d.reportedStallLocked(), d.minStall())
 	d.verdict.reason = d.leaderlessReasonLocked(s)
 }
 
@@ -67,25 +68,36 @@ func (d *Detector) leaderlessReasonLocked(s Status) string {
 	case !l.report.IsLeader:
 		return "stepped down"
 	case d.stalledLocked(l):
-		return "disk, main loop or state machine stalled"
+		return "stalled"
 	default:
 		return ""
 	}
+}
+
+// reportedStallLocked returns for how long the leader has been stalled while this node followed it.
+// Before that, this node's absence may have been the cause.
+func (d *Detector) reportedStallLocked() time.Duration {
+	l := d.links[d.verdict.leader]
+	if l == nil {
+		return 0
+	}
+	return max(0, min(l.report.Stalled, l.sentAt.Sub(d.verdict.since)))
 }
 
 // stalledLocked reports whether the leader is stalled, and this node would do better (RW28). A follower of a
 // stalled leader has nothing to write, so it must probe its disk to know. If that is as slow, an
 // election would only add writes.
 func (d *Detector) stalledLocked(leader *link) bool {
-	stalled := leader.report.Stalled
-	if stalled < d.minStall()+peakFactor*max(d.ownStall.get(), d.schedulingDelay.get()) {
+	stalled := d.leaderStall.stalled
+	if stalled < d.leaderStall.threshold+peakFactor*max(d.ownStall.get(), d.schedulingDelay.get(), leader.roundTrips.Max()) {
 		return false
 	}
 	if d.probedAt.Before(leader.sentAt.Add(-stalled)) {
 		wakeup.Signal(d.probe)
 		return false
 	}
-	return true
+	// If this node's full disk was the cause, the leader needs time to send the entries again.
+	return time.Since(d.probeFailedAt) >= d.minStall()
 }
 
 func (d *Detector) minStall() time.Duration { return stallFactor * d.cfg.MinSilence }

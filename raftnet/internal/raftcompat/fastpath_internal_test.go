@@ -10,14 +10,14 @@ import (
 )
 
 // tcpTransport returns raft's TCP transport, on loopback.
-func tcpTransport(t *testing.T) *raft.NetworkTransport {
+func tcpTransport(t *testing.T) Transport {
 	t.Helper()
 	transport, err := raft.NewTCPTransport("127.0.0.1:0", nil, 1, time.Minute, io.Discard)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(transport.CloseStreams) // Close leaves the pooled connections open
-	return transport
+	return plainTransport{transport}
 }
 
 // Heartbeats must be handled by raft's main loop like all other requests: the fast path can

@@ -16,6 +16,9 @@ type Transport interface {
 	raft.Transport
 	raft.WithPreVote
 	raft.WithClose
+	// SetTermFunc lets the transport cancel requests whose term has ended. term returns the current
+	// term, or 0 once the node is stopping.
+	SetTermFunc(term func() uint64)
 }
 
 // Config holds the dependencies of a [Node]. All fields are required. The callbacks may run before
@@ -81,6 +84,7 @@ func New(ctx context.Context, cfg Config) (*Node, error) {
 	n.snapshots = &snapshotStore{SnapshotStore: cfg.Snapshots, log: n.Log, committed: n.Committed}
 	machine := configurationFSM{cfg.FSM, n.Committed, &n.delivered}
 
+	cfg.Transport.SetTermFunc(n.activeTerm)
 	// From the network up to raft. Requests are truncated before the tracker counts their entries, and
 	// the address guard is the last to see a response.
 	n.Acks = newAckTracker(newBackoffLimiter(n))
@@ -96,6 +100,13 @@ func New(ctx context.Context, cfg Config) (*Node, error) {
 	close(n.started)
 	n.filter.start(n.rewriteRequest, n.receiveSnapshot)
 	return n, nil
+}
+
+func (n *Node) activeTerm() uint64 {
+	if <-n.started; n.ctx.Err() != nil {
+		return 0
+	}
+	return n.CurrentTerm()
 }
 
 // PingMainLoop returns once raft's main loop has processed a no-op request, or the node is stopping.

@@ -17,6 +17,17 @@ type nopFSM struct{ raft.MockFSM }
 
 func (*nopFSM) ApplyBatch(entries []*raft.Log) []any { return make([]any, len(entries)) }
 
+type libraryTransport interface {
+	raft.Transport
+	raft.WithPreVote
+	raft.WithClose
+}
+
+// plainTransport adapts one of raft's transports, which cannot cancel requests.
+type plainTransport struct{ libraryTransport }
+
+func (plainTransport) SetTermFunc(func() uint64) {}
+
 func twoVoters() raft.Configuration {
 	return raft.Configuration{Servers: []raft.Server{{ID: "a", Address: "a"}, {ID: "b", Address: "b"}}}
 }
@@ -31,7 +42,7 @@ func withNode(t *testing.T, test func(*testing.T, *Node)) {
 			t.Fatal(err)
 		}
 		n, err := New(t.Context(), Config{
-			Raft: conf, FSM: &nopFSM{}, Logs: store, Stable: store, Snapshots: snapshots, Transport: transport, Logger: conf.Logger,
+			Raft: conf, FSM: &nopFSM{}, Logs: store, Stable: store, Snapshots: snapshots, Transport: plainTransport{transport}, Logger: conf.Logger,
 			Abstain: neverAbstain, Recovered: func(raft.ServerID, time.Time) bool { return true }, OnFailure: func(err error) { t.Error(err) },
 		})
 		if err != nil {

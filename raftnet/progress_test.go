@@ -1,0 +1,129 @@
+package raftnet_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/leasenode/leasenode/internal/test/bubble"
+	"github.com/leasenode/leasenode/raftnet"
+)
+
+// stallFailover limits the failover from a leader that cannot commit: its next tick, the threshold
+// and the election.
+const stallFailover = 3 * time.Second
+
+// slowEntries delays the requests of the members that carry entries. Heartbeats and pings stay fast.
+func slowEntries(d time.Duration, members ...*member) {
+	for _, m := range members {
+		m.net.(*memTransport).entryDelay.Store(int64(d))
+	}
+}
+
+func TestLeaderThatCannotReplicateIsReplaced(t *testing.T) {
+	inBubble(t, 3, func(_ *testing.T, c *cluster, l *member, _ []*member) {
+		for range 3 { // the threshold recovers between the faults
+			slowEntries(20*time.Second, l)
+			next := c.succeeded(l, stallFailover)
+			slowEntries(0, l)
+			time.Sleep(40 * time.Second)
+			l = next
+		}
+	})
+}
+
+func TestLeaderWithOnlyAMinorityIsReplaced(t *testing.T) {
+	inBubble(t, 5, func(_ *testing.T, c *cluster, l *member, followers []*member) {
+		c.die(followers[0])
+		c.sever(followers[1], l)
+		c.sever(followers[2], l)
+		c.succeeded(l, stallFailover)
+	})
+}
+
+func TestStallThresholdBacksOffWhenEveryLeaderIsSlow(t *testing.T) {
+	inBubble(t, 3, func(t *testing.T, c *cluster, _ *member, _ []*member) {
+		slowEntries(10*time.Second, c.members...)
+		time.Sleep(time.Minute)
+		l := c.leader()
+		term, committed := l.Term(), raftnet.Raft(l.Node).CommitIndex()
+		time.Sleep(time.Minute)
+		if got := raftnet.Raft(l.Node).CommitIndex(); l.Term() != term || got <= committed {
+			t.Errorf("term %d to %d, commit index %d to %d, want commits in one term", term, l.Term(), committed, got)
+		}
+		slowEntries(0, c.members...)
+	})
+}
+
+func TestQuorumOfFullDisksCausesNoElection(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		logs := map[raft.ServerID]*fullLog{}
+		c := openClusterWith(t, 5, func(cfg *raftnet.Config) {
+			log := &fullLog{LogStore: cfg.Stores.Logs}
+			logs[raft.ServerID(cfg.ID)], cfg.Stores.Logs, cfg.Abstain = log, log, log.full.Load
+		})
+		defer c.close()
+		l := c.leader()
+		term := l.Term()
+		for _, full := range []bool{true, false} {
+			for _, f := range c.others(l)[:3] {
+				logs[f.id].full.Store(full)
+			}
+			if _, err := l.do(acquire(fmt.Sprint(full), "o", time.Hour)); (err != nil) != full {
+				t.Errorf("acquire with full = %v: %v", full, err)
+			}
+		}
+		c.undisturbed(l, term)
+	})
+}
+
+func TestLeaderWithSlowLinksStays(t *testing.T) {
+	inBubble(t, 3, func(_ *testing.T, c *cluster, l *member, _ []*member) {
+		term := l.Term()
+		c.setRoundTrip(200*time.Millisecond, l)
+		c.write(10 * time.Second)
+		c.undisturbed(l, term)
+	})
+}
+
+func TestTickFollowsAWriteWithinItsInterval(t *testing.T) {
+	inBubble(t, 1, func(t *testing.T, _ *cluster, l *member, _ []*member) {
+		if _, err := l.do(acquire("k", "o", time.Hour)); err != nil {
+			t.Fatal(err)
+		}
+		written, _ := l.fsm.Clock()
+		time.Sleep(raftnet.DefaultTuning().Tick)
+		if now, _ := l.fsm.Clock(); now <= written {
+			t.Errorf("the cluster clock is still at %v one interval after a write", now)
+		}
+	})
+}
+
+func TestLogLimitsFollowTheSnapshotSize(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		const entries, entryBytes = 100, 4000
+		var stores raftnet.Stores
+		c := openClusterWith(t, 1, func(cfg *raftnet.Config) {
+			cfg.Tuning.SnapshotBytes, cfg.Tuning.TrailingBytes = 1, 1
+			cfg.Stores.SnapshotBytes = func() uint64 { return entries * entryBytes }
+			stores = cfg.Stores
+		})
+		defer c.close()
+		for i := range entries * 3 / 2 {
+			m := acquire(fmt.Sprint(i), "o", time.Hour)
+			m.Attributes = map[string]string{"a": strings.Repeat("x", entryBytes)}
+			if _, err := c.leader().do(m); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(time.Millisecond) // for a snapshot that is due
+		}
+		snapshots, _ := stores.Snapshots.List()
+		first, _ := stores.Logs.FirstIndex()
+		if len(snapshots) == 0 || snapshots[0].Index > entries || snapshots[0].Index < first+entries*8/10 {
+			t.Errorf("snapshots %+v, first index %d, want a snapshot and a tail of almost %d entries", snapshots, first, entries)
+		}
+	})
+}
