@@ -22,6 +22,9 @@ const applyWait = time.Second
 func (n *Node) snapshotLoop() {
 	for {
 		wait, grown := n.cfg.Tuning.SnapshotInterval, n.raft.Log.Grown()
+		if size := n.cfg.Stores.SnapshotBytes; size != nil && n.raft.SnapshotIndex() > 0 && size() == 0 {
+			n.raft.MarkSnapshotLost()
+		}
 		if n.snapshotIsDue() {
 			err := n.raft.TakeSnapshot(n.setTrailingLogs)
 			if err == nil {

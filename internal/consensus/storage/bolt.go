@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"time"
 
@@ -59,6 +60,10 @@ func openBolt(path string) (*opened, error) {
 		}
 		newest++
 	}
+	info, err := os.Stat(path)
+	if err != nil {
+		return nil, openFailed(path, err)
+	}
 	m, err := newBoltBackend(path)
 	if err != nil {
 		return nil, openFailed(path, err)
@@ -71,7 +76,10 @@ func openBolt(path string) (*opened, error) {
 	if err != nil {
 		return nil, errors.Join(openFailed(path, err), m.Close())
 	}
-	return &opened{backend: m, path: path, scan: scan.scanResult, bytes: func() int64 { return sizeOf(path) }}, nil
+	return &opened{
+		backend: m, path: path, scan: scan.scanResult, bytes: func() int64 { return sizeOf(path) },
+		checkFiles: func() error { return checkLinked(path, info) },
+	}, nil
 }
 
 // openFailed returns the error for a verified file that cannot be opened: it is in use, or the

@@ -17,6 +17,7 @@ const (
 	opAppend      = "append"
 	opDelete      = "delete"
 	opFreeSpace   = "statfs"
+	opStat        = "stat"
 	opSnapshot    = "snapshot"
 )
 

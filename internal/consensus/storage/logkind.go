@@ -149,6 +149,8 @@ type opened struct {
 	preallocate func(LogChange) error
 	// bytes returns the size of the log on disk.
 	bytes func() int64
+	// checkFiles applies [checkLinked] to the files of the log.
+	checkFiles func() error
 }
 
 // openKind verifies and opens the log at path.
@@ -157,6 +159,15 @@ func openKind(path string, kind LogKind) (*opened, error) {
 		return openWAL(path)
 	}
 	return openBolt(path)
+}
+
+// checkLinked returns a [*CorruptError] if path no longer names the opened file. Writes to that file
+// still succeed, but a restart would not find them.
+func checkLinked(path string, opened os.FileInfo) error {
+	if now, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) || err == nil && !os.SameFile(now, opened) {
+		return &CorruptError{File: path, Location: "directory entry", Problem: "file was deleted, moved or replaced while in use"}
+	}
+	return nil
 }
 
 func sizeOf(path string) int64 {

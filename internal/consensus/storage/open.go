@@ -84,6 +84,7 @@ type Stores struct {
 	guard     *guardedBackend
 	store     *store
 	snapshots *snapshotStore
+	checkLog  func() error
 
 	stop    chan struct{}
 	joined  sync.WaitGroup
@@ -111,7 +112,27 @@ func Open(cfg Config) (*Stores, error) {
 	}
 	s.joined.Go(func() { s.watchdog.watchLoop(cfg.Wake, s.stop) })
 	s.joined.Go(func() { s.space.monitorLoop(s.stop) })
+	s.joined.Go(s.checkFilesLoop)
 	return s, nil
+}
+
+// checkFilesLoop notices every second if another process has deleted what a restart needs. The log
+// cannot be replaced, so that is a failure. A snapshot can: see [Stores.SnapshotBytes].
+func (s *Stores) checkFilesLoop() {
+	ticker := time.NewTicker(time.Second)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-s.stop:
+			return
+		case <-ticker.C:
+		}
+		if err := s.checkLog(); err != nil {
+			_ = s.failStop.trip(opStat, err)
+			return
+		}
+		s.snapshots.forgetIfDeleted()
+	}
 }
 
 func (s *Stores) openLog(cfg Config) error {
@@ -128,6 +149,7 @@ func (s *Stores) openLog(cfg Config) error {
 	}
 	s.guard = &guardedBackend{inner: o.backend, preallocate: o.preallocate, path: path, failStop: s.failStop, watchdog: s.watchdog}
 	s.store = &store{backend: s.guard, path: path, bytes: o.bytes, failStop: s.failStop}
+	s.checkLog = o.checkFiles
 	s.store.newest.Store(o.scan.metadata)
 	s.Logs = &logStore{store: s.store, guard: s.guard, space: s.space, isLeader: cfg.IsLeader}
 	s.Stable = &stableStore{store: s.store}
@@ -160,7 +182,7 @@ func (s *Stores) openSnapshots(cfg Config) error {
 // not campaign then.
 func (s *Stores) Full() bool { return s.space.full.Load() }
 
-// SnapshotBytes returns the size of the newest usable snapshot, or 0 if there is none.
+// SnapshotBytes returns the size of the newest usable snapshot, or 0 if there is none or it was deleted.
 func (s *Stores) SnapshotBytes() uint64 {
 	if newest := s.snapshots.newest.Load(); newest != nil {
 		return uint64(newest.Size)

@@ -116,6 +116,19 @@ func (s *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
 	return usable, nil
 }
 
+// forgetIfDeleted clears s.newest if one of its files is gone.
+func (s *snapshotStore) forgetIfDeleted() {
+	newest := s.newest.Load()
+	if newest == nil {
+		return
+	}
+	for _, name := range []string{stateFile, metaFile, metaSumFile} {
+		if _, err := os.Stat(filepath.Join(s.dir, newest.ID, name)); errors.Is(err, os.ErrNotExist) && s.newest.CompareAndSwap(newest, nil) {
+			s.logger.Warn("the newest snapshot was deleted; do not restart this node before it has taken another", "snapshot", newest.ID)
+		}
+	}
+}
+
 // logCorrupt logs once that a snapshot is corrupt and not used.
 func (s *snapshotStore) logCorrupt(found *Snapshot) {
 	s.mu.Lock()

@@ -52,7 +52,10 @@ func openWAL(path string) (*opened, error) {
 	}
 	m := &walBackend{dir: dir, log: log, index: index}
 	log.TruncateBefore(index.needed())
-	return &opened{backend: m, path: path, scan: scanned, preallocate: m.preallocate, bytes: log.Bytes}, nil
+	return &opened{
+		backend: m, path: path, scan: scanned, preallocate: m.preallocate, bytes: log.Bytes,
+		checkFiles: func() error { return dir.CheckFiles(checkLinked) },
+	}, nil
 }
 
 func walInUse(path string, err error) error {

@@ -39,5 +39,8 @@ func (n *Node) TakeSnapshot(prepare func() error) error {
 // another, or raft would send followers an older one forever (RW23).
 func (n *Node) SnapshotLost() bool { return n.snapshots.lost.Load() }
 
+// MarkSnapshotLost records that the newest snapshot is unusable.
+func (n *Node) MarkSnapshotLost() { n.snapshots.lost.Store(true) }
+
 // Snapshotting reports whether a snapshot is being taken or received.
 func (n *Node) Snapshotting() bool { return len(n.snapshotting) > 0 }

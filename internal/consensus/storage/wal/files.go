@@ -5,6 +5,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"sync"
 
 	"github.com/leasenode/leasenode/internal/base/atomicfile"
 )
@@ -42,6 +43,11 @@ type Dir struct {
 	path string
 	flag int
 	lock *os.File
+
+	// mu is held while a name changes.
+	mu sync.Mutex
+	// used are the files that were opened or created, by their current names.
+	used map[string]os.FileInfo
 }
 
 // OpenDir opens the directory at path for writing, and locks it exclusively until it is closed. If
@@ -103,29 +109,62 @@ func (d *Dir) List() ([]string, error) {
 
 // Create creates an empty file.
 func (d *Dir) Create(name string) (File, error) {
-	f, err := os.OpenFile(filepath.Join(d.path, name), os.O_CREATE|os.O_TRUNC|os.O_RDWR, 0o600)
-	if err != nil {
-		return nil, err
-	}
-	return osFile{f}, nil
+	return d.open(name, os.O_CREATE|os.O_TRUNC|os.O_RDWR)
 }
 
 // Open opens a file.
-func (d *Dir) Open(name string) (File, error) {
-	f, err := os.OpenFile(filepath.Join(d.path, name), d.flag, 0)
+func (d *Dir) Open(name string) (File, error) { return d.open(name, d.flag) }
+
+func (d *Dir) open(name string, flag int) (File, error) {
+	f, err := os.OpenFile(filepath.Join(d.path, name), flag, 0o600)
 	if err != nil {
 		return nil, err
 	}
+	info, err := f.Stat()
+	if err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.used == nil {
+		d.used = map[string]os.FileInfo{}
+	}
+	d.used[name] = info
 	return osFile{f}, nil
 }
 
-// Rename renames a file.
+// Rename renames a file that was opened or created.
 func (d *Dir) Rename(from, to string) error {
-	return os.Rename(filepath.Join(d.path, from), filepath.Join(d.path, to))
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	err := os.Rename(filepath.Join(d.path, from), filepath.Join(d.path, to))
+	if err == nil {
+		d.used[to] = d.used[from]
+		delete(d.used, from)
+	}
+	return err
 }
 
 // Remove deletes a file.
-func (d *Dir) Remove(name string) error { return os.Remove(filepath.Join(d.path, name)) }
+func (d *Dir) Remove(name string) error {
+	d.mu.Lock()
+	delete(d.used, name)
+	d.mu.Unlock()
+	return os.Remove(filepath.Join(d.path, name))
+}
+
+// CheckFiles calls check for each file in use, and returns the first error. d renames and removes
+// none of them meanwhile.
+func (d *Dir) CheckFiles(check func(path string, opened os.FileInfo) error) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for name, info := range d.used {
+		if err := check(filepath.Join(d.path, name), info); err != nil {
+			return err
+		}
+	}
+	return nil
+}
 
 // Sync makes the names of the files durable.
 func (d *Dir) Sync() error { return atomicfile.SyncDir(d.path) }
