@@ -63,7 +63,7 @@ func (q *queue) add(entries []AppliedEntry) {
 		q.bytes += e.Bytes
 	}
 	q.added = entries[len(entries)-1].Index
-	if q.bytes > q.maxBytes {
+	if q.bytes > q.maxBytes || q.invalidated {
 		q.invalidateLocked()
 	}
 	if !q.invalidated && !q.closed {

@@ -1,0 +1,13 @@
+package eventlog
+
+import "testing"
+
+func TestQueueDoesNotCountDroppedEntries(t *testing.T) {
+	q := newQueue(100)
+	q.invalidate()
+	q.add([]AppliedEntry{{Index: 1, Bytes: 60}})
+	q.revalidate()
+	if q.add([]AppliedEntry{{Index: 2, Bytes: 60}}); q.isInvalidated() {
+		t.Error("the queue overflowed with 60 of 100 bytes")
+	}
+}
