@@ -178,10 +178,10 @@ func (f *fakeNode) Get(key string) (query.View, error) {
 	defer f.mu.Unlock()
 	for _, r := range f.records {
 		if r.Key == key {
-			return query.View{Record: r, Now: f.now}, nil
+			return query.View{Record: r, Now: f.now, Index: f.applied}, nil
 		}
 	}
-	return query.View{Record: lease.Record{Key: key}, Now: f.now}, nil
+	return query.View{Record: lease.Record{Key: key}, Now: f.now, Index: f.applied}, nil
 }
 
 func (f *fakeNode) List(q query.List) (query.ListView, error) {

@@ -65,7 +65,10 @@ func (f *fakeNode) happen(changes ...eventlog.RecordChange) uint64 {
 		if !found {
 			f.records = slices.Insert(f.records, at, lease.Record{})
 		}
-		f.records[at] = *c.After
+		attributes := f.records[at].Attributes
+		if f.records[at] = *c.After; c.Op == lease.OpRenew {
+			f.records[at].Attributes = attributes
+		}
 		if c.Op == lease.OpRetire {
 			f.records = slices.Delete(f.records, at, at+1)
 		}
@@ -277,9 +280,6 @@ func TestListingIsOneState(t *testing.T) {
 			again := func(key string, epoch uint64) eventlog.RecordChange {
 				c := granted(key, nil)
 				c.Before, c.After.Epoch = new(*c.After), epoch
-				if key == "k/0000" {
-					c.Op = lease.OpRenew
-				}
 				return c
 			}
 			changes := []eventlog.RecordChange{again("k/0000", uint64(pages+1)), again("k/1500", uint64(pages+1)), again("k/2499", uint64(pages+1)), granted(fmt.Sprintf("k/0000/%d", pages), nil), granted(fmt.Sprintf("z/%d", pages), nil)}
@@ -323,8 +323,48 @@ func TestListingIsOneState(t *testing.T) {
 	if u.Position != position(uint64(pages)) || !maps.EqualFunc(records, want, func(a, b lease.Record) bool { return reflect.DeepEqual(a, b) }) {
 		t.Errorf("at %v: %d records, want %d", u.Position, len(records), len(want))
 	}
-	if next := take(t, stream); len(next.Events) != 3 || next.Events[0].Index != u.Position.Index+1 {
+	if next := take(t, stream); len(next.Events) != 4 || next.Events[0].Index != u.Position.Index+1 {
 		t.Errorf("then came %+v", next)
+	}
+}
+
+// All leases are renewed between the two pages, and one is replaced directly after the last page.
+func TestListingCompletesRenewedRecords(t *testing.T) {
+	const keys = 100 // their attributes need several messages
+	n := startWatched(t, eventlog.Limits{}, watch.Options{ListRecords: keys - 1, ListBytes: 1 << 20})
+	attributes := map[string]string{"a": strings.Repeat("x", 4000)}
+	var grants, renewals []eventlog.RecordChange
+	for i := range keys {
+		renewal := granted(fmt.Sprint(i), nil)
+		renewal.Op, renewal.After.LeaseUntil = lease.OpRenew, at(2_000_000_000)
+		grants, renewals = append(grants, granted(fmt.Sprint(i), attributes)), append(renewals, renewal)
+	}
+	replacement := granted("0", map[string]string{"a": "next"})
+	replacement.After.Epoch = 2
+	n.happen(grants...)
+	afterPage := [][]eventlog.RecordChange{renewals, {replacement}}
+	n.locked(func() {
+		n.listed = func() {
+			n.happen(afterPage[0]...)
+			afterPage = afterPage[1:]
+		}
+	})
+	stream, got := n.watch(t, &leasepb.WatchRequest{Sync: true}), map[string]lease.Record{}
+	var u lease.WatchUpdate
+	for !u.Synced {
+		u = take(t, stream)
+		for _, r := range u.Records {
+			got[r.Key] = r
+		}
+	}
+	for i, renewal := range renewals {
+		want := *renewal.After
+		if want.Attributes = attributes; i == 0 && u.Position.Index == 3 {
+			want = *replacement.After
+		}
+		if r := got[want.Key]; !reflect.DeepEqual(r, want) {
+			t.Fatalf("key %s at %v: epoch %d until %v with %d attributes, want epoch %d until %v with 1", want.Key, u.Position, r.Epoch, r.LeaseUntil, len(r.Attributes), want.Epoch, want.LeaseUntil)
+		}
 	}
 }
 

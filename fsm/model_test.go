@@ -236,7 +236,7 @@ func compareWithModel(t *rapid.T, w *model, mutations []lease.Mutation, outcomes
 func checkHistories(t *rapid.T, m *machine, w *model) {
 	for key, k := range w.keys {
 		view, err := m.Get(key)
-		if err != nil || !reflect.DeepEqual(view, query.View{Record: k.Record, Now: w.now}) {
+		if err != nil || !reflect.DeepEqual(view, query.View{Record: k.Record, Now: w.now, Index: view.Index}) {
 			t.Fatalf("got %v, %v; want %v", view, err, k.Record)
 		}
 		grants, renewals := uint64(0), uint64(0)

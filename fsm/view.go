@@ -17,7 +17,7 @@ func (f *FSM) Get(key string) (query.View, error) {
 		}
 		return decodeReadable(&view.Record, string(value))
 	})
-	view.Now = m.now
+	view.Now, view.Index = m.now, m.index
 	return view, err
 }
 

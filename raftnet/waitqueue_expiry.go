@@ -33,10 +33,18 @@ func (qs *waitQueues) updateRecord(number uint64, m *lease.Mutation, outcome lea
 	}
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
-	if q := qs.keys[m.Key]; q != nil && number >= q.recordFrom {
-		q.record, q.recordFrom = record, number
-		qs.schedule(q)
+	q := qs.keys[m.Key]
+	if q == nil || number < q.recordFrom {
+		return
 	}
+	if m.Op == lease.OpRenew && outcome.Err == nil { // its result has no attributes
+		if record.Epoch != q.record.Epoch {
+			return // the outcome of the grant, or of a waiter's attempt, is still to come
+		}
+		record.Attributes = q.record.Attributes
+	}
+	q.record, q.recordFrom = record, number
+	qs.schedule(q)
 }
 
 // schedule sets when the first waiter is tried: at the end of the lease, unless it is being

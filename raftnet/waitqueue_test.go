@@ -88,6 +88,19 @@ func TestARenewalKeepsWaitersWaiting(t *testing.T) {
 	})
 }
 
+func TestWaitReportsAttributesAfterRenewal(t *testing.T) {
+	withHeldKey(t, 1, func(t *testing.T, _ *cluster, l *member) {
+		l.must(t, release("holder", 1))
+		l.must(t, lease.AcquireRequest{Key: "k", Owner: "holder", TTL: heldTTL, Attributes: map[string]string{"addr": "x"}}.Mutation())
+		standby := l.poll("standby", 2*time.Second, 0)
+		time.Sleep(time.Second)
+		l.must(t, lease.RenewRequest{Key: "k", Owner: "holder", Epoch: 2, TTL: heldTTL}.Mutation())
+		if held, ok := errors.AsType[*lease.HeldError]((<-standby.result).err); !ok || held.Record.Attributes["addr"] != "x" {
+			t.Errorf("Wait() = %#v, want a HeldError with the attribute addr", held)
+		}
+	})
+}
+
 // A waiter whose call ends leaves the queue at once. A waiter between two polls keeps its
 // position, but is skipped.
 func TestWaitersWithoutAPollAreSkipped(t *testing.T) {

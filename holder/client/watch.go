@@ -205,7 +205,6 @@ func (w *watch) read(ctx context.Context, addr string, wait time.Duration, yield
 		return false, err
 	}
 	again := w.delivered // the duplicates that this stream will send
-	listed := listedAttributes{}
 	for {
 		u, err := receive(stream)
 		idle.Stop()
@@ -216,9 +215,6 @@ func (w *watch) read(ctx context.Context, addr string, wait time.Duration, yield
 		w.conns.learnMembers(addr)
 		u.Reset = req.Sync && !begun
 		begun = true
-		if listed.complete(u.Records); u.Synced {
-			listed = listedAttributes{}
-		}
 		u.Events = w.undelivered(u.Events, &again)
 		if u.Position.Index < w.delivered.index { // of a node that lags
 			u.Position, u.Now = lease.Position{}, 0
@@ -230,26 +226,6 @@ func (w *watch) read(ctx context.Context, addr string, wait time.Duration, yield
 			return true, errStopped
 		}
 		idle.Reset(idleTimeout)
-	}
-}
-
-// listedAttributes has the attributes of the leases in the listing in progress. A lease that is
-// renewed during a listing is repeated without them.
-type listedAttributes map[listedLease]map[string]string
-
-type listedLease struct {
-	key   string
-	epoch uint64
-}
-
-// complete adds the attributes to repeated records.
-func (l listedAttributes) complete(records []lease.Record) {
-	for i, r := range records {
-		if id := (listedLease{r.Key, r.Epoch}); len(r.Attributes) > 0 {
-			l[id] = r.Attributes
-		} else {
-			records[i].Attributes = l[id]
-		}
 	}
 }
 

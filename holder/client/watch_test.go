@@ -337,7 +337,7 @@ func TestObserveTellsEachOwnerOnce(t *testing.T) {
 func TestRenewalsKeepTheAttributesOfTheirEpoch(t *testing.T) {
 	_, c := startWatchNodes(t, func(_ lease.WatchRequest, send func(lease.WatchUpdate)) error {
 		send(lease.WatchUpdate{Records: []lease.Record{{Key: "k", Owner: "a", Epoch: 1, Attributes: map[string]string{"addr": "x"}}}})
-		send(lease.WatchUpdate{Records: []lease.Record{{Key: "k", Owner: "a", Epoch: 1}}, Synced: true, Position: placeAt(1)})
+		send(lease.WatchUpdate{Synced: true, Position: placeAt(1)})
 		send(lease.WatchUpdate{Position: placeAt(4), Events: []lease.Event{
 			eventAt(2, lease.Renewed, "a", 1, 200), eventAt(3, lease.Acquired, "b", 2, 300), eventAt(4, lease.Renewed, "b", 2, 400),
 		}})

@@ -60,7 +60,6 @@ async function* messages(transport: Transport, c: Connection): AsyncGenerator<Wa
     const { body, verify } = await withIdleTimeout(c, transport.open(c.node, c.path, headers, c.connection.signal));
     reader = body.getReader();
     const events = new EventParser();
-    const listed = new Map<string, Record<string, string>>();
     for (;;) {
       const { done, value } = await withIdleTimeout(c, reader.read());
       if (done) {
@@ -72,29 +71,13 @@ async function* messages(transport: Transport, c: Connection): AsyncGenerator<Wa
         if (event.type === 'failure') {
           throw failure(data.object('error'));
         }
-        yield withAttributes(watchMessage(data), listed);
+        yield watchMessage(data);
       }
     }
   } finally {
     forget();
     reader?.cancel().catch(() => {}); // closes the connection if it is still open
   }
-}
-
-/** Completes the records of a listing: a lease that is renewed during it is repeated without its attributes. */
-function withAttributes(message: WatchMessage, listed: Map<string, Record<string, string>>): WatchMessage {
-  for (const record of message.records) {
-    const id = `${record.epoch} ${record.key}`;
-    if (Object.keys(record.attributes).length > 0) {
-      listed.set(id, record.attributes);
-    } else {
-      record.attributes = { ...listed.get(id) };
-    }
-  }
-  if (message.synced) {
-    listed.clear();
-  }
-  return message;
 }
 
 /** Aborts the connection if a read takes too long. */

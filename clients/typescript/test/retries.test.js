@@ -226,15 +226,6 @@ test('atLeastMs lengthens the grant, but neither polls nor the local deadline', 
   assert.deepEqual([attempts.length, lease.held], [2, false]);
 });
 
-test('a record that a listing repeats keeps the attributes of its epoch', async () => {
-  const records = [{ ...record, attributes: { a: 'b' } }, record, { ...record, epoch: '2' }];
-  const data = JSON.stringify({ reset: true, records, synced: true, events: [], position: 'c:1', now_ms: 1 });
-  const fetch = async () => new Response(`data: ${data}\n\n`, { headers: { 'content-type': 'text/event-stream' } });
-  const watch = new Client(['http://a'], { fetch }).watch({ key: 'k', sync: true });
-  assert.deepEqual((await watch.next()).value.records.map((r) => r.attributes.a), ['b', 'b', undefined]);
-  await watch.return();
-});
-
 test('run with reacquire fails when the permission for the key is revoked', async (t) => {
   const { client, run } = simulate(t, (n) => (n === 0 ? record : failure('FORBIDDEN')));
   const work = (signal) => new Promise((resolve) => { signal.addEventListener('abort', resolve); });

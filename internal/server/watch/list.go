@@ -46,7 +46,7 @@ func (w *watch) list(ctx context.Context) (uint64, error) {
 		if err != nil || end.synced {
 			return end.index, err
 		}
-		if err := l.sendChanges(ctx, end); err != nil {
+		if err := l.sendChanges(ctx, &end); err != nil {
 			return 0, err
 		}
 		if end.last {
@@ -127,40 +127,84 @@ func (l *listing) read(ctx context.Context, r *reservation) (lease.WatchUpdate, 
 }
 
 // sendChanges sends the records that have changed up to the page, or later unless it is the last.
-func (l *listing) sendChanges(ctx context.Context, page pageEnd) error {
-	w, index := l.watch, page.index
-	if err := w.await(ctx, index); err != nil {
-		return err
-	}
+func (l *listing) sendChanges(ctx context.Context, page *pageEnd) error {
 	for {
-		r, batch, err := w.next(ctx, l.changes)
+		if err := l.watch.await(ctx, page.index); err != nil {
+			return err
+		}
+		r, batch, err := l.watch.next(ctx, l.changes)
 		if err != nil {
 			return err
 		}
-		u := lease.WatchUpdate{}
-		for _, e := range batch.Events {
-			switch {
-			case page.last && e.Index > index || e.Kind == lease.Expired:
-			case !page.last && e.Record.Key > l.query.After: // a later page has it
-			case e.Kind == lease.Retired: // a tombstone
-				u.Records = append(u.Records, lease.Record{Key: e.Record.Key})
-			default:
-				u.Records = append(u.Records, e.Record)
-			}
+		index, more := batch.Index, batch.More
+		if err := l.sendEvents(ctx, r, batch.Events, page); err != nil {
+			return err
 		}
-		done := !batch.More && batch.Index >= index
-		switch {
-		case len(u.Records) > 0:
-			if err := w.sendListed(ctx, r, u); err != nil {
-				return err
-			}
-		case r != nil:
-			r.cancel()
-		}
-		if done {
+		if !more && index >= page.index {
 			return nil
 		}
 	}
+}
+
+// sendEvents sends the records of the events. r is their reservation, which does not cover the
+// attributes of renewed leases, so it may take further messages.
+func (l *listing) sendEvents(ctx context.Context, r *reservation, events []lease.Event, page *pageEnd) (err error) {
+	for len(events) > 0 && err == nil {
+		if r == nil {
+			needed := messageBytes(maxRecordBytes + recordOverhead)
+			if r, err = l.watch.reserve(ctx, needed, max(needed, l.watch.server.options.BatchBytes)); err != nil {
+				return err
+			}
+		}
+		var records []lease.Record
+		if records, events, err = l.changedRecords(events, r.eventBytes(), page); len(records) > 0 {
+			err = l.watch.sendListed(ctx, r, lease.WatchUpdate{Records: records})
+		} else {
+			r.cancel()
+		}
+		r = nil
+	}
+	return err
+}
+
+// changedRecords converts events to complete records, up to a size, and returns the remaining events.
+func (l *listing) changedRecords(events []lease.Event, bytes int, page *pageEnd) (records []lease.Record, rest []lease.Event, err error) {
+	for i, e := range events {
+		switch {
+		case page.last && e.Index > page.index || e.Kind == lease.Expired:
+			continue
+		case !page.last && e.Record.Key > l.query.After: // a later page has it
+			continue
+		case e.Kind == lease.Retired: // a tombstone
+			e.Record = lease.Record{Key: e.Record.Key}
+		case e.Kind == lease.Renewed:
+			current, err := l.watch.node.Backend().Get(e.Record.Key)
+			if err != nil {
+				return nil, nil, fmt.Errorf("%w: %w", err, lease.ErrUnavailable)
+			}
+			if current.Record.Epoch != e.Record.Epoch {
+				// The attributes are gone with the lease, so the listing must reach its replacement.
+				if page.last {
+					page.index, page.now = current.Index, current.Now
+				}
+				continue
+			}
+			e.Record.Attributes = current.Record.Attributes
+		}
+		if bytes -= recordBytes(e.Record); bytes < 0 {
+			return records, events[i:], nil
+		}
+		records = append(records, e.Record)
+	}
+	return records, nil, nil
+}
+
+func recordBytes(r lease.Record) int {
+	size := recordOverhead + len(r.Key) + len(r.Owner)
+	for name, value := range r.Attributes {
+		size += len(name) + len(value)
+	}
+	return size
 }
 
 // sendSynced marks the listing as complete.

@@ -61,6 +61,7 @@ type Backend interface {
 	ClusterID() string
 	// Leader returns the leader as this node knows it, possibly itself.
 	Leader() wire.Leader
+	Get(key string) (query.View, error)
 	List(q query.List) (query.ListView, error)
 	// EventLog returns the events of the node's state; nil if there is none yet.
 	EventLog() EventLog

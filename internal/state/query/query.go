@@ -10,8 +10,9 @@ import (
 type View struct {
 	// Record has epoch 0 if the key was never granted.
 	Record lease.Record
-	// Now is the cluster clock of that state.
-	Now lease.Instant
+	// Now is the cluster clock of that state, and Index its log index.
+	Now   lease.Instant
+	Index uint64
 }
 
 // List requests a page of records in bytewise key order. A limit of 0 means unlimited.

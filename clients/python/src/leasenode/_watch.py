@@ -44,7 +44,6 @@ class Reader:
         self._transport = transport
         self._request = Request("watch", query=query)
         self._messages: asyncio.Queue[WatchMessage | LeaseError] = asyncio.Queue(1)
-        self._listed: dict[tuple[str, str], JSON] = {}
         self._failures = 0
 
     async def next(self) -> WatchMessage:
@@ -92,12 +91,6 @@ class Reader:
             raise parse_error(data["error"])
         if data["reset"]:
             self._request.headers.clear()
-            self._listed.clear()
-        for record in data["records"]:  # a lease renewed during a listing is repeated without attributes
-            name = record["key"], record["epoch"]
-            record["attributes"] = self._listed[name] = record["attributes"] or self._listed.get(name, {})
-        if data["synced"]:
-            self._listed.clear()
         records = [parse_record(record, data["now_ms"]) for record in data["records"]]
         events = [Event(e["event"], parse_record(e["record"], data["now_ms"]), int(e["index"])) for e in data["events"]]
         if data["position"]:
