@@ -37,7 +37,7 @@ func withFollower(t *testing.T, test func(t *testing.T, f *follower)) {
 		f.stores, _ = openStores(t)
 		c := &cluster{t: t, net: newNetwork(), change: func(cfg *raftnet.Config) {
 			useStores(t, cfg, f.stores)
-			cfg.Tuning.ElectionTimeout, cfg.Tuning.SnapshotBytes = time.Hour, 20*150 // about 20 entries
+			cfg.Tuning.ElectionTimeout, cfg.Tuning.SnapshotBytes = time.Hour, 20*530 // about 20 entries
 			cfg.OnFailure = func(err error) { f.failures <- err }
 		}}
 		_, own := raft.NewInmemTransport("n0")

@@ -127,3 +127,25 @@ func TestLogLimitsFollowTheSnapshotSize(t *testing.T) {
 		}
 	})
 }
+
+func TestLogTailIsLongerWhileAFollowerCatchesUp(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		c := openClusterWith(t, 3, func(cfg *raftnet.Config) { cfg.Tuning.TrailingBytes = 10 * 600 }) // 10 entries
+		defer c.close()
+		l := c.leader()
+		lagging := c.others(l)[0]
+		defer lagging.log.hang()()
+		for i := range 60 {
+			l.must(t, acquire(fmt.Sprint(i), "o", time.Hour))
+		}
+		for _, want := range []uint64{40, 10} {
+			time.Sleep(1500 * time.Millisecond)
+			err := raftnet.TakeSnapshot(l.Node)
+			first, _ := l.log.FirstIndex()
+			if got := raftnet.Raft(l.Node).LastIndex() + 1 - first; err != nil || got < want || got > want*5/4 {
+				t.Errorf("TakeSnapshot() = %v and left %d entries, want about %d", err, got, want)
+			}
+			c.die(lagging)
+		}
+	})
+}

@@ -54,15 +54,30 @@ func (n *Node) snapshotIsDue() bool {
 }
 
 // setTrailingLogs sets how many entries raft leaves in the log after the next snapshot, for
-// followers to catch up. A follower that receives a snapshot lags by what is written in the
-// meantime, so a larger snapshot leaves more entries.
+// followers to catch up.
 func (n *Node) setTrailingLogs() error {
 	conf := n.raftConfig()
 	return n.raft.ReloadConfig(raft.ReloadableConfig{
-		TrailingLogs:     n.raft.Log.Tail(n.scaleToSnapshot(n.cfg.Tuning.TrailingBytes)),
+		TrailingLogs:     n.trailingEntries(),
 		SnapshotInterval: conf.SnapshotInterval, SnapshotThreshold: conf.SnapshotThreshold,
 		HeartbeatTimeout: conf.HeartbeatTimeout, ElectionTimeout: conf.ElectionTimeout,
 	})
+}
+
+// catchUpFactor limits the tail that a leader keeps for a lagging member, relative to the usual one.
+const catchUpFactor = 4
+
+// trailingEntries returns the length of the tail. A follower that receives a snapshot lags by what is
+// written in the meantime, and needs another if those entries are deleted.
+func (n *Node) trailingEntries() uint64 {
+	bytes := n.scaleToSnapshot(n.cfg.Tuning.TrailingBytes)
+	usual := n.raft.Log.Tail(bytes)
+	for id, p := range n.detector.Peers() {
+		if n.Elected() && p.Responsive && n.matched(raft.ServerID(id))+usual < n.raft.LastIndex() {
+			return n.raft.Log.Tail(catchUpFactor * bytes)
+		}
+	}
+	return usual
 }
 
 // scaleToSnapshot returns a limit in bytes, raised in proportion to the newest snapshot.

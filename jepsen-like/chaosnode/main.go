@@ -112,7 +112,7 @@ func run(ctx context.Context, args []string, std stdio) int {
 // tune lowers the snapshot thresholds, so that a node takes a snapshot every second or two and
 // receives one after a few seconds of downtime.
 func tune(t *raftnet.Tuning) {
-	t.SnapshotBytes, t.TrailingBytes, t.LogRatio, t.SnapshotInterval = 32<<10, 4<<10, 0, 500*time.Millisecond
+	t.SnapshotBytes, t.TrailingBytes, t.LogRatio, t.SnapshotInterval = 96<<10, 12<<10, 0, 500*time.Millisecond
 }
 
 func serve(ctx context.Context, config node.Config, deps node.Deps) error {

@@ -31,8 +31,8 @@ const patience = 90 * time.Second
 // A snapshot is due after snapshotBytes. The log keeps trailingBytes, which reach back to the
 // older snapshot because the writer waits for all nodes after every pace calls.
 const (
-	snapshotBytes = 12 << 10
-	trailingBytes = 20 << 10
+	snapshotBytes = 36 << 10
+	trailingBytes = 60 << 10
 	pace          = 10
 )
 

@@ -118,12 +118,11 @@ func TestTheLogIsBoundedInBytes(t *testing.T) {
 		c.caughtUp(i)
 		c.eventually(p.ID+" shortens its log", func(context.Context) bool {
 			m := c.gather(t, p.ID)
-			if m.count("leasenode_log_replay_entries") >= m.count("leasenode_log_entries") {
-				c.write(128) // a node that was sent a snapshot has no tail until it takes one itself
+			if m.count("leasenode_log_replay_entries") >= m.count("leasenode_log_entries") || m.count("leasenode_log_data_bytes") > 5<<20 {
+				c.write(128) // after a follower has lagged, the tails are normal again from the next snapshot
 				return false
 			}
-			// The log has 1 MiB after the snapshot, 1 MiB before it, and what came while it was taken.
-			return m.count("leasenode_log_replay_bytes") <= 1<<20 && m.count("leasenode_log_data_bytes") <= 5<<20 && m.count("leasenode_snapshot_bytes") > 0
+			return m.count("leasenode_log_replay_bytes") <= 1<<20 && m.count("leasenode_snapshot_bytes") > 0
 		})
 	}
 }

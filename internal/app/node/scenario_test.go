@@ -48,7 +48,7 @@ func TestEpochGoesOnByEveryRoad(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	c.change = func(_ *node.Config, deps *node.Deps) {
-		deps.Tuning.SnapshotBytes, deps.Tuning.TrailingBytes, deps.Tuning.LogRatio = 6<<10, 1<<10, 0
+		deps.Tuning.SnapshotBytes, deps.Tuning.TrailingBytes, deps.Tuning.LogRatio = 16<<10, 3<<10, 0
 	}
 	c.startAll()
 	away := (c.leader() + 1) % 3

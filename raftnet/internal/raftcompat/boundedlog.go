@@ -8,8 +8,9 @@ import (
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
-// entryOverhead is roughly the memory of an entry in addition to its data.
-const entryOverhead = 128
+// entryOverhead is roughly the disk space of an entry in addition to its data. It also limits how
+// many small entries a restart must read.
+const entryOverhead = 512
 
 // BoundedLog wraps raft's log store. It caches the newest entries up to a limit in bytes, which
 // raft.LogCache lacks (RW06), tracks the size of every entry, and signals when the log reaches a
