@@ -3,6 +3,7 @@ package fsm
 import (
 	"fmt"
 	"math"
+	"time"
 
 	"github.com/leasenode/leasenode/lease"
 )
@@ -11,6 +12,11 @@ import (
 
 // MaxBase is the highest base epoch. It leaves half of the epoch range for grants.
 const MaxBase = math.MaxInt64 / 2
+
+// MinIdle is how long a key must be free before it is retired automatically. Retiring a key discards
+// its request IDs, so this is the least time for which a retried acquire is recognized after its
+// lease has ended.
+const MinIdle = time.Minute
 
 func (s step) evict() (lease.Outcome, error) {
 	now, atOnce := s.batch.meta.now, s.mutation.Mode == lease.EvictNow
@@ -37,15 +43,14 @@ func (s step) retire() (lease.Outcome, error) {
 	reject := func(format string, args ...any) (lease.Outcome, error) {
 		return lease.Outcome{Err: &lease.InUseError{Key: s.record.Key, Problem: fmt.Sprintf(format, args...)}}, nil
 	}
-	idle := m.settings.RetireIdle()
 	_, restoring := m.restoring()
 	switch {
 	case !s.record.ExpiredAt(now):
 		return lease.Outcome{Err: &lease.HeldError{Record: s.record, Remaining: s.record.RemainingAt(now)}}, nil
 	case restoring:
 		return reject("the cluster is being restored from a backup; retry when it grants leases again")
-	case s.mutation.Mode == lease.RetireIdle && (idle == 0 || now.Sub(s.record.LeaseUntil) < idle):
-		return reject("it has been idle for less than retire-after-ms")
+	case s.mutation.Mode == lease.RetireIdle && now.Sub(s.record.LeaseUntil) < MinIdle:
+		return reject("it has been idle for less than %v", MinIdle)
 	case s.mutation.Mode != lease.RetireWithFloor && s.record.ForgottenAtEpoch > 0:
 		return reject("it has a forgotten floor at epoch %d; removing the floor makes forgotten state valid again, so retire it with its floor only after deleting that state", s.record.ForgottenAtEpoch)
 	case s.record.Epoch > MaxBase:

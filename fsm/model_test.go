@@ -56,7 +56,7 @@ func (w *model) decide(m lease.Mutation) (verdict string, remaining time.Duratio
 		return "found", 0
 	case m.Op == lease.OpRetire && held:
 		return "held", left
-	case m.Op == lease.OpRetire && (m.Mode == lease.RetireIdle || m.Mode == lease.RetireFree && k.ForgottenAtEpoch > 0):
+	case m.Op == lease.OpRetire && (m.Mode == lease.RetireIdle && w.now.Sub(k.LeaseUntil) < time.Minute || m.Mode != lease.RetireWithFloor && k.ForgottenAtEpoch > 0):
 		return "in use", 0
 	case m.Op == lease.OpRetire:
 		w.base = max(w.base, k.Epoch)

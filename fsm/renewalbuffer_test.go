@@ -47,7 +47,7 @@ func TestRenewalBufferIsInvisible(t *testing.T) {
 			}
 			both("views", func(m *machine) any {
 				held, _ := m.List(query.List{Selection: lease.HeldOnly})
-				idle, _ := m.Idle(query.Idle{Now: instant(one.since), Limit: 9, MaxExamined: 9})
+				idle, _ := m.Idle(query.Idle{Now: instant(one.since), MaxExamined: 9})
 				if _, err := m.Verify(); err != nil {
 					t.Fatal(err)
 				}

@@ -15,7 +15,8 @@ import (
 // values. The first opening entry initializes them; after that only a settings change or a restore
 // modifies them.
 type Settings struct {
-	// MaxKeys is the maximum number of keys. At the limit, acquiring a new key is rejected.
+	// MaxKeys is the maximum number of keys. Near the limit, the leader retires the keys that have
+	// been free longest. At the limit, acquiring a new key is rejected.
 	MaxKeys uint64 `json:"max_keys"`
 	// HistoryGrants is the number of grants retained in a key's history, with their request IDs and
 	// the operations of their epochs: 1 to [MaxHistoryPerKey].
@@ -34,8 +35,7 @@ type Settings struct {
 	// all members support a later one. It never decreases.
 	EntryVersion uint64 `json:"entry_version"`
 	// RetireAfter is how long a key must be idle before the leader retires it, in milliseconds; 0
-	// means never. It must be at least an hour and at least MaxTTL, because retiring a key discards
-	// its request IDs.
+	// means only near MaxKeys or a quota. Otherwise it is at least [MinIdle].
 	RetireAfter uint64 `json:"retire_after_ms,omitzero"`
 }
 
@@ -65,7 +65,6 @@ const (
 	entryVersionName = "entry-version"
 	retireAfterName  = "retire-after-ms"
 
-	minRetireAfter = time.Hour
 	maxRetireAfter = 100 * 365 * 24 * time.Hour
 )
 
@@ -112,7 +111,7 @@ func (s Settings) With(changes map[string]uint64) (Settings, error) {
 		*f.value = value
 	}
 	if !s.retiresLateEnough() {
-		return Settings{}, &lease.InvalidError{Field: retireAfterName, Problem: fmt.Sprintf("is %d, with max-ttl-ms %d", s.RetireAfter, s.MaxTTL), Limit: fmt.Sprintf("0, or at least %d and at least max-ttl-ms", minRetireAfter.Milliseconds())}
+		return Settings{}, &lease.InvalidError{Field: retireAfterName, Problem: fmt.Sprintf("is %d", s.RetireAfter), Limit: fmt.Sprintf("0, or at least %d", MinIdle.Milliseconds())}
 	}
 	return s, nil
 }
@@ -123,7 +122,7 @@ func (s Settings) maxTTL() time.Duration { return time.Duration(s.MaxTTL) * time
 func (s Settings) RetireIdle() time.Duration { return time.Duration(s.RetireAfter) * time.Millisecond }
 
 func (s Settings) retiresLateEnough() bool {
-	return s.RetireAfter == 0 || s.RetireAfter >= max(uint64(minRetireAfter.Milliseconds()), s.MaxTTL)
+	return s.RetireAfter == 0 || s.RetireIdle() >= MinIdle
 }
 
 // SettingDifference is a setting with different values on two nodes.
@@ -152,7 +151,7 @@ const MaxHistoryPerKey = 1024
 // DefaultSettings returns the default settings. Their entry version is the lowest one: every
 // opening entry carries them, and a new leader proposes it before it knows the cluster's version.
 func DefaultSettings() Settings {
-	return Settings{MaxKeys: 10_000_000, HistoryGrants: 16, HistoryRenewals: 8, HistoryOperations: 1_000_000, MaxTTL: uint64(lease.MaxTTL.Milliseconds()), EntryVersion: MinEntryVersion}
+	return Settings{MaxKeys: 1_000_000, HistoryGrants: 16, HistoryRenewals: 8, HistoryOperations: 1_000_000, MaxTTL: uint64(lease.MaxTTL.Milliseconds()), EntryVersion: MinEntryVersion}
 }
 
 // Validate returns an error with the first field that is out of range, or nil.
@@ -163,7 +162,7 @@ func (s Settings) Validate() error {
 		}
 	}
 	if !s.retiresLateEnough() {
-		return fmt.Errorf("%s is %d: it must be 0, or at least an hour and at least max-ttl-ms", retireAfterName, s.RetireAfter)
+		return fmt.Errorf("%s is %d: it must be 0, or at least %d", retireAfterName, s.RetireAfter, MinIdle.Milliseconds())
 	}
 	return nil
 }

@@ -70,7 +70,7 @@ func TestSettingsChange(t *testing.T) {
 	if other := m.restored(); other.lastSettings() != m.lastSettings() || !bytes.Equal(other.snapshot(), m.snapshot()) {
 		t.Error("it is restored as something else")
 	}
-	for _, bad := range []map[string]uint64{{"max-keys": 0}, {"max-ttl-ms": 99}, {"history-grants": fsm.MaxHistoryPerKey + 1}, {"retire-after-ms": 3_599_999}, {"retire-after-ms": 3_600_000, "max-ttl-ms": 3_600_001}} {
+	for _, bad := range []map[string]uint64{{"max-keys": 0}, {"max-ttl-ms": 99}, {"history-grants": fsm.MaxHistoryPerKey + 1}, {"retire-after-ms": 59_999}} {
 		if err, _ := change(bad).(error); lease.CodeOf(err) != lease.CodeInvalid || m.lastSettings() != got {
 			t.Errorf("%v: %v", bad, err)
 		}

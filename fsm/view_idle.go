@@ -1,6 +1,8 @@
 package fsm
 
 import (
+	"strings"
+
 	"github.com/leasenode/leasenode/internal/state/query"
 )
 
@@ -9,20 +11,22 @@ import (
 func (f *FSM) Idle(q query.Idle) (query.IdleView, error) {
 	view := query.IdleView{Next: q.After}
 	err := f.read(func(tx *readTx) error {
-		examined := 0
-		for key, value := range tx.records(keyAfter(q.After)) {
-			if examined == q.MaxExamined || len(view.Keys) == q.Limit {
+		for key, value := range tx.records(max(q.Prefix, keyAfter(q.After))) {
+			if !strings.HasPrefix(key, q.Prefix) {
+				break
+			}
+			if view.Examined == q.MaxExamined {
 				view.More = true
 				return nil
 			}
-			examined++
+			view.Examined++
 			record, err := decodeNumbers(key, value)
 			if err != nil {
 				return err
 			}
 			view.Next = record.Key
 			if record.ExpiredAt(q.Now) && record.ForgottenAtEpoch == 0 && q.Now.Sub(record.LeaseUntil) >= q.For {
-				view.Keys = append(view.Keys, record.Key)
+				view.Keys = append(view.Keys, query.IdleKey{Key: key, Since: record.LeaseUntil})
 			}
 		}
 		return nil

@@ -138,7 +138,7 @@ const (
 	// EvictNow ends the lease immediately. The owner finds out on its next request; until then,
 	// only the fencing token protects the resource.
 	EvictNow Mode = 2
-	// RetireIdle retires a key that has been free for the duration of the retire-after setting.
+	// RetireIdle retires a key that has been free for at least a minute. Leaders use it.
 	RetireIdle Mode = 3
 	// RetireFree retires a free key. Like RetireIdle, it rejects a key that has a forgotten floor.
 	RetireFree Mode = 4

@@ -33,10 +33,11 @@ type Limits struct {
 	// PromotionLag is how many entries a learner may lag behind the leader when it is promoted.
 	PromotionLag uint64
 	// MaintenanceInterval is the shortest interval at which a node checks and compacts its state
-	// file, and at which a leader looks for idle keys.
+	// file.
 	MaintenanceInterval time.Duration
-	// One page of the search for idle keys retires at most RetireKeys keys, and examines at most
-	// RetireExamined.
+	// RetireInterval is how often a leader checks whether it has to retire keys.
+	RetireInterval time.Duration
+	// It retires at most RetireKeys keys at a time, and examines RetireExamined between pauses.
 	RetireKeys, RetireExamined int
 }
 
@@ -45,6 +46,6 @@ func DefaultLimits() Limits {
 	return Limits{
 		AppendEntries: 64, AppendBytes: 4 << 20, CacheEntries: 256, CacheBytes: 8 << 20, LogRatio: 1,
 		BatchBytes: fsm.MaxEntryBytes, QueueBytes: 64 << 20, RenewalLoad: 0.55, PromotionLag: 1000,
-		MaintenanceInterval: time.Minute, RetireKeys: 256, RetireExamined: 4096,
+		MaintenanceInterval: time.Minute, RetireInterval: 5 * time.Second, RetireKeys: 256, RetireExamined: 4096,
 	}
 }

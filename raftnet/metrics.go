@@ -46,7 +46,7 @@ func NewMetrics(registry prometheus.Registerer) *Metrics {
 		Name: "leasenode_handoffs_total", Help: "Grants delivered to waiting acquires, by what freed the key: release, expiry, or named (a release to a named owner).",
 	}, []string{"cause"})
 	m.retired = prometheus.NewCounter(prometheus.CounterOpts{
-		Name: "leasenode_retired_keys_total", Help: "Idle keys retired by this node as leader, according to retire-after-ms.",
+		Name: "leasenode_retired_keys_total", Help: "Idle keys retired by this node as leader.",
 	})
 	m.rejected = prometheus.NewCounter(prometheus.CounterOpts{
 		Name: "leasenode_admission_rejections_total", Help: "Acquires that this node, as the leader, rejected because the cluster was saturated.",

@@ -39,6 +39,9 @@ type Config struct {
 	// Abstain reports whether the node must not campaign now, because it cannot
 	// write its log. It must not block.
 	Abstain func() bool
+	// KeyQuotas returns the current quotas that limit keys, so that the leader can retire keys
+	// before they are reached. May be nil.
+	KeyQuotas func() []lease.PrefixQuota
 	// Committed returns an index that a member knows to be committed. The node does not stand for
 	// election before its log reaches it: it could win only if a quorum has lost entries. It must not
 	// block. May be nil.

@@ -1,6 +1,8 @@
 package raftnet
 
 import (
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/leasenode/leasenode/fsm"
@@ -9,76 +11,164 @@ import (
 )
 
 const (
-	// A leader looks for idle keys every tenth of retire-after, and at least every maxRetireInterval.
-	maxRetireInterval = time.Hour
+	// When keys exceed retireAbove of a limit, the leader retires the oldest, down to retireTo. The
+	// rest of the limit is room for the keys that arrive meanwhile.
+	retireAbove = 0.75
+	retireTo    = 0.65
+	// A leader applies retire-after-ms every tenth of it, and at least every maxSweepInterval.
+	maxSweepInterval = time.Hour
 	// retirePause is the delay between pages, which limits CPU usage.
 	retirePause = 20 * time.Millisecond
 )
 
-// retireLoop runs on the leader and retires keys that have been idle for retire-after-ms. The state
-// machine makes the final decision, because a key may be used again after this loop reads it.
+// retirer chooses the keys that a leader retires: those that have been free for retire-after-ms and,
+// near max-keys or a key quota, those that have been free longest. The state machine makes the final
+// decision, because a key may be used again after it is chosen.
+type retirer struct {
+	node *Node
+	// nextSweep is when retire-after-ms is applied next.
+	nextSweep time.Duration
+	// keys is the last known number of keys by prefix. The state machine counts a prefix only from
+	// the first new key after a restart or compaction, which must already find room.
+	keys map[string]int
+}
+
 func (n *Node) retireLoop() {
-	var next time.Duration // time of the next scan
+	r := retirer{node: n, keys: map[string]int{}}
 	for {
 		select {
 		case <-n.ctx.Done():
 			return
-		case <-time.After(n.cfg.Tuning.MaintenanceInterval):
+		case <-time.After(n.cfg.Tuning.RetireInterval):
 		case <-n.clockAdvanced:
-			next = 0
+			r.nextSweep = 0
 		}
-		settings, ok := n.cfg.FSM.Settings()
-		if now := n.cfg.Clock.Monotonic(); ok && settings.RetireAfter > 0 && now >= next && n.IsLeader() {
-			n.retireIdle(settings)
-			next = now + min(settings.RetireIdle()/10, maxRetireInterval)
+		if _, restoring := n.cfg.FSM.Restoring(); restoring || !n.IsLeader() {
+			clear(r.keys)
+		} else if err := r.round(); err != nil && n.ctx.Err() == nil {
+			n.cfg.Logger.Warn("failed to retire idle keys; will retry", "error", err)
 		}
-
 	}
 }
 
-// retireIdle scans all keys once.
-func (n *Node) retireIdle(settings fsm.Settings) {
-	q := query.Idle{For: settings.RetireIdle(), Limit: n.cfg.Tuning.RetireKeys, MaxExamined: n.cfg.Tuning.RetireExamined}
-	for {
-		now, isLeader := n.Reading()
-		if !isLeader {
-			return
+func (r *retirer) round() error {
+	cfg := &r.node.cfg
+	settings, ok := cfg.FSM.Settings()
+	if !ok {
+		return nil
+	}
+	if now := cfg.Clock.Monotonic(); settings.RetireAfter > 0 && now >= r.nextSweep {
+		if err := r.retire(query.Idle{For: settings.RetireIdle()}, func(query.IdleKey) bool { return true }); err != nil {
+			return err
 		}
-		q.Now = now
+		r.nextSweep = now + min(settings.RetireIdle()/10, maxSweepInterval)
+	}
+	if cfg.KeyQuotas != nil {
+		maps.Copy(r.keys, cfg.FSM.QuotaKeys())
+		for _, q := range cfg.KeyQuotas() {
+			if err := r.makeRoom(q.Prefix, q.Keys); err != nil {
+				return err
+			}
+		}
+	}
+	r.keys[""] = int(cfg.FSM.Keys())
+	return r.makeRoom("", settings.MaxKeys)
+}
+
+// makeRoom retires the keys under prefix that have been free longest, if they are near the limit. It
+// scans twice, so that it keeps only 8 bytes for each key in memory.
+func (r *retirer) makeRoom(prefix string, limit uint64) error {
+	nearLimit := func(keys int) bool { return float64(keys) > retireAbove*float64(limit) }
+	if keys, known := r.keys[prefix]; known && !nearLimit(keys) {
+		return nil
+	}
+	q := query.Idle{Prefix: prefix, For: fsm.MinIdle}
+	var keys int
+	var ends []lease.Instant
+	err := r.scan(q, func(page query.IdleView) error {
+		keys += page.Examined
+		for _, k := range page.Keys {
+			ends = append(ends, k.Since)
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	if r.keys[prefix] = keys; !nearLimit(keys) || len(ends) == 0 {
+		return nil
+	}
+	excess := keys - int(retireTo*float64(limit))
+	return r.retire(q, oldest(ends, min(excess, len(ends))))
+}
+
+// oldest returns a function that chooses the keys with the n earliest of ends. It counts ties,
+// because many keys can become free in one entry.
+func oldest(ends []lease.Instant, n int) func(query.IdleKey) bool {
+	slices.Sort(ends)
+	last := ends[n-1]
+	ties := n - slices.Index(ends, last)
+	return func(k query.IdleKey) bool {
+		if k.Since == last {
+			ties--
+			return ties >= 0
+		}
+		return k.Since < last
+	}
+}
+
+// retire proposes retiring the chosen keys among the results of q.
+func (r *retirer) retire(q query.Idle, choose func(query.IdleKey) bool) error {
+	return r.scan(q, func(page query.IdleView) error {
+		var keys []string
+		for _, k := range page.Keys {
+			if choose(k) {
+				keys = append(keys, k.Key)
+			}
+		}
+		for batch := range slices.Chunk(keys, r.node.cfg.Tuning.RetireKeys) {
+			if err := r.propose(batch); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// scan calls visit with each page of q.
+func (r *retirer) scan(q query.Idle, visit func(query.IdleView) error) error {
+	n := r.node
+	q.MaxExamined = n.cfg.Tuning.RetireExamined
+	for {
+		var isLeader bool
+		if q.Now, isLeader = n.Reading(); !isLeader {
+			return n.notLeader()
+		}
 		page, err := n.cfg.FSM.Idle(q)
 		if err != nil {
-			return // the node is about to stop
+			return err
 		}
-		if retired, err := n.retire(page.Keys); err != nil {
-			n.cfg.Logger.Warn("failed to retire idle keys; will retry", "error", err)
-			return
-		} else if retired > 0 {
-			n.cfg.Metrics.retired.Add(float64(retired))
-		}
-		if !page.More {
-			return
+		if err := visit(page); err != nil || !page.More {
+			return err
 		}
 		q.After = page.Next
 		select {
 		case <-n.ctx.Done():
-			return
+			return n.ctx.Err()
 		case <-time.After(retirePause):
 		}
 	}
 }
 
-// retire proposes retiring keys and returns the number retired.
-func (n *Node) retire(keys []string) (int, error) {
-	mutations := lease.RetireRequest{Keys: keys, Mode: lease.RetireIdle}.Mutations()
-	outcomes, err := n.Propose(n.ctx, mutations)
-	retired := 0
+func (r *retirer) propose(keys []string) error {
+	outcomes, err := r.node.Propose(r.node.ctx, lease.RetireRequest{Keys: keys, Mode: lease.RetireIdle}.Mutations())
 	for _, o := range outcomes {
 		if o.Err == nil && o.Result.Changed {
-			retired++
+			r.node.cfg.Metrics.retired.Inc()
 		}
 		if code := lease.CodeOf(o.Err); code == lease.CodeUnavailable || code == lease.CodeOutcomeUnknown {
 			err = o.Err
 		}
 	}
-	return retired, err
+	return err
 }

@@ -3,12 +3,15 @@ package raftnet_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"testing"
 	"time"
 
+	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/raftnet"
 )
 
 // The leader retires keys that nobody has used for the time of the setting, and no others.
@@ -23,7 +26,7 @@ func TestIdleKeysAreRetired(t *testing.T) {
 		l.must(t, lease.ForgetRequest{Key: "floor", Owner: "o", Epoch: 1}.Mutation())
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		if _, err := l.ChangeSettings(ctx, map[string]uint64{"max-ttl-ms": 3_600_000, "retire-after-ms": 3_600_000}); err != nil {
+		if _, err := l.ChangeSettings(ctx, map[string]uint64{"retire-after-ms": 3_600_000}); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(30 * time.Minute) // of the bubble
@@ -41,6 +44,113 @@ func TestIdleKeysAreRetired(t *testing.T) {
 			t.Errorf("granted again at epoch %d", result.Record.Epoch)
 		}
 	})
+}
+
+// withKeyLimit runs test with room for limit keys under "orders/": once by max-keys, and once by a
+// quota. order returns an acquire of such a key.
+func withKeyLimit(t *testing.T, limit uint64, test func(t *testing.T, l *member, order func(id int, ttl time.Duration) lease.Mutation)) {
+	for name, quota := range map[string]*lease.PrefixQuota{"max-keys": nil, "quota": {Prefix: "orders/", Keys: limit}} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
+				var outside []string
+				c := openClusterWith(t, 1, func(c *raftnet.Config) {
+					c.Tuning.RetireKeys, c.Tuning.RetireExamined = 4, 16
+					if quota == nil {
+						c.Settings.MaxKeys = limit
+						return
+					}
+					c.KeyQuotas = func() []lease.PrefixQuota { return []lease.PrefixQuota{*quota} }
+					outside = []string{"a", "z"}
+				})
+				defer c.close()
+				l := c.leader()
+				for _, key := range outside {
+					l.must(t, acquire(key, "o", lease.MinTTL))
+				}
+				test(t, l, func(id int, ttl time.Duration) lease.Mutation {
+					m := acquire(orderKey(id), "o", ttl)
+					m.Quota, m.RequestID = quota, fmt.Sprintf("request-%020d", id)
+					return m
+				})
+				for _, key := range outside {
+					if l.epoch(t, key) == 0 {
+						t.Errorf("%q was retired, but is not under the quota's prefix", key)
+					}
+				}
+			})
+		})
+	}
+}
+
+// orderKey returns names whose order is unrelated to that of the IDs.
+func orderKey(id int) string { return fmt.Sprintf("orders/%d/%d", id%7, id) }
+
+// The documented rate is 1% of the limit per second.
+func TestRetirementSustainsSingleUseKeys(t *testing.T) {
+	withKeyLimit(t, 100, func(t *testing.T, l *member, order func(int, time.Duration) lease.Mutation) {
+		for id := range 400 {
+			r := l.must(t, order(id, time.Second)).Record
+			if id%2 == 0 { // the others expire
+				l.must(t, lease.ReleaseRequest{Key: r.Key, Owner: r.Owner, Epoch: r.Epoch}.Mutation())
+			}
+			time.Sleep(time.Second)
+		}
+	})
+}
+
+func TestRetirementTakesKeysThatWereFreeLongest(t *testing.T) {
+	withKeyLimit(t, 100, func(t *testing.T, l *member, order func(int, time.Duration) lease.Mutation) {
+		l.must(t, order(0, time.Hour))
+		l.must(t, order(1, time.Second))
+		l.must(t, lease.ForgetRequest{Key: orderKey(1), Owner: "o", Epoch: 1}.Mutation())
+		for id := 2; id < 75; id++ {
+			l.must(t, order(id, time.Duration(id)*time.Second))
+		}
+		time.Sleep(3 * fsm.MinIdle)
+		if got := l.retiredOrders(t, 75); len(got) > 0 {
+			t.Fatalf("at 75%% of the limit, orders %v were retired, want none", got)
+		}
+		l.must(t, order(75, time.Second))
+		time.Sleep(fsm.MinIdle)
+		if got, want := l.retiredOrders(t, 76), []int{2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12}; !slices.Equal(got, want) {
+			t.Errorf("at 76%% of the limit, orders %v were retired, want %v", got, want)
+		}
+	})
+}
+
+func TestRetirementWaitsForRetries(t *testing.T) {
+	withKeyLimit(t, 20, func(t *testing.T, l *member, order func(int, time.Duration) lease.Mutation) {
+		var burst []lease.Mutation
+		for id := range 20 {
+			m := order(id, time.Second)
+			m.Quota = nil // the state machine has not counted the prefix, as after a restart
+			burst = append(burst, m)
+		}
+		if _, err := l.Propose(t.Context(), burst); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(fsm.MinIdle)
+		for _, m := range burst {
+			if _, err := l.do(m); !errors.As(err, new(*lease.LostError)) {
+				t.Fatalf("retried acquire of %q returned %v, want a LostError", m.Key, err)
+			}
+		}
+		time.Sleep(10 * time.Second)
+		if got := l.retiredOrders(t, 20); len(got) != 7 {
+			t.Errorf("of 20 orders that expired together, %v were retired, want 7", got)
+		}
+	})
+}
+
+// retiredOrders returns the IDs below n whose keys have no record.
+func (m *member) retiredOrders(t *testing.T, n int) (ids []int) {
+	t.Helper()
+	for id := range n {
+		if m.epoch(t, orderKey(id)) == 0 {
+			ids = append(ids, id)
+		}
+	}
+	return ids
 }
 
 func (m *member) keys(t *testing.T) []string {

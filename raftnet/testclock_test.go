@@ -115,7 +115,7 @@ func TestWaitsFollowTheTestClock(t *testing.T) {
 		l := c.leader()
 		end := l.must(t, acquire("k", "holder", heldTTL)).Record.LeaseUntil
 		l.must(t, acquire("idle", "o", time.Minute))
-		if _, err := l.ChangeSettings(t.Context(), map[string]uint64{"max-ttl-ms": 3_600_000, "retire-after-ms": 3_600_000}); err != nil {
+		if _, err := l.ChangeSettings(t.Context(), map[string]uint64{"retire-after-ms": 3_600_000}); err != nil {
 			t.Fatal(err)
 		}
 		first := l.poll("first", 10*time.Second, 0)

@@ -26,7 +26,8 @@ Keys that are held or have waiters are rejected. So are keys with a forgotten fl
 you set --with-floor: removing the floor makes erased state valid again. If any key is
 rejected, the others are still retired and the exit code is 1.
 
-To retire keys automatically, set retire-after-ms with "leasenode settings".`,
+Free keys are retired automatically near max-keys or a key quota, and after
+retire-after-ms: see "leasenode settings".`,
 		Example: `  leasenode retire orders/7 orders/8
   leasenode retire --prefix jobs/2025/`,
 		Args: arguments{what: "KEY"}.check,

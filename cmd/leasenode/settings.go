@@ -19,20 +19,21 @@ func (a *app) settingsCommand() *cobra.Command {
 		Short: "Manage cluster settings",
 		Long: `Manage cluster settings, which are replicated to all nodes.
 
-  max-keys            maximum number of keys
+  max-keys            maximum number of keys; above 75% of it, the keys that
+                      have been free longest are retired
   max-ttl-ms          maximum TTL
   history-grants      grants, and their request IDs, retained per key
   history-renewals    renewals retained per key
   history-operations  operations retained in the cluster-wide history
   retire-after-ms     retire keys that have been free this long; 0 disables,
-                      otherwise at least 1h and at least max-ttl-ms
+                      otherwise at least 1m
   entry-version       log entry version, raised automatically
 
 Settings in milliseconds also accept durations, such as max-ttl-ms=1h.
 
 Lowering a limit does not remove existing data. A held lease keeps its TTL when max-ttl-ms
 is lowered, but new and waiting acquires above the limit are rejected.`,
-		Example: "  leasenode settings get\n  leasenode settings set max-keys=20000000",
+		Example: "  leasenode settings get\n  leasenode settings set max-keys=2000000",
 		Args:    noArguments,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
@@ -48,7 +49,7 @@ is lowered, but new and waiting acquires above the limit are rejected.`,
 			})
 		}),
 	}, &cobra.Command{
-		Use: "set NAME=VALUE...", Short: "Change settings", Example: "  leasenode settings set max-keys=20000000 max-ttl-ms=1h",
+		Use: "set NAME=VALUE...", Short: "Change settings", Example: "  leasenode settings set max-keys=2000000 max-ttl-ms=1h",
 		Args: arguments{what: "NAME=VALUE", min: 1}.check,
 		RunE: a.action(func(ctx context.Context, args []string) error {
 			changes, err := parseSettings(args)

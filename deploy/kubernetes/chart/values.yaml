@@ -19,7 +19,7 @@ fullnameOverride: ""
 clusterDomain: cluster.local
 
 # Maximum number of keys when the cluster is initialized. Later: leasenode settings set max-keys=N.
-maxKeys: 10000000
+maxKeys: 1000000
 
 # Additional "leasenode serve" flags, such as ["--log-store=wal"]. See docs/reference/cli.md.
 extraArgs: []

@@ -13,6 +13,7 @@ import (
 
 	"github.com/leasenode/leasenode/internal/server/access"
 	"github.com/leasenode/leasenode/internal/server/jwtauth"
+	"github.com/leasenode/leasenode/lease"
 )
 
 // policyInterval is how often the policy file is read. A change takes effect at the second read.
@@ -36,6 +37,13 @@ func (n *Node) openPolicy() (*access.Control, error) {
 	n.policy = &policyFile{path: n.cfg.Policy, logger: n.deps.Logger, issuers: n.issuers, control: access.NewControl(n.issuers.Apply(policy)), text: text, seen: text}
 	n.registerReloadMetric("policy", n.policy.failed)
 	return n.policy.control, nil
+}
+
+func (n *Node) keyQuotas() []lease.PrefixQuota {
+	if n.policy == nil {
+		return nil
+	}
+	return n.policy.control.Policy().KeyQuotas()
 }
 
 // policyFile is the source of the policy. After the start only reloadLoop changes it.

@@ -64,6 +64,24 @@ func TestKeyQuotaIsClusterWide(t *testing.T) {
 	awaitMetric(`leasenode_quota_rejections_total{identity="worker-1",quota="keys"}`)
 }
 
+func TestKeyQuotaRetiresFreeKeys(t *testing.T) {
+	t.Parallel()
+	c := newPoliced(t, 3)
+	c.write(policy + "quotas: [{prefix: orders/, keys: 2}]\n")
+	c.stopClock()
+	c.startAll()
+	worker := c.as("worker-1", 0)
+	for i := range 5 {
+		c.eventually(fmt.Sprint("order ", i, " is granted"), func(ctx context.Context) bool {
+			if c.advance(ctx, time.Hour) != nil {
+				return false
+			}
+			_, err := worker.Acquire(ctx, orderRequest(i))
+			return err == nil
+		})
+	}
+}
+
 func TestWaiterAndWatchQuotas(t *testing.T) {
 	t.Parallel()
 	c, awaitMetric := startWithQuota(t, "{identities: [worker-1], waiters: 1, watches: 1}")

@@ -39,6 +39,17 @@ func (p *Policy) PrefixQuota(key string) *lease.PrefixQuota {
 	return nil
 }
 
+// KeyQuotas returns the quotas that limit the number of keys.
+func (p *Policy) KeyQuotas() []lease.PrefixQuota {
+	var limited []lease.PrefixQuota
+	for _, q := range p.quotas.prefixes {
+		if q.Keys > 0 {
+			limited = append(limited, *q)
+		}
+	}
+	return limited
+}
+
 type quotas struct {
 	identities []patternQuota       // the most specific first
 	prefixes   []*lease.PrefixQuota // they do not overlap

@@ -89,18 +89,27 @@ type Digest struct {
 
 // Idle requests a page of idle keys in bytewise order.
 type Idle struct {
+	Prefix string
 	// For is the minimum time between a lease's expiry and Now.
 	For time.Duration
 	Now lease.Instant
 	// After is [IdleView.Next] of the previous page; empty for the first.
 	After string
-	// Limit is the maximum number of keys returned, and MaxExamined the maximum scanned.
-	Limit, MaxExamined int
+	// MaxExamined is the maximum number of keys scanned.
+	MaxExamined int
+}
+
+// IdleKey is a free key, and the time at which its lease ended.
+type IdleKey struct {
+	Key   string
+	Since lease.Instant
 }
 
 // IdleView is a page of keys.
 type IdleView struct {
-	Keys []string
+	Keys []IdleKey
+	// Examined is the number of keys scanned, idle or not.
+	Examined int
 	// Next is the last examined key, and More whether there are any after it.
 	Next string
 	More bool

@@ -32,11 +32,11 @@ func eventually(attempt func(context.Context) error) error {
 // finalChecks ends every run, after faults and load have stopped. It returns at the first failure,
 // since each check needs a cluster that has passed the previous ones.
 func (r *runner) finalChecks(watchers *workload.Watchers) {
-	caughtUp := r.passes(stuck, eventually(r.caughtUp))
+	caughtUp := r.passes(stuck, eventually(r.resetMaxKeys)) && r.passes(stuck, eventually(r.caughtUp))
 	if !r.passes(wrongState, r.recordFinalState(watchers)) || !caughtUp || !r.passes(wrongState, r.compareNodes()) {
 		return
 	}
-	if r.profile.has(featureIdle) && !r.passes(wrongIdle, r.retireIdle()) {
+	if r.profile.has(featureIdle) && (!r.passes(wrongIdle, r.retireOldest()) || !r.passes(wrongIdle, r.retireIdle())) {
 		return
 	}
 	if r.passes(failedRestart, r.restartAll()) {

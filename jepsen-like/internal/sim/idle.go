@@ -4,32 +4,74 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// idleTime is the lowest value of the setting retire-after-ms.
+// idleTime is the setting retire-after-ms. Half of it exceeds every TTL of the load.
 const idleTime = time.Hour
 
-// retireIdle moves all clocks past retire-after-ms, and acquires some keys while the leader retires
-// the rest. It runs after the load: the jump would break the guarantee for any holder.
-func (r *runner) retireIdle() error {
+// skip moves all clocks ahead. Call it after the load: it would break the guarantee for any holder.
+func (r *runner) skip(d time.Duration) {
+	for _, m := range r.cluster.machines {
+		m.clock.set(m.drift, d)
+	}
+}
+
+// resetMaxKeys stops the leader from retiring keys to make room.
+func (r *runner) resetMaxKeys(ctx context.Context) error {
+	_, err := r.client.ChangeSettings(ctx, map[string]uint64{"max-keys": fsm.DefaultSettings().MaxKeys})
+	return err
+}
+
+// retireOldest lowers max-keys to the number of keys. The leader must retire at least a quarter of
+// them, all among the 35% without a forgotten floor that have been free longest.
+func (r *runner) retireOldest() error {
 	if err := eventually(r.queuesEmpty); err != nil {
 		return err
 	}
 	before, err := r.model.contents()
+	total := len(before.records)
+	free := slices.DeleteFunc(slices.Clone(before.records), func(k lease.Record) bool { return k.ForgottenAtEpoch > 0 })
+	if err != nil || len(free) == 0 {
+		return err
+	}
+	slices.SortFunc(free, func(a, b lease.Record) int { return cmp.Compare(a.LeaseUntil, b.LeaseUntil) })
+	cutoff := free[min(total-total*65/100, len(free))-1].LeaseUntil
+	r.skip(idleTime / 2)
+	if err := r.changeSettings(map[string]uint64{"max-keys": uint64(total)}); err != nil {
+		return err
+	}
+	err = eventually(func(ctx context.Context) error {
+		left, err := listAll(ctx, r.client, lease.ListRequest{})
+		if want := max(total*3/4, total-len(free)); err != nil || len(left) > want {
+			return cmp.Or(err, fmt.Errorf("%d of %d keys remain at max-keys, want at most %d", len(left), total, want))
+		}
+		for _, k := range before.records {
+			kept := slices.ContainsFunc(left, func(l lease.Record) bool { return l.Key == k.Key })
+			if !kept && (k.ForgottenAtEpoch > 0 || k.LeaseUntil > cutoff) {
+				return fmt.Errorf("%+v was retired, want only keys without a floor that were free at %d", k, cutoff)
+			}
+		}
+		return nil
+	})
+	return cmp.Or(err, eventually(r.resetMaxKeys))
+}
+
+// retireIdle moves all clocks past retire-after-ms, and acquires some keys while the leader retires
+// the rest.
+func (r *runner) retireIdle() error {
+	before, err := r.model.contents()
 	if err != nil {
 		return err
 	}
-	ms := uint64(idleTime.Milliseconds())
-	if err := r.changeSettings(map[string]uint64{"max-ttl-ms": ms, "retire-after-ms": ms, "max-keys": fsm.DefaultSettings().MaxKeys}); err != nil {
+	if err := r.changeSettings(map[string]uint64{"retire-after-ms": uint64(idleTime.Milliseconds())}); err != nil {
 		return err
 	}
-	for _, m := range r.cluster.machines {
-		m.clock.set(m.drift, 2*idleTime)
-	}
+	r.skip(2 * idleTime)
 	random := newRandom(r.seed, "idle")
 	var want []string
 	for _, record := range before.records {

@@ -71,6 +71,7 @@ func drawTuning(random *rand.Rand) raftnet.Tuning {
 	lower(random, &t.RetireExamined, 2, 8)
 	lower(random, &t.QueueBytes, (2+t.RetireKeys)*2*maxKeyPadding) // a page of idle keys must fit
 	lower(random, &t.VersionDelay, time.Millisecond, time.Second)
+	lower(random, &t.RetireInterval, 500*time.Millisecond, 2*time.Second)
 	return t
 }
 

@@ -97,6 +97,9 @@ func (r *runner) varySettings(ctx context.Context) {
 		if random.IntN(3) == 0 {
 			changes[oneOf(random, "max-keys", "max-ttl-ms", "retire-after-ms", "unknown")] = 5 // valid only for the first
 		}
+		if r.cluster.Now() > fsm.MinIdle/3 {
+			changes["max-keys"] = standard.MaxKeys // the history cannot explain keys that the leader retires
+		}
 		timed, cancel := context.WithTimeout(ctx, time.Second)
 		_, _ = oneOf(random, r.clients...).ChangeSettings(timed, changes) // the model follows the log
 		cancel()

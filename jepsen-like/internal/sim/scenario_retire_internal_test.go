@@ -19,7 +19,7 @@ func TestKeysThatNobodyUses(t *testing.T) {
 		defer closeClient()
 		ctx, cancel := within(2 * time.Hour)
 		defer cancel()
-		if _, err := k.client.ChangeSettings(ctx, map[string]uint64{"max-ttl-ms": 3_600_000, "retire-after-ms": 3_600_000}); err != nil {
+		if _, err := k.client.ChangeSettings(ctx, map[string]uint64{"retire-after-ms": 3_600_000}); err != nil {
 			t.Fatal(err)
 		}
 		const keys = 300 // more than one entry of the sweep
