@@ -5,6 +5,7 @@ bool evicted;
 byte forgotten;      /* the forgotten floor */
 byte known[2];       /* for how many more grants the history has each holder's current request ID */
 byte base;           /* a key without a record continues above it */
+bool hasOther = true;   /* a second key, free since its grant at epoch 1, shares the base */
 bool loading;        /* a restore is unfinished */
 byte holdOff;        /* the time left of the hold-off */
 
@@ -70,6 +71,7 @@ inline grant() {
   require(OneGrantPerRequest, !isKnown);
   highest = epoch; released = false;
   owner = argOwner; left = argTTL; evicted = false;
+  forgotten = (rule(GrantKeepsFloor) -> forgotten : 0);
   known[0] = max(known[0] - 1, 0); known[1] = max(known[1] - 1, 0);
   if :: step != Stray -> known[H] = HISTORY :: else fi;
   setResult(Written)
@@ -105,8 +107,9 @@ inline release() {
 }
 
 inline forget() {
+  erased = (argEpoch == highest && argOwner == owner && !over -> highest : erased);
   if
-  :: !current || over -> setResult(Lost)
+  :: (!current || over) && rule(OnlyHolderForgets) -> setResult(Lost)
   :: forgotten == epoch -> setResult(Unchanged)
   :: else -> forgotten = epoch; setResult(Written)
   fi
@@ -124,16 +127,29 @@ inline removeRecord() {
   owner = 0; epoch = 0; left = 0; evicted = false; forgotten = 0; known[0] = 0; known[1] = 0
 }
 
+inline raiseBase(retired) {
+  if
+  :: !rule(RetireRaisesBase)
+  :: !rule(NeverLowerBase) -> base = retired
+  :: else -> base = max(base, retired)
+  fi
+}
+
 inline retire() {
   if
   :: epoch == 0 -> setResult(Unchanged)
   :: !over && rule(RetireOnlyFree) -> setResult(Held)
-  :: restoring || op == RetireIdle && left + IDLE > 0 || op != RetireWithFloor && forgotten > 0 ->
-     result = InUse
+  :: restoring || op == RetireIdle && left + IDLE > 0 -> result = InUse
+  :: op != RetireWithFloor && forgotten > 0 && rule(RetireKeepsFloor) -> result = InUse
   :: else ->
-     base = (rule(RetireRaisesBase) -> max(base, epoch) : base);
-     removeRecord(); setResult(Written)
+     erased = (op == RetireWithFloor -> 0 : erased);
+     raiseBase(epoch); removeRecord(); setResult(Written)
   fi
+}
+
+inline retireOther() {
+  advance(ahead);
+  raiseBase(1); hasOther = false; result = Written
 }
 
 /* The leader stamps an entry, and it is applied (raftnet/propose.go). The result depends only on
@@ -152,11 +168,13 @@ inline commit() {
 }
 
 /* Backup and restore (internal/app/backup/restore.go, fsm/restore_apply.go). */
-typedef Saved { bool exists; byte owner, epoch, forgotten, top };
+typedef Saved { bool exists, hasOther; byte owner, epoch, forgotten, top };
 Saved saved;
+bool loaded;   /* the records of an unfinished restore */
 
 inline backup() {
-  saved.exists = true; saved.top = (rule(EpochJump) -> 0 : max(base, epoch));
+  saved.exists = true; saved.hasOther = in(Operators) && hasOther;
+  saved.top = (rule(EpochJump) -> 0 : max(base, epoch));
   saved.owner = owner; saved.epoch = epoch; saved.forgotten = forgotten
 }
 
@@ -166,17 +184,19 @@ inline backup() {
 /* The old cluster stops, and a new one takes its place. Holders and messages survive. */
 inline beginRestore() {
   base = (rule(EpochJump) -> wallClock : saved.top + 1);
-  removeRecord();
+  removeRecord(); hasOther = false;
+  erased = saved.forgotten;   /* a forget after the backup is lost */
   loading = true; holdOff = 0; ahead = 0; lag = 0
 }
 
 inline loadRecord() {
   advance(ahead);
-  owner = saved.owner; forgotten = saved.forgotten;
-  epoch = (rule(RestoreAtBase) -> base : saved.epoch)
+  owner = saved.owner; forgotten = (rule(RestoreKeepsFloor) -> saved.forgotten : 0);
+  epoch = (rule(RestoreAtBase) && saved.epoch != 0 -> base : saved.epoch);
+  hasOther = saved.hasOther; loaded = true
 }
 
 inline finishRestore() {
   advance(ahead);
-  loading = false; holdOff = (rule(HoldOff) -> TTL : 0)
+  loading = false; loaded = false; holdOff = (rule(HoldOff) -> TTL : 0)
 }

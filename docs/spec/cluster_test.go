@@ -36,6 +36,10 @@ type cluster struct {
 func newCluster(t *testing.T) *cluster {
 	c := &cluster{t: t, backupPath: filepath.Join(t.TempDir(), "backup")}
 	c.start()
+	c.apply(fsm.EncodeBatch(c.stamp(), [][]byte{
+		fsm.EncodeMutation(lease.Mutation{Op: lease.OpAcquire, Key: otherKey, Owner: ours, TTL: ttl}),
+		fsm.EncodeMutation(lease.Mutation{Op: lease.OpRelease, Key: otherKey, Owner: ours, Epoch: 1}),
+	}))
 	return c
 }
 
@@ -65,7 +69,7 @@ func (c *cluster) tick() { c.reading = c.reading.Add(tick) }
 func (c *cluster) elect() {
 	settings := fsm.DefaultSettings()
 	settings.HistoryGrants = history
-	settings.MaxTTL, settings.RetireAfter = uint64(ttl.Milliseconds()), uint64(ttl.Milliseconds())
+	settings.MaxTTL = uint64(ttl.Milliseconds())
 	c.term++
 	opened := c.apply(fsm.EncodeOpening(fsm.Opening{Wall: c.wall(), Settings: settings})).(fsm.Opened)
 	c.reading, c.lag = opened.Now, c.reading.Sub(opened.Now)

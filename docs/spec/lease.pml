@@ -9,22 +9,23 @@
 #define HISTORY 2   /* the setting history-grants */
 
 /* A configuration selects the steps of a search. Replay generates behaviors for the Go test. */
-mtype = { TwoHolders, Overlap, Clocks, Operators, Restores, Replay };
+mtype = { TwoHolders, Overlap, Clocks, Operators, Restores, Floors, Replay };
 #define in(c)   (config == c || config == Replay)
 #define HOLDERS (in(TwoHolders) -> 2 : 1)
-#define IDLE    (in(Operators) -> TTL : 0)   /* the setting retire-after-ms */
+#define IDLE    (in(Operators) -> 1 : 0)   /* fsm.MinIdle */
 
 /* Rules. A search can disable one. */
 mtype = { CountFromSend, CountRemaining, Margin, StopBeforeRelease, FreshRequestID,
           TermCheck, AnchorAfterOpening, IgnoreWallClock, StampAfterArrival,
           WaitForExpiry, NextEpoch, MatchRequestID, RememberRequests, MatchOwner, MatchEpoch,
           NeverShorten, NoRenewalAfterEnd, NoRenewalIfEvicted, EvictAtEnd, RetireOnlyFree,
-          RetireRaisesBase, EpochJump, RestoreAtBase, NoGrantWhileLoading, HoldOff };
+          RetireRaisesBase, NeverLowerBase, EpochJump, RestoreAtBase, NoGrantWhileLoading, HoldOff,
+          OnlyHolderForgets, GrantKeepsFloor, RetireKeepsFloor, RestoreKeepsFloor };
 #define rule(r) (disabled != r)
 
 /* Properties, and witnesses that the model is not vacuous. A search without a goal checks all
  * properties. One with a goal looks only for that violation or witness. */
-mtype = { Exclusion, EpochsIncrease, OneGrantPerRequest, EndIsFinal };
+mtype = { Exclusion, EpochsIncrease, OneGrantPerRequest, EndIsFinal, FloorIsKept };
 mtype = { Handoff, Expiry, Resumption, RetriedAcquire, ReorderedRenewals, DeposedLeader,
           EvictedHolder, GrantAfterRetire, GrantAfterRestore };
 #define require(p, c) assert((c) || (goal != 0 && goal != p))
@@ -38,7 +39,7 @@ byte maxEpoch;   /* a behavior ends with the first step that exceeds it */
 
 /* The current step: its arguments and its result. All are zero between steps. */
 mtype = { Tick, LeaderTick, HolderTick, Elect, StaleEntry, Send, Deliver, Duplicate, Receive,
-          GiveUp, Stray, Backup, BeginRestore, LoadRecord, FinishRestore };
+          GiveUp, Stray, RetireOther, Backup, BeginRestore, LoadRecord, FinishRestore };
 mtype = { Noop, Acquire, Renew, Release, Forget, Evict, Retire, RetireIdle, RetireWithFloor };
 mtype = { None, Written, Unchanged, Held, Lost, Restoring, InUse, WrongTerm };
 mtype step, op, result;
@@ -53,6 +54,7 @@ byte slot, argOwner, argEpoch, argTTL, remaining;
 /* History variables. */
 byte highest;    /* the latest epoch that any cluster granted */
 bool released;   /* a holder has sent a release of that epoch */
+byte erased;     /* the floor that holders have set, unless an operator has discarded it */
 
 #include "cluster.pml"
 #include "holder.pml"
@@ -68,6 +70,7 @@ inline chooseStray() {
   :: highest > 0 && in(Operators) -> if :: op = Evict :: op = Forget fi
   :: in(Operators) -> if :: op = Retire :: op = RetireIdle :: op = RetireWithFloor fi
   :: config == Restores -> op = Retire
+  :: highest > 0 && config == Floors -> if :: op = Forget :: op = Retire :: op = RetireWithFloor fi
   fi;
   if
   :: op == Renew || op == Release || op == Forget || op == Evict ->
@@ -94,7 +97,7 @@ inline choose() {
   :: config == Overlap && token[0] != 0 -> slot = 2
   fi;
   if
-  :: !attempt[slot].open -> step = Send
+  :: !attempt[slot].open && config != Floors -> step = Send
   :: attempt[slot].open && attempt[slot].outcome == 0 -> step = Deliver
   :: attempt[slot].outcome != 0 -> step = Receive
   :: attempt[slot].open || token[H] != 0 ->
@@ -111,9 +114,10 @@ inline choose() {
      :: DRIFT -> step = HolderTick
      :: step = Elect
      :: in(Clocks) && lag > 0 -> step = StaleEntry
-     :: in(Restores) && highest > 0 && !loading ->
+     :: in(Operators) && hasOther && base > 0 && !restoring -> step = RetireOther
+     :: (in(Restores) || in(Floors)) && highest > 0 && !loading ->
         if :: step = Backup :: saved.exists && restoreDue -> step = BeginRestore fi
-     :: loading -> step = (saved.epoch != 0 && epoch == 0 -> LoadRecord : FinishRestore)
+     :: loading -> step = ((saved.epoch != 0 || saved.hasOther) && !loaded -> LoadRecord : FinishRestore)
      fi
   fi
 }
@@ -134,6 +138,7 @@ inline perform() {
      if :: step == Deliver -> respond() :: else fi
   :: step == Receive -> receive()
   :: step == GiveUp -> giveUp()
+  :: step == RetireOther -> retireOther()
   :: step == Backup -> backup()
   :: step == BeginRestore -> beginRestore()
   :: step == LoadRecord -> loadRecord()
@@ -163,6 +168,7 @@ init {
        d_step {
          perform();
          require(Exclusion, exclusive);
+         require(FloorIsKept, loading || forgotten == erased);
 #ifdef REPLAY
          printf("%e %d %e %d %d %d => %e %d record %d %d %d %d %d holders %d %d %d\n",
            step, slot, op, argOwner, argEpoch, argTTL, result, remaining,

@@ -11,17 +11,19 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/internal/test/bubble"
+	"github.com/leasenode/leasenode/lease"
 )
 
-// The constants of lease.pml. A tick is long enough to exceed the minimums of the hold-off and of
-// retire-after-ms.
+// The constants of lease.pml. A tick is long enough to exceed the shortest hold-off and
+// fsm.MinIdle.
 const (
-	tick    = time.Hour
-	ttl     = 3 * tick
-	margin  = tick
-	history = 2
-	ours    = "1"
-	key     = "key"
+	tick     = time.Hour
+	ttl      = 3 * tick
+	margin   = tick
+	history  = 2
+	ours     = "1"
+	key      = "key"
+	otherKey = "other"
 )
 
 // TestReplay runs behaviors of the model against the real state machine, restore and holders. After
@@ -102,6 +104,8 @@ func (w world) perform(line string) string {
 		client.giveUp()
 	case "Stray":
 		result = cluster.stray(op, owner, epoch, ticks*tick)
+	case "RetireOther":
+		_, result = cluster.commit(lease.Mutation{Op: lease.OpRetire, Mode: lease.RetireFree, Key: otherKey})
 	case "Backup":
 		cluster.backup()
 	case "BeginRestore":
