@@ -30,6 +30,16 @@ func operators() []Mutant {
 			Package: state, Test: texts,
 		},
 		{
+			Name: "retire-lowers-base", Rule: "retiring one key does not let another reuse an epoch",
+			Edits:   []Edit{{admin, "max(m.base, s.record.Epoch)", "s.record.Epoch"}},
+			Package: state, Test: texts,
+		},
+		{
+			Name: "newest-keys-are-retired", Rule: "near a limit, the leader retires the keys that have been free longest",
+			Edits:   []Edit{{"raftnet/retire.go", "return k.Since < last", "return k.Since > last"}},
+			Package: "./raftnet", Test: "TestRetirementTakesKeysThatWereFreeLongest",
+		},
+		{
 			Name: "held-key-is-retired", Rule: "apply never retires a held key, even if the leader proposes it",
 			Edits: []Edit{
 				{admin, "case !s.record.ExpiredAt(now):", "case false:"},
@@ -38,8 +48,8 @@ func operators() []Mutant {
 			Package: state, Test: texts,
 		},
 		{
-			Name: "retired-too-early", Rule: "apply retires no key that was used within retire-after, whatever the leader chose",
-			Edits:   []Edit{{admin, "(idle == 0 || now.Sub(s.record.LeaseUntil) < idle)", "idle == 0"}},
+			Name: "retired-too-early", Rule: "apply retires no key that was used within the last minute, whatever the leader chose",
+			Edits:   []Edit{{admin, "now.Sub(s.record.LeaseUntil) < MinIdle", "false"}},
 			Package: state, Test: texts,
 		},
 		{
@@ -69,6 +79,11 @@ func operators() []Mutant {
 			Name: "no-hold-off", Rule: "nothing is granted after a restore until the holders of the old cluster have stopped",
 			Edits:   []Edit{{restore, "m.restore.heldUntil = m.now.Add(m.restore.holdOff)", "m.restore.heldUntil = m.now"}},
 			Package: state, Test: steps,
+		},
+		{
+			Name: "restore-with-stale-clock", Rule: "the time before a restore does not count toward its hold-off",
+			Edits:   []Edit{{"raftnet/restore.go", "stamp := fsm.Stamp{Reading: l.reading(n.cfg.Clock.Monotonic()),", "stale, _ := n.cfg.FSM.Clock()\n\tstamp := fsm.Stamp{Reading: stale,"}},
+			Package: "./raftnet", Test: "TestHoldOffStartsWhenTheRestoreEnds",
 		},
 		{
 			Name: "granted-during-a-restore", Rule: "nothing is granted before the last entry of a restore",
