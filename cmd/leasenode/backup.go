@@ -114,7 +114,7 @@ func (a *app) saveBackup(path string, keep int, write func(io.Writer) error) err
 			return w.Write(b)
 		}))
 	}
-	if path == "-" {
+	if path == "-" || a.isStdout(path) {
 		b, err := backup.Verify(a.stdout, counted)
 		if err == nil {
 			a.notice("saved a backup of %d keys, %s", b.Keys, bytesText(size.Load()))
@@ -132,6 +132,17 @@ func (a *app) saveBackup(path string, keep int, write func(io.Writer) error) err
 		return err
 	}
 	return a.showBackup(b, fmt.Sprintf("saved %s, %s\n\n", path, bytesText(size.Load())))
+}
+
+// isStdout reports whether path is standard output, where a summary would corrupt the backup.
+func (a *app) isStdout(path string) bool {
+	file, ok := a.stdout.(*os.File)
+	if !ok {
+		return false
+	}
+	stdout, _ := file.Stat() // SameFile is false for nil
+	named, _ := os.Stat(path)
+	return os.SameFile(stdout, named)
 }
 
 func bytesText(n int64) string {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/gofrs/flock"
 
+	"github.com/leasenode/leasenode/internal/base/atomicfile"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -76,8 +77,9 @@ func OpenFile(path string, filter Filter) (*File, lease.Position, error) {
 	if _, err := os.Stat(filepath.Dir(path)); err != nil {
 		return nil, lease.Position{}, err
 	}
-	if target, err := filepath.EvalSymlinks(path); err == nil {
-		path = target // all symlinks share one lock
+	path, err := atomicfile.Resolve(path) // all symlinks share one lock
+	if err != nil {
+		return nil, lease.Position{}, err
 	}
 	lock := flock.New(path + ".lock")
 	taken, err := lock.TryLock()

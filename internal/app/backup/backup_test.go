@@ -97,6 +97,19 @@ func TestSaveAndRead(t *testing.T) {
 	}
 }
 
+func TestSaveFollowsSymbolicLinks(t *testing.T) {
+	link, target := filepath.Join(t.TempDir(), "link"), filepath.Join(t.TempDir(), "backup")
+	if err := errors.Join(os.WriteFile(target, nil, 0o600), os.Symlink(target, link)); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := backup.Save(link, writing(saved(t))); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := backup.Read(target); err != nil {
+		t.Errorf("read the target: %v, want a backup", err)
+	}
+}
+
 // What was saved before stays until a new backup is complete, and nothing is left of one that failed.
 func TestASaveThatFailsChangesNothing(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "backup")

@@ -14,7 +14,7 @@ import (
 
 // Save writes a backup to path, verifies it and returns its summary. A regular file is replaced
 // atomically and durably; a device or pipe is written directly. A PEM file is never replaced,
-// because it may be the only copy of a private key.
+// because it may be the only copy of a private key. Symbolic links are followed.
 func Save(path string, write func(io.Writer) error) (Summary, error) {
 	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() {
 		to, err := os.OpenFile(path, os.O_WRONLY, 0)
@@ -23,6 +23,10 @@ func Save(path string, write func(io.Writer) error) (Summary, error) {
 		}
 		s, err := Verify(to, write)
 		return s, errors.Join(err, to.Close())
+	}
+	path, err := atomicfile.Resolve(path)
+	if err != nil {
+		return Summary{}, fmt.Errorf("open the backup destination: %w", err)
 	}
 	if isPEM(path) {
 		return Summary{}, fmt.Errorf("%s contains a key or a certificate: save the backup to another file", path)

@@ -17,11 +17,15 @@ import (
 )
 
 // Write replaces the file at path with one that contains data and has permissions perm (before
-// umask).
+// umask). It follows symbolic links: see [Resolve].
 //
 // The temporary file is always path + ".new", so crashes leave at most one behind. Callers must not
 // write the same path concurrently.
 func Write(path string, data []byte, perm fs.FileMode) error {
+	path, err := Resolve(path)
+	if err != nil {
+		return err
+	}
 	temp := path + ".new"
 	// Do not reuse a leftover file: it may have wider permissions or be a symbolic link.
 	if info, err := os.Lstat(temp); err == nil && !info.IsDir() {
@@ -37,6 +41,32 @@ func Write(path string, data []byte, perm fs.FileMode) error {
 		return errors.Join(err, Discard(f))
 	}
 	return Commit(f, path)
+}
+
+// Resolve returns the file to replace so that readers of path see new content: the target if path is
+// a symbolic link, or else path. The target need not exist.
+func Resolve(path string) (string, error) {
+	if info, err := os.Lstat(path); err != nil || info.Mode()&fs.ModeSymlink == 0 {
+		return path, nil
+	}
+	// Stat has the kernel follow the link, which fails for a loop or another user's link in /tmp.
+	if _, err := os.Stat(path); err == nil {
+		return filepath.EvalSymlinks(path)
+	} else if !errors.Is(err, fs.ErrNotExist) {
+		return "", err
+	}
+	target, err := os.Readlink(path)
+	if err != nil {
+		return "", err
+	}
+	if dir, _ := filepath.Split(path); !filepath.IsAbs(target) {
+		target = dir + target // Join would drop ".." without regard to links
+	}
+	dir, name := filepath.Split(target)
+	if dir, err = filepath.EvalSymlinks(dir + "."); err != nil {
+		return "", err
+	}
+	return Resolve(filepath.Join(dir, name))
 }
 
 // Commit syncs and closes temp, then durably renames it to path, which must be in the same

@@ -76,3 +76,15 @@ func TestDiscard(t *testing.T) {
 	must(t, atomicfile.Discard(temp))
 	wantOnly(t, path, "old")
 }
+
+func TestWriteFollowsSymbolicLinks(t *testing.T) {
+	link, target := filepath.Join(t.TempDir(), "link"), filepath.Join(t.TempDir(), "file")
+	relative, err := filepath.Rel(filepath.Dir(link), target)
+	must(t, err)
+	must(t, os.Symlink(relative, link))
+	for _, content := range []string{"created", "replaced"} {
+		must(t, atomicfile.Write(link, []byte(content), 0o600))
+		wantOnly(t, target, content)
+		wantOnly(t, link, content)
+	}
+}
