@@ -41,7 +41,7 @@ func (n *Node) openCertificates() error {
 		*c.to = source
 		n.registerReloadMetric("tls_"+c.use, source.Stale)
 		n.deps.Registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-			Name: "leasenode_certificate_expiry_timestamp_seconds", Help: "Expiry time of this node's certificates in Unix seconds, by certificate (client or peer).",
+			Name: "leasenode_certificate_expiry_timestamp_seconds", Help: "Earliest expiry of this node's certificate, its intermediates and its CA in Unix seconds, by certificate (client or peer).",
 			ConstLabels: prometheus.Labels{"certificate": c.use},
 		}, func() float64 { return float64(source.Expires().Unix()) }))
 		n.wg.Go(func() { n.warnOfExpiry(n.ctx, c.use, source) })
@@ -121,7 +121,7 @@ func (n *Node) warnOfExpiry(ctx context.Context, use string, source *tlsfiles.So
 	defer ticker.Stop()
 	for {
 		if expires := source.Expires(); time.Until(expires) < expiryWarning {
-			n.deps.Logger.Warn("certificate expires soon: replace its files; no restart is needed", "certificate", use, "expires", expires)
+			n.deps.Logger.Warn("certificate or its CA expires soon: replace its files; no restart is needed", "certificate", use, "expires", expires)
 		}
 		select {
 		case <-ctx.Done():

@@ -16,6 +16,7 @@ import (
 	"io/fs"
 	"net"
 	"os"
+	"slices"
 	"sync"
 	"time"
 
@@ -73,6 +74,7 @@ type Source struct {
 type material struct {
 	certificate tls.Certificate
 	authorities *x509.CertPool
+	expires     time.Time
 }
 
 // stamp identifies a version of a file.
@@ -116,8 +118,44 @@ func read(files Files) (material, error) {
 	if !wholePEM(text) {
 		return material{}, fmt.Errorf("%s has a truncated or corrupt PEM block", files.CA)
 	}
-	return material{certificate, authorities}, nil
+	return material{certificate, authorities, expiry(certificate, text)}, nil
 }
+
+// expiry implements [Source.Expires]. It does not use x509's verification, which finds no chain once
+// the date has passed.
+func expiry(own tls.Certificate, bundle []byte) time.Time {
+	if own.Leaf == nil {
+		return time.Time{}
+	}
+	var roots []*x509.Certificate
+	var lastRoot time.Time
+	for block, rest := pem.Decode(bundle); block != nil; block, rest = pem.Decode(rest) {
+		if root, err := x509.ParseCertificate(block.Bytes); err == nil {
+			roots, lastRoot = append(roots, root), later(lastRoot, root.NotAfter)
+		}
+	}
+	var best time.Time
+	chain := own.Leaf.NotAfter
+	for _, der := range own.Certificate {
+		certificate, err := x509.ParseCertificate(der)
+		if err != nil {
+			break
+		}
+		chain = earlier(chain, certificate.NotAfter)
+		for _, root := range roots {
+			if certificate.CheckSignatureFrom(root) == nil {
+				best = later(best, earlier(chain, root.NotAfter))
+			}
+		}
+	}
+	if best.IsZero() { // the bundle is only for the other side's certificates
+		return earlier(chain, lastRoot)
+	}
+	return best
+}
+
+func earlier(times ...time.Time) time.Time { return slices.MinFunc(times, time.Time.Compare) }
+func later(times ...time.Time) time.Time   { return slices.MaxFunc(times, time.Time.Compare) }
 
 // wholePEM reports whether every block in text can be decoded. crypto/x509 skips those that cannot,
 // so a half-written bundle would revoke a CA.
@@ -183,8 +221,10 @@ func (s *Source) Stale() bool {
 	return s.stale
 }
 
-// Expires returns the expiry time of the local certificate.
-func (s *Source) Expires() time.Time { return s.latest().certificate.Leaf.NotAfter }
+// Expires returns the earliest expiry in the chain of the local certificate, including its CA. Of
+// several chains, the one that lasts longest counts. If the bundle lacks that CA, its last CA to expire
+// counts instead.
+func (s *Source) Expires() time.Time { return s.latest().expires }
 
 // Server returns a server configuration that picks up reloads. Clients must present a certificate
 // unless anonymous is non-nil and returns true.
