@@ -43,6 +43,9 @@ func newAuthorizer(n Node) *authorizer {
 
 // unary is an interceptor.
 func (a *authorizer) unary(ctx context.Context, request any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+	if a != nil && request == nil && denialOf(ctx) != nil {
+		a.logRejection(denialOf(ctx))
+	}
 	if a == nil || request == nil || !strings.HasPrefix(info.FullMethod, ourServices) {
 		return handle(ctx, request)
 	}

@@ -36,6 +36,7 @@ func startInBubble(t *testing.T, bounds eventlog.Limits, times watch.Options, ch
 	if err != nil {
 		t.Fatal(err)
 	}
+	n.server = server
 	served := make(chan struct{})
 	go func() { defer close(served); _ = server.Serve(&addressed{Listener: n.listener}) }()
 	t.Cleanup(func() { server.Stop(); <-served; f.eventLog.Close() })
@@ -104,6 +105,7 @@ func (c addressedConn) RemoteAddr() net.Addr { return &c.from }
 type bubbled struct {
 	*running
 	node     api.Node
+	server   *api.PublicServer
 	t        *testing.T
 	listener *bufconn.Listener
 }

@@ -35,7 +35,7 @@ const (
 
 // CallBudget limits the memory for the calls on one node, including queued and forwarded ones, and
 // shares it between flows. A call beyond it is rejected with a [*lease.ExhaustedError] before its
-// request is decoded. It is safe for concurrent use.
+// request is read. It is safe for concurrent use.
 type CallBudget struct {
 	renewals, others budgetShare
 }
@@ -96,25 +96,56 @@ func (b *CallBudget) shareOf(method string) *budgetShare {
 
 // reserve counts bytes against the flow of ctx, until release is called.
 func (s *budgetShare) reserve(ctx context.Context, bytes int) (release func(), err error) {
-	name, n := flow.Of(ctx), int64(bytes)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.flows[name] > flowFactor*(s.limit-s.used-n) {
-		connOf(ctx).noteRejection()
-		return nil, &lease.ExhaustedError{Resource: "bytes for calls of this kind, shared between the clients of this node", Limit: uint64(s.limit), RetryAfter: s.retryAfter}
+	r := s.newReservation(ctx)
+	if err := r.add(bytes); err != nil {
+		return nil, err
 	}
-	s.used += n
-	s.flows[name] += n
-	return func() { s.release(name, n) }, nil
+	return r.release, nil
 }
 
-func (s *budgetShare) release(name string, bytes int64) {
+// reservation is the memory of one call. It is not safe for concurrent use. A nil reservation counts
+// nothing.
+type reservation struct {
+	share *budgetShare
+	flow  string
+	conn  *clientConn
+	bytes int64
+}
+
+func (s *budgetShare) newReservation(ctx context.Context) *reservation {
+	return &reservation{share: s, flow: flow.Of(ctx), conn: connOf(ctx)}
+}
+
+// add grows the reservation. It fails exactly if reserving the total at once would.
+func (r *reservation) add(bytes int) error {
+	if r == nil || bytes == 0 {
+		return nil
+	}
+	s, n := r.share, int64(bytes)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.used -= bytes
-	if s.flows[name] -= bytes; s.flows[name] == 0 {
-		delete(s.flows, name)
+	if s.flows[r.flow]-r.bytes > flowFactor*(s.limit-s.used-n) {
+		r.conn.noteRejection()
+		return &lease.ExhaustedError{Resource: "bytes for calls of this kind, shared between the clients of this node", Limit: uint64(s.limit), RetryAfter: s.retryAfter}
 	}
+	s.used += n
+	s.flows[r.flow] += n
+	r.bytes += n
+	return nil
+}
+
+func (r *reservation) release() {
+	if r == nil || r.bytes == 0 {
+		return
+	}
+	s := r.share
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.used -= r.bytes
+	if s.flows[r.flow] -= r.bytes; s.flows[r.flow] == 0 {
+		delete(s.flows, r.flow)
+	}
+	r.bytes = 0
 }
 
 func (s *budgetShare) total() int64 {

@@ -16,9 +16,6 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// maxCallStreams limits the call streams, and thus the memory, of a client connection.
-const maxCallStreams = 8
-
 // callStreamServer implements CallStreamService for the methods of a [leaseServer]. Each call
 // goes through the unary interceptors.
 type callStreamServer struct {
@@ -72,18 +69,11 @@ func (u unreadReplies) Message(replies *leasepb.ReplyBatch) any {
 
 // Stream implements leasepb.CallStreamServiceServer.
 func (s *callStreamServer) Stream(stream grpc.BidiStreamingServer[leasepb.CallBatch, leasepb.ReplyBatch]) error {
-	conn := connOf(stream.Context())
-	release, err := s.service.authorizer.whileKnown(stream.Context(), conn)
+	release, err := s.service.authorizer.whileKnown(stream.Context(), connOf(stream.Context()))
 	if err != nil {
 		return err
 	}
 	defer release()
-	if conn != nil {
-		defer conn.callStreams.Add(-1)
-		if conn.callStreams.Add(1) > maxCallStreams {
-			return &lease.ExhaustedError{Resource: "call streams on one connection", Limit: maxCallStreams}
-		}
-	}
 	return s.Server.Stream(stream)
 }
 

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -9,6 +10,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/encoding/proto"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/encoding/protowire"
 
@@ -24,17 +26,35 @@ import (
 // clients can rely on. Requests are therefore decoded into an [envelope], which stores the error
 // for the interceptors to handle like any other.
 
-// maxReadBytes is the largest request that is read, in order to reject it with a reason. gRPC
-// rejects larger ones with RESOURCE_EXHAUSTED.
-const maxReadBytes = 2 * wire.MaxRequestBytes
+const (
+	// maxReadBytes is the largest message of a client stream that is read, in order to reject it with
+	// a reason. gRPC rejects larger ones with RESOURCE_EXHAUSTED.
+	maxReadBytes = 2 * wire.MaxRequestBytes
+	// maxClientStreams limits the call streams and reflection streams of a client connection. No budget
+	// counts their unread messages.
+	maxClientStreams = 8
+)
 
 // envelope carries a request, or the failure to decode it, from the codec to the handler.
 type envelope struct {
 	request any
 	// err is why request was not decoded; nil if it was.
 	err error
-	// reserve accounts for the memory of the call. It is nil for the messages of a stream.
-	reserve func(bytes int) error
+	// memory accounts for the call. It is nil for health checks and the messages of a client stream.
+	memory *reservation
+	// maxBytes, unless 0, limits the request further.
+	maxBytes int64
+}
+
+// admit checks the encoded size of the request, and reserves memory for it.
+func (e *envelope) admit(size int64) error {
+	switch {
+	case e.maxBytes > 0 && size > e.maxBytes:
+		return &lease.InvalidError{Field: "request", Problem: fmt.Sprintf("has %d bytes", size), Limit: fmt.Sprintf("at most %d", e.maxBytes)}
+	case size > wire.MaxRequestBytes:
+		return wire.ErrRequestTooLarge()
+	}
+	return e.memory.add(callBytes(int(size), 0))
 }
 
 // codec is gRPC's codec for protobuf, with envelopes and messages of the send budget.
@@ -56,20 +76,23 @@ func (c codec) Unmarshal(data mem.BufferSlice, into any) error {
 	if !ok {
 		return c.CodecV2.Unmarshal(data, into)
 	}
-	if data.Len() > wire.MaxRequestBytes {
-		e.err = wire.ErrRequestTooLarge()
-		return nil
+	if e.err = e.admit(int64(data.Len())); e.err == nil {
+		e.err = c.decode(data, e)
 	}
+	return nil
+}
+
+// decode decodes a request that e has admitted.
+func (c codec) decode(data mem.BufferSlice, e *envelope) error {
 	elements, err := countRepeated(data, e.request)
-	if err == nil && e.reserve != nil {
-		err = e.reserve(callBytes(data.Len(), elements))
-	}
 	if err != nil {
-		e.err = err
-		return nil
+		return err
+	}
+	if err := e.memory.add(elements * elementOverhead); err != nil {
+		return err
 	}
 	if err := c.CodecV2.Unmarshal(data, e.request); err != nil {
-		e.err = &lease.InvalidError{Field: "request", Problem: fmt.Sprintf("cannot be decoded (%v)", err), Limit: "a message of leasenode.v1, with valid UTF-8 in every string"}
+		return &lease.InvalidError{Field: "request", Problem: fmt.Sprintf("cannot be decoded (%v)", err), Limit: "a message of leasenode.v1, with valid UTF-8 in every string"}
 	}
 	return nil
 }
@@ -130,36 +153,40 @@ func countRepeated(data mem.BufferSlice, request any) (int, error) {
 
 // register registers service with methods that take envelopes.
 func (n Node) register(server *grpc.Server, desc *grpc.ServiceDesc, service any) {
-	server.RegisterService(n.enveloped(desc), service)
+	c := newCodec()
+	server.RegisterService(wrapMethods(n.enveloped(desc), func(handle grpc.MethodHandler, _ string) grpc.MethodHandler {
+		return func(service any, ctx context.Context, decode func(any) error, intercept grpc.UnaryServerInterceptor) (any, error) {
+			return handle(service, ctx, func(e any) error { return c.receive(ctx, e.(*envelope), decode) }, intercept)
+		}
+	}), service)
 }
 
 // enveloped returns desc with methods that take envelopes.
 func (n Node) enveloped(desc *grpc.ServiceDesc) *grpc.ServiceDesc {
+	return wrapMethods(desc, n.decodeEnvelope)
+}
+
+// wrapMethods returns a copy of desc with its unary methods wrapped.
+func wrapMethods(desc *grpc.ServiceDesc, wrap func(handle grpc.MethodHandler, method string) grpc.MethodHandler) *grpc.ServiceDesc {
 	ours := *desc
 	ours.Methods = slices.Clone(desc.Methods)
 	for i := range ours.Methods {
 		m := &ours.Methods[i]
-		m.Handler = n.decodeEnvelope(m.Handler, "/"+desc.ServiceName+"/"+m.MethodName)
+		m.Handler = wrap(m.Handler, "/"+desc.ServiceName+"/"+m.MethodName)
 	}
 	return &ours
 }
 
-// decodeEnvelope returns a handler that sets the flow of a call, reserves its memory, and takes its
-// request out of an envelope. A request that was not decoded goes through the interceptors too, so
-// it is counted and rejected with a reason.
+// decodeEnvelope returns a handler that authenticates a call, reserves its memory, and takes its
+// request out of an envelope, in that order.
 func (n Node) decodeEnvelope(handle grpc.MethodHandler, method string) grpc.MethodHandler {
 	return func(service any, ctx context.Context, decode func(any) error, intercept grpc.UnaryServerInterceptor) (any, error) {
-		ctx = n.withFlow(ctx)
-		var release func()
-		defer func() {
-			if release != nil {
-				release()
-			}
-		}()
-		e := envelope{reserve: func(bytes int) (err error) {
-			release, err = n.Calls.shareOf(method).reserve(ctx, bytes)
-			return err
-		}}
+		ctx, err := n.authenticate(ctx)
+		if err != nil {
+			return nil, rejectUndecoded(ctx, intercept, method, err)
+		}
+		e := envelope{memory: n.Calls.shareOf(method).newReservation(ctx)}
+		defer e.memory.release()
 		response, err := handle(service, ctx, func(request any) error {
 			e.request = request
 			if err := decode(&e); err != nil {
@@ -167,29 +194,69 @@ func (n Node) decodeEnvelope(handle grpc.MethodHandler, method string) grpc.Meth
 			}
 			return e.err
 		}, intercept)
-		if e.err == nil {
-			return response, err
+		if e.err != nil {
+			return nil, rejectUndecoded(ctx, intercept, method, e.err)
 		}
-		info := &grpc.UnaryServerInfo{Server: service, FullMethod: method}
-		return intercept(ctx, nil, info, func(context.Context, any) (any, error) { return nil, e.err })
+		return response, err
 	}
 }
 
-// decodeStream is an interceptor that does the same for streams.
-func decodeStream(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
-	if strings.HasPrefix(info.FullMethod, ourServices) {
-		stream = decodingStream{stream}
-	}
-	return handle(service, stream)
+// rejectUndecoded passes a call without a request through the interceptors, so that it is counted
+// and rejected with a reason.
+func rejectUndecoded(ctx context.Context, intercept grpc.UnaryServerInterceptor, method string, reason error) error {
+	_, err := intercept(ctx, nil, &grpc.UnaryServerInfo{FullMethod: method}, func(context.Context, any) (any, error) { return nil, reason })
+	return err
 }
 
-type decodingStream struct{ grpc.ServerStream }
+// decodeStream is an interceptor that does for streams what [Node.decodeEnvelope] does.
+func (n Node) decodeStream(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
+	ctx, conn := stream.Context(), connOf(stream.Context())
+	decoding := decodingStream{ServerStream: stream, info: info}
+	switch {
+	case info.FullMethod == healthpb.Health_Watch_FullMethodName:
+		done, err := conn.anonymous.beginCheck()
+		if err != nil {
+			return statusFor(info.FullMethod, err)
+		}
+		defer done()
+		decoding.blank.maxBytes = maxHealthBytes
+	case denialOf(ctx) != nil:
+		return statusFor(info.FullMethod, denialOf(ctx))
+	case !info.IsClientStream:
+		decoding.blank.memory = n.Calls.others.newReservation(ctx)
+	case conn != nil:
+		defer conn.clientStreams.Add(-1)
+		if conn.clientStreams.Add(1) > maxClientStreams {
+			return statusFor(info.FullMethod, &lease.ExhaustedError{Resource: "call streams on one connection", Limit: maxClientStreams})
+		}
+	}
+	return handle(service, decoding)
+}
 
-// RecvMsg implements grpc.ServerStream.
-func (s decodingStream) RecvMsg(request any) error {
-	e := envelope{request: request}
-	if err := s.ServerStream.RecvMsg(&e); err != nil {
+// statusFor converts err to a status for health and reflection, which the [errorGuard] skips.
+func statusFor(method string, err error) error {
+	if err == nil || strings.HasPrefix(method, ourServices) {
 		return err
 	}
-	return e.err
+	return wire.StatusOf(err, Leader{}).Err()
+}
+
+type decodingStream struct {
+	grpc.ServerStream
+	info *grpc.StreamServerInfo
+	// blank has the limits of each message.
+	blank envelope
+}
+
+// RecvMsg implements grpc.ServerStream. The handler accounts for a request that it keeps.
+func (s decodingStream) RecvMsg(request any) (err error) {
+	e := s.blank
+	e.request = request
+	defer e.memory.release()
+	if s.info.IsClientStream {
+		err = s.ServerStream.RecvMsg(&e)
+	} else {
+		err = newCodec().receive(s.Context(), &e, s.ServerStream.RecvMsg)
+	}
+	return cmp.Or(err, statusFor(s.info.FullMethod, e.err))
 }

@@ -52,16 +52,13 @@ func checkLimited(t *testing.T, field protoreflect.FieldDescriptor) {
 }
 
 func TestMemoryIsReservedBeforeDecoding(t *testing.T) {
-	request, reserved := &leasepb.BatchRenewRequest{}, 0
-	e := envelope{request: request, reserve: func(bytes int) error {
-		reserved = bytes
-		return &lease.ExhaustedError{}
-	}}
+	request := &leasepb.BatchRenewRequest{}
+	e := envelope{request: request, memory: NewCallBudget(100_000).others.newReservation(t.Context())}
 	emptyRenewals := bytes.Repeat([]byte{0x0a, 0}, 1000)
 	if err := newCodec().Unmarshal(mem.BufferSlice{mem.SliceBuffer(emptyRenewals)}, &e); err != nil {
 		t.Fatal(err)
 	}
-	if e.err == nil || len(request.GetRenewals()) > 0 || reserved < 100_000 {
-		t.Errorf("%d bytes reserved, %d renewals decoded: %v", reserved, len(request.GetRenewals()), e.err)
+	if e.err == nil || len(request.GetRenewals()) > 0 {
+		t.Errorf("decoded %d renewals with error %v, want none and a rejection", len(request.GetRenewals()), e.err)
 	}
 }

@@ -24,9 +24,13 @@ type clientConn struct {
 	// identity is from the client certificate; "" without one.
 	identity string
 	// client is the flow of calls without a token.
-	client      string
-	callStreams atomic.Int32
-	limiters    *flowLimiters
+	client string
+	// uncertified is set for an HTTPS request without a client certificate.
+	uncertified bool
+	// anonymous is nil without a policy, and for HTTP.
+	anonymous     *anonymousConn
+	clientStreams atomic.Int32
+	limiters      *flowLimiters
 	// rejections counts the calls rejected for overload since the last read.
 	rejections atomic.Int64
 	// credit is how many bytes may be read without yielding.
@@ -95,6 +99,7 @@ type connCredentials struct {
 	logger    hclog.Logger
 	// mismatches rate-limits the log messages about TLS misconfiguration.
 	mismatches *rate.Sometimes
+	hasPolicy  bool
 }
 
 // connInfo passes the connection of a call to its handler.
@@ -116,9 +121,14 @@ func (c connCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Au
 		})
 		return nil, nil, err
 	}
+	var anonymous *anonymousConn
+	if c.hasPolicy {
+		anonymous = newAnonymousConn(conn)
+		conn = anonymous
+	}
 	identity, responses := identityIn(info), c.responses.Wrap(conn)
 	name := clientName(identity, raw.RemoteAddr())
-	client := &clientConn{Conn: c.budget.Wrap(responses, name), responses: responses, identity: identity, client: name, limiters: c.limiters}
+	client := &clientConn{Conn: c.budget.Wrap(responses, name), responses: responses, identity: identity, client: name, anonymous: anonymous, limiters: c.limiters}
 	client.owner = &connOwner{raw: raw, budget: client.Conn}
 	client.owner.identify(name)
 	return client, connInfo{info, client}, nil
@@ -165,7 +175,8 @@ func (c *peekedConn) Read(b []byte) (int, error) {
 
 // Clone implements [credentials.TransportCredentials].
 func (c connCredentials) Clone() credentials.TransportCredentials {
-	return connCredentials{c.TransportCredentials.Clone(), c.budget, c.responses, c.limiters, c.logger, c.mismatches}
+	c.TransportCredentials = c.TransportCredentials.Clone()
+	return c
 }
 
 // connOf returns the connection of a call; nil on the peer port.

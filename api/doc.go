@@ -6,7 +6,8 @@
 // Consensus, state and peer connections are injected as [Consensus], [State] and [Peers]. A
 // request, unary or on a call stream, takes this path:
 //
-//   - The receiving node authorizes and validates it.
+//   - The receiving node authenticates its headers and reserves its memory. Only then does it read,
+//     authorize and validate it.
 //   - The leader proposes a mutation. For a linearizable read it confirms its leadership and then
 //     reads the state.
 //   - Any other node forwards the request to the leader's peer port. That server ([NewPeerServer])

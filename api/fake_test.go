@@ -299,7 +299,7 @@ func startWith(t *testing.T, id string, change func(*fakeNode, *api.Node)) *runn
 		t.Fatal(err)
 	}
 	r.gateway = public.Gateway
-	peer := api.NewPeerServer(node)
+	peer := api.NewPeerServer(node, public)
 	r.peerStop = peer.Stop
 	r.public, r.peer = f.serve(t, public.Server), f.serve(t, peer)
 	r.leases = leasepb.NewLeaseServiceClient(f.streamed(t, r.public))

@@ -6,32 +6,64 @@ import (
 	"net/netip"
 
 	"google.golang.org/grpc"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
 	"github.com/leasenode/leasenode/internal/base/flow"
 	"github.com/leasenode/leasenode/internal/rpc/callstream"
+	"github.com/leasenode/leasenode/lease"
 )
 
-// withFlow returns ctx with the flow of its call. Only another node may name a flow.
-func (n Node) withFlow(ctx context.Context) context.Context {
+// authenticate decides from the headers of a call whether its request may be read. It returns ctx
+// with the flow of the call and, for [denialOf], the error. Only another node may name a flow.
+func (n Node) authenticate(ctx context.Context) (context.Context, error) {
 	if flow.Of(ctx) != "" { // a call on a call stream
-		return ctx
+		return ctx, nil
 	}
 	conn := connOf(ctx)
-	if conn == nil {
-		return flow.With(ctx, callstream.ReceivedFlow(ctx))
+	if conn == nil { // the peer port authenticates connections
+		return flow.With(ctx, callstream.ReceivedFlow(ctx)), nil
 	}
-	if n.Access != nil {
-		if identity := n.Access.Policy().Identity(clientOf(ctx)); identity != "" {
-			conn.owner.identify(identity)
-			return flow.With(ctx, identity)
-		}
+	name, err := n.flowOf(ctx, conn)
+	if err != nil {
+		return context.WithValue(ctx, denialKey{}, err), err
 	}
-	return flow.With(ctx, conn.client)
+	return flow.With(ctx, name), nil
 }
 
-// flowStream is an interceptor that sets the flow of a stream.
-func (n Node) flowStream(service any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
-	return handle(service, streamInFlow{stream, n.withFlow(stream.Context())})
+func (n Node) flowOf(ctx context.Context, conn *clientConn) (string, error) {
+	switch {
+	case n.Access == nil && conn.uncertified:
+		return "", lease.ErrUnauthenticated
+	case n.Access == nil:
+		return conn.client, nil
+	}
+	identity, err := n.Access.Policy().Admit(clientOf(ctx))
+	if err == nil {
+		conn.owner.identify(identity)
+		conn.anonymous.admit()
+	}
+	return identity, err
+}
+
+type denialKey struct{}
+
+// denialOf returns the error of [Node.authenticate].
+func denialOf(ctx context.Context) error {
+	err, _ := ctx.Value(denialKey{}).(error)
+	return err
+}
+
+// authenticateStream returns an interceptor that authenticates a stream. [Node.decodeStream] rejects
+// it, so that the interceptors in between see the rejection.
+func (n Node) authenticateStream() grpc.StreamServerInterceptor {
+	a := newAuthorizer(n)
+	return func(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
+		ctx, err := n.authenticate(stream.Context())
+		if err != nil && a != nil && info.FullMethod != healthpb.Health_Watch_FullMethodName {
+			a.logRejection(err)
+		}
+		return handle(service, streamInFlow{stream, ctx})
+	}
 }
 
 type streamInFlow struct {

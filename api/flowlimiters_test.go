@@ -68,7 +68,7 @@ func onBothPorts(t *testing.T, name string, budget uint64, test func(*testing.T,
 			n := startTenants(t, budget)
 			synctest.Wait() // the public server has read n.listener
 			n.listener = bufconn.Listen(256 << 10)
-			server := api.NewPeerServer(n.node)
+			server := api.NewPeerServer(n.node, n.server)
 			go func() { _ = server.Serve(n.listener) }()
 			defer server.Stop()
 			test(t, n)

@@ -19,10 +19,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/leasenode/leasenode/api/leasepb"
-	"github.com/leasenode/leasenode/internal/base/flow"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/server/sendbudget"
-	"github.com/leasenode/leasenode/lease"
 )
 
 // Gateway calls the services of the API port in process, on behalf of HTTP clients. The calls use
@@ -112,8 +110,6 @@ type gatewayCall struct {
 	headers metadata.MD
 	// response has the headers of the HTTP response.
 	response http.Header
-	// anonymous is set if a required client certificate is missing.
-	anonymous bool
 	// unread holds encoded responses, which count against the budgets until the HTTP response is
 	// written.
 	unread []mem.BufferSlice
@@ -132,7 +128,7 @@ func (g *Gateway) Begin(r *http.Request, response http.Header) (ctx context.Cont
 	if r.TLS != nil {
 		info := credentials.TLSInfo{State: *r.TLS}
 		client.identity, call.info.AuthInfo = identityIn(info), info
-		call.anonymous = len(r.TLS.PeerCertificates) == 0 && g.leases.authorizer == nil // else the policy decides
+		client.uncertified = len(r.TLS.PeerCertificates) == 0
 	}
 	client.client = clientName(client.identity, conn.RemoteAddr())
 	conn.owner.identify(client.client)
@@ -145,22 +141,24 @@ func (g *Gateway) Begin(r *http.Request, response http.Header) (ctx context.Cont
 	return context.WithValue(r.Context(), gatewayCallKey{}, call), call.end
 }
 
-// ReserveBody counts bytes of the body of r against the [CallBudget], until release is called.
-func (g *Gateway) ReserveBody(r *http.Request, bytes int) (release func(), err error) {
-	ctx, end := g.Begin(r, http.Header{})
+// unreadMethod is the method in the metrics of an HTTP request that is denied before it is routed.
+const unreadMethod = ourServices + "v1.HTTP/Unread"
+
+// AdmitBody authenticates r from its headers, and may add headers to response. reserve counts bytes
+// of the body against the [CallBudget], until release is called.
+func (g *Gateway) AdmitBody(r *http.Request, response http.Header) (reserve func(bytes int) error, release func(), err error) {
+	ctx, end := g.Begin(r, response)
 	defer end()
 	n := g.leases.node
+	if ctx, err = n.authenticate(callOf(ctx).context(ctx)); err != nil {
+		return nil, nil, rejectUndecoded(ctx, g.intercept.call, unreadMethod, err)
+	}
 	share := &n.Calls.others
 	if strings.HasPrefix(r.URL.Path, "/v1/renew") || strings.HasPrefix(r.URL.Path, "/v1/release") {
 		share = &n.Calls.renewals
 	}
-	call := callOf(ctx)
-	ctx = n.withFlow(call.context(ctx))
-	if call.anonymous || n.Access != nil && !flow.IsIdentity(flow.Of(ctx)) {
-		// These share one flow: a few addresses could otherwise fill the share with incomplete bodies.
-		ctx = flow.With(ctx, flow.AddressPrefix)
-	}
-	return share.reserve(ctx, bytes)
+	memory := share.newReservation(ctx)
+	return memory.add, memory.release, nil
 }
 
 // identify sets the response headers with the cluster ID, and the applied index of message if it has one.
@@ -186,17 +184,10 @@ func (c *gatewayCall) context(ctx context.Context) context.Context {
 }
 
 // fill copies request into e, bypassing the codec.
-func (c *gatewayCall) fill(e *envelope, request any) {
-	if c.anonymous {
-		e.err = lease.ErrUnauthenticated
-		return
+func (e *envelope) fill(request any) {
+	if e.err = e.memory.add(callBytes(proto.Size(request.(proto.Message)), batchSize(request))); e.err == nil {
+		proto.Merge(e.request.(proto.Message), request.(proto.Message))
 	}
-	if e.reserve != nil {
-		if e.err = e.reserve(callBytes(proto.Size(request.(proto.Message)), batchSize(request))); e.err != nil {
-			return
-		}
-	}
-	proto.Merge(e.request.(proto.Message), request.(proto.Message))
 }
 
 func callOf(ctx context.Context) *gatewayCall {
@@ -214,7 +205,7 @@ func (g *Gateway) Invoke(ctx context.Context, method string, request, response a
 		return status.Errorf(codes.Unimplemented, "unknown method %s", method)
 	}
 	defer g.identify(call, response)
-	decode := func(into any) error { call.fill(into.(*envelope), request); return nil }
+	decode := func(into any) error { into.(*envelope).fill(request); return nil }
 	result, err := m.handle(m.service, call.context(ctx), decode, g.intercept.unary)
 	if err != nil {
 		return err
@@ -239,7 +230,7 @@ func (g *Gateway) NewStream(_ context.Context, _ *grpc.StreamDesc, method string
 // it to the client with a timeout.
 func (g *Gateway) Watch(ctx context.Context, request *leasepb.WatchRequest, send func(*leasepb.WatchResponse) error) error {
 	call := callOf(ctx)
-	stream := &gatewayStream{ctx: call.context(ctx), call: call, request: request, send: send}
+	stream := &gatewayStream{ctx: call.context(ctx), request: request, send: send}
 	info := &grpc.StreamServerInfo{FullMethod: leasepb.LeaseService_Watch_FullMethodName, IsServerStream: true}
 	return g.intercept.stream(g.leases, stream, info, func(_ any, stream grpc.ServerStream) error {
 		typed := &grpc.GenericServerStream[leasepb.WatchRequest, leasepb.WatchResponse]{ServerStream: stream}
@@ -254,7 +245,6 @@ func (g *Gateway) Watch(ctx context.Context, request *leasepb.WatchRequest, send
 // gatewayStream is the stream of a watch.
 type gatewayStream struct {
 	ctx     context.Context
-	call    *gatewayCall
 	request *leasepb.WatchRequest
 	send    func(*leasepb.WatchResponse) error
 }
@@ -268,7 +258,7 @@ func (s *gatewayStream) SetTrailer(metadata.MD)       {}
 
 // RecvMsg implements [grpc.ServerStream].
 func (s *gatewayStream) RecvMsg(into any) error {
-	s.call.fill(into.(*envelope), s.request)
+	into.(*envelope).fill(s.request)
 	return nil
 }
 

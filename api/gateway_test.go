@@ -3,7 +3,6 @@ package api_test
 import (
 	"bufio"
 	"context"
-	"crypto/sha256"
 	"fmt"
 	"io"
 	"net"
@@ -18,7 +17,6 @@ import (
 	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/internal/server/access"
 	"github.com/leasenode/leasenode/internal/server/web"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
@@ -151,38 +149,30 @@ func TestAnHTTPBodyCountsBeforeItIsDecoded(t *testing.T) {
 	polltest.Eventually(t, 20*time.Second, "the memory is released", func() bool { return gauge(t, n, "leasenode_call_bytes") == 0 })
 }
 
-// fromAddress is a listener that accepts one connection, from ip.
-type fromAddress struct {
-	net.Conn
-	ip net.IP
-}
-
-func (f fromAddress) Accept() (net.Conn, error) { return f, nil }
-func (f fromAddress) Addr() net.Addr            { return f.LocalAddr() }
-func (f fromAddress) RemoteAddr() net.Addr      { return &net.TCPAddr{IP: f.ip, Port: 1} }
-
-func TestUnauthenticatedBodiesLeaveMemoryForRenewals(t *testing.T) {
-	policy, err := access.Parse(fmt.Appendf(nil, "rules: [{identities: [bob], permissions: [hold], keys: ['*']}]\ntokens: [{identity: bob, sha256: %x}]", sha256.Sum256([]byte("secret"))))
+func TestHTTPDenialPrecedesTheBody(t *testing.T) {
+	n := startWith(t, "n1", func(_ *fakeNode, n *api.Node) { n.Access = tokenPolicy(t) })
+	const origin = "https://example.org"
+	handler, err := web.New(web.Config{Calls: n.gateway, Origins: []string{origin}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	n := startWith(t, "n1", func(_ *fakeNode, n *api.Node) { n.Access = access.NewControl(policy) })
-	renewalFrom := func(host byte) *http.Request {
-		raw, _ := net.Pipe()
-		conn, _ := n.gateway.Listener(fromAddress{raw, net.IPv4(192, 0, 2, host)}).Accept()
-		t.Cleanup(func() { _ = conn.Close() })
-		return httptest.NewRequestWithContext(n.gateway.ConnContext(t.Context(), conn), http.MethodPost, "/v1/renew", nil)
-	}
-	for host := range byte(7) { // each sends parts of bodies, and never the rest
-		for r := renewalFrom(host); ; {
-			if _, err := n.gateway.ReserveBody(r, 32<<10); err != nil {
-				break
-			}
+	server := httptest.NewUnstartedServer(handler)
+	server.Listener, server.Config.ConnContext = n.gateway.Listener(server.Listener), n.gateway.ConnContext
+	server.Start()
+	defer server.Close()
+	for token, want := range map[string]int{"": http.StatusUnauthorized, "eve": http.StatusForbidden, "a.forged.jwt": http.StatusServiceUnavailable} {
+		conn, err := net.Dial("tcp", server.Listener.Addr().String())
+		if err != nil {
+			t.Fatal(err)
 		}
+		_, _ = fmt.Fprintf(conn, "POST /v1/renew HTTP/1.1\r\nHost: localhost\r\nOrigin: %s\r\nAuthorization: Bearer %s\r\nContent-Length: 1000\r\n\r\n", origin, token)
+		response, err := http.ReadResponse(bufio.NewReader(conn), nil)
+		if err != nil || response.StatusCode != want || response.Header.Get("Access-Control-Allow-Origin") != origin {
+			t.Errorf("token %q: got %+v, %v, want status %d with CORS headers", token, response, err, want)
+		}
+		_ = conn.Close()
 	}
-	r := renewalFrom(100)
-	r.Header.Set("Authorization", "Bearer secret")
-	if _, err := n.gateway.ReserveBody(r, 16<<10); err != nil {
-		t.Errorf("an authenticated renewal: %v", err)
+	if counted := requestsByCode(t, n); counted["UNAUTHENTICATED"] != 2 || counted["FORBIDDEN"] != 1 {
+		t.Errorf("counted %v, want 2 UNAUTHENTICATED and 1 FORBIDDEN", counted)
 	}
 }

@@ -127,6 +127,37 @@ type healthServer struct {
 	notReady func() error
 }
 
+// maxHealthBytes limits a health request, which names a service.
+const maxHealthBytes = 1 << 10
+
+// limitHealthCheck wraps a unary health method. Probes have no credentials and must not depend on
+// load, so fixed limits replace authentication and the [CallBudget].
+func limitHealthCheck(handle grpc.MethodHandler, method string) grpc.MethodHandler {
+	return func(service any, ctx context.Context, decode func(any) error, intercept grpc.UnaryServerInterceptor) (any, error) {
+		done, err := connOf(ctx).anonymous.beginCheck()
+		if err != nil {
+			return nil, statusFor(method, err)
+		}
+		defer done()
+		return handle(service, ctx, func(request any) error {
+			e := envelope{request: request, maxBytes: maxHealthBytes}
+			if err := newCodec().receive(ctx, &e, decode); err != nil {
+				return err
+			}
+			return statusFor(method, e.err)
+		}, intercept)
+	}
+}
+
+// Watch implements healthpb.HealthServer. Unknown services share one name, because the embedded
+// server keeps every watched name forever.
+func (s healthServer) Watch(req *healthpb.HealthCheckRequest, stream healthpb.Health_WatchServer) error {
+	if _, err := s.Check(stream.Context(), req); err != nil {
+		req = &healthpb.HealthCheckRequest{Service: "unknown"}
+	}
+	return s.Server.Watch(req, stream)
+}
+
 // List implements healthpb.HealthServer.
 func (s healthServer) List(ctx context.Context, req *healthpb.HealthListRequest) (*healthpb.HealthListResponse, error) {
 	if err := s.notReady(); err != nil {

@@ -66,10 +66,15 @@ func methodName(full string) string {
 
 // codeOf returns the code label of a call. A failure after the client canceled counts as Canceled,
 // not as unavailability. A call that exceeded its deadline retains its code, because the node was
-// too slow.
+// too slow. A denied call counts as denied whatever its response, so that outsiders raise no alerts.
 func (o observer) codeOf(ctx context.Context, began time.Time, err error) string {
 	code := codeName(err)
 	switch {
+	case err != nil && denialOf(ctx) != nil:
+		if lease.CodeOf(denialOf(ctx)) == lease.CodeForbidden {
+			return string(lease.CodeForbidden)
+		}
+		return string(lease.CodeUnauthenticated)
 	case err == nil || !errors.Is(ctx.Err(), context.Canceled) || isDecided(err):
 		return code
 	case o.isStopping() || connOf(ctx).isEvicted(): // canceled by this node

@@ -55,7 +55,7 @@ func (s *leaseServer) Release(ctx context.Context, req *leasepb.ReleaseRequest) 
 		operation: operationOf(m), effect: wire.Mutates, request: req, remote: leasepb.LeaseServiceClient.Release,
 		local: func(ctx context.Context) (*leasepb.ReleaseResponse, error) {
 			if to := string(req.GetTo()); to != "" {
-				a, err := mutated(s.node.Backend().ReleaseTo(ctx, m, to))
+				a, err := s.releaseTo(ctx, m, to)
 				return &leasepb.ReleaseResponse{Result: a, Leader: s.confirmedLeader()}, err
 			}
 			a, err := s.propose(ctx, m)
@@ -84,7 +84,18 @@ func (s *leaseServer) leader() *leasepb.Leader {
 }
 
 func (s *leaseServer) propose(ctx context.Context, m lease.Mutation) (*leasepb.Result, error) {
-	outcomes, err := s.proposeAll(ctx, []lease.Mutation{m})
+	return single(s.proposeAll(ctx, []lease.Mutation{m}))
+}
+
+func (s *leaseServer) releaseTo(ctx context.Context, m lease.Mutation, to string) (*leasepb.Result, error) {
+	return single(s.metered(ctx, []lease.Mutation{m}, func(ctx context.Context, _ []lease.Mutation) ([]lease.Outcome, error) {
+		result, err := s.node.Backend().ReleaseTo(ctx, m, to)
+		return []lease.Outcome{{Result: result}}, err
+	}))
+}
+
+// single converts the outcome of a proposal of one mutation.
+func single(outcomes []lease.Outcome, err error) (*leasepb.Result, error) {
 	if err != nil {
 		return nil, err
 	}
@@ -99,9 +110,14 @@ func mutated(a lease.Result, err error) (*leasepb.Result, error) {
 	return wire.MutationResultToProto(a), nil
 }
 
-// proposeAll proposes mutations and returns an outcome for each. If all are unavailable, or all
-// unknown, the call fails: a client would take a response for success, and cancel its other attempts.
+// proposeAll proposes at least one mutation, within the caller's quota.
 func (s *leaseServer) proposeAll(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
+	return s.metered(ctx, mutations, s.replicate)
+}
+
+// replicate proposes mutations and returns an outcome for each. If all are unavailable, or all
+// unknown, the call fails: a client would take a response for success, and cancel its other attempts.
+func (s *leaseServer) replicate(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
 	outcomes, err := s.node.Backend().Propose(ctx, mutations)
 	if err == nil && len(outcomes) != len(mutations) {
 		err = fmt.Errorf("%d mutations have %d outcomes: %w", len(mutations), len(outcomes), lease.ErrOutcomeUnknown)

@@ -11,10 +11,12 @@ import (
 	"github.com/leasenode/leasenode/internal/base/flow"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/server/access"
+	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// quotaGuard enforces the per-node quotas, at the node to which a client sends its calls.
+// quotaGuard enforces the per-node quotas, at the node to which a client sends its calls. The leader
+// charges failed mutations.
 type quotaGuard struct{ limiter *quota.Limiter }
 
 func newQuotaGuard(n Node, registry prometheus.Registerer) (quotaGuard, error) {
@@ -22,7 +24,7 @@ func newQuotaGuard(n Node, registry prometheus.Registerer) (quotaGuard, error) {
 	return quotaGuard{l}, l.Register(registry)
 }
 
-// unary is an interceptor. Renewals, releases and administration never count.
+// unary is an interceptor. It skips renewals, releases and administration: see [leaseServer.metered].
 func (g quotaGuard) unary(ctx context.Context, request any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (response any, err error) {
 	identity := flow.Of(ctx)
 	if !flow.IsIdentity(identity) || !countsAgainstRate(request) {
@@ -47,6 +49,91 @@ func countsAgainstRate(request any) bool {
 	}
 	permission := requirementOf(request).Permission
 	return permission == access.Read || permission == access.Forget
+}
+
+// proposer proposes mutations, and returns an outcome for each.
+type proposer func(context.Context, []lease.Mutation) ([]lease.Outcome, error)
+
+// metered proposes mutations of one kind. Those that [quotaGuard.unary] skips are free while they
+// succeed. Failures put the caller in debt, during which it pays for each mutation that names no
+// lease. Callers without failures thus cost no lookups, and a valid lease is never rejected.
+func (s *leaseServer) metered(ctx context.Context, mutations []lease.Mutation, propose proposer) ([]lease.Outcome, error) {
+	identity := flow.Of(ctx)
+	if op := mutations[0].Op; s.node.Access == nil || op == lease.OpAcquire || op == lease.OpForget {
+		return propose(ctx, mutations)
+	}
+	counted := func(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
+		outcomes, err := propose(ctx, mutations)
+		if n := countFailures(mutations, outcomes, err); n > 0 {
+			s.quotas.limiter.Owe(identity, n)
+		}
+		return outcomes, err
+	}
+	// Until a leader has opened its term, its state may lack valid leases.
+	if s.quotas.limiter.InDebt(identity) && s.node.Backend().IsLeader() {
+		return s.proposePaid(ctx, mutations, counted)
+	}
+	return counted(ctx, mutations)
+}
+
+// countFailures counts the mutations that may have reached the log in vain. Unknown outcomes count,
+// because a caller can cause them by canceling.
+func countFailures(mutations []lease.Mutation, outcomes []lease.Outcome, err error) (n int) {
+	for i, m := range mutations {
+		o := lease.Outcome{Err: err}
+		if err == nil {
+			o = outcomes[i]
+		}
+		if o.Err == nil && (o.Result.Changed || m.Op == lease.OpRenew) {
+			continue
+		}
+		if code := lease.CodeOf(o.Err); code != lease.CodeUnavailable && code != lease.CodeExhausted {
+			n++
+		}
+	}
+	return n
+}
+
+// proposePaid proposes the mutations that can succeed, and as many others as the caller's rate admits.
+func (s *leaseServer) proposePaid(ctx context.Context, mutations []lease.Mutation, propose proposer) ([]lease.Outcome, error) {
+	backend, identity := s.node.Backend(), flow.Of(ctx)
+	outcomes := make([]lease.Outcome, len(mutations))
+	var admitted []lease.Mutation
+	for i, m := range mutations {
+		if view, err := backend.Get(m.Key); err == nil && !canSucceed(m, view) {
+			outcomes[i].Err = s.quotas.limiter.Request(identity)
+			s.quotas.limiter.Observe(identity, outcomes[i].Err)
+		}
+		if outcomes[i].Err == nil {
+			admitted = append(admitted, m)
+		}
+	}
+	// A deposed leader does not know its successor's leases. A proposal would reveal that, too.
+	if len(admitted) == 0 {
+		return outcomes, backend.ConfirmLeadership(ctx)
+	}
+	proposed, err := propose(ctx, admitted)
+	if err != nil {
+		return nil, err
+	}
+	for i := range outcomes {
+		if outcomes[i].Err == nil {
+			outcomes[i], proposed = proposed[0], proposed[1:]
+		}
+	}
+	return outcomes, nil
+}
+
+// canSucceed reports whether m names a lease that has not ended or, for a retire, a record.
+func canSucceed(m lease.Mutation, view query.View) bool {
+	switch r := view.Record; {
+	case m.Op == lease.OpRetire:
+		return r.Epoch != 0
+	case r.ExpiredAt(view.Now) || r.Epoch != m.Epoch:
+		return false
+	default:
+		return m.Op == lease.OpEvict || r.Owner == m.Owner
+	}
 }
 
 // watch admits a watch. The caller must call done when it ends.

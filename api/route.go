@@ -33,8 +33,8 @@ type leaseServer struct {
 	watches    *watch.Server
 	leaders    *leaderTracker // nil on the peer port
 	authorizer *authorizer    // nil without a policy
-	quotas     quotaGuard     // zero on the peer port
-	limiters   *flowLimiters  // nil on the peer port
+	quotas     quotaGuard
+	limiters   *flowLimiters // nil on the peer port
 }
 
 // routedCall is a request to serve locally or on the leader.

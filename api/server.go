@@ -30,8 +30,7 @@ const (
 	pingTimeout = 10 * time.Second
 	// connectTimeout limits the handshake of a connection.
 	connectTimeout = 10 * time.Second
-	// maxStreams limits the calls in flight on a client connection and, with maxReadBytes, its
-	// memory.
+	// maxStreams limits the calls in flight on a client connection.
 	maxStreams = 1000
 	// maxHeaderBytes limits the headers of a call: a token, a trace context and a cluster ID.
 	maxHeaderBytes = 16 << 10
@@ -46,6 +45,7 @@ type PublicServer struct {
 	*grpc.Server
 	// Gateway calls the same services for HTTP clients, in process.
 	Gateway *Gateway
+	quotas  quotaGuard
 }
 
 // NewPublicServer returns the server of the API port: LeaseService, CallStreamService,
@@ -79,26 +79,26 @@ func NewPublicServer(n Node, h *Health, registry prometheus.Registerer) (*Public
 	if err != nil {
 		return nil, err
 	}
-	clients := connCredentials{n.credentials(), budget, responses, limiters, n.Logger, &rate.Sometimes{First: 10, Interval: 10 * time.Second}}
+	clients := connCredentials{n.credentials(), budget, responses, limiters, n.Logger, &rate.Sometimes{First: 10, Interval: 10 * time.Second}, n.Access != nil}
 	server, intercept := newServer(n, maxStreams, []grpc.UnaryServerInterceptor{quotas.unary, limiters.unary, a.unary}, []grpc.ServerOption{grpc.Creds(clients)}, observer{logger: n.Logger, metrics: m, rejections: n.Rejections, isStopping: h.isClosing})
 	service := &leaseServer{node: n, mode: forwarding, authorizer: a, quotas: quotas, limiters: limiters, watches: watches, leaders: h.leaders}
 	n.register(server, &leasepb.LeaseService_ServiceDesc, service)
 	n.register(server, &leasepb.CallStreamService_ServiceDesc, newCallStreamServer(service, intercept.call, maxStreams))
 	cluster := &clusterServer{node: n, authorizer: a}
 	n.register(server, &leasepb.ClusterService_ServiceDesc, cluster)
-	healthpb.RegisterHealthServer(server, healthServer{h.server, h.NotReady})
+	server.RegisterService(wrapMethods(&healthpb.Health_ServiceDesc, limitHealthCheck), healthServer{h.server, h.NotReady})
 	reflection.Register(server)
-	return &PublicServer{Server: server, Gateway: newGateway(clients, intercept, service, cluster)}, nil
+	return &PublicServer{Server: server, Gateway: newGateway(clients, intercept, service, cluster), quotas: quotas}, nil
 }
 
 // NewPeerServer returns the server of the peer port: PeerService, and the services for forwarded
 // calls, which it never forwards again. It has no metrics, because the node that receives a call
-// from a client counts it.
-func NewPeerServer(n Node) *grpc.Server {
+// from a client counts it. It shares the quotas of public.
+func NewPeerServer(n Node, public *PublicServer) *grpc.Server {
 	// The node that forwards a call has authorized it.
 	audit := forwardedAudit{n.Logger.Named("audit")}
 	server, intercept := newServer(n, maxPeerCalls, []grpc.UnaryServerInterceptor{newFlowLimiters().unary, audit.unary}, nil)
-	service := &leaseServer{node: n, mode: localOnly}
+	service := &leaseServer{node: n, mode: localOnly, quotas: public.quotas}
 	n.register(server, &leasepb.LeaseService_ServiceDesc, service)
 	n.register(server, &leasepb.CallStreamService_ServiceDesc, newCallStreamServer(service, intercept.call, maxPeerCalls))
 	n.register(server, &leasepb.ClusterService_ServiceDesc, &clusterServer{node: n, mode: localOnly})
@@ -122,14 +122,14 @@ func newServer(n Node, streams uint32, guards []grpc.UnaryServerInterceptor, opt
 	if n.Trace != nil {
 		unary = append(unary, n.Trace)
 	}
-	var stream []grpc.StreamServerInterceptor
+	stream := []grpc.StreamServerInterceptor{n.authenticateStream()}
 	for _, o := range observers {
 		unary, stream = append(unary, o.unary), append(stream, o.stream)
 	}
 	unary = append(append(unary, guard.status, guard.recover, cluster.unary, n.Calls.limitNewWaiters), guards...)
 	intercept := interceptors{
 		call:   chainUnary(append(unary, defaultDeadline, reserveResponse)),
-		stream: chainStream(append(stream, guard.statusStream, guard.recoverStream, cluster.stream, n.flowStream, decodeStream)),
+		stream: chainStream(append(stream, guard.statusStream, guard.recoverStream, cluster.stream, n.decodeStream)),
 	}
 	intercept.unary = chainUnary([]grpc.UnaryServerInterceptor{intercept.call, countResponses, budgetPages})
 	return grpc.NewServer(append(options,

@@ -248,7 +248,7 @@ type ForbiddenError struct {
 	// Identity is the client's authenticated identity.
 	Identity string
 	// Permission is the missing permission, and Key the key that requires it. If Prefix is set, Key
-	// is a key prefix.
+	// is a key prefix. Both are empty if no rule names the identity.
 	Permission string
 	Key        string
 	Prefix     bool
@@ -258,6 +258,9 @@ type ForbiddenError struct {
 }
 
 func (e *ForbiddenError) Error() string {
+	if e.Permission == "" {
+		return fmt.Sprintf("%q does not have permission for anything: add a rule to the access policy", e.Identity)
+	}
 	what := fmt.Sprintf("for %q", e.Key)
 	switch {
 	case e.Prefix && e.Key == "":

@@ -21,6 +21,8 @@ const (
 	// polls every 18 ms.
 	pollInterval = 10 * time.Millisecond
 	pollBurst    = 4
+	// maxDebt limits how long an identity is in debt after its last failure.
+	maxDebt = time.Hour
 	// gcInterval is how often the buckets of idle identities are dropped.
 	gcInterval = time.Minute
 )
@@ -31,8 +33,10 @@ type Limiter struct {
 	quotaOf func(identity string) access.IdentityQuota
 	*metrics
 
-	mu        sync.Mutex
-	buckets   map[string]*rate.Limiter
+	mu      sync.Mutex
+	buckets map[string]*rate.Limiter
+	// debts holds when the rate of an identity will have paid for its failed mutations.
+	debts     map[string]time.Time
 	collected time.Time
 	watches   map[string]int
 	waiters   map[Waiter]*openPolls
@@ -48,7 +52,7 @@ type openPolls struct {
 
 // NewLimiter returns a limiter that calls quotaOf for each request, so changes apply immediately.
 func NewLimiter(quotaOf func(identity string) access.IdentityQuota) *Limiter {
-	l := &Limiter{quotaOf: quotaOf, buckets: map[string]*rate.Limiter{}, watches: map[string]int{}, waiters: map[Waiter]*openPolls{}}
+	l := &Limiter{quotaOf: quotaOf, buckets: map[string]*rate.Limiter{}, debts: map[string]time.Time{}, watches: map[string]int{}, waiters: map[Waiter]*openPolls{}}
 	l.metrics = newMetrics(func() map[string]int {
 		l.mu.Lock()
 		defer l.mu.Unlock()
@@ -63,6 +67,28 @@ func (l *Limiter) Request(identity string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.chargeLocked(identity, q)
+}
+
+// Owe records that n mutations, which were admitted free of charge, have failed. The identity is in
+// debt for as long as its rate takes to admit as many requests.
+func (l *Limiter) Owe(identity string, n int) {
+	q := l.quotaOf(identity)
+	if q.RequestsPerSecond == 0 {
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.collectLocked()
+	owed := max(0, time.Until(l.debts[identity])) + time.Duration(n)*time.Second/time.Duration(q.RequestsPerSecond)
+	l.debts[identity] = time.Now().Add(min(owed, maxDebt))
+}
+
+// InDebt reports whether the identity has failures to pay for: see [Limiter.Owe].
+func (l *Limiter) InDebt(identity string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	until, ok := l.debts[identity]
+	return ok && time.Now().Before(until)
 }
 
 // Poll admits one poll. The caller must call done when it ends. A poll that overlaps another of
@@ -125,11 +151,16 @@ func (l *Limiter) chargeLocked(identity string, q access.IdentityQuota) error {
 	}
 }
 
-func (l *Limiter) bucketLocked(identity string, q access.IdentityQuota) *rate.Limiter {
+func (l *Limiter) collectLocked() {
 	if time.Since(l.collected) >= gcInterval {
 		l.collected = time.Now()
 		maps.DeleteFunc(l.buckets, func(_ string, b *rate.Limiter) bool { return b.Tokens() >= float64(b.Burst()) })
+		maps.DeleteFunc(l.debts, func(_ string, until time.Time) bool { return until.Before(l.collected) })
 	}
+}
+
+func (l *Limiter) bucketLocked(identity string, q access.IdentityQuota) *rate.Limiter {
+	l.collectLocked()
 	b := l.buckets[identity]
 	if limit := rate.Limit(q.RequestsPerSecond); b == nil || b.Limit() != limit || b.Burst() != q.Burst {
 		b = rate.NewLimiter(limit, q.Burst)

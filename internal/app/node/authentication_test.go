@@ -29,9 +29,9 @@ func TestEveryMethodIsGuarded(t *testing.T) {
 	t.Parallel()
 	c := newPoliced(t, 1)
 	// With a token in the policy, a handshake needs no certificate.
-	c.write(fmt.Sprintf("%s\ntokens:\n  - identity: reader\n    sha256: %x\n", policy, sha256.Sum256([]byte("secret"))))
+	c.write(fmt.Sprintf("%s  - {identities: [scraper], permissions: [metrics]}\ntokens:\n  - identity: reader\n    sha256: %x\n", policy, sha256.Sum256([]byte("secret"))))
 	c.startAll()
-	unknown, rightless := c.emptyCaller(tlsfiles.Files{CA: filepath.Join(c.authority.dir, certs.CAFile)}), c.emptyCaller(c.authority.files("nobody"))
+	unknown, rightless := c.emptyCaller(tlsfiles.Files{CA: filepath.Join(c.authority.dir, certs.CAFile)}), c.emptyCaller(c.authority.files("scraper"))
 	// These need no right, or one for each request in them.
 	open := []string{"Status", "GetSettings", "BatchRenew", "BatchRelease", "Stream"}
 	services := leasepb.File_api_leasepb_lease_proto.Services()

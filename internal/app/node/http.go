@@ -18,6 +18,10 @@ import (
 // httpHeaderTimeout limits the time for the TLS handshake and for reading request headers.
 const httpHeaderTimeout = 10 * time.Second
 
+// httpHeaderBytes limits request headers and HTTP/2 frames, which are buffered before authentication.
+// It is enough for the longest valid URL.
+const httpHeaderBytes = 16 << 10
+
 // httpIdleTimeout is how long a connection may wait for its next request.
 const httpIdleTimeout = 2 * time.Minute
 
@@ -29,6 +33,7 @@ func (n *Node) serveHTTP(self api.Node) {
 	}
 	listener := n.withTLS(n.listeners.http, "http/1.1")
 	n.http = n.httpServer("http", n.httpHandler(api.NewHTTPGuard(self)))
+	n.http.ReadTimeout = httpHeaderTimeout // no handler reads a body, but the server drains it
 	n.wg.Go(func() { n.serveUntilStopped("HTTP", func() error { return n.http.Serve(listener) }) })
 }
 
@@ -44,6 +49,7 @@ func (n *Node) withTLS(ln net.Listener, protocols ...string) net.Listener {
 func (n *Node) httpServer(name string, handler http.Handler) *http.Server {
 	return &http.Server{
 		Handler: handler, ReadHeaderTimeout: httpHeaderTimeout, IdleTimeout: httpIdleTimeout,
+		MaxHeaderBytes: httpHeaderBytes, HTTP2: &http.HTTP2Config{MaxReadFrameSize: httpHeaderBytes},
 		// These are client errors, such as failed handshakes.
 		ErrorLog: n.deps.Logger.Named(name).StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug}),
 	}

@@ -92,6 +92,9 @@ func TestPagesAreForThoseWhoMaySeeThem(t *testing.T) {
 	expect(visitor{}, map[string]int{metrics: http.StatusUnauthorized, profile: http.StatusUnauthorized})
 	expect(visitor{token: "other"}, map[string]int{metrics: http.StatusUnauthorized, profile: http.StatusUnauthorized})
 	expect(visitor{token: "secret"}, map[string]int{metrics: http.StatusOK, profile: http.StatusForbidden})
+	if code, _ := a.visit(visitor{token: strings.Repeat("x", 24<<10)}, "https://"+addr+"/livez"); code != http.StatusRequestHeaderFieldsTooLarge {
+		t.Errorf("24 KiB of headers: got status %d, want 431", code)
+	}
 	c.eventually("a JWT is accepted", func(context.Context) bool {
 		code, _ := a.visit(visitor{token: issuer.Token("prometheus", time.Hour)}, "https://"+addr+metrics)
 		return code == http.StatusOK

@@ -156,7 +156,7 @@ func TestClientsDoWhatTheyMay(t *testing.T) {
 		"operator": {"change settings", "change members", "backup", "restore", "status", "settings"},
 		"evictor":  {"evict", "retire", "status", "settings"},
 		"eraser":   {"forget", "status", "settings"},
-		"nobody":   {"status", "settings"},
+		"nobody":   {},
 	}
 	for identity, may := range allowed {
 		for _, i := range []int{leader, (leader + 1) % 3} {

@@ -143,3 +143,30 @@ func TestRateQuotaSparesRenewalsAndReleases(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestRateQuotaChargesFailedRenewals(t *testing.T) {
+	t.Parallel()
+	c, awaitMetric := startWithQuota(t, "{identities: [worker-1], requests_per_second: 1}")
+	ctx, req := c.within(time.Minute), orderRequest(0)
+	if _, err := c.as("client", 0).Acquire(ctx, req); err != nil {
+		t.Fatal(err)
+	}
+	var renewals []lease.RenewRequest // only the last names a lease
+	for i := 200; i >= 0; i-- {
+		renewals = append(renewals, lease.RenewRequest{Key: orderRequest(i).Key, Owner: req.Owner, Epoch: 1, TTL: req.TTL})
+	}
+	for i := range 3 {
+		worker := c.as("worker-1", i)
+		c.eventually("failed renewals are limited", func(context.Context) bool {
+			outcomes, err := worker.BatchRenew(ctx, renewals)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if err := outcomes[200].Err; err != nil {
+				t.Fatalf("renew a valid lease through node %d: %v, want success", i, err)
+			}
+			return lease.RetryAfter(outcomes[199].Err) > 0
+		})
+	}
+	awaitMetric(`leasenode_quota_rejections_total{identity="worker-1",quota="` + string(lease.QuotaRate))
+}

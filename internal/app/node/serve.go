@@ -50,7 +50,7 @@ func (n *Node) serve(context.Context) error {
 	if err != nil {
 		return fmt.Errorf("start the API: %w", err)
 	}
-	peerServer := api.NewPeerServer(self)
+	peerServer := api.NewPeerServer(self, public)
 	n.servers = []*grpc.Server{public.Server, peerServer}
 	if err := n.serveWeb(public.Gateway); err != nil {
 		return err

@@ -13,12 +13,8 @@ import (
 	"github.com/leasenode/leasenode/internal/server/webui"
 )
 
-const (
-	// webHeaderBytes is enough for the longest valid URL.
-	webHeaderBytes = 16 << 10
-	// webStopTimeout is how long clients have to read pending responses at shutdown.
-	webStopTimeout = time.Second
-)
+// webStopTimeout is how long clients have to read pending responses at shutdown.
+const webStopTimeout = time.Second
 
 // webServer serves the HTTP API and the web UI.
 type webServer struct {
@@ -38,7 +34,7 @@ func (n *Node) serveWeb(gateway *api.Gateway) error {
 	}
 	listener := n.withTLS(gateway.Listener(n.listeners.web), "h2", "http/1.1")
 	server := n.httpServer("web", handler)
-	server.MaxHeaderBytes, server.ConnContext = webHeaderBytes, gateway.ConnContext
+	server.ConnContext = gateway.ConnContext
 	n.web = &webServer{server, handler}
 	n.wg.Go(func() { n.serveUntilStopped("web", func() error { return n.web.Serve(listener) }) })
 	return nil

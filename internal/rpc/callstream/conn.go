@@ -62,8 +62,10 @@ func (c *Conn) Invoke(ctx context.Context, name string, request, response any, o
 		return c.under.Invoke(ctx, name, request, response, options...)
 	}
 	err := c.invokeOnStream(ctx, method, message, into, clusterOption(options))
-	// A stream has the token with which it was opened. A unary call sends the current one.
-	if errors.Is(err, errNoStreams) || status.Code(err) == codes.Unauthenticated {
+	// A stream has the token with which it was opened. A unary call sends the current one, and
+	// gets the details that the calls of a denied stream lack.
+	code := status.Code(err)
+	if errors.Is(err, errNoStreams) || code == codes.Unauthenticated || code == codes.PermissionDenied && !wire.IsServerStatus(err) {
 		return c.under.Invoke(ctx, name, request, response, options...)
 	}
 	return err

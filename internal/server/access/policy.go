@@ -110,6 +110,16 @@ func (p *Policy) Identity(c Credentials) string {
 	return identity
 }
 
+// Admit returns the identity of c if any rule names it. Its errors are those of [Policy.Check].
+// Authentication alone admits nobody: an issuer vouches for all of its subjects.
+func (p *Policy) Admit(c Credentials) (string, error) {
+	identity, err := p.authenticate(c)
+	if err == nil && !slices.ContainsFunc(p.rules, func(r rule) bool { return r.names(identity) }) {
+		return "", &lease.ForbiddenError{Identity: identity}
+	}
+	return identity, err
+}
+
 // Check returns a [*lease.ForbiddenError] unless the policy grants n to c, and
 // [lease.ErrUnauthenticated] if it does not know c. A JWT can fail with any error of the [Verifier].
 func (p *Policy) Check(c Credentials, n Requirement) error {
@@ -158,9 +168,13 @@ type rule struct {
 	owner string
 }
 
+func (r rule) names(identity string) bool {
+	return slices.ContainsFunc(r.identities, func(p pattern) bool { return p.matches(identity) })
+}
+
 // grants reports whether the rule grants n, apart from the owner.
 func (r rule) grants(identity string, n Requirement) bool {
-	if !slices.Contains(r.permissions, n.Permission) || !slices.ContainsFunc(r.identities, func(p pattern) bool { return p.matches(identity) }) {
+	if !slices.Contains(r.permissions, n.Permission) || !r.names(identity) {
 		return false
 	}
 	if !n.Permission.needsKeys() {

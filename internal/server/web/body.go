@@ -38,7 +38,9 @@ func (e tooLargeError) Unwrap() error { return e.error }
 // bodies buffers each request body before calling next. Otherwise the server would wait
 // indefinitely to drain an unread body, and would not notice a disconnect.
 type bodies struct {
-	next  http.Handler
+	next http.Handler
+	// guard applies the origin and host rules of next to another handler.
+	guard func(http.Handler) http.Handler
 	calls Calls
 }
 
@@ -46,16 +48,19 @@ type bodies struct {
 func (b *bodies) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	control := http.NewResponseController(w)
 	writer := deadlineWriter{w, control}
-	if r.ContentLength > wire.MaxRequestBytes {
-		writeFailure(writer, r, tooLargeError{wire.ErrRequestTooLarge()})
-		return
-	}
-	_ = control.SetReadDeadline(time.Now().Add(readTimeout))
-	data, release, err := b.read(r)
-	defer release()
-	if err != nil { // leave the deadline set while the server drains the body
-		writeFailure(writer, r, err)
-		return
+	_ = control.SetReadDeadline(time.Now().Add(readTimeout)) // after a rejection, it limits draining
+	var data []byte
+	if r.ContentLength != 0 {
+		reserve, release, err := b.calls.AdmitBody(r, w.Header())
+		if err != nil {
+			b.deny(writer, r, err)
+			return
+		}
+		defer release()
+		if data, err = readBody(r, reserve); err != nil {
+			writeFailure(writer, r, err)
+			return
+		}
 	}
 	_ = control.SetReadDeadline(time.Time{})
 	r = r.WithContext(r.Context())
@@ -63,23 +68,31 @@ func (b *bodies) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	b.next.ServeHTTP(writer, r)
 }
 
-// read returns the body of r. The caller must call release when done with it.
-func (b *bodies) read(r *http.Request) (data []byte, release func(), err error) {
-	var buffer bytes.Buffer
-	var releases []func()
-	release = func() {
-		for _, done := range releases {
-			done()
-		}
+// deny responds without waiting for the body. On HTTP/1 it then discards the body, because many
+// clients read no response until they have sent all of it.
+func (b *bodies) deny(w deadlineWriter, r *http.Request, err error) {
+	if r.ProtoMajor == 1 {
+		w.Header().Set("Connection", "close")
+		defer func() {
+			_ = w.control.Flush() // fails only if the client is gone
+			_, _ = io.CopyN(io.Discard, r.Body, wire.MaxRequestBytes)
+		}()
 	}
+	b.guard(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { writeFailure(w, r, err) })).ServeHTTP(w, r)
+}
+
+// readBody returns the body of r, and accounts for it with reserve.
+func readBody(r *http.Request, reserve func(bytes int) error) (data []byte, err error) {
+	if r.ContentLength > wire.MaxRequestBytes {
+		return nil, tooLargeError{wire.ErrRequestTooLarge()}
+	}
+	var buffer bytes.Buffer
 	for err == nil && buffer.Len() <= wire.MaxRequestBytes {
 		var n int64
 		if n, err = io.CopyN(&buffer, r.Body, chunkBytes); n > 0 {
-			done, err := b.calls.ReserveBody(r, 2*int(n)) // the buffer grows by doubling
-			if err != nil {
-				return nil, release, err
+			if err := reserve(2 * int(n)); err != nil { // the buffer grows by doubling
+				return nil, err
 			}
-			releases = append(releases, done)
 		}
 	}
 	if errors.Is(err, io.EOF) {
@@ -94,5 +107,5 @@ func (b *bodies) read(r *http.Request) (data []byte, release func(), err error) 
 	case len(data) > wire.MaxRequestBytes:
 		err = tooLargeError{wire.ErrRequestTooLarge()}
 	}
-	return data, release, err
+	return data, err
 }

@@ -90,6 +90,7 @@ func writeResponse(w http.ResponseWriter, code int, response *webpb.ErrorRespons
 		return
 	}
 	w.Header().Set("Content-Type", jsonType)
+	w.Header().Set("Content-Length", strconv.Itoa(len(data)))
 	w.WriteHeader(code)
 	_, _ = w.Write(data) // the client is gone
 }

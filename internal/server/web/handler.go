@@ -21,8 +21,9 @@ type Calls interface {
 	// Begin returns the context for the calls of r. The caller must call end after writing the
 	// response. Begin and the calls add headers to response.
 	Begin(r *http.Request, response http.Header) (ctx context.Context, end func())
-	// ReserveBody accounts for bytes of the body of r, until release is called.
-	ReserveBody(r *http.Request, bytes int) (release func(), err error)
+	// AdmitBody decides from the headers of r whether its body may be read. reserve accounts for
+	// bytes of the body, until release is called.
+	AdmitBody(r *http.Request, response http.Header) (reserve func(bytes int) error, release func(), err error)
 	// Watch calls send for each message until ctx is done, the node ends the watch, or send fails.
 	Watch(ctx context.Context, r *leasepb.WatchRequest, send func(*leasepb.WatchResponse) error) error
 }
@@ -91,7 +92,9 @@ func New(c Config) (*Handler, error) {
 	if c.Page != nil {
 		mux.Handle("/", c.Page)
 	}
-	h.all = &bodies{next: origins.guard(RestrictHosts(slices.Concat(c.Hosts, origins.hosts), h.requests.counted(mux))), calls: c.Calls}
+	hosts := slices.Concat(c.Hosts, origins.hosts)
+	guard := func(next http.Handler) http.Handler { return origins.guard(RestrictHosts(hosts, next)) }
+	h.all = &bodies{next: guard(h.requests.counted(mux)), guard: guard, calls: c.Calls}
 	return h, nil
 }
 

@@ -46,7 +46,9 @@ func (f *fakeCalls) Begin(r *http.Request, _ http.Header) (context.Context, func
 	}
 }
 
-func (*fakeCalls) ReserveBody(*http.Request, int) (func(), error) { return func() {}, nil }
+func (*fakeCalls) AdmitBody(*http.Request, http.Header) (func(int) error, func(), error) {
+	return func(int) error { return nil }, func() {}, nil
+}
 
 func (f *fakeCalls) Invoke(_ context.Context, _ string, request, response any, _ ...grpc.CallOption) error {
 	f.mu.Lock()

@@ -1,0 +1,71 @@
+package api
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/mem"
+
+	"github.com/leasenode/leasenode/lease"
+)
+
+// messageReader is the part of gRPC's transport stream that reads a message in two steps. gRPC has
+// no other way to learn the size of a request before it is buffered, and its flow control does not
+// limit the unread bytes of a connection.
+type messageReader interface {
+	ReadMessageHeader(header []byte) error
+	Read(n int) (mem.BufferSlice, error)
+}
+
+// receive reads the only request of a call into e. A request that e does not admit is not read.
+// Without a [messageReader], as for an HTTP request, it calls fallback.
+func (c codec) receive(ctx context.Context, e *envelope, fallback func(any) error) error {
+	stream, ok := grpc.ServerTransportStreamFromContext(ctx).(messageReader)
+	if !ok {
+		return fallback(e)
+	}
+	err := c.readRequest(stream, e)
+	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
+		e.err = invalidFraming("is incomplete")
+		return nil
+	}
+	return err
+}
+
+func (c codec) readRequest(stream messageReader, e *envelope) error {
+	var header [5]byte // a compression flag and the size
+	if err := stream.ReadMessageHeader(header[:]); err != nil {
+		return err
+	}
+	if header[0] != 0 {
+		e.err = invalidFraming("is compressed")
+		return nil
+	}
+	size := binary.BigEndian.Uint32(header[1:])
+	if e.err = e.admit(int64(size)); e.err != nil {
+		return nil
+	}
+	data, err := stream.Read(int(size))
+	if err != nil {
+		return err
+	}
+	defer data.Free()
+	// gRPC would buffer anything that follows for as long as the call lasts.
+	switch err := stream.ReadMessageHeader(header[:1]); {
+	case err == nil:
+		e.err = invalidFraming(fmt.Sprintf("continues after its %d bytes", size))
+	case errors.Is(err, io.EOF):
+		e.err = c.decode(data, e)
+	default:
+		return err
+	}
+	return nil
+}
+
+func invalidFraming(problem string) error {
+	return &lease.InvalidError{Field: "request", Problem: problem, Limit: "one complete, uncompressed message"}
+}

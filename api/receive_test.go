@@ -1,0 +1,193 @@
+package api_test
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
+	"io"
+	"maps"
+	"strconv"
+	"sync"
+	"testing"
+	"testing/synctest"
+
+	"golang.org/x/net/http2"
+	"golang.org/x/net/http2/hpack"
+	"google.golang.org/grpc/codes"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+
+	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/server/access"
+	"github.com/leasenode/leasenode/internal/server/watch"
+	"github.com/leasenode/leasenode/internal/state/eventlog"
+	"github.com/leasenode/leasenode/internal/test/bubble"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// unfetchedKeys is a verifier that has no keys yet.
+type unfetchedKeys struct{}
+
+func (unfetchedKeys) Verify(string, [sha256.Size]byte) (string, error) {
+	return "", lease.ErrUnavailable
+}
+
+// tokenPolicy accepts the tokens "bob" and "eve". No rule names eve.
+func tokenPolicy(t *testing.T) *access.Control {
+	t.Helper()
+	policy, err := access.Parse(fmt.Appendf(nil, `
+rules: [{identities: [bob], permissions: [hold, evict], keys: ['*']}]
+quotas: [{identities: [bob], requests_per_second: 1}]
+tokens: [{identity: bob, sha256: %x}, {identity: eve, sha256: %x}]`, sha256.Sum256([]byte("bob")), sha256.Sum256([]byte("eve"))))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return access.NewControl(policy.WithVerifier(unfetchedKeys{}))
+}
+
+func startWithTokens(t *testing.T) *bubbled {
+	return startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) { f.access, f.callBudget = tokenPolicy(t), 16<<20 })
+}
+
+// frameClient sends unfinished requests, which a gRPC client cannot.
+type frameClient struct {
+	*http2.Framer
+	io.Closer
+	t     *testing.T
+	token string
+	next  uint32
+
+	mu    sync.Mutex
+	ended map[codes.Code]int
+}
+
+func dialFrames(n *bubbled, token string) *frameClient {
+	conn, err := n.listener.Dial()
+	if err != nil {
+		n.t.Fatal(err)
+	}
+	n.t.Cleanup(func() { _ = conn.Close() })
+	c := &frameClient{Framer: http2.NewFramer(conn, conn), Closer: conn, t: n.t, token: token, next: 1, ended: map[codes.Code]int{}}
+	c.ReadMetaHeaders = hpack.NewDecoder(4096, nil)
+	_, _ = io.WriteString(conn, http2.ClientPreface) // send reports a broken connection
+	_ = c.WriteSettings()
+	go c.readLoop()
+	return c
+}
+
+func (c *frameClient) readLoop() {
+	for frame, err := c.ReadFrame(); err == nil; frame, err = c.ReadFrame() {
+		if headers, ok := frame.(*http2.MetaHeadersFrame); ok {
+			for _, field := range headers.Fields {
+				if code, _ := strconv.Atoi(field.Value); field.Name == "grpc-status" {
+					c.mu.Lock()
+					c.ended[codes.Code(code)]++
+					c.mu.Unlock()
+				}
+			}
+		}
+	}
+}
+
+// send starts count calls of method with data, and ends none.
+func (c *frameClient) send(count int, method string, data []byte) {
+	var block bytes.Buffer
+	for _, h := range [][2]string{{":method", "POST"}, {":scheme", "http"}, {":authority", "n1"}, {":path", method}, {"content-type", "application/grpc"}, {"authorization", "Bearer " + c.token}} {
+		_ = hpack.NewEncoder(&block).WriteField(hpack.HeaderField{Name: h[0], Value: h[1]})
+	}
+	for range count {
+		_ = c.WriteHeaders(http2.HeadersFrameParam{StreamID: c.next, BlockFragment: block.Bytes(), EndHeaders: true})
+		if err := c.WriteData(c.next, false, data); err != nil {
+			c.t.Fatal(err)
+		}
+		c.next += 2
+	}
+}
+
+// wantEnded checks the calls that have ended since the last check.
+func (c *frameClient) wantEnded(what string, code codes.Code, count int) {
+	c.t.Helper()
+	synctest.Wait()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if want := map[codes.Code]int{code: count}; !maps.Equal(c.ended, want) {
+		c.t.Errorf("%s with token %q: calls ended with %v, want %v", what, c.token, c.ended, want)
+	}
+	clear(c.ended)
+}
+
+func messageHeader(size uint32) []byte { return binary.BigEndian.AppendUint32([]byte{0}, size) }
+
+func TestDenialPrecedesTheBody(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		n := startWithTokens(t)
+		services := n.server.GetServiceInfo()
+		delete(services, healthpb.Health_ServiceDesc.ServiceName)
+		for token, want := range map[string]codes.Code{"": codes.Unauthenticated, "eve": codes.PermissionDenied, "a.forged.jwt": codes.Unavailable} {
+			c := dialFrames(n, token)
+			for name, service := range services {
+				for _, m := range service.Methods {
+					c.send(1, "/"+name+"/"+m.Name, nil)
+					c.wantEnded(m.Name, want, 1)
+				}
+			}
+		}
+		counted := requestsByCode(t, n.running)
+		if len(counted) != 2 || counted["FORBIDDEN"] == 0 || counted["UNAUTHENTICATED"] != 2*counted["FORBIDDEN"] {
+			t.Errorf("counted %v, want a third as FORBIDDEN and the rest as UNAUTHENTICATED", counted)
+		}
+	})
+}
+
+func requestsByCode(t *testing.T, n *running) map[string]float64 {
+	t.Helper()
+	families, err := n.registry.Gather()
+	if err != nil {
+		t.Fatal(err)
+	}
+	counted := map[string]float64{}
+	for _, family := range families {
+		for _, m := range family.GetMetric() {
+			if family.GetName() == "leasenode_requests_total" {
+				counted[m.GetLabel()[0].GetValue()] += m.GetCounter().GetValue()
+			}
+		}
+	}
+	return counted
+}
+
+// This also fails if a new version of gRPC drops the methods of messageReader.
+func TestUnfinishedRequestsAreLimited(t *testing.T) {
+	const acquire, check = leasepb.LeaseService_Acquire_FullMethodName, healthpb.Health_Check_FullMethodName
+	for name, test := range map[string]struct {
+		token, method string
+		data          []byte
+		admitted      int
+		want          codes.Code
+	}{
+		"unary":              {"bob", acquire, messageHeader(1 << 20), 4, codes.ResourceExhausted},
+		"watch":              {"bob", leasepb.LeaseService_Watch_FullMethodName, messageHeader(1 << 20), 4, codes.ResourceExhausted},
+		"reflection":         {"bob", "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", nil, 8, codes.ResourceExhausted},
+		"too large":          {"bob", acquire, messageHeader(1<<32 - 1), 0, codes.ResourceExhausted},
+		"compressed":         {"bob", acquire, []byte{1, 0, 0, 0, 1}, 0, codes.InvalidArgument},
+		"second message":     {"bob", acquire, append(messageHeader(0), 0), 0, codes.InvalidArgument},
+		"health":             {"", check, nil, 32, codes.ResourceExhausted},
+		"health watch":       {"", healthpb.Health_Watch_FullMethodName, nil, 32, codes.ResourceExhausted},
+		"large health":       {"", check, messageHeader(1025), 0, codes.InvalidArgument},
+		"large health watch": {"", healthpb.Health_Watch_FullMethodName, messageHeader(1025), 0, codes.InvalidArgument},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
+				n := startWithTokens(t)
+				c := dialFrames(n, test.token)
+				c.send(test.admitted+1, test.method, test.data)
+				c.wantEnded(name, test.want, 1)
+				_ = c.Close()
+				n.server.Stop()
+				if used := gauge(t, n.running, "leasenode_call_bytes"); used != 0 {
+					t.Errorf("%.0f bytes are reserved after the connection closed, want 0", used)
+				}
+			})
+		})
+	}
+}
