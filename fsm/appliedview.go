@@ -4,8 +4,6 @@ import (
 	"slices"
 	"sync"
 
-	"go.etcd.io/bbolt"
-
 	"github.com/leasenode/leasenode/internal/state/query"
 )
 
@@ -67,7 +65,8 @@ func (v *appliedView) digests() []query.Digest {
 
 // lookUp calls found with the value of each key, or nil if the key has no record. All values come
 // from one consistent state, whose meta it returns. A value is valid only during the call.
-func (f *FSM) lookUp(keys []string, found func(i int, value []byte) error) (meta, error) {
+func (f *FSM) lookUp(keys []string, found func(i int, value []byte) error) (_ meta, err error) {
+	defer func() { f.stopIfCorrupt(err) }()
 	f.applied.mu.RLock()
 	s, err := f.use()
 	if err != nil {
@@ -83,21 +82,23 @@ func (f *FSM) lookUp(keys []string, found func(i int, value []byte) error) (meta
 			missing++
 		}
 	}
-	var tx *bbolt.Tx
+	var tx *storeTx
 	if missing > 0 {
 		// Begin under the lock, so that the transaction sees every record that is not buffered.
-		tx, err = s.db.Begin(false)
+		tx, err = s.store.begin()
 	}
 	f.applied.mu.RUnlock()
 	if err != nil {
 		return meta{}, err
 	}
 	if tx != nil {
-		defer func() { _ = tx.Rollback() }() // fails only if already closed
+		defer tx.close()
 	}
 	for i, key := range keys {
 		if !buffered[i] {
-			values[i] = bucket(tx, recordsBucket).Get([]byte(key))
+			if values[i], err = tx.get(recordsBucket, key); err != nil {
+				return meta{}, err
+			}
 		}
 		if err := found(i, overlayValue(values[i], partial[i])); err != nil {
 			return meta{}, err

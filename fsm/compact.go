@@ -39,7 +39,7 @@ func (b *backlog) add(entries []*raft.Log) {
 
 // Compact returns the space of removed records to the file system, if enough have been removed
 // (see [Limits]). Entries are applied meanwhile. After an error the old file remains in use. A
-// [*CorruptStateError] also stops the FSM, as in [FSM.CheckIntegrity].
+// [*CorruptStateError] in that file also stops the FSM, as in [FSM.CheckIntegrity].
 func (f *FSM) Compact(ctx context.Context) error {
 	before := f.Bytes()
 	next, err := f.beginCompaction(before)
@@ -94,7 +94,7 @@ func (f *FSM) beginCompaction(size int64) (*compaction, error) {
 // rebuild fills the new file, and reports whether it has become the state file. It has not, without
 // an error, if the FSM has restored a snapshot or was closed meanwhile.
 func (f *FSM) rebuild(ctx context.Context, c *compaction) (swapped bool, err error) {
-	c.meta, err = f.load(c.file.db, func(into loader) (m meta, err error) {
+	c.meta, err = f.load(c.file.store, func(into loader) (m meta, err error) {
 		err = f.scan(func(tx *readTx) error {
 			m, tx.pace = tx.meta, func() {} // it has to outrun the backlog
 			return scanState(tx, into, func(byte, []byte) error { return context.Cause(ctx) })

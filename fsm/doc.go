@@ -8,7 +8,7 @@
 //
 // The FSM applies the rules of package lease, using the cluster clock recorded in each entry. The
 // core, which [FSM.ApplyBatch] wraps, depends on no local clock, randomness or map order. A write
-// buffer collects the changes of several batches and commits them with the applied index in one
+// buffer collects the changes of several batches and commits them in one
 // bbolt transaction. Readers see every applied entry. An incremental digest lets nodes compare
 // their states at the same index.
 //
@@ -16,6 +16,9 @@
 // epoch by more than 1, decreases the epoch or the forgotten floor, or removes a record whose
 // epochs could then be reused. After an unsupported entry, a local I/O error or an invariant
 // violation, the FSM stops permanently and reports the error once.
+//
+// Every page that is read from the state file is verified first (store.go). A corrupt page stops the
+// FSM too, whichever call finds it.
 //
 // # Limitations
 //

@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"errors"
 	"io"
 	"strings"
 
@@ -61,8 +60,8 @@ func ReencodeRecord(key, value string) ([]byte, error) {
 // StoredValue returns the value of key's record.
 func (f *FSM) StoredValue(key string) (value []byte, err error) {
 	err = f.read(func(tx *readTx) error {
-		value = append(value, tx.value(key)...)
-		return nil
+		value, err = tx.value(key)
+		return err
 	})
 	return value, err
 }
@@ -77,7 +76,7 @@ func (f *FSM) BreakStateFile() error {
 	if err := f.change(f.flushLocked); err != nil {
 		return err
 	}
-	return f.file.db.Close()
+	return f.file.store.db.Close()
 }
 
 // BreakCommit makes the next commit of what was applied fail.
@@ -106,17 +105,12 @@ func (f *FSM) Plant(record lease.Record, grantedAt uint64) error {
 		return err
 	}
 	m := f.applied.latest()
-	tx, err := f.file.db.Begin(true)
-	if err != nil {
-		return err
-	}
-	defer tx.Rollback()
 	s := &stored{record: record}
 	s.history = []operation{{op: lease.OpAcquire, moment: moment{position: query.OpPosition{Index: grantedAt}}, epoch: record.Epoch, owner: record.Owner}}
 	value := encodeValue(s, appendGrant(nil, s))
 	m.sum.addRecord(nil, s, value)
 	m.keys++
-	if err := errors.Join(bucket(tx, recordsBucket).Put([]byte(record.Key), value), putMeta(tx, m), tx.Commit()); err != nil {
+	if err := f.Overwrite(Records, record.Key, value); err != nil {
 		return err
 	}
 	f.applied.publish(m, nil, func() {})

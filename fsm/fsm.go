@@ -64,7 +64,7 @@ type FSM struct {
 	backlog      *backlog
 	// restoredIndex is the index of the last entry in the restored snapshot. Guarded by writeMu.
 	restoredIndex uint64
-	// failed is the error that stopped the FSM permanently; written under writeMu.
+	// failed is the error that stopped the FSM permanently.
 	failed atomic.Pointer[error]
 
 	// fileMu guards file, which is nil after Close.
@@ -202,19 +202,31 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 // change calls do, which may change the state, with writeMu held. The first error stops the FSM
 // permanently.
 func (f *FSM) change(do func() error) error {
+	var first error
+	defer func() { // after unlocking
+		if first != nil {
+			f.reportFailure(first)
+		}
+	}()
 	f.writeMu.Lock()
-	before := f.failure()
+	defer f.writeMu.Unlock()
 	err := do()
-	first := err != nil && before == nil && !errors.Is(err, ErrClosed)
-	if first {
-		f.failed.Store(&err)
-	}
-	f.writeMu.Unlock()
-	if first {
-		f.logger.Error("state machine failed; stopping the node", "error", err)
-		f.onFailure(err)
+	if err != nil && !errors.Is(err, ErrClosed) && f.failed.CompareAndSwap(nil, new(err)) {
+		first = err
 	}
 	return err
+}
+
+// stopIfCorrupt stops the FSM permanently if err, the result of a read, is a [*CorruptStateError].
+func (f *FSM) stopIfCorrupt(err error) {
+	if _, corrupt := errors.AsType[*CorruptStateError](err); corrupt && f.failed.CompareAndSwap(nil, new(err)) {
+		f.reportFailure(err)
+	}
+}
+
+func (f *FSM) reportFailure(err error) {
+	f.logger.Error("state machine failed; stopping the node", "error", err)
+	f.onFailure(err)
 }
 
 // failure returns the error that stopped the FSM permanently, or nil.

@@ -11,7 +11,8 @@ import (
 // The simulation draws tiny ones to reach rare paths.
 type Limits struct {
 	// BufferRecords and BufferBytes are the sizes at which the write buffer is flushed. Higher
-	// values save little, and delay the next entry for longer. BufferRecords also limits its entries.
+	// values save little, and delay the next entry for longer. BufferRecords also limits its entries,
+	// and the index entries that it trims.
 	BufferRecords, BufferBytes int
 	// RenewalBytes limits the memory of the renewal buffer, about 600 bytes for each live lease.
 	// Renewals of leases that do not fit rewrite their records, at several times the cost.

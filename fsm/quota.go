@@ -48,15 +48,17 @@ func (b *batchState) countKeys(prefix string) int {
 // countKeys implements [records]. It scans a prefix once for each state file.
 func (b *writeBuffer) countKeys(prefix string) int {
 	return b.counts.get(prefix, func() (n int) {
-		cursor, start := b.records.Cursor(), []byte(prefix)
-		for key, _ := cursor.Seek(start); key != nil && bytes.HasPrefix(key, start); key, _ = cursor.Next() {
+		for key := range b.tx.from(recordsBucket, prefix) {
+			if !bytes.HasPrefix(key, []byte(prefix)) {
+				break
+			}
 			n++
 		}
 		for key, r := range b.loaded {
 			if !strings.HasPrefix(key, prefix) {
 				continue
 			}
-			if b.records.Get([]byte(key)) != nil {
+			if r.inFile {
 				n--
 			}
 			if r.current != nil {

@@ -1,32 +1,34 @@
 package fsm
 
 import (
-	"fmt"
+	"cmp"
 	"iter"
-
-	"go.etcd.io/bbolt"
 )
 
 // readTx is a consistent view of the state after one log entry. Records must be read through its
 // methods, since the state file lacks the buffered renewals.
 type readTx struct {
-	file     *bbolt.Tx
+	file     *storeTx
 	renewals renewalView
 	meta     meta
 	// pace is called between the frames of a scan.
 	pace func()
 }
 
-// value returns the encoded record of key, or nil. It is valid until the transaction ends.
-func (tx *readTx) value(key string) []byte {
-	return overlayValue(bucket(tx.file, recordsBucket).Get([]byte(key)), tx.renewals.get(key))
+// value returns the encoded record of key, or nil.
+func (tx *readTx) value(key string) ([]byte, error) {
+	value, err := tx.file.get(recordsBucket, key)
+	if err != nil {
+		return nil, err
+	}
+	return overlayValue(value, tx.renewals.get(key)), nil
 }
 
-// records yields the keys from start on, in order, with their encoded records.
+// records yields the keys from start on, in order, with their encoded records, which are valid for
+// one iteration.
 func (tx *readTx) records(start string) iter.Seq2[string, []byte] {
 	return func(yield func(string, []byte) bool) {
-		cursor := bucket(tx.file, recordsBucket).Cursor()
-		for k, value := cursor.Seek([]byte(start)); k != nil; k, value = cursor.Next() {
+		for k, value := range tx.file.from(recordsBucket, start) {
 			if key := string(k); !yield(key, overlayValue(value, tx.renewals.get(key))) {
 				return
 			}
@@ -38,19 +40,21 @@ func (tx *readTx) records(start string) iter.Seq2[string, []byte] {
 func keyAfter(key string) string { return key + "\x00" }
 
 // read flushes the write buffer, which is small, and calls view with all applied entries. A view
-// holds the transaction for one page, and never while it waits for anything.
-func (f *FSM) read(view func(tx *readTx) error) error {
+// holds the transaction for one page, and never while it waits for anything. Corruption stops the FSM,
+// and overrides the result of view.
+func (f *FSM) read(view func(tx *readTx) error) (err error) {
+	defer func() { f.stopIfCorrupt(err) }()
 	var (
 		s      *stateFile
 		tx     readTx
-		failed error // does not stop the FSM
+		failed error // stops the FSM only if it is corruption
 	)
-	err := f.change(func() error {
+	err = f.change(func() error {
 		if err := f.flushLocked(); err != nil {
 			return err
 		}
 		if s, failed = f.use(); failed == nil {
-			tx.file, failed = s.db.Begin(false)
+			tx.file, failed = s.store.begin()
 			tx.renewals, tx.meta = s.renewals.view(), f.applied.latest()
 		}
 		return nil
@@ -63,8 +67,9 @@ func (f *FSM) read(view func(tx *readTx) error) error {
 	}
 	defer f.endUse(s)
 	if failed != nil {
-		return fmt.Errorf("beginning a transaction: %w", failed)
+		return failed
 	}
-	defer func() { _ = tx.file.Rollback() }() // fails only if already closed
-	return view(&tx)
+	defer tx.file.close()
+	err = view(&tx)
+	return cmp.Or(tx.file.err, err)
 }

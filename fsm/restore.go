@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"io"
 	"slices"
-
-	"go.etcd.io/bbolt"
 )
 
 // Restore replaces the state with a snapshot and closes source. It builds a new state file and
@@ -35,7 +33,7 @@ func (f *FSM) restore(source io.Reader) error {
 	if err != nil {
 		return fmt.Errorf("restoring a snapshot: %w", err)
 	}
-	m, err := f.load(next.db, func(into loader) (meta, error) { return readSnapshot(source, into) })
+	m, err := f.load(next.store, func(into loader) (meta, error) { return readSnapshot(source, into) })
 	if err == nil && m.settings.EntryVersion > f.latest {
 		err = &UnknownEntryError{Field: "version", Number: m.settings.EntryVersion, Latest: f.latest}
 		f.onFailure(err) // a retry cannot succeed
@@ -60,72 +58,39 @@ func (f *FSM) restore(source io.Reader) error {
 	return nil
 }
 
-// load fills the empty db with what read passes to its loader.
-func (f *FSM) load(db *bbolt.DB, read func(loader) (meta, error)) (meta, error) {
-	b := &builder{db: db, limit: f.limits.LoadBytes}
-	defer b.rollback()
+// load fills an empty store with what read passes to its loader.
+func (f *FSM) load(s *store, read func(loader) (meta, error)) (meta, error) {
+	b := &builder{store: s, limit: f.limits.LoadBytes}
 	m, err := read(b)
 	if err != nil {
-		return meta{}, err
-	}
-	if err := b.begin(); err != nil {
-		return meta{}, err
-	}
-	if err := putMeta(b.tx, m); err != nil {
 		return meta{}, err
 	}
 	return m, b.commit()
 }
 
-// builder fills a state file in key order, in transactions of limited size, so that memory stays
-// constant.
+// builder fills a state file in key order, in transactions of limited size, which bounds its memory.
 type builder struct {
-	db    *bbolt.DB
-	limit int       // bytes per transaction
-	tx    *bbolt.Tx // nil between transactions
-	bytes int       // in this transaction
-}
-
-func (b *builder) begin() error {
-	if b.tx != nil {
-		return nil
-	}
-	tx, err := b.db.Begin(true)
-	if err != nil {
-		return fmt.Errorf("beginning a transaction: %w", err)
-	}
-	b.tx, b.bytes = tx, 0
-	return nil
+	store *store
+	limit int // bytes per transaction
+	batch storeBatch
+	bytes int // in batch
 }
 
 func (b *builder) commit() error {
-	tx := b.tx
-	b.tx = nil
-	if err := tx.Commit(); err != nil {
-		return fmt.Errorf("committing the new state file: %w", err)
+	if err := b.store.write(b.batch, loadFill); err != nil {
+		return fmt.Errorf("writing the new state file: %w", err)
 	}
+	b.batch, b.bytes = storeBatch{}, 0
 	return nil
 }
 
-func (b *builder) rollback() {
-	if b.tx != nil {
-		_ = b.tx.Rollback() // the file is about to be deleted
-	}
-}
-
-// meta implements loader. The meta value is written last.
+// meta implements loader. The meta value is kept only in memory.
 func (b *builder) meta(meta) error { return nil }
 
 // put implements loader.
 func (b *builder) put(kind byte, key, value []byte) error {
-	if err := b.begin(); err != nil {
-		return err
-	}
-	to := bucket(b.tx, bucketOf(kind))
-	to.FillPercent = 0.9
-	if err := to.Put(key, slices.Clone(value)); err != nil {
-		return fmt.Errorf("writing the new state file: %w", err)
-	}
+	to := &b.batch[bucketOf(kind)]
+	*to = append(*to, keyValue{slices.Clone(key), slices.Clone(value)})
 	if b.bytes += len(key) + len(value); b.bytes >= b.limit {
 		return b.commit()
 	}

@@ -1,12 +1,9 @@
 package fsm
 
 import (
-	"bytes"
 	"context"
 	"encoding/binary"
-	"errors"
 	"fmt"
-	"runtime/debug"
 	"time"
 )
 
@@ -21,7 +18,7 @@ func (f *FSM) CheckIntegrity(ctx context.Context) error {
 	})
 }
 
-// scan is [FSM.read] for a view of the whole state, and stops the FSM if the state is corrupt.
+// scan is [FSM.read] for a view of the whole state.
 //
 // When the state file outgrows its address space, applying waits for all open transactions. So view
 // may wait for the local disk, but never for raft, a peer or a client.
@@ -29,24 +26,10 @@ func (f *FSM) scan(view func(tx *readTx) error) error {
 	if err := f.failure(); err != nil {
 		return err
 	}
-	err := f.read(func(tx *readTx) (err error) {
-		// bbolt has no checksums on data pages, and panics on corrupt ones.
-		defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
-		defer func() {
-			if fault := recover(); fault != nil {
-				err = &CorruptStateError{Where: "bbolt page", Problem: fmt.Sprint(fault)}
-			}
-		}()
-		if !bytes.Equal(bucket(tx.file, metaBucket).Get([]byte(metaKey)), appendMeta(nil, tx.meta)) {
-			return &CorruptStateError{Where: "meta", Problem: fmt.Sprintf("does not match applied index %d", tx.meta.index)}
-		}
+	return f.read(func(tx *readTx) error {
 		tx.pace = f.newPacer()
 		return view(tx)
 	})
-	if _, corrupt := errors.AsType[*CorruptStateError](err); corrupt {
-		return f.change(func() error { return err })
-	}
-	return err
 }
 
 // newPacer returns a function that slows a scan down in proportion to the rate of renewals. All nodes
@@ -86,22 +69,24 @@ func scanState(tx *readTx, into loader, emit func(kind byte, payload []byte) err
 		tx.pace()
 		return emit(kind, payload)
 	}
-	if err := frame(frameMeta, bucket(tx.file, metaBucket).Get([]byte(metaKey))); err != nil {
+	if err := frame(frameMeta, appendMeta(nil, tx.meta)); err != nil {
 		return err
 	}
 	var counts, payload []byte
 	renewals := tx.renewals.pack()
 	for _, kind := range []byte{frameRecord, frameLifecycle, frameRenewals} {
-		err := bucket(tx.file, bucketOf(kind)).ForEach(func(key, value []byte) error {
+		for key, value := range tx.file.from(bucketOf(kind), "") {
 			if kind == frameRecord {
 				payload = append(binary.AppendUvarint(payload[:0], uint64(len(key))), key...)
 				payload = renewals.appendValue(payload, key, value)
 			} else { // the keys have a fixed length
 				payload = append(append(payload[:0], key...), value...)
 			}
-			return frame(kind, payload)
-		})
-		if err != nil {
+			if err := frame(kind, payload); err != nil {
+				return err
+			}
+		}
+		if err := tx.file.err; err != nil {
 			return err
 		}
 		counts = binary.AppendUvarint(counts, c.counts[kind])

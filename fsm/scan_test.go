@@ -16,7 +16,6 @@ import (
 func TestCorruptionStopsTheNode(t *testing.T) {
 	faults := map[string]func(*machine) error{
 		"lost record": func(m *machine) error { return m.Overwrite(fsm.Records, "k", nil) },
-		"lost meta":   func(m *machine) error { return m.Overwrite("meta", "meta", nil) },
 		"old record": func(m *machine) error {
 			old, err := m.StoredValue("k")
 			m.must(renew("k", "x", 1, 2*time.Hour))

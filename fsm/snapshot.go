@@ -116,12 +116,12 @@ func (w *frameWriter) state(tx *readTx) error {
 }
 
 // bucketOf returns the bucket that stores frames of the given kind.
-func bucketOf(kind byte) string {
+func bucketOf(kind byte) int {
 	switch kind {
 	case frameLifecycle:
-		return indexBucket(lifecycle)
+		return lifecycle
 	case frameRenewals:
-		return indexBucket(renewals)
+		return renewals
 	default:
 		return recordsBucket
 	}

@@ -2,39 +2,24 @@ package fsm
 
 import (
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"math"
 	"os"
 	"path/filepath"
 	"strconv"
 	"sync/atomic"
-	"time"
-
-	"go.etcd.io/bbolt"
 
 	"github.com/leasenode/leasenode/lease"
 )
 
-// The state file has four buckets: the meta value under its one key; records by
-// key; and two indexes of operations, by big-endian log index.
+// The buckets of the state file. Two are indexes of operations, by big-endian log index: renewals, and
+// all others. They are separate, so that renewals do not evict grants. The third has the records, by key.
 const (
-	metaBucket    = "meta"
-	metaKey       = "meta"
-	recordsBucket = "records"
+	lifecycle = iota
+	renewals
+	recordsBucket
+	bucketCount
 )
-
-// The two indexes: renewals, and all other operations. They are separate, so that renewals do
-// not evict grants.
-const (
-	lifecycle = 0
-	renewals  = 1
-)
-
-// indexBucket returns the name of an index.
-func indexBucket(which int) string {
-	return [...]string{lifecycle: "lifecycle", renewals: "renewals"}[which]
-}
 
 // filePattern matches the names of state files.
 const filePattern = "state-*.db"
@@ -42,7 +27,7 @@ const filePattern = "state-*.db"
 // stateFile is an open state file with a reference count. The FSM uses it until it is replaced
 // or closed, and each snapshot and view until it is done.
 type stateFile struct {
-	db    *bbolt.DB
+	store *store
 	path  string
 	users atomic.Int64
 	// counts include the changes in the write buffer.
@@ -54,31 +39,12 @@ type stateFile struct {
 // createStateFile creates the empty state file number n in dir, with one user.
 func createStateFile(dir string, n int, limits Limits) (*stateFile, error) {
 	path := filepath.Join(dir, "state-"+strconv.Itoa(n)+".db")
-	db, err := bbolt.Open(path, 0o600, &bbolt.Options{
-		Timeout:         time.Second,
-		NoSync:          true,
-		NoGrowSync:      true,
-		NoFreelistSync:  true,
-		FreelistType:    bbolt.FreelistMapType,
-		InitialMmapSize: limits.MmapBytes,
-		NoStatistics:    true,
-	})
+	store, err := createStore(path, limits.MmapBytes)
 	if err != nil {
 		return nil, fmt.Errorf("creating the state file %s: %w", path, err)
 	}
-	s := &stateFile{db: db, path: path, renewals: newRenewalBuffer()}
+	s := &stateFile{store: store, path: path, renewals: newRenewalBuffer()}
 	s.users.Store(1)
-	err = db.Update(func(tx *bbolt.Tx) error {
-		for _, name := range []string{metaBucket, recordsBucket, indexBucket(lifecycle), indexBucket(renewals)} {
-			if _, err := tx.CreateBucket([]byte(name)); err != nil {
-				return err
-			}
-		}
-		return putMeta(tx, meta{})
-	})
-	if err != nil {
-		return nil, errors.Join(fmt.Errorf("creating the state file %s: %w", path, err), s.release())
-	}
 	return s, nil
 }
 
@@ -87,17 +53,8 @@ func (s *stateFile) release() error {
 	if s.users.Add(-1) > 0 {
 		return nil
 	}
-	if err := errors.Join(s.db.Close(), os.Remove(s.path)); err != nil {
+	if err := s.store.remove(); err != nil {
 		return fmt.Errorf("closing and deleting the state file %s: %w", s.path, err)
-	}
-	return nil
-}
-
-func bucket(tx *bbolt.Tx, name string) *bbolt.Bucket { return tx.Bucket([]byte(name)) }
-
-func putMeta(tx *bbolt.Tx, m meta) error {
-	if err := bucket(tx, metaBucket).Put([]byte(metaKey), appendMeta(nil, m)); err != nil {
-		return fmt.Errorf("writing the applied index %d: %w", m.index, err)
 	}
 	return nil
 }

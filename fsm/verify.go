@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -27,8 +28,8 @@ type Stats struct {
 // record and its history, and that the counts, latest expiry and digest match the records. It
 // returns the first [*CorruptStateError] or [*InvariantError], or [ErrClosed].
 //
-// Verify is for offline inspection: it is more thorough and slower than [FSM.CheckIntegrity], and
-// does not stop the FSM. It uses constant memory.
+// Verify is for offline inspection: it is more thorough and slower than [FSM.CheckIntegrity].
+// It uses constant memory.
 func (f *FSM) Verify() (Stats, error) {
 	var stats Stats
 	err := f.read(func(tx *readTx) error {
@@ -133,8 +134,8 @@ func (s *stored) wasEvicted() bool {
 
 // index checks one index of operations against the records.
 func (v *verifier) index(which int) error {
-	records, counted := bucket(v.tx.file, recordsBucket), uint64(0)
-	err := bucket(v.tx.file, indexBucket(which)).ForEach(func(key, value []byte) error {
+	var counted uint64
+	for key, value := range v.tx.file.from(which, "") {
 		references, f := decodeReferences(string(value))
 		if f != nil {
 			return corruptIndex(key, f)
@@ -142,14 +143,16 @@ func (v *verifier) index(which int) error {
 		counted += uint64(len(references))
 		for _, ref := range references {
 			// Operations of a retired key stay in the index until they are trimmed.
-			if v.meta.base == 0 && records.Get([]byte(ref.key)) == nil {
-				return &InvariantError{Key: ref.key, Problem: fmt.Sprintf("history entry at log index %x has no record", key)}
+			if v.meta.base > 0 {
+				break
+			}
+			if record, err := v.tx.file.get(recordsBucket, ref.key); record == nil {
+				return cmp.Or[error](err, &InvariantError{Key: ref.key, Problem: fmt.Sprintf("history entry at log index %x has no record", key)})
 			}
 		}
-		return nil
-	})
-	if err == nil && counted != v.meta.references[which] {
-		err = &InvariantError{Problem: fmt.Sprintf("there are %d entries in the index %s, but the count is %d", counted, indexBucket(which), v.meta.references[which])}
 	}
-	return err
+	if counted != v.meta.references[which] {
+		return &InvariantError{Problem: fmt.Sprintf("there are %d entries in history index %d, but the count is %d", counted, which, v.meta.references[which])}
+	}
+	return nil
 }

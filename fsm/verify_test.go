@@ -102,7 +102,7 @@ func TestVerifyFindsWhatIsWrong(t *testing.T) {
 }
 
 // wrong overwrites a part of m's state, and checks that Verify finds the fault.
-func wrong(t *testing.T, m *machine, bucket, key string, value []byte, want string) {
+func wrong(t *testing.T, m *machine, bucket int, key string, value []byte, want string) {
 	t.Helper()
 	if err := m.Overwrite(bucket, key, value); err != nil {
 		t.Fatal(err)

@@ -4,8 +4,6 @@ import (
 	"encoding/binary"
 	"strings"
 
-	"go.etcd.io/bbolt"
-
 	"github.com/leasenode/leasenode/internal/state/query"
 )
 
@@ -36,9 +34,9 @@ type historyPage struct {
 }
 
 func find(tx *readTx, key string) (*stored, error) {
-	value := tx.value(key)
+	value, err := tx.value(key)
 	if value == nil {
-		return nil, nil
+		return nil, err
 	}
 	return decodeRecord(key, string(value))
 }
@@ -110,18 +108,18 @@ type mergedHistory struct{ indexes [2]indexCursor }
 
 // indexCursor is a position in one index.
 type indexCursor struct {
-	cursor     *bbolt.Cursor
+	cursor     *cursor
 	key        []byte      // nil at the end
 	references []reference // the rest of the log entry at key
 }
 
 // newMergedHistory begins at the first operation after after.
-func newMergedHistory(tx *bbolt.Tx, after query.OpPosition) (*mergedHistory, error) {
+func newMergedHistory(tx *storeTx, after query.OpPosition) (*mergedHistory, error) {
 	m := &mergedHistory{}
 	for which := range m.indexes {
 		s := &m.indexes[which]
-		s.cursor = bucket(tx, indexBucket(which)).Cursor()
-		if err := s.load(s.cursor.Seek(indexKey(after.Index))); err != nil {
+		s.cursor = tx.seek(which, indexKey(after.Index))
+		if err := s.load(s.cursor.next()); err != nil {
 			return nil, err
 		}
 		for s.key != nil && !after.Before(s.position()) {
@@ -156,7 +154,7 @@ func (s *indexCursor) advance() error {
 	if s.references = s.references[1:]; len(s.references) > 0 {
 		return nil
 	}
-	return s.load(s.cursor.Next())
+	return s.load(s.cursor.next())
 }
 
 // load moves s to the first operation of a log entry.

@@ -1,13 +1,13 @@
 package fsm
 
 import (
+	"bytes"
+	"cmp"
 	"fmt"
 	"slices"
-	"strings"
 	"unsafe"
 
 	"github.com/hashicorp/raft"
-	"go.etcd.io/bbolt"
 
 	"github.com/leasenode/leasenode/internal/state/eventlog"
 	"github.com/leasenode/leasenode/lease"
@@ -18,11 +18,12 @@ import (
 // key order. Invariant: it contains only whole log entries.
 type writeBuffer struct {
 	// latest is the highest supported version of entries.
-	latest  uint64
-	limits  Limits
-	tx      *bbolt.Tx
-	records *bbolt.Bucket
-	indexes [2]*bbolt.Bucket
+	latest uint64
+	limits Limits
+	store  *store
+	// tx reads the state file, which lacks the changes of this buffer.
+	tx      *storeTx
+	indexes [2]indexBuffer
 	counts  *prefixCounts
 	loaded  map[string]*bufferedRecord
 	// bytes is the approximate memory that the loaded records keep alive: their texts share
@@ -55,31 +56,34 @@ type bufferedRecord struct {
 	value   []byte
 	hash    hashSum
 	hashed  bool
+	inFile  bool // the state file has a record of key
 	dirty   bool // differs from the state file
 	changed bool // is in writeBuffer.changed
 }
 
-// newWriteBuffer begins a write transaction on s, whose state is that of view.
+// indexBuffer has the changes to an index of operations.
+type indexBuffer struct {
+	added, removed []keyValue
+	// oldest is at the first entry of the state file that is not removed; nil until it is needed.
+	oldest *cursor
+}
+
+// newWriteBuffer returns an empty buffer for s, whose state is that of view.
 func (f *FSM) newWriteBuffer(s *stateFile, view *appliedView) (*writeBuffer, error) {
-	tx, err := s.db.Begin(true)
+	tx, err := s.store.begin()
 	if err != nil {
-		return nil, fmt.Errorf("beginning a transaction: %w", err)
+		return nil, err
 	}
-	b := &writeBuffer{
-		latest: f.latest, limits: f.limits, tx: tx, counts: &s.counts, renewals: &s.renewals, view: view,
-		records: bucket(tx, recordsBucket), loaded: map[string]*bufferedRecord{}, meta: view.latest(),
-	}
-	for which := range b.indexes {
-		b.indexes[which] = bucket(tx, indexBucket(which))
-		// Keys are appended only, so pages can be full.
-		b.indexes[which].FillPercent = 0.95
-	}
-	return b, nil
+	return &writeBuffer{
+		latest: f.latest, limits: f.limits, store: s.store, tx: tx, counts: &s.counts, renewals: &s.renewals, view: view,
+		loaded: map[string]*bufferedRecord{}, meta: view.latest(),
+	}, nil
 }
 
 // full reports whether the buffer has to be flushed.
 func (b *writeBuffer) full() bool {
-	return max(len(b.loaded), b.entries) >= b.limits.BufferRecords || b.bytes >= b.limits.BufferBytes
+	trimmed := len(b.indexes[lifecycle].removed) + len(b.indexes[renewals].removed)
+	return max(len(b.loaded), b.entries, trimmed) >= b.limits.BufferRecords || b.bytes >= b.limits.BufferBytes
 }
 
 // record implements [records].
@@ -112,9 +116,12 @@ func (b *writeBuffer) load(key string) (*bufferedRecord, error) {
 	if r, ok := b.loaded[key]; ok {
 		return r, nil
 	}
-	r := &bufferedRecord{key: key, value: b.records.Get([]byte(key))}
+	value, err := b.tx.get(recordsBucket, key)
+	if err != nil {
+		return nil, err
+	}
+	r := &bufferedRecord{key: key, value: value, inFile: value != nil}
 	if r.value != nil {
-		var err error
 		if r.current, err = decodeRecord(key, string(r.value)); err != nil {
 			return nil, err
 		}
@@ -138,7 +145,7 @@ func (b *writeBuffer) nextMeta(index, term uint64) (meta, error) {
 // the buffer is unchanged, unless it has failed.
 func (b *writeBuffer) apply(log *raft.Log) (response any, events eventlog.AppliedEntry, err error) {
 	e, err := b.effectsOf(log)
-	if err != nil {
+	if err = cmp.Or(b.tx.err, err); err != nil {
 		return nil, events, err
 	}
 	if events, err = b.applyEffects(e, len(log.Data)); err != nil {
@@ -234,26 +241,38 @@ func (b *writeBuffer) indexOperations(which int, changes []change) error {
 	if len(references) == 0 {
 		return nil
 	}
-	index, n := b.indexes[which], &b.meta.references[which]
+	index, n := &b.indexes[which], &b.meta.references[which]
 	b.scratch = appendReferences(b.scratch[:0], references)
-	if err := index.Put(indexKey(b.meta.index), slices.Clone(b.scratch)); err != nil {
-		return fmt.Errorf("writing the operations of log index %d: %w", b.meta.index, err)
-	}
+	index.added = append(index.added, keyValue{indexKey(b.meta.index), slices.Clone(b.scratch)})
 	*n += uint64(len(references))
 	for range b.limits.TrimEntries {
 		if *n <= b.meta.settings.HistoryOperations || *n <= uint64(len(references)) {
 			break
 		}
-		key, value := index.Cursor().First()
+		key, value, err := b.removeOldest(which)
+		if err != nil {
+			return err
+		}
 		r := &reader{in: string(value[:min(len(value), 10)])}
 		if *n -= min(*n, r.uvarint()); r.err != nil {
 			return corruptIndex(key, r.err)
 		}
-		if err := index.Delete(slices.Clone(key)); err != nil {
-			return fmt.Errorf("trimming the operations of log index %x: %w", key, err)
-		}
 	}
 	return nil
+}
+
+// removeOldest removes and returns the first entry of an index.
+func (b *writeBuffer) removeOldest(which int) (key, value []byte, err error) {
+	index := &b.indexes[which]
+	if index.oldest == nil {
+		index.oldest = b.tx.seek(which, nil)
+	}
+	if key, value = index.oldest.next(); key != nil {
+		index.removed = append(index.removed, keyValue{key: slices.Clone(key)})
+	} else if len(index.added) > 0 {
+		key, value, index.added = index.added[0].key, index.added[0].value, index.added[1:]
+	}
+	return key, value, b.tx.err
 }
 
 // publish encodes the records that were set and adds them to meta's sum. It then makes them visible,
@@ -284,36 +303,25 @@ func (b *writeBuffer) publish(changes []change) {
 	b.changed = b.changed[:0]
 }
 
-// commit writes all changed records and meta, and ends the transaction.
+// commit ends the read transaction and writes all changes.
 func (b *writeBuffer) commit() error {
-	changed := make([]*bufferedRecord, 0, len(b.loaded))
+	b.tx.close()
+	records := make([]keyValue, 0, len(b.loaded))
 	for _, r := range b.loaded {
 		if r.dirty {
-			changed = append(changed, r)
+			records = append(records, keyValue{[]byte(r.key), r.value})
 		}
 	}
-	slices.SortFunc(changed, func(a, b *bufferedRecord) int { return strings.Compare(a.key, b.key) })
-	for _, r := range changed {
-		if r.value == nil {
-			if err := b.records.Delete([]byte(r.key)); err != nil {
-				return fmt.Errorf("removing the record of %q: %w", r.key, err)
-			}
-			continue
-		}
-		if err := b.records.Put([]byte(r.key), r.value); err != nil {
-			return fmt.Errorf("writing the record of %q: %w", r.key, err)
-		}
+	slices.SortFunc(records, func(a, b keyValue) int { return bytes.Compare(a.key, b.key) })
+	batch := storeBatch{recordsBucket: records}
+	for which, index := range b.indexes {
+		batch[which] = slices.Concat(index.removed, index.added)
 	}
-	if err := putMeta(b.tx, b.meta); err != nil {
-		return err
-	}
-	if err := b.tx.Commit(); err != nil {
+	if err := b.store.write(batch, randomFill); err != nil {
 		return fmt.Errorf("committing up to log index %d: %w", b.meta.index, err)
 	}
 	return nil
 }
 
 // rollback ends the transaction without writing. After a commit it does nothing.
-func (b *writeBuffer) rollback() {
-	_ = b.tx.Rollback() // fails only if already closed
-}
+func (b *writeBuffer) rollback() { b.tx.close() }

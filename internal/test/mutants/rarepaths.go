@@ -7,8 +7,7 @@ func rarePaths() []Mutant {
 		{
 			Name: "compaction-loses-writes", Rule: "a compacted state file has the entries that were applied during the copy",
 			Edits: []Edit{
-				{"fsm/compact.go", "import (", `import ("go.etcd.io/bbolt"`},
-				{"fsm/compact.go", "f.replay(c, c.backlog.entries)", "c.file.db.Update(func(tx *bbolt.Tx) error { c.meta = f.applied.latest(); return putMeta(tx, c.meta) })"},
+				{"fsm/compact.go", "f.replay(c, c.backlog.entries)", "func() error { c.meta = f.applied.latest(); return nil }()"},
 			},
 			Test: Seeds, Check: "exits",
 		},
@@ -34,7 +33,7 @@ func rarePaths() []Mutant {
 		{
 			Name: "snapshot-holds-a-transaction", Rule: "a snapshot holds no read transaction while raft waits",
 			Edits: []Edit{
-				{"fsm/snapshot.go", "\tf.endUse(s)\n\treturn snapshot{", "\ttx, _ := s.db.Begin(false)\n\treturn snapshot{release: func() { _ = tx.Rollback(); f.endUse(s) }, "},
+				{"fsm/snapshot.go", "\tf.endUse(s)\n\treturn snapshot{", "\ttx, _ := s.store.begin()\n\treturn snapshot{release: func() { tx.close(); f.endUse(s) }, "},
 				{"fsm/snapshot.go", "type snapshot struct {", "type snapshot struct {\n\trelease func()"},
 				{"fsm/snapshot.go", "func (snapshot) Release() {}", "func (s snapshot) Release() { s.release() }"},
 			},

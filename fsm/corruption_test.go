@@ -1,0 +1,179 @@
+package fsm_test
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"reflect"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/state/query"
+	"github.com/leasenode/leasenode/lease"
+)
+
+const flipKeys = 120
+
+// flipKey is long, so that few keys make a tree of three levels.
+func flipKey(i int) string { return fmt.Sprintf("t%d/%0300d", i%3, i) }
+
+// flipMachine returns a machine with held and free keys, both indexes, and changes in both buffers.
+func flipMachine(t *testing.T) *machine {
+	limits := fsm.DefaultLimits()
+	limits.BufferRecords, limits.MmapBytes = 32, 16<<20
+	m := newMachineWith(t, fsm.Config{Limits: limits})
+	m.log(fsm.EncodeOpening(fsm.Opening{Wall: began, Settings: fsm.Settings{HistoryOperations: 60}}))
+	for i := 0; i < flipKeys; i += 4 {
+		m.do(mutationsFor(4, func(j int) lease.Mutation { return acquire(flipKey(i+j), "x", "", time.Hour) })...)
+		m.do(renew(flipKey(i), "x", 1, time.Hour), release(flipKey(i+1), "x", 1), release(flipKey(i+2), "x", 1))
+	}
+	return m
+}
+
+// flipCall is a named call to a machine.
+type flipCall struct {
+	name string
+	do   func(*machine) (any, error)
+}
+
+// flipCalls returns calls of every kind that reads the state file. The last one reads all leaves.
+func flipCalls(r *rand.Rand) (calls []flipCall) {
+	key := func() string { return flipKey(r.IntN(flipKeys + 20)) }
+	apply := func(of func(int) lease.Mutation) flipCall {
+		mutations := mutationsFor(6, of)
+		return flipCall{"apply", func(m *machine) (any, error) {
+			response := m.log(batch(m.stamp(), mutations...))
+			err, _ := response.(error)
+			return response, err
+		}}
+	}
+	for range 4 {
+		for range 10 {
+			key := key()
+			calls = append(calls, flipCall{"get", func(m *machine) (any, error) { return m.Get(key) }})
+		}
+		a, b, c := key(), key(), key()
+		calls = append(calls,
+			apply(func(int) lease.Mutation { return acquire(key(), "y", "", time.Hour) }),
+			apply(func(int) lease.Mutation { return renew(key(), "x", 1, time.Hour) }),
+			apply(func(int) lease.Mutation { return retire(key(), lease.RetireFree, "admin") }),
+			apply(func(i int) lease.Mutation {
+				m := acquire(fmt.Sprint(a, i), "y", "", time.Hour)
+				m.Quota = &lease.PrefixQuota{Prefix: a[:3], Keys: flipKeys/3 + 2}
+				return m
+			}),
+			flipCall{"list", func(m *machine) (any, error) { return m.List(query.List{After: b, Limit: 40}) }},
+			flipCall{"idle", func(m *machine) (any, error) {
+				return m.Idle(query.Idle{After: c, Now: instant(time.Minute), MaxExamined: 40})
+			}},
+			flipCall{"history", func(m *machine) (any, error) { return m.History(query.History{Key: c}) }},
+			flipCall{"history", func(m *machine) (any, error) { return m.History(query.History{Limit: 50}) }},
+		)
+	}
+	r.Shuffle(len(calls), func(i, j int) { calls[i], calls[j] = calls[j], calls[i] })
+	return append(calls, flipCall{"snapshot", func(m *machine) (any, error) {
+		var to sink
+		err := m.persist(&to)
+		return to.Bytes(), err
+	}})
+}
+
+// flipBit flips a bit in a page that is in use. Half of the flips hit the header or the first elements,
+// which direct bbolt.
+func flipBit(t *testing.T, m *machine, r *rand.Rand) {
+	path, pages, err := m.UsedPages()
+	if err != nil {
+		t.Fatal(err)
+	}
+	page := pages[r.IntN(len(pages))]
+	at := int64(page.Offset + r.IntN([]int{64, page.Size}[r.IntN(2)]))
+	file, err := os.OpenFile(path, os.O_RDWR, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var b [1]byte
+	_, readErr := file.ReadAt(b[:], at)
+	_, err = file.WriteAt([]byte{b[0] ^ 1<<r.IntN(8)}, at)
+	if err := errors.Join(readErr, err, file.Close()); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// After a flip, each call responds as an intact machine does, or stops the machine. The calls continue
+// after that, and so does Close: a lock that was left held would block them.
+func TestBitFlipsNeverDecideAResponse(t *testing.T) {
+	const flipsPerSeed = 20
+	seeds := 27
+	if testing.Short() {
+		seeds = 5
+	}
+	detected, by := 0, map[string]int{}
+	for seed := range seeds {
+		r := rand.New(rand.NewPCG(uint64(seed), 0))
+		calls, intact := flipCalls(r), flipMachine(t)
+		want := make([]any, len(calls))
+		for i, call := range calls {
+			var err error
+			if want[i], err = call.do(intact); err != nil {
+				t.Fatalf("%s on an intact machine: %v", call.name, err)
+			}
+		}
+		for flip := range flipsPerSeed {
+			t.Run(fmt.Sprintf("%d.%d", seed, flip), func(t *testing.T) {
+				if name := runWithFlip(t, r, calls, want); name != "" {
+					detected++
+					by[name]++
+				}
+			})
+		}
+	}
+	flips := seeds * flipsPerSeed
+	t.Logf("%d of %d flips were detected, by %v", detected, flips, by)
+	// A flip in a meta page or a branch is harmless until bbolt uses it.
+	if detected < flips*9/10 {
+		t.Errorf("%d of %d flips were detected, want at least 90%%", detected, flips)
+	}
+}
+
+// runWithFlip makes the calls on a new machine, and returns the name of the one that detected the flip.
+func runWithFlip(t *testing.T, r *rand.Rand, calls []flipCall, want []any) (detectedBy string) {
+	m, flipAt := flipMachine(t), r.IntN(len(calls)/3)
+	behind := false // an entry was not applied, so the intact machine has another state
+	for i, call := range calls {
+		if i == flipAt {
+			flipBit(t, m, r)
+		}
+		got, err := call.do(m)
+		if _, corrupt := errors.AsType[*fsm.CorruptStateError](err); corrupt && i >= flipAt {
+			if detectedBy == "" {
+				detectedBy = call.name
+				checkStopped(t, m, nil)
+			}
+			behind = behind || call.name == "apply"
+		} else if err != nil || !behind && !reflect.DeepEqual(got, want[i]) {
+			t.Fatalf("call %d (%s) = %.20v, %v; want %.20v", i, call.name, got, err, want[i])
+		}
+	}
+	return detectedBy
+}
+
+func TestHistoryTrimmingIsBoundedPerFlush(t *testing.T) {
+	limits := fsm.DefaultLimits()
+	limits.BufferRecords, limits.TrimEntries = 32, 10
+	m := newMachineWith(t, fsm.Config{Limits: limits})
+	m.log(fsm.EncodeOpening(fsm.Opening{Wall: began}))
+	for i := range 240 {
+		if i == 200 {
+			m.log(fsm.EncodeChanges(map[string]uint64{"history-operations": 1}))
+		}
+		m.must(acquire(fmt.Sprint(i), "x", "", time.Hour))
+		if got := m.Trimmed(); got >= limits.BufferRecords {
+			t.Fatalf("%d deletions wait for a flush, want fewer than %d", got, limits.BufferRecords)
+		}
+	}
+	if got := m.history("", 100); len(got) != 1 {
+		t.Errorf("the history has %d operations, want 1", len(got))
+	}
+}

@@ -1,0 +1,298 @@
+package fsm
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"iter"
+	"os"
+	"runtime/debug"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.etcd.io/bbolt"
+)
+
+// store is a bbolt file whose reads are verified. It is the only way to the state file.
+//
+// bbolt trusts its data pages: a corrupt one makes it return wrong values, skip keys, panic or loop.
+// This process has written the whole file, so it keeps the checksum of every page in memory, and reads
+// the pages itself (pagetree.go). A verified page proves both which keys exist and which do not.
+// bbolt writes the pages, and does not reuse those that a reader needs.
+type store struct {
+	db       *bbolt.DB
+	file     *os.File
+	pageSize int
+	latest   atomic.Pointer[storeVersion]
+
+	// writeMu guards tracker. It is held until latest describes a commit.
+	writeMu sync.Mutex
+	tracker pageTracker
+}
+
+// storeVersion is the content of a store after a transaction.
+type storeVersion struct {
+	txID int
+	root *pageRef
+}
+
+// keyValue is a write. A nil value deletes the key.
+type keyValue struct{ key, value []byte }
+
+// storeBatch has the writes of a transaction, by bucket.
+type storeBatch [bucketCount][]keyValue
+
+// createStore creates a file with empty buckets.
+func createStore(path string, mmapBytes int) (*store, error) {
+	db, err := bbolt.Open(path, 0o600, &bbolt.Options{
+		Timeout:         time.Second,
+		NoSync:          true,
+		NoGrowSync:      true,
+		NoFreelistSync:  true,
+		FreelistType:    bbolt.FreelistMapType,
+		InitialMmapSize: mmapBytes,
+		NoStatistics:    true,
+	})
+	if err != nil {
+		return nil, err
+	}
+	s := &store{db: db, pageSize: db.Info().PageSize}
+	if s.file, err = os.Open(path); err != nil {
+		return nil, errors.Join(err, db.Close(), os.Remove(path))
+	}
+	s.tracker.pageReader = s.newReader()
+	err = db.Update(func(tx *bbolt.Tx) error {
+		s.tracker.txID = tx.ID()
+		for bucket := range bucketCount {
+			if _, err := tx.CreateBucket([]byte{byte(bucket)}); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err == nil {
+		err = s.publish(nil)
+	}
+	if err != nil {
+		return nil, errors.Join(err, s.remove())
+	}
+	return s, nil
+}
+
+// remove waits for all transactions, and closes and deletes the file.
+func (s *store) remove() error {
+	return errors.Join(s.db.Close(), s.file.Close(), os.Remove(s.file.Name()))
+}
+
+func (s *store) newReader() pageReader { return pageReader{file: s.file, pageSize: s.pageSize} }
+
+// checkTxID detects a corrupt meta page, which makes bbolt fall back to the previous commit.
+func checkTxID(tx *bbolt.Tx, want int) error {
+	if tx.ID() != want {
+		return &CorruptStateError{Where: "meta page", Problem: fmt.Sprintf("has transaction %d instead of %d", tx.ID(), want)}
+	}
+	return nil
+}
+
+// write commits batch. Pages of records that it splits are left filled to the fraction recordFill.
+// It may wait for all read transactions. After an error it must not be called again.
+func (s *store) write(batch storeBatch, recordFill float64) error {
+	s.writeMu.Lock()
+	defer s.writeMu.Unlock()
+	tx, err := s.db.Begin(true)
+	if err != nil {
+		return fmt.Errorf("beginning a transaction: %w", err)
+	}
+	defer func() { _ = tx.Rollback() }() // fails only if already closed
+	old := s.latest.Load()
+	s.tracker.txID = old.txID + 1
+	if err := cmp.Or(checkTxID(tx, s.tracker.txID), s.tracker.verify(old.root)); err != nil {
+		return err
+	}
+	for bucket, writes := range batch {
+		for _, w := range writes {
+			if err := s.tracker.verifyPath(old.root.children[bucket], w); err != nil {
+				return err
+			}
+		}
+	}
+	if err := batch.commit(tx, recordFill); err != nil {
+		return err
+	}
+	return s.publish(old.root)
+}
+
+// commit applies b to tx. A page can become corrupt after it was verified, so bbolt can still panic.
+// Rolling back tx then releases its lock.
+func (b storeBatch) commit(tx *bbolt.Tx, recordFill float64) (err error) {
+	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
+	defer func() {
+		if fault := recover(); fault != nil {
+			err = &CorruptStateError{Where: "bbolt page", Problem: fmt.Sprint(fault)}
+		}
+	}()
+	for bucket, writes := range b {
+		to := tx.Bucket([]byte{byte(bucket)})
+		to.FillPercent = appendFill
+		if bucket == recordsBucket {
+			to.FillPercent = recordFill
+		}
+		for _, w := range writes {
+			if w.value == nil {
+				err = to.Delete(w.key)
+			} else {
+				err = to.Put(w.key, w.value)
+			}
+			if err != nil {
+				return fmt.Errorf("writing key %q: %w", w.key, err)
+			}
+		}
+	}
+	return tx.Commit()
+}
+
+// How full a split leaves a page: in the indexes, which only append, and for records that are loaded in
+// order or written at random.
+const appendFill, loadFill, randomFill = 0.95, 0.9, 0.5
+
+// publish records the pages of the last commit, which replaced the tree old, and lets readers see it.
+func (s *store) publish(old *pageRef) error {
+	t := &s.tracker
+	return s.db.View(func(tx *bbolt.Tx) error {
+		if err := checkTxID(tx, t.txID); err != nil {
+			return err
+		}
+		t.live = append(t.live, make([]*pageRef, int(tx.Size()/int64(s.pageSize))-len(t.live))...)
+		root, err := t.addRoot(uint64(tx.Cursor().Bucket().Root()))
+		if err != nil {
+			return err
+		}
+		if err := t.removeReplaced(old); err != nil {
+			return err
+		}
+		t.buffer = nil // it can be as large as the largest value
+		s.latest.Store(&storeVersion{txID: t.txID, root: root})
+		return nil
+	})
+}
+
+// storeTx is a read transaction. It is not safe for concurrent use.
+type storeTx struct {
+	store *store
+	pin   *bbolt.Tx // keeps bbolt from reusing the pages
+	root  *pageRef
+	// lookups is the cursor of get, which reuses its memory.
+	lookups cursor
+	// err is the first [*CorruptStateError]. It ends all cursors early, so the owner of the
+	// transaction must check it before using a result.
+	err error
+}
+
+// begin starts a read transaction, which the caller must close.
+func (s *store) begin() (*storeTx, error) {
+	if tx, err := s.tryBegin(); err == nil {
+		return tx, nil
+	}
+	// A commit may not be published yet.
+	s.writeMu.Lock()
+	defer s.writeMu.Unlock()
+	return s.tryBegin()
+}
+
+func (s *store) tryBegin() (*storeTx, error) {
+	pin, err := s.db.Begin(false)
+	if err != nil {
+		return nil, fmt.Errorf("beginning a transaction: %w", err)
+	}
+	latest := s.latest.Load()
+	tx := &storeTx{store: s, pin: pin, root: latest.root}
+	tx.lookups = cursor{tx: tx, reader: s.newReader()}
+	if err := checkTxID(pin, latest.txID); err != nil {
+		tx.close()
+		return nil, err
+	}
+	return tx, nil
+}
+
+// close is idempotent.
+func (tx *storeTx) close() {
+	_ = tx.pin.Rollback() // fails only if already closed
+}
+
+// get returns a copy of the value of key, or nil.
+func (tx *storeTx) get(bucket int, key string) ([]byte, error) {
+	c := &tx.lookups
+	c.path = c.path[:0]
+	if !c.descend(tx.root.children[bucket], []byte(key)) {
+		return nil, tx.err
+	}
+	_, value := c.next()
+	return slices.Clone(value), tx.err
+}
+
+// seek returns a cursor before the first key that is not below start.
+func (tx *storeTx) seek(bucket int, start []byte) *cursor {
+	c := &cursor{tx: tx, reader: tx.store.newReader()}
+	c.descend(tx.root.children[bucket], start)
+	return c
+}
+
+// from yields the keys from start on with their values, which are valid for one iteration.
+func (tx *storeTx) from(bucket int, start string) iter.Seq2[[]byte, []byte] {
+	return func(yield func(key, value []byte) bool) {
+		c := tx.seek(bucket, []byte(start))
+		for key, value := c.next(); key != nil && yield(key, value); {
+			key, value = c.next()
+		}
+	}
+}
+
+// cursor reads a bucket in key order.
+type cursor struct {
+	tx     *storeTx
+	reader pageReader
+	// path has the unvisited children of each branch above leaf.
+	path    [][]*pageRef
+	leaf    *pageRef
+	content rawPage // of leaf
+	at      int     // the next element of content
+}
+
+// descend moves to the position of key below r, and reports whether the key exists.
+func (c *cursor) descend(r *pageRef, key []byte) (exact bool) {
+	for r.children != nil {
+		i, _ := r.resident.search(key)
+		c.path, r = append(c.path, r.children[i+1:]), r.children[i]
+	}
+	if c.tx.err == nil && c.leaf != r {
+		c.leaf = r
+		c.content, c.tx.err = c.reader.read(r)
+	}
+	if c.tx.err == nil {
+		c.at, exact = c.content.search(key)
+	}
+	return exact
+}
+
+// next returns the next key and value, which are valid until the next call. The key is nil at the end,
+// and after an error of the transaction.
+func (c *cursor) next() (key, value []byte) {
+	for c.tx.err == nil {
+		switch top := len(c.path) - 1; {
+		case c.at < c.content.count():
+			c.at++
+			return c.content.element(c.at - 1)
+		case top < 0:
+			return nil, nil
+		case len(c.path[top]) == 0:
+			c.path = c.path[:top]
+		default:
+			sibling := c.path[top][0]
+			c.path[top] = c.path[top][1:]
+			c.descend(sibling, nil)
+		}
+	}
+	return nil, nil
+}

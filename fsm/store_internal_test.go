@@ -1,0 +1,92 @@
+package fsm
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+)
+
+func noError(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func newTestStore(t *testing.T) *store {
+	s, err := createStore(filepath.Join(t.TempDir(), "store"), 256<<20)
+	noError(t, err)
+	t.Cleanup(func() { noError(t, s.remove()) })
+	return s
+}
+
+// The tree grows to several levels and shrinks to an inline bucket, while readers keep older versions.
+func TestStoreAgreesWithAMap(t *testing.T) {
+	const keys = 300
+	s, r, model := newTestStore(t), rand.New(rand.NewPCG(1, 1)), map[string][]byte{}
+	key := func(i int) string { return fmt.Sprintf("%0400d", i%keys) }
+	write := func(deletePercent int) {
+		var writes []keyValue
+		for i, n := r.IntN(keys), r.IntN(keys); n > 0; i, n = i+1, n-1 {
+			w := keyValue{key: []byte(key(i))}
+			if delete(model, key(i)); r.IntN(100) >= deletePercent {
+				w.value = bytes.Repeat([]byte{byte(n)}, 1<<r.IntN(14))
+				model[key(i)] = w.value
+			}
+			writes = append(writes, w)
+		}
+		noError(t, s.write(storeBatch{recordsBucket: writes}, randomFill))
+	}
+	check := func(round int) {
+		tx, err := s.begin()
+		noError(t, err)
+		defer tx.close()
+		want, start := maps.Clone(model), key(r.IntN(keys))
+		for range 3 {
+			write([]int{10, 90, 100}[round/4%3])
+		}
+		for i := range keys {
+			if got, err := tx.get(recordsBucket, key(i)); err != nil || !bytes.Equal(got, want[key(i)]) {
+				t.Fatalf("round %d: get(%d) = %.8x, %v; want %.8x", round, i, got, err, want[key(i)])
+			}
+		}
+		var got []string
+		for key := range tx.from(recordsBucket, start) {
+			got = append(got, string(key))
+		}
+		maps.DeleteFunc(want, func(key string, _ []byte) bool { return key < start })
+		if tx.err != nil || !slices.Equal(got, slices.Sorted(maps.Keys(want))) {
+			t.Fatalf("round %d: listed %d keys, %v; want %d in order", round, len(got), tx.err, len(want))
+		}
+	}
+	for round := range 40 {
+		check(round)
+	}
+}
+
+func TestStoreDetectsCorruptionDuringACommit(t *testing.T) {
+	for name, offset := range map[string]int64{"bbolt panics": 3, "bbolt copies it": 1000} {
+		t.Run(name, func(t *testing.T) {
+			s := newTestStore(t)
+			put := func(key string) error {
+				return s.write(storeBatch{recordsBucket: {{[]byte(key), make([]byte, s.pageSize/2)}}}, randomFill)
+			}
+			noError(t, put("a"))
+			leaf := s.latest.Load().root.children[recordsBucket]
+			leaf.verified = s.tracker.txID + 1 // the next write has already checked it
+			file, err := os.OpenFile(s.file.Name(), os.O_WRONLY, 0)
+			noError(t, err)
+			_, err = file.WriteAt([]byte{1}, int64(leaf.id)*int64(s.pageSize)+offset)
+			noError(t, errors.Join(err, file.Close()))
+			if err := put("b"); !errors.As(err, new(*CorruptStateError)) {
+				t.Errorf("write = %v, want a CorruptStateError", err)
+			}
+		})
+	}
+}
