@@ -179,7 +179,7 @@ func (x *exchange[R]) noteOverdue(ctx context.Context) {
 // report passes the result of an attempt to the outage log, and to onAttempt if it was not served.
 func (x *exchange[R]) report(ctx context.Context, addr string, failed error) {
 	if !x.quiet && x.conns.noteAttempt(ctx, addr, failed) && x.onAttempt != nil {
-		x.onAttempt(&retry.AttemptError{Addr: addr, Err: x.explain(addr, failed)})
+		x.onAttempt(&retry.AttemptError{Addr: addr, Err: x.explain(x.conns, addr, failed)})
 	}
 }
 
@@ -193,11 +193,11 @@ func (x *exchange[R]) receive(ctx context.Context, r attemptResult[R]) time.Dura
 			x.served, x.resp = true, r.resp
 			x.conns.noteServed(&x.route, r.attempt, leaderIn(r.resp))
 		} else if x.effect == wire.Mutates && x.unknown == nil { // the response is discarded
-			x.unknown = x.explain(r.link.addr, errOverdue)
+			x.unknown = x.explain(x.conns, r.link.addr, errOverdue)
 		}
 		return finished
 	}
-	err := x.explain(r.link.addr, r.failed)
+	err := x.explain(x.conns, r.link.addr, r.failed)
 	switch {
 	case errors.Is(err, lease.ErrOutcomeUnknown):
 		x.unknown = err

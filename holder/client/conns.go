@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/http"
+	"net/url"
 	"slices"
 	"strconv"
 	"strings"
@@ -30,6 +32,8 @@ type conns struct {
 	endpoints    []string
 	fixed        bool                                                     // use only the endpoints
 	dial         func(ctx context.Context, addr string) (net.Conn, error) // nil for the default dialer
+	names        *nameCache
+	proxy        func(*http.Request) (*url.URL, error) // the proxy that the default dialer uses
 	availability retry.Availability
 	clock        lease.Clock // for requests without a Clock
 	tls          tlsfiles.Files
@@ -85,6 +89,7 @@ func newConns(endpoints []string, options []Option) (*conns, error) {
 	c.lifetime, c.end = context.WithCancel(context.Background())
 	c.availability.Log = logqueue.New(nil)
 	c.clock = clock.New()
+	c.names, c.proxy = newNameCache(), http.ProxyFromEnvironment
 	for _, option := range options {
 		option(c)
 	}
@@ -97,6 +102,7 @@ func newConns(endpoints []string, options []Option) (*conns, error) {
 			return nil, errors.Join(err, c.close())
 		}
 	}
+	c.resolveAhead(endpoints)
 	return c, nil
 }
 
@@ -126,6 +132,8 @@ func (c *conns) connect(addr string, options ...grpc.DialOption) (*grpc.ClientCo
 	resolver, options := "dns:///", append(options, callstream.DialOptions()...)
 	if c.dial != nil { // dial gets the address as it is
 		resolver, options = "passthrough:///", append(options, grpc.WithContextDialer(c.dial))
+	} else {
+		options = append(options, grpc.WithResolvers(c.names))
 	}
 	if c.token != nil {
 		options = append(options, grpc.WithPerRPCCredentials(c.token))
@@ -146,6 +154,33 @@ func (c *conns) connect(addr string, options ...grpc.DialOption) (*grpc.ClientCo
 		return nil, fmt.Errorf("dial %q: %w", addr, err)
 	}
 	return conn, nil
+}
+
+// resolveAhead looks up addrs in the background. Connections are opened on demand, so a standby
+// node's name would otherwise be unknown when DNS fails.
+func (c *conns) resolveAhead(addrs []string) {
+	for _, addr := range addrs {
+		if c.dial == nil && c.proxyFor(addr) == "" {
+			c.background.Go(func() { c.names.refresh(c.lifetime, addr) })
+		}
+	}
+}
+
+// proxyFor returns the address, without credentials, of the proxy through which gRPC dials addr, or "".
+func (c *conns) proxyFor(addr string) string {
+	proxy, err := c.proxy(&http.Request{URL: &url.URL{Scheme: "https", Host: addr}})
+	if c.dial != nil || err != nil || proxy == nil {
+		return ""
+	}
+	return proxy.Host
+}
+
+// describe returns addr for an error message. It names the proxy, whose refusal looks like an outage.
+func (c *conns) describe(addr string) string {
+	if proxy := c.proxyFor(addr); proxy != "" {
+		return addr + " through proxy " + proxy + " (set by HTTPS_PROXY; add the nodes to NO_PROXY to bypass it)"
+	}
+	return addr
 }
 
 // traced adds the traceparent header to ctx.

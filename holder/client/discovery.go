@@ -59,6 +59,9 @@ func (c *conns) setMembers(members []*leasepb.Member) {
 		}
 	}
 	c.members, c.known = addrs, known
+	if !c.closed {
+		c.resolveAhead(known)
+	}
 }
 
 // forgetMember drops the address of a removed member until the next refresh. The node briefly keeps

@@ -75,7 +75,7 @@ func (w *wait) runPoll(ctx context.Context, r pollResult, p *leasepb.AcquireRequ
 // deliver passes r to the wait, unless that has ended.
 func (w *wait) deliver(ctx context.Context, r pollResult) {
 	if c := w.client.conns; c.noteAttempt(ctx, r.conn.addr, r.failed) {
-		err := w.rpc().explain(r.conn.addr, r.failed)
+		err := w.rpc().explain(c, r.conn.addr, r.failed)
 		r.unserved = err
 		w.unserved.Store(&err)
 		c.retire(r.conn)

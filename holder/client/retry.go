@@ -65,8 +65,9 @@ func (r *rpc[R]) malformed(err error) error {
 
 // explain returns the error for a failed attempt at addr. Errors that a server has sent name the
 // operation themselves.
-func (r *rpc[R]) explain(addr string, failed error) error {
+func (r *rpc[R]) explain(c *conns, addr string, failed error) error {
 	err := wire.FromCall(failed, r.effect)
+	addr = c.describe(addr)
 	switch {
 	case r.targets != nil && errors.Is(err, lease.ErrUnavailable), r.targets != nil && errors.Is(err, lease.ErrOutcomeUnknown):
 		return fmt.Errorf("no response from any endpoint, last tried %s: %w", addr, err)

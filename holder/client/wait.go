@@ -237,7 +237,7 @@ func (w *wait) handleResult(ctx context.Context, r pollResult) (result lease.Res
 		result.SentAt = r.sentAt
 		return result, nil, true
 	}
-	err = a.explain(r.conn.addr, r.failed)
+	err = a.explain(conns, r.conn.addr, r.failed)
 	if r.unserved != nil {
 		w.notify(&retry.AttemptError{Addr: r.conn.addr, Err: r.unserved})
 	}

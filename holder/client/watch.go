@@ -174,7 +174,7 @@ func (w *watch) explain(addr string, failed error) error {
 	if wire.IsServerStatus(failed) {
 		return err
 	}
-	return fmt.Errorf("%s at %s: %w", w.operation, addr, err)
+	return fmt.Errorf("%s at %s: %w", w.operation, w.conns.describe(addr), err)
 }
 
 // read streams from the node at addr until an error occurs. It reports whether any message arrived;

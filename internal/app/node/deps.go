@@ -73,7 +73,7 @@ type Deps struct {
 
 // SystemDeps returns the production dependencies: the system clock, network and disk.
 func SystemDeps(logger hclog.Logger) Deps {
-	var dialer net.Dialer
+	dialer := newPeerDialer()
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	return Deps{
@@ -81,7 +81,7 @@ func SystemDeps(logger hclog.Logger) Deps {
 		Logger:       logger,
 		Descriptors:  descriptorLimit(),
 		Listen:       func(addr string) (net.Listener, error) { return net.Listen("tcp", addr) },
-		Dial:         func(ctx context.Context, addr string) (net.Conn, error) { return dialer.DialContext(ctx, "tcp", addr) },
+		Dial:         dialer.dial,
 		OpenStores:   storage.Open,
 		Exit:         exit,
 		NewTransport: func(port *peer.Port, logger hclog.Logger) raftnet.Transport { return peer.NewTransport(port, logger) },

@@ -1,0 +1,57 @@
+package client
+
+import (
+	"errors"
+	"net/http"
+	"net/url"
+	"strings"
+	"testing"
+
+	"google.golang.org/grpc/resolver"
+	"google.golang.org/grpc/resolver/manual"
+
+	"github.com/leasenode/leasenode/lease"
+)
+
+// addressRecorder receives the first address of each update.
+type addressRecorder struct {
+	resolver.ClientConn
+	addrs chan string
+}
+
+func (r addressRecorder) UpdateState(state resolver.State) error {
+	r.addrs <- state.Addresses[0].Addr
+	return nil
+}
+
+func TestNewConnectionUsesLastAddressUntilDNSResponds(t *testing.T) {
+	c, err := newConns([]string{"127.0.0.1:1"}, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.close()
+	c.background.Wait()
+	for _, step := range []struct{ cached, fresh string }{{"127.0.0.1:1", "10.0.0.2:1"}, {"10.0.0.2:1", "10.0.0.3:1"}} {
+		dns, conn := manual.NewBuilderWithScheme("dns"), addressRecorder{addrs: make(chan string, 2)}
+		c.names.Builder = dns
+		r, err := c.names.Build(resolver.Target{URL: url.URL{Path: "/127.0.0.1:1"}}, conn, resolver.BuildOptions{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		cached := <-conn.addrs
+		dns.UpdateState(resolver.State{Addresses: []resolver.Address{{Addr: step.fresh}}})
+		if fresh := <-conn.addrs; cached != step.cached || fresh != step.fresh {
+			t.Errorf("resolve: got %s, then %s, want %+v", cached, fresh, step)
+		}
+		r.Close()
+	}
+}
+
+func TestConnectionErrorNamesProxyWithoutPassword(t *testing.T) {
+	c := &conns{proxy: http.ProxyURL(&url.URL{Host: "squid:3128", User: url.UserPassword("user", "secret")})}
+	r := rpc[any]{operation: operationOf(lease.OpAcquire, "k")}
+	got := r.explain(c, "n1:7201", errors.New("403 Forbidden")).Error()
+	if !strings.Contains(got, "squid:3128") || !strings.Contains(got, "NO_PROXY") || strings.Contains(got, "secret") {
+		t.Errorf("got %q, want the proxy and NO_PROXY, and no password", got)
+	}
+}

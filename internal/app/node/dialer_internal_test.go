@@ -1,0 +1,57 @@
+package node
+
+import (
+	"context"
+	"net"
+	"net/netip"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+type dialedConn struct {
+	net.Conn
+	addr string
+}
+
+func (c dialedConn) RemoteAddr() net.Addr {
+	return net.TCPAddrFromAddrPort(netip.MustParseAddrPort(c.addr))
+}
+
+func TestPeerDialerFallsBackOnlyWhileDNSIsDown(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var d peerDialer
+		for _, step := range []struct {
+			name                  string
+			delay                 time.Duration
+			record, refuses, want string
+		}{
+			{name: "first dial", record: "10.0.0.1:1", want: "10.0.0.1:1"},
+			{name: "moved", record: "10.0.0.2:1", want: "10.0.0.2:1"},
+			{name: "DNS down", delay: time.Hour, record: "10.0.0.9:1", want: "10.0.0.2:1"},
+			{name: "moved, DNS slow", delay: 2 * time.Second, record: "10.0.0.3:1", refuses: "10.0.0.2:1", want: "10.0.0.3:1"},
+		} {
+			d.lookup = func(ctx context.Context, _ string) ([]string, error) {
+				select {
+				case <-ctx.Done():
+				case <-time.After(step.delay):
+				}
+				return nil, ctx.Err()
+			}
+			d.connect = func(ctx context.Context, _, addr string) (net.Conn, error) {
+				switch addr {
+				case step.refuses:
+					return nil, syscall.ECONNREFUSED
+				case "n1:1":
+					_, err := d.lookup(ctx, "n1")
+					return dialedConn{addr: step.record}, err
+				}
+				return dialedConn{addr: addr}, nil
+			}
+			if conn, err := d.dial(t.Context(), "n1:1"); err != nil || conn.RemoteAddr().String() != step.want {
+				t.Fatalf("%s: got %v, %v, want %s", step.name, conn, err, step.want)
+			}
+		}
+	})
+}
