@@ -38,9 +38,6 @@ func compareIdentities(nodes []*dataDir) {
 		if witness.identity == nil {
 			continue
 		}
-		if rollback := witness.identity.RolledBack; rollback != nil {
-			witness.addProblemOnce(Problem{Kind: Diverged, Part: PartIdentity, File: witness.path(peer.IdentityFile), Location: "file contents", Message: rollback.Error()})
-		}
 		for _, n := range nodes {
 			switch {
 			case n.identity != nil && n != witness && (n.identity.ClusterID() == "" || n.identity.ClusterID() == witness.identity.ClusterID()):

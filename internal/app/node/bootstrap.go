@@ -14,6 +14,9 @@ import (
 
 // Init creates the cluster of [Config.Cluster], unless it exists. See [peer.Port.Init].
 func (n *Node) Init(ctx context.Context, req lease.InitRequest) (lease.InitResult, error) {
+	if replaced := n.replaced.Load(); replaced != nil {
+		return lease.InitResult{}, &lease.InitError{Problem: replaced.Error() + "; to create a new cluster instead, stop that one and restart this node"}
+	}
 	if n.joining.Load() {
 		return lease.InitResult{}, &lease.InitError{Problem: fmt.Sprintf(`node %q is waiting to join an existing cluster: run "leasenode member replace %[1]s" if it lost its data, otherwise "leasenode member add %[1]s"`, n.cfg.ID)}
 	}
@@ -67,6 +70,8 @@ func (n *Node) bootstrapOrJoin(ctx context.Context) (peer.Membership, string, er
 		if !ok {
 			return members, "the cluster is initialized", err
 		}
+		n.replaced.Store(replaced)
+		defer n.replaced.Store(nil)
 		n.joining.Store(true)
 		defer n.joining.Store(false)
 		members, err = peer.Rejoin(ctx, n.port, replaced.Members)

@@ -26,7 +26,7 @@ const (
 	ExitCorrupt = 13
 	// ExitRemoved: the node was removed from its cluster. A restart does not help.
 	ExitRemoved = 14
-	// ExitRolledBack: the data directory is an outdated copy. A restart does not help.
+	// ExitRolledBack: the data directory is an outdated or duplicate copy. Do not restart it automatically.
 	ExitRolledBack = 15
 )
 

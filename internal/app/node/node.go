@@ -48,9 +48,11 @@ type Node struct {
 	leaderChanged chan struct{}
 	// joining is set while the node waits to be added to a cluster.
 	joining atomic.Bool
-	servers []*grpc.Server
-	http    *http.Server
-	web     *webServer
+	// replaced is set while it waits because a cluster knows its name with another directory.
+	replaced atomic.Pointer[peer.ReplacedError]
+	servers  []*grpc.Server
+	http     *http.Server
+	web      *webServer
 
 	ctx  context.Context
 	stop context.CancelFunc

@@ -7,7 +7,11 @@ import (
 	"strings"
 )
 
-const noClusterYet = "the peer is starting or does not belong to a cluster yet"
+// Rejections that the rejected node acts on. They are part of the protocol.
+const (
+	noClusterYet     = "the peer is starting or does not belong to a cluster yet"
+	duplicateProcess = "another process is running at its address with the same data directory or a copy"
+)
 
 // admit returns an error if a connection from another node is rejected.
 func (p *Port) admit(h Handshake) error {
@@ -26,6 +30,12 @@ func (p *Port) admit(h Handshake) error {
 		p.noteCaller(h)
 		return &RejectedError{ID: h.ID, Reason: noClusterYet}
 	}
+	return p.authenticateFromAnywhere(h)
+}
+
+// authenticateFromAnywhere is authenticate for a node that was not dialed at its known address, and
+// may therefore be a duplicate of the process there.
+func (p *Port) authenticateFromAnywhere(h Handshake) error {
 	if h.StartCount > p.cfg.Identity.lastStart(p.membership().ServerID(h.ID, h.Incarnation)).StartCount {
 		if err := p.checkSingleProcess(h); err != nil {
 			return err
@@ -34,7 +44,7 @@ func (p *Port) admit(h Handshake) error {
 	return p.authenticate(h)
 }
 
-// checkSingleProcess dials the address of a node that connects with a new start count. If another
+// checkSingleProcess dials the address of a node that reports a new start count. If another
 // process with the same data directory responds, it returns an error: one of the two uses a copy.
 func (p *Port) checkSingleProcess(h Handshake) error {
 	ctx, cancel := context.WithTimeout(p.ctx, p.handshakeTimeout()/3)
@@ -45,7 +55,7 @@ func (p *Port) checkSingleProcess(h Handshake) error {
 	}
 	_ = conn.Close()
 	if response.ProcessNonce != h.ProcessNonce && response.Incarnation == h.Incarnation {
-		return &RejectedError{ID: h.ID, Reason: "another process is running at its address with the same data directory or a copy: stop one of them permanently"}
+		return &RejectedError{ID: h.ID, Reason: duplicateProcess}
 	}
 	return nil
 }
@@ -91,6 +101,9 @@ func (p *Port) authenticate(h Handshake) error {
 	start := LastStart{StartCount: h.StartCount, ProcessNonce: h.ProcessNonce, Progress: h.Progress}
 	if err := p.cfg.Identity.setLastStart(id, start); err != nil {
 		return err
+	}
+	if reason := h.rollbackEvidence(p.cfg.Identity.lastStart(id)); reason != "" { // a concurrent start was stored first
+		return &RejectedError{ID: h.ID, Reason: reason}
 	}
 	p.mu.Lock()
 	p.peers[id] = h
@@ -140,6 +153,9 @@ func (p *Port) membership() Membership {
 func (p *Port) adopt(m *Membership) error {
 	if !p.membership().precedes(m) {
 		return nil
+	}
+	if own := p.cfg.Identity; !m.Has(own.ID, own.Incarnation) { // only this node's log makes its removal permanent
+		return p.halt(&RemovedError{ID: own.ID, ClusterID: m.ClusterID(), Index: m.Index})
 	}
 	return p.SetMembership(*m)
 }

@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"context"
 	"crypto/x509"
 	"errors"
 	"net"
@@ -10,6 +11,7 @@ import (
 	"slices"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 )
@@ -120,7 +122,7 @@ func TestACopyOfARunningNodeIsProvedOutdated(t *testing.T) {
 		t.Error("the witness admits the copy")
 	}
 	proved := outdated.authenticate(witness.newHandshake(PurposeRaft))
-	_, restarted := OpenIdentity(copied, "n2")
+	restarted := offlinePort(t, copied, "n2").authenticate(witness.newHandshake(PurposeRaft))
 	for _, err := range []error{proved, restarted} {
 		if _, ok := errors.AsType[*RolledBackError](err); !ok {
 			t.Errorf("got %v", err)
@@ -180,4 +182,76 @@ func TestAClientCertificateIsNotANode(t *testing.T) {
 	}
 	certificate.ExtKeyUsage = append(certificate.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
 	must(t, checkCertificate(certificate, "n2"))
+}
+
+func TestPeerReportStopsOnlyTheCurrentProcess(t *testing.T) {
+	for name, report := range map[string]func(*Handshake){
+		"rollback":  func(h *Handshake) { h.LastStarts = map[string]LastStart{"n2": {StartCount: 9}} },
+		"duplicate": func(h *Handshake) { h.Rejection = duplicateProcess },
+		"removal":   func(h *Handshake) { h.Membership.Index, h.Membership.Members = 9, h.Membership.Members[:1] },
+	} {
+		t.Run(name, func(t *testing.T) {
+			n1, n2 := offlinePair(t)
+			var cause error
+			n2.cfg.Expelled = func(err error) { cause = err }
+			h := n1.newHandshake(PurposeProbe)
+			report(&h)
+			if err := n2.authenticate(h); err == nil || cause == nil {
+				t.Fatalf("authenticate: got %v and stop cause %v, want two errors", err, cause)
+			}
+			must(t, n2.cfg.Identity.checkpoint(1))
+			must(t, offlinePort(t, dirOf(n2), "n2").authenticate(n1.newHandshake(PurposeProbe)))
+		})
+	}
+}
+
+func TestDiscoveryIgnoresDuplicateOfRunningMember(t *testing.T) {
+	n1, n2 := offlinePair(t)
+	copied := t.TempDir()
+	must(t, os.CopyFS(copied, os.DirFS(dirOf(n2))))
+	ports := map[string]*Port{"n2": n2, "copy": offlinePort(t, copied, "n2")}
+	n1.cfg.AddrOf = func(name string) (string, bool) { return name, true }
+	n1.cfg.Dial = func(_ context.Context, addr string) (net.Conn, error) {
+		local, remote := net.Pipe()
+		// remote stays open: unlike TCP, a pipe rejects SetDeadline once its other end is closed.
+		n1.joined.Go(func() { _, _ = ports[addr].respond(remote) })
+		return local, nil
+	}
+	n1.cfg.Timeout = time.Minute
+	n1.discover(t.Context(), "copy")
+	must(t, n1.authenticate(n2.newHandshake(PurposeProbe)))
+}
+
+func TestIdentityIsReadableDuringWrite(t *testing.T) {
+	n1, n2 := offlinePair(t)
+	identity, writes := n1.cfg.Identity, 0
+	identity.write = func(string, []byte, os.FileMode) error {
+		writes++
+		if !identity.mu.TryLock() {
+			return errors.New("readers are blocked")
+		}
+		defer identity.mu.Unlock()
+		if len(identity.LastStarts) > 0 {
+			return errors.New("the start is visible before it is durable")
+		}
+		return nil
+	}
+	must(t, n1.authenticate(n2.newHandshake(PurposeProbe)))
+	must(t, identity.checkpoint(0))
+	if writes != 1 {
+		t.Errorf("one change: got %d writes, want 1", writes)
+	}
+}
+
+func TestEmptyNodeRejoinsOnlyClusterThatListsItsAddress(t *testing.T) {
+	for addr, want := range map[string]bool{"here:1": true, "elsewhere:1": false} {
+		empty := offlinePort(t, t.TempDir(), "n1")
+		b := &bootstrapper{identity: empty.cfg.Identity, logger: empty.cfg.Logger, list: map[string]string{"n1": "here:1"}, warnings: map[string]string{}}
+		empty.bootstrapping = b
+		m := InitialMembership(Table{{ID: "n1", Addr: addr}, {ID: "n2"}})
+		empty.noteCaller(Handshake{ID: "n2", Cluster: m.ClusterID(), Membership: &m})
+		if _, _, err := b.outcome(); (err != nil) != want {
+			t.Errorf("listed at %s: got %v, want rejoin = %t", addr, err, want)
+		}
+	}
 }

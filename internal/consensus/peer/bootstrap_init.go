@@ -68,9 +68,17 @@ func checkInit(req lease.InitRequest, m Membership) error {
 
 // noteCaller passes a member's handshake to a bootstrap in progress, so that a node that lost its
 // disk can discover members that are not in its list.
+// The caller's cluster must list this node's name at this node's address: names such as n1 are
+// common, and addresses are reused.
 func (p *Port) noteCaller(h Handshake) {
-	if b := p.bootstrapInProgress(); b != nil && h.Membership != nil {
+	b := p.bootstrapInProgress()
+	if b == nil || h.Membership == nil {
+		return
+	}
+	if own, listed := h.Membership.Members.Member(b.identity.ID); listed && own.Addr == b.list[own.ID] {
 		b.receive(h)
+	} else {
+		b.warn(h.ID, "ignoring connection from a member of another cluster", "cluster", h.Cluster)
 	}
 }
 

@@ -134,7 +134,7 @@ func (p *Port) otherAddrs(id string) []string {
 // other's address.
 func (p *Port) discover(ctx context.Context, addr string) {
 	if response, err := p.handshakeAt(ctx, addr, PurposeProbe); err == nil {
-		_ = p.authenticate(response) // ignore nodes that are not members
+		_ = p.authenticateFromAnywhere(response) // ignore nodes that are not members
 	}
 }
 

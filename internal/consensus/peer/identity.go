@@ -82,8 +82,6 @@ type Identity struct {
 	// latest starts, the newest last. They reveal a copy that was made while the node ran.
 	Progress uint64   `json:"progress,omitempty"`
 	Resumed  []uint64 `json:"resumed,omitempty"`
-	// RolledBack is set once the directory is known to be an outdated copy.
-	RolledBack *RolledBackError `json:"rolled_back,omitempty"`
 	// Membership is the newest one that is known; empty until the node belongs to a cluster.
 	Membership Membership `json:"membership,omitzero"`
 	// Settings are the cluster settings agreed at bootstrap. The first leader proposes them
@@ -97,11 +95,15 @@ type Identity struct {
 	// Checksum is the SHA-256 of the file with this field empty.
 	Checksum string `json:"checksum"`
 
-	path string
+	path  string
+	write func(path string, data []byte, perm fs.FileMode) error
 	// writing is held while the file is replaced, and is acquired before mu.
 	writing sync.Mutex
-	mu      sync.Mutex
-	unsaved bool // the file lacks RolledBack, or progress in LastStarts
+	written []byte // the contents of the file; guarded by writing
+	// mu is never held during disk I/O, because requests need it.
+	mu sync.Mutex
+	// halted is why this process must stop; see [Port.halt].
+	halted error
 }
 
 // RemovedError means that the node of a data directory was removed from its cluster.
@@ -144,7 +146,7 @@ func OpenIdentity(dir, id string) (*Identity, error) {
 		if err != nil {
 			return nil, fmt.Errorf("generate node key: %w", err)
 		}
-		identity = &Identity{Format: identityFormat, ID: id, Incarnation: incarnationOf(public), Key: key, path: filepath.Join(dir, IdentityFile)}
+		identity = &Identity{Format: identityFormat, ID: id, Incarnation: incarnationOf(public), Key: key, path: filepath.Join(dir, IdentityFile), write: atomicfile.Write}
 	case err != nil:
 		return nil, err
 	}
@@ -158,7 +160,7 @@ func OpenIdentity(dir, id string) (*Identity, error) {
 	identity.StartCount++
 	identity.ProcessNonce = rand.Text()
 	identity.Lineage = identity.Lineage.with(identity.ProcessNonce)
-	return identity, identity.save()
+	return identity, identity.change(func() {})
 }
 
 // ReadIdentity reads the identity in dir without changing it. If there is none, the error is
@@ -175,7 +177,7 @@ func ReadIdentity(dir string) (*Identity, error) {
 	if !checksumMatches(raw) {
 		return nil, corrupt("checksum mismatch")
 	}
-	identity := &Identity{path: path}
+	identity := &Identity{path: path, write: atomicfile.Write}
 	if err := json.Unmarshal(raw, identity); err != nil {
 		return nil, corrupt(err.Error())
 	}
@@ -251,17 +253,14 @@ func (i *Identity) Current() Membership {
 	return i.Membership
 }
 
-// Usable returns a [*RemovedError] or a [*RolledBackError] if no node may run on the directory.
+// Usable returns a [*RemovedError] or a [*RolledBackError] if the node must not run.
 func (i *Identity) Usable() error {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	if m := i.Membership; m.Exists() && !m.Has(i.ID, i.Incarnation) {
 		return &RemovedError{ID: i.ID, ClusterID: m.ClusterID(), Index: m.Index}
 	}
-	if i.RolledBack != nil {
-		return i.RolledBack
-	}
-	return nil
+	return i.halted
 }
 
 // Join durably stores the membership of the cluster that the node belongs to, and the settings of
@@ -311,29 +310,32 @@ func (i *Identity) setLastStart(id string, s LastStart) error {
 	})
 }
 
-// change applies and stores a change. If that fails, the membership and the last starts are reverted:
-// a retry would otherwise find nothing left to store.
-func (i *Identity) change(change func()) error {
+// change stores a change and then applies it, so that readers neither wait for the disk nor see a
+// membership, start or progress that is not durable. It calls apply once for each step.
+func (i *Identity) change(apply func()) error {
 	i.writing.Lock()
 	defer i.writing.Unlock()
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	membership, starts := i.Membership, maps.Clone(i.LastStarts)
-	change()
-	err := i.save()
-	if err != nil {
-		i.Membership, i.LastStarts = membership, starts
-	}
-	return err
-}
-
-func (i *Identity) save() error {
-	raw, err := i.encode()
-	if err == nil {
-		err = atomicfile.Write(i.path, raw, 0o600)
+	raw, err := i.encodeWith(apply)
+	if err == nil && !bytes.Equal(raw, i.written) {
+		i.written = nil // unknown if the write fails
+		err = i.write(i.path, raw, 0o600)
 	}
 	if err != nil {
 		return fmt.Errorf("write node identity: %w", err)
 	}
+	i.written = raw
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	apply()
 	return nil
+}
+
+// encodeWith returns the contents of the file after a change.
+func (i *Identity) encodeWith(apply func()) ([]byte, error) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	membership, starts, progress := i.Membership, maps.Clone(i.LastStarts), i.Progress
+	defer func() { i.Membership, i.LastStarts, i.Progress = membership, starts, progress }()
+	apply()
+	return i.encode()
 }

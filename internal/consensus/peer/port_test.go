@@ -193,7 +193,7 @@ func TestACopyOfARunningNodeIsRejected(t *testing.T) {
 	elsewhere := &testPeers{t: t, addrs: map[string]string{"n1": ps.addrs["n1"], "n2": ps.addrs["n2"], "n3": newPeers(t, "n3").addrs["n3"]}}
 	copied := elsewhere.open("n3", copyDir(t, all[2].dir))
 	var rejected *peer.RejectedError
-	if _, err := copied.port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft); !errors.As(err, &rejected) || !strings.Contains(err.Error(), "stop one of them") {
+	if _, err := copied.port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft); !errors.As(err, &rejected) || !strings.Contains(err.Error(), "another process is running") {
 		t.Errorf("the copy dials a member: %v", err)
 	}
 	conn, err := all[2].port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft)

@@ -3,8 +3,6 @@ package peer
 import (
 	"fmt"
 	"maps"
-
-	"github.com/leasenode/leasenode/internal/base/atomicfile"
 )
 
 // A data directory that was restored from a copy has forgotten votes and acknowledged entries. Only the
@@ -15,17 +13,18 @@ import (
 // maxResumed is the number of recent starts whose initial progress is retained.
 const maxResumed = 100
 
-// RolledBackError means that a member has proved this node's data directory to be an outdated copy.
-// It is stored in the directory, which cannot be started again.
+// RolledBackError means that a member has seen a newer state of this node's data directory, or
+// another process on a copy of it.
 type RolledBackError struct {
-	ID string `json:"id"`
+	ID string
 	// Witness is the name of the member, Evidence what it has seen.
-	Witness  string `json:"witness"`
-	Evidence string `json:"evidence"`
+	Witness  string
+	Evidence string
 }
 
 func (e *RolledBackError) Error() string {
-	return fmt.Sprintf("the data directory of node %q was rolled back, as detected by member %q: %s. It could reissue epochs and cannot be used again. "+
+	return fmt.Sprintf("the data directory of node %q was rolled back or copied, according to member %q: %s. It could reissue epochs. "+
+		"If nodes are running on copies, stop them and restart the originals. Do not restart an outdated directory. "+
 		"If a quorum of the members is intact, start this node with an empty directory and run \"leasenode member replace %s\". "+
 		"Otherwise restore a backup into a new cluster (leasenode backup restore); see docs/operations/disaster-recovery.md", e.ID, e.Witness, e.Evidence, e.ID)
 }
@@ -60,25 +59,31 @@ func (i *Identity) RollbackEvidence(seen LastStart) string {
 	return own.rollbackEvidence(seen)
 }
 
-// checkRollback permanently stops this node if h, from an authenticated member, proves a rollback.
+// checkRollback stops this node if h, from an authenticated member, reports a rollback or a duplicate.
 func (p *Port) checkRollback(h Handshake) error {
 	identity := p.cfg.Identity
-	seen, known := h.LastStarts[identity.ServerID()]
-	evidence := identity.RollbackEvidence(seen)
-	if !known || evidence == "" {
+	var evidence string
+	if h.Rejection == duplicateProcess {
+		evidence = duplicateProcess
+	} else if seen, known := h.LastStarts[identity.ServerID()]; known {
+		evidence = identity.RollbackEvidence(seen)
+	}
+	if evidence == "" {
 		return nil
 	}
-	rollback := &RolledBackError{ID: identity.ID, Witness: h.ID, Evidence: evidence}
-	// Stop voting before the write, which may be slow. The mark keeps peers from reconnecting.
+	return p.halt(&RolledBackError{ID: identity.ID, Witness: h.ID, Evidence: evidence})
+}
+
+// halt stops this process because of a peer's report, and returns cause. It stores nothing: the peer
+// may itself run on a copy, so the next start asks the members again.
+func (p *Port) halt(cause error) error {
+	identity := p.cfg.Identity
 	identity.mu.Lock()
-	identity.RolledBack, identity.unsaved = rollback, true
+	identity.halted = cause // keeps peers from reconnecting
 	identity.mu.Unlock()
 	p.closeConnections(func(string) bool { return true })
-	if err := identity.checkpoint(0); err != nil {
-		p.cfg.Logger.Error("cannot mark the data directory as rolled back; do not start it again", "error", err)
-	}
-	p.expel(rollback)
-	return rollback
+	p.expel(cause)
+	return cause
 }
 
 // handshake returns the part of a handshake that comes from the identity.
@@ -107,35 +112,12 @@ func (i *Identity) noteProgress(id string, s LastStart) bool {
 		return false
 	}
 	if s.Progress > known.Progress {
-		i.LastStarts[id], i.unsaved = s, true
+		i.LastStarts[id] = s
 	}
 	return true
 }
 
-// checkpoint stores the progress of this node and of the members, if any has changed. Readers do not
-// wait for the disk, and see this node's progress only once it is durable.
+// checkpoint stores the progress of this node and of the members, if any has changed.
 func (i *Identity) checkpoint(applied uint64) error {
-	i.writing.Lock()
-	defer i.writing.Unlock()
-	i.mu.Lock()
-	stored, progress := i.Progress, max(i.Progress, applied)
-	if !i.unsaved && progress == stored {
-		i.mu.Unlock()
-		return nil
-	}
-	i.Progress = progress
-	raw, err := i.encode()
-	i.Progress, i.unsaved = stored, false
-	i.mu.Unlock()
-	if err == nil {
-		err = atomicfile.Write(i.path, raw, 0o600)
-	}
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	if err != nil {
-		i.unsaved = true
-		return err
-	}
-	i.Progress = progress
-	return nil
+	return i.change(func() { i.Progress = max(i.Progress, applied) })
 }

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/app/node"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -201,8 +202,7 @@ func TestACopyBesideTheFirst(t *testing.T) {
 	second.Peers = strings.Replace(c.Peers, "n3="+c.Nodes[2].PeerAddr, "n3="+second.Nodes[0].PeerAddr, 1)
 	second.Flags = func(int) []string { return []string{"--id", "n3"} }
 	second.Start(0)
-	second.logged(0, "rejected by peer")
-	second.logged(0, "stop one of them")
+	second.exits(0, node.ExitRolledBack, "another process is running")
 	c.checkKept(acked)
 	c.AwaitAgreement()
 }

@@ -62,14 +62,14 @@ func recoverRolledBackMajority(c *cluster, b *runbook) {
 		c.Kill(i)
 		c.Nodes[i].DataDir = dir
 	}
-	for range 2 { // the second time without the witness
+	for range 2 { // the witness reports it at every start
 		c.Start(0)
 		c.Start(1)
 		c.exits(0, node.ExitRolledBack, "leasenode backup restore")
 		c.exits(1, node.ExitRolledBack, "leasenode backup restore")
-		c.Kill(n3)
 	}
-	// A marked directory can be saved too, for when no other is left.
+	c.Kill(n3)
+	// An outdated directory can be saved too, for when no other is left.
 	b.shell("leasenode backup save " + b.backups + " --from-dir " + outdated[0])
 	b.restoreFromNode(n3)
 	b.run(docHoldOff)

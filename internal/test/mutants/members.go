@@ -8,7 +8,7 @@ func members() []Mutant {
 	return []Mutant{
 		{
 			Name: "membership-not-adopted", Rule: "a newer membership in a handshake is adopted",
-			Edits: []Edit{{"internal/consensus/peer/admission.go", "return p.SetMembership(*m)", "return nil"}},
+			Edits: []Edit{{"internal/consensus/peer/admission.go", "if !p.membership().precedes(m) {", "if true {"}},
 			Test:  "TestARemovedNodeComesBack",
 		},
 		{
