@@ -1,20 +1,41 @@
 package raftcompat
 
-import "github.com/hashicorp/raft"
+import (
+	"sync"
+
+	"github.com/hashicorp/raft"
+)
+
+// probeBytes limits a request that follows a log mismatch. raft backtracks by one entry for each
+// request, and would send a full batch every time.
+const probeBytes = 16 << 10
 
 // appendLimiter limits the size of AppendEntries requests. raft limits only the entry count (RW05).
 type appendLimiter struct {
 	Transport
 	maxBytes uint64
+	probing  sync.Map // the IDs of the peers that rejected their latest request
 }
 
 // AppendEntries removes the excess entries from args. raft continues after the last entry in args,
 // so it sends them next.
-func (t appendLimiter) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
-	if short := firstWithin(args.Entries, t.maxBytes); len(short) < len(args.Entries) {
+func (t *appendLimiter) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	limit := t.maxBytes
+	if _, probing := t.probing.Load(id); probing {
+		limit = min(limit, probeBytes)
+	}
+	if short := firstWithin(args.Entries, limit); len(short) < len(args.Entries) {
 		args.Entries = short
 	}
-	return t.Transport.AppendEntries(id, target, args, resp)
+	if err := t.Transport.AppendEntries(id, target, args, resp); err != nil || isHeartbeat(args) {
+		return err
+	}
+	if resp.Success {
+		t.probing.Delete(id)
+	} else {
+		t.probing.Store(id, nil)
+	}
+	return nil
 }
 
 // firstWithin returns the longest prefix of entries that fits into bytes, but at least one entry.

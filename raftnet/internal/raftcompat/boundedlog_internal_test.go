@@ -137,7 +137,7 @@ func (r *recorded) AppendEntries(_ raft.ServerID, _ raft.ServerAddress, args *ra
 	for _, entry := range args.Entries {
 		indexes = append(indexes, entry.Index)
 	}
-	r.sent = append(r.sent, indexes)
+	r.sent, resp.Success = append(r.sent, indexes), true
 	return nil
 }
 
@@ -145,7 +145,7 @@ func (r *recorded) AppendEntries(_ raft.ServerID, _ raft.ServerAddress, args *ra
 // after them.
 func TestAMessageToAFollowerIsBoundedInBytes(t *testing.T) {
 	sent := &recorded{}
-	w := appendLimiter{sent, 4 << 20}
+	w := &appendLimiter{Transport: sent, maxBytes: 4 << 20}
 	for _, c := range []struct {
 		sizes []int
 		want  int
@@ -178,5 +178,21 @@ func TestLogCacheDoesNotRetainFutures(t *testing.T) {
 	entry := &raft.Log{Index: 1}
 	if err := l.StoreLog(entry); err != nil || l.newest[0] == entry {
 		t.Errorf("the cache points to the caller's entry; error: %v", err)
+	}
+}
+
+func TestAppendLimiterSendsLittleAfterMismatch(t *testing.T) {
+	peer := &heldTransport{arrived: make(chan struct{}, 1), release: make(chan raft.AppendEntriesResponse, 1)}
+	limiter, entry := &appendLimiter{Transport: peer, maxBytes: 4 << 20}, &raft.Log{Data: make([]byte, probeBytes)}
+	for i, step := range []struct {
+		sent    int
+		matches bool
+	}{{2, false}, {1, false}, {1, true}, {2, true}} {
+		args := &raft.AppendEntriesRequest{Entries: []*raft.Log{entry, entry}}
+		peer.release <- raft.AppendEntriesResponse{Success: step.matches}
+		if err := limiter.AppendEntries("b", "b", args, &raft.AppendEntriesResponse{}); err != nil || len(args.Entries) != step.sent {
+			t.Errorf("request %d sent %d entries: %v, want %d", i, len(args.Entries), err, step.sent)
+		}
+		<-peer.arrived
 	}
 }

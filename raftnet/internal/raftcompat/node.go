@@ -88,7 +88,7 @@ func New(ctx context.Context, cfg Config) (*Node, error) {
 	// From the network up to raft. Requests are truncated before the tracker counts their entries, and
 	// the address guard is the last to see a response.
 	n.Acks = newAckTracker(newBackoffLimiter(n))
-	var transport Transport = appendLimiter{n.Acks, cfg.Limits.AppendBytes}
+	var transport Transport = &appendLimiter{Transport: n.Acks, maxBytes: cfg.Limits.AppendBytes}
 	transport = voteRequester{transport, cfg.Abstain}
 	transport = noFastPaths{transport}
 	n.filter = newRPCFilter(transport)

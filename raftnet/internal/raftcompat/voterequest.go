@@ -1,6 +1,7 @@
 package raftcompat
 
 import (
+	"cmp"
 	"errors"
 	"io"
 	"syscall"
@@ -40,7 +41,11 @@ const staleAttempts = 4
 func retryStale(call func() error) error {
 	var err error
 	for range staleAttempts {
-		err = call()
+		// raft's codec wraps the errors of the connection, and predates errors.Unwrap.
+		var wrapper interface{ Cause() error }
+		if err = call(); errors.As(err, &wrapper) {
+			err = cmp.Or(wrapper.Cause(), err)
+		}
 		if !errors.Is(err, io.EOF) && !errors.Is(err, syscall.EPIPE) && !errors.Is(err, syscall.ECONNRESET) {
 			return err
 		}
