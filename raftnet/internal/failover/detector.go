@@ -99,6 +99,8 @@ type Detector struct {
 	// since it last had a working leader.
 	electionAt time.Time
 	elections  int
+	// attempts is Report.Attempts.
+	attempts int
 	// agreedAt is when a quorum became ready to vote for this node; zero if none is.
 	agreedAt time.Time
 }

@@ -26,6 +26,10 @@ type Report struct {
 	LastIndex  uint64 `json:"last_index,omitempty"`
 	// Electable means that the node is a voter, and could serve as the leader.
 	Electable bool `json:"electable,omitempty"`
+	// Attempts counts the node's campaigns since a leader last worked for a whole election timeout. It
+	// is at least 1 after the node has stalled as the leader. Pings do not prove that a node can lead, so
+	// candidates take turns.
+	Attempts int `json:"attempts,omitempty"`
 	// QuorumRoundTrip is the time in which the node reaches a quorum.
 	QuorumRoundTrip time.Duration `json:"quorum_round_trip,omitempty"`
 	Progress

@@ -26,7 +26,7 @@ type tally struct {
 	voters int
 	// votes are leaderless, and would vote for this node.
 	votes int
-	// better are leaderless, and better candidates: by their logs, then their disks, then their IDs.
+	// better are leaderless, and better candidates: by their attempts, then logs, disks and IDs.
 	better int
 	// undecided have not failed, but are not known to be leaderless.
 	undecided int
@@ -54,7 +54,7 @@ func (d *Detector) tallyLocked(s Status) tally {
 			if ahead <= 0 {
 				t.votes++
 			}
-			if r.Electable && cmp.Or(ahead, diskRank(s.Progress)-diskRank(r.Progress), cmp.Compare(d.cfg.ID, l.id)) > 0 {
+			if r.Electable && cmp.Or(d.attempts-r.Attempts, ahead, diskRank(s.Progress)-diskRank(r.Progress), cmp.Compare(d.cfg.ID, l.id)) > 0 {
 				t.better++
 			}
 		}
@@ -132,6 +132,7 @@ func (d *Detector) tryCampaign() {
 	}
 	d.mu.Lock()
 	d.electionAt, d.verdict.reason = time.Now(), ""
+	d.attempts++
 	d.mu.Unlock()
 	wakeup.Signal(d.changed)
 	d.cfg.Count(Campaigned)

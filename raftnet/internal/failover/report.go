@@ -13,7 +13,7 @@ func (d *Detector) Report() Report {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	r := Report{
-		Term: s.Term, IsLeader: s.State == raft.Leader, Electable: d.electable(s), Progress: s.Progress,
+		Term: s.Term, IsLeader: s.State == raft.Leader, Electable: d.electable(s), Attempts: d.attempts, Progress: s.Progress,
 		Campaigning:     s.State == raft.Candidate && s.Leader == "" && (s.Busy || s.Term != d.verdict.term || d.electingLocked(s)),
 		Leaderless:      d.readyToVoteLocked(s),
 		QuorumRoundTrip: d.quorumRoundTripLocked(s),

@@ -45,6 +45,18 @@ func (d *Detector) updateVerdictLocked(s Status) {
 	}
 	d.leaderStall.observe(d.reportedStallLocked(), d.minStall())
 	d.verdict.reason = d.leaderlessReasonLocked(s)
+	d.updateAttemptsLocked(s)
+}
+
+// updateAttemptsLocked forgets this node's attempts only once a leader has lasted, or two faulty nodes
+// could take turns.
+func (d *Detector) updateAttemptsLocked(s Status) {
+	switch {
+	case s.State == raft.Leader && s.Stalled >= d.minStall():
+		d.attempts = max(1, d.attempts)
+	case s.Leader != "" && !d.verdict.leaderless() && time.Since(d.verdict.since) >= d.cfg.Timeout+max(s.Stalled, d.leaderStall.stalled):
+		d.attempts = 0
+	}
 }
 
 // leaderlessReasonLocked returns why this node has no working leader. It returns "" if it has one, or
