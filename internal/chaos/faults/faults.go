@@ -58,7 +58,16 @@ type LinkState struct {
 	ResetEvery time.Duration `json:"reset_every,omitempty"`
 	// HalfOpen accepts connections, but drops all data on new and existing ones.
 	HalfOpen bool `json:"half_open,omitempty"`
+	// MTU, if positive, is the size in bytes of the largest message that arrives. As with TCP, a larger
+	// one blocks its connection until the link heals.
+	MTU int `json:"mtu,omitempty"`
 }
+
+// Slow reports whether the link has a delay or a limited bandwidth.
+func (s LinkState) Slow() bool { return s.Delay > 0 || s.Jitter > 0 || s.BytesPerSecond > 0 }
+
+// Blocks reports whether the link holds back a message of that size.
+func (s LinkState) Blocks(bytes int) bool { return s.Cut || s.MTU > 0 && bytes > s.MTU }
 
 // ClockState holds the faults of a node's clock. The zero value is accurate.
 type ClockState struct {

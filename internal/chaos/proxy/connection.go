@@ -7,8 +7,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"github.com/leasenode/leasenode/internal/chaos/faults"
 )
 
 const (
@@ -230,20 +228,21 @@ func (cn *connection) write(bytes []byte, conn *net.TCPConn, link *Link) bool {
 	return true
 }
 
-// await waits until c is due and the link is not partitioned. A healed link delivers delayed data
+// await waits until c is due and the link does not block it. A healed link delivers delayed data
 // immediately.
 func (cn *connection) await(link *Link, c chunk) bool {
 	for {
 		state, changed := link.current()
 		wait := time.Until(c.due)
-		if !slow(state) {
+		if !state.Slow() {
 			wait = 0
 		}
-		if wait <= 0 && !state.Cut {
+		blocked := state.Blocks(len(c.bytes))
+		if wait <= 0 && !blocked {
 			return true
 		}
 		var due <-chan time.Time
-		if !state.Cut {
+		if !blocked {
 			due = time.After(wait)
 		}
 		select {
@@ -253,10 +252,6 @@ func (cn *connection) await(link *Link, c chunk) bool {
 		case <-due:
 		}
 	}
-}
-
-func slow(state faults.LinkState) bool {
-	return state.Delay > 0 || state.Jitter > 0 || state.BytesPerSecond > 0
 }
 
 // fail resets the connection after one end has failed, as soon as link can deliver the reset.

@@ -161,6 +161,18 @@ func TestBandwidth(t *testing.T) {
 	}
 }
 
+func TestMTUBlocksOnlyLargeMessages(t *testing.T) {
+	s := newScene(t)
+	client, server := s.pair()
+	s.forth.Set(faults.LinkState{MTU: 5})
+	s.send(client, "small")
+	s.expect(server, "small")
+	s.send(client, "too large")
+	s.silence(server)
+	s.forth.Set(faults.LinkState{})
+	s.expect(server, "too large")
+}
+
 func TestResets(t *testing.T) {
 	s := newScene(t)
 	one, _ := s.pair()

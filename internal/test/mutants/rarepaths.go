@@ -31,6 +31,21 @@ func rarePaths() []Mutant {
 			Test:  Seeds, Check: "catch-up",
 		},
 		{
+			Name: "transfer-has-a-deadline", Rule: "a request on a slow link may take any time while it makes progress",
+			Edits: []Edit{{"internal/consensus/peer/stall.go", "}\n\t\t_ = c.SetReadDeadline(time.Now().Add(c.timeout))", "}"}},
+			Test:  Seeds, Check: "progress",
+		},
+		{
+			Name: "leader-need-not-commit", Rule: "a leader that responds to pings but commits nothing is replaced",
+			Edits: []Edit{{"raftnet/health.go", "committing = n.commitWait.at(n.Term(), committed)", ""}},
+			Test:  Seeds, Check: "progress",
+		},
+		{
+			Name: "failed-candidate-goes-first", Rule: "a node that has failed to lead lets the others campaign",
+			Edits: []Edit{{"raftnet/internal/failover/poll.go", "d.attempts-r.Attempts, ", ""}},
+			Test:  "TestCandidateThatCanOnlyPingYields", Check: "progress",
+		},
+		{
 			Name: "snapshot-holds-a-transaction", Rule: "a snapshot holds no read transaction while raft waits",
 			Edits: []Edit{
 				{"fsm/snapshot.go", "\tf.endUse(s)\n\treturn snapshot{", "\ttx, _ := s.store.begin()\n\treturn snapshot{release: func() { tx.close(); f.endUse(s) }, "},

@@ -128,6 +128,8 @@ func cuts(kind Kind, nodes []int, from, to int) bool {
 	switch kind {
 	case Isolate, IsolateLeader, Flapping:
 		return from == nodes[0] || to == nodes[0]
+	case Partial:
+		return from == nodes[0] && slices.Contains(nodes, to) || to == nodes[0] && slices.Contains(nodes, from)
 	case LoseIncoming:
 		return to == nodes[0]
 	case LoseOutgoing:
@@ -162,7 +164,7 @@ func (ts *targetState) orAll(nodes []int) []int {
 // combine merges two link faults.
 func combine(a, b faults.LinkState) faults.LinkState {
 	return faults.LinkState{
-		Cut: a.Cut || b.Cut, HalfOpen: a.HalfOpen || b.HalfOpen,
+		Cut: a.Cut || b.Cut, HalfOpen: a.HalfOpen || b.HalfOpen, MTU: lesser(a.MTU, b.MTU),
 		Delay: a.Delay + b.Delay, Jitter: a.Jitter + b.Jitter,
 		BytesPerSecond: lesser(a.BytesPerSecond, b.BytesPerSecond), ResetEvery: lesser(a.ResetEvery, b.ResetEvery),
 	}

@@ -31,6 +31,7 @@ const (
 	IsolateLeader Kind = "isolate-leader"
 	Split         Kind = "split"
 	Bridge        Kind = "bridge"
+	Partial       Kind = "partial"
 	LoseIncoming  Kind = "lose-incoming"
 	LoseOutgoing  Kind = "lose-outgoing"
 	Ring          Kind = "ring"
@@ -41,6 +42,7 @@ const (
 	Bandwidth Kind = "bandwidth"
 	Resets    Kind = "resets"
 	HalfOpen  Kind = "half-open"
+	MTU       Kind = "mtu"
 
 	ClientCut     Kind = "client-cut"
 	ClientLatency Kind = "client-latency"
@@ -99,6 +101,7 @@ func Kinds() []About {
 		{Kind: IsolateLeader, Group: Partition, Text: "partition the leader from all others"},
 		{Kind: Split, Group: Partition, Text: "partition a minority from the majority"},
 		{Kind: Bridge, Group: Partition, Text: "split the cluster into halves that share one node"},
+		{Kind: Partial, Group: Partition, Text: "partition a node (half the time, the leader) from some of the others"},
 		{Kind: LoseIncoming, Group: Partition, Text: "block traffic to a node (half the time, the leader)"},
 		{Kind: LoseOutgoing, Group: Partition, Text: "block traffic from a node (half the time, the leader)"},
 		{Kind: Ring, Group: Partition, Text: "connect each node to only two neighbors (four or more nodes)"},
@@ -109,6 +112,7 @@ func Kinds() []About {
 		{Kind: Bandwidth, Group: Network, Text: "limit peer bandwidth"},
 		{Kind: Resets, Group: Network, Text: "reset peer connections repeatedly"},
 		{Kind: HalfOpen, Group: Network, Text: "accept peer connections but forward nothing"},
+		{Kind: MTU, Group: Network, Text: "lose the large peer messages of a node (half the time, the leader)"},
 
 		{Kind: ClientCut, Group: Client, Text: "partition clients from one node or all nodes"},
 		{Kind: ClientLatency, Group: Client, Text: "delay client traffic"},

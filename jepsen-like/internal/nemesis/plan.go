@@ -107,7 +107,7 @@ func (p *planner) fits(kind Kind, phase []Step) bool {
 	switch kind {
 	case Ring:
 		return p.Nodes >= 4
-	case Bridge, Split, LoseDisk, RemoveMember, DemoteMember:
+	case Bridge, Partial, Split, LoseDisk, RemoveMember, DemoteMember:
 		return p.Nodes >= 3
 	case Isolate, IsolateLeader, LoseIncoming, LoseOutgoing, Flapping, TransferMember:
 		return p.Nodes >= 2
@@ -133,10 +133,12 @@ func (p *planner) step(kind Kind, length time.Duration) Step {
 		step.Nodes = nodes[:1]
 	case IsolateLeader, KillLeader, PauseLeader, Transfer:
 		step.Nodes, step.Leader = nodes[:1], true
-	case LoseIncoming, LoseOutgoing, LoseDisk, RemoveMember, DemoteMember:
+	case LoseIncoming, LoseOutgoing, MTU, LoseDisk, RemoveMember, DemoteMember:
 		step.Nodes, step.Leader = nodes[:1], half
 	case Split:
 		step.Nodes = nodes[:1+p.random.IntN((p.Nodes-1)/2)]
+	case Partial:
+		step.Nodes, step.Leader = nodes[:2+p.random.IntN(p.Nodes-2)], half
 	case Bridge, Ring:
 		step.Nodes = nodes
 	case KillMajority, PauseMajority:
@@ -179,6 +181,8 @@ func (p *planner) refine(step *Step, length time.Duration) {
 		step.Link.ResetEvery = p.between(50*time.Millisecond, 800*time.Millisecond)
 	case HalfOpen:
 		step.Link.HalfOpen = true
+	case MTU:
+		step.Link.MTU = 500 + p.random.IntN(1000)
 	case ClientCut:
 		step.Link.Cut = true
 	case ClockFast:

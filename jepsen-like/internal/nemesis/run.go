@@ -22,6 +22,9 @@ type Hooks struct {
 	Fault func(history.Fault)
 	// Active is called whenever the set of active faults changes.
 	Active func([]history.Fault)
+	// Hold is called at the start and at the end of each period in which faults are active and do not
+	// change. The schedule is suspended until it returns.
+	Hold func()
 	// Healed is called after each phase's faults have healed, even if Run is canceled. Its context
 	// is never canceled. The next phase waits for it, so that recovery is measured without faults.
 	Healed func(ctx context.Context, healed time.Duration)
@@ -71,7 +74,7 @@ type runner struct {
 	schedule Schedule
 	target   faults.Target
 	hooks    Hooks
-	// begun is the harness time of schedule time 0. A phase that overruns shifts it.
+	// begun is the harness time of schedule time 0. A hold, or a phase that overruns, shifts it.
 	begun   time.Duration
 	current *targetState // last applied state
 	active  []*fault
@@ -112,9 +115,19 @@ func (r *runner) faultPhase(ctx context.Context, phase Phase) error {
 		if now >= phase.Heal {
 			return nil
 		}
+		r.hold()
 		r.wait(ctx, next)
+		r.hold()
 	}
 	return nil
+}
+
+func (r *runner) hold() {
+	if r.hooks.Hold != nil && slices.ContainsFunc(r.active, func(f *fault) bool { return f.on }) {
+		from := r.hooks.Now()
+		r.hooks.Hold()
+		r.begun += r.hooks.Now() - from
+	}
 }
 
 // begin makes a step active.
@@ -123,6 +136,9 @@ func (r *runner) begin(ctx context.Context, step Step) {
 	if step.Leader {
 		ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
 		if leader, ok := r.target.Leader(ctx); ok {
+			if i := slices.Index(nodes, leader); i > 0 {
+				nodes[i] = nodes[0]
+			}
 			nodes[0] = leader
 		}
 		cancel()

@@ -65,6 +65,7 @@ func TestPartitionsCutWhatTheySay(t *testing.T) {
 		{nemesis.LoseOutgoing, []int{1}, "1>0 1>2 1>3 1>4"},
 		{nemesis.Split, []int{1, 3}, "0>1 0>3 1>0 1>2 1>4 2>1 2>3 3>0 3>2 3>4 4>1 4>3"},
 		{nemesis.Bridge, []int{0, 1, 2, 3, 4}, "1>3 1>4 2>3 2>4 3>1 3>2 4>1 4>2"},
+		{nemesis.Partial, []int{1, 0, 3}, "0>1 1>0 1>3 3>1"},
 		{nemesis.Ring, []int{0, 1, 2, 3, 4}, "0>2 0>3 1>3 1>4 2>0 2>4 3>0 3>1 4>1 4>2"},
 	} {
 		bubble.Test(t, func(t *testing.T) {
@@ -87,6 +88,19 @@ func TestPartitionsCutWhatTheySay(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestHoldSuspendsTheSchedule(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		var lasted time.Duration
+		plan := onePhase(nemesis.Step{Kind: nemesis.Isolate, At: time.Second, For: time.Second, Nodes: []int{0}})
+		err := nemesis.Run(t.Context(), plan, newTarget(5, 1), nemesis.Hooks{
+			Now: sinceNow(), Hold: func() { time.Sleep(time.Minute) }, Fault: func(f history.Fault) { lasted = f.Until - f.From },
+		})
+		if want := 2*time.Minute + time.Second; err != nil || lasted != want {
+			t.Errorf("Run() = %v, and the fault lasted %v, want %v", err, lasted, want)
+		}
+	})
 }
 
 func TestFaultsThatOverlapAreBothThere(t *testing.T) {
@@ -112,13 +126,13 @@ func TestFaultsThatOverlapAreBothThere(t *testing.T) {
 		if err != nil || !slices.Equal(processes, want) {
 			t.Errorf("%v; was done:\n%s\nwant:\n%s", err, strings.Join(processes, "\n"), strings.Join(want, "\n"))
 		}
-		if line := "0s link 0 4 {Cut:false Delay:1m1s Jitter:0s BytesPerSecond:0 ResetEvery:0s HalfOpen:false}"; !slices.Contains(c.log, line) {
+		if line := "0s link 0 4 {Cut:false Delay:1m1s Jitter:0s BytesPerSecond:0 ResetEvery:0s HalfOpen:false MTU:0}"; !slices.Contains(c.log, line) {
 			t.Errorf("no %q", line)
 		}
-		if line := "1s link 0 1 {Cut:true Delay:1s Jitter:0s BytesPerSecond:0 ResetEvery:0s HalfOpen:false}"; !slices.Contains(c.log, line) {
+		if line := "1s link 0 1 {Cut:true Delay:1s Jitter:0s BytesPerSecond:0 ResetEvery:0s HalfOpen:false MTU:0}"; !slices.Contains(c.log, line) {
 			t.Errorf("no %q", line)
 		}
-		if line := "2s link 0 1 {Cut:false Delay:1s Jitter:0s BytesPerSecond:0 ResetEvery:0s HalfOpen:false}"; !slices.Contains(c.log, line) {
+		if line := "2s link 0 1 {Cut:false Delay:1s Jitter:0s BytesPerSecond:0 ResetEvery:0s HalfOpen:false MTU:0}"; !slices.Contains(c.log, line) {
 			t.Errorf("no %q", line)
 		}
 	})

@@ -3,6 +3,7 @@ package sim
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/leasenode/leasenode/internal/app/node"
@@ -42,7 +43,23 @@ func Check(run history.Run) check.Verdict {
 	} {
 		v.Checks = append(v.Checks, checkEvents(run, c.event, check.Check{Name: c.name, Guarantee: c.guarantee, Unit: "events", Status: check.Pass}))
 	}
+	v.Checks = append(v.Checks, checkProgress(run))
 	return v
+}
+
+// checkProgress reports the windows of a [progressChecker]. Without any, it does not pass.
+func checkProgress(run history.Run) check.Check {
+	run.Events = slices.DeleteFunc(slices.Clone(run.Events), func(e history.NodeEvent) bool { return e.What != quorumCommitted && e.What != quorumStalled })
+	c := checkEvents(run, quorumStalled, check.Check{
+		Name: "progress", Guarantee: "A healthy, connected quorum commits in time, while faults last.", Unit: "windows", Status: check.Pass,
+	})
+	if c.Examined == 0 {
+		c.Status, c.Notes = check.Skipped, []string{"no window with faults and a connected quorum was examined"}
+		if isLinkSeed(uint64(run.Info.Seed)) && len(run.Info.Nodes) >= 3 {
+			c.Status = check.Unknown
+		}
+	}
+	return c
 }
 
 // checkEvents adds a violation to c for each event of one kind, except for expected exits.
@@ -72,6 +89,9 @@ const (
 	wrongIdle     = "wrong idle keys"
 	failedRestart = "restart failed"
 	failedBackup  = "backup failed"
+
+	quorumCommitted = "quorum committed"
+	quorumStalled   = "quorum stalled"
 )
 
 // expectedExit reports whether a node was stopped or removed, or had an injected disk fault. A node

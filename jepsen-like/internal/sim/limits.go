@@ -31,7 +31,7 @@ func drawLimits(seed uint64, node int) limits {
 	if isSaturatedSeed(seed) {
 		l.tuning.RenewalLoad = oneOf(newRandom(seed, "load "+name), 1e-5, 3e-5)
 	}
-	if isSlowSeed(seed) {
+	if isSlowSeed(seed) || isLinkSeed(seed) {
 		// Tiny batches and log tails cannot keep up with the load over a slow link.
 		t := raftnet.DefaultTuning()
 		t.MaintenanceInterval, t.VersionDelay = l.tuning.MaintenanceInterval, l.tuning.VersionDelay

@@ -5,12 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
+	"github.com/leasenode/leasenode/lease"
 )
 
 // startLoad starts the workloads of the seed. stop returns when they have finished.
@@ -19,6 +21,9 @@ func (r *runner) startLoad() (stop func() error) {
 	ledger := workload.NewLedger(0, r.recorder)
 	var all sync.WaitGroup
 	all.Go(func() { r.runClients(ctx) })
+	if isLinkSeed(r.seed) {
+		all.Go(func() { r.writeLargeEntries(ctx) })
+	}
 	for f, run := range map[feature]func(context.Context){
 		featureAdminister: r.administer, featureBackups: r.saveBackups, featureChurn: r.churn,
 		featureReads: r.readPages, featureSettings: r.varySettings,
@@ -83,6 +88,29 @@ func (r *runner) churn(ctx context.Context) {
 	workload.Churn(ctx, workload.ChurnOptions{
 		Seed: r.seed, Prefix: churnPrefix + strings.Repeat("x", r.profile.keyPadding), Endpoints: r.endpoints, Now: r.cluster.Now, Sink: r.recorder,
 	})
+}
+
+// writeLargeEntries proposes an entry that exceeds any MTU twice a second. Once a minute, it proposes a
+// burst that takes 10 s at minBandwidth.
+func (r *runner) writeLargeEntries(ctx context.Context) {
+	const interval, burstEvery, burstEntries = 500 * time.Millisecond, 120, 8
+	for round := 0; sleep(ctx, interval) == nil; round++ {
+		entries, bytes := 1, 2<<10
+		if round%burstEvery == 0 {
+			entries, bytes = burstEntries, 10*minBandwidth/burstEntries
+		}
+		for _, m := range r.cluster.machines {
+			for i, b := 0, m.backend(); i < entries && b != nil && b.IsLeader(); i++ {
+				_, _ = b.Propose(ctx, largeEntry(bytes)) // only the load matters
+			}
+		}
+	}
+}
+
+// largeEntry returns mutations of about that size. They release a key that does not exist.
+func largeEntry(bytes int) []lease.Mutation {
+	release := lease.Mutation{Op: lease.OpRelease, Key: strings.Repeat("x", lease.MaxKeyBytes), Owner: "nobody", Epoch: 1}
+	return slices.Repeat([]lease.Mutation{release}, bytes/lease.MaxKeyBytes)
 }
 
 // varySettings changes settings until ctx ends, sometimes to invalid values.

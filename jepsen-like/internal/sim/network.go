@@ -45,8 +45,8 @@ type network struct {
 
 // routeState is the state of a route.
 type routeState struct {
-	state faults.LinkState // guarded by the network's mutex
-	cut   atomic.Bool      // is state.Cut
+	state  faults.LinkState                 // guarded by the network's mutex
+	shared atomic.Pointer[faults.LinkState] // a copy of state, for pipes
 	// refuses makes dials fail with ECONNREFUSED.
 	refuses bool // guarded by the network's mutex
 	reset   *time.Timer
@@ -75,7 +75,7 @@ func (n *network) set(r route, state faults.LinkState) {
 		way.reset = nil
 	}
 	way.state = state
-	way.cut.Store(state.Cut)
+	way.shared.Store(&state)
 	if state.ResetEvery > 0 {
 		n.resetAgainLocked(r, state.ResetEvery)
 	}
@@ -90,6 +90,7 @@ func (n *network) set(r route, state faults.LinkState) {
 func (n *network) routeStateLocked(r route) *routeState {
 	if n.routes[r] == nil {
 		n.routes[r] = &routeState{}
+		n.routes[r].shared.Store(&faults.LinkState{})
 	}
 	return n.routes[r]
 }
@@ -241,11 +242,11 @@ func (n *network) connect(r route, addr string) (net.Conn, error) {
 	return w.dialer(), nil
 }
 
-// trip draws a message's latency, and returns it with the bandwidth.
-func (n *network) trip(w *routeState) (trip time.Duration, bytesPerSecond int) {
+// trip draws a message's latency.
+func (n *network) trip(w *routeState) time.Duration {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.tripLocked(w), w.state.BytesPerSecond
+	return n.tripLocked(w)
 }
 
 func (n *network) tripLocked(w *routeState) time.Duration {

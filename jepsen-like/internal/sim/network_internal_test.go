@@ -116,9 +116,23 @@ func TestDelayAndBandwidth(t *testing.T) {
 		w.set(route{0, 1}, faults.LinkState{BytesPerSecond: 10})
 		began = time.Now()
 		w.send(w.a, "0123456789")
-		if _, err := w.receive(w.b, 2*time.Second); err != nil || time.Since(began) < time.Second {
-			t.Errorf("after %v: %v", time.Since(began), err)
+		w.expect(w.b, "0")
+		if _, err := io.ReadFull(w.b, make([]byte, 9)); err != nil || time.Since(began) < 900*time.Millisecond {
+			t.Errorf("reading 9 more bytes took %v: %v, want at least 900ms", time.Since(began), err)
 		}
+	})
+}
+
+func TestMTUBlocksConnectionAtFirstLargeMessage(t *testing.T) {
+	onAWire(t, func(w *wired) {
+		w.set(route{0, 1}, faults.LinkState{MTU: 2})
+		for _, message := range []string{"12", "345", "6"} {
+			w.send(w.a, message)
+		}
+		w.expect(w.b, "12")
+		w.expectNothing(w.b)
+		w.set(route{0, 1}, faults.LinkState{})
+		w.expect(w.b, "3456")
 	})
 }
 

@@ -5,6 +5,8 @@ import (
 	"os"
 	"sync"
 	"time"
+
+	"github.com/leasenode/leasenode/internal/chaos/faults"
 )
 
 // pipeBytes limits the bytes in flight before a writer blocks.
@@ -23,6 +25,8 @@ type pipe struct {
 	bytes int
 	// last is when the latest message arrives; none overtakes it.
 	last time.Time
+	// busyUntil is when a limited bandwidth allows the next read.
+	busyUntil time.Time
 	// ended is the read error after the queue has drained, from endedAt on.
 	ended    error
 	endedAt  time.Time
@@ -121,7 +125,7 @@ func (p *pipe) put(b []byte) (int, error) {
 }
 
 func (p *pipe) putPart(b []byte) error {
-	trip, bytesPerSecond := p.network.trip(p.way)
+	trip := p.network.trip(p.way)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for p.rejected == nil && !p.write.passed() && p.bytes+len(b) > pipeBytes {
@@ -136,9 +140,6 @@ func (p *pipe) putPart(b []byte) error {
 		return nil
 	}
 	at := later(time.Now().Add(trip), p.last)
-	if bytesPerSecond > 0 {
-		at = at.Add(time.Duration(len(b)) * time.Second / time.Duration(bytesPerSecond))
-	}
 	p.last = at
 	p.queue = append(p.queue, packet{append([]byte(nil), b...), at})
 	p.bytes += len(b)
@@ -158,15 +159,17 @@ func (p *pipe) get(b []byte) (int, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for {
-		now, cut := time.Now(), p.way.cut.Load()
+		now, link := time.Now(), p.way.shared.Load()
 		switch {
 		case p.broken != nil:
 			return 0, p.broken
 		case p.read.passed():
 			return 0, os.ErrDeadlineExceeded
-		case cut: // woken when the route heals
+		case link.Cut || len(p.queue) > 0 && link.Blocks(len(p.queue[0].data)): // woken when the route heals
+		case len(p.queue) > 0 && p.busyUntil.After(now):
+			p.alarmLocked(p.busyUntil.Sub(now))
 		case len(p.queue) > 0 && !p.queue[0].at.After(now):
-			return p.drainLocked(b, now), nil
+			return p.drainLocked(b, now, link), nil
 		case len(p.queue) > 0:
 			p.alarmLocked(p.queue[0].at.Sub(now))
 		case p.ended != nil && !p.endedAt.After(now):
@@ -178,15 +181,22 @@ func (p *pipe) get(b []byte) (int, error) {
 	}
 }
 
-// drainLocked fills b from the messages that have arrived.
-func (p *pipe) drainLocked(b []byte, now time.Time) int {
+// drainLocked fills b from the messages that have arrived. A limited bandwidth delivers 50 ms of data
+// at a time, so that the reader sees a large message make progress.
+func (p *pipe) drainLocked(b []byte, now time.Time, link *faults.LinkState) int {
+	if link.BytesPerSecond > 0 {
+		b = b[:min(len(b), max(1, link.BytesPerSecond/20))]
+	}
 	n := 0
-	for n < len(b) && len(p.queue) > 0 && !p.queue[0].at.After(now) {
+	for n < len(b) && len(p.queue) > 0 && !p.queue[0].at.After(now) && !link.Blocks(len(p.queue[0].data)) {
 		taken := copy(b[n:], p.queue[0].data)
 		n += taken
 		if p.queue[0].data = p.queue[0].data[taken:]; len(p.queue[0].data) == 0 {
 			p.queue = p.queue[1:]
 		}
+	}
+	if link.BytesPerSecond > 0 {
+		p.busyUntil = now.Add(time.Duration(n) * time.Second / time.Duration(link.BytesPerSecond))
 	}
 	p.bytes -= n
 	p.cond.Broadcast() // wake blocked writers

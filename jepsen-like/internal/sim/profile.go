@@ -1,12 +1,14 @@
 package sim
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"fmt"
 	"math/rand/v2"
 	"slices"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 )
@@ -66,10 +68,14 @@ func drawProfile(seed uint64) profile {
 // available, so the seed has no failpoints, and no settings or limits that reject requests.
 func isSlowSeed(seed uint64) bool { return seed%11 == 0 }
 
+// isLinkSeed reports whether a seed has the faults of [planLinks], large entries, and the replication
+// limits of a production node.
+func isLinkSeed(seed uint64) bool { return seed%5 == 4 && !isSlowSeed(seed) }
+
 // isSaturatedSeed reports whether a few renewals saturate the leader. Such seeds are rare, because
 // rejected acquires exercise nothing else, and they have no check that needs new leases.
 func isSaturatedSeed(seed uint64) bool {
-	return newRandom(seed, "saturation").IntN(3) == 0 && !isSlowSeed(seed) && !drawProfile(seed).has(featureIdle)
+	return newRandom(seed, "saturation").IntN(3) == 0 && !isSlowSeed(seed) && !isLinkSeed(seed) && !drawProfile(seed).has(featureIdle)
 }
 
 const maxKeyPadding = 200
@@ -89,6 +95,9 @@ func Describe(seed uint64, nodes int) string {
 // simulated disks support neither kill-snapshot nor disk-read-only. Even seeds have no clock faults,
 // so that a fast clock does not excuse a lease that ends slightly early.
 func Plan(seed uint64, nodes int, length time.Duration) nemesis.Schedule {
+	if isLinkSeed(seed) {
+		return planLinks(seed, nodes, length)
+	}
 	kinds, err := nemesis.Parse([]string{"all"})
 	if err != nil {
 		panic(err) // all is always known
@@ -104,6 +113,27 @@ func Plan(seed uint64, nodes int, length time.Duration) nemesis.Schedule {
 		Seed: seed, Nodes: nodes, Holders: holders, Time: length, Kinds: nemesis.Possible(kinds, disabled...), Intensity: oneOf(random, 0.7, 1.5, 1.5, 3),
 	})
 }
+
+// planLinks returns a schedule of faults that usually leave a quorum connected. A limited bandwidth
+// lasts for its whole phase, so that other faults make a quorum depend on a follower that lags.
+func planLinks(seed uint64, nodes int, length time.Duration) nemesis.Schedule {
+	o := nemesis.Options{
+		Seed: seed, Nodes: nodes, Holders: holders, Time: length, Intensity: 1,
+		Kinds: []nemesis.Kind{nemesis.MTU, nemesis.Partial, nemesis.Bridge, nemesis.Ring, nemesis.KillNode},
+	}
+	s, random := nemesis.Plan(o), newRandom(seed, "bandwidth")
+	for _, phase := range subset(random, 0.5, s.Phases...) {
+		s.Steps = append(s.Steps, nemesis.Step{
+			Kind: nemesis.Bandwidth, At: phase.From, For: phase.Heal - phase.From, Nodes: random.Perm(nodes)[:(nodes+1)/3],
+			Link: faults.LinkState{BytesPerSecond: minBandwidth + random.IntN(minBandwidth/2)},
+		})
+	}
+	slices.SortStableFunc(s.Steps, func(a, b nemesis.Step) int { return cmp.Compare(a.At, b.At) })
+	return s
+}
+
+// minBandwidth is the lowest bandwidth of [planLinks], in bytes per second. It exceeds the average load.
+const minBandwidth = 32_000
 
 // newRandom returns a separate source for each purpose, so that one more draw does not change
 // everything else about a seed.

@@ -160,7 +160,7 @@ func (r *runner) run(s nemesis.Schedule) error {
 	defer stop()
 	stopLoad := r.startLoad()
 	err := nemesis.Run(ctx, s, c, nemesis.Hooks{
-		Now: c.Now, Fault: r.recorder.AddFault, Healed: r.healed,
+		Now: c.Now, Fault: r.recorder.AddFault, Healed: r.healed, Hold: newProgressChecker(r).hold,
 		Active: func([]history.Fault) { c.injector.arm(r.profile.failpoints) },
 	})
 	c.injector.arm(nil)

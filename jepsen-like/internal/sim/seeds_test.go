@@ -115,6 +115,7 @@ func runOnce(t *testing.T, s nemesis.Schedule, suffix string) {
 		dir = filepath.Join(*out, fmt.Sprintf("seed-%d%s", s.Seed, suffix))
 	}
 	v := simulate(t, s, dir)
+	t.Logf("progress: %d windows", v.Check("progress").Examined)
 	if v.Status() == check.Pass {
 		if dir != "" {
 			_ = os.RemoveAll(dir)

@@ -1,0 +1,91 @@
+package sim
+
+import (
+	"errors"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/chaos/faults"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// lead makes node i the leader of an idle cluster. The next candidate is the other node with the
+// lowest ID.
+func (s *stage) lead(i int) {
+	s.t.Helper()
+	s.until(nodeName(i)+" leads", func() bool {
+		leader, _ := s.settled()
+		if leader != i {
+			_ = s.machines[leader].backend().ChangeMember(s.t.Context(), lease.MemberChange{Action: lease.MemberTransfer, ID: nodeName(i)}) // retried
+		}
+		return leader == i
+	})
+	time.Sleep(s.options.Tuning.ElectionTimeout) // earlier campaigns are forgotten
+}
+
+func TestCandidateThatCanOnlyPingYields(t *testing.T) {
+	var muted atomic.Bool
+	mute := func(c *Cluster) { c.machines[0].filter = func(message) bool { return !muted.Load() } }
+	play(t, 5, mute, func(s *stage) {
+		s.lead(4)
+		muted.Store(true)
+		_ = s.Kill(4)
+		if !s.commitsWithin(time.Second) {
+			s.caught("progress", "no commit 1s after the leader's crash, want n2, n3 or n4 to take over")
+		}
+	})
+}
+
+// n1 and n2 can win elections and commit small entries, and have the lowest IDs.
+func TestStalledLeadersDoNotTakeTurns(t *testing.T) {
+	play(t, 5, nil, func(s *stage) {
+		s.lead(0)
+		const mtu = 3000
+		s.bothWays(0, faults.LinkState{MTU: mtu})
+		s.bothWays(1, faults.LinkState{MTU: mtu})
+		for range 3 {
+			ctx, cancel := within(commitBound)
+			outcomes, err := s.machines[s.leader()].backend().Propose(ctx, largeEntry(2*mtu))
+			cancel()
+			if err == nil && !errors.Is(outcomes[0].Err, lease.ErrOutcomeUnknown) {
+				return
+			}
+		}
+		s.caught("progress", "three leaders failed to commit a large entry, want the third to be healthy")
+	})
+}
+
+func TestVoteRequestIsRetriedAfterConnectionReset(t *testing.T) {
+	play(t, 3, nil, func(s *stage) {
+		s.lead(0) // fills its connection pool
+		s.lead(2)
+		_ = s.Kill(1)
+		_ = s.Start(1)
+		_, term := s.settled()
+		_ = s.Kill(2)
+		if _, next := s.settled(); next != term+1 {
+			s.t.Errorf("term after the failover = %v, want %v", next, term+1)
+		}
+	})
+}
+
+func TestConnectedQuorumExcludesFaultyNodesAndLinks(t *testing.T) {
+	play(t, 5, nil, func(s *stage) {
+		s.settled()
+		expect := func(fault string, want ...string) {
+			if got := s.connectedQuorum(); !slices.Equal(got, want) {
+				s.t.Errorf("connectedQuorum() after %s = %v, want %v", fault, got, want)
+			}
+		}
+		s.SetLink(0, 2, faults.LinkState{BytesPerSecond: minBandwidth})
+		expect("a slow link", "n1", "n2", "n3")
+		s.SetLink(1, 0, faults.LinkState{MTU: 1000})
+		expect("a lossy link", "n1", "n3", "n4")
+		_ = s.Kill(2)
+		expect("a crash", "n1", "n4", "n5")
+		s.disk(3, faults.DiskFull)
+		expect("a full disk")
+	})
+}
