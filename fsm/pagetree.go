@@ -56,8 +56,10 @@ func (p rawPage) search(key []byte) (i int, exact bool) {
 // pageRef describes a page as it was written. Like the pages, references form a copy-on-write tree.
 // The children of its root are the buckets.
 type pageRef struct {
-	id, sum uint64 // id is 0 for an inline bucket
+	id, sum uint64
 	size    int
+	// inlineIn is the page that contains an inline bucket, whose id is 0.
+	inlineIn *pageRef
 	// resident is the content of a branch or an inline bucket. Other leaves stay on disk.
 	resident rawPage
 	children []*pageRef
@@ -96,8 +98,9 @@ func (p *pageReader) fill(id uint64, size int) error {
 
 // read returns the verified content of r, which is valid until the next call.
 func (p *pageReader) read(r *pageRef) (rawPage, error) {
-	if r.id == 0 {
-		return r.resident, nil
+	if r.inlineIn != nil {
+		_, err := p.read(r.inlineIn)
+		return r.resident, err
 	}
 	if err := p.fill(r.id, r.size); err != nil {
 		return nil, err
@@ -195,7 +198,7 @@ func (t *pageTracker) addChildren(r *pageRef, content rawPage) (err error) {
 	for i := range r.children {
 		_, value := content.element(i)
 		if id := binary.NativeEndian.Uint64(value); id == 0 {
-			r.children[i] = &pageRef{resident: value[bucketHeaderBytes:]}
+			r.children[i] = &pageRef{inlineIn: r, resident: value[bucketHeaderBytes:]}
 		} else if r.children[i], err = t.add(id); err != nil {
 			return err
 		}
