@@ -2,14 +2,20 @@ package crashtest_test
 
 import (
 	"context"
+	"errors"
 	"os"
 	"path/filepath"
 	"regexp"
 	"strings"
 
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/leasenode/leasenode/internal/app/node"
 	"github.com/leasenode/leasenode/internal/base/proccluster"
 	"github.com/leasenode/leasenode/internal/consensus/peer"
+	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -110,20 +116,45 @@ func recoverCorruptState(c *cluster, b *runbook) {
 
 func recoverDivergedNode(c *cluster, b *runbook) {
 	acked := c.grantSome()
-	diverge := func(key string) {
-		b.corruptRecord(key)
-		b.shell("leasenode release " + key + " --epoch 1 --owner-has-stopped --owner owner-of-" + key) // only n3 rejects it
+	b.shell("leasenode acquire k --ttl 1h --owner right-owner")
+	c.AwaitAgreement()
+	c.Kill(n3)
+	c.AwaitServing()
+	if err := alterLog(c.Nodes[n3].DataDir, strings.NewReplacer("right-owner", "wrong-owner")); err != nil {
+		c.T.Fatal(err)
+	}
+	for range 2 { // a restart does not help
+		c.Start(n3)
 		c.exits(n3, node.ExitDiverged, "restart it once")
 	}
-	diverge("first")
-	c.Start(n3)
-	c.AwaitAgreement()
-
-	diverge("second")
 	b.dataDir = c.Nodes[n3].DataDir
 	b.run(docDiverged)
 	b.replace(docReplace)
 	c.checkKept(acked)
+}
+
+// alterLog rewrites the entries of a stopped node with valid checksums, as corrupt memory can.
+func alterLog(dir string, replacer *strings.Replacer) (err error) {
+	stores, err := storage.Open(storage.Config{
+		Dir: dir, Initialized: true, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
+		OnFailure: func(error) {}, OnHang: func(error) {}, IsLeader: func() bool { return false },
+	})
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, stores.Close()) }()
+	last, err := stores.Logs.LastIndex()
+	var entries []*raft.Log
+	for index := uint64(2); index <= last && err == nil; index++ {
+		var entry raft.Log
+		err = stores.Logs.GetLog(index, &entry)
+		entry.Data = []byte(replacer.Replace(string(entry.Data)))
+		entries = append(entries, &entry)
+	}
+	if err != nil {
+		return err
+	}
+	return errors.Join(stores.Logs.DeleteRange(2, last), stores.Logs.StoreLogs(entries))
 }
 
 // grantSome grants keys, and returns the acknowledged grants.
