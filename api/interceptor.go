@@ -2,8 +2,6 @@ package api
 
 import (
 	"context"
-	"fmt"
-	"runtime/debug"
 	"slices"
 	"strings"
 	"time"
@@ -37,7 +35,8 @@ func chainStream(all []grpc.StreamServerInterceptor) grpc.StreamServerIntercepto
 	}
 }
 
-// errorGuard converts errors and panics to the statuses that clients expect.
+// errorGuard converts errors to the statuses that clients expect. Panics are not recovered: the
+// handler may have held a lock, and a node that hangs is worse than one that exits.
 type errorGuard struct{ node Node }
 
 // ourServices is the prefix of the full names of leasenode's own methods.
@@ -58,26 +57,6 @@ func (g errorGuard) statusStream(service any, stream grpc.ServerStream, info *gr
 		return wire.StatusOf(err, g.node.Backend().Leader()).Err()
 	}
 	return err
-}
-
-// recover logs a panic and converts it to an error, so that a request cannot crash the node. The
-// error has no code, which clients treat as an unknown outcome.
-func (g errorGuard) recover(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (response any, err error) {
-	defer g.reportPanic(info.FullMethod, &err)
-	return handle(ctx, req)
-}
-
-func (g errorGuard) recoverStream(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) (err error) {
-	defer g.reportPanic(info.FullMethod, &err)
-	return handle(service, stream)
-}
-
-// reportPanic must be deferred directly, as recover requires.
-func (g errorGuard) reportPanic(method string, err *error) {
-	if p := recover(); p != nil {
-		g.node.Logger.Error("a request handler panicked; this is a bug", "method", method, "panic", p, "stack", string(debug.Stack()))
-		*err = fmt.Errorf("%s: internal error at node %q, see its log", method, g.node.ID)
-	}
 }
 
 // defaultDeadline gives a deadline to calls without one.

@@ -19,7 +19,6 @@ import (
 	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/peerpb"
-	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
@@ -140,24 +139,6 @@ func TestPeerPortReportsState(t *testing.T) {
 	_, err = peerpb.NewPeerServiceClient(leader.public).State(within(t), &peerpb.StateRequest{})
 	if status.Code(err) != codes.Unimplemented {
 		t.Errorf("the public port answers what is for nodes: %v", err)
-	}
-}
-
-func TestAPanicEndsOneCallOnly(t *testing.T) {
-	n := startLeader(t)
-	n.locked(func() {
-		n.propose = func(context.Context, []lease.Mutation) ([]lease.Outcome, error) { panic("a bug") }
-	})
-	_, err := n.leases.Renew(within(t), renewal("k"))
-	if status.Code(err) != codes.Internal || lease.CodeOf(wire.FromCall(err, wire.Mutates)) != lease.CodeOutcomeUnknown {
-		t.Errorf("got %v", err)
-	}
-	n.locked(func() { n.propose = nil })
-	if _, err := n.leases.Renew(within(t), renewal("k")); err != nil {
-		t.Errorf("the next call fails: %v", err)
-	}
-	if ok, internal := counted(t, n, "LeaseService/Renew", "OK"), counted(t, n, "LeaseService/Renew", "Internal"); ok != 1 || internal != 1 {
-		t.Errorf("counted %v OK and %v Internal", ok, internal)
 	}
 }
 

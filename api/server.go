@@ -126,10 +126,10 @@ func newServer(n Node, streams uint32, guards []grpc.UnaryServerInterceptor, opt
 	for _, o := range observers {
 		unary, stream = append(unary, o.unary), append(stream, o.stream)
 	}
-	unary = append(append(unary, guard.status, guard.recover, cluster.unary, n.Calls.limitNewWaiters), guards...)
+	unary = append(append(unary, guard.status, cluster.unary, n.Calls.limitNewWaiters), guards...)
 	intercept := interceptors{
 		call:   chainUnary(append(unary, defaultDeadline, reserveResponse)),
-		stream: chainStream(append(stream, guard.statusStream, guard.recoverStream, cluster.stream, n.decodeStream)),
+		stream: chainStream(append(stream, guard.statusStream, cluster.stream, n.decodeStream)),
 	}
 	intercept.unary = chainUnary([]grpc.UnaryServerInterceptor{intercept.call, countResponses, budgetPages})
 	return grpc.NewServer(append(options,

@@ -44,7 +44,7 @@ type Deps struct {
 	// FreeSpace returns the free bytes on the disk of dir. If nil, the operating system is queried.
 	FreeSpace func(dir string) (uint64, error)
 	// Exit terminates the process immediately, without disk I/O. It is called when a store fails or
-	// hangs, after which nothing may be acknowledged. See [ExitCode].
+	// hangs, after which nothing may be acknowledged, and when an HTTP handler panics. See [ExitCode].
 	Exit func(error)
 	// NewTransport returns the raft transport for the peer port.
 	NewTransport func(port *peer.Port, logger hclog.Logger) raftnet.Transport

@@ -2,9 +2,11 @@ package node
 
 import (
 	"crypto/tls"
+	"fmt"
 	"net"
 	"net/http"
 	"net/http/pprof"
+	"runtime/debug"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -48,11 +50,25 @@ func (n *Node) withTLS(ln net.Listener, protocols ...string) net.Listener {
 
 func (n *Node) httpServer(name string, handler http.Handler) *http.Server {
 	return &http.Server{
-		Handler: handler, ReadHeaderTimeout: httpHeaderTimeout, IdleTimeout: httpIdleTimeout,
+		Handler: exitOnPanic(handler, n.deps.Exit), ReadHeaderTimeout: httpHeaderTimeout, IdleTimeout: httpIdleTimeout,
 		MaxHeaderBytes: httpHeaderBytes, HTTP2: &http.HTTP2Config{MaxReadFrameSize: httpHeaderBytes},
 		// These are client errors, such as failed handshakes.
 		ErrorLog: n.deps.Logger.Named(name).StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug}),
 	}
+}
+
+// exitOnPanic calls exit if next panics. net/http would keep serving, although next may have left a
+// lock held.
+func exitOnPanic(next http.Handler, exit func(error)) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		defer func() {
+			if p := recover(); p != nil {
+				exit(fmt.Errorf("panic in an HTTP handler: %v\n%s", p, debug.Stack()))
+				panic(http.ErrAbortHandler) // exit returns in an in-process node
+			}
+		}()
+		next.ServeHTTP(w, r)
+	})
 }
 
 // httpHandler serves metrics, profiles, liveness (/livez) and readiness (/readyz).
