@@ -38,6 +38,7 @@ type Limits struct {
 	// RetireInterval is how often a leader checks whether it has to retire keys.
 	RetireInterval time.Duration
 	// It retires at most RetireKeys keys at a time, and examines RetireExamined between pauses.
+	// To keep up, it must retire more keys per commit than all clients together create.
 	RetireKeys, RetireExamined int
 }
 
@@ -46,6 +47,6 @@ func DefaultLimits() Limits {
 	return Limits{
 		AppendEntries: 64, AppendBytes: 4 << 20, CacheEntries: 256, CacheBytes: 8 << 20, LogRatio: 1,
 		BatchBytes: fsm.MaxEntryBytes, QueueBytes: 64 << 20, RenewalLoad: 0.55, PromotionLag: 1000,
-		MaintenanceInterval: time.Minute, RetireInterval: 5 * time.Second, RetireKeys: 256, RetireExamined: 4096,
+		MaintenanceInterval: time.Minute, RetireInterval: 5 * time.Second, RetireKeys: 4096, RetireExamined: 32768,
 	}
 }

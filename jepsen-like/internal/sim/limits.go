@@ -67,7 +67,7 @@ func drawTuning(random *rand.Rand) raftnet.Tuning {
 	lower(random, &t.CacheBytes, 4<<10)
 	lower(random, &t.BatchBytes, 64, 512)
 	lower(random, &t.PromotionLag, 2, 16)
-	lower(random, &t.RetireKeys, 1, 4)
+	t.RetireKeys = oneOf(random, 1, 4, 256)
 	lower(random, &t.RetireExamined, 2, 8)
 	lower(random, &t.QueueBytes, (2+t.RetireKeys)*2*maxKeyPadding) // a page of idle keys must fit
 	lower(random, &t.VersionDelay, time.Millisecond, time.Second)

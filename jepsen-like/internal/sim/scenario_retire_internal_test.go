@@ -22,7 +22,7 @@ func TestKeysThatNobodyUses(t *testing.T) {
 		if _, err := k.client.ChangeSettings(ctx, map[string]uint64{"retire-after-ms": 3_600_000}); err != nil {
 			t.Fatal(err)
 		}
-		const keys = 300 // more than one entry of the sweep
+		const keys = 300
 		for i := range keys {
 			k.grant(idleKey(i), 1+i%3)
 		}
@@ -34,7 +34,7 @@ func TestKeysThatNobodyUses(t *testing.T) {
 		for i := 0; i < keys; i += 10 {
 			k.grant(idleKey(i), 1)
 		}
-		for range 6 { // the sweep of each leader begins after a minute
+		for range 6 { // each leader sweeps
 			leader := s.leader()
 			_ = s.Kill(leader)
 			s.leader(leader)
