@@ -144,11 +144,11 @@ func TestRestoresThatAreRejected(t *testing.T) {
 	steps := restoreSteps()
 	reject := func(m *machine, s fsm.RestoreStep, text string) {
 		t.Helper()
-		before := m.get("a")
+		before := m.get("a").Record
 		if err, ok := m.step(s).(*lease.RestoreError); !ok || !strings.Contains(err.Problem, text) {
 			t.Errorf("%v does not say %q", err, text)
 		}
-		if after := m.get("a"); !reflect.DeepEqual(before, after) {
+		if after := m.get("a").Record; !reflect.DeepEqual(before, after) {
 			t.Errorf("%v is %v now", before, after)
 		}
 	}
