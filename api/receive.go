@@ -6,9 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/mem"
+	"google.golang.org/grpc/status"
 
 	"github.com/leasenode/leasenode/lease"
 )
@@ -19,6 +22,8 @@ import (
 type messageReader interface {
 	ReadMessageHeader(header []byte) error
 	Read(n int) (mem.BufferSlice, error)
+	// WriteStatus ends the call, which interrupts a read.
+	WriteStatus(*status.Status) error
 }
 
 // receive reads the only request of a call into e. A request that e does not admit is not read.
@@ -27,6 +32,11 @@ func (c codec) receive(ctx context.Context, e *envelope, fallback func(any) erro
 	stream, ok := grpc.ServerTransportStreamFromContext(ctx).(messageReader)
 	if !ok {
 		return fallback(e)
+	}
+	if _, ok := ctx.Deadline(); !ok { // or an unfinished request would keep its reservation forever
+		defer time.AfterFunc(defaultTimeout, func() {
+			_ = stream.WriteStatus(status.Newf(codes.DeadlineExceeded, "request was not received within %v", defaultTimeout))
+		}).Stop()
 	}
 	err := c.readRequest(stream, e)
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
@@ -190,4 +191,21 @@ func TestUnfinishedRequestsAreLimited(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestUnfinishedRequestTimesOut(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		n := startWithTokens(t)
+		c := dialFrames(n, "bob")
+		defer c.Close()
+		c.send(1, leasepb.LeaseService_Renew_FullMethodName, messageHeader(1<<20))
+		for range 7 {
+			time.Sleep(4500 * time.Millisecond)
+			c.send(1, healthpb.Health_Check_FullMethodName, nil) // keeps the connection alive
+		}
+		c.wantEnded("renew", codes.DeadlineExceeded, 1)
+		if used := gauge(t, n.running, "leasenode_call_bytes"); used != 0 {
+			t.Errorf("%.0f bytes are reserved after the timeout, want 0", used)
+		}
+	})
 }
