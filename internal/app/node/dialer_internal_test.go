@@ -6,8 +6,9 @@ import (
 	"net/netip"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 type dialedConn struct {
@@ -20,7 +21,7 @@ func (c dialedConn) RemoteAddr() net.Addr {
 }
 
 func TestPeerDialerFallsBackOnlyWhileDNSIsDown(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		var d peerDialer
 		for _, step := range []struct {
 			name                  string
