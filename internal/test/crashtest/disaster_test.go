@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -28,6 +29,7 @@ func TestDisasters(t *testing.T) {
 		sections []string
 	}{
 		{"restores", recoverByRestores, true, []string{docSave, docAllDisks, docMostDisks, docWrong, docNoBackup, docInit, docLetIn, docHoldOff, docLook}},
+		{"rehearsal", rehearseRecovery, false, []string{docRehearse}},
 		{"lost disk", recoverLostDisk, false, []string{docReplace}},
 		{"epoch floor", recoverWithEpochFloor, false, []string{docFloor}},
 		{"rolled-back minority", recoverRolledBackMinority, false, []string{docMinority}},
@@ -86,6 +88,19 @@ func recoverByRestores(c *cluster, b *runbook) {
 		r.ownAll(keys)
 	}
 	b.look()
+}
+
+// rehearseRecovery restores into a second cluster, while the first keeps granting.
+func rehearseRecovery(c *cluster, b *runbook) {
+	r := startReplicas(c)
+	r.ownAll(4)
+	rehearsal, script := newCluster(c.T, 3), b.take(docRehearse, 1)[0]
+	for k, n := range rehearsal.Nodes {
+		rehearsal.Start(k)
+		script = strings.ReplaceAll(script, fmt.Sprintf("10.0.1.%d:7201", k+1), n.APIAddr)
+	}
+	b.shell(script)
+	r.ownAll(4)
 }
 
 // restoreFromNode stops all nodes, and restores the state of one into a new cluster.

@@ -22,6 +22,7 @@ const (
 	docAllDisks   = "disaster-recovery.md#Recover from the loss of all disks"
 	docNoBackup   = "disaster-recovery.md#Recover without a backup"
 	docFloor      = "disaster-recovery.md#Start above a known epoch"
+	docRehearse   = "disaster-recovery.md#Rehearse a recovery"
 	docInit       = "backup-restore.md#Create the new cluster"
 	docLetIn      = "backup-restore.md#Reconnect clients"
 	docHoldOff    = "backup-restore.md#The hold-off"
