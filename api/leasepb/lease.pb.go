@@ -70,12 +70,11 @@
 package leasepb
 
 import (
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
-
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -4782,81 +4781,78 @@ func file_api_leasepb_lease_proto_rawDescGZIP() []byte {
 	return file_api_leasepb_lease_proto_rawDescData
 }
 
-var (
-	file_api_leasepb_lease_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-	file_api_leasepb_lease_proto_msgTypes  = make([]protoimpl.MessageInfo, 65)
-	file_api_leasepb_lease_proto_goTypes   = []any{
-		Method(0),                     // 0: leasenode.v1.Method
-		Consistency(0),                // 1: leasenode.v1.Consistency
-		MemberAction(0),               // 2: leasenode.v1.MemberAction
-		(*CallBatch)(nil),             // 3: leasenode.v1.CallBatch
-		(*Call)(nil),                  // 4: leasenode.v1.Call
-		(*ReplyBatch)(nil),            // 5: leasenode.v1.ReplyBatch
-		(*Reply)(nil),                 // 6: leasenode.v1.Reply
-		(*Attribute)(nil),             // 7: leasenode.v1.Attribute
-		(*Record)(nil),                // 8: leasenode.v1.Record
-		(*Result)(nil),                // 9: leasenode.v1.Result
-		(*Leader)(nil),                // 10: leasenode.v1.Leader
-		(*Rejection)(nil),             // 11: leasenode.v1.Rejection
-		(*AcquireRequest)(nil),        // 12: leasenode.v1.AcquireRequest
-		(*AcquireResponse)(nil),       // 13: leasenode.v1.AcquireResponse
-		(*RenewRequest)(nil),          // 14: leasenode.v1.RenewRequest
-		(*RenewResponse)(nil),         // 15: leasenode.v1.RenewResponse
-		(*BatchRenewRequest)(nil),     // 16: leasenode.v1.BatchRenewRequest
-		(*BatchRenewResponse)(nil),    // 17: leasenode.v1.BatchRenewResponse
-		(*RenewedBatch)(nil),          // 18: leasenode.v1.RenewedBatch
-		(*MutationResult)(nil),        // 19: leasenode.v1.MutationResult
-		(*Failure)(nil),               // 20: leasenode.v1.Failure
-		(*ReleaseRequest)(nil),        // 21: leasenode.v1.ReleaseRequest
-		(*ReleaseResponse)(nil),       // 22: leasenode.v1.ReleaseResponse
-		(*BatchReleaseRequest)(nil),   // 23: leasenode.v1.BatchReleaseRequest
-		(*BatchReleaseResponse)(nil),  // 24: leasenode.v1.BatchReleaseResponse
-		(*ForgetRequest)(nil),         // 25: leasenode.v1.ForgetRequest
-		(*ForgetResponse)(nil),        // 26: leasenode.v1.ForgetResponse
-		(*EvictRequest)(nil),          // 27: leasenode.v1.EvictRequest
-		(*EvictResponse)(nil),         // 28: leasenode.v1.EvictResponse
-		(*RetireRequest)(nil),         // 29: leasenode.v1.RetireRequest
-		(*RetireResponse)(nil),        // 30: leasenode.v1.RetireResponse
-		(*GetRequest)(nil),            // 31: leasenode.v1.GetRequest
-		(*GetResponse)(nil),           // 32: leasenode.v1.GetResponse
-		(*ListRequest)(nil),           // 33: leasenode.v1.ListRequest
-		(*ListResponse)(nil),          // 34: leasenode.v1.ListResponse
-		(*HistoryRequest)(nil),        // 35: leasenode.v1.HistoryRequest
-		(*HistoryResponse)(nil),       // 36: leasenode.v1.HistoryResponse
-		(*HistoryEntry)(nil),          // 37: leasenode.v1.HistoryEntry
-		(*WaitersRequest)(nil),        // 38: leasenode.v1.WaitersRequest
-		(*WaitersResponse)(nil),       // 39: leasenode.v1.WaitersResponse
-		(*Waiter)(nil),                // 40: leasenode.v1.Waiter
-		(*WatchRequest)(nil),          // 41: leasenode.v1.WatchRequest
-		(*Position)(nil),              // 42: leasenode.v1.Position
-		(*WatchResponse)(nil),         // 43: leasenode.v1.WatchResponse
-		(*WatchEvent)(nil),            // 44: leasenode.v1.WatchEvent
-		(*StatusRequest)(nil),         // 45: leasenode.v1.StatusRequest
-		(*StatusResponse)(nil),        // 46: leasenode.v1.StatusResponse
-		(*PendingNode)(nil),           // 47: leasenode.v1.PendingNode
-		(*ChangeMemberRequest)(nil),   // 48: leasenode.v1.ChangeMemberRequest
-		(*ChangeMemberResponse)(nil),  // 49: leasenode.v1.ChangeMemberResponse
-		(*InitRequest)(nil),           // 50: leasenode.v1.InitRequest
-		(*InitResponse)(nil),          // 51: leasenode.v1.InitResponse
-		(*GetSettingsRequest)(nil),    // 52: leasenode.v1.GetSettingsRequest
-		(*ChangeSettingsRequest)(nil), // 53: leasenode.v1.ChangeSettingsRequest
-		(*SettingsResponse)(nil),      // 54: leasenode.v1.SettingsResponse
-		(*BackupRequest)(nil),         // 55: leasenode.v1.BackupRequest
-		(*BackupResponse)(nil),        // 56: leasenode.v1.BackupResponse
-		(*RestoreRequest)(nil),        // 57: leasenode.v1.RestoreRequest
-		(*RestoreResponse)(nil),       // 58: leasenode.v1.RestoreResponse
-		(*Member)(nil),                // 59: leasenode.v1.Member
-		(*RejectionsRequest)(nil),     // 60: leasenode.v1.RejectionsRequest
-		(*RejectionsResponse)(nil),    // 61: leasenode.v1.RejectionsResponse
-		(*RejectedCall)(nil),          // 62: leasenode.v1.RejectedCall
-		nil,                           // 63: leasenode.v1.Failure.MetadataEntry
-		(*ListResponse_Lease)(nil),    // 64: leasenode.v1.ListResponse.Lease
-		nil,                           // 65: leasenode.v1.StatusResponse.DigestsEntry
-		nil,                           // 66: leasenode.v1.ChangeSettingsRequest.SettingsEntry
-		nil,                           // 67: leasenode.v1.SettingsResponse.SettingsEntry
-	}
-)
-
+var file_api_leasepb_lease_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_api_leasepb_lease_proto_msgTypes = make([]protoimpl.MessageInfo, 65)
+var file_api_leasepb_lease_proto_goTypes = []any{
+	(Method)(0),                   // 0: leasenode.v1.Method
+	(Consistency)(0),              // 1: leasenode.v1.Consistency
+	(MemberAction)(0),             // 2: leasenode.v1.MemberAction
+	(*CallBatch)(nil),             // 3: leasenode.v1.CallBatch
+	(*Call)(nil),                  // 4: leasenode.v1.Call
+	(*ReplyBatch)(nil),            // 5: leasenode.v1.ReplyBatch
+	(*Reply)(nil),                 // 6: leasenode.v1.Reply
+	(*Attribute)(nil),             // 7: leasenode.v1.Attribute
+	(*Record)(nil),                // 8: leasenode.v1.Record
+	(*Result)(nil),                // 9: leasenode.v1.Result
+	(*Leader)(nil),                // 10: leasenode.v1.Leader
+	(*Rejection)(nil),             // 11: leasenode.v1.Rejection
+	(*AcquireRequest)(nil),        // 12: leasenode.v1.AcquireRequest
+	(*AcquireResponse)(nil),       // 13: leasenode.v1.AcquireResponse
+	(*RenewRequest)(nil),          // 14: leasenode.v1.RenewRequest
+	(*RenewResponse)(nil),         // 15: leasenode.v1.RenewResponse
+	(*BatchRenewRequest)(nil),     // 16: leasenode.v1.BatchRenewRequest
+	(*BatchRenewResponse)(nil),    // 17: leasenode.v1.BatchRenewResponse
+	(*RenewedBatch)(nil),          // 18: leasenode.v1.RenewedBatch
+	(*MutationResult)(nil),        // 19: leasenode.v1.MutationResult
+	(*Failure)(nil),               // 20: leasenode.v1.Failure
+	(*ReleaseRequest)(nil),        // 21: leasenode.v1.ReleaseRequest
+	(*ReleaseResponse)(nil),       // 22: leasenode.v1.ReleaseResponse
+	(*BatchReleaseRequest)(nil),   // 23: leasenode.v1.BatchReleaseRequest
+	(*BatchReleaseResponse)(nil),  // 24: leasenode.v1.BatchReleaseResponse
+	(*ForgetRequest)(nil),         // 25: leasenode.v1.ForgetRequest
+	(*ForgetResponse)(nil),        // 26: leasenode.v1.ForgetResponse
+	(*EvictRequest)(nil),          // 27: leasenode.v1.EvictRequest
+	(*EvictResponse)(nil),         // 28: leasenode.v1.EvictResponse
+	(*RetireRequest)(nil),         // 29: leasenode.v1.RetireRequest
+	(*RetireResponse)(nil),        // 30: leasenode.v1.RetireResponse
+	(*GetRequest)(nil),            // 31: leasenode.v1.GetRequest
+	(*GetResponse)(nil),           // 32: leasenode.v1.GetResponse
+	(*ListRequest)(nil),           // 33: leasenode.v1.ListRequest
+	(*ListResponse)(nil),          // 34: leasenode.v1.ListResponse
+	(*HistoryRequest)(nil),        // 35: leasenode.v1.HistoryRequest
+	(*HistoryResponse)(nil),       // 36: leasenode.v1.HistoryResponse
+	(*HistoryEntry)(nil),          // 37: leasenode.v1.HistoryEntry
+	(*WaitersRequest)(nil),        // 38: leasenode.v1.WaitersRequest
+	(*WaitersResponse)(nil),       // 39: leasenode.v1.WaitersResponse
+	(*Waiter)(nil),                // 40: leasenode.v1.Waiter
+	(*WatchRequest)(nil),          // 41: leasenode.v1.WatchRequest
+	(*Position)(nil),              // 42: leasenode.v1.Position
+	(*WatchResponse)(nil),         // 43: leasenode.v1.WatchResponse
+	(*WatchEvent)(nil),            // 44: leasenode.v1.WatchEvent
+	(*StatusRequest)(nil),         // 45: leasenode.v1.StatusRequest
+	(*StatusResponse)(nil),        // 46: leasenode.v1.StatusResponse
+	(*PendingNode)(nil),           // 47: leasenode.v1.PendingNode
+	(*ChangeMemberRequest)(nil),   // 48: leasenode.v1.ChangeMemberRequest
+	(*ChangeMemberResponse)(nil),  // 49: leasenode.v1.ChangeMemberResponse
+	(*InitRequest)(nil),           // 50: leasenode.v1.InitRequest
+	(*InitResponse)(nil),          // 51: leasenode.v1.InitResponse
+	(*GetSettingsRequest)(nil),    // 52: leasenode.v1.GetSettingsRequest
+	(*ChangeSettingsRequest)(nil), // 53: leasenode.v1.ChangeSettingsRequest
+	(*SettingsResponse)(nil),      // 54: leasenode.v1.SettingsResponse
+	(*BackupRequest)(nil),         // 55: leasenode.v1.BackupRequest
+	(*BackupResponse)(nil),        // 56: leasenode.v1.BackupResponse
+	(*RestoreRequest)(nil),        // 57: leasenode.v1.RestoreRequest
+	(*RestoreResponse)(nil),       // 58: leasenode.v1.RestoreResponse
+	(*Member)(nil),                // 59: leasenode.v1.Member
+	(*RejectionsRequest)(nil),     // 60: leasenode.v1.RejectionsRequest
+	(*RejectionsResponse)(nil),    // 61: leasenode.v1.RejectionsResponse
+	(*RejectedCall)(nil),          // 62: leasenode.v1.RejectedCall
+	nil,                           // 63: leasenode.v1.Failure.MetadataEntry
+	(*ListResponse_Lease)(nil),    // 64: leasenode.v1.ListResponse.Lease
+	nil,                           // 65: leasenode.v1.StatusResponse.DigestsEntry
+	nil,                           // 66: leasenode.v1.ChangeSettingsRequest.SettingsEntry
+	nil,                           // 67: leasenode.v1.SettingsResponse.SettingsEntry
+}
 var file_api_leasepb_lease_proto_depIdxs = []int32{
 	4,  // 0: leasenode.v1.CallBatch.calls:type_name -> leasenode.v1.Call
 	0,  // 1: leasenode.v1.Call.method:type_name -> leasenode.v1.Method
