@@ -1,25 +1,40 @@
 package holder
 
 import (
+	"cmp"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
+	"os"
 	"time"
 
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Config configures a [Holder]. [New] validates it.
+// DefaultTTL is the default of [Config.TTL].
+const DefaultTTL = 10 * time.Second
+
+// DefaultOwner returns a new, unique owner name of the form HOST:PID:RANDOM.
+func DefaultOwner() string {
+	host, err := os.Hostname()
+	if err != nil {
+		host = "unknown" // informational only
+	}
+	return fmt.Sprintf("%.200s:%d:%s", host, os.Getpid(), rand.Text()[:8])
+}
+
+// Config configures a [Holder]. The zero value selects the defaults. [New] validates it.
 type Config struct {
-	// Owner identifies this process to operators and other clients. It must be 1 to 256 bytes and
-	// not blank. Make it unique, for example by including the host name. Processes that share a
-	// name still exclude each other, but cannot be told apart.
+	// Owner identifies this process to operators and other clients. It must be at most 256 bytes and
+	// not blank; empty means [DefaultOwner]. Processes that share a name still exclude each other,
+	// but cannot be told apart.
 	Owner string
 	// TTL is how long a lease lasts without a renewal, in whole milliseconds from 100 ms to 24 h.
 	// If this process dies, its keys become free after the TTL. If the store is unreachable for TTL
 	// minus Margin, its leases are fenced. A cluster failover takes up to 3 s, so 10 s is a good
-	// value; below 5 s, a failover can fence leases.
+	// value; below 5 s, a failover can fence leases. Zero means [DefaultTTL].
 	TTL time.Duration
 	// Margin is how long before expiry the holder fences a lease. It must be less than TTL; zero
 	// means TTL/5. It must cover the time that your work takes to stop, plus clock drift over one
@@ -68,6 +83,7 @@ const (
 
 // Validate returns the problems in c as joined [*lease.InvalidError] values, or nil.
 func (c Config) Validate() error {
+	c = c.withDefaults()
 	request := lease.AcquireRequest{Key: "any", Owner: c.Owner, TTL: c.TTL, Attributes: c.Attributes}
 	faults := []error{request.Mutation().Validate()}
 	if c.Margin < 0 || c.Margin >= c.TTL {
@@ -84,6 +100,10 @@ func (c Config) Validate() error {
 
 // withDefaults returns a copy of c with the defaults filled in.
 func (c Config) withDefaults() Config {
+	if c.Owner == "" {
+		c.Owner = DefaultOwner()
+	}
+	c.TTL = cmp.Or(c.TTL, DefaultTTL)
 	if c.Margin == 0 {
 		c.Margin = c.TTL / 5
 	}

@@ -1,6 +1,8 @@
 package holder_test
 
 import (
+	"fmt"
+	"os"
 	"strings"
 	"testing"
 	"time"
@@ -19,11 +21,9 @@ func TestWhatLeavesNoUsableWindowIsRejectedBeforeTheStoreSeesIt(t *testing.T) {
 			"margin = ttl":        {func(c *holder.Config) { c.Margin = c.TTL }, "margin"},
 			"margin > ttl":        {func(c *holder.Config) { c.Margin = c.TTL + 1 }, "margin"},
 			"negative margin":     {func(c *holder.Config) { c.Margin = -1 }, "margin"},
-			"no ttl":              {func(c *holder.Config) { c.TTL, c.Margin = 0, 0 }, "ttl"},
 			"ttl too short":       {func(c *holder.Config) { c.TTL, c.Margin = 50*time.Millisecond, 10*time.Millisecond }, "ttl"},
 			"ttl too long":        {func(c *holder.Config) { c.TTL = 25 * time.Hour }, "ttl"},
 			"ttl not whole":       {func(c *holder.Config) { c.TTL = ttl + 1 }, "ttl"},
-			"no owner":            {func(c *holder.Config) { c.Owner = "" }, "owner"},
 			"blank owner":         {func(c *holder.Config) { c.Owner = " \u00a0" }, "owner"},
 			"no such renewal":     {func(c *holder.Config) { c.Renewal = holder.Manual + 1 }, "renewal"},
 			"attributes too many": {func(c *holder.Config) { c.Attributes = map[string]string{"": "x"} }, "attributes"},
@@ -43,7 +43,7 @@ func TestWhatLeavesNoUsableWindowIsRejectedBeforeTheStoreSeesIt(t *testing.T) {
 }
 
 func TestEveryFaultOfAConfigIsNamedAtOnce(t *testing.T) {
-	_, err := holder.New(nil, holder.Config{TTL: ttl, Margin: ttl})
+	_, err := holder.New(nil, holder.Config{Owner: " ", TTL: ttl, Margin: ttl})
 	if err == nil || !strings.Contains(err.Error(), "owner") || !strings.Contains(err.Error(), "margin") {
 		t.Errorf("%v", err)
 	}
@@ -69,7 +69,19 @@ func TestEveryFailureHasItsCode(t *testing.T) {
 		w.advance(ttl)
 		want(t, "fenced", lease.CodeOf(l.Check()), "FENCED")
 		want(t, "lost", lease.CodeOf(l.Renew(t.Context())), "LEASE_LOST")
-		_, err = holder.New(w.memory, holder.Config{})
+		_, err = holder.New(w.memory, holder.Config{TTL: -1})
 		want(t, "invalid", lease.CodeOf(err), "INVALID")
+	})
+}
+
+func TestConfigDefaults(t *testing.T) {
+	withHarness(t, func(t *testing.T, w *harness) {
+		config := holder.Config{Clock: w.replica()}
+		h := newHolder(t, w.memory, config)
+		want(t, "time to the deadline", acquire(t, h, aKey).Remaining(), 8*time.Second)
+		want(t, "TTL", w.record().Remaining, 10*time.Second)
+		want(t, "owner", w.record().Record.Owner, h.Owner())
+		want(t, "owner has the PID", strings.Contains(h.Owner(), fmt.Sprintf(":%d:", os.Getpid())), true)
+		want(t, "owner is unique", h.Owner() != newHolder(t, w.memory, config).Owner(), true)
 	})
 }

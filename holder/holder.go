@@ -85,6 +85,9 @@ func New(store lease.Store, config Config) (*Holder, error) {
 	return h, nil
 }
 
+// Owner returns the owner name of this holder's leases; see [Config.Owner].
+func (h *Holder) Owner() string { return h.config.Owner }
+
 // Close immediately ends all leases locally without releasing them, so other processes must wait
 // for them to expire. Prefer [Holder.Shutdown], which releases them. A [Holder.Run] in progress
 // still releases its lease when its work returns.

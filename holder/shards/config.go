@@ -1,6 +1,7 @@
 package shards
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -107,6 +108,9 @@ func (c Config) validateKeys() error {
 
 // withDefaults returns c with defaults applied, and with its options and attributes copied.
 func (c Config) withDefaults() Config {
+	if c.Holder.Owner == "" {
+		c.Holder.Owner = holder.DefaultOwner()
+	}
 	if c.Member == "" {
 		c.Member = c.Holder.Owner
 	}
@@ -114,7 +118,7 @@ func (c Config) withDefaults() Config {
 		c.MaxMoves = defaultMaxMoves
 	}
 	if c.JoinDelay == 0 {
-		c.JoinDelay = c.Holder.TTL / 10
+		c.JoinDelay = cmp.Or(c.Holder.TTL, holder.DefaultTTL) / 10
 	}
 	c.Options = append(slices.Clone(c.Options), holder.WithReacquire())
 	attributes := map[string]string{}
