@@ -1,41 +1,18 @@
 import { isBulk } from './batch.js';
 import { call, keepUnknown, pacedCall } from './call.js';
-import { checkAttributes, checkClusterId, checkEpoch, checkKey, checkMs, checkNames, checkOwner, checkTTL, checkText, checkTimeout, maxTTLMs } from './check.js';
-import { systemClock, type Clock } from './clock.js';
+import { checkAttributes, checkEpoch, checkKey, checkMs, checkNames, checkOwner, checkTTL, checkText, checkTimeout, maxTTLMs } from './check.js';
+import type { Clock } from './clock.js';
 import * as convert from './convert.js';
-import { InvalidError, LeaseError, type HeldError, type RolledBackError, type WrongClusterError } from './errors.js';
-import { Identity } from './identity.js';
+import { HeldError, InvalidError, LeaseError, UnavailableError } from './errors.js';
+import { randomHex } from './hex.js';
 import { Limit } from './limit.js';
-import { Transport, type Fetch, type Request } from './transport.js';
+import { newTransport, withEnvironment, type ClientOptions } from './options.js';
+import { LocalQueue, Semaphore } from './queue.js';
+import type { Request, Transport } from './transport.js';
 import type { CallOptions, HistoryEntry, LeaseName, LeaseRecord, Page, Result, Waiter, WatchMessage, WatchOptions } from './types.js';
 import { Wait } from './wait.js';
 import type { Warnings } from './warnings.js';
 import { watch } from './watch.js';
-
-/** Options of a {@link Client}. */
-export interface ClientOptions {
-  /** The cluster to use, as shown by `leasenode status`. By default, the first one that responds. */
-  clusterId?: string | undefined;
-  /**
-   * Called for each attempt that fails because a node belongs to another cluster or the cluster was
-   * rolled back. Waits, renewals and watches may keep retrying until an operator intervenes.
-   */
-  onClusterError?: (error: WrongClusterError | RolledBackError, endpoint: string) => void;
-  /**
-   * Receives a warning when no node has served a request for about 5 s, a node belongs to another or a
-   * rolled-back cluster, a renewal is rejected, or a lease is fenced or lost.
-   * Warnings are repeated rarely. By default they go to stderr, or the browser's console.
-   */
-  onWarning?: (message: string) => void;
-  /** The timeout of a call, including retries. Default: 10 s. */
-  timeoutMs?: number;
-  /** The bearer token. A function is called for every attempt. */
-  token?: string | (() => string | Promise<string>);
-  /** Replaces the global `fetch`, for client certificates, proxies or tests. */
-  fetch?: Fetch;
-  /** Replaces the system clock in tests. */
-  clock?: Clock;
-}
 
 /** Options of {@link Client.acquire}. */
 export interface AcquireOptions extends CallOptions {
@@ -58,6 +35,8 @@ export interface AcquireOptions extends CallOptions {
   waitMs?: number;
   /** Called with the current owner and the queue position, and again when either changes. */
   onWaiting?: (held: HeldError) => void;
+  /** @internal Called before the acquire fails, if it may have been granted. */
+  onAbandoned?: (requestId: string) => void;
 }
 
 /** Options of {@link Client.list}. */
@@ -78,6 +57,8 @@ export interface RenewBatchOptions extends CallOptions {
   onDelay?: (error: LeaseError) => void;
 }
 
+/** Each open call needs a connection, and nodes limit the connections of a host. */
+const maxOpenCalls = 64;
 const callOptions = ['signal', 'timeoutMs'] as const;
 const leaseName = ['key', 'owner', 'epoch'] as const;
 
@@ -92,21 +73,19 @@ export class Client {
   readonly clock: Clock;
   readonly #transport: Transport;
   readonly #timeoutMs: number;
+  /** By key and owner. */
+  readonly #queues = new Map<string, LocalQueue>();
+  /** By path. Renewals never wait for other calls. */
+  readonly #open = new Map(['/v1/acquire', '/v1/release'].map((path) => [path, new Semaphore(maxOpenCalls)]));
 
-  /** Takes node URLs such as `http://10.0.0.1:7401`, in any order. Connects on first use. */
-  constructor(endpoints: readonly string[], options: ClientOptions = {}) {
-    checkNames(options, ['clusterId', 'onClusterError', 'onWarning', 'timeoutMs', 'token', 'fetch', 'clock']);
-    const { token = '', clusterId, onClusterError = () => {} } = options;
+  /** Connects on first use. Without endpoints, it is configured by the environment: see {@link ClientOptions.endpoints}. */
+  constructor(options?: ClientOptions);
+  constructor(endpoints: readonly string[] | undefined, options?: Omit<ClientOptions, 'endpoints'>);
+  constructor(first?: readonly string[] | ClientOptions, rest: ClientOptions = {}) {
+    const options = withEnvironment(typeof first === 'object' && !Array.isArray(first) ? first as ClientOptions : { ...rest, endpoints: first });
     this.#timeoutMs = checkTimeout('timeoutMs', options.timeoutMs ?? 10_000);
-    this.clock = options.clock ?? systemClock();
-    this.#transport = new Transport(endpoints, {
-      identity: new Identity(clusterId === undefined ? '' : checkClusterId(clusterId)),
-      onClusterError,
-      onWarning: options.onWarning,
-      clock: this.clock,
-      fetch: options.fetch ?? ((url, init) => fetch(url, init)),
-      token: typeof token === 'string' ? () => token : token,
-    });
+    this.#transport = newTransport(options);
+    this.clock = this.#transport.clock;
   }
 
   /** The ID of the pinned cluster; empty until it is known. It changes only when the client follows a restore. */
@@ -123,8 +102,8 @@ export class Client {
 
   /** Acquires a key. If it is held, waits up to `waitMs` and then throws a {@link HeldError}. */
   async acquire(options: AcquireOptions): Promise<Result> {
-    checkNames(options, ['key', 'owner', 'ttlMs', 'atLeastMs', 'retryExhausted', 'requestId', 'attributes', 'waitMs', 'onWaiting', ...callOptions]);
-    const { requestId, ttlMs, atLeastMs = 0, attributes = {}, waitMs = 0, onWaiting = () => {}, signal } = options;
+    checkNames(options, ['key', 'owner', 'ttlMs', 'atLeastMs', 'retryExhausted', 'requestId', 'attributes', 'waitMs', 'onWaiting', 'onAbandoned', ...callOptions]);
+    const { requestId, ttlMs, atLeastMs = 0, attributes = {}, waitMs = 0, onWaiting, signal } = options;
     const body = {
       key: checkKey(options.key), owner: checkOwner(options.owner), ttl_ms: Math.max(checkTTL(ttlMs), checkMs('atLeastMs', atLeastMs, 0, maxTTLMs)),
       request_id: requestId === undefined ? newRequestId() : checkText('requestId', requestId, 64), attributes: checkAttributes(attributes),
@@ -137,13 +116,21 @@ export class Client {
       }
       return requestId === undefined;
     };
-    if (checkTimeout('waitMs', waitMs) > 0) {
-      const granted = await new Wait(this.#transport, request, { ttlMs, waitMs, onWaiting, signal, renew }).run();
-      if (granted) {
-        return granted;
+    const began = performance.now();
+    try {
+      if (checkTimeout('waitMs', waitMs) === 0) {
+        return await this.#call(request, options, renew, options.retryExhausted ? pacedCall : call);
       }
+      return await this.#withQueue(`${request.operation} for ${JSON.stringify(body.owner)}`, (queue) => queue.wait({ waitMs, signal, onWaiting }, async (canceled) => {
+        const wait = new Wait(this.#transport, request, { ttlMs, began, waitMs, onPoll: (error) => queue.observe(error), signal: canceled, renew });
+        return await wait.run() ?? this.#call(request, { ...options, signal: canceled }, renew);
+      }));
+    } catch (error) {
+      if (request.unknown && !(error instanceof HeldError)) {
+        options.onAbandoned?.(body.request_id);
+      }
+      throw error;
     }
-    return this.#call(request, options, renew, options.retryExhausted && waitMs === 0 ? pacedCall : call);
   }
 
   /** Extends a lease to at least `ttlMs` from now. */
@@ -168,23 +155,24 @@ export class Client {
 
   /**
    * Releases a lease. Only the owner should call this, after it has stopped working. With `to`, the key is
-   * handed off to that waiter; if it is not waiting, the call fails and the lease is unchanged.
+   * handed off to that waiter; if it is not waiting, the call fails and the lease is unchanged. With `keepMs`,
+   * the lease ends after that time, or at its expiry if that is earlier.
    */
-  release(options: LeaseName & { to?: string } & CallOptions): Promise<Result> {
+  release(options: LeaseName & { to?: string; keepMs?: number } & CallOptions): Promise<Result> {
     return this.#checked(() => {
-      checkNames(options, [...leaseName, 'to', ...callOptions]);
+      checkNames(options, [...leaseName, 'to', 'keepMs', ...callOptions]);
       const to = options.to === undefined ? {} : { to: checkOwner(options.to) };
-      return this.#call({ ...this.#mutation('release', { ...name(options), ...to }), read: convert.result }, options);
+      return this.#call({ ...this.#mutation('release', { ...release(options), ...to }), read: convert.result }, options);
     });
   }
 
   /** Releases up to 1000 leases in one request. */
-  releaseBatch(releases: readonly LeaseName[], options: CallOptions = {}): Promise<(Result | LeaseError)[]> {
+  releaseBatch(releases: readonly (LeaseName & { keepMs?: number })[], options: CallOptions = {}): Promise<(Result | LeaseError)[]> {
     return this.#checked(() => {
       checkNames(options, callOptions);
       const all = checkBatch('releases', releases).map((one) => {
-        checkNames(one, leaseName);
-        return name(one);
+        checkNames(one, [...leaseName, 'keepMs']);
+        return release(one);
       });
       return this.#batch('release', { body: { releases: all } }, all.length, options);
     });
@@ -242,6 +230,18 @@ export class Client {
     return watch(this.#transport, options);
   }
 
+  async #withQueue(operation: string, use: (queue: LocalQueue) => Promise<Result>): Promise<Result> {
+    const queue = this.#queues.get(operation) ?? new LocalQueue(operation);
+    this.#queues.set(operation, queue);
+    try {
+      return await use(queue);
+    } finally {
+      if (this.#queues.get(operation)?.empty) {
+        this.#queues.delete(operation);
+      }
+    }
+  }
+
   /** Turns a validation error into a rejected promise. */
   async #checked<T>(run: () => Promise<T>): Promise<T> { return run(); }
 
@@ -265,8 +265,12 @@ export class Client {
 
   async #call<T>(request: Request<T>, options: CallOptions, renew?: () => boolean, send = call): Promise<T> {
     const limit = new Limit(checkTimeout('timeoutMs', options.timeoutMs ?? this.#timeoutMs), options.signal);
+    const open = this.#open.get(request.path);
     try {
-      return await send(this.#transport, request, limit, renew);
+      if (open && !(await open.enter(limit.signal))) {
+        throw keepUnknown(request, new UnavailableError(`${request.operation}: request not sent: ${maxOpenCalls} others are still pending`, limit.signal.reason));
+      }
+      return await send(this.#transport, request, limit, renew).finally(() => open?.leave());
     } finally {
       limit.end();
     }
@@ -281,6 +285,10 @@ function renewal(lease: LeaseName & { ttlMs: number }): Record<string, unknown> 
   return { ...name(lease), ttl_ms: checkTTL(lease.ttlMs) };
 }
 
+function release({ keepMs = 0, ...lease }: LeaseName & { keepMs?: number }): Record<string, unknown> {
+  return { ...name(lease), keep_ms: checkMs('keepMs', keepMs, 0, maxTTLMs) || undefined };
+}
+
 function checkBatch<T>(field: string, items: readonly T[]): readonly T[] {
   if (!Array.isArray(items) || items.length < 1 || items.length > 1000) {
     throw new InvalidError(field, `has ${items?.length ?? 'no'} items`, 'an array of 1 to 1000 items');
@@ -288,7 +296,4 @@ function checkBatch<T>(field: string, items: readonly T[]): readonly T[] {
   return items;
 }
 
-/** Returns an unguessable ID. randomUUID is unavailable in pages served over plain HTTP. */
-function newRequestId(): string {
-  return Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, '0')).join('');
-}
+function newRequestId(): string { return randomHex(16); }

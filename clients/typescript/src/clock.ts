@@ -1,3 +1,5 @@
+import { builtin, nodeProcess } from './node.js';
+
 /** A monotonic clock in milliseconds. Only differences between readings are meaningful. */
 export type Clock = () => number;
 
@@ -12,18 +14,12 @@ const sleepMs = 250;
  * of the wall clock counts as a suspend, so setting the clock forward fences leases early.
  */
 export function systemClock(): Clock {
-  const { process } = globalThis as { process?: NodeProcess };
-  const os = process?.getBuiltinModule?.('node:os');
+  const os = builtin('node:os');
   if (!os) {
     return withWallClock(() => performance.now(), () => Date.now());
   }
   // On macOS performance.now() includes sleep, and the time since boot follows the wall clock.
-  return process?.platform === 'darwin' ? () => performance.now() : withUptime(() => performance.now(), () => os.uptime() * 1000);
-}
-
-interface NodeProcess {
-  platform?: string;
-  getBuiltinModule?: (name: 'node:os') => { uptime(): number } | undefined;
+  return nodeProcess().platform === 'darwin' ? () => performance.now() : withUptime(() => performance.now(), () => os.uptime() * 1000);
 }
 
 /**

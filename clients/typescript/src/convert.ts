@@ -2,6 +2,7 @@
 // the outcome unknown.
 
 import { HeldError, InvalidError, LeaseError, LostError, OutcomeUnknownError, UnavailableError, WrongClusterError } from './errors.js';
+import { serializable } from './json.js';
 import type { Result, HistoryEntry, LeaseRecord, Page, Waiter, WatchEvent, WatchMessage, WatchRecord } from './types.js';
 
 /** A JSON object with type-checked accessors. */
@@ -53,25 +54,25 @@ export class Fields {
 }
 
 function watchRecord(f: Fields): WatchRecord {
-  return {
+  return serializable({
     key: f.text('key'), owner: f.text('owner'), epoch: f.bigint('epoch'), leaseUntilMs: f.number('lease_until_ms'),
     forgottenAtEpoch: f.bigint('forgotten_at_epoch'), evicted: f.flag('evicted'), attributes: f.texts('attributes'),
-  };
+  });
 }
 
 export function leaseRecord(f: Fields): LeaseRecord {
-  return { ...watchRecord(f), remainingMs: f.number('remaining_ms') };
+  return serializable({ ...watchRecord(f), remainingMs: f.number('remaining_ms') });
 }
 
 export function result(f: Fields, sentAt: number): Result {
-  return { ...leaseRecord(f), changed: f.flag('changed'), sentAt };
+  return serializable({ ...leaseRecord(f), changed: f.flag('changed'), sentAt });
 }
 
 /** Returns one result or error for each request of a batch of `size`. */
 export function outcomes(f: Fields, sentAt: number, size: number): (Result | LeaseError)[] {
   const results = f.list('results', (item) => item.has('error')
     ? failure(item.object('error'))
-    : { ...leaseRecord(item.object('lease')), changed: item.flag('changed'), sentAt });
+    : serializable({ ...leaseRecord(item.object('lease')), changed: item.flag('changed'), sentAt }));
   if (results.length !== size) {
     throw new TypeError(`invalid response: a batch of ${size} has ${results.length} results`);
   }
@@ -83,7 +84,7 @@ export function leases(f: Fields): Page<LeaseRecord> {
 }
 
 export function history(f: Fields): Page<HistoryEntry> {
-  const entry = (e: Fields): HistoryEntry => ({
+  const entry = (e: Fields): HistoryEntry => serializable({
     index: e.bigint('index'), op: e.text('op'), key: e.text('key'), owner: e.text('owner'), epoch: e.bigint('epoch'),
     atMs: e.number('at_ms'), wallTime: e.text('wall_time'), by: e.text('by'),
   });
@@ -97,8 +98,13 @@ export function waiters(f: Fields): { waiters: Waiter[]; total: number } {
   return { waiters: f.list('waiters', waiter), total: f.number('total') };
 }
 
+/** Returns the HTTP address of each member by its ID; empty if it is unknown. */
+export function members(f: Fields): Map<string, string> {
+  return new Map(f.list('members', (m) => [m.text('id'), m.text('web_addr')]));
+}
+
 export function watchMessage(f: Fields): WatchMessage {
-  const event = (e: Fields): WatchEvent => ({
+  const event = (e: Fields): WatchEvent => serializable({
     event: e.text('event'), record: watchRecord(e.object('record')), index: e.bigint('index'), atMs: e.number('at_ms'), wallTime: e.text('wall_time'),
   });
   return {

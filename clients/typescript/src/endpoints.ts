@@ -1,7 +1,7 @@
-import { InvalidError } from './errors.js';
-
 /** The time per endpoint before a client gives up on its pooled connections. */
 const redialIntervalMs = 500;
+/** Exceeds the size of any cluster. */
+const maxMembers = 32;
 
 /** The state of an endpoint whose attempts have failed or been overdue since it last served one. */
 interface Suspicion {
@@ -13,17 +13,24 @@ interface Suspicion {
 /**
  * Endpoints chooses where attempts go. It stays with an endpoint as long as that serves. An endpoint
  * is not a node: behind a load balancer or a DNS name, a new connection may reach another.
+ *
+ * Discovered members are a last resort, because their addresses may be unreachable from here.
  */
 export class Endpoints {
+  /** The configured endpoints. */
   readonly all: readonly string[];
   /** After this time without success, an endpoint is tried on another connection. */
   readonly redialMs: number;
   readonly #suspects = new Map<string, Suspicion>();
   /** The preferred endpoint first, and the one that failed most recently last. */
   #order: string[];
+  /** The URLs of the discovered members, by ID. */
+  #members = new Map<string, string>();
+  /** The discovered members in `#order` that have not served yet. */
+  readonly #onTrial = new Set<string>();
 
   constructor(endpoints: readonly string[]) {
-    this.all = [...new Set(checkEndpoints(endpoints))];
+    this.all = [...new Set(endpoints)];
     this.redialMs = redialIntervalMs * this.all.length;
     const first = Math.floor(Math.random() * this.all.length);
     this.#order = [...this.all.slice(first), ...this.all.slice(0, first)];
@@ -33,16 +40,46 @@ export class Endpoints {
   get current(): string { return this.#order[0]!; }
   get byPreference(): string[] { return [...this.#order]; }
 
-  served(node: string): void { this.#suspects.delete(node); }
+  /** Replaces the discovered members with those that `source` reports. One that is down keeps its address. */
+  setMembers(addresses: Map<string, string>, source: string): void {
+    const members = new Map<string, string>();
+    for (const [id, address] of [...addresses].slice(0, maxMembers)) {
+      const url = address === '' ? this.#members.get(id) : `${new URL(source).protocol}//${address}`;
+      if (url) {
+        members.set(id, url);
+      }
+    }
+    this.#members = members;
+    this.#drop(this.#order.filter((node) => ![...this.all, ...members.values()].includes(node)));
+  }
+
+  served(node: string): void {
+    this.#suspects.delete(node);
+    this.#onTrial.delete(node);
+    this.#drop([...this.#onTrial]);
+  }
 
   failed(node: string): void {
     this.overdue(node);
-    this.#order = [...this.#order.filter((other) => other !== node), node];
+    this.#order.sort((a, b) => Number(a === node) - Number(b === node));
   }
 
   overdue(node: string): void {
-    if (!this.#suspects.has(node)) {
+    if (!this.#suspects.has(node) && this.#order.includes(node)) {
       this.#suspects.set(node, { since: performance.now(), silent: false });
+    }
+    if (this.#order.every((other) => this.isStale(other))) {
+      const untried = [...this.#members.values()].filter((member) => !this.#order.includes(member));
+      untried.forEach((member) => this.#onTrial.add(member));
+      this.#order.unshift(...untried);
+    }
+  }
+
+  #drop(nodes: string[]): void {
+    for (const node of nodes) {
+      this.#order = this.#order.filter((other) => other !== node);
+      this.#suspects.delete(node);
+      this.#onTrial.delete(node);
     }
   }
 
@@ -61,17 +98,4 @@ export class Endpoints {
   isStale(node: string): boolean {
     return performance.now() - (this.#suspects.get(node)?.since ?? Infinity) >= this.redialMs;
   }
-}
-
-function checkEndpoints(endpoints: readonly string[]): string[] {
-  const limit = 'one or more node URLs, such as ["http://10.0.0.1:7401"]';
-  if (!Array.isArray(endpoints) || endpoints.length === 0) {
-    throw new InvalidError('endpoints', 'is empty or not an array', limit);
-  }
-  return endpoints.map((endpoint) => {
-    if (typeof endpoint !== 'string' || !/^https?:\/\/[^/?#]+[^?#]*$/.test(endpoint) || !URL.canParse(endpoint)) {
-      throw new InvalidError('endpoints', `has ${JSON.stringify(endpoint)}`, limit);
-    }
-    return endpoint.replace(/\/+$/, '');
-  });
 }

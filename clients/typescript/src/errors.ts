@@ -1,10 +1,11 @@
+import { jsonFields } from './json.js';
 import type { LeaseRecord } from './types.js';
 
 /** A stable error code. */
 export type Reason =
   | 'LEASE_HELD' | 'LEASE_LOST' | 'FENCED' | 'UNAVAILABLE' | 'OUTCOME_UNKNOWN' | 'INVALID'
   | 'EXHAUSTED' | 'NOT_WAITING' | 'RESTORING' | 'NOT_SUPPORTED' | 'UNAUTHENTICATED' | 'FORBIDDEN'
-  | 'COMPACTED' | 'WATCH_TOO_SLOW' | 'WRONG_CLUSTER' | 'ROLLED_BACK';
+  | 'COMPACTED' | 'WATCH_TOO_SLOW' | 'WRONG_CLUSTER' | 'ROLLED_BACK' | 'TENANT_ID_INVALID';
 
 /** The base class of this package's errors. */
 export class LeaseError extends Error {
@@ -23,6 +24,12 @@ export class LeaseError extends Error {
   /** The minimum time to wait before retrying after `EXHAUSTED`; 0 if waiting is not known to help. */
   get retryAfterMs(): number {
     return Math.max(0, Number(this.metadata['retry_after_ms']) || 0);
+  }
+
+  /** Returns the message and the fields for a log, except for the request ID, which is secret. */
+  toJSON(): Record<string, unknown> {
+    const cause = this.cause === undefined || this.cause instanceof LeaseError ? this.cause : String(this.cause);
+    return { ...jsonFields(this), message: this.message, cause, requestId: undefined };
   }
 }
 
@@ -95,6 +102,20 @@ export class InvalidError extends LeaseError {
     limit: string,
   ) {
     super('INVALID', `${field} ${problem}: it must be ${limit}`, { metadata: { field, problem, limit } });
+  }
+}
+
+/** A tenant ID or its input is invalid. The message never contains the value. */
+export class InvalidTenantError extends LeaseError {
+  override readonly name = 'InvalidTenantError';
+  declare readonly reason: 'TENANT_ID_INVALID';
+
+  constructor(
+    /** "key", "issuer", "subject", "tenant_id", "organization_id" or "root". */
+    readonly field: string,
+    limit: string,
+  ) {
+    super('TENANT_ID_INVALID', `${field} must be ${limit}`, { metadata: { field, limit } });
   }
 }
 

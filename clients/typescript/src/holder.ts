@@ -1,9 +1,11 @@
-import { batches } from './batch.js';
-import { checkAttributes, checkNames, checkOwner, checkTTL, checkTimeout } from './check.js';
-import type { Client } from './client.js';
-import { FencedError, InvalidError, LostError, RolledBackError, UnavailableError, isUnserved, type HeldError, type LeaseError } from './errors.js';
+import { checkAttributes, checkKey, checkMs, checkNames, checkOwner, checkTTL, checkTimeout, maxTTLMs } from './check.js';
+import { Client } from './client.js';
+import { FencedError, HeldError, InvalidError, LostError, RolledBackError, UnavailableError, isUnserved, type LeaseError } from './errors.js';
+import { randomHex } from './hex.js';
 import type { Lease } from './lease.js';
 import { Limit, settled, sleep } from './limit.js';
+import { builtin, nodeProcess } from './node.js';
+import { Releaser } from './releaser.js';
 import { backoff } from './retry.js';
 import { Schedule } from './schedule.js';
 import { Session, renewAll, type SessionHost } from './session.js';
@@ -12,14 +14,19 @@ import type { CallOptions } from './types.js';
 
 /** Options of a {@link Holder}. */
 export interface HolderOptions {
-  /** The name of this process. Make it unique, for example by including the host name. */
-  owner: string;
+  /** The name of this process. Default: HOST:PID:RANDOM, which is unique. */
+  owner?: string | undefined;
   /**
    * How long a lease lasts without a renewal, and so how long a crashed process blocks its keys. An outage of
-   * this length minus the margin fences the lease. 10,000 is a good value; below 7000, a leader change
-   * occasionally fences leases.
+   * this length minus the margin fences the lease. The default of 10,000 is a good value; below 5000, a
+   * failover can fence leases.
    */
-  ttlMs: number;
+  ttlMs?: number | undefined;
+  /**
+   * With "manual", a lease is tied to the progress of its work, which must call `lease.renew()` at least every
+   * third of the TTL. Otherwise it is fenced at its deadline, and lost after its TTL. Default: "automatic".
+   */
+  renewal?: 'automatic' | 'manual';
   /** How long before its expiry a lease is fenced. Default: a fifth of the TTL. */
   marginMs?: number;
   /** Metadata that other clients can read, such as this process's address. */
@@ -32,7 +39,7 @@ export interface HolderOptions {
 export interface HoldOptions {
   /**
    * Keeps the key taken for at least this long after the grant, even if this process releases it or crashes:
-   * at most the cluster's maximum TTL. An earlier release or shutdown only stops the renewals, and the lease expires.
+   * at most the cluster's maximum TTL. An earlier release or shutdown takes effect at that time.
    */
   atLeastMs?: number;
 }
@@ -41,7 +48,7 @@ export interface HoldOptions {
 export interface WaitForOptions extends HoldOptions {
   /** Cancels the wait or the work. */
   signal?: AbortSignal;
-  /** How long to wait. Default: Infinity. */
+  /** How long to wait. Default: Infinity, or 0 with `atLeastMs`, because a waiter would repeat the job. */
   waitMs?: number;
   /** Called with the current owner and the queue position, and again when either changes. */
   onWaiting?: (held: HeldError) => void;
@@ -52,15 +59,22 @@ export interface RunOptions extends WaitForOptions {
   /**
    * Run the work again after a fence, once it has returned: at the same epoch if a renewal resumes the
    * lease, and otherwise after another wait for the key. The result or error of the fenced work is discarded.
+   * It cannot be combined with `atLeastMs`.
    */
   reacquire?: boolean;
+}
+
+/** Options of {@link Holder.scheduled}. */
+export interface ScheduledOptions {
+  /** How long a run blocks the others: more than the hosts' start times differ, and less than the period. */
+  atLeastMs: number;
+  /** Cancels the work. */
+  signal?: AbortSignal;
 }
 
 /** What {@link Holder.run} runs while it holds a lease. */
 export type Work<T> = (signal: AbortSignal, lease: Lease) => T | Promise<T>;
 
-/** The timeout for releasing a lease after its work returns. */
-const releaseMs = 3000;
 const waitOptions = ['signal', 'waitMs', 'onWaiting', 'atLeastMs'] as const;
 
 /**
@@ -68,10 +82,13 @@ const waitOptions = ['signal', 'waitMs', 'onWaiting', 'atLeastMs'] as const;
  * the process alive while it has leases.
  */
 export class Holder {
+  /** The owner name of the leases. */
+  readonly owner: string;
   readonly #client: Client;
   readonly #options: HolderOptions;
   readonly #host: SessionHost;
   readonly #schedule: Schedule;
+  readonly #releaser: Releaser;
   /** The active work of `run`, by lease. */
   readonly #runs = new Map<Lease, Promise<unknown>>();
   /** Cancels active work and pending acquires. */
@@ -81,11 +98,18 @@ export class Holder {
   readonly #acquires = new Set<Promise<unknown>>();
   #shutdown: Promise<Lease[]> | undefined;
 
-  constructor(client: Client, options: HolderOptions) {
-    checkNames(options, ['owner', 'ttlMs', 'marginMs', 'attributes', 'onRenewalError']);
-    checkOwner(options.owner);
-    const ttlMs = checkTTL(options.ttlMs);
-    const { marginMs = ttlMs / 5 } = options;
+  /** The default client is configured by the environment. */
+  constructor(client: Client = new Client(), options: HolderOptions = {}) {
+    if (typeof client?.acquire !== 'function') {
+      throw new InvalidError('client', 'is not a Client', 'the first argument, as in new Holder(new Client(), options)');
+    }
+    checkNames(options, ['owner', 'ttlMs', 'marginMs', 'renewal', 'attributes', 'onRenewalError']);
+    this.owner = checkOwner(options.owner ?? defaultOwner());
+    const ttlMs = checkTTL(options.ttlMs ?? 10_000);
+    const { marginMs = ttlMs / 5, renewal = 'automatic' } = options;
+    if (renewal !== 'automatic' && renewal !== 'manual') {
+      throw new InvalidError('renewal', `is ${String(renewal)}`, '"automatic" or "manual"');
+    }
     if (typeof marginMs !== 'number' || !(marginMs > 0 && marginMs < ttlMs)) {
       throw new InvalidError('marginMs', `is ${String(marginMs)}`, `more than 0 and less than the TTL of ${ttlMs}`);
     }
@@ -93,7 +117,16 @@ export class Holder {
     this.#options = { ...options, attributes: checkAttributes(options.attributes ?? {}) };
     const timing = new Timing(ttlMs, marginMs);
     this.#schedule = new Schedule(client.clock, timing, (batch) => this.#renew(batch));
-    this.#host = { client, timing, wake: (s) => this.#schedule.wake(s), ended: (s) => this.#schedule.remove(s) };
+    this.#releaser = new Releaser(client, timing, this.#closing.signal);
+    this.#host = {
+      client, timing, manual: renewal === 'manual',
+      wake: (session) => this.#schedule.wake(session),
+      release: (session) => this.#releaser.release(session),
+      stopped: (session) => {
+        this.#schedule.remove(session);
+        this.#releaser.add(session);
+      },
+    };
   }
 
   /**
@@ -108,7 +141,7 @@ export class Holder {
   /** Acquires a key, waiting in its FIFO queue if it is held. */
   async waitFor(key: string, options: WaitForOptions = {}): Promise<Lease> {
     checkNames(options, waitOptions);
-    return this.#waitFor(key, options);
+    return this.#waitFor(key, options, [LostError]);
   }
 
   /**
@@ -120,16 +153,18 @@ export class Holder {
    * replaced the cluster.
    */
   async run<T>(key: string, work: Work<T>, options: RunOptions = {}): Promise<T> {
-    if (typeof work !== 'function') {
-      throw new InvalidError('work', `is of type ${typeof work}`, 'a function');
-    }
+    checkWork(work);
     checkNames(options, [...waitOptions, 'reacquire']);
     const { reacquire = false, ...wait } = options;
+    if (reacquire && wait.atLeastMs) {
+      throw new InvalidError('atLeastMs', 'is set together with reacquire, which would repeat the job', 'omitted');
+    }
     const limit = new Limit(Infinity, options.signal, this.#stopping.signal);
     try {
       for (;;) {
-        const lease = await this.#campaign(key, wait);
-        const run = hold(lease, work, { stop: limit.signal, resume: reacquire });
+        const lease = await this.#waitFor(key, wait, [LostError, RolledBackError]);
+        // Register the work before it starts: it may call shutdown.
+        const run = Promise.resolve().then(() => hold(lease, work, { stop: limit.signal, resume: reacquire }));
         this.#runs.set(lease, run);
         const outcome = await run.finally(() => this.#runs.delete(lease));
         if (!(outcome instanceof FencedError)) {
@@ -145,6 +180,35 @@ export class Holder {
   }
 
   /**
+   * Wraps a job that every host schedules, so that one host runs it per round. The returned function passes
+   * its arguments on, and resolves to undefined if the key is held. Otherwise it behaves like {@link run}.
+   *
+   *     cron.schedule('0 * * * *', holder.scheduled('jobs/report', sendReport, { atLeastMs: 60_000 }));
+   */
+  scheduled<T, A extends unknown[] = []>(
+    key: string, work: (signal: AbortSignal, lease: Lease, ...args: A) => T | Promise<T>, options: ScheduledOptions,
+  ): (...args: A) => Promise<T | undefined> {
+    checkKey(key);
+    checkWork(work);
+    checkNames(options, ['atLeastMs', 'signal']);
+    checkMs('atLeastMs', options.atLeastMs, 1, maxTTLMs);
+    return async (...args) => {
+      let started = false;
+      try {
+        return await this.run(key, (signal, lease) => {
+          started = true;
+          return work(signal, lease, ...args);
+        }, options);
+      } catch (error) {
+        if (started || !(error instanceof HeldError)) {
+          throw error;
+        }
+        return undefined;
+      }
+    };
+  }
+
+  /**
    * Cancels the work of `run`, waits for it, releases all leases and closes the holder. Returns the leases
    * that could not be released in time and are left to expire. Later calls return the same result.
    */
@@ -154,6 +218,9 @@ export class Holder {
     this.#shutdown ??= this.#drain(new Limit(timeoutMs, options.signal));
     return this.#shutdown;
   }
+
+  /** Shuts the holder down at the end of an `await using` block. */
+  async [Symbol.asyncDispose](): Promise<void> { await this.shutdown(); }
 
   /** Closes the holder without releasing its leases, which are left to expire. */
   close(): void {
@@ -166,42 +233,32 @@ export class Holder {
 
   async #drain(limit: Limit): Promise<Lease[]> {
     this.#stopping.abort(new UnavailableError('the holder is shutting down'));
-    const leases = [...this.#schedule.sessions];
-    const kept = new Set(leases.filter((lease) => lease.kept));
-    // Never release a key whose work is still running.
-    const idle = leases.filter((lease) => !this.#runs.has(lease));
-    idle.forEach((lease) => lease.stop('lease_released', 'released'));
-    const released = [...batches(idle.filter((lease) => !kept.has(lease)))].map((batch) => this.#release(batch, limit));
+    const leases = (): Session[] => [...this.#schedule.sessions, ...this.#releaser.stopped];
+    if (!this.#closing.signal.aborted) {
+      // Never release a key whose work is still running.
+      const idle = leases().filter((lease) => !this.#runs.has(lease));
+      idle.forEach((lease) => lease.stop('lease_released', 'released'));
+      this.#releaser.releaseAll(idle);
+    }
     try {
-      await settled(Promise.allSettled([...released, ...this.#runs.values(), ...this.#acquires]), limit.signal);
-      return leases.filter((lease) => !lease.ended && !kept.has(lease));
+      await settled(Promise.allSettled([...this.#runs.values(), ...this.#acquires]).then(() => this.#releaser.idle()), limit.signal);
+      return leases();
     } finally {
       limit.end();
       this.close();
     }
   }
 
-  async #waitFor(key: string, options: WaitForOptions): Promise<Session> {
-    for (;;) {
-      try {
-        return await this.#acquire(key, { ...options, waitMs: options.waitMs ?? Infinity });
-      } catch (error) {
-        if (!(error instanceof LostError) || options.signal?.aborted) {
-          throw error;
-        }
-      }
-    }
-  }
-
-  /** Like `waitFor`, but keeps waiting while the cluster is rolled back. */
-  async #campaign(key: string, options: WaitForOptions): Promise<Session> {
-    const limit = new Limit(checkTimeout('waitMs', options.waitMs ?? Infinity), options.signal, this.#stopping.signal);
+  /** Waits for a key. After an error of a `retried` class, it waits again for the rest of the time. */
+  async #waitFor(key: string, options: WaitForOptions, retried: (typeof LostError | typeof RolledBackError)[]): Promise<Session> {
+    let waitMs = checkTimeout('waitMs', options.waitMs ?? (options.atLeastMs ? 0 : Infinity));
+    const limit = new Limit(waitMs, options.signal, this.#stopping.signal);
     try {
-      for (let rest = options, failures = 0; ; rest = { ...options, waitMs: limit.leftMs }) {
+      for (let failures = 0; ; waitMs = limit.leftMs) {
         try {
-          return await this.#waitFor(key, rest);
+          return await this.#acquire(key, { ...options, waitMs });
         } catch (error) {
-          if (!(error instanceof RolledBackError) || !(await sleep(backoff(failures++), limit.signal))) {
+          if (!retried.some((type) => error instanceof type) || limit.leftMs === 0 || !(await sleep(backoff(failures++), limit.signal))) {
             throw error;
           }
         }
@@ -220,16 +277,17 @@ export class Holder {
   async #open(key: string, options: CallOptions & WaitForOptions): Promise<Session> {
     const limit = new Limit(Infinity, options.signal, this.#stopping.signal);
     try {
-      const { owner, ttlMs, attributes = {} } = this.#options;
-      const granted = await this.#client.acquire({ ...options, key, owner, ttlMs, attributes, retryExhausted: true, signal: limit.signal });
+      const request = { key, owner: this.owner, ttlMs: this.#host.timing.ttlMs, atLeastMs: options.atLeastMs, attributes: this.#options.attributes };
+      const onAbandoned = (requestId: string): void => this.#releaser.abandon({ ...request, requestId });
+      const granted = await this.#client.acquire({ ...options, ...request, retryExhausted: true, onAbandoned, signal: limit.signal });
       const session = new Session(this.#host, granted);
-      if (session.held && !this.#stopping.signal.aborted) {
+      if (session.held && !limit.signal.aborted) {
         session.keepFor(options.atLeastMs ?? 0);
         this.#schedule.add(session, granted.sentAt);
         return session;
       }
-      await session.release({ timeoutMs: releaseMs }).catch(() => {}); // on failure, it expires
-      throw new LostError(`${JSON.stringify(key)} was granted too late to be used, and was released`, granted);
+      await session.dispose();
+      throw limit.signal.aborted ? canceled(key, limit.signal) : new LostError(`${JSON.stringify(key)} was granted too late to be used, and was released`, granted);
     } finally {
       limit.end();
     }
@@ -248,17 +306,29 @@ export class Holder {
       this.#options.onRenewalError?.(error, leases);
     }
   }
+}
 
-  async #release(batch: Session[], limit: Limit): Promise<void> {
-    await Promise.all(batch.map((session) => session.idle()));
-    const outcomes = await this.#client.releaseBatch(batch.map((session) => session.name), { timeoutMs: Math.ceil(limit.leftMs), signal: limit.signal }).catch(() => []);
-    outcomes.forEach((outcome, i) => batch[i]!.released(outcome));
+function defaultOwner(): string {
+  return `${builtin('node:os')?.hostname().slice(0, 200) ?? 'browser'}:${nodeProcess().pid ?? 0}:${randomHex(4)}`;
+}
+
+function checkWork(work: unknown): void {
+  if (typeof work !== 'function') {
+    throw new InvalidError('work', `is of type ${typeof work}`, 'a function');
   }
+}
+
+function canceled(key: string, signal: AbortSignal): UnavailableError {
+  return new UnavailableError(`acquire ${JSON.stringify(key)}: canceled before the grant was used`, signal.reason);
 }
 
 /** Runs `work`, with `resume` again whenever the lease is resumed, and releases the lease. */
 async function hold<T>(lease: Session, work: Work<T>, { stop, resume }: { stop: AbortSignal; resume: boolean }): Promise<{ value: T } | FencedError> {
   try {
+    if (stop.aborted) {
+      lease.keepFor(0);
+      throw canceled(lease.key, stop);
+    }
     for (;;) {
       const outcome = await workOnce(lease, work, stop);
       if (!(outcome instanceof FencedError && resume && await lease.resumed(stop))) {
@@ -266,7 +336,7 @@ async function hold<T>(lease: Session, work: Work<T>, { stop, resume }: { stop: 
       }
     }
   } finally {
-    await lease.release({ timeoutMs: releaseMs }).catch(() => {}); // on failure, it expires
+    await lease.dispose();
   }
 }
 
@@ -284,6 +354,9 @@ async function workOnce<T>(lease: Lease, work: Work<T>, stop: AbortSignal): Prom
   }
   if (outcome.status === 'rejected') {
     throw thrown;
+  }
+  if (Object.prototype.toString.call(outcome.value).endsWith('Generator]')) {
+    throw new InvalidError('work', 'returned a generator, which would run after the release', 'complete when it returns');
   }
   return outcome;
 }

@@ -3,13 +3,18 @@
  *
  * @module
  */
-export { Client, type AcquireOptions, type ClientOptions, type ListOptions, type RenewBatchOptions } from './client.js';
-export { Holder, type HolderOptions, type HoldOptions, type RunOptions, type WaitForOptions, type Work } from './holder.js';
+export { Client, type AcquireOptions, type ListOptions, type RenewBatchOptions } from './client.js';
+export { Holder, type HolderOptions, type HoldOptions, type RunOptions, type ScheduledOptions, type WaitForOptions, type Work } from './holder.js';
+export type { ClientOptions } from './options.js';
+export type { TLSOptions } from './credentials.js';
+export {
+  deriveTenantId, tenantLeaseKey, tenantStateRoot, validateOrganizationId, validateTenantId, type TenantIdentity, type TenantRef,
+} from './tenant.js';
 export type { Lease } from './lease.js';
 export type { Clock } from './clock.js';
 export type { Fetch } from './transport.js';
 export {
-  FencedError, HeldError, InvalidError, LeaseError, LostError, OutcomeUnknownError, RolledBackError, UnavailableError, WrongClusterError,
+  FencedError, HeldError, InvalidError, InvalidTenantError, LeaseError, LostError, OutcomeUnknownError, RolledBackError, UnavailableError, WrongClusterError,
   type FenceCause, type FenceReason, type Reason,
 } from './errors.js';
 export type {

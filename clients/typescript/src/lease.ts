@@ -1,8 +1,10 @@
+/// <reference lib="esnext.disposable" preserve="true" />
+
 import type { CallOptions } from './types.js';
 
 /**
- * Ownership of a key, valid while `check()` does not throw. It is renewed automatically until it is released
- * or lost.
+ * Ownership of a key, valid while `check()` does not throw. By default, it is renewed automatically until it
+ * is released or lost.
  */
 export interface Lease {
   readonly key: string;
@@ -31,13 +33,17 @@ export interface Lease {
    * can be late. A resumed lease has a new signal.
    */
   readonly signal: AbortSignal;
-  /** Renews the lease now, which is rarely needed. The default timeout is the TTL minus the margin. */
+  /** Renews the lease now, as manual renewal requires. The default timeout is the TTL minus the margin. */
   renew(options?: CallOptions): Promise<void>;
   /** Marks the key's state up to this epoch as erased for all later owners. */
   forget(options?: CallOptions): Promise<void>;
   /**
-   * Fences the lease immediately and then releases it, so finish the work first. On failure, retry or let the
-   * lease expire. Before `atLeastMs` has passed, it only fences the lease.
+   * Fences the lease immediately and then releases it, so finish the work first. The signal and the timeout
+   * end only the caller's wait: the release continues. Before `atLeastMs` has passed, the key stays taken until then.
    */
   release(options?: CallOptions): Promise<void>;
+  /** Releases the lease at the end of an `await using` block. It waits for at most 3 s, and never throws. */
+  [Symbol.asyncDispose](): Promise<void>;
+  /** Returns the state of the lease for a log, with epochs as decimal strings. */
+  toJSON(): Record<string, unknown>;
 }

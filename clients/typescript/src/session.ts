@@ -1,10 +1,11 @@
 import { isBulk } from './batch.js';
 import type { Client } from './client.js';
-import { checkNames } from './check.js';
+import { checkNames, checkTimeout, maxTTLMs } from './check.js';
 import { FencedError, isUnserved, LeaseError, LostError, OutcomeUnknownError, UnavailableError, type FenceCause, type FenceReason } from './errors.js';
+import { jsonFields } from './json.js';
 import type { Lease } from './lease.js';
 import { Limit, onAbort, settled } from './limit.js';
-import type { Timing } from './timing.js';
+import { releaseGraceMs, type Timing } from './timing.js';
 import type { Result, CallOptions, LeaseName } from './types.js';
 
 /** How much faster than the cluster clock the holder's clock may run. */
@@ -14,10 +15,14 @@ const maxDrift = 0.01;
 export interface SessionHost {
   readonly client: Client;
   readonly timing: Timing;
+  /** Only `renew` renews the leases. */
+  readonly manual: boolean;
   /** `wakeAt` of the session has changed. */
   wake(session: Session): void;
-  /** The lease has ended permanently. */
-  ended(session: Session): void;
+  /** The lease is fenced permanently. */
+  stopped(session: Session): void;
+  /** Releases a stopped lease in the background, and returns the outcome. */
+  release(session: Session): Promise<void>;
 }
 
 /** Session implements {@link Lease}. */
@@ -28,6 +33,8 @@ export class Session implements Lease {
   readonly #host: SessionHost;
   /** The earliest time at which the cluster may expire the lease. It never decreases. */
   #end: number;
+  /** The end of the grant, which `atLeastMs` can put after `#end`. */
+  readonly #grantEnd: number;
   /** Why the lease is not held. Once it is final, it does not change. */
   #fence: FencedError | undefined;
   /** The cluster does not have the lease any more, so there is nothing to release. */
@@ -40,7 +47,7 @@ export class Session implements Lease {
   #renewBy: number;
   /** The latest renewal is in an open bulk request. */
   #inBulk = false;
-  /** Before this time, a release is only local. */
+  /** A release leaves the key taken until this time. */
   #keepUntil = -Infinity;
   /** Wakes the caller of `resumed`. */
   #changed: (() => void) | undefined;
@@ -58,6 +65,7 @@ export class Session implements Lease {
     this.epoch = granted.epoch;
     this.#floor = granted.forgottenAtEpoch;
     this.#end = this.#endOf(granted);
+    this.#grantEnd = granted.sentAt + granted.remainingMs;
     this.#renewBy = granted.sentAt + host.timing.maxInterval;
     this.#rolledBack = host.client.rolledBack;
     this.#unsubscribe = onAbort(this.#rolledBack, () => this.fence());
@@ -112,54 +120,57 @@ export class Session implements Lease {
 
   async release(options: CallOptions = {}): Promise<void> {
     checkNames(options, ['signal', 'timeoutMs']);
+    const limit = new Limit(checkTimeout('timeoutMs', options.timeoutMs ?? Infinity), options.signal);
     this.stop('lease_released', 'released');
-    if (this.kept) {
-      return;
+    const released = this.#host.release(this);
+    const done = await settled(released, limit.signal);
+    limit.end();
+    if (!done && !this.#ended) {
+      throw new OutcomeUnknownError(`release ${JSON.stringify(this.key)}: not confirmed yet; it continues in the background`, limit.signal.reason);
     }
-    const limit = new Limit(options.timeoutMs ?? this.#host.timing.release(this.#end, this.#now()), options.signal);
-    try {
-      await this.#serialize(async () => {
-        if (!this.#ended) {
-          await this.#host.client.release({ ...this.name, timeoutMs: Math.ceil(limit.leftMs), signal: limit.signal });
-          this.#ended = true;
-        }
-      }, limit.signal);
-    } catch (error) {
-      if (!(error instanceof LostError)) { // a lost lease needs no release
-        throw error;
-      }
-    } finally {
-      limit.end();
-    }
+    await released;
+  }
+
+  [Symbol.asyncDispose](): Promise<void> { return this.dispose(); }
+
+  toJSON(): Record<string, unknown> {
+    const { forgottenAtEpoch, held, remainingMs } = this;
+    return jsonFields({ ...this.name, forgottenAtEpoch, held, remainingMs, fenceReason: this.#fence?.fenceReason, fenceCause: this.#fence?.fenceCause });
   }
 
   // For the holder.
 
+  /** Releases the lease after its work. The holder warns of a failure. */
+  dispose(): Promise<void> { return this.release({ timeoutMs: releaseGraceMs }).catch(() => {}); }
+
   get name(): LeaseName { return { key: this.key, owner: this.owner, epoch: this.epoch }; }
   get renewal(): LeaseName & { ttlMs: number } { return { ...this.name, ttlMs: this.#host.timing.ttlMs }; }
 
-  /** Whether the cluster no longer has the lease. */
+  /** Whether there is nothing left to release. */
   get ended(): boolean { return this.#ended; }
 
   /** The time of the next renewal or deadline. */
   get wakeAt(): number {
-    return Math.min(this.#renewBy, this.#fence ? Infinity : this.#deadline);
+    return Math.min(this.#host.manual ? this.#end : this.#renewBy, this.#fence ? Infinity : this.#deadline);
   }
 
   /** The latest time for the next renewal. A round usually comes first. */
-  get renewBy(): number { return this.#renewBy; }
+  get renewBy(): number { return this.#host.manual ? Infinity : this.#renewBy; }
 
   /** Bulk renewals of a fenced lease do not overlap, or all would reach the cluster at the end of an outage. */
-  get joinsRound(): boolean { return !(this.#fence && this.#inBulk); }
+  get joinsRound(): boolean { return !this.#host.manual && !(this.#fence && this.#inBulk); }
 
-  /** Whether the minimum duration of the grant may not have passed yet. */
-  get kept(): boolean { return this.#now() < this.#keepUntil; }
+  /** The rest of the minimum duration of the grant. */
+  get keepMs(): number { return Math.min(maxTTLMs, Math.max(0, Math.ceil(this.#keepUntil - this.#now()))); }
+
+  /** The time until the cluster may expire the lease; negative afterward. */
+  get expiresInMs(): number { return Math.max(this.#end, this.#grantEnd) - this.#now(); }
 
   keepFor(ms: number): void { this.#keepUntil = this.#now() + ms * (1 + maxDrift); }
 
   /** Resolves to true once the lease is held, and to false if it ends, its renewal is rejected, or `signal` is aborted. */
   async resumed(signal: AbortSignal): Promise<boolean> {
-    while (this.fence()?.fenceReason === 'lease_expired_locally' && !this.#rejected && !signal.aborted) {
+    while (!this.#host.manual && this.fence()?.fenceReason === 'lease_expired_locally' && !this.#rejected && !signal.aborted) {
       await settled(new Promise<void>((resolve) => { this.#changed = resolve; }), signal);
     }
     return this.held && !signal.aborted;
@@ -173,6 +184,9 @@ export class Session implements Lease {
     } else if (!this.#fence && this.#now() >= this.#deadline) {
       const pending = this.#started > this.#succeeded;
       this.#setFence('lease_expired_locally', this.#rejected ? 'rejected' : pending ? 'unreachable' : 'expired', this.#failure);
+    }
+    if (this.#host.manual && this.#fence && this.#now() >= this.#end) { // no renewal will come to find that out
+      this.#finish('lease_lost', 'expired', this.#failure);
     }
     return this.#fence;
   }
@@ -257,7 +271,7 @@ export class Session implements Lease {
     if (!this.#fence || this.#fence.fenceReason === 'lease_expired_locally') {
       this.#unsubscribe();
       this.#setFence(reason, why, cause);
-      this.#host.ended(this);
+      this.#host.stopped(this);
     }
   }
 

@@ -1,5 +1,8 @@
 // Timing rules, in milliseconds on the holder's clock. They match the Go package holder.
 
+/** How long a caller whose work has ended waits for the release. */
+export const releaseGraceMs = 3000;
+
 /** Timing has the durations of a holder's leases. Invariant: 0 < marginMs < ttlMs. */
 export class Timing {
   constructor(readonly ttlMs: number, readonly marginMs: number) {}
@@ -36,6 +39,6 @@ export class Timing {
   /** The delay after a failed renewal. Unlike a backoff, it shrinks as the deadline approaches. */
   retryDelay(left: number): number { return Math.max(Math.min(left / 8, 1000), Math.min(20, this.window / 32)); }
 
-  /** The release timeout: the rest of the lease, but long enough for one attempt. */
-  release(end: number, now: number): number { return Math.ceil(Math.max(end - now, Math.min(this.window / 3, 1000))); }
+  /** How long to try to free a key that expires in `leftMs`. It is bounded because it keeps the process alive. */
+  release(leftMs: number): number { return Math.ceil(Math.min(Math.max(leftMs, releaseGraceMs), 60_000)); }
 }

@@ -1,12 +1,17 @@
 import type { Clock } from './clock.js';
-import { Fields, failure } from './convert.js';
+import { Fields, failure, members } from './convert.js';
 import { Endpoints } from './endpoints.js';
 import { LeaseError, OutcomeUnknownError, UnavailableError, WrongClusterError, type RolledBackError } from './errors.js';
 import { clusterIdHeader, type Identity } from './identity.js';
-import { unlessAborted } from './limit.js';
+import { Limit, unlessAborted } from './limit.js';
 import { Pacer } from './pacer.js';
 import { HedgePolicy } from './retry.js';
-import { Warnings } from './warnings.js';
+import type { Warnings } from './warnings.js';
+
+/** How often an active client refreshes the member list, and how often while attempts fail. */
+const membersIntervalMs = 30_000;
+const minMembersIntervalMs = 1000;
+const membersTimeoutMs = 3000;
 
 /** A function compatible with the global `fetch`. */
 export type Fetch = (url: string, init: RequestInit) => Promise<Response>;
@@ -35,7 +40,8 @@ export interface Request<T> {
 interface TransportOptions {
   identity: Identity;
   onClusterError: (error: WrongClusterError | RolledBackError, node: string) => void;
-  onWarning: ((message: string) => void) | undefined;
+  warnings: Warnings;
+  fixedEndpoints: boolean;
   clock: Clock;
   fetch: Fetch;
   token: () => string | Promise<string>;
@@ -60,6 +66,9 @@ export class Transport {
   readonly #onClusterError: TransportOptions['onClusterError'];
   readonly #fetch: Fetch;
   readonly #token: () => string | Promise<string>;
+  /** When the member list was last requested; Infinity if it never is. */
+  #discoveredAt: number;
+  #discoverAfterMs = membersIntervalMs;
 
   constructor(endpoints: readonly string[], options: TransportOptions) {
     this.identity = options.identity;
@@ -68,19 +77,36 @@ export class Transport {
     this.#fetch = options.fetch;
     this.#token = options.token;
     this.endpoints = new Endpoints(endpoints);
-    this.warnings = new Warnings(options.onWarning);
+    this.warnings = options.warnings;
+    this.#discoveredAt = options.fixedEndpoints ? Infinity : -Infinity;
   }
 
   /** Records that `node` has served an attempt. */
   served(node: string): void {
     this.endpoints.served(node);
     this.warnings.served();
+    this.discover(node);
+  }
+
+  /** Refreshes the member list in the background if that is due. `node` has just responded. */
+  discover(node: string): void {
+    if (performance.now() - this.#discoveredAt < this.#discoverAfterMs) {
+      return;
+    }
+    this.#discoveredAt = performance.now();
+    this.#discoverAfterMs = membersIntervalMs;
+    const limit = new Limit(membersTimeoutMs);
+    void this.send(node, { operation: 'status', path: '/v1/status', mutates: false, read: members }, limit.signal).then(
+      (addresses) => this.endpoints.setMembers(addresses, node),
+      () => { this.#discoverAfterMs = membersTimeoutMs; },
+    ).finally(() => limit.end());
   }
 
   /** Records that `node` has not served an attempt, so that the next goes elsewhere. */
   failed(node: string, error: LeaseError): void {
     this.endpoints.failed(node);
     this.warnings.failed(node, error);
+    this.#discoverAfterMs = minMembersIntervalMs;
   }
 
   /** Makes one attempt at a node. It settles as soon as `signal` is aborted. */
@@ -169,7 +195,7 @@ export class Transport {
 
   async #headers(headers: Record<string, string>, signal: AbortSignal): Promise<Record<string, string>> {
     try {
-      const token = await unlessAborted(Promise.resolve(this.#token()), signal);
+      const token = (await unlessAborted(Promise.resolve(this.#token()), signal)).trim();
       return token === '' ? headers : { ...headers, authorization: `Bearer ${token}` };
     } catch (error) {
       throw new UnavailableError(`request not sent: cannot get the token: ${describe(error)}`, error);
@@ -232,4 +258,4 @@ function wasNotDelivered(error: unknown): boolean {
 }
 
 /** Error codes of failed connection attempts, including certificate errors. */
-const notConnected = /^(UND_ERR_CONNECT_TIMEOUT|ERR_TLS_CERT_|CERT_|UNABLE_TO_|SELF_SIGNED_|DEPTH_ZERO_|HOSTNAME_MISMATCH)/;
+const notConnected = /^(UND_ERR_CONNECT_TIMEOUT|ERR_TLS_CERT_|CERT_|UNABLE_TO_|SELF_SIGNED_|DEPTH_ZERO_|HOSTNAME_MISMATCH|ERR_SSL_.*_ALERT_.*(CERTIFICATE|UNKNOWN_CA))/;

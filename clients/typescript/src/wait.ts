@@ -27,8 +27,11 @@ interface Poll {
 interface WaitOptions {
   /** How long the caller can use a grant. The request may ask for more. */
   ttlMs: number;
+  /** When the caller began to wait, by `performance.now()`. `waitMs` counts from then. */
+  began: number;
   waitMs: number;
-  onWaiting: (held: HeldError) => void;
+  /** Receives the errors after which the wait continues. */
+  onPoll: (error: LeaseError) => void;
   signal?: AbortSignal | undefined;
   /** As in `call`. */
   renew: () => boolean;
@@ -42,7 +45,6 @@ export class Wait {
   readonly #transport: Transport;
   readonly #request: Request<Result>;
   readonly #options: WaitOptions;
-  readonly #began = performance.now();
   readonly #polls = new AbortController();
   #timer: ReturnType<typeof setTimeout> | undefined;
   #settle: { resolve: (granted: Result | undefined) => void; reject: (error: unknown) => void } | undefined;
@@ -93,7 +95,7 @@ export class Wait {
     }
   }
 
-  get #leftMs(): number { return this.#overQuota ? 0 : this.#began + this.#options.waitMs - performance.now(); }
+  get #leftMs(): number { return this.#overQuota ? 0 : this.#options.began + this.#options.waitMs - performance.now(); }
 
   #schedule(ms: number): void {
     clearTimeout(this.#timer);
@@ -114,7 +116,7 @@ export class Wait {
   async #poll(number: number, ms: number): Promise<void> {
     const node = this.#transport.endpoints.current;
     const began = performance.now();
-    const waited = Math.min(maxWaitedMs, Math.floor(began - this.#began));
+    const waited = Math.min(maxWaitedMs, Math.floor(began - this.#options.began));
     const request = { ...this.#request, body: { ...this.#request.body, wait_ms: ms, waited_ms: waited } };
     const limit = new Limit(ms + Math.min(maxPollTimeoutMs, Math.max(minPollTimeoutMs, this.#options.ttlMs)), this.#polls.signal);
     const { hedges } = this.#transport;
@@ -136,7 +138,7 @@ export class Wait {
 
   #receive(outcome: Result | LeaseError, poll: Poll): void {
     this.#inFlight.delete(poll.number);
-    if (this.#settle && poll.number >= this.#attempt) { // a grant for an abandoned request ID has already ended
+    if (this.#settle && !this.#options.signal?.aborted && poll.number >= this.#attempt) { // a grant for an abandoned request ID has already ended
       if (isUnserved(outcome)) {
         this.#transport.failed(poll.node, outcome);
       } else {
@@ -161,7 +163,8 @@ export class Wait {
       if (poll.number >= this.#unknownPoll) {
         this.#request.unknown = undefined;
       }
-      this.#notify(error);
+      this.#held = error;
+      this.#options.onPoll(error);
     } else if (error instanceof LostError && this.#options.renew()) {
       // A poll was granted, but its response was lost and the lease expired unused.
       this.#attempt = this.#sent + 1;
@@ -177,6 +180,7 @@ export class Wait {
         this.#request.unknown = error;
         this.#unknownPoll = Math.max(this.#unknownPoll, poll.number);
       }
+      this.#options.onPoll(error);
     } else {
       if (this.#held && this.#inFlight.size > 0) {
         this.#request.unknown ??= new OutcomeUnknownError(`${this.#request.operation}: another poll was still in the queue, and may have been granted`);
@@ -214,20 +218,6 @@ export class Wait {
     }
   }
 
-  #notify(held: HeldError): void {
-    const before = this.#held;
-    this.#held = held;
-    const { record, queuePosition } = held;
-    if (before && before.record.epoch === record.epoch && before.record.owner === record.owner && before.queuePosition === queuePosition) {
-      return;
-    }
-    try {
-      this.#options.onWaiting(held);
-    } catch (error) {
-      this.#settle?.reject(error);
-    }
-  }
-
   #endIfOver(): void {
     if (this.#inFlight.size > 0 || this.#leftMs >= minPollMs) {
       return;
@@ -248,6 +238,7 @@ export class Wait {
       return new UnavailableError(text + latest, cause);
     }
     const requestId = this.#request.body!['request_id'] as string;
-    return new OutcomeUnknownError(`${text}; if the key was granted at that moment, it will be released or expire${latest}`, cause, requestId);
+    this.#request.unknown = new OutcomeUnknownError(`${text}; if the key was granted at that moment, it will be released or expire${latest}`, cause, requestId);
+    return this.#request.unknown;
   }
 }

@@ -1,4 +1,5 @@
 import type { FencedError, LeaseError } from './errors.js';
+import { builtin, nodeProcess } from './node.js';
 
 /** An outage is reported after this time, then whenever its length has doubled, and at least every `maxRepeatMs`. */
 const firstWarningMs = 5000;
@@ -47,6 +48,14 @@ export class Warnings {
     this.#limited('renewal', leaseRepeatMs, `cannot renew ${JSON.stringify(key)}; retrying: ${error.message}`);
   }
 
+  notReleased(key: string, error: LeaseError): void {
+    this.#limited('release', leaseRepeatMs, `${JSON.stringify(key)} may stay taken until it expires: ${error.message}`);
+  }
+
+  notReloaded(error: LeaseError): void {
+    this.#limited('reload', leaseRepeatMs, `using the previous credentials: ${error.message}`);
+  }
+
   #limited(kind: string, repeatMs: number, message: string): void {
     const now = performance.now();
     if (now - (this.#warnedAt.get(kind) ?? -Infinity) >= repeatMs) {
@@ -56,22 +65,16 @@ export class Warnings {
   }
 }
 
-interface NodeProcess {
-  stderr?: { fd?: number };
-  getBuiltinModule?: (name: 'node:fs') => { write(fd: number, text: string, done: () => void): void } | undefined;
-}
-
 /**
  * In Node.js the console can block the event loop, and with it fencing, for example at a paused
  * terminal. So this writes from the thread pool, and drops warnings when its queue is full.
  */
 function defaultOutput(): (message: string) => void {
-  const { process } = globalThis as { process?: NodeProcess };
   let written = Promise.resolve();
   let queuedChars = 0;
   return (message) => {
-    const fs = process?.getBuiltinModule?.('node:fs');
-    const fd = process?.stderr?.fd;
+    const fs = builtin('node:fs');
+    const fd = nodeProcess().stderr?.fd;
     if (!fs || fd === undefined) {
       console.warn(`leasenode: ${message}`);
     } else if (queuedChars < maxQueuedChars) {

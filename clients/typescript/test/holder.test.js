@@ -190,7 +190,7 @@ test('a release that does not get through stops the owner all the same', async (
   const { holder, network } = replica('r1', { ttl: 1000 });
   const lease = await holder.waitFor('unreleased');
   network.down = true;
-  await assert.rejects(lease.release({ timeoutMs: 100 }), UnavailableError);
+  await assert.rejects(lease.release({ timeoutMs: 100 }), { reason: 'OUTCOME_UNKNOWN' });
   assert.equal(fenceOf(lease), 'lease_released, released');
   await over('unreleased');
   assert.equal((await replica('r2').holder.acquire('unreleased')).epoch, lease.epoch + 1n);

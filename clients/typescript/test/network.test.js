@@ -33,7 +33,7 @@ async function startProxy(t, node, roundTripMs = 0) {
 
 test('a holder acquires and renews at a round trip of 2.2 s', async (t) => {
   const proxies = await Promise.all(cluster.nodes.map((node) => startProxy(t, node, 2200)));
-  const holder = new Holder(new Client(proxies.map(({ url }) => url)), { owner: 'o', ttlMs: 20_000 });
+  const holder = new Holder(new Client(proxies.map(({ url }) => url), { fixedEndpoints: true }), { owner: 'o', ttlMs: 20_000 });
   t.after(() => holder.close());
   for (const lease of await Promise.all([holder.acquire('slow/a'), holder.waitFor('slow/b')].map(async (granted) => {
     await (await granted).renew();
@@ -59,7 +59,7 @@ for (const [fault, inject] of Object.entries({
     const leader = await cluster.leader();
     const follower = cluster.nodes.find((node) => node !== leader);
     const balancer = await startProxy(t, follower);
-    const client = new Client([balancer.url], { timeoutMs: patienceMs });
+    const client = new Client([balancer.url], { timeoutMs: patienceMs, fixedEndpoints: true });
     const fillPool = () => Promise.all([1, 2, 3].map(() => fetch(`${balancer.url}/openapi.json`).then((response) => response.text())));
     await fillPool();
     await inject(t, follower);

@@ -220,10 +220,10 @@ test('a rejected renewal warns, and successful ones only raise the forgotten flo
 
 test('atLeastMs lengthens the grant, but neither polls nor the local deadline', async (t) => {
   const { client, attempts, run } = simulate(t, (n) => (n === 0 ? never() : { ...record, remaining_ms: 60_000 }));
-  const lease = await run(new Holder(client, { owner: 'o', ttlMs: 1000 }).waitFor('k', { atLeastMs: 60_000 }));
+  const lease = await run(new Holder(client, { owner: 'o', ttlMs: 1000 }).waitFor('k', { atLeastMs: 60_000, waitMs: Infinity }));
   assert.deepEqual([attempts[1].ttl_ms, attempts[1].wait_ms, lease.remainingMs], [60_000, 250, 800]);
   await run(lease.release());
-  assert.deepEqual([attempts.length, lease.held], [2, false]);
+  assert.deepEqual([attempts[2].keep_ms, lease.held], [60_600, false]);
 });
 
 test('run with reacquire fails when the permission for the key is revoked', async (t) => {

@@ -65,7 +65,7 @@ test('a holder is not made without a usable time, or without a name', async () =
 });
 
 test('endpoints are URLs', async () => {
-  for (const endpoints of [[], 'http://a:1', ['10.0.0.1:7401'], ['ftp://a'], ['http://'], ['http://a:1?x=1'], [undefined]]) {
+  for (const endpoints of [[], 'http://a:1', ['10.0.0.1'], ['ftp://a'], ['http://'], ['http://a:1?x=1'], [undefined]]) {
     await invalid(() => new Client(endpoints), 'endpoints');
   }
 });

@@ -22,8 +22,8 @@ export function wrong(): void {
   void client.release({ key: 'k', owner: 'o', epoch: '1' });
   // @ts-expect-error: a misspelled option
   void client.acquire({ key: 'k', owner: 'o', ttlMs: 1000, request_id: 'a' });
-  // @ts-expect-error: an owner is missing
-  new Holder(client, { ttlMs: 1000 });
+  // @ts-expect-error: a scheduled job needs a minimum duration
+  new Holder(client).scheduled('k', () => {}, {});
 }
 
 export function reasons(error: unknown): string {

@@ -1,0 +1,97 @@
+import { checkNames } from './check.js';
+import { InvalidError } from './errors.js';
+import { settled } from './limit.js';
+import { builtin } from './node.js';
+import type { Fetch } from './transport.js';
+
+/** Paths of PEM files, which are reloaded when they change. Node.js only. */
+export interface TLSOptions {
+  /** The trusted CAs. Default: those of Node.js. */
+  caFile?: string | undefined;
+  /** The client certificate. Requires `keyFile`. */
+  certFile?: string | undefined;
+  keyFile?: string | undefined;
+}
+
+/** After this time, attempts go ahead with the previous content of a file. */
+const maxReadMs = 250;
+/** Shorter than the idle timeouts of nodes and common proxies. It also retires connections with old certificates. */
+const idleMs = 4000;
+
+type Warn = (error: InvalidError) => void;
+
+/** Returns a function that provides the current token in a file. */
+export function fileToken(path: string, warn: Warn): () => Promise<string> {
+  return reloading({ field: 'tokenFile', paths: [path], warn }, ([text = '']) => {
+    if (text.trim() === '') {
+      throw new Error('the file is empty');
+    }
+    return text.trim();
+  });
+}
+
+/** Returns a `fetch` that uses the current certificates. The global one cannot be given any. */
+export function tlsFetch(tls: TLSOptions, warn: Warn): Fetch {
+  checkNames(tls, ['caFile', 'certFile', 'keyFile']);
+  if (!tls.certFile !== !tls.keyFile) {
+    throw new InvalidError('tls', 'has only one of certFile and keyFile', 'given both or neither');
+  }
+  const agent = reloading({ field: 'tls', paths: [tls.caFile, tls.certFile, tls.keyFile], warn }, ([ca, cert, key]) => {
+    // createSecureContext accepts empty files, and any text as a CA.
+    if (cert === '' || key === '') {
+      throw new Error('a file is empty');
+    }
+    if (ca !== undefined) {
+      new (builtin('node:crypto')!.X509Certificate)(ca);
+    }
+    const secureContext = builtin('node:tls')!.createSecureContext({ ca, cert, key });
+    return new (builtin('node:https')!.Agent)({ secureContext, keepAlive: true, timeout: idleMs });
+  });
+  return async (url, init) => send(url, init, await agent());
+}
+
+async function send(url: string, { method, headers, body, signal }: RequestInit, agent: object): Promise<Response> {
+  const [stream, init] = await new Promise<[ReadableStream, ResponseInit]>((resolve, reject) => {
+    builtin('node:https')!.request(url, { method, headers, signal, agent }, (message) => {
+      const chunks = message[Symbol.asyncIterator]();
+      resolve([new ReadableStream({
+        pull: (controller) => chunks.next().then(({ done, value }) => (done ? controller.close() : controller.enqueue(value))),
+        cancel: () => { message.destroy(); },
+      }), { status: message.statusCode, headers: message.headers }]);
+    }).on('error', (cause) => reject(new TypeError('fetch failed', { cause }))).end(body);
+  });
+  return new Response(stream, init);
+}
+
+/**
+ * Loads files or throws, and returns a function that provides their latest valid content. Files are often
+ * invalid for a moment while they are replaced.
+ */
+function reloading<T>(
+  { field, paths, warn }: { field: string; paths: (string | undefined)[]; warn: Warn }, parse: (texts: (string | undefined)[]) => T,
+): () => Promise<T> {
+  const fs = builtin('node:fs');
+  if (!fs) {
+    throw new InvalidError(field, 'needs Node.js', 'omitted in a browser');
+  }
+  const invalid = (error: unknown): InvalidError =>
+    new InvalidError(field, `cannot be loaded from ${paths.filter(Boolean).join(', ')} (${(error as Error).message})`, 'readable and valid');
+  let loaded: { content: string; value: T } | undefined;
+  const load = (texts: (string | undefined)[]): void => {
+    if (loaded?.content !== texts.join()) {
+      loaded = { content: texts.join(), value: parse(texts) };
+    }
+  };
+  try {
+    load(paths.map((path) => (path ? fs.readFileSync(path, 'utf8') : undefined)));
+  } catch (error) {
+    throw invalid(error);
+  }
+  let reading: Promise<unknown> | undefined;
+  const read = (): Promise<void> => Promise.all(paths.map((path) => (path ? fs.promises.readFile(path, 'utf8') : undefined)))
+    .then(load).catch((error) => warn(invalid(error))).finally(() => { reading = undefined; });
+  return async () => {
+    await (reading ??= settled(read(), AbortSignal.timeout(maxReadMs)));
+    return loaded!.value;
+  };
+}

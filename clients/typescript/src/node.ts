@@ -1,0 +1,47 @@
+// The parts of Node.js that the package uses. They are looked up at run time, so that browsers and
+// bundlers see no import.
+
+interface IncomingMessage extends AsyncIterable<Uint8Array> {
+  statusCode: number;
+  headers: Record<string, string>;
+  destroy(): void;
+}
+
+interface ClientRequest {
+  on(event: 'error', listener: (error: Error) => void): this;
+  end(body: unknown): void;
+}
+
+interface Modules {
+  'node:crypto': { X509Certificate: new (pem: string) => object };
+  'node:fs': {
+    promises: { readFile(path: string, encoding: 'utf8'): Promise<string> };
+    readFileSync(path: string, encoding: 'utf8'): string;
+    write(fd: number, text: string, done: () => void): void;
+  };
+  'node:https': {
+    Agent: new (options: object) => object;
+    request(url: string, options: object, respond: (message: IncomingMessage) => void): ClientRequest;
+  };
+  'node:os': { hostname(): string; uptime(): number };
+  'node:path': { join(...parts: string[]): string };
+  'node:tls': { createSecureContext(options: object): object };
+}
+
+interface Process {
+  env?: Record<string, string | undefined>;
+  pid?: number;
+  platform?: string;
+  stderr?: { fd?: number };
+  getBuiltinModule?<N extends keyof Modules>(name: N): Modules[N] | undefined;
+}
+
+/** Returns the global `process`, or an empty object in a browser. */
+export function nodeProcess(): Process {
+  return (globalThis as { process?: Process }).process ?? {};
+}
+
+/** Returns a module of Node.js, or undefined in a browser. */
+export function builtin<N extends keyof Modules>(name: N): Modules[N] | undefined {
+  return nodeProcess().getBuiltinModule?.(name);
+}

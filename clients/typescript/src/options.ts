@@ -1,0 +1,115 @@
+import { checkClusterId, checkNames } from './check.js';
+import { systemClock, type Clock } from './clock.js';
+import { fileToken, tlsFetch, type TLSOptions } from './credentials.js';
+import { InvalidError, type RolledBackError, type WrongClusterError } from './errors.js';
+import { Identity } from './identity.js';
+import { builtin, nodeProcess } from './node.js';
+import { Transport, type Fetch } from './transport.js';
+import { Warnings } from './warnings.js';
+
+/** Options of a {@link Client}. */
+export interface ClientOptions {
+  /**
+   * The nodes' HTTP addresses in any order, as URLs or `host:port`. Without them, the client reads
+   * LEASENODE_ENDPOINTS, and takes its other defaults from LEASENODE_CLUSTER_ID, LEASENODE_TIMEOUT,
+   * LEASENODE_TOKEN_FILE, LEASENODE_TLS_CA, LEASENODE_TLS_CERT and LEASENODE_TLS_KEY.
+   */
+  endpoints?: readonly string[] | undefined;
+  /**
+   * Uses only `endpoints`. Otherwise the client discovers the members, and uses them when all endpoints fail.
+   * Default: true in a browser or with a custom `fetch`.
+   */
+  fixedEndpoints?: boolean | undefined;
+  /** The cluster to use, as shown by `leasenode status`. By default, the first one that responds. */
+  clusterId?: string | undefined;
+  /**
+   * Called for each attempt that fails because a node belongs to another cluster or the cluster was
+   * rolled back. Waits, renewals and watches may keep retrying until an operator intervenes.
+   */
+  onClusterError?: (error: WrongClusterError | RolledBackError, endpoint: string) => void;
+  /**
+   * Receives a warning when no node has served a request for about 5 s, a node belongs to another or a
+   * rolled-back cluster, a renewal is rejected, or a lease is fenced or lost.
+   * Warnings are repeated rarely. By default they go to stderr, or the browser's console.
+   */
+  onWarning?: (message: string) => void;
+  /** The timeout of a call, including retries. Default: 10 s. */
+  timeoutMs?: number;
+  /** The bearer token. A function is called for every attempt. */
+  token?: string | (() => string | Promise<string>);
+  /** The path of a file with the bearer token, which is reloaded when it changes. Node.js only. */
+  tokenFile?: string | undefined;
+  /** Certificate files. With this option, all endpoints use HTTPS. */
+  tls?: TLSOptions | undefined;
+  /** Replaces the global `fetch`, for proxies or tests. */
+  fetch?: Fetch;
+  /** Replaces the system clock in tests. */
+  clock?: Clock;
+}
+
+/** Returns the options, completed from the environment if they have no endpoints. */
+export function withEnvironment(options: ClientOptions): ClientOptions {
+  checkNames(options, ['endpoints', 'fixedEndpoints', 'clusterId', 'onClusterError', 'onWarning', 'timeoutMs', 'token', 'tokenFile', 'tls', 'fetch', 'clock']);
+  if (options.endpoints !== undefined) {
+    return options;
+  }
+  const env = (name: string): string | undefined => nodeProcess().env?.[name] || undefined;
+  const tls = { caFile: env('LEASENODE_TLS_CA'), certFile: env('LEASENODE_TLS_CERT'), keyFile: env('LEASENODE_TLS_KEY') };
+  return {
+    ...options,
+    endpoints: env('LEASENODE_ENDPOINTS')?.split(',').map((endpoint) => endpoint.trim()).filter(Boolean),
+    clusterId: options.clusterId ?? env('LEASENODE_CLUSTER_ID'),
+    timeoutMs: options.timeoutMs ?? parseTimeout(env('LEASENODE_TIMEOUT')),
+    tokenFile: options.tokenFile ?? (options.token === undefined ? env('LEASENODE_TOKEN_FILE') : undefined),
+    tls: options.tls ?? (Object.values(tls).some(Boolean) ? tls : undefined),
+  };
+}
+
+function parseTimeout(text: string | undefined): number | undefined {
+  if (text === undefined) {
+    return undefined;
+  }
+  const [, h = 0, m = 0, s = 0, ms = 0] = /^(?:([\d.]+)h)?(?:([\d.]+)m)?(?:([\d.]+)s)?(?:([\d.]+)ms)?$/.exec(text) ?? [];
+  const total = ((Number(h) * 60 + Number(m)) * 60 + Number(s)) * 1000 + Number(ms);
+  if (!(total > 0)) {
+    throw new InvalidError('LEASENODE_TIMEOUT', `is ${JSON.stringify(text)}`, 'a positive duration such as 500ms or 1m30s');
+  }
+  return total;
+}
+
+/** Validates the options, loads the credentials and returns a transport that uses them. */
+export function newTransport(options: ClientOptions): Transport {
+  const { token = '', tokenFile, tls, clusterId, onClusterError = () => {} } = options;
+  if (tls && options.fetch) {
+    throw new InvalidError('fetch', 'is set together with TLS files', 'omitted, or handle TLS itself');
+  }
+  if (tokenFile && token) {
+    throw new InvalidError('token', 'is set together with tokenFile', 'omitted');
+  }
+  const warnings = new Warnings(options.onWarning);
+  const warn = (error: InvalidError): void => warnings.notReloaded(error);
+  return new Transport(endpointURLs(options), {
+    identity: new Identity(clusterId === undefined ? '' : checkClusterId(clusterId)),
+    fixedEndpoints: options.fixedEndpoints ?? (options.fetch !== undefined || !builtin('node:os')),
+    onClusterError,
+    warnings,
+    clock: options.clock ?? systemClock(),
+    fetch: tls ? tlsFetch(tls, warn) : options.fetch ?? ((url, init) => fetch(url, init)),
+    token: tokenFile ? fileToken(tokenFile, warn) : typeof token === 'string' ? () => token : token,
+  });
+}
+
+function endpointURLs({ endpoints, tls }: ClientOptions): string[] {
+  const scheme = tls ? 'https://' : 'http://';
+  const limit = `one or more node addresses, such as ["${scheme}10.0.0.1:7401"]`;
+  if (!Array.isArray(endpoints) || endpoints.length === 0) {
+    throw new InvalidError('endpoints', endpoints === undefined ? 'is not set, and neither is LEASENODE_ENDPOINTS' : 'is empty or not an array', limit);
+  }
+  return endpoints.map((endpoint) => {
+    const url = /^[^/]+:\d+$/.test(endpoint) ? scheme + endpoint : String(endpoint);
+    if (!/^https?:\/\/[^/?#]+[^?#]*$/.test(url) || !URL.canParse(url) || (tls && !url.startsWith(scheme))) {
+      throw new InvalidError('endpoints', `has ${JSON.stringify(endpoint)}`, limit);
+    }
+    return url.replace(/\/+$/, '');
+  });
+}

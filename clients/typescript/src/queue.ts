@@ -1,0 +1,153 @@
+import { HeldError, UnavailableError, type LeaseError } from './errors.js';
+import { Limit, settled } from './limit.js';
+import type { Result } from './types.js';
+
+/** Waits that began together tend to be canceled together. Without a pause, each would open a connection first. */
+const afterCancelMs = 20;
+
+/** Semaphore admits a limited number of callers at a time, in order. */
+export class Semaphore {
+  readonly #waiting = new Set<() => void>();
+  #free: number;
+
+  constructor(size: number) { this.#free = size; }
+
+  /** Resolves to true when the caller is admitted and must call `leave`, or to false if `signal` ends its wait. */
+  async enter(signal: AbortSignal): Promise<boolean> {
+    if (this.#free > 0) {
+      this.#free--;
+      return true;
+    }
+    let admit!: () => void;
+    await settled(new Promise<void>((resolve) => { this.#waiting.add(admit = resolve); }), signal);
+    return !this.#waiting.delete(admit);
+  }
+
+  leave(): void {
+    const [admit] = this.#waiting;
+    if (admit) {
+      this.#waiting.delete(admit);
+      admit();
+    } else {
+      this.#free++;
+    }
+  }
+}
+
+interface QueueOptions {
+  waitMs: number;
+  signal: AbortSignal | undefined;
+  onWaiting: ((held: HeldError) => void) | undefined;
+}
+
+/**
+ * LocalQueue has the waits of one owner for one key. Only the first polls the cluster, and the others share
+ * what it learns, so they need no connections.
+ */
+export class LocalQueue {
+  readonly #turn = new Semaphore(1);
+  readonly #waiters = new Set<LocalWaiter>();
+  /** Why the key was last found to be unavailable. */
+  #latest: LeaseError | undefined;
+
+  constructor(readonly operation: string) {}
+
+  get empty(): boolean { return this.#waiters.size === 0; }
+
+  /** Calls `acquire` when all earlier waits have ended. */
+  async wait(options: QueueOptions, acquire: (signal: AbortSignal) => Promise<Result>): Promise<Result> {
+    const waiter = new LocalWaiter(options);
+    this.#waiters.add(waiter);
+    try {
+      const turn = this.#turn.enter(waiter.queued.signal);
+      if (this.#latest) {
+        waiter.notify(this.#latest, this.#waiters.size - 1);
+      }
+      if (!(await turn)) {
+        throw this.#failure(waiter);
+      }
+      const granted = await acquire(waiter.canceled.signal).finally(() => {
+        if (waiter.canceled.signal.aborted) {
+          setTimeout(() => this.#turn.leave(), afterCancelMs);
+        } else {
+          this.#turn.leave();
+        }
+      });
+      this.#waiters.delete(waiter);
+      this.observe(new HeldError(`${JSON.stringify(granted.key)} is held by ${JSON.stringify(granted.owner)} at epoch ${granted.epoch}`, granted, 1));
+      return granted;
+    } catch (error) {
+      waiter.threw.signal.throwIfAborted();
+      throw error;
+    } finally {
+      this.#waiters.delete(waiter);
+      waiter.end();
+    }
+  }
+
+  /** Passes the outcome of a poll to all waiters. */
+  observe(error: LeaseError): void {
+    this.#latest = error;
+    [...this.#waiters].forEach((waiter, ahead) => waiter.notify(error, ahead));
+  }
+
+  /** Returns the error of a wait that ended before its turn. */
+  #failure({ canceled: { signal }, ahead }: LocalWaiter): LeaseError {
+    if (signal.aborted) {
+      return new UnavailableError(`${this.operation}: the wait was canceled`, signal.reason);
+    }
+    return this.#latest instanceof HeldError
+      ? behind(this.#latest, ahead)
+      : new UnavailableError(`${this.operation}: request not sent: an earlier wait is failing: ${this.#latest?.message}`);
+  }
+}
+
+class LocalWaiter {
+  /** Aborted with the exception of `onWaiting`. */
+  readonly threw = new AbortController();
+  readonly canceled: Limit;
+  /** Also ends after the waiting time, but not before there is a reason to report. */
+  readonly queued: Limit;
+  ahead = 0;
+  readonly #expired = new AbortController();
+  readonly #until: number;
+  readonly #onWaiting: QueueOptions['onWaiting'];
+  #timer: ReturnType<typeof setTimeout> | undefined;
+  #reported = '';
+
+  constructor({ waitMs, signal, onWaiting }: QueueOptions) {
+    this.canceled = new Limit(Infinity, signal, this.threw.signal);
+    this.queued = new Limit(Infinity, this.canceled.signal, this.#expired.signal);
+    this.#until = performance.now() + waitMs;
+    this.#onWaiting = onWaiting;
+  }
+
+  notify(error: LeaseError, ahead: number): void {
+    this.ahead = ahead;
+    if (this.#until !== Infinity) {
+      this.#timer ??= setTimeout(() => this.#expired.abort(), Math.max(0, this.#until - performance.now()));
+    }
+    if (!this.#onWaiting || !(error instanceof HeldError) || this.canceled.signal.aborted) {
+      return;
+    }
+    const state = `${error.record.epoch} ${error.queuePosition + ahead}`;
+    if (state !== this.#reported) {
+      this.#reported = state;
+      try {
+        this.#onWaiting(behind(error, ahead));
+      } catch (thrown) {
+        this.threw.abort(thrown);
+      }
+    }
+  }
+
+  end(): void {
+    clearTimeout(this.#timer);
+    this.queued.end();
+    this.canceled.end();
+  }
+}
+
+function behind(held: HeldError, ahead: number): HeldError {
+  return new HeldError(held.message, held.record, held.queuePosition + ahead);
+}

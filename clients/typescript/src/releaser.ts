@@ -1,0 +1,111 @@
+import { batches } from './batch.js';
+import type { AcquireOptions, Client } from './client.js';
+import { HeldError, LeaseError, LostError, OutcomeUnknownError } from './errors.js';
+import { Limit, settled, sleep } from './limit.js';
+import { backoff, requestedDelay } from './retry.js';
+import type { Session } from './session.js';
+import { releaseGraceMs, type Timing } from './timing.js';
+import type { CallOptions } from './types.js';
+
+/** Releaser frees the keys that a holder has given up, whether or not a caller still waits for that. */
+export class Releaser {
+  /** Leases that are fenced permanently but may still block their keys, oldest first. */
+  readonly #stopped = new Set<Session>();
+  readonly #releases = new Map<Session, Promise<void>>();
+  readonly #abandoned = new Set<Promise<void>>();
+
+  /** `closed` cancels the requests in progress. */
+  constructor(readonly client: Client, readonly timing: Timing, readonly closed: AbortSignal) {}
+
+  get stopped(): Session[] { return [...this.#stopped].filter((session) => this.#mayBlock(session)); }
+
+  /** Remembers a lease for the shutdown. Its work may still be running. */
+  add(session: Session): void {
+    this.#stopped.add(session);
+    for (const oldest of this.#stopped) {
+      if (this.#mayBlock(oldest)) {
+        break;
+      }
+      this.#stopped.delete(oldest);
+    }
+  }
+
+  /** Releases a lease, unless that is in progress. */
+  release(session: Session): Promise<void> {
+    return this.#releases.get(session) ?? this.#start([session]);
+  }
+
+  /** Starts to release leases in batches. */
+  releaseAll(sessions: Session[]): void {
+    for (const batch of batches(sessions.filter((session) => !this.#releases.has(session)))) {
+      void this.#start(batch);
+    }
+  }
+
+  /** Repeats an acquire whose outcome is unknown, and releases its grant. A delayed attempt then finds its request ID used. */
+  abandon(request: AcquireOptions): void {
+    if (this.closed.aborted) {
+      return;
+    }
+    const done = this.#retry(Math.max(request.ttlMs, request.atLeastMs ?? 0), async (options) => {
+      const { key, owner, epoch } = await this.client.acquire({ ...request, ...options });
+      await this.client.release({ key, owner, epoch, ...options });
+    }).catch((error: LeaseError) => {
+      if (!(error instanceof HeldError || error instanceof LostError || this.closed.aborted)) {
+        this.client.warnings.notReleased(request.key, error);
+      }
+    }).finally(() => this.#abandoned.delete(done));
+    this.#abandoned.add(done);
+  }
+
+  /** Resolves when everything that has been started is complete. */
+  idle(): Promise<unknown> { return Promise.allSettled([...this.#releases.values(), ...this.#abandoned]); }
+
+  /** A renewal without a response may have extended the lease. */
+  #mayBlock(session: Session): boolean { return !session.ended && session.expiresInMs > -this.timing.ttlMs; }
+
+  #start(batch: Session[]): Promise<void> {
+    const done = this.#retry(Math.max(...batch.map((session) => session.expiresInMs)), (options) => this.#send(batch, options)).finally(() => {
+      batch.forEach((session) => this.#releases.delete(session));
+      batch.filter((session) => session.ended).forEach((session) => this.#stopped.delete(session));
+    });
+    done.catch((error: LeaseError) => this.client.warnings.notReleased(batch[0]!.key, error));
+    batch.forEach((session) => this.#releases.set(session, done));
+    return done;
+  }
+
+  async #send(batch: Session[], options: CallOptions): Promise<void> {
+    await settled(Promise.all(batch.map((session) => session.idle())), options.signal);
+    const open = batch.filter((session) => !session.ended);
+    const requests = open.map(({ name, keepMs }) => ({ ...name, keepMs }));
+    const outcomes = requests.length > 1
+      ? await this.client.releaseBatch(requests, options)
+      : await Promise.all(requests.map((request) => this.client.release({ ...request, ...options }).catch((error: LeaseError) => error)));
+    outcomes.forEach((outcome, i) => open[i]!.released(outcome));
+    const failure = outcomes.find((_, i) => !open[i]!.ended);
+    if (failure) {
+      throw failure;
+    }
+  }
+
+  /** Calls `send` again after overload rejections. The client retries the other transient errors. */
+  async #retry(expiresInMs: number, send: (options: CallOptions) => Promise<void>): Promise<void> {
+    // Work can outlast a shutdown.
+    const limit = this.closed.aborted ? new Limit(releaseGraceMs) : new Limit(this.timing.release(expiresInMs), this.closed);
+    try {
+      for (let failures = 0; ; failures++) {
+        try {
+          return await send({ timeoutMs: Math.ceil(limit.leftMs), signal: limit.signal });
+        } catch (error) {
+          const rejection = error instanceof OutcomeUnknownError ? error.cause : error;
+          const transient = rejection instanceof LeaseError && rejection.retryAfterMs > 0;
+          if (!transient || !(await sleep(Math.max(backoff(failures), requestedDelay(rejection)), limit.signal))) {
+            throw error;
+          }
+        }
+      }
+    } finally {
+      limit.end();
+    }
+  }
+}
