@@ -81,22 +81,24 @@ func (p *Port) authenticate(h Handshake) error {
 	}
 	id := members.ServerID(h.ID, h.Incarnation)
 	if reason := rejectReason(h, members, p.cfg.Identity.lastStart(id)); reason != "" {
+		p.cfg.Identity.noteFork(id, h)
 		return &RejectedError{ID: h.ID, Reason: reason}
 	}
 	if h.ID == p.cfg.Identity.ID && h.Incarnation == p.cfg.Identity.Incarnation {
 		return &RejectedError{ID: h.ID, Reason: "peer is this node itself, or runs on a copy of its data directory"}
+	}
+	// A node that must stop adopts nothing: the membership may come from a cluster of copies.
+	if err := p.cfg.Identity.Usable(); err != nil {
+		return err
+	}
+	if err := p.checkRollback(h); err != nil {
+		return err
 	}
 	if err := p.adopt(h.Membership); err != nil {
 		return err
 	}
 	if !p.membership().Has(h.ID, h.Incarnation) {
 		return &RejectedError{ID: h.ID, Reason: "node was removed from the cluster"}
-	}
-	if err := p.cfg.Identity.Usable(); err != nil {
-		return err
-	}
-	if err := p.checkRollback(h); err != nil {
-		return err
 	}
 	start := LastStart{StartCount: h.StartCount, ProcessNonce: h.ProcessNonce, Progress: h.Progress}
 	if err := p.cfg.Identity.setLastStart(id, start); err != nil {

@@ -255,3 +255,46 @@ func TestEmptyNodeRejoinsOnlyClusterThatListsItsAddress(t *testing.T) {
 		}
 	}
 }
+
+func TestHaltedNodeAdoptsNoMembership(t *testing.T) {
+	n1, n2 := offlinePair(t)
+	h := n1.newHandshake(PurposeProbe) // as from a cluster of copies that has changed its members
+	h.Membership.Index = 9
+	for _, starts := range []map[string]LastStart{{"n2": {StartCount: 9}}, nil} {
+		h.LastStarts = starts
+		err := n2.authenticate(h)
+		if index := n2.cfg.Identity.Current().Index; err == nil || index != bootstrapIndex {
+			t.Fatalf("got %v and membership %d, want an error and membership %d", err, index, bootstrapIndex)
+		}
+	}
+}
+
+func TestRollbackEvidenceOutlastsRestartLoop(t *testing.T) {
+	witness, n2 := offlinePair(t)
+	copied := t.TempDir()
+	must(t, os.CopyFS(copied, os.DirFS(dirOf(n2))))
+	must(t, n2.cfg.Identity.checkpoint(20))
+	must(t, witness.authenticate(n2.newHandshake(PurposeProbe)))
+	outdated := offlinePort(t, copied, "n2")
+	must(t, outdated.cfg.Identity.checkpoint(30)) // while the witness was unreachable
+	for restarts := range 2 * maxMarks {
+		if witness.authenticate(outdated.newHandshake(PurposeProbe)) == nil {
+			t.Fatalf("the witness admits the copy after %d restarts", restarts)
+		}
+		outdated.cfg.Identity.recordStart()
+	}
+	must(t, n2.cfg.Identity.checkpoint(21))
+	must(t, witness.authenticate(n2.newHandshake(PurposeProbe)))
+	must(t, witness.cfg.Identity.checkpoint(0))
+	witness = offlinePort(t, dirOf(witness), "n1")
+	err := outdated.authenticate(witness.newHandshake(PurposeProbe))
+	if _, ok := errors.AsType[*RolledBackError](err); !ok {
+		t.Errorf("the copy: got %v, want a RolledBackError", err)
+	}
+
+	for range 2 * maxMarks { // the original may restart any number of times unseen
+		n2.cfg.Identity.recordStart()
+	}
+	must(t, n2.authenticate(witness.newHandshake(PurposeProbe)))
+	must(t, witness.authenticate(n2.newHandshake(PurposeProbe)))
+}

@@ -124,6 +124,8 @@ type LastStart struct {
 	ProcessNonce string `json:"process_nonce"`
 	// Progress is the highest [Identity].Progress that the node has reported in that start.
 	Progress uint64 `json:"progress,omitempty"`
+	// Fork is the process nonce of the latest start whose history contradicted this one.
+	Fork string `json:"fork,omitempty"`
 }
 
 const (
@@ -156,11 +158,16 @@ func OpenIdentity(dir, id string) (*Identity, error) {
 	if err := identity.Usable(); err != nil {
 		return nil, err
 	}
-	identity.Resumed = append(identity.Resumed[max(0, len(identity.Resumed)+1-maxResumed):], identity.Progress)
-	identity.StartCount++
-	identity.ProcessNonce = rand.Text()
-	identity.Lineage = identity.Lineage.with(identity.ProcessNonce)
+	identity.recordStart()
 	return identity, identity.change(func() {})
+}
+
+// recordStart adds a start to the history, before the identity is shared.
+func (i *Identity) recordStart() {
+	i.Resumed = append(i.Resumed[max(0, len(i.Resumed)+1-maxResumed):], i.Progress)
+	i.StartCount++
+	i.ProcessNonce = rand.Text()
+	i.Lineage = i.Lineage.with(i.ProcessNonce)
 }
 
 // ReadIdentity reads the identity in dir without changing it. If there is none, the error is

@@ -1,5 +1,7 @@
 package peer
 
+import "strings"
+
 // Lineage holds a mark for each recent start of a data directory, newest last. A copy accumulates
 // different marks from the point at which it was taken, which distinguishes it from the original.
 type Lineage string
@@ -19,6 +21,9 @@ func (l Lineage) with(nonce string) Lineage {
 	l += Lineage(mark(nonce))
 	return l[max(0, len(l)-maxMarks*markBytes):]
 }
+
+// contains reports whether l includes the start with the given nonce.
+func (l Lineage) contains(nonce string) bool { return strings.Contains(string(l), mark(nonce)) }
 
 // contradicts reports whether the lineage of a directory with the given start count excludes seen.
 // A start outside the recorded range is not a contradiction.

@@ -45,6 +45,9 @@ func (h Handshake) rollbackEvidence(seen LastStart) string {
 	if resumed := h.Resumed[kept-min(later, kept)]; resumed < seen.Progress {
 		return fmt.Sprintf("it had reached log index %d, and was then started on a copy from index %d", seen.Progress, resumed)
 	}
+	if seen.Fork != "" && h.Lineage.contains(seen.Fork) {
+		return "it was found to be an outdated copy at an earlier start"
+	}
 	return ""
 }
 
@@ -112,9 +115,21 @@ func (i *Identity) noteProgress(id string, s LastStart) bool {
 		return false
 	}
 	if s.Progress > known.Progress {
-		i.LastStarts[id] = s
+		known.Progress = s.Progress
+		i.LastStarts[id] = known
 	}
 	return true
+}
+
+// noteFork records the start in h for the next checkpoint, if it contradicts an earlier start of member
+// id. Histories are bounded, so a copy in a restart loop would otherwise outlast the evidence.
+func (i *Identity) noteFork(id string, h Handshake) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	if known, ok := i.LastStarts[id]; ok && h.StartCount > known.StartCount && h.rollbackEvidence(known) != "" {
+		known.Fork = h.ProcessNonce
+		i.LastStarts[id] = known
+	}
 }
 
 // checkpoint stores the progress of this node and of the members, if any has changed.
