@@ -6,7 +6,6 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"sync"
@@ -38,12 +37,9 @@ type keyState struct {
 	durable uint64
 }
 
-// Open returns a Guard that stores tokens in dir. It creates dir if necessary, but not its parent.
+// Open returns a Guard that stores tokens in dir. It creates dir and its parents if necessary.
 func Open(dir string) (*Guard, error) {
-	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
-		return nil, fmt.Errorf("create guard directory: %w", err)
-	}
-	if err := atomicfile.SyncDir(filepath.Dir(dir)); err != nil {
+	if err := atomicfile.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("create guard directory: %w", err)
 	}
 	return &Guard{dir: dir, keys: map[string]*keyState{}}, nil

@@ -219,8 +219,8 @@ func TestAnotherProcessWritesTheTokenAgain(t *testing.T) {
 	}
 }
 
-func TestTheDirectoryAboveHasToExist(t *testing.T) {
-	if _, err := fileguard.Open(filepath.Join(t.TempDir(), "missing", "guard")); !errors.Is(err, os.ErrNotExist) {
+func TestOpenCreatesMissingParents(t *testing.T) {
+	if _, err := fileguard.Open(filepath.Join(t.TempDir(), "missing", "guard")); err != nil {
 		t.Error(err)
 	}
 }
