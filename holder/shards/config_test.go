@@ -24,8 +24,7 @@ func TestWhatIsOutsideTheLimitsIsRejected(t *testing.T) {
 		"no prefix":             {func(c *shards.Config) { c.MemberPrefix = "" }, "member_prefix"},
 		"a blank name":          {func(c *shards.Config) { c.Member = " " }, "member"},
 		"a name too long":       {func(c *shards.Config) { c.Member = strings.Repeat("x", 512) }, "key"},
-		"no owner":              {func(c *shards.Config) { c.Holder.Owner = "" }, "owner"},
-		"no ttl":                {func(c *shards.Config) { c.Holder.TTL = 0 }, "ttl"},
+		"blank owner":           {func(c *shards.Config) { c.Holder.Owner = " " }, "owner"},
 		"manual renewals":       {func(c *shards.Config) { c.Holder.Renewal = holder.Manual }, "renewal"},
 		"no work":               {func(c *shards.Config) { c.Work = nil }, "work"},
 		"negative moves":        {func(c *shards.Config) { c.MaxMoves = -1 }, "max_moves"},
@@ -36,7 +35,7 @@ func TestWhatIsOutsideTheLimitsIsRejected(t *testing.T) {
 		}, "attributes"},
 	} {
 		config := shards.Config{
-			Holder: holder.Config{Owner: "r1", TTL: ttl}, MemberPrefix: "members/", Keys: []string{"a"},
+			MemberPrefix: "members/", Keys: []string{"a"},
 			Work: func(context.Context, *holder.Lease) error { return nil },
 		}
 		if _, err := shards.New(nil, config); err != nil {

@@ -67,12 +67,21 @@ func (r *replica) rebalance(works context.Context) time.Duration {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	wait := r.countLocked(time.Now())
-	if !slices.Equal(r.counted, r.assignment.members) {
+	if !slices.Equal(r.counted, r.assignment.members) || r.selfLocked() != r.assignment.self {
 		r.reassignLocked(works)
 	}
 	r.restartLocked(works)
 	r.moveLocked()
 	return wait
+}
+
+// selfLocked returns this replica's index among the counted members, or -1. The name is not enough,
+// since another process may be using it. A fenced membership lease counts until one is seen to.
+func (r *replica) selfLocked() int {
+	if r.membership.lease == nil {
+		return -1
+	}
+	return slices.Index(r.counted, r.config.Member)
 }
 
 // countLocked drops departed members immediately and admits new ones after the join delay. It
@@ -103,7 +112,7 @@ func (r *replica) countLocked(now time.Time) time.Duration {
 // reassignLocked recomputes the assignment, starts the shards gained, and stops those lost or
 // queues them to move.
 func (r *replica) reassignLocked(works context.Context) {
-	s := assignment{members: r.counted, self: slices.Index(r.counted, r.config.Member)}
+	s := assignment{members: r.counted, self: r.selfLocked()}
 	if s.self >= 0 {
 		s.assigned = r.keys.assign(s.members)
 	}

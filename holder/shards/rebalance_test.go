@@ -102,7 +102,7 @@ func TestASecondProcessOfANameWaitsForTheFirst(t *testing.T) {
 		time.Sleep(settled)
 		s.want("r1:20")
 		status := second.Status()
-		if status.IsMember || status.MemberHeld == nil || status.MemberHeld.Record.Owner != "r1" {
+		if status.IsMember || len(status.Shards) > 0 || status.MemberHeld == nil || status.MemberHeld.Record.Owner != "r1" {
 			t.Errorf("status: %+v", status)
 		}
 		if err := first.stop(); err != nil {

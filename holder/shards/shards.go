@@ -49,7 +49,7 @@ var errAlreadyRunning = errors.New("run shards: already running")
 // When ctx ends, Run cancels all work and waits for it to return, renewing the leases meanwhile. It
 // then releases them in batches, which takes at most 3 s even if the store is unreachable, plus a
 // second if the logger is blocked. It returns nil, or a [*holder.NotReleasedError] that lists the
-// leases left to expire.
+// leases left to expire, or [lease.ErrOutcomeUnknown] if a canceled acquire may have left one.
 //
 // If a work function panics, its lease is released and the panic continues.
 func (s *Shards) Run(ctx context.Context) error {
@@ -123,7 +123,7 @@ func newReplica(s *Shards, h *holder.Holder, log logqueue.Logger) *replica {
 	return &replica{
 		config: s.config, store: s.store, keys: s.keys, holder: h, log: log,
 		wake: make(chan struct{}, 1), acquiring: make(chan struct{}, maxAcquiring),
-		members: members{prefix: s.config.MemberPrefix}, shards: map[string]*shard{},
+		members: members{prefix: s.config.MemberPrefix}, shards: map[string]*shard{}, assignment: assignment{self: -1},
 	}
 }
 
@@ -161,6 +161,7 @@ func (r *replica) setMembership(s membership) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.membership = s
+	wakeup.Signal(r.wake)
 }
 
 // watchMembers tracks the membership until ctx ends.
