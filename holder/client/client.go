@@ -80,12 +80,16 @@ func WithTraceparent(traceparent func(ctx context.Context) string) Option {
 // a scheme; the port is required. Enclose IPv6 addresses in brackets. An empty host means the local
 // machine. With [WithDialer], an endpoint is any string that the dialer accepts.
 //
-// Connections are opened on first use, so Dial fails only for invalid arguments, with an
-// [*lease.InvalidError], or for unreadable certificates.
+// Dial does not wait for a connection, so it fails only for invalid arguments, with an
+// [*lease.InvalidError], or for unreadable certificates. The client discovers the other nodes in the
+// background, even while it is idle. List several, so that it can start while one is down.
 func Dial(endpoints []string, options ...Option) (*Client, error) {
 	c, err := newConns(endpoints, options)
 	if err != nil {
 		return nil, err
+	}
+	if !c.fixed {
+		c.background.Go(c.discoverLoop)
 	}
 	return &Client{conns: c}, nil
 }

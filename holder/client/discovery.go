@@ -6,11 +6,44 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
 
-// membersInterval is how often an active client refreshes the member list.
-const membersInterval = 30 * time.Second
+const (
+	// membersInterval is how often a client refreshes the member list.
+	membersInterval = 30 * time.Second
+	// idleAfter is how long a new client leaves discovery to its first call.
+	idleAfter = 100 * time.Millisecond
+	// idleLookupTimeout limits a lookup of an idle client.
+	idleLookupTimeout = 5 * time.Second
+)
+
+// discoverLoop refreshes the member list while no responses trigger learnMembers. It retries sooner
+// until it has found every member, since the cluster may still be starting.
+func (c *conns) discoverLoop() {
+	for delay := idleAfter; retry.Sleep(c.lifetime, delay); delay = min(2*delay, membersInterval) {
+		c.mu.Lock()
+		active := time.Since(c.learnedAt) < membersInterval
+		c.mu.Unlock()
+		if active || c.lookUpMembers(c.addresses, idleLookupTimeout) {
+			delay = membersInterval
+		}
+	}
+}
+
+// lookUpMembers gets the member list from one of targets, and reports whether it has all addresses.
+func (c *conns) lookUpMembers(targets func() []string, timeout time.Duration) bool {
+	ctx, cancel := context.WithTimeout(c.lifetime, timeout)
+	defer cancel()
+	status, err := call(ctx, c, &rpc[*leasepb.StatusResponse]{effect: wire.Reads, targets: targets, do: fetchStatus, quiet: true})
+	members := status.GetMembers()
+	if err != nil || len(members) == 0 {
+		return false
+	}
+	c.setMembers(members)
+	return !slices.ContainsFunc(members, func(m *leasepb.Member) bool { return m.GetApiAddr() == "" })
+}
 
 // learnMembers refreshes the member list in the background if that is due, starting at addr, which
 // has just responded. The client can thus find the cluster even after all of its endpoints are
@@ -23,12 +56,7 @@ func (c *conns) learnMembers(addr string) {
 	}
 	c.learnedAt = time.Now()
 	c.background.Go(func() {
-		ctx, cancel := context.WithTimeout(c.lifetime, membersInterval)
-		defer cancel()
-		targets := func() []string { return append([]string{addr}, c.addresses()...) }
-		if status, err := call(ctx, c, &rpc[*leasepb.StatusResponse]{effect: wire.Reads, targets: targets, do: fetchStatus, quiet: true}); err == nil {
-			c.setMembers(status.GetMembers())
-		}
+		c.lookUpMembers(func() []string { return append([]string{addr}, c.addresses()...) }, membersInterval)
 	})
 }
 

@@ -34,9 +34,9 @@ func (m *member) Status(context.Context, *leasepb.StatusRequest) (*leasepb.Statu
 }
 
 // TestClientFindsTheClusterAfterItsEndpointsAreGone has the only node that a client was told of
-// be replaced while the client is in use.
+// be replaced while the client is in use, or before its first call.
 func TestClientFindsTheClusterAfterItsEndpointsAreGone(t *testing.T) {
-	for name, options := range map[string][]client.Option{"members": nil, "fixed endpoints": {client.WithFixedEndpoints()}} {
+	for name, options := range map[string][]client.Option{"members": nil, "idle": nil, "fixed endpoints": {client.WithFixedEndpoints()}} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
 				const before, after = "n1.invalid:7201", "n2.invalid:7201"
@@ -69,8 +69,10 @@ func TestClientFindsTheClusterAfterItsEndpointsAreGone(t *testing.T) {
 					_, err := c.Get(ctx, lease.GetRequest{Key: aKey})
 					return err
 				}
-				succeed(t, "get", get())
-				time.Sleep(100 * time.Millisecond) // the client has learned the members
+				if name != "idle" {
+					succeed(t, "get", get())
+				}
+				time.Sleep(time.Second) // the client has learned the members
 
 				gone.Store(true)
 				servers[before].Stop()
