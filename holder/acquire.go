@@ -21,8 +21,8 @@ import (
 //   - [*lease.HeldError]: the key is held, possibly by this holder.
 //   - [*lease.LostError]: the grant arrived too late to be used, and was released.
 //   - [lease.ErrUnavailable]: ctx ended, and the key was not granted.
-//   - [lease.ErrOutcomeUnknown]: ctx ended, and the key may have been granted. If so, it stays
-//     taken for up to the TTL, or the duration of [WithAtLeast].
+//   - [lease.ErrOutcomeUnknown]: ctx ended, and the key may have been granted. If so, the holder
+//     releases it in the background. It expires instead if the store is unreachable for a TTL.
 //   - [*lease.InvalidError], [*lease.ExhaustedError], [*lease.RestoringError] and
 //     [*lease.RolledBackError].
 func (h *Holder) Acquire(ctx context.Context, key string, options ...AcquireOption) (*Lease, error) {
@@ -33,9 +33,11 @@ func (h *Holder) Acquire(ctx context.Context, key string, options ...AcquireOpti
 // granted or ctx ends. After a leader change, the queue is rebuilt from the time that each caller
 // has waited. Use [WithWaitObserver] to follow the wait.
 //
+// Concurrent calls for one key queue in the holder, and only the first waits at the store.
+//
 // If ctx ends and the key was definitely not granted, the error is a [*lease.HeldError] joined with
 // the context's cause, or [lease.ErrUnavailable] during an outage. Otherwise it is
-// [lease.ErrOutcomeUnknown]; a lease granted at that moment is released by the cluster, or expires.
+// [lease.ErrOutcomeUnknown], and the holder releases a lease granted at that moment.
 func (h *Holder) Await(ctx context.Context, key string, options ...AcquireOption) (*Lease, error) {
 	return h.acquireForCaller(ctx, key, waitIfHeld, options)
 }
@@ -65,7 +67,7 @@ const (
 // Unlike the gRPC client, other stores need not retry or wait within a call. acquire therefore
 // retries with the same request ID, and resumes a wait that ends early.
 func (h *Holder) acquire(ctx context.Context, key string, mode acquireMode, o acquireOptions) (*Lease, error) {
-	if err := o.validate(key); err != nil {
+	if err := o.validate(key, mode); err != nil {
 		return nil, err
 	}
 	defer h.startAcquiring()()
@@ -81,23 +83,39 @@ func (h *Holder) acquire(ctx context.Context, key string, mode acquireMode, o ac
 }
 
 func (h *Holder) newAcquisition(key string, mode acquireMode, o acquireOptions) *acquisition {
-	waiting := func(error) {}
+	var notify func(error)
 	if o.notify != nil {
-		waiting = lease.WaitObserver(o.notify)
+		notify = lease.WaitObserver(o.notify)
 	}
-	return &acquisition{holder: h, accept: h.addHeld, mode: mode, onWaiting: waiting, since: time.Now(), req: lease.AcquireRequest{
+	return &acquisition{holder: h, accept: h.addHeld, mode: mode, notify: notify, since: time.Now(), req: lease.AcquireRequest{
 		Key: key, Owner: h.config.Owner, TTL: max(h.timing.ttl, o.atLeast), Attributes: h.config.Attributes,
 		RequestID: rand.Text(), Clock: h.clock,
 	}}
 }
 
+// run acquires the key. If it fails with an unknown outcome, it has abandoned q.
 func (q *acquisition) run(ctx context.Context) (*Lease, error) {
+	if q.mode == waitIfHeld {
+		leave, err := q.awaitTurn(ctx)
+		defer leave()
+		if err != nil {
+			return nil, err
+		}
+	} else if err := q.holder.awaitCleanup(ctx, q.req.Key); err != nil {
+		return nil, err
+	}
 	for {
 		l, err := q.attempt(ctx)
 		if err == nil {
 			return l, nil
 		}
+		if ctx.Err() == nil && retry.Unserved(err) {
+			q.onWaiting(err)
+		}
 		if err := q.retryAfter(ctx, err); err != nil {
+			if errors.Is(err, lease.ErrOutcomeUnknown) {
+				q.abandon(err)
+			}
 			return nil, err
 		}
 	}
@@ -109,8 +127,8 @@ type acquisition struct {
 	mode   acquireMode
 	// accept turns a grant into a held lease. If it fails, the grant is released.
 	accept func(*Lease, renewalAck) error
-	// onWaiting is called with the error of each attempt that does not end the wait.
-	onWaiting func(error)
+	// notify is the wait observer, or nil.
+	notify func(error)
 	// req is the request of the next call. The key is granted once for each request ID.
 	req      lease.AcquireRequest
 	since    time.Time
@@ -118,6 +136,19 @@ type acquisition struct {
 	paced    bool      // throttled, and not admitted since
 	failed   int       // failures in a row
 	unknown  error     // of the latest call with an unknown outcome
+	// undone is closed when the cleanup after abandon has ended. resolved is then the outcome.
+	undone   <-chan struct{}
+	resolved error
+}
+
+// onWaiting is called with the error of each attempt that does not end the wait.
+func (q *acquisition) onWaiting(err error) {
+	if q.mode == waitIfHeld {
+		q.holder.waiting.report(q.req.Key, err)
+	}
+	if q.notify != nil {
+		q.notify(err)
+	}
 }
 
 // attempt calls the store once and returns the granted lease.
@@ -174,7 +205,7 @@ func (q *acquisition) granted(ctx context.Context, r lease.Record, a renewalAck)
 	if err == nil {
 		return l, nil
 	}
-	q.holder.releaseLate(ctx, l)
+	q.holder.releaseLate(context.WithoutCancel(ctx), l)
 	return nil, fmt.Errorf("acquire %q: %w", l.key, err)
 }
 
@@ -263,7 +294,7 @@ func (q *acquisition) retryAfter(ctx context.Context, err error) error {
 // waitAgain returns true when it is time to resume a wait: immediately, or after a delay if the
 // store did not wait. It returns false if ctx has ended or leaves no time for a response.
 func (q *acquisition) waitAgain(ctx context.Context, remaining time.Duration) bool {
-	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < 2*retry.MinAttempt {
+	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < minWait {
 		<-ctx.Done()
 	}
 	if ctx.Err() == nil && time.Since(q.calledAt) < q.req.Wait/2 {

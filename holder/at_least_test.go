@@ -58,9 +58,23 @@ func TestAtLeastAcceptsTheGrantOfALongPoll(t *testing.T) {
 		h := newHolder(t, longPoll{w.memory}, holder.Config{Owner: "a", TTL: ttl, Clock: lease.NewSystemClock()})
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		l, err := h.Await(ctx, aKey, holder.WithAtLeast(time.Hour))
+		l, err := h.Await(ctx, aKey, holder.WithAtLeast(time.Hour), holder.WithWaitForNextRound())
 		succeed(t, "await", err)
 		want(t, "time to the deadline", l.Remaining(), window)
+	})
+}
+
+func TestAtLeastWaitsOnlyOnRequest(t *testing.T) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
+		h, once, runs := w.holder("a", lease.NewSystemClock()), holder.WithAtLeast(time.Minute), 0
+		job := func(context.Context, *holder.Lease) error { runs++; return nil }
+		succeed(t, "first run", h.Run(t.Context(), aKey, job, once))
+		wantCode(t, "second run", h.Run(t.Context(), aKey, job, once), lease.CodeHeld)
+		wantCode(t, "reacquire", h.Run(t.Context(), aKey, job, once, holder.WithReacquire()), lease.CodeInvalid)
+		_, err := h.Await(t.Context(), aKey, once)
+		wantCode(t, "await", err, lease.CodeInvalid)
+		succeed(t, "next round", h.Run(t.Context(), aKey, job, once, holder.WithWaitForNextRound()))
+		want(t, "runs", runs, 2)
 	})
 }
 

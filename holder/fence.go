@@ -50,7 +50,7 @@ func (l *Lease) fenceLocked(reason lease.FenceReason, cause lease.FenceCause) {
 	l.holder.noteChange(l)
 }
 
-// changedLocked wakes the callers of awaitHeld.
+// changedLocked closes the channel of nextChangeLocked.
 func (l *Lease) changedLocked() {
 	if l.changed != nil {
 		close(l.changed)
@@ -83,10 +83,15 @@ func (l *Lease) awaitable() (*lease.FencedError, chan struct{}) {
 	if fence == nil || fence.Reason != lease.ReasonExpiredLocally || l.rejection != nil {
 		return fence, nil
 	}
+	return fence, l.nextChangeLocked()
+}
+
+// nextChangeLocked returns a channel that is closed at the next change of state.
+func (l *Lease) nextChangeLocked() chan struct{} {
 	if l.changed == nil {
 		l.changed = make(chan struct{})
 	}
-	return fence, l.changed
+	return l.changed
 }
 
 // endLocked fences the lease permanently and stops its renewals. It returns false if it had
@@ -96,6 +101,7 @@ func (l *Lease) endLocked(reason lease.FenceReason, cause lease.FenceCause) bool
 		return false
 	}
 	l.fenceLocked(reason, cause)
+	l.trackLocked() // first, so that Shutdown always finds it
 	l.holder.remove(l)
 	return true
 }
@@ -104,6 +110,8 @@ func (l *Lease) endLocked(reason lease.FenceReason, cause lease.FenceCause) bool
 func (l *Lease) noteEndedLocked() {
 	if !l.ended {
 		l.ended = true
+		l.trackLocked()
+		l.changedLocked()
 		l.holder.noteChange(l)
 	}
 }
@@ -170,11 +178,18 @@ func (l *Lease) lostLocked(rejection *lease.LostError) {
 
 // fenceRolledBack ends all leases. None is released: the cluster may have granted the same epoch again.
 func (h *Holder) fenceRolledBack() {
-	for _, l := range h.liveLeases() {
+	h.mu.Lock()
+	leases := h.remainingLocked()
+	h.mu.Unlock()
+	for _, l := range leases {
 		l.mu.Lock()
-		if l.endLocked(lease.ReasonLost, lease.CauseRolledBack) {
+		l.endLocked(lease.ReasonLost, lease.CauseRolledBack)
+		if l.fence.Reason == lease.ReasonLost {
 			l.ended = true
 		}
+		h.mu.Lock()
+		delete(h.unreleased.expiry, l)
+		h.mu.Unlock()
 		l.mu.Unlock()
 	}
 }

@@ -35,6 +35,7 @@ type Holder struct {
 	pacer        *retry.Pacer
 	recorder     recorder
 	rejections   warnLimiter
+	waiting      waitQueues
 
 	changes        *changeQueue
 	wake           chan struct{}   // signaled when the next scheduled event moves earlier
@@ -44,22 +45,29 @@ type Holder struct {
 	cancelOpen     context.CancelFunc
 	lifetime       context.Context // until Close: for renewals
 	cancelLifetime context.CancelFunc
-	joined         sync.WaitGroup // renewLoop and its requests
+	cleaning       context.Context // until the end of Close: for cleanups; canceled under mu
+	cancelCleaning context.CancelFunc
+	joined         sync.WaitGroup // renewLoop, its requests, and cleanups
 
-	mu       sync.Mutex
-	leases   map[*Lease]struct{} // those that have not ended
-	schedule schedule
-	closing  bool // since Shutdown or Close
-	closed   bool
-	shutdown *shutdown // nil before Shutdown
-	// working holds the leases whose work function is running. returned is signaled when a work
-	// function or an acquire returns.
+	mu         sync.Mutex
+	leases     map[*Lease]struct{} // those that have not ended locally
+	unreleased unreleased
+	schedule   schedule
+	closing    bool // since Shutdown or Close
+	closed     bool
+	shutdown   *shutdown // nil before Shutdown
+	// working holds the leases whose work function is running. returned is closed and replaced when
+	// a work function, an acquire or a cleanup returns.
 	working  map[*Lease]struct{}
 	returned chan struct{}
 	// acquiring counts the acquires in flight. late holds the unreleased leases granted after
 	// Shutdown began, with the reason.
 	acquiring int
 	late      map[*Lease]error
+	// cleanups has the latest cleanup of each key, which outlasts the earlier ones. unresolved counts
+	// the acquires that cleanups have failed to resolve since Shutdown began.
+	cleanups   map[string]*cleanup
+	unresolved int
 }
 
 // New returns a holder that acquires leases from store, usually a client.Client. It does not
@@ -75,12 +83,14 @@ func New(store lease.Store, config Config) (*Holder, error) {
 		clock: config.Clock, log: logqueue.New(config.Logger), changes: startChangeQueue(config.OnChange),
 		wake: make(chan struct{}, 1), stop: make(chan struct{}), leases: map[*Lease]struct{}{},
 		bulkRequests: make(chan struct{}, maxBulkRequests), pacer: retry.NewPacer(),
-		working: map[*Lease]struct{}{}, returned: make(chan struct{}, 1), late: map[*Lease]error{},
+		working: map[*Lease]struct{}{}, returned: make(chan struct{}), late: map[*Lease]error{},
+		cleanups: map[string]*cleanup{}, unreleased: unreleased{expiry: map[*Lease]time.Duration{}},
 	}
 	h.availability.Log = h.log
 	h.changeLog.log = h.log
 	h.open, h.cancelOpen = context.WithCancel(context.Background())
 	h.lifetime, h.cancelLifetime = context.WithCancel(context.Background())
+	h.cleaning, h.cancelCleaning = context.WithCancel(context.Background())
 	h.joined.Go(h.renewLoop)
 	return h, nil
 }
@@ -92,16 +102,18 @@ func (h *Holder) Owner() string { return h.config.Owner }
 // for them to expire. Prefer [Holder.Shutdown], which releases them. A [Holder.Run] in progress
 // still releases its lease when its work returns.
 //
-// Close returns once the holder's goroutines have exited. It does not wait for the store or for
-// work functions, and waits at most a second for a blocked [Config.Logger]. Further calls only
-// flush the log.
+// Close returns once the holder's goroutines have exited. It does not wait for work functions. It
+// waits at most a second to free the keys of canceled acquires and releases, and another for a
+// blocked [Config.Logger]. Further calls only flush the log.
 func (h *Holder) Close() {
-	h.close()
+	ctx, cancel := context.WithTimeout(context.Background(), cleanupGrace)
+	defer cancel()
+	h.close(ctx)
 	h.log.Flush()
 }
 
-// close is Close without flushing the log.
-func (h *Holder) close() {
+// close is Close without flushing the log. It waits for cleanups until ctx ends.
+func (h *Holder) close(ctx context.Context) {
 	h.mu.Lock()
 	var held []*Lease
 	for l := range h.leases {
@@ -109,6 +121,7 @@ func (h *Holder) close() {
 	}
 	first := !h.closed
 	h.closing, h.closed = true, true
+	clear(h.unreleased.expiry)
 	h.mu.Unlock()
 	ended := 0
 	for _, l := range held {
@@ -124,6 +137,7 @@ func (h *Holder) close() {
 		h.cancelOpen()
 		h.cancelLifetime()
 	}
+	h.finishCleanups(ctx)
 	h.joined.Wait()
 	h.changes.close()
 }

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -195,8 +196,26 @@ func (l *Lease) Forget(ctx context.Context) error {
 // [lease.ErrOutcomeUnknown]. You can then retry, or let the lease expire; time without a leader
 // delays expiry.
 //
+// ctx limits only the wait: if it ends, the holder completes the release in the background. If it
+// has already ended, as it often has in a deferred call, Release waits for up to a second.
+//
 // Before the minimum of [WithAtLeast] has passed, Release returns nil without calling the store.
 func (l *Lease) Release(ctx context.Context) error {
+	ctx, cancel := graceIfEnded(ctx)
+	defer cancel()
+	err := l.release(ctx)
+	if err != nil && (ctx.Err() != nil || retry.TimeLeft(ctx) < retry.MinAttempt) {
+		l.holder.startCleanup(l.key, err, func(ctx context.Context) {
+			if err := l.release(ctx); err != nil {
+				l.holder.log.Debug("cannot complete a canceled release", "key", l.key, "epoch", l.epoch, "error", err)
+			}
+		})
+	}
+	return err
+}
+
+// release is Release for as long as ctx lasts.
+func (l *Lease) release(ctx context.Context) error {
 	l.mu.Lock()
 	l.endLocked(lease.ReasonReleased, lease.CauseReleased)
 	turn := l.requests.enqueueLocked()

@@ -14,22 +14,24 @@ type AcquireOption func(*acquireOptions)
 func (o AcquireOption) apply(r *runner) { o(&r.acquire) }
 
 type acquireOptions struct {
-	notify  func(lease.HeldError)
-	atLeast time.Duration
-	slots   *int // nil for a plain key
+	notify    func(lease.HeldError)
+	atLeast   time.Duration
+	slots     *int // nil for a plain key
+	nextRound bool
 }
 
 // WithWaitObserver reports the current owner of the key during a wait. notify is called once the
 // owner is known, and whenever the owner, epoch or queue position changes. Calls are sequential and
 // block the wait. None occurs after the wait returns, or while [Holder.Run] is running its work.
+// Behind other waiters of the same holder, the position is a lower bound.
 func WithWaitObserver(notify func(lease.HeldError)) AcquireOption {
 	return func(o *acquireOptions) { o.notify = notify }
 }
 
 // WithAtLeast keeps the key taken for at least d after the grant, even if the lease is released
-// or the process crashes. With [Holder.Acquire], it makes a job that several hosts start at about
-// the same time run once. [Holder.Await] and [Holder.Run] wait, so each caller gets its turn, at
-// least d after the previous one.
+// or the process crashes. It makes a job that several hosts start at about the same time run once:
+// [Holder.Acquire] and [Holder.Run] return a [*lease.HeldError] on the other hosts. [Holder.Await]
+// and [WithReacquire] would run the job again, so they reject it; see [WithWaitForNextRound].
 //
 // d is whole milliseconds from 0 to 24 h, and at most the cluster's max-ttl-ms; otherwise the call
 // returns a [*lease.InvalidError]. The grant has a TTL of d if that is longer than [Config.TTL].
@@ -39,8 +41,21 @@ func WithAtLeast(d time.Duration) AcquireOption {
 	return func(o *acquireOptions) { o.atLeast = d }
 }
 
-func (o acquireOptions) validate(key string) error {
+// WithWaitForNextRound lets [Holder.Await] and [Holder.Run] wait despite [WithAtLeast]. Every caller
+// then runs the job, at least the minimum after the previous one. It has no other effect.
+func WithWaitForNextRound() AcquireOption { return func(o *acquireOptions) { o.nextRound = true } }
+
+// skipsRound reports whether the caller must not wait for a held key.
+func (o acquireOptions) skipsRound() bool { return o.atLeast > 0 && !o.nextRound }
+
+func (o acquireOptions) validate(key string, mode acquireMode) error {
 	faults := []error{lease.ValidateKey(key)}
+	if mode == waitIfHeld && o.skipsRound() {
+		faults = append(faults, &lease.InvalidError{
+			Field: "at_least", Problem: "is set for Await, which would run the job on every host",
+			Limit: "used with Acquire, Run or WithWaitForNextRound",
+		})
+	}
 	if o.atLeast < 0 || o.atLeast > lease.MaxTTL || o.atLeast%time.Millisecond != 0 {
 		faults = append(faults, &lease.InvalidError{
 			Field: "at_least", Problem: fmt.Sprintf("is %v", o.atLeast),

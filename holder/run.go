@@ -56,7 +56,7 @@ type runner struct {
 // If the lease was held throughout, Run returns the result of work. Otherwise work may not have run
 // exclusively, and Run returns a [*lease.FencedError] joined with that result, or restarts it if
 // [WithReacquire] is set. If work never starts, Run returns the errors of [Holder.Await], including
-// the cause of ctx.
+// the cause of ctx. With [WithAtLeast], Run does not wait, and fails like [Holder.Acquire].
 //
 // To stop Run, cancel ctx. It then returns within 3 s after work does, even if the store is
 // unreachable. If work returns first, Run tries to release the lease until it runs out or ctx ends.
@@ -67,15 +67,23 @@ func (h *Holder) Run(ctx context.Context, key string, work Work, options ...RunO
 	for _, option := range options {
 		option.apply(&r)
 	}
+	mode := waitIfHeld
+	switch {
+	case r.acquire.atLeast > 0 && r.reacquire:
+		return fmt.Errorf("run: %w", &lease.InvalidError{Field: "at_least", Problem: "is set with WithReacquire, which would run the job again", Limit: "0 with that option"})
+	case r.acquire.skipsRound():
+		mode = failIfHeld
+	}
 	ctx, cancel := h.whileOpen(ctx)
 	defer cancel()
 	for {
-		l, err := h.acquire(ctx, key, waitIfHeld, r.acquire)
+		l, err := h.acquire(ctx, key, mode, r.acquire)
 		if err != nil {
 			return fmt.Errorf("run: %w", r.stoppedWaiting(ctx, key, err))
 		}
-		if !h.startWork(l) {
-			return fmt.Errorf("run: acquire %q: %w: %w", key, lease.ErrUnavailable, errClosed)
+		if ctx.Err() != nil || !h.startWork(l) {
+			r.release(ctx, l)
+			return fmt.Errorf("run: acquire %q: %w: %w", key, lease.ErrUnavailable, endCause(ctx))
 		}
 		l.keepFor(r.acquire.atLeast)
 		fence, err := r.runUntilLost(ctx, l, work)
@@ -211,7 +219,7 @@ func (r runner) watchHardDeadline(l *Lease) (stop func()) {
 
 func (r runner) hardDeadlineLoop(l *Lease, done chan struct{}) {
 	for {
-		left := l.untilHardDeadline()
+		left, changed := l.untilHardDeadline()
 		if left <= 0 {
 			r.onHardDeadline(l)
 			return
@@ -221,20 +229,23 @@ func (r runner) hardDeadlineLoop(l *Lease, done chan struct{}) {
 		case <-done:
 			timer.Stop()
 			return
+		case <-changed:
+			timer.Stop()
 		case <-timer.C:
 		}
 	}
 }
 
 // untilHardDeadline returns the time until the hard deadline, or never if the work has released l.
-func (l *Lease) untilHardDeadline() time.Duration {
+// The channel is closed when the state of l changes.
+func (l *Lease) untilHardDeadline() (time.Duration, <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch {
 	case l.ended && l.fence.Reason == lease.ReasonLost:
-		return 0
+		return 0, nil
 	case l.ended:
-		return never
+		return never, nil
 	}
-	return l.holder.timing.hardDeadline(l.end) - l.holder.clock.Monotonic()
+	return l.holder.timing.hardDeadline(l.end) - l.holder.clock.Monotonic(), l.nextChangeLocked()
 }

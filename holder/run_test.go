@@ -390,3 +390,17 @@ func TestRunSaysOnceThatItWasFenced(t *testing.T) {
 		wantCode(t, "result", err, lease.CodeFenced)
 	})
 }
+
+func TestHardDeadlineFiresImmediatelyOnLoss(t *testing.T) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
+		fired := make(chan time.Time, 1)
+		w.faulty.FailNext(leasetest.Renew, leasetest.Fault{DelayBefore: time.Millisecond, Err: &lease.LostError{}})
+		err := w.holder("a", lease.NewSystemClock()).Run(t.Context(), aKey, func(ctx context.Context, l *holder.Lease) error {
+			wantCode(t, "renew", l.Renew(ctx), lease.CodeLost)
+			lost := time.Now()
+			want(t, "delay", (<-fired).Sub(lost), 0)
+			return nil
+		}, holder.WithHardDeadline(func(*holder.Lease) { fired <- time.Now() }))
+		wantCode(t, "run", err, lease.CodeFenced)
+	})
+}

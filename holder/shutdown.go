@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/internal/retry"
-	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -18,13 +17,15 @@ var errWorking = fmt.Errorf("its work is still running: %w", lease.ErrUnavailabl
 
 // Shutdown releases all leases in batches and closes the holder. New acquires fail. It cancels the
 // work of every [Holder.Run], and renews each of those leases until its work returns. All other
-// leases end immediately, as with [Lease.Release], so finish using them first. If an acquire in
-// flight is granted a lease, Shutdown waits until that is released too.
+// leases end immediately, as with [Lease.Release], so finish using them first. That includes evicted
+// leases, and those whose release has failed. If an acquire that is in flight or was canceled is
+// granted a lease, Shutdown waits until that is released too.
 //
 // Shutdown waits for work until ctx ends, and tries to release each lease until it runs out or ctx
-// ends. Unreleased leases are listed in a [*NotReleasedError], and expire. If ctx ends with
-// acquires in flight, the error is [lease.ErrOutcomeUnknown]. Finally, Shutdown flushes the log for
-// up to a second, even if ctx has ended.
+// ends. Unreleased leases are listed in a [*NotReleasedError], and expire. If the outcome of an
+// acquire stays unknown, the error is [lease.ErrOutcomeUnknown]. Finally, Shutdown flushes the log
+// for up to a second, even if ctx has ended. A ctx that has ended before the call counts as a
+// timeout of a second.
 //
 // Further calls wait for the first and return its result, unless their own context ends. After
 // [Holder.Close], Shutdown releases nothing and returns nil.
@@ -57,24 +58,26 @@ type shutdown struct {
 
 // shutdownOnce is the first call of Shutdown.
 func (h *Holder) shutdownOnce(ctx context.Context) error {
+	ctx, cancel := graceIfEnded(ctx)
+	defer cancel()
 	h.stopAccepting()
 	left := map[*Lease]error{} // the leases that were not released, and why
 	released := 0
 	for {
-		idle, busy := h.takeIdle()
-		if len(idle) > 0 {
+		returned := h.endIdle()
+		if idle := h.takeUnreleased(); len(idle) > 0 {
 			failed := h.releaseAll(ctx, idle)
 			released += len(idle) - len(failed)
 			maps.Copy(left, failed)
 			continue
 		}
-		if busy == 0 || !h.awaitReturn(ctx) {
+		if returned == nil || !h.awaitReturn(ctx, returned) {
 			break
 		}
 	}
 	maps.Copy(left, h.stillHeld(ctx))
 	pending := h.pendingAcquiresError(ctx)
-	h.close()
+	h.close(ctx)
 	defer h.log.Flush()
 	if len(left) == 0 && pending != nil {
 		h.log.Warn("shut down with acquires in flight", "released", released, "error", pending)
@@ -92,7 +95,7 @@ func (h *Holder) shutdownOnce(ctx context.Context) error {
 	return fmt.Errorf("shut down: %w", errors.Join(err, pending))
 }
 
-// endCause returns why Shutdown stops waiting: the cause of ctx, or that the holder was closed
+// endCause returns why a call stops: the cause of ctx, or that the holder was closed
 // meanwhile.
 func endCause(ctx context.Context) error {
 	if cause := context.Cause(ctx); cause != nil {
@@ -109,18 +112,51 @@ func (h *Holder) stopAccepting() {
 	h.cancelOpen()
 }
 
-// takeIdle ends and returns the leases without running work. busy counts the work functions and
-// acquires still in progress.
-func (h *Holder) takeIdle() (idle []*Lease, busy int) {
+// endIdle ends the leases without running work. If work functions, acquires or cleanups are in
+// progress, it returns a channel that is closed when one of them returns.
+func (h *Holder) endIdle() (returned <-chan struct{}) {
+	var idle []*Lease
 	h.mu.Lock()
 	for l := range h.leases {
 		if _, working := h.working[l]; !working {
 			idle = append(idle, l)
 		}
 	}
-	busy = len(h.working) + h.acquiring
+	if len(h.working)+h.acquiring+len(h.cleanups) > 0 {
+		returned = h.returned
+	}
 	h.mu.Unlock()
-	return slices.DeleteFunc(idle, func(l *Lease) bool { return !l.endQuietly(lease.ReasonReleased, lease.CauseReleased) }), busy
+	for _, l := range idle {
+		l.endQuietly(lease.ReasonReleased, lease.CauseReleased)
+	}
+	return returned
+}
+
+// takeUnreleased removes and returns the unreleased leases without running work.
+func (h *Holder) takeUnreleased() (idle []*Lease) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.unreleased.prune(h.clock.Monotonic())
+	for l := range h.unreleased.expiry {
+		if _, working := h.working[l]; !working {
+			idle = append(idle, l)
+			delete(h.unreleased.expiry, l)
+		}
+	}
+	return idle
+}
+
+// noteReturnLocked wakes Shutdown and Close.
+func (h *Holder) noteReturnLocked() {
+	if h.closing {
+		close(h.returned)
+		h.returned = make(chan struct{})
+	}
+}
+
+// remainingLocked returns the leases that the store may still have.
+func (h *Holder) remainingLocked() []*Lease {
+	return slices.AppendSeq(slices.Collect(maps.Keys(h.leases)), maps.Keys(h.unreleased.expiry))
 }
 
 // endQuietly ends l, logging only at debug level. It returns false if l had already ended.
@@ -131,11 +167,10 @@ func (l *Lease) endQuietly(reason lease.FenceReason, cause lease.FenceCause) boo
 	return l.endLocked(reason, cause)
 }
 
-// awaitReturn waits for a work function or an acquire to return. It returns false if ctx ends or
-// the holder is closed first.
-func (h *Holder) awaitReturn(ctx context.Context) bool {
+// awaitReturn waits for returned. It returns false if ctx ends or the holder is closed first.
+func (h *Holder) awaitReturn(ctx context.Context, returned <-chan struct{}) bool {
 	select {
-	case <-h.returned:
+	case <-returned:
 		return true
 	case <-h.stop:
 	case <-ctx.Done():
@@ -149,7 +184,7 @@ func (h *Holder) stillHeld(ctx context.Context) map[*Lease]error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	left := maps.Clone(h.late)
-	for l := range h.leases {
+	for _, l := range h.remainingLocked() {
 		left[l] = fmt.Errorf("%w: %w", lease.ErrUnavailable, endCause(ctx))
 		if _, working := h.working[l]; working {
 			left[l] = errWorking
@@ -175,7 +210,7 @@ func (h *Holder) endWork(l *Lease) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	delete(h.working, l)
-	wakeup.Signal(h.returned)
+	h.noteReturnLocked()
 	return !h.closing || h.closed
 }
 

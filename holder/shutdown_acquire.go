@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -19,7 +18,7 @@ func (h *Holder) startAcquiring() (end func()) {
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		h.acquiring--
-		wakeup.Signal(h.returned)
+		h.noteReturnLocked()
 	}
 }
 
@@ -36,7 +35,7 @@ func (h *Holder) releaseLate(ctx context.Context, l *Lease) bool {
 		}
 	}
 	note(errReleasing)
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), min(releaseGrace, h.timing.ttl))
+	ctx, cancel := context.WithTimeout(ctx, min(releaseGrace, h.timing.ttl))
 	defer cancel()
 	failed := h.releaseOne(ctx, l)
 	if _, lost := asLost(failed); lost {
@@ -49,18 +48,27 @@ func (h *Holder) releaseLate(ctx context.Context, l *Lease) bool {
 	return failed == nil
 }
 
+// noteUnresolved records, for Shutdown, an abandoned acquire whose outcome stays unknown.
+func (h *Holder) noteUnresolved() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.closing {
+		h.unresolved++
+	}
+}
+
 // pendingAcquiresError returns an error if an acquire may be granted after Shutdown returns.
 func (h *Holder) pendingAcquiresError(ctx context.Context) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	n := h.acquiring
+	n := h.acquiring + len(h.cleanups) + h.unresolved
 	for _, why := range h.late {
 		if errors.Is(why, errReleasing) { // its outcome is known
 			n--
 		}
 	}
-	if n == 0 {
+	if n <= 0 {
 		return nil
 	}
-	return fmt.Errorf("%d acquires are still in flight; any lease they obtain is released or expires: %w: %w", n, lease.ErrOutcomeUnknown, endCause(ctx))
+	return fmt.Errorf("%d requests are unresolved; any lease that they leave is released or expires: %w: %w", n, lease.ErrOutcomeUnknown, endCause(ctx))
 }

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"strconv"
 	"sync"
-	"time"
 
 	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/lease"
@@ -25,8 +24,9 @@ const MaxSlots = 64
 // reports on every slot.
 //
 // Before it returns, the call releases any other slot that it was, or may have been, granted, even
-// with [WithAtLeast]. In an outage that takes up to 9 s, even if ctx has ended; then the slot is
-// left to expire. If the chosen slot is fenced meanwhile, it is released too, and the wait restarts.
+// with [WithAtLeast]. In an outage that takes up to 9 s, even if ctx has ended; then it continues
+// in the background. If the chosen slot is fenced meanwhile, it is released too, and the wait
+// restarts.
 func WithSlots(n int) AcquireOption { return func(o *acquireOptions) { o.slots = &n } }
 
 // Slot returns the number of the slot, from 0. It is 0 for a lease acquired without [WithSlots].
@@ -114,7 +114,7 @@ func (r *slotRace) accept(l *Lease, slot int, ack renewalAck) error {
 func (r *slotRace) tryEach(ctx context.Context) (err error) {
 	for _, q := range r.slots {
 		if _, err = q.run(ctx); lease.CodeOf(err) != lease.CodeHeld {
-			return q.undoUnknown(ctx, err)
+			return q.awaitUndone(ctx, err)
 		}
 	}
 	return err
@@ -132,7 +132,7 @@ func (r *slotRace) awaitAny(ctx context.Context) error {
 		joined.Go(func() {
 			_, err := q.run(ctx)
 			ended <- slot
-			errs[slot] = q.undoUnknown(ctx, err)
+			errs[slot] = q.awaitUndone(ctx, err)
 		})
 	}
 	first := <-ended
@@ -145,39 +145,4 @@ func (r *slotRace) awaitAny(ctx context.Context) error {
 		}
 	}
 	return worst
-}
-
-// finalWait is the length of the poll that follows a canceled wait. Unlike a plain acquire, it
-// replaces the earlier poll at a leader that has not seen the cancellation yet.
-const finalWait = 20 * time.Millisecond
-
-// undoUnknown releases any grant of an acquisition that failed with an unknown outcome, and returns
-// the resolved error. The cluster releases the grant of a canceled wait only if it has not sent the
-// response yet. Retrying with the same request ID reveals the other grants.
-func (q *acquisition) undoUnknown(ctx context.Context, err error) error {
-	if !errors.Is(err, lease.ErrOutcomeUnknown) {
-		return err
-	}
-	h, req := q.holder, q.req
-	req.TTL, req.OnAttempt = h.timing.ttl, nil // a free slot is granted anew, and needs no minimum
-	if req.Wait > 0 {
-		req.Wait, req.Waited = finalWait, min(time.Since(q.since), lease.MaxWait)
-	}
-	grace, cancel := context.WithTimeout(context.WithoutCancel(ctx), min(releaseGrace, q.req.TTL))
-	defer cancel()
-	t := h.newAttemptObserver(nil)
-	result, repeated := h.store.Acquire(grace, req)
-	t.finished(repeated)
-	switch code := lease.CodeOf(repeated); {
-	case code == lease.CodeHeld:
-		return retry.GiveUp(ctx, repeated, nil)
-	case repeated == nil:
-		if !h.releaseLate(ctx, h.newLease(result.Record)) {
-			return err
-		}
-	case code != lease.CodeLost:
-		h.log.Warn("cannot determine whether a slot was granted; if so, it will expire", "key", req.Key, "within", q.req.TTL, "error", repeated)
-		return err
-	}
-	return retry.GiveUp(ctx, fmt.Errorf("acquire %q: %w", req.Key, lease.ErrUnavailable), nil)
 }

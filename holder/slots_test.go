@@ -92,7 +92,7 @@ func TestAWaiterKeepsOneSlot(t *testing.T) {
 			inLiveWorld(t, func(t *testing.T, w *harness) {
 				w.takeSlots(time.Second, time.Second, time.Second)
 				h := newHolder(t, slowGrants{w.memory, err}, holder.Config{Owner: "a", TTL: ttl, Clock: lease.NewSystemClock()})
-				l, err := h.Await(t.Context(), aKey, holder.WithSlots(3), holder.WithAtLeast(time.Hour))
+				l, err := h.Await(t.Context(), aKey, holder.WithSlots(3), holder.WithAtLeast(time.Hour), holder.WithWaitForNextRound())
 				succeed(t, "await", err)
 				want(t, "taken", w.takenSlots(), 1)
 				want(t, "reported grants", h.Stats().Acquired, 1)
@@ -149,7 +149,7 @@ func TestASlotThatEndedMeanwhileIsNotReturned(t *testing.T) {
 		w.faulty.FailNext(leasetest.Release, leasetest.Fault{DelayAfter: time.Hour})
 		h := newHolder(t, w.faulty, holder.Config{Owner: "a", TTL: 2 * time.Second, Renewal: holder.Manual, Clock: lease.NewSystemClock()})
 		w.faulty.FailAll(leasetest.Acquire, leasetest.Fault{DelayAfter: 100 * time.Millisecond})
-		l, err := h.Await(t.Context(), aKey, holder.WithSlots(2), holder.WithAtLeast(time.Hour))
+		l, err := h.Await(t.Context(), aKey, holder.WithSlots(2), holder.WithAtLeast(time.Hour), holder.WithWaitForNextRound())
 		succeed(t, "await", err)
 		succeed(t, "check", l.Check())
 		want(t, "taken", w.takenSlots(), 1)

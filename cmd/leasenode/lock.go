@@ -67,7 +67,7 @@ Exit codes: that of COMMAND, or 128+n for signal n; 2 usage error; 3 still held 
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		a.running = true
 		r.noLimit = !flags.Changed("wait") && r.atLeast == 0 && !r.skipIfHeld
-		r.options = []holder.AcquireOption{holder.WithAtLeast(r.atLeast)}
+		r.options = []holder.AcquireOption{holder.WithAtLeast(r.atLeast), holder.WithWaitForNextRound()}
 		if flags.Changed("slots") {
 			r.options = append(r.options, holder.WithSlots(r.slots))
 		}

@@ -1,0 +1,149 @@
+package holder
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// The holder completes the acquires and releases that their callers have given up on.
+
+const (
+	// cleanupGrace is how long a caller that does not want to wait still waits for keys to be freed.
+	cleanupGrace = time.Second
+	// finalWait is the length of the poll that follows a canceled wait. Unlike a plain acquire, it
+	// replaces the earlier poll at a leader that has not seen the cancellation yet.
+	finalWait = 20 * time.Millisecond
+)
+
+// graceIfEnded returns ctx, or a context with a timeout of cleanupGrace if ctx has already ended.
+func graceIfEnded(ctx context.Context) (context.Context, context.CancelFunc) {
+	if ctx.Err() == nil {
+		return ctx, func() {}
+	}
+	return context.WithTimeout(context.WithoutCancel(ctx), cleanupGrace)
+}
+
+// cleanup is a background task that frees a key.
+type cleanup struct {
+	cause error // what the caller got
+	done  chan struct{}
+}
+
+// startCleanup runs free in the background, for at most a TTL. It returns a channel that is closed
+// when free has returned. After Close, free is not called.
+func (h *Holder) startCleanup(key string, cause error, free func(context.Context)) <-chan struct{} {
+	c := &cleanup{cause: cause, done: make(chan struct{})}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.cleaning.Err() != nil {
+		close(c.done)
+		return c.done
+	}
+	previous := h.cleanups[key]
+	h.cleanups[key] = c
+	h.joined.Go(func() {
+		ctx, cancel := context.WithTimeout(h.cleaning, h.timing.ttl)
+		defer cancel()
+		free(ctx)
+		if previous != nil {
+			<-previous.done
+		}
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		if h.cleanups[key] == c {
+			delete(h.cleanups, key)
+		}
+		close(c.done)
+		h.noteReturnLocked()
+	})
+	return c.done
+}
+
+// awaitCleanup waits for the cleanups of key, so that a retry is not rejected because of the grant
+// that it has just abandoned.
+func (h *Holder) awaitCleanup(ctx context.Context, key string) error {
+	h.mu.Lock()
+	c := h.cleanups[key]
+	h.mu.Unlock()
+	if c == nil {
+		return nil
+	}
+	select {
+	case <-c.done:
+		return nil
+	case <-ctx.Done():
+		return retry.GiveUp(ctx, fmt.Errorf("acquire %q: %w; an earlier call is still unresolved: %v", key, lease.ErrUnavailable, c.cause), nil)
+	}
+}
+
+// finishCleanups gives canceled acquires and cleanups until ctx ends, and then stops the cleanups.
+func (h *Holder) finishCleanups(ctx context.Context) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for h.acquiring+len(h.cleanups) > 0 && ctx.Err() == nil && h.cleaning.Err() == nil {
+		returned := h.returned
+		h.mu.Unlock()
+		select {
+		case <-returned:
+		case <-ctx.Done():
+		}
+		h.mu.Lock()
+	}
+	h.cancelCleaning()
+}
+
+// abandon releases, in the background, any grant of q, which has failed with an unknown outcome.
+func (q *acquisition) abandon(unknown error) {
+	h := q.holder
+	q.resolved = unknown
+	q.undone = h.startCleanup(q.req.Key, unknown, func(ctx context.Context) {
+		result, err := q.repeat(ctx)
+		switch code := lease.CodeOf(err); {
+		case code == lease.CodeHeld:
+			q.resolved = err
+		case code == lease.CodeLost, err == nil && h.releaseLate(h.cleaning, h.newLease(result.Record)):
+			q.resolved = fmt.Errorf("acquire %q: %w", q.req.Key, lease.ErrUnavailable)
+		case err != nil:
+			h.noteUnresolved()
+			h.log.Warn("cannot determine whether an abandoned acquire was granted; if so, it will expire", "key", q.req.Key, "within", q.req.TTL, "error", err)
+		}
+	})
+}
+
+// repeat sends the request of q again until it is served. The cluster releases the grant of a
+// canceled wait only if it has not sent the response yet. The request ID reveals the other grants.
+func (q *acquisition) repeat(ctx context.Context) (lease.Result, error) {
+	h, req := q.holder, q.req
+	req.TTL, req.OnAttempt = h.timing.ttl, nil // a free key is granted anew, and needs no minimum
+	if req.Wait > 0 {
+		req.Wait, req.Waited = finalWait, min(time.Since(q.since), lease.MaxWait)
+	}
+	for n := 0; ; n++ {
+		t := h.newAttemptObserver(nil)
+		result, err := h.store.Acquire(ctx, req)
+		t.finished(err)
+		delay := lease.RetryAfter(err)
+		transient := delay > 0 || lease.CodeOf(err) == lease.CodeUnavailable || lease.CodeOf(err) == lease.CodeOutcomeUnknown
+		if !transient || !retry.Sleep(ctx, delay) || !retry.Wait(ctx, n) {
+			return result, err
+		}
+	}
+}
+
+// awaitUndone returns err, the error of q. If q was abandoned, it waits briefly for the outcome.
+func (q *acquisition) awaitUndone(ctx context.Context, err error) error {
+	if !errors.Is(err, lease.ErrOutcomeUnknown) {
+		return err
+	}
+	select {
+	case <-q.undone:
+		return retry.GiveUp(ctx, q.resolved, nil)
+	case <-time.After(releaseGrace):
+		return err
+	}
+}

@@ -1,0 +1,99 @@
+package holder_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/lease/leasetest"
+)
+
+func timeout(t *testing.T, d time.Duration) context.Context {
+	ctx, cancel := context.WithTimeout(t.Context(), d)
+	t.Cleanup(cancel)
+	return ctx
+}
+
+func TestGivingUpLeavesNoKeyTaken(t *testing.T) {
+	type step func(*testing.T, *harness, *holder.Holder)
+	for call, giveUp := range map[string]step{
+		"acquire": func(t *testing.T, w *harness, h *holder.Holder) {
+			w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{DelayAfter: time.Hour})
+			w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{Err: lease.ErrUnavailable})
+			_, err := h.Acquire(timeout(t, time.Second), aKey, holder.WithAtLeast(time.Hour))
+			wantCode(t, "acquire", err, lease.CodeOutcomeUnknown)
+		},
+		"await": func(t *testing.T, w *harness, h *holder.Holder) {
+			w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{DelayAfter: time.Hour})
+			_, err := h.Await(timeout(t, time.Second), aKey)
+			wantCode(t, "await", err, lease.CodeOutcomeUnknown)
+		},
+		"run": func(t *testing.T, w *harness, h *holder.Holder) {
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			w.faulty.AfterAcquire(func(lease.Result) { cancel() })
+			err := h.Run(ctx, aKey, func(context.Context, *holder.Lease) error { return errWork }, holder.WithAtLeast(time.Hour))
+			want(t, "canceled", errors.Is(err, context.Canceled), true)
+		},
+		"release": func(t *testing.T, _ *harness, h *holder.Holder) {
+			wantCode(t, "release", acquire(t, h, aKey).Release(timeout(t, time.Millisecond)), lease.CodeUnavailable)
+		},
+		"deferred release": func(t *testing.T, _ *harness, h *holder.Holder) {
+			succeed(t, "release", acquire(t, h, aKey).Release(timeout(t, 0)))
+		},
+	} {
+		for next, then := range map[string]step{
+			"continue": func(*testing.T, *harness, *holder.Holder) { time.Sleep(time.Second) },
+			"retry": func(t *testing.T, _ *harness, h *holder.Holder) {
+				succeed(t, "release", acquire(t, h, aKey).Release(t.Context()))
+			},
+			"close":    func(_ *testing.T, _ *harness, h *holder.Holder) { h.Close() },
+			"shutdown": func(t *testing.T, _ *harness, h *holder.Holder) { succeed(t, "shut down", h.Shutdown(timeout(t, 0))) },
+		} {
+			t.Run(call+"/"+next, func(t *testing.T) {
+				inLiveWorld(t, func(t *testing.T, w *harness) {
+					w.faulty.FailAll(leasetest.Release, leasetest.Fault{DelayBefore: 100 * time.Millisecond})
+					h := w.holder("a", lease.NewSystemClock())
+					giveUp(t, w, h)
+					then(t, w, h)
+					want(t, "keys taken", w.heldAt(), 0)
+				})
+			})
+		}
+	}
+}
+
+func TestShutdownReportsUnresolvedAcquire(t *testing.T) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
+		h := w.holder("a", lease.NewSystemClock())
+		w.faulty.Hang()
+		_, err := h.Acquire(timeout(t, time.Second), aKey)
+		wantCode(t, "acquire", err, lease.CodeOutcomeUnknown)
+		wantCode(t, "shut down", h.Shutdown(t.Context()), lease.CodeOutcomeUnknown)
+	})
+}
+
+func TestShutdownReleasesEvictedAndUnreleasedLeases(t *testing.T) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
+		h := w.holder("a", lease.NewSystemClock())
+		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{Err: &lease.LostError{Record: lease.Record{Epoch: 1, Evicted: true}, Remaining: ttl}})
+		wantCode(t, "renew", acquire(t, h, "evicted").Renew(t.Context()), lease.CodeLost)
+		w.faulty.FailNext(leasetest.Release, leasetest.Fault{Err: lease.ErrUnavailable})
+		wantCode(t, "release", acquire(t, h, "unreleased").Release(t.Context()), lease.CodeUnavailable)
+		go func() {
+			_ = h.Run(t.Context(), aKey, func(ctx context.Context, l *holder.Lease) error {
+				err := l.Renew(ctx)
+				time.Sleep(time.Second)
+				want(t, "keys taken while the work runs", w.heldAt(), 1)
+				return err
+			})
+		}()
+		synctest.Wait()
+		succeed(t, "shut down", h.Shutdown(t.Context()))
+		want(t, "keys taken", w.heldAt(), 0)
+	})
+}
