@@ -204,7 +204,7 @@ func (s step) acquire() (lease.Outcome, error) {
 	if m.RequestID != "" && s.before != nil {
 		// A retry returns the grant of the first attempt, or LEASE_LOST if that lease has ended. It
 		// never creates a second grant.
-		if s.before.requestID == m.RequestID && s.record.Owner == m.Owner && !over && !s.record.Evicted {
+		if s.before.requestID == m.RequestID && s.record.Owner == m.Owner && !over && !s.record.Evicted && !s.before.underwent(lease.OpRelease) {
 			return s.unchanged(min(s.record.RemainingAt(now), m.TTL)), nil
 		}
 		if s.before.isKnownRequest(m.Owner, m.RequestID) {
@@ -237,7 +237,7 @@ func (s step) acquire() (lease.Outcome, error) {
 }
 
 func (s step) renew() (lease.Outcome, error) {
-	if !s.current() || s.record.ExpiredAt(s.batch.meta.now) || s.record.Evicted {
+	if !s.unreleased() || s.record.ExpiredAt(s.batch.meta.now) || s.record.Evicted {
 		return s.lost(), nil
 	}
 	ttl := s.mutation.TTL // also caps the remaining time in the result
@@ -258,16 +258,18 @@ func (s step) release() (lease.Outcome, error) {
 	if !s.current() {
 		return s.lost(), nil
 	}
-	if s.record.ExpiredAt(s.batch.meta.now) {
-		return s.unchanged(0), nil
+	now, keep := s.batch.meta.now, s.mutation.Keep
+	// Only the first delay counts, which also bounds the history of an epoch.
+	if s.record.ExpiredAt(now) || keep > 0 && !s.unreleased() {
+		return s.unchanged(s.record.RemainingAt(now)), nil
 	}
-	s.record.LeaseUntil = s.batch.meta.now
-	return s.changed(0)
+	s.record.LeaseUntil = min(s.record.LeaseUntil, now.Add(keep))
+	return s.changed(s.record.RemainingAt(now))
 }
 
 func (s step) forget() (lease.Outcome, error) {
 	now := s.batch.meta.now
-	if !s.current() || s.record.ExpiredAt(now) {
+	if !s.unreleased() || s.record.ExpiredAt(now) {
 		return s.lost(), nil
 	}
 	if s.record.ForgottenAtEpoch == s.record.Epoch {
@@ -281,6 +283,9 @@ func (s step) forget() (lease.Outcome, error) {
 func (s step) current() bool {
 	return s.before != nil && s.record.Owner == s.mutation.Owner && s.record.Epoch == s.mutation.Epoch
 }
+
+// unreleased is like current, but false after a release, even if the key is still taken.
+func (s step) unreleased() bool { return s.current() && !s.before.underwent(lease.OpRelease) }
 
 func (s step) lost() lease.Outcome {
 	return lease.Outcome{Err: &lease.LostError{Record: s.record, Remaining: s.record.RemainingAt(s.batch.meta.now)}}

@@ -18,11 +18,13 @@ import (
 //	batch     = reading term wall count mutation...                                 kind 2
 //	changes   = count ( number setting )...                  ascending by number    kind 3
 //	restore   = reading term wall step                       of a [RestoreStep]     kind 4
-//	mutation  = [ quota ] op key ( owner ( ttl request-id attributes | epoch ttl | epoch )
+//	mutation  = [ quota | keep ] op key
+//	                   ( owner ( ttl request-id attributes | epoch ttl | epoch )
 //	                             acquire                     renew       release, forget
 //	                   | epoch mode by | mode by )
 //	                     evict           retire
 //	quota     = 0x80 prefix keys attribute-bytes            before an acquire only
+//	keep      = 0x81 ttl                                    before a release only; not 0
 //	attributes = count ( name value )...                    ascending by name
 //
 // version, kind, op and mode are a byte each; ttl is a zigzag varint of nanoseconds; key, owner,
@@ -63,8 +65,11 @@ const (
 	kindRestore = 4
 )
 
-// quotaMarker begins a quota. No operation has this number.
-const quotaMarker = 0x80
+// Markers begin the optional parts of a mutation. No operation has these numbers.
+const (
+	quotaMarker = 0x80
+	keepMarker  = 0x81
+)
 
 // maxInstant is low enough that adding the longest TTL never overflows. maxWall is in the year
 // 2116; a cluster clock that starts there can run for as long again.
@@ -175,6 +180,9 @@ func EncodeMutation(m lease.Mutation) []byte {
 		b = appendText(append(b, quotaMarker), q.Prefix)
 		b = binary.AppendUvarint(b, q.Keys)
 		b = binary.AppendUvarint(b, q.AttributeBytes)
+	}
+	if m.Keep != 0 && m.Op == lease.OpRelease {
+		b = binary.AppendVarint(append(b, keepMarker), int64(m.Keep))
 	}
 	b = append(b, byte(m.Op))
 	b = appendText(b, m.Key)

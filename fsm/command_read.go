@@ -135,10 +135,16 @@ func (r *reader) batch(e *entry, version uint64) error {
 
 func (r *reader) mutation(m *lease.Mutation, version uint64) error {
 	m.Op = lease.Op(r.byte())
-	if m.Op == quotaMarker {
+	switch m.Op {
+	case quotaMarker:
 		m.Quota = &lease.PrefixQuota{Prefix: r.text(), Keys: r.uvarint(), AttributeBytes: r.uvarint()}
 		if m.Op = lease.Op(r.byte()); m.Op != lease.OpAcquire {
 			r.fail("quota on an operation other than acquire")
+		}
+	case keepMarker:
+		m.Keep = time.Duration(r.varint())
+		if m.Op = lease.Op(r.byte()); m.Op != lease.OpRelease || m.Keep == 0 {
+			r.fail("keep of 0, or on an operation other than release")
 		}
 	}
 	if r.err == nil && OperationVersion(m.Op) > version {

@@ -54,7 +54,9 @@ func TestEntriesDecodeToWhatWasEncoded(t *testing.T) {
 	}
 	full := acquire("k", "x", "r", time.Hour)
 	full.Attributes = map[string]string{"b": "1", "a": "2"}
-	mutations := []lease.Mutation{full, renew("", "", 0, math.MinInt64), release("\xff", strings.Repeat("o", 5000), math.MaxUint64), forget("k", "x", 1)}
+	delayed := release("k", "x", 1)
+	delayed.Keep = lease.MaxTTL
+	mutations := []lease.Mutation{full, delayed, renew("", "", 0, math.MinInt64), release("\xff", strings.Repeat("o", 5000), math.MaxUint64), forget("k", "x", 1)}
 	stamp, got, err := fsm.DecodeBatch(batch(someStamp, mutations...))
 	if err != nil || stamp != someStamp || !reflect.DeepEqual(got, mutations) {
 		t.Errorf("got %v, %v, %v; want %v, %v", stamp, got, err, someStamp, mutations)

@@ -83,6 +83,12 @@ func (s *stored) latest() (last operation) {
 	return last
 }
 
+// underwent reports whether the latest lease was released or evicted, depending on op. That is never
+// so for a partial record, because no renewal follows either.
+func (s *stored) underwent(op lease.Op) bool {
+	return slices.ContainsFunc(s.history, func(o operation) bool { return o.op == op && o.epoch == s.record.Epoch })
+}
+
 // isKnownRequest reports whether the history has a grant to owner for requestID.
 func (s *stored) isKnownRequest(owner, requestID string) bool {
 	for _, o := range s.history {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"slices"
 
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
@@ -112,9 +111,9 @@ func (s *stored) contradiction() string {
 			}
 		}
 	}
-	ended := latest.op == lease.OpRelease || latest.op == lease.OpRestore
+	ended := latest.op == lease.OpRelease && r.LeaseUntil <= latest.at || latest.op == lease.OpRestore
 	switch {
-	case r.Evicted != s.wasEvicted():
+	case r.Evicted != s.underwent(lease.OpEvict):
 		return fmt.Sprintf("evicted is %v, which contradicts the history", r.Evicted)
 	case latest.op == lease.OpEvict && r.LeaseUntil == latest.at: // immediate eviction
 	case ended && r.LeaseUntil != latest.at:
@@ -125,11 +124,6 @@ func (s *stored) contradiction() string {
 		return fmt.Sprintf("lease expires at %d, more than the maximum TTL after %d", r.LeaseUntil, extended)
 	}
 	return ""
-}
-
-// wasEvicted reports whether the history has an eviction of the latest lease.
-func (s *stored) wasEvicted() bool {
-	return slices.ContainsFunc(s.history, func(o operation) bool { return o.op == lease.OpEvict && o.epoch == s.record.Epoch })
 }
 
 // index checks one index of operations against the records.

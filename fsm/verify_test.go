@@ -48,7 +48,9 @@ func TestVerifyAcceptsWhatTheRulesMake(t *testing.T) {
 				epoch = 1
 			}
 			ttl := lease.MinTTL + time.Duration(r.IntN(3000))*time.Millisecond
-			m.do([]lease.Mutation{acquire(key, owner, "", ttl), renew(key, owner, epoch, ttl), release(key, owner, epoch), forget(key, owner, epoch)}[r.IntN(4)])
+			delayed := release(key, owner, epoch)
+			delayed.Keep = ttl / 2
+			m.do([]lease.Mutation{delayed, acquire(key, owner, "", ttl), renew(key, owner, epoch, ttl), release(key, owner, epoch), forget(key, owner, epoch)}[r.IntN(5)])
 		}
 		if stats, err := m.Verify(); err != nil || stats.Keys == 0 || stats.Digest != m.lastDigest() {
 			t.Fatalf("seed %d: %+v, %v", seed, stats, err)
@@ -87,14 +89,14 @@ func TestVerifyFindsWhatIsWrong(t *testing.T) {
 	t.Run("an operation too many", func(t *testing.T) {
 		wrong(t, eventful(t), fsm.Lifecycle, "\xff\xff\xff\xff\xff\xff\xff\xff", []byte{1, 0, 1, 'k'}, "the count is")
 	})
-	t.Run("a released lease that ends later", func(t *testing.T) {
+	t.Run("a released lease that ends earlier", func(t *testing.T) {
 		m := eventful(t)
 		m.must(release("k", "x", 3))
 		value, err := m.StoredValue("k")
 		if err != nil {
 			t.Fatal(err)
 		}
-		if value, err = fsm.AlterRecord("k", value, func(r *lease.Record) { r.LeaseUntil++ }); err != nil {
+		if value, err = fsm.AlterRecord("k", value, func(r *lease.Record) { r.LeaseUntil-- }); err != nil {
 			t.Fatal(err)
 		}
 		wrong(t, m, fsm.Records, "k", value, "release was at")

@@ -44,6 +44,16 @@ func TestRunReleasesOnlyAfterAtLeast(t *testing.T) {
 	}
 }
 
+func TestAtLeastFreesTheKeyBeforeTheTTL(t *testing.T) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
+		l, err := w.holder("a", lease.NewSystemClock()).Acquire(t.Context(), aKey, holder.WithAtLeast(2*time.Second))
+		succeed(t, "acquire", err)
+		time.Sleep(time.Second)
+		succeed(t, "release", l.Release(t.Context()))
+		want(t, "remaining", w.record().Remaining, 1020*time.Millisecond)
+	})
+}
+
 // longPoll grants a key a whole TTL of the holder after the request was sent.
 type longPoll struct{ lease.Store }
 

@@ -17,7 +17,7 @@ const (
 	StateFenced    State = "fenced"    // past the local deadline; see [lease.ReasonExpiredLocally]
 	StateLost      State = "lost"      // see [lease.ReasonLost]
 	StateReleasing State = "releasing" // ended locally, not yet confirmed by the store
-	StateReleased  State = "released"  // ended at the store, or left to expire because of [WithAtLeast]
+	StateReleased  State = "released"  // released at the store
 	StateClosed    State = "closed"    // left to expire by [Holder.Close]
 )
 

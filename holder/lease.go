@@ -199,7 +199,7 @@ func (l *Lease) Forget(ctx context.Context) error {
 // ctx limits only the wait: if it ends, the holder completes the release in the background. If it
 // has already ended, as it often has in a deferred call, Release waits for up to a second.
 //
-// Before the minimum of [WithAtLeast] has passed, Release returns nil without calling the store.
+// Before the minimum of [WithAtLeast] has passed, the store keeps the key taken for the rest of it.
 func (l *Lease) Release(ctx context.Context) error {
 	ctx, cancel := graceIfEnded(ctx)
 	defer cancel()
@@ -227,7 +227,7 @@ func (l *Lease) release(ctx context.Context) error {
 		return err
 	}
 	defer l.finishRequest()
-	if l.Ended() || l.leaveToExpire() {
+	if l.Ended() {
 		return nil
 	}
 	if err := l.holder.releaseOne(ctx, l); !l.noteReleased(err) {
@@ -243,7 +243,7 @@ func (l *Lease) finishRequest() {
 }
 
 // Ended reports whether there is nothing left to release: the lease is known to have ended at the
-// store, or was left to expire because of [WithAtLeast]. An evicted lease can be lost without
+// store, or will end after the minimum of [WithAtLeast]. An evicted lease can be lost without
 // having ended. Release it once the work has stopped, so that the next owner need not wait.
 func (l *Lease) Ended() bool {
 	l.mu.Lock()

@@ -36,7 +36,7 @@ func WithWaitObserver(notify func(lease.HeldError)) AcquireOption {
 // d is whole milliseconds from 0 to 24 h, and at most the cluster's max-ttl-ms; otherwise the call
 // returns a [*lease.InvalidError]. The grant has a TTL of d if that is longer than [Config.TTL].
 // Renewals and fencing still use Config.TTL. Until d plus 1% has passed, [Lease.Release] and
-// [Holder.Shutdown] only end the lease locally, and leave it to expire at the store.
+// [Holder.Shutdown] send a delayed release, so the key becomes free then, whatever the TTL.
 func WithAtLeast(d time.Duration) AcquireOption {
 	return func(o *acquireOptions) { o.atLeast = d }
 }
@@ -72,7 +72,7 @@ func (o acquireOptions) validate(key string, mode acquireMode) error {
 	return errors.Join(faults...)
 }
 
-// keepFor prevents a release at the store for d, plus 1% for clock drift. It is called when the
+// keepFor delays a release at the store for d, plus 1% for clock drift. It is called when the
 // application gets the lease, so that a grant that nobody has used is released as usual.
 func (l *Lease) keepFor(d time.Duration) {
 	l.mu.Lock()
@@ -82,14 +82,13 @@ func (l *Lease) keepFor(d time.Duration) {
 	}
 }
 
-// leaveToExpire completes the release of a lease that must stay at the store, and reports whether
-// l is one. The caller has ended l locally.
-func (l *Lease) leaveToExpire() bool {
+// releaseRequest returns the request that releases l once the minimum of [WithAtLeast] has passed.
+func (l *Lease) releaseRequest() lease.ReleaseRequest {
+	req := lease.ReleaseRequest{Key: l.key, Owner: l.Owner(), Epoch: l.epoch}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.keepUntil == 0 || l.holder.clock.Monotonic() >= l.keepUntil {
-		return false
+	if l.keepUntil != 0 {
+		req.Keep = min(max(l.keepUntil-l.holder.clock.Monotonic(), 0), lease.MaxTTL)
 	}
-	l.noteEndedLocked()
-	return true
+	return req
 }

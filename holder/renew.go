@@ -231,7 +231,7 @@ func (h *Holder) forgetOne(ctx context.Context, l *Lease) error {
 // releaseOne releases l at the store. The caller has started the request.
 func (h *Holder) releaseOne(ctx context.Context, l *Lease) error {
 	t := h.newAttemptObserver(nil)
-	_, err := h.store.Release(ctx, lease.ReleaseRequest{Key: l.key, Owner: l.Owner(), Epoch: l.epoch})
+	_, err := h.store.Release(ctx, l.releaseRequest())
 	t.finished(err)
 	return err
 }

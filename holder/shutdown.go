@@ -216,7 +216,6 @@ func (h *Holder) endWork(l *Lease) bool {
 
 // releaseAll releases leases that have ended locally, and returns the failures.
 func (h *Holder) releaseAll(ctx context.Context, leases []*Lease) map[*Lease]error {
-	leases = slices.DeleteFunc(slices.Clone(leases), (*Lease).leaveToExpire)
 	var longest time.Duration
 	for _, l := range leases {
 		longest = max(longest, l.releaseTime())
@@ -262,7 +261,7 @@ func isRetryable(err error) bool { return retry.Unserved(err) || lease.CodeOf(er
 func (h *Holder) sendReleases(ctx context.Context, batch []*Lease) []lease.Outcome {
 	reqs := make([]lease.ReleaseRequest, len(batch))
 	for i, l := range batch {
-		reqs[i] = lease.ReleaseRequest{Key: l.key, Owner: l.Owner(), Epoch: l.epoch}
+		reqs[i] = l.releaseRequest()
 	}
 	t := h.newAttemptObserver(nil)
 	outcomes, err := h.store.BatchRelease(ctx, reqs)

@@ -114,6 +114,8 @@ type Mutation struct {
 	Epoch uint64
 	// TTL is the duration requested by an acquire or renew.
 	TTL time.Duration
+	// Keep is the delay of a release; see [ReleaseRequest.Keep].
+	Keep time.Duration
 	// RequestID is the idempotency key of an acquire. It may be empty.
 	RequestID string
 	// Attributes are stored by an acquire. Do not modify the map.

@@ -64,7 +64,12 @@ func (m Mutation) Validate() error {
 			return err
 		}
 		return validateTTL(m.TTL)
-	case OpRelease, OpForget:
+	case OpRelease:
+		if m.Keep < 0 || m.Keep > MaxTTL {
+			return &InvalidError{Field: "keep_ms", Problem: "is out of range", Limit: fmt.Sprintf("0 to %d", MaxTTL.Milliseconds())}
+		}
+		return ValidateEpoch(m.Epoch)
+	case OpForget:
 		return ValidateEpoch(m.Epoch)
 	default:
 		return &InvalidError{Field: "op", Problem: fmt.Sprintf("%d is unknown", m.Op), Limit: "acquire, renew, release, forget, evict or retire"}

@@ -42,7 +42,7 @@ type Store interface {
 
 	// Release ends the lease immediately and grants the key to the first waiter, if any. Releasing
 	// one's own ended lease succeeds and changes nothing. It returns a [*LostError] if the key has
-	// a different epoch or owner.
+	// a different epoch or owner. See [ReleaseRequest.Keep] for a delayed release.
 	//
 	// Only the owner should call Release, after it has stopped working. An owner whose lease is
 	// released by someone else is not notified, so two processes may act as the owner.
@@ -136,12 +136,20 @@ type ReleaseRequest struct {
 	// not waiting, the release fails with a [*NotWaitingError] and changes nothing. An invalid
 	// owner name is an [*InvalidError] for the field "to".
 	To string
+	// Keep, from 0 to [MaxTTL], delays the release: the key stays taken for that long, or until the
+	// lease expires if that is sooner. Meanwhile, a renewal, a forget or a retried acquire returns
+	// a [*LostError], another delayed release changes nothing, and a release without Keep frees the
+	// key. On the wire, Keep is rounded up to milliseconds. It cannot be combined with To.
+	Keep time.Duration
 }
 
 // Validate returns an [*InvalidError] for the first invalid field, or nil.
 func (r ReleaseRequest) Validate() error {
 	if err := r.Mutation().Validate(); err != nil || r.To == "" {
 		return err
+	}
+	if r.Keep > 0 {
+		return &InvalidError{Field: "keep_ms", Problem: "is set in a handoff", Limit: "0"}
 	}
 	return validateOwner("to", r.To)
 }
@@ -156,7 +164,7 @@ func (r ReleaseRequest) ValidateInBatch() error {
 
 // Mutation returns r as a mutation.
 func (r ReleaseRequest) Mutation() Mutation {
-	return Mutation{Op: OpRelease, Key: r.Key, Owner: r.Owner, Epoch: r.Epoch}
+	return Mutation{Op: OpRelease, Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, Keep: r.Keep}
 }
 
 // ForgetRequest is the argument of [Store.Forget], which marks all application state written for

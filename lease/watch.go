@@ -114,11 +114,13 @@ const (
 	// Renewed means that the lease was renewed, though not necessarily extended. The record omits
 	// attributes.
 	Renewed EventKind = 2
-	// Released means that the owner released the lease.
+	// Released means that the owner released the lease. If its LeaseUntil is after the event's At,
+	// the release is delayed: the key stays taken until the lease expires.
 	Released EventKind = 3
 	// Forgotten means that [Record.ForgottenAtEpoch] was set to the current epoch.
 	Forgotten EventKind = 4
-	// Expired means that the lease expired on the cluster clock. Released leases do not expire.
+	// Expired means that the lease expired on the cluster clock. It does not follow an immediate
+	// release.
 	Expired EventKind = 5
 	// Evicted means that the lease was evicted. If its LeaseUntil is after the event's At, it lasts
 	// until then.

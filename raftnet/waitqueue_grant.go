@@ -149,7 +149,7 @@ func (qs *waitQueues) plan(items []*item, current func(key string) (query.View, 
 			}
 			planned = append(planned, it)
 			try(q, p, causeNamed)
-		case q != nil && (m.Op == lease.OpRelease || m.Op == lease.OpEvict && m.Mode == lease.EvictNow):
+		case q != nil && (m.Op == lease.OpRelease && m.Keep == 0 || m.Op == lease.OpEvict && m.Mode == lease.EvictNow):
 			planned = append(planned, it)
 			try(q, q.head(""), causeRelease)
 		default:

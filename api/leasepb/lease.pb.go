@@ -1526,7 +1526,11 @@ type ReleaseRequest struct {
 	// Hands the key to this owner, regardless of its queue position. If that
 	// owner has no open poll, the call fails with NOT_WAITING and releases
 	// nothing. Empty for the first waiter. Not allowed in a batch.
-	To            []byte `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
+	To []byte `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
+	// Keeps the key taken for this long, or until the lease expires if that is
+	// sooner: 0 to 86400000. The lease cannot be renewed or used meanwhile. A
+	// retry does not restart the delay. Not allowed with "to".
+	KeepMs        int64 `protobuf:"varint,5,opt,name=keep_ms,json=keepMs,proto3" json:"keep_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1587,6 +1591,13 @@ func (x *ReleaseRequest) GetTo() []byte {
 		return x.To
 	}
 	return nil
+}
+
+func (x *ReleaseRequest) GetKeepMs() int64 {
+	if x != nil {
+		return x.KeepMs
+	}
+	return 0
 }
 
 type ReleaseResponse struct {
@@ -4498,12 +4509,13 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\bmetadata\x18\x04 \x03(\v2#.leasenode.v1.Failure.MetadataEntryR\bmetadata\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"^\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"w\n" +
 	"\x0eReleaseRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\fR\x05owner\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x0e\n" +
-	"\x02to\x18\x04 \x01(\fR\x02to\"m\n" +
+	"\x02to\x18\x04 \x01(\fR\x02to\x12\x17\n" +
+	"\akeep_ms\x18\x05 \x01(\x03R\x06keepMs\"m\n" +
 	"\x0fReleaseResponse\x12,\n" +
 	"\x06result\x18\x01 \x01(\v2\x14.leasenode.v1.ResultR\x06result\x12,\n" +
 	"\x06leader\x18\x02 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"O\n" +

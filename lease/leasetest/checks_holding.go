@@ -105,6 +105,8 @@ func releaseChecks() []Check {
 		{"a release ends the lease immediately", releaseEnds},
 		{"releasing a released or expired lease is a no-op", releaseIsIdempotent},
 		{"a release with the wrong owner or epoch is rejected", releaseOfAnother},
+		{"a delayed release keeps the key taken, but ends the use of the lease", releaseDelayed},
+		{"a delayed release never extends the lease", releaseDelayLimits},
 	}
 }
 
@@ -118,6 +120,37 @@ func releaseEnds(t *checkRun) {
 	t.changed(released)
 	t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1})
 	b.granted(2)
+}
+
+func releaseDelayed(t *checkRun) {
+	a, b := t.claimant("a").withRequestID("r").forTTL(2*ttl), t.claimant("b")
+	a.granted(1)
+	t.done(a.renew(1))
+	released := t.done(a.releaseAfter(1, ttl))
+	t.changed(released)
+	end := released.Now.Add(ttl).Millis()
+	equal(t, "expiry (ms)", released.Record.LeaseUntil.Millis(), end)
+	t.lost(a.renew(1))
+	t.lost(a.acquire())
+	t.lost(a.forget(1))
+	equal(t, "changed by a retry", t.done(a.releaseAfter(1, ttl/2)).Changed, false)
+	equal(t, "expiry afterwards (ms)", t.held(b.acquire()).Record.LeaseUntil.Millis(), end)
+	t.done(a.release(1))
+	b.granted(2)
+	t.done(b.renew(2))
+}
+
+func releaseDelayLimits(t *checkRun) {
+	a := t.claimant("a")
+	end := a.granted(1).Record.LeaseUntil
+	for _, req := range []lease.ReleaseRequest{{Keep: -ttl}, {Keep: lease.MaxTTL + ttl}, {Keep: ttl, To: "b"}} {
+		req.Key, req.Owner, req.Epoch = a.key, a.owner, 1
+		_, err := do(t, a.step("invalid release", 1), func() (lease.Result, error) { return t.subject.Store.Release(t.ctx, req) })
+		t.invalid("keep_ms", err)
+	}
+	out := t.releases(lease.ReleaseRequest{Key: a.key, Owner: a.owner, Epoch: 1, Keep: lease.MaxTTL})[0]
+	equal(t, "expiry (ms)", t.done(out.Result, out.Err).Record.LeaseUntil.Millis(), end.Millis())
+	t.lost(a.renew(1))
 }
 
 func releaseIsIdempotent(t *checkRun) {

@@ -14,6 +14,7 @@ func waitChecks() []Check {
 		{"a release grants the key to waiters in FIFO order", waitsInOrder},
 		{"a non-waiting acquire does not overtake waiters", plainDoesNotOvertake},
 		{"an expiry grants the key to the first waiter", handedOverAtTheEnd},
+		{"a waiter gets the key when the delay of a release has passed", handedOverAfterTheDelay},
 		{"a canceled waiter is not granted the key", leavesTheQueue},
 		{"a timed-out wait reports its queue position", waitIsOver},
 		{"a retried wait keeps its queue position", keepsQueuePosition},
@@ -187,6 +188,18 @@ func handedOverAtTheEnd(t *checkRun) {
 	t.advance(time.Millisecond)
 	b.granted(2)
 	c.stillWaiting()
+}
+
+func handedOverAfterTheDelay(t *checkRun) {
+	t.needsTimelyPolls()
+	a := t.claimant("a")
+	a.granted(1)
+	b := t.claimant("b").startWait(longWait)
+	t.done(a.releaseAfter(1, ttl/4))
+	t.advance(ttl/4 - time.Millisecond)
+	b.stillWaiting()
+	t.advance(time.Millisecond)
+	b.granted(2)
 }
 
 func leavesTheQueue(t *checkRun) {

@@ -15,6 +15,7 @@ func eventChecks() []Check {
 		{"a watch reports renewals only on request", reportsRenewalsOnRequest},
 		{"a watch filters by key or byte prefix", watchesByBytes},
 		{"an unreleased lease produces one event when it expires", expiresOnce},
+		{"a delayed release is followed by an expiry", expiresAfterTheDelay},
 	}
 }
 
@@ -120,6 +121,17 @@ func watchesByBytes(t *checkRun) {
 		}
 		t.sequence(fmt.Sprintf("keys of %+v", c.req), got, c.want)
 	}
+}
+
+func expiresAfterTheDelay(t *checkRun) {
+	w := t.watch(lease.WatchRequest{Prefix: t.keys})
+	w.initialPosition()
+	a := t.claimant("a")
+	a.granted(1)
+	t.done(a.releaseAfter(1, time.Second))
+	t.advance(time.Second)
+	t.markEnd(a.key)
+	t.sequence("events", t.describeEvents(w.events()), []string{"acquired k a 1 @0", "released k a 1 @0", "expired k a 1 @1000"})
 }
 
 func expiresOnce(t *checkRun) {

@@ -70,6 +70,12 @@ func (c claimant) release(epoch uint64) (lease.Result, error) {
 	})
 }
 
+func (c claimant) releaseAfter(epoch uint64, keep time.Duration) (lease.Result, error) {
+	req := c.releaseRequest(epoch)
+	req.Keep = keep
+	return do(c.t, c.step("delayed release", epoch), func() (lease.Result, error) { return c.t.subject.Store.Release(c.t.ctx, req) })
+}
+
 func (c claimant) releaseRequest(epoch uint64) lease.ReleaseRequest {
 	return lease.ReleaseRequest{Key: c.key, Owner: c.owner, Epoch: epoch}
 }

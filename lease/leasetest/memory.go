@@ -41,6 +41,7 @@ type keyState struct {
 	record    lease.Record
 	requestID string // of the current grant
 	history   keyHistory
+	released  bool // the latest lease was released, possibly with a delay
 }
 
 // NewMemory returns an empty store that runs on clock. Its cluster clock starts at
@@ -139,7 +140,7 @@ func (m *Memory) apply(ctx context.Context, batch []lease.Mutation) ([]lease.Out
 	outcomes := make([]lease.Outcome, len(batch))
 	for i, mutation := range batch {
 		outcomes[i] = m.decideLocked(s, mutation)
-		if mutation.Op != lease.OpRelease || outcomes[i].Err != nil {
+		if mutation.Op != lease.OpRelease || outcomes[i].Err != nil || outcomes[i].Result.Remaining > 0 {
 			continue
 		}
 		if w := m.headLocked(mutation.Key, ""); w != nil {

@@ -14,7 +14,7 @@ func decide(before keyState, m lease.Mutation, now lease.Instant) (after keyStat
 	r := before.record
 	over := r.ExpiredAt(now)
 	mine := r.Owner == m.Owner && r.Epoch == m.Epoch
-	if !mine || (over && m.Op != lease.OpRelease) {
+	if !mine || ((over || before.released) && m.Op != lease.OpRelease) {
 		return before, false, lost(r, now)
 	}
 	after = before
@@ -22,7 +22,10 @@ func decide(before keyState, m lease.Mutation, now lease.Instant) (after keyStat
 	case lease.OpRenew:
 		after.record.LeaseUntil = max(r.LeaseUntil, now.Add(m.TTL))
 	case lease.OpRelease:
-		after.record.LeaseUntil = min(r.LeaseUntil, now)
+		if !over && (m.Keep == 0 || !before.released) {
+			after.record.LeaseUntil, after.released = min(r.LeaseUntil, now.Add(m.Keep)), true
+			return after, true, nil
+		}
 	case lease.OpForget:
 		after.record.ForgottenAtEpoch = r.Epoch
 	}
@@ -33,7 +36,7 @@ func decide(before keyState, m lease.Mutation, now lease.Instant) (after keyStat
 func acquire(before keyState, m lease.Mutation, now lease.Instant) (after keyState, changed bool, err error) {
 	r := before.record
 	switch {
-	case before.isCurrentAttempt(m) && !r.ExpiredAt(now):
+	case before.isCurrentAttempt(m) && !r.ExpiredAt(now) && !before.released:
 		return before, false, nil
 	case before.isCurrentAttempt(m) || before.history.isKnownRequest(m.Owner, m.RequestID):
 		return before, false, lost(r, now)
@@ -41,7 +44,7 @@ func acquire(before keyState, m lease.Mutation, now lease.Instant) (after keySta
 		return before, false, &lease.HeldError{Record: resultAt(r, now).Record, Remaining: r.RemainingAt(now)}
 	}
 	after = before
-	after.requestID = m.RequestID
+	after.requestID, after.released = m.RequestID, false
 	after.record.Owner = m.Owner
 	after.record.Epoch++
 	after.record.LeaseUntil = now.Add(m.TTL)

@@ -218,7 +218,7 @@ func (s webStore) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]
 }
 
 func release(r lease.ReleaseRequest) fields {
-	return fields{"key": r.Key, "owner": r.Owner, "epoch": r.Epoch, "to": r.To}
+	return fields{"key": r.Key, "owner": r.Owner, "epoch": r.Epoch, "to": r.To, "keep_ms": r.Keep.Milliseconds()}
 }
 
 func (s webStore) Release(ctx context.Context, r lease.ReleaseRequest) (lease.Result, error) {

@@ -115,7 +115,10 @@ func RenewFromProto(p *leasepb.RenewRequest) (lease.Mutation, error) {
 
 // ReleaseToProto converts r.
 func ReleaseToProto(r lease.ReleaseRequest) *leasepb.ReleaseRequest {
-	p := &leasepb.ReleaseRequest{Key: []byte(r.Key), Owner: []byte(r.Owner), Epoch: r.Epoch}
+	p := &leasepb.ReleaseRequest{Key: []byte(r.Key), Owner: []byte(r.Owner), Epoch: r.Epoch, KeepMs: r.Keep.Milliseconds()}
+	if r.Keep%time.Millisecond > 0 {
+		p.KeepMs++
+	}
 	if r.To != "" {
 		p.To = []byte(r.To)
 	}
@@ -125,15 +128,22 @@ func ReleaseToProto(r lease.ReleaseRequest) *leasepb.ReleaseRequest {
 // ReleaseFromProto converts p, or returns an [*lease.InvalidError]. It also validates the handoff
 // target.
 func ReleaseFromProto(p *leasepb.ReleaseRequest) (lease.Mutation, error) {
-	r := lease.ReleaseRequest{Key: string(p.GetKey()), Owner: string(p.GetOwner()), Epoch: p.GetEpoch(), To: string(p.GetTo())}
+	r := releaseFromProto(p)
 	return r.Mutation(), r.Validate()
 }
 
 // BatchedReleaseFromProto is [ReleaseFromProto] for a release in a batch, which must not name
 // a next owner.
 func BatchedReleaseFromProto(p *leasepb.ReleaseRequest) (lease.Mutation, error) {
-	r := lease.ReleaseRequest{Key: string(p.GetKey()), Owner: string(p.GetOwner()), Epoch: p.GetEpoch(), To: string(p.GetTo())}
+	r := releaseFromProto(p)
 	return r.Mutation(), r.ValidateInBatch()
+}
+
+func releaseFromProto(p *leasepb.ReleaseRequest) lease.ReleaseRequest {
+	keepMs := min(max(p.GetKeepMs(), -1), lease.MaxTTL.Milliseconds()+1) // an overflow could make it valid
+	return lease.ReleaseRequest{
+		Key: string(p.GetKey()), Owner: string(p.GetOwner()), Epoch: p.GetEpoch(), To: string(p.GetTo()), Keep: time.Duration(keepMs) * time.Millisecond,
+	}
 }
 
 // ForgetToProto converts r.

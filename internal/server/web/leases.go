@@ -46,7 +46,7 @@ func (s *webService) Release(ctx context.Context, r *webpb.ReleaseRequest) (*web
 }
 
 func release(r *webpb.ReleaseRequest) *leasepb.ReleaseRequest {
-	return &leasepb.ReleaseRequest{Key: []byte(r.GetKey()), Owner: []byte(r.GetOwner()), Epoch: r.GetEpoch(), To: []byte(r.GetTo())}
+	return &leasepb.ReleaseRequest{Key: []byte(r.GetKey()), Owner: []byte(r.GetOwner()), Epoch: r.GetEpoch(), To: []byte(r.GetTo()), KeepMs: int64(r.GetKeepMs())}
 }
 
 func (s *webService) ReleaseBatch(ctx context.Context, r *webpb.ReleaseBatchRequest) (*webpb.BatchResponse, error) {

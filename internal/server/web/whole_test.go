@@ -99,7 +99,7 @@ func missing(path string, value any) (paths []string) {
 // has each with all fields set, and looks for what has not arrived.
 func TestNothingIsLeftOut(t *testing.T) {
 	batch := func(name, request string) string { return fmt.Sprintf(`{"%s": [%s]}`, name, request) }
-	const renewal, release = `{"key": "k", "owner": "o", "epoch": "1", "ttl_ms": 1}`, `{"key": "k", "owner": "o", "epoch": "1", "to": "t"}`
+	const renewal, release = `{"key": "k", "owner": "o", "epoch": "1", "ttl_ms": 1}`, `{"key": "k", "owner": "o", "epoch": "1", "to": "t", "keep_ms": 1}`
 	for _, c := range []struct {
 		path, body string
 		response   proto.Message

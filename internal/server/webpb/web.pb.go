@@ -697,7 +697,11 @@ type ReleaseRequest struct {
 	// Hands the key to this owner, regardless of its queue position. If that
 	// owner has no open poll, the call fails with NOT_WAITING and releases
 	// nothing. Empty for the first waiter. Not allowed in a batch.
-	To            string `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
+	To string `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
+	// Keeps the key taken for this long, or until the lease expires if that is
+	// sooner: 0 to 86400000. The lease cannot be renewed or used meanwhile. A
+	// retry does not restart the delay. Not allowed with "to".
+	KeepMs        int32 `protobuf:"varint,5,opt,name=keep_ms,proto3" json:"keep_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -758,6 +762,13 @@ func (x *ReleaseRequest) GetTo() string {
 		return x.To
 	}
 	return ""
+}
+
+func (x *ReleaseRequest) GetKeepMs() int32 {
+	if x != nil {
+		return x.KeepMs
+	}
+	return 0
 }
 
 type ReleaseBatchRequest struct {
@@ -3260,12 +3271,13 @@ const file_internal_server_webpb_web_proto_rawDesc = "" +
 	"\x05epoch\x18\x03 \x01(\x04B\x03\xe0A\x02R\x05epoch\x12\x1b\n" +
 	"\x06ttl_ms\x18\x04 \x01(\x05B\x03\xe0A\x02R\x06ttl_ms\"T\n" +
 	"\x11RenewBatchRequest\x12?\n" +
-	"\brenewals\x18\x01 \x03(\v2\x1e.leasenode.web.v1.RenewRequestB\x03\xe0A\x02R\brenewals\"m\n" +
+	"\brenewals\x18\x01 \x03(\v2\x1e.leasenode.web.v1.RenewRequestB\x03\xe0A\x02R\brenewals\"\x87\x01\n" +
 	"\x0eReleaseRequest\x12\x15\n" +
 	"\x03key\x18\x01 \x01(\tB\x03\xe0A\x02R\x03key\x12\x19\n" +
 	"\x05owner\x18\x02 \x01(\tB\x03\xe0A\x02R\x05owner\x12\x19\n" +
 	"\x05epoch\x18\x03 \x01(\x04B\x03\xe0A\x02R\x05epoch\x12\x0e\n" +
-	"\x02to\x18\x04 \x01(\tR\x02to\"X\n" +
+	"\x02to\x18\x04 \x01(\tR\x02to\x12\x18\n" +
+	"\akeep_ms\x18\x05 \x01(\x05R\akeep_ms\"X\n" +
 	"\x13ReleaseBatchRequest\x12A\n" +
 	"\breleases\x18\x01 \x03(\v2 .leasenode.web.v1.ReleaseRequestB\x03\xe0A\x02R\breleases\"\\\n" +
 	"\rForgetRequest\x12\x15\n" +

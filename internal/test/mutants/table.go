@@ -44,7 +44,7 @@ func rules() []Mutant {
 		},
 		{
 			Name: "renew-after-the-end", Rule: "an expired lease is not renewed",
-			Edits:   []Edit{{file, "if !s.current() || s.record.ExpiredAt(s.batch.meta.now) || s.record.Evicted {", "if !s.current() || s.record.Evicted {"}},
+			Edits:   []Edit{{file, "if !s.unreleased() || s.record.ExpiredAt(s.batch.meta.now) || s.record.Evicted {", "if !s.unreleased() || s.record.Evicted {"}},
 			Package: spec, Test: replay,
 		},
 		{

@@ -106,7 +106,7 @@ func (h historyChecker) order() {
 			if e.Epoch <= before.Epoch || e.Op != lease.OpAcquire && e.Op != lease.OpRetire {
 				h.wrong("the history goes from %s to %s: a retired key must resume with a grant at a higher epoch", entryText(before), entryText(e))
 			}
-		case before.Op == lease.OpEvict && e.Op == lease.OpRenew:
+		case (before.Op == lease.OpEvict || before.Op == lease.OpRelease) && e.Op == lease.OpRenew:
 			h.wrong("the history has %s after %s", entryText(e), entryText(before))
 		case e.Op == lease.OpAcquire && e.Epoch != before.Epoch+1:
 			h.wrong("the history goes from %s to %s: the epoch must increase by one", entryText(before), entryText(e))

@@ -154,8 +154,8 @@ func (k *watchedKey) applyEvent(w history.Watched, renewals bool) string {
 		return k.evicted(w, renewals)
 	case kind == lease.Renewed && w.LeaseUntil.Millis() < is.LeaseUntil.Millis():
 		return fmt.Sprintf("it was held until %d ms", is.LeaseUntil.Millis())
-	case kind == lease.Released && w.LeaseUntil.Millis() != w.At.Millis():
-		return "the expiry is not the time of the release"
+	case kind == lease.Released && (w.LeaseUntil.Millis() < w.At.Millis() || renewals && w.LeaseUntil.Millis() > is.LeaseUntil.Millis()):
+		return "the expiry is not between the release and the previous expiry"
 	case kind == lease.Expired:
 		return k.expired(w, renewals)
 	default:
@@ -212,7 +212,13 @@ func (k *watchedKey) become(w history.Watched, renewals bool) {
 	case lease.Acquired.String():
 		k.status = isHeld
 	case lease.Released.String():
-		k.status, k.how = ended, "released"
+		switch {
+		case w.LeaseUntil > w.At: // delayed
+		case w.LeaseUntil == before: // possibly delayed, expiring within this millisecond
+			k.status = unclear
+		default:
+			k.status, k.how = ended, "released"
+		}
 	case lease.Evicted.String():
 		switch {
 		case w.LeaseUntil > w.At: // graceful

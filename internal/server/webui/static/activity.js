@@ -27,7 +27,8 @@ export class Events {
       const item = { id: `${index} ${event} ${record.key}`, event, key: record.key, owner: record.owner, epoch: record.epoch, atMs, wallTime, from: null, how: '', gap: null };
       if (event === 'acquired' && end !== undefined && end.owner !== record.owner) Object.assign(item, { from: end.owner, how: ends[end.event], gap: atMs - end.until });
       else if (event === 'acquired' && before !== undefined && before !== record.owner) item.from = before;
-      if (event in ends) this.#last.set(record.key, { event, owner: record.owner, until: record.lease_until_ms });
+      const followsRelease = end?.event === 'released' && end.until === record.lease_until_ms; // a delayed one
+      if (event in ends && !followsRelease) this.#last.set(record.key, { event, owner: record.owner, until: record.lease_until_ms });
       if (event !== 'renewed') this.list.push(item);
     }
     if (this.list.length > MAX_EVENTS * 1.2) this.list = this.list.slice(-MAX_EVENTS);

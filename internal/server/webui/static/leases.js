@@ -174,7 +174,7 @@ export class Leases {
       return;
     }
     if (old === undefined && rows.size >= MAX_LEASES) return;
-    const isOver = event === 'released' || event === 'expired' || (event !== undefined && record.lease_until_ms <= atMs);
+    const isOver = event === 'expired' || (event !== undefined && record.lease_until_ms <= atMs);
     rows.set(record.key, {
       owner: record.owner, epoch: record.epoch, until: record.lease_until_ms,
       evicted: record.evicted,
