@@ -59,19 +59,29 @@ func TestPythonTypes(t *testing.T) {
 		"python/src/leasenode", "python/tests/driver.py", "python/tests/chaos.py"))
 }
 
+// pythonExamples returns the code blocks in a section of the README.
+func pythonExamples(t *testing.T, heading string) (blocks []string) {
+	t.Helper()
+	readme, err := os.ReadFile("python/README.md")
+	noError(t, err)
+	_, section, _ := strings.Cut(string(readme), "\n## "+heading+"\n")
+	section, _, _ = strings.Cut(section, "\n## ")
+	for _, match := range regexp.MustCompile("(?s)```python\n(.*?)```").FindAllStringSubmatch(section, -1) {
+		blocks = append(blocks, match[1])
+	}
+	if len(blocks) == 0 {
+		t.Fatalf("the README has no example under %q", heading)
+	}
+	return blocks
+}
+
 func TestPythonQuickStart(t *testing.T) {
 	longParallel(t)
 	project := t.TempDir()
 	outputIn(t, ".", python(t, []string{"build", "pip", "setuptools", "wheel"}, "python/tests/install_wheel.py", filepath.Join(project, "venv")))
-	readme, err := os.ReadFile("python/README.md")
-	noError(t, err)
-	blocks := regexp.MustCompile("(?s)```python\n(.*?)```").FindAllStringSubmatch(string(readme), -1)
-	if len(blocks) == 0 {
-		t.Fatal("the README has no quick start")
-	}
 	url := webURL(scenarioCluster(t, 1))
-	for i, block := range blocks {
-		noError(t, os.WriteFile(filepath.Join(project, "main.py"), []byte(strings.ReplaceAll(block[1], "http://127.0.0.1:7401", url)), 0o600))
+	for i, block := range pythonExamples(t, "Quick start") {
+		noError(t, os.WriteFile(filepath.Join(project, "main.py"), []byte(strings.ReplaceAll(block, "http://127.0.0.1:7401", url)), 0o600))
 		cmd := groupCommand(t, filepath.Join(project, "venv/bin/python"), "-I", "main.py")
 		if got, want := outputIn(t, project, cmd), "holding orders/7 at epoch "+strconv.Itoa(i+1)+"\n"; got != want {
 			t.Errorf("got %q, want %q", got, want)

@@ -98,7 +98,7 @@ class Case(unittest.TestCase):
         self.addCleanup(self.gate.set)
 
     def connect(self, *urls, timeout=10 * TTL, **options):
-        return self.enterContext(leasenode.Client(urls, timeout=timeout, **options))
+        return self.enterContext(leasenode.Client(urls, timeout=timeout, fixed_endpoints=True, **options))
 
     def suspend(self, seconds):
         """Advances the lease clock, but neither timers nor the node's clock."""

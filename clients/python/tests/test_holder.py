@@ -12,18 +12,14 @@ from support import PATIENCE, TTL, URL, Case, Exchange, Reply, eventually, rejec
 FORK = """
 import gc, os, sys, leasenode
 def main(url, key):
-    with leasenode.Client([url], timeout=60) as client, leasenode.Holder(client, owner="parent", ttl=600) as holder:
+    with leasenode.Client([url], timeout=60) as client, leasenode.Holder(client, ttl=600) as holder:
         with holder.lock(key) as lease:
+            parent = holder.owner
             if os.fork() == 0:
                 assert not lease.held and lease.remaining == 0 and lease.wait()
                 lease.release()
-                try:
-                    holder.acquire(key + "/inherited")
-                    sys.exit("acquired through the parent's client")
-                except leasenode.ClosedError:
-                    pass
-                with leasenode.Client([url], timeout=60) as own:
-                    return leasenode.Holder(own, owner="child").acquire(key + "/own").release()
+                assert client.cluster_id and holder.owner != parent
+                return holder.acquire(key + "/own").release()
             assert os.wait()[1] == 0
             assert lease.held and client.get(key).remaining > 0
 main(*sys.argv[1:])
@@ -43,12 +39,17 @@ class HolderTest(Case):
 
     def test_invalid_arguments(self):
         for call in (
-            lambda: leasenode.Client(URL),
+            lambda: leasenode.Client("ftp://host"),
             lambda: leasenode.Client([URL], token="secret"),
             lambda: leasenode.Holder(self.client, owner="me", ttl=math.nan),
             lambda: leasenode.Holder(self.client, owner="me", ttl=1, margin=1),
             lambda: self.holder.lock(self.key, at_least=-1),
-            lambda: self.holder.run(self.key, asyncio.sleep),
+            lambda: self.holder.run(self.key, lambda _: asyncio.sleep(0)),
+            lambda: self.holder.run(self.key, lambda _: (yield)),
+            lambda: self.holder.run(self.key, print, reacquire=True, at_least=1),
+            lambda: self.holder.acquire(self.key, wait=True),
+            lambda: self.holder.scheduled(self.key, at_least=-1),
+            lambda: leasenode.Client("host:1", ca_file="missing"),
             lambda: self.holder.acquire("\n", wait=math.inf),
         ):
             with self.fails("INVALID"):
@@ -93,7 +94,7 @@ class HolderTest(Case):
         async def main():
             task = asyncio.create_task(self.holder.acquire_async(self.key, at_least=TTL))
             await asyncio.sleep(0)
-            eventually(lambda: self.holder._core.renewer.grants)
+            eventually(lambda: self.holder._core._grants)
             task.cancel()
             await asyncio.wait([task])
 

@@ -43,15 +43,43 @@ with holder.lock(key) as lease:
             pass
 """
 
+INTERRUPT_LOCK = """
+def interrupt(frame, event, function):
+    if event in ("call", "c_return") and next(calls) == target:
+        raise KeyboardInterrupt
+for target in itertools.count():
+    calls = itertools.count()
+    try:
+        sys.setprofile(interrupt)
+        with holder.lock(key, wait=60):
+            pass
+        sys.setprofile(None)
+    except KeyboardInterrupt:
+        pass
+    if next(calls) < target:
+        break
+"""
+
 
 class InterpreterTest(Case):
     def execute(self, script):
         command = [sys.executable, "-c", PRELUDE + script, URL, self.key]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE)
+        done = subprocess.run(command, capture_output=True, text=True, timeout=2 * PATIENCE)
         self.assertEqual(done.returncode, 0, done.stderr)
 
     def test_exit_with_an_open_block(self):
         self.execute("suspended = rows(); next(suspended)")
+
+    def test_exit_releases(self):
+        self.execute("holder.acquire(key)")
+        self.await_free()
+
+    def test_exit_does_not_release_under_a_daemon_thread(self):
+        self.execute("import threading as t; holder.acquire(key); t.Thread(target=t.Event().wait, daemon=True).start()")
+        self.assertTrue(self.taken())
+
+    def test_interrupt_anywhere_in_lock(self):
+        self.execute(INTERRUPT_LOCK)
 
     def test_block_collected_on_the_client_thread(self):
         self.execute(COLLECT)

@@ -7,8 +7,7 @@ from leasenode import Record
 from leasenode._clock import now
 from leasenode._grant import Grant, Timing
 from leasenode._identity import Pin
-from leasenode._lease import Lease
-from leasenode._lock import Term
+from leasenode._lease import Lease, Term
 from leasenode._renewer import Renewer, batches
 from leasenode._transport import Response
 
@@ -28,7 +27,7 @@ class RenewerTest(unittest.TestCase):
         timing, began = Timing(ttl=0.15, margin=0.03), now()
 
         async def main():
-            renewer = Renewer(mock.Mock(), timing)
+            renewer = Renewer(mock.Mock(), timing, mock.Mock())
             renewer.add(grant(timing=timing))
             await asyncio.sleep(50 * timing.interval)
             await renewer.close()
@@ -45,7 +44,7 @@ class RenewerTest(unittest.TestCase):
 
     def test_fence_that_only_the_application_saw_ends_its_term(self):
         granted = grant()
-        lease = Lease(mock.Mock(runtime=RUNTIME), granted)
+        lease = Lease(mock.Mock(runtime=RUNTIME), mock.Mock(), granted)
         term = Term(lease)
         with mock.patch.object(granted, "deadline", now()):
             self.assertFalse(lease.held)

@@ -10,9 +10,10 @@ from ._holder import Holder
 from ._lease import Lease
 from ._lock import Lock
 from ._records import Event, Record, WatchMessage
+from ._scheduled import current_lease
 from ._watch import Watch
 
 __all__ = [
     "Client", "ClosedError", "Event", "FencedError", "HeldError", "Holder",
-    "Lease", "LeaseError", "Lock", "Record", "Watch", "WatchMessage",
+    "Lease", "LeaseError", "Lock", "Record", "Watch", "WatchMessage", "current_lease",
 ]

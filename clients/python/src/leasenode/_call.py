@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from ._clock import MAX_SLEEP, now
 from ._errors import UNSERVED, LeaseError, is_conclusive
 from ._retry import backoff
-from ._runtime import cancel_all
 from ._transport import Request, Response, Transport
 
 MAX_OPEN_ATTEMPTS = 8
@@ -25,6 +24,16 @@ async def completed(tasks: Collection[Task], until: float) -> list[Task]:
     else:
         await asyncio.sleep(timeout)
     return [task for task in tasks if task.done()]
+
+
+def abandon(tasks: Collection[Task]) -> None:
+    """Cancels attempts without waiting: a caller that was cancelled meanwhile would drop a grant."""
+    for task in tasks:
+        task.cancel()
+
+
+def no_token() -> LeaseError:
+    return LeaseError("UNAVAILABLE", "nothing was sent: the token function has not returned")
 
 
 @dataclass
@@ -59,10 +68,15 @@ class Call:
                         self._measure(attempt)
                         return outcome
                     self._failed(attempt, outcome)
+            if self._open and not self._request.sent:
+                raise no_token()
             self._request.unknown |= bool(self._open)
             raise self._request.outcome(self._rejection or self._latest)
+        except asyncio.CancelledError:
+            self._request.unknown |= self._request.sent and bool(self._open)
+            raise
         finally:
-            await cancel_all(self._open)
+            abandon(self._open)
 
     def _advance(self) -> None:
         left = self._end - now()
@@ -70,7 +84,8 @@ class Call:
         self._next = now() + delay
         for attempt in self._open.values():
             if now() - attempt.began >= delay:
-                self._endpoints.failed(attempt.url, self._request.unanswered(attempt.url, "no response yet"))
+                error = self._request.unanswered(attempt.url, "no response yet") if self._request.sent else no_token()
+                self._endpoints.failed(attempt.url, error)
         if len(self._open) >= MAX_OPEN_ATTEMPTS or (self._tried and left < MIN_ATTEMPT):
             return
         if url := self._route():
@@ -110,7 +125,7 @@ class Call:
             self._measure(attempt)
             self._rejection = error
             self._end = min(self._end, now() + (now() - attempt.began) + self._transport.hedges.delay)
-        elif error.reason not in UNSERVED or len(self._foreign) == len(self._endpoints.order):
+        elif error.reason not in UNSERVED or self._foreign >= set(self._endpoints.order):
             self._rejection = self._rejection or error
         self._next = math.inf if self._rejection else now() + backoff(self._failures, error)
         self._failures += 1

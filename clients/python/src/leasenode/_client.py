@@ -1,40 +1,76 @@
-import asyncio
+import os
+import pathlib
 import re
+import weakref
 from collections.abc import Callable, Sequence
 from ssl import SSLContext
 from typing import Self
 
 from ._call import Call
+from ._credentials import TLS, Path, Token
 from ._errors import require
+from ._host import PerProcess
 from ._identity import Identity
 from ._records import Record
 from ._retry import Endpoints
-from ._runtime import DaemonExecutor, Runtime
+from ._runtime import Runtime
 from ._transport import Request, Transport
 from ._watch import Watch
 
 
-class Client:
-    """A connection to a cluster, usable from any thread or event loop. Close it, or use `with`.
+def setting(name: str) -> str:
+    return os.environ.get(f"LEASENODE_{name}", "")
 
-    endpoints are the URLs of the nodes' --web-addr. cluster_id pins a cluster; the default is the
-    first that responds. timeout limits each call, including its retries. ssl and token require
-    https. A token function is called before each attempt, on a thread of its own.
+
+def parse_timeout(text: str) -> float:
+    part, units = r"(\d+(?:\.\d+)?)(ms|s|m|h)", {"ms": 0.001, "s": 1, "m": 60, "h": 3600}
+    require(re.fullmatch(f"({part})+", text), "LEASENODE_TIMEOUT", "a duration such as 500ms or 1m30s")
+    return sum(float(number) * units[unit] for number, unit in re.findall(part, text))
+
+
+def parse_endpoints(endpoints: str | Sequence[str], scheme: str) -> list[str]:
+    parts = [part.strip() for part in (endpoints.split(",") if isinstance(endpoints, str) else endpoints)]
+    urls = [part if "://" in part else f"{scheme}://{part}" for part in parts if part]
+    valid = urls and all(re.fullmatch(r"https?://[^/?#\s][^?#\s]*", url) for url in urls)
+    require(valid, "endpoints", 'addresses such as ["http://10.0.0.1:7401"], given here or in LEASENODE_ENDPOINTS')
+    require(all(url.startswith(scheme) for url in urls), "endpoints", "https URLs with TLS or a token")
+    return urls
+
+
+class Client:
+    """A connection to a cluster, usable from any thread, greenlet, event loop or forked child.
+
+    It connects on first use in each process. endpoints are the nodes' --web-addr, as URLs or
+    host:port. Without them, the client reads LEASENODE_ENDPOINTS, and takes omitted arguments from
+    LEASENODE_CLUSTER_ID, _TIMEOUT, _TLS_CA, _TLS_CERT, _TLS_KEY and _TOKEN_FILE. It also uses the
+    addresses that members advertise, unless fixed_endpoints is set.
+
+    cluster_id pins a cluster; the default is the first that responds. timeout limits each call,
+    including its retries, by default to 10 s. The PEM files are reloaded when they change; ssl
+    replaces them. A token function is called before each attempt, on a thread of its own.
     """
 
     def __init__(
-        self, endpoints: Sequence[str], *, cluster_id: str = "", timeout: float = 10.0,
-        ssl: SSLContext | None = None, token: str | Callable[[], str] = "",
+        self, endpoints: str | Sequence[str] | None = None, *, cluster_id: str = "", timeout: float | None = None,
+        ca_file: Path = "", cert_file: Path = "", key_file: Path = "", ssl: SSLContext | None = None,
+        token: str | Callable[[], str] = "", fixed_endpoints: bool = False,
     ) -> None:
-        urls = endpoints and all(re.fullmatch(r"https?://[^/?#\s][^?#\s]*", url) for url in endpoints)
-        require(urls, "endpoints", 'a list of URLs, such as ["http://10.0.0.1:7401"]')
-        if ssl or token:
-            require(all(url.startswith("https:") for url in endpoints), "endpoints", "https URLs with ssl or token")
+        if endpoints is None:
+            endpoints, cluster_id = setting("ENDPOINTS"), cluster_id or setting("CLUSTER_ID")
+            if timeout is None and setting("TIMEOUT"):
+                timeout = parse_timeout(setting("TIMEOUT"))
+            if not ssl:
+                ca_file = ca_file or setting("TLS_CA")
+                cert_file, key_file = cert_file or setting("TLS_CERT"), key_file or setting("TLS_KEY")
+            if not token and setting("TOKEN_FILE"):
+                token = pathlib.Path(setting("TOKEN_FILE")).absolute().read_text
         require(re.fullmatch(r"[\w-]{0,64}", cluster_id, re.ASCII), "cluster_id", 'the ID in "leasenode status"')
+        timeout = 10.0 if timeout is None else timeout
         require(timeout > 0, "timeout", "positive")
-        self._timeout = timeout
-        self._runtime = runtime = Runtime()
-        self._transport = Transport(runtime, Endpoints(endpoints, runtime.warn), Identity(cluster_id), ssl, token)
+        self._tls, self._token = TLS(ssl, ca=ca_file, cert=cert_file, key=key_file), token
+        self._urls = parse_endpoints(endpoints, "https" if self._tls.configured or token else "http")
+        self._cluster_id, self._timeout, self._fixed_endpoints = cluster_id, timeout, fixed_endpoints
+        self._transports: PerProcess[Transport] = PerProcess()
 
     @property
     def cluster_id(self) -> str:
@@ -57,10 +93,13 @@ class Client:
         """
         require(not (key and prefix), "prefix", "empty if key is set")
         query = {"key": key} if key else {"prefix": prefix}
-        return Watch(self._transport, query | {"sync": "true", "renewals": str(renewals).lower()})
+        return Watch(lambda: self._transport, query | {"sync": "true", "renewals": str(renewals).lower()})
 
     def close(self) -> None:
-        """Ends all calls and stops the threads. Leases are fenced, but not released."""
+        """Ends all calls and stops the threads. Leases are fenced, but not released.
+
+        It waits up to 3 s for releases that have begun, and for the cleanup of abandoned acquires.
+        """
         self._runtime.close()
 
     def __enter__(self) -> Self:
@@ -73,9 +112,25 @@ class Client:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        if not self._runtime.forked:
-            # The application's executor may be full of calls that only close can end.
-            await asyncio.wrap_future(DaemonExecutor().submit(self.close))
+        await self._runtime.close_async()
+
+    @property
+    def _transport(self) -> Transport:
+        return self._transports.get(self._new_transport)
+
+    @property
+    def _runtime(self) -> Runtime:
+        return self._transport.runtime
+
+    def _new_transport(self) -> Transport:
+        runtime = Runtime()
+        endpoints, identity = Endpoints(self._urls, runtime.warn), Identity(self._cluster_id)
+        if parent := self._transports.latest():
+            runtime.closed = parent.runtime.closed
+            endpoints.learn(parent.endpoints.members)
+            identity.inherit(parent.identity)
+        weakref.finalize(self, runtime.close_when_idle).atexit = False
+        return Transport(runtime, endpoints, identity, self._tls, Token(self._token), self._fixed_endpoints)
 
     async def _get(self, key: str) -> Record:
         return (await Call(self._transport, Request("lease", query={"key": key}), self._timeout).run()).record

@@ -2,134 +2,222 @@
 
 import asyncio
 import contextlib
+import dataclasses
 import math
 import secrets
-from dataclasses import dataclass
+import weakref
+from collections.abc import Callable, Coroutine, Iterator
+from typing import Any
 
 from ._call import Call
 from ._clock import now
-from ._errors import ClosedError, LeaseError, require
-from ._grant import EXPIRED, Grant, Timing
+from ._errors import ClosedError, LeaseError, is_conclusive, require
+from ._grant import EXPIRED, MAX_TTL, RELEASED, Grant, Timing
+from ._key_queue import KeyQueue
 from ._records import JSON, Record
-from ._renewer import Renewer
+from ._renewer import Renewer, release
 from ._retry import backoff
-from ._runtime import cancel_all
+from ._runtime import RELEASE_TIMEOUT
 from ._transport import Request, Response, Transport
 from ._wait import Wait
 
-MAX_TTL = 86400.0
-RELEASE_TIMEOUT = 3.0
 
-
-@dataclass(eq=False)
-class Claim:
-    """A caller's interest in a key. It records the grant, so that an interrupted caller can release it."""
-
+@dataclasses.dataclass(frozen=True, kw_only=True)
+class Options:
     key: str
     wait: float
     at_least: float
+    timing: Timing
+
+    def __post_init__(self) -> None:
+        require(isinstance(self.key, str) and 0 < len(self.key.encode()) <= 512, "key", "a string of 1 to 512 bytes")
+        require(not isinstance(self.wait, bool) and self.wait >= 0, "wait", "0 or more seconds, or math.inf")
+        require(0 <= self.at_least <= MAX_TTL, "at_least", f"from 0 to {MAX_TTL:.0f} seconds")
+
+    @property
+    def duration(self) -> float:
+        return max(self.timing.ttl, self.at_least)
+
+
+@dataclasses.dataclass(eq=False)
+class Claim:
+    """A caller's interest in a key. It records the grant, so that an interrupted caller can release it."""
+
+    options: Options
     scoped: bool  # the lease belongs to a block or function, which shutdown waits for
     grant: Grant | None = None
     delivered: bool = False  # the application has seen the grant
     task: asyncio.Task[Grant] | None = None
-
-    def __post_init__(self) -> None:
-        require(isinstance(self.key, str) and 0 < len(self.key.encode()) <= 512, "key", "a string of 1 to 512 bytes")
-        require(self.wait >= 0, "wait", "0 or more seconds")
-        require(0 <= self.at_least <= MAX_TTL, "at_least", f"from 0 to {MAX_TTL:.0f} seconds")
+    finalizer: object = None  # a weak reference that finishes the claim if its caller vanishes
 
 
 class Core:
-    def __init__(self, transport: Transport, timing: Timing, fields: JSON, timeout: float) -> None:
-        self.runtime, self.timeout = transport.runtime, timeout
-        self.renewer = Renewer(transport, timing)
+    def __init__(self, transport: Transport, fields: JSON, timeout: float) -> None:
+        self.runtime, self.fields = transport.runtime, fields
         self.stopping = False
-        self._transport, self._timing, self._fields = transport, timing, fields
-        self._claims: set[Claim] = set()  # acquiring, or scoped and not finished
-        self._finished = asyncio.Event()
+        self._transport, self._timeout = transport, timeout
+        self._renewers: weakref.WeakValueDictionary[Timing, Renewer] = weakref.WeakValueDictionary()
+        self._claims: set[Claim] = set()  # not finished
+        self._grants: dict[Grant, Claim] = {}  # not released; includes lost leases, which can still block their keys
+        self._cleanups: dict[asyncio.Task[None], list[Grant]] = {}  # releases and abandoned acquires
+        self._changed = asyncio.Event()
+
+    def busy(self) -> bool:
+        return bool(self._claims or self._cleanups)
 
     async def acquire(self, claim: Claim) -> Grant:
         """Acquires the key, or resumes the claim's fenced lease. After a failure, call finish."""
         if not self.stopping:
+            self.runtime.dependents.add(self)
             self._claims.add(claim)
-            claim.task = asyncio.create_task(self._acquire(claim))
-            await asyncio.wait([claim.task])
-            if not self.stopping:
-                if not claim.scoped:
-                    self._claims.discard(claim)
-                return claim.task.result()
+            claim.task = task = asyncio.create_task(self._acquire(claim))
+            await asyncio.wait([task])
+            claim.task = None
+            self._changed.set()
+            if not task.cancelled() and (task.exception() or not self.stopping):
+                return task.result()
         raise ClosedError("the holder is shut down")
 
     async def finish(self, claim: Claim) -> None:
-        """Stops acquiring, and releases the claim's lease or lets it expire."""
-        try:
-            await cancel_all([claim.task] if claim.task else [])
-            await self._release(claim)
-        finally:
-            self._claims.discard(claim)
-            self._finished.set()
+        """Stops acquiring and releases the claim's lease. What takes long continues in the background."""
+        claim.finalizer = None
+        if claim.task:
+            claim.task.cancel()
+            await asyncio.wait([claim.task])
+        releasing = self._give_back(claim)
+        self._claims.discard(claim)
+        self._changed.set()
+        if releasing and claim.delivered:
+            await asyncio.wait([releasing], timeout=RELEASE_TIMEOUT)
+
+    async def release(self, grant: Grant) -> None:
+        """Releases a lease, or raises. After a timeout, the release continues in the background."""
+        releasing = self._release([grant])
+        await asyncio.wait([releasing], timeout=self._timeout)
+        if not releasing.done():
+            raise LeaseError("OUTCOME_UNKNOWN", f"the release of {grant.record.key!r} is not confirmed yet")
+        releasing.result()
 
     async def shutdown(self, timeout: float) -> list[Record]:
-        self.stopping = True
-        claimed = {claim.grant for claim in self._claims if claim.grant}
-        others = self.renewer.grants - claimed
-        for grant in claimed:
-            grant.signal()
-        for claim in self._claims:
-            if claim.task:
-                claim.task.cancel()
+        grants = set(self._grants).union(*self._cleanups.values())
+        self._stop(lambda claim: not claim.scoped)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout):
-                with contextlib.suppress(LeaseError):
-                    await self.renewer.release(list(others), timeout)
-                while self._claims:
-                    self._finished.clear()
-                    await self._finished.wait()
-        await self.renewer.close()
-        left = [grant.record for grant in claimed | others if not grant.settled]
+                await self._wait_while(self.busy)
+        for renewer in list(self._renewers.values()):
+            await renewer.close()
+        left = [grant.record for grant in grants if not grant.settled]
         if left:
             self.runtime.warn(f"{len(left)} lease(s) were not released and will expire, such as {left[0].key!r}")
         return left
 
-    async def _release(self, claim: Claim) -> None:
+    async def drain(self, *, release: bool) -> None:
+        """Ends all waits and completes the cleanups. Set release only if no work can run any more."""
+        self._stop(lambda claim: release or (self.runtime.closed and not claim.delivered))
+        await self._wait_while(lambda: bool(self._cleanups) or any(claim.task for claim in self._claims))
+
+    def _stop(self, releasable: Callable[[Claim], bool]) -> None:
+        self.stopping = True
+        for claim in self._claims:
+            if claim.task:
+                claim.task.cancel()
+        self._release([grant for grant, claim in self._grants.items() if releasable(claim)])
+        for grant in self._grants:
+            grant.signal()
+
+    async def _wait_while(self, condition: Callable[[], bool]) -> None:
+        while condition():
+            self._changed.clear()
+            await self._changed.wait()
+
+    def _renewer(self, timing: Timing) -> Renewer:
+        return self._renewers.get(timing) or self._renewers.setdefault(timing, Renewer(self._transport, timing, self._lost))
+
+    def _queue(self, key: str) -> KeyQueue:
+        return self._transport.queues.setdefault(key, KeyQueue())
+
+    def _lost(self, grant: Grant) -> None:
+        if claim := self._grants.get(grant):
+            asyncio.get_running_loop().call_later(claim.options.duration, self._forget, grant)
+
+    def _forget(self, grant: Grant) -> None:
+        claim = self._grants.pop(grant, None)
+        if claim and not claim.scoped and not claim.task:
+            self._claims.discard(claim)
+
+    def _clean_up(self, work: Coroutine[Any, Any, None], grants: list[Grant]) -> asyncio.Task[None]:
+        def ended(task: asyncio.Task[None]) -> None:
+            del self._cleanups[task]
+            self._changed.set()
+            if not task.cancelled() and task.exception() and grants:
+                self.runtime.warn(f"cannot release {grants[0].record.key!r}, which will expire: {task.exception()}")
+
+        task = asyncio.create_task(work)
+        self._cleanups[task] = grants
+        task.add_done_callback(ended)
+        return task
+
+    def _release(self, grants: list[Grant]) -> asyncio.Task[None]:
+        """Fences the leases, and tries to release them for as long as they can last."""
+        timeout = self._timeout
+        for grant in grants:
+            grant.end(RELEASED, "it was released")
+            if claim := self._grants.get(grant):
+                timeout = max(timeout, claim.options.duration)
+                if not claim.delivered:
+                    grant.keep_until = -math.inf
+                self._renewer(claim.options.timing).drop(grant)
+                self._forget(grant)
+        return self._clean_up(release(self._transport, grants, timeout), grants)
+
+    def _give_back(self, claim: Claim) -> asyncio.Task[None] | None:
         if not (grant := claim.grant):
-            return
-        if not claim.delivered:
-            grant.keep_until = -math.inf
-        elif (fence := grant.fence()) and fence.fence_reason == EXPIRED and not grant.stop.done:
+            return None
+        if claim.delivered and (fence := grant.fence()) and fence.fence_reason == EXPIRED and not grant.stop.done:
             self.runtime.warn(str(fence))  # the application noticed before the renewer
-        try:
-            await self.renewer.release([grant], RELEASE_TIMEOUT)
-        except LeaseError as error:
-            self.runtime.warn(f"cannot release {claim.key!r}, which will expire: {error}")
+        releasing = self._release([grant])
+        if not claim.delivered:
+            self._queue(claim.options.key).defer_to(releasing)
+        return releasing
 
     async def _acquire(self, claim: Claim) -> Grant:
-        if claim.grant and await self.renewer.resumed(claim.grant):
+        options, renewer = claim.options, self._renewer(claim.options.timing)
+        if claim.grant and await renewer.resumed(claim.grant):
             return claim.grant
-        await self._release(claim)  # an evicted lease blocks the key until it is released or expires
+        if releasing := self._give_back(claim):  # an evicted lease blocks the key until it is released or expires
+            await asyncio.wait([releasing], timeout=RELEASE_TIMEOUT)
         claim.grant, claim.delivered = None, False
         began = now()
         while True:
             try:
-                claim.grant = Grant(self.runtime, await self._request(claim, began), self._timing, claim.at_least)
+                claim.grant = Grant(self.runtime, await self._request(options, began), options.timing, options.at_least)
+                self._grants[claim.grant] = claim
                 if not claim.grant.fence():
-                    self.renewer.add(claim.grant)
+                    renewer.add(claim.grant)
                     return claim.grant
-                self.runtime.warn(f"{claim.key!r} was granted too late to be used: is the ttl too short?")
-                await self._release(claim)
-                raise LeaseError("LEASE_LOST", f"{claim.key!r} was granted too late to be used")
+                self.runtime.warn(f"{options.key!r} was granted too late to be used: is the ttl too short?")
+                await asyncio.wait([self._release([claim.grant])], timeout=RELEASE_TIMEOUT)
+                raise LeaseError("LEASE_LOST", f"{options.key!r} was granted too late to be used")
             except LeaseError as error:
-                if error.reason != "LEASE_LOST" or now() >= began + max(claim.wait, self.timeout):
+                if error.reason != "LEASE_LOST" or now() >= began + max(options.wait, self._timeout):
                     raise
 
-    async def _request(self, claim: Claim, began: float) -> Response:
+    async def _request(self, options: Options, began: float) -> Response:
         """Acquires under one request ID."""
-        ttl_ms = math.ceil(max(self._timing.ttl, claim.at_least) * 1000)
-        request = Request("acquire", self._fields | {"key": claim.key, "ttl_ms": ttl_ms, "request_id": secrets.token_hex(16)})
-        wait = Wait(self._transport, request, min(self._timing.ttl / 4, self._timing.interval))
-        if response := await wait.run(began=began, end=began + claim.wait):
-            return response
-        end = now() + self.timeout
+        body = {"key": options.key, "ttl_ms": math.ceil(options.duration * 1000), "request_id": secrets.token_hex(16)}
+        request, queue, end = Request("acquire", self.fields | body), self._queue(options.key), began + options.wait
+        if now() < end:
+            async with queue.polling(end) as first:
+                if first:
+                    with self._resolving(request, options):
+                        wait = Wait(self._transport, request, min(options.timing.ttl / 4, options.timing.interval))
+                        return await wait.run(began=began, end=end) or await self._try(request, now() + self._timeout)
+        end = now() + self._timeout
+        async with queue.trying(end):
+            with self._resolving(request, options):
+                return await self._try(request, end)
+
+    async def _try(self, request: Request, end: float) -> Response:
         while True:
             try:
                 return await Call(self._transport, request, end - now()).run()
@@ -138,3 +226,21 @@ class Core:
                 if not error.retry_after or now() + delay >= end:
                     raise
             await asyncio.sleep(delay)
+
+    @contextlib.contextmanager
+    def _resolving(self, request: Request, options: Options) -> Iterator[None]:
+        """Takes over the acquire if the block ends without learning its outcome."""
+        try:
+            yield
+        except (LeaseError, asyncio.CancelledError) as error:
+            if request.unknown and not (isinstance(error, LeaseError) and is_conclusive(error)):
+                self._queue(options.key).defer_to(self._clean_up(self._resolve(request, options), []))
+            raise
+
+    async def _resolve(self, request: Request, options: Options) -> None:
+        timeout = max(self._timeout, options.duration)
+        # A new poll displaces one whose connection a proxy or a forked child keeps open.
+        retry = Request("acquire", (request.body or {}) | ({"wait_ms": 1} if options.wait else {}))
+        async with self._queue(options.key).resolving(now() + timeout) as first:
+            if first:
+                await self._release([Grant(self.runtime, await self._try(retry, now() + timeout), options.timing, 0)])

@@ -47,10 +47,7 @@ class FencedError(LeaseError):
 
 
 class ClosedError(LeaseError):
-    """The client or holder is closed, is shutting down, or was inherited through fork.
-
-    An interrupted acquire may still be granted. That lease expires unused.
-    """
+    """The client or holder is closed, or is shutting down."""
 
     def __init__(self, message: str) -> None:
         super().__init__("CLOSED", message)

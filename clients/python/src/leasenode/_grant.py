@@ -1,9 +1,8 @@
-import contextlib
-from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 from ._clock import now
-from ._errors import FencedError
+from ._errors import FencedError, require
+from ._host import Flag
 from ._records import JSON, Record
 from ._runtime import Runtime
 from ._transport import Response
@@ -14,6 +13,7 @@ RELEASED = "lease_released"
 CLOSED = "holder_closed"
 
 CLOCK_DRIFT = 1.01
+MAX_TTL = 86400.0
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -22,6 +22,10 @@ class Timing:
 
     ttl: float
     margin: float
+
+    def __post_init__(self) -> None:
+        require(0.1 <= self.ttl <= MAX_TTL, "ttl", f"from 0.1 to {MAX_TTL:.0f} seconds")
+        require(0 < self.margin < self.ttl, "margin", "positive and less than the ttl")
 
     @property
     def window(self) -> float:
@@ -35,33 +39,14 @@ class Timing:
         return sent + min(record.remaining, self.ttl) - self.margin
 
 
-class Stop:
-    """Signals the work to stop.
+class Stop(Flag):
+    """Signals the work to stop."""
 
-    Future and Event take a lock, which KeyboardInterrupt can leave held. That would block the client's loop.
-    """
-
-    def __init__(self) -> None:
-        self.done = False
-        self.fence: FencedError | None = None  # the first one; a shutdown alone sets none
-        self._listeners: set[Callable[[], None]] = set()
+    fence: FencedError | None = None  # the first one; a shutdown alone sets none
 
     def signal(self, fence: FencedError | None) -> None:
         self.fence = self.fence or fence
-        self.done = True
-        for notify in self._listeners.copy():
-            notify()
-
-    @contextlib.contextmanager
-    def notifying(self, notify: Callable[[], None]) -> Iterator[None]:
-        """Calls notify at least once if the signal comes before the end of the block."""
-        self._listeners.add(notify)
-        try:
-            if self.done:
-                notify()
-            yield
-        finally:
-            self._listeners.discard(notify)
+        self.set()
 
 
 class Grant:
@@ -70,7 +55,7 @@ class Grant:
     def __init__(self, runtime: Runtime, response: Response, timing: Timing, at_least: float) -> None:
         self.record = response.record
         self.deadline = timing.deadline(response.sent, self.record)
-        self.keep_until = now() + at_least * CLOCK_DRIFT  # no release is sent before this
+        self.keep_until = now() + at_least * CLOCK_DRIFT  # a release takes effect no earlier
         self.renewal_began = response.sent  # of the newest renewal; only its outcome schedules another
         self.retry_at: float | None = None  # set while that renewal is open or has failed
         self.expiry: FencedError | None = None  # the latest missed deadline that any thread has seen

@@ -1,88 +1,116 @@
 import contextlib
-import inspect
+import functools
 import math
+import os
+import secrets
+import socket
+import weakref
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Self, TypeVar
 
 from ._client import Client
-from ._core import MAX_TTL, Claim, Core
+from ._core import Claim, Core, Options
 from ._errors import ClosedError, require
 from ._grant import Timing
-from ._lease import Lease
-from ._lock import Caller, Lock, Term
+from ._host import PerProcess
+from ._lease import Caller, Lease, Term
+from ._lock import Block, Lock
 from ._records import Record
+from ._scheduled import Scheduled, finished
 
 T = TypeVar("T")
 
 
 class Holder:
-    """Owns keys and renews them in batches. Use one per process, from any thread or event loop.
+    """Owns keys and renews them in batches. Use it from any thread, greenlet, event loop or forked child.
 
-    owner names the process. ttl, from 0.1 s to 24 h, is how long its keys stay taken if it dies.
-    A lease is fenced margin seconds before it ends, by default a fifth of the ttl. Others can read
-    attributes. Leaving `with` or `async with` calls shutdown.
+    client defaults to Client(). owner names the process, by default as HOST:PID:RANDOM. ttl, from
+    0.1 s to 24 h, is how long its keys stay taken if it dies. A lease is fenced margin seconds before
+    it ends, by default a fifth of the ttl. Others can read attributes. Leaving `with` or `async with`
+    calls shutdown.
     """
 
     def __init__(
-        self, client: Client, *, owner: str, ttl: float = 10.0, margin: float | None = None,
-        attributes: Mapping[str, str] | None = None,
+        self, client: Client | None = None, *, owner: str | None = None, ttl: float = 10.0,
+        margin: float | None = None, attributes: Mapping[str, str] | None = None,
     ) -> None:
-        margin = ttl / 5 if margin is None else margin
-        require(owner.strip() and len(owner.encode()) <= 256, "owner", "1 to 256 bytes and not blank")
-        require(0.1 <= ttl <= MAX_TTL, "ttl", f"from 0.1 to {MAX_TTL:.0f} seconds")
-        require(0 < margin < ttl, "margin", "positive and less than the ttl")
-        attributes = dict(attributes or {})
-        require(all(isinstance(s, str) for pair in attributes.items() for s in pair), "attributes", "strings")
-        fields = {"owner": owner, "attributes": attributes}
-        self._core = Core(client._transport, Timing(ttl=ttl, margin=margin), fields, client._timeout)
+        require(client is None or isinstance(client, Client), "client", "a Client")
+        require(owner is None or (owner.strip() and len(owner.encode()) <= 256), "owner", "1 to 256 bytes and not blank")
+        self._attributes = dict(attributes or {})
+        require(all(isinstance(s, str) for pair in self._attributes.items() for s in pair), "attributes", "strings")
+        self._client, self._owner, self._margin = client or Client(), owner, margin
+        self._default_timing = self._timing(ttl)
+        self._cores: PerProcess[Core] = PerProcess()
+        self._blocks: weakref.WeakValueDictionary[str, Block] = weakref.WeakValueDictionary()
 
-    def lock(self, key: str, *, wait: float = math.inf, at_least: float = 0) -> Lock:
+    @property
+    def owner(self) -> str:
+        """The owner name. The default differs in a forked child."""
+        return str(self._core.fields["owner"])
+
+    def lock(self, key: str, *, wait: float | None = None, at_least: float = 0, ttl: float | None = None) -> Lock:
         """Holds key during a `with` or `async with` block. See acquire for the arguments.
 
-        If the lease was fenced during the block, leaving it raises FencedError. An async block is
-        cancelled by a fence, or by shutdown, which raises ClosedError. A failed release is logged.
+        By default it waits without limit, or not at all if at_least is set. If the lease was fenced
+        during the block, leaving it raises FencedError. An async block is cancelled by a fence, or
+        by shutdown, which raises ClosedError. A failed release is logged.
         """
-        return Lock(Caller(self._core, Claim(key, wait, at_least, scoped=True)))
+        return Lock(self._options(key, wait=wait, at_least=at_least, ttl=ttl), lambda: self._core, self._blocks)
 
-    def acquire(self, key: str, *, wait: float = 0, at_least: float = 0) -> Lease:
+    def scheduled(self, key: str | Callable[..., str], *, at_least: float, ttl: float | None = None) -> Scheduled:
+        """Returns a decorator that runs a blocking or async function on one host per round.
+
+        A call runs as in a lock block, or returns None if the key is held. Set at_least above the
+        spread of the hosts' start times and below the period; 0 only prevents overlap. key may be a
+        function of the call's arguments. The job gets its lease from current_lease().
+        """
+        lock = functools.partial(self.lock, wait=0, at_least=at_least, ttl=ttl)
+        lock("key" if callable(key) else key)  # rejects invalid arguments at import
+        return Scheduled(lambda *args, **kwargs: lock(key(*args, **kwargs) if callable(key) else key))
+
+    def acquire(self, key: str, *, wait: float = 0, at_least: float = 0, ttl: float | None = None) -> Lease:
         """Acquires key, waiting in its queue for up to wait seconds, which may be math.inf.
 
         The key stays taken for at_least seconds after the grant, even after a release or a crash.
-        Raises HeldError if the key is still held, or another LeaseError up to the client's timeout
-        later. After OUTCOME_UNKNOWN or an interruption, the key may be taken until it expires.
+        ttl overrides the holder's. Raises HeldError if the key is still held, or another LeaseError
+        up to the client's timeout later. After OUTCOME_UNKNOWN or an interruption, the holder
+        releases any grant in the background.
         """
-        caller = Caller(self._core, Claim(key, wait, at_least, scoped=False))
+        caller = Caller(self._core, Claim(self._options(key, wait=wait, at_least=at_least, ttl=ttl), scoped=False))
         try:
             return caller.acquire()
         except BaseException:
             caller.finish()
             raise
 
-    async def acquire_async(self, key: str, *, wait: float = 0, at_least: float = 0) -> Lease:
+    async def acquire_async(self, key: str, *, wait: float = 0, at_least: float = 0, ttl: float | None = None) -> Lease:
         """See acquire."""
-        caller = Caller(self._core, Claim(key, wait, at_least, scoped=False))
+        caller = Caller(self._core, Claim(self._options(key, wait=wait, at_least=at_least, ttl=ttl), scoped=False))
         try:
             return await caller.acquire_async()
         except BaseException:
             await caller.finish_async()
             raise
 
-    def run(self, key: str, work: Callable[[Lease], T], *, reacquire: bool = False, at_least: float = 0) -> T:
-        """Waits for key, calls work as in a lock block, and returns its result.
+    def run(
+        self, key: str, work: Callable[[Lease], T], *, reacquire: bool = False,
+        wait: float | None = None, at_least: float = 0, ttl: float | None = None,
+    ) -> T:
+        """Calls work as in a lock block, and returns its result.
 
         With reacquire, work that was fenced is called again, whatever it returned or raised: at the
         same epoch if the lease survived, otherwise after waiting for the key. Raises ClosedError if
         the holder shuts down while it waits.
         """
-        require(not inspect.iscoroutinefunction(work), "work", "a blocking function: use run_async")
-        caller = Caller(self._core, Claim(key, math.inf, at_least, scoped=True))
+        require(not (reacquire and at_least), "at_least", "0 with reacquire, which would repeat the job on every host")
+        caller = Caller(self._core, Claim(self._options(key, wait=wait, at_least=at_least, ttl=ttl), scoped=True))
         try:
             while True:
                 lease = caller.acquire()
                 term = Term(lease)
                 try:
                     with term.checked():
-                        return work(lease)
+                        return finished(work(lease), lease)
                 except Exception:
                     if not (reacquire and term.fence()):
                         raise
@@ -90,10 +118,12 @@ class Holder:
             caller.finish()
 
     async def run_async(
-        self, key: str, work: Callable[[Lease], Awaitable[T]], *, reacquire: bool = False, at_least: float = 0,
+        self, key: str, work: Callable[[Lease], Awaitable[T]], *, reacquire: bool = False,
+        wait: float | None = None, at_least: float = 0, ttl: float | None = None,
     ) -> T:
         """See run. work is cancelled like an async lock block."""
-        caller = Caller(self._core, Claim(key, math.inf, at_least, scoped=True))
+        require(not (reacquire and at_least), "at_least", "0 with reacquire, which would repeat the job on every host")
+        caller = Caller(self._core, Claim(self._options(key, wait=wait, at_least=at_least, ttl=ttl), scoped=True))
         try:
             while True:
                 lease = await caller.acquire_async()
@@ -114,13 +144,13 @@ class Holder:
         still running. They are fenced, and expire. It does nothing once the client is closed.
         """
         with contextlib.suppress(ClosedError):
-            return self._core.runtime.finish(lambda: self._core.shutdown(timeout))
+            return self._core.runtime.call(lambda: self._core.shutdown(timeout))
         return []
 
     async def shutdown_async(self, timeout: float = 10.0) -> list[Record]:
         """See shutdown."""
         with contextlib.suppress(ClosedError):
-            return await self._core.runtime.finish_async(lambda: self._core.shutdown(timeout))
+            return await self._core.runtime.call_async(lambda: self._core.shutdown(timeout))
         return []
 
     def __enter__(self) -> Self:
@@ -134,3 +164,19 @@ class Holder:
 
     async def __aexit__(self, *_: object) -> None:
         await self.shutdown_async()
+
+    @property
+    def _core(self) -> Core:
+        return self._cores.get(self._new_core)
+
+    def _new_core(self) -> Core:
+        owner = self._owner or f"{socket.gethostname()[:200]}:{os.getpid()}:{secrets.token_hex(4)}"
+        return Core(self._client._transport, {"owner": owner, "attributes": self._attributes}, self._client._timeout)
+
+    def _timing(self, ttl: float) -> Timing:
+        return Timing(ttl=ttl, margin=ttl / 5 if self._margin is None else self._margin)
+
+    def _options(self, key: str, *, wait: float | None, at_least: float, ttl: float | None) -> Options:
+        if wait is None:
+            wait = 0 if at_least else math.inf
+        return Options(key=key, wait=wait, at_least=at_least, timing=self._default_timing if ttl is None else self._timing(ttl))

@@ -1,7 +1,7 @@
 """Cluster pinning and rollback detection; see "Cluster identity" in docs/reference/grpc-api.md."""
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from ._errors import LeaseError
 
@@ -26,6 +26,9 @@ class Identity:
         self.pin = Pin(cluster_id)
         self.on_rollback: set[Callable[[], None]] = set()
         self._replaced: set[str] = set()
+
+    def inherit(self, parent: "Identity") -> None:
+        self.pin, self._replaced = replace(parent.pin), parent._replaced.copy()
 
     def follow(self, mismatch: Mapping[str, str]) -> bool:
         """Follows a restore forward, never back. Reports whether the node's cluster is now pinned."""

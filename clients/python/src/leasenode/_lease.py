@@ -1,10 +1,14 @@
+import asyncio
 import contextlib
 import math
-import queue
+import weakref
+from collections.abc import AsyncIterator, Iterator
+from functools import partial
+from typing import Any, Self
 
 from ._clock import MAX_SLEEP, now
-from ._core import Core
-from ._errors import ClosedError
+from ._core import Claim, Core
+from ._errors import ClosedError, FencedError
 from ._grant import RELEASED, Grant
 
 
@@ -12,10 +16,11 @@ class Lease:
     """A granted key, renewed in the background until it is released or lost. Safe for concurrent use.
 
     A lease that misses its deadline is held again, at the same epoch, if a later renewal succeeds.
+    In `with` or `async with`, it behaves like a block of Holder.lock.
     """
 
-    def __init__(self, core: Core, grant: Grant) -> None:
-        self._core, self._grant = core, grant
+    def __init__(self, core: Core, claim: Claim, grant: Grant) -> None:
+        self._core, self._claim, self._grant = core, claim, grant
 
     def __repr__(self) -> str:
         return f"Lease(key={self.key!r}, epoch={self.epoch}, held={self.held})"
@@ -52,29 +57,141 @@ class Lease:
     def wait(self, timeout: float = math.inf) -> bool:
         """Blocks until the work must stop, because of a fence or a shutdown. Returns False on timeout."""
         end, stop = now() + timeout, self._grant.stop
-        woken: queue.SimpleQueue[None] = queue.SimpleQueue()
         while self.held and not stop.done and not self._core.stopping:
             if now() >= end:
                 return False
-            with stop.notifying(lambda: woken.put(None)), contextlib.suppress(queue.Empty):
-                woken.get(timeout=max(0, min(MAX_SLEEP, self.remaining, end - now())))
+            stop.wait(min(MAX_SLEEP, self.remaining, end - now()))
         return True
 
     def release(self) -> None:
         """Fences the lease immediately and releases the key. Call it after the work has stopped.
 
-        After a LeaseError, call it again or let the lease expire. It sends nothing before at_least
-        has passed, in a forked child, or after the client is closed.
+        The key stays taken until at_least has passed. After a timeout or an interruption, the release
+        continues in the background. It sends nothing in a forked child, or after the client is closed.
         """
         self._grant.end(RELEASED, "it was released")
         with contextlib.suppress(ClosedError):
-            self._core.runtime.finish(self._release)
+            self._core.runtime.call(lambda: self._core.release(self._grant))
 
     async def release_async(self) -> None:
         """See release."""
         self._grant.end(RELEASED, "it was released")
         with contextlib.suppress(ClosedError):
-            await self._core.runtime.finish_async(self._release)
+            await self._core.runtime.call_async(lambda: self._core.release(self._grant))
 
-    async def _release(self) -> None:
-        await self._core.renewer.release([self._grant], self._core.timeout)
+    def __enter__(self) -> Self:
+        self._block = Caller(self._core, self._claim).block(self)
+        self._block.__enter__()
+        return self
+
+    def __exit__(self, *error: Any) -> None:
+        self._block.__exit__(*error)
+
+    async def __aenter__(self) -> Self:
+        self._block_async = Caller(self._core, self._claim).block_async(self)
+        await self._block_async.__aenter__()
+        return self
+
+    async def __aexit__(self, *error: Any) -> None:
+        await self._block_async.__aexit__(*error)
+
+
+class Caller:
+    """The application's side of a Claim."""
+
+    def __init__(self, core: Core, claim: Claim) -> None:
+        self._core, self.claim = core, claim
+        # An exception from a signal handler can skip even a finally clause.
+        claim.finalizer = weakref.ref(self, lambda _: core.runtime.submit(lambda: core.finish(claim)))
+
+    def acquire(self) -> Lease:
+        return self._deliver(self._core.runtime.call(partial(self._core.acquire, self.claim)))
+
+    async def acquire_async(self) -> Lease:
+        return self._deliver(await self._core.runtime.call_async(partial(self._core.acquire, self.claim)))
+
+    def finish(self) -> None:
+        with contextlib.suppress(ClosedError):
+            self._core.runtime.call(partial(self._core.finish, self.claim))
+
+    async def finish_async(self) -> None:
+        with contextlib.suppress(ClosedError):
+            await self._core.runtime.call_async(partial(self._core.finish, self.claim))
+
+    @contextlib.contextmanager
+    def block(self, lease: Lease | None = None) -> Iterator[Lease]:
+        try:
+            self.claim.scoped = True
+            lease = lease or self.acquire()
+            with Term(lease).checked():
+                yield lease
+        finally:
+            self.finish()
+
+    @contextlib.asynccontextmanager
+    async def block_async(self, lease: Lease | None = None) -> AsyncIterator[Lease]:
+        try:
+            self.claim.scoped = True
+            lease = lease or await self.acquire_async()
+            async with Term(lease).cancelling():
+                yield lease
+        finally:
+            await self.finish_async()
+
+    def _deliver(self, grant: Grant) -> Lease:
+        lease = Lease(self._core, self.claim, grant)
+        self.claim.delivered = True
+        if not self.claim.scoped:
+            self.claim.finalizer = None
+        return lease
+
+
+class Term:
+    """One run of application code under a lease."""
+
+    def __init__(self, lease: Lease) -> None:
+        self._grant = lease._grant
+        self._runtime = lease._core.runtime
+        self._expiry, self._stop = self._grant.expiry, self._grant.stop
+
+    def fence(self) -> FencedError | None:
+        """Returns the fence that interrupted the run, even if the lease has since resumed."""
+        if self._runtime.forked:
+            return None
+        fence = self._stop.fence or self._grant.fence()
+        if fence and fence.fence_reason != RELEASED:
+            return fence
+        return None if self._grant.expiry is self._expiry else self._grant.expiry
+
+    @contextlib.contextmanager
+    def checked(self) -> Iterator[None]:
+        """Raises FencedError before or after the block if the lease was fenced."""
+        self._check()
+        if fence := self._grant.fence():  # released before the block began
+            raise fence
+        yield
+        self._check()
+
+    def _check(self) -> None:
+        if fence := self.fence():
+            raise fence
+
+    @contextlib.asynccontextmanager
+    async def cancelling(self) -> AsyncIterator[None]:
+        """Like checked, and cancels the block when it must stop."""
+        loop, scope, active = asyncio.get_running_loop(), asyncio.timeout(None), True
+
+        def cancel() -> None:
+            if active and not scope.expired() and (self.fence() or self._stop.fence is None):
+                scope.reschedule(loop.time())
+
+        try:
+            async with scope:
+                with self._stop.notifying(lambda: loop.call_soon_threadsafe(cancel)), self.checked():
+                    yield
+        except TimeoutError:
+            if not scope.expired():
+                raise
+            raise self.fence() or ClosedError("the holder is shutting down") from None
+        finally:
+            active = False

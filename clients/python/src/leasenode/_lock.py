@@ -1,136 +1,79 @@
-"""Adapts the core to the caller's thread or task."""
-
 import asyncio
-import contextlib
-import threading
-from collections.abc import AsyncIterator, Iterator
-from types import TracebackType
+import math
+import sys
+import traceback
+import weakref
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from types import FrameType
+from typing import Any
 
-from ._core import Claim, Core
-from ._errors import ClosedError, FencedError
-from ._grant import RELEASED, Grant
-from ._lease import Lease
-
-
-class Caller:
-    """The application's side of a Claim."""
-
-    def __init__(self, core: Core, claim: Claim) -> None:
-        self._core, self._claim = core, claim
-
-    def acquire(self) -> Lease:
-        return self._deliver(self._core.runtime.call(lambda: self._core.acquire(self._claim)))
-
-    async def acquire_async(self) -> Lease:
-        return self._deliver(await self._core.runtime.call_async(lambda: self._core.acquire(self._claim)))
-
-    def finish(self) -> None:
-        with contextlib.suppress(ClosedError):
-            self._core.runtime.finish(lambda: self._core.finish(self._claim))
-
-    async def finish_async(self) -> None:
-        with contextlib.suppress(ClosedError):
-            await self._core.runtime.finish_async(lambda: self._core.finish(self._claim))
-
-    def _deliver(self, grant: Grant) -> Lease:
-        self._claim.delivered = True
-        return Lease(self._core, grant)
+from ._core import Claim, Core, Options
+from ._errors import require
+from ._host import PerProcess
+from ._lease import Caller, Lease
 
 
-class Term:
-    """One run of application code under a lease."""
+@dataclass(eq=False)
+class Block:
+    """An open `with` or `async with` block."""
 
-    def __init__(self, lease: Lease) -> None:
-        self._grant = lease._grant
-        self._runtime = lease._core.runtime
-        self._expiry, self._stop = self._grant.expiry, self._grant.stop
-
-    def fence(self) -> FencedError | None:
-        """Returns the fence that interrupted the run, even if the lease has since resumed."""
-        if self._runtime.forked:
-            return None
-        fence = self._stop.fence or self._grant.fence()
-        if fence and fence.fence_reason != RELEASED:
-            return fence
-        return None if self._grant.expiry is self._expiry else self._grant.expiry
-
-    @contextlib.contextmanager
-    def checked(self) -> Iterator[None]:
-        """Raises FencedError before or after the block if the lease was fenced."""
-        self._check()
-        yield
-        self._check()
-
-    def _check(self) -> None:
-        if fence := self.fence():
-            raise fence
-
-    @contextlib.asynccontextmanager
-    async def cancelling(self) -> AsyncIterator[None]:
-        """Like checked, and cancels the block when it must stop."""
-        loop, scope, active = asyncio.get_running_loop(), asyncio.timeout(None), True
-
-        def cancel() -> None:
-            if active and not scope.expired() and (self.fence() or self._stop.fence is None):
-                scope.reschedule(loop.time())
-
-        def notify() -> None:
-            with contextlib.suppress(RuntimeError):  # the application's loop is closed
-                loop.call_soon_threadsafe(cancel)
-
-        try:
-            async with scope:
-                with self._stop.notifying(notify), self.checked():
-                    yield
-        except TimeoutError:
-            if not scope.expired():
-                raise
-            raise self.fence() or ClosedError("the holder is shutting down") from None
-        finally:
-            active = False
+    manager: Any
+    lease: Lease
+    frame: FrameType
+    task: object = None
+    loop: object = field(default_factory=asyncio._get_running_loop)
 
 
 class Lock:
-    """Holds a key for one `with` or `async with` block. See Holder.lock."""
+    """Holds a key for each `with` or `async with` block. See Holder.lock.
 
-    def __init__(self, caller: Caller) -> None:
-        self._caller = caller
-        self._used = threading.Lock()
+    Threads, tasks and forked children may share and reuse it. It is not reentrant.
+    """
+
+    def __init__(self, options: Options, core: Callable[[], Core], newest: weakref.WeakValueDictionary[str, Block]) -> None:
+        self._options, self._core = options, core
+        self._newest = newest  # of the holder's blocks, by key
+        self._blocks: PerProcess[list[Block]] = PerProcess()  # a fenced block can overlap the next one
 
     def __enter__(self) -> Lease:
-        self._use()
-        self._entered = self._block()
-        return self._entered.__enter__()
+        manager = self._caller(asyncio._get_running_loop()).block()
+        return self._opened(Block(manager, manager.__enter__(), sys._getframe(1)))
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        self._entered.__exit__(kind, error, trace)
+    def __exit__(self, *error: Any) -> None:
+        frame = sys._getframe(1)  # not the thread: a generator can move between threads
+        if block := self._closing(lambda block: block.frame is frame, asynchronous=False):
+            block.manager.__exit__(*error)
 
     async def __aenter__(self) -> Lease:
-        self._use()
-        self._entered_async = self._block_async()
-        return await self._entered_async.__aenter__()
+        manager = self._caller(None).block_async()
+        return self._opened(Block(manager, await manager.__aenter__(), sys._getframe(1), asyncio.current_task()))
 
-    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        await self._entered_async.__aexit__(kind, error, trace)
+    async def __aexit__(self, *error: Any) -> None:
+        if block := self._closing(lambda block: block.task is asyncio.current_task(), asynchronous=True):
+            await block.manager.__aexit__(*error)
 
-    def _use(self) -> None:
-        if not self._used.acquire(blocking=False):
-            raise RuntimeError("a Lock can be entered only once: call Holder.lock for each block")
+    def _caller(self, blocked_loop: object) -> Caller:
+        """Rejects a wait that would keep the key's current block from ever ending."""
+        outer = self._newest.get(self._options.key)
+        if outer and outer.lease.held and self._options.wait == math.inf:
+            nested = any(frame is outer.frame for frame, _ in traceback.walk_stack(sys._getframe()))
+            require(not nested, "key", "different from that of the enclosing block: locks are not reentrant")
+            require(not blocked_loop or blocked_loop is not outer.loop, "lock", "entered with `async with` in a coroutine")
+        return Caller(self._core(), Claim(self._options, scoped=True))
 
-    @contextlib.contextmanager
-    def _block(self) -> Iterator[Lease]:
-        try:
-            lease = self._caller.acquire()
-            with Term(lease).checked():
-                yield lease
-        finally:
-            self._caller.finish()
+    def _opened(self, block: Block) -> Lease:
+        self._newest[self._options.key] = block
+        blocks = self._blocks.get(list)
+        blocks += [block]  # not a call, after which a signal handler could run
+        return block.lease
 
-    @contextlib.asynccontextmanager
-    async def _block_async(self) -> AsyncIterator[Lease]:
-        try:
-            lease = await self._caller.acquire_async()
-            async with Term(lease).cancelling():
-                yield lease
-        finally:
-            await self._caller.finish_async()
+    def _closing(self, own: Callable[[Block], bool], *, asynchronous: bool) -> Block | None:
+        """Removes the caller's block. If in doubt, it picks the oldest, so that the live lease is released last."""
+        blocks = self._blocks.get(list)
+        candidates = [block for block in blocks.copy() if bool(block.task) == asynchronous]
+        if not candidates:  # the parent process entered it
+            return None
+        block = next(filter(own, reversed(candidates)), candidates[0])
+        blocks.remove(block)
+        return block

@@ -10,14 +10,14 @@ from collections.abc import Callable, Iterator
 from ._call import Call
 from ._clock import MAX_SLEEP, now
 from ._errors import UNSERVED, LeaseError, parse_error
-from ._grant import CLOSED, EXPIRED, LOST, RELEASED, Grant, Stop, Timing
+from ._grant import CLOSED, EXPIRED, LOST, MAX_TTL, Grant, Stop, Timing
 from ._records import JSON, Record, parse_record
 from ._retry import Throttle
 from ._runtime import cancel_all
 from ._transport import Request, Results, Transport
 
 MAX_BATCH = 1000
-MAX_BATCH_BYTES = 900_000  # leaves room for ttl_ms within a request of 1 MiB
+MAX_BATCH_BYTES = 900_000  # leaves room for ttl_ms or keep_ms within a request of 1 MiB
 BULK = 100
 MAX_OPEN_BULK = 32
 WARNING_INTERVAL = 10.0
@@ -46,12 +46,34 @@ def batch_parser(size: int) -> Callable[[JSON], Results]:
     return parse
 
 
-class Renewer:
-    """Keeps the leases of a holder, and signals their fences. It runs on the client's loop."""
+async def release(transport: Transport, grants: list[Grant], timeout: float) -> None:
+    """Releases fenced leases. Raises the first failure."""
 
-    def __init__(self, transport: Transport, timing: Timing) -> None:
+    async def send(batch: list[Grant]) -> LeaseError | None:
+        at = now()
+        items = [g.name | ({"keep_ms": math.ceil(min(MAX_TTL, g.keep_until - at) * 1000)} if g.keep_until > at else {}) for g in batch]
+        request = Request("release-batch", {"releases": items}, parse=batch_parser(len(batch)))
+        error = None
+        for grant, result in zip(batch, (await Call(transport, request, timeout).run()).results):
+            if isinstance(result, Record) or result.reason == "LEASE_LOST":
+                grant.settled = True
+            else:
+                error = request.outcome(result)
+        return error
+
+    for grant in grants:
+        grant.settled |= bool(grant.pin.rollback)
+    for error in await asyncio.gather(*map(send, batches([g for g in grants if not g.settled])), return_exceptions=True):
+        if error:
+            raise error
+
+
+class Renewer:
+    """Keeps a holder's leases of one TTL, and signals their fences. It runs on the client's loop."""
+
+    def __init__(self, transport: Transport, timing: Timing, on_lost: Callable[[Grant], None]) -> None:
         self.grants: set[Grant] = set()
-        self._transport, self._timing = transport, timing
+        self._transport, self._timing, self._on_lost = transport, timing, on_lost
         self._task: asyncio.Task[None] | None = None
         self._requests: set[asyncio.Task[None]] = set()
         self._bulk = asyncio.Semaphore(MAX_OPEN_BULK)
@@ -77,39 +99,20 @@ class Renewer:
             await self._scanned.wait()
         return grant in self.grants
 
-    async def release(self, grants: list[Grant], timeout: float) -> None:
-        """Fences the leases and releases them. Raises the first failure."""
-        for grant in grants:
-            grant.end(RELEASED, "it was released")
-            self._drop(grant)
-            grant.settled |= now() < grant.keep_until or bool(grant.pin.rollback)
-        requests = (self._release(batch, timeout) for batch in batches([g for g in grants if not g.settled]))
-        for error in await asyncio.gather(*requests, return_exceptions=True):
-            if error:
-                raise error
-
     async def close(self) -> None:
         self._drop_all()
         await cancel_all([self._task] if self._task else [])
 
-    async def _release(self, batch: list[Grant], timeout: float) -> LeaseError | None:
-        request = Request("release-batch", {"releases": [g.name for g in batch]}, parse=batch_parser(len(batch)))
-        error = None
-        for grant, result in zip(batch, (await Call(self._transport, request, timeout).run()).results):
-            if isinstance(result, Record) or result.reason == "LEASE_LOST":
-                grant.settled = True
-            else:
-                error = request.outcome(result)
-        return error
-
-    def _drop(self, grant: Grant) -> None:
+    def drop(self, grant: Grant) -> None:
         self.grants.discard(grant)
         grant.signal()
+        self._scanned.set()
+        self._scanned.clear()
 
     def _drop_all(self) -> None:
         for grant in list(self.grants):
             grant.end(CLOSED, "the holder is closed")
-            self._drop(grant)
+            self.drop(grant)
 
     def _schedule_round(self) -> None:
         self._round = now() + self._timing.interval * random.uniform(0.9, 1.1)
@@ -121,7 +124,7 @@ class Renewer:
     async def _renew_loop(self) -> None:
         self._transport.identity.on_rollback.add(self._wake.set)
         try:
-            while True:
+            while self.grants:
                 self._wake.clear()
                 self._signal_fences()
                 self._send_due()
@@ -130,6 +133,7 @@ class Renewer:
                         await self._wake.wait()
         finally:
             self._transport.identity.on_rollback.discard(self._wake.set)
+            self._task = None
             self._drop_all()
             await cancel_all(self._requests)
 
@@ -140,8 +144,9 @@ class Renewer:
                 continue
             if fence.fence_reason == LOST:
                 lost.append(fence)
+                self._on_lost(grant)
             if fence.fence_reason != EXPIRED:
-                self._drop(grant)
+                self.drop(grant)
             elif not grant.stop.done:
                 grant.signal()
                 self._warn_fenced(str(fence))

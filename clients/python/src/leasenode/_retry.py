@@ -58,12 +58,23 @@ class Endpoints:
 
     def __init__(self, urls: Sequence[str], warn: Callable[[str], None]) -> None:
         self.order = list(dict.fromkeys(url.rstrip("/") for url in urls))
-        self.redial = 0.5 * len(self.order)
+        self.members: dict[str, str] = {}  # discovered URLs by node ID
+        self._given = self.order.copy()
         self.silent: set[str] = set()  # overtaken by a later attempt elsewhere
         self._failing_since: dict[str, float] = {}
         self._warn = warn
         self._warn_of = {reason: Throttle(warn, 600) for reason in ("WRONG_CLUSTER", "ROLLED_BACK")}
         self._outage_began = self._last_failure = self._next_warning = -math.inf
+
+    @property
+    def redial(self) -> float:
+        return 0.5 * len(self.order)
+
+    def learn(self, members: dict[str, str]) -> None:
+        """Replaces the discovered endpoints. A member without a URL is down, and keeps its last one."""
+        self.members = {node: url or self.members.get(node, "") for node, url in members.items()}
+        known = [*self._given, *filter(None, self.members.values())]
+        self.order = list(dict.fromkeys([url for url in self.order if url in known] + known))
 
     def is_stale(self, url: str) -> bool:
         """Reports whether to drop pooled connections: a new one may reach another node."""

@@ -3,21 +3,26 @@
 import asyncio
 import contextlib
 import json
+import weakref
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
-from ssl import SSLContext
 
 import aiohttp
 
-from ._clock import now
+from ._clock import MAX_SLEEP, now
+from ._credentials import TLS, Token
 from ._errors import UNSERVED, LeaseError, is_conclusive, parse_error
 from ._identity import CLUSTER_ID, Identity, Pin
+from ._key_queue import KeyQueue
 from ._records import JSON, Record, parse_record
-from ._retry import Endpoints, Hedges
+from ._retry import Endpoints, Hedges, Throttle
 from ._runtime import Runtime
 
 MAX_RESPONSE_BYTES = 16 << 20
 CONNECT_TIMEOUT = 20.0
+DISCOVERY_INTERVAL = 30.0
+DISCOVERY_TIMEOUT = 5.0
+MAX_MEMBERS = 64
 
 Results = list[Record | LeaseError]
 
@@ -34,6 +39,7 @@ class Request:
     headers: dict[str, str] = field(default_factory=dict)
     parse: Callable[[JSON], Results] = parse_single
     probe: "Request | None" = None  # a small request that must succeed before a hedge is sent
+    sent: bool = False  # an attempt got past the token function
     unknown: bool = False  # an attempt may have been applied
 
     def unanswered(self, url: str, problem: str) -> LeaseError:
@@ -82,11 +88,48 @@ class Transport:
     runtime: Runtime
     endpoints: Endpoints
     identity: Identity
-    ssl: SSLContext | None
-    token: str | Callable[[], str] = field(repr=False)
-    hedges: Hedges = field(default_factory=Hedges)
-    _session: aiohttp.ClientSession | None = None
-    _token_call: asyncio.Future[str] | None = field(default=None, repr=False)
+    tls: TLS
+    token: Token
+    fixed_endpoints: bool
+
+    def __post_init__(self) -> None:
+        self.hedges = Hedges()
+        self.queues: weakref.WeakValueDictionary[str, KeyQueue] = weakref.WeakValueDictionary()
+        self._session: aiohttp.ClientSession | None = None
+        self._warn_tls = Throttle(self.runtime.warn, 60)
+        self._discovery: asyncio.Task[None] | None = None
+        self._serving = ""
+        self._failed_over = asyncio.Event()
+
+    def discover(self, url: str) -> None:
+        """Notes that url has served. From then on, members are refreshed periodically and after each failover."""
+        if url != self._serving and not self.fixed_endpoints:
+            self._serving = url
+            self._failed_over.set()
+            self._discovery = self._discovery or asyncio.create_task(self._discover_loop())
+
+    async def _discover_loop(self) -> None:
+        delay = MAX_SLEEP / 2  # doubles until all members are found: the cluster may be starting
+        while True:
+            self._failed_over.clear()
+            for url in self.endpoints.order.copy():
+                with contextlib.suppress(LeaseError, TimeoutError):
+                    await self._learn_members(url)
+                    break
+            found = self.endpoints.members and all(self.endpoints.members.values())
+            delay = DISCOVERY_INTERVAL if found else min(2 * delay, DISCOVERY_INTERVAL)
+            await asyncio.sleep(MAX_SLEEP)  # limits the rate
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(delay - MAX_SLEEP):
+                    await self._failed_over.wait()
+
+    async def _learn_members(self, url: str) -> None:
+        async with asyncio.timeout(DISCOVERY_TIMEOUT), self.open(url, Request("status")) as stream:
+            members, scheme = (await read_json(stream.content))["members"][:MAX_MEMBERS], url.partition(":")[0]
+            stream.verify()
+            if not members:
+                raise ValueError("the node is not a member")
+            self.endpoints.learn({m["id"]: m["web_addr"] and f"{scheme}://{m['web_addr']}" for m in members})
 
     async def send(self, url: str, request: Request) -> Response | LeaseError:
         try:
@@ -99,14 +142,18 @@ class Transport:
                 self.endpoints.failed(url, error)
             else:
                 self.endpoints.served(url)
+                if is_conclusive(error):
+                    self.discover(url)
             return error
         self.endpoints.served(url)
+        self.discover(url)
         return response
 
     @contextlib.asynccontextmanager
     async def open(self, url: str, request: Request) -> AsyncIterator[Stream]:
         """Sends a request. Every failure, including one in the block, becomes a LeaseError."""
-        headers = request.headers | await self._authorization()
+        headers = request.headers | await self.token.header()
+        request.sent = True
         pin, floor = self.identity.pin, self.identity.pin.index
         if pin.rollback:  # change nothing there; only look for a restored cluster
             request = Request("status")
@@ -116,9 +163,10 @@ class Transport:
             headers["Connection"] = "close"
         sent = now()
         try:
+            options: JSON = {"ssl": self.tls.context(self._warn_tls)} if url.startswith("https:") else {}
             async with self._connect().request(
                 "POST" if request.body else "GET", f"{url}/v1/{request.path}",
-                params=request.query, json=request.body, headers=headers, allow_redirects=False,
+                params=request.query, json=request.body, headers=headers, allow_redirects=False, **options,
             ) as response:
                 stream = Stream(response.content, sent, lambda: self.identity.verify(response.headers, pin, floor))
                 if response.status != 200:
@@ -146,23 +194,11 @@ class Transport:
     def _connect(self) -> aiohttp.ClientSession:
         if self._session is None:
             # With a connection limit, renewals would queue behind polls and watches.
-            options: JSON = {"ssl": self.ssl} if self.ssl else {}
             self._session = aiohttp.ClientSession(
-                connector=aiohttp.TCPConnector(limit=0, use_dns_cache=False, **options),
+                connector=aiohttp.TCPConnector(limit=0, use_dns_cache=False, resolver=aiohttp.ThreadedResolver()),
                 timeout=aiohttp.ClientTimeout(connect=CONNECT_TIMEOUT),
                 cookie_jar=aiohttp.DummyCookieJar(),
                 json_serialize=lambda body: json.dumps(body, ensure_ascii=False),
             )
             self.runtime.resources.push_async_callback(self._session.close)
         return self._session
-
-    async def _authorization(self) -> dict[str, str]:
-        token = self.token
-        if not isinstance(token, str):
-            if self._token_call is None or self._token_call.done():
-                self._token_call = asyncio.get_running_loop().run_in_executor(None, token)
-            try:
-                token = (await asyncio.shield(self._token_call)).strip()
-            except Exception as error:
-                raise LeaseError("UNAVAILABLE", f"cannot get a token: {error}") from error
-        return {"Authorization": f"Bearer {token.strip()}"} if token else {}

@@ -4,11 +4,10 @@ import asyncio
 import math
 from dataclasses import dataclass
 
-from ._call import Task, completed
+from ._call import Task, abandon, completed
 from ._clock import now
 from ._errors import UNSERVED, LeaseError
 from ._retry import backoff
-from ._runtime import cancel_all
 from ._transport import Request, Response, Transport
 
 MIN_POLL = 0.01
@@ -42,7 +41,6 @@ class Wait:
                 overdue = min((poll.overdue for poll in self._polls.values()), default=math.inf)
                 left = end - now()
                 if left < MIN_POLL and overdue == math.inf:
-                    self._request.unknown |= bool(self._polls)
                     return None
                 if left >= MIN_POLL and now() >= self._next:
                     self._start(min(left, self._longest, MAX_POLL if self._queued else FIRST_POLL), began)
@@ -54,7 +52,8 @@ class Wait:
                     self._failed(poll, outcome)
                 self._leave_overdue()
         finally:
-            await cancel_all(self._polls)
+            self._request.unknown |= bool(self._polls)
+            abandon(self._polls)
 
     def _start(self, length: float, began: float) -> None:
         times = {"wait_ms": int(length * 1000), "waited_ms": int(min(MAX_WAITED, now() - began) * 1000)}
@@ -63,7 +62,7 @@ class Wait:
         task = asyncio.create_task(self._send(self._url, request, length + min(30, max(2, 4 * self._longest))))
         self._polls[task] = Poll(self._url, now() + length + max(1, self._transport.hedges.delay))
         self._next = now() + length * 0.75
-        self._queued = True
+        self._queued = self._request.sent = True
 
     async def _send(self, url: str, request: Request, timeout: float) -> Response | LeaseError:
         try:

@@ -1,8 +1,8 @@
 import asyncio
 import json
-from collections.abc import AsyncGenerator, Generator
+from collections.abc import AsyncGenerator, Callable, Generator
 
-from ._errors import UNSERVED, LeaseError, parse_error
+from ._errors import UNSERVED, ClosedError, LeaseError, parse_error
 from ._records import JSON, Event, WatchMessage, parse_record
 from ._retry import backoff
 from ._transport import MAX_RESPONSE_BYTES, Request, Transport
@@ -13,28 +13,26 @@ MAX_SILENCE = 12.0  # nodes send a message at least every 5 s
 class Watch:
     """Yields WatchMessage with `for` or `async for`. Leaving the loop ends the watch."""
 
-    def __init__(self, transport: Transport, query: dict[str, str]) -> None:
-        self._transport, self._query = transport, query
+    def __init__(self, connect: Callable[[], Transport], query: dict[str, str]) -> None:
+        self._connect, self._query = connect, query
 
     def __iter__(self) -> Generator[WatchMessage, None, None]:
-        reader, runtime = Reader(self._transport, self._query), self._transport.runtime
+        reader, runtime = Reader(self._connect(), self._query), self._connect().runtime
         running = runtime.submit(reader.run)
         try:
             while True:
                 yield runtime.call(reader.next)
         finally:
-            if not runtime.forked:
-                running.cancel()
+            runtime.cancel(running)
 
     async def __aiter__(self) -> AsyncGenerator[WatchMessage, None]:
-        reader, runtime = Reader(self._transport, self._query), self._transport.runtime
+        reader, runtime = Reader(self._connect(), self._query), self._connect().runtime
         running = runtime.submit(reader.run)
         try:
             while True:
                 yield await runtime.call_async(reader.next)
         finally:
-            if not runtime.forked:
-                running.cancel()
+            runtime.cancel(running)
 
 
 class Reader:
@@ -53,6 +51,13 @@ class Reader:
         return message
 
     async def run(self) -> None:
+        try:
+            await self._follow()
+        finally:
+            if self._messages.empty():  # ends a call of next whose caller has left
+                self._messages.put_nowait(ClosedError("the watch has ended"))
+
+    async def _follow(self) -> None:
         while True:
             url = self._transport.endpoints.order[0]
             try:
@@ -83,6 +88,7 @@ class Reader:
                         if self._failures:
                             self._failures = 0
                             self._transport.endpoints.served(url)
+                        self._transport.discover(url)
                         await self._messages.put(message)
                 silence.reschedule(asyncio.get_running_loop().time() + MAX_SILENCE)
 

@@ -1,0 +1,73 @@
+"""The decorator for scheduled jobs."""
+
+import contextvars
+import functools
+import inspect
+import math
+from collections.abc import Callable, Coroutine
+from typing import Any, ParamSpec, TypeVar, overload
+
+from ._errors import HeldError, require
+from ._lease import Lease
+from ._lock import Lock
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+_lease: contextvars.ContextVar[Lease] = contextvars.ContextVar("the lease of a job decorated with Holder.scheduled")
+
+
+def current_lease() -> Lease:
+    """Returns the lease of the running Holder.scheduled job. Raises LookupError outside of one."""
+    return _lease.get()
+
+
+def finished(result: T, lease: Lease) -> T:
+    """Rejects a result that would do its work after the release."""
+    if inspect.iscoroutine(result):
+        result.close()
+        lease._grant.keep_until = -math.inf  # the job never started
+    deferred = inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result)
+    require(not deferred, "work", "finished when it returns, not an awaitable or a generator: see run_async")
+    return result
+
+
+class Scheduled:
+    """See Holder.scheduled."""
+
+    def __init__(self, lock: Callable[..., Lock]) -> None:
+        self._lock = lock
+
+    @overload
+    def __call__(self, job: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T | None]]: ...  # type: ignore
+    @overload
+    def __call__(self, job: Callable[P, T]) -> Callable[P, T | None]: ...
+
+    def __call__(self, job: Callable[..., Any]) -> Callable[..., Any]:
+        def run(*args: Any, **kwargs: Any) -> Any:
+            token = None
+            try:
+                with self._lock(*args, **kwargs) as lease:
+                    token = _lease.set(lease)
+                    return finished(job(*args, **kwargs), lease)
+            except HeldError:
+                if token:  # the job raised it
+                    raise
+            finally:
+                if token:
+                    _lease.reset(token)
+
+        async def run_async(*args: Any, **kwargs: Any) -> Any:
+            token = None
+            try:
+                async with self._lock(*args, **kwargs) as lease:
+                    token = _lease.set(lease)
+                    return await job(*args, **kwargs)
+            except HeldError:
+                if token:  # the job raised it
+                    raise
+            finally:
+                if token:
+                    _lease.reset(token)
+
+        return functools.wraps(job)(run_async if inspect.iscoroutinefunction(job) else run)

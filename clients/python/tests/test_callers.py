@@ -1,0 +1,154 @@
+"""Many callers, callers that give up, and the forms in which they hold keys."""
+
+import asyncio
+import gc
+import os
+from unittest import mock
+
+import leasenode
+from leasenode._credentials import Token
+from support import PATIENCE, TTL, URL, Case, Exchange, eventually
+
+
+class CallerTest(Case):
+    def test_defaults_come_from_the_environment(self):
+        with mock.patch.dict(os.environ, LEASENODE_ENDPOINTS=URL.removeprefix("http://"), LEASENODE_TIMEOUT="1m30s"):
+            holder = leasenode.Holder()
+        with holder:
+            self.assertEqual(holder._client._timeout, 90)
+            holder.acquire(self.key, ttl=TTL)
+            record = self.direct.get(self.key)
+            self.assertRegex(record.owner, rf":{os.getpid()}:\w+$")
+            self.assertGreater(record.remaining, 10)
+
+    def test_waiters_share_a_lock_and_a_request_in_order(self):
+        lock, order, lease = self.holder.lock(self.key), [], self.rival.acquire(self.key)
+
+        async def wait(number):
+            async with lock:
+                order.append(number)
+
+        async def main():
+            waiters = asyncio.gather(*map(wait, range(10)))
+            await asyncio.to_thread(eventually, lambda: len(self.proxy.seen) > 1)
+            self.assertEqual(len({x.body["request_id"] for x in self.proxy.seen}), 1)
+            await lease.release_async()
+            await waiters
+
+        asyncio.run(main())
+        self.assertEqual(order, list(range(10)))
+
+    def test_concurrent_tries_share_a_rejection(self):
+        self.rival.acquire(self.key)
+        self.proxy.intercept = lambda x: self.gate.wait() and x.forward()
+
+        async def main():
+            tries = asyncio.gather(*(self.holder.acquire_async(self.key) for _ in range(100)), return_exceptions=True)
+            await asyncio.to_thread(eventually, lambda: len(self.holder._core._claims) == 100)
+            self.gate.set()
+            return {error.record.owner for error in await tries}
+
+        self.assertEqual(asyncio.run(main()), {"rival"})
+        self.assertLessEqual(len({x.body["request_id"] for x in self.proxy.seen}), 2)
+
+    def test_shared_lock_keeps_overlapping_blocks_apart(self):
+        lock = self.holder.lock(self.key)
+
+        def block():
+            with lock as lease:
+                yield lease
+
+        old, new = block(), block()
+        next(old).release()
+        lease = next(new)
+        self.threads.submit(old.close).result()
+        self.assertTrue(lease.held)
+        new.close()
+        self.assertFalse(lease.held)
+
+    def test_nested_lock_fails(self):
+        with self.holder.lock(self.key), self.fails("INVALID"), self.holder.lock(self.key):
+            pass
+
+    def test_blocking_lock_fails_if_it_would_stop_the_holding_task(self):
+        async def contend():
+            with self.fails("INVALID"), self.holder.lock(self.key):
+                pass
+
+        async def main():
+            async with self.holder.lock(self.key):
+                await asyncio.create_task(contend())
+
+        asyncio.run(main())
+
+    def test_lease_is_a_context_manager(self):
+        async def main():
+            async with await self.holder.acquire_async(self.key, wait=PATIENCE) as lease:
+                lease.check()
+
+        with self.holder.acquire(self.key) as lease:
+            lease.check()
+        asyncio.run(main())
+        self.await_free()
+        with self.fails("FENCED"), lease:
+            self.fail("entered a released lease")
+
+    def test_cancelled_acquire_releases_a_grant_whose_response_is_lost(self):
+        async def main(wait):
+            self.proxy.intercept = lambda x: x.forward() and self.gate.wait() and None
+            task = asyncio.create_task(self.holder.acquire_async(self.key, wait=wait, at_least=TTL))
+            await asyncio.to_thread(eventually, self.taken)
+            task.cancel()
+            await asyncio.wait([task])
+            self.proxy.intercept = Exchange.forward
+
+        for wait in 0, TTL:
+            asyncio.run(main(wait))
+            self.await_free()
+
+    def test_release_outlasts_an_outage(self):
+        with mock.patch("leasenode._core.RELEASE_TIMEOUT", 0), self.holder.lock(self.key):
+            self.disconnect()
+        eventually(lambda: "release" in self.proxy.seen[-1].path)
+        self.proxy.intercept = Exchange.forward
+        self.assertEqual(self.holder.shutdown(PATIENCE), [])
+        self.assertFalse(self.taken())
+
+    def test_scheduled_job_runs_once(self):
+        def job(key):
+            return leasenode.current_lease().key
+
+        async def job_async(key):
+            return job(key)
+
+        hosts = [holder.scheduled(lambda key: key, at_least=TTL) for holder in (self.holder, self.rival)]
+        self.assertEqual([host(job)(self.key) for host in hosts], [self.key, None])
+        self.assertEqual([asyncio.run(host(job_async)(self.key + "2")) for host in hosts], [self.key + "2", None])
+        self.assertRaises(LookupError, leasenode.current_lease)
+        with self.fails("LEASE_HELD"):  # the job's own error is not a skipped round
+            hosts[0](lambda _: self.holder.run(self.key, print, at_least=1))(self.key + "3")
+
+    def test_at_least_below_the_ttl_frees_the_key(self):
+        self.holder.run(self.key, id, at_least=100)
+        eventually(lambda: 0 < self.direct.get(self.key).remaining < 102)
+
+    def test_hung_token_call_is_replaced(self):
+        calls = [lambda: "new", self.gate.wait]
+        token = Token(lambda: calls.pop()() if calls else "new")
+        self.assertEqual(self.client._runtime.call(token.header), {"Authorization": "Bearer new"})
+
+    def test_discovered_member_replaces_an_endpoint(self):
+        with leasenode.Client(self.proxy_url, timeout=PATIENCE) as client:
+            eventually(lambda: client.get(self.key) and client._transport.endpoints.members)
+            self.disconnect()
+            client.get(self.key)
+
+    def test_dropped_client_closes(self):
+        client = leasenode.Client(URL, timeout=PATIENCE)
+        lease, runtime = leasenode.Holder(client, ttl=TTL).acquire(self.key), client._runtime
+        del client
+        gc.collect()
+        runtime.call(lambda: asyncio.sleep(0))
+        lease.check()
+        lease.release()
+        eventually(lambda: runtime.closed)

@@ -1,0 +1,167 @@
+//go:build unix
+
+package clients_test
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/base/certs"
+	"github.com/leasenode/leasenode/internal/test/clustertest"
+)
+
+func TestPythonUnderMonkeyPatching(t *testing.T) {
+	longParallel(t)
+	trusted, other := t.TempDir(), t.TempDir()
+	noError(t, certs.CreateCA(trusted, time.Now()))
+	noError(t, certs.CreateCA(other, time.Now()))
+	noError(t, certs.Issue(trusted, certs.Request{Name: "n1", Hosts: []string{"127.0.0.1", "localhost"}}, time.Now()))
+	ca := filepath.Join(trusted, certs.CAFile)
+	cert, key := certs.Paths(trusted, "n1")
+	cluster := scenarioCluster(t, 1) // initialized without TLS
+	cluster.KillAll()
+	cluster.Flags = func(int) []string {
+		return []string{"--tls-cert", cert, "--tls-key", key, "--tls-ca", ca, "--peer-tls-cert", cert, "--peer-tls-key", key, "--peer-tls-ca", ca}
+	}
+	cluster.Start(0)
+	endpoint := strings.Replace(cluster.Nodes[0].WebAddr, "127.0.0.1", "localhost", 1)
+	for _, library := range []string{"gevent", "eventlet"} {
+		for _, stage := range []string{"import", "use", "rest"} {
+			t.Run(library+" before "+stage, func(t *testing.T) {
+				cmd := python(t, []string{library}, "python/tests/green.py", library, stage, filepath.Join(other, certs.CAFile))
+				cmd.Env = append(cmd.Env, "LEASENODE_ENDPOINTS="+endpoint,
+					"LEASENODE_TLS_CA="+ca, "LEASENODE_TLS_CERT="+cert, "LEASENODE_TLS_KEY="+key)
+				outputIn(t, ".", cmd)
+			})
+		}
+	}
+}
+
+func TestPythonServersHoldLocksThroughFailoverAndReload(t *testing.T) {
+	longParallel(t)
+	h := newPythonHost(t)
+	servers := []pythonServer{h.gunicorn("sync"), h.gunicorn("gthread"), h.gunicorn("gevent"), h.celery()}
+	for _, s := range servers {
+		s.submit(s.name)
+		h.await(s.name + ".held")
+	}
+	h.cluster.Kill(h.cluster.Leader())
+	for _, s := range servers {
+		noError(t, s.process.Signal(syscall.SIGHUP))
+		h.write(s.name+".stop", nil)
+	}
+	c := h.cluster.Dial()
+	for _, s := range servers {
+		h.await(s.name + ".done")
+		h.cluster.Eventually(s.name+" releases its key and reloads", func(context.Context) bool {
+			return remaining(t, c, s.name) == 0 && strings.Count(h.log(s.name), s.started) > 1 && strings.Contains(h.log(s.name), s.stopped)
+		})
+		s.submit(s.name + "-reloaded")
+		h.await(s.name + "-reloaded.held")
+	}
+	h.cluster.Eventually("both scheduled tasks end", func(context.Context) bool {
+		return len(regexp.MustCompile(`send_report\S+ succeeded`).FindAllString(h.log("celery"), -1)) == 2
+	})
+	wantEqual(t, "runs of the scheduled task", strings.Count(h.log("celery"), "sending the report"), 1)
+}
+
+// pythonHost runs the applications in python/tests/hosted*.py in one directory.
+type pythonHost struct {
+	t       *testing.T
+	cluster *clustertest.Cluster
+	dir     string
+}
+
+type pythonServer struct {
+	name             string
+	process          *os.Process
+	started, stopped string           // what it logs about its workers
+	submit           func(key string) // starts a job that holds key
+}
+
+func newPythonHost(t *testing.T) pythonHost {
+	t.Helper()
+	h := pythonHost{t: t, cluster: scenarioCluster(t, 3), dir: t.TempDir()}
+	noError(t, os.CopyFS(h.dir, os.DirFS("python/tests")))
+	return h
+}
+
+func (h pythonHost) command(args ...string) *exec.Cmd {
+	cmd := python(h.t, []string{"celery", "gevent", "gunicorn"}, args...)
+	var endpoints []string
+	for _, node := range h.cluster.Nodes {
+		endpoints = append(endpoints, node.WebAddr)
+	}
+	cmd.Dir, cmd.Env = h.dir, append(cmd.Env, "LEASENODE_ENDPOINTS="+strings.Join(endpoints, ","))
+	return cmd
+}
+
+func (h pythonHost) start(name string, args ...string) *os.Process {
+	log, err := os.Create(filepath.Join(h.dir, name+".log"))
+	noError(h.t, err)
+	defer log.Close()
+	cmd := h.command(args...)
+	cmd.Stdout, cmd.Stderr = log, log
+	noError(h.t, cmd.Start())
+	h.t.Cleanup(func() {
+		_ = cmd.Wait() // killed by the test's context
+		if h.t.Failed() {
+			h.t.Log(h.log(name))
+		}
+	})
+	return cmd.Process
+}
+
+func (h pythonHost) gunicorn(worker string) pythonServer {
+	addr := h.cluster.FreeAddr()
+	process := h.start(worker, "-m", "gunicorn", "--preload", "-k", worker, "-b", addr, "--timeout", "300", "--graceful-timeout", "300", "hosted:wsgi")
+	return pythonServer{name: worker, process: process, started: "Booting worker", stopped: "Worker exiting", submit: func(key string) {
+		h.cluster.Eventually("gunicorn accepts a request", func(ctx context.Context) bool {
+			conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
+			if err != nil {
+				return false
+			}
+			defer conn.Close()
+			_, err = fmt.Fprintf(conn, "GET /%s HTTP/1.0\r\n\r\n", key)
+			return err == nil
+		})
+	}}
+}
+
+func (h pythonHost) celery() pythonServer {
+	h.write("tasks.py", []byte(pythonExamples(h.t, "Run a scheduled job once")[0]))
+	h.write("worker.py", []byte("from celery.__main__ import main\nmain()\n")) // a reload cannot repeat "python -m"
+	noError(h.t, os.Mkdir(filepath.Join(h.dir, "queue"), 0o700))
+	noError(h.t, os.Mkdir(filepath.Join(h.dir, "outbox"), 0o700))
+	process := h.start("celery", "worker.py", "-A", "hosted_celery", "worker", "--pool", "prefork", "--concurrency", "2",
+		"--loglevel", "info", "--without-heartbeat", "--without-gossip", "--without-mingle")
+	return pythonServer{name: "celery", process: process, started: " ready.", stopped: "Restarting", submit: func(key string) {
+		outputIn(h.t, h.dir, h.command("hosted_celery.py", key))
+	}}
+}
+
+func (h pythonHost) write(name string, data []byte) {
+	noError(h.t, os.WriteFile(filepath.Join(h.dir, name), data, 0o600))
+}
+
+func (h pythonHost) log(name string) string {
+	text, err := os.ReadFile(filepath.Join(h.dir, name+".log"))
+	noError(h.t, err)
+	return string(text)
+}
+
+func (h pythonHost) await(name string) {
+	h.cluster.Eventually(name+" exists", func(context.Context) bool {
+		_, err := os.Stat(filepath.Join(h.dir, name))
+		return err == nil
+	})
+}
