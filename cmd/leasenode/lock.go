@@ -2,11 +2,9 @@ package main
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"slices"
 	"strconv"
 	"time"
@@ -27,10 +25,12 @@ func (a *app) lockCommand() *cobra.Command {
 COMMAND receives LEASENODE_KEY, LEASENODE_EPOCH and, with --slots, LEASENODE_SLOT. The
 resource that it writes to should reject lower epochs.
 
+Signals reach COMMAND as they would without lock. After SIGTERM, SIGINT or SIGQUIT, lock
+renews the lease until all of COMMAND's processes have exited. Otherwise, processes that
+outlive COMMAND are killed after a tenth of --ttl. A waiting lock ignores reload signals.
+
 If renewals fail, COMMAND's process group gets SIGTERM when a fifth of --ttl remains, and
-SIGKILL when a tenth remains. If the lease is lost, it gets SIGKILL immediately. Processes
-that outlive COMMAND are killed after a tenth of --ttl, before the release. SIGINT,
-SIGTERM, SIGHUP, SIGQUIT, SIGUSR1 and SIGUSR2 are forwarded.
+SIGKILL when a tenth remains. If the lease has ended, it gets SIGKILL immediately.
 
 A separate guard process enforces these deadlines even if lock is stopped or killed:
 
@@ -58,12 +58,18 @@ Exit codes: that of COMMAND, or 128+n for signal n; 2 usage error; 3 still held 
 	}
 	flags := cmd.Flags()
 	flags.StringVar(&r.owner, "owner", "", "owner name (default: HOST:PID:RANDOM)")
-	flags.DurationVar(&r.ttl, "ttl", defaultTTL, "lease duration, 100ms to 24h")
+	flags.DurationVar(&r.ttl, "ttl", holder.DefaultTTL, "lease duration, 100ms to 24h")
 	flags.DurationVar(&r.wait, "wait", 0, "how long to wait if the key is held (default: no limit)")
 	flags.BoolVar(&r.quiet, "quiet", false, "suppress progress messages and the error for a held key")
 	flags.DurationVar(&r.atLeast, "at-least", 0, "minimum hold time, even after exit, up to 24h; --wait defaults to 0s")
 	flags.BoolVar(&r.skipIfHeld, "skip-if-held", false, "exit with 0 if the key is held; --wait defaults to 0s")
 	flags.IntVar(&r.slots, "slots", 0, fmt.Sprintf("acquire one of N keys, KEY/0 to KEY/N-1; at most %d", holder.MaxSlots))
+	cmd.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
+		if flags.NArg() > 1 { // the flag follows COMMAND
+			return usagef(`lock requires "--" before the command: lock KEY -- COMMAND [ARG...]`)
+		}
+		return cmd.Root().FlagErrorFunc()(cmd, err)
+	})
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		a.running = true
 		r.noLimit = !flags.Changed("wait") && r.atLeast == 0 && !r.skipIfHeld
@@ -132,6 +138,9 @@ func (r *lockCall) print(format string, args ...any) {
 // key is silent on standard error.
 func (r *lockCall) result(err error) error {
 	if exit, ok := errors.AsType[*lockrun.ExitError](err); ok {
+		if r.app.exitBy != nil {
+			r.app.exitBy(exit.Signal)
+		}
 		return &exitError{code: exit.Code, err: exit.Err}
 	}
 	if r.skipIfHeld && lease.CodeOf(err) == lease.CodeHeld {
@@ -146,7 +155,7 @@ func (r *lockCall) result(err error) error {
 
 func (r *lockCall) run(ctx context.Context) error {
 	if r.owner == "" {
-		r.owner = uniqueOwner()
+		r.owner = holder.DefaultOwner()
 	}
 	if r.wait < 0 {
 		return usagef("--wait must not be negative, got %v", r.wait)
@@ -159,8 +168,7 @@ func (r *lockCall) run(ctx context.Context) error {
 	}
 	// Signals are forwarded to the command instead of canceling lock.
 	ctx = context.WithoutCancel(ctx)
-	signals, ignore := lockrun.Signals()
-	defer ignore()
+	r.app.signals.Subscribe()
 	return r.app.withCluster(func(c clusterClient) error {
 		waiter := r.app.newWaitingClient(c, r.key, r.print)
 		h, err := holder.New(waiter, holder.Config{Owner: r.owner, TTL: r.ttl, Margin: r.margin(), Logger: slog.New(slog.DiscardHandler)})
@@ -168,13 +176,18 @@ func (r *lockCall) run(ctx context.Context) error {
 			return err
 		}
 		defer h.Close()
-		l, err := r.await(ctx, h, waiter, signals)
+		l, err := r.await(ctx, h, waiter)
 		if err != nil {
+			r.abandon(ctx, h)
 			return err
 		}
 		r.printProgress("acquired %q at epoch %d", l.Key(), l.Epoch())
-		err = r.commandFor(l).Run(l, signals)
-		r.release(ctx, l)
+		started, err := r.commandFor(l).Run(l, &r.app.signals)
+		if started {
+			r.release(ctx, l)
+		} else {
+			r.releaseUnused(ctx, c, l)
+		}
 		return err
 	})
 }
@@ -189,12 +202,4 @@ func (r *lockCall) commandFor(l *holder.Lease) lockrun.Command {
 		Args: r.command, Env: env, Stdin: p.stdin, Stdout: p.stdout, Stderr: p.stderr,
 		Margin: r.margin(), Grace: r.grace(), Name: p.name, Print: r.print,
 	}
-}
-
-func uniqueOwner() string {
-	host, err := os.Hostname()
-	if err != nil {
-		host = "unknown" // informational only
-	}
-	return fmt.Sprintf("%s:%d:%s", host, os.Getpid(), rand.Text()[:8])
 }

@@ -4,9 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/lockrun"
@@ -15,28 +15,26 @@ import (
 )
 
 // await acquires the key. It gives up after --wait, or on a signal.
-func (r *lockCall) await(ctx context.Context, h *holder.Holder, waiter *waitingClient, signals chan os.Signal) (*holder.Lease, error) {
+func (r *lockCall) await(ctx context.Context, h *holder.Holder, waiter *waitingClient) (*holder.Lease, error) {
 	waiting, cancel := context.WithCancel(ctx)
 	defer cancel()
-	var caught os.Signal
+	var caught syscall.Signal
 	var joined sync.WaitGroup
 	joined.Go(func() {
-		select {
-		case caught = <-signals:
+		if caught = r.app.signals.AwaitStop(waiting); caught != 0 {
 			cancel()
-		case <-waiting.Done():
 		}
 	})
 	l, err := r.queue(waiting, h, waiter)
 	cancel()
 	joined.Wait()
-	if caught == nil {
+	if caught == 0 {
 		return l, asNotRun(err)
 	}
 	if l != nil {
-		r.release(ctx, l)
+		r.releaseUnused(ctx, waiter, l)
 	}
-	return nil, &exitError{code: lockrun.SignalCode(caught), err: fmt.Errorf("%v while waiting for %q", caught, r.key)}
+	return nil, lockrun.SignalError(caught, fmt.Errorf("%v while waiting for %q", caught, r.key))
 }
 
 // queue waits for the key. The cluster always has --timeout to respond, even if --wait is shorter.
@@ -84,10 +82,10 @@ func (r *lockCall) waitInQueue(ctx context.Context, h *holder.Holder) (*holder.L
 // release releases the lease. If that fails, the next owner must wait for it to expire.
 func (r *lockCall) release(ctx context.Context, l *holder.Lease) {
 	timeout, left := r.app.timeout, r.ttl
-	if fence, ok := errors.AsType[*lease.FencedError](l.Check()); ok {
-		if fence.Reason == lease.ReasonLost {
-			return
-		}
+	if l.Ended() {
+		return
+	}
+	if fence, ok := errors.AsType[*lease.FencedError](l.Check()); ok && fence.Reason != lease.ReasonLost {
 		timeout, left = min(timeout, r.grace()), r.margin()
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -101,4 +99,24 @@ func (r *lockCall) release(ctx context.Context, l *holder.Lease) {
 		return
 	}
 	r.printProgress("released %q", l.Key())
+}
+
+// releaseUnused releases a lease whose command never started. It disregards --at-least, so that
+// another host can run the job.
+func (r *lockCall) releaseUnused(ctx context.Context, store lease.Store, l *holder.Lease) {
+	ctx, cancel := context.WithTimeout(ctx, r.app.timeout)
+	defer cancel()
+	switch _, err := store.Release(ctx, lease.ReleaseRequest{Key: l.Key(), Owner: l.Owner(), Epoch: l.Epoch()}); {
+	case err == nil:
+		r.printProgress("released %q", l.Key())
+	case lease.CodeOf(err) != lease.CodeLost:
+		r.print("cannot release %q: %v", l.Key(), err)
+	}
+}
+
+// abandon waits until h has released any grant that was in flight when lock gave up.
+func (r *lockCall) abandon(ctx context.Context, h *holder.Holder) {
+	ctx, cancel := context.WithTimeout(ctx, r.app.timeout)
+	defer cancel()
+	_ = h.Shutdown(ctx) // such a grant expires, and the caller reports why lock gave up
 }

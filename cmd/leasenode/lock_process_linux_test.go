@@ -29,14 +29,14 @@ func TestLock(t *testing.T) {
 			"killed":               lockKilled,
 			"guard killed":         lockGuardKilled,
 			"stopped":              lockStopped,
-			"signals":              lockSignals,
-			"ignored signals":      lockIgnoredSignals,
-			"signal while waiting": lockInterruptedWaiting,
+			"signals before start": lockSignalsBeforeStart,
+			"drains":               lockDrains,
+			"evicted":              lockEvicted,
+			"sd_notify":            lockNotifies,
 			"leftovers":            lockLeftovers,
 			"leftovers may finish": lockLeftoversFinish,
 			"lost":                 lockLost,
 			"released by hand":     lockReleasedByHand,
-			"file descriptors":     lockDescriptors,
 			"cannot be executed":   lockNotExecutable,
 			"in a terminal":        lockTerminal,
 			"from the background":  lockForeground,
@@ -163,8 +163,6 @@ func lockPassesOn(t *testing.T, d *devCluster) {
 	check(t, "output", got.stdout, "passes 1\n")
 	d.free(t, "passes")
 
-	l = d.lock(t, "passes", `kill -KILL $$`)
-	l.ends(t, lockrun.ExitSignal+int(syscall.SIGKILL), "epoch 2", "released")
 	l = d.lock(t, "passes", `exit 0`, "-o", "json", "--wait", "0s", "--owner", "me")
 	check(t, "json", l.ends(t, exitOK).stdout, "")
 	var r recordJSON
@@ -250,50 +248,6 @@ func lockStopped(t *testing.T, d *devCluster) {
 	checkGone(t, "the command", self)
 }
 
-func lockSignals(t *testing.T, d *devCluster) {
-	l := d.lock(t, "signals", `
-		trap 'echo hup' HUP; trap 'echo usr1' USR1; trap 'echo int' INT; trap 'echo term; exit 9' TERM
-		echo $$ >self; while :; do sleep 0.05; done`)
-	l.pid(t, "self")
-	for s, word := range map[syscall.Signal]string{syscall.SIGHUP: "hup", syscall.SIGUSR1: "usr1", syscall.SIGINT: "int"} {
-		l.signal(t, s)
-		l.says(t, word)
-	}
-	l.terminate(t)
-	l.ends(t, 9, `released "signals"`)
-
-	// With exec: a shell that is interrupted while it forks waits for a child that missed the signal.
-	l = d.lock(t, "signals", `echo $$ >self; exec sleep 100`)
-	l.pid(t, "self")
-	l.interrupt(t)
-	l.ends(t, lockrun.ExitSignal+int(syscall.SIGINT), `released "signals"`)
-	d.free(t, "signals")
-}
-
-// lockIgnoredSignals holds that the command ignores the signals that lock was started
-// with ignored, as by nohup.
-func lockIgnoredSignals(t *testing.T, d *devCluster) {
-	const script = `trap '' HUP; exec "$@"`
-	list := []string{"grep", "SigIgn", "/proc/self/status"}
-	plain := runShell(t, script, list...)
-	under := runShell(t, script, append([]string{binaries.Leasenode(t), "lock", "ignored", "--endpoints", d.endpoints(), "--"}, list...)...)
-	check(t, "ignored signals", under, plain)
-}
-
-func lockInterruptedWaiting(t *testing.T, d *devCluster) {
-	var r recordJSON
-	d.must(t, &r, "acquire", "busy", "--owner", "other", "--ttl", "1h")
-	for _, s := range []syscall.Signal{syscall.SIGTERM, syscall.SIGHUP} {
-		l := d.lock(t, "busy", `echo never`)
-		l.says(t, `waiting for "busy", held by "other" at epoch 1`)
-		l.signal(t, syscall.SIGSTOP)
-		l.signal(t, syscall.SIGCONT) // which is no reason to give up
-		l.signal(t, s)
-		got := l.ends(t, lockrun.ExitSignal+int(s), s.String()+` while waiting for "busy"`)
-		check(t, "output", got.stdout, "")
-	}
-}
-
 // lockLeftovers holds that lock kills what the command has left behind before it
 // releases the key.
 func lockLeftovers(t *testing.T, d *devCluster) {
@@ -302,7 +256,7 @@ func lockLeftovers(t *testing.T, d *devCluster) {
 		setsid sh -c 'sleep 100 & echo $! >deep; wait' & echo $! >daemon
 		while ! test -s deep; do sleep 0.02; done
 		exit 3`)
-	got := l.ends(t, 3, `released "leftovers"`)
+	got := l.ends(t, 3, "killed the processes that sh left running", `released "leftovers"`)
 	if strings.Contains(got.stderr, "killed sh") {
 		t.Errorf("%s", got.stderr)
 	}
@@ -352,23 +306,6 @@ func lockReleasedByHand(t *testing.T, d *devCluster) {
 	l.finish(t)
 }
 
-// lockDescriptors holds that the command gets the file descriptors that lock was started
-// with, and none of lock's own.
-func lockDescriptors(t *testing.T, d *devCluster) {
-	const script = `exec 3</dev/null 9</dev/null; cd /proc/self/fd; exec "$@"`
-	list := []string{"sh", "-c", "echo /proc/$$/fd/*"}
-	plain := runShell(t, script, list...)
-	under := runShell(t, script, append([]string{binaries.Leasenode(t), "lock", "descriptors", "--endpoints", d.endpoints(), "--"}, list...)...)
-	numbers := func(s string) string {
-		var names []string
-		for _, path := range strings.Fields(s) {
-			names = append(names, filepath.Base(path))
-		}
-		return strings.Join(names, " ")
-	}
-	check(t, "file descriptors", numbers(under), numbers(plain))
-}
-
 func lockNotExecutable(t *testing.T, d *devCluster) {
 	path := filepath.Join(t.TempDir(), "broken")
 	syscall.ForkLock.RLock() // a child that inherited the open file would cause ETXTBSY
@@ -377,7 +314,7 @@ func lockNotExecutable(t *testing.T, d *devCluster) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	got := launch(t, "lock", "broken", "--endpoints", d.endpoints(), "--", path).finish(t)
+	got := launch(t, "lock", "broken", "--at-least", "1h", "--endpoints", d.endpoints(), "--", path).finish(t)
 	check(t, "code", got.code, lockrun.ExitNotFound)
 	if !strings.Contains(got.stderr, "cannot run") || !strings.Contains(got.stderr, "released") {
 		t.Errorf("%s", got.stderr)

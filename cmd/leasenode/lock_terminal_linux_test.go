@@ -112,7 +112,7 @@ func lockTerminal(t *testing.T, d *devCluster) {
 		binaries.Leasenode(t), "lock", "terminal", "--endpoints", d.endpoints(), "--", "sh", "-c", reader)
 	s.enter(t, "", "reading")
 	s.enter(t, "hello\n", "command got hello")
-	s.enter(t, "\x1a", "^Z") // which does not stop it for good
+	s.enter(t, "\x1a", "^Z") // no effect in a shell without job control
 	s.enter(t, "again\n", "command got again")
 	s.enter(t, "\x03", "interrupted")
 	s.enter(t, "", "code 8")

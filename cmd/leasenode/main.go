@@ -32,10 +32,13 @@ import (
 )
 
 func main() {
+	signals, stopRecording := lockrun.NewSignals()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	// The first signal stops the command cleanly. It also restores the default action, so that
 	// the second ends the process immediately.
 	context.AfterFunc(ctx, stop)
+	context.AfterFunc(ctx, stopRecording)
+	var fatal syscall.Signal
 	code := run(ctx, process{
 		name:     os.Args[0],
 		args:     os.Args[1:],
@@ -46,9 +49,11 @@ func main() {
 		zone:     time.Local,
 		dial:     dialCluster,
 		redirect: redirectProcess,
+		signals:  signals,
+		exitBy:   func(sig syscall.Signal) { fatal = sig },
 	})
-	if ctx.Err() != nil && code == lockrun.SignalCode(os.Interrupt) {
-		lockrun.RaiseInterrupt()
+	if fatal != 0 {
+		lockrun.Raise(fatal)
 	}
 	os.Exit(code)
 }

@@ -5,10 +5,12 @@ import (
 	"errors"
 	"io"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/leasenode/leasenode/cmd/leasenode/internal/lockrun"
 	"github.com/leasenode/leasenode/internal/base/logqueue"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 )
@@ -25,6 +27,9 @@ type process struct {
 	// redirect applies the process-wide part of [app.queueDiagnostics]. It is nil if the run does not
 	// own the process.
 	redirect func(io.Writer)
+	signals  lockrun.Signals
+	// exitBy makes the process die from a signal after the run. It is nil if redirect is.
+	exitBy func(syscall.Signal)
 }
 
 // app holds the global flags and state of one invocation.

@@ -3,6 +3,7 @@ package lockrun
 import (
 	"fmt"
 	"io"
+	"syscall"
 	"time"
 
 	"github.com/leasenode/leasenode/lease"
@@ -37,7 +38,17 @@ type Command struct {
 type ExitError struct {
 	Code int
 	Err  error
+	// Signal, if not 0, is the signal from which lock should die. Code applies if it cannot.
+	Signal syscall.Signal
 }
+
+// SignalError returns the result of a lock that sig has ended. err may be nil.
+func SignalError(sig syscall.Signal, err error) *ExitError {
+	return &ExitError{Code: SignalCode(sig), Err: err, Signal: sig}
+}
+
+// SignalCode returns the exit code that a shell reports for a process terminated by sig.
+func SignalCode(sig syscall.Signal) int { return ExitSignal + int(sig) }
 
 func (e *ExitError) Error() string {
 	if e.Err == nil {

@@ -125,9 +125,12 @@ func (d *deadline) exit(now time.Duration) {
 	}
 }
 
+// drain lets the remaining processes run for as long as the lease is held.
+func (d *deadline) drain() { d.exited = false }
+
 // backstop decides when lock kills the command because the guard has failed to.
 type backstop struct {
-	wait      time.Duration // how long the guard has after the fence
+	wait      time.Duration // how long the guard has after the deadline
 	heldUntil time.Duration // the last deadline sent to the guard
 }
 
@@ -139,7 +142,7 @@ func (b *backstop) record(now, remaining time.Duration) {
 }
 
 // left returns how long to wait for the guard when lock notices the fence at now. It counts from
-// the deadline if that has passed, because lock may have been stopped while the next owner started.
+// the deadline, as the guard does: an eviction fences earlier, and a stopped lock notices later.
 func (b *backstop) left(now time.Duration) time.Duration {
-	return max(0, min(now, b.heldUntil)+b.wait-now)
+	return max(0, b.heldUntil+b.wait-now)
 }

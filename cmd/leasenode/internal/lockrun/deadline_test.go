@@ -128,7 +128,7 @@ func TestBackstop(t *testing.T) {
 	b := backstop{wait: 150 * ms}
 	b.record(200*ms, 800*ms)
 	b.record(1010*ms, 0) // after the deadline
-	for now, want := range map[time.Duration]time.Duration{500 * ms: 150 * ms, 1000 * ms: 150 * ms, 1100 * ms: 50 * ms, time.Hour: 0} {
+	for now, want := range map[time.Duration]time.Duration{500 * ms: 650 * ms, 1000 * ms: 150 * ms, 1100 * ms: 50 * ms, time.Hour: 0} {
 		if got := b.left(now); got != want {
 			t.Errorf("fenced at %v: the guard has %v, want %v", now, got, want)
 		}

@@ -8,6 +8,8 @@
 //
 //	run.go         lock's side: starts the guard, responds to it, reports to the user
 //	supervisor.go  the guard's side: starts, signals and kills the command
+//	signals.go     which signals lock catches, and which end its wait
+//	relay.go       which processes get a forwarded signal
 //	deadline.go    when to stop and kill
 //	protocol.go    messages between lock and the guard
 //	reap.go        cleanup if the guard is killed

@@ -21,11 +21,14 @@ func commandAttributes() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 }
 
-// killChildren kills the children of this process, which then adopts their children.
-func killChildren() {
+// orphans returns the topmost processes that an exited command has left, as arguments for kill.
+func orphans(int) []int { return children() }
+
+// children returns the children of this process.
+func children() (pids []int) {
 	entries, err := os.ReadDir("/proc")
 	if err != nil {
-		return // only the process group is covered then
+		return nil // only the process group is covered then
 	}
 	for _, entry := range entries {
 		pid, err := strconv.Atoi(entry.Name())
@@ -34,9 +37,10 @@ func killChildren() {
 		}
 		// Waitid succeeds only for a child, whose PID cannot be reused until it is reaped.
 		if unix.Waitid(unix.P_PID, pid, nil, unix.WEXITED|unix.WNOHANG|unix.WNOWAIT, nil) == nil {
-			_ = syscall.Kill(pid, syscall.SIGKILL)
+			pids = append(pids, pid)
 		}
 	}
+	return pids
 }
 
 // isGroupGone reports whether a process group is empty.

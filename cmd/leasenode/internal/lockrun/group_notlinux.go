@@ -13,8 +13,11 @@ func adoptOrphans() {}
 // commandAttributes gives the command its own process group.
 func commandAttributes() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }
 
-// killChildren does nothing: a process that has left the process group cannot be found.
-func killChildren() {}
+// orphans returns the process group of an exited command, as an argument for kill.
+func orphans(group int) []int { return []int{-group} }
+
+// children returns nothing: a process that has left the process group cannot be found.
+func children() []int { return nil }
 
 // isGroupGone reports whether a process group is empty or has only zombies, which cannot be
 // signaled.

@@ -27,15 +27,20 @@ const (
 	msgFenced  messageKind = "fenced"  // the command was sent SIGTERM
 	msgKilled  messageKind = "killed"  // the command was killed
 	msgCtrlC   messageKind = "ctrl-c"  // Ctrl-C has killed the command without reaching the group of lock
-	msgEnded   messageKind = "ended"   // all processes have exited; number: the command's exit code
+	msgEnded   messageKind = "ended"   // all processes have exited; number: the command's exit code, or its negated signal
+
+	msgSuspend   messageKind = "suspend"   // lock has to stop, as the command has; number: its process ID, or 0 for its group
+	msgLeftovers messageKind = "leftovers" // processes that outlived the command were killed
 )
 
 // From lock to the guard.
 const (
-	msgRemaining messageKind = "remaining" // response to msgPoll, in nanoseconds; 0: not held
-	msgFence     messageKind = "fence"     // send the command SIGTERM
-	msgKill      messageKind = "kill"      // kill the command
-	msgSignal    messageKind = "signal"    // forward the signal with that number
+	msgRemaining   messageKind = "remaining" // response to msgPoll, in nanoseconds; 0: not held
+	msgFence       messageKind = "fence"     // send the command SIGTERM
+	msgKill        messageKind = "kill"      // kill the command
+	msgIgnore      messageKind = "ignore"    // number: the set of signals that the command inherits as ignored
+	msgSignal      messageKind = "signal"    // forward the signal with that number
+	msgGroupSignal messageKind = "group"     // like msgSignal, but the process group of lock has received it
 )
 
 // send writes m. It ignores errors: they mean that the peer has exited, which the reader detects.

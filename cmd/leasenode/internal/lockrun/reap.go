@@ -27,3 +27,23 @@ func killAll(group int) (hadChildren bool) {
 		}
 	}
 }
+
+// killChildren kills the children of this process, which then adopts their children.
+func killChildren() {
+	for _, pid := range children() {
+		_ = syscall.Kill(pid, syscall.SIGKILL)
+	}
+}
+
+// reapStrays reaps the orphans that lock adopts as process 1 of a container, such as those of
+// health checks. The guard reaps those of the command.
+func reapStrays(guard int) {
+	if syscall.Getpid() != 1 {
+		return
+	}
+	for _, pid := range children() {
+		if pid != guard {
+			_, _ = syscall.Wait4(pid, nil, syscall.WNOHANG, nil)
+		}
+	}
+}

@@ -5,10 +5,8 @@ package lockrun
 import (
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"os/exec"
-	"os/signal"
 	"strconv"
 	"sync"
 	"syscall"
@@ -20,70 +18,75 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// CheckExecutable returns an *[ExitError] if a command does not exist or cannot be executed.
-func CheckExecutable(command string) error {
-	if _, err := exec.LookPath(command); err != nil {
-		return notExecutable(command, err)
-	}
-	return nil
-}
-
-func notExecutable(command string, err error) *ExitError {
-	code := ExitNotExecutable
-	if errors.Is(err, exec.ErrNotFound) || errors.Is(err, fs.ErrNotExist) {
-		code = ExitNotFound
-	}
-	var inner *exec.Error
-	if errors.As(err, &inner) {
-		err = inner.Err
-	}
-	return &ExitError{Code: code, Err: fmt.Errorf("cannot run %q: %w", command, err)}
-}
-
-// Run runs the command while l is held, forwards signals from [Signals], and returns when all of
-// its processes have exited. It returns an [*ExitError] for a nonzero exit code, and a
-// [*StoppedError] if the command was fenced.
-func (c Command) Run(l *holder.Lease, signals chan os.Signal) error {
+// Run runs the command while l is held, forwards signals, and returns when all of its processes
+// have exited. It returns an [*ExitError] for a nonzero exit status, and a [*StoppedError] if the
+// command was fenced. started is false if the command certainly did not run.
+func (c Command) Run(l *holder.Lease, signals *Signals) (started bool, err error) {
 	adoptOrphans() // in case the guard is killed
+	var stopProxy func()
+	c.Env, stopProxy = proxyNotifications(c.Env)
+	defer stopProxy()
 	g, err := c.startGuard(l)
 	if err != nil {
-		return err
+		return false, err
 	}
 	defer g.join()
-	jobs := startJobControl()
+	message{kind: msgIgnore, number: int64(signals.ignored)}.send(g.toGuard)
+	err = g.run(signals)
+	return g.started, err
+}
+
+// run responds to the guard, to signals and to the fence until the command has exited.
+func (g *guardProcess) run(signals *Signals) error {
+	jobs := startJobControl(signals)
 	defer jobs.close()
-	signal.Notify(signals, syscall.SIGCONT) // it may have been moved to the foreground
+	g.relay.probe.start()
+	defer g.relay.probe.stop()
 	overdue := time.NewTimer(24 * time.Hour)
 	overdue.Stop()
-	fenced := l.Context().Done()
+	fenced := g.lease.Context().Done()
 	for {
 		select {
+		case <-time.After(g.relay.flush(g.clock.Monotonic(), jobs.terminal, g.toGuard)):
 		case m, ok := <-g.messages:
+			if !g.started {
+				if sig := signals.pendingStop(); sig != 0 {
+					return SignalError(sig, nil)
+				}
+			}
 			if !ok {
 				return g.takeOver()
 			}
 			if done, err := g.handle(m); done {
 				return err
 			}
-		case <-jobs.signals:
-			jobs.handle(g.group)
-		case s := <-signals:
-			if s == syscall.SIGCONT {
-				jobs.listen()
+			jobs.listen()
+			reapStrays(g.cmd.Process.Pid)
+		case received := <-jobs.signals:
+			jobs.pause()
+			g.forward(signalNumber(received))
+		case received := <-signals.received:
+			sig := signalNumber(received)
+			if !g.started && signals.endsWait(sig) {
+				return SignalError(sig, nil)
 			}
-			if number, ok := s.(syscall.Signal); ok {
-				message{kind: msgSignal, number: int64(number)}.send(g.toGuard)
-			}
+			g.forward(sig)
 		case <-fenced:
 			fenced = nil
-			g.fence()
-			overdue.Reset(g.backstop.left(g.clock.Monotonic()))
+			overdue.Reset(g.fence())
 		case <-overdue.C:
 			// The guard is unresponsive, probably stopped. Kill it, so that takeOver kills the
 			// command.
 			g.overdue = true
 			_ = g.cmd.Process.Kill()
 		}
+	}
+}
+
+// forward passes a signal to the command, if it has started.
+func (g *guardProcess) forward(sig syscall.Signal) {
+	if g.started {
+		g.relay.add(sig, g.clock.Monotonic())
 	}
 }
 
@@ -96,10 +99,12 @@ type guardProcess struct {
 	toGuard  *os.File
 	from     *os.File
 	joined   sync.WaitGroup
+	started  bool               // the guard was allowed to start the command, and is not known to have failed
 	group    int                // process group of the command, once the guard has reported it
 	fenced   *lease.FencedError // set once the command is fenced
 	clock    interface{ Monotonic() time.Duration }
 	backstop backstop
+	relay    relay
 	overdue  bool // the guard was killed for not exiting after the fence
 }
 
@@ -166,11 +171,17 @@ func (g *guardProcess) handle(m message) (done bool, err error) {
 		now := g.clock.Monotonic()
 		remaining := g.lease.Remaining()
 		g.backstop.record(now, remaining)
+		g.started = g.started || remaining > 0
 		message{kind: msgRemaining, number: int64(remaining)}.send(g.toGuard)
 	case msgStarted:
 		g.group = int(m.number)
 	case msgStopped:
 		g.command.Print("%s was stopped by %s; %q stays held until it continues and exits", name, unix.SignalName(syscall.Signal(m.number)), g.lease.Key())
+	case msgSuspend:
+		suspend(int(m.number))
+		g.forward(syscall.SIGCONT)
+	case msgLeftovers:
+		g.command.Print("killed the processes that %s left running", name)
 	case msgCtrlC:
 		_ = syscall.Kill(0, syscall.SIGINT) // a script that calls lock must see it too
 	case msgFenced:
@@ -182,12 +193,16 @@ func (g *guardProcess) handle(m message) (done bool, err error) {
 			g.command.Print("killed %s: it did not exit in time", name)
 		}
 	case msgFailed:
+		g.started = false
 		return true, &ExitError{Code: int(m.number), Err: fmt.Errorf("cannot run %q: %s", name, m.text)}
 	case msgEnded:
+		g.started = g.group != 0
 		switch {
 		case g.fenced != nil:
 			return true, &StoppedError{name, g.fenced}
-		case m.number != 0:
+		case m.number < 0:
+			return true, SignalError(syscall.Signal(-m.number), nil)
+		case m.number > 0:
 			return true, &ExitError{Code: int(m.number)}
 		}
 		return true, nil
@@ -195,13 +210,16 @@ func (g *guardProcess) handle(m message) (done bool, err error) {
 	return false, nil
 }
 
-// fence makes the guard stop the command, or kill it if the cluster has ended the lease.
-func (g *guardProcess) fence() {
-	kind := msgFence
+// fence makes the guard stop the command, or kill it if the cluster has ended the lease. It returns
+// how long the guard has for that.
+func (g *guardProcess) fence() time.Duration {
+	left := g.backstop.left(g.clock.Monotonic())
 	if g.fenceReason().Reason == lease.ReasonLost && g.lease.Ended() {
-		kind = msgKill
+		message{kind: msgKill}.send(g.toGuard)
+		return min(left, g.backstop.wait)
 	}
-	message{kind: kind}.send(g.toGuard)
+	message{kind: msgFence}.send(g.toGuard)
+	return left
 }
 
 // reportFence prints, once, why the command is being stopped.
@@ -225,6 +243,7 @@ func (g *guardProcess) fenceReason() *lease.FencedError {
 // takeOver kills what a killed guard has left behind, and returns the result.
 func (g *guardProcess) takeOver() error {
 	_ = g.cmd.Wait()
+	g.relay.probe.stop()
 	started := killAll(g.group) || g.group != 0
 	if g.overdue || g.lease.Check() != nil {
 		g.reportFence()

@@ -3,9 +3,10 @@
 package lockrun
 
 import (
+	"context"
 	"errors"
 	"fmt"
-	"os"
+	"syscall"
 
 	"github.com/leasenode/leasenode/holder"
 )
@@ -15,17 +16,23 @@ func CheckExecutable(string) error {
 	return fmt.Errorf("lock is not supported on this platform: %w", errors.ErrUnsupported)
 }
 
-// Signals returns no signals.
-func Signals() (chan os.Signal, func()) { return nil, func() {} }
+// Signals receives no signals.
+type Signals struct{}
 
-// SignalCode returns the exit code of a failure.
-func SignalCode(os.Signal) int { return 1 }
+// NewSignals returns the zero value.
+func NewSignals() (s Signals, stop func()) { return s, func() {} }
+
+// Subscribe does nothing.
+func (*Signals) Subscribe() {}
+
+// AwaitStop returns 0.
+func (*Signals) AwaitStop(context.Context) syscall.Signal { return 0 }
 
 // Run returns [errors.ErrUnsupported].
-func (c Command) Run(*holder.Lease, chan os.Signal) error { return errors.ErrUnsupported }
+func (c Command) Run(*holder.Lease, *Signals) (bool, error) { return false, errors.ErrUnsupported }
 
 // Run returns [errors.ErrUnsupported].
 func (g Guard) Run() error { return errors.ErrUnsupported }
 
-// RaiseInterrupt does nothing.
-func RaiseInterrupt() {}
+// Raise does nothing.
+func Raise(syscall.Signal) {}

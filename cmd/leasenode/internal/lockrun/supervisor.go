@@ -5,8 +5,9 @@ package lockrun
 import (
 	"errors"
 	"os"
-	"os/exec"
+	"os/signal"
 	"runtime"
+	"slices"
 	"syscall"
 	"time"
 
@@ -44,13 +45,16 @@ type supervisor struct {
 	terminal      terminal
 	wantsTerminal bool           // the command gets the foreground as soon as lock has it
 	reportedStop  syscall.Signal // the last one: a CPU limiter stops a process many times a second
-	forwardedInt  bool           // lock has forwarded a SIGINT
 	interrupted   bool           // Ctrl-C has killed the command without reaching the group of lock
+
+	probe     probe
+	forwarded [maxSignal + 1]bool // the signals that lock has received
+	shutdown  *shutdown           // nil unless the command was told to stop
 
 	group     int              // process id and group of the command; 0 before its start
 	children  chan childStatus // nil when no child is left
 	exited    bool             // the command has exited
-	code      int              // its exit code
+	code      int              // its exit code, or the negated signal that killed it
 	groupGone bool             // the group was empty, so its ID may be reused
 	killed    bool             // something was killed
 	done      bool             // all processes have exited
@@ -67,7 +71,9 @@ func (s *supervisor) run() {
 	runtime.LockOSThread()
 	// Lock forwards signals. Catch and discard them here, because the command would inherit
 	// SIG_IGN.
-	Signals()
+	discarded := make(chan os.Signal, 1)
+	catchSignals(discarded)
+	signal.Notify(discarded, syscall.SIGTSTP, syscall.SIGTTIN, syscall.SIGTTOU)
 	s.terminal = openTerminal(os.Getppid())
 	adoptOrphans()
 	messages := make(chan message)
@@ -101,15 +107,44 @@ func (s *supervisor) handle(m message) {
 		s.deadline.fence()
 	case msgKill:
 		s.deadline.kill()
-	case msgSignal:
-		switch syscall.Signal(m.number) {
-		case syscall.SIGCONT:
-			s.wantsTerminal = isInteractive()
-			s.offerTerminal()
-		case syscall.SIGINT:
-			s.forwardedInt = true
+	case msgIgnore:
+		for sig := range signalSet(m.number).all {
+			signal.Ignore(sig)
 		}
-		s.signal(syscall.Signal(m.number))
+	case msgSignal, msgGroupSignal:
+		sig := syscall.Signal(m.number)
+		switch everywhere := s.probe.take(sig, s.clock.Monotonic()); {
+		case m.kind == msgSignal:
+			s.deliver(sig, scopeProcess)
+		case everywhere:
+			s.deliver(sig, scopeAll)
+		default:
+			s.deliver(sig, scopeGroup)
+		}
+	}
+}
+
+// deliver sends a signal of lock to the processes that would have received it without lock.
+func (s *supervisor) deliver(sig syscall.Signal, to scope) {
+	s.forwarded[sig] = true
+	if isStopRequest(sig) {
+		s.shutdown = newShutdown(sig, to)
+	}
+	switch {
+	case sig == syscall.SIGCONT:
+		s.wantsTerminal = isInteractive() // lock may have been moved to the foreground
+		if !s.offerTerminal() && to != scopeAll {
+			s.signal(sig)
+		}
+	case to == scopeAll:
+	case to == scopeGroup && s.terminal.fd >= 0 && (sig == syscall.SIGTTIN || sig == syscall.SIGTTOU):
+		if s.terminal.foreground() == s.group { // the rest of lock's pipeline needs the terminal
+			s.terminal.give(s.terminal.lockGroup)
+		}
+	case to == scopeGroup:
+		s.signal(sig)
+	case s.group != 0 && !s.exited:
+		_ = syscall.Kill(s.group, sig)
 	}
 }
 
@@ -128,19 +163,31 @@ func (s *supervisor) handleChild(c childStatus) {
 	case c.status.Exited():
 		s.exited, s.code = true, c.status.ExitStatus()
 	case c.status.Signaled():
-		s.exited, s.code = true, ExitSignal+int(c.status.Signal())
-		s.interrupted = c.status.Signal() == syscall.SIGINT && !s.forwardedInt && s.terminal.foreground() == s.group
+		sig := c.status.Signal()
+		s.exited, s.code = true, -int(sig)
+		s.interrupted = sig == syscall.SIGINT && !s.forwarded[sig] && s.terminal.foreground() == s.group
+		if s.interrupted {
+			s.shutdown = newShutdown(sig, scopeGroup)
+		}
 	}
 	if s.exited {
-		s.deadline.exit(s.clock.Monotonic())
 		s.groupGone = s.groupGone || isGroupGone(s.group)
 	}
 }
 
-// handleStop continues a command that the terminal has stopped, if it can have the foreground. That
-// includes Ctrl-Z: the shell knows only lock, and could not continue the command.
+// handleStop stops lock along with the command after Ctrl-Z, because the shell knows only lock. It
+// continues a command that needs the terminal, if it can have the foreground.
 func (s *supervisor) handleStop(sig syscall.Signal) {
-	if sig != syscall.SIGSTOP && s.terminal.foreground() == s.group {
+	inForeground := s.terminal.foreground() == s.group
+	switch {
+	case sig == syscall.SIGTSTP && s.forwarded[sig]:
+		s.forwarded[sig] = false
+		message{kind: msgSuspend, number: int64(os.Getppid())}.send(s.out)
+		return
+	case sig == syscall.SIGTSTP && inForeground:
+		message{kind: msgSuspend}.send(s.out)
+		return
+	case sig != syscall.SIGSTOP && inForeground:
 		s.signal(syscall.SIGCONT)
 		return
 	}
@@ -163,7 +210,8 @@ func (s *supervisor) offerTerminal() (given bool) {
 
 // act does what is due, and returns when to call it again.
 func (s *supervisor) act() time.Duration {
-	do, delay := s.deadline.next(s.clock.Monotonic())
+	now := s.clock.Monotonic()
+	do, delay := s.deadline.next(now)
 	switch do {
 	case doPoll:
 		message{kind: msgPoll}.send(s.out)
@@ -173,19 +221,39 @@ func (s *supervisor) act() time.Duration {
 		s.signal(syscall.SIGTERM)
 		s.signal(syscall.SIGCONT) // a stopped process does not handle SIGTERM
 		s.reportFence()
+		s.shutdown = newShutdown(syscall.SIGTERM, scopeGroup)
 	case doKill:
 		s.kill()
 	}
 	s.offerTerminal() // polled, because the fg of bash sends no SIGCONT to a running job
-	if s.exited && s.children == nil && isGroupGone(s.group) {
-		s.end()
+	s.probe.poll(now)
+	if s.exited {
+		s.handleOrphans(now)
 	}
-	return delay
+	return now + delay - s.clock.Monotonic()
 }
 
-// reportFence notifies lock that the command was fenced, unless it had already exited.
+// handleOrphans decides what happens to the processes that outlive the command.
+func (s *supervisor) handleOrphans(now time.Duration) {
+	if s.children == nil && isGroupGone(s.group) {
+		s.end()
+		return
+	}
+	left := slices.DeleteFunc(orphans(s.group), s.probe.is)
+	if len(left) == 0 {
+		s.probe.stop()
+	}
+	if s.shutdown == nil {
+		s.deadline.exit(now)
+		return
+	}
+	s.deadline.drain()
+	s.shutdown.tell(left, s.group)
+}
+
+// reportFence notifies lock that the command was fenced, unless it had finished on its own.
 func (s *supervisor) reportFence() {
-	if !s.exited {
+	if !s.exited || s.shutdown != nil {
 		message{kind: msgFenced}.send(s.out)
 	}
 }
@@ -193,9 +261,13 @@ func (s *supervisor) reportFence() {
 // kill kills all processes of the command that it finds. Orphans that these leave are killed
 // by the next call.
 func (s *supervisor) kill() {
-	if !s.killed && !s.exited {
+	switch {
+	case s.killed:
+	case !s.exited:
 		s.reportFence()
 		message{kind: msgKilled}.send(s.out)
+	case s.children != nil || !isGroupGone(s.group):
+		message{kind: msgLeftovers}.send(s.out)
 	}
 	s.killed = true
 	if s.group == 0 { // the command has not started, and will not
@@ -204,6 +276,7 @@ func (s *supervisor) kill() {
 	}
 	s.signal(syscall.SIGKILL)
 	killChildren()
+	s.probe.stop() // or poll would replace it
 }
 
 func (s *supervisor) end() {
@@ -217,19 +290,16 @@ func (s *supervisor) end() {
 
 // start starts the command.
 func (s *supervisor) start() {
-	path, err := exec.LookPath(s.args[0])
-	if err == nil {
-		s.group, err = syscall.ForkExec(path, s.args, &syscall.ProcAttr{
-			Env: s.env, Files: []uintptr{0, 1, 2}, Sys: commandAttributes(),
-		})
-	}
-	if err != nil {
+	var err error
+	if s.group, err = startCommand(s.args, s.env); err != nil {
 		message{kind: msgFailed, number: int64(notExecutable(s.args[0], err).Code), text: err.Error()}.send(s.out)
 		s.done = true
 		return
 	}
 	message{kind: msgStarted, number: int64(s.group)}.send(s.out)
 	s.wantsTerminal = isInteractive()
+	s.offerTerminal()
+	s.probe.start() // after the command, which must have received whatever this probe has
 	s.children = make(chan childStatus)
 	go waitForChildren(s.children)
 }

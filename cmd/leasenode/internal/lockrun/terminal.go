@@ -6,7 +6,6 @@ import (
 	"os"
 	"os/signal"
 	"syscall"
-	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -26,12 +25,19 @@ func openTerminal(lockPID int) terminal {
 	}
 	fd, err := unix.Open("/dev/tty", unix.O_RDONLY|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
 	if err != nil {
-		return terminal{fd: -1}
+		fd = -1
 	}
 	return terminal{fd: fd, lockGroup: group}
 }
 
 func (t terminal) close() { _ = unix.Close(t.fd) }
+
+// hasTerminal reports whether this process has a controlling terminal that has not hung up.
+func hasTerminal() bool {
+	t := openTerminal(os.Getpid())
+	defer t.close()
+	return t.fd >= 0
+}
 
 // foreground returns the foreground process group, or -1 if there is none.
 func (t terminal) foreground() int {
@@ -40,6 +46,17 @@ func (t terminal) foreground() int {
 		return -1
 	}
 	return group
+}
+
+// canSend reports whether sig may have come from the terminal, which signals a whole process group.
+func (t terminal) canSend(sig syscall.Signal) bool {
+	switch sig {
+	case syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTSTP, syscall.SIGWINCH:
+		return t.foreground() == t.lockGroup
+	case syscall.SIGTTIN, syscall.SIGTTOU:
+		return t.fd >= 0 && t.foreground() != t.lockGroup
+	}
+	return false
 }
 
 // give moves the foreground to a process group, and continues the group: it may have been stopped
@@ -75,34 +92,36 @@ func isInteractive() bool {
 	return terminal{fd: 0}.foreground() > 0
 }
 
-// jobControl keeps lock running, and returns the foreground to the rest of its pipeline, when one
-// of them uses the terminal while the command has it. The kernel signals their whole group.
+// jobControl catches the signals with which a terminal would stop lock, and with it the renewals,
+// while the command runs. Without a terminal, they are ordinary signals.
 type jobControl struct {
 	terminal terminal
 	signals  chan os.Signal
 }
 
 // startJobControl must be called after the guard has started, which would inherit ignored signals.
-func startJobControl() jobControl {
-	j := jobControl{openTerminal(os.Getpid()), make(chan os.Signal, 1)}
-	signal.Ignore(syscall.SIGTTOU)
+func startJobControl(s *Signals) jobControl {
+	j := jobControl{terminal: openTerminal(os.Getpid())}
+	if s.hadTerminal {
+		j.signals = make(chan os.Signal, 1)
+	}
 	j.listen()
 	return j
 }
 
-// listen must be called again after each SIGCONT.
 func (j jobControl) listen() {
-	if !isInteractive() {
-		signal.Notify(j.signals, syscall.SIGTTIN, syscall.SIGTTOU)
+	if j.signals != nil {
+		signal.Notify(j.signals, syscall.SIGTSTP, syscall.SIGTTIN, syscall.SIGTTOU)
 	}
 }
 
-// handle responds to a value from signals.
-func (j jobControl) handle(commandGroup int) {
-	// With "stty tostop", a write of lock's own raises SIGTTOU for as long as that is caught.
+// pause ignores SIGTTOU until the next call of listen. With "stty tostop", a write of lock's own
+// raises it again and again for as long as it is caught.
+func (j jobControl) pause() {
 	signal.Ignore(syscall.SIGTTOU)
-	if j.terminal.foreground() == commandGroup {
-		j.terminal.give(j.terminal.lockGroup)
+	select {
+	case <-j.signals:
+	default:
 	}
 }
 
@@ -110,16 +129,4 @@ func (j jobControl) close() {
 	signal.Ignore(syscall.SIGTTIN, syscall.SIGTTOU) // the key is still to be released
 	j.terminal.reclaim()                            // in case the guard was killed
 	j.terminal.close()
-}
-
-// RaiseInterrupt kills this process with SIGINT if it is in the foreground of a terminal. After
-// Ctrl-C, bash aborts a script only if its child dies from the signal; exit code 130 is not enough.
-func RaiseInterrupt() {
-	t := openTerminal(os.Getpid())
-	defer t.close()
-	if t.foreground() == t.lockGroup && os.Getpid() != 1 { // process 1 cannot be killed that way
-		signal.Reset(syscall.SIGINT)
-		_ = syscall.Kill(os.Getpid(), syscall.SIGINT)
-		time.Sleep(time.Second) // another thread may handle the signal
-	}
 }

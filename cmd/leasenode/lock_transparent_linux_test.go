@@ -1,0 +1,271 @@
+package main
+
+import (
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/test/polltest"
+)
+
+// TestLockIsTransparent compares what a command and its caller observe with and without lock.
+func TestLockIsTransparent(t *testing.T) {
+	t.Parallel()
+	d := startDev(t, 1)
+	for name, observe := range map[string]func(*testing.T, wrapper) string{
+		"signals to the process": observeSignals(func(pid int) []int { return []int{pid} }),
+		"signals to the group":   observeSignals(func(pid int) []int { return []int{-pid} }),
+		"signals to all":         observeSignals(processTree),
+		"exit status":            observeExitStatus,
+		"inheritance":            observeInheritance,
+		"script without #!":      observePlainScript,
+		"job control":            observeJobControl,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			want := observe(t, nil)
+			if want == "" {
+				t.Fatal("nothing was observed")
+			}
+			check(t, "with lock", observe(t, d.wrapper(t, name, "--quiet")), want)
+			d.free(t, name)
+		})
+	}
+}
+
+// wrapper is the start of a command line: lock, or nothing.
+type wrapper []string
+
+func (d *devCluster) wrapper(t *testing.T, key string, flags ...string) wrapper {
+	t.Helper()
+	return slices.Concat([]string{binaries.Leasenode(t), "lock", key, "--ttl", "5m", "--timeout", "30s", "--endpoints", d.endpoints()}, flags, []string{"--"})
+}
+
+// behind returns a wrapper that passes w to a script as its arguments.
+func (w wrapper) behind(script string) wrapper {
+	return append(wrapper{"/bin/sh", "-c", script, "sh"}, w...)
+}
+
+func (w wrapper) around(command ...string) []string { return slices.Concat(w, command) }
+
+// start runs a script in a session of its own, as a service manager does.
+func (w wrapper) start(t *testing.T, script string) *locked {
+	t.Helper()
+	l := &locked{key: t.Name(), dir: t.TempDir()}
+	l.program = launchWith(t, func(cmd *exec.Cmd) {
+		cmd.Args = w.around("/bin/sh", "-c", script)
+		cmd.Path, cmd.Dir, cmd.SysProcAttr = cmd.Args[0], l.dir, &syscall.SysProcAttr{Setsid: true}
+	})
+	t.Cleanup(func() {
+		if t.Failed() {
+			_ = syscall.Kill(-l.cmd.Process.Pid, syscall.SIGKILL)
+		}
+	})
+	return l
+}
+
+// status waits for the process, and distinguishes death by a signal from an exit code.
+func (l *locked) status(t *testing.T) string {
+	t.Helper()
+	l.finish(t)
+	return strings.TrimSuffix(l.cmd.ProcessState.String(), " (core dumped)")
+}
+
+// processTree returns the descendants of a process, and then the process.
+func processTree(root int) (tree []int) {
+	files, _ := filepath.Glob("/proc/[0-9]*/status")
+	children := map[int][]int{}
+	for _, file := range files {
+		text, _ := os.ReadFile(file)
+		_, ids, _ := strings.Cut(string(text), "\nPid:")
+		var pid, parent int
+		if _, err := fmt.Sscanf(ids, "%d\nPPid:%d", &pid, &parent); err == nil {
+			children[parent] = append(children[parent], pid)
+		}
+	}
+	tree = []int{root}
+	for i := 0; i < len(tree); i++ {
+		tree = append(tree, children[tree[i]]...)
+	}
+	slices.Reverse(tree)
+	return tree
+}
+
+// observeSignals records which signals a command and its child receive: first while running, and
+// then while stopping.
+func observeSignals(targets func(pid int) []int) func(*testing.T, wrapper) string {
+	const realtime, marker, last = syscall.Signal(40), syscall.Signal(50), syscall.Signal(51)
+	running := []syscall.Signal{
+		syscall.SIGHUP, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGALRM, syscall.SIGABRT, syscall.SIGWINCH,
+		syscall.SIGTSTP, syscall.SIGTTIN, syscall.SIGTTOU, syscall.SIGPWR, realtime,
+	}
+	signals := slices.Concat(running, []syscall.Signal{syscall.SIGTERM, syscall.SIGTERM, syscall.SIGINT, syscall.SIGQUIT}, running)
+	script := fmt.Sprintf(`signals='%s %d'
+		trap '' $signals; sleep 600 >&- 2>&- &
+		record() {
+			for s in $signals; do trap "echo $s" $s; done
+			trap 'exit 7' %d; echo ready
+			while :; do wait; done
+		}
+		(sleep 600 >&- 2>&- & record) >&2 &
+		record`, strings.Trim(fmt.Sprintf("%d", signals), "[]"), marker, last)
+	return func(t *testing.T, w wrapper) string {
+		l := w.start(t, script)
+		pid := l.cmd.Process.Pid
+		both := func(line string, count int) {
+			polltest.Eventually(t, patience, "both print "+line, func() bool {
+				return strings.Count(l.stdout.String(), line) >= count && strings.Count(l.stderr.String(), line) >= count
+			})
+		}
+		both("ready", 1)
+		mark := func(count int) { // a duplicate would arrive before the marker
+			_ = syscall.Kill(-pid, marker)
+			both(strconv.Itoa(int(marker)), count)
+		}
+		mark(1)
+		for i, sig := range signals {
+			before := l.stdout.String()
+			for _, target := range targets(pid) {
+				_ = syscall.Kill(target, sig)
+			}
+			polltest.Eventually(t, patience, "the command gets "+sig.String(), func() bool { return l.stdout.String() != before })
+			mark(i + 2)
+		}
+		sorted := func(b *syncBuffer) []string { return slices.Sorted(strings.FieldsSeq(b.String())) }
+		seen := fmt.Sprintln("command", sorted(&l.stdout), "child", sorted(&l.stderr))
+		_ = syscall.Kill(-pid, last)
+		return seen + l.status(t)
+	}
+}
+
+func observeExitStatus(t *testing.T, w wrapper) string {
+	var seen []string
+	for _, script := range []string{"exit 0", "exit 143", "kill -INT $$", "kill -KILL $$", "kill -SEGV $$", "kill -PIPE $$"} {
+		l := w.start(t, "ulimit -c 0; "+script)
+		seen = append(seen, l.status(t), l.stderr.String())
+	}
+	for _, sig := range []syscall.Signal{syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT} {
+		l := w.start(t, "ulimit -c 0; echo ready; exec sleep 600")
+		l.says(t, "ready")
+		l.signal(t, sig)
+		seen = append(seen, l.status(t), l.stderr.String())
+	}
+	return fmt.Sprintf("%q", seen)
+}
+
+func observeInheritance(t *testing.T, w wrapper) string {
+	return runShell(t, `trap '' HUP INT TTOU; ulimit -Sn 300; umask 027; exec "$@"`,
+		w.around("grep", "-E", "SigIgn|SigBlk|Umask|^Max", "/proc/self/status", "/proc/self/limits")...) +
+		runShell(t, `export LISTEN_PID=$$ WATCHDOG_PID=$$; exec 3</dev/null 9</dev/null; exec "$@"`,
+			w.around("sh", "-c", `echo $((LISTEN_PID - $$)) $((WATCHDOG_PID - $$)); cd /proc/$$/fd; echo *`)...)
+}
+
+func observePlainScript(t *testing.T, w wrapper) string {
+	return runShell(t, `cd "$1"; shift; echo 'echo "$1"' >job; chmod +x job; PATH=.:$PATH; "$@"`, append([]string{t.TempDir()}, w.around("job", "a  b")...)...)
+}
+
+// observeJobControl suspends and resumes a command, in a pipeline and on its own.
+func observeJobControl(t *testing.T, w wrapper) string {
+	var seen []string
+	for _, line := range []string{`"$@"`, `"$@" | cat`} {
+		s := startScreen(t, `set -m; `+line+`; echo "stopped $?."; read _; fg >/dev/null; echo "code $?!"; read _`, w.around("sh", "-c", reader)...)
+		s.enter(t, "", "reading\r\n")
+		s.enter(t, "one\n", "got one\r\n")
+		s.enter(t, "\x1a", "stopped 148.")
+		s.enter(t, "\ntwo\n", "got two\r\n")
+		s.enter(t, "\x04", "!")
+		_, code, _ := strings.Cut(s.text.String(), "code ")
+		seen = append(seen, strings.TrimSpace(code))
+	}
+	return fmt.Sprint(seen)
+}
+
+// lockNotifies checks what systemd receives from a service of Type=notify.
+func lockNotifies(t *testing.T, d *devCluster) {
+	name := fmt.Sprint("@leasenode-test/", os.Getpid())
+	manager, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: name})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = manager.Close() }()
+	raw, _ := manager.SyscallConn()
+	_ = raw.Control(func(fd uintptr) { _ = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_PASSCRED, 1) })
+	l := d.wrapper(t, "notifies", "--quiet").behind(`export NOTIFY_SOCKET=`+name+`; exec "$@"`).start(t, `echo $NOTIFY_SOCKET; exec sleep 600`)
+	l.says(t, "\n")
+	if _, err := manager.WriteToUnix([]byte("MAINPID=2\nREADY=1"), &net.UnixAddr{Net: "unixgram", Name: strings.TrimSpace(l.stdout.String())}); err != nil {
+		t.Fatal(err)
+	}
+	text, oob := make([]byte, 100), make([]byte, 100)
+	_ = manager.SetReadDeadline(time.Now().Add(patience))
+	n, oobn, _, _, err := manager.ReadMsgUnix(text, oob)
+	if err != nil {
+		t.Fatal(err)
+	}
+	controls, _ := syscall.ParseSocketControlMessage(oob[:oobn])
+	sender, err := syscall.ParseUnixCredentials(&controls[0])
+	if err != nil {
+		t.Fatal(err)
+	}
+	check(t, "message", string(text[:n]), "READY=1")
+	check(t, "sender", int(sender.Pid), l.cmd.Process.Pid)
+	l.terminate(t)
+	l.finish(t)
+}
+
+// lockSignalsBeforeStart signals lock while it waits, and while it starts the command.
+func lockSignalsBeforeStart(t *testing.T, d *devCluster) {
+	var r recordJSON
+	d.must(t, &r, "acquire", "busy", "--owner", "other", "--ttl", "1h")
+	for _, sig := range []syscall.Signal{syscall.SIGTERM, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGALRM} {
+		l := d.wrapper(t, "busy").start(t, "echo never")
+		l.says(t, `waiting for "busy"`)
+		for _, ignored := range []syscall.Signal{syscall.SIGSTOP, syscall.SIGCONT, syscall.SIGHUP, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGTTIN, syscall.SIGWINCH} {
+			l.signal(t, ignored)
+		}
+		l.signal(t, sig)
+		check(t, "waiting", l.status(t)+l.stdout.String(), "signal: "+sig.String())
+
+		// The reader reacts sooner than the guard can start.
+		l = d.wrapper(t, "starting").behind(`ulimit -c 0; mkfifo log
+			(read _; kill -`+strconv.Itoa(int(sig))+` $$; cat) <log & exec "$@" 2>log`).start(t, "exec sleep 600")
+		check(t, "starting", l.status(t), "signal: "+sig.String())
+		d.free(t, "starting")
+	}
+
+	s := startScreen(t, `echo $$; exec "$@"`, d.wrapper(t, "busy").around("true")...)
+	s.enter(t, "", "waiting")
+	pid, err := strconv.Atoi(strings.Fields(s.text.String())[0])
+	if err != nil {
+		t.Fatal(err)
+	}
+	_ = s.keys.Close()
+	polltest.Eventually(t, patience, "a hangup ends the wait", func() bool {
+		status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+		return strings.Contains(string(status), "(zombie)")
+	})
+}
+
+// lockDrains stops a service behind a shell script, which takes longer than a tenth of the TTL.
+func lockDrains(t *testing.T, d *devCluster) {
+	l := d.lock(t, "drains", `(trap 'sleep 2; echo drained; exit' TERM; echo ready; `+beats+`); exit`, "--ttl", "15s")
+	l.says(t, "ready\n")
+	l.terminate(t)
+	check(t, "status", l.status(t), "signal: terminated")
+	check(t, "output", l.stdout.String(), "ready\ndrained\n")
+	d.free(t, "drains")
+}
+
+func lockEvicted(t *testing.T, d *devCluster) {
+	l := d.lock(t, "evicted", `echo $$ >self; exec sleep 600`, "--ttl", "12s")
+	l.pid(t, "self")
+	check(t, "evict", d.client(t, "evict", "evicted", "--epoch", "1").code, exitOK)
+	l.ends(t, exitLost, `released "evicted"`)
+}
