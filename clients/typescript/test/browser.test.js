@@ -24,7 +24,7 @@ const browser = ['chromium', 'chromium-browser', 'google-chrome'].find((name) =>
 const page = (endpoints) => `<!doctype html><title>test</title><script type=module>
   import { Client, Holder } from '/dist/index.js';
   const client = new Client(${JSON.stringify(endpoints)});
-  const holder = new Holder(client, { owner: 'page', ttlMs: 10000 });
+  const holder = new Holder(client);
   const out = await holder.run('page', async (signal, lease) => {
     lease.check();
     for await (const { records, synced } of client.watch({ key: 'page', sync: true })) {
@@ -59,7 +59,7 @@ test('a page holds a key, and watches it', { skip: browser ? false : 'SKIPPED: t
   const running = spawn(browser, [...flags, origin], { stdio: 'ignore' });
   try {
     const ended = once(running, 'exit').then(([code]) => `the browser has ended with code ${code}`);
-    assert.equal(await Promise.race([posted, ended]), 'page has epoch 1');
+    assert.match(await Promise.race([posted, ended]), /^browser:0:\w+ has epoch 1$/);
   } finally {
     if (running.kill()) {
       await once(running, 'exit');

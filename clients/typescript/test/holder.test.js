@@ -2,7 +2,10 @@
 // the clocks that are moved by hand are the holders' own.
 
 import assert from 'node:assert/strict';
+import { execFile } from 'node:child_process';
+import { readFileSync } from 'node:fs';
 import test, { after, before } from 'node:test';
+import { promisify } from 'node:util';
 import { FencedError, HeldError, Holder, LeaseError, LostError, UnavailableError } from 'leasenode';
 import { Cluster, ManualClock, Network, eventually, patienceMs } from './cluster.js';
 
@@ -311,9 +314,14 @@ test('a wait that is canceled leaves the line', async () => {
   const lease = await replica('r1').holder.acquire('cancel');
   const cancel = new AbortController();
   const { holder, network } = replica('r2');
-  const wait = holder.waitFor('cancel', { signal: cancel.signal, onWaiting: () => cancel.abort(new Error('enough')) });
+  let polls;
+  const onWaiting = () => {
+    polls = [...network.pending];
+    cancel.abort(new Error('enough'));
+  };
+  const wait = holder.waitFor('cancel', { signal: cancel.signal, onWaiting });
   await assert.rejects(wait, (error) => error.cause?.message === 'enough');
-  assert.ok([...network.pending].every((signal) => signal.aborted), 'the cluster is told at once');
+  assert.ok(polls.every((signal) => signal.aborted), 'the cluster is told at once');
   await eventually('the line is empty', async () => (await cluster.client().waiters('cancel')).total === 0);
   lease.check();
   await assert.rejects(holder.waitFor('cancel', { waitMs: 300 }), HeldError);
@@ -332,4 +340,86 @@ test('a shutdown stops works and waits, and gives back all leases', async () => 
   assert.equal(lease.held, false);
   assert.equal((await cluster.client().list({ prefix: 'shutdown/', heldOnly: true })).items.length, 0);
   await assert.rejects(holder.acquire('shutdown/lease'), UnavailableError);
+});
+
+/** A TTL that no test outlasts. */
+const ttl = 600_000;
+
+for (const method of ['acquire', 'waitFor']) {
+  test(`${method} releases a grant whose response is canceled`, async () => {
+    const { holder, network } = replica('r1', { ttl });
+    const cancel = new AbortController();
+    network.onAnswer = () => cancel.abort();
+    await assert.rejects(holder[method](`abandoned/${method}`, { signal: cancel.signal, atLeastMs: ttl, ...(method === 'waitFor' && { waitMs: ttl }) }));
+    await holder.shutdown({ timeoutMs: patienceMs });
+    assert.deepEqual(await ops(`abandoned/${method}`), ['acquire 1', 'release 1']);
+  });
+}
+
+test('a release completes although its signal is aborted', async () => {
+  const lease = await replica('r1', { ttl }).holder.acquire('aborted');
+  await assert.rejects(lease.release({ signal: AbortSignal.abort() }), { reason: 'OUTCOME_UNKNOWN' });
+  await over('aborted');
+});
+
+test('a shutdown releases an evicted lease', async () => {
+  const { holder, client } = replica('r1', { ttl });
+  const lease = await holder.acquire('evicted');
+  await cluster.command('evict', 'evicted', '--epoch', '1');
+  await assert.rejects(lease.renew(), isLost);
+  assert.ok((await client.get('evicted')).remainingMs > 0, 'the work may still be running');
+  await holder[Symbol.asyncDispose]();
+  await over('evicted');
+});
+
+test('disposing of a lease releases it', async () => {
+  const lease = await replica('r1', { ttl }).holder.acquire('disposed');
+  await lease[Symbol.asyncDispose]();
+  await over('disposed');
+});
+
+test('local waiters run in order', async () => {
+  const { holder } = replica('r1', { ttl });
+  const order = [];
+  await Promise.all(Array.from({ length: 20 }, (_, i) => holder.run('local', () => order.push(i))));
+  assert.deepEqual(order, [...Array(20).keys()]);
+});
+
+test('run rejects options and work that would defeat the lock', async () => {
+  const { holder } = replica('r1', { ttl });
+  await assert.rejects(holder.run('misuse', async function* () {}), { field: 'work' });
+  await assert.rejects(holder.run('misuse', () => {}, { atLeastMs: 1, reacquire: true }), { field: 'atLeastMs' });
+});
+
+test('leases, results, events and errors can be logged as JSON', async () => {
+  const { holder, client } = replica('r1', { ttl });
+  const lease = await holder.acquire('json');
+  const values = [
+    lease, await client.get('json'), await client.list({ prefix: 'json' }), await client.history({ key: 'json' }),
+    await client.renewBatch([{ key: 'json', owner: 'r1', epoch: 1n, ttlMs }]), await holder.acquire('json').catch((error) => error),
+  ];
+  for await (const message of client.watch({ key: 'json', sync: true })) {
+    if (message.records.length + message.events.length > 0) values.push(message);
+    if (message.synced) await lease.release();
+    if (message.events.length > 0) break;
+  }
+  [...values, lease.signal.reason].forEach((value) => assert.match(JSON.stringify(value), /"epoch":"1"/));
+});
+
+test('a scheduled job runs on one host, and its own errors are not mistaken for a skip', async () => {
+  const job = (key, work) => replica(undefined, { ttl }).holder.scheduled(key, work, { atLeastMs: ttl });
+  const results = await Promise.all([1, 2, 3].map(() => job('round', (_, __, argument) => argument)('ran')));
+  assert.deepEqual(results.sort(), ['ran', undefined, undefined]);
+  await assert.rejects(job('round/nested', () => replica('r1').holder.acquire('round'))(), HeldError);
+});
+
+test('the node-cron recipe of the README runs a job on one host', async () => {
+  const [, recipe] = /```js\n(\/\/ On every host.*?)```/s.exec(readFileSync(new URL('../README.md', import.meta.url), 'utf8'));
+  const program = `${recipe.replace("'0 * * * *'", "'* * * * * *'")}
+    function sendReport() { console.log('sent'); }
+    cron.getTasks().forEach((task) => task.on('execution:finished', () => task.destroy()));`;
+  const hosts = await Promise.all([1, 2].map(() => promisify(execFile)(process.execPath, ['--input-type=module', '-e', program], {
+    cwd: new URL('..', import.meta.url), env: { LEASENODE_ENDPOINTS: cluster.nodes.map(({ web }) => web).join() }, timeout: patienceMs,
+  })));
+  assert.equal(hosts.filter(({ stdout }) => /^sent$/m.test(stdout)).length, 1);
 });

@@ -12,7 +12,7 @@ const never = () => new Promise(() => {});
 const after = (ms, body = { ...record, results: [{ lease: record, changed: true }] }) => new Promise((resolve) => { setTimeout(() => resolve(body), ms); });
 
 /** Returns a client of three nodes. `respond` gets each attempt with its number, and returns the body. */
-function simulate(t, respond) {
+function simulate(t, respond, options) {
   let now = 0;
   t.mock.timers.enable({ apis: ['setTimeout', 'setInterval'] });
   performance.now = () => now;
@@ -22,6 +22,7 @@ function simulate(t, respond) {
   const attempts = [];
   const warnings = [];
   const client = new Client(['http://a', 'http://b', 'http://c'], {
+    ...options,
     clock: () => now,
     onWarning: (message) => warnings.push(message),
     fetch: async (url, { signal, body }) => {
@@ -237,4 +238,67 @@ test('an undefined waitMs waits without a limit', async (t) => {
   const holder = new Holder(client, { owner: 'o', ttlMs: 10_000 });
   assert.ok((await run(holder.waitFor('k', { waitMs: undefined }))).held);
   holder.close();
+});
+
+test('waitMs also limits a wait whose grants arrive too late', async (t) => {
+  const { client, run } = simulate(t, () => after(900));
+  for (const waitMs of [0, 5000]) {
+    await assert.rejects(run(new Holder(client, { ttlMs: 1000 }).run('k', assert.fail, { waitMs })), { reason: 'LEASE_LOST' });
+  }
+});
+
+test('local waiters share polls, and each keeps its own time limit', async (t) => {
+  const { client, attempts, run } = simulate(t, (_, { wait_ms: ms }) => after(ms, failure('LEASE_HELD')));
+  const waits = Array.from({ length: 300 }, (_, i) => client.acquire({ ...request, waitMs: i === 0 ? 9000 : 1000 }).catch(({ reason }) => reason));
+  assert.deepEqual(new Set(await run(Promise.all(waits.slice(1)))), new Set(['LEASE_HELD']));
+  assert.ok(performance.now() < 1100 && attempts.length === 2, `${attempts.length} attempts in ${performance.now()} ms`);
+  await run(waits[0]);
+});
+
+test('the next local waiter takes over with the time that it has waited', async (t) => {
+  const { client, attempts, run } = simulate(t, (n) => (n === 0 ? after(200, failure('LEASE_HELD')) : n === 1 ? never() : record));
+  const first = client.acquire({ ...request, waitMs: Infinity, onWaiting: () => { throw new Error('enough'); } });
+  await run(Promise.all([assert.rejects(first, /enough/), client.acquire({ ...request, waitMs: Infinity })]));
+  assert.ok(attempts[2].waited_ms >= 200);
+});
+
+test('a burst of acquires opens a limited number of requests, and does not delay renewals', async (t) => {
+  const { client, attempts, run } = simulate(t, () => after(50));
+  await run(Promise.all([...Array.from({ length: 300 }, () => client.acquire(request)), client.renew({ ...request, epoch: 1n })]));
+  assert.equal(attempts.filter(({ at }) => at === 0).length, 64 + 1);
+});
+
+test('a release outlasts its caller, an outage and an overload, and shutdown waits for it', async (t) => {
+  const { client, run } = simulate(t, (n, { at }) => (n === 0 || at > 7000 ? record : at < 5000 ? failure('UNAVAILABLE') : overQuota({ retry_after_ms: '100' })));
+  const holder = new Holder(client);
+  await run(holder.run('k', () => {}));
+  assert.ok(performance.now() < 3100);
+  assert.deepEqual(await run(holder.shutdown()), []);
+  assert.ok(performance.now() > 7000);
+});
+
+test('a manual lease lasts only while it is renewed', async (t) => {
+  const { client, attempts, run } = simulate(t, () => after(10));
+  const lease = await run(new Holder(client, { renewal: 'manual' }).acquire('k'));
+  const { signal } = lease;
+  await run(after(7000).then(() => lease.renew()).then(() => after(7000)));
+  assert.equal(signal.aborted, false);
+  await run(after(1500));
+  assert.equal(signal.reason.fenceReason, 'lease_expired_locally');
+  await run(lease.renew());
+  lease.check();
+  await run(after(11_000));
+  await assert.rejects(lease.renew(), { fenceReason: 'lease_lost' });
+  assert.equal(attempts.length, 3);
+});
+
+test('discovered members are used only when all endpoints fail', async (t) => {
+  const { client, attempts, run } = simulate(t, (_, { node, at }) => (node === 'd:1' || at < 1000
+    ? { ...record, members: [{ id: 'n4', web_addr: 'd:1' }] }
+    : failure('UNAVAILABLE')), { fixedEndpoints: false });
+  await run(client.get('k').then(() => after(1000)).then(() => client.get('k')));
+  assert.ok(attempts.find(({ node }) => node === 'd:1').at >= 2500);
+  const before = attempts.length;
+  await run(client.get('k'));
+  assert.equal(attempts[before].node, 'd:1');
 });

@@ -2,13 +2,17 @@
 
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
+import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { connect } from 'node:net';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
 import test from 'node:test';
 import { Worker } from 'node:worker_threads';
 import { Client, FencedError, HeldError, Holder, InvalidError, LeaseError, LostError, OutcomeUnknownError, UnavailableError } from 'leasenode';
 import { systemClock, withUptime, withWallClock } from '../dist/clock.js';
 import { Limit } from '../dist/limit.js';
 import { Timing } from '../dist/timing.js';
+import { eventually } from './cluster.js';
 
 const sent = [];
 const client = new Client(['http://127.0.0.1:7401'], { fetch: async (url) => { sent.push(url); throw new Error('sent'); }, timeoutMs: 1 });
@@ -185,4 +189,44 @@ test('the clock of this system moves on', () => {
   const [a, b] = [clock(), performance.now()];
   while (performance.now() < b + 50);
   assert.ok(clock() - a >= 40 && clock() - a < 10_000);
+});
+
+test('the JSON of an error has its message and cause, but not the request ID', () => {
+  const cause = new Error('reset');
+  cause.cause = cause;
+  assert.deepEqual(JSON.parse(JSON.stringify(new OutcomeUnknownError('unknown', cause, 'secret'))), {
+    name: 'OutcomeUnknownError', reason: 'OUTCOME_UNKNOWN', message: 'unknown', cause: 'Error: reset', metadata: {},
+  });
+});
+
+test('the default owner is unique', () => {
+  assert.match(new Holder(client).owner, new RegExp(`^.+:${process.pid}:\\w+$`));
+  assert.notEqual(new Holder(client).owner, new Holder(client).owner);
+});
+
+test('a client without endpoints reads the environment, and keeps the last valid token', async (t) => {
+  const dir = mkdtempSync(join(tmpdir(), 'leasenode-'));
+  const file = join(dir, 'token');
+  const { env } = process;
+  t.after(() => {
+    process.env = env;
+    rmSync(dir, { recursive: true });
+  });
+  process.env = { LEASENODE_ENDPOINTS: 'a:1, ', LEASENODE_CLUSTER_ID: 'c', LEASENODE_TOKEN_FILE: file, LEASENODE_TIMEOUT: '1m30s' };
+  await invalid(() => new Client(), 'tokenFile');
+  writeFileSync(file, 'old\n');
+  const fetch = async (url, { headers }) => Response.json({ error: { reason: 'FORBIDDEN', message: `${url} ${headers.authorization}`, metadata: {} } }, { status: 403 });
+  const client = new Client({ fetch, onWarning() {} });
+  assert.equal(client.clusterId, 'c');
+  for (const token of ['new\n', '']) {
+    writeFileSync(file, token);
+    await eventually('the token is reloaded', () => client.list().catch(({ message }) => message === 'http://a:1/v1/leases Bearer new'));
+  }
+});
+
+test('unusable TLS options fail at once', async () => {
+  await invalid(() => new Client(['http://a:1'], { tls: {} }), 'endpoints');
+  for (const tls of [{ certFile: 'only' }, { caFile: 'missing' }, { caFile: import.meta.filename }]) {
+    await invalid(() => new Client(['a:1'], { tls }), 'tls');
+  }
 });

@@ -33,3 +33,9 @@ export function reasons(error: unknown): string {
   }
   return error instanceof LeaseError && error.reason === 'OUTCOME_UNKNOWN' ? 'repeat it' : '';
 }
+
+export async function scoped(): Promise<string | undefined> {
+  await using holder = new Holder(new Client({ tls: { caFile: 'ca.pem' } }), { renewal: 'manual' });
+  await using lease = await holder.waitFor('k');
+  return await holder.scheduled('job', (_signal, _lease, name: string) => name, { atLeastMs: 1000 })(lease.key);
+}
