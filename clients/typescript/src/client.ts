@@ -78,7 +78,7 @@ export class Client {
   /** By path. Renewals never wait for other calls. */
   readonly #open = new Map(['/v1/acquire', '/v1/release'].map((path) => [path, new Semaphore(maxOpenCalls)]));
 
-  /** Connects on first use. Without endpoints, it is configured by the environment: see {@link ClientOptions.endpoints}. */
+  /** Does not wait for a connection. Without endpoints, it is configured by the environment: see {@link ClientOptions.endpoints}. */
   constructor(options?: ClientOptions);
   constructor(endpoints: readonly string[] | undefined, options?: Omit<ClientOptions, 'endpoints'>);
   constructor(first?: readonly string[] | ClientOptions, rest: ClientOptions = {}) {

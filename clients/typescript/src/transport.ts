@@ -1,17 +1,13 @@
 import type { Clock } from './clock.js';
 import { Fields, failure, members } from './convert.js';
+import { Discovery } from './discovery.js';
 import { Endpoints } from './endpoints.js';
 import { LeaseError, OutcomeUnknownError, UnavailableError, WrongClusterError, type RolledBackError } from './errors.js';
 import { clusterIdHeader, type Identity } from './identity.js';
-import { Limit, unlessAborted } from './limit.js';
+import { unlessAborted } from './limit.js';
 import { Pacer } from './pacer.js';
 import { HedgePolicy } from './retry.js';
 import type { Warnings } from './warnings.js';
-
-/** How often an active client refreshes the member list, and how often while attempts fail. */
-const membersIntervalMs = 30_000;
-const minMembersIntervalMs = 1000;
-const membersTimeoutMs = 3000;
 
 /** A function compatible with the global `fetch`. */
 export type Fetch = (url: string, init: RequestInit) => Promise<Response>;
@@ -66,9 +62,7 @@ export class Transport {
   readonly #onClusterError: TransportOptions['onClusterError'];
   readonly #fetch: Fetch;
   readonly #token: () => string | Promise<string>;
-  /** When the member list was last requested; Infinity if it never is. */
-  #discoveredAt: number;
-  #discoverAfterMs = membersIntervalMs;
+  readonly #discovery: Discovery | undefined;
 
   constructor(endpoints: readonly string[], options: TransportOptions) {
     this.identity = options.identity;
@@ -78,35 +72,22 @@ export class Transport {
     this.#token = options.token;
     this.endpoints = new Endpoints(endpoints);
     this.warnings = options.warnings;
-    this.#discoveredAt = options.fixedEndpoints ? Infinity : -Infinity;
+    const status = { operation: 'status', path: '/v1/status', mutates: false, read: members };
+    this.#discovery = options.fixedEndpoints ? undefined : new Discovery(this.endpoints, (node, signal) => this.send(node, status, signal));
   }
 
   /** Records that `node` has served an attempt. */
   served(node: string): void {
     this.endpoints.served(node);
     this.warnings.served();
-    this.discover(node);
-  }
-
-  /** Refreshes the member list in the background if that is due. `node` has just responded. */
-  discover(node: string): void {
-    if (performance.now() - this.#discoveredAt < this.#discoverAfterMs) {
-      return;
-    }
-    this.#discoveredAt = performance.now();
-    this.#discoverAfterMs = membersIntervalMs;
-    const limit = new Limit(membersTimeoutMs);
-    void this.send(node, { operation: 'status', path: '/v1/status', mutates: false, read: members }, limit.signal).then(
-      (addresses) => this.endpoints.setMembers(addresses, node),
-      () => { this.#discoverAfterMs = membersTimeoutMs; },
-    ).finally(() => limit.end());
+    this.#discovery?.served(node);
   }
 
   /** Records that `node` has not served an attempt, so that the next goes elsewhere. */
   failed(node: string, error: LeaseError): void {
     this.endpoints.failed(node);
     this.warnings.failed(node, error);
-    this.#discoverAfterMs = minMembersIntervalMs;
+    this.#discovery?.failed();
   }
 
   /** Makes one attempt at a node. It settles as soon as `signal` is aborted. */

@@ -24,7 +24,6 @@ export async function* watch(transport: Transport, options: WatchOptions): Async
       for await (const message of messages(transport, { node, path, position, connection, signal })) {
         failures = 0;
         transport.warnings.served(); // a stream says nothing about the pooled connections
-        transport.discover(node);
         position = message.reset ? message.position : message.position || position;
         yield message;
       }

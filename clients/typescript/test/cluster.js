@@ -69,7 +69,7 @@ export class Cluster {
   }
 
   get endpoints() { return this.nodes.map((node) => `http://${node.web}`); }
-  client(options) { return new Client(this.endpoints, options); }
+  client(options) { return new Client(this.endpoints, { fixedEndpoints: true, ...options }); }
   dataDir(node) { return join(this.#dir, node.id); }
 
   /** Runs a leasenode command against the cluster. */

@@ -398,7 +398,7 @@ test('leases, results, events and errors can be logged as JSON', async () => {
     lease, await client.get('json'), await client.list({ prefix: 'json' }), await client.history({ key: 'json' }),
     await client.renewBatch([{ key: 'json', owner: 'r1', epoch: 1n, ttlMs }]), await holder.acquire('json').catch((error) => error),
   ];
-  for await (const message of client.watch({ key: 'json', sync: true })) {
+  for await (const message of cluster.client().watch({ key: 'json', sync: true })) {
     if (message.records.length + message.events.length > 0) values.push(message);
     if (message.synced) await lease.release();
     if (message.events.length > 0) break;

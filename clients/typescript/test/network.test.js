@@ -4,6 +4,7 @@ import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { connect, createServer } from 'node:net';
 import test, { after, before } from 'node:test';
+import { setImmediate } from 'node:timers/promises';
 import { Client, Holder } from 'leasenode';
 import { Cluster, eventually, patienceMs } from './cluster.js';
 
@@ -70,3 +71,22 @@ for (const [fault, inject] of Object.entries({
     assert.equal((await client.acquire({ key: fault, owner: 'o', ttlMs: patienceMs })).epoch, 1n);
   });
 }
+
+test('a client moves to a discovered member when its only endpoint dies', async () => {
+  const status = await eventually('all members are known', async () => {
+    const body = await (await fetch(`${cluster.endpoints[0]}/v1/status`)).json();
+    return body.members?.filter(({ web_addr: address }) => address).length === 3 && body;
+  });
+  let dead = false;
+  const client = new Client(['http://seed'], {
+    fixedEndpoints: false,
+    fetch: async (url, init) => {
+      if (dead && url.startsWith('http://seed')) throw new TypeError('the endpoint is gone');
+      return url.endsWith('/v1/status') ? Response.json(status) : fetch(url.replace('http://seed', cluster.endpoints[0]), init);
+    },
+  });
+  await client.get('moved', { timeoutMs: patienceMs });
+  await setImmediate();
+  dead = true;
+  assert.equal((await client.acquire({ key: 'moved', owner: 'o', ttlMs: patienceMs, timeoutMs: patienceMs })).epoch, 1n);
+});

@@ -292,12 +292,12 @@ test('a manual lease lasts only while it is renewed', async (t) => {
   assert.equal(attempts.length, 3);
 });
 
-test('discovered members are used only when all endpoints fail', async (t) => {
-  const { client, attempts, run } = simulate(t, (_, { node, at }) => (node === 'd:1' || at < 1000
+test('an idle client discovers members, and uses them only when all endpoints fail', async (t) => {
+  const { client, attempts, run } = simulate(t, (_, { node, at }) => (node === 'd:1' || at < 2000
     ? { ...record, members: [{ id: 'n4', web_addr: 'd:1' }] }
     : failure('UNAVAILABLE')), { fixedEndpoints: false });
-  await run(client.get('k').then(() => after(1000)).then(() => client.get('k')));
-  assert.ok(attempts.find(({ node }) => node === 'd:1').at >= 2500);
+  await run(after(2000).then(() => client.get('k')));
+  assert.ok(attempts.find(({ node }) => node === 'd:1').at >= 3500);
   const before = attempts.length;
   await run(client.get('k'));
   assert.equal(attempts[before].node, 'd:1');

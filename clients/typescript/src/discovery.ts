@@ -1,0 +1,54 @@
+import type { Endpoints } from './endpoints.js';
+import { isUnserved } from './errors.js';
+import { Limit } from './limit.js';
+
+const intervalMs = 30_000;
+const minIntervalMs = 1000;
+const timeoutMs = 3000;
+
+/** Discovery refreshes the member list: periodically, even in an idle client, and when a node serves after a failure. */
+export class Discovery {
+  #refreshedAt = -Infinity;
+  #outdated = true;
+  #timer = Discovery.#later(new WeakRef(this), minIntervalMs);
+
+  constructor(readonly endpoints: Endpoints, readonly read: (node: string, signal: AbortSignal) => Promise<Map<string, string>>) {}
+
+  failed(): void { this.#outdated = true; }
+
+  served(node: string): void {
+    if (this.#outdated && performance.now() - this.#refreshedAt >= minIntervalMs) {
+      void this.#refresh(node);
+    }
+  }
+
+  /** A client is never closed, so the timer keeps neither it nor the process alive. */
+  static #later(ref: WeakRef<Discovery>, ms: number): ReturnType<typeof setTimeout> {
+    const timer = setTimeout(() => {
+      const discovery = ref.deref();
+      if (discovery) {
+        void discovery.#refresh(discovery.endpoints.current);
+      }
+    }, ms);
+    (timer as { unref?(): void }).unref?.();
+    return timer;
+  }
+
+  async #refresh(node: string): Promise<void> {
+    clearTimeout(this.#timer);
+    this.#timer = Discovery.#later(new WeakRef(this), intervalMs);
+    this.#refreshedAt = performance.now();
+    this.#outdated = false;
+    const limit = new Limit(timeoutMs);
+    try {
+      this.endpoints.setMembers(await this.read(node, limit.signal), node);
+    } catch (error) {
+      if (isUnserved(error)) {
+        this.#outdated = true;
+        this.endpoints.failed(node);
+      }
+    } finally {
+      limit.end();
+    }
+  }
+}
