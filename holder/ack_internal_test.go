@@ -17,7 +17,7 @@ func TestTheTimingProofUsesTheMarginsOfTheCode(t *testing.T) {
 		{"../docs/spec/timing.smt2", fmt.Sprintf("(define-fun default-margin () Real (/ 1.0 %v.0))", divisor)},
 		{"../docs/spec/timing.smt2", fmt.Sprintf("(define-fun hard-share () Real (/ 1.0 %v.0))", margin.Seconds()/hard.Seconds())},
 		{"../clients/typescript/src/holder.ts", fmt.Sprintf("{ marginMs = ttlMs / %v,", divisor)},
-		{"../clients/python/src/leasenode/_holder.py", fmt.Sprintf("margin = ttl / %v if margin is None", divisor)},
+		{"../clients/python/src/leasenode/_holder.py", fmt.Sprintf("margin=ttl / %v if", divisor)},
 	} {
 		source, err := os.ReadFile(want.path)
 		if err != nil {
