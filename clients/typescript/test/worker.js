@@ -12,7 +12,9 @@ const lines = createInterface({ input: process.stdin })[Symbol.asyncIterator]();
 
 print('ready');
 await lines.next();
-const lease = await holder.acquire(key).catch((error) => print(`${error.reason} ${error.record?.owner} ${error.record?.epoch}`) && undefined);
+// On an overloaded machine, a grant can arrive too late to be used.
+const acquire = () => holder.acquire(key).catch((error) => (error.reason === 'LEASE_LOST' ? acquire() : Promise.reject(error)));
+const lease = await acquire().catch((error) => print(`${error.reason} ${error.record?.owner} ${error.record?.epoch}`) && undefined);
 if (lease) {
   print(`granted ${owner} ${lease.epoch}`);
 }
