@@ -34,9 +34,9 @@ type cleanup struct {
 	done  chan struct{}
 }
 
-// startCleanup runs free in the background, for at most a TTL. It returns a channel that is closed
-// when free has returned. After Close, free is not called.
-func (h *Holder) startCleanup(key string, cause error, free func(context.Context)) <-chan struct{} {
+// startCleanup runs free in the background, for at most limit, and at most a TTL into Shutdown. It
+// returns a channel that is closed when free has returned. After Close, free is not called.
+func (h *Holder) startCleanup(key string, cause error, limit time.Duration, free func(context.Context)) <-chan struct{} {
 	c := &cleanup{cause: cause, done: make(chan struct{})}
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -47,8 +47,13 @@ func (h *Holder) startCleanup(key string, cause error, free func(context.Context
 	previous := h.cleanups[key]
 	h.cleanups[key] = c
 	h.joined.Go(func() {
-		ctx, cancel := context.WithTimeout(h.cleaning, h.timing.ttl)
+		ctx, cancel := context.WithTimeout(h.cleaning, limit)
 		defer cancel()
+		unbind := context.AfterFunc(h.open, func() {
+			retry.Sleep(ctx, h.timing.ttl)
+			cancel()
+		})
+		defer unbind()
 		free(ctx)
 		if previous != nil {
 			<-previous.done
@@ -101,12 +106,12 @@ func (h *Holder) finishCleanups(ctx context.Context) {
 func (q *acquisition) abandon(unknown error) {
 	h := q.holder
 	q.resolved = unknown
-	q.undone = h.startCleanup(q.req.Key, unknown, func(ctx context.Context) {
+	q.undone = h.startCleanup(q.req.Key, unknown, q.req.TTL, func(ctx context.Context) {
 		result, err := q.repeat(ctx)
 		switch code := lease.CodeOf(err); {
 		case code == lease.CodeHeld:
 			q.resolved = err
-		case code == lease.CodeLost, err == nil && h.releaseLate(h.cleaning, h.newLease(result.Record)):
+		case code == lease.CodeLost, err == nil && h.releaseLate(ctx, h.newLease(result.Record)):
 			q.resolved = fmt.Errorf("acquire %q: %w", q.req.Key, lease.ErrUnavailable)
 		case err != nil:
 			h.noteUnresolved()
@@ -123,14 +128,26 @@ func (q *acquisition) repeat(ctx context.Context) (lease.Result, error) {
 	if req.Wait > 0 {
 		req.Wait, req.Waited = finalWait, min(time.Since(q.since), lease.MaxWait)
 	}
-	for n := 0; ; n++ {
+	var result lease.Result
+	err := h.retryTransient(ctx, func(ctx context.Context) (err error) {
 		t := h.newAttemptObserver(nil)
-		result, err := h.store.Acquire(ctx, req)
+		result, err = h.store.Acquire(ctx, req)
 		t.finished(err)
+		return err
+	})
+	return result, err
+}
+
+// retryTransient repeats call, with a timeout of a TTL, until its result is final or ctx ends.
+func (h *Holder) retryTransient(ctx context.Context, call func(context.Context) error) error {
+	for n := 0; ; n++ {
+		bounded, cancel := context.WithTimeout(ctx, h.timing.ttl)
+		err := call(bounded)
+		cancel()
 		delay := lease.RetryAfter(err)
 		transient := delay > 0 || lease.CodeOf(err) == lease.CodeUnavailable || lease.CodeOf(err) == lease.CodeOutcomeUnknown
 		if !transient || !retry.Sleep(ctx, delay) || !retry.Wait(ctx, n) {
-			return result, err
+			return err
 		}
 	}
 }

@@ -71,9 +71,11 @@ func TestShutdownReportsUnresolvedAcquire(t *testing.T) {
 	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := w.holder("a", lease.NewSystemClock())
 		w.faulty.Hang()
-		_, err := h.Acquire(timeout(t, time.Second), aKey)
+		_, err := h.Acquire(timeout(t, time.Second), aKey, holder.WithAtLeast(time.Hour))
 		wantCode(t, "acquire", err, lease.CodeOutcomeUnknown)
+		began := time.Now()
 		wantCode(t, "shut down", h.Shutdown(t.Context()), lease.CodeOutcomeUnknown)
+		want(t, "time to shut down", time.Since(began), ttl)
 	})
 }
 
@@ -96,4 +98,23 @@ func TestShutdownReleasesEvictedAndUnreleasedLeases(t *testing.T) {
 		succeed(t, "shut down", h.Shutdown(t.Context()))
 		want(t, "keys taken", w.heldAt(), 0)
 	})
+}
+
+func TestAbandonedGrantIsReleasedAfterOutage(t *testing.T) {
+	for name, fail := range map[string]func(*leasetest.Faulty){
+		"release fails": func(f *leasetest.Faulty) { f.FailNext(leasetest.Release, leasetest.Fault{Err: lease.ErrUnavailable}) },
+		"slow failover": func(f *leasetest.Faulty) { f.FailNext(leasetest.Release, leasetest.Fault{DelayBefore: ttl / 2}) },
+		"beyond a TTL":  func(f *leasetest.Faulty) { f.FailNext(leasetest.Acquire, leasetest.Fault{DelayBefore: 2 * ttl}) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			inLiveWorld(t, func(t *testing.T, w *harness) {
+				w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{DelayAfter: time.Hour})
+				fail(w.faulty)
+				_, err := w.holder("a", lease.NewSystemClock()).Acquire(timeout(t, time.Second), aKey, holder.WithAtLeast(time.Hour))
+				wantCode(t, "acquire", err, lease.CodeOutcomeUnknown)
+				time.Sleep(3 * ttl)
+				want(t, "keys taken", w.heldAt(), 0)
+			})
+		})
+	}
 }

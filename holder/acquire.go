@@ -22,7 +22,7 @@ import (
 //   - [*lease.LostError]: the grant arrived too late to be used, and was released.
 //   - [lease.ErrUnavailable]: ctx ended, and the key was not granted.
 //   - [lease.ErrOutcomeUnknown]: ctx ended, and the key may have been granted. If so, the holder
-//     releases it in the background. It expires instead if the store is unreachable for a TTL.
+//     releases it in the background, and keeps trying for the duration of the grant.
 //   - [*lease.InvalidError], [*lease.ExhaustedError], [*lease.RestoringError] and
 //     [*lease.RolledBackError].
 func (h *Holder) Acquire(ctx context.Context, key string, options ...AcquireOption) (*Lease, error) {
@@ -205,7 +205,9 @@ func (q *acquisition) granted(ctx context.Context, r lease.Record, a renewalAck)
 	if err == nil {
 		return l, nil
 	}
-	q.holder.releaseLate(context.WithoutCancel(ctx), l)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), min(releaseGrace, q.holder.timing.ttl))
+	defer cancel()
+	q.holder.releaseLate(ctx, l)
 	return nil, fmt.Errorf("acquire %q: %w", l.key, err)
 }
 

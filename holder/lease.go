@@ -205,7 +205,7 @@ func (l *Lease) Release(ctx context.Context) error {
 	defer cancel()
 	err := l.release(ctx)
 	if err != nil && (ctx.Err() != nil || retry.TimeLeft(ctx) < retry.MinAttempt) {
-		l.holder.startCleanup(l.key, err, func(ctx context.Context) {
+		l.holder.startCleanup(l.key, err, l.holder.timing.ttl, func(ctx context.Context) {
 			if err := l.release(ctx); err != nil {
 				l.holder.log.Debug("cannot complete a canceled release", "key", l.key, "epoch", l.epoch, "error", err)
 			}

@@ -25,7 +25,8 @@ func (h *Holder) startAcquiring() (end func()) {
 // errReleasing marks a lease that was granted during Shutdown and is being released.
 var errReleasing = fmt.Errorf("it was granted during shutdown, and its release is in flight: %w", lease.ErrUnavailable)
 
-// releaseLate releases l, which was granted too late for its caller, and reports success.
+// releaseLate releases l, which was granted too late for its caller, and reports success. It
+// retries until ctx ends.
 func (h *Holder) releaseLate(ctx context.Context, l *Lease) bool {
 	note := func(failed error) {
 		h.mu.Lock()
@@ -35,9 +36,7 @@ func (h *Holder) releaseLate(ctx context.Context, l *Lease) bool {
 		}
 	}
 	note(errReleasing)
-	ctx, cancel := context.WithTimeout(ctx, min(releaseGrace, h.timing.ttl))
-	defer cancel()
-	failed := h.releaseOne(ctx, l)
+	failed := h.retryTransient(ctx, func(ctx context.Context) error { return h.releaseOne(ctx, l) })
 	if _, lost := asLost(failed); lost {
 		failed = nil
 	}

@@ -218,7 +218,7 @@ func TestShutdownWaitsForWhatIsGrantedDuringIt(t *testing.T) {
 		why   string // what the error says; empty for none
 	}{
 		{"given back", ttl, nil, result + release, ""},
-		{"not given back", ttl, lease.ErrUnavailable, result + release, lease.ErrUnavailable.Error()},
+		{"not given back", ttl, lease.ErrUnavailable, result + 3*time.Second, lease.ErrUnavailable.Error()},
 		{"no time for it", result + release/2, nil, result + release/2, "granted during shutdown"},
 		{"no time for the answer", result / 2, nil, result / 2, lease.ErrOutcomeUnknown.Error()},
 	} {
