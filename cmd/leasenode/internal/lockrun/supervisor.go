@@ -267,6 +267,9 @@ func (s *supervisor) kill() {
 		s.reportFence()
 		message{kind: msgKilled}.send(s.out)
 	case s.children != nil || !isGroupGone(s.group):
+		if !s.deadline.fenceSent {
+			s.reportFence()
+		}
 		message{kind: msgLeftovers}.send(s.out)
 	}
 	s.killed = true
