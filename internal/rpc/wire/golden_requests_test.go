@@ -27,11 +27,12 @@ func goldenMutations() []golden {
 	poll := lease.Poll{Mutation: acquire, Wait: 9500 * time.Millisecond, Waited: 41 * time.Second}
 	renew := lease.RenewRequest{Key: "k", Owner: "o", Epoch: lease.MaxEpoch, TTL: lease.MaxTTL}
 	release := lease.ReleaseRequest{Key: "k", Owner: "o", Epoch: 300}
+	delayed := lease.ReleaseRequest{Key: "k", Owner: "o", Epoch: 300, Keep: lease.MaxTTL}
 	releaseTo := lease.ReleaseRequest{Key: "k", Owner: "o", Epoch: 300, To: "p"}
 	forget := lease.ForgetRequest{Key: "k", Owner: "o", Epoch: 1}
 	readRelease := func(p *leasepb.ReleaseRequest) (lease.ReleaseRequest, error) {
 		m, err := wire.ReleaseFromProto(p)
-		return lease.ReleaseRequest{Key: m.Key, Owner: m.Owner, Epoch: m.Epoch, To: string(p.GetTo())}, err
+		return lease.ReleaseRequest{Key: m.Key, Owner: m.Owner, Epoch: m.Epoch, To: string(p.GetTo()), Keep: m.Keep}, err
 	}
 	return []golden{
 		message("acquire", must(wire.AcquireToProto(lease.AcquireRequest{Key: acquire.Key, Owner: acquire.Owner, TTL: acquire.TTL, RequestID: acquire.RequestID, Attributes: acquire.Attributes})), wire.PollFromProto, lease.Poll{Mutation: acquire}),
@@ -42,6 +43,7 @@ func goldenMutations() []golden {
 		unread("renew, compact", &leasepb.BatchRenewRequest{Compact: true}),
 		message("release", wire.ReleaseToProto(release), readRelease, release),
 		message("release to a waiter", wire.ReleaseToProto(releaseTo), readRelease, releaseTo),
+		message("delayed release", wire.ReleaseToProto(delayed), readRelease, delayed),
 		unread("release, many", &leasepb.BatchReleaseRequest{Releases: []*leasepb.ReleaseRequest{wire.ReleaseToProto(release), wire.ReleaseToProto(release)}}),
 		message("forget", wire.ForgetToProto(forget), wire.ForgetFromProto, forget.Mutation()),
 	}
