@@ -4,26 +4,31 @@ package clients_test
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"encoding/json"
 	"flag"
 	"fmt"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/base/proccluster"
 	"github.com/leasenode/leasenode/internal/test/clustertest"
 	"github.com/leasenode/leasenode/internal/test/proctest"
 	"github.com/leasenode/leasenode/lease"
 )
 
 // A language has a driver: a program that takes a driverConfig as its last argument and creates one
-// holder with default logging. It executes each driverRequest on stdin concurrently, prints
+// holder with default logging, connected according to the environment variables of the CLI.
+// It executes each driverRequest on stdin concurrently, prints
 // driverEvents, and exits at the end of stdin. All are JSON, one per line.
 type language struct {
 	name    string
@@ -47,26 +52,43 @@ func nodeCommand(t *testing.T, args ...string) *exec.Cmd {
 	return groupCommand(t, "node", args...)
 }
 
+// address returns the port of node that the language's client uses, as host:port.
+func (l language) address(node proccluster.Node) string {
+	if l.grpc {
+		return node.APIAddr
+	}
+	return node.WebAddr
+}
+
 type driverConfig struct {
-	Endpoints []string `json:"endpoints"`
-	Owner     string   `json:"owner"`
-	TTLMs     int64    `json:"ttl_ms"`
-	ClusterID string   `json:"cluster_id"`
+	TTLMs int64 `json:"ttl_ms,omitempty"`
+	// Relays maps node addresses to those that the Go driver dials instead. A relay cannot replace
+	// the leader's address in gRPC errors, which are encoded.
+	Relays map[string]string `json:"relays,omitempty"`
+
+	endpoints, env []string
 }
 
 type driverRequest struct {
-	// Op is acquire, release, shutdown, or run, which reacquires and works until it is fenced.
+	// Op is one of:
+	//   - acquire, release or shutdown
+	//   - run, a scoped call that reacquires and works until it is fenced
+	//   - job, a scoped call with default options whose work returns at once
+	//   - cancel, which cancels all open calls, and must be the last request
 	Op        string `json:"op"`
 	Key       string `json:"key"`
-	AtLeastMs int64  `json:"at_least_ms"`
+	AtLeastMs int64  `json:"at_least_ms,omitempty"`
 }
 
 type driverEvent struct {
-	// Event is acquired, released, shutdown, error, or started and stopped for the work of a run.
+	// Event is acquired, released, shutdown, error, finished for a job, or started and stopped for
+	// the work of a run.
 	Event  string `json:"event"`
 	Key    string `json:"key"`
 	Epoch  uint64 `json:"epoch,string"`
 	Reason string `json:"reason"`
+	// RemainingMs is the time from an acquired event until the lease would be fenced.
+	RemainingMs int64 `json:"remaining_ms"`
 }
 
 // driver is a running driver program.
@@ -82,20 +104,16 @@ type driver struct {
 // start runs the driver until the test ends, with the addresses of all nodes of clusters.
 func (l language) start(t *testing.T, config driverConfig, clusters ...*clustertest.Cluster) *driver {
 	t.Helper()
-	config.Owner = l.name
 	for _, cluster := range clusters {
 		for _, node := range cluster.Nodes {
-			endpoint := "http://" + node.WebAddr
-			if l.grpc {
-				endpoint = node.APIAddr
-			}
-			config.Endpoints = append(config.Endpoints, endpoint)
+			config.endpoints = append(config.endpoints, l.address(node))
 		}
 	}
 	argument, err := json.Marshal(config)
 	noError(t, err)
 	cmd := l.command(t)
 	cmd.Args = append(cmd.Args, string(argument))
+	cmd.Env = append(append(cmd.Environ(), config.env...), "LEASENODE_ENDPOINTS="+strings.Join(config.endpoints, ","))
 	log, err := os.Create(filepath.Join(t.TempDir(), "stderr"))
 	noError(t, err)
 	defer log.Close()
@@ -132,6 +150,18 @@ func (d *driver) expect(name string) (event driverEvent) {
 	return event
 }
 
+// await skips events until one has the name.
+func (d *driver) await(name string) {
+	d.t.Helper()
+	noError(d.t, d.stdout.SetReadDeadline(time.Now().Add(clustertest.Timeout)))
+	for event := (driverEvent{}); event.Event != name; {
+		if err := d.events.Decode(&event); err != nil {
+			d.t.Fatalf("got %v after event %+v, want %s", err, event, name)
+		}
+		d.t.Logf("event %+v", event)
+	}
+}
+
 // do sends request and expects an event.
 func (d *driver) do(request driverRequest, event string) driverEvent {
 	d.t.Helper()
@@ -160,20 +190,27 @@ func TestGoDriver(t *testing.T) {
 	}
 	var config driverConfig
 	noError(t, json.Unmarshal([]byte(flag.Arg(0)), &config))
-	c, err := client.Dial(config.Endpoints, client.WithClusterID(config.ClusterID))
+	c, err := client.Dial(strings.Split(os.Getenv("LEASENODE_ENDPOINTS"), ","),
+		client.WithDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+			return new(net.Dialer).DialContext(ctx, "tcp", cmp.Or(config.Relays[addr], addr))
+		}),
+		client.WithClusterID(os.Getenv("LEASENODE_CLUSTER_ID")), client.WithTokenFile(os.Getenv("LEASENODE_TOKEN_FILE")),
+		client.WithTLS(client.TLSFiles{CA: os.Getenv("LEASENODE_TLS_CA"), Cert: os.Getenv("LEASENODE_TLS_CERT"), Key: os.Getenv("LEASENODE_TLS_KEY")}))
 	noError(t, err)
 	defer c.Close()
-	h, err := holder.New(c, holder.Config{Owner: config.Owner, TTL: time.Duration(config.TTLMs) * time.Millisecond})
+	h, err := holder.New(c, holder.Config{TTL: time.Duration(config.TTLMs) * time.Millisecond})
 	noError(t, err)
 	defer h.Close()
 	var running sync.WaitGroup
 	t.Cleanup(running.Wait)
-	d := &goDriver{holder: h}
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	d := &goDriver{holder: h, cancel: cancel}
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		var request driverRequest
 		noError(t, json.Unmarshal(lines.Bytes(), &request))
 		running.Go(func() {
-			if err := d.execute(t.Context(), request); err != nil {
+			if err := d.execute(ctx, request); err != nil {
 				d.emit(driverEvent{Event: "error", Key: request.Key, Reason: string(lease.CodeOf(err))})
 			}
 		})
@@ -182,6 +219,7 @@ func TestGoDriver(t *testing.T) {
 
 type goDriver struct {
 	holder *holder.Holder
+	cancel context.CancelFunc
 	leases sync.Map
 }
 
@@ -190,14 +228,15 @@ func (*goDriver) emit(event driverEvent) { _ = json.NewEncoder(os.Stdout).Encode
 func (d *goDriver) execute(ctx context.Context, request driverRequest) error {
 	call, cancel := context.WithTimeout(ctx, 10*time.Second) // the default of the other languages
 	defer cancel()
+	atLeast := holder.WithAtLeast(time.Duration(request.AtLeastMs) * time.Millisecond)
 	switch key := request.Key; request.Op {
 	case "acquire":
-		l, err := d.holder.Acquire(call, key, holder.WithAtLeast(time.Duration(request.AtLeastMs)*time.Millisecond))
+		l, err := d.holder.Acquire(call, key, atLeast)
 		if err != nil {
 			return err
 		}
 		d.leases.Store(key, l)
-		d.emit(driverEvent{Event: "acquired", Key: key, Epoch: l.Epoch()})
+		d.emit(driverEvent{Event: "acquired", Key: key, Epoch: l.Epoch(), RemainingMs: l.Remaining().Milliseconds()})
 	case "release":
 		l, _ := d.leases.Load(key)
 		if err := l.(*holder.Lease).Release(call); err != nil {
@@ -212,6 +251,13 @@ func (d *goDriver) execute(ctx context.Context, request driverRequest) error {
 			return nil
 		}, holder.WithReacquire())
 		fmt.Fprintln(os.Stderr, "run returned:", err)
+	case "job":
+		if err := d.holder.Run(ctx, key, func(context.Context, *holder.Lease) error { return nil }, atLeast); err != nil {
+			return err
+		}
+		d.emit(driverEvent{Event: "finished", Key: key})
+	case "cancel":
+		d.cancel()
 	case "shutdown":
 		if err := d.holder.Shutdown(call); err != nil {
 			return err

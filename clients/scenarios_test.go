@@ -4,9 +4,11 @@ package clients_test
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -37,6 +39,17 @@ func TestScenarios(t *testing.T) {
 	}{
 		{"release and shutdown", scenarioShutdown, true},
 		{"at least", scenarioAtLeast, false},
+		{"scheduled job", scenarioScheduledJob, false},
+		{"defaults", scenarioDefaults, false},
+		{"local waiters", scenarioLocalWaiters, false},
+		{"giving up by cancellation", scenarioGiveUp("cancel"), false},
+		{"giving up by shutdown", scenarioGiveUp("shutdown"), false},
+		{"giving up by timeout", scenarioTimeout, false},
+		{"giving up after eviction", scenarioEvictionAndShutdown, false},
+		{"maintenance", scenarioMaintenance, false},
+		{"membership", scenarioMembership, false},
+		{"CA rotation", scenarioCARotation, false},
+		{"token rotation", scenarioTokenRotation, false},
 		{"rounds", scenarioRounds, false},
 		{"frozen holder", scenarioFrozenHolder, false},
 		{"eviction", scenarioEviction, false},
@@ -59,12 +72,18 @@ func TestScenarios(t *testing.T) {
 	}
 }
 
-func scenarioCluster(t *testing.T, nodes int) *clustertest.Cluster {
+func stoppedCluster(t *testing.T, nodes int) *clustertest.Cluster {
 	t.Helper()
 	cluster := clustertest.New(t, programs.Leasenode(t), nodes)
 	for i := range cluster.Nodes {
 		cluster.Nodes[i].WebAddr = cluster.FreeAddr()
 	}
+	return cluster
+}
+
+func scenarioCluster(t *testing.T, nodes int) *clustertest.Cluster {
+	t.Helper()
+	cluster := stoppedCluster(t, nodes)
 	cluster.StartAll()
 	cluster.AwaitServing()
 	return cluster
@@ -79,9 +98,14 @@ func wantEqual[T comparable](t *testing.T, what string, got, want T) {
 
 func remaining(t *testing.T, c *client.Client, key string) time.Duration {
 	t.Helper()
+	return read(t, c, key).Remaining
+}
+
+func read(t *testing.T, c *client.Client, key string) lease.Result {
+	t.Helper()
 	result, err := c.Get(t.Context(), lease.GetRequest{Key: key})
 	noError(t, err)
-	return result.Remaining
+	return result
 }
 
 func scenarioShutdown(t *testing.T, l language) {
@@ -117,6 +141,69 @@ func scenarioAtLeast(t *testing.T, l language) {
 	d.do(driverRequest{Op: "shutdown"}, "shutdown")
 	for _, key := range kept {
 		wantEqual(t, key+" outlasts the TTL", remaining(t, c, key) > time.Minute, true)
+	}
+}
+
+// A second caller skips the round, and the key is taken for the minimum, not for the longer TTL.
+func scenarioScheduledJob(t *testing.T, l language) {
+	const minimum = 5 * time.Minute
+	cluster := scenarioCluster(t, 1)
+	c, d := cluster.Dial(), l.start(t, driverConfig{TTLMs: scenarioLongTTLMs}, cluster)
+	job := driverRequest{Op: "job", Key: "job", AtLeastMs: minimum.Milliseconds()}
+	d.do(job, "finished")
+	wantEqual(t, "second job of the round", d.do(job, "error").Reason, "LEASE_HELD")
+	d.do(driverRequest{Op: "acquire", Key: "shut-down", AtLeastMs: job.AtLeastMs}, "acquired")
+	d.do(driverRequest{Op: "shutdown"}, "shutdown")
+	for _, key := range []string{"job", "shut-down"} {
+		if taken := read(t, c, key).Record.LeaseUntil.Sub(history(t, c, key)[0].At); taken < minimum || taken > minimum+time.Minute {
+			t.Errorf("%s is taken for %v, want %v", key, taken, minimum)
+		}
+	}
+}
+
+func history(t *testing.T, c *client.Client, key string) []lease.HistoryEntry {
+	t.Helper()
+	page, err := c.History(t.Context(), lease.HistoryRequest{Key: key})
+	noError(t, err)
+	return page.Entries
+}
+
+func scenarioDefaults(t *testing.T, l language) {
+	const ttl, margin = 10 * time.Second, 2 * time.Second
+	cluster := scenarioCluster(t, 1)
+	c, d := cluster.Dial(), l.start(t, driverConfig{}, cluster)
+	d.wantWorking() // so that its start is not measured
+	sent := time.Now()
+	left := time.Duration(d.do(driverRequest{Op: "acquire", Key: scenarioKey}, "acquired").RemainingMs) * time.Millisecond
+	if took := time.Since(sent); left > ttl-margin || left < ttl-margin-took-ttl/100 {
+		t.Errorf("got %v until the fence after %v, want %v in total", left, took, ttl-margin)
+	}
+	record := read(t, c, scenarioKey).Record
+	if entries := history(t, c, scenarioKey); !slices.ContainsFunc(entries, func(e lease.HistoryEntry) bool { return e.At.Add(ttl) == record.LeaseUntil }) {
+		t.Errorf("got expiry %d after %+v, want a TTL of %v", record.LeaseUntil, entries, ttl)
+	}
+	host, err := os.Hostname()
+	noError(t, err)
+	if random, ok := strings.CutPrefix(record.Owner, fmt.Sprintf("%s:%d:", host, d.process.Pid)); !ok || len(random) < 8 {
+		t.Errorf("got owner %q, want HOST:PID:RANDOM", record.Owner)
+	}
+}
+
+func scenarioLocalWaiters(t *testing.T, l language) {
+	const waiters, maxConnections = 100, 20
+	cluster := scenarioCluster(t, 1)
+	d, r := l.startRelayed(t, driverConfig{TTLMs: scenarioLongTTLMs}, cluster)
+	release := occupy(t, cluster.Dial(), scenarioKey)
+	for range waiters {
+		d.send(driverRequest{Op: "job", Key: scenarioKey})
+	}
+	d.wantWorking()
+	release()
+	for range waiters {
+		d.expect("finished")
+	}
+	if peak := r.peakConnections(); peak > maxConnections {
+		t.Errorf("%d waiters used %d connections, want at most %d", waiters, peak, maxConnections)
 	}
 }
 
@@ -159,10 +246,7 @@ func scenarioEviction(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
 	c, d := cluster.Dial(), l.start(t, driverConfig{TTLMs: scenarioTTLMs}, cluster)
 	d.do(driverRequest{Op: "run", Key: scenarioKey}, "started")
-	_, err := c.Renew(t.Context(), lease.RenewRequest{Key: scenarioKey, Owner: l.name, Epoch: 1, TTL: time.Hour}) // so that it does not expire
-	noError(t, err)
-	_, err = c.Evict(t.Context(), lease.EvictRequest{Key: scenarioKey, Epoch: 1, Mode: lease.EvictAtEnd})
-	noError(t, err)
+	evict(t, c)
 	d.expect("stopped")
 	wantEqual(t, "epoch after reacquiring", d.expect("started").Epoch, 2)
 }
@@ -196,7 +280,7 @@ func scenarioFrozenNodes(t *testing.T, l language) {
 
 func scenarioWrongCluster(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
-	d := l.start(t, driverConfig{TTLMs: scenarioLongTTLMs, ClusterID: "OTHER"}, cluster)
+	d := l.start(t, driverConfig{TTLMs: scenarioLongTTLMs, env: []string{"LEASENODE_CLUSTER_ID=OTHER"}}, cluster)
 	d.do(driverRequest{Op: "acquire", Key: scenarioKey}, "error") // the reason is OUTCOME_UNKNOWN if a timeout interrupts an attempt
 	cluster.Eventually("a warning names the expected cluster", func(context.Context) bool { return strings.Contains(d.log(), "OTHER") })
 	wantEqual(t, "remaining time", remaining(t, cluster.Dial(), scenarioKey), 0)

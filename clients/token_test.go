@@ -3,13 +3,11 @@
 package clients_test
 
 import (
-	"errors"
 	"os"
 	"path/filepath"
 	"testing"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/base/certs"
 	"github.com/leasenode/leasenode/internal/test/issuertest"
 )
 
@@ -40,29 +38,17 @@ func TestClientsRereadTheirToken(t *testing.T) {
 		t.Skip("waits for several tokens to expire")
 	}
 	const lifetime = 4 * time.Second
-	issuer, dir := issuertest.Start(t), t.TempDir()
-	ca, policy := filepath.Join(dir, certs.CAFile), filepath.Join(dir, "policy.yaml")
-	cert, key := certs.Paths(dir, "n1")
-	if err := errors.Join(
-		certs.CreateCA(dir, time.Now()),
-		certs.Issue(dir, certs.Request{Name: "n1", Hosts: []string{"127.0.0.1"}}, time.Now()),
-		os.WriteFile(policy, []byte("rules: [{identities: [w1], permissions: [hold, read], keys: ['*']}]\n"+issuer.Policy), 0o600),
-	); err != nil {
-		t.Fatal(err)
-	}
+	issuer, dir := issuertest.Start(t), newAuthority(t)
+	policy := filepath.Join(dir, "policy.yaml")
+	noError(t, os.WriteFile(policy, []byte("rules: [{identities: [w1], permissions: [hold, read], keys: ['*']}]\n"+issuer.Policy), 0o600))
 	token := issuer.Project("w1", lifetime)
 	// run starts a node and passes its URL to use.
 	run := func(name string, use func(t *testing.T, web string)) {
 		t.Run(name, func(t *testing.T) {
-			cluster := scenarioCluster(t, 1) // initialized without TLS
-			cluster.KillAll()
-			cluster.Flags = func(int) []string {
-				return []string{"--policy", policy, "--tls-cert", cert, "--tls-key", key, "--tls-ca", ca, "--peer-tls-cert", cert, "--peer-tls-key", key, "--peer-tls-ca", ca}
-			}
-			cluster.Start(0)
+			cluster, files := secureCluster(t, dir, "--policy", policy)
 			t.Setenv("LEASENODE_TOKEN_FILE", token)
-			t.Setenv("LEASENODE_TLS_CA", ca)
-			t.Setenv("NODE_EXTRA_CA_CERTS", ca)
+			t.Setenv("LEASENODE_TLS_CA", files.CA)
+			t.Setenv("NODE_EXTRA_CA_CERTS", files.CA)
 			use(t, "https://"+cluster.Nodes[0].WebAddr)
 		})
 	}

@@ -9,7 +9,7 @@ from typing import Any
 import leasenode
 
 
-def emit(event: str, **fields: str) -> None:
+def emit(event: str, **fields: str | int) -> None:
     print(json.dumps({"event": event, **fields}), flush=True)
 
 
@@ -22,18 +22,26 @@ async def work(lease: leasenode.Lease) -> None:
 
 
 async def handle(holder: leasenode.Holder, leases: dict[str, leasenode.Lease], command: dict[str, Any]) -> None:
-    key = command.get("key", "")
+    key, at_least = command.get("key", ""), command.get("at_least_ms", 0) / 1000
     try:
         match command["op"]:
             case "acquire":
-                leases[key] = await holder.acquire_async(key, at_least=command.get("at_least_ms", 0) / 1000)
-                emit("acquired", key=key, epoch=str(leases[key].epoch))
+                lease = leases[key] = await holder.acquire_async(key, at_least=at_least)
+                emit("acquired", key=key, epoch=str(lease.epoch), remaining_ms=int(lease.remaining * 1000))
             case "release":
                 await leases[key].release_async()
                 emit("released", key=key)
             case "run":
                 with contextlib.suppress(leasenode.ClosedError):
                     await holder.run_async(key, work, reacquire=True)
+            case "job":
+                async with holder.lock(key, at_least=at_least):
+                    pass
+                emit("finished", key=key)
+            case "cancel":
+                for task in asyncio.all_tasks():
+                    if task.get_name() == "command":
+                        task.cancel()
             case "shutdown":
                 await holder.shutdown_async()
                 emit("shutdown")
@@ -44,11 +52,11 @@ async def handle(holder: leasenode.Holder, leases: dict[str, leasenode.Lease], c
 async def main() -> None:
     config = json.loads(sys.argv[1])
     leases: dict[str, leasenode.Lease] = {}
-    client = leasenode.Client(config["endpoints"], cluster_id=config["cluster_id"], timeout=30)
-    async with asyncio.TaskGroup() as tasks, client:
-        holder = leasenode.Holder(client, owner=config["owner"], ttl=config["ttl_ms"] / 1000)
+    options = {"ttl": config["ttl_ms"] / 1000} if "ttl_ms" in config else {}
+    async with asyncio.TaskGroup() as tasks, leasenode.Client() as client:
+        holder = leasenode.Holder(client, **options)
         while line := await asyncio.to_thread(sys.stdin.readline):
-            tasks.create_task(handle(holder, leases, json.loads(line)))
+            tasks.create_task(handle(holder, leases, json.loads(line)), name="command")
 
 
 asyncio.run(main())

@@ -1,0 +1,175 @@
+//go:build unix
+
+package clients_test
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/base/atomicfile"
+	"github.com/leasenode/leasenode/internal/base/certs"
+	"github.com/leasenode/leasenode/internal/base/proccluster"
+	"github.com/leasenode/leasenode/internal/test/clustertest"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// These scenarios follow the procedures in docs/operations while a holder works.
+
+// procedureTTLMs outlasts the restart of a node on a busy machine.
+const procedureTTLMs = 30_000
+
+// wantWorking checks that the driver can make calls, and that its work has not stopped.
+func (d *driver) wantWorking() {
+	d.t.Helper()
+	d.do(driverRequest{Op: "job", Key: rand.Text()}, "finished")
+}
+
+// wantRenewing is like wantWorking, but first waits for a renewal of scenarioKey.
+func (d *driver) wantRenewing(cluster *clustertest.Cluster) {
+	d.t.Helper()
+	c := cluster.Dial()
+	before := read(d.t, c, scenarioKey).Record.LeaseUntil
+	cluster.Eventually("the lease is renewed", func(context.Context) bool { return read(d.t, c, scenarioKey).Record.LeaseUntil > before })
+	d.wantWorking()
+}
+
+func changeMember(cluster *clustertest.Cluster, action lease.MemberAction, node int) {
+	cluster.T.Helper()
+	c, change := cluster.Dial(), lease.MemberChange{Action: action, ID: cluster.Nodes[node].ID}
+	cluster.Eventually(change.String(), func(ctx context.Context) bool { return c.ChangeMember(ctx, change) == nil })
+}
+
+// The procedures are a rolling restart, a leadership transfer and the replacement of a lost disk.
+func scenarioMaintenance(t *testing.T, l language) {
+	cluster := scenarioCluster(t, 3)
+	d := l.start(t, driverConfig{TTLMs: procedureTTLMs}, cluster)
+	d.do(driverRequest{Op: "run", Key: scenarioKey}, "started")
+	for node := range cluster.Nodes {
+		cluster.Restart(node)
+		d.wantWorking()
+	}
+	next := (cluster.Leader() + 1) % len(cluster.Nodes)
+	changeMember(cluster, lease.MemberTransfer, next)
+	d.wantWorking()
+
+	cluster.Kill(next)
+	cluster.Nodes[next].DataDir = t.TempDir()
+	cluster.Start(next)
+	d.wantWorking()
+	changeMember(cluster, lease.MemberReplace, next)
+	changeMember(cluster, lease.MemberPromote, next)
+	d.wantRenewing(cluster)
+}
+
+// A node is added and moves to another address. Then the only configured endpoint is removed.
+func scenarioMembership(t *testing.T, l language) {
+	cluster := stoppedCluster(t, 2)
+	cluster.Peers = proccluster.ClusterFlag(cluster.Nodes[:1])
+	cluster.Start(0)
+	cluster.Init(0)
+	d, r := l.startRelayed(t, driverConfig{TTLMs: procedureTTLMs}, cluster)
+	d.do(driverRequest{Op: "run", Key: scenarioKey}, "started")
+
+	added := &cluster.Nodes[1]
+	cluster.Command = func(int) proccluster.Command {
+		return proccluster.Command{Path: cluster.Binary, Args: added.JoinArgs(cluster.Nodes[:1])}
+	}
+	cluster.Start(1)
+	changeMember(cluster, lease.MemberAdd, 1)
+	added.APIAddr, added.WebAddr = cluster.FreeAddr(), cluster.FreeAddr()
+	cluster.Restart(1)
+	r.await(responses, l.address(*added))
+	changeMember(cluster, lease.MemberPromote, 1)
+	changeMember(cluster, lease.MemberRemove, 0)
+	cluster.Kill(0)
+	d.wantRenewing(cluster)
+}
+
+// newAuthority returns a directory with a CA and its certificates for n1 and worker.
+func newAuthority(t *testing.T) string {
+	t.Helper()
+	dir := t.TempDir()
+	noError(t, certs.CreateCA(dir, time.Now()))
+	noError(t, certs.Issue(dir, certs.Request{Name: "n1", Hosts: []string{"127.0.0.1"}}, time.Now()))
+	noError(t, certs.Issue(dir, certs.Request{Name: "worker"}, time.Now()))
+	return dir
+}
+
+// secureCluster starts a node with the certificates in dir, and returns it with the files of worker.
+func secureCluster(t *testing.T, dir string, flags ...string) (*clustertest.Cluster, client.TLSFiles) {
+	t.Helper()
+	cluster := scenarioCluster(t, 1) // initialized without a policy
+	cluster.KillAll()
+	files := client.TLSFiles{CA: filepath.Join(dir, certs.CAFile)}
+	files.Cert, files.Key = certs.Paths(dir, "worker")
+	cert, key := certs.Paths(dir, "n1")
+	cluster.Flags = func(int) []string {
+		return append(flags, "--tls-cert", cert, "--tls-key", key, "--tls-ca", files.CA, "--peer-tls-cert", cert, "--peer-tls-key", key, "--peer-tls-ca", files.CA)
+	}
+	cluster.Options = []client.Option{client.WithTLS(files)}
+	cluster.Start(0)
+	return cluster, files
+}
+
+// Rotating the CA includes renewing every certificate.
+func scenarioCARotation(t *testing.T, l language) {
+	dir, next := newAuthority(t), newAuthority(t)
+	cluster, files := secureCluster(t, dir)
+	env := []string{"LEASENODE_TLS_CA=" + files.CA, "LEASENODE_TLS_CERT=" + files.Cert, "LEASENODE_TLS_KEY=" + files.Key}
+	d := l.start(t, driverConfig{TTLMs: procedureTTLMs, env: env}, cluster)
+	d.do(driverRequest{Op: "run", Key: scenarioKey}, "started")
+	install := func(name string, sources ...string) {
+		var content []byte
+		for _, source := range sources {
+			part, err := os.ReadFile(filepath.Join(source, name))
+			noError(t, err)
+			content = append(content, part...)
+		}
+		noError(t, atomicfile.Write(filepath.Join(dir, name), content, 0o600))
+		d.wantWorking()
+	}
+	install(certs.CAFile, dir, next)
+	for _, name := range []string{"n1", "worker"} {
+		cert, key := certs.Paths("", name)
+		install(key, next)
+		install(cert, next)
+	}
+	install(certs.CAFile, next)
+	cluster.Restart(0) // so that no old connection is left
+	d.wantRenewing(cluster)
+}
+
+func scenarioTokenRotation(t *testing.T, l language) {
+	dir, former, next := newAuthority(t), rand.Text(), rand.Text()
+	policy, token := filepath.Join(dir, "policy.yaml"), filepath.Join(dir, "token")
+	accept := func(tokens ...string) {
+		text := []byte("rules: [{identities: [worker], permissions: [hold, read], keys: ['*']}]\ntokens:\n")
+		for _, token := range tokens {
+			text = fmt.Appendf(text, "- {identity: worker, sha256: '%x'}\n", sha256.Sum256([]byte(token)))
+		}
+		noError(t, atomicfile.Write(policy, text, 0o600))
+	}
+	accept(former, next)
+	noError(t, atomicfile.Write(token, []byte(former+"\n"), 0o600))
+	cluster, files := secureCluster(t, dir, "--policy", policy)
+	d := l.start(t, driverConfig{TTLMs: procedureTTLMs, env: []string{"LEASENODE_TLS_CA=" + files.CA, "LEASENODE_TOKEN_FILE=" + token}}, cluster)
+	d.do(driverRequest{Op: "run", Key: scenarioKey}, "started")
+
+	noError(t, atomicfile.Write(token, []byte(next+"\n"), 0o600))
+	accept(next)
+	revoked, err := client.Dial(cluster.Endpoints(), client.WithTLS(client.TLSFiles{CA: files.CA}), client.WithToken(former))
+	noError(t, err)
+	defer revoked.Close()
+	cluster.Eventually("the former token is rejected", func(ctx context.Context) bool {
+		_, err := revoked.Get(ctx, lease.GetRequest{Key: scenarioKey})
+		return lease.CodeOf(err) == lease.CodeUnauthenticated
+	})
+	d.wantRenewing(cluster)
+}

@@ -1,0 +1,127 @@
+//go:build unix
+
+package clients_test
+
+import (
+	"bytes"
+	"context"
+	"net"
+	"sync"
+	"testing"
+
+	"github.com/leasenode/leasenode/internal/test/clustertest"
+)
+
+type direction int
+
+const (
+	requests direction = iota
+	responses
+)
+
+// relay is a TCP proxy between a driver and a node. It finds messages by their keys, which are plain
+// text in both JSON and protobuf. It replaces the node's address by its own in responses, so that
+// discovery does not bypass it.
+type relay struct {
+	cluster      *clustertest.Cluster
+	addr, target string
+
+	mu         sync.Mutex
+	seen       [2][]byte // by direction
+	lost       [2]string
+	open, peak int // connections
+}
+
+// startRelayed starts a driver that reaches the first node of cluster through a relay.
+func (l language) startRelayed(t *testing.T, config driverConfig, cluster *clustertest.Cluster) (*driver, *relay) {
+	t.Helper()
+	r := &relay{cluster: cluster, addr: cluster.FreeAddr(), target: l.address(cluster.Nodes[0])}
+	wantEqual(t, "length of the relay's address", len(r.addr), len(r.target))
+	listener, err := net.Listen("tcp", r.addr)
+	noError(t, err)
+	var running sync.WaitGroup
+	t.Cleanup(func() { // after the driver has exited
+		_ = listener.Close()
+		running.Wait()
+	})
+	running.Go(func() {
+		for {
+			conn, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			running.Go(func() { r.serve(conn) })
+		}
+	})
+	config.endpoints, config.Relays = []string{r.addr}, map[string]string{r.target: r.addr}
+	return l.start(t, config), r
+}
+
+func (r *relay) serve(driver net.Conn) {
+	defer driver.Close()
+	node, err := net.Dial("tcp", r.target)
+	if err != nil {
+		return
+	}
+	r.count(1)
+	defer r.count(-1)
+	var both sync.WaitGroup
+	both.Go(func() { r.forward(driver, requests, node) })
+	both.Go(func() { r.forward(node, responses, driver) })
+	both.Wait()
+}
+
+func (r *relay) forward(from net.Conn, d direction, to net.Conn) {
+	defer to.Close()
+	for buffer := make([]byte, 64<<10); ; {
+		n, err := from.Read(buffer)
+		if err != nil || !r.passes(d, buffer[:n]) {
+			return
+		}
+		if _, err := to.Write(bytes.ReplaceAll(buffer[:n], []byte(r.target), []byte(r.addr))); err != nil {
+			return
+		}
+	}
+}
+
+func (r *relay) passes(d direction, data []byte) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.seen[d] = append(r.seen[d], data...)
+	return r.lost[d] == "" || !bytes.Contains(data, []byte(r.lost[d]))
+}
+
+func (r *relay) count(delta int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.open += delta
+	r.peak = max(r.peak, r.open)
+}
+
+func (r *relay) peakConnections() int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.peak
+}
+
+// lose closes each connection instead of forwarding a message with text.
+func (r *relay) lose(d direction, text string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.lost[d], r.seen[d] = text, nil
+}
+
+func (r *relay) heal() {
+	r.lose(requests, "")
+	r.lose(responses, "")
+}
+
+// await waits until a message with text has arrived since the last call of lose.
+func (r *relay) await(d direction, text string) {
+	r.cluster.T.Helper()
+	r.cluster.Eventually("the relay receives "+text, func(context.Context) bool {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		return bytes.Contains(r.seen[d], []byte(text))
+	})
+}
