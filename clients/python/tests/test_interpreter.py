@@ -60,6 +60,14 @@ for target in itertools.count():
         break
 """
 
+SLOW_HANDLER = """
+import signal, time
+signal.signal(signal.SIGALRM, lambda *_: time.sleep(0.3))
+with holder.lock(key) as lease:
+    signal.setitimer(signal.ITIMER_REAL, 0.05)
+    assert not lease.wait(0.2)
+"""
+
 
 class InterpreterTest(Case):
     def execute(self, script):
@@ -71,7 +79,7 @@ class InterpreterTest(Case):
         self.execute("suspended = rows(); next(suspended)")
 
     def test_exit_releases(self):
-        self.execute("holder.acquire(key)")
+        self.execute(f"leasenode._runtime.RELEASE_TIMEOUT = {PATIENCE}; holder.acquire(key)")
         self.await_free()
 
     def test_exit_does_not_release_under_a_daemon_thread(self):
@@ -80,6 +88,9 @@ class InterpreterTest(Case):
 
     def test_interrupt_anywhere_in_lock(self):
         self.execute(INTERRUPT_LOCK)
+
+    def test_wait_times_out_during_a_signal_handler(self):
+        self.execute(SLOW_HANDLER)
 
     def test_block_collected_on_the_client_thread(self):
         self.execute(COLLECT)

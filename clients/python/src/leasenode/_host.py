@@ -1,6 +1,6 @@
 """Adapts to the host program: fork, signal handlers, and monkey patching by gevent or eventlet.
 
-Patching can happen at any time, so it is detected on each use. Nothing here takes a lock: an
+Patching can happen at any time, so it is detected on each use. Callers share no lock: an
 exception from a signal handler can leave one held, and so can fork.
 """
 
@@ -17,8 +17,6 @@ from typing import Any, Generic, TypeVar
 from ._clock import MAX_SLEEP
 
 T = TypeVar("T")
-
-NativeQueue = import_module("_queue").SimpleQueue  # queue.SimpleQueue gets patched
 
 _forks: list[None] = []
 if hasattr(os, "register_at_fork"):
@@ -160,13 +158,15 @@ def sleeper() -> tuple[Callable[[float], object], Callable[[], object]]:
             relay = vars(hub).setdefault("leasenode_relay", PerProcess()).get(EventletRelay)
             semaphore = sys.modules["eventlet"].Semaphore(0)
             return lambda timeout: semaphore.acquire(timeout=timeout), lambda: relay.call(semaphore.release)
-    woken = NativeQueue()
+    # Not SimpleQueue: its get blocks forever if the timeout passes during a signal handler or a preemption.
+    asleep = native("_thread", "allocate_lock")()
+    asleep.acquire()
 
-    def sleep(timeout: float) -> None:
-        with contextlib.suppress(sys.modules["_queue"].Empty):
-            woken.get(timeout=timeout)
+    def wake() -> None:
+        with contextlib.suppress(RuntimeError):  # already woken
+            asleep.release()
 
-    return sleep, lambda: woken.put(None)
+    return lambda timeout: asleep.acquire(timeout=timeout), wake
 
 
 class Flag:
