@@ -81,6 +81,9 @@ func (l *locked) clear() {
 		return
 	}
 	for _, file := range files {
+		if info, err := os.Stat(file); err != nil || !info.Mode().IsRegular() {
+			continue // reading a FIFO would block
+		}
 		text, err := os.ReadFile(file)
 		if pid, bad := strconv.Atoi(strings.TrimSpace(string(text))); err == nil && bad == nil && pid > 1 {
 			_ = syscall.Kill(pid, syscall.SIGKILL)

@@ -266,7 +266,7 @@ func (s *supervisor) kill() {
 	case !s.exited:
 		s.reportFence()
 		message{kind: msgKilled}.send(s.out)
-	case s.children != nil || !isGroupGone(s.group):
+	case !isGroupGone(s.group) || len(slices.DeleteFunc(children(), s.probe.is)) > 0:
 		if !s.deadline.fenceSent {
 			s.reportFence()
 		}
