@@ -109,6 +109,25 @@ func TestAPersonSeesRejections(t *testing.T) {
 	p.awaitText(".count", "no response from "+c.Nodes[other].ID)
 }
 
+func TestFindFiltersActivityAndRejections(t *testing.T) {
+	c := start(t)
+	for _, key := range []string{"orders/7", "mail/1"} {
+		c.acquire(lease.AcquireRequest{Key: key, Owner: "worker-1", TTL: time.Hour})
+		c.reject(lease.AcquireRequest{Key: key, Owner: "worker-2", TTL: time.Hour})
+	}
+	p := open(t, c.urls[0]+"#/cluster", phone())
+	p.awaitText("#summary", "3 of 3 nodes")
+	p.await("the cluster ID is shown", `/Cluster ID\s+[0-9a-f]{32}/.test(document.body.innerText)`)
+	for view, table := range map[string]string{"#/activity?events=all": ".by-event", "#/rejections": ".by-rejection"} {
+		p.goTo(view)
+		p.awaitText(table, "mail/1")
+		p.press("/")
+		p.press("orders")
+		p.await("mail/1 is gone", "!document.querySelector('main').innerText.includes('mail/1')")
+		p.awaitText(table, "orders/7")
+	}
+}
+
 // TestAnOperatorChangesThings evicts an owner, and makes another node the leader, as the dialogs say.
 func TestAnOperatorChangesThings(t *testing.T) {
 	c := start(t)

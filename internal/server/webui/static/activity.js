@@ -1,7 +1,7 @@
 // The activity view: handoffs between owners, and all other events.
 import { h, setText } from './dom.js';
 import { counted, span, timeOfDay } from './format.js';
-import { choice, keyCell, nameCell } from './leasesview.js';
+import { choice, findField, found, keyCell, nameCell } from './leasesview.js';
 import { go, route } from './route.js';
 import { Table } from './table.js';
 import { Watch } from './watch.js';
@@ -70,8 +70,9 @@ const names = { acquired: 'granted', forgotten: 'state erased' };
 export class ActivityView {
   element;
   #events;
+  #find = findField('Find a key or owner');
   #count = h('p', { class: 'count' });
-  #empty = h('div', { class: 'empty', hidden: true }, h('p', {}, 'No recent handoffs.'));
+  #empty = h('div', { class: 'empty', hidden: true }, h('p', {}));
   #switch = choice('Show', 'events', [['', 'Handoffs'], ['all', 'All events']], (events) => go({ events }));
   #table = new Table({
     label: 'Events', kind: 'by-event', open: (event) => go({ key: event.key }),
@@ -90,22 +91,24 @@ export class ActivityView {
   constructor(events) {
     this.#events = events;
     this.element = h('section', { class: 'view activity', 'aria-label': 'Activity' },
-      h('div', { class: 'tools' }, this.#switch.element, this.#count), h('div', { class: 'holder' }, this.#table.element, this.#empty));
+      h('div', { class: 'tools' }, this.#find, this.#switch.element, this.#count), h('div', { class: 'holder' }, this.#table.element, this.#empty));
   }
 
-  focus() { this.#table.element.focus(); }
+  focus() { this.#find.focus(); this.#find.select(); }
 
   close() { this.#table.close(); }
 
   tick() {}
 
   update() {
-    const { events, key } = route();
+    const { events, find, key } = route();
+    if (this.#find.value !== find) this.#find.value = find;
     this.#switch.set(events);
     const { list } = this.#events();
-    const rows = (events === 'all' ? list : list.filter((event) => event.from !== null)).toReversed();
+    const rows = found(events === 'all' ? list : list.filter((event) => event.from !== null), find).toReversed();
     const since = list.length > 0 ? `, since ${timeOfDay(list[0].wallTime)}` : '';
     setText(this.#count, counted(rows.length, events === 'all' ? 'event' : 'handoff') + since);
+    setText(this.#empty.firstChild, `No ${find === '' ? 'recent' : 'matching'} ${events === 'all' ? 'events' : 'handoffs'}.`);
     this.#empty.hidden = rows.length > 0;
     this.#table.show(rows, rows.find((event) => event.key === key)?.id ?? null);
   }

@@ -189,8 +189,8 @@ class App {
     if (status === null) return;
     const { leader, members, keys } = status;
     replaceIfChanged(byId('summary'), JSON.stringify([leader, members.map((m) => [m.id, m.healthy]), keys]), () => [
-      h('span', { class: 'dots', 'aria-hidden': 'true' }, members.map((m) => h('i', { class: m.healthy ? m.role : 'down', title: m.id }))),
-      h('span', {}, `${members.filter((m) => m.healthy).length} of ${members.length} nodes`),
+      h('span', { class: 'dots', 'aria-hidden': 'true' }, members.map((m) => h('i', { class: m.healthy ? '' : 'down', title: m.id }))),
+      h('span', { class: members.every((m) => m.healthy) ? '' : 'degraded' }, `${members.filter((m) => m.healthy).length} of ${members.length} nodes`),
       h('span', {}, leader === '' ? 'no leader' : `leader ${leader}`),
       h('span', { class: 'keys' }, counted(keys, 'key')),
     ]);
@@ -257,7 +257,7 @@ class App {
     if (event.target instanceof HTMLInputElement && event.target.type !== 'radio') return;
     const views = { 1: 'leases', 2: 'activity', 3: 'cluster', 4: 'rejections' };
     if (event.key === '/') {
-      if (route().view !== 'leases') go({ view: 'leases' });
+      if (route().view === 'cluster') go({ view: 'leases' });
       this.#follow();
       this.#view.focus();
     } else if (event.key === '?') this.#help();

@@ -24,6 +24,7 @@ export class ClusterView {
   #age;
   #read = h('span', { class: 'note' });
   #facts = h('dl', { class: 'tiles' });
+  #id = h('dd', {});
   #members = h('div', { class: 'scroll' });
   #pending = h('div', {});
   #settingsList = h('div', {});
@@ -33,7 +34,7 @@ export class ClusterView {
     this.#status = status;
     this.#age = age;
     this.#refresh = refresh;
-    this.element.append(this.#facts, h('h2', {}, 'Nodes ', this.#read), this.#members, this.#pending, h('h2', {}, 'Settings'), this.#settingsList);
+    this.element.append(this.#facts, h('dl', { class: 'facts' }, h('dt', {}, 'Cluster ID'), this.#id), h('h2', {}, 'Nodes ', this.#read), this.#members, this.#pending, h('h2', {}, 'Settings'), this.#settingsList);
     get('v1/settings').then(({ settings }) => { this.#settings = settings; this.update(); }, () => {}); // the settings are optional
   }
 
@@ -47,6 +48,7 @@ export class ClusterView {
     const status = this.#status();
     if (status === null) return;
     this.#showFacts(status);
+    setText(this.#id, status.cluster_id || 'not initialized');
     this.#showMembers(status);
     this.#showPending(status);
     replaceIfChanged(this.#settingsList, JSON.stringify(this.#settings), () => [h('dl', { class: 'facts' },
@@ -63,7 +65,7 @@ export class ClusterView {
       ['Fault tolerance', spare < 0 ? 'no quorum' : `${spare} ${spare === 1 ? 'node' : 'nodes'}`, `${voters.filter((m) => m.healthy).length} of ${voters.length} voters healthy`, spare < 1 && voters.length > 1],
       ['State digests', agree ? 'match' : 'DIVERGED', digests.length > 0 ? `${digests.length} compared at index ${count(BigInt(status.digest_index))}` : 'not compared yet', !agree],
       ['Keys', count(status.keys), status.max_keys > 0 ? `of ${count(status.max_keys)}` : '', status.max_keys > 0 && status.keys > status.max_keys * 0.9],
-      ['Shortest safe TTL', status.safe_ttl_ms > 0 ? `${status.safe_ttl_ms / 1000} s` : 'unknown', status.slow.length > 0 ? `slow ${status.slow.join('; ')}` : 'no slow disk or link', status.slow.length > 0],
+      ['Shortest renewable TTL', status.safe_ttl_ms > 0 ? `${status.safe_ttl_ms / 1000} s` : 'unknown', status.slow.length > 0 ? `slow ${status.slow.join('; ')}` : 'a failover needs more; 10 s is a good value', status.slow.length > 0],
       ['Cluster clock', new Date(status.now_ms).toISOString().slice(11, 19), 'runs only with a leader', false],
     ];
     replaceIfChanged(this.#facts, JSON.stringify(facts), () => facts.map(([name, value, detail, isBad]) => h('div', { class: isBad ? 'bad' : '' }, h('dt', {}, name), h('dd', {}, value), h('dd', { class: 'note' }, detail))));

@@ -56,7 +56,7 @@ const leftCell = (leases) => ({
     cell.firstChild.hidden = left === null;
     setBar(cell.firstChild, renewing ? 1 : Math.max(left, 0) / row.longest);
     let text = left === null ? 'held' : duration(left);
-    if (renewing) text = `renewing ${duration(row.ttl)}`;
+    if (renewing) text = `renewing, TTL ${duration(row.ttl)}`;
     if (row.endedAt !== undefined) text = 'free';
     else if (row.evicted) text = `evicted, ${text}`;
     setText(cell.lastChild, text);
@@ -97,14 +97,20 @@ function grouped(rows, grouping, leases, prefix) {
 }
 
 /** Filters rows by a search text. "owner:NAME" matches that owner exactly. */
-function found(rows, find) {
+export function found(rows, find) {
   if (find === '') return rows;
   if (find.startsWith('owner:')) return rows.filter((row) => row.owner === find.slice('owner:'.length));
   const wanted = find.toLowerCase();
   return rows.filter((row) => {
-    row.text ??= `${row.key}\n${row.owner}\n${attributesText(row.attributes)}`.toLowerCase();
+    row.text ??= `${row.key}\n${row.owner}\n${row.from ?? ''}\n${attributesText(row.attributes ?? {})}`.toLowerCase();
     return row.text.includes(wanted);
   });
+}
+
+/** The search field of a view, which edits the route's "find" parameter. */
+export function findField(label, attributes = {}) {
+  const placeholder = matchMedia('(max-width: 900px)').matches ? 'Find' : label;
+  return h('input', { type: 'search', id: 'find', placeholder, 'aria-label': label, spellcheck: 'false', autocomplete: 'off', input: (event) => adjust({ find: event.target.value }), ...attributes });
 }
 
 /** A segmented control made of radio buttons. */
@@ -125,7 +131,7 @@ export class LeasesView {
   #holder = h('div', { class: 'holder' });
   #status = h('p', { class: 'count' });
   #empty = h('div', { class: 'empty', hidden: true });
-  #find = h('input', { type: 'search', id: 'find', placeholder: matchMedia('(max-width: 900px)').matches ? 'Find' : 'Find a key, owner or attribute', 'aria-label': 'Find a key, an owner or an attribute', spellcheck: 'false', autocomplete: 'off', input: () => adjust({ find: this.#find.value }), keydown: (event) => this.#press(event) });
+  #find = findField('Find a key, owner or attribute', { keydown: (event) => this.#press(event) });
   #prefix = h('input', { type: 'search', id: 'prefix', placeholder: 'Prefix', 'aria-label': 'Key prefix', spellcheck: 'false', autocomplete: 'off', change: () => go({ prefix: this.#prefix.value }) });
   #bySwitch = choice('Group by', 'by', [['', 'Keys'], ['prefixes', 'Prefixes'], ['owners', 'Owners']], (by) => go({ by }));
   #showSwitch = choice('Show', 'show', [['', 'Held'], ['soon', 'Expiring', 'Leases with an overdue renewal, and evicted leases'], ['all', 'All']], (show) => go({ show }));

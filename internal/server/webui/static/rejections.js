@@ -2,7 +2,7 @@
 import { get, Rejection } from './api.js';
 import { h, setText } from './dom.js';
 import { count, counted, timeOfDay } from './format.js';
-import { keyCell, nameCell } from './leasesview.js';
+import { findField, found, keyCell, nameCell } from './leasesview.js';
 import { go, route } from './route.js';
 import { Table } from './table.js';
 
@@ -17,9 +17,11 @@ const describe = (row) => `${row.op}: ${row.reason.toLowerCase().replace('_', ' 
 export class RejectionsView {
   element;
   #rows = [];
+  #isLoaded = false; // the latest read succeeded
   #readAt = 0; // when to read next; Infinity during a read
+  #find = findField('Find a key or owner');
   #count = h('p', { class: 'count' }, 'Loading…');
-  #empty = h('div', { class: 'empty', hidden: true }, h('p', {}, 'No recent rejections.'));
+  #empty = h('div', { class: 'empty', hidden: true }, h('p', {}));
   #table = new Table({
     label: 'Rejected calls', kind: 'by-rejection', open: (row) => go({ key: row.key }),
     columns: [
@@ -33,16 +35,22 @@ export class RejectionsView {
 
   constructor() {
     this.element = h('section', { class: 'view', 'aria-label': 'Rejections' },
-      h('div', { class: 'tools' }, this.#count), h('div', { class: 'holder' }, this.#table.element, this.#empty));
+      h('div', { class: 'tools' }, this.#find, this.#count), h('div', { class: 'holder' }, this.#table.element, this.#empty));
   }
+
+  focus() { this.#find.focus(); this.#find.select(); }
 
   close() { this.#table.close(); }
 
   tick() { if (performance.now() >= this.#readAt) this.#read(); }
 
   update() {
-    const { key } = route();
-    this.#table.show(this.#rows, this.#rows.find((row) => row.key === key)?.id ?? null);
+    const { find, key } = route();
+    if (this.#find.value !== find) this.#find.value = find;
+    const rows = found(this.#rows, find);
+    setText(this.#empty.firstChild, `No ${find === '' ? 'recent' : 'matching'} rejections.`);
+    this.#empty.hidden = rows.length > 0 || !this.#isLoaded;
+    this.#table.show(rows, rows.find((row) => row.key === key)?.id ?? null);
   }
 
   async #read() {
@@ -51,11 +59,11 @@ export class RejectionsView {
     try {
       const { rejections, missing } = await get('v1/rejections', { prefix, page_size: MAX_REJECTIONS });
       this.#rows = rejections.map((r) => ({ ...r, id: JSON.stringify([r.node, r.op, r.key, r.owner, r.reason]) }));
-      this.#empty.hidden = rejections.length > 0;
+      this.#isLoaded = true;
       const scope = prefix === '' ? '' : ` under ${prefix}`;
       setText(this.#count, counted(rejections.length, 'recent rejection') + scope + (missing.length > 0 ? `; no response from ${missing.join(', ')}` : ''));
     } catch (error) {
-      this.#empty.hidden = true;
+      this.#isLoaded = false;
       setText(this.#count, `Refresh failed: ${error instanceof Rejection ? error.message : 'the node is not responding'}`);
     }
     this.#readAt = performance.now() + READ_MS;
