@@ -101,7 +101,7 @@ type clusterServer struct {
 func (s *clusterServer) Status(ctx context.Context, _ *leasepb.StatusRequest) (*leasepb.StatusResponse, error) {
 	members := s.node.Backend().Members()
 	if len(members) == 0 { // not a member yet; the client should try another node
-		return nil, fmt.Errorf("status: %s: %w", s.node.noLeaderReason(), lease.ErrUnavailable)
+		return nil, fmt.Errorf("status: %w: %w", s.node.noLeaderReason(), lease.ErrUnavailable)
 	}
 	states := s.node.CollectStatus(ctx, members)
 	now, _ := s.node.Backend().Clock()

@@ -41,7 +41,7 @@ func (g clusterGuard) check(ctx context.Context, method string) error {
 	case method == leasepb.ClusterService_Status_FullMethodName || !strings.HasPrefix(method, ourServices):
 		return nil
 	default: // the node could join any cluster before the handler runs
-		err = fmt.Errorf("%s: %w", g.node.noLeaderReason(), lease.ErrUnavailable)
+		err = fmt.Errorf("%w: %w", g.node.noLeaderReason(), lease.ErrUnavailable)
 	}
 	return wire.StatusOf(err, Leader{}).Err() // the leader is of no use to this client
 }

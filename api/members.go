@@ -33,7 +33,7 @@ func routeToLeader[Request, Response any](ctx context.Context, s *clusterServer,
 		}
 		return response, nil
 	case leader.ID == "":
-		return none, fmt.Errorf("%s: %s: %w", c.operation, s.node.noLeaderReason(), lease.ErrUnavailable)
+		return none, fmt.Errorf("%s: %w: %w", c.operation, s.node.noLeaderReason(), lease.ErrUnavailable)
 	case s.mode == localOnly || leader.ID == s.node.ID:
 		return none, fmt.Errorf("%s: node %q is not the leader: %w", c.operation, s.node.ID, lease.ErrUnavailable)
 	}

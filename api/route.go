@@ -88,7 +88,7 @@ func routeOnce[Request, Response any](ctx context.Context, s *leaseServer, c rou
 	}
 	switch {
 	case leader.id == "":
-		return none, fmt.Errorf("%s: %s: %w", c.operation, s.node.noLeaderReason(), lease.ErrUnavailable)
+		return none, fmt.Errorf("%s: %w: %w", c.operation, s.node.noLeaderReason(), lease.ErrUnavailable)
 	case s.mode == localOnly:
 		return none, fmt.Errorf("%s: node %q is not the leader: %w", c.operation, s.node.ID, lease.ErrUnavailable)
 	}
@@ -96,15 +96,15 @@ func routeOnce[Request, Response any](ctx context.Context, s *leaseServer, c rou
 }
 
 // noLeaderReason explains why this node has no leader.
-func (n Node) noLeaderReason() string {
-	why := fmt.Sprintf("node %q has no leader", n.ID)
+func (n Node) noLeaderReason() error {
+	why := fmt.Errorf("node %q has no leader", n.ID)
 	if missing := n.Backend().MissingPeers(); len(missing) > 0 {
-		why = fmt.Sprintf("the cluster is not initialized: node %q is waiting for %s", n.ID, strings.Join(missing, ", "))
+		why = fmt.Errorf("%w: node %q is waiting for %s", wire.ErrUninitialized, n.ID, strings.Join(missing, ", "))
 	} else if n.Backend().ClusterID() == "" && len(n.Backend().Members()) > 0 {
-		why = fmt.Sprintf(`the cluster is not initialized: node %q is waiting for "leasenode init"`, n.ID)
+		why = fmt.Errorf(`%w: node %q is waiting for "leasenode init"`, wire.ErrUninitialized, n.ID)
 	}
 	for _, in := range n.Backend().Mismatches() {
-		why += "; " + in
+		why = fmt.Errorf("%w; %s", why, in)
 	}
 	return why
 }

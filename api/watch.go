@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"google.golang.org/grpc"
@@ -24,6 +25,9 @@ func (s *leaseServer) Watch(req *leasepb.WatchRequest, stream grpc.ServerStreami
 	conn := connOf(stream.Context())
 	if s.watches == nil || conn == nil {
 		return fmt.Errorf("watch: node %q does not serve watches on this port: %w", s.node.ID, lease.ErrUnavailable)
+	}
+	if why := s.node.noLeaderReason(); s.node.Backend().EventLog() == nil && errors.Is(why, wire.ErrUninitialized) {
+		return fmt.Errorf("watch: %w: %w", why, lease.ErrUnavailable)
 	}
 	done, err := s.quotas.watch(stream.Context())
 	if err != nil {
@@ -64,7 +68,7 @@ func (n Node) leaderIndex(ctx context.Context) (uint64, error) {
 	}
 	leader := n.Backend().Leader()
 	if leader.ID == "" || leader.ID == n.ID {
-		return 0, fmt.Errorf("node %q has no leader: %w", n.ID, lease.ErrUnavailable)
+		return 0, fmt.Errorf("%w: %w", n.noLeaderReason(), lease.ErrUnavailable)
 	}
 	state := n.peerStatus(ctx, leader.ID, &peerpb.StateRequest{Confirm: true})
 	if state.GetRole() != string(RoleLeader) {

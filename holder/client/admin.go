@@ -46,7 +46,7 @@ func (c *Client) Backup(ctx context.Context, w io.Writer) error {
 		for _, addr := range c.conns.addresses() {
 			started, err := c.backupFrom(ctx, addr, w, &last)
 			busy := lease.CodeOf(err) == lease.CodeExhausted // with another backup
-			if err == nil || started || !busy && !errors.Is(err, lease.ErrUnavailable) || last.onlyForeign(c.conns, addr, err) {
+			if err == nil || started || !busy && !errors.Is(err, lease.ErrUnavailable) || last.allFutile(c.conns, addr, err) {
 				return err
 			}
 		}

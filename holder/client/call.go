@@ -245,7 +245,7 @@ func (x *exchange[R]) unserved(ctx context.Context, r attemptResult[R], err erro
 		}
 	}
 	x.last.add(ctx, r.failed, err)
-	if x.last.onlyForeign(x.conns, r.link.addr, r.failed) {
+	if x.last.allFutile(x.conns, r.link.addr, r.failed) {
 		return finished
 	}
 	x.retrying = true

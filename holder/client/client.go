@@ -40,6 +40,11 @@ type Option func(*conns)
 // forward requests to the leader.
 func WithFixedEndpoints() Option { return func(c *conns) { c.fixed = true } }
 
+// WithFailFast makes a call fail with [lease.ErrUnavailable] as soon as every endpoint has refused
+// the connection, is not a gRPC port, or has a node that is not initialized. It suits interactive
+// tools. Once the cluster has served a call, the client retries as usual.
+func WithFailFast() Option { return func(c *conns) { c.failFast.Store(true) } }
+
 // WithDialer sets the function that opens connections, for example through a proxy or a simulated
 // network. It receives endpoints and advertised addresses verbatim.
 func WithDialer(dial func(ctx context.Context, addr string) (net.Conn, error)) Option {

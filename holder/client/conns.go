@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -44,6 +45,7 @@ type conns struct {
 	hedges       hedgePolicy
 	pacer        *retry.Pacer  // for waits
 	hedgeDelay   time.Duration // see WithHedgeDelay
+	failFast     atomic.Bool   // see WithFailFast
 
 	mu           sync.Mutex
 	open         map[string]*link       // the current link of each address

@@ -69,9 +69,14 @@ func (r *rpc[R]) explain(c *conns, addr string, failed error) error {
 	err := wire.FromCall(failed, r.effect)
 	addr = c.describe(addr)
 	switch {
+	case wire.IsServerStatus(failed):
+		return err
 	case r.targets != nil && errors.Is(err, lease.ErrUnavailable), r.targets != nil && errors.Is(err, lease.ErrOutcomeUnknown):
+		if len(r.targets()) < len(c.endpoints) {
+			return fmt.Errorf("no response from %s: %w", addr, err)
+		}
 		return fmt.Errorf("no response from any endpoint, last tried %s: %w", addr, err)
-	case r.targets != nil, wire.IsServerStatus(failed), lease.CodeOf(failed) != "":
+	case r.targets != nil, lease.CodeOf(failed) != "":
 		return err
 	}
 	return fmt.Errorf("%s at %s: %w", r.operation, addr, err)
@@ -160,16 +165,17 @@ func read[R any](ctx context.Context, c *Client, consistency lease.Consistency, 
 type lastError struct {
 	err        error
 	fromServer bool
-	foreign    []string // addresses at which another cluster has rejected the call
+	futile     []string // addresses that are not worth a retry
 }
 
-// onlyForeign records a failure at addr, and reports whether all addresses of c lead to other clusters.
-func (t *lastError) onlyForeign(c *conns, addr string, failed error) bool {
-	t.foreign = slices.DeleteFunc(t.foreign, func(a string) bool { return a == addr })
-	if wrongCluster(failed) != nil {
-		t.foreign = append(t.foreign, addr)
+// allFutile records a failure at addr, and reports whether every address of c leads to another
+// cluster or, with [WithFailFast], to none.
+func (t *lastError) allFutile(c *conns, addr string, failed error) bool {
+	t.futile = slices.DeleteFunc(t.futile, func(a string) bool { return a == addr })
+	if wrongCluster(failed) != nil || c.failFast.Load() && wire.IsNoCluster(failed) {
+		t.futile = append(t.futile, addr)
 	}
-	return !slices.ContainsFunc(c.addresses(), func(a string) bool { return !slices.Contains(t.foreign, a) })
+	return !slices.ContainsFunc(c.addresses(), func(a string) bool { return !slices.Contains(t.futile, a) })
 }
 
 // add considers err, which explains the failure of an attempt.
@@ -228,6 +234,7 @@ func (c *conns) noteAttempt(ctx context.Context, addr string, failed error) bool
 	}
 	err := wire.FromCall(failed, wire.Reads)
 	if !retry.Unserved(err) {
+		c.failFast.Store(false)
 		c.availability.Served()
 		return false
 	}

@@ -140,9 +140,12 @@ func (w *watch) run(ctx context.Context, yield func(lease.WatchUpdate, error) bo
 		}
 		switch lease.CodeOf(err) {
 		case lease.CodeUnavailable, lease.CodeWatchTooSlow:
+			if served.IsZero() && w.conns.failFast.Load() && last.allFutile(w.conns, addr, failed) {
+				return last.err
+			}
 		case lease.CodeWrongCluster:
 			// Only a running watch with Sync can continue after a restore, so only that one waits for it.
-			if last.onlyForeign(w.conns, addr, failed) && (served.IsZero() || !w.request.Sync) {
+			if last.allFutile(w.conns, addr, failed) && (served.IsZero() || !w.request.Sync) {
 				return err
 			}
 		case lease.CodeInvalid:

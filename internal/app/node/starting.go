@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/internal/consensus/peer"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -33,10 +34,10 @@ func (s starting) unavailable() error {
 		return fmt.Errorf("node %q %s: %w", s.id, s.joinStatus(), lease.ErrUnavailable)
 	}
 	if missing := s.port.MissingPeers(); len(missing) > 0 {
-		return fmt.Errorf("the cluster is not initialized: node %q is waiting for %s: %w", s.id, strings.Join(missing, ", "), lease.ErrUnavailable)
+		return fmt.Errorf("%w: node %q is waiting for %s: %w", wire.ErrUninitialized, s.id, strings.Join(missing, ", "), lease.ErrUnavailable)
 	}
 	if s.identity.ClusterID() == "" {
-		return fmt.Errorf(`the cluster is not initialized: node %q is waiting for "leasenode init": %w`, s.id, lease.ErrUnavailable)
+		return fmt.Errorf(`%w: node %q is waiting for "leasenode init": %w`, wire.ErrUninitialized, s.id, lease.ErrUnavailable)
 	}
 	return fmt.Errorf("node %q is starting: %w", s.id, lease.ErrUnavailable)
 }

@@ -54,7 +54,12 @@ const (
 	expectedName   = "expected"
 	actualName     = "actual"
 	successorName  = "successor"
+	initName       = "initialized"
 )
+
+// ErrUninitialized accompanies [lease.ErrUnavailable] in the errors of a node that waits for its
+// cluster to be bootstrapped.
+var ErrUninitialized = errors.New("the cluster is not initialized")
 
 // FailureToProto converts err to the failure of one operation in a batch. Errors from outside
 // package lease get no reason. If err wraps several lease errors, an unknown outcome takes
@@ -138,6 +143,9 @@ func FailureToProto(err error) *leasepb.Failure {
 		f.Metadata = map[string]string{expectedName: printable(wrong.Expected), actualName: printable(wrong.Actual), successorName: strconv.FormatBool(wrong.Successor)}
 	case errors.Is(err, lease.ErrUnavailable):
 		f.Reason = string(lease.CodeUnavailable)
+		if errors.Is(err, ErrUninitialized) {
+			f.Metadata = map[string]string{initName: "false"}
+		}
 	case errors.Is(err, lease.ErrUnauthenticated):
 		f.Reason = string(lease.CodeUnauthenticated)
 	}
@@ -207,6 +215,9 @@ func FailureFromProto(f *leasepb.Failure, effect Effect) error {
 	case lease.CodeUnauthenticated:
 		return &remoteError{text: f.GetMessage(), is: lease.ErrUnauthenticated}
 	case lease.CodeUnavailable:
+		if f.GetMetadata()[initName] == "false" {
+			return &remoteError{text: f.GetMessage(), is: errors.Join(lease.ErrUnavailable, ErrUninitialized)}
+		}
 		return &remoteError{text: f.GetMessage(), is: lease.ErrUnavailable}
 	case lease.CodeOutcomeUnknown:
 		return &remoteError{text: f.GetMessage(), is: effect.unexplained()}

@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"errors"
 	"regexp"
 	"strconv"
 	"strings"
@@ -15,6 +16,21 @@ type transportError struct {
 func (e *transportError) Error() string   { return e.text }
 func (e *transportError) Unwrap() []error { return e.causes }
 
+// http1Sign is part of gRPC's error for an endpoint that responds with HTTP/1.
+const http1Sign = "looked like an HTTP/1.1 header"
+
+// IsNoCluster reports whether the error of a gRPC call shows that no cluster runs at the address:
+// it refuses connections, is not a gRPC port, or has a node that is not initialized.
+func IsNoCluster(err error) bool {
+	err = FromCall(err, Reads)
+	transport, ok := errors.AsType[*transportError](err)
+	if !ok {
+		return errors.Is(err, ErrUninitialized)
+	}
+	text := errors.Join(transport.causes...).Error() // gRPC reports connection errors only as text
+	return strings.Contains(text, "connection refused") || strings.Contains(text, "actively refused") || strings.Contains(text, http1Sign)
+}
+
 // transportText formats a transportError: its meaning, then the cause in parentheses.
 func transportText(is error, effect Effect, message string) string {
 	text := is.Error()
@@ -25,11 +41,13 @@ func transportText(is error, effect Effect, message string) string {
 	if why == "" {
 		return text
 	}
+	if strings.Contains(why, http1Sign) { // the rest describes HTTP/2 frames
+		return text + " (this is an HTTP port, such as a node's web or metrics port)"
+	}
 	for _, mismatch := range []struct{ sign, hint string }{
 		{"unknown certificate authority", "the node does not trust the CA that signed the client's certificate"},
 		{"signed by unknown authority", "the client does not trust the CA that signed the node's certificate"},
 		{"tls: expired certificate", "the client's certificate has expired, or the node's clock is wrong"},
-		{"looked like an HTTP/1.1 header", "the endpoint responds with HTTP/1.1: use the node's --api-addr, not its web or metrics port"},
 		{"does not look like a TLS handshake", "the node does not use TLS"},
 		{"tls: certificate required", "the node requires a certificate"},
 		// Both a peer port and a TLS port close the connection without a response.
