@@ -100,6 +100,11 @@ func (q *acquireCall) run(ctx context.Context) error {
 			}
 			return &attemptError{requestID: q.req.RequestID, err: err}
 		}
+		if held, ok := errors.AsType[*lease.HeldError](err); ok && held.Record.Owner == q.req.Owner && !held.Record.Evicted {
+			r := held.Record
+			return &rejectionError{fmt.Sprintf("%q is already held by %q at epoch %d; if that lease is yours, extend it with %s",
+				r.Key, r.Owner, r.Epoch, q.app.suggest("renew", r, "--ttl", exactDuration(q.req.TTL))), err}
+		}
 		if lease.CodeOf(err) == lease.CodeHeld && q.wait == 0 {
 			return fmt.Errorf("%w (see --wait)", err)
 		}

@@ -26,7 +26,11 @@ func noArguments(cmd *cobra.Command, args []string) error {
 	if cmd.HasSubCommands() {
 		return onlyCommands(cmd, args)
 	}
-	return fmt.Errorf("%q takes no arguments, but got %q", cmd.CommandPath(), args[0])
+	err := fmt.Errorf("%q takes no arguments, but got %q", cmd.CommandPath(), args[0])
+	if cmd.Flags().Lookup("prefix") != nil && args[0] != "" {
+		return didYouMean(err, []string{"--prefix " + args[0]})
+	}
+	return err
 }
 
 // check implements [cobra.PositionalArgs].
@@ -61,16 +65,12 @@ func (a arguments) emptyAdvice() string {
 	return "provide a value"
 }
 
-// userMessage rewrites a cobra error as one line, with dashes before flag names.
+// userMessage rewrites a cobra error with dashes before flag names.
 func userMessage(err error) error {
 	text := err.Error()
 	if names, ok := strings.CutPrefix(text, "required flag(s) "); ok {
 		names = strings.ReplaceAll(strings.TrimSuffix(names, " not set"), `"`, "")
 		return errors.New("missing required --" + strings.ReplaceAll(names, ", ", " and --"))
 	}
-	text, similar, found := strings.Cut(text, "\n\nDid you mean this?\n")
-	if !found {
-		return err
-	}
-	return didYouMean(errors.New(text), strings.Fields(similar))
+	return err
 }

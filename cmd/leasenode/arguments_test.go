@@ -19,7 +19,20 @@ func TestCommandLineMessages(t *testing.T) {
 		"tenant key a b c":              `"leasenode tenant key" takes 2 arguments, but got 3 (see "leasenode tenant key --help")`,
 		"member remov":                  `unknown command "remov" for "leasenode member"; did you mean "remove"? (see "leasenode member --help")`,
 		"renew a b --owner o --epoch 1": `"leasenode renew" takes one KEY, but got 2 (see "leasenode renew --help")`,
-		"list a b":                      `"leasenode list" takes one PREFIX, but got 2 (see "leasenode list --help")`,
+		"list a b":                      `"leasenode list" takes no arguments, but got "a"; did you mean "--prefix a"? (see "leasenode list --help")`,
+		"unlock k --owner o":            `unknown command "unlock" for "leasenode"; did you mean "release"? (see "leasenode --help")`,
+		"delete k":                      `unknown command "delete" for "leasenode"; did you mean "retire"? (see "leasenode --help")`,
+		"dev stop":                      `unknown command "stop" for "leasenode dev"; press Ctrl-C in the terminal of "leasenode dev", or send it SIGTERM (see "leasenode dev --help")`,
+		"serve --config f":              `unknown flag: --config; there is no configuration file: use flags or LEASENODE_* environment variables (see "leasenode serve --help")`,
+		"serve --token-file f":          `"leasenode serve" does not use --token-file; to require tokens from clients, use --policy (see "leasenode serve --help")`,
+		"--timeout 1s version":          `"leasenode version" does not use --timeout (see "leasenode version --help")`,
+		"list --json":                   `unknown flag: --json; use "-o json" (see "leasenode list --help")`,
+		"acquire k --wait":              `flag needs an argument: --wait; give a duration, such as --wait 30s (see "leasenode acquire --help")`,
+		"settings set max-ttl=1h":       `unknown setting "max-ttl"; did you mean "max-ttl-ms"? (see "leasenode settings set --help")`,
+		"bench --waiters 5":             `--waiters requires --op handoff (see "leasenode bench --help")`,
+		"evict k":                       `missing required --epoch (see "leasenode evict --help")`,
+		"evict k --owner o":             `specify either KEY and --epoch, or --owner and optionally --prefix (see "leasenode evict --help")`,
+		"evict --prefix p":              `specify either KEY and --epoch, or --owner and optionally --prefix (see "leasenode evict --help")`,
 		"check":                         `"leasenode check" requires a DIR (see "leasenode check --help")`,
 		"dev restart":                   `"leasenode dev restart" requires a NODE (see "leasenode dev restart --help")`,
 		"status n1":                     `"leasenode status" takes no arguments, but got "n1" (see "leasenode status --help")`,
@@ -56,9 +69,26 @@ func TestHeldNamesWait(t *testing.T) {
 	if got := i.run("acquire", "k", "--owner", "p"); got.code != exitHeld || !strings.Contains(got.stderr, "--wait") {
 		t.Errorf("%+v", got)
 	}
-	if got := i.run("list", "x", "--held"); got.stdout != "no held keys found\n" {
+	if got := i.run("list", "--prefix", "x", "--held"); got.stdout != "no held keys found\n" {
 		t.Error(got.stdout)
 	}
+}
+
+func TestAcquireOfOwnKeySuggestsRenew(t *testing.T) {
+	store, _ := pausedStore()
+	i := invocation{cluster: fakeCluster{Store: store}}
+	i.run("acquire", "k", "--owner", "o")
+	if got := i.run("acquire", "k", "--owner", "o"); got.code != exitHeld || !strings.Contains(got.stderr, "leasenode renew k --owner o --epoch 1") {
+		t.Errorf("%+v", got)
+	}
+}
+
+func TestRenewWithShorterTTLPrintsTimeLeft(t *testing.T) {
+	store, _ := pausedStore()
+	i := invocation{cluster: fakeCluster{Store: store}}
+	i.run("acquire", "k", "--owner", "o", "--ttl", "5m")
+	got := i.run("renew", "k", "--owner", "o", "--epoch", "1", "--ttl", "5s")
+	check(t, "output", got.stdout, "renewed k: epoch 1, 5m left (a renewal never shortens a lease)\n")
 }
 
 func TestSuggestedTTL(t *testing.T) {

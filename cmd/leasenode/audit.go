@@ -18,10 +18,10 @@ import (
 func (a *app) auditCommand() *cobra.Command {
 	var o auditOptions
 	cmd := &cobra.Command{
-		Use:   "audit [PREFIX]",
+		Use:   "audit",
 		Short: "Write an audit log to a file or pipe",
 		Long: `Write one JSON line per successful operation, in log order, for all keys or those with
-PREFIX. Without --follow, exit after catching up.
+--prefix. Without --follow, exit after catching up.
 
 A new audit log starts at the current position; see "leasenode history" for older
 operations. An existing --file resumes after its last line, without gaps or duplicates.
@@ -30,18 +30,16 @@ To resume a piped log, pass its last "position" to --after.
 Nodes retain only recent events. If the log falls too far behind, a "gap" event records
 the affected range, followed by the operations still in the history, marked "recovered".`,
 		Example: `  leasenode audit --follow --file /var/log/leasenode/audit.jsonl
-  leasenode audit orders/ --follow --renewals=false | logger -t leases`,
-		Args: arguments{what: "PREFIX", max: 1}.check,
+  leasenode audit --prefix orders/ --follow --renewals=false | logger -t leases`,
+		Args: noArguments,
 	}
 	flags := cmd.Flags()
+	flags.StringVar(&o.prefix, "prefix", "", "log only keys with this prefix")
 	flags.BoolVar(&o.follow, "follow", false, "keep streaming new operations")
 	flags.StringVar(&o.file, "file", "", "file or named pipe to append to (default: standard output)")
 	flags.StringVar(&o.after, "after", "", "resume after this position")
 	flags.BoolVar(&o.renewals, "renewals", true, "include renewals")
-	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
-		if len(args) > 0 {
-			o.prefix = args[0]
-		}
+	cmd.RunE = a.action(func(ctx context.Context, _ []string) error {
 		if err := lease.ValidatePrefix(o.prefix); err != nil {
 			return err
 		}

@@ -48,6 +48,11 @@ exits with code 5. Each run has a unique prefix; clean up with "leasenode retire
 		if cmd.Flags().Changed("duration") && cmd.Flags().Changed("count") {
 			return usagef("--duration and --count are mutually exclusive")
 		}
+		for _, only := range []struct{ flag, op string }{{"stale", "get"}, {"waiters", "handoff"}} {
+			if flags.Changed(only.flag) && !slices.Contains(plan.ops, only.op) {
+				return usagef("--%s requires --op %s", only.flag, only.op)
+			}
+		}
 		plan.timeout = a.timeout
 		if stale {
 			plan.consistency = lease.Stale
@@ -135,6 +140,13 @@ type benchResultJSON struct {
 // bench measures the operations of a plan. After an error, it prints the results so far.
 func (a *app) bench(ctx context.Context, plan benchPlan) error {
 	return a.withCluster(func(c clusterClient) error {
+		if a.failFast { // the workload counts errors and continues
+			ctx, cancel := a.withTimeout(ctx, 0)
+			defer cancel()
+			if _, err := c.Settings(ctx); isUnavailable(err) {
+				return &readError{err}
+			}
+		}
 		b := newBench(c, plan)
 		result := benchJSON{Prefix: b.prefix, Clients: plan.clients, Results: []benchResultJSON{}}
 		if len(plan.ops) == 1 && plan.ops[0] == "handoff" {

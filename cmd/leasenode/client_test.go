@@ -28,7 +28,7 @@ func TestShapes(t *testing.T) {
 		{"acquire k --owner <o> --ttl 10s --attr addr=h:1 --attr v=a,b=c", `{"key":"k","owner":"<o>","epoch":1,"lease_until_ms":` + until + `,"remaining_ms":10000,"forgotten_at_epoch":0,"attributes":{"addr":"h:1","v":"a,b=c"}}`},
 		{"renew k --owner <o> --epoch 1 --ttl 20s", `{"key":"k","owner":"<o>","epoch":1,"lease_until_ms":1893553465678,"remaining_ms":20000,"forgotten_at_epoch":0,"attributes":{}}`},
 		{"forget k --owner <o> --epoch 1", `{"key":"k","owner":"<o>","epoch":1,"lease_until_ms":1893553465678,"remaining_ms":20000,"forgotten_at_epoch":1,"attributes":{"addr":"h:1","v":"a,b=c"}}`},
-		{"list k --held", `{"leases":[{"key":"k","owner":"<o>","epoch":1,"lease_until_ms":1893553465678,"remaining_ms":20000,"forgotten_at_epoch":1,"attributes":{"addr":"h:1","v":"a,b=c"}}]}`},
+		{"list --prefix k --held", `{"leases":[{"key":"k","owner":"<o>","epoch":1,"lease_until_ms":1893553465678,"remaining_ms":20000,"forgotten_at_epoch":1,"attributes":{"addr":"h:1","v":"a,b=c"}}]}`},
 		{"release k --owner <o> --epoch 1 --owner-has-stopped", `{"key":"k","owner":"<o>","epoch":1,"lease_until_ms":1893553445678,"remaining_ms":0,"forgotten_at_epoch":1,"attributes":{"addr":"h:1","v":"a,b=c"}}`},
 		{"status", `{"cluster_id":"c1","leader":"","term":7,"members":[` +
 			`{"id":"n1","peer_addr":"h:1","api_addr":"h:2","role":"follower","healthy":true,"applied_index":12},` +

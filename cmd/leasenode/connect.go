@@ -6,9 +6,12 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/spf13/cobra"
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/lease"
@@ -85,22 +88,29 @@ func (a *app) timeoutOr(fallback time.Duration) time.Duration {
 	return fallback
 }
 
+// waitsForCluster reports whether the client of cmd keeps retrying if it finds no cluster. That of
+// lock does not: [waitingClient] reports the failure, and the holder retries.
+func waitsForCluster(cmd *cobra.Command) bool {
+	flags := cmd.Flags()
+	follow, _ := flags.GetBool("follow") // zero if cmd has no such flag
+	wait, _ := flags.GetDuration("wait")
+	return follow || wait > 0 || flags.Changed("timeout") || slices.Contains([]string{"dev", "init", "watch"}, cmd.Name())
+}
+
 // timeoutError is the context cause when --timeout expires.
 type timeoutError struct{ timeout time.Duration }
 
-func (e *timeoutError) Error() string { return "no response within " + exactDuration(e.timeout) }
+func (e *timeoutError) Error() string { return "timed out after " + exactDuration(e.timeout) }
 func (e *timeoutError) Unwrap() error { return context.DeadlineExceeded }
 
 // connect returns a client for endpoints, configured by the global flags.
 func (a *app) connect(endpoints []string) (clusterClient, error) {
-	return a.connectTo(a.clusterID, endpoints)
-}
-
-// connectTo is like connect but requires the given cluster ID, unless that is empty.
-func (a *app) connectTo(clusterID string, endpoints []string) (clusterClient, error) {
-	options := []client.Option{client.WithClusterID(clusterID), client.WithHedgeDelay(a.hedgeDelay)}
+	options := []client.Option{client.WithClusterID(a.clusterID), client.WithHedgeDelay(a.hedgeDelay)}
 	if parent, ok := lookup(a.env, "TRACEPARENT"); ok { // OpenTelemetry's convention for joining a trace
 		options = append(options, client.WithTraceparent(func(context.Context) string { return parent }))
+	}
+	if a.failFast {
+		options = append(options, client.WithFailFast())
 	}
 	if a.tokenFile != "" {
 		options = append(options, client.WithTokenFile(a.tokenFile))

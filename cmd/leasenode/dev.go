@@ -100,7 +100,7 @@ func (a *app) dev(ctx context.Context, plan devcluster.Plan) error {
 	}
 	err := devcluster.Run(ctx, devcluster.Config{
 		Plan: plan, StartTimeout: a.timeoutOr(devStartTimeout), Env: a.env,
-		Dial:        func(endpoints []string) (devcluster.Client, error) { return a.connectTo("", endpoints) }, // --cluster-id belongs to --endpoints
+		Dial:        func(endpoints []string) (devcluster.Client, error) { return a.connect(endpoints) },
 		OnReady:     func(ready devcluster.Ready) error { return a.printReady(plan, ready) },
 		Print:       a.notice,
 		CommandLine: a.commandLine, RemovedCode: node.ExitRemoved,

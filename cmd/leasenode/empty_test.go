@@ -32,8 +32,7 @@ func TestEmptyArguments(t *testing.T) {
 		{"evict _ --epoch 1", key("evict")},
 		{"retire k _", `"leasenode retire" got an empty KEY` + unset + "provide a value or omit it"},
 		{"lock _ -- true", "key is empty: it must be 1 to 512 bytes"},
-		{"list _", `"leasenode list" got an empty PREFIX` + unset + "provide a value or omit it"},
-		{"watch _", `"leasenode watch" got an empty PREFIX` + unset + "provide a value or omit it"},
+		{"list _", `"leasenode list" takes no arguments, but got ""`},
 		{"history _", `"leasenode history" got an empty KEY` + unset + "provide a value or omit it"},
 		{"check _", `"leasenode check" got an empty DIR` + unset + "provide a value"},
 		{"check . _", `"leasenode check" got an empty DIR` + unset + "provide a value"},
@@ -73,7 +72,7 @@ func TestEmptyFlags(t *testing.T) {
 	var visit func(cmd *cobra.Command)
 	visit = func(cmd *cobra.Command) {
 		each := func(f *pflag.Flag) {
-			if f.Name == "help" || f.Name == "version" || !cmd.Runnable() {
+			if f.Name == "help" || f.Name == "version" || isUnused(f) || !cmd.Runnable() {
 				return
 			}
 			if testing.Short() && seen[f.Name] > 0 && cmd.Root().PersistentFlags().Lookup(f.Name) == f {

@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"io"
 	"os/user"
+	"slices"
 	"strings"
+	"sync"
 
 	"github.com/spf13/cobra"
 
@@ -18,11 +20,15 @@ func (a *app) evictCommand() *cobra.Command {
 	var epoch uint64
 	var now bool
 	var by string
+	keys := keySelection{ListRequest: lease.ListRequest{Selection: lease.HeldOnly}}
 	cmd := &cobra.Command{
-		Use:   "evict KEY",
+		Use:   "evict [KEY]",
 		Short: "Revoke another owner's lease",
 		Long: `Revoke a lease by rejecting further renewals. The key is not granted again until the
 lease expires or is released, so it never has two owners.
+
+To drain a replica, use --owner instead of KEY and --epoch. This revokes the leases that
+the owner holds now. It does not keep the owner from acquiring keys again.
 
 --now ends the lease immediately. A running owner does not notice until its next renewal.
 Until then the key can have two owners, and only fencing protects your data.
@@ -30,31 +36,106 @@ Until then the key can have two owners, and only fencing protects your data.
 Evictions are recorded in the history and are safe to retry. If --epoch does not match
 the latest lease, nothing changes and the exit code is 4.`,
 		Example: `  leasenode evict orders/7 --epoch 3
-  leasenode evict orders/7 --epoch 3 --now`,
-		Args: oneKey,
+  leasenode evict orders/7 --epoch 3 --now
+  leasenode evict --owner worker-1 --prefix orders/`,
+		Args: arguments{what: "KEY", max: 1}.check,
 	}
-	cmd.Flags().Uint64Var(&epoch, "epoch", 0, `epoch of the lease to revoke`)
-	required(cmd, "epoch")
+	cmd.Flags().Uint64Var(&epoch, "epoch", 0, `epoch of the lease to revoke (required with KEY)`)
+	cmd.Flags().StringVar(&keys.owner, "owner", "", "revoke all leases of this owner")
+	cmd.Flags().StringVar(&keys.Prefix, "prefix", "", "with --owner, revoke only leases on keys with this prefix")
 	cmd.Flags().BoolVar(&now, "now", false, "end the lease immediately, even if its owner is still running")
 	defineBy(cmd, &by)
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
-		req := lease.EvictRequest{Key: args[0], Epoch: epoch, Mode: lease.EvictAtEnd, By: a.actor(by)}
+		req := lease.EvictRequest{Epoch: epoch, Mode: lease.EvictAtEnd, By: a.actor(by)}
 		if now {
 			req.Mode = lease.EvictNow
 		}
-		return explainEviction(epoch, mutate(ctx, a, mutation[lease.EvictRequest]{req, clusterClient.Evict, func(w io.Writer, result lease.Result) {
-			r := result.Record
-			text := fmt.Sprintf("evicted %s from %s: epoch %d", quote.Cell(r.Owner), quote.Cell(r.Key), r.Epoch)
-			switch {
-			case !r.Evicted:
-				text = fmt.Sprintf("%s was no longer held: epoch %d", quote.Cell(r.Key), r.Epoch)
-			case result.Remaining > 0:
-				text += fmt.Sprintf("; the key becomes free in %s, or when the owner releases it", roundedDuration(result.Remaining))
-			}
-			fmt.Fprintln(w, text)
-		}}))
+		switch hasKey, hasEpoch := len(args) > 0, cmd.Flags().Changed("epoch"); {
+		case keys.owner != "" && !hasKey && !hasEpoch:
+			return a.withCluster(func(c clusterClient) error { return a.evictOwner(ctx, c, keys, req) })
+		case keys.owner != "" || keys.Prefix != "" || !hasKey:
+			return usagef("specify either KEY and --epoch, or --owner and optionally --prefix")
+		case !hasEpoch:
+			return usagef("missing required --epoch")
+		}
+		req.Key = args[0]
+		return explainEviction(epoch, mutate(ctx, a, mutation[lease.EvictRequest]{req, clusterClient.Evict, printEviction}))
 	})
 	return cmd
+}
+
+func printEviction(w io.Writer, result lease.Result) {
+	r := result.Record
+	text := fmt.Sprintf("evicted %s from %s: epoch %d", quote.Cell(r.Owner), quote.Cell(r.Key), r.Epoch)
+	switch {
+	case !r.Evicted:
+		text = fmt.Sprintf("%s was no longer held: epoch %d", quote.Cell(r.Key), r.Epoch)
+	case result.Remaining > 0:
+		text += fmt.Sprintf("; the key becomes free in %s, or when the owner releases it", roundedDuration(result.Remaining))
+	}
+	fmt.Fprintln(w, text)
+}
+
+// evictOwner sends req for each lease of an owner, and prints those that it revoked.
+func (a *app) evictOwner(ctx context.Context, c clusterClient, keys keySelection, req lease.EvictRequest) error {
+	var evicted []lease.Result
+	for page, err := range a.listPages(ctx, c, keys) {
+		if err == nil {
+			page, err = a.evictEach(ctx, c, page, req)
+			evicted = append(evicted, page...)
+		}
+		if err != nil && len(evicted) > 0 {
+			return fmt.Errorf("after %d evictions: %w; rerun the command to resume", len(evicted), asPartial(err))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	output := listJSON{Leases: []recordJSON{}}
+	for _, result := range evicted {
+		output.Leases = append(output.Leases, recordOf(result.Record, result.Remaining))
+	}
+	return a.show(output, func(w io.Writer) {
+		if len(evicted) == 0 {
+			fmt.Fprintf(w, "no leases of %s found\n", quote.Cell(keys.owner))
+		}
+		for _, result := range evicted {
+			printEviction(w, result)
+		}
+	})
+}
+
+// concurrentEvictions lets the evictions of one owner share commits.
+const concurrentEvictions = 16
+
+// evictEach returns the leases that it revoked, also after an error. Each request has the listed
+// epoch, so a key that has changed owners since is left alone.
+func (a *app) evictEach(ctx context.Context, c clusterClient, leases []lease.Result, req lease.EvictRequest) ([]lease.Result, error) {
+	var evicted []lease.Result
+	for batch := range slices.Chunk(leases, concurrentEvictions) {
+		outcomes := make([]lease.Outcome, len(batch))
+		callCtx, cancel := a.withTimeout(ctx, 0)
+		var calls sync.WaitGroup
+		for i, l := range batch {
+			one := req
+			one.Key, one.Epoch = l.Record.Key, l.Record.Epoch
+			calls.Go(func() { outcomes[i].Result, outcomes[i].Err = c.Evict(callCtx, one) })
+		}
+		calls.Wait()
+		cancel()
+		var failure error
+		for _, o := range outcomes {
+			if o.Result.Record.Evicted {
+				evicted = append(evicted, o.Result)
+			} else if o.Err != nil && lease.CodeOf(o.Err) != lease.CodeLost && !errors.Is(failure, lease.ErrOutcomeUnknown) {
+				failure = asUnknownOutcome(o.Err)
+			}
+		}
+		if failure != nil {
+			return evicted, failure
+		}
+	}
+	return evicted, nil
 }
 
 // explainEviction adds the latest lease to a rejection. It does not claim that nothing was evicted:

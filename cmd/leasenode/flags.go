@@ -16,6 +16,9 @@ const envPrefix = "LEASENODE_"
 // exports LEASENODE_KEY and LEASENODE_EPOCH for its own lease. The test clock must always be
 // requested explicitly.
 func fromEnvironment(cmd *cobra.Command, flag string) bool {
+	if isUnused(cmd.Flags().Lookup(flag)) {
+		return false
+	}
 	switch flag {
 	case "endpoints", "cluster-id", "timeout", "hedge-delay", "output", "tls-cert", "tls-key", "tls-ca", "token-file":
 		return true

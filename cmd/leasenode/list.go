@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"iter"
+	"slices"
 	"strconv"
 
 	"github.com/spf13/cobra"
@@ -13,36 +15,37 @@ import (
 )
 
 func (a *app) listCommand() *cobra.Command {
+	var keys keySelection
 	var held bool
 	var limit int
 	var how readFlags
 	cmd := &cobra.Command{
-		Use:   "list [PREFIX]",
+		Use:   "list",
 		Short: "List keys",
-		Long: `List all keys, or those with PREFIX, in byte order. The prefix "a" matches "a", "a/1" and
+		Long: `List all keys, or those with --prefix, in byte order. The prefix "a" matches "a", "a/1" and
 "ab". Free keys are listed until they are retired.
 
 FORGOTTEN is the epoch up to which the key's state is erased; see "leasenode forget".`,
 		Example: `  leasenode list
-  leasenode list orders/ --held
+  leasenode list --prefix orders/ --held
+  leasenode list --owner worker-1
   leasenode list --limit 20`,
-		Args: arguments{what: "PREFIX", max: 1}.check,
+		Args: noArguments,
 	}
+	cmd.Flags().StringVar(&keys.Prefix, "prefix", "", "list only keys with this prefix")
+	cmd.Flags().StringVar(&keys.owner, "owner", "", "list only keys that this owner holds")
 	cmd.Flags().BoolVar(&held, "held", false, "list only held keys")
 	cmd.Flags().IntVar(&limit, "limit", 0, "maximum number of keys (default: all)")
 	how.define(cmd)
-	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
-		req := lease.ListRequest{PageSize: lease.MaxPageSize, Consistency: how.consistency()}
-		if len(args) > 0 {
-			req.Prefix = args[0]
-		}
-		if held {
-			req.Selection = lease.HeldOnly
+	cmd.RunE = a.action(func(ctx context.Context, _ []string) error {
+		keys.Consistency = how.consistency()
+		if held || keys.owner != "" {
+			keys.Selection = lease.HeldOnly
 		}
 		if limit < 1 && cmd.Flags().Changed("limit") {
 			return usagef("--limit must be at least 1, got %d; omit it to list all keys", limit)
 		}
-		return a.list(ctx, req, limit)
+		return a.list(ctx, keys, limit)
 	})
 	return cmd
 }
@@ -53,32 +56,62 @@ type listJSON struct {
 	More bool `json:"more,omitempty"`
 }
 
-// list prints the keys of req: at most limit of them, or all for 0.
-func (a *app) list(ctx context.Context, req lease.ListRequest, limit int) error {
-	if err := lease.ValidatePrefix(req.Prefix); err != nil {
+// keySelection is a listing, optionally of one owner's keys.
+type keySelection struct {
+	lease.ListRequest
+	owner string // filters each page, because nodes have no index by owner
+}
+
+// listPages yields the pages of a listing, until the first error. --timeout applies to each.
+func (a *app) listPages(ctx context.Context, c clusterClient, keys keySelection) iter.Seq2[[]lease.Result, error] {
+	return func(yield func([]lease.Result, error) bool) {
+		req := keys.ListRequest
+		req.PageSize = lease.MaxPageSize
+		for {
+			callCtx, cancel := a.withTimeout(ctx, 0)
+			page, err := c.List(callCtx, req)
+			cancel()
+			if err != nil {
+				yield(nil, &readError{err})
+				return
+			}
+			selected := slices.DeleteFunc(page.Results, func(r lease.Result) bool { return keys.owner != "" && r.Record.Owner != keys.owner })
+			if !yield(selected, nil) || page.NextPageToken == "" {
+				return
+			}
+			req.PageToken = page.NextPageToken
+		}
+	}
+}
+
+// list prints keys: at most limit of them, or all for 0.
+func (a *app) list(ctx context.Context, keys keySelection, limit int) error {
+	if err := lease.ValidatePrefix(keys.Prefix); err != nil {
 		return err
 	}
 	result := listJSON{Leases: []recordJSON{}}
 	rows := [][]string{{"KEY", "STATE", "OWNER", "EPOCH", "FORGOTTEN", "ATTRIBUTES"}}
-	err := a.pages(ctx, func(ctx context.Context, c clusterClient) (more bool, err error) {
-		if limit > 0 {
-			req.PageSize = min(lease.MaxPageSize, limit-len(result.Leases))
+	err := a.withCluster(func(c clusterClient) error {
+		for page, err := range a.listPages(ctx, c, keys) {
+			if err != nil {
+				return err
+			}
+			for _, item := range page {
+				if result.More = limit > 0 && len(result.Leases) == limit; result.More {
+					return nil
+				}
+				result.Leases = append(result.Leases, recordOf(item.Record, item.Remaining))
+				rows = append(rows, listRow(item))
+			}
 		}
-		page, err := c.List(ctx, req)
-		for _, item := range page.Results {
-			result.Leases = append(result.Leases, recordOf(item.Record, item.Remaining))
-			rows = append(rows, listRow(item))
-		}
-		req.PageToken = page.NextPageToken
-		result.More = req.PageToken != "" && len(result.Leases) == limit
-		return req.PageToken != "" && !result.More, err
+		return nil
 	})
 	if err != nil {
 		return err
 	}
 	return a.show(result, func(w io.Writer) {
 		if len(result.Leases) == 0 {
-			fmt.Fprintln(w, noKeysText(req))
+			fmt.Fprintln(w, noKeysText(keys.ListRequest))
 			return
 		}
 		columns(w, rows)

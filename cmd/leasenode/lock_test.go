@@ -137,7 +137,7 @@ func TestLockSaysWhyItGaveUp(t *testing.T) {
 		said         string
 	}{
 		"held":                      {wait: 3 * time.Second, code: exitHeld, said: "--wait 3s expired"},
-		"unavailable":               {leasetest.Fault{Err: lease.ErrUnavailable}, leasetest.Fault{Err: lease.ErrUnavailable}, 0, exitUnavailable, "no response within 5s"},
+		"unavailable":               {leasetest.Fault{Err: lease.ErrUnavailable}, leasetest.Fault{Err: lease.ErrUnavailable}, 0, exitUnavailable, "timed out after 5s"},
 		"unknown":                   {leasetest.Fault{LoseResponse: true}, leasetest.Fault{LoseResponse: true}, 6 * time.Second, exitUnavailable, notRun},
 		"unknown, then unavailable": {leasetest.Fault{LoseResponse: true}, leasetest.Fault{Err: lease.ErrUnavailable}, time.Second, exitUnavailable, notRun},
 	} {

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -55,6 +56,8 @@ type waitingClient struct {
 	timeout time.Duration
 	outage  outageTimer
 	print   func(format string, args ...any)
+	// noCluster reports the first call that failed at once.
+	noCluster sync.Once
 
 	mu sync.Mutex // lock --slots waits for several keys at once
 	// rejected is the code of the WRONG_CLUSTER or ROLLED_BACK error that was printed last.
@@ -80,6 +83,9 @@ func (w *waitingClient) Acquire(ctx context.Context, req lease.AcquireRequest) (
 	}
 	w.outage.start(w.timeout)
 	result, err := w.clusterClient.Acquire(ctx, req)
+	if ctx.Err() == nil && wire.IsNoCluster(err) {
+		w.noCluster.Do(func() { w.print("%v; retrying", err) })
+	}
 	w.observe(asUnknownOutcome(err))
 	return result, err
 }

@@ -74,7 +74,11 @@ Any client that knows the owner and epoch can renew. This never creates a second
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		req := lease.RenewRequest{Key: args[0], Owner: mine.owner, Epoch: mine.epoch, TTL: ttl}
 		return mine.explain(mutate(ctx, a, mutation[lease.RenewRequest]{req, clusterClient.Renew, func(w io.Writer, result lease.Result) {
-			fmt.Fprintf(w, "renewed %s: epoch %d, %s left\n", quote.Cell(req.Key), result.Record.Epoch, roundedDuration(result.Remaining))
+			left, note := result.Record.RemainingAt(result.Now), "" // result.Remaining is capped at the TTL
+			if left > ttl+time.Millisecond {
+				note = " (a renewal never shortens a lease)"
+			}
+			fmt.Fprintf(w, "renewed %s: epoch %d, %s left%s\n", quote.Cell(req.Key), result.Record.Epoch, roundedDuration(left), note)
 		}}))
 	})
 	return cmd

@@ -95,23 +95,19 @@ func (a *app) retire(ctx context.Context, c clusterClient, req lease.RetireReque
 
 // forEachPage calls do with the keys of each page of a listing.
 func (a *app) forEachPage(ctx context.Context, c clusterClient, prefix string, do func(keys []string) error) error {
-	req := lease.ListRequest{Prefix: prefix, PageSize: lease.MaxPageSize}
-	for {
-		callCtx, cancel := a.withTimeout(ctx, 0)
-		page, err := c.List(callCtx, req)
-		cancel()
+	for page, err := range a.listPages(ctx, c, keySelection{ListRequest: lease.ListRequest{Prefix: prefix}}) {
 		if err != nil {
-			return &readError{err}
-		}
-		keys := make([]string, len(page.Results))
-		for i, result := range page.Results {
-			keys[i] = result.Record.Key
-		}
-		if err := do(keys); err != nil || page.NextPageToken == "" {
 			return err
 		}
-		req.PageToken = page.NextPageToken
+		keys := make([]string, len(page))
+		for i, result := range page {
+			keys[i] = result.Record.Key
+		}
+		if err := do(keys); err != nil {
+			return err
+		}
 	}
+	return nil
 }
 
 // retireBatch sends one request and adds its outcomes to result.

@@ -44,7 +44,9 @@ type app struct {
 	// timeoutGiven reports whether --timeout is set. Otherwise slow commands such as dev use their
 	// own default.
 	timeoutGiven bool
-	output       *choice
+	// failFast makes calls fail at once if they find no cluster.
+	failFast bool
+	output   *choice
 	// running is set when flags and arguments were accepted. An error before that is a usage
 	// error.
 	running bool
@@ -100,6 +102,8 @@ Exit codes: 0 success, 1 failure, 2 usage error or invalid argument, 3 key is he
   leasenode acquire orders/7 --owner worker-1 --ttl 1m
   leasenode get orders/7
   leasenode status -o json`,
+		Args:              onlyCommands,
+		RunE:              func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 		SilenceErrors:     true,
 		SilenceUsage:      true,
 		PersistentPreRunE: a.prepare,
@@ -111,7 +115,7 @@ Exit codes: 0 success, 1 failure, 2 usage error or invalid argument, 3 key is he
 	flags.StringVar(&a.tls.CA, "tls-ca", "", "path to the trusted CA bundle (PEM)")
 	flags.StringVar(&a.clusterID, "cluster-id", "", "require this cluster, or one restored from it")
 	flags.StringVar(&a.tokenFile, "token-file", "", "path to the authentication token")
-	flags.DurationVar(&a.timeout, "timeout", defaultTimeout, "request timeout, excluding --wait")
+	flags.DurationVar(&a.timeout, "timeout", defaultTimeout, "request timeout, excluding --wait; if set, also wait for a cluster that is down")
 	flags.DurationVar(&a.hedgeDelay, "hedge-delay", 0, "minimum delay before also trying another node (default: adaptive, from 100ms)")
 	flags.VarP(a.output, "output", "o", "output format")
 	root.SetFlagErrorFunc(flagError)
@@ -123,6 +127,7 @@ Exit codes: 0 success, 1 failure, 2 usage error or invalid argument, 3 key is he
 	addGroup(root, "Diagnostic", a.statusCommand(), a.healthCommand(), a.checkCommand(), a.conformanceCommand(), a.benchCommand())
 	root.AddCommand(a.certCommand(), a.policyCommand(), a.tenantCommand(), a.versionCommand(), a.guardCommand(), a.devNodeCommand())
 	root.CompletionOptions.SetDefaultShellCompDirective(cobra.ShellCompDirectiveNoFileComp)
+	restrictGlobalFlags(root)
 	describeFlags(root)
 	return root
 }
@@ -146,6 +151,7 @@ func (a *app) prepare(cmd *cobra.Command, _ []string) error {
 		return err
 	}
 	a.timeoutGiven = cmd.Flags().Changed("timeout")
+	a.failFast = !waitsForCluster(cmd)
 	if a.hedgeDelay < 0 {
 		return usagef("--hedge-delay must not be negative, got %v", a.hedgeDelay)
 	}

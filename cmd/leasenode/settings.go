@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+
+	"github.com/leasenode/leasenode/fsm"
 )
 
 func (a *app) settingsCommand() *cobra.Command {
@@ -71,6 +73,11 @@ func parseSettings(args []string) (map[string]uint64, error) {
 		value, err := strconv.ParseUint(text, 10, 64)
 		if d, fault := time.ParseDuration(text); fault == nil && d > 0 && err != nil && strings.HasSuffix(name, "-ms") {
 			value, err = uint64(d.Milliseconds()), nil
+		}
+		if err != nil && fsm.SettingVersion(name) == 0 { // otherwise the cluster, which may be newer, checks the name
+			names := slices.Sorted(maps.Keys(fsm.Settings{}.ByName()))
+			similar := slices.DeleteFunc(names, func(known string) bool { return !isSimilar(name, known) })
+			return nil, &usageError{didYouMean(fmt.Errorf("unknown setting %q", name), similar)}
 		}
 		if !found || err != nil {
 			return nil, usagef("invalid setting %q: must be NAME=VALUE with a non-negative integer value", arg)

@@ -23,7 +23,7 @@ works without a leader or quorum.
 
   state    whether the nodes have the same state checksum (DIGEST) at a common index,
            which can be lower than APPLIED
-  latency  commit latency, and the shortest TTL that a nearby holder can sustain
+  latency  commit latency, and the shortest TTL that a nearby holder can renew
   slow     a slow disk or network link
   problem  why a node is not ready
   warning  non-loopback ports that are served without TLS

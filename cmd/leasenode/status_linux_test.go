@@ -18,7 +18,7 @@ func TestUnauthenticatedPortIsReported(t *testing.T) {
 	p := launch(t, "serve", "--id", "n1", "--data-dir", t.TempDir(), "--api-addr", api, "--api-listen", ":"+strconv.Itoa(port), "--peer-addr", peer, "--cluster", "n1="+peer)
 	polltest.Eventually(t, patience, "the node warns", func() bool { return strings.Contains(p.stderr.String(), "ports=api\n") })
 	for format, want := range map[string]string{"table": "n1 accepts unauthenticated connections from the network (api)", "json": `"unauthenticated":["api"]`} {
-		status := launch(t, "status", "--endpoints", api, "-o", format)
+		status := launch(t, "status", "--endpoints", api, "-o", format, "--timeout", patience.String())
 		polltest.Eventually(t, patience, "status prints "+want, func() bool { return strings.Contains(status.stdout.String(), want) })
 	}
 }

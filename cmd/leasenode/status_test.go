@@ -199,7 +199,7 @@ func TestStatusShowsLatencyAndProblems(t *testing.T) {
 	status.Members[2].Problem = "disk full: details"
 	got := views{"h1:1": status}.run("status", "--endpoints", "h1:1").stdout + views{"h1:1": status}.run("status", "--endpoints", "h1:1", "-o", "json").stdout
 	for _, want := range []string{
-		"latency  a commit takes 1s; the shortest safe TTL is 6.3s\nslow     disk of n2\nproblem  n3: disk full: details\n",
+		"latency  a commit takes 1s; renewals need a TTL of at least 6.3s, and more to survive a failover\nslow     disk of n2\nproblem  n3: disk full: details\n",
 		"n3    follower  disk full  7 ",
 		`"commit_latency_ms":1000,"safe_ttl_ms":6300,"slow":["disk of n2"]`,
 		`"problem":"disk full: details"`,

@@ -22,17 +22,64 @@ func onlyCommands(cmd *cobra.Command, args []string) error {
 	if len(args) == 0 {
 		return nil
 	}
+	err := fmt.Errorf("unknown command %q for %q", args[0], cmd.CommandPath())
+	if advice := alternative(cmd, args[0]); advice != "" {
+		return fmt.Errorf("%w; %s", err, advice)
+	}
 	var similar []string
 	for _, sub := range cmd.Commands() {
 		if sub.IsAvailableCommand() && isSimilar(args[0], sub.Name()) {
 			similar = append(similar, sub.Name())
 		}
 	}
-	return didYouMean(fmt.Errorf("unknown command %q for %q", args[0], cmd.CommandPath()), similar)
+	return didYouMean(err, similar)
 }
 
-// flagError is a [cobra.Command.SetFlagErrorFunc] that suggests flags like an unknown one.
+// alternative returns advice for a subcommand or flag that other tools have but cmd does not, or "".
+func alternative(cmd *cobra.Command, typed string) string {
+	switch cmd.Name() + " " + typed {
+	case "leasenode unlock":
+		return `did you mean "release"?`
+	case "leasenode delete", "leasenode del", "leasenode remove", "leasenode rm":
+		return `did you mean "retire"?`
+	case "leasenode revoke":
+		return `did you mean "evict"?`
+	case "leasenode ls":
+		return `did you mean "list"?`
+	case "dev stop", "dev down":
+		return `press Ctrl-C in the terminal of "leasenode dev", or send it SIGTERM`
+	case "dev start", "dev up":
+		return `run "leasenode dev" without a subcommand`
+	case "serve --token-file":
+		return "to require tokens from clients, use --policy"
+	}
+	switch typed {
+	case "--json", "--format":
+		return `use "-o json"`
+	case "--config", "--config-file":
+		return "there is no configuration file: use flags or LEASENODE_* environment variables"
+	}
+	return ""
+}
+
+// flagError is a [cobra.Command.SetFlagErrorFunc] that says what to type instead.
 func flagError(cmd *cobra.Command, err error) error {
+	if typed := cmd.Flags().Args(); cmd.HasSubCommands() && len(typed) > 0 {
+		return onlyCommands(cmd, typed) // the flag belongs to a mistyped subcommand
+	}
+	if missing, ok := errors.AsType[*pflag.ValueRequiredError](err); ok {
+		return withExample(err, missing.GetFlag())
+	}
+	if invalid, ok := errors.AsType[*pflag.InvalidValueError](err); ok {
+		f := invalid.GetFlag()
+		if !isUnused(f) {
+			return withExample(err, f)
+		}
+		err = fmt.Errorf("%q does not use --%s", cmd.CommandPath(), f.Name)
+		if advice := alternative(cmd, "--"+f.Name); advice != "" {
+			return fmt.Errorf("%w; %s", err, advice)
+		}
+	}
 	unknown, ok := errors.AsType[*pflag.NotExistError](err)
 	if !ok {
 		return err
@@ -41,6 +88,9 @@ func flagError(cmd *cobra.Command, err error) error {
 	if shorthands := unknown.GetSpecifiedShortnames(); shorthands != "" {
 		typed = shorthands // -owner is parsed as -o -w -n -e -r
 	}
+	if advice := alternative(cmd, "--"+typed); advice != "" {
+		return fmt.Errorf("%w; %s", err, advice)
+	}
 	var similar []string
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
 		if !f.Hidden && isSimilar(typed, f.Name) {
@@ -48,6 +98,14 @@ func flagError(cmd *cobra.Command, err error) error {
 		}
 	})
 	return didYouMean(err, similar)
+}
+
+// withExample adds a valid value to the error of a duration flag.
+func withExample(err error, f *pflag.Flag) error {
+	if f.Value.Type() != "duration" {
+		return err
+	}
+	return fmt.Errorf("%w; give a duration, such as --%s 30s", err, f.Name)
 }
 
 func didYouMean(err error, names []string) error {

@@ -22,14 +22,14 @@ import (
 // the outcome, the reason, and what to do.
 func TestUnreachable(t *testing.T) {
 	addr := porttest.Addrs(t, 1)[0]
-	const why = "(connection refused); gave up: no response within 300ms; "
+	const why = "(connection refused); gave up: timed out after 300ms; "
 	remedy := "tried " + addr + `; see "leasenode status", and check that --endpoints lists client addresses (--api-addr), not peer addresses (--peer-addr)` + "\n"
 	for args, want := range map[string]string{
 		"renew k --owner o --epoch 1": `renew "k" at ` + addr + ": unavailable: not applied, safe to retry " + why + remedy,
 		"acquire k --owner o":         `acquire "k" at ` + addr + ": unavailable: not applied, safe to retry " + why + remedy,
 		"get k":                       `get "k" at ` + addr + ": unavailable, retry " + why + remedy,
 		"list":                        "list of all keys at " + addr + ": unavailable, retry " + why + remedy,
-		"list p":                      `list "p" at ` + addr + ": unavailable, retry " + why + remedy,
+		"list --prefix p":             `list "p" at ` + addr + ": unavailable, retry " + why + remedy,
 		"history":                     "history of all keys at " + addr + ": unavailable, retry " + why + remedy,
 		"watch":                       "watch all keys at " + addr + ": unavailable, retry (connection refused); gave up: timed out starting the watch; " + remedy,
 	} {

@@ -138,7 +138,7 @@ func healthText(s client.Status, m client.Member) string {
 // conditionRows returns the lines of a status about latency and faults.
 func conditionRows(s client.Status) (rows [][]string) {
 	if s.SafeTTL > 0 {
-		rows = append(rows, []string{"latency", fmt.Sprintf("a commit takes %s; the shortest safe TTL is %s", roundedDuration(s.CommitLatency), roundedDuration(s.SafeTTL))})
+		rows = append(rows, []string{"latency", fmt.Sprintf("a commit takes %s; renewals need a TTL of at least %s, and more to survive a failover", roundedDuration(s.CommitLatency), roundedDuration(s.SafeTTL))})
 	}
 	for _, part := range s.Slow {
 		rows = append(rows, []string{"slow", part})

@@ -22,10 +22,10 @@ func (a *app) watchCommand() *cobra.Command {
 	var req lease.WatchRequest
 	var key, after string
 	cmd := &cobra.Command{
-		Use:   "watch [PREFIX]",
+		Use:   "watch",
 		Short: "Stream lease events",
 		Long: `Print each acquire, release, forget and expiry in log order, for all keys or those with
-PREFIX, until interrupted. TIME is the leader's wall clock in your time zone, and LEFT is
+--prefix, until interrupted. TIME is the leader's wall clock in your time zone, and LEFT is
 the remaining TTL at that time.
 
 If a node fails, the watch resumes on another. Nodes retain only recent events: if some
@@ -33,20 +33,18 @@ were missed, the watch fails or, with --sync, lists the held keys again.
 
 With -o json, each line is an object. Pass its "position" to --after to resume on any node.`,
 		Example: `  leasenode watch
-  leasenode watch orders/ --sync
+  leasenode watch --prefix orders/ --sync
   leasenode watch --key orders/7 --renewals -o json`,
-		Args: arguments{what: "PREFIX", max: 1}.check,
+		Args: noArguments,
 	}
 	flags := cmd.Flags()
 	flags.BoolVar(&req.Renewals, "renewals", false, "include renewals")
 	flags.BoolVar(&req.Sync, "sync", false, "list the held keys first")
+	flags.StringVar(&req.Prefix, "prefix", "", "watch only keys with this prefix")
 	flags.StringVar(&key, "key", "", "watch a single key")
 	flags.StringVar(&after, "after", "", "resume after this position")
-	cmd.RunE = a.action(func(ctx context.Context, args []string) (err error) {
+	cmd.RunE = a.action(func(ctx context.Context, _ []string) (err error) {
 		req.Key, req.Selection = key, lease.HeldOnly
-		if len(args) > 0 {
-			req.Prefix = args[0]
-		}
 		if after != "" {
 			if req.After, err = lease.ParsePosition(after); err != nil {
 				return err

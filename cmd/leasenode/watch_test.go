@@ -103,16 +103,16 @@ func TestWatchOfOldServer(t *testing.T) {
 
 func TestWatchAsksForWhatItWasTold(t *testing.T) {
 	for args, want := range map[string]lease.WatchRequest{
-		"watch":                             {Selection: lease.HeldOnly},
-		"watch p --renewals --after c:1:42": {Prefix: "p", Renewals: true, After: lease.Position{ClusterID: "c:1", Index: 42}, Selection: lease.HeldOnly},
-		"watch --key k --sync":              {Key: "k", Sync: true, Selection: lease.HeldOnly},
+		"watch": {Selection: lease.HeldOnly},
+		"watch --prefix p --renewals --after c:1:42": {Prefix: "p", Renewals: true, After: lease.Position{ClusterID: "c:1", Index: 42}, Selection: lease.HeldOnly},
+		"watch --key k --sync":                       {Key: "k", Sync: true, Selection: lease.HeldOnly},
 	} {
 		var asked lease.WatchRequest
 		invocation{cluster: fakeCluster{Watcher: fakeWatch{err: lease.ErrUnavailable, asked: &asked}}}.run(strings.Fields(args)...)
 		check(t, args, asked, want)
 	}
 	i := invocation{cluster: fakeCluster{Watcher: fakeWatch{}}}
-	for _, args := range []string{"watch --after x", "watch --after :1", "watch --after c:-1", "watch p --key k", "watch --key a\x00", "watch a b"} {
+	for _, args := range []string{"watch --after x", "watch --after :1", "watch --after c:-1", "watch --prefix p --key k", "watch --key a\x00", "watch a b"} {
 		check(t, args, i.run(strings.Split(args, " ")...).code, exitUsage)
 	}
 }

@@ -118,5 +118,5 @@ metadata:
 spec:
   backoffLimit: 20
   template:
-    {{- include "leasenode.backupPod" (dict "root" $ "args" (concat (list "restore" (printf "/backups/%s" .)) $.Values.backup.restoreArgs)) | nindent 4 }}
+    {{- include "leasenode.backupPod" (dict "root" $ "args" (concat (list "restore" (printf "/backups/%s" .) "--timeout=2m") $.Values.backup.restoreArgs)) | nindent 4 }}
 {{- end }}

@@ -1,0 +1,53 @@
+package main
+
+import (
+	"context"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/spf13/cobra"
+)
+
+// runDialing runs a command line with the real client.
+func runDialing(ctx context.Context, line string) outcome {
+	var stdout, stderr syncBuffer
+	code := run(ctx, process{name: "leasenode", args: strings.Fields(line), stdout: &stdout, stderr: &stderr, zone: time.UTC, dial: dialCluster})
+	return outcome{code, stdout.String(), stderr.String()}
+}
+
+// TestCommandsUseOrRejectConnectionFlags gives every command a value that fails once it is used.
+func TestCommandsUseOrRejectConnectionFlags(t *testing.T) {
+	t.Chdir(t.TempDir())
+	blamesFlag := regexp.MustCompile(`bogus|cluster.(id|ID)|token-file is`)
+	lines := append(timedCommands(), "backup end-hold-off --no-holders-left",
+		"serve --id n1 --data-dir d --peer-addr 127.0.0.1:1 --api-addr 127.0.0.1:2 --cluster n1=127.0.0.1:1")
+	eachCommand((&app{output: newChoice("table", "json")}).rootCommand(), func(cmd *cobra.Command) {
+		line := strings.TrimPrefix(cmd.CommandPath(), "leasenode ")
+		if cmd.HasSubCommands() && line != "dev" || line == "backup restore" { // which first reads its file
+			return
+		}
+		if i := slices.IndexFunc(lines, func(l string) bool { return strings.HasPrefix(l, line) }); i >= 0 {
+			line = lines[i]
+		}
+		help := invocation{}.run(append(strings.Fields(cmd.CommandPath())[1:], "--help")...).stdout
+		for _, flags := range []string{"--endpoints bogus", "--cluster-id bogus\x00", "--token-file bogus", "--tls-ca bogus --tls-cert bogus --tls-key bogus"} {
+			ctx, cancel := context.WithTimeout(t.Context(), patience)
+			got := runDialing(ctx, flags+" "+line)
+			cancel()
+			flag := strings.Fields(flags)[0]
+			rejected := strings.Contains(got.stderr, "does not use "+flag)
+			if got.code == exitOK || !rejected && !blamesFlag.MatchString(got.stdout+got.stderr) {
+				t.Errorf("%s ignores %s: %+v", line, flag, got)
+			}
+			check(t, line+" --help has "+flag, strings.Contains(help, flag+" string"), !rejected)
+		}
+	})
+}
+
+func TestEnvironmentOfUnusedFlagsIsIgnored(t *testing.T) {
+	got := invocation{env: []string{"LEASENODE_ENDPOINTS=h:1", "LEASENODE_TOKEN_FILE="}}.run("version")
+	check(t, "code", got.code, exitOK)
+}
