@@ -165,7 +165,10 @@ func (d *devCluster) endpoints() string {
 // client runs a client command against the cluster.
 func (d *devCluster) client(t *testing.T, args ...string) outcome {
 	t.Helper()
-	return launch(t, append(args, "--endpoints", d.endpoints(), "--timeout", "30s", "-o", "json")...).finish(t)
+	if args[0] != "dev" { // which finds its cluster by --data-dir
+		args = append(args, "--endpoints", d.endpoints())
+	}
+	return launch(t, append(args, "--timeout", "30s", "-o", "json")...).finish(t)
 }
 
 // must runs a client command that has to succeed, and decodes its output. A status
