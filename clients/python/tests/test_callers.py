@@ -7,7 +7,7 @@ from unittest import mock
 
 import leasenode
 from leasenode._credentials import Token
-from support import PATIENCE, TTL, URL, Case, Exchange, eventually
+from support import PATIENCE, TTL, URL, Case, Exchange, eventually, rejection
 
 
 class CallerTest(Case):
@@ -66,6 +66,22 @@ class CallerTest(Case):
         new.close()
         self.assertFalse(lease.held)
 
+    def test_shared_lock_keeps_overlapping_blocks_of_one_task_apart(self):
+        lock = self.holder.lock(self.key)
+
+        async def block():
+            async with lock as lease:
+                yield lease
+
+        async def main():
+            old = block()
+            await (await anext(old)).release_async()
+            async with lock as lease:
+                await old.aclose()
+                self.assertTrue(lease.held)
+
+        asyncio.run(main())
+
     def test_nested_lock_fails(self):
         with self.holder.lock(self.key), self.fails("INVALID"), self.holder.lock(self.key):
             pass
@@ -93,6 +109,13 @@ class CallerTest(Case):
         with self.fails("FENCED"), lease:
             self.fail("entered a released lease")
 
+    def test_second_block_does_not_release_the_lease_of_the_first(self):
+        for hold in self.holder.acquire, self.holder.lock:
+            with hold(self.key, wait=PATIENCE) as lease:
+                error = self.threads.submit(lease.__enter__).exception()
+                self.assertTrue(self.taken())
+                self.assertEqual(error.reason, "INVALID")
+
     def test_cancelled_acquire_releases_a_grant_whose_response_is_lost(self):
         async def main(wait):
             self.proxy.intercept = lambda x: x.forward() and self.gate.wait() and None
@@ -106,12 +129,27 @@ class CallerTest(Case):
             asyncio.run(main(wait))
             self.await_free()
 
+    def test_abandoned_wait_displaces_a_poll_that_a_proxy_keeps_open(self):
+        self.rival.acquire(self.key)
+        self.threads.submit(self.holder.acquire, self.key, wait=TTL)
+        eventually(lambda: len(self.proxy.seen) > 1)
+        self.holder.shutdown(PATIENCE)
+        waited = {x.body["wait_ms"]: x.body.get("waited_ms", 0) for x in self.proxy.seen}
+        self.assertEqual(waited[1], max(waited.values()))  # the cluster keeps the poll that has waited longest
+
     def test_release_outlasts_an_outage(self):
         with mock.patch("leasenode._core.RELEASE_TIMEOUT", 0), self.holder.lock(self.key):
             self.disconnect()
         eventually(lambda: "release" in self.proxy.seen[-1].path)
         self.proxy.intercept = Exchange.forward
         self.assertEqual(self.holder.shutdown(PATIENCE), [])
+        self.assertFalse(self.taken())
+
+    def test_release_outlasts_an_overload(self):
+        lease = self.holder.acquire(self.key)
+        replies = [None, rejection("EXHAUSTED", retry_after_ms="1")]  # the first makes the outcome unknown
+        self.proxy.intercept = lambda x: replies.pop(0) if replies else x.forward()
+        lease.release()
         self.assertFalse(self.taken())
 
     def test_scheduled_job_runs_once(self):

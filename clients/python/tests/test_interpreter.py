@@ -27,6 +27,14 @@ with holder.lock(key):
     pass
 """
 
+# Like the threads of C extensions, this one is unknown to the threading module.
+FOREIGN_THREAD = """
+import _thread, threading
+working = threading.Event()
+_thread.start_new_thread(holder.run, (key, lambda _: working.set() or threading.Event().wait()))
+working.wait()
+"""
+
 # Python runs signal handlers after calls to C functions. This interrupts after each in turn.
 INTERRUPT = """
 def interrupt(frame, event, function):
@@ -84,6 +92,10 @@ class InterpreterTest(Case):
 
     def test_exit_does_not_release_under_a_daemon_thread(self):
         self.execute("import threading as t; holder.acquire(key); t.Thread(target=t.Event().wait, daemon=True).start()")
+        self.assertTrue(self.taken())
+
+    def test_exit_does_not_release_under_a_foreign_thread(self):
+        self.execute(FOREIGN_THREAD)
         self.assertTrue(self.taken())
 
     def test_interrupt_anywhere_in_lock(self):

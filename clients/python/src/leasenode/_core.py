@@ -19,7 +19,7 @@ from ._renewer import Renewer, release
 from ._retry import backoff
 from ._runtime import RELEASE_TIMEOUT
 from ._transport import Request, Response, Transport
-from ._wait import Wait
+from ._wait import Wait, poll_request
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
@@ -209,12 +209,12 @@ class Core:
         if now() < end:
             async with queue.polling(end) as first:
                 if first:
-                    with self._resolving(request, options):
+                    with self._resolving(request, options, began):
                         wait = Wait(self._transport, request, min(options.timing.ttl / 4, options.timing.interval))
                         return await wait.run(began=began, end=end) or await self._try(request, now() + self._timeout)
         end = now() + self._timeout
         async with queue.trying(end):
-            with self._resolving(request, options):
+            with self._resolving(request, options, began):
                 return await self._try(request, end)
 
     async def _try(self, request: Request, end: float) -> Response:
@@ -228,19 +228,19 @@ class Core:
             await asyncio.sleep(delay)
 
     @contextlib.contextmanager
-    def _resolving(self, request: Request, options: Options) -> Iterator[None]:
+    def _resolving(self, request: Request, options: Options, began: float) -> Iterator[None]:
         """Takes over the acquire if the block ends without learning its outcome."""
         try:
             yield
         except (LeaseError, asyncio.CancelledError) as error:
             if request.unknown and not (isinstance(error, LeaseError) and is_conclusive(error)):
-                self._queue(options.key).defer_to(self._clean_up(self._resolve(request, options), []))
+                self._queue(options.key).defer_to(self._clean_up(self._resolve(request, options, began), []))
             raise
 
-    async def _resolve(self, request: Request, options: Options) -> None:
+    async def _resolve(self, request: Request, options: Options, began: float) -> None:
         timeout = max(self._timeout, options.duration)
         # A new poll displaces one whose connection a proxy or a forked child keeps open.
-        retry = Request("acquire", (request.body or {}) | ({"wait_ms": 1} if options.wait else {}))
+        retry = poll_request(request, 0.001, began) if options.wait else Request("acquire", request.body)
         async with self._queue(options.key).resolving(now() + timeout) as first:
             if first:
                 await self._release([Grant(self.runtime, await self._try(retry, now() + timeout), options.timing, 0)])

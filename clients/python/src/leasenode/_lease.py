@@ -8,7 +8,7 @@ from typing import Any, Self
 
 from ._clock import MAX_SLEEP, now
 from ._core import Claim, Core
-from ._errors import ClosedError, FencedError
+from ._errors import ClosedError, FencedError, require
 from ._grant import RELEASED, Grant
 
 
@@ -80,7 +80,7 @@ class Lease:
             await self._core.runtime.call_async(lambda: self._core.release(self._grant))
 
     def __enter__(self) -> Self:
-        self._block = Caller(self._core, self._claim).block(self)
+        self._block = self._caller().block(self)
         self._block.__enter__()
         return self
 
@@ -88,12 +88,20 @@ class Lease:
         self._block.__exit__(*error)
 
     async def __aenter__(self) -> Self:
-        self._block_async = Caller(self._core, self._claim).block_async(self)
+        self._block_async = self._caller().block_async(self)
         await self._block_async.__aenter__()
         return self
 
     async def __aexit__(self, *error: Any) -> None:
         await self._block_async.__aexit__(*error)
+
+    def _caller(self) -> "Caller":
+        """Admits one block: the end of a second would release the key under the first."""
+        scoped, self._claim.scoped = self._claim.scoped, True
+        if scoped:
+            self.check()
+        require(not scoped, "lease", "used in only one block")
+        return Caller(self._core, self._claim)
 
 
 class Caller:
@@ -121,7 +129,6 @@ class Caller:
     @contextlib.contextmanager
     def block(self, lease: Lease | None = None) -> Iterator[Lease]:
         try:
-            self.claim.scoped = True
             lease = lease or self.acquire()
             with Term(lease).checked():
                 yield lease
@@ -131,7 +138,6 @@ class Caller:
     @contextlib.asynccontextmanager
     async def block_async(self, lease: Lease | None = None) -> AsyncIterator[Lease]:
         try:
-            self.claim.scoped = True
             lease = lease or await self.acquire_async()
             async with Term(lease).cancelling():
                 yield lease

@@ -41,8 +41,7 @@ class Lock:
         return self._opened(Block(manager, manager.__enter__(), sys._getframe(1)))
 
     def __exit__(self, *error: Any) -> None:
-        frame = sys._getframe(1)  # not the thread: a generator can move between threads
-        if block := self._closing(lambda block: block.frame is frame, asynchronous=False):
+        if block := self._closing(sys._getframe(1), None):
             block.manager.__exit__(*error)
 
     async def __aenter__(self) -> Lease:
@@ -50,7 +49,7 @@ class Lock:
         return self._opened(Block(manager, await manager.__aenter__(), sys._getframe(1), asyncio.current_task()))
 
     async def __aexit__(self, *error: Any) -> None:
-        if block := self._closing(lambda block: block.task is asyncio.current_task(), asynchronous=True):
+        if block := self._closing(sys._getframe(1), asyncio.current_task()):
             await block.manager.__aexit__(*error)
 
     def _caller(self, blocked_loop: object) -> Caller:
@@ -68,12 +67,14 @@ class Lock:
         blocks += [block]  # not a call, after which a signal handler could run
         return block.lease
 
-    def _closing(self, own: Callable[[Block], bool], *, asynchronous: bool) -> Block | None:
+    def _closing(self, frame: FrameType, task: object) -> Block | None:
         """Removes the caller's block. If in doubt, it picks the oldest, so that the live lease is released last."""
         blocks = self._blocks.get(list)
-        candidates = [block for block in blocks.copy() if bool(block.task) == asynchronous]
+        candidates = [block for block in blocks.copy() if bool(block.task) == bool(task)]
         if not candidates:  # the parent process entered it
             return None
-        block = next(filter(own, reversed(candidates)), candidates[0])
+        # The frame comes first: generators share threads and tasks, and move between them.
+        own = [b for b in reversed(candidates) if b.frame is frame] or [b for b in candidates if b.task is task]
+        block = (own or candidates)[0]
         blocks.remove(block)
         return block

@@ -12,7 +12,7 @@ from ._clock import MAX_SLEEP, now
 from ._errors import UNSERVED, LeaseError, parse_error
 from ._grant import CLOSED, EXPIRED, LOST, MAX_TTL, Grant, Stop, Timing
 from ._records import JSON, Record, parse_record
-from ._retry import Throttle
+from ._retry import Throttle, backoff
 from ._runtime import cancel_all
 from ._transport import Request, Results, Transport
 
@@ -47,25 +47,30 @@ def batch_parser(size: int) -> Callable[[JSON], Results]:
 
 
 async def release(transport: Transport, grants: list[Grant], timeout: float) -> None:
-    """Releases fenced leases. Raises the first failure."""
+    """Releases fenced leases. Retries overload rejections, and raises the first other failure."""
+    end = now() + timeout
 
     async def send(batch: list[Grant]) -> LeaseError | None:
         at = now()
         items = [g.name | ({"keep_ms": math.ceil(min(MAX_TTL, g.keep_until - at) * 1000)} if g.keep_until > at else {}) for g in batch]
         request = Request("release-batch", {"releases": items}, parse=batch_parser(len(batch)))
         error = None
-        for grant, result in zip(batch, (await Call(transport, request, timeout).run()).results):
+        for grant, result in zip(batch, (await Call(transport, request, end - now()).run()).results):
             if isinstance(result, Record) or result.reason == "LEASE_LOST":
                 grant.settled = True
             else:
                 error = request.outcome(result)
         return error
 
-    for grant in grants:
-        grant.settled |= bool(grant.pin.rollback)
-    for error in await asyncio.gather(*map(send, batches([g for g in grants if not g.settled])), return_exceptions=True):
-        if error:
+    while True:
+        for grant in grants:
+            grant.settled |= bool(grant.pin.rollback)
+        errors = await asyncio.gather(*map(send, batches([g for g in grants if not g.settled])), return_exceptions=True)
+        if not (error := next(filter(None, errors), None)):
+            return
+        if not isinstance(error, LeaseError) or not error.retry_after or now() + (delay := backoff(0, error)) >= end:
             raise error
+        await asyncio.sleep(delay)
 
 
 class Renewer:

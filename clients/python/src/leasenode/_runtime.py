@@ -7,7 +7,7 @@ import collections
 import contextlib
 import logging
 import sys
-import threading
+import traceback
 import weakref
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Generic, Protocol, TypeVar
@@ -255,8 +255,11 @@ _running: set[Runtime] = set()
 
 @atexit.register  # at import, so that it runs after the application's handlers
 def _drain_at_exit() -> None:
-    # A daemon thread or a greenlet may still be working under a lease. Dummy threads include our own.
-    others = [t for t in threading.enumerate() if t is not threading.current_thread() and not t.name.startswith("Dummy-")]
+    # Another thread or a greenlet may still be working under a lease. The threading module does not know all threads.
+    frames = sys._current_frames()
+    del frames[native("_thread", "get_ident")()]
+    roots = ([*traceback.walk_stack(frame)][-1][0] for frame in frames.values())
+    others = any(root.f_globals.get("__name__") not in (__name__, spawn.__module__) for root in roots)
     for runtime in _running.copy():
         with contextlib.suppress(LeaseError):
             runtime.call(lambda: runtime.drain(release=not others and not green()))

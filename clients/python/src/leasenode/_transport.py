@@ -48,7 +48,7 @@ class Request:
     def outcome(self, error: LeaseError) -> LeaseError:
         """Returns the error for the caller, given that of the last attempt."""
         if self.body and self.unknown and error.reason != "OUTCOME_UNKNOWN" and not is_conclusive(error):
-            return LeaseError("OUTCOME_UNKNOWN", f"an earlier attempt may have been applied; then {error}")
+            return LeaseError("OUTCOME_UNKNOWN", f"an earlier attempt may have been applied; then {error}", error.metadata)
         return error
 
 

@@ -16,6 +16,11 @@ MAX_POLL = 10.0
 MAX_WAITED = 600.0
 
 
+def poll_request(request: Request, length: float, began: float) -> Request:
+    times = {"wait_ms": int(length * 1000), "waited_ms": int(min(MAX_WAITED, now() - began) * 1000)}
+    return Request("acquire", (request.body or {}) | times)
+
+
 @dataclass
 class Poll:
     url: str
@@ -56,8 +61,7 @@ class Wait:
             abandon(self._polls)
 
     def _start(self, length: float, began: float) -> None:
-        times = {"wait_ms": int(length * 1000), "waited_ms": int(min(MAX_WAITED, now() - began) * 1000)}
-        request = Request("acquire", (self._request.body or {}) | times)
+        request = poll_request(self._request, length, began)
         self._url = self._transport.endpoints.order[0]
         task = asyncio.create_task(self._send(self._url, request, length + min(30, max(2, 4 * self._longest))))
         self._polls[task] = Poll(self._url, now() + length + max(1, self._transport.hedges.delay))
