@@ -10,7 +10,7 @@ import { newTransport, withEnvironment, type ClientOptions } from './options.js'
 import { LocalQueue, Semaphore } from './queue.js';
 import type { Request, Transport } from './transport.js';
 import type { CallOptions, HistoryEntry, LeaseName, LeaseRecord, Page, Result, Waiter, WatchMessage, WatchOptions } from './types.js';
-import { Wait } from './wait.js';
+import { Wait, pollFields } from './wait.js';
 import type { Warnings } from './warnings.js';
 import { watch } from './watch.js';
 
@@ -35,8 +35,8 @@ export interface AcquireOptions extends CallOptions {
   waitMs?: number;
   /** Called with the current owner and the queue position, and again when either changes. */
   onWaiting?: (held: HeldError) => void;
-  /** @internal Called before the acquire fails, if it may have been granted. */
-  onAbandoned?: (requestId: string) => void;
+  /** @internal Called before the acquire fails, if it may have been granted. `repeat` determines the outcome. */
+  onAbandoned?: (repeat: (options: CallOptions) => Promise<Result>) => void;
 }
 
 /** Options of {@link Client.list}. */
@@ -117,20 +117,21 @@ export class Client {
       return requestId === undefined;
     };
     const began = performance.now();
-    try {
-      if (checkTimeout('waitMs', waitMs) === 0) {
-        return await this.#call(request, options, renew, options.retryExhausted ? pacedCall : call);
-      }
-      return await this.#withQueue(`${request.operation} for ${JSON.stringify(body.owner)}`, (queue) => queue.wait({ waitMs, signal, onWaiting }, async (canceled) => {
-        const wait = new Wait(this.#transport, request, { ttlMs, began, waitMs, onPoll: (error) => queue.observe(error), signal: canceled, renew });
-        return await wait.run() ?? this.#call(request, { ...options, signal: canceled }, renew);
-      }));
-    } catch (error) {
+    const abandon = (error: unknown): never => {
       if (request.unknown && !(error instanceof HeldError)) {
-        options.onAbandoned?.(body.request_id);
+        // Only another poll displaces one that a proxy keeps open.
+        const repeated = waitMs ? { ...body, ...pollFields(1, began) } : body;
+        options.onAbandoned?.((limits) => this.#call({ ...request, body: repeated }, limits));
       }
       throw error;
+    };
+    if (checkTimeout('waitMs', waitMs) === 0) {
+      return this.#call(request, options, renew, options.retryExhausted ? pacedCall : call).catch(abandon);
     }
+    return this.#withQueue(`${request.operation} for ${JSON.stringify(body.owner)}`, (queue) => queue.wait({ waitMs, signal, onWaiting }, (canceled) => {
+      const wait = new Wait(this.#transport, request, { ttlMs, began, waitMs, onPoll: (error) => queue.observe(error), signal: canceled, renew });
+      return wait.run().then((granted) => granted ?? this.#call(request, { ...options, signal: canceled }, renew)).catch(abandon);
+    }));
   }
 
   /** Extends a lease to at least `ttlMs` from now. */

@@ -278,8 +278,9 @@ export class Holder {
     const limit = new Limit(Infinity, options.signal, this.#stopping.signal);
     try {
       const request = { key, owner: this.owner, ttlMs: this.#host.timing.ttlMs, atLeastMs: options.atLeastMs, attributes: this.#options.attributes };
-      const onAbandoned = (requestId: string): void => this.#releaser.abandon({ ...request, requestId });
-      const granted = await this.#client.acquire({ ...options, ...request, retryExhausted: true, onAbandoned, signal: limit.signal });
+      const granted = await this.#client.acquire({
+        ...options, ...request, retryExhausted: true, signal: limit.signal, onAbandoned: (repeat) => this.#releaser.abandon(request, repeat),
+      });
       const session = new Session(this.#host, granted);
       if (session.held && !limit.signal.aborted) {
         session.keepFor(options.atLeastMs ?? 0);

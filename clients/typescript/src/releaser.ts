@@ -5,7 +5,7 @@ import { Limit, settled, sleep } from './limit.js';
 import { backoff, requestedDelay } from './retry.js';
 import type { Session } from './session.js';
 import { releaseGraceMs, type Timing } from './timing.js';
-import type { CallOptions } from './types.js';
+import type { CallOptions, Result } from './types.js';
 
 /** Releaser frees the keys that a holder has given up, whether or not a caller still waits for that. */
 export class Releaser {
@@ -43,12 +43,12 @@ export class Releaser {
   }
 
   /** Repeats an acquire whose outcome is unknown, and releases its grant. A delayed attempt then finds its request ID used. */
-  abandon(request: AcquireOptions): void {
+  abandon(request: AcquireOptions, repeat: (options: CallOptions) => Promise<Result>): void {
     if (this.closed.aborted) {
       return;
     }
     const done = this.#retry(Math.max(request.ttlMs, request.atLeastMs ?? 0), async (options) => {
-      const { key, owner, epoch } = await this.client.acquire({ ...request, ...options });
+      const { key, owner, epoch } = await repeat(options);
       await this.client.release({ key, owner, epoch, ...options });
     }).catch((error: LeaseError) => {
       if (!(error instanceof HeldError || error instanceof LostError || this.closed.aborted)) {

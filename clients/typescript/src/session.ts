@@ -102,6 +102,9 @@ export class Session implements Lease {
       if (error) {
         throw error;
       }
+      if (this.#fence?.fenceReason === 'lease_lost') { // the response came too late
+        throw this.#fence;
+      }
     }, options.signal);
   }
 

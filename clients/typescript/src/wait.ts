@@ -17,6 +17,11 @@ const minPollTimeoutMs = 2000;
 const maxPollTimeoutMs = 30_000;
 const maxWaitedMs = 600_000;
 
+/** Returns the fields that make an acquire a poll. It displaces the polls that have waited less. */
+export function pollFields(ms: number, waitBegan: number): Record<string, number> {
+  return { wait_ms: ms, waited_ms: Math.min(maxWaitedMs, Math.floor(performance.now() - waitBegan)) };
+}
+
 interface Poll {
   number: number;
   node: string;
@@ -116,8 +121,7 @@ export class Wait {
   async #poll(number: number, ms: number): Promise<void> {
     const node = this.#transport.endpoints.current;
     const began = performance.now();
-    const waited = Math.min(maxWaitedMs, Math.floor(began - this.#options.began));
-    const request = { ...this.#request, body: { ...this.#request.body, wait_ms: ms, waited_ms: waited } };
+    const request = { ...this.#request, body: { ...this.#request.body, ...pollFields(ms, this.#options.began) } };
     const limit = new Limit(ms + Math.min(maxPollTimeoutMs, Math.max(minPollTimeoutMs, this.#options.ttlMs)), this.#polls.signal);
     const { hedges } = this.#transport;
     const deliver = (outcome: Result | LeaseError): void => this.#receive(outcome, { number, node, early: performance.now() - began < ms / 2 });

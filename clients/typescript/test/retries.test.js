@@ -302,3 +302,31 @@ test('an idle client discovers members, and uses them only when all endpoints fa
   await run(client.get('k'));
   assert.equal(attempts[before].node, 'd:1');
 });
+
+test('a wait that onWaiting ends with the HeldError releases the grant of its open poll', async (t) => {
+  const { client, attempts, run } = simulate(t, (n) => (n === 0 ? after(20, failure('LEASE_HELD')) : after(50)));
+  const holder = new Holder(client, { owner: 'o' });
+  await assert.rejects(run(holder.waitFor('k', { onWaiting: (held) => { throw held; } })), { reason: 'LEASE_HELD' });
+  await run(holder.shutdown());
+  assert.equal(attempts.at(-1).epoch, '1');
+});
+
+test('a canceled wait displaces its poll, which a proxy may keep open', async (t) => {
+  const { client, attempts, run } = simulate(t, (n) => (n < 2 ? never() : failure('LEASE_HELD')));
+  const holder = new Holder(client);
+  const canceled = assert.rejects(holder.waitFor('k'));
+  await run(after(100));
+  await run(Promise.all([holder.shutdown(), canceled]));
+  const [, poll, last] = attempts;
+  assert.deepEqual([last.request_id, last.wait_ms], [poll.request_id, 1]);
+  assert.ok(last.waited_ms >= poll.waited_ms);
+});
+
+test('a manual renewal fails if the lease is lost before its response', async (t) => {
+  const { client, run } = simulate(t, (n) => after(n === 1 ? 4000 : n === 0 ? 10 : 5000));
+  const holder = new Holder(client, { owner: 'o', renewal: 'manual' });
+  const lease = await run(holder.acquire('k'));
+  await run(after(7000));
+  await assert.rejects(run(lease.renew()), { fenceReason: 'lease_lost' });
+  holder.close();
+});
