@@ -101,7 +101,9 @@ export class Transport {
       verify();
       return request.read(body, sentAt);
     } catch (error) {
-      throw error instanceof LeaseError ? error : noResponseError(request, node, error);
+      // The reason of a cancellation can be a LeaseError too, but says nothing about the outcome.
+      const canceled = error === signal.reason && error !== this.identity.rolledBack.reason;
+      throw error instanceof LeaseError && !canceled ? error : noResponseError(request, node, error);
     }
   }
 
