@@ -69,7 +69,7 @@ func TestPythonServersHoldLocksThroughFailoverAndReload(t *testing.T) {
 		h.await(s.name + "-reloaded.held")
 	}
 	h.cluster.Eventually("both scheduled tasks end", func(context.Context) bool {
-		return len(regexp.MustCompile(`send_report\S+ succeeded`).FindAllString(h.log("celery"), -1)) == 2
+		return len(regexp.MustCompile(`send_report\S+ succeeded`).FindAllString(h.log("celery"), -1)) >= 2 // a reload can redeliver
 	})
 	wantEqual(t, "runs of the scheduled task", strings.Count(h.log("celery"), "sending the report"), 1)
 }
