@@ -66,7 +66,7 @@ func (m Mutation) Validate() error {
 		return validateTTL(m.TTL)
 	case OpRelease:
 		if m.Keep < 0 || m.Keep > MaxTTL {
-			return &InvalidError{Field: "keep_ms", Problem: "is out of range", Limit: fmt.Sprintf("0 to %d", MaxTTL.Milliseconds())}
+			return &InvalidError{Field: "keep", Problem: "is out of range", Limit: "0 to 24h"}
 		}
 		return ValidateEpoch(m.Epoch)
 	case OpForget:

@@ -149,7 +149,7 @@ func (r ReleaseRequest) Validate() error {
 		return err
 	}
 	if r.Keep > 0 {
-		return &InvalidError{Field: "keep_ms", Problem: "is set in a handoff", Limit: "0"}
+		return &InvalidError{Field: "keep", Problem: "is set in a handoff", Limit: "0"}
 	}
 	return validateOwner("to", r.To)
 }

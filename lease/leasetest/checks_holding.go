@@ -146,7 +146,7 @@ func releaseDelayLimits(t *checkRun) {
 	for _, req := range []lease.ReleaseRequest{{Keep: -ttl}, {Keep: lease.MaxTTL + ttl}, {Keep: ttl, To: "b"}} {
 		req.Key, req.Owner, req.Epoch = a.key, a.owner, 1
 		_, err := do(t, a.step("invalid release", 1), func() (lease.Result, error) { return t.subject.Store.Release(t.ctx, req) })
-		t.invalid("keep_ms", err)
+		t.invalid("keep", err)
 	}
 	out := t.releases(lease.ReleaseRequest{Key: a.key, Owner: a.owner, Epoch: 1, Keep: lease.MaxTTL})[0]
 	equal(t, "expiry (ms)", t.done(out.Result, out.Err).Record.LeaseUntil.Millis(), end.Millis())
