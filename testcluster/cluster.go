@@ -10,6 +10,7 @@ package testcluster
 
 import (
 	"context"
+	"net"
 	"slices"
 	"testing"
 	"time"
@@ -33,6 +34,9 @@ type Cluster struct {
 	t      testing.TB
 	nodes  *nodetest.Cluster
 	client *client.Client
+
+	nodeNetworks   []network
+	clientNetworks map[*client.Client]*network
 }
 
 // New starts a cluster of 1 to 9 nodes, and returns when it serves requests. The cluster stops and
@@ -42,21 +46,63 @@ func New(t testing.TB, nodes int) *Cluster {
 	if nodes < 1 || nodes > maxNodes {
 		t.Fatalf("testcluster: nodes is %d: it must be 1 to %d", nodes, maxNodes)
 	}
-	c := &Cluster{t: t, nodes: nodetest.New(t, nodes, func(int, *node.Config, *node.Deps) {})}
+	c := &Cluster{t: t, nodeNetworks: make([]network, nodes), clientNetworks: map[*client.Client]*network{}}
+	c.nodes = nodetest.New(t, nodes, c.connectNode)
 	c.nodes.StartNodes()
 	c.client = c.Client()
 	c.Leader()
 	return c
 }
 
+// connectNode attaches node i to its network before each start.
+func (c *Cluster) connectNode(i int, _ *node.Config, deps *node.Deps) {
+	n, listen := &c.nodeNetworks[i], deps.Listen
+	n.reconnect()
+	deps.Dial = n.dial
+	deps.Listen = func(addr string) (net.Listener, error) {
+		ln, err := listen(addr)
+		if err != nil {
+			return nil, err
+		}
+		return listener{ln, n}, nil
+	}
+}
+
 // Endpoints returns the gRPC address of each node, as host:port. Restarts do not change them.
 func (c *Cluster) Endpoints() []string { return slices.Clone(c.nodes.APIs) }
 
 // Client returns a new client for all nodes, which is closed when the test ends. Its hedge delay
-// defaults to 10 s, so that a slow machine does not cause duplicate requests.
+// defaults to 10 s, so that a slow machine does not cause duplicate requests. The cluster supplies
+// the dialer, which overrides [client.WithDialer].
 func (c *Cluster) Client(options ...client.Option) *client.Client {
 	c.t.Helper()
-	return c.nodes.Client(nil, options...)
+	n := new(network)
+	dialed := c.nodes.Client(nil, append(slices.Clip(options), client.WithDialer(n.dial))...)
+	c.clientNetworks[dialed] = n
+	return dialed
+}
+
+// Partition cuts off a client that [Cluster.Client] returned: its connections break, and new ones
+// fail until [Cluster.Heal]. Other clients are unaffected. A holder that uses it is fenced within
+// its TTL minus its margin, and its keys become free within the TTL.
+func (c *Cluster) Partition(cl *client.Client) {
+	c.t.Helper()
+	c.networkOf(cl).disconnect()
+}
+
+// Heal ends the partition of a client, if any. The client reconnects within about a second.
+func (c *Cluster) Heal(cl *client.Client) {
+	c.t.Helper()
+	c.networkOf(cl).reconnect()
+}
+
+func (c *Cluster) networkOf(cl *client.Client) *network {
+	c.t.Helper()
+	n, ok := c.clientNetworks[cl]
+	if !ok {
+		c.t.Fatal("testcluster: the client was not created by this cluster's Client method")
+	}
+	return n
 }
 
 // Leader waits up to a minute until the cluster serves requests, and returns the leader's number.
@@ -80,6 +126,15 @@ func (c *Cluster) Leader() int {
 // outage.
 func (c *Cluster) Stop(i int) {
 	c.t.Helper()
+	c.nodes.Stop(i)
+}
+
+// Crash stops node i, if it is running, without warning its peers or clients: connections break,
+// requests in flight get no response, and a leader does not transfer leadership. Its files are
+// closed normally.
+func (c *Cluster) Crash(i int) {
+	c.t.Helper()
+	c.nodeNetworks[i].disconnect()
 	c.nodes.Stop(i)
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/testcluster"
@@ -23,15 +24,45 @@ func TestLeaseSurvivesRestarts(t *testing.T) {
 		t.Fatal(err)
 	}
 	first := cluster.Leader()
-	cluster.Stop(first)
+	cluster.Crash(first)
 	second := cluster.Leader()
 	if second == first {
-		t.Fatalf("node %d is stopped, but is the leader", first)
+		t.Fatalf("node %d has crashed, but is the leader", first)
 	}
 	cluster.Restart(first)
 	cluster.Stop(second) // the quorum now needs the restarted node
 	if got, err := c.Get(ctx, lease.GetRequest{Key: "k"}); err != nil || got.Record.Owner != "a" {
 		t.Errorf("after the restart: %+v, %v", got, err)
+	}
+}
+
+func TestPartitionCutsOffOneClient(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	cluster := testcluster.New(t, 1)
+	await := func(c *client.Client, owner string) *holder.Lease {
+		h, err := holder.New(c, holder.Config{Owner: owner, TTL: 2 * time.Second})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(h.Close)
+		l, err := h.Await(ctx, "k")
+		if err != nil {
+			t.Fatal(err)
+		}
+		return l
+	}
+	a, b := cluster.Client(), cluster.Client()
+	first := await(a, "a")
+	cluster.Partition(a)
+	second := await(b, "b")
+	if first.Held() {
+		t.Error("the partitioned client still holds the key")
+	}
+	cluster.Heal(a)
+	if got, err := a.Get(ctx, lease.GetRequest{Key: "k"}); err != nil || got.Record.Epoch != second.Epoch() {
+		t.Errorf("after the partition: %+v, %v", got, err)
 	}
 }
 
