@@ -4,6 +4,7 @@ import { FencedError, HeldError, InvalidError, LostError, RolledBackError, Unava
 import { randomHex } from './hex.js';
 import type { Lease } from './lease.js';
 import { Limit, settled, sleep } from './limit.js';
+import { Nesting } from './nesting.js';
 import { builtin, nodeProcess } from './node.js';
 import { Releaser } from './releaser.js';
 import { backoff } from './retry.js';
@@ -48,7 +49,10 @@ export interface HoldOptions {
 export interface WaitForOptions extends HoldOptions {
   /** Cancels the wait or the work. */
   signal?: AbortSignal;
-  /** How long to wait. Default: Infinity, or 0 with `atLeastMs`, because a waiter would repeat the job. */
+  /**
+   * How long to wait. Default: Infinity, or 0 with `atLeastMs`, because a waiter would repeat the job.
+   * Unless it is set, work that waits for its own key gets an InvalidError in Node.js.
+   */
   waitMs?: number;
   /** Called with the current owner and the queue position, and again when either changes. */
   onWaiting?: (held: HeldError) => void;
@@ -89,6 +93,7 @@ export class Holder {
   readonly #host: SessionHost;
   readonly #schedule: Schedule;
   readonly #releaser: Releaser;
+  readonly #nesting = new Nesting();
   /** The active work of `run`, by lease. */
   readonly #runs = new Map<Lease, Promise<unknown>>();
   /** Cancels active work and pending acquires. */
@@ -164,7 +169,7 @@ export class Holder {
       for (;;) {
         const lease = await this.#waitFor(key, wait, [LostError, RolledBackError]);
         // Register the work before it starts: it may call shutdown.
-        const run = Promise.resolve().then(() => hold(lease, work, { stop: limit.signal, resume: reacquire }));
+        const run = Promise.resolve().then(() => this.#nesting.run(lease, () => hold(lease, work, { stop: limit.signal, resume: reacquire })));
         this.#runs.set(lease, run);
         const outcome = await run.finally(() => this.#runs.delete(lease));
         if (!(outcome instanceof FencedError)) {
@@ -252,6 +257,9 @@ export class Holder {
   /** Waits for a key. After an error of a `retried` class, it waits again for the rest of the time. */
   async #waitFor(key: string, options: WaitForOptions, retried: (typeof LostError | typeof RolledBackError)[]): Promise<Session> {
     let waitMs = checkTimeout('waitMs', options.waitMs ?? (options.atLeastMs ? 0 : Infinity));
+    if (waitMs === Infinity && options.waitMs === undefined) {
+      this.#nesting.check(key);
+    }
     const limit = new Limit(waitMs, options.signal, this.#stopping.signal);
     try {
       for (let failures = 0; ; waitMs = limit.leftMs) {

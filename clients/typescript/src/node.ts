@@ -13,6 +13,9 @@ interface ClientRequest {
 }
 
 interface Modules {
+  'node:async_hooks': {
+    AsyncLocalStorage: new <S>() => { run<T>(store: S, work: () => T): T; getStore(): S | undefined; disable(): void };
+  };
   'node:crypto': { X509Certificate: new (pem: string) => object };
   'node:fs': {
     promises: { readFile(path: string, encoding: 'utf8'): Promise<string> };

@@ -406,6 +406,23 @@ test('leases, results, events and errors can be logged as JSON', async () => {
   [...values, lease.signal.reason].forEach((value) => assert.match(JSON.stringify(value), /"epoch":"1"/));
 });
 
+test('a nested wait fails at once, but concurrent and later waits succeed', async () => {
+  const { holder } = replica('r1', { ttl });
+  const signal = AbortSignal.timeout(patienceMs);
+  const run = (options) => holder.run('nested', (_, lease) => lease.epoch, { signal, ...options });
+  const error = { reason: 'INVALID', message: /not reentrant/ };
+  let entered;
+  const waits = [new Promise((resolve) => { entered = resolve; }).then(run)];
+  const outer = holder.run('nested', async () => {
+    entered();
+    await assert.rejects(run(), error);
+    await assert.rejects(holder.run('nested/other', () => holder.waitFor('nested', { signal })), error);
+    waits.push(run({ waitMs: Infinity }), outer.then(run));
+  });
+  await outer;
+  assert.equal(new Set(await Promise.all(waits)).size, 3);
+});
+
 test('a scheduled job runs on one host, and its own errors are not mistaken for a skip', async () => {
   const job = (key, work) => replica(undefined, { ttl }).holder.scheduled(key, work, { atLeastMs: ttl });
   const results = await Promise.all([1, 2, 3].map(() => job('round', (_, __, argument) => argument)('ran')));
