@@ -195,6 +195,7 @@ func (r *lockCall) run(ctx context.Context) error {
 func (r *lockCall) commandFor(l *holder.Lease) lockrun.Command {
 	p := r.app.process
 	env := append(slices.Clone(p.env), envName("key")+"="+l.Key(), envName("epoch")+"="+strconv.FormatUint(l.Epoch(), 10))
+	env = append(env, envName("locks")+"="+r.enclosingLocks()+lockID(l.Key(), r.owner, l.Epoch()))
 	if r.slots > 0 {
 		env = append(env, envName("slot")+"="+strconv.Itoa(l.Slot()))
 	}
@@ -202,4 +203,15 @@ func (r *lockCall) commandFor(l *holder.Lease) lockrun.Command {
 		Args: r.command, Env: env, Stdin: p.stdin, Stdout: p.stdout, Stderr: p.stderr,
 		Margin: r.margin(), Grace: r.grace(), Name: p.name, Print: r.print,
 	}
+}
+
+// enclosingLocks returns the concatenated IDs of the locks that this process runs under.
+func (r *lockCall) enclosingLocks() string {
+	ids, _ := lookup(r.app.process.env, envName("locks"))
+	return ids
+}
+
+// lockID identifies a grant. It includes the owner, because a nested lock may use another cluster.
+func lockID(key, owner string, epoch uint64) string {
+	return fmt.Sprintf("%q,%q,%d;", key, owner, epoch)
 }

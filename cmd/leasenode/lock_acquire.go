@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -47,6 +48,10 @@ func (r *lockCall) queue(ctx context.Context, h *holder.Holder, waiter *waitingC
 	if r.noLimit {
 		// Start with a request that has a deadline, so that --timeout is divided among the nodes.
 		l, err := h.Acquire(responding, r.key, r.options...)
+		if held, ok := errors.AsType[*lease.HeldError](err); ok && r.slots <= 1 &&
+			strings.Contains(r.enclosingLocks(), lockID(held.Record.Key, held.Record.Owner, held.Record.Epoch)) {
+			return nil, usagef("%q is held by an enclosing lock, and locks are not reentrant", r.key)
+		}
 		if code := lease.CodeOf(err); code != lease.CodeHeld && code != lease.CodeRestoring && code != lease.CodeLost && lease.RetryAfter(err) == 0 {
 			return l, asUnknownOutcome(err)
 		}

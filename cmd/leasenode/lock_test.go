@@ -102,6 +102,29 @@ func TestLockSkipsOnlyAHeldKey(t *testing.T) {
 	}
 }
 
+func TestLockRejectsTheKeyOfAnEnclosingLock(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		cluster := fakeCluster{Store: storeInBubble(t)}
+		var env []string
+		nest := func(key string) error {
+			a := &app{process: process{env: env, stderr: &syncBuffer{}}, timeout: 5 * time.Second}
+			r := &lockCall{app: a, key: key, owner: "o", noLimit: true}
+			l, err := awaitLock(t, r, cluster)
+			if err == nil {
+				env = r.commandFor(l).Env
+			}
+			return err
+		}
+		check(t, "outer", nest("outer"), nil)
+		check(t, "inner", nest("inner"), nil)
+		for _, key := range []string{"inner", "outer"} {
+			if err := nest(key); err == nil || !strings.Contains(err.Error(), "not reentrant") {
+				t.Errorf("%s: got %v, want an error about reentrancy", key, err)
+			}
+		}
+	})
+}
+
 func TestLockDoesNotSkipForItsOwnGrant(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		store := storeInBubble(t)
