@@ -86,6 +86,20 @@ class CallerTest(Case):
         with self.holder.lock(self.key), self.fails("INVALID"), self.holder.lock(self.key):
             pass
 
+    def test_nested_run_fails(self):
+        def nested(_):
+            with self.fails("INVALID"):
+                self.holder.run(self.key, id)
+
+        async def nested_async(_):
+            with self.fails("INVALID"):
+                await self.holder.run_async(self.key, nested_async)
+
+        self.holder.run(self.key, nested)
+        asyncio.run(self.holder.run_async(self.key, nested_async))
+        with self.holder.acquire(self.key) as lease:
+            nested(lease)
+
     def test_blocking_lock_fails_if_it_would_stop_the_holding_task(self):
         async def contend():
             with self.fails("INVALID"), self.holder.lock(self.key):

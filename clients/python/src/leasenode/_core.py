@@ -14,6 +14,7 @@ from ._clock import now
 from ._errors import ClosedError, LeaseError, is_conclusive, require
 from ._grant import EXPIRED, MAX_TTL, RELEASED, Grant, Timing
 from ._key_queue import KeyQueue
+from ._nesting import Nesting
 from ._records import JSON, Record
 from ._renewer import Renewer, release
 from ._retry import backoff
@@ -55,6 +56,7 @@ class Core:
     def __init__(self, transport: Transport, fields: JSON, timeout: float) -> None:
         self.runtime, self.fields = transport.runtime, fields
         self.stopping = False
+        self.nesting = Nesting()  # used on the application's threads
         self._transport, self._timeout = transport, timeout
         self._renewers: weakref.WeakValueDictionary[Timing, Renewer] = weakref.WeakValueDictionary()
         self._claims: set[Claim] = set()  # not finished

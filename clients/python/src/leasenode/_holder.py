@@ -4,7 +4,7 @@ import math
 import os
 import secrets
 import socket
-import weakref
+import sys
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Self, TypeVar
 
@@ -14,7 +14,7 @@ from ._errors import ClosedError, require
 from ._grant import Timing
 from ._host import PerProcess
 from ._lease import Caller, Lease, Term
-from ._lock import Block, Lock
+from ._lock import Lock
 from ._records import Record
 from ._scheduled import Scheduled, finished
 
@@ -41,7 +41,6 @@ class Holder:
         self._client, self._owner, self._margin = client or Client(), owner, margin
         self._default_timing = self._timing(ttl)
         self._cores: PerProcess[Core] = PerProcess()
-        self._blocks: weakref.WeakValueDictionary[str, Block] = weakref.WeakValueDictionary()
 
     @property
     def owner(self) -> str:
@@ -55,7 +54,7 @@ class Holder:
         during the block, leaving it raises FencedError. An async block is cancelled by a fence, or
         by shutdown, which raises ClosedError. A failed release is logged.
         """
-        return Lock(self._options(key, wait=wait, at_least=at_least, ttl=ttl), lambda: self._core, self._blocks)
+        return Lock(self._options(key, wait=wait, at_least=at_least, ttl=ttl), lambda: self._core)
 
     def scheduled(self, key: str | Callable[..., str], *, at_least: float, ttl: float | None = None) -> Scheduled:
         """Returns a decorator that runs a blocking or async function on one host per round.
@@ -109,7 +108,7 @@ class Holder:
                 lease = caller.acquire()
                 term = Term(lease)
                 try:
-                    with term.checked():
+                    with term.checked(sys._getframe()):
                         return finished(work(lease), lease)
                 except Exception:
                     if not (reacquire and term.fence()):
@@ -129,7 +128,7 @@ class Holder:
                 lease = await caller.acquire_async()
                 term = Term(lease)
                 try:
-                    async with term.cancelling():
+                    async with term.cancelling(sys._getframe()):
                         return await work(lease)
                 except Exception:
                     if not (reacquire and term.fence()):

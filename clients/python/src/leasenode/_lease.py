@@ -1,9 +1,11 @@
 import asyncio
 import contextlib
 import math
+import sys
 import weakref
 from collections.abc import AsyncIterator, Iterator
 from functools import partial
+from types import FrameType
 from typing import Any, Self
 
 from ._clock import MAX_SLEEP, now
@@ -80,7 +82,7 @@ class Lease:
             await self._core.runtime.call_async(lambda: self._core.release(self._grant))
 
     def __enter__(self) -> Self:
-        self._block = self._caller().block(self)
+        self._block = self._caller().block(sys._getframe(1), self)
         self._block.__enter__()
         return self
 
@@ -88,7 +90,7 @@ class Lease:
         self._block.__exit__(*error)
 
     async def __aenter__(self) -> Self:
-        self._block_async = self._caller().block_async(self)
+        self._block_async = self._caller().block_async(sys._getframe(1), self)
         await self._block_async.__aenter__()
         return self
 
@@ -113,9 +115,11 @@ class Caller:
         claim.finalizer = weakref.ref(self, lambda _: core.runtime.submit(lambda: core.finish(claim)))
 
     def acquire(self) -> Lease:
+        self._check_nesting(asyncio._get_running_loop())
         return self._deliver(self._core.runtime.call(partial(self._core.acquire, self.claim)))
 
     async def acquire_async(self) -> Lease:
+        self._check_nesting(None)
         return self._deliver(await self._core.runtime.call_async(partial(self._core.acquire, self.claim)))
 
     def finish(self) -> None:
@@ -127,22 +131,26 @@ class Caller:
             await self._core.runtime.call_async(partial(self._core.finish, self.claim))
 
     @contextlib.contextmanager
-    def block(self, lease: Lease | None = None) -> Iterator[Lease]:
+    def block(self, frame: FrameType, lease: Lease | None = None) -> Iterator[Lease]:
         try:
             lease = lease or self.acquire()
-            with Term(lease).checked():
+            with Term(lease).checked(frame):
                 yield lease
         finally:
             self.finish()
 
     @contextlib.asynccontextmanager
-    async def block_async(self, lease: Lease | None = None) -> AsyncIterator[Lease]:
+    async def block_async(self, frame: FrameType, lease: Lease | None = None) -> AsyncIterator[Lease]:
         try:
             lease = lease or await self.acquire_async()
-            async with Term(lease).cancelling():
+            async with Term(lease).cancelling(frame):
                 yield lease
         finally:
             await self.finish_async()
+
+    def _check_nesting(self, blocked_loop: object) -> None:
+        if self.claim.options.wait == math.inf:
+            self._core.nesting.check(self.claim.options.key, blocked_loop)
 
     def _deliver(self, grant: Grant) -> Lease:
         lease = Lease(self._core, self.claim, grant)
@@ -157,7 +165,7 @@ class Term:
 
     def __init__(self, lease: Lease) -> None:
         self._grant = lease._grant
-        self._runtime = lease._core.runtime
+        self._runtime, self._nesting = lease._core.runtime, lease._core.nesting
         self._expiry, self._stop = self._grant.expiry, self._grant.stop
 
     def fence(self) -> FencedError | None:
@@ -170,12 +178,13 @@ class Term:
         return None if self._grant.expiry is self._expiry else self._grant.expiry
 
     @contextlib.contextmanager
-    def checked(self) -> Iterator[None]:
-        """Raises FencedError before or after the block if the lease was fenced."""
+    def checked(self, frame: FrameType) -> Iterator[None]:
+        """Raises FencedError before or after the block, which frame runs, if the lease was fenced."""
         self._check()
         if fence := self._grant.fence():  # released before the block began
             raise fence
-        yield
+        with self._nesting.scope(self._grant, frame):
+            yield
         self._check()
 
     def _check(self) -> None:
@@ -183,7 +192,7 @@ class Term:
             raise fence
 
     @contextlib.asynccontextmanager
-    async def cancelling(self) -> AsyncIterator[None]:
+    async def cancelling(self, frame: FrameType) -> AsyncIterator[None]:
         """Like checked, and cancels the block when it must stop."""
         loop, scope, active = asyncio.get_running_loop(), asyncio.timeout(None), True
 
@@ -193,7 +202,7 @@ class Term:
 
         try:
             async with scope:
-                with self._stop.notifying(lambda: loop.call_soon_threadsafe(cancel)), self.checked():
+                with self._stop.notifying(lambda: loop.call_soon_threadsafe(cancel)), self.checked(frame):
                     yield
         except TimeoutError:
             if not scope.expired():

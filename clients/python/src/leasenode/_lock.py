@@ -1,15 +1,11 @@
 import asyncio
-import math
 import sys
-import traceback
-import weakref
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from types import FrameType
 from typing import Any
 
 from ._core import Claim, Core, Options
-from ._errors import require
 from ._host import PerProcess
 from ._lease import Caller, Lease
 
@@ -22,7 +18,6 @@ class Block:
     lease: Lease
     frame: FrameType
     task: object = None
-    loop: object = field(default_factory=asyncio._get_running_loop)
 
 
 class Lock:
@@ -31,13 +26,12 @@ class Lock:
     Threads, tasks and forked children may share and reuse it. It is not reentrant.
     """
 
-    def __init__(self, options: Options, core: Callable[[], Core], newest: weakref.WeakValueDictionary[str, Block]) -> None:
+    def __init__(self, options: Options, core: Callable[[], Core]) -> None:
         self._options, self._core = options, core
-        self._newest = newest  # of the holder's blocks, by key
         self._blocks: PerProcess[list[Block]] = PerProcess()  # a fenced block can overlap the next one
 
     def __enter__(self) -> Lease:
-        manager = self._caller(asyncio._get_running_loop()).block()
+        manager = self._caller().block(sys._getframe(1))
         return self._opened(Block(manager, manager.__enter__(), sys._getframe(1)))
 
     def __exit__(self, *error: Any) -> None:
@@ -45,24 +39,17 @@ class Lock:
             block.manager.__exit__(*error)
 
     async def __aenter__(self) -> Lease:
-        manager = self._caller(None).block_async()
+        manager = self._caller().block_async(sys._getframe(1))
         return self._opened(Block(manager, await manager.__aenter__(), sys._getframe(1), asyncio.current_task()))
 
     async def __aexit__(self, *error: Any) -> None:
         if block := self._closing(sys._getframe(1), asyncio.current_task()):
             await block.manager.__aexit__(*error)
 
-    def _caller(self, blocked_loop: object) -> Caller:
-        """Rejects a wait that would keep the key's current block from ever ending."""
-        outer = self._newest.get(self._options.key)
-        if outer and outer.lease.held and self._options.wait == math.inf:
-            nested = any(frame is outer.frame for frame, _ in traceback.walk_stack(sys._getframe()))
-            require(not nested, "key", "different from that of the enclosing block: locks are not reentrant")
-            require(not blocked_loop or blocked_loop is not outer.loop, "lock", "entered with `async with` in a coroutine")
+    def _caller(self) -> Caller:
         return Caller(self._core(), Claim(self._options, scoped=True))
 
     def _opened(self, block: Block) -> Lease:
-        self._newest[self._options.key] = block
         blocks = self._blocks.get(list)
         blocks += [block]  # not a call, after which a signal handler could run
         return block.lease
