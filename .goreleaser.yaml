@@ -7,11 +7,20 @@ snapshot:
   version_template: "{{ .Env.VERSION }}"
 
 builds:
-  - main: ./cmd/leasenode
+  - id: leasenode
+    main: ./cmd/leasenode
     targets: [linux_amd64, linux_arm64, darwin_arm64, windows_amd64]
     env: [CGO_ENABLED=0]
     flags: [-trimpath, -buildvcs=false]
     ldflags: -s -w -X main.commit={{ .FullCommit }} -X main.commitDate={{ .CommitDate }}
+    mod_timestamp: "{{ .CommitTimestamp }}"
+  - id: leasenode-chaos
+    main: ./jepsen-like
+    binary: leasenode-chaos
+    targets: [linux_amd64, linux_arm64, darwin_arm64, windows_amd64]
+    env: [CGO_ENABLED=0]
+    flags: [-trimpath, -buildvcs=false]
+    ldflags: -s -w
     mod_timestamp: "{{ .CommitTimestamp }}"
 
 archives:

@@ -32,7 +32,7 @@ run: build ## run a local three-node cluster until Ctrl-C; ARGS="--api-port 7211
 TEST_BIN = $(CURDIR)/bin/test
 .PHONY: test-binaries
 test-binaries:
-	@$(GO) build -o $(TEST_BIN)/ ./cmd/leasenode ./jepsen-like/chaosnode ./jepsen-like/example
+	@$(GO) build -o $(TEST_BIN)/ ./cmd/leasenode ./jepsen-like ./jepsen-like/example
 	@$(if $(STRICT),$(GO) build -C tools -o $(TEST_BIN)/ ./testrun)
 
 # STRICT=1, which CI sets, bypasses the test cache and fails on any skip that .ci/skips does not list.

@@ -5,11 +5,14 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"os/exec"
 	"path/filepath"
 
-	"github.com/leasenode/leasenode/jepsen-like/internal/cluster"
 	"github.com/leasenode/leasenode/jepsen-like/internal/faulty"
 )
+
+// nodePackage is the source of leasenode, relative to the root of a clone.
+const nodePackage = "./cmd/leasenode"
 
 // findBinary locates or builds the node binary, and returns a cleanup function. It announces a
 // build on w.
@@ -30,21 +33,36 @@ func (c *runConfig) findBinary(ctx context.Context, w io.Writer) (release func()
 		}
 		return release, nil
 	}
-	dir, err := os.MkdirTemp("", "leasenode-chaos-bin-")
-	if err != nil {
+	self, err := os.Executable()
+	if err != nil || c.node == chaosNode {
+		c.binary = self
 		return release, err
 	}
-	release = func() { _ = os.RemoveAll(dir) }
-	fmt.Fprintln(w, "jepsen-like: building the node binaries; the first time, this takes about a minute")
-	binaries, err := cluster.Build(ctx, dir)
+	// Prefer a binary of the same version as the harness to the one in PATH.
+	if c.binary, err = exec.LookPath(filepath.Join(filepath.Dir(self), realNode)); err == nil {
+		return release, nil
+	}
+	if _, err := os.Stat(nodePackage); err == nil {
+		return c.buildBinary(ctx, w)
+	}
+	if c.binary, err = exec.LookPath(realNode); err != nil {
+		return release, usagef("leasenode is neither in %s nor in PATH: install it, or pass --leasenode", filepath.Dir(self))
+	}
+	return release, nil
+}
+
+func (c *runConfig) buildBinary(ctx context.Context, w io.Writer) (release func(), err error) {
+	dir, err := os.MkdirTemp("", "leasenode-chaos-bin-")
 	if err != nil {
+		return func() {}, err
+	}
+	release = func() { _ = os.RemoveAll(dir) }
+	fmt.Fprintln(w, "leasenode-chaos: building leasenode; the first time, this takes about a minute")
+	if out, err := exec.CommandContext(ctx, "go", "build", "-o", dir, nodePackage).CombinedOutput(); err != nil {
 		release()
-		return release, fmt.Errorf("%w\nif Go is not installed, pass a binary with --%s", err, c.node)
+		return release, fmt.Errorf("build leasenode: %w\n%sif Go is not installed, pass a binary with --leasenode", err, out)
 	}
-	c.binary = binaries.Leasenode
-	if c.node == chaosNode {
-		c.binary = binaries.Chaosnode
-	}
+	c.binary = filepath.Join(dir, realNode)
 	return release, nil
 }
 

@@ -25,7 +25,7 @@ import (
 func TestLeasenodePasses(t *testing.T) {
 	t.Parallel()
 	r := chaosWith(t, t.Context(), "--time", testsize.Pick("15s", "6s"), "--seed", "11", "--intensity", "1")
-	r.expect(t, exitPass, "PASS", "  pass     watch", "omitted faults: kill-snapshot, clock-fast, ", "stalled-disks (these require --node chaosnode)", "rerun:  go run ./jepsen-like --chaosnode", "--seed 11", "recovery: ")
+	r.expect(t, exitPass, "PASS", "  pass     watch", "omitted faults: kill-snapshot, clock-fast, ", "stalled-disks (these require --node chaosnode)", "rerun:  leasenode-chaos --chaosnode", "--seed 11", "recovery: ")
 	for _, name := range []string{historyFile, scheduleFile, "report.html", "nodes/n1.log", "nodes/n3.log", "holders/h3.log"} {
 		if info, err := os.Stat(filepath.Join(r.dir, name)); err != nil || info.Size() == 0 && !strings.HasPrefix(name, "holders") {
 			t.Errorf("%s: %v", name, err)

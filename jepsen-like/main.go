@@ -1,6 +1,6 @@
 // Command jepsen-like injects faults into a leasenode cluster and checks its guarantees. It runs
 // real processes on the local machine, with a proxy on every link, and does not need root. A seed
-// determines the faults and the workload.
+// determines the faults and the workload. Releases ship it as leasenode-chaos.
 //
 //	go run ./jepsen-like --nodes 3 --time 60s --faults all --seed 7 --out DIR
 //
@@ -11,7 +11,7 @@
 // workload runs clients and holders, history records the run, check verifies it, and report renders
 // it. Start reading at chaos in run.go.
 //
-// A hidden subcommand runs the built-in holder process.
+// Hidden subcommands run its child processes: hold is a built-in holder, and serve is a chaosnode.
 package main
 
 import (
@@ -33,7 +33,12 @@ const (
 func main() {
 	slog.SetDefault(slog.New(slog.DiscardHandler)) // clients would warn of every injected fault
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	p := environment{program: invocation(os.Args[0]), args: os.Args[1:], stdin: os.Stdin, stdout: os.Stdout, stderr: os.Stderr}
+	if len(p.args) > 0 && p.args[0] == "serve" {
+		p.args = p.args[1:]
+		os.Exit(runChaosnode(ctx, p))
+	}
 	// The first signal stops the run gracefully. A second one kills the process.
 	context.AfterFunc(ctx, stop)
-	os.Exit(run(ctx, environment{args: os.Args[1:], stdin: os.Stdin, stdout: os.Stdout, stderr: os.Stderr}))
+	os.Exit(run(ctx, p))
 }

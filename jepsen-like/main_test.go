@@ -81,7 +81,7 @@ func chaosIn(t *testing.T, ctx context.Context, dir string, args ...string) ran 
 
 func command(ctx context.Context, args ...string) ran {
 	var stdout, stderr bytes.Buffer
-	code := run(ctx, environment{args: args, stdin: strings.NewReader(""), stdout: &stdout, stderr: &stderr})
+	code := run(ctx, environment{program: "leasenode-chaos", args: args, stdin: strings.NewReader(""), stdout: &stdout, stderr: &stderr})
 	return ran{code: code, stdout: stdout.String(), stderr: stderr.String()}
 }
 

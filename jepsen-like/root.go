@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"time"
@@ -15,6 +16,7 @@ import (
 
 // environment holds the command's arguments and standard streams.
 type environment struct {
+	program        string   // shell command that starts the harness
 	args           []string // without the name
 	stdin          io.Reader
 	stdout, stderr io.Writer
@@ -50,10 +52,10 @@ func run(ctx context.Context, p environment) int {
 		if isUsage {
 			err = usage
 		}
-		fmt.Fprintf(p.stderr, "jepsen-like: %v\nTry --help.\n", err)
+		fmt.Fprintf(p.stderr, "leasenode-chaos: %v\nTry --help.\n", err)
 		return exitUsage
 	default:
-		fmt.Fprintf(p.stderr, "jepsen-like: %v\n", err)
+		fmt.Fprintf(p.stderr, "leasenode-chaos: %v\n", err)
 		return exitError
 	}
 }
@@ -61,7 +63,7 @@ func run(ctx context.Context, p environment) int {
 func rootCommand(p environment, running *bool) *cobra.Command {
 	s := settings{}
 	cmd := &cobra.Command{
-		Use:   "jepsen-like",
+		Use:   "leasenode-chaos",
 		Short: "Inject faults into a leasenode cluster and check its guarantees",
 		Long: `Start a local cluster of leasenode processes, run clients and holders against it, inject
 faults, and check the recorded history. Root is not required.
@@ -71,20 +73,20 @@ report.html. The same seed produces the same schedule of faults and operations.
 
 --faults takes a comma-separated list of these groups and faults:
 ` + faultHelp() + `
-Faults marked * require chaosnode, a node binary with an injectable clock and disk
+Faults marked * require chaosnode, a built-in node with an injectable clock and disk
 (disk-full also works on leasenode with --mount). The harness uses chaosnode if you name
 such a fault, or the group clock, disk or slow, or pass --node chaosnode. Otherwise it runs
 leasenode, and omits these faults from "all" and "process".
 
 Exit codes: 0 all checks passed, 1 violation, 2 usage error, 3 harness error or
 inconclusive check.`,
-		Example: `  jepsen-like --time 60s --seed 7
-  jepsen-like --nodes 5 --faults partition,kill-leader --out /tmp/run
-  jepsen-like --node chaosnode                    # include clock and disk faults
-  jepsen-like --schedule /tmp/run/schedule.json   # replay a fault schedule
-  jepsen-like --check /tmp/run                    # check a saved run
-  jepsen-like --workload-command './app --serve'  # test your own workload
-  jepsen-like --endpoints 10.0.0.1:7201,10.0.0.2:7201,10.0.0.3:7201`,
+		Example: `  leasenode-chaos --time 60s --seed 7
+  leasenode-chaos --nodes 5 --faults partition,kill-leader --out /tmp/run
+  leasenode-chaos --node chaosnode                    # include clock and disk faults
+  leasenode-chaos --schedule /tmp/run/schedule.json   # replay a fault schedule
+  leasenode-chaos --check /tmp/run                    # check a saved run
+  leasenode-chaos --workload-command './app --serve'  # test your own workload
+  leasenode-chaos --endpoints 10.0.0.1:7201,10.0.0.2:7201,10.0.0.3:7201`,
 		Args:          func(_ *cobra.Command, args []string) error { return nil },
 		SilenceErrors: true,
 		SilenceUsage:  true,
@@ -107,9 +109,19 @@ type commandLine struct {
 
 func (cl commandLine) flag(name string) bool { return cl.flags.Changed(name) }
 
+// invocation returns the shell command that starts the program at path again.
+func invocation(path string) string {
+	// The executable of "go run" is temporary or in the build cache.
+	dir, name := filepath.Base(filepath.Dir(path)), strings.TrimSuffix(filepath.Base(path), ".exe")
+	if name == "jepsen-like" && (dir == "exe" || strings.HasSuffix(dir, "-d")) {
+		return "go run ./jepsen-like"
+	}
+	return quoted(path)
+}
+
 // rerunCommand returns the command line that repeats a run.
-func rerunCommand(c runConfig, cl commandLine) string {
-	words := []string{"go run ./jepsen-like"}
+func rerunCommand(program string, c runConfig, cl commandLine) string {
+	words := []string{program}
 	cl.flags.Visit(func(f *pflag.Flag) {
 		if f.Name == "out" || f.Name == "seed" {
 			return
@@ -118,8 +130,8 @@ func rerunCommand(c runConfig, cl commandLine) string {
 		if slice, ok := f.Value.(pflag.SliceValue); ok {
 			value = strings.Join(slice.GetSlice(), ",")
 		}
-		if value == "true" {
-			words = append(words, "--"+f.Name)
+		if f.Value.Type() == "bool" {
+			words = append(words, strings.TrimSuffix("--"+f.Name+"="+value, "=true"))
 			return
 		}
 		words = append(words, "--"+f.Name, quoted(value))
@@ -129,7 +141,7 @@ func rerunCommand(c runConfig, cl commandLine) string {
 
 // quoted quotes word for a POSIX shell.
 func quoted(word string) string {
-	if word != "" && !strings.ContainsAny(word, " \t\n'\"\\$`*?;&|<>()#~") {
+	if word != "" && !strings.ContainsAny(word, " \t\n'\"\\$`*?;&|<>()[]{}!#~") {
 		return word
 	}
 	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
@@ -152,7 +164,7 @@ func (s *settings) do(ctx context.Context, p environment, cl commandLine) error 
 	if err != nil {
 		return err
 	}
-	c.rerun = rerunCommand(c, cl)
+	c.rerun = rerunCommand(p.program, c, cl)
 	if s.printSchedule {
 		text, err := c.schedule.Encode()
 		if err != nil {

@@ -42,7 +42,7 @@ func chaos(ctx context.Context, p environment, c runConfig) error {
 		return harnessErr
 	}
 	if harnessErr != nil {
-		fmt.Fprintf(p.stderr, "jepsen-like: %v\n", harnessErr)
+		fmt.Fprintf(p.stderr, "leasenode-chaos: %v\n", harnessErr)
 	}
 	if v.Status() == check.Fail && c.shrink > 0 && !r.interrupted {
 		if err := shrink(ctx, p.stdout, c, v); err != nil {

@@ -91,20 +91,52 @@ func TestTheSameSeedGivesTheSameSchedule(t *testing.T) {
 // What is printed to repeat a run is a command line that does it.
 func TestRerunCommand(t *testing.T) {
 	for line, want := range map[string]string{
-		"--nodes 5 --seed 3 --out /tmp/x":        "go run ./jepsen-like --nodes 5 --seed 3",
-		"--faults kill,pause --seed 3":           "go run ./jepsen-like --faults kill,pause --seed 3",
-		"--workload-command it's --seed 3":       `go run ./jepsen-like --workload-command 'it'\''s' --seed 3`,
-		"--print-schedule --seed 3 --time 1m10s": "go run ./jepsen-like --print-schedule --time 1m10s --seed 3",
+		"--nodes 5 --seed 3 --out /tmp/x":        "leasenode-chaos --nodes 5 --seed 3",
+		"--mount=false --workload-command true":  "leasenode-chaos --mount=false --workload-command true --seed 3",
+		"--faults kill,pause --seed 3":           "leasenode-chaos --faults kill,pause --seed 3",
+		"--workload-command it's --seed 3":       `leasenode-chaos --workload-command 'it'\''s' --seed 3`,
+		"--print-schedule --seed 3 --time 1m10s": "leasenode-chaos --print-schedule --time 1m10s --seed 3",
 	} {
 		running := false
 		cmd := rootCommand(environment{}, &running)
 		if err := cmd.ParseFlags(strings.Fields(line)); err != nil {
 			t.Fatal(err)
 		}
-		if got := rerunCommand(runConfig{settings: settings{seed: 3}}, commandLine{flags: cmd.Flags()}); got != want {
+		if got := rerunCommand("leasenode-chaos", runConfig{settings: settings{seed: 3}}, commandLine{flags: cmd.Flags()}); got != want {
 			t.Errorf("%s: %s, want %s", line, got, want)
 		}
 	}
+}
+
+func TestInvocation(t *testing.T) {
+	for path, want := range map[string]string{
+		"leasenode-chaos":                     "leasenode-chaos",
+		"./my tools/leasenode-chaos":          "'./my tools/leasenode-chaos'",
+		"bin/jepsen-like":                     "bin/jepsen-like",
+		"/tmp/go-build1/b001/exe/jepsen-like": "go run ./jepsen-like",
+		"/cache/0f/0f3a-d/jepsen-like":        "go run ./jepsen-like",
+	} {
+		if got := invocation(path); got != want {
+			t.Errorf("%s: %s, want %s", path, got, want)
+		}
+	}
+}
+
+func TestNodeBinaryIsFoundWithoutGo(t *testing.T) {
+	installed := binaries.Leasenode(t)
+	self, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("PATH", filepath.Dir(installed))
+	for node, want := range map[string]string{realNode: installed, chaosNode: self} {
+		c := runConfig{settings: settings{node: node}}
+		if _, err := c.findBinary(t.Context(), t.Output()); err != nil || c.binary != want {
+			t.Errorf("%s is %q (%v), want %q", node, c.binary, err, want)
+		}
+	}
+	t.Setenv("PATH", t.TempDir())
+	command(t.Context(), "--out", t.TempDir()).expect(t, exitUsage, "pass --leasenode")
 }
 
 func TestHelpNamesEveryFault(t *testing.T) {
@@ -122,12 +154,13 @@ func TestHelpNamesEveryFault(t *testing.T) {
 
 // A build of a minute that says nothing looks like a program that hangs.
 func TestABuildIsAnnounced(t *testing.T) {
+	t.Chdir("..")
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	var seen strings.Builder
 	release, err := (&runConfig{settings: settings{node: realNode}}).findBinary(ctx, &seen)
 	release()
-	if err == nil || !strings.HasPrefix(seen.String(), "jepsen-like: building the node binaries") || strings.Count(seen.String(), "\n") != 1 {
+	if err == nil || !strings.HasPrefix(seen.String(), "leasenode-chaos: building leasenode") || strings.Count(seen.String(), "\n") != 1 {
 		t.Errorf("told %q, %v", &seen, err)
 	}
 	seen.Reset()

@@ -2,7 +2,7 @@
 // when it holds a lease and what it writes. The harness injects faults, and checks that no
 // two holders overlapped and that no write with a stale fencing token was accepted.
 //
-//	go run ./jepsen-like --workload-command /path/to/workload
+//	leasenode-chaos --workload-command /path/to/workload
 //
 // The harness checks only what the workload reports. Start with [New]. For a complete
 // workload, see jepsen-like/example and docs/guides/chaos-testing.md.

@@ -1,7 +1,7 @@
-// Command notices prints the licenses and notices of everything that a Go command links on Linux,
+// Command notices prints the licenses and notices of everything that Go commands link on Linux,
 // macOS or Windows. It fails if it does not recognize a module's license.
 //
-//	notices DIRECTORY
+//	notices DIRECTORY...
 package main
 
 import (
@@ -17,25 +17,30 @@ import (
 )
 
 func main() {
-	if len(os.Args) != 2 {
-		fmt.Fprintln(os.Stderr, "usage: notices DIRECTORY")
+	if len(os.Args) < 2 {
+		fmt.Fprintln(os.Stderr, "usage: notices DIRECTORY...")
 		os.Exit(2)
 	}
-	if err := run(os.Args[1]); err != nil {
+	if err := run(os.Args[1:]); err != nil {
 		fmt.Fprintln(os.Stderr, "notices:", err)
 		os.Exit(1)
 	}
 }
 
-func run(commandDir string) error {
-	modules, err := linkedModules(commandDir)
-	if err != nil {
-		return err
+func run(commandDirs []string) error {
+	var modules []string
+	for _, dir := range commandDirs {
+		linked, err := linkedModules(dir)
+		if err != nil {
+			return err
+		}
+		modules = append(modules, linked...)
 	}
+	slices.Sort(modules)
 	var out strings.Builder
 	out.WriteString("leasenode includes the following third-party software.\n\n")
 	rule := strings.Repeat("=", 80)
-	for _, module := range modules {
+	for _, module := range slices.Compact(modules) {
 		name, dir, _ := strings.Cut(strings.TrimSpace(module), "\t")
 		text, err := licenseText(dir)
 		if err != nil {
@@ -43,11 +48,11 @@ func run(commandDir string) error {
 		}
 		fmt.Fprintf(&out, "%s\n%s\nSource: https://pkg.go.dev/%[2]s\n%[1]s\n\n%[3]s", rule, name, text)
 	}
-	_, err = fmt.Print(out.String())
+	_, err := fmt.Print(out.String())
 	return err
 }
 
-// linkedModules returns one line per dependency, sorted: its name, a tab and its directory.
+// linkedModules returns one line per linked package: its module's name, a tab and its directory.
 func linkedModules(commandDir string) ([]string, error) {
 	const format = "{{if .Standard}}std\t{{.Root}}" +
 		"{{else if not .Module.Main}}{{with .Module}}{{.Path}}@{{.Version}}\t{{.Dir}}{{end}}{{end}}"
@@ -61,8 +66,7 @@ func linkedModules(commandDir string) ([]string, error) {
 		}
 		modules = slices.AppendSeq(modules, strings.Lines(string(out)))
 	}
-	slices.Sort(modules)
-	return slices.Compact(modules), nil
+	return modules, nil
 }
 
 // licenseText concatenates the license and notice files in dir.

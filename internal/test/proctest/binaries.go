@@ -26,8 +26,8 @@ type Binaries struct {
 // Leasenode returns the path of the leasenode binary.
 func (p *Binaries) Leasenode(t testing.TB) string { return p.path(t, "cmd/leasenode") }
 
-// Chaosnode returns the path of the chaos harness's node binary.
-func (p *Binaries) Chaosnode(t testing.TB) string { return p.path(t, "jepsen-like/chaosnode") }
+// Chaosnode returns the path of the chaos harness, whose serve command runs a chaosnode.
+func (p *Binaries) Chaosnode(t testing.TB) string { return p.path(t, "jepsen-like") }
 
 // Example returns the path of the chaos harness's example workload.
 func (p *Binaries) Example(t testing.TB) string { return p.path(t, "jepsen-like/example") }

@@ -163,10 +163,8 @@ func (c *Cluster) prepare() error {
 }
 
 func (c *Cluster) arguments(m *member, peer, list string) []string {
-	var args []string
-	if c.cfg.Program == Leasenode {
-		args = append(args, "serve")
-	} else {
+	args := []string{"serve"}
+	if c.cfg.Program == Chaosnode {
 		args = append(args, "--control", "--broken", c.cfg.Broken)
 	}
 	args = append(args,

@@ -1,5 +1,3 @@
-// Command chaosnode runs a node like "leasenode serve", but lets the chaos harness inject clock
-// faults, disk faults and bugs. Use it only for testing.
 package main
 
 import (
@@ -8,9 +6,6 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"os"
-	"os/signal"
-	"syscall"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -22,30 +17,16 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
-const exitUsage = 2
-
-func main() {
-	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
-	code := run(ctx, os.Args[1:], stdio{os.Stdin, os.Stdout, os.Stderr})
-	stop()
-	os.Exit(code)
-}
-
-type stdio struct {
-	in       io.Reader
-	out, err io.Writer
-}
-
-// options holds the parsed flags.
-type options struct {
+// nodeOptions holds the flags of a chaosnode.
+type nodeOptions struct {
 	config     node.Config
 	logLevel   string
 	broken     string
 	controlled bool
 }
 
-func parse(args []string, out io.Writer) (options, error) {
-	var o options
+func parseNodeOptions(args []string, out io.Writer) (nodeOptions, error) {
+	var o nodeOptions
 	var cluster, dial, logStore string
 	flags := flag.NewFlagSet("chaosnode", flag.ContinueOnError)
 	flags.SetOutput(out)
@@ -62,7 +43,7 @@ func parse(args []string, out io.Writer) (options, error) {
 	flags.StringVar(&o.broken, "broken", "", "bug to inject")
 	flags.BoolVar(&o.controlled, "control", false, "read commands from standard input, and exit when it closes")
 	if err := flags.Parse(args); err != nil {
-		return options{}, err
+		return nodeOptions{}, err
 	}
 	o.config.LogStore = storage.LogKind(logStore)
 	var err, dialErr error
@@ -73,37 +54,38 @@ func parse(args []string, out io.Writer) (options, error) {
 	return o, errors.Join(err, dialErr)
 }
 
-// run serves until ctx is done or the node fails, and returns the exit code.
-func run(ctx context.Context, args []string, std stdio) int {
-	o, err := parse(args, std.err)
+// runChaosnode is like "leasenode serve", but lets the harness inject clock faults, disk faults and
+// bugs. It serves until ctx is done or the node fails, and returns the exit code.
+func runChaosnode(ctx context.Context, p environment) int {
+	o, err := parseNodeOptions(p.args, p.stderr)
 	if err != nil {
-		fmt.Fprintf(std.err, "chaosnode: %v\n", err)
+		fmt.Fprintf(p.stderr, "chaosnode: %v\n", err)
 		return exitUsage
 	}
-	deps := node.SystemDeps(hclog.New(&hclog.LoggerOptions{Name: o.config.ID, Level: hclog.LevelFromString(o.logLevel), Output: std.err}))
+	deps := node.SystemDeps(hclog.New(&hclog.LoggerOptions{Name: o.config.ID, Level: hclog.LevelFromString(o.logLevel), Output: p.stderr}))
 	clock, drive := faulty.NewClock(deps.Clock), faulty.NewDisk()
 	deps.Clock, deps.OpenStores = clock, drive.Open
 	tune(&deps.Tuning)
 	if o.broken != "" {
 		if err := faulty.Break(&deps, o.broken); err != nil {
-			fmt.Fprintf(std.err, "chaosnode: %v\n", err)
+			fmt.Fprintf(p.stderr, "chaosnode: %v\n", err)
 			return exitUsage
 		}
 	}
 	if o.controlled {
-		drive.OnEvent = func(e control.Event) { _ = control.WriteEvent(std.out, e) } // fails only if the harness has exited
+		drive.OnEvent = func(e control.Event) { _ = control.WriteEvent(p.stdout, e) } // fails only if the harness has exited
 		var stop context.CancelFunc
 		ctx, stop = context.WithCancel(ctx)
 		// Not joined: the read cannot be canceled.
 		go func() {
 			defer stop()
-			if err := control.Serve(std.in, std.out, clock, drive); err != nil {
-				fmt.Fprintf(std.err, "chaosnode: %v\n", err)
+			if err := control.Serve(p.stdin, p.stdout, clock, drive); err != nil {
+				fmt.Fprintf(p.stderr, "chaosnode: %v\n", err)
 			}
 		}()
 	}
 	if err := serve(ctx, o.config, deps); err != nil {
-		fmt.Fprintf(std.err, "chaosnode: node %s: %v\n", o.config.ID, err)
+		fmt.Fprintf(p.stderr, "chaosnode: node %s: %v\n", o.config.ID, err)
 		return node.ExitCode(err)
 	}
 	return 0
