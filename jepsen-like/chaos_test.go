@@ -175,6 +175,8 @@ func TestExistingCluster(t *testing.T) {
 		chaosWith(t, t.Context(), "--endpoints", endpoints, "--time", testsize.Pick("3s", "2s"), "--seed", "1").
 			expect(t, exitPass, "PASS", "cluster at "+endpoints, "0 faults")
 	}
+	chaosWith(t, t.Context(), "--endpoints", endpoints, "--workload-command", "env LEASENODE_KEY=tenants/acme "+binaries.Example(t)).
+		expect(t, exitUsage, `"tenants/acme"`, "must start with $LEASENODE_KEY")
 	if _, running := c.PID(0); !running {
 		t.Error("a node of the cluster was ended")
 	}

@@ -88,7 +88,7 @@ func (t *chaosRun) read(ctx context.Context, endpoints []string) (last uint64, e
 	defer client.Close()
 	var records []lease.Record
 	for token := ""; ; {
-		page, err := client.List(ctx, lease.ListRequest{Prefix: t.prefix, PageSize: lease.MaxPageSize, PageToken: token})
+		page, err := client.List(ctx, lease.ListRequest{Prefix: t.scope(), PageSize: lease.MaxPageSize, PageToken: token})
 		if err != nil {
 			return 0, err
 		}
@@ -106,7 +106,7 @@ func (t *chaosRun) read(ctx context.Context, endpoints []string) (last uint64, e
 			return 0, err
 		}
 		for _, e := range page.Entries {
-			if strings.HasPrefix(e.Key, t.prefix) {
+			if strings.HasPrefix(e.Key, t.scope()) {
 				stored = append(stored, e)
 			}
 		}

@@ -29,9 +29,9 @@ type holderSpec struct {
 
 // holderSet manages the holder processes. It implements the holder methods of [faults.Target].
 type holderSet struct {
-	now    func() time.Duration
-	sink   interface{ AddEvent(history.NodeEvent) }
-	ledger *workload.Ledger
+	now  func() time.Duration
+	sink interface{ AddEvent(history.NodeEvent) }
+	take func(holder string, line workload.Line)
 
 	running []*holderProcess
 }
@@ -83,7 +83,7 @@ func (ps *holderSet) follow(hp *holderProcess, pipe io.Reader) {
 	stdout := bufio.NewReader(pipe)
 	_, _ = stdout.Peek(1) // Scan reports the error
 	close(hp.started)
-	hp.protocolErr = workload.Scan(stdout, func(line workload.Line) { ps.ledger.Take(hp.name, line) })
+	hp.protocolErr = workload.Scan(stdout, func(line workload.Line) { ps.take(hp.name, line) })
 	if hp.protocolErr != nil {
 		hp.protocolErr = fmt.Errorf("%s: invalid workload output: %w", hp.name, hp.protocolErr)
 		_, _ = io.Copy(io.Discard, stdout) // so that its writes do not block

@@ -17,14 +17,15 @@ func TestStopKillsEveryHolderThatIgnoresSIGTERM(t *testing.T) {
 	t.Parallel()
 	const script = `trap '' TERM; echo leasenode-workload 1; echo "held 1 1 2 $0"; sleep 120`
 	recorder := history.NewRecorder(nil)
-	holders := &holderSet{now: reporter.Now, sink: recorder, ledger: workload.NewLedger(0, recorder)}
+	ledger := workload.NewLedger(0, recorder)
+	holders := &holderSet{now: reporter.Now, sink: recorder, take: ledger.Take}
 	for _, name := range []string{"h1", "h2"} {
 		spec := holderSpec{name: name, args: []string{"sh", "-c", script, name}, log: filepath.Join(t.TempDir(), "log")}
 		if err := holders.start(spec); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if !polltest.Until(time.Minute, func() bool { return holders.ledger.Grants() == 2 }) {
+	if !polltest.Until(time.Minute, func() bool { return ledger.Grants() == 2 }) {
 		t.Error("the holders did not start")
 	}
 	if err := holders.stop(); err != nil {

@@ -27,7 +27,7 @@ type chaosRun struct {
 	runConfig
 	out    io.Writer // for the progress
 	dir    string
-	prefix string // of all keys
+	prefix string // of the keys that the harness chooses
 
 	now         func() time.Duration
 	counters    *countingRecorder
@@ -61,11 +61,22 @@ func runOnce(ctx context.Context, out io.Writer, c runConfig, dir string) (resul
 		now: func() time.Duration { return reporter.Now() - origin }, counters: newCountingRecorder(recorder),
 		ledger: workload.NewLedger(origin, recorder),
 	}
-	t.ps = &holderSet{now: t.now, sink: recorder, ledger: t.ledger}
+	ctx, abort := context.WithCancelCause(ctx)
+	defer abort(nil)
+	t.ps = &holderSet{now: t.now, sink: recorder, take: func(holder string, line workload.Line) {
+		if !strings.HasPrefix(line.Grant.Key, t.scope()) {
+			abort(usagef("%s reported key %q: with --endpoints, keys must start with $LEASENODE_KEY", holder, line.Grant.Key))
+			return
+		}
+		t.ledger.Take(holder, line)
+	}}
 	began := time.Now()
 	err = errors.Join(t.saveSchedule(), t.run(ctx))
 	recorder.SetInfo(t.info(began))
 	err = errors.Join(err, recorder.Err(), file.Close())
+	if usage, ok := errors.AsType[*usageError](context.Cause(ctx)); ok {
+		return result{}, usage
+	}
 	return result{run: recorder.Run(), warnings: t.warnings, interrupted: t.interrupted, loaded: t.loaded}, err
 }
 

@@ -112,6 +112,14 @@ func (a attached) SetDisk(int, faults.DiskState) error   { return errAttached }
 
 func (a attached) SetMember(int, faults.MemberState) error { return errAttached }
 
+// scope returns the prefix of the keys to check: all keys, unless the cluster has other users.
+func (t *chaosRun) scope() string {
+	if len(t.runConfig.endpoints) > 0 {
+		return t.prefix
+	}
+	return ""
+}
+
 // keysOf returns the keys of holder n: all holder keys for a built-in holder, or one for an
 // instance of the user's workload.
 func (t *chaosRun) keysOf(n int) []string {
@@ -120,7 +128,7 @@ func (t *chaosRun) keysOf(n int) []string {
 	}
 	var keys []string
 	for key := range holderKeys {
-		keys = append(keys, fmt.Sprintf("%sh%d", t.prefix, key+1))
+		keys = append(keys, fmt.Sprintf("%slease-%d", t.prefix, key+1))
 	}
 	return keys
 }

@@ -3,7 +3,7 @@ package reporter
 import (
 	"bytes"
 	"context"
-	"encoding/hex"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -24,7 +24,7 @@ const lockTimeout = 200 * time.Millisecond
 // token lower than the highest that it has seen for the key. It is safe for concurrent use by
 // the processes of one machine.
 //
-// It appends every attempt to a file per key, in the form
+// It appends every attempt to a file named by the key's SHA-256, in the form
 //
 //	SEQ HIGHEST TOKEN accepted|rejected AT HOLDER
 //
@@ -43,7 +43,7 @@ func NewFileResource(dir string) *FileResource { return &FileResource{dir: dir} 
 // Write accepts or rejects attempt, and returns it with Seq, At and Accepted set. A rejection
 // is not an error. Write returns [ErrBusy] if it cannot lock the key within 200 ms.
 func (r *FileResource) Write(attempt Write) (w Write, err error) {
-	path := filepath.Join(r.dir, hex.EncodeToString([]byte(attempt.Key)))
+	path := filepath.Join(r.dir, fmt.Sprintf("%x", sha256.Sum256([]byte(attempt.Key))))
 	lock := flock.New(path + ".lock")
 	ctx, cancel := context.WithTimeout(context.Background(), lockTimeout)
 	defer cancel()

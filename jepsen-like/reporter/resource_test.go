@@ -1,8 +1,9 @@
 package reporter_test
 
 import (
-	"encoding/hex"
+	"crypto/sha256"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -61,7 +62,7 @@ func TestFileResourceConcurrentWriters(t *testing.T) {
 
 func TestTheFileOutlivesAWriterThatWasKilled(t *testing.T) {
 	dir := t.TempDir()
-	path := filepath.Join(dir, hex.EncodeToString([]byte("k")))
+	path := filepath.Join(dir, fmt.Sprintf("%x", sha256.Sum256([]byte("k"))))
 	if err := os.WriteFile(path, []byte("1 7 7 accepted 12 h\n2 9 9 acc"), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -82,7 +83,7 @@ func TestTheFileOutlivesAWriterThatWasKilled(t *testing.T) {
 
 func TestAFileThatIsLockedIsBusy(t *testing.T) {
 	dir := t.TempDir()
-	lock := flock.New(filepath.Join(dir, hex.EncodeToString([]byte("k"))+".lock"))
+	lock := flock.New(filepath.Join(dir, fmt.Sprintf("%x", sha256.Sum256([]byte("k")))+".lock"))
 	if err := lock.Lock(); err != nil {
 		t.Fatal(err)
 	}

@@ -1,0 +1,26 @@
+package main
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/leasenode/leasenode/lease"
+)
+
+func TestWorkloadChoosesItsKeys(t *testing.T) {
+	t.Parallel()
+	key := " tenants/Müller & Söhne "
+	key += strings.Repeat("x", lease.MaxKeyBytes-len(key))
+	script := filepath.Join(t.TempDir(), "workload.sh")
+	if err := os.WriteFile(script, fmt.Appendf(nil, "export LEASENODE_KEY=%s; exec %s", quoted(key), quoted(binaries.Example(t))), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	r := chaosWith(t, t.Context(), "--workload-command", "sh "+script, "--nodes", "1", "--clients", "1", "--time", "4s", "--faults", "none")
+	if r.code == exitFail || strings.Contains(r.stdout, "exited unexpectedly") {
+		t.Error("a correct workload failed")
+	}
+	r.expect(t, r.code, "pass     history", "pass     durability")
+}
