@@ -139,6 +139,15 @@ func (l *Lease) Context() context.Context {
 	return l.ctx
 }
 
+// AwaitHeld waits for a fenced lease to resume, and returns nil once it is held. It returns a
+// [*lease.FencedError] if the lease has ended, the store rejects its renewal, or ctx ends.
+func (l *Lease) AwaitHeld(ctx context.Context) error {
+	if fence := l.awaitHeld(ctx); fence != nil {
+		return fence
+	}
+	return nil
+}
+
 // Renew renews the lease now. It is needed only with [Manual] renewal. It waits for previous calls
 // on this lease, then calls the store once, with a timeout of TTL minus margin. After a transient
 // failure, the lease remains held until its deadline, and you can call Renew again.

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -66,7 +65,7 @@ const (
 
 // validate returns the problems in c, joined. Defaults must already be applied.
 func (c Config) validate() error {
-	faults := []error{c.Holder.Validate(), lease.ValidatePrefix(c.MemberPrefix), lease.ValidateKey(c.MemberPrefix + c.Member), c.validateKeys()}
+	faults := []error{lease.ValidatePrefix(c.MemberPrefix), lease.ValidateKey(c.MemberPrefix + c.Member), c.validateKeys()}
 	for _, f := range []struct {
 		wrong                 bool
 		field, problem, limit string
@@ -74,8 +73,6 @@ func (c Config) validate() error {
 		{c.MemberPrefix == "", "member_prefix", "is empty", fmt.Sprintf("a prefix of 1 to %d bytes", lease.MaxKeyBytes)},
 		{strings.TrimSpace(c.Member) == "", "member", "is blank", "a name unique to this replica"},
 		{c.Work == nil, "work", "is nil", "a function"},
-		{c.Holder.Attributes[keysAttribute] != "", "attributes", fmt.Sprintf("has %q", keysAttribute), "free of that reserved name"},
-		{c.Holder.Renewal != holder.Automatic, "renewal", "is manual", "automatic, so that the replica keeps its membership"},
 		{c.MaxMoves < 0, "max_moves", fmt.Sprintf("%d is negative", c.MaxMoves), "0 or more"},
 		{c.JoinDelay < 0, "join_delay", fmt.Sprintf("%v is negative", c.JoinDelay), "0 or more"},
 	} {
@@ -106,7 +103,7 @@ func (c Config) validateKeys() error {
 	return nil
 }
 
-// withDefaults returns c with defaults applied, and with its options and attributes copied.
+// withDefaults returns c with defaults applied, and with its options copied.
 func (c Config) withDefaults() Config {
 	if c.Holder.Owner == "" {
 		c.Holder.Owner = holder.DefaultOwner()
@@ -121,8 +118,5 @@ func (c Config) withDefaults() Config {
 		c.JoinDelay = cmp.Or(c.Holder.TTL, holder.DefaultTTL) / 10
 	}
 	c.Options = append(slices.Clone(c.Options), holder.WithReacquire())
-	attributes := map[string]string{}
-	maps.Copy(attributes, c.Holder.Attributes)
-	c.Holder.Attributes = attributes
 	return c
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/holder/internal/group"
 	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/internal/base/logqueue"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
@@ -28,15 +29,13 @@ type Shards struct {
 // invalid, the error joins an [*lease.InvalidError] for each problem.
 func New(store Store, config Config) (*Shards, error) {
 	config = config.withDefaults()
-	if err := config.validate(); err != nil {
-		return nil, fmt.Errorf("new shards: %w", err)
-	}
 	keys := newKeySet(config.Keys)
-	config.Keys = nil // keys has them
-	config.Holder.Attributes[keysAttribute] = keys.id
-	if err := config.Holder.Validate(); err != nil { // including the added attribute
+	var err error
+	config.Holder, err = group.Configure(config.Holder, group.Attribute{Name: keysAttribute, Value: keys.id})
+	if err := errors.Join(err, config.validate()); err != nil {
 		return nil, fmt.Errorf("new shards: %w", err)
 	}
+	config.Keys = nil // keys has them
 	return &Shards{store: store, config: config, keys: keys}, nil
 }
 
@@ -53,10 +52,7 @@ var errAlreadyRunning = errors.New("run shards: already running")
 //
 // If a work function panics, its lease is released and the panic continues.
 func (s *Shards) Run(ctx context.Context) error {
-	config := s.config.Holder
-	log := logqueue.New(config.Logger)
-	config.Logger = log.Logger // the holder shares the queue, and flushes it in Close
-	h, err := holder.New(s.store, config)
+	h, log, err := group.NewHolder(s.store, s.config.Holder)
 	if err != nil {
 		return fmt.Errorf("run shards: %w", err)
 	}
@@ -116,13 +112,10 @@ type replica struct {
 	stopping   bool              // no new acquires start
 }
 
-// maxAcquiring limits concurrent acquires, excluding those already in a wait queue.
-const maxAcquiring = 64
-
 func newReplica(s *Shards, h *holder.Holder, log logqueue.Logger) *replica {
 	return &replica{
 		config: s.config, store: s.store, keys: s.keys, holder: h, log: log,
-		wake: make(chan struct{}, 1), acquiring: make(chan struct{}, maxAcquiring),
+		wake: make(chan struct{}, 1), acquiring: make(chan struct{}, group.MaxRequests),
 		members: members{prefix: s.config.MemberPrefix}, shards: map[string]*shard{}, assignment: assignment{self: -1},
 	}
 }
@@ -189,9 +182,6 @@ func (r *replica) applyMembers(u lease.WatchUpdate) {
 	}
 }
 
-// releaseTimeout limits the time spent releasing leases after all work has returned.
-const releaseTimeout = 3 * time.Second
-
 // stop cancels all work and releases all leases.
 func (r *replica) stop(ctx context.Context) error {
 	r.stopIdle()
@@ -199,8 +189,8 @@ func (r *replica) stop(ctx context.Context) error {
 	var joined sync.WaitGroup
 	joined.Go(func() {
 		r.running.Wait() // waits only for the work, since Shutdown does the releasing
-		retry.Sleep(ctx, releaseTimeout)
-		cancel(fmt.Errorf("not released within %v", releaseTimeout))
+		retry.Sleep(ctx, group.ReleaseTimeout)
+		cancel(fmt.Errorf("not released within %v", group.ReleaseTimeout))
 	})
 	err := r.holder.Shutdown(ctx)
 	cancel(nil)

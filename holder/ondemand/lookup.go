@@ -1,0 +1,174 @@
+package ondemand
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/lease"
+)
+
+const (
+	// maxLookups and lookupTimeout bound the lookups that callers leave behind during an outage.
+	maxLookups    = 10_000
+	lookupTimeout = 5 * time.Second
+	// pollInterval is the minimum time between lookups of a key that callers are waiting for.
+	pollInterval = 50 * time.Millisecond
+	// failureInterval keeps a failing start hook from using an epoch for every request.
+	failureInterval = time.Second
+)
+
+// errPending marks the conditions that Resolve waits out.
+var errPending = errors.New("no replica is serving the key")
+
+// lookup finds the owner of a key or acquires it, for all callers that are waiting. A key has at
+// most one lookup at a time.
+type lookup[T any] struct {
+	replica *Replica[T]
+	key     string
+	began   time.Duration
+	done    chan struct{}
+
+	// The replica's mutex guards the rest. The waiters become the first callers of local, so that
+	// the key is not drained or displaced before they have used it.
+	waiters int
+	local   *activation[T]
+	outcome outcome
+}
+
+func (r *Replica[T]) joinLookupLocked(key string) (*lookup[T], error) {
+	if r.open.Err() != nil {
+		return nil, ErrClosed
+	}
+	q := r.lookups[key]
+	if q == nil {
+		if len(r.lookups) >= maxLookups {
+			return nil, &lease.ExhaustedError{Resource: "lookups in progress", Limit: maxLookups}
+		}
+		// The key may be a substring of a large request, which the cache must not retain.
+		q = &lookup[T]{replica: r, key: strings.Clone(key), began: r.clock.Monotonic(), done: make(chan struct{})}
+		r.lookups[q.key] = q
+		r.joined.Go(func() { q.finish(q.run()) })
+	}
+	q.waiters++
+	return q, nil
+}
+
+func (q *lookup[T]) await(ctx context.Context) (*Route[T], error) {
+	err := await(ctx, q.done)
+	q.replica.mu.Lock()
+	q.waiters--
+	local := q.local
+	q.replica.mu.Unlock()
+	switch {
+	case local != nil:
+		return local.route()
+	case err != nil:
+		return nil, fmt.Errorf("%w: waiting for the store or the start hook", errPending)
+	}
+	return remoteRoute[T](q.key, q.outcome)
+}
+
+// run reads before it acquires, so that a key with a remote owner displaces no local key.
+func (q *lookup[T]) run() (*activation[T], outcome) {
+	r := q.replica
+	ctx, cancel := context.WithTimeout(r.open, lookupTimeout)
+	defer cancel()
+	current, err := r.store.Get(ctx, lease.GetRequest{Key: q.key})
+	if err == nil && current.Remaining > 0 {
+		err = &lease.HeldError{Record: current.Record, Remaining: current.Remaining}
+	}
+	if err != nil {
+		return nil, q.outcomeOf(err)
+	}
+	if err := q.reserve(ctx); err != nil {
+		return nil, q.failure(err, pollInterval)
+	}
+	a, o := q.activate(ctx)
+	if a == nil {
+		r.mu.Lock()
+		r.reserved--
+		r.mu.Unlock()
+	}
+	return a, o
+}
+
+// reserve counts the key toward MaxKeys, after displacing an idle key if necessary.
+func (q *lookup[T]) reserve(ctx context.Context) error {
+	for {
+		displaced, err := q.tryReserve()
+		if displaced == nil {
+			return err
+		}
+		if await(ctx, displaced.done) != nil {
+			return fmt.Errorf("%w: the key that it displaces is still stopping", errPending)
+		}
+	}
+}
+
+func (q *lookup[T]) tryReserve() (displaced *activation[T], err error) {
+	r := q.replica
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	switch {
+	case r.active[q.key] != nil:
+		return nil, fmt.Errorf("%w: its previous epoch is still stopping", errPending)
+	case r.reserved < r.config.MaxKeys:
+		r.reserved++
+		return nil, nil
+	case r.idle.Len() == 0:
+		return nil, &lease.ExhaustedError{Resource: "keys in use on this replica", Limit: uint64(r.config.MaxKeys)}
+	}
+	displaced = r.idle.Remove(r.idle.Front()).(*activation[T])
+	displaced.stopAdmitting()
+	return displaced, nil
+}
+
+func (q *lookup[T]) activate(ctx context.Context) (*activation[T], outcome) {
+	l, err := q.replica.holder.Acquire(ctx, q.key)
+	if err != nil {
+		return nil, q.outcomeOf(err)
+	}
+	a := &activation[T]{replica: q.replica, lease: l, left: make(chan struct{}, 1), done: make(chan struct{})}
+	if err := a.start(); err != nil {
+		return nil, q.failure(err, failureInterval)
+	}
+	return a, outcome{}
+}
+
+// outcomeOf interprets an error of the store.
+func (q *lookup[T]) outcomeOf(err error) outcome {
+	if held, ok := errors.AsType[*lease.HeldError](err); ok {
+		address := held.Record.Attributes[AddressAttribute]
+		if address != "" && address != q.replica.config.Address && len(address) <= maxAddressBytes {
+			return outcome{address: address, epoch: held.Record.Epoch, expires: q.began + held.Remaining}
+		}
+	}
+	code := lease.CodeOf(err)
+	if retry.Unserved(err) || code == lease.CodeHeld || code == lease.CodeLost || code == lease.CodeRestoring {
+		return q.failure(fmt.Errorf("%w: %v", errPending, err), pollInterval)
+	}
+	return q.failure(err, failureInterval)
+}
+
+func (q *lookup[T]) failure(err error, cacheFor time.Duration) outcome {
+	return outcome{err: err, expires: q.replica.clock.Monotonic() + cacheFor}
+}
+
+func (q *lookup[T]) finish(a *activation[T], o outcome) {
+	r := q.replica
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	q.local, q.outcome = a, o
+	delete(r.lookups, q.key)
+	r.cache.put(q.key, o, q.began)
+	if a != nil {
+		r.active[q.key] = a
+		a.addCallersLocked(q.waiters)
+		r.joined.Go(a.run)
+	}
+	close(q.done)
+}

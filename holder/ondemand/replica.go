@@ -1,0 +1,228 @@
+package ondemand
+
+import (
+	"container/list"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"sync"
+
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/holder/internal/group"
+	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/internal/base/logqueue"
+	"github.com/leasenode/leasenode/lease"
+)
+
+var (
+	// ErrClosed is the error of [Replica.Resolve] after [Replica.Shutdown].
+	ErrClosed = errors.New("the replica is shut down")
+	// ErrDrainTimeout is the cause of a [Route.Context] that outlasted [Config.DrainTimeout].
+	ErrDrainTimeout = errors.New("the replica is draining, and must release the key")
+)
+
+// Replica owns keys on demand, and keeps a T and a goroutine for each. It is safe for concurrent use.
+type Replica[T any] struct {
+	config Config[T]
+	store  lease.Store
+	holder *holder.Holder
+	log    logqueue.Logger
+	clock  lease.Clock // for idle keys and the cache; exclusion does not depend on it
+
+	open          context.Context // until Shutdown; canceled under mu
+	cancelOpen    context.CancelFunc
+	keeping       context.Context // until Drain
+	cancelKeeping context.CancelFunc
+	releasing     chan struct{}  // semaphore
+	joined        sync.WaitGroup // lookups and activations
+
+	mu       sync.Mutex
+	lookups  map[string]*lookup[T]
+	active   map[string]*activation[T]
+	idle     list.List // the activations without callers, longest idle first
+	reserved int       // keys that count toward MaxKeys
+	cache    cache
+}
+
+// New returns a replica that uses store, usually a client.Client, with permission to read and hold
+// its keys. It does not contact the store. If config is invalid, the error joins a
+// [*lease.InvalidError] for each problem. Call [Replica.Shutdown] when you are done.
+func New[T any](store lease.Store, config Config[T]) (*Replica[T], error) {
+	advertising, err := group.Configure(config.Holder, group.Attribute{Name: AddressAttribute, Value: config.Address})
+	if err := errors.Join(err, config.validate()); err != nil {
+		return nil, fmt.Errorf("new replica: %w", err)
+	}
+	h, log, err := group.NewHolder(store, advertising)
+	if err != nil {
+		return nil, fmt.Errorf("new replica: %w", err)
+	}
+	r := &Replica[T]{
+		config: config.withDefaults(), store: store, holder: h, log: log, clock: lease.NewSystemClock(),
+		releasing: make(chan struct{}, group.MaxRequests),
+		lookups:   map[string]*lookup[T]{}, active: map[string]*activation[T]{}, cache: newCache(),
+	}
+	r.open, r.cancelOpen = context.WithCancel(context.Background())
+	r.keeping, r.cancelKeeping = context.WithCancel(r.open)
+	return r, nil
+}
+
+// Address returns [Config.Address].
+func (r *Replica[T]) Address() string { return r.config.Address }
+
+// Holder returns the replica's holder, for its metrics or for other keys. Do not close it.
+func (r *Replica[T]) Holder() *holder.Holder { return r.holder }
+
+// Route says where a key is served: locally if Lease is not nil, and otherwise at Address.
+type Route[T any] struct {
+	// Lease is the local lease. The replica releases it.
+	Lease *holder.Lease
+	// State belongs to the epoch of Lease. Concurrent callers share it, and must synchronize.
+	State *T
+	// Context ends when the caller must stop using Lease and State. Its cause is a
+	// [*lease.FencedError] or [ErrDrainTimeout]. It is nil for a remote owner.
+	Context context.Context
+	// Address is that of the remote owner. It is never the replica's own.
+	Address string
+
+	key   string
+	epoch uint64
+	local *activation[T]
+	done  sync.Once
+}
+
+// Done ends the use of a local key, which is not stopped or released before. It has no effect on a
+// remote route, or if it was called before.
+func (r *Route[T]) Done() {
+	if r.local != nil {
+		r.done.Do(r.local.leave)
+	}
+}
+
+// Resolve returns the local lease of key, acquiring it if it is free, or the address of its owner.
+// Call [Route.Done] afterward. A local key or a cached owner costs no request to the store.
+// Concurrent callers share one acquire and start, which continue even if ctx ends.
+//
+// Resolve waits while the store is unreachable, the local lease is fenced or stopping, or the owner
+// has no usable address. That includes a previous process at this address: it may still be running,
+// so its leases must expire. If ctx ends, the error is [lease.ErrUnavailable] and the cause of ctx.
+//
+// Other errors are [*lease.InvalidError], [*lease.ExhaustedError] if [Config.MaxKeys] keys are in
+// use or 10,000 are being resolved, [ErrClosed], rejections by the store, and those of [Config.Start].
+func (r *Replica[T]) Resolve(ctx context.Context, key string) (*Route[T], error) {
+	if err := lease.ValidateKey(key); err != nil {
+		return nil, fmt.Errorf("resolve: %w", err)
+	}
+	for n := 0; ; n++ {
+		route, err := r.attempt(ctx, key)
+		switch {
+		case err == nil:
+			return route, nil
+		case !errors.Is(err, errPending):
+			return nil, fmt.Errorf("resolve %q: %w", key, err)
+		case ctx.Err() != nil || !retry.Wait(ctx, n):
+			return nil, retry.GiveUp(ctx, fmt.Errorf("resolve %q: %w: %v", key, lease.ErrUnavailable, err), nil)
+		}
+	}
+}
+
+// attempt uses the local key, the cache or a lookup, in that order.
+func (r *Replica[T]) attempt(ctx context.Context, key string) (*Route[T], error) {
+	r.mu.Lock()
+	if a := r.active[key]; a != nil && a.enterLocked() {
+		r.mu.Unlock()
+		return a.route()
+	}
+	if o, ok := r.cache.get(key, r.clock.Monotonic()); ok && r.open.Err() == nil {
+		r.mu.Unlock()
+		return remoteRoute[T](key, o)
+	}
+	q, err := r.joinLookupLocked(key)
+	r.mu.Unlock()
+	if err != nil {
+		return nil, err
+	}
+	return q.await(ctx)
+}
+
+func remoteRoute[T any](key string, o outcome) (*Route[T], error) {
+	if o.err != nil {
+		return nil, o.err
+	}
+	return &Route[T]{Address: o.address, key: key, epoch: o.epoch}, nil
+}
+
+// Local is like [Replica.Resolve] if this replica can serve key now, and otherwise returns false. It
+// never waits or acquires. Use it for requests that another replica has forwarded, so that they
+// cannot loop.
+func (r *Replica[T]) Local(key string) (*Route[T], bool) {
+	r.mu.Lock()
+	a := r.active[key]
+	entered := a != nil && a.enterLocked()
+	r.mu.Unlock()
+	if !entered {
+		return nil, false
+	}
+	route, err := a.route()
+	return route, err == nil
+}
+
+// Invalidate removes a remote route from the cache. Call it if the address is unreachable or does
+// not own the key, and back off before you resolve the key again.
+func (r *Replica[T]) Invalidate(route *Route[T]) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.cache.invalidate(route.key, route.epoch)
+}
+
+// Drain stops and releases each key as soon as its current callers are done. It returns when that
+// is complete, or with the cause of ctx, in which case draining continues.
+//
+// [Replica.Resolve] keeps working, so that late requests do not fail. From now on, it holds a free
+// key only for the callers that were waiting for it.
+func (r *Replica[T]) Drain(ctx context.Context) error {
+	r.cancelKeeping()
+	r.mu.Lock()
+	lookups := maps.Clone(r.lookups)
+	r.mu.Unlock()
+	for key, q := range lookups {
+		if err := await(ctx, q.done); err != nil {
+			return fmt.Errorf("drain: %q is still starting: %w", key, err)
+		}
+	}
+	r.mu.Lock()
+	active := maps.Clone(r.active)
+	r.mu.Unlock()
+	for key, a := range active {
+		if err := await(ctx, a.done); err != nil {
+			return fmt.Errorf("drain: %q is still stopping: %w", key, err)
+		}
+	}
+	return nil
+}
+
+// Shutdown rejects new callers, cancels acquires and start hooks, drains the replica, and shuts down
+// its holder. It returns the error of [Replica.Drain] or [holder.Holder.Shutdown].
+//
+// If ctx ends first, the remaining leases are fenced. Each is still stopped and released when its
+// callers are done, or expires.
+func (r *Replica[T]) Shutdown(ctx context.Context) error {
+	r.mu.Lock()
+	r.cancelOpen()
+	r.mu.Unlock()
+	if err := r.Drain(ctx); err != nil {
+		r.holder.Close()
+		return err
+	}
+	r.joined.Wait()
+	return r.holder.Shutdown(ctx)
+}
+
+func await(ctx context.Context, done <-chan struct{}) error {
+	select {
+	case <-done:
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
