@@ -1,10 +1,10 @@
 package nemesis
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"strconv"
+	"strings"
 
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 )
@@ -125,28 +125,25 @@ func names(step Step, nodes []int, all int) []string {
 
 // detail formats a step's parameters, other than its kind and targets.
 func detail(step Step) string {
-	step.Kind, step.At, step.Nodes, step.Leader = "", 0, nil, false
-	parts := struct {
-		Every string             `json:"every,omitempty"`
-		Link  *faults.LinkState  `json:"link,omitempty"`
-		Clock *faults.ClockState `json:"clock,omitempty"`
-		Disk  faults.DiskState   `json:"disk,omitempty"`
-	}{}
-	if step.Disk.Delay() > 0 {
-		parts.Disk = step.Disk
+	var parts []string
+	for _, p := range []struct {
+		set    bool
+		format string
+		value  any
+	}{
+		{step.Every > 0, "every %v", step.Every},
+		{step.Link.Delay > 0, "delay %v", step.Link.Delay},
+		{step.Link.Jitter > 0, "jitter %v", step.Link.Jitter},
+		{step.Link.BytesPerSecond > 0, "%d bytes/s", step.Link.BytesPerSecond},
+		{step.Link.ResetEvery > 0, "reset every %v", step.Link.ResetEvery},
+		{step.Link.MTU > 0, "MTU %d bytes", step.Link.MTU},
+		{step.Clock.Rate != 0, "drift %+.3g%%", 100 * step.Clock.Rate},
+		{step.Clock.Jump > 0, "jump %v", step.Clock.Jump},
+		{step.Disk.Delay() > 0, "write delay %v", step.Disk.Delay()},
+	} {
+		if p.set {
+			parts = append(parts, fmt.Sprintf(p.format, p.value))
+		}
 	}
-	if step.Every > 0 {
-		parts.Every = step.Every.String()
-	}
-	if step.Link != (faults.LinkState{}) {
-		parts.Link = &step.Link
-	}
-	if step.Clock != (faults.ClockState{}) {
-		parts.Clock = &step.Clock
-	}
-	text, err := json.Marshal(parts)
-	if err != nil || string(text) == "{}" {
-		return ""
-	}
-	return string(text)
+	return strings.Join(parts, ", ")
 }

@@ -4,35 +4,21 @@
 (() => {
   const canvas = document.getElementById('canvas'), axis = document.getElementById('axis');
   const tip = document.getElementById('tip'), windowText = document.getElementById('window');
-  const filter = document.getElementById('filter'), legend = document.getElementById('legend');
-  const label = 150, axisHeight = 26, faultRow = 16, nodeRow = 20, keyRow = 36, pad = 8;
-  let from = 0, until = data.length, chosen = 0, hits = [], keys = data.keys.map((_, i) => i);
+  const filter = document.getElementById('filter'), more = document.getElementById('more'), count = document.getElementById('count');
+  const label = innerWidth < 700 ? 110 : 200, axisHeight = 26, faultRow = 16, nodeRow = 20, keyRow = 36, pad = 8, pageSize = 20;
+  let from = 0, until = data.length, chosen = 0, hits = [], keys = [], offset = 0;
 
-  // Yellow to cyan is brighter than the rest at one lightness, so it is drawn darker.
-  const ownerColors = data.owners.map((_, i) => (212 + i * 137.5) % 360);
-  const darker = hue => hue > 40 && hue < 195 ? 15 : 0;
-  const kinds = [...new Set(data.faults.map(f => f.kind))];
-  const kindHue = kind => (25 + kinds.indexOf(kind) * 47) % 360;
+  // Red is reserved for violations: owners have hues from green to violet, and faults are gray.
+  const ownerColors = data.owners.map((_, i) => 70 + (142 + i * 133) % 215);
+  // Green to cyan is brighter than the rest at one lightness, so it is drawn darker.
+  const darker = hue => hue < 195 ? 15 : 0;
   const marks = [...data.marks].sort((a, b) => a.f - b.f);
   const lanes = layFaults();
   const eventSigns = {
-    'started': ['▲', '--pass'], 'continued': ['▲', '--pass'], 'stopped': ['■', '--unknown'],
-    'killed': ['✕', '--fail'], 'exited': ['✕', '--fail'],
+    'started': ['▲', '--pass'], 'continued': ['▲', '--pass'], 'stopped': ['■', '--ink'],
+    'killed': ['✕', '--ink'], 'exited': ['✕', '--ink'],
     'snapshot taken': ['◆', '--quiet'], 'snapshot received': ['◇', '--quiet'],
   };
-
-  for (const kind of kinds) {
-    const item = document.createElement('span'), swatch = document.createElement('i');
-    swatch.className = 'swatch';
-    swatch.style.background = `hsl(${kindHue(kind)} 70% 55% / .55)`;
-    item.append(swatch, kind);
-    legend.append(item);
-  }
-  if (data.nodes.length) {
-    const item = document.createElement('span');
-    item.textContent = '▲ started or continued   ■ stopped   ✕ killed or exited   ◆ snapshot taken   ◇ snapshot received   • other';
-    legend.append(item);
-  }
 
   // layFaults gives each fault the first row that is free for its time.
   function layFaults() {
@@ -46,14 +32,23 @@
     return ends.length;
   }
 
-  // Labels omit the prefix, up to a slash, that all keys share.
-  const shared = (() => {
-    if (data.keys.length < 2) return 0;
-    const first = data.keys[0].name;
-    let n = 0;
-    while (n < first.length && data.keys.every(k => k.name[n] === first[n])) n++;
-    return first.lastIndexOf('/', n - 1) + 1;
-  })();
+  // selectKeys shows the page of matching keys that starts at the given index. A canvas cannot be tall
+  // enough for thousands of rows.
+  function selectKeys(at) {
+    const matching = data.keys.map((_, i) => i).filter(i => data.keys[i].name.includes(filter.value));
+    offset = at < matching.length ? at : 0;
+    keys = matching.slice(offset, offset + pageSize);
+    more.hidden = matching.length <= pageSize;
+    more.textContent = offset + pageSize < matching.length ? 'next keys' : 'first keys';
+    count.textContent = more.hidden ? '' : `${offset + 1}–${offset + keys.length} of ${matching.length.toLocaleString('en')} keys,`;
+    draw();
+  }
+
+  // keyLabel omits the run's prefix. It shortens a key from the start, because keys differ at the end.
+  function keyLabel(g, name) {
+    const reverse = text => [...text].reverse().join('');
+    return reverse(fit(g, reverse(name.replace(/^chaos\/\d+-\w+\//, '')), label - 16));
+  }
 
   const style = name => getComputedStyle(document.documentElement).getPropertyValue(name).trim();
   const width = () => canvas.clientWidth || canvas.parentElement.clientWidth;
@@ -130,9 +125,11 @@
     g.font = '11px system-ui, sans-serif'; g.textAlign = 'left';
     for (const f of data.faults) {
       if (f.u < from || f.f > until) continue;
-      const a = x(f.f), w = Math.max(1.5, x(f.u) - a), y = f.row * faultRow, hue = kindHue(f.kind);
-      g.fillStyle = `hsl(${hue} 70% 55% / .09)`; g.fillRect(a, 0, w, h);
-      g.fillStyle = `hsl(${hue} 70% 55% / .55)`; g.fillRect(a, y + 2, w, faultRow - 4);
+      const a = x(f.f), w = Math.max(1.5, x(f.u) - a), y = f.row * faultRow;
+      g.fillStyle = style('--quiet');
+      g.globalAlpha = .05; g.fillRect(a, 0, w, h);
+      g.globalAlpha = .3; g.fillRect(a, y + 2, w, faultRow - 4);
+      g.globalAlpha = 1;
       if (w > 34) { g.fillStyle = ink; g.fillText(fit(g, f.text, Math.min(w, width() - Math.max(a, label)) - 8), Math.max(a, label) + 4, y + faultRow / 2 + .5); }
       hits.push({a, b: a + w, y: y + 2, z: y + faultRow - 2, text: () => `${f.text}\n${seconds(f.f, 3)} to ${seconds(f.u, 3)}`});
     }
@@ -216,10 +213,10 @@
     g.fillStyle = quiet;
     data.nodes.forEach((node, row) => g.fillText(fit(g, `process ${node.name}`, label - 16), 0, top() + row * nodeRow + nodeRow / 2));
     keys.forEach((key, row) => {
-      const y = keysTop() + row * keyRow, name = data.keys[key].name;
+      const y = keysTop() + row * keyRow, {name, workload} = data.keys[key];
       g.fillStyle = line; g.fillRect(0, y, width(), 1);
-      g.fillStyle = ink; g.fillText(fit(g, `key ${name.slice(shared)}`, label - 16), 0, y + keyRow / 2);
-      hits.push({a: 0, b: label - 8, y, z: y + keyRow, text: () => name});
+      g.fillStyle = workload ? ink : quiet; g.fillText(keyLabel(g, name), 0, y + keyRow / 2);
+      hits.push({a: 0, b: label - 8, y, z: y + keyRow, text: () => workload ? name : `${name}\nused by the harness’s clients`});
     });
   }
 
@@ -239,13 +236,13 @@
     const m = data.marks.find(m => m.n === number);
     if (!m) return;
     chosen = number;
-    filter.value = ''; keys = data.keys.map((_, i) => i);
+    filter.value = ''; selectKeys(m.key - m.key % pageSize);
     const margin = Math.max(500, (m.u - m.f) * 2);
     look(m.f - margin, m.u + margin);
     document.querySelectorAll('tr.chosen').forEach(r => r.classList.remove('chosen'));
     const row = document.getElementById('v' + number);
     if (row) row.classList.add('chosen');
-    const y = m.key < 0 ? 0 : keysTop() + m.key * keyRow;
+    const y = m.key < 0 ? 0 : keysTop() + keys.indexOf(m.key) * keyRow;
     window.scrollTo({top: canvas.getBoundingClientRect().top + window.scrollY + y - window.innerHeight / 2, behavior: 'smooth'});
   }
 
@@ -299,7 +296,8 @@
   document.getElementById('zoom-in').onclick = () => zoom(.5);
   document.getElementById('zoom-out').onclick = () => zoom(2);
   document.getElementById('zoom-all').onclick = () => look(0, data.length);
-  filter.oninput = () => { keys = data.keys.map((_, i) => i).filter(i => data.keys[i].name.includes(filter.value)); draw(); };
+  filter.oninput = () => selectKeys(0);
+  more.onclick = () => selectKeys(offset + pageSize);
   document.querySelectorAll('[data-show]').forEach(b => { b.onclick = () => show(Number(b.dataset.show)); });
   addEventListener('keydown', e => {
     if (e.target === filter) return;
@@ -309,7 +307,7 @@
   });
   addEventListener('resize', () => requestAnimationFrame(draw));
   matchMedia('(prefers-color-scheme: dark)').addEventListener('change', () => requestAnimationFrame(draw));
-  draw();
+  selectKeys(0);
   const linked = /^#show-(\d+)$/.exec(location.hash);
   if (linked) show(Number(linked[1]));
 })();

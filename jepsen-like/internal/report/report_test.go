@@ -208,10 +208,30 @@ func TestTheTimelineShowsTheWorkload(t *testing.T) {
 	if !strings.Contains(page, `of-a-client`) || strings.Contains(page, `"name":"of-a-probe"`) {
 		t.Error("a line of a probe hides those of the workload")
 	}
-	for _, want := range []string{"'snapshot taken': ['◆'", "'snapshot received': ['◇'", "'killed': ['✕'", "`process ${node.name}`", "`key ${name"} {
+	for _, want := range []string{"'snapshot taken': ['◆'", "'snapshot received': ['◇'", "'killed': ['✕'", "`process ${node.name}`"} {
 		if !strings.Contains(page, want) {
 			t.Errorf("the page lacks %q", want)
 		}
+	}
+}
+
+func TestReportStartsWithViolationsAndWorkloadKeys(t *testing.T) {
+	run := history.Run{
+		Ops:        []history.Op{{Client: "c1", Key: "a"}, {Client: "c1", Key: "b"}},
+		LocalViews: []history.LocalView{{Key: "y"}},
+		Writes:     []history.Write{{Key: "z"}},
+	}
+	verdict := check.Verdict{Checks: []check.Check{{Status: check.Fail, Found: 2, Violations: []check.Violation{{Key: "b"}, {Key: "z"}}}}}
+	dir := out(t, "order")
+	if err := report.Write(dir, run, verdict); err != nil {
+		t.Fatal(err)
+	}
+	page, err := os.ReadFile(filepath.Join(dir, report.FileName))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if order := `(?s)<code>z<.*<code>b<.*"name":"z".*"name":"b".*"name":"y".*"name":"a"`; !regexp.MustCompile(order).Match(page) {
+		t.Errorf("the page does not match %s", order)
 	}
 }
 

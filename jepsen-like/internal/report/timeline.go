@@ -23,6 +23,7 @@ type timeline struct {
 // keyLine is one key's ownership according to the holders and the cluster.
 type keyLine struct {
 	Name       string `json:"name"`
+	Workload   bool   `json:"workload"` // a holder reported it
 	LocalViews []bar  `json:"views"`
 	Store      []bar  `json:"store"`
 }
@@ -36,7 +37,6 @@ type bar struct {
 }
 
 type faultBand struct {
-	Kind  string  `json:"kind"`
 	Text  string  `json:"text"`
 	From  float64 `json:"f"`
 	Until float64 `json:"u"`
@@ -73,13 +73,13 @@ func timelineOf(run history.Run, violations []violation) timeline {
 		return owners[name]
 	}
 	views, store := localViewBars(run, owner), storeBars(run, owner)
-	lines := map[string]int{}
-	for _, key := range keysOf(run, violations) {
+	lines, workload := map[string]int{}, workloadKeys(run)
+	for _, key := range keysOf(run, workload, violations) {
 		lines[key] = len(t.Keys)
-		t.Keys = append(t.Keys, keyLine{Name: key, LocalViews: orEmpty(views[key]), Store: orEmpty(store[key])})
+		t.Keys = append(t.Keys, keyLine{Name: key, Workload: workload[key], LocalViews: orEmpty(views[key]), Store: orEmpty(store[key])})
 	}
 	for _, f := range run.Faults {
-		t.Faults = append(t.Faults, faultBand{Kind: f.Kind, Text: faultText(f), From: millis(f.From), Until: millis(f.Until)})
+		t.Faults = append(t.Faults, faultBand{Text: faultText(f), From: millis(f.From), Until: millis(f.Until)})
 	}
 	for _, v := range violations {
 		line, known := lines[v.Key]
@@ -131,21 +131,41 @@ func lengthOf(run history.Run) time.Duration {
 	return max(length, time.Millisecond)
 }
 
-// keysOf returns the keys to draw. Probe keys appear only if they have a violation.
-func keysOf(run history.Run, violations []violation) []string {
+// workloadKeys returns the keys that holders reported. The others belong to the harness's clients.
+func workloadKeys(run history.Run) map[string]bool {
 	keys := map[string]bool{}
+	for _, b := range run.LocalViews {
+		keys[b.Key] = true
+	}
+	for _, w := range run.Writes {
+		keys[w.Key] = true
+	}
+	return keys
+}
+
+// keysOf returns the keys to draw: first those with violations, then the workload's. Probe keys
+// appear only if they have a violation.
+func keysOf(run history.Run, workload map[string]bool, violations []violation) []string {
+	keys, violated := maps.Clone(workload), map[string]bool{}
 	for _, op := range counted(run.Ops) {
 		keys[op.Key] = true
 	}
 	for _, v := range violations {
 		if v.Key != "" {
-			keys[v.Key] = true
+			keys[v.Key], violated[v.Key] = true, true
 		}
 	}
-	for _, b := range run.LocalViews {
-		keys[b.Key] = true
+	return slices.SortedFunc(maps.Keys(keys), func(a, b string) int {
+		return cmp.Or(rank(violated, a)-rank(violated, b), rank(workload, a)-rank(workload, b), cmp.Compare(a, b))
+	})
+}
+
+// rank sorts the keys in first before all others.
+func rank(first map[string]bool, key string) int {
+	if first[key] {
+		return 0
 	}
-	return slices.Sorted(maps.Keys(keys))
+	return 1
 }
 
 func nodeLines(run history.Run) []nodeLine {

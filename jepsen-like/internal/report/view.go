@@ -69,7 +69,9 @@ func viewOf(run history.Run, verdict check.Verdict, pictures map[string]string) 
 	for _, name := range slices.Sorted(maps.Keys(run.Info.Options)) {
 		v.Options = append(v.Options, fact{name, run.Info.Options[name]})
 	}
-	for _, found := range verdict.Violations() {
+	violations, workload := verdict.Violations(), workloadKeys(run)
+	slices.SortStableFunc(violations, func(a, b check.Violation) int { return rank(workload, a.Key) - rank(workload, b.Key) })
+	for _, found := range violations {
 		v.Violations = append(v.Violations, violation{Violation: found, Number: len(v.Violations) + 1, Picture: pictures[found.Key]})
 	}
 	for _, c := range verdict.Checks {
@@ -115,7 +117,7 @@ func factsOf(run history.Run, verdict check.Verdict) []fact {
 	if !i.Began.IsZero() {
 		facts = append(facts, fact{"started", i.Began.UTC().Format("2006-01-02 15:04:05 UTC")})
 	}
-	keys := map[string]bool{}
+	keys := workloadKeys(run)
 	clients := map[string]bool{}
 	ops := counted(run.Ops)
 	for _, op := range ops {
