@@ -198,7 +198,7 @@ func TestInterruptedRun(t *testing.T) {
 	cancel()
 	ending.Wait()
 	if r.code == exitError { // so short a run may have too little for some check
-		r.expect(t, exitError, "the run was interrupted", "UNKNOWN")
+		r.expect(t, exitError, "the run was interrupted", "INCONCLUSIVE")
 	} else {
 		r.expect(t, exitPass, "the run was interrupted", "PASS")
 	}

@@ -18,6 +18,8 @@ import (
 // Keys of [history.Info.Options].
 const (
 	optionNode     = "node"
+	optionClients  = "clients"
+	optionHolders  = "holders"
 	optionRerun    = "rerun"
 	optionBroken   = "broken"
 	optionWorkload = "workload"
@@ -37,20 +39,31 @@ func checkAndReport(run history.Run, dir string) (check.Verdict, error) {
 
 // optionsFor derives the checker options from the run's faults and flags.
 func optionsFor(run history.Run) check.Options {
-	o := check.Options{Skip: map[string]string{}}
+	o := check.Options{RequireEvidence: true, Application: run.Info.Options[optionWorkload] != "", Skip: map[string]string{}}
 	if bound, err := time.ParseDuration(run.Info.Options[optionRecovery]); err == nil {
 		o.Recovery = bound
 	}
 	o.Shared = run.Info.Options[optionRunning] != ""
-	if len(run.Watched) == 0 {
-		o.Skip["watch"] = "no watchers"
+	skip := func(reason string, checks ...string) {
+		for _, name := range checks {
+			o.Skip[name] = reason
+		}
+	}
+	if run.Info.Options[optionClients] == "0" {
+		skip("--clients is 0", "stale-reads")
+	}
+	if run.Info.Options[optionHolders] == "0" {
+		skip("--holders is 0", "exclusion", "local-views", "fencing")
+	}
+	if o.Application && len(run.LocalViews) == 0 && len(run.Writes) > 0 {
+		skip("the workload reports only writes", "exclusion", "local-views")
 	}
 	for _, fault := range run.Faults {
 		switch nemesis.Kind(fault.Kind) {
 		case nemesis.ClockFast:
 			o.Rate = maxDrift
 		case nemesis.ClockJump:
-			o.Skip["clock"] = "the run includes clock jumps"
+			skip("the run includes clock jumps", "clock")
 		}
 	}
 	return o

@@ -8,11 +8,13 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 )
 
@@ -25,6 +27,8 @@ type holderSpec struct {
 	args []string // the first is the executable
 	env  []string // added to the harness's environment
 	log  string   // the file for its standard error
+
+	partition func() (heal func()) // see route
 }
 
 // holderSet manages the holder processes. It implements the holder methods of [faults.Target].
@@ -39,6 +43,7 @@ type holderSet struct {
 // holderProcess is a started holder.
 type holderProcess struct {
 	name        string
+	spec        holderSpec
 	cmd         *exec.Cmd
 	stdin       io.Closer
 	log         *os.File
@@ -47,17 +52,17 @@ type holderProcess struct {
 	protocolErr error         // protocol error; read after done
 
 	mu          sync.Mutex
-	terminating bool  // SIGTERM was sent
+	terminating bool  // the harness is ending it
 	stopped     bool  // by StopHolder
 	exit        error // unexpected exit; read after done
 }
 
 func (ps *holderSet) start(p holderSpec) error {
-	hp := &holderProcess{name: p.name, cmd: exec.Command(p.args[0], p.args[1:]...), started: make(chan struct{}), done: make(chan struct{})}
+	hp := &holderProcess{name: p.name, spec: p, cmd: exec.Command(p.args[0], p.args[1:]...), started: make(chan struct{}), done: make(chan struct{})}
 	hp.cmd.Env = append(os.Environ(), p.env...)
 	ownGroup(hp.cmd)
 	var err error
-	if hp.log, err = os.Create(p.log); err != nil {
+	if hp.log, err = os.OpenFile(p.log, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644); err != nil {
 		return err
 	}
 	hp.cmd.Stderr = hp.log
@@ -145,10 +150,10 @@ func (hp *holderProcess) hasExited() bool {
 	}
 }
 
-// awaitStarted waits up to stopTimeout for each holder's first output. After a short run, SIGTERM
+// awaitStarted waits up to limit for each holder's first output. After a short run, SIGTERM
 // could otherwise precede the first line, and its absence is a protocol error.
-func (ps *holderSet) awaitStarted() {
-	timeout := time.After(stopTimeout)
+func (ps *holderSet) awaitStarted(limit time.Duration) {
+	timeout := time.After(limit)
 	for _, hp := range ps.running {
 		select {
 		case <-hp.started:
@@ -161,31 +166,70 @@ func (ps *holderSet) awaitStarted() {
 // stop terminates all holders and waits for them. It returns their protocol errors and unexpected
 // exits.
 func (ps *holderSet) stop() error {
-	ps.awaitStarted()
+	ps.awaitStarted(stopTimeout)
 	for _, hp := range ps.running {
-		hp.mu.Lock()
-		hp.terminating = !hp.hasExited()
-		if hp.terminating {
-			_ = resumeGroup(hp.cmd) // fails only if it has exited
-			_ = terminateGroup(hp.cmd)
-		}
-		hp.mu.Unlock()
-		_ = hp.stdin.Close()
+		hp.end(terminateGroup)
 	}
 	deadline := time.Now().Add(stopTimeout)
 	var errs []error
 	for _, hp := range ps.running {
-		select {
-		case <-hp.done:
-		case <-time.After(time.Until(deadline)):
-			_ = killAll(hp.cmd)
-			<-hp.done
-		}
-		_ = killAll(hp.cmd) // leftover children
-		errs = append(errs, hp.protocolErr, hp.log.Close())
-		if hp.exit != nil {
-			errs = append(errs, fmt.Errorf("%s exited unexpectedly: %w (see %s)", hp.name, hp.exit, filepath.Base(hp.log.Name())))
-		}
+		errs = append(errs, hp.wait(deadline))
 	}
 	return errors.Join(errs...)
+}
+
+// end sends the process a signal that makes it exit.
+func (hp *holderProcess) end(signal func(*exec.Cmd) error) {
+	hp.mu.Lock()
+	defer hp.mu.Unlock()
+	if hp.terminating = !hp.hasExited(); hp.terminating {
+		_ = resumeGroup(hp.cmd) // fails only if it has exited
+		_ = signal(hp.cmd)
+	}
+	_ = hp.stdin.Close()
+}
+
+// wait waits for the process to exit, and kills it at the deadline. It returns its protocol error
+// and unexpected exit.
+func (hp *holderProcess) wait(deadline time.Time) error {
+	select {
+	case <-hp.done:
+	case <-time.After(time.Until(deadline)):
+		_ = killAll(hp.cmd)
+		<-hp.done
+	}
+	_ = killAll(hp.cmd) // leftover children
+	err := errors.Join(hp.protocolErr, hp.log.Close())
+	if hp.exit != nil {
+		err = errors.Join(err, fmt.Errorf("%s exited unexpectedly: %w (see %s)", hp.name, hp.exit, filepath.Base(hp.log.Name())))
+	}
+	return err
+}
+
+// disable injects an owner fault into the named holder, until heal is called. A restart changes
+// the holders' indexes.
+func (ps *holderSet) disable(name string, kind nemesis.Kind) (heal func() error, err error) {
+	n := slices.IndexFunc(ps.running, func(hp *holderProcess) bool { return hp.name == name })
+	hp := ps.running[n]
+	switch kind {
+	case nemesis.PartitionOwner:
+		reconnect := hp.spec.partition()
+		return func() error { reconnect(); return nil }, nil
+	case nemesis.PauseOwner:
+		return func() error { return ps.ContinueHolder(n) }, ps.StopHolder(n)
+	case nemesis.TerminateOwner:
+		hp.end(terminateGroup)
+	default:
+		hp.end(killAll)
+	}
+	ps.running = slices.Delete(ps.running, n, n+1)
+	err = hp.wait(time.Now().Add(stopTimeout))
+	ps.recordEvent(hp, history.HolderEnded, string(kind))
+	return func() error {
+		if err := ps.start(hp.spec); err != nil {
+			return err
+		}
+		ps.awaitStarted(startTimeout)
+		return nil
+	}, err
 }

@@ -22,6 +22,12 @@ func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == "hold" {
 		main()
 	}
+	if len(os.Args) > 1 && os.Args[1] == "application" {
+		if err := runApplication(os.Args[2], os.Args[3]); err != nil {
+			panic(err)
+		}
+		return
+	}
 	proctest.DefaultSignals()
 	code := m.Run()
 	if code == 0 {

@@ -16,6 +16,9 @@ func (c *runConfig) plan(cl commandLine) error {
 	if c.settings.schedule != "" {
 		return c.read(cl)
 	}
+	if len(c.workloadArgs) == 0 && slices.Contains(c.faults, "all") {
+		kinds = nemesis.Possible(kinds, nemesis.Owner)
+	}
 	c.chooseNode(kinds)
 	kinds, err = c.possible(kinds)
 	if err != nil {

@@ -78,6 +78,8 @@ Faults marked * require chaosnode, a built-in node with an injectable clock and 
 such a fault, or the group clock, disk or slow, or pass --node chaosnode. Otherwise it runs
 leasenode, and omits these faults from "all" and "process".
 
+Owner faults apply to --workload-command. Each runs once, after the other faults.
+
 Exit codes: 0 all checks passed, 1 violation, 2 usage error, 3 harness error or
 inconclusive check.`,
 		Example: `  leasenode-chaos --time 60s --seed 7

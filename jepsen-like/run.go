@@ -61,7 +61,7 @@ func announce(w io.Writer, c runConfig) {
 		what += ", injected bug (" + c.broken + ")"
 	}
 	fmt.Fprintf(w, "%s, %d clients, %d holders, %d faults in %v, seed %d\ndirectory: %s\n",
-		what, c.clients, c.holders, len(c.schedule.Steps), c.schedule.Time, c.seed, c.out)
+		what, c.clients, c.holders, len(c.schedule.Steps)+len(c.schedule.Takeovers), c.schedule.Time, c.seed, c.out)
 	if len(c.omitted) > 0 {
 		fmt.Fprintf(w, "omitted faults: %s\n", omittedText(c.omitted))
 	}

@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -85,6 +86,7 @@ func (t *chaosRun) info(began time.Time) history.Info {
 		Name: "chaos", Seed: int64(t.seed), Began: began, Length: t.now(),
 		Options: map[string]string{optionNode: t.node, optionRerun: t.rerun, optionRecovery: t.recovery.String()},
 	}
+	info.Options[optionClients], info.Options[optionHolders] = fmt.Sprint(t.clients), fmt.Sprint(t.holders)
 	if t.broken != "" {
 		info.Options[optionBroken] = t.broken
 	}
@@ -140,6 +142,9 @@ func (t *chaosRun) runOn(ctx context.Context, sys system) error {
 	}
 	t.loaded = true
 	failed := t.underLoad(ctx, sys)
+	if failed == nil {
+		failed = t.forceTakeovers(ctx)
+	}
 	t.interrupted = ctx.Err() != nil
 	failed = errors.Join(failed, t.ps.stop())
 	t.ledger.Close()
@@ -243,9 +248,28 @@ func (t *chaosRun) underLoad(ctx context.Context, sys system) error {
 	all.Go(func() {
 		progress{out: t.out, length: t.now() + t.schedule.Time, now: t.now, counters: t.counters, ledger: t.ledger}.loop(load)
 	})
-	return nemesis.Run(ctx, t.schedule, target{sys, t.ps}, nemesis.Hooks{
+	err := nemesis.Run(ctx, t.schedule, target{sys, t.ps}, nemesis.Hooks{
 		Now: t.now, Fault: t.counters.AddFault, Active: t.counters.setActive, Healed: t.measure,
 	})
+	if err == nil {
+		poll(ctx, t.recovery, t.hasEvidence)
+	}
+	return err
+}
+
+// hasEvidence reports whether the built-in clients and holders have produced the evidence that a
+// short run on a slow machine may lack: a stale read, and writes by two owners of a key.
+func (t *chaosRun) hasEvidence() bool {
+	run := t.counters.Run()
+	read := slices.ContainsFunc(run.Ops, func(op history.Op) bool { return op.Kind == history.GetStale && op.Outcome == history.OK })
+	writers, changed := map[string]string{}, false
+	for _, w := range run.Writes {
+		if w.Accepted {
+			changed = changed || writers[w.Key] != "" && writers[w.Key] != w.Holder
+			writers[w.Key] = w.Holder
+		}
+	}
+	return (read || t.clients == 0) && (changed || t.holders < 2 || len(t.workloadArgs) > 0)
 }
 
 // measure records each node's recovery time after a phase.

@@ -70,7 +70,7 @@ const (
 
 func (s *settings) define(flags *pflag.FlagSet) {
 	flags.IntVar(&s.nodes, "nodes", 3, "number of nodes: 1, 3, 5, 7 or 9")
-	flags.DurationVar(&s.time, "time", defaultTime, "duration of the run; slow recoveries extend it")
+	flags.DurationVar(&s.time, "time", defaultTime, "duration of the run; slow recoveries and owner faults extend it")
 	flags.StringSliceVar(&s.faults, "faults", []string{"all"}, "faults or groups to inject, or all or none")
 	flags.Uint64Var(&s.seed, "seed", 0, "seed for faults and operations (default: random)")
 	flags.Float64Var(&s.intensity, "intensity", 1.5, "average number of concurrent faults")
@@ -122,6 +122,9 @@ func (s settings) resolve(cl commandLine) (runConfig, error) {
 	}
 	if err := c.plan(cl); err != nil {
 		return c, err
+	}
+	if len(c.schedule.Takeovers) > 0 && len(c.workloadArgs) == 0 {
+		return c, usagef("faults %v require --workload-command", c.schedule.Takeovers)
 	}
 	if c.out == "" {
 		c.out = filepath.Join(os.TempDir(), fmt.Sprintf("leasenode-chaos-%d-%s", c.seed, time.Now().Format("20060102-150405")))

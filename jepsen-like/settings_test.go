@@ -41,6 +41,7 @@ func TestUsage(t *testing.T) {
 		"--endpoints nowhere":                      `--endpoints: invalid address "nowhere"`,
 		"--endpoints a:1 --nodes 3":                "--endpoints and --nodes are mutually exclusive",
 		"--endpoints a:1 --faults kill":            "--endpoints and --faults are mutually exclusive",
+		"--faults kill-owner":                      "require --workload-command",
 		"--workload-keys 2":                        "require --workload-command",
 		"--workload-command true --holders 2":      "--holders and --workload-command are mutually exclusive",
 		"--schedule /no/such/file":                 "--schedule: open",

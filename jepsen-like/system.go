@@ -19,11 +19,17 @@ type system interface {
 	nodeTarget
 	// endpoints are the client addresses, in the order of the nodes.
 	endpoints() []string
-	// webEndpoints are the same for HTTP, as URLs; nil if there are none.
-	webEndpoints() []string
+	// openRoute returns the endpoints for one instance of a workload.
+	openRoute() (route, error)
 	// administer has the operator repair the membership until ctx ends.
 	administer(ctx context.Context)
 	close() error
+}
+
+// route is how one instance reaches the cluster.
+type route struct {
+	endpoints, webEndpoints []string
+	partition               func() (heal func()) // nil for an existing cluster
 }
 
 // nodeTarget is the part of a [faults.Target] that is about nodes.
@@ -58,9 +64,16 @@ type started struct {
 }
 
 func (s started) endpoints() []string            { return s.Endpoints() }
-func (s started) webEndpoints() []string         { return s.WebEndpoints() }
 func (s started) administer(ctx context.Context) { s.operator.Run(ctx) }
 func (s started) close() error                   { return errors.Join(s.Close(), s.client.Close()) }
+
+func (s started) openRoute() (route, error) {
+	r, err := s.OpenRoute()
+	if err != nil {
+		return route{}, err
+	}
+	return route{r.Endpoints(), r.WebEndpoints(), func() func() { return s.Partition(r) }}, nil
+}
 
 // open starts a cluster, or attaches to the one at --endpoints.
 func (t *chaosRun) open(ctx context.Context) (system, error) {
@@ -91,7 +104,7 @@ func (t *chaosRun) open(ctx context.Context) (system, error) {
 type attached []string
 
 func (a attached) endpoints() []string        { return a }
-func (a attached) webEndpoints() []string     { return nil }
+func (a attached) openRoute() (route, error)  { return route{endpoints: a}, nil }
 func (a attached) administer(context.Context) {}
 func (a attached) close() error               { return nil }
 func (a attached) Nodes() int                 { return len(a) }
@@ -140,10 +153,14 @@ func (t *chaosRun) holderSpec(n int, sys system) (holderSpec, error) {
 	p := holderSpec{name: holderName(n), log: filepath.Join(t.dir, "holders", holderName(n)+".log")}
 	addrs, resource := strings.Join(sys.endpoints(), ","), filepath.Join(t.dir, "resource")
 	if len(t.runConfig.workloadArgs) > 0 {
-		p.args = t.runConfig.workloadArgs
+		r, err := sys.openRoute()
+		if err != nil {
+			return p, err
+		}
+		p.args, p.partition = t.runConfig.workloadArgs, r.partition
 		p.env = []string{
-			"LEASENODE_ENDPOINTS=" + addrs, "LEASENODE_KEY=" + t.keysOf(n)[0], "LEASENODE_HOLDER=" + p.name,
-			"LEASENODE_RESOURCE=" + resource, "LEASENODE_WEB_ENDPOINTS=" + strings.Join(sys.webEndpoints(), ","),
+			"LEASENODE_ENDPOINTS=" + strings.Join(r.endpoints, ","), "LEASENODE_KEY=" + t.keysOf(n)[0], "LEASENODE_HOLDER=" + p.name,
+			"LEASENODE_RESOURCE=" + resource, "LEASENODE_WEB_ENDPOINTS=" + strings.Join(r.webEndpoints, ","),
 		}
 		return p, nil
 	}

@@ -11,7 +11,7 @@ import (
 func TestCorrectWorkloadPasses(t *testing.T) {
 	t.Parallel()
 	r := chaosWith(t, t.Context(), "--workload-command", binaries.Example(t), "--workload-keys", "2", "--workload-instances", "2",
-		"--clients", "1", "--time", testsize.Pick("9s", "5s"), "--seed", "6", "--faults", "pause-holder,kill-leader")
+		"--clients", "1", "--time", testsize.Pick("5s", "2s"), "--seed", "6", "--faults", "pause-owner,kill-leader")
 	r.expect(t, exitPass, "PASS", "4 holders", "--workload-command "+binaries.Example(t))
 }
 
@@ -25,7 +25,7 @@ func TestTheHolderInJavaScriptPasses(t *testing.T) {
 		t.Fatal(err)
 	}
 	r := chaosWith(t, t.Context(), "--workload-command", "node "+script, "--workload-instances", "3",
-		"--clients", "1", "--time", "45s", "--seed", "6", "--faults", "pause-holder,kill-leader,isolate-leader,client-cut")
+		"--clients", "1", "--time", "20s", "--seed", "6", "--faults", "owner,pause-holder,kill-leader,isolate-leader,client-cut")
 	r.expect(t, exitPass, "PASS", "3 holders")
 }
 

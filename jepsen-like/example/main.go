@@ -25,7 +25,7 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/reporter"
 )
 
-// ttl is short so that faults cause failovers. See [holder.Config] for production values.
+// ttl is short so that brief faults cause failovers too. See [holder.Config] for production values.
 const ttl = time.Second
 
 func main() {

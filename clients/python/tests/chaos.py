@@ -4,6 +4,7 @@ An argument makes it claim each lease for that many seconds too long, which the 
 """
 
 import contextlib
+import fcntl
 import os
 import signal
 import sys
@@ -13,6 +14,20 @@ import time
 import leasenode
 
 EXCESS_NS = int(float(sys.argv[1]) * 1e9) if len(sys.argv) > 1 else 0
+
+
+def write(lease: leasenode.Lease) -> None:
+    """Writes to a fenced resource: a file with the token of every attempt."""
+    with open(os.path.join(os.environ["LEASENODE_RESOURCE"], lease.key.encode().hex()), "a+") as file:
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:  # a paused instance may have the lock
+            return
+        file.seek(0)
+        tokens = [int(line) for line in file]
+        print(lease.epoch, file=file, flush=True)
+        decision = "accepted" if lease.epoch >= max(tokens, default=0) else "rejected"
+        print("wrote", lease.epoch, len(tokens) + 1, time.monotonic_ns(), decision, lease.key, flush=True)
 
 
 def work(lease: leasenode.Lease) -> None:
@@ -26,7 +41,8 @@ def work(lease: leasenode.Lease) -> None:
         if not left:
             return report("fenced", before + EXCESS_NS)
         report("held", time.monotonic_ns(), before + left + EXCESS_NS)
-        lease.wait(0.02)
+        write(lease)
+        lease.wait(0.05)
     report("released", time.monotonic_ns() + EXCESS_NS)
 
 
@@ -37,7 +53,7 @@ def exit_with_harness() -> None:
 
 signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
 threading.Thread(target=exit_with_harness, daemon=True).start()
-client = leasenode.Client(os.environ["LEASENODE_WEB_ENDPOINTS"].split(","))
+client = leasenode.Client(os.environ["LEASENODE_WEB_ENDPOINTS"].split(","), fixed_endpoints=True)
 holder = leasenode.Holder(client, owner=os.environ["LEASENODE_HOLDER"], ttl=2)
 print("leasenode-workload 1", flush=True)
 while True:

@@ -1,9 +1,11 @@
 // A workload for the chaos harness (see docs/guides/chaos-testing.md). It holds a key and reports its
-// local view on stdout:
+// local view and its writes on stdout:
 //
 //     make chaos HOLDER=typescript
 //
 // The optional argument overruns each lease by that many milliseconds, a bug that the checker must catch.
+
+import { appendFileSync, readFileSync } from 'node:fs';
 
 import { Client, Holder } from 'leasenode';
 
@@ -17,6 +19,17 @@ process.stdin.on('end', () => process.exit()).resume(); // the harness is gone
 const now = () => process.hrtime.bigint();
 const print = (...words) => process.stdout.write(`${words.join(' ')}\n`);
 
+/** Writes to a fenced resource: a file of all attempts, whose order decides which are accepted. */
+function write(epoch) {
+  const path = `${process.env.LEASENODE_RESOURCE}/${encodeURIComponent(key)}`;
+  const attempt = `${epoch} ${owner}`;
+  appendFileSync(path, `${attempt}\n`);
+  const attempts = readFileSync(path, 'utf8').split('\n');
+  const earlier = attempts.slice(0, attempts.lastIndexOf(attempt));
+  const stale = earlier.some((line) => Number.parseInt(line, 10) > epoch);
+  print('wrote', epoch, earlier.length + 1, now(), stale ? 'rejected' : 'accepted', key);
+}
+
 /** Works for two seconds, or until the lease is not held any more. */
 async function work(lease) {
   for (const end = performance.now() + 2000; performance.now() < end && !stop.signal.aborted;) {
@@ -27,7 +40,8 @@ async function work(lease) {
       return;
     }
     print('held', lease.epoch, now(), before + left + tooLong, key);
-    await new Promise((resolve) => { setTimeout(resolve, 20); });
+    write(lease.epoch);
+    await new Promise((resolve) => { setTimeout(resolve, 50); });
   }
   print('released', lease.epoch, now() + tooLong, key);
 }

@@ -27,6 +27,11 @@ type Options struct {
 	Recovery time.Duration
 	// Shared means that other clients use the cluster and may retire their own keys.
 	Shared bool
+	// Application means that the holders are a user's workload, which must stop when a lease ends.
+	Application bool
+	// RequireEvidence makes a check that examined nothing [Unknown] instead of [Skipped]. Leave it
+	// unset only for a run that is one of many.
+	RequireEvidence bool
 	// Skip maps the names of checkers to skip to the reason.
 	Skip map[string]string
 }
@@ -117,6 +122,32 @@ func (f *checkResult) note(format string, args ...any) {
 	f.Notes = append(f.Notes, fmt.Sprintf(format, args...))
 }
 
+// requireEvidence withdraws the pass of a check that examined nothing.
+func (f *checkResult) requireEvidence(required bool) {
+	switch {
+	case f.Status != Pass || f.Examined > 0:
+	case required:
+		f.unknown("no evidence: %s", advice(f.Name))
+	default:
+		f.Status = Skipped
+		f.note("no evidence")
+	}
+}
+
+// advice says how to obtain evidence for a check.
+func advice(check string) string {
+	switch check {
+	case "exclusion", "local-views":
+		return `two instances must report "held" for one key; include owner in --faults`
+	case "fencing":
+		return `two owners of one key must report "wrote"; include owner in --faults`
+	case "takeover":
+		return "a running instance must lose its key to another; include pause-owner in --faults"
+	default:
+		return "increase --time or --clients"
+	}
+}
+
 // Run applies all checkers to run, which it does not modify.
 func Run(run history.Run, o Options) Verdict {
 	began := time.Now()
@@ -131,9 +162,10 @@ func Run(run history.Run, o Options) Verdict {
 		{"fresh-reads", "A linearizable read reflects every change acknowledged before it started.", "reads", freshReads},
 		{"stale-reads", "A stale read returns a state that once existed.", "reads", staleReads},
 		{"epochs", "Each epoch is granted once, to one owner and request. Epochs increase by one.", "records", epochs},
-		{"exclusion", "No two holders consider themselves the owner of a key at the same time.", "local views", exclusion},
+		{"exclusion", "No two holders consider themselves the owner of a key at the same time.", "changes of owner", exclusion},
 		{"local-views", "No holder considers a lease valid after it has ended, or for longer than was granted.", "local views", localViews},
-		{"fencing", "The resource accepts only granted fencing tokens, in non-decreasing order.", "writes", fencing},
+		{"fencing", "The resource accepts only granted fencing tokens, in non-decreasing order.", "changes of token", fencing},
+		{"takeover", "The application stops writing when it releases or loses a lease.", "lost leases", takeover},
 		{"floor", "The forgotten floor never decreases, and advances only through a forget.", "records", floor},
 		{"history", "The stored history has all acknowledged changes and held grants, in order, and nothing unrequested.", "entries", storedHistory},
 		{"durability", "The final records reflect every acknowledged change.", "records", durability},
@@ -149,6 +181,7 @@ func Run(run history.Run, o Options) Verdict {
 			f.note("%s", reason)
 		} else {
 			c.look(s, f)
+			f.requireEvidence(o.RequireEvidence)
 		}
 		v.Checks = append(v.Checks, f.Check)
 	}

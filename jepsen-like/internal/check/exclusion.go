@@ -17,13 +17,18 @@ func exclusion(s *subject, f *checkResult) {
 		if b.Until > b.From {
 			byKey[b.Key] = append(byKey[b.Key], b)
 		}
-		f.Examined++
 	}
 	for _, key := range slices.Sorted(maps.Keys(byKey)) {
 		views := byKey[key]
 		slices.SortStableFunc(views, func(a, b history.LocalView) int { return cmp.Compare(a.From, b.From) })
 		s.overlaps(views, f)
+		for i, next := range views[1:] {
+			if next.Holder != views[i].Holder {
+				f.Examined++
+			}
+		}
 	}
+	f.note("%d local views", len(s.run.LocalViews))
 }
 
 // heldGrant identifies the grant of a local view.

@@ -14,13 +14,12 @@ func fencing(s *subject, f *checkResult) {
 	byKey := map[string][]history.Write{}
 	for _, w := range s.run.Writes {
 		byKey[w.Key] = append(byKey[w.Key], w)
-		f.Examined++
 	}
 	accepted := 0
 	for _, key := range slices.Sorted(maps.Keys(byKey)) {
 		writes := byKey[key]
 		slices.SortStableFunc(writes, func(a, b history.Write) int { return cmp.Compare(a.Seq, b.Seq) })
-		numbering(key, writes, f)
+		s.numbering(key, writes, f)
 		var highest history.Write
 		for _, w := range writes {
 			if !s.grants[key].possible(w.Token, "") {
@@ -37,31 +36,37 @@ func fencing(s *subject, f *checkResult) {
 				})
 				continue
 			}
+			if highest.Token > 0 && w.Token > highest.Token {
+				f.Examined++
+			}
 			highest = w
 		}
 	}
-	f.note("%d accepted, %d rejected", accepted, f.Examined-accepted)
+	f.note("%d accepted, %d rejected", accepted, len(s.run.Writes)-accepted)
 }
 
 // numbering checks that a key's sorted writes are numbered consecutively from 1, and that only
-// stale tokens were rejected. A gap is inconclusive: the writer may have been killed before it
-// reported.
-func numbering(key string, writes []history.Write, f *checkResult) {
+// stale tokens were rejected. A gap is inconclusive, unless a fault ended the writer before it
+// could report.
+func (s *subject) numbering(key string, writes []history.Write, f *checkResult) {
 	last := map[string]history.Write{} // of each holder
 	var highest uint64
-	missing := 0
+	missing, unexplained := 0, 0
 	for i, w := range writes {
 		wrong := func(format string, args ...any) {
 			f.violation(Violation{Key: key, From: w.At, Until: w.At, Text: fmt.Sprintf("write %d by %q with token %d ", w.Seq, w.Holder, w.Token) + fmt.Sprintf(format, args...)})
 		}
-		before := 0
+		var before history.Write
 		if i > 0 {
-			before = writes[i-1].Seq
+			before = writes[i-1]
 		}
-		if w.Seq < 1 || w.Seq == before {
+		if w.Seq < 1 || w.Seq == before.Seq {
 			wrong("has a duplicate or missing sequence number")
 		}
-		missing += max(0, w.Seq-before-1)
+		gap := max(0, w.Seq-before.Seq-1)
+		if missing += gap; gap > 0 && !s.endedWhileWriting(before, w) {
+			unexplained += gap
+		}
 		if own := last[w.Holder]; w.At < own.At || w.At < 0 {
 			wrong("has an earlier time than write %d", own.Seq)
 		}
@@ -70,7 +75,14 @@ func numbering(key string, writes []history.Write, f *checkResult) {
 		}
 		last[w.Holder], highest = w, max(highest, w.Token)
 	}
-	if missing > 0 {
-		f.unknown("%d writes for key %q were not reported", missing, key)
+	if unexplained > 0 {
+		f.unknown("%d writes for key %q were not reported", unexplained, key)
 	}
+}
+
+// endedWhileWriting reports whether a fault ended a holder that may have written between two writes.
+func (s *subject) endedWhileWriting(before, after history.Write) bool {
+	return slices.ContainsFunc(s.run.Events, func(e history.NodeEvent) bool {
+		return e.What == history.HolderEnded && e.At >= before.At && (e.At <= after.At || e.Node == before.Holder)
+	})
 }

@@ -23,10 +23,12 @@ func localViews(s *subject, f *checkResult) {
 	ofGrants := watchedGrants(s, progress)
 	bounded := 0
 	for _, b := range s.run.LocalViews {
-		f.Examined++
 		l := ofGrants[grantID{b.Key, b.Epoch}]
 		if l == nil {
 			continue
+		}
+		if l.over > 0 || l.whole {
+			f.Examined++
 		}
 		if l.over > 0 && b.Until > l.over+rounding && !s.grants[b.Key].evictedImmediately(b.Epoch, l.over) {
 			f.violation(Violation{Key: b.Key, From: l.over, Until: b.Until, Text: fmt.Sprintf(

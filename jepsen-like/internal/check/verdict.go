@@ -19,6 +19,14 @@ const (
 	Skipped Status = "skipped"
 )
 
+// Label returns the status as the verdict of a run: PASS, FAIL or INCONCLUSIVE.
+func (s Status) Label() string {
+	if s == Unknown {
+		return "INCONCLUSIVE"
+	}
+	return strings.ToUpper(string(s))
+}
+
 // Violation is one breach of a guarantee.
 type Violation struct {
 	Check string `json:"check"`
@@ -39,7 +47,8 @@ type Check struct {
 	// Guarantee is the property that the checker tests.
 	Guarantee string `json:"guarantee"`
 	Status    Status `json:"status"`
-	// Examined counts the checked items, and Unit names them, for example "responses".
+	// Examined counts the evidence: the items that could have shown a violation. A check without any
+	// does not pass. Unit names them, for example "responses".
 	Examined int    `json:"examined"`
 	Unit     string `json:"unit"`
 	// Found counts the violations; Violations has the first [MaxViolations] of them.
@@ -94,11 +103,11 @@ func (v Verdict) Check(name string) Check {
 	return Check{}
 }
 
-// Summary formats the verdict: PASS, FAIL or UNKNOWN, then each checker with its first violations.
+// Summary formats the verdict: its label, then each checker with its first violations.
 func (v Verdict) Summary() string {
 	const shown = 3
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s\n", strings.ToUpper(string(v.Status())))
+	fmt.Fprintf(&b, "%s\n", v.Status().Label())
 	for _, c := range v.Checks {
 		fmt.Fprintf(&b, "  %-7s  %-12s  %d %s", c.Status, c.Name, c.Examined, c.Unit)
 		for _, note := range c.Notes {

@@ -132,6 +132,9 @@ func (c *Cluster) prepare() error {
 	if err != nil {
 		return err
 	}
+	if c.cfg.Program != Leasenode {
+		at.webs = nil
+	}
 	if c.network, err = openNetwork(at); err != nil {
 		return err
 	}
@@ -169,7 +172,7 @@ func (c *Cluster) arguments(m *member, peer, list string) []string {
 	}
 	args = append(args,
 		"--id", m.id, "--data-dir", m.dir, "--peer-addr", peer, "--cluster", list,
-		"--api-addr", c.network.clients[m.index].Addr(), "--api-listen", m.api,
+		"--api-addr", c.Endpoints()[m.index], "--api-listen", m.api,
 	)
 	if dial := c.network.dialFlag(m.index); dial != "" {
 		args = append(args, "--dial", dial)
@@ -210,13 +213,7 @@ func (c *Cluster) Names() []string {
 }
 
 // Endpoints returns the addresses of the client proxies, in node order.
-func (c *Cluster) Endpoints() []string {
-	var addrs []string
-	for _, p := range c.network.clients {
-		addrs = append(addrs, p.Addr())
-	}
-	return addrs
-}
+func (c *Cluster) Endpoints() []string { return c.network.advertised.Endpoints() }
 
 // Direct returns the nodes' own client addresses, in order. They bypass network faults.
 func (c *Cluster) Direct() []string {

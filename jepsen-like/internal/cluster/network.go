@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/leasenode/leasenode/internal/base/portblock"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
@@ -15,10 +16,12 @@ type network struct {
 	// links is indexed by sender and receiver, and peers by dialer and listener.
 	links [][]*proxy.Link
 	peers [][]*proxy.Proxy
-	// toClients and fromClients are the links between all clients and a node.
-	toClients, fromClients []*proxy.Link
-	// clients are the gRPC proxies, and webs the HTTP proxies.
-	clients, webs []*proxy.Proxy
+	at    addresses
+	// advertised is the route whose addresses the nodes report to clients.
+	advertised *Route
+
+	mu     sync.Mutex
+	routes []*Route // including advertised
 }
 
 // addresses holds the listen addresses of the nodes and the proxies.
@@ -37,48 +40,44 @@ func nodeName(i int) string { return fmt.Sprintf("n%d", i+1) }
 
 // openNetwork starts the proxies. It cleans up after an error.
 func openNetwork(at addresses) (*network, error) {
-	n := len(at.peers)
-	w := &network{links: make([][]*proxy.Link, n), peers: make([][]*proxy.Proxy, n)}
+	n, listen := len(at.peers), at.proxies
+	w := &network{at: at, advertised: &Route{}, links: make([][]*proxy.Link, n), peers: make([][]*proxy.Proxy, n)}
 	for from := range n {
 		w.peers[from] = make([]*proxy.Proxy, n)
 		for range n {
 			w.links[from] = append(w.links[from], proxy.NewLink())
 		}
-		w.toClients = append(w.toClients, proxy.NewLink())
-		w.fromClients = append(w.fromClients, proxy.NewLink())
 	}
 	for from := range n {
 		for to := range n {
-			cfg := proxy.Config{Listen: at.proxies[from*n+to], Target: at.peers[to], Forth: w.links[from][to], Back: w.links[to][from]}
-			if from == to { // the unused diagonal serves clients
-				cfg.Target, cfg.Forth, cfg.Back = at.apis[to], w.fromClients[to], w.toClients[to]
+			if from == to {
+				continue
 			}
-			p, err := proxy.Open(cfg)
+			p, err := proxy.Open(proxy.Config{Listen: listen[0], Target: at.peers[to], Forth: w.links[from][to], Back: w.links[to][from]})
 			if err != nil {
 				w.close()
 				return nil, err
 			}
-			if from == to {
-				w.clients = append(w.clients, p)
-			} else {
-				w.peers[from][to] = p
-			}
+			w.peers[from][to], listen = p, listen[1:]
 		}
 	}
-	for node, addr := range at.webs {
-		p, err := proxy.Open(proxy.Config{Listen: at.proxies[n*n+node], Target: addr, Forth: w.fromClients[node], Back: w.toClients[node]})
-		if err != nil {
-			w.close()
-			return nil, err
-		}
-		w.webs = append(w.webs, p)
+	if err := w.openRoute(w.advertised, listen); err != nil {
+		w.advertised.close()
+		w.close()
+		return nil, err
 	}
 	return w, nil
 }
 
 // proxiesOf returns the proxies in front of a node.
 func (w *network) proxiesOf(node int) []*proxy.Proxy {
-	proxies := []*proxy.Proxy{w.clients[node], w.webs[node]}
+	var proxies []*proxy.Proxy
+	for _, r := range w.allRoutes() {
+		proxies = append(proxies, r.apis[node])
+		if r.webs != nil {
+			proxies = append(proxies, r.webs[node])
+		}
+	}
 	for from := range w.peers {
 		if from != node {
 			proxies = append(proxies, w.peers[from][node])
@@ -106,8 +105,8 @@ func (w *network) down(node int) {
 }
 
 func (w *network) close() {
-	for _, p := range slices.Concat(w.clients, w.webs) {
-		p.Close()
+	for _, r := range w.allRoutes() {
+		r.close()
 	}
 	for _, row := range w.peers {
 		for _, p := range row {
@@ -118,16 +117,10 @@ func (w *network) close() {
 	}
 }
 
-// WebEndpoints returns the URLs of the HTTP proxies, in node order. It returns nil for chaosnode.
-func (c *Cluster) WebEndpoints() []string {
-	if c.cfg.Program != Leasenode {
-		return nil
-	}
-	var urls []string
-	for _, p := range c.network.webs {
-		urls = append(urls, "http://"+p.Addr())
-	}
-	return urls
+func (w *network) allRoutes() []*Route {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return slices.Clone(w.routes)
 }
 
 // SetLink implements [faults.Target].
@@ -137,6 +130,7 @@ func (c *Cluster) SetLink(from, to int, state faults.LinkState) {
 
 // SetClientLink implements [faults.Target]: both directions get the state.
 func (c *Cluster) SetClientLink(node int, state faults.LinkState) {
-	c.network.fromClients[node].Set(state)
-	c.network.toClients[node].Set(state)
+	for _, r := range c.network.allRoutes() {
+		r.set(node, state)
+	}
 }

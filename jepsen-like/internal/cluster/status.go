@@ -82,7 +82,7 @@ func (c *Cluster) Ready(ctx context.Context) error {
 }
 
 func (c *Cluster) readyOne(ctx context.Context, m *member) error {
-	client, err := client.Dial([]string{c.network.clients[m.index].Addr()}, client.WithFixedEndpoints())
+	client, err := client.Dial([]string{c.Endpoints()[m.index]}, client.WithFixedEndpoints())
 	if err != nil {
 		return err
 	}

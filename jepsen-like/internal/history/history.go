@@ -160,6 +160,8 @@ type LocalView struct {
 	Epoch  uint64        `json:"epoch"`
 	From   time.Duration `json:"from"`
 	Until  time.Duration `json:"until"`
+	// Released is set if the view ended because the holder gave up a valid lease.
+	Released bool `json:"released,omitempty"`
 }
 
 // Write is one attempt to write to the fenced resource of a key.
@@ -190,6 +192,12 @@ type NodeEvent struct {
 	// Detail is the exit code and last log line for "exited", or the failpoint for "killed".
 	Detail string `json:"detail,omitempty"`
 }
+
+// The events of owner faults.
+const (
+	HolderEnded = "ended by a fault" // killed or terminated
+	NoTakeover  = "no takeover"      // Detail has the reason
+)
 
 // Canary is the Node of the events of the workload that observes a slow cluster.
 const Canary = "canary"

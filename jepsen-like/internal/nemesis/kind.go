@@ -23,6 +23,7 @@ const (
 	Disk      Group = "disk"      // disk errors and delays
 	Members   Group = "members"   // membership changes
 	Slow      Group = "slow"      // delays that the cluster must tolerate without an outage
+	Owner     Group = "owner"     // faults that last until another instance takes over; see [Schedule.Takeovers]
 )
 
 // The kinds of fault. A leader fault targets the node that leads when it starts.
@@ -82,6 +83,11 @@ const (
 	SlowClients  Kind = "slow-clients"
 	SlowDisks    Kind = "slow-disks"
 	StalledDisks Kind = "stalled-disks"
+
+	PartitionOwner Kind = "partition-owner"
+	PauseOwner     Kind = "pause-owner"
+	TerminateOwner Kind = "terminate-owner"
+	KillOwner      Kind = "kill-owner"
 )
 
 // About describes a fault for the help text.
@@ -130,7 +136,7 @@ func Kinds() []About {
 		{Kind: PauseNode, Group: Pause, Text: "pause a node (SIGSTOP), then resume it"},
 		{Kind: PauseLeader, Group: Pause, Text: "pause the leader"},
 		{Kind: PauseMajority, Group: Pause, Text: "pause a majority of the nodes"},
-		{Kind: PauseHolder, Group: Pause, Text: "pause a holder, usually until its lease has expired"},
+		{Kind: PauseHolder, Group: Pause, Text: "pause a random holder for up to 4 s"},
 
 		{Kind: ClockFast, Group: Clock, Text: "run clocks 2% to 10% fast"},
 		{Kind: ClockSlow, Group: Clock, Text: "run clocks 2% to 15% slow"},
@@ -152,6 +158,11 @@ func Kinds() []About {
 		{Kind: SlowClients, Group: Slow, Text: "delay client round trips by up to 1.8 s"},
 		{Kind: SlowDisks, Group: Slow, Text: "delay log writes by up to 500 ms"},
 		{Kind: StalledDisks, Group: Slow, Text: "stall disks for up to 3 s"},
+
+		{Kind: PartitionOwner, Group: Owner, Text: "partition a key's owner from the cluster until a takeover"},
+		{Kind: PauseOwner, Group: Owner, Text: "pause a key's owner until a takeover"},
+		{Kind: TerminateOwner, Group: Owner, Text: "stop a key's owner (SIGTERM), and restart it after a takeover"},
+		{Kind: KillOwner, Group: Owner, Text: "kill a key's owner, and restart it after a takeover"},
 	}
 }
 
@@ -203,7 +214,7 @@ func inOrder(kinds []Kind) []Kind {
 }
 
 func groupNames() string {
-	return strings.Join([]string{string(Partition), string(Network), string(Client), string(Process), string(Pause), string(Clock), string(Disk), string(Members), string(Slow)}, ", ")
+	return strings.Join([]string{string(Partition), string(Network), string(Client), string(Process), string(Pause), string(Clock), string(Disk), string(Members), string(Slow), string(Owner)}, ", ")
 }
 
 func kindNames() string {

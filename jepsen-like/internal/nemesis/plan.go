@@ -39,6 +39,12 @@ func Plan(o Options) Schedule {
 		o.Intensity = defaultIntensity
 	}
 	s := Schedule{Seed: o.Seed, Nodes: o.Nodes, Holders: o.Holders, Time: o.Time, Steps: []Step{}}
+	for _, kind := range o.Kinds {
+		if GroupOf(kind) == Owner {
+			s.Takeovers = append(s.Takeovers, kind)
+		}
+	}
+	o.Kinds = Possible(o.Kinds, Owner)
 	p := planner{Options: o, random: rand.New(rand.NewPCG(o.Seed, 0x6e656d6573697300))}
 	phases := max(1, int((o.Time+o.PhaseTime/2)/o.PhaseTime))
 	slow, slowPhases := p.splitSlow(phases)

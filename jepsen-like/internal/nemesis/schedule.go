@@ -52,6 +52,9 @@ type Schedule struct {
 	Phases []Phase `json:"phases"`
 	// Steps is sorted by start time.
 	Steps []Step `json:"steps"`
+	// Takeovers are the faults of the group [Owner]. Their targets and durations depend on the
+	// workload, so the caller injects them, in order, after [Run].
+	Takeovers []Kind `json:"takeovers,omitempty"`
 }
 
 // Decode parses and validates a JSON schedule.
@@ -74,7 +77,7 @@ func (s Schedule) Encode() ([]byte, error) {
 
 // Kinds returns the kinds that the schedule has, each once, in the order of [Kinds].
 func (s Schedule) Kinds() []Kind {
-	var kinds []Kind
+	kinds := slices.Clone(s.Takeovers)
 	for _, step := range s.Steps {
 		kinds = append(kinds, step.Kind)
 	}
@@ -103,6 +106,11 @@ func (s Schedule) Validate() error {
 			faults = append(faults, fmt.Errorf("step %d (%s at %v): %w", i, step.Kind, step.At, err))
 		}
 	}
+	for _, kind := range s.Takeovers {
+		if GroupOf(kind) != Owner {
+			faults = append(faults, fmt.Errorf("takeovers: %q is not in the group %s", kind, Owner))
+		}
+	}
 	return errors.Join(faults...)
 }
 
@@ -110,6 +118,8 @@ func (s Schedule) validateStep(step Step) error {
 	switch {
 	case GroupOf(step.Kind) == "":
 		return errors.New("unknown fault")
+	case GroupOf(step.Kind) == Owner:
+		return errors.New("belongs in takeovers")
 	case step.At < 0 || step.For < 0 || step.Every < 0:
 		return errors.New("negative duration")
 	case step.Every > 0 && step.Every < time.Millisecond:

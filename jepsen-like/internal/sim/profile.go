@@ -104,6 +104,7 @@ func Plan(seed uint64, nodes int, length time.Duration) nemesis.Schedule {
 	}
 	kinds = slices.DeleteFunc(kinds, func(k nemesis.Kind) bool { return (nemesis.GroupOf(k) == nemesis.Slow) != isSlowSeed(seed) })
 	kinds = slices.DeleteFunc(kinds, func(k nemesis.Kind) bool { return k == nemesis.KillSnapshot || k == nemesis.DiskIsReadOnly })
+	kinds = nemesis.Possible(kinds, nemesis.Owner)
 	if seed%2 == 0 {
 		kinds = nemesis.Possible(kinds, nemesis.Clock)
 	}

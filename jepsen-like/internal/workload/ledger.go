@@ -26,7 +26,8 @@ type Ledger struct {
 	mu         sync.Mutex
 	spans      map[grantEntry]reporter.Span // open views
 	unnumbered []history.Write              // without a sequence number
-	grants     map[reporter.Grant]struct{}
+	grants     map[reporter.Grant]bool      // true once released while valid
+	owners     map[string]Owner             // by key
 }
 
 type grantEntry struct {
@@ -37,7 +38,7 @@ type grantEntry struct {
 // NewLedger returns a Ledger that writes to sink. origin is the holders' clock reading at harness
 // time 0.
 func NewLedger(origin time.Duration, sink LocalViewSink) *Ledger {
-	return &Ledger{origin: origin, sink: sink, spans: map[grantEntry]reporter.Span{}, grants: map[reporter.Grant]struct{}{}}
+	return &Ledger{origin: origin, sink: sink, spans: map[grantEntry]reporter.Span{}, grants: map[reporter.Grant]bool{}, owners: map[string]Owner{}}
 }
 
 // Grants returns the number of distinct grants reported.
@@ -45,6 +46,13 @@ func (l *Ledger) Grants() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return len(l.grants)
+}
+
+// Released reports whether the holder of g gave it up while it was valid.
+func (l *Ledger) Released(g reporter.Grant) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.grants[g]
 }
 
 // Take processes one line of a holder's output.
@@ -83,7 +91,7 @@ func (l *Ledger) closeLocked(of grantEntry) {
 	if span.From < span.Until {
 		l.sink.AddLocalView(history.LocalView{
 			Holder: of.holder, Key: of.grant.Key, Epoch: of.grant.Epoch,
-			From: span.From - l.origin, Until: span.Until - l.origin,
+			From: span.From - l.origin, Until: span.Until - l.origin, Released: l.grants[of.grant],
 		})
 	}
 }
@@ -112,7 +120,8 @@ func (p ledgerPage) Held(g reporter.Grant, span reporter.Span) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	of := grantEntry{p.holder, g}
-	l.grants[g] = struct{}{}
+	l.grants[g] = false
+	l.useLocked(p.holder, g, span.From, 0)
 	if known, ok := l.spans[of]; ok && span.From <= known.Until {
 		l.spans[of] = reporter.Span{From: min(known.From, span.From), Until: max(known.Until, span.Until)}
 		return
@@ -122,17 +131,18 @@ func (p ledgerPage) Held(g reporter.Grant, span reporter.Span) {
 }
 
 // Released implements [HoldSink].
-func (p ledgerPage) Released(g reporter.Grant, at time.Duration) { p.cut(g, at) }
+func (p ledgerPage) Released(g reporter.Grant, at time.Duration) { p.cut(g, at, true) }
 
 // Fenced implements [HoldSink].
-func (p ledgerPage) Fenced(g reporter.Grant, at time.Duration) { p.cut(g, at) }
+func (p ledgerPage) Fenced(g reporter.Grant, at time.Duration) { p.cut(g, at, false) }
 
-func (p ledgerPage) cut(g reporter.Grant, at time.Duration) {
+func (p ledgerPage) cut(g reporter.Grant, at time.Duration, released bool) {
 	l := p.ledger
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	of := grantEntry{p.holder, g}
 	if span, ok := l.spans[of]; ok {
+		l.grants[g] = released && at < span.Until
 		l.spans[of] = reporter.Span{From: span.From, Until: min(span.Until, at)}
 		l.closeLocked(of)
 	}
@@ -143,6 +153,7 @@ func (p ledgerPage) Wrote(w reporter.Write) {
 	l := p.ledger
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.useLocked(p.holder, reporter.Grant{Key: w.Key, Epoch: w.Token}, w.At, 1)
 	w.At -= l.origin
 	if w.Seq == 0 {
 		l.unnumbered = append(l.unnumbered, history.Write(w))

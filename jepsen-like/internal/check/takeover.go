@@ -1,0 +1,137 @@
+package check
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// Writes in flight may arrive after a takeover, in any number and with any delay. A holder has
+// failed to stop only if they keep coming: in more than maxLateRounds rounds that are at least
+// roundInterval apart, while the new owner makes progress in between.
+const (
+	maxLateRounds = 5
+	roundInterval = 100 * time.Millisecond
+)
+
+// minObserved is how long a former owner must outlive a takeover to show that it has stopped.
+const minObserved = time.Second
+
+// takeover checks that an application stops working when it releases or loses a lease.
+func takeover(s *subject, f *checkResult) {
+	if !s.options.Application {
+		f.Status = Skipped
+		f.note("the built-in holders write late on purpose")
+		return
+	}
+	writes, views := map[string][]history.Write{}, map[string][]history.LocalView{}
+	for _, w := range s.run.Writes {
+		writes[w.Key] = append(writes[w.Key], w)
+	}
+	for _, v := range s.run.LocalViews {
+		views[v.Key] = append(views[v.Key], v)
+	}
+	byKey, released := heldByKey(s.run), releasedGrants(s.run)
+	for _, key := range slices.Sorted(maps.Keys(byKey)) {
+		k := keyUse{key: key, first: byKey[key], writes: writes[key], views: views[key]}
+		slices.SortStableFunc(k.writes, func(a, b history.Write) int { return cmp.Compare(a.At, b.At) })
+		k.writesAfterRelease(f)
+		for _, g := range slices.SortedFunc(maps.Keys(k.first), held.compare) {
+			k.keepsWriting(g, f)
+			at := k.superseded(g, func(holder string) bool { return holder != g.holder })
+			if at != ever && !released[grantID{key, g.epoch}] && survived(s.run, g.holder, k.first[g], at+minObserved) {
+				f.Examined++
+			}
+		}
+	}
+	for _, e := range s.run.Events {
+		if e.What == history.NoTakeover {
+			f.unknown("%s", e.Detail)
+		}
+	}
+}
+
+// releasedGrants returns the grants that their holders gave up.
+func releasedGrants(run history.Run) map[grantID]bool {
+	released := map[grantID]bool{}
+	for _, v := range run.LocalViews {
+		if v.Released {
+			released[grantID{v.Key, v.Epoch}] = true
+		}
+	}
+	for _, w := range run.Watched {
+		if w.Event == lease.Released.String() {
+			released[grantID{w.Key, w.Epoch}] = true
+		}
+	}
+	return released
+}
+
+// survived reports whether a holder's process existed throughout an interval.
+func survived(run history.Run, holder string, from, until time.Duration) bool {
+	return !slices.ContainsFunc(run.Events, func(e history.NodeEvent) bool {
+		return e.Node == holder && e.What == "exited" && e.At >= from && e.At < until
+	})
+}
+
+// keyUse is what the holders reported about one key.
+type keyUse struct {
+	key    string
+	first  map[held]time.Duration // the first use of each grant
+	writes []history.Write        // in time order
+	views  []history.LocalView
+}
+
+// superseded returns when a holder that matches by first used a later epoch than g's, or ever.
+func (k keyUse) superseded(g held, by func(holder string) bool) time.Duration {
+	at := ever
+	for next, first := range k.first {
+		if next.epoch > g.epoch && by(next.holder) {
+			at = min(at, first)
+		}
+	}
+	return at
+}
+
+// writesAfterRelease finds holders that released a valid lease before their work had ended.
+func (k keyUse) writesAfterRelease(f *checkResult) {
+	for _, v := range k.views {
+		if !v.Released {
+			continue
+		}
+		late := func(w history.Write) bool { return w.Holder == v.Holder && w.Token == v.Epoch && w.At > v.Until }
+		if i := slices.IndexFunc(k.writes, late); i >= 0 {
+			f.violation(Violation{Key: k.key, From: v.Until, Until: k.writes[i].At, Text: fmt.Sprintf(
+				"%q wrote with epoch %d, %v after it released it: finish the work before releasing", v.Holder, v.Epoch, brief(k.writes[i].At-v.Until))})
+		}
+	}
+}
+
+// keepsWriting finds a holder that continued to write with g after a later epoch was in use.
+func (k keyUse) keepsWriting(g held, f *checkResult) {
+	over := k.superseded(g, func(string) bool { return true })
+	reacquired := k.superseded(g, func(holder string) bool { return holder == g.holder })
+	var late, rounds int
+	var last, nextRound time.Duration
+	progressed := true
+	for _, w := range k.writes {
+		progressed = progressed || w.Token > g.epoch
+		if w.At <= over || (held{w.Holder, w.Token}) != g {
+			continue
+		}
+		late, last = late+1, w.At
+		if w.At >= nextRound && (progressed || w.At > reacquired) {
+			rounds, nextRound, progressed = rounds+1, w.At+roundInterval, false
+		}
+	}
+	if rounds > maxLateRounds {
+		f.violation(Violation{Key: k.key, From: over, Until: last, Text: fmt.Sprintf(
+			"%q kept writing with epoch %d after it was superseded (%d writes in %v): stop when the lease ends, and use the current lease's epoch",
+			g.holder, g.epoch, late, brief(last-over))})
+	}
+}

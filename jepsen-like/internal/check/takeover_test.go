@@ -1,0 +1,81 @@
+package check_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/jepsen-like/internal/check"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
+)
+
+func TestEmptyRunPassesNoCheck(t *testing.T) {
+	for _, required := range []bool{false, true} {
+		for _, c := range check.Run(history.Run{}, check.Options{Application: true, RequireEvidence: required}).Checks {
+			if c.Status == check.Pass || required && c.Status != check.Unknown && c.Name != "slow" || len(c.Notes) == 0 {
+				t.Errorf("evidence required: %v: %+v", required, c)
+			}
+		}
+	}
+}
+
+func TestSingleOwnerIsNoEvidence(t *testing.T) {
+	run := goodRun()
+	run.LocalViews, run.Writes = run.LocalViews[:2], run.Writes[:1]
+	v := check.Run(run, check.Options{Application: true, RequireEvidence: true})
+	for _, name := range []string{"exclusion", "fencing", "takeover"} {
+		if c := v.Check(name); c.Status != check.Unknown {
+			t.Errorf("%+v, want unknown", c)
+		}
+	}
+}
+
+func TestTakeover(t *testing.T) {
+	writes := func(holder string, token uint64, n int, every time.Duration) historyEdit {
+		return func(r *history.Run) {
+			for i := range n {
+				r.Writes = append(r.Writes, history.Write{Holder: holder, Key: "k", Token: token, At: 3*time.Second + time.Duration(i)*every})
+			}
+		}
+	}
+	event := func(what string) historyEdit {
+		return func(r *history.Run) { r.Events = []history.NodeEvent{{Node: "a", What: what, At: time.Second}} }
+	}
+	successor := writes("b", 2, 1000, 10*ms)
+	release := func(r *history.Run) { r.LocalViews[0].Released = true }
+	reacquire := func(r *history.Run) { r.LocalViews[1].Holder = "a" }
+	for name, c := range map[string]struct {
+		edit historyEdit
+		want check.Status
+	}{
+		"stops":                  {successor, check.Pass},
+		"many writes in flight":  {all(successor, writes("a", 1, 300, ms)), check.Pass},
+		"a few very late writes": {all(successor, writes("a", 1, 5, time.Second)), check.Pass},
+		"slow resource":          {writes("a", 1, 50, time.Second), check.Pass},
+		"keeps writing":          {all(successor, writes("a", 1, 6, 100*ms)), check.Fail},
+		"reuses an epoch":        {all(reacquire, writes("a", 1, 6, 100*ms)), check.Fail},
+		"writes after a release": {all(release, writes("a", 1, 1, 0)), check.Fail},
+		"only releases":          {release, check.Unknown},
+		"only exits":             {event("exited"), check.Unknown},
+		"fault without takeover": {event(history.NoTakeover), check.Unknown},
+	} {
+		run := history.Run{LocalViews: []history.LocalView{
+			{Holder: "a", Key: "k", Epoch: 1, Until: time.Second},
+			{Holder: "b", Key: "k", Epoch: 2, From: 2 * time.Second, Until: time.Minute},
+		}}
+		c.edit(&run)
+		if got := check.Run(run, check.Options{Application: true, RequireEvidence: true}).Check("takeover"); got.Status != c.want {
+			t.Errorf("%s: %+v, want %s", name, got, c.want)
+		}
+	}
+}
+
+func TestFencingAllowsUnreportedWriteOfKilledHolder(t *testing.T) {
+	run := goodRun()
+	run.Writes[3].Seq++
+	for at, want := range map[time.Duration]check.Status{ms: check.Unknown, time.Second: check.Pass} {
+		run.Events = []history.NodeEvent{{Node: "b", What: history.HolderEnded, At: at}}
+		if got := check.Run(run, check.Options{}).Check("fencing"); got.Status != want {
+			t.Errorf("killed at %v: %+v, want %s", at, got, want)
+		}
+	}
+}

@@ -1,0 +1,101 @@
+package cluster
+
+import (
+	"slices"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/base/portblock"
+	"github.com/leasenode/leasenode/internal/chaos/faults"
+	"github.com/leasenode/leasenode/internal/chaos/proxy"
+)
+
+// Route is a set of proxies through which clients reach the nodes. Its slices are in node order.
+type Route struct {
+	forth, back []*proxy.Link
+	apis, webs  []*proxy.Proxy
+	ports       *portblock.Block // nil if the ports are the cluster's
+}
+
+// openRoute starts a route's proxies, on two addresses per node.
+func (w *network) openRoute(r *Route, listen []string) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for node := range w.at.apis {
+		forth, back := proxy.NewLink(), proxy.NewLink()
+		r.forth, r.back = append(r.forth, forth), append(r.back, back)
+		api, err := proxy.Open(proxy.Config{Listen: listen[2*node], Target: w.at.apis[node], Forth: forth, Back: back})
+		if err != nil {
+			return err
+		}
+		r.apis = append(r.apis, api)
+		if w.at.webs == nil {
+			continue
+		}
+		web, err := proxy.Open(proxy.Config{Listen: listen[2*node+1], Target: w.at.webs[node], Forth: forth, Back: back})
+		if err != nil {
+			return err
+		}
+		r.webs = append(r.webs, web)
+	}
+	w.routes = append(w.routes, r)
+	return nil
+}
+
+// OpenRoute returns a route for one client, so that [Cluster.Partition] can cut off that client
+// alone. It is closed with the cluster.
+func (c *Cluster) OpenRoute() (*Route, error) {
+	ports, err := portblock.Claim()
+	if err != nil {
+		return nil, err
+	}
+	r := &Route{ports: ports}
+	listen, err := ports.Addrs(2 * c.Nodes())
+	if err == nil {
+		err = c.network.openRoute(r, listen)
+	}
+	if err != nil {
+		r.close()
+		return nil, err
+	}
+	return r, nil
+}
+
+// Partition cuts r until heal is called. Clients discover the advertised addresses, so those are
+// cut too, with resets that make the other clients return to their own routes at once.
+func (c *Cluster) Partition(r *Route) (heal func()) {
+	set := func(own, advertised faults.LinkState) {
+		for node := range c.Nodes() {
+			r.set(node, own)
+			c.network.advertised.set(node, advertised)
+		}
+	}
+	set(faults.LinkState{Cut: true}, faults.LinkState{Cut: true, ResetEvery: 50 * time.Millisecond})
+	return func() { set(faults.LinkState{}, faults.LinkState{}) }
+}
+
+// Endpoints returns the gRPC addresses.
+func (r *Route) Endpoints() []string { return addrs("", r.apis) }
+
+// WebEndpoints returns the HTTP URLs, or nil for chaosnode.
+func (r *Route) WebEndpoints() []string { return addrs("http://", r.webs) }
+
+func addrs(scheme string, proxies []*proxy.Proxy) (all []string) {
+	for _, p := range proxies {
+		all = append(all, scheme+p.Addr())
+	}
+	return all
+}
+
+func (r *Route) set(node int, state faults.LinkState) {
+	r.forth[node].Set(state)
+	r.back[node].Set(state)
+}
+
+func (r *Route) close() {
+	for _, p := range slices.Concat(r.apis, r.webs) {
+		p.Close()
+	}
+	if r.ports != nil {
+		_ = r.ports.Close()
+	}
+}

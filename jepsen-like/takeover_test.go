@@ -1,0 +1,128 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"flag"
+	"os"
+	"os/signal"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/jepsen-like/reporter"
+)
+
+var fullMatrix = flag.Bool("matrix", false, "run TestApplicationVerdicts with the default flags, two TTLs and three seeds")
+
+func TestApplicationVerdicts(t *testing.T) {
+	notShort(t)
+	t.Parallel()
+	self, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		bug, faults string
+		code        int
+		says        string
+	}{
+		{"none", "owner", exitPass, "  pass     takeover"},
+		{"never-checks", "partition-owner", exitFail, "  fail     local-views"},
+		{"ignores-cancellation", "pause-owner", exitFail, "kept writing"},
+		{"releases-early", "terminate-owner", exitFail, "after it released"},
+		{"reuses-epoch", "partition-owner,pause-owner", exitFail, "kept writing"},
+	} {
+		run := func(name, ttl string, args ...string) {
+			t.Run(name, func(t *testing.T) {
+				t.Parallel()
+				chaosWith(t, t.Context(), append(args, "--workload-command", self+" application "+c.bug+" "+ttl)...).expect(t, c.code, c.says)
+			})
+		}
+		if !*fullMatrix {
+			run(c.bug, "3s", "--faults", c.faults, "--time", "1s", "--clients", "0", "--workload-instances", "2")
+			continue
+		}
+		for _, ttl := range []string{"2s", "10s"} {
+			for _, seed := range []string{"1", "2", "3"} {
+				run(c.bug+"/"+ttl+"/"+seed, ttl, "--seed", seed)
+			}
+		}
+	}
+	t.Run("untested", func(t *testing.T) {
+		t.Parallel()
+		chaosWith(t, t.Context(), "--workload-command", self+" application never-checks 5m", "--faults", "none", "--time", "1s", "--clients", "0").
+			expect(t, exitError, "INCONCLUSIVE", "include pause-owner in --faults")
+	})
+}
+
+// application is a workload that keeps its key for as long as it can, and may have a bug.
+type application struct {
+	bug        string
+	report     *reporter.Reporter
+	resource   *reporter.FileResource
+	firstEpoch uint64
+}
+
+func runApplication(bug, ttlText string) error {
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
+	defer stop()
+	ttl, err := time.ParseDuration(ttlText)
+	if err != nil {
+		return err
+	}
+	c, err := client.Dial(strings.Split(os.Getenv("LEASENODE_ENDPOINTS"), ","))
+	if err != nil {
+		return err
+	}
+	h, err := holder.New(c, holder.Config{Owner: os.Getenv("LEASENODE_HOLDER"), TTL: ttl})
+	if err != nil {
+		return err
+	}
+	a := &application{bug: bug, report: reporter.New(os.Stdout), resource: reporter.NewFileResource(os.Getenv("LEASENODE_RESOURCE"))}
+	err = h.Run(ctx, os.Getenv("LEASENODE_KEY"), func(held context.Context, l *holder.Lease) error {
+		if bug == "never-checks" || bug == "ignores-cancellation" {
+			held = ctx
+		}
+		a.work(held, l)
+		return nil
+	}, holder.WithReacquire())
+	if ctx.Err() != nil {
+		return nil
+	}
+	return err
+}
+
+func (a *application) work(ctx context.Context, l *holder.Lease) {
+	grant := reporter.Grant{Key: l.Key(), Epoch: l.Epoch()}
+	a.firstEpoch = cmp.Or(a.firstEpoch, grant.Epoch)
+	for ; ctx.Err() == nil; time.Sleep(50 * time.Millisecond) {
+		before, remaining := reporter.Now(), l.Remaining()
+		if a.bug == "never-checks" {
+			remaining = 100 * time.Millisecond
+		}
+		if remaining > 0 {
+			a.report.Held(grant, reporter.Span{From: reporter.Now(), Until: before + remaining})
+		}
+		a.write(grant)
+	}
+	a.report.Released(grant, reporter.Now())
+	if a.bug == "releases-early" {
+		release, cancel := context.WithTimeout(context.Background(), time.Second)
+		defer cancel()
+		_ = l.Release(release)
+		a.write(grant)
+	}
+}
+
+func (a *application) write(g reporter.Grant) {
+	if a.bug == "reuses-epoch" {
+		g.Epoch = a.firstEpoch
+	}
+	if w, err := a.resource.Write(reporter.Write{Key: g.Key, Token: g.Epoch}); err == nil {
+		a.report.Wrote(w)
+	}
+}
