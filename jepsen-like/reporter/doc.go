@@ -1,6 +1,7 @@
 // Package reporter connects your own workload to the chaos harness. The workload reports
 // when it holds a lease and what it writes. The harness injects faults, and checks that no
-// two holders overlapped and that no write with a stale fencing token was accepted.
+// two holders overlapped, that no write with a stale fencing token was accepted, and that
+// former owners stopped writing.
 //
 //	leasenode-chaos --workload-command /path/to/workload
 //

@@ -63,7 +63,8 @@ func (r *Reporter) Held(g Grant, span Span) {
 	r.line("held %d %d %d %s", g.Epoch, span.From, span.Until, g.Key)
 }
 
-// Released reports when the workload stopped using the lease. Call it before releasing.
+// Released reports when the workload stopped using the lease. Call it after the last write has
+// finished, and before releasing.
 func (r *Reporter) Released(g Grant, at time.Duration) {
 	r.line("released %d %d %s", g.Epoch, at, g.Key)
 }

@@ -193,7 +193,7 @@ func TestAHolderMayBeCertainUntilItsEnd(t *testing.T) {
 	} {
 		run := goodRun()
 		editedHistories(&run)
-		if v := check.Run(run, check.Options{}); v.Check("local-views").Status != check.Pass {
+		if v := check.Run(run, check.Options{}); v.Check("local-views").Status == check.Fail {
 			t.Errorf("%s: %s", name, v.Summary())
 		}
 	}

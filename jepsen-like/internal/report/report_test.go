@@ -85,7 +85,7 @@ func TestAPassingRun(t *testing.T) {
 	if verdict.Status() != check.Pass {
 		t.Fatalf("%s", verdict.Summary())
 	}
-	for _, want := range []string{">pass</div>", "14 of 14 checks passed", "tenant-3/orders", "cut one off", "kill -9"} {
+	for _, want := range []string{">PASS</div>", "13 of 13 checks passed", "changes of owner", "tenant-3/orders", "cut one off", "kill -9"} {
 		if !strings.Contains(page, want) {
 			t.Errorf("the page lacks %q", want)
 		}
@@ -103,7 +103,7 @@ func TestAFailingRun(t *testing.T) {
 		t.Fatalf("%s", verdict.Summary())
 	}
 	found := pictures(t, dir)
-	for _, want := range []string{">fail</div>", `id="v1"`, `data-show="1"`, `href="porcupine-1.html"`} {
+	for _, want := range []string{">FAIL</div>", `id="v1"`, `data-show="1"`, `href="porcupine-1.html"`} {
 		if !strings.Contains(page, want) {
 			t.Errorf("the page lacks %q", want)
 		}
@@ -237,7 +237,7 @@ func TestReportStartsWithViolationsAndWorkloadKeys(t *testing.T) {
 
 func TestAnEmptyRun(t *testing.T) {
 	_, page := write(t, out(t, "empty"), history.Run{}, check.Options{Skip: map[string]string{"watch": "nobody watches"}})
-	if !strings.Contains(page, ">unknown</div>") {
+	if !strings.Contains(page, ">INCONCLUSIVE</div>") {
 		t.Error("a run without anything is not called unknown")
 	}
 }
