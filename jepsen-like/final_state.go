@@ -86,38 +86,76 @@ func (t *chaosRun) read(ctx context.Context, endpoints []string) (last uint64, e
 		return 0, err
 	}
 	defer client.Close()
-	var records []lease.Record
-	for token := ""; ; {
-		page, err := client.List(ctx, lease.ListRequest{Prefix: t.scope(), PageSize: lease.MaxPageSize, PageToken: token})
+	records, stored, err := readSettled(ctx, client, t.scope())
+	if err != nil {
+		return 0, err
+	}
+	t.counters.SetRecords(records)
+	t.counters.SetStored(stored)
+	return lastIndex(stored), nil
+}
+
+// stateReader is the part of a client that reads the final state.
+type stateReader interface {
+	List(context.Context, lease.ListRequest) (lease.ListPage, error)
+	History(context.Context, lease.HistoryRequest) (lease.HistoryPage, error)
+}
+
+// readSettled returns records and a history that belong together. The requests of stopped holders
+// can still be in flight, so it reads until the history is the same before and after the records.
+func readSettled(ctx context.Context, r stateReader, prefix string) ([]lease.Record, []lease.HistoryEntry, error) {
+	before, err := readHistory(ctx, r, prefix)
+	if err != nil {
+		return nil, nil, err
+	}
+	for {
+		records, err := readRecords(ctx, r, prefix)
 		if err != nil {
-			return 0, err
+			return nil, nil, err
 		}
-		for _, r := range page.Results {
-			records = append(records, r.Record)
+		after, err := readHistory(ctx, r, prefix)
+		if err != nil || lastIndex(after) == lastIndex(before) {
+			return records, after, err
+		}
+		before = after
+	}
+}
+
+func readRecords(ctx context.Context, r stateReader, prefix string) (records []lease.Record, _ error) {
+	for token := ""; ; {
+		page, err := r.List(ctx, lease.ListRequest{Prefix: prefix, PageSize: lease.MaxPageSize, PageToken: token})
+		if err != nil {
+			return nil, err
+		}
+		for _, result := range page.Results {
+			records = append(records, result.Record)
 		}
 		if token = page.NextPageToken; token == "" {
-			break
+			return records, nil
 		}
 	}
-	var stored []lease.HistoryEntry
+}
+
+func readHistory(ctx context.Context, r stateReader, prefix string) (stored []lease.HistoryEntry, _ error) {
 	for token := ""; ; { // all keys: per-key history omits retirements
-		page, err := client.History(ctx, lease.HistoryRequest{PageSize: lease.MaxPageSize, PageToken: token})
+		page, err := r.History(ctx, lease.HistoryRequest{PageSize: lease.MaxPageSize, PageToken: token})
 		if err != nil {
-			return 0, err
+			return nil, err
 		}
 		for _, e := range page.Entries {
-			if strings.HasPrefix(e.Key, t.scope()) {
+			if strings.HasPrefix(e.Key, prefix) {
 				stored = append(stored, e)
 			}
 		}
 		if token = page.NextPageToken; token == "" {
-			break
+			return stored, nil
 		}
 	}
-	t.counters.SetRecords(records)
-	t.counters.SetStored(stored)
+}
+
+func lastIndex(stored []lease.HistoryEntry) uint64 {
 	if len(stored) == 0 {
-		return 0, nil
+		return 0
 	}
-	return stored[len(stored)-1].Index, nil
+	return stored[len(stored)-1].Index
 }

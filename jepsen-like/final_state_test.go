@@ -1,0 +1,30 @@
+package main
+
+import (
+	"context"
+	"testing"
+
+	"github.com/leasenode/leasenode/lease"
+)
+
+// lateGrants grants another key after each of its first two listings.
+type lateGrants struct{ history lease.HistoryPage }
+
+func (g *lateGrants) List(context.Context, lease.ListRequest) (lease.ListPage, error) {
+	n := len(g.history.Entries)
+	if n < 2 {
+		g.history.Entries = append(g.history.Entries, lease.HistoryEntry{Index: uint64(n + 1)})
+	}
+	return lease.ListPage{Results: make([]lease.Result, n)}, nil
+}
+
+func (g *lateGrants) History(context.Context, lease.HistoryRequest) (lease.HistoryPage, error) {
+	return g.history, nil
+}
+
+func TestFinalStateIncludesRequestsInFlight(t *testing.T) {
+	records, stored, err := readSettled(t.Context(), &lateGrants{}, "")
+	if err != nil || len(records) != 2 || len(stored) != 2 {
+		t.Errorf("%d records and %d history entries (%v), want 2 of each", len(records), len(stored), err)
+	}
+}
