@@ -17,6 +17,13 @@ var programs proctest.Binaries
 
 func TestMain(m *testing.M) {
 	if endpoints := os.Getenv(endpointsVariable); endpoints != "" {
+		if addr := os.Getenv(routedVariable); addr != "" {
+			if err := routedReplica(endpoints, addr); err != nil {
+				fmt.Fprintln(os.Stderr, err)
+				os.Exit(1)
+			}
+			return
+		}
 		if os.Getenv(resourceVariable) != "" {
 			tenantsMain(endpoints)
 			return

@@ -205,8 +205,13 @@ func (r *Replica[T]) Drain(ctx context.Context) error {
 // its holder. It returns the error of [Replica.Drain] or [holder.Holder.Shutdown].
 //
 // If ctx ends first, the remaining leases are fenced. Each is still stopped and released when its
-// callers are done, or expires.
+// callers are done, or expires. A ctx that has ended before the call counts as a timeout of 3 s.
 func (r *Replica[T]) Shutdown(ctx context.Context) error {
+	if ctx.Err() != nil {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), group.ReleaseTimeout)
+		defer cancel()
+	}
 	r.mu.Lock()
 	r.cancelOpen()
 	r.mu.Unlock()

@@ -13,6 +13,7 @@ import (
 	"net/http/httputil"
 	"net/textproto"
 	"net/url"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -34,6 +35,9 @@ var (
 
 func newTransport(base *http.Transport) *http.Transport {
 	t := cmp.Or(base, &http.Transport{}).Clone()
+	if t.TLSClientConfig != nil && slices.Contains(t.TLSClientConfig.NextProtos, "h2") {
+		t.ForceAttemptHTTP2 = true // a clone of the zero Transport offers HTTP/2, but would not speak it
+	}
 	if t.DialContext == nil {
 		t.DialContext = (&net.Dialer{Timeout: 2 * time.Second}).DialContext
 	}

@@ -28,7 +28,6 @@ import (
 	"net"
 	"net/http"
 	"net/url"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -176,7 +175,7 @@ func (rt *Router[T]) reachOwner(w http.ResponseWriter, f *forwarder, key string)
 		}
 		owner, err := parseAddress(route.Address)
 		if err != nil || owner.Scheme != rt.scheme {
-			return nil, fmt.Errorf("the owner of %q advertises %q, which is not an %s address", key, route.Address, strings.ToUpper(rt.scheme))
+			return nil, fmt.Errorf("the owner of %q advertises %q, which is not an %s address", key, route.Address, rt.scheme)
 		}
 		if err = f.forward(w, owner); err == nil {
 			return nil, nil

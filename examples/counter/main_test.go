@@ -1,0 +1,77 @@
+package main
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"os"
+	"os/exec"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/leasenode/leasenode/internal/test/clustertest"
+	"github.com/leasenode/leasenode/internal/test/proctest"
+)
+
+// asCommand makes the test binary run main.
+const asCommand = "COUNTER_COMMAND"
+
+func TestMain(m *testing.M) {
+	if os.Getenv(asCommand) != "" {
+		main()
+		return
+	}
+	proctest.DefaultSignals()
+	m.Run()
+}
+
+func TestREADMEShowsTheWholeProgram(t *testing.T) {
+	program := string(must(os.ReadFile("main.go")))
+	if !strings.Contains(string(must(os.ReadFile("../../README.md"))), program) {
+		t.Error("README.md differs from main.go")
+	}
+	if lines := strings.Count(program, "\n"); lines > 50 {
+		t.Errorf("main.go has %d lines, want at most 50", lines)
+	}
+}
+
+func TestCounterForwardsAndTakesOver(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts processes")
+	}
+	var binaries proctest.Binaries
+	t.Cleanup(func() { _ = binaries.Remove() })
+	c := clustertest.Start(t, binaries.Leasenode(t), 1)
+	start := func(addr string) *exec.Cmd {
+		cmd := exec.CommandContext(t.Context(), os.Args[0], "--addr", addr, "--endpoints", c.Endpoints()[0])
+		cmd.Env, cmd.Stderr = append(os.Environ(), asCommand+"=1"), t.Output()
+		if err := cmd.Start(); err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = cmd.Wait() })
+		return cmd
+	}
+	want := func(addr, want string) {
+		c.Eventually("the replica responds", func(context.Context) bool {
+			response, err := http.DefaultClient.Do(must(http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+addr+"/acme", nil)))
+			if err != nil {
+				return false
+			}
+			defer response.Body.Close()
+			if got, err := io.ReadAll(response.Body); string(got) != want {
+				t.Errorf("got %q, %v; want %q", got, err, want)
+			}
+			return true
+		})
+	}
+	a, b := c.FreeAddr(), c.FreeAddr()
+	first, _ := start(a), start(b)
+	want(a, a+" epoch 1 request 1\n")
+	want(b, a+" epoch 1 request 2\n")
+	_ = first.Process.Signal(syscall.SIGTERM)
+	if err := first.Wait(); err != nil {
+		t.Error(err)
+	}
+	want(b, b+" epoch 2 request 1\n")
+}

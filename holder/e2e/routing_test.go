@@ -1,0 +1,255 @@
+package e2e_test
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"os/signal"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/holder/ondemand/httproute"
+	"github.com/leasenode/leasenode/lease/leasetest"
+)
+
+const (
+	routedVariable = "E2E_ROUTED_ADDR"
+	routedTenants  = 1000
+)
+
+// routedReplica numbers the requests of each tenant and epoch. It never checks its leases itself.
+func routedReplica(endpoints, addr string) error {
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
+	defer stop()
+	c, err := client.Dial(strings.Split(endpoints, ","))
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	store := leasetest.NewFaulty(c)
+	r, err := ondemand.New(store, ondemand.Config[atomic.Int64]{Address: "http://" + addr, Holder: holder.Config{TTL: 3 * time.Second}})
+	if err != nil {
+		return err
+	}
+	router, err := httproute.New(r, httproute.Config{RouteTimeout: patience, ShutdownTimeout: patience})
+	if err != nil {
+		return err
+	}
+	mux := http.NewServeMux()
+	mux.HandleFunc("/partition", func(http.ResponseWriter, *http.Request) { store.Hang() })
+	mux.HandleFunc("/heal", func(http.ResponseWriter, *http.Request) { store.Heal() })
+	mux.Handle("/tenants/", router.Handler(func(r *http.Request) string { return r.URL.Path[1:] }, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		size, _ := io.Copy(io.Discard, r.Body)
+		route := router.Route(r.Context())
+		fmt.Fprintln(w, os.Getpid(), route.Lease.Epoch(), route.State.Add(1), size)
+	})))
+	listener, err := net.Listen("tcp", addr)
+	if err != nil {
+		return err
+	}
+	return router.Serve(ctx, &http.Server{Handler: mux, ReadTimeout: patience}, listener)
+}
+
+// fleet is three routed replicas behind a load balancer, with a check of every response.
+type fleet struct {
+	*cluster
+	web       *http.Client
+	addrs     [3]string
+	processes [3]*exec.Cmd
+	balanced  [3]sync.RWMutex // write-locked while the replica gets no load
+	killing   atomic.Bool     // allows 502
+	served    atomic.Int64
+	unknown   atomic.Int64
+
+	mu     sync.Mutex
+	latest [routedTenants]int // epochs
+	grants map[[2]int]grant   // by tenant and epoch
+}
+
+type grant struct{ pid, responses, executed int }
+
+func startFleet(t *testing.T) *fleet {
+	if testing.Short() {
+		t.Skip("takes about 15 s")
+	}
+	f := &fleet{cluster: startCluster(t), grants: map[[2]int]grant{}, web: &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 64}}}
+	t.Cleanup(f.web.CloseIdleConnections)
+	for i := range f.addrs {
+		f.addrs[i] = f.FreeAddr()
+		f.startReplica(i)
+	}
+	f.sweep(func(tenant int) { f.send(tenant) })
+	return f
+}
+
+func (f *fleet) startReplica(i int) {
+	cmd := exec.CommandContext(f.T.Context(), os.Args[0])
+	cmd.Env = append(os.Environ(), endpointsVariable+"="+strings.Join(f.Endpoints(), ","), routedVariable+"="+f.addrs[i])
+	cmd.Stderr = f.T.Output()
+	if err := cmd.Start(); err != nil {
+		f.T.Fatal(err)
+	}
+	f.T.Cleanup(func() { _ = cmd.Wait() })
+	f.processes[i] = cmd
+	f.control(i, "/heal")
+}
+
+func (f *fleet) control(i int, path string) {
+	f.Eventually("the replica responds", func(ctx context.Context) bool {
+		request, _ := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+f.addrs[i]+path, nil)
+		response, err := f.web.Do(request)
+		return err == nil && response.Body.Close() == nil
+	})
+}
+
+// send sends one request through the load balancer, which never retries.
+func (f *fleet) send(tenant int) (pid int) {
+	i := rand.N(3)
+	for !f.balanced[i].TryRLock() {
+		i = rand.N(3)
+	}
+	defer f.balanced[i].RUnlock()
+	return f.post(f.addrs[i], tenant, http.Header{})
+}
+
+// post returns the process that served the request, or 0.
+func (f *fleet) post(addr string, tenant int, header http.Header) (pid int) {
+	f.mu.Lock()
+	floor := f.latest[tenant]
+	f.mu.Unlock()
+	size := []int{0, 10, 1000, 70_000}[rand.N(4)]
+	if len(header) > 0 {
+		size = 0
+	}
+	request, _ := http.NewRequestWithContext(f.T.Context(), http.MethodPost, fmt.Sprintf("http://%s/tenants/%d", addr, tenant), strings.NewReader(strings.Repeat("x", size)))
+	request.Header = header
+	response, err := f.web.Do(request)
+	if err != nil {
+		f.T.Error(err)
+		return 0
+	}
+	defer response.Body.Close()
+	var epoch, number, received int
+	_, err = fmt.Fscanln(response.Body, &pid, &epoch, &number, &received)
+	switch {
+	case response.StatusCode == http.StatusMisdirectedRequest && len(header) > 0:
+		return 0
+	case response.StatusCode == http.StatusBadGateway && f.killing.Load():
+		f.unknown.Add(1)
+		return 0
+	case err != nil || received != size:
+		f.T.Errorf("tenant %d: %s, %d of %d bytes: %v", tenant, response.Status, received, size, err)
+		return 0
+	}
+	f.served.Add(1)
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	g := f.grants[[2]int{tenant, epoch}]
+	if epoch < floor || (g.pid != 0 && g.pid != pid) {
+		f.T.Errorf("tenant %d: process %d served epoch %d of process %d, after a response at epoch %d", tenant, pid, epoch, g.pid, floor)
+	}
+	f.latest[tenant] = max(f.latest[tenant], epoch)
+	f.grants[[2]int{tenant, epoch}] = grant{pid, g.responses + 1, max(g.executed, number)}
+	return pid
+}
+
+// sweep visits every tenant.
+func (f *fleet) sweep(visit func(tenant int)) {
+	const workers = 25
+	var all sync.WaitGroup
+	for w := range workers {
+		all.Go(func() {
+			for tenant := w; tenant < routedTenants && !f.T.Failed(); tenant += workers {
+				visit(tenant)
+			}
+		})
+	}
+	all.Wait()
+}
+
+// underLoad sends requests for random tenants while faults runs.
+func (f *fleet) underLoad(faults func()) {
+	var all sync.WaitGroup
+	var done atomic.Bool
+	defer all.Wait()
+	defer done.Store(true)
+	for range 8 {
+		all.Go(func() {
+			for !done.Load() && !f.T.Failed() {
+				f.send(rand.N(routedTenants))
+			}
+		})
+	}
+	faults()
+	f.sweep(func(tenant int) { f.send(tenant) })
+}
+
+func (f *fleet) wantTakeovers(atLeast int) {
+	takeovers := len(f.grants) - routedTenants
+	f.T.Logf("%d requests served, %d with an unknown outcome, %d takeovers", f.served.Load(), f.unknown.Load(), takeovers)
+	if takeovers < atLeast {
+		f.T.Errorf("want at least %d takeovers", atLeast)
+	}
+}
+
+func TestRoutingLosesNoRequestInARollingRestart(t *testing.T) {
+	f := startFleet(t)
+	f.underLoad(func() {
+		for i, process := range f.processes {
+			f.balanced[i].Lock()
+			_ = process.Process.Signal(syscall.SIGTERM)
+			if err := process.Wait(); err != nil {
+				t.Error(err)
+			}
+			f.startReplica(i)
+			f.balanced[i].Unlock()
+		}
+	})
+	for id, g := range f.grants {
+		if g.executed != g.responses {
+			t.Errorf("tenant %d, epoch %d: %d executions for %d responses", id[0], id[1], g.executed, g.responses)
+		}
+	}
+	f.wantTakeovers(routedTenants)
+}
+
+func TestRoutingKeepsOneOwnerThroughKillsAndPartitions(t *testing.T) {
+	f := startFleet(t)
+	f.underLoad(func() {
+		f.balanced[0].Lock()
+		f.control(0, "/partition")
+		ctx := f.within()
+		f.sweep(func(tenant int) {
+			for f.send(tenant) == f.processes[0].Process.Pid {
+				if ctx.Err() != nil {
+					t.Errorf("tenant %d is still served by the partitioned replica", tenant)
+					return
+				}
+			}
+			f.post(f.addrs[0], tenant, http.Header{"Leasenode-Forwarded": {"by a replica with a stale cache"}})
+		})
+		f.control(0, "/heal")
+		f.balanced[0].Unlock()
+		f.killing.Store(true)
+		for i := 1; i < 3; i++ {
+			f.balanced[i].Lock()
+			_ = f.processes[i].Process.Kill()
+			_ = f.processes[i].Wait()
+			f.startReplica(i) // at the address in its predecessor's leases
+			f.balanced[i].Unlock()
+		}
+	})
+	f.wantTakeovers(routedTenants / 2)
+}

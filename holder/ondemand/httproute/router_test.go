@@ -1,0 +1,303 @@
+package httproute_test
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"io"
+	"log/slog"
+	"maps"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"go.uber.org/goleak"
+
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/holder/ondemand/httproute"
+	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/lease/leasetest"
+)
+
+func TestMain(m *testing.M) {
+	slog.SetDefault(slog.New(slog.DiscardHandler))
+	goleak.VerifyTestMain(m)
+}
+
+func must[V any](value V, err error) V {
+	if err != nil {
+		panic(err)
+	}
+	return value
+}
+
+func equal[V comparable](t testing.TB, got, want V) {
+	t.Helper()
+	if got != want {
+		t.Fatalf("got %.200s, want %.200s", fmt.Sprint(got), fmt.Sprint(want))
+	}
+}
+
+// replica serves /api/KEY.
+type replica struct {
+	*ondemand.Replica[int]
+	router   *httproute.Router[int]
+	server   *httptest.Server
+	received atomic.Int64
+	// before runs ahead of the router.
+	before atomic.Pointer[func()]
+}
+
+func newStore() lease.Store { return leasetest.NewMemory(lease.NewSystemClock()) }
+
+// newReplica returns a replica whose server is not started yet.
+func newReplica(t testing.TB, store lease.Store, scheme string) *replica {
+	r := &replica{server: httptest.NewUnstartedServer(nil)}
+	r.Replica = must(ondemand.New(store, ondemand.Config[int]{Address: scheme + "://" + r.server.Listener.Addr().String(), Holder: holder.Config{TTL: time.Hour}}))
+	t.Cleanup(func() {
+		r.server.Close()
+		equal(t, r.Shutdown(context.Background()), nil)
+	})
+	return r
+}
+
+func (r *replica) handle(config httproute.Config, handler http.HandlerFunc) *replica {
+	r.router = must(httproute.New(r.Replica, config))
+	routed := http.StripPrefix("/api/", r.router.Handler(func(r *http.Request) string { return r.URL.Path }, handler))
+	r.server.Config.Handler = http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+		r.received.Add(1)
+		if before := r.before.Load(); before != nil {
+			(*before)()
+		}
+		w.Header().Set("Access-Control-Allow-Origin", "*")
+		routed.ServeHTTP(w, req)
+	})
+	return r
+}
+
+func start(t testing.TB, store lease.Store, handler http.HandlerFunc) *replica {
+	r := newReplica(t, store, "http").handle(httproute.Config{}, handler)
+	r.server.Start()
+	return r
+}
+
+// startPair returns the owner of the key k, and another replica.
+func startPair(t *testing.T, handler http.HandlerFunc) (owner, other *replica) {
+	store := newStore()
+	owner, other = start(t, store, handler), start(t, store, handler)
+	must(owner.Resolve(t.Context(), "k")).Done()
+	return owner, other
+}
+
+func (r *replica) request(method, key string, body io.Reader) *http.Request {
+	return must(http.NewRequestWithContext(context.Background(), method, r.server.URL+"/api/"+key, body))
+}
+
+// do returns the status and the body of the response.
+func (r *replica) do(request *http.Request) string {
+	response := must(r.server.Client().Do(request))
+	defer response.Body.Close()
+	return strings.TrimSpace(fmt.Sprintf("%d %s", response.StatusCode, must(io.ReadAll(response.Body))))
+}
+
+func echo(w http.ResponseWriter, r *http.Request) { _, _ = w.Write(must(io.ReadAll(r.Body))) }
+
+func TestForwardingPreservesTheRequest(t *testing.T) {
+	owner, other := startPair(t, func(w http.ResponseWriter, r *http.Request) {
+		fmt.Fprintln(w, r.Host, r.RequestURI, r.ContentLength, r.Header["X-Forwarded-For"], r.Header["X-Forwarded-Proto"])
+	})
+	request := other.request("POST", "k?a=1;b", nil)
+	request.Host, request.Header = "example.com", http.Header{"X-Forwarded-For": {"192.0.2.1"}, "X-Forwarded-Proto": {"https"}}
+	equal(t, other.do(request), "200 example.com /api/k?a=1;b 0 [192.0.2.1, 127.0.0.1] [https]")
+	equal(t, owner.received.Load(), 1)
+	response := must(other.server.Client().Do(request))
+	defer response.Body.Close()
+	equal(t, len(response.Header["Access-Control-Allow-Origin"]), 1)
+}
+
+func TestBodySurvivesAChangeOfOwner(t *testing.T) {
+	for _, size := range []int{1, 64 << 10, 1 << 20} {
+		for _, length := range []int{size, -1} {
+			for next := range 2 {
+				store := newStore()
+				former, others := start(t, store, nil), []*replica{start(t, store, echo), start(t, store, echo)}
+				must(former.Resolve(t.Context(), "k")).Done()
+				former.before.Store(new(func() {
+					_ = former.Drain(t.Context())
+					if next > 0 {
+						must(others[next].Resolve(t.Context(), "k")).Done()
+					}
+				}))
+				body := strings.Repeat("x", size)
+				request := others[0].request("POST", "k", strings.NewReader(body))
+				request.ContentLength = int64(length)
+				equal(t, others[0].do(request), "200 "+body)
+				equal(t, former.received.Load(), 1)
+				equal(t, others[1].received.Load(), int64(next))
+			}
+		}
+	}
+}
+
+func TestExecutedRequestIsNotReplayed(t *testing.T) {
+	for _, method := range []string{"GET", "POST"} {
+		for _, body := range []string{"", "text"} {
+			owner, other := startPair(t, func(w http.ResponseWriter, r *http.Request) {
+				if r.URL.RawQuery == "crash" {
+					panic(http.ErrAbortHandler)
+				}
+			})
+			equal(t, other.do(other.request("GET", "k", nil)), "200") // net/http replays only on reused connections
+			request := other.request(method, "k?crash", strings.NewReader(body))
+			request.Header.Set("Idempotency-Key", "1")
+			equal(t, other.do(request), "502 Bad Gateway")
+			equal(t, owner.received.Load(), 2)
+		}
+	}
+}
+
+func TestHandlerCannotForgeARejection(t *testing.T) {
+	owner, other := startPair(t, func(w http.ResponseWriter, r *http.Request) {
+		maps.Copy(w.Header(), r.Header)
+		w.WriteHeader(http.StatusMisdirectedRequest)
+	})
+	request := other.request("POST", "k", nil)
+	request.Header.Set("Connection", "Leasenode-Forwarded")
+	equal(t, other.do(request), "421")
+	equal(t, owner.received.Load(), 1)
+}
+
+func TestForgedHeaderNeitherServesNorForwards(t *testing.T) {
+	owner, other := startPair(t, echo)
+	for _, key := range []string{"k", "free"} {
+		request := other.request("GET", key, nil)
+		request.Header.Set("Leasenode-Forwarded", "1")
+		equal(t, other.do(request), "421")
+	}
+	equal(t, owner.received.Load(), 0)
+}
+
+func TestUnusableOwnerIsUnavailable(t *testing.T) {
+	store := newStore()
+	r := newReplica(t, store, "http").handle(httproute.Config{RouteTimeout: 100 * time.Millisecond}, echo)
+	r.server.Start()
+	alias := strings.Replace(r.Address(), "127.0.0.1", "localhost", 1)
+	for i, address := range []string{"", r.Address(), alias, "http://127.0.0.1:1", "file:///etc"} {
+		key := fmt.Sprint(i)
+		must(store.Acquire(t.Context(), lease.AcquireRequest{Key: key, Owner: "other", TTL: time.Hour, Attributes: map[string]string{ondemand.AddressAttribute: address}}))
+		equal(t, r.do(r.request("POST", key, strings.NewReader("text"))), "503 Service Unavailable")
+	}
+	equal(t, r.do(r.request("GET", "", nil)), "400 Bad Request")
+}
+
+func TestTLSRouterForwardsOnlyOverTLS(t *testing.T) {
+	store := newStore()
+	owner := newReplica(t, store, "https").handle(httproute.Config{}, echo)
+	owner.server.EnableHTTP2 = true
+	owner.server.StartTLS()
+	offersHTTP2 := owner.server.Client().Transport.(*http.Transport).Clone().TLSClientConfig
+	other := newReplica(t, store, "https").handle(httproute.Config{Transport: &http.Transport{TLSClientConfig: offersHTTP2}}, nil)
+	other.server.StartTLS()
+	must(owner.Resolve(t.Context(), "k")).Done()
+	for _, body := range []string{"", "text", strings.Repeat("x", 1<<20)} {
+		equal(t, other.do(other.request("POST", "k", strings.NewReader(body))), strings.TrimSpace("200 "+body))
+	}
+	must(start(t, store, echo).Resolve(t.Context(), "plain")).Done()
+	equal(t, other.do(other.request("GET", "plain", nil)), "503 Service Unavailable")
+}
+
+func TestStreamEndsAtTheFence(t *testing.T) {
+	owner, other := startPair(t, func(w http.ResponseWriter, r *http.Request) {
+		fmt.Fprintln(w, "first")
+		_ = http.NewResponseController(w).Flush()
+		<-r.Context().Done()
+		fmt.Fprint(w, lease.CodeOf(context.Cause(r.Context())))
+	})
+	response := must(other.server.Client().Do(other.request("GET", "k", nil)))
+	defer response.Body.Close()
+	lines := bufio.NewReader(response.Body)
+	equal(t, must(lines.ReadString('\n')), "first\n")
+	owner.Holder().Close()
+	equal(t, string(must(io.ReadAll(lines))), "FENCED")
+}
+
+func TestUpgradeIsForwarded(t *testing.T) {
+	_, other := startPair(t, func(w http.ResponseWriter, _ *http.Request) {
+		conn, buffer, _ := http.NewResponseController(w).Hijack()
+		defer conn.Close()
+		fmt.Fprint(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n")
+		_, _ = io.Copy(conn, buffer.Reader)
+	})
+	request := other.request("GET", "k", nil)
+	request.Header = http.Header{"Connection": {"Upgrade"}, "Upgrade": {"echo"}}
+	response := must(other.server.Client().Do(request))
+	defer response.Body.Close()
+	equal(t, response.StatusCode, http.StatusSwitchingProtocols)
+	fmt.Fprintln(response.Body.(io.Writer), "hello")
+	equal(t, must(bufio.NewReader(response.Body).ReadString('\n')), "hello\n")
+}
+
+func TestShutdownOutlastsTheCachesOfOtherReplicas(t *testing.T) {
+	owner, _ := startPair(t, echo)
+	busy := must(owner.Resolve(t.Context(), "k"))
+	defer busy.Done()
+	result := make(chan error, 1)
+	go func() { result <- owner.router.Shutdown(t.Context(), owner.server.Config) }()
+	polltest.Eventually(t, time.Minute, "the replica asks clients to disconnect", func() bool {
+		response := must(owner.server.Client().Do(owner.request("GET", "late", nil)))
+		defer response.Body.Close()
+		equal(t, response.StatusCode, http.StatusOK)
+		return response.Close
+	})
+	released := time.Now()
+	busy.Done()
+	equal(t, <-result, nil)
+	equal(t, time.Since(released) > ondemand.MaxAddressAge, true)
+}
+
+func TestNewRejectsUnreachableAddresses(t *testing.T) {
+	for _, address := range []string{"host:80", "http://:80", "http://0.0.0.0:80", "http://[::]:80", "http://host/path"} {
+		r := must(ondemand.New(newStore(), ondemand.Config[int]{Address: address}))
+		_, err := httproute.New(r, httproute.Config{})
+		equal(t, lease.CodeOf(err), lease.CodeInvalid)
+		equal(t, r.Shutdown(t.Context()), nil)
+	}
+}
+
+// BenchmarkLocalRequest compares the median latency over loopback with and without the router, for
+// 1,000 local keys. The two alternate on one connection, so that noise affects both alike.
+func BenchmarkLocalRequest(b *testing.B) {
+	r := newReplica(b, newStore(), "http")
+	router := must(httproute.New(r.Replica, httproute.Config{}))
+	handler := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "ok") })
+	mux := http.NewServeMux()
+	mux.Handle("/api/0/{key}", handler)
+	mux.Handle("/api/1/{key}", router.Handler(func(r *http.Request) string { return r.PathValue("key") }, handler))
+	r.server.Config.Handler = mux
+	r.server.Start()
+	const keys = 1000
+	for key := range keys {
+		must(r.Resolve(b.Context(), fmt.Sprint(key))).Done()
+	}
+	var latencies [2][]float64
+	for i := 0; b.Loop(); i++ {
+		for _, arm := range []int{i % 2, 1 - i%2} {
+			request := r.request("GET", fmt.Sprintf("%d/%d", arm, i%keys), nil)
+			began := time.Now()
+			got := r.do(request)
+			latencies[arm] = append(latencies[arm], float64(time.Since(began)))
+			equal(b, got, "200 ok")
+		}
+	}
+	median := func(values []float64) float64 { slices.Sort(values); return values[len(values)/2] }
+	bare, routed := median(latencies[0]), median(latencies[1])
+	b.ReportMetric(bare, "bare-ns")
+	b.ReportMetric(routed, "routed-ns")
+	b.ReportMetric(routed/bare, "routed/bare")
+}

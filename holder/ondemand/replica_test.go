@@ -1,0 +1,351 @@
+package ondemand_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/internal/test/bubble"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/lease/leasetest"
+)
+
+const ttl = 10 * time.Second
+
+type config = ondemand.Config[int]
+
+// service is a store and the replicas that share it, in a bubble.
+type service struct {
+	*testing.T
+	memory *leasetest.Memory
+}
+
+func inService(t *testing.T, test func(service)) {
+	bubble.Test(t, func(t *testing.T) { test(service{t, leasetest.NewMemory(lease.NewSystemClock())}) })
+}
+
+type replica struct {
+	*ondemand.Replica[int]
+	t     *testing.T
+	store *leasetest.Faulty
+	hooks chan string
+}
+
+func (s service) start(c config) *replica {
+	r := &replica{t: s.T, store: leasetest.NewFaulty(s.memory), hooks: make(chan string, 100)}
+	record := func(sign string, hook ondemand.Hook[int]) ondemand.Hook[int] {
+		return func(ctx context.Context, l *holder.Lease, state *int) error {
+			event := fmt.Sprint(sign, l.Key(), l.Epoch())
+			if ctx.Err() != nil {
+				event += "(fenced)"
+			}
+			r.hooks <- event
+			if hook == nil {
+				return nil
+			}
+			return hook(ctx, l, state)
+		}
+	}
+	c.Start, c.Stop = record("+", c.Start), record("-", c.Stop)
+	c.Holder.TTL, c.Holder.Logger = ttl, slog.New(slog.DiscardHandler)
+	if c.Holder.Clock == nil {
+		c.Holder.Clock = lease.NewSystemClock()
+	}
+	var err error
+	if r.Replica, err = ondemand.New(r.store, c); err != nil {
+		s.Fatal(err)
+	}
+	s.Cleanup(func() { _ = r.Shutdown(context.Background()) })
+	return r
+}
+
+func (r *replica) try(key string, timeout time.Duration) (*ondemand.Route[int], error) {
+	ctx, cancel := context.WithTimeout(r.t.Context(), timeout)
+	defer cancel()
+	route, err := r.Resolve(ctx, key)
+	if err == nil {
+		r.t.Cleanup(route.Done)
+	}
+	return route, err
+}
+
+// want resolves key, and expects an address or "epoch N".
+func (r *replica) want(key, want string) *ondemand.Route[int] {
+	r.t.Helper()
+	route, err := r.try(key, time.Minute)
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	got := route.Address
+	if route.Lease != nil {
+		got = fmt.Sprint("epoch ", route.Lease.Epoch())
+	}
+	equal(r.t, got, want)
+	return route
+}
+
+func (r *replica) wantCode(key string, want lease.Code) {
+	r.t.Helper()
+	_, err := r.try(key, 200*time.Millisecond)
+	equal(r.t, lease.CodeOf(err), want)
+}
+
+// wantHooks expects the hooks since the last call: "+k1" started k at epoch 1, and "-k1" stopped it.
+func (r *replica) wantHooks(want string) {
+	r.t.Helper()
+	synctest.Wait()
+	var got []string
+	for len(r.hooks) > 0 {
+		got = append(got, <-r.hooks)
+	}
+	equal(r.t, strings.Join(got, " "), want)
+}
+
+func (r *replica) requests() int {
+	return r.store.Calls(leasetest.Get) + r.store.Calls(leasetest.Acquire)
+}
+
+func equal[V comparable](t testing.TB, got, want V) {
+	t.Helper()
+	if got != want {
+		t.Fatalf("got %v, want %v", got, want)
+	}
+}
+
+func TestCallersShareAnAcquireThatOutlivesTheFirst(t *testing.T) {
+	inService(t, func(s service) {
+		a := s.start(config{Address: "a"})
+		a.store.FailAll(leasetest.Acquire, leasetest.Fault{DelayAfter: time.Second})
+		a.wantCode("k", lease.CodeUnavailable)
+		var callers sync.WaitGroup
+		for range 50 {
+			callers.Go(func() { a.want("k", "epoch 1") })
+		}
+		callers.Wait()
+		a.want("k", "epoch 1")
+		a.wantHooks("+k1")
+		equal(s, a.requests(), 2)
+	})
+}
+
+func TestRemoteOwnerIsCachedWhileItsAddressIsConfirmed(t *testing.T) {
+	inService(t, func(s service) {
+		a, b := s.start(config{Address: "a"}), s.start(config{Address: "b"})
+		for _, key := range []string{"x", "y"} {
+			a.want(key, "epoch 1").Done()
+			b.want(key, "a")
+		}
+		time.Sleep(ondemand.MaxAddressAge)
+		b.want("x", "a")
+		b.want("y", "a")
+		equal(s, b.requests(), 3)
+		equal(s, a.Drain(s.Context()), nil)
+		b.Invalidate(b.want("x", "a"))
+		b.want("x", "epoch 2")
+		time.Sleep(ondemand.MaxAddressAge)
+		b.want("y", "epoch 2")
+	})
+}
+
+func TestResumedLeaseKeepsItsStateAndRunsNoHook(t *testing.T) {
+	inService(t, func(s service) {
+		a := s.start(config{Address: "a"})
+		before := a.want("k", "epoch 1")
+		a.store.Partition()
+		<-before.Context.Done()
+		equal(s, lease.CodeOf(context.Cause(before.Context)), lease.CodeFenced)
+		a.wantCode("k", lease.CodeUnavailable)
+		a.store.Heal()
+		after := a.want("k", "epoch 1")
+		equal(s, after.State, before.State)
+		equal(s, after.Context.Err(), nil)
+		a.wantHooks("+k1")
+	})
+}
+
+func TestLocalReadsTheClockAfterAPause(t *testing.T) {
+	inService(t, func(s service) {
+		clock := leasetest.NewManualClock(time.Now())
+		a := s.start(config{Address: "a", Holder: holder.Config{Clock: clock}})
+		a.want("k", "epoch 1")
+		synctest.Wait()
+		clock.Advance(ttl)
+		_, local := a.Local("k")
+		equal(s, local, false)
+	})
+}
+
+func TestLostKeyStopsBeforeItStartsAgain(t *testing.T) {
+	inService(t, func(s service) {
+		a, b := s.start(config{Address: "a"}), s.start(config{Address: "b"})
+		stuck := a.want("k", "epoch 1")
+		a.store.Partition()
+		time.Sleep(2 * ttl)
+		b.want("k", "epoch 2").Done()
+		a.store.Heal()
+		a.want("k", "b")
+		equal(s, b.Shutdown(s.Context()), nil)
+		time.Sleep(ttl)
+		a.wantCode("k", lease.CodeUnavailable)
+		a.wantHooks("+k1")
+		stuck.Done()
+		a.want("k", "epoch 3")
+		a.wantHooks("-k1(fenced) +k3")
+	})
+}
+
+func TestRestartedReplicaWaitsForItsPredecessor(t *testing.T) {
+	inService(t, func(s service) {
+		same := config{Address: "a", Holder: holder.Config{Owner: "a"}}
+		crashed, began := s.start(same), time.Now()
+		crashed.want("k", "epoch 1")
+		crashed.store.Partition()
+		s.start(same).want("k", "epoch 2")
+		equal(s, time.Since(began) >= ttl, true)
+	})
+}
+
+func TestFailedStartReleasesTheKey(t *testing.T) {
+	for want, hook := range map[string]ondemand.Hook[int]{
+		"no disk":                   func(context.Context, *holder.Lease, *int) error { return errors.New("no disk") },
+		"panic: bug":                func(context.Context, *holder.Lease, *int) error { panic("bug") },
+		"context deadline exceeded": func(ctx context.Context, _ *holder.Lease, _ *int) error { <-ctx.Done(); return ctx.Err() },
+	} {
+		inService(t, func(s service) {
+			a := s.start(config{Address: "a", Start: hook, MaxKeys: 1})
+			for _, key := range []string{"x", "x", "y"} {
+				_, err := a.try(key, time.Minute)
+				equal(s, fmt.Sprint(err), fmt.Sprintf("resolve %q: start hook: %s", key, want))
+			}
+			a.wantHooks("+x1 +y1")
+			s.start(config{Address: "b"}).want("x", "epoch 2")
+		})
+	}
+}
+
+func TestKeyIsHeldUntilASlowStopHasPanicked(t *testing.T) {
+	inService(t, func(s service) {
+		a := s.start(config{Address: "a", IdleTimeout: time.Second, Stop: func(context.Context, *holder.Lease, *int) error {
+			time.Sleep(3 * ttl)
+			panic("bug")
+		}})
+		a.want("k", "epoch 1").Done()
+		time.Sleep(2 * ttl)
+		s.start(config{Address: "b"}).want("k", "a")
+		a.want("k", "epoch 2")
+	})
+}
+
+func TestIdleTimeoutCountsFromTheLastCaller(t *testing.T) {
+	inService(t, func(s service) {
+		a := s.start(config{Address: "a", IdleTimeout: time.Minute})
+		route := a.want("k", "epoch 1")
+		time.Sleep(90 * time.Second)
+		route.Done()
+		time.Sleep(59 * time.Second)
+		a.wantHooks("+k1")
+		time.Sleep(time.Second)
+		a.wantHooks("-k1")
+		s.start(config{Address: "b"}).want("k", "epoch 2")
+	})
+}
+
+func TestMaxKeysDisplacesTheLongestIdleKey(t *testing.T) {
+	inService(t, func(s service) {
+		a := s.start(config{Address: "a", MaxKeys: 2})
+		s.start(config{Address: "b"}).want("remote", "epoch 1")
+		x, y := a.want("x", "epoch 1"), a.want("y", "epoch 1")
+		a.wantCode("w", lease.CodeExhausted)
+		a.want("remote", "b")
+		y.Done()
+		x.Done()
+		a.want("z", "epoch 1")
+		a.wantHooks("+x1 +y1 -y1 +z1")
+	})
+}
+
+func TestDrainedReplicaHoldsKeysOnlyForWaitingCallers(t *testing.T) {
+	inService(t, func(s service) {
+		a := s.start(config{Address: "a"})
+		equal(s, a.Drain(s.Context()), nil)
+		route := a.want("k", "epoch 1")
+		a.wantHooks("+k1")
+		route.Done()
+		a.wantHooks("-k1")
+	})
+}
+
+func TestShutdownWaitsForCallers(t *testing.T) {
+	inService(t, func(s service) {
+		a, b := s.start(config{Address: "a"}), s.start(config{Address: "b"})
+		busy := a.want("x", "epoch 1")
+		a.want("y", "epoch 1").Done()
+		result := make(chan error, 1)
+		go func() { result <- a.Shutdown(s.Context()) }()
+		a.wantHooks("+x1 +y1 -y1")
+		equal(s, busy.Context.Err(), nil)
+		_, err := a.try("x", time.Second)
+		equal(s, errors.Is(err, ondemand.ErrClosed), true)
+		time.Sleep(2 * ttl)
+		equal(s, context.Cause(busy.Context), ondemand.ErrDrainTimeout)
+		b.Invalidate(b.want("x", "a"))
+		busy.Done()
+		equal(s, <-result, nil)
+		a.wantHooks("-x1")
+		b.want("x", "epoch 2")
+	})
+}
+
+func TestShutdownTimeoutFencesWithoutReleasing(t *testing.T) {
+	inService(t, func(s service) {
+		a := s.start(config{Address: "a"})
+		busy := a.want("k", "epoch 1")
+		ctx, cancel := context.WithTimeout(s.Context(), time.Second)
+		defer cancel()
+		equal(s, errors.Is(a.Shutdown(ctx), context.DeadlineExceeded), true)
+		equal(s, busy.Lease.Held(), false)
+		s.start(config{Address: "b"}).want("k", "a")
+	})
+}
+
+func TestShutdownWithAnEndedContextReleases(t *testing.T) {
+	inService(t, func(s service) {
+		a := s.start(config{Address: "a"})
+		time.AfterFunc(time.Second, a.want("k", "epoch 1").Done)
+		ctx, cancel := context.WithCancel(s.Context())
+		cancel()
+		equal(s, a.Shutdown(ctx), nil)
+		a.wantHooks("+k1 -k1")
+	})
+}
+
+func TestShutdownCancelsStart(t *testing.T) {
+	inService(t, func(s service) {
+		a := s.start(config{Address: "a", Start: func(ctx context.Context, _ *holder.Lease, _ *int) error { <-ctx.Done(); return nil }})
+		a.wantCode("k", lease.CodeUnavailable)
+		began := time.Now()
+		equal(s, a.Shutdown(s.Context()), nil)
+		equal(s, time.Since(began), 0)
+		a.wantHooks("+k1 -k1")
+	})
+}
+
+func TestNewReportsEveryProblem(t *testing.T) {
+	_, err := ondemand.New(nil, config{
+		HookTimeout: -1, IdleTimeout: -1, DrainTimeout: -1, MaxKeys: -1,
+		Holder: holder.Config{Renewal: holder.Manual, Attributes: map[string]string{ondemand.AddressAttribute: "a"}},
+	})
+	for _, field := range []string{"address has", "hook_timeout", "idle_timeout", "drain_timeout", "max_keys", "renewal", "attributes"} {
+		if !strings.Contains(fmt.Sprint(err), field) {
+			t.Errorf("%q is missing from: %v", field, err)
+		}
+	}
+}
