@@ -75,25 +75,21 @@ func (s settings) serve(ctx context.Context) error {
 		return err
 	}
 	return service.Run(ctx, listener, service.Config{
-		Cluster: cluster, Bucket: bucket, Holder: holder.Config{Owner: s.name(), TTL: ttl}, Locate: s.locate,
+		Cluster: cluster, Bucket: bucket, Holder: holder.Config{Owner: s.name(), TTL: ttl},
+		Dir: filepath.Join(s.dir, s.name()), Key: leaseKey,
 	})
 }
 
 // secret is the key that tenant IDs are derived with. In production, load it from a secret store.
 const secret = "32 bytes that everybody may know"
 
-// locate derives a user's lease key and directory. A real service authenticates the user instead of
-// trusting the URL.
-func (s settings) locate(user string) (service.Location, error) {
+// leaseKey derives a user's lease key. A real service authenticates the user instead of trusting
+// the URL.
+func leaseKey(user string) string {
 	id, err := tenant.DeriveID([]byte(secret), tenant.Identity{Issuer: "https://login.example.com", Subject: user})
 	if err != nil {
-		return service.Location{}, err
+		return ""
 	}
-	t := tenant.Ref{Organization: "notes", Tenant: id}
-	key, err := t.LeaseKey()
-	if err != nil {
-		return service.Location{}, err
-	}
-	dir, err := t.StateRoot(filepath.Join(s.dir, s.name()))
-	return service.Location{Key: key, Dir: dir}, err
+	key, _ := tenant.Ref{Organization: "notes", Tenant: id}.LeaseKey() // both parts are valid
+	return key
 }

@@ -2,25 +2,19 @@ package service
 
 import (
 	"context"
-	"errors"
-	"time"
+	"crypto/sha256"
+	"fmt"
+	"path/filepath"
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/statestore"
-	"github.com/leasenode/leasenode/lease"
 )
-
-// Location is a tenant's lease key and local database directory.
-type Location struct{ Key, Dir string }
 
 // tenant is a database that this replica serves while it holds the lease.
 type tenant struct {
-	Location
-	holder *holder.Holder
-	bucket statestore.ObjectStore
+	lease *holder.Lease
 
 	sem   chan struct{} // guards the fields below
-	lease *holder.Lease
 	state *statestore.State
 	db    *database
 	// dirty means that the database has writes that may not be in the bucket.
@@ -41,7 +35,7 @@ func (t *tenant) do(ctx context.Context, use func(db *database, epoch uint64) (w
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	if err := t.own(ctx); err != nil {
+	if err := t.lease.Check(); err != nil {
 		return err
 	}
 	wrote, err := use(t.db, t.lease.Epoch())
@@ -53,31 +47,6 @@ func (t *tenant) do(ctx context.Context, use func(db *database, epoch uint64) (w
 		return err
 	}
 	return t.lease.Check()
-}
-
-// own returns nil if this replica owns the tenant. If the tenant has no owner, own acquires the
-// lease and restores the latest checkpoint.
-func (t *tenant) own(ctx context.Context) error {
-	if t.lease != nil {
-		err := t.lease.Check()
-		if fenced, _ := errors.AsType[*lease.FencedError](err); fenced == nil || fenced.Reason == lease.ReasonExpiredLocally {
-			return err // a locally expired lease can still resume
-		}
-		t.leave(ctx)
-	}
-	l, err := t.holder.Acquire(ctx, t.Key)
-	if err != nil {
-		return err
-	}
-	state, checkpoint, err := statestore.Open(ctx, t.bucket, l)
-	if err == nil {
-		t.db, err = openDatabase(ctx, t.Dir, checkpoint)
-	}
-	t.lease, t.state, t.dirty = l, state, false
-	if err != nil {
-		t.leave(ctx)
-	}
-	return err
 }
 
 // publish uploads a checkpoint if the database has changed.
@@ -99,22 +68,19 @@ func (t *tenant) publish(ctx context.Context) error {
 	return nil
 }
 
-// leave closes the database and releases the lease.
-func (t *tenant) leave(ctx context.Context) {
-	if t.db != nil {
-		_ = t.db.Close() // the bucket has all acknowledged writes
+// startTenant restores the latest checkpoint when this replica becomes the owner.
+func (c Config) startTenant(ctx context.Context, l *holder.Lease, t *tenant) error {
+	state, checkpoint, err := statestore.Open(ctx, c.Bucket, l)
+	if err != nil {
+		return err
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
-	defer cancel()
-	_ = t.lease.Release(ctx) // on failure, the lease expires
-	t.lease, t.state, t.db = nil, nil, nil
+	*t = tenant{lease: l, state: state, sem: make(chan struct{}, 1)}
+	t.db, err = openDatabase(ctx, filepath.Join(c.Dir, fmt.Sprintf("%x", sha256.Sum256([]byte(l.Key())))), checkpoint)
+	return err
 }
 
-// close runs at shutdown, after requests have drained. The caller releases the lease.
-func (t *tenant) close(ctx context.Context) error {
-	if t.lease == nil {
-		return nil
-	}
+// stopTenant runs after the last request of an epoch.
+func stopTenant(ctx context.Context, _ *holder.Lease, t *tenant) error {
 	_ = t.publish(ctx) // unpublished writes were never acknowledged
 	return t.db.Close()
 }

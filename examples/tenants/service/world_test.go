@@ -7,7 +7,6 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -29,6 +28,7 @@ type world struct {
 }
 
 func newWorld(t *testing.T) *world {
+	t.Parallel()
 	clock := leasetest.NewJumpingClock(time.Now())
 	return &world{t, clock, leasetest.NewMemory(clock), statestoretest.NewFaulty(statestoretest.NewMemory())}
 }
@@ -48,15 +48,13 @@ func (w *world) start(name string) *replica {
 	}
 	dir := w.TempDir()
 	r := &replica{world: w, url: "http://" + listener.Addr().String(), cluster: leasetest.NewFaulty(w.leases)}
-	ctx, cancel := context.WithCancel(context.Background())
+	ctx, cancel := context.WithCancel(w.Context())
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
 		err := service.Run(ctx, listener, service.Config{
 			Cluster: r.cluster, Bucket: w.bucket, Holder: holder.Config{Owner: name, TTL: ttl, Clock: w.clock},
-			Locate: func(user string) (service.Location, error) {
-				return service.Location{Key: "notes/" + user, Dir: filepath.Join(dir, user)}, nil
-			},
+			Dir: dir, Key: func(user string) string { return "notes/" + user },
 		})
 		if err != nil {
 			w.Errorf("%s: %v", name, err)
@@ -70,23 +68,23 @@ func (w *world) start(name string) *replica {
 // ask returns the answer to a request, of whichever replica; or the code and the text of a rejection.
 func (r *replica) ask(method, path string) string {
 	r.Helper()
-	return r.askWith(http.DefaultClient, method, path)
+	return r.askWith(http.Header{}, method, path)
 }
 
-// askHere follows no redirect.
+// askHere sends a request that is not forwarded.
 func (r *replica) askHere(method, path string) string {
 	r.Helper()
-	stay := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
-	return r.askWith(&http.Client{CheckRedirect: stay}, method, path)
+	return r.askWith(http.Header{"Leasenode-Forwarded": {"test"}}, method, path)
 }
 
-func (r *replica) askWith(client *http.Client, method, path string) string {
+func (r *replica) askWith(header http.Header, method, path string) string {
 	r.Helper()
 	request, err := http.NewRequestWithContext(r.Context(), method, r.url+path, strings.NewReader("text"))
 	if err != nil {
 		r.Fatal(err)
 	}
-	response, err := client.Do(request)
+	request.Header = header
+	response, err := http.DefaultClient.Do(request)
 	if err != nil {
 		r.Fatal(err)
 	}

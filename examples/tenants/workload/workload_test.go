@@ -46,8 +46,8 @@ func newHarness(t *testing.T) harness {
 func (h harness) check(seed int, flags string) (verdict string) {
 	h.Helper()
 	cmd := exec.CommandContext(h.Context(), filepath.Join(h.dir, "jepsen-like"), "--leasenode", binaries.Leasenode(h),
-		"--workload-command", filepath.Join(h.dir, "workload")+flags, "--clients", "1", "--faults", "kill-leader,client-cut",
-		"--time", "15s", "--seed", strconv.Itoa(seed), "--out", memdir.New(h)) // a slow fsync could outlast settleTime
+		"--workload-command", filepath.Join(h.dir, "workload")+flags, "--clients", "1", "--faults", "kill-leader,client-cut,owner",
+		"--time", "5s", "--seed", strconv.Itoa(seed), "--out", memdir.New(h)) // a slow fsync could outlast the TTL
 	out, err := cmd.Output()
 	_, verdict, found := strings.Cut(string(out), "\n\n")
 	if !found {

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"fmt"
 	"net/http"
@@ -12,50 +13,58 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/reporter"
 )
 
-// retryBackoff is the delay before a retry.
-const retryBackoff = 20 * time.Millisecond
+const (
+	retryBackoff = 50 * time.Millisecond
+	// readTimeout ends a read that was forwarded to a paused owner.
+	readTimeout = time.Second
+)
 
 // writer writes one note at a time and reports acknowledged writes to the harness.
 type writer struct {
-	lines  *reporter.Reporter
-	client *http.Client
-	note   int // the current note
-	// unsettled means that the outcome of the current write is unknown. The write is idempotent,
-	// and is retried until it returns the note's number.
-	unsettled bool
+	lines *reporter.Reporter
+	url   string
+	id    string // unique across restarts
+	note  int    // the current note
 }
 
-func newWriter() *writer {
-	// Ignore redirects: write only while this workload's replica is the owner.
-	stay := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
-	return &writer{lines: reporter.New(os.Stdout), client: &http.Client{CheckRedirect: stay}}
+func newWriter(url string) *writer {
+	return &writer{lines: reporter.New(os.Stdout), url: url, id: rand.Text()}
 }
 
-// write makes one attempt to write the current note.
-func (w *writer) write(ctx context.Context, url string) {
-	owner := os.Getenv("LEASENODE_HOLDER")
-	request, err := http.NewRequestWithContext(ctx, http.MethodPut, fmt.Sprintf("%s/user/%s-%d", url, owner, w.note), nil)
+// writeLoop writes while this replica is the owner, because the harness attributes a write to the
+// process that reports it. Otherwise it reads its note from the owner, which resolves an unknown
+// outcome, and acquires the key if it is free.
+func (w *writer) writeLoop(ctx context.Context) {
+	defer http.DefaultClient.CloseIdleConnections()
+	for ctx.Err() == nil {
+		if w.send(context.WithoutCancel(ctx), http.MethodPut, http.Header{"Leasenode-Forwarded": {"local only"}}) {
+			continue
+		}
+		read, cancel := context.WithTimeout(context.WithoutCancel(ctx), readTimeout)
+		w.send(read, http.MethodGet, http.Header{})
+		cancel()
+		time.Sleep(retryBackoff)
+	}
+}
+
+// send makes a request for the current note. If the response has it, send reports it and moves on.
+func (w *writer) send(ctx context.Context, method string, header http.Header) bool {
+	request, err := http.NewRequestWithContext(ctx, method, fmt.Sprintf("%s/user/%s-%d", w.url, w.id, w.note), nil)
 	if err != nil {
 		panic(err) // the URL is ours
 	}
-	response, err := w.client.Do(request)
+	request.Header = header
+	response, err := http.DefaultClient.Do(request)
 	if err != nil {
-		w.unsettled = true
-		return
+		return false
 	}
 	defer response.Body.Close()
 	var result service.Response
-	switch {
-	case response.StatusCode == http.StatusTemporaryRedirect: // not written now
-	case response.StatusCode == http.StatusOK && json.NewDecoder(response.Body).Decode(&result) == nil:
-		note := result.Notes[0]
-		w.lines.Wrote(reporter.Write{
-			Key: os.Getenv("LEASENODE_KEY"), Token: note.Epoch, Seq: note.Number, At: reporter.Now(), Accepted: true,
-		})
-		w.note, w.unsettled = w.note+1, false
-		return
-	default:
-		w.unsettled = true
+	if response.StatusCode != http.StatusOK || json.NewDecoder(response.Body).Decode(&result) != nil || len(result.Notes) == 0 {
+		return false
 	}
-	time.Sleep(retryBackoff)
+	note := result.Notes[0]
+	w.lines.Wrote(reporter.Write{Key: os.Getenv("LEASENODE_KEY"), Token: note.Epoch, Seq: note.Number, At: reporter.Now(), Accepted: true})
+	w.note++
+	return true
 }
