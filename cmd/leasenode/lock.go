@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"slices"
 	"strconv"
+	"sync/atomic"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -115,12 +117,32 @@ type lockCall struct {
 	slots      int
 	skipIfHeld bool
 	options    []holder.AcquireOption
+
+	printed atomic.Bool // a wait or a problem has been reported
 }
 
 // margin is how long before expiry the command gets SIGTERM, and grace is how long it then has to
 // exit. The remainder allows for SIGKILL and clock drift.
 func (r *lockCall) margin() time.Duration { return r.ttl / 5 }
 func (r *lockCall) grace() time.Duration  { return r.margin() / 2 }
+
+// printRoutine prints a step of every run, but only on a terminal or after another message,
+// because cron mails any output.
+func (r *lockCall) printRoutine(format string, args ...any) {
+	if r.printed.Load() || r.onTerminal() {
+		r.printProgress(format, args...)
+	}
+}
+
+// onTerminal reports whether standard error is a terminal, or another device such as /dev/null.
+func (r *lockCall) onTerminal() bool {
+	file, ok := r.app.stderr.(*os.File)
+	if !ok {
+		return false
+	}
+	info, err := file.Stat()
+	return err == nil && info.Mode()&os.ModeCharDevice != 0
+}
 
 // printProgress is like print, but respects --quiet.
 func (r *lockCall) printProgress(format string, args ...any) {
@@ -131,6 +153,7 @@ func (r *lockCall) printProgress(format string, args ...any) {
 
 // print writes a line to standard error, prefixed to distinguish it from the command's output.
 func (r *lockCall) print(format string, args ...any) {
+	r.printed.Store(true)
 	r.app.notice("leasenode: "+format, args...)
 }
 
@@ -178,10 +201,9 @@ func (r *lockCall) run(ctx context.Context) error {
 		defer h.Close()
 		l, err := r.await(ctx, h, waiter)
 		if err != nil {
-			r.abandon(ctx, h)
-			return err
+			return r.abandon(ctx, h, err)
 		}
-		r.printProgress("acquired %q at epoch %d", l.Key(), l.Epoch())
+		r.printRoutine("acquired %q at epoch %d", l.Key(), l.Epoch())
 		started, err := r.commandFor(l).Run(l, &r.app.signals)
 		if started {
 			r.release(ctx, l)

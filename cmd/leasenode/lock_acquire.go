@@ -15,20 +15,28 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// await acquires the key. It gives up after --wait, or on a signal.
-func (r *lockCall) await(ctx context.Context, h *holder.Holder, waiter *waitingClient) (*holder.Lease, error) {
-	waiting, cancel := context.WithCancel(ctx)
-	defer cancel()
-	var caught syscall.Signal
+// untilSignal calls work, and cancels it grace after a signal to stop. It returns that signal, or 0.
+func (r *lockCall) untilSignal(ctx context.Context, grace time.Duration, work func(context.Context)) (caught syscall.Signal) {
+	ctx, cancel := context.WithCancel(ctx)
 	var joined sync.WaitGroup
 	joined.Go(func() {
-		if caught = r.app.signals.AwaitStop(waiting); caught != 0 {
-			cancel()
+		if caught = r.app.signals.AwaitStop(ctx); caught != 0 {
+			select {
+			case <-time.After(grace):
+				cancel()
+			case <-ctx.Done():
+			}
 		}
 	})
-	l, err := r.queue(waiting, h, waiter)
+	work(ctx)
 	cancel()
 	joined.Wait()
+	return caught
+}
+
+// await acquires the key. It gives up after --wait, or on a signal.
+func (r *lockCall) await(ctx context.Context, h *holder.Holder, waiter *waitingClient) (l *holder.Lease, err error) {
+	caught := r.untilSignal(ctx, 0, func(ctx context.Context) { l, err = r.queue(ctx, h, waiter) })
 	if caught == 0 {
 		return l, asNotRun(err)
 	}
@@ -100,10 +108,10 @@ func (r *lockCall) release(ctx context.Context, l *holder.Lease) {
 		return
 	}
 	if r.atLeast > 0 {
-		r.printProgress("finished; %q remains held until at least %s after the grant", l.Key(), exactDuration(r.atLeast))
+		r.printRoutine("finished; %q remains held until at least %s after the grant", l.Key(), exactDuration(r.atLeast))
 		return
 	}
-	r.printProgress("released %q", l.Key())
+	r.printRoutine("released %q", l.Key())
 }
 
 // releaseUnused releases a lease whose command never started. It disregards --at-least, so that
@@ -119,9 +127,18 @@ func (r *lockCall) releaseUnused(ctx context.Context, store lease.Store, l *hold
 	}
 }
 
-// abandon waits until h has released any grant that was in flight when lock gave up.
-func (r *lockCall) abandon(ctx context.Context, h *holder.Holder) {
+// abandon waits until h has released any grant that was in flight when lock gave up because of
+// cause, and returns the error to exit with.
+func (r *lockCall) abandon(ctx context.Context, h *holder.Holder, cause error) error {
+	// A reachable cluster still gets time to respond: timeout(1), for one, sends its signal twice.
+	const grace = time.Second
 	ctx, cancel := context.WithTimeout(ctx, r.app.timeout)
 	defer cancel()
-	_ = h.Shutdown(ctx) // such a grant expires, and the caller reports why lock gave up
+	caught := r.untilSignal(ctx, grace, func(ctx context.Context) {
+		_ = h.Shutdown(ctx) // such a grant expires
+	})
+	if caught != 0 {
+		return lockrun.SignalError(caught, cause)
+	}
+	return cause
 }

@@ -54,6 +54,7 @@ func lockSlots(t *testing.T, d *devCluster) {
 	script := "cd " + quote.ShellWord(dir) + `
 case $LEASENODE_KEY:$LEASENODE_SLOT in pool/0:0|pool/1:1|pool/2:2) ;; *) exit 8; esac
 mkdir slot$LEASENODE_SLOT || exit 9
+echo $LEASENODE_KEY
 until [ -e go ]; do sleep 0.1; done
 sleep 0.05; rmdir slot$LEASENODE_SLOT`
 	var all []*locked
@@ -61,7 +62,7 @@ sleep 0.05; rmdir slot$LEASENODE_SLOT`
 		all = append(all, d.lock(t, "pool", script, "--slots", "3", "--ttl", "20s", "--timeout", "30s"))
 	}
 	for _, l := range all {
-		l.says(t, `"pool/`) // acquired, or waiting
+		l.says(t, "pool/") // acquired, or waiting
 	}
 	polltest.Eventually(t, patience, "three slots are in use", func() bool {
 		used, err := os.ReadDir(dir)

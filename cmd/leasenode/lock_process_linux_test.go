@@ -162,12 +162,12 @@ func (l *locked) family(t *testing.T) map[string]int {
 
 func lockPassesOn(t *testing.T, d *devCluster) {
 	l := d.lock(t, "passes", `echo $LEASENODE_KEY $LEASENODE_EPOCH; exit 7`)
-	got := l.ends(t, 7, `acquired "passes" at epoch 1`, `released "passes"`)
+	got := l.ends(t, 7)
 	check(t, "output", got.stdout, "passes 1\n")
 	d.free(t, "passes")
 
 	l = d.lock(t, "passes", `exit 0`, "-o", "json", "--wait", "0s", "--owner", "me")
-	check(t, "json", l.ends(t, exitOK).stdout, "")
+	check(t, "an uncontended run is silent", l.finish(t), outcome{exitOK, "", ""})
 	var r recordJSON
 	d.must(t, &r, "get", "passes")
 	check(t, "owner", r.Owner, "me")
@@ -230,7 +230,7 @@ func lockGuardKilled(t *testing.T, d *devCluster) {
 	if err := syscall.Kill(pids["guard"], syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	l.ends(t, exitFailed, "the guard of sh died", `released "guard-killed"`)
+	l.ends(t, exitFailed, "the guard of sh died")
 	for name, pid := range pids {
 		checkGone(t, name, pid)
 	}
@@ -240,14 +240,26 @@ func lockGuardKilled(t *testing.T, d *devCluster) {
 // lockStopped holds that the command of a stopped lock, which cannot renew, ends before
 // the next owner begins.
 func lockStopped(t *testing.T, d *devCluster) {
-	l := d.lock(t, "stopped", stubborn, "--ttl", "4s")
+	// The test waits for a TTL, so it uses the shortest in which this machine starts the script.
+	var l *locked
+	for ttl, started := 4*time.Second, false; !started; ttl *= 2 {
+		l = d.lock(t, "stopped/"+ttl.String(), stubborn, "--ttl", ttl.String())
+		polltest.Eventually(t, patience, "the script starts or is fenced", func() bool {
+			if strings.Contains(l.stderr.String(), "fenced from") {
+				return true
+			}
+			_, err := os.Stat(filepath.Join(l.dir, "beat"))
+			started = err == nil
+			return started
+		})
+	}
 	self := l.pid(t, "self")
 	l.signal(t, syscall.SIGSTOP)
-	next := d.lock(t, "stopped", fmt.Sprintf(`if kill -0 %d; then echo overlap; fi`, self))
-	got := next.ends(t, exitOK, "epoch 2")
+	next := d.lock(t, l.key, fmt.Sprintf(`if kill -0 %d; then echo overlap; fi`, self))
+	got := next.ends(t, exitOK)
 	check(t, "what the next one sees", got.stdout, "")
 	l.signal(t, syscall.SIGCONT)
-	l.ends(t, exitLost, `fenced from "stopped" at epoch 1`, "killed sh", "sh was terminated")
+	l.ends(t, exitLost, fmt.Sprintf("fenced from %q at epoch", l.key), "killed sh", "sh was terminated")
 	checkGone(t, "the command", self)
 }
 

@@ -233,9 +233,13 @@ func lockSignalsBeforeStart(t *testing.T, d *devCluster) {
 		l.signal(t, sig)
 		check(t, "waiting", l.status(t)+l.stdout.String(), "signal: "+sig.String())
 
-		// The reader reacts sooner than the guard can start.
+		// The reader reacts sooner than the guard can start. Only a lock that has waited reports its grant.
+		d.must(t, &r, "acquire", "starting", "--owner", "other", "--ttl", "1h")
 		l = d.wrapper(t, "starting").behind(`ulimit -c 0; mkfifo log
-			(read _; kill -`+strconv.Itoa(int(sig))+` $$; cat) <log & exec "$@" 2>log`).start(t, "exec sleep 600")
+			(while read -r _ step _ && [ "$step" != acquired ]; do echo "$step"; done
+			kill -`+strconv.Itoa(int(sig))+` $$; cat) <log & exec "$@" 2>log`).start(t, "exec sleep 600")
+		l.says(t, "waiting")
+		d.must(t, &r, "release", "starting", "--owner", "other", "--epoch", fmt.Sprint(r.Epoch), "--owner-has-stopped")
 		check(t, "starting", l.status(t), "signal: "+sig.String())
 		d.free(t, "starting")
 	}
@@ -268,4 +272,18 @@ func lockEvicted(t *testing.T, d *devCluster) {
 	l.pid(t, "self")
 	check(t, "evict", d.client(t, "evict", "evicted", "--epoch", "1").code, exitOK)
 	l.ends(t, exitLost, `released "evicted"`)
+}
+
+func TestLockStopsCleanupOnSignal(t *testing.T) {
+	t.Parallel()
+	d := startDev(t, 1)
+	var r recordJSON
+	d.must(t, &r, "acquire", "busy", "--owner", "other", "--ttl", "1h")
+	l := d.wrapper(t, "busy", "--timeout", "1h").start(t, "echo never")
+	l.says(t, "waiting")
+	d.kill(t, "n1")
+	polltest.Eventually(t, patience, "lock exits", func() bool {
+		return l.cmd.Process.Signal(syscall.SIGTERM) != nil
+	})
+	check(t, "status", l.status(t), "signal: terminated")
 }
