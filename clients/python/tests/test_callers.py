@@ -151,6 +151,38 @@ class CallerTest(Case):
         waited = {x.body["wait_ms"]: x.body.get("waited_ms", 0) for x in self.proxy.seen}
         self.assertEqual(waited[1], max(waited.values()))  # the cluster keeps the poll that has waited longest
 
+    def test_shutdown_does_not_wait_for_its_own_block(self):
+        with self.assertRaises(leasenode.FencedError), self.holder.lock(self.key):
+            self.holder.shutdown(TTL)
+            self.assertTrue(self.taken())
+        self.await_free()
+
+    def test_detached_task_is_not_nested(self):
+        async def follow_up():
+            async with self.holder.lock(self.key):
+                pass
+
+        async def main():
+            asyncio.get_running_loop().set_task_factory(getattr(asyncio, "eager_task_factory", None))  # Python 3.12
+            async with self.holder.lock(self.key):
+                task = asyncio.create_task(follow_up())
+            await task
+
+        asyncio.run(main())
+
+    def test_acquire_waits_for_a_slow_cleanup(self):
+        async def main():
+            self.proxy.intercept = lambda x: x.forward() and self.gate.wait() and None
+            first = asyncio.create_task(self.holder.acquire_async(self.key))
+            await asyncio.to_thread(eventually, lambda: self.proxy.seen and self.taken())
+            first.cancel()
+            await asyncio.wait([first])
+            self.proxy.intercept = lambda x: None if self.gate.wait(1.5 * ("releases" in x.body)) else x.forward()
+            await self.holder.acquire_async(self.key)
+
+        self.rival.acquire(self.key).release()
+        asyncio.run(main())
+
     def test_release_outlasts_an_outage(self):
         with mock.patch("leasenode._core.RELEASE_TIMEOUT", 0), self.holder.lock(self.key):
             self.disconnect()

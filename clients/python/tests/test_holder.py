@@ -115,7 +115,7 @@ class HolderTest(Case):
     def test_shutdown_does_not_release_under_running_work(self):
         with self.fails("FENCED"), self.holder.lock(self.key) as lease:
             waiter = self.threads.submit(self.holder.acquire, self.key, wait=math.inf)
-            self.assertEqual([record.key for record in self.holder.shutdown(0.1)], [self.key])
+            self.assertEqual([record.key for record in self.threads.submit(self.holder.shutdown, 0.1).result()], [self.key])
             self.assertIsInstance(waiter.exception(), leasenode.ClosedError)
             self.assertFalse(lease.held)
             self.assertTrue(self.taken())

@@ -35,6 +35,13 @@ _thread.start_new_thread(holder.run, (key, lambda _: working.set() or threading.
 working.wait()
 """
 
+# The exit handler of multiprocessing runs last if it was imported first.
+CHILD = """
+import time
+holder.acquire(key)
+multiprocessing.get_context("spawn").Process(target=time.sleep, args=(600,), daemon=True).start()
+"""
+
 # Python runs signal handlers after calls to C functions. This interrupts after each in turn.
 INTERRUPT = """
 def interrupt(frame, event, function):
@@ -78,8 +85,8 @@ with holder.lock(key) as lease:
 
 
 class InterpreterTest(Case):
-    def execute(self, script):
-        command = [sys.executable, "-c", PRELUDE + script, URL, self.key]
+    def execute(self, script, imports=""):
+        command = [sys.executable, "-c", imports + PRELUDE + script, URL, self.key]
         done = subprocess.run(command, capture_output=True, text=True, timeout=2 * PATIENCE)
         self.assertEqual(done.returncode, 0, done.stderr)
 
@@ -96,6 +103,10 @@ class InterpreterTest(Case):
 
     def test_exit_does_not_release_under_a_foreign_thread(self):
         self.execute(FOREIGN_THREAD)
+        self.assertTrue(self.taken())
+
+    def test_exit_does_not_release_under_a_child_process(self):
+        self.execute(CHILD, imports="import multiprocessing.util")
         self.assertTrue(self.taken())
 
     def test_interrupt_anywhere_in_lock(self):

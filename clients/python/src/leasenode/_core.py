@@ -100,12 +100,12 @@ class Core:
             raise LeaseError("OUTCOME_UNKNOWN", f"the release of {grant.record.key!r} is not confirmed yet")
         releasing.result()
 
-    async def shutdown(self, timeout: float) -> list[Record]:
+    async def shutdown(self, timeout: float, enclosing: set[Grant]) -> list[Record]:
         grants = set(self._grants).union(*self._cleanups.values())
         self._stop(lambda claim: not claim.scoped)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout):
-                await self._wait_while(self.busy)
+                await self._wait_while(lambda: bool(self._cleanups) or any(c.grant not in enclosing for c in self._claims))
         for renewer in list(self._renewers.values()):
             await renewer.close()
         left = [grant.record for grant in grants if not grant.settled]

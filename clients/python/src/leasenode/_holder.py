@@ -140,16 +140,17 @@ class Holder:
         """Ends all waits, signals blocks and work to stop, waits for them, and releases all leases.
 
         Returns the grants that it could not release within timeout, including those whose work is
-        still running. They are fenced, and expire. It does nothing once the client is closed.
+        still running. They are fenced, and expire. It does not wait for a block that it is called
+        from. It does nothing once the client is closed.
         """
         with contextlib.suppress(ClosedError):
-            return self._core.runtime.call(lambda: self._core.shutdown(timeout))
+            return self._core.runtime.call(functools.partial(self._core.shutdown, timeout, self._core.nesting.enclosing()))
         return []
 
     async def shutdown_async(self, timeout: float = 10.0) -> list[Record]:
-        """See shutdown."""
+        """See shutdown. An async block that calls it is cancelled like any other."""
         with contextlib.suppress(ClosedError):
-            return await self._core.runtime.call_async(lambda: self._core.shutdown(timeout))
+            return await self._core.runtime.call_async(lambda: self._core.shutdown(timeout, set()))
         return []
 
     def __enter__(self) -> Self:

@@ -37,7 +37,7 @@ class KeyQueue:
         """Yields whether the caller's turn came before end."""
         async with locked(self._polling, end) as first:
             if first:
-                await self._settle(end)
+                await self._settle(min(MAX_SLEEP, (end - now()) / 2))
             yield first
 
     @contextlib.asynccontextmanager
@@ -49,7 +49,7 @@ class KeyQueue:
                 raise copy.copy(self._held[1])
             if not first:
                 raise LeaseError("UNAVAILABLE", "earlier acquires of the key got no response")
-            await self._settle(end)
+            await self._settle((end - now()) / 2)
             began = now()
             try:
                 yield
@@ -64,10 +64,10 @@ class KeyQueue:
             yield first
 
     def defer_to(self, cleanup: asyncio.Task[None]) -> None:
-        """Briefly delays callers, so that they do not find the key held by an abandoned acquire."""
+        """Delays callers, so that they do not find the key held by an abandoned acquire."""
         self._abandoned.add(cleanup)
         cleanup.add_done_callback(lambda task: self._abandoned.discard(task))  # keeps the queue alive
 
-    async def _settle(self, end: float) -> None:
+    async def _settle(self, timeout: float) -> None:
         if self._abandoned:
-            await asyncio.wait(self._abandoned, timeout=min(MAX_SLEEP, (end - now()) / 2))
+            await asyncio.wait(self._abandoned, timeout=timeout)

@@ -260,6 +260,8 @@ def _drain_at_exit() -> None:
     del frames[native("_thread", "get_ident")()]
     roots = ([*traceback.walk_stack(frame)][-1][0] for frame in frames.values())
     others = any(root.f_globals.get("__name__") not in (__name__, spawn.__module__) for root in roots)
+    if multiprocessing := sys.modules.get("multiprocessing"):  # its exit handler, which joins them, may run later
+        others |= bool(multiprocessing.active_children())
     for runtime in _running.copy():
         with contextlib.suppress(LeaseError):
             runtime.call(lambda: runtime.drain(release=not others and not green()))
