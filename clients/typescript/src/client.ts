@@ -98,6 +98,9 @@ export class Client {
   get rolledBack(): AbortSignal { return this.#transport.identity.rolledBack; }
 
   /** @internal */
+  get timeoutMs(): number { return this.#timeoutMs; }
+
+  /** @internal */
   get warnings(): Warnings { return this.#transport.warnings; }
 
   /** Acquires a key. If it is held, waits up to `waitMs` and then throws a {@link HeldError}. */

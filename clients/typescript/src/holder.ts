@@ -285,6 +285,14 @@ export class Holder {
   async #open(key: string, options: CallOptions & WaitForOptions): Promise<Session> {
     const limit = new Limit(Infinity, options.signal, this.#stopping.signal);
     try {
+      const cleanup = this.#releaser.abandoned(key);
+      if (cleanup && !options.waitMs) { // it would find the key held by the abandoned grant
+        const half = checkTimeout('timeoutMs', options.timeoutMs ?? this.#client.timeoutMs) / 2;
+        const patience = new Limit(half, limit.signal);
+        await settled(cleanup, patience.signal);
+        options = { ...options, timeoutMs: Math.ceil(half + patience.leftMs) };
+        patience.end();
+      }
       const request = { key, owner: this.owner, ttlMs: this.#host.timing.ttlMs, atLeastMs: options.atLeastMs, attributes: this.#options.attributes };
       const granted = await this.#client.acquire({
         ...options, ...request, retryExhausted: true, signal: limit.signal, onAbandoned: (repeat) => this.#releaser.abandon(request, repeat),

@@ -12,7 +12,7 @@ export class Releaser {
   /** Leases that are fenced permanently but may still block their keys, oldest first. */
   readonly #stopped = new Set<Session>();
   readonly #releases = new Map<Session, Promise<void>>();
-  readonly #abandoned = new Set<Promise<void>>();
+  readonly #abandoned = new Map<string, Promise<unknown>>(); // by key
 
   /** `closed` cancels the requests in progress. */
   constructor(readonly client: Client, readonly timing: Timing, readonly closed: AbortSignal) {}
@@ -54,12 +54,20 @@ export class Releaser {
       if (!(error instanceof HeldError || error instanceof LostError || this.closed.aborted)) {
         this.client.warnings.notReleased(request.key, error);
       }
-    }).finally(() => this.#abandoned.delete(done));
-    this.#abandoned.add(done);
+    });
+    const all = Promise.allSettled([this.#abandoned.get(request.key), done]).then(() => {
+      if (this.#abandoned.get(request.key) === all) {
+        this.#abandoned.delete(request.key);
+      }
+    });
+    this.#abandoned.set(request.key, all);
   }
 
+  /** Returns a promise for the end of the abandoned acquires of `key`, if there are any. */
+  abandoned(key: string): Promise<unknown> | undefined { return this.#abandoned.get(key); }
+
   /** Resolves when everything that has been started is complete. */
-  idle(): Promise<unknown> { return Promise.allSettled([...this.#releases.values(), ...this.#abandoned]); }
+  idle(): Promise<unknown> { return Promise.allSettled([...this.#releases.values(), ...this.#abandoned.values()]); }
 
   /** A renewal without a response may have extended the lease. */
   #mayBlock(session: Session): boolean { return !session.ended && session.expiresInMs > -this.timing.ttlMs; }

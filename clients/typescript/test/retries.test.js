@@ -330,3 +330,21 @@ test('a manual renewal fails if the lease is lost before its response', async (t
   await assert.rejects(run(lease.renew()), { fenceReason: 'lease_lost' });
   holder.close();
 });
+
+for (const method of ['acquire', 'waitFor']) {
+  test(`an acquire waits for the cleanup of a canceled ${method}`, async (t) => {
+    let granted;
+    const { client, run } = simulate(t, (_, { request_id: id }) => {
+      if (!id) {
+        return after(100).finally(() => { granted = undefined; });
+      }
+      return (granted ??= id) === id ? after(100) : failure('LEASE_HELD');
+    });
+    const holder = new Holder(client, { owner: 'o' });
+    const controller = new AbortController();
+    setTimeout(() => controller.abort(), 50);
+    const lease = await run(holder[method]('k', { signal: controller.signal }).then(assert.fail, () => holder.acquire('k')));
+    assert.ok(lease.held);
+    holder.close();
+  });
+}
