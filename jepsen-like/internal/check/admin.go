@@ -47,8 +47,8 @@ func (g *grants) evictedImmediately(epoch uint64, by time.Duration) bool {
 
 // addRetirements collects the key's retirements from the stored history.
 func (g *grants) addRetirements(s *subject, key string) {
-	for _, e := range s.run.Stored {
-		if e.Key == key && e.Op == lease.OpRetire {
+	for _, e := range s.stored[key] {
+		if e.Op == lease.OpRetire {
 			g.retiredAt = append(g.retiredAt, e.Epoch)
 		}
 	}

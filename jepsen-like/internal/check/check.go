@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/model"
+	"github.com/leasenode/leasenode/lease"
 )
 
 // Options sets the checkers' thresholds. The zero value assumes default cluster settings and no
@@ -57,12 +58,17 @@ type subject struct {
 	options Options
 	keys    []string // fully recorded keys, sorted
 	ops     map[string][]history.Op
+	stored  map[string][]lease.HistoryEntry
 	grants  map[string]*grants // for every key in the run
 	bases   []uint64           // see basesOf
 }
 
 func newSubject(run history.Run, o Options) *subject {
 	s := &subject{run: run, options: o.withDefaults(), ops: model.Split(run.Ops), grants: map[string]*grants{}, bases: basesOf(run, o)}
+	s.stored = map[string][]lease.HistoryEntry{}
+	for _, e := range run.Stored {
+		s.stored[e.Key] = append(s.stored[e.Key], e)
+	}
 	for key := range s.ops {
 		if s.fullyRecorded(key) {
 			s.keys = append(s.keys, key)

@@ -59,10 +59,8 @@ func gatherGrants(s *subject, key string) *grants {
 		g.addOp(op)
 	}
 	g.addRetirements(s, key)
-	for _, e := range s.run.Stored {
-		if e.Key == key {
-			g.show(e.Epoch, e.Owner)
-		}
+	for _, e := range s.stored[key] {
+		g.show(e.Epoch, e.Owner)
 	}
 	for _, r := range s.run.Records {
 		if r.Key == key {

@@ -18,15 +18,13 @@ func storedHistory(s *subject, f *checkResult) {
 		}
 		return
 	}
-	byKey := map[string][]lease.HistoryEntry{}
-	for _, e := range s.run.Stored {
-		byKey[e.Key] = append(byKey[e.Key], e)
-		s.indexKey(e.Key)
+	for key := range s.stored {
+		s.indexKey(key)
 	}
 	s.beginnings(f)
 	held := heldByKey(s.run)
 	for _, key := range slices.Sorted(maps.Keys(s.grants)) {
-		h := historyChecker{checkResult: f, subject: s, key: key, entries: byKey[key], acknowledged: map[act][]history.Op{}}
+		h := historyChecker{checkResult: f, subject: s, key: key, entries: s.stored[key], acknowledged: map[act][]history.Op{}}
 		for _, op := range s.ops[key] {
 			if leavesEntry(op) {
 				a := actOf(op)

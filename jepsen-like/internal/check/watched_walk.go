@@ -2,6 +2,7 @@ package check
 
 import (
 	"fmt"
+	"math"
 	"slices"
 
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
@@ -33,13 +34,17 @@ func (s *segment) walk(of *subject, f *checkResult) {
 			delete(keys, w.Key)
 		}
 	}
-	retired := uint64(0) // highest retired epoch
+	retired := uint64(0)       // highest retired epoch
+	var earliest lease.Instant // no held lease expires before it
 	for i, w := range s.events {
 		if problem := s.order(i); problem != "" {
 			f.violation(watchViolation(w, "%s received %s %s", s.watcher, eventText(w), problem))
 			continue
 		}
-		s.due(keys, w, f)
+		if overdue(earliest, w) {
+			earliest = s.due(keys, w, f)
+		}
+		earliest = min(earliest, w.LeaseUntil)
 		k := keys[w.Key]
 		if k == nil {
 			k = &watchedKey{status: ended, how: "never granted"}
@@ -95,18 +100,28 @@ func (s *segment) order(i int) string {
 	}
 }
 
+// overdue reports whether the event for an expiry at until should have preceded w.
+func overdue(until lease.Instant, w history.Watched) bool {
+	turn := w.Event == lease.Expired.String() && until >= w.LeaseUntil // its event is this one or a later one
+	return until.Millis() < w.At.Millis() && !turn
+}
+
 // due reports leases whose expiry event should have preceded w, or the end of the segment. A
-// watcher without renewals does not know expiry times; [agree] covers it.
-func (s *segment) due(keys map[string]*watchedKey, w history.Watched, f *checkResult) {
+// watcher without renewals does not know expiry times; [agree] covers it. due returns the earliest
+// expiry of the other held leases.
+func (s *segment) due(keys map[string]*watchedKey, w history.Watched, f *checkResult) lease.Instant {
+	earliest := lease.Instant(math.MaxInt64)
 	if !s.renewals {
-		return
+		return earliest
 	}
 	var late []string
 	for key, k := range keys {
-		over := k.status == isHeld && k.record.LeaseUntil.Millis() < w.At.Millis()
-		turn := w.Event == lease.Expired.String() && k.record.LeaseUntil >= w.LeaseUntil // its event is this one or a later one
-		if over && !turn {
+		switch {
+		case k.status != isHeld:
+		case overdue(k.record.LeaseUntil, w):
 			late = append(late, key)
+		default:
+			earliest = min(earliest, k.record.LeaseUntil)
 		}
 	}
 	slices.Sort(late)
@@ -116,6 +131,7 @@ func (s *segment) due(keys map[string]*watchedKey, w history.Watched, f *checkRe
 			s.watcher, w.At.Millis(), k.record.Epoch, k.record.LeaseUntil.Millis()))
 		k.status = unclear
 	}
+	return earliest
 }
 
 // applyEvent returns why w cannot be the key's next event, or "".
