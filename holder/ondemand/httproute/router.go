@@ -105,8 +105,10 @@ func respondWithStatus(w http.ResponseWriter, r *http.Request, status int, err e
 //
 //   - 400: the key is invalid, for example empty, or the body is unreadable.
 //   - 503, with Retry-After: the request was not executed, and is safe to retry.
-//   - 502: the owner did not respond, and may have executed the request.
+//   - 502: the request may have been executed. The owner did not respond, or next returned without
+//     a response after a fence or the drain timeout.
 func (rt *Router[T]) Handler(key func(*http.Request) string, next http.Handler) http.Handler {
+	next = rt.failIfAbandoned(next)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if rt.draining.Load() && r.Header.Get("Upgrade") == "" {
 			w.Header().Set("Connection", "close")

@@ -227,6 +227,37 @@ func TestStreamEndsAtTheFence(t *testing.T) {
 	equal(t, string(must(io.ReadAll(lines))), "FENCED")
 }
 
+func TestFencedHandlerDoesNotSucceedByDefault(t *testing.T) {
+	for _, test := range []struct {
+		want    string
+		respond func(http.ResponseWriter)
+	}{
+		{"502 Bad Gateway", func(http.ResponseWriter) {}},
+		{"502 Bad Gateway", func(w http.ResponseWriter) { w.WriteHeader(http.StatusEarlyHints) }},
+		{"409", func(w http.ResponseWriter) { w.WriteHeader(http.StatusConflict) }},
+		{"200", func(w http.ResponseWriter) { w.(http.Flusher).Flush() }},
+		{"200 text", func(w http.ResponseWriter) { fmt.Fprint(w, "text") }},
+		{"200 text", func(w http.ResponseWriter) { must(io.CopyN(w, strings.NewReader("text"), 4)) }},
+	} {
+		r := newReplica(t, newStore(), "http")
+		r.handle(httproute.Config{}, func(w http.ResponseWriter, _ *http.Request) {
+			r.Holder().Close()
+			test.respond(w)
+		}).server.Start()
+		equal(t, r.do(r.request("POST", "k", nil)), test.want)
+	}
+}
+
+func TestDrainedHandlerDoesNotSucceedByDefault(t *testing.T) {
+	r := must(ondemand.New(newStore(), ondemand.Config[int]{Address: "http://host:80", DrainTimeout: time.Millisecond, Holder: holder.Config{TTL: time.Hour}}))
+	handler := must(httproute.New(r, httproute.Config{})).Handler(func(*http.Request) string { return "k" },
+		http.HandlerFunc(func(_ http.ResponseWriter, req *http.Request) { _ = r.Drain(req.Context()) }))
+	response := httptest.NewRecorder()
+	handler.ServeHTTP(response, httptest.NewRequestWithContext(t.Context(), "POST", "/", nil))
+	equal(t, r.Shutdown(t.Context()), nil)
+	equal(t, response.Code, http.StatusBadGateway)
+}
+
 func TestUpgradeIsForwarded(t *testing.T) {
 	_, other := startPair(t, func(w http.ResponseWriter, _ *http.Request) {
 		conn, buffer, _ := http.NewResponseController(w).Hijack()
