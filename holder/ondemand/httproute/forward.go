@@ -3,6 +3,7 @@ package httproute
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -30,6 +31,7 @@ const (
 
 var (
 	errNotOwner      = errors.New("the replica is not serving the key")
+	errOwnerReplaced = errors.New("the owner lost the key without responding")
 	errMaybeExecuted = errors.New("the request may have been executed")
 )
 
@@ -115,14 +117,25 @@ func (f *forwarder) request() *http.Request {
 }
 
 // forward relays the response of owner, or returns an error. Unless that is errMaybeExecuted, the
-// request was not executed.
-func (f *forwarder) forward(w http.ResponseWriter, owner *url.URL) (err error) {
+// request was not executed. It runs replaced until the response begins, and gives up if that returns true.
+func (f *forwarder) forward(w http.ResponseWriter, owner *url.URL, replaced func(context.Context) bool) (err error) {
+	ctx, abandon := context.WithCancelCause(f.in.Context())
+	waiting, stopWaiting := context.WithCancel(ctx)
+	var watcher sync.WaitGroup
+	defer watcher.Wait()
+	defer abandon(nil)
+	watcher.Go(func() {
+		if replaced(waiting) {
+			abandon(errOwnerReplaced)
+		}
+	})
 	a := &attempt{forwarder: f, owner: owner, header: w.Header()}
 	proxy := httputil.ReverseProxy{
 		Rewrite: a.rewrite, Transport: a,
-		ErrorHandler: func(_ http.ResponseWriter, _ *http.Request, failure error) { err = failure },
+		ModifyResponse: func(*http.Response) error { stopWaiting(); return nil },
+		ErrorHandler:   func(_ http.ResponseWriter, _ *http.Request, failure error) { err = failure },
 	}
-	proxy.ServeHTTP(w, f.in)
+	proxy.ServeHTTP(w, f.in.WithContext(ctx))
 	f.consumed = a.stream.detach()
 	if err != nil && a.connected.Load() && !errors.Is(err, errNotOwner) {
 		return fmt.Errorf("%w: %w", errMaybeExecuted, err)

@@ -179,7 +179,8 @@ func (rt *Router[T]) reachOwner(w http.ResponseWriter, f *forwarder, key string)
 		if err != nil || owner.Scheme != rt.scheme {
 			return nil, fmt.Errorf("the owner of %q advertises %q, which is not an %s address", key, route.Address, rt.scheme)
 		}
-		if err = f.forward(w, owner); err == nil {
+		replaced := func(ctx context.Context) bool { return rt.awaitReplacement(ctx, key, route.Address) }
+		if err = f.forward(w, owner, replaced); err == nil {
 			return nil, nil
 		}
 		rt.replica.Invalidate(route)
@@ -187,6 +188,22 @@ func (rt *Router[T]) reachOwner(w http.ResponseWriter, f *forwarder, key string)
 			return nil, fmt.Errorf("forward %q to %s: %w", key, route.Address, err)
 		}
 	}
+}
+
+// awaitReplacement tells a hung owner from a slow one by its lease. It returns true once the replica
+// at address has lost key and has had time to respond, or false when ctx ends.
+func (rt *Router[T]) awaitReplacement(ctx context.Context, key, address string) bool {
+	for retry.Sleep(ctx, ondemand.MaxAddressAge) {
+		route, err := rt.replica.Resolve(ctx, key)
+		if err != nil {
+			continue
+		}
+		route.Done()
+		if route.Address != address {
+			return retry.Sleep(ctx, 5*time.Second)
+		}
+	}
+	return false
 }
 
 // Serve runs server on listener until ctx ends or the server fails, and then calls

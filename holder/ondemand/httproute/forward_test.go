@@ -1,0 +1,53 @@
+package httproute_test
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/holder/ondemand/httproute"
+	"github.com/leasenode/leasenode/internal/test/bubble"
+	"github.com/leasenode/leasenode/lease"
+)
+
+func TestForwardingGivesUpOnlyOnASilentFormerOwner(t *testing.T) {
+	for name, test := range map[string]struct {
+		ttl, headerAfter time.Duration
+		want             string
+	}{
+		"hung":               {10 * time.Second, 20 * time.Second, "502 Bad Gateway\n"},
+		"slow":               {time.Hour, 50 * time.Second, "200 ok"},
+		"response in flight": {10 * time.Second, 13 * time.Second, "200 ok"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
+				store := newStore()
+				must(store.Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "owner", TTL: test.ttl, Attributes: map[string]string{ondemand.AddressAttribute: "http://owner:80"}}))
+				r := must(ondemand.New(store, ondemand.Config[int]{Address: "http://other:80"}))
+				conn, owner := net.Pipe()
+				transport := &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) { return conn, nil }}
+				handler := must(httproute.New(r, httproute.Config{Transport: transport})).Handler(func(*http.Request) string { return "k" }, http.NotFoundHandler())
+				result := make(chan string, 1)
+				go func() {
+					response := httptest.NewRecorder()
+					handler.ServeHTTP(response, httptest.NewRequestWithContext(t.Context(), "GET", "/", nil))
+					result <- fmt.Sprint(response.Code, " ", response.Body)
+				}()
+				must(http.ReadRequest(bufio.NewReader(owner)))
+				time.Sleep(test.headerAfter)
+				fmt.Fprint(owner, "HTTP/1.0 200 OK\r\n\r\n")
+				time.Sleep(time.Minute)
+				fmt.Fprint(owner, "ok")
+				equal(t, owner.Close(), nil)
+				equal(t, r.Shutdown(t.Context()), nil)
+				equal(t, <-result, test.want)
+			})
+		})
+	}
+}
