@@ -36,6 +36,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// responseGrace is how long a canceled handler can still use its connection, to send an error.
+const responseGrace = 5 * time.Second
+
 // Config configures a [Router]. The zero value selects the defaults.
 type Config struct {
 	// RouteTimeout limits the wait for a reachable owner, but not the handler. Keep it above the TTL,
@@ -98,7 +101,8 @@ func respondWithStatus(w http.ResponseWriter, r *http.Request, status int, err e
 // return the same result on every replica, and must not read the body.
 //
 // In next, [Router.Route] returns the lease and state, and the request's context also ends with
-// [ondemand.Route.Context]. The key is in use until next returns, so a handler that hijacks the
+// [ondemand.Route.Context]. Reads and writes fail 5 s after that, if the ResponseWriter supports
+// [http.ResponseController]. The key is in use until next returns, so a handler that hijacks the
 // connection must not return before it has finished. Requests for one key run concurrently.
 //
 // The router's own responses are:
@@ -128,11 +132,29 @@ func (rt *Router[T]) Handler(key func(*http.Request) string, next http.Handler) 
 		if forwarded {
 			r = acceptForwarded(w, r)
 		}
-		ctx, cancel := context.WithCancelCause(r.Context())
-		defer cancel(nil)
-		defer context.AfterFunc(route.Context, func() { cancel(context.Cause(route.Context)) })()
-		next.ServeHTTP(w, r.WithContext(context.WithValue(ctx, rt, route)))
+		rt.serveLocal(w, r, route, next)
 	})
+}
+
+// serveLocal calls next, and interrupts it when the route ends. Cancellation alone does not unblock
+// reads and writes, so a stalled client could keep the key from stopping.
+func (rt *Router[T]) serveLocal(w http.ResponseWriter, r *http.Request, route *ondemand.Route[T], next http.Handler) {
+	ctx, cancel := context.WithCancelCause(r.Context())
+	defer cancel(nil)
+	interrupted := make(chan struct{})
+	stop := context.AfterFunc(route.Context, func() {
+		defer close(interrupted)
+		conn, deadline := http.NewResponseController(w), time.Now().Add(responseGrace)
+		_ = conn.SetReadDeadline(deadline) // without support, only the server's timeouts apply
+		_ = conn.SetWriteDeadline(deadline)
+		cancel(context.Cause(route.Context))
+	})
+	defer func() {
+		if !stop() {
+			<-interrupted // w is invalid once the handler has returned
+		}
+	}()
+	next.ServeHTTP(w, r.WithContext(context.WithValue(ctx, rt, route)))
 }
 
 // Route returns the local route of the request with the context ctx, or nil outside of
@@ -200,7 +222,7 @@ func (rt *Router[T]) awaitReplacement(ctx context.Context, key, address string) 
 		}
 		route.Done()
 		if route.Address != address {
-			return retry.Sleep(ctx, 5*time.Second)
+			return retry.Sleep(ctx, responseGrace)
 		}
 	}
 	return false

@@ -3,10 +3,12 @@ package httproute_test
 import (
 	"bufio"
 	"context"
+	"crypto/rand"
 	"fmt"
 	"io"
 	"log/slog"
 	"maps"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"slices"
@@ -256,6 +258,34 @@ func TestDrainedHandlerDoesNotSucceedByDefault(t *testing.T) {
 	handler.ServeHTTP(response, httptest.NewRequestWithContext(t.Context(), "POST", "/", nil))
 	equal(t, r.Shutdown(t.Context()), nil)
 	equal(t, response.Code, http.StatusBadGateway)
+}
+
+func TestStalledClientCannotKeepAKey(t *testing.T) {
+	entered := make(chan struct{})
+	owner := start(t, newStore(), func(w http.ResponseWriter, r *http.Request) {
+		var from io.Reader = r.Body
+		switch r.URL.Path {
+		case "download":
+			from = rand.Reader
+		case "upgrade":
+			conn, _, _ := http.NewResponseController(w).Hijack()
+			defer conn.Close()
+			from = conn
+		}
+		entered <- struct{}{}
+		_, _ = io.Copy(struct{ io.Writer }{w}, from)
+	})
+	for key, length := range map[string]int{"upload": 1, "download": 0, "upgrade": 0} {
+		must(owner.Resolve(t.Context(), key)).Done()
+		conn := must(new(net.Dialer).DialContext(t.Context(), "tcp", owner.server.Listener.Addr().String()))
+		defer conn.Close()
+		fmt.Fprintf(conn, "POST /api/%s HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n", key, length)
+		<-entered
+	}
+	owner.Holder().Close()
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	defer cancel()
+	equal(t, owner.Drain(ctx), nil)
 }
 
 func TestUpgradeIsForwarded(t *testing.T) {
