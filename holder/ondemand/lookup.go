@@ -84,10 +84,10 @@ func (q *lookup[T]) run() (*activation[T], outcome) {
 	if err != nil {
 		return nil, q.outcomeOf(err)
 	}
-	if err := q.reserve(ctx); err != nil {
+	if err := q.reserve(); err != nil {
 		return nil, q.failure(err, pollInterval)
 	}
-	a, o := q.activate(ctx)
+	a, o := q.activate()
 	if a == nil {
 		r.mu.Lock()
 		r.reserved--
@@ -96,8 +96,11 @@ func (q *lookup[T]) run() (*activation[T], outcome) {
 	return a, o
 }
 
-// reserve counts the key toward MaxKeys, after displacing an idle key if necessary.
-func (q *lookup[T]) reserve(ctx context.Context) error {
+// reserve counts the key toward MaxKeys, after displacing an idle key if necessary. It allows for a
+// slow stop hook, because the next lookup would displace another key.
+func (q *lookup[T]) reserve() error {
+	ctx, cancel := context.WithTimeout(q.replica.open, max(q.replica.config.HookTimeout, lookupTimeout))
+	defer cancel()
 	for {
 		displaced, err := q.tryReserve()
 		if displaced == nil {
@@ -127,7 +130,9 @@ func (q *lookup[T]) tryReserve() (displaced *activation[T], err error) {
 	return displaced, nil
 }
 
-func (q *lookup[T]) activate(ctx context.Context) (*activation[T], outcome) {
+func (q *lookup[T]) activate() (*activation[T], outcome) {
+	ctx, cancel := context.WithTimeout(q.replica.open, lookupTimeout)
+	defer cancel()
 	l, err := q.replica.holder.Acquire(ctx, q.key)
 	if err != nil {
 		return nil, q.outcomeOf(err)

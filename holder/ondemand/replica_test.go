@@ -272,6 +272,19 @@ func TestMaxKeysDisplacesTheLongestIdleKey(t *testing.T) {
 	})
 }
 
+func TestMaxKeysDisplacesOneKeyDespiteASlowStop(t *testing.T) {
+	inService(t, func(s service) {
+		a := s.start(config{Address: "a", MaxKeys: 2, Stop: func(context.Context, *holder.Lease, *int) error {
+			time.Sleep(2 * ttl)
+			return nil
+		}})
+		a.want("x", "epoch 1").Done()
+		a.want("y", "epoch 1").Done()
+		a.want("z", "epoch 1")
+		a.wantHooks("+x1 +y1 -x1 +z1")
+	})
+}
+
 func TestDrainedReplicaHoldsKeysOnlyForWaitingCallers(t *testing.T) {
 	inService(t, func(s service) {
 		a := s.start(config{Address: "a"})
