@@ -148,7 +148,7 @@ func advice(check string) string {
 	case "fencing":
 		return `two owners of one key must report "wrote"; include owner in --faults`
 	case "takeover":
-		return "a running instance must lose its key to another; include pause-owner in --faults"
+		return fmt.Sprintf("a running instance must lose its key to another, which must write %d times within --recovery; include pause-owner in --faults", minObservedWrites)
 	default:
 		return "increase --time or --clients"
 	}

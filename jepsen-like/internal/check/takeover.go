@@ -19,8 +19,12 @@ const (
 	roundInterval = 100 * time.Millisecond
 )
 
-// minObserved is how long a former owner must outlive a takeover to show that it has stopped.
-const minObserved = time.Second
+// To show that it has stopped, a former owner must outlive a takeover by minObserved, and by
+// minObservedWrites of its successors. With fewer, it might not have exceeded maxLateRounds yet.
+const (
+	minObserved       = time.Second
+	minObservedWrites = 2 * maxLateRounds
+)
 
 // takeover checks that an application stops working when it releases or loses a lease.
 func takeover(s *subject, f *checkResult) {
@@ -43,8 +47,8 @@ func takeover(s *subject, f *checkResult) {
 		k.writesAfterRelease(f)
 		for _, g := range slices.SortedFunc(maps.Keys(k.first), held.compare) {
 			k.keepsWriting(g, f)
-			at := k.superseded(g, func(holder string) bool { return holder != g.holder })
-			if at != ever && !released[grantID{key, g.epoch}] && survived(s.run, g.holder, k.first[g], at+minObserved) {
+			at := k.observed(g)
+			if at != ever && !released[grantID{key, g.epoch}] && survived(s.run, g.holder, k.first[g], at) {
 				f.Examined++
 			}
 		}
@@ -96,6 +100,20 @@ func (k keyUse) superseded(g held, by func(holder string) bool) time.Duration {
 		}
 	}
 	return at
+}
+
+// observed returns when g had been taken over for long enough to judge its holder, or ever.
+func (k keyUse) observed(g held) time.Duration {
+	at := k.superseded(g, func(holder string) bool { return holder != g.holder })
+	n := 0
+	for _, w := range k.writes {
+		if w.Token > g.epoch && w.At >= at {
+			if n++; n == minObservedWrites {
+				return max(w.At, at+minObserved)
+			}
+		}
+	}
+	return ever
 }
 
 // writesAfterRelease finds holders that released a valid lease before their work had ended.

@@ -50,13 +50,14 @@ func TestTakeover(t *testing.T) {
 		"stops":                  {successor, check.Pass},
 		"many writes in flight":  {all(successor, writes("a", 1, 300, ms)), check.Pass},
 		"a few very late writes": {all(successor, writes("a", 1, 5, time.Second)), check.Pass},
-		"slow resource":          {writes("a", 1, 50, time.Second), check.Pass},
+		"slow resource":          {writes("a", 1, 50, time.Second), check.Unknown},
+		"keeps writing slowly":   {all(writes("b", 2, 5, 10*time.Second), writes("a", 1, 5, 10*time.Second)), check.Unknown},
 		"keeps writing":          {all(successor, writes("a", 1, 6, 100*ms)), check.Fail},
 		"reuses an epoch":        {all(reacquire, writes("a", 1, 6, 100*ms)), check.Fail},
 		"writes after a release": {all(release, writes("a", 1, 1, 0)), check.Fail},
-		"only releases":          {release, check.Unknown},
-		"only exits":             {event("exited"), check.Unknown},
-		"fault without takeover": {event(history.NoTakeover), check.Unknown},
+		"only releases":          {all(successor, release), check.Unknown},
+		"only exits":             {all(successor, event("exited")), check.Unknown},
+		"fault without takeover": {all(successor, event(history.NoTakeover)), check.Unknown},
 	} {
 		run := history.Run{LocalViews: []history.LocalView{
 			{Holder: "a", Key: "k", Epoch: 1, Until: time.Second},
