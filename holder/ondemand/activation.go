@@ -22,7 +22,7 @@ type activation[T any] struct {
 
 	admitting     context.Context // until the key must stop
 	stopAdmitting context.CancelFunc
-	left          chan struct{} // signaled when the last caller leaves
+	left          chan struct{} // signaled when the last caller leaves a stopping key
 	done          chan struct{} // closed after the release
 
 	// The replica's mutex guards the rest.
@@ -110,7 +110,9 @@ func (a *activation[T]) addCallersLocked(n int) {
 	}
 	if a.callers += n; a.callers == 0 {
 		a.idle, a.idleSince = r.idle.PushBack(a), r.clock.Monotonic()
-		wakeup.Signal(a.left)
+		if a.admitting.Err() != nil {
+			wakeup.Signal(a.left)
+		}
 	}
 }
 

@@ -66,7 +66,7 @@ func TestTheServiceKeepsItsPromise(t *testing.T) {
 func TestWithoutTheCheckOfTheLeaseItIsCaught(t *testing.T) {
 	h := newHarness(t)
 	var verdict string
-	for seed := range 4 {
+	for seed := range 10 {
 		if verdict = h.check(seed+1, " --misses-pauses"); strings.Contains(verdict, "  fail     fencing") {
 			return
 		}

@@ -117,7 +117,7 @@ func (rt *Router[T]) Handler(key func(*http.Request) string, next http.Handler) 
 		if rt.draining.Load() && r.Header.Get("Upgrade") == "" {
 			w.Header().Set("Connection", "close")
 		}
-		k, forwarded := key(r), r.Header.Get(forwardedHeader) != ""
+		k, forwarded := key(r), len(r.Header[forwardedHeader]) > 0
 		route, local := rt.replica.Local(k)
 		switch {
 		case !local && forwarded:

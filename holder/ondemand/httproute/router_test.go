@@ -331,18 +331,29 @@ func TestNewRejectsUnreachableAddresses(t *testing.T) {
 	}
 }
 
-// BenchmarkLocalRequest compares the median latency over loopback with and without the router, for
-// 1,000 local keys. The two alternate on one connection, so that noise affects both alike.
+// BenchmarkLocalRequest compares the median latency over loopback with and without the router.
+// The two alternate on one connection, so that noise affects both alike.
 func BenchmarkLocalRequest(b *testing.B) {
+	respond := func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "ok") }
+	withTimeout := func(w http.ResponseWriter, r *http.Request) {
+		_, cancel := context.WithTimeout(r.Context(), time.Minute)
+		defer cancel()
+		respond(w, r)
+	}
+	for _, keys := range []int{1, 1000} {
+		b.Run(fmt.Sprint("empty/keys=", keys), func(b *testing.B) { compareLatency(b, keys, respond) })
+		b.Run(fmt.Sprint("context/keys=", keys), func(b *testing.B) { compareLatency(b, keys, withTimeout) })
+	}
+}
+
+func compareLatency(b *testing.B, keys int, handler http.HandlerFunc) {
 	r := newReplica(b, newStore(), "http")
 	router := must(httproute.New(r.Replica, httproute.Config{}))
-	handler := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "ok") })
 	mux := http.NewServeMux()
 	mux.Handle("/api/0/{key}", handler)
 	mux.Handle("/api/1/{key}", router.Handler(func(r *http.Request) string { return r.PathValue("key") }, handler))
 	r.server.Config.Handler = mux
 	r.server.Start()
-	const keys = 1000
 	for key := range keys {
 		must(r.Resolve(b.Context(), fmt.Sprint(key))).Done()
 	}
