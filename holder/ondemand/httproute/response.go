@@ -2,30 +2,10 @@ package httproute
 
 import (
 	"bufio"
-	"cmp"
-	"context"
-	"fmt"
 	"io"
 	"net"
 	"net/http"
 )
-
-// failIfAbandoned responds for a handler that just returns when its route ends. Unlike with other
-// cancellations, the client is still waiting, and net/http would send it a 200.
-func (rt *Router[T]) failIfAbandoned(next http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		response := &responseWriter{ResponseWriter: w}
-		next.ServeHTTP(response, r)
-		if response.started {
-			return
-		}
-		route := rt.Route(r.Context())
-		if err := cmp.Or(route.Lease.Check(), context.Cause(route.Context)); err != nil {
-			r = r.WithContext(context.WithoutCancel(r.Context())) // or OnError assumes that the client has gone
-			rt.config.OnError(w, r, http.StatusBadGateway, fmt.Errorf("serve %q: %w: %w", route.Lease.Key(), errMaybeExecuted, err))
-		}
-	})
-}
 
 // responseWriter records whether a handler has started its response.
 type responseWriter struct {

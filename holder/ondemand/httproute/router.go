@@ -28,6 +28,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -112,7 +113,6 @@ func respondWithStatus(w http.ResponseWriter, r *http.Request, status int, err e
 //   - 502: the request may have been executed. The owner did not respond, or next returned without
 //     a response after a fence or the drain timeout.
 func (rt *Router[T]) Handler(key func(*http.Request) string, next http.Handler) http.Handler {
-	next = rt.failIfAbandoned(next)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if rt.draining.Load() && r.Header.Get("Upgrade") == "" {
 			w.Header().Set("Connection", "close")
@@ -136,25 +136,53 @@ func (rt *Router[T]) Handler(key func(*http.Request) string, next http.Handler) 
 	})
 }
 
-// serveLocal calls next, and interrupts it when the route ends. Cancellation alone does not unblock
-// reads and writes, so a stalled client could keep the key from stopping.
+// serveLocal calls next, and responds for it if it just returns when its route ends. Unlike with other
+// cancellations, the client is still waiting, and net/http would send it a 200.
 func (rt *Router[T]) serveLocal(w http.ResponseWriter, r *http.Request, route *ondemand.Route[T], next http.Handler) {
-	ctx, cancel := context.WithCancelCause(r.Context())
-	defer cancel(nil)
-	interrupted := make(chan struct{})
-	stop := context.AfterFunc(route.Context, func() {
-		defer close(interrupted)
-		conn, deadline := http.NewResponseController(w), time.Now().Add(responseGrace)
-		_ = conn.SetReadDeadline(deadline) // without support, only the server's timeouts apply
-		_ = conn.SetWriteDeadline(deadline)
-		cancel(context.Cause(route.Context))
-	})
+	local := &localRequest[T]{router: rt, route: route, response: responseWriter{ResponseWriter: w}}
+	local.Context, local.cancel = context.WithCancelCause(r.Context())
+	defer local.cancel(nil)
+	local.interrupted.Add(1)
+	stop := context.AfterFunc(route.Context, local.interrupt)
 	defer func() {
 		if !stop() {
-			<-interrupted // w is invalid once the handler has returned
+			local.interrupted.Wait() // w is invalid once the handler has returned
 		}
 	}()
-	next.ServeHTTP(w, r.WithContext(context.WithValue(ctx, rt, route)))
+	next.ServeHTTP(&local.response, r.WithContext(local))
+	if local.response.started {
+		return
+	}
+	if err := cmp.Or(route.Lease.Check(), context.Cause(route.Context)); err != nil {
+		rt.config.OnError(w, r, http.StatusBadGateway, fmt.Errorf("serve %q: %w: %w", route.Lease.Key(), errMaybeExecuted, err))
+	}
+}
+
+// localRequest is the context and the state of a request that is served locally, in one allocation.
+type localRequest[T any] struct {
+	context.Context
+	cancel      context.CancelCauseFunc
+	router      *Router[T]
+	route       *ondemand.Route[T]
+	response    responseWriter
+	interrupted sync.WaitGroup
+}
+
+func (l *localRequest[T]) Value(key any) any {
+	if key == l.router {
+		return l.route
+	}
+	return l.Context.Value(key)
+}
+
+// interrupt runs when the route ends. Cancellation alone does not unblock reads and writes, so a
+// stalled client could keep the key from stopping.
+func (l *localRequest[T]) interrupt() {
+	defer l.interrupted.Done()
+	conn, deadline := http.NewResponseController(l.response.ResponseWriter), time.Now().Add(responseGrace)
+	_ = conn.SetReadDeadline(deadline) // without support, only the server's timeouts apply
+	_ = conn.SetWriteDeadline(deadline)
+	l.cancel(context.Cause(l.route.Context))
 }
 
 // Route returns the local route of the request with the context ctx, or nil outside of
