@@ -1,6 +1,7 @@
 package ondemand
 
 import (
+	"cmp"
 	"container/list"
 	"context"
 	"fmt"
@@ -141,12 +142,20 @@ func (a *activation[T]) serveLoop() {
 		case <-idle.C:
 			idle.Reset(a.stopIfIdle())
 		case <-a.period.Load().ctx.Done():
-			if a.lease.AwaitHeld(a.admitting) != nil {
+			if !a.awaitResumption() {
 				return
 			}
 			a.beginPeriod()
 		}
 	}
+}
+
+// awaitResumption gives a fenced lease one TTL to resume. A partitioned replica cannot learn that it
+// has lost the key, and must stop it nevertheless.
+func (a *activation[T]) awaitResumption() bool {
+	ctx, cancel := context.WithTimeout(a.admitting, cmp.Or(a.replica.config.Holder.TTL, holder.DefaultTTL))
+	defer cancel()
+	return a.lease.AwaitHeld(ctx) == nil
 }
 
 // stopIfIdle enforces IdleTimeout, and returns the time until the next check.

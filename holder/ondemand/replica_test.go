@@ -171,6 +171,17 @@ func TestResumedLeaseKeepsItsStateAndRunsNoHook(t *testing.T) {
 	})
 }
 
+func TestPartitionedReplicaStopsItsKeys(t *testing.T) {
+	inService(t, func(s service) {
+		a := s.start(config{Address: "a"})
+		a.want("k", "epoch 1").Done()
+		a.store.Partition()
+		time.Sleep(2 * ttl)
+		a.wantHooks("+k1 -k1(fenced)")
+		a.store.Heal()
+	})
+}
+
 func TestLocalReadsTheClockAfterAPause(t *testing.T) {
 	inService(t, func(s service) {
 		clock := leasetest.NewManualClock(time.Now())
