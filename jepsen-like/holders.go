@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -150,23 +151,23 @@ func (hp *holderProcess) hasExited() bool {
 	}
 }
 
-// awaitStarted waits up to limit for each holder's first output. After a short run, SIGTERM
-// could otherwise precede the first line, and its absence is a protocol error.
-func (ps *holderSet) awaitStarted(limit time.Duration) {
-	timeout := time.After(limit)
+// started reports whether every holder has printed something or exited.
+func (ps *holderSet) started() bool {
 	for _, hp := range ps.running {
 		select {
 		case <-hp.started:
-		case <-timeout:
-			return
+		default:
+			return false
 		}
 	}
+	return true
 }
 
 // stop terminates all holders and waits for them. It returns their protocol errors and unexpected
 // exits.
 func (ps *holderSet) stop() error {
-	ps.awaitStarted(stopTimeout)
+	// After an interrupt, SIGTERM could precede the first line, whose absence is a protocol error.
+	poll(context.Background(), stopTimeout, ps.started)
 	for _, hp := range ps.running {
 		hp.end(terminateGroup)
 	}
@@ -225,11 +226,5 @@ func (ps *holderSet) disable(name string, kind nemesis.Kind) (heal func() error,
 	ps.running = slices.Delete(ps.running, n, n+1)
 	err = hp.wait(time.Now().Add(stopTimeout))
 	ps.recordEvent(hp, history.HolderEnded, string(kind))
-	return func() error {
-		if err := ps.start(hp.spec); err != nil {
-			return err
-		}
-		ps.awaitStarted(startTimeout)
-		return nil
-	}, err
+	return func() error { return ps.start(hp.spec) }, err
 }

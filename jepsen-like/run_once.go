@@ -140,6 +140,7 @@ func (t *chaosRun) runOn(ctx context.Context, sys system) error {
 	if err := t.startHolders(sys); err != nil {
 		return errors.Join(err, t.ps.stop())
 	}
+	poll(ctx, startTimeout, t.ps.started) // the faults would otherwise miss a program that starts slowly
 	t.loaded = true
 	failed := t.underLoad(ctx, sys)
 	if failed == nil {

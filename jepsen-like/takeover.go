@@ -67,6 +67,7 @@ func (t *chaosRun) forceTakeover(ctx context.Context, kind nemesis.Kind) (releas
 	limit := (takeoverTTLs*remaining + t.recovery).Round(time.Second)
 	replaced := poll(ctx, limit, func() bool { return t.ledger.Owner(owner.Key).Holder != owner.Holder })
 	err = heal()
+	poll(ctx, startTimeout, t.ps.started)
 	fault.Until = t.now()
 	t.counters.AddFault(fault)
 	if err != nil {

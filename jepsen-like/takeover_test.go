@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"flag"
+	"fmt"
 	"os"
 	"os/signal"
 	"strings"
@@ -26,15 +27,15 @@ func TestApplicationVerdicts(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, c := range []struct {
-		bug, faults string
-		code        int
-		says        string
+		bug, ttl, faults string
+		code             int
+		says             string
 	}{
-		{"none", "owner", exitPass, "  pass     takeover"},
-		{"never-checks", "partition-owner", exitFail, "  fail     local-views"},
-		{"ignores-cancellation", "pause-owner", exitFail, "kept writing"},
-		{"releases-early", "terminate-owner", exitFail, "after it released"},
-		{"reuses-epoch", "partition-owner,pause-owner", exitFail, "kept writing"},
+		{"none", "3s", "owner", exitPass, "  pass     takeover"},
+		{"never-checks", "3s", "partition-owner", exitFail, "  fail     local-views"},
+		{"ignores-cancellation", "3s", "pause-owner", exitFail, "kept writing"},
+		{"releases-early", "20s", "terminate-owner", exitFail, "after it released"},
+		{"reuses-epoch", "3s", "partition-owner,pause-owner", exitFail, "kept writing"},
 	} {
 		run := func(name, ttl string, args ...string) {
 			t.Run(name, func(t *testing.T) {
@@ -43,7 +44,7 @@ func TestApplicationVerdicts(t *testing.T) {
 			})
 		}
 		if !*fullMatrix {
-			run(c.bug, "3s", "--faults", c.faults, "--time", "1s", "--clients", "0", "--workload-instances", "2")
+			run(c.bug, c.ttl, "--faults", c.faults, "--time", "1s", "--clients", "0", "--workload-instances", "2")
 			continue
 		}
 		for _, ttl := range []string{"2s", "10s"} {
@@ -83,17 +84,17 @@ func runApplication(bug, ttlText string) error {
 		return err
 	}
 	a := &application{bug: bug, report: reporter.New(os.Stdout), resource: reporter.NewFileResource(os.Getenv("LEASENODE_RESOURCE"))}
-	err = h.Run(ctx, os.Getenv("LEASENODE_KEY"), func(held context.Context, l *holder.Lease) error {
+	work := func(held context.Context, l *holder.Lease) error {
 		if bug == "never-checks" || bug == "ignores-cancellation" {
 			held = ctx
 		}
 		a.work(held, l)
 		return nil
-	}, holder.WithReacquire())
-	if ctx.Err() != nil {
-		return nil
 	}
-	return err
+	for ctx.Err() == nil {
+		fmt.Fprintln(os.Stderr, h.Run(ctx, os.Getenv("LEASENODE_KEY"), work))
+	}
+	return nil
 }
 
 func (a *application) work(ctx context.Context, l *holder.Lease) {
@@ -114,7 +115,9 @@ func (a *application) work(ctx context.Context, l *holder.Lease) {
 		release, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
 		_ = l.Release(release)
-		a.write(grant)
+		for range 3 {
+			a.write(grant)
+		}
 	}
 }
 

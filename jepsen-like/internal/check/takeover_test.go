@@ -80,3 +80,11 @@ func TestFencingAllowsUnreportedWriteOfKilledHolder(t *testing.T) {
 		}
 	}
 }
+
+func TestSlowClusterDoesNotFailApplication(t *testing.T) {
+	for application, want := range map[bool]check.Status{false: check.Fail, true: check.Unknown} {
+		if got := check.Run(goodRun(), check.Options{Application: application, Recovery: ms}).Check("liveness"); got.Status != want {
+			t.Errorf("%+v, want %s", got, want)
+		}
+	}
+}

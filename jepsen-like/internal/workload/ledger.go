@@ -120,7 +120,7 @@ func (p ledgerPage) Held(g reporter.Grant, span reporter.Span) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	of := grantEntry{p.holder, g}
-	l.grants[g] = false
+	l.grants[g] = false // not released
 	l.useLocked(p.holder, g, span.From, 0)
 	if known, ok := l.spans[of]; ok && span.From <= known.Until {
 		l.spans[of] = reporter.Span{From: min(known.From, span.From), Until: max(known.Until, span.Until)}
