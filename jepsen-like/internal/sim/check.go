@@ -41,7 +41,7 @@ func Check(run history.Run) check.Verdict {
 		{"restart", failedRestart, "Every node restarts from its files."},
 		{"backup", failedBackup, "A backup is intact and restores into a new cluster."},
 	} {
-		v.Checks = append(v.Checks, checkEvents(run, c.event, check.Check{Name: c.name, Guarantee: c.guarantee, Unit: "events", Status: check.Pass}))
+		v.Checks = append(v.Checks, checkEvents(run, c.event, check.Check{Name: c.name, Guarantee: c.guarantee, Unit: "observations", Examined: examined(run, c.event)}))
 	}
 	v.Checks = append(v.Checks, checkProgress(run))
 	return v
@@ -51,10 +51,10 @@ func Check(run history.Run) check.Verdict {
 func checkProgress(run history.Run) check.Check {
 	run.Events = slices.DeleteFunc(slices.Clone(run.Events), func(e history.NodeEvent) bool { return e.What != quorumCommitted && e.What != quorumStalled })
 	c := checkEvents(run, quorumStalled, check.Check{
-		Name: "progress", Guarantee: "A healthy, connected quorum commits in time, while faults last.", Unit: "windows", Status: check.Pass,
+		Name: "progress", Guarantee: "A healthy, connected quorum commits in time, while faults last.", Unit: "windows", Examined: len(run.Events),
 	})
 	if c.Examined == 0 {
-		c.Status, c.Notes = check.Skipped, []string{"no window with faults and a connected quorum was examined"}
+		c.Notes = []string{"no window with faults and a connected quorum was examined"}
 		if isLinkSeed(uint64(run.Info.Seed)) && len(run.Info.Nodes) >= 3 {
 			c.Status = check.Unknown
 		}
@@ -64,8 +64,11 @@ func checkProgress(run history.Run) check.Check {
 
 // checkEvents adds a violation to c for each event of one kind, except for expected exits.
 func checkEvents(run history.Run, what string, c check.Check) check.Check {
+	c.Status = check.Pass
+	if c.Examined == 0 {
+		c.Status, c.Notes = check.Skipped, []string{"no evidence"}
+	}
 	for _, e := range run.Events {
-		c.Examined++
 		if e.What != what || what == exited && expectedExit(e.Detail) {
 			continue
 		}

@@ -50,6 +50,7 @@ type Cluster struct {
 	network  *network
 	oracle   *logOracle
 	injector injector
+	evidence evidence
 	machines []*nodeHost
 	holders  []*replica
 	// operator is nil if the membership is fixed.

@@ -69,6 +69,7 @@ func (m *model) advance(ctx context.Context) error {
 func (m *model) checkDigests() {
 	first := map[*nodeHost]uint64{}
 	for d, node := range m.cluster.oracle.takeDigests(m.applied.index) {
+		m.cluster.evidence.add(uncommitted)
 		if d.Index > 0 && !m.digests[d] {
 			first[node] = min(d.Index, cmp.Or(first[node], d.Index))
 		}

@@ -49,12 +49,14 @@ func (r *runner) readPages(ctx context.Context) {
 	random := newRandom(r.seed, "pages")
 	for sleep(ctx, upTo(random, 3*time.Second)) == nil {
 		timed, cancel := context.WithTimeout(ctx, time.Second)
-		r.passes(wrongPage, oneOf(random, checkListing, checkHistory)(timed, oneOf(random, r.clients...), random))
+		if read, err := oneOf(random, checkListing, checkHistory)(timed, oneOf(random, r.clients...), random); read > 0 {
+			r.passes(wrongPage, err)
+		}
 		cancel()
 	}
 }
 
-func checkListing(ctx context.Context, c *client.Client, random *rand.Rand) error {
+func checkListing(ctx context.Context, c *client.Client, random *rand.Rand) (read int, err error) {
 	req := lease.ListRequest{
 		Prefix: oneOf(random, "", "c/", "h/"), Selection: oneOf(random, lease.AllRecords, lease.HeldOnly),
 		Consistency: oneOf(random, lease.Linearizable, lease.Stale), PageSize: oneOf(random, 0, 3),
@@ -62,20 +64,20 @@ func checkListing(ctx context.Context, c *client.Client, random *rand.Rand) erro
 	records, _ := listAll(ctx, c, req)
 	for i, record := range records {
 		if !strings.HasPrefix(record.Key, req.Prefix) || i > 0 && record.Key <= records[i-1].Key {
-			return fmt.Errorf("%+v returned %+v", req, records[max(0, i-1):i+1])
+			return len(records), fmt.Errorf("%+v returned %+v", req, records[max(0, i-1):i+1])
 		}
 	}
-	return nil
+	return len(records), nil
 }
 
-func checkHistory(ctx context.Context, c *client.Client, random *rand.Rand) error {
+func checkHistory(ctx context.Context, c *client.Client, random *rand.Rand) (read int, err error) {
 	req := oneOf(random, lease.HistoryRequest{Key: holderKey(0)}, lease.HistoryRequest{Prefix: "h/"})
 	req.Consistency, req.PageSize = oneOf(random, lease.Linearizable, lease.Stale), oneOf(random, 0, 5)
 	entries, _ := historyAll(ctx, c, req)
 	for i, e := range entries {
 		if !strings.HasPrefix(e.Key, req.Key+req.Prefix) || i > 0 && e.Index < entries[i-1].Index {
-			return fmt.Errorf("%+v returned %+v", req, entries[max(0, i-1):i+1])
+			return len(entries), fmt.Errorf("%+v returned %+v", req, entries[max(0, i-1):i+1])
 		}
 	}
-	return nil
+	return len(entries), nil
 }

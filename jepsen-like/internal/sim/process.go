@@ -285,6 +285,9 @@ func (proc *process) term() float64 {
 
 // event notes an event of m.
 func (c *Cluster) event(m *nodeHost, what, detail string) {
+	if what == exited {
+		c.evidence.add(exited)
+	}
 	if c.options.Recorder != nil {
 		c.options.Recorder.AddEvent(history.NodeEvent{Node: m.config.ID, What: what, At: c.Now(), Detail: detail})
 	}

@@ -63,8 +63,11 @@ func Run(o Options) (history.Run, error) {
 	if mover := newRandom(s.Seed, "mover").IntN(2 * s.Nodes); mover < s.Nodes {
 		r.cluster.machines[mover].moves = true
 	}
-	recorder.SetInfo(history.Info{Name: "simulation", Seed: int64(s.Seed), Began: r.cluster.began, Length: s.Time, Nodes: r.nodes()})
+	info := history.Info{Name: "simulation", Seed: int64(s.Seed), Began: r.cluster.began, Length: s.Time, Nodes: r.nodes()}
+	recorder.SetInfo(info)
 	err = errors.Join(r.run(s), r.close())
+	info.Options = r.cluster.evidence.options()
+	recorder.SetInfo(info)
 	return recorder.Run(), errors.Join(err, recorder.Err())
 }
 
@@ -173,6 +176,7 @@ func (r *runner) run(s nemesis.Schedule) error {
 
 // passes records err, unless it is nil, as an event for [Check].
 func (r *runner) passes(event string, err error) bool {
+	r.cluster.evidence.add(event)
 	if err != nil {
 		r.recorder.AddEvent(history.NodeEvent{What: event, At: r.cluster.Now(), Detail: err.Error()})
 	}

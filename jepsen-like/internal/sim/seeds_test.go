@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -56,9 +57,30 @@ func TestSeeds(t *testing.T) {
 	case *oneSeed != 0:
 		again(t, plan(*oneSeed))
 	default:
-		eachSeed(t, shortSeed, defaultSeeds, func(t *testing.T, seed uint64) { runOnce(t, plan(seed), "") })
+		var mu sync.Mutex
+		runs, evidence := 0, map[string]int{}
+		t.Cleanup(func() {
+			t.Logf("seeds with evidence, of %d: %v", runs, evidence)
+			for name, n := range evidence {
+				if n == 0 && runs >= seedsForEvidence && name != "takeover" { // which is for users' workloads
+					t.Errorf("check %s had no evidence in %d seeds", name, runs)
+				}
+			}
+		})
+		eachSeed(t, shortSeed, defaultSeeds, func(t *testing.T, seed uint64) {
+			v := runOnce(t, plan(seed), "")
+			mu.Lock()
+			defer mu.Unlock()
+			runs++
+			for _, c := range v.Checks {
+				evidence[c.Name] += min(1, c.Examined)
+			}
+		})
 	}
 }
+
+// seedsForEvidence is how many seeds must, between them, have evidence for every check.
+const seedsForEvidence = 20
 
 // shortOperatorSeed rolls back a majority to copies of running nodes.
 const shortOperatorSeed = 6
@@ -109,7 +131,7 @@ func again(t *testing.T, s nemesis.Schedule) {
 }
 
 // runOnce runs a schedule, judges what happened, and fails the test if it has to.
-func runOnce(t *testing.T, s nemesis.Schedule, suffix string) {
+func runOnce(t *testing.T, s nemesis.Schedule, suffix string) check.Verdict {
 	dir := ""
 	if *out != "" {
 		dir = filepath.Join(*out, fmt.Sprintf("seed-%d%s", s.Seed, suffix))
@@ -120,12 +142,13 @@ func runOnce(t *testing.T, s nemesis.Schedule, suffix string) {
 		if dir != "" {
 			_ = os.RemoveAll(dir)
 		}
-		return
+		return v
 	}
 	t.Errorf("caught by %s\n%s%s", strings.Join(failed(v), ", "), v.Summary(), replay(s))
 	if *shrinkTime > 0 {
 		shrink(t, s, v)
 	}
+	return v
 }
 
 // replay returns the command that runs a seed again.

@@ -51,6 +51,7 @@ func (s *logs) StoreLog(log *raft.Log) error { return s.StoreLogs([]*raft.Log{lo
 
 func (s *logs) StoreLogs(entries []*raft.Log) error {
 	if m := s.proc.machine; s.proc.ctx.Err() == nil { // ignore a zombie's writes
+		m.cluster.evidence.add(diverged)
 		if wrong := m.cluster.oracle.note(entries, s.termAt); wrong != "" {
 			m.cluster.event(m, diverged, wrong)
 		}

@@ -77,7 +77,9 @@ func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress,
 	if err := t.mayLose(loseSnapshotResponse); err != nil {
 		return err
 	}
-	if m := t.proc.machine; resp.Success && t.countInstallation(id, args) == maxInstallations {
+	m := t.proc.machine
+	m.cluster.evidence.add(snapshotLoop)
+	if resp.Success && t.countInstallation(id, args) == maxInstallations {
 		m.cluster.event(m, snapshotLoop, fmt.Sprintf("%s installed its snapshot at index %d %d times in a row", id, args.LastLogIndex, maxInstallations))
 		_ = sleep(t.proc.ctx, recovery) // the run has failed, and the loop is expensive
 	}
