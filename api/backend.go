@@ -156,8 +156,6 @@ type Node struct {
 	Version string
 	// TestClock is set if the cluster clock advances only on request.
 	TestClock bool
-	// WebAddr is the advertised address of the HTTP API; empty if it is disabled.
-	WebAddr string
 	// Backend returns the current backend without blocking. The backend changes once, when a
 	// starting node joins its cluster.
 	Backend func() Backend

@@ -63,7 +63,6 @@ func (n Node) status() *peerpb.StateResponse {
 	state := &peerpb.StateResponse{
 		Id:           n.ID,
 		ApiAddr:      n.APIAddr,
-		WebAddr:      n.WebAddr,
 		Role:         string(n.roleOf(own)),
 		Healthy:      n.Serving() && !n.isStalled(),
 		Term:         n.Backend().Term(),
@@ -132,7 +131,6 @@ func (s *clusterServer) Status(ctx context.Context, _ *leasepb.StatusRequest) (*
 			Id:           m.ID,
 			PeerAddr:     m.PeerAddr,
 			ApiAddr:      states[i].GetApiAddr(),
-			WebAddr:      states[i].GetWebAddr(),
 			Role:         string(s.node.roleOf(m)),
 			Healthy:      current[i] != nil && states[i].GetProblem() == "",
 			Problem:      states[i].GetProblem(),

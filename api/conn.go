@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"io"
 	"net"
 	"sync/atomic"
 	"time"
@@ -110,15 +109,14 @@ type connInfo struct {
 
 // ServerHandshake implements [credentials.TransportCredentials].
 func (c connCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	peeked, err := c.peek(raw)
+	var conn net.Conn
+	var info credentials.AuthInfo
+	limited := &handshakeConn{Conn: raw}
+	err := c.handshake(context.Background(), limited, func() (err error) {
+		conn, info, err = c.TransportCredentials.ServerHandshake(limited)
+		return err
+	})
 	if err != nil {
-		return nil, nil, err
-	}
-	conn, info, err := c.handshake(peeked)
-	if err != nil {
-		c.mismatches.Do(func() {
-			c.logger.Warn("client TLS handshake failed", "client", raw.RemoteAddr().String(), "error", err)
-		})
 		return nil, nil, err
 	}
 	var anonymous *anonymousConn
@@ -134,18 +132,9 @@ func (c connCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Au
 	return client, connInfo{info, client}, nil
 }
 
-// tlsRecord is the first byte of a TLS connection.
-const tlsRecord = 0x16
-
-// peek waits for the client's first byte without consuming it, so that gRPC allocates no buffers
-// for silent connections. The deadline of conn applies. It logs a warning if only one side uses
-// TLS.
-func (c connCredentials) peek(conn net.Conn) (net.Conn, error) {
-	first := make([]byte, 1)
-	if _, err := io.ReadFull(conn, first); err != nil {
-		return nil, err
-	}
-	switch client, node := first[0] == tlsRecord, c.Info().SecurityProtocol == "tls"; {
+// warnOfTLSMismatch logs a warning if only one side of conn uses TLS, given the client's first byte.
+func (c connCredentials) warnOfTLSMismatch(conn net.Conn, first byte) {
+	switch client, node := first == tlsRecord, c.Info().SecurityProtocol == "tls"; {
 	case client && !node:
 		c.mismatches.Do(func() {
 			c.logger.Warn("client uses TLS, but this node has no certificate (--tls-cert)", "client", conn.RemoteAddr().String())
@@ -155,22 +144,6 @@ func (c connCredentials) peek(conn net.Conn) (net.Conn, error) {
 			c.logger.Warn("client does not use TLS, which this node requires; give it a certificate (--tls-cert)", "client", conn.RemoteAddr().String())
 		})
 	}
-	return &peekedConn{Conn: conn, first: first}, nil
-}
-
-// peekedConn replays the bytes that were already read from a connection.
-type peekedConn struct {
-	net.Conn
-	first []byte
-}
-
-func (c *peekedConn) Read(b []byte) (int, error) {
-	if len(c.first) == 0 {
-		return c.Conn.Read(b)
-	}
-	n := copy(b, c.first)
-	c.first = c.first[n:]
-	return n, nil
 }
 
 // Clone implements [credentials.TransportCredentials].

@@ -41,7 +41,7 @@ func TestANodeSaysWhyItRejectsACertificate(t *testing.T) {
 		n.Credentials, n.Logger = credentials.NewTLS(source.Server(nil, "h2")), hclog.New(&hclog.LoggerOptions{Output: log})
 	})
 	foreign := nodeCertificate(t).Client()
-	foreign.RootCAs = source.Client().RootCAs
+	foreign.RootCAs, foreign.NextProtos = source.Client().RootCAs, []string{"h2"}
 	conn, err := tls.Dial("tcp", strings.TrimPrefix(n.public.Target(), "passthrough:///"), foreign)
 	if err != nil { // with TLS 1.3, the client is done before the node has seen its certificate
 		t.Fatal(err)
@@ -63,7 +63,7 @@ func TestANodeSaysThatAClientUsesNoTLS(t *testing.T) {
 		})
 		addr := strings.TrimPrefix(n.public.Target(), "passthrough:///")
 		if secured == nil {
-			_, err := tls.Dial("tcp", addr, &tls.Config{RootCAs: x509.NewCertPool()})
+			_, err := tls.Dial("tcp", addr, &tls.Config{RootCAs: x509.NewCertPool(), NextProtos: []string{"h2"}})
 			if _, plain := errors.AsType[tls.RecordHeaderError](err); !plain {
 				t.Errorf("the client cannot tell that the node uses no TLS: %v", err)
 			}

@@ -3,6 +3,7 @@ package api_test
 import (
 	"context"
 	"errors"
+	"net"
 	"slices"
 	"strings"
 	"sync"
@@ -301,15 +302,27 @@ func startWith(t *testing.T, id string, change func(*fakeNode, *api.Node)) *runn
 	r.gateway = public.Gateway
 	peer := api.NewPeerServer(node, public)
 	r.peerStop = peer.Stop
-	r.public, r.peer = f.serve(t, public.Server), f.serve(t, peer)
+	r.public, r.peer = f.serve(t, portServer{public}), f.serve(t, peer)
 	r.leases = leasepb.NewLeaseServiceClient(f.streamed(t, r.public))
 	r.health.Start()
 	t.Cleanup(r.health.Close)
 	return r
 }
 
+// portServer serves gRPC behind an [api.Port], as a node does.
+type portServer struct{ *api.PublicServer }
+
+func (s portServer) Serve(l net.Listener) error {
+	return s.Server.Serve(api.OpenPort(l, s.Gateway, nil).GRPC())
+}
+
+type grpcServer interface {
+	Serve(l net.Listener) error
+	Stop()
+}
+
 // serve runs server on the node's network until the test ends, and connects to it.
-func (f *fakeNode) serve(t *testing.T, server *grpc.Server) *grpc.ClientConn {
+func (f *fakeNode) serve(t *testing.T, server grpcServer) *grpc.ClientConn {
 	t.Helper()
 	l, addr := f.network.listen(t)
 	served := make(chan struct{})

@@ -26,7 +26,7 @@ import (
 // Gateway calls the services of the API port in process, on behalf of HTTP clients. The calls use
 // the same interceptors and budgets as gRPC calls. It is safe for concurrent use.
 //
-// The HTTP server must use [Gateway.Listener] and [Gateway.ConnContext], and call [Gateway.Begin]
+// The HTTP server must use [Port.HTTP] and [Gateway.ConnContext], and call [Gateway.Begin]
 // for each request.
 type Gateway struct {
 	clients   connCredentials
@@ -66,28 +66,24 @@ type gatewayConn struct {
 // pages would count as read. With gRPC, the stream window has the same effect.
 const sendBufferBytes = 128 << 10
 
-type gatewayListener struct {
-	net.Listener
-	clients connCredentials
-}
-
-// Accept implements [net.Listener].
-func (l gatewayListener) Accept() (net.Conn, error) {
-	raw, err := l.Listener.Accept()
-	if err != nil {
-		return nil, err
-	}
-	if buffered, ok := raw.(interface{ SetWriteBuffer(bytes int) error }); ok {
+// open returns raw as a connection for the HTTP server that counts against the node's budgets. It
+// runs the TLS handshake unless config is nil.
+func (g *Gateway) open(ctx context.Context, raw *peekedConn, config *tls.Config) net.Conn {
+	if buffered, ok := raw.Conn.(interface{ SetWriteBuffer(bytes int) error }); ok {
 		_ = buffered.SetWriteBuffer(sendBufferBytes) // a closed connection fails again on use
 	}
-	responses := l.clients.responses.Wrap(raw)
-	conn := l.clients.budget.Wrap(responses, clientName("", raw.RemoteAddr()))
-	return &gatewayConn{conn, responses, &connOwner{raw: raw, budget: conn}}, nil
+	limited := &handshakeConn{Conn: raw}
+	responses := g.clients.responses.Wrap(limited)
+	budget := g.clients.budget.Wrap(responses, clientName("", raw.RemoteAddr()))
+	conn := &gatewayConn{budget, responses, &connOwner{raw: raw, budget: budget}}
+	if config == nil {
+		return conn
+	}
+	secured := tls.Server(conn, config)
+	// The HTTP server gets the same error, and tells a plaintext client to use HTTPS.
+	_ = g.clients.handshake(ctx, limited, secured.Handshake)
+	return secured
 }
-
-// Listener wraps ln so that its connections count against the node's budgets. Add TLS on top of the
-// result.
-func (g *Gateway) Listener(ln net.Listener) net.Listener { return gatewayListener{ln, g.clients} }
 
 type (
 	gatewayConnKey struct{}
@@ -120,7 +116,7 @@ type gatewayCall struct {
 func (g *Gateway) Begin(r *http.Request, response http.Header) (ctx context.Context, end func()) {
 	conn, ok := r.Context().Value(gatewayConnKey{}).(*gatewayConn)
 	if !ok {
-		panic("api: the HTTP server must use Gateway.ConnContext and Gateway.Listener")
+		panic("api: the HTTP server must use Gateway.ConnContext and Port.HTTP")
 	}
 	client := &clientConn{Conn: conn.Conn, responses: conn.responses, owner: conn.owner, limiters: g.clients.limiters}
 	call := &gatewayCall{remote: conn.RemoteAddr(), headers: metadata.MD{}, response: response}

@@ -35,7 +35,7 @@ func serveByHTTP(t *testing.T, n *running) string {
 	}
 	server := &http.Server{Handler: handler, ConnContext: n.gateway.ConnContext}
 	served := make(chan struct{})
-	go func() { defer close(served); _ = server.Serve(n.gateway.Listener(listener)) }()
+	go func() { defer close(served); _ = server.Serve(api.OpenPort(listener, n.gateway, nil).HTTP()) }()
 	t.Cleanup(func() { _ = server.Close(); handler.Close(); <-served })
 	return listener.Addr().String()
 }
@@ -157,7 +157,7 @@ func TestHTTPDenialPrecedesTheBody(t *testing.T) {
 		t.Fatal(err)
 	}
 	server := httptest.NewUnstartedServer(handler)
-	server.Listener, server.Config.ConnContext = n.gateway.Listener(server.Listener), n.gateway.ConnContext
+	server.Listener, server.Config.ConnContext = api.OpenPort(server.Listener, n.gateway, nil).HTTP(), n.gateway.ConnContext
 	server.Start()
 	defer server.Close()
 	for token, want := range map[string]int{"": http.StatusUnauthorized, "eve": http.StatusForbidden, "a.forged.jwt": http.StatusServiceUnavailable} {

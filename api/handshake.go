@@ -3,28 +3,32 @@ package api
 import (
 	"context"
 	"net"
-
-	"google.golang.org/grpc/credentials"
 )
 
-// handshake runs the TLS handshake, limiting concurrent computation per source address. It holds no
+// handshake runs the TLS handshake of conn, limiting concurrent computation per source address. It holds no
 // slot while it waits for the client, which could otherwise block all identities at that address.
-func (c connCredentials) handshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), connectTimeout)
+func (c connCredentials) handshake(ctx context.Context, conn *handshakeConn, run func() error) error {
+	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	address := clientName("", raw.RemoteAddr())
-	conn := &handshakeConn{Conn: raw, acquire: func() (func(), error) { return c.limiters.handshakes.Acquire(ctx, address, 1) }}
+	address := clientName("", conn.RemoteAddr())
+	conn.acquire = func() (func(), error) { return c.limiters.handshakes.Acquire(ctx, address, 1) }
 	defer func() {
 		conn.releaseSlot()
 		conn.acquire = nil
 	}()
-	return c.TransportCredentials.ServerHandshake(conn)
+	err := run()
+	if err != nil {
+		c.mismatches.Do(func() {
+			c.logger.Warn("client TLS handshake failed", "client", conn.RemoteAddr().String(), "error", err)
+		})
+	}
+	return err
 }
 
 // handshakeConn holds a limiter slot from each read of a handshake until the next read or write.
 type handshakeConn struct {
 	net.Conn
-	// Both are nil after the handshake, which runs in one goroutine.
+	// Both are nil outside the handshake, which runs in one goroutine.
 	acquire func() (done func(), err error)
 	done    func()
 }

@@ -73,15 +73,18 @@ func TestStalledHandshakesDoNotBlockTheirAddress(t *testing.T) {
 	source := nodeCertificate(t)
 	n := startWith(t, "n1", func(_ *fakeNode, n *api.Node) { n.Credentials = credentials.NewTLS(source.Server(nil, "h2")) })
 	addr := strings.TrimPrefix(n.public.Target(), "passthrough:///")
+	config := source.Client()
+	config.NextProtos, config.ServerName = []string{"h2"}, "127.0.0.1"
 	for range 100 {
 		conn, err := net.Dial("tcp", addr)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer conn.Close()
-		_, _ = conn.Write([]byte{0x16})
+		_ = conn.SetReadDeadline(time.Now()) // stalls after the ClientHello
+		_ = tls.Client(conn, config).Handshake()
 	}
-	conn, err := tls.DialWithDialer(&net.Dialer{Timeout: 8 * time.Second}, "tcp", addr, source.Client()) // the others time out after 10 s
+	conn, err := tls.DialWithDialer(&net.Dialer{Timeout: 8 * time.Second}, "tcp", addr, config) // the others time out after 10 s
 	if err != nil {
 		t.Fatal(err)
 	}

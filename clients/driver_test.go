@@ -20,7 +20,6 @@ import (
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/internal/base/proccluster"
 	"github.com/leasenode/leasenode/internal/test/clustertest"
 	"github.com/leasenode/leasenode/internal/test/proctest"
 	"github.com/leasenode/leasenode/lease"
@@ -32,13 +31,12 @@ import (
 // driverEvents, and exits at the end of stdin. All are JSON, one per line.
 type language struct {
 	name    string
-	grpc    bool
 	command func(t *testing.T) *exec.Cmd
 }
 
 func languages() []language {
 	return []language{
-		{name: "Go", grpc: true, command: func(t *testing.T) *exec.Cmd {
+		{name: "Go", command: func(t *testing.T) *exec.Cmd {
 			return exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestGoDriver$")
 		}},
 		{name: "TypeScript", command: func(t *testing.T) *exec.Cmd { return nodeCommand(t, "typescript/test/driver.js") }},
@@ -50,14 +48,6 @@ func nodeCommand(t *testing.T, args ...string) *exec.Cmd {
 	t.Helper()
 	proctest.RequireTypeScript(t, "typescript")
 	return groupCommand(t, "node", args...)
-}
-
-// address returns the port of node that the language's client uses, as host:port.
-func (l language) address(node proccluster.Node) string {
-	if l.grpc {
-		return node.APIAddr
-	}
-	return node.WebAddr
 }
 
 type driverConfig struct {
@@ -106,7 +96,7 @@ func (l language) start(t *testing.T, config driverConfig, clusters ...*clustert
 	t.Helper()
 	for _, cluster := range clusters {
 		for _, node := range cluster.Nodes {
-			config.endpoints = append(config.endpoints, l.address(node))
+			config.endpoints = append(config.endpoints, node.APIAddr)
 		}
 	}
 	argument, err := json.Marshal(config)

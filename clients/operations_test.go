@@ -83,9 +83,9 @@ func scenarioMembership(t *testing.T, l language) {
 	}
 	cluster.Start(1)
 	changeMember(cluster, lease.MemberAdd, 1)
-	added.APIAddr, added.WebAddr = cluster.FreeAddr(), cluster.FreeAddr()
+	added.APIAddr = cluster.FreeAddr()
 	cluster.Restart(1)
-	r.await(responses, l.address(*added))
+	r.await(responses, added.APIAddr)
 	changeMember(cluster, lease.MemberPromote, 1)
 	changeMember(cluster, lease.MemberRemove, 0)
 	cluster.Kill(0)

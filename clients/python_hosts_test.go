@@ -33,7 +33,7 @@ func TestPythonUnderMonkeyPatching(t *testing.T) {
 		return []string{"--tls-cert", cert, "--tls-key", key, "--tls-ca", ca, "--peer-tls-cert", cert, "--peer-tls-key", key, "--peer-tls-ca", ca}
 	}
 	cluster.Start(0)
-	endpoint := strings.Replace(cluster.Nodes[0].WebAddr, "127.0.0.1", "localhost", 1)
+	endpoint := strings.Replace(cluster.Nodes[0].APIAddr, "127.0.0.1", "localhost", 1)
 	for _, library := range []string{"gevent", "eventlet"} {
 		for _, stage := range []string{"import", "use", "rest"} {
 			t.Run(library+" before "+stage, func(t *testing.T) {
@@ -99,7 +99,7 @@ func (h pythonHost) command(args ...string) *exec.Cmd {
 	cmd := python(h.t, []string{"celery", "gevent", "gunicorn"}, args...)
 	var endpoints []string
 	for _, node := range h.cluster.Nodes {
-		endpoints = append(endpoints, node.WebAddr)
+		endpoints = append(endpoints, node.APIAddr)
 	}
 	cmd.Dir, cmd.Env = h.dir, append(cmd.Env, "LEASENODE_ENDPOINTS="+strings.Join(endpoints, ","))
 	return cmd

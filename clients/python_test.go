@@ -32,7 +32,7 @@ func python(t *testing.T, modules []string, args ...string) *exec.Cmd {
 	return cmd
 }
 
-func webURL(cluster *clustertest.Cluster) string { return "http://" + cluster.Nodes[0].WebAddr }
+func webURL(cluster *clustertest.Cluster) string { return "http://" + cluster.Nodes[0].APIAddr }
 
 func longParallel(t *testing.T) {
 	t.Helper()
@@ -81,7 +81,7 @@ func TestPythonQuickStart(t *testing.T) {
 	outputIn(t, ".", python(t, []string{"build", "pip", "setuptools", "wheel"}, "python/tests/install_wheel.py", filepath.Join(project, "venv")))
 	url := webURL(scenarioCluster(t, 1))
 	for i, block := range pythonExamples(t, "Quick start") {
-		noError(t, os.WriteFile(filepath.Join(project, "main.py"), []byte(strings.ReplaceAll(block, "http://127.0.0.1:7401", url)), 0o600))
+		noError(t, os.WriteFile(filepath.Join(project, "main.py"), []byte(strings.ReplaceAll(block, "http://127.0.0.1:7201", url)), 0o600))
 		cmd := groupCommand(t, filepath.Join(project, "venv/bin/python"), "-I", "main.py")
 		if got, want := outputIn(t, project, cmd), "holding orders/7 at epoch "+strconv.Itoa(i+1)+"\n"; got != want {
 			t.Errorf("got %q, want %q", got, want)
@@ -93,7 +93,7 @@ func TestPythonPostgresWorker(t *testing.T) {
 	longParallel(t)
 	cmd := python(t, []string{"psycopg"}, "../examples/postgres-worker/worker_test.py")
 	cluster := scenarioCluster(t, 1)
-	cmd.Env = append(cmd.Env, "LEASENODE_WEB_ENDPOINTS="+webURL(cluster), "DATABASE_URL="+startPostgres(t, cluster))
+	cmd.Env = append(cmd.Env, "LEASENODE_ENDPOINTS="+webURL(cluster), "DATABASE_URL="+startPostgres(t, cluster))
 	runSuite(t, cmd, unittestComplete)
 }
 

@@ -66,7 +66,7 @@ func TestTypeScriptQuickStart(t *testing.T) {
 	tarball := npm("typescript", "pack", "--pack-destination", project)
 	npm(project, "install", "--prefix", project, "./"+tarball)
 	var output strings.Builder
-	for _, program := range quickStarts(t, "typescript/README.md", "import", scenarioCluster(t, 1).Nodes[0].WebAddr) {
+	for _, program := range quickStarts(t, "typescript/README.md", "import", scenarioCluster(t, 1).Nodes[0].APIAddr) {
 		noError(t, os.WriteFile(filepath.Join(project, "main.mjs"), program, 0o600))
 		output.WriteString(outputIn(t, project, nodeCommand(t, "main.mjs")))
 	}

@@ -35,7 +35,7 @@ type relay struct {
 // startRelayed starts a driver that reaches the first node of cluster through a relay.
 func (l language) startRelayed(t *testing.T, config driverConfig, cluster *clustertest.Cluster) (*driver, *relay) {
 	t.Helper()
-	r := &relay{cluster: cluster, addr: cluster.FreeAddr(), target: l.address(cluster.Nodes[0])}
+	r := &relay{cluster: cluster, addr: cluster.FreeAddr(), target: cluster.Nodes[0].APIAddr}
 	wantEqual(t, "length of the relay's address", len(r.addr), len(r.target))
 	listener, err := net.Listen("tcp", r.addr)
 	noError(t, err)

@@ -74,11 +74,7 @@ func TestScenarios(t *testing.T) {
 
 func stoppedCluster(t *testing.T, nodes int) *clustertest.Cluster {
 	t.Helper()
-	cluster := clustertest.New(t, programs.Leasenode(t), nodes)
-	for i := range cluster.Nodes {
-		cluster.Nodes[i].WebAddr = cluster.FreeAddr()
-	}
-	return cluster
+	return clustertest.New(t, programs.Leasenode(t), nodes)
 }
 
 func scenarioCluster(t *testing.T, nodes int) *clustertest.Cluster {
@@ -259,7 +255,7 @@ func scenarioOutage(t *testing.T, l language) {
 	cluster.KillAll()
 	d.expect("stopped")
 	cluster.Eventually("a warning names the endpoint", func(context.Context) bool {
-		return strings.Contains(d.log(), cluster.Nodes[0].APIAddr) || strings.Contains(d.log(), cluster.Nodes[0].WebAddr)
+		return strings.Contains(d.log(), cluster.Nodes[0].APIAddr)
 	})
 	cluster.StartAll()
 	wantEqual(t, "epoch after the outage", d.expect("started").Epoch, 1)

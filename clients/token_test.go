@@ -51,7 +51,7 @@ func TestClientsRereadTheirToken(t *testing.T) {
 			t.Setenv("NODE_EXTRA_CA_CERTS", files.CA)
 			try := func(lifetime time.Duration) ([]byte, error) {
 				t.Setenv("LEASENODE_TOKEN_FILE", issuer.Project("w1", lifetime))
-				return command(t, "https://"+cluster.Nodes[0].WebAddr, fmt.Sprint(3*lifetime.Seconds())).CombinedOutput()
+				return command(t, "https://"+cluster.Nodes[0].APIAddr, fmt.Sprint(3*lifetime.Seconds())).CombinedOutput()
 			}
 			out, err := try(4 * time.Second)
 			if err != nil && bytes.Contains(out, []byte("expired")) {

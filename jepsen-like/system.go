@@ -28,8 +28,8 @@ type system interface {
 
 // route is how one instance reaches the cluster.
 type route struct {
-	endpoints, webEndpoints []string
-	partition               func() (heal func()) // nil for an existing cluster
+	endpoints []string
+	partition func() (heal func()) // nil for an existing cluster
 }
 
 // nodeTarget is the part of a [faults.Target] that is about nodes.
@@ -72,7 +72,7 @@ func (s started) openRoute() (route, error) {
 	if err != nil {
 		return route{}, err
 	}
-	return route{r.Endpoints(), r.WebEndpoints(), func() func() { return s.Partition(r) }}, nil
+	return route{r.Endpoints(), func() func() { return s.Partition(r) }}, nil
 }
 
 // open starts a cluster, or attaches to the one at --endpoints.
@@ -160,7 +160,7 @@ func (t *chaosRun) holderSpec(n int, sys system) (holderSpec, error) {
 		p.args, p.partition = t.runConfig.workloadArgs, r.partition
 		p.env = []string{
 			"LEASENODE_ENDPOINTS=" + strings.Join(r.endpoints, ","), "LEASENODE_KEY=" + t.keysOf(n)[0], "LEASENODE_HOLDER=" + p.name,
-			"LEASENODE_RESOURCE=" + resource, "LEASENODE_WEB_ENDPOINTS=" + strings.Join(r.webEndpoints, ","),
+			"LEASENODE_RESOURCE=" + resource,
 		}
 		return p, nil
 	}

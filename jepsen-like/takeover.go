@@ -75,7 +75,7 @@ func (t *chaosRun) forceTakeover(ctx context.Context, kind nemesis.Kind) (releas
 	}
 	if !replaced {
 		return false, noTakeoverError(fmt.Sprintf(
-			"no instance took %q from %s within %v: others must keep trying to acquire it, and the Python and TypeScript clients must use fixed endpoints", owner.Key, owner.Holder, limit))
+			"no instance took %q from %s within %v: others must keep trying to acquire it", owner.Key, owner.Holder, limit))
 	}
 	before := t.ledger.Owner(owner.Key).Writes
 	poll(ctx, observeTime+t.recovery, func() bool {

@@ -4030,13 +4030,11 @@ type Member struct {
 	Policy string `protobuf:"bytes,7,opt,name=policy,proto3" json:"policy,omitempty"`
 	// The version of its binary; empty if the member is unreachable.
 	Version string `protobuf:"bytes,8,opt,name=version,proto3" json:"version,omitempty"`
-	// The address of its HTTP API and web UI; empty if disabled or unknown.
-	WebAddr string `protobuf:"bytes,9,opt,name=web_addr,json=webAddr,proto3" json:"web_addr,omitempty"`
 	// Why the member cannot serve, such as a full disk. Empty if it reports no
 	// problem or is unreachable.
 	Problem string `protobuf:"bytes,10,opt,name=problem,proto3" json:"problem,omitempty"`
 	// The ports at which it accepts unauthenticated connections on a non-loopback address:
-	// "api", "peer", "web" or "http".
+	// "api", "peer" or "metrics".
 	Unauthenticated []string `protobuf:"bytes,11,rep,name=unauthenticated,proto3" json:"unauthenticated,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -4124,13 +4122,6 @@ func (x *Member) GetPolicy() string {
 func (x *Member) GetVersion() string {
 	if x != nil {
 		return x.Version
-	}
-	return ""
-}
-
-func (x *Member) GetWebAddr() string {
-	if x != nil {
-		return x.WebAddr
 	}
 	return ""
 }
@@ -4703,7 +4694,7 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\vhold_off_ms\x18\x04 \x01(\x03R\tholdOffMs\x12,\n" +
 	"\x06leader\x18\x05 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\x12\x1d\n" +
 	"\n" +
-	"base_epoch\x18\x06 \x01(\x04R\tbaseEpoch\"\xb4\x02\n" +
+	"base_epoch\x18\x06 \x01(\x04R\tbaseEpoch\"\x99\x02\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1b\n" +
 	"\tpeer_addr\x18\x02 \x01(\tR\bpeerAddr\x12\x19\n" +
@@ -4712,8 +4703,7 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\ahealthy\x18\x05 \x01(\bR\ahealthy\x12#\n" +
 	"\rapplied_index\x18\x06 \x01(\x04R\fappliedIndex\x12\x16\n" +
 	"\x06policy\x18\a \x01(\tR\x06policy\x12\x18\n" +
-	"\aversion\x18\b \x01(\tR\aversion\x12\x19\n" +
-	"\bweb_addr\x18\t \x01(\tR\awebAddr\x12\x18\n" +
+	"\aversion\x18\b \x01(\tR\aversion\x12\x18\n" +
 	"\aproblem\x18\n" +
 	" \x01(\tR\aproblem\x12(\n" +
 	"\x0funauthenticated\x18\v \x03(\tR\x0funauthenticated\"H\n" +

@@ -35,7 +35,7 @@ func (a *app) devCommand() *cobra.Command {
 		Long: `Run a local cluster with one process per node. Data and logs are stored in --data-dir,
 and survive restarts. Press Ctrl-C to stop.
 
-Nodes listen on 127.0.0.1, on consecutive ports from --api-port, --web-port and
+Nodes listen on 127.0.0.1, on consecutive ports from --api-port and
 --peer-port. They must become healthy within a minute, or --timeout if set. A node that
 exits stays down until you run "leasenode dev restart", so you can experiment with
 failures.
@@ -53,10 +53,9 @@ expire leases without waiting.`,
 	cmd.PersistentFlags().StringVar(&plan.Dir, "data-dir", "leasenode-data", "cluster data directory")
 	flags := cmd.Flags()
 	flags.IntVar(&plan.Nodes, "nodes", 3, "number of nodes: 1, 3, 5, 7 or 9")
-	flags.IntVar(&plan.APIPort, "api-port", 7201, "first gRPC port; 0 picks free ports, including unset peer and web ports")
+	flags.IntVar(&plan.APIPort, "api-port", 7201, "first client port; 0 picks free ports, including unset peer ports")
 	flags.IntVar(&plan.PeerPort, "peer-port", 7101, "first peer port; 0 picks free ports and reuses them on restart")
-	flags.IntVar(&plan.HTTPPort, "http-port", 0, "first metrics, health and profiling port (default: disabled)")
-	flags.IntVar(&plan.WebPort, "web-port", 7401, "first HTTP API and web UI port; moves if unset and in use; 0 disables")
+	flags.IntVar(&plan.MetricsPort, "metrics-port", 0, "first metrics, health and profiling port (default: disabled)")
 	flags.StringVar(&plan.OTLPEndpoint, "otlp-endpoint", "", otlpEndpointUsage)
 	flags.Uint64Var(&plan.MaxKeys, "max-keys", node.DefaultMaxKeys(), "initial limit on the number of keys")
 	flags.BoolVar(&plan.TLS, "tls", false, "enable mutual TLS, with certificates generated in DATA-DIR/certs")
@@ -65,7 +64,6 @@ expire leases without waiting.`,
 	flags.Var(logLevel, "log-level", "node log level")
 	cmd.RunE = a.action(func(ctx context.Context, _ []string) error {
 		plan.LogLevel, plan.LogStore = logLevel.value, logStore.value
-		plan.AutoWebPort = !flags.Changed("web-port")
 		if plan.APIPort == 0 && !flags.Changed("peer-port") {
 			plan.PeerPort = 0
 		}
@@ -123,30 +121,24 @@ type devNodeJSON struct {
 	PeerAddr string `json:"peer_addr"`
 	PID      int    `json:"pid"`
 	Log      string `json:"log"`
-	// HTTPAddr and WebAddr are omitted if disabled.
-	HTTPAddr string `json:"http_addr,omitempty"`
-	WebAddr  string `json:"web_addr,omitempty"`
+	// MetricsAddr is omitted if disabled.
+	MetricsAddr string `json:"metrics_addr,omitempty"`
 }
 
 // printReady prints the nodes and next steps once the cluster is ready.
 func (a *app) printReady(plan devcluster.Plan, ready devcluster.Ready) error {
 	result := devJSON{Leader: ready.Leader, Nodes: []devNodeJSON{}}
 	head := []string{"  NODE", "ROLE", "CLIENT ADDRESS"}
-	if len(ready.Nodes) > 0 && ready.Nodes[0].WebAddr != "" {
-		head = append(head, "WEB ADDRESS")
-	}
-	if plan.HTTPPort != 0 {
-		head = append(head, "HTTP ADDRESS")
+	if plan.MetricsPort != 0 {
+		head = append(head, "METRICS ADDRESS")
 	}
 	rows := [][]string{append(head, "PID", "LOG")}
 	for _, n := range ready.Nodes {
 		result.Endpoints = append(result.Endpoints, n.APIAddr)
-		result.Nodes = append(result.Nodes, devNodeJSON{ID: n.ID, APIAddr: n.APIAddr, PeerAddr: n.PeerAddr, PID: n.PID, Log: n.Log, HTTPAddr: n.HTTPAddr, WebAddr: n.WebAddr})
+		result.Nodes = append(result.Nodes, devNodeJSON{ID: n.ID, APIAddr: n.APIAddr, PeerAddr: n.PeerAddr, PID: n.PID, Log: n.Log, MetricsAddr: n.MetricsAddr})
 		row := []string{"  " + n.ID, n.Role, n.APIAddr}
-		for _, addr := range []string{n.WebAddr, n.HTTPAddr} {
-			if addr != "" {
-				row = append(row, addr)
-			}
+		if n.MetricsAddr != "" {
+			row = append(row, n.MetricsAddr)
 		}
 		rows = append(rows, append(row, strconv.Itoa(n.PID), n.Log))
 	}
@@ -156,12 +148,12 @@ func (a *app) printReady(plan devcluster.Plan, ready devcluster.Ready) error {
 			fmt.Fprintf(w, "The test clock is paused. Leases expire only when you advance it:\n  %s\n\n", a.commandLine("dev", "advance", "10s", "--data-dir", plan.Dir))
 		}
 		columns(w, rows)
-		if len(ready.Nodes) > 0 && ready.Nodes[0].WebAddr != "" {
+		if len(ready.Nodes) > 0 {
 			scheme := "http"
 			if plan.TLS {
 				scheme = "https"
 			}
-			fmt.Fprintf(w, "\nWeb UI: %s://%s\n", scheme, ready.Nodes[0].WebAddr)
+			fmt.Fprintf(w, "\nWeb UI: %s://%s\n", scheme, ready.Nodes[0].APIAddr)
 		}
 		fmt.Fprintf(w, "\nIn another terminal, try:\n")
 		if plan.TLS {

@@ -16,7 +16,7 @@ func startStopped(t *testing.T, nodes int) *devCluster {
 	ports := porttest.Row(t, 2*devcluster.MaxNodes)
 	d := &devCluster{dir: t.TempDir(), nodes: nodes, api: ports}
 	d.args = []string{
-		"dev", "--test-clock", "--nodes", strconv.Itoa(nodes), "--data-dir", d.dir, "--web-port", "0",
+		"dev", "--test-clock", "--nodes", strconv.Itoa(nodes), "--data-dir", d.dir,
 		"--api-port", strconv.Itoa(ports), "--peer-port", strconv.Itoa(ports + devcluster.MaxNodes), "-o", "json",
 	}
 	d.start(t)

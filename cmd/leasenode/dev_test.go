@@ -191,20 +191,18 @@ func TestDevRestartsRunningNode(t *testing.T) {
 	}
 }
 
-// TestDevShowsHTTPAddresses checks that the table has the addresses for metrics, and those for
-// clients by HTTP, only if there are some.
-func TestDevShowsHTTPAddresses(t *testing.T) {
+func TestDevShowsMetricsAddresses(t *testing.T) {
 	for port, want := range map[int]bool{0: false, 7301: true} {
 		var stdout bytes.Buffer
 		a := &app{process: process{name: "leasenode", stdout: &stdout}, output: newChoice("table", "json")}
 		n := devcluster.RunningNode{Node: proccluster.Node{ID: "n1", APIAddr: "h:1"}, PID: 1}
 		if port != 0 {
-			n.HTTPAddr, n.WebAddr = portblock.Addr(port), portblock.Addr(port+100)
+			n.MetricsAddr = portblock.Addr(port)
 		}
-		if err := a.printReady(devcluster.Plan{HTTPPort: port}, devcluster.Ready{Leader: "n1", Nodes: []devcluster.RunningNode{n}}); err != nil {
+		if err := a.printReady(devcluster.Plan{MetricsPort: port}, devcluster.Ready{Leader: "n1", Nodes: []devcluster.RunningNode{n}}); err != nil {
 			t.Fatal(err)
 		}
-		for _, shown := range []string{"HTTP ADDRESS", portblock.Addr(7301), "WEB ADDRESS", portblock.Addr(7401)} {
+		for _, shown := range []string{"METRICS ADDRESS", portblock.Addr(7301)} {
 			check(t, shown+" in "+stdout.String(), strings.Contains(stdout.String(), shown), want)
 		}
 	}
@@ -218,12 +216,11 @@ func TestDevWithoutMajority(t *testing.T) {
 	d := &devCluster{dir: t.TempDir(), nodes: 3, api: ports}
 	d.args = []string{
 		"dev", "--data-dir", d.dir, "--api-port", strconv.Itoa(ports),
-		"--peer-port", strconv.Itoa(ports + 3), "--http-port", strconv.Itoa(ports + 6), "--web-port", strconv.Itoa(ports + 9), "-o", "json",
+		"--peer-port", strconv.Itoa(ports + 3), "--metrics-port", strconv.Itoa(ports + 6), "-o", "json",
 	}
 	d.start(t)
-	check(t, "HTTP address", d.ready.Nodes[2].HTTPAddr, portblock.Addr(ports+8))
-	check(t, "web address", d.ready.Nodes[2].WebAddr, portblock.Addr(ports+11))
-	result, err := http.Get("http://" + d.ready.Nodes[2].WebAddr + "/v1/status")
+	check(t, "metrics address", d.ready.Nodes[2].MetricsAddr, portblock.Addr(ports+8))
+	result, err := http.Get("http://" + d.ready.Nodes[2].APIAddr + "/v1/status")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -252,10 +249,10 @@ func TestDevWithoutMajority(t *testing.T) {
 
 func TestDevPortInUse(t *testing.T) {
 	t.Parallel()
-	for _, flag := range []string{"api-port", "peer-port", "http-port"} {
+	for _, flag := range []string{"api-port", "peer-port", "metrics-port"} {
 		t.Run(flag, func(t *testing.T) {
 			first := porttest.Row(t, 9)
-			plan := map[string]int{"api-port": first, "peer-port": first + 3, "http-port": first + 6}
+			plan := map[string]int{"api-port": first, "peer-port": first + 3, "metrics-port": first + 6}
 			taken, err := net.Listen("tcp", portblock.Addr(plan[flag]+1))
 			if err != nil {
 				t.Fatal(err)

@@ -104,7 +104,7 @@ func isSecurityFlag(name string) bool {
 }
 
 // canBeEmpty lists the flags that accept an empty value.
-var canBeEmpty = []string{"peer-listen", "api-listen", "dial", "http-addr", "web-addr"}
+var canBeEmpty = []string{"peer-listen", "api-listen", "dial", "metrics-addr"}
 
 // rejectEmpty rejects flags with empty values. These usually come from an unset shell variable, and
 // could widen the scope of the command.

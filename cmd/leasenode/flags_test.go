@@ -89,8 +89,8 @@ func TestHelpNamesEnvironment(t *testing.T) {
 	visit(a.rootCommand())
 	want := map[string][]string{
 		"leasenode":       {"cluster-id", "endpoints", "hedge-delay", "output", "timeout", "tls-ca", "tls-cert", "tls-key", "token-file"},
-		"leasenode dev":   {"api-port", "data-dir", "http-port", "log-level", "log-store", "max-keys", "nodes", "otlp-endpoint", "peer-port", "tls", "web-port"},
-		"leasenode serve": {"allowed-hosts", "api-addr", "api-listen", "calls-mib", "client-connections", "cluster", "data-dir", "dial", "election-timeout", "hold-version", "http-addr", "id", "join", "log-format", "log-level", "log-store", "log-tail-mib", "max-keys", "otlp-endpoint", "peer-addr", "peer-listen", "peer-tls-ca", "peer-tls-cert", "peer-tls-key", "peer-tls-mode", "policy", "snapshot-mib", "web-addr", "web-origin"},
+		"leasenode dev":   {"api-port", "data-dir", "log-level", "log-store", "max-keys", "metrics-port", "nodes", "otlp-endpoint", "peer-port", "tls"},
+		"leasenode serve": {"allowed-hosts", "api-addr", "api-listen", "calls-mib", "client-connections", "cluster", "data-dir", "dial", "election-timeout", "hold-version", "id", "join", "log-format", "log-level", "log-store", "log-tail-mib", "max-keys", "metrics-addr", "otlp-endpoint", "peer-addr", "peer-listen", "peer-tls-ca", "peer-tls-cert", "peer-tls-key", "peer-tls-mode", "policy", "snapshot-mib", "web-origin"},
 	}
 	check(t, "flags that name a variable", fmt.Sprint(named), fmt.Sprint(want))
 }

@@ -30,14 +30,13 @@ func TestHTTPExamples(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ports := porttest.Row(t, 2*devcluster.MaxNodes+3)
+	ports := porttest.Row(t, 2*devcluster.MaxNodes)
 	d := &devCluster{dir: t.TempDir(), nodes: 1, api: ports} // one node cannot lose its leadership, and curl does not retry
-	web := ports + 2*devcluster.MaxNodes
 	d.args = []string{
-		"dev", "--nodes", "1", "--data-dir", d.dir, "--api-port", strconv.Itoa(ports), "--peer-port", strconv.Itoa(ports + devcluster.MaxNodes), "--web-port", strconv.Itoa(web), "-o", "json",
+		"dev", "--nodes", "1", "--data-dir", d.dir, "--api-port", strconv.Itoa(ports), "--peer-port", strconv.Itoa(ports + devcluster.MaxNodes), "-o", "json",
 	}
 	d.start(t)
-	const address = "url=http://127.0.0.1:7401"
+	const address = "url=http://127.0.0.1:7201"
 	ran := 0
 	for _, block := range regexp.MustCompile("(?s)\n```\n(\\$ .*?)\n```\n").FindAllStringSubmatch(string(page), -1) {
 		for example := range strings.SplitSeq(strings.TrimPrefix(block[1], "$ "), "\n$ ") {
@@ -49,7 +48,7 @@ func TestHTTPExamples(t *testing.T) {
 			var got []byte
 			polltest.Until(patience, func() bool { // on a busy machine a watch may time out before its first message
 				cmd := exec.CommandContext(t.Context(), "sh", "-c", command)
-				cmd.Env = append(os.Environ(), "url=http://"+portblock.Addr(web))
+				cmd.Env = append(os.Environ(), "url=http://"+portblock.Addr(ports))
 				got, err = cmd.Output()
 				return !watches || err == nil || strings.Contains(string(got), "data:")
 			})

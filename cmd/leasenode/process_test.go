@@ -62,7 +62,7 @@ func launchWith(t *testing.T, change func(*exec.Cmd), args ...string) *program {
 	p := &program{cmd: exec.Command(binaries.Leasenode(t), args...), ended: make(chan struct{})}
 	p.cmd.Stdout, p.cmd.Stderr = &p.stdout, &p.stderr
 	// A hedge would change the output: a second renewal in the history, or a key that is "already free".
-	p.cmd.Env = append(os.Environ(), "LEASENODE_WEB_PORT=0", "LEASENODE_HEDGE_DELAY=5s")
+	p.cmd.Env = append(os.Environ(), "LEASENODE_HEDGE_DELAY=5s")
 	p.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // as a shell starts it
 	change(p.cmd)
 	if err := p.cmd.Start(); err != nil {

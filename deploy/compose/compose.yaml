@@ -20,7 +20,7 @@ x-node: &node
 
 x-node-environment: &node-environment
   LEASENODE_CLUSTER: n1=n1:7101,n2=n2:7101,n3=n3:7101
-  LEASENODE_HTTP_ADDR: :7301
+  LEASENODE_METRICS_ADDR: :7301
 
 x-replica: &replica
   image: leasenode-demo

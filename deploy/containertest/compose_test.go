@@ -106,7 +106,7 @@ func TestComposeTLS(t *testing.T) {
 	c.Command = func(node int) proccluster.Command {
 		n := c.Nodes[node]
 		args := []string{"serve", "--data-dir", n.DataDir}
-		for _, variable := range environment(n.ID, "LEASENODE_PEER_LISTEN="+n.PeerAddr, "LEASENODE_API_LISTEN="+n.APIAddr, "LEASENODE_DIAL="+strings.Join(dial, ","), "LEASENODE_HTTP_ADDR=") {
+		for _, variable := range environment(n.ID, "LEASENODE_PEER_LISTEN="+n.PeerAddr, "LEASENODE_API_LISTEN="+n.APIAddr, "LEASENODE_DIAL="+strings.Join(dial, ","), "LEASENODE_METRICS_ADDR=") {
 			name, value, _ := strings.Cut(strings.TrimPrefix(variable, "LEASENODE_"), "=")
 			args = append(args, "--"+strings.ToLower(strings.ReplaceAll(name, "_", "-"))+"="+value) // a process here gets no variables
 		}

@@ -1,4 +1,4 @@
-# Prometheus for one leasenode cluster. Each node serves its metrics at --http-addr.
+# Prometheus for one leasenode cluster. Each node serves its metrics at --metrics-addr.
 #
 # The rules rely on three labels:
 #   job       leasenode

@@ -15,7 +15,7 @@ DSN = os.environ["DATABASE_URL"]
 
 class WorkerTest(unittest.TestCase):
     def start(self, owner):
-        command = [sys.executable, worker.__file__, owner, DSN, os.environ["LEASENODE_WEB_ENDPOINTS"]]
+        command = [sys.executable, worker.__file__, owner, DSN, os.environ["LEASENODE_ENDPOINTS"]]
         process = self.enterContext(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
         self.addCleanup(process.kill)
         return process

@@ -51,7 +51,7 @@ func TestAReplicaIsKilled(t *testing.T) {
 	}
 	dir := t.TempDir()
 	start(t, binaries.Leasenode(t), "dev", "--nodes", "1", "--data-dir", filepath.Join(dir, "cluster"),
-		"--api-port", strconv.Itoa(first[0]), "--peer-port", strconv.Itoa(first[1]), "--web-port", "0")
+		"--api-port", strconv.Itoa(first[0]), "--peer-port", strconv.Itoa(first[1]))
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)

@@ -70,7 +70,7 @@ type Member struct {
 	// Policy is a fingerprint of the member's access policy, or empty if it has none.
 	Policy string
 	// Unauthenticated lists the ports at which the member accepts unauthenticated connections on
-	// a non-loopback address: "api", "peer", "web" or "http".
+	// a non-loopback address: "api", "peer" or "metrics".
 	Unauthenticated []string
 	// Version is the version of the member's binary, or empty if it is unreachable.
 	Version string

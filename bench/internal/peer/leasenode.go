@@ -50,11 +50,11 @@ func StartLeasenode(ctx context.Context, home Home, l Leasenode) (*Cluster, erro
 	}
 	var nodes []proccluster.Node
 	for _, m := range places {
-		nodes = append(nodes, proccluster.Node{ID: m.name, DataDir: filepath.Join(m.dir, "data"), PeerAddr: m.peer, APIAddr: m.client, HTTPAddr: m.election})
+		nodes = append(nodes, proccluster.Node{ID: m.name, DataDir: filepath.Join(m.dir, "data"), PeerAddr: m.peer, APIAddr: m.client, MetricsAddr: m.election})
 	}
 	for i, n := range nodes {
 		c.addrs = append(c.addrs, n.APIAddr)
-		c.metrics = append(c.metrics, c.url(n.HTTPAddr)+"/metrics")
+		c.metrics = append(c.metrics, c.url(n.MetricsAddr)+"/metrics")
 		args := append(n.ServeArgs(proccluster.ClusterFlag(nodes), flags...), "--api-listen", places[i].clientListen, "--peer-listen", places[i].peerListen)
 		c.commands = append(c.commands, places[i].command("leasenode", binary, args...))
 	}

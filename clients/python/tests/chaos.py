@@ -53,7 +53,7 @@ def exit_with_harness() -> None:
 
 signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
 threading.Thread(target=exit_with_harness, daemon=True).start()
-client = leasenode.Client(os.environ["LEASENODE_WEB_ENDPOINTS"].split(","), fixed_endpoints=True)
+client = leasenode.Client()
 holder = leasenode.Holder(client, owner=os.environ["LEASENODE_HOLDER"], ttl=2)
 print("leasenode-workload 1", flush=True)
 while True:

@@ -98,9 +98,9 @@ export function waiters(f: Fields): { waiters: Waiter[]; total: number } {
   return { waiters: f.list('waiters', waiter), total: f.number('total') };
 }
 
-/** Returns the HTTP address of each member by its ID; empty if it is unknown. */
+/** Returns the client address of each member by its ID; empty if it is unknown. */
 export function members(f: Fields): Map<string, string> {
-  return new Map(f.list('members', (m) => [m.text('id'), m.text('web_addr')]));
+  return new Map(f.list('members', (m) => [m.text('id'), m.text('api_addr')]));
 }
 
 export function watchMessage(f: Fields): WatchMessage {

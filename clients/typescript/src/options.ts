@@ -10,7 +10,7 @@ import { Warnings } from './warnings.js';
 /** Options of a {@link Client}. */
 export interface ClientOptions {
   /**
-   * The nodes' HTTP addresses in any order, as URLs or `host:port`. Without them, the client reads
+   * The nodes' client addresses in any order, as URLs or `host:port`. Without them, the client reads
    * LEASENODE_ENDPOINTS, and takes its other defaults from LEASENODE_CLUSTER_ID, LEASENODE_TIMEOUT,
    * LEASENODE_TOKEN_FILE, LEASENODE_TLS_CA, LEASENODE_TLS_CERT and LEASENODE_TLS_KEY.
    */
@@ -101,7 +101,7 @@ export function newTransport(options: ClientOptions): Transport {
 
 function endpointURLs({ endpoints, tls }: ClientOptions): string[] {
   const scheme = tls ? 'https://' : 'http://';
-  const limit = `one or more node addresses, such as ["${scheme}10.0.0.1:7401"]`;
+  const limit = `one or more node addresses, such as ["${scheme}10.0.0.1:7201"]`;
   if (!Array.isArray(endpoints) || endpoints.length === 0) {
     throw new InvalidError('endpoints', endpoints === undefined ? 'is not set, and neither is LEASENODE_ENDPOINTS' : 'is empty or not an array', limit);
   }

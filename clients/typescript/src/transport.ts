@@ -135,7 +135,8 @@ export class Transport {
     const body = request.body ? JSON.stringify(request.body) : null;
     // fetch cannot ask for a new connection, only close the one it uses. Browsers ignore the header.
     const close = request.closeConnection || this.endpoints.isStale(node);
-    const headers = await this.#headers(close ? { ...extra, connection: 'close' } : extra, signal);
+    // With the Sec- header, which browsers drop, the node accepts any host name.
+    const headers = await this.#headers({ ...extra, 'sec-leasenode-client': 'typescript', ...(close && { connection: 'close' }) }, signal);
     if (signal.aborted) {
       throw new UnavailableError(`${request.operation}: request not sent: ${describe(signal.reason)}`, signal.reason);
     }
@@ -204,7 +205,7 @@ async function bodyOf(response: Response): Promise<Fields> {
 /** A response that did not come from a node, for example a proxy's error page. */
 class UnexpectedResponseError extends Error {
   constructor(readonly status: number) {
-    super(`unexpected response with status ${status}: check that the endpoint is a node's --web-addr`);
+    super(`unexpected response with status ${status}: check that the endpoint is a node's --api-addr`);
   }
 }
 
@@ -220,7 +221,7 @@ interface SystemError { code?: string; syscall?: string; message?: string; error
 function hint(error: unknown): string {
   const code = ((error as SystemError)?.cause as SystemError | undefined)?.code ?? '';
   return /^(HPE_|ERR_SSL_WRONG_VERSION|ECONNRESET|UND_ERR_SOCKET)/.test(code)
-    ? " (if this persists, check the scheme, and that the port is the node's --web-addr)"
+    ? " (if this persists, check the scheme, and that the port is the node's --api-addr)"
     : '';
 }
 

@@ -9,9 +9,9 @@ import { appendFileSync, readFileSync } from 'node:fs';
 
 import { Client, Holder } from 'leasenode';
 
-const { LEASENODE_WEB_ENDPOINTS: endpoints, LEASENODE_KEY: key, LEASENODE_HOLDER: owner } = process.env;
+const { LEASENODE_KEY: key, LEASENODE_HOLDER: owner } = process.env;
 const tooLong = BigInt(process.argv[2] ?? 0) * 1_000_000n;
-const holder = new Holder(new Client(endpoints.split(','), { fixedEndpoints: true }), { owner, ttlMs: 2000 });
+const holder = new Holder(new Client(), { owner, ttlMs: 2000 });
 const stop = new AbortController();
 process.on('SIGTERM', () => stop.abort());
 process.stdin.on('end', () => process.exit()).resume(); // the harness is gone

@@ -44,7 +44,7 @@ export class Cluster {
     const cluster = new Cluster();
     cluster.#flags = flags;
     const ports = await cluster.#claimPorts();
-    cluster.nodes = [1, 2, 3].map((k) => ({ id: `n${k}`, peer: `127.0.0.1:${ports + 3 * k}`, api: `127.0.0.1:${ports + 3 * k + 1}`, web: `127.0.0.1:${ports + 3 * k + 2}` }));
+    cluster.nodes = [1, 2, 3].map((k) => ({ id: `n${k}`, peer: `127.0.0.1:${ports + 2 * k}`, api: `127.0.0.1:${ports + 2 * k + 1}` }));
     cluster.links = new Links(cluster.nodes, ports + 20);
     cluster.nodes.forEach((node) => cluster.run(node));
     for (const endpoint of cluster.endpoints) {
@@ -68,7 +68,7 @@ export class Cluster {
     }
   }
 
-  get endpoints() { return this.nodes.map((node) => `http://${node.web}`); }
+  get endpoints() { return this.nodes.map((node) => `http://${node.api}`); }
   client(options) { return new Client(this.endpoints, { fixedEndpoints: true, ...options }); }
   dataDir(node) { return join(this.#dir, node.id); }
 
@@ -78,7 +78,7 @@ export class Cluster {
   run(node) {
     const log = openSync(join(this.#dir, `${node.id}.log`), 'a');
     node.process = spawn(program, [
-      'serve', '--id', node.id, '--data-dir', this.dataDir(node), '--peer-addr', node.peer, '--api-addr', node.api, '--web-addr', node.web,
+      'serve', '--id', node.id, '--data-dir', this.dataDir(node), '--peer-addr', node.peer, '--api-addr', node.api,
       '--cluster', this.nodes.map(({ id, peer }) => `${id}=${peer}`).join(','), '--dial', this.links.from(node), ...this.#flags,
     ], { env: { ...env, LEASENODE_PARENT_PIPE_FD: '3' }, stdio: ['ignore', log, log, 'pipe'] }); // it ends with this process
     closeSync(log);
@@ -88,7 +88,7 @@ export class Cluster {
   async leader() {
     return eventually('somebody leads', async () => {
       for (const node of this.nodes) {
-        const status = await fetch(`http://${node.web}/v1/status`, { signal: AbortSignal.timeout(1000) }).then((r) => r.json()).catch(() => ({}));
+        const status = await fetch(`http://${node.api}/v1/status`, { signal: AbortSignal.timeout(1000) }).then((r) => r.json()).catch(() => ({}));
         const leader = this.nodes.find(({ id }) => id === status.leader);
         if (leader) {
           return leader;

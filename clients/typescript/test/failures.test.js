@@ -198,7 +198,7 @@ test('leases, waits and watches go on when the leader is killed, and when a node
   await renewed(first);
   assert.equal(first.epoch, 1n);
   cluster.run(leader);
-  const restarted = new Client([`http://${leader.web}`], { timeoutMs: patienceMs, fixedEndpoints: true });
+  const restarted = new Client([`http://${leader.api}`], { timeoutMs: patienceMs, fixedEndpoints: true });
   await restarted.get('failover'); // else there is no majority without the next one
   const hanging = await cluster.leader();
   hanging.process.kill('SIGSTOP');
@@ -218,7 +218,7 @@ test('leases, waits and watches go on when the leader is killed, and when a node
 
 test('an owner that sees only a leader that was cut off stops before the next one begins', async () => {
   const leader = await cluster.leader();
-  const alone = holderOf(new Client([`http://${leader.web}`], { fixedEndpoints: true }), { owner: 'alone', ttlMs: 5000 });
+  const alone = holderOf(new Client([`http://${leader.api}`], { fixedEndpoints: true }), { owner: 'alone', ttlMs: 5000 });
   const everywhere = holderOf(cluster.client(), { owner: 'everywhere', ttlMs: 30_000 });
   const first = await alone.waitFor('partition');
   const other = await everywhere.acquire('partition/other');

@@ -436,7 +436,7 @@ test('the node-cron recipe of the README runs a job on one host', async () => {
     function sendReport() { console.log('sent'); }
     cron.getTasks().forEach((task) => task.on('execution:finished', () => task.destroy()));`;
   const hosts = await Promise.all([1, 2].map(() => promisify(execFile)(process.execPath, ['--input-type=module', '-e', program], {
-    cwd: new URL('..', import.meta.url), env: { LEASENODE_ENDPOINTS: cluster.nodes.map(({ web }) => web).join() }, timeout: patienceMs,
+    cwd: new URL('..', import.meta.url), env: { LEASENODE_ENDPOINTS: cluster.nodes.map(({ api }) => api).join() }, timeout: patienceMs,
   })));
   assert.equal(hosts.filter(({ stdout }) => /^sent$/m.test(stdout)).length, 1);
 });

@@ -96,7 +96,7 @@ test('real clusters', async (t) => {
 
 /** Returns a client that receives `responses` in order. */
 function scripted(...responses) {
-  return new Client(['http://127.0.0.1:7401'], { timeoutMs: patienceMs, fetch: async () => responses.shift() });
+  return new Client(['http://127.0.0.1:7201'], { timeoutMs: patienceMs, fetch: async () => responses.shift() });
 }
 
 const granted = (id, index) => Response.json(

@@ -18,7 +18,7 @@ async function startProxy(t, node, roundTripMs = 0) {
   const sockets = [];
   const later = (step) => setTimeout(step, roundTripMs / 2).unref();
   const server = createServer((front) => {
-    const back = connect(...proxy.node.web.split(':').reverse());
+    const back = connect(...proxy.node.api.split(':').reverse());
     sockets.push(front, back);
     for (const [from, to] of [[front, back], [back, front]]) {
       from.on('data', (data) => later(() => to.write(data))).on('close', () => later(() => to.end())).on('error', () => {});
@@ -53,7 +53,7 @@ for (const [fault, inject] of Object.entries({
   partitioned: async (t, node) => {
     cluster.links.cut(node);
     t.after(() => cluster.links.heal());
-    await eventually('it has no leader', async () => !(await (await fetch(`http://${node.web}/v1/status`)).json()).leader);
+    await eventually('it has no leader', async () => !(await (await fetch(`http://${node.api}/v1/status`)).json()).leader);
   },
 })) {
   test(`behind a load balancer, a client leaves a ${fault} follower`, async (t) => {
@@ -75,7 +75,7 @@ for (const [fault, inject] of Object.entries({
 test('a client moves to a discovered member when its only endpoint dies', async () => {
   const status = await eventually('all members are known', async () => {
     const body = await (await fetch(`${cluster.endpoints[0]}/v1/status`)).json();
-    return body.members?.filter(({ web_addr: address }) => address).length === 3 && body;
+    return body.members?.filter(({ api_addr: address }) => address).length === 3 && body;
   });
   let dead = false;
   const client = new Client(['http://seed'], {

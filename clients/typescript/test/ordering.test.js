@@ -6,7 +6,7 @@ import test from 'node:test';
 import { setImmediate } from 'node:timers/promises';
 import { Client, FencedError, Holder, UnavailableError } from 'leasenode';
 
-const nodes = ['http://127.0.0.1:7401'];
+const nodes = ['http://127.0.0.1:7201'];
 const never = () => new Promise(() => {});
 const record = (epoch) => ({
   key: 'k', owner: 'o', epoch, lease_until_ms: 0, forgotten_at_epoch: '0', evicted: false, attributes: {}, remaining_ms: 60_000, changed: true,

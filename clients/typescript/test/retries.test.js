@@ -142,7 +142,7 @@ for (const [name, start] of Object.entries({
     setTimeout(() => end.abort(), 19_000);
     await run(start(client, end.signal).catch(() => {}));
     assert.equal(warnings.length, 2);
-    assert.match(warnings[0], /unavailable for [56] s.*--web-addr/);
+    assert.match(warnings[0], /unavailable for [56] s.*--api-addr/);
   });
 }
 
@@ -294,7 +294,7 @@ test('a manual lease lasts only while it is renewed', async (t) => {
 
 test('an idle client discovers members, and uses them only when all endpoints fail', async (t) => {
   const { client, attempts, run } = simulate(t, (_, { node, at }) => (node === 'd:1' || at < 2000
-    ? { ...record, members: [{ id: 'n4', web_addr: 'd:1' }] }
+    ? { ...record, members: [{ id: 'n4', api_addr: 'd:1' }] }
     : failure('UNAVAILABLE')), { fixedEndpoints: false });
   await run(after(2000).then(() => client.get('k')));
   assert.ok(attempts.find(({ node }) => node === 'd:1').at >= 3500);

@@ -15,7 +15,7 @@ import { Timing } from '../dist/timing.js';
 import { eventually } from './cluster.js';
 
 const sent = [];
-const client = new Client(['http://127.0.0.1:7401'], { fetch: async (url) => { sent.push(url); throw new Error('sent'); }, timeoutMs: 1 });
+const client = new Client(['http://127.0.0.1:7201'], { fetch: async (url) => { sent.push(url); throw new Error('sent'); }, timeoutMs: 1 });
 const lease = { key: 'k', owner: 'o', epoch: 1n };
 
 async function invalid(call, field) {
@@ -83,7 +83,7 @@ test('the token goes along with each try, and can change', async () => {
     }
     throw new TypeError('fetch failed');
   };
-  const client = new Client(['http://127.0.0.1:7401'], { fetch, token: async () => `token ${seen.length}` });
+  const client = new Client(['http://127.0.0.1:7201'], { fetch, token: async () => `token ${seen.length}` });
   await assert.rejects(client.get('k', { signal: enough.signal }), UnavailableError);
   assert.deepEqual(seen, ['Bearer token 0', 'Bearer token 1']);
 });
@@ -91,7 +91,7 @@ test('the token goes along with each try, and can change', async () => {
 test('what has certainly not reached a node is UNAVAILABLE, and all else may have been done', async () => {
   const outcome = async (cause) => {
     const fetch = async () => { throw new TypeError('fetch failed', { cause }); };
-    return new Client(['http://127.0.0.1:7401'], { fetch, timeoutMs: 1 }).release(lease).catch(({ reason }) => reason);
+    return new Client(['http://127.0.0.1:7201'], { fetch, timeoutMs: 1 }).release(lease).catch(({ reason }) => reason);
   };
   const refused = { syscall: 'connect', code: 'ECONNREFUSED' };
   for (const cause of [refused, { errors: [refused, refused] }, { syscall: 'getaddrinfo' }, { code: 'UND_ERR_CONNECT_TIMEOUT' }, { code: 'UNABLE_TO_VERIFY_LEAF_SIGNATURE' }]) {
@@ -105,7 +105,7 @@ test('what has certainly not reached a node is UNAVAILABLE, and all else may hav
 test('the response of a proxy is none of a node', async () => {
   const outcome = async (status, text) => {
     const fetch = async () => new Response(text, { status });
-    return new Client(['http://127.0.0.1:7401'], { fetch, timeoutMs: 1 }).release(lease).catch(({ reason }) => reason);
+    return new Client(['http://127.0.0.1:7201'], { fetch, timeoutMs: 1 }).release(lease).catch(({ reason }) => reason);
   };
   assert.equal(await outcome(404, '<html>'), 'UNAVAILABLE');
   for (const [status, text] of [[200, '<html>'], [200, '{}'], [502, '<html>'], [503, 'upstream reset'], [504, '']]) {

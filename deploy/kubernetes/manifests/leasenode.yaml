@@ -164,7 +164,7 @@ spec:
             - --peer-listen=:7101
             - --api-addr=$(POD_NAME).leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7201
             - --api-listen=:7201
-            - --http-addr=:7301
+            - --metrics-addr=:7301
             - --cluster=leasenode-0=leasenode-0.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7101,leasenode-1=leasenode-1.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7101,leasenode-2=leasenode-2.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7101
             - --max-keys=1000000
             - --log-format=json

@@ -79,29 +79,32 @@ func TestEveryPortRejectsBadCertificates(t *testing.T) {
 	policed, pages := c.change, c.Reserve()
 	c.change = func(cfg *node.Config, deps *node.Deps) {
 		policed(cfg, deps)
-		cfg.HTTPAddr = pages
+		cfg.MetricsAddr = pages
 	}
 	c.startAll()
 	expired, foreign := c.authority.filesUntil(time.Now().Add(-time.Hour), "operator"), newAuthority(t).files("operator")
 	foreign.CA = expired.CA
-	all := []string{c.APIs[0], c.Peers[0].Addr, c.webs[0], pages}
+	type port struct{ addr, protocol string }
+	all := []port{{c.APIs[0], "h2"}, {c.Peers[0].Addr, "h2"}, {c.APIs[0], "http/1.1"}, {pages, "http/1.1"}}
 	for _, bad := range []struct {
 		files tlsfiles.Files
-		addrs []string
+		ports []port
 		want  string
 	}{
 		{expired, all, "expired certificate"},
 		{foreign, all, "unknown certificate authority"},
 		{tlsfiles.Files{CA: expired.CA}, all[:2], "certificate required"}, // by HTTP, each request is refused
 	} {
-		for _, addr := range bad.addrs {
-			conn, err := tls.Dial("tcp", addr, clientTLS(t, bad.files))
+		for _, p := range bad.ports {
+			config := clientTLS(t, bad.files)
+			config.NextProtos = []string{p.protocol}
+			conn, err := tls.Dial("tcp", p.addr, config)
 			if err == nil {
 				_, err = conn.Read(make([]byte, 1)) // the node ends a silent connection, too
 				_ = conn.Close()
 			}
 			if err == nil || !strings.Contains(err.Error(), bad.want) {
-				t.Errorf("%s of %s: %v, want %s", addr, all, err, bad.want)
+				t.Errorf("%s of %s: %v, want %s", p, all, err, bad.want)
 			}
 		}
 	}

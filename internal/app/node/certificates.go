@@ -28,7 +28,7 @@ func (n *Node) openCertificates() error {
 		to    **tlsfiles.Source
 		ports []*net.Listener
 	}{
-		{"client", n.cfg.TLS, &n.certificates, []*net.Listener{&n.listeners.api, &n.listeners.http, &n.listeners.web}},
+		{"client", n.cfg.TLS, &n.certificates, []*net.Listener{&n.listeners.api, &n.listeners.metrics}},
 		{"peer", n.cfg.PeerTLS, &n.peerCertificates, []*net.Listener{&n.listeners.peer}},
 	} {
 		if !c.files.Set() {
@@ -63,8 +63,7 @@ func (n *Node) unauthenticatedPorts() []string {
 	}{
 		{"api", n.listeners.api, n.cfg.TLS.Set()},
 		{"peer", n.listeners.peer, n.cfg.PeerTLS.Set() && n.cfg.PeerTLSMode != PeerTLSAllow},
-		{"web", n.listeners.web, n.cfg.TLS.Set()},
-		{"http", n.listeners.http, n.cfg.TLS.Set()},
+		{"metrics", n.listeners.metrics, n.cfg.TLS.Set()},
 	} {
 		if port.listener == nil || port.secure {
 			continue

@@ -29,15 +29,13 @@ type site struct {
 	*nodetest.Cluster
 	t   *testing.T
 	ctx context.Context
-	web string
 }
 
 func startSite(t *testing.T) *site {
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	t.Cleanup(cancel)
 	s := &site{t: t, ctx: ctx}
-	s.Cluster = nodetest.New(t, 1, func(_ int, cfg *node.Config, _ *node.Deps) { cfg.WebAddr = s.web })
-	s.web = s.Reserve()
+	s.Cluster = nodetest.New(t, 1, func(int, *node.Config, *node.Deps) {})
 	s.StartNodes()
 	return s
 }
@@ -172,7 +170,7 @@ func TestAnotherClusterRejectsEveryTransport(t *testing.T) {
 		{"watch", want.Actual, 200, false},
 		{"watch", want.Expected, 412, false},
 	} {
-		req, err := http.NewRequestWithContext(own.ctx, http.MethodGet, "http://"+other.web+"/v1/"+test.path, nil)
+		req, err := http.NewRequestWithContext(own.ctx, http.MethodGet, "http://"+other.APIs[0]+"/v1/"+test.path, nil)
 		own.must(err)
 		req.Close = true
 		req.Header.Set(wire.ClusterHeader, test.id)

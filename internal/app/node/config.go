@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -25,20 +26,19 @@ type Config struct {
 	// DataDir holds the node's durable state. Only one process may use it at a time. If it is lost,
 	// the member must be replaced.
 	DataDir string
-	// PeerAddr and APIAddr are the host:port addresses advertised to peers and clients.
+	// PeerAddr and APIAddr are the host:port addresses advertised to peers and clients. APIAddr
+	// serves gRPC, the HTTP API and the web UI.
 	PeerAddr string
 	APIAddr  string
 	// PeerListen and APIListen are the listen addresses. They default to the advertised ones.
 	PeerListen string
 	APIListen  string
-	// HTTPAddr serves metrics, health and profiles; empty for none.
-	HTTPAddr string
-	// WebAddr serves the HTTP API and the web UI; empty disables them. WebOrigins are the
-	// additional origins allowed by CORS.
-	WebAddr    string
+	// MetricsAddr serves metrics, health and profiles; empty for none.
+	MetricsAddr string
+	// WebOrigins are the additional origins from which browsers may call the HTTP API (CORS).
 	WebOrigins []string
-	// AllowedHosts are the names under which HTTPAddr and WebAddr serve without TLS, in addition
-	// to IP addresses, localhost and the hosts of the addresses above.
+	// AllowedHosts are the names under which the node serves HTTP without TLS, in addition
+	// to IP addresses, localhost, the machine's name and the hosts of the addresses above.
 	AllowedHosts []string
 	// Cluster lists the initial members, including this node. It sets the membership only at
 	// bootstrap.
@@ -70,7 +70,7 @@ type Config struct {
 	CallsMiB uint64
 	// Version is the binary's version, as reported in the status.
 	Version string
-	// ClientConnections limits the connections per IP address to the API, HTTP and web ports, from
+	// ClientConnections limits the connections per IP address to the API and metrics ports, from
 	// 1 to [MaxClientConnections]; 0 means [DefaultClientConnections]. A low value rejects clients
 	// behind a NAT or load balancer; a high one lets one client exhaust memory and file
 	// descriptors.
@@ -167,7 +167,9 @@ func (c Config) tuning(t raftnet.Tuning) raftnet.Tuning {
 
 // hosts returns the names of the node, some with a port.
 func (c Config) hosts() []string {
-	return append([]string{c.PeerAddr, c.APIAddr, c.PeerListen, c.APIListen, c.HTTPAddr, c.WebAddr}, c.AllowedHosts...)
+	machine, _ := os.Hostname() // the other names still work
+	short, _, _ := strings.Cut(machine, ".")
+	return append([]string{machine, short, c.PeerAddr, c.APIAddr, c.PeerListen, c.APIListen, c.MetricsAddr}, c.AllowedHosts...)
 }
 
 // callBytes returns the memory limit for in-flight requests.
@@ -184,7 +186,7 @@ func (c Config) Validate() error {
 	if c.DataDir == "" {
 		errs = append(errs, errors.New("data-dir: is required; use a separate directory for each node"))
 	}
-	for _, listen := range []struct{ flag, addr string }{{"peer-listen", c.PeerListen}, {"api-listen", c.APIListen}, {"http-addr", c.HTTPAddr}, {"web-addr", c.WebAddr}} {
+	for _, listen := range []struct{ flag, addr string }{{"peer-listen", c.PeerListen}, {"api-listen", c.APIListen}, {"metrics-addr", c.MetricsAddr}} {
 		if listen.addr != "" {
 			errs = append(errs, validateListen(listen.flag, listen.addr))
 		}

@@ -33,7 +33,7 @@ func TestWildcardAddressCannotBeAdvertised(t *testing.T) {
 			}
 		}
 	}
-	err := valid(func(c *node.Config) { c.PeerListen, c.APIListen, c.HTTPAddr = "0.0.0.0:7101", "[::]:7201", ":1" })
+	err := valid(func(c *node.Config) { c.PeerListen, c.APIListen, c.MetricsAddr = "0.0.0.0:7101", "[::]:7201", ":1" })
 	if err != nil {
 		t.Errorf("to listen at: %v", err)
 	}
@@ -93,7 +93,7 @@ func (c *cluster) found(settings fsm.Settings) {
 // One configuration has one message, with every fault, in the order of the fields.
 func TestValidateReportsAllErrors(t *testing.T) {
 	cfg := node.Config{
-		ID: "N1", PeerAddr: "p", APIAddr: "a", PeerListen: "pl", APIListen: "al", HTTPAddr: "h",
+		ID: "N1", PeerAddr: "p", APIAddr: "a", PeerListen: "pl", APIListen: "al", MetricsAddr: "h",
 		Cluster: []node.Peer{{ID: "n2", Addr: "c"}, {ID: "n2", Addr: "10.0.0.2:0"}}, Dial: []node.Peer{{ID: "n3", Addr: "d"}},
 		MaxKeys: 1 << 63, LogStore: "paper", OTLPEndpoint: "collector:4317",
 	}
@@ -104,7 +104,7 @@ func TestValidateReportsAllErrors(t *testing.T) {
 	rest := first.Error()
 	for _, fault := range []string{
 		`id: the name "N1"`, `peer-addr: "p"`, `api-addr: "a"`, "data-dir: is required",
-		`peer-listen: "pl"`, `api-listen: "al"`, `http-addr: "h"`, "max-keys is ",
+		`peer-listen: "pl"`, `api-listen: "al"`, `metrics-addr: "h"`, "max-keys is ",
 		`cluster: "c"`, `cluster: the port of "10.0.0.2:0"`, `cluster: lists "n2" twice`, `dial: "d"`,
 		`log-store: unknown log store "paper"`, `otlp-endpoint: invalid collector URL "collector:4317"`, `cluster: does not list this node, "N1"`,
 	} {

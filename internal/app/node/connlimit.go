@@ -38,7 +38,7 @@ type connLimit struct {
 func rejectedConnections() *prometheus.CounterVec {
 	return prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "leasenode_connections_rejected_total",
-		Help: "Connections rejected by a per-address, per-identity or total limit, by port (peer, api, http or web).",
+		Help: "Connections rejected by a per-address, per-identity or total limit, by port (peer, api or metrics).",
 	}, []string{"port"})
 }
 

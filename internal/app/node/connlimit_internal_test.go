@@ -101,7 +101,7 @@ func TestConnectionsOfOneAddressAreLimited(t *testing.T) {
 func TestConnectionsLeaveDescriptorsForStorage(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		ports := map[string]pipes{}
-		n := &Node{cfg: Config{PeerAddr: "peer", APIAddr: "api", WebAddr: "web", HTTPAddr: "http"}, deps: Deps{
+		n := &Node{cfg: Config{PeerAddr: "peer", APIAddr: "api", MetricsAddr: "metrics"}, deps: Deps{
 			Descriptors: 1024, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
 			Listen: func(addr string) (net.Listener, error) {
 				ports[addr] = pipes{conns: make(chan net.Conn)}
@@ -111,7 +111,7 @@ func TestConnectionsLeaveDescriptorsForStorage(t *testing.T) {
 		if err := n.listen(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		for _, l := range []net.Listener{n.listeners.peer, n.listeners.api, n.listeners.web, n.listeners.http} {
+		for _, l := range []net.Listener{n.listeners.peer, n.listeners.api, n.listeners.metrics} {
 			go func() {
 				for err := error(nil); err == nil; {
 					_, err = l.Accept()
@@ -122,14 +122,14 @@ func TestConnectionsLeaveDescriptorsForStorage(t *testing.T) {
 			port, host string
 			want       int
 		}{
-			{"web", "10.0.0.1", 336},
+			{"api", "10.0.0.1", 336},
 			{"api", "10.0.0.1", 0},
 			{"api", "10.0.0.2", 112},
-			{"web", "10.0.0.3", 0},
+			{"api", "10.0.0.3", 0},
 			{"peer", "10.0.0.1", 192},
 			{"peer", "10.0.0.2", 64},
-			{"http", "10.0.0.1", 48},
-			{"http", "10.0.0.2", 16},
+			{"metrics", "10.0.0.1", 48},
+			{"metrics", "10.0.0.2", 16},
 		} {
 			open := 0
 			for range 400 {

@@ -17,28 +17,28 @@ const (
 
 // connPools divide the file descriptors of the process, so that a flood on one port leaves enough
 // for the others, and for files and outgoing connections.
-type connPools struct{ client, peer, http *connPool }
+type connPools struct{ client, peer, metrics *connPool }
 
 func (n *Node) openConnPools() (connPools, error) {
 	limit := cmp.Or(n.deps.Descriptors, maxDescriptors)
-	reserved, peer, http := limit/4, min(limit/4, 4096), min(limit/16, 4096)
+	reserved, peer, metrics := limit/4, min(limit/4, 4096), min(limit/16, 4096)
 	perClient := int(cmp.Or(n.cfg.ClientConnections, DefaultClientConnections))
 	p := connPools{
-		client: newConnPool(connLimits{total: limit - reserved - peer - http, perAddress: perClient}),
-		peer:   newConnPool(connLimits{total: peer, perAddress: peerConnections}),
-		http:   newConnPool(connLimits{total: http, perAddress: perClient}),
+		client:  newConnPool(connLimits{total: limit - reserved - peer - metrics, perAddress: perClient}),
+		peer:    newConnPool(connLimits{total: peer, perAddress: peerConnections}),
+		metrics: newConnPool(connLimits{total: metrics, perAddress: perClient}),
 	}
-	n.deps.Logger.Info("connection limits", "file_descriptors", limit, "client", p.client.total, "client_per_address", p.client.perAddress, "peer", peer, "http", http)
+	n.deps.Logger.Info("connection limits", "file_descriptors", limit, "client", p.client.total, "client_per_address", p.client.perAddress, "peer", peer, "metrics", metrics)
 	if limit < minDescriptors {
 		n.deps.Logger.Warn("the file descriptor limit is too low: raise it (ulimit -Hn)", "limit", limit, "minimum", minDescriptors)
 	}
 	r := n.deps.Registry
-	return p, errors.Join(p.client.register(r, "client"), p.peer.register(r, "peer"), p.http.register(r, "http"))
+	return p, errors.Join(p.client.register(r, "client"), p.peer.register(r, "peer"), p.metrics.register(r, "metrics"))
 }
 
 type connLimits struct{ total, perAddress int }
 
-// connPool counts the incoming connections of one or more ports. It is safe for concurrent use.
+// connPool counts the incoming connections of a port. It is safe for concurrent use.
 type connPool struct {
 	connLimits
 
@@ -118,7 +118,7 @@ func (p *connPool) register(registry prometheus.Registerer, pool string) error {
 		}))
 	}
 	return errors.Join(
-		gauge("leasenode_connections", "Open incoming connections, by pool (client, peer or http).", &p.used),
+		gauge("leasenode_connections", "Open incoming connections, by pool (client, peer or metrics).", &p.used),
 		gauge("leasenode_max_connections", "Limit of incoming connections, derived from the file descriptor limit, by pool.", &p.total),
 	)
 }

@@ -3,7 +3,6 @@ package node
 import (
 	"crypto/tls"
 	"fmt"
-	"net"
 	"net/http"
 	"net/http/pprof"
 	"runtime/debug"
@@ -27,25 +26,28 @@ const httpHeaderBytes = 16 << 10
 // httpIdleTimeout is how long a connection may wait for its next request.
 const httpIdleTimeout = 2 * time.Minute
 
-// serveHTTP serves metrics, profiles and health checks, over TLS if configured. Health checks need
+// serveMetrics serves metrics, profiles and health checks, over TLS if configured. Health checks need
 // no authentication, because probes have no credentials.
-func (n *Node) serveHTTP(self api.Node) {
-	if n.listeners.http == nil {
+func (n *Node) serveMetrics(self api.Node) {
+	if n.listeners.metrics == nil {
 		return
 	}
-	listener := n.withTLS(n.listeners.http, "http/1.1")
-	n.http = n.httpServer("http", n.httpHandler(api.NewHTTPGuard(self)))
-	n.http.ReadTimeout = httpHeaderTimeout // no handler reads a body, but the server drains it
-	n.wg.Go(func() { n.serveUntilStopped("HTTP", func() error { return n.http.Serve(listener) }) })
+	listener := n.listeners.metrics
+	if config := n.httpTLS("http/1.1"); config != nil {
+		listener = tls.NewListener(listener, config)
+	}
+	n.metricsServer = n.httpServer("metrics", n.metricsHandler(api.NewHTTPGuard(self)))
+	n.metricsServer.ReadTimeout = httpHeaderTimeout // no handler reads a body, but the server drains it
+	n.wg.Go(func() { n.serveUntilStopped("metrics", func() error { return n.metricsServer.Serve(listener) }) })
 }
 
-// withTLS wraps ln in TLS if configured. Client certificates are optional in the handshake, because
-// each request is authorized separately.
-func (n *Node) withTLS(ln net.Listener, protocols ...string) net.Listener {
+// httpTLS returns nil on a node without TLS. Client certificates are optional in the handshake,
+// because each request is authorized separately.
+func (n *Node) httpTLS(protocols ...string) *tls.Config {
 	if n.certificates == nil {
-		return ln
+		return nil
 	}
-	return tls.NewListener(ln, n.certificates.Server(func() bool { return true }, protocols...))
+	return n.certificates.Server(func() bool { return true }, protocols...)
 }
 
 func (n *Node) httpServer(name string, handler http.Handler) *http.Server {
@@ -71,8 +73,8 @@ func exitOnPanic(next http.Handler, exit func(error)) http.Handler {
 	})
 }
 
-// httpHandler serves metrics, profiles, liveness (/livez) and readiness (/readyz).
-func (n *Node) httpHandler(guard api.HTTPGuard) http.Handler {
+// metricsHandler serves metrics, profiles, liveness (/livez) and readiness (/readyz).
+func (n *Node) metricsHandler(guard api.HTTPGuard) http.Handler {
 	mux := http.NewServeMux()
 	restrict := func(permission access.Permission, next http.Handler) http.Handler {
 		return web.RestrictHosts(n.cfg.hosts(), guard.Restrict(permission, next))

@@ -69,7 +69,7 @@ func TestPagesAreForThoseWhoMaySeeThem(t *testing.T) {
 		c.Stop(0)
 		c.change = func(cfg *node.Config, deps *node.Deps) {
 			secured(cfg, deps)
-			cfg.HTTPAddr, cfg.Policy = addr, policy
+			cfg.MetricsAddr, cfg.Policy = addr, policy
 		}
 		c.startAll()
 		c.eventually("the node is ready", func(context.Context) bool {

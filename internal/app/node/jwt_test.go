@@ -77,7 +77,7 @@ func TestJWTLogsInDuringAnIssuerOutage(t *testing.T) {
 					t.Errorf("%s, %s: got %v, want %q", when, name, err, want.code)
 				}
 			}
-			if got := c.statusWithToken(c.webs[0]+"/v1/leases?prefix=orders/", token); got != want.status {
+			if got := c.statusWithToken(c.APIs[0]+"/v1/leases?prefix=orders/", token); got != want.status {
 				t.Errorf("%s: got HTTP %d, want %d", when, got, want.status)
 			}
 		}
@@ -99,7 +99,7 @@ func TestJWTIsUnavailableUntilTheNodeHasKeys(t *testing.T) {
 	issuer.Fails.Store(true)
 	c := startWithIssuer(t, issuer, 1)
 	c.eventually("the failure is logged", func(context.Context) bool { return strings.Contains(c.log.String(), "HTTP status 403") })
-	if got := c.statusWithToken(c.webs[0]+"/v1/status", issuer.Token("worker-1", time.Hour)); got != http.StatusServiceUnavailable {
+	if got := c.statusWithToken(c.APIs[0]+"/v1/status", issuer.Token("worker-1", time.Hour)); got != http.StatusServiceUnavailable {
 		t.Errorf("got HTTP %d, want 503", got)
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/leasenode/leasenode/fsm"
 )
 
-type listeners struct{ peer, api, http, web net.Listener }
+type listeners struct{ peer, api, metrics net.Listener }
 
 // listen opens all listeners before any state is written, so that a port conflict has no side
 // effects.
@@ -39,8 +39,7 @@ func (n *Node) listen(context.Context) error {
 	return errors.Join(
 		open("peer", n.cfg.PeerListen, n.cfg.PeerAddr, pools.peer, &n.listeners.peer),
 		open("api", n.cfg.APIListen, n.cfg.APIAddr, pools.client, &n.listeners.api),
-		open("http", n.cfg.HTTPAddr, "", pools.http, &n.listeners.http),
-		open("web", n.cfg.WebAddr, "", pools.client, &n.listeners.web),
+		open("metrics", n.cfg.MetricsAddr, "", pools.metrics, &n.listeners.metrics),
 	)
 }
 

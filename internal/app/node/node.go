@@ -49,10 +49,10 @@ type Node struct {
 	// joining is set while the node waits to be added to a cluster.
 	joining atomic.Bool
 	// replaced is set while it waits because a cluster knows its name with another directory.
-	replaced atomic.Pointer[peer.ReplacedError]
-	servers  []*grpc.Server
-	http     *http.Server
-	web      *webServer
+	replaced      atomic.Pointer[peer.ReplacedError]
+	servers       []*grpc.Server
+	metricsServer *http.Server
+	web           *webServer
 
 	ctx  context.Context
 	stop context.CancelFunc

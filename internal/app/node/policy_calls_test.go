@@ -246,5 +246,5 @@ func (c *policedCluster) byHTTPWith(files tlsfiles.Files, i int) webStore {
 	c.t.Helper()
 	transport := &http.Transport{TLSClientConfig: clientTLS(c.t, files), ForceAttemptHTTP2: true}
 	c.t.Cleanup(transport.CloseIdleConnections)
-	return webStore{"https://" + c.webs[i], &http.Client{Transport: transport}}
+	return webStore{"https://" + c.APIs[i], &http.Client{Transport: transport}}
 }

@@ -52,8 +52,7 @@ type policedCluster struct {
 	*cluster
 	authority authority
 	path      string
-	webs      []string // addresses of the HTTP interface, by node
-	log       logBook  // of all nodes, at all levels
+	log       logBook // of all nodes, at all levels
 }
 
 func startPoliced(t *testing.T) *policedCluster {
@@ -75,7 +74,6 @@ func newPoliced(t *testing.T, nodes int) *policedCluster {
 		cfg.Policy = c.path
 		deps.Logger = hclog.New(&hclog.LoggerOptions{Output: &c.log, Level: hclog.Trace})
 	}
-	c.webs = c.serveWeb()
 	return c
 }
 

@@ -19,7 +19,7 @@ func (n *Node) serve(context.Context) error {
 	n.backend.Store(&api.Backend{Consensus: backend, State: backend})
 	n.stalls.applied = n.appliedIndex
 	self := api.Node{
-		ID: n.cfg.ID, APIAddr: n.cfg.APIAddr, WebAddr: advertisedWebAddr(n.listeners.web, n.cfg.APIAddr), Version: n.cfg.Version, TestClock: n.deps.TestClock, Backend: func() api.Backend { return *n.backend.Load() },
+		ID: n.cfg.ID, APIAddr: n.cfg.APIAddr, Version: n.cfg.Version, TestClock: n.deps.TestClock, Backend: func() api.Backend { return *n.backend.Load() },
 		Peers: n.peers, Logger: n.deps.Logger.Named("api"), Rejections: api.NewRejectionLog(), Calls: api.NewCallBudget(n.cfg.callBytes()),
 		Credentials: insecure.NewCredentials(), Trace: n.tracing.calls(), LeaderChanged: n.leaderChanged, Condition: n.condition, Stalled: n.stalls.stalled,
 		Limits: n.deps.APILimits, Watch: n.deps.Watch, Unauthenticated: n.unauthenticatedPorts(),
@@ -52,16 +52,15 @@ func (n *Node) serve(context.Context) error {
 	}
 	peerServer := api.NewPeerServer(self, public)
 	n.servers = []*grpc.Server{public.Server, peerServer}
-	if err := n.serveWeb(public.Gateway); err != nil {
+	if err := n.serveClients(public); err != nil {
 		return err
 	}
-	n.wg.Go(func() { n.serveUntilStopped("API", func() error { return public.Serve(n.listeners.api) }) })
 	n.wg.Go(func() {
 		n.serveUntilStopped("peer", func() error { return peerServer.Serve(n.port.Listener(peer.PurposeCall)) })
 	})
 	n.health.Start()
 	n.wg.Go(func() { n.monitorLoop(self, metrics) })
-	n.serveHTTP(self)
+	n.serveMetrics(self)
 	return nil
 }
 

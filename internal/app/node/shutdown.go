@@ -24,8 +24,8 @@ func (n *Node) shutDown() error {
 	for _, s := range n.servers {
 		s.Stop()
 	}
-	if n.http != nil {
-		errs = append(errs, n.http.Close())
+	if n.metricsServer != nil {
+		errs = append(errs, n.metricsServer.Close())
 	}
 	if n.web != nil {
 		errs = append(errs, n.web.close())
@@ -53,7 +53,7 @@ func (n *Node) shutDown() error {
 // release closes any listeners that are still open and unlocks the data directory.
 func (n *Node) release() error {
 	var errs []error
-	for _, ln := range []net.Listener{n.listeners.peer, n.listeners.api, n.listeners.http, n.listeners.web} {
+	for _, ln := range []net.Listener{n.listeners.peer, n.listeners.api, n.listeners.metrics} {
 		if ln == nil {
 			continue
 		}

@@ -23,7 +23,7 @@ func (n *Node) openTestClock(context.Context) error {
 		return nil
 	}
 	errs := []error{
-		loopbackOnly("peer-addr", n.cfg.PeerAddr), loopbackOnly("api-addr", n.cfg.APIAddr), loopbackOnly("web-addr", n.cfg.WebAddr),
+		loopbackOnly("peer-addr", n.cfg.PeerAddr), loopbackOnly("api-addr", n.cfg.APIAddr),
 		loopbackOnly("peer-listen", n.cfg.PeerListen), loopbackOnly("api-listen", n.cfg.APIListen),
 	}
 	for _, p := range n.cfg.Cluster {

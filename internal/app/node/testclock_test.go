@@ -21,7 +21,6 @@ func TestATestClockStaysOnItsMachine(t *testing.T) {
 		"api-addr":    func(c *node.Config) { c.APIAddr = "localhost.example:1" },
 		"peer-listen": func(c *node.Config) { c.PeerListen = ":1" },
 		"api-listen":  func(c *node.Config) { c.APIListen = "0.0.0.0:1" },
-		"web-addr":    func(c *node.Config) { c.WebAddr = "[::]:1" },
 		"cluster":     func(c *node.Config) { c.Cluster = append([]node.Peer{{ID: "n2", Addr: "10.0.0.2:1"}}, c.Cluster...) },
 		"join":        func(c *node.Config) { c.Cluster, c.Join = nil, []string{"10.0.0.2:1"} },
 		"dial":        func(c *node.Config) { c.Dial = []node.Peer{{ID: "n2", Addr: "10.0.0.2:1"}} },

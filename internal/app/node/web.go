@@ -3,9 +3,7 @@ package node
 import (
 	"context"
 	"errors"
-	"net"
 	"net/http"
-	"strconv"
 	"time"
 
 	"github.com/leasenode/leasenode/api"
@@ -22,39 +20,21 @@ type webServer struct {
 	handler *web.Handler
 }
 
-// serveWeb starts the web server, with TLS if configured. The web UI's files and the API
-// description need no authentication.
-func (n *Node) serveWeb(gateway *api.Gateway) error {
-	if n.listeners.web == nil {
-		return nil
-	}
+// serveClients serves gRPC and HTTP on the API port. The web UI's files and the API description
+// need no authentication.
+func (n *Node) serveClients(public *api.PublicServer) error {
+	gateway := public.Gateway
 	handler, err := web.New(web.Config{Calls: gateway, Origins: n.cfg.WebOrigins, Hosts: n.cfg.hosts(), Page: webui.New()})
 	if err != nil {
 		return err
 	}
-	listener := n.withTLS(gateway.Listener(n.listeners.web), "h2", "http/1.1")
+	port := api.OpenPort(n.listeners.api, gateway, n.httpTLS("h2", "http/1.1")) // its servers close it
 	server := n.httpServer("web", handler)
 	server.ConnContext = gateway.ConnContext
 	n.web = &webServer{server, handler}
-	n.wg.Go(func() { n.serveUntilStopped("web", func() error { return n.web.Serve(listener) }) })
+	n.wg.Go(func() { n.serveUntilStopped("gRPC", func() error { return public.Serve(port.GRPC()) }) })
+	n.wg.Go(func() { _ = server.Serve(port.HTTP()) }) // the gRPC server reports the port's errors
 	return nil
-}
-
-// advertisedWebAddr returns the listener's address, with a wildcard host replaced by the host of
-// apiAddr.
-func advertisedWebAddr(listener net.Listener, apiAddr string) string {
-	if listener == nil {
-		return ""
-	}
-	addr, ok := listener.Addr().(*net.TCPAddr)
-	if !ok || !addr.IP.IsUnspecified() {
-		return listener.Addr().String()
-	}
-	host, _, err := net.SplitHostPort(apiAddr)
-	if err != nil {
-		return "" // unreachable after Validate
-	}
-	return net.JoinHostPort(host, strconv.Itoa(addr.Port))
 }
 
 // close cancels all requests and waits for them to finish.

@@ -10,7 +10,7 @@ import (
 // read is answered by the node alone, so nearly all of it is what the protocol takes.
 func BenchmarkReadByHTTP(b *testing.B) {
 	c := newCluster(b, 1)
-	addrs := c.serveWeb()
+	addrs := c.APIs
 	c.startAll()
 	for _, by := range []struct {
 		name  string

@@ -16,26 +16,6 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// serveWeb has the nodes of c, which are not started yet, serve the HTTP interface, and returns
-// where, by node.
-func (c *cluster) serveWeb() []string {
-	c.t.Helper()
-	addrs := map[string]string{}
-	var all []string
-	for _, p := range c.Peers {
-		addrs[p.ID] = c.Reserve()
-		all = append(all, addrs[p.ID])
-	}
-	before := c.change
-	c.change = func(cfg *node.Config, deps *node.Deps) {
-		if before != nil {
-			before(cfg, deps)
-		}
-		cfg.WebAddr = addrs[cfg.ID]
-	}
-	return all
-}
-
 // object is what a request is answered with.
 type object map[string]any
 
@@ -103,7 +83,7 @@ func TestConformanceByHTTP(t *testing.T) {
 	c := newCluster(t, 3)
 	c.stopClock()
 	c.change = func(_ *node.Config, deps *node.Deps) { deps.EventLog = eventlog.Limits{Events: keptEvents} }
-	addrs := c.serveWeb()
+	addrs := c.APIs
 	c.startAll()
 	store := byHTTP(t, addrs[(c.leader()+1)%3])
 	subject := leasetest.Subject{Store: store, Watcher: store, Advance: c.advance, Compact: c.compacter(store)}
@@ -120,7 +100,7 @@ func TestConformanceByHTTP(t *testing.T) {
 func TestLeasesByHTTP(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
-	addrs := c.serveWeb()
+	addrs := c.APIs
 	c.startAll()
 	leader := c.leader()
 	at := func(i int, path string) string { return "http://" + addrs[(leader+i)%3] + path }

@@ -10,9 +10,8 @@ type Node struct {
 	ID string
 	// DataDir is its data directory, and Log the file with its output.
 	DataDir, Log string
-	// PeerAddr and APIAddr serve peers and gRPC clients. HTTPAddr (metrics) and WebAddr (HTTP API)
-	// are optional.
-	PeerAddr, APIAddr, HTTPAddr, WebAddr string
+	// PeerAddr and APIAddr serve peers and clients. MetricsAddr is optional.
+	PeerAddr, APIAddr, MetricsAddr string
 }
 
 // NodeID returns the name of the node with an index: n1, n2 and so on.
@@ -48,11 +47,8 @@ func (n Node) serveArgs(flag, value string, flags []string) []string {
 		"serve", "--id", n.ID, "--data-dir", n.DataDir,
 		"--peer-addr", n.PeerAddr, "--api-addr", n.APIAddr, flag, value,
 	}
-	if n.HTTPAddr != "" {
-		args = append(args, "--http-addr", n.HTTPAddr)
-	}
-	if n.WebAddr != "" {
-		args = append(args, "--web-addr", n.WebAddr)
+	if n.MetricsAddr != "" {
+		args = append(args, "--metrics-addr", n.MetricsAddr)
 	}
 	return append(args, flags...)
 }

@@ -106,8 +106,6 @@ type StateResponse struct {
 	// The version of its binary.
 	Version string `protobuf:"bytes,9,opt,name=version,proto3" json:"version,omitempty"`
 	// As in leasenode.v1.Member.
-	WebAddr string `protobuf:"bytes,10,opt,name=web_addr,json=webAddr,proto3" json:"web_addr,omitempty"`
-	// As in leasenode.v1.Member.
 	Problem string `protobuf:"bytes,11,opt,name=problem,proto3" json:"problem,omitempty"`
 	// The typical duration of a recent log write, and of a ping to each responsive member.
 	WriteLatencyMs int64            `protobuf:"varint,12,opt,name=write_latency_ms,json=writeLatencyMs,proto3" json:"write_latency_ms,omitempty"`
@@ -211,13 +209,6 @@ func (x *StateResponse) GetVersion() string {
 	return ""
 }
 
-func (x *StateResponse) GetWebAddr() string {
-	if x != nil {
-		return x.WebAddr
-	}
-	return ""
-}
-
 func (x *StateResponse) GetProblem() string {
 	if x != nil {
 		return x.Problem
@@ -307,7 +298,7 @@ const file_internal_rpc_peerpb_peer_proto_rawDesc = "" +
 	"\fStateRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x123\n" +
 	"\adigests\x18\x02 \x03(\v2\x19.leasenode.peer.v1.DigestR\adigests\x12\x18\n" +
-	"\aconfirm\x18\x03 \x01(\bR\aconfirm\"\xa8\x04\n" +
+	"\aconfirm\x18\x03 \x01(\bR\aconfirm\"\x8d\x04\n" +
 	"\rStateResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x19\n" +
 	"\bapi_addr\x18\x02 \x01(\tR\aapiAddr\x12\x12\n" +
@@ -317,9 +308,7 @@ const file_internal_rpc_peerpb_peer_proto_rawDesc = "" +
 	"\rapplied_index\x18\x06 \x01(\x04R\fappliedIndex\x123\n" +
 	"\adigests\x18\a \x03(\v2\x19.leasenode.peer.v1.DigestR\adigests\x12\x16\n" +
 	"\x06policy\x18\b \x01(\tR\x06policy\x12\x18\n" +
-	"\aversion\x18\t \x01(\tR\aversion\x12\x19\n" +
-	"\bweb_addr\x18\n" +
-	" \x01(\tR\awebAddr\x12\x18\n" +
+	"\aversion\x18\t \x01(\tR\aversion\x12\x18\n" +
 	"\aproblem\x18\v \x01(\tR\aproblem\x12(\n" +
 	"\x10write_latency_ms\x18\f \x01(\x03R\x0ewriteLatencyMs\x12U\n" +
 	"\rround_trip_ms\x18\r \x03(\v21.leasenode.peer.v1.StateResponse.RoundTripMsEntryR\vroundTripMs\x12(\n" +

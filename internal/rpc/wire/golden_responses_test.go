@@ -123,14 +123,13 @@ func goldenStatuses() []golden {
 	versions := unread("the status with versions", &leasepb.StatusResponse{EntryVersion: 2, Members: []*leasepb.Member{{Id: "n1", Version: "0.2.0"}}})
 	stopped := unread("the status of a node with a test clock", &leasepb.StatusResponse{TestClock: true})
 	restored := unread("the status during a hold-off", &leasepb.StatusResponse{Restoring: true, HoldOffMs: 60_000})
-	web := unread("the status of a node that serves HTTP", &leasepb.StatusResponse{Members: []*leasepb.Member{{Id: "n1", WebAddr: "10.0.0.1:7401"}}})
 	slow := unread("the status of a slow cluster", &leasepb.StatusResponse{
 		CommitLatencyMs: 1000, SafeTtlMs: 6300, Slow: []string{"disk of n2"}, Members: []*leasepb.Member{{Id: "n1", Problem: "disk full"}},
 	})
 	rejected := unread("what was refused", &leasepb.RejectionsResponse{Missing: []string{"n3"}, Rejections: []*leasepb.RejectedCall{
 		{Op: "renew", Key: []byte("k"), Owner: []byte("o"), Reason: "LEASE_LOST", Count: 3, Node: "n1", WallTimeMs: 1_764_000_000_123},
 	}})
-	return []golden{rejected, founding, joining, changed, settings, policed, exposed, versions, stopped, restored, web, slow, unread("the status", &leasepb.StatusResponse{
+	return []golden{rejected, founding, joining, changed, settings, policed, exposed, versions, stopped, restored, slow, unread("the status", &leasepb.StatusResponse{
 		ClusterId: "0123456789abcdef", Leader: "n2", Term: 7, DigestIndex: 1 << 40, Digests: map[string]string{"n2": "00ff"}, NowMs: 1_764_000_000_123, MissingPeers: []string{"n3"},
 		Members: []*leasepb.Member{{Id: "n2", PeerAddr: "127.0.0.1:7302", ApiAddr: "127.0.0.1:7202", Role: "leader", Healthy: true, AppliedIndex: 1 << 40}},
 	})}

@@ -42,7 +42,7 @@ func transportText(is error, effect Effect, message string) string {
 		return text
 	}
 	if strings.Contains(why, http1Sign) { // the rest describes HTTP/2 frames
-		return text + " (this is an HTTP port, such as a node's web or metrics port)"
+		return text + " (this is an HTTP port, such as a node's metrics port)"
 	}
 	for _, mismatch := range []struct{ sign, hint string }{
 		{"unknown certificate authority", "the node does not trust the CA that signed the client's certificate"},

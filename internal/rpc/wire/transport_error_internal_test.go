@@ -37,7 +37,7 @@ func TestAnExpiredCertificateIsNotCalledMissing(t *testing.T) {
 
 func TestPrefaceErrorsNameTheLikelyMistake(t *testing.T) {
 	for reason, want := range map[string]string{
-		"http2: frame too large, note that the frame header looked like an HTTP/1.1 header": "web or metrics port",
+		"http2: frame too large, note that the frame header looked like an HTTP/1.1 header": "metrics port",
 		"connection reset by peer":                "peer port",
 		"remote error: tls: certificate required": "requires a certificate",
 	} {

@@ -25,7 +25,7 @@ func (s *webService) Status(ctx context.Context, _ *webpb.StatusRequest) (*webpb
 		response.Members = append(response.Members, &webpb.Member{
 			Id: m.GetId(), PeerAddr: m.GetPeerAddr(), ApiAddr: m.GetApiAddr(), Role: m.GetRole(), Healthy: m.GetHealthy(), AppliedIndex: m.GetAppliedIndex(), Policy: m.GetPolicy(), Version: m.GetVersion(),
 			Unauthenticated: m.GetUnauthenticated(),
-			WebAddr:         m.GetWebAddr(), Problem: m.GetProblem(),
+			Problem:         m.GetProblem(),
 		})
 	}
 	for _, p := range status.GetPending() {

@@ -227,10 +227,11 @@ func TestOrigins(t *testing.T) {
 		"one of an old browser":             {[]func(*http.Request){header("Origin", "https://evil.example")}, http.StatusForbidden, ""},
 		"one that hides its origin":         {[]func(*http.Request){header("Sec-Fetch-Site", "cross-site"), header("Origin", "null")}, http.StatusForbidden, ""},
 		"a trusted page":                    {[]func(*http.Request){header("Sec-Fetch-Site", "cross-site"), header("Origin", trusted)}, http.StatusOK, trusted},
-		"one that leads its name to a node": {[]func(*http.Request){host("evil.example:7401"), header("Sec-Fetch-Site", "same-origin")}, http.StatusForbidden, ""},
-		"a node at localhost":               {[]func(*http.Request){host("localhost:7401")}, http.StatusOK, ""},
-		"a node at 127.0.0.1":               {[]func(*http.Request){host("127.0.0.1:7401")}, http.StatusOK, ""},
-		"a node at ::1":                     {[]func(*http.Request){host("[::1]:7401")}, http.StatusOK, ""},
+		"one that leads its name to a node": {[]func(*http.Request){host("evil.example:7201"), header("Sec-Fetch-Site", "same-origin")}, http.StatusForbidden, ""},
+		"a client library under any name":   {[]func(*http.Request){host("leases.example:7201"), header("Sec-Leasenode-Client", "python")}, http.StatusOK, ""},
+		"a node at localhost":               {[]func(*http.Request){host("localhost:7201")}, http.StatusOK, ""},
+		"a node at 127.0.0.1":               {[]func(*http.Request){host("127.0.0.1:7201")}, http.StatusOK, ""},
+		"a node at ::1":                     {[]func(*http.Request){host("[::1]:7201")}, http.StatusOK, ""},
 		"the host of a trusted origin":      {[]func(*http.Request){host("leases.example.org")}, http.StatusOK, ""},
 	} {
 		w, f := serve(handler, "/v1/release", `{"key": "k"}`, c.change...)

@@ -1,4 +1,4 @@
-// The HTTP/JSON API of leasenode. Each node serves it at --web-addr and
+// The HTTP/JSON API of leasenode. Each node serves it at --api-addr and
 // forwards requests to the leader when necessary.
 //
 // It mirrors leasenode.v1, with the same semantics, limits and errors. Keys,
@@ -150,7 +150,7 @@ func (x *Lease) GetAttributes() map[string]string {
 type Leader struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// Its gRPC address.
+	// Its client address.
 	ApiAddr       string `protobuf:"bytes,2,opt,name=api_addr,proto3" json:"api_addr,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2459,13 +2459,11 @@ type Member struct {
 	Policy string `protobuf:"bytes,7,opt,name=policy,proto3" json:"policy,omitempty"`
 	// The version of its binary; empty if the member is unreachable.
 	Version string `protobuf:"bytes,8,opt,name=version,proto3" json:"version,omitempty"`
-	// The address of its HTTP API and web UI; empty if disabled or unknown.
-	WebAddr string `protobuf:"bytes,9,opt,name=web_addr,proto3" json:"web_addr,omitempty"`
 	// Why the member cannot serve, such as a full disk. Empty if it reports no
 	// problem or is unreachable.
 	Problem string `protobuf:"bytes,10,opt,name=problem,proto3" json:"problem,omitempty"`
 	// The ports at which it accepts unauthenticated connections on a non-loopback address:
-	// "api", "peer", "web" or "http".
+	// "api", "peer" or "metrics".
 	Unauthenticated []string `protobuf:"bytes,11,rep,name=unauthenticated,proto3" json:"unauthenticated,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -2553,13 +2551,6 @@ func (x *Member) GetPolicy() string {
 func (x *Member) GetVersion() string {
 	if x != nil {
 		return x.Version
-	}
-	return ""
-}
-
-func (x *Member) GetWebAddr() string {
-	if x != nil {
-		return x.WebAddr
 	}
 	return ""
 }
@@ -3422,7 +3413,7 @@ const file_internal_server_webpb_web_proto_rawDesc = "" +
 	"\x04slow\x18\x11 \x03(\tR\x04slow\x1a:\n" +
 	"\fDigestsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb8\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9c\x02\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1c\n" +
 	"\tpeer_addr\x18\x02 \x01(\tR\tpeer_addr\x12\x1a\n" +
@@ -3431,8 +3422,7 @@ const file_internal_server_webpb_web_proto_rawDesc = "" +
 	"\ahealthy\x18\x05 \x01(\bR\ahealthy\x12$\n" +
 	"\rapplied_index\x18\x06 \x01(\x04R\rapplied_index\x12\x16\n" +
 	"\x06policy\x18\a \x01(\tR\x06policy\x12\x18\n" +
-	"\aversion\x18\b \x01(\tR\aversion\x12\x1a\n" +
-	"\bweb_addr\x18\t \x01(\tR\bweb_addr\x12\x18\n" +
+	"\aversion\x18\b \x01(\tR\aversion\x12\x18\n" +
 	"\aproblem\x18\n" +
 	" \x01(\tR\aproblem\x12(\n" +
 	"\x0funauthenticated\x18\v \x03(\tR\x0funauthenticated\"W\n" +

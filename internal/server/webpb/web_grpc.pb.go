@@ -1,4 +1,4 @@
-// The HTTP/JSON API of leasenode. Each node serves it at --web-addr and
+// The HTTP/JSON API of leasenode. Each node serves it at --api-addr and
 // forwards requests to the leader when necessary.
 //
 // It mirrors leasenode.v1, with the same semantics, limits and errors. Keys,

@@ -37,8 +37,8 @@ func (c *cluster) count(text string) (count int) {
 // probing has the nodes serve their metrics.
 func (c *cluster) probing() (https []string) {
 	for i := range c.Nodes {
-		c.Nodes[i].HTTPAddr = c.FreeAddr()
-		https = append(https, c.Nodes[i].HTTPAddr)
+		c.Nodes[i].MetricsAddr = c.FreeAddr()
+		https = append(https, c.Nodes[i].MetricsAddr)
 	}
 	return https
 }

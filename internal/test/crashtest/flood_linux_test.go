@@ -241,7 +241,7 @@ func (c sharedCluster) sampleMemory(peaks map[string]int, d time.Duration) {
 	c.T.Helper()
 	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(min(250*time.Millisecond, time.Until(end))) {
 		for i, n := range c.Nodes {
-			values := c.scrape(n.HTTPAddr)
+			values := c.scrape(n.MetricsAddr)
 			values[rss] = float64(ownKiB(c.T, c.Run(i).PID()) << 10)
 			for name := range memoryLimits() {
 				value, ok := values[name]

@@ -132,9 +132,6 @@ func (c *Cluster) prepare() error {
 	if err != nil {
 		return err
 	}
-	if c.cfg.Program != Leasenode {
-		at.webs = nil
-	}
 	if c.network, err = openNetwork(at); err != nil {
 		return err
 	}
@@ -148,9 +145,6 @@ func (c *Cluster) prepare() error {
 			dir: filepath.Join(c.cfg.Dir, nodeName(i)), log: filepath.Join(c.cfg.Dir, nodeName(i)+".log"),
 		}
 		m.args = c.arguments(m, at.peers[i], strings.Join(list, ","))
-		if c.cfg.Program == Leasenode {
-			m.args = append(m.args, "--web-addr", at.webs[i])
-		}
 		if entries, err := os.ReadDir(m.dir); err == nil && len(entries) > 0 {
 			return fmt.Errorf("directory %s is not empty", m.dir)
 		}

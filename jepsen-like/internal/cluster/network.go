@@ -25,15 +25,15 @@ type network struct {
 }
 
 // addresses holds the listen addresses of the nodes and the proxies.
-type addresses struct{ peers, apis, webs, proxies []string }
+type addresses struct{ peers, apis, proxies []string }
 
 // takeAddresses allocates the addresses for n nodes.
 func takeAddresses(ports *portblock.Block, n int) (addresses, error) {
-	all, err := ports.Addrs(3*n + n*n + n)
+	all, err := ports.Addrs(2*n + n*n)
 	if err != nil {
 		return addresses{}, err
 	}
-	return addresses{peers: all[:n], apis: all[n : 2*n], webs: all[2*n : 3*n], proxies: all[3*n:]}, nil
+	return addresses{peers: all[:n], apis: all[n : 2*n], proxies: all[2*n:]}, nil
 }
 
 func nodeName(i int) string { return fmt.Sprintf("n%d", i+1) }
@@ -74,9 +74,6 @@ func (w *network) proxiesOf(node int) []*proxy.Proxy {
 	var proxies []*proxy.Proxy
 	for _, r := range w.allRoutes() {
 		proxies = append(proxies, r.apis[node])
-		if r.webs != nil {
-			proxies = append(proxies, r.webs[node])
-		}
 	}
 	for from := range w.peers {
 		if from != node {

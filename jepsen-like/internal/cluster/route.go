@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"slices"
 	"time"
 
 	"github.com/leasenode/leasenode/internal/base/portblock"
@@ -12,30 +11,22 @@ import (
 // Route is a set of proxies through which clients reach the nodes. Its slices are in node order.
 type Route struct {
 	forth, back []*proxy.Link
-	apis, webs  []*proxy.Proxy
+	apis        []*proxy.Proxy
 	ports       *portblock.Block // nil if the ports are the cluster's
 }
 
-// openRoute starts a route's proxies, on two addresses per node.
+// openRoute starts a route's proxies, on one address per node.
 func (w *network) openRoute(r *Route, listen []string) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for node := range w.at.apis {
 		forth, back := proxy.NewLink(), proxy.NewLink()
 		r.forth, r.back = append(r.forth, forth), append(r.back, back)
-		api, err := proxy.Open(proxy.Config{Listen: listen[2*node], Target: w.at.apis[node], Forth: forth, Back: back})
+		api, err := proxy.Open(proxy.Config{Listen: listen[node], Target: w.at.apis[node], Forth: forth, Back: back})
 		if err != nil {
 			return err
 		}
 		r.apis = append(r.apis, api)
-		if w.at.webs == nil {
-			continue
-		}
-		web, err := proxy.Open(proxy.Config{Listen: listen[2*node+1], Target: w.at.webs[node], Forth: forth, Back: back})
-		if err != nil {
-			return err
-		}
-		r.webs = append(r.webs, web)
 	}
 	w.routes = append(w.routes, r)
 	return nil
@@ -49,7 +40,7 @@ func (c *Cluster) OpenRoute() (*Route, error) {
 		return nil, err
 	}
 	r := &Route{ports: ports}
-	listen, err := ports.Addrs(2 * c.Nodes())
+	listen, err := ports.Addrs(c.Nodes())
 	if err == nil {
 		err = c.network.openRoute(r, listen)
 	}
@@ -73,15 +64,10 @@ func (c *Cluster) Partition(r *Route) (heal func()) {
 	return func() { set(faults.LinkState{}, faults.LinkState{}) }
 }
 
-// Endpoints returns the gRPC addresses.
-func (r *Route) Endpoints() []string { return addrs("", r.apis) }
-
-// WebEndpoints returns the HTTP URLs, or nil for chaosnode.
-func (r *Route) WebEndpoints() []string { return addrs("http://", r.webs) }
-
-func addrs(scheme string, proxies []*proxy.Proxy) (all []string) {
-	for _, p := range proxies {
-		all = append(all, scheme+p.Addr())
+// Endpoints returns the client addresses.
+func (r *Route) Endpoints() (all []string) {
+	for _, p := range r.apis {
+		all = append(all, p.Addr())
 	}
 	return all
 }
@@ -92,7 +78,7 @@ func (r *Route) set(node int, state faults.LinkState) {
 }
 
 func (r *Route) close() {
-	for _, p := range slices.Concat(r.apis, r.webs) {
+	for _, p := range r.apis {
 		p.Close()
 	}
 	if r.ports != nil {

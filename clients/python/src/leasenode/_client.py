@@ -32,7 +32,7 @@ def parse_endpoints(endpoints: str | Sequence[str], scheme: str) -> list[str]:
     parts = [part.strip() for part in (endpoints.split(",") if isinstance(endpoints, str) else endpoints)]
     urls = [part if "://" in part else f"{scheme}://{part}" for part in parts if part]
     valid = urls and all(re.fullmatch(r"https?://[^/?#\s][^?#\s]*", url) for url in urls)
-    require(valid, "endpoints", 'addresses such as ["http://10.0.0.1:7401"], given here or in LEASENODE_ENDPOINTS')
+    require(valid, "endpoints", 'addresses such as ["http://10.0.0.1:7201"], given here or in LEASENODE_ENDPOINTS')
     require(all(url.startswith(scheme) for url in urls), "endpoints", "https URLs with TLS or a token")
     return urls
 
@@ -40,7 +40,7 @@ def parse_endpoints(endpoints: str | Sequence[str], scheme: str) -> list[str]:
 class Client:
     """A connection to a cluster, usable from any thread, greenlet, event loop or forked child.
 
-    It connects on first use in each process. endpoints are the nodes' --web-addr, as URLs or
+    It connects on first use in each process. endpoints are the nodes' --api-addr, as URLs or
     host:port. Without them, the client reads LEASENODE_ENDPOINTS, and takes omitted arguments from
     LEASENODE_CLUSTER_ID, _TIMEOUT, _TLS_CA, _TLS_CERT, _TLS_KEY and _TOKEN_FILE. It also uses the
     addresses that members advertise, unless fixed_endpoints is set.

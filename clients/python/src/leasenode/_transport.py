@@ -129,7 +129,7 @@ class Transport:
             stream.verify()
             if not members:
                 raise ValueError("the node is not a member")
-            self.endpoints.learn({m["id"]: m["web_addr"] and f"{scheme}://{m['web_addr']}" for m in members})
+            self.endpoints.learn({m["id"]: m["api_addr"] and f"{scheme}://{m['api_addr']}" for m in members})
 
     async def send(self, url: str, request: Request) -> Response | LeaseError:
         try:
@@ -153,6 +153,7 @@ class Transport:
     async def open(self, url: str, request: Request) -> AsyncIterator[Stream]:
         """Sends a request. Every failure, including one in the block, becomes a LeaseError."""
         headers = request.headers | await self.token.header()
+        headers["Sec-Leasenode-Client"] = "python"  # not a web page, so the node accepts any host name
         request.sent = True
         pin, floor = self.identity.pin, self.identity.pin.index
         if pin.rollback:  # change nothing there; only look for a restored cluster
@@ -184,7 +185,7 @@ class Transport:
         try:
             error = parse_error((await read_json(stream.content))["error"])
         except (ValueError, KeyError, TypeError):
-            raise ValueError(f"HTTP status {status} is not from a node: is this its --web-addr?") from None
+            raise ValueError(f"HTTP status {status} is not from a node: is this its --api-addr?") from None
         if error.reason != "WRONG_CLUSTER":
             stream.verify()
         elif self.identity.follow(error.metadata):

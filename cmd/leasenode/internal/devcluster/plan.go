@@ -30,13 +30,9 @@ type Plan struct {
 	Nodes int
 	// Dir contains one directory per node.
 	Dir string
-	// APIPort, PeerPort and HTTPPort are the first of consecutive ports, one per node. Zero selects
-	// free ports for APIPort and PeerPort, and disables HTTPPort.
-	APIPort, PeerPort, HTTPPort int
-	// WebPort is the first port of the HTTP API and web UI; zero disables them. With AutoWebPort,
-	// Run picks other ports if these are in use or APIPort is zero.
-	WebPort     int
-	AutoWebPort bool
+	// APIPort, PeerPort and MetricsPort are the first of consecutive ports, one per node. Zero selects
+	// free ports for APIPort and PeerPort, and disables MetricsPort.
+	APIPort, PeerPort, MetricsPort int
 	// MaxKeys, LogLevel and LogStore are passed to "leasenode serve". An empty LogStore selects the
 	// existing store.
 	MaxKeys            uint64
@@ -100,11 +96,8 @@ type portRange struct {
 
 func (p Plan) portRanges() []portRange {
 	ranges := []portRange{{"api-port", p.APIPort}, {"peer-port", p.PeerPort}}
-	if p.HTTPPort != 0 {
-		ranges = append(ranges, portRange{"http-port", p.HTTPPort})
-	}
-	if p.WebPort != 0 {
-		ranges = append(ranges, portRange{"web-port", p.WebPort})
+	if p.MetricsPort != 0 {
+		ranges = append(ranges, portRange{"metrics-port", p.MetricsPort})
 	}
 	return ranges
 }
@@ -138,12 +131,7 @@ func (p Plan) checkPorts(ctx context.Context) error {
 // choosePorts replaces ports that are 0 with ports of block.
 func (p *Plan) choosePorts(block *portblock.Block) error {
 	const rangeSize = 4 * MaxNodes // allows for nodes added later
-	ranges := []*int{&p.PeerPort, &p.APIPort}
-	if p.APIPort == 0 && p.AutoWebPort {
-		p.WebPort, p.AutoWebPort = 0, false
-		ranges = append(ranges, &p.WebPort)
-	}
-	for _, port := range ranges {
+	for _, port := range []*int{&p.PeerPort, &p.APIPort} {
 		// Skip a range even if the port is set: an earlier run may have chosen it from this block.
 		first, err := block.Row(rangeSize)
 		if err != nil {
@@ -152,17 +140,6 @@ func (p *Plan) choosePorts(block *portblock.Block) error {
 		*port = cmp.Or(*port, first)
 	}
 	return nil
-}
-
-// chooseWebPorts moves the default web ports if they conflict, so that a second cluster does not
-// fail on ports that the user never chose.
-func (p *Plan) chooseWebPorts(ctx context.Context) {
-	if p.WebPort == 0 || !p.AutoWebPort {
-		return
-	}
-	if _, err := p.busyPort(ctx, p.WebPort); err != nil || p.validate() != nil {
-		p.movePorts(ctx, "web-port")
-	}
 }
 
 // busyPort returns the first port of a range that cannot be listened on, and why.
@@ -189,7 +166,7 @@ func listenable(ctx context.Context, port int) error {
 // found none.
 func (p *Plan) movePorts(ctx context.Context, flag string) string {
 	const step, maxSteps = 100, 20
-	first := map[string]*int{"api-port": &p.APIPort, "peer-port": &p.PeerPort, "http-port": &p.HTTPPort, "web-port": &p.WebPort}[flag]
+	first := map[string]*int{"api-port": &p.APIPort, "peer-port": &p.PeerPort, "metrics-port": &p.MetricsPort}[flag]
 	before := *first
 	for range maxSteps {
 		*first += step
@@ -211,11 +188,8 @@ func (p Plan) nodes() []node {
 		id := proccluster.NodeID(k)
 		dir := filepath.Join(p.Dir, id)
 		n := proccluster.Node{ID: id, DataDir: dir, Log: filepath.Join(dir, "node.log"), APIAddr: portblock.Addr(p.APIPort + k), PeerAddr: portblock.Addr(p.PeerPort + k)}
-		if p.HTTPPort != 0 {
-			n.HTTPAddr = portblock.Addr(p.HTTPPort + k)
-		}
-		if p.WebPort != 0 {
-			n.WebAddr = portblock.Addr(p.WebPort + k)
+		if p.MetricsPort != 0 {
+			n.MetricsAddr = portblock.Addr(p.MetricsPort + k)
 		}
 		all = append(all, n)
 	}

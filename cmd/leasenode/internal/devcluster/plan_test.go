@@ -42,44 +42,6 @@ func TestSuggestedPorts(t *testing.T) {
 	}
 }
 
-// TestWebPortsMove checks that ports of the HTTP interface that nobody has chosen give way to others.
-func TestWebPortsMove(t *testing.T) {
-	first := porttest.Row(t, 12)
-	plan := Plan{Nodes: 3, Dir: t.TempDir(), APIPort: first, PeerPort: first + 3, WebPort: first + 6, AutoWebPort: true}
-	if plan.chooseWebPorts(t.Context()); plan.WebPort != first+6 {
-		t.Errorf("free ports have moved to %d", plan.WebPort)
-	}
-	taken, err := net.Listen("tcp", portblock.Addr(first+7))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer func() { _ = taken.Close() }()
-	for name, port := range map[string]int{"in use": first + 6, "those of clients": first + 1} {
-		moved := plan
-		moved.WebPort = port
-		if moved.chooseWebPorts(t.Context()); moved.WebPort == port || moved.validate() != nil {
-			t.Errorf("ports that are %s: %d, %v", name, moved.WebPort, moved.validate())
-		}
-		chosen := plan
-		chosen.WebPort, chosen.AutoWebPort = port, false
-		if chosen.chooseWebPorts(t.Context()); chosen.WebPort != port {
-			t.Errorf("chosen ports that are %s have moved to %d", name, chosen.WebPort)
-		}
-	}
-}
-
-func TestPortZeroMovesOnlyTheDefaultWebPort(t *testing.T) {
-	for _, isDefault := range []bool{true, false} {
-		plan := Plan{Nodes: MaxNodes, Dir: "data", WebPort: 7401, AutoWebPort: isDefault}
-		if err := plan.choosePorts(porttest.Claim(t)); err != nil {
-			t.Fatal(err)
-		}
-		if err := plan.validate(); err != nil || (plan.WebPort > 7401) != isDefault {
-			t.Errorf("default web port: %t; got %+v, %v", isDefault, plan, err)
-		}
-	}
-}
-
 func TestLayoutWithTooManyNodes(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, layoutFile), []byte(`{"nodes":11}`), 0o600); err != nil {

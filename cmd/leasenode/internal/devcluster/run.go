@@ -84,7 +84,6 @@ func Run(ctx context.Context, cfg Config) (err error) {
 			return err
 		}
 	}
-	plan.chooseWebPorts(ctx)
 	if err := plan.validate(); err != nil {
 		return err
 	}

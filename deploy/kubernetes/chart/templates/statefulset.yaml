@@ -88,7 +88,7 @@ spec:
             - --peer-listen=:7101
             - --api-addr=$(POD_NAME).{{ include "leasenode.domain" . }}:7201
             - --api-listen=:7201
-            - --http-addr=:7301
+            - --metrics-addr=:7301
             - {{ include "leasenode.members" . }}
             - --max-keys={{ int64 .Values.maxKeys }}
             - --log-format=json

@@ -38,11 +38,9 @@ func start(t *testing.T) cluster {
 	t.Helper()
 	chromium(t) // before a cluster is started for nothing
 	c := cluster{Cluster: clustertest.New(t, programs.Leasenode(t), 3)}
-	addrs := []string{c.FreeAddr(), c.FreeAddr(), c.FreeAddr()}
-	for _, addr := range addrs {
+	for _, addr := range c.Endpoints() {
 		c.urls = append(c.urls, "http://"+addr+"/")
 	}
-	c.Flags = func(node int) []string { return []string{"--web-addr", addrs[node]} }
 	c.StartAll()
 	c.AwaitServing()
 	c.c = c.Dial()

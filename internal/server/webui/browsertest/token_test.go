@@ -47,10 +47,10 @@ func TestATokenShowsWhatItMay(t *testing.T) {
 		t.Fatal(err)
 	}
 	c := clustertest.New(t, programs.Leasenode(t), 1)
-	addr, ca := c.FreeAddr(), filepath.Join(dir, certs.CAFile)
+	addr, ca := c.Nodes[0].APIAddr, filepath.Join(dir, certs.CAFile)
 	cert, key := certs.Paths(dir, "n1")
 	c.Flags = func(int) []string {
-		return []string{"--web-addr", addr, "--policy", file, "--tls-cert", cert, "--tls-key", key, "--tls-ca", ca, "--peer-tls-cert", cert, "--peer-tls-key", key, "--peer-tls-ca", ca}
+		return []string{"--policy", file, "--tls-cert", cert, "--tls-key", key, "--tls-ca", ca, "--peer-tls-cert", cert, "--peer-tls-key", key, "--peer-tls-ca", ca}
 	}
 	clientCert, clientKey := certs.Paths(dir, "test")
 	c.Options = []client.Option{client.WithTLS(client.TLSFiles{Cert: clientCert, Key: clientKey, CA: ca})}

@@ -222,8 +222,8 @@ class App {
 
   /** Links to this page on the other last known nodes. */
   #otherPages() {
-    const others = (this.#status?.members ?? []).filter((m) => m.web_addr !== '' && m.web_addr !== location.host && m.healthy);
-    return others.map((m) => h('a', { href: `${location.protocol}//${m.web_addr}/${location.hash}` }, m.id));
+    const others = (this.#status?.members ?? []).filter((m) => m.api_addr !== '' && m.api_addr !== location.host && m.healthy);
+    return others.map((m) => h('a', { href: `${location.protocol}//${m.api_addr}/${location.hash}` }, m.id));
   }
 
   #showNotices() {

@@ -1,0 +1,177 @@
+package api
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"errors"
+	"io"
+	"net"
+	"slices"
+	"sync"
+	"time"
+)
+
+// maxHelloBytes limits what a [Port] reads from a connection to choose its server.
+const maxHelloBytes = 16 << 10
+
+// Port divides the connections of the API port between the gRPC server and the HTTP server. It
+// decides once per connection, from the first bytes, and adds no work to a request. Neither server
+// allocates buffers for a silent connection.
+type Port struct {
+	listener   net.Listener
+	gateway    *Gateway
+	httpTLS    *tls.Config
+	grpc, http chan accepted
+	ctx        context.Context
+	stop       context.CancelFunc
+	wg         sync.WaitGroup
+}
+
+// accepted is a result of [net.Listener.Accept].
+type accepted struct {
+	conn net.Conn
+	err  error
+}
+
+// OpenPort accepts connections from ln until [Port.Close]. httpTLS secures the HTTP connections; it
+// is nil on a node without TLS.
+func OpenPort(ln net.Listener, gateway *Gateway, httpTLS *tls.Config) *Port {
+	p := &Port{listener: ln, gateway: gateway, httpTLS: httpTLS, grpc: make(chan accepted), http: make(chan accepted)}
+	p.ctx, p.stop = context.WithCancel(context.Background())
+	p.wg.Go(p.acceptLoop)
+	return p
+}
+
+// GRPC returns the listener for the [PublicServer]. Closing it closes the port.
+func (p *Port) GRPC() net.Listener { return portListener{p, p.grpc} }
+
+// HTTP returns the listener for the HTTP server. Closing it closes the port.
+func (p *Port) HTTP() net.Listener { return portListener{p, p.http} }
+
+// Close closes the listener and the connections that no server has accepted. It is idempotent.
+func (p *Port) Close() error {
+	p.stop()
+	defer p.wg.Wait()
+	if err := p.listener.Close(); !errors.Is(err, net.ErrClosed) {
+		return err
+	}
+	return nil
+}
+
+func (p *Port) acceptLoop() {
+	for p.ctx.Err() == nil {
+		conn, err := p.listener.Accept()
+		if err != nil {
+			p.deliver(p.grpc, accepted{err: err}) // gRPC backs off or fails, depending on the error
+			continue
+		}
+		p.wg.Go(func() { p.route(conn) })
+	}
+}
+
+func (p *Port) route(raw net.Conn) {
+	defer context.AfterFunc(p.ctx, func() { _ = raw.Close() })()
+	_ = raw.SetDeadline(time.Now().Add(connectTimeout)) // a closed connection fails again on use
+	var first bytes.Buffer
+	isHTTP, err := sniffHTTP(readOnlyConn{raw, io.TeeReader(io.LimitReader(raw, maxHelloBytes), &first)})
+	if err != nil {
+		_ = raw.Close()
+		return
+	}
+	p.gateway.clients.warnOfTLSMismatch(raw, first.Bytes()[0])
+	peeked := &peekedConn{raw, first.Bytes()}
+	conn, server := net.Conn(peeked), p.grpc
+	if isHTTP {
+		conn, server = p.gateway.open(p.ctx, peeked, p.httpTLS), p.http
+	}
+	_ = raw.SetDeadline(time.Time{}) // each server sets its own
+	if !p.deliver(server, accepted{conn: conn}) {
+		_ = raw.Close() // first, so that TLS cannot block on its closing alert
+		_ = conn.Close()
+	}
+}
+
+func (p *Port) deliver(server chan<- accepted, a accepted) bool {
+	select {
+	case server <- a:
+		return true
+	case <-p.ctx.Done():
+		return false
+	}
+}
+
+// tlsRecord is the first byte of a TLS connection.
+const tlsRecord = 0x16
+
+// sniffHTTP reports whether conn starts with an HTTP/1 request, or with a TLS handshake that allows
+// HTTP/1. gRPC requires HTTP/2, so its clients offer nothing older. Deciding on the offer instead of
+// the negotiated protocol lets browsers use HTTP/2, without which they allow only six requests at once.
+func sniffHTTP(conn readOnlyConn) (bool, error) {
+	start := make([]byte, 3)
+	if _, err := io.ReadFull(conn, start); err != nil {
+		return false, err
+	}
+	if start[0] != tlsRecord {
+		return slices.Contains([]string{"GET", "HEA", "POS", "PUT", "PAT", "DEL", "OPT"}, string(start)), nil
+	}
+	var offered []string
+	parsed := errors.New("parsed the ClientHello")
+	err := tls.Server(&peekedConn{conn, start}, &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		offered = hello.SupportedProtos
+		return nil, parsed
+	}}).HandshakeContext(context.Background())
+	if !errors.Is(err, parsed) {
+		return false, err
+	}
+	return slices.Contains(offered, "http/1.1") || !slices.Contains(offered, "h2"), nil
+}
+
+// readOnlyConn reads from reader and discards writes, such as the alert of an abandoned handshake.
+type readOnlyConn struct {
+	net.Conn
+	reader io.Reader
+}
+
+func (c readOnlyConn) Read(b []byte) (int, error) { return c.reader.Read(b) }
+func (readOnlyConn) Write(b []byte) (int, error)  { return len(b), nil }
+
+// peekedConn replays the bytes that were already read from a connection.
+type peekedConn struct {
+	net.Conn
+	first []byte
+}
+
+func (c *peekedConn) Read(b []byte) (int, error) {
+	if c.first == nil {
+		return c.Conn.Read(b)
+	}
+	n := copy(b, c.first)
+	if c.first = c.first[n:]; len(c.first) == 0 {
+		c.first = nil // frees the buffer
+	}
+	return n, nil
+}
+
+// Admit implements [LimitedConn] by delegating to the wrapped connection.
+func (c *peekedConn) Admit(identity string) bool {
+	limited, ok := c.Conn.(LimitedConn)
+	return !ok || limited.Admit(identity)
+}
+
+// portListener yields the connections of one server.
+type portListener struct {
+	*Port
+	conns <-chan accepted
+}
+
+func (l portListener) Addr() net.Addr { return l.listener.Addr() }
+
+func (l portListener) Accept() (net.Conn, error) {
+	select {
+	case a := <-l.conns:
+		return a.conn, a.err
+	case <-l.ctx.Done():
+		return nil, net.ErrClosed
+	}
+}

@@ -1,0 +1,72 @@
+package api_test
+
+import (
+	"io"
+	"net"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/grpc/test/bufconn"
+
+	"github.com/leasenode/leasenode/api"
+	"github.com/leasenode/leasenode/internal/test/bubble"
+)
+
+// openPort returns a port without servers, and a function that connects to it and sends first, one
+// byte at a time. Call it in a bubble.
+func openPort(t *testing.T) (_ *api.Port, send func(first string) net.Conn) {
+	n, _ := startPairInBubble(t)
+	listener := bufconn.Listen(1)
+	port := api.OpenPort(listener, n.gateway, nil)
+	t.Cleanup(func() { _ = port.Close() })
+	return port, func(first string) net.Conn {
+		conn, err := listener.DialContext(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		go func() { _, _ = io.WriteString(conn, first) }()
+		synctest.Wait()
+		return conn
+	}
+}
+
+func TestPortRoutesByFirstBytes(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		port, send := openPort(t)
+		send("P") // must not delay the others
+		for first, server := range map[string]net.Listener{"PRI * HTTP/2.0": port.GRPC(), "POST /v1/renew": port.HTTP(), "OPTIONS /": port.HTTP()} {
+			start := time.Now()
+			send(first)
+			conn, err := server.Accept()
+			if err != nil || time.Since(start) > 0 {
+				t.Fatalf("%q: %v after %v", first, err, time.Since(start))
+			}
+			time.Sleep(time.Minute) // no deadline remains
+			got := make([]byte, len(first))
+			if _, err := io.ReadFull(conn, got); string(got) != first {
+				t.Errorf("read %q, %v, want %q", got, err, first)
+			}
+			_ = conn.Close()
+		}
+	})
+}
+
+func TestPortClosesUndecidedConnections(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		port, send := openPort(t)
+		const hugeHello = "\x16\x03\x01\x40\x00\x01\x00\xff\xff"
+		for first, want := range map[string]time.Duration{"": 10 * time.Second, hugeHello: 10 * time.Second, hugeHello + strings.Repeat("x", 16<<10): 0} {
+			start := time.Now()
+			if _, _ = io.ReadAll(send(first)); time.Since(start) != want {
+				t.Errorf("%d bytes: closed after %v, want %v", len(first), time.Since(start), want)
+			}
+		}
+		start, pending := time.Now(), io.MultiReader(send(""), send("GET"))
+		_ = port.Close()
+		if _, _ = io.ReadAll(pending); time.Since(start) > 0 {
+			t.Errorf("connections outlived Close by %v", time.Since(start))
+		}
+	})
+}
