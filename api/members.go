@@ -58,7 +58,7 @@ func (s *clusterServer) leader() *leasepb.Leader {
 func (s *clusterServer) Init(ctx context.Context, req *leasepb.InitRequest) (*leasepb.InitResponse, error) {
 	ctx, cancel := reserveReplyTime(ctx)
 	defer cancel()
-	result, err := s.node.Init(ctx, lease.InitRequest{EpochFloor: req.GetEpochFloor(), DryRun: req.GetDryRun(), ExpectedID: req.GetExpectedId()})
+	result, err := s.node.Init(ctx, lease.InitRequest{EpochFloor: req.GetEpochFloor(), AwaitRestore: req.GetAwaitRestore(), DryRun: req.GetDryRun(), ExpectedID: req.GetExpectedId()})
 	if err != nil {
 		return nil, annotate(clusterOperation("init"), wire.Mutates, err)
 	}

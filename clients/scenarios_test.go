@@ -57,6 +57,7 @@ func TestScenarios(t *testing.T) {
 		{"frozen nodes", scenarioFrozenNodes, false},
 		{"wrong cluster", scenarioWrongCluster, false},
 		{"rollback and restore", scenarioRollback, false},
+		{"restore in place", scenarioRestoreInPlace, false},
 	} {
 		t.Run(s.name, func(t *testing.T) {
 			if testing.Short() && !s.quick {
@@ -318,6 +319,48 @@ func scenarioRollback(t *testing.T, l language) {
 	old.KillAll()
 	if epoch := d.expect("started").Epoch; epoch < 1e15 {
 		t.Errorf("got epoch %d, want one of the restored cluster", epoch)
+	}
+}
+
+// Holders resume after an interrupted restore at their usual address, whether they have learned the
+// cluster ID, were configured with it, or start during the restore.
+func scenarioRestoreInPlace(t *testing.T, l language) {
+	cluster := scenarioCluster(t, 1)
+	status, err := cluster.Dial().Status(t.Context())
+	noError(t, err)
+	cli := func(args ...string) {
+		args = append(args, "--endpoints", cluster.Nodes[0].APIAddr, "--cluster-id", status.ClusterID, "--timeout", "1m")
+		outputIn(t, ".", exec.CommandContext(t.Context(), cluster.Binary, args...))
+	}
+	backup := filepath.Join(t.TempDir(), "backup")
+	cli("backup", "save", backup)
+	var holders []*driver
+	for i, env := range [][]string{nil, {"LEASENODE_CLUSTER_ID=" + status.ClusterID}} {
+		holders = append(holders, l.start(t, driverConfig{TTLMs: scenarioTTLMs, env: env}, cluster))
+		holders[i].do(driverRequest{Op: "run", Key: strconv.Itoa(i)}, "started")
+	}
+
+	cluster.KillAll()
+	cluster.Nodes[0].DataDir = t.TempDir()
+	cluster.Start(0)
+	operator := cluster.Dial()
+	cluster.Eventually("the cluster awaits a restore", func(ctx context.Context) bool {
+		_, err := operator.InitForRestore(ctx)
+		return err == nil
+	})
+	cluster.Restart(0)
+	late := l.start(t, driverConfig{TTLMs: scenarioTTLMs}, cluster)
+	late.send(driverRequest{Op: "run", Key: scenarioKey})
+	for _, d := range holders {
+		d.expect("stopped")
+		cluster.Eventually("the holder reaches the new cluster", func(context.Context) bool { return strings.Contains(d.log(), status.ClusterID) })
+	}
+
+	cli("init", "--restore", backup, "--hold-off", "3s")
+	for i, d := range append(holders, late) {
+		if epoch := d.expect("started").Epoch; epoch < 1e15 {
+			t.Errorf("holder %d got epoch %d, want one of the restored cluster", i, epoch)
+		}
 	}
 }
 

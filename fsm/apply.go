@@ -66,6 +66,9 @@ func applyEntry(base records, m meta, e entry) (effects, error) {
 		if !m.opened {
 			m.opened, m.settings = true, e.opening.Settings
 			m.base = e.opening.EpochFloor
+			if e.opening.AwaitRestore {
+				m.restore.id = awaitedRestore
+			}
 			m.now = lease.Instant(wallNanos(e.opening.Wall))
 		}
 		return effects{meta: m, response: Opened{Term: m.term, Now: m.now}}, nil

@@ -14,7 +14,7 @@ import (
 // The permanent format of log entries:
 //
 //	entry     = version kind ( opening | batch | changes | restore )
-//	opening   = wall setting... [ epoch-floor ]                                     kind 1
+//	opening   = wall setting... [ epoch-floor | await-restore ]                     kind 1
 //	batch     = reading term wall count mutation...                                 kind 2
 //	changes   = count ( number setting )...                  ascending by number    kind 3
 //	restore   = reading term wall step                       of a [RestoreStep]     kind 4
@@ -91,6 +91,9 @@ type Opening struct {
 	// EpochFloor becomes the base epoch, also only in the first opening: at most
 	// [lease.MaxEpochFloor]. It is omitted from the entry if it is 0.
 	EpochFloor uint64
+	// AwaitRestore, in the first opening, rejects acquires until a restore sets the base epoch and
+	// its hold-off ends. It takes the place of EpochFloor, and is encoded as the bytes 0 and 1.
+	AwaitRestore bool
 }
 
 // Stamp holds the leader's clock readings at the time it sealed a batch.
@@ -114,6 +117,9 @@ func EncodeOpening(o Opening) []byte {
 	b := []byte{byte(s.EntryVersion), kindOpening}
 	b = binary.AppendUvarint(b, wallNanos(o.Wall))
 	b = appendSettings(b, s)
+	if o.AwaitRestore {
+		return append(b, 0, 1)
+	}
 	if o.EpochFloor > 0 {
 		b = binary.AppendUvarint(b, o.EpochFloor)
 	}

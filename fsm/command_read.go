@@ -212,7 +212,9 @@ func (r *reader) opening() Opening {
 	o := Opening{Wall: r.wall(), Settings: r.settings()}
 	if r.left() > 0 {
 		if o.EpochFloor = r.atMost(lease.MaxEpochFloor, "epoch floor"); o.EpochFloor == 0 {
-			r.fail("an epoch floor of 0 must be omitted")
+			if o.AwaitRestore = r.left() > 0 && r.bool(); !o.AwaitRestore {
+				r.fail("an epoch floor of 0 must be omitted")
+			}
 		}
 	}
 	return o

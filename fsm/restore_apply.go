@@ -7,6 +7,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// awaitedRestore is the ID of the unfinished restore that [Opening.AwaitRestore] creates, and that
+// any restore may replace. No step can have this ID.
+const awaitedRestore = "awaited"
+
 // restoreState tracks a restore from a backup, in progress or finished.
 type restoreState struct {
 	id string // empty if there was none
@@ -56,12 +60,13 @@ func (b *batchState) restore(s RestoreStep) (any, error) {
 	case own: // in progress or finished: retried steps are no-ops
 	case s.Begin == nil:
 		return reject("this restore has not started in this cluster; rerun the command")
+	case m.restore.id == awaitedRestore: // nothing was granted
 	case m.restore.id != "" && !m.restore.finished:
 		return reject("another restore is in progress: resume it with the same file and flags, or initialize a new cluster")
 	case m.restore.id != "":
 		return reject("the cluster was already restored from a different file or with different flags: restore into a new cluster")
 	case m.keys > 0 || m.base > 0:
-		return reject("the cluster has granted leases or has an epoch floor, so a restore could reuse epochs: initialize a new cluster without --epoch-floor and restore before using it")
+		return reject("the cluster has granted leases or has an epoch floor, so a restore could reuse epochs: restore into a new cluster (leasenode init --restore)")
 	}
 	switch {
 	case s.Begin != nil && !own:

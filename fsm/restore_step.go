@@ -121,6 +121,9 @@ func (r *reader) restoreStep() RestoreStep {
 	if len(s.ID) < 1 || len(s.ID) > lease.MaxRequestIDBytes {
 		r.fail(fmt.Sprintf("invalid restore ID length %d", len(s.ID)))
 	}
+	if s.ID == awaitedRestore {
+		r.fail("reserved restore ID")
+	}
 	switch kind {
 	case stepBegin:
 		s.Begin = r.restoreBegin()

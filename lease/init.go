@@ -10,6 +10,9 @@ const MaxEpochFloor = 1 << 60
 type InitRequest struct {
 	// EpochFloor makes every epoch of the new cluster greater than it: 0 to [MaxEpochFloor].
 	EpochFloor uint64
+	// AwaitRestore makes the new cluster reject acquires until a backup has been restored into it
+	// and the hold-off has ended. EpochFloor must be 0.
+	AwaitRestore bool
 	// DryRun checks the request and reports the ID that the cluster has or would have.
 	DryRun bool
 	// ExpectedID, if not empty, is the ID from a dry run. The ID depends on the data directories,
@@ -21,6 +24,9 @@ type InitRequest struct {
 func (r InitRequest) Validate() error {
 	if r.EpochFloor > MaxEpochFloor {
 		return &InvalidError{Field: "epoch_floor", Problem: fmt.Sprintf("is %d", r.EpochFloor), Limit: fmt.Sprintf("at most %d", uint64(MaxEpochFloor))}
+	}
+	if r.AwaitRestore && r.EpochFloor > 0 {
+		return &InvalidError{Field: "epoch_floor", Problem: fmt.Sprintf("is %d", r.EpochFloor), Limit: "0 with await_restore"}
 	}
 	return nil
 }

@@ -89,7 +89,7 @@ func (m *memberChange) add(ctx context.Context) error {
 	case m.current != nil:
 		return m.alreadyDone(ctx)
 	case candidate == nil:
-		return m.reject("no node with that name is waiting to join: start it with --id %s --join and the peer address of a member", m.ID)
+		return m.reject("no node with that name is waiting to join: start it with --id %s, an empty data directory and a member in --cluster or --join", m.ID)
 	}
 	return m.addLearner(ctx, candidate)
 }

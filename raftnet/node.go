@@ -25,9 +25,10 @@ type Config struct {
 	// Settings are the initial cluster settings from the [peer.Identity]. Only the cluster's first
 	// leader uses them.
 	Settings fsm.Settings
-	// EpochFloor comes from the [peer.Membership]. Only the first leader uses it.
-	EpochFloor uint64
-	FSM        *fsm.FSM
+	// EpochFloor and AwaitRestore come from the [peer.Membership]. Only the first leader uses them.
+	EpochFloor   uint64
+	AwaitRestore bool
+	FSM          *fsm.FSM
 	// Transport carries raft's messages; the node closes it.
 	Transport Transport
 	// Peers carries the pings of the failure detector; see [peer.Port.Pings].

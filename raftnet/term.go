@@ -55,7 +55,7 @@ func (n *Node) stepDown() {
 // The monotonic anchor is read afterwards; otherwise the cluster clock would run ahead by the
 // commit latency.
 func (n *Node) openTerm() error {
-	entry := fsm.EncodeOpening(fsm.Opening{Wall: n.cfg.Clock.Wall(), Settings: n.cfg.Settings, EpochFloor: n.cfg.EpochFloor})
+	entry := fsm.EncodeOpening(fsm.Opening{Wall: n.cfg.Clock.Wall(), Settings: n.cfg.Settings, EpochFloor: n.cfg.EpochFloor, AwaitRestore: n.cfg.AwaitRestore})
 	future, err := n.applyEntry(entry)
 	if err != nil {
 		return err

@@ -3555,7 +3555,9 @@ type InitRequest struct {
 	DryRun bool `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	// The ID from a dry run; optional. It depends on the data directories, so a delayed or retried
 	// request cannot initialize other directories.
-	ExpectedId    string `protobuf:"bytes,3,opt,name=expected_id,json=expectedId,proto3" json:"expected_id,omitempty"`
+	ExpectedId string `protobuf:"bytes,3,opt,name=expected_id,json=expectedId,proto3" json:"expected_id,omitempty"`
+	// Reject acquires until a backup has been restored and its hold-off has ended. epoch_floor must be 0.
+	AwaitRestore  bool `protobuf:"varint,4,opt,name=await_restore,json=awaitRestore,proto3" json:"await_restore,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3609,6 +3611,13 @@ func (x *InitRequest) GetExpectedId() string {
 		return x.ExpectedId
 	}
 	return ""
+}
+
+func (x *InitRequest) GetAwaitRestore() bool {
+	if x != nil {
+		return x.AwaitRestore
+	}
+	return false
 }
 
 type InitResponse struct {
@@ -4660,13 +4669,14 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\x06action\x18\x01 \x01(\x0e2\x1a.leasenode.v1.MemberActionR\x06action\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\"D\n" +
 	"\x14ChangeMemberResponse\x12,\n" +
-	"\x06leader\x18\x01 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"h\n" +
+	"\x06leader\x18\x01 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"\x8d\x01\n" +
 	"\vInitRequest\x12\x1f\n" +
 	"\vepoch_floor\x18\x01 \x01(\x04R\n" +
 	"epochFloor\x12\x17\n" +
 	"\adry_run\x18\x02 \x01(\bR\x06dryRun\x12\x1f\n" +
 	"\vexpected_id\x18\x03 \x01(\tR\n" +
-	"expectedId\"8\n" +
+	"expectedId\x12#\n" +
+	"\rawait_restore\x18\x04 \x01(\bR\fawaitRestore\"8\n" +
 	"\fInitResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\aexisted\x18\x02 \x01(\bR\aexisted\"\x14\n" +

@@ -25,7 +25,7 @@ func (a *app) backupCommand() *cobra.Command {
 restored cluster never reuses an epoch of the old one.
 
 See docs/operations/backup-restore.md.`,
-		Example: "  leasenode backup save leasenode.backup\n  leasenode backup inspect leasenode.backup\n  leasenode backup restore leasenode.backup",
+		Example: "  leasenode backup save leasenode.backup\n  leasenode backup inspect leasenode.backup\n  leasenode init --restore leasenode.backup",
 		Args:    noArguments,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
@@ -184,15 +184,14 @@ func (a *app) showBackup(s backup.Summary, heading string) error {
 }
 
 func (a *app) backupRestoreCommand() *cobra.Command {
-	var jump uint64
-	var holdOff time.Duration
-	var noHoldersLeft bool
+	var flags restoreFlags
 	cmd := &cobra.Command{
 		Use:   "restore FILE",
 		Short: "Restore a backup into a new cluster",
-		Long: `Restore a backup into a new cluster that has never granted a lease. Stop all nodes of the
-old cluster first, and do not pass its ID in --cluster-id or LEASENODE_CLUSTER_ID. To
-resume an interrupted restore, rerun it with the same file and flags.
+		Long: `Restore a backup into a running cluster that has never granted a lease, such as one from
+"leasenode dev". To replace a lost cluster, use "leasenode init --restore", which keeps
+clients from acquiring keys first. To resume an interrupted restore, rerun it with the
+same file and flags.
 
 All keys are restored as free. Epochs continue above the current time in microseconds, so
 no fencing token is reused, even one granted after the backup. Once --jump has moved
@@ -207,21 +206,50 @@ backup. "leasenode status" shows the time left; "leasenode backup end-hold-off" 
   leasenode backup restore leasenode.backup --no-holders-left`,
 		Args: arguments{what: "FILE", min: 1, max: 1}.check,
 	}
-	cmd.Flags().Uint64Var(&jump, "jump", 0, "minimum increase over the backup's highest epoch")
-	cmd.Flags().DurationVar(&holdOff, "hold-off", 0, "how long to reject acquires (default: the backup's longest TTL, at least 1m)")
-	cmd.Flags().BoolVar(&noHoldersLeft, "no-holders-left", false, "skip the hold-off; confirms that all old holders have stopped")
-	cmd.MarkFlagsMutuallyExclusive("hold-off", "no-holders-left")
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		options := backup.Options{Jump: jump, Now: time.Now()}
-		if cmd.Flags().Changed("hold-off") || noHoldersLeft {
-			if holdOff == 0 && !noHoldersLeft {
-				return usagef("--hold-off must be positive; to skip the hold-off, use --no-holders-left")
-			}
-			options.HoldOff = &holdOff
+	flags.register(cmd)
+	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
+		options, err := flags.options(cmd)
+		if err != nil {
+			return err
 		}
-		return a.action(func(ctx context.Context, args []string) error { return a.restoreBackup(ctx, args[0], options) })(cmd, args)
-	}
+		restore, err := backup.Prepare(args[0], options)
+		if err != nil {
+			return err
+		}
+		return a.withCluster(func(c clusterClient) error {
+			result, err := a.runRestore(ctx, c, restore)
+			if err != nil {
+				return err
+			}
+			return a.show(result, result.print)
+		})
+	})
 	return cmd
+}
+
+// restoreFlags are the flags that init and backup restore share.
+type restoreFlags struct {
+	jump          uint64
+	holdOff       time.Duration
+	noHoldersLeft bool
+}
+
+func (f *restoreFlags) register(cmd *cobra.Command) {
+	cmd.Flags().Uint64Var(&f.jump, "jump", 0, "minimum increase over the backup's highest epoch")
+	cmd.Flags().DurationVar(&f.holdOff, "hold-off", 0, "how long to reject acquires (default: the backup's longest TTL, at least 1m)")
+	cmd.Flags().BoolVar(&f.noHoldersLeft, "no-holders-left", false, "skip the hold-off; confirms that all old holders have stopped")
+	cmd.MarkFlagsMutuallyExclusive("hold-off", "no-holders-left")
+}
+
+func (f *restoreFlags) options(cmd *cobra.Command) (backup.Options, error) {
+	options := backup.Options{Jump: f.jump, Now: time.Now()}
+	if cmd.Flags().Changed("hold-off") || f.noHoldersLeft {
+		if f.holdOff == 0 && !f.noHoldersLeft {
+			return options, usagef("--hold-off must be positive; to skip the hold-off, use --no-holders-left")
+		}
+		options.HoldOff = &f.holdOff
+	}
+	return options, nil
 }
 
 type restoreJSON struct {
@@ -233,43 +261,36 @@ type restoreJSON struct {
 // restoreReportInterval is how often a restore prints its progress.
 const restoreReportInterval = 5 * time.Second
 
-func (a *app) restoreBackup(ctx context.Context, path string, o backup.Options) error {
-	restore, err := backup.Prepare(path, o)
-	if err != nil {
-		return err
-	}
-	return a.withCluster(func(c clusterClient) error {
-		ctx, progressed, cancel := a.withIdleTimeout(ctx)
-		defer cancel()
-		reported, steps := time.Now(), 0
-		progress, err := restore.Run(ctx, c, func(p lease.RestoreProgress) {
-			progressed()
-			steps++
-			if time.Since(reported) > restoreReportInterval {
-				reported = time.Now()
-				a.notice("restored %d of %d keys", p.Keys, restore.Keys)
-			}
-		})
-		if steps > 0 {
-			err = asPartial(err)
+func (a *app) runRestore(ctx context.Context, c clusterClient, restore *backup.Restore) (restoreJSON, error) {
+	ctx, progressed, cancel := a.withIdleTimeout(ctx)
+	defer cancel()
+	reported, steps := time.Now(), 0
+	progress, err := restore.Run(ctx, c, func(p lease.RestoreProgress) {
+		progressed()
+		steps++
+		if time.Since(reported) > restoreReportInterval {
+			reported = time.Now()
+			a.notice("restored %d of %d keys", p.Keys, restore.Keys)
 		}
-		if err != nil && (isUnavailable(err) || errors.Is(err, context.Canceled)) {
-			return fmt.Errorf("%w; restored %d of %d keys; rerun the command to resume", err, progress.Keys, restore.Keys)
-		}
-		if err != nil {
-			return err
-		}
-		if steps == 1 {
-			a.notice("this backup was already restored; nothing changed")
-		}
-		result := restoreJSON{Keys: progress.Keys, BaseEpoch: progress.BaseEpoch, HoldOffMS: progress.HoldOff.Milliseconds()}
-		return a.show(result, func(w io.Writer) { printRestored(w, result, progress.HoldOff) })
 	})
+	if steps > 0 {
+		err = asPartial(err)
+	}
+	if err != nil && (isUnavailable(err) || errors.Is(err, context.Canceled)) {
+		return restoreJSON{}, fmt.Errorf("%w; restored %d of %d keys; rerun the command to resume", err, progress.Keys, restore.Keys)
+	}
+	if err != nil {
+		return restoreJSON{}, err
+	}
+	if steps == 1 {
+		a.notice("this backup was already restored; nothing changed")
+	}
+	return restoreJSON{Keys: progress.Keys, BaseEpoch: progress.BaseEpoch, HoldOffMS: progress.HoldOff.Milliseconds()}, nil
 }
 
-func printRestored(w io.Writer, r restoreJSON, holdOff time.Duration) {
+func (r restoreJSON) print(w io.Writer) {
 	fmt.Fprintf(w, "restored %d keys; epochs continue after %d\n", r.Keys, r.BaseEpoch)
-	if holdOff > 0 {
+	if holdOff := time.Duration(r.HoldOffMS) * time.Millisecond; holdOff > 0 {
 		fmt.Fprintf(w, "hold-off: no leases are granted for another %s while old leases expire; only fencing protects against holders with a longer TTL\n", roundedDuration(holdOff))
 	}
 }

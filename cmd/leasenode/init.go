@@ -6,52 +6,142 @@ import (
 	"io"
 
 	"github.com/spf13/cobra"
+
+	"github.com/leasenode/leasenode/internal/app/backup"
+	"github.com/leasenode/leasenode/lease"
 )
 
 // initJSON is the output of init.
 type initJSON struct {
-	ClusterID  string `json:"cluster_id"`
-	EpochFloor uint64 `json:"epoch_floor"`
-	Existed    bool   `json:"existed"`
+	ClusterID  string       `json:"cluster_id"`
+	EpochFloor uint64       `json:"epoch_floor"`
+	Existed    bool         `json:"existed"`
+	Restore    *restoreJSON `json:"restore,omitempty"`
 }
 
 func (a *app) initCommand() *cobra.Command {
 	var floor uint64
+	var file string
+	var empty bool
+	var flags restoreFlags
 	cmd := &cobra.Command{
 		Use:   "init",
 		Short: "Bootstrap a new cluster",
 		Long: `Bootstrap a cluster from nodes that run "leasenode serve" with the same --cluster and empty
-data directories. List every node in --endpoints; the command waits up to --timeout for
-them. It requires the admin permission and is safe to retry with the same --epoch-floor.
+data directories. List those nodes in --endpoints; the command waits up to --timeout for
+them. It requires the admin permission and is safe to retry with the same flags.
 If a node belongs to another cluster or is joining one, nothing changes.
 
 Never run init from a startup script: after data loss, it would create a second cluster
-that reuses epochs. Use "leasenode member replace" for a lost disk, and "leasenode backup
-restore" for a lost cluster.
+that reuses epochs. Use "leasenode member replace" for a lost disk.
+
+Use --restore to replace a lost cluster, after stopping all of its nodes. The new cluster
+grants nothing until the backup is restored and the hold-off has ended, even if init is
+interrupted: rerun it to resume. Running clients then continue. See "leasenode backup
+restore --help" for epochs and the hold-off. Without a backup, use --restore-empty, and
+pass the lost cluster's ID in --cluster-id so that its clients continue.
 
 Use --epoch-floor if your resources have seen fencing tokens from another system or
-cluster. The new cluster grants leases immediately, so stop the old holders first. You
-cannot restore a backup into a cluster with an epoch floor.`,
-		Example: "  leasenode init --endpoints 10.0.0.1:7201,10.0.0.2:7201,10.0.0.3:7201",
+cluster. The new cluster grants leases immediately, so stop the old holders first.`,
+		Example: "  leasenode init --endpoints 10.0.0.1:7201,10.0.0.2:7201,10.0.0.3:7201\n  leasenode init --restore leasenode.backup",
 		Args:    noArguments,
 	}
 	cmd.Flags().Uint64Var(&floor, "epoch-floor", 0, "start all epochs above this number")
+	cmd.Flags().StringVar(&file, "restore", "", "create the cluster from this backup file")
+	cmd.Flags().BoolVar(&empty, "restore-empty", false, "replace a lost cluster that has no backup")
+	cmd.MarkFlagsMutuallyExclusive("epoch-floor", "restore", "restore-empty")
+	flags.register(cmd)
 	cmd.RunE = a.action(func(ctx context.Context, _ []string) error {
-		return a.withCluster(func(c clusterClient) error {
-			ctx, cancel := a.withTimeout(ctx, 0)
-			defer cancel()
-			result, err := c.Init(ctx, floor)
-			if err != nil {
-				return err
-			}
-			return a.show(initJSON{result.ClusterID, floor, result.Existed}, func(w io.Writer) {
-				state := "is initialized"
-				if result.Existed {
-					state = "was already initialized"
-				}
-				fmt.Fprintf(w, "cluster %s %s, with epoch floor %d\n", result.ClusterID, state, floor)
-			})
-		})
+		options, err := flags.options(cmd)
+		switch {
+		case err != nil:
+			return err
+		case file != "" || empty:
+			return a.initAndRestore(ctx, file, options)
+		case cmd.Flags().Changed("restore"): // an unset shell variable must not start epochs at 1
+			return usagef("--restore requires a file name")
+		case flags != restoreFlags{}:
+			return usagef("--jump, --hold-off and --no-holders-left require --restore or --restore-empty")
+		}
+		return a.initCluster(ctx, floor)
 	})
 	return cmd
+}
+
+func (a *app) initCluster(ctx context.Context, floor uint64) error {
+	return a.withCluster(func(c clusterClient) error {
+		ctx, cancel := a.withTimeout(ctx, 0)
+		defer cancel()
+		result, err := c.Init(ctx, floor)
+		if err != nil {
+			return err
+		}
+		return a.show(initJSON{ClusterID: result.ClusterID, EpochFloor: floor, Existed: result.Existed}, func(w io.Writer) {
+			fmt.Fprintf(w, "%s, with epoch floor %d\n", initText(result), floor)
+		})
+	})
+}
+
+// initAndRestore creates a cluster from the backup in file, or without keys if file is empty.
+func (a *app) initAndRestore(ctx context.Context, file string, options backup.Options) error {
+	restore, err := a.prepareRestore(file, options)
+	if err != nil {
+		return err
+	}
+	var result lease.InitResult
+	a.clusterID = "" // that of the lost cluster
+	if err := a.withCluster(func(c clusterClient) (err error) {
+		ctx, cancel := a.withTimeout(ctx, 0)
+		defer cancel()
+		result, err = c.InitForRestore(ctx)
+		return err
+	}); err != nil {
+		return err
+	}
+	a.clusterID = result.ClusterID
+	return asPartial(a.withCluster(func(c clusterClient) error {
+		if file == "" {
+			if err := a.keepSettings(ctx, c, restore); err != nil {
+				return err
+			}
+		}
+		restored, err := a.runRestore(ctx, c, restore)
+		if err != nil {
+			return err
+		}
+		return a.show(initJSON{ClusterID: result.ClusterID, Existed: result.Existed, Restore: &restored}, func(w io.Writer) {
+			fmt.Fprintln(w, initText(result))
+			restored.print(w)
+		})
+	}))
+}
+
+func (a *app) prepareRestore(file string, options backup.Options) (*backup.Restore, error) {
+	if file != "" {
+		return backup.Prepare(file, options)
+	}
+	if a.clusterID != "" {
+		if err := lease.ValidateClusterID(a.clusterID); err != nil {
+			return nil, err
+		}
+	}
+	return backup.PrepareEmpty(a.clusterID, options)
+}
+
+// keepSettings makes restore keep the settings from the flags of the nodes.
+func (a *app) keepSettings(ctx context.Context, c clusterClient, restore *backup.Restore) error {
+	ctx, cancel := a.withTimeout(ctx, 0)
+	defer cancel()
+	settings, err := c.Settings(ctx)
+	if err != nil {
+		return fmt.Errorf("%w; rerun the command to resume", err)
+	}
+	return restore.UseSettings(settings)
+}
+
+func initText(r lease.InitResult) string {
+	if r.Existed {
+		return fmt.Sprintf("cluster %s was already initialized", r.ClusterID)
+	}
+	return fmt.Sprintf("cluster %s is initialized", r.ClusterID)
 }

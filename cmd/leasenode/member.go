@@ -21,8 +21,8 @@ func (a *app) memberCommand() *cobra.Command {
 		Long: `Manage cluster membership.
 
 A voter counts toward quorum. A learner replicates data and serves clients, but does not
-vote. A pending node is waiting to be added: it was started with --join, or with a
-member's flags and an empty data directory.
+vote. A pending node is waiting to be added: it has an empty data directory, and a member
+in its --cluster or --join.
 
 All member commands are safe to retry, and resume where they stopped.`,
 		Example: `  leasenode serve --id n4 ... --join 10.0.0.1:7101    # on the new machine

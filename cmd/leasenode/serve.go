@@ -61,8 +61,8 @@ func (a *app) serveCommand() *cobra.Command {
 
 To create a cluster, start every node with the same --cluster and --max-keys, then run
 "leasenode init" once. Nodes are not ready until then. To join an existing cluster, start
-the node with --join, then run "leasenode member add". A node that has lost its --data-dir
-waits for "leasenode member replace".
+the node with --join or any --cluster that lists a member, then run "leasenode member
+add". A node that has lost its --data-dir waits for "leasenode member replace".
 
 --tls-cert, --tls-key and --tls-ca enable mutual TLS for clients, and the corresponding
 peer flags enable it between nodes. "leasenode cert" generates certificates.

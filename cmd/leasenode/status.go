@@ -160,7 +160,7 @@ func printStatus(w io.Writer, v view) {
 // restoreText says why a restored cluster rejects acquires.
 func restoreText(s client.Status) string {
 	if s.HoldOff == 0 {
-		return `incomplete: no leases are granted; if "leasenode backup restore" was interrupted, rerun it`
+		return `incomplete: no leases are granted; if the restore was interrupted, rerun it`
 	}
 	return fmt.Sprintf(`hold-off: no leases are granted for another %s; see "leasenode backup end-hold-off --help"`, roundedDuration(s.HoldOff))
 }

@@ -19,10 +19,21 @@ import (
 // cluster, or if that cluster exists with a different floor, it changes nothing and returns a
 // [*lease.InitError]. If ctx ends, the errors are those of [Client.ChangeMember].
 func (c *Client) Init(ctx context.Context, epochFloor uint64) (lease.InitResult, error) {
+	return c.initAll(ctx, lease.InitRequest{EpochFloor: epochFloor})
+}
+
+// InitForRestore is like [Client.Init], but the cluster grants nothing until a backup has been
+// restored into it and the hold-off has ended. It returns a [*lease.InitError] for a cluster that
+// Init created.
+func (c *Client) InitForRestore(ctx context.Context) (lease.InitResult, error) {
+	return c.initAll(ctx, lease.InitRequest{AwaitRestore: true})
+}
+
+func (c *Client) initAll(ctx context.Context, req lease.InitRequest) (lease.InitResult, error) {
 	var result lease.InitResult
 	endpoints := c.conns.endpoints
 	for i, addr := range endpoints {
-		p, err := c.initAt(ctx, addr, wire.Reads, &leasepb.InitRequest{EpochFloor: epochFloor, DryRun: true, ExpectedId: c.conns.pin.current().id})
+		p, err := c.initAt(ctx, addr, wire.Reads, &leasepb.InitRequest{EpochFloor: req.EpochFloor, AwaitRestore: req.AwaitRestore, DryRun: true, ExpectedId: c.conns.pin.current().id})
 		if err != nil {
 			return lease.InitResult{}, err
 		}
@@ -32,7 +43,7 @@ func (c *Client) Init(ctx context.Context, epochFloor uint64) (lease.InitResult,
 		result = lease.InitResult{ClusterID: p.GetId(), Existed: result.Existed || p.GetExisted()}
 	}
 	for i, addr := range endpoints {
-		_, err := c.initAt(ctx, addr, wire.Mutates, &leasepb.InitRequest{EpochFloor: epochFloor, ExpectedId: result.ClusterID})
+		_, err := c.initAt(ctx, addr, wire.Mutates, &leasepb.InitRequest{EpochFloor: req.EpochFloor, AwaitRestore: req.AwaitRestore, ExpectedId: result.ClusterID})
 		if err != nil && i > 0 {
 			err = lease.KeepUnknown(fmt.Errorf("cluster %s is initialized, but %s has not confirmed it: %w", result.ClusterID, addr, lease.ErrOutcomeUnknown), err)
 		}

@@ -154,7 +154,7 @@ export class RolledBackError extends LeaseError {
     /** The lower index that it reported afterwards. */
     readonly index: bigint,
   ) {
-    super('ROLLED_BACK', `cluster ${clusterId} was rolled back from log index ${seen} to ${index} and may repeat epochs: replace it with "leasenode backup restore"`);
+    super('ROLLED_BACK', `cluster ${clusterId} was rolled back from log index ${seen} to ${index} and may repeat epochs: replace it with "leasenode init --restore"`);
   }
 }
 

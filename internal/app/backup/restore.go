@@ -39,7 +39,7 @@ type Restore struct {
 	// Keys is the number of keys in the backup.
 	Keys uint64
 
-	path      string
+	path      string // empty if there is no backup
 	backup    fsm.Backup
 	begin     *fsm.RestoreBegin
 	id        string
@@ -58,6 +58,24 @@ func Prepare(path string, o Options) (*Restore, error) {
 		return nil, err
 	}
 	return &Restore{Keys: b.Keys, path: path, backup: b, begin: begin, id: restoreID(b, o), stepBytes: cmp.Or(o.StepBytes, 256<<10)}, nil
+}
+
+// PrepareEmpty plans a restore without keys, which only raises the epochs and starts a hold-off.
+// Clients of lostCluster, an optional cluster ID, follow it. Call [Restore.UseSettings] before Run.
+func PrepareEmpty(lostCluster string, o Options) (*Restore, error) {
+	var b fsm.Backup
+	b.ClusterID, b.Created = lostCluster, o.Now
+	begin, err := plan(b, o)
+	if err != nil {
+		return nil, err
+	}
+	return &Restore{begin: begin, id: restoreID(b, o)}, nil
+}
+
+// UseSettings sets all settings of the restored cluster, by name.
+func (r *Restore) UseSettings(settings map[string]uint64) (err error) {
+	r.begin.Settings, err = fsm.Settings{EntryVersion: fsm.MinEntryVersion}.With(settings)
+	return err
 }
 
 func plan(b fsm.Backup, o Options) (*fsm.RestoreBegin, error) {
@@ -102,17 +120,25 @@ func (r *Restore) Run(ctx context.Context, c Cluster, report func(lease.RestoreP
 	if err := s.send(fsm.RestoreStep{Begin: r.begin}); err != nil || s.progress.Finished {
 		return s.progress, err
 	}
-	again, err := forEach(r.path, s.add)
-	if err == nil && again.Digest != r.backup.Digest {
-		err = fmt.Errorf("%s has changed since it was verified", r.path)
-	}
-	if err == nil {
-		err = s.flush()
-	}
+	err := r.sendRecords(&s)
 	if err == nil {
 		err = s.send(fsm.RestoreStep{})
 	}
 	return s.progress, err
+}
+
+func (r *Restore) sendRecords(s *sender) error {
+	if r.path == "" {
+		return nil
+	}
+	again, err := forEach(r.path, s.add)
+	if err != nil {
+		return err
+	}
+	if again.Digest != r.backup.Digest {
+		return fmt.Errorf("%s has changed since it was verified", r.path)
+	}
+	return s.flush()
 }
 
 // EndHoldOff lets a restored cluster grant leases immediately. It is safe to retry. It returns a

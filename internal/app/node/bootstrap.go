@@ -14,25 +14,19 @@ import (
 
 // Init creates the cluster of [Config.Cluster], unless it exists. See [peer.Port.Init].
 func (n *Node) Init(ctx context.Context, req lease.InitRequest) (lease.InitResult, error) {
-	if replaced := n.replaced.Load(); replaced != nil {
-		return lease.InitResult{}, &lease.InitError{Problem: replaced.Error() + "; to create a new cluster instead, stop that one and restart this node"}
-	}
-	if n.joining.Load() {
-		return lease.InitResult{}, &lease.InitError{Problem: fmt.Sprintf(`node %q is waiting to join an existing cluster: run "leasenode member replace %[1]s" if it lost its data, otherwise "leasenode member add %[1]s"`, n.cfg.ID)}
+	if err := n.cannotInit.Load(); err != nil {
+		return lease.InitResult{}, err
 	}
 	return n.port.Init(ctx, req)
 }
 
 // bootstrap waits until an operator has initialized the cluster.
 func (n *Node) bootstrap(ctx context.Context) (peer.Membership, error) {
-	if err := n.cfg.validateInitialMembers(); err != nil {
-		return peer.Membership{}, err
-	}
 	n.deps.Logger.Info("the data directory is empty; waiting for an operator",
 		"new_cluster", "leasenode init",
 		"lost_disk", "leasenode member replace "+n.cfg.ID,
-		"new_member", "restart with --join, then leasenode member add "+n.cfg.ID,
-		"lost_cluster", "block client traffic, then leasenode init and leasenode backup restore")
+		"new_member", "leasenode member add "+n.cfg.ID,
+		"lost_cluster", "leasenode init --restore FILE")
 	list := map[string]string{}
 	for _, p := range n.cfg.Cluster {
 		list[p.ID] = p.Addr
@@ -64,24 +58,34 @@ func (n *Node) bootstrapOrJoin(ctx context.Context) (peer.Membership, string, er
 	if err := storage.CheckSpace(storage.Config{Dir: n.cfg.DataDir, Free: n.deps.FreeSpace}); err != nil {
 		return peer.Membership{}, "", err
 	}
-	if len(n.cfg.Join) == 0 {
-		members, err := n.bootstrap(ctx)
-		replaced, ok := errors.AsType[*peer.ReplacedError](err)
-		if !ok {
-			return members, "the cluster is initialized", err
-		}
-		n.replaced.Store(replaced)
-		defer n.replaced.Store(nil)
-		n.joining.Store(true)
-		defer n.joining.Store(false)
-		members, err = peer.Rejoin(ctx, n.port, replaced.Members)
+	defer n.cannotInit.Store(nil)
+	waiting := fmt.Sprintf(`node %q is waiting to join an existing cluster: run "leasenode member replace %[1]s" if it lost its data, otherwise "leasenode member add %[1]s"`, n.cfg.ID)
+	if len(n.cfg.Join) > 0 {
+		n.cannotInit.Store(&lease.InitError{Problem: waiting})
+		members, err := peer.Join(ctx, n.port, n.cfg.Join)
 		return members, added, err
 	}
-	n.joining.Store(true)
-	defer n.joining.Store(false)
-	members, err := peer.Join(ctx, n.port, n.cfg.Join)
+	if err := n.cfg.validateInitialMembers(); err != nil {
+		if len(n.cfg.Cluster) == 1 && n.cfg.Cluster[0].ID == n.cfg.ID { // there is nobody to join
+			return peer.Membership{}, "", err
+		}
+		n.deps.Logger.Warn("this node can join a cluster, but cannot initialize one", "reason", err)
+		n.cannotInit.Store(&lease.InitError{Problem: fmt.Sprintf("%v; %s", err, waiting)})
+		members, err := peer.JoinMembers(ctx, n.port, n.seeds())
+		return members, added, err
+	}
+	members, err := n.bootstrap(ctx)
+	exists, ok := errors.AsType[*peer.ClusterExistsError](err)
+	if !ok {
+		return members, "the cluster is initialized", err
+	}
+	n.cannotInit.Store(&lease.InitError{Problem: exists.Error() + "; to create a new cluster instead, stop that one and restart this node"})
+	members, err = peer.JoinMembers(ctx, n.port, exists.Members.Members)
 	return members, added, err
 }
+
+// joining reports whether the node is waiting to be added to a cluster.
+func (n *Node) joining() bool { return n.cannotInit.Load() != nil }
 
 func (n *Node) warnIgnoredFlags(initial fsm.Settings) {
 	for _, d := range n.cfg.settings().Differences(initial) {

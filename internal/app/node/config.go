@@ -40,8 +40,8 @@ type Config struct {
 	// AllowedHosts are the names under which the node serves HTTP without TLS, in addition
 	// to IP addresses, localhost, the machine's name and the hosts of the addresses above.
 	AllowedHosts []string
-	// Cluster lists the initial members, including this node. It sets the membership only at
-	// bootstrap.
+	// Cluster lists the initial members. It sets the membership only at bootstrap. An empty node
+	// that cannot bootstrap with them waits to be added to their cluster.
 	Cluster []Peer
 	// Join lists peer addresses of an existing cluster to join. It is mutually exclusive with
 	// Cluster.
@@ -238,8 +238,6 @@ func (c Config) Validate() error {
 		errs = append(errs, errors.New("cluster: is empty; list the initial members, or use --join for an existing cluster"))
 	case len(c.Cluster) > 0 && len(c.Join) > 0:
 		errs = append(errs, errors.New("join: --join and --cluster are mutually exclusive"))
-	case len(c.Cluster) > 0 && !slices.ContainsFunc(c.Cluster, func(p Peer) bool { return p.ID == c.ID }):
-		errs = append(errs, fmt.Errorf("cluster: does not list this node, %q; it must list all nodes", c.ID))
 	}
 	return errors.Join(errs...)
 }
@@ -247,6 +245,9 @@ func (c Config) Validate() error {
 // validateInitialMembers checks that c.Cluster can bootstrap a cluster. It does not apply after
 // bootstrap, because members and addresses can change.
 func (c Config) validateInitialMembers() error {
+	if !slices.ContainsFunc(c.Cluster, func(p Peer) bool { return p.ID == c.ID }) {
+		return fmt.Errorf("cluster: does not list this node, %q", c.ID)
+	}
 	if n := len(c.Cluster); n%2 == 0 {
 		return fmt.Errorf("cluster: lists %d nodes, which tolerate no more failures than %d: list 1, 3 or 5", n, n-1)
 	}

@@ -43,10 +43,8 @@ func TestAnEvenNumberOfNodesFoundsNothing(t *testing.T) {
 	t.Parallel()
 	for _, n := range []int{2, 4} {
 		c := newCluster(t, n)
-		opened, err := c.Open(c.within(time.Minute), 0)
-		if err == nil {
-			_ = opened.Close()
-		}
+		c.startEmpty(0)
+		_, err := c.dial(0).Init(c.within(time.Minute), 0)
 		if err == nil || !strings.Contains(err.Error(), "cluster: lists") || !strings.Contains(err.Error(), "list 1, 3 or 5") {
 			t.Errorf("%d nodes: %v", n, err)
 		}
@@ -106,7 +104,7 @@ func TestValidateReportsAllErrors(t *testing.T) {
 		`id: the name "N1"`, `peer-addr: "p"`, `api-addr: "a"`, "data-dir: is required",
 		`peer-listen: "pl"`, `api-listen: "al"`, `metrics-addr: "h"`, "max-keys is ",
 		`cluster: "c"`, `cluster: the port of "10.0.0.2:0"`, `cluster: lists "n2" twice`, `dial: "d"`,
-		`log-store: unknown log store "paper"`, `otlp-endpoint: invalid collector URL "collector:4317"`, `cluster: does not list this node, "N1"`,
+		`log-store: unknown log store "paper"`, `otlp-endpoint: invalid collector URL "collector:4317"`,
 	} {
 		_, after, found := strings.Cut(rest, fault)
 		if !found {

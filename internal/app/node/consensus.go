@@ -49,7 +49,8 @@ func (n *Node) openConsensus(ctx context.Context) error {
 		return err
 	}
 	r, err := raftnet.Open(raftnet.Config{
-		ID: n.identity.ServerID(), Settings: n.identity.Settings, EpochFloor: n.identity.Current().EpochFloor, FSM: n.state,
+		ID: n.identity.ServerID(), Settings: n.identity.Settings, FSM: n.state,
+		EpochFloor: n.identity.Current().EpochFloor, AwaitRestore: n.identity.Current().AwaitRestore,
 		Transport: n.deps.NewTransport(n.port, n.deps.Logger.Named("transport")),
 		Peers:     n.port.Pings(), Members: n.port, Committed: n.port.Committed,
 		Stores: n.raftStores(), Abstain: n.stores.Full, Clock: n.deps.Clock, TestClock: n.deps.TestClock, Tuning: n.cfg.tuning(n.deps.Tuning),

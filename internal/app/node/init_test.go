@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/app/node"
 	"github.com/leasenode/leasenode/internal/test/nodetest"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -113,4 +115,83 @@ func TestInitIsRejectedAtAWipedInitialMemberOfAGrownCluster(t *testing.T) {
 	}
 	change(1, lease.MemberReplace, "n1")
 	c.eventually("n1 is a member", func(context.Context) bool { return c.Node(0) != nil })
+}
+
+func TestEmptyNodeJoinsWithAnyList(t *testing.T) {
+	t.Parallel()
+	for name, list := range map[string]func(peers []node.Peer) []node.Peer{
+		"not listed":  func(p []node.Peer) []node.Peer { return p[:1] },
+		"even":        func(p []node.Peer) []node.Peer { return p[:2] },
+		"longer":      func(p []node.Peer) []node.Peer { return p },
+		"old address": func(p []node.Peer) []node.Peer { return []node.Peer{p[0], {ID: "n2", Addr: "127.0.0.1:1"}, p[2]} },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := newCluster(t, 3)
+			c.InitialMembers, c.Peers[2].Addr = 1, "127.0.0.1:2"
+			c.Start(0)
+			c.change = func(cfg *node.Config, _ *node.Deps) { cfg.Cluster, cfg.Join = list(c.Peers), nil }
+			operator := c.dial(0)
+			for _, action := range []lease.MemberAction{lease.MemberAdd, lease.MemberReplace} {
+				if err := os.RemoveAll(c.Config(1).DataDir); err != nil {
+					t.Fatal(err)
+				}
+				c.startEmpty(1)
+				if _, err := c.dial(1).Init(c.within(time.Minute), 0); lease.CodeOf(err) != lease.CodeInitRejected {
+					t.Errorf("init: %v", err)
+				}
+				c.eventually(string(action), func(ctx context.Context) bool {
+					return operator.ChangeMember(ctx, lease.MemberChange{Action: action, ID: "n2"}) == nil && c.Node(1) != nil
+				})
+				c.Stop(1)
+			}
+			c.Start(1) // a member ignores the list
+		})
+	}
+}
+
+func TestInitForRestoreGrantsNothingAfterAnyStep(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3)
+	c.startEmpty(0, 1, 2)
+	const base = 1000
+	for i, step := range []fsm.RestoreStep{
+		{ID: "r", Begin: &fsm.RestoreBegin{BaseEpoch: base, Keys: 1, Settings: fsm.DefaultSettings(), HoldOff: time.Hour}},
+		{ID: "r", Records: []lease.Record{{Key: "k", Owner: "o", Epoch: 7}}},
+		{ID: "r"},
+		{EndHoldOff: true},
+	} {
+		ctx := c.within(time.Minute)
+		if _, err := c.dial(2).InitForRestore(ctx); err != nil { // n3 forwards the approval
+			t.Fatal(err)
+		}
+		c.eventually("all nodes run", func(context.Context) bool { return c.Node(0) != nil && c.Node(1) != nil && c.Node(2) != nil })
+		for k := range 3 {
+			c.Stop(k)
+		}
+		c.StartNodes()
+		all := c.dial()
+		if _, err := all.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "early", TTL: time.Hour}); lease.CodeOf(err) != lease.CodeRestoring {
+			t.Fatalf("acquire before step %d: %v", i, err)
+		}
+		if _, err := all.Restore(ctx, fsm.EncodeRestoreStep(fsm.RestoreStep{ID: "awaited"})); err == nil {
+			t.Fatal("a restore finished without beginning")
+		}
+		if _, err := all.Restore(ctx, fsm.EncodeRestoreStep(step)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	result, err := c.dial().Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Hour})
+	if err != nil || result.Record.Epoch != base+1 {
+		t.Errorf("after the restore: %+v, %v", result, err)
+	}
+}
+
+func TestInitForRestoreRejectsAnOrdinaryCluster(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	c.Start(0)
+	if _, err := c.dial().InitForRestore(c.within(time.Minute)); lease.CodeOf(err) != lease.CodeInitRejected {
+		t.Error(err)
+	}
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/internal/server/jwtauth"
+	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet"
 )
 
@@ -46,10 +47,8 @@ type Node struct {
 	disputed atomic.Bool
 	// leaderChanged carries raft's signal to the API, which starts first.
 	leaderChanged chan struct{}
-	// joining is set while the node waits to be added to a cluster.
-	joining atomic.Bool
-	// replaced is set while it waits because a cluster knows its name with another directory.
-	replaced      atomic.Pointer[peer.ReplacedError]
+	// cannotInit is set while the node waits to be added to a cluster, and says why.
+	cannotInit    atomic.Pointer[lease.InitError]
 	servers       []*grpc.Server
 	metricsServer *http.Server
 	web           *webServer

@@ -15,7 +15,7 @@ import (
 
 // serve starts the servers before raft, so that a node can report what it is waiting for.
 func (n *Node) serve(context.Context) error {
-	backend := starting{n.cfg.ID, n.identity, n.port, n.cfg.Cluster, &n.joining}
+	backend := starting{n.cfg.ID, n.identity, n.port, n.cfg.Cluster, n.joining}
 	n.backend.Store(&api.Backend{Consensus: backend, State: backend})
 	n.stalls.applied = n.appliedIndex
 	self := api.Node{

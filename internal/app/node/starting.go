@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/leasenode/leasenode/api"
@@ -21,7 +20,7 @@ type starting struct {
 	identity       *peer.Identity
 	port           *peer.Port
 	initialMembers []Peer
-	joining        *atomic.Bool
+	joining        func() bool
 }
 
 var (
@@ -30,7 +29,7 @@ var (
 )
 
 func (s starting) unavailable() error {
-	if s.joining.Load() {
+	if s.joining() {
 		return fmt.Errorf("node %q %s: %w", s.id, s.joinStatus(), lease.ErrUnavailable)
 	}
 	if missing := s.port.MissingPeers(); len(missing) > 0 {
@@ -49,7 +48,7 @@ func (s starting) joinStatus() string {
 
 // Members returns the initial members, but only while the node waits for init.
 func (s starting) Members() []api.Member {
-	if s.joining.Load() || s.identity.ClusterID() != "" {
+	if s.joining() || s.identity.ClusterID() != "" {
 		return nil
 	}
 	var members []api.Member
@@ -62,7 +61,7 @@ func (s starting) Members() []api.Member {
 func (s starting) MissingPeers() []string { return s.port.MissingPeers() }
 
 func (s starting) Mismatches() []string {
-	if s.joining.Load() {
+	if s.joining() {
 		return []string{"it " + s.joinStatus()}
 	}
 	return s.port.Mismatches()

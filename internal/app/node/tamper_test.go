@@ -217,7 +217,7 @@ func TestConfigFaultsAreAllNamed(t *testing.T) {
 	if err2 == nil || !strings.Contains(err2.Error(), "they must be equal") {
 		t.Errorf("a node that is listed elsewhere: %v", err2)
 	}
-	for _, part := range []string{"id:", "data-dir:", "peer-addr:", "api-addr:", "does not list this node", "1 to 65535"} {
+	for _, part := range []string{"id:", "data-dir:", "peer-addr:", "api-addr:", "1 to 65535"} {
 		if !strings.Contains(err.Error(), part) {
 			t.Errorf("%q is not in: %v", part, err)
 		}

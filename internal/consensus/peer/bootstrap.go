@@ -77,7 +77,7 @@ const bootstrapRetry = 200 * time.Millisecond
 // While nodes are missing or configured differently, it logs the problem and retries until ctx is
 // done, so that the operator can restart them. If the cluster already exists with this node, its
 // settings take precedence over cfg. If the node must join an existing cluster instead, the error
-// is a [*ReplacedError].
+// is a [*ClusterExistsError].
 func Bootstrap(ctx context.Context, port *Port, cfg BootstrapConfig) (Membership, error) {
 	b := newBootstrapper(port.cfg.Identity, cfg, port.cfg.Logger)
 	defer close(b.finished)
@@ -208,8 +208,8 @@ func (b *bootstrapper) warnLocked(id, text string, details ...any) {
 }
 
 // adoptLocked handles a handshake from a member of an existing cluster. Only an initial member
-// adopts the membership, and only from a listed initial member. Any other node whose name the
-// cluster knows must join.
+// adopts the membership, and only from a listed initial member. Any other node must join, if the
+// cluster knows its name or its list names the sender.
 func (b *bootstrapper) adoptLocked(h Handshake) {
 	members, initial := *h.Membership, InitialMembership(h.Membership.InitialMembers)
 	own, listed := members.Members.Member(b.identity.ID)
@@ -222,23 +222,24 @@ func (b *bootstrapper) adoptLocked(h Handshake) {
 		if h.Bootstrap != nil { // otherwise the next round fetches the settings
 			b.members, b.agreedSettings = members, h.Bootstrap.Settings
 		}
-	case listed || wasInitial:
-		b.fault = &ReplacedError{ID: b.identity.ID, Members: members}
-	case b.list[h.ID] == "" || h.Bootstrap == nil:
-		b.warnLocked(h.ID, "ignoring connection from a member of another cluster", "cluster", h.Cluster)
+	case listed || wasInitial || b.list[h.ID] != "" && h.Bootstrap != nil:
+		b.fault = &ClusterExistsError{ID: b.identity.ID, Members: members}
 	default:
-		b.fault = fmt.Errorf("node %q already belongs to cluster %s, of which %q is not a member: correct --cluster, use --join instead to add this node, or bootstrap a new cluster with empty data directories", h.ID, members.ClusterID(), b.identity.ID)
+		b.warnLocked(h.ID, "ignoring connection from a member of another cluster", "cluster", h.Cluster)
 	}
 }
 
-// ReplacedError means that the cluster knows this node's name with a different data directory, or
-// that no initial member can confirm this directory. The node must [Rejoin].
-type ReplacedError struct {
+// ClusterExistsError means that a bootstrap has found a cluster in which no initial member can
+// confirm this data directory. The node must call [JoinMembers].
+type ClusterExistsError struct {
 	ID      string
 	Members Membership
 }
 
-func (e *ReplacedError) Error() string {
+func (e *ClusterExistsError) Error() string {
+	if _, known := e.Members.Members.Member(e.ID); !known {
+		return fmt.Sprintf("a node in --cluster already belongs to cluster %s, of which %q is not a member: correct --cluster, or add this node (leasenode member add %s)", e.Members.ClusterID(), e.ID, e.ID)
+	}
 	return fmt.Sprintf("cluster %s knows %q with another data directory: use that directory (never an older copy) or, if it is lost or corrupt, replace the member (leasenode member replace %s)", e.Members.ClusterID(), e.ID, e.ID)
 }
 

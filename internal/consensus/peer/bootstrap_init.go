@@ -13,8 +13,9 @@ import (
 // Approval is an operator's request to create one particular cluster. It is never stored, and the
 // cluster ID binds it to the data directories of the initial members.
 type Approval struct {
-	ClusterID  string `json:"cluster"`
-	EpochFloor uint64 `json:"epoch_floor"`
+	ClusterID    string `json:"cluster"`
+	EpochFloor   uint64 `json:"epoch_floor"`
+	AwaitRestore bool   `json:"await_restore,omitempty"`
 }
 
 // Init completes the [Bootstrap] in progress, and returns when this node has stored the membership.
@@ -33,7 +34,7 @@ func (p *Port) Init(ctx context.Context, req lease.InitRequest) (lease.InitResul
 		return lease.InitResult{}, fmt.Errorf("node %q is starting: %w", p.cfg.Identity.ID, lease.ErrUnavailable)
 	}
 	b.dialAll(ctx, p)
-	proposed, err := b.propose(req.EpochFloor)
+	proposed, err := b.propose(req)
 	if err != nil {
 		return lease.InitResult{}, err
 	}
@@ -44,7 +45,7 @@ func (p *Port) Init(ctx context.Context, req lease.InitRequest) (lease.InitResul
 
 	ctx, cancel := context.WithTimeout(ctx, p.handshakeTimeout())
 	defer cancel()
-	b.approve(ctx, p, Approval{ClusterID: result.ClusterID, EpochFloor: req.EpochFloor})
+	b.approve(ctx, p, Approval{ClusterID: result.ClusterID, EpochFloor: req.EpochFloor, AwaitRestore: req.AwaitRestore})
 	select {
 	case <-b.finished:
 	case <-ctx.Done():
@@ -60,6 +61,8 @@ func checkInit(req lease.InitRequest, m Membership) error {
 	switch {
 	case req.ExpectedID != "" && req.ExpectedID != m.ClusterID():
 		return &lease.InitError{Problem: fmt.Sprintf("the data directories belong to cluster %s, not %.64s", m.ClusterID(), req.ExpectedID)}
+	case req.AwaitRestore && !m.AwaitRestore:
+		return &lease.InitError{Problem: fmt.Sprintf("cluster %s is already initialized, and not for a restore: restore into nodes with empty data directories", m.ClusterID())}
 	case req.EpochFloor != m.EpochFloor:
 		return &lease.InitError{Problem: fmt.Sprintf("cluster %s is already initialized with epoch floor %d, not %d", m.ClusterID(), m.EpochFloor, req.EpochFloor)}
 	}
@@ -83,7 +86,7 @@ func (p *Port) noteCaller(h Handshake) {
 }
 
 // propose returns the membership that was decided, or else the one that an approval would create.
-func (b *bootstrapper) propose(epochFloor uint64) (Membership, error) {
+func (b *bootstrapper) propose(req lease.InitRequest) (Membership, error) {
 	b.mu.Lock()
 	decided, fault, missing, proposed := b.members, b.fault, b.missingLocked(), InitialMembership(b.newTable())
 	b.mu.Unlock()
@@ -95,12 +98,12 @@ func (b *bootstrapper) propose(epochFloor uint64) (Membership, error) {
 	case len(missing) > 0:
 		return Membership{}, fmt.Errorf("node %q is waiting for %s: %w", b.identity.ID, b.withMismatches(strings.Join(missing, ", ")), lease.ErrUnavailable)
 	}
-	proposed.EpochFloor = epochFloor
+	proposed.EpochFloor, proposed.AwaitRestore = req.EpochFloor, req.AwaitRestore
 	return proposed, nil
 }
 
 // decider returns the only node that acts on approvals, so that concurrent ones cannot leave the
-// initial members with different epoch floors.
+// initial members with different options.
 func (b *bootstrapper) decider() string { return slices.Min(slices.Collect(maps.Keys(b.list))) }
 
 // approve delivers a to the deciding node. The caller learns the outcome from the identity.
@@ -131,7 +134,7 @@ func (b *bootstrapper) decideLocked(a Approval) {
 		return
 	}
 	if m := InitialMembership(b.newTable()); m.ClusterID() == a.ClusterID && a.EpochFloor <= lease.MaxEpochFloor {
-		m.EpochFloor = a.EpochFloor
+		m.EpochFloor, m.AwaitRestore = a.EpochFloor, a.AwaitRestore
 		b.members, b.agreedSettings = m, b.settings
 	}
 }

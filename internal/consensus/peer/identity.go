@@ -115,7 +115,7 @@ type RemovedError struct {
 }
 
 func (e *RemovedError) Error() string {
-	return fmt.Sprintf("node %q was removed from the cluster %s (as of log entry %d) and its data directory cannot be reused: to rejoin, start it with an empty directory and --join", e.ID, e.ClusterID, e.Index)
+	return fmt.Sprintf("node %q was removed from the cluster %s (as of log entry %d) and its data directory cannot be reused: to rejoin, start it with an empty directory and add it again", e.ID, e.ClusterID, e.Index)
 }
 
 // LastStart identifies the latest known process start of a node.

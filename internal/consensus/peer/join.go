@@ -130,10 +130,10 @@ type joiner struct {
 	logged   map[string]string // the last message that was logged, by address
 }
 
-// Rejoin is [Join] for a node whose name belongs to a member with another data directory.
-func Rejoin(ctx context.Context, port *Port, members Membership) (Membership, error) {
+// JoinMembers is [Join] at the addresses of members, except one with this node's name.
+func JoinMembers(ctx context.Context, port *Port, members Table) (Membership, error) {
 	var addrs []string
-	for _, m := range members.Members {
+	for _, m := range members {
 		if m.ID != port.cfg.Identity.ID {
 			addrs = append(addrs, port.overridden(m.ID, m.Addr))
 		}
@@ -211,7 +211,7 @@ func (j *joiner) receive(addr string, h Handshake) {
 	switch {
 	case accepted:
 	case other:
-		j.log(addr, hclog.Error, "join target belongs to another cluster; check --join", "node", h.ID, "cluster", h.Cluster, "expected_cluster", cluster)
+		j.log(addr, hclog.Error, "join target belongs to another cluster; check --cluster or --join", "node", h.ID, "cluster", h.Cluster, "expected_cluster", cluster)
 	case known:
 		j.log("", hclog.Warn, "a member with this name has another data directory; use that directory (never an older copy) or, if it is lost or corrupt, replace the member",
 			"cluster", h.Cluster, "peer_addr", member.Addr, "command", "leasenode member replace "+own.ID)

@@ -12,8 +12,9 @@ type Membership struct {
 	// InitialMembers are the members at the bootstrap. The cluster's ID is their hash, so they never
 	// change.
 	InitialMembers Table `json:"initial_members"`
-	// EpochFloor is set by init and never changes.
-	EpochFloor uint64 `json:"epoch_floor,omitempty"`
+	// EpochFloor and AwaitRestore are set by init and never change.
+	EpochFloor   uint64 `json:"epoch_floor,omitempty"`
+	AwaitRestore bool   `json:"await_restore,omitempty"`
 	// Index is the index of the log entry with the configuration.
 	Index   uint64 `json:"index"`
 	Members Table  `json:"members"`
@@ -76,7 +77,7 @@ func (m Membership) byServerID(id string) (Member, bool) {
 
 // Next returns the membership with the configuration of the log entry at index.
 func (m Membership) Next(index uint64, configuration raft.Configuration) Membership {
-	next := Membership{InitialMembers: m.InitialMembers, EpochFloor: m.EpochFloor, Index: index}
+	next := Membership{InitialMembers: m.InitialMembers, EpochFloor: m.EpochFloor, AwaitRestore: m.AwaitRestore, Index: index}
 	for _, server := range configuration.Servers {
 		name, incarnation, joined := strings.Cut(string(server.ID), incarnationMark)
 		if !joined {

@@ -26,7 +26,7 @@ func (e *RolledBackError) Error() string {
 	return fmt.Sprintf("the data directory of node %q was rolled back or copied, according to member %q: %s. It could reissue epochs. "+
 		"If nodes are running on copies, stop them and restart the originals. Do not restart an outdated directory. "+
 		"If a quorum of the members is intact, start this node with an empty directory and run \"leasenode member replace %s\". "+
-		"Otherwise restore a backup into a new cluster (leasenode backup restore); see docs/operations/disaster-recovery.md", e.ID, e.Witness, e.Evidence, e.ID)
+		"Otherwise restore a backup into a new cluster (leasenode init --restore); see docs/operations/disaster-recovery.md", e.ID, e.Witness, e.Evidence, e.ID)
 }
 
 // rollbackEvidence explains why the history in h contradicts seen, or returns "" if it does not.

@@ -73,7 +73,7 @@ func (s *webService) ChangeMember(ctx context.Context, r *webpb.ChangeMemberRequ
 }
 
 func (s *webService) Init(ctx context.Context, r *webpb.InitRequest) (*webpb.InitResponse, error) {
-	response, err := s.cluster.Init(ctx, &leasepb.InitRequest{EpochFloor: r.GetEpochFloor(), DryRun: r.GetDryRun(), ExpectedId: r.GetExpectedId()})
+	response, err := s.cluster.Init(ctx, &leasepb.InitRequest{EpochFloor: r.GetEpochFloor(), AwaitRestore: r.GetAwaitRestore(), DryRun: r.GetDryRun(), ExpectedId: r.GetExpectedId()})
 	if err != nil {
 		return nil, err
 	}

@@ -2637,7 +2637,9 @@ type InitRequest struct {
 	DryRun bool `protobuf:"varint,2,opt,name=dry_run,proto3" json:"dry_run,omitempty"`
 	// The ID from a dry run; optional. It depends on the data directories, so a delayed or retried
 	// request cannot initialize other directories.
-	ExpectedId    string `protobuf:"bytes,3,opt,name=expected_id,proto3" json:"expected_id,omitempty"`
+	ExpectedId string `protobuf:"bytes,3,opt,name=expected_id,proto3" json:"expected_id,omitempty"`
+	// Reject acquires until a backup has been restored and its hold-off has ended. epoch_floor must be 0.
+	AwaitRestore  bool `protobuf:"varint,4,opt,name=await_restore,proto3" json:"await_restore,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2691,6 +2693,13 @@ func (x *InitRequest) GetExpectedId() string {
 		return x.ExpectedId
 	}
 	return ""
+}
+
+func (x *InitRequest) GetAwaitRestore() bool {
+	if x != nil {
+		return x.AwaitRestore
+	}
+	return false
 }
 
 type InitResponse struct {
@@ -3429,11 +3438,12 @@ const file_internal_server_webpb_web_proto_rawDesc = "" +
 	"\vPendingNode\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1c\n" +
 	"\tpeer_addr\x18\x02 \x01(\tR\tpeer_addr\x12\x1a\n" +
-	"\bapi_addr\x18\x03 \x01(\tR\bapi_addr\"k\n" +
+	"\bapi_addr\x18\x03 \x01(\tR\bapi_addr\"\x91\x01\n" +
 	"\vInitRequest\x12 \n" +
 	"\vepoch_floor\x18\x01 \x01(\x04R\vepoch_floor\x12\x18\n" +
 	"\adry_run\x18\x02 \x01(\bR\adry_run\x12 \n" +
-	"\vexpected_id\x18\x03 \x01(\tR\vexpected_id\"8\n" +
+	"\vexpected_id\x18\x03 \x01(\tR\vexpected_id\x12$\n" +
+	"\rawait_restore\x18\x04 \x01(\bR\rawait_restore\"8\n" +
 	"\fInitResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\aexisted\x18\x02 \x01(\bR\aexisted\"\x14\n" +

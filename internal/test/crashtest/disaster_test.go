@@ -28,7 +28,7 @@ func TestDisasters(t *testing.T) {
 		short    bool // whether it runs under -short
 		sections []string
 	}{
-		{"restores", recoverByRestores, true, []string{docSave, docAllDisks, docMostDisks, docWrong, docNoBackup, docInit, docLetIn, docHoldOff, docLook}},
+		{"restores", recoverByRestores, true, []string{docSave, docAllDisks, docMostDisks, docWrong, docNoBackup, docFinish, docHoldOff, docLook}},
 		{"rehearsal", rehearseRecovery, false, []string{docRehearse}},
 		{"lost disk", recoverLostDisk, false, []string{docReplace}},
 		{"epoch floor", recoverWithEpochFloor, false, []string{docFloor}},
@@ -83,7 +83,9 @@ func recoverByRestores(c *cluster, b *runbook) {
 	for _, section := range []string{docWrong, docNoBackup} {
 		c.KillAll()
 		b.restore(b.take(section, 1)[0])
-		r.restart() // the new cluster does not descend from theirs
+		if section == docWrong {
+			r.restart() // the new cluster does not descend from theirs
+		}
 		b.run(docHoldOff)
 		r.ownAll(keys)
 	}
@@ -113,19 +115,19 @@ func (b *runbook) restoreFromNode(node int) {
 	b.restore(steps[1])
 }
 
-// restore creates a new cluster of the stopped nodes, runs script, and lets the clients in. It returns
+// restore wipes and starts the stopped nodes, runs script, and crashes the nodes once. It returns
 // during the hold-off.
 func (b *runbook) restore(script string) {
 	b.t.Helper()
 	c := b.c
 	for k := range c.Nodes {
 		c.wipe(k)
+		c.Start(k)
 	}
-	usual := c.Endpoints()
-	c.startAt(b.hidden)
-	b.shell(b.take(docInit, 1)[0] + script)
+	b.shell(script)
+	b.shell(script) // a rerun changes nothing
 	c.KillAll()
-	c.startAt(usual)
+	c.StartAll()
 	client := c.Dial()
 	c.Eventually("the hold-off rejects an acquire", func(ctx context.Context) bool {
 		_, err := client.Acquire(ctx, lease.AcquireRequest{Key: "early", Owner: "early", TTL: time.Second})
@@ -135,16 +137,7 @@ func (b *runbook) restore(script string) {
 		return lease.CodeOf(err) == lease.CodeRestoring
 	})
 	b.pin()
-	b.run(docLetIn)
-}
-
-// startAt starts all nodes with client addresses.
-func (c *cluster) startAt(addrs []string) {
-	c.T.Helper()
-	for k, addr := range addrs {
-		c.Nodes[k].APIAddr = addr
-	}
-	c.StartAll()
+	b.run(docFinish)
 }
 
 // replicas own keys, one after the other, and write to a resource under each lease.

@@ -71,8 +71,8 @@ func recoverRolledBackMajority(c *cluster, b *runbook) {
 	for range 2 { // the witness reports it at every start
 		c.Start(0)
 		c.Start(1)
-		c.exits(0, node.ExitRolledBack, "leasenode backup restore")
-		c.exits(1, node.ExitRolledBack, "leasenode backup restore")
+		c.exits(0, node.ExitRolledBack, "leasenode init --restore")
+		c.exits(1, node.ExitRolledBack, "leasenode init --restore")
 	}
 	c.Kill(n3)
 	// An outdated directory can be saved too, for when no other is left.

@@ -23,8 +23,7 @@ const (
 	docNoBackup   = "disaster-recovery.md#Recover without a backup"
 	docFloor      = "disaster-recovery.md#Start above a known epoch"
 	docRehearse   = "disaster-recovery.md#Rehearse a recovery"
-	docInit       = "backup-restore.md#Create the new cluster"
-	docLetIn      = "backup-restore.md#Reconnect clients"
+	docFinish     = "backup-restore.md#Finish the restore"
 	docHoldOff    = "backup-restore.md#The hold-off"
 	docWrong      = "disaster-recovery.md#Recover from restoring the wrong backup"
 	docLook       = "backup-restore.md#Test a backup"
@@ -68,17 +67,13 @@ type runbook struct {
 	unused []string
 	// clusterID is the operator's LEASENODE_CLUSTER_ID, which the documentation recommends setting.
 	clusterID string
-	// dataDir, backups and hidden take the places of /var/lib/leasenode, of /backups and of the
-	// addresses at which no replica asks. looked is that of a cluster to look into a backup.
+	// dataDir and backups take the places of /var/lib/leasenode and /backups. looked and lookedPeer
+	// are the addresses of a cluster to look into a backup.
 	dataDir, backups, looked, lookedPeer string
-	hidden                               []string
 }
 
 func newRunbook(c *cluster, blocks map[string][]string, sections []string) *runbook {
 	b := &runbook{t: c.T, c: c, blocks: blocks, unused: slices.Clone(sections), backups: c.T.TempDir(), looked: c.FreeAddr(), lookedPeer: c.FreeAddr()}
-	for range c.Nodes {
-		b.hidden = append(b.hidden, c.FreeAddr())
-	}
 	b.pin()
 	return b
 }
@@ -110,7 +105,7 @@ func (b *runbook) take(section string, n int) []string {
 	for k, n := range b.c.Nodes {
 		for _, network := range []string{"10.0.0", "10.1.0"} {
 			host := fmt.Sprintf("%s.%d", network, k+1)
-			places = append(places, host+":7101", n.PeerAddr, host+":7201", n.APIAddr, host+":7299", b.hidden[k])
+			places = append(places, host+":7101", n.PeerAddr, host+":7201", n.APIAddr)
 		}
 	}
 	for i, block := range blocks {

@@ -203,7 +203,7 @@ class App {
     const banner = byId('restore');
     replaceIfChanged(banner, JSON.stringify([restoring, left > 0]), () => {
       if (!restoring) return [];
-      if (left === 0) return ['No leases are granted: a restore is unfinished. If it was interrupted, rerun ', h('code', {}, 'leasenode backup restore'), '.'];
+      if (left === 0) return ['No leases are granted: a restore is unfinished. If it was interrupted, rerun its command.'];
       return ['No leases are granted: the hold-off after a restore ends in ', h('span', { 'aria-live': 'off' }), '. To end it early, see ', h('code', {}, 'leasenode backup end-hold-off --help'), '.'];
     });
     if (left > 0) setText(banner.querySelector('span'), duration(left));

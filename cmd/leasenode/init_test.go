@@ -1,0 +1,22 @@
+package main
+
+import (
+	"strings"
+	"testing"
+)
+
+// None of these may create a cluster that starts at epoch 1. The fake panics if Init is called.
+func TestInitChecksRestoreFlagsFirst(t *testing.T) {
+	for flags, want := range map[string]string{
+		"--restore=":                      "requires a file name",
+		"--restore missing.backup":        "missing.backup",
+		"--hold-off 1m":                   "require --restore",
+		"--restore-empty --hold-off 0s":   "must be positive",
+		"--restore-empty --epoch-floor 5": "epoch-floor",
+	} {
+		got := invocation{cluster: fakeCluster{}}.run(strings.Fields("init " + flags)...)
+		if got.code == exitOK || !strings.Contains(got.stderr, want) {
+			t.Errorf("%s: %+v", flags, got)
+		}
+	}
+}
