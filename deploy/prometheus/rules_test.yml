@@ -343,6 +343,46 @@ tests:
               summary: 'The peer certificate of node n1 of cluster c expires in 2d 23h 40m 0s'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodecertificate
 
+  - name: a CA expires in 29 days on one node, another in 31
+    interval: 1m
+    input_series:
+      - series: 'leasenode_ca_expiry_timestamp_seconds{job="leasenode",cluster="c",instance="n1",certificate="peer"}'
+        values: '2505600x20'
+      - series: 'leasenode_ca_expiry_timestamp_seconds{job="leasenode",cluster="c",instance="n2",certificate="peer"}'
+        values: '31536000x20'
+      - series: 'leasenode_ca_expiry_timestamp_seconds{job="leasenode",cluster="c",instance="n1",certificate="client"}'
+        values: '2678400x20'
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: LeasenodeCAExpiring
+        exp_alerts: []
+      - eval_time: 20m
+        alertname: LeasenodeCAExpiring
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: c, certificate: peer}
+            exp_annotations:
+              summary: 'The peer CA of cluster c expires in 28d 23h 40m 0s'
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodecaexpiring
+
+  - name: an issuer is unreachable from n1, and was from n2 for ten minutes
+    interval: 1m
+    input_series:
+      - series: 'leasenode_issuer_key_refresh_timestamp_seconds{job="leasenode",cluster="c",instance="n1",issuer="https://id"}'
+        values: '0 60x20'
+      - series: 'leasenode_issuer_key_refresh_timestamp_seconds{job="leasenode",cluster="c",instance="n2",issuer="https://id"}'
+        values: '0x10 660+60x10'
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: LeasenodeIssuerUnreachable
+        exp_alerts: []
+      - eval_time: 20m
+        alertname: LeasenodeIssuerUnreachable
+        exp_alerts:
+          - exp_labels: {severity: warning, job: leasenode, cluster: c, instance: n1, issuer: "https://id"}
+            exp_annotations:
+              summary: 'Node n1 of cluster c cannot refresh the keys of token issuer https://id'
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeissuerunreachable
+
   - name: a policy stays invalid, and a certificate was invalid for a moment
     interval: 1m
     input_series:
@@ -569,6 +609,27 @@ tests:
             exp_annotations:
               summary: 'Node n1 of cluster c is rejecting LeaseService/Acquire requests that exceed a limit'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodelimitreached
+
+  - name: an identity exceeds a quota on one node after another, and another did for five minutes
+    interval: 1m
+    input_series:
+      - series: 'leasenode_quota_rejections_total{job="leasenode",cluster="c",instance="n1",identity="a",quota="keys"}'
+        values: '0+5x8 40x11'
+      - series: 'leasenode_quota_rejections_total{job="leasenode",cluster="c",instance="n2",identity="a",quota="keys"}'
+        values: '0x8 5+5x11'
+      - series: 'leasenode_quota_rejections_total{job="leasenode",cluster="c",instance="n1",identity="b",quota="keys"}'
+        values: '0+100x5 500x14'
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: LeasenodeQuotaExceeded
+        exp_alerts: []
+      - eval_time: 20m
+        alertname: LeasenodeQuotaExceeded
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: c, identity: a, quota: keys}
+            exp_annotations:
+              summary: 'Identity a keeps exceeding its keys quota in cluster c'
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodequotaexceeded
 
   - name: n1 has slow watchers
     interval: 1m

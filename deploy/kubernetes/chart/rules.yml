@@ -157,6 +157,24 @@ groups:
           summary: 'The {{ $labels.certificate }} certificate of node {{ $labels.instance }} of cluster {{ $labels.cluster }} expires in {{ $value | humanizeDuration }}'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodecertificate
 
+      # A new CA must reach every client, which takes longer than renewing a certificate.
+      - alert: LeasenodeCAExpiring
+        expr: min by (cluster, certificate) (leasenode_ca_expiry_timestamp_seconds) - time() < 30 * 86400
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The {{ $labels.certificate }} CA of cluster {{ $labels.cluster }} expires in {{ $value | humanizeDuration }}'
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodecaexpiring
+
+      # Keys are refreshed every minute. The timestamp is 0 until the first success.
+      - alert: LeasenodeIssuerUnreachable
+        expr: time() - leasenode_issuer_key_refresh_timestamp_seconds > 300
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} cannot refresh the keys of token issuer {{ $labels.issuer }}'
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeissuerunreachable
+
       - alert: LeasenodeReloadFailed
         expr: leasenode_config_reload_failed == 1
         for: 5m
@@ -263,6 +281,15 @@ groups:
         annotations:
           summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} is rejecting {{ $labels.method }} requests that exceed a limit'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodelimitreached
+
+      # Summed over the nodes, because clients move between them.
+      - alert: LeasenodeQuotaExceeded
+        expr: sum by (cluster, identity, quota) (rate(leasenode_quota_rejections_total[5m])) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Identity {{ $labels.identity }} keeps exceeding its {{ $labels.quota }} quota in cluster {{ $labels.cluster }}'
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodequotaexceeded
 
       - alert: LeasenodeSlowWatchers
         expr: |

@@ -128,6 +128,9 @@ func TestExpiryIsAnnounced(t *testing.T) {
 	if strings.Contains(o.logs["n1"].String(), warning+"peer") {
 		t.Error("the node warns more than a week before")
 	}
+	if ca := o.count(t, "n1", "leasenode_ca_expiry_timestamp_seconds", "client"); int64(ca) <= soon.Unix() {
+		t.Errorf("the CA expires at %v, want later than the certificate", ca)
+	}
 	if want := fmt.Sprintf(`leasenode_certificate_expiry_timestamp_seconds{certificate="client"} %g`, float64(soon.Unix())); !strings.Contains(o.metrics("n1"), want) {
 		t.Errorf("the metrics do not have %s", want)
 	}

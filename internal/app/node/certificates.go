@@ -44,6 +44,10 @@ func (n *Node) openCertificates() error {
 			Name: "leasenode_certificate_expiry_timestamp_seconds", Help: "Earliest expiry of this node's certificate, its intermediates and its CA in Unix seconds, by certificate (client or peer).",
 			ConstLabels: prometheus.Labels{"certificate": c.use},
 		}, func() float64 { return float64(source.Expires().Unix()) }))
+		n.deps.Registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+			Name: "leasenode_ca_expiry_timestamp_seconds", Help: "Earliest expiry of the intermediates and the CA of this node's certificate in Unix seconds, by certificate (client or peer).",
+			ConstLabels: prometheus.Labels{"certificate": c.use},
+		}, func() float64 { return float64(source.CAExpires().Unix()) }))
 		n.wg.Go(func() { n.warnOfExpiry(n.ctx, c.use, source) })
 		n.closeRevoked(c.use, source, c.ports)
 	}

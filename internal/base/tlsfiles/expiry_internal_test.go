@@ -39,8 +39,12 @@ func TestExpiryCoversTheChain(t *testing.T) {
 			bundle = append(bundle, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: issue(s)})...)
 		}
 		own.Leaf, _ = x509.ParseCertificate(own.Certificate[0])
-		if got := expiry(own, bundle).Year(); got != want {
-			t.Errorf("%s: expires in %d, want %d", name, got, want)
+		wantCA := want
+		if name == "leaf" {
+			wantCA = after
+		}
+		if all, ca := expiry(own, bundle); all.Year() != want || ca.Year() != wantCA {
+			t.Errorf("%s: expires in %d and its CA in %d, want %d and %d", name, all.Year(), ca.Year(), want, wantCA)
 		}
 	}
 }

@@ -75,6 +75,7 @@ type material struct {
 	certificate tls.Certificate
 	authorities *x509.CertPool
 	expires     time.Time
+	caExpires   time.Time
 }
 
 // stamp identifies a version of a file.
@@ -118,14 +119,15 @@ func read(files Files) (material, error) {
 	if !wholePEM(text) {
 		return material{}, fmt.Errorf("%s has a truncated or corrupt PEM block", files.CA)
 	}
-	return material{certificate, authorities, expiry(certificate, text)}, nil
+	expires, caExpires := expiry(certificate, text)
+	return material{certificate, authorities, expires, caExpires}, nil
 }
 
-// expiry implements [Source.Expires]. It does not use x509's verification, which finds no chain once
-// the date has passed.
-func expiry(own tls.Certificate, bundle []byte) time.Time {
+// expiry implements [Source.Expires] and [Source.CAExpires]. It does not use x509's verification,
+// which finds no chain once the date has passed.
+func expiry(own tls.Certificate, bundle []byte) (all, ca time.Time) {
 	if own.Leaf == nil {
-		return time.Time{}
+		return all, ca
 	}
 	var roots []*x509.Certificate
 	var lastRoot time.Time
@@ -134,24 +136,25 @@ func expiry(own tls.Certificate, bundle []byte) time.Time {
 			roots, lastRoot = append(roots, root), later(lastRoot, root.NotAfter)
 		}
 	}
-	var best time.Time
-	chain := own.Leaf.NotAfter
-	for _, der := range own.Certificate {
+	chain := lastRoot
+	for i, der := range own.Certificate {
 		certificate, err := x509.ParseCertificate(der)
 		if err != nil {
 			break
 		}
-		chain = earlier(chain, certificate.NotAfter)
+		if i > 0 {
+			chain = earlier(chain, certificate.NotAfter)
+		}
 		for _, root := range roots {
 			if certificate.CheckSignatureFrom(root) == nil {
-				best = later(best, earlier(chain, root.NotAfter))
+				ca = later(ca, earlier(chain, root.NotAfter))
 			}
 		}
 	}
-	if best.IsZero() { // the bundle is only for the other side's certificates
-		return earlier(chain, lastRoot)
+	if ca.IsZero() { // the bundle is only for the other side's certificates
+		ca = chain
 	}
-	return best
+	return earlier(own.Leaf.NotAfter, ca), ca
 }
 
 func earlier(times ...time.Time) time.Time { return slices.MinFunc(times, time.Time.Compare) }
@@ -225,6 +228,9 @@ func (s *Source) Stale() bool {
 // several chains, the one that lasts longest counts. If the bundle lacks that CA, its last CA to expire
 // counts instead.
 func (s *Source) Expires() time.Time { return s.latest().expires }
+
+// CAExpires is like [Source.Expires], but counts only the intermediates and the CA.
+func (s *Source) CAExpires() time.Time { return s.latest().caExpires }
 
 // Server returns a server configuration that picks up reloads. Clients must present a certificate
 // unless anonymous is non-nil and returns true.
