@@ -345,7 +345,7 @@ func scenarioRestoreInPlace(t *testing.T, l language) {
 	cluster.Start(0)
 	operator := cluster.Dial()
 	cluster.Eventually("the cluster awaits a restore", func(ctx context.Context) bool {
-		_, err := operator.InitForRestore(ctx)
+		_, err := operator.Init(ctx, lease.InitRequest{AwaitRestore: true})
 		return err == nil
 	})
 	cluster.Restart(0)

@@ -28,9 +28,7 @@ type clusterClient interface {
 	// Waiters returns a page of the wait queue of a key.
 	Waiters(ctx context.Context, req lease.WaitersRequest) (lease.WaitersPage, error)
 	// Init creates the cluster, unless it exists.
-	Init(ctx context.Context, epochFloor uint64) (lease.InitResult, error)
-	// InitForRestore is Init for a cluster that grants nothing until it is restored.
-	InitForRestore(ctx context.Context) (lease.InitResult, error)
+	Init(ctx context.Context, req lease.InitRequest) (lease.InitResult, error)
 	// ChangeMember applies one membership change.
 	ChangeMember(ctx context.Context, change lease.MemberChange) error
 	// Evict revokes a lease.

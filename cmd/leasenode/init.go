@@ -72,7 +72,7 @@ func (a *app) initCluster(ctx context.Context, floor uint64) error {
 	return a.withCluster(func(c clusterClient) error {
 		ctx, cancel := a.withTimeout(ctx, 0)
 		defer cancel()
-		result, err := c.Init(ctx, floor)
+		result, err := c.Init(ctx, lease.InitRequest{EpochFloor: floor})
 		if err != nil {
 			return err
 		}
@@ -93,7 +93,7 @@ func (a *app) initAndRestore(ctx context.Context, file string, options backup.Op
 	if err := a.withCluster(func(c clusterClient) (err error) {
 		ctx, cancel := a.withTimeout(ctx, 0)
 		defer cancel()
-		result, err = c.InitForRestore(ctx)
+		result, err = c.Init(ctx, lease.InitRequest{AwaitRestore: true})
 		return err
 	}); err != nil {
 		return err

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// None of these may create a cluster that starts at epoch 1. The fake panics if Init is called.
+// None of these may create a cluster that starts at epoch 1.
 func TestInitChecksRestoreFlagsFirst(t *testing.T) {
 	for flags, want := range map[string]string{
 		"--restore=":                      "requires a file name",

@@ -63,7 +63,7 @@ func (f fakeCluster) Restore(context.Context, []byte) (lease.RestoreProgress, er
 	return lease.RestoreProgress{}, nil
 }
 
-func (f fakeCluster) Init(context.Context, uint64) (lease.InitResult, error) {
+func (f fakeCluster) Init(context.Context, lease.InitRequest) (lease.InitResult, error) {
 	return lease.InitResult{ClusterID: "c1"}, nil
 }
 

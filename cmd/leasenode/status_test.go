@@ -58,7 +58,7 @@ func (c viewCluster) Restore(context.Context, []byte) (lease.RestoreProgress, er
 	return lease.RestoreProgress{}, nil
 }
 
-func (c viewCluster) Init(context.Context, uint64) (lease.InitResult, error) {
+func (c viewCluster) Init(context.Context, lease.InitRequest) (lease.InitResult, error) {
 	return lease.InitResult{ClusterID: "c1"}, nil
 }
 

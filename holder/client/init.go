@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
@@ -11,29 +12,18 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Init bootstraps a cluster whose epochs are all greater than epochFloor, and returns when the node
+// Init bootstraps a cluster as req describes, unless req.DryRun is set, and returns when the node
 // at each endpoint belongs to it. It is safe to retry. Never call it automatically on nodes that
 // may have lost their data: the new cluster would reuse the old one's epochs.
 //
 // It first waits for every endpoint. If they are not all initial or current members of the same
-// cluster, or if that cluster exists with a different floor, it changes nothing and returns a
+// cluster, or if that cluster exists and does not match req, it changes nothing and returns a
 // [*lease.InitError]. If ctx ends, the errors are those of [Client.ChangeMember].
-func (c *Client) Init(ctx context.Context, epochFloor uint64) (lease.InitResult, error) {
-	return c.initAll(ctx, lease.InitRequest{EpochFloor: epochFloor})
-}
-
-// InitForRestore is like [Client.Init], but the cluster grants nothing until a backup has been
-// restored into it and the hold-off has ended. It returns a [*lease.InitError] for a cluster that
-// Init created.
-func (c *Client) InitForRestore(ctx context.Context) (lease.InitResult, error) {
-	return c.initAll(ctx, lease.InitRequest{AwaitRestore: true})
-}
-
-func (c *Client) initAll(ctx context.Context, req lease.InitRequest) (lease.InitResult, error) {
+func (c *Client) Init(ctx context.Context, req lease.InitRequest) (lease.InitResult, error) {
 	var result lease.InitResult
 	endpoints := c.conns.endpoints
 	for i, addr := range endpoints {
-		p, err := c.initAt(ctx, addr, wire.Reads, &leasepb.InitRequest{EpochFloor: req.EpochFloor, AwaitRestore: req.AwaitRestore, DryRun: true, ExpectedId: c.conns.pin.current().id})
+		p, err := c.initAt(ctx, addr, wire.Reads, &leasepb.InitRequest{EpochFloor: req.EpochFloor, AwaitRestore: req.AwaitRestore, DryRun: true, ExpectedId: cmp.Or(req.ExpectedID, c.conns.pin.current().id)})
 		if err != nil {
 			return lease.InitResult{}, err
 		}
@@ -41,6 +31,9 @@ func (c *Client) initAll(ctx context.Context, req lease.InitRequest) (lease.Init
 			return lease.InitResult{}, &lease.InitError{Problem: fmt.Sprintf("the nodes at %s and %s belong to different clusters, %s and %s: check the endpoints, and replace a member that has lost its data", endpoints[0], addr, result.ClusterID, p.GetId())}
 		}
 		result = lease.InitResult{ClusterID: p.GetId(), Existed: result.Existed || p.GetExisted()}
+	}
+	if req.DryRun {
+		return result, nil
 	}
 	for i, addr := range endpoints {
 		_, err := c.initAt(ctx, addr, wire.Mutates, &leasepb.InitRequest{EpochFloor: req.EpochFloor, AwaitRestore: req.AwaitRestore, ExpectedId: result.ClusterID})

@@ -69,7 +69,7 @@ func (c *Cluster) initLeasenode(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	_, err = operator.Init(ctx, 0)
+	_, err = operator.Init(ctx, lease.InitRequest{})
 	return errors.Join(err, operator.Close())
 }
 

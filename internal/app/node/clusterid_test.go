@@ -90,7 +90,7 @@ func (s *site) replace() (restore func()) {
 	s.must(os.RemoveAll(s.Config(0).DataDir))
 	var starting sync.WaitGroup
 	starting.Go(func() { s.Start(0) })
-	_, err := s.Client(nil).Init(s.ctx, 0)
+	_, err := s.Client(nil).Init(s.ctx, lease.InitRequest{})
 	starting.Wait()
 	s.must(err)
 	return func() { s.restore(path) }

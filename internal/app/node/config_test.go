@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/internal/consensus/peer"
+	"github.com/leasenode/leasenode/lease"
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/app/node"
@@ -44,7 +45,7 @@ func TestAnEvenNumberOfNodesFoundsNothing(t *testing.T) {
 	for _, n := range []int{2, 4} {
 		c := newCluster(t, n)
 		c.startEmpty(0)
-		_, err := c.dial(0).Init(c.within(time.Minute), 0)
+		_, err := c.dial(0).Init(c.within(time.Minute), lease.InitRequest{})
 		if err == nil || !strings.Contains(err.Error(), "cluster: lists") || !strings.Contains(err.Error(), "list 1, 3 or 5") {
 			t.Errorf("%d nodes: %v", n, err)
 		}

@@ -39,7 +39,7 @@ func TestConcurrentInitsAgreeOnOneFloor(t *testing.T) {
 	for i := range 3 {
 		operator, floor := c.dial(i), uint64(1000*(i+1))
 		inits.Go(func() {
-			if _, err := operator.Init(ctx, floor); err == nil {
+			if _, err := operator.Init(ctx, lease.InitRequest{EpochFloor: floor}); err == nil {
 				accepted <- floor
 			}
 		})
@@ -49,11 +49,11 @@ func TestConcurrentInitsAgreeOnOneFloor(t *testing.T) {
 		t.Fatalf("%d floors were accepted", len(accepted))
 	}
 	floor, all := <-accepted, c.dial()
-	if result, err := all.Init(ctx, floor); err != nil || !result.Existed {
+	if result, err := all.Init(ctx, lease.InitRequest{EpochFloor: floor}); err != nil || !result.Existed {
 		t.Errorf("a retry: %+v, %v", result, err)
 	}
 	for other, want := range map[uint64]lease.Code{0: lease.CodeInitRejected, lease.MaxEpochFloor + 1: lease.CodeInvalid} {
-		if _, err := all.Init(ctx, other); lease.CodeOf(err) != want {
+		if _, err := all.Init(ctx, lease.InitRequest{EpochFloor: other}); lease.CodeOf(err) != want {
 			t.Errorf("floor %d: %v", other, err)
 		}
 	}
@@ -75,11 +75,18 @@ func TestInitChecksAllEndpointsFirst(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { _ = mixed.Close() })
-		if _, err := mixed.Init(ctx, 0); lease.CodeOf(err) != lease.CodeInitRejected {
+		if _, err := mixed.Init(ctx, lease.InitRequest{}); lease.CodeOf(err) != lease.CodeInitRejected {
 			t.Errorf("endpoints %v: %v", endpoints, err)
 		}
 	}
-	if result, err := empty.dial().Init(ctx, 0); err != nil || result.Existed {
+	if _, err := empty.dial().Init(ctx, lease.InitRequest{ExpectedID: "other"}); lease.CodeOf(err) != lease.CodeInitRejected {
+		t.Errorf("another ID: %v", err)
+	}
+	planned, err := empty.dial().Init(ctx, lease.InitRequest{DryRun: true})
+	if err != nil || planned.ClusterID == "" {
+		t.Fatalf("dry run: %+v, %v", planned, err)
+	}
+	if result, err := empty.dial().Init(ctx, lease.InitRequest{ExpectedID: planned.ClusterID}); err != nil || result.Existed {
 		t.Errorf("the empty node by itself: %+v, %v", result, err)
 	}
 }
@@ -110,7 +117,7 @@ func TestInitIsRejectedAtAWipedInitialMemberOfAGrownCluster(t *testing.T) {
 	c.eventually("n1 asks to join", func(context.Context) bool {
 		return strings.Contains(o.logs["n1"].String(), "a member with this name has another data directory")
 	})
-	if _, err := c.dial(0).Init(c.within(time.Minute), 0); lease.CodeOf(err) != lease.CodeInitRejected {
+	if _, err := c.dial(0).Init(c.within(time.Minute), lease.InitRequest{}); lease.CodeOf(err) != lease.CodeInitRejected {
 		t.Errorf("init: %v", err)
 	}
 	change(1, lease.MemberReplace, "n1")
@@ -137,7 +144,7 @@ func TestEmptyNodeJoinsWithAnyList(t *testing.T) {
 					t.Fatal(err)
 				}
 				c.startEmpty(1)
-				if _, err := c.dial(1).Init(c.within(time.Minute), 0); lease.CodeOf(err) != lease.CodeInitRejected {
+				if _, err := c.dial(1).Init(c.within(time.Minute), lease.InitRequest{}); lease.CodeOf(err) != lease.CodeInitRejected {
 					t.Errorf("init: %v", err)
 				}
 				c.eventually(string(action), func(ctx context.Context) bool {
@@ -162,7 +169,7 @@ func TestInitForRestoreGrantsNothingAfterAnyStep(t *testing.T) {
 		{EndHoldOff: true},
 	} {
 		ctx := c.within(time.Minute)
-		if _, err := c.dial(2).InitForRestore(ctx); err != nil { // n3 forwards the approval
+		if _, err := c.dial(2).Init(ctx, lease.InitRequest{AwaitRestore: true}); err != nil { // n3 forwards the approval
 			t.Fatal(err)
 		}
 		c.eventually("all nodes run", func(context.Context) bool { return c.Node(0) != nil && c.Node(1) != nil && c.Node(2) != nil })
@@ -191,7 +198,7 @@ func TestInitForRestoreRejectsAnOrdinaryCluster(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
 	c.Start(0)
-	if _, err := c.dial().InitForRestore(c.within(time.Minute)); lease.CodeOf(err) != lease.CodeInitRejected {
+	if _, err := c.dial().Init(c.within(time.Minute), lease.InitRequest{AwaitRestore: true}); lease.CodeOf(err) != lease.CodeInitRejected {
 		t.Error(err)
 	}
 }

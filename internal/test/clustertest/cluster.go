@@ -130,7 +130,7 @@ func (c *Cluster) Init(nodes ...int) {
 	defer cancel()
 	client := c.Dial(nodes...)
 	defer func() { _ = client.Close() }()
-	if _, err := client.Init(ctx, 0); err != nil {
+	if _, err := client.Init(ctx, lease.InitRequest{}); err != nil {
 		c.T.Fatal(err)
 	}
 }

@@ -162,7 +162,7 @@ func (c *Cluster) initialize(ctx context.Context) error {
 			}
 		}
 		attempt, cancel := context.WithTimeout(ctx, requestTimeout)
-		_, err := operator.Init(attempt, 0)
+		_, err := operator.Init(attempt, lease.InitRequest{})
 		cancel()
 		if ctx.Err() != nil || !errors.Is(err, lease.ErrUnavailable) && !errors.Is(err, lease.ErrOutcomeUnknown) {
 			return err

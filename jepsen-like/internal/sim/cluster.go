@@ -19,6 +19,7 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
+	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet"
 )
 
@@ -171,7 +172,7 @@ func (c *Cluster) Init(ctx context.Context, endpoints ...string) error {
 	if err != nil {
 		return err
 	}
-	_, err = operator.Init(ctx, 0)
+	_, err = operator.Init(ctx, lease.InitRequest{})
 	return errors.Join(err, operator.Close())
 }
 

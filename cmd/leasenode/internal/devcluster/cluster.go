@@ -162,7 +162,7 @@ func (c *cluster) tryInit(ctx context.Context, nodes Client) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	switch _, err := nodes.Init(ctx, 0); {
+	switch _, err := nodes.Init(ctx, lease.InitRequest{}); {
 	case errors.Is(err, lease.ErrUnavailable), errors.Is(err, lease.ErrOutcomeUnknown):
 		return nil
 	case err != nil:

@@ -33,7 +33,7 @@ func (c *fakeClient) Get(context.Context, lease.GetRequest) (lease.Result, error
 	return lease.Result{}, lease.ErrUnavailable
 }
 
-func (c *fakeClient) Init(context.Context, uint64) (lease.InitResult, error) {
+func (c *fakeClient) Init(context.Context, lease.InitRequest) (lease.InitResult, error) {
 	return lease.InitResult{}, &lease.InitError{Problem: "dev must not initialize a directory twice"}
 }
 

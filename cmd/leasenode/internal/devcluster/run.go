@@ -34,7 +34,7 @@ type Config struct {
 
 // Client bootstraps the cluster and reads its status and clock.
 type Client interface {
-	Init(ctx context.Context, epochFloor uint64) (lease.InitResult, error)
+	Init(ctx context.Context, req lease.InitRequest) (lease.InitResult, error)
 	Status(ctx context.Context) (client.Status, error)
 	Get(ctx context.Context, req lease.GetRequest) (lease.Result, error)
 	Close() error
