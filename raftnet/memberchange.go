@@ -71,6 +71,10 @@ func (m *memberChange) candidate() (*peer.PendingNode, error) {
 		if p.ID != m.ID {
 			continue
 		}
+		// A node stays pending briefly after it was added. A retry must not replace it with itself.
+		if m.current != nil && string(m.current.ID) == m.node.cfg.Members.ServerID(p.ID, p.Incarnation) {
+			continue
+		}
 		if found != nil {
 			return nil, m.reject("two nodes with that name are waiting to join, at %s and %s: stop one of them", found.PeerAddr, p.PeerAddr)
 		}

@@ -75,7 +75,7 @@ func (*joining) SetConfiguration(uint64, raft.Configuration) error { return nil 
 func (*joining) Moved() map[string]string                          { return nil }
 func (*joining) EntryVersion() uint64                              { return 0 }
 func (*joining) Outdated(uint64) []string                          { return nil }
-func (*joining) ServerID(name, _ string) string                    { return name }
+func (*joining) ServerID(name, incarnation string) string          { return name + "@" + incarnation }
 
 func (*joining) Pending() (nodes []peer.PendingNode) {
 	for _, id := range []string{"n0", "n1", "n2"} {
@@ -127,6 +127,12 @@ func TestAReplacementThatIsHalfDoneIsUnknown(t *testing.T) {
 				if err := leader.ChangeMember(t.Context(), replace); err != nil || len(leader.Members()) != 3 {
 					t.Errorf("repeated: the members are %v: %v", leader.Members(), err)
 				}
+
+				directory.reach = func() error {
+					t.Error("the new member, which is still listed as pending, is being replaced with itself")
+					return nil
+				}
+				_ = leader.ChangeMember(t.Context(), replace) // rejected until the new member responds
 			})
 		})
 	}
