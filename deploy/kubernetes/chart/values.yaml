@@ -1,8 +1,6 @@
 # Number of nodes: 1, 3 or 5. Three tolerate one failure; five tolerate two. See README.md before
 # you change this on a running cluster.
 replicas: 3
-# Makes new pods join the existing cluster. Set it after init, before you increase "replicas".
-join: false
 
 image:
   repository: ghcr.io/leasenode/leasenode
@@ -20,6 +18,9 @@ clusterDomain: cluster.local
 
 # Maximum number of keys when the cluster is initialized. Later: leasenode settings set max-keys=N.
 maxKeys: 1000000
+# A new cluster starts all epochs above this number. Quote it, because Helm rounds large numbers.
+# See docs/operations/deployment.md. Ignored in a restore.
+epochFloor: "0"
 
 # Additional "leasenode serve" flags, such as ["--log-store=wal"]. See docs/reference/cli.md.
 extraArgs: []
@@ -40,6 +41,13 @@ resources:
     memory: 2Gi
   limits:
     memory: 2Gi
+# For the join containers and the Jobs.
+helperResources:
+  requests:
+    cpu: 10m
+    memory: 32Mi
+  limits:
+    memory: 512Mi
 
 # "required" schedules each pod on a different host. Use "preferred" only for testing: losing a host
 # with two of three nodes loses the quorum.
@@ -102,9 +110,11 @@ backup:
     className: ""
   # An existing claim to use. If empty, the chart creates one.
   claimName: ""
-  # A backup file in the claim to restore into a new cluster, and additional restore flags, such as
-  # ["--hold-off=24h"].
+  # A backup file in the claim to restore, once, into empty volumes.
   restore: ""
+  # If there is no backup: the ID of the lost cluster.
+  restoreEmpty: ""
+  # Additional flags for either, such as ["--hold-off=24h"].
   restoreArgs: []
 
 # Requires the Prometheus Operator. "labels" must match your serviceMonitorSelector.

@@ -164,6 +164,7 @@ func TestInvalidValuesAreRejected(t *testing.T) {
 		"a policy without TLS":           {"policy": secure()["policy"]},
 		"service accounts without TLS":   {"serviceAccountLogin": values{"enabled": true}},
 		"an issuer without TLS":          {"allowUnauthenticated": true, "tls": values{"issuerRef": values{"name": "ca"}}},
+		"two kinds of restore":           {"backup": values{"restore": "a.backup", "restoreEmpty": "0a"}},
 		"an even number of nodes":        {"replicas": 2},
 		"a name that the chart lacks":    {"replica": 5},
 		"a number as a tag":              {"image": values{"tag": 0.1}},
@@ -188,6 +189,9 @@ func TestNamesFit(t *testing.T) {
 func TestThePodsAreRestricted(t *testing.T) {
 	template := only[*apps.StatefulSet](t, objects(t, "leasenode", values{})).Spec.Template
 	checkRestricted(t, template)
+	all := objects(t, "leasenode", secure())
+	checkRestricted(t, only[*batch.Job](t, all).Spec.Template)
+	checkRestricted(t, only[*batch.CronJob](t, all).Spec.JobTemplate.Spec.Template)
 	container := template.Spec.Containers[0]
 	if _, limited := container.Resources.Limits[core.ResourceCPU]; limited {
 		t.Error("there is a CPU limit")

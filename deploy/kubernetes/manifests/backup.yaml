@@ -5,10 +5,10 @@ apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: leasenode-backups
+  # Not the labels of the data volumes, which a restore deletes.
   labels:
-    app.kubernetes.io/name: leasenode
+    app.kubernetes.io/name: leasenode-backup
     app.kubernetes.io/instance: leasenode
-    app.kubernetes.io/version: "0.1.0"
   annotations:
     helm.sh/resource-policy: keep
 spec:
@@ -52,20 +52,36 @@ spec:
               type: RuntimeDefault
           containers:
             - name: backup
-              image: ghcr.io/leasenode/leasenode:0.1.0
-              imagePullPolicy: IfNotPresent
               args:
                 - backup
                 - save
                 - /backups
                 - --keep=14
-                - --endpoints=leasenode:7201
+              image: ghcr.io/leasenode/leasenode:0.1.0
+              imagePullPolicy: IfNotPresent
               securityContext:
                 allowPrivilegeEscalation: false
                 readOnlyRootFilesystem: true
                 capabilities:
                   drop:
                     - ALL
+              env:
+                - name: POD_NAME
+                  valueFrom:
+                    fieldRef:
+                      fieldPath: metadata.name
+                - name: POD_NAMESPACE
+                  valueFrom:
+                    fieldRef:
+                      fieldPath: metadata.namespace
+                - name: LEASENODE_ENDPOINTS
+                  value: leasenode-0.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7201,leasenode-1.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7201,leasenode-2.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7201
+              resources:
+                limits:
+                  memory: 512Mi
+                requests:
+                  cpu: 10m
+                  memory: 32Mi
               volumeMounts:
                 - name: backups
                   mountPath: /backups

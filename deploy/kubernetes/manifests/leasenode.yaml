@@ -93,6 +93,138 @@ spec:
       port: 7201
       targetPort: api
 ---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: leasenode-setup
+  labels:
+    app.kubernetes.io/name: leasenode
+    app.kubernetes.io/instance: leasenode
+    app.kubernetes.io/version: "0.1.0"
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: leasenode-setup
+  labels:
+    app.kubernetes.io/name: leasenode
+    app.kubernetes.io/instance: leasenode
+    app.kubernetes.io/version: "0.1.0"
+rules:
+  - apiGroups: [""]
+    resources: [configmaps]
+    resourceNames: [leasenode-cluster]
+    verbs: [get, create, patch]
+  - apiGroups: [apps]
+    resources: [statefulsets]
+    resourceNames: [leasenode]
+    verbs: [get]
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims]
+    resourceNames:
+      - data-leasenode-3
+      - data-leasenode-4
+    verbs: [delete]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: leasenode-setup
+  labels:
+    app.kubernetes.io/name: leasenode
+    app.kubernetes.io/instance: leasenode
+    app.kubernetes.io/version: "0.1.0"
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: leasenode-setup
+subjects:
+  - kind: ServiceAccount
+    name: leasenode-setup
+---
+# Not a hook: those run before the pods exist or after they are ready.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: leasenode-setup-bb8f6e41
+  labels:
+    app.kubernetes.io/name: leasenode-setup
+    app.kubernetes.io/instance: leasenode
+spec:
+  # The command retries by itself, and exits with code 2 if that cannot help.
+  podFailurePolicy:
+    rules:
+      - action: FailJob
+        onExitCodes:
+          operator: In
+          values: [2]
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: leasenode-setup
+        app.kubernetes.io/instance: leasenode
+    spec:
+      restartPolicy: Never
+      serviceAccountName: leasenode-setup
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 65532
+        runAsNonRoot: true
+        runAsUser: 65532
+        seccompProfile:
+          type: RuntimeDefault
+      containers:
+        - name: setup
+          args:
+            - kubernetes
+            - setup
+            - leasenode
+            - --namespace=$(POD_NAMESPACE)
+            - --credentials=/etc/leasenode/kubernetes
+            - --job=leasenode-setup-bb8f6e41
+            - --replicas=3
+            - --epoch-floor=0
+          image: ghcr.io/leasenode/leasenode:0.1.0
+          imagePullPolicy: IfNotPresent
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop:
+                - ALL
+          env:
+            - name: POD_NAME
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.name
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.namespace
+            - name: LEASENODE_ENDPOINTS
+              value: leasenode-0.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7201,leasenode-1.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7201,leasenode-2.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7201
+          resources:
+            limits:
+              memory: 512Mi
+            requests:
+              cpu: 10m
+              memory: 32Mi
+          volumeMounts:
+            - name: kubernetes
+              mountPath: /etc/leasenode/kubernetes
+              readOnly: true
+      volumes:
+        - name: kubernetes
+          projected:
+            sources:
+              - serviceAccountToken:
+                  path: token
+              - configMap:
+                  name: kube-root-ca.crt
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -101,10 +233,13 @@ metadata:
     app.kubernetes.io/name: leasenode
     app.kubernetes.io/instance: leasenode
     app.kubernetes.io/version: "0.1.0"
+  annotations:
+    # Only this Job may act. A failed upgrade can leave another one running.
+    leasenode/setup-job: leasenode-setup-bb8f6e41
 spec:
   replicas: 3
   serviceName: leasenode-peers
-  # "leasenode init" needs all nodes running, and none becomes ready before it.
+  # Initialization needs three nodes running, and none becomes ready before it.
   podManagementPolicy: Parallel
   # Update one pod at a time, after the previous one has caught up (/readyz).
   updateStrategy:
@@ -119,13 +254,11 @@ spec:
         app.kubernetes.io/name: leasenode
         app.kubernetes.io/instance: leasenode
         app.kubernetes.io/version: "0.1.0"
+      annotations:
+        kubectl.kubernetes.io/default-container: leasenode
     spec:
-      # The node needs no Kubernetes permissions. Service links would collide with its LEASENODE_
-      # variables.
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # No preStop hook is needed: on SIGTERM, a leader transfers leadership and exits in seconds.
-      terminationGracePeriodSeconds: 30
       securityContext:
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
@@ -134,6 +267,8 @@ spec:
         runAsUser: 65532
         seccompProfile:
           type: RuntimeDefault
+      # No preStop hook is needed: on SIGTERM, a leader transfers leadership and exits in seconds.
+      terminationGracePeriodSeconds: 30
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -152,8 +287,6 @@ spec:
               app.kubernetes.io/instance: leasenode
       containers:
         - name: leasenode
-          image: ghcr.io/leasenode/leasenode:0.1.0
-          imagePullPolicy: IfNotPresent
           args:
             - serve
             - --id=$(POD_NAME)
@@ -168,6 +301,14 @@ spec:
             - --cluster=leasenode-0=leasenode-0.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7101,leasenode-1=leasenode-1.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7101,leasenode-2=leasenode-2.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7101
             - --max-keys=1000000
             - --log-format=json
+          image: ghcr.io/leasenode/leasenode:0.1.0
+          imagePullPolicy: IfNotPresent
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop:
+                - ALL
           env:
             - name: POD_NAME
               valueFrom:
@@ -177,6 +318,8 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.namespace
+            - name: LEASENODE_ENDPOINTS
+              value: leasenode-0.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7201,leasenode-1.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7201,leasenode-2.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7201
             - name: LEASENODE_ALLOWED_HOSTS
               value: leasenode,leasenode.$(POD_NAMESPACE),leasenode.$(POD_NAMESPACE).svc,leasenode.$(POD_NAMESPACE).svc.cluster.local
           ports:
@@ -216,15 +359,41 @@ spec:
             requests:
               cpu: 500m
               memory: 2Gi
+          volumeMounts:
+            - name: data
+              mountPath: /var/lib/leasenode
+        # Makes the node a voter if its volume is empty and the other nodes have a quorum.
+        - name: join
+          args:
+            - kubernetes
+            - join
+            - $(POD_NAME)
+            - --node=$(POD_NAME).leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7201
+          image: ghcr.io/leasenode/leasenode:0.1.0
+          imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities:
               drop:
                 - ALL
-          volumeMounts:
-            - name: data
-              mountPath: /var/lib/leasenode
+          env:
+            - name: POD_NAME
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.name
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.namespace
+            - name: LEASENODE_ENDPOINTS
+              value: leasenode-0.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7201,leasenode-1.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7201,leasenode-2.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7201
+          resources:
+            limits:
+              memory: 512Mi
+            requests:
+              cpu: 10m
+              memory: 32Mi
   volumeClaimTemplates:
     - metadata:
         name: data

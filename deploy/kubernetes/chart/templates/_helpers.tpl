@@ -10,12 +10,6 @@ app.kubernetes.io/name: leasenode
 app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end -}}
 
-{{/* Backup and restore pods have their own labels so that the Services do not select them. */}}
-{{- define "leasenode.backupSelector" -}}
-app.kubernetes.io/name: leasenode-backup
-app.kubernetes.io/instance: {{ .Release.Name }}
-{{- end -}}
-
 {{- define "leasenode.labels" -}}
 {{ include "leasenode.selector" . }}
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
@@ -26,13 +20,24 @@ app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 {{ include "leasenode.name" . }}-peers.$(POD_NAMESPACE).svc.{{ .Values.clusterDomain }}
 {{- end -}}
 
-{{/* --cluster waits for init; --join waits to be added to an existing cluster. */}}
+{{/*
+The initial members: at most three pods, so that scaling does not change the pod template. Every
+quorum of five includes one of them.
+*/}}
 {{- define "leasenode.members" -}}
-{{- $name := include "leasenode.name" . -}}
-{{- $domain := include "leasenode.domain" . -}}
-{{- $join := .Values.join -}}
-{{- if $join }}--join={{ else }}--cluster={{ end -}}
-{{- range $i := until (int .Values.replicas) -}}
-{{- if $i }},{{ end }}{{ if not $join }}{{ $name }}-{{ $i }}={{ end }}{{ $name }}-{{ $i }}.{{ $domain }}:7101
+{{- range $i := until (int (min 3 .Values.replicas)) -}}
+{{- $pod := printf "%s-%d" (include "leasenode.name" $) $i -}}
+{{- if $i }},{{ end }}{{ $pod }}={{ $pod }}.{{ include "leasenode.domain" $ }}:7101
 {{- end -}}
+{{- end -}}
+
+{{/* Client addresses of the initial members. Unlike the Service, they reach unready pods. */}}
+{{- define "leasenode.endpoints" -}}
+{{- range $i := until (int (min 3 .Values.replicas)) -}}
+{{- if $i }},{{ end }}{{ include "leasenode.name" $ }}-{{ $i }}.{{ include "leasenode.domain" $ }}:7201
+{{- end -}}
+{{- end -}}
+
+{{- define "leasenode.backupClaim" -}}
+{{ default (printf "%s-backups" (include "leasenode.name" .)) .Values.backup.claimName }}
 {{- end -}}

@@ -42,7 +42,7 @@ spec:
     name: {{ $name }}-peer-ca
   usages: [digital signature, server auth, client auth]
   dnsNames:
-    {{- range $i := until (int .Values.replicas) }}
+    {{- range $i := until 5 }}
     - {{ $name }}-{{ $i }}
     {{- end }}
 {{ include "leasenode.certManager" (list . "Certificate" "server-tls") }}
@@ -53,12 +53,12 @@ spec:
     - {{ $name }}.{{ .Release.Namespace }}
     - {{ $name }}.{{ .Release.Namespace }}.svc
     - {{ $name }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
-    {{- range $i := until (int .Values.replicas) }}
+    {{- range $i := until 5 }}
     - {{ $name }}-{{ $i }}.{{ $domain }}
     {{- end }}
   ipAddresses:
     - 127.0.0.1
-{{- range $client, $needed := dict "admin" true "backup" (or .Values.backup.enabled .Values.backup.restore) "metrics" .Values.serviceMonitor.enabled }}
+{{- range $client, $needed := dict "admin" true "backup" .Values.backup.enabled "metrics" .Values.serviceMonitor.enabled }}
 {{- if $needed }}
 {{ include "leasenode.certManager" (list $ "Certificate" (printf "%s-tls" $client)) }}
   issuerRef: {{ $clientIssuer }}

@@ -26,7 +26,11 @@ spec:
         {{- toYaml . | nindent 8 }}
         - podSelector:
             matchLabels:
-              {{- include "leasenode.backupSelector" $ | nindent 14 }}
+              app.kubernetes.io/instance: {{ $.Release.Name }}
+            matchExpressions:
+              - key: app.kubernetes.io/name
+                operator: In
+                values: [leasenode, leasenode-backup, leasenode-setup]
       {{- end }}
     # Metrics and profiling. Kubelet probes are always allowed.
     - ports:

@@ -14,7 +14,7 @@
 {{- $policy := deepCopy .Values.policy -}}
 {{- $rules := default list $policy.rules -}}
 {{- $rules = append $rules (dict "identities" (list (printf $identity "admin")) "permissions" (list "read" "hold" "forget" "evict" "admin") "keys" (list "*")) -}}
-{{- if or .Values.backup.enabled .Values.backup.restore -}}
+{{- if .Values.backup.enabled -}}
 {{- $rules = append $rules (dict "identities" (list (printf $identity "backup")) "permissions" (list "admin")) -}}
 {{- end -}}
 {{- if .Values.serviceMonitor.enabled -}}

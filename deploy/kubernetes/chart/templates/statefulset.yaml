@@ -4,10 +4,13 @@ metadata:
   name: {{ include "leasenode.name" . }}
   labels:
     {{- include "leasenode.labels" . | nindent 4 }}
+  annotations:
+    # Only this Job may act. A failed upgrade can leave another one running.
+    leasenode/setup-job: {{ include "leasenode.setupName" . }}
 spec:
   replicas: {{ .Values.replicas }}
   serviceName: {{ include "leasenode.name" . }}-peers
-  # "leasenode init" needs all nodes running, and none becomes ready before it.
+  # Initialization needs three nodes running, and none becomes ready before it.
   podManagementPolicy: Parallel
   # Update one pod at a time, after the previous one has caught up (/readyz).
   updateStrategy:
@@ -19,36 +22,17 @@ spec:
     metadata:
       labels:
         {{- include "leasenode.labels" . | nindent 8 }}
-      {{- with .Values.podAnnotations }}
       annotations:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
+        {{- merge (dict "kubectl.kubernetes.io/default-container" "leasenode") .Values.podAnnotations | toYaml | nindent 8 }}
     spec:
       {{- if .Values.serviceAccountLogin.enabled }}
       serviceAccountName: {{ include "leasenode.name" . }}
       {{- end }}
-      # The node needs no Kubernetes permissions. Service links would collide with its LEASENODE_
-      # variables.
-      automountServiceAccountToken: false
-      enableServiceLinks: false
+      {{- include "leasenode.pod" . | nindent 6 }}
       # No preStop hook is needed: on SIGTERM, a leader transfers leadership and exits in seconds.
       terminationGracePeriodSeconds: 30
-      securityContext:
-        {{- toYaml .Values.podSecurityContext | nindent 8 }}
-      {{- with .Values.imagePullSecrets }}
-      imagePullSecrets:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
       {{- with .Values.priorityClassName }}
       priorityClassName: {{ . }}
-      {{- end }}
-      {{- with .Values.nodeSelector }}
-      nodeSelector:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.tolerations }}
-      tolerations:
-        {{- toYaml . | nindent 8 }}
       {{- end }}
       affinity:
         podAntiAffinity:
@@ -76,8 +60,6 @@ spec:
               {{- include "leasenode.selector" . | nindent 14 }}
       containers:
         - name: leasenode
-          image: {{ .Values.image.repository }}:{{ default .Chart.AppVersion .Values.image.tag }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
           args:
             - serve
             - --id=$(POD_NAME)
@@ -89,7 +71,7 @@ spec:
             - --api-addr=$(POD_NAME).{{ include "leasenode.domain" . }}:7201
             - --api-listen=:7201
             - --metrics-addr=:7301
-            - {{ include "leasenode.members" . }}
+            - --cluster={{ include "leasenode.members" . }}
             - --max-keys={{ int64 .Values.maxKeys }}
             - --log-format=json
             {{- if .Values.tls.enabled }}
@@ -103,24 +85,9 @@ spec:
             {{- range .Values.extraArgs }}
             - {{ . | quote }}
             {{- end }}
-          env:
-            - name: POD_NAME
-              valueFrom:
-                fieldRef:
-                  fieldPath: metadata.name
-            - name: POD_NAMESPACE
-              valueFrom:
-                fieldRef:
-                  fieldPath: metadata.namespace
-            {{- if .Values.tls.enabled }}
-            # The identity of "kubectl exec" commands, such as init. The node's flags override it.
-            - name: LEASENODE_TLS_CERT
-              value: /etc/leasenode/admin/tls.crt
-            - name: LEASENODE_TLS_KEY
-              value: /etc/leasenode/admin/tls.key
-            - name: LEASENODE_TLS_CA
-              value: /etc/leasenode/admin/ca.crt
-            {{- else }}
+          {{- /* The client settings are for "kubectl exec". The node's flags override them. */}}
+          {{- include "leasenode.container" (dict "root" . "identity" "admin") | nindent 10 }}
+            {{- if not .Values.tls.enabled }}
             {{- $service := printf "%s.$(POD_NAMESPACE)" (include "leasenode.name" .) }}
             - name: LEASENODE_ALLOWED_HOSTS
               value: {{ include "leasenode.name" . }},{{ $service }},{{ $service }}.svc,{{ $service }}.svc.{{ .Values.clusterDomain }}
@@ -167,12 +134,6 @@ spec:
             failureThreshold: 3
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop:
-                - ALL
           volumeMounts:
             - name: data
               mountPath: /var/lib/leasenode
@@ -182,6 +143,22 @@ spec:
               mountPath: /etc/leasenode/{{ . }}
               readOnly: true
             {{- end }}
+            {{- end }}
+        # Makes the node a voter if its volume is empty and the other nodes have a quorum.
+        - name: join
+          args:
+            - kubernetes
+            - join
+            - $(POD_NAME)
+            - --node=$(POD_NAME).{{ include "leasenode.domain" . }}:7201
+          {{- include "leasenode.container" (dict "root" . "identity" "admin") | nindent 10 }}
+          resources:
+            {{- toYaml .Values.helperResources | nindent 12 }}
+      {{- if .Values.tls.enabled }}
+          volumeMounts:
+            - name: admin
+              mountPath: /etc/leasenode/admin
+              readOnly: true
       volumes:
         {{- range list "server" "peer" "admin" }}
         - name: {{ . }}

@@ -1,0 +1,262 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"path/filepath"
+
+	"github.com/spf13/cobra"
+
+	"github.com/leasenode/leasenode/cmd/leasenode/internal/kube"
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/app/backup"
+	"github.com/leasenode/leasenode/lease"
+)
+
+const (
+	// maxReplicas is the chart's limit.
+	maxReplicas = 5
+	// originInit is the origin of a release's first cluster. Each restore is another origin.
+	originInit = "init"
+)
+
+// releaseSetup brings the cluster of a release to the state that the chart's values describe.
+//
+// Invariant: an origin creates at most one cluster. Its ID is recorded first, and nodes accept that
+// ID only on the volumes from which it was derived.
+type releaseSetup struct {
+	*app
+	release     kube.Release
+	job         string
+	replicas    int
+	epochFloor  uint64
+	file        string // the backup to restore
+	lostCluster string // the cluster to replace without a backup
+	options     backup.Options
+	wasCurrent  bool // the StatefulSet has named this Job
+}
+
+func (a *app) kubernetesSetupCommand() *cobra.Command {
+	s := &releaseSetup{app: a}
+	var flags restoreFlags
+	cmd := &cobra.Command{
+		Use:   "setup STATEFULSET",
+		Short: "Initialize, restore or shrink the cluster of a release",
+		Long: `Initialize or restore the cluster, unless the ConfigMap STATEFULSET-cluster records that
+this was done. Then remove the members and volumes beyond --replicas, and wait until the
+other pods are voters. It retries until it succeeds, or exits with code 2 if it cannot.`,
+		Example: "  leasenode kubernetes setup leasenode --job leasenode-setup-1 --replicas 3",
+		Args:    arguments{what: "STATEFULSET", min: 1, max: 1}.check,
+	}
+	cmd.Flags().StringVar(&s.release.Namespace, "namespace", "default", "namespace of the StatefulSet")
+	cmd.Flags().StringVar(&s.release.Credentials, "credentials", "", "directory with a service account's token and ca.crt")
+	cmd.Flags().StringVar(&s.job, "job", "", "act only while the StatefulSet names this Job")
+	cmd.Flags().IntVar(&s.replicas, "replicas", maxReplicas, "number of pods")
+	cmd.Flags().Uint64Var(&s.epochFloor, "epoch-floor", 0, "start all epochs above this number")
+	cmd.Flags().StringVar(&s.file, "restore", "", "create the cluster from this backup file")
+	cmd.Flags().StringVar(&s.lostCluster, "restore-empty", "", "replace the lost cluster with this ID, without a backup")
+	cmd.MarkFlagsMutuallyExclusive("epoch-floor", "restore", "restore-empty")
+	flags.register(cmd)
+	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
+		host, _ := lookup(a.env, "KUBERNETES_SERVICE_HOST")
+		port, _ := lookup(a.env, "KUBERNETES_SERVICE_PORT")
+		s.release.Name, s.release.Server = args[0], net.JoinHostPort(host, port)
+		return a.converge(ctx, func(c clusterClient) (err error) {
+			// Restored epochs derive from the time, which must be read after the old cluster has stopped.
+			if s.options, err = flags.options(cmd); err != nil {
+				return err
+			}
+			return s.attempt(ctx, c)
+		})
+	})
+	return cmd
+}
+
+// permanentf returns an error that fails the Job without retries.
+func permanentf(format string, args ...any) error {
+	return &exitError{exitUsage, fmt.Errorf(format, args...)}
+}
+
+func (s *releaseSetup) attempt(ctx context.Context, c clusterClient) error {
+	status, err := s.leaderStatus(ctx, c)
+	if err := s.checkCurrent(ctx); err != nil {
+		return err
+	}
+	if err != nil {
+		return err
+	}
+	if awaitsInit(status) {
+		if err := s.initialize(ctx, c); err != nil {
+			return err
+		}
+		return errors.New("the new cluster is starting")
+	}
+	if err := s.complete(ctx, c, status); err != nil {
+		return err
+	}
+	if err := s.shrink(ctx, c); err != nil {
+		return err
+	}
+	for i := range s.replicas {
+		if !isVoter(status, s.pod(i)) {
+			return fmt.Errorf("%s is not a voter yet: see the log of its join container", s.pod(i))
+		}
+	}
+	return s.showMembers(ctx, c)
+}
+
+func (s *releaseSetup) pod(ordinal int) string { return fmt.Sprintf("%s-%d", s.release.Name, ordinal) }
+
+func (s *releaseSetup) origin() string {
+	switch {
+	case s.file != "":
+		return "restore." + filepath.Base(s.file)
+	case s.lostCluster != "":
+		return "restore-empty." + s.lostCluster
+	}
+	return originInit
+}
+
+// checkCurrent keeps a Job from acting on values that are outdated or not applied yet.
+func (s *releaseSetup) checkCurrent(ctx context.Context) error {
+	switch job, err := s.release.SetupJob(ctx); {
+	case err != nil:
+		return err
+	case job == s.job:
+		s.wasCurrent = true
+		return nil
+	case s.wasCurrent:
+		return permanentf("superseded by Job %s", job)
+	default:
+		return fmt.Errorf("the StatefulSet belongs to Job %s", job)
+	}
+}
+
+// leaderStatus returns the status of the leader, or of an empty node if it finds no cluster.
+func (s *releaseSetup) leaderStatus(ctx context.Context, c clusterClient) (client.Status, error) {
+	ctx, cancel := s.withTimeout(ctx, 0)
+	defer cancel()
+	v, err := s.queryCluster(ctx, c)
+	if err != nil || awaitsInit(v.Status) {
+		return v.Status, err
+	}
+	if !v.hasLeader() || v.MaxKeys == 0 { // a new cluster has not applied its first entry
+		return client.Status{}, fmt.Errorf("cluster %s has no leader", v.ClusterID)
+	}
+	return s.queryEndpoint(ctx, v.leader().APIAddr)
+}
+
+// initialize creates a cluster on empty volumes, if the record allows it.
+func (s *releaseSetup) initialize(ctx context.Context, c clusterClient) error {
+	origin := s.origin()
+	req := lease.InitRequest{EpochFloor: s.epochFloor, AwaitRestore: origin != originInit, DryRun: true}
+	proposed, err := s.requestInit(ctx, c, req)
+	if err != nil || proposed.Existed {
+		return err
+	}
+	clusters, exists, err := s.release.Clusters(ctx)
+	switch recorded := clusters[origin]; {
+	case err != nil:
+		return err
+	case recorded == proposed.ClusterID: // an interrupted attempt
+	case origin == originInit && exists:
+		return permanentf("the volumes are empty, but ConfigMap %s records an earlier cluster, whose epochs a new one would reuse: set backup.restore or backup.restoreEmpty", s.release.RecordName())
+	case recorded != "":
+		return permanentf("the volumes are empty, but this restore has already created cluster %s: restore a newer backup, or delete the entry %s from ConfigMap %s", recorded, origin, s.release.RecordName())
+	}
+	if req.AwaitRestore {
+		if _, err := s.planRestore(); err != nil {
+			return err
+		}
+	}
+	if err := s.checkCurrent(ctx); err != nil { // the dry run may have waited for other pods
+		return err
+	}
+	if err := s.release.Record(ctx, kube.Cluster{Origin: origin, ID: proposed.ClusterID}); err != nil {
+		return err
+	}
+	req.DryRun, req.ExpectedID = false, proposed.ClusterID
+	result, err := s.requestInit(ctx, c, req)
+	if err == nil {
+		s.notice("%s", initText(result))
+	}
+	return err
+}
+
+func (s *releaseSetup) requestInit(ctx context.Context, c clusterClient, req lease.InitRequest) (lease.InitResult, error) {
+	ctx, cancel := s.withTimeout(ctx, 0)
+	defer cancel()
+	return c.Init(ctx, req)
+}
+
+// complete finishes the restore of a running cluster, and rewrites a lost record.
+func (s *releaseSetup) complete(ctx context.Context, c clusterClient, status client.Status) error {
+	clusters, exists, err := s.release.Clusters(ctx)
+	if err == nil && !exists {
+		err = s.release.Record(ctx, kube.Cluster{Origin: originInit, ID: status.ClusterID})
+	}
+	origin, incomplete := s.origin(), status.Restoring && status.HoldOff == 0
+	switch {
+	case err != nil:
+		return err
+	case origin == originInit && incomplete:
+		return permanentf("the restore of cluster %s is incomplete: set its backup values again", status.ClusterID)
+	case origin == originInit, clusters[origin] != "" && !incomplete: // the file may be gone by now
+		return nil
+	}
+	if err := s.restore(ctx, c); err != nil || clusters[origin] != "" {
+		return err
+	}
+	return s.release.Record(ctx, kube.Cluster{Origin: origin, ID: status.ClusterID})
+}
+
+func (s *releaseSetup) planRestore() (restore *backup.Restore, err error) {
+	if s.file != "" {
+		restore, err = backup.Prepare(s.file, s.options)
+	} else {
+		restore, err = backup.PrepareEmpty(s.lostCluster, s.options)
+	}
+	if err != nil {
+		return nil, permanentf("cannot restore: %w", err)
+	}
+	return restore, nil
+}
+
+func (s *releaseSetup) restore(ctx context.Context, c clusterClient) error {
+	restore, err := s.planRestore()
+	if err == nil && s.file == "" {
+		err = s.keepSettings(ctx, c, restore)
+	}
+	if err != nil {
+		return err
+	}
+	result, err := s.runRestore(ctx, c, restore)
+	if _, rejected := errors.AsType[*lease.RestoreError](err); rejected {
+		return permanentf("%w; a restore needs empty volumes", err)
+	}
+	if err == nil {
+		result.print(s.stdout)
+	}
+	return err
+}
+
+// shrink removes the members beyond the replicas. It then deletes their volumes, on which a node
+// could not start again.
+func (s *releaseSetup) shrink(ctx context.Context, c clusterClient) error {
+	for i := s.replicas; i < maxReplicas; i++ {
+		if err := s.changeMember(ctx, c, lease.MemberChange{Action: lease.MemberRemove, ID: s.pod(i)}); err != nil {
+			return err
+		}
+	}
+	var remaining error
+	for i := s.replicas; i < maxReplicas; i++ {
+		if gone, err := s.release.DeleteVolume(ctx, s.pod(i)); err != nil {
+			return err
+		} else if !gone {
+			remaining = fmt.Errorf("the volume of %s is being deleted", s.pod(i))
+		}
+	}
+	return remaining
+}

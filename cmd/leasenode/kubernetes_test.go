@@ -1,0 +1,150 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/cmd/leasenode/internal/kube"
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/app/backup"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// fakeRelease is an API server, and nodes whose volumes yield the cluster ID "new". It logs changes.
+type fakeRelease struct {
+	fakeCluster
+	job    string
+	record map[string]string // nil if there is no ConfigMap
+	fails  string            // the change that fails
+
+	mu      sync.Mutex
+	changes []string
+}
+
+func (f *fakeRelease) change(what string) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if what == f.fails {
+		return lease.ErrUnavailable
+	}
+	f.changes = append(f.changes, what)
+	return nil
+}
+
+func (f *fakeRelease) Init(_ context.Context, req lease.InitRequest) (lease.InitResult, error) {
+	if req.DryRun {
+		return lease.InitResult{ClusterID: "new"}, nil
+	}
+	return lease.InitResult{}, f.change(fmt.Sprintf("init %s restore=%t", req.ExpectedID, req.AwaitRestore))
+}
+
+func (f *fakeRelease) Settings(context.Context) (map[string]uint64, error) {
+	return nil, errors.Join(f.change("restore"), lease.ErrUnavailable)
+}
+
+func (f *fakeRelease) ChangeMember(_ context.Context, c lease.MemberChange) error {
+	return f.change(fmt.Sprint(c.Action, " ", c.ID))
+}
+
+func (f *fakeRelease) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	object := struct{ Data map[string]string }{}
+	switch {
+	case strings.Contains(r.URL.Path, "statefulsets"):
+		fmt.Fprintf(w, `{"metadata": {"annotations": {"leasenode/setup-job": %q}}}`, f.job)
+		return
+	case r.Method == http.MethodDelete:
+		_ = f.change("delete " + path.Base(r.URL.Path))
+	case r.Method == http.MethodPatch:
+		if json.NewDecoder(r.Body).Decode(&object) != nil || f.change(fmt.Sprint("record ", object.Data)) != nil {
+			w.WriteHeader(http.StatusConflict)
+		}
+	case f.fails == "read":
+		w.WriteHeader(http.StatusForbidden)
+	case f.record == nil:
+		http.Error(w, `{"reason": "NotFound"}`, http.StatusNotFound)
+		return
+	default:
+		object.Data = f.record
+	}
+	_ = json.NewEncoder(w).Encode(object)
+}
+
+func (f *fakeRelease) setup(t *testing.T) *releaseSetup {
+	t.Helper()
+	server, dir := httptest.NewTLSServer(f), t.TempDir()
+	t.Cleanup(server.Close)
+	ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})
+	if err := errors.Join(os.WriteFile(filepath.Join(dir, "ca.crt"), ca, 0o600), os.WriteFile(filepath.Join(dir, "token"), nil, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	dial := func([]string, ...client.Option) (clusterClient, error) { return f, nil }
+	return &releaseSetup{
+		app:     &app{process: process{stdout: io.Discard, stderr: io.Discard, dial: dial}, timeout: time.Minute},
+		release: kube.Release{Server: server.Listener.Addr().String(), Credentials: dir, Namespace: "default", Name: "n"},
+		options: backup.Options{Now: time.Now()},
+	}
+}
+
+func TestKubernetesSetupChanges(t *testing.T) {
+	type record = map[string]string
+	running := client.Status{ClusterID: "new", Leader: "n-0", MaxKeys: 1, Members: []client.Member{{ID: "n-0", Healthy: true}}}
+	restoring := running
+	restoring.Restoring = true
+	for name, c := range map[string]struct {
+		status                       client.Status
+		record                       record
+		job, fails, file, lost, want string
+		surplus                      int
+		permanent                    bool
+	}{
+		"first install":           {want: "record map[init:new], init new restore=false"},
+		"record is unreadable":    {fails: "read"},
+		"record is not written":   {fails: "record map[init:new]"},
+		"crash after recording":   {record: record{"init": "new"}, want: "record map[init:new], init new restore=false"},
+		"volumes lost":            {record: record{"init": "old"}, permanent: true},
+		"record without entries":  {record: record{}, permanent: true},
+		"record lost":             {status: running, want: "record map[init:new]"},
+		"upgrade":                 {status: running, record: record{"init": "new"}},
+		"outdated Job":            {job: "other"},
+		"restore":                 {lost: "old", record: record{"init": "old"}, want: "record map[restore-empty.old:new], init new restore=true"},
+		"missing backup":          {file: "gone", permanent: true},
+		"interrupted restore":     {status: restoring, lost: "old", record: record{"restore-empty.old": "new"}, want: "restore"},
+		"abandoned restore":       {status: restoring, record: record{"restore.gone": "new"}, permanent: true},
+		"sync after restore":      {status: running, file: "gone", record: record{"restore.gone": "new"}},
+		"restored volumes lost":   {lost: "old", record: record{"restore-empty.old": "second"}, permanent: true},
+		"shrink":                  {status: running, record: record{}, surplus: 2, want: "remove n-3, remove n-4, delete data-n-3, delete data-n-4"},
+		"shrink without a quorum": {status: running, record: record{}, surplus: 2, fails: "remove n-4", want: "remove n-3"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := &fakeRelease{fakeCluster: fakeCluster{status: c.status}, job: c.job, record: c.record, fails: c.fails}
+			s := f.setup(t)
+			s.file, s.lostCluster, s.replicas = c.file, c.lost, maxReplicas-c.surplus
+			err := s.attempt(t.Context(), f)
+			f.mu.Lock()
+			defer f.mu.Unlock()
+			check(t, "changes", strings.Join(f.changes, ", "), c.want)
+			check(t, fmt.Sprintf("%v: permanent", err), exitCode(err) == exitUsage, c.permanent)
+		})
+	}
+}
+
+func TestKubernetesJoinResumesPromotion(t *testing.T) {
+	f := &fakeRelease{fakeCluster: fakeCluster{status: client.Status{ClusterID: "new"}}}
+	if err := f.setup(t).joinCluster(t.Context(), f, client.Member{ID: "n-3"}); err != nil {
+		t.Fatal(err)
+	}
+	check(t, "changes", strings.Join(f.changes, ", "), "promote n-3")
+}

@@ -1,0 +1,74 @@
+package charttest
+
+import (
+	"reflect"
+	"slices"
+	"testing"
+
+	apps "k8s.io/api/apps/v1"
+	batch "k8s.io/api/batch/v1"
+	core "k8s.io/api/core/v1"
+	rbac "k8s.io/api/rbac/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/labels"
+)
+
+func TestScalingAndRestoreKeepPodsAndCertificates(t *testing.T) {
+	var first []any
+	jobs := map[string]bool{}
+	for _, v := range []values{{}, {"replicas": 5}, {"backup": values{"restore": "a.backup"}}, {"backup": values{"restoreEmpty": "0a"}}} {
+		v["tls"] = values{"enabled": true}
+		all := objects(t, "leasenode", v)
+		set, job := only[*apps.StatefulSet](t, all), only[*batch.Job](t, all)
+		kept := []any{set.Spec.Template}
+		for _, object := range all {
+			if _, ok := object.(*unstructured.Unstructured); ok {
+				kept = append(kept, object)
+			}
+		}
+		if first == nil {
+			first = kept
+		}
+		if !reflect.DeepEqual(kept, first) {
+			t.Errorf("%v changes the pods or certificates", v)
+		}
+		if jobs[job.Name] || set.Annotations["leasenode/setup-job"] != job.Name {
+			t.Errorf("%v: Job %s is not new, or not the one in %v", v, job.Name, set.Annotations)
+		}
+		jobs[job.Name] = true
+	}
+}
+
+func TestSetupRoleDeletesOnlySurplusVolumes(t *testing.T) {
+	for replicas, want := range map[int][]string{3: {"data-leasenode-3", "data-leasenode-4"}, 5: nil} {
+		var got []string
+		for _, rule := range only[*rbac.Role](t, objects(t, "leasenode", values{"replicas": replicas})).Rules {
+			if len(rule.ResourceNames) == 0 {
+				t.Errorf("rule applies to every object: %+v", rule)
+			}
+			if slices.Contains(rule.Verbs, "delete") {
+				got = append(got, rule.ResourceNames...)
+			}
+		}
+		if !slices.Equal(got, want) {
+			t.Errorf("%d replicas: can delete %v, want %v", replicas, got, want)
+		}
+	}
+}
+
+func TestBackupClaimIsNotSelectedAsDataVolume(t *testing.T) {
+	all := objects(t, "leasenode", everything)
+	nodes := labels.SelectorFromSet(only[*apps.StatefulSet](t, all).Spec.Selector.MatchLabels)
+	if nodes.Matches(labels.Set(only[*core.PersistentVolumeClaim](t, all).Labels)) {
+		t.Error("the restore procedure would delete the backups")
+	}
+}
+
+func TestEpochFloorIsNotRounded(t *testing.T) {
+	for floor, want := range map[any]string{5e6: "5000000", "1152921504606846975": "1152921504606846975"} {
+		job := only[*batch.Job](t, objects(t, "leasenode", values{"epochFloor": floor}))
+		if args := job.Spec.Template.Spec.Containers[0].Args; !slices.Contains(args, "--epoch-floor="+want) {
+			t.Errorf("epochFloor %v: %q", floor, args)
+		}
+	}
+}
