@@ -70,6 +70,9 @@ func (a *app) joinCluster(ctx context.Context, c clusterClient, node client.Memb
 	case err != nil:
 		return err
 	case awaitsInit(status): // a replacement also adds a node that is not a member
+		if err := a.requireCluster(ctx, c); err != nil {
+			return err
+		}
 		if err := a.addMember(ctx, c, lease.MemberChange{Action: lease.MemberReplace, ID: node.ID}, false); err != nil {
 			return err
 		}
@@ -81,6 +84,18 @@ func (a *app) joinCluster(ctx context.Context, c clusterClient, node client.Memb
 	default: // an earlier attempt may have left a learner
 		return a.changeMember(ctx, c, lease.MemberChange{Action: lease.MemberPromote, ID: node.ID})
 	}
+}
+
+// requireCluster returns an error if the nodes are empty. Their own error suggests "leasenode init",
+// which would bypass the record.
+func (a *app) requireCluster(ctx context.Context, c clusterClient) error {
+	ctx, cancel := a.withTimeout(ctx, 0)
+	defer cancel()
+	v, err := a.queryCluster(ctx, c)
+	if err == nil && awaitsInit(v.Status) {
+		return errors.New("no cluster found: see the log of the setup Job")
+	}
+	return err
 }
 
 // awaitDataLoss returns when node runs without data, or when ctx ends.

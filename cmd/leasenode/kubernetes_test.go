@@ -148,3 +148,10 @@ func TestKubernetesJoinResumesPromotion(t *testing.T) {
 	}
 	check(t, "changes", strings.Join(f.changes, ", "), "promote n-3")
 }
+
+func TestKubernetesJoinWaitsForSetup(t *testing.T) {
+	f := &fakeRelease{fails: "replace n-0"}
+	if err := f.setup(t).joinCluster(t.Context(), f, client.Member{ID: "n-0"}); err == nil || !strings.Contains(err.Error(), "setup Job") {
+		t.Errorf("got %v, want a reference to the setup Job", err)
+	}
+}
