@@ -242,6 +242,13 @@ func TestAnEmptyRun(t *testing.T) {
 	}
 }
 
+func TestInconclusiveReasonPrecedesTheTimeline(t *testing.T) {
+	_, page := write(t, out(t, "inconclusive"), history.Run{}, check.Options{RequireEvidence: true})
+	if top, _, _ := strings.Cut(page, `id="timeline"`); !strings.Contains(top, "include owner in --faults") {
+		t.Error("no advice above the timeline")
+	}
+}
+
 func TestADirectoryThatIsNotThere(t *testing.T) {
 	if err := report.Write(filepath.Join(t.TempDir(), "none"), history.Run{}, check.Verdict{}); err == nil {
 		t.Error("no error")

@@ -19,23 +19,24 @@ type view struct {
 	Style  template.CSS
 	Script template.JS
 
-	Title      string
-	Status     check.Status
-	Headline   string
-	Facts      []fact
-	Options    []fact
-	Checks     []check.Check
-	Violations []violation
-	Hidden     int // violations beyond the limit per checker
-	Outcomes   []share
-	Completed  string // percentage
-	Done       string // percentage
-	Kinds      []kindRow
-	Columns    []history.Outcome
-	Timeline   timeline
-	Events     []history.NodeEvent
-	Faults     []history.Fault
-	Recoveries []history.Recovery
+	Title        string
+	Status       check.Status
+	Headline     string
+	Facts        []fact
+	Options      []fact
+	Checks       []check.Check
+	Inconclusive []check.Check
+	Violations   []violation
+	Hidden       int // violations beyond the limit per checker
+	Outcomes     []share
+	Completed    string // percentage
+	Done         string // percentage
+	Kinds        []kindRow
+	Columns      []history.Outcome
+	Timeline     timeline
+	Events       []history.NodeEvent
+	Faults       []history.Fault
+	Recoveries   []history.Recovery
 }
 
 type fact struct{ Name, Value string }
@@ -76,6 +77,9 @@ func viewOf(run history.Run, verdict check.Verdict, pictures map[string]string) 
 	}
 	for _, c := range verdict.Checks {
 		v.Hidden += c.Found - len(c.Violations)
+		if c.Status == check.Unknown {
+			v.Inconclusive = append(v.Inconclusive, c)
+		}
 	}
 	v.countOps(counted(run.Ops))
 	v.Timeline = timelineOf(run, v.Violations)
