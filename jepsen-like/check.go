@@ -55,9 +55,6 @@ func optionsFor(run history.Run) check.Options {
 	if run.Info.Options[optionHolders] == "0" {
 		skip("--holders is 0", "exclusion", "local-views", "fencing")
 	}
-	if o.Application && len(run.LocalViews) == 0 && len(run.Writes) > 0 {
-		skip("the workload reports only writes", "exclusion", "local-views")
-	}
 	for _, fault := range run.Faults {
 		switch nemesis.Kind(fault.Kind) {
 		case nemesis.ClockFast:

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
@@ -14,9 +15,9 @@ import (
 
 const (
 	// After a takeover, the former owner is observed for observeTime, and until its successor has
-	// made observeWrites writes, which adapts to the pace of the application.
+	// made observeRounds rounds of writes, which adapts to the pace of the application.
 	observeTime   = 2 * time.Second
-	observeWrites = 12
+	observeRounds = 12
 	// pauseAttempts limits the pauses that miss, because the owner was just releasing.
 	pauseAttempts = 5
 	// takeoverTTLs allows for the owner's lease, and for a grant whose response was lost.
@@ -51,21 +52,29 @@ func (t *chaosRun) forceTakeovers(ctx context.Context) error {
 	return nil
 }
 
-// forceTakeover disables an owner until another instance uses its key, and then observes both. It
-// reports whether the owner released the key instead of losing it.
+// forceTakeover disables an owner until another instance uses any of its keys, and then observes
+// both. It reports whether the owner released that key instead of losing it.
 func (t *chaosRun) forceTakeover(ctx context.Context, kind nemesis.Kind) (released bool, err error) {
-	owner, remaining, ok := t.findOwner(ctx)
-	if !ok {
+	keys, remaining := t.findVictim(ctx)
+	if len(keys) == 0 {
 		return false, noTakeoverError(fmt.Sprintf("no instance reported a valid lease within %v (--recovery)", t.recovery))
 	}
-	fault := history.Fault{Kind: string(kind), Targets: []string{owner.Holder}, Detail: fmt.Sprintf("%s, epoch %d", owner.Key, owner.Epoch), From: t.now()}
-	fmt.Fprintf(t.out, "%s %s (%s): waiting for a takeover\n", kind, owner.Holder, fault.Detail)
+	owner := keys[0]
+	fault := history.Fault{Kind: string(kind), Targets: []string{owner.Holder}, From: t.now()}
+	fmt.Fprintf(t.out, "%s %s: waiting for a takeover\n", kind, owner.Holder)
 	heal, err := t.ps.disable(owner.Holder, kind)
 	if err != nil {
 		return false, err
 	}
 	limit := (takeoverTTLs*remaining + t.recovery).Round(time.Second)
-	replaced := poll(ctx, limit, func() bool { return t.ledger.Owner(owner.Key).Holder != owner.Holder })
+	replaced := poll(ctx, limit, func() bool {
+		i := slices.IndexFunc(keys, func(o workload.Owner) bool { return t.ledger.Owner(o.Key).Holder != o.Holder })
+		if i >= 0 {
+			owner = keys[i]
+		}
+		return i >= 0
+	})
+	fault.Detail = fmt.Sprintf("%s, epoch %d", owner.Key, owner.Epoch)
 	err = heal()
 	poll(ctx, startTimeout, t.ps.started)
 	fault.Until = t.now()
@@ -75,31 +84,36 @@ func (t *chaosRun) forceTakeover(ctx context.Context, kind nemesis.Kind) (releas
 	}
 	if !replaced {
 		return false, noTakeoverError(fmt.Sprintf(
-			"no instance took %q from %s within %v: others must keep trying to acquire it", owner.Key, owner.Holder, limit))
+			"no instance took %q or any other key from %s within %v: others must keep trying to acquire them", owner.Key, owner.Holder, limit))
 	}
-	before := t.ledger.Owner(owner.Key).Writes
+	before := t.ledger.Owner(owner.Key).Rounds
 	poll(ctx, observeTime+t.recovery, func() bool {
-		writes := t.ledger.Owner(owner.Key).Writes
-		return t.now() >= fault.Until+observeTime && (writes == 0 || writes >= before+observeWrites)
+		rounds := t.ledger.Owner(owner.Key).Rounds
+		return t.now() >= fault.Until+observeTime && (rounds == 0 || rounds >= before+observeRounds)
 	})
 	return t.ledger.Released(owner.Grant), nil
 }
 
-// findOwner waits for an instance whose lease the cluster confirms, and returns the time left on it.
-func (t *chaosRun) findOwner(ctx context.Context) (owner workload.Owner, remaining time.Duration, ok bool) {
+// findVictim waits for an instance with leases that the cluster confirms. It returns them, and the
+// longest time left on any lease.
+func (t *chaosRun) findVictim(ctx context.Context) (keys []workload.Owner, remaining time.Duration) {
 	find := func() bool {
-		if owner, ok = t.ledger.ActiveOwner(); !ok {
-			return false
-		}
 		ctx, cancel := context.WithTimeout(ctx, t.recovery)
 		defer cancel()
-		result, err := t.direct[0].Store.Get(ctx, lease.GetRequest{Key: owner.Key})
-		remaining = result.Remaining
-		return err == nil && result.Record.Epoch == owner.Epoch && remaining > 0 && !t.ledger.Released(owner.Grant)
+		valid := slices.DeleteFunc(t.ledger.Owners(), func(o workload.Owner) bool {
+			result, err := t.direct[0].Store.Get(ctx, lease.GetRequest{Key: o.Key})
+			remaining = max(remaining, result.Remaining)
+			return err != nil || result.Record.Epoch != o.Epoch || result.Remaining <= 0
+		})
+		// In a second pass, because reading many keys takes a while.
+		keys = workload.Victim(slices.DeleteFunc(valid, func(o workload.Owner) bool { return t.ledger.Released(o.Grant) }))
+		return len(keys) > 0
 	}
 	// Earlier faults may have left a grant that no instance knows of, and that must expire first.
-	found := poll(ctx, t.recovery, find) || remaining > 0 && poll(ctx, remaining+t.recovery, find)
-	return owner, remaining, found
+	if !poll(ctx, t.recovery, find) && remaining > 0 {
+		poll(ctx, remaining+t.recovery, find)
+	}
+	return keys, remaining
 }
 
 // poll reports whether done returned true before the timeout and before ctx was done.

@@ -1,13 +1,14 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"flag"
 	"fmt"
 	"os"
 	"os/signal"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -32,6 +33,8 @@ func TestApplicationVerdicts(t *testing.T) {
 		says             string
 	}{
 		{"none", "3s", "owner", exitPass, "  pass     takeover"},
+		{"slow-with-private-keys", "3s", "pause-owner", exitPass, "  pass     takeover"},
+		{"reports-only-writes", "3s", "pause-owner", exitError, `must report "held"`},
 		{"never-checks", "3s", "partition-owner", exitFail, "  fail     local-views"},
 		{"ignores-cancellation", "3s", "pause-owner", exitFail, "kept writing"},
 		{"releases-early", "20s", "terminate-owner", exitFail, "after it released"},
@@ -65,7 +68,8 @@ type application struct {
 	bug        string
 	report     *reporter.Reporter
 	resource   *reporter.FileResource
-	firstEpoch uint64
+	interval   time.Duration // between writes
+	firstEpoch atomic.Uint64
 }
 
 func runApplication(bug, ttlText string) error {
@@ -91,6 +95,15 @@ func runApplication(bug, ttlText string) error {
 		a.work(held, l)
 		return nil
 	}
+	if bug == "slow-with-private-keys" {
+		a.interval = time.Second
+		var private sync.WaitGroup
+		defer private.Wait()
+		for i := range 3 {
+			key := fmt.Sprint("private/", os.Getenv("LEASENODE_HOLDER"), "/", i)
+			private.Go(func() { fmt.Fprintln(os.Stderr, h.Run(ctx, key, work)) })
+		}
+	}
 	for ctx.Err() == nil {
 		fmt.Fprintln(os.Stderr, h.Run(ctx, os.Getenv("LEASENODE_KEY"), work))
 	}
@@ -99,16 +112,20 @@ func runApplication(bug, ttlText string) error {
 
 func (a *application) work(ctx context.Context, l *holder.Lease) {
 	grant := reporter.Grant{Key: l.Key(), Epoch: l.Epoch()}
-	a.firstEpoch = cmp.Or(a.firstEpoch, grant.Epoch)
+	a.firstEpoch.CompareAndSwap(0, grant.Epoch)
+	var nextWrite time.Duration
 	for ; ctx.Err() == nil; time.Sleep(50 * time.Millisecond) {
 		before, remaining := reporter.Now(), l.Remaining()
 		if a.bug == "never-checks" {
 			remaining = 100 * time.Millisecond
 		}
-		if remaining > 0 {
+		if remaining > 0 && a.bug != "reports-only-writes" {
 			a.report.Held(grant, reporter.Span{From: reporter.Now(), Until: before + remaining})
 		}
-		a.write(grant)
+		if before >= nextWrite {
+			nextWrite = before + a.interval
+			a.write(grant)
+		}
 	}
 	a.report.Released(grant, reporter.Now())
 	if a.bug == "releases-early" {
@@ -123,7 +140,7 @@ func (a *application) work(ctx context.Context, l *holder.Lease) {
 
 func (a *application) write(g reporter.Grant) {
 	if a.bug == "reuses-epoch" {
-		g.Epoch = a.firstEpoch
+		g.Epoch = a.firstEpoch.Load()
 	}
 	if w, err := a.resource.Write(reporter.Write{Key: g.Key, Token: g.Epoch}); err == nil {
 		a.report.Wrote(w)

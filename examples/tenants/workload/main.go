@@ -64,10 +64,10 @@ func run(clock lease.Clock) error {
 	serving, stopServing := context.WithCancel(context.Background())
 	go func() {
 		defer stopServing()
-		w.writeLoop(writing)
+		w.run(writing)
 	}()
 	err = service.Run(serving, listener, service.Config{
-		Cluster: cluster, Bucket: bucket, Holder: holder.Config{Owner: owner, TTL: 2 * time.Second, Clock: clock},
+		Cluster: cluster, Bucket: bucket, Holder: holder.Config{Owner: owner, TTL: 2 * time.Second, Clock: clock, OnChange: w.onChange},
 		Dir: filepath.Join(dir, owner), Key: func(string) string { return os.Getenv("LEASENODE_KEY") },
 	})
 	stopWriting()

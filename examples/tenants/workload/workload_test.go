@@ -4,7 +4,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"testing"
 
@@ -24,7 +23,7 @@ var binaries proctest.Binaries
 // harness runs the chaos harness on this program for some seconds.
 type harness struct {
 	*testing.T
-	dir string // with both programs
+	dir string // contains the workload
 }
 
 func newHarness(t *testing.T) harness {
@@ -33,21 +32,17 @@ func newHarness(t *testing.T) harness {
 		t.Skip("takes long")
 	}
 	h := harness{t, t.TempDir()}
-	for program, module := range map[string]string{".": ".", "./jepsen-like": "../../.."} {
-		build := exec.CommandContext(t.Context(), "go", "build", "-o", h.dir, program)
-		build.Dir = module
-		if out, err := build.CombinedOutput(); err != nil {
-			t.Fatalf("%v\n%s", err, out)
-		}
+	if out, err := exec.CommandContext(t.Context(), "go", "build", "-o", h.dir, ".").CombinedOutput(); err != nil {
+		t.Fatalf("%v\n%s", err, out)
 	}
 	return h
 }
 
-func (h harness) check(seed int, flags string) (verdict string) {
+func (h harness) check(faults, duration, flags string) (verdict string) {
 	h.Helper()
-	cmd := exec.CommandContext(h.Context(), filepath.Join(h.dir, "jepsen-like"), "--leasenode", binaries.Leasenode(h),
-		"--workload-command", filepath.Join(h.dir, "workload")+flags, "--clients", "1", "--faults", "kill-leader,client-cut,owner",
-		"--time", "5s", "--seed", strconv.Itoa(seed), "--out", memdir.New(h)) // a slow fsync could outlast the TTL
+	cmd := exec.CommandContext(h.Context(), binaries.Chaosnode(h), "--leasenode", binaries.Leasenode(h),
+		"--workload-command", filepath.Join(h.dir, "workload")+flags, "--clients", "1", "--faults", faults,
+		"--time", duration, "--seed", "1", "--out", memdir.New(h)) // a slow fsync could outlast the TTL
 	out, err := cmd.Output()
 	_, verdict, found := strings.Cut(string(out), "\n\n")
 	if !found {
@@ -57,17 +52,18 @@ func (h harness) check(seed int, flags string) (verdict string) {
 }
 
 func TestTheServiceKeepsItsPromise(t *testing.T) {
-	if verdict := newHarness(t).check(1, ""); !strings.HasPrefix(verdict, "PASS") {
+	if verdict := newHarness(t).check("kill-leader,client-cut,owner", "5s", ""); !strings.HasPrefix(verdict, "PASS") {
 		t.Error(verdict)
 	}
 }
 
-// Whether a note is acknowledged in the moments after a stop is luck, so there are several runs.
+// After the pause, the replica's next report almost always precedes the cluster's response that
+// ends its lease. The retries are for when it does not.
 func TestWithoutTheCheckOfTheLeaseItIsCaught(t *testing.T) {
 	h := newHarness(t)
 	var verdict string
-	for seed := range 10 {
-		if verdict = h.check(seed+1, " --misses-pauses"); strings.Contains(verdict, "  fail     fencing") {
+	for range 10 {
+		if verdict = h.check("pause-owner", "1s", " --misses-pauses"); strings.Contains(verdict, "  fail     exclusion") {
 			return
 		}
 	}

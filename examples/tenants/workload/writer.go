@@ -7,28 +7,61 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/leasenode/leasenode/examples/tenants/service"
+	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/jepsen-like/reporter"
 )
 
 const (
+	heldInterval = 20 * time.Millisecond
 	retryBackoff = 50 * time.Millisecond
 	// readTimeout ends a read that was forwarded to a paused owner.
 	readTimeout = time.Second
 )
 
-// writer writes one note at a time and reports acknowledged writes to the harness.
+// writer writes one note at a time and reports its lease and acknowledged writes to the harness.
 type writer struct {
 	lines *reporter.Reporter
 	url   string
 	id    string // unique across restarts
 	note  int    // the current note
+
+	lease atomic.Pointer[holder.Lease] // the latest
 }
 
 func newWriter(url string) *writer {
 	return &writer{lines: reporter.New(os.Stdout), url: url, id: rand.Text()}
+}
+
+func (w *writer) onChange(c holder.Change) {
+	if l := w.lease.Load(); l == nil || c.Lease.Epoch() > l.Epoch() {
+		w.lease.Store(c.Lease)
+	}
+}
+
+// run writes and reports until ctx is done. The replica may release its lease once run has returned.
+func (w *writer) run(ctx context.Context) {
+	var writing sync.WaitGroup
+	writing.Go(func() { w.writeLoop(ctx) })
+	var grant reporter.Grant
+	for ; ctx.Err() == nil; time.Sleep(heldInterval) {
+		l := w.lease.Load()
+		if l == nil {
+			continue
+		}
+		if before, remaining := reporter.Now(), l.Remaining(); remaining > 0 {
+			grant = reporter.Grant{Key: l.Key(), Epoch: l.Epoch()}
+			w.lines.Held(grant, reporter.Span{From: reporter.Now(), Until: before + remaining})
+		}
+	}
+	writing.Wait()
+	if grant.Epoch > 0 {
+		w.lines.Released(grant, reporter.Now())
+	}
 }
 
 // writeLoop writes while this replica is the owner, because the harness attributes a write to the

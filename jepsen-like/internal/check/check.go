@@ -160,7 +160,7 @@ func advice(check string) string {
 	case "fencing":
 		return `two owners of one key must report "wrote"; include owner in --faults`
 	case "takeover":
-		return fmt.Sprintf("a running instance must lose its key to another, which must write %d times within --recovery; include pause-owner in --faults", minObservedWrites)
+		return fmt.Sprintf("a running instance must lose its key to another, which must write %d times, at least %v apart, within --recovery; include pause-owner in --faults", minObservedRounds, history.RoundInterval)
 	default:
 		return "increase --time or --clients"
 	}

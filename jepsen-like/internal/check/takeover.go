@@ -13,17 +13,14 @@ import (
 
 // Writes in flight may arrive after a takeover, in any number and with any delay. A holder has
 // failed to stop only if they keep coming: in more than maxLateRounds rounds that are at least
-// roundInterval apart, while the new owner makes progress in between.
-const (
-	maxLateRounds = 5
-	roundInterval = 100 * time.Millisecond
-)
+// [history.RoundInterval] apart, while the new owner makes progress in between.
+const maxLateRounds = 5
 
 // To show that it has stopped, a former owner must outlive a takeover by minObserved, and by
-// minObservedWrites of its successors. With fewer, it might not have exceeded maxLateRounds yet.
+// minObservedRounds of its successors. With fewer, it might not have exceeded maxLateRounds yet.
 const (
 	minObserved       = time.Second
-	minObservedWrites = 2 * maxLateRounds
+	minObservedRounds = 2 * maxLateRounds
 )
 
 // takeover checks that an application stops working when it releases or loses a lease.
@@ -105,10 +102,11 @@ func (k keyUse) superseded(g held, by func(holder string) bool) time.Duration {
 // observed returns when g had been taken over for long enough to judge its holder, or ever.
 func (k keyUse) observed(g held) time.Duration {
 	at := k.superseded(g, func(holder string) bool { return holder != g.holder })
-	n := 0
+	n, nextRound := 0, at
 	for _, w := range k.writes {
-		if w.Token > g.epoch && w.At >= at {
-			if n++; n == minObservedWrites {
+		if w.Token > g.epoch && w.At >= nextRound {
+			nextRound = w.At + history.RoundInterval
+			if n++; n == minObservedRounds {
 				return max(w.At, at+minObserved)
 			}
 		}
@@ -144,7 +142,7 @@ func (k keyUse) keepsWriting(g held, f *checkResult) {
 		}
 		late, last = late+1, w.At
 		if w.At >= nextRound && (progressed || w.At > reacquired) {
-			rounds, nextRound, progressed = rounds+1, w.At+roundInterval, false
+			rounds, nextRound, progressed = rounds+1, w.At+history.RoundInterval, false
 		}
 	}
 	if rounds > maxLateRounds {

@@ -52,6 +52,7 @@ func TestTakeover(t *testing.T) {
 		"a few very late writes": {all(successor, writes("a", 1, 5, time.Second)), check.Pass},
 		"slow resource":          {writes("a", 1, 50, time.Second), check.Unknown},
 		"keeps writing slowly":   {all(writes("b", 2, 5, 10*time.Second), writes("a", 1, 5, 10*time.Second)), check.Unknown},
+		"keeps writing batches":  {all(writes("b", 2, 50, ms), writes("a", 1, 50, ms)), check.Unknown},
 		"keeps writing":          {all(successor, writes("a", 1, 6, 100*ms)), check.Fail},
 		"reuses an epoch":        {all(reacquire, writes("a", 1, 6, 100*ms)), check.Fail},
 		"writes after a release": {all(release, writes("a", 1, 1, 0)), check.Fail},

@@ -164,6 +164,10 @@ type LocalView struct {
 	Released bool `json:"released,omitempty"`
 }
 
+// RoundInterval is the length of a round of writes. A holder's progress is counted in rounds, so
+// that a batch counts once.
+const RoundInterval = 100 * time.Millisecond
+
 // Write is one attempt to write to the fenced resource of a key.
 type Write struct {
 	// Seq is the order in which the resource decided the attempts on one key.

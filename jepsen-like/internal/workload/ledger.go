@@ -121,7 +121,7 @@ func (p ledgerPage) Held(g reporter.Grant, span reporter.Span) {
 	defer l.mu.Unlock()
 	of := grantEntry{p.holder, g}
 	l.grants[g] = false // not released
-	l.useLocked(p.holder, g, span.From, 0)
+	l.useLocked(p.holder, g)
 	if known, ok := l.spans[of]; ok && span.From <= known.Until {
 		l.spans[of] = reporter.Span{From: min(known.From, span.From), Until: max(known.Until, span.Until)}
 		return
@@ -153,7 +153,8 @@ func (p ledgerPage) Wrote(w reporter.Write) {
 	l := p.ledger
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.useLocked(p.holder, reporter.Grant{Key: w.Key, Epoch: w.Token}, w.At, 1)
+	l.useLocked(p.holder, reporter.Grant{Key: w.Key, Epoch: w.Token})
+	l.countRoundLocked(w)
 	w.At -= l.origin
 	if w.Seq == 0 {
 		l.unnumbered = append(l.unnumbered, history.Write(w))
