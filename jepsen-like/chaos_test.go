@@ -4,9 +4,9 @@ package main
 
 import (
 	"context"
-	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -93,16 +93,16 @@ func TestSlowClusterStaysAvailable(t *testing.T) {
 func TestNodesAreKilledInTheMiddleOfSnapshots(t *testing.T) {
 	notShort(t)
 	t.Parallel()
-	r := chaosWith(t, t.Context(), "--time", "20s", "--seed", "23", "--faults", "kill-snapshot,slow-restart")
-	r.expect(t, exitPass, "3 nodes (chaosnode)", "PASS", "snapshots: ")
-	var taken, received, killed int
-	if _, rest, ok := strings.Cut(r.stdout, "snapshots: "); ok {
-		_, err := fmt.Sscanf(rest, "%d taken, %d received, %d interrupted by a kill", &taken, &received, &killed)
-		if err != nil || taken == 0 || killed == 0 {
-			t.Errorf("%d taken, %d received, %d killed (%v)", taken, received, killed, err)
+	// The size of the log triggers snapshots, so a slow machine needs a longer run.
+	for _, length := range []string{"20s", "1m", "3m"} {
+		r := chaosWith(t, t.Context(), "--time", length, "--seed", "23", "--faults", "kill-snapshot,slow-restart")
+		r.expect(t, exitPass, "3 nodes (chaosnode)", "PASS")
+		noneLeft(t, r.dir)
+		if t.Failed() || regexp.MustCompile(`snapshots: [1-9]\d* taken, \d+ received, [1-9]\d* interrupted by a kill`).MatchString(r.stdout) {
+			return
 		}
 	}
-	noneLeft(t, r.dir)
+	t.Error("no run both completed a snapshot and interrupted one")
 }
 
 // caughtBy lists, for each injected bug, the checkers of which at least one must fail.

@@ -2,6 +2,7 @@ package faulty
 
 import (
 	"context"
+	"sync"
 
 	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/internal/state/query"
@@ -12,7 +13,9 @@ import (
 // mutations.
 type staleReads struct{ honest }
 
-func newStaleReads(h honest) (api.Consensus, api.State) { return staleReads{h}, h.state }
+func newStaleReads(h honest) (api.Consensus, api.State) {
+	return staleReads{h}, &lagging{State: h.state}
+}
 
 // IsLeader returns true as soon as there is a state to read.
 func (s staleReads) IsLeader() bool { return s.ClusterID() != "" }
@@ -22,6 +25,25 @@ func (s staleReads) ConfirmLeadership(context.Context) error { return nil }
 func (s staleReads) Reading() (lease.Instant, bool) {
 	now, _ := s.state.Clock()
 	return now, true
+}
+
+// lagging is a state that is one read behind. A healthy follower lags too briefly for a short run
+// to notice.
+type lagging struct {
+	api.State
+	views sync.Map // by key
+}
+
+func (l *lagging) Get(key string) (query.View, error) {
+	view, err := l.State.Get(key)
+	if err != nil {
+		return view, err
+	}
+	previous, _ := l.views.Swap(key, view)
+	if stale, ok := previous.(query.View); ok {
+		return stale, nil
+	}
+	return view, nil
 }
 
 // hideDigests reports no digests, which disables divergence detection.
