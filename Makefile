@@ -103,6 +103,10 @@ test-flood: test-binaries ## check that leases survive request floods (Linux); F
 test-images: test-binaries ## test the container images and deploy/compose; needs Docker
 	@$(GO_TEST) ./deploy/containertest -count=1 -v -timeout 20m $(ARGS)
 
+.PHONY: test-kubernetes
+test-kubernetes: test-binaries ## execute the Kubernetes guide (Linux); needs root; ARGS="-run TestGuide/Helm"
+	@cd deploy/kubernetes/charttest && $(GO_TEST) ./guidetest -count=1 -v -timeout 40m -guide $(ARGS)
+
 HOST_TARGET = linux_$(shell $(GO) env GOHOSTARCH)
 .PHONY: test-release
 test-release: ## build the last commit's release for this host and install it in isolation; needs root
@@ -246,7 +250,7 @@ spec-timing: ## prove with Z3 that a holder stops before the next grant
 .PHONY: nightly
 nightly: ## run everything that takes too long for CI; takes hours
 	$(MAKE) --keep-going STRICT= GOFLAGS="$(GOFLAGS) -count=1" LINT_MODULES="$(MODULES)" \
-		lint typescript test-long test-modules simulate simulate-coverage fuzz chaos-all test-reproducible
+		lint typescript test-long test-modules test-kubernetes simulate simulate-coverage fuzz chaos-all test-reproducible
 
 # Without the race detector, these tests explore more cases in the same time.
 .PHONY: test-long

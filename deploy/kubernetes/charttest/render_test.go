@@ -33,6 +33,13 @@ const chartDir = "../chart"
 
 type values = map[string]any
 
+func secure() values {
+	on := func() values { return values{"enabled": true} }
+	return values{"tls": on(), "backup": on(), "serviceMonitor": on(), "policy": values{"rules": []any{
+		values{"identities": []any{"system:serviceaccount:default:orders"}, "permissions": []any{"hold"}, "keys": []any{"orders/*"}},
+	}}}
+}
+
 // render renders the chart with v and returns its files. If v does not mention TLS, it opts out of
 // authentication.
 func render(release string, v values) (map[string]string, error) {

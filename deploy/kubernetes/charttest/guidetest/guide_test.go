@@ -1,0 +1,198 @@
+package guidetest
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+const (
+	install = "helm install leasenode deploy/kubernetes/chart --wait --wait-for-jobs "
+	upgrade = "helm upgrade leasenode deploy/kubernetes/chart --wait --wait-for-jobs "
+	rollout = "kubectl rollout status statefulset/leasenode"
+	cli     = "kubectl exec leasenode-0 -c leasenode -- /leasenode "
+
+	setupJob     = " --selector app.kubernetes.io/name=leasenode-setup"
+	awaitSetup   = "kubectl wait job --timeout=5m" + setupJob + " --for=condition="
+	loseVolumes  = "kubectl delete statefulset,pvc --selector app.kubernetes.io/name=leasenode"
+	record       = "kubectl get configmap leasenode-cluster -o jsonpath={.data}"
+	existingPods = "kubectl get pod leasenode-{0,1,2} -o jsonpath='{.items[*].metadata.uid} {..restartCount}'"
+)
+
+// TestGuide executes every code block in the guide. Each scenario leaves the namespace empty.
+func TestGuide(t *testing.T) {
+	if !*wholeGuide {
+		t.Skip("run make test-kubernetes")
+	}
+	withCluster(t, func(t terminal) {
+		_ = t.run("Helm", testHelm) &&
+			t.run("rendered manifests", testRenderedManifests) &&
+			t.run("plain manifests", testPlainManifests) &&
+			t.run("enabling TLS", testEnablingTLS) &&
+			t.run("without a backup", testRecoveryWithoutBackup) &&
+			t.run("every block ran", testEveryBlockRan)
+	})
+}
+
+func testHelm(t terminal) {
+	t.follow("Deploy on Kubernetes", "helm install")
+	t.await("leasenode-2", t.block("Deploy on Kubernetes", "kubectl logs"))
+	t.expectVoters(3)
+	t.unchanged(record, func() { t.sh(upgrade + "--values my-values.yaml") })
+	h := startHolders(t, t.serviceAccount())
+
+	t.follow("Replace a lost volume", "pvc/data-leasenode-0")
+	t.await(t.inline("leasenode-0 is a voter"), "kubectl logs leasenode-0 -c join")
+	t.expectVoters(3)
+	h.expectUndisturbed()
+
+	scale := func(n int) {
+		t.unchanged(existingPods, func() { t.follow("Scale the cluster", fmt.Sprint("replicas=", n)) })
+		t.expectVoters(n)
+		h.expectUndisturbed()
+	}
+	scale(5)
+	t.follow("Backups", "backup.enabled")
+	t.sh(strings.ReplaceAll(t.block("Restore a backup", "backup.restore"), "NAME.backup", t.backUp()))
+	t.expectVoters(5)
+	h.expectHigherEpochs()
+	scale(3)
+
+	t.sh("kubectl rollout restart statefulset/leasenode; " + rollout)
+	t.sh(t.inline("kubectl exec leasenode-0 -- /leasenode status"))
+	h.expectUndisturbed()
+
+	t.unchanged(record, func() {
+		t.follow("Uninstall", "helm uninstall")
+		t.sh(install + "--values my-values.yaml")
+		h.expect("no lower epoch", func(before, now tenure) bool { return now.epoch >= before.epoch })
+		h.stop()
+
+		t.sh(loseVolumes)
+		t.sh("helm upgrade leasenode deploy/kubernetes/chart --reuse-values")
+		t.expectNoInitialization()
+	})
+	t.follow("Uninstall", "helm uninstall")
+	t.startOver()
+}
+
+// testRenderedManifests syncs as a GitOps tool does, with the user's own issuer.
+func testRenderedManifests(t terminal) {
+	t.write("issuer.yaml", `# A CA that is not part of the release.
+{apiVersion: cert-manager.io/v1, kind: Issuer, metadata: {name: root}, spec: {selfSigned: {}}}
+---
+{apiVersion: cert-manager.io/v1, kind: Certificate, metadata: {name: my-ca}, spec: {isCA: true, commonName: my-ca, secretName: my-ca, issuerRef: {name: root}}}
+---
+{apiVersion: cert-manager.io/v1, kind: Issuer, metadata: {name: my-ca}, spec: {ca: {secretName: my-ca}}}`)
+	t.sh("kubectl apply -f issuer.yaml")
+	apply := func(values string) {
+		t.sh("helm template leasenode deploy/kubernetes/chart --values my-values.yaml --set tls.issuerRef.name=my-ca,backup.enabled=true," + values + " >rendered.yaml")
+		t.sh("kubectl apply -f rendered.yaml --prune --selector app.kubernetes.io/instance=leasenode")
+	}
+	sync := func(replicas int, values string) {
+		apply(fmt.Sprintf("replicas=%d,%s", replicas, values))
+		t.sh(awaitSetup + "complete")
+		t.expectVoters(replicas)
+	}
+	sync(3, "")
+	h := startHolders(t, t.serviceAccount())
+	t.unchanged(record+"; "+existingPods, func() {
+		for _, replicas := range []int{3, 5, 3} {
+			sync(replicas, "")
+			h.expectUndisturbed()
+		}
+	})
+
+	backup := t.backUp()
+	t.unchanged(record, func() {
+		t.sh(loseVolumes + "; kubectl delete job" + setupJob)
+		apply("")
+		t.expectNoInitialization()
+	})
+	t.sh(loseVolumes)
+	sync(3, "backup.restore="+backup)
+	h.expectHigherEpochs()
+	h.stop()
+	t.sh("kubectl delete -f rendered.yaml -f issuer.yaml")
+	t.startOver()
+}
+
+func testPlainManifests(t terminal) {
+	apply := func() {
+		t.follow("Deploy on Kubernetes", "kubectl apply")
+		t.sh(awaitSetup + "complete")
+		t.expectVoters(3)
+	}
+	apply()
+	h := startHolders(t, credentials{})
+	t.unchanged(record+"; "+existingPods, func() {
+		apply()
+		t.sh("kubectl delete configmap leasenode-cluster; kubectl delete job" + setupJob)
+		apply()
+	})
+	t.sh(t.inline("kubectl apply -f deploy/kubernetes/manifests/backup.yaml"))
+	t.backUp()
+	h.expectUndisturbed()
+	h.stop()
+	t.sh("kubectl delete -f deploy/kubernetes/manifests")
+	t.startOver()
+}
+
+// testEnablingTLS holds a lease without a holder, because clients must be reconfigured midway.
+func testEnablingTLS(t terminal) {
+	t.sh(install + "--set allowUnauthenticated=true")
+	t.sh(cli + "acquire orders/7 --owner worker-1 --ttl 1h")
+	t.sh(upgrade + "--reuse-values --set tls.enabled=true,tls.migrating=true")
+	t.sh(upgrade + "--values my-values.yaml")
+	t.fails("worker-1", cli+"acquire orders/7 --owner worker-2")
+	t.follow("Uninstall", "helm uninstall")
+	t.startOver()
+}
+
+func testRecoveryWithoutBackup(t terminal) {
+	t.sh(install + "--values my-values.yaml --set replicas=1")
+	h := startHolders(t, t.serviceAccount())
+	lost := t.sh("kubectl get configmap leasenode-cluster -o jsonpath={.data.init}")
+	t.sh(strings.ReplaceAll(t.block("Restore a backup", "backup.restore"), "restore=NAME.backup", "restoreEmpty="+lost))
+	h.expectHigherEpochs()
+	h.stop()
+	t.follow("Uninstall", "helm uninstall")
+	t.startOver()
+}
+
+// backUp returns the name of the file.
+func (t terminal) backUp() string {
+	t.Helper()
+	out := t.follow("Backups", "kubectl create job")
+	name := regexp.MustCompile(`[\w.-]+\.backup\b`).FindString(out)
+	if name == "" {
+		t.Fatalf("the job logged no file name:\n%s", out)
+	}
+	return name
+}
+
+func (t terminal) startOver() {
+	t.Helper()
+	t.follow("Uninstall", "kubectl delete pvc")
+	t.await("No resources found", "kubectl get pods,pvc,jobs")
+}
+
+// expectVoters requires n members, all of them voters with a ready pod.
+func (t terminal) expectVoters(n int) {
+	t.Helper()
+	t.sh(rollout)
+	out := t.sh(cli + "member list")
+	members := regexp.MustCompile(`(?m)^leasenode-\d .*`).FindAllString(out, -1)
+	voters := regexp.MustCompile(` (leader|follower) `).FindAllString(strings.Join(members, "\n"), -1)
+	if len(members) != n || len(voters) != n {
+		t.Fatalf("want %d voters:\n%s", n, out)
+	}
+}
+
+func (t terminal) expectNoInitialization() {
+	t.Helper()
+	t.sh(awaitSetup + "failed")
+	t.await("restore", t.block("Deploy on Kubernetes", "kubectl logs"))
+	t.fails("init", cli+"acquire orders/7 --owner worker-1")
+}

@@ -1,0 +1,148 @@
+// Package guidetest executes the Kubernetes guide against a local control plane.
+package guidetest
+
+import (
+	"context"
+	"flag"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/deploy/kubernetes/charttest/localkube"
+	"github.com/leasenode/leasenode/internal/test/proctest"
+)
+
+const (
+	repository = "../../../.."
+	timeout    = 6 * time.Minute // longer than Helm's
+)
+
+var wholeGuide = flag.Bool("guide", false, "execute the whole guide, and fail if this host cannot")
+
+// terminal runs commands in a directory that looks like a clone of the repository. It also has the
+// guide's values, as my-values.yaml.
+type terminal struct {
+	*testing.T
+	cluster *localkube.Cluster
+	guide   *guide
+	dir     string
+}
+
+func withCluster(t *testing.T, test func(terminal)) {
+	if err := localkube.Available(); err != nil {
+		if *wholeGuide {
+			t.Fatal(err)
+		}
+		t.Skipf("needs Linux, root and the tools from .ci/install: %v", err)
+	}
+	term := terminal{T: t, dir: t.TempDir()}
+	var programs proctest.Binaries
+	t.Cleanup(func() { _ = programs.Remove() })
+	image := localkube.Image{
+		Binary: programs.Leasenode(t), Entrypoint: "/leasenode",
+		Env: regexp.MustCompile(`LEASENODE_\w+=\S+`).FindAllString(term.read("deploy/image/Dockerfile"), -1),
+	}
+	t.Setenv(proctest.DirEnv, filepath.Dir(image.Binary))
+	t.Setenv("PATH", filepath.Dir(image.Binary)+":"+os.Getenv("PATH"))
+	localkube.Run(t, image, func(cluster *localkube.Cluster) {
+		term.cluster, term.guide = cluster, parseGuide(term.read("deploy/kubernetes/README.md"))
+		deploy, err := filepath.Abs(repository + "/deploy")
+		term.check(err)
+		term.check(os.Symlink(deploy, term.path("deploy")))
+		term.write("my-values.yaml", term.block("Authentication and permissions", "policy:"))
+		term.sh("kubectl create namespace orders; kubectl -n orders create serviceaccount worker")
+		term.sh("kubectl -n orders create token worker --audience=leasenode >token")
+		test(term)
+	})
+}
+
+func (t terminal) run(name string, test func(terminal)) bool {
+	return t.Run(name, func(sub *testing.T) {
+		t.T = sub
+		test(t)
+	})
+}
+
+// try runs a script until a command fails, and returns its output.
+func (t terminal) try(script string) (string, error) {
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, "bash", "-euo", "pipefail", "-c", script)
+	cmd.Dir, cmd.WaitDelay = t.dir, 10*time.Second
+	out, err := cmd.CombinedOutput()
+	return strings.TrimSpace(string(out)), err
+}
+
+// sh requires a script to succeed.
+func (t terminal) sh(script string) string {
+	t.Helper()
+	t.Logf("%s $ %s", time.Now().Format(time.TimeOnly), script)
+	out, err := t.try(script)
+	if err != nil {
+		state, _ := t.try("kubectl get pods,jobs,pvc; kubectl events --types=Warning | tail")
+		t.Fatalf("%v\n%s\n\n%s", err, out, state)
+	}
+	return out
+}
+
+// fails requires a script to fail with reason in its output.
+func (t terminal) fails(reason, script string) {
+	t.Helper()
+	if out, err := t.try(script); err == nil || !strings.Contains(strings.ToLower(out), reason) {
+		t.Fatalf("%s: want a failure with %q, got %v\n%s", script, reason, err, out)
+	}
+}
+
+// await repeats a script until it succeeds with want in its output.
+func (t terminal) await(want, script string) {
+	t.Helper()
+	t.Logf("waiting for %q from: %s", want, script)
+	for deadline := time.Now().Add(timeout); ; time.Sleep(time.Second) {
+		out, err := t.try(script)
+		if err == nil && strings.Contains(out, want) {
+			return
+		}
+		if time.Now().After(deadline) {
+			t.Fatalf("%v\n%s", err, out)
+		}
+	}
+}
+
+// unchanged requires the output of a script to be the same before and after action.
+func (t terminal) unchanged(script string, action func()) {
+	t.Helper()
+	before := t.sh(script)
+	action()
+	if after := t.sh(script); after != before || before == "" {
+		t.Fatalf("%s: got %q, then %q", script, before, after)
+	}
+}
+
+// saveSecret writes the Secret leasenode-NAME-tls to the directory NAME.
+func (t terminal) saveSecret(name string) {
+	t.Helper()
+	t.sh(strings.ReplaceAll(`mkdir -p NAME; kubectl get secret leasenode-NAME-tls --template '{{range $k, $v := .data}}{{println $k $v}}{{end}}' |
+		while read -r file data; do base64 -d <<<"$data" >NAME/$file; done`, "NAME", name))
+}
+
+func (t terminal) path(name string) string { return filepath.Join(t.dir, name) }
+
+func (t terminal) write(name, text string) { t.check(os.WriteFile(t.path(name), []byte(text), 0o600)) }
+
+// read returns a file of the repository.
+func (t terminal) read(name string) string {
+	text, err := os.ReadFile(filepath.Join(repository, name))
+	t.check(err)
+	return string(text)
+}
+
+func (t terminal) check(err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}

@@ -1,0 +1,81 @@
+package guidetest
+
+import (
+	"crypto"
+	"crypto/rsa"
+	"crypto/sha256"
+	"encoding/base64"
+	"encoding/json"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+)
+
+const acquire = "leasenode acquire --endpoints=leasenode:7201 --timeout=1m --tls-ca=server/ca.crt --owner=a "
+
+// TestSecureInstall installs the chart with the guide's policy and every optional identity.
+func TestSecureInstall(t *testing.T) {
+	withCluster(t, func(t terminal) {
+		t.cluster.Define("monitoring.coreos.com", "ServiceMonitor")
+		t.cluster.Define("monitoring.coreos.com", "PrometheusRule")
+		t.sh(install + "--values my-values.yaml --set backup.enabled=true,serviceMonitor.enabled=true,prometheusRule.enabled=true")
+		t.expectVoters(3)
+		t.backUp()
+		t.fails("violates podsecurity", "kubectl run unrestricted --image=leasenode")
+		for _, name := range []string{"peer", "server", "metrics", "backup"} {
+			t.saveSecret(name)
+		}
+		t.run("certificates", testCertificates)
+		t.run("tokens", testTokens)
+	})
+}
+
+func testCertificates(t terminal) {
+	for name, want := range map[string]struct{ acquire, metrics string }{
+		"metrics": {"does not have permission", "200"},
+		"backup":  {"does not have permission", "403"},
+		"server":  {"unauthenticated", "401"}, // it has no common name
+	} {
+		t.fails("differ", "cmp peer/ca.crt "+name+"/ca.crt")
+		t.fails(want.acquire, fmt.Sprintf(acquire+"orders/7 --tls-cert=%s/tls.crt --tls-key=%[1]s/tls.key", name))
+		t.await(want.metrics, fmt.Sprintf("cd %s; curl -sS -o /dev/null -w '%%{http_code}' --cacert ca.crt --cert tls.crt --key tls.key "+
+			"--connect-to ::leasenode-0.leasenode-peers: https://leasenode:7301/metrics", name))
+	}
+}
+
+func testTokens(t terminal) {
+	token := t.sh("cat token")
+	t.sh(acquire + "orders/1 --token-file=token")
+	t.fails("does not have permission", acquire+"billing/1 --token-file=token")
+	t.write("resigned", t.resign(token, "jti", "another"))
+	t.sh(acquire + "orders/2 --token-file=resigned")
+	for name, bad := range map[string]string{
+		"expired":        t.resign(token, "exp", time.Now().Add(-time.Second).Unix()),
+		"unsigned":       base64.RawURLEncoding.EncodeToString([]byte(`{"alg":"none"}`)) + "." + strings.Split(token, ".")[1] + ".",
+		"wrong-audience": t.sh("kubectl -n orders create token worker --audience=other"),
+		"wrong-issuer":   t.resign(token, "iss", "https://other.example"),
+	} {
+		t.write(name, bad)
+		t.fails("unauthenticated", acquire+"orders/3 --token-file="+name)
+	}
+}
+
+// resign changes a claim and signs the token with the API server's key. The server itself issues no
+// token for less than ten minutes.
+func (t terminal) resign(token, claim string, value any) string {
+	t.Helper()
+	parts := strings.Split(token, ".")
+	payload, err := base64.RawURLEncoding.DecodeString(parts[1])
+	t.check(err)
+	var claims map[string]any
+	t.check(json.Unmarshal(payload, &claims))
+	claims[claim] = value
+	payload, err = json.Marshal(claims)
+	t.check(err)
+	signed := parts[0] + "." + base64.RawURLEncoding.EncodeToString(payload)
+	digest := sha256.Sum256([]byte(signed))
+	signature, err := rsa.SignPKCS1v15(nil, t.cluster.TokenKey, crypto.SHA256, digest[:])
+	t.check(err)
+	return signed + "." + base64.RawURLEncoding.EncodeToString(signature)
+}
