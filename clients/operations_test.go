@@ -77,6 +77,10 @@ func scenarioMembership(t *testing.T, l language) {
 	d, r := l.startRelayed(t, driverConfig{TTLMs: procedureTTLMs}, cluster)
 	d.do(driverRequest{Op: "run", Key: scenarioKey}, "started")
 
+	if l.name != "Go" {
+		r.await(requests, "sec-leasenode-client") // so that the relay may have any host name
+	}
+
 	added := &cluster.Nodes[1]
 	cluster.Command = func(int) proccluster.Command {
 		return proccluster.Command{Path: cluster.Binary, Args: added.JoinArgs(cluster.Nodes[:1])}

@@ -68,7 +68,7 @@ func (c *Cluster) connectNode(i int, _ *node.Config, deps *node.Deps) {
 	}
 }
 
-// Endpoints returns the gRPC address of each node, as host:port. Restarts do not change them.
+// Endpoints returns the host:port of each node, for gRPC and HTTP. Restarts do not change them.
 func (c *Cluster) Endpoints() []string { return slices.Clone(c.nodes.APIs) }
 
 // Client returns a new client for all nodes, which is closed when the test ends. Its hedge delay

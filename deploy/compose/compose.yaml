@@ -45,6 +45,9 @@ services:
     <<: *node
     environment: {<<: *node-environment, LEASENODE_ID: n1, LEASENODE_PEER_ADDR: n1:7101, LEASENODE_API_ADDR: n1:7201}
     volumes: [n1:/var/lib/leasenode]
+    # For the host, on a free port: docker compose port n1 7201
+    networks: [cluster, outside]
+    ports: ["127.0.0.1::7201"]
   n2:
     <<: *node
     environment: {<<: *node-environment, LEASENODE_ID: n2, LEASENODE_PEER_ADDR: n2:7101, LEASENODE_API_ADDR: n2:7201}

@@ -153,7 +153,7 @@ class Transport:
     async def open(self, url: str, request: Request) -> AsyncIterator[Stream]:
         """Sends a request. Every failure, including one in the block, becomes a LeaseError."""
         headers = request.headers | await self.token.header()
-        headers["Sec-Leasenode-Client"] = "python"  # not a web page, so the node accepts any host name
+        headers["sec-leasenode-client"] = "python"  # not a web page, so the node accepts any host name
         request.sent = True
         pin, floor = self.identity.pin, self.identity.pin.index
         if pin.rollback:  # change nothing there; only look for a restored cluster
