@@ -58,8 +58,6 @@ cluster. The new cluster grants leases immediately, so stop the old holders firs
 			return err
 		case file != "" || empty:
 			return a.initAndRestore(ctx, file, options)
-		case cmd.Flags().Changed("restore"): // an unset shell variable must not start epochs at 1
-			return usagef("--restore requires a file name")
 		case flags != restoreFlags{}:
 			return usagef("--jump, --hold-off and --no-holders-left require --restore or --restore-empty")
 		}

@@ -8,7 +8,7 @@ import (
 // None of these may create a cluster that starts at epoch 1.
 func TestInitChecksRestoreFlagsFirst(t *testing.T) {
 	for flags, want := range map[string]string{
-		"--restore=":                      "requires a file name",
+		"--restore=":                      "--restore is empty",
 		"--restore missing.backup":        "missing.backup",
 		"--hold-off 1m":                   "require --restore",
 		"--restore-empty --hold-off 0s":   "must be positive",
