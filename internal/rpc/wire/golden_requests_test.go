@@ -95,6 +95,7 @@ func goldenReads() []golden {
 		unread("rejections", &leasepb.RejectionsRequest{Prefix: []byte("p"), PageSize: 7}),
 		unread("status", &leasepb.StatusRequest{}),
 		unread("init", &leasepb.InitRequest{EpochFloor: 1 << 40, DryRun: true, ExpectedId: "c1"}),
+		unread("init for a restore", &leasepb.InitRequest{AwaitRestore: true}),
 		unread("init is done", &leasepb.InitResponse{Id: "c1", Existed: true}),
 		unread("get settings", &leasepb.GetSettingsRequest{}),
 		unread("change settings", &leasepb.ChangeSettingsRequest{Settings: map[string]uint64{"max-keys": 1 << 40}}),
