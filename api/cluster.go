@@ -104,6 +104,7 @@ func (s *clusterServer) Status(ctx context.Context, _ *leasepb.StatusRequest) (*
 	}
 	states := s.node.CollectStatus(ctx, members)
 	now, _ := s.node.Backend().Clock()
+	maxKeys := s.node.Backend().MaxKeys() // first: if it is set, restoring reflects the first entry
 	holdOff, restoring := s.node.Backend().Restoring()
 	condition := s.node.condition()
 	response := &leasepb.StatusResponse{
@@ -114,7 +115,7 @@ func (s *clusterServer) Status(ctx context.Context, _ *leasepb.StatusRequest) (*
 		MissingPeers: s.node.Backend().MissingPeers(),
 		Mismatches:   s.node.Backend().Mismatches(),
 		Keys:         s.node.Backend().Keys(),
-		MaxKeys:      s.node.Backend().MaxKeys(),
+		MaxKeys:      maxKeys,
 
 		EntryVersion: s.node.Backend().Settings()[entryVersionSetting],
 		TestClock:    s.node.TestClock,

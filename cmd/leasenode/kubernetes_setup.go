@@ -57,7 +57,7 @@ other pods are voters. It retries until it succeeds, or exits with code 2 if it 
 	cmd.Flags().Uint64Var(&s.epochFloor, "epoch-floor", 0, "start all epochs above this number")
 	cmd.Flags().StringVar(&s.file, "restore", "", "create the cluster from this backup file")
 	cmd.Flags().StringVar(&s.lostCluster, "restore-empty", "", "replace the lost cluster with this ID, without a backup")
-	cmd.MarkFlagsMutuallyExclusive("epoch-floor", "restore", "restore-empty")
+	cmd.MarkFlagsMutuallyExclusive("restore", "restore-empty")
 	flags.register(cmd)
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		host, _ := lookup(a.env, "KUBERNETES_SERVICE_HOST")
@@ -142,16 +142,23 @@ func (s *releaseSetup) leaderStatus(ctx context.Context, c clusterClient) (clien
 	if err != nil || awaitsInit(v.Status) {
 		return v.Status, err
 	}
-	if !v.hasLeader() || v.MaxKeys == 0 { // a new cluster has not applied its first entry
+	if !v.hasLeader() {
 		return client.Status{}, fmt.Errorf("cluster %s has no leader", v.ClusterID)
 	}
-	return s.queryEndpoint(ctx, v.leader().APIAddr)
+	status, err := s.queryEndpoint(ctx, v.leader().APIAddr)
+	if err == nil && status.MaxKeys == 0 { // it does not report an awaited restore yet
+		err = fmt.Errorf("the leader of cluster %s has not applied its first entry", v.ClusterID)
+	}
+	return status, err
 }
 
 // initialize creates a cluster on empty volumes, if the record allows it.
 func (s *releaseSetup) initialize(ctx context.Context, c clusterClient) error {
 	origin := s.origin()
-	req := lease.InitRequest{EpochFloor: s.epochFloor, AwaitRestore: origin != originInit, DryRun: true}
+	req := lease.InitRequest{AwaitRestore: origin != originInit, DryRun: true}
+	if !req.AwaitRestore {
+		req.EpochFloor = s.epochFloor
+	}
 	proposed, err := s.requestInit(ctx, c, req)
 	if err != nil || proposed.Existed {
 		return err
@@ -198,10 +205,12 @@ func (s *releaseSetup) complete(ctx context.Context, c clusterClient, status cli
 		err = s.release.Record(ctx, kube.Cluster{Origin: originInit, ID: status.ClusterID})
 	}
 	origin, incomplete := s.origin(), status.Restoring && status.HoldOff == 0
+	// A rollback can bring back the values of an earlier cluster, whose restore must not be repeated.
+	outdated := origin == originInit || clusters[origin] != "" && clusters[origin] != status.ClusterID
 	switch {
 	case err != nil:
 		return err
-	case origin == originInit && incomplete:
+	case outdated && incomplete:
 		return permanentf("the restore of cluster %s is incomplete: set its backup values again", status.ClusterID)
 	case origin == originInit, clusters[origin] != "" && !incomplete: // the file may be gone by now
 		return nil
@@ -213,9 +222,12 @@ func (s *releaseSetup) complete(ctx context.Context, c clusterClient, status cli
 }
 
 func (s *releaseSetup) planRestore() (restore *backup.Restore, err error) {
-	if s.file != "" {
+	switch {
+	case s.file != "":
 		restore, err = backup.Prepare(s.file, s.options)
-	} else {
+	case s.epochFloor >= max(s.options.Jump, uint64(s.options.Now.UnixMicro())):
+		err = fmt.Errorf("epochFloor %d is ahead of the clock: add a --jump above every epoch granted so far to backup.restoreArgs", s.epochFloor)
+	default:
 		restore, err = backup.PrepareEmpty(s.lostCluster, s.options)
 	}
 	if err != nil {

@@ -46,7 +46,7 @@ func (f *fakeRelease) change(what string) error {
 
 func (f *fakeRelease) Init(_ context.Context, req lease.InitRequest) (lease.InitResult, error) {
 	if req.DryRun {
-		return lease.InitResult{ClusterID: "new"}, nil
+		return lease.InitResult{ClusterID: "new"}, req.Validate()
 	}
 	return lease.InitResult{}, f.change(fmt.Sprintf("init %s restore=%t", req.ExpectedID, req.AwaitRestore))
 }
@@ -108,6 +108,7 @@ func TestKubernetesSetupChanges(t *testing.T) {
 		record                       record
 		job, fails, file, lost, want string
 		surplus                      int
+		floor, jump                  uint64
 		permanent                    bool
 	}{
 		"first install":           {want: "record map[init:new], init new restore=false"},
@@ -123,6 +124,9 @@ func TestKubernetesSetupChanges(t *testing.T) {
 		"missing backup":          {file: "gone", permanent: true},
 		"interrupted restore":     {status: restoring, lost: "old", record: record{"restore-empty.old": "new"}, want: "restore"},
 		"abandoned restore":       {status: restoring, record: record{"restore.gone": "new"}, permanent: true},
+		"rollback in a restore":   {status: restoring, lost: "old", record: record{"restore-empty.old": "second", "restore.newer": "new"}, permanent: true},
+		"restore below the floor": {lost: "old", floor: 1 << 59, permanent: true},
+		"jump above the floor":    {lost: "old", floor: 1 << 59, jump: 1 << 60, want: "record map[restore-empty.old:new], init new restore=true"},
 		"sync after restore":      {status: running, file: "gone", record: record{"restore.gone": "new"}},
 		"restored volumes lost":   {lost: "old", record: record{"restore-empty.old": "second"}, permanent: true},
 		"shrink":                  {status: running, record: record{}, surplus: 2, want: "remove n-3, remove n-4, delete data-n-3, delete data-n-4"},
@@ -132,12 +136,23 @@ func TestKubernetesSetupChanges(t *testing.T) {
 			f := &fakeRelease{fakeCluster: fakeCluster{status: c.status}, job: c.job, record: c.record, fails: c.fails}
 			s := f.setup(t)
 			s.file, s.lostCluster, s.replicas = c.file, c.lost, maxReplicas-c.surplus
+			s.epochFloor, s.options.Jump = c.floor, c.jump
 			err := s.attempt(t.Context(), f)
 			f.mu.Lock()
 			defer f.mu.Unlock()
 			check(t, "changes", strings.Join(f.changes, ", "), c.want)
 			check(t, fmt.Sprintf("%v: permanent", err), exitCode(err) == exitUsage, c.permanent)
 		})
+	}
+}
+
+// A follower can apply the first entry before the leader, which until then reports no restore.
+func TestKubernetesSetupWaitsForTheLeadersFirstEntry(t *testing.T) {
+	status := client.Status{ClusterID: "new", Leader: "n-0", Members: []client.Member{{ID: "n-0", Healthy: true}}}
+	leader := &fakeRelease{fakeCluster: fakeCluster{status: status}}
+	status.MaxKeys, status.Restoring = 1, true
+	if got, err := leader.setup(t).leaderStatus(t.Context(), fakeCluster{status: status}); err == nil {
+		t.Errorf("accepted a status with Restoring = %t", got.Restoring)
 	}
 }
 

@@ -19,7 +19,7 @@ clusterDomain: cluster.local
 # Maximum number of keys when the cluster is initialized. Later: leasenode settings set max-keys=N.
 maxKeys: 1000000
 # A new cluster starts all epochs above this number. Quote it, because Helm rounds large numbers.
-# See docs/operations/deployment.md. Ignored in a restore.
+# See docs/operations/deployment.md. Keep it set: backup.restoreEmpty checks it.
 epochFloor: "0"
 
 # Additional "leasenode serve" flags, such as ["--log-store=wal"]. See docs/reference/cli.md.

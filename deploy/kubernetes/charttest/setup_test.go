@@ -66,7 +66,7 @@ func TestBackupClaimIsNotSelectedAsDataVolume(t *testing.T) {
 
 func TestEpochFloorIsNotRounded(t *testing.T) {
 	for floor, want := range map[any]string{5e6: "5000000", "1152921504606846975": "1152921504606846975"} {
-		job := only[*batch.Job](t, objects(t, "leasenode", values{"epochFloor": floor}))
+		job := only[*batch.Job](t, objects(t, "leasenode", values{"epochFloor": floor, "backup": values{"restoreEmpty": "0a"}}))
 		if args := job.Spec.Template.Spec.Containers[0].Args; !slices.Contains(args, "--epoch-floor="+want) {
 			t.Errorf("epochFloor %v: %q", floor, args)
 		}

@@ -9,9 +9,8 @@
 {{- $args = concat $args (list (printf "--restore-empty=%s" $values.backup.restoreEmpty)) $values.backup.restoreArgs -}}
 {{- else if $values.backup.restore -}}
 {{- $args = concat $args (list (printf "--restore=/backups/%s" $values.backup.restore)) $values.backup.restoreArgs -}}
-{{- else -}}
-{{- $args = append $args (printf "--epoch-floor=%v" (ternary $values.epochFloor (int64 $values.epochFloor) (kindIs "string" $values.epochFloor))) -}}
 {{- end -}}
+{{- $args = append $args (printf "--epoch-floor=%v" (ternary $values.epochFloor (int64 $values.epochFloor) (kindIs "string" $values.epochFloor))) -}}
 # The command retries by itself, and exits with code 2 if that cannot help.
 podFailurePolicy:
   rules:
