@@ -63,42 +63,30 @@ It needs a quorum, never creates a cluster, and runs until it is stopped.`,
 	return cmd
 }
 
-// joinCluster makes node a voter, unless it is one.
+// joinCluster makes node a voter, unless it is one. A pending node has no status of its own, so only
+// the cluster can report it.
 func (a *app) joinCluster(ctx context.Context, c clusterClient, node client.Member) error {
-	status, err := a.nodeStatus(ctx, node)
-	switch {
+	query, cancel := a.withTimeout(ctx, 0)
+	defer cancel()
+	switch v, err := a.queryCluster(query, c); {
 	case err != nil:
 		return err
-	case awaitsInit(status): // a replacement also adds a node that is not a member
-		if err := a.requireCluster(ctx, c); err != nil {
-			return err
-		}
+	case awaitsInit(v.Status): // the nodes' own error suggests "leasenode init", which would bypass the record
+		return errors.New("no cluster found: see the log of the setup Job")
+	case slices.ContainsFunc(v.Pending, func(m client.Member) bool { return m.ID == node.ID }):
+		// A replacement also adds a node that is not a member.
 		if err := a.addMember(ctx, c, lease.MemberChange{Action: lease.MemberReplace, ID: node.ID}, false); err != nil {
 			return err
 		}
-		// The replacement does nothing while the leader still considers the old member alive.
-		if status, err = a.nodeStatus(ctx, node); err == nil && awaitsInit(status) {
-			return fmt.Errorf("%s has not joined yet", node.ID)
-		}
+	}
+	if err := a.checkJoined(ctx, node); err != nil { // the voter of that name may be its predecessor
 		return err
-	default: // an earlier attempt may have left a learner
-		return a.changeMember(ctx, c, lease.MemberChange{Action: lease.MemberPromote, ID: node.ID})
 	}
+	// An earlier attempt may have left a learner.
+	return a.changeMember(ctx, c, lease.MemberChange{Action: lease.MemberPromote, ID: node.ID})
 }
 
-// requireCluster returns an error if the nodes are empty. Their own error suggests "leasenode init",
-// which would bypass the record.
-func (a *app) requireCluster(ctx context.Context, c clusterClient) error {
-	ctx, cancel := a.withTimeout(ctx, 0)
-	defer cancel()
-	v, err := a.queryCluster(ctx, c)
-	if err == nil && awaitsInit(v.Status) {
-		return errors.New("no cluster found: see the log of the setup Job")
-	}
-	return err
-}
-
-// awaitDataLoss returns when node runs without data, or when ctx ends.
+// awaitDataLoss returns when node may have lost its data, or when ctx ends.
 func (a *app) awaitDataLoss(ctx context.Context, node client.Member) {
 	for {
 		select {
@@ -106,16 +94,21 @@ func (a *app) awaitDataLoss(ctx context.Context, node client.Member) {
 			return
 		case <-time.After(joinPollInterval):
 		}
-		if status, err := a.nodeStatus(ctx, node); err == nil && awaitsInit(status) {
+		if a.checkJoined(ctx, node) != nil {
 			return
 		}
 	}
 }
 
-func (a *app) nodeStatus(ctx context.Context, node client.Member) (client.Status, error) {
+// checkJoined returns an error unless node confirms that it belongs to a cluster.
+func (a *app) checkJoined(ctx context.Context, node client.Member) error {
 	ctx, cancel := a.withTimeout(ctx, 0)
 	defer cancel()
-	return a.queryEndpoint(ctx, node.APIAddr)
+	status, err := a.queryEndpoint(ctx, node.APIAddr)
+	if err == nil && awaitsInit(status) {
+		return fmt.Errorf("%s has not joined yet", node.ID)
+	}
+	return err
 }
 
 // converge repeats attempt until it succeeds or fails with [exitUsage], and logs each new error.
