@@ -72,3 +72,12 @@ func TestEpochFloorIsNotRounded(t *testing.T) {
 		}
 	}
 }
+
+func TestValuesCannotDisableTheHoldOff(t *testing.T) {
+	for flag, valid := range map[string]bool{"--hold-off=1h": true, "--no-holders-left": false} {
+		_, err := render("leasenode", values{"backup": values{"restore": "a.backup", "restoreArgs": []any{flag}}})
+		if (err == nil) != valid {
+			t.Errorf("%s: %v", flag, err)
+		}
+	}
+}

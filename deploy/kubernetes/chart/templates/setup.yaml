@@ -5,6 +5,8 @@
 {{- $args := list "kubernetes" "setup" $name "--namespace=$(POD_NAMESPACE)" "--credentials=/etc/leasenode/kubernetes" (printf "--job=%s" .job) (printf "--replicas=%d" (int $values.replicas)) -}}
 {{- if and $values.backup.restore $values.backup.restoreEmpty -}}
 {{- fail "set only one of backup.restore and backup.restoreEmpty" -}}
+{{- else if contains "--no-holders-left" (join " " $values.backup.restoreArgs) -}}
+{{- fail "backup.restoreArgs: --no-holders-left would also apply to later restores; run leasenode backup end-hold-off after this one" -}}
 {{- else if $values.backup.restoreEmpty -}}
 {{- $args = concat $args (list (printf "--restore-empty=%s" $values.backup.restoreEmpty)) $values.backup.restoreArgs -}}
 {{- else if $values.backup.restore -}}
