@@ -45,7 +45,7 @@ PARALLEL_PACKAGES = -p $$(($(CPUS) + 2))
 SHORT_FLAGS = -short $(PARALLEL_PACKAGES) -parallel $$((2 * $(CPUS))) -timeout 15m
 
 # The slowest packages start first, so that none runs alone at the end.
-SLOW_PACKAGES = ./raftnet ./internal/consensus/storage ./jepsen-like/internal/sim ./internal/app/node
+SLOW_PACKAGES = ./raftnet ./internal/consensus/storage ./jepsen-like/internal/sim ./internal/test/integration
 LONG_PACKAGES = ./internal/test/crashtest ./internal/test/mutants ./clients $(SLOW_PACKAGES)
 
 .PHONY: test
@@ -64,7 +64,7 @@ test-slow: test-binaries $(TYPESCRIPT) ## run the tests that the last "make test
 
 # The packages in bench put clusters under load, so they run one at a time.
 MODULE_FLAGS = -timeout 20m $$([ $$dir != bench ] || echo -p 1)
-BROWSER_TESTS = internal/server/webui/browsertest
+BROWSER_TESTS = node/internal/webui/browsertest
 .PHONY: test-modules
 test-modules: test-binaries ## test the other Go modules; MODULES=examples/tenants selects one
 	$(if $(filter $(BROWSER_TESTS),$(MODULES)),cd $(BROWSER_TESTS) && npm ci --no-audit --no-fund)
@@ -76,7 +76,7 @@ test-clients: test-binaries $(TYPESCRIPT) ## test the TypeScript and Python clie
 
 # The race detector would only slow these packages down: they process files or histories, or test
 # other programs. The simulation runs the checker's concurrent search under the detector.
-PLAIN_PACKAGES = ./clients ./deploy/containertest ./docs/spec ./internal/app/inspect \
+PLAIN_PACKAGES = ./clients ./deploy/containertest ./docs/spec ./node/inspect \
 	$(addprefix ./internal/test/,importrules mutants proctest repo) \
 	$(addprefix ./jepsen-like/internal/,check model report sim/coverage)
 RACE_PACKAGES = $(filter-out $(shell $(GO) list $(PLAIN_PACKAGES)),$(shell $(GO) list $(SLOW_PACKAGES) ./...))

@@ -28,5 +28,5 @@
 // goroutines. Lease requests are logged only at debug level, because keys, owners and attributes
 // are user data.
 //
-// Package internal/app/node assembles the servers. Start reading at [NewPublicServer] and route.go.
+// Package node assembles the servers. Start reading at [NewPublicServer] and route.go.
 package api

@@ -10,10 +10,10 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"github.com/leasenode/leasenode/internal/app/node"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/jepsen-like/internal/control"
 	"github.com/leasenode/leasenode/jepsen-like/internal/faulty"
+	"github.com/leasenode/leasenode/node"
 	"github.com/leasenode/leasenode/raftnet"
 )
 

@@ -252,7 +252,7 @@ func TestAHandoffCostsOneEntry(t *testing.T) {
 
 func TestTooManyWaiters(t *testing.T) {
 	if testing.Short() {
-		t.Skip("the race detector takes long for so many; internal/app/node has a test of their bound in bytes")
+		t.Skip("the race detector takes long for so many; node has a test of their bound in bytes")
 	}
 	withHeldKey(t, 1, func(t *testing.T, c *cluster, l *member) {
 		ctx, cancel := context.WithCancel(context.Background())

@@ -16,10 +16,10 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/internal/app/node"
 	"github.com/leasenode/leasenode/internal/test/nodetest"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/node"
 )
 
 const (

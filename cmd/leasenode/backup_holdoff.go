@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/leasenode/leasenode/internal/app/backup"
+	"github.com/leasenode/leasenode/node/backup"
 )
 
 func (a *app) backupEndHoldOffCommand() *cobra.Command {

@@ -8,10 +8,10 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/leasenode/leasenode/internal/app/inspect"
-	"github.com/leasenode/leasenode/internal/app/node"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/node"
+	"github.com/leasenode/leasenode/node/inspect"
 )
 
 func TestCheckOfWhatIsNoNode(t *testing.T) {

@@ -85,7 +85,7 @@ func TestConformance(t *testing.T) {
 // epochs do not begin at 1.
 func TestConformanceOfACluster(t *testing.T) {
 	if testing.Short() {
-		t.Skip("TestConformance of internal/app/node runs the checks on real nodes, too")
+		t.Skip("TestConformance of node runs the checks on real nodes, too")
 	}
 	t.Parallel()
 	d := startStopped(t, 3)

@@ -17,9 +17,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/devcluster"
-	"github.com/leasenode/leasenode/internal/app/node"
 	"github.com/leasenode/leasenode/internal/base/logqueue"
 	"github.com/leasenode/leasenode/internal/base/quote"
+	"github.com/leasenode/leasenode/node"
 )
 
 // devStartTimeout is how long the nodes may take to become healthy, unless --timeout is

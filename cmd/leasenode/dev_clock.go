@@ -11,9 +11,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/devcluster"
-	"github.com/leasenode/leasenode/internal/app/node"
 	"github.com/leasenode/leasenode/internal/base/parentpipe"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/node"
 )
 
 func (a *app) devAdvanceCommand(plan *devcluster.Plan) *cobra.Command {

@@ -87,9 +87,9 @@ func defaultText(f *pflag.Flag) string {
 func TestExitCodesAreThoseOfTheDocuments(t *testing.T) {
 	constant := regexp.MustCompile(`(?m)^\s+[eE]xit[A-Z]\w*\s*= (\d+)`)
 	for source, page := range map[string]string{
-		"errors.go":                       "reference/exit-codes.md",
-		"../../internal/app/node/exit.go": "reference/exit-codes.md",
-		"internal/lockrun/command.go":     "reference/exit-codes.md",
+		"errors.go":                   "reference/exit-codes.md",
+		"../../node/exit.go":          "reference/exit-codes.md",
+		"internal/lockrun/command.go": "reference/exit-codes.md",
 	} {
 		found := constant.FindAllStringSubmatch(readText(t, source), -1)
 		if len(found) == 0 {
@@ -115,7 +115,7 @@ func TestFieldsAreThoseOfTheDocuments(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	sources = append(sources, "../../internal/app/inspect/result.go")
+	sources = append(sources, "../../node/inspect/result.go")
 	seen := 0
 	for _, source := range sources {
 		if strings.HasSuffix(source, "_test.go") {

@@ -8,9 +8,9 @@ import (
 
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/devcluster"
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/internal/app/node"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/tenant"
+	"github.com/leasenode/leasenode/node"
 )
 
 // Exit codes. Scripts rely on them.

@@ -38,7 +38,7 @@ func TestACommandThatIsPartlyDoneIsUnknown(t *testing.T) {
 	for name, args := range map[string][]string{
 		"add":     {"member", "add", "n2"},
 		"replace": {"member", "replace", "n2"},
-		"restore": {"backup", "restore", "../../internal/app/node/testdata/golden/v0.1.0/bolt.backup"},
+		"restore": {"backup", "restore", "../../internal/test/integration/testdata/golden/v0.1.0/bolt.backup"},
 		"retire":  append([]string{"retire"}, slices.Repeat([]string{"k"}, lease.MaxBatchRetire+1)...),
 	} {
 		for changes, want := range []lease.Code{lease.CodeUnavailable, lease.CodeOutcomeUnknown} {

@@ -15,8 +15,8 @@
 // connect.go, and prints through output.go and errors.go. Larger commands are implemented in
 // separate packages:
 //
-//	serve  internal/app/node
-//	check  internal/app/inspect
+//	serve  node
+//	check  node/inspect
 //	dev    cmd/leasenode/internal/devcluster
 //	lock   cmd/leasenode/internal/lockrun
 package main

@@ -8,7 +8,7 @@ import (
 	"github.com/KimMachineGun/automemlimit/memlimit"
 	"github.com/hashicorp/go-hclog"
 
-	"github.com/leasenode/leasenode/internal/app/node"
+	"github.com/leasenode/leasenode/node"
 )
 
 // memoryLimit returns the cgroup memory limit in bytes, or 0 if there is none.

@@ -12,7 +12,7 @@ import (
 	"github.com/KimMachineGun/automemlimit/memlimit"
 	"github.com/hashicorp/go-hclog"
 
-	"github.com/leasenode/leasenode/internal/app/node"
+	"github.com/leasenode/leasenode/node"
 )
 
 // TestFitMemory holds what a node makes of the limit of its container, and that it changes

@@ -16,9 +16,9 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/spf13/cobra"
 
-	"github.com/leasenode/leasenode/internal/app/node"
 	"github.com/leasenode/leasenode/internal/base/parentpipe"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
+	"github.com/leasenode/leasenode/node"
 )
 
 // pidFile holds the process ID of a running node, in its data directory.

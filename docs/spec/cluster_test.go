@@ -13,9 +13,9 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/leasenode/leasenode/fsm"
-	"github.com/leasenode/leasenode/internal/app/backup"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/node/backup"
 )
 
 // cluster drives a real state machine, in place of raft and the leader.

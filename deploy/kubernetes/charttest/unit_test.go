@@ -10,8 +10,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/leasenode/leasenode/internal/app/node"
 	"github.com/leasenode/leasenode/internal/test/porttest"
+	"github.com/leasenode/leasenode/node"
 )
 
 const (

@@ -13,8 +13,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/app/backup"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/node/backup"
 )
 
 // The disks of a cluster fill up in the middle of a restore: it ends with an error, and goes on where

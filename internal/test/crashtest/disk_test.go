@@ -13,10 +13,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/app/node"
 	"github.com/leasenode/leasenode/internal/base/proccluster"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/node"
 )
 
 var kills = flag.Int("kills", 0, "how often TestKilledAtRandomInstants kills a node; 0 for 60, and 6 under -short")

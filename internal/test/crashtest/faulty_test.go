@@ -12,8 +12,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"github.com/leasenode/leasenode/internal/app/node"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
+	"github.com/leasenode/leasenode/node"
 )
 
 // faultyBackend is a disk whose writes hang for ever, or fail, once told so.

@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/app/node"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/node"
 )
 
 // wipe empties the directory of node i, which does not run.

@@ -12,11 +12,11 @@ import (
 	"github.com/hashicorp/raft"
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/leasenode/leasenode/internal/app/node"
 	"github.com/leasenode/leasenode/internal/base/proccluster"
 	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/node"
 )
 
 // n3 is the node that fails in the documentation's examples.

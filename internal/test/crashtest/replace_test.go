@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/internal/app/node"
 	"github.com/leasenode/leasenode/internal/base/proccluster"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/node"
 )
 
 // The commands of an operator replace all three nodes, five times over, while 64 clients write.

@@ -73,7 +73,7 @@ func bans() []ban {
 		{list{"fsm", "raftnet"}, list{grpc, tracing}, "consensus does not depend on the API"},
 		{list{"internal/consensus/storage/..."}, list{"lease"}, "the log is opaque to storage"},
 		{list{"api", "internal/server/..."}, slices.Concat(consensus, list{tracing, "internal/state/eventlog"}), "the API uses the node through interfaces"},
-		{list{"internal/app/node"}, list{"holder/...", "lease/leasetest"}, "the server contains no client or test double"},
+		{list{"node"}, list{"holder/...", "lease/leasetest"}, "the server contains no client or test double"},
 		{list{"lease/leasetest"}, list{"testing"}, "leasenode conformance links it"},
 		{list{"jepsen-like/internal/workload", "jepsen-like/reporter"}, consensus, "a workload is a client of the cluster"},
 		{list{"jepsen-like/internal/check"}, append(list{"holder/...", "lease/leasetest"}, consensus...), "checkers are independent of the code under test"},

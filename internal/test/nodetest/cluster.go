@@ -17,10 +17,10 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/internal/app/node"
 	"github.com/leasenode/leasenode/internal/base/portblock"
 	"github.com/leasenode/leasenode/internal/test/porttest"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/node"
 )
 
 // startTimeout is how long a node may take to start on a busy machine.

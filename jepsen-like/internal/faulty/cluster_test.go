@@ -8,11 +8,11 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/internal/app/node"
 	"github.com/leasenode/leasenode/internal/test/nodetest"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/jepsen-like/internal/faulty"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/node"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

@@ -9,7 +9,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
-	"github.com/leasenode/leasenode/internal/app/node"
+	"github.com/leasenode/leasenode/node"
 	"github.com/leasenode/leasenode/raftnet"
 )
 

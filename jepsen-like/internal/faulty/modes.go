@@ -5,8 +5,8 @@ import (
 	"strings"
 
 	"github.com/leasenode/leasenode/api"
-	"github.com/leasenode/leasenode/internal/app/node"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
+	"github.com/leasenode/leasenode/node"
 )
 
 // Mode is a deliberate bug.

@@ -11,12 +11,12 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"github.com/leasenode/leasenode/internal/app/node"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/jepsen-like/internal/faulty"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/node"
 )
 
 // Each mode violates a guarantee that an unmodified node upholds.

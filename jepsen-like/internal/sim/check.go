@@ -6,10 +6,10 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/leasenode/leasenode/internal/app/node"
 	"github.com/leasenode/leasenode/jepsen-like/internal/check"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
+	"github.com/leasenode/leasenode/node"
 )
 
 // maxDrift is the highest drift that the clock-fast fault adds.

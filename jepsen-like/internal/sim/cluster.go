@@ -14,12 +14,12 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/internal/app/node"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/node"
 	"github.com/leasenode/leasenode/raftnet"
 )
 

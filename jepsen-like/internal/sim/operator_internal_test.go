@@ -8,9 +8,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/app/node"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
+	"github.com/leasenode/leasenode/node"
 )
 
 const (

@@ -19,9 +19,9 @@ import (
 	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/fsm"
 
-	"github.com/leasenode/leasenode/internal/app/node"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
+	"github.com/leasenode/leasenode/node"
 	"github.com/leasenode/leasenode/raftnet"
 )
 

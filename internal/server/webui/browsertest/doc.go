@@ -1,5 +1,0 @@
-// Package browsertest tests the web UI in Chromium. It is a separate module so that the binary does
-// not depend on the browser driver. Run it with:
-//
-//	make test-modules MODULES=internal/server/webui/browsertest
-package browsertest

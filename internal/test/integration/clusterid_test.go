@@ -1,0 +1,281 @@
+package integration_test
+
+import (
+	"context"
+	"errors"
+	"io"
+	"iter"
+	"log/slog"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/internal/test/nodetest"
+	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/node"
+	"github.com/leasenode/leasenode/node/backup"
+)
+
+// site is a fixed address at which single-node clusters come and go.
+type site struct {
+	*nodetest.Cluster
+	t   *testing.T
+	ctx context.Context
+}
+
+func startSite(t *testing.T) *site {
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+	t.Cleanup(cancel)
+	s := &site{t: t, ctx: ctx}
+	s.Cluster = nodetest.New(t, 1, func(int, *node.Config, *node.Deps) {})
+	s.StartNodes()
+	return s
+}
+
+func (s *site) must(err error) {
+	s.t.Helper()
+	if err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+func (s *site) id() string {
+	status, err := s.Client(nil).Status(s.ctx)
+	s.must(err)
+	return status.ClusterID
+}
+
+// snapshot returns a copy of the data directory.
+func (s *site) snapshot() string {
+	s.Stop(0)
+	dir := s.t.TempDir()
+	s.must(os.CopyFS(dir, os.DirFS(s.Config(0).DataDir)))
+	s.Start(0)
+	return dir
+}
+
+func (s *site) revert(snapshot string) {
+	s.Stop(0)
+	s.must(os.RemoveAll(s.Config(0).DataDir))
+	s.must(os.CopyFS(s.Config(0).DataDir, os.DirFS(snapshot)))
+	s.Start(0)
+}
+
+func (s *site) backup() (path string) {
+	path = filepath.Join(s.t.TempDir(), "backup")
+	_, err := backup.Save(path, func(w io.Writer) error { return s.Client(nil).Backup(s.ctx, w) })
+	s.must(err)
+	return path
+}
+
+func (s *site) restore(path string) {
+	r, err := backup.Prepare(path, backup.Options{Now: time.Now(), Jump: 1000, HoldOff: new(time.Duration)})
+	s.must(err)
+	_, err = r.Run(s.ctx, s.Client(nil), func(lease.RestoreProgress) {})
+	s.must(err)
+}
+
+// replace saves a backup, starts a new cluster, and returns a function that restores the backup.
+func (s *site) replace() (restore func()) {
+	path := s.backup()
+	s.Stop(0)
+	s.must(os.RemoveAll(s.Config(0).DataDir))
+	var starting sync.WaitGroup
+	starting.Go(func() { s.Start(0) })
+	_, err := s.Client(nil).Init(s.ctx, lease.InitRequest{})
+	starting.Wait()
+	s.must(err)
+	return func() { s.restore(path) }
+}
+
+func (s *site) acquire(c *client.Client, key string) error {
+	_, err := c.Acquire(s.ctx, lease.AcquireRequest{Key: key, Owner: "o", TTL: time.Hour})
+	return err
+}
+
+func (s *site) get(c *client.Client) error {
+	_, err := c.Get(s.ctx, lease.GetRequest{Key: "k"})
+	return err
+}
+
+// holder returns a holder, and a function that waits until it has logged text.
+func (s *site) holder(c *client.Client) (_ *holder.Holder, awaitLog func(text string)) {
+	log, err := os.Create(filepath.Join(s.t.TempDir(), "log"))
+	s.must(err)
+	h, err := holder.New(c, holder.Config{Owner: "h", TTL: time.Hour, Logger: slog.New(slog.NewTextHandler(log, nil))})
+	s.must(err)
+	s.t.Cleanup(func() { h.Close(); _ = log.Close() })
+	return h, func(text string) {
+		polltest.Eventually(s.t, time.Minute, "a log line with "+text, func() bool { return strings.Contains(string(read(s.t, log.Name())), text) })
+	}
+}
+
+// run runs h for key, and returns a function that waits for it and checks that the epoch is a restored one.
+func (s *site) run(h *holder.Holder, key string) (awaitRestored func()) {
+	var running sync.WaitGroup
+	var err error
+	running.Go(func() {
+		err = h.Run(s.ctx, key, func(_ context.Context, l *holder.Lease) error {
+			if l.Epoch() <= 1000 {
+				return errors.New("accepted a grant from before the restore")
+			}
+			return nil
+		})
+	})
+	s.t.Cleanup(running.Wait)
+	return func() { running.Wait(); s.must(err) }
+}
+
+func TestAnotherClusterRejectsEveryTransport(t *testing.T) {
+	t.Parallel()
+	own, other := startSite(t), startSite(t)
+	want := lease.WrongClusterError{Expected: own.id(), Actual: other.id()}
+	c := other.Client(nil, client.WithClusterID(want.Expected))
+	_, unary := c.List(own.ctx, lease.ListRequest{})
+	_, admin := c.ChangeSettings(own.ctx, map[string]uint64{"max-keys": 5})
+	_, wait := c.Acquire(own.ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Hour, Wait: 20 * time.Millisecond})
+	for name, err := range map[string]error{
+		"unary": unary, "admin": admin, "wait": wait, "call stream": own.acquire(c, "k"),
+		"watch": firstOf(own.ctx, c, lease.WatchRequest{Sync: true}), "backup": c.Backup(own.ctx, io.Discard),
+	} {
+		if got, ok := errors.AsType[*lease.WrongClusterError](err); !ok || *got != want {
+			t.Errorf("%s: got %v, want %v", name, err, &want)
+		}
+	}
+
+	mixed, err := nodetest.Dial([]string{other.APIs[0], own.APIs[0]}, client.WithClusterID(want.Expected))
+	own.must(err)
+	defer mixed.Close()
+	own.must(own.acquire(mixed, "k"))
+	other.must(other.acquire(other.Client(nil), "k")) // still free there
+
+	for _, test := range []struct {
+		path, id string
+		status   int
+		index    bool
+	}{
+		{"leases", "", 200, true},
+		{"leases", want.Actual, 200, true},
+		{"leases?stale=true", want.Actual, 200, false},
+		{"leases", want.Expected, 412, false},
+		{"leases", "not an ID", 400, false},
+		{"watch", want.Actual, 200, false},
+		{"watch", want.Expected, 412, false},
+	} {
+		req, err := http.NewRequestWithContext(own.ctx, http.MethodGet, "http://"+other.APIs[0]+"/v1/"+test.path, nil)
+		own.must(err)
+		req.Close = true
+		req.Header.Set(wire.ClusterHeader, test.id)
+		resp, err := http.DefaultClient.Do(req)
+		own.must(err)
+		_ = resp.Body.Close()
+		if resp.StatusCode != test.status || resp.Header.Get(wire.ClusterHeader) != want.Actual || (resp.Header.Get(wire.IndexHeader) != "") != test.index {
+			t.Errorf("%+v: got %s with %v", test, resp.Status, resp.Header)
+		}
+	}
+}
+
+func TestClientsFollowRestoresForwardOnly(t *testing.T) {
+	t.Parallel()
+	s := startSite(t)
+	c, first := s.Client(nil), s.id()
+	s.must(s.acquire(c, "k"))
+	original := s.snapshot()
+	observed, stop := iter.Pull2(s.Client(nil).Observe(s.ctx, "k"))
+	defer stop()
+	_, err, _ := observed()
+	s.must(err)
+	h, awaitLog := s.holder(c)
+	awaitRestored := s.run(h, "k")
+
+	restore := s.replace()
+	awaitLog("belongs to cluster " + s.id() + ", but the client expects cluster " + first)
+	restore()
+	awaitRestored()
+	if result, err, _ := observed(); err != nil || result.Record.Epoch <= 1000 {
+		t.Errorf("observed %+v, %v, want the restored record", result, err)
+	}
+
+	s.replace()()
+	s.must(s.get(s.Client(nil, client.WithClusterID(first)))) // two restores behind
+
+	s.revert(original)
+	if err := s.get(c); lease.CodeOf(err) != lease.CodeWrongCluster {
+		t.Errorf("the replaced cluster: got %v, want WRONG_CLUSTER", err)
+	}
+}
+
+func TestHolderFencesAllLeasesAfterARollback(t *testing.T) {
+	t.Parallel()
+	s := startSite(t)
+	c := s.Client(nil)
+	h, awaitLog := s.holder(c)
+	kept, err := h.Acquire(s.ctx, "kept")
+	s.must(err)
+	snapshot := s.snapshot()
+	forgotten, err := h.Acquire(s.ctx, "forgotten")
+	s.must(err)
+	for range 100 { // more entries than the ticks after the restart
+		s.must(kept.Renew(s.ctx))
+	}
+
+	s.revert(snapshot)
+	for _, key := range []string{"forgotten", "unsent"} {
+		if _, err := h.Acquire(s.ctx, key); lease.CodeOf(err) != lease.CodeRolledBack {
+			t.Fatalf("acquire %s: got %v, want ROLLED_BACK", key, err)
+		}
+	}
+	for _, l := range []*holder.Lease{kept, forgotten} {
+		if fence, ok := errors.AsType[*lease.FencedError](l.Check()); !ok || fence.Cause != lease.CauseRolledBack {
+			t.Errorf("got %v, want the cause rolled_back", l.Check())
+		}
+	}
+	awaitLog("was rolled back")
+	awaitRestored := s.run(h, "k")
+	s.must(s.acquire(s.Client(nil), "unsent")) // the cluster still serves others
+	s.replace()()
+	awaitRestored()
+}
+
+func TestRollbackOutlastsAnOutageAndEndsAtAnyEndpoint(t *testing.T) {
+	t.Parallel()
+	old, successor := startSite(t), startSite(t)
+	c, err := nodetest.Dial([]string{old.APIs[0], successor.APIs[0]}, client.WithClusterID(old.id()))
+	old.must(err)
+	defer c.Close()
+	h, _ := old.holder(c)
+	held, err := h.Acquire(old.ctx, "k")
+	old.must(err)
+	snapshot := old.snapshot()
+	for range 100 { // more entries than the ticks after the restart
+		old.must(held.Renew(old.ctx))
+	}
+	old.revert(snapshot)
+	if err := old.get(c); lease.CodeOf(err) != lease.CodeRolledBack { // the holder does not see this call
+		t.Fatalf("got %v, want ROLLED_BACK", err)
+	}
+
+	old.Stop(0)
+	ctx, cancel := context.WithTimeout(old.ctx, 5*time.Second)
+	defer cancel()
+	if err := held.Renew(ctx); held.Check() == nil {
+		t.Errorf("the lease is still held after a renewal that returned %v", err)
+	}
+
+	old.Start(0)
+	_, err = c.Status(old.ctx) // reconnects
+	old.must(err)
+	if err := old.get(c); lease.CodeOf(err) != lease.CodeRolledBack {
+		t.Fatalf("after the restart: got %v, want ROLLED_BACK", err)
+	}
+	successor.restore(old.backup())
+	polltest.Eventually(t, 15*time.Second, "the client to follow while the old cluster runs", func() bool { return old.get(c) == nil })
+}

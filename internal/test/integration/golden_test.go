@@ -1,0 +1,324 @@
+package integration_test
+
+import (
+	"archive/tar"
+	"bytes"
+	"compress/gzip"
+	"context"
+	"encoding/json"
+	"errors"
+	"flag"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/consensus/storage"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/node"
+	"github.com/leasenode/leasenode/node/backup"
+)
+
+// golden has one directory per release. For each log store it holds a stopped node's data directory
+// (STORE.tar.gz), its backup (STORE.backup) and their expected content (STORE.json). Newer binaries
+// must read them all, so never change them. Add a release with:
+//
+//	go test ./internal/test/integration -run TestWriteGoldenDirectories -golden vX.Y.Z
+const golden = "testdata/golden"
+
+var newGolden = flag.String("golden", "", "write the golden data of a new release, such as v0.2.0")
+
+// content is a cluster's state as clients see it.
+type content struct {
+	ClusterID string
+	Settings  map[string]uint64
+	Records   []lease.Record
+	History   []lease.HistoryEntry
+}
+
+// goldenContent is the format of STORE.json.
+type goldenContent struct {
+	Backup backup.Summary
+	content
+}
+
+// forEachGolden runs test for each release and log store. path has no extension.
+func forEachGolden(t *testing.T, test func(t *testing.T, path string, want goldenContent)) {
+	files, err := filepath.Glob(golden + "/*/*.json")
+	if err != nil || len(files) < len(storage.LogKinds()) {
+		t.Fatalf("golden data is missing: found %v, %v", files, err)
+	}
+	for _, file := range files {
+		path := strings.TrimSuffix(file, ".json")
+		t.Run(path[len(golden)+1:], func(t *testing.T) {
+			t.Parallel()
+			var want goldenContent
+			raw, err := os.ReadFile(file)
+			if err := errors.Join(err, json.Unmarshal(raw, &want)); err != nil {
+				t.Fatal(err)
+			}
+			test(t, path, want)
+		})
+	}
+}
+
+func TestGoldenDirectoriesOpen(t *testing.T) {
+	t.Parallel()
+	forEachGolden(t, func(t *testing.T, path string, want goldenContent) {
+		c := newCluster(t, 1)
+		unpack(t, path+".tar.gz", filepath.Join(c.Dir, "n1"))
+		c.startAll()
+		equalJSON(t, c.content(), want.content)
+		store := c.dial()
+		for _, r := range want.Records {
+			got, err := store.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: r.Key, Owner: "other", TTL: time.Minute})
+			if strings.HasSuffix(r.Key, "released") {
+				if err != nil || got.Record.Epoch != r.Epoch+1 {
+					t.Errorf("acquire %s: got epoch %d, %v; want %d", r.Key, got.Record.Epoch, err, r.Epoch+1)
+				}
+			} else if lease.CodeOf(err) != lease.CodeHeld {
+				t.Errorf("acquire %s: got %v, want it to be held", r.Key, err)
+			}
+		}
+	})
+}
+
+func TestGoldenBackupsRestore(t *testing.T) {
+	t.Parallel()
+	forEachGolden(t, func(t *testing.T, path string, want goldenContent) {
+		summary, err := backup.Read(path + ".backup")
+		if err != nil {
+			t.Fatal(err)
+		}
+		equalJSON(t, summary, want.Backup)
+		equalJSON(t, backupRecords(t, path+".backup"), want.Records)
+
+		now := summary.Created.Add(time.Hour)
+		restore, err := backup.Prepare(path+".backup", backup.Options{Now: now, HoldOff: new(time.Duration(0))})
+		if err != nil {
+			t.Fatal(err)
+		}
+		c := startCluster(t, 1)
+		store := c.dial()
+		if _, err := restore.Run(c.within(time.Minute), store, func(lease.RestoreProgress) {}); err != nil {
+			t.Fatal(err)
+		}
+		got, base := c.content(), uint64(now.UnixMicro())
+		equalJSON(t, got.Settings, want.Settings)
+		if len(got.Records) != len(want.Records) {
+			t.Fatalf("restored %d records, want %d", len(got.Records), len(want.Records))
+		}
+		for i, r := range want.Records {
+			// A restore expires every lease and raises its epoch to the base epoch.
+			r.Epoch, r.LeaseUntil, r.Evicted = base, got.Records[i].LeaseUntil, false
+			equalJSON(t, got.Records[i], r)
+			next, err := store.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: r.Key, Owner: "other", TTL: time.Minute})
+			if err != nil || next.Record.Epoch != base+1 {
+				t.Errorf("acquire %s: got epoch %d, %v; want %d", r.Key, next.Record.Epoch, err, base+1)
+			}
+		}
+	})
+}
+
+// backupRecords returns the records of a backup, with times in milliseconds as in the API.
+func backupRecords(t testing.TB, path string) (records []lease.Record) {
+	t.Helper()
+	data, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := fsm.ReadBackup(bytes.NewReader(data), func(r lease.Record) error {
+		r.LeaseUntil = lease.InstantFromMillis(r.LeaseUntil.Millis())
+		records = append(records, r)
+		return nil
+	}); err != nil {
+		t.Fatal(err)
+	}
+	return records
+}
+
+func TestWriteGoldenDirectories(t *testing.T) {
+	if *newGolden == "" {
+		t.Skip("writes golden data; see -golden")
+	}
+	dir := filepath.Join(golden, *newGolden)
+	if err := os.Mkdir(dir, 0o755); err != nil {
+		t.Fatalf("golden data is never overwritten: %v", err)
+	}
+	for _, kind := range storage.LogKinds() {
+		c := newCluster(t, 1)
+		c.change = func(cfg *node.Config, _ *node.Deps) { cfg.LogStore, cfg.SnapshotMiB, cfg.LogTailMiB = kind, 1, 1 }
+		c.startAll()
+		c.mutateAll("snapshot/", 1000)
+		c.fillUntilSnapshot()
+		c.mutateAll("log/", 2000)
+		path := filepath.Join(dir, string(kind))
+		summary, err := backup.Save(path+".backup", func(w io.Writer) error { return c.dial().Backup(c.within(time.Minute), w) })
+		if err := errors.Join(err, os.WriteFile(path+".json", encode(t, goldenContent{summary, c.content()}), 0o644)); err != nil {
+			t.Fatal(err)
+		}
+		c.Stop(0)
+		pack(t, filepath.Join(c.Dir, "n1"), path+".tar.gz")
+	}
+}
+
+// mutateAll applies every kind of mutation to keys with prefix, and sets max-keys. Afterwards, all
+// keys are held except those whose name ends in "released".
+func (c *cluster) mutateAll(prefix string, maxKeys uint64) {
+	c.t.Helper()
+	store, ctx := c.dial(), c.within(time.Minute)
+	must := func(a lease.Result, err error) lease.Result {
+		c.t.Helper()
+		if err != nil {
+			c.t.Fatal(err)
+		}
+		return a
+	}
+	first := must(store.Acquire(ctx, lease.AcquireRequest{Key: prefix + "held", Owner: "o", TTL: 24 * time.Hour, Attributes: map[string]string{"address": "10.0.0.1:80"}})).Record.Epoch
+	for epoch := range uint64(2) {
+		must(store.Acquire(ctx, lease.AcquireRequest{Key: prefix + "released", Owner: "o", TTL: time.Hour}))
+		must(store.Release(ctx, lease.ReleaseRequest{Key: prefix + "released", Owner: "o", Epoch: first + epoch}))
+	}
+	must(store.Acquire(ctx, lease.AcquireRequest{Key: prefix + "forgotten", Owner: "o", TTL: time.Hour}))
+	must(store.Forget(ctx, lease.ForgetRequest{Key: prefix + "forgotten", Owner: "o", Epoch: first}))
+	must(store.Acquire(ctx, lease.AcquireRequest{Key: prefix + "evicted", Owner: "o", TTL: time.Hour}))
+	must(store.Evict(ctx, lease.EvictRequest{Key: prefix + "evicted", Epoch: first, Mode: lease.EvictNow, By: "admin"}))
+	if outcomes, err := store.Retire(ctx, lease.RetireRequest{Keys: []string{prefix + "evicted"}, Mode: lease.RetireFree, By: "admin"}); err != nil || outcomes[0].Err != nil {
+		c.t.Fatal(outcomes, err)
+	}
+	evicted := must(store.Acquire(ctx, lease.AcquireRequest{Key: prefix + "evicted", Owner: "o", TTL: 24 * time.Hour}))
+	if _, err := store.ChangeSettings(ctx, map[string]uint64{"max-keys": maxKeys}); err != nil {
+		c.t.Fatal(err)
+	}
+	must(store.Evict(ctx, lease.EvictRequest{Key: prefix + "evicted", Epoch: evicted.Record.Epoch, Mode: lease.EvictAtEnd, By: "admin"}))
+	must(store.Renew(ctx, lease.RenewRequest{Key: prefix + "held", Owner: "o", Epoch: first, TTL: 23 * time.Hour}))
+}
+
+// fillUntilSnapshot grows the log until the node has taken a snapshot.
+func (c *cluster) fillUntilSnapshot() {
+	c.t.Helper()
+	store, ctx := c.dial(), c.within(time.Minute)
+	for {
+		if taken, _ := filepath.Glob(filepath.Join(c.Dir, "n1", "snapshots", "*[0-9]", "meta.json")); len(taken) > 0 {
+			return
+		}
+		r, err := store.Acquire(ctx, lease.AcquireRequest{Key: "filler/released", Owner: "o", TTL: time.Hour, Attributes: map[string]string{"a": strings.Repeat("x", 4000)}})
+		if err == nil {
+			_, err = store.Release(ctx, lease.ReleaseRequest{Key: r.Record.Key, Owner: "o", Epoch: r.Record.Epoch})
+		}
+		if err != nil {
+			c.t.Fatal(err)
+		}
+	}
+}
+
+// content returns the cluster's current state.
+func (c *cluster) content() content {
+	c.t.Helper()
+	store, ctx := c.dial(), c.within(time.Minute)
+	status, err := store.Status(ctx)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	settings, err := store.Settings(ctx)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	return content{ClusterID: status.ClusterID, Settings: settings, Records: allRecords(ctx, c.t, store), History: allHistory(ctx, c.t, store)}
+}
+
+func allRecords(ctx context.Context, t testing.TB, store *client.Client) []lease.Record {
+	t.Helper()
+	var all []lease.Record
+	for token := ""; ; {
+		page, err := store.List(ctx, lease.ListRequest{PageToken: token})
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, a := range page.Results {
+			all = append(all, a.Record)
+		}
+		if token = page.NextPageToken; token == "" {
+			return all
+		}
+	}
+}
+
+func allHistory(ctx context.Context, t testing.TB, store *client.Client) []lease.HistoryEntry {
+	t.Helper()
+	var all []lease.HistoryEntry
+	for token := ""; ; {
+		page, err := store.History(ctx, lease.HistoryRequest{PageToken: token})
+		if err != nil {
+			t.Fatal(err)
+		}
+		all = append(all, page.Entries...)
+		if token = page.NextPageToken; token == "" {
+			return all
+		}
+	}
+}
+
+func equalJSON[T any](t testing.TB, got, want T) {
+	t.Helper()
+	if got, want := encode(t, got), encode(t, want); !bytes.Equal(got, want) {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}
+
+func encode(t testing.TB, v any) []byte {
+	t.Helper()
+	text, err := json.MarshalIndent(v, "", " ")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return append(text, '\n')
+}
+
+func pack(t testing.TB, dir, archive string) {
+	t.Helper()
+	var out bytes.Buffer
+	compressed := gzip.NewWriter(&out)
+	files := tar.NewWriter(compressed)
+	if err := errors.Join(files.AddFS(os.DirFS(dir)), files.Close(), compressed.Close(), os.WriteFile(archive, out.Bytes(), 0o644)); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func unpack(t testing.TB, archive, dir string) {
+	t.Helper()
+	in, err := os.Open(archive)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = in.Close() }()
+	decompressed, err := gzip.NewReader(in)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for files := tar.NewReader(decompressed); ; {
+		header, err := files.Next()
+		if errors.Is(err, io.EOF) {
+			return
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		path := filepath.Join(dir, filepath.FromSlash(header.Name))
+		if header.FileInfo().IsDir() {
+			err = os.MkdirAll(path, 0o700)
+		} else {
+			var content []byte
+			content, err = io.ReadAll(files)
+			err = errors.Join(err, os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, content, header.FileInfo().Mode()&fs.ModePerm))
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+}

@@ -1,0 +1,204 @@
+package integration_test
+
+import (
+	"context"
+	"errors"
+	"os"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/test/nodetest"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/node"
+)
+
+// startEmpty starts nodes in the background, and leaves init to the test.
+func (c *cluster) startEmpty(nodes ...int) {
+	var starting sync.WaitGroup
+	c.ManualInit = true
+	c.t.Cleanup(starting.Wait)
+	for _, i := range nodes {
+		starting.Go(func() {
+			if err := c.TryStart(c.t.Context(), i); err != nil && !errors.Is(err, context.Canceled) {
+				c.t.Error(err)
+			}
+		})
+	}
+}
+
+func TestConcurrentInitsAgreeOnOneFloor(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3)
+	c.startEmpty(0, 1, 2)
+	ctx := c.within(time.Minute)
+	accepted := make(chan uint64, 3)
+	var inits sync.WaitGroup
+	for i := range 3 {
+		operator, floor := c.dial(i), uint64(1000*(i+1))
+		inits.Go(func() {
+			if _, err := operator.Init(ctx, lease.InitRequest{EpochFloor: floor}); err == nil {
+				accepted <- floor
+			}
+		})
+	}
+	inits.Wait()
+	if len(accepted) != 1 {
+		t.Fatalf("%d floors were accepted", len(accepted))
+	}
+	floor, all := <-accepted, c.dial()
+	if result, err := all.Init(ctx, lease.InitRequest{EpochFloor: floor}); err != nil || !result.Existed {
+		t.Errorf("a retry: %+v, %v", result, err)
+	}
+	for other, want := range map[uint64]lease.Code{0: lease.CodeInitRejected, lease.MaxEpochFloor + 1: lease.CodeInvalid} {
+		if _, err := all.Init(ctx, lease.InitRequest{EpochFloor: other}); lease.CodeOf(err) != want {
+			t.Errorf("floor %d: %v", other, err)
+		}
+	}
+	result, err := all.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Hour})
+	if err != nil || result.Record.Epoch != floor+1 {
+		t.Errorf("with floor %d: %+v, %v", floor, result, err)
+	}
+}
+
+func TestInitChecksAllEndpointsFirst(t *testing.T) {
+	t.Parallel()
+	empty, other := newCluster(t, 1), newCluster(t, 1)
+	empty.startEmpty(0)
+	other.Start(0)
+	ctx := empty.within(time.Minute)
+	for _, endpoints := range [][]string{{empty.APIs[0], other.APIs[0]}, {other.APIs[0], empty.APIs[0]}} {
+		mixed, err := nodetest.Dial(endpoints)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = mixed.Close() })
+		if _, err := mixed.Init(ctx, lease.InitRequest{}); lease.CodeOf(err) != lease.CodeInitRejected {
+			t.Errorf("endpoints %v: %v", endpoints, err)
+		}
+	}
+	if _, err := empty.dial().Init(ctx, lease.InitRequest{ExpectedID: "other"}); lease.CodeOf(err) != lease.CodeInitRejected {
+		t.Errorf("another ID: %v", err)
+	}
+	planned, err := empty.dial().Init(ctx, lease.InitRequest{DryRun: true})
+	if err != nil || planned.ClusterID == "" {
+		t.Fatalf("dry run: %+v, %v", planned, err)
+	}
+	if result, err := empty.dial().Init(ctx, lease.InitRequest{ExpectedID: planned.ClusterID}); err != nil || result.Existed {
+		t.Errorf("the empty node by itself: %+v, %v", result, err)
+	}
+}
+
+// The only founder lists nobody else, so it learns of the cluster from the members that dial it.
+func TestInitIsRejectedAtAWipedInitialMemberOfAGrownCluster(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3)
+	c.InitialMembers = 1
+	o := observe(c, nil)
+	c.Start(0)
+	c.startEmpty(1, 2)
+	change := func(at int, action lease.MemberAction, id string) {
+		operator := c.dial(at)
+		c.eventually(string(action)+" "+id, func(ctx context.Context) bool {
+			return operator.ChangeMember(ctx, lease.MemberChange{Action: action, ID: id}) == nil
+		})
+	}
+	for _, action := range []lease.MemberAction{lease.MemberAdd, lease.MemberPromote} {
+		change(0, action, "n2")
+		change(0, action, "n3")
+	}
+	c.Stop(0)
+	if err := os.RemoveAll(c.Config(0).DataDir); err != nil {
+		t.Fatal(err)
+	}
+	c.startEmpty(0)
+	c.eventually("n1 asks to join", func(context.Context) bool {
+		return strings.Contains(o.logs["n1"].String(), "a member with this name has another data directory")
+	})
+	if _, err := c.dial(0).Init(c.within(time.Minute), lease.InitRequest{}); lease.CodeOf(err) != lease.CodeInitRejected {
+		t.Errorf("init: %v", err)
+	}
+	change(1, lease.MemberReplace, "n1")
+	c.eventually("n1 is a member", func(context.Context) bool { return c.Node(0) != nil })
+}
+
+func TestEmptyNodeJoinsWithAnyList(t *testing.T) {
+	t.Parallel()
+	for name, list := range map[string]func(peers []node.Peer) []node.Peer{
+		"not listed":  func(p []node.Peer) []node.Peer { return p[:1] },
+		"even":        func(p []node.Peer) []node.Peer { return p[:2] },
+		"longer":      func(p []node.Peer) []node.Peer { return p },
+		"old address": func(p []node.Peer) []node.Peer { return []node.Peer{p[0], {ID: "n2", Addr: "127.0.0.1:1"}, p[2]} },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := newCluster(t, 3)
+			c.InitialMembers, c.Peers[2].Addr = 1, "127.0.0.1:2"
+			c.Start(0)
+			c.change = func(cfg *node.Config, _ *node.Deps) { cfg.Cluster, cfg.Join = list(c.Peers), nil }
+			operator := c.dial(0)
+			for _, action := range []lease.MemberAction{lease.MemberAdd, lease.MemberReplace} {
+				if err := os.RemoveAll(c.Config(1).DataDir); err != nil {
+					t.Fatal(err)
+				}
+				c.startEmpty(1)
+				if _, err := c.dial(1).Init(c.within(time.Minute), lease.InitRequest{}); lease.CodeOf(err) != lease.CodeInitRejected {
+					t.Errorf("init: %v", err)
+				}
+				c.eventually(string(action), func(ctx context.Context) bool {
+					return operator.ChangeMember(ctx, lease.MemberChange{Action: action, ID: "n2"}) == nil && c.Node(1) != nil
+				})
+				c.Stop(1)
+			}
+			c.Start(1) // a member ignores the list
+		})
+	}
+}
+
+func TestInitForRestoreGrantsNothingAfterAnyStep(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3)
+	c.startEmpty(0, 1, 2)
+	const base = 1000
+	for i, step := range []fsm.RestoreStep{
+		{ID: "r", Begin: &fsm.RestoreBegin{BaseEpoch: base, Keys: 1, Settings: fsm.DefaultSettings(), HoldOff: time.Hour}},
+		{ID: "r", Records: []lease.Record{{Key: "k", Owner: "o", Epoch: 7}}},
+		{ID: "r"},
+		{EndHoldOff: true},
+	} {
+		ctx := c.within(time.Minute)
+		if _, err := c.dial(2).Init(ctx, lease.InitRequest{AwaitRestore: true}); err != nil { // n3 forwards the approval
+			t.Fatal(err)
+		}
+		c.eventually("all nodes run", func(context.Context) bool { return c.Node(0) != nil && c.Node(1) != nil && c.Node(2) != nil })
+		for k := range 3 {
+			c.Stop(k)
+		}
+		c.StartNodes()
+		all := c.dial()
+		if _, err := all.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "early", TTL: time.Hour}); lease.CodeOf(err) != lease.CodeRestoring {
+			t.Fatalf("acquire before step %d: %v", i, err)
+		}
+		if _, err := all.Restore(ctx, fsm.EncodeRestoreStep(fsm.RestoreStep{ID: "awaited"})); err == nil {
+			t.Fatal("a restore finished without beginning")
+		}
+		if _, err := all.Restore(ctx, fsm.EncodeRestoreStep(step)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	result, err := c.dial().Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Hour})
+	if err != nil || result.Record.Epoch != base+1 {
+		t.Errorf("after the restore: %+v, %v", result, err)
+	}
+}
+
+func TestInitForRestoreRejectsAnOrdinaryCluster(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	c.Start(0)
+	if _, err := c.dial().Init(c.within(time.Minute), lease.InitRequest{AwaitRestore: true}); lease.CodeOf(err) != lease.CodeInitRejected {
+		t.Error(err)
+	}
+}

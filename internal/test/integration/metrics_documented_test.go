@@ -1,0 +1,90 @@
+package integration_test
+
+import (
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/leasenode/leasenode/node"
+)
+
+// Every metric of a running cluster is in docs/reference/metrics.md, and every metric
+// that a document names is one of a running cluster.
+func TestMetricsAreThoseOfTheDocuments(t *testing.T) {
+	t.Parallel()
+	c := secureCluster(t, newAuthority(t), 3)
+	registries := make([]*prometheus.Registry, 3)
+	secure := c.change
+	c.change = func(cfg *node.Config, deps *node.Deps) {
+		secure(cfg, deps)
+		registries[slices.IndexFunc(c.Peers, func(p node.Peer) bool { return p.ID == cfg.ID })] = deps.Registry
+	}
+	c.startAll()
+	registered := map[string]bool{}
+	for _, registry := range registries {
+		for name := range described(registry) {
+			registered[name] = true
+		}
+	}
+	if len(registered) == 0 {
+		t.Fatal("the nodes have no metrics")
+	}
+	documented := metricsIn(t, "reference/metrics.md")
+	for _, name := range slices.Sorted(maps.Keys(registered)) {
+		if !documented[name] {
+			t.Errorf("%s is a metric, and not in docs/reference/metrics.md", name)
+		}
+	}
+	documents, err := fs.Glob(os.DirFS("../../../docs"), "*/*.md")
+	if err != nil || len(documents) == 0 {
+		t.Fatalf("no documents found: %v", err)
+	}
+	for _, path := range documents {
+		for _, name := range slices.Sorted(maps.Keys(metricsIn(t, path))) {
+			// A histogram is read by names of its own.
+			base := regexp.MustCompile(`_(bucket|count|sum)$`).ReplaceAllString(name, "")
+			isTable := name == "leasenode_guard" // of package sqlguard
+			if !registered[name] && !registered[base] && !isTable {
+				t.Errorf("%s is in docs/%s, and no metric", name, path)
+			}
+		}
+	}
+}
+
+// described returns the names of what is registered, also of vectors that have no values.
+func described(registry *prometheus.Registry) map[string]bool {
+	descriptions := make(chan *prometheus.Desc)
+	go func() {
+		defer close(descriptions)
+		registry.Describe(descriptions)
+	}()
+	names := map[string]bool{}
+	name := regexp.MustCompile(`fqName: "(leasenode_[^"]*)"`)
+	for d := range descriptions {
+		if m := name.FindStringSubmatch(d.String()); m != nil {
+			names[m[1]] = true
+		}
+	}
+	return names
+}
+
+// metricsIn returns the names of metrics in a document.
+func metricsIn(t *testing.T, document string) map[string]bool {
+	t.Helper()
+	text, err := os.ReadFile(filepath.Join("../../../docs", document))
+	if err != nil {
+		t.Fatal(err)
+	}
+	names := map[string]bool{}
+	for _, name := range regexp.MustCompile(`\bleasenode_[a-z_]+`).FindAllString(string(text), -1) {
+		names[strings.TrimRight(name, "_")] = true
+	}
+	return names
+}

@@ -1,0 +1,250 @@
+package integration_test
+
+import (
+	"context"
+	"encoding/json"
+	"io"
+	"net/http"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/base/certs"
+	"github.com/leasenode/leasenode/internal/base/tlsfiles"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// calls are all that a client can ask for, by what it is.
+func calls() map[string]func(context.Context, *client.Client) error {
+	return map[string]func(context.Context, *client.Client) error{
+		"acquire": func(ctx context.Context, s *client.Client) error {
+			_, err := s.Acquire(ctx, lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Minute})
+			return err
+		},
+		"acquire for another": func(ctx context.Context, s *client.Client) error {
+			_, err := s.Acquire(ctx, lease.AcquireRequest{Key: "orders/8", Owner: "worker-2", TTL: time.Minute})
+			return err
+		},
+		"acquire elsewhere": func(ctx context.Context, s *client.Client) error {
+			_, err := s.Acquire(ctx, lease.AcquireRequest{Key: "jobs/7", Owner: "worker-1", TTL: time.Minute, Wait: time.Millisecond})
+			return err
+		},
+		"renew": func(ctx context.Context, s *client.Client) error {
+			_, err := s.Renew(ctx, lease.RenewRequest{Key: "orders/7", Owner: "worker-1", Epoch: 9, TTL: time.Minute})
+			return err
+		},
+		"release": func(ctx context.Context, s *client.Client) error {
+			_, err := s.Release(ctx, lease.ReleaseRequest{Key: "orders/7", Owner: "worker-1", Epoch: 9})
+			return err
+		},
+		"wait": func(ctx context.Context, s *client.Client) error {
+			_, err := s.Acquire(ctx, lease.AcquireRequest{Key: "orders/6", Owner: "worker-1", TTL: time.Minute, Wait: time.Millisecond})
+			return err
+		},
+		"renew for another": func(ctx context.Context, s *client.Client) error {
+			_, err := s.Renew(ctx, lease.RenewRequest{Key: "orders/7", Owner: "worker-2", Epoch: 9, TTL: time.Minute})
+			return err
+		},
+		"release for another": func(ctx context.Context, s *client.Client) error {
+			_, err := s.Release(ctx, lease.ReleaseRequest{Key: "orders/7", Owner: "worker-2", Epoch: 9})
+			return err
+		},
+		"renew a batch": func(ctx context.Context, s *client.Client) error {
+			return firstOutcome(s.BatchRenew(ctx, []lease.RenewRequest{{Key: "orders/7", Owner: "worker-1", Epoch: 9, TTL: time.Minute}}))
+		},
+		"release a batch": func(ctx context.Context, s *client.Client) error {
+			return firstOutcome(s.BatchRelease(ctx, []lease.ReleaseRequest{{Key: "orders/7", Owner: "worker-1", Epoch: 9}}))
+		},
+		"release a batch elsewhere": func(ctx context.Context, s *client.Client) error {
+			return firstOutcome(s.BatchRelease(ctx, []lease.ReleaseRequest{{Key: "jobs/7", Owner: "worker-1", Epoch: 9}}))
+		},
+		"settings": func(ctx context.Context, s *client.Client) error {
+			_, err := s.Settings(ctx)
+			return err
+		},
+		"forget": func(ctx context.Context, s *client.Client) error {
+			_, err := s.Forget(ctx, lease.ForgetRequest{Key: "orders/7", Owner: "worker-1", Epoch: 9})
+			return err
+		},
+		"get": func(ctx context.Context, s *client.Client) error {
+			_, err := s.Get(ctx, lease.GetRequest{Key: "orders/7"})
+			return err
+		},
+		"get stale elsewhere": func(ctx context.Context, s *client.Client) error {
+			_, err := s.Get(ctx, lease.GetRequest{Key: "jobs/7", Consistency: lease.Stale})
+			return err
+		},
+		"list": func(ctx context.Context, s *client.Client) error {
+			_, err := s.List(ctx, lease.ListRequest{Prefix: "orders/"})
+			return err
+		},
+		"list all": func(ctx context.Context, s *client.Client) error {
+			_, err := s.List(ctx, lease.ListRequest{})
+			return err
+		},
+		"history": func(ctx context.Context, s *client.Client) error {
+			_, err := s.History(ctx, lease.HistoryRequest{Key: "orders/7"})
+			return err
+		},
+		"history of a prefix": func(ctx context.Context, s *client.Client) error {
+			_, err := s.History(ctx, lease.HistoryRequest{Prefix: "orders/"})
+			return err
+		},
+		"history of all": func(ctx context.Context, s *client.Client) error {
+			_, err := s.History(ctx, lease.HistoryRequest{})
+			return err
+		},
+		"waiters": func(ctx context.Context, s *client.Client) error {
+			_, err := s.Waiters(ctx, lease.WaitersRequest{Key: "orders/7"})
+			return err
+		},
+		"watch": func(ctx context.Context, s *client.Client) error {
+			return firstOf(ctx, s, lease.WatchRequest{Prefix: "orders/"})
+		},
+		"watch all": func(ctx context.Context, s *client.Client) error { return firstOf(ctx, s, lease.WatchRequest{}) },
+		"evict": func(ctx context.Context, s *client.Client) error {
+			_, err := s.Evict(ctx, lease.EvictRequest{Key: "orders/7", Epoch: 9, Mode: lease.EvictNow})
+			return err
+		},
+		"evict elsewhere": func(ctx context.Context, s *client.Client) error {
+			_, err := s.Evict(ctx, lease.EvictRequest{Key: "jobs/7", Epoch: 9, Mode: lease.EvictAtEnd})
+			return err
+		},
+		"retire": func(ctx context.Context, s *client.Client) error {
+			_, err := s.Retire(ctx, lease.RetireRequest{Keys: []string{"orders/8", "orders/9"}, Mode: lease.RetireFree})
+			return err
+		},
+		"retire also elsewhere": func(ctx context.Context, s *client.Client) error {
+			_, err := s.Retire(ctx, lease.RetireRequest{Keys: []string{"orders/8", "jobs/7"}, Mode: lease.RetireFree})
+			return err
+		},
+		"backup": func(ctx context.Context, s *client.Client) error { return s.Backup(ctx, io.Discard) },
+		"restore": func(ctx context.Context, s *client.Client) error {
+			_, err := s.Restore(ctx, []byte("no step"))
+			return err
+		},
+		"status": func(ctx context.Context, s *client.Client) error {
+			_, err := s.Status(ctx)
+			return err
+		},
+		"change settings": func(ctx context.Context, s *client.Client) error {
+			_, err := s.ChangeSettings(ctx, map[string]uint64{"max-keys": 1000})
+			return err
+		},
+		"change members": func(ctx context.Context, s *client.Client) error {
+			return s.ChangeMember(ctx, lease.MemberChange{Action: lease.MemberPromote, ID: "n9"})
+		},
+	}
+}
+
+func firstOutcome(outcomes []lease.Outcome, err error) error {
+	if err != nil {
+		return err
+	}
+	return outcomes[0].Err
+}
+
+func firstOf(ctx context.Context, s *client.Client, r lease.WatchRequest) error {
+	for _, err := range s.Watch(ctx, r) {
+		return err
+	}
+	return nil
+}
+
+// webCall is one of calls, by HTTP.
+type webCall struct{ name, path, body string }
+
+func webCalls() []webCall {
+	return []webCall{
+		{"acquire", "/v1/acquire", `{"key": "orders/7", "owner": "worker-1", "ttl_ms": 60000}`},
+		{"acquire for another", "/v1/acquire", `{"key": "orders/8", "owner": "worker-2", "ttl_ms": 60000}`},
+		{"acquire elsewhere", "/v1/acquire", `{"key": "jobs/7", "owner": "worker-1", "ttl_ms": 60000, "request_id": "r", "wait_ms": 1}`},
+		{"renew", "/v1/renew", `{"key": "orders/7", "owner": "worker-1", "epoch": "9", "ttl_ms": 60000}`},
+		{"renew a batch", "/v1/renew-batch", `{"renewals": [{"key": "orders/7", "owner": "worker-1", "epoch": "9", "ttl_ms": 60000}]}`},
+		{"release", "/v1/release", `{"key": "orders/7", "owner": "worker-1", "epoch": "9"}`},
+		{"release a batch", "/v1/release-batch", `{"releases": [{"key": "orders/7", "owner": "worker-1", "epoch": "9"}]}`},
+		{"get", "/v1/lease?key=orders/7", ""},
+		{"history", "/v1/history?key=orders/7", ""},
+		{"history of all", "/v1/history", ""},
+		{"retire", "/v1/retire", `{"keys": ["orders/8", "orders/9"]}`},
+		{"settings", "/v1/settings", ""},
+		{"forget", "/v1/forget", `{"key": "orders/7", "owner": "worker-1", "epoch": "9"}`},
+		{"get stale elsewhere", "/v1/lease?key=jobs/7&stale=true", ""},
+		{"list", "/v1/leases?prefix=orders/", ""},
+		{"list all", "/v1/leases", ""},
+		{"list", "/v1/rejections?prefix=orders/", ""},
+		{"list all", "/v1/rejections", ""},
+		{"waiters", "/v1/waiters?key=orders/7", ""},
+		{"watch", "/v1/watch?prefix=orders/", ""},
+		{"watch all", "/v1/watch", ""},
+		{"evict", "/v1/evict", `{"key": "orders/7", "epoch": "9", "now": true}`},
+		{"retire also elsewhere", "/v1/retire", `{"keys": ["orders/8", "jobs/7"]}`},
+		{"status", "/v1/status", ""},
+		{"change settings", "/v1/settings", `{"settings": {"max-keys": "1000"}}`},
+		{"change members", "/v1/members", `{"action": "promote", "id": "n9"}`},
+		{"change members", "/v1/init", `{}`},
+	}
+}
+
+func (r webCall) method() string {
+	if r.body != "" {
+		return http.MethodPost
+	}
+	return http.MethodGet
+}
+
+// TestWebCallsHaveEveryRoute holds that the tests of the policy cover a new route.
+func TestWebCallsHaveEveryRoute(t *testing.T) {
+	var described struct{ Paths map[string]map[string]any }
+	if err := json.Unmarshal(read(t, "../../server/webpb/web.openapi.json"), &described); err != nil || len(described.Paths) == 0 {
+		t.Fatalf("no routes: %v", err)
+	}
+	for path, methods := range described.Paths {
+		for method := range methods {
+			if !slices.ContainsFunc(webCalls(), func(r webCall) bool {
+				return strings.EqualFold(r.method(), method) && strings.HasPrefix(r.path+"?", path+"?")
+			}) {
+				t.Errorf("%s %s is missing", method, path)
+			}
+		}
+	}
+}
+
+// ask returns the status of the answer to r, and the beginning of its text.
+func (r webCall) ask(c *policedCluster, store webStore) (int, string) {
+	c.t.Helper()
+	request, err := http.NewRequestWithContext(c.within(time.Minute), r.method(), store.base+r.path, strings.NewReader(r.body))
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	result, err := store.client.Do(request)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	defer result.Body.Close()
+	text := make([]byte, 500)
+	n, _ := result.Body.Read(text) // a watch goes on
+	return result.StatusCode, string(text[:n])
+}
+
+// byHTTP returns the store that node i serves by HTTP to a client with the certificate of identity;
+// "" for none.
+func (c *policedCluster) byHTTP(identity string, i int) webStore {
+	c.t.Helper()
+	files := tlsfiles.Files{CA: filepath.Join(c.authority.dir, certs.CAFile)}
+	if identity != "" {
+		files = c.authority.files(identity)
+	}
+	return c.byHTTPWith(files, i)
+}
+
+// byHTTPWith is byHTTP for any certificate.
+func (c *policedCluster) byHTTPWith(files tlsfiles.Files, i int) webStore {
+	c.t.Helper()
+	transport := &http.Transport{TLSClientConfig: clientTLS(c.t, files), ForceAttemptHTTP2: true}
+	c.t.Cleanup(transport.CloseIdleConnections)
+	return webStore{"https://" + c.APIs[i], &http.Client{Transport: transport}}
+}

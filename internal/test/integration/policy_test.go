@@ -1,0 +1,391 @@
+package integration_test
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"maps"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/base/certs"
+	"github.com/leasenode/leasenode/internal/base/tlsfiles"
+	"github.com/leasenode/leasenode/internal/server/access"
+	"github.com/leasenode/leasenode/internal/test/nodetest"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/node"
+)
+
+const policy = `
+rules:
+  - identities: [client]
+    permissions: [read, hold, forget, admin]
+    keys: ["*"]
+  - identities: [worker-1]
+    permissions: [hold, read]
+    keys: ["orders/*"]
+    owner: "{identity}"
+  - identities: [reader]
+    permissions: [read]
+    keys: ["*"]
+  - identities: [operator]
+    permissions: [admin]
+  - identities: [evictor]
+    permissions: [evict]
+    keys: ["orders/*"]
+  - identities: [eraser]
+    permissions: [forget]
+    keys: ["orders/*"]
+`
+
+// policedCluster is a secure cluster with a policy.
+type policedCluster struct {
+	*cluster
+	authority authority
+	path      string
+	log       logBook // of all nodes, at all levels
+}
+
+func startPoliced(t *testing.T) *policedCluster {
+	t.Helper()
+	c := newPoliced(t, 3)
+	c.startAll()
+	return c
+}
+
+// newPoliced returns a cluster whose nodes have not started.
+func newPoliced(t *testing.T, nodes int) *policedCluster {
+	t.Helper()
+	a := newAuthority(t)
+	c := &policedCluster{cluster: secureCluster(t, a, nodes), authority: a, path: filepath.Join(t.TempDir(), "policy.yaml")}
+	c.write(policy)
+	secured := c.change
+	c.change = func(cfg *node.Config, deps *node.Deps) {
+		secured(cfg, deps)
+		cfg.Policy = c.path
+		deps.Logger = hclog.New(&hclog.LoggerOptions{Output: &c.log, Level: hclog.Trace})
+	}
+	return c
+}
+
+func (c *policedCluster) write(text string) {
+	c.t.Helper()
+	write(c.t, c.path, []byte(text))
+}
+
+// as returns a client with the certificate of identity that knows node i only.
+func (c *policedCluster) as(identity string, i int) *client.Client {
+	c.t.Helper()
+	return c.with(c.authority.files(identity), i)
+}
+
+// with is as for any certificate.
+func (c *policedCluster) with(files tlsfiles.Files, i int) *client.Client {
+	c.t.Helper()
+	dialed, err := nodetest.Dial([]string{c.APIs[i]}, client.WithFixedEndpoints(), client.WithTLS(client.TLSFiles(files)))
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	c.t.Cleanup(func() { _ = dialed.Close() })
+	return dialed
+}
+
+// TestWhoIsUnknownByHTTP holds that a client without a certificate gets the description of the
+// interface, and nothing else unless the policy knows its token.
+func TestWhoIsUnknownByHTTP(t *testing.T) {
+	t.Parallel()
+	c := startPoliced(t)
+	stranger := c.byHTTP("", 0)
+	if code, text := (webCall{path: "/openapi.json"}).ask(c, stranger); code != http.StatusOK {
+		t.Errorf("the description: %d, %s", code, text)
+	}
+	for _, r := range webCalls() {
+		if code, text := r.ask(c, stranger); code != http.StatusUnauthorized {
+			t.Errorf("%s: %d, %s", r.name, code, text)
+		}
+	}
+	c.write(fmt.Sprintf("%s\ntokens:\n  - identity: reader\n    sha256: %x\n", policy, sha256.Sum256([]byte("secret"))))
+	c.eventually("the token is known", func(ctx context.Context) bool {
+		request, err := http.NewRequestWithContext(ctx, http.MethodGet, stranger.base+"/v1/leases", nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		request.Header.Set("Authorization", "Bearer secret")
+		result, err := stranger.client.Do(request)
+		if err != nil {
+			t.Fatal(err)
+		}
+		_ = result.Body.Close()
+		return result.StatusCode == http.StatusOK && result.ProtoMajor == 2
+	})
+	c.Stop(0)
+	policed := c.change
+	c.change = func(cfg *node.Config, deps *node.Deps) {
+		policed(cfg, deps)
+		cfg.Policy = ""
+	}
+	c.Start(0)
+	if code, text := (webCall{path: "/v1/status"}).ask(c, stranger); code != http.StatusUnauthorized {
+		t.Errorf("without a policy: %d, %s", code, text)
+	}
+	if code, text := (webCall{path: "/v1/status"}).ask(c, c.byHTTP("reader", 0)); code != http.StatusOK {
+		t.Errorf("with a certificate, without a policy: %d, %s", code, text)
+	}
+}
+
+// TestClientsDoWhatTheyMay tries every call as every client, at the leader and through another
+// node, by gRPC and by HTTP.
+func TestClientsDoWhatTheyMay(t *testing.T) {
+	t.Parallel()
+	c := startPoliced(t)
+	leader := c.leader()
+	allowed := map[string][]string{
+		"worker-1": {"acquire", "wait", "renew", "renew a batch", "release", "release a batch", "get", "list", "history", "history of a prefix", "waiters", "watch", "status", "settings"},
+		"reader":   {"get", "get stale elsewhere", "list", "list all", "history", "history of a prefix", "history of all", "waiters", "watch", "watch all", "status", "settings"},
+		"operator": {"change settings", "change members", "backup", "restore", "status", "settings"},
+		"evictor":  {"evict", "retire", "status", "settings"},
+		"eraser":   {"forget", "status", "settings"},
+		"nobody":   {},
+	}
+	for identity, may := range allowed {
+		for _, i := range []int{leader, (leader + 1) % 3} {
+			if testing.Short() && i == leader && identity != "worker-1" {
+				continue // each node decides by the same policy
+			}
+			store := c.as(identity, i)
+			for _, name := range slices.Sorted(maps.Keys(calls())) {
+				err := calls()[name](c.within(time.Minute), store)
+				if rejected := lease.CodeOf(err) == lease.CodeForbidden; rejected == slices.Contains(may, name) || lease.CodeOf(err) == lease.CodeUnavailable {
+					t.Errorf("%s, %s at %s: %v", identity, name, c.Peers[i].ID, err)
+				}
+			}
+			web := c.byHTTP(identity, i)
+			for _, r := range webCalls() {
+				code, result := r.ask(c, web)
+				rejected := code == http.StatusForbidden || strings.HasSuffix(r.path, "-batch") && strings.Contains(result, string(lease.CodeForbidden))
+				if rejected == slices.Contains(may, r.name) || code == http.StatusServiceUnavailable || code == http.StatusUnauthorized {
+					t.Errorf("%s, %s by HTTP at %s: %d, %s", identity, r.name, c.Peers[i].ID, code, result)
+				}
+			}
+		}
+	}
+	c.namesWhoEvicts(leader)
+	outcomes, err := c.as("worker-1", leader).BatchRenew(c.within(time.Minute), []lease.RenewRequest{
+		{Key: "jobs/1", Owner: "worker-1", Epoch: 1, TTL: time.Minute},
+		{Key: "orders/7", Owner: "worker-1", Epoch: 9, TTL: time.Minute},
+		{Key: "orders/7", Owner: "worker-2", Epoch: 9, TTL: time.Minute},
+	})
+	var codes []lease.Code
+	for _, o := range outcomes {
+		codes = append(codes, lease.CodeOf(o.Err))
+	}
+	if !slices.Equal(codes, []lease.Code{lease.CodeForbidden, lease.CodeLost, lease.CodeForbidden}) {
+		t.Errorf("a batch of which some is allowed: %v, %v", codes, err)
+	}
+}
+
+// namesWhoEvicts holds that the history has the identity of the client, whatever it says.
+func (c *policedCluster) namesWhoEvicts(leader int) {
+	c.t.Helper()
+	admin := c.as("client", leader)
+	result, err := admin.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "orders/taken", Owner: "o", TTL: time.Minute})
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	if _, err := c.as("evictor", (leader+1)%3).Evict(c.within(time.Minute), lease.EvictRequest{Key: "orders/taken", Epoch: result.Record.Epoch, Mode: lease.EvictNow, By: "somebody else"}); err != nil {
+		c.t.Fatal(err)
+	}
+	page, err := admin.History(c.within(time.Minute), lease.HistoryRequest{Key: "orders/taken"})
+	if err != nil || len(page.Entries) != 2 || page.Entries[1].By != "evictor" {
+		c.t.Errorf("%+v, %v", page.Entries, err)
+	}
+}
+
+// TestPolicyChangesWhileTheClusterServes takes rights away from a client that holds a lease,
+// watches and waits. A policy with a mistake changes nothing.
+func TestPolicyChangesWhileTheClusterServes(t *testing.T) {
+	t.Parallel()
+	c := startPoliced(t)
+	worker := c.as("worker-1", (c.leader()+1)%3)
+	held, err := worker.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Hour})
+	if err != nil {
+		t.Fatal(err)
+	}
+	renew := lease.RenewRequest{Key: "orders/7", Owner: "worker-1", Epoch: held.Record.Epoch, TTL: time.Hour}
+	ended := make(chan error, 2)
+	watching := make(chan struct{})
+	go func() {
+		var last error
+		began := sync.OnceFunc(func() { close(watching) })
+		for _, err := range worker.Watch(c.within(time.Minute), lease.WatchRequest{Prefix: "orders/"}) {
+			last = err
+			began()
+		}
+		ended <- last
+	}()
+	<-watching
+	go func() {
+		_, err := worker.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Minute, Wait: time.Minute})
+		ended <- err
+	}()
+
+	hash := c.policies()[0]
+	c.write(strings.Replace(policy, "permissions: [hold, read]", "permissions: [hodl]", 1))
+	c.eventually("all nodes have logged the mistake", func(context.Context) bool { return strings.Count(c.log.String(), "hodl") >= len(c.Peers) })
+	if _, err := worker.Renew(c.within(time.Minute), renew); err != nil {
+		t.Errorf("after a policy with a mistake: %v", err)
+	}
+	c.write(strings.Replace(policy, "worker-1", "worker-9", 1))
+	for range 2 {
+		if err := <-ended; !permissionRevoked(err) {
+			t.Errorf("it goes on without the right: %v", err)
+		}
+	}
+	c.eventually("all nodes have the new policy", func(context.Context) bool {
+		all := c.policies()
+		return all[0] != hash && all[0] == all[1] && all[1] == all[2]
+	})
+	if _, err := worker.Renew(c.within(time.Minute), renew); lease.CodeOf(err) != lease.CodeForbidden {
+		t.Errorf("a renewal without the right: %v", err)
+	}
+	if _, err := c.dial().Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "orders/7", Owner: "other", TTL: time.Minute}); lease.CodeOf(err) != lease.CodeHeld {
+		t.Errorf("the lease ended with the right: %v", err)
+	}
+}
+
+// TestRevokingPermissionEndsAWait holds that a client without the right does not get the key for which
+// it has waited: neither at once nor with a poll that it sent before.
+func TestRevokingPermissionEndsAWait(t *testing.T) {
+	t.Parallel()
+	c := startPoliced(t)
+	holder := c.dial()
+	held, err := holder.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "orders/7", Owner: "other", TTL: time.Hour})
+	if err != nil {
+		t.Fatal(err)
+	}
+	ended := make(chan error, 1)
+	go func() {
+		_, err := c.as("worker-1", (c.leader()+1)%3).Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Hour, Wait: time.Minute})
+		ended <- err
+	}()
+	c.eventually("the client waits", func(ctx context.Context) bool {
+		page, err := holder.Waiters(ctx, lease.WaitersRequest{Key: "orders/7"})
+		return err == nil && len(page.Waiters) == 1
+	})
+	hash := c.policies()[0]
+	c.write(strings.Replace(policy, "worker-1", "worker-9", 1))
+	c.eventually("all nodes have the new policy", func(context.Context) bool {
+		return !slices.Contains(c.policies(), hash)
+	})
+	if _, err := holder.Release(c.within(time.Minute), lease.ReleaseRequest{Key: "orders/7", Owner: "other", Epoch: held.Record.Epoch}); err != nil {
+		t.Fatal(err)
+	}
+	if err := <-ended; !permissionRevoked(err) {
+		t.Errorf("the client that waited: %v", err)
+	}
+}
+
+// permissionRevoked reports whether a watch or a wait has ended for the lack of a right. If a poll of
+// the wait was cut short, its outcome is unknown, and the error quotes the rejection.
+func permissionRevoked(err error) bool {
+	code := lease.CodeOf(err)
+	return code == lease.CodeForbidden || code == lease.CodeOutcomeUnknown && strings.Contains(err.Error(), "does not have permission")
+}
+
+// policies returns the policy of each node, from a status for which all have responded.
+func (c *policedCluster) policies() []string {
+	c.t.Helper()
+	client := c.dial()
+	var all []string
+	c.eventually("all nodes report their policy", func(ctx context.Context) bool {
+		status, err := client.Status(ctx)
+		all = nil
+		for _, m := range status.Members {
+			all = append(all, m.Policy)
+		}
+		return err == nil && !slices.Contains(all, "")
+	})
+	return all
+}
+
+// TestBadPolicyStopsTheStart holds that a node does not start with a policy that it cannot use.
+func TestBadPolicyStopsTheStart(t *testing.T) {
+	t.Parallel()
+	c := secureCluster(t, newAuthority(t), 1)
+	secured := c.change
+	path := filepath.Join(t.TempDir(), "policy.yaml")
+	for text, want := range map[string]string{"rules:\n  - identities: [a]": "line 2: the rule has no permissions", "": "no rules"} {
+		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		c.change = func(cfg *node.Config, deps *node.Deps) {
+			secured(cfg, deps)
+			cfg.Policy = path
+		}
+		if _, err := c.Open(c.within(time.Minute), 0); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: %v", text, err)
+		}
+	}
+}
+
+// TestTokensAreReplaced has a client with a token, which is replaced while the client goes on. No
+// token is logged, known or not.
+func TestTokensAreReplaced(t *testing.T) {
+	t.Parallel()
+	c := startPoliced(t)
+	path := filepath.Join(t.TempDir(), "token")
+	withToken := func(token string) string {
+		if err := os.WriteFile(path, []byte(token+"\n"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		return fmt.Sprintf("%s\ntokens:\n  - identity: worker-1\n    sha256: %x\n", policy, sha256.Sum256([]byte(token)))
+	}
+	c.write(withToken("s3cret-1"))
+	worker, err := nodetest.Dial(c.APIs, client.WithTLS(client.TLSFiles{CA: filepath.Join(c.authority.dir, certs.CAFile)}), client.WithTokenFile(path))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = worker.Close() }()
+	renew := lease.RenewRequest{Key: "orders/7", Owner: "worker-1", Epoch: 1, TTL: time.Minute}
+	c.eventually("the token is known", func(ctx context.Context) bool {
+		_, err := worker.Acquire(ctx, lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Minute, RequestID: "r"})
+		return err == nil
+	})
+	second := withToken("s3cret-2")
+	parsed, err := access.Parse([]byte(second))
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.write(second)
+	c.eventually("all nodes have the new policy", func(context.Context) bool {
+		_, err := worker.Renew(c.within(time.Minute), renew)
+		if err != nil && lease.CodeOf(err) != lease.CodeUnauthenticated { // a node may not know the new one yet
+			t.Errorf("a renewal: %v", err)
+		}
+		return !slices.ContainsFunc(c.policies(), func(hash string) bool { return hash != parsed.Hash() })
+	})
+	if _, err := worker.Renew(c.within(time.Minute), renew); err != nil {
+		t.Errorf("with the new token: %v", err)
+	}
+	for token, want := range map[string]lease.Code{"s3cret-1": lease.CodeUnauthenticated, "s3cret-2": lease.CodeForbidden} {
+		c.options = []client.Option{client.WithTLS(client.TLSFiles{CA: filepath.Join(c.authority.dir, certs.CAFile)}), client.WithToken(token)}
+		if err := calls()["list all"](c.within(time.Minute), c.dial()); lease.CodeOf(err) != want {
+			t.Errorf("with the token %s: %v", token, err)
+		}
+	}
+	if log := c.log.String(); strings.Contains(log, "s3cret") || !strings.Contains(log, "access denied") {
+		t.Errorf("the log has a token, or no rejection:\n%s", log)
+	}
+	if _, err := nodetest.Dial(c.APIs, client.WithTokenFile(path)); lease.CodeOf(err) != lease.CodeInvalid {
+		t.Errorf("a token without TLS: %v", err)
+	}
+}

@@ -1,0 +1,172 @@
+package integration_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/node"
+)
+
+// startWithQuota returns a cluster of three, and a function that waits until any node has a metric.
+func startWithQuota(t *testing.T, quota string) (c *policedCluster, awaitMetric func(string)) {
+	c = newPoliced(t, 3)
+	c.write(policy + "quotas: [" + quota + "]\n")
+	policed := c.change
+	o := observe(c.cluster, nil)
+	observed := c.change
+	c.change = func(cfg *node.Config, deps *node.Deps) { policed(cfg, deps); observed(cfg, deps) }
+	c.startAll()
+	return c, func(want string) {
+		t.Helper()
+		c.eventually(want, func(context.Context) bool {
+			return strings.Contains(o.metrics("n1")+o.metrics("n2")+o.metrics("n3"), want)
+		})
+	}
+}
+
+func orderRequest(n int) lease.AcquireRequest {
+	return lease.AcquireRequest{Key: fmt.Sprint("orders/", n), Owner: "worker-1", TTL: time.Minute}
+}
+
+func TestKeyQuotaIsClusterWide(t *testing.T) {
+	t.Parallel()
+	c, awaitMetric := startWithQuota(t, "{prefix: orders/, keys: 5}")
+	var granted atomic.Int64
+	for round := range 2 {
+		var calls sync.WaitGroup
+		for i := range 12 {
+			worker, ctx, req := c.as("worker-1", i%3), c.within(time.Minute), orderRequest(100*round+i)
+			req.Wait = time.Duration(i%2) * time.Minute
+			calls.Go(func() {
+				if _, err := worker.Acquire(ctx, req); err == nil {
+					granted.Add(1)
+				} else if !strings.Contains(err.Error(), `quota "keys"`) {
+					t.Error(err)
+				}
+			})
+		}
+		calls.Wait()
+		if granted.Load() != 5 {
+			t.Fatalf("round %d: %d keys were granted", round, granted.Load())
+		}
+		if leader := c.leader(); round == 0 {
+			c.Stop(leader)
+			c.Start(leader)
+		}
+	}
+	awaitMetric(`leasenode_quota_keys{prefix="orders/"} 5`)
+	awaitMetric(`leasenode_quota_rejections_total{identity="worker-1",quota="keys"}`)
+}
+
+func TestKeyQuotaRetiresFreeKeys(t *testing.T) {
+	t.Parallel()
+	c := newPoliced(t, 3)
+	c.write(policy + "quotas: [{prefix: orders/, keys: 2}]\n")
+	c.stopClock()
+	c.startAll()
+	worker := c.as("worker-1", 0)
+	for i := range 5 {
+		c.eventually(fmt.Sprint("order ", i, " is granted"), func(ctx context.Context) bool {
+			if c.advance(ctx, time.Hour) != nil {
+				return false
+			}
+			_, err := worker.Acquire(ctx, orderRequest(i))
+			return err == nil
+		})
+	}
+}
+
+func TestWaiterAndWatchQuotas(t *testing.T) {
+	t.Parallel()
+	c, awaitMetric := startWithQuota(t, "{identities: [worker-1], waiters: 1, watches: 1}")
+	ctx, cancel := context.WithCancel(c.within(time.Minute))
+	var calls sync.WaitGroup
+	defer calls.Wait()
+	defer cancel()
+	req, watcher := orderRequest(1), c.as("worker-1", 0)
+	if _, err := watcher.Acquire(ctx, req); err != nil {
+		t.Fatal(err)
+	}
+	req.Wait = time.Minute
+	watched := make(chan error)
+	for i := range 2 {
+		worker := c.as("worker-1", i)
+		calls.Go(func() { _, _ = worker.Acquire(ctx, req) })
+		calls.Go(func() {
+			for _, err := range watcher.Watch(ctx, lease.WatchRequest{Key: req.Key}) {
+				select {
+				case watched <- err:
+				case <-ctx.Done():
+				}
+				break
+			}
+		})
+	}
+	for _, quota := range []string{"waiters", "watches"} {
+		awaitMetric(`leasenode_quota_rejections_total{identity="worker-1",quota="` + quota + `"}`)
+		awaitMetric("leasenode_quota_" + quota + `{identity="worker-1"} 1`)
+	}
+	for range 2 { // the second watch begins when the first has ended
+		select {
+		case err := <-watched:
+			if err != nil {
+				t.Error(err)
+			}
+		case <-ctx.Done():
+			t.Fatal("a watch has not begun")
+		}
+	}
+}
+
+func TestRateQuotaSparesRenewalsAndReleases(t *testing.T) {
+	t.Parallel()
+	c, _ := startWithQuota(t, "{identities: [worker-1], requests_per_second: 1}")
+	worker, ctx, req := c.as("worker-1", 0), c.within(time.Minute), orderRequest(1)
+	if _, err := c.as("client", 0).Acquire(ctx, req); err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range []string{"acquire", "get"} {
+		c.eventually(name+" is limited", func(ctx context.Context) bool { return lease.RetryAfter(calls()[name](ctx, worker)) > 0 })
+	}
+	for range 3 {
+		if _, err := worker.Renew(ctx, lease.RenewRequest{Key: req.Key, Owner: req.Owner, Epoch: 1, TTL: req.TTL}); err != nil {
+			t.Error(err)
+		}
+	}
+	if _, err := worker.Release(ctx, lease.ReleaseRequest{Key: req.Key, Owner: req.Owner, Epoch: 1}); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestRateQuotaChargesFailedRenewals(t *testing.T) {
+	t.Parallel()
+	c, awaitMetric := startWithQuota(t, "{identities: [worker-1], requests_per_second: 1}")
+	ctx, req := c.within(time.Minute), orderRequest(0)
+	if _, err := c.as("client", 0).Acquire(ctx, req); err != nil {
+		t.Fatal(err)
+	}
+	var renewals []lease.RenewRequest // only the last names a lease
+	for i := 200; i >= 0; i-- {
+		renewals = append(renewals, lease.RenewRequest{Key: orderRequest(i).Key, Owner: req.Owner, Epoch: 1, TTL: req.TTL})
+	}
+	for i := range 3 {
+		worker := c.as("worker-1", i)
+		c.eventually("failed renewals are limited", func(context.Context) bool {
+			outcomes, err := worker.BatchRenew(ctx, renewals)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if err := outcomes[200].Err; err != nil {
+				t.Fatalf("renew a valid lease through node %d: %v, want success", i, err)
+			}
+			return lease.RetryAfter(outcomes[199].Err) > 0
+		})
+	}
+	awaitMetric(`leasenode_quota_rejections_total{identity="worker-1",quota="` + string(lease.QuotaRate))
+}

@@ -1,0 +1,139 @@
+package integration_test
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/consensus/storage"
+	"github.com/leasenode/leasenode/node"
+)
+
+// awaitHealth waits until node i reports want, and the status agrees on whether it is ready.
+func (c *cluster) awaitHealth(i int, want client.Health) {
+	c.t.Helper()
+	own := c.Client([]int{i}, client.WithFixedEndpoints())
+	c.eventually(fmt.Sprintf("%s is %+v", c.Peers[i].ID, want), func(ctx context.Context) bool {
+		if got, err := own.Health(ctx); err != nil || got != want {
+			return false
+		}
+		s, err := own.Status(ctx)
+		return err == nil && s.Members[i].Healthy == want.Ready && s.Members[i].Problem == want.Problem
+	})
+}
+
+func TestFollowerWithAFullDiskIsStalledUntilItHasSpace(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3)
+	var full atomic.Value // the id of a node
+	c.change = func(cfg *node.Config, deps *node.Deps) {
+		deps.FreeSpace = func(string) (uint64, error) {
+			if full.Load() == cfg.ID {
+				return 0, nil
+			}
+			return 1 << 40, nil
+		}
+	}
+	c.monitorOften()
+	c.startAll()
+	c.acquire("k") // while it is held, the leader keeps writing its clock
+	leader := c.leader()
+	follower := (leader + 1) % 3
+	c.awaitHealth(follower, client.Health{Serving: true, Ready: true})
+
+	leases := leasepb.NewLeaseServiceClient(c.raw(follower))
+	var stream leasepb.LeaseService_WatchClient
+	var position *leasepb.Position
+	watch := func() (err error) {
+		if stream, err = leases.Watch(c.within(time.Minute), &leasepb.WatchRequest{After: position}); err != nil {
+			return err
+		}
+		first, err := stream.Recv()
+		position = cmp.Or(position, first.GetPosition())
+		return err
+	}
+	wantStalled := func(what string, err error) {
+		t.Helper()
+		if status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "stalled") {
+			t.Fatalf("%s: %v", what, err)
+		}
+	}
+	c.eventually("the watch starts", func(context.Context) bool { return watch() == nil })
+
+	full.Store(c.Peers[follower].ID)
+	var err error
+	for err == nil {
+		_, err = stream.Recv()
+	}
+	wantStalled("the open watch", err)
+	wantStalled("a resumed watch", watch())
+	c.awaitHealth(follower, client.Health{Serving: true, Problem: "disk full: the node cannot append to its log"}) // it still forwards requests
+	c.awaitHealth(leader, client.Health{Serving: true, Ready: true})
+
+	full.Store("")
+	c.awaitHealth(follower, client.Health{Serving: true, Ready: true})
+	c.eventually("the watch resumes", func(context.Context) bool { return watch() == nil })
+}
+
+// gatedDisk is a disk whose writes wait while gate is locked.
+type gatedDisk struct {
+	storage.Backend
+	gate *sync.Mutex
+}
+
+func (d gatedDisk) Write(c storage.LogChange) error {
+	d.gate.Lock()
+	defer d.gate.Unlock()
+	return d.Backend.Write(c)
+}
+
+// No peer is ahead of the leader here, as when all nodes hang at the same entry.
+func TestBlockedLeaderIsNotReady(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	var gate sync.Mutex
+	c.change = func(_ *node.Config, deps *node.Deps) {
+		deps.OpenStores = func(cfg storage.Config) (*storage.Stores, error) {
+			cfg.Wrap = func(b storage.Backend) storage.Backend { return gatedDisk{b, &gate} }
+			return storage.Open(cfg)
+		}
+	}
+	c.monitorOften()
+	c.startAll()
+	c.acquire("k") // while it is held, the leader keeps writing its clock
+	gate.Lock()
+	open := sync.OnceFunc(gate.Unlock)
+	defer open()
+	c.awaitHealth(0, client.Health{Problem: "stalled: a log write, raft or the state machine is blocked"})
+	if s, err := c.dial().Status(c.within(time.Minute)); err != nil || len(s.Slow) != 1 || s.SafeTTL <= s.CommitLatency {
+		t.Errorf("the status lacks the slow disk or the safe TTL: %+v, %v", s, err)
+	}
+	open()
+	c.awaitHealth(0, client.Health{Serving: true, Ready: true})
+}
+
+func TestLeaderWithoutAQuorumIsNotReadyBeforeRaftNotices(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for 2 s of silence")
+	}
+	t.Parallel()
+	c := newCluster(t, 3)
+	c.change = func(_ *node.Config, deps *node.Deps) { deps.Tuning.ElectionTimeout = time.Minute }
+	c.startAll()
+	leader := c.leader()
+	c.Stop((leader + 1) % 3)
+	c.Stop((leader + 2) % 3)
+	c.awaitHealth(leader, client.Health{Serving: true, Problem: "no contact: a quorum of the voters does not respond"})
+	c.Start((leader + 1) % 3)
+	c.awaitHealth(leader, client.Health{Serving: true, Ready: true})
+}

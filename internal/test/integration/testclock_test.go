@@ -1,0 +1,80 @@
+package integration_test
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	"github.com/leasenode/leasenode/node"
+)
+
+// A node with a test clock does not start where others could come to rely on its leases.
+func TestATestClockStaysOnItsMachine(t *testing.T) {
+	t.Parallel()
+	here := node.Config{ID: "n1", DataDir: t.TempDir(), PeerAddr: "127.0.0.1:1", APIAddr: "127.0.0.1:1", Cluster: []node.Peer{{ID: "n1", Addr: "127.0.0.1:1"}}}
+	for flag, change := range map[string]func(*node.Config){
+		"peer-addr":   func(c *node.Config) { c.PeerAddr = "10.0.0.1:1" },
+		"api-addr":    func(c *node.Config) { c.APIAddr = "localhost.example:1" },
+		"peer-listen": func(c *node.Config) { c.PeerListen = ":1" },
+		"api-listen":  func(c *node.Config) { c.APIListen = "0.0.0.0:1" },
+		"cluster":     func(c *node.Config) { c.Cluster = append([]node.Peer{{ID: "n2", Addr: "10.0.0.2:1"}}, c.Cluster...) },
+		"join":        func(c *node.Config) { c.Cluster, c.Join = nil, []string{"10.0.0.2:1"} },
+		"dial":        func(c *node.Config) { c.Dial = []node.Peer{{ID: "n2", Addr: "10.0.0.2:1"}} },
+	} {
+		cfg, deps := here, node.SystemDeps(hclog.NewNullLogger())
+		change(&cfg)
+		deps.TestClock = true
+		n, err := node.Open(t.Context(), cfg, deps)
+		if err == nil {
+			_ = n.Close()
+		}
+		if err == nil || !strings.HasPrefix(err.Error(), flag+": ") || !strings.Contains(err.Error(), "loopback") {
+			t.Errorf("%s: %v", flag, err)
+		}
+	}
+	if node.SystemDeps(hclog.NewNullLogger()).TestClock {
+		t.Error("a node in production has a test clock")
+	}
+}
+
+// cancelOn is a log that cancels a context when a text is written to it.
+type cancelOn struct {
+	text   string
+	cancel context.CancelFunc
+}
+
+func (w cancelOn) Write(line []byte) (int, error) {
+	if strings.Contains(string(line), w.text) {
+		w.cancel()
+	}
+	return len(line), nil
+}
+
+// A node does not even become pending in a cluster with the other kind of clock, and says why.
+func TestANodeDoesNotJoinAnotherKindOfClock(t *testing.T) {
+	t.Parallel()
+	for _, withTestClock := range []string{"n1", "n2"} {
+		t.Run(withTestClock, func(t *testing.T) {
+			t.Parallel()
+			c := newCluster(t, 2)
+			c.InitialMembers = 1
+			joining, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			c.change = func(cfg *node.Config, deps *node.Deps) {
+				deps.TestClock = cfg.ID == withTestClock
+				deps.Logger = hclog.New(&hclog.LoggerOptions{Output: cancelOn{"only one of the two nodes has a test clock", cancel}})
+			}
+			c.Start(0)
+			if _, err := c.Open(joining, 1); !errors.Is(err, context.Canceled) {
+				t.Errorf("no rejection was logged: %v", err)
+			}
+			if status, err := c.dial(0).Status(c.within(time.Minute)); err != nil || len(status.Pending) > 0 {
+				t.Errorf("pending: %v, %v", status.Pending, err)
+			}
+		})
+	}
+}

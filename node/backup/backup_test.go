@@ -1,0 +1,193 @@
+package backup_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/node/backup"
+)
+
+// began is when the cluster of the tests was founded.
+var began = time.Unix(1_800_000_000, 0)
+
+// saved returns a backup of two keys.
+func saved(t *testing.T) []byte {
+	t.Helper()
+	return savedAs(t, fsm.BackupInfo{ClusterID: "c", Node: "n1", Created: began})
+}
+
+func savedAs(t *testing.T, info fsm.BackupInfo) []byte {
+	t.Helper()
+	c := newCluster(t)
+	c.apply(fsm.EncodeBatch(fsm.Stamp{Term: 1}, [][]byte{
+		fsm.EncodeMutation(lease.AcquireRequest{Key: "a", Owner: "x", TTL: time.Hour}.Mutation()),
+		fsm.EncodeMutation(lease.AcquireRequest{Key: "b", Owner: "x", TTL: time.Second}.Mutation()),
+	}))
+	return c.save(info)
+}
+
+// cluster is the state machine of a cluster.
+type cluster struct {
+	t     *testing.T
+	state *fsm.FSM
+	index uint64
+}
+
+func newCluster(t *testing.T) *cluster {
+	t.Helper()
+	state, err := fsm.Open(fsm.Config{Dir: t.TempDir()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = state.Close() })
+	c := &cluster{t: t, state: state}
+	c.apply(fsm.EncodeOpening(fsm.Opening{Wall: began}))
+	return c
+}
+
+func (c *cluster) apply(entry []byte) any {
+	c.index++
+	fsm.SetEntryVersion(entry, fsm.EntryVersion)
+	return c.state.Apply(&raft.Log{Index: c.index, Term: 1, Type: raft.LogCommand, Data: entry})
+}
+
+func (c *cluster) save(info fsm.BackupInfo) []byte {
+	c.t.Helper()
+	var to bytes.Buffer
+	if err := c.state.WriteBackup(&to, info); err != nil {
+		c.t.Fatal(err)
+	}
+	return to.Bytes()
+}
+
+func (c *cluster) Restore(_ context.Context, step []byte) (lease.RestoreProgress, error) {
+	progress, ok := c.apply(fsm.EncodeRestore(fsm.Stamp{Term: 1}, step)).(lease.RestoreProgress)
+	if !ok {
+		c.t.Fatalf("the state machine refuses %q", step)
+	}
+	return progress, nil
+}
+
+func writing(data []byte) func(io.Writer) error {
+	return func(w io.Writer) error {
+		_, err := w.Write(data)
+		return err
+	}
+}
+
+func TestSaveAndRead(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "backup")
+	s, err := backup.Save(path, writing(saved(t)))
+	if err != nil || s.Keys != 2 || s.LongestTTLMS != 3_600_000 || s.ClusterID != "c" {
+		t.Fatalf("%+v, %v", s, err)
+	}
+	if again, err := backup.Read(path); err != nil || again.Digest != s.Digest {
+		t.Errorf("%+v, %v", again, err)
+	}
+}
+
+func TestSaveFollowsSymbolicLinks(t *testing.T) {
+	link, target := filepath.Join(t.TempDir(), "link"), filepath.Join(t.TempDir(), "backup")
+	if err := errors.Join(os.WriteFile(target, nil, 0o600), os.Symlink(target, link)); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := backup.Save(link, writing(saved(t))); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := backup.Read(target); err != nil {
+		t.Errorf("read the target: %v, want a backup", err)
+	}
+}
+
+// What was saved before stays until a new backup is complete, and nothing is left of one that failed.
+func TestASaveThatFailsChangesNothing(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "backup")
+	good := saved(t)
+	if _, err := backup.Save(path, writing(good)); err != nil {
+		t.Fatal(err)
+	}
+	broken := errors.New("broken")
+	for name, write := range map[string]func(io.Writer) error{
+		"cut short": writing(good[:len(good)-1]),
+		"damaged":   writing(append(bytes.Clone(good[:len(good)/2]), make([]byte, 100_000)...)),
+		"foreign":   writing(make([]byte, 100_000)),
+		"failed":    func(io.Writer) error { return broken },
+	} {
+		if _, err := backup.Save(path, write); err == nil {
+			t.Errorf("%s: saved", name)
+		}
+		got, err := os.ReadFile(path)
+		if err != nil || !bytes.Equal(got, good) {
+			t.Errorf("%s: the old backup has %d bytes, %v", name, len(got), err)
+		}
+		if left := names(t, filepath.Dir(path)); !slices.Equal(left, []string{"backup"}) {
+			t.Errorf("%s: there are %q", name, left)
+		}
+	}
+}
+
+func TestOptionsOfARestore(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "backup")
+	if err := os.WriteFile(path, saved(t), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	second, day, negative := time.Second, 31*24*time.Hour, -time.Second
+	for field, o := range map[string]backup.Options{
+		" --jump":    {Jump: fsm.MaxBase / 2},            // the backup has epochs
+		"--jump ":    {Now: time.Unix(1_700_000_000, 0)}, // before the backup
+		"--hold-off": {Jump: 1000, HoldOff: &day}, " --hold-off": {Jump: 1000, HoldOff: &negative},
+		"--hold-off ": {Jump: 1000, HoldOff: &second}, // the backup has a longer TTL
+	} {
+		if invalid, ok := errors.AsType[*lease.InvalidError](errorOf(backup.Prepare(path, o))); !ok || invalid.Field != string(bytes.TrimSpace([]byte(field))) {
+			t.Errorf("%s: %v", field, invalid)
+		}
+	}
+	now := time.Unix(1_800_000_100, 0)
+	for want, o := range map[time.Duration]backup.Options{time.Hour: {Now: now}, 2 * time.Hour: {Now: now, HoldOff: new(2 * time.Hour)}} {
+		restore, err := backup.Prepare(path, o)
+		if err != nil {
+			t.Fatal(err)
+		}
+		c := &recorder{}
+		if _, err := restore.Run(t.Context(), c, func(lease.RestoreProgress) {}); err != nil {
+			t.Fatal(err)
+		}
+		if c.begin.HoldOff != want || c.begin.BaseEpoch != uint64(now.UnixMicro()) || len(c.keys) != 2 {
+			t.Errorf("a hold-off of %v, base epoch %d, keys %v", c.begin.HoldOff, c.begin.BaseEpoch, c.keys)
+		}
+	}
+}
+
+func errorOf[A any](_ A, err error) error { return err }
+
+// recorder takes the steps of a restore.
+type recorder struct {
+	begin *fsm.RestoreBegin
+	keys  []string
+}
+
+func (r *recorder) Restore(_ context.Context, data []byte) (lease.RestoreProgress, error) {
+	step, err := fsm.DecodeRestoreStep(data)
+	if step.Begin != nil {
+		r.begin = step.Begin
+	}
+	progress := lease.RestoreProgress{}
+	for _, record := range step.Records {
+		r.keys = append(r.keys, record.Key)
+	}
+	if len(r.keys) > 0 {
+		progress.LastKey = r.keys[len(r.keys)-1]
+	}
+	return progress, err
+}

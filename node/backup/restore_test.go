@@ -1,0 +1,81 @@
+package backup_test
+
+import (
+	"errors"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/node/backup"
+)
+
+// Whichever backup is restored next, and however soon, the new cluster begins above all before it.
+func TestEachRestoreBeginsHigher(t *testing.T) {
+	dir, now := t.TempDir(), began
+	var highest uint64 // that any cluster has
+	// restore restores the backup named from, and saves one of the new cluster a second later.
+	restore := func(from, to string, jump uint64) {
+		t.Helper()
+		now = now.Add(time.Second)
+		r, err := backup.Prepare(filepath.Join(dir, from), backup.Options{Now: now, Jump: jump})
+		if err != nil {
+			t.Fatal(err)
+		}
+		c := newCluster(t)
+		if _, err := r.Run(t.Context(), c, func(lease.RestoreProgress) {}); err != nil {
+			t.Fatal(err)
+		}
+		now = now.Add(time.Second)
+		s, err := backup.Save(filepath.Join(dir, to), writing(c.save(fsm.BackupInfo{ClusterID: to, Created: now})))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if s.BaseEpoch <= highest {
+			t.Errorf("restored from %s, %s begins at %d, and another cluster has %d", from, to, s.BaseEpoch, highest)
+		}
+		highest = max(s.BaseEpoch, s.HighestEpoch)
+	}
+	if _, err := backup.Save(filepath.Join(dir, "first"), writing(saved(t))); err != nil {
+		t.Fatal(err)
+	}
+	restore("first", "second", 0)
+	restore("second", "third", 0)
+	restore("second", "fourth", 0)
+	restore("first", "fifth", 0)
+	restore("third", "sixth", 0)
+	restore("first", "small jump", 1000)
+	restore("sixth", "ahead", 1<<60)
+	restore("ahead", "further ahead", 1000)
+	for _, name := range []string{"ahead", "further ahead"} {
+		_, err := backup.Prepare(filepath.Join(dir, name), backup.Options{Now: now})
+		if invalid, ok := errors.AsType[*lease.InvalidError](err); !ok || invalid.Field != "--jump" {
+			t.Errorf("restoring %q without --jump: %v", name, err)
+		}
+	}
+}
+
+// Each cluster in a chain of restores is saved two hours into its hold-off. The first backup has
+// a ttl of one hour.
+func TestHoldOffIsPassedOn(t *testing.T) {
+	path, data := filepath.Join(t.TempDir(), "backup"), saved(t)
+	o := backup.Options{Now: began, HoldOff: new(6 * time.Hour)}
+	for _, want := range []time.Duration{6 * time.Hour, 4 * time.Hour, 2 * time.Hour, time.Hour} {
+		if _, err := backup.Save(path, writing(data)); err != nil {
+			t.Fatal(err)
+		}
+		r, err := backup.Prepare(path, o)
+		if err != nil {
+			t.Fatal(err)
+		}
+		c := newCluster(t)
+		if p, err := r.Run(t.Context(), c, func(lease.RestoreProgress) {}); err != nil || p.HoldOff != want {
+			t.Fatalf("hold-off %v, %v; want %v", p.HoldOff, err, want)
+		}
+		now, _ := c.state.Clock()
+		c.apply(fsm.EncodeBatch(fsm.Stamp{Term: 1, Reading: now.Add(2 * time.Hour)}, nil))
+		o = backup.Options{Now: o.Now.Add(2 * time.Hour)}
+		data = c.save(fsm.BackupInfo{ClusterID: "c", Created: o.Now})
+	}
+}

@@ -1,0 +1,98 @@
+package backup_test
+
+import (
+	"bytes"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/node/backup"
+)
+
+// names returns the names of the files in dir.
+func names(t *testing.T, dir string) []string {
+	t.Helper()
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var all []string
+	for _, entry := range entries {
+		all = append(all, entry.Name())
+	}
+	return all
+}
+
+// The oldest backups of a cluster go when a new one is complete. Those of another cluster, and what
+// has another name, stay.
+func TestSaveInKeepsTheLatest(t *testing.T) {
+	dir := t.TempDir()
+	abandoned, present := filepath.Join(dir, "leasenode-1.part"), filepath.Join(dir, "leasenode-2.part")
+	for _, path := range []string{abandoned, present, filepath.Join(dir, "leasenode-mine.backup")} {
+		if err := os.WriteFile(path, nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := os.Chtimes(abandoned, time.Time{}, time.Now().Add(-25*time.Hour)); err != nil {
+		t.Fatal(err)
+	}
+	save := func(cluster string, day, keep int) {
+		t.Helper()
+		path, s, err := backup.SaveIn(dir, keep, writing(savedAs(t, fsm.BackupInfo{ClusterID: cluster, Created: began.AddDate(0, 0, day)})))
+		if err != nil || s.Keys != 2 {
+			t.Fatalf("%+v, %v", s, err)
+		}
+		if _, err := backup.Read(path); err != nil {
+			t.Error(err)
+		}
+	}
+	save("../0123456789", 0, 1)
+	for day := range 4 {
+		save("abcdef0123456789", day, 0)
+	}
+	if _, _, err := backup.SaveIn(dir, 1, writing(nil)); err == nil {
+		t.Error("a backup without content is saved")
+	}
+	save("abcdef0123456789", 4, 2)
+	save("abcdef0123456789", -1, 2) // by a node whose clock is slow
+	want := []string{
+		"leasenode-01234567-20270115T080000Z.backup",
+		"leasenode-2.part",
+		"leasenode-abcdef01-20270114T080000Z.backup",
+		"leasenode-abcdef01-20270119T080000Z.backup",
+		"leasenode-mine.backup",
+	}
+	if got := names(t, dir); !slices.Equal(got, want) {
+		t.Errorf("there are %q", got)
+	}
+}
+
+func TestSaveInAPlaceThatIsNone(t *testing.T) {
+	if _, _, err := backup.SaveIn(filepath.Join(t.TempDir(), "none"), 1, writing(nil)); !errors.Is(err, os.ErrNotExist) {
+		t.Error(err)
+	}
+}
+
+// A pipe, and so a device like /dev/null, is not replaced by a file.
+func TestSaveToAPipe(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "pipe")
+	if err := syscall.Mkfifo(path, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	good, read := saved(t), make(chan []byte)
+	go func() {
+		data, _ := os.ReadFile(path) // what is missing shows below
+		read <- data
+	}()
+	if s, err := backup.Save(path, writing(good)); err != nil || s.Keys != 2 {
+		t.Errorf("%+v, %v", s, err)
+	}
+	if !bytes.Equal(<-read, good) {
+		t.Error("the reader of the pipe has not got the backup")
+	}
+}

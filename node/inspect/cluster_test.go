@@ -1,0 +1,212 @@
+package inspect
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/consensus/storage"
+	"github.com/leasenode/leasenode/internal/test/nodetest"
+	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/node"
+)
+
+// patience is how long anything may take on a busy machine.
+const patience = 90 * time.Second
+
+// A snapshot is due after snapshotBytes. The log keeps trailingBytes, which reach back to the
+// older snapshot because the writer waits for all nodes after every pace calls.
+const (
+	snapshotBytes = 36 << 10
+	trailingBytes = 60 << 10
+	pace          = 10
+)
+
+// stopped is the folder of a cluster that has run, with its last status.
+type stopped struct {
+	dir    string
+	status client.Status // shortly before the end, when all had applied the same
+	// keys are the records that were answered last, and held those that are held.
+	keys map[string]lease.Record
+	held map[string]bool
+}
+
+// stoppedCluster runs three nodes in this process until each has two snapshots and a
+// truncated log, and stops them.
+func stoppedCluster(t *testing.T) stopped {
+	t.Helper()
+	registries := make([]*prometheus.Registry, 3)
+	c := nodetest.New(t, 3, func(i int, _ *node.Config, parts *node.Deps) {
+		parts.Tuning.SnapshotBytes, parts.Tuning.TrailingBytes, parts.Tuning.LogRatio = snapshotBytes, trailingBytes, 0
+		registries[i] = parts.Registry
+	})
+	c.StartNodes()
+	s := stopped{dir: c.Dir, keys: map[string]lease.Record{}, held: map[string]bool{}}
+	s.fill(t, c.APIs, registries)
+	for i := range c.Peers {
+		c.Stop(i)
+	}
+	return s
+}
+
+// fill acquires and releases keys until there are enough snapshots.
+func (s *stopped) fill(t *testing.T, apis []string, registries []*prometheus.Registry) {
+	t.Helper()
+	client, err := nodetest.Dial(apis)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	for i := 0; i < 250 || !s.shortened(t); i++ {
+		key := fmt.Sprintf("orders/%d", i%40)
+		result, err := client.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: "worker", TTL: time.Hour})
+		if lease.CodeOf(err) == lease.CodeHeld {
+			result, err = client.Release(ctx, lease.ReleaseRequest{Key: key, Owner: "worker", Epoch: s.keys[key].Epoch})
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		s.keys[key] = result.Record
+		if s.held[key] = true; result.Remaining == 0 {
+			delete(s.held, key)
+		}
+		if (i+1)%pace == 0 {
+			polltest.Eventually(t, patience, "all nodes keep up", func() bool { return keepUp(t, registries) })
+		}
+	}
+	for ; !s.agrees(ctx, client); time.Sleep(20 * time.Millisecond) {
+		if ctx.Err() != nil {
+			t.Fatalf("the nodes do not agree: %+v", s.status)
+		}
+	}
+}
+
+// keepUp reports whether no node lags or has a snapshot due.
+func keepUp(t *testing.T, registries []*prometheus.Registry) bool {
+	gauges := map[string][]float64{}
+	for _, registry := range registries {
+		families, err := registry.Gather()
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, f := range families {
+			gauges[f.GetName()] = append(gauges[f.GetName()], f.GetMetric()[0].GetGauge().GetValue())
+		}
+	}
+	applied := gauges["leasenode_applied_index"]
+	return slices.Max(applied)-slices.Min(applied) < pace && slices.Max(gauges["leasenode_log_replay_bytes"]) < snapshotBytes
+}
+
+// agrees reports whether all nodes have applied the same entries, and sets the status.
+func (s *stopped) agrees(ctx context.Context, client *client.Client) bool {
+	var err error
+	s.status, err = client.Status(ctx)
+	for _, m := range s.status.Members {
+		if m.AppliedIndex != s.status.DigestIndex {
+			return false
+		}
+	}
+	return err == nil && len(s.status.Digests) == 3
+}
+
+// shortened reports whether each node has two snapshots.
+func (s *stopped) shortened(t *testing.T) bool {
+	for k := range 3 {
+		names, err := filepath.Glob(filepath.Join(s.dir, fmt.Sprintf("n%d", k+1), snapshotsDir, "*-*-*", "meta.sum"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if len(names) < 2 {
+			return false
+		}
+	}
+	return true
+}
+
+// copyOf returns a copy of a folder.
+func copyOf(t *testing.T, dir string) string {
+	t.Helper()
+	to := filepath.Join(t.TempDir(), filepath.Base(dir))
+	if err := os.CopyFS(to, os.DirFS(dir)); err != nil {
+		t.Fatal(err)
+	}
+	return to
+}
+
+// contents returns every file and folder in dir with the checksum of its bytes, its mode and time.
+func contents(t *testing.T, dir string) map[string]string {
+	t.Helper()
+	found := map[string]string{}
+	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		info, err := d.Info()
+		if err != nil {
+			return err
+		}
+		found[path] = info.ModTime().Format(time.RFC3339Nano) + info.Mode().String()
+		if d.Type().IsRegular() {
+			sum, err := checksum(path)
+			found[path] += sum
+			return err
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return found
+}
+
+// checksum returns the length and the CRC-32 of a file.
+func checksum(path string) (string, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return "", err
+	}
+	defer f.Close()
+	sum := crc32.NewIEEE()
+	n, err := io.Copy(sum, f)
+	return fmt.Sprint(n, sum.Sum32()), err
+}
+
+// tamper changes the log and the snapshots in dir.
+func (s stopped) tamper(t *testing.T, dir string, change func(stores *storage.Stores, last raft.Log) error) {
+	t.Helper()
+	fail := func(err error) { t.Error(err) }
+	stores, err := storage.Open(storage.Config{
+		Dir: dir, Initialized: true, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
+		OnFailure: fail, OnHang: fail, IsLeader: func() bool { return false },
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var last raft.Log
+	index, err := stores.Logs.LastIndex()
+	if err == nil {
+		err = stores.Logs.GetLog(index, &last)
+	}
+	if err == nil {
+		err = change(stores, last)
+	}
+	if err := errors.Join(err, stores.Close()); err != nil {
+		t.Fatal(err)
+	}
+}

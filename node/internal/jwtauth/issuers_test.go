@@ -1,0 +1,199 @@
+package jwtauth_test
+
+import (
+	"crypto/rand"
+	"crypto/rsa"
+	"encoding/base64"
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/go-jose/go-jose/v4"
+	"github.com/go-jose/go-jose/v4/jwt"
+	"github.com/hashicorp/go-hclog"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/leasenode/leasenode/internal/server/access"
+	"github.com/leasenode/leasenode/internal/test/bubble"
+	"github.com/leasenode/leasenode/internal/test/issuertest"
+	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/node/internal/jwtauth"
+)
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func trusting(t testing.TB, section string) (*access.Policy, *prometheus.Registry) {
+	t.Helper()
+	registry := prometheus.NewRegistry()
+	issuers, err := jwtauth.New(t.TempDir(), hclog.NewNullLogger(), registry)
+	must(t, err)
+	t.Cleanup(issuers.Close)
+	p, err := access.Parse([]byte("rules: [{identities: [a], permissions: [admin]}]\n" + section))
+	must(t, err)
+	return issuers.Apply(p), registry
+}
+
+// withFile writes a JWKS, and returns its path and the policy section for it.
+func withFile(t testing.TB, url string, jwks []byte) (path, section string) {
+	path = filepath.Join(t.TempDir(), "jwks.json")
+	must(t, os.WriteFile(path, jwks, 0o600))
+	return path, fmt.Sprintf("issuers:\n  - issuer: %q\n    audience: leasenode\n    jwks_file: %q\n", url, path)
+}
+
+func login(p *access.Policy, token string) lease.Code {
+	return lease.CodeOf(p.Check(access.Credentials{Token: token}, access.Requirement{}))
+}
+
+func TestInvalidTokensAreRejected(t *testing.T) {
+	issuer := issuertest.Start(t)
+	_, section := withFile(t, issuer.URL, issuer.JWKS())
+	p, _ := trusting(t, section)
+	changed := func(change func(*jwt.Claims)) string {
+		claims := issuer.Claims("a", time.Hour)
+		change(&claims)
+		return issuer.Sign(claims, jose.ES256, issuer.Key())
+	}
+	valid := changed(func(*jwt.Claims) {})
+	if code := login(p, valid); code != "" {
+		t.Fatal(code)
+	}
+	if n := testing.AllocsPerRun(1000, func() { login(p, valid) }); n > 5 {
+		t.Errorf("%v allocations: the result is not cached", n)
+	}
+	parts, other := strings.Split(valid, "."), strings.Split(issuer.Token("b", time.Hour), ".")
+	for name, token := range map[string]string{
+		"expired":         issuer.Token("a", -time.Second),
+		"no expiry":       changed(func(c *jwt.Claims) { c.Expiry = nil }),
+		"not valid yet":   changed(func(c *jwt.Claims) { c.NotBefore = jwt.NewNumericDate(time.Now().Add(2 * time.Minute)) }),
+		"wrong audience":  changed(func(c *jwt.Claims) { c.Audience = jwt.Audience{"other"} }),
+		"no audience":     changed(func(c *jwt.Claims) { c.Audience = nil }),
+		"wrong issuer":    changed(func(c *jwt.Claims) { c.Issuer += "/other" }),
+		"too large":       changed(func(c *jwt.Claims) { c.ID = strings.Repeat("a", 16<<10) }),
+		"empty subject":   issuer.Token("", time.Hour),
+		"long subject":    issuer.Token(strings.Repeat("a", 513), time.Hour),
+		"URI subject":     issuer.Token("spiffe://example.org/a", time.Hour),
+		"address subject": issuer.Token("@10.0.0.1/32", time.Hour),
+		"two lines":       issuer.Token("a\nb", time.Hour),
+		"unsigned":        base64.RawURLEncoding.EncodeToString([]byte(`{"alg":"none"}`)) + "." + parts[1] + ".",
+		"no signature":    parts[0] + "." + parts[1] + ".",
+		"other claims":    parts[0] + "." + other[1] + "." + parts[2],
+		"HMAC":            issuer.Sign(issuer.Claims("a", time.Hour), jose.HS256, jose.JSONWebKey{Key: issuer.JWKS(), KeyID: issuer.Key().KeyID}),
+		"malformed":       "..",
+	} {
+		if code := login(p, token); code != lease.CodeUnauthenticated {
+			t.Errorf("%s: got %q", name, code)
+		}
+	}
+}
+
+func TestEachIssuerHasItsOwnKeysAndPrefix(t *testing.T) {
+	one, two := issuertest.Start(t), issuertest.Start(t)
+	private, err := rsa.GenerateKey(rand.Reader, 2048)
+	must(t, err)
+	key := jose.JSONWebKey{Key: private}
+	jwks, err := json.Marshal(jose.JSONWebKeySet{Keys: []jose.JSONWebKey{key.Public()}})
+	must(t, err)
+	_, first := withFile(t, one.URL, one.JWKS())
+	_, second := withFile(t, two.URL, jwks)
+	p, _ := trusting(t, first+"    identity_prefix: one/"+strings.TrimPrefix(second, "issuers:")+"    identity_prefix: two/")
+	for token, want := range map[string]string{
+		one.Token("a", time.Hour):                             "one/a",
+		one.Token("", time.Hour):                              "",
+		two.Sign(two.Claims("a", time.Hour), jose.RS256, key): "two/a",
+		two.Sign(one.Claims("a", time.Hour), jose.RS256, key): "",
+	} {
+		if got := p.Identity(access.Credentials{Token: token}); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
+
+func TestKeyFileIsReloaded(t *testing.T) {
+	issuer := issuertest.Start(t)
+	bubble.Test(t, func(t *testing.T) {
+		path, section := withFile(t, issuer.URL, issuer.JWKS())
+		p, registry := trusting(t, section)
+		replace := func(text []byte) {
+			synctest.Wait()
+			must(t, os.WriteFile(path, text, 0o600))
+			time.Sleep(3 * time.Second)
+		}
+		expect := func(token string, want lease.Code) {
+			t.Helper()
+			if got := login(p, token); got != want {
+				t.Errorf("got %q, want %q", got, want)
+			}
+		}
+		old := issuer.Token("a", time.Hour)
+		control := access.NewControl(p)
+		watch, release, err := control.While(t.Context(), access.Credentials{Token: old}, access.Requirement{})
+		must(t, err)
+		defer release()
+
+		replace([]byte("{}"))
+		expect(old, "")
+		metrics, err := registry.Gather()
+		must(t, err)
+		if failures := metrics[0].GetMetric()[0].GetCounter().GetValue(); failures != 1 {
+			t.Errorf("%v failures, want 1", failures)
+		}
+
+		issuer.Rotate()
+		current := issuer.Token("a", time.Minute)
+		expect(current, lease.CodeUnavailable)
+		replace(issuer.JWKS())
+		expect(current, "")
+		if control.EndStale(); watch.Err() == nil {
+			t.Error("a watch outlives its key")
+		}
+		time.Sleep(time.Minute)
+		expect(old, lease.CodeUnauthenticated)
+		expect(current, lease.CodeUnauthenticated)
+	})
+}
+
+func TestUnknownKeysAreFetchedAtALimitedRate(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for a second fetch")
+	}
+	issuer, began := issuertest.Start(t), time.Now()
+	p, _ := trusting(t, issuer.Policy)
+	old := issuer.Token("a", time.Hour)
+	polltest.Eventually(t, 30*time.Second, "the key is fetched", func() bool { return login(p, old) == "" })
+	issuer.Rotate()
+	polltest.Eventually(t, 30*time.Second, "the new key is fetched", func() bool {
+		for range 50 {
+			login(p, issuer.Sign(issuer.Claims("a", time.Hour), jose.ES256, jose.JSONWebKey{Key: issuer.Key().Key, KeyID: rand.Text()}))
+		}
+		return login(p, issuer.Token("a", time.Hour)) == ""
+	})
+	if got, limit := issuer.Fetches.Load(), 1+int64(time.Since(began)/(2*time.Second)); got > limit {
+		t.Errorf("%d fetches, want at most %d", got, limit)
+	}
+	if login(p, old) == "" {
+		t.Error("a withdrawn key is accepted")
+	}
+}
+
+func BenchmarkCachedToken(b *testing.B) {
+	issuer := issuertest.Start(b)
+	_, section := withFile(b, issuer.URL, issuer.JWKS())
+	p, _ := trusting(b, section)
+	token := issuer.Token(strings.Repeat("a", 512), time.Hour) // about the size of a service-account token
+	for b.Loop() {
+		if code := login(p, token); code != "" {
+			b.Fatal(code)
+		}
+	}
+}

@@ -1,0 +1,108 @@
+package node
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	"github.com/leasenode/leasenode/internal/server/access"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/node/internal/jwtauth"
+)
+
+// policyInterval is how often the policy file is read. A change takes effect at the second read.
+const policyInterval = 500 * time.Millisecond
+
+func (n *Node) openIssuers(context.Context) (err error) {
+	n.issuers, err = jwtauth.New(filepath.Join(n.cfg.DataDir, "issuer-keys"), n.deps.Logger.Named("jwt"), n.deps.Registry)
+	return err
+}
+
+// openPolicy reads the policy, which reloadLoop keeps up to date.
+func (n *Node) openPolicy() (*access.Control, error) {
+	text, err := os.ReadFile(n.cfg.Policy)
+	if err != nil {
+		return nil, fmt.Errorf("read the policy: %w", err)
+	}
+	policy, err := access.Parse(text)
+	if err != nil {
+		return nil, fmt.Errorf("invalid policy %s: %w", n.cfg.Policy, err)
+	}
+	n.policy = &policyFile{path: n.cfg.Policy, logger: n.deps.Logger, issuers: n.issuers, control: access.NewControl(n.issuers.Apply(policy)), text: text, seen: text}
+	n.registerReloadMetric("policy", n.policy.failed)
+	return n.policy.control, nil
+}
+
+func (n *Node) keyQuotas() []lease.PrefixQuota {
+	if n.policy == nil {
+		return nil
+	}
+	return n.policy.control.Policy().KeyQuotas()
+}
+
+// policyFile is the source of the policy. After the start only reloadLoop changes it.
+type policyFile struct {
+	path    string
+	logger  hclog.Logger
+	control *access.Control
+	issuers *jwtauth.Issuers
+	text    []byte // the content that was parsed last
+	seen    []byte // the content at the last poll
+	// unreadable is set if the last read failed, invalid if text was rejected.
+	unreadable, invalid atomic.Bool
+}
+
+func (p *policyFile) failed() bool { return p.unreadable.Load() || p.invalid.Load() }
+
+// poll applies the file once two consecutive reads agree. The first part of a file that is being
+// written can be a valid policy, without the restrictions that follow.
+func (p *policyFile) poll() {
+	text, ok := p.read()
+	if ok && bytes.Equal(text, p.seen) {
+		p.apply(text)
+	}
+	p.seen = text
+}
+
+// reload applies the file immediately.
+func (p *policyFile) reload() {
+	if text, ok := p.read(); ok {
+		p.apply(text)
+	}
+}
+
+func (p *policyFile) read() (text []byte, ok bool) {
+	text, err := os.ReadFile(p.path)
+	if logged := p.unreadable.Swap(err != nil); err != nil && !logged {
+		p.logger.Error("cannot read the policy; keeping the previous one", "error", err)
+	}
+	return text, err == nil
+}
+
+// apply replaces the policy if text is new and valid.
+func (p *policyFile) apply(text []byte) {
+	unchanged := bytes.Equal(text, p.text)
+	if unchanged && !p.invalid.Load() { // a missing key file may have appeared
+		return
+	}
+	p.text = text
+	policy, err := access.Parse(text)
+	if err == nil { // without keys, all holders of that issuer would be fenced
+		err = jwtauth.CheckKeyFiles(policy)
+	}
+	p.invalid.Store(err != nil)
+	if err != nil {
+		if !unchanged {
+			p.logger.Error("the policy is invalid; keeping the previous one", "file", p.path, "error", err)
+		}
+		return
+	}
+	p.control.Replace(p.issuers.Apply(policy))
+	p.logger.Info("reloaded the policy", "policy", policy.Hash())
+}
