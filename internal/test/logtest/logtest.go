@@ -1,6 +1,4 @@
-// Package logtest provides a log handler that blocks, like one that writes to a full pipe.
-//
-// It blocks on a channel and holds no mutex, so time still advances in a testing/synctest bubble.
+// Package logtest captures log output, or blocks it like a full pipe.
 //
 // Only tests may import it.
 package logtest
@@ -11,6 +9,7 @@ import (
 )
 
 // Blocked returns a handler that blocks every log call until ctx ends, and discards all records.
+// It holds no mutex, so time still advances in a testing/synctest bubble.
 func Blocked(ctx context.Context) slog.Handler { return blocked{slog.DiscardHandler, ctx.Done()} }
 
 type blocked struct {
