@@ -79,10 +79,11 @@ func TestPythonQuickStart(t *testing.T) {
 	longParallel(t)
 	project := t.TempDir()
 	outputIn(t, ".", python(t, []string{"build", "pip", "setuptools", "wheel"}, "python/tests/install_wheel.py", filepath.Join(project, "venv")))
-	url := webURL(scenarioCluster(t, 1))
+	cluster := scenarioCluster(t, 1)
 	for i, block := range pythonExamples(t, "Quick start") {
-		noError(t, os.WriteFile(filepath.Join(project, "main.py"), []byte(strings.ReplaceAll(block, "http://127.0.0.1:7201", url)), 0o600))
+		noError(t, os.WriteFile(filepath.Join(project, "main.py"), []byte(block), 0o600))
 		cmd := groupCommand(t, filepath.Join(project, "venv/bin/python"), "-I", "main.py")
+		cmd.Env = append(cmd.Environ(), "LEASENODE_ENDPOINTS="+cluster.Nodes[0].APIAddr)
 		if got, want := outputIn(t, project, cmd), "holding orders/7 at epoch "+strconv.Itoa(i+1)+"\n"; got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}

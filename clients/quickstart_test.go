@@ -14,12 +14,11 @@ import (
 	"github.com/leasenode/leasenode/internal/test/proctest"
 )
 
-// quickStarts returns the code blocks of a page that start with prefix, with addr in place of local addresses.
-func quickStarts(t *testing.T, page, prefix, addr string) (blocks [][]byte) {
+// quickStarts returns the code blocks of a page that start with prefix.
+func quickStarts(t *testing.T, page, prefix string) (blocks [][]byte) {
 	t.Helper()
 	text, err := os.ReadFile(page)
 	noError(t, err)
-	text = regexp.MustCompile(`127\.0\.0\.1:\d+`).ReplaceAll(text, []byte(addr))
 	for _, match := range regexp.MustCompile("(?s)```\\w+\n("+prefix+".*?)```").FindAllSubmatch(text, -1) {
 		blocks = append(blocks, match[1])
 	}
@@ -43,12 +42,12 @@ func TestGoQuickStart(t *testing.T) {
 	for name, content := range map[string][]byte{
 		"go.mod":  fmt.Appendf(nil, "module quickstart\ngo 1.26\nrequire %s v0.0.0\nreplace %[1]s => %q\n", module, root),
 		"go.sum":  sums,
-		"main.go": quickStarts(t, "../docs/guides/go-client.md", "package main", cluster.Nodes[0].APIAddr)[0],
+		"main.go": quickStarts(t, "../docs/guides/go-client.md", "package main")[0],
 	} {
 		noError(t, os.WriteFile(filepath.Join(project, name), content, 0o600))
 	}
 	cmd := exec.CommandContext(t.Context(), "go", "run", "-mod=mod", ".")
-	cmd.Env = append(os.Environ(), "GOWORK=off")
+	cmd.Env = append(os.Environ(), "GOWORK=off", "LEASENODE_ENDPOINTS="+cluster.Nodes[0].APIAddr)
 	wantEqual(t, "output", outputIn(t, project, cmd), "first at epoch 1\nsecond at epoch 1\n")
 }
 
@@ -65,10 +64,13 @@ func TestTypeScriptQuickStart(t *testing.T) {
 	}
 	tarball := npm("typescript", "pack", "--pack-destination", project)
 	npm(project, "install", "--prefix", project, "./"+tarball)
+	cluster := scenarioCluster(t, 1)
 	var output strings.Builder
-	for _, program := range quickStarts(t, "typescript/README.md", "import", scenarioCluster(t, 1).Nodes[0].APIAddr) {
+	for _, program := range quickStarts(t, "typescript/README.md", "import") {
 		noError(t, os.WriteFile(filepath.Join(project, "main.mjs"), program, 0o600))
-		output.WriteString(outputIn(t, project, nodeCommand(t, "main.mjs")))
+		cmd := nodeCommand(t, "main.mjs")
+		cmd.Env = append(cmd.Environ(), "LEASENODE_ENDPOINTS="+cluster.Nodes[0].APIAddr)
+		output.WriteString(outputIn(t, project, cmd))
 	}
 	got := regexp.MustCompile(`\d+ ms`).ReplaceAllString(output.String(), "N ms")
 	wantEqual(t, "output", got, "first at epoch 1\nsecond at epoch 1\nepoch 1, for another N ms\n")
