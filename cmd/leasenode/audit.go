@@ -10,8 +10,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/leasenode/leasenode/cmd/leasenode/internal/audit"
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/lockrun"
-	"github.com/leasenode/leasenode/internal/app/audit"
 	"github.com/leasenode/leasenode/lease"
 )
 

@@ -12,7 +12,7 @@ func public() []string {
 		"holder/statestore", "holder/statestore/statestoretest",
 		"holder/guard", "holder/guard/fileguard", "holder/guard/grpcguard", "holder/guard/guardtest",
 		"holder/guard/httpguard", "holder/guard/objectguard", "holder/guard/sqlguard",
-		"api", "fsm", "raftnet", // documented as unstable
+		"api", "fsm", "raftnet", "node", "node/backup", "node/inspect", // documented as unstable
 	}
 }
 
@@ -34,7 +34,7 @@ func layers() []string {
 		"internal/server/...",
 		"api/internal/...",
 		"api",
-		"internal/app/...",
+		"node/...",
 		"cmd/leasenode/internal/...",
 		"cmd/leasenode",
 		"deploy/...",
