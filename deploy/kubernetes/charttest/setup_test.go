@@ -64,6 +64,14 @@ func TestBackupClaimIsNotSelectedAsDataVolume(t *testing.T) {
 	}
 }
 
+func TestSetupJobBindsTheBackupClaim(t *testing.T) {
+	all := objects(t, "leasenode", everything)
+	claim := only[*batch.Job](t, all).Spec.Template.Spec.Volumes[0].PersistentVolumeClaim
+	if claim == nil || claim.ClaimName != only[*core.PersistentVolumeClaim](t, all).Name {
+		t.Errorf("the Job mounts %v", claim)
+	}
+}
+
 func TestEpochFloorIsNotRounded(t *testing.T) {
 	for floor, want := range map[any]string{5e6: "5000000", "1152921504606846975": "1152921504606846975"} {
 		job := only[*batch.Job](t, objects(t, "leasenode", values{"epochFloor": floor, "backup": values{"restoreEmpty": "0a"}}))

@@ -13,6 +13,8 @@
 {{- $args = concat $args (list (printf "--restore=/backups/%s" $values.backup.restore)) $values.backup.restoreArgs -}}
 {{- end -}}
 {{- $args = append $args (printf "--epoch-floor=%v" (ternary $values.epochFloor (int64 $values.epochFloor) (kindIs "string" $values.epochFloor))) -}}
+{{- /* Many storage classes bind a claim only when a pod uses it, and "helm --wait" waits for that. */ -}}
+{{- $backups := or $values.backup.restore (and $values.backup.enabled (not $values.backup.claimName)) -}}
 # The command retries by itself, and exits with code 2 if that cannot help.
 podFailurePolicy:
   rules:
@@ -21,7 +23,7 @@ podFailurePolicy:
         operator: In
         values: [2]
 template:
-  {{- include "leasenode.jobPod" (dict "root" .root "name" "setup" "identity" "admin" "args" $args "backups" $values.backup.restore "account" (printf "%s-setup" $name)) | nindent 2 }}
+  {{- include "leasenode.jobPod" (dict "root" .root "name" "setup" "identity" "admin" "args" $args "backups" $backups "account" (printf "%s-setup" $name)) | nindent 2 }}
 {{- end -}}
 
 {{/* A Job is immutable and runs once, so each spec and each Helm revision needs a new name. */}}
