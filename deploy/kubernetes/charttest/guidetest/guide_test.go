@@ -29,6 +29,7 @@ func TestGuide(t *testing.T) {
 		_ = t.run("Helm", testHelm) &&
 			t.run("rendered manifests", testRenderedManifests) &&
 			t.run("plain manifests", testPlainManifests) &&
+			t.run("growing again", testGrowingAgain) &&
 			t.run("enabling TLS", testEnablingTLS) &&
 			t.run("without a backup", testRecoveryWithoutBackup) &&
 			t.run("every block ran", testEveryBlockRan)
@@ -136,6 +137,19 @@ func testPlainManifests(t terminal) {
 	h.expectUndisturbed()
 	h.stop()
 	t.sh("kubectl delete -f deploy/kubernetes/manifests")
+	t.startOver()
+}
+
+func testGrowingAgain(t terminal) {
+	t.sh(install + "--atomic --values my-values.yaml --set replicas=5,backup.enabled=true")
+	t.unchanged(record+"; "+existingPods, func() {
+		t.follow("Scale the cluster", "replicas=3")
+		t.follow("Scale the cluster", "replicas=5")
+		t.sh(strings.ReplaceAll(t.block("Replace a lost volume", "pvc/"), "leasenode-0", "leasenode-4"))
+		t.await("leasenode-4 is a voter", "kubectl logs leasenode-4 -c join")
+		t.expectVoters(5)
+	})
+	t.follow("Uninstall", "helm uninstall")
 	t.startOver()
 }
 
