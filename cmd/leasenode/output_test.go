@@ -62,7 +62,6 @@ func TestDeceptive(t *testing.T) {
 			{"member", "list"},
 			{"member", "remove", d},
 			{"check", "no-such-" + d},
-			{"conformance", "--prefix", "p" + d, "--endpoints", d},
 			{"dev-node", "--id", d, "--data-dir", "d", "--peer-addr", d, "--api-addr", d, "--cluster", d},
 			{"get", key + "\x1b[2J"},
 			{"get", key + "\xff"},

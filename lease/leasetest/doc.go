@@ -11,7 +11,6 @@
 // test durability, consensus or performance.
 //
 // The package imports only package lease and the standard library, and not package testing, so a
-// program can also check a live store, as "leasenode conformance" does. Checks create their own
-// keys and do not remove them. Without control of the clock, about half of them stop early with
-// [ErrNeedsClock]. A cluster started with "leasenode dev --test-clock" can run them all.
+// program can also check a live store. Checks create their own keys and do not remove them.
+// Without control of the clock, about half of them stop early with [ErrNeedsClock].
 package leasetest

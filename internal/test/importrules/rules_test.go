@@ -74,7 +74,7 @@ func bans() []ban {
 		{list{"internal/consensus/storage/..."}, list{"lease"}, "the log is opaque to storage"},
 		{list{"api", "internal/server/..."}, slices.Concat(consensus, list{tracing, "internal/state/eventlog"}), "the API uses the node through interfaces"},
 		{list{"node"}, list{"holder/...", "lease/leasetest"}, "the server contains no client or test double"},
-		{list{"lease/leasetest"}, list{"testing"}, "leasenode conformance links it"},
+		{list{"lease/leasetest"}, list{"testing"}, "programs can run the suite against a live store"},
 		{list{"jepsen-like/internal/workload", "jepsen-like/reporter"}, consensus, "a workload is a client of the cluster"},
 		{list{"jepsen-like/internal/check"}, append(list{"holder/...", "lease/leasetest"}, consensus...), "checkers are independent of the code under test"},
 	}
