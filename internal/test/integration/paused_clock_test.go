@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
-	"slices"
 	"testing"
 	"time"
 
@@ -20,40 +19,6 @@ func stillCluster(t *testing.T) *cluster {
 	c.stopClock()
 	c.startAll()
 	return c
-}
-
-// TestBrokenStoresFailOnRealNodes has each of three lies told on the way between clients and nodes that
-// keep the contract. Package leasetest does so for all broken stores, in memory.
-func TestBrokenStoresFailOnRealNodes(t *testing.T) {
-	t.Parallel()
-	c := stillCluster(t)
-	subject := leasetest.Subject{Store: c.relayed(relay{}), Retries: true, Advance: c.advance}
-	for name, lie := range map[string]struct {
-		relay relay
-		red   []string
-	}{
-		"evicts the holder":     {relay{acquire: evictHolder}, []string{"an unexpired lease excludes everyone else", "an unexpired lease excludes its own holder"}},
-		"has one epoch for all": {relay{acquire: constantEpoch}, []string{"epochs start at 1, increase by one and never repeat", "all mutations by a superseded holder are rejected"}},
-		"renews for anyone":     {relay{renew: renewForAnyone}, []string{"a renewal with the wrong owner or epoch is rejected", "all mutations by a superseded holder are rejected"}},
-	} {
-		broken, found := subject, 0
-		broken.Store = c.relayed(lie.relay)
-		for _, check := range leasetest.Checks() {
-			if !slices.Contains(lie.red, check.Name) {
-				continue
-			}
-			found++
-			if err := check.Run(c.within(time.Minute), subject); err != nil {
-				t.Errorf("the truth: %s: %v", check.Name, err)
-			}
-			if check.Run(c.within(time.Minute), broken) == nil {
-				t.Errorf("a store that %s passed %q", name, check.Name)
-			}
-		}
-		if found != len(lie.red) {
-			t.Errorf("%s: there are %d checks of %q", name, found, lie.red)
-		}
-	}
 }
 
 // TestCallsOfAHolderAreInTheHistory has a holder renew while the clock stands still, so that no renewal
