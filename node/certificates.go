@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/internal/consensus/peer"
+	"github.com/leasenode/leasenode/node/internal/connlimit"
 )
 
 const (
@@ -106,7 +107,7 @@ func (l trackingListener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &notifyingConn{conn, l.source.Track(conn)}, nil
+	return connlimit.OnClose(conn, l.source.Track(conn)), nil
 }
 
 // dialPeer connects to another node. The connection is closed if its CA is no longer trusted.
@@ -115,7 +116,7 @@ func (n *Node) dialPeer(ctx context.Context, addr string) (net.Conn, error) {
 	if err != nil || n.peerCertificates == nil {
 		return conn, err
 	}
-	return &notifyingConn{conn, n.peerCertificates.Track(conn)}, nil
+	return connlimit.OnClose(conn, n.peerCertificates.Track(conn)), nil
 }
 
 // warnOfExpiry periodically logs a warning while a certificate is close to expiry.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"net/url"
 	"os"
 	"slices"
 	"strconv"
@@ -59,10 +60,10 @@ type Config struct {
 	// that is further behind receives the snapshot. Small values cause frequent snapshots, and a
 	// follower may need a second one to catch up.
 	//
-	// Both range from 1 to [MaxLogMiB]; 0 means [DefaultLogMiB]. Each grows to the size of the
+	// Both range from 1 to 65,536; 0 means [DefaultLogMiB]. Each grows to the size of the
 	// latest snapshot.
 	SnapshotMiB, LogTailMiB uint64
-	// CallsMiB limits the memory of in-flight requests, from 1 to [MaxCallsMiB]; 0 means
+	// CallsMiB limits the memory of in-flight requests, from 1 to 1,048,576; 0 means
 	// [DefaultCallsMiB]. A quarter is reserved for renewals and releases. A request counts as 16
 	// KiB plus twice its size, and a waiter occasionally has two in flight. Requests over the limit
 	// are rejected as exhausted. A low value rejects waiters; a high one risks running out of
@@ -71,7 +72,7 @@ type Config struct {
 	// Version is the binary's version, as reported in the status.
 	Version string
 	// ClientConnections limits the connections per IP address to the API and metrics ports, from
-	// 1 to [MaxClientConnections]; 0 means [DefaultClientConnections]. A low value rejects clients
+	// 1 to 1,048,576; 0 means [DefaultClientConnections]. A low value rejects clients
 	// behind a NAT or load balancer; a high one lets one client exhaust memory and file
 	// descriptors.
 	ClientConnections uint64
@@ -109,12 +110,14 @@ const (
 const (
 	// DefaultLogMiB is the default of SnapshotMiB and LogTailMiB.
 	DefaultLogMiB = 64
-	// MaxLogMiB is the maximum of SnapshotMiB and LogTailMiB: 64 GiB.
-	MaxLogMiB = 64 << 10
 	// DefaultCallsMiB is the default of CallsMiB, enough for 24,000 waiters.
 	DefaultCallsMiB = 1024
-	// MaxCallsMiB is the maximum of CallsMiB: 1 TiB.
-	MaxCallsMiB = 1 << 20
+	// DefaultClientConnections is the default of ClientConnections.
+	DefaultClientConnections = 2000
+
+	maxLogMiB            = 64 << 10
+	maxCallsMiB          = 1 << 20
+	maxClientConnections = 1 << 20
 )
 
 // Peer is a node's name and address.
@@ -206,7 +209,7 @@ func (c Config) Validate() error {
 	for _, limit := range []struct {
 		flag       string
 		value, max uint64
-	}{{"snapshot-mib", c.SnapshotMiB, MaxLogMiB}, {"log-tail-mib", c.LogTailMiB, MaxLogMiB}, {"calls-mib", c.CallsMiB, MaxCallsMiB}, {"client-connections", c.ClientConnections, MaxClientConnections}} {
+	}{{"snapshot-mib", c.SnapshotMiB, maxLogMiB}, {"log-tail-mib", c.LogTailMiB, maxLogMiB}, {"calls-mib", c.CallsMiB, maxCallsMiB}, {"client-connections", c.ClientConnections, maxClientConnections}} {
 		if limit.value > limit.max {
 			errs = append(errs, fmt.Errorf("%s: is %d: it must be 1 to %d", limit.flag, limit.value, limit.max))
 		}
@@ -302,6 +305,18 @@ func validateListen(flag, addr string) error {
 	}
 	if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 {
 		return fmt.Errorf("%s: the port of %q must be 1 to 65535", flag, addr)
+	}
+	return nil
+}
+
+// ValidateCollector returns an error unless endpoint is empty or a valid collector URL.
+func ValidateCollector(endpoint string) error {
+	if endpoint == "" {
+		return nil
+	}
+	at, err := url.Parse(endpoint)
+	if err != nil || at.Scheme != "http" && at.Scheme != "https" || at.Hostname() == "" || at.Port() == "" || at.Path != "" {
+		return fmt.Errorf("invalid collector URL %q: use http://host:4317, or https:// for TLS", endpoint)
 	}
 	return nil
 }

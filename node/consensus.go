@@ -56,7 +56,7 @@ func (n *Node) openConsensus(ctx context.Context) error {
 		Stores: n.raftStores(), Abstain: n.stores.Full, Clock: n.deps.Clock, TestClock: n.deps.TestClock, Tuning: n.cfg.tuning(n.deps.Tuning),
 		Logger: n.deps.Logger, Metrics: raftnet.NewMetrics(n.deps.Registry),
 		KeyQuotas: n.keyQuotas,
-		Trace:     n.tracing.entries(),
+		Trace:     n.tracer.EntryHook(),
 		OnFailure: func(err error) { n.fail(&storage.Error{Op: "install a snapshot", Dir: n.cfg.DataDir, Err: err}) },
 	})
 	if err != nil {

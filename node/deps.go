@@ -6,18 +6,18 @@ import (
 	"os"
 	"time"
 
-	"github.com/leasenode/leasenode/fsm"
-	"github.com/leasenode/leasenode/internal/consensus/peer"
-
 	"github.com/hashicorp/go-hclog"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
 	"github.com/leasenode/leasenode/api"
+	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/internal/server/watch"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/node/internal/connlimit"
 	"github.com/leasenode/leasenode/raftnet"
 )
 
@@ -79,7 +79,7 @@ func SystemDeps(logger hclog.Logger) Deps {
 	return Deps{
 		Clock:        lease.NewSystemClock(),
 		Logger:       logger,
-		Descriptors:  descriptorLimit(),
+		Descriptors:  connlimit.Descriptors(),
 		Listen:       func(addr string) (net.Listener, error) { return net.Listen("tcp", addr) },
 		Dial:         dialer.dial,
 		OpenStores:   storage.Open,

@@ -1,10 +1,11 @@
 package node
 
 import (
+	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"net/http"
-	"net/http/pprof"
 	"runtime/debug"
 	"time"
 
@@ -14,6 +15,7 @@ import (
 	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/internal/server/access"
 	"github.com/leasenode/leasenode/internal/server/web"
+	"github.com/leasenode/leasenode/node/internal/webui"
 )
 
 // httpHeaderTimeout limits the time for the TLS handshake and for reading request headers.
@@ -92,21 +94,47 @@ func (n *Node) metricsHandler(guard api.HTTPGuard) http.Handler {
 	return mux
 }
 
-// profiles serves the pprof endpoints.
-func profiles() http.Handler {
-	mux := http.NewServeMux()
-	mux.HandleFunc("/debug/pprof/", pprof.Index)
-	contended := &contention{}
-	mux.Handle("/debug/pprof/block", contended.during(pprof.Handler("block")))
-	mux.Handle("/debug/pprof/mutex", contended.during(pprof.Handler("mutex")))
-	mux.HandleFunc("/debug/pprof/profile", pprof.Profile)
-	mux.HandleFunc("/debug/pprof/symbol", pprof.Symbol)
-	mux.HandleFunc("/debug/pprof/trace", pprof.Trace)
-	return mux
-}
-
 func writeText(w http.ResponseWriter, code int, text string) {
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	w.WriteHeader(code)
 	_, _ = w.Write([]byte(text))
+}
+
+// webStopTimeout is how long clients have to read pending responses at shutdown.
+const webStopTimeout = time.Second
+
+// webServer serves the HTTP API and the web UI.
+type webServer struct {
+	*http.Server
+	handler *web.Handler
+}
+
+// serveClients serves gRPC and HTTP on the API port. The web UI's files and the API description
+// need no authentication.
+func (n *Node) serveClients(public *api.PublicServer) error {
+	gateway := public.Gateway
+	handler, err := web.New(web.Config{Calls: gateway, Origins: n.cfg.WebOrigins, Hosts: n.cfg.hosts(), Page: webui.New()})
+	if err != nil {
+		return err
+	}
+	port := api.OpenPort(n.listeners.api, gateway, n.httpTLS("h2", "http/1.1")) // its servers close it
+	server := n.httpServer("web", handler)
+	server.ConnContext = gateway.ConnContext
+	n.web = &webServer{server, handler}
+	n.wg.Go(func() { n.serveUntilStopped("gRPC", func() error { return public.Serve(port.GRPC()) }) })
+	n.wg.Go(func() { _ = server.Serve(port.HTTP()) }) // the gRPC server reports the port's errors
+	return nil
+}
+
+// close cancels all requests and waits for them to finish.
+func (s *webServer) close() error {
+	cut := time.AfterFunc(webStopTimeout, func() { _ = s.Close() }) // closed again below
+	defer cut.Stop()
+	s.handler.Close()
+	ctx, cancel := context.WithTimeout(context.Background(), webStopTimeout/10)
+	defer cancel()
+	if err := s.Shutdown(ctx); err != nil && !errors.Is(err, context.DeadlineExceeded) {
+		return errors.Join(err, s.Close())
+	}
+	return s.Close()
 }

@@ -7,9 +7,9 @@ import (
 	"fmt"
 	"net"
 
-	"github.com/leasenode/leasenode/internal/consensus/peer"
-
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/consensus/peer"
+	"github.com/leasenode/leasenode/node/internal/connlimit"
 )
 
 type listeners struct{ peer, api, metrics net.Listener }
@@ -17,15 +17,14 @@ type listeners struct{ peer, api, metrics net.Listener }
 // listen opens all listeners before any state is written, so that a port conflict has no side
 // effects.
 func (n *Node) listen(context.Context) error {
-	rejected := rejectedConnections()
-	pools, err := n.openConnPools()
-	if err := errors.Join(err, n.deps.Registry.Register(rejected)); err != nil {
+	limiter, err := connlimit.New(connlimit.Config{
+		Descriptors: n.deps.Descriptors, PerClient: int(cmp.Or(n.cfg.ClientConnections, DefaultClientConnections)),
+		Logger: n.deps.Logger, Registry: n.deps.Registry,
+	})
+	if err != nil {
 		return fmt.Errorf("register connection metrics: %w", err)
 	}
-	open := func(port, addr, fallback string, pool *connPool, ln *net.Listener) error {
-		if addr == "" {
-			addr = fallback
-		}
+	open := func(port connlimit.Port, addr string, ln *net.Listener) error {
 		if addr == "" {
 			return nil
 		}
@@ -33,13 +32,13 @@ func (n *Node) listen(context.Context) error {
 		if err != nil {
 			return fmt.Errorf("%s-addr: %w: stop the process that uses the port, or choose another port", port, err)
 		}
-		*ln = newConnLimit(opened, pool, rejected.WithLabelValues(port), n.deps.Logger)
+		*ln = limiter.Limit(port, opened)
 		return nil
 	}
 	return errors.Join(
-		open("peer", n.cfg.PeerListen, n.cfg.PeerAddr, pools.peer, &n.listeners.peer),
-		open("api", n.cfg.APIListen, n.cfg.APIAddr, pools.client, &n.listeners.api),
-		open("metrics", n.cfg.MetricsAddr, "", pools.metrics, &n.listeners.metrics),
+		open(connlimit.Peer, cmp.Or(n.cfg.PeerListen, n.cfg.PeerAddr), &n.listeners.peer),
+		open(connlimit.API, cmp.Or(n.cfg.APIListen, n.cfg.APIAddr), &n.listeners.api),
+		open(connlimit.Metrics, n.cfg.MetricsAddr, &n.listeners.metrics),
 	)
 }
 

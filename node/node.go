@@ -3,11 +3,10 @@ package node
 import (
 	"context"
 	"errors"
+	"net"
 	"net/http"
 	"sync"
 	"sync/atomic"
-
-	"github.com/leasenode/leasenode/internal/consensus/peer"
 
 	"github.com/gofrs/flock"
 	"google.golang.org/grpc"
@@ -15,9 +14,11 @@ import (
 	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
+	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node/internal/jwtauth"
+	"github.com/leasenode/leasenode/node/internal/tracing"
 	"github.com/leasenode/leasenode/raftnet"
 )
 
@@ -39,7 +40,7 @@ type Node struct {
 	raft                           atomic.Pointer[raftnet.Node]
 	peers                          *peerConns
 	health                         *api.Health
-	tracing                        *tracing
+	tracer                         *tracing.Tracer
 	policy                         *policyFile // nil without a policy
 	issuers                        *jwtauth.Issuers
 	stalls                         stallDetector
@@ -110,6 +111,13 @@ func (n *Node) runSteps(ctx context.Context, steps ...func(context.Context) erro
 	return nil
 }
 
+func (n *Node) openTracing(ctx context.Context) (err error) {
+	if n.cfg.OTLPEndpoint != "" {
+		n.tracer, err = tracing.New(ctx, tracing.Config{Endpoint: n.cfg.OTLPEndpoint, NodeID: n.cfg.ID, Logger: n.deps.Logger.Named("trace")})
+	}
+	return err
+}
+
 // fail records the first fatal error and closes Done.
 func (n *Node) fail(err error) {
 	n.failOnce.Do(func() {
@@ -130,4 +138,66 @@ func (n *Node) Err() error {
 	default:
 		return nil
 	}
+}
+
+// Close rejects new requests, transfers leadership, waits for all goroutines and closes the node's
+// files. It is idempotent.
+func (n *Node) Close() error {
+	n.closeOnce.Do(func() { n.closeErr = n.shutDown() })
+	return n.closeErr
+}
+
+func (n *Node) shutDown() error {
+	var errs []error
+	if n.health != nil {
+		n.health.Close()
+	}
+	n.stop()
+	if r := n.raft.Load(); r != nil {
+		errs = append(errs, r.Close())
+	}
+	for _, s := range n.servers {
+		s.Stop()
+	}
+	if n.metricsServer != nil {
+		errs = append(errs, n.metricsServer.Close())
+	}
+	if n.web != nil {
+		errs = append(errs, n.web.close())
+	}
+	if n.peers != nil {
+		errs = append(errs, n.peers.close())
+	}
+	if n.port != nil {
+		errs = append(errs, n.port.Close())
+	}
+	n.wg.Wait()
+	if n.issuers != nil {
+		n.issuers.Close()
+	}
+	errs = append(errs, n.tracer.Close())
+	if n.state != nil {
+		errs = append(errs, n.state.Close())
+	}
+	if n.stores != nil {
+		errs = append(errs, n.stores.Close())
+	}
+	return errors.Join(append(errs, n.release())...)
+}
+
+// release closes any listeners that are still open and unlocks the data directory.
+func (n *Node) release() error {
+	var errs []error
+	for _, ln := range []net.Listener{n.listeners.peer, n.listeners.api, n.listeners.metrics} {
+		if ln == nil {
+			continue
+		}
+		if err := ln.Close(); !errors.Is(err, net.ErrClosed) {
+			errs = append(errs, err)
+		}
+	}
+	if n.lock != nil {
+		errs = append(errs, n.lock.Close())
+	}
+	return errors.Join(errs...)
 }

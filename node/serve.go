@@ -4,13 +4,12 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/leasenode/leasenode/internal/consensus/peer"
-
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/leasenode/leasenode/api"
+	"github.com/leasenode/leasenode/internal/consensus/peer"
 )
 
 // serve starts the servers before raft, so that a node can report what it is waiting for.
@@ -21,7 +20,7 @@ func (n *Node) serve(context.Context) error {
 	self := api.Node{
 		ID: n.cfg.ID, APIAddr: n.cfg.APIAddr, Version: n.cfg.Version, TestClock: n.deps.TestClock, Backend: func() api.Backend { return *n.backend.Load() },
 		Peers: n.peers, Logger: n.deps.Logger.Named("api"), Rejections: api.NewRejectionLog(), Calls: api.NewCallBudget(n.cfg.callBytes()),
-		Credentials: insecure.NewCredentials(), Trace: n.tracing.calls(), LeaderChanged: n.leaderChanged, Condition: n.condition, Stalled: n.stalls.stalled,
+		Credentials: insecure.NewCredentials(), Trace: n.tracer.Interceptor(), LeaderChanged: n.leaderChanged, Condition: n.condition, Stalled: n.stalls.stalled,
 		Limits: n.deps.APILimits, Watch: n.deps.Watch, Unauthenticated: n.unauthenticatedPorts(),
 	}
 	var anonymous func() bool

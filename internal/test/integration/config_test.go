@@ -126,9 +126,9 @@ func TestBoundsInMiBHaveALimit(t *testing.T) {
 		"log-tail-mib": func(c *node.Config, mib uint64) { c.LogTailMiB = mib },
 		"calls-mib":    func(c *node.Config, mib uint64) { c.CallsMiB = mib },
 	} {
-		limit := uint64(node.MaxLogMiB)
+		limit := uint64(64 << 10)
 		if flag == "calls-mib" {
-			limit = node.MaxCallsMiB
+			limit = 1 << 20
 		}
 		for mib, want := range map[uint64]string{limit: "", limit + 1: fmt.Sprintf("%s: is %d: it must be 1 to %d", flag, limit+1, limit)} {
 			cfg := node.Config{ID: "n1", DataDir: "d", PeerAddr: "10.0.0.1:7101", APIAddr: "10.0.0.1:7201", Cluster: []node.Peer{{ID: "n1", Addr: "10.0.0.1:7101"}}}

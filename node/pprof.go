@@ -2,6 +2,7 @@ package node
 
 import (
 	"net/http"
+	"net/http/pprof"
 	"runtime"
 	"sync"
 )
@@ -12,6 +13,19 @@ const (
 	blockRate = 10_000
 	mutexRate = 10
 )
+
+// profiles serves the pprof endpoints.
+func profiles() http.Handler {
+	mux := http.NewServeMux()
+	mux.HandleFunc("/debug/pprof/", pprof.Index)
+	contended := &contention{}
+	mux.Handle("/debug/pprof/block", contended.during(pprof.Handler("block")))
+	mux.Handle("/debug/pprof/mutex", contended.during(pprof.Handler("mutex")))
+	mux.HandleFunc("/debug/pprof/profile", pprof.Profile)
+	mux.HandleFunc("/debug/pprof/symbol", pprof.Symbol)
+	mux.HandleFunc("/debug/pprof/trace", pprof.Trace)
+	return mux
+}
 
 // contention enables block and mutex profiling only while a profile request (?seconds=N) is active,
 // to avoid the overhead at other times.

@@ -8,13 +8,12 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/consensus/peer"
-
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/keepalive"
 
+	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/internal/rpc/callstream"
 )
 
@@ -41,7 +40,7 @@ func (p *peerConns) Conn(id string) (grpc.ClientConnInterface, error) {
 	if conn, ok := p.conns[id]; ok {
 		return conn, nil
 	}
-	under, err := grpc.NewClient("passthrough:///"+id, append(callstream.DialOptions(),
+	grpcConn, err := grpc.NewClient("passthrough:///"+id, append(callstream.DialOptions(),
 		// The peer port handles TLS for all connections between nodes.
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(ctx context.Context, id string) (net.Conn, error) {
@@ -60,7 +59,7 @@ func (p *peerConns) Conn(id string) (grpc.ClientConnInterface, error) {
 	if err != nil {
 		return nil, fmt.Errorf("connect to node %q: %w", id, err)
 	}
-	conn := callstream.Over(under)
+	conn := callstream.Over(grpcConn)
 	p.conns[id] = conn
 	return conn, nil
 }

@@ -1,4 +1,4 @@
-package node
+package connlimit
 
 import (
 	"net"
@@ -12,42 +12,25 @@ import (
 	"github.com/leasenode/leasenode/api"
 )
 
-const (
-	// DefaultClientConnections is the default of [Config.ClientConnections].
-	DefaultClientConnections = 2000
-	// MaxClientConnections is the maximum of [Config.ClientConnections].
-	MaxClientConnections = 1 << 20
-	// peerConnections limits the connections per IP address to the peer port. A peer needs about
-	// 20, and all nodes may share one address.
-	peerConnections = 500
-	// rejectionTime is how long a rejected connection stays open, so that a client that reconnects
-	// in a tight loop cannot saturate a CPU.
-	rejectionTime = 3 * time.Second
-)
+// rejectionTime is how long a rejected connection stays open, so that a client that reconnects
+// in a tight loop cannot saturate a CPU.
+const rejectionTime = 3 * time.Second
 
-// connLimit is a listener that rejects the connections that its pool does not admit.
-type connLimit struct {
+// listener is a listener that rejects the connections that its pool does not admit.
+type listener struct {
 	net.Listener
-	pool     *connPool
+	pool     *pool
 	rejected prometheus.Counter
 	logger   hclog.Logger
 	warn     rate.Sometimes
 }
 
-// rejectedConnections returns the counter that all ports share.
-func rejectedConnections() *prometheus.CounterVec {
-	return prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "leasenode_connections_rejected_total",
-		Help: "Connections rejected by a per-address, per-identity or total limit, by port (peer, api or metrics).",
-	}, []string{"port"})
-}
-
-func newConnLimit(l net.Listener, pool *connPool, rejected prometheus.Counter, logger hclog.Logger) *connLimit {
-	return &connLimit{Listener: l, pool: pool, rejected: rejected, logger: logger, warn: rate.Sometimes{Interval: 10 * time.Second}}
+func newListener(l net.Listener, pool *pool, rejected prometheus.Counter, logger hclog.Logger) *listener {
+	return &listener{Listener: l, pool: pool, rejected: rejected, logger: logger, warn: rate.Sometimes{Interval: 10 * time.Second}}
 }
 
 // Accept implements [net.Listener].
-func (l *connLimit) Accept() (net.Conn, error) {
+func (l *listener) Accept() (net.Conn, error) {
 	for {
 		conn, err := l.Listener.Accept()
 		if err != nil {
@@ -68,7 +51,7 @@ func (l *connLimit) Accept() (net.Conn, error) {
 	}
 }
 
-func (l *connLimit) reject(conn net.Conn, host string) {
+func (l *listener) reject(conn net.Conn, host string) {
 	release, ok := l.pool.linger(host)
 	if !ok {
 		_ = conn.Close()
@@ -83,7 +66,7 @@ func (l *connLimit) reject(conn net.Conn, host string) {
 // pooledConn is a connection that a pool has admitted.
 type pooledConn struct {
 	notifyingConn
-	limit *connLimit
+	limit *listener
 	host  string
 
 	mu              sync.Mutex
@@ -118,7 +101,9 @@ func (c *pooledConn) Close() error {
 	return c.notifyingConn.Close()
 }
 
-// notifyingConn calls closed before it is closed.
+// OnClose returns a connection that calls closed before it closes conn, and keeps its limits.
+func OnClose(conn net.Conn, closed func()) net.Conn { return &notifyingConn{conn, closed} }
+
 type notifyingConn struct {
 	net.Conn
 	closed func()

@@ -1,4 +1,4 @@
-package node
+package connlimit
 
 import (
 	"errors"
@@ -52,7 +52,7 @@ func TestConnectionsOfOneAddressAreLimited(t *testing.T) {
 		rejected := rejectedConnections().WithLabelValues("api")
 		accepted := make(chan net.Conn, 10)
 		go func() {
-			limit := newConnLimit(p, newConnPool(connLimits{total: 100, perAddress: most}), rejected, hclog.NewNullLogger())
+			limit := newListener(p, newPool(limits{total: 100, perAddress: most}), rejected, hclog.NewNullLogger())
 			for {
 				conn, err := limit.Accept()
 				if err != nil {
@@ -100,18 +100,14 @@ func TestConnectionsOfOneAddressAreLimited(t *testing.T) {
 
 func TestConnectionsLeaveDescriptorsForStorage(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		ports := map[string]pipes{}
-		n := &Node{cfg: Config{PeerAddr: "peer", APIAddr: "api", MetricsAddr: "metrics"}, deps: Deps{
-			Descriptors: 1024, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
-			Listen: func(addr string) (net.Listener, error) {
-				ports[addr] = pipes{conns: make(chan net.Conn)}
-				return ports[addr], nil
-			},
-		}}
-		if err := n.listen(t.Context()); err != nil {
+		limiter, err := New(Config{Descriptors: 1024, PerClient: 2000, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry()})
+		if err != nil {
 			t.Fatal(err)
 		}
-		for _, l := range []net.Listener{n.listeners.peer, n.listeners.api, n.listeners.metrics} {
+		ports := map[Port]pipes{}
+		for _, port := range []Port{Peer, API, Metrics} {
+			ports[port] = pipes{conns: make(chan net.Conn)}
+			l := limiter.Limit(port, ports[port])
 			go func() {
 				for err := error(nil); err == nil; {
 					_, err = l.Accept()
@@ -119,17 +115,18 @@ func TestConnectionsLeaveDescriptorsForStorage(t *testing.T) {
 			}()
 		}
 		for _, flood := range []struct {
-			port, host string
-			want       int
+			port Port
+			host string
+			want int
 		}{
-			{"api", "10.0.0.1", 336},
-			{"api", "10.0.0.1", 0},
-			{"api", "10.0.0.2", 112},
-			{"api", "10.0.0.3", 0},
-			{"peer", "10.0.0.1", 192},
-			{"peer", "10.0.0.2", 64},
-			{"metrics", "10.0.0.1", 48},
-			{"metrics", "10.0.0.2", 16},
+			{API, "10.0.0.1", 336},
+			{API, "10.0.0.1", 0},
+			{API, "10.0.0.2", 112},
+			{API, "10.0.0.3", 0},
+			{Peer, "10.0.0.1", 192},
+			{Peer, "10.0.0.2", 64},
+			{Metrics, "10.0.0.1", 48},
+			{Metrics, "10.0.0.2", 16},
 		} {
 			open := 0
 			for range 400 {
@@ -151,8 +148,8 @@ func TestConnectionsLeaveDescriptorsForStorage(t *testing.T) {
 
 func TestOneIdentityCannotTakeAllConnections(t *testing.T) {
 	p := pipes{conns: make(chan net.Conn, 1)}
-	pool := newConnPool(connLimits{total: 12, perAddress: 8})
-	limit := newConnLimit(p, pool, rejectedConnections().WithLabelValues("api"), hclog.NewNullLogger())
+	pool := newPool(limits{total: 12, perAddress: 8})
+	limit := newListener(p, pool, rejectedConnections().WithLabelValues("api"), hclog.NewNullLogger())
 	var open []net.Conn
 	for _, c := range []struct {
 		identity, host string

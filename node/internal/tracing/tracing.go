@@ -1,10 +1,10 @@
-package node
+// Package tracing records requests and their log entries as OpenTelemetry spans.
+package tracing
 
 import (
 	"context"
 	"errors"
 	"fmt"
-	"net/url"
 	"os"
 	"strings"
 	"time"
@@ -34,46 +34,46 @@ const (
 	spanFlushTimeout = 2 * time.Second
 )
 
-// tracing exports spans to a collector. It is nil without [Config.OTLPEndpoint], in which case no
-// hooks are installed.
-type tracing struct {
+// Tracer exports spans to a collector. A nil Tracer disables tracing: its hooks are nil.
+type Tracer struct {
 	provider *sdktrace.TracerProvider
 	exporter *loggedExporter
 	tracer   trace.Tracer
 	format   propagation.TraceContext
 }
 
-// openTracing starts the exporter if one is configured. It does not wait for the collector.
-func (n *Node) openTracing(ctx context.Context) (err error) {
-	if n.cfg.OTLPEndpoint != "" {
-		n.tracing, err = newTracing(ctx, n.cfg, n.deps.Logger.Named("trace"))
-	}
-	return err
+// Config configures a [Tracer].
+type Config struct {
+	// Endpoint is the URL of an OTLP gRPC collector.
+	Endpoint string
+	NodeID   string
+	Logger   hclog.Logger
 }
 
-func newTracing(ctx context.Context, cfg Config, logger hclog.Logger) (*tracing, error) {
-	exporter, err := otlptracegrpc.New(ctx, otlptracegrpc.WithEndpointURL(cfg.OTLPEndpoint))
+// New starts an exporter. It does not wait for the collector.
+func New(ctx context.Context, cfg Config) (*Tracer, error) {
+	exporter, err := otlptracegrpc.New(ctx, otlptracegrpc.WithEndpointURL(cfg.Endpoint))
 	if err != nil {
-		return nil, fmt.Errorf("create trace exporter for %s: %w", cfg.OTLPEndpoint, err)
+		return nil, fmt.Errorf("create trace exporter for %s: %w", cfg.Endpoint, err)
 	}
 	self, err := resource.New(ctx,
-		resource.WithAttributes(attribute.String("service.name", "leasenode"), attribute.String("service.instance.id", cfg.ID)),
+		resource.WithAttributes(attribute.String("service.name", "leasenode"), attribute.String("service.instance.id", cfg.NodeID)),
 		resource.WithFromEnv())
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("create trace resource: %w", err), exporter.Shutdown(ctx))
 	}
-	logged := &loggedExporter{SpanExporter: exporter, logger: logger, endpoint: cfg.OTLPEndpoint}
+	logged := &loggedExporter{SpanExporter: exporter, logger: cfg.Logger, endpoint: cfg.Endpoint}
 	logged.ctx, logged.abort = context.WithCancel(context.Background())
 	options := []sdktrace.TracerProviderOption{sdktrace.WithResource(self), sdktrace.WithBatcher(logged)}
 	if os.Getenv(samplerEnv) == "" { // by default, only continue traces that clients sampled
 		options = append(options, sdktrace.WithSampler(sdktrace.ParentBased(sdktrace.NeverSample())))
 	}
 	provider := sdktrace.NewTracerProvider(options...)
-	return &tracing{provider: provider, exporter: logged, tracer: provider.Tracer("github.com/leasenode/leasenode")}, nil
+	return &Tracer{provider: provider, exporter: logged, tracer: provider.Tracer("github.com/leasenode/leasenode")}, nil
 }
 
-// close flushes spans for at most [spanFlushTimeout] and waits for the exporter to stop.
-func (t *tracing) close() error {
+// Close flushes spans for at most [spanFlushTimeout] and waits for the exporter to stop.
+func (t *Tracer) Close() error {
 	if t == nil {
 		return nil
 	}
@@ -86,16 +86,16 @@ func (t *tracing) close() error {
 	return nil
 }
 
-// calls returns the tracing interceptor, or nil.
-func (t *tracing) calls() grpc.UnaryServerInterceptor {
+// Interceptor returns the tracing interceptor, or nil.
+func (t *Tracer) Interceptor() grpc.UnaryServerInterceptor {
 	if t == nil {
 		return nil
 	}
 	return t.call
 }
 
-// entries returns the tracing hook for log entries, or nil.
-func (t *tracing) entries() func(context.Context, raftnet.EntryTimes) {
+// EntryHook returns the tracing hook for log entries, or nil.
+func (t *Tracer) EntryHook() func(context.Context, raftnet.EntryTimes) {
 	if t == nil {
 		return nil
 	}
@@ -103,7 +103,7 @@ func (t *tracing) entries() func(context.Context, raftnet.EntryTimes) {
 }
 
 // call records a request as a child of the caller's span, and propagates the span to peers.
-func (t *tracing) call(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+func (t *Tracer) call(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
 	from := propagation.MapCarrier{traceparent: wire.ReceivedTraceparent(ctx)}
 	ctx, span := t.tracer.Start(t.format.Extract(ctx, from), info.FullMethod[1:], trace.WithSpanKind(trace.SpanKindServer))
 	defer span.End()
@@ -137,7 +137,7 @@ func isServerError(code codes.Code) bool {
 
 // entry adds two child spans to the request in ctx: one until a quorum committed its log entry, and
 // one until this node applied it.
-func (t *tracing) entry(ctx context.Context, e raftnet.EntryTimes) {
+func (t *Tracer) entry(ctx context.Context, e raftnet.EntryTimes) {
 	if !trace.SpanContextFromContext(ctx).IsSampled() {
 		return
 	}
@@ -175,16 +175,4 @@ func (e *loggedExporter) ExportSpans(ctx context.Context, spans []sdktrace.ReadO
 	}
 	e.failing = err != nil
 	return nil // the SDK would log the error again
-}
-
-// ValidateCollector returns an error unless endpoint is empty or a valid collector URL.
-func ValidateCollector(endpoint string) error {
-	if endpoint == "" {
-		return nil
-	}
-	at, err := url.Parse(endpoint)
-	if err != nil || at.Scheme != "http" && at.Scheme != "https" || at.Hostname() == "" || at.Port() == "" || at.Path != "" {
-		return fmt.Errorf("invalid collector URL %q: use http://host:4317, or https:// for TLS", endpoint)
-	}
-	return nil
 }

@@ -1,46 +1,17 @@
-package node
+package connlimit
 
 import (
-	"cmp"
 	"errors"
 	"sync"
 
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-const (
-	// minDescriptors is the lowest limit whose reserves are enough for a cluster of nine nodes.
-	minDescriptors = 1000
-	// maxDescriptors represents no limit.
-	maxDescriptors = 1 << 30
-)
+type limits struct{ total, perAddress int }
 
-// connPools divide the file descriptors of the process, so that a flood on one port leaves enough
-// for the others, and for files and outgoing connections.
-type connPools struct{ client, peer, metrics *connPool }
-
-func (n *Node) openConnPools() (connPools, error) {
-	limit := cmp.Or(n.deps.Descriptors, maxDescriptors)
-	reserved, peer, metrics := limit/4, min(limit/4, 4096), min(limit/16, 4096)
-	perClient := int(cmp.Or(n.cfg.ClientConnections, DefaultClientConnections))
-	p := connPools{
-		client:  newConnPool(connLimits{total: limit - reserved - peer - metrics, perAddress: perClient}),
-		peer:    newConnPool(connLimits{total: peer, perAddress: peerConnections}),
-		metrics: newConnPool(connLimits{total: metrics, perAddress: perClient}),
-	}
-	n.deps.Logger.Info("connection limits", "file_descriptors", limit, "client", p.client.total, "client_per_address", p.client.perAddress, "peer", peer, "metrics", metrics)
-	if limit < minDescriptors {
-		n.deps.Logger.Warn("the file descriptor limit is too low: raise it (ulimit -Hn)", "limit", limit, "minimum", minDescriptors)
-	}
-	r := n.deps.Registry
-	return p, errors.Join(p.client.register(r, "client"), p.peer.register(r, "peer"), p.metrics.register(r, "metrics"))
-}
-
-type connLimits struct{ total, perAddress int }
-
-// connPool counts the incoming connections of a port. It is safe for concurrent use.
-type connPool struct {
-	connLimits
+// pool counts the incoming connections of a port. It is safe for concurrent use.
+type pool struct {
+	limits
 
 	mu         sync.Mutex
 	used       int            // Invariant: the sum of open and rejections, at most total.
@@ -56,20 +27,20 @@ type identityAt struct{ identity, host string }
 // shareOf returns how much of a limit one address or identity can use, so that it cannot lock out all others.
 func shareOf(limit int) int { return limit - limit/4 }
 
-func newConnPool(limits connLimits) *connPool {
+func newPool(limits limits) *pool {
 	limits.perAddress = min(limits.perAddress, shareOf(limits.total))
-	return &connPool{connLimits: limits, open: map[string]int{}, rejections: map[string]int{}, identities: map[identityAt]int{}}
+	return &pool{limits: limits, open: map[string]int{}, rejections: map[string]int{}, identities: map[identityAt]int{}}
 }
 
 // admit counts a connection from host until release, which is idempotent, is called.
-func (p *connPool) admit(host string) (release func(), ok bool) { return p.add(p.open, host, p.total) }
+func (p *pool) admit(host string) (release func(), ok bool) { return p.add(p.open, host, p.total) }
 
 // linger is admit for a rejected connection, which stays open only while descriptors are plentiful.
-func (p *connPool) linger(host string) (release func(), ok bool) {
+func (p *pool) linger(host string) (release func(), ok bool) {
 	return p.add(p.rejections, host, p.total/2)
 }
 
-func (p *connPool) add(counts map[string]int, host string, total int) (release func(), ok bool) {
+func (p *pool) add(counts map[string]int, host string, total int) (release func(), ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.used >= total || counts[host] >= p.perAddress {
@@ -88,7 +59,7 @@ func (p *connPool) add(counts map[string]int, host string, total int) (release f
 }
 
 // admitIdentity counts an admitted connection against its identity until release is called, once.
-func (p *connPool) admitIdentity(here identityAt) (release func(), ok bool) {
+func (p *pool) admitIdentity(here identityAt) (release func(), ok bool) {
 	anywhere := identityAt{identity: here.identity}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -108,7 +79,7 @@ func (p *connPool) admitIdentity(here identityAt) (release func(), ok bool) {
 	}, true
 }
 
-func (p *connPool) register(registry prometheus.Registerer, pool string) error {
+func (p *pool) register(registry prometheus.Registerer, pool string) error {
 	gauge := func(name, help string, value *int) error {
 		opts := prometheus.GaugeOpts{Name: name, Help: help, ConstLabels: prometheus.Labels{"pool": pool}}
 		return registry.Register(prometheus.NewGaugeFunc(opts, func() float64 {

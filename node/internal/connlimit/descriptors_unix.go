@@ -1,12 +1,12 @@
 //go:build unix
 
-package node
+package connlimit
 
 import "syscall"
 
-// descriptorLimit returns the soft RLIMIT_NOFILE, which Go has raised to the hard limit, or 0 if it
+// Descriptors returns the soft RLIMIT_NOFILE, which Go has raised to the hard limit, or 0 if it
 // is unknown.
-func descriptorLimit() int {
+func Descriptors() int {
 	var limit syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
 		return 0
