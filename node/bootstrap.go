@@ -12,7 +12,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Init creates the cluster of [Config.Cluster], unless it exists. See [peer.Port.Init].
+// Init creates the cluster of [Config.Cluster], unless it exists, like "leasenode init". Never call
+// it on every start: after a loss of all data, it would create a cluster that reuses epochs.
+//
+// It returns [lease.ErrUnavailable] until all initial members are waiting in [Node.Enter]. That
+// and [lease.ErrOutcomeUnknown] are safe to retry; [*lease.InitError] and [*lease.InvalidError]
+// are final.
 func (n *Node) Init(ctx context.Context, req lease.InitRequest) (lease.InitResult, error) {
 	if err := n.cannotInit.Load(); err != nil {
 		return lease.InitResult{}, err

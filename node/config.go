@@ -53,8 +53,8 @@ type Config struct {
 	// and must be the same on all initial members.
 	MaxKeys uint64
 	// LogStore selects the log store, and must match an existing log. The zero value means the
-	// existing store, or [storage.LogBolt] on a new node.
-	LogStore storage.LogKind
+	// existing store, or "bolt" on a new node.
+	LogStore LogStore
 	// SnapshotMiB is the log growth that triggers a snapshot. That much log is replayed at startup
 	// and must fit in memory. LogTailMiB is the amount of log retained after a snapshot; a follower
 	// that is further behind receives the snapshot. Small values cause frequent snapshots, and a
@@ -84,10 +84,10 @@ type Config struct {
 	ElectionTimeout time.Duration
 	// TLS holds the certificate and key presented to clients, and the CAs that verify client
 	// certificates. Without it, clients are not authenticated.
-	TLS tlsfiles.Files
+	TLS TLSFiles
 	// PeerTLS is the equivalent for peer connections; the certificate must name the node. Plaintext
 	// peers are rejected unless PeerTLSMode is [PeerTLSAllow].
-	PeerTLS     tlsfiles.Files
+	PeerTLS     TLSFiles
 	PeerTLSMode PeerTLSMode
 	// Policy is the path of the access policy. If it is empty, every client that can connect has
 	// all permissions.
@@ -96,6 +96,13 @@ type Config struct {
 	// disables tracing. Spans are dropped while the collector is unavailable.
 	OTLPEndpoint string
 }
+
+// TLSFiles has the paths of three PEM files: Cert is the certificate chain, Key its private key,
+// and CA the trusted CAs. A node reloads them when they change.
+type TLSFiles = tlsfiles.Files
+
+// LogStore names a Raft log store: "bolt" or "wal".
+type LogStore = storage.LogKind
 
 // PeerTLSMode determines whether a node with peer TLS accepts plaintext peers.
 type PeerTLSMode string

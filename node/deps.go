@@ -21,14 +21,11 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
-// Deps holds a node's injectable dependencies. The fields that [SystemDeps] sets are required.
+// Deps holds a node's injectable dependencies. Start from [SystemDeps]: the fields that it sets
+// are required.
 type Deps struct {
-	Clock lease.Clock
-	// TestClock pauses the cluster clock except for [Node.AdvanceClock], for testing applications.
-	// It restricts the node to loopback addresses. No flag or environment variable of a production
-	// node enables it.
-	TestClock bool
-	Logger    hclog.Logger
+	Clock  lease.Clock
+	Logger hclog.Logger
 	// DroppedLogLines returns how many lines Logger has lost; nil if it loses none.
 	DroppedLogLines func() uint64
 	// Reload triggers a reload of the certificates and the policy. It may be nil.
@@ -39,13 +36,22 @@ type Deps struct {
 	Listen func(addr string) (net.Listener, error)
 	// Dial connects to a peer at host:port.
 	Dial func(ctx context.Context, addr string) (net.Conn, error)
+	// Exit terminates the process immediately, without disk I/O. It is called when a store fails or
+	// hangs, after which nothing may be acknowledged, and when an HTTP handler panics. See [ExitCode].
+	Exit func(error)
+	// Registry collects the metrics served at /metrics. Each start needs a new one.
+	Registry *prometheus.Registry
+
+	// The remaining fields are for leasenode's own tests and simulation.
+
+	// TestClock pauses the cluster clock except for [Node.AdvanceClock], for testing applications.
+	// It restricts the node to loopback addresses. No flag or environment variable of a production
+	// node enables it.
+	TestClock bool
 	// OpenStores opens the log, the vote and the snapshots.
 	OpenStores func(storage.Config) (*storage.Stores, error)
 	// FreeSpace returns the free bytes on the disk of dir. If nil, the operating system is queried.
 	FreeSpace func(dir string) (uint64, error)
-	// Exit terminates the process immediately, without disk I/O. It is called when a store fails or
-	// hangs, after which nothing may be acknowledged, and when an HTTP handler panics. See [ExitCode].
-	Exit func(error)
 	// NewTransport returns the raft transport for the peer port.
 	NewTransport func(port *peer.Port, logger hclog.Logger) raftnet.Transport
 	Tuning       raftnet.Tuning
@@ -67,8 +73,6 @@ type Deps struct {
 	// APILimits and Watch are Limits and Watch of [api.Node].
 	APILimits api.Limits
 	Watch     watch.Options
-	// Registry collects the metrics served at /metrics.
-	Registry *prometheus.Registry
 }
 
 // SystemDeps returns the production dependencies: the system clock, network and disk.

@@ -65,7 +65,8 @@ type Node struct {
 	closeErr  error
 }
 
-// Open is [Start] followed by [Node.Enter]. On an error nothing is left running.
+// Open is [Start] followed by [Node.Enter]. ctx limits only the startup. On error, nothing is left
+// running.
 func Open(ctx context.Context, cfg Config, deps Deps) (*Node, error) {
 	n, err := Start(ctx, cfg, deps)
 	if err == nil {
@@ -82,6 +83,9 @@ func Open(ctx context.Context, cfg Config, deps Deps) (*Node, error) {
 func Start(ctx context.Context, cfg Config, deps Deps) (*Node, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
+	}
+	if deps.OpenStores == nil || deps.Logger == nil {
+		return nil, errors.New("deps: is incomplete: call SystemDeps with a logger")
 	}
 	n := &Node{cfg: cfg, deps: deps, done: make(chan struct{}), leaderChanged: make(chan struct{}, 1)}
 	n.ctx, n.stop = context.WithCancel(context.Background())

@@ -13,7 +13,11 @@ import (
 // AdvanceClock moves the cluster clock of nodes with a [Deps.TestClock]: see
 // [raftnet.Node.AdvanceClock].
 func (n *Node) AdvanceClock(ctx context.Context, to lease.Instant) error {
-	return n.raft.Load().AdvanceClock(ctx, to)
+	r := n.raft.Load()
+	if r == nil {
+		return fmt.Errorf("node %q is starting: %w", n.cfg.ID, lease.ErrUnavailable)
+	}
+	return r.AdvanceClock(ctx, to)
 }
 
 // openTestClock keeps the test clock out of production: it requires loopback addresses for the node

@@ -29,7 +29,7 @@ func metricsIn(text string) map[string]bool {
 }
 
 // TestAlertsAndDashboardNameMetricsOfTheDocuments holds that no alert and no panel waits for
-// a metric that has been renamed. A test of node holds the document to the nodes.
+// a metric that has been renamed. An integration test compares the reference with real nodes.
 func TestAlertsAndDashboardNameMetricsOfTheDocuments(t *testing.T) {
 	documented := metricsIn(read(t, "docs/reference/metrics.md"))
 	for _, path := range []string{"deploy/prometheus/rules.yml", "deploy/prometheus/rules_test.yml", "deploy/grafana/leasenode.json"} {
