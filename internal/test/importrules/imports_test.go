@@ -2,10 +2,17 @@ package importrules_test
 
 import (
 	"fmt"
+	"go/parser"
+	"go/token"
+	"io/fs"
+	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 const (
@@ -58,6 +65,9 @@ func violations(p pkg) []string {
 		if match(layers(), dep) > layer {
 			found = append(found, fmt.Sprintf("%s depends on %s, which is in a higher layer", p.path, dep))
 		}
+		if isShared(p.path) && match(serverLayers(), dep) >= 0 && dep != "api/leasepb" {
+			found = append(found, fmt.Sprintf("%s must not depend on %s: internal is below the server's layers", p.path, dep))
+		}
 		for _, b := range bans() {
 			if match(b.packages, p.path) >= 0 && match(b.forbidden, dep) >= 0 {
 				found = append(found, fmt.Sprintf("%s must not depend on %s: %s", p.path, dep, b.reason))
@@ -77,13 +87,17 @@ func TestImportsRunOneWay(t *testing.T) {
 
 func TestViolationsAreDetected(t *testing.T) {
 	for path, dep := range map[string]string{
-		"internal/base/quote": "holder",
-		"fsm":                 "raftnet",
-		"cmd/leasenode":       "internal/test/proctest",
-		"lease":               "golang.org/x/sys/unix",
-		"holder/client":       "go.etcd.io/bbolt/errors",
-		"api":                 "github.com/hashicorp/raft",
-		"internal/new":        "lease",
+		"internal/base/quote":     "holder",
+		"fsm":                     "raftnet",
+		"cmd/leasenode":           "internal/test/proctest",
+		"lease":                   "golang.org/x/sys/unix",
+		"holder/client":           "go.etcd.io/bbolt/errors",
+		"api":                     "github.com/hashicorp/raft",
+		"internal/consensus/peer": "fsm",
+		"internal/server/watch":   "raftnet",
+		"internal/chaos/proxy":    "api",
+		"raftnet":                 "node",
+		"internal/new":            "lease",
 	} {
 		if len(violations(pkg{path: path, deps: []string{dep}})) == 0 {
 			t.Errorf("%s may import %s", path, dep)
@@ -91,7 +105,7 @@ func TestViolationsAreDetected(t *testing.T) {
 	}
 }
 
-func TestEveryRuleAppliesToAPackage(t *testing.T) {
+func TestRulesMatchExistingPackages(t *testing.T) {
 	all, patterns := packages(t), slices.Concat(public(), layers())
 	for _, b := range bans() {
 		patterns = append(patterns, b.packages...)
@@ -107,6 +121,45 @@ func TestPublicPackages(t *testing.T) {
 	for _, p := range packages(t) {
 		if p.name != "main" && !strings.Contains("/"+p.path, "/internal/") && !slices.Contains(public(), p.path) {
 			t.Errorf("%s is importable: move it to an internal directory, or list it as public", p.path)
+		}
+	}
+}
+
+// Imports by tests and by nested modules count, because they also prevent a move.
+func TestInternalPackagesAreShared(t *testing.T) {
+	users := map[string]map[string]bool{} // the top-level directories that import each package
+	require.NoError(t, fs.WalkDir(os.DirFS(root), ".", func(name string, entry fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		if entry.IsDir() && name != "." && (entry.Name()[0] == '.' || entry.Name() == "node_modules" || entry.Name() == "testdata") {
+			return fs.SkipDir
+		}
+		if filepath.Ext(name) != ".go" {
+			return nil
+		}
+		file, err := parser.ParseFile(token.NewFileSet(), filepath.Join(root, name), nil, parser.ImportsOnly)
+		if err != nil {
+			return err
+		}
+		top, _, _ := strings.Cut(name, "/")
+		for _, spec := range file.Imports {
+			dep := strings.TrimPrefix(strings.Trim(spec.Path.Value, `"`), module)
+			if isShared(dep) && !strings.HasPrefix(name, dep+"/") {
+				if users[dep] == nil {
+					users[dep] = map[string]bool{}
+				}
+				users[dep][top] = true
+			}
+		}
+		return nil
+	}))
+	require.NotEmpty(t, users)
+	for dep, dirs := range users {
+		for dir := range dirs {
+			if len(dirs) == 1 && dir != "internal" {
+				t.Errorf("only %s imports %s: move it to %[1]s/internal", dir, dep)
+			}
 		}
 	}
 }

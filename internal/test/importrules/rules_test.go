@@ -2,7 +2,10 @@
 // imports, and what each package may link. The rules apply to non-test code.
 package importrules_test
 
-import "slices"
+import (
+	"slices"
+	"strings"
+)
 
 // public returns the packages that other modules can import. Adding one extends the API.
 func public() []string {
@@ -27,11 +30,11 @@ func layers() []string {
 		"internal/rpc/...",
 		"holder/...",
 		"internal/state/...",
-		"fsm",
 		"internal/consensus/...",
+		"internal/server/...",
+		"fsm",
 		"raftnet/internal/...",
 		"raftnet",
-		"internal/server/...",
 		"api/internal/...",
 		"api",
 		"node/...",
@@ -45,6 +48,15 @@ func layers() []string {
 		"testcluster",
 	}
 }
+
+// isShared reports whether path is in the top-level internal directory, and is not test support.
+// Such a package needs users in two directories, and must not depend on [serverLayers].
+func isShared(path string) bool {
+	return strings.HasPrefix(path, "internal/") && !strings.HasPrefix(path, "internal/test/")
+}
+
+// serverLayers returns the directories of the server. The generated protocol, api/leasepb, is exempt.
+func serverLayers() []string { return []string{"fsm/...", "raftnet/...", "api/...", "node/..."} }
 
 // A ban forbids direct and indirect dependencies that the layers would allow.
 type ban struct {
