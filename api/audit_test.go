@@ -42,7 +42,7 @@ func TestTheLeaderLogsWhoHasChangedTheCluster(t *testing.T) {
 		t.Fatal(err)
 	}
 	logs := map[string]*logged{"n1": {}, "n2": {}}
-	policed := func(f *fakeNode, n *api.Node) {
+	policed := func(f *fakeNode, n *api.Config) {
 		n.Access, n.Logger = access.NewControl(policy), hclog.New(&hclog.LoggerOptions{Output: logs[n.ID]})
 		f.leader, f.leads = api.Leader{ID: "n1", APIAddr: "n1:7201"}, n.ID == "n1"
 	}
@@ -71,7 +71,7 @@ func TestARejectionIsLoggedWithWhoAndWhat(t *testing.T) {
 		t.Fatal(err)
 	}
 	log := &logged{}
-	n := startWith(t, "n1", func(_ *fakeNode, n *api.Node) {
+	n := startWith(t, "n1", func(_ *fakeNode, n *api.Config) {
 		n.Access, n.Logger = access.NewControl(policy), hclog.New(&hclog.LoggerOptions{Output: log})
 	})
 	ctx := metadata.AppendToOutgoingContext(within(t), "authorization", "Bearer secret")

@@ -34,7 +34,7 @@ type authorizer struct {
 }
 
 // newAuthorizer returns nil if the node has no policy.
-func newAuthorizer(n Node) *authorizer {
+func newAuthorizer(n Config) *authorizer {
 	if n.Access == nil {
 		return nil
 	}

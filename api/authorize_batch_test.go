@@ -26,7 +26,7 @@ rules:
 	if err != nil {
 		t.Fatal(err)
 	}
-	n := startWith(t, "n1", func(f *fakeNode, node *api.Node) { f.leads, node.Access = true, access.NewControl(policy) })
+	n := startWith(t, "n1", func(f *fakeNode, node *api.Config) { f.leads, node.Access = true, access.NewControl(policy) })
 	return metadata.AppendToOutgoingContext(within(t), "authorization", "Bearer secret"), n
 }
 

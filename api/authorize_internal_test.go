@@ -49,7 +49,7 @@ func TestTooLargeBatchIsRejectedAsAWhole(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	a := newAuthorizer(Node{Access: access.NewControl(policy), Logger: hclog.NewNullLogger()})
+	a := newAuthorizer(Config{Access: access.NewControl(policy), Logger: hclog.NewNullLogger()})
 	handle := func(context.Context, any) (any, error) {
 		t.Error("a batch that is too large was handled")
 		return &leasepb.BatchRenewResponse{}, nil

@@ -9,9 +9,9 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 
+	"github.com/leasenode/leasenode/api/internal/watch"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/server/access"
-	"github.com/leasenode/leasenode/internal/server/watch"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -132,6 +132,9 @@ type State interface {
 // EventLog has the events of applied log entries. All methods are safe for concurrent use.
 type EventLog = watch.EventLog
 
+// WatchOptions configure the watches of a node. A zero field has its default.
+type WatchOptions = watch.Options
+
 // Backend is the consensus and the state from which a node serves.
 type Backend struct {
 	Consensus
@@ -146,9 +149,9 @@ type Peers interface {
 	Conn(id string) (grpc.ClientConnInterface, error)
 }
 
-// Node configures the servers of one node. Credentials, Access, Backup, Watch, Limits,
+// Config configures the servers of one node. Credentials, Access, Backup, Watch, Limits,
 // ResponseBudget, OnMismatch, LeaderChanged, Condition, Stalled and Trace are optional.
-type Node struct {
+type Config struct {
 	// ID is the node ID, and APIAddr its advertised client address.
 	ID      string
 	APIAddr string
@@ -177,7 +180,7 @@ type Node struct {
 	// returns the error of send, or a [*lease.ExhaustedError] if another backup is in progress.
 	Backup func(ctx context.Context, send func(io.Reader) error) error
 	// Watch configures watch timeouts and the send budget.
-	Watch watch.Options
+	Watch WatchOptions
 	// Limits are the sizes of pages and of the parts of a backup.
 	Limits Limits
 	// ResponseBudget limits the bytes of unread responses, excluding watches and pages. Default: 64
@@ -202,7 +205,7 @@ type Node struct {
 
 // Serving reports whether this node can serve linearizable requests: it leads, or knows another
 // node that does. A leader that has not opened its term cannot.
-func (n Node) Serving() bool {
+func (n Config) Serving() bool {
 	if n.Backend().IsLeader() {
 		return true
 	}
@@ -210,10 +213,10 @@ func (n Node) Serving() bool {
 	return leader.ID != "" && leader.ID != n.ID
 }
 
-func (n Node) isStalled() bool { return n.Stalled != nil && n.Stalled() }
+func (n Config) isStalled() bool { return n.Stalled != nil && n.Stalled() }
 
 // roleOf returns the role of m as this node sees it.
-func (n Node) roleOf(m Member) Role {
+func (n Config) roleOf(m Member) Role {
 	switch {
 	case m.Role == RoleLearner:
 		return RoleLearner

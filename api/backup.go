@@ -65,7 +65,7 @@ func (s *clusterServer) Backup(_ *leasepb.BackupRequest, stream grpc.ServerStrea
 }
 
 // catchUp returns when this node has applied everything that was acknowledged before the call.
-func (n Node) catchUp(ctx context.Context) error {
+func (n Config) catchUp(ctx context.Context) error {
 	index, err := n.leaderIndex(ctx)
 	if err != nil {
 		return err

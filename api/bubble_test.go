@@ -14,9 +14,9 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 
 	"github.com/leasenode/leasenode/api"
+	"github.com/leasenode/leasenode/api/internal/watch"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/callstream"
-	"github.com/leasenode/leasenode/internal/server/watch"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -29,7 +29,7 @@ func startInBubble(t *testing.T, bounds eventlog.Limits, times watch.Options, ch
 	f := &fakeNode{id: "n1", now: lease.InstantFromMillis(1_000_000), reading: lease.InstantFromMillis(1_000_000), leads: true, leader: api.Leader{ID: "n1", APIAddr: "n1:7201"}, peers: map[string]grpc.ClientConnInterface{}}
 	f.eventLog = eventlog.Open(eventLogState{f}, bounds)
 	change(f)
-	node := api.Node{ID: f.id, APIAddr: "n1:7201", Backend: f.backend, Peers: f, Logger: hclog.NewNullLogger(), Rejections: api.NewRejectionLog(), Calls: api.NewCallBudget(cmp.Or(f.callBudget, 1<<30)), Watch: times, ResponseBudget: f.answerBudget}
+	node := api.Config{ID: f.id, APIAddr: "n1:7201", Backend: f.backend, Peers: f, Logger: hclog.NewNullLogger(), Rejections: api.NewRejectionLog(), Calls: api.NewCallBudget(cmp.Or(f.callBudget, 1<<30)), Watch: times, ResponseBudget: f.answerBudget}
 	node.Access = f.access
 	n := &bubbled{node: node, running: &running{fakeNode: f, registry: prometheus.NewRegistry()}, t: t, listener: bufconn.Listen(256 << 10)}
 	server, err := api.NewPublicServer(node, api.NewHealth(node), n.registry)
@@ -47,10 +47,10 @@ func startInBubble(t *testing.T, bounds eventlog.Limits, times watch.Options, ch
 func startPairInBubble(t *testing.T) (leader, follower *running) {
 	t.Helper()
 	named := api.Leader{ID: "n1", APIAddr: "n1:7201"}
-	leader = startWith(t, "n1", func(f *fakeNode, _ *api.Node) {
+	leader = startWith(t, "n1", func(f *fakeNode, _ *api.Config) {
 		f.network, f.leader, f.leads = memoryNetwork{}, named, true
 	})
-	follower = startWith(t, "n2", func(f *fakeNode, _ *api.Node) {
+	follower = startWith(t, "n2", func(f *fakeNode, _ *api.Config) {
 		f.network, f.leader, f.peers["n1"] = leader.network, named, leader.streamed(t, leader.peer)
 	})
 	awaitReady(t, follower)
@@ -104,7 +104,7 @@ func (c addressedConn) RemoteAddr() net.Addr { return &c.from }
 
 type bubbled struct {
 	*running
-	node     api.Node
+	node     api.Config
 	server   *api.PublicServer
 	t        *testing.T
 	listener *bufconn.Listener

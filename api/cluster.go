@@ -20,7 +20,7 @@ const entryVersionSetting = "entry-version"
 // peerServer is PeerService.
 type peerServer struct {
 	peerpb.UnimplementedPeerServiceServer
-	node Node
+	node Config
 }
 
 // State implements peerpb.PeerServiceServer.
@@ -53,7 +53,7 @@ func firstDifference(own, theirs []*peerpb.Digest) (index uint64, differs bool) 
 }
 
 // status returns the status of this node.
-func (n Node) status() *peerpb.StateResponse {
+func (n Config) status() *peerpb.StateResponse {
 	own := Member{ID: n.ID, Role: RoleVoter}
 	members := n.Backend().Members()
 	if i := slices.IndexFunc(members, func(m Member) bool { return m.ID == n.ID }); i >= 0 {
@@ -89,7 +89,7 @@ func (n Node) status() *peerpb.StateResponse {
 // clusterServer is ClusterService.
 type clusterServer struct {
 	leasepb.UnimplementedClusterServiceServer
-	node       Node
+	node       Config
 	mode       forwardMode
 	authorizer *authorizer // nil without a policy
 }
@@ -151,7 +151,7 @@ func (s *clusterServer) Status(ctx context.Context, _ *leasepb.StatusRequest) (*
 
 // CollectStatus returns the status of each member, in order, with nil for those that do not respond
 // in time. It sends them the same digests that it returns for this node.
-func (n Node) CollectStatus(ctx context.Context, members []Member) []*peerpb.StateResponse {
+func (n Config) CollectStatus(ctx context.Context, members []Member) []*peerpb.StateResponse {
 	ctx, cancel := context.WithTimeout(ctx, n.condition().peerTimeout())
 	defer cancel()
 	own := n.status()
@@ -170,7 +170,7 @@ func (n Node) CollectStatus(ctx context.Context, members []Member) []*peerpb.Sta
 }
 
 // peerStatus returns the status of a node, or nil if it does not respond.
-func (n Node) peerStatus(ctx context.Context, id string, request *peerpb.StateRequest) *peerpb.StateResponse {
+func (n Config) peerStatus(ctx context.Context, id string, request *peerpb.StateRequest) *peerpb.StateResponse {
 	conn, err := n.Peers.Conn(id)
 	if err != nil {
 		return nil

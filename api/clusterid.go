@@ -16,7 +16,7 @@ import (
 
 // clusterGuard rejects requests for other clusters, and adds the cluster ID to responses. It runs
 // before authorization: a client skips a foreign node, but would give up after UNAUTHENTICATED.
-type clusterGuard struct{ node Node }
+type clusterGuard struct{ node Config }
 
 // expectedClusterKey is the context key of the cluster ID of a call on a call stream.
 type expectedClusterKey struct{}

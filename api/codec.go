@@ -14,11 +14,11 @@ import (
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/encoding/protowire"
 
+	"github.com/leasenode/leasenode/api/internal/sendbudget"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/callstream"
 	"github.com/leasenode/leasenode/internal/rpc/peerpb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/internal/server/sendbudget"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -152,7 +152,7 @@ func countRepeated(data mem.BufferSlice, request any) (int, error) {
 }
 
 // register registers service with methods that take envelopes.
-func (n Node) register(server *grpc.Server, desc *grpc.ServiceDesc, service any) {
+func (n Config) register(server *grpc.Server, desc *grpc.ServiceDesc, service any) {
 	c := newCodec()
 	server.RegisterService(wrapMethods(n.enveloped(desc), func(handle grpc.MethodHandler, _ string) grpc.MethodHandler {
 		return func(service any, ctx context.Context, decode func(any) error, intercept grpc.UnaryServerInterceptor) (any, error) {
@@ -162,7 +162,7 @@ func (n Node) register(server *grpc.Server, desc *grpc.ServiceDesc, service any)
 }
 
 // enveloped returns desc with methods that take envelopes.
-func (n Node) enveloped(desc *grpc.ServiceDesc) *grpc.ServiceDesc {
+func (n Config) enveloped(desc *grpc.ServiceDesc) *grpc.ServiceDesc {
 	return wrapMethods(desc, n.decodeEnvelope)
 }
 
@@ -179,7 +179,7 @@ func wrapMethods(desc *grpc.ServiceDesc, wrap func(handle grpc.MethodHandler, me
 
 // decodeEnvelope returns a handler that authenticates a call, reserves its memory, and takes its
 // request out of an envelope, in that order.
-func (n Node) decodeEnvelope(handle grpc.MethodHandler, method string) grpc.MethodHandler {
+func (n Config) decodeEnvelope(handle grpc.MethodHandler, method string) grpc.MethodHandler {
 	return func(service any, ctx context.Context, decode func(any) error, intercept grpc.UnaryServerInterceptor) (any, error) {
 		ctx, err := n.authenticate(ctx)
 		if err != nil {
@@ -208,8 +208,8 @@ func rejectUndecoded(ctx context.Context, intercept grpc.UnaryServerInterceptor,
 	return err
 }
 
-// decodeStream is an interceptor that does for streams what [Node.decodeEnvelope] does.
-func (n Node) decodeStream(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
+// decodeStream is an interceptor that does for streams what [Config.decodeEnvelope] does.
+func (n Config) decodeStream(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
 	ctx, conn := stream.Context(), connOf(stream.Context())
 	decoding := decodingStream{ServerStream: stream, info: info}
 	switch {

@@ -22,7 +22,7 @@ type Condition struct {
 	RoundTrips map[string]time.Duration
 }
 
-func (n Node) condition() Condition {
+func (n Config) condition() Condition {
 	if n.Condition == nil {
 		return Condition{}
 	}

@@ -27,7 +27,7 @@ func (c distantConn) Invoke(ctx context.Context, method string, req, resp any, o
 func TestASlowClusterIsReadyAndItsStatusNamesTheCause(t *testing.T) {
 	const roundTrip = 1500 * time.Millisecond
 	leader := startLeader(t)
-	follower := startWith(t, "n2", func(f *fakeNode, n *api.Node) {
+	follower := startWith(t, "n2", func(f *fakeNode, n *api.Config) {
 		f.leader, f.peers["n1"] = api.Leader{ID: "n1"}, distantConn{leader.peer, roundTrip}
 		n.Condition = func() api.Condition {
 			return api.Condition{WriteLatency: time.Second, CommitLatency: 3 * time.Second, Failover: 2 * time.Second, RoundTrips: map[string]time.Duration{"n1": roundTrip}}

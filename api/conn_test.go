@@ -37,7 +37,7 @@ func nodeCertificate(t *testing.T) *tlsfiles.Source {
 
 func TestANodeSaysWhyItRejectsACertificate(t *testing.T) {
 	source, log := nodeCertificate(t), &logged{}
-	n := startWith(t, "n1", func(_ *fakeNode, n *api.Node) {
+	n := startWith(t, "n1", func(_ *fakeNode, n *api.Config) {
 		n.Credentials, n.Logger = credentials.NewTLS(source.Server(nil, "h2")), hclog.New(&hclog.LoggerOptions{Output: log})
 	})
 	foreign := nodeCertificate(t).Client()
@@ -58,7 +58,7 @@ func TestANodeSaysThatAClientUsesNoTLS(t *testing.T) {
 		"client does not use TLS, which this node requires": credentials.NewTLS(source.Server(nil, "h2")),
 	} {
 		log := &logged{}
-		n := startWith(t, "n1", func(_ *fakeNode, n *api.Node) {
+		n := startWith(t, "n1", func(_ *fakeNode, n *api.Config) {
 			n.Credentials, n.Logger = secured, hclog.New(&hclog.LoggerOptions{Output: log})
 		})
 		addr := strings.TrimPrefix(n.public.Target(), "passthrough:///")

@@ -4,8 +4,8 @@ import (
 	"net"
 	"sync"
 
+	"github.com/leasenode/leasenode/api/internal/sendbudget"
 	"github.com/leasenode/leasenode/internal/base/flow"
-	"github.com/leasenode/leasenode/internal/server/sendbudget"
 )
 
 // LimitedConn is a connection from a listener that limits the connections of each identity.

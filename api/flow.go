@@ -15,7 +15,7 @@ import (
 
 // authenticate decides from the headers of a call whether its request may be read. It returns ctx
 // with the flow of the call and, for [denialOf], the error. Only another node may name a flow.
-func (n Node) authenticate(ctx context.Context) (context.Context, error) {
+func (n Config) authenticate(ctx context.Context) (context.Context, error) {
 	if flow.Of(ctx) != "" { // a call on a call stream
 		return ctx, nil
 	}
@@ -30,7 +30,7 @@ func (n Node) authenticate(ctx context.Context) (context.Context, error) {
 	return flow.With(ctx, name), nil
 }
 
-func (n Node) flowOf(ctx context.Context, conn *clientConn) (string, error) {
+func (n Config) flowOf(ctx context.Context, conn *clientConn) (string, error) {
 	switch {
 	case n.Access == nil && conn.uncertified:
 		return "", lease.ErrUnauthenticated
@@ -47,15 +47,15 @@ func (n Node) flowOf(ctx context.Context, conn *clientConn) (string, error) {
 
 type denialKey struct{}
 
-// denialOf returns the error of [Node.authenticate].
+// denialOf returns the error of [Config.authenticate].
 func denialOf(ctx context.Context) error {
 	err, _ := ctx.Value(denialKey{}).(error)
 	return err
 }
 
-// authenticateStream returns an interceptor that authenticates a stream. [Node.decodeStream] rejects
+// authenticateStream returns an interceptor that authenticates a stream. [Config.decodeStream] rejects
 // it, so that the interceptors in between see the rejection.
-func (n Node) authenticateStream() grpc.StreamServerInterceptor {
+func (n Config) authenticateStream() grpc.StreamServerInterceptor {
 	a := newAuthorizer(n)
 	return func(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
 		ctx, err := n.authenticate(stream.Context())

@@ -60,7 +60,7 @@ func requestUnread(t *testing.T, addr, head, body string) net.Conn {
 // TestUnreadHTTPResponsesCount holds that pages, watches and batches that a client has not read by HTTP
 // use the budgets of those by gRPC, until the client has gone.
 func TestUnreadHTTPResponsesCount(t *testing.T) {
-	n := startWith(t, "n1", func(f *fakeNode, _ *api.Node) {
+	n := startWith(t, "n1", func(f *fakeNode, _ *api.Config) {
 		f.leads, f.leader, f.propose = true, api.Leader{ID: "n1", APIAddr: "n1:7201"}, grantLarge
 		for i := range lease.MaxPageSize {
 			f.records = append(f.records, lease.Record{Key: fmt.Sprintf("k%04d", i), Owner: "o", Epoch: 1, LeaseUntil: at(9_000_000), Attributes: map[string]string{"a": strings.Repeat("x", largeValue)}})
@@ -112,7 +112,7 @@ func TestCallsByHTTPAreThoseOfClients(t *testing.T) {
 func TestTracesGoOnByHTTP(t *testing.T) {
 	const parent = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
 	traced := ""
-	n := startWith(t, "n1", func(f *fakeNode, node *api.Node) {
+	n := startWith(t, "n1", func(f *fakeNode, node *api.Config) {
 		f.leads, f.leader = true, api.Leader{ID: "n1", APIAddr: "n1:7201"}
 		node.Trace = func(ctx context.Context, request any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
 			if info.FullMethod == leasepb.LeaseService_Get_FullMethodName {
@@ -137,7 +137,7 @@ func TestTracesGoOnByHTTP(t *testing.T) {
 }
 
 func TestAnHTTPBodyCountsBeforeItIsDecoded(t *testing.T) {
-	n := startWith(t, "n1", func(_ *fakeNode, n *api.Node) { n.Calls = api.NewCallBudget(256 << 10) })
+	n := startWith(t, "n1", func(_ *fakeNode, n *api.Config) { n.Calls = api.NewCallBudget(256 << 10) })
 	addr := serveByHTTP(t, n)
 	// The body fits into three quarters of the budget, but not into the renewals' quarter.
 	for head, want := range map[string]string{"POST /v1/renew": "429", "POST /v1/acquire": "400"} {
@@ -150,7 +150,7 @@ func TestAnHTTPBodyCountsBeforeItIsDecoded(t *testing.T) {
 }
 
 func TestHTTPDenialPrecedesTheBody(t *testing.T) {
-	n := startWith(t, "n1", func(_ *fakeNode, n *api.Node) { n.Access = tokenPolicy(t) })
+	n := startWith(t, "n1", func(_ *fakeNode, n *api.Config) { n.Access = tokenPolicy(t) })
 	const origin = "https://example.org"
 	handler, err := web.New(web.Config{Calls: n.gateway, Origins: []string{origin}})
 	if err != nil {

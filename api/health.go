@@ -23,7 +23,7 @@ const healthInterval = 100 * time.Millisecond
 // Health serves grpc.health.v1:
 //
 //   - ClusterService is SERVING while the node is up, because it needs no leader.
-//   - LeaseService is SERVING while the node can serve linearizable requests (see [Node.Serving]).
+//   - LeaseService is SERVING while the node can serve linearizable requests (see [Config.Serving]).
 //     That includes a follower that is catching up or stalled, because it forwards requests. It
 //     excludes a stalled leader.
 //   - The whole server ("") is SERVING while the node is ready: LeaseService is serving, the node
@@ -32,7 +32,7 @@ const healthInterval = 100 * time.Millisecond
 //
 // Before Start and after Close, everything is NOT_SERVING.
 type Health struct {
-	node     Node
+	node     Config
 	server   *health.Server
 	leaders  *leaderTracker
 	caughtUp atomic.Bool
@@ -44,7 +44,7 @@ type Health struct {
 }
 
 // NewHealth returns the health service of n. The caller must call Start and Close.
-func NewHealth(n Node) *Health {
+func NewHealth(n Config) *Health {
 	h := &Health{node: n, server: health.NewServer(), leaders: newLeaderTracker(func() string { return n.Backend().Leader().ID })}
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 	for _, service := range []string{"", leasepb.LeaseService_ServiceDesc.ServiceName, leasepb.ClusterService_ServiceDesc.ServiceName} {

@@ -12,7 +12,7 @@ import (
 type HTTPGuard struct{ authorizer *authorizer }
 
 // NewHTTPGuard returns the guard of n.
-func NewHTTPGuard(n Node) HTTPGuard { return HTTPGuard{newAuthorizer(n)} }
+func NewHTTPGuard(n Config) HTTPGuard { return HTTPGuard{newAuthorizer(n)} }
 
 // Restrict serves next only to clients whose certificate or token has the permission. Without a
 // policy it allows any client with a certificate, or every client if TLS is off.

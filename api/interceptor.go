@@ -37,7 +37,7 @@ func chainStream(all []grpc.StreamServerInterceptor) grpc.StreamServerIntercepto
 
 // errorGuard converts errors to the statuses that clients expect. Panics are not recovered: the
 // handler may have held a lock, and a node that hangs is worse than one that exits.
-type errorGuard struct{ node Node }
+type errorGuard struct{ node Config }
 
 // ourServices is the prefix of the full names of leasenode's own methods.
 const ourServices = "/leasenode."

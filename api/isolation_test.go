@@ -13,9 +13,9 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"github.com/leasenode/leasenode/api"
+	"github.com/leasenode/leasenode/api/internal/watch"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/internal/server/watch"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
@@ -71,7 +71,7 @@ func TestOneFlowCannotFlushTheRejectionsOfAnother(t *testing.T) {
 
 func TestStalledHandshakesDoNotBlockTheirAddress(t *testing.T) {
 	source := nodeCertificate(t)
-	n := startWith(t, "n1", func(_ *fakeNode, n *api.Node) { n.Credentials = credentials.NewTLS(source.Server(nil, "h2")) })
+	n := startWith(t, "n1", func(_ *fakeNode, n *api.Config) { n.Credentials = credentials.NewTLS(source.Server(nil, "h2")) })
 	addr := strings.TrimPrefix(n.public.Target(), "passthrough:///")
 	config := source.Client()
 	config.NextProtos, config.ServerName = []string{"h2"}, "127.0.0.1"

@@ -28,7 +28,7 @@ func TestCallsWaitForAnElectionButNotForAnOutage(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		e := &electorate{changed: make(chan struct{}, 1)}
 		e.elect("")
-		h := NewHealth(Node{ID: "n3", Backend: func() Backend { return Backend{Consensus: e} }, LeaderChanged: e.changed})
+		h := NewHealth(Config{ID: "n3", Backend: func() Backend { return Backend{Consensus: e} }, LeaderChanged: e.changed})
 		h.wg.Go(h.checkLoop)
 		defer h.Close()
 		await := func(what string, timeout time.Duration, id string, want time.Duration) leaderView {

@@ -97,8 +97,8 @@ func TestWhoIsBehindIsNotHealthy(t *testing.T) {
 }
 
 func TestStatusNeedsNobodyElse(t *testing.T) {
-	n := startWith(t, "n2", func(_ *fakeNode, n *api.Node) { n.Condition = nil }) // the shortest timeout
-	silent, err := net.Listen("tcp", "127.0.0.1:0")                               // never answers
+	n := startWith(t, "n2", func(_ *fakeNode, n *api.Config) { n.Condition = nil }) // the shortest timeout
+	silent, err := net.Listen("tcp", "127.0.0.1:0")                                 // never answers
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -174,7 +174,7 @@ func TestRequestsAreCounted(t *testing.T) {
 	if got := counted(t, leader, "LeaseService/Renew", "LEASE_LOST"); got != 0 {
 		t.Errorf("counted %v again where it was forwarded to", got)
 	}
-	_, err := api.NewPublicServer(api.Node{}, nil, follower.registry)
+	_, err := api.NewPublicServer(api.Config{}, nil, follower.registry)
 	if err == nil {
 		t.Error("the same metrics are registered twice")
 	}
@@ -204,7 +204,7 @@ func counted(t *testing.T, n *running, method, code string) float64 {
 func TestLogsNameNobodyAboveDebug(t *testing.T) {
 	var log bytes.Buffer
 	f := &fakeNode{id: "n1", leads: true}
-	node := api.Node{ID: "n1", Backend: f.backend, Peers: f, Logger: hclog.New(&hclog.LoggerOptions{Output: &log, Level: hclog.Info}), Rejections: api.NewRejectionLog(), Calls: api.NewCallBudget(1 << 30)}
+	node := api.Config{ID: "n1", Backend: f.backend, Peers: f, Logger: hclog.New(&hclog.LoggerOptions{Output: &log, Level: hclog.Info}), Rejections: api.NewRejectionLog(), Calls: api.NewCallBudget(1 << 30)}
 	server, err := api.NewPublicServer(node, api.NewHealth(node), prometheus.NewRegistry())
 	if err != nil {
 		t.Fatal(err)
@@ -281,7 +281,7 @@ func TestHealthFollowsWhatTheNodeCanServe(t *testing.T) {
 // A node that was restarted passes requests on before it is ready: whoever restarts one node
 // after the other waits for that.
 func TestReadyOnceTheNodeHasWhatTheLeaderHad(t *testing.T) {
-	leader, n := startLeader(t), startWith(t, "n2", func(f *fakeNode, _ *api.Node) { f.applied = 41 })
+	leader, n := startLeader(t), startWith(t, "n2", func(f *fakeNode, _ *api.Config) { f.applied = 41 })
 	n.locked(func() { n.leader = api.Leader{ID: "n1"} })
 	polltest.Eventually(t, 20*time.Second, "it passes on", func() bool { return healthOf(t, n, "leasenode.v1.LeaseService") == up })
 	notReady := func(why string) {
@@ -306,7 +306,7 @@ func TestReadyOnceTheNodeHasWhatTheLeaderHad(t *testing.T) {
 
 func TestHealthThatWasNotStartedCanBeClosed(t *testing.T) {
 	f := &fakeNode{}
-	h := api.NewHealth(api.Node{Backend: f.backend})
+	h := api.NewHealth(api.Config{Backend: f.backend})
 	h.Close()
 	h.Start() // does nothing any more
 }

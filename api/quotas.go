@@ -19,7 +19,7 @@ import (
 // charges failed mutations.
 type quotaGuard struct{ limiter *quota.Limiter }
 
-func newQuotaGuard(n Node, registry prometheus.Registerer) (quotaGuard, error) {
+func newQuotaGuard(n Config, registry prometheus.Registerer) (quotaGuard, error) {
 	l := quota.NewLimiter(n.identityQuota)
 	return quotaGuard{l}, l.Register(registry)
 }
@@ -147,7 +147,7 @@ func (g quotaGuard) watch(ctx context.Context) (done func(), err error) {
 	return done, err
 }
 
-func (n Node) identityQuota(identity string) access.IdentityQuota {
+func (n Config) identityQuota(identity string) access.IdentityQuota {
 	if n.Access == nil {
 		return access.IdentityQuota{}
 	}
@@ -155,7 +155,7 @@ func (n Node) identityQuota(identity string) access.IdentityQuota {
 }
 
 // withQuotas adds the cluster-wide quotas to an acquire. Only the leader calls it.
-func (n Node) withQuotas(ctx context.Context, p lease.Poll) lease.Poll {
+func (n Config) withQuotas(ctx context.Context, p lease.Poll) lease.Poll {
 	if n.Access != nil {
 		p.Mutation.Quota = n.Access.Policy().PrefixQuota(p.Mutation.Key)
 		p.WaiterQuota = n.identityQuota(flow.Of(ctx)).Waiters

@@ -51,7 +51,7 @@ func (s *clusterServer) Rejections(ctx context.Context, req *leasepb.RejectionsR
 
 // collectRejections returns the other members' rejections, and the members that did not respond in
 // time.
-func (n Node) collectRejections(ctx context.Context, req *leasepb.RejectionsRequest) *leasepb.RejectionsResponse {
+func (n Config) collectRejections(ctx context.Context, req *leasepb.RejectionsRequest) *leasepb.RejectionsResponse {
 	ctx, cancel := context.WithTimeout(ctx, n.condition().peerTimeout())
 	defer cancel()
 	others := slices.DeleteFunc(slices.Clone(n.Backend().Members()), func(m Member) bool { return m.ID == n.ID })

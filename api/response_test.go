@@ -15,9 +15,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/leasenode/leasenode/api"
+	"github.com/leasenode/leasenode/api/internal/watch"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/internal/server/watch"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/polltest"
@@ -123,7 +123,7 @@ func TestMemoryOfUnreadBatches(t *testing.T) {
 		t.Skip("it measures the heap for seconds; TestUnreadSmallAnswersStayWithinTheBudget has the budget")
 	}
 	const budget, connections, each = 16 << 20, 6, 15 // 370 MB of answers
-	n := startWith(t, "n1", func(f *fakeNode, node *api.Node) {
+	n := startWith(t, "n1", func(f *fakeNode, node *api.Config) {
 		f.leads, f.leader, f.propose = true, api.Leader{ID: "n1", APIAddr: "n1:7201"}, grantLarge
 		node.ResponseBudget = budget
 	})

@@ -8,9 +8,9 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/leasenode/leasenode/api/internal/watch"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/internal/server/watch"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -27,7 +27,7 @@ const (
 // leaseServer implements LeaseService.
 type leaseServer struct {
 	leasepb.UnimplementedLeaseServiceServer
-	node Node
+	node Config
 	mode forwardMode
 	// watches serves watches; nil on the peer port.
 	watches    *watch.Server
@@ -96,7 +96,7 @@ func routeOnce[Request, Response any](ctx context.Context, s *leaseServer, c rou
 }
 
 // noLeaderReason explains why this node has no leader.
-func (n Node) noLeaderReason() error {
+func (n Config) noLeaderReason() error {
 	why := fmt.Errorf("node %q has no leader", n.ID)
 	if missing := n.Backend().MissingPeers(); len(missing) > 0 {
 		why = fmt.Errorf("%w: node %q is waiting for %s", wire.ErrUninitialized, n.ID, strings.Join(missing, ", "))

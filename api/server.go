@@ -13,11 +13,11 @@ import (
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/reflection"
 
+	"github.com/leasenode/leasenode/api/internal/sendbudget"
+	"github.com/leasenode/leasenode/api/internal/watch"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/peerpb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/internal/server/sendbudget"
-	"github.com/leasenode/leasenode/internal/server/watch"
 )
 
 const (
@@ -51,7 +51,7 @@ type PublicServer struct {
 // NewPublicServer returns the server of the API port: LeaseService, CallStreamService,
 // ClusterService, h as grpc.health.v1, and reflection. It forwards requests to the leader as
 // needed. It registers its metrics with registry, which must not have them yet.
-func NewPublicServer(n Node, h *Health, registry prometheus.Registerer) (*PublicServer, error) {
+func NewPublicServer(n Config, h *Health, registry prometheus.Registerer) (*PublicServer, error) {
 	m, err := newMetrics(registry)
 	if err != nil {
 		return nil, err
@@ -94,7 +94,7 @@ func NewPublicServer(n Node, h *Health, registry prometheus.Registerer) (*Public
 // NewPeerServer returns the server of the peer port: PeerService, and the services for forwarded
 // calls, which it never forwards again. It has no metrics, because the node that receives a call
 // from a client counts it. It shares the quotas of public.
-func NewPeerServer(n Node, public *PublicServer) *grpc.Server {
+func NewPeerServer(n Config, public *PublicServer) *grpc.Server {
 	// The node that forwards a call has authorized it.
 	audit := forwardedAudit{n.Logger.Named("audit")}
 	server, intercept := newServer(n, maxPeerCalls, []grpc.UnaryServerInterceptor{newFlowLimiters().unary, audit.unary}, nil)
@@ -116,7 +116,7 @@ type interceptors struct {
 // newServer returns a server without services, and its interceptors. A connection has at most
 // streams calls in progress. The guards see a call before its handler. The observers see each
 // call as its client does.
-func newServer(n Node, streams uint32, guards []grpc.UnaryServerInterceptor, options []grpc.ServerOption, observers ...observer) (*grpc.Server, interceptors) {
+func newServer(n Config, streams uint32, guards []grpc.UnaryServerInterceptor, options []grpc.ServerOption, observers ...observer) (*grpc.Server, interceptors) {
 	guard, cluster := errorGuard{node: n}, clusterGuard{node: n}
 	var unary []grpc.UnaryServerInterceptor
 	if n.Trace != nil {
@@ -147,7 +147,7 @@ func newServer(n Node, streams uint32, guards []grpc.UnaryServerInterceptor, opt
 	)...), intercept
 }
 
-func (n Node) credentials() credentials.TransportCredentials {
+func (n Config) credentials() credentials.TransportCredentials {
 	if n.Credentials == nil {
 		return insecure.NewCredentials()
 	}

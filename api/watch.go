@@ -8,11 +8,11 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/leasenode/leasenode/api/internal/watch"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/base/flow"
 	"github.com/leasenode/leasenode/internal/rpc/peerpb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/internal/server/watch"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -52,12 +52,12 @@ func (s *leaseServer) Watch(req *leasepb.WatchRequest, stream grpc.ServerStreami
 }
 
 // watched adapts n for package watch.
-func (n Node) watched() watch.Node {
-	return watch.Node{ID: n.ID, Backend: func() watch.Backend { return n.Backend() }, Serving: n.Serving, Stalled: n.isStalled, LeaderIndex: n.leaderIndex}
+func (n Config) watched() watch.Config {
+	return watch.Config{ID: n.ID, Backend: func() watch.Backend { return n.Backend() }, Serving: n.Serving, Stalled: n.isStalled, LeaderIndex: n.leaderIndex}
 }
 
 // leaderIndex returns the leader's applied index, after it has confirmed its leadership.
-func (n Node) leaderIndex(ctx context.Context) (uint64, error) {
+func (n Config) leaderIndex(ctx context.Context) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, n.condition().readIndexTimeout())
 	defer cancel()
 	if n.Backend().IsLeader() {

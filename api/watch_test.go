@@ -17,9 +17,9 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/leasenode/leasenode/api"
+	"github.com/leasenode/leasenode/api/internal/watch"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/internal/server/watch"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/polltest"
@@ -47,7 +47,7 @@ func (s eventLogState) Records(keys []string) ([]lease.Record, uint64, error) {
 // startWatched runs a leader with an event log.
 func startWatched(t *testing.T, bounds eventlog.Limits, times watch.Options) *running {
 	t.Helper()
-	n := startWith(t, "n1", func(f *fakeNode, node *api.Node) {
+	n := startWith(t, "n1", func(f *fakeNode, node *api.Config) {
 		f.eventLog, node.Watch = eventlog.Open(eventLogState{f}, bounds), times
 		f.leads, f.leader, f.applied = true, api.Leader{ID: "n1", APIAddr: "n1:7201"}, 0
 	})
@@ -412,7 +412,7 @@ func TestWatchesAreRejected(t *testing.T) {
 // TestFollowerBeginsWhereTheLeaderIs has a follower that is behind begin a watch.
 func TestFollowerBeginsWhereTheLeaderIs(t *testing.T) {
 	leader := startWatched(t, eventlog.Limits{}, watch.Options{})
-	follower := startWith(t, "n2", func(f *fakeNode, _ *api.Node) {
+	follower := startWith(t, "n2", func(f *fakeNode, _ *api.Config) {
 		f.eventLog, f.leader, f.applied, f.peers["n1"] = eventlog.Open(eventLogState{f}, eventlog.Limits{}), api.Leader{ID: "n1"}, 0, leader.peer
 	})
 	t.Cleanup(follower.eventLog.Close)
@@ -439,7 +439,7 @@ func TestDeposedLeaderRejectsNoPosition(t *testing.T) {
 	deposed.locked(func() {
 		deposed.confirm = func(context.Context) error { return fmt.Errorf("deposed: %w", lease.ErrUnavailable) }
 	})
-	follower := startWith(t, "n2", func(f *fakeNode, _ *api.Node) {
+	follower := startWith(t, "n2", func(f *fakeNode, _ *api.Config) {
 		f.eventLog, f.leader, f.applied, f.peers["n1"] = eventlog.Open(eventLogState{f}, eventlog.Limits{}), api.Leader{ID: "n1"}, 0, deposed.peer
 	})
 	t.Cleanup(follower.eventLog.Close)

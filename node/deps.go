@@ -14,7 +14,6 @@ import (
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
-	"github.com/leasenode/leasenode/internal/server/watch"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node/internal/connlimit"
@@ -70,9 +69,9 @@ type Deps struct {
 	// StateLimits and Yield are Limits and Yield of [fsm.Config].
 	StateLimits fsm.Limits
 	Yield       func()
-	// APILimits and Watch are Limits and Watch of [api.Node].
+	// APILimits and Watch are Limits and Watch of [api.Config].
 	APILimits api.Limits
-	Watch     watch.Options
+	Watch     api.WatchOptions
 }
 
 // SystemDeps returns the production dependencies: the system clock, network and disk.

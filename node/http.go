@@ -30,7 +30,7 @@ const httpIdleTimeout = 2 * time.Minute
 
 // serveMetrics serves metrics, profiles and health checks, over TLS if configured. Health checks need
 // no authentication, because probes have no credentials.
-func (n *Node) serveMetrics(self api.Node) {
+func (n *Node) serveMetrics(self api.Config) {
 	if n.listeners.metrics == nil {
 		return
 	}

@@ -24,7 +24,7 @@ func newMetrics(logger hclog.Logger) *metrics {
 }
 
 // register adds the metrics to the registry; the gauges read from n.
-func (m *metrics) register(registry prometheus.Registerer, n api.Node, health *api.Health) error {
+func (m *metrics) register(registry prometheus.Registerer, n api.Config, health *api.Health) error {
 	gauge := func(name, help string, value func() float64) prometheus.Collector {
 		return prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, value)
 	}

@@ -12,7 +12,7 @@ const defaultMonitorInterval = time.Second
 
 // monitorLoop compares this node with the voters until the node closes or has diverged. One request
 // to each voter per round serves both the stall check and the digest check.
-func (n *Node) monitorLoop(self api.Node, metrics *metrics) {
+func (n *Node) monitorLoop(self api.Config, metrics *metrics) {
 	interval := cmp.Or(n.deps.MonitorInterval, defaultMonitorInterval)
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()

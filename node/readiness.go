@@ -11,7 +11,7 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
-// condition implements [api.Node].Condition.
+// condition implements [api.Config].Condition.
 func (n *Node) condition() api.Condition {
 	r := n.raft.Load()
 	if r == nil {

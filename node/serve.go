@@ -17,7 +17,7 @@ func (n *Node) serve(context.Context) error {
 	backend := starting{n.cfg.ID, n.identity, n.port, n.cfg.Cluster, n.joining}
 	n.backend.Store(&api.Backend{Consensus: backend, State: backend})
 	n.stalls.applied = n.appliedIndex
-	self := api.Node{
+	self := api.Config{
 		ID: n.cfg.ID, APIAddr: n.cfg.APIAddr, Version: n.cfg.Version, TestClock: n.deps.TestClock, Backend: func() api.Backend { return *n.backend.Load() },
 		Peers: n.peers, Logger: n.deps.Logger.Named("api"), Rejections: api.NewRejectionLog(), Calls: api.NewCallBudget(n.cfg.callBytes()),
 		Credentials: insecure.NewCredentials(), Trace: n.tracer.Interceptor(), LeaderChanged: n.leaderChanged, Condition: n.condition, Stalled: n.stalls.stalled,

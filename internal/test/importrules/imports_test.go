@@ -94,7 +94,6 @@ func TestViolationsAreDetected(t *testing.T) {
 		"holder/client":           "go.etcd.io/bbolt/errors",
 		"api":                     "github.com/hashicorp/raft",
 		"internal/consensus/peer": "fsm",
-		"internal/server/watch":   "raftnet",
 		"internal/chaos/proxy":    "api",
 		"raftnet":                 "node",
 		"internal/new":            "lease",

@@ -6,7 +6,6 @@ import (
 
 	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/fsm"
-	"github.com/leasenode/leasenode/internal/server/watch"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
 	"github.com/leasenode/leasenode/raftnet"
 )
@@ -17,7 +16,7 @@ type limits struct {
 	state  fsm.Limits
 	events eventlog.Limits
 	api    api.Limits
-	watch  watch.Options
+	watch  api.WatchOptions
 }
 
 // drawLimits returns the limits of a node under a seed.

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/server/sendbudget"
+	"github.com/leasenode/leasenode/api/internal/sendbudget"
 	"github.com/leasenode/leasenode/lease"
 )
 

@@ -8,9 +8,9 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/leasenode/leasenode/api/internal/sendbudget"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/internal/server/sendbudget"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -18,7 +18,7 @@ import (
 // watch is one watch. It belongs to the handler's goroutine.
 type watch struct {
 	server *Server
-	node   Node
+	node   Config
 	events EventLog
 	stream grpc.ServerStreamingServer[leasepb.WatchResponse]
 	client Caller

@@ -10,7 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
-	"github.com/leasenode/leasenode/internal/server/sendbudget"
+	"github.com/leasenode/leasenode/api/internal/sendbudget"
 )
 
 // TestDroppedResponseStopsCounting has gRPC forget an answer without returning its memory,

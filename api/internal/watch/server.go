@@ -10,9 +10,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"
 
+	"github.com/leasenode/leasenode/api/internal/sendbudget"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/internal/server/sendbudget"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -78,8 +78,8 @@ type EventLog interface {
 	Await(ctx context.Context, index uint64) error
 }
 
-// Node is the node that serves the watches. All fields are required.
-type Node struct {
+// Config connects a [Server] to its node. All fields are required.
+type Config struct {
 	ID      string
 	Backend func() Backend
 	// Serving reports whether the node leads or knows a leader.
@@ -98,7 +98,7 @@ const maxEncoding = 16
 
 // Server serves the watches of one node. It is safe for concurrent use.
 type Server struct {
-	node    Node
+	node    Config
 	options Options
 	// encoding has a token for each message that is being built.
 	encoding chan struct{}
@@ -111,7 +111,7 @@ type Server struct {
 }
 
 // NewServer returns a server that registers its metrics with registry.
-func NewServer(n Node, o Options, registry prometheus.Registerer) (*Server, error) {
+func NewServer(n Config, o Options, registry prometheus.Registerer) (*Server, error) {
 	s := &Server{
 		node: n, options: o.WithDefaults(), encoding: make(chan struct{}, maxEncoding),
 		open: prometheus.NewGauge(prometheus.GaugeOpts{
