@@ -33,7 +33,7 @@ func renewal(r *webpb.RenewRequest) *leasepb.RenewRequest {
 	return &leasepb.RenewRequest{Key: []byte(r.GetKey()), Owner: []byte(r.GetOwner()), Epoch: r.GetEpoch(), TtlMs: int64(r.GetTtlMs())}
 }
 
-func (s *webService) RenewBatch(ctx context.Context, r *webpb.RenewBatchRequest) (*webpb.BatchResponse, error) {
+func (s *webService) BatchRenew(ctx context.Context, r *webpb.BatchRenewRequest) (*webpb.BatchResponse, error) {
 	batch := &leasepb.BatchRenewRequest{}
 	for _, one := range r.GetRenewals() {
 		batch.Renewals = append(batch.Renewals, renewal(one))
@@ -49,7 +49,7 @@ func release(r *webpb.ReleaseRequest) *leasepb.ReleaseRequest {
 	return &leasepb.ReleaseRequest{Key: []byte(r.GetKey()), Owner: []byte(r.GetOwner()), Epoch: r.GetEpoch(), To: []byte(r.GetTo()), KeepMs: int64(r.GetKeepMs())}
 }
 
-func (s *webService) ReleaseBatch(ctx context.Context, r *webpb.ReleaseBatchRequest) (*webpb.BatchResponse, error) {
+func (s *webService) BatchRelease(ctx context.Context, r *webpb.BatchReleaseRequest) (*webpb.BatchResponse, error) {
 	batch := &leasepb.BatchReleaseRequest{}
 	for _, one := range r.GetReleases() {
 		batch.Releases = append(batch.Releases, release(one))

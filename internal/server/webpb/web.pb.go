@@ -644,7 +644,7 @@ func (x *RenewRequest) GetTtlMs() int32 {
 	return 0
 }
 
-type RenewBatchRequest struct {
+type BatchRenewRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// At most 1000.
 	Renewals      []*RenewRequest `protobuf:"bytes,1,rep,name=renewals,proto3" json:"renewals,omitempty"`
@@ -652,20 +652,20 @@ type RenewBatchRequest struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *RenewBatchRequest) Reset() {
-	*x = RenewBatchRequest{}
+func (x *BatchRenewRequest) Reset() {
+	*x = BatchRenewRequest{}
 	mi := &file_internal_server_webpb_web_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *RenewBatchRequest) String() string {
+func (x *BatchRenewRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*RenewBatchRequest) ProtoMessage() {}
+func (*BatchRenewRequest) ProtoMessage() {}
 
-func (x *RenewBatchRequest) ProtoReflect() protoreflect.Message {
+func (x *BatchRenewRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_internal_server_webpb_web_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -677,12 +677,12 @@ func (x *RenewBatchRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use RenewBatchRequest.ProtoReflect.Descriptor instead.
-func (*RenewBatchRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use BatchRenewRequest.ProtoReflect.Descriptor instead.
+func (*BatchRenewRequest) Descriptor() ([]byte, []int) {
 	return file_internal_server_webpb_web_proto_rawDescGZIP(), []int{7}
 }
 
-func (x *RenewBatchRequest) GetRenewals() []*RenewRequest {
+func (x *BatchRenewRequest) GetRenewals() []*RenewRequest {
 	if x != nil {
 		return x.Renewals
 	}
@@ -771,7 +771,7 @@ func (x *ReleaseRequest) GetKeepMs() int32 {
 	return 0
 }
 
-type ReleaseBatchRequest struct {
+type BatchReleaseRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// At most 1000.
 	Releases      []*ReleaseRequest `protobuf:"bytes,1,rep,name=releases,proto3" json:"releases,omitempty"`
@@ -779,20 +779,20 @@ type ReleaseBatchRequest struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ReleaseBatchRequest) Reset() {
-	*x = ReleaseBatchRequest{}
+func (x *BatchReleaseRequest) Reset() {
+	*x = BatchReleaseRequest{}
 	mi := &file_internal_server_webpb_web_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ReleaseBatchRequest) String() string {
+func (x *BatchReleaseRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ReleaseBatchRequest) ProtoMessage() {}
+func (*BatchReleaseRequest) ProtoMessage() {}
 
-func (x *ReleaseBatchRequest) ProtoReflect() protoreflect.Message {
+func (x *BatchReleaseRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_internal_server_webpb_web_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -804,12 +804,12 @@ func (x *ReleaseBatchRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ReleaseBatchRequest.ProtoReflect.Descriptor instead.
-func (*ReleaseBatchRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use BatchReleaseRequest.ProtoReflect.Descriptor instead.
+func (*BatchReleaseRequest) Descriptor() ([]byte, []int) {
 	return file_internal_server_webpb_web_proto_rawDescGZIP(), []int{9}
 }
 
-func (x *ReleaseBatchRequest) GetReleases() []*ReleaseRequest {
+func (x *BatchReleaseRequest) GetReleases() []*ReleaseRequest {
 	if x != nil {
 		return x.Releases
 	}
@@ -3270,7 +3270,7 @@ const file_internal_server_webpb_web_proto_rawDesc = "" +
 	"\x05owner\x18\x02 \x01(\tB\x03\xe0A\x02R\x05owner\x12\x19\n" +
 	"\x05epoch\x18\x03 \x01(\x04B\x03\xe0A\x02R\x05epoch\x12\x1b\n" +
 	"\x06ttl_ms\x18\x04 \x01(\x05B\x03\xe0A\x02R\x06ttl_ms\"T\n" +
-	"\x11RenewBatchRequest\x12?\n" +
+	"\x11BatchRenewRequest\x12?\n" +
 	"\brenewals\x18\x01 \x03(\v2\x1e.leasenode.web.v1.RenewRequestB\x03\xe0A\x02R\brenewals\"\x87\x01\n" +
 	"\x0eReleaseRequest\x12\x15\n" +
 	"\x03key\x18\x01 \x01(\tB\x03\xe0A\x02R\x03key\x12\x19\n" +
@@ -3278,7 +3278,7 @@ const file_internal_server_webpb_web_proto_rawDesc = "" +
 	"\x05epoch\x18\x03 \x01(\x04B\x03\xe0A\x02R\x05epoch\x12\x0e\n" +
 	"\x02to\x18\x04 \x01(\tR\x02to\x12\x18\n" +
 	"\akeep_ms\x18\x05 \x01(\x05R\akeep_ms\"X\n" +
-	"\x13ReleaseBatchRequest\x12A\n" +
+	"\x13BatchReleaseRequest\x12A\n" +
 	"\breleases\x18\x01 \x03(\v2 .leasenode.web.v1.ReleaseRequestB\x03\xe0A\x02R\breleases\"\\\n" +
 	"\rForgetRequest\x12\x15\n" +
 	"\x03key\x18\x01 \x01(\tB\x03\xe0A\x02R\x03key\x12\x19\n" +
@@ -3485,9 +3485,9 @@ const file_internal_server_webpb_web_proto_rawDesc = "" +
 	"\aAcquire\x12 .leasenode.web.v1.AcquireRequest\x1a\x18.leasenode.web.v1.Result\"\x16\x82\xd3\xe4\x93\x02\x10:\x01*\"\v/v1/acquire\x12W\n" +
 	"\x05Renew\x12\x1e.leasenode.web.v1.RenewRequest\x1a\x18.leasenode.web.v1.Result\"\x14\x82\xd3\xe4\x93\x02\x0e:\x01*\"\t/v1/renew\x12n\n" +
 	"\n" +
-	"RenewBatch\x12#.leasenode.web.v1.RenewBatchRequest\x1a\x1f.leasenode.web.v1.BatchResponse\"\x1a\x82\xd3\xe4\x93\x02\x14:\x01*\"\x0f/v1/renew-batch\x12]\n" +
+	"BatchRenew\x12#.leasenode.web.v1.BatchRenewRequest\x1a\x1f.leasenode.web.v1.BatchResponse\"\x1a\x82\xd3\xe4\x93\x02\x14:\x01*\"\x0f/v1/renew-batch\x12]\n" +
 	"\aRelease\x12 .leasenode.web.v1.ReleaseRequest\x1a\x18.leasenode.web.v1.Result\"\x16\x82\xd3\xe4\x93\x02\x10:\x01*\"\v/v1/release\x12t\n" +
-	"\fReleaseBatch\x12%.leasenode.web.v1.ReleaseBatchRequest\x1a\x1f.leasenode.web.v1.BatchResponse\"\x1c\x82\xd3\xe4\x93\x02\x16:\x01*\"\x11/v1/release-batch\x12Z\n" +
+	"\fBatchRelease\x12%.leasenode.web.v1.BatchReleaseRequest\x1a\x1f.leasenode.web.v1.BatchResponse\"\x1c\x82\xd3\xe4\x93\x02\x16:\x01*\"\x11/v1/release-batch\x12Z\n" +
 	"\x06Forget\x12\x1f.leasenode.web.v1.ForgetRequest\x1a\x18.leasenode.web.v1.Result\"\x15\x82\xd3\xe4\x93\x02\x0f:\x01*\"\n" +
 	"/v1/forget\x12W\n" +
 	"\x05Evict\x12\x1e.leasenode.web.v1.EvictRequest\x1a\x18.leasenode.web.v1.Result\"\x14\x82\xd3\xe4\x93\x02\x0e:\x01*\"\t/v1/evict\x12a\n" +
@@ -3530,9 +3530,9 @@ var file_internal_server_webpb_web_proto_goTypes = []any{
 	(*ErrorResponse)(nil),         // 4: leasenode.web.v1.ErrorResponse
 	(*AcquireRequest)(nil),        // 5: leasenode.web.v1.AcquireRequest
 	(*RenewRequest)(nil),          // 6: leasenode.web.v1.RenewRequest
-	(*RenewBatchRequest)(nil),     // 7: leasenode.web.v1.RenewBatchRequest
+	(*BatchRenewRequest)(nil),     // 7: leasenode.web.v1.BatchRenewRequest
 	(*ReleaseRequest)(nil),        // 8: leasenode.web.v1.ReleaseRequest
-	(*ReleaseBatchRequest)(nil),   // 9: leasenode.web.v1.ReleaseBatchRequest
+	(*BatchReleaseRequest)(nil),   // 9: leasenode.web.v1.BatchReleaseRequest
 	(*ForgetRequest)(nil),         // 10: leasenode.web.v1.ForgetRequest
 	(*EvictRequest)(nil),          // 11: leasenode.web.v1.EvictRequest
 	(*RetireRequest)(nil),         // 12: leasenode.web.v1.RetireRequest
@@ -3583,8 +3583,8 @@ var file_internal_server_webpb_web_proto_depIdxs = []int32{
 	3,  // 5: leasenode.web.v1.ErrorResponse.error:type_name -> leasenode.web.v1.Failure
 	1,  // 6: leasenode.web.v1.ErrorResponse.leader:type_name -> leasenode.web.v1.Leader
 	45, // 7: leasenode.web.v1.AcquireRequest.attributes:type_name -> leasenode.web.v1.AcquireRequest.AttributesEntry
-	6,  // 8: leasenode.web.v1.RenewBatchRequest.renewals:type_name -> leasenode.web.v1.RenewRequest
-	8,  // 9: leasenode.web.v1.ReleaseBatchRequest.releases:type_name -> leasenode.web.v1.ReleaseRequest
+	6,  // 8: leasenode.web.v1.BatchRenewRequest.renewals:type_name -> leasenode.web.v1.RenewRequest
+	8,  // 9: leasenode.web.v1.BatchReleaseRequest.releases:type_name -> leasenode.web.v1.ReleaseRequest
 	14, // 10: leasenode.web.v1.BatchResponse.results:type_name -> leasenode.web.v1.BatchResult
 	1,  // 11: leasenode.web.v1.BatchResponse.leader:type_name -> leasenode.web.v1.Leader
 	0,  // 12: leasenode.web.v1.BatchResult.lease:type_name -> leasenode.web.v1.Lease
@@ -3609,9 +3609,9 @@ var file_internal_server_webpb_web_proto_depIdxs = []int32{
 	41, // 31: leasenode.web.v1.RejectionsResponse.rejections:type_name -> leasenode.web.v1.RejectedCall
 	5,  // 32: leasenode.web.v1.WebService.Acquire:input_type -> leasenode.web.v1.AcquireRequest
 	6,  // 33: leasenode.web.v1.WebService.Renew:input_type -> leasenode.web.v1.RenewRequest
-	7,  // 34: leasenode.web.v1.WebService.RenewBatch:input_type -> leasenode.web.v1.RenewBatchRequest
+	7,  // 34: leasenode.web.v1.WebService.BatchRenew:input_type -> leasenode.web.v1.BatchRenewRequest
 	8,  // 35: leasenode.web.v1.WebService.Release:input_type -> leasenode.web.v1.ReleaseRequest
-	9,  // 36: leasenode.web.v1.WebService.ReleaseBatch:input_type -> leasenode.web.v1.ReleaseBatchRequest
+	9,  // 36: leasenode.web.v1.WebService.BatchRelease:input_type -> leasenode.web.v1.BatchReleaseRequest
 	10, // 37: leasenode.web.v1.WebService.Forget:input_type -> leasenode.web.v1.ForgetRequest
 	11, // 38: leasenode.web.v1.WebService.Evict:input_type -> leasenode.web.v1.EvictRequest
 	12, // 39: leasenode.web.v1.WebService.Retire:input_type -> leasenode.web.v1.RetireRequest
@@ -3628,9 +3628,9 @@ var file_internal_server_webpb_web_proto_depIdxs = []int32{
 	37, // 50: leasenode.web.v1.WebService.ChangeMember:input_type -> leasenode.web.v1.ChangeMemberRequest
 	2,  // 51: leasenode.web.v1.WebService.Acquire:output_type -> leasenode.web.v1.Result
 	2,  // 52: leasenode.web.v1.WebService.Renew:output_type -> leasenode.web.v1.Result
-	13, // 53: leasenode.web.v1.WebService.RenewBatch:output_type -> leasenode.web.v1.BatchResponse
+	13, // 53: leasenode.web.v1.WebService.BatchRenew:output_type -> leasenode.web.v1.BatchResponse
 	2,  // 54: leasenode.web.v1.WebService.Release:output_type -> leasenode.web.v1.Result
-	13, // 55: leasenode.web.v1.WebService.ReleaseBatch:output_type -> leasenode.web.v1.BatchResponse
+	13, // 55: leasenode.web.v1.WebService.BatchRelease:output_type -> leasenode.web.v1.BatchResponse
 	2,  // 56: leasenode.web.v1.WebService.Forget:output_type -> leasenode.web.v1.Result
 	2,  // 57: leasenode.web.v1.WebService.Evict:output_type -> leasenode.web.v1.Result
 	13, // 58: leasenode.web.v1.WebService.Retire:output_type -> leasenode.web.v1.BatchResponse

@@ -115,9 +115,9 @@ func local_request_WebService_Renew_0(ctx context.Context, marshaler runtime.Mar
 	return msg, metadata, err
 }
 
-func request_WebService_RenewBatch_0(ctx context.Context, marshaler runtime.Marshaler, client WebServiceClient, req *http.Request, pathParams map[string]string) (proto.Message, runtime.ServerMetadata, error) {
+func request_WebService_BatchRenew_0(ctx context.Context, marshaler runtime.Marshaler, client WebServiceClient, req *http.Request, pathParams map[string]string) (proto.Message, runtime.ServerMetadata, error) {
 	var (
-		protoReq RenewBatchRequest
+		protoReq BatchRenewRequest
 		metadata runtime.ServerMetadata
 	)
 	dec := marshaler.NewDecoder(req.Body)
@@ -132,13 +132,13 @@ func request_WebService_RenewBatch_0(ctx context.Context, marshaler runtime.Mars
 	if req.Body != nil {
 		_, _ = io.Copy(io.Discard, req.Body)
 	}
-	msg, err := client.RenewBatch(ctx, &protoReq, grpc.Header(&metadata.HeaderMD), grpc.Trailer(&metadata.TrailerMD))
+	msg, err := client.BatchRenew(ctx, &protoReq, grpc.Header(&metadata.HeaderMD), grpc.Trailer(&metadata.TrailerMD))
 	return msg, metadata, err
 }
 
-func local_request_WebService_RenewBatch_0(ctx context.Context, marshaler runtime.Marshaler, server WebServiceServer, req *http.Request, pathParams map[string]string) (proto.Message, runtime.ServerMetadata, error) {
+func local_request_WebService_BatchRenew_0(ctx context.Context, marshaler runtime.Marshaler, server WebServiceServer, req *http.Request, pathParams map[string]string) (proto.Message, runtime.ServerMetadata, error) {
 	var (
-		protoReq RenewBatchRequest
+		protoReq BatchRenewRequest
 		metadata runtime.ServerMetadata
 	)
 	dec := marshaler.NewDecoder(req.Body)
@@ -150,7 +150,7 @@ func local_request_WebService_RenewBatch_0(ctx context.Context, marshaler runtim
 			return nil, metadata, status.Error(codes.InvalidArgument, "unexpected data after request body")
 		}
 	}
-	msg, err := server.RenewBatch(ctx, &protoReq)
+	msg, err := server.BatchRenew(ctx, &protoReq)
 	return msg, metadata, err
 }
 
@@ -193,9 +193,9 @@ func local_request_WebService_Release_0(ctx context.Context, marshaler runtime.M
 	return msg, metadata, err
 }
 
-func request_WebService_ReleaseBatch_0(ctx context.Context, marshaler runtime.Marshaler, client WebServiceClient, req *http.Request, pathParams map[string]string) (proto.Message, runtime.ServerMetadata, error) {
+func request_WebService_BatchRelease_0(ctx context.Context, marshaler runtime.Marshaler, client WebServiceClient, req *http.Request, pathParams map[string]string) (proto.Message, runtime.ServerMetadata, error) {
 	var (
-		protoReq ReleaseBatchRequest
+		protoReq BatchReleaseRequest
 		metadata runtime.ServerMetadata
 	)
 	dec := marshaler.NewDecoder(req.Body)
@@ -210,13 +210,13 @@ func request_WebService_ReleaseBatch_0(ctx context.Context, marshaler runtime.Ma
 	if req.Body != nil {
 		_, _ = io.Copy(io.Discard, req.Body)
 	}
-	msg, err := client.ReleaseBatch(ctx, &protoReq, grpc.Header(&metadata.HeaderMD), grpc.Trailer(&metadata.TrailerMD))
+	msg, err := client.BatchRelease(ctx, &protoReq, grpc.Header(&metadata.HeaderMD), grpc.Trailer(&metadata.TrailerMD))
 	return msg, metadata, err
 }
 
-func local_request_WebService_ReleaseBatch_0(ctx context.Context, marshaler runtime.Marshaler, server WebServiceServer, req *http.Request, pathParams map[string]string) (proto.Message, runtime.ServerMetadata, error) {
+func local_request_WebService_BatchRelease_0(ctx context.Context, marshaler runtime.Marshaler, server WebServiceServer, req *http.Request, pathParams map[string]string) (proto.Message, runtime.ServerMetadata, error) {
 	var (
-		protoReq ReleaseBatchRequest
+		protoReq BatchReleaseRequest
 		metadata runtime.ServerMetadata
 	)
 	dec := marshaler.NewDecoder(req.Body)
@@ -228,7 +228,7 @@ func local_request_WebService_ReleaseBatch_0(ctx context.Context, marshaler runt
 			return nil, metadata, status.Error(codes.InvalidArgument, "unexpected data after request body")
 		}
 	}
-	msg, err := server.ReleaseBatch(ctx, &protoReq)
+	msg, err := server.BatchRelease(ctx, &protoReq)
 	return msg, metadata, err
 }
 
@@ -757,25 +757,25 @@ func RegisterWebServiceHandlerServer(ctx context.Context, mux *runtime.ServeMux,
 		}
 		forward_WebService_Renew_0(annotatedContext, mux, outboundMarshaler, w, req, resp, mux.GetForwardResponseOptions()...)
 	})
-	mux.Handle(http.MethodPost, pattern_WebService_RenewBatch_0, func(w http.ResponseWriter, req *http.Request, pathParams map[string]string) {
+	mux.Handle(http.MethodPost, pattern_WebService_BatchRenew_0, func(w http.ResponseWriter, req *http.Request, pathParams map[string]string) {
 		ctx, cancel := context.WithCancel(req.Context())
 		defer cancel()
 		var stream runtime.ServerTransportStream
 		ctx = grpc.NewContextWithServerTransportStream(ctx, &stream)
 		inboundMarshaler, outboundMarshaler := runtime.MarshalerForRequest(mux, req)
-		annotatedContext, err := runtime.AnnotateIncomingContext(ctx, mux, req, "/leasenode.web.v1.WebService/RenewBatch", runtime.WithHTTPPathPattern("/v1/renew-batch"))
+		annotatedContext, err := runtime.AnnotateIncomingContext(ctx, mux, req, "/leasenode.web.v1.WebService/BatchRenew", runtime.WithHTTPPathPattern("/v1/renew-batch"))
 		if err != nil {
 			runtime.HTTPError(ctx, mux, outboundMarshaler, w, req, err)
 			return
 		}
-		resp, md, err := local_request_WebService_RenewBatch_0(annotatedContext, inboundMarshaler, server, req, pathParams)
+		resp, md, err := local_request_WebService_BatchRenew_0(annotatedContext, inboundMarshaler, server, req, pathParams)
 		md.HeaderMD, md.TrailerMD = metadata.Join(md.HeaderMD, stream.Header()), metadata.Join(md.TrailerMD, stream.Trailer())
 		annotatedContext = runtime.NewServerMetadataContext(annotatedContext, md)
 		if err != nil {
 			runtime.HTTPError(annotatedContext, mux, outboundMarshaler, w, req, err)
 			return
 		}
-		forward_WebService_RenewBatch_0(annotatedContext, mux, outboundMarshaler, w, req, resp, mux.GetForwardResponseOptions()...)
+		forward_WebService_BatchRenew_0(annotatedContext, mux, outboundMarshaler, w, req, resp, mux.GetForwardResponseOptions()...)
 	})
 	mux.Handle(http.MethodPost, pattern_WebService_Release_0, func(w http.ResponseWriter, req *http.Request, pathParams map[string]string) {
 		ctx, cancel := context.WithCancel(req.Context())
@@ -797,25 +797,25 @@ func RegisterWebServiceHandlerServer(ctx context.Context, mux *runtime.ServeMux,
 		}
 		forward_WebService_Release_0(annotatedContext, mux, outboundMarshaler, w, req, resp, mux.GetForwardResponseOptions()...)
 	})
-	mux.Handle(http.MethodPost, pattern_WebService_ReleaseBatch_0, func(w http.ResponseWriter, req *http.Request, pathParams map[string]string) {
+	mux.Handle(http.MethodPost, pattern_WebService_BatchRelease_0, func(w http.ResponseWriter, req *http.Request, pathParams map[string]string) {
 		ctx, cancel := context.WithCancel(req.Context())
 		defer cancel()
 		var stream runtime.ServerTransportStream
 		ctx = grpc.NewContextWithServerTransportStream(ctx, &stream)
 		inboundMarshaler, outboundMarshaler := runtime.MarshalerForRequest(mux, req)
-		annotatedContext, err := runtime.AnnotateIncomingContext(ctx, mux, req, "/leasenode.web.v1.WebService/ReleaseBatch", runtime.WithHTTPPathPattern("/v1/release-batch"))
+		annotatedContext, err := runtime.AnnotateIncomingContext(ctx, mux, req, "/leasenode.web.v1.WebService/BatchRelease", runtime.WithHTTPPathPattern("/v1/release-batch"))
 		if err != nil {
 			runtime.HTTPError(ctx, mux, outboundMarshaler, w, req, err)
 			return
 		}
-		resp, md, err := local_request_WebService_ReleaseBatch_0(annotatedContext, inboundMarshaler, server, req, pathParams)
+		resp, md, err := local_request_WebService_BatchRelease_0(annotatedContext, inboundMarshaler, server, req, pathParams)
 		md.HeaderMD, md.TrailerMD = metadata.Join(md.HeaderMD, stream.Header()), metadata.Join(md.TrailerMD, stream.Trailer())
 		annotatedContext = runtime.NewServerMetadataContext(annotatedContext, md)
 		if err != nil {
 			runtime.HTTPError(annotatedContext, mux, outboundMarshaler, w, req, err)
 			return
 		}
-		forward_WebService_ReleaseBatch_0(annotatedContext, mux, outboundMarshaler, w, req, resp, mux.GetForwardResponseOptions()...)
+		forward_WebService_BatchRelease_0(annotatedContext, mux, outboundMarshaler, w, req, resp, mux.GetForwardResponseOptions()...)
 	})
 	mux.Handle(http.MethodPost, pattern_WebService_Forget_0, func(w http.ResponseWriter, req *http.Request, pathParams map[string]string) {
 		ctx, cancel := context.WithCancel(req.Context())
@@ -1158,22 +1158,22 @@ func RegisterWebServiceHandlerClient(ctx context.Context, mux *runtime.ServeMux,
 		}
 		forward_WebService_Renew_0(annotatedContext, mux, outboundMarshaler, w, req, resp, mux.GetForwardResponseOptions()...)
 	})
-	mux.Handle(http.MethodPost, pattern_WebService_RenewBatch_0, func(w http.ResponseWriter, req *http.Request, pathParams map[string]string) {
+	mux.Handle(http.MethodPost, pattern_WebService_BatchRenew_0, func(w http.ResponseWriter, req *http.Request, pathParams map[string]string) {
 		ctx, cancel := context.WithCancel(req.Context())
 		defer cancel()
 		inboundMarshaler, outboundMarshaler := runtime.MarshalerForRequest(mux, req)
-		annotatedContext, err := runtime.AnnotateContext(ctx, mux, req, "/leasenode.web.v1.WebService/RenewBatch", runtime.WithHTTPPathPattern("/v1/renew-batch"))
+		annotatedContext, err := runtime.AnnotateContext(ctx, mux, req, "/leasenode.web.v1.WebService/BatchRenew", runtime.WithHTTPPathPattern("/v1/renew-batch"))
 		if err != nil {
 			runtime.HTTPError(ctx, mux, outboundMarshaler, w, req, err)
 			return
 		}
-		resp, md, err := request_WebService_RenewBatch_0(annotatedContext, inboundMarshaler, client, req, pathParams)
+		resp, md, err := request_WebService_BatchRenew_0(annotatedContext, inboundMarshaler, client, req, pathParams)
 		annotatedContext = runtime.NewServerMetadataContext(annotatedContext, md)
 		if err != nil {
 			runtime.HTTPError(annotatedContext, mux, outboundMarshaler, w, req, err)
 			return
 		}
-		forward_WebService_RenewBatch_0(annotatedContext, mux, outboundMarshaler, w, req, resp, mux.GetForwardResponseOptions()...)
+		forward_WebService_BatchRenew_0(annotatedContext, mux, outboundMarshaler, w, req, resp, mux.GetForwardResponseOptions()...)
 	})
 	mux.Handle(http.MethodPost, pattern_WebService_Release_0, func(w http.ResponseWriter, req *http.Request, pathParams map[string]string) {
 		ctx, cancel := context.WithCancel(req.Context())
@@ -1192,22 +1192,22 @@ func RegisterWebServiceHandlerClient(ctx context.Context, mux *runtime.ServeMux,
 		}
 		forward_WebService_Release_0(annotatedContext, mux, outboundMarshaler, w, req, resp, mux.GetForwardResponseOptions()...)
 	})
-	mux.Handle(http.MethodPost, pattern_WebService_ReleaseBatch_0, func(w http.ResponseWriter, req *http.Request, pathParams map[string]string) {
+	mux.Handle(http.MethodPost, pattern_WebService_BatchRelease_0, func(w http.ResponseWriter, req *http.Request, pathParams map[string]string) {
 		ctx, cancel := context.WithCancel(req.Context())
 		defer cancel()
 		inboundMarshaler, outboundMarshaler := runtime.MarshalerForRequest(mux, req)
-		annotatedContext, err := runtime.AnnotateContext(ctx, mux, req, "/leasenode.web.v1.WebService/ReleaseBatch", runtime.WithHTTPPathPattern("/v1/release-batch"))
+		annotatedContext, err := runtime.AnnotateContext(ctx, mux, req, "/leasenode.web.v1.WebService/BatchRelease", runtime.WithHTTPPathPattern("/v1/release-batch"))
 		if err != nil {
 			runtime.HTTPError(ctx, mux, outboundMarshaler, w, req, err)
 			return
 		}
-		resp, md, err := request_WebService_ReleaseBatch_0(annotatedContext, inboundMarshaler, client, req, pathParams)
+		resp, md, err := request_WebService_BatchRelease_0(annotatedContext, inboundMarshaler, client, req, pathParams)
 		annotatedContext = runtime.NewServerMetadataContext(annotatedContext, md)
 		if err != nil {
 			runtime.HTTPError(annotatedContext, mux, outboundMarshaler, w, req, err)
 			return
 		}
-		forward_WebService_ReleaseBatch_0(annotatedContext, mux, outboundMarshaler, w, req, resp, mux.GetForwardResponseOptions()...)
+		forward_WebService_BatchRelease_0(annotatedContext, mux, outboundMarshaler, w, req, resp, mux.GetForwardResponseOptions()...)
 	})
 	mux.Handle(http.MethodPost, pattern_WebService_Forget_0, func(w http.ResponseWriter, req *http.Request, pathParams map[string]string) {
 		ctx, cancel := context.WithCancel(req.Context())
@@ -1453,9 +1453,9 @@ func RegisterWebServiceHandlerClient(ctx context.Context, mux *runtime.ServeMux,
 var (
 	pattern_WebService_Acquire_0        = runtime.MustPattern(runtime.NewPattern(1, []int{2, 0, 2, 1}, []string{"v1", "acquire"}, ""))
 	pattern_WebService_Renew_0          = runtime.MustPattern(runtime.NewPattern(1, []int{2, 0, 2, 1}, []string{"v1", "renew"}, ""))
-	pattern_WebService_RenewBatch_0     = runtime.MustPattern(runtime.NewPattern(1, []int{2, 0, 2, 1}, []string{"v1", "renew-batch"}, ""))
+	pattern_WebService_BatchRenew_0     = runtime.MustPattern(runtime.NewPattern(1, []int{2, 0, 2, 1}, []string{"v1", "renew-batch"}, ""))
 	pattern_WebService_Release_0        = runtime.MustPattern(runtime.NewPattern(1, []int{2, 0, 2, 1}, []string{"v1", "release"}, ""))
-	pattern_WebService_ReleaseBatch_0   = runtime.MustPattern(runtime.NewPattern(1, []int{2, 0, 2, 1}, []string{"v1", "release-batch"}, ""))
+	pattern_WebService_BatchRelease_0   = runtime.MustPattern(runtime.NewPattern(1, []int{2, 0, 2, 1}, []string{"v1", "release-batch"}, ""))
 	pattern_WebService_Forget_0         = runtime.MustPattern(runtime.NewPattern(1, []int{2, 0, 2, 1}, []string{"v1", "forget"}, ""))
 	pattern_WebService_Evict_0          = runtime.MustPattern(runtime.NewPattern(1, []int{2, 0, 2, 1}, []string{"v1", "evict"}, ""))
 	pattern_WebService_Retire_0         = runtime.MustPattern(runtime.NewPattern(1, []int{2, 0, 2, 1}, []string{"v1", "retire"}, ""))
@@ -1475,9 +1475,9 @@ var (
 var (
 	forward_WebService_Acquire_0        = runtime.ForwardResponseMessage
 	forward_WebService_Renew_0          = runtime.ForwardResponseMessage
-	forward_WebService_RenewBatch_0     = runtime.ForwardResponseMessage
+	forward_WebService_BatchRenew_0     = runtime.ForwardResponseMessage
 	forward_WebService_Release_0        = runtime.ForwardResponseMessage
-	forward_WebService_ReleaseBatch_0   = runtime.ForwardResponseMessage
+	forward_WebService_BatchRelease_0   = runtime.ForwardResponseMessage
 	forward_WebService_Forget_0         = runtime.ForwardResponseMessage
 	forward_WebService_Evict_0          = runtime.ForwardResponseMessage
 	forward_WebService_Retire_0         = runtime.ForwardResponseMessage

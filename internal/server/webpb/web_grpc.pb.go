@@ -33,9 +33,9 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	WebService_Acquire_FullMethodName        = "/leasenode.web.v1.WebService/Acquire"
 	WebService_Renew_FullMethodName          = "/leasenode.web.v1.WebService/Renew"
-	WebService_RenewBatch_FullMethodName     = "/leasenode.web.v1.WebService/RenewBatch"
+	WebService_BatchRenew_FullMethodName     = "/leasenode.web.v1.WebService/BatchRenew"
 	WebService_Release_FullMethodName        = "/leasenode.web.v1.WebService/Release"
-	WebService_ReleaseBatch_FullMethodName   = "/leasenode.web.v1.WebService/ReleaseBatch"
+	WebService_BatchRelease_FullMethodName   = "/leasenode.web.v1.WebService/BatchRelease"
 	WebService_Forget_FullMethodName         = "/leasenode.web.v1.WebService/Forget"
 	WebService_Evict_FullMethodName          = "/leasenode.web.v1.WebService/Evict"
 	WebService_Retire_FullMethodName         = "/leasenode.web.v1.WebService/Retire"
@@ -74,14 +74,14 @@ type WebServiceClient interface {
 	// has ended. The response omits attributes.
 	Renew(ctx context.Context, in *RenewRequest, opts ...grpc.CallOption) (*Result, error)
 	// Renews up to 1000 leases.
-	RenewBatch(ctx context.Context, in *RenewBatchRequest, opts ...grpc.CallOption) (*BatchResponse, error)
+	BatchRenew(ctx context.Context, in *BatchRenewRequest, opts ...grpc.CallOption) (*BatchResponse, error)
 	// Releases a lease.
 	//
 	// Only the owner may call it, after it has stopped working on the key.
 	// Releasing the lease of an active owner results in two owners.
 	Release(ctx context.Context, in *ReleaseRequest, opts ...grpc.CallOption) (*Result, error)
 	// Releases up to 1000 leases.
-	ReleaseBatch(ctx context.Context, in *ReleaseBatchRequest, opts ...grpc.CallOption) (*BatchResponse, error)
+	BatchRelease(ctx context.Context, in *BatchReleaseRequest, opts ...grpc.CallOption) (*BatchResponse, error)
 	// Declares the state of a key erased up to an epoch.
 	//
 	// It cannot be undone. Only the holder can do it.
@@ -157,10 +157,10 @@ func (c *webServiceClient) Renew(ctx context.Context, in *RenewRequest, opts ...
 	return out, nil
 }
 
-func (c *webServiceClient) RenewBatch(ctx context.Context, in *RenewBatchRequest, opts ...grpc.CallOption) (*BatchResponse, error) {
+func (c *webServiceClient) BatchRenew(ctx context.Context, in *BatchRenewRequest, opts ...grpc.CallOption) (*BatchResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(BatchResponse)
-	err := c.cc.Invoke(ctx, WebService_RenewBatch_FullMethodName, in, out, cOpts...)
+	err := c.cc.Invoke(ctx, WebService_BatchRenew_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -177,10 +177,10 @@ func (c *webServiceClient) Release(ctx context.Context, in *ReleaseRequest, opts
 	return out, nil
 }
 
-func (c *webServiceClient) ReleaseBatch(ctx context.Context, in *ReleaseBatchRequest, opts ...grpc.CallOption) (*BatchResponse, error) {
+func (c *webServiceClient) BatchRelease(ctx context.Context, in *BatchReleaseRequest, opts ...grpc.CallOption) (*BatchResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(BatchResponse)
-	err := c.cc.Invoke(ctx, WebService_ReleaseBatch_FullMethodName, in, out, cOpts...)
+	err := c.cc.Invoke(ctx, WebService_BatchRelease_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -358,14 +358,14 @@ type WebServiceServer interface {
 	// has ended. The response omits attributes.
 	Renew(context.Context, *RenewRequest) (*Result, error)
 	// Renews up to 1000 leases.
-	RenewBatch(context.Context, *RenewBatchRequest) (*BatchResponse, error)
+	BatchRenew(context.Context, *BatchRenewRequest) (*BatchResponse, error)
 	// Releases a lease.
 	//
 	// Only the owner may call it, after it has stopped working on the key.
 	// Releasing the lease of an active owner results in two owners.
 	Release(context.Context, *ReleaseRequest) (*Result, error)
 	// Releases up to 1000 leases.
-	ReleaseBatch(context.Context, *ReleaseBatchRequest) (*BatchResponse, error)
+	BatchRelease(context.Context, *BatchReleaseRequest) (*BatchResponse, error)
 	// Declares the state of a key erased up to an epoch.
 	//
 	// It cannot be undone. Only the holder can do it.
@@ -427,14 +427,14 @@ func (UnimplementedWebServiceServer) Acquire(context.Context, *AcquireRequest) (
 func (UnimplementedWebServiceServer) Renew(context.Context, *RenewRequest) (*Result, error) {
 	return nil, status.Error(codes.Unimplemented, "method Renew not implemented")
 }
-func (UnimplementedWebServiceServer) RenewBatch(context.Context, *RenewBatchRequest) (*BatchResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method RenewBatch not implemented")
+func (UnimplementedWebServiceServer) BatchRenew(context.Context, *BatchRenewRequest) (*BatchResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method BatchRenew not implemented")
 }
 func (UnimplementedWebServiceServer) Release(context.Context, *ReleaseRequest) (*Result, error) {
 	return nil, status.Error(codes.Unimplemented, "method Release not implemented")
 }
-func (UnimplementedWebServiceServer) ReleaseBatch(context.Context, *ReleaseBatchRequest) (*BatchResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method ReleaseBatch not implemented")
+func (UnimplementedWebServiceServer) BatchRelease(context.Context, *BatchReleaseRequest) (*BatchResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method BatchRelease not implemented")
 }
 func (UnimplementedWebServiceServer) Forget(context.Context, *ForgetRequest) (*Result, error) {
 	return nil, status.Error(codes.Unimplemented, "method Forget not implemented")
@@ -535,20 +535,20 @@ func _WebService_Renew_Handler(srv interface{}, ctx context.Context, dec func(in
 	return interceptor(ctx, in, info, handler)
 }
 
-func _WebService_RenewBatch_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(RenewBatchRequest)
+func _WebService_BatchRenew_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(BatchRenewRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(WebServiceServer).RenewBatch(ctx, in)
+		return srv.(WebServiceServer).BatchRenew(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: WebService_RenewBatch_FullMethodName,
+		FullMethod: WebService_BatchRenew_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(WebServiceServer).RenewBatch(ctx, req.(*RenewBatchRequest))
+		return srv.(WebServiceServer).BatchRenew(ctx, req.(*BatchRenewRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -571,20 +571,20 @@ func _WebService_Release_Handler(srv interface{}, ctx context.Context, dec func(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _WebService_ReleaseBatch_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(ReleaseBatchRequest)
+func _WebService_BatchRelease_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(BatchReleaseRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(WebServiceServer).ReleaseBatch(ctx, in)
+		return srv.(WebServiceServer).BatchRelease(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: WebService_ReleaseBatch_FullMethodName,
+		FullMethod: WebService_BatchRelease_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(WebServiceServer).ReleaseBatch(ctx, req.(*ReleaseBatchRequest))
+		return srv.(WebServiceServer).BatchRelease(ctx, req.(*BatchReleaseRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -850,16 +850,16 @@ var WebService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _WebService_Renew_Handler,
 		},
 		{
-			MethodName: "RenewBatch",
-			Handler:    _WebService_RenewBatch_Handler,
+			MethodName: "BatchRenew",
+			Handler:    _WebService_BatchRenew_Handler,
 		},
 		{
 			MethodName: "Release",
 			Handler:    _WebService_Release_Handler,
 		},
 		{
-			MethodName: "ReleaseBatch",
-			Handler:    _WebService_ReleaseBatch_Handler,
+			MethodName: "BatchRelease",
+			Handler:    _WebService_BatchRelease_Handler,
 		},
 		{
 			MethodName: "Forget",
