@@ -17,7 +17,9 @@ func (s *leaseServer) BatchRenew(ctx context.Context, req *leasepb.BatchRenewReq
 		return nil, err
 	}
 	if response.GetRenewed() != nil {
-		connOf(ctx).noteRenewed(req.GetRenewals())
+		if conn := connOf(ctx); conn != nil {
+			conn.pacer.NoteRenewed(req.GetRenewals())
+		}
 	}
 	recordBatch(ctx, s, req.GetRenewals(), response.GetResults())
 	response.Results = rejectionsOf(ctx).insertInto(response.GetResults())

@@ -83,7 +83,7 @@ func (s *callStreamServer) queue(ctx context.Context, bytes int) (done func(), e
 	if connOf(ctx) == nil {
 		return func() {}, nil
 	}
-	if done, err = s.service.node.Calls.others.reserve(ctx, bytes); err != nil {
+	if done, err = s.service.node.Calls.Reserve(ctx, bytes); err != nil {
 		// EXHAUSTED would claim that the calls in progress were not done, so err is not wrapped.
 		return nil, fmt.Errorf("%w: call stream closed: %v", lease.ErrOutcomeUnknown, err)
 	}

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/encoding/protowire"
 
+	"github.com/leasenode/leasenode/api/internal/admission"
 	"github.com/leasenode/leasenode/api/internal/sendbudget"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/callstream"
@@ -41,7 +42,7 @@ type envelope struct {
 	// err is why request was not decoded; nil if it was.
 	err error
 	// memory accounts for the call. It is nil for health checks and the messages of a client stream.
-	memory *reservation
+	memory *admission.Reservation
 	// maxBytes, unless 0, limits the request further.
 	maxBytes int64
 }
@@ -54,7 +55,7 @@ func (e *envelope) admit(size int64) error {
 	case size > wire.MaxRequestBytes:
 		return wire.ErrRequestTooLarge()
 	}
-	return e.memory.add(callBytes(int(size), 0))
+	return e.memory.Add(admission.CallBytes(int(size), 0))
 }
 
 // codec is gRPC's codec for protobuf, with envelopes and messages of the send budget.
@@ -88,7 +89,7 @@ func (c codec) decode(data mem.BufferSlice, e *envelope) error {
 	if err != nil {
 		return err
 	}
-	if err := e.memory.add(elements * elementOverhead); err != nil {
+	if err := e.memory.Add(elements * admission.ElementOverhead); err != nil {
 		return err
 	}
 	if err := c.CodecV2.Unmarshal(data, e.request); err != nil {
@@ -185,8 +186,8 @@ func (n Config) decodeEnvelope(handle grpc.MethodHandler, method string) grpc.Me
 		if err != nil {
 			return nil, rejectUndecoded(ctx, intercept, method, err)
 		}
-		e := envelope{memory: n.Calls.shareOf(method).newReservation(ctx)}
-		defer e.memory.release()
+		e := envelope{memory: n.Calls.NewReservation(ctx, admission.IsRenewal(method))}
+		defer e.memory.Release()
 		response, err := handle(service, ctx, func(request any) error {
 			e.request = request
 			if err := decode(&e); err != nil {
@@ -223,7 +224,7 @@ func (n Config) decodeStream(service any, stream grpc.ServerStream, info *grpc.S
 	case denialOf(ctx) != nil:
 		return statusFor(info.FullMethod, denialOf(ctx))
 	case !info.IsClientStream:
-		decoding.blank.memory = n.Calls.others.newReservation(ctx)
+		decoding.blank.memory = n.Calls.NewReservation(ctx, false)
 	case conn != nil:
 		defer conn.clientStreams.Add(-1)
 		if conn.clientStreams.Add(1) > maxClientStreams {
@@ -252,7 +253,7 @@ type decodingStream struct {
 func (s decodingStream) RecvMsg(request any) (err error) {
 	e := s.blank
 	e.request = request
-	defer e.memory.release()
+	defer e.memory.Release()
 	if s.info.IsClientStream {
 		err = s.ServerStream.RecvMsg(&e)
 	} else {

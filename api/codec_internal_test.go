@@ -53,7 +53,7 @@ func checkLimited(t *testing.T, field protoreflect.FieldDescriptor) {
 
 func TestMemoryIsReservedBeforeDecoding(t *testing.T) {
 	request := &leasepb.BatchRenewRequest{}
-	e := envelope{request: request, memory: NewCallBudget(100_000).others.newReservation(t.Context())}
+	e := envelope{request: request, memory: NewCallBudget(100_000).NewReservation(t.Context(), false)}
 	emptyRenewals := bytes.Repeat([]byte{0x0a, 0}, 1000)
 	if err := newCodec().Unmarshal(mem.BufferSlice{mem.SliceBuffer(emptyRenewals)}, &e); err != nil {
 		t.Fatal(err)

@@ -4,15 +4,14 @@ import (
 	"context"
 	"net"
 	"sync/atomic"
-	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"golang.org/x/time/rate"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
 
+	"github.com/leasenode/leasenode/api/internal/admission"
 	"github.com/leasenode/leasenode/api/internal/sendbudget"
-	"github.com/leasenode/leasenode/api/leasepb"
 )
 
 // clientConn is a connection of a client to the API port.
@@ -29,62 +28,12 @@ type clientConn struct {
 	// anonymous is nil without a policy, and for HTTP.
 	anonymous     *anonymousConn
 	clientStreams atomic.Int32
-	limiters      *flowLimiters
-	// rejections counts the calls rejected for overload since the last read.
-	rejections atomic.Int64
-	// credit is how many bytes may be read without yielding.
-	credit atomic.Int64
+	limiters      *admission.FlowLimiters
+	pacer         admission.Pacer
 }
 
-const (
-	// rejectionDelay is how long a connection is not read for each call rejected for overload, up to
-	// throttledTime. The next read is limited to throttledBytes.
-	rejectionDelay = 10 * time.Millisecond
-	throttledBytes = 1 << 10
-	// pacedBytes is how much a flow reads before it yields.
-	pacedBytes = 4 << 10
-	// maxCredit covers a few full batches of renewals.
-	maxCredit = 128 << 10
-)
-
-// Read implements [net.Conn]. It slows down a client that would keep the node busy with rejecting
-// calls. The other connections of its flow are unaffected.
-func (c *clientConn) Read(b []byte) (int, error) {
-	if n := c.rejections.Swap(0); n > 0 {
-		time.Sleep(min(time.Duration(n)*rejectionDelay, throttledTime))
-		b = b[:min(len(b), throttledBytes)]
-	}
-	n, err := c.Conn.Read(b[:min(len(b), pacedBytes)])
-	if n > throttledBytes && !c.spendCredit(n) {
-		c.limiters.yield(c.Client())
-	}
-	return n, err
-}
-
-func (c *clientConn) spendCredit(n int) bool {
-	return c.credit.Load() >= int64(n) && c.credit.Add(-int64(n)) >= 0
-}
-
-// noteRenewed lets the next round of a successful batch be read without yielding. It starts only one
-// call, and on a busy node, a yield for each part of it added seconds. c is nil on the peer port.
-func (c *clientConn) noteRenewed(renewals []*leasepb.RenewRequest) {
-	if c == nil || c.credit.Load() >= maxCredit {
-		return
-	}
-	const overhead = 20 // of a renewal on the wire
-	size := 0
-	for _, r := range renewals {
-		size += len(r.GetKey()) + len(r.GetOwner()) + overhead
-	}
-	c.credit.Add(int64(min(size, maxCredit)))
-}
-
-// noteRejection records that a call was rejected for overload. c is nil on the peer port.
-func (c *clientConn) noteRejection() {
-	if c != nil {
-		c.rejections.Add(1)
-	}
-}
+// Read implements [net.Conn].
+func (c *clientConn) Read(b []byte) (int, error) { return c.pacer.Read(c.Conn, c.limiters, b) }
 
 // isEvicted reports whether a budget closed the connection. c may be nil.
 func (c *clientConn) isEvicted() bool { return c != nil && (c.Evicted() || c.responses.Evicted()) }
@@ -94,7 +43,7 @@ type connCredentials struct {
 	credentials.TransportCredentials
 	budget    *sendbudget.Budget
 	responses *sendbudget.ResponseBudget
-	limiters  *flowLimiters
+	limiters  *admission.FlowLimiters
 	logger    hclog.Logger
 	// mismatches rate-limits the log messages about TLS misconfiguration.
 	mismatches *rate.Sometimes
@@ -106,6 +55,11 @@ type connInfo struct {
 	credentials.AuthInfo
 	conn *clientConn
 }
+
+var _ admission.PacedInfo = connInfo{}
+
+// Pacer implements [admission.PacedInfo].
+func (i connInfo) Pacer() *admission.Pacer { return &i.conn.pacer }
 
 // ServerHandshake implements [credentials.TransportCredentials].
 func (c connCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {

@@ -22,7 +22,8 @@
 // clock in the log can expire a lease. If the two disagree about a lease, the leader first commits
 // its reading.
 //
-// Package watch serves watches, and package sendbudget limits the memory of unread responses.
+// Package admission limits incoming calls, package sendbudget limits the memory of unread responses,
+// and package watch serves watches.
 //
 // The caller of Serve owns the listener and the goroutine. Only [Health] runs background
 // goroutines. Lease requests are logged only at debug level, because keys, owners and attributes

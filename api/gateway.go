@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/leasenode/leasenode/api/internal/admission"
 	"github.com/leasenode/leasenode/api/internal/sendbudget"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
@@ -149,12 +150,8 @@ func (g *Gateway) AdmitBody(r *http.Request, response http.Header) (reserve func
 	if ctx, err = n.authenticate(callOf(ctx).context(ctx)); err != nil {
 		return nil, nil, rejectUndecoded(ctx, g.intercept.call, unreadMethod, err)
 	}
-	share := &n.Calls.others
-	if strings.HasPrefix(r.URL.Path, "/v1/renew") || strings.HasPrefix(r.URL.Path, "/v1/release") {
-		share = &n.Calls.renewals
-	}
-	memory := share.newReservation(ctx)
-	return memory.add, memory.release, nil
+	memory := n.Calls.NewReservation(ctx, strings.HasPrefix(r.URL.Path, "/v1/renew") || strings.HasPrefix(r.URL.Path, "/v1/release"))
+	return memory.Add, memory.Release, nil
 }
 
 // identify sets the response headers with the cluster ID, and the applied index of message if it has one.
@@ -181,7 +178,7 @@ func (c *gatewayCall) context(ctx context.Context) context.Context {
 
 // fill copies request into e, bypassing the codec.
 func (e *envelope) fill(request any) {
-	if e.err = e.memory.add(callBytes(proto.Size(request.(proto.Message)), batchSize(request))); e.err == nil {
+	if e.err = e.memory.Add(admission.CallBytes(proto.Size(request.(proto.Message)), admission.BatchSize(request))); e.err == nil {
 		proto.Merge(e.request.(proto.Message), request.(proto.Message))
 	}
 }

@@ -11,7 +11,7 @@ func (c connCredentials) handshake(ctx context.Context, conn *handshakeConn, run
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	address := clientName("", conn.RemoteAddr())
-	conn.acquire = func() (func(), error) { return c.limiters.handshakes.Acquire(ctx, address, 1) }
+	conn.acquire = func() (func(), error) { return c.limiters.AcquireHandshake(ctx, address) }
 	defer func() {
 		conn.releaseSlot()
 		conn.acquire = nil

@@ -13,8 +13,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// chainUnary returns one interceptor that runs all of them, the first outermost.
-func chainUnary(all []grpc.UnaryServerInterceptor) grpc.UnaryServerInterceptor {
+// chainUnary returns one interceptor that runs all of them, the first outermost. It skips nil ones.
+func chainUnary(all ...grpc.UnaryServerInterceptor) grpc.UnaryServerInterceptor {
+	all = slices.DeleteFunc(all, func(i grpc.UnaryServerInterceptor) bool { return i == nil })
 	return func(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
 		for _, intercept := range slices.Backward(all) {
 			next := handle
@@ -25,7 +26,7 @@ func chainUnary(all []grpc.UnaryServerInterceptor) grpc.UnaryServerInterceptor {
 }
 
 // chainStream is [chainUnary] for streams.
-func chainStream(all []grpc.StreamServerInterceptor) grpc.StreamServerInterceptor {
+func chainStream(all ...grpc.StreamServerInterceptor) grpc.StreamServerInterceptor {
 	return func(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
 		for _, intercept := range slices.Backward(all) {
 			next := handle

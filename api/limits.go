@@ -1,6 +1,16 @@
 package api
 
-import "cmp"
+import (
+	"cmp"
+
+	"github.com/leasenode/leasenode/api/internal/admission"
+)
+
+// CallBudget limits the memory for the calls on one node, and shares it between clients.
+type CallBudget = admission.CallBudget
+
+// NewCallBudget returns a budget of that many bytes.
+func NewCallBudget(bytes uint64) *CallBudget { return admission.NewCallBudget(bytes) }
 
 // Limits are the sizes at which a response is split. A zero field has its default. Nodes may use
 // different values. The simulation draws tiny ones to reach rare paths.

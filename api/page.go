@@ -44,7 +44,7 @@ func budgetPages(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle g
 			r.Release()
 		}
 	}()
-	done, err := conn.limiters.acquirePage(ctx, flow.Of(ctx))
+	done, err := conn.limiters.AcquirePage(ctx, flow.Of(ctx))
 	if err != nil {
 		return nil, err
 	}

@@ -6,7 +6,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"
 
-	"github.com/leasenode/leasenode/api/internal/quota"
+	"github.com/leasenode/leasenode/api/internal/admission"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/base/flow"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
@@ -17,10 +17,10 @@ import (
 
 // quotaGuard enforces the per-node quotas, at the node to which a client sends its calls. The leader
 // charges failed mutations.
-type quotaGuard struct{ limiter *quota.Limiter }
+type quotaGuard struct{ limiter *admission.Quotas }
 
 func newQuotaGuard(n Config, registry prometheus.Registerer) (quotaGuard, error) {
-	l := quota.NewLimiter(n.identityQuota)
+	l := admission.NewQuotas(n.identityQuota)
 	return quotaGuard{l}, l.Register(registry)
 }
 
@@ -32,7 +32,7 @@ func (g quotaGuard) unary(ctx context.Context, request any, _ *grpc.UnaryServerI
 	}
 	defer func() { g.limiter.Observe(identity, wire.FromCall(err, wire.Reads)) }()
 	if r, ok := request.(*leasepb.AcquireRequest); ok && r.GetWaitMs() > 0 {
-		done, err := g.limiter.Poll(quota.Waiter{Identity: identity, Key: string(r.GetKey()), Owner: string(r.GetOwner()), RequestID: string(r.GetRequestId())})
+		done, err := g.limiter.Poll(admission.Waiter{Identity: identity, Key: string(r.GetKey()), Owner: string(r.GetOwner()), RequestID: string(r.GetRequestId())})
 		if err != nil {
 			return nil, err
 		}

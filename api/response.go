@@ -6,8 +6,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/leasenode/leasenode/api/leasepb"
-	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/api/internal/admission"
 )
 
 const (
@@ -34,7 +33,7 @@ func countResponses(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handl
 // reserveResponse is an interceptor that delays a batch until the connection has capacity for its
 // response. Otherwise a client that does not read could pin 5 MiB for each of a thousand batches.
 func reserveResponse(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
-	n, conn := batchSize(req), connOf(ctx)
+	n, conn := admission.BatchSize(req), connOf(ctx)
 	if n == 0 || conn == nil {
 		return handle(ctx, req)
 	}
@@ -44,23 +43,4 @@ func reserveResponse(ctx context.Context, req any, _ *grpc.UnaryServerInfo, hand
 	}
 	defer release()
 	return handle(ctx, req)
-}
-
-// batchSize returns the number of requests in a batch, or 0 if req is not a batch or is too large.
-func batchSize(req any) int {
-	switch r := req.(type) {
-	case *leasepb.BatchRenewRequest:
-		if checkRenewals(r) == nil {
-			return len(r.GetRenewals())
-		}
-	case *leasepb.BatchReleaseRequest:
-		if checkReleases(r) == nil {
-			return len(r.GetReleases())
-		}
-	case *leasepb.RetireRequest:
-		if checkBatch("keys", len(r.GetKeys()), lease.MaxBatchRetire) == nil {
-			return len(r.GetKeys())
-		}
-	}
-	return 0
 }

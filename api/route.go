@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/leasenode/leasenode/api/internal/admission"
 	"github.com/leasenode/leasenode/api/internal/watch"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
@@ -34,7 +35,7 @@ type leaseServer struct {
 	leaders    *leaderTracker // nil on the peer port
 	authorizer *authorizer    // nil without a policy
 	quotas     quotaGuard
-	limiters   *flowLimiters // nil on the peer port
+	limiters   *admission.FlowLimiters // nil on the peer port
 }
 
 // routedCall is a request to serve locally or on the leader.

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/reflection"
 
+	"github.com/leasenode/leasenode/api/internal/admission"
 	"github.com/leasenode/leasenode/api/internal/sendbudget"
 	"github.com/leasenode/leasenode/api/internal/watch"
 	"github.com/leasenode/leasenode/api/leasepb"
@@ -68,11 +69,11 @@ func NewPublicServer(n Config, h *Health, registry prometheus.Registerer) (*Publ
 	if err != nil {
 		return nil, err
 	}
-	if err := n.Calls.register(registry); err != nil {
+	if err := n.Calls.Register(registry); err != nil {
 		return nil, err
 	}
-	a, limiters := newAuthorizer(n), newFlowLimiters()
-	if err := limiters.register(registry); err != nil {
+	a, limiters := newAuthorizer(n), admission.NewFlowLimiters()
+	if err := limiters.Register(registry); err != nil {
 		return nil, err
 	}
 	quotas, err := newQuotaGuard(n, registry)
@@ -80,7 +81,8 @@ func NewPublicServer(n Config, h *Health, registry prometheus.Registerer) (*Publ
 		return nil, err
 	}
 	clients := connCredentials{n.credentials(), budget, responses, limiters, n.Logger, &rate.Sometimes{First: 10, Interval: 10 * time.Second}, n.Access != nil}
-	server, intercept := newServer(n, maxStreams, []grpc.UnaryServerInterceptor{quotas.unary, limiters.unary, a.unary}, []grpc.ServerOption{grpc.Creds(clients)}, observer{logger: n.Logger, metrics: m, rejections: n.Rejections, isStopping: h.isClosing})
+	intercept := publicInterceptors(n, observer{logger: n.Logger, metrics: m, rejections: n.Rejections, isStopping: h.isClosing}, quotas, limiters, a)
+	server := newServer(n, intercept, maxStreams, grpc.Creds(clients))
 	service := &leaseServer{node: n, mode: forwarding, authorizer: a, quotas: quotas, limiters: limiters, watches: watches, leaders: h.leaders}
 	n.register(server, &leasepb.LeaseService_ServiceDesc, service)
 	n.register(server, &leasepb.CallStreamService_ServiceDesc, newCallStreamServer(service, intercept.call, maxStreams))
@@ -95,9 +97,8 @@ func NewPublicServer(n Config, h *Health, registry prometheus.Registerer) (*Publ
 // calls, which it never forwards again. It has no metrics, because the node that receives a call
 // from a client counts it. It shares the quotas of public.
 func NewPeerServer(n Config, public *PublicServer) *grpc.Server {
-	// The node that forwards a call has authorized it.
-	audit := forwardedAudit{n.Logger.Named("audit")}
-	server, intercept := newServer(n, maxPeerCalls, []grpc.UnaryServerInterceptor{newFlowLimiters().unary, audit.unary}, nil)
+	intercept := peerInterceptors(n)
+	server := newServer(n, intercept, maxPeerCalls)
 	service := &leaseServer{node: n, mode: localOnly, quotas: public.quotas}
 	n.register(server, &leasepb.LeaseService_ServiceDesc, service)
 	n.register(server, &leasepb.CallStreamService_ServiceDesc, newCallStreamServer(service, intercept.call, maxPeerCalls))
@@ -113,27 +114,65 @@ type interceptors struct {
 	stream      grpc.StreamServerInterceptor
 }
 
-// newServer returns a server without services, and its interceptors. A connection has at most
-// streams calls in progress. The guards see a call before its handler. The observers see each
-// call as its client does.
-func newServer(n Config, streams uint32, guards []grpc.UnaryServerInterceptor, options []grpc.ServerOption, observers ...observer) (*grpc.Server, interceptors) {
-	guard, cluster := errorGuard{node: n}, clusterGuard{node: n}
-	var unary []grpc.UnaryServerInterceptor
-	if n.Trace != nil {
-		unary = append(unary, n.Trace)
+// publicInterceptors returns the stages of a call on the API port, outermost first. Before them,
+// [Config.decodeEnvelope] authenticates a unary call and reserves its memory.
+func publicInterceptors(n Config, observe observer, quotas quotaGuard, limiters *admission.FlowLimiters, authorize *authorizer) interceptors {
+	errs, cluster := errorGuard{node: n}, clusterGuard{node: n}
+	call := chainUnary(
+		n.Trace,                 // first, so that the span includes queuing
+		observe.unary,           // sees the status that the client gets
+		errs.status,             // converts the errors of all later stages
+		cluster.unary,           // a call for another cluster costs no quota
+		n.Calls.LimitNewWaiters, // nor does a waiter without memory
+		quotas.unary,            // rejects before a call is queued
+		limiters.Unary,          // queues; also limits the work of denying calls
+		authorize.unary,         // after queuing, so that the current policy applies
+		defaultDeadline,         // limits the next stage and the handler
+		reserveResponse,         // last, so that queued calls hold no response capacity
+	)
+	return interceptors{
+		call: call,
+		unary: chainUnary(
+			call,
+			countResponses, // a call stream counts its own replies
+			budgetPages,    // encodes a page, so that countResponses skips it
+		),
+		stream: chainStream(
+			n.authenticateStream(), // sets the flow, and defers a denial
+			observe.stream,         // sees the status that the client gets
+			errs.statusStream,      // converts the errors of all later stages
+			cluster.stream,         // rejects before a message is read
+			n.decodeStream,         // returns the denial, and limits messages
+		),
 	}
-	stream := []grpc.StreamServerInterceptor{n.authenticateStream()}
-	for _, o := range observers {
-		unary, stream = append(unary, o.unary), append(stream, o.stream)
-	}
-	unary = append(append(unary, guard.status, cluster.unary, n.Calls.limitNewWaiters), guards...)
-	intercept := interceptors{
-		call:   chainUnary(append(unary, defaultDeadline, reserveResponse)),
-		stream: chainStream(append(stream, guard.statusStream, cluster.stream, n.decodeStream)),
-	}
-	intercept.unary = chainUnary([]grpc.UnaryServerInterceptor{intercept.call, countResponses, budgetPages})
+}
+
+// peerInterceptors is [publicInterceptors] for the peer port. The forwarding node has already counted
+// and authorized a call, and peers are trusted to read their responses.
+func peerInterceptors(n Config) interceptors {
+	errs, cluster, audit := errorGuard{node: n}, clusterGuard{node: n}, forwardedAudit{n.Logger.Named("audit")}
+	limiters := admission.NewFlowLimiters()
+	call := chainUnary(
+		n.Trace,                 // first, so that the span includes queuing
+		errs.status,             // converts the errors of all later stages
+		cluster.unary,           // a call for another cluster takes no slot
+		n.Calls.LimitNewWaiters, // rejects before a call is queued
+		limiters.Unary,          // queues a flow's calls from all followers together
+		audit.unary,             // logs only calls that reach the handler
+		defaultDeadline,         // limits the handler
+	)
+	return interceptors{call: call, unary: call, stream: chainStream(
+		n.authenticateStream(), // sets the forwarded flow
+		errs.statusStream,      // converts the errors of all later stages
+		cluster.stream,         // rejects before a message is read
+		n.decodeStream,         // limits messages
+	)}
+}
+
+// newServer returns a server without services. A connection has at most streams calls in progress.
+func newServer(n Config, intercept interceptors, streams uint32, options ...grpc.ServerOption) *grpc.Server {
 	return grpc.NewServer(append(options,
-		grpc.ChainUnaryInterceptor(cluster.identify, intercept.unary),
+		grpc.ChainUnaryInterceptor(clusterGuard{node: n}.identify, intercept.unary),
 		grpc.StreamInterceptor(intercept.stream),
 		grpc.ForceServerCodecV2(newCodec()),
 		grpc.MaxConcurrentStreams(streams),
@@ -144,7 +183,7 @@ func newServer(n Config, streams uint32, guards []grpc.UnaryServerInterceptor, o
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: minPingInterval, PermitWithoutStream: true}),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 10 * time.Second, Timeout: pingTimeout}),
 		grpc.WaitForHandlers(true),
-	)...), intercept
+	)...)
 }
 
 func (n Config) credentials() credentials.TransportCredentials {

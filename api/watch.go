@@ -34,19 +34,19 @@ func (s *leaseServer) Watch(req *leasepb.WatchRequest, stream grpc.ServerStreami
 		return err
 	}
 	defer done()
-	release, err := s.node.Calls.reserveWatch(stream.Context(), proto.Size(req))
+	release, err := s.node.Calls.ReserveWatch(stream.Context(), proto.Size(req))
 	if err != nil {
 		return err
 	}
 	defer release()
-	begun, err := s.limiters.calls.Acquire(stream.Context(), flow.Of(stream.Context()), 1)
+	begun, err := s.limiters.AcquireWatch(stream.Context())
 	if err != nil {
 		return err
 	}
-	defer atMost(queueTime, begun)()
+	defer begun()
 	return s.authorizer.watch(r, stream, func(stream grpc.ServerStreamingServer[leasepb.WatchResponse]) error {
 		return s.watches.Watch(r, stream, watch.Caller{Conn: conn.Conn, AcquireSlot: func(ctx context.Context) (func(), error) {
-			return s.limiters.acquirePage(ctx, flow.Of(stream.Context()))
+			return s.limiters.AcquirePage(ctx, flow.Of(stream.Context()))
 		}})
 	})
 }

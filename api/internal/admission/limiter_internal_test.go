@@ -1,4 +1,4 @@
-package limiter_test
+package admission
 
 import (
 	"context"
@@ -8,7 +8,8 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/leasenode/leasenode/api/internal/limiter"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -18,16 +19,12 @@ const (
 	waiting = 3
 )
 
-func newLimiter() *limiter.Limiter {
-	return limiter.New(limiter.Limits{Work: work, Waiting: waiting})
-}
-
 // take fails the test if the client has to wait.
-func take(t *testing.T, all *limiter.Limiter, client string, weight int) (done func()) {
+func take(t *testing.T, all *limiter, client string, weight int) (done func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	done, err := all.Acquire(ctx, client, weight)
+	done, err := all.acquire(ctx, client, weight)
 	if err != nil {
 		t.Fatalf("%s has to wait: %v", client, err)
 	}
@@ -36,7 +33,7 @@ func take(t *testing.T, all *limiter.Limiter, client string, weight int) (done f
 
 func TestAClientWaitsForItselfOnly(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		all := newLimiter()
+		all := newLimiter(work, waiting, 0)
 		var busy []func()
 		for range work {
 			busy = append(busy, take(t, all, "flood", 1))
@@ -44,7 +41,7 @@ func TestAClientWaitsForItselfOnly(t *testing.T) {
 		served := make(chan int, waiting)
 		for i := range waiting {
 			go func() {
-				done, err := all.Acquire(t.Context(), "flood", 1)
+				done, err := all.acquire(t.Context(), "flood", 1)
 				if err != nil {
 					t.Error(err)
 				}
@@ -53,10 +50,10 @@ func TestAClientWaitsForItselfOnly(t *testing.T) {
 			}()
 			synctest.Wait()
 		}
-		if n := all.Waiting("flood"); n != waiting || len(served) > 0 {
+		if n := all.waiting("flood"); n != waiting || len(served) > 0 {
 			t.Errorf("%d wait, and %d are served", n, len(served))
 		}
-		if _, err := all.Acquire(t.Context(), "flood", 1); lease.CodeOf(err) != lease.CodeExhausted {
+		if _, err := all.acquire(t.Context(), "flood", 1); lease.CodeOf(err) != lease.CodeExhausted {
 			t.Errorf("more may wait: %v", err)
 		}
 		take(t, all, "other", work)()
@@ -72,7 +69,7 @@ func TestAClientWaitsForItselfOnly(t *testing.T) {
 // it, waits for ever.
 func TestHeavyWorkIsServed(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		all := newLimiter()
+		all := newLimiter(work, waiting, 0)
 		small := take(t, all, "c", 1)
 		var served []string
 		for _, w := range []struct {
@@ -80,7 +77,7 @@ func TestHeavyWorkIsServed(t *testing.T) {
 			weight int
 		}{{"large", 9 * work}, {"small", 1}} {
 			go func() {
-				done, err := all.Acquire(t.Context(), "c", w.weight)
+				done, err := all.acquire(t.Context(), "c", w.weight)
 				if err != nil {
 					t.Error(err)
 				}
@@ -103,13 +100,13 @@ func TestHeavyWorkIsServed(t *testing.T) {
 // TestCanceledRequestFreesItsSlot holds that who waits no longer does not take up anything.
 func TestCanceledRequestFreesItsSlot(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		all := newLimiter()
+		all := newLimiter(work, waiting, 0)
 		busy := take(t, all, "c", work)
 		gone := errors.New("gone")
 		ctx, cancel := context.WithCancelCause(t.Context())
 		ended := make(chan error, 1)
 		go func() {
-			_, err := all.Acquire(ctx, "c", 1)
+			_, err := all.acquire(ctx, "c", 1)
 			ended <- err
 		}()
 		synctest.Wait()
@@ -119,5 +116,6 @@ func TestCanceledRequestFreesItsSlot(t *testing.T) {
 		}
 		busy()
 		take(t, all, "c", work)()
+		require.Empty(t, all.flows)
 	})
 }

@@ -1,4 +1,4 @@
-package api
+package admission
 
 import (
 	"context"
@@ -18,8 +18,8 @@ const (
 	// callOverhead is the approximate memory of a call without its request: a goroutine with its
 	// stack, and gRPC's data.
 	callOverhead = 16 << 10
-	// elementOverhead is the approximate memory of an empty element of a batch.
-	elementOverhead = 128
+	// ElementOverhead is the approximate memory of an empty element of a batch.
+	ElementOverhead = 128
 	// requestCopies is how often a request is in memory while it is handled.
 	requestCopies = 2
 	// renewalShare is the part of a budget for renewals and releases: a quarter.
@@ -59,8 +59,8 @@ func NewCallBudget(bytes uint64) *CallBudget {
 	}
 }
 
-// register registers the gauge of bytes in use.
-func (b *CallBudget) register(registry prometheus.Registerer) error {
+// Register registers the gauge of bytes in use.
+func (b *CallBudget) Register(registry prometheus.Registerer) error {
 	err := registry.Register(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "leasenode_call_bytes",
 		Help: "Estimated bytes in use by calls in progress on this node, including calls forwarded to it.",
@@ -71,14 +71,14 @@ func (b *CallBudget) register(registry prometheus.Registerer) error {
 	return nil
 }
 
-// callBytes estimates the memory of a call from the encoded size of its request, and the number of
+// CallBytes estimates the memory of a call from the encoded size of its request, and the number of
 // its repeated elements.
-func callBytes(size, elements int) int {
-	return callOverhead + requestCopies*size + elements*elementOverhead
+func CallBytes(size, elements int) int {
+	return callOverhead + requestCopies*size + elements*ElementOverhead
 }
 
-// isRenewal reports whether method is one that the holders of leases depend on.
-func isRenewal(method string) bool {
+// IsRenewal reports whether method is one that the holders of leases depend on.
+func IsRenewal(method string) bool {
 	switch method {
 	case leasepb.LeaseService_Renew_FullMethodName, leasepb.LeaseService_BatchRenew_FullMethodName,
 		leasepb.LeaseService_Release_FullMethodName, leasepb.LeaseService_BatchRelease_FullMethodName:
@@ -87,37 +87,36 @@ func isRenewal(method string) bool {
 	return false
 }
 
-func (b *CallBudget) shareOf(method string) *budgetShare {
-	if isRenewal(method) {
-		return &b.renewals
-	}
-	return &b.others
-}
-
-// reserve counts bytes against the flow of ctx, until release is called.
-func (s *budgetShare) reserve(ctx context.Context, bytes int) (release func(), err error) {
-	r := s.newReservation(ctx)
-	if err := r.add(bytes); err != nil {
+// Reserve counts bytes against the flow of ctx, until release is called. It does not use the share
+// of renewals.
+func (b *CallBudget) Reserve(ctx context.Context, bytes int) (release func(), err error) {
+	r := b.NewReservation(ctx, false)
+	if err := r.Add(bytes); err != nil {
 		return nil, err
 	}
-	return r.release, nil
+	return r.Release, nil
 }
 
-// reservation is the memory of one call. It is not safe for concurrent use. A nil reservation counts
+// Reservation is the memory of one call. It is not safe for concurrent use. A nil Reservation counts
 // nothing.
-type reservation struct {
+type Reservation struct {
 	share *budgetShare
 	flow  string
-	conn  *clientConn
+	pacer *Pacer
 	bytes int64
 }
 
-func (s *budgetShare) newReservation(ctx context.Context) *reservation {
-	return &reservation{share: s, flow: flow.Of(ctx), conn: connOf(ctx)}
+// NewReservation returns an empty reservation for the flow of ctx. See [IsRenewal] for renewal.
+func (b *CallBudget) NewReservation(ctx context.Context, renewal bool) *Reservation {
+	share := &b.others
+	if renewal {
+		share = &b.renewals
+	}
+	return &Reservation{share: share, flow: flow.Of(ctx), pacer: pacerOf(ctx)}
 }
 
-// add grows the reservation. It fails exactly if reserving the total at once would.
-func (r *reservation) add(bytes int) error {
+// Add grows the reservation. It fails exactly if reserving the total at once would.
+func (r *Reservation) Add(bytes int) error {
 	if r == nil || bytes == 0 {
 		return nil
 	}
@@ -125,7 +124,7 @@ func (r *reservation) add(bytes int) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.flows[r.flow]-r.bytes > flowFactor*(s.limit-s.used-n) {
-		r.conn.noteRejection()
+		r.pacer.noteRejection()
 		return &lease.ExhaustedError{Resource: "bytes for calls of this kind, shared between the clients of this node", Limit: uint64(s.limit), RetryAfter: s.retryAfter}
 	}
 	s.used += n
@@ -134,7 +133,8 @@ func (r *reservation) add(bytes int) error {
 	return nil
 }
 
-func (r *reservation) release() {
+// Release empties the reservation.
+func (r *Reservation) Release() {
 	if r == nil || r.bytes == 0 {
 		return
 	}
@@ -160,10 +160,10 @@ func (s *budgetShare) usedBy(name string) int64 {
 	return s.flows[name]
 }
 
-// limitNewWaiters is an interceptor that keeps half of a flow's maximum for its existing waiters,
+// LimitNewWaiters is an interceptor that keeps half of a flow's maximum for its existing waiters,
 // whose polls overlap: a rejected poll loses its position. It only protects a flow from itself, so a
 // false waited_ms gains nothing over other flows.
-func (b *CallBudget) limitNewWaiters(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+func (b *CallBudget) LimitNewWaiters(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
 	if r, ok := req.(*leasepb.AcquireRequest); ok && r.GetWaitMs() > 0 && r.GetWaitedMs() == 0 {
 		if err := b.checkHalf(ctx, "waiting acquires"); err != nil {
 			return nil, err
@@ -172,19 +172,19 @@ func (b *CallBudget) limitNewWaiters(ctx context.Context, req any, _ *grpc.Unary
 	return handle(ctx, req)
 }
 
-// reserveWatch counts a watch with a request of that size as a call, until release is called. Watches
+// ReserveWatch counts a watch with a request of that size as a call, until release is called. Watches
 // last, so they leave half of a flow's maximum to its other calls.
-func (b *CallBudget) reserveWatch(ctx context.Context, size int) (release func(), err error) {
+func (b *CallBudget) ReserveWatch(ctx context.Context, size int) (release func(), err error) {
 	if err := b.checkHalf(ctx, "watches"); err != nil {
 		return nil, err
 	}
-	return b.others.reserve(ctx, callBytes(size, 0))
+	return b.Reserve(ctx, CallBytes(size, 0))
 }
 
 // checkHalf rejects a call of the named kind if its flow uses more than half of its maximum.
 func (b *CallBudget) checkHalf(ctx context.Context, kind string) error {
 	if limit := b.others.limit * flowFactor / (flowFactor + 1) / 2; b.others.usedBy(flow.Of(ctx)) > limit {
-		connOf(ctx).noteRejection()
+		pacerOf(ctx).noteRejection()
 		return &lease.ExhaustedError{Resource: "bytes for " + kind + " of one client at this node", Limit: uint64(limit), RetryAfter: busyRetryAfter}
 	}
 	return nil

@@ -1,4 +1,4 @@
-package quota_test
+package admission_test
 
 import (
 	"strconv"
@@ -7,14 +7,14 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/leasenode/leasenode/api/internal/quota"
+	"github.com/leasenode/leasenode/api/internal/admission"
 	"github.com/leasenode/leasenode/internal/server/access"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
-func limiter(q *access.IdentityQuota) *quota.Limiter {
-	return quota.NewLimiter(func(string) access.IdentityQuota { return *q })
+func limiter(q *access.IdentityQuota) *admission.Quotas {
+	return admission.NewQuotas(func(string) access.IdentityQuota { return *q })
 }
 
 // drain returns how many requests are admitted at once, and the first rejection.
@@ -45,7 +45,7 @@ func TestOverlappingPollsAreFreeUnlessTheyFlood(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		l, previous := limiter(&access.IdentityQuota{RequestsPerSecond: 1, Burst: 1}), func() {}
 		poll := func() error {
-			done, err := l.Poll(quota.Waiter{Identity: "a"})
+			done, err := l.Poll(admission.Waiter{Identity: "a"})
 			if err == nil {
 				previous()
 				previous = done

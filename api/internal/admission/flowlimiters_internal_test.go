@@ -1,4 +1,4 @@
-package api
+package admission
 
 import (
 	"context"
@@ -18,22 +18,22 @@ const allSlots = 1 << 20
 
 func TestPagesOfAClientThatFloodsHavePauses(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		c := newFlowLimiters()
+		c := NewFlowLimiters()
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		for range clientListings + throttledWaiting {
-			go func() { _, _ = c.listings.Acquire(ctx, "flooding", 1) }()
+			go func() { _, _ = c.listings.acquire(ctx, "flooding", 1) }()
 		}
 		synctest.Wait()
 		for client, want := range map[string]time.Duration{"flooding": 9 * time.Millisecond, "other": 0} {
-			done, err := c.acquirePage(ctx, client)
+			done, err := c.AcquirePage(ctx, client)
 			if err != nil {
 				t.Fatal(err)
 			}
 			time.Sleep(time.Millisecond)
 			done()
 			began := time.Now()
-			if _, err := c.pages.Acquire(ctx, client, allSlots); err != nil || time.Since(began) != want {
+			if _, err := c.pages.acquire(ctx, client, allSlots); err != nil || time.Since(began) != want {
 				t.Errorf("%s: a page of 1 ms is followed by a pause of %v, want %v: %v", client, time.Since(began), want, err)
 			}
 		}
@@ -42,7 +42,7 @@ func TestPagesOfAClientThatFloodsHavePauses(t *testing.T) {
 
 func TestRenewalBatchesHaveTheirOwnLimit(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		c := newFlowLimiters()
+		c := NewFlowLimiters()
 		// admitted starts n calls that block until the test ends, and counts those that reach the handler.
 		admitted := func(n int, client, method string, request any) int {
 			running := make(chan struct{}, n)
@@ -53,7 +53,7 @@ func TestRenewalBatchesHaveTheirOwnLimit(t *testing.T) {
 			}
 			ctx, info := flow.With(t.Context(), client), &grpc.UnaryServerInfo{FullMethod: method}
 			for range n {
-				go func() { _, _ = c.unary(ctx, request, info, handle) }()
+				go func() { _, _ = c.Unary(ctx, request, info, handle) }()
 			}
 			synctest.Wait()
 			return len(running)

@@ -1,4 +1,4 @@
-package api
+package admission
 
 import (
 	"context"
@@ -11,9 +11,9 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/leasenode/leasenode/api/internal/limiter"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/base/flow"
+	"github.com/leasenode/leasenode/lease"
 )
 
 const (
@@ -41,45 +41,44 @@ const (
 	queueTime = 20 * time.Millisecond
 )
 
-// flowLimiters limits the concurrency of each flow on one port, so that no flow delays the others.
-type flowLimiters struct {
-	calls, renewals *limiter.Limiter
+// FlowLimiters limits the concurrency of each flow on one port, so that no flow delays the others.
+type FlowLimiters struct {
+	calls, renewals *limiter
 	// batches are for batches of renewals. A single renewal does not wait behind them: clients take
 	// its delay for a failed node, and send their batches again through another one.
-	batches *limiter.Limiter
+	batches *limiter
 	// polls are for waiting acquires until they are parked.
-	polls *limiter.Limiter
+	polls *limiter
 	// pages are for CPU-heavy work: building pages of listings, histories and watches.
-	pages *limiter.Limiter
+	pages *limiter
 	// listings are for paged calls, which may wait for the client to read. In a shared limiter they
 	// would block the flow's other calls.
-	listings *limiter.Limiter
+	listings *limiter
 	// handshakes are for new connections, whose client is known by its address only.
-	handshakes *limiter.Limiter
-	// reads are for [flowLimiters.yield].
-	reads *limiter.Limiter
+	handshakes *limiter
+	// reads are for [FlowLimiters.yield].
+	reads *limiter
 }
 
-func newFlowLimiters() *flowLimiters {
-	each := func(most int) *limiter.Limiter {
-		return limiter.New(limiter.Limits{Work: most, Waiting: clientWaiting, RetryAfter: busyRetryAfter})
-	}
+// NewFlowLimiters returns idle limiters, which are safe for concurrent use.
+func NewFlowLimiters() *FlowLimiters {
+	each := func(slots int) *limiter { return newLimiter(slots, clientWaiting, busyRetryAfter) }
 	processors := max(1, runtime.GOMAXPROCS(0)/2)
-	return &flowLimiters{
+	return &FlowLimiters{
 		calls: each(clientCalls), polls: each(clientCalls), reads: each(processors),
 		pages: each(processors), listings: each(clientListings), handshakes: each(processors),
-		renewals: limiter.New(limiter.Limits{Work: clientCalls, Waiting: clientWaiting}),
-		batches:  limiter.New(limiter.Limits{Work: clientCalls, Waiting: clientWaiting}),
+		renewals: newLimiter(clientCalls, clientWaiting, 0),
+		batches:  newLimiter(clientCalls, clientWaiting, 0),
 	}
 }
 
-// register registers the gauge of waiting calls.
-func (c *flowLimiters) register(registry prometheus.Registerer) error {
+// Register registers the gauge of waiting calls.
+func (c *FlowLimiters) Register(registry prometheus.Registerer) error {
 	err := registry.Register(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "leasenode_throttled_calls",
 		Help: "Calls queued on this node because their client has reached its concurrency limit.",
 	}, func() float64 {
-		return float64(c.calls.AllWaiting() + c.polls.AllWaiting() + c.renewals.AllWaiting() + c.batches.AllWaiting() + c.pages.AllWaiting() + c.listings.AllWaiting())
+		return float64(c.calls.allWaiting() + c.polls.allWaiting() + c.renewals.allWaiting() + c.batches.allWaiting() + c.pages.allWaiting() + c.listings.allWaiting())
 	}))
 	if err != nil {
 		return fmt.Errorf("register throttling metric: %w", err)
@@ -88,14 +87,14 @@ func (c *flowLimiters) register(registry prometheus.Registerer) error {
 }
 
 // floods reports whether a client sends far more calls than it is served.
-func (c *flowLimiters) floods(client string) bool {
-	return c.calls.Waiting(client)+c.listings.Waiting(client) >= throttledWaiting
+func (c *FlowLimiters) floods(client string) bool {
+	return c.calls.waiting(client)+c.listings.waiting(client) >= throttledWaiting
 }
 
-// acquirePage waits for a slot to build a page. A flooding client's slot is released after a delay,
+// AcquirePage waits for a slot to build a page. A flooding client's slot is released after a delay,
 // because its pages would otherwise occupy half of the CPUs.
-func (c *flowLimiters) acquirePage(ctx context.Context, client string) (done func(), err error) {
-	done, err = c.pages.Acquire(ctx, client, 1)
+func (c *FlowLimiters) AcquirePage(ctx context.Context, client string) (done func(), err error) {
+	done, err = c.pages.acquire(ctx, client, 1)
 	if err != nil || !c.floods(client) {
 		return done, err
 	}
@@ -106,26 +105,26 @@ func (c *flowLimiters) acquirePage(ctx context.Context, client string) (done fun
 // yield lets runnable goroutines go before a connection of the flow starts more calls. gRPC starts a
 // goroutine for each call that it reads, and the Go scheduler knows no flows: without this, a burst on
 // many connections puts thousands of them ahead of raft and other flows. An idle node does not wait.
-func (c *flowLimiters) yield(name string) {
-	if done, err := c.reads.Acquire(context.Background(), name, 1); err == nil {
+func (c *FlowLimiters) yield(name string) {
+	if done, err := c.reads.acquire(context.Background(), name, 1); err == nil {
 		defer done()
 	}
 	runtime.Gosched()
 }
 
-// unary is an interceptor that applies the concurrency limit of the call's flow.
-func (c *flowLimiters) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+// Unary is an interceptor that applies the concurrency limit of the call's flow.
+func (c *FlowLimiters) Unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
 	name := flow.Of(ctx)
 	if name == "" || req == nil { // a node's own call, a health check, or rejected already
 		return handle(ctx, req)
 	}
 	kind := c.kindOf(info.FullMethod, req)
-	if isRenewal(info.FullMethod) {
+	if IsRenewal(info.FullMethod) {
 		ctx = flow.WithArrival(ctx)
 	}
-	done, err := kind.Acquire(ctx, name, weightOf(req))
+	done, err := kind.acquire(ctx, name, weightOf(req))
 	if err != nil {
-		connOf(ctx).noteRejection()
+		pacerOf(ctx).noteRejection()
 		return nil, err
 	}
 	if kind == c.polls {
@@ -141,18 +140,18 @@ func weightOf(req any) int {
 	if r, ok := req.(*leasepb.AcquireRequest); ok {
 		return 1 + proto.Size(r)/acquireBytesPerCall
 	}
-	return 1 + batchSize(req)/renewalsPerCall
+	return 1 + BatchSize(req)/renewalsPerCall
 }
 
-func (c *flowLimiters) kindOf(method string, req any) *limiter.Limiter {
+func (c *FlowLimiters) kindOf(method string, req any) *limiter {
 	if _, ok := req.(*leasepb.BatchRenewRequest); ok {
 		return c.batches
 	}
-	if isRenewal(method) {
+	if IsRenewal(method) {
 		return c.renewals
 	}
 	switch r := req.(type) {
-	case interface{ GetPageSize() int32 }: // see budgetPages
+	case interface{ GetPageSize() int32 }:
 		return c.listings
 	case *leasepb.AcquireRequest:
 		if r.GetWaitMs() > 0 {
@@ -162,12 +161,38 @@ func (c *flowLimiters) kindOf(method string, req any) *limiter.Limiter {
 	return c.calls
 }
 
-// atMost calls done after d or when the returned function is called, whichever is first.
-func atMost(d time.Duration, done func()) func() {
-	timer := time.AfterFunc(d, done)
+// AcquireHandshake waits for a slot to compute a step of a TLS handshake.
+func (c *FlowLimiters) AcquireHandshake(ctx context.Context, address string) (done func(), err error) {
+	return c.handshakes.acquire(ctx, address, 1)
+}
+
+// AcquireWatch counts a new watch as a call, for queueTime or until done is called.
+func (c *FlowLimiters) AcquireWatch(ctx context.Context) (done func(), err error) {
+	release, err := c.calls.acquire(ctx, flow.Of(ctx), 1)
+	if err != nil {
+		return nil, err
+	}
+	timer := time.AfterFunc(queueTime, release)
 	return func() {
 		if timer.Stop() {
-			done()
+			release()
 		}
+	}, nil
+}
+
+// BatchSize returns the number of requests in a batch, or 0 if req is not a batch or is too large.
+func BatchSize(req any) int {
+	var n, limit int
+	switch r := req.(type) {
+	case *leasepb.BatchRenewRequest:
+		n, limit = len(r.GetRenewals()), lease.MaxBatchRenew
+	case *leasepb.BatchReleaseRequest:
+		n, limit = len(r.GetReleases()), lease.MaxBatchRelease
+	case *leasepb.RetireRequest:
+		n, limit = len(r.GetKeys()), lease.MaxBatchRetire
 	}
+	if n > limit {
+		return 0
+	}
+	return n
 }

@@ -1,7 +1,4 @@
-// Package quota enforces the per-node quotas of an identity: request rate and watches. The leader's
-// wait queues enforce the waiter quota, and the state machine enforces prefix quotas. See
-// docs/operations/quotas.md.
-package quota
+package admission
 
 import (
 	"maps"
@@ -27,9 +24,10 @@ const (
 	gcInterval = time.Minute
 )
 
-// Limiter tracks the usage of identities. It is safe for concurrent use. Its methods do not block,
-// and fail only with a [*lease.ExhaustedError].
-type Limiter struct {
+// Quotas enforces the per-node quotas of identities: request rate and watches. The leader's wait
+// queues enforce the waiter quota, and the state machine enforces prefix quotas. It is safe for
+// concurrent use. Its methods do not block, and fail only with a [*lease.ExhaustedError].
+type Quotas struct {
 	quotaOf func(identity string) access.IdentityQuota
 	*metrics
 
@@ -50,9 +48,9 @@ type openPolls struct {
 	free  *rate.Limiter
 }
 
-// NewLimiter returns a limiter that calls quotaOf for each request, so changes apply immediately.
-func NewLimiter(quotaOf func(identity string) access.IdentityQuota) *Limiter {
-	l := &Limiter{quotaOf: quotaOf, buckets: map[string]*rate.Limiter{}, debts: map[string]time.Time{}, watches: map[string]int{}, waiters: map[Waiter]*openPolls{}}
+// NewQuotas returns a limiter that calls quotaOf for each request, so changes apply immediately.
+func NewQuotas(quotaOf func(identity string) access.IdentityQuota) *Quotas {
+	l := &Quotas{quotaOf: quotaOf, buckets: map[string]*rate.Limiter{}, debts: map[string]time.Time{}, watches: map[string]int{}, waiters: map[Waiter]*openPolls{}}
 	l.metrics = newMetrics(func() map[string]int {
 		l.mu.Lock()
 		defer l.mu.Unlock()
@@ -62,7 +60,7 @@ func NewLimiter(quotaOf func(identity string) access.IdentityQuota) *Limiter {
 }
 
 // Request admits one request.
-func (l *Limiter) Request(identity string) error {
+func (l *Quotas) Request(identity string) error {
 	q := l.quotaOf(identity)
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -71,7 +69,7 @@ func (l *Limiter) Request(identity string) error {
 
 // Owe records that n mutations, which were admitted free of charge, have failed. The identity is in
 // debt for as long as its rate takes to admit as many requests.
-func (l *Limiter) Owe(identity string, n int) {
+func (l *Quotas) Owe(identity string, n int) {
 	q := l.quotaOf(identity)
 	if q.RequestsPerSecond == 0 {
 		return
@@ -83,8 +81,8 @@ func (l *Limiter) Owe(identity string, n int) {
 	l.debts[identity] = time.Now().Add(min(owed, maxDebt))
 }
 
-// InDebt reports whether the identity has failures to pay for: see [Limiter.Owe].
-func (l *Limiter) InDebt(identity string) bool {
+// InDebt reports whether the identity has failures to pay for: see [Quotas.Owe].
+func (l *Quotas) InDebt(identity string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	until, ok := l.debts[identity]
@@ -93,7 +91,7 @@ func (l *Limiter) InDebt(identity string) bool {
 
 // Poll admits one poll. The caller must call done when it ends. A poll that overlaps another of
 // the same waiter is free: rejecting it would cost the waiter its position.
-func (l *Limiter) Poll(w Waiter) (done func(), err error) {
+func (l *Quotas) Poll(w Waiter) (done func(), err error) {
 	q := l.quotaOf(w.Identity)
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -118,7 +116,7 @@ func (l *Limiter) Poll(w Waiter) (done func(), err error) {
 }
 
 // Watch admits one watch, which also counts as a request. The caller must call done when it ends.
-func (l *Limiter) Watch(identity string) (done func(), err error) {
+func (l *Quotas) Watch(identity string) (done func(), err error) {
 	q := l.quotaOf(identity)
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -138,7 +136,7 @@ func (l *Limiter) Watch(identity string) (done func(), err error) {
 	}, nil
 }
 
-func (l *Limiter) chargeLocked(identity string, q access.IdentityQuota) error {
+func (l *Quotas) chargeLocked(identity string, q access.IdentityQuota) error {
 	if q.RequestsPerSecond == 0 || l.bucketLocked(identity, q).Allow() {
 		l.admitted(identity)
 		return nil
@@ -151,7 +149,7 @@ func (l *Limiter) chargeLocked(identity string, q access.IdentityQuota) error {
 	}
 }
 
-func (l *Limiter) collectLocked() {
+func (l *Quotas) collectLocked() {
 	if time.Since(l.collected) >= gcInterval {
 		l.collected = time.Now()
 		maps.DeleteFunc(l.buckets, func(_ string, b *rate.Limiter) bool { return b.Tokens() >= float64(b.Burst()) })
@@ -159,7 +157,7 @@ func (l *Limiter) collectLocked() {
 	}
 }
 
-func (l *Limiter) bucketLocked(identity string, q access.IdentityQuota) *rate.Limiter {
+func (l *Quotas) bucketLocked(identity string, q access.IdentityQuota) *rate.Limiter {
 	l.collectLocked()
 	b := l.buckets[identity]
 	if limit := rate.Limit(q.RequestsPerSecond); b == nil || b.Limit() != limit || b.Burst() != q.Burst {

@@ -1,0 +1,102 @@
+package admission
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/semaphore"
+
+	"github.com/leasenode/leasenode/lease"
+)
+
+// limiter is a weighted semaphore with a FIFO queue for each flow. It is safe for concurrent use.
+type limiter struct {
+	slots      int
+	maxWaiting int
+	retryAfter time.Duration // for requests beyond maxWaiting
+
+	mu    sync.Mutex
+	flows map[string]*flowSlots // those with requests
+}
+
+type flowSlots struct {
+	slots             *semaphore.Weighted
+	requests, waiting int // requests includes waiting
+}
+
+func newLimiter(slots, maxWaiting int, retryAfter time.Duration) *limiter {
+	return &limiter{slots: slots, maxWaiting: maxWaiting, retryAfter: retryAfter, flows: map[string]*flowSlots{}}
+}
+
+// acquire waits for weight slots of the named flow, or for all of them if there are fewer. The
+// caller must call done exactly once. It returns a [*lease.ExhaustedError] if the queue is full, and
+// [lease.ErrUnavailable] with the cause if ctx is done.
+func (l *limiter) acquire(ctx context.Context, name string, weight int) (done func(), err error) {
+	n := int64(min(weight, l.slots))
+	f, queued, err := l.join(name, n)
+	if err != nil {
+		return nil, err
+	}
+	if queued {
+		err := f.slots.Acquire(ctx, n)
+		l.mu.Lock()
+		f.waiting--
+		l.mu.Unlock()
+		if err != nil {
+			l.leave(name, f)
+			return nil, fmt.Errorf("too many concurrent calls from this client: %w (%w)", lease.ErrUnavailable, context.Cause(ctx))
+		}
+	}
+	return func() {
+		f.slots.Release(n)
+		l.leave(name, f)
+	}, nil
+}
+
+// join counts a request, and takes its n slots unless it has to be queued.
+func (l *limiter) join(name string, n int64) (f *flowSlots, queued bool, err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if f = l.flows[name]; f == nil {
+		f = &flowSlots{slots: semaphore.NewWeighted(int64(l.slots))}
+		l.flows[name] = f
+	}
+	if queued = !f.slots.TryAcquire(n); queued {
+		if f.waiting >= l.maxWaiting {
+			return nil, false, &lease.ExhaustedError{Resource: "queued calls of one client on this node", Limit: uint64(l.maxWaiting), RetryAfter: l.retryAfter}
+		}
+		f.waiting++
+	}
+	f.requests++
+	return f, queued, nil
+}
+
+func (l *limiter) leave(name string, f *flowSlots) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if f.requests--; f.requests == 0 {
+		delete(l.flows, name)
+	}
+}
+
+// waiting returns the queue length of the named flow.
+func (l *limiter) waiting(name string) int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if f := l.flows[name]; f != nil {
+		return f.waiting
+	}
+	return 0
+}
+
+// allWaiting returns the total length of all queues.
+func (l *limiter) allWaiting() (n int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, f := range l.flows {
+		n += f.waiting
+	}
+	return n
+}
