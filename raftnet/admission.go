@@ -17,35 +17,36 @@ const (
 	minRetryAfter, maxRetryAfter = time.Second, 30 * time.Second
 )
 
+// admission rejects new leases while renewals saturate the cluster. It is safe for concurrent use.
+type admission struct {
+	*replica
+	load    *renewalLoad
+	waits   *waitQueues
+	retries retrySchedule
+}
+
 // admit returns a [*lease.ExhaustedError] if an acquire of key would add a lease to a saturated cluster.
 //
 // The acquire of a held key adds none, so the retry of a granted acquire gets its grant. A rejection
 // says nothing about an earlier attempt that is still in flight: see [lease.KeepUnknown].
-func (n *Node) admit(ctx context.Context, key string) error {
-	if n.load.saturationFor(flow.Of(ctx)) < 1 {
+func (a *admission) admit(ctx context.Context, key string) error {
+	if a.load.saturationFor(flow.Of(ctx)) < 1 {
 		return nil
 	}
-	now, isLeader := n.Reading()
-	if !isLeader || n.waits.has(key) {
+	now, isLeader := a.Reading()
+	if !isLeader || a.waits.has(key) {
 		return nil
 	}
-	view, err := n.cfg.FSM.Get(key)
+	view, err := a.cfg.FSM.Get(key)
 	r := view.Record
-	takeover := r.Epoch > 0 && now.Sub(r.LeaseUntil) < takeoverTime && !n.load.fallsBehind()
+	takeover := r.Epoch > 0 && now.Sub(r.LeaseUntil) < takeoverTime && !a.load.fallsBehind()
 	if adds := err == nil && r.ExpiredAt(now) && !takeover; !adds {
 		return nil
 	}
-	n.cfg.Metrics.rejected.Inc()
+	a.cfg.Metrics.rejected.Inc()
 	return &lease.ExhaustedError{
-		Resource: "leases while the cluster is saturated", Limit: uint64(n.cfg.FSM.EventLog().Held()), RetryAfter: n.retries.next(),
+		Resource: "leases while the cluster is saturated", Limit: uint64(a.cfg.FSM.EventLog().Held()), RetryAfter: a.retries.next(),
 	}
-}
-
-// has reports whether key has waiters.
-func (qs *waitQueues) has(key string) bool {
-	qs.mu.Lock()
-	defer qs.mu.Unlock()
-	return qs.keys[key] != nil
 }
 
 // retrySchedule spreads the retries of rejected acquires. With a fixed delay, rejecting many callers

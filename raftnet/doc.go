@@ -11,5 +11,5 @@
 // corrects hashicorp/raft where it is unsafe or can stall; IDs of the form RWnn refer to
 // docs/internals/raft-workarounds.md.
 //
-// Start reading at [Node], then follow a mutation through propose.go and queue.go.
+// Start reading at [Node], then follow a mutation through requests.go, queue.go and proposer.go.
 package raftnet

@@ -46,13 +46,13 @@ func (c entryCost) normalLimit(saturation float64) int {
 func (c entryCost) fill() float64 { return float64(c.items) / float64(c.capacity()) }
 
 // adaptEntries sets the limit for the next entries, after one with that many items was applied.
-func (n *Node) adaptEntries(items int) entryCost {
+func (p *proposer) adaptEntries(items int) entryCost {
 	cost := entryCost{items: items}
-	cost.apply, _ = n.applies.last()
-	cost.write, _ = n.writes.last()
-	normal := cost.normalLimit(n.load.saturation())
-	n.queue.mu.Lock()
-	defer n.queue.mu.Unlock()
-	n.queue.maxItems, n.queue.maxNormal = cost.itemLimit(), normal
+	cost.apply, _ = p.timings.applies.last()
+	cost.write, _ = p.timings.writes.last()
+	normal := cost.normalLimit(p.load.saturation())
+	p.queue.mu.Lock()
+	defer p.queue.mu.Unlock()
+	p.queue.maxItems, p.queue.maxNormal = cost.itemLimit(), normal
 	return cost
 }

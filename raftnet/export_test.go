@@ -13,7 +13,9 @@ func Raft(n *Node) *raft.Raft { return n.raft.Raft }
 func Cancel(n *Node) { n.stop() }
 
 // TransferTo transfers the leadership of n to a voter.
-func TransferTo(ctx context.Context, n *Node, id raft.ServerID) error { return n.transferTo(ctx, id) }
+func TransferTo(ctx context.Context, n *Node, id raft.ServerID) error {
+	return n.transfers.transferTo(ctx, id)
+}
 
 // Campaign forces n to start an election.
 func Campaign(n *Node) { n.raft.Campaign(func() bool { return true }) }
@@ -22,4 +24,6 @@ func Campaign(n *Node) { n.raft.Campaign(func() bool { return true }) }
 func ClassifyChangeError(err error) error { return classifyChangeError(err) }
 
 // TakeSnapshot takes a snapshot and truncates the log, whether or not that is due.
-func TakeSnapshot(n *Node) error { return n.raft.TakeSnapshot(n.setTrailingLogs) }
+func TakeSnapshot(n *Node) error {
+	return n.raft.TakeSnapshot((&snapshotter{n.replica, n.monitor.detector.Peers}).setTrailingLogs)
+}

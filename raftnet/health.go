@@ -1,11 +1,16 @@
 package raftnet
 
 import (
+	"errors"
+	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
 
+	"github.com/leasenode/leasenode/internal/consensus/peer"
+	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet/internal/failover"
 )
 
@@ -17,53 +22,141 @@ type Health struct {
 	Peers map[string]failover.Peer
 }
 
-// Health returns the current measurements. It waits neither for raft nor for the disk.
-func (n *Node) Health() Health {
-	h := Health{Progress: n.progress(), Peers: n.detector.Peers()}
-	if !n.Elected() {
-		h.CommitLatency = h.Peers[n.Leader()].CommitLatency
+// monitor measures the health of this node and its peers, and connects raft to the failure detector.
+// It is safe for concurrent use.
+type monitor struct {
+	*replica
+	timings
+	detector   *failover.Detector
+	stores     timedStores
+	commitWait commitWait
+	quorumLost atomic.Pointer[chan struct{}] // see quorumLoop
+}
+
+func newMonitor(r *replica) *monitor {
+	m := &monitor{replica: r}
+	m.quorumLost.Store(new(make(chan struct{})))
+	m.detector = failover.New(failover.Config{
+		ID: r.cfg.ID, Node: m, Peers: r.cfg.Peers, MinSilence: r.cfg.Tuning.MinSilence,
+		Timeout: r.cfg.Tuning.ElectionTimeout, Count: r.cfg.Metrics.failoverEvent, Logger: r.cfg.Logger.Named("failover"),
+	})
+	return m
+}
+
+func (m *monitor) health() Health {
+	h := Health{Progress: m.progress(), Peers: m.detector.Peers()}
+	if !m.Elected() {
+		h.CommitLatency = h.Peers[m.Leader()].CommitLatency
 	}
 	return h
 }
 
-func (n *Node) progress() failover.Progress {
-	writing, _ := n.writes.running()
-	applying, _ := n.applies.running()
-	looping, _ := n.mainLoop.running()
+func (m *monitor) progress() failover.Progress {
+	writing, _ := m.writes.running()
+	applying, _ := m.applies.running()
+	looping, _ := m.mainLoop.running()
 	var committing time.Duration
-	if committed := n.raft.CommitIndex(); n.Elected() && committed < n.raft.LastIndex() {
-		committing = n.commitWait.at(n.Term(), committed)
+	if committed := m.raft.CommitIndex(); m.Elected() && committed < m.raft.LastIndex() {
+		committing = m.commitWait.at(m.Term(), committed)
 	}
 	return failover.Progress{
-		WriteLatency:  max(n.writes.recent().Median(), writing),
-		CommitLatency: n.commits.recent().Median(),
+		WriteLatency:  max(m.writes.recent().Median(), writing),
+		CommitLatency: m.commits.recent().Median(),
 		Stalled:       max(writing, applying, looping, committing),
 	}
 }
 
 // roundTimeout returns how long to wait for the given members to store an entry, at the present speed
 // of the disks and links.
-func (n *Node) roundTimeout(ids ...raft.ServerID) time.Duration {
-	h := n.Health()
+func (m *monitor) roundTimeout(ids ...raft.ServerID) time.Duration {
+	h := m.health()
 	slowest := h.CommitLatency
 	for _, id := range ids {
 		if p := h.Peers[string(id)]; p.Responsive {
 			slowest = max(slowest, h.WriteLatency+p.RoundTrip+p.WriteLatency)
 		}
 	}
-	return min(time.Second+3*slowest, 2*n.cfg.Tuning.ElectionTimeout)
+	return min(time.Second+3*slowest, 2*m.cfg.Tuning.ElectionTimeout)
 }
 
 const mainLoopInterval = 250 * time.Millisecond
 
 // watchMainLoop measures how long raft's main loop takes to process a request.
-func (n *Node) watchMainLoop() {
-	n.pollUntil(n.ctx, mainLoopInterval, func() bool {
-		n.mainLoop.start()
-		defer n.mainLoop.stop()
-		n.raft.PingMainLoop()
+func (m *monitor) watchMainLoop() {
+	m.pollUntil(m.ctx, mainLoopInterval, func() bool {
+		m.mainLoop.start()
+		defer m.mainLoop.stop()
+		m.raft.PingMainLoop()
 		return false
 	})
+}
+
+// recovered reports whether a peer has responded to a ping sent after failedAt.
+func (m *monitor) recovered(id raft.ServerID, failedAt time.Time) bool {
+	p := m.detector.Peers()[string(id)]
+	// A stalled peer responds to pings, but would let the next request time out as well.
+	return p.PingedAt.After(failedAt) && p.Stalled < time.Since(failedAt)
+}
+
+// Status implements [failover.Node].
+func (m *monitor) Status() failover.Status {
+	_, writing := m.writes.running()
+	looping, _ := m.mainLoop.running()
+	return failover.Status{
+		Term: m.Term(), State: m.raft.State(), Leader: m.Leader(), Members: m.raft.GetConfiguration().Configuration().Servers,
+		Abstains: m.abstains(), Busy: writing || looping >= m.cfg.Tuning.MinSilence, Progress: m.progress(),
+	}
+}
+
+// ProbeDisk implements [failover.Node].
+func (m *monitor) ProbeDisk() error {
+	if m.cfg.Abstain() { // the probe would succeed in the reserved space, but entries would not
+		return errors.New("disk is full")
+	}
+	return m.stores.SetUint64([]byte("DiskProbe"), uint64(m.writes.recent().Count()))
+}
+
+// Campaign implements [failover.Node].
+func (m *monitor) Campaign(allowed func() bool) bool {
+	return m.raft.Campaign(allowed)
+}
+
+// LastEntry implements [failover.Node].
+func (m *monitor) LastEntry() (term, index uint64) { return m.raft.LastEntry() }
+
+const quorumPoll = 200 * time.Millisecond
+
+// quorumLoop keeps quorumLost closed while no quorum responds to pings. A partitioned leader does not
+// step down before the election timeout, because its links may only have become slow. But it may
+// have a successor, and its waiters should look for that.
+func (m *monitor) quorumLoop() {
+	lost := false
+	m.pollUntil(m.ctx, quorumPoll, func() bool {
+		switch now := m.Elected() && !m.quorumResponds(); {
+		case now == lost:
+			return false
+		case now:
+			close(*m.quorumLost.Load())
+		default:
+			m.quorumLost.Store(new(make(chan struct{})))
+		}
+		lost = !lost
+		return false
+	})
+}
+
+func (m *monitor) quorumResponds() bool {
+	voters, peers, responding := m.voters(), m.detector.Peers(), 0
+	for _, id := range voters {
+		if p := peers[string(id)]; p.Responsive || p.Silence < m.cfg.Tuning.MinSilence { // includes this node
+			responding++
+		}
+	}
+	return responding > len(voters)/2
+}
+
+func (m *monitor) noQuorum() error {
+	return fmt.Errorf("node %q has lost contact with a quorum: %w", peer.NodeName(m.cfg.ID), lease.ErrUnavailable)
 }
 
 // commitWait measures how long a leader with pending entries stays at one commit index. The failure
@@ -82,106 +175,4 @@ func (w *commitWait) at(term, index uint64) time.Duration {
 		w.term, w.index, w.since = term, index, time.Now()
 	}
 	return time.Since(w.since)
-}
-
-// stopwatch times operations that run one at a time. It is safe for concurrent use.
-type stopwatch struct {
-	mu     sync.Mutex
-	began  time.Time // zero between operations
-	window failover.Window
-	// took and ended describe the latest completed operation.
-	took  time.Duration
-	ended time.Time
-}
-
-func (s *stopwatch) start() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.began = time.Now()
-}
-
-func (s *stopwatch) stop() {
-	took, _ := s.running()
-	s.record(took)
-}
-
-func (s *stopwatch) record(took time.Duration) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.window.Add(took)
-	s.began, s.took, s.ended = time.Time{}, took, time.Now()
-}
-
-func (s *stopwatch) last() (took time.Duration, ended time.Time) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.took, s.ended
-}
-
-// running returns the duration so far of the operation in progress, if there is one.
-func (s *stopwatch) running() (time.Duration, bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.began.IsZero() {
-		return 0, false
-	}
-	return time.Since(s.began), true
-}
-
-func (s *stopwatch) recent() failover.Window {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.window
-}
-
-// timedStores wraps raft's stores, and times the writes that consensus waits for.
-type timedStores struct {
-	raft.LogStore
-	raft.StableStore
-	writes  *stopwatch
-	written func() // called after each write
-	// writing is a semaphore of one, because a probe of the disk runs beside raft's main loop.
-	writing chan struct{}
-}
-
-func (s timedStores) timed(write func() error) error {
-	s.writing <- struct{}{}
-	s.writes.start()
-	err := write()
-	s.writes.stop()
-	s.written()
-	<-s.writing
-	return err
-}
-
-func (s timedStores) StoreLog(log *raft.Log) error { return s.StoreLogs([]*raft.Log{log}) }
-
-func (s timedStores) StoreLogs(logs []*raft.Log) error {
-	return s.timed(func() error { return s.LogStore.StoreLogs(logs) })
-}
-
-func (s timedStores) Set(key, value []byte) error {
-	return s.timed(func() error { return s.StableStore.Set(key, value) })
-}
-
-func (s timedStores) SetUint64(key []byte, value uint64) error {
-	return s.timed(func() error { return s.StableStore.SetUint64(key, value) })
-}
-
-// IsMonotonic implements raft.MonotonicLogStore.
-func (s timedStores) IsMonotonic() bool {
-	store, ok := s.LogStore.(raft.MonotonicLogStore)
-	return ok && store.IsMonotonic()
-}
-
-// timedFSM times the batches of the state machine.
-type timedFSM struct {
-	raft.BatchingFSM
-	applies *stopwatch
-}
-
-func (f timedFSM) ApplyBatch(entries []*raft.Log) []any {
-	f.applies.start()
-	defer f.applies.stop()
-	return f.BatchingFSM.ApplyBatch(entries)
 }

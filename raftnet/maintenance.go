@@ -18,45 +18,48 @@ const (
 	diskPoll = 20 * time.Millisecond
 )
 
-// maintenanceLoop checks the integrity of the state file, and compacts it when that is due.
-func (n *Node) maintenanceLoop() {
-	snapshot := n.raft.SnapshotIndex()
-	for pause, skip := n.cfg.Tuning.MaintenanceInterval, 0; ; {
+// maintainer maintains the state file.
+type maintainer struct{ *replica }
+
+// run checks the integrity of the state file, and compacts it when that is due.
+func (m *maintainer) run() {
+	snapshot := m.raft.SnapshotIndex()
+	for pause, skip := m.cfg.Tuning.MaintenanceInterval, 0; ; {
 		select {
-		case <-n.ctx.Done():
+		case <-m.ctx.Done():
 			return
 		case <-time.After(pause):
 		}
 		// A snapshot makes the same checks.
-		if newest := n.raft.SnapshotIndex(); newest != snapshot || n.raft.Snapshotting() {
+		if newest := m.raft.SnapshotIndex(); newest != snapshot || m.raft.Snapshotting() {
 			snapshot = newest
 		} else {
 			began := time.Now()
-			if err := n.cfg.FSM.CheckIntegrity(n.ctx); err != nil {
+			if err := m.cfg.FSM.CheckIntegrity(m.ctx); err != nil {
 				return // the node is stopping, or the state machine has reported its failure
 			}
-			n.cfg.Metrics.integrityChecks.Observe(time.Since(began).Seconds())
-			pause = min(max(n.cfg.Tuning.MaintenanceInterval, maintenanceRest*time.Since(began)), maxMaintenancePause)
+			m.cfg.Metrics.integrityChecks.Observe(time.Since(began).Seconds())
+			pause = min(max(m.cfg.Tuning.MaintenanceInterval, maintenanceRest*time.Since(began)), maxMaintenancePause)
 		}
-		if skip = max(0, skip-1); skip > 0 || n.cfg.Abstain() {
+		if skip = max(0, skip-1); skip > 0 || m.cfg.Abstain() {
 			continue
 		}
-		if err := n.compact(); err != nil && n.ctx.Err() == nil {
+		if err := m.compact(); err != nil && m.ctx.Err() == nil {
 			skip = compactionBackoff
-			n.cfg.Logger.Warn("compaction failed; the state file keeps its size", "retry_in", compactionBackoff*pause, "error", err)
+			m.cfg.Logger.Warn("compaction failed; the state file keeps its size", "retry_in", compactionBackoff*pause, "error", err)
 		}
 	}
 }
 
 // compact compacts the state file if it is due. It aborts if the copy reaches the disk's reserved
 // space.
-func (n *Node) compact() error {
-	ctx, cancel := context.WithCancelCause(n.ctx)
+func (m *maintainer) compact() error {
+	ctx, cancel := context.WithCancelCause(m.ctx)
 	defer cancel(nil)
-	n.joined.Go(func() {
-		if n.pollUntil(ctx, diskPoll, n.cfg.Abstain) {
+	m.wg.Go(func() {
+		if m.pollUntil(ctx, diskPoll, m.cfg.Abstain) {
 			cancel(errors.New("not enough disk space for a second state file"))
 		}
 	})
-	return n.cfg.FSM.Compact(ctx)
+	return m.cfg.FSM.Compact(ctx)
 }

@@ -16,18 +16,18 @@ import (
 // memberChange is a change in progress, with the committed configuration at its start.
 type memberChange struct {
 	lease.MemberChange
-	node    *Node
+	*membership
 	servers []raft.Server
 	index   uint64 // of that configuration
-	// current is the member of that name, or nil if there is none.
-	current *raft.Server
+	// target is the member of that name, or nil if there is none.
+	target *raft.Server
 }
 
-func (n *Node) memberChange(c lease.MemberChange) *memberChange {
-	index, configuration := n.raft.Committed.Get()
-	m := &memberChange{MemberChange: c, node: n, servers: configuration.Servers, index: index}
+func (ms *membership) begin(c lease.MemberChange) *memberChange {
+	index, configuration := ms.raft.Committed.Get()
+	m := &memberChange{MemberChange: c, membership: ms, servers: configuration.Servers, index: index}
 	if i := slices.IndexFunc(m.servers, func(s raft.Server) bool { return peer.NodeName(string(s.ID)) == c.ID }); i >= 0 {
-		m.current = &m.servers[i]
+		m.target = &m.servers[i]
 	}
 	return m
 }
@@ -36,11 +36,11 @@ func (n *Node) memberChange(c lease.MemberChange) *memberChange {
 // This node may have been deposed, or its log may hold an opposite change whose caller timed out. A
 // tick commits only on the leader, and after any such change.
 func (m *memberChange) alreadyDone(ctx context.Context) error {
-	if err := m.node.Tick(ctx); err != nil {
+	if err := m.tick(ctx); err != nil {
 		// Not wrapped: even if the outcome of the tick is unknown, this request has changed nothing.
 		return fmt.Errorf("%w: cannot confirm the membership: %v", lease.ErrUnavailable, err)
 	}
-	if index, _ := m.node.raft.Committed.Get(); index != m.index {
+	if index, _ := m.raft.Committed.Get(); index != m.index {
 		return fmt.Errorf("membership changed concurrently: %w", lease.ErrUnavailable)
 	}
 	return nil
@@ -67,12 +67,12 @@ func (m *memberChange) notAMember() error {
 // candidate returns the pending node of that name, or nil if there is none.
 func (m *memberChange) candidate() (*peer.PendingNode, error) {
 	var found *peer.PendingNode
-	for _, p := range m.node.cfg.Members.Pending() {
+	for _, p := range m.cfg.Members.Pending() {
 		if p.ID != m.ID {
 			continue
 		}
 		// A node stays pending briefly after it was added. A retry must not replace it with itself.
-		if m.current != nil && string(m.current.ID) == m.node.cfg.Members.ServerID(p.ID, p.Incarnation) {
+		if m.target != nil && string(m.target.ID) == m.cfg.Members.ServerID(p.ID, p.Incarnation) {
 			continue
 		}
 		if found != nil {
@@ -88,9 +88,9 @@ func (m *memberChange) add(ctx context.Context) error {
 	switch {
 	case err != nil:
 		return err
-	case m.current != nil && candidate != nil:
+	case m.target != nil && candidate != nil:
 		return m.reject("a member with that name already exists with another data directory: replace it (leasenode member replace %s) or use a different --id", m.ID)
-	case m.current != nil:
+	case m.target != nil:
 		return m.alreadyDone(ctx)
 	case candidate == nil:
 		return m.reject("no node with that name is waiting to join: start it with --id %s, an empty data directory and a member in --cluster or --join", m.ID)
@@ -105,9 +105,9 @@ func (m *memberChange) addLearner(ctx context.Context, p *peer.PendingNode) erro
 	if err := m.canJoin(ctx, p); err != nil {
 		return err
 	}
-	id := m.node.cfg.Members.ServerID(p.ID, p.Incarnation)
-	return m.node.changeConfiguration(ctx, func(before uint64, _ []raft.Server) raft.IndexFuture {
-		return m.node.raft.AddNonvoter(raft.ServerID(id), raft.ServerAddress(p.PeerAddr), before, m.node.roundTimeout())
+	id := m.cfg.Members.ServerID(p.ID, p.Incarnation)
+	return m.changeConfiguration(ctx, func(before uint64, _ []raft.Server) raft.IndexFuture {
+		return m.raft.AddNonvoter(raft.ServerID(id), raft.ServerAddress(p.PeerAddr), before, m.roundTimeout())
 	})
 }
 
@@ -118,11 +118,11 @@ func (m *memberChange) canJoin(ctx context.Context, p *peer.PendingNode) error {
 			return m.reject("--peer-addr %s is already used by member %s", p.PeerAddr, peer.NodeName(string(s.ID)))
 		}
 	}
-	if settings, _ := m.node.cfg.FSM.Settings(); p.EntryVersion < settings.EntryVersion {
+	if settings, _ := m.cfg.FSM.Settings(); p.EntryVersion < settings.EntryVersion {
 		return m.reject("node supports log entries up to version %d, but the cluster writes version %d: upgrade its binary or start it without --hold-version", p.EntryVersion, settings.EntryVersion)
 	}
-	if incarnation, err := m.node.cfg.Members.Identify(ctx, *p); err != nil || incarnation != p.Incarnation {
-		return m.reject("leader %s cannot reach the node at --peer-addr %s (%v): check the address and the network", peer.NodeName(m.node.cfg.ID), p.PeerAddr, reachProblem(err))
+	if incarnation, err := m.cfg.Members.Identify(ctx, *p); err != nil || incarnation != p.Incarnation {
+		return m.reject("leader %s cannot reach the node at --peer-addr %s (%v): check the address and the network", peer.NodeName(m.cfg.ID), p.PeerAddr, reachProblem(err))
 	}
 	return nil
 }
@@ -136,62 +136,62 @@ func reachProblem(err error) error {
 
 func (m *memberChange) promote(ctx context.Context) error {
 	switch {
-	case m.current == nil:
+	case m.target == nil:
 		return m.notAMember()
-	case m.current.Suffrage == raft.Voter:
+	case m.target.Suffrage == raft.Voter:
 		return m.alreadyDone(ctx)
 	}
-	alive := m.node.responding(ctx, m.current.ID)
-	matched, last := m.node.matched(m.current.ID), m.node.raft.LastIndex()
-	added, _ := m.node.raft.Committed.Get()
+	alive := m.responding(ctx, m.target.ID)
+	matched, last := m.matched(m.target.ID), m.raft.LastIndex()
+	added, _ := m.raft.Committed.Get()
 	switch {
 	case len(alive) == 0:
 		return m.notYet("node does not respond to the leader: start it or check its logs")
 	case matched < added:
 		return m.notYet("node has not yet replicated the entry that added it")
-	case last-min(last, matched) > m.node.cfg.Tuning.PromotionLag:
-		return m.notYet("node is %d entries behind (limit %d): wait for it to catch up", last-min(last, matched), m.node.cfg.Tuning.PromotionLag)
+	case last-min(last, matched) > m.cfg.Tuning.PromotionLag:
+		return m.notYet("node is %d entries behind (limit %d): wait for it to catch up", last-min(last, matched), m.cfg.Tuning.PromotionLag)
 	}
-	if storing, err := m.node.storing(ctx, m.current.ID); err != nil {
+	if storing, err := m.storing(ctx, m.target.ID); err != nil {
 		return err
 	} else if len(storing) == 0 {
 		return m.notYet("node does not store new entries: check its disk")
 	}
-	return m.node.changeConfiguration(ctx, func(before uint64, _ []raft.Server) raft.IndexFuture {
-		return m.node.raft.AddVoter(m.current.ID, m.current.Address, before, m.node.roundTimeout())
+	return m.changeConfiguration(ctx, func(before uint64, _ []raft.Server) raft.IndexFuture {
+		return m.raft.AddVoter(m.target.ID, m.target.Address, before, m.roundTimeout())
 	})
 }
 
 func (m *memberChange) demote(ctx context.Context) error {
 	switch {
-	case m.current == nil:
+	case m.target == nil:
 		return m.notAMember()
-	case m.current.Suffrage != raft.Voter:
+	case m.target.Suffrage != raft.Voter:
 		return m.alreadyDone(ctx)
 	}
 	if err := m.canLoseVote(ctx); err != nil {
 		return err
 	}
-	return m.node.changeConfiguration(ctx, func(before uint64, _ []raft.Server) raft.IndexFuture {
-		return m.node.raft.DemoteVoter(m.current.ID, before, m.node.roundTimeout())
+	return m.changeConfiguration(ctx, func(before uint64, _ []raft.Server) raft.IndexFuture {
+		return m.raft.DemoteVoter(m.target.ID, before, m.roundTimeout())
 	})
 }
 
 func (m *memberChange) remove(ctx context.Context) error {
-	if m.current == nil {
+	if m.target == nil {
 		return m.alreadyDone(ctx)
 	}
-	return m.removeCurrent(ctx)
+	return m.removeTarget(ctx)
 }
 
-func (m *memberChange) removeCurrent(ctx context.Context) error {
-	if m.current.Suffrage == raft.Voter {
+func (m *memberChange) removeTarget(ctx context.Context) error {
+	if m.target.Suffrage == raft.Voter {
 		if err := m.canLoseVote(ctx); err != nil {
 			return err
 		}
 	}
-	return m.node.changeConfiguration(ctx, func(before uint64, _ []raft.Server) raft.IndexFuture {
-		return m.node.raft.RemoveServer(m.current.ID, before, m.node.roundTimeout())
+	return m.changeConfiguration(ctx, func(before uint64, _ []raft.Server) raft.IndexFuture {
+		return m.raft.RemoveServer(m.target.ID, before, m.roundTimeout())
 	})
 }
 
@@ -201,23 +201,23 @@ func (m *memberChange) removeCurrent(ctx context.Context) error {
 func (m *memberChange) canLoseVote(ctx context.Context) error {
 	var left []raft.ServerID
 	for _, s := range m.servers {
-		if s.Suffrage == raft.Voter && s.ID != m.current.ID {
+		if s.Suffrage == raft.Voter && s.ID != m.target.ID {
 			left = append(left, s.ID)
 		}
 	}
 	if len(left) == 0 {
 		return m.reject("node is the last voter")
 	}
-	alive, err := m.node.storing(ctx, left...)
+	alive, err := m.storing(ctx, left...)
 	switch {
 	case err != nil:
 		return err
 	case len(alive) <= len(left)/2:
 		return m.reject("the cluster would lose quorum: of %d remaining voters, only %d can store new entries (%s); start the others or check their disks", len(left), len(alive), strings.Join(alive, ", "))
-	case string(m.current.ID) != m.node.cfg.ID:
+	case string(m.target.ID) != m.cfg.ID:
 		return nil
 	}
-	if err := m.node.transferTo(ctx, m.node.bestFollower()); err != nil {
+	if err := m.transfers.transferTo(ctx, m.transfers.bestFollower()); err != nil {
 		return fmt.Errorf("node %q must transfer leadership first: %w: %w", m.ID, err, lease.ErrUnavailable)
 	}
 	return fmt.Errorf("node %q transferred leadership; retry on the new leader: %w", m.ID, lease.ErrUnavailable)
@@ -228,12 +228,12 @@ func (m *memberChange) replace(ctx context.Context) error {
 	switch {
 	case err != nil:
 		return err
-	case m.current == nil && candidate == nil:
+	case m.target == nil && candidate == nil:
 		return m.notAMember()
-	case m.current == nil: // removed by an earlier attempt
+	case m.target == nil: // removed by an earlier attempt
 		return m.addLearner(ctx, candidate)
 	}
-	alive := len(m.node.responding(ctx, m.current.ID)) > 0
+	alive := len(m.responding(ctx, m.target.ID)) > 0
 	switch {
 	case candidate == nil && alive:
 		return m.alreadyDone(ctx)
@@ -245,10 +245,10 @@ func (m *memberChange) replace(ctx context.Context) error {
 	if err := m.canJoin(ctx, candidate); err != nil { // first: a removal cannot be undone
 		return err
 	}
-	if err := m.removeCurrent(ctx); err != nil {
+	if err := m.removeTarget(ctx); err != nil {
 		return err
 	}
-	if err := m.node.memberChange(m.MemberChange).addLearner(ctx, candidate); err != nil {
+	if err := m.begin(m.MemberChange).addLearner(ctx, candidate); err != nil {
 		// Not wrapped: err may say that nothing was changed.
 		return fmt.Errorf("%w: removed the old member, but failed to add its replacement: %v", lease.ErrOutcomeUnknown, err)
 	}
@@ -257,19 +257,19 @@ func (m *memberChange) replace(ctx context.Context) error {
 
 func (m *memberChange) transfer(ctx context.Context) error {
 	switch {
-	case m.current == nil:
+	case m.target == nil:
 		return m.notAMember()
-	case m.current.Suffrage != raft.Voter:
+	case m.target.Suffrage != raft.Voter:
 		return m.reject("node is a learner: promote it first")
-	case string(m.current.ID) == m.node.cfg.ID:
+	case string(m.target.ID) == m.cfg.ID:
 		return m.alreadyDone(ctx)
 	}
-	if storing, err := m.node.storing(ctx, m.current.ID); err != nil {
+	if storing, err := m.storing(ctx, m.target.ID); err != nil {
 		return err
 	} else if len(storing) == 0 {
 		return m.reject("node does not respond to the leader or does not store new entries")
 	}
-	switch err := m.node.transferTo(ctx, m.current.ID); {
+	switch err := m.transfers.transferTo(ctx, m.target.ID); {
 	case err == nil:
 		return nil
 	case errors.Is(err, errMayBeElected):

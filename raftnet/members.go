@@ -44,68 +44,79 @@ const (
 	maxMembers = 15
 )
 
-// membersLoop stores each committed configuration in the directory. While this node is the
+// membership changes the members of the cluster, and tracks their addresses and versions.
+type membership struct {
+	*replica
+	transfers    *leaderTransfer
+	tick         func(context.Context) error          // [proposer.tick]
+	roundTimeout func(...raft.ServerID) time.Duration // [monitor.roundTimeout]
+	// changing is a semaphore that serializes membership changes, version changes, and the
+	// leadership transfers of a slow leader.
+	changing chan struct{}
+}
+
+// run stores each committed configuration in the directory. While this node is the
 // leader, it also updates the addresses of members and the entry version.
-func (n *Node) membersLoop() {
+func (ms *membership) run() {
 	ticker := time.NewTicker(directoryInterval)
 	defer ticker.Stop()
 	stored := uint64(0)
 	var version versionSince
 	for {
 		select {
-		case <-n.ctx.Done():
+		case <-ms.ctx.Done():
 			return
-		case <-n.raft.Committed.Changed():
+		case <-ms.raft.Committed.Changed():
 		case <-ticker.C:
 		}
-		if index, configuration := n.raft.Committed.Get(); index > stored {
-			if err := n.cfg.Members.SetConfiguration(index, configuration); err != nil {
-				n.cfg.Logger.Error("failed to persist membership; retrying", "error", err)
+		if index, configuration := ms.raft.Committed.Get(); index > stored {
+			if err := ms.cfg.Members.SetConfiguration(index, configuration); err != nil {
+				ms.cfg.Logger.Error("failed to persist membership; retrying", "error", err)
 				continue
 			}
 			stored = index
 		}
-		if n.IsLeader() {
-			n.updateAddresses()
-			version = n.updateEntryVersion(version)
+		if ms.IsLeader() {
+			ms.updateAddresses()
+			version = ms.updateEntryVersion(version)
 		}
 	}
 }
 
 // updateAddresses puts the new addresses of members that have moved into the configuration.
-func (n *Node) updateAddresses() {
-	for id, addr := range n.cfg.Members.Moved() {
-		ctx, cancel := context.WithTimeout(n.ctx, n.roundTimeout())
-		err := n.changeConfiguration(ctx, func(before uint64, servers []raft.Server) raft.IndexFuture {
+func (ms *membership) updateAddresses() {
+	for id, addr := range ms.cfg.Members.Moved() {
+		ctx, cancel := context.WithTimeout(ms.ctx, ms.roundTimeout())
+		err := ms.changeConfiguration(ctx, func(before uint64, servers []raft.Server) raft.IndexFuture {
 			i := slices.IndexFunc(servers, func(s raft.Server) bool { return string(s.ID) == id })
 			switch {
 			case i < 0:
 				return nil
 			case servers[i].Suffrage == raft.Voter:
-				return n.raft.AddVoter(raft.ServerID(id), raft.ServerAddress(addr), before, n.roundTimeout())
+				return ms.raft.AddVoter(raft.ServerID(id), raft.ServerAddress(addr), before, ms.roundTimeout())
 			default:
-				return n.raft.AddNonvoter(raft.ServerID(id), raft.ServerAddress(addr), before, n.roundTimeout())
+				return ms.raft.AddNonvoter(raft.ServerID(id), raft.ServerAddress(addr), before, ms.roundTimeout())
 			}
 		})
 		cancel()
 		if err != nil {
-			n.cfg.Logger.Warn("failed to update member address; retrying", "node", peer.NodeName(id), "peer_addr", addr, "error", err)
+			ms.cfg.Logger.Warn("failed to update member address; retrying", "node", peer.NodeName(id), "peer_addr", addr, "error", err)
 			continue
 		}
-		n.cfg.Logger.Info("updated member address", "node", peer.NodeName(id), "peer_addr", addr)
+		ms.cfg.Logger.Info("updated member address", "node", peer.NodeName(id), "peer_addr", addr)
 	}
 }
 
 // changeConfiguration makes one change to the committed configuration, and waits for it.
 // change gets the index of that configuration for raft's prevIndex: raft then rejects the
 // change if another one came first. If change returns nil, there is nothing to do.
-func (n *Node) changeConfiguration(ctx context.Context, change func(before uint64, servers []raft.Server) raft.IndexFuture) error {
-	before, configuration := n.raft.Committed.Get()
+func (ms *membership) changeConfiguration(ctx context.Context, change func(before uint64, servers []raft.Server) raft.IndexFuture) error {
+	before, configuration := ms.raft.Committed.Get()
 	future := change(before, configuration.Servers)
 	if future == nil {
 		return nil
 	}
-	return classifyChangeError(n.await(ctx, future))
+	return classifyChangeError(ms.await(ctx, future))
 }
 
 // classifyChangeError is [classifyError] for configuration changes, and passes nil through. A
@@ -123,24 +134,18 @@ func classifyChangeError(err error) error {
 	}
 }
 
-// ChangeMember applies a membership change on the leader and returns once it is committed. It is
-// idempotent. Errors:
-//
-//   - [lease.ErrUnavailable]: a retry may succeed, for example after this node stepped down in
-//     order to be removed.
-//   - [lease.ErrOutcomeUnknown]: the change may still take effect, or was partly applied.
-//   - [*lease.MemberError]: a precondition is not met.
-func (n *Node) ChangeMember(ctx context.Context, c lease.MemberChange) error {
-	if !n.IsLeader() {
-		return n.notLeader()
+// change implements [Node.ChangeMember].
+func (ms *membership) change(ctx context.Context, c lease.MemberChange) error {
+	if !ms.IsLeader() {
+		return ms.notLeader()
 	}
 	select {
-	case n.changing <- struct{}{}:
-		defer func() { <-n.changing }()
+	case ms.changing <- struct{}{}:
+		defer func() { <-ms.changing }()
 	case <-ctx.Done():
 		return fmt.Errorf("another membership change is in progress: %w (%w)", lease.ErrUnavailable, context.Cause(ctx))
 	}
-	m := n.memberChange(c)
+	m := ms.begin(c)
 	switch c.Action {
 	case lease.MemberAdd:
 		return m.add(ctx)
@@ -157,21 +162,18 @@ func (n *Node) ChangeMember(ctx context.Context, c lease.MemberChange) error {
 	}
 }
 
-// matched returns the index up to which a member's log is known to equal this leader's.
-func (n *Node) matched(id raft.ServerID) uint64 { return n.raft.Acks.Matched(id, n.raft.CurrentTerm()) }
-
 // responding returns the names of the given members that respond, within roundTimeout, to a request
 // sent after the call. This node always counts. An older response does not prove that a member is
 // still alive.
-func (n *Node) responding(ctx context.Context, ids ...raft.ServerID) []string {
-	ctx, cancel := context.WithTimeout(ctx, n.roundTimeout(ids...))
+func (ms *membership) responding(ctx context.Context, ids ...raft.ServerID) []string {
+	ctx, cancel := context.WithTimeout(ctx, ms.roundTimeout(ids...))
 	defer cancel()
-	barrier := n.raft.Acks.Barrier(n.raft.CurrentTerm())
+	barrier := ms.raft.Acks.Barrier(ms.raft.CurrentTerm())
 	var names []string
-	n.pollUntil(ctx, transferPoll, func() bool {
+	ms.pollUntil(ctx, transferPoll, func() bool {
 		names = nil
 		for _, id := range ids {
-			if string(id) == n.cfg.ID || n.raft.Acks.RespondedSince(barrier, id) {
+			if string(id) == ms.cfg.ID || ms.raft.Acks.RespondedSince(barrier, id) {
 				names = append(names, peer.NodeName(string(id)))
 			}
 		}
@@ -182,45 +184,75 @@ func (n *Node) responding(ctx context.Context, ids ...raft.ServerID) []string {
 
 // storing returns the names of the given members that store an entry appended after the call. A
 // member with a full disk responds, but cannot be part of a quorum.
-func (n *Node) storing(ctx context.Context, ids ...raft.ServerID) ([]string, error) {
-	l := n.current()
+func (ms *membership) storing(ctx context.Context, ids ...raft.ServerID) ([]string, error) {
+	l := ms.current()
 	if l == nil {
-		return nil, n.notLeader()
+		return nil, ms.notLeader()
 	}
-	before := n.raft.LastIndex()
+	before := ms.raft.LastIndex()
 	// The entry need not be committed: the change may be what restores the quorum.
-	stamp := fsm.Stamp{Reading: l.reading(n.cfg.Clock.Monotonic()), Term: l.term, Wall: n.cfg.Clock.Wall()}
-	if _, err := n.applyEntry(fsm.EncodeBatch(stamp, nil)); err != nil {
+	stamp := fsm.Stamp{Reading: l.reading(ms.cfg.Clock.Monotonic()), Term: l.term, Wall: ms.cfg.Clock.Wall()}
+	if _, err := ms.applyEntry(fsm.EncodeBatch(stamp, nil)); err != nil {
 		return nil, err
 	}
-	alive := n.responding(ctx, ids...)
-	ctx, cancel := context.WithTimeout(ctx, n.roundTimeout(ids...))
+	alive := ms.responding(ctx, ids...)
+	ctx, cancel := context.WithTimeout(ctx, ms.roundTimeout(ids...))
 	defer cancel()
 	var names []string
-	n.pollUntil(ctx, transferPoll, func() bool {
+	ms.pollUntil(ctx, transferPoll, func() bool {
 		names = nil
 		for _, id := range ids {
-			if n.raft.Acks.Matched(id, l.term) > before || string(id) == n.cfg.ID && n.raft.LastIndex() > before {
+			if ms.raft.Acks.Matched(id, l.term) > before || string(id) == ms.cfg.ID && ms.raft.LastIndex() > before {
 				names = append(names, peer.NodeName(string(id)))
 			}
 		}
 		return len(names) >= len(alive)
 	})
-	if n.cfg.Abstain() || !n.Elected() || n.Term() != l.term { // the others are not at fault
-		return nil, n.notLeader()
+	if ms.cfg.Abstain() || !ms.Elected() || ms.Term() != l.term { // the others are not at fault
+		return nil, ms.notLeader()
 	}
 	return names, nil
 }
 
-// bestFollower returns the voter with the most complete log among those that could lead, or "" if there is none.
-func (n *Node) bestFollower() raft.ServerID {
-	var best raft.ServerID
-	highest, peers := uint64(0), n.detector.Peers()
-	for _, id := range n.voters() {
-		p := peers[string(id)]
-		if matched := n.matched(id); p.Responsive && p.Electable && matched >= highest {
-			best, highest = id, matched
-		}
+// updateEntryVersion raises the cluster's entry version once all members are responding and have
+// supported a newer one for Tuning.VersionDelay. Older binaries cannot join afterwards. since is
+// the result of the previous call.
+func (ms *membership) updateEntryVersion(since versionSince) versionSince {
+	supported := ms.cfg.Members.EntryVersion()
+	if supported != since.version {
+		return versionSince{version: supported, at: time.Now()}
 	}
-	return best
+	settings, _ := ms.cfg.FSM.Settings()
+	if supported <= settings.EntryVersion || time.Since(since.at) < ms.cfg.Tuning.VersionDelay {
+		return since
+	}
+	select {
+	case ms.changing <- struct{}{}:
+		defer func() { <-ms.changing }()
+	default: // a node that is being added was checked against the current version
+		return since
+	}
+	var ids []raft.ServerID
+	for _, m := range ms.Members() {
+		ids = append(ids, raft.ServerID(m.ID))
+	}
+	ctx, cancel := context.WithTimeout(ms.ctx, ms.roundTimeout()+enqueueTimeout)
+	defer cancel()
+	// A member may have restarted with an older binary in the meantime.
+	if len(ms.responding(ctx, ids...)) < len(ids) || ms.cfg.Members.EntryVersion() != supported {
+		return versionSince{}
+	}
+	if _, err := ms.applyChanges(ctx, fsm.RaiseEntryVersion(supported)); err != nil {
+		ms.cfg.Logger.Warn("failed to raise entry version; retrying", "version", supported, "error", err)
+		return since
+	}
+	ms.cfg.Logger.Info("raised entry version; downgrading to an older binary is no longer possible", "version", supported)
+	return since
+}
+
+// versionSince is the latest entry version that all members support, and when this node
+// first saw that.
+type versionSince struct {
+	version uint64
+	at      time.Time
 }

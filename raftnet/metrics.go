@@ -54,7 +54,7 @@ func NewMetrics(registry prometheus.Registerer) *Metrics {
 	m.integrityChecks = prometheus.NewHistogram(prometheus.HistogramOpts{
 		Name: "leasenode_integrity_check_seconds", Help: "Duration of successful periodic integrity checks of the state file.", Buckets: prometheus.ExponentialBuckets(0.001, 4, 9),
 	})
-	for _, event := range []failover.Event{failover.Suspected, failover.Recovered, failover.Campaigned, handedOver} {
+	for _, event := range []failover.Event{failover.Suspected, failover.Recovered, failover.Campaigned, transferStarted} {
 		m.failovers.WithLabelValues(string(event))
 	}
 	for _, outcome := range []entryOutcome{entryApplied, entryNotDone, entryUnknown} {
@@ -90,8 +90,8 @@ func (m *Metrics) entry(outcome entryOutcome, mutations int, took time.Duration)
 
 func (m *Metrics) confirmed() { m.rounds.Inc() }
 
-// handedOver is the event of a slow leader that starts a leadership transfer.
-const handedOver failover.Event = "handed_over"
+// transferStarted is the event of a slow leader that starts a leadership transfer.
+const transferStarted failover.Event = "handed_over"
 
 func (m *Metrics) failoverEvent(e failover.Event) { m.failovers.WithLabelValues(string(e)).Inc() }
 
@@ -112,7 +112,7 @@ func (m *Metrics) registerGauges(n *Node) {
 		if !n.IsLeader() {
 			return 0
 		}
-		return n.load.saturation()
+		return n.admission.load.saturation()
 	})
 	gauge("leasenode_term", "Current raft term.", func() float64 { return float64(n.Term()) })
 	gauge("leasenode_applied_index", "Index of the last applied log entry.", func() float64 { return float64(n.cfg.FSM.AppliedIndex()) })
@@ -141,7 +141,7 @@ func (m *Metrics) registerGauges(n *Node) {
 		return float64(bytes)
 	})
 	gauge("leasenode_log_cache_bytes", "Bytes of log entries cached in memory.", func() float64 { return float64(n.raft.Log.CachedSize()) })
-	gauge("leasenode_proposal_queue_bytes", "Bytes of requests waiting to be proposed; 0 on followers.", func() float64 { return float64(n.queue.size()) })
+	gauge("leasenode_proposal_queue_bytes", "Bytes of requests waiting to be proposed; 0 on followers.", func() float64 { return float64(n.proposer.queue.size()) })
 	gauge("leasenode_state_bytes", "Size of the state file: all keys and their histories.", func() float64 { return float64(n.cfg.FSM.Bytes()) })
 	gauge("leasenode_event_bytes", "Bytes of events retained for watchers, including applied entries not yet converted to events.", func() float64 { return float64(n.cfg.FSM.EventLog().Bytes()) })
 	gauge("leasenode_log_replay_entries", "Log entries after the newest snapshot, which a restart replays.", func() float64 {

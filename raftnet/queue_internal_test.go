@@ -134,14 +134,14 @@ func TestEntriesShrinkWhenTheyAreSlowToApply(t *testing.T) {
 		{items: 1000, apply: time.Second}:               minEntryItems,
 		{items: 4000, apply: 200 * ms, write: 100 * ms}: maxEntryItems,
 	} {
-		n := &Node{load: newRenewalLoad(1), queue: newProposalQueue(1 << 20)}
-		n.applies.record(cost.apply)
-		n.writes.record(cost.write)
-		n.adaptEntries(cost.items)
-		if err := n.queue.add(callOf(laneName{priorityRenewal, "a"}, 5000, 20)); err != nil {
+		p := &proposer{timings: &timings{}, load: newRenewalLoad(1), queue: newProposalQueue(1 << 20)}
+		p.timings.applies.record(cost.apply)
+		p.timings.writes.record(cost.write)
+		p.adaptEntries(cost.items)
+		if err := p.queue.add(callOf(laneName{priorityRenewal, "a"}, 5000, 20)); err != nil {
 			t.Fatal(err)
 		}
-		if got := len(n.queue.takeBatch(fsm.MaxEntryBytes)); got != want {
+		if got := len(p.queue.takeBatch(fsm.MaxEntryBytes)); got != want {
 			t.Errorf("after %+v: %d items, want %d", cost, got, want)
 		}
 	}
@@ -179,13 +179,13 @@ func TestAWaiterIsForgottenWhenItsGrantOvertakesItsQueuedItem(t *testing.T) {
 }
 
 func TestRenewalsOvertakeTheAcquiresOfWaiters(t *testing.T) {
-	n := &Node{cfg: Config{Tuning: DefaultTuning()}, queue: newProposalQueue(1 << 20)}
+	p := &proposer{replica: &replica{cfg: Config{Tuning: DefaultTuning()}}, queue: newProposalQueue(1 << 20)}
 	waiters, renewal := callOf(laneName{}, 1000, 4000), callOf(laneName{priorityRenewal, "b"}, 1, 40)
 	for i := range waiters.items {
-		n.carryOver = append(n.carryOver, &waiters.items[i])
+		p.carryOver = append(p.carryOver, &waiters.items[i])
 	}
-	_ = n.queue.add(renewal)
-	if items := n.nextItems(); items[0].call != renewal || items[1] != &waiters.items[0] || len(items)+len(n.carryOver) != 1001 {
-		t.Errorf("the renewal is not first, or items are lost: %d and %d", len(items), len(n.carryOver))
+	_ = p.queue.add(renewal)
+	if items := p.nextItems(); items[0].call != renewal || items[1] != &waiters.items[0] || len(items)+len(p.carryOver) != 1001 {
+		t.Errorf("the renewal is not first, or items are lost: %d and %d", len(items), len(p.carryOver))
 	}
 }

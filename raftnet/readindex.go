@@ -13,8 +13,9 @@ import (
 	"github.com/leasenode/leasenode/raftnet/internal/raftcompat"
 )
 
-// pendingReads are the reads that wait until the leadership is confirmed.
-type pendingReads struct {
+// readIndex confirms the leadership for the reads that wait for it.
+type readIndex struct {
+	*replica
 	// wake is signaled when a read is added or leadership changes.
 	wake chan struct{}
 
@@ -22,43 +23,35 @@ type pendingReads struct {
 	waiting []chan error
 }
 
-func newPendingReads() *pendingReads { return &pendingReads{wake: make(chan struct{}, 1)} }
-
-func (rs *pendingReads) add() <-chan error {
+func (r *readIndex) add() <-chan error {
 	done := make(chan error, 1)
-	rs.mu.Lock()
-	rs.waiting = append(rs.waiting, done)
-	rs.mu.Unlock()
-	wakeup.Signal(rs.wake)
+	r.mu.Lock()
+	r.waiting = append(r.waiting, done)
+	r.mu.Unlock()
+	wakeup.Signal(r.wake)
 	return done
 }
 
-func (rs *pendingReads) takeAll() []chan error {
-	rs.mu.Lock()
-	defer rs.mu.Unlock()
-	taken := rs.waiting
-	rs.waiting = nil
+func (r *readIndex) takeAll() []chan error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	taken := r.waiting
+	r.waiting = nil
 	return taken
 }
 
-// ConfirmLeadership verifies that this node was the leader at some point after the call began: a
-// quorum has responded, in this node's opened term, to requests sent since then. Every mutation
-// acknowledged before the call is then applied locally, so a local read is linearizable
-// (ReadIndex). It returns [lease.ErrUnavailable] if this node is not the leader or ctx is done
-// first.
-//
-// One round of heartbeats serves all calls that are waiting when it starts.
-func (n *Node) ConfirmLeadership(ctx context.Context) error {
-	if n.raft.State() != raft.Leader {
-		return n.notLeader()
+// confirm implements [Node.ConfirmLeadership].
+func (r *readIndex) confirm(ctx context.Context) error {
+	if r.raft.State() != raft.Leader {
+		return r.notLeader()
 	}
-	done := n.reads.add()
+	done := r.add()
 	select {
 	case err := <-done:
 		return err
 	case <-ctx.Done():
 		return fmt.Errorf("%w: ReadIndex was not confirmed in time: %w", lease.ErrUnavailable, context.Cause(ctx))
-	case <-n.ctx.Done():
+	case <-r.ctx.Done():
 		return fmt.Errorf("this node is stopping: %w", lease.ErrUnavailable)
 	}
 }
@@ -66,81 +59,71 @@ func (n *Node) ConfirmLeadership(ctx context.Context) error {
 // barrierRecheck is how often a round rechecks leadership while no responses arrive.
 const barrierRecheck = 50 * time.Millisecond
 
-// confirmLoop runs one round after another while reads wait.
-func (n *Node) confirmLoop() {
+// run performs one round after another while reads wait.
+func (r *readIndex) run() {
 	prompt := make(chan struct{}, 1)
-	n.joined.Go(func() { n.heartbeatLoop(prompt) })
+	r.wg.Go(func() { r.heartbeatLoop(prompt) })
 	for {
 		select {
-		case <-n.ctx.Done():
+		case <-r.ctx.Done():
 			return
-		case <-n.reads.wake:
+		case <-r.wake:
 		}
-		taken := n.reads.takeAll()
+		taken := r.takeAll()
 		if len(taken) == 0 {
 			continue
 		}
-		err := n.runBarrier(prompt)
+		err := r.runBarrier(prompt)
 		for _, done := range taken {
 			done <- err
 		}
-		wakeup.Signal(n.reads.wake) // for reads that were added meanwhile
+		wakeup.Signal(r.wake) // for reads that were added meanwhile
 	}
 }
 
 // runBarrier returns nil once a quorum has responded to requests sent after the call.
-func (n *Node) runBarrier(prompt chan struct{}) error {
+func (r *readIndex) runBarrier(prompt chan struct{}) error {
 	timer := time.NewTicker(barrierRecheck)
 	defer timer.Stop()
 	var barrier raftcompat.ReadBarrier
 	for {
-		if n.raft.State() != raft.Leader {
-			return n.notLeader()
+		if r.raft.State() != raft.Leader {
+			return r.notLeader()
 		}
-		l := n.current()
+		l := r.current()
 		switch {
-		case l == nil: // leadershipLoop opens the term and signals reads.wake
-			wakeup.Signal(n.reopenTerm)
+		case l == nil: // leadershipLoop opens the term and signals wake
+			wakeup.Signal(r.reopenTerm)
 		case l.term != barrier.Term: // first pass or new term: only later responses count
-			barrier = n.raft.Acks.Barrier(l.term)
+			barrier = r.raft.Acks.Barrier(l.term)
 			wakeup.Signal(prompt)
 			continue
-		case n.raft.Acks.Confirmed(barrier, raft.ServerID(n.cfg.ID), n.voters()):
-			n.cfg.Metrics.confirmed()
+		case r.raft.Acks.Confirmed(barrier, raft.ServerID(r.cfg.ID), r.voters()):
+			r.cfg.Metrics.confirmed()
 			return nil
 		}
 		select {
-		case <-n.ctx.Done():
-			return n.notLeader()
-		case <-n.raft.Acks.Responded():
-		case <-n.reads.wake:
+		case <-r.ctx.Done():
+			return r.notLeader()
+		case <-r.raft.Acks.Responded():
+		case <-r.wake:
 		case <-timer.C:
 		}
 	}
 }
 
-func (n *Node) voters() []raft.ServerID {
-	var voters []raft.ServerID
-	for _, m := range n.Members() {
-		if m.Voter {
-			voters = append(voters, raft.ServerID(m.ID))
-		}
-	}
-	return voters
-}
-
 // heartbeatLoop triggers immediate heartbeats by calling VerifyLeader, and ignores the result
 // (RW03). Only one call is pending at a time, because raft's heartbeats block when they cannot
 // deliver their result.
-func (n *Node) heartbeatLoop(prompt <-chan struct{}) {
+func (r *readIndex) heartbeatLoop(prompt <-chan struct{}) {
 	for {
 		select {
-		case <-n.ctx.Done():
+		case <-r.ctx.Done():
 			return
 		case <-prompt:
 		}
-		if len(n.Members()) > 1 {
-			_ = n.await(n.ctx, n.raft.VerifyLeader())
+		if len(r.Members()) > 1 {
+			_ = r.await(r.ctx, r.raft.VerifyLeader())
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package raftnet
 
 import (
+	"context"
 	"maps"
 	"slices"
 	"time"
@@ -25,7 +26,10 @@ const (
 // near max-keys or a key quota, those that have been free longest. The state machine makes the final
 // decision, because a key may be used again after it is chosen.
 type retirer struct {
-	node *Node
+	*replica
+	propose func(context.Context, []lease.Mutation) ([]lease.Outcome, error) // [Node.Propose]
+	// clockAdvanced is signaled when a test clock has moved.
+	clockAdvanced chan struct{}
 	// nextSweep is when retire-after-ms is applied next.
 	nextSweep time.Duration
 	// keys is the last known number of keys by prefix. The state machine counts a prefix only from
@@ -33,26 +37,25 @@ type retirer struct {
 	keys map[string]int
 }
 
-func (n *Node) retireLoop() {
-	r := retirer{node: n, keys: map[string]int{}}
+func (r *retirer) run() {
 	for {
 		select {
-		case <-n.ctx.Done():
+		case <-r.ctx.Done():
 			return
-		case <-time.After(n.cfg.Tuning.RetireInterval):
-		case <-n.clockAdvanced:
+		case <-time.After(r.cfg.Tuning.RetireInterval):
+		case <-r.clockAdvanced:
 			r.nextSweep = 0
 		}
-		if _, restoring := n.cfg.FSM.Restoring(); restoring || !n.IsLeader() {
+		if _, restoring := r.cfg.FSM.Restoring(); restoring || !r.IsLeader() {
 			clear(r.keys)
-		} else if err := r.round(); err != nil && n.ctx.Err() == nil {
-			n.cfg.Logger.Warn("failed to retire idle keys; will retry", "error", err)
+		} else if err := r.round(); err != nil && r.ctx.Err() == nil {
+			r.cfg.Logger.Warn("failed to retire idle keys; will retry", "error", err)
 		}
 	}
 }
 
 func (r *retirer) round() error {
-	cfg := &r.node.cfg
+	cfg := &r.cfg
 	settings, ok := cfg.FSM.Settings()
 	if !ok {
 		return nil
@@ -126,8 +129,8 @@ func (r *retirer) retire(q query.Idle, choose func(query.IdleKey) bool) error {
 				keys = append(keys, k.Key)
 			}
 		}
-		for batch := range slices.Chunk(keys, r.node.cfg.Tuning.RetireKeys) {
-			if err := r.propose(batch); err != nil {
+		for batch := range slices.Chunk(keys, r.cfg.Tuning.RetireKeys) {
+			if err := r.retireKeys(batch); err != nil {
 				return err
 			}
 		}
@@ -137,14 +140,13 @@ func (r *retirer) retire(q query.Idle, choose func(query.IdleKey) bool) error {
 
 // scan calls visit with each page of q.
 func (r *retirer) scan(q query.Idle, visit func(query.IdleView) error) error {
-	n := r.node
-	q.MaxExamined = n.cfg.Tuning.RetireExamined
+	q.MaxExamined = r.cfg.Tuning.RetireExamined
 	for {
 		var isLeader bool
-		if q.Now, isLeader = n.Reading(); !isLeader {
-			return n.notLeader()
+		if q.Now, isLeader = r.Reading(); !isLeader {
+			return r.notLeader()
 		}
-		page, err := n.cfg.FSM.Idle(q)
+		page, err := r.cfg.FSM.Idle(q)
 		if err != nil {
 			return err
 		}
@@ -153,18 +155,18 @@ func (r *retirer) scan(q query.Idle, visit func(query.IdleView) error) error {
 		}
 		q.After = page.Next
 		select {
-		case <-n.ctx.Done():
-			return n.ctx.Err()
+		case <-r.ctx.Done():
+			return r.ctx.Err()
 		case <-time.After(retirePause):
 		}
 	}
 }
 
-func (r *retirer) propose(keys []string) error {
-	outcomes, err := r.node.Propose(r.node.ctx, lease.RetireRequest{Keys: keys, Mode: lease.RetireIdle}.Mutations())
+func (r *retirer) retireKeys(keys []string) error {
+	outcomes, err := r.propose(r.ctx, lease.RetireRequest{Keys: keys, Mode: lease.RetireIdle}.Mutations())
 	for _, o := range outcomes {
 		if o.Err == nil && o.Result.Changed {
-			r.node.cfg.Metrics.retired.Inc()
+			r.cfg.Metrics.retired.Inc()
 		}
 		if code := lease.CodeOf(o.Err); code == lease.CodeUnavailable || code == lease.CodeOutcomeUnknown {
 			err = o.Err

@@ -6,41 +6,49 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/leasenode/leasenode/raftnet/internal/failover"
 )
 
 // applyWait is the retry delay when a snapshot has nothing new because the latest entries are not
 // yet applied.
 const applyWait = time.Second
 
-// snapshotLoop takes a snapshot when the log since the last one exceeds a limit in
+// snapshotter decides when to take a snapshot, and how much of the log to retain.
+type snapshotter struct {
+	*replica
+	peers func() map[string]failover.Peer
+}
+
+// run takes a snapshot when the log since the last one exceeds a limit in
 // bytes; raft then truncates the log. raft itself counts only entries (RW06), which can be 512 KiB
 // each.
 //
 // The byte limit grows with the latest snapshot (D. Ongaro, "Consensus: Bridging Theory and
 // Practice", section 5.1.3), so that a large state is not rewritten whenever the log grows a
 // little.
-func (n *Node) snapshotLoop() {
+func (s *snapshotter) run() {
 	for {
-		wait, grown := n.cfg.Tuning.SnapshotInterval, n.raft.Log.Grown()
-		if size := n.cfg.Stores.SnapshotBytes; size != nil && n.raft.SnapshotIndex() > 0 && size() == 0 {
-			n.raft.MarkSnapshotLost()
+		wait, grown := s.cfg.Tuning.SnapshotInterval, s.raft.Log.Grown()
+		if size := s.cfg.Stores.SnapshotBytes; size != nil && s.raft.SnapshotIndex() > 0 && size() == 0 {
+			s.raft.MarkSnapshotLost()
 		}
-		if n.snapshotIsDue() {
-			err := n.raft.TakeSnapshot(n.setTrailingLogs)
+		if s.due() {
+			err := s.raft.TakeSnapshot(s.setTrailingLogs)
 			if err == nil {
 				continue
 			}
 			if errors.Is(err, raft.ErrNothingNewToSnapshot) {
 				wait = min(wait, applyWait)
-			} else if n.ctx.Err() == nil {
-				n.cfg.Logger.Warn("snapshot failed; the log grows until one succeeds", "error", err)
+			} else if s.ctx.Err() == nil {
+				s.cfg.Logger.Warn("snapshot failed; the log grows until one succeeds", "error", err)
 			}
 			grown = nil
 		} else {
-			n.raft.Log.NotifyAt(n.raft.SnapshotIndex(), n.scaleToSnapshot(n.cfg.Tuning.SnapshotBytes))
+			s.raft.Log.NotifyAt(s.raft.SnapshotIndex(), s.scaleToSnapshot(s.cfg.Tuning.SnapshotBytes))
 		}
 		select {
-		case <-n.ctx.Done():
+		case <-s.ctx.Done():
 			return
 		case <-time.After(wait):
 		case <-grown:
@@ -48,17 +56,17 @@ func (n *Node) snapshotLoop() {
 	}
 }
 
-func (n *Node) snapshotIsDue() bool {
-	bytes, _ := n.raft.Log.After(n.raft.SnapshotIndex())
-	return n.raft.SnapshotLost() || bytes >= n.scaleToSnapshot(n.cfg.Tuning.SnapshotBytes)
+func (s *snapshotter) due() bool {
+	bytes, _ := s.raft.Log.After(s.raft.SnapshotIndex())
+	return s.raft.SnapshotLost() || bytes >= s.scaleToSnapshot(s.cfg.Tuning.SnapshotBytes)
 }
 
 // setTrailingLogs sets how many entries raft leaves in the log after the next snapshot, for
 // followers to catch up.
-func (n *Node) setTrailingLogs() error {
-	conf := n.raftConfig()
-	return n.raft.ReloadConfig(raft.ReloadableConfig{
-		TrailingLogs:     n.trailingEntries(),
+func (s *snapshotter) setTrailingLogs() error {
+	conf := s.cfg.raftConfig()
+	return s.raft.ReloadConfig(raft.ReloadableConfig{
+		TrailingLogs:     s.trailingEntries(),
 		SnapshotInterval: conf.SnapshotInterval, SnapshotThreshold: conf.SnapshotThreshold,
 		HeartbeatTimeout: conf.HeartbeatTimeout, ElectionTimeout: conf.ElectionTimeout,
 	})
@@ -69,24 +77,24 @@ const catchUpFactor = 4
 
 // trailingEntries returns the length of the tail. A follower that receives a snapshot lags by what is
 // written in the meantime, and needs another if those entries are deleted.
-func (n *Node) trailingEntries() uint64 {
-	bytes := n.scaleToSnapshot(n.cfg.Tuning.TrailingBytes)
-	usual := n.raft.Log.Tail(bytes)
-	for id, p := range n.detector.Peers() {
-		if n.Elected() && p.Responsive && n.matched(raft.ServerID(id))+usual < n.raft.LastIndex() {
-			return n.raft.Log.Tail(catchUpFactor * bytes)
+func (s *snapshotter) trailingEntries() uint64 {
+	bytes := s.scaleToSnapshot(s.cfg.Tuning.TrailingBytes)
+	usual := s.raft.Log.Tail(bytes)
+	for id, p := range s.peers() {
+		if s.Elected() && p.Responsive && s.matched(raft.ServerID(id))+usual < s.raft.LastIndex() {
+			return s.raft.Log.Tail(catchUpFactor * bytes)
 		}
 	}
 	return usual
 }
 
 // scaleToSnapshot returns a limit in bytes, raised in proportion to the newest snapshot.
-func (n *Node) scaleToSnapshot(limit uint64) uint64 {
-	if n.cfg.Stores.SnapshotBytes == nil {
+func (s *snapshotter) scaleToSnapshot(limit uint64) uint64 {
+	if s.cfg.Stores.SnapshotBytes == nil {
 		return limit
 	}
-	return max(limit, uint64(n.cfg.Tuning.LogRatio*float64(n.cfg.Stores.SnapshotBytes())))
+	return max(limit, uint64(s.cfg.Tuning.LogRatio*float64(s.cfg.Stores.SnapshotBytes())))
 }
 
-// noAutomaticSnapshots keeps raft from taking snapshots itself: snapshotLoop decides when.
+// noAutomaticSnapshots keeps raft from taking snapshots itself: [snapshotter] decides when.
 const noAutomaticSnapshots = math.MaxUint64

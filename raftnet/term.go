@@ -47,7 +47,7 @@ func (n *Node) stepDown() {
 	if l := n.leadership.Swap(nil); l != nil {
 		n.cfg.Logger.Info("lost leadership", "term", l.term)
 	}
-	wakeup.Signal(n.leadershipChanged)
+	wakeup.Signal(n.proposer.leadershipChanged)
 	wakeup.Signal(n.reads.wake)
 }
 
@@ -77,7 +77,7 @@ func (n *Node) openTerm() error {
 	n.leadership.Store(l)
 	n.waits.open(opened.Term)
 	n.cfg.Logger.Info("became leader", "term", opened.Term)
-	wakeup.Signal(n.leadershipChanged)
+	wakeup.Signal(n.proposer.leadershipChanged)
 	wakeup.Signal(n.reads.wake)
 	return nil
 }

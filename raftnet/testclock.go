@@ -59,7 +59,7 @@ func (n *Node) moveClock(l *leadership, to lease.Instant) {
 		return
 	}
 	wakeup.Signal(n.waits.wake)
-	wakeup.Signal(n.clockAdvanced)
+	wakeup.Signal(n.retirer.clockAdvanced)
 }
 
 // stopped returns l with a frozen clock, rounded up to the millisecond precision of the wire format

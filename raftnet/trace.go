@@ -46,18 +46,9 @@ func (f tracedFSM) ApplyBatch(logs []*raft.Log) []any {
 	return results
 }
 
-// stateMachine returns the state machine to which raft applies entries.
-func (n *Node) stateMachine() raft.BatchingFSM {
-	machine := timedFSM{n.cfg.FSM, &n.applies}
-	if n.cfg.Trace == nil {
-		return machine
-	}
-	return tracedFSM{machine}
-}
-
 // traced calls Trace for the items of an entry, and returns the state machine's response
 // without the times.
-func (n *Node) traced(items []*item, result any) any {
+func (p *proposer) traced(items []*item, result any) any {
 	timed, ok := result.(*timedOutcomes)
 	if !ok {
 		return result
@@ -65,9 +56,9 @@ func (n *Node) traced(items []*item, result any) any {
 	for _, it := range items {
 		switch {
 		case it.poll != nil:
-			n.cfg.Trace(it.poll.ctx, timed.times)
+			p.cfg.Trace(it.poll.ctx, timed.times)
 		case it.mutation != nil:
-			n.cfg.Trace(it.call.ctx, timed.times)
+			p.cfg.Trace(it.call.ctx, timed.times)
 		}
 	}
 	return timed.outcomes

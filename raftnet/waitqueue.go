@@ -39,7 +39,7 @@ type waitQueues struct {
 	queue   *proposalQueue
 	nodeCtx context.Context // ends when the node stops
 	metrics *Metrics
-	// count is the number of waiters of all keys. If it is 0, batchLoop skips plan.
+	// count is the number of waiters of all keys. If it is 0, the proposer skips plan.
 	count atomic.Int64
 	// wake is signaled when a deadline may have moved earlier.
 	wake chan struct{}
@@ -274,4 +274,28 @@ func (qs *waitQueues) forgetIfDone(w *waiter) {
 		q.deadline = noDeadline
 		qs.fixDeadline(q)
 	}
+}
+
+// has reports whether key has waiters.
+func (qs *waitQueues) has(key string) bool {
+	qs.mu.Lock()
+	defer qs.mu.Unlock()
+	return qs.keys[key] != nil
+}
+
+func (qs *waitQueues) waiters(req lease.WaitersRequest) lease.WaitersPage {
+	qs.mu.Lock()
+	defer qs.mu.Unlock()
+	q := qs.keys[req.Key]
+	if q == nil {
+		return lease.WaitersPage{}
+	}
+	page := lease.WaitersPage{Total: len(q.order)}
+	now, first := qs.now(), min(req.Skip, len(q.order))
+	for i, w := range q.order[first:min(first+req.PageSize, len(q.order))] {
+		page.Waiters = append(page.Waiters, lease.Waiter{
+			Position: first + i + 1, Owner: w.name.owner, Waited: now - w.since, Absent: w.newest() == nil,
+		})
+	}
+	return page
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // handsOver reports whether the first item ends a lease and the second grants the key to a waiter.
-// The queue must not see the intermediate state, or waitLoop would spend an entry on the next
+// The queue must not see the intermediate state, or run would spend an entry on the next
 // waiter.
 func handsOver(items []*item, outcomes []lease.Outcome) bool {
 	return len(items) > 1 && (items[1].cause == causeRelease || items[1].cause == causeNamed) && outcomes[1].Err == nil
@@ -68,18 +68,18 @@ func (qs *waitQueues) schedule(q *waitQueue) {
 // the cluster clock also runs while the machine is suspended, but timers may not.
 const waitRecheck = 100 * time.Millisecond
 
-// waitLoop tries the first waiter of a key when its lease expires, and removes waiters that have
+// run tries the first waiter of a key when its lease expires, and removes waiters that have
 // stopped polling.
-func (n *Node) waitLoop() {
+func (qs *waitQueues) run() {
 	for {
 		var again <-chan time.Time
-		if wait := n.waits.wakeDue(); wait > 0 {
+		if wait := qs.wakeDue(); wait > 0 {
 			again = time.After(min(wait, waitRecheck))
 		}
 		select {
-		case <-n.ctx.Done():
+		case <-qs.nodeCtx.Done():
 			return
-		case <-n.waits.wake:
+		case <-qs.wake:
 		case <-again:
 		}
 	}

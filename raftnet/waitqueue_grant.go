@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -18,20 +17,6 @@ const (
 	causeExpiry  grantCause = "expiry"
 	causeNamed   grantCause = "named"
 )
-
-// ReleaseTo commits a release, and grants the key to the owner named by to in the same entry,
-// ahead of the other waiters. If that owner does not wait for the key, it returns a
-// [*lease.NotWaitingError], and nothing was done. Otherwise it returns what [Node.Propose]
-// does for one mutation.
-func (n *Node) ReleaseTo(ctx context.Context, m lease.Mutation, to string) (lease.Result, error) {
-	c := newCall(ctx, [][]byte{fsm.EncodeMutation(m)})
-	c.items[0].mutation, c.items[0].to = &m, to
-	outcomes, err := n.propose(ctx, c)
-	if err != nil {
-		return lease.Result{}, err
-	}
-	return outcomes[0].Result, outcomes[0].Err
-}
 
 // enqueue queues c, and marks the waiters whose grants its caller could observe.
 func (qs *waitQueues) enqueue(c *call) error {

@@ -2,7 +2,6 @@ package raftnet
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -28,60 +27,6 @@ type poll struct {
 	completed bool
 	outcome   lease.Outcome // set before done is closed
 	done      chan struct{}
-}
-
-// Wait commits an acquire. While the key is held, the acquire stays in the key's wait queue for up
-// to lp.Wait. The result is that of [Node.Propose] for one mutation. If the poll times out, or is
-// replaced by a newer poll with the same request ID, the [*lease.HeldError] includes the queue
-// position.
-//
-// Polls are ordered by Waited, then by arrival. An older poll that arrives late also waits, and
-// takes over if the newer one finishes first. When this node loses leadership or its quorum, polls
-// that are not in an entry fail with [lease.ErrUnavailable]. Too many waiters, or too many polls
-// per attempt, cause a [*lease.ExhaustedError].
-//
-// When ctx is done, the attempt leaves the queue immediately, unless it has another poll or this
-// one was replaced. A grant that races with the cancellation is released.
-func (n *Node) Wait(ctx context.Context, lp lease.Poll) (lease.Result, error) {
-	if !n.IsLeader() {
-		return lease.Result{}, n.notLeader()
-	}
-	quorumLost := *n.quorumLost.Load()
-	select {
-	case <-quorumLost:
-		return lease.Result{}, n.noQuorum()
-	default:
-	}
-	if err := n.admit(ctx, lp.Mutation.Key); err != nil {
-		return lease.Result{}, err
-	}
-	p, err := n.waits.join(ctx, lp)
-	if err != nil {
-		return lease.Result{}, err
-	}
-	timer := time.NewTimer(waitWithin(ctx, lp.Wait))
-	defer timer.Stop()
-	outcome := func() lease.Outcome {
-		for {
-			select {
-			case <-p.done:
-				if _, held := errors.AsType[*lease.HeldError](p.outcome.Err); held && quorumLost == nil {
-					return lease.Outcome{Err: n.noQuorum()} // the key may be free at a successor
-				}
-				return p.outcome
-			case <-quorumLost:
-				quorumLost = nil
-				n.waits.pollExpired(p)
-			case <-timer.C:
-				n.waits.pollExpired(p)
-			case <-ctx.Done():
-				return n.waits.pollCanceled(p, context.Cause(ctx))
-			case <-n.ctx.Done():
-				return n.waits.pollCanceled(p, errors.New("this node is stopping"))
-			}
-		}
-	}()
-	return outcome.Result, outcome.Err
 }
 
 // waitWithin returns how long a poll can wait so that its caller still receives the response

@@ -152,7 +152,7 @@ inline retireOther() {
   raiseBase(1); hasOther = false; result = Written
 }
 
-/* The leader stamps an entry, and it is applied (raftnet/propose.go). The result depends only on
+/* The leader stamps an entry, and it is applied (raftnet/proposer.go). The result depends only on
  * the stamp and the log order, so a slow commit is a slow response, and a lost entry a lost request. */
 inline commit() {
   if :: rule(StampAfterArrival) || step == Stray -> advance(ahead) :: else fi;

@@ -62,7 +62,7 @@
     (ite (does i open) (<= 0.0 (- (clock j) (now i)) (ite (on late-anchor) 0.0 (time i)))
       (= (clock j) (ite (does i restore) (now j) (clock i)))))
 
-    ; raftnet/propose.go. The reading of a deposed leader is arbitrary.
+    ; raftnet/proposer.go. The reading of a deposed leader is arbitrary.
     (=> (does i send) (= (attempt i) unsent))
     (ite (does i stamp)
       (and (= (attempt i) sent) (= (stamp-term j) (entry-term i))

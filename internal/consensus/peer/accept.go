@@ -22,7 +22,7 @@ func (p *Port) acceptLoop() {
 			case <-time.After(100 * time.Millisecond):
 			}
 		default:
-			p.joined.Go(func() { p.serveConn(conn) })
+			p.wg.Go(func() { p.serveConn(conn) })
 		}
 	}
 }
@@ -61,7 +61,7 @@ func (p *Port) respond(conn net.Conn) (Handshake, error) {
 		// It may be a client of the same CA, which must not learn the membership.
 		return handshake, errors.Join(rejected, writeHandshake(conn, Handshake{ID: p.cfg.Identity.ID, Rejection: rejected.Reason}))
 	}
-	err = p.admit(handshake)
+	err = p.verifyCaller(handshake)
 	if err == nil && handshake.Purpose == PurposeRaft {
 		p.sources.record(handshake.ID, conn.RemoteAddr())
 	}

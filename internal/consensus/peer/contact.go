@@ -18,8 +18,8 @@ const contactInterval = time.Second
 func (p *Port) Contact(ctx context.Context) error {
 	c := &contacts{port: p, reported: map[string]uint64{}, busy: map[string]bool{}}
 	c.contactAll(ctx)
-	c.joined.Wait()
-	p.joined.Go(c.loop)
+	c.wg.Wait()
+	p.wg.Go(c.loop)
 	return p.cfg.Identity.Usable()
 }
 
@@ -35,8 +35,8 @@ func (p *Port) Committed() (committed uint64) {
 
 // contacts keeps the members informed. An unreachable one does not delay the others.
 type contacts struct {
-	port   *Port
-	joined sync.WaitGroup
+	port *Port
+	wg   sync.WaitGroup
 
 	mu sync.Mutex
 	// reported is the progress that each member has received from this process, by raft ID.
@@ -47,7 +47,7 @@ type contacts struct {
 
 func (c *contacts) loop() {
 	p := c.port
-	defer c.joined.Wait()
+	defer c.wg.Wait()
 	for p.ctx.Err() == nil {
 		select {
 		case <-p.ctx.Done(): // persist the members' latest reports
@@ -93,7 +93,7 @@ func (c *contacts) startLocked(target string, exchange func()) {
 		return
 	}
 	c.busy[target] = true
-	c.joined.Go(func() {
+	c.wg.Go(func() {
 		exchange()
 		c.mu.Lock()
 		defer c.mu.Unlock()

@@ -49,14 +49,14 @@ type PortConfig struct {
 }
 
 // Port multiplexes all peer connections over one TCP port, so that a network fault affects all or
-// none of them. Each side of a connection admits the other according to the membership in its own
+// none of them. Each side of a connection accepts the other according to the membership in its own
 // identity file, and adopts a newer membership sent by a member. Nodes are addressed by raft ID;
 // see [Membership.ServerID]. It is safe for concurrent use.
 type Port struct {
 	cfg       PortConfig
 	ctx       context.Context
 	stop      context.CancelFunc
-	joined    sync.WaitGroup
+	wg        sync.WaitGroup
 	listeners map[Purpose]*muxListener
 	// sources tracks the hosts that raft connections come from.
 	sources *sourceHosts
@@ -88,11 +88,11 @@ func OpenPort(cfg PortConfig) *Port {
 	for _, purpose := range []Purpose{PurposeRaft, PurposeCall, PurposePing} {
 		p.listeners[purpose] = newMuxListener(cfg.Listener.Addr())
 	}
-	p.joined.Go(p.acceptLoop)
+	p.wg.Go(p.acceptLoop)
 	return p
 }
 
-// Serve admits the connections of members.
+// Serve accepts the connections of members.
 func (p *Port) Serve(m Membership) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -152,7 +152,7 @@ func (p *Port) Close() error {
 		_ = conn.Close()
 	}
 	p.mu.Unlock()
-	p.joined.Wait()
+	p.wg.Wait()
 	return err
 }
 

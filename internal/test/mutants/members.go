@@ -8,12 +8,12 @@ func members() []Mutant {
 	return []Mutant{
 		{
 			Name: "membership-not-adopted", Rule: "a newer membership in a handshake is adopted",
-			Edits: []Edit{{"internal/consensus/peer/admission.go", "if !p.membership().precedes(m) {", "if true {"}},
+			Edits: []Edit{{"internal/consensus/peer/verify.go", "if !p.membership().precedes(m) {", "if true {"}},
 			Test:  "TestARemovedNodeComesBack",
 		},
 		{
 			Name: "membership-not-stored", Rule: "a membership is on the disk before it is used",
-			Edits: []Edit{{"internal/consensus/peer/admission.go", "err := p.cfg.Identity.update(m);", "err := error(nil);"}},
+			Edits: []Edit{{"internal/consensus/peer/verify.go", "err := p.cfg.Identity.update(m);", "err := error(nil);"}},
 			Test:  "TestARemovedNodeComesBack",
 		},
 		{
@@ -28,12 +28,12 @@ func members() []Mutant {
 		},
 		{
 			Name: "learners-confirm-reads", Rule: "only voters confirm a read",
-			Edits: []Edit{{"raftnet/readindex.go", "if m.Voter {", "if true {"}},
+			Edits: []Edit{{"raftnet/replica.go", "if m.Voter {", "if true {"}},
 			Test:  "TestLearnersConfirmNoRead",
 		},
 		{
 			Name: "committed-voters-confirm-reads", Rule: "the voters of the latest configuration confirm a read, committed or not",
-			Edits: []Edit{{"raftnet/readindex.go", "for _, m := range n.Members() {\n\t\tif m.Voter {", "_, c := n.raft.Committed.Get()\n\tfor _, m := range c.Servers {\n\t\tif m.Suffrage == raft.Voter {"}},
+			Edits: []Edit{{"raftnet/replica.go", "for _, m := range r.Members() {\n\t\tif m.Voter {", "_, c := r.raft.Committed.Get()\n\tfor _, m := range c.Servers {\n\t\tif m.Suffrage == raft.Voter {"}},
 			Test:  "TestAPromotionThatIsNotCommitted",
 		},
 	}
@@ -44,12 +44,12 @@ func versions() []Mutant {
 	return []Mutant{
 		{
 			Name: "newer-entries-accepted", Rule: "operations that need a newer entry version are rejected",
-			Edits:   []Edit{{"raftnet/settings.go", "settings.EntryVersion >= version {", "settings.EntryVersion > 0 {"}},
+			Edits:   []Edit{{"raftnet/replica.go", "settings.EntryVersion >= version {", "settings.EntryVersion > 0 {"}},
 			Package: "./raftnet", Test: "TestUnsupportedOperationIsRejected",
 		},
 		{
 			Name: "version-raised-without-learners", Rule: "the entry version is raised only when learners support it too",
-			Edits: []Edit{{"internal/consensus/peer/admission.go", "lowest = min(lowest, p.supportedLocked(m))", "if !m.Learner {\n\t\t\tlowest = min(lowest, p.supportedLocked(m))\n\t\t}"}},
+			Edits: []Edit{{"internal/consensus/peer/verify.go", "lowest = min(lowest, p.supportedLocked(m))", "if !m.Learner {\n\t\t\tlowest = min(lowest, p.supportedLocked(m))\n\t\t}"}},
 			Test:  "TestALearnerWithAnEarlierProgram",
 		},
 		{

@@ -82,7 +82,7 @@ func operators() []Mutant {
 		},
 		{
 			Name: "restore-with-stale-clock", Rule: "the time before a restore does not count toward its hold-off",
-			Edits:   []Edit{{"raftnet/restore.go", "stamp := fsm.Stamp{Reading: l.reading(n.cfg.Clock.Monotonic()),", "stale, _ := n.cfg.FSM.Clock()\n\tstamp := fsm.Stamp{Reading: stale,"}},
+			Edits:   []Edit{{"raftnet/requests.go", "stamp := fsm.Stamp{Reading: l.reading(n.cfg.Clock.Monotonic()),", "stale, _ := n.cfg.FSM.Clock()\n\tstamp := fsm.Stamp{Reading: stale,"}},
 			Package: "./raftnet", Test: "TestHoldOffStartsWhenTheRestoreEnds",
 		},
 		{

@@ -37,7 +37,7 @@ func rarePaths() []Mutant {
 		},
 		{
 			Name: "leader-need-not-commit", Rule: "a leader that responds to pings but commits nothing is replaced",
-			Edits: []Edit{{"raftnet/health.go", "committing = n.commitWait.at(n.Term(), committed)", ""}},
+			Edits: []Edit{{"raftnet/health.go", "committing = m.commitWait.at(m.Term(), committed)", ""}},
 			Test:  Seeds, Check: "progress",
 		},
 		{

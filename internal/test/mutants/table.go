@@ -59,7 +59,7 @@ func rules() []Mutant {
 func leaders() []Mutant {
 	const (
 		lead    = "raftnet/term.go"
-		propose = "raftnet/propose.go"
+		propose = "raftnet/proposer.go"
 		acks    = "raftnet/internal/raftcompat/acks.go"
 	)
 	return []Mutant{
@@ -75,10 +75,10 @@ func leaders() []Mutant {
 			Name: "batch-stamped-when-it-opens", Rule: "the reading is taken after the last mutation has joined",
 			Edits: []Edit{
 				{propose, "\tvar linger <-chan time.Time\n", "\tvar linger <-chan time.Time\n\tvar opened time.Duration\n"},
-				{propose, "\t\t\tif !n.mayPipeline() {\n", "\t\t\tif opened == 0 {\n\t\t\t\topened = n.cfg.Clock.Monotonic()\n\t\t\t}\n\t\t\tif !n.mayPipeline() {\n"},
-				{propose, "\t\t\tn.proposeEntry()\n", "\t\t\tn.proposeEntry(opened)\n\t\t\topened = 0\n"},
-				{propose, "func (n *Node) proposeEntry() {", "func (n *Node) proposeEntry(opened time.Duration) {"},
-				{propose, "l.reading(n.cfg.Clock.Monotonic()), Term", "l.reading(opened), Term"},
+				{propose, "\t\t\tif !p.mayPipeline() {\n", "\t\t\tif opened == 0 {\n\t\t\t\topened = p.cfg.Clock.Monotonic()\n\t\t\t}\n\t\t\tif !p.mayPipeline() {\n"},
+				{propose, "\t\t\tp.proposeEntry()\n", "\t\t\tp.proposeEntry(opened)\n\t\t\topened = 0\n"},
+				{propose, "func (p *proposer) proposeEntry() {", "func (p *proposer) proposeEntry(opened time.Duration) {"},
+				{propose, "l.reading(p.cfg.Clock.Monotonic()), Term", "l.reading(opened), Term"},
 			},
 			Test: "TestABatchThatWaits",
 		},
@@ -94,7 +94,7 @@ func leaders() []Mutant {
 		},
 		{
 			Name: "verify-leader-confirms", Rule: "raft's VerifyLeader does not prove leadership",
-			Edits: []Edit{{"raftnet/readindex.go", "err := n.runBarrier(prompt)", "err := n.await(n.ctx, n.raft.VerifyLeader())"}},
+			Edits: []Edit{{"raftnet/readindex.go", "err := r.runBarrier(prompt)", "err := r.await(r.ctx, r.raft.VerifyLeader())"}},
 			Test:  "TestADeposedLeaderIsAskedToVerify",
 		},
 		{
@@ -108,7 +108,7 @@ func leaders() []Mutant {
 // identities are mutants of node identity.
 func identities() []Mutant {
 	const (
-		admission  = "internal/consensus/peer/admission.go"
+		verify     = "internal/consensus/peer/verify.go"
 		bootstrap  = "internal/consensus/peer/bootstrap.go"
 		membership = "internal/consensus/peer/membership.go"
 	)
@@ -118,7 +118,7 @@ func identities() []Mutant {
 			Edits: []Edit{
 				{membership, "ok && initial.Incarnation == incarnation {", "ok && initial.Incarnation != \"\" {"},
 				{membership, "return ok && member.Incarnation == incarnation", "return ok && member.Incarnation != \"\""},
-				{admission, "case h.Incarnation != member.Incarnation:", "case false && h.Incarnation != member.Incarnation:"},
+				{verify, "case h.Incarnation != member.Incarnation:", "case false && h.Incarnation != member.Incarnation:"},
 				{bootstrap, "&& own.Incarnation == b.identity.Incarnation:", "&& own.Incarnation != \"\":"},
 				{"internal/consensus/peer/rollback.go", "case h.StartCount < seen.StartCount:", "case true:\n\t\treturn \"\"\n\tcase false:"},
 			},
@@ -133,7 +133,7 @@ func identities() []Mutant {
 		},
 		{
 			Name: "replaced-node-votes-for-its-name", Rule: "a replacement node has a new raft ID",
-			Edits: []Edit{{admission, "if m := p.membership(); m.Exists() && m.ServerID(h.ID, h.Incarnation) != id {", "if false {"}},
+			Edits: []Edit{{verify, "if m := p.membership(); m.Exists() && m.ServerID(h.ID, h.Incarnation) != id {", "if false {"}},
 			Test:  "TestReplacedNodesDoNotVoteForTheirNames",
 		},
 	}

@@ -82,8 +82,8 @@ const (
 // Detector pings the members, and campaigns when a quorum has no working leader. It is safe for
 // concurrent use.
 type Detector struct {
-	cfg    Config
-	joined sync.WaitGroup
+	cfg Config
+	wg  sync.WaitGroup
 	// changed wakes Run; campaign and probe wake actLoop.
 	changed, campaign, probe chan struct{}
 
@@ -115,13 +115,13 @@ func New(cfg Config) *Detector {
 
 // Run runs the detector until ctx is done, and returns when all its goroutines have exited.
 func (d *Detector) Run(ctx context.Context) {
-	defer d.joined.Wait()
+	defer d.wg.Wait()
 	defer d.cfg.Peers.Close()
 	d.mu.Lock()
 	d.verdict.term = d.cfg.Node.Status().Term // the term at startup is not a new election
 	d.mu.Unlock()
-	d.joined.Go(func() { d.acceptLoop(ctx) })
-	d.joined.Go(func() { d.actLoop(ctx) })
+	d.wg.Go(func() { d.acceptLoop(ctx) })
+	d.wg.Go(func() { d.actLoop(ctx) })
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for due := time.Now(); ; timer.Reset(time.Until(due)) {
@@ -203,7 +203,7 @@ func (d *Detector) updateLinksLocked(ctx context.Context, members []raft.Server)
 			ctx, stop := context.WithCancel(ctx)
 			l := &link{id: id, due: make(chan struct{}, 1), stop: stop}
 			d.links[id] = l
-			d.joined.Go(func() { d.pingLoop(ctx, l) })
+			d.wg.Go(func() { d.pingLoop(ctx, l) })
 		}
 	}
 }

@@ -175,7 +175,7 @@ func (d *Detector) acceptLoop(ctx context.Context) {
 		if err != nil {
 			return
 		}
-		d.joined.Go(func() {
+		d.wg.Go(func() {
 			defer conn.Close()
 			defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
 			for ping, out := make([]byte, 1), json.NewEncoder(conn); ; {

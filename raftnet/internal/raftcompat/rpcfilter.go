@@ -18,7 +18,7 @@ type rpcFilter struct {
 
 	stop    chan struct{}
 	closing sync.Once
-	joined  sync.WaitGroup
+	wg      sync.WaitGroup
 }
 
 // injectAttempts limits how often an injection starts over because another request came in.
@@ -33,7 +33,7 @@ func newRPCFilter(t Transport) *rpcFilter {
 // own goroutine.
 func (f *rpcFilter) start(rewrite func(request any) any, receive func(raft.RPC, *raft.InstallSnapshotRequest)) {
 	f.rewrite, f.receive = rewrite, receive
-	f.joined.Go(f.pumpLoop)
+	f.wg.Go(f.pumpLoop)
 }
 
 // Consumer implements raft.Transport.
@@ -45,7 +45,7 @@ func (f *rpcFilter) halt() { f.closing.Do(func() { close(f.stop) }) }
 // Close stops the filter and closes the transport. It is idempotent.
 func (f *rpcFilter) Close() error {
 	f.halt()
-	defer f.joined.Wait() // closing the transport ends the transfers of snapshots
+	defer f.wg.Wait() // closing the transport ends the transfers of snapshots
 	return f.Transport.Close()
 }
 
@@ -93,7 +93,7 @@ func (f *rpcFilter) pumpLoop() {
 
 func (f *rpcFilter) forward(rpc raft.RPC) {
 	if request, ok := rpc.Command.(*raft.InstallSnapshotRequest); ok {
-		f.joined.Go(func() { f.receive(rpc, request) })
+		f.wg.Go(func() { f.receive(rpc, request) })
 		return
 	}
 	rpc.Command = f.rewrite(rpc.Command)

@@ -119,7 +119,7 @@ func TestACopyOfARunningNodeIsProvedOutdated(t *testing.T) {
 	must(t, offlinePort(t, copied, "n2").cfg.Identity.checkpoint(30))
 	outdated := offlinePort(t, copied, "n2")
 	if witness.authenticate(outdated.newHandshake(PurposeRaft)) == nil {
-		t.Error("the witness admits the copy")
+		t.Error("the witness accepts the copy")
 	}
 	proved := outdated.authenticate(witness.newHandshake(PurposeRaft))
 	restarted := offlinePort(t, copied, "n2").authenticate(witness.newHandshake(PurposeRaft))
@@ -149,16 +149,16 @@ func TestARolledBackNodeRejectsPeersWhileItsDiskIsSlow(t *testing.T) {
 	plain, proof := n1.newHandshake(PurposeRaft), n1.newHandshake(PurposeRaft)
 	proof.LastStarts = map[string]LastStart{"n2": {StartCount: 9}}
 	must(t, n2.authenticate(plain))
-	var joined sync.WaitGroup
-	defer joined.Wait()
+	var wg sync.WaitGroup
+	defer wg.Wait()
 	local, remote := net.Pipe()
-	joined.Go(func() { n2.listeners[PurposeRaft].deliver("n1", local) })
+	wg.Go(func() { n2.listeners[PurposeRaft].deliver("n1", local) })
 	_, err := n2.Listener(PurposeRaft).Accept()
 	must(t, err)
 
 	n2.cfg.Identity.writing.Lock() // a checkpoint waits for the disk
 	defer n2.cfg.Identity.writing.Unlock()
-	joined.Go(func() { _ = n2.authenticate(proof) })
+	wg.Go(func() { _ = n2.authenticate(proof) })
 	_, _ = remote.Read(make([]byte, 1)) // until n2 closes the connection
 	if n2.authenticate(plain) == nil {
 		t.Error("the peer can reconnect")
@@ -214,7 +214,7 @@ func TestDiscoveryIgnoresDuplicateOfRunningMember(t *testing.T) {
 	n1.cfg.Dial = func(_ context.Context, addr string) (net.Conn, error) {
 		local, remote := net.Pipe()
 		// remote stays open: unlike TCP, a pipe rejects SetDeadline once its other end is closed.
-		n1.joined.Go(func() { _, _ = ports[addr].respond(remote) })
+		n1.wg.Go(func() { _, _ = ports[addr].respond(remote) })
 		return local, nil
 	}
 	n1.cfg.Timeout = time.Minute
@@ -279,7 +279,7 @@ func TestRollbackEvidenceOutlastsRestartLoop(t *testing.T) {
 	must(t, outdated.cfg.Identity.checkpoint(30)) // while the witness was unreachable
 	for restarts := range 2 * maxMarks {
 		if witness.authenticate(outdated.newHandshake(PurposeProbe)) == nil {
-			t.Fatalf("the witness admits the copy after %d restarts", restarts)
+			t.Fatalf("the witness accepts the copy after %d restarts", restarts)
 		}
 		outdated.cfg.Identity.recordStart()
 	}

@@ -13,8 +13,8 @@ const (
 	duplicateProcess = "another process is running at its address with the same data directory or a copy"
 )
 
-// admit returns an error if a connection from another node is rejected.
-func (p *Port) admit(h Handshake) error {
+// verifyCaller returns an error if a connection from another node is rejected.
+func (p *Port) verifyCaller(h Handshake) error {
 	switch {
 	case h.Purpose == PurposeIdentify:
 		return nil
@@ -142,7 +142,7 @@ func rejectReason(h Handshake, members Membership, seen LastStart) string {
 	}
 }
 
-// membership returns the membership by which this node admits others. It is empty until
+// membership returns the membership by which this node accepts others. It is empty until
 // [Port.Serve] is called.
 func (p *Port) membership() Membership {
 	p.mu.Lock()
@@ -162,7 +162,7 @@ func (p *Port) adopt(m *Membership) error {
 	return p.SetMembership(*m)
 }
 
-// SetMembership makes the port admit nodes by m, a committed membership, if it is newer than the
+// SetMembership makes the port verify nodes by m, a committed membership, if it is newer than the
 // current one. m is stored durably before it is used or sent to others. Connections of nodes that
 // are no longer members are closed. If this node is no longer a member, [PortConfig.Expelled] is
 // called.

@@ -1,0 +1,179 @@
+package raftnet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/leasenode/leasenode/internal/consensus/peer"
+	"github.com/leasenode/leasenode/raftnet/internal/failover"
+)
+
+// transferPoll is how often the progress of a transfer is checked.
+const transferPoll = 2 * time.Millisecond
+
+// errMayBeElected means that a transfer timed out but may still complete, because TimeoutNow cannot
+// be revoked.
+var errMayBeElected = errors.New("was sent a request to campaign and may still be elected")
+
+// leaderTransfer moves the leadership to another voter: on request, at shutdown, or because this
+// node's disk is slow.
+type leaderTransfer struct {
+	*replica
+	monitor  *monitor
+	proposer *proposer
+	changing chan struct{} // shared with [membership]
+}
+
+// transferTo transfers leadership to a voter and returns once this node has stepped down. Proposals
+// are paused so that the voter can catch up. Queued requests fail as unavailable when the leader
+// changes, or are proposed if it does not change within roundTimeout. raft's own transfer is not
+// used: if interrupted, it can leave a leader that rejects every entry (RW26).
+//
+// The errors carry no code, because their meaning depends on the caller's request.
+func (t *leaderTransfer) transferTo(ctx context.Context, id raft.ServerID) error {
+	if id == "" {
+		return errors.New("no other voter can take over leadership")
+	}
+	name := peer.NodeName(string(id))
+	ctx, cancel := context.WithTimeout(ctx, t.monitor.roundTimeout(id))
+	defer cancel()
+	t.proposer.pause()
+	defer t.proposer.resume()
+	if !t.pollUntil(ctx, transferPoll, func() bool {
+		return t.proposer.idle() && t.matched(id) >= t.raft.LastIndex() || t.raft.State() != raft.Leader
+	}) {
+		return fmt.Errorf("cannot transfer leadership to %q: it did not catch up in time", name)
+	}
+	if t.raft.State() != raft.Leader {
+		return fmt.Errorf("lost leadership before the transfer to %q", name) // TimeoutNow would depose the successor
+	}
+	header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(t.cfg.ID), Addr: t.cfg.Transport.EncodePeer(raft.ServerID(t.cfg.ID), t.cfg.Transport.LocalAddr())}
+	if err := t.await(ctx, futureFunc(func() error {
+		return t.cfg.Transport.TimeoutNow(id, raft.ServerAddress(id), &raft.TimeoutNowRequest{RPCHeader: header}, &raft.TimeoutNowResponse{})
+	})); err != nil {
+		return fmt.Errorf("%q %w (%w)", name, errMayBeElected, err)
+	}
+	if !t.pollUntil(ctx, transferPoll, func() bool { return t.raft.State() != raft.Leader }) {
+		return fmt.Errorf("%q %w", name, errMayBeElected)
+	}
+	t.cfg.Logger.Info("transferred leadership", "to", name)
+	return nil
+}
+
+// futureFunc adapts a blocking call to raft.Future.
+type futureFunc func() error
+
+func (f futureFunc) Error() error { return f() }
+
+// resign transfers the leadership if this node is the leader and not the only
+// member.
+func (t *leaderTransfer) resign() {
+	if t.raft.State() != raft.Leader || len(t.Members()) == 1 {
+		return
+	}
+	if err := t.transferTo(t.ctx, t.bestFollower()); err != nil {
+		t.cfg.Logger.Warn("leadership transfer failed; the remaining nodes will hold an election", "error", err)
+	}
+}
+
+// bestFollower returns the voter with the most complete log among those that could lead, or "" if there is none.
+func (t *leaderTransfer) bestFollower() raft.ServerID {
+	var best raft.ServerID
+	highest, peers := uint64(0), t.monitor.detector.Peers()
+	for _, id := range t.voters() {
+		p := peers[string(id)]
+		if matched := t.matched(id); p.Responsive && p.Electable && matched >= highest {
+			best, highest = id, matched
+		}
+	}
+	return best
+}
+
+const (
+	slowLeaderPoll = 200 * time.Millisecond
+	// A voter is clearly healthier if its disk is diskFactor times as fast, by a margin. Slow links
+	// are no reason, because leadership itself loads them.
+	diskFactor = 3
+	diskMargin = 5 * time.Millisecond
+	// The advantage must last for advantageSilences times Tuning.MinSilence, and for advantageWrites
+	// leader writes.
+	advantageSilences = 10
+	advantageWrites   = 2
+	// transferBackoff is the minimum time between transfers by one node. It limits flapping if
+	// leadership itself causes the slowness.
+	transferBackoff = 30 * time.Second
+)
+
+// advantage records when a voter became clearly healthier than this leader.
+type advantage struct {
+	since  time.Time
+	writes int    // the leader's write count at that time
+	index  uint64 // the leader's last index at that time
+}
+
+// slowLeaderLoop transfers the leadership while this node's disk is slow and a voter's is not. A leader
+// that is too stalled for that is deposed by its followers: see package failover.
+func (t *leaderTransfer) slowLeaderLoop() {
+	var advantages map[string]advantage
+	var attemptedAt time.Time
+	t.pollUntil(t.ctx, slowLeaderPoll, func() bool {
+		advantages = t.healthierVoters(advantages)
+		for id, a := range advantages {
+			lasting := time.Since(a.since) >= advantageSilences*t.cfg.Tuning.MinSilence && t.monitor.writes.recent().Count() >= a.writes+advantageWrites
+			if lasting && t.matched(raft.ServerID(id)) > a.index && time.Since(attemptedAt) >= transferBackoff {
+				t.yieldTo(id)
+				attemptedAt = time.Now()
+			}
+		}
+		return false
+	})
+}
+
+// healthierVoters returns the voters that are clearly healthier now, given those of the previous check.
+func (t *leaderTransfer) healthierVoters(previous map[string]advantage) map[string]advantage {
+	if !t.IsLeader() {
+		return nil
+	}
+	writes := t.monitor.writes.recent()
+	current := map[string]advantage{}
+	for id, p := range t.monitor.detector.Peers() {
+		// When all disks become slow, the leader writes first. Its fastest write errs on the side of staying.
+		if !clearlyHealthier(p, writes.Min()) {
+			continue
+		}
+		a, ok := previous[id]
+		if !ok {
+			a = advantage{since: time.Now(), writes: writes.Count(), index: t.raft.LastIndex()}
+		}
+		current[id] = a
+	}
+	return current
+}
+
+func clearlyHealthier(p failover.Peer, ownWrite time.Duration) bool {
+	// The round trip to the peer includes this node's scheduling delay, which also inflates its writes.
+	return p.Responsive && p.Electable && ownWrite > diskFactor*(p.WriteLatency+max(p.RoundTrip, p.QuorumRoundTrip))+diskMargin
+}
+
+func (t *leaderTransfer) yieldTo(id string) {
+	select {
+	case t.changing <- struct{}{}:
+		defer func() { <-t.changing }()
+	case <-t.ctx.Done():
+		return
+	}
+	own, other := t.monitor.detector.Report(), t.monitor.detector.Peers()[id]
+	if !own.IsLeader || !other.Electable { // after a membership change
+		return
+	}
+	t.cfg.Metrics.failoverEvent(transferStarted)
+	t.cfg.Logger.Warn("leader is slow; transferring leadership to a healthier voter", "to", peer.NodeName(id),
+		"write_latency", own.WriteLatency, "peer_write_latency", other.WriteLatency)
+	if err := t.transferTo(t.ctx, raft.ServerID(id)); err != nil {
+		t.cfg.Logger.Warn("leadership transfer failed", "error", err)
+	}
+}

@@ -1,0 +1,299 @@
+package raftnet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/raftnet/internal/failover"
+)
+
+// inFlightEntries is how many entries can be in flight at once. An entry costs each node as
+// much as tens of mutations, so few large entries are better than many small ones. A second
+// entry is therefore pipelined only if its batch is at least as large as the first one's; a
+// smaller batch is merged with the mutations that arrive next.
+const inFlightEntries = 2
+
+// proposer batches queued mutations into log entries, and pipelines the entries.
+type proposer struct {
+	*replica
+	queue   *proposalQueue
+	waits   *waitQueues
+	load    *renewalLoad
+	timings *timings
+
+	// inFlight counts entries with unresolved futures. entryDone is signaled when one is written or
+	// resolved.
+	inFlight          atomic.Int32
+	entryDone         chan struct{}
+	leadershipChanged chan struct{}
+	paused            atomic.Bool
+	// disputed is the index given to [Node.SetDisputed].
+	disputed atomic.Uint64
+
+	// The remaining fields belong to the goroutine of run.
+	carryOver     []*item   // planned items that did not fit into the latest entry
+	entries       uint64    // the number of the latest entry
+	lastBatchSize int       // its items
+	proposedAt    time.Time // its time
+}
+
+func newProposer(r *replica, queue *proposalQueue, waits *waitQueues, load *renewalLoad, t *timings) *proposer {
+	return &proposer{
+		replica: r, queue: queue, waits: waits, load: load, timings: t,
+		entryDone: make(chan struct{}, 1), leadershipChanged: make(chan struct{}, 1),
+	}
+}
+
+// tick commits an entry with the leader's clock and no mutation.
+func (p *proposer) tick(ctx context.Context) error {
+	outcomes, err := p.propose(ctx, newCall(ctx, [][]byte{nil}))
+	if err != nil {
+		return err
+	}
+	return outcomes[0].Err
+}
+
+func (p *proposer) propose(ctx context.Context, c *call) ([]lease.Outcome, error) {
+	if len(c.items) == 0 {
+		return nil, nil
+	}
+	if p.raft.State() != raft.Leader {
+		return nil, p.notLeader()
+	}
+	if err := p.waits.enqueue(c); err != nil {
+		return nil, err
+	}
+	select {
+	case <-c.done:
+		return c.outcomes, nil
+	case <-ctx.Done():
+		return c.abandon(context.Cause(ctx)), nil
+	case <-p.ctx.Done():
+		return c.abandon(errors.New("this node is stopping")), nil
+	}
+}
+
+// run packs the queued mutations into entries and proposes them.
+func (p *proposer) run() {
+	var linger <-chan time.Time
+	for {
+		select {
+		case <-p.ctx.Done():
+			return
+		case <-p.queue.added:
+		case <-p.entryDone:
+		case <-p.leadershipChanged:
+		case <-linger:
+		}
+		for {
+			left, queued := p.queue.lingerLeft()
+			if len(p.carryOver) == 0 && (!queued || left > 0) {
+				linger = nil
+				if queued {
+					linger = time.After(left)
+				}
+				break
+			}
+			if p.raft.State() != raft.Leader {
+				p.queue.failAll(p.notLeader())
+				finishAll(p.carryOver, p.notLeader())
+				p.carryOver = nil
+				break
+			}
+			if p.current() == nil { // leadershipLoop opens the term and signals leadershipChanged
+				wakeup.Signal(p.reopenTerm)
+				break
+			}
+			if !p.mayPipeline() {
+				break // until more is queued, an entry is done, or the pause ends
+			}
+			p.proposeEntry()
+		}
+	}
+}
+
+// pause stops new entries until resume is called. Requests are still queued.
+func (p *proposer) pause() { p.paused.Store(true) }
+
+func (p *proposer) resume() {
+	p.paused.Store(false)
+	wakeup.Signal(p.leadershipChanged)
+}
+
+// idle reports whether no entry is in flight.
+func (p *proposer) idle() bool { return p.inFlight.Load() == 0 }
+
+// mayPipeline reports whether the next entry can be proposed now; see inFlightEntries.
+func (p *proposer) mayPipeline() bool {
+	if p.paused.Load() {
+		return false
+	}
+	switch p.inFlight.Load() {
+	case 0:
+		return true
+	case inFlightEntries:
+		return false
+	}
+	switch took, ended := p.timings.writes.last(); {
+	case ended.Before(p.proposedAt): // raft could not take it yet, and the batch can still grow
+		return false
+	case took >= failover.SlowWrite:
+		// raft commits nothing while its main loop writes. So a slow write must begin together with
+		// the followers' write of the previous entry: any later, and it would delay that entry.
+		return ended.After(p.proposedAt) && time.Since(ended) < took/8
+	default:
+		return len(p.carryOver) > 0 || p.queue.length() >= p.lastBatchSize
+	}
+}
+
+// wakeAfterWrite lets run check whether it can pipeline an entry.
+func (p *proposer) wakeAfterWrite() {
+	if p.inFlight.Load() > 0 {
+		wakeup.Signal(p.entryDone)
+	}
+}
+
+// proposeEntry packs one entry and passes it to raft.
+func (p *proposer) proposeEntry() {
+	items := p.rejectIfDisputed(p.nextItems())
+	l := p.current()
+	if l != nil {
+		items = rejectOtherTerms(items, l.term)
+	}
+	if len(items) == 0 || l == nil {
+		finishAll(items, p.notLeader())
+		return
+	}
+	bodies := make([][]byte, 0, len(items))
+	for _, it := range items {
+		if it.body != nil {
+			bodies = append(bodies, it.body)
+		}
+	}
+	// The clock is read after the last mutation was added: an earlier reading could precede
+	// the sending of a request in the entry.
+	stamp := fsm.Stamp{Reading: l.reading(p.cfg.Clock.Monotonic()), Term: l.term, Wall: p.cfg.Clock.Wall()}
+	p.entries++
+	number := p.entries
+	began := p.cfg.Clock.Monotonic()
+	p.proposedAt = time.Now()
+	future, err := p.applyEntry(fsm.EncodeBatch(stamp, bodies))
+	if err != nil {
+		finishAll(items, err)
+		return
+	}
+	p.lastBatchSize = len(items)
+	p.inFlight.Add(1)
+	p.wg.Go(func() {
+		defer func() {
+			p.inFlight.Add(-1)
+			wakeup.Signal(p.entryDone)
+		}()
+		outcome := p.awaitEntry(number, items, future)
+		took := p.cfg.Clock.Monotonic() - began
+		p.cfg.Metrics.entry(outcome, len(bodies), took)
+		if outcome == entryApplied {
+			p.timings.commits.record(took)
+			cost := p.adaptEntries(len(items))
+			p.load.record(items, cost.fill(), max(took, p.timings.commits.recent().Median()))
+		}
+	})
+}
+
+// nextItems returns the items of the next entry. The acquires of waiters, which plan adds, can
+// exceed the size of an entry: the rest goes to carryOver, for the entry after it.
+func (p *proposer) nextItems() []*item {
+	items := p.carryOver
+	if len(items) == 0 {
+		items = p.waits.takeBatch(p.cfg.Tuning.BatchBytes)
+		if p.waits.needPlan(items) {
+			items = p.waits.plan(items, p.cfg.FSM.Get)
+		}
+	} else { // they can fill many entries
+		items = p.queue.renewalsBefore(items, p.cfg.Tuning.BatchBytes/2)
+	}
+	p.carryOver = nil
+	size := 0
+	for i, it := range items {
+		if size += len(it.body); size > p.cfg.Tuning.BatchBytes && i > 0 {
+			p.carryOver = items[i:]
+			return items[:i:i]
+		}
+	}
+	return items
+}
+
+// rejectOtherTerms fails the items that are bound to another term, and returns the rest. The queue
+// can outlive a term, if the proposer does not run while this node is a follower.
+func rejectOtherTerms(items []*item, term uint64) []*item {
+	return slices.DeleteFunc(items, func(it *item) bool {
+		stale := it.call.term != 0 && it.call.term != term
+		if stale {
+			it.finish(lease.Outcome{Err: lease.ErrUnavailable})
+		}
+		return stale
+	})
+}
+
+func finishAll(items []*item, err error) {
+	for _, it := range items {
+		it.finish(lease.Outcome{Err: err})
+	}
+}
+
+// awaitEntry waits for the future of the numbered entry, completes its items, and returns the
+// entry's outcome.
+func (p *proposer) awaitEntry(number uint64, items []*item, future raft.ApplyFuture) entryOutcome {
+	if err := p.await(p.ctx, future); err != nil {
+		err = classifyError(err, future)
+		finishAll(items, err)
+		if errors.Is(err, lease.ErrOutcomeUnknown) {
+			return entryUnknown
+		}
+		return entryNotDone
+	}
+	switch result := p.traced(items, future.Response()).(type) {
+	case []lease.Outcome:
+		next := 0
+		for i, it := range items {
+			if it.body == nil {
+				it.finish(lease.Outcome{})
+				continue
+			}
+			if p.waits.count.Load() > 0 && !handsOver(items[i:], result[next:]) {
+				p.waits.updateRecord(number, it.mutation, result[next])
+			}
+			it.finish(result[next])
+			next++
+		}
+		return entryApplied
+	case *fsm.TermError: // the stamp and the entry have different terms: nothing was done
+		wakeup.Signal(p.reopenTerm)
+		finishAll(items, fmt.Errorf("%w: %w", lease.ErrUnavailable, result))
+		return entryNotDone
+	default:
+		finishAll(items, fmt.Errorf("%w: the state machine returned %v", lease.ErrOutcomeUnknown, result))
+		return entryUnknown
+	}
+}
+
+// classifyError returns [lease.ErrUnavailable] if the entry will never be applied, and
+// [lease.ErrOutcomeUnknown] otherwise. Only three of raft's errors are definite, and only if the
+// entry has no index, which shows that it was never appended. After lost leadership, a storage
+// error or a timeout, the entry may still commit.
+func classifyError(err error, future raft.ApplyFuture) error {
+	certain := errors.Is(err, raft.ErrNotLeader) || errors.Is(err, raft.ErrLeadershipTransferInProgress) || errors.Is(err, raft.ErrEnqueueTimeout)
+	if certain && future.Index() == 0 {
+		return fmt.Errorf("%w: %w", lease.ErrUnavailable, err)
+	}
+	return fmt.Errorf("%w: %w", lease.ErrOutcomeUnknown, err)
+}

@@ -1,0 +1,212 @@
+package raftnet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/base/flow"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// Propose commits mutations, which the caller has validated, and returns their outcomes in order.
+// They may be split across entries. An error means that none was applied: this node is not the
+// leader ([lease.ErrUnavailable]), it is saturated or its queue is full ([*lease.ExhaustedError]),
+// or a member does not support them ([*lease.NotSupportedError]).
+//
+// Renewals have priority, and the callers' flows (see [flow.With]) are served round-robin.
+//
+// When ctx is done, mutations that are not yet in an entry are dropped. Other unfinished mutations
+// get [lease.ErrOutcomeUnknown].
+func (n *Node) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
+	bodies := make([][]byte, len(mutations))
+	for i, m := range mutations {
+		if i == 0 || m.Op != mutations[i-1].Op {
+			if err := n.supports(m.Op.String(), fsm.OperationVersion(m.Op)); err != nil {
+				return nil, err
+			}
+		}
+		if m.Op == lease.OpAcquire {
+			if err := n.admission.admit(ctx, m.Key); err != nil {
+				return nil, err
+			}
+		}
+		bodies[i] = fsm.EncodeMutation(m)
+	}
+	c := newCall(ctx, bodies)
+	c.priority = priorityRenewal
+	for i := range mutations {
+		if c.items[i].mutation = &mutations[i]; mutations[i].Op != lease.OpRenew {
+			c.priority = priorityNormal
+		}
+	}
+	if len(mutations) > 0 {
+		c.arrived, c.ttl = flow.Arrival(ctx), mutations[0].TTL
+	}
+	return n.proposer.propose(ctx, c)
+}
+
+// ReleaseTo commits a release, and grants the key to the owner named by to in the same entry,
+// ahead of the other waiters. If that owner does not wait for the key, it returns a
+// [*lease.NotWaitingError], and nothing was done. Otherwise it returns what [Node.Propose]
+// does for one mutation.
+func (n *Node) ReleaseTo(ctx context.Context, m lease.Mutation, to string) (lease.Result, error) {
+	c := newCall(ctx, [][]byte{fsm.EncodeMutation(m)})
+	c.items[0].mutation, c.items[0].to = &m, to
+	outcomes, err := n.proposer.propose(ctx, c)
+	if err != nil {
+		return lease.Result{}, err
+	}
+	return outcomes[0].Result, outcomes[0].Err
+}
+
+// Wait commits an acquire. While the key is held, the acquire stays in the key's wait queue for up
+// to lp.Wait. The result is that of [Node.Propose] for one mutation. If the poll times out, or is
+// replaced by a newer poll with the same request ID, the [*lease.HeldError] includes the queue
+// position.
+//
+// Polls are ordered by Waited, then by arrival. An older poll that arrives late also waits, and
+// takes over if the newer one finishes first. When this node loses leadership or its quorum, polls
+// that are not in an entry fail with [lease.ErrUnavailable]. Too many waiters, or too many polls
+// per attempt, cause a [*lease.ExhaustedError].
+//
+// When ctx is done, the attempt leaves the queue immediately, unless it has another poll or this
+// one was replaced. A grant that races with the cancellation is released.
+func (n *Node) Wait(ctx context.Context, lp lease.Poll) (lease.Result, error) {
+	if !n.IsLeader() {
+		return lease.Result{}, n.notLeader()
+	}
+	quorumLost := *n.monitor.quorumLost.Load()
+	select {
+	case <-quorumLost:
+		return lease.Result{}, n.monitor.noQuorum()
+	default:
+	}
+	if err := n.admission.admit(ctx, lp.Mutation.Key); err != nil {
+		return lease.Result{}, err
+	}
+	p, err := n.waits.join(ctx, lp)
+	if err != nil {
+		return lease.Result{}, err
+	}
+	timer := time.NewTimer(waitWithin(ctx, lp.Wait))
+	defer timer.Stop()
+	outcome := func() lease.Outcome {
+		for {
+			select {
+			case <-p.done:
+				if _, held := errors.AsType[*lease.HeldError](p.outcome.Err); held && quorumLost == nil {
+					return lease.Outcome{Err: n.monitor.noQuorum()} // the key may be free at a successor
+				}
+				return p.outcome
+			case <-quorumLost:
+				quorumLost = nil
+				n.waits.pollExpired(p)
+			case <-timer.C:
+				n.waits.pollExpired(p)
+			case <-ctx.Done():
+				return n.waits.pollCanceled(p, context.Cause(ctx))
+			case <-n.ctx.Done():
+				return n.waits.pollCanceled(p, errors.New("this node is stopping"))
+			}
+		}
+	}()
+	return outcome.Result, outcome.Err
+}
+
+// Waiters returns a page of the waiters for a key, if this node is the leader. The request must be
+// valid and set a page size. Each page is a consistent view and needs no log entry. Call
+// [Node.ConfirmLeadership] to rule out a stale leader.
+func (n *Node) Waiters(req lease.WaitersRequest) (lease.WaitersPage, error) {
+	if !n.IsLeader() {
+		return lease.WaitersPage{}, n.notLeader()
+	}
+	return n.waits.waiters(req), nil
+}
+
+// Tick commits an entry with the leader's clock and no mutation.
+func (n *Node) Tick(ctx context.Context) error { return n.proposer.tick(ctx) }
+
+// ConfirmLeadership verifies that this node was the leader at some point after the call began: a
+// quorum has responded, in this node's opened term, to requests sent since then. Every mutation
+// acknowledged before the call is then applied locally, so a local read is linearizable
+// (ReadIndex). It returns [lease.ErrUnavailable] if this node is not the leader or ctx is done
+// first.
+//
+// One round of heartbeats serves all calls that are waiting when it starts.
+func (n *Node) ConfirmLeadership(ctx context.Context) error { return n.reads.confirm(ctx) }
+
+// ChangeMember applies a membership change on the leader and returns once it is committed. It is
+// idempotent. Errors:
+//
+//   - [lease.ErrUnavailable]: a retry may succeed, for example after this node stepped down in
+//     order to be removed.
+//   - [lease.ErrOutcomeUnknown]: the change may still take effect, or was partly applied.
+//   - [*lease.MemberError]: a precondition is not met.
+func (n *Node) ChangeMember(ctx context.Context, c lease.MemberChange) error {
+	return n.membership.change(ctx, c)
+}
+
+// ChangeSettings changes the named cluster settings on the leader and returns the resulting
+// settings. It returns a [*lease.InvalidError] for an invalid name or value. It is safe to retry
+// after an unknown outcome.
+func (n *Node) ChangeSettings(ctx context.Context, changes map[string]uint64) (fsm.Settings, error) {
+	if !n.IsLeader() {
+		return fsm.Settings{}, n.notLeader()
+	}
+	current, _ := n.cfg.FSM.Settings()
+	changed, err := current.With(changes)
+	if err == nil && changed.EntryVersion != current.EntryVersion {
+		err = &lease.InvalidError{Field: "entry-version", Problem: "cannot be set", Limit: "raised automatically once all members support a newer version"}
+	}
+	if err != nil {
+		return fsm.Settings{}, err
+	}
+	for name := range changes {
+		if err := n.supports("the setting "+name, fsm.SettingVersion(name)); err != nil {
+			return fsm.Settings{}, err
+		}
+	}
+	return n.applyChanges(ctx, changes)
+}
+
+// Restore commits one step of a backup restore, encoded by [fsm.EncodeRestoreStep]. A step is safe
+// to retry after an unknown outcome. It returns [*lease.InvalidError], [*lease.RestoreError],
+// [*lease.NotSupportedError] or an error of [Node.Propose].
+func (n *Node) Restore(ctx context.Context, step []byte) (lease.RestoreProgress, error) {
+	decoded, err := fsm.DecodeRestoreStep(step)
+	if err != nil {
+		return lease.RestoreProgress{}, err
+	}
+	l := n.current()
+	if l == nil {
+		return lease.RestoreProgress{}, n.notLeader()
+	}
+	if decoded.Begin != nil {
+		if err := n.supports("restoring this backup", decoded.Begin.Settings.EntryVersion); err != nil {
+			return lease.RestoreProgress{}, err
+		}
+	}
+	stamp := fsm.Stamp{Reading: l.reading(n.cfg.Clock.Monotonic()), Term: l.term, Wall: n.cfg.Clock.Wall()}
+	future, err := n.applyEntry(fsm.EncodeRestore(stamp, step))
+	if err != nil {
+		return lease.RestoreProgress{}, err
+	}
+	if err := n.await(ctx, future); err != nil {
+		return lease.RestoreProgress{}, classifyError(err, future)
+	}
+	switch response := future.Response().(type) {
+	case lease.RestoreProgress:
+		return response, nil
+	case *lease.RestoreError:
+		return lease.RestoreProgress{}, response
+	case *fsm.TermError: // nothing was done
+		wakeup.Signal(n.reopenTerm)
+		return lease.RestoreProgress{}, fmt.Errorf("%w: %w", lease.ErrUnavailable, response)
+	default:
+		return lease.RestoreProgress{}, fmt.Errorf("%w: the state machine returned %v", lease.ErrOutcomeUnknown, response)
+	}
+}
