@@ -3,8 +3,8 @@ package fsm
 import (
 	"fmt"
 	"math"
-	"time"
 
+	"github.com/leasenode/leasenode/internal/state/setting"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -16,7 +16,7 @@ const MaxBase = math.MaxInt64 / 2
 // MinIdle is how long a key must be free before it is retired automatically. Retiring a key discards
 // its request IDs, so this is the least time for which a retried acquire is recognized after its
 // lease has ended.
-const MinIdle = time.Minute
+const MinIdle = setting.MinIdle
 
 func (s step) evict() (lease.Outcome, error) {
 	now, atOnce := s.batch.meta.now, s.mutation.Mode == lease.EvictNow

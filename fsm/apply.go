@@ -219,7 +219,7 @@ func (s step) acquire() (lease.Outcome, error) {
 	}
 	remaining, restoring := s.batch.meta.restoring()
 	switch {
-	case m.TTL > s.batch.meta.settings.maxTTL():
+	case m.TTL > s.batch.meta.settings.TTLLimit():
 		return s.ttlTooLong(), nil
 	case !over:
 		return lease.Outcome{Err: &lease.HeldError{Record: s.record, Remaining: s.record.RemainingAt(now)}}, nil
@@ -246,7 +246,7 @@ func (s step) renew() (lease.Outcome, error) {
 	ttl := s.mutation.TTL // also caps the remaining time in the result
 	// A lease keeps its TTL when the limit is lowered. Capping it would fence the holder, whose
 	// renewal interval and safety margin can both exceed the new limit.
-	if ttl > s.batch.meta.settings.maxTTL() && ttl > s.before.ttl() {
+	if ttl > s.batch.meta.settings.TTLLimit() && ttl > s.before.ttl() {
 		return s.ttlTooLong(), nil
 	}
 	end := s.batch.meta.now.Add(ttl)

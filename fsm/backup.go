@@ -158,7 +158,7 @@ func (l *backupLoader) read(r *frameReader) error {
 	}
 	b := &l.backup
 	b.Digest, b.Now, b.Keys, b.BaseEpoch, b.Settings = m.digest(), m.now, m.keys, m.base, m.settings
-	b.LongestTTL = max(b.LongestTTL, min(m.longestTTL, m.settings.maxTTL()))
+	b.LongestTTL = max(b.LongestTTL, min(m.longestTTL, m.settings.TTLLimit()))
 	b.HoldOff, _ = m.restoring()
 	b.Predecessors = m.restore.predecessors
 	return nil

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/state/setting"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -37,7 +38,7 @@ import (
 const EntryVersion = 3
 
 // MinEntryVersion is the lowest supported version of log entries. No release wrote a lower one.
-const MinEntryVersion = 3
+const MinEntryVersion = setting.MinEntryVersion
 
 // OperationVersion returns the first entry version that has op. For an unknown operation it is
 // higher than every version.
@@ -110,7 +111,7 @@ type Stamp struct {
 // EncodeOpening returns o as a log entry. It panics if the settings do not pass
 // [Settings.Validate], zeros aside: such an entry would stop every node.
 func EncodeOpening(o Opening) []byte {
-	s := o.Settings.withDefaults()
+	s := withDefaults(o.Settings)
 	if err := s.Validate(); err != nil {
 		panic(fmt.Sprintf("fsm: invalid settings in opening entry: %v", err))
 	}
@@ -127,7 +128,9 @@ func EncodeOpening(o Opening) []byte {
 }
 
 // RaiseEntryVersion returns the settings change that upgrades the cluster's entry version.
-func RaiseEntryVersion(to uint64) map[string]uint64 { return map[string]uint64{entryVersionName: to} }
+func RaiseEntryVersion(to uint64) map[string]uint64 {
+	return map[string]uint64{setting.EntryVersionName: to}
+}
 
 // SetEntryVersion sets the version of an encoded entry, which is [MinEntryVersion] otherwise.
 // Later versions only add to the format.
@@ -138,8 +141,8 @@ func SetEntryVersion(entry []byte, version uint64) { entry[0] = byte(version) }
 func EncodeChanges(changes map[string]uint64) []byte {
 	b := binary.AppendUvarint([]byte{MinEntryVersion, kindChanges}, uint64(len(changes)))
 	found := 0
-	for number, f := range (&Settings{}).fields() {
-		if value, ok := changes[f.name]; ok {
+	for number, f := range (&Settings{}).Fields() {
+		if value, ok := changes[f.Name]; ok {
 			b = binary.AppendUvarint(b, uint64(number))
 			b = binary.AppendUvarint(b, value)
 			found++
@@ -225,9 +228,9 @@ func appendAttributes(b []byte, attributes map[string]string) []byte {
 }
 
 func appendSettings(b []byte, s Settings) []byte {
-	for _, f := range s.fields() {
-		if f.since <= s.EntryVersion {
-			b = binary.AppendUvarint(b, *f.value)
+	for _, f := range s.Fields() {
+		if f.Since <= s.EntryVersion {
+			b = binary.AppendUvarint(b, *f.Value)
 		}
 	}
 	return b

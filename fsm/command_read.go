@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/state/setting"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -76,7 +77,7 @@ func decodeAny(data []byte, latest uint64, scratch []lease.Mutation) (entry, err
 	if e.settingsVersion() > version {
 		return entry{}, &UnknownEntryError{Field: "version", Number: e.settingsVersion()}
 	}
-	if raised := e.changes[entryVersionName]; raised > latest {
+	if raised := e.changes[setting.EntryVersionName]; raised > latest {
 		return entry{}, &UnknownEntryError{Field: "version", Number: raised}
 	}
 	return e, nil
@@ -92,7 +93,7 @@ func (e entry) settingsVersion() uint64 {
 }
 
 func (r *reader) changes(e *entry, version uint64) error {
-	names := (&Settings{}).fields()
+	names := (&Settings{}).Fields()
 	e.changes = map[string]uint64{}
 	next := uint64(0)
 	for range r.count(2, "setting count") {
@@ -100,13 +101,13 @@ func (r *reader) changes(e *entry, version uint64) error {
 		switch {
 		case r.err != nil:
 			return nil
-		case number >= uint64(len(names)) || names[number].since > version:
+		case number >= uint64(len(names)) || names[number].Since > version:
 			return &UnknownEntryError{Field: "setting", Number: number}
 		case number < next:
 			r.fail("settings out of order")
 			return nil
 		}
-		e.changes[names[number].name] = r.uvarint()
+		e.changes[names[number].Name] = r.uvarint()
 		next = number + 1
 	}
 	return nil
@@ -192,9 +193,9 @@ func (r *reader) attributes() map[string]string {
 
 func (r *reader) settings() Settings {
 	var s Settings
-	for _, f := range s.fields() { // the entry version comes before the settings that depend on it
-		if f.since <= max(MinEntryVersion, s.EntryVersion) {
-			*f.value = r.uvarint()
+	for _, f := range s.Fields() { // the entry version comes before the settings that depend on it
+		if f.Since <= max(MinEntryVersion, s.EntryVersion) {
+			*f.Value = r.uvarint()
 		}
 	}
 	if r.err == nil && s.EntryVersion < MinEntryVersion {

@@ -106,9 +106,9 @@ func (m moment) hash(key uint64) uint64 {
 func (m meta) digest() query.Digest {
 	b := m.appendRecovery(append(make([]byte, 0, 256), "leasenode state 2\n"...))
 	words := []uint64{m.index, uint64(m.now), uint64(m.latestEnd), m.keys}
-	for _, f := range m.settings.fields() {
-		if f.since <= m.settings.EntryVersion {
-			words = append(words, *f.value)
+	for _, f := range m.settings.Fields() {
+		if f.Since <= m.settings.EntryVersion {
+			words = append(words, *f.Value)
 		}
 	}
 	for _, word := range append(words, m.sum[:]...) {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/state/setting"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -152,7 +153,7 @@ func (r *reader) restoreStep() RestoreStep {
 func (r *reader) restoreBegin() *RestoreBegin {
 	g := &RestoreBegin{
 		BaseEpoch: r.atMost(MaxBase, "base epoch"), LongestTTL: time.Duration(r.atMost(uint64(lease.MaxTTL), "longest TTL")),
-		Keys: r.atMost(maxCount, "key count"), HoldOff: time.Duration(r.atMost(uint64(MaxHoldOff), "hold-off")),
+		Keys: r.atMost(setting.MaxCount, "key count"), HoldOff: time.Duration(r.atMost(uint64(MaxHoldOff), "hold-off")),
 	}
 	if g.BaseEpoch == 0 {
 		r.fail("base epoch is 0")

@@ -68,7 +68,7 @@ func TestNextEntryVersion(t *testing.T) {
 	overlay, err := mutants.Mutant{Name: "next-version", Edits: []mutants.Edit{
 		{File: "fsm/command.go", Old: fmt.Sprintf(constant, fsm.EntryVersion), New: fmt.Sprintf(constant, fsm.EntryVersion+1)},
 		{File: "fsm/command.go", Old: lookup, New: lookup + "if op == lease.OpEvict { return EntryVersion }"},
-		{File: "fsm/settings.go", Old: "maxRetireAfter.Milliseconds()), MinEntryVersion", New: "maxRetireAfter.Milliseconds()), EntryVersion"},
+		{File: "internal/state/setting/setting.go", Old: "maxRetireAfter.Milliseconds()), MinEntryVersion", New: "maxRetireAfter.Milliseconds()), " + fmt.Sprint(fsm.EntryVersion+1)},
 		{File: "raftnet/version_test.go", Old: string(self), New: string(tests)},
 	}}.Overlay(root, t.TempDir())
 	if err != nil {

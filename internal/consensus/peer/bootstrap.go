@@ -13,8 +13,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
+	"github.com/leasenode/leasenode/internal/state/setting"
 )
 
 // BootstrapView is the bootstrap state that a node sends to its peers.
@@ -26,7 +26,7 @@ type BootstrapView struct {
 	Handshaken map[string]string `json:"handshaken,omitempty"`
 	// Settings come from this node's flags or, once it belongs to a cluster, from the cluster's
 	// bootstrap.
-	Settings fsm.Settings `json:"settings"`
+	Settings setting.Values `json:"settings"`
 	// Approval forwards an init request to the deciding node.
 	Approval *Approval `json:"approval,omitempty"`
 }
@@ -42,7 +42,7 @@ type BootstrapView struct {
 type bootstrapper struct {
 	identity *Identity
 	list     map[string]string // id to address
-	settings fsm.Settings      // from this node's flags
+	settings setting.Values    // from this node's flags
 	logger   hclog.Logger
 	changed  chan struct{} // one pending signal
 	finished chan struct{} // closed when Bootstrap returns
@@ -55,9 +55,9 @@ type bootstrapper struct {
 	// mismatches describes each node whose member list or settings do not match. Such nodes do not
 	// count as handshaken.
 	mismatches     map[string]string
-	members        Membership   // empty until the bootstrap is done
-	agreedSettings fsm.Settings // the settings of the cluster, set with members
-	fault          error        // why the bootstrap cannot succeed
+	members        Membership     // empty until the bootstrap is done
+	agreedSettings setting.Values // the settings of the cluster, set with members
+	fault          error          // why the bootstrap cannot succeed
 }
 
 // BootstrapConfig must be identical on all initial members.
@@ -65,7 +65,7 @@ type BootstrapConfig struct {
 	// List holds the addresses of all nodes, by ID.
 	List map[string]string
 	// Settings are the initial cluster settings.
-	Settings fsm.Settings
+	Settings setting.Values
 }
 
 // bootstrapRetry is the interval between two rounds of handshakes during a bootstrap.
@@ -252,7 +252,7 @@ func (b *bootstrapper) newTable() Table {
 	return table
 }
 
-func (b *bootstrapper) outcome() (Membership, fsm.Settings, error) {
+func (b *bootstrapper) outcome() (Membership, setting.Values, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.members, b.agreedSettings, b.fault

@@ -17,9 +17,9 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/base/atomicfile"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
+	"github.com/leasenode/leasenode/internal/state/setting"
 )
 
 // Member is a node in the membership.
@@ -86,7 +86,7 @@ type Identity struct {
 	Membership Membership `json:"membership,omitzero"`
 	// Settings are the cluster settings agreed at bootstrap. The first leader proposes them
 	// regardless of its flags.
-	Settings fsm.Settings `json:"settings,omitzero"`
+	Settings setting.Values `json:"settings,omitzero"`
 	// Joined is set once the raft log has its first entry. If it is set and the log is empty,
 	// the log was lost.
 	Joined bool `json:"joined,omitempty"`
@@ -272,7 +272,7 @@ func (i *Identity) Usable() error {
 
 // Join durably stores the membership of the cluster that the node belongs to, and the settings of
 // its bootstrap.
-func (i *Identity) Join(m Membership, settings fsm.Settings) error {
+func (i *Identity) Join(m Membership, settings setting.Values) error {
 	return i.change(func() { i.Membership, i.Settings = m, settings })
 }
 

@@ -13,7 +13,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
-	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/state/setting"
 )
 
 // PendingNode is a node that is waiting to join.
@@ -126,7 +126,7 @@ type joiner struct {
 	cluster  string // of the first response
 	accepted *Membership
 	vouchers []Voucher
-	settings fsm.Settings
+	settings setting.Values
 	logged   map[string]string // the last message that was logged, by address
 }
 

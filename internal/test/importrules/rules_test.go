@@ -84,6 +84,7 @@ func bans() []ban {
 		{list{"holder/client"}, list{"holder"}, "the client is usable without a holder"},
 		{list{"fsm", "raftnet"}, list{grpc, tracing}, "consensus does not depend on the API"},
 		{list{"internal/consensus/storage/..."}, list{"lease"}, "the log is opaque to storage"},
+		{list{"internal/consensus/peer"}, list{"fsm"}, "peer connections do not depend on the state machine"},
 		{list{"api", "internal/server/..."}, slices.Concat(consensus, list{tracing, "internal/state/eventlog"}), "the API uses the node through interfaces"},
 		{list{"node"}, list{"holder/...", "lease/leasetest"}, "the server contains no client or test double"},
 		{list{"lease/leasetest"}, list{"testing"}, "programs can run the suite against a live store"},
