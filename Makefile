@@ -335,8 +335,8 @@ bench-peers: build ## compare with etcd and ZooKeeper; writes bench/RESULTS.md
 # Needs Linux 5.19, iproute2, and root or user namespaces.
 .PHONY: bench-gray
 bench-gray: build ## compare with etcd on slow disks and links (Linux); writes bench/GRAY.md
-	$(call run-bench,./gray) --out GRAY.md $(ARGS)
+	$(call run-bench,./internal/gray) --out GRAY.md $(ARGS)
 
 .PHONY: bench-fleet
 bench-fleet: build ## compare with etcd when renewing many leases (Linux); writes bench/FLEET.md
-	$(call run-bench,./fleet) --out FLEET.md $(ARGS)
+	$(call run-bench,./internal/fleet) --out FLEET.md $(ARGS)

@@ -22,7 +22,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/etcdmember"
+	"github.com/leasenode/leasenode/bench/internal/etcdmember"
 	"github.com/leasenode/leasenode/bench/internal/plan"
 )
 

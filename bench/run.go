@@ -10,10 +10,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/internal/peer"
 	"github.com/leasenode/leasenode/bench/internal/plan"
 	"github.com/leasenode/leasenode/bench/internal/proc"
 	"github.com/leasenode/leasenode/bench/internal/report"
+	"github.com/leasenode/leasenode/bench/internal/sut"
 	"github.com/leasenode/leasenode/bench/internal/workloads"
 )
 
@@ -163,9 +163,9 @@ const (
 // start starts new clusters. Call the returned function to stop them, even after an error.
 func (b *benchmark) start(ctx context.Context, f systemSet) (workloads.Clusters, func() error, error) {
 	b.clusters++
-	home := peer.Home{Dir: fmt.Sprintf("%s/%d", b.dir, b.clusters)}
+	home := sut.Home{Dir: fmt.Sprintf("%s/%d", b.dir, b.clusters)}
 	var clusters workloads.Clusters
-	var started []*peer.Cluster
+	var started []*sut.Cluster
 	stop := func() (err error) {
 		for _, cluster := range started {
 			err = errors.Join(err, cluster.Close())
@@ -178,23 +178,23 @@ func (b *benchmark) start(ctx context.Context, f systemSet) (workloads.Clusters,
 	}
 	for _, system := range []struct {
 		name    string
-		into    **peer.Cluster
+		into    **sut.Cluster
 		enabled bool
-		start   func() (*peer.Cluster, error)
+		start   func() (*sut.Cluster, error)
 	}{
-		{"etcd", &clusters.Etcd, true, func() (*peer.Cluster, error) { return peer.StartEtcd(ctx, home) }},
-		{"leasenode", &clusters.Leasenode, true, func() (*peer.Cluster, error) { return b.startLeasenode(ctx, home, "bolt") }},
-		{"leasenode, wal", &clusters.LeasenodeWAL, f == everySystem, func() (*peer.Cluster, error) { return b.startLeasenode(ctx, home, "wal") }},
-		{"etcd, TLS", &clusters.EtcdTLS, f == withTLS, func() (*peer.Cluster, error) { return peer.StartEtcd(ctx, secured) }},
-		{"leasenode, TLS", &clusters.LeasenodeTLS, f == withTLS, func() (*peer.Cluster, error) { return b.startLeasenode(ctx, secured, "bolt") }},
-		{"ZooKeeper", &clusters.ZooKeeper, f == everySystem, func() (*peer.Cluster, error) { return peer.StartZooKeeper(ctx, home) }},
+		{"etcd", &clusters.Etcd, true, func() (*sut.Cluster, error) { return sut.StartEtcd(ctx, home) }},
+		{"leasenode", &clusters.Leasenode, true, func() (*sut.Cluster, error) { return b.startLeasenode(ctx, home, "bolt") }},
+		{"leasenode, wal", &clusters.LeasenodeWAL, f == everySystem, func() (*sut.Cluster, error) { return b.startLeasenode(ctx, home, "wal") }},
+		{"etcd, TLS", &clusters.EtcdTLS, f == withTLS, func() (*sut.Cluster, error) { return sut.StartEtcd(ctx, secured) }},
+		{"leasenode, TLS", &clusters.LeasenodeTLS, f == withTLS, func() (*sut.Cluster, error) { return b.startLeasenode(ctx, secured, "bolt") }},
+		{"ZooKeeper", &clusters.ZooKeeper, f == everySystem, func() (*sut.Cluster, error) { return sut.StartZooKeeper(ctx, home) }},
 	} {
 		if !system.enabled {
 			continue
 		}
 		b.progress("start " + system.name)
 		cluster, err := system.start()
-		if errors.Is(err, peer.ErrNotInstalled) {
+		if errors.Is(err, sut.ErrNotInstalled) {
 			b.versions[system.name] = workloads.NotInstalled
 			b.progress("    " + err.Error())
 			continue
@@ -209,6 +209,6 @@ func (b *benchmark) start(ctx context.Context, f systemSet) (workloads.Clusters,
 	return clusters, stop, nil
 }
 
-func (b *benchmark) startLeasenode(ctx context.Context, home peer.Home, logStore string) (*peer.Cluster, error) {
-	return peer.StartLeasenode(ctx, home, peer.Leasenode{Binary: b.config.leasenode, LogStore: logStore})
+func (b *benchmark) startLeasenode(ctx context.Context, home sut.Home, logStore string) (*sut.Cluster, error) {
+	return sut.StartLeasenode(ctx, home, sut.Leasenode{Binary: b.config.leasenode, LogStore: logStore})
 }

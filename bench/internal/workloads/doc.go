@@ -11,8 +11,8 @@ import (
 	"fmt"
 
 	"github.com/leasenode/leasenode/bench/internal/measure"
-	"github.com/leasenode/leasenode/bench/internal/peer"
 	"github.com/leasenode/leasenode/bench/internal/report"
+	"github.com/leasenode/leasenode/bench/internal/sut"
 )
 
 // systemName names a system or one of its variants.
@@ -33,13 +33,13 @@ const (
 
 // Clusters are the systems that take part; all but Etcd and Leasenode may be nil.
 type Clusters struct {
-	Etcd, Leasenode, LeasenodeWAL, ZooKeeper *peer.Cluster
+	Etcd, Leasenode, LeasenodeWAL, ZooKeeper *sut.Cluster
 	// EtcdTLS and LeasenodeTLS are for [NewTLSLoad], which needs both.
-	EtcdTLS, LeasenodeTLS *peer.Cluster
+	EtcdTLS, LeasenodeTLS *sut.Cluster
 }
 
 // of returns the cluster of a system, or nil.
-func (c Clusters) of(s systemName) *peer.Cluster {
+func (c Clusters) of(s systemName) *sut.Cluster {
 	switch s {
 	case etcd, etcdShared:
 		return c.Etcd

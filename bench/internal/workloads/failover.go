@@ -11,8 +11,8 @@ import (
 
 	"github.com/leasenode/leasenode/bench/internal/client"
 	"github.com/leasenode/leasenode/bench/internal/measure"
-	"github.com/leasenode/leasenode/bench/internal/peer"
 	"github.com/leasenode/leasenode/bench/internal/report"
+	"github.com/leasenode/leasenode/bench/internal/sut"
 )
 
 const (
@@ -30,7 +30,7 @@ const (
 // Target is a system whose leader is killed.
 type Target struct {
 	System  report.System
-	Cluster *peer.Cluster
+	Cluster *sut.Cluster
 	// dial opens a session and returns its write call.
 	dial func(ctx context.Context) (measure.Call, io.Closer, error)
 }
@@ -134,7 +134,7 @@ func (t Target) kill(ctx context.Context) (gap time.Duration, err error) {
 
 // killUnder kills the leader while w writes. killed is zero if it failed before the kill.
 func (t Target) killUnder(ctx context.Context, w *writing) (killed time.Time, member int, err error) {
-	if !peer.Sleep(ctx, beforeKill) {
+	if !sut.Sleep(ctx, beforeKill) {
 		return killed, 0, context.Cause(ctx)
 	}
 	if err := w.awaitWriteAfter(ctx, time.Now()); err != nil {
@@ -151,7 +151,7 @@ func (t Target) killUnder(ctx context.Context, w *writing) (killed time.Time, me
 	if err := w.awaitWriteAfter(ctx, time.Now()); err != nil {
 		return killed, member, fmt.Errorf("after the kill: %w", err)
 	}
-	if !peer.Sleep(ctx, afterKill) {
+	if !sut.Sleep(ctx, afterKill) {
 		return killed, member, context.Cause(ctx)
 	}
 	return killed, member, nil
@@ -180,7 +180,7 @@ func (w *writing) writeLoop(ctx context.Context, call measure.Call, caller int) 
 	for ctx.Err() == nil {
 		began := time.Now()
 		if err := call(ctx, caller); err != nil {
-			peer.Sleep(ctx, writerBackoff)
+			sut.Sleep(ctx, writerBackoff)
 			continue
 		}
 		w.successes[caller] = append(w.successes[caller], time.Now())
@@ -195,7 +195,7 @@ func (w *writing) awaitWriteAfter(ctx context.Context, after time.Time) error {
 	ctx, cancel := context.WithTimeout(ctx, recoveryTimeout)
 	defer cancel()
 	for w.latest.Load() <= after.UnixNano() {
-		if !peer.Sleep(ctx, writerBackoff) {
+		if !sut.Sleep(ctx, writerBackoff) {
 			return fmt.Errorf("no write succeeded: %w", context.Cause(ctx))
 		}
 	}

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/bench/internal/client"
-	"github.com/leasenode/leasenode/bench/internal/peer"
 	"github.com/leasenode/leasenode/bench/internal/proc"
 	"github.com/leasenode/leasenode/bench/internal/report"
+	"github.com/leasenode/leasenode/bench/internal/sut"
 )
 
 const (
@@ -25,7 +25,7 @@ const (
 // Fill is a system that is filled with leases. Its cluster has to be a fresh one.
 type Fill struct {
 	System  report.System
-	Cluster *peer.Cluster
+	Cluster *sut.Cluster
 	dial    func() (client.Filler, error)
 }
 
@@ -129,7 +129,7 @@ func (f Fill) measure(ctx context.Context, rows *memoryRows, p MemoryPlan) error
 
 // resident returns the memory of each member in MiB, once it has settled.
 func (f Fill) resident(ctx context.Context, settle time.Duration) ([]float64, error) {
-	if !peer.Sleep(ctx, settle) {
+	if !sut.Sleep(ctx, settle) {
 		return nil, context.Cause(ctx)
 	}
 	var all []float64
@@ -173,7 +173,7 @@ func mark(ctx context.Context, filler client.Filler) (string, error) {
 		if err == nil {
 			return key, nil
 		}
-		if !peer.Sleep(ctx, writerBackoff) {
+		if !sut.Sleep(ctx, writerBackoff) {
 			return "", fmt.Errorf("acquire a key while the leader is down: %w", err)
 		}
 	}
@@ -195,7 +195,7 @@ func (f Fill) awaitKey(ctx context.Context, filler client.Filler, m memberKey, b
 		if has {
 			return time.Since(began), nil
 		}
-		if !peer.Sleep(ctx, writerBackoff) {
+		if !sut.Sleep(ctx, writerBackoff) {
 			return 0, fmt.Errorf("%s did not catch up: %w", m.addr, errors.Join(err, context.Cause(ctx)))
 		}
 	}

@@ -4,8 +4,8 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/bench/internal/measure"
-	"github.com/leasenode/leasenode/bench/internal/peer"
 	"github.com/leasenode/leasenode/bench/internal/proc"
+	"github.com/leasenode/leasenode/bench/internal/sut"
 )
 
 // sample is one measurement of one system.
@@ -53,7 +53,7 @@ func sum(samples []sample) sample {
 
 // meter measures the resource usage of a cluster and this process during a window.
 type meter struct {
-	cluster *peer.Cluster
+	cluster *sut.Cluster
 	leader  int
 	// readings are taken when the window opens and closes.
 	readings []reading

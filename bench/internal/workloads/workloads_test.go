@@ -10,10 +10,10 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/leasenode/leasenode/bench/etcdmember"
-	"github.com/leasenode/leasenode/bench/internal/peer"
+	"github.com/leasenode/leasenode/bench/internal/etcdmember"
 	"github.com/leasenode/leasenode/bench/internal/plan"
 	"github.com/leasenode/leasenode/bench/internal/report"
+	"github.com/leasenode/leasenode/bench/internal/sut"
 	"github.com/leasenode/leasenode/bench/internal/workloads"
 	"github.com/leasenode/leasenode/internal/test/memdir"
 	"github.com/leasenode/leasenode/internal/test/proctest"
@@ -34,16 +34,16 @@ func TestMain(m *testing.M) {
 }
 
 // start starts real clusters of etcd and leasenode.
-func start(t *testing.T, home peer.Home) workloads.Clusters {
+func start(t *testing.T, home sut.Home) workloads.Clusters {
 	t.Helper()
 	var clusters workloads.Clusters
 	var err error
-	if clusters.Etcd, err = peer.StartEtcd(t.Context(), home); err != nil {
+	if clusters.Etcd, err = sut.StartEtcd(t.Context(), home); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { closeCluster(t, clusters.Etcd) })
-	for logStore, into := range map[string]**peer.Cluster{"bolt": &clusters.Leasenode, "wal": &clusters.LeasenodeWAL} {
-		if *into, err = peer.StartLeasenode(t.Context(), home, peer.Leasenode{Binary: programs.Leasenode(t), LogStore: logStore}); err != nil {
+	for logStore, into := range map[string]**sut.Cluster{"bolt": &clusters.Leasenode, "wal": &clusters.LeasenodeWAL} {
+		if *into, err = sut.StartLeasenode(t.Context(), home, sut.Leasenode{Binary: programs.Leasenode(t), LogStore: logStore}); err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { closeCluster(t, *into) })
@@ -51,7 +51,7 @@ func start(t *testing.T, home peer.Home) workloads.Clusters {
 	return clusters
 }
 
-func closeCluster(t *testing.T, cluster *peer.Cluster) {
+func closeCluster(t *testing.T, cluster *sut.Cluster) {
 	t.Helper()
 	if err := cluster.Close(); err != nil {
 		t.Error(err)
@@ -62,7 +62,7 @@ func closeCluster(t *testing.T, cluster *peer.Cluster) {
 // measured does.
 func TestEveryPartOfARun(t *testing.T) {
 	// A slow fsync could cause an election, which fails the calls to etcd.
-	clusters := start(t, peer.Home{Dir: memdir.New(t)})
+	clusters := start(t, sut.Home{Dir: memdir.New(t)})
 	progress := func(line string) { t.Log(line) }
 	t.Run("load", func(t *testing.T) {
 		load := workloads.NewLoad(clusters, progress)
@@ -99,7 +99,7 @@ func TestEveryPartOfARun(t *testing.T) {
 
 // checkCostOfTLS starts clusters with TLS next to those without, and wants a ratio of the two.
 func checkCostOfTLS(t *testing.T, clusters workloads.Clusters) {
-	home, err := peer.Home{Dir: memdir.New(t)}.WithTLS()
+	home, err := sut.Home{Dir: memdir.New(t)}.WithTLS()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/internal/peer"
+	"github.com/leasenode/leasenode/bench/internal/sut"
 )
 
 // result is the outcome of a trial.
@@ -30,7 +30,7 @@ type result struct {
 type trial struct {
 	config
 	result
-	cluster *peer.Cluster
+	cluster *sut.Cluster
 	fleet   fleet
 	monitor *monitor
 	// writers limits the concurrent writes to etcd.
@@ -57,10 +57,10 @@ func (t *trial) run(ctx context.Context) error {
 		defer func() { _ = os.RemoveAll(dir) }()
 	}
 	if t.system == leasenode {
-		t.cluster, err = peer.StartLeasenode(ctx, peer.Home{Dir: dir}, peer.Leasenode{Binary: t.leasenode})
+		t.cluster, err = sut.StartLeasenode(ctx, sut.Home{Dir: dir}, sut.Leasenode{Binary: t.leasenode})
 	} else {
 		t.writers = make(chan struct{}, t.etcdWriters)
-		t.cluster, err = peer.StartEtcd(ctx, peer.Home{Dir: dir})
+		t.cluster, err = sut.StartEtcd(ctx, sut.Home{Dir: dir})
 	}
 	if err != nil {
 		return err
@@ -121,7 +121,7 @@ func await(ctx context.Context, timeout time.Duration, done func() bool) bool {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	for !done() {
-		if !peer.Sleep(ctx, pollInterval) {
+		if !sut.Sleep(ctx, pollInterval) {
 			return done()
 		}
 	}

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/bench/internal/client"
-	"github.com/leasenode/leasenode/bench/internal/peer"
+	"github.com/leasenode/leasenode/bench/internal/sut"
 	"github.com/leasenode/leasenode/internal/base/proccluster"
 )
 
@@ -55,7 +55,7 @@ type result struct {
 type runner struct {
 	trial
 	testbed *testbed
-	cluster *peer.Cluster
+	cluster *sut.Cluster
 	log     *slog.Logger
 	owners  owners
 	owning  sync.WaitGroup
@@ -68,11 +68,11 @@ func (t trial) run(ctx context.Context, ready func()) (_ result, err error) {
 		return result{}, err
 	}
 	defer r.testbed.close()
-	home := peer.Home{Dir: t.Dir, Hosts: r.testbed.hosts}
+	home := sut.Home{Dir: t.Dir, Hosts: r.testbed.hosts}
 	if t.System == etcd {
-		r.cluster, err = peer.StartEtcd(ctx, home)
+		r.cluster, err = sut.StartEtcd(ctx, home)
 	} else {
-		r.cluster, err = peer.StartLeasenode(ctx, home, peer.Leasenode{Binary: t.Leasenode, LogStore: t.System})
+		r.cluster, err = sut.StartLeasenode(ctx, home, sut.Leasenode{Binary: t.Leasenode, LogStore: t.System})
 	}
 	if err != nil {
 		return result{}, err
@@ -118,7 +118,7 @@ func (r *runner) startOwners(ctx context.Context) error {
 				fmt.Fprintf(os.Stderr, "%s: %s gave up: %v\n", filepath.Base(r.Dir), key, err)
 			}
 		})
-		peer.Sleep(ctx, r.TTL/3/ownerCount)
+		sut.Sleep(ctx, r.TTL/3/ownerCount)
 	}
 	return retry(ctx, func(context.Context) error {
 		if r.owners.allWorkingAfter(time.Now()) == never {
@@ -146,7 +146,7 @@ func (r *runner) measure(ctx context.Context, ready func()) (result, error) {
 		writing.Wait()
 	})
 	defer stopWrites()
-	peer.Sleep(ctx, baselineTime)
+	sut.Sleep(ctx, baselineTime)
 	leader, term, err := r.leadership(ctx)
 	if err != nil {
 		return result{}, err
@@ -162,7 +162,7 @@ func (r *runner) measure(ctx context.Context, ready func()) (result, error) {
 		stallEnd = injected.Add(r.Fault.Delay)
 	}
 	observed := span{injected, stallEnd.Add(r.Duration)}
-	if !peer.Sleep(ctx, time.Until(observed.to)) {
+	if !sut.Sleep(ctx, time.Until(observed.to)) {
 		return result{}, ctx.Err()
 	}
 	stopWrites()
@@ -233,7 +233,7 @@ func retry(ctx context.Context, attempt func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	for {
-		if err := attempt(ctx); err == nil || !peer.Sleep(ctx, retryBackoff) {
+		if err := attempt(ctx); err == nil || !sut.Sleep(ctx, retryBackoff) {
 			return err
 		}
 	}

@@ -1,4 +1,4 @@
-package peer_test
+package sut_test
 
 import (
 	"context"
@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/etcdmember"
-	"github.com/leasenode/leasenode/bench/internal/peer"
+	"github.com/leasenode/leasenode/bench/internal/etcdmember"
+	"github.com/leasenode/leasenode/bench/internal/sut"
 	"github.com/leasenode/leasenode/internal/test/proctest"
 )
 
@@ -28,17 +28,17 @@ func TestMain(m *testing.M) {
 }
 
 func TestClustersComeBackAfterTheLeaderIsKilled(t *testing.T) {
-	home := peer.Home{Dir: t.TempDir()}
-	for name, start := range map[string]func(context.Context) (*peer.Cluster, error){
-		"etcd": func(ctx context.Context) (*peer.Cluster, error) { return peer.StartEtcd(ctx, home) },
-		"leasenode": func(ctx context.Context) (*peer.Cluster, error) {
-			return peer.StartLeasenode(ctx, home, peer.Leasenode{Binary: programs.Leasenode(t), LogStore: "bolt"})
+	home := sut.Home{Dir: t.TempDir()}
+	for name, start := range map[string]func(context.Context) (*sut.Cluster, error){
+		"etcd": func(ctx context.Context) (*sut.Cluster, error) { return sut.StartEtcd(ctx, home) },
+		"leasenode": func(ctx context.Context) (*sut.Cluster, error) {
+			return sut.StartLeasenode(ctx, home, sut.Leasenode{Binary: programs.Leasenode(t), LogStore: "bolt"})
 		},
-		"ZooKeeper": func(ctx context.Context) (*peer.Cluster, error) { return peer.StartZooKeeper(ctx, home) },
+		"ZooKeeper": func(ctx context.Context) (*sut.Cluster, error) { return sut.StartZooKeeper(ctx, home) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			cluster, err := start(t.Context())
-			if errors.Is(err, peer.ErrNotInstalled) {
+			if errors.Is(err, sut.ErrNotInstalled) {
 				t.Skip(err)
 			}
 			if err != nil {
@@ -60,7 +60,7 @@ func TestClustersComeBackAfterTheLeaderIsKilled(t *testing.T) {
 	}
 }
 
-func killLeader(t *testing.T, cluster *peer.Cluster) {
+func killLeader(t *testing.T, cluster *sut.Cluster) {
 	t.Helper()
 	if cluster.Version() == "" || cluster.Version() == "unknown" {
 		t.Errorf("the version is %q", cluster.Version())

@@ -23,7 +23,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/etcdmember"
+	"github.com/leasenode/leasenode/bench/internal/etcdmember"
 )
 
 const etcd = "etcd"

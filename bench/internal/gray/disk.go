@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/leasenode/leasenode/bench/internal/peer"
+	"github.com/leasenode/leasenode/bench/internal/sut"
 )
 
 // disk delays fsync and fdatasync through seccomp_unotify(2). Unlike ptrace, this does not stop
@@ -90,7 +90,7 @@ func (d *disk) receiveLoop(ctx context.Context) {
 			continue
 		}
 		d.running.Go(func() {
-			peer.Sleep(ctx, wait)
+			sut.Sleep(ctx, wait)
 			d.resume(n)
 		})
 	}

@@ -8,7 +8,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
 
-	"github.com/leasenode/leasenode/bench/internal/peer"
+	"github.com/leasenode/leasenode/bench/internal/sut"
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/lease"
@@ -69,7 +69,7 @@ func (s etcdSession) own(ctx context.Context, _ string, work func(<-chan struct{
 		if err == nil {
 			work(held.Done())
 		}
-		if !peer.Sleep(ctx, retryBackoff) {
+		if !sut.Sleep(ctx, retryBackoff) {
 			return err
 		}
 	}

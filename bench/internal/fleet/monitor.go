@@ -8,8 +8,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/internal/peer"
 	"github.com/leasenode/leasenode/bench/internal/proc"
+	"github.com/leasenode/leasenode/bench/internal/sut"
 )
 
 const (
@@ -64,7 +64,7 @@ func (s series) summary() summary {
 
 // monitor samples a cluster and its load.
 type monitor struct {
-	cluster *peer.Cluster
+	cluster *sut.Cluster
 	fleet   *fleet
 	began   time.Time
 
@@ -74,7 +74,7 @@ type monitor struct {
 	saturation float64
 }
 
-func newMonitor(cluster *peer.Cluster, f *fleet) *monitor {
+func newMonitor(cluster *sut.Cluster, f *fleet) *monitor {
 	m := &monitor{cluster: cluster, fleet: f, began: time.Now(), usage: map[int]proc.Usage{}, saturation: -1}
 	m.sample()
 	return m
@@ -112,17 +112,17 @@ func (m *monitor) usedLocked(pid int) proc.Usage {
 }
 
 func (m *monitor) sampleLoop(ctx context.Context) {
-	for peer.Sleep(ctx, time.Second) {
+	for sut.Sleep(ctx, time.Second) {
 		m.sample()
 	}
 }
 
 func (m *monitor) progressLoop(ctx context.Context, w io.Writer, name string) {
-	for first := 0; peer.Sleep(ctx, progressInterval-time.Since(m.began)%progressInterval); {
+	for first := 0; sut.Sleep(ctx, progressInterval-time.Since(m.began)%progressInterval); {
 		saturation := -1.0
 		for _, url := range m.cluster.Metrics() {
 			bounded, cancel := context.WithTimeout(ctx, progressInterval/nodes)
-			values, _ := peer.Scrape(bounded, url) // the node may be down
+			values, _ := sut.Scrape(bounded, url) // the node may be down
 			cancel()
 			if v, ok := values["leasenode_saturation_ratio"]; ok {
 				saturation = max(saturation, v)

@@ -23,7 +23,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/leasenode/leasenode/bench/etcdmember"
+	"github.com/leasenode/leasenode/bench/internal/etcdmember"
 )
 
 // The systems.

@@ -1,4 +1,4 @@
-package peer
+package sut
 
 import (
 	"context"

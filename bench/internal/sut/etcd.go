@@ -1,4 +1,4 @@
-package peer
+package sut
 
 import (
 	"context"
@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/leasenode/leasenode/bench/etcdmember"
+	"github.com/leasenode/leasenode/bench/internal/etcdmember"
 )
 
 // StartEtcd starts three etcd members and waits until they are ready. It re-executes the current

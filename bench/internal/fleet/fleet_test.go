@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/etcdmember"
-	"github.com/leasenode/leasenode/bench/internal/peer"
+	"github.com/leasenode/leasenode/bench/internal/etcdmember"
 	"github.com/leasenode/leasenode/bench/internal/proc"
+	"github.com/leasenode/leasenode/bench/internal/sut"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/memdir"
 	"github.com/leasenode/leasenode/internal/test/proctest"
@@ -72,7 +72,7 @@ func TestCapacity(t *testing.T) {
 			f := &tr.fleet
 			f.offered.Store(1e6)
 			go func() {
-				for peer.Sleep(t.Context(), time.Second) {
+				for sut.Sleep(t.Context(), time.Second) {
 					f.held.Store(min(f.held.Load()+100, 3000))
 					f.rejections.Add(c.rejections)
 					f.fences.Add(c.fences)

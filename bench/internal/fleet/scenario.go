@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/internal/peer"
+	"github.com/leasenode/leasenode/bench/internal/sut"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -139,7 +139,7 @@ func (t *trial) disturb(ctx context.Context, window time.Duration) error {
 		if i == killed {
 			continue
 		}
-		values, err := peer.Scrape(ctx, url)
+		values, err := sut.Scrape(ctx, url)
 		if err != nil {
 			return err
 		}
@@ -218,7 +218,7 @@ func (t *trial) suspendQuorum(ctx context.Context, stable time.Duration) error {
 	if err := signal(syscall.SIGSTOP); err != nil {
 		return err
 	}
-	peer.Sleep(ctx, t.ttl*3/2)
+	sut.Sleep(ctx, t.ttl*3/2)
 	t.note("%s held after %v without a quorum", count(t.fleet.held.Load()), t.ttl*3/2)
 	if err := signal(syscall.SIGCONT); err != nil {
 		return err

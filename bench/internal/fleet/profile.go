@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/internal/peer"
+	"github.com/leasenode/leasenode/bench/internal/sut"
 )
 
 // profile saves CPU profiles of the first half of the window, before any node is killed, and then
@@ -39,7 +39,7 @@ func (t *trial) profile(ctx context.Context, window time.Duration) error {
 	for i, role := range []string{"leader", "follower1", "follower2"} {
 		base := strings.TrimSuffix(t.cluster.Metrics()[(leader+i)%nodes], "metrics") + "debug/pprof/"
 		fetch := func(kind, path string) error {
-			data, err := peer.Fetch(ctx, base+path)
+			data, err := sut.Fetch(ctx, base+path)
 			if err != nil {
 				return err
 			}

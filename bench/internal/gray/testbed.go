@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/leasenode/leasenode/bench/internal/peer"
+	"github.com/leasenode/leasenode/bench/internal/sut"
 	"github.com/leasenode/leasenode/internal/base/proccluster"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/internal/chaos/proxy"
@@ -28,7 +28,7 @@ func nodeIP(node int) string { return fmt.Sprint("10.77.0.", node+1) }
 // handshake.
 type testbed struct {
 	fault   fault
-	hosts   []peer.Host
+	hosts   []sut.Host
 	threads []*thread
 	disks   []*disk
 	proxies []*proxy.Proxy
@@ -81,7 +81,7 @@ func (b *testbed) addHost(node int) (err error) {
 	if err := plugIn(t, node); err != nil {
 		return err
 	}
-	h := peer.Host{ClientListen: nodeIP(node) + ":7201", PeerListen: nodeIP(node) + ":7101"}
+	h := sut.Host{ClientListen: nodeIP(node) + ":7201", PeerListen: nodeIP(node) + ":7101"}
 	h.ClientAddr, h.PeerAddr = h.ClientListen, h.PeerListen
 	h.Start = func(c proccluster.Command) (p *proccluster.Process, err error) {
 		err = t.do(func() (err error) {
@@ -115,7 +115,7 @@ func (b *testbed) addProxy(target string) (string, error) {
 }
 
 // inject starts the fault. Busy processes are started by the parent process.
-func (b *testbed) inject(cluster *peer.Cluster, leader int) error {
+func (b *testbed) inject(cluster *sut.Cluster, leader int) error {
 	switch delay := b.fault.Delay; b.fault.Kind {
 	case clientRTT, peerRTT:
 		b.link.Set(faults.LinkState{Delay: delay / 2})

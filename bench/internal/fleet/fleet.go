@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/internal/peer"
+	"github.com/leasenode/leasenode/bench/internal/sut"
 )
 
 const pollInterval = 100 * time.Millisecond
@@ -52,7 +52,7 @@ func (f *fleet) run(ctx context.Context, callers int) {
 			for c := range claims {
 				if err := c.owner.acquire(ctx, c.key); err != nil {
 					f.failure.Store(&err)
-					peer.Sleep(ctx, pollInterval)
+					sut.Sleep(ctx, pollInterval)
 					f.requeue(c)
 				}
 			}
@@ -62,7 +62,7 @@ func (f *fleet) run(ctx context.Context, callers int) {
 		if c, ok := f.next(); ok {
 			claims <- c
 		} else {
-			peer.Sleep(ctx, pollInterval)
+			sut.Sleep(ctx, pollInterval)
 		}
 	}
 	close(claims)
