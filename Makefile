@@ -324,19 +324,19 @@ bench: ## run the Go benchmarks
 bench-flood: test-binaries ## measure renewal latency with and without each request flood (Linux)
 	@$(FLOOD_TEST) -flood 10s -flood-baseline 3s
 
-# $(call run-bench,PACKAGE) builds and runs a command in bench/. ARGS=--help lists its options.
-run-bench = cd bench && $(GO) build -o ../bin/$@ $(1) && ../bin/$@ --leasenode ../bin/leasenode
+# $(call run-bench,SUITE) builds and runs the bench command. ARGS=--help lists its options.
+run-bench = cd bench && $(GO) build -o ../bin/bench . && ../bin/bench $(1) --leasenode ../bin/leasenode
 
 # ARGS=--quick takes two minutes instead of ten.
 .PHONY: bench-peers
 bench-peers: build ## compare with etcd and ZooKeeper; writes bench/RESULTS.md
-	$(call run-bench,.) $(ARGS)
+	$(call run-bench,peers) --out RESULTS.md $(ARGS)
 
 # Needs Linux 5.19, iproute2, and root or user namespaces.
 .PHONY: bench-gray
 bench-gray: build ## compare with etcd on slow disks and links (Linux); writes bench/GRAY.md
-	$(call run-bench,./internal/gray) --out GRAY.md $(ARGS)
+	$(call run-bench,gray) --out GRAY.md $(ARGS)
 
 .PHONY: bench-fleet
 bench-fleet: build ## compare with etcd when renewing many leases (Linux); writes bench/FLEET.md
-	$(call run-bench,./internal/fleet) --out FLEET.md $(ARGS)
+	$(call run-bench,fleet) --out FLEET.md $(ARGS)

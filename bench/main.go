@@ -1,13 +1,7 @@
-// Bench-peers compares leasenode with etcd, and with ZooKeeper if it is installed, and writes a
-// Markdown report of the ratios and goals.
+// Bench compares leasenode with etcd and ZooKeeper, and prints a Markdown report. Each subcommand
+// is a package in internal. It needs Linux.
 //
-// Each system runs as three processes on loopback with default settings and fsync enabled. This
-// process generates the load. Measurements are interleaved, so that other load on the machine
-// affects all systems alike. Goals apply only to ratios, because absolute figures depend on the
-// machine.
-//
-// It is a separate module so that only benchmarks depend on etcd. It needs Linux. Start reading at
-// package workloads.
+// It is a separate module so that only benchmarks depend on etcd.
 package main
 
 import (
@@ -23,104 +17,105 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/bench/internal/etcdmember"
-	"github.com/leasenode/leasenode/bench/internal/plan"
+	"github.com/leasenode/leasenode/bench/internal/fleet"
+	"github.com/leasenode/leasenode/bench/internal/gray"
+	"github.com/leasenode/leasenode/bench/internal/peers"
+	"github.com/leasenode/leasenode/bench/internal/proc"
+	"github.com/leasenode/leasenode/bench/internal/report"
+	"github.com/leasenode/leasenode/bench/internal/suite"
 )
 
-// config holds the command-line options.
-type config struct {
-	total time.Duration
-	// leases is the number of leases in the memory phase; 0 uses the plan's.
-	leases int
-	// kills limits the leader kills per system; 0 uses the plan's limit.
-	kills int
-	// only lists the phases to run.
-	only []string
-	// cells selects workloads by a substring of their name.
-	cells     string
-	out       string
-	dir       string
-	leasenode string
-	// command is the command line itself.
-	command string
-}
+const usage = `usage: bench SUITE [flags]
 
-// The phases of a run.
-const (
-	phaseLoad     = "load"
-	phaseFailover = "failover"
-	phaseMemory   = "memory"
-	// phaseTLS uses the time budget of phaseLoad, so it runs alone.
-	phaseTLS = "tls"
-)
+  peers  throughput, latency, failover and memory
+  fleet  renewing many leases, overload and outages
+  gray   slow disks, slow links and silent leaders
 
-func main() { os.Exit(start(os.Args[1:], os.Stderr)) }
+"bench SUITE --help" lists the flags.
+`
 
-func start(args []string, stderr io.Writer) int {
+func main() { os.Exit(start(os.Args[1:], os.Stdout, os.Stderr)) }
+
+// start returns the exit code: 1 for a failure, and 2 for invalid arguments.
+func start(args []string, stdout, stderr io.Writer) int {
+	exit := func(code int, err error) int {
+		if err == nil || errors.Is(err, flag.ErrHelp) {
+			return 0
+		}
+		fmt.Fprintln(stderr, "bench:", err)
+		return code
+	}
 	if etcdmember.IsMember(args) {
-		fmt.Fprintln(stderr, etcdmember.Run(args))
-		return 1
-	}
-	c, err := parse(args, stderr)
-	if errors.Is(err, flag.ErrHelp) {
-		return 0
-	}
-	if err != nil {
-		fmt.Fprintln(stderr, "bench-peers:", err)
-		return 2
+		return exit(1, etcdmember.Run(args))
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	if err := run(ctx, c, stderr); err != nil {
-		fmt.Fprintln(stderr, "bench-peers:", err)
-		return 1
+	if len(args) == 2 && args[0] == gray.TrialCommand {
+		return exit(1, gray.ServeTrial(ctx, args[1]))
 	}
-	return 0
+	suites := map[string]suite.Suite{"peers": &peers.Suite{}, "fleet": &fleet.Suite{}, "gray": &gray.Suite{}}
+	if len(args) == 0 || suites[args[0]] == nil {
+		fmt.Fprint(stderr, usage)
+		return 2
+	}
+	c, err := parse(suites[args[0]], args, stderr)
+	if err != nil {
+		return exit(2, err)
+	}
+	return exit(1, c.run(ctx, stdout))
 }
 
-func parse(args []string, stderr io.Writer) (config, error) {
-	c := config{command: strings.Join(append([]string{"bench-peers"}, args...), " ")}
-	flags := flag.NewFlagSet("bench-peers", flag.ContinueOnError)
+// command is a parsed command line.
+type command struct {
+	suite.Options
+	suite             suite.Suite
+	line, parent, out string
+	check             bool
+}
+
+// parse parses args, which start with the name of s.
+func parse(s suite.Suite, args []string, stderr io.Writer) (*command, error) {
+	c := &command{Options: suite.Options{Progress: stderr}, suite: s, line: "bench " + strings.Join(args, " ")}
+	flags := flag.NewFlagSet("bench "+args[0], flag.ContinueOnError)
 	flags.SetOutput(stderr)
-	quick := flags.Bool("quick", false, fmt.Sprintf("run for %v instead of %v, with less precision and fewer leases", plan.Quick, plan.Full))
-	flags.DurationVar(&c.total, "time", 0, "time limit for the run")
-	flags.IntVar(&c.leases, "leases", 0, "number of leases in the memory phase (default depends on --time)")
-	flags.IntVar(&c.kills, "kills", 0, "maximum leader kills per system (default depends on --time)")
-	only := flags.String("only", "", "phases to run: a comma-separated list of load, failover and memory, or tls alone")
-	flags.StringVar(&c.cells, "cells", "", "run only workloads whose name contains this text, such as 'acquire, 128'")
-	flags.StringVar(&c.out, "out", "RESULTS.md", "path of the report")
-	flags.StringVar(&c.dir, "dir", ".", "parent of the data directories, on the storage to measure")
-	flags.StringVar(&c.leasenode, "leasenode", "leasenode", "path of the leasenode binary")
-	if err := flags.Parse(args); err != nil {
-		return config{}, err
-	}
-	if flags.NArg() > 0 {
-		return config{}, fmt.Errorf("unexpected argument %q", flags.Arg(0))
-	}
-	if *quick && c.total != 0 {
-		return config{}, errors.New("--quick and --time are mutually exclusive")
-	}
-	if c.total == 0 {
-		c.total = plan.Full
-		if *quick {
-			c.total = plan.Quick
-		}
-	}
-	return c, c.choose(*only)
+	flags.StringVar(&c.Leasenode, "leasenode", "leasenode", "path of the leasenode binary")
+	flags.StringVar(&c.parent, "dir", ".", "parent of the data directories, on the storage to measure")
+	flags.BoolVar(&c.Keep, "keep", false, "keep the logs and data directories")
+	flags.StringVar(&c.out, "out", "", "also write the report to this file")
+	flags.BoolVar(&c.check, "check", false, "exit with 1 if leasenode misses a performance target")
+	return c, suite.Parse(s, flags, args[1:])
 }
 
-// choose selects the phases to run.
-func (c *config) choose(only string) error {
-	c.only = []string{phaseLoad, phaseFailover, phaseMemory}
-	if only != "" {
-		c.only = strings.Split(only, ",")
+func (c *command) run(ctx context.Context, stdout io.Writer) (err error) {
+	if c.Dir, err = os.MkdirTemp(c.parent, "run-"); err != nil {
+		return fmt.Errorf("create run directory: %w", err)
 	}
-	for _, phase := range c.only {
-		if phase != phaseLoad && phase != phaseFailover && phase != phaseMemory && only != phaseTLS {
-			return fmt.Errorf("--only: invalid phase %q: use a list of %s, %s and %s, or %s alone", phase, phaseLoad, phaseFailover, phaseMemory, phaseTLS)
-		}
+	if c.Keep {
+		fmt.Fprintln(c.Progress, "logs are in", c.Dir)
+	} else {
+		defer func() { err = errors.Join(err, os.RemoveAll(c.Dir)) }()
 	}
-	if c.leases < 0 || c.kills < 0 {
-		return fmt.Errorf("--leases (%d) and --kills (%d) must not be negative", c.leases, c.kills)
+	began := time.Now()
+	r, err := c.suite.Run(ctx, c.Options)
+	if r != nil {
+		r.Facts = append([]report.Fact{
+			{Name: "when", Text: fmt.Sprintf("%s, %v long", began.UTC().Format("2006-01-02 15:04 UTC"), time.Since(began).Round(time.Second))},
+			{Name: "command", Text: "`" + c.line + "`"},
+			{Name: "machine", Text: proc.ThisMachine().String()},
+		}, r.Facts...)
+		fmt.Fprint(stdout, r.Markdown())
 	}
-	return nil
+	if ctx.Err() != nil {
+		return fmt.Errorf("interrupted, nothing written: %w", context.Cause(ctx))
+	}
+	if r == nil {
+		return err
+	}
+	if c.out != "" {
+		err = errors.Join(err, os.WriteFile(c.out, []byte(r.Markdown()), 0o644))
+	}
+	if c.check {
+		err = errors.Join(err, r.Targets.Check())
+	}
+	return err
 }

@@ -2,77 +2,77 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"errors"
+	"flag"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/internal/plan"
+	"github.com/leasenode/leasenode/bench/internal/report"
+	"github.com/leasenode/leasenode/bench/internal/suite"
+	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
-// asProgramEnv has the test program be bench-peers itself.
-const asProgramEnv = "BENCH_PEERS_TEST_PROGRAM"
+// runMainEnv makes the test binary run main.
+const runMainEnv = "BENCH_TEST_RUN_MAIN"
 
 func TestMain(m *testing.M) {
-	if os.Getenv(asProgramEnv) != "" {
-		os.Exit(start(os.Args[1:], os.Stderr))
+	if os.Getenv(runMainEnv) != "" {
+		main()
 	}
 	os.Exit(m.Run())
 }
 
-func TestParse(t *testing.T) {
-	for line, want := range map[string]config{
-		"":                                 {total: plan.Full, only: []string{"load", "failover", "memory"}},
-		"--only tls":                       {total: plan.Full, only: []string{"tls"}},
-		"--quick":                          {total: plan.Quick, only: []string{"load", "failover", "memory"}},
-		"--time 30m --leases 1000000":      {total: 30 * time.Minute, leases: 1_000_000, only: []string{"load", "failover", "memory"}},
-		"--only failover,memory --kills 3": {total: plan.Full, kills: 3, only: []string{"failover", "memory"}},
+func TestInvalidArguments(t *testing.T) {
+	for name, lines := range map[string][]string{
+		"":      {"", "x"},
+		"peers": {"--quick --time 1m", "--only lod", "--only load,tls", "--kills -1", "--leases -1", "all", "--no-such-flag"},
+		"fleet": {"x", "--scenarios x", "--systems etcd", "--ttl 1500ms", "--lease-scale 0"},
+		"gray":  {"--faults x", "--faults peer-rtt", "--faults busy=1s", "--systems x", "--ttl 1500ms", "--parallel 0"},
 	} {
-		got, err := parse(strings.Fields(line), &bytes.Buffer{})
-		if err != nil {
-			t.Errorf("%q: %v", line, err)
-			continue
-		}
-		if got.total != want.total || got.leases != want.leases || got.kills != want.kills || strings.Join(got.only, ",") != strings.Join(want.only, ",") {
-			t.Errorf("%q is %+v", line, got)
-		}
-		if wantCommand := strings.TrimSpace("bench-peers " + line); got.command != wantCommand {
-			t.Errorf("%q is remembered as %q", line, got.command)
+		for _, line := range lines {
+			var stderr bytes.Buffer
+			if code := start(strings.Fields(name+" "+line), io.Discard, &stderr); code != 2 || stderr.Len() == 0 {
+				t.Errorf("bench %s %s: exit code %d, stderr %q, want 2 and an error", name, line, code, &stderr)
+			}
 		}
 	}
 }
 
-func TestParseRejects(t *testing.T) {
-	for _, line := range []string{"--quick --time 1m", "--only lod", "--only load,tls", "--kills -1", "--leases -1", "all", "--no-such-flag"} {
-		var stderr bytes.Buffer
-		if code := start(strings.Fields(line), &stderr); code != 2 || stderr.Len() == 0 {
-			t.Errorf("%q exits with %d and says %q", line, code, stderr.String())
+// fakeSuite reports one target with a fixed verdict.
+type fakeSuite report.Verdict
+
+func (fakeSuite) Flags(*flag.FlagSet) {}
+func (fakeSuite) Validate() error     { return nil }
+func (s fakeSuite) Run(context.Context, suite.Options) (*report.Report, error) {
+	return &report.Report{Targets: report.Targets{{Verdict: report.Verdict(s)}}}, nil
+}
+
+func TestTargetsFailRunOnlyWithCheck(t *testing.T) {
+	for _, verdict := range []report.Verdict{report.Met, report.Missed, report.Unmeasured} {
+		for _, line := range []string{"fake --out report.md", "fake --out report.md --check"} {
+			t.Chdir(t.TempDir())
+			c, err := parse(fakeSuite(verdict), strings.Fields(line), io.Discard)
+			if err != nil {
+				t.Fatal(err)
+			}
+			wantErr := strings.HasSuffix(line, "--check") && verdict != report.Met
+			if err := c.run(t.Context(), io.Discard); (err != nil) != wantErr {
+				t.Errorf("%s, target %s: error = %v, want an error: %v", line, verdict, err, wantErr)
+			}
+			if text, err := os.ReadFile("report.md"); !regexp.MustCompile(`(?s)\d{4}-\d\d-\d\d.*bench ` + line).Match(text) {
+				t.Errorf("report = %q, %v, want the date and the command", text, err)
+			}
 		}
 	}
-}
-
-// syncBuffer collects what a process writes while the test looks at it.
-type syncBuffer struct {
-	mu   sync.Mutex
-	text bytes.Buffer
-}
-
-func (b *syncBuffer) Write(p []byte) (int, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.text.Write(p)
-}
-
-func (b *syncBuffer) String() string {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.text.String()
 }
 
 // membersIn counts the processes with dir in their command line.
@@ -83,7 +83,7 @@ func membersIn(t *testing.T, dir string) (n int) {
 		t.Fatal(err)
 	}
 	for _, line := range lines {
-		text, err := os.ReadFile(line) // a process that has just ended has none
+		text, err := os.ReadFile(line) // fails if the process has just exited
 		if err == nil && bytes.Contains(text, []byte("--data-dir\x00"+dir)) {
 			n++
 		}
@@ -91,18 +91,18 @@ func membersIn(t *testing.T, dir string) (n int) {
 	return n
 }
 
-func TestNothingIsLeftBehindByARunThatIsStopped(t *testing.T) {
-	for _, by := range []syscall.Signal{syscall.SIGINT, syscall.SIGKILL} {
-		t.Run(by.String(), func(t *testing.T) {
+func TestInterruptedRunCleansUp(t *testing.T) {
+	for _, sig := range []syscall.Signal{syscall.SIGINT, syscall.SIGKILL} {
+		t.Run(sig.String(), func(t *testing.T) {
 			dir, err := filepath.EvalSymlinks(t.TempDir())
 			if err != nil {
 				t.Fatal(err)
 			}
 			out := filepath.Join(dir, "RESULTS.md")
-			// Leasenode is never reached: etcd alone shows what becomes of processes.
-			cmd := exec.Command(os.Args[0], "--only", "failover", "--time", "1h", "--dir", dir, "--out", out, "--leasenode", stuck(t))
-			cmd.Env = append(os.Environ(), asProgramEnv+"=1")
-			var stderr syncBuffer
+			// The run blocks on leasenode, with the etcd members running.
+			cmd := exec.Command(os.Args[0], "peers", "--only", "failover", "--time", "1h", "--dir", dir, "--out", out, "--leasenode", stuckBinary(t))
+			cmd.Env = append(os.Environ(), runMainEnv+"=1")
+			var stderr logtest.Buffer
 			cmd.Stderr = &stderr
 			if err := cmd.Start(); err != nil {
 				t.Fatal(err)
@@ -110,28 +110,28 @@ func TestNothingIsLeftBehindByARunThatIsStopped(t *testing.T) {
 			t.Cleanup(func() { _ = cmd.Process.Kill() })
 			polltest.Eventually(t, 90*time.Second, "leasenode is started", func() bool { return strings.Contains(stderr.String(), "start leasenode") })
 			if n := membersIn(t, dir); n < 3 {
-				t.Fatalf("%d members of etcd are running:\n%s", n, stderr.String())
+				t.Fatalf("%d etcd members are running, want 3:\n%s", n, stderr.String())
 			}
-			if err := cmd.Process.Signal(by); err != nil {
+			if err := cmd.Process.Signal(sig); err != nil {
 				t.Fatal(err)
 			}
-			ended, isExit := errors.AsType[*exec.ExitError](cmd.Wait())
-			polltest.Eventually(t, 90*time.Second, "the members end", func() bool { return membersIn(t, dir) == 0 })
-			if by == syscall.SIGKILL {
+			exit, isExit := errors.AsType[*exec.ExitError](cmd.Wait())
+			polltest.Eventually(t, 90*time.Second, "the members exit", func() bool { return membersIn(t, dir) == 0 })
+			if sig == syscall.SIGKILL {
 				return
 			}
-			if !isExit || ended.ExitCode() != 1 || !strings.Contains(stderr.String(), "nothing written") {
-				t.Errorf("it ended with %v:\n%s", ended, stderr.String())
+			if !isExit || exit.ExitCode() != 1 || !strings.Contains(stderr.String(), "nothing written") {
+				t.Errorf("Wait() = %v, want exit code 1 and no report:\n%s", exit, stderr.String())
 			}
 			if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
-				t.Errorf("left behind: %v, %v", left, err)
+				t.Errorf("ReadDir() = %v, %v, want no files", left, err)
 			}
 		})
 	}
 }
 
-// stuck makes a leasenode that says its version and never serves.
-func stuck(t *testing.T) string {
+// stuckBinary creates a fake leasenode that prints its version and never serves.
+func stuckBinary(t *testing.T) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "leasenode")
 	const script = "#!/bin/sh\n[ \"$1\" = version ] && { echo stuck; exit; }\nexec sleep 600\n"

@@ -1,8 +1,10 @@
-package main
+package fleet
 
 import (
 	"errors"
+	"flag"
 	"io"
+	"log"
 	"os"
 	"strings"
 	"testing"
@@ -10,28 +12,27 @@ import (
 
 	"github.com/leasenode/leasenode/bench/internal/etcdmember"
 	"github.com/leasenode/leasenode/bench/internal/proc"
+	"github.com/leasenode/leasenode/bench/internal/suite"
 	"github.com/leasenode/leasenode/bench/internal/sut"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/memdir"
 	"github.com/leasenode/leasenode/internal/test/proctest"
 )
 
-var programs proctest.Binaries
+var binaries proctest.Binaries
 
 func TestMain(m *testing.M) {
 	if etcdmember.IsMember(os.Args[1:]) {
-		main()
+		log.Fatal(etcdmember.Run(os.Args[1:]))
 	}
 	code := m.Run()
-	_ = programs.Remove()
+	_ = binaries.Remove()
 	os.Exit(code)
 }
 
-func TestInvalidFlags(t *testing.T) {
-	for _, line := range []string{"x", "--scenarios x", "--systems etcd", "--ttl 1500ms", "--lease-scale 0"} {
-		if _, err := parse(strings.Fields(line), io.Discard); err == nil {
-			t.Errorf("%q is accepted", line)
-		}
+func TestTrialThatCannotStartFailsRun(t *testing.T) {
+	if _, err := new(Suite).report(results{{err: io.EOF}}); !errors.Is(err, io.EOF) {
+		t.Errorf("report() = %v, want the trial's error", err)
 	}
 }
 
@@ -47,7 +48,7 @@ func TestTargets(t *testing.T) {
 	base := of(small, leasenode, using(time.Second, 2e6))
 	for want, all := range map[string]results{
 		"0.500 | ≤ 0.5 | met":      {base, of(small, etcdPerKey, using(2*time.Second, 0))},
-		"≤ 0.5 | not compared":     {base},
+		"≤ 0.5 | not measured":     {base},
 		"2 | ≤ 1.3 | **missed":     {base, of(padded, leasenode, using(2*time.Second, 0))},
 		"3 | ≤ 2 | **missed":       {of(small, leasenode, using(0, 3e6))},
 		"351 | ≤ 350 | **missed":   {of(large, leasenode, sample{memory: proc.Memory{Peak: 351 * mib}})},
@@ -56,7 +57,8 @@ func TestTargets(t *testing.T) {
 		"1.200 | ≤ 1.1 | **missed": {of(overload, leasenode, sample{memory: proc.Memory{Resident: 120}})},
 		"window | ≤ 0 | **missed":  {{scenario: scenario{name: endurance}, system: leasenode, err: errNoSnapshot}},
 	} {
-		if text, err := targetTable(all); !strings.Contains(text, want) || (err != nil) != strings.Contains(want, "missed") {
+		text, evaluated := targetTable(all)
+		if err := evaluated.Check(); !strings.Contains(text, want) || (err != nil) != strings.Contains(want, "missed") {
 			t.Errorf("want %q, got %v and\n%s%s", want, err, text, measurements(all))
 		}
 	}
@@ -68,7 +70,7 @@ func TestCapacity(t *testing.T) {
 		err                         error
 	}{{1, 0, 6000, nil}, {0, 0, 1e6, errNoCapacity}, {1, 50, 1e6, errCollapsed}} {
 		bubble.Test(t, func(t *testing.T) {
-			tr := trial{config: config{ttl: 10 * time.Second, fillTimeout: 2 * time.Minute, progress: io.Discard}}
+			tr := trial{Suite: &Suite{ttl: 10 * time.Second, fillTimeout: 2 * time.Minute, Options: suite.Options{Progress: io.Discard}}}
 			f := &tr.fleet
 			f.offered.Store(1e6)
 			go func() {
@@ -101,11 +103,11 @@ func TestTrials(t *testing.T) {
 	} {
 		t.Run(line, func(t *testing.T) {
 			t.Parallel()
-			c, err := parse(strings.Fields(line+" --holders 3 --callers 8 --lease-scale 0.001 --time-scale 0.005"), t.Output())
+			c := &Suite{Options: suite.Options{Dir: memdir.New(t), Leasenode: binaries.Leasenode(t), Progress: t.Output()}}
+			err := suite.Parse(c, &flag.FlagSet{}, strings.Fields(line+" --holders 3 --callers 8 --lease-scale 0.001 --time-scale 0.005"))
 			if err != nil {
 				t.Fatal(err)
 			}
-			c.dir, c.leasenode = memdir.New(t), programs.Leasenode(t)
 			r := measureAll(t.Context(), c)[0]
 			if !errors.Is(r.err, want.err) {
 				t.Fatalf("got %v, want %v", r.err, want.err)

@@ -1,12 +1,12 @@
-package main
+package fleet
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/internal/proc"
 	"github.com/leasenode/leasenode/bench/internal/report"
 )
 
@@ -21,38 +21,43 @@ of its lease closes. etcd's keepalives are not durable. The outage suspends the 
 
 `
 
-const columns = "| scenario | system | held / offered | window | cores, 3 nodes | cores, load | MB/s per node | peak RSS, MiB (anonymous, file) | fences | rejections | peak saturation | notes |\n"
+func header() string {
+	return report.Header("scenario", "system", "held / offered", "window", "cores, 3 nodes", "cores, load", "MB/s per node",
+		"peak RSS, MiB (anonymous, file)", "fences", "rejections", "peak saturation", "notes")
+}
 
-func heading(c config, began time.Time, all results) string {
-	var versions []string
+// report renders the results. The error lists the trials that could not start.
+func (c *Suite) report(all results) (_ *report.Report, err error) {
+	text, evaluated := targetTable(all)
+	out := &report.Report{Body: text + measurements(all), Targets: evaluated, Intro: fmt.Sprintf(
+		"# Keeping many leases alive\n\nThree nodes share one machine with %d holders, which use a TTL of %v.\n"+
+			"Up to %d acquires are in progress or waiting to retry.", c.holders, c.ttl, c.callers)}
+	if c.leaseScale != 1 || c.timeScale != 1 {
+		out.Intro += fmt.Sprintf("\n\n**Scaled run:** leases × %v, durations × %v. The targets are not scaled.", c.leaseScale, c.timeScale)
+	}
 	for _, r := range all {
-		if r.version != "" && !slices.Contains(versions, r.version) {
-			versions = append(versions, r.version)
+		out.AddVersion(r.version)
+		if len(r.samples) == 0 {
+			err = errors.Join(err, fmt.Errorf("%s, %s: %w", r.scenario.name, r.system, r.err))
 		}
 	}
-	text := fmt.Sprintf("# Keeping many leases alive\n\n- Command: `%s`, on %s, in %v\n- Machine, shared by three nodes and the load: %v\n- Versions: %s\n"+
-		"- Load: %d holders, a TTL of %v, and up to %d acquires in progress or waiting to retry\n\n",
-		c.command, began.UTC().Format(time.DateOnly), time.Since(began).Round(time.Second), proc.ThisMachine(), strings.Join(versions, "; "), c.holders, c.ttl, c.callers)
-	if c.leaseScale != 1 || c.timeScale != 1 {
-		text += fmt.Sprintf("**Scaled run:** leases × %v, durations × %v. The targets are not scaled.\n\n", c.leaseScale, c.timeScale)
-	}
-	return text
+	return out, err
 }
 
 func measurements(all results) string {
 	var b strings.Builder
-	b.WriteString(legend + columns + strings.Repeat("| --- ", strings.Count(columns, "|")-1) + "|\n")
+	b.WriteString(legend + header())
 	for _, r := range all {
 		b.WriteString(r.row())
 	}
 	if r := all.find(overload, leasenode); r != nil {
 		b.WriteString("\n## Overload over time\n\nThe capacity is the number of leases held after two TTLs with rejections and less than 2 % of growth.\n\n" +
-			"| time | held | fences | rejections | saturation | RSS, MiB | anonymous | file |\n" + strings.Repeat("| --- ", 8) + "|\n")
+			report.Header("time", "held", "fences", "rejections", "saturation", "RSS, MiB", "anonymous", "file"))
 		const step = 10 * time.Second
 		for i, s := range r.samples {
 			if i == 0 || i == len(r.samples)-1 || s.at/step > r.samples[i-1].at/step {
-				fmt.Fprintf(&b, "| %.0f s | %s | %s | %s | %s | %d | %d | %d |\n", s.at.Seconds(), count(s.held), count(s.fences), count(s.rejections),
-					formatSaturation(s.saturation), s.memory.Resident/mib, s.memory.Anonymous/mib, s.memory.File/mib)
+				b.WriteString(report.Line(fmt.Sprintf("%.0f s", s.at.Seconds()), count(s.held), count(s.fences), count(s.rejections),
+					formatSaturation(s.saturation), s.memory.Resident/mib, s.memory.Anonymous/mib, s.memory.File/mib))
 			}
 		}
 	}
@@ -64,19 +69,20 @@ func (r result) row() string {
 	if r.err != nil {
 		notes = append(notes, "**"+r.err.Error()+"**")
 	}
-	figures := strings.Repeat("| ", 8)
-	if len(r.samples) > 0 {
-		w, s := r.window.summary(), r.samples.summary()
-		figures = fmt.Sprintf("%s / %s | %.0f s | %.3f | %.3f | %.2f | %d (%d, %d) | %s | %s | %s",
-			count(s.held), count(s.offered), w.duration.Seconds(), w.cores, w.loadCores, w.written,
-			s.memory.Peak/mib, s.memory.Anonymous/mib, s.memory.File/mib, count(s.fences), count(s.rejections), formatSaturation(s.saturation))
+	if len(r.samples) == 0 {
+		return report.Line(r.scenario.name, r.system, "", "", "", "", "", "", "", "", "", strings.Join(notes, "; "))
 	}
-	return fmt.Sprintf("| %s | %s | %s | %s |\n", r.scenario.name, r.system, figures, oneLine(strings.Join(notes, "; ")))
+	w, s := r.window.summary(), r.samples.summary()
+	if w.saturation >= 0 {
+		notes = append(notes, "peak saturation in the window "+formatSaturation(w.saturation))
+	}
+	return report.Line(r.scenario.name, r.system, count(s.held)+" / "+count(s.offered), fmt.Sprintf("%.0f s", w.duration.Seconds()),
+		fmt.Sprintf("%.3f", w.cores), fmt.Sprintf("%.3f", w.loadCores), fmt.Sprintf("%.2f", w.written),
+		fmt.Sprintf("%d (%d, %d)", s.memory.Peak/mib, s.memory.Anonymous/mib, s.memory.File/mib),
+		count(s.fences), count(s.rejections), formatSaturation(s.saturation), strings.Join(notes, "; "))
 }
 
 func count(n int64) string { return report.Count(int(n)) }
-
-func oneLine(text string) string { return strings.ReplaceAll(text, "\n", "; ") }
 
 func formatSaturation(v float64) string {
 	if v < 0 {

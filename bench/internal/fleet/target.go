@@ -1,10 +1,11 @@
-package main
+package fleet
 
 import (
-	"errors"
 	"fmt"
 	"math"
 	"strings"
+
+	"github.com/leasenode/leasenode/bench/internal/report"
 )
 
 type results []result
@@ -56,33 +57,27 @@ func targets(all results) []target {
 	}
 }
 
-// targetTable checks the scenarios that were run. The error lists the missed targets.
-func targetTable(all results) (string, error) {
-	var b strings.Builder
-	var missed []error
-	b.WriteString("## Targets\n\n| scenario | figure | measured | target | result |\n| --- | --- | --- | --- | --- |\n")
+// targetTable evaluates the targets of the scenarios that were run.
+func targetTable(all results) (text string, evaluated report.Targets) {
+	text = "## Targets\n\n" + report.Header("scenario", "figure", "measured", "target", "result")
 	for _, t := range targets(all) {
 		r := all.find(t.scenario, leasenode)
 		if r == nil {
 			continue
 		}
-		measured, verdict, goal := "", "met", fmt.Sprint("≤ ", t.max)
+		measured, verdict, goal := "", report.Missed, fmt.Sprint("≤ ", t.max)
 		if t.min > 0 {
 			goal = fmt.Sprint("≥ ", t.min)
 		}
-		ok := r.err == nil
-		if !ok {
-			measured = oneLine(r.err.Error())
+		if r.err != nil {
+			measured = r.err.Error()
 		} else if v := t.figure(r); math.IsNaN(v) {
-			verdict = "not compared"
+			verdict = report.Unmeasured
 		} else {
-			measured, ok = strings.TrimSuffix(fmt.Sprintf("%.3f", v), ".000"), t.min <= v && v <= t.max
+			measured, verdict = strings.TrimSuffix(fmt.Sprintf("%.3f", v), ".000"), report.MetIf(t.min <= v && v <= t.max)
 		}
-		if !ok {
-			verdict = "**missed**"
-			missed = append(missed, fmt.Errorf("%s: missed the target: %s %s", t.scenario, t.text, goal))
-		}
-		fmt.Fprintf(&b, "| %s | %s | %s | %s | %s |\n", t.scenario, t.text, measured, goal, verdict)
+		evaluated = append(evaluated, report.Target{Name: fmt.Sprintf("%s: %s %s", t.scenario, t.text, goal), Verdict: verdict})
+		text += report.Line(t.scenario, t.text, measured, goal, verdict)
 	}
-	return b.String(), errors.Join(missed...)
+	return text, evaluated
 }

@@ -1,4 +1,4 @@
-package main
+package fleet
 
 import (
 	"context"
@@ -28,7 +28,7 @@ type result struct {
 
 // trial runs one scenario on one system.
 type trial struct {
-	config
+	*Suite
 	result
 	cluster *sut.Cluster
 	fleet   fleet
@@ -42,22 +42,20 @@ func (t *trial) name() string { return t.scenario.name + "." + t.system }
 func (t *trial) note(format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
 	t.notes = append(t.notes, text)
-	fmt.Fprintf(t.progress, "%s: %s\n", t.name(), text)
+	fmt.Fprintf(t.Progress, "%s: %s\n", t.name(), text)
 }
 
 func (t *trial) run(ctx context.Context) error {
 	debug.FreeOSMemory() // the garbage of the previous trial is not this one's cost
-	dir, err := os.MkdirTemp(t.dir, "run-"+t.name()+"-")
+	dir, err := os.MkdirTemp(t.Dir, t.name()+"-")
 	if err != nil {
 		return err
 	}
-	if t.keep {
-		fmt.Fprintln(t.progress, "logs are in", dir)
-	} else {
+	if !t.Keep {
 		defer func() { _ = os.RemoveAll(dir) }()
 	}
 	if t.system == leasenode {
-		t.cluster, err = sut.StartLeasenode(ctx, sut.Home{Dir: dir}, sut.Leasenode{Binary: t.leasenode})
+		t.cluster, err = sut.StartLeasenode(ctx, sut.Home{Dir: dir}, sut.Leasenode{Binary: t.Leasenode})
 	} else {
 		t.writers = make(chan struct{}, t.etcdWriters)
 		t.cluster, err = sut.StartEtcd(ctx, sut.Home{Dir: dir})
@@ -84,7 +82,7 @@ func (t *trial) run(ctx context.Context) error {
 	defer cancel()
 	wg.Go(func() { t.fleet.run(ctx, t.callers) })
 	wg.Go(func() { t.monitor.sampleLoop(ctx) })
-	wg.Go(func() { t.monitor.progressLoop(ctx, t.progress, t.name()) })
+	wg.Go(func() { t.monitor.progressLoop(ctx, t.Progress, t.name()) })
 	return errors.Join(t.measure(ctx), t.cluster.Exited())
 }
 
@@ -108,7 +106,7 @@ func (t *trial) measure(ctx context.Context) error {
 		defer wg.Wait()
 		wg.Go(func() {
 			if err := t.profile(ctx, window); err != nil {
-				fmt.Fprintln(t.progress, "some profiles are missing:", err)
+				fmt.Fprintln(t.Progress, "some profiles are missing:", err)
 			}
 		})
 	}

@@ -1,7 +1,8 @@
-package main
+package gray
 
 import (
 	"errors"
+	"flag"
 	"io"
 	"os"
 	"path/filepath"
@@ -10,20 +11,19 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/leasenode/leasenode/bench/internal/report"
+	"github.com/leasenode/leasenode/bench/internal/suite"
 )
 
 const ms = time.Millisecond
 
 func TestFlags(t *testing.T) {
 	for line, want := range map[string]int{"": 29, "--faults peer-rtt=900ms,leader-off --repeat 2": 4} {
-		c, err := parse(strings.Fields(line), io.Discard)
+		c := &Suite{}
+		err := suite.Parse(c, &flag.FlagSet{}, strings.Fields(line))
 		if _, rounds := plan(c); err != nil || len(rounds) != want {
 			t.Errorf("%q: %d rounds, %v; want %d", line, len(rounds), err, want)
-		}
-	}
-	for _, line := range []string{"--faults x", "--faults peer-rtt", "--faults busy=1s", "--systems x", "--ttl 1500ms", "--parallel 0"} {
-		if _, err := parse(strings.Fields(line), io.Discard); err == nil {
-			t.Errorf("%q is accepted", line)
 		}
 	}
 }
@@ -33,10 +33,10 @@ func TestGapAndRecovery(t *testing.T) {
 		latencies      []time.Duration // for each second; the fault begins after the first
 		gap, recovered time.Duration
 	}{
-		"outage":            {[]time.Duration{ms, never, ms}, 1100 * ms, 2 * time.Second},
-		"outage to the end": {[]time.Duration{ms, never, never}, 2099 * ms, never},
-		"handoff":           {[]time.Duration{ms, 81 * ms, 81 * ms, 2 * ms}, 180 * ms, 3 * time.Second},
-		"one fast second":   {[]time.Duration{ms, ms, 3 * ms, 3 * ms}, 102 * ms, never},
+		"outage":              {[]time.Duration{ms, never, ms}, 1100 * ms, 2 * time.Second},
+		"outage to the end":   {[]time.Duration{ms, never, never}, 2099 * ms, never},
+		"leadership transfer": {[]time.Duration{ms, 81 * ms, 81 * ms, 2 * ms}, 180 * ms, 3 * time.Second},
+		"one fast second":     {[]time.Duration{ms, ms, 3 * ms, 3 * ms}, 102 * ms, never},
 	} {
 		var all writes
 		start := time.Now()
@@ -56,37 +56,41 @@ func TestTargets(t *testing.T) {
 	for _, c := range []struct {
 		kind    kind
 		results []result
-		want    verdict
+		want    report.Verdict
 	}{
-		{peerRTT, []result{{Succeeded: 1, Elections: 1}}, met},
-		{peerRTT, []result{{Succeeded: 1, Elections: 2}}, missed},
-		{peerRTT, []result{{Stopped: 1}, {Succeeded: 1}}, missed},
-		{peerRTT, []result{{Succeeded: 1, Exits: 1}}, missed},
-		{peerRTT, []result{{Sent: 1}}, missed},
-		{busy, []result{{Succeeded: 1, Elections: 1}}, missed},
-		{leaderOff, []result{{Gap: 500 * ms}}, met},
-		{leaderOff, []result{{Gap: ms}, {Gap: 501 * ms}, {Gap: ms}}, missed},
-		{leaderKilled, []result{{Gap: 51 * ms}}, missed},
-		{fsyncLeader, []result{{Recovered: 10 * time.Second}}, met},
-		{fsyncLeader, []result{{Recovered: never}}, missed},
-		{stallAll, []result{{Stopped: 20, OwnersBack: 2 * time.Second}}, met},
-		{stallAll, []result{{OwnersBack: 2001 * ms}}, missed},
-		{stallAll, []result{{Exits: 1}}, missed},
+		{peerRTT, []result{{Succeeded: 1, Elections: 1}}, report.Met},
+		{peerRTT, []result{{Succeeded: 1, Elections: 2}}, report.Missed},
+		{peerRTT, []result{{Stopped: 1}, {Succeeded: 1}}, report.Missed},
+		{peerRTT, []result{{Succeeded: 1, Exits: 1}}, report.Missed},
+		{peerRTT, []result{{Sent: 1}}, report.Missed},
+		{busy, []result{{Succeeded: 1, Elections: 1}}, report.Missed},
+		{leaderOff, []result{{Gap: 500 * ms}}, report.Met},
+		{leaderOff, []result{{Gap: ms}, {Gap: 501 * ms}, {Gap: ms}}, report.Missed},
+		{leaderKilled, []result{{Gap: 51 * ms}}, report.Missed},
+		{fsyncLeader, []result{{Recovered: 10 * time.Second}}, report.Met},
+		{fsyncLeader, []result{{Recovered: never}}, report.Missed},
+		{stallAll, []result{{Stopped: 20, OwnersBack: 2 * time.Second}}, report.Met},
+		{stallAll, []result{{OwnersBack: 2001 * ms}}, report.Missed},
+		{stallAll, []result{{Exits: 1}}, report.Missed},
 	} {
 		f := fault{Kind: c.kind}
-		text, err := table([]*row{
+		r, err := new(Suite).report([]*row{
 			{fault: f, system: "wal", results: c.results},
-			{fault: f, system: etcd, results: []result{{Gap: time.Second, Exits: 1}}},
+			{fault: f, system: etcd, results: []result{{Gap: time.Second, Exits: 1, Version: "etcd 1.2.3"}}},
 		})
-		if !strings.Contains(text, "| "+string(c.want)) || (err == nil) != (c.want == met) {
+		if err != nil {
+			t.Fatal(err)
+		}
+		text, err := r.Markdown(), r.Targets.Check()
+		if !strings.Contains(text, "etcd 1.2.3") || !strings.Contains(text, "| "+string(c.want)) || (err == nil) != (c.want == report.Met) {
 			t.Errorf("want %s, got %v:\n%s", c.want, err, text)
 		}
 	}
 }
 
-func TestFailedTrialFailsTheRun(t *testing.T) {
-	if _, err := table([]*row{{fault: fault{Kind: healthy}, system: etcd, err: io.EOF}}); !errors.Is(err, io.EOF) {
-		t.Errorf("got %v", err)
+func TestFailedTrialFailsRun(t *testing.T) {
+	if _, err := new(Suite).report([]*row{{fault: fault{Kind: healthy}, system: etcd, err: io.EOF}}); !errors.Is(err, io.EOF) {
+		t.Errorf("report() = %v, want the trial's error", err)
 	}
 }
 

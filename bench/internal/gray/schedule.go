@@ -1,4 +1,4 @@
-package main
+package gray
 
 import (
 	"cmp"
@@ -14,13 +14,14 @@ import (
 	"sync"
 	"syscall"
 
+	"github.com/leasenode/leasenode/bench/internal/suite"
 	"github.com/leasenode/leasenode/internal/base/proccluster"
 )
 
-// trialCommand is the first argument of the child process that runs a trial. The second is the
+// TrialCommand is the first argument of the child process that runs a trial. The second is the
 // trial as JSON. The child prints a newline when it is ready, injects the fault when its input
 // is closed, and prints the result as JSON.
-const trialCommand = "trial"
+const TrialCommand = "trial"
 
 type job struct {
 	trial trial
@@ -29,7 +30,7 @@ type job struct {
 
 // plan returns the rows, and a round of jobs, one per system, for each repetition of each fault.
 // The systems alternate, so that other load on the machine affects them alike.
-func plan(c config) (rows []*row, rounds [][]job) {
+func plan(c *Suite) (rows []*row, rounds [][]job) {
 	for _, f := range c.faults {
 		first := len(rows)
 		for _, system := range c.systems {
@@ -39,9 +40,9 @@ func plan(c config) (rows []*row, rounds [][]job) {
 			var round []job
 			for _, r := range rows[first:] {
 				round = append(round, job{row: r, trial: trial{
-					Fault: f, System: r.system, Leasenode: c.leasenode, TTL: c.ttl,
+					Fault: f, System: r.system, Leasenode: c.Leasenode, TTL: c.ttl,
 					Duration: cmp.Or(c.duration, f.duration(c.ttl)), Interval: cmp.Or(c.interval, f.interval()),
-					Dir: filepath.Join(c.dir, fmt.Sprintf("%02d-%s-%s", len(rounds)+1, f.Kind, r.system)),
+					Dir: filepath.Join(c.Dir, fmt.Sprintf("%02d-%s-%s", len(rounds)+1, f.Kind, r.system)),
 				}})
 			}
 			rounds = append(rounds, round)
@@ -51,13 +52,13 @@ func plan(c config) (rows []*row, rounds [][]job) {
 }
 
 type scheduler struct {
-	keep bool
-	mu   sync.Mutex // guards the rows
+	suite.Options
+	mu sync.Mutex // guards the rows
 }
 
-func measureAll(ctx context.Context, c config) []*row {
+func measureAll(ctx context.Context, c *Suite) []*row {
 	rows, rounds := plan(c)
-	s := scheduler{keep: c.keep}
+	s := scheduler{Options: c.Options}
 	slots := make(chan struct{}, c.parallel)
 	var running sync.WaitGroup
 	var busyRounds [][]job
@@ -115,7 +116,7 @@ func (s *scheduler) runBusy(ctx context.Context, jobs []job) {
 
 func (s *scheduler) run(ctx context.Context, j job, ready func() error) {
 	r, err := spawnTrial(ctx, j.trial, ready)
-	if !s.keep {
+	if !s.Keep {
 		_ = os.RemoveAll(j.trial.Dir) // retried at exit
 	}
 	s.mu.Lock()
@@ -126,7 +127,7 @@ func (s *scheduler) run(ctx context.Context, j job, ready func() error) {
 		return
 	}
 	j.row.results = append(j.row.results, r)
-	fmt.Fprintf(os.Stderr, "%s: %v at %s, leader %s: stopped %d, exits %d, elections %d, writes %d/%d, latency %s, gap %s\n",
+	fmt.Fprintf(s.Progress, "%s: %v at %s, leader %s: stopped %d, exits %d, elections %d, writes %d/%d, latency %s, gap %s\n",
 		name, j.trial.Fault, r.Injected.Format("15:04:05.000"), r.Leader, r.Stopped, r.Exits, r.Elections, r.Succeeded, r.Sent, format(r.Latency), format(r.Gap))
 }
 
@@ -136,7 +137,7 @@ func spawnTrial(ctx context.Context, t trial, ready func() error) (r result, err
 	if err != nil {
 		return r, err
 	}
-	cmd := exec.CommandContext(ctx, "/proc/self/exe", trialCommand, string(encoded))
+	cmd := exec.CommandContext(ctx, "/proc/self/exe", TrialCommand, string(encoded))
 	cmd.Stderr = os.Stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET, Pdeathsig: syscall.SIGKILL}
 	if os.Geteuid() != 0 {
@@ -161,8 +162,8 @@ func spawnTrial(ctx context.Context, t trial, ready func() error) (r result, err
 	return r, cmp.Or(cmd.Wait(), err)
 }
 
-// serveTrial is the child process of [spawnTrial].
-func serveTrial(ctx context.Context, encoded string) error {
+// ServeTrial runs a trial in the child process; see [TrialCommand].
+func ServeTrial(ctx context.Context, encoded string) error {
 	var t trial
 	if err := json.Unmarshal([]byte(encoded), &t); err != nil {
 		return err

@@ -1,14 +1,13 @@
-package main
+package gray
 
 import (
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
 	"github.com/leasenode/leasenode/bench/internal/measure"
-	"github.com/leasenode/leasenode/bench/internal/proc"
+	"github.com/leasenode/leasenode/bench/internal/report"
 )
 
 // row has the trials of one system under one fault.
@@ -40,33 +39,21 @@ func summarize(results []result) summary {
 	return s
 }
 
-func heading(c config, rows []*row) string {
-	var versions []string
-	for _, r := range rows {
-		if len(r.results) > 0 && !slices.Contains(versions, r.results[0].Version) {
-			versions = append(versions, r.results[0].Version)
-		}
-	}
-	return fmt.Sprintf(`# Gray failures
-
-- Command: %#q, %s
-- Machine: %s
-- Versions: %s
+const intro = `# Gray failures
 
 Three nodes with default settings, and %d owners with a TTL of %v. A write acquires a new key (etcd:
 puts one), and fails after %v. The gap is the longest time without a successful write. Elections are
 the increase of the Raft term. With several trials, the gap is the median, writes are the total, and
-the other figures are the worst.
+the other figures are the worst.`
 
-`, c.command, time.Now().UTC().Format(time.DateOnly), proc.ThisMachine(), strings.Join(versions, "; "), ownerCount, c.ttl, writeTimeout(c.ttl))
-}
-
-// table renders the rows as Markdown. The error lists missed targets and failed trials.
-func table(rows []*row) (string, error) {
-	var b strings.Builder
+// report renders the rows. The error lists the failed trials.
+func (c *Suite) report(rows []*row) (*report.Report, error) {
+	out := &report.Report{
+		Intro: fmt.Sprintf(intro, ownerCount, c.ttl, writeTimeout(c.ttl)),
+		Body: "## Results\n\n" + report.Header("condition", "system", "owners stopped", "node exits", "elections",
+			"writes succeeded", "median latency", "gap", "target", "result"),
+	}
 	var failures []error
-	b.WriteString("| condition | system | owners stopped | node exits | elections | writes succeeded | median latency | gap | target | result |\n")
-	b.WriteString(strings.Repeat("| --- ", 10) + "|\n")
 	for i, r := range rows {
 		target := r.fault.spec().target
 		title, goal := r.fault.String(), target.text
@@ -74,26 +61,25 @@ func table(rows []*row) (string, error) {
 			title, goal = "", ""
 		}
 		if r.err != nil {
-			fmt.Fprintf(&b, "| %s | %s | | | | | | | %s | **trial failed** |\n", title, r.system, goal)
+			out.Body += report.Line(title, r.system, "", "", "", "", "", "", goal, "**trial failed**")
 			failures = append(failures, fmt.Errorf("%v, %s: %w", r.fault, r.system, r.err))
 			continue
 		}
+		out.AddVersion(r.results[0].Version)
 		s := summarize(r.results)
 		v, outcome := target.check(s, reference(rows, r))
 		if r.system != etcd {
 			outcome = strings.TrimSuffix(string(v)+": "+outcome, ": ")
-			if v == missed {
-				failures = append(failures, fmt.Errorf("%v, %s: missed the target: %s", r.fault, r.system, target.text))
-			}
+			out.Targets = append(out.Targets, report.Target{Name: fmt.Sprintf("%v, %s: %s", r.fault, r.system, target.text), Verdict: v})
 		}
 		gap := format(s.medianGap)
 		if len(r.results) > 1 {
 			gap += fmt.Sprintf(" (worst of %d: %s)", len(r.results), format(s.Gap))
 		}
-		fmt.Fprintf(&b, "| %s | %s | %d | %d | %d | %d %% | %s | %s | %s | %s |\n",
-			title, r.system, s.Stopped, s.Exits, s.Elections, 100*s.Succeeded/max(s.Sent, 1), format(s.Latency), gap, goal, outcome)
+		out.Body += report.Line(title, r.system, s.Stopped, s.Exits, s.Elections,
+			fmt.Sprint(100*s.Succeeded/max(s.Sent, 1), " %"), format(s.Latency), gap, goal, outcome)
 	}
-	return b.String(), errors.Join(failures...)
+	return out, errors.Join(failures...)
 }
 
 // reference returns the summary of etcd with which to compare a row, or nil.

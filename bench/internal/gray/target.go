@@ -1,39 +1,25 @@
-package main
+package gray
 
 import (
 	"fmt"
 	"time"
+
+	"github.com/leasenode/leasenode/bench/internal/report"
 )
-
-type verdict string
-
-const (
-	met    verdict = "met"
-	missed verdict = "**missed**"
-	// notCompared is for a target relative to etcd, if etcd was not measured.
-	notCompared verdict = "not compared"
-)
-
-func metIf(ok bool) verdict {
-	if ok {
-		return met
-	}
-	return missed
-}
 
 // target is what leasenode must achieve under a fault.
 type target struct {
 	text string
 	// check also returns the deciding figure, unless it has a column. The reference is etcd's
 	// summary, or nil.
-	check func(s summary, reference *summary) (verdict, string)
+	check func(s summary, reference *summary) (report.Verdict, string)
 }
 
 func undisturbed(elections uint64) target {
 	return target{
 		text: fmt.Sprintf("no owner stops, no node exits, elections ≤ %d", elections),
-		check: func(s summary, _ *summary) (verdict, string) {
-			return metIf(s.Stopped == 0 && s.Exits == 0 && s.Elections <= elections && s.Succeeded > 0), ""
+		check: func(s summary, _ *summary) (report.Verdict, string) {
+			return report.MetIf(s.Stopped == 0 && s.Exits == 0 && s.Elections <= elections && s.Succeeded > 0), ""
 		},
 	}
 }
@@ -42,12 +28,12 @@ func undisturbed(elections uint64) target {
 func gapRatio(limit float64) target {
 	return target{
 		text: fmt.Sprintf("gap ≤ %v of etcd's", limit),
-		check: func(s summary, reference *summary) (verdict, string) {
+		check: func(s summary, reference *summary) (report.Verdict, string) {
 			if reference == nil {
-				return notCompared, ""
+				return report.Unmeasured, ""
 			}
 			median, worst := float64(s.medianGap)/float64(reference.medianGap), float64(s.Gap)/float64(reference.Gap)
-			return metIf(max(median, worst) <= limit), fmt.Sprintf("%.3f (worst %.3f)", median, worst)
+			return report.MetIf(max(median, worst) <= limit), fmt.Sprintf("%.3f (worst %.3f)", median, worst)
 		},
 	}
 }
@@ -55,8 +41,8 @@ func gapRatio(limit float64) target {
 func latencyRecovers(limit time.Duration) target {
 	return target{
 		text: fmt.Sprintf("latency ≤ 2 × healthy within %v", limit),
-		check: func(s summary, _ *summary) (verdict, string) {
-			return metIf(s.Recovered <= limit), fmt.Sprintf("%s (healthy: %s)", format(s.Recovered), format(s.Baseline))
+		check: func(s summary, _ *summary) (report.Verdict, string) {
+			return report.MetIf(s.Recovered <= limit), fmt.Sprintf("%s (healthy: %s)", format(s.Recovered), format(s.Baseline))
 		},
 	}
 }
@@ -64,8 +50,8 @@ func latencyRecovers(limit time.Duration) target {
 func ownersReturn(limit time.Duration) target {
 	return target{
 		text: fmt.Sprintf("no node exits, owners back within %v", limit),
-		check: func(s summary, _ *summary) (verdict, string) {
-			return metIf(s.Exits == 0 && s.OwnersBack <= limit), format(s.OwnersBack)
+		check: func(s summary, _ *summary) (report.Verdict, string) {
+			return report.MetIf(s.Exits == 0 && s.OwnersBack <= limit), format(s.OwnersBack)
 		},
 	}
 }

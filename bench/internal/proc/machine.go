@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"slices"
 	"strings"
@@ -43,7 +44,9 @@ func ThisMachine() Machine {
 	}
 	var name unix.Utsname
 	if unix.Uname(&name) == nil {
-		m.Kernel = unix.ByteSliceToString(name.Sysname[:]) + " " + unix.ByteSliceToString(name.Release[:])
+		// The rest of the release identifies the build, and can identify the host.
+		version := regexp.MustCompile(`^\d+\.\d+`).Find(name.Release[:])
+		m.Kernel = unix.ByteSliceToString(name.Sysname[:]) + " " + string(version)
 	}
 	return m
 }

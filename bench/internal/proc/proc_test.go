@@ -3,8 +3,8 @@ package proc_test
 import (
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -67,7 +67,7 @@ func TestOwnWritesAreCounted(t *testing.T) {
 
 func TestThisMachine(t *testing.T) {
 	m := proc.ThisMachine()
-	if m.Cores < 1 || m.MemoryMB < 1 || m.CPU == "" || !strings.HasPrefix(m.Kernel, "Linux ") {
+	if m.Cores < 1 || m.MemoryMB < 1 || m.CPU == "" || !regexp.MustCompile(`^Linux \d+\.\d+$`).MatchString(m.Kernel) {
 		t.Errorf("%+v", m)
 	}
 }

@@ -91,7 +91,7 @@ func TestDocument(t *testing.T) {
 		Faults: []string{"etcd, get: 2 calls failed,\nthe first: timeout"},
 	}
 	const golden = "testdata/document.md"
-	got := document.Markdown()
+	got := document.Report().Markdown()
 	if *update {
 		if err := os.WriteFile(golden, []byte(got), 0o644); err != nil {
 			t.Fatal(err)
@@ -107,7 +107,7 @@ func TestDocument(t *testing.T) {
 }
 
 func TestDocumentLeavesOutWhatWasNotMeasured(t *testing.T) {
-	text := report.Document{Goals: rows()}.Markdown()
+	text := report.Document{Goals: rows()}.Report().Markdown()
 	for _, heading := range []string{"Errors", "Cost per write"} {
 		if strings.Contains(text, heading) {
 			t.Errorf("it speaks of %q", heading)

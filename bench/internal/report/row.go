@@ -1,7 +1,3 @@
-// Package report renders medians, ranges, ratios and goals as Markdown.
-//
-// Goals apply only to ratios, because absolute figures depend on the machine. Start reading at
-// [Row].
 package report
 
 import (
@@ -107,16 +103,6 @@ func (r Row) Ratio(peer System) (Ratio, bool) {
 	}
 	return ratio, true
 }
-
-// Verdict is the outcome of a goal.
-type Verdict string
-
-// The verdicts.
-const (
-	Met        Verdict = "yes"
-	Missed     Verdict = "no"
-	Unmeasured Verdict = "not measured"
-)
 
 // Check reports whether the goal is met.
 func (r Row) Check(g Goal) Verdict {

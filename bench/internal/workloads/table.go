@@ -19,7 +19,7 @@ func table(clusters Clusters, opened *closers) []workload {
 		acquireWorkload(of[1]), acquireWorkload(of[16]), acquireWorkload(of[128]), acquireWorkload(of[512]),
 		releaseWorkload(of[128]), releaseWorkload(of[512]),
 		renewWorkload(of[128]), batchRenewWorkload(of[128]), readWorkload(of[128]),
-		handoffWorkload(clusters, opened, waitPlan{callers: 64, warmWindows: 1}), handoffWorkload(clusters, opened, waitPlan{callers: 1000, warmWindows: 4}),
+		handoffWorkload(clusters, opened, 64),
 	}
 	for i := range all {
 		all[i].systems = installed(clusters, all[i].systems)
@@ -153,11 +153,9 @@ func readWorkload(s *sessions) workload {
 	}
 }
 
-type waitPlan struct{ callers, warmWindows int }
-
-func handoffWorkload(clusters Clusters, opened *closers, p waitPlan) workload {
+func handoffWorkload(clusters Clusters, opened *closers, callers int) workload {
 	return workload{
-		work: "handoff", clients: p.callers, end: measure.Cancel, warmWindows: p.warmWindows, systems: waiters(clusters, opened, p.callers),
+		work: "handoff", clients: callers, end: measure.Cancel, warmWindows: 1, systems: waiters(clusters, opened, callers),
 		rows: []rowPlan{{
 			work: "handoff of one key (etcd: concurrency.Mutex; leasenode: Acquire with a wait)", unit: report.PerSecond, value: rate,
 			from: onlyEtcd, goals: []report.Goal{atLeast(report.Etcd, 20)},

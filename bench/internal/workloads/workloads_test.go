@@ -72,7 +72,7 @@ func TestEveryPartOfARun(t *testing.T) {
 			}
 		}()
 		// More clients than this do nothing at all in a short time on a busy machine.
-		load.Keep(func(name string) bool { return !strings.Contains(name, "512") && !strings.Contains(name, "1000") })
+		load.Keep(func(name string) bool { return !strings.Contains(name, "512") })
 		// Without a Warm period, in which the releases could use up all leases.
 		found := load.Run(t.Context(), plan.Plan{Rounds: 1, WarmUp: 200 * time.Millisecond, Window: 500 * time.Millisecond})
 		check(t, found)
@@ -112,7 +112,7 @@ func checkCostOfTLS(t *testing.T, clusters workloads.Clusters) {
 		t.Error(err)
 	}
 	check(t, found)
-	if text := (report.Document{Goals: found.Goals}).Markdown(); strings.Contains(text, string(report.Unmeasured)) {
+	if text := (report.Document{Goals: found.Goals}).Report().Markdown(); strings.Contains(text, string(report.Unmeasured)) {
 		t.Errorf("the goal is not judged:\n%s", text)
 	}
 }
@@ -154,7 +154,7 @@ func TestARunWithoutTimeSaysSo(t *testing.T) {
 			}
 		}
 	}
-	text := report.Document{Goals: found.Goals}.Markdown()
+	text := report.Document{Goals: found.Goals}.Report().Markdown()
 	if !strings.Contains(text, "not measured") || len(found.Faults) > 0 {
 		t.Errorf("%v\n%s", found.Faults, text)
 	}

@@ -1,18 +1,21 @@
-package main
+package peers
 
 import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
+	"runtime"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/leasenode/leasenode/bench/internal/client"
+	"github.com/leasenode/leasenode/bench/internal/measure"
 	"github.com/leasenode/leasenode/bench/internal/plan"
 	"github.com/leasenode/leasenode/bench/internal/proc"
 	"github.com/leasenode/leasenode/bench/internal/report"
+	"github.com/leasenode/leasenode/bench/internal/suite"
 	"github.com/leasenode/leasenode/bench/internal/sut"
 	"github.com/leasenode/leasenode/bench/internal/workloads"
 )
@@ -21,10 +24,8 @@ var errTimeLimit = errors.New("time limit exceeded")
 
 // benchmark is a run in progress.
 type benchmark struct {
-	config config
+	config *Suite
 	began  time.Time
-	stderr io.Writer
-	dir    string
 	// clusters numbers the cluster directories.
 	clusters int
 	versions map[string]string
@@ -32,48 +33,40 @@ type benchmark struct {
 	results  workloads.Results
 }
 
-// run runs the selected phases and writes the report. It returns after all child processes exit.
-func run(ctx context.Context, c config, stderr io.Writer) (err error) {
-	dir, err := os.MkdirTemp(c.dir, "run-")
-	if err != nil {
-		return fmt.Errorf("create run directory: %w", err)
-	}
-	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
-	b := &benchmark{config: c, began: time.Now(), stderr: stderr, dir: dir, versions: map[string]string{}}
+// Run implements [suite.Suite].
+func (c *Suite) Run(ctx context.Context, o suite.Options) (*report.Report, error) {
+	c.Options = o
+	b := &benchmark{config: c, began: time.Now(), versions: map[string]string{}}
 	limited, cancel := context.WithTimeoutCause(ctx, c.total, errTimeLimit)
 	defer cancel()
-	syncTimes, err := proc.SyncTimes(dir, 200)
+	syncTimes, err := proc.SyncTimes(c.Dir, 200)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	for _, phase := range []struct {
 		name string
 		run  func(context.Context) error
 	}{{phaseLoad, b.load}, {phaseFailover, b.failover}, {phaseMemory, b.memory}, {phaseTLS, b.tls}} {
-		if !slices.Contains(c.only, phase.name) {
+		if !slices.Contains(strings.Split(c.only, ","), phase.name) {
 			continue
 		}
 		if err := phase.run(limited); err != nil && limited.Err() == nil {
-			return err
+			return nil, err
 		}
 		if ctx.Err() != nil {
-			return fmt.Errorf("interrupted, nothing written: %w", context.Cause(ctx))
+			return nil, ctx.Err()
 		}
 	}
 	document := report.Document{
 		Facts: b.facts(syncTimes),
 		Goals: b.results.Goals, Costs: b.results.Costs, Faults: b.results.Faults,
 	}
-	if err := os.WriteFile(c.out, []byte(document.Markdown()), 0o644); err != nil {
-		return fmt.Errorf("write report: %w", err)
-	}
-	b.progress("written to " + c.out)
-	return nil
+	return document.Report(), nil
 }
 
 // progress prints a line with the elapsed time.
 func (b *benchmark) progress(line string) {
-	_, _ = fmt.Fprintf(b.stderr, "%4.0f s of %.0f  %s\n", time.Since(b.began).Seconds(), b.config.total.Seconds(), line)
+	_, _ = fmt.Fprintf(b.config.Progress, "%4.0f s of %.0f  %s\n", time.Since(b.began).Seconds(), b.config.total.Seconds(), line)
 }
 
 // load puts load on all systems.
@@ -163,12 +156,15 @@ const (
 // start starts new clusters. Call the returned function to stop them, even after an error.
 func (b *benchmark) start(ctx context.Context, f systemSet) (workloads.Clusters, func() error, error) {
 	b.clusters++
-	home := sut.Home{Dir: fmt.Sprintf("%s/%d", b.dir, b.clusters)}
+	home := sut.Home{Dir: fmt.Sprintf("%s/%d", b.config.Dir, b.clusters)}
 	var clusters workloads.Clusters
 	var started []*sut.Cluster
 	stop := func() (err error) {
 		for _, cluster := range started {
 			err = errors.Join(err, cluster.Close())
+		}
+		if b.config.Keep {
+			return err
 		}
 		return errors.Join(err, os.RemoveAll(home.Dir))
 	}
@@ -210,5 +206,29 @@ func (b *benchmark) start(ctx context.Context, f systemSet) (workloads.Clusters,
 }
 
 func (b *benchmark) startLeasenode(ctx context.Context, home sut.Home, logStore string) (*sut.Cluster, error) {
-	return sut.StartLeasenode(ctx, home, sut.Leasenode{Binary: b.config.leasenode, LogStore: logStore})
+	return sut.StartLeasenode(ctx, home, sut.Leasenode{Binary: b.config.Leasenode, LogStore: logStore})
+}
+
+// facts describes the run and its environment.
+func (b *benchmark) facts(syncTimes []time.Duration) []report.Fact {
+	facts := []report.Fact{
+		{Name: "fdatasync of 4 KiB", Text: fmt.Sprintf("p50 %v, p99 %v before the run",
+			measure.Quantile(syncTimes, 0.5).Round(time.Microsecond), measure.Quantile(syncTimes, 0.99).Round(time.Microsecond))},
+	}
+	for _, system := range []string{"leasenode", "etcd", "ZooKeeper"} {
+		if version := b.versions[system]; version != "" {
+			facts = append(facts, report.Fact{Name: system, Text: version})
+		}
+	}
+	facts = append(facts,
+		report.Fact{Name: "Go", Text: runtime.Version() + " (leasenode, etcd and the load generator)"},
+		report.Fact{Name: "processes", Text: "three per system on loopback, with default settings and fsync enabled, plus the load generator"},
+		report.Fact{Name: "clients", Text: fmt.Sprintf(
+			"callers share up to %d etcd clients (connected to every member) or leasenode clients (using the leader), or up to %d ZooKeeper sessions (spread over the members, the first on the leader); waiters share up to 64 clients", client.Connections, client.MaxSessions)},
+	)
+	if b.plan.Total != 0 {
+		facts = append(facts, report.Fact{Name: "measurements", Text: fmt.Sprintf(
+			"%d interleaved rounds of %v after %v of warm-up", b.plan.Rounds, b.plan.Window, b.plan.Warm)})
+	}
+	return facts
 }

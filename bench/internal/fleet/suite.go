@@ -1,0 +1,93 @@
+// Package fleet measures what it costs to keep many leases alive, next to etcd, and how leasenode
+// behaves beyond its capacity and after an outage.
+//
+// A trial runs one scenario on a new cluster of three processes with default settings. The holders
+// run in this process.
+//
+// Start reading at scenario.go, which lists the scenarios, and target.go.
+package fleet
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/leasenode/leasenode/bench/internal/report"
+	"github.com/leasenode/leasenode/bench/internal/suite"
+)
+
+// The systems.
+const (
+	leasenode     = "leasenode"
+	etcdPerKey    = "etcd-per-key"
+	etcdPerHolder = "etcd-per-holder"
+)
+
+// Suite is "bench fleet".
+type Suite struct {
+	suite.Options
+	scenarios, systems            []string
+	holders, callers, etcdWriters int
+	ttl, fillTimeout              time.Duration
+	leaseScale, timeScale         float64
+	profiles                      string
+}
+
+func (c *Suite) scaled(d time.Duration) time.Duration { return time.Duration(float64(d) * c.timeScale) }
+
+// Run implements [suite.Suite].
+func (c *Suite) Run(ctx context.Context, o suite.Options) (*report.Report, error) {
+	c.Options = o
+	var fs unix.Statfs_t
+	if unix.Statfs(c.Dir, &fs) == nil && fs.Type == unix.TMPFS_MAGIC {
+		return nil, errors.New("--dir is on tmpfs, where writes are not counted: use a disk")
+	}
+	return c.report(measureAll(ctx, c))
+}
+
+func measureAll(ctx context.Context, c *Suite) results {
+	var all results
+	for _, s := range scenarios() {
+		for _, system := range s.systems {
+			if ctx.Err() != nil || !slices.Contains(c.scenarios, s.name) || !slices.Contains(c.systems, system) {
+				continue
+			}
+			t := trial{Suite: c, result: result{scenario: s, system: system}}
+			t.err = t.run(ctx)
+			fmt.Fprint(c.Progress, header(), t.row())
+			all = append(all, t.result)
+		}
+	}
+	return all
+}
+
+// Flags implements [suite.Suite].
+func (c *Suite) Flags(flags *flag.FlagSet) {
+	c.systems = []string{leasenode, etcdPerKey, etcdPerHolder}
+	for _, s := range scenarios() {
+		c.scenarios = append(c.scenarios, s.name)
+	}
+	suite.SubsetFlag(flags, "scenarios", &c.scenarios)
+	suite.SubsetFlag(flags, "systems", &c.systems)
+	flags.IntVar(&c.holders, "holders", 100, "the number of holders, each with its own client")
+	flags.IntVar(&c.callers, "callers", 1000, "the limit on concurrent acquires, including those that wait to retry")
+	flags.IntVar(&c.etcdWriters, "etcd-writers", 32, "the limit on concurrent writes to etcd, whose keepalives wait for them")
+	flags.DurationVar(&c.ttl, "ttl", 10*time.Second, "the TTL, in whole seconds")
+	flags.DurationVar(&c.fillTimeout, "fill-timeout", 5*time.Minute, "the time limit for acquiring the leases or finding the capacity; a quarter of it for etcd")
+	flags.Float64Var(&c.leaseScale, "lease-scale", 1, "multiply the numbers of leases by this")
+	flags.Float64Var(&c.timeScale, "time-scale", 1, "multiply the warm-up and the measured windows by this; the outage always lasts 1.5 TTLs")
+	flags.StringVar(&c.profiles, "profiles", "", "save CPU and heap profiles of leasenode and the load in this directory")
+}
+
+// Validate implements [suite.Suite].
+func (c *Suite) Validate() error {
+	if c.holders <= 0 || c.callers <= 0 || c.etcdWriters <= 0 || c.fillTimeout <= 0 || c.leaseScale <= 0 || c.timeScale <= 0 {
+		return errors.New("--holders, --callers, --etcd-writers, --fill-timeout, --lease-scale and --time-scale must be positive")
+	}
+	return suite.ValidateTTL(c.ttl)
+}

@@ -1,0 +1,27 @@
+package peers
+
+import (
+	"flag"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/bench/internal/plan"
+	"github.com/leasenode/leasenode/bench/internal/suite"
+)
+
+func TestFlags(t *testing.T) {
+	const all = "load,failover,memory"
+	for line, want := range map[string]Suite{
+		"":                                 {total: plan.Full, only: all},
+		"--only tls":                       {total: plan.Full, only: "tls"},
+		"--quick":                          {total: plan.Quick, quick: true, only: all},
+		"--time 30m --leases 1000000":      {total: 30 * time.Minute, leases: 1_000_000, only: all},
+		"--only failover,memory --kills 3": {total: plan.Full, kills: 3, only: "failover,memory"},
+	} {
+		var got Suite
+		if err := suite.Parse(&got, &flag.FlagSet{}, strings.Fields(line)); err != nil || got != want {
+			t.Errorf("Parse(%q) = %+v, %v, want %+v", line, got, err, want)
+		}
+	}
+}
