@@ -10,6 +10,9 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/leasenode/leasenode/internal/chaos/driftclock"
+	"github.com/leasenode/leasenode/internal/chaos/faults"
+	"github.com/leasenode/leasenode/internal/chaos/faultydisk"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/jepsen-like/internal/control"
 	"github.com/leasenode/leasenode/jepsen-like/internal/faulty"
@@ -63,7 +66,7 @@ func runChaosnode(ctx context.Context, p environment) int {
 		return exitUsage
 	}
 	deps := node.SystemDeps(hclog.New(&hclog.LoggerOptions{Name: o.config.ID, Level: hclog.LevelFromString(o.logLevel), Output: p.stderr}))
-	clock, drive := faulty.NewClock(deps.Clock), faulty.NewDisk()
+	clock, drive := driftclock.New(deps.Clock), faultydisk.New()
 	deps.Clock, deps.OpenStores = clock, drive.Open
 	tune(&deps.Tuning)
 	if o.broken != "" {
@@ -73,7 +76,7 @@ func runChaosnode(ctx context.Context, p environment) int {
 		}
 	}
 	if o.controlled {
-		drive.OnEvent = func(e control.Event) { _ = control.WriteEvent(p.stdout, e) } // fails only if the harness has exited
+		drive.OnEvent = func(e faults.Event) { _ = control.WriteEvent(p.stdout, e) } // fails only if the harness has exited
 		var stop context.CancelFunc
 		ctx, stop = context.WithCancel(ctx)
 		// Not joined: the read cannot be canceled.

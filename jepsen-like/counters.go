@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasenode/leasenode/jepsen-like/internal/control"
+	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/report"
 )
@@ -84,11 +84,11 @@ func countSnapshots(events []history.NodeEvent) string {
 	var taken, received, killed int
 	for _, e := range events {
 		switch {
-		case e.What == control.SnapshotTaken:
+		case e.What == faults.SnapshotTaken:
 			taken++
-		case e.What == control.SnapshotReceived:
+		case e.What == faults.SnapshotReceived:
 			received++
-		case e.What == control.Killed && e.Detail != "":
+		case e.What == faults.Killed && e.Detail != "":
 			killed++
 		}
 	}

@@ -114,3 +114,16 @@ func (s DiskState) Delay() time.Duration {
 	delay, _ := time.ParseDuration(strings.TrimPrefix(string(s), delayedPrefix))
 	return delay
 }
+
+// Event is reported by a node's faulty disk.
+type Event struct {
+	What   string `json:"what"`
+	Detail string `json:"detail,omitempty"`
+}
+
+// Values of [Event.What]. A node reports Killed just before it kills itself.
+const (
+	SnapshotTaken    = "snapshot taken"
+	SnapshotReceived = "snapshot received" // from the leader
+	Killed           = "killed"
+)

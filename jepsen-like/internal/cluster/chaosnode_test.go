@@ -12,7 +12,6 @@ import (
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/jepsen-like/internal/cluster"
-	"github.com/leasenode/leasenode/jepsen-like/internal/control"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -142,7 +141,7 @@ func TestANodeIsKilledInTheMiddleOfASnapshot(t *testing.T) {
 	s.do(s.SetDisk(healed, faults.DiskHealthy))
 	died := func(at string) bool {
 		return slices.ContainsFunc(s.told(), func(e history.NodeEvent) bool {
-			return e.Node == s.Names()[node] && e.What == control.Killed && strings.HasPrefix(e.Detail, "at a "+at)
+			return e.Node == s.Names()[node] && e.What == faults.Killed && strings.HasPrefix(e.Detail, "at a "+at)
 		})
 	}
 	s.do(s.SetDisk(node, faults.DiskDeadly))
@@ -157,12 +156,12 @@ func TestANodeIsKilledInTheMiddleOfASnapshot(t *testing.T) {
 				key = s.acquire(client, rand.Text()).Record.Key
 			}
 		}
-		return died(control.SnapshotTaken)
+		return died(faults.SnapshotTaken)
 	})
 	for range 200 { // until the others have forgotten what it needs
 		s.acquire(client, rand.Text())
 	}
-	others := func(e history.NodeEvent) bool { return e.Node != s.Names()[node] && e.What == control.SnapshotTaken }
+	others := func(e history.NodeEvent) bool { return e.Node != s.Names()[node] && e.What == faults.SnapshotTaken }
 	before := len(slices.DeleteFunc(s.told(), func(e history.NodeEvent) bool { return !others(e) }))
 	s.eventually("both others take snapshots", func() bool {
 		s.acquire(client, rand.Text())
@@ -170,7 +169,7 @@ func TestANodeIsKilledInTheMiddleOfASnapshot(t *testing.T) {
 	})
 	s.eventually("it is killed again", func() bool {
 		_, running := s.PID(node)
-		if died(control.SnapshotReceived) {
+		if died(faults.SnapshotReceived) {
 			return true
 		}
 		if !running { // it may also die in a snapshot of its own before the leader's arrives
@@ -185,13 +184,13 @@ func TestANodeIsKilledInTheMiddleOfASnapshot(t *testing.T) {
 	taken := len(s.told())
 	s.eventually("it goes on to take snapshots", func() bool {
 		s.acquire(client, rand.Text())
-		return slices.ContainsFunc(s.told()[taken:], func(e history.NodeEvent) bool { return e.Node == s.Names()[node] && e.What == control.SnapshotTaken })
+		return slices.ContainsFunc(s.told()[taken:], func(e history.NodeEvent) bool { return e.Node == s.Names()[node] && e.What == faults.SnapshotTaken })
 	})
 	if slices.Contains(s.whats(node), "exited") {
 		t.Errorf("%v", s.whats(node))
 	}
 	s.eventually("the healed node has completed a snapshot", func() bool {
-		return slices.Contains(s.whats(healed), control.SnapshotTaken)
+		return slices.Contains(s.whats(healed), faults.SnapshotTaken)
 	})
 	s.ready() // fails if a node has died
 }

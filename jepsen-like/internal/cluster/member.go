@@ -79,7 +79,7 @@ func (m *member) start() error {
 	binary, version := m.program()
 	m.starts++
 	command := proccluster.Command{Name: m.id, Path: binary, Args: m.args, Log: m.log}
-	p, err := launch(command, m.cluster.cfg.Program, func(e control.Event) { m.cluster.recordEvent(m, e.What, e.Detail) })
+	p, err := launch(command, m.cluster.cfg.Program, func(e faults.Event) { m.cluster.recordEvent(m, e.What, e.Detail) })
 	if err != nil {
 		return err
 	}
@@ -144,7 +144,7 @@ func (m *member) watch(p *process) {
 	switch killDetail := p.awaitOutput(); {
 	case p.wasKilled():
 	case killDetail != "":
-		m.cluster.recordEvent(m, control.Killed, killDetail)
+		m.cluster.recordEvent(m, faults.Killed, killDetail)
 	default:
 		m.mu.Lock()
 		m.removed = p.ExitCode() == exitRemoved

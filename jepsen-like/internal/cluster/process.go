@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/internal/base/proccluster"
+	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/jepsen-like/internal/control"
 )
 
@@ -36,7 +37,7 @@ type process struct {
 }
 
 // launch starts a process. For a chaosnode, onEvent receives its events.
-func launch(c proccluster.Command, program Program, onEvent func(control.Event)) (*process, error) {
+func launch(c proccluster.Command, program Program, onEvent func(faults.Event)) (*process, error) {
 	p := &process{exited: make(chan struct{})}
 	if program == Chaosnode {
 		return p, p.launchControlled(c, onEvent)
@@ -46,7 +47,7 @@ func launch(c proccluster.Command, program Program, onEvent func(control.Event))
 	return p, err
 }
 
-func (p *process) launchControlled(c proccluster.Command, onEvent func(control.Event)) error {
+func (p *process) launchControlled(c proccluster.Command, onEvent func(faults.Event)) error {
 	nodeIn, commands, err := os.Pipe()
 	if err != nil {
 		return err
@@ -72,7 +73,7 @@ func (p *process) launchControlled(c proccluster.Command, onEvent func(control.E
 }
 
 // listen dispatches a chaosnode's output until EOF.
-func (p *process) listen(in io.Reader, onEvent func(control.Event)) {
+func (p *process) listen(in io.Reader, onEvent func(faults.Event)) {
 	defer close(p.responses)
 	for lines := json.NewDecoder(in); ; {
 		var a control.Response
@@ -81,7 +82,7 @@ func (p *process) listen(in io.Reader, onEvent func(control.Event)) {
 			return
 		case a.Event == nil:
 			p.responses <- a
-		case a.Event.What == control.Killed:
+		case a.Event.What == faults.Killed:
 			p.killDetail = a.Event.Detail
 		default:
 			onEvent(*a.Event)

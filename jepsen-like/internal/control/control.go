@@ -22,28 +22,15 @@ type Command struct {
 
 // Response acknowledges a command once it is in effect, or carries an Event without a Number.
 type Response struct {
-	Number int    `json:"number"`
-	Error  string `json:"error,omitempty"`
-	Event  *Event `json:"event,omitempty"`
+	Number int           `json:"number"`
+	Error  string        `json:"error,omitempty"`
+	Event  *faults.Event `json:"event,omitempty"`
 	// DiskFailed means that a log write has failed, so the node is about to exit.
 	DiskFailed bool `json:"disk_failed,omitempty"`
 }
 
-// Event is something that happened to the node.
-type Event struct {
-	What   string `json:"what"`
-	Detail string `json:"detail,omitempty"`
-}
-
-// Values of [Event.What]. A node reports Killed just before it kills itself.
-const (
-	SnapshotTaken    = "snapshot taken"
-	SnapshotReceived = "snapshot received" // from the leader
-	Killed           = "killed"
-)
-
 // WriteEvent writes an event, in one write to out.
-func WriteEvent(out io.Writer, e Event) error {
+func WriteEvent(out io.Writer, e faults.Event) error {
 	if err := json.NewEncoder(out).Encode(Response{Event: &e}); err != nil {
 		return fmt.Errorf("write event %q: %w", e.What, err)
 	}

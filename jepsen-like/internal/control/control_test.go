@@ -28,7 +28,7 @@ func (*disk) Failed() bool { return false }
 
 func TestWriteEvent(t *testing.T) {
 	var out strings.Builder
-	if err := control.WriteEvent(&out, control.Event{What: control.Killed, Detail: "why"}); err != nil || out.String() != `{"number":0,"event":{"what":"killed","detail":"why"}}`+"\n" {
+	if err := control.WriteEvent(&out, faults.Event{What: faults.Killed, Detail: "why"}); err != nil || out.String() != `{"number":0,"event":{"what":"killed","detail":"why"}}`+"\n" {
 		t.Errorf("%q, %v", out.String(), err)
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/leasenode/leasenode/api"
+	"github.com/leasenode/leasenode/internal/chaos/driftclock"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/node"
 )
@@ -44,7 +45,7 @@ func Modes() []Mode {
 		{ConstantEpoch, "reports every grant as epoch 1", wrap(newConstantEpoch)},
 		{RenewsForAnyone, "renews a lease for any owner and epoch", wrap(newRenewsForAnyone)},
 		{FastClock, "runs its clock 50% fast", func(p *node.Deps) {
-			clock := NewClock(p.Clock)
+			clock := driftclock.New(p.Clock)
 			_ = clock.Set(faults.ClockState{Rate: fastRate}) // a positive rate is always valid
 			p.Clock = clock
 		}},

@@ -1,4 +1,5 @@
-package faulty
+// Package driftclock provides a clock that drifts and jumps, for chaos tests and the simulation.
+package driftclock
 
 import (
 	"fmt"
@@ -22,8 +23,8 @@ type Clock struct {
 
 var _ lease.Clock = (*Clock)(nil)
 
-// NewClock returns a clock that follows inner.
-func NewClock(inner lease.Clock) *Clock {
+// New returns a clock that follows inner.
+func New(inner lease.Clock) *Clock {
 	now := inner.Monotonic()
 	return &Clock{inner: inner, anchor: now, base: now}
 }

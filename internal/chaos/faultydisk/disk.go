@@ -1,4 +1,6 @@
-package faulty
+// Package faultydisk injects faults into a node's storage, for chaos and crash tests. The
+// simulation has its own disk, because virtual time cannot pass while a goroutine waits for a mutex.
+package faultydisk
 
 import (
 	"errors"
@@ -12,7 +14,6 @@ import (
 
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
-	"github.com/leasenode/leasenode/jepsen-like/internal/control"
 )
 
 // slowness is how much longer a write takes on a slow disk.
@@ -25,11 +26,11 @@ var ErrInjected = errors.New("input/output error (injected)")
 var errReadOnly = &fs.PathError{Op: "write", Path: "injected", Err: syscall.EROFS}
 
 // Disk injects faults into writes of a node's log, vote and snapshots. It is safe for concurrent
-// use. Create one with [NewDisk].
+// use. Create one with [New].
 type Disk struct {
 	// OnEvent, if not nil, receives snapshot and kill events from any goroutine. Set it before
 	// Open.
-	OnEvent func(control.Event)
+	OnEvent func(faults.Event)
 	// Die, if not nil, replaces the SIGKILL that the process sends itself. Set it before Open.
 	Die func()
 
@@ -39,8 +40,8 @@ type Disk struct {
 	failed  bool
 }
 
-// NewDisk returns a healthy disk.
-func NewDisk() *Disk { return &Disk{changed: make(chan struct{})} }
+// New returns a healthy disk.
+func New() *Disk { return &Disk{changed: make(chan struct{})} }
 
 // Set changes the disk's state. Blocked writes resume, unless it still hangs.
 func (d *Disk) Set(state faults.DiskState) error {

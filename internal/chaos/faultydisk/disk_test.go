@@ -1,4 +1,4 @@
-package faulty_test
+package faultydisk_test
 
 import (
 	"errors"
@@ -13,13 +13,12 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/leasenode/leasenode/internal/chaos/faults"
+	"github.com/leasenode/leasenode/internal/chaos/faultydisk"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
-	"github.com/leasenode/leasenode/jepsen-like/internal/control"
-	"github.com/leasenode/leasenode/jepsen-like/internal/faulty"
 )
 
 // storesOn opens stores on d whose log has the entries 1 to 5, of term 1.
-func storesOn(t *testing.T, d *faulty.Disk, dir string) *storage.Stores {
+func storesOn(t *testing.T, d *faultydisk.Disk, dir string) *storage.Stores {
 	t.Helper()
 	stores, err := d.Open(storage.Config{
 		Dir: dir, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
@@ -54,23 +53,23 @@ const content = "all of it"
 // A node dies at each of three moments of a snapshot, and only while its disk is deadly.
 func TestANodeDiesInTheMiddleOfASnapshot(t *testing.T) {
 	dir := t.TempDir()
-	var told []control.Event
+	var told []faults.Event
 	died := map[string]int{}
-	d := faulty.NewDisk()
-	d.OnEvent = func(e control.Event) { told = append(told, e) }
+	d := faultydisk.New()
+	d.OnEvent = func(e faults.Event) { told = append(told, e) }
 	d.Die = func() {
 		last := told[len(told)-1]
 		died[last.Detail]++
 		unfinished, err := filepath.Glob(filepath.Join(dir, "snapshots", "*.tmp"))
-		if finished := strings.Contains(last.Detail, ", finalized"); err != nil || finished != (len(unfinished) == 0) || last.What != control.Killed {
+		if finished := strings.Contains(last.Detail, ", finalized"); err != nil || finished != (len(unfinished) == 0) || last.What != faults.Killed {
 			t.Errorf("%+v with %v unfinished (%v)", last, unfinished, err)
 		}
 	}
 	stores := storesOn(t, d, dir)
-	if err := write(stores, raft.Log{Index: 4, Term: 1}); err != nil || len(died) > 0 || len(told) != 1 || told[0].What != control.SnapshotTaken {
+	if err := write(stores, raft.Log{Index: 4, Term: 1}); err != nil || len(died) > 0 || len(told) != 1 || told[0].What != faults.SnapshotTaken {
 		t.Fatalf("%v, %+v", err, told)
 	}
-	if err := write(stores, raft.Log{Index: 5, Term: 2}); err != nil || told[1].What != control.SnapshotReceived {
+	if err := write(stores, raft.Log{Index: 5, Term: 2}); err != nil || told[1].What != faults.SnapshotReceived {
 		t.Fatalf("after an entry that is another here: %v, %+v", err, told)
 	}
 	if err := d.Set(faults.DiskDeadly); err != nil {
@@ -98,7 +97,7 @@ func TestANodeDiesInTheMiddleOfASnapshot(t *testing.T) {
 }
 
 func TestADiskTakesNoWrites(t *testing.T) {
-	d := faulty.NewDisk()
+	d := faultydisk.New()
 	dir := t.TempDir()
 	stores := storesOn(t, d, dir)
 	if err := d.Set(faults.DiskReadOnly); err != nil {

@@ -1,18 +1,18 @@
-package faulty_test
+package driftclock_test
 
 import (
 	"testing"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/chaos/driftclock"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
-	"github.com/leasenode/leasenode/jepsen-like/internal/faulty"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
 func TestClock(t *testing.T) {
 	inner := leasetest.NewManualClock(time.Unix(0, 0))
 	inner.Advance(time.Hour)
-	clock := faulty.NewClock(inner)
+	clock := driftclock.New(inner)
 	origin := clock.Monotonic()
 	for _, step := range []struct {
 		what string

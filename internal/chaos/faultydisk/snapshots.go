@@ -1,4 +1,4 @@
-package faulty
+package faultydisk
 
 import (
 	"math/rand/v2"
@@ -7,7 +7,6 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/leasenode/leasenode/internal/chaos/faults"
-	"github.com/leasenode/leasenode/jepsen-like/internal/control"
 )
 
 // crashPoint is a step of writing a snapshot at which the node may be killed.
@@ -39,9 +38,9 @@ func (s snapshots) Create(version raft.SnapshotVersion, index, term uint64, conf
 	if err != nil {
 		return nil, err
 	}
-	k := &sink{SnapshotSink: inner, faults: s.faults, what: control.SnapshotReceived, fatal: rand.N(crashPoints)}
+	k := &sink{SnapshotSink: inner, faults: s.faults, what: faults.SnapshotReceived, fatal: rand.N(crashPoints)}
 	if s.has(index, term) {
-		k.what = control.SnapshotTaken
+		k.what = faults.SnapshotTaken
 	}
 	return k, nil
 }
@@ -82,14 +81,14 @@ func (k *sink) Close() error {
 		return err
 	}
 	k.closed = true
-	k.faults.report(control.Event{What: k.what})
+	k.faults.report(faults.Event{What: k.what})
 	k.die(finished)
 	return nil
 }
 
 func (k *sink) die(at crashPoint) {
 	if k.fatal == at {
-		k.faults.dieIfDeadly(control.Event{What: control.Killed, Detail: "at a " + k.what + ", " + at.String()})
+		k.faults.dieIfDeadly(faults.Event{What: faults.Killed, Detail: "at a " + k.what + ", " + at.String()})
 	}
 }
 
@@ -100,7 +99,7 @@ func (d *Disk) deadly() bool {
 
 // dieIfDeadly reports last and kills the process if the disk is deadly. It holds the lock, so no
 // kill follows a Set that healed the disk.
-func (d *Disk) dieIfDeadly(last control.Event) {
+func (d *Disk) dieIfDeadly(last faults.Event) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.state != faults.DiskDeadly {
@@ -117,7 +116,7 @@ func (d *Disk) dieIfDeadly(last control.Event) {
 	panic("cannot kill own process")
 }
 
-func (d *Disk) report(e control.Event) {
+func (d *Disk) report(e faults.Event) {
 	if d.OnEvent != nil {
 		d.OnEvent(e)
 	}
