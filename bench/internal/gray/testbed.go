@@ -106,7 +106,7 @@ func (b *testbed) addHost(node int) (err error) {
 }
 
 func (b *testbed) addProxy(target string) (string, error) {
-	p, err := proxy.Open(proxy.Config{Listen: fmt.Sprint(bridgeIP, ":", 7001+len(b.proxies)), Target: target, Forth: b.link, Back: b.link})
+	p, err := proxy.Open(proxy.Config{Listen: fmt.Sprint(bridgeIP, ":", 7001+len(b.proxies)), Target: target, Upstream: b.link, Downstream: b.link})
 	if err != nil {
 		return "", err
 	}

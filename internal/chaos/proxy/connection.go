@@ -62,22 +62,22 @@ func abort(conn *net.TCPConn) {
 // run forwards data until both directions close or the connection is reset. It reads from the
 // client before it connects, to detect a client that gives up.
 func (cn *connection) run() {
-	var joined sync.WaitGroup
-	defer joined.Wait()
-	forth := make(chan chunk, chunksHeld)
-	joined.Go(func() {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	upstream := make(chan chunk, chunksHeld)
+	wg.Go(func() {
 		defer close(cn.gone)
-		cn.readLoop(cn.client, cn.proxy.cfg.Forth, forth)
+		cn.readLoop(cn.client, cn.proxy.cfg.Upstream, upstream)
 	})
 	if !cn.connect() {
 		cn.reset()
 		return
 	}
-	back := make(chan chunk, chunksHeld)
-	joined.Go(func() { cn.readLoop(cn.target, cn.proxy.cfg.Back, back) })
+	downstream := make(chan chunk, chunksHeld)
+	wg.Go(func() { cn.readLoop(cn.target, cn.proxy.cfg.Downstream, downstream) })
 	var written sync.WaitGroup
 	written.Add(2)
-	joined.Go(func() {
+	wg.Go(func() {
 		written.Wait()
 		// Close gracefully, unless the connection was already reset.
 		cn.ended.Do(func() {
@@ -86,13 +86,13 @@ func (cn *connection) run() {
 			_ = cn.target.Close()
 		})
 	})
-	joined.Go(func() {
+	wg.Go(func() {
 		defer written.Done()
-		cn.writeLoop(forth, cn.target, pair{cn.proxy.cfg.Forth, cn.proxy.cfg.Back})
+		cn.writeLoop(upstream, cn.target, pair{cn.proxy.cfg.Upstream, cn.proxy.cfg.Downstream})
 	})
-	joined.Go(func() {
+	wg.Go(func() {
 		defer written.Done()
-		cn.writeLoop(back, cn.client, pair{cn.proxy.cfg.Back, cn.proxy.cfg.Forth})
+		cn.writeLoop(downstream, cn.client, pair{cn.proxy.cfg.Downstream, cn.proxy.cfg.Upstream})
 	})
 	<-cn.done
 }
@@ -117,9 +117,9 @@ func (cn *connection) connect() bool {
 
 func (cn *connection) awaitPassage() bool {
 	for {
-		forth, forthChanged := cn.proxy.cfg.Forth.current()
-		back, backChanged := cn.proxy.cfg.Back.current()
-		if !forth.Cut && !back.Cut && !cn.silent.Load() {
+		upstream, upstreamChanged := cn.proxy.cfg.Upstream.current()
+		downstream, downstreamChanged := cn.proxy.cfg.Downstream.current()
+		if !upstream.Cut && !downstream.Cut && !cn.silent.Load() {
 			return true
 		}
 		select {
@@ -127,8 +127,8 @@ func (cn *connection) awaitPassage() bool {
 			return false
 		case <-cn.gone:
 			return false
-		case <-forthChanged:
-		case <-backChanged:
+		case <-upstreamChanged:
+		case <-downstreamChanged:
 		}
 	}
 }

@@ -19,8 +19,8 @@ type Config struct {
 	Listen string
 	// Target is the address to forward to.
 	Target string
-	// Forth is the link from the client to the target, and Back is the reverse.
-	Forth, Back *Link
+	// Upstream is the link from the client to the target, and Downstream is the reverse.
+	Upstream, Downstream *Link
 }
 
 const (
@@ -33,10 +33,10 @@ const (
 // Proxy is one listener in front of one address. Its methods are safe for concurrent
 // use.
 type Proxy struct {
-	cfg    Config
-	ctx    context.Context
-	stop   context.CancelFunc
-	joined sync.WaitGroup
+	cfg  Config
+	ctx  context.Context
+	stop context.CancelFunc
+	wg   sync.WaitGroup
 	// poke wakes tendLoop.
 	poke chan struct{}
 
@@ -61,10 +61,10 @@ func Open(cfg Config) (*Proxy, error) {
 	}
 	p := &Proxy{cfg: cfg, poke: make(chan struct{}, 1), conns: map[*connection]struct{}{}}
 	p.ctx, p.stop = context.WithCancel(context.Background())
-	cfg.Forth.join(p)
-	cfg.Back.join(p)
-	p.joined.Go(p.tendLoop)
-	p.joined.Go(p.resetLoop)
+	cfg.Upstream.join(p)
+	cfg.Downstream.join(p)
+	p.wg.Go(p.tendLoop)
+	p.wg.Go(p.resetLoop)
 	return p, nil
 }
 
@@ -83,14 +83,14 @@ func (p *Proxy) Down() {
 
 // Close resets all connections and waits for the proxy's goroutines. It is idempotent.
 func (p *Proxy) Close() {
-	p.cfg.Forth.leave(p)
-	p.cfg.Back.leave(p)
+	p.cfg.Upstream.leave(p)
+	p.cfg.Downstream.leave(p)
 	p.stop()
 	p.mu.Lock()
 	p.closeListenerLocked()
 	p.resetLocked(func(*connection) bool { return true })
 	p.mu.Unlock()
-	p.joined.Wait()
+	p.wg.Wait()
 }
 
 func (p *Proxy) resetLocked(which func(*connection) bool) {
@@ -103,9 +103,9 @@ func (p *Proxy) resetLocked(which func(*connection) bool) {
 
 // holds reports whether either link is partitioned, and whether either is half-open.
 func (p *Proxy) holds() (holds, silent bool) {
-	forth, _ := p.cfg.Forth.current()
-	back, _ := p.cfg.Back.current()
-	return forth.Cut || back.Cut, forth.HalfOpen || back.HalfOpen
+	upstream, _ := p.cfg.Upstream.current()
+	downstream, _ := p.cfg.Downstream.current()
+	return upstream.Cut || downstream.Cut, upstream.HalfOpen || downstream.HalfOpen
 }
 
 // linkChanged applies a new link state. Half-open connections are reset when the link heals.
@@ -168,7 +168,7 @@ func (p *Proxy) tendLocked() {
 		return // retried at the next probe
 	}
 	p.listener = ln.(*net.TCPListener)
-	p.joined.Go(func() { p.acceptLoop(ln) })
+	p.wg.Go(func() { p.acceptLoop(ln) })
 }
 
 func (p *Proxy) closeListenerLocked() {
@@ -207,7 +207,7 @@ func (p *Proxy) serve(conn *net.TCPConn) {
 	_, silent := p.holds() // under the lock, so that linkChanged cannot miss the connection
 	cn.silent.Store(silent)
 	p.conns[cn] = struct{}{}
-	p.joined.Go(func() {
+	p.wg.Go(func() {
 		cn.run()
 		p.mu.Lock()
 		defer p.mu.Unlock()
@@ -252,11 +252,11 @@ func (p *Proxy) beginDial() (learn func(error)) {
 // resetLoop implements [faults.LinkState.ResetEvery].
 func (p *Proxy) resetLoop() {
 	for {
-		forth, forthChanged := p.cfg.Forth.current()
-		back, backChanged := p.cfg.Back.current()
-		every := forth.ResetEvery
-		if every == 0 || back.ResetEvery > 0 && back.ResetEvery < every {
-			every = back.ResetEvery
+		upstream, upstreamChanged := p.cfg.Upstream.current()
+		downstream, downstreamChanged := p.cfg.Downstream.current()
+		every := upstream.ResetEvery
+		if every == 0 || downstream.ResetEvery > 0 && downstream.ResetEvery < every {
+			every = downstream.ResetEvery
 		}
 		var due <-chan time.Time
 		if every > 0 {
@@ -265,22 +265,22 @@ func (p *Proxy) resetLoop() {
 		select {
 		case <-p.ctx.Done():
 			return
-		case <-forthChanged:
-		case <-backChanged:
+		case <-upstreamChanged:
+		case <-downstreamChanged:
 		case <-due:
-			p.resetUnless(forthChanged, backChanged)
+			p.resetUnless(upstreamChanged, downstreamChanged)
 		}
 	}
 }
 
 // resetUnless resets all connections unless a link has changed. It checks under the lock, so no reset
 // follows a [Link.Set] that has ended the fault.
-func (p *Proxy) resetUnless(forthChanged, backChanged <-chan struct{}) {
+func (p *Proxy) resetUnless(upstreamChanged, downstreamChanged <-chan struct{}) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	select {
-	case <-forthChanged:
-	case <-backChanged:
+	case <-upstreamChanged:
+	case <-downstreamChanged:
 	default:
 		p.resetLocked(func(*connection) bool { return true })
 	}

@@ -10,7 +10,7 @@ import (
 // The result of a dial may come late, when the proxy knows better.
 func TestTheResultOfAnOldDialIsIgnored(t *testing.T) {
 	// No background loops: only this test reports dials.
-	p := &Proxy{cfg: Config{Listen: porttest.Addrs(t, 1)[0], Forth: NewLink(), Back: NewLink()}, ctx: t.Context(), stop: func() {}}
+	p := &Proxy{cfg: Config{Listen: porttest.Addrs(t, 1)[0], Upstream: NewLink(), Downstream: NewLink()}, ctx: t.Context(), stop: func() {}}
 	defer p.Close()
 
 	lateRejection := p.beginDial()

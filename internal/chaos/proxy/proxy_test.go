@@ -45,14 +45,14 @@ func TestAHealthyLinkCarriesEverythingAndItsEnd(t *testing.T) {
 func TestCut(t *testing.T) {
 	s := newScene(t)
 	client, server := s.pair()
-	s.forth.Set(faults.LinkState{Cut: true})
+	s.upstream.Set(faults.LinkState{Cut: true})
 	s.send(client, "held")
 	s.silence(server)
 	s.send(server, "the other way")
 	s.expect(client, "the other way")
 	_ = client.CloseWrite()
 	s.silence(server)
-	s.forth.Set(faults.LinkState{})
+	s.upstream.Set(faults.LinkState{})
 	s.expect(server, "held")
 	_ = server.SetReadDeadline(time.Now().Add(patience))
 	if _, err := server.Read(make([]byte, 1)); err != io.EOF {
@@ -64,7 +64,7 @@ func TestCut(t *testing.T) {
 func TestACutHoldsNoMoreThanItMust(t *testing.T) {
 	s := newScene(t)
 	client, _ := s.pair()
-	s.forth.Set(faults.LinkState{Cut: true})
+	s.upstream.Set(faults.LinkState{Cut: true})
 	_ = client.SetWriteDeadline(time.Now().Add(time.Second))
 	n, err := client.Write(make([]byte, 256<<20))
 	if timeout, ok := errors.AsType[net.Error](err); !ok || !timeout.Timeout() {
@@ -76,8 +76,8 @@ func TestACutHoldsNoMoreThanItMust(t *testing.T) {
 // reaches the target.
 func TestConnectingThroughACut(t *testing.T) {
 	for name, link := range map[string]func(*scene) *proxy.Link{
-		"forth": func(s *scene) *proxy.Link { return s.forth },
-		"back":  func(s *scene) *proxy.Link { return s.back },
+		"upstream":   func(s *scene) *proxy.Link { return s.upstream },
+		"downstream": func(s *scene) *proxy.Link { return s.downstream },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newScene(t)
@@ -110,7 +110,7 @@ func TestConnectingThroughACut(t *testing.T) {
 func TestDelayKeepsTheOrder(t *testing.T) {
 	s := newScene(t)
 	client, server := s.pair()
-	s.forth.Set(faults.LinkState{Delay: 50 * time.Millisecond, Jitter: 100 * time.Millisecond})
+	s.upstream.Set(faults.LinkState{Delay: 50 * time.Millisecond, Jitter: 100 * time.Millisecond})
 	began := time.Now()
 	want := ""
 	for i := range 200 {
@@ -123,8 +123,8 @@ func TestDelayKeepsTheOrder(t *testing.T) {
 	if took := time.Since(began); took < 250*time.Millisecond {
 		t.Errorf("it took %v", took)
 	}
-	s.send(server, "back")
-	s.expect(client, "back")
+	s.send(server, "downstream")
+	s.expect(client, "downstream")
 	began = time.Now()
 	s.send(client, "late")
 	s.expect(server, "late")
@@ -137,10 +137,10 @@ func TestDelayKeepsTheOrder(t *testing.T) {
 func TestTheEndOfADelay(t *testing.T) {
 	s := newScene(t)
 	client, server := s.pair()
-	s.forth.Set(faults.LinkState{Delay: time.Hour})
+	s.upstream.Set(faults.LinkState{Delay: time.Hour})
 	s.send(client, "late")
 	s.silence(server)
-	s.forth.Set(faults.LinkState{})
+	s.upstream.Set(faults.LinkState{})
 	s.expect(server, "late")
 }
 
@@ -149,7 +149,7 @@ func TestBandwidth(t *testing.T) {
 	s := newScene(t)
 	one, oneServer := s.pair()
 	two, twoServer := s.pair()
-	s.forth.Set(faults.LinkState{BytesPerSecond: 100_000})
+	s.upstream.Set(faults.LinkState{BytesPerSecond: 100_000})
 	began := time.Now()
 	text := string(bytes.Repeat([]byte("x"), 20_000))
 	s.send(one, text)
@@ -164,22 +164,22 @@ func TestBandwidth(t *testing.T) {
 func TestMTUBlocksOnlyLargeMessages(t *testing.T) {
 	s := newScene(t)
 	client, server := s.pair()
-	s.forth.Set(faults.LinkState{MTU: 5})
+	s.upstream.Set(faults.LinkState{MTU: 5})
 	s.send(client, "small")
 	s.expect(server, "small")
 	s.send(client, "too large")
 	s.silence(server)
-	s.forth.Set(faults.LinkState{})
+	s.upstream.Set(faults.LinkState{})
 	s.expect(server, "too large")
 }
 
 func TestResets(t *testing.T) {
 	s := newScene(t)
 	one, _ := s.pair()
-	s.back.Set(faults.LinkState{ResetEvery: 20 * time.Millisecond})
+	s.downstream.Set(faults.LinkState{ResetEvery: 20 * time.Millisecond})
 	s.expectReset(one)
 	s.expectReset(s.dial())
-	s.back.Set(faults.LinkState{})
+	s.downstream.Set(faults.LinkState{})
 	client, server := s.pair()
 	time.Sleep(moment) // several resets long
 	s.send(client, "on")
@@ -190,7 +190,7 @@ func TestResets(t *testing.T) {
 func TestHalfOpen(t *testing.T) {
 	s := newScene(t)
 	client, server := s.pair()
-	s.back.Set(faults.LinkState{HalfOpen: true})
+	s.downstream.Set(faults.LinkState{HalfOpen: true})
 	s.send(client, "into the void")
 	s.send(server, "into the void")
 	s.silence(server)
@@ -199,7 +199,7 @@ func TestHalfOpen(t *testing.T) {
 	polltest.Eventually(t, patience, "the proxy has accepted it", func() bool { return s.proxy.Connections() == 2 })
 	s.send(late, "!")
 	s.silence(late)
-	s.back.Set(faults.LinkState{})
+	s.downstream.Set(faults.LinkState{})
 	s.expectReset(client)
 	s.expectReset(server)
 	s.expectReset(late)
@@ -262,12 +262,12 @@ func TestItRejectsWhileProcessesAreStarted(t *testing.T) {
 func TestACutHidesThatTheTargetIsDown(t *testing.T) {
 	s := newScene(t)
 	s.dial()
-	s.back.Set(faults.LinkState{Cut: true})
+	s.downstream.Set(faults.LinkState{Cut: true})
 	s.leave()
 	s.proxy.Down()
 	client := s.dial()
 	s.silence(client)
-	s.back.Set(faults.LinkState{})
+	s.downstream.Set(faults.LinkState{})
 	s.expectReset(client)
 	s.enter()
 }
@@ -276,11 +276,11 @@ func TestACutHidesThatTheTargetIsDown(t *testing.T) {
 func TestAResetPassesThrough(t *testing.T) {
 	s := newScene(t)
 	client, server := s.pair()
-	s.back.Set(faults.LinkState{Cut: true})
+	s.downstream.Set(faults.LinkState{Cut: true})
 	_ = server.SetLinger(0)
 	_ = server.Close()
 	s.silence(client)
-	s.back.Set(faults.LinkState{})
+	s.downstream.Set(faults.LinkState{})
 	s.expectReset(client)
 
 	client, server = s.pair()
@@ -291,7 +291,7 @@ func TestAResetPassesThrough(t *testing.T) {
 
 func TestOpenSaysThatAPortIsInUse(t *testing.T) {
 	s := newScene(t)
-	_, err := proxy.Open(proxy.Config{Listen: s.target, Target: s.target, Forth: s.forth, Back: s.back})
+	_, err := proxy.Open(proxy.Config{Listen: s.target, Target: s.target, Upstream: s.upstream, Downstream: s.downstream})
 	if !errors.Is(err, syscall.EADDRINUSE) {
 		t.Error(err)
 	}

@@ -23,21 +23,21 @@ const (
 
 // scene is a proxy in front of a target that hands over what connects to it.
 type scene struct {
-	t           *testing.T
-	proxy       *proxy.Proxy
-	forth, back *proxy.Link
-	target      string
-	accepted    chan net.Conn
-	listener    net.Listener
-	joined      sync.WaitGroup // what listens
-	readers     sync.WaitGroup // what waits for a connection's first byte
+	t                    *testing.T
+	proxy                *proxy.Proxy
+	upstream, downstream *proxy.Link
+	target               string
+	accepted             chan net.Conn
+	listener             net.Listener
+	wg                   sync.WaitGroup // what listens
+	readers              sync.WaitGroup // what waits for a connection's first byte
 }
 
 func newScene(t *testing.T) *scene {
 	t.Helper()
 	addrs := porttest.Addrs(t, 2)
-	s := &scene{t: t, forth: proxy.NewLink(), back: proxy.NewLink(), target: addrs[0], accepted: make(chan net.Conn, 100)}
-	p, err := proxy.Open(proxy.Config{Listen: addrs[1], Target: s.target, Forth: s.forth, Back: s.back})
+	s := &scene{t: t, upstream: proxy.NewLink(), downstream: proxy.NewLink(), target: addrs[0], accepted: make(chan net.Conn, 100)}
+	p, err := proxy.Open(proxy.Config{Listen: addrs[1], Target: s.target, Upstream: s.upstream, Downstream: s.downstream})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -63,7 +63,7 @@ func (s *scene) enter() {
 		s.t.Fatal(err)
 	}
 	s.listener = ln
-	s.joined.Go(func() {
+	s.wg.Go(func() {
 		for {
 			conn, err := ln.Accept()
 			if err != nil {
@@ -83,7 +83,7 @@ func (s *scene) enter() {
 // leave stops the target's listener.
 func (s *scene) leave() {
 	_ = s.listener.Close()
-	s.joined.Wait()
+	s.wg.Wait()
 	polltest.Eventually(s.t, patience, "no child that is being started has the listener", func() bool { return refuses(s.target) })
 }
 

@@ -170,7 +170,7 @@ func (s *scene) status(client *client.Client) client.Status {
 // writing is callers that write until they are stopped.
 type writing struct {
 	cancel context.CancelFunc
-	joined sync.WaitGroup
+	wg     sync.WaitGroup
 
 	mu     sync.Mutex
 	count  int
@@ -182,7 +182,7 @@ func (s *scene) write(client *client.Client) *writing {
 	w := &writing{cancel: cancel}
 	s.t.Cleanup(func() { _, _ = w.end() })
 	for caller := range 16 {
-		w.joined.Go(func() {
+		w.wg.Go(func() {
 			pace := time.NewTicker(testsize.Pick(20*time.Millisecond, 200*time.Millisecond)) // other tests have a machine, too
 			defer pace.Stop()
 			for n := 0; ctx.Err() == nil; n++ {
@@ -207,7 +207,7 @@ func (w *writing) record(err error) {
 // end stops the callers, and returns how many writes there were and why one has failed.
 func (w *writing) end() (int, error) {
 	w.cancel()
-	w.joined.Wait()
+	w.wg.Wait()
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.count, w.failed

@@ -254,7 +254,7 @@ func (m *member) close() error {
 	m.mu.Unlock()
 	if last != nil {
 		<-last.exited
-		last.joined.Wait()
+		last.wg.Wait()
 	}
 	if m.mounted {
 		errs = append(errs, unmount(m.dir))

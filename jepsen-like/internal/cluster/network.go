@@ -53,7 +53,7 @@ func openNetwork(at addresses) (*network, error) {
 			if from == to {
 				continue
 			}
-			p, err := proxy.Open(proxy.Config{Listen: listen[0], Target: at.peers[to], Forth: w.links[from][to], Back: w.links[to][from]})
+			p, err := proxy.Open(proxy.Config{Listen: listen[0], Target: at.peers[to], Upstream: w.links[from][to], Downstream: w.links[to][from]})
 			if err != nil {
 				w.close()
 				return nil, err

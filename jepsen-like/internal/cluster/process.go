@@ -19,7 +19,7 @@ type process struct {
 	*proccluster.Process
 	// exited is closed after the process's exit has been recorded.
 	exited chan struct{}
-	joined sync.WaitGroup
+	wg     sync.WaitGroup
 	// terminating, stopped and writeFailed belong to the goroutine of the target's methods.
 	terminating, stopped, writeFailed bool
 
@@ -63,7 +63,7 @@ func (p *process) launchControlled(c proccluster.Command, onEvent func(faults.Ev
 		return errors.Join(err, commands.Close(), responses.Close())
 	}
 	p.commands, p.responses, p.outputDone = commands, make(chan control.Response, 1000), make(chan struct{})
-	p.joined.Go(func() {
+	p.wg.Go(func() {
 		defer commands.Close()
 		defer responses.Close()
 		defer close(p.outputDone)
@@ -151,7 +151,7 @@ func (p *process) kill() error {
 	err := p.Process.Kill()
 	if err == nil {
 		<-p.exited
-		p.joined.Wait()
+		p.wg.Wait()
 	}
 	return err
 }

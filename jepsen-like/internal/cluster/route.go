@@ -10,9 +10,9 @@ import (
 
 // Route is a set of proxies through which clients reach the nodes. Its slices are in node order.
 type Route struct {
-	forth, back []*proxy.Link
-	apis        []*proxy.Proxy
-	ports       *portblock.Block // nil if the ports are the cluster's
+	upstream, downstream []*proxy.Link
+	apis                 []*proxy.Proxy
+	ports                *portblock.Block // nil if the ports are the cluster's
 }
 
 // openRoute starts a route's proxies, on one address per node.
@@ -20,9 +20,9 @@ func (w *network) openRoute(r *Route, listen []string) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for node := range w.at.apis {
-		forth, back := proxy.NewLink(), proxy.NewLink()
-		r.forth, r.back = append(r.forth, forth), append(r.back, back)
-		api, err := proxy.Open(proxy.Config{Listen: listen[node], Target: w.at.apis[node], Forth: forth, Back: back})
+		upstream, downstream := proxy.NewLink(), proxy.NewLink()
+		r.upstream, r.downstream = append(r.upstream, upstream), append(r.downstream, downstream)
+		api, err := proxy.Open(proxy.Config{Listen: listen[node], Target: w.at.apis[node], Upstream: upstream, Downstream: downstream})
 		if err != nil {
 			return err
 		}
@@ -73,8 +73,8 @@ func (r *Route) Endpoints() (all []string) {
 }
 
 func (r *Route) set(node int, state faults.LinkState) {
-	r.forth[node].Set(state)
-	r.back[node].Set(state)
+	r.upstream[node].Set(state)
+	r.downstream[node].Set(state)
 }
 
 func (r *Route) close() {

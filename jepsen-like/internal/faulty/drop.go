@@ -35,12 +35,12 @@ type dropping struct {
 	out    chan raft.RPC
 	stop   chan struct{}
 	once   sync.Once
-	joined sync.WaitGroup
+	wg     sync.WaitGroup
 }
 
 func newDropping(inner raftnet.Transport, logger hclog.Logger) *dropping {
 	d := &dropping{Transport: inner, logger: logger, out: make(chan raft.RPC), stop: make(chan struct{})}
-	d.joined.Go(d.passLoop)
+	d.wg.Go(d.passLoop)
 	return d
 }
 
@@ -77,6 +77,6 @@ func (d *dropping) Consumer() <-chan raft.RPC { return d.out }
 
 func (d *dropping) Close() error {
 	d.once.Do(func() { close(d.stop) })
-	d.joined.Wait()
+	d.wg.Wait()
 	return d.Transport.Close()
 }
