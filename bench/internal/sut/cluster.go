@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -21,7 +22,7 @@ const (
 	readyTimeout = time.Minute
 	// probeTimeout limits one probe of one member.
 	probeTimeout = 2 * time.Second
-	// probeInterval is the time between readiness probes.
+	// probeInterval is the time between leader probes.
 	probeInterval = 10 * time.Millisecond
 )
 
@@ -48,7 +49,7 @@ type Cluster struct {
 	initialize func(context.Context) error
 
 	mu        sync.Mutex
-	processes []*proccluster.Process
+	processes proccluster.Cluster
 }
 
 // Name returns the name of the system.
@@ -77,13 +78,11 @@ func (c *Cluster) Metrics() []string { return c.metrics }
 // start starts all members and waits until all of them serve and one leads. If that
 // fails, none is left running.
 func (c *Cluster) start(ctx context.Context) (*Cluster, error) {
-	c.processes = make([]*proccluster.Process, len(c.commands))
+	c.processes = make(proccluster.Cluster, len(c.commands))
 	for i := range c.commands {
-		p, err := c.startMember(i)
-		if err != nil {
+		if err := c.Restart(i); err != nil {
 			return nil, errors.Join(err, c.Close())
 		}
-		c.processes[i] = p
 	}
 	if c.initialize != nil {
 		if err := c.initialize(ctx); err != nil {
@@ -103,19 +102,19 @@ func (c *Cluster) startMember(member int) (*proccluster.Process, error) {
 	return proccluster.Start(c.commands[member])
 }
 
-// Process returns the latest process of a member.
-func (c *Cluster) Process(member int) *proccluster.Process {
+func (c *Cluster) current() proccluster.Cluster {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.processes[member]
+	return slices.Clone(c.processes)
 }
+
+// Process returns the latest process of a member.
+func (c *Cluster) Process(member int) *proccluster.Process { return c.current()[member] }
 
 // Pids are the process ids of the members.
 func (c *Cluster) Pids() []int {
-	c.mu.Lock()
-	defer c.mu.Unlock()
 	var pids []int
-	for _, p := range c.processes {
+	for _, p := range c.current() {
 		pids = append(pids, p.PID())
 	}
 	return pids
@@ -153,11 +152,7 @@ func (c *Cluster) probeOnce(ctx context.Context, addr string) (role, error) {
 }
 
 // Kill kills a member with SIGKILL and returns when it is gone.
-func (c *Cluster) Kill(member int) error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.processes[member].Kill()
-}
+func (c *Cluster) Kill(member int) error { return c.Process(member).Kill() }
 
 // Restart starts a killed member again, on its data. It does not wait until it serves.
 func (c *Cluster) Restart(member int) error {
@@ -175,18 +170,10 @@ func (c *Cluster) Restart(member int) error {
 func (c *Cluster) AwaitReady(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
-	for {
-		failed := c.ready(ctx)
-		if failed == nil {
-			return nil
-		}
-		if err := c.Exited(); err != nil {
-			return err
-		}
-		if !Sleep(ctx, probeInterval) {
-			return fmt.Errorf("%s is not ready: %w: %w", c.name, failed, context.Cause(ctx))
-		}
+	if err := c.current().Await(ctx, c.ready); err != nil {
+		return fmt.Errorf("%s is not ready: %w", c.name, err)
 	}
+	return nil
 }
 
 // ready returns why the cluster is not ready, or nil.
@@ -208,27 +195,11 @@ func (c *Cluster) ready(ctx context.Context) error {
 }
 
 // Exited returns an error if a member has exited.
-func (c *Cluster) Exited() error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, p := range c.processes {
-		if !p.Running() {
-			return fmt.Errorf("%s exited: %s; last output: %s", p, p.ExitReason(), p.LastLines(5))
-		}
-	}
-	return nil
-}
+func (c *Cluster) Exited() error { return c.current().Exited() }
 
 // Close kills all members and returns when they are gone.
 func (c *Cluster) Close() error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	var err error
-	for _, p := range c.processes {
-		if p != nil {
-			err = errors.Join(err, p.Kill())
-		}
-	}
+	err := c.current().Kill()
 	_ = c.ports.Close() // an error changes nothing: the cluster is gone
 	return err
 }

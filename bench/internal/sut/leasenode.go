@@ -69,8 +69,7 @@ func (c *Cluster) initLeasenode(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	_, err = operator.Init(ctx, lease.InitRequest{})
-	return errors.Join(err, operator.Close())
+	return errors.Join(c.current().Init(ctx, operator), operator.Close())
 }
 
 // probeLeasenode requests the cluster status and a linearizable read.

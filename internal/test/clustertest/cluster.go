@@ -40,13 +40,13 @@ type Cluster struct {
 	Command func(node int) proccluster.Command
 
 	ports *portblock.Block
-	runs  []*proccluster.Process // the latest of each node, nil before the first
+	runs  proccluster.Cluster
 }
 
 // New returns a cluster of n stopped nodes.
 func New(t *testing.T, binary string, n int) *Cluster {
 	t.Helper()
-	c := &Cluster{T: t, Binary: binary, ports: porttest.Claim(t), runs: make([]*proccluster.Process, n)}
+	c := &Cluster{T: t, Binary: binary, ports: porttest.Claim(t), runs: make(proccluster.Cluster, n)}
 	logs := t.TempDir()
 	for k := range n {
 		id := proccluster.NodeID(k)
@@ -61,9 +61,7 @@ func New(t *testing.T, binary string, n int) *Cluster {
 				t.Logf("last log lines of %s:\n%s", c.Nodes[k].ID, run.LastLines(30))
 			}
 		}
-		for k := range c.runs {
-			c.Kill(k)
-		}
+		c.KillAll()
 	})
 	return c
 }
@@ -123,14 +121,14 @@ func (c *Cluster) StartAll() {
 	}
 }
 
-// Init initializes a cluster of nodes, or of all if none is given.
+// Init initializes a cluster of nodes, or of all if none is given. It fails if any node exits.
 func (c *Cluster) Init(nodes ...int) {
 	c.T.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), Timeout)
 	defer cancel()
 	client := c.Dial(nodes...)
 	defer func() { _ = client.Close() }()
-	if _, err := client.Init(ctx, lease.InitRequest{}); err != nil {
+	if err := c.runs.Init(ctx, client); err != nil {
 		c.T.Fatal(err)
 	}
 }
@@ -181,11 +179,8 @@ func (c *Cluster) Kill(node int) {
 // KillAll kills all nodes at once.
 func (c *Cluster) KillAll() {
 	c.T.Helper()
-	for node := range c.runs {
-		c.Signal(node, syscall.SIGKILL)
-	}
-	for node := range c.runs {
-		c.Kill(node)
+	if err := c.runs.Kill(); err != nil {
+		c.T.Error(err)
 	}
 }
 

@@ -41,9 +41,7 @@ type member struct {
 
 // running returns the live process, or nil.
 func (m *member) running() *process {
-	m.mu.Lock()
-	p := m.last
-	m.mu.Unlock()
+	p := m.latest()
 	if p == nil {
 		return nil
 	}
@@ -157,12 +155,11 @@ func (m *member) watch(p *process) {
 // exitLogLines is the number of log lines to include in an exit event.
 const exitLogLines = 3
 
-// lastLines returns the tail of the latest process's log.
-func (m *member) lastLines() string {
+// latest returns the most recent process, or nil before the first start.
+func (m *member) latest() *process {
 	m.mu.Lock()
-	p := m.last
-	m.mu.Unlock()
-	return p.LastLines(exitLogLines)
+	defer m.mu.Unlock()
+	return m.last
 }
 
 func (m *member) kill() error {
@@ -249,10 +246,7 @@ func (m *member) close() error {
 	if p := m.running(); p != nil {
 		errs = append(errs, p.kill())
 	}
-	m.mu.Lock()
-	last := m.last
-	m.mu.Unlock()
-	if last != nil {
+	if last := m.latest(); last != nil {
 		<-last.exited
 		last.wg.Wait()
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/base/proccluster"
 	"github.com/leasenode/leasenode/internal/rpc/callstream"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
@@ -24,8 +25,6 @@ const (
 	requestTimeout = time.Second
 	// probeKey is read to test readiness. It is never acquired.
 	probeKey = "probe"
-	// pollInterval is the delay between readiness probes.
-	pollInterval = 50 * time.Millisecond
 )
 
 // Leader implements [faults.Target]. It returns the leader that the most nodes report within a
@@ -87,22 +86,19 @@ func (c *Cluster) readyOne(ctx context.Context, m *member) error {
 		return err
 	}
 	defer client.Close()
-	for {
-		if m.running() == nil {
-			return fmt.Errorf("%s exited: %s", m.id, m.lastLines())
-		}
-		try, cancel := context.WithTimeout(ctx, requestTimeout)
-		_, err := client.Get(try, lease.GetRequest{Key: probeKey})
-		cancel()
-		if err == nil {
-			return nil
-		}
-		select {
-		case <-ctx.Done():
+	p := m.latest()
+	err = proccluster.Cluster{p.Process}.Await(ctx, func(ctx context.Context) error {
+		ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+		defer cancel()
+		if _, err := client.Get(ctx, lease.GetRequest{Key: probeKey}); err != nil {
 			return fmt.Errorf("%s is not ready: %w", m.id, err)
-		case <-time.After(pollInterval):
 		}
+		return nil
+	})
+	if !p.Running() {
+		<-p.exited // so that the caller sees the event, and can restart the node
 	}
+	return err
 }
 
 // Digests returns the distinct state digests that reachable nodes report.
@@ -146,26 +142,17 @@ const initTimeout = 90 * time.Second
 func (c *Cluster) initialize(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, initTimeout)
 	defer cancel()
-	var endpoints []string
+	var processes proccluster.Cluster
 	for _, m := range c.members {
-		endpoints = append(endpoints, m.api)
+		processes = append(processes, m.latest().Process)
 	}
-	operator, err := client.Dial(endpoints, client.WithFixedEndpoints())
+	operator, err := client.Dial(c.Direct(), client.WithFixedEndpoints())
 	if err != nil {
 		return err
 	}
 	defer operator.Close()
-	for {
-		for _, m := range c.members {
-			if m.running() == nil {
-				return nil
-			}
-		}
-		attempt, cancel := context.WithTimeout(ctx, requestTimeout)
-		_, err := operator.Init(attempt, lease.InitRequest{})
-		cancel()
-		if ctx.Err() != nil || !errors.Is(err, lease.ErrUnavailable) && !errors.Is(err, lease.ErrOutcomeUnknown) {
-			return err
-		}
+	if err := processes.Init(ctx, operator); processes.Exited() == nil {
+		return err
 	}
+	return nil
 }

@@ -8,7 +8,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/leasenode/leasenode/holder/client"
@@ -131,45 +130,42 @@ func (c *cluster) awaitReady(ctx context.Context) (client.Status, error) {
 	}
 	defer func() { _ = conn.Close() }()
 	for {
-		if err := c.tryInit(ctx, conn); err != nil {
-			return client.Status{}, err
+		status, err := c.initAndAwait(ctx, conn)
+		if err != nil && ctx.Err() != nil {
+			return status, context.Cause(ctx)
 		}
-		status, err := queryStatus(ctx, conn)
-		if err == nil && c.cfg.Plan.initialized && status.Leader != "" && c.allReady(status) {
-			return status, nil
+		if _, exited := errors.AsType[*proccluster.ExitError](err); !exited {
+			return status, err
 		}
-		select {
-		case r := <-c.ended:
-			if r.ExitCode() == c.cfg.RemovedCode {
-				if err := c.forget(r); err != nil {
-					return client.Status{}, err
-				}
-				continue
-			}
-			return client.Status{}, fmt.Errorf("%s exited during startup: %s", r, r.ExitReason())
-		case <-ctx.Done():
-			return client.Status{}, context.Cause(ctx)
-		case <-time.After(statusInterval):
+		r := <-c.ended
+		if r.ExitCode() != c.cfg.RemovedCode {
+			return status, fmt.Errorf("%s exited during startup: %s", r, r.ExitReason())
+		}
+		if err := c.forget(r); err != nil {
+			return status, err
 		}
 	}
 }
 
-// tryInit attempts to bootstrap the cluster, unless this directory was bootstrapped before. It
-// returns only permanent errors.
-func (c *cluster) tryInit(ctx context.Context, nodes Client) error {
-	if c.cfg.Plan.initialized {
-		return nil
+// initAndAwait bootstraps the cluster, unless this directory was bootstrapped before, and waits
+// until it is ready or a node exits.
+func (c *cluster) initAndAwait(ctx context.Context, conn Client) (status client.Status, err error) {
+	if !c.cfg.Plan.initialized {
+		if err := c.processes().Init(ctx, conn); err != nil {
+			return status, err
+		}
+		c.cfg.Plan.initialized = true
+		if err := c.dir.saveLayout(c.cfg.Plan); err != nil {
+			return status, err
+		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
-	defer cancel()
-	switch _, err := nodes.Init(ctx, lease.InitRequest{}); {
-	case errors.Is(err, lease.ErrUnavailable), errors.Is(err, lease.ErrOutcomeUnknown):
-		return nil
-	case err != nil:
+	err = c.processes().Await(ctx, func(ctx context.Context) (err error) {
+		if status, err = queryStatus(ctx, conn); err == nil && (status.Leader == "" || !c.allReady(status)) {
+			return lease.ErrUnavailable
+		}
 		return err
-	}
-	c.cfg.Plan.initialized = true
-	return c.dir.saveLayout(c.cfg.Plan)
+	})
+	return status, err
 }
 
 func queryStatus(ctx context.Context, c Client) (client.Status, error) {
@@ -259,7 +255,8 @@ func (c *cluster) replace(id string) (*run, error) {
 	case !ok:
 		return nil, fmt.Errorf("no node %q: the nodes are %s to %s", id, c.nodes[0].ID, c.nodes[len(c.nodes)-1].ID)
 	}
-	if err := stop(r); err != nil {
+	r.stopping = true
+	if err := r.Stop(stopTimeout); err != nil {
 		c.cfg.Print("%v", err)
 	}
 	if err := c.start(r.node); err != nil {
@@ -275,11 +272,7 @@ func (c *cluster) stopAll() error {
 		return nil
 	}
 	c.cfg.Print("stopping all nodes ...")
-	var running []*run
-	for _, id := range slices.Sorted(maps.Keys(c.current)) {
-		running = append(running, c.current[id])
-	}
-	err := stop(running...)
+	err := c.processes().Stop(stopTimeout)
 	if c.clock != nil {
 		c.clock.serving.Wait()
 	}
@@ -287,16 +280,11 @@ func (c *cluster) stopAll() error {
 	return err
 }
 
-// stop stops processes concurrently and waits for them to exit.
-func stop(runs ...*run) error {
-	errs := make([]error, len(runs))
-	var stopping sync.WaitGroup
-	for i, r := range runs {
-		r.stopping = true
-		stopping.Go(func() { errs[i] = r.Stop(stopTimeout) })
+func (c *cluster) processes() (all proccluster.Cluster) {
+	for _, id := range slices.Sorted(maps.Keys(c.current)) {
+		all = append(all, c.current[id].Process)
 	}
-	stopping.Wait()
-	return errors.Join(errs...)
+	return all
 }
 
 func (c *cluster) endpoints() []string {
