@@ -6,13 +6,13 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/client"
 )
 
-func TestPoolGivesEachRoundItsShare(t *testing.T) {
+func TestPoolDividesItemsAmongRounds(t *testing.T) {
 	var pool client.Pool[int]
 	for i := range 10 {
 		pool.Put(i)
 	}
 	if _, ok := pool.Take(); ok {
-		t.Error("taken before there was a ration")
+		t.Error("Take succeeded before Share")
 	}
 	seen := map[int]bool{}
 	for round, want := range []int{3, 3, 4} {
@@ -26,7 +26,7 @@ func TestPoolGivesEachRoundItsShare(t *testing.T) {
 			taken++
 		}
 		if taken != want {
-			t.Errorf("round %d took %d, not %d", round, taken, want)
+			t.Errorf("round %d took %d, want %d", round, taken, want)
 		}
 	}
 }

@@ -11,23 +11,23 @@ import (
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
-// sleepy is a call that takes d.
-func sleepy(d time.Duration) measure.Call {
+// slowCall returns a call that takes d.
+func slowCall(d time.Duration) measure.Call {
 	return func(context.Context, int) error { time.Sleep(d); return nil }
 }
 
-func TestLoadCountsWhatReturnsWithinTheWindow(t *testing.T) {
+func TestLoadCountsCallsCompletedInWindow(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		load := measure.Load{Clients: 4, Warm: 95 * time.Millisecond, Window: time.Second}
-		result, err := load.Run(t.Context(), sleepy(10*time.Millisecond))
+		result, err := load.Run(t.Context(), slowCall(10*time.Millisecond))
 		if err != nil {
 			t.Fatal(err)
 		}
 		if result.Units != 400 || result.Rate() != 400 {
-			t.Errorf("4 clients of 100 calls a second did %d in %v: %v/s", result.Units, result.Window, result.Rate())
+			t.Errorf("got %d calls in %v (%v/s), want 400 in 1s", result.Units, result.Window, result.Rate())
 		}
 		if result.P50 != 10*time.Millisecond || result.P99 != 10*time.Millisecond {
-			t.Errorf("p50 %v, p99 %v of calls that take 10 ms", result.P50, result.P99)
+			t.Errorf("p50 %v, p99 %v, want 10ms", result.P50, result.P99)
 		}
 	})
 }
@@ -35,25 +35,25 @@ func TestLoadCountsWhatReturnsWithinTheWindow(t *testing.T) {
 func TestLoadCountsUnits(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		load := measure.Load{Clients: 1, Warm: 5 * time.Millisecond, Window: 100 * time.Millisecond, Units: 1000}
-		result, _ := load.Run(t.Context(), sleepy(10*time.Millisecond))
+		result, _ := load.Run(t.Context(), slowCall(10*time.Millisecond))
 		if result.Units != 10_000 {
-			t.Errorf("10 calls of 1,000 are %d", result.Units)
+			t.Errorf("Units = %d, want 10000", result.Units)
 		}
 	})
 }
 
-func TestLoadOutlastsAStall(t *testing.T) {
+func TestLoadExtendsWindowDuringStall(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		// As on a real clock, the window closes slightly after the call returns.
 		load := measure.Load{Clients: 1, Window: time.Second, AtEdge: func() { time.Sleep(time.Millisecond) }}
-		result, err := load.Run(t.Context(), sleepy(4*time.Second))
+		result, err := load.Run(t.Context(), slowCall(4*time.Second))
 		if err != nil || result.Units != 1 || result.Window.Truncate(time.Second) != 4*time.Second {
 			t.Errorf("got %+v, %v; want one call in 4 s", result, err)
 		}
 	})
 }
 
-func TestLoadEndsWhenItRunsDry(t *testing.T) {
+func TestLoadStopsOnErrNoWork(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var left atomic.Int64
 		left.Store(50)
@@ -65,10 +65,10 @@ func TestLoadEndsWhenItRunsDry(t *testing.T) {
 			return nil
 		})
 		if err != nil || result.Failures != 0 {
-			t.Fatalf("running dry is no failure: %v, %+v", err, result)
+			t.Fatalf("Run() = %+v, %v, want no failures", result, err)
 		}
 		if result.Window != 25*time.Millisecond {
-			t.Errorf("the window closed after %v", result.Window)
+			t.Errorf("Window = %v, want 25ms", result.Window)
 		}
 		// The last two return as it closes.
 		if result.Units < 48 {
@@ -82,22 +82,22 @@ func TestLoadCountsFailures(t *testing.T) {
 		broken := errors.New("broken")
 		result, err := measure.Load{Clients: 1, Window: 10 * time.Millisecond}.Run(t.Context(), func(context.Context, int) error { return broken })
 		if err != nil || result.Units != 0 || result.Rate() != 0 || !errors.Is(result.FirstFailure, broken) {
-			t.Errorf("%+v, %v", result, err)
+			t.Errorf("Run() = %+v, %v, want only failures", result, err)
 		}
 		if result.Failures < 9 || result.Failures > 11 {
-			t.Errorf("%d failures in 10 ms with a pause of 1 ms", result.Failures)
+			t.Errorf("Failures = %d, want about 10 with a 1ms backoff", result.Failures)
 		}
 	})
 }
 
-func TestLoadCutsOffWhatWaits(t *testing.T) {
+func TestLoadCancelsBlockedCalls(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		result, err := measure.Load{Clients: 3, Window: time.Second, End: measure.Cancel}.Run(t.Context(), func(ctx context.Context, _ int) error {
 			<-ctx.Done()
 			return ctx.Err()
 		})
 		if err != nil || result.Failures != 0 {
-			t.Errorf("what was cut off is no failure: %v, %+v", err, result)
+			t.Errorf("Run() = %+v, %v, want no failures", result, err)
 		}
 	})
 }
@@ -107,23 +107,23 @@ func TestLoadStopsWithItsContext(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		began := time.Now()
-		_, err := measure.Load{Clients: 3, Window: time.Hour}.Run(ctx, sleepy(10*time.Millisecond))
+		_, err := measure.Load{Clients: 3, Window: time.Hour}.Run(ctx, slowCall(10*time.Millisecond))
 		if !errors.Is(err, context.DeadlineExceeded) || time.Since(began) > 2*time.Second {
-			t.Errorf("%v after %v", err, time.Since(began))
+			t.Errorf("Run() = %v after %v, want DeadlineExceeded after 1s", err, time.Since(began))
 		}
 	})
 }
 
-func TestLoadTellsTheEdges(t *testing.T) {
+func TestLoadReportsWindowEdges(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		began := time.Now()
 		var edges []time.Duration
 		load := measure.Load{Clients: 1, Warm: time.Second, Window: 2 * time.Second, AtEdge: func() { edges = append(edges, time.Since(began)) }}
-		if _, err := load.Run(t.Context(), sleepy(time.Millisecond)); err != nil {
+		if _, err := load.Run(t.Context(), slowCall(time.Millisecond)); err != nil {
 			t.Fatal(err)
 		}
 		if len(edges) != 2 || edges[0] != time.Second || edges[1] != 3*time.Second {
-			t.Errorf("edges at %v", edges)
+			t.Errorf("edges = %v, want [1s 3s]", edges)
 		}
 	})
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/measure"
 )
 
-func TestQuantileIsAMemberWithTheFractionNotAboveIt(t *testing.T) {
+func TestQuantileUsesNearestRank(t *testing.T) {
 	hundred := make([]time.Duration, 100)
 	for i := range hundred {
 		hundred[i] = time.Duration(100 - i)
@@ -28,7 +28,7 @@ func TestQuantileIsAMemberWithTheFractionNotAboveIt(t *testing.T) {
 		{hundred, 0, 1},
 	} {
 		if got := measure.Quantile(c.all, c.q); got != c.want {
-			t.Errorf("quantile %v of %v is %v, not %v", c.q, c.all, got, c.want)
+			t.Errorf("quantile %v of %v is %v, want %v", c.q, c.all, got, c.want)
 		}
 	}
 }
@@ -43,19 +43,19 @@ func TestMedian(t *testing.T) {
 		{[]float64{4, 1, 3, 2}, 2.5},
 	} {
 		if got := measure.Median(c.values); got != c.want {
-			t.Errorf("the median of %v is %v, not %v", c.values, got, c.want)
+			t.Errorf("the median of %v is %v, want %v", c.values, got, c.want)
 		}
 	}
 	if got := measure.Median(nil); !math.IsNaN(got) {
-		t.Errorf("the median of nothing is %v", got)
+		t.Errorf("Median(nil) = %v, want NaN", got)
 	}
 }
 
-func TestMedianLeavesItsArgumentAlone(t *testing.T) {
+func TestMedianDoesNotModifyInput(t *testing.T) {
 	values := []float64{3, 1, 2}
 	measure.Median(values)
 	if values[0] != 3 || values[1] != 1 {
-		t.Errorf("the rounds are out of order now: %v", values)
+		t.Errorf("input = %v, want [3 1 2]", values)
 	}
 }
 
@@ -72,15 +72,15 @@ func TestLongestGap(t *testing.T) {
 		successes []time.Time
 		want      time.Duration
 	}{
-		"out of order":                            {at(400, 90, 410, 101), 299 * time.Millisecond},
-		"a gap before the kill does not count":    {at(0, 90, 110, 120), 20 * time.Millisecond},
-		"it begins with the last success before":  {at(50, 200), 150 * time.Millisecond},
-		"a second gap may be the longer one":      {at(90, 150, 160, 500, 510), 340 * time.Millisecond},
-		"no success after the kill":               {at(0, 50, 90), 0},
-		"nothing to measure from before the kill": {at(200), 0},
+		"out of order":                         {at(400, 90, 410, 101), 299 * time.Millisecond},
+		"a gap before the kill does not count": {at(0, 90, 110, 120), 20 * time.Millisecond},
+		"gap starts at the preceding success":  {at(50, 200), 150 * time.Millisecond},
+		"a second gap may be the longer one":   {at(90, 150, 160, 500, 510), 340 * time.Millisecond},
+		"no success after the kill":            {at(0, 50, 90), 0},
+		"no success before the kill":           {at(200), 0},
 	} {
 		if got := measure.LongestGap(c.successes, kill); got != c.want {
-			t.Errorf("%s: %v, not %v", name, got, c.want)
+			t.Errorf("%s: %v, want %v", name, got, c.want)
 		}
 	}
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
-func TestUsageIsOfTheProcess(t *testing.T) {
+func TestUsageOfChildProcess(t *testing.T) {
 	dir := t.TempDir()
 	p, err := proccluster.Start(proccluster.Command{Name: "the script", Path: "/bin/sh", Dir: dir, Log: filepath.Join(dir, "log"), Args: []string{"-c", "dd if=/dev/zero of=data bs=65536 count=64 conv=fsync 2>/dev/null; i=0; while [ $i -lt 300000 ]; do i=$((i+1)); done; touch ready; exec sleep 60"}})
 	if err != nil {
@@ -29,22 +29,22 @@ func TestUsageIsOfTheProcess(t *testing.T) {
 	})
 	resident, err := proc.ResidentBytes(p.PID())
 	if err != nil || resident < 100<<10 || resident > 100<<20 {
-		t.Errorf("a shell has %d bytes resident, %v", resident, err)
+		t.Errorf("ResidentBytes() = %d, %v, want 100 KiB to 100 MiB", resident, err)
 	}
 	if err := p.Kill(); err != nil {
 		t.Fatal(err)
 	}
 	if usage, err := proc.UsageOf(p.PID()); err == nil {
-		t.Errorf("a process that is gone uses %+v", usage)
+		t.Errorf("UsageOf(exited process) = %+v, want an error", usage)
 	}
 }
 
-func TestOwnWritesAreCounted(t *testing.T) {
+func TestUsageCountsWrites(t *testing.T) {
 	before, err := proc.UsageOf(os.Getpid())
 	if err != nil {
 		t.Fatal(err)
 	}
-	dir, err := os.MkdirTemp(".", "written") // the temporary folder may be in memory
+	dir, err := os.MkdirTemp(".", "written") // the temporary directory may be in memory
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -54,20 +54,20 @@ func TestOwnWritesAreCounted(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(times) != 16 || !slices.IsSorted(times) || times[0] <= 0 {
-		t.Errorf("fdatasync took %v", times)
+		t.Errorf("SyncTimes() = %v, want 16 sorted positive durations", times)
 	}
 	after, err := proc.UsageOf(os.Getpid())
 	if err != nil {
 		t.Fatal(err)
 	}
 	if written := after.Minus(before).Written; written < 16*4096 {
-		t.Errorf("16 blocks of 4 KiB are %d bytes", written)
+		t.Errorf("Written = %d, want at least 64 KiB", written)
 	}
 }
 
 func TestThisMachine(t *testing.T) {
 	m := proc.ThisMachine()
 	if m.Cores < 1 || m.MemoryMB < 1 || m.CPU == "" || !regexp.MustCompile(`^Linux \d+\.\d+$`).MatchString(m.Kernel) {
-		t.Errorf("%+v", m)
+		t.Errorf("ThisMachine() = %+v, want all fields, and only the kernel's major and minor version", m)
 	}
 }

@@ -10,9 +10,9 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/report"
 )
 
-var update = flag.Bool("update", false, "write testdata anew")
+var update = flag.Bool("update", false, "update the golden file")
 
-// rows is one of everything: rates, times, a worst case, a peer that is not there.
+// rows covers rates, latencies, a worst case and a missing peer.
 func rows() []report.Row {
 	return []report.Row{
 		{
@@ -37,21 +37,21 @@ func rows() []report.Row {
 	}
 }
 
-func TestRatioIsOfWhatStandsForTheRounds(t *testing.T) {
+func TestRatioComparesAggregates(t *testing.T) {
 	ratio, ok := rows()[0].Ratio(report.Etcd)
 	if !ok || ratio.Value != 12000.0/2100 || ratio.Low != 5 || ratio.High != 6 {
-		t.Errorf("%+v, %v", ratio, ok)
+		t.Errorf("Ratio() = %+v, %v, want 12000/2100 in a range of 5 to 6", ratio, ok)
 	}
 	ratio, ok = rows()[2].Ratio(report.Etcd)
 	if !ok || ratio.Value != 0.2/1.6 || !math.IsNaN(ratio.Low) {
-		t.Errorf("the worst: %+v, %v", ratio, ok)
+		t.Errorf("Ratio() = %+v, %v, want 0.2/1.6 without a range", ratio, ok)
 	}
 	if _, ok := rows()[1].Ratio(report.ZooKeeper); ok {
-		t.Error("a ratio to a system that is not there")
+		t.Error("Ratio succeeded for a missing system")
 	}
 	zero := report.Row{Figures: map[report.System][]float64{report.Etcd: {0}, report.Leasenode: {1}}}
 	if _, ok := zero.Ratio(report.Etcd); ok {
-		t.Error("a ratio to 0")
+		t.Error("Ratio succeeded with a zero divisor")
 	}
 }
 
@@ -65,17 +65,17 @@ func TestCheck(t *testing.T) {
 	for i, row := range rows() {
 		for j, goal := range row.Goals {
 			if got := row.Check(goal); got != want[i][j] {
-				t.Errorf("%s, goal %d: %s, not %s", row.Work, j, got, want[i][j])
+				t.Errorf("%s, goal %d: %s, want %s", row.Work, j, got, want[i][j])
 			}
 		}
 	}
 }
 
-func TestAGoalOnItsBoundIsReached(t *testing.T) {
+func TestGoalBoundIsInclusive(t *testing.T) {
 	row := report.Row{Figures: map[report.System][]float64{report.Etcd: {2}, report.Leasenode: {4}}}
-	for _, sense := range []report.Comparison{report.AtLeast, report.AtMost} {
-		if got := row.Check(report.Goal{Versus: report.Etcd, Comparison: sense, Bound: 2}); got != report.Met {
-			t.Errorf("2 %v 2 is %s", sense, got)
+	for _, comparison := range []report.Comparison{report.AtLeast, report.AtMost} {
+		if got := row.Check(report.Goal{Versus: report.Etcd, Comparison: comparison, Bound: 2}); got != report.Met {
+			t.Errorf("Check(2 %v 2) = %s, want met", comparison, got)
 		}
 	}
 }
@@ -102,15 +102,15 @@ func TestDocument(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got != string(want) {
-		t.Errorf("the document is not %s (-update writes it anew):\n%s", golden, got)
+		t.Errorf("the document differs from %s (-update regenerates it):\n%s", golden, got)
 	}
 }
 
-func TestDocumentLeavesOutWhatWasNotMeasured(t *testing.T) {
+func TestDocumentOmitsEmptySections(t *testing.T) {
 	text := report.Document{Goals: rows()}.Report().Markdown()
 	for _, heading := range []string{"Errors", "Cost per write"} {
 		if strings.Contains(text, heading) {
-			t.Errorf("it speaks of %q", heading)
+			t.Errorf("the document contains the empty section %q", heading)
 		}
 	}
 }

@@ -14,8 +14,7 @@ import (
 	"github.com/leasenode/leasenode/internal/test/proctest"
 )
 
-// programs are the binaries of leasenode that the tests run.
-var programs proctest.Binaries
+var binaries proctest.Binaries
 
 func TestMain(m *testing.M) {
 	if etcdmember.IsMember(os.Args[1:]) {
@@ -23,16 +22,16 @@ func TestMain(m *testing.M) {
 		os.Exit(1)
 	}
 	code := m.Run()
-	_ = programs.Remove()
+	_ = binaries.Remove()
 	os.Exit(code)
 }
 
-func TestClustersComeBackAfterTheLeaderIsKilled(t *testing.T) {
+func TestClusterRecoversFromLeaderKill(t *testing.T) {
 	home := sut.Home{Dir: t.TempDir()}
 	for name, start := range map[string]func(context.Context) (*sut.Cluster, error){
 		"etcd": func(ctx context.Context) (*sut.Cluster, error) { return sut.StartEtcd(ctx, home) },
 		"leasenode": func(ctx context.Context) (*sut.Cluster, error) {
-			return sut.StartLeasenode(ctx, home, sut.Leasenode{Binary: programs.Leasenode(t), LogStore: "bolt"})
+			return sut.StartLeasenode(ctx, home, sut.Leasenode{Binary: binaries.Leasenode(t), LogStore: "bolt"})
 		},
 		"ZooKeeper": func(ctx context.Context) (*sut.Cluster, error) { return sut.StartZooKeeper(ctx, home) },
 	} {
@@ -51,7 +50,7 @@ func TestClustersComeBackAfterTheLeaderIsKilled(t *testing.T) {
 				}
 				for _, pid := range pids {
 					if syscall.Kill(pid, 0) == nil {
-						t.Errorf("process %d is left", pid)
+						t.Errorf("process %d is still running after Close", pid)
 					}
 				}
 			})
@@ -63,7 +62,7 @@ func TestClustersComeBackAfterTheLeaderIsKilled(t *testing.T) {
 func killLeader(t *testing.T, cluster *sut.Cluster) {
 	t.Helper()
 	if cluster.Version() == "" || cluster.Version() == "unknown" {
-		t.Errorf("the version is %q", cluster.Version())
+		t.Errorf("Version() = %q, want a version number", cluster.Version())
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -76,7 +75,7 @@ func killLeader(t *testing.T, cluster *sut.Cluster) {
 		t.Fatal(err)
 	}
 	if syscall.Kill(old, 0) == nil {
-		t.Fatalf("process %d is still there", old)
+		t.Fatalf("process %d is still running after Kill", old)
 	}
 	if err := cluster.Restart(leader); err != nil {
 		t.Fatal(err)
@@ -85,6 +84,6 @@ func killLeader(t *testing.T, cluster *sut.Cluster) {
 		t.Fatal(err)
 	}
 	if cluster.Pids()[leader] == old {
-		t.Error("it is the same process")
+		t.Error("Restart did not start a new process")
 	}
 }

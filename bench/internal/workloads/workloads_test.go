@@ -19,8 +19,7 @@ import (
 	"github.com/leasenode/leasenode/internal/test/proctest"
 )
 
-// programs are the binaries of leasenode that the tests run.
-var programs proctest.Binaries
+var binaries proctest.Binaries
 
 func TestMain(m *testing.M) {
 	if etcdmember.IsMember(os.Args[1:]) {
@@ -28,7 +27,7 @@ func TestMain(m *testing.M) {
 		os.Exit(1)
 	}
 	goleak.VerifyTestMain(m, goleak.Cleanup(func(code int) {
-		_ = programs.Remove()
+		_ = binaries.Remove()
 		os.Exit(code)
 	}))
 }
@@ -43,7 +42,7 @@ func start(t *testing.T, home sut.Home) workloads.Clusters {
 	}
 	t.Cleanup(func() { closeCluster(t, clusters.Etcd) })
 	for logStore, into := range map[string]**sut.Cluster{"bolt": &clusters.Leasenode, "wal": &clusters.LeasenodeWAL} {
-		if *into, err = sut.StartLeasenode(t.Context(), home, sut.Leasenode{Binary: programs.Leasenode(t), LogStore: logStore}); err != nil {
+		if *into, err = sut.StartLeasenode(t.Context(), home, sut.Leasenode{Binary: binaries.Leasenode(t), LogStore: logStore}); err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { closeCluster(t, *into) })
@@ -58,9 +57,8 @@ func closeCluster(t *testing.T, cluster *sut.Cluster) {
 	}
 }
 
-// TestEveryPartOfARun is small: what it measures means nothing, but that it can be
-// measured does.
-func TestEveryPartOfARun(t *testing.T) {
+// TestPhasesProduceFigures is a smoke test: it is too short for meaningful figures.
+func TestPhasesProduceFigures(t *testing.T) {
 	// A slow fsync could cause an election, which fails the calls to etcd.
 	clusters := start(t, sut.Home{Dir: memdir.New(t)})
 	progress := func(line string) { t.Log(line) }
@@ -71,18 +69,18 @@ func TestEveryPartOfARun(t *testing.T) {
 				t.Error(err)
 			}
 		}()
-		// More clients than this do nothing at all in a short time on a busy machine.
+		// On a busy machine, 512 clients may complete no call in such a short window.
 		load.Keep(func(name string) bool { return !strings.Contains(name, "512") })
 		// Without a Warm period, in which the releases could use up all leases.
 		found := load.Run(t.Context(), plan.Plan{Rounds: 1, WarmUp: 200 * time.Millisecond, Window: 500 * time.Millisecond})
-		check(t, found)
+		checkResults(t, found)
 		if len(found.Costs) == 0 {
-			t.Error("there are no costs")
+			t.Error("Costs is empty")
 		}
 		for _, row := range found.Goals {
 			for _, system := range []report.System{report.Etcd, report.Leasenode} {
 				if len(row.Figures[system]) != 1 {
-					t.Errorf("%s: %d figures of one round for %s", row.Work, len(row.Figures[system]), system)
+					t.Errorf("%s: %d figures for %s, want 1", row.Work, len(row.Figures[system]), system)
 				}
 			}
 		}
@@ -90,14 +88,14 @@ func TestEveryPartOfARun(t *testing.T) {
 	t.Run("tls", func(t *testing.T) { checkCostOfTLS(t, clusters) })
 	t.Run("failover", func(t *testing.T) {
 		kills := workloads.KillPlan{Max: 1, Until: time.Now().Add(time.Hour)}
-		check(t, workloads.Failover(t.Context(), workloads.Targets(clusters), kills, progress))
+		checkResults(t, workloads.Failover(t.Context(), workloads.Targets(clusters), kills, progress))
 	})
 	t.Run("memory", func(t *testing.T) {
-		check(t, workloads.Memory(t.Context(), workloads.Fills(clusters), workloads.MemoryPlan{Leases: 200, Settle: 10 * time.Millisecond}, progress))
+		checkResults(t, workloads.Memory(t.Context(), workloads.Fills(clusters), workloads.MemoryPlan{Leases: 200, Settle: 10 * time.Millisecond}, progress))
 	})
 }
 
-// checkCostOfTLS starts clusters with TLS next to those without, and wants a ratio of the two.
+// checkCostOfTLS starts clusters with TLS and checks that they are compared with those without.
 func checkCostOfTLS(t *testing.T, clusters workloads.Clusters) {
 	home, err := sut.Home{Dir: memdir.New(t)}.WithTLS()
 	if err != nil {
@@ -111,36 +109,36 @@ func checkCostOfTLS(t *testing.T, clusters workloads.Clusters) {
 	if err := load.Close(); err != nil {
 		t.Error(err)
 	}
-	check(t, found)
+	checkResults(t, found)
 	if text := (report.Document{Goals: found.Goals}).Report().Markdown(); strings.Contains(text, string(report.Unmeasured)) {
-		t.Errorf("the goal is not judged:\n%s", text)
+		t.Errorf("the goal was not evaluated:\n%s", text)
 	}
 }
 
-// check wants figures of both systems in every row, and no faults.
-func check(t *testing.T, found workloads.Results) {
+// checkResults requires figures for both systems in every row, and no errors.
+func checkResults(t *testing.T, found workloads.Results) {
 	t.Helper()
 	for _, fault := range found.Faults {
 		t.Error(fault)
 	}
 	if len(found.Goals) == 0 {
-		t.Error("there are no rows")
+		t.Error("Goals is empty")
 	}
 	for _, row := range append(found.Goals, found.Costs...) {
 		for _, system := range []report.System{report.Etcd, report.Leasenode} {
 			if len(row.Figures[system]) == 0 {
-				t.Errorf("%s: there is no figure of %s", row.Work, system)
+				t.Errorf("%s: no figure for %s", row.Work, system)
 			}
 		}
 	}
 	for _, row := range found.Goals {
 		if note := row.Notes[report.ZooKeeper]; note != "" && note != workloads.NotInstalled {
-			t.Errorf("%s: ZooKeeper does not take part, but: %s", row.Work, note)
+			t.Errorf("%s: ZooKeeper note = %q, want none or NotInstalled", row.Work, note)
 		}
 	}
 }
 
-func TestARunWithoutTimeSaysSo(t *testing.T) {
+func TestPhasesReportTimeout(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	quiet := func(string) {}
@@ -150,12 +148,12 @@ func TestARunWithoutTimeSaysSo(t *testing.T) {
 	for _, row := range found.Goals {
 		for _, system := range []report.System{report.Etcd, report.Leasenode} {
 			if row.Notes[system] != workloads.TimedOut {
-				t.Errorf("%s, %s: %q", row.Work, system, row.Notes[system])
+				t.Errorf("%s, %s: note = %q, want TimedOut", row.Work, system, row.Notes[system])
 			}
 		}
 	}
 	text := report.Document{Goals: found.Goals}.Report().Markdown()
 	if !strings.Contains(text, "not measured") || len(found.Faults) > 0 {
-		t.Errorf("%v\n%s", found.Faults, text)
+		t.Errorf("errors = %v, want none, and unmeasured goals in:\n%s", found.Faults, text)
 	}
 }

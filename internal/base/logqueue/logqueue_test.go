@@ -70,7 +70,7 @@ func TestFlushWaitsForBlockedHandlerOnce(t *testing.T) {
 	})
 }
 
-func TestWithoutATargetOnlyWarningsGoToTheDefaultLogger(t *testing.T) {
+func TestNilLoggerSendsOnlyWarningsToDefault(t *testing.T) {
 	defer slog.SetDefault(slog.Default())
 	bubble.Test(t, func(t *testing.T) {
 		out := &pipe{open: make(chan struct{})}

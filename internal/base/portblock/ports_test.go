@@ -4,61 +4,52 @@ import (
 	"net"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/base/portblock"
 )
 
-// Those who ask never share a port, also while nobody listens at it: a node that is down
-// has its port when it comes back.
+// A port stays reserved without a listener, so that a stopped node can restart on it.
 func TestPortsAreNeverShared(t *testing.T) {
 	seen := map[string]bool{}
 	take := func(addr string) {
 		if seen[addr] {
-			t.Fatalf("%s is given twice", addr)
+			t.Fatalf("%s was allocated twice", addr)
 		}
 		seen[addr] = true
 	}
 	for range 50 {
 		p, err := portblock.Claim()
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		defer p.Close()
 		addrs, err := p.Addrs(99)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		for _, addr := range addrs {
 			take(addr)
 		}
 		first, err := p.Row(20)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		for port := first; port < first+20; port++ {
 			take(portblock.Addr(port))
 		}
 		if _, err := p.Row(60); err == nil {
-			t.Fatal("a block has more ports than it has")
+			t.Fatal("Row(60) succeeded beyond the end of the block")
 		}
 	}
 }
 
-func TestPortsThatAreTakenAreLeftOut(t *testing.T) {
+func TestRowSkipsPortsInUse(t *testing.T) {
 	p, err := portblock.Claim()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer p.Close()
 	first, err := p.Row(1)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	ln, err := net.Listen("tcp", portblock.Addr(first+2))
 	if err != nil {
-		t.Skipf("somebody else listens there: %v", err)
+		t.Skipf("another process uses the port: %v", err)
 	}
 	defer ln.Close()
 	if row, err := p.Row(2); err != nil || row <= first+2 {
-		t.Errorf("a row from %d on, %v, though somebody listens at %d", row, err, first+2)
+		t.Errorf("Row(2) = %d, %v, want ports above %d, which is in use", row, err, first+2)
 	}
 }

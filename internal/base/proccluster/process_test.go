@@ -4,42 +4,31 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
-	"strings"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
-	"github.com/leasenode/leasenode/internal/base/parentpipe"
 	"github.com/leasenode/leasenode/internal/base/proccluster"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// startScript runs a shell script, whose log has an error of an earlier run.
+// startScript runs a shell script. Its log already contains an error from a previous run.
 func startScript(t *testing.T, script string) *proccluster.Process {
 	t.Helper()
 	log := filepath.Join(t.TempDir(), "node.log")
-	if err := os.WriteFile(log, []byte("leasenode: an error of an earlier run\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(log, []byte("leasenode: error from a previous run\n"), 0o600))
 	p, err := proccluster.Start(proccluster.Command{
 		Name: "n1", Path: "/bin/sh", Args: []string{"-c", script}, Log: log,
 		Env: []string{"LEASENODE_DIAL=n1=h:1", "KEPT=yes", "PATH=" + os.Getenv("PATH")},
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(func() { _ = p.Kill() })
 	return p
-}
-
-func expect(t *testing.T, what, got, want string) {
-	t.Helper()
-	if got != want {
-		t.Errorf("%s:\n got %s\nwant %s", what, got, want)
-	}
 }
 
 func TestExitReason(t *testing.T) {
@@ -50,69 +39,58 @@ func TestExitReason(t *testing.T) {
 	} {
 		p := startScript(t, script)
 		<-p.Done()
-		expect(t, script, p.ExitReason(), want)
+		assert.Equal(t, want, p.ExitReason(), script)
 	}
 }
 
-// TestEnvironment checks that the flags of this process do not become those of the program,
-// and that it gets the pipe to its parent.
+// TestEnvironment checks that a child inherits the parent pipe, but no LEASENODE_ settings.
 func TestEnvironment(t *testing.T) {
 	p := startScript(t, `echo "$LEASENODE_DIAL,$KEPT,$`+parentpipe.Env+`"`)
 	<-p.Done()
-	expect(t, "output", p.Output(), ",yes,3\n")
+	assert.Equal(t, ",yes,3\n", p.Output(), "output")
 }
 
 func TestLastLines(t *testing.T) {
 	p := startScript(t, "echo a; echo b; echo c >&2; echo")
 	<-p.Done()
-	expect(t, "two lines", p.LastLines(2), "b\nc")
-	expect(t, "all lines", p.LastLines(9), "a\nb\nc")
+	assert.Equal(t, "b\nc", p.LastLines(2), "two lines")
+	assert.Equal(t, "a\nb\nc", p.LastLines(9), "all lines")
 }
 
-func TestStopKillsAProcessThatIgnoresIt(t *testing.T) {
+func TestStopKillsAfterTimeout(t *testing.T) {
 	p := startScript(t, `trap '' TERM; echo ready; while :; do sleep 0.05; done`)
 	for deadline := time.Now().Add(time.Minute); p.Output() != "ready\n"; time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatalf("the script is not ready: %s", p.Output())
 		}
 	}
-	if err := p.Stop(100 * time.Millisecond); err == nil || !strings.Contains(err.Error(), "n1 did not stop within 100ms and was killed") {
-		t.Error(err)
-	}
+	assert.ErrorContains(t, p.Stop(100*time.Millisecond), "n1 did not stop within 100ms and was killed")
 	if p.Running() || !errors.Is(syscall.Kill(p.PID(), 0), syscall.ESRCH) {
-		t.Error("it still runs")
+		t.Error("process is still running after Stop")
 	}
 }
 
-func TestStopAndKillCanBeRepeated(t *testing.T) {
+func TestStopAndKillAreIdempotent(t *testing.T) {
 	p := startScript(t, `exec sleep 60`)
 	for range 2 {
-		if err := p.Stop(time.Minute); err != nil {
-			t.Error(err)
-		}
-		if err := p.Kill(); err != nil {
-			t.Error(err)
-		}
+		assert.NoError(t, p.Stop(time.Minute))
+		assert.NoError(t, p.Kill())
 	}
-	expect(t, "end", p.ExitReason(), "signal: terminated")
+	assert.Equal(t, "signal: terminated", p.ExitReason(), "exit reason")
 }
 
-// TestPipes checks that a program can be controlled, and that its errors still go to the log.
+// TestPipes checks that stderr goes to the log when stdin and stdout are redirected.
 func TestPipes(t *testing.T) {
-	theirIn, in, err1 := os.Pipe()
-	out, theirOut, err2 := os.Pipe()
-	if err := errors.Join(err1, err2); err != nil {
-		t.Fatal(err)
-	}
+	childIn, in, err1 := os.Pipe()
+	out, childOut, err2 := os.Pipe()
+	require.NoError(t, errors.Join(err1, err2))
 	defer out.Close()
 	p, err := proccluster.Start(proccluster.Command{
 		Name: "n1", Path: "/bin/sh", Args: []string{"-c", "read word; echo got $word; echo trouble >&2"},
-		Log: filepath.Join(t.TempDir(), "log"), Stdin: theirIn, Stdout: theirOut,
+		Log: filepath.Join(t.TempDir(), "log"), Stdin: childIn, Stdout: childOut,
 	})
-	_, _ = theirIn.Close(), theirOut.Close()
-	if err != nil {
-		t.Fatal(err)
-	}
+	_, _ = childIn.Close(), childOut.Close()
+	require.NoError(t, err)
 	if _, err := in.WriteString("it\n"); err != nil {
 		t.Error(err)
 	}
@@ -120,27 +98,21 @@ func TestPipes(t *testing.T) {
 	<-p.Done()
 	text := make([]byte, 100)
 	n, err := out.Read(text)
-	if err != nil {
-		t.Error(err)
-	}
-	expect(t, "standard output", string(text[:n]), "got it\n")
-	expect(t, "log", p.Output(), "trouble\n")
+	assert.NoError(t, err)
+	assert.Equal(t, "got it\n", string(text[:n]), "standard output")
+	assert.Equal(t, "trouble\n", p.Output(), "log")
 }
 
-// TestRotateLog checks that the newest lines are kept, in two files, while the process goes on
+// TestRotateLog checks that the newest lines are kept, in two files, while the process keeps
 // writing.
 func TestRotateLog(t *testing.T) {
-	theirIn, in, err := os.Pipe()
-	if err != nil {
-		t.Fatal(err)
-	}
+	childIn, in, err := os.Pipe()
+	require.NoError(t, err)
 	defer in.Close()
 	log := filepath.Join(t.TempDir(), "node.log")
-	p, err := proccluster.Start(proccluster.Command{Name: "n1", Path: "/bin/sh", Args: []string{"-c", "while read word; do echo $word; done"}, Log: log, Stdin: theirIn})
-	_ = theirIn.Close()
-	if err != nil {
-		t.Fatal(err)
-	}
+	p, err := proccluster.Start(proccluster.Command{Name: "n1", Path: "/bin/sh", Args: []string{"-c", "while read word; do echo $word; done"}, Log: log, Stdin: childIn})
+	_ = childIn.Close()
+	require.NoError(t, err)
 	t.Cleanup(func() { _ = p.Kill() })
 	write := func(lines, want string) {
 		t.Helper()
@@ -155,14 +127,12 @@ func TestRotateLog(t *testing.T) {
 	}
 	rotate := func(maxBytes int64, older string) {
 		t.Helper()
-		if err := p.RotateLog(maxBytes); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, p.RotateLog(maxBytes))
 		kept, err := os.ReadFile(log + ".1")
 		if err != nil && !errors.Is(err, os.ErrNotExist) {
 			t.Fatal(err)
 		}
-		expect(t, "the second file", string(kept), older)
+		assert.Equal(t, older, string(kept), "rotated log")
 	}
 	write("one\ntwo\nthree\n", "one\ntwo\nthree\n")
 	rotate(14, "")

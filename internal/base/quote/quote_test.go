@@ -4,39 +4,35 @@ import (
 	"os/exec"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
+
 	"github.com/leasenode/leasenode/internal/base/quote"
 	"github.com/leasenode/leasenode/internal/test/quotetest"
 )
 
-// readable stays as it is.
+// readable lists strings that need no escaping.
 var readable = []string{"a/b:1", "tenant-ä", "заказ", "订单", "主キー", "🙂", "e\u0301", "नमस्ते"}
 
 func TestQuoting(t *testing.T) {
-	expect := func(what, got, want string) {
-		t.Helper()
-		if got != want {
-			t.Errorf("%s: got %s, want %s", what, got, want)
-		}
-	}
 	for in, want := range map[string]string{
 		"": `""`, "a b": `"a b"`, `a\b`: `"a\\b"`, `it's`: `"it's"`, "-": "-",
 		"a\u202eb": `"a\u202eb"`, "a\u200bb": `"a\u200bb"`, "a\u3164b": `"a\u3164b"`, "a\U000e0041": `"a\U000e0041"`, "a\xff": `"a\xff"`, "a\u00a0": `"a\u00a0"`, "\ufffd": "\ufffd",
 	} {
-		expect("Cell", quote.Cell(in), want)
+		assert.Equal(t, want, quote.Cell(in), "Cell")
 	}
 	for _, s := range readable {
-		expect("Cell", quote.Cell(s), s)
-		expect("Escape", quote.Escape(s), s)
-		expect("EscapeJSON", quote.EscapeJSON(s), s)
+		assert.Equal(t, s, quote.Cell(s), "Cell")
+		assert.Equal(t, s, quote.Escape(s), "Escape")
+		assert.Equal(t, s, quote.EscapeJSON(s), "EscapeJSON")
 	}
 	for in, want := range map[string]string{"a\u202eb\n\x1b\xff": "a\\u202eb\n\\x1b\\xff", `"\u202e"`: `"\u202e"`, "\x7f\u0085": `\x7f\u0085`} {
-		expect("Escape", quote.Escape(in), want)
+		assert.Equal(t, want, quote.Escape(in), "Escape")
 	}
-	expect("EscapeJSON", quote.EscapeJSON("\"\U000e0041\x7f\"\n"), "\"\\udb40\\udc41\\u007f\"\n")
+	assert.Equal(t, "\"\\udb40\\udc41\\u007f\"\n", quote.EscapeJSON("\"\U000e0041\x7f\"\n"), "EscapeJSON")
 	for in, want := range map[string]string{
 		"a/b:1": "a/b:1", "": "''", "a b": "'a b'", "it's": `'it'\''s'`, "$x": "'$x'", "-": "-", "ä": "'ä'",
 	} {
-		expect("ShellWord", quote.ShellWord(in), want)
+		assert.Equal(t, want, quote.ShellWord(in), "ShellWord")
 	}
 }
 
@@ -44,13 +40,13 @@ func TestQuoting(t *testing.T) {
 func TestShellWords(t *testing.T) {
 	bash, err := exec.LookPath("bash")
 	if err != nil {
-		t.Skip("there is no bash")
+		t.Skip("bash is not installed")
 	}
 	for _, d := range append(append([]string{"it's", `a\b`, "a\xffb", "\x1b", "$x `y`"}, quotetest.Deceptive()...), readable...) {
 		for _, s := range []string{d, "a " + d + "'1\\"} {
 			word := quote.ShellWord(s)
 			if r := quotetest.Raw(word); r != "" {
-				t.Errorf("%q: %q is raw", s, r)
+				t.Errorf("ShellWord(%q) leaves %q unescaped", s, r)
 			}
 			got, err := exec.Command(bash, "-c", "printf %s "+word).Output()
 			if err != nil || string(got) != s {

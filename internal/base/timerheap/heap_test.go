@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestFirstIsTheEarliestAfterEveryChange(t *testing.T) {
+func TestFirstReturnsEarliestTimer(t *testing.T) {
 	var h Heap[int64, int]
 	var all [8]Timer[int64, int]
 	want := map[int]int64{}
@@ -22,7 +22,7 @@ func TestFirstIsTheEarliestAfterEveryChange(t *testing.T) {
 		}
 		first, at, ok := h.First()
 		if ok != (len(want) > 0) || ok && (at != want[first] || at != slices.Min(slices.Collect(maps.Values(want)))) {
-			t.Fatalf("step %d: First() = %d, %d, %t of %v", step, first, at, ok, want)
+			t.Fatalf("step %d: First() = %d, %d, %t, want the earliest of %v", step, first, at, ok, want)
 		}
 	}
 }

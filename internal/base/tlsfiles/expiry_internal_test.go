@@ -8,6 +8,8 @@ import (
 	"encoding/pem"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 )
 
 func TestExpiryCoversTheChain(t *testing.T) {
@@ -17,9 +19,7 @@ func TestExpiryCoversTheChain(t *testing.T) {
 	issue := func(s spec) []byte {
 		template := &x509.Certificate{IsCA: true, BasicConstraintsValid: true, NotAfter: time.Date(s.year, 1, 1, 0, 0, 0, 0, time.UTC)}
 		der, err := x509.CreateCertificate(rand.Reader, template, template, key(s.subject).Public(), key(s.issuer))
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		return der
 	}
 	const before, want, after = 2010, 2020, 2030

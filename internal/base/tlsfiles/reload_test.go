@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/base/certs"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/internal/test/bubble"
@@ -18,24 +20,16 @@ func TestFailedReloadIsRetried(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		dir, now := t.TempDir(), time.Now()
 		ca := filepath.Join(dir, certs.CAFile)
-		if err := certs.CreateCA(dir, now); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, certs.CreateCA(dir, now))
 		valid, err := os.ReadFile(ca)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		write := func(text []byte) {
-			if err := errors.Join(os.WriteFile(ca, text, 0o600), os.Chtimes(ca, now, now)); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, errors.Join(os.WriteFile(ca, text, 0o600), os.Chtimes(ca, now, now)))
 		}
 		write(valid)
 		failures := 0
 		source, err := tlsfiles.Open(tlsfiles.Files{CA: ca}, func(error) { failures++ })
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		first := source.Client().RootCAs
 		write(make([]byte, len(valid)))
 		source.Reload()

@@ -11,24 +11,22 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/base/certs"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
-// A client can hold its certificate back, and send it together with a request.
-func TestACAThatIsTakenOutDuringAHandshakeIsRejected(t *testing.T) {
+// A client can delay its certificate, and send it together with a request.
+func TestHandshakeRejectsConcurrentlyRemovedCA(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		dir, next, now := t.TempDir(), t.TempDir(), time.Now()
-		if err := errors.Join(certs.CreateCA(dir, now), certs.CreateCA(next, now), certs.Issue(dir, certs.Request{Name: "n1", Hosts: []string{"n1"}}, now)); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, errors.Join(certs.CreateCA(dir, now), certs.CreateCA(next, now), certs.Issue(dir, certs.Request{Name: "n1", Hosts: []string{"n1"}}, now)))
 		cert, key := certs.Paths(dir, "n1")
 		ca := filepath.Join(dir, certs.CAFile)
 		source, err := tlsfiles.Open(tlsfiles.Files{Cert: cert, Key: key, CA: ca}, nil)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		config := source.Client()
 		config.ServerName = "n1"
 		config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
@@ -42,7 +40,7 @@ func TestACAThatIsTakenOutDuringAHandshakeIsRejected(t *testing.T) {
 		_ = near.SetDeadline(now.Add(time.Minute)) // a pipe has no buffer for the alert
 		err = tls.Server(near, source.Server(nil)).Handshake()
 		if _, ok := errors.AsType[x509.UnknownAuthorityError](err); !ok {
-			t.Errorf("the handshake ends with %v", err)
+			t.Errorf("Handshake() = %v, want UnknownAuthorityError", err)
 		}
 	})
 }

@@ -4,6 +4,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/chaos/driftclock"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/lease/leasetest"
@@ -15,28 +17,26 @@ func TestClock(t *testing.T) {
 	clock := driftclock.New(inner)
 	origin := clock.Monotonic()
 	for _, step := range []struct {
-		what string
+		name string
 		set  faults.ClockState
 		want time.Duration // after two more seconds
 	}{
-		{"right", faults.ClockState{}, 2 * time.Second},
+		{"accurate", faults.ClockState{}, 2 * time.Second},
 		{"fast", faults.ClockState{Rate: 0.5}, 5 * time.Second},
 		{"slow", faults.ClockState{Rate: -0.5}, 6 * time.Second},
-		{"standing", faults.ClockState{Rate: -1}, 6 * time.Second},
+		{"stopped", faults.ClockState{Rate: -1}, 6 * time.Second},
 		{"jumping", faults.ClockState{Jump: time.Minute}, time.Minute + 8*time.Second},
 		{"both", faults.ClockState{Rate: 1, Jump: time.Minute}, 2*time.Minute + 12*time.Second},
 	} {
-		if err := clock.Set(step.set); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, clock.Set(step.set))
 		inner.Advance(2 * time.Second)
 		if got := clock.Monotonic() - origin; got != step.want {
-			t.Errorf("%s: %v; want %v", step.what, got, step.want)
+			t.Errorf("%s: elapsed = %v, want %v", step.name, got, step.want)
 		}
 	}
-	for _, back := range []faults.ClockState{{Rate: -1.1}, {Jump: -time.Second}} {
-		if clock.Set(back) == nil {
-			t.Errorf("%+v is not refused", back)
+	for _, backward := range []faults.ClockState{{Rate: -1.1}, {Jump: -time.Second}} {
+		if clock.Set(backward) == nil {
+			t.Errorf("Set(%+v) succeeded, want an error", backward)
 		}
 	}
 }

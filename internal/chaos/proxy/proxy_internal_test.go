@@ -7,8 +7,8 @@ import (
 	"github.com/leasenode/leasenode/internal/test/porttest"
 )
 
-// The result of a dial may come late, when the proxy knows better.
-func TestTheResultOfAnOldDialIsIgnored(t *testing.T) {
+// Dials can complete out of order.
+func TestStaleDialResultIsIgnored(t *testing.T) {
 	// No background loops: only this test reports dials.
 	p := &Proxy{cfg: Config{Listen: porttest.Addrs(t, 1)[0], Upstream: NewLink(), Downstream: NewLink()}, ctx: t.Context(), stop: func() {}}
 	defer p.Close()

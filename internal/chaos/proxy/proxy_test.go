@@ -18,24 +18,24 @@ import (
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
-func TestAHealthyLinkCarriesEverythingAndItsEnd(t *testing.T) {
-	s := newScene(t)
+func TestHealthyLinkDeliversDataAndEOF(t *testing.T) {
+	s := newFixture(t)
 	client, server := s.pair()
-	much := bytes.Repeat([]byte("0123456789abcdef"), 1<<18)
+	payload := bytes.Repeat([]byte("0123456789abcdef"), 1<<18)
 	var sent sync.WaitGroup
 	for _, conn := range []*net.TCPConn{client, server} {
 		sent.Go(func() {
-			if _, err := conn.Write(much); err != nil {
+			if _, err := conn.Write(payload); err != nil {
 				t.Error(err)
 			}
 			_ = conn.CloseWrite()
 		})
 	}
 	for _, conn := range []*net.TCPConn{client, server} {
-		_ = conn.SetReadDeadline(time.Now().Add(patience))
+		_ = conn.SetReadDeadline(time.Now().Add(waitTimeout))
 		got, err := io.ReadAll(conn)
-		if err != nil || !bytes.Equal(got, much) {
-			t.Errorf("%d bytes of %d arrived, %v", len(got), len(much), err)
+		if err != nil || !bytes.Equal(got, payload) {
+			t.Errorf("%d bytes of %d arrived, %v", len(got), len(payload), err)
 		}
 	}
 	sent.Wait()
@@ -43,72 +43,72 @@ func TestAHealthyLinkCarriesEverythingAndItsEnd(t *testing.T) {
 
 // A cut holds data and EOF in one direction, and delivers them after it heals.
 func TestCut(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	client, server := s.pair()
 	s.upstream.Set(faults.LinkState{Cut: true})
 	s.send(client, "held")
-	s.silence(server)
+	s.expectNoData(server)
 	s.send(server, "the other way")
-	s.expect(client, "the other way")
+	s.expectData(client, "the other way")
 	_ = client.CloseWrite()
-	s.silence(server)
+	s.expectNoData(server)
 	s.upstream.Set(faults.LinkState{})
-	s.expect(server, "held")
-	_ = server.SetReadDeadline(time.Now().Add(patience))
+	s.expectData(server, "held")
+	_ = server.SetReadDeadline(time.Now().Add(waitTimeout))
 	if _, err := server.Read(make([]byte, 1)); err != io.EOF {
-		t.Errorf("%v; want the end", err)
+		t.Errorf("Read() = %v, want EOF", err)
 	}
 }
 
-// What a cut holds is bounded: in the end the sender has to wait.
-func TestACutHoldsNoMoreThanItMust(t *testing.T) {
-	s := newScene(t)
+// A cut link buffers a limited amount of data, and then blocks the sender.
+func TestCutAppliesBackpressure(t *testing.T) {
+	s := newFixture(t)
 	client, _ := s.pair()
 	s.upstream.Set(faults.LinkState{Cut: true})
 	_ = client.SetWriteDeadline(time.Now().Add(time.Second))
 	n, err := client.Write(make([]byte, 256<<20))
 	if timeout, ok := errors.AsType[net.Error](err); !ok || !timeout.Timeout() {
-		t.Errorf("%d bytes were taken, %v", n, err)
+		t.Errorf("Write() = %d, %v, want a timeout", n, err)
 	}
 }
 
 // A new connection stalls until a cut in either direction heals. If it is abandoned first, it never
 // reaches the target.
-func TestConnectingThroughACut(t *testing.T) {
-	for name, link := range map[string]func(*scene) *proxy.Link{
-		"upstream":   func(s *scene) *proxy.Link { return s.upstream },
-		"downstream": func(s *scene) *proxy.Link { return s.downstream },
+func TestCutStallsNewConnections(t *testing.T) {
+	for name, link := range map[string]func(*fixture) *proxy.Link{
+		"upstream":   func(s *fixture) *proxy.Link { return s.upstream },
+		"downstream": func(s *fixture) *proxy.Link { return s.downstream },
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newScene(t)
+			s := newFixture(t)
 			s.dial()
 			link(s).Set(faults.LinkState{Cut: true})
-			given := s.dial()
-			s.send(given, "?")
-			_ = given.CloseWrite()
-			s.expectReset(given) // the proxy has noticed
+			abandoned := s.dial()
+			s.send(abandoned, "?")
+			_ = abandoned.CloseWrite()
+			s.expectReset(abandoned) // the proxy has noticed
 			client := s.dial()
 			s.send(client, "!hello")
-			s.silence(client)
+			s.expectNoData(client)
 			select {
 			case <-s.accepted:
-				t.Fatal("it has been connected")
+				t.Fatal("a connection reached the target through a cut link")
 			default:
 			}
 			link(s).Set(faults.LinkState{})
 			server := s.accept()
-			s.expect(server, "hello")
+			s.expectData(server, "hello")
 			select {
 			case <-s.accepted:
-				t.Error("what was given up arrived")
-			case <-time.After(moment):
+				t.Error("the abandoned connection reached the target")
+			case <-time.After(quietPeriod):
 			}
 		})
 	}
 }
 
-func TestDelayKeepsTheOrder(t *testing.T) {
-	s := newScene(t)
+func TestDelayPreservesOrder(t *testing.T) {
+	s := newFixture(t)
 	client, server := s.pair()
 	s.upstream.Set(faults.LinkState{Delay: 50 * time.Millisecond, Jitter: 100 * time.Millisecond})
 	began := time.Now()
@@ -119,34 +119,33 @@ func TestDelayKeepsTheOrder(t *testing.T) {
 		s.send(client, word)
 		time.Sleep(time.Millisecond) // so that they are read one by one
 	}
-	s.expect(server, want)
+	s.expectData(server, want)
 	if took := time.Since(began); took < 250*time.Millisecond {
-		t.Errorf("it took %v", took)
+		t.Errorf("delivery took %v, want at least the link's delay", took)
 	}
 	s.send(server, "downstream")
-	s.expect(client, "downstream")
+	s.expectData(client, "downstream")
 	began = time.Now()
 	s.send(client, "late")
-	s.expect(server, "late")
+	s.expectData(server, "late")
 	if took := time.Since(began); took < 50*time.Millisecond {
-		t.Errorf("it took %v", took)
+		t.Errorf("delivery took %v, want at least the link's delay", took)
 	}
 }
 
-// What is delayed is let go when the delay ends.
-func TestTheEndOfADelay(t *testing.T) {
-	s := newScene(t)
+func TestDelayRemovalReleasesData(t *testing.T) {
+	s := newFixture(t)
 	client, server := s.pair()
 	s.upstream.Set(faults.LinkState{Delay: time.Hour})
 	s.send(client, "late")
-	s.silence(server)
+	s.expectNoData(server)
 	s.upstream.Set(faults.LinkState{})
-	s.expect(server, "late")
+	s.expectData(server, "late")
 }
 
-// The bandwidth is one for all connections of a link.
+// All connections of a link share its bandwidth.
 func TestBandwidth(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	one, oneServer := s.pair()
 	two, twoServer := s.pair()
 	s.upstream.Set(faults.LinkState{BytesPerSecond: 100_000})
@@ -154,88 +153,88 @@ func TestBandwidth(t *testing.T) {
 	text := string(bytes.Repeat([]byte("x"), 20_000))
 	s.send(one, text)
 	s.send(two, text)
-	s.expect(oneServer, text)
-	s.expect(twoServer, text)
+	s.expectData(oneServer, text)
+	s.expectData(twoServer, text)
 	if took := time.Since(began); took < 350*time.Millisecond {
-		t.Errorf("40 kB at 100 kB a second took %v", took)
+		t.Errorf("40 kB at 100 kB/s took %v, want at least 350ms", took)
 	}
 }
 
 func TestMTUBlocksOnlyLargeMessages(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	client, server := s.pair()
 	s.upstream.Set(faults.LinkState{MTU: 5})
 	s.send(client, "small")
-	s.expect(server, "small")
+	s.expectData(server, "small")
 	s.send(client, "too large")
-	s.silence(server)
+	s.expectNoData(server)
 	s.upstream.Set(faults.LinkState{})
-	s.expect(server, "too large")
+	s.expectData(server, "too large")
 }
 
 func TestResets(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	one, _ := s.pair()
 	s.downstream.Set(faults.LinkState{ResetEvery: 20 * time.Millisecond})
 	s.expectReset(one)
 	s.expectReset(s.dial())
 	s.downstream.Set(faults.LinkState{})
 	client, server := s.pair()
-	time.Sleep(moment) // several resets long
+	time.Sleep(quietPeriod) // several reset intervals
 	s.send(client, "on")
-	s.expect(server, "on")
+	s.expectData(server, "on")
 }
 
-// A half-open connection is silent both ways, and is reset when that ends.
+// A half-open connection is silent both ways, and is reset when the link heals.
 func TestHalfOpen(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	client, server := s.pair()
 	s.downstream.Set(faults.LinkState{HalfOpen: true})
-	s.send(client, "into the void")
-	s.send(server, "into the void")
-	s.silence(server)
-	s.silence(client)
+	s.send(client, "dropped")
+	s.send(server, "dropped")
+	s.expectNoData(server)
+	s.expectNoData(client)
 	late := s.dial()
-	polltest.Eventually(t, patience, "the proxy has accepted it", func() bool { return s.proxy.Connections() == 2 })
+	polltest.Eventually(t, waitTimeout, "the proxy accepts the connection", func() bool { return s.proxy.Connections() == 2 })
 	s.send(late, "!")
-	s.silence(late)
+	s.expectNoData(late)
 	s.downstream.Set(faults.LinkState{})
 	s.expectReset(client)
 	s.expectReset(server)
 	s.expectReset(late)
 	select {
 	case <-s.accepted:
-		t.Error("what was swallowed arrived")
+		t.Error("a half-open connection reached the target")
 	default:
 	}
 	client, server = s.pair()
 	s.send(client, "on")
-	s.expect(server, "on")
+	s.expectData(server, "on")
 }
 
 // Dials fail immediately after Down, and after a dial to the target has failed.
-func TestItRejectsWhenTheTargetDoes(t *testing.T) {
-	s := newScene(t)
+func TestProxyRefusesConnectionsWhileTargetIsDown(t *testing.T) {
+	s := newFixture(t)
 	rejected := func() bool { return refuses(s.proxy.Addr()) }
 	s.dial()
-	s.leave()
+	s.stopTarget()
 	s.proxy.Down()
 	if !rejected() {
-		t.Error("it accepts right after the target is down")
+		t.Error("Dial after Down was not refused")
 	}
-	s.enter()
+	s.startTarget()
 	client, _ := s.pair()
-	s.leave()
-	polltest.Eventually(s.t, patience, "it has found out that the target refuses", rejected)
-	s.send(client, "on") // what is connected is not the listener's
-	s.enter()
+	s.stopTarget()
+	polltest.Eventually(s.t, waitTimeout, "the proxy detects that the target is down", rejected)
+	s.send(client, "on") // established connections outlive the listener
+	s.startTarget()
 	s.pair()
 }
 
-// Processes that are started meanwhile do not keep the port open.
-func TestItRejectsWhileProcessesAreStarted(t *testing.T) {
-	s := newScene(t)
-	s.leave()
+// A forked child briefly inherits the listener, but must not keep the port open.
+func TestDownClosesPortDuringFork(t *testing.T) {
+	s := newFixture(t)
+	s.stopTarget()
 	ctx, cancel := context.WithCancel(t.Context())
 	var starts sync.WaitGroup
 	defer starts.Wait()
@@ -248,38 +247,38 @@ func TestItRejectsWhileProcessesAreStarted(t *testing.T) {
 		})
 	}
 	for range 15 {
-		s.enter()
+		s.startTarget()
 		s.dial()
-		s.leave()
+		s.stopTarget()
 		s.proxy.Down()
 		if !refuses(s.proxy.Addr()) {
-			t.Fatal("it accepts right after the target is down")
+			t.Fatal("Dial after Down was not refused")
 		}
 	}
 }
 
 // A rejection does not get through a cut.
-func TestACutHidesThatTheTargetIsDown(t *testing.T) {
-	s := newScene(t)
+func TestCutHidesTargetFailure(t *testing.T) {
+	s := newFixture(t)
 	s.dial()
 	s.downstream.Set(faults.LinkState{Cut: true})
-	s.leave()
+	s.stopTarget()
 	s.proxy.Down()
 	client := s.dial()
-	s.silence(client)
+	s.expectNoData(client)
 	s.downstream.Set(faults.LinkState{})
 	s.expectReset(client)
-	s.enter()
+	s.startTarget()
 }
 
 // A reset reaches the other end, unless the link is cut.
-func TestAResetPassesThrough(t *testing.T) {
-	s := newScene(t)
+func TestResetIsForwarded(t *testing.T) {
+	s := newFixture(t)
 	client, server := s.pair()
 	s.downstream.Set(faults.LinkState{Cut: true})
 	_ = server.SetLinger(0)
 	_ = server.Close()
-	s.silence(client)
+	s.expectNoData(client)
 	s.downstream.Set(faults.LinkState{})
 	s.expectReset(client)
 
@@ -289,8 +288,8 @@ func TestAResetPassesThrough(t *testing.T) {
 	s.expectReset(server)
 }
 
-func TestOpenSaysThatAPortIsInUse(t *testing.T) {
-	s := newScene(t)
+func TestOpenReportsPortInUse(t *testing.T) {
+	s := newFixture(t)
 	_, err := proxy.Open(proxy.Config{Listen: s.target, Target: s.target, Upstream: s.upstream, Downstream: s.downstream})
 	if !errors.Is(err, syscall.EADDRINUSE) {
 		t.Error(err)

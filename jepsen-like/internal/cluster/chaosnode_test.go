@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/jepsen-like/internal/cluster"
@@ -24,130 +26,127 @@ func dial(addr string) (net.Conn, error) {
 	return conn, err
 }
 
-// A chaosnode that nothing is done to does what a leasenode does.
-func TestAHealthyChaosnode(t *testing.T) {
+// Without faults, chaosnode behaves like leasenode.
+func TestChaosnodeServesWithoutFaults(t *testing.T) {
 	t.Parallel()
 	s := start(t, chaos)
 	client := s.client(s.Endpoints()...)
 	first := s.acquire(client, "k")
-	renewed, err := client.Renew(s.within(), lease.RenewRequest{Key: "k", Owner: "owner", Epoch: 1, TTL: time.Hour})
-	s.do(err)
+	renewed, err := client.Renew(s.ctx(), lease.RenewRequest{Key: "k", Owner: "owner", Epoch: 1, TTL: time.Hour})
+	require.NoError(t, err)
 	if first.Record.Epoch != 1 || renewed.Record.LeaseUntil < first.Record.LeaseUntil {
-		t.Errorf("%+v, %+v", first, renewed)
+		t.Errorf("Acquire() = %+v, Renew() = %+v, want epoch 1 and no earlier expiry", first, renewed)
 	}
-	_, err = client.Release(s.within(), lease.ReleaseRequest{Key: "k", Owner: "owner", Epoch: 1})
-	s.do(err)
+	_, err = client.Release(s.ctx(), lease.ReleaseRequest{Key: "k", Owner: "owner", Epoch: 1})
+	require.NoError(t, err)
 	if second := s.acquire(client, "k"); second.Record.Epoch != 2 {
-		t.Errorf("%+v", second)
+		t.Errorf("second Acquire() = %+v, want epoch 2", second)
 	}
 	leader := s.leader(-1)
-	s.do(s.Terminate(leader))
-	s.do(s.Start(leader))
+	require.NoError(t, s.Terminate(leader))
+	require.NoError(t, s.Start(leader))
 	s.ready()
 	if detail := s.exit(leader); !strings.HasPrefix(detail, "exit code 0: ") {
-		t.Errorf("%q", detail)
+		t.Errorf("exit = %q, want code 0", detail)
 	}
-	if _, err := client.Renew(s.within(), lease.RenewRequest{Key: "k", Owner: "owner", Epoch: 2, TTL: time.Hour}); err != nil {
+	if _, err := client.Renew(s.ctx(), lease.RenewRequest{Key: "k", Owner: "owner", Epoch: 2, TTL: time.Hour}); err != nil {
 		t.Error(err)
 	}
 }
 
 // now reads the cluster clock.
-func (s *scene) now(client *client.Client) lease.Instant {
+func (s *fixture) now(client *client.Client) lease.Instant {
 	s.t.Helper()
-	result, err := client.Get(s.within(), lease.GetRequest{Key: "k"})
-	if err != nil {
-		s.t.Fatal(err)
-	}
+	result, err := client.Get(s.ctx(), lease.GetRequest{Key: "k"})
+	require.NoError(s.t, err)
 	return result.Now
 }
 
-func TestTheClockOfANode(t *testing.T) {
+func TestClockDriftsAndJumps(t *testing.T) {
 	t.Parallel()
 	s := start(t, func(t *testing.T, c *cluster.Config) { chaos(t, c); c.Nodes = 1 })
 	client := s.client(s.Direct()...)
 	s.acquire(client, "k")
-	s.do(s.SetClock(0, faults.ClockState{Rate: 9}))
-	s.runsFast(client)
-	s.do(s.SetClock(0, faults.ClockState{}))
+	require.NoError(t, s.SetClock(0, faults.ClockState{Rate: 9}))
+	s.assertClockIsFast(client)
+	require.NoError(t, s.SetClock(0, faults.ClockState{}))
 	began, from := time.Now(), s.now(client)
-	s.do(s.SetClock(0, faults.ClockState{Jump: 10 * time.Minute}))
+	require.NoError(t, s.SetClock(0, faults.ClockState{Jump: 10 * time.Minute}))
 	jumped := s.now(client).Sub(from)
 	if most := 10*time.Minute + 2*time.Since(began) + time.Second; jumped < 10*time.Minute || jumped > most {
-		t.Errorf("it has jumped by %v", jumped)
+		t.Errorf("clock jumped by %v, want about 10m", jumped)
 	}
 	if err := s.SetClock(0, faults.ClockState{Rate: -2}); err == nil {
-		t.Error("a clock goes back")
+		t.Error("SetClock accepted a rate that moves the clock backward")
 	}
 	// A rate outlives a restart.
-	s.do(s.SetClock(0, faults.ClockState{Rate: 9}))
-	s.do(s.Kill(0))
-	s.do(s.Start(0))
+	require.NoError(t, s.SetClock(0, faults.ClockState{Rate: 9}))
+	require.NoError(t, s.Kill(0))
+	require.NoError(t, s.Start(0))
 	s.ready()
 	client = s.client(s.Direct()...)
-	s.runsFast(client)
+	s.assertClockIsFast(client)
 }
 
-// runsFast waits until the clock of the cluster has gone on by some seconds, and fails the
-// test if that was not by much more than the time that has passed.
-func (s *scene) runsFast(client *client.Client) {
+// assertClockIsFast checks that the cluster clock advances much faster than real time.
+func (s *fixture) assertClockIsFast(client *client.Client) {
 	s.t.Helper()
 	from, began := s.now(client), time.Now()
-	s.eventually("the clock goes on", func() bool { return s.now(client).Sub(from) > 5*time.Second })
+	s.eventually("the clock advances", func() bool { return s.now(client).Sub(from) > 5*time.Second })
 	took := time.Since(began)
 	if ran := s.now(client).Sub(from); ran < 3*took {
-		s.t.Errorf("it ran for %v in %v, and was to be ten times as fast", ran, took)
+		s.t.Errorf("clock advanced by %v in %v, want about ten times real time", ran, took)
 	}
 }
 
-func TestTheDiskOfANodeFails(t *testing.T) {
+func TestDiskFailureStopsNode(t *testing.T) {
 	t.Parallel()
 	s := start(t, chaos)
 	leader := s.leader(-1)
-	s.do(s.SetDisk(leader, faults.DiskFailing))
+	require.NoError(t, s.SetDisk(leader, faults.DiskFailing))
 	s.acquire(s.client(s.Endpoints()...), "a")
 	if detail := s.exit(leader); !strings.HasPrefix(detail, "exit code 10: ") || !strings.Contains(detail, "(injected)") {
-		t.Errorf("%q", detail)
+		t.Errorf("exit = %q, want code 10 and the injected error", detail)
 	}
-	s.do(s.SetDisk(leader, faults.DiskHealthy))
-	s.do(s.Start(leader))
+	require.NoError(t, s.SetDisk(leader, faults.DiskHealthy))
+	require.NoError(t, s.Start(leader))
 	s.ready()
 }
 
-func TestTheDiskOfANodeIsReadOnly(t *testing.T) {
+func TestDiskReadOnlyStopsNode(t *testing.T) {
 	t.Parallel()
 	s := start(t, chaos)
 	leader := s.leader(-1)
-	s.do(s.SetDisk(leader, faults.DiskReadOnly))
+	require.NoError(t, s.SetDisk(leader, faults.DiskReadOnly))
 	s.acquire(s.client(s.Endpoints()...), "a")
 	if detail := s.exit(leader); !strings.HasPrefix(detail, "exit code 10: ") || !strings.Contains(detail, "read-only") {
-		t.Errorf("%q", detail)
+		t.Errorf("exit = %q, want code 10 and a read-only error", detail)
 	}
-	s.do(s.SetDisk(leader, faults.DiskHealthy))
-	s.do(s.Start(leader))
+	require.NoError(t, s.SetDisk(leader, faults.DiskHealthy))
+	require.NoError(t, s.Start(leader))
 	s.ready()
 }
 
 // A node is killed while taking a snapshot and while receiving one, but not after its disk heals.
 // It recovers each time.
-func TestANodeIsKilledInTheMiddleOfASnapshot(t *testing.T) {
+func TestNodeRecoversFromKillDuringSnapshot(t *testing.T) {
 	t.Parallel()
 	s := start(t, chaos)
 	client := s.client(s.Endpoints()...)
 	node := (s.leader(-1) + 1) % s.Nodes()
 	// The log is still too short for a snapshot, so this node cannot die before its disk heals.
 	healed := (node + 1) % s.Nodes()
-	s.do(s.SetDisk(healed, faults.DiskDeadly))
-	s.do(s.SetDisk(healed, faults.DiskHealthy))
+	require.NoError(t, s.SetDisk(healed, faults.DiskDeadly))
+	require.NoError(t, s.SetDisk(healed, faults.DiskHealthy))
 	died := func(at string) bool {
-		return slices.ContainsFunc(s.told(), func(e history.NodeEvent) bool {
+		return slices.ContainsFunc(s.recorded(), func(e history.NodeEvent) bool {
 			return e.Node == s.Names()[node] && e.What == faults.Killed && strings.HasPrefix(e.Detail, "at a "+at)
 		})
 	}
-	s.do(s.SetDisk(node, faults.DiskDeadly))
+	require.NoError(t, s.SetDisk(node, faults.DiskDeadly))
 	direct := s.client(s.Direct()[node])
 	key := s.acquire(client, rand.Text()).Record.Key
-	s.eventually("it is killed", func() bool {
+	s.eventually("the node is killed", func() bool {
 		// Write no faster than the node applies. If it lagged, it would receive a snapshot first.
 		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 		defer cancel()
@@ -158,105 +157,105 @@ func TestANodeIsKilledInTheMiddleOfASnapshot(t *testing.T) {
 		}
 		return died(faults.SnapshotTaken)
 	})
-	for range 200 { // until the others have forgotten what it needs
+	for range 200 { // until the others have compacted the entries that it needs
 		s.acquire(client, rand.Text())
 	}
 	others := func(e history.NodeEvent) bool { return e.Node != s.Names()[node] && e.What == faults.SnapshotTaken }
-	before := len(slices.DeleteFunc(s.told(), func(e history.NodeEvent) bool { return !others(e) }))
+	before := len(slices.DeleteFunc(s.recorded(), func(e history.NodeEvent) bool { return !others(e) }))
 	s.eventually("both others take snapshots", func() bool {
 		s.acquire(client, rand.Text())
-		return len(slices.DeleteFunc(s.told(), func(e history.NodeEvent) bool { return !others(e) })) > before+4
+		return len(slices.DeleteFunc(s.recorded(), func(e history.NodeEvent) bool { return !others(e) })) > before+4
 	})
-	s.eventually("it is killed again", func() bool {
+	s.eventually("the node is killed again", func() bool {
 		_, running := s.PID(node)
 		if died(faults.SnapshotReceived) {
 			return true
 		}
 		if !running { // it may also die in a snapshot of its own before the leader's arrives
-			s.do(s.Start(node))
+			require.NoError(t, s.Start(node))
 		}
 		s.acquire(client, rand.Text())
 		return false
 	})
-	s.do(s.SetDisk(node, faults.DiskHealthy))
-	s.do(s.Start(node))
+	require.NoError(t, s.SetDisk(node, faults.DiskHealthy))
+	require.NoError(t, s.Start(node))
 	s.ready()
-	taken := len(s.told())
-	s.eventually("it goes on to take snapshots", func() bool {
+	taken := len(s.recorded())
+	s.eventually("the node takes snapshots again", func() bool {
 		s.acquire(client, rand.Text())
-		return slices.ContainsFunc(s.told()[taken:], func(e history.NodeEvent) bool { return e.Node == s.Names()[node] && e.What == faults.SnapshotTaken })
+		return slices.ContainsFunc(s.recorded()[taken:], func(e history.NodeEvent) bool { return e.Node == s.Names()[node] && e.What == faults.SnapshotTaken })
 	})
-	if slices.Contains(s.whats(node), "exited") {
-		t.Errorf("%v", s.whats(node))
+	if slices.Contains(s.eventKinds(node), "exited") {
+		t.Errorf("events = %v, want no exit", s.eventKinds(node))
 	}
 	s.eventually("the healed node has completed a snapshot", func() bool {
-		return slices.Contains(s.whats(healed), faults.SnapshotTaken)
+		return slices.Contains(s.eventKinds(healed), faults.SnapshotTaken)
 	})
 	s.ready() // fails if a node has died
 }
 
-func TestTheDiskOfANodeHangs(t *testing.T) {
+func TestDiskHangCausesFailover(t *testing.T) {
 	t.Parallel()
 	s := start(t, chaos)
 	leader := s.leader(-1)
-	s.do(s.SetDisk(leader, faults.DiskHanging))
+	require.NoError(t, s.SetDisk(leader, faults.DiskHanging))
 	s.acquire(s.client(s.Endpoints()...), "a")
 	s.leader(leader) // another node has taken over
 }
 
 // When a disk heals, a node that is exiting is restarted, and a running one is left alone.
-func TestANodeIsStartedWhenItsDiskHeals(t *testing.T) {
+func TestStartAfterDiskHeals(t *testing.T) {
 	t.Parallel()
 	s := start(t, chaos)
 	leader := s.leader(-1)
 	client := s.client(s.Endpoints()...)
 	for range 3 {
-		s.do(s.SetDisk(leader, faults.DiskFailing))
-		s.acquireOrNot(client)
-		s.do(s.SetDisk(leader, faults.DiskHealthy))
-		s.do(s.Start(leader))
+		require.NoError(t, s.SetDisk(leader, faults.DiskFailing))
+		s.tryAcquire(client)
+		require.NoError(t, s.SetDisk(leader, faults.DiskHealthy))
+		require.NoError(t, s.Start(leader))
 		s.ready()
 	}
 	pid, _ := s.PID(leader)
-	s.do(s.SetDisk(leader, faults.DiskHanging))
-	s.do(s.SetDisk(leader, faults.DiskHealthy))
-	s.do(s.Start(leader))
+	require.NoError(t, s.SetDisk(leader, faults.DiskHanging))
+	require.NoError(t, s.SetDisk(leader, faults.DiskHealthy))
+	require.NoError(t, s.Start(leader))
 	if again, _ := s.PID(leader); again != pid {
-		t.Error("it was started anew")
+		t.Error("Start restarted a running node")
 	}
 }
 
-// acquireOrNot has the leader write, whatever comes of it.
-func (s *scene) acquireOrNot(client *client.Client) {
+// tryAcquire triggers a log write and ignores the result.
+func (s *fixture) tryAcquire(client *client.Client) {
 	ctx, cancel := context.WithTimeout(s.t.Context(), 300*time.Millisecond)
 	defer cancel()
 	_, _ = client.Acquire(ctx, lease.AcquireRequest{Key: "any", Owner: "owner", TTL: time.Second})
 }
 
-func TestTheDiskOfANodeIsFullOrSlow(t *testing.T) {
+func TestDiskFullOrSlowKeepsNodeRunning(t *testing.T) {
 	t.Parallel()
 	s := start(t, func(t *testing.T, c *cluster.Config) { chaos(t, c); c.Nodes = 1 })
 	client := s.client(s.Direct()...)
 	s.acquire(client, "a")
-	s.do(s.SetDisk(0, faults.DiskSlow))
+	require.NoError(t, s.SetDisk(0, faults.DiskSlow))
 	began := time.Now()
 	s.acquire(client, "b")
 	if took := time.Since(began); took < 100*time.Millisecond {
-		t.Errorf("a write took %v", took)
+		t.Errorf("Acquire took %v on a slow disk, want at least 100ms", took)
 	}
-	s.do(s.SetDisk(0, faults.DiskFull))
-	s.eventually("nothing is accepted", func() bool {
+	require.NoError(t, s.SetDisk(0, faults.DiskFull))
+	s.eventually("acquires fail", func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
 		defer cancel()
 		_, err := client.Acquire(ctx, lease.AcquireRequest{Key: "c", Owner: "owner", TTL: time.Hour})
 		return err != nil
 	})
-	s.do(s.SetDisk(0, faults.DiskHealthy))
+	require.NoError(t, s.SetDisk(0, faults.DiskHealthy))
 	s.acquire(client, "d")
 	if _, runs := s.PID(0); !runs {
-		t.Error("it has ended")
+		t.Error("the node exited")
 	}
-	if err := s.SetDisk(0, "wet"); err == nil {
-		t.Error("a disk can be wet")
+	if err := s.SetDisk(0, "unknown"); err == nil {
+		t.Error("SetDisk accepted an unknown state")
 	}
 }

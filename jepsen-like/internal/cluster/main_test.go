@@ -13,8 +13,7 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/cluster"
 )
 
-// programs are those under test.
-var programs proctest.Binaries
+var binaries proctest.Binaries
 
 // harnessEnv names a directory in which the test binary runs a cluster until it is killed. The
 // first argument is the node binary.
@@ -29,12 +28,12 @@ func TestMain(m *testing.M) {
 	}
 	proctest.DefaultSignals()
 	goleak.VerifyTestMain(m, goleak.Cleanup(func(code int) {
-		_ = programs.Remove()
+		_ = binaries.Remove()
 		os.Exit(code)
 	}))
 }
 
-// runHarness runs a cluster, says the processes of its nodes, and never returns.
+// runHarness runs a cluster, prints the PIDs of its nodes, and never returns.
 func runHarness(dir, binary string, program cluster.Program) {
 	c, err := cluster.Open(context.Background(), cluster.Config{Dir: dir, Nodes: 3, Program: program, Binary: binary})
 	if err != nil {

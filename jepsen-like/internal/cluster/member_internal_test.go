@@ -1,6 +1,8 @@
 package cluster
 
-import "testing"
+import (
+	"testing"
+)
 
 func TestNodesAlternateBinaries(t *testing.T) {
 	c := &Cluster{cfg: Config{Binary: "new", OldBinary: "old"}}

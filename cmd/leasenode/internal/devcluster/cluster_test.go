@@ -9,13 +9,19 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"go.uber.org/goleak"
+
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/base/proccluster"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// fakeClient has a new status each time it is asked. A status without members stands for no
-// answer, and the last status stays.
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+// fakeClient returns its statuses in order, and repeats the last one. A status without members
+// means that the node is unavailable.
 type fakeClient struct{ statuses []client.Status }
 
 func (c *fakeClient) Status(context.Context) (client.Status, error) {
@@ -48,31 +54,25 @@ func configWith(statuses ...client.Status) Config {
 	}
 }
 
-// TestStartReportsNodeThatEnds checks that a node that ends while the cluster starts ends
-// the start, with its reason.
-func TestStartReportsNodeThatEnds(t *testing.T) {
+func TestStartReportsNodeExit(t *testing.T) {
 	script := func(id, script string) node {
 		return node{proccluster.Node{ID: id, Log: filepath.Join(t.TempDir(), "log")}, []string{"-c", script}}
 	}
-	nodes := []node{script("n1", "exec sleep 60"), script("n2", "echo leasenode: no room; exit 1")}
+	nodes := []node{script("n1", "exec sleep 60"), script("n2", "echo leasenode: disk full; exit 1")}
 	c := &cluster{cfg: configWith(client.Status{}), exe: "/bin/sh", nodes: nodes, current: map[string]*run{}, ended: make(chan *run, 4)}
 	_, err := c.startAll(t.Context())
-	if err == nil || !strings.Contains(err.Error(), "exited during startup: exit status 1; last logged error: leasenode: no room") {
-		t.Error(err)
-	}
-	if err := c.stopAll(); err != nil {
-		t.Error(err)
-	}
+	assert.ErrorContains(t, err, "exited during startup: exit status 1; last logged error: leasenode: disk full")
+	assert.NoError(t, c.stopAll())
 	for id, r := range c.current {
 		if r.Running() {
-			t.Errorf("%s still runs", id)
+			t.Errorf("%s is still running after stopAll", id)
 		}
 	}
 }
 
-// TestMajorityText checks that the suggested command restarts all nodes that are down, and not
-// only the one that ended last.
-func TestMajorityText(t *testing.T) {
+// TestQuorumText checks that the suggested command restarts all nodes that are down, and not
+// only the one that exited last.
+func TestQuorumText(t *testing.T) {
 	for down, want := range map[string]string{
 		"n2":    "2 of 3 nodes are running, the cluster is still available; to restart the rest: leasenode dev restart n2 --data-dir d",
 		"n1 n3": "1 of 3 nodes are running, no quorum: no leases are granted; to restart the rest: leasenode dev restart n1 n3 --data-dir d",
@@ -84,37 +84,32 @@ func TestMajorityText(t *testing.T) {
 		for k := range 3 {
 			n := node{proccluster.Node{ID: proccluster.NodeID(k), Log: filepath.Join(t.TempDir(), "log")}, []string{"-c", "exec sleep 60"}}
 			c.nodes = append(c.nodes, n)
-			if err := c.start(n); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, c.start(n))
 			if strings.Contains(down, n.ID) {
 				_ = c.current[n.ID].Kill()
 			}
 		}
-		expect(t, down, c.quorumText(t.Context()), want)
-		if err := c.stopAll(); err != nil {
-			t.Error(err)
-		}
+		assert.Equal(t, want, c.quorumText(t.Context()), down)
+		assert.NoError(t, c.stopAll())
 	}
 }
 
 // TestStartWaitsForAll checks that a cluster counts as ready when it has a leader and every
 // node is healthy, not before.
 func TestStartWaitsForAll(t *testing.T) {
-	whole := client.Status{Leader: "n1", Members: []client.Member{{ID: "n1", Healthy: true}, {ID: "n2", Healthy: true}}}
-	leaderless, half := whole, whole
+	healthy := client.Status{Leader: "n1", Members: []client.Member{{ID: "n1", Healthy: true}, {ID: "n2", Healthy: true}}}
+	leaderless, degraded := healthy, healthy
 	leaderless.Leader = ""
-	half.Members = []client.Member{{ID: "n1", Healthy: true}, {ID: "n2"}}
-	c := &cluster{cfg: configWith(client.Status{}, leaderless, half, whole), nodes: []node{{Node: proccluster.Node{ID: "n1"}}, {Node: proccluster.Node{ID: "n2"}}}}
+	degraded.Members = []client.Member{{ID: "n1", Healthy: true}, {ID: "n2"}}
+	c := &cluster{cfg: configWith(client.Status{}, leaderless, degraded, healthy), nodes: []node{{Node: proccluster.Node{ID: "n1"}}, {Node: proccluster.Node{ID: "n2"}}}}
 	status, err := c.awaitReady(t.Context())
 	if err != nil || !status.Members[1].Healthy || status.Leader != "n1" {
-		t.Errorf("%+v, %v", status, err)
+		t.Errorf("awaitReady() = %+v, %v, want a leader and healthy members", status, err)
 	}
 }
 
-// TestReadyTellsRoles checks that a node that asks to join is not taken for a member, also under the
-// name of one that it is to replace.
-func TestReadyTellsRoles(t *testing.T) {
+// A joining node is reported as pending, even if it has the ID of the member that it replaces.
+func TestReadyReportsRoles(t *testing.T) {
 	status := client.Status{
 		Leader: "n2",
 		Members: []client.Member{
@@ -131,48 +126,40 @@ func TestReadyTellsRoles(t *testing.T) {
 		c.nodes = append(c.nodes, node{proccluster.Node{ID: proccluster.NodeID(k), Log: filepath.Join(t.TempDir(), "log")}, []string{"-c", "exec sleep 60"}})
 	}
 	ready, err := c.startAll(t.Context())
-	if err := errors.Join(err, c.stopAll()); err != nil {
-		t.Error(err)
-	}
+	assert.NoError(t, errors.Join(err, c.stopAll()))
 	var roles []string
 	for _, n := range ready.Nodes {
 		roles = append(roles, n.Role)
 	}
-	expect(t, "roles", strings.Join(roles, " "), "follower leader pending learner pending")
+	assert.Equal(t, "follower leader pending learner pending", strings.Join(roles, " "), "roles")
 }
 
-// TestANewNodeIsReadyWhenTheLeaderKnowsIt checks that "member add" can follow "dev add" at once.
-func TestANewNodeIsReadyWhenTheLeaderKnowsIt(t *testing.T) {
+// "member add" must succeed immediately after "dev add".
+func TestAddWaitsUntilLeaderListsNode(t *testing.T) {
 	before := client.Status{Leader: "n1", Members: []client.Member{{ID: "n1", APIAddr: "leader"}, {ID: "n2", APIAddr: "follower"}}}
-	conn := before
-	conn.Pending = []client.Member{{ID: "n3"}}
+	after := before
+	after.Pending = []client.Member{{ID: "n3"}}
 	clients := map[string]*fakeClient{
-		"leader":   {[]client.Status{before, before, conn}},
-		"follower": {[]client.Status{conn}},
+		"leader":   {[]client.Status{before, before, after}},
+		"follower": {[]client.Status{after}},
 		"new":      {[]client.Status{{}}},
 	}
 	cfg := configWith()
 	cfg.Dial = func(endpoints []string) (Client, error) { return clients[endpoints[0]], nil }
 	c := &cluster{cfg: cfg, exe: "/bin/sh", current: map[string]*run{}, ended: make(chan *run, 1)}
-	if err := c.start(node{proccluster.Node{ID: "n3", APIAddr: "new", Log: filepath.Join(t.TempDir(), "log")}, []string{"-c", "exec sleep 60"}}); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, c.start(node{proccluster.Node{ID: "n3", APIAddr: "new", Log: filepath.Join(t.TempDir(), "log")}, []string{"-c", "exec sleep 60"}}))
 	err := c.awaitReadyNode(t.Context(), startReply{run: c.current["n3"], endpoints: []string{"follower", "leader"}})
-	if err := errors.Join(err, c.stopAll()); err != nil {
-		t.Error(err)
-	}
+	assert.NoError(t, errors.Join(err, c.stopAll()))
 	if status, _ := clients["leader"].Status(t.Context()); !isPending(status, "n3") {
 		t.Error("the node is ready before the leader knows of it")
 	}
 }
 
-// TestLogsAreBounded checks that a node that writes on and on takes up no more than its two logs.
+// TestLogsAreBounded checks that a growing log is rotated repeatedly.
 func TestLogsAreBounded(t *testing.T) {
 	log := filepath.Join(t.TempDir(), "log")
 	c := &cluster{cfg: configWith(client.Status{}), exe: "/bin/sh", current: map[string]*run{}, ended: make(chan *run, 1), logs: logLimits{bytes: 1000, interval: time.Millisecond}}
-	if err := c.start(node{proccluster.Node{ID: "n1", Log: log}, []string{"-c", "while :; do echo a line of a log; sleep 0.001; done"}}); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, c.start(node{proccluster.Node{ID: "n1", Log: log}, []string{"-c", "while :; do echo a line of a log; sleep 0.001; done"}}))
 	ctx, cancel := context.WithCancel(t.Context())
 	watched := make(chan struct{})
 	go func() { defer close(watched); c.watch(ctx) }()
@@ -183,12 +170,10 @@ func TestLogsAreBounded(t *testing.T) {
 			rotations, last = rotations+1, info.ModTime()
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("the log was rotated %d times", rotations)
+			t.Fatalf("the log was rotated %d times, want 3", rotations)
 		}
 	}
 	cancel()
 	<-watched
-	if err := c.stopAll(); err != nil {
-		t.Error(err)
-	}
+	assert.NoError(t, c.stopAll())
 }

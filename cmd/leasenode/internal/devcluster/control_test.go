@@ -10,6 +10,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -18,25 +21,17 @@ import (
 // only its owner can read the file with the token.
 func TestControlRejects(t *testing.T) {
 	f, err := openDir(Plan{Dir: t.TempDir(), Nodes: 1})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer func() {
-		if err := f.close(); err != nil {
-			t.Error(err)
-		}
+		assert.NoError(t, f.close())
 	}()
 	// Nothing receives the requests: one that is accepted waits.
 	server, err := openControl(f, &cluster{requests: make(chan startRequest)})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	server.start()
 	info, err := os.Stat(filepath.Join(f.dir, controlFile))
-	if err != nil {
-		t.Fatal(err)
-	}
-	expect(t, "mode", info.Mode().Perm().String(), "-rw-------")
+	require.NoError(t, err)
+	assert.Equal(t, "-rw-------", info.Mode().Perm().String(), "mode")
 	for request, want := range map[string]string{
 		`{"token":"guess","restart":"n1"}`:             "invalid token",
 		`{"restart":"n1"}`:                             "invalid token",
@@ -45,7 +40,7 @@ func TestControlRejects(t *testing.T) {
 		`{"token":"` + server.token + `","restart":7}`: "invalid request",
 	} {
 		if got := send(t, server, request); !strings.HasPrefix(got.Error, want) {
-			t.Errorf("%.40s: %+v", request, got)
+			t.Errorf("response to %.40q = %+v, want error %q", request, got, want)
 		}
 	}
 	waiting := make(chan error)
@@ -54,33 +49,27 @@ func TestControlRejects(t *testing.T) {
 		waiting <- err
 	}()
 	r := <-server.cluster.requests
-	expect(t, "node", r.id, "n1")
-	if err := server.close(); err != nil {
-		t.Error(err)
-	}
+	assert.Equal(t, "n1", r.id, "node")
+	assert.NoError(t, server.close())
 	if err := <-waiting; err == nil {
-		t.Error("a request that nothing served was answered")
+		t.Error("Restart succeeded although the server closed before handling it")
 	}
 }
 
 func send(t *testing.T, server *controlServer, request string) controlReply {
 	t.Helper()
 	conn, err := net.Dial("tcp", server.listener.Addr().String())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer func() { _ = conn.Close() }()
 	if _, err := conn.Write([]byte(request)); err != nil {
 		t.Fatal(err)
 	}
 	var reply controlReply
-	if err := json.NewDecoder(conn).Decode(&reply); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, json.NewDecoder(conn).Decode(&reply))
 	return reply
 }
 
-// A script that got a response from a node may run "dev restart" at once.
+// A script that got a response from a node may run "dev restart" immediately.
 func TestControlFilePrecedesNodes(t *testing.T) {
 	dir := t.TempDir()
 	control := filepath.Join(dir, controlFile)
@@ -92,9 +81,7 @@ func TestControlFilePrecedesNodes(t *testing.T) {
 		}
 	}
 	// A file in place of the node's directory makes its start fail.
-	if err := os.WriteFile(filepath.Join(dir, "n1"), nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "n1"), nil, 0o600))
 	if err := Run(t.Context(), cfg); err == nil || !strings.Contains(err.Error(), "create the directory of n1") {
 		t.Errorf("Run returned %v", err)
 	}
@@ -105,19 +92,13 @@ func TestControlFilePrecedesNodes(t *testing.T) {
 
 func TestAdvanceErrorNamesTheRequestedInstant(t *testing.T) {
 	f, err := openDir(Plan{Dir: t.TempDir(), Nodes: 1})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer func() { _ = f.close() }()
 	clock := newTestClock()
 	now, err := clock.advance(lease.InstantFromMillis(5000)) // no node will apply it
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	server, err := openControl(f, &cluster{clock: clock})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer func() { _ = server.close() }()
 	server.start()
 	var unknown *AdvanceError

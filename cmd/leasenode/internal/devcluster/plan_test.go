@@ -7,26 +7,26 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/base/portblock"
 	"github.com/leasenode/leasenode/internal/base/quote"
 	"github.com/leasenode/leasenode/internal/test/porttest"
 )
 
 // TestSuggestedPorts checks that the suggested ports can be used together, and that the
-// nodes of a founded cluster keep their peer ports.
+// nodes of a bootstrapped cluster keep their peer ports.
 func TestSuggestedPorts(t *testing.T) {
 	first := porttest.Row(t, 2)
 	for port := first; port < first+2; port++ {
 		taken, err := net.Listen("tcp", portblock.Addr(port))
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		defer func() { _ = taken.Close() }()
 	}
 	plan := Plan{Nodes: 1, Dir: t.TempDir(), APIPort: first, PeerPort: first + 1}
 	err := plan.checkPorts(t.Context())
 	if err == nil {
-		t.Fatal("the ports are taken")
+		t.Fatal("checkPorts succeeded with ports in use")
 	}
 	_, rest, _ := strings.Cut(err.Error(), "or choose other ports: ")
 	text, _, _ := strings.Cut(rest, " (with make: ")
@@ -34,9 +34,7 @@ func TestSuggestedPorts(t *testing.T) {
 	if len(flags) != 4 || flags[0] != "--api-port" || flags[2] != "--peer-port" || flags[1] == flags[3] {
 		t.Error(err)
 	}
-	if err := os.WriteFile(filepath.Join(plan.Dir, layoutFile), []byte("{}"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(filepath.Join(plan.Dir, layoutFile), []byte("{}"), 0o600))
 	if err := plan.checkPorts(t.Context()); !strings.Contains(err.Error(), "--data-dir "+quote.ShellWord(plan.Dir+"-2")) {
 		t.Error(err)
 	}
@@ -44,9 +42,7 @@ func TestSuggestedPorts(t *testing.T) {
 
 func TestLayoutWithTooManyNodes(t *testing.T) {
 	dir := t.TempDir()
-	if err := os.WriteFile(filepath.Join(dir, layoutFile), []byte(`{"nodes":11}`), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(filepath.Join(dir, layoutFile), []byte(`{"nodes":11}`), 0o600))
 	if _, err := NodeDirs(dir); err == nil || !strings.Contains(err.Error(), "it lists 11 nodes") {
 		t.Errorf("got %v, want an error with the node count", err)
 	}

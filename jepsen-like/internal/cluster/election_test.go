@@ -11,6 +11,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/internal/test/testsize"
@@ -19,11 +22,11 @@ import (
 )
 
 var (
-	calmTime  = flag.Duration("calm", 4*time.Second, "how long each trouble lasts in which nothing may happen")
-	calmStore = flag.String("log-store", "", "how nodes keep their logs, bolt or wal; empty for some in each way")
+	faultDuration = flag.Duration("calm", 4*time.Second, "duration of each fault in TestMinorFaultsCauseNoElection")
+	logStore      = flag.String("log-store", "", "log store, bolt or wal; empty mixes both")
 )
 
-// spinEnv has this test program do nothing but use up a CPU.
+// spinEnv makes the test binary run a busy loop.
 const spinEnv = "CLUSTER_TEST_SPIN"
 
 // spin runs until it is killed.
@@ -33,56 +36,56 @@ func spin() {
 	}
 }
 
-// TestMinorFaultsCauseNoElection does to a cluster what looks a little like the end of
-// its leader's process: no other may be elected, and every write has to succeed.
+// TestMinorFaultsCauseNoElection injects faults that resemble a leader crash. The leader must not
+// change, and every write must succeed.
 func TestMinorFaultsCauseNoElection(t *testing.T) {
 	for name, fault := range map[string]transientFault{
-		// The follower finds its connections from the leader gone, again and again.
-		"resets on the link of the leader and a follower": {3, func(s *scene, leader, follower int) func() {
+		// The follower repeatedly loses its connections from the leader.
+		"resets on the link of the leader and a follower": {3, func(s *fixture, leader, follower int) func() {
 			return s.link(leader, follower, faults.LinkState{ResetEvery: 2 * time.Millisecond})
 		}},
-		"resets on one link of five nodes": {5, func(s *scene, leader, follower int) func() {
+		"resets on one link of five nodes": {5, func(s *fixture, leader, follower int) func() {
 			return s.link(leader, follower, faults.LinkState{ResetEvery: 2 * time.Millisecond})
 		}},
-		"resets on the link of two followers": {3, func(s *scene, leader, follower int) func() {
+		"resets on the link of two followers": {3, func(s *fixture, leader, follower int) func() {
 			return s.link(3-leader-follower, follower, faults.LinkState{ResetEvery: 2 * time.Millisecond})
 		}},
-		// The follower hears nothing, and would be elected if it were asked in vain only.
-		"a black hole between the leader and a follower": {3, func(s *scene, leader, follower int) func() {
+		// The follower loses contact with the leader, but the other follower does not.
+		"a black hole between the leader and a follower": {3, func(s *fixture, leader, follower int) func() {
 			return s.link(leader, follower, faults.LinkState{Cut: true})
 		}},
-		"a slow link of the leader": {3, func(s *scene, leader, follower int) func() {
+		"a slow link of the leader": {3, func(s *fixture, leader, follower int) func() {
 			return s.link(leader, follower, faults.LinkState{Delay: 300 * time.Millisecond, Jitter: 200 * time.Millisecond})
 		}},
-		"a busy CPU": {3, func(s *scene, _, _ int) func() { return s.busy() }},
+		"a busy CPU": {3, func(s *fixture, _, _ int) func() { return s.busy() }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if testing.Short() && fault.nodes == 5 {
-				t.Skip("three nodes do the same")
+				t.Skip("covered by the three-node case")
 			}
 			if testing.Short() && name == "a busy CPU" {
-				t.Skip("it would starve the tests of other packages, which are load enough for the other troubles")
+				t.Skip("it would starve the tests of other packages")
 			}
-			if name != "a busy CPU" { // which is all that one machine can take
+			if name != "a busy CPU" { // that case saturates the machine
 				t.Parallel()
 			}
 			elected := "not tried"
-			for try := 1; try <= 3 && elected != ""; try++ {
+			for attempt := 1; attempt <= 3 && elected != ""; attempt++ {
 				if elected = fault.try(t); elected != "" {
-					t.Logf("try %d: %s", try, elected)
+					t.Logf("attempt %d: %s", attempt, elected)
 				}
 			}
 			if elected != "" {
-				t.Errorf("each time %s", elected)
+				t.Errorf("every attempt caused an election: %s", elected)
 			}
 		})
 	}
 }
 
-// transientFault is what looks a little like the end of a leader's process.
+// transientFault is a fault that resembles a leader crash.
 type transientFault struct {
 	nodes int
-	begin func(s *scene, leader, follower int) (end func())
+	begin func(s *fixture, leader, follower int) (end func())
 }
 
 // try applies the fault and describes the election that followed, or returns "". On an overloaded
@@ -91,16 +94,16 @@ func (fault transientFault) try(t *testing.T) (elected string) {
 	t.Helper()
 	s := start(t, func(_ *testing.T, c *cluster.Config) {
 		c.Nodes, c.LogStores = fault.nodes, []string{"wal", "bolt"}
-		if *calmStore != "" {
-			c.LogStores = []string{*calmStore}
+		if *logStore != "" {
+			c.LogStores = []string{*logStore}
 		}
 	})
 	leader := s.leader(-1)
-	witness := s.client(s.Direct()[leader]) // a node that is cut off knows no leader
+	witness := s.client(s.Direct()[leader]) // a partitioned node knows no leader
 	before := s.status(witness)
 	w := s.write(s.client(s.Direct()...))
 	end := fault.begin(s, leader, (leader+1)%fault.nodes)
-	pause(t, *calmTime)
+	pause(t, *faultDuration)
 	during := s.status(witness)
 	end()
 	count, failed := w.end()
@@ -111,16 +114,14 @@ func (fault transientFault) try(t *testing.T) (elected string) {
 		}
 	}
 	if count == 0 || failed != nil && elected == "" {
-		t.Errorf("of %d writes one failed: %v", count, failed)
+		t.Errorf("%d writes, first error %v, want some writes and no error", count, failed)
 	}
-	t.Logf("%d writes in %v, term %d", count, *calmTime, before.Term)
-	if err := s.Close(); err != nil {
-		t.Error(err)
-	}
+	t.Logf("%d writes in %v, term %d", count, *faultDuration, before.Term)
+	assert.NoError(t, s.Close())
 	return elected
 }
 
-// pause lets a fault last.
+// pause waits for d or the end of the test.
 func pause(t *testing.T, d time.Duration) {
 	t.Helper()
 	select {
@@ -130,26 +131,26 @@ func pause(t *testing.T, d time.Duration) {
 }
 
 // link puts both directions between two nodes into a state.
-func (s *scene) link(a, b int, state faults.LinkState) (end func()) {
+func (s *fixture) link(a, b int, state faults.LinkState) (end func()) {
 	set := func(state faults.LinkState) { s.SetLink(a, b, state); s.SetLink(b, a, state) }
 	set(state)
 	return func() { set(faults.LinkState{}) }
 }
 
-// busy has processes that do nothing use up twice as many CPUs as there are.
-func (s *scene) busy() (end func()) {
+// busy starts two busy processes per CPU.
+func (s *fixture) busy() (end func()) {
 	var all []*exec.Cmd
 	for range 2 * runtime.NumCPU() {
 		cmd := exec.Command(os.Args[0])
 		cmd.Env = append(os.Environ(), spinEnv+"=1")
-		s.do(cmd.Start())
+		require.NoError(s.t, cmd.Start())
 		all = append(all, cmd)
 	}
 	var once sync.Once
 	end = func() {
 		once.Do(func() {
 			for _, cmd := range all {
-				_ = cmd.Process.Kill() // it runs until then
+				_ = cmd.Process.Kill()
 				_ = cmd.Wait()
 			}
 		})
@@ -158,17 +159,15 @@ func (s *scene) busy() (end func()) {
 	return end
 }
 
-func (s *scene) status(client *client.Client) client.Status {
+func (s *fixture) status(client *client.Client) client.Status {
 	s.t.Helper()
-	status, err := client.Status(s.within())
-	if err != nil {
-		s.t.Fatal(err)
-	}
+	status, err := client.Status(s.ctx())
+	require.NoError(s.t, err)
 	return status
 }
 
-// writing is callers that write until they are stopped.
-type writing struct {
+// writeLoad acquires keys concurrently until it is stopped.
+type writeLoad struct {
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 
@@ -177,13 +176,13 @@ type writing struct {
 	failed error
 }
 
-func (s *scene) write(client *client.Client) *writing {
+func (s *fixture) write(client *client.Client) *writeLoad {
 	ctx, cancel := context.WithCancel(s.t.Context())
-	w := &writing{cancel: cancel}
+	w := &writeLoad{cancel: cancel}
 	s.t.Cleanup(func() { _, _ = w.end() })
 	for caller := range 16 {
 		w.wg.Go(func() {
-			pace := time.NewTicker(testsize.Pick(20*time.Millisecond, 200*time.Millisecond)) // other tests have a machine, too
+			pace := time.NewTicker(testsize.Pick(20*time.Millisecond, 200*time.Millisecond)) // leave CPU time for other tests
 			defer pace.Stop()
 			for n := 0; ctx.Err() == nil; n++ {
 				<-pace.C
@@ -195,7 +194,7 @@ func (s *scene) write(client *client.Client) *writing {
 	return w
 }
 
-func (w *writing) record(err error) {
+func (w *writeLoad) record(err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.count++
@@ -204,8 +203,8 @@ func (w *writing) record(err error) {
 	}
 }
 
-// end stops the callers, and returns how many writes there were and why one has failed.
-func (w *writing) end() (int, error) {
+// end stops the callers, and returns the number of writes and the first error.
+func (w *writeLoad) end() (int, error) {
 	w.cancel()
 	w.wg.Wait()
 	w.mu.Lock()

@@ -9,59 +9,60 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+	"go.uber.org/goleak"
+
 	"github.com/leasenode/leasenode/internal/chaos/proxy"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/internal/test/porttest"
 )
 
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
 const (
-	// patience is how long anything may take on a busy machine; moment is how long
-	// something has to stay away to be taken as held up.
-	patience = 20 * time.Second
-	moment   = 100 * time.Millisecond
+	// waitTimeout allows for a busy machine. A connection counts as blocked after quietPeriod
+	// without data.
+	waitTimeout = 20 * time.Second
+	quietPeriod = 100 * time.Millisecond
 )
 
-// scene is a proxy in front of a target that hands over what connects to it.
-type scene struct {
+// fixture is a proxy in front of a target that passes its connections to the test.
+type fixture struct {
 	t                    *testing.T
 	proxy                *proxy.Proxy
 	upstream, downstream *proxy.Link
 	target               string
 	accepted             chan net.Conn
 	listener             net.Listener
-	wg                   sync.WaitGroup // what listens
-	readers              sync.WaitGroup // what waits for a connection's first byte
+	wg                   sync.WaitGroup // the accept loop
+	readers              sync.WaitGroup // goroutines that wait for a connection's first byte
 }
 
-func newScene(t *testing.T) *scene {
+func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	addrs := porttest.Addrs(t, 2)
-	s := &scene{t: t, upstream: proxy.NewLink(), downstream: proxy.NewLink(), target: addrs[0], accepted: make(chan net.Conn, 100)}
+	s := &fixture{t: t, upstream: proxy.NewLink(), downstream: proxy.NewLink(), target: addrs[0], accepted: make(chan net.Conn, 100)}
 	p, err := proxy.Open(proxy.Config{Listen: addrs[1], Target: s.target, Upstream: s.upstream, Downstream: s.downstream})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	s.proxy = p
 	t.Cleanup(func() {
 		s.proxy.Close()
-		s.leave()
+		s.stopTarget()
 		s.readers.Wait()
 		close(s.accepted)
 		for conn := range s.accepted {
 			_ = conn.Close()
 		}
 	})
-	s.enter()
+	s.startTarget()
 	return s
 }
 
-// enter has the target listen.
-func (s *scene) enter() {
+// startTarget starts the target's listener.
+func (s *fixture) startTarget() {
 	s.t.Helper()
 	ln, err := net.Listen("tcp", s.target)
-	if err != nil {
-		s.t.Fatal(err)
-	}
+	require.NoError(s.t, err)
 	s.listener = ln
 	s.wg.Go(func() {
 		for {
@@ -80,18 +81,18 @@ func (s *scene) enter() {
 	})
 }
 
-// leave stops the target's listener.
-func (s *scene) leave() {
+// stopTarget stops the target's listener.
+func (s *fixture) stopTarget() {
 	_ = s.listener.Close()
 	s.wg.Wait()
-	polltest.Eventually(s.t, patience, "no child that is being started has the listener", func() bool { return refuses(s.target) })
+	polltest.Eventually(s.t, waitTimeout, "no forked child holds the listener", func() bool { return refuses(s.target) })
 }
 
-// dial connects to the proxy, once that listens.
-func (s *scene) dial() *net.TCPConn {
+// dial connects to the proxy, once it is listening.
+func (s *fixture) dial() *net.TCPConn {
 	s.t.Helper()
 	var conn net.Conn
-	polltest.Eventually(s.t, patience, "the proxy accepts", func() (ok bool) {
+	polltest.Eventually(s.t, waitTimeout, "the proxy accepts", func() (ok bool) {
 		var err error
 		conn, err = net.Dial("tcp", s.proxy.Addr())
 		return err == nil
@@ -101,56 +102,56 @@ func (s *scene) dial() *net.TCPConn {
 }
 
 // pair returns both ends of a connection.
-func (s *scene) pair() (client, server *net.TCPConn) {
+func (s *fixture) pair() (client, server *net.TCPConn) {
 	s.t.Helper()
 	client = s.dial()
 	s.send(client, "!")
 	return client, s.accept()
 }
 
-func (s *scene) accept() *net.TCPConn {
+func (s *fixture) accept() *net.TCPConn {
 	s.t.Helper()
 	select {
 	case conn := <-s.accepted:
 		s.t.Cleanup(func() { _ = conn.Close() })
 		return conn.(*net.TCPConn)
-	case <-time.After(patience):
-		s.t.Fatal("nothing arrived at the target")
+	case <-time.After(waitTimeout):
+		s.t.Fatal("no connection reached the target")
 		return nil
 	}
 }
 
-func (s *scene) send(conn net.Conn, text string) {
+func (s *fixture) send(conn net.Conn, text string) {
 	s.t.Helper()
 	if _, err := conn.Write([]byte(text)); err != nil {
 		s.t.Fatal(err)
 	}
 }
 
-func (s *scene) expect(conn net.Conn, text string) {
+func (s *fixture) expectData(conn net.Conn, text string) {
 	s.t.Helper()
 	got := make([]byte, len(text))
-	_ = conn.SetReadDeadline(time.Now().Add(patience))
+	_ = conn.SetReadDeadline(time.Now().Add(waitTimeout))
 	if _, err := io.ReadFull(conn, got); err != nil || string(got) != text {
 		s.t.Fatalf("got %q, %v; want %q", got, err, text)
 	}
 }
 
-// silence fails the test if something arrives at conn within a moment.
-func (s *scene) silence(conn net.Conn) {
+// expectNoData fails the test if conn receives anything within quietPeriod.
+func (s *fixture) expectNoData(conn net.Conn) {
 	s.t.Helper()
-	_ = conn.SetReadDeadline(time.Now().Add(moment))
+	_ = conn.SetReadDeadline(time.Now().Add(quietPeriod))
 	n, err := conn.Read(make([]byte, 1))
 	if timeout, ok := errors.AsType[net.Error](err); n > 0 || !ok || !timeout.Timeout() {
-		s.t.Fatalf("%d bytes, %v; want silence", n, err)
+		s.t.Fatalf("Read() = %d, %v, want a timeout", n, err)
 	}
 }
 
-func (s *scene) expectReset(conn net.Conn) {
+func (s *fixture) expectReset(conn net.Conn) {
 	s.t.Helper()
-	_ = conn.SetReadDeadline(time.Now().Add(patience))
+	_ = conn.SetReadDeadline(time.Now().Add(waitTimeout))
 	if _, err := io.Copy(io.Discard, conn); !errors.Is(err, syscall.ECONNRESET) {
-		s.t.Fatalf("%v; want a reset", err)
+		s.t.Fatalf("Read() = %v, want ECONNRESET", err)
 	}
 }
 
