@@ -7,21 +7,22 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 )
 
 func openSpool(t *testing.T, ctx context.Context, full func() bool) *spool {
 	t.Helper()
 	file, err := os.Create(filepath.Join(t.TempDir(), "spool"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(func() { _ = file.Close() })
 	return newSpool(ctx, file, full)
 }
 
 func hasSpace() bool { return false }
 
-// The reader gets what is written, as soon as it is, and the end.
+// Each write is readable immediately, and finish causes EOF.
 func TestSpool(t *testing.T) {
 	s := openSpool(t, t.Context(), hasSpace)
 	for _, part := range []string{"one", "two"} {
@@ -30,33 +31,26 @@ func TestSpool(t *testing.T) {
 		}
 		got := make([]byte, 3)
 		if _, err := io.ReadFull(s, got); err != nil || string(got) != part {
-			t.Errorf("%q, %v", got, err)
+			t.Errorf("read %q, %v", got, err)
 		}
 	}
 	rest := make(chan string)
 	go func() {
 		got, err := io.ReadAll(s)
-		rest <- string(got) + errorText(err)
+		assert.NoError(t, err)
+		rest <- string(got)
 	}()
 	if _, err := io.WriteString(s, "three"); err != nil {
 		t.Fatal(err)
 	}
 	s.finish(nil)
 	if got := <-rest; got != "three" {
-		t.Error(got)
+		t.Errorf("ReadAll() = %q, want three", got)
 	}
 }
 
-func errorText(err error) string {
-	if err == nil {
-		return ""
-	}
-	return err.Error()
-}
-
-// A file that is not complete does not end as one that is, and writing it ends with its client, or
-// before the disk of the node is full.
-func TestASpoolThatIsNotFinished(t *testing.T) {
+// A full disk or a canceled request fails the write, and the reader gets the error instead of EOF.
+func TestSpoolReportsWriteErrors(t *testing.T) {
 	full := false
 	ctx, cancel := context.WithCancel(t.Context())
 	s := openSpool(t, ctx, func() bool { return full })
@@ -66,15 +60,15 @@ func TestASpoolThatIsNotFinished(t *testing.T) {
 	full = true
 	_, err := io.WriteString(s, "more")
 	if !errors.Is(err, errDiskFull) {
-		t.Errorf("on a full disk: %v", err)
+		t.Errorf("Write() on a full disk = %v, want errDiskFull", err)
 	}
 	full = false
 	cancel()
 	if _, err := io.WriteString(s, "more"); !errors.Is(err, context.Canceled) {
-		t.Errorf("without a client: %v", err)
+		t.Errorf("Write() after cancellation = %v, want Canceled", err)
 	}
 	s.finish(err)
 	if got, err := io.ReadAll(s); string(got) != "part" || !errors.Is(err, errDiskFull) {
-		t.Errorf("%q, %v", got, err)
+		t.Errorf("read %q, %v", got, err)
 	}
 }

@@ -58,7 +58,7 @@ func TestDigestChecker(t *testing.T) {
 	}
 }
 
-func TestOnlyAQuorumResolvesATie(t *testing.T) {
+func TestDigestTieNeedsQuorumToResolve(t *testing.T) {
 	checker := digestChecker{own: "0", logger: hclog.NewNullLogger()}
 	for _, round := range []struct {
 		name    string

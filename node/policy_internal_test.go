@@ -8,6 +8,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/server/access"
 	"github.com/leasenode/leasenode/node/internal/jwtauth"
@@ -20,24 +21,18 @@ func TestPolicyReloadFailsClosed(t *testing.T) {
 		removed  = ""
 	)
 	n := &Node{cfg: Config{DataDir: t.TempDir(), Policy: filepath.Join(t.TempDir(), "policy.yaml")}, deps: SystemDeps(hclog.NewNullLogger())}
-	if err := n.openIssuers(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, n.openIssuers(t.Context()))
 	defer n.issuers.Close()
 	write := func(text string) {
 		err := os.RemoveAll(n.cfg.Policy)
 		if text != removed {
 			err = os.WriteFile(n.cfg.Policy, []byte(text), 0o600)
 		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 	}
 	write(oneOwner)
 	control, err := n.openPolicy()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for _, step := range []struct {
 		name, text string
 		polls      int
@@ -74,16 +69,12 @@ func reloadFailed(t *testing.T, n *Node) float64 {
 	return 0
 }
 
-func TestAReloadWaitsForItsKeyFile(t *testing.T) {
+func TestPolicyReloadWaitsForKeyFile(t *testing.T) {
 	const rules = "rules: [{identities: [a], permissions: [admin]}]\n"
 	previous, err := access.Parse([]byte(rules))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	issuers, err := jwtauth.New(t.TempDir(), hclog.NewNullLogger(), prometheus.NewRegistry())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer issuers.Close()
 	p := &policyFile{logger: hclog.NewNullLogger(), issuers: issuers, control: access.NewControl(previous)}
 	keys := filepath.Join(t.TempDir(), "jwks.json")
@@ -91,9 +82,7 @@ func TestAReloadWaitsForItsKeyFile(t *testing.T) {
 	if p.apply(text); !p.failed() {
 		t.Error("a policy without its key file was applied")
 	}
-	if err := os.WriteFile(keys, []byte(`{"keys": []}`), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(keys, []byte(`{"keys": []}`), 0o600))
 	if p.apply(text); p.failed() {
 		t.Error("the policy was not applied when its key file appeared")
 	}

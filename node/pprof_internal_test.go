@@ -8,42 +8,40 @@ import (
 	"testing"
 )
 
-// mutexes is one in how many waits for a mutex is sampled, 0 for none.
-func mutexes() int { return runtime.SetMutexProfileFraction(-1) }
+// mutexFraction returns the mutex profile rate, or 0 if profiling is off.
+func mutexFraction() int { return runtime.SetMutexProfileFraction(-1) }
 
-// Waits are sampled while anybody asks, and only then.
-func TestContentionIsSampledWhileSomebodyAsks(t *testing.T) {
+func TestContentionIsSampledOnlyDuringRequests(t *testing.T) {
 	var c contention
-	ask := func(during func()) {
+	profile := func(during func()) {
 		handler := c.during(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { during() }))
 		handler.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, "/", nil))
 	}
-	ask(func() {
-		ask(func() {})
-		if mutexes() == 0 {
-			t.Error("it ends with the first who asked, while another does")
+	profile(func() {
+		profile(func() {})
+		if mutexFraction() == 0 {
+			t.Error("sampling stopped while a request was still active")
 		}
 		ping := make(chan struct{})
 		go func() { ping <- struct{}{} }()
-		for range 1000 { // of which some are sampled
+		for range 1000 { // only some are sampled
 			go func() { ping <- struct{}{} }()
 			<-ping
 		}
 		<-ping
 	})
-	if n := mutexes(); n != 0 {
-		t.Errorf("one in %d is sampled afterwards", n)
+	if n := mutexFraction(); n != 0 {
+		t.Errorf("mutex profile fraction after the requests = %d, want 0", n)
 	}
 	handler := profiles()
 	result := httptest.NewRecorder()
 	handler.ServeHTTP(result, httptest.NewRequest(http.MethodGet, "/debug/pprof/block?debug=1", nil))
-	if !strings.Contains(result.Body.String(), "TestContentionIsSampledWhileSomebodyAsks") {
+	if !strings.Contains(result.Body.String(), "TestContentionIsSampledOnlyDuringRequests") {
 		t.Errorf("no wait for a channel was sampled:\n%s", result.Body)
 	}
 }
 
-// TestProfilesOfContentionAreTakenWhileTheyAreAsked asks a node for a second of each.
-func TestProfilesOfContentionAreTakenWhileTheyAreAsked(t *testing.T) {
+func TestContentionProfilesEnableSampling(t *testing.T) {
 	handler := profiles()
 	for _, name := range []string{"block", "mutex"} {
 		served := make(chan int)
@@ -57,10 +55,10 @@ func TestProfilesOfContentionAreTakenWhileTheyAreAsked(t *testing.T) {
 			select {
 			case code = <-served:
 				if code != http.StatusOK || !sampled {
-					t.Errorf("%s: answered with %d, sampled: %v", name, code, sampled)
+					t.Errorf("%s: status %d, sampled %v, want 200 and true", name, code, sampled)
 				}
 			default:
-				sampled = sampled || mutexes() > 0
+				sampled = sampled || mutexFraction() > 0
 				runtime.Gosched()
 			}
 		}

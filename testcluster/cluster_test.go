@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
 	"github.com/leasenode/leasenode/holder"
@@ -20,9 +21,8 @@ func TestLeaseSurvivesRestarts(t *testing.T) {
 	defer cancel()
 	cluster := testcluster.New(t, 3)
 	c := cluster.Client()
-	if _, err := c.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "a", TTL: time.Hour}); err != nil {
-		t.Fatal(err)
-	}
+	_, err := c.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "a", TTL: time.Hour})
+	require.NoError(t, err)
 	first := cluster.Leader()
 	cluster.Crash(first)
 	second := cluster.Leader()
@@ -36,21 +36,17 @@ func TestLeaseSurvivesRestarts(t *testing.T) {
 	}
 }
 
-func TestPartitionCutsOffOneClient(t *testing.T) {
+func TestPartitionAffectsOneClient(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	cluster := testcluster.New(t, 1)
 	await := func(c *client.Client, owner string) *holder.Lease {
 		h, err := holder.New(c, holder.Config{Owner: owner, TTL: 2 * time.Second})
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		t.Cleanup(h.Close)
 		l, err := h.Await(ctx, "k")
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		return l
 	}
 	a, b := cluster.Client(), cluster.Client()
@@ -70,9 +66,7 @@ func TestClustersAreIndependent(t *testing.T) {
 	t.Parallel()
 	for _, owner := range []string{"a", "b"} {
 		c, err := client.Dial(testcluster.New(t, 1).Endpoints())
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		t.Cleanup(func() { _ = c.Close() })
 		if _, err := c.Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: owner, TTL: time.Hour}); err != nil {
 			t.Error(err)

@@ -15,7 +15,7 @@ import (
 // A start reads the whole log, and has no more of it in memory than it has to apply.
 func TestAStartDoesNotHoldItsLogInMemory(t *testing.T) {
 	if testing.Short() {
-		t.Skip("it writes 100 MiB; TestTheLogIsBoundedInBytes has the bounds")
+		t.Skip("it writes 100 MiB; TestLogSizeIsLimited has the bounds")
 	}
 	for _, store := range []string{"bolt", "wal"} {
 		t.Run(store, func(t *testing.T) {

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -23,10 +24,10 @@ import (
 	"github.com/leasenode/leasenode/node/backup"
 )
 
-// Every node saves a backup with all that was acknowledged before, and a new cluster is restored
-// from it, though its leader changes meanwhile.
+// A backup from any node has all acknowledged writes. The restore survives a leader change and an
+// interruption.
 func TestBackupAndRestore(t *testing.T) {
-	// Not parallel: its writes take all the CPU they get, and other clusters would lose their leaders.
+	// Not parallel: the load would starve other clusters into elections.
 	old := startCluster(t, 3)
 	writer := old.dial()
 	const keys = 240
@@ -37,12 +38,12 @@ func TestBackupAndRestore(t *testing.T) {
 			t.Fatal(err)
 		}
 		path = filepath.Join(t.TempDir(), "backup")
-		s, err := backup.Save(path, func(w io.Writer) error { return old.only(i).Backup(old.within(time.Minute), w) })
+		s, err := backup.Save(path, func(w io.Writer) error { return old.dialOnly(i).Backup(old.within(time.Minute), w) })
 		if err != nil || s.Keys != uint64(i+1) || s.Node != old.Peers[i].ID {
-			t.Fatalf("from %s: %+v, %v", old.Peers[i].ID, s, err)
+			t.Fatalf("Save() from %s = %+v, %v, want all keys from that node", old.Peers[i].ID, s, err)
 		}
 	}
-	// With more bytes than one step has.
+	// Write more than fits in one restore step.
 	var writers sync.WaitGroup
 	for first := range 30 {
 		writers.Go(func() {
@@ -55,18 +56,17 @@ func TestBackupAndRestore(t *testing.T) {
 		})
 	}
 	writers.Wait()
-	if _, err := backup.Save(path, func(w io.Writer) error { return writer.Backup(old.within(time.Minute), w) }); err != nil {
-		t.Fatal(err)
-	}
+	_, err := backup.Save(path, func(w io.Writer) error { return writer.Backup(old.within(time.Minute), w) })
+	require.NoError(t, err)
 
 	c := startCluster(t, 3)
 	holdOff, now := time.Duration(0), time.Now()
 	restore, err := backup.Prepare(path, backup.Options{HoldOff: &holdOff, Now: now})
 	if err != nil || restore.Keys != keys+3 {
-		t.Fatalf("%+v, %v", restore, err)
+		t.Fatalf("Prepare() = %+v, %v, want all keys", restore, err)
 	}
 	steps := 0
-	broken := errors.New("broken off")
+	broken := errors.New("interrupted")
 	via := interrupted{c.dial(), func() error {
 		switch steps++; steps {
 		case 2:
@@ -79,17 +79,17 @@ func TestBackupAndRestore(t *testing.T) {
 		return nil
 	}}
 	if _, err := restore.Run(c.within(time.Minute), via, func(lease.RestoreProgress) {}); !errors.Is(err, broken) {
-		t.Fatalf("broken off: %v", err)
+		t.Fatalf("Run() = %v, want the interruption", err)
 	}
 	if _, err := c.dial().Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "new", Owner: "o", TTL: time.Second}); lease.CodeOf(err) != lease.CodeRestoring {
-		t.Errorf("granted meanwhile: %v", err)
+		t.Errorf("Acquire() during the restore = %v, want RESTORING", err)
 	}
 	if err := c.dial().Backup(c.within(time.Minute), io.Discard); lease.CodeOf(err) != lease.CodeRestoring {
-		t.Errorf("a backup without the missing keys: %v", err)
+		t.Errorf("Backup() during the restore = %v, want RESTORING", err)
 	}
 	progress, err := restore.Run(c.within(time.Minute), c.dial(), func(lease.RestoreProgress) {})
 	if err != nil || !progress.Finished || progress.Keys != keys+3 {
-		t.Fatalf("%+v, %v", progress, err)
+		t.Fatalf("Run() = %+v, %v, want all keys restored", progress, err)
 	}
 	for _, key := range []string{"key-0239", "new"} {
 		result, err := c.dial().Acquire(c.within(time.Minute), lease.AcquireRequest{Key: key, Owner: "o", TTL: time.Second})
@@ -99,7 +99,7 @@ func TestBackupAndRestore(t *testing.T) {
 	}
 }
 
-// interrupted is a cluster that calls before ahead of each step.
+// interrupted is a client that runs a hook before each restore step.
 type interrupted struct {
 	*client.Client
 	before func() error
@@ -112,15 +112,15 @@ func (i interrupted) Restore(ctx context.Context, step []byte) (lease.RestorePro
 	return i.Client.Restore(ctx, step)
 }
 
-// A client that stops reading a backup costs its node a file, until the client ends. Meanwhile that
-// node makes no other backup, and the next node does.
-func TestOneBackupAtATime(t *testing.T) {
-	// Not parallel: its writes take all the CPU they get, and other clusters would lose their leaders.
+// While a client is not reading its backup, that node rejects further backups, and another node serves
+// them.
+func TestBackupsAreLimitedToOnePerNode(t *testing.T) {
+	// Not parallel: the load would starve other clusters into elections.
 	c := startCluster(t, 3)
 	client := c.dial()
 	var writers sync.WaitGroup
-	for i := range 300 { // more than a connection takes without a reader
-		writers.Go(func() { // at once, so that they share entries
+	for i := range 300 { // more than the connection can buffer
+		writers.Go(func() { // concurrently, so that they share log entries
 			random := make([]byte, 2925)
 			_, _ = rand.Read(random) // never fails
 			attributes := map[string]string{"a": base64.StdEncoding.EncodeToString(random)}
@@ -132,62 +132,55 @@ func TestOneBackupAtATime(t *testing.T) {
 	writers.Wait()
 	reader, writer := io.Pipe()
 	first := make(chan error, 1)
-	go func() { first <- c.only(0).Backup(c.within(time.Minute), writer) }()
-	if _, err := reader.Read(make([]byte, 1)); err != nil { // now it waits for this reader
+	go func() { first <- c.dialOnly(0).Backup(c.within(time.Minute), writer) }()
+	if _, err := reader.Read(make([]byte, 1)); err != nil { // the backup now blocks on this reader
 		t.Fatal(err)
 	}
 	second, err := leasepb.NewClusterServiceClient(c.raw(0)).Backup(c.within(time.Minute), &leasepb.BackupRequest{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	if _, err := second.Recv(); status.Code(err) != codes.ResourceExhausted {
-		t.Errorf("a second backup of the node: %v", err)
+		t.Errorf("second Backup() = %v, want ResourceExhausted", err)
 	}
 	if err := client.Backup(c.within(time.Minute), io.Discard); err != nil {
 		t.Errorf("a backup of any node: %v", err)
 	}
 	_ = reader.CloseWithError(io.ErrClosedPipe)
 	if err := <-first; !errors.Is(err, io.ErrClosedPipe) {
-		t.Errorf("the first: %v", err)
+		t.Errorf("first Backup() = %v, want the writer's error", err)
 	}
-	c.eventually("the file is gone", func(context.Context) bool {
+	c.eventually("the temporary file is deleted", func(context.Context) bool {
 		_, err := os.Stat(filepath.Join(c.Config(0).DataDir, "backup.tmp"))
 		return errors.Is(err, os.ErrNotExist)
 	})
 }
 
-// What operators do goes through any node, and is seen by those who watch.
+// Evictions and retirements work through a follower, and appear in watches and the history.
 func TestEvictAndRetire(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
-	follower := c.follow()
-	begin := c.here(follower)
+	follower := c.dialFollower()
+	begin := c.currentPosition(follower)
 	result, err := follower.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	evicted, err := follower.Evict(c.within(time.Minute), lease.EvictRequest{Key: "k", Epoch: 1, Mode: lease.EvictAtEnd, By: "ops"})
 	if err != nil || !evicted.Record.Evicted || evicted.Record.LeaseUntil != result.Record.LeaseUntil {
-		t.Fatalf("%+v, %v", evicted, err)
+		t.Fatalf("Evict() = %+v, %v, want an evicted lease with the same expiry", evicted, err)
 	}
 	if lost, ok := errors.AsType[*lease.LostError](renewOnce(c, follower)); !ok || !lost.Record.Evicted {
-		t.Errorf("renewed: %v", lost)
+		t.Errorf("Renew() = %v, want an evicted lease", lost)
 	}
 	if outcomes, err := follower.Retire(c.within(time.Minute), lease.RetireRequest{Keys: []string{"k"}, Mode: lease.RetireFree}); err != nil || lease.CodeOf(outcomes[0].Err) != lease.CodeHeld {
-		t.Errorf("retired while held: %v, %v", outcomes, err)
+		t.Errorf("Retire() of a held key = %v, %v, want LEASE_HELD", outcomes, err)
 	}
-	if _, err := follower.Evict(c.within(time.Minute), lease.EvictRequest{Key: "k", Epoch: 1, Mode: lease.EvictNow}); err != nil {
-		t.Fatal(err)
-	}
+	_, err = follower.Evict(c.within(time.Minute), lease.EvictRequest{Key: "k", Epoch: 1, Mode: lease.EvictNow})
+	require.NoError(t, err)
 	outcomes, err := follower.Retire(c.within(time.Minute), lease.RetireRequest{Keys: []string{"k", "", "never"}, Mode: lease.RetireFree, By: "ops"})
 	if err != nil || outcomes[0].Err != nil || !outcomes[0].Result.Changed || lease.CodeOf(outcomes[1].Err) != lease.CodeInvalid || outcomes[2].Err != nil || outcomes[2].Result.Changed {
-		t.Fatalf("%+v, %v", outcomes, err)
+		t.Fatalf("Retire() = %+v, %v, want changed, invalid, unchanged", outcomes, err)
 	}
 	var kinds []lease.EventKind
 	for update, err := range follower.Watch(c.within(time.Minute), lease.WatchRequest{Key: "k", After: begin}) {
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		for _, e := range update.Events {
 			kinds = append(kinds, e.Kind)
 			if wantBy := map[int]string{2: "ops", 4: "ops"}[len(kinds)]; e.By != wantBy {
@@ -199,11 +192,11 @@ func TestEvictAndRetire(t *testing.T) {
 		}
 	}
 	if fmt.Sprint(kinds) != "[acquired evicted evicted retired]" {
-		t.Errorf("seen: %v", kinds)
+		t.Errorf("events = %v, want acquired, evicted twice, retired", kinds)
 	}
 	page, err := follower.History(c.within(time.Minute), lease.HistoryRequest{})
 	if err != nil || len(page.Entries) != 1 || page.Entries[0].Op != lease.OpRetire || page.Entries[0].By != "ops" {
-		t.Errorf("history: %+v, %v", page, err)
+		t.Errorf("History() = %+v, %v, want only the retirement", page, err)
 	}
 }
 

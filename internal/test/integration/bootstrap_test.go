@@ -1,19 +1,14 @@
 package integration_test
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
-	"net/http/httptest"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
-	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/promhttp"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
@@ -21,59 +16,7 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
-// logBook is a log that a test reads while it is written.
-type logBook struct {
-	mu   sync.Mutex
-	text bytes.Buffer
-}
-
-func (l *logBook) Write(p []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.text.Write(p)
-}
-
-func (l *logBook) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.text.String()
-}
-
-// observed is what the nodes of a cluster say of themselves.
-type observed struct {
-	mu         sync.Mutex
-	logs       map[string]*logBook
-	registries map[string]*prometheus.Registry
-}
-
-// observe has c's nodes log to books and count in registries of the test's, and gives
-// them maxKeys by their order.
-func observe(c *cluster, maxKeys map[string]uint64) *observed {
-	o := &observed{logs: map[string]*logBook{}, registries: map[string]*prometheus.Registry{}}
-	for _, p := range c.Peers {
-		o.logs[p.ID] = &logBook{}
-	}
-	c.change = func(cfg *node.Config, deps *node.Deps) {
-		deps.Logger = hclog.New(&hclog.LoggerOptions{Output: o.logs[cfg.ID]})
-		cfg.MaxKeys = maxKeys[cfg.ID]
-		o.mu.Lock()
-		defer o.mu.Unlock()
-		o.registries[cfg.ID] = deps.Registry
-	}
-	return o
-}
-
-// metrics returns what Prometheus would be told by node id.
-func (o *observed) metrics(id string) string {
-	o.mu.Lock()
-	registry := o.registries[id]
-	o.mu.Unlock()
-	result := httptest.NewRecorder()
-	promhttp.HandlerFor(registry, promhttp.HandlerOpts{}).ServeHTTP(result, httptest.NewRequest("GET", "/metrics", nil))
-	return result.Body.String()
-}
-
-func TestNodesWithOtherMaxKeysFoundNoCluster(t *testing.T) {
+func TestBootstrapRejectsMaxKeysMismatch(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	maxKeys := map[string]uint64{"n1": 5, "n2": 10, "n3": 20}
@@ -91,7 +34,7 @@ func TestNodesWithOtherMaxKeysFoundNoCluster(t *testing.T) {
 	}
 	for i, want := range []string{"--max-keys is 5 at n1 and 10 at n2|--max-keys is 5 at n1 and 20 at n3", "--max-keys is 10 at n2 and 20 at n3|--max-keys is 10 at n2 and 5 at n1", "--max-keys is 20 at n3 and 10 at n2|--max-keys is 20 at n3 and 5 at n1"} {
 		client := c.dial(i)
-		c.eventually("status of "+c.Peers[i].ID+" says in what the nodes differ", func(ctx context.Context) bool {
+		c.eventually("status of "+c.Peers[i].ID+" reports the mismatches", func(ctx context.Context) bool {
 			status, err := client.Status(ctx)
 			return err == nil && strings.Join(status.Mismatches, "|") == want && status.ClusterID == "" && status.MaxKeys == 0
 		})
@@ -101,14 +44,14 @@ func TestNodesWithOtherMaxKeysFoundNoCluster(t *testing.T) {
 			}
 		}
 	}
-	c.eventually("a call is refused with the difference", func(ctx context.Context) bool {
+	c.eventually("a request is rejected with the mismatch", func(ctx context.Context) bool {
 		_, err := c.dial(0).Get(ctx, lease.GetRequest{Key: "k"})
 		if err == nil {
-			t.Fatal("a call is served")
+			t.Fatal("Get() succeeded before the bootstrap")
 		}
 		return strings.Contains(err.Error(), "--max-keys is 5 at n1")
 	})
-	// Two are started again with what the third has, and the cluster is founded.
+	// The bootstrap succeeds once n1 and n2 restart with n3's value.
 	for _, i := range []int{0, 1} {
 		starting[i]()
 		if err := <-ended[i]; !errors.Is(err, context.Canceled) || !strings.Contains(err.Error(), "--max-keys is ") {
@@ -119,17 +62,14 @@ func TestNodesWithOtherMaxKeysFoundNoCluster(t *testing.T) {
 	start(0)
 	start(1)
 	for i := range c.Peers {
-		if err := <-ended[i]; err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, <-ended[i])
 	}
 	c.leader()
 	o.expectMaxKeys(c, 20)
 }
 
-// expectMaxKeys holds that each node knows that there may be so many keys, and that there
-// is one less in the first place.
-func (o *observed) expectMaxKeys(c *cluster, want uint64) {
+// expectMaxKeys checks the key limit in each node's status, metrics and log.
+func (o *telemetry) expectMaxKeys(c *cluster, want uint64) {
 	c.t.Helper()
 	for i, p := range c.Peers {
 		client := c.dial(i)
@@ -138,17 +78,16 @@ func (o *observed) expectMaxKeys(c *cluster, want uint64) {
 			return err == nil && status.MaxKeys == want && len(status.Mismatches) == 0
 		})
 		if line := fmt.Sprintf("leasenode_max_keys %d\n", want); !strings.Contains(o.metrics(p.ID), line) {
-			c.t.Errorf("%s does not count %q", p.ID, line)
+			c.t.Errorf("the metrics of %s lack %q", p.ID, line)
 		}
 		if log := o.logs[p.ID].String(); !strings.Contains(log, fmt.Sprintf("max_keys=%d\n", want)) {
-			c.t.Errorf("%s does not log it:\n%s", p.ID, log)
+			c.t.Errorf("%s did not log max_keys:\n%s", p.ID, log)
 		}
 	}
 }
 
-// After the founding the flag has no effect, whoever leads, and each node that was given
-// another value says so.
-func TestMaxKeysIsThatOfTheBootstrap(t *testing.T) {
+// After the bootstrap, a node ignores a different --max-keys and logs a warning.
+func TestMaxKeysFlagIsIgnoredAfterBootstrap(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	maxKeys := map[string]uint64{"n1": 2, "n2": 2, "n3": 2}
@@ -164,56 +103,53 @@ func TestMaxKeysIsThatOfTheBootstrap(t *testing.T) {
 	o.expectMaxKeys(c, 2)
 	_, err := c.dial().Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "c", Owner: "o", TTL: time.Hour})
 	if exhausted, ok := errors.AsType[*lease.ExhaustedError](err); !ok || exhausted.Limit != 2 {
-		t.Errorf("a third key: %v", err)
+		t.Errorf("Acquire() of a third key = %v, want the limit of 2", err)
 	}
 	client := c.dial()
-	c.eventually("both keys are counted, also by a node that is behind", func(ctx context.Context) bool {
+	c.eventually("the status reports both keys", func(ctx context.Context) bool {
 		status, err := client.Status(ctx)
 		return err == nil && status.Keys == 2
 	})
 	for i, p := range c.Peers {
 		if log, want := o.logs[p.ID].String(), fmt.Sprintf("flag=--max-keys value=%d initial_value=2", 100+i); strings.Count(log, want) != 1 {
-			t.Errorf("%s does not say %q once:\n%s", p.ID, want, log)
+			t.Errorf("%s did not log %q exactly once:\n%s", p.ID, want, log)
 		}
 	}
 }
 
-// Nobody has led when the nodes are started again with other flags: then the first leader
-// has what they agreed on.
-func TestMaxKeysIsThatOfTheBootstrapBeforeAnybodyLeads(t *testing.T) {
+// The nodes restart with different flags between the bootstrap and the first election.
+func TestMaxKeysSurvivesRestartBeforeFirstElection(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	o := observe(c, map[string]uint64{"n1": 100, "n2": 200, "n3": 300})
 	settings := fsm.DefaultSettings()
 	settings.MaxKeys = 2
-	c.found(settings)
+	c.writeMembership(settings)
 	c.startAll()
 	o.expectMaxKeys(c, 2)
 }
 
-// TestASmallDiskFoundsNoCluster holds that a node whose disk has no space for a log says so before it
-// founds a cluster, and founds it when there is space.
-func TestASmallDiskFoundsNoCluster(t *testing.T) {
+func TestBootstrapRequiresFreeDiskSpace(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
 	o := observe(c, nil)
 	free := uint64(70 << 20)
-	inner := c.change
-	c.change = func(cfg *node.Config, deps *node.Deps) {
+	inner := c.configure
+	c.configure = func(cfg *node.Config, deps *node.Deps) {
 		inner(cfg, deps)
 		deps.FreeSpace = func(string) (uint64, error) { return free, nil }
 	}
 	_, err := c.Open(c.within(time.Minute), 0)
 	small, ok := errors.AsType[*storage.SmallDiskError](err)
 	if !ok || small.Needed != 80<<20 || !strings.Contains(err.Error(), "a new node needs 80 MiB of free disk space, but ") {
-		t.Fatalf("got %v", err)
+		t.Fatalf("Open() = %v, want a SmallDiskError for 80 MiB", err)
 	}
 	if logged := o.logs["n1"].String(); strings.Contains(logged, "initialized") {
-		t.Errorf("it says %s", logged)
+		t.Errorf("initialized despite the small disk:\n%s", logged)
 	}
 	free = 80 << 20
 	c.Start(0)
 	if logged := o.logs["n1"].String(); !strings.Contains(logged, "the cluster is initialized") {
-		t.Errorf("it says %s", logged)
+		t.Errorf("initialization was not logged:\n%s", logged)
 	}
 }

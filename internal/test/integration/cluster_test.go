@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
 	"github.com/leasenode/leasenode/holder/client"
@@ -18,18 +19,17 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// cluster is a cluster of real nodes in this process: real sockets, real bbolt, real
-// gRPC.
+// cluster runs nodes in this process, with real sockets, bbolt and gRPC.
 type cluster struct {
 	*nodetest.Cluster
 	t     testing.TB
 	clock lease.Clock
-	// options are those of the clients.
+	// options configure the clients that dial returns.
 	options []client.Option
-	// now is where the test clock is; nil without one.
+	// now is the reading of the test clock, or nil without one.
 	now *lease.Instant
-	// change, if set, alters what a node is opened with.
-	change func(cfg *node.Config, deps *node.Deps)
+	// configure, if set, runs before each start of a node.
+	configure func(cfg *node.Config, deps *node.Deps)
 }
 
 // newCluster returns a cluster of n nodes, n1 and so on, none of them started.
@@ -38,8 +38,8 @@ func newCluster(t testing.TB, n int) *cluster {
 	c := &cluster{t: t, clock: lease.NewSystemClock()}
 	c.Cluster = nodetest.New(t, n, func(_ int, cfg *node.Config, deps *node.Deps) {
 		deps.Clock, deps.TestClock = c.clock, c.now != nil
-		if c.change != nil {
-			c.change(cfg, deps)
+		if c.configure != nil {
+			c.configure(cfg, deps)
 		}
 	})
 	return c
@@ -53,7 +53,8 @@ func startCluster(t testing.TB, n int) *cluster {
 	return c
 }
 
-// startAll starts all nodes, and waits until each founder serves: calls on the wire are not repeated.
+// startAll starts all nodes and waits until each initial member serves, because raw gRPC calls are not
+// retried.
 func (c *cluster) startAll() {
 	c.t.Helper()
 	c.StartNodes()
@@ -67,8 +68,8 @@ func (c *cluster) startAll() {
 	}
 }
 
-// stopClock has the nodes, none of which has started, keep time that only advance moves.
-func (c *cluster) stopClock() { c.now = new(lease.Instant) }
+// pauseClock gives the nodes a test clock that only advance moves. Call it before they start.
+func (c *cluster) pauseClock() { c.now = new(lease.Instant) }
 
 // advance moves the cluster clock by exactly d.
 func (c *cluster) advance(ctx context.Context, d time.Duration) error {
@@ -81,28 +82,28 @@ func (c *cluster) advance(ctx context.Context, d time.Duration) error {
 	}
 	*c.now = c.now.Add(d)
 	failed := make([]error, len(c.Peers))
-	var asked sync.WaitGroup
+	var wg sync.WaitGroup
 	for i := range c.Peers {
 		if n := c.Node(i); n != nil {
-			asked.Go(func() { failed[i] = n.AdvanceClock(ctx, *c.now) })
+			wg.Go(func() { failed[i] = n.AdvanceClock(ctx, *c.now) })
 		}
 	}
-	asked.Wait()
+	wg.Wait()
 	return errors.Join(failed...)
 }
 
-// dial returns a client of the given nodes; of all if none are given.
+// dial returns a client for the given nodes, or for all if none are given.
 func (c *cluster) dial(nodes ...int) *client.Client {
 	c.t.Helper()
 	return c.Client(nodes, c.options...)
 }
 
-// leader waits until the cluster answers, and returns the number of its leader.
+// leader waits until the cluster serves requests, and returns the leader's number.
 func (c *cluster) leader() int {
 	c.t.Helper()
 	client := c.dial()
 	var leader int
-	c.eventually("a leader that answers", func(ctx context.Context) bool {
+	c.eventually("the leader responds", func(ctx context.Context) bool {
 		if _, err := client.Get(ctx, lease.GetRequest{Key: "probe"}); err != nil {
 			return false
 		}
@@ -127,13 +128,47 @@ func (c *cluster) within(d time.Duration) context.Context {
 	return ctx
 }
 
-// eventually polls until holds does, for a minute at most.
+// eventually polls for up to a minute until holds returns true.
 func (c *cluster) eventually(what string, holds func(ctx context.Context) bool) {
 	c.t.Helper()
 	ctx := c.within(time.Minute)
 	polltest.Eventually(c.t, time.Minute, what, func() bool {
-		try, cancel := context.WithTimeout(ctx, 5*time.Second)
+		attempt, cancel := context.WithTimeout(ctx, 5*time.Second)
 		defer cancel()
-		return ctx.Err() == nil && holds(try)
+		return ctx.Err() == nil && holds(attempt)
 	})
+}
+
+func (c *cluster) acquire(key string) {
+	c.t.Helper()
+	_, err := c.dial().Acquire(c.within(time.Minute), lease.AcquireRequest{Key: key, Owner: "owner", TTL: time.Hour})
+	require.NoError(c.t, err)
+}
+
+// awaitFailure waits until node i fails, and returns the cause.
+func (c *cluster) awaitFailure(i int) error {
+	c.t.Helper()
+	n := c.Node(i)
+	select {
+	case <-n.Done():
+		return n.Err()
+	case <-time.After(time.Minute):
+		c.t.Fatalf("%s is still running", c.Peers[i].ID)
+		return nil
+	}
+}
+
+// dialFollower returns a client that is pinned to a follower.
+func (c *cluster) dialFollower() *client.Client {
+	c.t.Helper()
+	return c.dialOnly((c.leader() + 1) % len(c.Peers))
+}
+
+// dialOnly returns a client that is pinned to node i and ignores leader hints.
+func (c *cluster) dialOnly(i int) *client.Client {
+	c.t.Helper()
+	client, err := nodetest.Dial([]string{c.APIs[i]}, client.WithFixedEndpoints())
+	require.NoError(c.t, err)
+	c.t.Cleanup(func() { _ = client.Close() })
+	return client
 }

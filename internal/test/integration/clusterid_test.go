@@ -14,6 +14,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
@@ -24,7 +26,7 @@ import (
 	"github.com/leasenode/leasenode/node/backup"
 )
 
-// site is a fixed address at which single-node clusters come and go.
+// site is a fixed address that hosts successive single-node clusters.
 type site struct {
 	*nodetest.Cluster
 	t   *testing.T
@@ -40,16 +42,9 @@ func startSite(t *testing.T) *site {
 	return s
 }
 
-func (s *site) must(err error) {
-	s.t.Helper()
-	if err != nil {
-		s.t.Fatal(err)
-	}
-}
-
 func (s *site) id() string {
 	status, err := s.Client(nil).Status(s.ctx)
-	s.must(err)
+	require.NoError(s.t, err)
 	return status.ClusterID
 }
 
@@ -57,42 +52,42 @@ func (s *site) id() string {
 func (s *site) snapshot() string {
 	s.Stop(0)
 	dir := s.t.TempDir()
-	s.must(os.CopyFS(dir, os.DirFS(s.Config(0).DataDir)))
+	require.NoError(s.t, os.CopyFS(dir, os.DirFS(s.Config(0).DataDir)))
 	s.Start(0)
 	return dir
 }
 
 func (s *site) revert(snapshot string) {
 	s.Stop(0)
-	s.must(os.RemoveAll(s.Config(0).DataDir))
-	s.must(os.CopyFS(s.Config(0).DataDir, os.DirFS(snapshot)))
+	require.NoError(s.t, os.RemoveAll(s.Config(0).DataDir))
+	require.NoError(s.t, os.CopyFS(s.Config(0).DataDir, os.DirFS(snapshot)))
 	s.Start(0)
 }
 
 func (s *site) backup() (path string) {
 	path = filepath.Join(s.t.TempDir(), "backup")
 	_, err := backup.Save(path, func(w io.Writer) error { return s.Client(nil).Backup(s.ctx, w) })
-	s.must(err)
+	require.NoError(s.t, err)
 	return path
 }
 
 func (s *site) restore(path string) {
 	r, err := backup.Prepare(path, backup.Options{Now: time.Now(), Jump: 1000, HoldOff: new(time.Duration)})
-	s.must(err)
+	require.NoError(s.t, err)
 	_, err = r.Run(s.ctx, s.Client(nil), func(lease.RestoreProgress) {})
-	s.must(err)
+	require.NoError(s.t, err)
 }
 
 // replace saves a backup, starts a new cluster, and returns a function that restores the backup.
 func (s *site) replace() (restore func()) {
 	path := s.backup()
 	s.Stop(0)
-	s.must(os.RemoveAll(s.Config(0).DataDir))
+	require.NoError(s.t, os.RemoveAll(s.Config(0).DataDir))
 	var starting sync.WaitGroup
 	starting.Go(func() { s.Start(0) })
 	_, err := s.Client(nil).Init(s.ctx, lease.InitRequest{})
 	starting.Wait()
-	s.must(err)
+	require.NoError(s.t, err)
 	return func() { s.restore(path) }
 }
 
@@ -109,9 +104,9 @@ func (s *site) get(c *client.Client) error {
 // holder returns a holder, and a function that waits until it has logged text.
 func (s *site) holder(c *client.Client) (_ *holder.Holder, awaitLog func(text string)) {
 	log, err := os.Create(filepath.Join(s.t.TempDir(), "log"))
-	s.must(err)
+	require.NoError(s.t, err)
 	h, err := holder.New(c, holder.Config{Owner: "h", TTL: time.Hour, Logger: slog.New(slog.NewTextHandler(log, nil))})
-	s.must(err)
+	require.NoError(s.t, err)
 	s.t.Cleanup(func() { h.Close(); _ = log.Close() })
 	return h, func(text string) {
 		polltest.Eventually(s.t, time.Minute, "a log line with "+text, func() bool { return strings.Contains(string(read(s.t, log.Name())), text) })
@@ -131,10 +126,10 @@ func (s *site) run(h *holder.Holder, key string) (awaitRestored func()) {
 		})
 	})
 	s.t.Cleanup(running.Wait)
-	return func() { running.Wait(); s.must(err) }
+	return func() { running.Wait(); require.NoError(s.t, err) }
 }
 
-func TestAnotherClusterRejectsEveryTransport(t *testing.T) {
+func TestClusterIDMismatchIsRejectedOnEveryTransport(t *testing.T) {
 	t.Parallel()
 	own, other := startSite(t), startSite(t)
 	want := lease.WrongClusterError{Expected: own.id(), Actual: other.id()}
@@ -152,10 +147,10 @@ func TestAnotherClusterRejectsEveryTransport(t *testing.T) {
 	}
 
 	mixed, err := nodetest.Dial([]string{other.APIs[0], own.APIs[0]}, client.WithClusterID(want.Expected))
-	own.must(err)
+	require.NoError(t, err)
 	defer mixed.Close()
-	own.must(own.acquire(mixed, "k"))
-	other.must(other.acquire(other.Client(nil), "k")) // still free there
+	require.NoError(t, own.acquire(mixed, "k"))
+	require.NoError(t, other.acquire(other.Client(nil), "k")) // still free there
 
 	for _, test := range []struct {
 		path, id string
@@ -171,11 +166,11 @@ func TestAnotherClusterRejectsEveryTransport(t *testing.T) {
 		{"watch", want.Expected, 412, false},
 	} {
 		req, err := http.NewRequestWithContext(own.ctx, http.MethodGet, "http://"+other.APIs[0]+"/v1/"+test.path, nil)
-		own.must(err)
+		require.NoError(t, err)
 		req.Close = true
 		req.Header.Set(wire.ClusterHeader, test.id)
 		resp, err := http.DefaultClient.Do(req)
-		own.must(err)
+		require.NoError(t, err)
 		_ = resp.Body.Close()
 		if resp.StatusCode != test.status || resp.Header.Get(wire.ClusterHeader) != want.Actual || (resp.Header.Get(wire.IndexHeader) != "") != test.index {
 			t.Errorf("%+v: got %s with %v", test, resp.Status, resp.Header)
@@ -187,12 +182,12 @@ func TestClientsFollowRestoresForwardOnly(t *testing.T) {
 	t.Parallel()
 	s := startSite(t)
 	c, first := s.Client(nil), s.id()
-	s.must(s.acquire(c, "k"))
+	require.NoError(t, s.acquire(c, "k"))
 	original := s.snapshot()
 	observed, stop := iter.Pull2(s.Client(nil).Observe(s.ctx, "k"))
 	defer stop()
 	_, err, _ := observed()
-	s.must(err)
+	require.NoError(t, err)
 	h, awaitLog := s.holder(c)
 	awaitRestored := s.run(h, "k")
 
@@ -205,7 +200,7 @@ func TestClientsFollowRestoresForwardOnly(t *testing.T) {
 	}
 
 	s.replace()()
-	s.must(s.get(s.Client(nil, client.WithClusterID(first)))) // two restores behind
+	require.NoError(t, s.get(s.Client(nil, client.WithClusterID(first)))) // two restores behind
 
 	s.revert(original)
 	if err := s.get(c); lease.CodeOf(err) != lease.CodeWrongCluster {
@@ -219,12 +214,12 @@ func TestHolderFencesAllLeasesAfterARollback(t *testing.T) {
 	c := s.Client(nil)
 	h, awaitLog := s.holder(c)
 	kept, err := h.Acquire(s.ctx, "kept")
-	s.must(err)
+	require.NoError(t, err)
 	snapshot := s.snapshot()
 	forgotten, err := h.Acquire(s.ctx, "forgotten")
-	s.must(err)
+	require.NoError(t, err)
 	for range 100 { // more entries than the ticks after the restart
-		s.must(kept.Renew(s.ctx))
+		require.NoError(t, kept.Renew(s.ctx))
 	}
 
 	s.revert(snapshot)
@@ -240,7 +235,7 @@ func TestHolderFencesAllLeasesAfterARollback(t *testing.T) {
 	}
 	awaitLog("was rolled back")
 	awaitRestored := s.run(h, "k")
-	s.must(s.acquire(s.Client(nil), "unsent")) // the cluster still serves others
+	require.NoError(t, s.acquire(s.Client(nil), "unsent")) // the cluster still serves others
 	s.replace()()
 	awaitRestored()
 }
@@ -249,14 +244,14 @@ func TestRollbackOutlastsAnOutageAndEndsAtAnyEndpoint(t *testing.T) {
 	t.Parallel()
 	old, successor := startSite(t), startSite(t)
 	c, err := nodetest.Dial([]string{old.APIs[0], successor.APIs[0]}, client.WithClusterID(old.id()))
-	old.must(err)
+	require.NoError(t, err)
 	defer c.Close()
 	h, _ := old.holder(c)
 	held, err := h.Acquire(old.ctx, "k")
-	old.must(err)
+	require.NoError(t, err)
 	snapshot := old.snapshot()
 	for range 100 { // more entries than the ticks after the restart
-		old.must(held.Renew(old.ctx))
+		require.NoError(t, held.Renew(old.ctx))
 	}
 	old.revert(snapshot)
 	if err := old.get(c); lease.CodeOf(err) != lease.CodeRolledBack { // the holder does not see this call
@@ -272,7 +267,7 @@ func TestRollbackOutlastsAnOutageAndEndsAtAnyEndpoint(t *testing.T) {
 
 	old.Start(0)
 	_, err = c.Status(old.ctx) // reconnects
-	old.must(err)
+	require.NoError(t, err)
 	if err := old.get(c); lease.CodeOf(err) != lease.CodeRolledBack {
 		t.Fatalf("after the restart: got %v, want ROLLED_BACK", err)
 	}

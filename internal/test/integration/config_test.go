@@ -1,21 +1,23 @@
 package integration_test
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"os"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/consensus/peer"
-	"github.com/leasenode/leasenode/lease"
+	"github.com/hashicorp/go-hclog"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/consensus/peer"
+	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node"
 )
 
-// What others are told has to be an address that they can reach; what is listened at
-// need not.
 func TestWildcardAddressCannotBeAdvertised(t *testing.T) {
 	valid := func(change func(*node.Config)) error {
 		cfg := node.Config{ID: "n1", DataDir: "d", PeerAddr: "10.0.0.1:7101", APIAddr: "10.0.0.1:7201", Cluster: []node.Peer{{ID: "n1", Addr: "10.0.0.1:7101"}}}
@@ -36,60 +38,53 @@ func TestWildcardAddressCannotBeAdvertised(t *testing.T) {
 	}
 	err := valid(func(c *node.Config) { c.PeerListen, c.APIListen, c.MetricsAddr = "0.0.0.0:7101", "[::]:7201", ":1" })
 	if err != nil {
-		t.Errorf("to listen at: %v", err)
+		t.Errorf("wildcard listen addresses: %v", err)
 	}
 }
 
-func TestAnEvenNumberOfNodesFoundsNothing(t *testing.T) {
+func TestInitRejectsEvenMemberCount(t *testing.T) {
 	t.Parallel()
 	for _, n := range []int{2, 4} {
 		c := newCluster(t, n)
 		c.startEmpty(0)
 		_, err := c.dial(0).Init(c.within(time.Minute), lease.InitRequest{})
 		if err == nil || !strings.Contains(err.Error(), "cluster: lists") || !strings.Contains(err.Error(), "list 1, 3 or 5") {
-			t.Errorf("%d nodes: %v", n, err)
+			t.Errorf("Init() with %d nodes = %v, want a rejection", n, err)
 		}
 		identity, err := peer.ReadIdentity(c.Config(0).DataDir)
 		if err != nil || identity.Current().Exists() {
-			t.Errorf("%d nodes: %v, %v", n, identity, err)
+			t.Errorf("identity with %d nodes = %v, %v, want no membership", n, identity, err)
 		}
 	}
 }
 
-// A cluster of two that exists goes on.
-func TestAnEvenClusterThatWasBootstrappedStarts(t *testing.T) {
+func TestRestartAllowsEvenMemberCount(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 2)
-	c.found(fsm.DefaultSettings())
+	c.writeMembership(fsm.DefaultSettings())
 	c.startAll()
 }
 
-// found writes down that the cluster is founded, as nodes do that end directly after it,
-// before anybody leads.
-func (c *cluster) found(settings fsm.Settings) {
+// writeMembership leaves the data directories as if the nodes had exited between the bootstrap and the
+// first election.
+func (c *cluster) writeMembership(settings fsm.Settings) {
 	c.t.Helper()
 	t := c.t
 	ids := make([]*peer.Identity, len(c.Peers))
 	var table peer.Table
 	for i, p := range c.Peers {
-		if err := os.MkdirAll(c.Config(i).DataDir, 0o700); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.MkdirAll(c.Config(i).DataDir, 0o700))
 		identity, err := peer.OpenIdentity(c.Config(i).DataDir, p.ID)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		ids[i] = identity
 		table = append(table, peer.Member{ID: p.ID, Incarnation: identity.Incarnation, Addr: p.Addr})
 	}
 	for _, identity := range ids {
-		if err := identity.Join(peer.InitialMembership(table), settings); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, identity.Join(peer.InitialMembership(table), settings))
 	}
 }
 
-// One configuration has one message, with every fault, in the order of the fields.
+// The message is deterministic, and follows the order of the fields.
 func TestValidateReportsAllErrors(t *testing.T) {
 	cfg := node.Config{
 		ID: "N1", PeerAddr: "p", APIAddr: "a", PeerListen: "pl", APIListen: "al", MetricsAddr: "h",
@@ -98,7 +93,7 @@ func TestValidateReportsAllErrors(t *testing.T) {
 	}
 	first := cfg.Validate()
 	if first == nil {
-		t.Fatal("it was taken")
+		t.Fatal("Validate() accepted an invalid configuration")
 	}
 	rest := first.Error()
 	for _, fault := range []string{
@@ -109,7 +104,7 @@ func TestValidateReportsAllErrors(t *testing.T) {
 	} {
 		_, after, found := strings.Cut(rest, fault)
 		if !found {
-			t.Fatalf("%s is missing, or not in its place, in\n%v", fault, first)
+			t.Fatalf("%s is missing or out of order in\n%v", fault, first)
 		}
 		rest = after
 	}
@@ -120,7 +115,7 @@ func TestValidateReportsAllErrors(t *testing.T) {
 	}
 }
 
-func TestBoundsInMiBHaveALimit(t *testing.T) {
+func TestValidateLimitsSizeFlags(t *testing.T) {
 	for flag, set := range map[string]func(*node.Config, uint64){
 		"snapshot-mib": func(c *node.Config, mib uint64) { c.SnapshotMiB = mib },
 		"log-tail-mib": func(c *node.Config, mib uint64) { c.LogTailMiB = mib },
@@ -138,8 +133,65 @@ func TestBoundsInMiBHaveALimit(t *testing.T) {
 				got = err.Error()
 			}
 			if got != want {
-				t.Errorf("%s of %d: %q, not %q", flag, mib, got, want)
+				t.Errorf("Validate() with %s=%d = %q, want %q", flag, mib, got, want)
 			}
 		}
+	}
+}
+
+func TestKeyLimit(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3)
+	c.configure = func(cfg *node.Config, _ *node.Deps) { cfg.MaxKeys = 2 }
+	c.startAll()
+	c.acquire("a")
+	c.acquire("b")
+	_, err := c.dial().Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "c", Owner: "o", TTL: time.Hour})
+	var exhausted *lease.ExhaustedError
+	if !errors.As(err, &exhausted) || exhausted.Resource != "keys" || exhausted.Limit != 2 || !strings.Contains(err.Error(), "2") {
+		t.Errorf("Acquire() of a third key = %v, want the limit of 2 keys", err)
+	}
+}
+
+func TestOpenReportsAllConfigErrors(t *testing.T) {
+	_, err := node.Open(context.Background(), node.Config{ID: "N 1", PeerAddr: "nowhere", APIAddr: ":80", Cluster: []node.Peer{{ID: "n2", Addr: "a:0"}}}, node.SystemDeps(hclog.NewNullLogger()))
+	if err == nil {
+		t.Fatal("Open() accepted an invalid configuration")
+	}
+	_, err2 := node.Open(context.Background(), node.Config{
+		ID: "n1", DataDir: t.TempDir(), PeerAddr: "127.0.0.1:2", APIAddr: "127.0.0.1:3", Cluster: []node.Peer{{ID: "n1", Addr: "127.0.0.1:1"}},
+	}, node.SystemDeps(hclog.NewNullLogger()))
+	if err2 == nil || !strings.Contains(err2.Error(), "they must be equal") {
+		t.Errorf("Open() with a different listed address = %v, want a mismatch", err2)
+	}
+	for _, part := range []string{"id:", "data-dir:", "peer-addr:", "api-addr:", "1 to 65535"} {
+		if !strings.Contains(err.Error(), part) {
+			t.Errorf("%q is not in: %v", part, err)
+		}
+	}
+}
+
+func TestOpenRejectsLockedDataDirectory(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1)
+	other := newCluster(t, 1)
+	other.Dir = c.Dir
+	if n, err := other.Open(c.within(time.Minute), 0); err == nil {
+		_ = n.Close()
+		t.Error("a second node opened the directory")
+	}
+}
+
+func TestOpenReportsPortConflict(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1)
+	other := newCluster(t, 1)
+	taken := c.APIs[0]
+	other.configure = func(cfg *node.Config, _ *node.Deps) { cfg.APIAddr = taken }
+	if n, err := other.Open(c.within(time.Minute), 0); err == nil {
+		_ = n.Close()
+		t.Error("two nodes listen on one port")
+	} else if msg := err.Error(); !strings.Contains(msg, "api-addr") || !strings.Contains(msg, taken) {
+		t.Errorf("Open() = %v, want the flag and the address", err)
 	}
 }

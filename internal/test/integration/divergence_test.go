@@ -4,24 +4,35 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"os"
+	"path/filepath"
+	"regexp"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node"
+	"github.com/leasenode/leasenode/raftnet"
 )
 
-// monitorOften shortens the rounds of the nodes' checks. Call it before they start.
+// monitorOften shortens the monitor interval. Call it before the nodes start.
 func (c *cluster) monitorOften() {
-	inner := c.change
-	c.change = func(cfg *node.Config, deps *node.Deps) {
+	inner := c.configure
+	c.configure = func(cfg *node.Config, deps *node.Deps) {
 		inner(cfg, deps)
 		deps.MonitorInterval = 50 * time.Millisecond
 	}
 }
 
-func TestTieStopsGrantsButNoNodeUntilAThirdBreaksIt(t *testing.T) {
+func TestDigestTieBlocksGrantsUntilQuorumResolvesIt(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	o := observe(c, nil)
@@ -56,7 +67,7 @@ func TestTieStopsGrantsButNoNodeUntilAThirdBreaksIt(t *testing.T) {
 	})
 
 	c.Start(third)
-	if err := c.stopped(diverged); node.ExitCode(err) != node.ExitDiverged || !strings.Contains(err.Error(), "member replace "+c.Peers[diverged].ID) {
+	if err := c.awaitFailure(diverged); node.ExitCode(err) != node.ExitDiverged || !strings.Contains(err.Error(), "member replace "+c.Peers[diverged].ID) {
 		t.Errorf("the diverged node stopped with: %v", err)
 	}
 	c.Stop(diverged)
@@ -65,5 +76,185 @@ func TestTieStopsGrantsButNoNodeUntilAThirdBreaksIt(t *testing.T) {
 		if err := c.Node(i).Err(); err != nil {
 			t.Errorf("a correct node stopped: %v", err)
 		}
+	}
+}
+
+// tamperingTransport, once armed, alters one command on its way to a follower's log. It simulates a
+// bug, a bad disk or a newer leader.
+type tamperingTransport struct {
+	raftnet.Transport
+	out  chan raft.RPC
+	stop chan struct{}
+	once sync.Once
+	wg   sync.WaitGroup
+
+	mu      sync.Mutex
+	change  func(data []byte) []byte
+	changed chan struct{}
+}
+
+func newTampering(inner raftnet.Transport) *tamperingTransport {
+	t := &tamperingTransport{Transport: inner, out: make(chan raft.RPC), stop: make(chan struct{})}
+	t.wg.Go(func() {
+		for {
+			select {
+			case rpc := <-inner.Consumer():
+				t.alter(rpc)
+				select {
+				case t.out <- rpc:
+				case <-t.stop:
+					return
+				}
+			case <-t.stop:
+				return
+			}
+		}
+	})
+	return t
+}
+
+func (t *tamperingTransport) alter(rpc raft.RPC) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	request, ok := rpc.Command.(*raft.AppendEntriesRequest)
+	if !ok || t.change == nil {
+		return
+	}
+	for _, entry := range request.Entries {
+		if entry.Type != raft.LogCommand || t.change == nil {
+			continue
+		}
+		if data := t.change(entry.Data); !bytes.Equal(data, entry.Data) {
+			entry.Data, t.change = data, nil
+			close(t.changed)
+		}
+	}
+}
+
+// arm applies change to incoming commands until one differs, and then closes the returned channel. A
+// quorum may have committed that command long before.
+func (t *tamperingTransport) arm(change func([]byte) []byte) (changed <-chan struct{}) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.change, t.changed = change, make(chan struct{})
+	return t.changed
+}
+
+func (t *tamperingTransport) Consumer() <-chan raft.RPC { return t.out }
+
+func (t *tamperingTransport) Close() error {
+	t.once.Do(func() { close(t.stop) })
+	t.wg.Wait()
+	return t.Transport.Close()
+}
+
+// tamperedCluster returns a running cluster, the transport of one of its followers, and
+// that follower's number.
+func tamperedCluster(t *testing.T) (*cluster, *tamperingTransport, int) {
+	t.Helper()
+	return tamper(newCluster(t, 3))
+}
+
+func tamper(c *cluster) (*cluster, *tamperingTransport, int) {
+	c.t.Helper()
+	var mu sync.Mutex
+	transports := map[string]*tamperingTransport{}
+	inner := c.configure
+	c.configure = func(cfg *node.Config, deps *node.Deps) {
+		if inner != nil {
+			inner(cfg, deps)
+		}
+		deps.NewTransport = func(port *peer.Port, logger hclog.Logger) raftnet.Transport {
+			tampered := newTampering(peer.NewTransport(port, logger))
+			mu.Lock()
+			defer mu.Unlock()
+			transports[cfg.ID] = tampered
+			return tampered
+		}
+	}
+	c.startAll()
+	follower := (c.leader() + 1) % 3
+	mu.Lock()
+	defer mu.Unlock()
+	return c, transports[c.Peers[follower].ID], follower
+}
+
+// The node must not skip the entry, and the other nodes keep serving.
+func TestUnknownEntryStopsTheNode(t *testing.T) {
+	t.Parallel()
+	c, transport, follower := tamperedCluster(t)
+	transport.arm(func(data []byte) []byte {
+		newer := bytes.Clone(data)
+		newer[0] = 99
+		return newer
+	})
+	c.acquire("k")
+	var unknown *fsm.UnknownEntryError
+	if err := c.awaitFailure(follower); !errors.As(err, &unknown) {
+		t.Errorf("the node stopped with an unexpected error: %v", err)
+	}
+	c.acquire("after")
+}
+
+func TestDivergedNodeStopsItself(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3)
+	o := observe(c, nil)
+	_, transport, follower := tamper(c)
+	changed := transport.arm(func(data []byte) []byte { return bytes.Replace(data, []byte("owner"), []byte("thief"), 1) })
+	c.acquire("k")
+	select {
+	case <-changed:
+	case <-time.After(time.Minute):
+		t.Fatal("the follower did not receive the entry")
+	}
+	var diverged *node.DivergedError
+	if err := c.awaitFailure(follower); !errors.As(err, &diverged) || diverged.Own != c.Peers[follower].ID {
+		t.Errorf("the node stopped with an unexpected error: %v", err)
+	}
+	c.acquire("after")
+	mismatches := 0.0
+	for i := range c.Peers {
+		if i == follower {
+			continue
+		}
+		mismatches += o.count(t, c.Peers[i].ID, "leasenode_digest_mismatches_total", c.Peers[follower].ID)
+		result, err := c.dial(i).Get(c.within(time.Minute), lease.GetRequest{Key: "k"})
+		if err != nil || result.Record.Owner != "owner" {
+			t.Errorf("%s: %v, %v", c.Peers[i].ID, result, err)
+		}
+	}
+	if mismatches == 0 {
+		t.Error("no remaining node counted the digest mismatch")
+	}
+}
+
+// Comparing digests between nodes cannot find this: the running digest is still correct.
+func TestCorruptStateFileStopsNodeUntilRestart(t *testing.T) {
+	t.Parallel()
+	const owner = "the-rightful-owner"
+	c := newCluster(t, 1)
+	c.configure = func(_ *node.Config, deps *node.Deps) { deps.Tuning.MaintenanceInterval = 10 * time.Millisecond }
+	c.startAll()
+	ctx := c.within(2 * time.Minute)
+	_, err := c.dial().Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: owner, TTL: time.Hour})
+	require.NoError(t, err)
+	file, err := os.OpenFile(filepath.Join(c.Config(0).DataDir, "state", "state-1.db"), os.O_RDWR, 0)
+	require.NoError(t, err)
+	defer file.Close()
+	c.eventually("the node stops", func(context.Context) bool { // the record may still be in the write buffer
+		content, _ := os.ReadFile(file.Name())
+		for _, at := range regexp.MustCompile(owner).FindAllIndex(content, -1) {
+			_, _ = file.WriteAt([]byte("T"), int64(at[0]))
+		}
+		return c.Node(0).Err() != nil
+	})
+	if err := c.Node(0).Err(); node.ExitCode(err) != node.ExitStorage || !strings.Contains(err.Error(), "restart the node") {
+		t.Errorf("exit code %d: %v", node.ExitCode(err), err)
+	}
+	c.Stop(0)
+	c.startAll()
+	if got, err := c.dial().Get(ctx, lease.GetRequest{Key: "k"}); err != nil || got.Record.Owner != owner {
+		t.Errorf("after the restart: %v, %v", got.Record, err)
 	}
 }

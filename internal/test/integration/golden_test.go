@@ -16,6 +16,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
@@ -59,9 +61,7 @@ func forEachGolden(t *testing.T, test func(t *testing.T, path string, want golde
 			t.Parallel()
 			var want goldenContent
 			raw, err := os.ReadFile(file)
-			if err := errors.Join(err, json.Unmarshal(raw, &want)); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, errors.Join(err, json.Unmarshal(raw, &want)))
 			test(t, path, want)
 		})
 	}
@@ -92,17 +92,13 @@ func TestGoldenBackupsRestore(t *testing.T) {
 	t.Parallel()
 	forEachGolden(t, func(t *testing.T, path string, want goldenContent) {
 		summary, err := backup.Read(path + ".backup")
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		equalJSON(t, summary, want.Backup)
 		equalJSON(t, backupRecords(t, path+".backup"), want.Records)
 
 		now := summary.Created.Add(time.Hour)
 		restore, err := backup.Prepare(path+".backup", backup.Options{Now: now, HoldOff: new(time.Duration(0))})
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		c := startCluster(t, 1)
 		store := c.dial()
 		if _, err := restore.Run(c.within(time.Minute), store, func(lease.RestoreProgress) {}); err != nil {
@@ -129,9 +125,7 @@ func TestGoldenBackupsRestore(t *testing.T) {
 func backupRecords(t testing.TB, path string) (records []lease.Record) {
 	t.Helper()
 	data, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	if _, err := fsm.ReadBackup(bytes.NewReader(data), func(r lease.Record) error {
 		r.LeaseUntil = lease.InstantFromMillis(r.LeaseUntil.Millis())
 		records = append(records, r)
@@ -152,16 +146,14 @@ func TestWriteGoldenDirectories(t *testing.T) {
 	}
 	for _, kind := range storage.LogKinds() {
 		c := newCluster(t, 1)
-		c.change = func(cfg *node.Config, _ *node.Deps) { cfg.LogStore, cfg.SnapshotMiB, cfg.LogTailMiB = kind, 1, 1 }
+		c.configure = func(cfg *node.Config, _ *node.Deps) { cfg.LogStore, cfg.SnapshotMiB, cfg.LogTailMiB = kind, 1, 1 }
 		c.startAll()
 		c.mutateAll("snapshot/", 1000)
 		c.fillUntilSnapshot()
 		c.mutateAll("log/", 2000)
 		path := filepath.Join(dir, string(kind))
 		summary, err := backup.Save(path+".backup", func(w io.Writer) error { return c.dial().Backup(c.within(time.Minute), w) })
-		if err := errors.Join(err, os.WriteFile(path+".json", encode(t, goldenContent{summary, c.content()}), 0o644)); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, errors.Join(err, os.WriteFile(path+".json", encode(t, goldenContent{summary, c.content()}), 0o644)))
 		c.Stop(0)
 		pack(t, filepath.Join(c.Dir, "n1"), path+".tar.gz")
 	}
@@ -172,31 +164,28 @@ func TestWriteGoldenDirectories(t *testing.T) {
 func (c *cluster) mutateAll(prefix string, maxKeys uint64) {
 	c.t.Helper()
 	store, ctx := c.dial(), c.within(time.Minute)
-	must := func(a lease.Result, err error) lease.Result {
+	applied := func(a lease.Result, err error) lease.Result {
 		c.t.Helper()
-		if err != nil {
-			c.t.Fatal(err)
-		}
+		require.NoError(c.t, err)
 		return a
 	}
-	first := must(store.Acquire(ctx, lease.AcquireRequest{Key: prefix + "held", Owner: "o", TTL: 24 * time.Hour, Attributes: map[string]string{"address": "10.0.0.1:80"}})).Record.Epoch
+	first := applied(store.Acquire(ctx, lease.AcquireRequest{Key: prefix + "held", Owner: "o", TTL: 24 * time.Hour, Attributes: map[string]string{"address": "10.0.0.1:80"}})).Record.Epoch
 	for epoch := range uint64(2) {
-		must(store.Acquire(ctx, lease.AcquireRequest{Key: prefix + "released", Owner: "o", TTL: time.Hour}))
-		must(store.Release(ctx, lease.ReleaseRequest{Key: prefix + "released", Owner: "o", Epoch: first + epoch}))
+		applied(store.Acquire(ctx, lease.AcquireRequest{Key: prefix + "released", Owner: "o", TTL: time.Hour}))
+		applied(store.Release(ctx, lease.ReleaseRequest{Key: prefix + "released", Owner: "o", Epoch: first + epoch}))
 	}
-	must(store.Acquire(ctx, lease.AcquireRequest{Key: prefix + "forgotten", Owner: "o", TTL: time.Hour}))
-	must(store.Forget(ctx, lease.ForgetRequest{Key: prefix + "forgotten", Owner: "o", Epoch: first}))
-	must(store.Acquire(ctx, lease.AcquireRequest{Key: prefix + "evicted", Owner: "o", TTL: time.Hour}))
-	must(store.Evict(ctx, lease.EvictRequest{Key: prefix + "evicted", Epoch: first, Mode: lease.EvictNow, By: "admin"}))
+	applied(store.Acquire(ctx, lease.AcquireRequest{Key: prefix + "forgotten", Owner: "o", TTL: time.Hour}))
+	applied(store.Forget(ctx, lease.ForgetRequest{Key: prefix + "forgotten", Owner: "o", Epoch: first}))
+	applied(store.Acquire(ctx, lease.AcquireRequest{Key: prefix + "evicted", Owner: "o", TTL: time.Hour}))
+	applied(store.Evict(ctx, lease.EvictRequest{Key: prefix + "evicted", Epoch: first, Mode: lease.EvictNow, By: "admin"}))
 	if outcomes, err := store.Retire(ctx, lease.RetireRequest{Keys: []string{prefix + "evicted"}, Mode: lease.RetireFree, By: "admin"}); err != nil || outcomes[0].Err != nil {
 		c.t.Fatal(outcomes, err)
 	}
-	evicted := must(store.Acquire(ctx, lease.AcquireRequest{Key: prefix + "evicted", Owner: "o", TTL: 24 * time.Hour}))
-	if _, err := store.ChangeSettings(ctx, map[string]uint64{"max-keys": maxKeys}); err != nil {
-		c.t.Fatal(err)
-	}
-	must(store.Evict(ctx, lease.EvictRequest{Key: prefix + "evicted", Epoch: evicted.Record.Epoch, Mode: lease.EvictAtEnd, By: "admin"}))
-	must(store.Renew(ctx, lease.RenewRequest{Key: prefix + "held", Owner: "o", Epoch: first, TTL: 23 * time.Hour}))
+	evicted := applied(store.Acquire(ctx, lease.AcquireRequest{Key: prefix + "evicted", Owner: "o", TTL: 24 * time.Hour}))
+	_, err := store.ChangeSettings(ctx, map[string]uint64{"max-keys": maxKeys})
+	require.NoError(c.t, err)
+	applied(store.Evict(ctx, lease.EvictRequest{Key: prefix + "evicted", Epoch: evicted.Record.Epoch, Mode: lease.EvictAtEnd, By: "admin"}))
+	applied(store.Renew(ctx, lease.RenewRequest{Key: prefix + "held", Owner: "o", Epoch: first, TTL: 23 * time.Hour}))
 }
 
 // fillUntilSnapshot grows the log until the node has taken a snapshot.
@@ -211,9 +200,7 @@ func (c *cluster) fillUntilSnapshot() {
 		if err == nil {
 			_, err = store.Release(ctx, lease.ReleaseRequest{Key: r.Record.Key, Owner: "o", Epoch: r.Record.Epoch})
 		}
-		if err != nil {
-			c.t.Fatal(err)
-		}
+		require.NoError(c.t, err)
 	}
 }
 
@@ -222,13 +209,9 @@ func (c *cluster) content() content {
 	c.t.Helper()
 	store, ctx := c.dial(), c.within(time.Minute)
 	status, err := store.Status(ctx)
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	require.NoError(c.t, err)
 	settings, err := store.Settings(ctx)
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	require.NoError(c.t, err)
 	return content{ClusterID: status.ClusterID, Settings: settings, Records: allRecords(ctx, c.t, store), History: allHistory(ctx, c.t, store)}
 }
 
@@ -237,9 +220,7 @@ func allRecords(ctx context.Context, t testing.TB, store *client.Client) []lease
 	var all []lease.Record
 	for token := ""; ; {
 		page, err := store.List(ctx, lease.ListRequest{PageToken: token})
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		for _, a := range page.Results {
 			all = append(all, a.Record)
 		}
@@ -254,9 +235,7 @@ func allHistory(ctx context.Context, t testing.TB, store *client.Client) []lease
 	var all []lease.HistoryEntry
 	for token := ""; ; {
 		page, err := store.History(ctx, lease.HistoryRequest{PageToken: token})
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		all = append(all, page.Entries...)
 		if token = page.NextPageToken; token == "" {
 			return all
@@ -274,9 +253,7 @@ func equalJSON[T any](t testing.TB, got, want T) {
 func encode(t testing.TB, v any) []byte {
 	t.Helper()
 	text, err := json.MarshalIndent(v, "", " ")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return append(text, '\n')
 }
 
@@ -285,30 +262,22 @@ func pack(t testing.TB, dir, archive string) {
 	var out bytes.Buffer
 	compressed := gzip.NewWriter(&out)
 	files := tar.NewWriter(compressed)
-	if err := errors.Join(files.AddFS(os.DirFS(dir)), files.Close(), compressed.Close(), os.WriteFile(archive, out.Bytes(), 0o644)); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(files.AddFS(os.DirFS(dir)), files.Close(), compressed.Close(), os.WriteFile(archive, out.Bytes(), 0o644)))
 }
 
 func unpack(t testing.TB, archive, dir string) {
 	t.Helper()
 	in, err := os.Open(archive)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer func() { _ = in.Close() }()
 	decompressed, err := gzip.NewReader(in)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for files := tar.NewReader(decompressed); ; {
 		header, err := files.Next()
 		if errors.Is(err, io.EOF) {
 			return
 		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		path := filepath.Join(dir, filepath.FromSlash(header.Name))
 		if header.FileInfo().IsDir() {
 			err = os.MkdirAll(path, 0o700)
@@ -317,8 +286,6 @@ func unpack(t testing.TB, archive, dir string) {
 			content, err = io.ReadAll(files)
 			err = errors.Join(err, os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, content, header.FileInfo().Mode()&fs.ModePerm))
 		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 	}
 }

@@ -7,20 +7,22 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
 const (
-	stoodTTL    = time.Hour // a release waits for earlier requests for so long, in real time
-	stoodMargin = 10 * time.Minute
-	stoodWindow = stoodTTL - stoodMargin
+	holderTTL    = time.Hour // also how long a release waits for earlier requests, in real time
+	holderMargin = 10 * time.Minute
+	holderWindow = holderTTL - holderMargin
 )
 
-// stopped is three real nodes, and holders of one key of them, whose clocks all stand still. Tests
-// of package holder say the same of a store in memory; here it is the cluster that decides.
-type stopped struct {
+// holderFixture has three nodes and the holders of one key, all on paused clocks. Package holder tests
+// the same rules against an in-memory store.
+type holderFixture struct {
 	*testing.T
 	cluster *cluster
 	store   *leasetest.Faulty // between holders and nodes
@@ -28,98 +30,91 @@ type stopped struct {
 	clocks  []*leasetest.ManualClock
 }
 
-// TestHoldersOfRealNodesToTheMillisecond has the end of leases come exactly when it is asked for, at
-// the nodes and at the holders.
-func TestHoldersOfRealNodesToTheMillisecond(t *testing.T) {
+// Paused clocks make expiry exact to the millisecond, on the nodes and in the holders.
+func TestHolderDeadlinesOnRealNodes(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
-	c.stopClock()
+	c.pauseClock()
 	c.startAll()
 	client := c.dial()
-	for name, test := range map[string]func(*stopped){
-		"a holder stops a margin before the nodes end its lease":     stopsBeforeTheEnd,
-		"a renewal begins a new ttl under the same epoch":            renewalsBeginAnew,
-		"in an outage a holder stops in time, and resumes":           resumesAfterAnOutage,
-		"a renewal after the end is refused for good":                lostIsForGood,
-		"the next owner has the next epoch, and the former stops":    nextOwnerHasTheNextEpoch,
-		"the nodes refuse a holder whose clock has stopped":          frozenHolderIsRejected,
-		"after a release the next owner begins at once":              releaseHandsOver,
-		"a release that fails stops the holder, and the lease lasts": failedReleaseStops,
-		"a grant that came too late is given back":                   lateGrantIsGivenBack,
-		"the requests of one lease are sent one at a time":           oneRequestAtATime,
-		"only who holds the lease can forget":                        onlyTheOwnerForgets,
-		"what leaves no time to work is refused before it is sent":   uselessIsRejected,
+	for name, test := range map[string]func(*holderFixture){
+		"holder fences one margin before expiry":     fencesBeforeExpiry,
+		"renewal restarts the TTL at the same epoch": renewalRestartsTTL,
+		"holder fences during an outage and resumes": resumesAfterAnOutage,
+		"renewal after expiry fails permanently":     lossIsPermanent,
+		"takeover increments the epoch":              nextOwnerHasTheNextEpoch,
+		"holder with a frozen clock is rejected":     frozenHolderIsRejected,
+		"release frees the key immediately":          releaseHandsOver,
+		"failed release still fences the holder":     failedReleaseStops,
+		"late grant is released":                     lateGrantIsReleased,
+		"requests for one lease are serialized":      oneRequestAtATime,
+		"forget requires the lease":                  onlyTheOwnerForgets,
+		"invalid configuration is rejected locally":  invalidConfigIsRejected,
 	} {
 		t.Run(name, func(t *testing.T) {
-			test(&stopped{T: t, cluster: c, store: leasetest.NewFaulty(patient{client, c}), key: name})
+			test(&holderFixture{T: t, cluster: c, store: leasetest.NewFaulty(noDeadlineStore{client, c}), key: name})
 		})
 	}
 }
 
-// patient is a store that ignores the deadlines of a holder. They come from what is left on a clock
-// that stands still, as little as a millisecond, while the nodes answer in real time.
-type patient struct {
+// noDeadlineStore ignores the holder's deadlines. They derive from a paused clock and can be as short
+// as a millisecond, while the nodes respond in real time.
+type noDeadlineStore struct {
 	lease.Store
 	cluster *cluster
 }
 
-func (p patient) Renew(_ context.Context, req lease.RenewRequest) (lease.Result, error) {
+func (p noDeadlineStore) Renew(_ context.Context, req lease.RenewRequest) (lease.Result, error) {
 	return p.Store.Renew(p.cluster.within(time.Minute), req)
 }
 
-func (p patient) Release(_ context.Context, req lease.ReleaseRequest) (lease.Result, error) {
+func (p noDeadlineStore) Release(_ context.Context, req lease.ReleaseRequest) (lease.Result, error) {
 	return p.Store.Release(p.cluster.within(time.Minute), req)
 }
 
-// advance has d pass: for the holders first, as in reality.
-func (s *stopped) advance(d time.Duration) {
+// advance moves all clocks by d, starting with the holders'.
+func (s *holderFixture) advance(d time.Duration) {
 	s.Helper()
 	for _, clock := range s.clocks {
 		clock.Advance(d)
 	}
-	if err := s.cluster.advance(s.Context(), d); err != nil {
-		s.Fatal(err)
-	}
+	require.NoError(s, s.cluster.advance(s.Context(), d))
 }
 
-// clock returns the clock of another process.
-func (s *stopped) clock() *leasetest.ManualClock {
+// clock returns a clock for a new holder.
+func (s *holderFixture) clock() *leasetest.ManualClock {
 	clock := leasetest.NewManualClock(time.Now())
 	s.clocks = append(s.clocks, clock)
 	return clock
 }
 
-// acquire has another process acquire the key.
-func (s *stopped) acquire(owner string, clock lease.Clock) (*holder.Lease, error) {
+// acquire acquires the key with a new holder.
+func (s *holderFixture) acquire(owner string, clock lease.Clock) (*holder.Lease, error) {
 	s.Helper()
-	h, err := holder.New(s.store, holder.Config{Owner: owner, TTL: stoodTTL, Margin: stoodMargin, Clock: clock, Renewal: holder.Manual})
-	if err != nil {
-		s.Fatal(err)
-	}
+	h, err := holder.New(s.store, holder.Config{Owner: owner, TTL: holderTTL, Margin: holderMargin, Clock: clock, Renewal: holder.Manual})
+	require.NoError(s, err)
 	s.Cleanup(h.Close)
 	return h.Acquire(s.cluster.within(time.Minute), s.key)
 }
 
-// holds expects the grant of an epoch.
-func (s *stopped) holds(owner string, epoch uint64) *holder.Lease {
+// holds acquires the key and checks its epoch.
+func (s *holderFixture) holds(owner string, epoch uint64) *holder.Lease {
 	s.Helper()
 	l, err := s.acquire(owner, s.clock())
-	if err != nil {
-		s.Fatal(err)
-	}
-	if l.Epoch() != epoch || l.Remaining() != stoodWindow {
+	require.NoError(s, err)
+	if l.Epoch() != epoch || l.Remaining() != holderWindow {
 		s.Errorf("%s has epoch %d for %v", owner, l.Epoch(), l.Remaining())
 	}
 	return l
 }
 
-// fenced expects why a lease is not held; "" if it is.
-func (s *stopped) fenced(l *holder.Lease, reason lease.FenceReason) {
+// fenced checks why l is fenced. An empty reason means that it is held.
+func (s *holderFixture) fenced(l *holder.Lease, reason lease.FenceReason) {
 	s.Helper()
 	s.fencedBy(l.Check(), reason)
 }
 
-func (s *stopped) fencedBy(err error, reason lease.FenceReason) {
+func (s *holderFixture) fencedBy(err error, reason lease.FenceReason) {
 	s.Helper()
 	fence, _ := errors.AsType[*lease.FencedError](err)
 	if (reason == "") != (err == nil) || (fence != nil && fence.Reason != reason) {
@@ -127,181 +122,177 @@ func (s *stopped) fencedBy(err error, reason lease.FenceReason) {
 	}
 }
 
-// fails expects an error of a code; "" for none.
-func (s *stopped) fails(err error, code lease.Code) {
+// hasCode checks the code of err. An empty code means success.
+func (s *holderFixture) hasCode(err error, code lease.Code) {
 	s.Helper()
 	if lease.CodeOf(err) != code || (code == "") != (err == nil) {
 		s.Errorf("want the code %q, got %v", code, err)
 	}
 }
 
-// nodesHave expects what is left of the lease at the nodes.
-func (s *stopped) nodesHave(epoch uint64, left time.Duration) lease.Record {
+// checkRecord checks the epoch and the remaining time in the cluster.
+func (s *holderFixture) checkRecord(epoch uint64, left time.Duration) lease.Record {
 	s.Helper()
 	result, err := s.cluster.dial().Get(s.cluster.within(time.Minute), lease.GetRequest{Key: s.key})
-	if err != nil {
-		s.Fatal(err)
-	}
+	require.NoError(s, err)
 	if result.Record.Epoch != epoch || result.Remaining != left {
-		s.Errorf("the nodes have epoch %d for %v, not %d for %v", result.Record.Epoch, result.Remaining, epoch, left)
+		s.Errorf("Get() = epoch %d for %v, want %d for %v", result.Record.Epoch, result.Remaining, epoch, left)
 	}
 	return result.Record
 }
 
-func stopsBeforeTheEnd(s *stopped) {
+func fencesBeforeExpiry(s *holderFixture) {
 	l := s.holds("a", 1)
-	s.advance(stoodWindow - time.Millisecond)
+	s.advance(holderWindow - time.Millisecond)
 	s.fenced(l, "")
 	s.advance(time.Millisecond)
 	s.fenced(l, lease.ReasonExpiredLocally)
-	s.nodesHave(1, stoodMargin)
+	s.checkRecord(1, holderMargin)
 }
 
-func renewalsBeginAnew(s *stopped) {
+func renewalRestartsTTL(s *holderFixture) {
 	l := s.holds("a", 1)
 	s.advance(3 * time.Second)
-	s.nodesHave(1, stoodTTL-3*time.Second)
-	s.fails(l.Renew(s.Context()), "")
-	s.nodesHave(1, stoodTTL)
-	if l.Remaining() != stoodWindow || l.Epoch() != 1 {
-		s.Errorf("epoch %d for %v", l.Epoch(), l.Remaining())
+	s.checkRecord(1, holderTTL-3*time.Second)
+	s.hasCode(l.Renew(s.Context()), "")
+	s.checkRecord(1, holderTTL)
+	if l.Remaining() != holderWindow || l.Epoch() != 1 {
+		s.Errorf("renewed lease has epoch %d for %v, want epoch 1 and a full window", l.Epoch(), l.Remaining())
 	}
 }
 
-func resumesAfterAnOutage(s *stopped) {
+func resumesAfterAnOutage(s *holderFixture) {
 	l := s.holds("a", 1)
 	s.store.Partition()
-	s.advance(stoodWindow - time.Millisecond)
-	s.fails(l.Renew(s.Context()), lease.CodeUnavailable)
+	s.advance(holderWindow - time.Millisecond)
+	s.hasCode(l.Renew(s.Context()), lease.CodeUnavailable)
 	s.fenced(l, "")
 	s.advance(time.Millisecond)
 	s.fenced(l, lease.ReasonExpiredLocally)
 	s.store.Heal()
-	s.advance(stoodMargin - time.Millisecond)
-	s.fails(l.Renew(s.Context()), "")
+	s.advance(holderMargin - time.Millisecond)
+	s.hasCode(l.Renew(s.Context()), "")
 	s.fenced(l, "")
-	s.nodesHave(1, stoodTTL)
+	s.checkRecord(1, holderTTL)
 }
 
-func lostIsForGood(s *stopped) {
+func lossIsPermanent(s *holderFixture) {
 	l := s.holds("a", 1)
-	s.advance(stoodTTL)
-	s.fails(l.Renew(s.Context()), lease.CodeLost)
+	s.advance(holderTTL)
+	s.hasCode(l.Renew(s.Context()), lease.CodeLost)
 	s.fenced(l, lease.ReasonLost)
 	s.fencedBy(l.Renew(s.Context()), lease.ReasonLost)
-	s.nodesHave(1, 0)
+	s.checkRecord(1, 0)
 }
 
-func nextOwnerHasTheNextEpoch(s *stopped) {
+func nextOwnerHasTheNextEpoch(s *holderFixture) {
 	former := s.holds("a", 1)
-	s.advance(stoodTTL - time.Millisecond)
+	s.advance(holderTTL - time.Millisecond)
 	_, err := s.acquire("b", s.clock())
-	s.fails(err, lease.CodeHeld)
+	s.hasCode(err, lease.CodeHeld)
 	s.advance(time.Millisecond)
 	next := s.holds("b", 2)
 	s.fenced(former, lease.ReasonExpiredLocally)
-	s.fails(former.Renew(s.Context()), lease.CodeLost)
+	s.hasCode(former.Renew(s.Context()), lease.CodeLost)
 	s.fenced(former, lease.ReasonLost)
 	s.fenced(next, "")
 	_, err = s.acquire("c", s.clock())
 	if held, ok := errors.AsType[*lease.HeldError](err); !ok || held.Record.Owner != "b" || held.Record.Epoch != 2 {
-		s.Errorf("a third: %v", err)
+		s.Errorf("third Acquire() = %v, want held by b at epoch 2", err)
 	}
 }
 
-func frozenHolderIsRejected(s *stopped) {
+func frozenHolderIsRejected(s *holderFixture) {
 	frozen, err := s.acquire("a", leasetest.NewManualClock(time.Now()))
-	if err != nil {
-		s.Fatal(err)
-	}
-	s.advance(stoodTTL)
+	require.NoError(s, err)
+	s.advance(holderTTL)
 	s.holds("b", 2)
 	s.fenced(frozen, "") // which is why the resource has to check the token
-	s.fails(frozen.Renew(s.Context()), lease.CodeLost)
+	s.hasCode(frozen.Renew(s.Context()), lease.CodeLost)
 	s.fenced(frozen, lease.ReasonLost)
 }
 
-func releaseHandsOver(s *stopped) {
+func releaseHandsOver(s *holderFixture) {
 	former := s.holds("a", 1)
-	s.fails(former.Release(s.Context()), "")
+	s.hasCode(former.Release(s.Context()), "")
 	s.fenced(former, lease.ReasonReleased)
 	next := s.holds("b", 2)
-	s.fails(former.Release(s.Context()), "")
+	s.hasCode(former.Release(s.Context()), "")
 	s.fencedBy(former.Renew(s.Context()), lease.ReasonReleased)
 	s.fenced(next, "")
-	s.nodesHave(2, stoodTTL)
+	s.checkRecord(2, holderTTL)
 }
 
-func failedReleaseStops(s *stopped) {
+func failedReleaseStops(s *holderFixture) {
 	former := s.holds("a", 1)
 	s.store.Partition()
-	s.fails(former.Release(s.Context()), lease.CodeUnavailable)
+	s.hasCode(former.Release(s.Context()), lease.CodeUnavailable)
 	s.fenced(former, lease.ReasonReleased)
 	s.store.Heal()
-	s.advance(stoodTTL - time.Millisecond)
+	s.advance(holderTTL - time.Millisecond)
 	_, err := s.acquire("b", s.clock())
-	s.fails(err, lease.CodeHeld)
+	s.hasCode(err, lease.CodeHeld)
 	s.advance(time.Millisecond)
 	s.holds("b", 2)
 }
 
-func lateGrantIsGivenBack(s *stopped) {
+func lateGrantIsReleased(s *holderFixture) {
 	slow := s.clock()
-	s.store.AfterAcquire(func(lease.Result) { slow.Advance(stoodWindow) })
+	s.store.AfterAcquire(func(lease.Result) { slow.Advance(holderWindow) })
 	_, err := s.acquire("a", slow)
-	s.fails(err, lease.CodeLost)
+	s.hasCode(err, lease.CodeLost)
 	s.store.AfterAcquire(nil)
-	s.nodesHave(1, 0)
+	s.checkRecord(1, 0)
 	s.holds("b", 2)
 }
 
-func oneRequestAtATime(s *stopped) {
+func oneRequestAtATime(s *holderFixture) {
 	l := s.holds("a", 1)
 	const renewals = 8
 	errs := make([]error, renewals)
-	var asked sync.WaitGroup
+	var wg sync.WaitGroup
 	for i := range errs {
-		asked.Go(func() { errs[i] = l.Renew(s.Context()) })
+		wg.Go(func() { errs[i] = l.Renew(s.Context()) })
 	}
-	asked.Go(func() { s.fails(l.Release(s.Context()), "") })
-	asked.Wait()
-	answered := 0
+	wg.Go(func() { s.hasCode(l.Release(s.Context()), "") })
+	wg.Wait()
+	succeeded := 0
 	for _, err := range errs {
 		if err == nil {
-			answered++
+			succeeded++
 			continue
 		}
-		s.fencedBy(err, lease.ReasonReleased) // it was asked after the release
+		s.fencedBy(err, lease.ReasonReleased) // it ran after the release
 	}
-	if sent := s.store.Calls(leasetest.Renew); sent != answered || s.store.MaxInFlight() != 1 {
-		s.Errorf("%d renewals were sent and %d succeeded, with %d requests at once", sent, answered, s.store.MaxInFlight())
+	if sent := s.store.Calls(leasetest.Renew); sent != succeeded || s.store.MaxInFlight() != 1 {
+		s.Errorf("%d renewals sent, %d succeeded, %d in flight; want equal counts and 1 in flight", sent, succeeded, s.store.MaxInFlight())
 	}
-	s.nodesHave(1, 0)
+	s.checkRecord(1, 0)
 }
 
-func onlyTheOwnerForgets(s *stopped) {
+func onlyTheOwnerForgets(s *holderFixture) {
 	l := s.holds("a", 1)
-	s.fails(l.Forget(s.Context()), "")
-	s.advance(stoodWindow)
+	s.hasCode(l.Forget(s.Context()), "")
+	s.advance(holderWindow)
 	s.fencedBy(l.Forget(s.Context()), lease.ReasonExpiredLocally)
-	s.advance(stoodMargin)
+	s.advance(holderMargin)
 	if next := s.holds("b", 2); next.ForgottenAtEpoch() != 1 {
-		s.Errorf("the next owner has the floor %d", next.ForgottenAtEpoch())
+		s.Errorf("holder's ForgottenAtEpoch = %d, want 1", next.ForgottenAtEpoch())
 	}
-	if floor := s.nodesHave(2, stoodTTL).ForgottenAtEpoch; floor != 1 {
-		s.Errorf("the nodes have the floor %d", floor)
+	if floor := s.checkRecord(2, holderTTL).ForgottenAtEpoch; floor != 1 {
+		s.Errorf("record's ForgottenAtEpoch = %d, want 1", floor)
 	}
 }
 
-func uselessIsRejected(s *stopped) {
+func invalidConfigIsRejected(s *holderFixture) {
 	for _, config := range []holder.Config{
-		{Owner: "a", TTL: stoodTTL, Margin: stoodTTL},
-		{Owner: "a", TTL: stoodTTL, Margin: -1},
+		{Owner: "a", TTL: holderTTL, Margin: holderTTL},
+		{Owner: "a", TTL: holderTTL, Margin: -1},
 		{Owner: "a", TTL: lease.MinTTL / 2},
-		{Owner: " ", TTL: stoodTTL},
+		{Owner: " ", TTL: holderTTL},
 	} {
 		_, err := holder.New(s.store, config)
-		s.fails(err, lease.CodeInvalid)
+		s.hasCode(err, lease.CodeInvalid)
 	}
-	s.nodesHave(0, 0)
+	s.checkRecord(0, 0)
 }

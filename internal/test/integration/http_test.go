@@ -1,129 +1,250 @@
 package integration_test
 
 import (
+	"bufio"
 	"context"
-	"crypto/sha256"
-	"crypto/tls"
-	"crypto/x509"
-	"fmt"
+	"encoding/json"
 	"io"
 	"net/http"
-	"path/filepath"
+	"os"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/base/certs"
-	"github.com/leasenode/leasenode/internal/test/issuertest"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/internal/state/eventlog"
+	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/lease/leasetest"
 	"github.com/leasenode/leasenode/node"
 )
 
-// visitor is who asks a node by HTTP: by the certificate of a name, a token, both or neither.
-type visitor struct{ name, token string }
+// object is a decoded JSON response.
+type object map[string]any
 
-// visit returns the code and the text with which the node at addr answers.
-func (a authority) visit(v visitor, url string) (int, string) {
-	a.t.Helper()
-	roots := x509.NewCertPool()
-	roots.AppendCertsFromPEM(read(a.t, filepath.Join(a.dir, certs.CAFile)))
-	config := &tls.Config{RootCAs: roots}
-	if v.name != "" {
-		files := a.files(v.name)
-		certificate, err := tls.LoadX509KeyPair(files.Cert, files.Key)
-		if err != nil {
-			a.t.Fatal(err)
+// text returns the value at path as text, or "" if its parent is missing.
+func (o object) text(path ...string) string {
+	var at any = map[string]any(o)
+	for _, name := range path {
+		inner, ok := at.(map[string]any)
+		if !ok {
+			return ""
 		}
-		config.Certificates = []tls.Certificate{certificate}
+		at = inner[name]
 	}
-	transport := &http.Transport{TLSClientConfig: config}
-	defer transport.CloseIdleConnections()
-	request, err := http.NewRequestWithContext(a.t.Context(), http.MethodGet, url, nil)
-	if err != nil {
-		a.t.Fatal(err)
+	if text, ok := at.(string); ok {
+		return text
 	}
-	if v.token != "" {
-		request.Header.Set("Authorization", "Bearer "+v.token)
-	}
-	result, err := (&http.Client{Transport: transport, Timeout: time.Minute}).Do(request)
-	if err != nil {
-		a.t.Fatal(err)
-	}
-	defer result.Body.Close()
-	text, err := io.ReadAll(result.Body)
-	if err != nil {
-		a.t.Fatal(err)
-	}
-	return result.StatusCode, string(text)
+	data, _ := json.Marshal(at) // it was JSON
+	return string(data)
 }
 
-// TestPagesAreForThoseWhoMaySeeThem asks each page of a node as each kind of client.
-func TestPagesAreForThoseWhoMaySeeThem(t *testing.T) {
+// send sends a POST request, or a GET if body is empty, and returns the status and the response.
+func send(t *testing.T, url, body string) (int, object) {
+	t.Helper()
+	method := http.MethodGet
+	if body != "" {
+		method = http.MethodPost
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	request, err := http.NewRequestWithContext(ctx, method, url, strings.NewReader(body))
+	require.NoError(t, err)
+	transport := &http.Transport{}
+	defer transport.CloseIdleConnections()
+	result, err := transport.RoundTrip(request)
+	require.NoError(t, err)
+	defer result.Body.Close()
+	data, err := io.ReadAll(result.Body)
+	require.NoError(t, err)
+	var o object
+	if err := json.Unmarshal(data, &o); err != nil || !strings.HasSuffix(string(data), "}\n") {
+		t.Fatalf("%s %s: %q: %v", url, body, data, err)
+	}
+	return result.StatusCode, o
+}
+
+// httpStore returns an HTTP client for the node at addr.
+func httpStore(t testing.TB, addr string) webStore {
+	transport := &http.Transport{}
+	t.Cleanup(transport.CloseIdleConnections)
+	return webStore{"http://" + addr, &http.Client{Transport: transport}}
+}
+
+// The requests go through a follower.
+func TestConformanceOverHTTP(t *testing.T) {
+	if testing.Short() {
+		t.Skip("covered by TestHTTPLeaseLifecycle and the client tests")
+	}
 	t.Parallel()
-	a := newAuthority(t)
-	c := secureCluster(t, a, 1)
-	addr, path := c.Reserve(), filepath.Join(t.TempDir(), "policy.yaml")
-	issuer := issuertest.Start(t)
-	write(t, path, []byte(issuer.Policy+policy+fmt.Sprintf("  - identities: [prometheus]\n    permissions: [metrics]\ntokens:\n  - identity: prometheus\n    sha256: %x\n", sha256.Sum256([]byte("secret")))))
-	secured := c.change
-	with := func(scheme, policy string) {
-		c.Stop(0)
-		c.change = func(cfg *node.Config, deps *node.Deps) {
-			secured(cfg, deps)
-			cfg.MetricsAddr, cfg.Policy = addr, policy
-		}
-		c.startAll()
-		c.eventually("the node is ready", func(context.Context) bool {
-			code, _ := a.visit(visitor{}, scheme+"://"+addr+"/readyz")
-			return code == http.StatusOK
+	c := newCluster(t, 3)
+	c.pauseClock()
+	c.configure = func(_ *node.Config, deps *node.Deps) { deps.EventLog = eventlog.Limits{Events: retainedEvents} }
+	addrs := c.APIs
+	c.startAll()
+	store := httpStore(t, addrs[(c.leader()+1)%3])
+	subject := leasetest.Subject{Store: store, Watcher: store, Advance: c.advance, Compact: c.compactor(store)}
+	for name, run := range map[string]func(context.Context, leasetest.Subject) []leasetest.Failure{"as a store": leasetest.Run, "as a watcher": leasetest.RunWatch} {
+		t.Run(name, func(t *testing.T) {
+			for _, failure := range run(c.within(10*time.Minute), subject) { // three times slower than gRPC
+				t.Errorf("%s: %v", failure.Check, failure.Err)
+			}
 		})
 	}
-	const metrics, profile = "/metrics", "/debug/pprof/goroutine"
-	expect := func(who visitor, want map[string]int) {
-		t.Helper()
-		want["/livez"], want["/readyz"] = http.StatusOK, http.StatusOK
-		for page, code := range want {
-			if got, text := a.visit(who, "https://"+addr+page); got != code {
-				t.Errorf("%+v, %s: %d, want %d: %.200s", who, page, got, code, text)
+}
+
+// The requests go to different nodes, while a follower serves a watch.
+func TestHTTPLeaseLifecycle(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3)
+	addrs := c.APIs
+	c.startAll()
+	leader := c.leader()
+	at := func(i int, path string) string { return "http://" + addrs[(leader+i)%3] + path }
+	events := watchWeb(t, at(1, "/v1/watch?prefix=orders/&sync=true"))
+	first := <-events
+	assert.Equal(t, "true", first.text("synced"), "the listing is complete")
+
+	code, held := send(t, at(1, "/v1/acquire"), `{"key": "orders/ü", "owner": "a", "ttl_ms": 60000, "attributes": {"v": "1"}}`)
+	assert.Equal(t, http.StatusOK, code, "acquire")
+	assert.Equal(t, "1", held.text("epoch"), "epoch")
+	assert.Equal(t, "1", held.text("attributes", "v"), "attribute")
+	assert.Equal(t, c.Peers[leader].ID, held.text("leader", "id"), "leader")
+	event := <-events
+	for event.text("events") == "[]" { // a progress update
+		event = <-events
+	}
+	if text := event.text("events"); !strings.Contains(text, `"event":"acquired"`) || !strings.Contains(text, `"key":"orders/ü"`) {
+		t.Errorf("watch: %v", event)
+	}
+	code, rejected := send(t, at(2, "/v1/acquire"), `{"key": "orders/ü", "owner": "b", "ttl_ms": 60000}`)
+	assert.Equal(t, http.StatusConflict, code, "acquire of a held key")
+	assert.Equal(t, "LEASE_HELD", rejected.text("error", "reason"), "reason")
+	assert.Equal(t, "a", rejected.text("error", "record", "owner"), "current owner")
+
+	code, _ = send(t, at(0, "/v1/renew"), `{"key": "orders/ü", "owner": "a", "epoch": "1", "ttl_ms": 90000}`)
+	assert.Equal(t, http.StatusOK, code, "renew")
+	_, read := send(t, at(1, "/v1/lease?key=orders/%C3%BC"), "")
+	assert.Equal(t, "a", read.text("owner"), "owner")
+	code, released := send(t, at(2, "/v1/release"), `{"key": "orders/ü", "owner": "a", "epoch": "1"}`)
+	assert.Equal(t, http.StatusOK, code, "release")
+	assert.Equal(t, "0", released.text("remaining_ms"), "remaining")
+	code, lost := send(t, at(1, "/v1/renew"), `{"key": "orders/ü", "owner": "a", "epoch": "1", "ttl_ms": 90000}`)
+	assert.Equal(t, http.StatusConflict, code, "renewal after release")
+	assert.Equal(t, "LEASE_LOST", lost.text("error", "reason"), "reason")
+	_, listed := send(t, at(1, "/v1/leases?prefix=orders/&held_only=true"), "")
+	assert.Equal(t, "[]", listed.text("leases"), "leases")
+	_, status := send(t, at(1, "/v1/status"), "")
+	assert.Equal(t, c.Peers[leader].ID, status.text("leader"), "leader")
+}
+
+// beginWatch returns the event stream of a watch, until ctx is done. It retries a watch that fails to
+// start, which has status 200 and a single failure event.
+func beginWatch(ctx context.Context, t testing.TB, client *http.Client, url string) (events io.Reader) {
+	t.Helper()
+	polltest.Eventually(t, time.Minute, "a watch begins", func() bool {
+		request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
+		require.NoError(t, err)
+		result, err := client.Do(request)
+		require.NoError(t, err)
+		t.Cleanup(func() { _ = result.Body.Close() })
+		if kind := result.Header.Get("Content-Type"); kind != "text/event-stream" || result.StatusCode != http.StatusOK {
+			t.Fatalf("GET %s = %s, %s, want an event stream", url, result.Status, kind)
+		}
+		body := bufio.NewReader(result.Body)
+		head, err := body.ReadString('{')
+		events = io.MultiReader(strings.NewReader(head), body)
+		return err == nil && !strings.Contains(head, "event: failure")
+	})
+	return events
+}
+
+// watchWeb returns the messages of a watch, until the test ends.
+func watchWeb(t *testing.T, url string) <-chan object {
+	t.Helper()
+	events := beginWatch(t.Context(), t, &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}, url)
+	messages := make(chan object)
+	go func() {
+		defer close(messages)
+		for lines := bufio.NewScanner(events); lines.Scan(); {
+			data, ok := strings.CutPrefix(lines.Text(), "data: ")
+			if !ok {
+				continue
+			}
+			var o object
+			if err := json.Unmarshal([]byte(data), &o); err != nil {
+				t.Errorf("%q: %v", data, err)
+			}
+			select {
+			case messages <- o:
+			case <-t.Context().Done():
+				return
+			}
+		}
+	}()
+	return messages
+}
+
+func TestWebUIIsServedOnTheAPIPort(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3)
+	addrs := c.APIs
+	c.startAll()
+	c.leader()
+	for _, addr := range addrs {
+		result, err := http.Get("http://" + addr + "/")
+		require.NoError(t, err)
+		_ = result.Body.Close()
+		if kind := result.Header.Get("Content-Type"); result.StatusCode != http.StatusOK || !strings.HasPrefix(kind, "text/html") {
+			t.Errorf("%s: %s, %s", addr, result.Status, kind)
+		}
+	}
+}
+
+func TestForeignHostsAreRejected(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	metrics, web := c.Reserve(), c.APIs[0]
+	c.configure = func(cfg *node.Config, _ *node.Deps) {
+		cfg.MetricsAddr, cfg.AllowedHosts = metrics, []string{"leases.example"}
+		cfg.APIListen, cfg.APIAddr = cfg.APIAddr, "n1:7201"
+	}
+	c.startAll()
+	machine, _ := os.Hostname()
+	for host, allowed := range map[string]bool{machine: true, "10.0.0.1:80": true, "n1:7301": true, "Leases.Example.": true, "evil.example": false, "n1.evil.example": false} {
+		for page, open := range map[string]bool{web + "/": false, web + "/v1/status": false, metrics + "/metrics": false, metrics + "/debug/pprof/": false, metrics + "/livez": true} {
+			request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+page, nil)
+			require.NoError(t, err)
+			request.Host, request.Close = host, true
+			response, err := http.DefaultClient.Do(request)
+			require.NoError(t, err)
+			_ = response.Body.Close()
+			if (response.StatusCode == http.StatusOK) != (allowed || open) {
+				t.Errorf("%s with the host %s: %s", page, host, response.Status)
 			}
 		}
 	}
+}
 
-	with("https", path)
-	expect(visitor{}, map[string]int{metrics: http.StatusUnauthorized, profile: http.StatusUnauthorized})
-	expect(visitor{token: "other"}, map[string]int{metrics: http.StatusUnauthorized, profile: http.StatusUnauthorized})
-	expect(visitor{token: "secret"}, map[string]int{metrics: http.StatusOK, profile: http.StatusForbidden})
-	if code, _ := a.visit(visitor{token: strings.Repeat("x", 24<<10)}, "https://"+addr+"/livez"); code != http.StatusRequestHeaderFieldsTooLarge {
-		t.Errorf("24 KiB of headers: got status %d, want 431", code)
-	}
-	c.eventually("a JWT is accepted", func(context.Context) bool {
-		code, _ := a.visit(visitor{token: issuer.Token("prometheus", time.Hour)}, "https://"+addr+metrics)
-		return code == http.StatusOK
-	})
-	expect(visitor{token: issuer.Token("prometheus", -time.Hour)}, map[string]int{metrics: http.StatusUnauthorized})
-	issuer.Hangs.Store(true)
-	issuer.Rotate()
-	expect(visitor{token: issuer.Token("prometheus", time.Hour)}, map[string]int{metrics: http.StatusServiceUnavailable})
-	expect(visitor{name: "prometheus"}, map[string]int{metrics: http.StatusOK, profile: http.StatusForbidden})
-	expect(visitor{name: "reader"}, map[string]int{metrics: http.StatusForbidden, profile: http.StatusForbidden})
-	expect(visitor{name: "reader", token: "secret"}, map[string]int{metrics: http.StatusForbidden, profile: http.StatusForbidden})
-	expect(visitor{name: "operator"}, map[string]int{metrics: http.StatusForbidden, profile: http.StatusOK})
-	if _, text := a.visit(visitor{name: "reader"}, "https://"+addr+metrics); !strings.Contains(text, `"reader"`) || !strings.Contains(text, "metrics") {
-		t.Errorf("a rejection names neither client nor right: %s", text)
-	}
-	if code, text := a.visit(visitor{}, "http://"+addr+metrics); code != http.StatusBadRequest || !strings.Contains(text, "HTTPS") {
-		t.Errorf("without TLS: %d: %s", code, text)
-	}
-
-	with("https", "")
-	expect(visitor{}, map[string]int{metrics: http.StatusUnauthorized, profile: http.StatusUnauthorized})
-	expect(visitor{name: "reader"}, map[string]int{metrics: http.StatusOK, profile: http.StatusOK})
-
-	secured = func(*node.Config, *node.Deps) {}
-	c.options = nil
-	with("http", "")
-	for _, page := range []string{metrics, profile, "/readyz"} {
-		if code, _ := a.visit(visitor{}, "http://"+addr+page); code != http.StatusOK {
-			t.Errorf("a node without TLS, %s: %d", page, code)
-		}
+// BenchmarkReadByHTTP compares HTTP with gRPC, for client and node together. A stale read is local, so
+// the protocol dominates its cost.
+func BenchmarkReadByHTTP(b *testing.B) {
+	c := newCluster(b, 1)
+	addrs := c.APIs
+	c.startAll()
+	for _, by := range []struct {
+		name  string
+		store lease.Store
+	}{{"gRPC", c.dial()}, {"HTTP", httpStore(b, addrs[0])}} {
+		b.Run(by.name, func(b *testing.B) {
+			b.ReportAllocs()
+			for b.Loop() {
+				if _, err := by.store.Get(b.Context(), lease.GetRequest{Key: "orders/7", Consistency: lease.Stale}); err != nil {
+					b.Fatal(err)
+				}
+			}
+		})
 	}
 }

@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/test/nodetest"
 	"github.com/leasenode/leasenode/lease"
@@ -46,11 +48,11 @@ func TestConcurrentInitsAgreeOnOneFloor(t *testing.T) {
 	}
 	inits.Wait()
 	if len(accepted) != 1 {
-		t.Fatalf("%d floors were accepted", len(accepted))
+		t.Fatalf("%d floors were accepted, want 1", len(accepted))
 	}
 	floor, all := <-accepted, c.dial()
 	if result, err := all.Init(ctx, lease.InitRequest{EpochFloor: floor}); err != nil || !result.Existed {
-		t.Errorf("a retry: %+v, %v", result, err)
+		t.Errorf("retried Init() = %+v, %v, want Existed", result, err)
 	}
 	for other, want := range map[uint64]lease.Code{0: lease.CodeInitRejected, lease.MaxEpochFloor + 1: lease.CodeInvalid} {
 		if _, err := all.Init(ctx, lease.InitRequest{EpochFloor: other}); lease.CodeOf(err) != want {
@@ -71,27 +73,25 @@ func TestInitChecksAllEndpointsFirst(t *testing.T) {
 	ctx := empty.within(time.Minute)
 	for _, endpoints := range [][]string{{empty.APIs[0], other.APIs[0]}, {other.APIs[0], empty.APIs[0]}} {
 		mixed, err := nodetest.Dial(endpoints)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		t.Cleanup(func() { _ = mixed.Close() })
 		if _, err := mixed.Init(ctx, lease.InitRequest{}); lease.CodeOf(err) != lease.CodeInitRejected {
 			t.Errorf("endpoints %v: %v", endpoints, err)
 		}
 	}
 	if _, err := empty.dial().Init(ctx, lease.InitRequest{ExpectedID: "other"}); lease.CodeOf(err) != lease.CodeInitRejected {
-		t.Errorf("another ID: %v", err)
+		t.Errorf("Init() with another ID = %v, want a rejection", err)
 	}
 	planned, err := empty.dial().Init(ctx, lease.InitRequest{DryRun: true})
 	if err != nil || planned.ClusterID == "" {
 		t.Fatalf("dry run: %+v, %v", planned, err)
 	}
 	if result, err := empty.dial().Init(ctx, lease.InitRequest{ExpectedID: planned.ClusterID}); err != nil || result.Existed {
-		t.Errorf("the empty node by itself: %+v, %v", result, err)
+		t.Errorf("Init() of only the empty node = %+v, %v, want a new cluster", result, err)
 	}
 }
 
-// The only founder lists nobody else, so it learns of the cluster from the members that dial it.
+// The only initial member lists no peers, so it learns of the cluster from the members that dial it.
 func TestInitIsRejectedAtAWipedInitialMemberOfAGrownCluster(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
@@ -110,15 +110,13 @@ func TestInitIsRejectedAtAWipedInitialMemberOfAGrownCluster(t *testing.T) {
 		change(0, action, "n3")
 	}
 	c.Stop(0)
-	if err := os.RemoveAll(c.Config(0).DataDir); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.RemoveAll(c.Config(0).DataDir))
 	c.startEmpty(0)
-	c.eventually("n1 asks to join", func(context.Context) bool {
+	c.eventually("n1 requests to join", func(context.Context) bool {
 		return strings.Contains(o.logs["n1"].String(), "a member with this name has another data directory")
 	})
 	if _, err := c.dial(0).Init(c.within(time.Minute), lease.InitRequest{}); lease.CodeOf(err) != lease.CodeInitRejected {
-		t.Errorf("init: %v", err)
+		t.Errorf("Init() = %v, want a rejection", err)
 	}
 	change(1, lease.MemberReplace, "n1")
 	c.eventually("n1 is a member", func(context.Context) bool { return c.Node(0) != nil })
@@ -137,15 +135,13 @@ func TestEmptyNodeJoinsWithAnyList(t *testing.T) {
 			c := newCluster(t, 3)
 			c.InitialMembers, c.Peers[2].Addr = 1, "127.0.0.1:2"
 			c.Start(0)
-			c.change = func(cfg *node.Config, _ *node.Deps) { cfg.Cluster, cfg.Join = list(c.Peers), nil }
+			c.configure = func(cfg *node.Config, _ *node.Deps) { cfg.Cluster, cfg.Join = list(c.Peers), nil }
 			operator := c.dial(0)
 			for _, action := range []lease.MemberAction{lease.MemberAdd, lease.MemberReplace} {
-				if err := os.RemoveAll(c.Config(1).DataDir); err != nil {
-					t.Fatal(err)
-				}
+				require.NoError(t, os.RemoveAll(c.Config(1).DataDir))
 				c.startEmpty(1)
 				if _, err := c.dial(1).Init(c.within(time.Minute), lease.InitRequest{}); lease.CodeOf(err) != lease.CodeInitRejected {
-					t.Errorf("init: %v", err)
+					t.Errorf("Init() = %v, want a rejection", err)
 				}
 				c.eventually(string(action), func(ctx context.Context) bool {
 					return operator.ChangeMember(ctx, lease.MemberChange{Action: action, ID: "n2"}) == nil && c.Node(1) != nil

@@ -10,6 +10,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/base/certs"
@@ -18,9 +21,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-func startWithIssuer(t *testing.T, issuer *issuertest.Issuer, nodes int) *policedCluster {
+func startWithIssuer(t *testing.T, issuer *issuertest.Issuer, nodes int) *policyCluster {
 	t.Helper()
-	c := newPoliced(t, nodes)
+	c := newPolicyCluster(t, nodes)
 	c.write(policy + issuer.Policy)
 	c.startAll()
 	c.leader()
@@ -32,33 +35,27 @@ func startWithIssuer(t *testing.T, issuer *issuertest.Issuer, nodes int) *police
 	return c
 }
 
-func (c *policedCluster) withToken(token client.Option) *client.Client {
+func (c *policyCluster) withToken(token client.Option) *client.Client {
 	c.t.Helper()
 	dialed, err := nodetest.Dial(c.APIs, client.WithTLS(client.TLSFiles{CA: filepath.Join(c.authority.dir, certs.CAFile)}), token)
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	require.NoError(c.t, err)
 	c.t.Cleanup(func() { _ = dialed.Close() })
 	return dialed
 }
 
 // statusWithToken returns the HTTP status of a GET.
-func (c *policedCluster) statusWithToken(url, token string) int {
+func (c *policyCluster) statusWithToken(url, token string) int {
 	c.t.Helper()
 	request, err := http.NewRequestWithContext(c.within(time.Minute), http.MethodGet, "https://"+url, nil)
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	require.NoError(c.t, err)
 	request.Header.Set("Authorization", "Bearer "+token)
-	response, err := c.byHTTP("", 0).client.Do(request)
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	response, err := c.httpStore("", 0).client.Do(request)
+	require.NoError(c.t, err)
 	defer response.Body.Close()
 	return response.StatusCode
 }
 
-func TestJWTLogsInDuringAnIssuerOutage(t *testing.T) {
+func TestJWTAuthenticatesDuringIssuerOutage(t *testing.T) {
 	t.Parallel()
 	issuer := issuertest.Start(t)
 	c := startWithIssuer(t, issuer, 1)
@@ -118,15 +115,11 @@ func TestJWTExpiryStopsOnlyClientsThatDoNotRotate(t *testing.T) {
 			t.Errorf("the holder has stopped: %+v", change)
 		}
 	}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer h.Close()
 	ctx := c.within(time.Minute)
 	held, err := h.Acquire(ctx, "k")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	watchHandoff := func(s *client.Client) error {
 		for update, err := range s.Watch(ctx, lease.WatchRequest{Key: "k"}) {
 			for _, event := range update.Events {
@@ -167,7 +160,5 @@ func TestJWTExpiryStopsOnlyClientsThatDoNotRotate(t *testing.T) {
 	if err := keepCalling(worker, "rotated/"); err != nil {
 		t.Errorf("call stream: %v", err)
 	}
-	if err := held.Release(ctx); err != nil {
-		t.Error(err)
-	}
+	assert.NoError(t, held.Release(ctx))
 }

@@ -6,34 +6,39 @@ import (
 	"fmt"
 	"os"
 	"strings"
+	"sync"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node"
 )
 
-// newcomer begins to start a node of that name, which asks to join, and returns its number
-// and a function that waits until it is a member and serves.
-func (c *cluster) newcomer(id string) (i int, added func()) {
+// startJoiner starts a joining node in the background. It returns the node's number and a function
+// that waits until it is a member.
+func (c *cluster) startJoiner(id string) (i int, added func()) {
 	c.t.Helper()
 	i = len(c.Peers)
-	return i, c.newcomerAt(id, c.Reserve())
+	return i, c.startJoinerAt(id, c.Reserve())
 }
 
-// newcomerAt is newcomer for a node that serves clients at an address that was reserved.
-func (c *cluster) newcomerAt(id, api string) (added func()) {
+// startJoinerAt is startJoiner with a reserved API address.
+func (c *cluster) startJoinerAt(id, api string) (added func()) {
 	c.t.Helper()
 	c.Peers = append(c.Peers, node.Peer{ID: id, Addr: c.Reserve()})
 	c.APIs = append(c.APIs, api)
 	return c.starting(len(c.Peers) - 1)
 }
 
-// starting begins to start node i, and returns a function that waits until it serves.
+// starting starts node i in the background, and returns a function that waits until it serves.
 func (c *cluster) starting(i int) func() {
 	done := make(chan struct{})
 	go func() {
@@ -51,7 +56,7 @@ func (c *cluster) starting(i int) func() {
 
 func (c *cluster) changeMember(client *client.Client, action lease.MemberAction, id string) {
 	c.t.Helper()
-	// What may be done soon is asked again, as the command does.
+	// Retry temporary rejections, as the CLI does.
 	c.eventually(fmt.Sprintf("%s %s", action, id), func(ctx context.Context) bool {
 		err := client.ChangeMember(ctx, lease.MemberChange{Action: action, ID: id})
 		if _, rejected := errors.AsType[*lease.MemberError](err); rejected {
@@ -61,24 +66,24 @@ func (c *cluster) changeMember(client *client.Client, action lease.MemberAction,
 	})
 }
 
-// pending waits until each member that runs knows that a node of that name asks to join. They
-// learn it one by one, and any of them may be the next leader.
-func (c *cluster) pending(id string) {
+// awaitPending waits until every running member lists id as pending, since any of them may be the next
+// leader.
+func (c *cluster) awaitPending(id string) {
 	c.t.Helper()
 	for i, p := range c.Peers {
 		if c.Node(i) == nil {
 			continue
 		}
 		member := c.Client([]int{i}, client.WithFixedEndpoints())
-		c.eventually(p.ID+" knows that "+id+" asks to join", func(ctx context.Context) bool {
+		c.eventually(p.ID+" lists "+id+" as pending", func(ctx context.Context) bool {
 			status, err := member.Status(ctx)
 			return err == nil && len(status.Pending) == 1 && status.Pending[0].ID == id
 		})
 	}
 }
 
-// roles waits until the cluster has these members: those with a vote, then learners.
-func (c *cluster) roles(client *client.Client, want string) {
+// awaitRoles waits until the members match want, in the form "voters|learners".
+func (c *cluster) awaitRoles(client *client.Client, want string) {
 	c.t.Helper()
 	got := ""
 	c.eventually("the members are "+want, func(ctx context.Context) bool {
@@ -99,75 +104,73 @@ func (c *cluster) roles(client *client.Client, want string) {
 	})
 }
 
-func TestANodeIsAddedPromotedAndLeads(t *testing.T) {
+func TestMemberIsAddedPromotedAndElected(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	client := c.dial(0, 1, 2)
 	c.acquire("before")
-	n4, added := c.newcomer("n4")
-	c.pending("n4")
+	n4, added := c.startJoiner("n4")
+	c.awaitPending("n4")
 	c.changeMember(client, lease.MemberAdd, "n4")
 	added()
-	c.roles(client, "n1,n2,n3|n4")
+	c.awaitRoles(client, "n1,n2,n3|n4")
 	c.changeMember(client, lease.MemberPromote, "n4")
-	c.roles(client, "n1,n2,n3,n4|")
+	c.awaitRoles(client, "n1,n2,n3,n4|")
 	c.changeMember(client, lease.MemberTransfer, "n4")
 	c.eventually("n4 is the leader", func(context.Context) bool { return c.leader() == n4 })
 	result, err := c.dial(n4).Get(c.within(time.Minute), lease.GetRequest{Key: "before"})
 	if err != nil || result.Record.Epoch != 1 {
-		t.Errorf("%v, %v", result, err)
+		t.Errorf("Get() on the new leader = %v, %v, want epoch 1", result, err)
 	}
-	// It is a member after a restart, too, whatever it is told to join.
+	// A restarted member ignores --join.
 	c.Stop(n4)
 	c.Start(n4)
-	c.roles(client, "n1,n2,n3,n4|")
+	c.awaitRoles(client, "n1,n2,n3,n4|")
 }
 
-func TestALostDiskIsReplaced(t *testing.T) {
+func TestMemberWithLostDiskIsReplaced(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	c.startAll()
 	client := c.dial(0, 1)
 	c.acquire("before")
 	c.Stop(2)
-	if err := os.RemoveAll(c.Config(2).DataDir); err != nil {
-		t.Fatal(err)
-	}
-	replaced := c.starting(2) // with the flags that it had
-	c.pending("n3")
+	require.NoError(t, os.RemoveAll(c.Config(2).DataDir))
+	replaced := c.starting(2) // with its original flags
+	c.awaitPending("n3")
 	err := client.ChangeMember(c.within(time.Minute), lease.MemberChange{Action: lease.MemberAdd, ID: "n3"})
 	if _, rejected := errors.AsType[*lease.MemberError](err); !rejected || !strings.Contains(err.Error(), "leasenode member replace n3") {
-		t.Errorf("add: %v", err)
+		t.Errorf("add = %v, want a rejection that suggests replace", err)
 	}
 	err = client.ChangeMember(c.within(time.Minute), lease.MemberChange{Action: lease.MemberRemove, ID: "n1"})
 	if _, rejected := errors.AsType[*lease.MemberError](err); !rejected || !strings.Contains(err.Error(), "would lose quorum") {
-		t.Errorf("remove one of two that answer: %v", err)
+		t.Errorf("remove one of two live voters = %v, want a rejection", err)
 	}
 	c.changeMember(client, lease.MemberReplace, "n3")
 	replaced()
-	c.roles(client, "n1,n2|n3")
-	c.changeMember(client, lease.MemberReplace, "n3") // finds it done
+	c.awaitRoles(client, "n1,n2|n3")
+	c.changeMember(client, lease.MemberReplace, "n3") // idempotent
 	c.changeMember(client, lease.MemberPromote, "n3")
-	c.roles(client, "n1,n2,n3|")
-	// Its vote counts: with it, one of the others can be missing.
+	c.awaitRoles(client, "n1,n2,n3|")
+	// The replacement counts toward the quorum.
 	c.Stop(0)
 	c.leader()
 }
 
-func TestARemovedNodeStopsForGood(t *testing.T) {
+func TestMemberRemovalIsPermanent(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	leader := c.leader()
 	client := c.dial()
-	c.changeMember(client, lease.MemberRemove, c.Peers[leader].ID) // gives up the leadership first
+	c.changeMember(client, lease.MemberRemove, c.Peers[leader].ID) // transfers leadership first
 	removed := c.Node(leader)
 	select {
 	case <-removed.Done():
 	case <-time.After(time.Minute):
-		t.Fatal("it goes on")
+		t.Fatal("the removed node is still running")
 	}
 	if _, ok := errors.AsType[*peer.RemovedError](removed.Err()); !ok || node.ExitCode(removed.Err()) != node.ExitRemoved {
-		t.Errorf("%v", removed.Err())
+		t.Errorf("Err() = %v, want a RemovedError", removed.Err())
 	}
 	c.Stop(leader)
 	n, err := c.Open(c.within(time.Minute), leader)
@@ -175,23 +178,22 @@ func TestARemovedNodeStopsForGood(t *testing.T) {
 		_ = n.Close()
 	}
 	if node.ExitCode(err) != node.ExitRemoved {
-		t.Errorf("started again: %v", err)
+		t.Errorf("restart = %v, want ExitRemoved", err)
 	}
 	c.leader()
 }
 
-// The only node that a client was told of is removed through it.
-func TestAClientOutlivesTheNodeThatItRemoves(t *testing.T) {
+func TestClientSurvivesRemovalOfItsOnlyEndpoint(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
-	c.roles(c.dial(0), "n1,n2,n3|")
+	c.awaitRoles(c.dial(0), "n1,n2,n3|")
 	client := c.dial(0)
 	c.changeMember(client, lease.MemberRemove, "n1")
 	c.Stop(0)
-	c.roles(client, "n2,n3|")
+	c.awaitRoles(client, "n2,n3|")
 }
 
-func TestRejectedChangesOfMembers(t *testing.T) {
+func TestMemberChangesAreValidated(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	client := c.dial()
@@ -215,14 +217,13 @@ func TestRejectedChangesOfMembers(t *testing.T) {
 	}
 	err := client.ChangeMember(c.within(time.Minute), lease.MemberChange{Action: lease.MemberAdd, ID: "N 4"})
 	if invalid, ok := errors.AsType[*lease.InvalidError](err); !ok || invalid.Field != "id" {
-		t.Errorf("%v", err)
+		t.Errorf("ChangeMember() = %v, want an invalid id", err)
 	}
 }
 
-// A member that is started at another address says so, and is reached there by all.
-func TestAMemberMoves(t *testing.T) {
+func TestMemberChangesAddress(t *testing.T) {
 	if testing.Short() {
-		t.Skip("takes long; make test-long runs it")
+		t.Skip("slow; make test-long runs it")
 	}
 	t.Parallel()
 	c := startCluster(t, 3)
@@ -235,16 +236,15 @@ func TestAMemberMoves(t *testing.T) {
 		status, err := client.Status(ctx)
 		return err == nil && len(status.Members) == 3 && status.Members[1].PeerAddr == c.Peers[1].Addr && status.Members[1].Healthy
 	})
-	// The old address is anybody's now.
+	// The quorum now needs the member at its new address.
 	c.Stop(0)
 	c.leader()
 	t.Log("moved from", old)
 }
 
-// Settings change for all nodes at once, and stay.
-func TestSettingsChangeWhileTheClusterServes(t *testing.T) {
+func TestSettingsChangeOnlineAndPersist(t *testing.T) {
 	if testing.Short() {
-		t.Skip("takes long; make test-long runs it")
+		t.Skip("slow; make test-long runs it")
 	}
 	t.Parallel()
 	c := startCluster(t, 3)
@@ -253,26 +253,23 @@ func TestSettingsChangeWhileTheClusterServes(t *testing.T) {
 	c.acquire("a")
 	settings, err := client.ChangeSettings(c.within(time.Minute), map[string]uint64{"max-keys": 1, "max-ttl-ms": 3_600_000})
 	if err != nil || settings["max-keys"] != 1 || settings["history-grants"] == 0 {
-		t.Fatalf("%v, %v", settings, err)
+		t.Fatalf("ChangeSettings() = %v, %v, want the new and the unchanged settings", settings, err)
 	}
-	ask := func(key string, ttl time.Duration) error {
+	acquire := func(key string, ttl time.Duration) error {
 		_, err := client.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: key, Owner: "o", TTL: ttl})
 		return err
 	}
-	if _, full := errors.AsType[*lease.ExhaustedError](ask("b", time.Hour)); !full {
+	if _, full := errors.AsType[*lease.ExhaustedError](acquire("b", time.Hour)); !full {
 		t.Error("a second key was granted")
 	}
-	if _, err := client.ChangeSettings(c.within(time.Minute), map[string]uint64{"max-keys": 2}); err != nil {
-		t.Fatal(err)
+	_, err = client.ChangeSettings(c.within(time.Minute), map[string]uint64{"max-keys": 2})
+	require.NoError(t, err)
+	if invalid, ok := errors.AsType[*lease.InvalidError](acquire("b", time.Hour+time.Millisecond)); !ok || invalid.Field != "ttl_ms" {
+		t.Errorf("Acquire() above the maximum TTL = %v, want an invalid ttl_ms", invalid)
 	}
-	if invalid, ok := errors.AsType[*lease.InvalidError](ask("b", time.Hour+time.Millisecond)); !ok || invalid.Field != "ttl_ms" {
-		t.Errorf("a longer ttl: %v", invalid)
-	}
-	if err := ask("b", time.Hour); err != nil {
-		t.Error(err)
-	}
+	assert.NoError(t, acquire("b", time.Hour))
 	if _, err := client.ChangeSettings(c.within(time.Minute), map[string]uint64{"keys": 2}); lease.CodeOf(err) != lease.CodeInvalid || !strings.Contains(err.Error(), "max-keys") {
-		t.Errorf("an unknown setting: %v", err)
+		t.Errorf("ChangeSettings() of an unknown setting = %v, want the valid names", err)
 	}
 	for i := range 3 {
 		c.Stop(i)
@@ -283,17 +280,16 @@ func TestSettingsChangeWhileTheClusterServes(t *testing.T) {
 	}
 }
 
-// A cluster writes a later version of entries when all members support it, and earlier
-// programs cannot come back then.
-func TestALaterVersionOfEntries(t *testing.T) {
+// The entry version increases once all members support it. An older binary cannot rejoin after that.
+func TestEntryVersionUpgrade(t *testing.T) {
 	if testing.Short() {
-		t.Skip("takes long; make test-long runs it")
+		t.Skip("slow; make test-long runs it")
 	}
 	t.Parallel()
-	const earlier, later = fsm.EntryVersion, fsm.EntryVersion + 1
+	const older, newer = fsm.EntryVersion, fsm.EntryVersion + 1
 	c := newCluster(t, 3)
 	versions, held := map[string]uint64{}, map[string]uint64{}
-	c.change = func(cfg *node.Config, deps *node.Deps) {
+	c.configure = func(cfg *node.Config, deps *node.Deps) {
 		deps.EntryVersion, cfg.HoldVersion = versions[cfg.ID], held[cfg.ID]
 		deps.Tuning.VersionDelay = 100 * time.Millisecond
 	}
@@ -301,39 +297,120 @@ func TestALaterVersionOfEntries(t *testing.T) {
 	client := c.dial()
 	version := func() uint64 {
 		settings, err := client.Settings(c.within(time.Minute))
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		return settings["entry-version"]
 	}
 	upgrade := func(i int, hold uint64) {
 		c.Stop(i)
-		versions[c.Peers[i].ID], held[c.Peers[i].ID] = later, hold
+		versions[c.Peers[i].ID], held[c.Peers[i].ID] = newer, hold
 		c.Start(i)
 		c.acquire(fmt.Sprintf("mixed-%d-%d", i, hold))
 	}
 	upgrade(0, 0)
-	upgrade(1, earlier)
+	upgrade(1, older)
 	upgrade(2, 0)
-	// Nobody can observe that nothing happens; the leader looks once a second.
-	if polltest.Until(3*time.Second, func() bool { return version() != earlier }) {
-		t.Fatalf("version %d, though a member holds it", version())
+	// The leader checks the version once a second.
+	if polltest.Until(3*time.Second, func() bool { return version() != older }) {
+		t.Fatalf("version = %d despite --hold-version", version())
 	}
 	upgrade(1, 0)
-	c.eventually("the later version", func(context.Context) bool { return version() == later })
+	c.eventually("the version is upgraded", func(context.Context) bool { return version() == newer })
 	c.acquire("after")
 	c.Stop(0)
-	versions["n1"] = earlier
+	versions["n1"] = older
 	n, err := c.Open(c.within(time.Minute), 0)
 	if err == nil {
 		select {
 		case <-n.Done():
 			err = errors.Join(n.Err(), n.Close())
 		case <-time.After(time.Minute):
-			t.Fatal("the earlier program goes on")
+			t.Fatal("the older binary is still running")
 		}
 	}
-	if unknown, ok := errors.AsType[*fsm.UnknownEntryError](err); !ok || unknown.Number != later || node.ExitCode(err) != node.ExitDiverged {
-		t.Errorf("the earlier program: %v", err)
+	if unknown, ok := errors.AsType[*fsm.UnknownEntryError](err); !ok || unknown.Number != newer || node.ExitCode(err) != node.ExitDiverged {
+		t.Errorf("the older binary stopped with %v, want an UnknownEntryError", err)
 	}
+}
+
+// writer repeatedly acquires and releases its own key.
+type writer struct {
+	key    string
+	grants uint64 // acknowledged grants, which must equal the epoch
+	worst  time.Duration
+	errs   []error
+}
+
+func (w *writer) run(ctx context.Context, c *client.Client) {
+	pace := time.NewTicker(testsize.Pick(time.Millisecond, 200*time.Millisecond))
+	defer pace.Stop()
+	for ; ctx.Err() == nil; <-pace.C {
+		began := time.Now()
+		attempt, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
+		result, err := c.Acquire(attempt, lease.AcquireRequest{Key: w.key, Owner: "writer", TTL: time.Minute, RequestID: fmt.Sprintf("%s-%d", w.key, w.grants)})
+		if err == nil {
+			w.grants++
+			if result.Record.Epoch != w.grants {
+				err = fmt.Errorf("grant %d has epoch %d", w.grants, result.Record.Epoch)
+			}
+		}
+		if err == nil {
+			_, err = c.Release(attempt, lease.ReleaseRequest{Key: w.key, Owner: "writer", Epoch: w.grants})
+		}
+		cancel()
+		w.worst = max(w.worst, time.Since(began))
+		if err != nil {
+			w.errs = append(w.errs, err)
+			return
+		}
+	}
+}
+
+// Every request must succeed, and no grant may be lost.
+func TestMembersAreAllReplacedUnderLoad(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow; make test-long runs it")
+	}
+	t.Parallel()
+	c := startCluster(t, 3)
+	var all []string
+	for range 3 { // the clients need the new addresses in advance
+		all = append(all, c.Reserve())
+	}
+	clients, err := client.Dial(append(all, c.APIs...))
+	require.NoError(t, err)
+	defer clients.Close()
+	admin := c.dial()
+	load, stop := context.WithCancel(context.Background())
+	defer stop()
+	writers := make([]writer, testsize.Pick(16, 4))
+	var writing sync.WaitGroup
+	for i := range writers {
+		writers[i].key = fmt.Sprintf("k%d", i)
+		writing.Go(func() { writers[i].run(load, clients) })
+	}
+	for i := range 3 {
+		id := fmt.Sprintf("n%d", i+4)
+		added := c.startJoinerAt(id, all[i])
+		c.awaitPending(id)
+		c.changeMember(admin, lease.MemberAdd, id)
+		added()
+		admin = c.dial()
+		c.changeMember(admin, lease.MemberPromote, id)
+		began := time.Now()
+		c.changeMember(admin, lease.MemberRemove, c.Peers[i].ID)
+		t.Logf("%s is replaced by %s; its removal took %v", c.Peers[i].ID, id, time.Since(began))
+		_ = c.awaitFailure(i)
+		c.Stop(i)
+	}
+	stop()
+	writing.Wait()
+	worst, grants := time.Duration(0), uint64(0)
+	for _, w := range writers {
+		worst, grants = max(worst, w.worst), grants+w.grants
+		result, err := clients.Get(c.within(time.Minute), lease.GetRequest{Key: w.key})
+		if err != nil || result.Record.Epoch != w.grants || len(w.errs) > 0 {
+			t.Errorf("%s: %d grants, and the cluster has %v, %v; %v", w.key, w.grants, result.Record, err, errors.Join(w.errs...))
+		}
+	}
+	t.Logf("%d grants; slowest acquire and release: %v, including attempts at unused addresses", grants, worst)
 }

@@ -11,18 +11,18 @@ import (
 	"testing"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/node"
 )
 
-// Every metric of a running cluster is in docs/reference/metrics.md, and every metric
-// that a document names is one of a running cluster.
-func TestMetricsAreThoseOfTheDocuments(t *testing.T) {
+// Every registered metric is in docs/reference/metrics.md, and every documented metric is registered.
+func TestMetricsMatchDocumentation(t *testing.T) {
 	t.Parallel()
 	c := secureCluster(t, newAuthority(t), 3)
 	registries := make([]*prometheus.Registry, 3)
-	secure := c.change
-	c.change = func(cfg *node.Config, deps *node.Deps) {
+	secure := c.configure
+	c.configure = func(cfg *node.Config, deps *node.Deps) {
 		secure(cfg, deps)
 		registries[slices.IndexFunc(c.Peers, func(p node.Peer) bool { return p.ID == cfg.ID })] = deps.Registry
 	}
@@ -39,7 +39,7 @@ func TestMetricsAreThoseOfTheDocuments(t *testing.T) {
 	documented := metricsIn(t, "reference/metrics.md")
 	for _, name := range slices.Sorted(maps.Keys(registered)) {
 		if !documented[name] {
-			t.Errorf("%s is a metric, and not in docs/reference/metrics.md", name)
+			t.Errorf("%s is missing from docs/reference/metrics.md", name)
 		}
 	}
 	documents, err := fs.Glob(os.DirFS("../../../docs"), "*/*.md")
@@ -48,17 +48,17 @@ func TestMetricsAreThoseOfTheDocuments(t *testing.T) {
 	}
 	for _, path := range documents {
 		for _, name := range slices.Sorted(maps.Keys(metricsIn(t, path))) {
-			// A histogram is read by names of its own.
+			// A histogram's series have suffixes.
 			base := regexp.MustCompile(`_(bucket|count|sum)$`).ReplaceAllString(name, "")
 			isTable := name == "leasenode_guard" // of package sqlguard
 			if !registered[name] && !registered[base] && !isTable {
-				t.Errorf("%s is in docs/%s, and no metric", name, path)
+				t.Errorf("%s in docs/%s is not a registered metric", name, path)
 			}
 		}
 	}
 }
 
-// described returns the names of what is registered, also of vectors that have no values.
+// described returns the names of all registered metrics, including empty vectors.
 func described(registry *prometheus.Registry) map[string]bool {
 	descriptions := make(chan *prometheus.Desc)
 	go func() {
@@ -79,9 +79,7 @@ func described(registry *prometheus.Registry) map[string]bool {
 func metricsIn(t *testing.T, document string) map[string]bool {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join("../../../docs", document))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	names := map[string]bool{}
 	for _, name := range regexp.MustCompile(`\bleasenode_[a-z_]+`).FindAllString(string(text), -1) {
 		names[strings.TrimRight(name, "_")] = true

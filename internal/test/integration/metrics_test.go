@@ -3,36 +3,40 @@ package integration_test
 import (
 	"context"
 	"errors"
+	"net/http/httptest"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
 	dto "github.com/prometheus/client_model/go"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/node"
 )
 
-// count returns the sum of node id's metrics of that name whose labels have all these
-// values.
-func (o *observed) count(t testing.TB, id, name string, values ...string) float64 {
+// count sums the series of a node's metric that have all the given label values.
+func (o *telemetry) count(t testing.TB, id, name string, values ...string) float64 {
 	t.Helper()
 	return o.gather(t, id).count(name, values...)
 }
 
-// gathered has the metrics of a node at one time. To gather them costs far more than to read one.
+// gathered is a snapshot of a node's metrics. Gathering costs far more than reading one.
 type gathered []*dto.MetricFamily
 
-func (o *observed) gather(t testing.TB, id string) gathered {
+func (o *telemetry) gather(t testing.TB, id string) gathered {
 	t.Helper()
 	o.mu.Lock()
 	registry := o.registries[id]
 	o.mu.Unlock()
 	families, err := registry.Gather()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return families
 }
 
@@ -59,8 +63,8 @@ func (g gathered) count(name string, values ...string) float64 {
 	return sum
 }
 
-// unserved returns how many calls c's nodes count as such that they could not serve.
-func (o *observed) unserved(c *cluster) float64 {
+// serverErrors returns the number of requests that failed because of the cluster.
+func (o *telemetry) serverErrors(c *cluster) float64 {
 	c.t.Helper()
 	sum := 0.0
 	for _, p := range c.Peers {
@@ -72,8 +76,8 @@ func (o *observed) unserved(c *cluster) float64 {
 	return sum
 }
 
-// requests returns what node id counts of calls, a line each.
-func (o *observed) requests(id string) string {
+// requests returns a node's request counters, one per line.
+func (o *telemetry) requests(id string) string {
 	var lines []string
 	for line := range strings.SplitSeq(o.metrics(id), "\n") {
 		if strings.HasPrefix(line, "leasenode_requests_total{") {
@@ -83,27 +87,24 @@ func (o *observed) requests(id string) string {
 	return strings.Join(lines, "\n")
 }
 
-// A client that goes away, in whatever it does, is no failure of the cluster: with the
-// leader, and with a follower that passes its calls on.
-func TestAClientThatGoesAwayIsNoFailure(t *testing.T) {
+func TestMetricsDoNotCountDisconnectsAsErrors(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	o := observe(c, nil)
 	c.startAll()
 	leader := c.leader()
-	if _, err := c.only(leader).Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "first", TTL: time.Hour}); err != nil {
-		t.Fatal(err)
-	}
+	_, err := c.dialOnly(leader).Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "first", TTL: time.Hour})
+	require.NoError(t, err)
 	cases := map[string]struct {
 		method string
-		busy   func(c *cluster, client *client.Client, goes func(stop context.CancelFunc))
-		closes bool // the client, and not only the call
+		busy   func(c *cluster, client *client.Client, disconnect func(stop context.CancelFunc))
+		closes bool // close the client instead of canceling the request
 	}{
-		"after a call on a stream": {"CallStreamService/Stream", goAwayAfterACall, true},
-		"while it watches":         {"LeaseService/Watch", goAwayWatching, true},
-		"ending its watch":         {"LeaseService/Watch", goAwayWatching, false},
-		"while it waits in line":   {"LeaseService/Acquire", goAwayWaiting, true},
-		"giving up its wait":       {"LeaseService/Acquire", goAwayWaiting, false},
+		"close after a streamed call": {"CallStreamService/Stream", disconnectAfterCall, true},
+		"close during a watch":        {"LeaseService/Watch", disconnectDuringWatch, true},
+		"cancel a watch":              {"LeaseService/Watch", disconnectDuringWatch, false},
+		"close during a wait":         {"LeaseService/Acquire", disconnectDuringWait, true},
+		"cancel a wait":               {"LeaseService/Acquire", disconnectDuringWait, false},
 	}
 	for name, i := range map[string]int{"leader": leader, "follower": (leader + 1) % 3} {
 		id := c.Peers[i].ID
@@ -112,30 +113,30 @@ func TestAClientThatGoesAwayIsNoFailure(t *testing.T) {
 			return m.count("leasenode_requests_total", method, "Canceled") + m.count("leasenode_requests_total", method, "OK")
 		}
 		for what, do := range cases {
-			// Counted from when the client goes: before that, a busy node may well be too late for a try.
-			var endedBefore, unservedBefore float64
-			client := c.only(i)
+			// Count from the disconnect: an earlier attempt may have timed out on a busy node.
+			var endedBefore, errorsBefore float64
+			client := c.dialOnly(i)
 			do.busy(c, client, func(stop context.CancelFunc) {
-				endedBefore, unservedBefore = ended(do.method), o.unserved(c)
+				endedBefore, errorsBefore = ended(do.method), o.serverErrors(c)
 				if do.closes {
 					_ = client.Close()
 				} else {
 					stop()
 				}
 			})
-			c.eventually(what+" with the "+name+" it is counted as ended", func(context.Context) bool { return ended(do.method) > endedBefore })
+			c.eventually(what+" on the "+name+" is counted", func(context.Context) bool { return ended(do.method) > endedBefore })
 			o.awaitIdle(c)
-			if n := o.unserved(c) - unservedBefore; n != 0 {
-				t.Errorf("%s with the %s, %v calls count as not served:\n%s\n%s\n%s", what, name, n, o.requests("n1"), o.requests("n2"), o.requests("n3"))
+			if n := o.serverErrors(c) - errorsBefore; n != 0 {
+				t.Errorf("%s on the %s: %v server errors, want 0:\n%s\n%s\n%s", what, name, n, o.requests("n1"), o.requests("n2"), o.requests("n3"))
 			}
 		}
 	}
 }
 
-// awaitIdle waits until nobody watches or waits at any node of c.
-func (o *observed) awaitIdle(c *cluster) {
+// awaitIdle waits until no node has watchers or waiters.
+func (o *telemetry) awaitIdle(c *cluster) {
 	c.t.Helper()
-	c.eventually("nobody watches or waits", func(context.Context) bool {
+	c.eventually("no watchers or waiters remain", func(context.Context) bool {
 		left := 0.0
 		for _, p := range c.Peers {
 			m := o.gather(c.t, p.ID)
@@ -145,16 +146,14 @@ func (o *observed) awaitIdle(c *cluster) {
 	})
 }
 
-// goAwayAfterACall makes a call with client, and then goes.
-func goAwayAfterACall(c *cluster, client *client.Client, goes func(stop context.CancelFunc)) {
+func disconnectAfterCall(c *cluster, client *client.Client, disconnect func(stop context.CancelFunc)) {
 	c.t.Helper()
-	if _, err := client.Get(c.within(time.Minute), lease.GetRequest{Key: "k"}); err != nil {
-		c.t.Fatal(err)
-	}
-	goes(func() {})
+	_, err := client.Get(c.within(time.Minute), lease.GetRequest{Key: "k"})
+	require.NoError(c.t, err)
+	disconnect(func() {})
 }
 
-// watch watches k until the watch ends, and says when it has begun.
+// watch watches k until the watch ends, and signals begun once it has started.
 func watch(ctx context.Context, client *client.Client, begun chan<- struct{}) error {
 	for _, err := range client.Watch(ctx, lease.WatchRequest{Key: "k", Sync: true}) {
 		if err != nil {
@@ -168,50 +167,46 @@ func watch(ctx context.Context, client *client.Client, begun chan<- struct{}) er
 	return nil
 }
 
-// goAwayWatching watches with client until the watch has begun, and then goes.
-func goAwayWatching(c *cluster, client *client.Client, goes func(stop context.CancelFunc)) {
+func disconnectDuringWatch(c *cluster, client *client.Client, disconnect func(stop context.CancelFunc)) {
 	c.t.Helper()
 	ctx, stop := context.WithCancel(c.within(time.Minute))
 	defer stop()
 	begun, ended := make(chan struct{}, 1), make(chan error, 1)
 	go func() { ended <- watch(ctx, client, begun) }()
 	<-begun
-	goes(stop)
+	disconnect(stop)
 	stop()
 	<-ended
 }
 
-// goAwayWaiting waits for k with client until it is in line, and then goes.
-func goAwayWaiting(c *cluster, client *client.Client, goes func(stop context.CancelFunc)) {
+func disconnectDuringWait(c *cluster, client *client.Client, disconnect func(stop context.CancelFunc)) {
 	c.t.Helper()
 	ctx, stop := context.WithCancel(c.within(time.Minute))
 	defer stop()
-	inLine, left := make(chan struct{}, 8), make(chan error, 1)
+	queued, left := make(chan struct{}, 8), make(chan error, 1)
 	go func() {
-		onTry := lease.WaitObserver(func(lease.HeldError) { inLine <- struct{}{} })
-		_, err := client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "gone", TTL: 40 * time.Second, Wait: time.Minute, OnAttempt: onTry})
+		onAttempt := lease.WaitObserver(func(lease.HeldError) { queued <- struct{}{} })
+		_, err := client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "gone", TTL: 40 * time.Second, Wait: time.Minute, OnAttempt: onAttempt})
 		left <- err
 	}()
-	<-inLine
-	goes(stop)
+	<-queued
+	disconnect(stop)
 	if err := <-left; err == nil {
-		c.t.Error("granted to who has gone")
+		c.t.Error("the key was granted to a disconnected client")
 	}
 }
 
-// A node that is stopped ends what it has itself: that is no client that went away. And a
-// leader that hands over and stops is none that is gone: nobody looks for it.
-func TestACleanStopIsCountedAsWhatItIs(t *testing.T) {
+// Requests that a stopping node ends count as unavailable, not as canceled or as internal errors.
+func TestMetricsClassifyGracefulShutdown(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	o := observe(c, nil)
 	c.startAll()
 	leader := c.leader()
 	id := c.Peers[leader].ID
-	client := c.only(leader)
-	if _, err := client.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "first", TTL: time.Hour}); err != nil {
-		t.Fatal(err)
-	}
+	client := c.dialOnly(leader)
+	_, err := client.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "first", TTL: time.Hour})
+	require.NoError(t, err)
 	ctx, stop := context.WithCancel(c.within(time.Minute))
 	defer stop()
 	ended := make(chan error, 2)
@@ -222,8 +217,8 @@ func TestACleanStopIsCountedAsWhatItIs(t *testing.T) {
 		ended <- err
 	}()
 	<-begun
-	c.eventually("one waits", func(context.Context) bool { return o.count(t, id, "leasenode_waiters") == 1 })
-	before := o.gather(t, id) // a busy node may have been too late for a try
+	c.eventually("the waiter is queued", func(context.Context) bool { return o.count(t, id, "leasenode_waiters") == 1 })
+	before := o.gather(t, id) // an attempt may have timed out on a busy node
 	c.Stop(leader)
 	requests := func(method, code string) float64 {
 		const name = "leasenode_requests_total"
@@ -231,14 +226,14 @@ func TestACleanStopIsCountedAsWhatItIs(t *testing.T) {
 	}
 	for _, method := range []string{"LeaseService/Watch", "LeaseService/Acquire", "CallStreamService/Stream"} {
 		if n := requests(method, "Canceled"); n != 0 {
-			t.Errorf("%v of %s are counted as ended by their client:\n%s", n, method, o.requests(id))
+			t.Errorf("%v requests to %s count as canceled, want 0:\n%s", n, method, o.requests(id))
 		}
 		if n := o.count(t, id, "leasenode_requests_total", method, "Internal"); n != 0 {
-			t.Errorf("%v of %s are counted as faults", n, method)
+			t.Errorf("%v requests to %s count as internal errors, want 0", n, method)
 		}
 	}
 	if n := requests("LeaseService/Watch", "UNAVAILABLE"); n != 1 {
-		t.Errorf("%v watches are counted as ended by the node:\n%s", n, o.requests(id))
+		t.Errorf("%v watches count as unavailable, want 1:\n%s", n, o.requests(id))
 	}
 	if n := o.count(t, id, "leasenode_entries_total", "unknown"); n != 0 {
 		t.Errorf("%v entries have an unknown outcome", n)
@@ -246,14 +241,13 @@ func TestACleanStopIsCountedAsWhatItIs(t *testing.T) {
 	stop()
 	for range cap(ended) {
 		if err := <-ended; err == nil || !errors.Is(err, context.Canceled) && !errors.Is(err, lease.ErrUnavailable) && !errors.Is(err, lease.ErrOutcomeUnknown) {
-			t.Errorf("a client was told %v", err)
+			t.Errorf("the request returned %v, want canceled, unavailable or outcome unknown", err)
 		}
 	}
 }
 
-// What a node tells of its cluster holds from the start on: while it waits for the others,
-// with them, and when it is left alone.
-func TestANodeTellsWhetherItCanServe(t *testing.T) {
+// The metrics must be correct before the bootstrap, with a quorum, and after losing it.
+func TestMetricsReportLeaderAndMembers(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	o := observe(c, nil)
@@ -281,5 +275,38 @@ func TestANodeTellsWhetherItCanServe(t *testing.T) {
 	}
 	c.Stop(1)
 	c.Stop(2)
-	c.eventually("n1 knows that it is alone", func(context.Context) bool { return is(0, "leasenode_has_leader", 0) })
+	c.eventually("n1 reports no leader", func(context.Context) bool { return is(0, "leasenode_has_leader", 0) })
+}
+
+// telemetry captures each node's logs and metrics.
+type telemetry struct {
+	mu         sync.Mutex
+	logs       map[string]*logtest.Buffer
+	registries map[string]*prometheus.Registry
+}
+
+// observe captures the telemetry of c's nodes, and sets their MaxKeys by node ID.
+func observe(c *cluster, maxKeys map[string]uint64) *telemetry {
+	o := &telemetry{logs: map[string]*logtest.Buffer{}, registries: map[string]*prometheus.Registry{}}
+	for _, p := range c.Peers {
+		o.logs[p.ID] = &logtest.Buffer{}
+	}
+	c.configure = func(cfg *node.Config, deps *node.Deps) {
+		deps.Logger = hclog.New(&hclog.LoggerOptions{Output: o.logs[cfg.ID]})
+		cfg.MaxKeys = maxKeys[cfg.ID]
+		o.mu.Lock()
+		defer o.mu.Unlock()
+		o.registries[cfg.ID] = deps.Registry
+	}
+	return o
+}
+
+// metrics returns a node's metrics in the Prometheus text format.
+func (o *telemetry) metrics(id string) string {
+	o.mu.Lock()
+	registry := o.registries[id]
+	o.mu.Unlock()
+	result := httptest.NewRecorder()
+	promhttp.HandlerFor(registry, promhttp.HandlerOpts{}).ServeHTTP(result, httptest.NewRequest("GET", "/metrics", nil))
+	return result.Body.String()
 }

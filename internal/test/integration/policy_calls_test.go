@@ -11,13 +11,15 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/base/certs"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// calls are all that a client can ask for, by what it is.
+// calls returns every kind of client request, by name.
 func calls() map[string]func(context.Context, *client.Client) error {
 	return map[string]func(context.Context, *client.Client) error{
 		"acquire": func(ctx context.Context, s *client.Client) error {
@@ -154,7 +156,7 @@ func firstOf(ctx context.Context, s *client.Client, r lease.WatchRequest) error 
 	return nil
 }
 
-// webCall is one of calls, by HTTP.
+// webCall is the HTTP form of an entry in calls.
 type webCall struct{ name, path, body string }
 
 func webCalls() []webCall {
@@ -196,7 +198,7 @@ func (r webCall) method() string {
 	return http.MethodGet
 }
 
-// TestWebCallsHaveEveryRoute holds that the tests of the policy cover a new route.
+// This keeps the policy tests complete when a route is added.
 func TestWebCallsHaveEveryRoute(t *testing.T) {
 	var described struct{ Paths map[string]map[string]any }
 	if err := json.Unmarshal(read(t, "../../server/webpb/web.openapi.json"), &described); err != nil || len(described.Paths) == 0 {
@@ -213,36 +215,32 @@ func TestWebCallsHaveEveryRoute(t *testing.T) {
 	}
 }
 
-// ask returns the status of the answer to r, and the beginning of its text.
-func (r webCall) ask(c *policedCluster, store webStore) (int, string) {
+// send returns the response's status and the start of its body.
+func (r webCall) send(c *policyCluster, store webStore) (int, string) {
 	c.t.Helper()
 	request, err := http.NewRequestWithContext(c.within(time.Minute), r.method(), store.base+r.path, strings.NewReader(r.body))
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	require.NoError(c.t, err)
 	result, err := store.client.Do(request)
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	require.NoError(c.t, err)
 	defer result.Body.Close()
 	text := make([]byte, 500)
-	n, _ := result.Body.Read(text) // a watch goes on
+	n, _ := result.Body.Read(text) // a watch never ends
 	return result.StatusCode, string(text[:n])
 }
 
-// byHTTP returns the store that node i serves by HTTP to a client with the certificate of identity;
-// "" for none.
-func (c *policedCluster) byHTTP(identity string, i int) webStore {
+// httpStore returns an HTTP client for node i with the certificate of identity, or none if it is
+// empty.
+func (c *policyCluster) httpStore(identity string, i int) webStore {
 	c.t.Helper()
 	files := tlsfiles.Files{CA: filepath.Join(c.authority.dir, certs.CAFile)}
 	if identity != "" {
 		files = c.authority.files(identity)
 	}
-	return c.byHTTPWith(files, i)
+	return c.httpStoreWith(files, i)
 }
 
-// byHTTPWith is byHTTP for any certificate.
-func (c *policedCluster) byHTTPWith(files tlsfiles.Files, i int) webStore {
+// httpStoreWith is httpStore for any certificate.
+func (c *policyCluster) httpStoreWith(files tlsfiles.Files, i int) webStore {
 	c.t.Helper()
 	transport := &http.Transport{TLSClientConfig: clientTLS(c.t, files), ForceAttemptHTTP2: true}
 	c.t.Cleanup(transport.CloseIdleConnections)

@@ -15,11 +15,13 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/base/certs"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/internal/server/access"
+	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/internal/test/nodetest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node"
@@ -47,29 +49,29 @@ rules:
     keys: ["orders/*"]
 `
 
-// policedCluster is a secure cluster with a policy.
-type policedCluster struct {
+// policyCluster is a cluster with TLS and an access policy.
+type policyCluster struct {
 	*cluster
 	authority authority
 	path      string
-	log       logBook // of all nodes, at all levels
+	log       logtest.Buffer // of all nodes, at all levels
 }
 
-func startPoliced(t *testing.T) *policedCluster {
+func startPolicyCluster(t *testing.T) *policyCluster {
 	t.Helper()
-	c := newPoliced(t, 3)
+	c := newPolicyCluster(t, 3)
 	c.startAll()
 	return c
 }
 
-// newPoliced returns a cluster whose nodes have not started.
-func newPoliced(t *testing.T, nodes int) *policedCluster {
+// newPolicyCluster returns a cluster whose nodes have not started.
+func newPolicyCluster(t *testing.T, nodes int) *policyCluster {
 	t.Helper()
 	a := newAuthority(t)
-	c := &policedCluster{cluster: secureCluster(t, a, nodes), authority: a, path: filepath.Join(t.TempDir(), "policy.yaml")}
+	c := &policyCluster{cluster: secureCluster(t, a, nodes), authority: a, path: filepath.Join(t.TempDir(), "policy.yaml")}
 	c.write(policy)
-	secured := c.change
-	c.change = func(cfg *node.Config, deps *node.Deps) {
+	secured := c.configure
+	c.configure = func(cfg *node.Config, deps *node.Deps) {
 		secured(cfg, deps)
 		cfg.Policy = c.path
 		deps.Logger = hclog.New(&hclog.LoggerOptions{Output: &c.log, Level: hclog.Trace})
@@ -77,76 +79,68 @@ func newPoliced(t *testing.T, nodes int) *policedCluster {
 	return c
 }
 
-func (c *policedCluster) write(text string) {
+func (c *policyCluster) write(text string) {
 	c.t.Helper()
 	write(c.t, c.path, []byte(text))
 }
 
-// as returns a client with the certificate of identity that knows node i only.
-func (c *policedCluster) as(identity string, i int) *client.Client {
+// as returns a client that is pinned to node i and authenticates as identity.
+func (c *policyCluster) as(identity string, i int) *client.Client {
 	c.t.Helper()
 	return c.with(c.authority.files(identity), i)
 }
 
-// with is as for any certificate.
-func (c *policedCluster) with(files tlsfiles.Files, i int) *client.Client {
+// with returns a client that is pinned to node i and uses the given certificate.
+func (c *policyCluster) with(files tlsfiles.Files, i int) *client.Client {
 	c.t.Helper()
 	dialed, err := nodetest.Dial([]string{c.APIs[i]}, client.WithFixedEndpoints(), client.WithTLS(client.TLSFiles(files)))
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	require.NoError(c.t, err)
 	c.t.Cleanup(func() { _ = dialed.Close() })
 	return dialed
 }
 
-// TestWhoIsUnknownByHTTP holds that a client without a certificate gets the description of the
-// interface, and nothing else unless the policy knows its token.
-func TestWhoIsUnknownByHTTP(t *testing.T) {
+// Without a certificate or a valid token, only the OpenAPI document is accessible.
+func TestHTTPRequiresAuthentication(t *testing.T) {
 	t.Parallel()
-	c := startPoliced(t)
-	stranger := c.byHTTP("", 0)
-	if code, text := (webCall{path: "/openapi.json"}).ask(c, stranger); code != http.StatusOK {
-		t.Errorf("the description: %d, %s", code, text)
+	c := startPolicyCluster(t)
+	stranger := c.httpStore("", 0)
+	if code, text := (webCall{path: "/openapi.json"}).send(c, stranger); code != http.StatusOK {
+		t.Errorf("GET /openapi.json = %d, %s, want 200", code, text)
 	}
 	for _, r := range webCalls() {
-		if code, text := r.ask(c, stranger); code != http.StatusUnauthorized {
-			t.Errorf("%s: %d, %s", r.name, code, text)
+		if code, text := r.send(c, stranger); code != http.StatusUnauthorized {
+			t.Errorf("%s = %d, %s, want 401", r.name, code, text)
 		}
 	}
 	c.write(fmt.Sprintf("%s\ntokens:\n  - identity: reader\n    sha256: %x\n", policy, sha256.Sum256([]byte("secret"))))
 	c.eventually("the token is known", func(ctx context.Context) bool {
 		request, err := http.NewRequestWithContext(ctx, http.MethodGet, stranger.base+"/v1/leases", nil)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		request.Header.Set("Authorization", "Bearer secret")
 		result, err := stranger.client.Do(request)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		_ = result.Body.Close()
 		return result.StatusCode == http.StatusOK && result.ProtoMajor == 2
 	})
 	c.Stop(0)
-	policed := c.change
-	c.change = func(cfg *node.Config, deps *node.Deps) {
-		policed(cfg, deps)
+	withPolicy := c.configure
+	c.configure = func(cfg *node.Config, deps *node.Deps) {
+		withPolicy(cfg, deps)
 		cfg.Policy = ""
 	}
 	c.Start(0)
-	if code, text := (webCall{path: "/v1/status"}).ask(c, stranger); code != http.StatusUnauthorized {
-		t.Errorf("without a policy: %d, %s", code, text)
+	if code, text := (webCall{path: "/v1/status"}).send(c, stranger); code != http.StatusUnauthorized {
+		t.Errorf("anonymous request without a policy = %d, %s, want 401", code, text)
 	}
-	if code, text := (webCall{path: "/v1/status"}).ask(c, c.byHTTP("reader", 0)); code != http.StatusOK {
-		t.Errorf("with a certificate, without a policy: %d, %s", code, text)
+	if code, text := (webCall{path: "/v1/status"}).send(c, c.httpStore("reader", 0)); code != http.StatusOK {
+		t.Errorf("authenticated request without a policy = %d, %s, want 200", code, text)
 	}
 }
 
-// TestClientsDoWhatTheyMay tries every call as every client, at the leader and through another
-// node, by gRPC and by HTTP.
-func TestClientsDoWhatTheyMay(t *testing.T) {
+// Every identity sends every request to the leader and to a follower, over gRPC and HTTP.
+func TestPolicyIsEnforcedForEveryRequest(t *testing.T) {
 	t.Parallel()
-	c := startPoliced(t)
+	c := startPolicyCluster(t)
 	leader := c.leader()
 	allowed := map[string][]string{
 		"worker-1": {"acquire", "wait", "renew", "renew a batch", "release", "release a batch", "get", "list", "history", "history of a prefix", "waiters", "watch", "status", "settings"},
@@ -159,7 +153,7 @@ func TestClientsDoWhatTheyMay(t *testing.T) {
 	for identity, may := range allowed {
 		for _, i := range []int{leader, (leader + 1) % 3} {
 			if testing.Short() && i == leader && identity != "worker-1" {
-				continue // each node decides by the same policy
+				continue // all nodes have the same policy
 			}
 			store := c.as(identity, i)
 			for _, name := range slices.Sorted(maps.Keys(calls())) {
@@ -168,9 +162,9 @@ func TestClientsDoWhatTheyMay(t *testing.T) {
 					t.Errorf("%s, %s at %s: %v", identity, name, c.Peers[i].ID, err)
 				}
 			}
-			web := c.byHTTP(identity, i)
+			web := c.httpStore(identity, i)
 			for _, r := range webCalls() {
-				code, result := r.ask(c, web)
+				code, result := r.send(c, web)
 				rejected := code == http.StatusForbidden || strings.HasSuffix(r.path, "-batch") && strings.Contains(result, string(lease.CodeForbidden))
 				if rejected == slices.Contains(may, r.name) || code == http.StatusServiceUnavailable || code == http.StatusUnauthorized {
 					t.Errorf("%s, %s by HTTP at %s: %d, %s", identity, r.name, c.Peers[i].ID, code, result)
@@ -178,7 +172,7 @@ func TestClientsDoWhatTheyMay(t *testing.T) {
 			}
 		}
 	}
-	c.namesWhoEvicts(leader)
+	c.checkEvictorIdentity(leader)
 	outcomes, err := c.as("worker-1", leader).BatchRenew(c.within(time.Minute), []lease.RenewRequest{
 		{Key: "jobs/1", Owner: "worker-1", Epoch: 1, TTL: time.Minute},
 		{Key: "orders/7", Owner: "worker-1", Epoch: 9, TTL: time.Minute},
@@ -189,37 +183,33 @@ func TestClientsDoWhatTheyMay(t *testing.T) {
 		codes = append(codes, lease.CodeOf(o.Err))
 	}
 	if !slices.Equal(codes, []lease.Code{lease.CodeForbidden, lease.CodeLost, lease.CodeForbidden}) {
-		t.Errorf("a batch of which some is allowed: %v, %v", codes, err)
+		t.Errorf("BatchRenew() = %v, %v, want forbidden, lost, forbidden", codes, err)
 	}
 }
 
-// namesWhoEvicts holds that the history has the identity of the client, whatever it says.
-func (c *policedCluster) namesWhoEvicts(leader int) {
+// checkEvictorIdentity checks that the history records the authenticated identity, not the claimed
+// one.
+func (c *policyCluster) checkEvictorIdentity(leader int) {
 	c.t.Helper()
 	admin := c.as("client", leader)
 	result, err := admin.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "orders/taken", Owner: "o", TTL: time.Minute})
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	if _, err := c.as("evictor", (leader+1)%3).Evict(c.within(time.Minute), lease.EvictRequest{Key: "orders/taken", Epoch: result.Record.Epoch, Mode: lease.EvictNow, By: "somebody else"}); err != nil {
-		c.t.Fatal(err)
-	}
+	require.NoError(c.t, err)
+	_, err = c.as("evictor", (leader+1)%3).Evict(c.within(time.Minute), lease.EvictRequest{Key: "orders/taken", Epoch: result.Record.Epoch, Mode: lease.EvictNow, By: "somebody else"})
+	require.NoError(c.t, err)
 	page, err := admin.History(c.within(time.Minute), lease.HistoryRequest{Key: "orders/taken"})
 	if err != nil || len(page.Entries) != 2 || page.Entries[1].By != "evictor" {
-		c.t.Errorf("%+v, %v", page.Entries, err)
+		c.t.Errorf("History() = %+v, %v, want an eviction by evictor", page.Entries, err)
 	}
 }
 
-// TestPolicyChangesWhileTheClusterServes takes rights away from a client that holds a lease,
-// watches and waits. A policy with a mistake changes nothing.
-func TestPolicyChangesWhileTheClusterServes(t *testing.T) {
+// The client loses its permissions while it holds, watches and waits. An invalid policy changes
+// nothing.
+func TestPolicyReloadRevokesPermissions(t *testing.T) {
 	t.Parallel()
-	c := startPoliced(t)
+	c := startPolicyCluster(t)
 	worker := c.as("worker-1", (c.leader()+1)%3)
 	held, err := worker.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Hour})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	renew := lease.RenewRequest{Key: "orders/7", Owner: "worker-1", Epoch: held.Record.Epoch, TTL: time.Hour}
 	ended := make(chan error, 2)
 	watching := make(chan struct{})
@@ -240,14 +230,14 @@ func TestPolicyChangesWhileTheClusterServes(t *testing.T) {
 
 	hash := c.policies()[0]
 	c.write(strings.Replace(policy, "permissions: [hold, read]", "permissions: [hodl]", 1))
-	c.eventually("all nodes have logged the mistake", func(context.Context) bool { return strings.Count(c.log.String(), "hodl") >= len(c.Peers) })
+	c.eventually("all nodes log the invalid policy", func(context.Context) bool { return strings.Count(c.log.String(), "hodl") >= len(c.Peers) })
 	if _, err := worker.Renew(c.within(time.Minute), renew); err != nil {
-		t.Errorf("after a policy with a mistake: %v", err)
+		t.Errorf("Renew() after an invalid policy: %v", err)
 	}
 	c.write(strings.Replace(policy, "worker-1", "worker-9", 1))
 	for range 2 {
 		if err := <-ended; !permissionRevoked(err) {
-			t.Errorf("it goes on without the right: %v", err)
+			t.Errorf("the request ended with %v, want permission denied", err)
 		}
 	}
 	c.eventually("all nodes have the new policy", func(context.Context) bool {
@@ -255,23 +245,20 @@ func TestPolicyChangesWhileTheClusterServes(t *testing.T) {
 		return all[0] != hash && all[0] == all[1] && all[1] == all[2]
 	})
 	if _, err := worker.Renew(c.within(time.Minute), renew); lease.CodeOf(err) != lease.CodeForbidden {
-		t.Errorf("a renewal without the right: %v", err)
+		t.Errorf("Renew() without permission = %v, want it denied", err)
 	}
 	if _, err := c.dial().Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "orders/7", Owner: "other", TTL: time.Minute}); lease.CodeOf(err) != lease.CodeHeld {
-		t.Errorf("the lease ended with the right: %v", err)
+		t.Errorf("Acquire() = %v, want the lease to outlive the permission", err)
 	}
 }
 
-// TestRevokingPermissionEndsAWait holds that a client without the right does not get the key for which
-// it has waited: neither at once nor with a poll that it sent before.
+// Even a poll that was sent before the revocation must not be granted.
 func TestRevokingPermissionEndsAWait(t *testing.T) {
 	t.Parallel()
-	c := startPoliced(t)
+	c := startPolicyCluster(t)
 	holder := c.dial()
 	held, err := holder.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "orders/7", Owner: "other", TTL: time.Hour})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	ended := make(chan error, 1)
 	go func() {
 		_, err := c.as("worker-1", (c.leader()+1)%3).Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Hour, Wait: time.Minute})
@@ -286,23 +273,22 @@ func TestRevokingPermissionEndsAWait(t *testing.T) {
 	c.eventually("all nodes have the new policy", func(context.Context) bool {
 		return !slices.Contains(c.policies(), hash)
 	})
-	if _, err := holder.Release(c.within(time.Minute), lease.ReleaseRequest{Key: "orders/7", Owner: "other", Epoch: held.Record.Epoch}); err != nil {
-		t.Fatal(err)
-	}
+	_, err = holder.Release(c.within(time.Minute), lease.ReleaseRequest{Key: "orders/7", Owner: "other", Epoch: held.Record.Epoch})
+	require.NoError(t, err)
 	if err := <-ended; !permissionRevoked(err) {
-		t.Errorf("the client that waited: %v", err)
+		t.Errorf("waiting Acquire() = %v, want permission denied", err)
 	}
 }
 
-// permissionRevoked reports whether a watch or a wait has ended for the lack of a right. If a poll of
-// the wait was cut short, its outcome is unknown, and the error quotes the rejection.
+// permissionRevoked reports whether a watch or a wait ended for lack of permission. An interrupted
+// poll has an unknown outcome, and its error quotes the rejection.
 func permissionRevoked(err error) bool {
 	code := lease.CodeOf(err)
 	return code == lease.CodeForbidden || code == lease.CodeOutcomeUnknown && strings.Contains(err.Error(), "does not have permission")
 }
 
 // policies returns the policy of each node, from a status for which all have responded.
-func (c *policedCluster) policies() []string {
+func (c *policyCluster) policies() []string {
 	c.t.Helper()
 	client := c.dial()
 	var all []string
@@ -317,17 +303,14 @@ func (c *policedCluster) policies() []string {
 	return all
 }
 
-// TestBadPolicyStopsTheStart holds that a node does not start with a policy that it cannot use.
-func TestBadPolicyStopsTheStart(t *testing.T) {
+func TestPolicyErrorFailsStartup(t *testing.T) {
 	t.Parallel()
 	c := secureCluster(t, newAuthority(t), 1)
-	secured := c.change
+	secured := c.configure
 	path := filepath.Join(t.TempDir(), "policy.yaml")
 	for text, want := range map[string]string{"rules:\n  - identities: [a]": "line 2: the rule has no permissions", "": "no rules"} {
-		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		c.change = func(cfg *node.Config, deps *node.Deps) {
+		require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
+		c.configure = func(cfg *node.Config, deps *node.Deps) {
 			secured(cfg, deps)
 			cfg.Policy = path
 		}
@@ -337,23 +320,18 @@ func TestBadPolicyStopsTheStart(t *testing.T) {
 	}
 }
 
-// TestTokensAreReplaced has a client with a token, which is replaced while the client goes on. No
-// token is logged, known or not.
-func TestTokensAreReplaced(t *testing.T) {
+// The token changes while the client runs. Neither valid nor invalid tokens are logged.
+func TestTokenRotation(t *testing.T) {
 	t.Parallel()
-	c := startPoliced(t)
+	c := startPolicyCluster(t)
 	path := filepath.Join(t.TempDir(), "token")
 	withToken := func(token string) string {
-		if err := os.WriteFile(path, []byte(token+"\n"), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(path, []byte(token+"\n"), 0o600))
 		return fmt.Sprintf("%s\ntokens:\n  - identity: worker-1\n    sha256: %x\n", policy, sha256.Sum256([]byte(token)))
 	}
 	c.write(withToken("s3cret-1"))
 	worker, err := nodetest.Dial(c.APIs, client.WithTLS(client.TLSFiles{CA: filepath.Join(c.authority.dir, certs.CAFile)}), client.WithTokenFile(path))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer func() { _ = worker.Close() }()
 	renew := lease.RenewRequest{Key: "orders/7", Owner: "worker-1", Epoch: 1, TTL: time.Minute}
 	c.eventually("the token is known", func(ctx context.Context) bool {
@@ -362,9 +340,7 @@ func TestTokensAreReplaced(t *testing.T) {
 	})
 	second := withToken("s3cret-2")
 	parsed, err := access.Parse([]byte(second))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	c.write(second)
 	c.eventually("all nodes have the new policy", func(context.Context) bool {
 		_, err := worker.Renew(c.within(time.Minute), renew)
@@ -386,6 +362,6 @@ func TestTokensAreReplaced(t *testing.T) {
 		t.Errorf("the log has a token, or no rejection:\n%s", log)
 	}
 	if _, err := nodetest.Dial(c.APIs, client.WithTokenFile(path)); lease.CodeOf(err) != lease.CodeInvalid {
-		t.Errorf("a token without TLS: %v", err)
+		t.Errorf("Dial() with a token but no TLS = %v, want it rejected", err)
 	}
 }

@@ -9,18 +9,21 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node"
 )
 
 // startWithQuota returns a cluster of three, and a function that waits until any node has a metric.
-func startWithQuota(t *testing.T, quota string) (c *policedCluster, awaitMetric func(string)) {
-	c = newPoliced(t, 3)
+func startWithQuota(t *testing.T, quota string) (c *policyCluster, awaitMetric func(string)) {
+	c = newPolicyCluster(t, 3)
 	c.write(policy + "quotas: [" + quota + "]\n")
-	policed := c.change
+	withPolicy := c.configure
 	o := observe(c.cluster, nil)
-	observed := c.change
-	c.change = func(cfg *node.Config, deps *node.Deps) { policed(cfg, deps); observed(cfg, deps) }
+	observed := c.configure
+	c.configure = func(cfg *node.Config, deps *node.Deps) { withPolicy(cfg, deps); observed(cfg, deps) }
 	c.startAll()
 	return c, func(want string) {
 		t.Helper()
@@ -53,7 +56,7 @@ func TestKeyQuotaIsClusterWide(t *testing.T) {
 		}
 		calls.Wait()
 		if granted.Load() != 5 {
-			t.Fatalf("round %d: %d keys were granted", round, granted.Load())
+			t.Fatalf("round %d: %d keys were granted, want 5", round, granted.Load())
 		}
 		if leader := c.leader(); round == 0 {
 			c.Stop(leader)
@@ -66,9 +69,9 @@ func TestKeyQuotaIsClusterWide(t *testing.T) {
 
 func TestKeyQuotaRetiresFreeKeys(t *testing.T) {
 	t.Parallel()
-	c := newPoliced(t, 3)
+	c := newPolicyCluster(t, 3)
 	c.write(policy + "quotas: [{prefix: orders/, keys: 2}]\n")
-	c.stopClock()
+	c.pauseClock()
 	c.startAll()
 	worker := c.as("worker-1", 0)
 	for i := range 5 {
@@ -90,9 +93,8 @@ func TestWaiterAndWatchQuotas(t *testing.T) {
 	defer calls.Wait()
 	defer cancel()
 	req, watcher := orderRequest(1), c.as("worker-1", 0)
-	if _, err := watcher.Acquire(ctx, req); err != nil {
-		t.Fatal(err)
-	}
+	_, err := watcher.Acquire(ctx, req)
+	require.NoError(t, err)
 	req.Wait = time.Minute
 	watched := make(chan error)
 	for i := range 2 {
@@ -115,9 +117,7 @@ func TestWaiterAndWatchQuotas(t *testing.T) {
 	for range 2 { // the second watch begins when the first has ended
 		select {
 		case err := <-watched:
-			if err != nil {
-				t.Error(err)
-			}
+			assert.NoError(t, err)
 		case <-ctx.Done():
 			t.Fatal("a watch has not begun")
 		}
@@ -128,9 +128,8 @@ func TestRateQuotaSparesRenewalsAndReleases(t *testing.T) {
 	t.Parallel()
 	c, _ := startWithQuota(t, "{identities: [worker-1], requests_per_second: 1}")
 	worker, ctx, req := c.as("worker-1", 0), c.within(time.Minute), orderRequest(1)
-	if _, err := c.as("client", 0).Acquire(ctx, req); err != nil {
-		t.Fatal(err)
-	}
+	_, err := c.as("client", 0).Acquire(ctx, req)
+	require.NoError(t, err)
 	for _, name := range []string{"acquire", "get"} {
 		c.eventually(name+" is limited", func(ctx context.Context) bool { return lease.RetryAfter(calls()[name](ctx, worker)) > 0 })
 	}
@@ -139,18 +138,16 @@ func TestRateQuotaSparesRenewalsAndReleases(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	if _, err := worker.Release(ctx, lease.ReleaseRequest{Key: req.Key, Owner: req.Owner, Epoch: 1}); err != nil {
-		t.Error(err)
-	}
+	_, err = worker.Release(ctx, lease.ReleaseRequest{Key: req.Key, Owner: req.Owner, Epoch: 1})
+	assert.NoError(t, err)
 }
 
 func TestRateQuotaChargesFailedRenewals(t *testing.T) {
 	t.Parallel()
 	c, awaitMetric := startWithQuota(t, "{identities: [worker-1], requests_per_second: 1}")
 	ctx, req := c.within(time.Minute), orderRequest(0)
-	if _, err := c.as("client", 0).Acquire(ctx, req); err != nil {
-		t.Fatal(err)
-	}
+	_, err := c.as("client", 0).Acquire(ctx, req)
+	require.NoError(t, err)
 	var renewals []lease.RenewRequest // only the last names a lease
 	for i := 200; i >= 0; i-- {
 		renewals = append(renewals, lease.RenewRequest{Key: orderRequest(i).Key, Owner: req.Owner, Epoch: 1, TTL: req.TTL})
@@ -159,9 +156,7 @@ func TestRateQuotaChargesFailedRenewals(t *testing.T) {
 		worker := c.as("worker-1", i)
 		c.eventually("failed renewals are limited", func(context.Context) bool {
 			outcomes, err := worker.BatchRenew(ctx, renewals)
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			if err := outcomes[200].Err; err != nil {
 				t.Fatalf("renew a valid lease through node %d: %v, want success", i, err)
 			}

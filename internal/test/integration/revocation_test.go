@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/base/certs"
@@ -19,19 +21,18 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
-// TestConnectionsEndWithTheirCA takes out the CA of a node and of clients that are connected. Those
-// of the other CA keep their connections.
-func TestConnectionsEndWithTheirCA(t *testing.T) {
+// Removing a CA disconnects its nodes and clients. Those of the other CA stay connected.
+func TestCARemovalClosesConnections(t *testing.T) {
 	t.Parallel()
-	c, revoked := newPoliced(t, 3), newAuthority(t)
+	c, revoked := newPolicyCluster(t, 3), newAuthority(t)
 	trusted, theirs := filepath.Join(c.authority.dir, certs.CAFile), filepath.Join(revoked.dir, certs.CAFile)
 	ofPeer, ofClient, kept := revoked.files("n3", "127.0.0.1"), revoked.files("reader"), read(t, trusted)
 	both := slices.Concat(kept, read(t, theirs))
 	write(t, trusted, both)
 	write(t, theirs, both)
-	policed := c.change
-	c.change = func(cfg *node.Config, deps *node.Deps) {
-		policed(cfg, deps)
+	withPolicy := c.configure
+	c.configure = func(cfg *node.Config, deps *node.Deps) {
+		withPolicy(cfg, deps)
 		if cfg.ID == "n3" {
 			cfg.PeerTLS = ofPeer
 		}
@@ -39,7 +40,7 @@ func TestConnectionsEndWithTheirCA(t *testing.T) {
 	c.startAll()
 	reader, throughPeer, admin := c.with(ofClient, 0), c.as("reader", 2), c.dial(0, 1)
 	for _, store := range []*client.Client{reader, throughPeer} {
-		c.eventually("it is served", func(ctx context.Context) bool { return calls()["get"](ctx, store) == nil })
+		c.eventually("the client is served", func(ctx context.Context) bool { return calls()["get"](ctx, store) == nil })
 	}
 	ending, staying := c.watchByHTTP(ofClient), c.watchByHTTP(c.authority.files("reader"))
 
@@ -48,7 +49,7 @@ func TestConnectionsEndWithTheirCA(t *testing.T) {
 		t.Errorf("the watch of the revoked client: %v, after %q", err, events)
 	}
 	for name, store := range map[string]*client.Client{"client": reader, "node": throughPeer} {
-		c.eventually("the revoked "+name+" gets no answer", func(context.Context) bool {
+		c.eventually("the revoked "+name+" gets no response", func(context.Context) bool {
 			return errors.Is(calls()["get"](c.within(time.Second), store), lease.ErrUnavailable)
 		})
 	}
@@ -58,14 +59,14 @@ func TestConnectionsEndWithTheirCA(t *testing.T) {
 	})
 	c.Stop(0)
 	if _, err := io.ReadAll(staying); err != nil {
-		t.Errorf("the connection of the other client was cut: %v", err)
+		t.Errorf("the trusted client was disconnected: %v", err)
 	}
 }
 
 // watchByHTTP returns the events of a watch at the first node.
-func (c *policedCluster) watchByHTTP(files tlsfiles.Files) io.Reader {
+func (c *policyCluster) watchByHTTP(files tlsfiles.Files) io.Reader {
 	c.t.Helper()
-	store := c.byHTTPWith(files, 0)
+	store := c.httpStoreWith(files, 0)
 	return beginWatch(c.within(2*time.Minute), c.t, store.client, store.base+"/v1/watch")
 }
 
@@ -79,41 +80,34 @@ func (c *skippingClock) Monotonic() time.Duration {
 	return c.Clock.Monotonic() + time.Duration(c.skipped.Load())
 }
 
-// TestAHolderWithoutPermissionFencesFirst holds that a holder whose renewals are forbidden stops before
-// its lease ends, and that nobody else gets the key before that end.
-func TestAHolderWithoutPermissionFencesFirst(t *testing.T) {
+// A holder whose renewals are denied fences itself before the key can be granted again.
+func TestHolderWithoutPermissionFencesBeforeExpiry(t *testing.T) {
 	t.Parallel()
 	const ttl = time.Hour
-	c, clock := newPoliced(t, 1), &skippingClock{Clock: holder.NewClock()}
-	c.stopClock()
+	c, clock := newPolicyCluster(t, 1), &skippingClock{Clock: holder.NewClock()}
+	c.pauseClock()
 	c.startAll()
 	h, err := holder.New(c.as("worker-1", 0), holder.Config{Owner: "worker-1", TTL: ttl, Clock: clock})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer h.Close()
 	held, err := h.Acquire(c.within(time.Minute), "orders/7")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	hash := c.policies()[0]
 	c.write(strings.Replace(policy, "worker-1", "worker-9", 1))
 	c.eventually("the node has the new policy", func(context.Context) bool { return c.policies()[0] != hash })
 	if err := held.Renew(c.within(time.Minute)); lease.CodeOf(err) != lease.CodeForbidden {
-		t.Errorf("the next renewal: %v", err)
+		t.Errorf("Renew() = %v, want it denied", err)
 	}
 	acquireAfter := func(d time.Duration) error {
 		clock.skipped.Add(int64(d))
-		if err := c.advance(c.within(time.Minute), d); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, c.advance(c.within(time.Minute), d))
 		_, err := c.dial().Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "orders/7", Owner: "other", TTL: ttl})
 		return err
 	}
 	if err := acquireAfter(ttl - time.Millisecond); lease.CodeOf(err) != lease.CodeHeld || held.Held() {
-		t.Errorf("just before the end, another owner: %v; the holder: %v", err, held.Check())
+		t.Errorf("just before expiry: Acquire() = %v, Check() = %v, want held and fenced", err, held.Check())
 	}
 	if err := acquireAfter(time.Millisecond); err != nil {
-		t.Errorf("at the end: %v", err)
+		t.Errorf("Acquire() at expiry: %v", err)
 	}
 }

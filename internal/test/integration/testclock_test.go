@@ -12,8 +12,7 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
-// A node with a test clock does not start where others could come to rely on its leases.
-func TestATestClockStaysOnItsMachine(t *testing.T) {
+func TestTestClockRequiresLoopback(t *testing.T) {
 	t.Parallel()
 	here := node.Config{ID: "n1", DataDir: t.TempDir(), PeerAddr: "127.0.0.1:1", APIAddr: "127.0.0.1:1", Cluster: []node.Peer{{ID: "n1", Addr: "127.0.0.1:1"}}}
 	for flag, change := range map[string]func(*node.Config){
@@ -33,7 +32,7 @@ func TestATestClockStaysOnItsMachine(t *testing.T) {
 			_ = n.Close()
 		}
 		if err == nil || !strings.HasPrefix(err.Error(), flag+": ") || !strings.Contains(err.Error(), "loopback") {
-			t.Errorf("%s: %v", flag, err)
+			t.Errorf("Open() with a non-loopback %s = %v, want a rejection", flag, err)
 		}
 	}
 	if node.SystemDeps(hclog.NewNullLogger()).TestClock {
@@ -41,7 +40,7 @@ func TestATestClockStaysOnItsMachine(t *testing.T) {
 	}
 }
 
-// cancelOn is a log that cancels a context when a text is written to it.
+// cancelOn is a log writer that cancels a context when it sees text.
 type cancelOn struct {
 	text   string
 	cancel context.CancelFunc
@@ -54,8 +53,8 @@ func (w cancelOn) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// A node does not even become pending in a cluster with the other kind of clock, and says why.
-func TestANodeDoesNotJoinAnotherKindOfClock(t *testing.T) {
+// The node logs the reason, and does not become pending.
+func TestJoinRejectsTestClockMismatch(t *testing.T) {
 	t.Parallel()
 	for _, withTestClock := range []string{"n1", "n2"} {
 		t.Run(withTestClock, func(t *testing.T) {
@@ -64,7 +63,7 @@ func TestANodeDoesNotJoinAnotherKindOfClock(t *testing.T) {
 			c.InitialMembers = 1
 			joining, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
-			c.change = func(cfg *node.Config, deps *node.Deps) {
+			c.configure = func(cfg *node.Config, deps *node.Deps) {
 				deps.TestClock = cfg.ID == withTestClock
 				deps.Logger = hclog.New(&hclog.LoggerOptions{Output: cancelOn{"only one of the two nodes has a test clock", cancel}})
 			}
@@ -73,7 +72,7 @@ func TestANodeDoesNotJoinAnotherKindOfClock(t *testing.T) {
 				t.Errorf("no rejection was logged: %v", err)
 			}
 			if status, err := c.dial(0).Status(c.within(time.Minute)); err != nil || len(status.Pending) > 0 {
-				t.Errorf("pending: %v, %v", status.Pending, err)
+				t.Errorf("pending nodes = %v, %v, want none", status.Pending, err)
 			}
 		})
 	}

@@ -4,12 +4,19 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"io"
+	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+
+	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/base/atomicfile"
 	"github.com/leasenode/leasenode/internal/base/certs"
@@ -19,7 +26,7 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
-// authority is a CA in a folder.
+// authority is a CA in a temporary directory.
 type authority struct {
 	t   testing.TB
 	dir string
@@ -28,13 +35,11 @@ type authority struct {
 func newAuthority(t testing.TB) authority {
 	t.Helper()
 	a := authority{t, t.TempDir()}
-	if err := certs.CreateCA(a.dir, time.Now()); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, certs.CreateCA(a.dir, time.Now()))
 	return a
 }
 
-// files returns a certificate for name; with a host, it is a server's, too.
+// files issues a client certificate for name. With hosts, it is also a server certificate.
 func (a authority) files(name string, hosts ...string) tlsfiles.Files {
 	a.t.Helper()
 	return a.filesUntil(time.Now().Add(certs.Lifetime), name, hosts...)
@@ -43,9 +48,7 @@ func (a authority) files(name string, hosts ...string) tlsfiles.Files {
 // filesUntil is files for a certificate that expires at end.
 func (a authority) filesUntil(end time.Time, name string, hosts ...string) tlsfiles.Files {
 	a.t.Helper()
-	if err := certs.Issue(a.dir, certs.Request{Name: name, Hosts: hosts}, end.Add(-certs.Lifetime)); err != nil {
-		a.t.Fatal(err)
-	}
+	require.NoError(a.t, certs.Issue(a.dir, certs.Request{Name: name, Hosts: hosts}, end.Add(-certs.Lifetime)))
 	cert, key := certs.Paths(a.dir, name)
 	return tlsfiles.Files{Cert: cert, Key: key, CA: filepath.Join(a.dir, certs.CAFile)}
 }
@@ -54,13 +57,11 @@ func (a authority) filesUntil(end time.Time, name string, hosts ...string) tlsfi
 func clientTLS(t testing.TB, files tlsfiles.Files) *tls.Config {
 	t.Helper()
 	source, err := tlsfiles.Open(files, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return source.Client()
 }
 
-// secureCluster returns a cluster whose nodes have certificates of a.
+// secureCluster returns a stopped cluster whose certificates are issued by a.
 func secureCluster(t testing.TB, a authority, nodes int) *cluster {
 	t.Helper()
 	c := newCluster(t, nodes)
@@ -68,7 +69,7 @@ func secureCluster(t testing.TB, a authority, nodes int) *cluster {
 	for _, p := range c.Peers {
 		a.files(p.ID, "127.0.0.1")
 	}
-	c.change = func(cfg *node.Config, _ *node.Deps) {
+	c.configure = func(cfg *node.Config, _ *node.Deps) {
 		cert, key := certs.Paths(a.dir, cfg.ID)
 		cfg.TLS = tlsfiles.Files{Cert: cert, Key: key, CA: filepath.Join(a.dir, certs.CAFile)}
 		cfg.PeerTLS = cfg.TLS
@@ -76,7 +77,7 @@ func secureCluster(t testing.TB, a authority, nodes int) *cluster {
 	return c
 }
 
-func TestOnlyThoseWithACertificateGetIn(t *testing.T) {
+func TestTLSRequiresTrustedCertificate(t *testing.T) {
 	t.Parallel()
 	a, others := newAuthority(t), newAuthority(t)
 	c := secureCluster(t, a, 3)
@@ -85,63 +86,59 @@ func TestOnlyThoseWithACertificateGetIn(t *testing.T) {
 	foreign := others.files("client")
 	mixed := tlsfiles.Files{Cert: foreign.Cert, Key: foreign.Key, CA: filepath.Join(a.dir, certs.CAFile)}
 	for name, options := range map[string][]client.Option{
-		"no TLS":                           nil,
-		"a certificate of another CA":      {client.WithTLS(client.TLSFiles(mixed))},
-		"nodes of a CA that is not theirs": {client.WithTLS(client.TLSFiles(foreign))},
+		"no TLS":                       nil,
+		"untrusted client certificate": {client.WithTLS(client.TLSFiles(mixed))},
+		"untrusted server certificate": {client.WithTLS(client.TLSFiles(foreign))},
 	} {
 		stranger, err := nodetest.Dial(c.APIs, options...)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		if _, err := stranger.Get(c.within(time.Second), lease.GetRequest{Key: "k"}); !errors.Is(err, lease.ErrUnavailable) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: Get() = %v, want unavailable", name, err)
 		}
 		_ = stranger.Close()
 	}
 	if _, err := nodetest.Dial(c.APIs, client.WithTLS(client.TLSFiles{Cert: foreign.Cert})); lease.CodeOf(err) != lease.CodeInvalid {
-		t.Errorf("a certificate without a key: %v", err)
+		t.Errorf("Dial() without a private key = %v, want it rejected", err)
 	}
 }
 
-// A node whose certificate is another's, or that has none, is no member, whatever it says.
-func TestAPeerIsWhoItsCertificateSays(t *testing.T) {
+func TestPeerCertificateMustNameTheNode(t *testing.T) {
 	t.Parallel()
 	a := newAuthority(t)
 	c := secureCluster(t, a, 3)
 	c.startAll()
-	secured := c.change
+	secured := c.configure
 	for name, change := range map[string]func(*node.Config){
 		"of another node": func(cfg *node.Config) { cfg.PeerTLS = a.files("n9", "127.0.0.1") },
 		"none":            func(cfg *node.Config) { cfg.PeerTLS = tlsfiles.Files{} },
 	} {
 		c.Stop(2)
-		c.change = func(cfg *node.Config, deps *node.Deps) {
+		c.configure = func(cfg *node.Config, deps *node.Deps) {
 			secured(cfg, deps)
 			change(cfg)
 		}
-		c.Start(2) // it is a member, and knows its cluster
-		c.eventually("the others refuse it: certificate "+name, func(ctx context.Context) bool {
+		c.Start(2) // its data directory is still that of a member
+		c.eventually("the peers reject the node: certificate "+name, func(ctx context.Context) bool {
 			status, err := c.dial(0, 1).Status(ctx)
 			return err == nil && len(status.Members) == 3 && !status.Members[2].Healthy
 		})
 		_, err := c.dial(2).Get(c.within(2*time.Second), lease.GetRequest{Key: "k"})
 		if !errors.Is(err, lease.ErrUnavailable) {
-			t.Errorf("%s: it serves: %v", name, err)
+			t.Errorf("certificate %s: Get() = %v, want unavailable", name, err)
 		}
 	}
 	c.Stop(2)
-	c.change = secured
+	c.configure = secured
 	c.Start(2)
 	c.acquire("after")
 }
 
-// A cluster goes over to TLS between its nodes one by one, and serves meanwhile.
-func TestTheNodesGetCertificatesOneByOne(t *testing.T) {
+func TestPeerTLSRollingMigration(t *testing.T) {
 	t.Parallel()
 	a := newAuthority(t)
 	c := startCluster(t, 3)
 	mode := node.PeerTLSAllow
-	c.change = func(cfg *node.Config, _ *node.Deps) {
+	c.configure = func(cfg *node.Config, _ *node.Deps) {
 		cfg.PeerTLS, cfg.PeerTLSMode = a.files(cfg.ID, "127.0.0.1"), mode
 	}
 	for round, m := range []node.PeerTLSMode{node.PeerTLSAllow, node.PeerTLSRequire} {
@@ -164,21 +161,18 @@ func TestTheNodesGetCertificatesOneByOne(t *testing.T) {
 	}
 }
 
-// Certificates and CAs are replaced while the cluster serves.
-func TestCertificatesAreReadAgain(t *testing.T) {
+func TestCertificatesAreReloaded(t *testing.T) {
 	t.Parallel()
 	a, next := newAuthority(t), newAuthority(t)
 	c := secureCluster(t, a, 1)
 	c.startAll()
 	later, err := nodetest.Dial(c.APIs, client.WithTLS(client.TLSFiles(next.files("client", "127.0.0.1"))))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer later.Close()
 	if _, err := later.Get(c.within(time.Second), lease.GetRequest{Key: "k"}); !errors.Is(err, lease.ErrUnavailable) {
-		t.Fatalf("a client of the next CA, before: %v", err)
+		t.Fatalf("Get() before the new CA is trusted = %v, want unavailable", err)
 	}
-	// Both CAs are valid, then the node has a certificate of the next one.
+	// Trust both CAs, then switch the node to a certificate from the new one.
 	both := append(read(t, filepath.Join(a.dir, certs.CAFile)), read(t, filepath.Join(next.dir, certs.CAFile))...)
 	write(t, filepath.Join(a.dir, certs.CAFile), both)
 	files := next.files("n1", "127.0.0.1")
@@ -190,23 +184,64 @@ func TestCertificatesAreReadAgain(t *testing.T) {
 		return err == nil
 	})
 	if _, err := c.dial().Get(c.within(time.Minute), lease.GetRequest{Key: "k"}); err != nil {
-		t.Errorf("a client of the CA before: %v", err)
+		t.Errorf("Get() with a certificate from the old CA: %v", err)
 	}
 }
 
 func read(t testing.TB, path string) []byte {
 	t.Helper()
 	text, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return text
 }
 
-// write replaces a file as a whole: a node may read it at any time.
+// write replaces a file atomically, because a node may read it at any time.
 func write(t testing.TB, path string, text []byte) {
 	t.Helper()
-	if err := atomicfile.Write(path, text, 0o600); err != nil {
-		t.Fatal(err)
+	require.NoError(t, atomicfile.Write(path, text, 0o600))
+}
+
+func TestAPIPortServesEveryProtocolWithTLS(t *testing.T) {
+	t.Parallel()
+	a := newAuthority(t)
+	c := secureCluster(t, a, 1)
+	c.startAll()
+	files := a.files("worker")
+	for _, tc := range []struct {
+		scheme string
+		offer  []string
+		want   string
+	}{
+		{"https", nil, "HTTP/1.1 200"},
+		{"https", []string{"http/1.1"}, "HTTP/1.1 200"},
+		{"https", []string{"h2", "http/1.1"}, "HTTP/2.0 200"},
+		{"http", nil, "HTTP request to an HTTPS server"},
+	} {
+		transport := &http.Transport{TLSClientConfig: clientTLS(t, files), ForceAttemptHTTP2: len(tc.offer) > 1, DisableKeepAlives: true}
+		transport.TLSClientConfig.NextProtos = tc.offer
+		response, err := (&http.Client{Transport: transport}).Get(tc.scheme + "://" + c.APIs[0] + "/v1/status")
+		if err != nil {
+			t.Fatalf("%+v: %v", tc, err)
+		}
+		body, _ := io.ReadAll(response.Body)
+		_ = response.Body.Close()
+		if got := response.Proto + " " + response.Status + string(body); !strings.Contains(got, tc.want) {
+			t.Errorf("%+v: got %s", tc, got)
+		}
+	}
+	call := func(offer ...string) error {
+		config := clientTLS(t, files)
+		config.NextProtos = offer
+		conn, err := grpc.NewClient(c.APIs[0], grpc.WithTransportCredentials(credentials.NewTLS(config)))
+		require.NoError(t, err)
+		defer conn.Close()
+		_, err = leasepb.NewClusterServiceClient(conn).Status(t.Context(), &leasepb.StatusRequest{})
+		return err
+	}
+	if err := call("grpc-exp", "h2"); err != nil {
+		t.Errorf("gRPC: %v", err)
+	}
+	if err := call("h2", "http/1.1"); err == nil || !strings.Contains(err.Error(), "h2 only") {
+		t.Errorf("gRPC that also offers HTTP/1.1: got %v, want the remedy", err)
 	}
 }

@@ -2,6 +2,7 @@ package integration_test
 
 import (
 	"context"
+	"fmt"
 	"net"
 	"slices"
 	"strings"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+	"github.com/stretchr/testify/require"
 	"go.opentelemetry.io/otel/exporters/otlp/otlptrace/otlptracegrpc"
 	"go.opentelemetry.io/otel/propagation"
 	sdktrace "go.opentelemetry.io/otel/sdk/trace"
@@ -26,7 +28,7 @@ import (
 // sampled is the traceparent of a span that is recorded.
 const sampled = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 
-// receiver is a collector that keeps what it gets.
+// receiver is an OTLP collector that stores spans in memory.
 type receiver struct {
 	collector.UnimplementedTraceServiceServer
 	endpoint string
@@ -35,7 +37,7 @@ type receiver struct {
 	spans []received
 }
 
-// received is a span and the node it is of; empty for that of a client.
+// received is a span and its node, which is empty for a client span.
 type received struct {
 	*tracepb.Span
 	node string
@@ -44,9 +46,7 @@ type received struct {
 func startReceiver(t testing.TB) *receiver {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	r := &receiver{endpoint: "http://" + ln.Addr().String()}
 	server := grpc.NewServer()
 	collector.RegisterTraceServiceServer(server, r)
@@ -76,8 +76,7 @@ func (r *receiver) Export(_ context.Context, req *collector.ExportTraceServiceRe
 	return &collector.ExportTraceServiceResponse{}, nil
 }
 
-// path returns what the span of that name and all above it are, from the top, as "name@node";
-// empty if one of them has not come.
+// path returns the spans from the root to the named one, each as "name@node", or "" if one is missing.
 func (r *receiver) path(name string) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -97,7 +96,7 @@ func (r *receiver) path(name string) string {
 	return ""
 }
 
-// traces returns how many traces the spans are of.
+// traces returns the number of distinct traces.
 func (r *receiver) traces() int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -108,82 +107,109 @@ func (r *receiver) traces() int {
 	return len(ids)
 }
 
-// TestANodeStopsWithoutItsCollector holds that a collector which is not there costs its spans and
-// a line in the log, and that nothing goes on when the node has stopped: TestMain looks for that.
-func TestANodeStopsWithoutItsCollector(t *testing.T) {
+// The node drops its spans and logs one warning. TestMain checks that the exporter stops.
+func TestTracingToleratesUnreachableCollector(t *testing.T) {
 	t.Parallel()
 	var log strings.Builder
 	c := newCluster(t, 1)
-	c.change = func(cfg *node.Config, deps *node.Deps) {
+	c.configure = func(cfg *node.Config, deps *node.Deps) {
 		cfg.OTLPEndpoint = "http://127.0.0.1:1"
 		deps.Logger = hclog.New(&hclog.LoggerOptions{Output: &log})
 	}
 	c.startAll()
 	traced, err := nodetest.Dial(c.APIs, client.WithTraceparent(func(context.Context) string { return sampled }))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer traced.Close()
-	if _, err := traced.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute}); err != nil {
-		t.Fatal(err)
-	}
+	_, err = traced.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute})
+	require.NoError(t, err)
 	c.Close()
 	if n := strings.Count(log.String(), "trace export failed"); n != 1 {
-		t.Errorf("the log says it %d times, want once:\n%s", n, &log)
+		t.Errorf("the failure was logged %d times, want once:\n%s", n, &log)
 	}
 }
 
-// TestAnAcquireIsOneTrace acquires through a follower, on a call stream and waiting, which is a
-// unary call, and looks for the way of each from the client to the state machine of the leader.
-// Calls that nobody traces leave no spans.
-func TestAnAcquireIsOneTrace(t *testing.T) {
+// A trace runs from the client through a follower to the leader's state machine, for streamed and
+// unary calls. Unsampled requests produce no spans.
+func TestTracingFollowsForwardedAcquire(t *testing.T) {
 	t.Parallel()
 	for name, wait := range map[string]time.Duration{"on a stream": 0, "waiting": time.Second} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			r := startReceiver(t)
 			c := newCluster(t, 3)
-			c.change = func(cfg *node.Config, _ *node.Deps) { cfg.OTLPEndpoint = r.endpoint }
+			c.configure = func(cfg *node.Config, _ *node.Deps) { cfg.OTLPEndpoint = r.endpoint }
 			c.startAll()
 			leader := c.leader()
 			follower := (leader + 1) % len(c.Peers)
 			exporter, err := otlptracegrpc.New(t.Context(), otlptracegrpc.WithEndpointURL(r.endpoint))
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			provider := sdktrace.NewTracerProvider(sdktrace.WithSyncer(exporter))
 			client, err := nodetest.Dial([]string{c.APIs[follower]}, client.WithFixedEndpoints(), client.WithTraceparent(func(ctx context.Context) string {
 				carrier := propagation.MapCarrier{}
 				propagation.TraceContext{}.Inject(ctx, carrier)
 				return carrier["traceparent"]
 			}))
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			defer client.Close()
 			ctx, span := provider.Tracer("test").Start(c.within(time.Minute), "acquire")
 			_, err = client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: wait})
 			span.End()
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			if _, err := client.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "untraced", Owner: "o", TTL: time.Minute}); err != nil {
 				t.Fatal(err)
 			}
-			c.Close() // which sends what is left
-			if err := provider.Shutdown(c.within(time.Minute)); err != nil {
-				t.Fatal(err)
-			}
+			c.Close() // flushes the spans
+			require.NoError(t, provider.Shutdown(c.within(time.Minute)))
 			call := "leasenode.v1.LeaseService/Acquire@"
-			way := "acquire@ " + call + c.Peers[follower].ID + " " + call + c.Peers[leader].ID
+			parents := "acquire@ " + call + c.Peers[follower].ID + " " + call + c.Peers[leader].ID
 			for _, last := range []string{"commit", "apply"} {
-				if got, want := r.path(last), way+" "+last+"@"+c.Peers[leader].ID; got != want {
-					t.Errorf("the way to %s is %q, want %q", last, got, want)
+				if got, want := r.path(last), parents+" "+last+"@"+c.Peers[leader].ID; got != want {
+					t.Errorf("path to %s = %q, want %q", last, got, want)
 				}
 			}
 			if n := r.traces(); n != 1 {
 				t.Errorf("there are %d traces, want 1", n)
 			}
 		})
+	}
+}
+
+// BenchmarkAcquire measures the cost of tracing for client and node together: disabled, enabled but
+// not sampled, and sampled. A single caller keeps allocations repeatable.
+func BenchmarkAcquire(b *testing.B) {
+	for _, c := range []struct {
+		name      string
+		collector bool
+		parent    string
+	}{{"off", false, ""}, {"untraced", true, ""}, {"traced", true, sampled}} {
+		b.Run(c.name, func(b *testing.B) {
+			r := startReceiver(b) // stopped after the cluster
+			nodes := newCluster(b, 1)
+			if c.collector {
+				nodes.configure = func(cfg *node.Config, _ *node.Deps) { cfg.OTLPEndpoint = r.endpoint }
+			}
+			nodes.startAll()
+			var options []client.Option
+			if c.parent != "" {
+				options = append(options, client.WithTraceparent(func(context.Context) string { return c.parent }))
+			}
+			store, err := nodetest.Dial(nodes.APIs, options...)
+			if err != nil {
+				b.Fatal(err)
+			}
+			defer store.Close()
+			acquireEach(b, store)
+		})
+	}
+}
+
+func acquireEach(b *testing.B, store lease.Store) {
+	b.ReportAllocs()
+	b.ResetTimer()
+	for i := range b.N {
+		req := lease.AcquireRequest{Key: fmt.Sprintf("k%d", i), Owner: "o", TTL: time.Minute}
+		if _, err := store.Acquire(b.Context(), req); err != nil {
+			b.Fatal(err)
+		}
 	}
 }

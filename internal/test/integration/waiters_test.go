@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/leasenode/leasenode/api/leasepb"
@@ -16,28 +17,28 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// queueUp has these owners wait for k, one after the other.
-func (c *cluster) queueUp(ctx context.Context, client *client.Client, owners ...string) {
+// enqueue adds the owners to the wait queue of k, in order.
+func (c *cluster) enqueue(ctx context.Context, client *client.Client, owners ...string) {
 	c.t.Helper()
 	for _, owner := range owners {
-		inLine := make(chan struct{})
-		joined := sync.OnceFunc(func() { close(inLine) })
+		queued := make(chan struct{})
+		markQueued := sync.OnceFunc(func() { close(queued) })
 		go func() {
-			onTry := lease.WaitObserver(func(lease.HeldError) { joined() })
-			_, err := client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: owner, TTL: 20 * time.Second, RequestID: "secret-of-" + owner, Wait: 5 * time.Minute, OnAttempt: onTry})
+			onAttempt := lease.WaitObserver(func(lease.HeldError) { markQueued() })
+			_, err := client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: owner, TTL: 20 * time.Second, RequestID: "secret-of-" + owner, Wait: 5 * time.Minute, OnAttempt: onAttempt})
 			if err != nil && ctx.Err() == nil {
 				c.t.Errorf("%s: %v", owner, err)
 			}
 		}()
-		<-inLine
+		<-queued
 	}
 }
 
-// waiters returns who waits for k, as client is told, when those owners do, in this order.
+// waiters polls until the wait queue of k has exactly these owners in order, and returns it.
 func (c *cluster) waiters(client *client.Client, owners ...string) lease.WaitersPage {
 	c.t.Helper()
 	var page lease.WaitersPage
-	c.eventually("these wait, in order", func(ctx context.Context) bool {
+	c.eventually("the queue has the expected order", func(ctx context.Context) bool {
 		var err error
 		page, err = client.Waiters(ctx, lease.WaitersRequest{Key: "k"})
 		if err != nil && !errors.Is(err, lease.ErrUnavailable) {
@@ -55,10 +56,10 @@ func (c *cluster) waiters(client *client.Client, owners ...string) lease.Waiters
 	return page
 }
 
-// apart is how much longer than the next each waits.
-const apart = 2 * time.Second
+// waiterSpacing is the time between two waiters joining the queue.
+const waiterSpacing = 2 * time.Second
 
-// Who waits is told by every node, in order, and after a change of leaders again.
+// Every node reports the same order, before and after a leader change.
 func TestWaitersAreListedInOrder(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
@@ -66,60 +67,55 @@ func TestWaitersAreListedInOrder(t *testing.T) {
 	defer stop()
 	client := c.dial()
 	first, err := client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "first", TTL: 10 * time.Minute})
-	if err != nil {
-		t.Fatal(err)
-	}
-	c.waiters(client) // nobody
-	// The next leader puts them in order by how long they say that they have waited, less
-	// what their polls were under way.
+	require.NoError(t, err)
+	c.waiters(client) // empty
+	// A new leader orders waiters by their reported wait, which is inexact by the latency of a poll.
 	for i, owner := range []string{"a", "b", "c"} {
-		c.queueUp(ctx, client, owner)
+		c.enqueue(ctx, client, owner)
 		c.eventually(owner+" has waited for much longer than a poll takes", func(ctx context.Context) bool {
 			page, err := client.Waiters(ctx, lease.WaitersRequest{Key: "k"})
-			return err == nil && len(page.Waiters) == i+1 && page.Waiters[i].Waited > apart
+			return err == nil && len(page.Waiters) == i+1 && page.Waiters[i].Waited > waiterSpacing
 		})
 	}
 	var before lease.WaitersPage
 	for i := range c.Peers {
-		before = c.waiters(c.only(i), "a", "b", "c")
+		before = c.waiters(c.dialOnly(i), "a", "b", "c")
 	}
-	page, err := c.follow().Waiters(ctx, lease.WaitersRequest{Key: "k", Skip: 1, PageSize: 1})
+	page, err := c.dialFollower().Waiters(ctx, lease.WaitersRequest{Key: "k", Skip: 1, PageSize: 1})
 	if err != nil || page.Total != 3 || len(page.Waiters) != 1 || page.Waiters[0].Owner != "b" || page.Waiters[0].Position != 2 {
-		t.Errorf("the second alone: %+v, %v", page, err)
+		t.Errorf("Waiters(Skip: 1, PageSize: 1) = %+v, %v, want b at position 2 of 3", page, err)
 	}
 	if page, err := client.Waiters(ctx, lease.WaitersRequest{Key: "k", Skip: 10_000}); err != nil || page.Total != 3 || len(page.Waiters) != 0 {
-		t.Errorf("beyond the end: %+v, %v", page, err)
+		t.Errorf("Waiters() past the end = %+v, %v, want an empty page", page, err)
 	}
 	leader := c.leader()
 	c.Stop(leader)
 	c.Start(leader)
 	for i := range c.Peers {
-		after := c.waiters(c.only(i), "a", "b", "c")
+		after := c.waiters(c.dialOnly(i), "a", "b", "c")
 		for at, w := range after.Waiters {
 			if w.Waited < before.Waiters[at].Waited {
 				t.Errorf("%s had waited %v, and after the change %v", w.Owner, before.Waiters[at].Waited, w.Waited)
 			}
 		}
 	}
-	if _, err := client.Release(ctx, lease.ReleaseRequest{Key: "k", Owner: "first", Epoch: first.Record.Epoch}); err != nil {
-		t.Fatal(err)
-	}
-	c.waiters(c.follow(), "b", "c")
+	_, err = client.Release(ctx, lease.ReleaseRequest{Key: "k", Owner: "first", Epoch: first.Record.Epoch})
+	require.NoError(t, err)
+	c.waiters(c.dialFollower(), "b", "c")
 	stop()
 	c.waiters(client)
 }
 
-// The names of attempts, with which anybody could take the grants, are in no answer.
+// Anyone who knows a request ID could claim its grant.
 func TestWaitersAreListedWithoutRequestIDs(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	ctx, stop := context.WithCancel(c.within(time.Minute))
 	defer stop()
 	client := c.dial()
-	if _, err := client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "first", TTL: 10 * time.Minute}); err != nil {
-		t.Fatal(err)
-	}
-	c.queueUp(ctx, client, "a")
+	_, err := client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "first", TTL: 10 * time.Minute})
+	require.NoError(t, err)
+	c.enqueue(ctx, client, "a")
 	for i := range c.Peers {
 		service := leasepb.NewLeaseServiceClient(c.raw(i))
 		response, err := service.Waiters(ctx, &leasepb.WaitersRequest{Key: []byte("k")})
@@ -128,7 +124,7 @@ func TestWaitersAreListedWithoutRequestIDs(t *testing.T) {
 		}
 		encoded, err := proto.Marshal(response)
 		if err != nil || bytes.Contains(encoded, []byte("secret")) {
-			t.Errorf("%s tells the request id: %q, %v", c.Peers[i].ID, encoded, err)
+			t.Errorf("%s leaks the request ID: %q, %v", c.Peers[i].ID, encoded, err)
 		}
 		for field, bad := range map[string]*leasepb.WaitersRequest{
 			"key":       {},

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -20,15 +21,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Each of 200 who wait gets its turn, once; a release and the next grant are one entry,
-// and nothing that is refused is written.
-func TestEveryWaiterGetsItsTurn(t *testing.T) {
-	// Not parallel: beside other clusters this one may lose its leader.
+// Each release shares a log entry with the next grant.
+func TestWaitersAreEachGrantedOnce(t *testing.T) {
+	// Not parallel: load from other clusters could cause an election.
 	c := startCluster(t, 3)
-	// A new leader begins with an empty line, so only a round within one term shows the entries.
+	// A new leader starts with an empty queue, so only a round within one term counts.
 	for round := range 5 {
 		term := c.term()
-		separate := c.takeTurns(fmt.Sprint("k", round))
+		separate := c.drainQueue(fmt.Sprint("k", round))
 		if len(separate) == 0 {
 			return
 		}
@@ -42,66 +42,60 @@ func TestEveryWaiterGetsItsTurn(t *testing.T) {
 // term returns the term of the leader.
 func (c *cluster) term() uint64 {
 	c.t.Helper()
-	status, err := c.only(c.leader()).Status(c.within(time.Minute))
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	status, err := c.dialOnly(c.leader()).Status(c.within(time.Minute))
+	require.NoError(c.t, err)
 	return status.Term
 }
 
-// takeTurns has many wait for key, and checks that each gets it once. It returns the epochs that
-// were granted in a later entry than the release before them.
-func (c *cluster) takeTurns(key string) (separate []uint64) {
+// drainQueue queues many waiters for key, and checks that each is granted once. It returns the epochs
+// that were granted in a later entry than the preceding release.
+func (c *cluster) drainQueue(key string) (separate []uint64) {
 	t := c.t
-	client, follower := c.dial(), c.follow()
+	client, follower := c.dial(), c.dialFollower()
 	first, err := client.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: key, Owner: "first", TTL: time.Minute})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	n := 200
 	if testing.Short() {
 		n = 60
 	}
 	release := func(store lease.Store, r lease.Record) {
 		_, err := store.Release(c.within(time.Minute), lease.ReleaseRequest{Key: r.Key, Owner: r.Owner, Epoch: r.Epoch})
-		// A release that the client repeats finds the next owner. The history shows that it was done.
+		// A retried release finds the next owner. The history shows that it was applied.
 		if err != nil && lease.CodeOf(err) != lease.CodeLost {
 			t.Errorf("%s: release: %v", r.Owner, err)
 		}
 	}
 	var holders atomic.Int32
-	var turns, joined sync.WaitGroup
+	var grants, enqueued sync.WaitGroup
 	for i := range n {
 		store := client
 		if i%2 == 1 {
 			store = follower
 		}
-		joined.Add(1)
-		turns.Go(func() {
+		enqueued.Add(1)
+		grants.Go(func() {
 			var once sync.Once
 			ctx := c.within(time.Minute)
-			onTry := lease.WaitObserver(func(lease.HeldError) { once.Do(joined.Done) })
+			onAttempt := lease.WaitObserver(func(lease.HeldError) { once.Do(enqueued.Done) })
 			owner := fmt.Sprint("w", i)
-			result, err := store.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: owner, TTL: time.Minute, Wait: time.Minute, OnAttempt: onTry})
-			once.Do(joined.Done)
+			result, err := store.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: owner, TTL: time.Minute, Wait: time.Minute, OnAttempt: onAttempt})
+			once.Do(enqueued.Done)
 			if err != nil {
 				t.Errorf("%s: %v", owner, err)
 				return
 			}
 			if holders.Add(1) > 1 {
-				t.Errorf("two hold the key")
+				t.Errorf("the key has two holders")
 			}
 			holders.Add(-1)
 			release(store, result.Record)
 		})
 	}
-	joined.Wait()
+	enqueued.Wait()
 	release(client, first.Record)
-	turns.Wait()
+	grants.Wait()
 	page, err := client.History(c.within(time.Minute), lease.HistoryRequest{Key: key, PageSize: lease.MaxPageSize})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	granted := map[string]int{}
 	var before lease.HistoryEntry
 	for _, e := range page.Entries {
@@ -127,17 +121,16 @@ func (c *cluster) takeTurns(key string) (separate []uint64) {
 	return separate
 }
 
-// Nobody starves while the leader goes again and again: whoever waits joins the next
-// one's line by itself.
-func TestNobodyStarvesThroughLeaderChanges(t *testing.T) {
-	// Not parallel: its clients take all the CPU they get, and other clusters would lose their leaders.
+// Waiters rejoin the queue of each new leader automatically.
+func TestWaitersDoNotStarveAcrossLeaderChanges(t *testing.T) {
+	// Not parallel: the load would starve other clusters into elections.
 	c := startCluster(t, 3)
 	client := c.dial()
 	n, changes := testsize.Pick(50, 12), testsize.Pick(20, 2)
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
 	var mu sync.Mutex
-	turns := make([]int, n)
+	grants := make([]int, n)
 	var latest atomic.Pointer[holder.Lease]
 	var waiters sync.WaitGroup
 	for i := range n {
@@ -157,11 +150,11 @@ func TestNobodyStarvesThroughLeaderChanges(t *testing.T) {
 					return
 				}
 				if before := latest.Swap(l); before != nil && before.Held() && l.Held() {
-					t.Error("two hold the key")
+					t.Error("the key has two holders")
 				}
 				if l.Held() {
 					mu.Lock()
-					turns[i]++
+					grants[i]++
 					mu.Unlock()
 				}
 				if err := l.Release(ctx); err != nil && ctx.Err() == nil {
@@ -173,8 +166,8 @@ func TestNobodyStarvesThroughLeaderChanges(t *testing.T) {
 	all := func() int {
 		mu.Lock()
 		defer mu.Unlock()
-		least := turns[0]
-		for _, n := range turns {
+		least := grants[0]
+		for _, n := range grants {
 			least = min(least, n)
 		}
 		return least
@@ -185,19 +178,18 @@ func TestNobodyStarvesThroughLeaderChanges(t *testing.T) {
 		c.Start(leader)
 	}
 	after := all()
-	c.eventually("everyone has had another turn", func(context.Context) bool { return all() > after })
+	c.eventually("every waiter is granted again", func(context.Context) bool { return all() > after })
 	cancel()
 	waiters.Wait()
-	t.Logf("turns: %v", turns)
+	t.Logf("turns: %v", grants)
 }
 
-// A poll that is not ours: the wire, at every node.
-func TestPollsOnTheWire(t *testing.T) {
+// The polls use raw gRPC, as a third-party client would.
+func TestPollsAreValidatedByEveryNode(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
-	if _, err := c.dial().Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "first", TTL: time.Hour}); err != nil {
-		t.Fatal(err)
-	}
+	_, err := c.dial().Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "first", TTL: time.Hour})
+	require.NoError(t, err)
 	poll := func(change func(*leasepb.AcquireRequest)) *leasepb.AcquireRequest {
 		req := &leasepb.AcquireRequest{Key: []byte("k"), Owner: []byte("o"), TtlMs: 4000, RequestId: []byte("r"), WaitMs: 50}
 		change(req)
@@ -214,7 +206,7 @@ func TestPollsOnTheWire(t *testing.T) {
 			{"a negative poll", "wait", poll(func(r *leasepb.AcquireRequest) { r.WaitMs = -1 })},
 			{"a poll that wraps", "wait", poll(func(r *leasepb.AcquireRequest) { r.WaitMs = 1<<58 + 50 })},
 			{"no request id", "request_id", poll(func(r *leasepb.AcquireRequest) { r.RequestId = nil })},
-			{"too long waited", "waited", poll(func(r *leasepb.AcquireRequest) { r.WaitedMs = 600_001 })},
+			{"waited too long", "waited", poll(func(r *leasepb.AcquireRequest) { r.WaitedMs = 600_001 })},
 			{"waited without a wait", "waited", poll(func(r *leasepb.AcquireRequest) { r.WaitMs, r.WaitedMs = 0, 1 })},
 		} {
 			_, err := client.Acquire(c.within(time.Minute), bad.req)
@@ -234,37 +226,33 @@ func TestPollsOnTheWire(t *testing.T) {
 			t.Errorf("at %s, after %v: %v", c.Peers[i].ID, took, err)
 		}
 		if _, err := c.dial(i).Release(c.within(time.Minute), lease.ReleaseRequest{Key: "k", Owner: "first", Epoch: 1, To: "nobody"}); lease.CodeOf(err) != lease.CodeNotWaiting {
-			t.Errorf("a release to nobody at %s: %v", c.Peers[i].ID, err)
+			t.Errorf("Release() to an absent waiter on %s = %v, want a rejection", c.Peers[i].ID, err)
 		}
 	}
 }
 
-// A process whose connection goes while it waits leaves the line at once, also through
-// a follower.
-func TestAWaiterThatGoesLeavesTheQueue(t *testing.T) {
+// The waiter is connected through a follower.
+func TestWaiterLeavesQueueOnDisconnect(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	other := c.dial()
-	if _, err := other.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "first", TTL: time.Minute}); err != nil {
-		t.Fatal(err)
-	}
+	_, err := other.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "first", TTL: time.Minute})
+	require.NoError(t, err)
 	gone, err := nodetest.Dial([]string{c.APIs[(c.leader()+1)%3]}, client.WithFixedEndpoints())
-	if err != nil {
-		t.Fatal(err)
-	}
-	inLine := make(chan struct{}, 8)
+	require.NoError(t, err)
+	queued := make(chan struct{}, 8)
 	left := make(chan error, 1)
 	go func() {
-		onTry := lease.WaitObserver(func(lease.HeldError) { inLine <- struct{}{} })
-		_, err := gone.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "gone", TTL: 40 * time.Second, Wait: time.Minute, OnAttempt: onTry})
+		onAttempt := lease.WaitObserver(func(lease.HeldError) { queued <- struct{}{} })
+		_, err := gone.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "gone", TTL: 40 * time.Second, Wait: time.Minute, OnAttempt: onAttempt})
 		left <- err
 	}()
-	<-inLine
+	<-queued
 	_ = gone.Close()
 	if err := <-left; err == nil {
 		t.Error("granted to a closed client")
 	}
-	c.eventually("the line is empty", func(ctx context.Context) bool {
+	c.eventually("the queue is empty", func(ctx context.Context) bool {
 		_, err := other.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "next", TTL: time.Minute, Wait: 20 * time.Millisecond})
 		held, ok := errors.AsType[*lease.HeldError](err)
 		return ok && held.QueuePosition == 1

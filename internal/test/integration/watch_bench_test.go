@@ -13,10 +13,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// BenchmarkWatchers has 50 writers acquire and release keys on three nodes in this
-// process, with no watcher, with 10,000 watchers of as many other keys on one node, and
-// with 10,000 watchers of the keys that are written. An iteration is an acquire and a
-// release. Watchers and nodes share the process, and so the memory and the processors.
+// BenchmarkWatchers measures an acquire and a release by 50 writers on three nodes: without watchers,
+// with 10,000 watchers of idle keys, and with 10,000 watchers of the written keys. Watchers and nodes
+// share one process.
 func BenchmarkWatchers(b *testing.B) {
 	const keys, writers = 10_000, 50
 	for _, watched := range []string{"", "quiet", "busy"} {
@@ -53,7 +52,7 @@ func BenchmarkWatchers(b *testing.B) {
 						}
 					})
 				}
-				c.eventually("all watch", func(context.Context) bool { return begun.Load() >= keys })
+				c.eventually("all watches start", func(context.Context) bool { return begun.Load() >= keys })
 				each = float64(memory()-before) / keys
 			}
 			var writing sync.WaitGroup
@@ -82,12 +81,12 @@ func BenchmarkWatchers(b *testing.B) {
 			b.StopTimer()
 			b.ReportMetric(each, "B/watcher")
 			if watched == "busy" {
-				c.eventually("all was told", func(context.Context) bool { return received.Load() == int64(2*b.N) })
+				c.eventually("all events are delivered", func(context.Context) bool { return received.Load() == int64(2*b.N) })
 				mu.Lock()
 				slices.Sort(latencies)
 				if n := len(latencies); n > 0 {
-					b.ReportMetric(float64(latencies[n/2].Microseconds()), "p50-µs-after-answer")
-					b.ReportMetric(float64(latencies[n*99/100].Microseconds()), "p99-µs-after-answer")
+					b.ReportMetric(float64(latencies[n/2].Microseconds()), "p50-µs-after-response")
+					b.ReportMetric(float64(latencies[n*99/100].Microseconds()), "p99-µs-after-response")
 				}
 				mu.Unlock()
 			}

@@ -7,21 +7,23 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// watched is what a watch has told.
+// watched accumulates the updates of a watch.
 type watched struct {
 	events   []lease.Event
 	records  map[string]lease.Record // of the latest listing
 	synced   lease.Position
 	position lease.Position
-	// positions are all that were told.
+	// positions has every position received.
 	positions []lease.Position
 }
 
-// watchTo reads a watch until its position is index at least.
+// watchTo reads a watch until its position reaches index.
 func (c *cluster) watchTo(client *client.Client, req lease.WatchRequest, index uint64) (*watched, error) {
 	w := &watched{position: req.After}
 	for u, err := range client.Watch(c.within(time.Minute), req) {
@@ -56,14 +58,12 @@ func (w *watched) take(u lease.WatchUpdate) {
 func (c *cluster) mustWatchTo(client *client.Client, req lease.WatchRequest, index uint64) *watched {
 	c.t.Helper()
 	w, err := c.watchTo(client, req, index)
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	require.NoError(c.t, err)
 	return w
 }
 
-// here returns the position as it is now.
-func (c *cluster) here(client *client.Client) lease.Position {
+// currentPosition returns the position at which a new watch starts.
+func (c *cluster) currentPosition(client *client.Client) lease.Position {
 	c.t.Helper()
 	return c.mustWatchTo(client, lease.WatchRequest{}, 0).position
 }
@@ -72,12 +72,12 @@ func (c *cluster) here(client *client.Client) lease.Position {
 func (c *cluster) catchUp() {
 	c.t.Helper()
 	for i := range c.Peers {
-		c.here(c.only(i)) // a watch begins where the leader is
+		c.currentPosition(c.dialOnly(i)) // a new watch waits for its node to catch up
 	}
 }
 
-// live does all there is to do to keys, a few times each, and leaves some leases to end.
-func (c *cluster) live(client *client.Client, prefix string, keys int) {
+// runLifecycles applies each kind of mutation to each key, and leaves leases that expire soon.
+func (c *cluster) runLifecycles(client *client.Client, prefix string, keys int) {
 	c.t.Helper()
 	ctx := c.within(time.Minute)
 	check := func(_ lease.Result, err error) {
@@ -97,16 +97,14 @@ func (c *cluster) live(client *client.Client, prefix string, keys int) {
 	}
 }
 
-// checkHistory holds that the events of keys with the prefix are exactly those that
-// their history has, and the ends of the leases that nobody has released.
+// checkHistory checks that the events of each key match its history, plus the expiries of unreleased
+// leases.
 func (c *cluster) checkHistory(events []lease.Event, after uint64, keys []string) {
 	c.t.Helper()
 	client := c.dial()
 	for _, key := range keys {
 		page, err := client.History(c.within(20*time.Second), lease.HistoryRequest{Key: key, PageSize: lease.MaxPageSize})
-		if err != nil {
-			c.t.Fatal(err)
-		}
+		require.NoError(c.t, err)
 		var want, got []string
 		for _, e := range page.Entries {
 			if e.Index > after {
@@ -126,7 +124,7 @@ func (c *cluster) checkHistory(events []lease.Event, after uint64, keys []string
 				continue
 			}
 			if held && e.Kind == lease.Acquired {
-				c.t.Errorf("%+v while the lease had not ended", e)
+				c.t.Errorf("%+v before the previous lease ended", e)
 			}
 			until, held = e.Record.LeaseUntil, e.Kind != lease.Released
 			got = append(got, fmt.Sprintf("%d %v %s %d at %d", e.Index, e.Kind, e.Record.Owner, e.Record.Epoch, e.At))
@@ -158,8 +156,8 @@ func count(events []lease.Event, kind lease.EventKind) (n int) {
 	return n
 }
 
-// checkListing holds that the events go on from the listing, and that both together
-// make the final state.
+// checkListing checks that the events continue from the listing, and that together they produce the
+// final state.
 func (c *cluster) checkListing(w *watched, final map[string]lease.Record, selection lease.Selection) {
 	c.t.Helper()
 	c.t.Logf("%d records at %d, %d events", len(w.records), w.synced.Index, len(w.events))
@@ -170,7 +168,7 @@ func (c *cluster) checkListing(w *watched, final map[string]lease.Record, select
 	for _, e := range w.events {
 		before := state[e.Record.Key]
 		if selection == lease.HeldOnly && before.Epoch == 0 {
-			before = e.Record // it was left out
+			before = e.Record // omitted from the listing
 			before.Epoch -= 1
 			before.LeaseUntil = 0
 		}
@@ -186,8 +184,8 @@ func (c *cluster) checkListing(w *watched, final map[string]lease.Record, select
 		state[e.Record.Key] = e.Record
 	}
 	for key, r := range final {
-		if got, told := state[key]; !reflect.DeepEqual(got, r) && (told || selection == lease.AllRecords) {
-			c.t.Errorf("%s is %+v, and in the end %+v", key, got, r)
+		if got, seen := state[key]; !reflect.DeepEqual(got, r) && (seen || selection == lease.AllRecords) {
+			c.t.Errorf("watched state of %s = %+v, want %+v", key, got, r)
 		}
 	}
 }

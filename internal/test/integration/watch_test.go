@@ -12,24 +12,26 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/state/eventlog"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node"
 )
 
-func TestEveryNodeTellsTheSameFromEveryPosition(t *testing.T) {
+func TestWatchIsIdenticalOnEveryNode(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	client := c.dial()
-	start := c.here(client)
-	c.live(client, "a", 5)
-	c.live(client, "b", 5)
-	c.eventually("all leases have ended, as the log knows", func(ctx context.Context) bool {
+	start := c.currentPosition(client)
+	c.runLifecycles(client, "a", 5)
+	c.runLifecycles(client, "b", 5)
+	c.eventually("all leases expire", func(ctx context.Context) bool {
 		page, err := client.List(ctx, lease.ListRequest{Selection: lease.HeldOnly})
 		return err == nil && len(page.Results) == 0
 	})
-	end := c.here(client)
+	end := c.currentPosition(client)
 	req := lease.WatchRequest{Renewals: true, After: start}
 	whole := c.mustWatchTo(c.dial(0), req, end.Index)
 	events := until(whole.events, end.Index)
@@ -39,7 +41,7 @@ func TestEveryNodeTellsTheSameFromEveryPosition(t *testing.T) {
 		t.Errorf("%d events, %d expiries, %d renewals", len(events), n, renewals)
 	}
 	if r := events[0].Record; r.Attributes["addr"] != "h:1" || events[0].Kind != lease.Acquired {
-		t.Errorf("the first is %+v", events[0])
+		t.Errorf("first event = %+v, want an acquire with attributes", events[0])
 	}
 	for node := range 3 {
 		for i, from := range whole.positions {
@@ -50,7 +52,7 @@ func TestEveryNodeTellsTheSameFromEveryPosition(t *testing.T) {
 			got := c.mustWatchTo(c.dial(node), req, end.Index)
 			want := slices.DeleteFunc(slices.Clone(events), func(e lease.Event) bool { return e.Index <= from.Index })
 			if got := until(got.events, end.Index); len(got) != len(want) || len(want) > 0 && !reflect.DeepEqual(got, want) {
-				t.Errorf("node %d after %v has other events", node, from)
+				t.Errorf("node %d delivered different events after %v", node, from)
 			}
 		}
 	}
@@ -66,11 +68,11 @@ func TestEveryNodeTellsTheSameFromEveryPosition(t *testing.T) {
 	}
 }
 
-func TestPositionsThatAreNoneAreRejected(t *testing.T) {
+func TestWatchRejectsInvalidPositions(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	client := c.dial()
-	here := c.here(client)
+	here := c.currentPosition(client)
 	for name, after := range map[string]lease.Position{
 		"another cluster": {ClusterID: "0123456789", Index: here.Index},
 		"no cluster":      {Index: here.Index},
@@ -79,25 +81,24 @@ func TestPositionsThatAreNoneAreRejected(t *testing.T) {
 		_, err := c.watchTo(client, lease.WatchRequest{After: after}, 1<<62)
 		invalid, ok := errors.AsType[*lease.InvalidError](err)
 		if !ok || invalid.Field != "after" {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: Watch() = %v, want an invalid position", name, err)
 		}
 	}
 	_, err := c.watchTo(client, lease.WatchRequest{Key: "a\x00"}, 1)
 	if invalid, ok := errors.AsType[*lease.InvalidError](err); !ok || invalid.Field != "key" {
-		t.Errorf("a bad key: %v", err)
+		t.Errorf("Watch() = %v, want an invalid key", err)
 	}
 }
 
-// TestListingAndChangesMakeTheState writes to more keys than fit in a page while
-// watchers begin with a listing, from every node.
-func TestListingAndChangesMakeTheState(t *testing.T) {
-	// Not parallel: its clients take all the CPU they get, and other clusters would lose their leaders.
+// Watchers on every node list several pages of keys during concurrent writes.
+func TestWatchSyncReproducesState(t *testing.T) {
+	// Not parallel: the load would starve other clusters into elections.
 	c := startCluster(t, 3)
 	client := c.dial()
 	ctx, stop := context.WithCancel(c.within(time.Minute))
 	defer stop()
 	var writers, watchers sync.WaitGroup
-	calls := c.within(2 * time.Minute) // a call that is given up may be done after the end
+	calls := c.within(2 * time.Minute) // a canceled request could be applied after the final read
 	write := func(req lease.AcquireRequest) {
 		a, err := client.Acquire(calls, req)
 		if err == nil && rand.N(2) == 0 {
@@ -120,11 +121,11 @@ func TestListingAndChangesMakeTheState(t *testing.T) {
 		return err == nil && len(page.Results) > 0
 	})
 	var synced, end atomic.Uint64
-	var told [3][2]*watched
-	for node := range told {
-		for selection := range told[node] {
+	var watches [3][2]*watched
+	for node := range watches {
+		for selection := range watches[node] {
 			w := &watched{}
-			told[node][selection] = w
+			watches[node][selection] = w
 			reader := c.dial(node)
 			watchers.Go(func() {
 				req := lease.WatchRequest{Prefix: "k/", Sync: true, Renewals: true, Selection: lease.Selection(selection)}
@@ -150,37 +151,34 @@ func TestListingAndChangesMakeTheState(t *testing.T) {
 	req := lease.ListRequest{Prefix: "k/", PageSize: lease.MaxPageSize}
 	for more := true; more; more = req.PageToken != "" {
 		page, err := client.List(c.within(20*time.Second), req)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		for _, a := range page.Results {
 			final[a.Record.Key] = a.Record
 		}
 		req.PageToken = page.NextPageToken
 	}
-	end.Store(c.here(client).Index)
+	end.Store(c.currentPosition(client).Index)
 	watchers.Wait()
-	for node := range told {
-		for selection, w := range told[node] {
+	for node := range watches {
+		for selection, w := range watches[node] {
 			c.checkListing(w, final, lease.Selection(selection))
 		}
 	}
 }
 
-// TestWatchGoesOnThroughFailovers has leaders and the nodes that are watched closed and
-// started again, while keys live: each watch tells exactly their history.
-func TestWatchGoesOnThroughFailovers(t *testing.T) {
+// Leaders and watched nodes restart under load. Each watch must deliver exactly the history.
+func TestWatchResumesAcrossFailovers(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	client := c.dial()
-	start := c.here(client)
+	start := c.currentPosition(client)
 	ctx, stop := context.WithCancel(c.within(2 * time.Minute))
 	defer stop()
 	var watchers, writers sync.WaitGroup
 	var end atomic.Uint64
-	var told [4]*watched
-	for i := range told {
-		told[i] = &watched{}
+	var watches [4]*watched
+	for i := range watches {
+		watches[i] = &watched{}
 		reader := c.dial()
 		watchers.Go(func() {
 			for u, err := range reader.Watch(c.within(2*time.Minute), lease.WatchRequest{Prefix: "k/", Renewals: true, After: start}) {
@@ -188,8 +186,8 @@ func TestWatchGoesOnThroughFailovers(t *testing.T) {
 					t.Error(err)
 					return
 				}
-				told[i].take(u)
-				if e := end.Load(); e > 0 && told[i].position.Index >= e {
+				watches[i].take(u)
+				if e := end.Load(); e > 0 && watches[i].position.Index >= e {
 					return
 				}
 			}
@@ -202,7 +200,7 @@ func TestWatchGoesOnThroughFailovers(t *testing.T) {
 			for n := 0; n < 8 && ctx.Err() == nil; n++ {
 				a, err := client.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: fmt.Sprint("o", n), TTL: lease.MinTTL * time.Duration(1+rand.N(10))})
 				if err != nil {
-					continue // held: by what has not ended yet
+					continue // the previous lease has not expired
 				}
 				if rand.N(2) == 0 {
 					_, _ = client.Renew(ctx, lease.RenewRequest{Key: key, Owner: a.Record.Owner, Epoch: a.Record.Epoch, TTL: time.Second})
@@ -227,39 +225,38 @@ func TestWatchGoesOnThroughFailovers(t *testing.T) {
 		c.Start(i)
 	}
 	writers.Wait()
-	end.Store(c.here(client).Index)
+	end.Store(c.currentPosition(client).Index)
 	watchers.Wait()
-	for _, w := range told {
+	for _, w := range watches {
 		c.checkHistory(until(w.events, end.Load()), start.Index, keysOf("k", keys))
 	}
-	if len(told[0].events) < keys {
-		t.Errorf("%d events only", len(told[0].events))
+	if len(watches[0].events) < keys {
+		t.Errorf("got %d events, want at least one per key", len(watches[0].events))
 	}
 }
 
-// TestWatchOfNothingKept begins where nothing is kept any more, with and without a
-// listing instead.
-func TestWatchOfNothingKept(t *testing.T) {
+// The watch fails, unless Sync lets it fall back to a listing.
+func TestWatchFromCompactedPosition(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
-	c.change = func(_ *node.Config, deps *node.Deps) { deps.EventLog = eventlog.Limits{Events: 50} }
+	c.configure = func(_ *node.Config, deps *node.Deps) { deps.EventLog = eventlog.Limits{Events: 50} }
 	c.startAll()
 	client := c.dial()
-	start := c.here(client)
+	start := c.currentPosition(client)
 	const keys = 15 // with four or five events each, besides a renewal
-	c.live(client, "k", keys)
+	c.runLifecycles(client, "k", keys)
 	c.catchUp() // a lagging node would still have the first events
 	_, err := c.watchTo(client, lease.WatchRequest{After: start}, 1<<62)
 	compacted, ok := errors.AsType[*lease.CompactedError](err)
 	if !ok || compacted.After != start || compacted.Oldest.Index <= start.Index || compacted.Oldest.ClusterID != start.ClusterID {
-		t.Fatalf("got %v", err)
+		t.Fatalf("Watch() = %v, want a CompactedError with the oldest position", err)
 	}
 	w := c.mustWatchTo(client, lease.WatchRequest{After: start, Sync: true, Prefix: "k/"}, compacted.Oldest.Index)
 	if len(w.records) != keys || w.synced.Index == 0 {
 		t.Errorf("%d records at %v", len(w.records), w.synced)
 	}
-	for again := true; again; { // the last leases end, and push out one or the other
-		w, err = c.watchTo(client, lease.WatchRequest{After: compacted.Oldest}, c.here(client).Index)
+	for again := true; again; { // late expiries can compact more events
+		w, err = c.watchTo(client, lease.WatchRequest{After: compacted.Oldest}, c.currentPosition(client).Index)
 		if _, again = errors.AsType[*lease.CompactedError](err); again {
 			errors.As(err, &compacted)
 		} else if err != nil {
@@ -267,6 +264,6 @@ func TestWatchOfNothingKept(t *testing.T) {
 		}
 	}
 	if len(w.events) < 40 {
-		t.Errorf("%d events after the oldest position", len(w.events))
+		t.Errorf("%d events after the oldest position, want at least 40", len(w.events))
 	}
 }

@@ -39,7 +39,7 @@ type Cluster struct {
 	// ManualInit leaves init to the test. Otherwise the cluster is initialized as soon as all
 	// initial members are running.
 	ManualInit bool
-	// IgnoreCloseErrors is for nodes whose disks are made to fail.
+	// IgnoreCloseErrors is for nodes with injected disk failures.
 	IgnoreCloseErrors bool
 
 	t           testing.TB
@@ -205,7 +205,7 @@ func (c *Cluster) Stop(i int) {
 	}
 }
 
-// Close stops all nodes at once, and frees the reserved addresses. Idempotent.
+// Close stops all nodes concurrently and frees the reserved addresses. It is idempotent.
 func (c *Cluster) Close() {
 	c.forEach(c.Stop)
 	c.mu.Lock()

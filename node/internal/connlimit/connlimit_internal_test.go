@@ -10,13 +10,14 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
-// pipes is a listener for connections from addresses that the test names.
+// pipes is a listener of in-memory connections with chosen remote addresses.
 type pipes struct {
-	net.Listener // nil: only what follows is used
+	net.Listener // nil: only Accept and Addr are called
 	conns        chan net.Conn
 }
 
@@ -43,16 +44,14 @@ func (p pipes) connect(host string) net.Conn {
 	return client
 }
 
-// TestConnectionsOfOneAddressAreLimited holds that an address gets no more than its share until one
-// of its connections is closed, and that others get theirs.
-func TestConnectionsOfOneAddressAreLimited(t *testing.T) {
+func TestConnectionsAreLimitedPerAddress(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		const most = 2
+		const perAddress = 2
 		p := pipes{conns: make(chan net.Conn)}
 		rejected := rejectedConnections().WithLabelValues("api")
 		accepted := make(chan net.Conn, 10)
 		go func() {
-			limit := newListener(p, newPool(limits{total: 100, perAddress: most}), rejected, hclog.NewNullLogger())
+			limit := newListener(p, newPool(limits{total: 100, perAddress: perAddress}), rejected, hclog.NewNullLogger())
 			for {
 				conn, err := limit.Accept()
 				if err != nil {
@@ -63,19 +62,19 @@ func TestConnectionsOfOneAddressAreLimited(t *testing.T) {
 			}
 		}()
 		var clients []net.Conn
-		for range most + most + 1 {
+		for range perAddress + perAddress + 1 {
 			clients = append(clients, p.connect("10.0.0.1"))
 		}
 		clients = append(clients, p.connect("10.0.0.2"))
 		synctest.Wait()
-		if n := len(accepted); n != most+1 {
-			t.Fatalf("%d connections are accepted", n)
+		if n := len(accepted); n != perAddress+1 {
+			t.Fatalf("accepted %d connections, want %d", n, perAddress+1)
 		}
 		began := time.Now()
 		for _, closed := range []struct {
 			conn  int
 			after time.Duration
-		}{{2 * most, 0}, {most, rejectionTime}} {
+		}{{2 * perAddress, 0}, {perAddress, rejectionTime}} {
 			_, err := clients[closed.conn].Read(make([]byte, 1))
 			if took := time.Since(began); !errors.Is(err, io.EOF) || took != closed.after {
 				t.Errorf("connection %d: %v after %v", closed.conn, err, took)
@@ -86,7 +85,7 @@ func TestConnectionsOfOneAddressAreLimited(t *testing.T) {
 		again := p.connect("10.0.0.1")
 		_ = p.connect("10.0.0.1").Close()
 		synctest.Wait()
-		if n := len(accepted); n != most+1 {
+		if n := len(accepted); n != perAddress+1 {
 			t.Errorf("%d connections are open after one was closed", n)
 		}
 		close(p.conns)
@@ -101,9 +100,7 @@ func TestConnectionsOfOneAddressAreLimited(t *testing.T) {
 func TestConnectionsLeaveDescriptorsForStorage(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		limiter, err := New(Config{Descriptors: 1024, PerClient: 2000, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry()})
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		ports := map[Port]pipes{}
 		for _, port := range []Port{Peer, API, Metrics} {
 			ports[port] = pipes{conns: make(chan net.Conn)}
@@ -146,7 +143,7 @@ func TestConnectionsLeaveDescriptorsForStorage(t *testing.T) {
 	})
 }
 
-func TestOneIdentityCannotTakeAllConnections(t *testing.T) {
+func TestConnectionsAreLimitedPerIdentity(t *testing.T) {
 	p := pipes{conns: make(chan net.Conn, 1)}
 	pool := newPool(limits{total: 12, perAddress: 8})
 	limit := newListener(p, pool, rejectedConnections().WithLabelValues("api"), hclog.NewNullLogger())
@@ -159,9 +156,7 @@ func TestOneIdentityCannotTakeAllConnections(t *testing.T) {
 		for range c.attempts {
 			p.connect(c.host)
 			accepted, err := limit.Accept()
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			if conn := (&notifyingConn{accepted, func() {}}); conn.Admit(c.identity) {
 				open = append(open, conn)
 			} else {

@@ -17,6 +17,8 @@ import (
 	"github.com/go-jose/go-jose/v4/jwt"
 	"github.com/hashicorp/go-hclog"
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/server/access"
 	"github.com/leasenode/leasenode/internal/test/bubble"
@@ -26,28 +28,21 @@ import (
 	"github.com/leasenode/leasenode/node/internal/jwtauth"
 )
 
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func trusting(t testing.TB, section string) (*access.Policy, *prometheus.Registry) {
 	t.Helper()
 	registry := prometheus.NewRegistry()
 	issuers, err := jwtauth.New(t.TempDir(), hclog.NewNullLogger(), registry)
-	must(t, err)
+	require.NoError(t, err)
 	t.Cleanup(issuers.Close)
 	p, err := access.Parse([]byte("rules: [{identities: [a], permissions: [admin]}]\n" + section))
-	must(t, err)
+	require.NoError(t, err)
 	return issuers.Apply(p), registry
 }
 
 // withFile writes a JWKS, and returns its path and the policy section for it.
 func withFile(t testing.TB, url string, jwks []byte) (path, section string) {
 	path = filepath.Join(t.TempDir(), "jwks.json")
-	must(t, os.WriteFile(path, jwks, 0o600))
+	require.NoError(t, os.WriteFile(path, jwks, 0o600))
 	return path, fmt.Sprintf("issuers:\n  - issuer: %q\n    audience: leasenode\n    jwks_file: %q\n", url, path)
 }
 
@@ -97,13 +92,13 @@ func TestInvalidTokensAreRejected(t *testing.T) {
 	}
 }
 
-func TestEachIssuerHasItsOwnKeysAndPrefix(t *testing.T) {
+func TestIssuersHaveSeparateKeysAndPrefixes(t *testing.T) {
 	one, two := issuertest.Start(t), issuertest.Start(t)
 	private, err := rsa.GenerateKey(rand.Reader, 2048)
-	must(t, err)
+	require.NoError(t, err)
 	key := jose.JSONWebKey{Key: private}
 	jwks, err := json.Marshal(jose.JSONWebKeySet{Keys: []jose.JSONWebKey{key.Public()}})
-	must(t, err)
+	require.NoError(t, err)
 	_, first := withFile(t, one.URL, one.JWKS())
 	_, second := withFile(t, two.URL, jwks)
 	p, _ := trusting(t, first+"    identity_prefix: one/"+strings.TrimPrefix(second, "issuers:")+"    identity_prefix: two/")
@@ -126,40 +121,34 @@ func TestKeyFileIsReloaded(t *testing.T) {
 		p, registry := trusting(t, section)
 		replace := func(text []byte) {
 			synctest.Wait()
-			must(t, os.WriteFile(path, text, 0o600))
+			require.NoError(t, os.WriteFile(path, text, 0o600))
 			time.Sleep(3 * time.Second)
-		}
-		expect := func(token string, want lease.Code) {
-			t.Helper()
-			if got := login(p, token); got != want {
-				t.Errorf("got %q, want %q", got, want)
-			}
 		}
 		old := issuer.Token("a", time.Hour)
 		control := access.NewControl(p)
 		watch, release, err := control.While(t.Context(), access.Credentials{Token: old}, access.Requirement{})
-		must(t, err)
+		require.NoError(t, err)
 		defer release()
 
 		replace([]byte("{}"))
-		expect(old, "")
+		assert.Empty(t, login(p, old))
 		metrics, err := registry.Gather()
-		must(t, err)
+		require.NoError(t, err)
 		if failures := metrics[0].GetMetric()[0].GetCounter().GetValue(); failures != 1 {
 			t.Errorf("%v failures, want 1", failures)
 		}
 
 		issuer.Rotate()
 		current := issuer.Token("a", time.Minute)
-		expect(current, lease.CodeUnavailable)
+		assert.Equal(t, lease.CodeUnavailable, login(p, current))
 		replace(issuer.JWKS())
-		expect(current, "")
+		assert.Empty(t, login(p, current))
 		if control.EndStale(); watch.Err() == nil {
 			t.Error("a watch outlives its key")
 		}
 		time.Sleep(time.Minute)
-		expect(old, lease.CodeUnauthenticated)
-		expect(current, lease.CodeUnauthenticated)
+		assert.Equal(t, lease.CodeUnauthenticated, login(p, old))
+		assert.Equal(t, lease.CodeUnauthenticated, login(p, current))
 	})
 }
 

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/node/internal/webui"
 )
 
@@ -22,11 +24,9 @@ func get(t *testing.T, method, path string, header http.Header) *http.Response {
 	return recorder.Result()
 }
 
-func TestEveryFileHasItsTypeAndPolicy(t *testing.T) {
+func TestFilesHaveContentTypeAndSecurityHeaders(t *testing.T) {
 	entries, err := os.ReadDir("static")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	kinds := map[string]string{"html": "text/html; charset=utf-8", "css": "text/css; charset=utf-8", "js": "text/javascript; charset=utf-8", "svg": "image/svg+xml"}
 	paths := []string{"/"}
 	for _, entry := range entries {
@@ -44,7 +44,7 @@ func TestEveryFileHasItsTypeAndPolicy(t *testing.T) {
 		header := response.Header
 		for name, want := range map[string]string{"Content-Type": kinds[extension], "Cache-Control": "no-cache", "X-Content-Type-Options": "nosniff", "Referrer-Policy": "no-referrer"} {
 			if got := header.Get(name); got != want {
-				t.Errorf("%s: %s is %q, not %q", path, name, got, want)
+				t.Errorf("%s: %s = %q, want %q", path, name, got, want)
 			}
 		}
 		policy := header.Get("Content-Security-Policy")
@@ -54,52 +54,47 @@ func TestEveryFileHasItsTypeAndPolicy(t *testing.T) {
 			}
 		}
 		if strings.Contains(policy, "unsafe") {
-			t.Errorf("%s: the policy allows what is unsafe: %s", path, policy)
+			t.Errorf("%s: the policy has an unsafe directive: %s", path, policy)
 		}
 	}
 }
 
-func TestAFileIsSentOnceForEachVersion(t *testing.T) {
+func TestFilesAreCachedByETag(t *testing.T) {
 	first := get(t, http.MethodGet, "/app.js", nil)
 	tag := first.Header.Get("ETag")
 	if tag == "" {
 		t.Fatal("there is no ETag")
 	}
 	if again := get(t, http.MethodGet, "/app.js", http.Header{"If-None-Match": {tag}}); again.StatusCode != http.StatusNotModified {
-		t.Errorf("asked with its own tag: %s", again.Status)
+		t.Errorf("GET with a matching ETag = %s, want 304", again.Status)
 	}
 	if other := get(t, http.MethodGet, "/app.js", http.Header{"If-None-Match": {`"other"`}}); other.StatusCode != http.StatusOK {
-		t.Errorf("asked with another tag: %s", other.Status)
+		t.Errorf("GET with another ETag = %s, want 200", other.Status)
 	}
 	if style := get(t, http.MethodGet, "/style.css", nil).Header.Get("ETag"); style == tag {
-		t.Error("two files have one tag")
+		t.Error("two files have the same ETag")
 	}
 }
 
-func TestThereIsNothingElse(t *testing.T) {
+func TestUnknownPathsAndMethodsAreRejected(t *testing.T) {
 	for path, want := range map[string]int{"/static/": 404, "/static/app.js": 404, "/page.go": 404, "/../page.go": 404, "/favicon.ico": 404} {
 		if response := get(t, http.MethodGet, path, nil); response.StatusCode != want {
 			t.Errorf("%s: %s", path, response.Status)
 		}
 	}
 	if response := get(t, http.MethodPost, "/", nil); response.StatusCode != http.StatusMethodNotAllowed || response.Header.Get("Allow") != "GET, HEAD" {
-		t.Errorf("POST: %s, allowed are %q", response.Status, response.Header.Get("Allow"))
+		t.Errorf("POST = %s with Allow %q, want 405 with GET and HEAD", response.Status, response.Header.Get("Allow"))
 	}
 }
 
-// TestNothingIsFetchedFromElsewhereOrParsed holds the two rules of the package comment at the source:
-// the policy refuses the rest in the browser.
-func TestNothingIsFetchedFromElsewhereOrParsed(t *testing.T) {
+// This checks the source. In the browser, the Content Security Policy enforces the same rules.
+func TestSourceAvoidsExternalResourcesAndHTMLParsing(t *testing.T) {
 	banned := regexp.MustCompile(`(?i)innerHTML|outerHTML|insertAdjacentHTML|document\.write|\beval\(|new Function|DOMParser|setHTML|srcdoc|(src|href|url|from|import)\W{1,3}(https?:)?//|<style|\sstyle=|\son[a-z]+=`)
 	entries, err := os.ReadDir("static")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for _, entry := range entries {
 		data, err := os.ReadFile("static/" + entry.Name())
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		for _, found := range banned.FindAll(data, -1) {
 			t.Errorf("%s has %q", entry.Name(), found)
 		}

@@ -8,12 +8,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// axe has the rules of accessibility, from npm.
+// axe is the accessibility checker from npm.
 const axe = "node_modules/axe-core/axe.min.js"
 
-// TestEveryoneCanUseIt holds each view, on a desk with light colours and on a phone with dark ones, to the rules of WCAG
-// 2.2 that a program can judge.
-func TestEveryoneCanUseIt(t *testing.T) {
+// Each view must pass the automated WCAG 2.2 checks, on a light desktop and on a dark phone.
+func TestAccessibility(t *testing.T) {
 	rules, err := os.ReadFile(axe)
 	if err != nil {
 		t.Skipf("run npm ci here first: %v", err)
@@ -48,7 +47,7 @@ func TestEveryoneCanUseIt(t *testing.T) {
 	}
 }
 
-// checkAccessibility holds what is shown to the rules.
+// checkAccessibility runs axe on the current view.
 func (p *page) checkAccessibility(what string) {
 	p.t.Helper()
 	const run = `axe.run(document, {runOnly: ['wcag2a', 'wcag2aa', 'wcag21aa', 'wcag22aa', 'best-practice']}).then(({violations}) =>

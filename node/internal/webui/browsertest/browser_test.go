@@ -21,10 +21,10 @@ import (
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
-// timeout is how long the page may take for anything, on a busy machine.
+// timeout limits each step, and allows for a busy machine.
 const timeout = 60 * time.Second
 
-// screen is what a page is looked at with.
+// screen is a viewport and a color scheme.
 type screen struct {
 	name          string
 	width, height int64
@@ -51,7 +51,7 @@ func chromium(t *testing.T) string {
 	return ""
 }
 
-// page is a tab that shows the page. Its methods fail the test if they cannot do their work.
+// page is a browser tab with the web UI. Its methods fail the test on error.
 type page struct {
 	t   *testing.T
 	ctx context.Context
@@ -60,17 +60,16 @@ type page struct {
 	faults []string
 }
 
-// open opens an address in a browser of its own. What the page or the browser complains about fails
-// the test.
+// open loads url in a new browser. JavaScript exceptions and CSP violations fail the test.
 func open(t *testing.T, url string, s screen) *page {
 	t.Helper()
 	options := []chromedp.ExecAllocatorOption{
 		chromedp.ExecPath(chromium(t)), chromedp.Flag("disable-gpu", true), chromedp.Flag("disable-quic", true),
 		chromedp.Flag("disable-component-update", true), chromedp.Flag("hide-scrollbars", true),
 		chromedp.WSURLReadTimeout(timeout),
-		chromedp.IgnoreCertErrors, // those of tests are of no authority that a browser knows
+		chromedp.IgnoreCertErrors, // the browser does not trust the test CA
 	}
-	if os.Geteuid() == 0 { // as root it does not start with its sandbox
+	if os.Geteuid() == 0 { // the sandbox does not work as root
 		options = append(options, chromedp.NoSandbox)
 	}
 	p := &page{t: t}
@@ -86,8 +85,7 @@ func open(t *testing.T, url string, s screen) *page {
 	return p
 }
 
-// listen keeps exceptions, and rejections by the policy for content. Failed requests belong to the
-// tests that end nodes.
+// listen records exceptions and CSP violations. It ignores failed requests, because tests stop nodes.
 func (p *page) listen(event any) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -105,7 +103,7 @@ func (p *page) noFaults() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, fault := range p.faults {
-		p.t.Errorf("the browser complains: %s", fault)
+		p.t.Errorf("browser error: %s", fault)
 	}
 }
 
@@ -116,7 +114,7 @@ func (p *page) do(what string, steps ...chromedp.Action[chromedp.Void]) {
 	}
 }
 
-// read returns the value of an expression of JavaScript.
+// read evaluates a JavaScript expression.
 func read[T any](p *page, expression string) T {
 	p.t.Helper()
 	value, err := chromedp.Run(p.ctx, chromedp.Evaluate[T](expression, chromedp.EvalAwaitPromise))
@@ -143,19 +141,19 @@ func (p *page) await(what, expression string) {
 	p.t.Fatalf("not within %v: %s; the page has:\n%s", timeout, what, read[string](p, "document.body.innerText"))
 }
 
-// awaitText waits until an element that can be seen has a text in it.
+// awaitText waits until a visible element contains text.
 func (p *page) awaitText(selector, text string) {
 	p.t.Helper()
 	p.await(fmt.Sprintf("%q in %s", text, selector),
 		fmt.Sprintf("[...document.querySelectorAll(%s)].some((e) => e.checkVisibility() && e.innerText.includes(%s))", quote(selector), quote(text)))
 }
 
-// press types keys, as a person does: what the page has taken at the keydown is not typed.
+// press types keys. As in a real browser, a keydown that the page handles inserts no character.
 func (p *page) press(keys string) {
 	p.t.Helper()
 	for _, r := range keys {
 		events := kb.Encode(r)
-		if len(events) == 3 { // the second is for the character alone
+		if len(events) == 3 { // the second is the char event
 			events[0].Text, events[0].UnmodifiedText = events[1].Text, events[1].UnmodifiedText
 			events = []*input.DispatchKeyEventParams{events[0], events[2]}
 		}
@@ -206,12 +204,12 @@ func (p *page) click(selector, text string) {
 func quote(s string) string {
 	text, err := json.Marshal(s)
 	if err != nil {
-		panic(err) // a string has a form in JSON
+		panic(err) // encoding a string cannot fail
 	}
 	return string(text)
 }
 
-// screenshot writes what is seen into a file.
+// screenshot saves the viewport to path.
 func (p *page) screenshot(path string) {
 	p.t.Helper()
 	image, err := chromedp.Run(p.ctx, chromedp.CaptureScreenshot())
@@ -223,7 +221,7 @@ func (p *page) screenshot(path string) {
 	}
 }
 
-// text returns the text of the first element of a selector.
+// text returns the text of the first element that matches selector.
 func (p *page) text(selector string) string {
 	p.t.Helper()
 	return strings.TrimSpace(read[string](p, fmt.Sprintf("document.querySelector(%s)?.innerText ?? ''", quote(selector))))

@@ -27,7 +27,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// cluster is one of three nodes that serve the page.
+// cluster has three nodes that serve the web UI.
 type cluster struct {
 	*clustertest.Cluster
 	urls []string // by node
@@ -36,7 +36,7 @@ type cluster struct {
 
 func start(t *testing.T) cluster {
 	t.Helper()
-	chromium(t) // before a cluster is started for nothing
+	chromium(t) // skip before starting a cluster
 	c := cluster{Cluster: clustertest.New(t, programs.Leasenode(t), 3)}
 	for _, addr := range c.Endpoints() {
 		c.urls = append(c.urls, "http://"+addr+"/")
@@ -54,7 +54,7 @@ func containsAll(text string, parts ...string) bool {
 // follower returns a node that does not lead.
 func (c cluster) follower() int { return (c.Leader() + 1) % len(c.Nodes) }
 
-// acquire takes a key that is free.
+// acquire acquires a free key.
 func (c cluster) acquire(r lease.AcquireRequest) lease.Record {
 	c.T.Helper()
 	result, err := c.c.Acquire(c.T.Context(), r)
@@ -64,7 +64,7 @@ func (c cluster) acquire(r lease.AcquireRequest) lease.Record {
 	return result.Record
 }
 
-// reject has an owner ask for a key that is held.
+// reject causes a rejection by acquiring a held key.
 func (c cluster) reject(r lease.AcquireRequest) {
 	c.T.Helper()
 	if _, err := c.c.Acquire(c.T.Context(), r); lease.CodeOf(err) != lease.CodeHeld {
@@ -80,7 +80,7 @@ func (c cluster) release(r lease.Record) {
 	}
 }
 
-// waits puts an owner in line for a key until the test ends. If it gets the key, it keeps it.
+// waits queues owner for key until the test ends. A grant is not released.
 func (c cluster) waits(key, owner string, ttl time.Duration) {
 	c.T.Helper()
 	ctx, cancel := context.WithCancel(c.T.Context())

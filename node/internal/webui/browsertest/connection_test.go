@@ -18,8 +18,8 @@ import (
 
 const isFresh = "!document.querySelector('#freshness.stale') && document.querySelector('#trouble').innerText === ''"
 
-// proxyTo returns the address of a proxy. It keeps back to their end the answers that begin while
-// buffers is set.
+// proxyTo returns the address of a proxy to node. It fully buffers responses that start while buffers
+// is set.
 func proxyTo(t *testing.T, node string, buffers *atomic.Bool) string {
 	t.Helper()
 	target, err := url.Parse(node)
@@ -27,7 +27,7 @@ func proxyTo(t *testing.T, node string, buffers *atomic.Bool) string {
 		t.Fatal(err)
 	}
 	proxy := httputil.NewSingleHostReverseProxy(target)
-	proxy.ErrorLog = log.New(io.Discard, "", 0) // the page gives up requests
+	proxy.ErrorLog = log.New(io.Discard, "", 0) // the page cancels requests
 	proxy.ModifyResponse = func(r *http.Response) (err error) {
 		if buffers.Load() {
 			_, err = httputil.DumpResponse(r, true)
@@ -39,10 +39,9 @@ func proxyTo(t *testing.T, node string, buffers *atomic.Bool) string {
 	return server.URL
 }
 
-// TestASleepAndAProxyThatBuffers has the machine of the page sleep for an hour, which moves only
-// the time of day. What comes over the old connection is not fresh, and a new one brings nothing
-// until the proxy stops buffering.
-func TestASleepAndAProxyThatBuffers(t *testing.T) {
+// A one-hour suspend moves only the wall clock. Data on the old connection is then stale, and a new
+// connection delivers nothing until the proxy stops buffering.
+func TestPageDetectsSuspendAndBufferingProxy(t *testing.T) {
 	c := start(t)
 	held := c.acquire(lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Hour})
 	var buffers atomic.Bool
@@ -60,8 +59,7 @@ func TestASleepAndAProxyThatBuffers(t *testing.T) {
 	p.await("it is fresh again", isFresh)
 }
 
-// TestAReloadWithoutALeader reloads the page between two leaders.
-func TestAReloadWithoutALeader(t *testing.T) {
+func TestPageReloadsWithoutLeader(t *testing.T) {
 	c := start(t)
 	c.acquire(lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Hour})
 	leader := c.Leader()

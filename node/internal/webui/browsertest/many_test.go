@@ -15,10 +15,10 @@ import (
 
 var leases = flag.Int("leases", 25_000, "how many leases TestManyLeases has: more than 20,000")
 
-// TestManyLeases has more leases than the page follows renewals for, and goes through them.
+// The number of leases exceeds the limit up to which the page watches renewals.
 func TestManyLeases(t *testing.T) {
 	if testing.Short() {
-		t.Skip("it takes long to grant so many leases")
+		t.Skip("granting this many leases is slow")
 	}
 	c := start(t)
 	var granting sync.WaitGroup
@@ -54,7 +54,7 @@ func TestManyLeases(t *testing.T) {
 	p.measure()
 }
 
-func TestARenewalKeepsTheAttributes(t *testing.T) {
+func TestRenewalKeepsAttributesVisible(t *testing.T) {
 	c := start(t)
 	c.acquire(lease.AcquireRequest{Key: "renewed", Owner: "o", TTL: time.Hour, Attributes: map[string]string{"zone": "a"}})
 	p := open(t, c.urls[c.follower()], desktop())
@@ -67,7 +67,7 @@ func TestARenewalKeepsTheAttributes(t *testing.T) {
 	p.awaitText(".by-key", "zone=a")
 }
 
-// measure logs what a person waits for. It depends on the machine, so nothing is held to it.
+// measure logs search and scroll latency. It asserts nothing, because both depend on the machine.
 func (p *page) measure() {
 	const find = `((text) => { const begin = performance.now(); const find = document.querySelector('#find'); find.value = text; find.dispatchEvent(new Event('input')); return performance.now() - begin; })`
 	p.t.Logf("%.0f ms to find an owner, %.0f ms for the next", read[float64](p, find+"('collector-7')"), read[float64](p, find+"('collector-8')"))

@@ -10,9 +10,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// TestAPersonFollowsAKey finds a key by its name, sees who waits for it, sees it go over, and goes on
-// when the leader dies; with the keyboard alone, on a desk and on a phone.
-func TestAPersonFollowsAKey(t *testing.T) {
+// Using only the keyboard, on a desktop and on a phone: find a key, see its waiters and a handoff, and
+// continue after the leader fails.
+func TestPageFollowsKeyAcrossFailover(t *testing.T) {
 	c := start(t)
 	first := c.acquire(lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Hour})
 	c.acquire(lease.AcquireRequest{Key: "mail/1", Owner: "mailer", TTL: time.Hour})
@@ -62,8 +62,8 @@ func TestAPersonFollowsAKey(t *testing.T) {
 	}
 }
 
-// TestWhatIsOldSaysSo ends the node that the page is from, and starts it again.
-func TestWhatIsOldSaysSo(t *testing.T) {
+// The node that serves the page stops and restarts.
+func TestPageMarksStaleData(t *testing.T) {
 	c := start(t)
 	held := c.acquire(lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Hour})
 	node := c.follower()
@@ -81,7 +81,7 @@ func TestWhatIsOldSaysSo(t *testing.T) {
 	p.awaitText(".epochs", "last known")
 	p.await("the table is marked", "document.body.classList.contains('stale')")
 	if text := p.text(".now"); !containsAll(text, "worker-1", "ago") {
-		t.Errorf("the details say %q", text)
+		t.Errorf("unexpected details: %q", text)
 	}
 	other := (node + 1) % len(c.urls)
 	p.await("there is a link to the page of another node", fmt.Sprintf("[...document.querySelectorAll('#trouble a')].some((a) => a.href === %s)", quote(c.urls[other]+"#/leases?key=orders%2F7")))
@@ -91,8 +91,8 @@ func TestWhatIsOldSaysSo(t *testing.T) {
 	p.await("the warning is gone", "document.querySelector('#trouble').innerText === '' && !document.body.classList.contains('stale')")
 }
 
-// TestAPersonSeesRejections sees at a follower what the leader refuses, and goes to the key.
-func TestAPersonSeesRejections(t *testing.T) {
+// A follower's page shows the leader's rejections, and links to their keys.
+func TestPageShowsRejections(t *testing.T) {
 	c := start(t)
 	c.acquire(lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Hour})
 	node := c.follower()
@@ -128,8 +128,7 @@ func TestFindFiltersActivityAndRejections(t *testing.T) {
 	}
 }
 
-// TestAnOperatorChangesThings evicts an owner, and makes another node the leader, as the dialogs say.
-func TestAnOperatorChangesThings(t *testing.T) {
+func TestPageEvictsAndTransfersLeadership(t *testing.T) {
 	c := start(t)
 	c.acquire(lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Hour})
 	p := open(t, c.urls[0]+"#/leases?key=orders%2F7", desktop())
@@ -158,12 +157,12 @@ func TestAnOperatorChangesThings(t *testing.T) {
 		t.Error("an update of the table replaced a button, which drops its focus")
 	}
 	if leader := c.Nodes[c.Leader()].ID; leader != next {
-		t.Errorf("%s leads, and not %s", leader, next)
+		t.Errorf("leader = %s, want %s", leader, next)
 	}
 }
 
-// TestWhatClientsWriteIsText has HTML and scripts in all that a client can choose.
-func TestWhatClientsWriteIsText(t *testing.T) {
+// Every client-controlled field contains HTML and scripts.
+func TestPageEscapesClientInput(t *testing.T) {
 	c := start(t)
 	const attack = `<img src=x onerror="window.attacked=1"><script>window.attacked=1</script>`
 	r := lease.AcquireRequest{Key: attack, Owner: "o" + attack, TTL: time.Hour, Attributes: map[string]string{"a" + attack: "v" + attack}}
@@ -188,6 +187,6 @@ func TestWhatClientsWriteIsText(t *testing.T) {
 		p.awaitText("main", "<img")
 	}
 	if read[bool](p, "'attacked' in window || document.querySelector('img[src=x], body script') !== null") {
-		t.Error("what a client has written was taken for HTML")
+		t.Error("client input was interpreted as HTML")
 	}
 }

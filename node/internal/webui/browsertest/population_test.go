@@ -10,7 +10,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// services have keys, and replicas that divide them, like those of a company.
+// services is realistic sample data: keys, and the replicas that share them.
 var services = []struct {
 	prefix, keys, replicas string
 	ttl                    time.Duration
@@ -34,8 +34,8 @@ func numbers(n int) string {
 	return all.String()
 }
 
-// populate has the replicas of the services hold their keys, and renew them until the test ends. At
-// first another replica of each service had every ninth key.
+// populate acquires the services' keys and renews them until the test ends. Every ninth key has a
+// previous owner.
 func (c cluster) populate() {
 	c.T.Helper()
 	ctx, cancel := context.WithCancel(c.T.Context())
@@ -68,7 +68,7 @@ func (c cluster) renew(ctx context.Context, held []lease.RenewRequest, interval 
 		case <-ctx.Done():
 			return
 		case <-ticker.C:
-			_, _ = c.c.BatchRenew(ctx, held) // those that are lost are what the test is about
+			_, _ = c.c.BatchRenew(ctx, held) // tests make some renewals fail
 		}
 	}
 }

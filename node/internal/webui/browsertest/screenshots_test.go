@@ -11,7 +11,7 @@ import (
 
 var screenshots = flag.String("screenshots", "", "directory for screenshots of each view")
 
-// TestScreenshots takes pictures of each view, with leases as a company has them.
+// TestScreenshots captures each view with sample data.
 func TestScreenshots(t *testing.T) {
 	if *screenshots == "" {
 		t.Skip("without -screenshots DIR")
@@ -33,7 +33,7 @@ func TestScreenshots(t *testing.T) {
 	}
 }
 
-// showAll takes a picture of each view, into files whose names end in suffix.
+// showAll saves a screenshot of each view, with suffix in its file name.
 func showAll(p *page, suffix string) {
 	for _, view := range []struct{ name, address, ready string }{
 		{"leases", "#/leases", "cameras/"},

@@ -29,8 +29,8 @@ rules:
     keys: ["*"]
 `
 
-// TestATokenShowsWhatItMay asks for a token, and then for a prefix that the token may read.
-func TestATokenShowsWhatItMay(t *testing.T) {
+// The page prompts for a token, and then for a prefix that the token can read.
+func TestPageRespectsTokenPermissions(t *testing.T) {
 	chromium(t)
 	dir := t.TempDir()
 	if err := certs.CreateCA(dir, time.Now()); err != nil {

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -20,18 +21,16 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// raw connects to node i as a client that is not ours.
+// raw returns a plain gRPC connection to node i, without retries.
 func (c *cluster) raw(i int) *grpc.ClientConn {
 	c.t.Helper()
 	conn, err := grpc.NewClient(c.APIs[i], grpc.WithTransportCredentials(insecure.NewCredentials()))
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	require.NoError(c.t, err)
 	c.t.Cleanup(func() { _ = conn.Close() })
 	return conn
 }
 
-// reason returns the reason of a failure and the leader that it names.
+// reason extracts the reason, the invalid field and the leader hint from a gRPC error.
 func reason(err error) (reason, field string, leader *leasepb.Leader) {
 	for _, detail := range status.Convert(err).Details() {
 		switch d := detail.(type) {
@@ -65,9 +64,9 @@ func TestBadInputIsRejectedByEveryNode(t *testing.T) {
 		{"a long key", "key", valid(func(r *leasepb.AcquireRequest) { r.Key = []byte(strings.Repeat("k", 513)) })},
 		{"a NUL in the key", "key", valid(func(r *leasepb.AcquireRequest) { r.Key = []byte("a\x00b") })},
 		{"a control character in the key", "key", valid(func(r *leasepb.AcquireRequest) { r.Key = []byte("a\u0085b") })},
-		{"a key that is no UTF-8", "key", valid(func(r *leasepb.AcquireRequest) { r.Key = []byte("a\xffb") })},
+		{"invalid UTF-8 in the key", "key", valid(func(r *leasepb.AcquireRequest) { r.Key = []byte("a\xffb") })},
 		{"a blank owner", "owner", valid(func(r *leasepb.AcquireRequest) { r.Owner = []byte(" \u2003") })},
-		{"an owner that is no UTF-8", "owner", valid(func(r *leasepb.AcquireRequest) { r.Owner = []byte("\xc3") })},
+		{"invalid UTF-8 in the owner", "owner", valid(func(r *leasepb.AcquireRequest) { r.Owner = []byte("\xc3") })},
 		{"ttl 0", "ttl", valid(func(r *leasepb.AcquireRequest) { r.TtlMs = 0 })},
 		{"ttl -1", "ttl", valid(func(r *leasepb.AcquireRequest) { r.TtlMs = -1 })},
 		{"ttl 99", "ttl", valid(func(r *leasepb.AcquireRequest) { r.TtlMs = 99 })},
@@ -81,7 +80,7 @@ func TestBadInputIsRejectedByEveryNode(t *testing.T) {
 	} {
 		for i := range c.Peers {
 			client := leasepb.NewLeaseServiceClient(c.raw(i))
-			c.eventually(fmt.Sprintf("%s is refused by %s, and the leader named, if one is known", bad.name, c.Peers[i].ID), func(context.Context) bool {
+			c.eventually(fmt.Sprintf("%s is rejected by %s with a leader hint", bad.name, c.Peers[i].ID), func(context.Context) bool {
 				_, err := client.Acquire(c.within(time.Minute), bad.req)
 				why, field, leader := reason(err)
 				if status.Code(err) != codes.InvalidArgument || why != string(lease.CodeInvalid) || !strings.HasPrefix(field, bad.field) {
@@ -93,16 +92,16 @@ func TestBadInputIsRejectedByEveryNode(t *testing.T) {
 	}
 	_, err := leasepb.NewLeaseServiceClient(c.raw(0)).Acquire(c.within(time.Minute), valid(func(r *leasepb.AcquireRequest) { r.Key = make([]byte, 5<<20) }))
 	if status.Code(err) != codes.ResourceExhausted {
-		t.Errorf("a request of 5 MB: %v", err)
+		t.Errorf("Acquire() of 5 MiB = %v, want ResourceExhausted", err)
 	}
 	result, err := c.dial().Get(c.within(time.Minute), lease.GetRequest{Key: "bad"})
 	if err != nil || result.Record.Epoch != 0 {
-		t.Errorf("something of it was granted: %v, %v", result, err)
+		t.Errorf("Get() = %v, %v, want a key that was never granted", result, err)
 	}
 }
 
-// What a client is told: every answer and rejection names the leader, from every node.
-func TestEveryResponseNamesTheLeader(t *testing.T) {
+// Rejections carry the hint too.
+func TestLeaderHintIsInEveryResponse(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	leader := c.leader()
@@ -111,16 +110,16 @@ func TestEveryResponseNamesTheLeader(t *testing.T) {
 		req := &leasepb.AcquireRequest{Key: fmt.Append(nil, "k", i), Owner: []byte("o"), TtlMs: 60_000}
 		resp, err := client.Acquire(c.within(time.Minute), req)
 		if err != nil || resp.GetLeader().GetId() != c.Peers[leader].ID || resp.GetLeader().GetApiAddr() != c.APIs[leader] {
-			t.Errorf("%s answers %v, %v", c.Peers[i].ID, resp, err)
+			t.Errorf("Acquire() on %s = %v, %v, want a leader hint", c.Peers[i].ID, resp, err)
 		}
 		_, err = client.Acquire(c.within(time.Minute), req)
 		if why, _, named := reason(err); why != string(lease.CodeHeld) || named.GetApiAddr() != c.APIs[leader] {
-			t.Errorf("%s refuses with %q, and names %v: %v", c.Peers[i].ID, why, named, err)
+			t.Errorf("Acquire() on %s: reason %q, leader %v, error %v; want LEASE_HELD with a leader hint", c.Peers[i].ID, why, named, err)
 		}
 	}
 }
 
-// Health says SERVING only where a request can be served: with a leader known.
+// A node reports SERVING only while it knows a leader.
 func TestHealthFollowsTheLeader(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
@@ -138,14 +137,14 @@ func TestHealthFollowsTheLeader(t *testing.T) {
 	survivor := c.leader()
 	client := c.dial(survivor)
 	if h, err := client.Health(c.within(time.Minute)); err != nil || !h.Serving || !h.Ready {
-		t.Errorf("a client hears %+v, %v", h, err)
+		t.Errorf("Health() = %+v, %v, want serving and ready", h, err)
 	}
 	for i := range c.Peers {
 		if i != survivor {
 			c.Stop(i)
 		}
 	}
-	c.eventually("the survivor says that it cannot serve", func(ctx context.Context) bool {
+	c.eventually("the survivor reports that it is not serving", func(ctx context.Context) bool {
 		h, err := client.Health(ctx)
 		return err == nil && !h.Serving && !h.Ready && !serving(survivor, "leasenode.v1.LeaseService")(ctx)
 	})
@@ -159,7 +158,7 @@ func TestHealthOfAnUnknownService(t *testing.T) {
 	c := startCluster(t, 1)
 	_, err := healthpb.NewHealthClient(c.raw(0)).Check(c.within(time.Minute), &healthpb.HealthCheckRequest{Service: "unknown"})
 	if status.Code(err) != codes.NotFound {
-		t.Errorf("%v", err)
+		t.Errorf("Check() = %v, want NotFound", err)
 	}
 }
 
@@ -167,21 +166,16 @@ func TestReflection(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	stream, err := reflectionpb.NewServerReflectionClient(c.raw(0)).ServerReflectionInfo(c.within(time.Minute))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := stream.Send(&reflectionpb.ServerReflectionRequest{MessageRequest: &reflectionpb.ServerReflectionRequest_ListServices{}}); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
+	require.NoError(t, stream.Send(&reflectionpb.ServerReflectionRequest{MessageRequest: &reflectionpb.ServerReflectionRequest_ListServices{}}))
 	resp, err := stream.Recv()
 	if err != nil || !strings.Contains(resp.String(), "leasenode.v1.LeaseService") {
-		t.Errorf("%v, %v", resp, err)
+		t.Errorf("ListServices = %v, %v, want LeaseService", resp, err)
 	}
 }
 
-// A deadline is obeyed by every node, and is no failure but an unknown outcome, or
-// none.
-func TestDeadlinesAreObeyedWithoutAMajority(t *testing.T) {
+// A request that times out is unavailable or has an unknown outcome.
+func TestDeadlineAppliesWithoutQuorum(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	leader := c.leader()
@@ -194,9 +188,9 @@ func TestDeadlinesAreObeyedWithoutAMajority(t *testing.T) {
 	_, err := leasepb.NewLeaseServiceClient(c.raw(leader)).Acquire(ctx, &leasepb.AcquireRequest{Key: []byte("k"), Owner: []byte("o"), TtlMs: 1000})
 	why, _, _ := reason(err)
 	if took := time.Since(began); took > 10*time.Second || err == nil || why != "" && why != string(lease.CodeOutcomeUnknown) && why != string(lease.CodeUnavailable) {
-		t.Errorf("after %v: %v", took, err)
+		t.Errorf("Acquire() returned after %v with %v, want a timely, retryable error", took, err)
 	}
 	if errors.Is(err, context.Canceled) {
-		t.Errorf("%v", err)
+		t.Errorf("Acquire() = %v, want an error other than Canceled", err)
 	}
 }

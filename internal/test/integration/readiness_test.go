@@ -36,7 +36,7 @@ func TestFollowerWithAFullDiskIsStalledUntilItHasSpace(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	var full atomic.Value // the id of a node
-	c.change = func(cfg *node.Config, deps *node.Deps) {
+	c.configure = func(cfg *node.Config, deps *node.Deps) {
 		deps.FreeSpace = func(string) (uint64, error) {
 			if full.Load() == cfg.ID {
 				return 0, nil
@@ -102,7 +102,7 @@ func TestBlockedLeaderIsNotReady(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
 	var gate sync.Mutex
-	c.change = func(_ *node.Config, deps *node.Deps) {
+	c.configure = func(_ *node.Config, deps *node.Deps) {
 		deps.OpenStores = func(cfg storage.Config) (*storage.Stores, error) {
 			cfg.Wrap = func(b storage.Backend) storage.Backend { return gatedDisk{b, &gate} }
 			return storage.Open(cfg)
@@ -128,7 +128,7 @@ func TestLeaderWithoutAQuorumIsNotReadyBeforeRaftNotices(t *testing.T) {
 	}
 	t.Parallel()
 	c := newCluster(t, 3)
-	c.change = func(_ *node.Config, deps *node.Deps) { deps.Tuning.ElectionTimeout = time.Minute }
+	c.configure = func(_ *node.Config, deps *node.Deps) { deps.Tuning.ElectionTimeout = time.Minute }
 	c.startAll()
 	leader := c.leader()
 	c.Stop((leader + 1) % 3)

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"strings"
 	"testing"
 	"time"
 
@@ -13,8 +12,7 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
-// An acquire whose caller gave up somewhere between sending and hearing, tried again
-// with its request id: one grant, however far the first try got.
+// The first attempt times out at a random point, and the retry has the same request ID.
 func TestRetriedAcquireIsGrantedOnce(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
@@ -25,29 +23,27 @@ func TestRetriedAcquireIsGrantedOnce(t *testing.T) {
 		_, err := client.Acquire(ctx, req)
 		cancel()
 		if err != nil && !errors.Is(err, lease.ErrOutcomeUnknown) && !errors.Is(err, lease.ErrUnavailable) {
-			t.Fatalf("the first try: %v", err)
+			t.Fatalf("first attempt = %v, want success or a retryable error", err)
 		}
 		result, err := client.Acquire(c.within(time.Minute), req)
 		if err != nil || result.Record.Epoch != 1 {
-			t.Fatalf("the retry: epoch %d, %v", result.Record.Epoch, err)
+			t.Fatalf("retry = epoch %d, %v, want epoch 1", result.Record.Epoch, err)
 		}
 		page, err := client.History(c.within(time.Minute), lease.HistoryRequest{Key: req.Key})
 		if err != nil || len(page.Entries) != 1 {
-			t.Fatalf("history: %v, %v", page.Entries, err)
+			t.Fatalf("History() = %v, %v, want one grant", page.Entries, err)
 		}
 	}
 }
 
-// The epoch goes on by every road that a state can take: release, forget, a restart of
-// every node, a snapshot that is loaded at start, one that is sent to a node that was
-// away.
-func TestEpochGoesOnByEveryRoad(t *testing.T) {
+// Epochs continue across release, forget, snapshot transfer and a restart of all nodes.
+func TestEpochSurvivesSnapshotsAndRestarts(t *testing.T) {
 	if testing.Short() {
-		t.Skip("takes long; make test-long runs it")
+		t.Skip("slow; make test-long runs it")
 	}
 	t.Parallel()
 	c := newCluster(t, 3)
-	c.change = func(_ *node.Config, deps *node.Deps) {
+	c.configure = func(_ *node.Config, deps *node.Deps) {
 		deps.Tuning.SnapshotBytes, deps.Tuning.TrailingBytes, deps.Tuning.LogRatio = 16<<10, 3<<10, 0
 	}
 	c.startAll()
@@ -60,7 +56,7 @@ func TestEpochGoesOnByEveryRoad(t *testing.T) {
 			ctx := c.within(time.Minute)
 			result, err := client.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: "o", TTL: time.Hour})
 			if err != nil || result.Record.Epoch != epoch {
-				t.Fatalf("epoch %d came as %d, %v", epoch, result.Record.Epoch, err)
+				t.Fatalf("want epoch %d, got %d, %v", epoch, result.Record.Epoch, err)
 			}
 			if _, err := client.Forget(ctx, lease.ForgetRequest{Key: key, Owner: "o", Epoch: epoch}); err != nil {
 				t.Fatal(err)
@@ -72,9 +68,9 @@ func TestEpochGoesOnByEveryRoad(t *testing.T) {
 	}
 	cycle(1, 2)
 	c.Stop(away)
-	cycle(3, 41) // more than the log keeps
+	cycle(3, 41) // more than the log retains
 	c.Start(away)
-	c.eventually("the node that was away has the state", func(ctx context.Context) bool {
+	c.eventually("the restarted node catches up", func(ctx context.Context) bool {
 		result, err := c.dial(away).Get(ctx, lease.GetRequest{Key: key, Consistency: lease.Stale})
 		return err == nil && result.Record.Epoch == 41 && result.Record.ForgottenAtEpoch == 41
 	})
@@ -86,9 +82,8 @@ func TestEpochGoesOnByEveryRoad(t *testing.T) {
 	cycle(43, 43)
 }
 
-// A deadline that passes while nothing can be decided is unknown, or certainly not
-// done, and never "failed"; and what was acknowledged before is there after.
-func TestNoMajorityNoGrant(t *testing.T) {
+// Without a quorum, a mutation is unavailable or has an unknown outcome. Acknowledged grants survive.
+func TestAcquireRequiresQuorum(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	client := c.dial()
@@ -105,17 +100,17 @@ func TestNoMajorityNoGrant(t *testing.T) {
 	defer cancel()
 	_, err := client.Acquire(ctx, lease.AcquireRequest{Key: "other", Owner: "o", TTL: time.Hour})
 	if !errors.Is(err, lease.ErrOutcomeUnknown) && !errors.Is(err, lease.ErrUnavailable) {
-		t.Errorf("acquire without a majority: %v", err)
+		t.Errorf("Acquire() without a quorum = %v, want unavailable or outcome unknown", err)
 	}
 	if _, err := client.Get(ctx, lease.GetRequest{Key: "k"}); !errors.Is(err, lease.ErrUnavailable) {
-		t.Errorf("linearizable read without a majority: %v", err)
+		t.Errorf("Get() without a quorum = %v, want unavailable", err)
 	}
 	stale, err := client.Get(c.within(time.Minute), lease.GetRequest{Key: "k", Consistency: lease.Stale})
 	if err != nil || stale.Record.Owner != "o" {
-		t.Errorf("stale read without a majority: %v, %v", stale, err)
+		t.Errorf("stale Get() without a quorum = %v, %v, want the record", stale, err)
 	}
 	if status, err := client.Status(c.within(time.Minute)); err != nil || len(status.Members) != 3 {
-		t.Errorf("status without a majority: %+v, %v", status, err)
+		t.Errorf("Status() without a quorum = %+v, %v, want 3 members", status, err)
 	}
 	for i := range c.Peers {
 		if i != leader {
@@ -124,31 +119,6 @@ func TestNoMajorityNoGrant(t *testing.T) {
 	}
 	c.leader()
 	if result, err := client.Get(c.within(time.Minute), lease.GetRequest{Key: "k"}); err != nil || result.Record.Epoch != 1 {
-		t.Errorf("after the majority is back: %v, %v", result, err)
-	}
-}
-
-func TestADirectoryIsUsedByOneNodeOnly(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 1)
-	other := newCluster(t, 1)
-	other.Dir = c.Dir
-	if n, err := other.Open(c.within(time.Minute), 0); err == nil {
-		_ = n.Close()
-		t.Error("a second node opened the directory")
-	}
-}
-
-func TestAPortInUseIsNamed(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 1)
-	other := newCluster(t, 1)
-	taken := c.APIs[0]
-	other.change = func(cfg *node.Config, _ *node.Deps) { cfg.APIAddr = taken }
-	if n, err := other.Open(c.within(time.Minute), 0); err == nil {
-		_ = n.Close()
-		t.Error("two nodes listen on one port")
-	} else if msg := err.Error(); !strings.Contains(msg, "api-addr") || !strings.Contains(msg, taken) {
-		t.Errorf("%v", err)
+		t.Errorf("Get() after recovery = %v, %v, want epoch 1", result, err)
 	}
 }

@@ -1,0 +1,589 @@
+package integration_test
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"iter"
+	"net/http"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// webStore implements [lease.Store] and [lease.Watcher] over one node's HTTP API, as a third-party
+// client would. It retries only waits, and watches that have not started.
+type webStore struct {
+	base   string // URL
+	client *http.Client
+}
+
+var (
+	_ lease.Store   = webStore{}
+	_ lease.Watcher = webStore{}
+)
+
+// webLease is a record, or the response for one key.
+type webLease struct {
+	Key              string            `json:"key"`
+	Owner            string            `json:"owner"`
+	Epoch            uint64            `json:"epoch,string"`
+	LeaseUntilMS     int64             `json:"lease_until_ms"`
+	RemainingMS      int64             `json:"remaining_ms"`
+	ForgottenAtEpoch uint64            `json:"forgotten_at_epoch,string"`
+	Evicted          bool              `json:"evicted"`
+	Attributes       map[string]string `json:"attributes"`
+	NowMS            int64             `json:"now_ms"`
+	Changed          bool              `json:"changed"`
+}
+
+func (l webLease) record() lease.Record {
+	r := lease.Record{Key: l.Key, Owner: l.Owner, Epoch: l.Epoch, LeaseUntil: lease.InstantFromMillis(l.LeaseUntilMS), ForgottenAtEpoch: l.ForgottenAtEpoch, Evicted: l.Evicted}
+	if len(l.Attributes) > 0 {
+		r.Attributes = l.Attributes
+	}
+	return r
+}
+
+func (l webLease) result() lease.Result {
+	return lease.Result{Record: l.record(), Now: lease.InstantFromMillis(l.NowMS), Remaining: time.Duration(l.RemainingMS) * time.Millisecond, Changed: l.Changed}
+}
+
+type webFailure struct {
+	Reason   string            `json:"reason"`
+	Message  string            `json:"message"`
+	Record   *webLease         `json:"record"`
+	Metadata map[string]string `json:"metadata"`
+	Position int64             `json:"queue_position"`
+}
+
+// err converts f to a typed error, which shows that the response has all the required fields.
+func (f webFailure) err(effect wire.Effect) error {
+	if field := f.Metadata["field"]; field != "" {
+		f.Metadata["field"] = strings.TrimSuffix(field, "_ms") // as package lease calls it
+	}
+	failure := &leasepb.Failure{Reason: f.Reason, Message: f.Message, Metadata: f.Metadata}
+	if f.Record != nil {
+		failure.Rejection = &leasepb.Rejection{Record: wire.RecordToProto(f.Record.record()), RemainingMs: f.Record.RemainingMS, QueuePosition: f.Position}
+	}
+	return wire.FailureFromProto(failure, effect)
+}
+
+// call sends a request and decodes the response into result.
+func (s webStore) call(ctx context.Context, effect wire.Effect, method, path, body string, result any) error {
+	request, err := http.NewRequestWithContext(ctx, method, s.base+path, strings.NewReader(body))
+	if err != nil {
+		return err
+	}
+	response, err := s.client.Do(request)
+	if err != nil {
+		return wire.FromCall(err, effect)
+	}
+	defer response.Body.Close()
+	data, err := io.ReadAll(response.Body)
+	if err != nil {
+		return wire.FromCall(err, effect)
+	}
+	if response.StatusCode != http.StatusOK {
+		return failureIn(data, effect)
+	}
+	return json.Unmarshal(data, result)
+}
+
+func failureIn(data []byte, effect wire.Effect) error {
+	var failed struct{ Error webFailure }
+	decoder := json.NewDecoder(bytes.NewReader(data))
+	if err := decoder.Decode(&failed); err != nil {
+		return fmt.Errorf("decode error response %q: %w", data, err)
+	}
+	return failed.Error.err(effect)
+}
+
+func (s webStore) mutate(ctx context.Context, path string, f fields) (lease.Result, error) {
+	var l webLease
+	err := s.call(ctx, wire.Mutates, http.MethodPost, path, f.json(), &l)
+	return l.result(), err
+}
+
+// millis converts d to whole milliseconds.
+func millis(d time.Duration) (int64, error) {
+	if d%time.Millisecond != 0 {
+		return 0, &lease.InvalidError{Field: "ttl", Problem: fmt.Sprintf("is %v", d), Limit: "whole milliseconds"}
+	}
+	return d.Milliseconds(), nil
+}
+
+// withSentAt records when a successful request was sent, if it has a clock.
+func withSentAt(a lease.Result, err error, clock lease.Clock, sentAt time.Duration) (lease.Result, error) {
+	if err == nil && clock != nil {
+		a.SentAt = sentAt
+	}
+	return a, err
+}
+
+func reading(clock lease.Clock) time.Duration {
+	if clock == nil {
+		return 0
+	}
+	return clock.Monotonic()
+}
+
+func (s webStore) Acquire(ctx context.Context, r lease.AcquireRequest) (lease.Result, error) {
+	if r.Wait != 0 {
+		return s.wait(ctx, r)
+	}
+	ttl, err := millis(r.TTL)
+	if err != nil {
+		return lease.Result{}, err
+	}
+	sentAt := reading(r.Clock)
+	a, err := s.mutate(ctx, "/v1/acquire", fields{"key": r.Key, "owner": r.Owner, "ttl_ms": ttl, "request_id": r.RequestID, "attributes": r.Attributes})
+	return withSentAt(a, err, r.Clock, sentAt)
+}
+
+func renewal(r lease.RenewRequest) (fields, error) {
+	ttl, err := millis(r.TTL)
+	return fields{"key": r.Key, "owner": r.Owner, "epoch": r.Epoch, "ttl_ms": ttl}, err
+}
+
+func (s webStore) Renew(ctx context.Context, r lease.RenewRequest) (lease.Result, error) {
+	f, err := renewal(r)
+	if err != nil {
+		return lease.Result{}, err
+	}
+	sentAt := reading(r.Clock)
+	a, err := s.mutate(ctx, "/v1/renew", f)
+	return withSentAt(a, err, r.Clock, sentAt)
+}
+
+// batch sends the requests whose outcome has no error yet, and fills in their outcomes.
+func (s webStore) batch(ctx context.Context, path, name string, all []fields, outcomes []lease.Outcome) ([]lease.Outcome, error) {
+	var valid []fields
+	for i, f := range all {
+		if outcomes[i].Err == nil {
+			valid = append(valid, f)
+		}
+	}
+	var response struct {
+		Results []struct {
+			Lease   *webLease   `json:"lease"`
+			Error   *webFailure `json:"error"`
+			Changed bool        `json:"changed"`
+			NowMS   int64       `json:"now_ms"`
+		} `json:"results"`
+	}
+	if err := s.call(ctx, wire.Mutates, http.MethodPost, path, fields{name: valid}.json(), &response); err != nil {
+		return nil, err
+	}
+	next := 0
+	for i := range outcomes {
+		if outcomes[i].Err != nil {
+			continue
+		}
+		if next == len(response.Results) {
+			return nil, errors.New("too few results")
+		}
+		result := response.Results[next]
+		next++
+		if result.Error != nil {
+			outcomes[i].Err = result.Error.err(wire.Mutates)
+			continue
+		}
+		result.Lease.Changed, result.Lease.NowMS = result.Changed, result.NowMS
+		outcomes[i].Result = result.Lease.result()
+	}
+	return outcomes, nil
+}
+
+func (s webStore) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]lease.Outcome, error) {
+	all, outcomes, sentAt := make([]fields, len(reqs)), make([]lease.Outcome, len(reqs)), make([]time.Duration, len(reqs))
+	for i, r := range reqs {
+		all[i], outcomes[i].Err = renewal(r)
+		sentAt[i] = reading(r.Clock)
+	}
+	outcomes, err := s.batch(ctx, "/v1/renew-batch", "renewals", all, outcomes)
+	for i := range outcomes {
+		outcomes[i].Result, outcomes[i].Err = withSentAt(outcomes[i].Result, outcomes[i].Err, reqs[i].Clock, sentAt[i])
+	}
+	return outcomes, err
+}
+
+func release(r lease.ReleaseRequest) fields {
+	return fields{"key": r.Key, "owner": r.Owner, "epoch": r.Epoch, "to": r.To, "keep_ms": r.Keep.Milliseconds()}
+}
+
+func (s webStore) Release(ctx context.Context, r lease.ReleaseRequest) (lease.Result, error) {
+	return s.mutate(ctx, "/v1/release", release(r))
+}
+
+func (s webStore) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) ([]lease.Outcome, error) {
+	all := make([]fields, len(reqs))
+	for i, r := range reqs {
+		all[i] = release(r)
+	}
+	return s.batch(ctx, "/v1/release-batch", "releases", all, make([]lease.Outcome, len(reqs)))
+}
+
+func (s webStore) Forget(ctx context.Context, r lease.ForgetRequest) (lease.Result, error) {
+	return s.mutate(ctx, "/v1/forget", fields{"key": r.Key, "owner": r.Owner, "epoch": r.Epoch})
+}
+
+func (s webStore) read(ctx context.Context, path string, query url.Values, result any) error {
+	return s.call(ctx, wire.Reads, http.MethodGet, path+"?"+query.Encode(), "", result)
+}
+
+// page returns the common pagination parameters.
+func page(consistency lease.Consistency, size int, token string) url.Values {
+	return url.Values{"stale": {strconv.FormatBool(consistency == lease.Stale)}, "page_size": {strconv.Itoa(size)}, "page_token": {token}}
+}
+
+func (s webStore) Get(ctx context.Context, r lease.GetRequest) (lease.Result, error) {
+	var l webLease
+	err := s.read(ctx, "/v1/lease", url.Values{"key": {r.Key}, "stale": {strconv.FormatBool(r.Consistency == lease.Stale)}}, &l)
+	return l.result(), err
+}
+
+func (s webStore) List(ctx context.Context, r lease.ListRequest) (lease.ListPage, error) {
+	query := page(r.Consistency, r.PageSize, r.PageToken)
+	query.Set("prefix", r.Prefix)
+	query.Set("held_only", strconv.FormatBool(r.Selection == lease.HeldOnly))
+	var response struct {
+		Leases        []webLease `json:"leases"`
+		NowMS         int64      `json:"now_ms"`
+		NextPageToken string     `json:"next_page_token"`
+	}
+	err := s.read(ctx, "/v1/leases", query, &response)
+	result := lease.ListPage{Now: lease.InstantFromMillis(response.NowMS), NextPageToken: response.NextPageToken}
+	for _, l := range response.Leases {
+		l.NowMS = response.NowMS
+		result.Results = append(result.Results, l.result())
+	}
+	return result, err
+}
+
+func (s webStore) History(ctx context.Context, r lease.HistoryRequest) (lease.HistoryPage, error) {
+	query := page(r.Consistency, r.PageSize, r.PageToken)
+	query.Set("key", r.Key)
+	query.Set("prefix", r.Prefix)
+	query.Set("from_index", strconv.FormatUint(r.FromIndex, 10))
+	var response struct {
+		Entries []struct {
+			Index    uint64    `json:"index,string"`
+			Op       string    `json:"op"`
+			Key      string    `json:"key"`
+			Owner    string    `json:"owner"`
+			Epoch    uint64    `json:"epoch,string"`
+			AtMS     int64     `json:"at_ms"`
+			WallTime time.Time `json:"wall_time"`
+			By       string    `json:"by"`
+		} `json:"entries"`
+		NextPageToken string `json:"next_page_token"`
+	}
+	err := s.read(ctx, "/v1/history", query, &response)
+	ops := []lease.Op{lease.OpAcquire, lease.OpRenew, lease.OpRelease, lease.OpForget, lease.OpEvict, lease.OpRetire, lease.OpRestore}
+	result := lease.HistoryPage{NextPageToken: response.NextPageToken}
+	for _, e := range response.Entries {
+		op := slices.IndexFunc(ops, func(op lease.Op) bool { return op.String() == e.Op })
+		result.Entries = append(result.Entries, lease.HistoryEntry{Index: e.Index, Op: ops[op], Key: e.Key, Owner: e.Owner, Epoch: e.Epoch, By: e.By, At: lease.InstantFromMillis(e.AtMS), Wall: e.WallTime})
+	}
+	return result, err
+}
+
+// fields is a request body. Unlike encoding/json, it preserves invalid UTF-8.
+type fields map[string]any
+
+func (f fields) json() string {
+	var text strings.Builder
+	writeRaw(&text, f)
+	return text.String()
+}
+
+func writeRaw(text *strings.Builder, value any) {
+	each := func(open, end string, items func(item func(string, any))) {
+		text.WriteString(open)
+		first := true
+		items(func(name string, v any) {
+			if !first {
+				text.WriteByte(',')
+			}
+			first = false
+			if open == "{" {
+				writeRaw(text, name)
+				text.WriteByte(':')
+			}
+			writeRaw(text, v)
+		})
+		text.WriteString(end)
+	}
+	switch v := value.(type) {
+	case fields:
+		each("{", "}", func(item func(string, any)) {
+			for name, inner := range v {
+				item(name, inner)
+			}
+		})
+	case map[string]string:
+		each("{", "}", func(item func(string, any)) {
+			for name, inner := range v {
+				item(name, inner)
+			}
+		})
+	case []fields:
+		each("[", "]", func(item func(string, any)) {
+			for _, inner := range v {
+				item("", inner)
+			}
+		})
+	case string:
+		text.WriteByte('"')
+		for _, b := range []byte(v) {
+			if b < ' ' || b == '"' || b == '\\' {
+				fmt.Fprintf(text, `\u%04x`, b)
+			} else {
+				text.WriteByte(b)
+			}
+		}
+		text.WriteByte('"')
+	case uint64:
+		text.WriteString(`"` + strconv.FormatUint(v, 10) + `"`)
+	default:
+		fmt.Fprint(text, v)
+	}
+}
+
+// webPoll is the outcome of one poll.
+type webPoll struct {
+	result lease.Result
+	err    error
+}
+
+// wait acquires with overlapping polls, so that it keeps its place in the queue.
+func (s webStore) wait(ctx context.Context, r lease.AcquireRequest) (lease.Result, error) {
+	if err := r.Validate(); err != nil {
+		return lease.Result{}, err
+	}
+	if r.RequestID == "" {
+		r.RequestID = rand.Text()
+	}
+	clock := r.Clock
+	if clock == nil {
+		clock = lease.NewSystemClock()
+	}
+	polls, stop := context.WithCancel(ctx)
+	defer stop()
+	began, results, inFlight := time.Now(), make(chan webPoll), 0
+	next := time.NewTimer(0)
+	defer next.Stop()
+	var held *lease.HeldError
+	first, last := true, false
+	for !last || inFlight > 0 {
+		select {
+		case <-ctx.Done():
+			return lease.Result{}, context.Cause(ctx)
+		case <-next.C:
+			left := max(r.Wait-time.Since(began), time.Millisecond)
+			length := min(left, lease.MaxPollFor(r.TTL))
+			inFlight++
+			go s.poll(polls, r, clock, length, time.Since(began), results)
+			switch {
+			case first:
+				// The second request makes the leader respond to the first, so the caller learns who has
+				// the key while it still has a request in the queue.
+				first = false
+				next.Reset(min(40*time.Millisecond, length/2))
+			case length < left:
+				next.Reset(length / 2)
+			default:
+				last = true
+			}
+		case p := <-results:
+			inFlight--
+			switch {
+			case errors.As(p.err, &held):
+				if r.OnAttempt != nil {
+					r.OnAttempt(p.err)
+				}
+			case p.err != nil && lease.CodeOf(p.err) != lease.CodeUnavailable:
+				return p.result, p.err
+			case p.err == nil:
+				if r.Clock == nil {
+					p.result.Remaining -= clock.Monotonic() - p.result.SentAt
+					p.result.SentAt = 0
+				}
+				return p.result, nil
+			}
+		}
+	}
+	if held == nil {
+		return lease.Result{}, lease.ErrUnavailable
+	}
+	return lease.Result{}, held
+}
+
+func (s webStore) poll(ctx context.Context, r lease.AcquireRequest, clock lease.Clock, length, waited time.Duration, results chan<- webPoll) {
+	sentAt := clock.Monotonic()
+	a, err := s.mutate(ctx, "/v1/acquire", fields{
+		"key": r.Key, "owner": r.Owner, "ttl_ms": r.TTL.Milliseconds(), "request_id": r.RequestID, "attributes": r.Attributes,
+		"wait_ms": length.Milliseconds(), "waited_ms": (r.Waited + waited).Milliseconds(),
+	})
+	a.SentAt = sentAt
+	select {
+	case results <- webPoll{a, err}:
+	case <-ctx.Done(): // the wait is over
+	}
+}
+
+// webMessage is the payload of a watch event.
+type webMessage struct {
+	Reset   bool       `json:"reset"`
+	Records []webLease `json:"records"`
+	Synced  bool       `json:"synced"`
+	Events  []struct {
+		Event    string   `json:"event"`
+		Record   webLease `json:"record"`
+		Index    uint64   `json:"index,string"`
+		AtMS     int64    `json:"at_ms"`
+		WallTime string   `json:"wall_time"`
+		By       string   `json:"by"`
+	} `json:"events"`
+	Position string `json:"position"`
+	NowMS    int64  `json:"now_ms"`
+}
+
+func (m webMessage) update() (lease.WatchUpdate, error) {
+	u := lease.WatchUpdate{Reset: m.Reset, Synced: m.Synced, Now: lease.InstantFromMillis(m.NowMS)}
+	for _, r := range m.Records {
+		u.Records = append(u.Records, r.record())
+	}
+	var err error
+	if m.Position != "" {
+		u.Position, err = lease.ParsePosition(m.Position)
+	}
+	for _, e := range m.Events {
+		event := lease.Event{Record: e.Record.record(), By: e.By, Index: e.Index, At: lease.InstantFromMillis(e.AtMS)}
+		event.Kind, _ = lease.ParseEventKind(e.Event)
+		if e.WallTime != "" && err == nil {
+			event.Wall, err = time.Parse(time.RFC3339, e.WallTime)
+		}
+		u.Events = append(u.Events, event)
+	}
+	return u, err
+}
+
+// sseEvent is a server-sent event.
+type sseEvent struct{ kind, id, data string }
+
+// sseEvents parses the subset of server-sent events that nodes use.
+func sseEvents(body io.Reader) iter.Seq2[sseEvent, error] {
+	return func(yield func(sseEvent, error) bool) {
+		lines := bufio.NewReader(body)
+		var e sseEvent
+		for {
+			line, err := lines.ReadString('\n')
+			if err != nil {
+				yield(sseEvent{}, err)
+				return
+			}
+			name, value, _ := strings.Cut(strings.TrimSuffix(line, "\n"), ":")
+			value = strings.TrimPrefix(value, " ")
+			switch name {
+			case "event":
+				e.kind = value
+			case "id":
+				e.id = value
+			case "data":
+				e.data = value
+			case "":
+				if !yield(e, nil) {
+					return
+				}
+				e = sseEvent{id: e.id}
+			}
+		}
+	}
+}
+
+// Watch implements [lease.Watcher].
+func (s webStore) Watch(ctx context.Context, r lease.WatchRequest) iter.Seq2[lease.WatchUpdate, error] {
+	return func(yield func(lease.WatchUpdate, error) bool) {
+		served := false
+		query := url.Values{}
+		for name, value := range map[string]string{"key": r.Key, "prefix": r.Prefix} {
+			if value != "" {
+				query.Set(name, value)
+			}
+		}
+		for name, value := range map[string]bool{"renewals": r.Renewals, "sync": r.Sync, "held_only": r.Selection == lease.HeldOnly} {
+			query.Set(name, strconv.FormatBool(value))
+		}
+		if r.After != (lease.Position{}) {
+			query.Set("after", r.After.String())
+		}
+		var err error
+		polltest.Until(time.Minute, func() bool { // a follower cannot begin a watch while the leader is slow to respond
+			err = s.follow(ctx, query, func(u lease.WatchUpdate) bool { served = true; return yield(u, nil) })
+			return served || ctx.Err() != nil || lease.CodeOf(err) != lease.CodeUnavailable
+		})
+		if ctx.Err() != nil {
+			err = fmt.Errorf("%w: %w", ctx.Err(), context.Cause(ctx))
+			if !served {
+				err = fmt.Errorf("%w: %w", lease.ErrUnavailable, err)
+			}
+		}
+		if err != nil {
+			yield(lease.WatchUpdate{}, err)
+		}
+	}
+}
+
+// follow returns nil once yield has returned false.
+func (s webStore) follow(ctx context.Context, query url.Values, yield func(lease.WatchUpdate) bool) error {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, s.base+"/v1/watch?"+query.Encode(), nil)
+	if err != nil {
+		return err
+	}
+	result, err := s.client.Do(request)
+	if err != nil {
+		return wire.FromCall(err, wire.Reads)
+	}
+	defer result.Body.Close()
+	if result.StatusCode != http.StatusOK {
+		data, err := io.ReadAll(result.Body)
+		if err != nil {
+			return wire.FromCall(err, wire.Reads)
+		}
+		return failureIn(data, wire.Reads)
+	}
+	for event, err := range sseEvents(result.Body) {
+		if err != nil {
+			return wire.FromCall(err, wire.Reads)
+		}
+		if event.kind == "failure" {
+			return failureIn([]byte(event.data), wire.Reads)
+		}
+		var m webMessage
+		if err := json.Unmarshal([]byte(event.data), &m); err != nil {
+			return err
+		}
+		u, err := m.update()
+		if err != nil {
+			return err
+		}
+		if !yield(u) {
+			return nil
+		}
+	}
+	return nil
+}

@@ -1,0 +1,254 @@
+package integration_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/internal/consensus/peer"
+	"github.com/leasenode/leasenode/internal/consensus/storage"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/node"
+	"github.com/leasenode/leasenode/raftnet"
+)
+
+// countingTransport counts the snapshots that it sends.
+type countingTransport struct {
+	raftnet.Transport
+	snapshots *atomic.Int64
+}
+
+func (c *countingTransport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+	c.snapshots.Add(1)
+	return c.Transport.InstallSnapshot(id, target, args, resp, data)
+}
+
+// logCluster is a cluster that compacts its log as early as possible.
+type logCluster struct {
+	*cluster
+	*telemetry
+	sent atomic.Int64 // snapshots
+}
+
+// startLogCluster starts nodes that snapshot after 1 MiB of entries and retain tailMiB.
+func startLogCluster(t *testing.T, tailMiB uint64) *logCluster {
+	c := &logCluster{cluster: newCluster(t, 3)}
+	c.telemetry = observe(c.cluster, nil)
+	inner := c.configure
+	c.configure = func(cfg *node.Config, deps *node.Deps) {
+		inner(cfg, deps)
+		cfg.SnapshotMiB, cfg.LogTailMiB = 1, tailMiB
+		inner := deps.NewTransport
+		deps.NewTransport = func(port *peer.Port, logger hclog.Logger) raftnet.Transport {
+			return &countingTransport{inner(port, logger), &c.sent}
+		}
+	}
+	c.startAll()
+	t.Cleanup(c.dumpLogMetrics)
+	return c
+}
+
+// dumpLogMetrics prints each node's log metrics if the test has failed.
+func (c *logCluster) dumpLogMetrics() {
+	if !c.t.Failed() {
+		return
+	}
+	for i, p := range c.Peers {
+		for _, name := range []string{"applied_index", "log_entries", "log_data_bytes", "log_replay_bytes", "snapshot_bytes", "snapshot_failures_total"} {
+			c.t.Logf("%s: %s %v", p.ID, name, c.gauge(i, "leasenode_"+name))
+		}
+	}
+}
+
+// gauge returns the value of a metric on node i.
+func (c *logCluster) gauge(i int, name string) float64 {
+	c.t.Helper()
+	return c.count(c.t, c.Peers[i].ID, name)
+}
+
+// write grows the log by about kib KiB, in entries of up to 64 KiB, without growing the state.
+func (c *logCluster) write(kib int) {
+	c.t.Helper()
+	const writers = 16
+	client, big := c.dial(), map[string]string{"a": strings.Repeat("x", 4000)}
+	var written sync.WaitGroup
+	for w := range writers {
+		written.Go(func() {
+			key := fmt.Sprintf("key-%d", w)
+			for range kib << 10 / 4000 / writers {
+				ctx := c.within(time.Minute)
+				a, err := client.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: "o", TTL: time.Minute, Attributes: big})
+				if err == nil {
+					_, err = client.Release(ctx, lease.ReleaseRequest{Key: key, Owner: "o", Epoch: a.Record.Epoch})
+				}
+				if err != nil {
+					c.t.Errorf("write to %s: %v", key, err)
+					return
+				}
+			}
+		})
+	}
+	written.Wait()
+}
+
+// caughtUp waits until node i reaches the leader's applied index.
+func (c *logCluster) caughtUp(i int) {
+	c.t.Helper()
+	const applied = "leasenode_applied_index"
+	c.eventually("the node catches up", func(context.Context) bool { return c.gauge(i, applied) >= c.gauge(c.leader(), applied) })
+}
+
+func TestLogSizeIsLimited(t *testing.T) {
+	if testing.Short() {
+		t.Skip("TestMembershipSurvivesLogCompaction also covers compaction")
+	}
+	t.Parallel()
+	c := startLogCluster(t, 1)
+	c.write(8 << 10)
+	for i, p := range c.Peers {
+		c.caughtUp(i)
+		c.eventually(p.ID+" compacts its log", func(context.Context) bool {
+			m := c.gather(t, p.ID)
+			if m.count("leasenode_log_replay_entries") >= m.count("leasenode_log_entries") || m.count("leasenode_log_data_bytes") > 5<<20 {
+				c.write(128) // after a follower has lagged, the tails are normal again from the next snapshot
+				return false
+			}
+			return m.count("leasenode_log_replay_bytes") <= 1<<20 && m.count("leasenode_snapshot_bytes") > 0
+		})
+	}
+}
+
+// writeToSnapshot writes about 1 MiB, until the leader has taken another snapshot.
+func (c *logCluster) writeToSnapshot() {
+	c.t.Helper()
+	const replay = "leasenode_log_replay_bytes"
+	leader := c.leader()
+	noneDue := func(context.Context) bool { return c.gauge(leader, replay) < 1<<20 }
+	c.eventually("no earlier snapshot is pending", noneDue)
+	for before := 0.0; ; c.write(128) {
+		now := c.gauge(leader, replay)
+		if now < before || now >= 1<<20 { // it is taken, or due
+			break
+		}
+		before = now
+	}
+	c.eventually("the snapshot is taken", noneDue)
+}
+
+// Only a follower that is behind the retained log receives a snapshot.
+func TestFollowerCatchesUpFromLogTail(t *testing.T) {
+	if testing.Short() {
+		t.Skip("TestMembershipSurvivesLogCompaction covers compaction, and the simulation covers snapshot transfer")
+	}
+	t.Parallel()
+	c := startLogCluster(t, 2)
+	c.write(1 << 10)
+	behind := (c.leader() + 1) % 3
+	c.caughtUp(behind)
+	c.Stop(behind)
+	before := c.sent.Load()
+	c.writeToSnapshot()
+	c.Start(behind)
+	c.caughtUp(behind)
+	if got := c.sent.Load() - before; got != 0 {
+		t.Errorf("a follower within the log tail received %d snapshots, want 0", got)
+	}
+	c.Stop(behind)
+	before = c.sent.Load()
+	c.write(5 << 10)
+	c.eventually("the leader compacts its log", func(context.Context) bool { return c.gauge(c.leader(), "leasenode_log_data_bytes") < 4<<20 })
+	c.Start(behind)
+	c.caughtUp(behind)
+	if got := c.sent.Load() - before; got == 0 {
+		t.Error("a follower 5 MiB behind received no snapshot: the log was not compacted")
+	}
+}
+
+// All nodes restart after their configuration entry has been compacted.
+func TestMembershipSurvivesLogCompaction(t *testing.T) {
+	// Not parallel: the load would starve other clusters into elections.
+	c := startLogCluster(t, 1)
+	c.write(3 << 10)
+	for i, p := range c.Peers {
+		c.eventually(p.ID+" compacts its log", func(context.Context) bool {
+			return c.gauge(i, "leasenode_log_entries") < c.gauge(i, "leasenode_applied_index")
+		})
+	}
+	for i := range c.Peers { // only now: a lagging node needs a leader
+		c.Stop(i)
+	}
+	c.startAll()
+	follower := (c.leader() + 1) % 3
+	c.changeMember(c.dial(), lease.MemberDemote, c.Peers[follower].ID)
+	c.eventually("the follower is a learner", func(ctx context.Context) bool {
+		status, err := c.dial().Status(ctx)
+		return err == nil && len(status.Members) == 3 && status.Members[follower].Role == "learner"
+	})
+}
+
+// The error names the right flag value, and the data is left intact.
+func TestLogStoreMismatchFailsStartup(t *testing.T) {
+	for _, kind := range storage.LogKinds() {
+		t.Run(string(kind), func(t *testing.T) {
+			t.Parallel()
+			c := newCluster(t, 1)
+			wanted := kind
+			c.configure = func(cfg *node.Config, _ *node.Deps) { cfg.LogStore = wanted }
+			c.startAll()
+			granted, err := c.dial(0).Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Hour})
+			require.NoError(t, err)
+			c.Stop(0)
+			for _, wanted = range storage.LogKinds() {
+				if wanted == kind {
+					continue
+				}
+				_, err := c.Open(c.within(time.Minute), 0)
+				if _, ok := errors.AsType[*storage.KindError](err); !ok || !strings.Contains(err.Error(), "--log-store "+string(kind)) {
+					t.Fatalf("Open() as %s = %v, want a KindError", wanted, err)
+				}
+			}
+			wanted = ""
+			c.startAll()
+			got, err := c.dial(0).Get(c.within(time.Minute), lease.GetRequest{Key: "k"})
+			if err != nil || got.Record.Epoch != granted.Record.Epoch {
+				t.Errorf("Get() = %+v, %v, want %+v", got.Record, err, granted.Record)
+			}
+		})
+	}
+}
+
+func TestDeletedSnapshotIsTakenAgain(t *testing.T) {
+	t.Parallel()
+	c := &logCluster{cluster: newCluster(t, 1)}
+	c.telemetry = observe(c.cluster, nil)
+	observed, snapshots := c.configure, ""
+	c.configure = func(cfg *node.Config, deps *node.Deps) {
+		observed(cfg, deps)
+		cfg.SnapshotMiB, deps.Tuning.TrailingBytes, deps.Tuning.SnapshotInterval = 1, 1, 50*time.Millisecond
+		snapshots = filepath.Join(cfg.DataDir, "snapshots")
+	}
+	c.startAll()
+	c.writeToSnapshot()
+	require.NoError(t, os.RemoveAll(snapshots))
+	c.eventually("another snapshot is taken", func(context.Context) bool {
+		_, err := os.Stat(snapshots)
+		return err == nil && c.gauge(0, "leasenode_snapshot_bytes") > 0
+	})
+	c.Stop(0)
+	c.Start(0)
+	if got, err := c.dial().Get(c.within(time.Minute), lease.GetRequest{Key: "key-0"}); err != nil || got.Record.Epoch == 0 {
+		t.Errorf("Get() after the restart = epoch %d, %v, want a granted key", got.Record.Epoch, err)
+	}
+}
