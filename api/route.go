@@ -102,7 +102,7 @@ func (n Config) noLeaderReason() error {
 	if missing := n.Backend().MissingPeers(); len(missing) > 0 {
 		why = fmt.Errorf("%w: node %q is waiting for %s", wire.ErrUninitialized, n.ID, strings.Join(missing, ", "))
 	} else if n.Backend().ClusterID() == "" && len(n.Backend().Members()) > 0 {
-		why = fmt.Errorf(`%w: node %q is waiting for "leasenode init"`, wire.ErrUninitialized, n.ID)
+		why = fmt.Errorf(`%w: node %q is waiting for "leasenode init", or for a restore if it replaces a lost cluster`, wire.ErrUninitialized, n.ID)
 	}
 	for _, in := range n.Backend().Mismatches() {
 		why = fmt.Errorf("%w; %s", why, in)

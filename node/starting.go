@@ -36,7 +36,7 @@ func (s starting) unavailable() error {
 		return fmt.Errorf("%w: node %q is waiting for %s: %w", wire.ErrUninitialized, s.id, strings.Join(missing, ", "), lease.ErrUnavailable)
 	}
 	if s.identity.ClusterID() == "" {
-		return fmt.Errorf(`%w: node %q is waiting for "leasenode init": %w`, wire.ErrUninitialized, s.id, lease.ErrUnavailable)
+		return fmt.Errorf(`%w: node %q is waiting for "leasenode init", or for a restore if it replaces a lost cluster: %w`, wire.ErrUninitialized, s.id, lease.ErrUnavailable)
 	}
 	return fmt.Errorf("node %q is starting: %w", s.id, lease.ErrUnavailable)
 }

@@ -181,6 +181,9 @@ func (s *releaseSetup) initialize(ctx context.Context, c clusterClient) error {
 	if err := s.checkCurrent(ctx); err != nil { // the dry run may have waited for other pods
 		return err
 	}
+	if err := s.recordJump(ctx, clusters, proposed.ClusterID); err != nil {
+		return err
+	}
 	if err := s.release.Record(ctx, kube.Cluster{Origin: origin, ID: proposed.ClusterID}); err != nil {
 		return err
 	}
@@ -190,6 +193,18 @@ func (s *releaseSetup) initialize(ctx context.Context, c clusterClient) error {
 		s.notice("%s", initText(result))
 	}
 	return err
+}
+
+// recordJump lets only one cluster use a jump. Values outlive the restore that they were chosen for.
+func (s *releaseSetup) recordJump(ctx context.Context, clusters map[string]string, id string) error {
+	if s.options.Jump == 0 {
+		return nil
+	}
+	entry := fmt.Sprint("jump.", s.options.Jump)
+	if used := clusters[entry]; used != "" && used != id {
+		return permanentf("cluster %s was restored with the same --jump, which could repeat its epochs: raise it in backup.restoreArgs above every epoch granted since", used)
+	}
+	return s.release.Record(ctx, kube.Cluster{Origin: entry, ID: id})
 }
 
 func (s *releaseSetup) requestInit(ctx context.Context, c clusterClient, req lease.InitRequest) (lease.InitResult, error) {
