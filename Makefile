@@ -94,7 +94,7 @@ test-race: TESTRUN =
 test-race: test-binaries ## run the short tests with the race detector; needs a C compiler
 	@$(GO_TEST) $(SHORT_FLAGS) $(RACE_FLAGS) $(ARGS) $(RACE_PACKAGES)
 
-FLOOD_TEST = $(GO_TEST) ./internal/test/crashtest -run 'TestAFlood/$(FLOOD)' -count=1 -v -timeout 10m
+FLOOD_TEST = $(GO_TEST) ./internal/test/crashtest -run 'TestFlood/$(FLOOD)' -count=1 -v -timeout 10m
 .PHONY: test-flood
 test-flood: test-binaries ## check that leases survive request floods (Linux); FLOOD=watch selects one
 	@$(FLOOD_TEST) -flood 5s

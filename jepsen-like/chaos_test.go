@@ -15,6 +15,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/jepsen-like/internal/check"
@@ -37,67 +40,59 @@ func TestLeasenodePasses(t *testing.T) {
 	table.expect(t, exitPass, "| fault | times | runs | well-formed |", "| all runs | ", " | 2 | ")
 	replayed := chaosWith(t, t.Context(), "--schedule", filepath.Join(r.dir, scheduleFile), "--clients", "2")
 	replayed.expect(t, exitPass, "PASS", "--seed 11")
-	same(t, filepath.Join(r.dir, scheduleFile), filepath.Join(replayed.dir, scheduleFile))
-	noneLeft(t, r.dir)
+	checkSameContent(t, filepath.Join(r.dir, scheduleFile), filepath.Join(replayed.dir, scheduleFile))
+	checkNodesExited(t, r.dir)
 }
 
-// same fails the test unless two files have the same in them.
-func same(t *testing.T, a, b string) {
+// checkSameContent fails the test unless two files are identical.
+func checkSameContent(t *testing.T, a, b string) {
 	t.Helper()
 	first, err := os.ReadFile(a)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	second, err := os.ReadFile(b)
 	if err != nil || string(first) != string(second) {
 		t.Errorf("%s and %s differ (%v)", a, b, err)
 	}
 }
 
-// noneLeft fails the test if a node of a run is left running.
-func noneLeft(t *testing.T, dir string) {
+// checkNodesExited fails the test if a node of a run is left running.
+func checkNodesExited(t *testing.T, dir string) {
 	t.Helper()
 	paths, err := filepath.Glob(filepath.Join(dir, "nodes", "*", "node.pid"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for _, path := range paths {
 		text, err := os.ReadFile(path)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		pid, err := strconv.Atoi(strings.TrimSpace(string(text)))
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		if syscall.Kill(pid, 0) == nil {
-			t.Errorf("%s: process %d is left", path, pid)
+			t.Errorf("%s: process %d is still running", path, pid)
 		}
 	}
 }
 
 func TestClockAndDiskFaultsUseChaosnode(t *testing.T) {
-	notShort(t)
+	skipIfShort(t)
 	t.Parallel()
 	chaosWith(t, t.Context(), "--time", "12s", "--seed", "4", "--faults", "clock,disk", "--intensity", "1").
 		expect(t, exitPass, "3 nodes (chaosnode)", "PASS")
 }
 
 func TestSlowClusterStaysAvailable(t *testing.T) {
-	notShort(t)
+	skipIfShort(t)
 	t.Parallel()
 	chaosWith(t, t.Context(), "--time", "15s", "--seed", "1", "--faults", "slow").
 		expect(t, exitPass, "3 nodes (chaosnode)", "  pass     slow")
 }
 
-func TestNodesAreKilledInTheMiddleOfSnapshots(t *testing.T) {
-	notShort(t)
+func TestKillDuringSnapshot(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	// The size of the log triggers snapshots, so a slow machine needs a longer run.
 	for _, length := range []string{"20s", "1m", "3m"} {
 		r := chaosWith(t, t.Context(), "--time", length, "--seed", "23", "--faults", "kill-snapshot,slow-restart")
 		r.expect(t, exitPass, "3 nodes (chaosnode)", "PASS")
-		noneLeft(t, r.dir)
+		checkNodesExited(t, r.dir)
 		if t.Failed() || regexp.MustCompile(`snapshots: [1-9]\d* taken, \d+ received, [1-9]\d* interrupted by a kill`).MatchString(r.stdout) {
 			return
 		}
@@ -112,7 +107,7 @@ var caughtBy = map[string][]string{
 	faulty.RenewsForAnyone: {"linearizable"},
 	faulty.FastClock:       {"clock"},
 	faulty.DropsEntry:      {"digests", "linearizable", "stale-reads", "watch"}, // the node may exit before it reports a digest
-	faulty.DropsUnnoticed:  {"stale-reads", "watch"},                            // whoever looks at that node first
+	faulty.DropsUnnoticed:  {"stale-reads", "watch"},                            // whichever reads that node first
 	faulty.EarlyAck:        {"linearizable"},
 	faulty.ForgetsRequests: {"linearizable"},
 	faulty.FloorBack:       {"floor", "durability"},
@@ -121,26 +116,24 @@ var caughtBy = map[string][]string{
 	faulty.RepeatsEvents:   {"watch"},
 }
 
-// maxSeeds is how many runs there are before one has to catch a broken node: on a busy
-// machine, what is broken may not be met in the few operations of one, or some check has
-// too little to go by.
+// maxSeeds limits the runs needed to catch a bug. On a busy host, one run may have too few operations.
 const maxSeeds = 8
 
 func TestBrokenNodesAreCaught(t *testing.T) {
 	for _, mode := range faulty.Modes() {
 		t.Run(mode.Name, func(t *testing.T) {
 			if mode.Name != faulty.DoubleGrant {
-				notShort(t)
+				skipIfShort(t)
 			}
 			t.Parallel()
-			var r ran
+			var r commandResult
 			caught := func() bool {
 				return slices.ContainsFunc(caughtBy[mode.Name], func(check string) bool { return strings.Contains(r.stdout, "  fail     "+check) })
 			}
 			for seed := 5; seed < 5+maxSeeds && !caught(); seed++ {
 				r = chaosWith(t, t.Context(), "--broken", mode.Name, "--faults", "none", "--time", "5s", "--recovery", "2s",
 					"--seed", strconv.Itoa(seed), "--pause", "10ms", "--keys", "2")
-				noneLeft(t, r.dir)
+				checkNodesExited(t, r.dir)
 			}
 			r.expect(t, exitFail, "FAIL")
 			if !caught() {
@@ -150,9 +143,9 @@ func TestBrokenNodesAreCaught(t *testing.T) {
 	}
 }
 
-// A clock that is too fast does harm where a holder cannot renew.
-func TestClocksBeyondTheAssumptionAreCaught(t *testing.T) {
-	notShort(t)
+// A fast clock causes a violation when a holder cannot renew.
+func TestExcessiveClockDriftIsCaught(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	chaosWith(t, t.Context(), "--faults", "clock-beyond", "--time", "9s", "--seed", "2").expect(t, exitFail, "  fail     clock")
 }
@@ -162,23 +155,19 @@ func TestExistingCluster(t *testing.T) {
 	c, err := cluster.Open(t.Context(), cluster.Config{
 		Dir: filepath.Join(clusterDir(t), "nodes"), Nodes: 3, Program: cluster.Leasenode, Binary: binaries.Leasenode(t),
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer func() {
-		if err := c.Close(); err != nil {
-			t.Error(err)
-		}
+		assert.NoError(t, c.Close())
 	}()
 	endpoints := strings.Join(c.Direct(), ",")
-	for range 2 { // also one that was used before
+	for range 2 { // the second run finds existing keys
 		chaosWith(t, t.Context(), "--endpoints", endpoints, "--time", testsize.Pick("3s", "2s"), "--seed", "1").
 			expect(t, exitPass, "PASS", "cluster at "+endpoints, "0 faults")
 	}
 	chaosWith(t, t.Context(), "--endpoints", endpoints, "--workload-command", "env LEASENODE_KEY=tenants/acme "+binaries.Example(t)).
 		expect(t, exitUsage, `"tenants/acme"`, "must start with $LEASENODE_KEY")
 	if _, running := c.PID(0); !running {
-		t.Error("a node of the cluster was ended")
+		t.Error("the harness stopped a node of an existing cluster")
 	}
 }
 
@@ -186,8 +175,8 @@ func TestInterruptedRun(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithCancel(t.Context())
 	dir := filepath.Join(clusterDir(t), "run")
-	var ending sync.WaitGroup
-	ending.Go(func() {
+	var wg sync.WaitGroup
+	wg.Go(func() {
 		defer cancel()
 		polltest.Until(time.Hour, func() bool {
 			recorded, _ := os.ReadFile(filepath.Join(dir, historyFile)) // it may not be there yet
@@ -196,21 +185,21 @@ func TestInterruptedRun(t *testing.T) {
 	})
 	r := chaosIn(t, ctx, dir, "--time", "10m", "--seed", "3", "--intensity", "3")
 	cancel()
-	ending.Wait()
-	if r.code == exitError { // so short a run may have too little for some check
+	wg.Wait()
+	if r.code == exitError { // a short run may lack evidence for some check
 		r.expect(t, exitError, "the run was interrupted", "INCONCLUSIVE")
 	} else {
 		r.expect(t, exitPass, "the run was interrupted", "PASS")
 	}
-	noneLeft(t, r.dir)
+	checkNodesExited(t, r.dir)
 
 	r = chaosWith(t, ctx, "--time", "10m")
 	r.expect(t, exitError, "interrupted before the cluster was ready")
-	noneLeft(t, r.dir)
+	checkNodesExited(t, r.dir)
 }
 
 func TestInconclusiveRunDoesNotPass(t *testing.T) {
 	if err := outcome(check.Verdict{Checks: []check.Check{{Status: check.Unknown}, {Status: check.Pass}}}); err == nil {
-		t.Error("a run of which something is unknown passes")
+		t.Error("outcome() with an inconclusive check = nil, want an error")
 	}
 }

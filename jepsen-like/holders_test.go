@@ -7,6 +7,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
@@ -21,16 +24,12 @@ func TestStopKillsEveryHolderThatIgnoresSIGTERM(t *testing.T) {
 	holders := &holderSet{now: reporter.Now, sink: recorder, take: ledger.Take}
 	for _, name := range []string{"h1", "h2"} {
 		spec := holderSpec{name: name, args: []string{"sh", "-c", script, name}, log: filepath.Join(t.TempDir(), "log")}
-		if err := holders.start(spec); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, holders.start(spec))
 	}
 	if !polltest.Until(time.Minute, func() bool { return ledger.Grants() == 2 }) {
 		t.Error("the holders did not start")
 	}
-	if err := holders.stop(); err != nil {
-		t.Error(err)
-	}
+	assert.NoError(t, holders.stop())
 	for _, h := range holders.running {
 		if h.cmd.ProcessState.Exited() {
 			t.Errorf("%s was not killed: %v", h.name, h.cmd.ProcessState)

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -15,9 +17,7 @@ func TestWorkloadChoosesItsKeys(t *testing.T) {
 	key := " tenants/Müller & Söhne "
 	key += strings.Repeat("x", lease.MaxKeyBytes-len(key))
 	script := filepath.Join(t.TempDir(), "workload.sh")
-	if err := os.WriteFile(script, fmt.Appendf(nil, "export LEASENODE_KEY=%s; exec %s", quoted(key), quoted(binaries.Example(t))), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(script, fmt.Appendf(nil, "export LEASENODE_KEY=%s; exec %s", quoted(key), quoted(binaries.Example(t))), 0o600))
 	r := chaosWith(t, t.Context(), "--workload-command", "sh "+script, "--nodes", "1", "--clients", "1", "--time", "4s", "--faults", "none")
 	if r.code == exitFail || strings.Contains(r.stdout, "exited unexpectedly") {
 		t.Error("a correct workload failed")

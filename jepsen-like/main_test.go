@@ -10,13 +10,15 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
 	"github.com/leasenode/leasenode/internal/test/memdir"
 	"github.com/leasenode/leasenode/internal/test/proctest"
 )
 
-// TestMain has the test binary be the holder process, too, as the command is.
+// TestMain lets the test binary also act as a holder or application process.
 func TestMain(m *testing.M) {
 	slog.SetDefault(slog.New(slog.DiscardHandler)) // clients would warn of every injected fault
 	if len(os.Args) > 1 && os.Args[1] == "hold" {
@@ -40,29 +42,28 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// binaries are those that the tests run.
 var binaries proctest.Binaries
 
-// notShort skips a test under -short: another one shows the same of less.
-func notShort(t *testing.T) {
+// skipIfShort skips a slow test under -short.
+func skipIfShort(t *testing.T) {
 	t.Helper()
 	if testing.Short() {
-		t.Skip("takes long")
+		t.Skip("slow")
 	}
 }
 
-// turn limits the tests to two concurrent clusters.
-var turn = make(chan struct{}, 2)
+// clusterSlots limits the tests to two concurrent clusters.
+var clusterSlots = make(chan struct{}, 2)
 
-// ran is a command line that was run.
-type ran struct {
+// commandResult is the outcome of one command.
+type commandResult struct {
 	code           int
 	stdout, stderr string
 	dir            string
 }
 
 // chaosWith runs the command in a new directory, with prebuilt binaries.
-func chaosWith(t *testing.T, ctx context.Context, args ...string) ran {
+func chaosWith(t *testing.T, ctx context.Context, args ...string) commandResult {
 	t.Helper()
 	return chaosIn(t, ctx, filepath.Join(clusterDir(t), "run"), args...)
 }
@@ -72,10 +73,10 @@ func chaosWith(t *testing.T, ctx context.Context, args ...string) ran {
 func clusterDir(t *testing.T) string { return memdir.New(t) }
 
 // chaosIn is chaosWith for a test that inspects the directory during the run.
-func chaosIn(t *testing.T, ctx context.Context, dir string, args ...string) ran {
+func chaosIn(t *testing.T, ctx context.Context, dir string, args ...string) commandResult {
 	t.Helper()
-	turn <- struct{}{}
-	defer func() { <-turn }()
+	clusterSlots <- struct{}{}
+	defer func() { <-clusterSlots }()
 	args = append(args, "--out", dir)
 	if !strings.Contains(strings.Join(args, " "), "--endpoints") {
 		args = append(args, "--leasenode", binaries.Leasenode(t), "--chaosnode", binaries.Chaosnode(t))
@@ -85,40 +86,36 @@ func chaosIn(t *testing.T, ctx context.Context, dir string, args ...string) ran 
 	return r
 }
 
-func command(ctx context.Context, args ...string) ran {
+func command(ctx context.Context, args ...string) commandResult {
 	var stdout, stderr bytes.Buffer
 	code := run(ctx, environment{program: "leasenode-chaos", args: args, stdin: strings.NewReader(""), stdout: &stdout, stderr: &stderr})
-	return ran{code: code, stdout: stdout.String(), stderr: stderr.String()}
+	return commandResult{code: code, stdout: stdout.String(), stderr: stderr.String()}
 }
 
-// expect fails the test unless the command ended with code and printed each of words.
-func (r ran) expect(t *testing.T, code int, words ...string) {
+// expect fails the test unless the command exited with code and printed each of words.
+func (r commandResult) expect(t *testing.T, code int, words ...string) {
 	t.Helper()
 	if r.code != code {
 		t.Errorf("exit code %d, want %d", r.code, code)
 	}
 	for _, word := range words {
 		if !strings.Contains(r.stdout+r.stderr, word) {
-			t.Errorf("it does not say %q", word)
+			t.Errorf("output does not contain %q", word)
 		}
 	}
 	if t.Failed() {
 		t.Logf("standard output:\n%s\nstandard error:\n%s", r.stdout, r.stderr)
-		r.logEnds(t)
+		r.logTails(t)
 	}
 }
 
-// logEnds logs the tail of each process's log.
-func (r ran) logEnds(t *testing.T) {
+// logTails logs the tail of each process's log.
+func (r commandResult) logTails(t *testing.T) {
 	logs, err := filepath.Glob(filepath.Join(r.dir, "*", "*.log"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for _, path := range logs {
 		text, err := os.ReadFile(path)
-		if err != nil {
-			t.Error(err)
-		}
+		assert.NoError(t, err)
 		t.Logf("%s ends with:\n%s", filepath.Base(path), text[max(0, len(text)-1500):])
 	}
 }

@@ -6,12 +6,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 	"github.com/leasenode/leasenode/jepsen-like/reporter"
 )
 
-func TestTheProgressLine(t *testing.T) {
+func TestProgressLine(t *testing.T) {
 	counters := newCountingRecorder(history.NewRecorder(nil))
 	p := progress{
 		length: time.Minute, now: func() time.Duration { return 20 * time.Second }, counters: counters,
@@ -39,23 +41,21 @@ func TestTheProgressLine(t *testing.T) {
 	}
 }
 
-// What is all but everything is not called everything, as in the report.
-func TestTheShareIsRoundedDown(t *testing.T) {
+// As in the report, 99.99% must not be shown as 100%.
+func TestProgressShareRoundsDown(t *testing.T) {
 	if got := (opCounts{ops: 10_000, done: 9_999}).share(); got != "99.9%" {
 		t.Error(got)
 	}
 }
 
-func TestWhatIsNoTerminal(t *testing.T) {
+func TestTerminalDetection(t *testing.T) {
 	file, err := os.Create(t.TempDir() + "/file")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer file.Close()
 	if _, live := terminalOf(file); live {
-		t.Error("a file is taken for a terminal")
+		t.Error("terminalOf(file) = true, want false")
 	}
 	if _, live := terminalOf(&strings.Builder{}); live {
-		t.Error("a builder is taken for a terminal")
+		t.Error("terminalOf(builder) = true, want false")
 	}
 }

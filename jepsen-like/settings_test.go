@@ -9,18 +9,17 @@ import (
 	"testing"
 
 	"github.com/spf13/pflag"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 )
 
 func TestUsage(t *testing.T) {
 	full := t.TempDir()
-	if err := os.WriteFile(filepath.Join(full, "file"), nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(filepath.Join(full, "file"), nil, 0o600))
 	wrong := filepath.Join(full, "file")
 	paths := map[string]string{"FILE": wrong, "FULL": full, "EMPTY": t.TempDir()}
-	for line, says := range map[string]string{
+	for line, wantOutput := range map[string]string{
 		"--nodes 2":                             "--nodes is 2: it must be odd",
 		"--nodes 11":                            "--nodes is 11: it must be 1 to 9",
 		"--time 10ms":                           "--time is 10ms",
@@ -58,38 +57,35 @@ func TestUsage(t *testing.T) {
 		"--chaosnode /no/such --broken fast-clock": "--chaosnode: stat",
 	} {
 		args := strings.Fields(line)
-		if last := len(args) - 1; paths[args[last]] != "" { // which may have blanks in it
+		if last := len(args) - 1; paths[args[last]] != "" { // the path may contain spaces
 			args[last] = paths[args[last]]
 		}
 		if !strings.Contains(line, "--out") && !strings.Contains(line, "--check") && !strings.Contains(line, "--table") {
 			args = append(args, "--out", filepath.Join(t.TempDir(), "run"))
 		}
 		r := command(t.Context(), args...)
-		if r.code != exitUsage || !strings.Contains(r.stderr, says) || r.stdout != "" {
-			t.Errorf("%s: exit code %d, standard output %q, standard error %q; want %q", line, r.code, r.stdout, r.stderr, says)
+		if r.code != exitUsage || !strings.Contains(r.stderr, wantOutput) || r.stdout != "" {
+			t.Errorf("%s: exit code %d, standard output %q, standard error %q; want %q", line, r.code, r.stdout, r.stderr, wantOutput)
 		}
 	}
 }
 
-func TestTheSameSeedGivesTheSameSchedule(t *testing.T) {
+func TestScheduleIsDeterministic(t *testing.T) {
 	first := command(t.Context(), "--seed", "7", "--print-schedule")
 	second := command(t.Context(), "--seed", "7", "--print-schedule")
 	other := command(t.Context(), "--seed", "8", "--print-schedule")
 	if first.code != exitPass || first.stdout != second.stdout || first.stdout == other.stdout {
-		t.Errorf("exit code %d; the same: %v, another: %v", first.code, first.stdout == second.stdout, first.stdout != other.stdout)
+		t.Errorf("exit code %d; same seed matches: %v, other seed differs: %v", first.code, first.stdout == second.stdout, first.stdout != other.stdout)
 	}
 	schedule, err := nemesis.Decode([]byte(first.stdout))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for _, kind := range schedule.Kinds() {
 		if group := nemesis.EffectOf(kind); group == nemesis.Clock || group == nemesis.Disk || kind == nemesis.KillSnapshot {
-			t.Errorf("all has %s, which cannot be done to leasenode", kind)
+			t.Errorf("the default schedule has %s, which requires chaosnode", kind)
 		}
 	}
 }
 
-// What is printed to repeat a run is a command line that does it.
 func TestRerunCommand(t *testing.T) {
 	for line, want := range map[string]string{
 		"--nodes 5 --seed 3 --out /tmp/x":        "leasenode-chaos --nodes 5 --seed 3",
@@ -100,9 +96,7 @@ func TestRerunCommand(t *testing.T) {
 	} {
 		running := false
 		cmd := rootCommand(environment{}, &running)
-		if err := cmd.ParseFlags(strings.Fields(line)); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, cmd.ParseFlags(strings.Fields(line)))
 		if got := rerunCommand("leasenode-chaos", runConfig{settings: settings{seed: 3}}, commandLine{flags: cmd.Flags()}); got != want {
 			t.Errorf("%s: %s, want %s", line, got, want)
 		}
@@ -126,9 +120,7 @@ func TestInvocation(t *testing.T) {
 func TestNodeBinaryIsFoundWithoutGo(t *testing.T) {
 	installed := binaries.Leasenode(t)
 	self, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Setenv("PATH", filepath.Dir(installed))
 	for node, want := range map[string]string{realNode: installed, chaosNode: self} {
 		c := runConfig{settings: settings{node: node}}
@@ -153,8 +145,8 @@ func TestHelpNamesEveryFault(t *testing.T) {
 	}
 }
 
-// A build of a minute that says nothing looks like a program that hangs.
-func TestABuildIsAnnounced(t *testing.T) {
+// A long, silent build looks like a hang.
+func TestBuildIsAnnounced(t *testing.T) {
 	t.Chdir("..")
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -162,37 +154,35 @@ func TestABuildIsAnnounced(t *testing.T) {
 	release, err := (&runConfig{settings: settings{node: realNode}}).findBinary(ctx, &seen)
 	release()
 	if err == nil || !strings.HasPrefix(seen.String(), "leasenode-chaos: building leasenode") || strings.Count(seen.String(), "\n") != 1 {
-		t.Errorf("told %q, %v", &seen, err)
+		t.Errorf("findBinary() printed %q, %v, want one line about the build and an error", &seen, err)
 	}
 	seen.Reset()
 	release, err = (&runConfig{settings: settings{endpoints: []string{"127.0.0.1:7201"}}}).findBinary(ctx, &seen)
 	release()
 	if err != nil || seen.Len() > 0 {
-		t.Errorf("where nothing is built: told %q, %v", &seen, err)
+		t.Errorf("findBinary() with endpoints printed %q, %v, want nothing", &seen, err)
 	}
 }
 
 func TestNodeBinarySelection(t *testing.T) {
 	for line, want := range map[string]string{
-		"":                                  "leasenode, left out 11",
-		"--faults process":                  "leasenode, left out 1",
-		"--faults kill,pause":               "leasenode, left out 0",
-		"--faults process --node chaosnode": "chaosnode, left out 0",
-		"--node chaosnode":                  "chaosnode, left out 0",
-		"--faults kill-snapshot":            "chaosnode, left out 0",
-		"--faults process,kill-snapshot":    "chaosnode, left out 0",
-		"--faults kill,disk":                "chaosnode, left out 0",
-		"--mount":                           "leasenode, left out 10",
-		"--broken stale-reads":              "chaosnode, left out 0",
+		"":                                  "leasenode, omitted 11",
+		"--faults process":                  "leasenode, omitted 1",
+		"--faults kill,pause":               "leasenode, omitted 0",
+		"--faults process --node chaosnode": "chaosnode, omitted 0",
+		"--node chaosnode":                  "chaosnode, omitted 0",
+		"--faults kill-snapshot":            "chaosnode, omitted 0",
+		"--faults process,kill-snapshot":    "chaosnode, omitted 0",
+		"--faults kill,disk":                "chaosnode, omitted 0",
+		"--mount":                           "leasenode, omitted 10",
+		"--broken stale-reads":              "chaosnode, omitted 0",
 	} {
 		s := settings{}
 		flags := pflag.NewFlagSet("", pflag.ContinueOnError)
 		s.define(flags)
-		if err := flags.Parse(strings.Fields(line)); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, flags.Parse(strings.Fields(line)))
 		c, err := s.resolve(commandLine{flags: flags})
-		if got := fmt.Sprintf("%s, left out %d", c.node, len(c.omitted)); err != nil || got != want {
+		if got := fmt.Sprintf("%s, omitted %d", c.node, len(c.omitted)); err != nil || got != want {
 			t.Errorf("%q: %s (%v), want %s", line, got, err, want)
 		}
 	}

@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/jepsen-like/reporter"
@@ -21,16 +23,14 @@ import (
 var fullMatrix = flag.Bool("matrix", false, "run TestApplicationVerdicts with the default flags, two TTLs and three seeds")
 
 func TestApplicationVerdicts(t *testing.T) {
-	notShort(t)
+	skipIfShort(t)
 	t.Parallel()
 	self, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for _, c := range []struct {
 		bug, ttl, faults string
 		code             int
-		says             string
+		wantOutput       string
 	}{
 		{"none", "3s", "owner", exitPass, "  pass     takeover"},
 		{"slow-with-private-keys", "3s", "pause-owner", exitPass, "  pass     takeover"},
@@ -43,7 +43,7 @@ func TestApplicationVerdicts(t *testing.T) {
 		run := func(name, ttl string, args ...string) {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
-				chaosWith(t, t.Context(), append(args, "--workload-command", self+" application "+c.bug+" "+ttl)...).expect(t, c.code, c.says)
+				chaosWith(t, t.Context(), append(args, "--workload-command", self+" application "+c.bug+" "+ttl)...).expect(t, c.code, c.wantOutput)
 			})
 		}
 		if !*fullMatrix {

@@ -4,6 +4,8 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/test/proctest"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 )
@@ -15,15 +17,13 @@ func TestCorrectWorkloadPasses(t *testing.T) {
 	r.expect(t, exitPass, "PASS", "4 holders", "--workload-command "+binaries.Example(t))
 }
 
-// The run is long, since node takes long to start on a busy machine.
-func TestTheHolderInJavaScriptPasses(t *testing.T) {
-	notShort(t)
+// The run is long, because Node.js starts slowly on a busy host.
+func TestJavaScriptHolderPasses(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	proctest.RequireTypeScript(t, "../clients/typescript")
 	script, err := filepath.Abs("../clients/typescript/test/chaos.js")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	r := chaosWith(t, t.Context(), "--workload-command", "node "+script, "--workload-instances", "3",
 		"--clients", "1", "--time", "20s", "--seed", "6", "--faults", "owner,pause-holder,kill-leader,isolate-leader,client-cut")
 	r.expect(t, exitPass, "PASS", "3 holders")
@@ -31,8 +31,8 @@ func TestTheHolderInJavaScriptPasses(t *testing.T) {
 
 func TestLeaseOverrunIsCaught(t *testing.T) {
 	t.Parallel()
-	var r ran
-	for try := 0; try < maxSeeds && r.code != exitFail; try++ { // a run shows it only if the key is handed over
+	var r commandResult
+	for attempt := 0; attempt < maxSeeds && r.code != exitFail; attempt++ { // only a run with a handoff can detect it
 		r = chaosWith(t, t.Context(), "--workload-command", binaries.Example(t)+" --overrun 800ms",
 			"--clients", "0", "--time", "7s", "--seed", "6", "--faults", "none")
 	}
@@ -41,12 +41,12 @@ func TestLeaseOverrunIsCaught(t *testing.T) {
 
 func TestInvalidWorkload(t *testing.T) {
 	t.Parallel()
-	for _, c := range []struct{ command, says string }{
+	for _, c := range []struct{ command, wantOutput string }{
 		{"echo hello", `h1: invalid workload output: first line is "hello", want "leasenode-workload 1"`},
 		{"false", "exited unexpectedly: exit status 1"},
 		{"/no/such/program", "start /no/such/program"},
 	} {
 		chaosWith(t, t.Context(), "--workload-command", c.command, "--clients", "0", "--time", "1s", "--faults", "none").
-			expect(t, exitError, c.says)
+			expect(t, exitError, c.wantOutput)
 	}
 }

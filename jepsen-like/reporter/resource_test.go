@@ -11,17 +11,19 @@ import (
 	"testing"
 
 	"github.com/gofrs/flock"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/jepsen-like/reporter"
 )
 
-func TestTheFileRejectsALowerToken(t *testing.T) {
+func TestFileResourceRejectsLowerToken(t *testing.T) {
 	dir := t.TempDir()
 	for i, c := range []struct {
 		token    uint64
 		accepted bool
 	}{{2, true}, {2, true}, {5, true}, {4, false}, {5, true}, {6, true}, {5, false}} {
-		// Each time anew: what it remembers is in the file.
+		// A new instance each time proves that the state is in the file.
 		w, err := reporter.NewFileResource(dir).Write(reporter.Write{Holder: "a holder", Key: "k/1", Token: c.token})
 		if err != nil || w.Seq != i+1 || w.Accepted != c.accepted || w.At == 0 || w.Holder != "a holder" {
 			t.Errorf("attempt %d with %d: %+v, %v", i, c.token, w, err)
@@ -42,9 +44,7 @@ func TestFileResourceConcurrentWriters(t *testing.T) {
 				if errors.Is(err, reporter.ErrBusy) {
 					continue
 				}
-				if err != nil {
-					t.Error(err)
-				}
+				assert.NoError(t, err)
 				mu.Lock()
 				seqs = append(seqs, w.Seq)
 				mu.Unlock()
@@ -60,35 +60,29 @@ func TestFileResourceConcurrentWriters(t *testing.T) {
 	}
 }
 
-func TestTheFileOutlivesAWriterThatWasKilled(t *testing.T) {
+func TestFileResourceRecoversFromTornWrite(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, fmt.Sprintf("%x", sha256.Sum256([]byte("k"))))
-	if err := os.WriteFile(path, []byte("1 7 7 accepted 12 h\n2 9 9 acc"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(path, []byte("1 7 7 accepted 12 h\n2 9 9 acc"), 0o600))
 	resource := reporter.NewFileResource(dir)
 	if w, err := resource.Write(reporter.Write{Holder: "h", Key: "k", Token: 8}); err != nil || w.Seq != 2 || !w.Accepted {
-		t.Errorf("%+v, %v", w, err)
+		t.Errorf("Write(token 8) = %+v, %v, want write 2 accepted", w, err)
 	}
 	if w, err := resource.Write(reporter.Write{Holder: "h", Key: "k", Token: 7}); err != nil || w.Seq != 3 || w.Accepted {
-		t.Errorf("%+v, %v", w, err)
+		t.Errorf("Write(token 7) = %+v, %v, want write 3 rejected", w, err)
 	}
-	if err := os.WriteFile(path, []byte("something else\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(path, []byte("something else\n"), 0o600))
 	if _, err := resource.Write(reporter.Write{Holder: "h", Key: "k", Token: 8}); err == nil {
-		t.Error("a line that is not its own is no error")
+		t.Error("Write() to a corrupt file succeeded, want an error")
 	}
 }
 
-func TestAFileThatIsLockedIsBusy(t *testing.T) {
+func TestFileResourceIsBusyWhileLocked(t *testing.T) {
 	dir := t.TempDir()
 	lock := flock.New(filepath.Join(dir, fmt.Sprintf("%x", sha256.Sum256([]byte("k")))+".lock"))
-	if err := lock.Lock(); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, lock.Lock())
 	defer lock.Close()
 	if _, err := reporter.NewFileResource(dir).Write(reporter.Write{Holder: "h", Key: "k", Token: 8}); !errors.Is(err, reporter.ErrBusy) {
-		t.Errorf("%v", err)
+		t.Errorf("Write() = %v, want ErrBusy", err)
 	}
 }

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// With synctest.Test in place of Test, this crashes the race detector on two processors.
-func TestTimersThatAreDueAtOnce(t *testing.T) {
+// With synctest.Test instead of Test, this crashes the race detector on two processors.
+func TestSimultaneousTimers(t *testing.T) {
 	Test(t, func(*testing.T) {
 		var receivers sync.WaitGroup
 		for range 8 {
@@ -22,7 +22,7 @@ func TestTimersThatAreDueAtOnce(t *testing.T) {
 	})
 }
 
-func TestThreadsReturnWithTheEndOfTheLastBubble(t *testing.T) {
+func TestThreadLimitIsRestoredAfterLastBubble(t *testing.T) {
 	const all = 3
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(all))
 	var l threadLimit

@@ -13,12 +13,15 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node/backup"
 )
 
-// The disks of a cluster fill up in the middle of a restore: it ends with an error, and goes on where
-// it was when there is space again. A backup that finds no space is an error, too.
+// A restore fails when the disks fill up, and resumes once space is freed. Saving a backup to a full disk
+// fails too.
 func TestBackupsOnFullDisks(t *testing.T) {
 	t.Parallel()
 	small := smallDisk(t, "400m")
@@ -34,9 +37,7 @@ func TestBackupsOnFullDisks(t *testing.T) {
 	c.AwaitServing()
 	var now time.Duration
 	restore, err := backup.Prepare(path, backup.Options{Now: time.Now(), HoldOff: &now})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	filler := filepath.Join(small, "filler")
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -44,28 +45,26 @@ func TestBackupsOnFullDisks(t *testing.T) {
 		if p.Keys > 0 {
 			fill(t, filler, 20<<20) // a node exits if the disk fills completely between two checks
 			for i := range c.Nodes {
-				c.logged(i, "full")
+				c.awaitLog(i, "full")
 			}
 			fill(t, filler, 0)
-			time.AfterFunc(2*time.Second, cancel) // so long it tries the next step
+			time.AfterFunc(2*time.Second, cancel) // limits the retries of the next step
 		}
 	})
 	if err == nil || progress.Finished || progress.Keys == 0 {
-		t.Errorf("a restore without space: %+v, %v", progress, err)
+		t.Errorf("Run() on full disks = %+v, %v, want partial progress and an error", progress, err)
 	}
 
-	if err := os.Remove(filler); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.Remove(filler))
 	c.AwaitServing()
 	progress, err = restore.Run(t.Context(), c.Dial(), func(lease.RestoreProgress) {})
 	if err != nil || !progress.Finished || progress.Keys != keys {
-		t.Fatalf("with space again: %+v, %v", progress, err)
+		t.Fatalf("Run() after freeing space = %+v, %v, want all keys restored", progress, err)
 	}
 	c.AwaitAgreement()
 
 	if _, err := backup.Save("/dev/full", func(w io.Writer) error { return c.Dial().Backup(t.Context(), w) }); !errors.Is(err, syscall.ENOSPC) {
-		t.Errorf("a backup that was saved without space: %v", err)
+		t.Errorf("Save() to a full disk = %v, want ENOSPC", err)
 	}
 }
 
@@ -79,17 +78,15 @@ func saveKeys(t *testing.T, keys int) string {
 		writers.Go(func() {
 			for i := first; i < keys; i += 50 {
 				req := lease.AcquireRequest{Key: fmt.Sprint("key-", i), Owner: "o", TTL: time.Hour, Attributes: map[string]string{"padding": strings.Repeat("x", 1000)}}
-				if _, err := client.Acquire(t.Context(), req); err != nil {
-					t.Error(err)
-				}
+				_, err := client.Acquire(t.Context(), req)
+				assert.NoError(t, err)
 			}
 		})
 	}
 	writers.Wait()
 	path := filepath.Join(t.TempDir(), "backup")
-	if _, err := backup.Save(path, func(w io.Writer) error { return client.Backup(t.Context(), w) }); err != nil {
-		t.Fatal(err)
-	}
+	_, err := backup.Save(path, func(w io.Writer) error { return client.Backup(t.Context(), w) })
+	require.NoError(t, err)
 	c.KillAll()
 	return path
 }

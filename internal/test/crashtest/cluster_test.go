@@ -18,14 +18,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// programs are those that the tests run.
-var programs proctest.Binaries
+var binaries proctest.Binaries
 
-// nodeEnv has this test program be a node whose disk can be made to hang, by SIGUSR1,
-// or to fail, by SIGUSR2.
+// nodeEnv turns the test binary into a node whose disk hangs on SIGUSR1 and fails on SIGUSR2.
 const nodeEnv = "CRASHTEST_NODE"
 
-var logStore = flag.String("log-store", "", "how all nodes keep their logs, bolt or wal; empty for some in each way")
+var logStore = flag.String("log-store", "", "log store of all nodes, bolt or wal; empty for a mix")
 
 func TestMain(m *testing.M) {
 	if os.Getenv(nodeEnv) != "" {
@@ -36,18 +34,17 @@ func TestMain(m *testing.M) {
 	}
 	proctest.DefaultSignals()
 	code := m.Run()
-	_ = programs.Remove()
+	_ = binaries.Remove()
 	os.Exit(code)
 }
 
 // cluster is a cluster of processes under test.
 type cluster struct{ *clustertest.Cluster }
 
-// newCluster returns a cluster that does not run yet. Its nodes keep their logs in both ways,
-// in turns, so that every test covers both.
+// newCluster returns an unstarted cluster. Its nodes alternate log stores, so every test covers both.
 func newCluster(t *testing.T, n int) *cluster {
 	t.Helper()
-	c := &cluster{clustertest.New(t, programs.Leasenode(t), n)}
+	c := &cluster{clustertest.New(t, binaries.Leasenode(t), n)}
 	c.LogStores = []string{"wal", "bolt"}
 	if *logStore != "" {
 		c.LogStores = []string{*logStore}
@@ -66,7 +63,7 @@ func startCluster(t *testing.T, n int) *cluster {
 
 func tail(s string, n int) string { return s[max(0, len(s)-n):] }
 
-// load is what many clients do at once, and what they were told.
+// load runs concurrent clients and records their acknowledged grants.
 type load struct {
 	t    *testing.T
 	stop context.CancelFunc
@@ -79,8 +76,7 @@ type load struct {
 	acked map[string]lease.Record // the latest acknowledged grant of each key
 }
 
-// startLoad has workers acquire keys until it is stopped: most of them new ones for
-// good, and one that they hand on.
+// startLoad acquires keys until it is stopped. Workers hold new keys, and contend for one that they release.
 func (c *cluster) startLoad(name string, workers int) *load {
 	ctx, cancel := context.WithCancel(context.Background())
 	l := &load{t: c.T, stop: cancel, acked: map[string]lease.Record{}, granted: make(chan struct{}, 1)}
@@ -88,22 +84,22 @@ func (c *cluster) startLoad(name string, workers int) *load {
 	for w := range workers {
 		l.done.Go(func() {
 			owner := fmt.Sprintf("%s-%d", name, w)
-			pace := time.NewTicker(testsize.Pick(15*time.Millisecond, 50*time.Millisecond)) // leave some of the machine to the nodes
+			pace := time.NewTicker(testsize.Pick(15*time.Millisecond, 50*time.Millisecond)) // leave CPU time for the nodes
 			defer pace.Stop()
 			for n := 0; ctx.Err() == nil; n++ {
 				<-pace.C
 				key := fmt.Sprintf("%s/%d/%d", name, w, n)
 				if n%4 == 0 {
-					key = fmt.Sprintf("%s/handed-on", name)
+					key = fmt.Sprintf("%s/contended", name)
 				}
-				l.one(ctx, client, lease.AcquireRequest{Key: key, Owner: owner, TTL: time.Hour})
+				l.acquire(ctx, client, lease.AcquireRequest{Key: key, Owner: owner, TTL: time.Hour})
 			}
 		})
 	}
 	return l
 }
 
-func (l *load) one(ctx context.Context, client *client.Client, req lease.AcquireRequest) {
+func (l *load) acquire(ctx context.Context, client *client.Client, req lease.AcquireRequest) {
 	call, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	result, err := client.Acquire(call, req)
@@ -111,8 +107,8 @@ func (l *load) one(ctx context.Context, client *client.Client, req lease.Acquire
 	_, lost := errors.AsType[*lease.LostError](err)
 	switch {
 	case err == nil:
-		l.note(result.Record)
-		if strings.HasSuffix(req.Key, "handed-on") {
+		l.record(result.Record)
+		if strings.HasSuffix(req.Key, "contended") {
 			_, _ = client.Release(call, lease.ReleaseRequest{Key: req.Key, Owner: req.Owner, Epoch: result.Record.Epoch})
 		}
 	case !held && !lost && !errors.Is(err, lease.ErrOutcomeUnknown) && !errors.Is(err, lease.ErrUnavailable):
@@ -120,7 +116,7 @@ func (l *load) one(ctx context.Context, client *client.Client, req lease.Acquire
 	}
 }
 
-func (l *load) note(r lease.Record) {
+func (l *load) record(r lease.Record) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if r.Epoch > l.acked[r.Key].Epoch {
@@ -158,8 +154,8 @@ func (l *load) end() map[string]lease.Record {
 	return l.acked
 }
 
-// checkKept fails the test for each acknowledged grant that is not there.
-func (c *cluster) checkKept(acked map[string]lease.Record) {
+// checkDurable fails the test for each acknowledged grant that was lost.
+func (c *cluster) checkDurable(acked map[string]lease.Record) {
 	c.T.Helper()
 	client := c.Dial()
 	for key, want := range acked {

@@ -9,11 +9,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
-// A frozen leader keeps its connections and its port, but not responding to pings.
-func TestAFrozenLeaderIsReplacedByTheDetector(t *testing.T) {
+// A frozen leader keeps its connections and its port open, but does not respond to pings.
+func TestDetectorReplacesFrozenLeader(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	c.StartAll()
@@ -23,11 +25,11 @@ func TestAFrozenLeaderIsReplacedByTheDetector(t *testing.T) {
 	campaigns := c.count(campaignMessage)
 	c.Signal(leader, syscall.SIGSTOP)
 	began := time.Now()
-	c.Eventually("another leads", func(ctx context.Context) bool {
+	c.Eventually("another node is the leader", func(ctx context.Context) bool {
 		status, err := c.Dial(one, two).Status(ctx)
 		return err == nil && status.Leader != "" && status.Leader != fmt.Sprintf("n%d", leader+1)
 	})
-	t.Logf("another leads after %v", time.Since(began).Round(time.Millisecond))
+	t.Logf("failover took %v", time.Since(began).Round(time.Millisecond))
 	c.Eventually("the detector has started the election", func(context.Context) bool { return c.count(campaignMessage) > campaigns })
 	c.Signal(leader, syscall.SIGCONT)
 	c.AwaitAgreement()
@@ -41,9 +43,7 @@ func TestAFollowerThatRestartsChangesNothing(t *testing.T) {
 	leader := c.Leader()
 	one, two := (leader+1)%3, (leader+2)%3
 	before, err := c.Dial(leader).Status(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for range 3 {
 		c.Kill(one)
 		c.Start(one)
@@ -55,8 +55,7 @@ func TestAFollowerThatRestartsChangesNothing(t *testing.T) {
 	}
 }
 
-// timedOut reports whether one of the nodes has found the leader silent or slow, as happens
-// on a machine that is too busy.
+// timedOut reports whether any of the nodes found the leader silent or slow, as happens on an overloaded host.
 func (c *cluster) timedOut(nodes ...int) bool {
 	return slices.ContainsFunc(nodes, func(i int) bool {
 		log := c.Run(i).Output()
@@ -64,19 +63,18 @@ func (c *cluster) timedOut(nodes ...int) bool {
 	})
 }
 
-// others returns all nodes but some.
-func (c *cluster) others(than ...int) (others []int) {
+// others returns all nodes except the given ones.
+func (c *cluster) others(except ...int) (others []int) {
 	for i := range c.Nodes {
-		if !slices.Contains(than, i) {
+		if !slices.Contains(except, i) {
 			others = append(others, i)
 		}
 	}
 	return others
 }
 
-// A follower that was stopped for a while is behind when the leader is killed: the one
-// with the better log leads, at once, whatever their names.
-func TestTheBetterLogLeadsAfterAKill(t *testing.T) {
+// After the leader is killed, the follower with the most recent log wins, regardless of node IDs.
+func TestFailoverElectsMostRecentLog(t *testing.T) {
 	t.Parallel()
 	for _, nodes := range testsize.Pick([]int{3, 5}, []int{3}) {
 		c := newCluster(t, nodes)
@@ -84,29 +82,25 @@ func TestTheBetterLogLeadsAfterAKill(t *testing.T) {
 		c.AwaitServing()
 		leader := c.Leader()
 		behind := (leader + 1) % nodes
-		for i := range nodes { // the one that would stand if all logs were equal
+		for i := range nodes { // the preferred candidate if all logs were equal
 			if i != leader {
 				behind = i
 				break
 			}
 		}
 		stopped := c.Run(behind)
-		if err := stopped.Signal(syscall.SIGSTOP); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, stopped.Signal(syscall.SIGSTOP))
 		w := c.startWriters(4)
 		began := time.Now()
-		c.Eventually("writes go on", func(context.Context) bool { return w.successes(began) > 200 })
+		c.Eventually("writes continue", func(context.Context) bool { return w.successes(began) > 200 })
 		w.end()
 		c.Kill(leader)
-		if err := stopped.Signal(syscall.SIGCONT); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, stopped.Signal(syscall.SIGCONT))
 		c.AwaitServing()
-		// Once another has led it has caught up, and may win an election that a busy machine causes.
+		// The lagging node catches up under the next leader, and may win a later election caused by host load.
 		hasLed := func(i int) bool { return strings.Contains(c.Run(i).Output(), "became leader") }
 		if next := c.Leader(); next == behind && !slices.ContainsFunc(c.others(leader, behind), hasLed) {
-			t.Errorf("%d nodes: n%d leads, which was behind", nodes, next+1)
+			t.Errorf("%d nodes: lagging node n%d was elected", nodes, next+1)
 		}
 		c.Start(leader)
 		c.AwaitAgreement()

@@ -28,7 +28,7 @@ func TestDisasters(t *testing.T) {
 		short    bool // whether it runs under -short
 		sections []string
 	}{
-		{"restores", recoverByRestores, true, []string{docSave, docAllDisks, docMostDisks, docWrong, docNoBackup, docFinish, docHoldOff, docLook}},
+		{"restores", recoverByRestores, true, []string{docSave, docAllDisks, docMostDisks, docWrong, docNoBackup, docFinish, docHoldOff, docTestBackup}},
 		{"rehearsal", rehearseRecovery, false, []string{docRehearse}},
 		{"lost disk", recoverLostDisk, false, []string{docReplace}},
 		{"epoch floor", recoverWithEpochFloor, false, []string{docFloor}},
@@ -57,8 +57,8 @@ func TestDisasters(t *testing.T) {
 	}
 }
 
-// recoverByRestores loses one cluster after another. Replicas ask for their keys all the time, at the
-// same addresses, and their tokens must keep increasing.
+// recoverByRestores loses one cluster after another. Replicas keep acquiring keys at the same addresses, and
+// their tokens must keep increasing.
 func recoverByRestores(c *cluster, b *runbook) {
 	keys := testsize.Pick(5000, 16)
 	r := startReplicas(c)
@@ -89,7 +89,7 @@ func recoverByRestores(c *cluster, b *runbook) {
 		b.run(docHoldOff)
 		r.ownAll(keys)
 	}
-	b.look()
+	b.testBackup()
 }
 
 // rehearseRecovery restores into a second cluster, while the first keeps granting.
@@ -144,13 +144,13 @@ func (b *runbook) restore(script string) {
 type replicas struct {
 	*cluster
 	client atomic.Pointer[client.Client]
-	keys   atomic.Int64 // how many keys they ask for
+	keys   atomic.Int64 // number of keys to acquire
 
 	mu   sync.Mutex
 	seen map[string]uint64 // by key, the highest token that the resource has seen
 }
 
-// startReplicas starts replicas, which go on until the test ends.
+// startReplicas starts replicas that run until the test ends.
 func startReplicas(c *cluster) *replicas {
 	workers := testsize.Pick(32, 8)
 	r := &replicas{cluster: c, seen: map[string]uint64{}}
@@ -159,7 +159,7 @@ func startReplicas(c *cluster) *replicas {
 	var done sync.WaitGroup
 	for w := range workers {
 		done.Go(func() {
-			pace := time.NewTicker(testsize.Pick(time.Millisecond, 100*time.Millisecond)) // leave some of the machine to the nodes
+			pace := time.NewTicker(testsize.Pick(time.Millisecond, 100*time.Millisecond)) // leave CPU time for the nodes
 			defer pace.Stop()
 			for n := w; ctx.Err() == nil; n += workers {
 				if n >= int(r.keys.Load()) {
@@ -194,8 +194,7 @@ func (r *replicas) own(ctx context.Context, key, owner string) {
 	}
 }
 
-// write is what the resource does with a write: it refuses a token that is not higher than all that
-// it has seen. Here each grant writes once.
+// write models a fenced resource. Each grant writes once, so tokens must strictly increase.
 func (r *replicas) write(key string, token uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -205,8 +204,7 @@ func (r *replicas) write(key string, token uint64) {
 	r.seen[key] = max(token, r.seen[key])
 }
 
-// ownAll waits until each of n keys was granted after the call. So the resource then refuses all
-// tokens from before it.
+// ownAll waits until each of n keys is granted again, which fences all older tokens.
 func (r *replicas) ownAll(n int) {
 	r.T.Helper()
 	r.mu.Lock()

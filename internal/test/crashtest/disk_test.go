@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/base/proccluster"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
@@ -21,8 +23,7 @@ import (
 
 var kills = flag.Int("kills", 0, "how often TestKilledAtRandomInstants kills a node; 0 for 60, and 6 under -short")
 
-// A node is killed at a random instant under load, and started again, over and over:
-// after each time all nodes agree, and at the end nothing acknowledged is missing.
+// Nodes are repeatedly killed and restarted under load. They must converge and lose no acknowledged grant.
 func TestKilledAtRandomInstants(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
@@ -38,18 +39,17 @@ func TestKilledAtRandomInstants(t *testing.T) {
 		l.waitFor(20 * (kill + 1))
 		target := r.IntN(3)
 		pause := time.NewTimer(time.Duration(r.IntN(50_000)) * time.Microsecond)
-		<-pause.C // where in a write it is hit is left to chance
+		<-pause.C // kill at a random point in a write
 		c.Kill(target)
 		c.Start(target)
 		c.AwaitAgreement()
 	}
-	c.checkKept(l.end())
+	c.checkDurable(l.end())
 	c.AwaitAgreement()
 }
 
-// A node that was stopped for longer than its disk may hang, by SIGSTOP, is not taken by
-// its watchdog for one whose disk hangs: it goes on.
-func TestAStoppedNodeGoesOn(t *testing.T) {
+// The disk watchdog must not mistake a long SIGSTOP for a hung disk.
+func TestWatchdogToleratesPausedNode(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	stopped := c.Leader()
@@ -57,22 +57,21 @@ func TestAStoppedNodeGoesOn(t *testing.T) {
 	l.waitFor(20)
 	c.Signal(stopped, syscall.SIGSTOP)
 	began := time.Now()
-	c.Eventually("another leads", func(ctx context.Context) bool {
+	c.Eventually("another node is the leader", func(ctx context.Context) bool {
 		status, err := c.Dial((stopped+1)%3, (stopped+2)%3).Status(ctx)
 		return err == nil && status.Leader != "" && status.Leader != fmt.Sprintf("n%d", stopped+1)
 	})
 	rest := time.NewTimer(time.Until(began.Add(time.Duration(testsize.Pick(65, 1)) * time.Second)))
-	<-rest.C // the stop itself is what is tested
+	<-rest.C // the length of the pause is under test
 	c.Signal(stopped, syscall.SIGCONT)
 	c.AwaitAgreement()
-	c.checkKept(l.end())
+	c.checkDurable(l.end())
 	if run := c.Run(stopped); !run.Running() {
-		t.Errorf("it ended:\n%s", tail(run.Output(), 1000))
+		t.Errorf("the paused node exited:\n%s", tail(run.Output(), 1000))
 	}
 }
 
-// startFaulty returns a cluster of nodes on disks that can be made to hang or to fail
-// (see TestMain), under load, and the number of its leader.
+// startFaulty returns a cluster with injectable disk faults (see TestMain), its load and its leader.
 func startFaulty(t *testing.T) (*cluster, *load, int) {
 	t.Helper()
 	c := newCluster(t, 3)
@@ -90,41 +89,39 @@ func startFaulty(t *testing.T) (*cluster, *load, int) {
 	return c, l, c.Leader()
 }
 
-// A leader whose disk hangs in a write ends itself, with its own exit code, and another
-// leads within seconds.
-func TestALeaderWhoseDiskHangsIsGone(t *testing.T) {
+// A leader whose disk hangs exits with ExitHung, and another node takes over.
+func TestDiskHangExitsLeader(t *testing.T) {
 	t.Parallel()
 	c, l, leader := startFaulty(t)
 	began := time.Now()
 	c.Signal(leader, syscall.SIGUSR1)
 	if code, log := c.AwaitExit(leader); code != node.ExitHung {
-		t.Errorf("it ended with %d:\n%s", code, tail(log, 1000))
+		t.Errorf("unexpected exit, code %d:\n%s", code, tail(log, 1000))
 	}
-	t.Logf("gone after %v", time.Since(began).Round(100*time.Millisecond))
+	t.Logf("the leader exited after %v", time.Since(began).Round(100*time.Millisecond))
 	c.AwaitServing()
-	t.Logf("another serves after %v", time.Since(began).Round(100*time.Millisecond))
+	t.Logf("the cluster recovered after %v", time.Since(began).Round(100*time.Millisecond))
 	c.Start(leader)
 	c.AwaitAgreement()
-	c.checkKept(l.end())
+	c.checkDurable(l.end())
 }
 
-// A failed fsync ends the node with its own exit code; what it had acknowledged is kept.
-func TestAFailedWriteEndsTheNode(t *testing.T) {
+// A node exits with ExitStorage after a failed fsync, and loses no acknowledged grant.
+func TestDiskWriteErrorExitsNode(t *testing.T) {
 	t.Parallel()
 	c, l, leader := startFaulty(t)
 	c.Signal(leader, syscall.SIGUSR2)
 	if code, log := c.AwaitExit(leader); code != node.ExitStorage {
-		t.Errorf("it ended with %d:\n%s", code, tail(log, 1000))
+		t.Errorf("unexpected exit, code %d:\n%s", code, tail(log, 1000))
 	}
 	c.AwaitServing()
 	c.Start(leader)
 	c.AwaitAgreement()
-	c.checkKept(l.end())
+	c.checkDurable(l.end())
 }
 
-// The disk of the leader fills up: it says so, steps down, and goes on by itself when
-// there is space again; the others serve all the time, and nothing is lost.
-func TestAFullDisk(t *testing.T) {
+// A node with a full disk logs it, steps down, and resumes once space is freed. The others keep serving.
+func TestDiskFullOnOneNode(t *testing.T) {
 	t.Parallel()
 	small := smallDisk(t, "200m")
 	c := newCluster(t, 3)
@@ -136,28 +133,26 @@ func TestAFullDisk(t *testing.T) {
 	l.waitFor(20)
 	filler := filepath.Join(small, "filler")
 	fill(t, filler, 20<<20)
-	c.logged(0, "full")
+	c.awaitLog(0, "full")
 	fill(t, filler, 0)
-	c.Eventually("another than the full node leads", func(ctx context.Context) bool {
+	c.Eventually("a node with free space is the leader", func(ctx context.Context) bool {
 		status, err := c.Dial(1, 2).Status(ctx)
 		return err == nil && status.Leader != "" && status.Leader != "n1"
 	})
 	l.waitFor(testsize.Pick(200, 100))
 	first := c.Run(0)
 	if !first.Running() {
-		t.Errorf("the full node ended:\n%s", tail(first.Output(), 2000))
+		t.Errorf("the node with the full disk exited:\n%s", tail(first.Output(), 2000))
 	}
 	c.Kill(0)
-	second := c.Start(0) // a start on a disk that is full to the last byte
-	c.logged(0, "full")
-	if err := os.Remove(filler); err != nil {
-		t.Fatal(err)
-	}
+	second := c.Start(0) // start with no free space
+	c.awaitLog(0, "full")
+	require.NoError(t, os.Remove(filler))
 	acked := l.end()
 	c.AwaitAgreement()
-	c.checkKept(acked)
+	c.checkDurable(acked)
 	if !second.Running() {
-		t.Errorf("the node that was started on a full disk ended:\n%s", tail(second.Output(), 2000))
+		t.Errorf("the node started on a full disk exited:\n%s", tail(second.Output(), 2000))
 	}
 }
 
@@ -176,15 +171,11 @@ func smallDisk(t *testing.T, size string) string {
 func fill(t *testing.T, path string, left uint64) {
 	t.Helper()
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer f.Close()
 	for block := make([]byte, 1<<20); ; {
 		var fs syscall.Statfs_t
-		if err := syscall.Statfs(filepath.Dir(path), &fs); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, syscall.Statfs(filepath.Dir(path), &fs))
 		if fs.Bavail*uint64(fs.Bsize) <= left {
 			return
 		}
@@ -196,9 +187,8 @@ func fill(t *testing.T, path string, left uint64) {
 	}
 }
 
-// All disks are full: nothing is granted, nothing ends, and all goes on when there is
-// space again.
-func TestAllDisksFull(t *testing.T) {
+// While all disks are full, nothing is granted and no node exits. The cluster resumes once space is freed.
+func TestDiskFullOnAllNodes(t *testing.T) {
 	if testing.Short() {
 		t.Skip("TestBackupsOnFullDisks fills all disks too")
 	}
@@ -216,7 +206,7 @@ func TestAllDisksFull(t *testing.T) {
 	filler := filepath.Join(small, "filler")
 	fill(t, filler, 20<<20)
 	for i := range c.Nodes {
-		c.logged(i, "full")
+		c.awaitLog(i, "full")
 	}
 	fill(t, filler, 0)
 	c.Eventually("nothing is granted", func(context.Context) bool {
@@ -225,10 +215,8 @@ func TestAllDisksFull(t *testing.T) {
 		_, err := c.Dial().Acquire(ctx, lease.AcquireRequest{Key: "full", Owner: "o", TTL: time.Hour})
 		return errors.Is(err, lease.ErrUnavailable) || errors.Is(err, lease.ErrOutcomeUnknown)
 	})
-	if err := os.Remove(filler); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.Remove(filler))
 	c.AwaitServing()
-	c.checkKept(l.end())
+	c.checkDurable(l.end())
 	c.AwaitAgreement()
 }

@@ -12,30 +12,29 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
-var failovers = flag.Int("failovers", 0, "how often TestFailover ends a leader; 0 for 4, and once under -short")
+var failovers = flag.Int("failovers", 0, "how often TestFailover stops a leader; 0 for 4, and once under -short")
 
 const campaignMessage = "a quorum has no working leader"
 
-// count returns how often text stands in the logs of the nodes, those of their earlier
-// processes included.
+// count returns how often text occurs in the nodes' logs, across restarts.
 func (c *cluster) count(text string) (count int) {
 	c.T.Helper()
 	for _, n := range c.Nodes {
 		log, err := os.ReadFile(n.Log)
-		if err != nil {
-			c.T.Fatal(err)
-		}
+		require.NoError(c.T, err)
 		count += strings.Count(string(log), text)
 	}
 	return count
 }
 
-// probing has the nodes serve their metrics.
-func (c *cluster) probing() (https []string) {
+// enableMetrics gives each node a metrics address.
+func (c *cluster) enableMetrics() (https []string) {
 	for i := range c.Nodes {
 		c.Nodes[i].MetricsAddr = c.FreeAddr()
 		https = append(https, c.Nodes[i].MetricsAddr)
@@ -43,8 +42,7 @@ func (c *cluster) probing() (https []string) {
 	return https
 }
 
-// writers write all the time, through clients with default settings, and note when they
-// succeed.
+// writers write continuously with default client settings, and record the time of each success.
 type writers struct {
 	stop context.CancelFunc
 	done sync.WaitGroup
@@ -59,7 +57,7 @@ func (c *cluster) startWriters(n int) *writers {
 	client := c.Dial()
 	for i := range n {
 		w.done.Go(func() {
-			pace := time.NewTicker(testsize.Pick(2*time.Millisecond, 20*time.Millisecond)) // leave some of the machine to the nodes
+			pace := time.NewTicker(testsize.Pick(2*time.Millisecond, 20*time.Millisecond)) // leave CPU time for the nodes
 			defer pace.Stop()
 			for k := 0; ctx.Err() == nil; k++ {
 				<-pace.C
@@ -109,8 +107,7 @@ func (w *writers) end() {
 	w.done.Wait()
 }
 
-// A leader that is killed is replaced without waiting for a timeout, and one that is
-// ended with SIGTERM hands over.
+// A killed leader is replaced without an election timeout. On SIGTERM, it transfers leadership.
 func TestFailover(t *testing.T) {
 	for _, how := range []struct {
 		name   string
@@ -123,7 +120,7 @@ func TestFailover(t *testing.T) {
 	} {
 		t.Run(how.name, func(t *testing.T) {
 			if testing.Short() && how.nodes == 5 {
-				t.Skip("three nodes do the same")
+				t.Skip("covered by the three-node case")
 			}
 			c := startCluster(t, how.nodes)
 			w := c.startWriters(testsize.Pick(16, 4))
@@ -134,8 +131,7 @@ func TestFailover(t *testing.T) {
 			}
 			var gaps []time.Duration
 			initial := c.count(campaignMessage)
-			// A machine that is too busy may let a timeout be faster now and then, but not
-			// as a rule.
+			// On an overloaded host, the election timeout may occasionally fire first.
 			unusual := func() bool { return how.signal == syscall.SIGKILL && c.count(campaignMessage)-initial < (n+1)/2 }
 			for len(gaps) < n || unusual() && len(gaps) < n+10 {
 				gaps = append(gaps, c.failover(w, how.signal))
@@ -150,8 +146,7 @@ func TestFailover(t *testing.T) {
 	}
 }
 
-// failover ends the leader, measures how long nothing could be written, and starts the
-// node again.
+// failover signals the leader, measures the write outage, and restarts the node.
 func (c *cluster) failover(w *writers, signal syscall.Signal) time.Duration {
 	c.T.Helper()
 	leader := c.Leader()
@@ -175,5 +170,5 @@ func report(t *testing.T, name string, gaps []time.Duration) {
 	at := func(q float64) time.Duration {
 		return gaps[min(len(gaps)-1, int(q*float64(len(gaps))))].Round(100 * time.Microsecond)
 	}
-	t.Logf("%s: no write succeeded for, in %d runs: median %v, p90 %v, worst %v", name, len(gaps), at(0.5), at(0.9), at(1))
+	t.Logf("%s: write outage over %d runs: median %v, p90 %v, max %v", name, len(gaps), at(0.5), at(0.9), at(1))
 }

@@ -21,6 +21,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/base/certs"
@@ -58,9 +61,9 @@ func memoryLimits() map[string]int {
 	}
 }
 
-// TestAFloodFencesNoOtherIdentity floods all nodes as one identity, without quotas, while another
+// TestFloodFencesNoOtherIdentity floods all nodes as one identity, without quotas, while another
 // identity at the same address holds short leases.
-func TestAFloodFencesNoOtherIdentity(t *testing.T) {
+func TestFloodFencesNoOtherIdentity(t *testing.T) {
 	if *floodTime == 0 {
 		t.Skip("a flood starves other tests: make test-flood runs it alone")
 	}
@@ -113,13 +116,11 @@ type sharedCluster struct {
 func startSharedCluster(t *testing.T) sharedCluster {
 	t.Helper()
 	c := newCluster(t, 3)
-	c.probing()
+	c.enableMetrics()
 	t.Setenv("GOMEMLIMIT", fmt.Sprint(memoryMiB*9/10, "MiB")) // as in a container with that limit
 	a := c.newAuthority()
 	config, err := tlsConfig(a.dir, "client")
-	if err := errors.Join(err, certs.Issue(a.dir, certs.Request{Name: "flooder"}, time.Now()), os.WriteFile(a.path("policy.yaml"), []byte(floodPolicy), 0o600)); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(err, certs.Issue(a.dir, certs.Request{Name: "flooder"}, time.Now()), os.WriteFile(a.path("policy.yaml"), []byte(floodPolicy), 0o600)))
 	c.Options = a.options()
 	c.Flags = func(node int) []string {
 		return append(a.flags(c.Nodes[node].ID), "--policy", a.path("policy.yaml"), "--calls-mib", fmt.Sprint(callsMiB), "--client-connections", fmt.Sprint(addressConns))
@@ -138,23 +139,19 @@ func (c sharedCluster) startFlood(kind string) (stop func() map[string]int) {
 	// One processor: the flooder competes with the nodes for this machine.
 	cmd.Env, cmd.Stdout, cmd.Stderr = append(os.Environ(), "GOMAXPROCS=1", "GOMEMLIMIT=off", floodEnv+"="+string(spec)), out, os.Stderr
 	_, inErr := cmd.StdinPipe()
-	if err := errors.Join(err, inErr, outErr, cmd.Start(), out.Close()); err != nil {
-		c.T.Fatal(err)
-	}
+	require.NoError(c.T, errors.Join(err, inErr, outErr, cmd.Start(), out.Close()))
 	kill := sync.OnceFunc(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
 	c.T.Cleanup(kill)
 	lines := func() []string {
 		text, err := os.ReadFile(out.Name())
-		if err != nil {
-			c.T.Fatal(err)
-		}
+		require.NoError(c.T, err)
 		return strings.Fields(string(text))
 	}
 	c.Eventually("the flood starts", func(context.Context) bool { return len(lines()) > 0 })
 	return func() map[string]int {
 		kill()
 		if cmd.ProcessState.Exited() {
-			c.T.Error("the flooder ended early")
+			c.T.Error("the flooder exited early")
 		}
 		results := map[string]int{}
 		for _, code := range lines()[1:] {
@@ -168,18 +165,15 @@ func (c sharedCluster) holdLeases() (holders []*holder.Holder) {
 	c.T.Helper()
 	for i := range victimHolders {
 		h, err := holder.New(c.Dial(), holder.Config{Owner: fmt.Sprint("replica-", i), TTL: victimTTL, Logger: slog.New(slog.DiscardHandler)})
-		if err != nil {
-			c.T.Fatal(err)
-		}
+		require.NoError(c.T, err)
 		c.T.Cleanup(h.Close)
 		holders = append(holders, h)
 	}
 	var acquired sync.WaitGroup
 	for i := range victimLeases {
 		acquired.Go(func() {
-			if _, err := holders[i%victimHolders].Await(c.T.Context(), fmt.Sprint("victim/", i)); err != nil {
-				c.T.Error(err)
-			}
+			_, err := holders[i%victimHolders].Await(c.T.Context(), fmt.Sprint("victim/", i))
+			assert.NoError(c.T, err)
 		})
 	}
 	acquired.Wait()
@@ -193,9 +187,7 @@ func (c sharedCluster) latencyProbe() func(time.Duration) string {
 	const key, owner, interval = "victim/latency", "probe", 10 * time.Millisecond
 	store := c.Dial()
 	granted, err := store.Acquire(c.T.Context(), lease.AcquireRequest{Key: key, Owner: owner, TTL: time.Hour})
-	if err != nil {
-		c.T.Fatal(err)
-	}
+	require.NoError(c.T, err)
 	return func(d time.Duration) string {
 		ctx, cancel := context.WithTimeout(c.T.Context(), d+victimTTL)
 		defer cancel()
@@ -242,7 +234,7 @@ func (c sharedCluster) sampleMemory(peaks map[string]int, d time.Duration) {
 	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(min(250*time.Millisecond, time.Until(end))) {
 		for i, n := range c.Nodes {
 			values := c.scrape(n.MetricsAddr)
-			values[rss] = float64(ownKiB(c.T, c.Run(i).PID()) << 10)
+			values[rss] = float64(anonRSSKiB(c.T, c.Run(i).PID()) << 10)
 			for name := range memoryLimits() {
 				value, ok := values[name]
 				if !ok {
@@ -257,14 +249,10 @@ func (c sharedCluster) sampleMemory(peaks map[string]int, d time.Duration) {
 func (c sharedCluster) scrape(addr string) map[string]float64 {
 	c.T.Helper()
 	resp, err := c.http.Get("https://" + addr + "/metrics")
-	if err != nil {
-		c.T.Fatal(err)
-	}
+	require.NoError(c.T, err)
 	defer resp.Body.Close()
 	body, err := io.ReadAll(resp.Body)
-	if err != nil {
-		c.T.Fatal(err)
-	}
+	require.NoError(c.T, err)
 	values := map[string]float64{}
 	for line := range strings.SplitSeq(string(body), "\n") {
 		name, text, _ := strings.Cut(line, " ")

@@ -30,7 +30,7 @@ import (
 )
 
 const (
-	// floodEnv turns this test program into a flooder. Its value is a floodSpec in JSON.
+	// floodEnv turns the test binary into a flooder. Its value is a floodSpec in JSON.
 	floodEnv = "CRASHTEST_FLOOD"
 	// A flood has floodConns connections to each node, and floodCalls calls in flight on each.
 	floodConns, floodCalls = 16, 350
@@ -226,7 +226,7 @@ func (f *flooder) watch(ctx context.Context, stub leasepb.LeaseServiceClient, ca
 // connect floods the ports of a node with connections. Its unauthenticated ones on the API port stay below
 // the limit of the address: a node cannot tell them from those of the victim.
 func (f *flooder) connect(n proccluster.Node) {
-	repeat(16, func(int) { // keeps all that it gets, and never stops asking for more
+	repeat(16, func(int) { // opens connections continuously and never closes them
 		_, err := f.dial(n.APIAddr)
 		printCode(err)
 	})
@@ -238,7 +238,7 @@ func (f *flooder) connect(n proccluster.Node) {
 func stall(addr string) {
 	conn, err := net.Dial("tcp", addr)
 	if err != nil {
-		time.Sleep(10 * time.Millisecond) // this side has run out of something
+		time.Sleep(10 * time.Millisecond) // out of ports or file descriptors
 		return
 	}
 	_, _ = conn.Write([]byte{0x16})

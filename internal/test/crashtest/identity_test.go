@@ -12,40 +12,38 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node"
 )
 
-// wipe empties the directory of node i, which does not run.
+// wipe removes the data directory of the stopped node i.
 func (c *cluster) wipe(i int) {
 	c.T.Helper()
-	if err := os.RemoveAll(c.Nodes[i].DataDir); err != nil {
-		c.T.Fatal(err)
-	}
+	require.NoError(c.T, os.RemoveAll(c.Nodes[i].DataDir))
 }
 
-// logged waits until node i has logged text.
-func (c *cluster) logged(i int, text string) {
+// awaitLog waits until node i has logged text.
+func (c *cluster) awaitLog(i int, text string) {
 	c.T.Helper()
 	c.Eventually(fmt.Sprintf("n%d logs %q", i+1, text), func(context.Context) bool {
 		return strings.Contains(c.Run(i).Output(), text)
 	})
 }
 
-// leaderless checks that node i, asked directly, knows no leader and answers no
-// linearizable read, for as long as an election takes.
-func (c *cluster) leaderless(i int) {
+// checkLeaderless checks that node i serves no linearizable read for the duration of an election.
+func (c *cluster) checkLeaderless(i int) {
 	c.T.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
 	if _, err := c.Dial(i).Get(ctx, lease.GetRequest{Key: "probe"}); !errors.Is(err, lease.ErrUnavailable) {
-		c.T.Errorf("n%d answers: %v", i+1, err)
+		c.T.Errorf("Get() on n%d = %v, want ErrUnavailable", i+1, err)
 	}
 }
 
-// A node with an empty disk and one that lags come back first: nothing can be decided
-// without the third, and nothing is lost when it comes.
-func TestAWipedAndALaggingNodeDecideNothing(t *testing.T) {
+// A wiped node and a lagging node must not form a quorum. Nothing is lost once the third node returns.
+func TestWipedAndLaggingNodesFormNoQuorum(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	c.Kill(1)
@@ -57,15 +55,15 @@ func TestAWipedAndALaggingNodeDecideNothing(t *testing.T) {
 	c.wipe(0)
 	c.Start(0)
 	c.Start(1)
-	c.waitsToReplace(0)
-	c.leaderless(1)
+	c.awaitReplaceHint(0)
+	c.checkLeaderless(1)
 	c.Kill(0)
 	c.Start(2)
 	c.AwaitServing()
-	c.checkKept(acked)
+	c.checkDurable(acked)
 }
 
-func TestTwoWipedNodesOfThreeFoundNothing(t *testing.T) {
+func TestWipedQuorumDoesNotBootstrap(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	l := c.startLoad("before", 4)
@@ -77,21 +75,21 @@ func TestTwoWipedNodesOfThreeFoundNothing(t *testing.T) {
 	c.wipe(1)
 	c.Start(0)
 	c.Start(1)
-	c.waitsToReplace(0)
-	c.waitsToReplace(1)
-	c.leaderless(2)
+	c.awaitReplaceHint(0)
+	c.awaitReplaceHint(1)
+	c.checkLeaderless(2)
 }
 
-// waitsToReplace holds that node i, which has an empty directory, does not take part.
-func (c *cluster) waitsToReplace(i int) {
+// awaitReplaceHint waits until the wiped node i logs that it must be replaced.
+func (c *cluster) awaitReplaceHint(i int) {
 	c.T.Helper()
-	c.logged(i, "a member with this name has another data directory")
-	c.logged(i, "leasenode member replace")
+	c.awaitLog(i, "a member with this name has another data directory")
+	c.awaitLog(i, "leasenode member replace")
 }
 
-// While a cluster is being founded each node says whom it is waiting for; one that is
-// wiped meanwhile is met again under its new incarnation.
-func TestWipedBetweenTheHelloAndTheBootstrap(t *testing.T) {
+// Before bootstrap, each node reports its missing peers. A node wiped meanwhile joins with its new
+// incarnation.
+func TestBootstrapAcceptsNodeWipedAfterHandshake(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	c.Start(0)
@@ -104,15 +102,15 @@ func TestWipedBetweenTheHelloAndTheBootstrap(t *testing.T) {
 		})
 	}
 	awaits("n3")
-	c.logged(0, "the cluster is not initialized")
-	// A call that has a try without an answer in time is rightly unknown, whatever the node would have said.
-	c.Eventually("an acquire is certainly not done", func(ctx context.Context) bool {
+	c.awaitLog(0, "the cluster is not initialized")
+	// If an attempt times out, the outcome is correctly reported as unknown, so retry.
+	c.Eventually("an acquire fails with ErrUnavailable", func(ctx context.Context) bool {
 		ctx, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
 		_, err := c.Dial(0).Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute})
 		unknown := errors.Is(err, lease.ErrOutcomeUnknown)
 		if !unknown && !errors.Is(err, lease.ErrUnavailable) {
-			t.Fatalf("acquire while the cluster is being founded: %v", err)
+			t.Fatalf("Acquire() before bootstrap = %v, want ErrUnavailable", err)
 		}
 		return !unknown
 	})
@@ -123,12 +121,12 @@ func TestWipedBetweenTheHelloAndTheBootstrap(t *testing.T) {
 	c.Init()
 	c.AwaitServing()
 	if status, err := c.Dial(0).Status(t.Context()); err != nil || len(status.MissingPeers) != 0 {
-		t.Errorf("after the founding: %+v, %v", status, err)
+		t.Errorf("Status() after bootstrap = %+v, %v, want no missing peers", status, err)
 	}
 	c.AwaitAgreement()
 }
 
-// Two clusters whose addresses overlap refuse each other, whoever is founded.
+// Clusters with overlapping addresses reject each other, before and after bootstrap.
 func TestClustersRejectEachOther(t *testing.T) {
 	t.Parallel()
 	first := startCluster(t, 3)
@@ -138,8 +136,8 @@ func TestClustersRejectEachOther(t *testing.T) {
 	}
 	second.Peers = first.Peers
 	first.Kill(0)
-	second.Start(0) // not founded: it hears of the first cluster
-	second.waitsToReplace(0)
+	second.Start(0) // not bootstrapped yet, so it discovers the first cluster
+	second.awaitReplaceHint(0)
 	second.Kill(0)
 	for i := range 3 {
 		first.Kill(i)
@@ -150,15 +148,15 @@ func TestClustersRejectEachOther(t *testing.T) {
 	second.Kill(0)
 	first.Nodes[0].APIAddr = second.Nodes[0].APIAddr
 	first.Start(0)
-	first.logged(0, "rejected by peer")
-	first.logged(0, "node belongs to cluster")
-	first.leaderless(0)
+	first.awaitLog(0, "rejected by peer")
+	first.awaitLog(0, "node belongs to cluster")
+	first.checkLeaderless(0)
 	if _, err := second.Dial(1, 2).Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute}); err != nil {
 		t.Errorf("the second cluster: %v", err)
 	}
 }
 
-func TestADirectoryOfAnotherNodeIsRejected(t *testing.T) {
+func TestDataDirOfAnotherNodeIsRejected(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	c.Kill(0)
@@ -166,7 +164,7 @@ func TestADirectoryOfAnotherNodeIsRejected(t *testing.T) {
 	c.Nodes[1].DataDir = c.Nodes[0].DataDir
 	c.Start(1)
 	if code, log := c.AwaitExit(1); code == 0 || !strings.Contains(log, `belongs to node \"n1\"`) && !strings.Contains(log, `belongs to node "n1"`) {
-		t.Errorf("it ended with %d:\n%s", code, tail(log, 1000))
+		t.Errorf("unexpected exit, code %d:\n%s", code, tail(log, 1000))
 	}
 }
 
@@ -183,15 +181,12 @@ func (c *cluster) copyOf(i int) (dir string) {
 		})
 	}
 	dir = c.T.TempDir()
-	if err := os.CopyFS(dir, os.DirFS(c.Nodes[i].DataDir)); err != nil {
-		c.T.Fatal(err)
-	}
+	require.NoError(c.T, os.CopyFS(dir, os.DirFS(c.Nodes[i].DataDir)))
 	return dir
 }
 
-// A copy of a node's directory on a second machine, beside the first: the others
-// refuse it, and the first goes on.
-func TestACopyBesideTheFirst(t *testing.T) {
+// Peers reject a clone of a running node, and the original keeps serving.
+func TestClonedNodeIsRejected(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	l := c.startLoad("before", 4)
@@ -202,13 +197,13 @@ func TestACopyBesideTheFirst(t *testing.T) {
 	second.Peers = strings.Replace(c.Peers, "n3="+c.Nodes[2].PeerAddr, "n3="+second.Nodes[0].PeerAddr, 1)
 	second.Flags = func(int) []string { return []string{"--id", "n3"} }
 	second.Start(0)
-	second.exits(0, node.ExitRolledBack, "another process is running")
-	c.checkKept(acked)
+	second.checkExit(0, node.ExitRolledBack, "another process is running")
+	c.checkDurable(acked)
 	c.AwaitAgreement()
 }
 
-// The members change after the founding, and the list does not.
-func TestAnotherListAfterTheBootstrapIsIgnored(t *testing.T) {
+// The initial member list only applies to bootstrap, because membership can change later.
+func TestInitialMembersAreIgnoredAfterBootstrap(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	for i := range 3 {

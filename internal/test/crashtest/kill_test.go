@@ -7,9 +7,8 @@ import (
 	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
-// All nodes are killed at the same moment under load and started again, some times:
-// every acknowledged grant is there, each epoch was granted once, and the nodes agree.
-func TestNothingAcknowledgedIsLostWhenAllAreKilled(t *testing.T) {
+// All nodes are repeatedly killed together under load. They must converge and lose no acknowledged grant.
+func TestAcknowledgedGrantsSurviveKillOfAllNodes(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	for round := range testsize.Pick(20, 2) {
@@ -19,7 +18,7 @@ func TestNothingAcknowledgedIsLostWhenAllAreKilled(t *testing.T) {
 		acked := l.end()
 		c.StartAll()
 		c.AwaitServing()
-		c.checkKept(acked)
+		c.checkDurable(acked)
 		c.AwaitAgreement()
 	}
 }

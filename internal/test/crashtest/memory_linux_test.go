@@ -9,13 +9,15 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/lease"
 )
 
-// A start reads the whole log, and has no more of it in memory than it has to apply.
-func TestAStartDoesNotHoldItsLogInMemory(t *testing.T) {
+// Startup reads the whole log, but retains only the entries that it must apply.
+func TestStartupDoesNotRetainLogInMemory(t *testing.T) {
 	if testing.Short() {
-		t.Skip("it writes 100 MiB; TestLogSizeIsLimited has the bounds")
+		t.Skip("writes 100 MiB; TestLogSizeIsLimited covers the limits")
 	}
 	for _, store := range []string{"bolt", "wal"} {
 		t.Run(store, func(t *testing.T) {
@@ -29,15 +31,15 @@ func TestAStartDoesNotHoldItsLogInMemory(t *testing.T) {
 			c.Kill(0)
 			p := c.Start(0)
 			c.AwaitServing()
-			took := ownKiB(t, p.PID()) >> 10
-			if t.Logf("the node has %d MiB after its start", took); took > 90 {
-				t.Error("that is as much as if it had kept its log")
+			took := anonRSSKiB(t, p.PID()) >> 10
+			if t.Logf("anonymous RSS after startup: %d MiB", took); took > 90 {
+				t.Error("anonymous RSS exceeds 90 MiB: the log was retained")
 			}
 		})
 	}
 }
 
-// writeLog has the log grow by that many bytes, while the state stays small.
+// writeLog grows the log by the given size, while the state stays small.
 func writeLog(c *cluster, bytes int) {
 	c.T.Helper()
 	const writers, value = 200, 4000
@@ -63,17 +65,13 @@ func writeLog(c *cluster, bytes int) {
 	written.Wait()
 }
 
-// ownKiB returns how much memory the process has beside mapped files: with raft.db, the pages
-// that were read count as resident. What a start has freed is still part of it.
-func ownKiB(t *testing.T, pid int) (kib int) {
+// anonRSSKiB returns resident memory, including freed heap. It excludes mapped files such as raft.db.
+func anonRSSKiB(t *testing.T, pid int) (kib int) {
 	t.Helper()
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	_, after, _ := strings.Cut(string(text), "RssAnon:")
-	if _, err := fmt.Sscan(after, &kib); err != nil {
-		t.Fatal(err)
-	}
+	_, err = fmt.Sscan(after, &kib)
+	require.NoError(t, err)
 	return kib
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/base/proccluster"
 	"github.com/leasenode/leasenode/internal/consensus/peer"
@@ -26,7 +27,7 @@ func recoverLostDisk(c *cluster, b *runbook) {
 	acked := c.grantSome()
 	c.Kill(n3)
 	b.replace(docReplace)
-	c.checkKept(acked)
+	c.checkDurable(acked)
 }
 
 func recoverWithEpochFloor(c *cluster, b *runbook) {
@@ -49,7 +50,7 @@ func recoverRolledBackMinority(c *cluster, b *runbook) {
 	current := c.Nodes[n3].DataDir
 	c.Nodes[n3].DataDir = outdated
 	c.Start(n3)
-	c.exits(n3, node.ExitRolledBack, "leasenode member replace n3")
+	c.checkExit(n3, node.ExitRolledBack, "leasenode member replace n3")
 
 	c.Nodes[n3].DataDir = current // the first remedy
 	c.Start(n3)
@@ -57,7 +58,7 @@ func recoverRolledBackMinority(c *cluster, b *runbook) {
 
 	c.Kill(n3)
 	b.replace(docMinority)
-	c.checkKept(acked)
+	c.checkDurable(acked)
 }
 
 func recoverRolledBackMajority(c *cluster, b *runbook) {
@@ -71,8 +72,8 @@ func recoverRolledBackMajority(c *cluster, b *runbook) {
 	for range 2 { // the witness reports it at every start
 		c.Start(0)
 		c.Start(1)
-		c.exits(0, node.ExitRolledBack, "leasenode init --restore")
-		c.exits(1, node.ExitRolledBack, "leasenode init --restore")
+		c.checkExit(0, node.ExitRolledBack, "leasenode init --restore")
+		c.checkExit(1, node.ExitRolledBack, "leasenode init --restore")
 	}
 	c.Kill(n3)
 	// An outdated directory can be saved too, for when no other is left.
@@ -98,7 +99,7 @@ func recoverAtNewAddresses(c *cluster, b *runbook) {
 	}
 	c.Start(0)
 	c.AwaitAgreement()
-	c.checkKept(acked)
+	c.checkDurable(acked)
 }
 
 func recoverCorruptState(c *cluster, b *runbook) {
@@ -107,7 +108,7 @@ func recoverCorruptState(c *cluster, b *runbook) {
 	if b.command("leasenode backup save "+b.backups+" --timeout 5s --endpoints "+c.Nodes[n3].APIAddr).Run() == nil {
 		c.T.Error("a corrupt state was saved")
 	}
-	c.exits(n3, node.ExitStorage, "the stored state is corrupt")
+	c.checkExit(n3, node.ExitStorage, "the stored state is corrupt")
 	c.Start(n3)
 	ready := b.take(docCorruption, 1)[0]
 	c.Eventually(ready, func(context.Context) bool { return b.command(ready).Run() == nil })
@@ -120,17 +121,15 @@ func recoverDivergedNode(c *cluster, b *runbook) {
 	c.AwaitAgreement()
 	c.Kill(n3)
 	c.AwaitServing()
-	if err := alterLog(c.Nodes[n3].DataDir, strings.NewReplacer("right-owner", "wrong-owner")); err != nil {
-		c.T.Fatal(err)
-	}
+	require.NoError(c.T, alterLog(c.Nodes[n3].DataDir, strings.NewReplacer("right-owner", "wrong-owner")))
 	for range 2 { // a restart does not help
 		c.Start(n3)
-		c.exits(n3, node.ExitDiverged, "restart it once")
+		c.checkExit(n3, node.ExitDiverged, "restart it once")
 	}
 	b.dataDir = c.Nodes[n3].DataDir
 	b.run(docDiverged)
 	b.replace(docReplace)
-	c.checkKept(acked)
+	c.checkDurable(acked)
 }
 
 // alterLog rewrites the entries of a stopped node with valid checksums, as corrupt memory can.
@@ -164,8 +163,8 @@ func (c *cluster) grantSome() map[string]lease.Record {
 	return l.end()
 }
 
-// exits waits until node i has exited with code, and checks that it has logged text.
-func (c *cluster) exits(i, code int, text string) {
+// checkExit waits until node i has exited with code, and checks that it has logged text.
+func (c *cluster) checkExit(i, code int, text string) {
 	c.T.Helper()
 	if got, log := c.AwaitExit(i); got != code || !strings.Contains(log, text) {
 		c.T.Fatalf("n%d has exited with code %d, want %d and %q:\n%s", i+1, got, code, text, tail(log, 1000))
@@ -212,17 +211,12 @@ func (b *runbook) corruptRecord(key string) {
 		return b.command("leasenode list --stale --endpoints "+b.c.Nodes[n3].APIAddr+" | grep "+owner).Run() == nil
 	})
 	file, err := os.OpenFile(filepath.Join(b.c.Nodes[n3].DataDir, "state", "state-1.db"), os.O_WRONLY, 0)
-	if err != nil {
-		b.t.Fatal(err)
-	}
+	require.NoError(b.t, err)
 	defer file.Close()
 	content, err := os.ReadFile(file.Name())
-	if err != nil {
-		b.t.Fatal(err)
-	}
+	require.NoError(b.t, err)
 	for _, at := range regexp.MustCompile(owner).FindAllIndex(content, -1) {
-		if _, err := file.WriteAt([]byte("X"), int64(at[0])); err != nil {
-			b.t.Fatal(err)
-		}
+		_, err := file.WriteAt([]byte("X"), int64(at[0]))
+		require.NoError(b.t, err)
 	}
 }

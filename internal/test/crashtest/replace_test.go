@@ -7,17 +7,18 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/base/proccluster"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node"
 )
 
-// The commands of an operator replace all three nodes, five times over, while 64 clients write.
-// No write fails, and each grant has the next epoch of its key.
-func TestAScriptReplacesAllNodesFiveTimes(t *testing.T) {
+// The CLI replaces all three nodes five times while 64 clients write. No write fails and no epoch is skipped.
+func TestReplaceAllNodesFiveTimes(t *testing.T) {
 	if testing.Short() {
-		t.Skip("each node has to keep up for 3 s; package node replaces all nodes once")
+		t.Skip("each node must keep up for 3 s; an integration test replaces all nodes once")
 	}
 	const size, rounds, writers = 3, 5, 64
 	c := newCluster(t, 2*size) // machines, of which half are in use
@@ -38,9 +39,7 @@ func TestAScriptReplacesAllNodesFiveTimes(t *testing.T) {
 	shared := c.Dial()
 	for w := range writers {
 		writing.Go(func() {
-			if err := countEpochs(load, shared, fmt.Sprint("k", w)); err != nil {
-				t.Error(err)
-			}
+			assert.NoError(t, countEpochs(load, shared, fmt.Sprint("k", w)))
 		})
 	}
 	for i := range rounds * size {
@@ -48,7 +47,7 @@ func TestAScriptReplacesAllNodesFiveTimes(t *testing.T) {
 	}
 }
 
-// replaceNode replaces a node by a new one on the machine that is half of all machines further.
+// replaceNode replaces a node with a new one on the corresponding spare machine.
 func (c *cluster) replaceNode(old int) {
 	c.T.Helper()
 	next := (old + len(c.Nodes)/2) % len(c.Nodes)
@@ -62,11 +61,11 @@ func (c *cluster) replaceNode(old int) {
 	}
 }
 
-// awaitPending waits until the leader knows that a node asks to join. A follower may know it earlier.
+// awaitPending waits until the leader has a join request. A follower may see it earlier.
 func (c *cluster) awaitPending() {
 	c.T.Helper()
 	leader := c.Dial(c.Leader())
-	c.Eventually("a node asks the leader to join", func(ctx context.Context) bool {
+	c.Eventually("the leader has a join request", func(ctx context.Context) bool {
 		status, err := leader.Status(ctx)
 		return err == nil && len(status.Pending) > 0
 	})
@@ -74,7 +73,7 @@ func (c *cluster) awaitPending() {
 
 // countEpochs acquires and releases a key until ctx ends, and once more after that.
 func countEpochs(ctx context.Context, c *client.Client, key string) error {
-	pace := time.NewTicker(200 * time.Millisecond) // leave some of the machine to the nodes
+	pace := time.NewTicker(200 * time.Millisecond) // leave CPU time for the nodes
 	defer pace.Stop()
 	for epoch, last := uint64(1), false; !last; epoch++ {
 		<-pace.C

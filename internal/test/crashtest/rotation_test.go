@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/base/atomicfile"
 	"github.com/leasenode/leasenode/internal/base/certs"
@@ -19,7 +21,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// authority is a CA, with the certificates of all nodes and of one client, in a folder.
+// authority is a directory with a CA and the certificates of all nodes and one client.
 type authority struct {
 	t   *testing.T
 	dir string
@@ -32,44 +34,39 @@ func (c *cluster) newAuthority() authority {
 	for _, n := range c.Nodes {
 		err = errors.Join(err, certs.Issue(a.dir, certs.Request{Name: n.ID, Hosts: []string{"127.0.0.1"}}, time.Now()))
 	}
-	if err = errors.Join(err, certs.Issue(a.dir, certs.Request{Name: "client"}, time.Now())); err != nil {
-		c.T.Fatal(err)
-	}
+	err = errors.Join(err, certs.Issue(a.dir, certs.Request{Name: "client"}, time.Now()))
+	require.NoError(c.T, err)
 	return a
 }
 
 func (a authority) path(file string) string { return filepath.Join(a.dir, file) }
 
-// options are those of a client with a certificate of a.
+// options returns the TLS options of the client.
 func (a authority) options() []client.Option {
 	cert, key := certs.Paths(a.dir, "client")
 	return []client.Option{client.WithTLS(client.TLSFiles{Cert: cert, Key: key, CA: a.path(certs.CAFile)})}
 }
 
-// flags are those of a node that uses its certificate of a on both ports.
+// flags returns the TLS flags of a node, for both ports.
 func (a authority) flags(id string) []string {
 	cert, key := certs.Paths(a.dir, id)
 	ca := a.path(certs.CAFile)
 	return []string{"--tls-cert", cert, "--tls-key", key, "--tls-ca", ca, "--peer-tls-cert", cert, "--peer-tls-key", key, "--peer-tls-ca", ca}
 }
 
-// replace puts the text of files, one after the other, in place of a file of a.
+// replace overwrites file with the concatenation of the given files.
 func (a authority) replace(file string, by ...string) {
 	a.t.Helper()
 	var text []byte
 	for _, path := range by {
 		part, err := os.ReadFile(path)
-		if err != nil {
-			a.t.Fatal(err)
-		}
+		require.NoError(a.t, err)
 		text = append(text, part...)
 	}
-	if err := atomicfile.Write(a.path(file), text, 0o600); err != nil {
-		a.t.Fatal(err)
-	}
+	require.NoError(a.t, atomicfile.Write(a.path(file), text, 0o600))
 }
 
-// copyFrom replaces all certificates by those of another CA, which is trusted next to others.
+// copyFrom installs the certificates of other, and trusts its CA and the CA files in others.
 func (a authority) copyFrom(other authority, others ...string) {
 	a.t.Helper()
 	for _, name := range []string{"n1", "n2", "n3", "client"} {
@@ -80,7 +77,7 @@ func (a authority) copyFrom(other authority, others ...string) {
 	a.replace(certs.CAFile, append(others, other.path(certs.CAFile))...)
 }
 
-// renewals are clients that renew leases all the time, each over connections of its own.
+// renewals are clients that renew continuously, each over its own connections.
 type renewals struct {
 	stop context.CancelFunc
 	done sync.WaitGroup
@@ -96,11 +93,9 @@ func (c *cluster) startRenewals(n int) *renewals {
 		store := c.Dial()
 		key, owner := fmt.Sprint("k/", i), fmt.Sprint("o-", i)
 		granted, err := store.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: owner, TTL: time.Hour, RequestID: key})
-		if err != nil {
-			c.T.Fatal(err)
-		}
+		require.NoError(c.T, err)
 		r.done.Go(func() {
-			pace := time.NewTicker(testsize.Pick(10*time.Millisecond, 100*time.Millisecond)) // leave some of the machine to the nodes
+			pace := time.NewTicker(testsize.Pick(10*time.Millisecond, 100*time.Millisecond)) // leave CPU time for the nodes
 			defer pace.Stop()
 			for ctx.Err() == nil {
 				<-pace.C
@@ -140,8 +135,8 @@ func (r *renewals) await(c *cluster) {
 	})
 }
 
-// eachLeads has all nodes lead in turn. A new leader connects to the others.
-func (c *cluster) eachLeads() {
+// rotateLeader transfers leadership to each node in turn, which opens new peer connections.
+func (c *cluster) rotateLeader() {
 	c.T.Helper()
 	operator := c.Dial()
 	for _, n := range c.Nodes {
@@ -153,12 +148,12 @@ func (c *cluster) eachLeads() {
 	}
 }
 
-// TestBothCAsAreReplacedWhileLeasesAreRenewed replaces the CAs and all certificates, of clients and
-// between nodes, by replacing files. No renewal fails. In the end every connection is a new one.
-func TestBothCAsAreReplacedWhileLeasesAreRenewed(t *testing.T) {
+// The client and peer CAs and all certificates are rotated on disk. No renewal fails, and every old connection
+// is closed.
+func TestCARotationDoesNotInterruptRenewals(t *testing.T) {
 	c := newCluster(t, 3)
 	former, next := c.newAuthority(), c.newAuthority()
-	used := c.newAuthority() // the files that all are given
+	used := c.newAuthority() // the files that nodes and clients load
 	used.copyFrom(former)
 	c.Options = used.options()
 	c.Flags = func(node int) []string { return used.flags(c.Nodes[node].ID) }
@@ -171,8 +166,8 @@ func TestBothCAsAreReplacedWhileLeasesAreRenewed(t *testing.T) {
 		func() { used.replace(certs.CAFile, next.path(certs.CAFile)) },
 	} {
 		replace()
-		time.Sleep(1100 * time.Millisecond) // so long may all use the files from before
-		c.eachLeads()
+		time.Sleep(1100 * time.Millisecond) // exceeds the reload interval
+		c.rotateLeader()
 		r.await(c)
 	}
 	c.Eventually("the connections of the former CA are closed", func(context.Context) bool {
@@ -187,13 +182,13 @@ func TestBothCAsAreReplacedWhileLeasesAreRenewed(t *testing.T) {
 	r.end()
 	former.replace(certs.CAFile, next.path(certs.CAFile)) // it trusts the nodes, and they do not trust it
 	c.Options = former.options()
-	// A node ends the connection after it has told why. The client may notice the end first.
-	c.Eventually("a client with a certificate of the former CA is told why it is refused", func(ctx context.Context) bool {
+	// The node sends a TLS alert and closes the connection. The client may see the close first.
+	c.Eventually("a client of the old CA gets a certificate error", func(ctx context.Context) bool {
 		ctx, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
 		_, err := c.Dial().Get(ctx, lease.GetRequest{Key: "k"})
 		if !errors.Is(err, lease.ErrUnavailable) {
-			t.Fatalf("a client with a certificate of the former CA: %v", err)
+			t.Fatalf("Get() with a certificate of the old CA = %v, want ErrUnavailable", err)
 		}
 		return strings.Contains(err.Error(), "certificate")
 	})

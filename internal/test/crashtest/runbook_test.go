@@ -12,6 +12,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder/client"
 )
 
@@ -26,7 +28,7 @@ const (
 	docFinish     = "backup-restore.md#Finish the restore"
 	docHoldOff    = "backup-restore.md#The hold-off"
 	docWrong      = "disaster-recovery.md#Recover from restoring the wrong backup"
-	docLook       = "backup-restore.md#Test a backup"
+	docTestBackup = "backup-restore.md#Test a backup"
 	docMinority   = "disaster-recovery.md#Recover from a rolled-back minority"
 	docReplace    = "membership.md#Replace a node"
 	docMove       = "membership.md#Move a node to another address"
@@ -43,9 +45,7 @@ func readRecoveryCommands(t *testing.T) map[string][]string {
 	for _, scope := range []string{"backup-restore.md", "disaster-recovery.md", "data-corruption.md", docReplace, docMove} {
 		file, _, _ := strings.Cut(scope, "#")
 		text, err := os.ReadFile(filepath.Join("../../../docs/operations", file))
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		section := ""
 		for _, found := range headingOrBlock.FindAllStringSubmatch(string(text), -1) {
 			if found[1] != "" {
@@ -67,13 +67,13 @@ type runbook struct {
 	unused []string
 	// clusterID is the operator's LEASENODE_CLUSTER_ID, which the documentation recommends setting.
 	clusterID string
-	// dataDir and backups take the places of /var/lib/leasenode and /backups. looked and lookedPeer
-	// are the addresses of a cluster to look into a backup.
-	dataDir, backups, looked, lookedPeer string
+	// dataDir and backups replace /var/lib/leasenode and /backups. scratchAPI and scratchPeer are the addresses of
+	// the cluster that tests a backup.
+	dataDir, backups, scratchAPI, scratchPeer string
 }
 
 func newRunbook(c *cluster, blocks map[string][]string, sections []string) *runbook {
-	b := &runbook{t: c.T, c: c, blocks: blocks, unused: slices.Clone(sections), backups: c.T.TempDir(), looked: c.FreeAddr(), lookedPeer: c.FreeAddr()}
+	b := &runbook{t: c.T, c: c, blocks: blocks, unused: slices.Clone(sections), backups: c.T.TempDir(), scratchAPI: c.FreeAddr(), scratchPeer: c.FreeAddr()}
 	b.pin()
 	return b
 }
@@ -97,19 +97,19 @@ func (b *runbook) take(section string, n int) []string {
 		b.t.Fatalf("docs/operations/%s has %d command blocks, and the test runs %d", section, len(blocks), n)
 	}
 	b.unused = slices.DeleteFunc(b.unused, func(s string) bool { return s == section })
-	_, lookedPort, _ := strings.Cut(b.looked, ":")
-	_, peerPort, _ := strings.Cut(b.lookedPeer, ":")
-	places := []string{
-		"/var/lib/leasenode", b.dataDir, "/backups", b.backups, "/tmp/look", b.t.TempDir(), "7291", lookedPort, "7191", peerPort,
+	_, apiPort, _ := strings.Cut(b.scratchAPI, ":")
+	_, peerPort, _ := strings.Cut(b.scratchPeer, ":")
+	replacements := []string{
+		"/var/lib/leasenode", b.dataDir, "/backups", b.backups, "/tmp/look", b.t.TempDir(), "7291", apiPort, "7191", peerPort,
 	}
 	for k, n := range b.c.Nodes {
 		for _, network := range []string{"10.0.0", "10.1.0"} {
 			host := fmt.Sprintf("%s.%d", network, k+1)
-			places = append(places, host+":7101", n.PeerAddr, host+":7201", n.APIAddr)
+			replacements = append(replacements, host+":7101", n.PeerAddr, host+":7201", n.APIAddr)
 		}
 	}
 	for i, block := range blocks {
-		blocks[i] = strings.NewReplacer(places...).Replace(block)
+		blocks[i] = strings.NewReplacer(replacements...).Replace(block)
 	}
 	return blocks
 }
@@ -132,31 +132,25 @@ func (b *runbook) shell(script string) {
 	b.t.Helper()
 	out, err := b.command(script).CombinedOutput()
 	b.t.Logf("%s\n%s", script, out)
-	if err != nil {
-		b.t.Fatal(err)
-	}
+	require.NoError(b.t, err)
 }
 
-// look runs the section in which a cluster of its own shows what is in a backup.
-func (b *runbook) look() {
+// testBackup runs the section that restores a backup into a scratch cluster.
+func (b *runbook) testBackup() {
 	b.t.Helper()
-	blocks := b.take(docLook, 2)
+	blocks := b.take(docTestBackup, 2)
 	dev := b.command("exec " + blocks[0])
-	if err := dev.Start(); err != nil {
-		b.t.Fatal(err)
-	}
+	require.NoError(b.t, dev.Start())
 	defer func() {
 		_ = dev.Process.Signal(syscall.SIGTERM)
 		if err := dev.Wait(); err != nil {
 			b.t.Errorf("%s: %v", blocks[0], err)
 		}
 	}()
-	c, err := client.Dial([]string{b.looked})
-	if err != nil {
-		b.t.Fatal(err)
-	}
+	c, err := client.Dial([]string{b.scratchAPI})
+	require.NoError(b.t, err)
 	defer c.Close()
-	b.c.Eventually("the cluster that shows a backup serves", func(ctx context.Context) bool {
+	b.c.Eventually("the scratch cluster has a leader", func(ctx context.Context) bool {
 		status, err := c.Status(ctx)
 		return err == nil && status.Leader != ""
 	})

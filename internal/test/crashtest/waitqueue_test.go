@@ -13,8 +13,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// queueLoad is owners who wait for one key over and over, each of whom gives it up as soon as
-// it has it, and a watcher of what becomes of it.
+// queueLoad runs owners that repeatedly wait for one key and release it immediately, and a watcher of that
+// key.
 type queueLoad struct {
 	t     *testing.T
 	owner []string
@@ -22,17 +22,17 @@ type queueLoad struct {
 	done  sync.WaitGroup
 
 	mu      sync.Mutex
-	turns   map[string]int    // grants that their owners have heard of
-	heard   map[uint64]string // epoch: who was told that it is theirs
-	granted []string          // whose epoch 1, 2, ... is, as told to the watcher
+	grants  map[string]int    // acknowledged grants by owner
+	acked   map[uint64]string // owner by acknowledged epoch
+	granted []string          // owners in epoch order, as seen by the watcher
 }
 
-const lineKey = "turns"
+const queueKey = "queue"
 
 func (c *cluster) startQueueLoad(n int) *queueLoad {
 	c.T.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
-	l := &queueLoad{t: c.T, stop: cancel, turns: map[string]int{}, heard: map[uint64]string{}}
+	l := &queueLoad{t: c.T, stop: cancel, grants: map[string]int{}, acked: map[uint64]string{}}
 	client := c.Dial()
 	c.T.Cleanup(l.end)
 	watching := make(chan struct{})
@@ -40,7 +40,7 @@ func (c *cluster) startQueueLoad(n int) *queueLoad {
 	select {
 	case <-watching:
 	case <-time.After(90 * time.Second):
-		c.T.Fatal("the watch does not begin")
+		c.T.Fatal("timed out waiting for the watch to sync")
 	}
 	for i := range n {
 		owner := fmt.Sprintf("w%d", i)
@@ -50,16 +50,16 @@ func (c *cluster) startQueueLoad(n int) *queueLoad {
 	return l
 }
 
-// end has nobody wait any more.
+// end stops the owners and the watcher.
 func (l *queueLoad) end() {
 	l.stop()
 	l.done.Wait()
 }
 
-// wait takes turn after turn.
+// wait acquires and releases the key until ctx is done.
 func (l *queueLoad) wait(ctx context.Context, client *client.Client, owner string) {
 	for ctx.Err() == nil {
-		result, err := client.Acquire(ctx, lease.AcquireRequest{Key: lineKey, Owner: owner, TTL: 4 * time.Second, Wait: lease.MaxWait})
+		result, err := client.Acquire(ctx, lease.AcquireRequest{Key: queueKey, Owner: owner, TTL: 4 * time.Second, Wait: lease.MaxWait})
 		if ctx.Err() != nil {
 			return
 		}
@@ -68,8 +68,8 @@ func (l *queueLoad) wait(ctx context.Context, client *client.Client, owner strin
 			return
 		}
 		l.recordGrant(result.Record)
-		_, err = client.Release(ctx, lease.ReleaseRequest{Key: lineKey, Owner: owner, Epoch: result.Record.Epoch})
-		// One that was carried out, unheard, is answered lost once the next is granted.
+		_, err = client.Release(ctx, lease.ReleaseRequest{Key: queueKey, Owner: owner, Epoch: result.Record.Epoch})
+		// A retried release returns CodeLost if its first attempt succeeded and the key was granted again.
 		if code := lease.CodeOf(err); err != nil && ctx.Err() == nil && code != lease.CodeLost {
 			l.t.Logf("%s: release of epoch %d: %v", owner, result.Record.Epoch, err)
 		}
@@ -79,17 +79,16 @@ func (l *queueLoad) wait(ctx context.Context, client *client.Client, owner strin
 func (l *queueLoad) recordGrant(r lease.Record) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if first, twice := l.heard[r.Epoch]; twice {
+	if first, twice := l.acked[r.Epoch]; twice {
 		l.t.Errorf("epoch %d was granted to %s and to %s", r.Epoch, first, r.Owner)
 	}
-	l.heard[r.Epoch] = r.Owner
-	l.turns[r.Owner]++
+	l.acked[r.Epoch] = r.Owner
+	l.grants[r.Owner]++
 }
 
-// watch notes each grant, and checks that its epoch is the next. It closes watching once
-// it would miss none.
+// watch records each grant and checks that epochs are consecutive. It closes watching once synced.
 func (l *queueLoad) watch(ctx context.Context, client *client.Client, watching chan<- struct{}) {
-	for update, err := range client.Watch(ctx, lease.WatchRequest{Key: lineKey, Sync: true}) {
+	for update, err := range client.Watch(ctx, lease.WatchRequest{Key: queueKey, Sync: true}) {
 		if err != nil {
 			if ctx.Err() == nil {
 				l.t.Errorf("watch: %v", err)
@@ -100,7 +99,7 @@ func (l *queueLoad) watch(ctx context.Context, client *client.Client, watching c
 			close(watching)
 			watching = nil
 		} else if update.Synced {
-			l.t.Error("the watch has lost its place")
+			l.t.Error("the watch lost its position and synced again")
 		}
 		l.mu.Lock()
 		for _, e := range update.Events {
@@ -116,39 +115,38 @@ func (l *queueLoad) watch(ctx context.Context, client *client.Client, watching c
 	}
 }
 
-// count returns how many grants their owners have heard of.
+// count returns the number of acknowledged grants.
 func (l *queueLoad) count() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return len(l.heard)
+	return len(l.acked)
 }
 
-// behind returns who has not had another turn since there were that many.
-func (l *queueLoad) behind(turns map[string]int) (owners []string) {
+// starved returns the owners that have had no grant since the given counts.
+func (l *queueLoad) starved(grants map[string]int) (owners []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, owner := range l.owner {
-		if l.turns[owner] <= turns[owner] {
+		if l.grants[owner] <= grants[owner] {
 			owners = append(owners, owner)
 		}
 	}
 	return owners
 }
 
-// soFar returns how many turns each has had.
-func (l *queueLoad) soFar() map[string]int {
+// grantCounts returns the number of grants by owner.
+func (l *queueLoad) grantCounts() map[string]int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	turns := map[string]int{}
-	for owner, n := range l.turns {
-		turns[owner] = n
+	grants := map[string]int{}
+	for owner, n := range l.grants {
+		grants[owner] = n
 	}
-	return turns
+	return grants
 }
 
-// longest returns the most grants to others before the first turn of anyone, and after
-// one, until the next or the end.
-func (l *queueLoad) longest() (first, later gap) {
+// longestGaps returns the longest gap before any owner's first grant, and the longest after it.
+func (l *queueLoad) longestGaps() (first, later gap) {
 	for _, owner := range l.owner {
 		seen, last := false, -1
 		for i, granted := range append(slices.Clone(l.granted), owner) {
@@ -168,61 +166,59 @@ func (l *queueLoad) longest() (first, later gap) {
 	return first, later
 }
 
-// gap is how many grants went to others before the one of that number was owner's.
+// gap counts the grants to others while owner waited for the grant at index before.
 type gap struct {
 	grants, before int
 	owner          string
 }
 
-// Nobody who waits starves while leaders are killed, one after the other: whoever waits
-// joins the next one's line at the place that the length of the wait gives.
-func TestNobodyStarvesThroughKills(t *testing.T) {
+// No waiter starves while leaders are killed: each new leader orders its queue by the time already waited.
+func TestWaitQueueIsFairAcrossFailovers(t *testing.T) {
 	t.Parallel()
 	const waiters, round = 50, 4
 	c := startCluster(t, 3)
 	l := c.startQueueLoad(waiters)
-	c.Eventually("everyone has had a turn", func(context.Context) bool { return len(l.behind(nil)) == 0 })
+	c.Eventually("every owner has had a grant", func(context.Context) bool { return len(l.starved(nil)) == 0 })
 	began, slowest := time.Now(), time.Duration(0)
-	turns := l.soFar()
+	grants := l.grantCounts()
 	for kill := range testsize.Pick(20, round) {
 		leader := c.Leader()
 		before := l.count()
 		killed := time.Now()
 		c.Kill(leader)
-		c.Eventually("grants go on", func(context.Context) bool { return l.count() > before+10 })
+		c.Eventually("grants resume", func(context.Context) bool { return l.count() > before+10 })
 		slowest = max(slowest, time.Since(killed))
 		c.Start(leader)
 		c.AwaitAgreement()
 		if (kill+1)%round == 0 {
-			c.Eventually("everyone has had another turn", func(context.Context) bool { return len(l.behind(turns)) == 0 })
-			turns = l.soFar()
+			c.Eventually("every owner has had another grant", func(context.Context) bool { return len(l.starved(grants)) == 0 })
+			grants = l.grantCounts()
 		}
 	}
 	took := time.Since(began)
-	// The watcher may be behind by what it has not been sent yet.
-	heard := l.count()
-	c.Eventually("the watcher has been told", func(context.Context) bool {
+	// The watcher may lag.
+	acked := l.count()
+	c.Eventually("the watcher has caught up", func(context.Context) bool {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		return len(l.granted) >= heard
+		return len(l.granted) >= acked
 	})
 	l.end()
 	l.check(waiters)
-	t.Logf("%d grants of which %d were heard of, in %v; the slowest takeover took %v", len(l.granted), len(l.heard), took.Round(time.Millisecond), slowest.Round(time.Millisecond))
+	t.Logf("%d grants, %d acknowledged, in %v; slowest failover: %v", len(l.granted), len(l.acked), took.Round(time.Millisecond), slowest.Round(time.Millisecond))
 }
 
-// check compares what the owners were told with what the watcher was, and how long
-// anybody had to wait.
+// check compares the acknowledged grants with the watch events, and limits the gaps.
 func (l *queueLoad) check(waiters int) {
 	l.t.Helper()
-	for epoch, owner := range l.heard {
+	for epoch, owner := range l.acked {
 		if epoch <= uint64(len(l.granted)) && l.granted[epoch-1] != owner {
-			l.t.Errorf("epoch %d is %s's for itself, and %s's for the watcher", epoch, owner, l.granted[epoch-1])
+			l.t.Errorf("epoch %d was acknowledged to %s, but the watcher saw %s", epoch, owner, l.granted[epoch-1])
 		}
 	}
-	// Before its first turn, an owner may still be on its way to the line.
-	first, later := l.longest()
-	l.t.Logf("the most grants to others before a first turn: %+v; between two: %+v", first, later)
+	// Before its first grant, an owner may not have joined the queue yet.
+	first, later := l.longestGaps()
+	l.t.Logf("longest gap before a first grant: %+v; between grants: %+v", first, later)
 	if limit := 5 * waiters; later.grants > limit {
 		l.t.Errorf("%s was passed over by %d grants, more than %d", later.owner, later.grants, limit)
 	}

@@ -7,23 +7,21 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/test/mutants"
 )
 
-func TestOnlyTheSelectedMutantIsActive(t *testing.T) {
+func TestCombineActivatesOnlySelectedMutant(t *testing.T) {
 	const source = `package main
 const base = 10
 func sum() (n int) { defer func() { n += 100 }(); return base + 1 }
 func main() { print(sum()) }
 `
 	root, err := filepath.EvalSymlinks(t.TempDir())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for name, text := range map[string]string{"go.mod": "module example\n", "main.go": source} {
-		if err := os.WriteFile(filepath.Join(root, name), []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(filepath.Join(root, name), []byte(text), 0o600))
 	}
 	edit := func(from, to string) mutants.Edit { return mutants.Edit{File: "main.go", Old: from, New: to} }
 	overlay, separate, err := mutants.Combine([]mutants.Mutant{

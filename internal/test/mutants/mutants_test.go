@@ -19,53 +19,52 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/test/mutants"
 )
 
 var (
-	only = flag.String("only", "", "run only the mutants whose names match this regular expression")
-	most = flag.Int("most", 200, "how many seeds may pass before one has to catch a mutant")
+	only     = flag.String("only", "", "run only the mutants whose names match this regular expression")
+	maxSeeds = flag.Int("most", 200, "how many seeds may pass before one has to catch a mutant")
 )
 
-// result is what became of one mutant.
+// result is the outcome of one mutant.
 type result struct {
-	mutant  mutants.Mutant
-	caught  bool
-	by      string // the check
-	after   int    // seeds
-	built   time.Duration
-	ran     time.Duration
-	output  string
-	trouble error
+	mutant mutants.Mutant
+	caught bool
+	by     string // the check
+	after  int    // seeds
+	built  time.Duration
+	ran    time.Duration
+	output string
+	err    error
 }
 
-// TestMutants compiles each mutant and has simulation catch it.
+// TestMutants compiles each mutant and checks that its test catches it.
 func TestMutants(t *testing.T) {
 	if testing.Short() {
 		t.Skip("compiles each mutant")
 	}
 	root, err := filepath.Abs("../../..")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	table := mutants.Table()
 	combined, separate, err := mutants.Combine(table, root, t.TempDir())
-	if err != nil {
-		t.Fatal(err)
-	}
-	type program struct{ overlay, pkg string }
-	builds := map[program]func() (string, error){}
+	require.NoError(t, err)
+	type target struct{ overlay, pkg string }
+	builds := map[target]func() (string, error){}
 	results := make([]result, len(table))
-	var joined sync.WaitGroup
-	turns := make(chan struct{}, runtime.GOMAXPROCS(0))
+	var wg sync.WaitGroup
+	slots := make(chan struct{}, runtime.GOMAXPROCS(0))
 	for i, m := range table {
 		results[i].mutant = m
-		if !wanted(m) {
+		if !selected(m) {
 			continue
 		}
-		p := program{combined, cmp.Or(m.Package, mutants.Simulation)}
+		p := target{combined, cmp.Or(m.Package, mutants.Simulation)}
 		if slices.Contains(separate, m.Name) {
-			if p.overlay, results[i].trouble = m.Overlay(root, t.TempDir()); results[i].trouble != nil {
+			if p.overlay, results[i].err = m.Overlay(root, t.TempDir()); results[i].err != nil {
 				continue
 			}
 		}
@@ -73,25 +72,25 @@ func TestMutants(t *testing.T) {
 			builds[p] = sync.OnceValues(func() (string, error) { return compile(t, root, p.overlay, p.pkg) })
 		}
 		build := builds[p]
-		joined.Go(func() {
-			turns <- struct{}{}
-			defer func() { <-turns }()
-			results[i] = try(t, root, m, build)
+		wg.Go(func() {
+			slots <- struct{}{}
+			defer func() { <-slots }()
+			results[i] = runMutant(t, root, m, build)
 		})
 	}
-	joined.Wait()
+	wg.Wait()
 	for _, r := range results {
 		switch {
-		case r.trouble != nil:
-			t.Errorf("%s: %v\n%s", r.mutant.Name, r.trouble, r.output)
-		case !r.caught && wanted(r.mutant):
+		case r.err != nil:
+			t.Errorf("%s: %v\n%s", r.mutant.Name, r.err, r.output)
+		case !r.caught && selected(r.mutant):
 			t.Errorf("%s was not caught by %s: %s", r.mutant.Name, r.mutant.Test, r.mutant.Rule)
 		}
 	}
-	t.Logf("\n%s", printed(results))
+	t.Logf("\n%s", formatResults(results))
 }
 
-func wanted(m mutants.Mutant) bool { return regexp.MustCompile(*only).MatchString(m.Name) }
+func selected(m mutants.Mutant) bool { return regexp.MustCompile(*only).MatchString(m.Name) }
 
 // compile builds the tests of pkg with an overlay, and returns the path of the binary.
 func compile(t *testing.T, root, overlay, pkg string) (string, error) {
@@ -99,19 +98,19 @@ func compile(t *testing.T, root, overlay, pkg string) (string, error) {
 	build := exec.CommandContext(t.Context(), "go", "test", "-c", "-vet=off", "-ldflags=-s -w", "-overlay", overlay, "-o", binary, pkg)
 	build.Dir = root
 	if out, err := build.CombinedOutput(); err != nil {
-		return "", fmt.Errorf("it does not compile: %w\n%s", err, out)
+		return "", fmt.Errorf("compile: %w\n%s", err, out)
 	}
 	return binary, nil
 }
 
-// try compiles a mutant and runs the test that has to catch it.
-func try(t *testing.T, root string, m mutants.Mutant, build func() (string, error)) (r result) {
+// runMutant compiles a mutant and runs the test that has to catch it.
+func runMutant(t *testing.T, root string, m mutants.Mutant, build func() (string, error)) (r result) {
 	r.mutant = m
 	dir := t.TempDir()
 	began := time.Now()
 	binary, err := build()
 	if err != nil {
-		r.trouble = err
+		r.err = err
 		return r
 	}
 	r.built = time.Since(began)
@@ -127,7 +126,7 @@ func try(t *testing.T, root string, m mutants.Mutant, build func() (string, erro
 		return r
 	}
 	const step = 4
-	for first := 1; first <= *most && !r.caught && r.trouble == nil; first += step {
+	for first := 1; first <= *maxSeeds && !r.caught && r.err == nil; first += step {
 		r.run(t, dir, binary, "-test.run=^"+m.Test+"$", fmt.Sprintf("-first=%d", first), fmt.Sprintf("-seeds=%d", step), "-hang="+hangTime(m))
 		r.after += step
 	}
@@ -142,17 +141,16 @@ func hangTime(m mutants.Mutant) string {
 	return runTimeout.String()
 }
 
-// runTimeout bounds one run of a mutant. One that makes the simulation itself stand
-// still counts as trouble, and not as caught.
+// runTimeout limits one run of a mutant. A timeout is an error, and does not count as caught.
 const runTimeout = 3 * time.Minute
 
-// caughtBy finds why a test of package sim was red, and failedIn which one was elsewhere.
+// caughtBy matches the failed checks of a simulation, and failedIn the failed test of any other package.
 var (
 	caughtBy = regexp.MustCompile(`(?m)caught by ([a-z, -]+)`)
 	failedIn = regexp.MustCompile(`(?m)^ *--- FAIL: (\S+)`)
 )
 
-// run runs a binary in dir and takes in whether it was red, and why.
+// run runs binary in dir and records whether and why it failed.
 func (r *result) run(t *testing.T, dir, binary string, args ...string) {
 	ctx, cancel := context.WithTimeout(t.Context(), runTimeout)
 	defer cancel()
@@ -164,7 +162,7 @@ func (r *result) run(t *testing.T, dir, binary string, args ...string) {
 	err := cmd.Run()
 	var exit *exec.ExitError
 	if err != nil && !errors.As(err, &exit) {
-		r.trouble = err
+		r.err = err
 		return
 	}
 	r.output = out.String()
@@ -179,15 +177,15 @@ func (r *result) run(t *testing.T, dir, binary string, args ...string) {
 		r.by = r.mutant.Check
 		r.caught = slices.ContainsFunc(found, func(match []string) bool { return slices.Contains(strings.Split(match[1], ", "), r.by) })
 	case len(found) == 0:
-		r.trouble = errors.New("it failed, but not because anything was caught")
+		r.err = errors.New("the test failed without reporting a violation")
 	default:
 		r.caught = true
 		r.by = strings.TrimSpace(found[0][1])
 	}
 }
 
-// printed is the table of the results.
-func printed(results []result) string {
+// formatResults formats the results as a table.
+func formatResults(results []result) string {
 	var b strings.Builder
 	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "mutant\tcaught by\tin\tcompiled in\tran for")
@@ -211,23 +209,19 @@ func printed(results []result) string {
 	return b.String()
 }
 
-// Every mutant's text is where it has to be.
+// Every mutant must still match the source.
 func TestTableIsUpToDate(t *testing.T) {
 	root, err := filepath.Abs("../../..")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	seen := map[string]bool{}
 	for _, m := range mutants.Table() {
 		if seen[m.Name] {
-			t.Errorf("%s is there twice", m.Name)
+			t.Errorf("duplicate mutant %s", m.Name)
 		}
 		seen[m.Name] = true
-		if _, err := m.Overlay(root, t.TempDir()); err != nil {
-			t.Error(err)
-		}
+		_, err := m.Overlay(root, t.TempDir())
+		assert.NoError(t, err)
 	}
-	if _, err := os.Stat(filepath.Join(root, "go.mod")); err != nil {
-		t.Error(err)
-	}
+	_, err = os.Stat(filepath.Join(root, "go.mod"))
+	assert.NoError(t, err)
 }

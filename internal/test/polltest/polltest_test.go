@@ -9,7 +9,7 @@ import (
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
-// failureRecorder is a test that records its failure and goes on.
+// failureRecorder records a fatal failure without stopping the test.
 type failureRecorder struct {
 	testing.TB
 	failure string

@@ -6,42 +6,38 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/test/proctest"
 )
 
-func TestNamed(t *testing.T) {
+func TestBinariesUsesPrebuiltDirectory(t *testing.T) {
 	dir := t.TempDir()
 	want := filepath.Join(dir, "leasenode")
-	if err := os.WriteFile(want, nil, 0o700); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(want, nil, 0o700))
 	t.Setenv(proctest.DirEnv, dir)
-	var programs proctest.Binaries
-	if got := programs.Leasenode(t); got != want {
-		t.Errorf("%s, want %s", got, want)
+	var binaries proctest.Binaries
+	if got := binaries.Leasenode(t); got != want {
+		t.Errorf("Leasenode() = %s, want %s", got, want)
 	}
-	if err := programs.Remove(); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, binaries.Remove())
 	if _, err := os.Stat(want); err != nil {
-		t.Error("what others have built was removed:", err)
+		t.Error("Remove() deleted a prebuilt binary:", err)
 	}
 }
 
-func TestBuilt(t *testing.T) {
+func TestBinariesBuildsOnceAndCleansUp(t *testing.T) {
 	t.Setenv(proctest.DirEnv, "")
-	var programs proctest.Binaries
-	path := programs.Example(t)
-	if again := programs.Example(t); again != path {
-		t.Errorf("%s, then %s", path, again)
+	var binaries proctest.Binaries
+	path := binaries.Example(t)
+	if again := binaries.Example(t); again != path {
+		t.Errorf("Example() = %s, then %s, want the same path", path, again)
 	}
 	if out, err := exec.Command(path, "-h").CombinedOutput(); len(out) == 0 {
-		t.Error("it does not run:", err)
+		t.Error("the binary printed no usage:", err)
 	}
-	if err := programs.Remove(); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, binaries.Remove())
 	if _, err := os.Stat(path); !os.IsNotExist(err) {
-		t.Error("it was left:", err)
+		t.Error("Remove() left the binary:", err)
 	}
 }

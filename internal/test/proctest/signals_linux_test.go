@@ -11,8 +11,7 @@ import (
 	"github.com/leasenode/leasenode/internal/test/proctest"
 )
 
-// ignoringEnv has this test program be one that may have been started with signals
-// ignored, and print which its children ignore.
+// ignoringEnv makes the test binary call DefaultSignals and print the signals that its child ignores.
 const ignoringEnv = "PROCTEST_IGNORING"
 
 func TestMain(m *testing.M) {
@@ -28,7 +27,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-func TestChildrenIgnoreNothing(t *testing.T) {
+func TestDefaultSignalsAppliesToChildren(t *testing.T) {
 	for _, ignored := range []string{"HUP", "HUP INT QUIT TERM"} {
 		parent := exec.Command("sh", "-c", `trap "" $IGNORED; exec "$0"`, os.Args[0])
 		parent.Env = append(os.Environ(), ignoringEnv+"=1", "IGNORED="+ignored)
@@ -41,8 +40,7 @@ func TestChildrenIgnoreNothing(t *testing.T) {
 		if !found || err != nil {
 			t.Fatalf("%q: %v", out, err)
 		}
-		// What else this test was started with, as some runners do with those of pthreads,
-		// is nothing that a shell or nohup ignores.
+		// Check only the signals that a shell or nohup ignores. Some CI runners also ignore the pthread signals.
 		for _, s := range []syscall.Signal{syscall.SIGHUP, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTERM} {
 			if signals&(1<<(s-1)) != 0 {
 				t.Errorf("started with %q ignored, its child ignores %v", ignored, s)

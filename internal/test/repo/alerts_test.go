@@ -8,18 +8,18 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 func read(t *testing.T, path string) string {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join(root, path))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return string(text)
 }
 
-// metricsIn returns the metrics of ours that a text names; a histogram by its own name.
+// metricsIn returns the leasenode metrics in text, without histogram suffixes.
 func metricsIn(text string) map[string]bool {
 	names := map[string]bool{}
 	for _, name := range regexp.MustCompile(`\bleasenode_[a-z_]+`).FindAllString(text, -1) {
@@ -28,9 +28,8 @@ func metricsIn(text string) map[string]bool {
 	return names
 }
 
-// TestAlertsAndDashboardNameMetricsOfTheDocuments holds that no alert and no panel waits for
-// a metric that has been renamed. An integration test compares the reference with real nodes.
-func TestAlertsAndDashboardNameMetricsOfTheDocuments(t *testing.T) {
+// No alert or panel may use a renamed metric. An integration test compares the reference with running nodes.
+func TestAlertsAndDashboardUseDocumentedMetrics(t *testing.T) {
 	documented := metricsIn(read(t, "docs/reference/metrics.md"))
 	for _, path := range []string{"deploy/prometheus/rules.yml", "deploy/prometheus/rules_test.yml", "deploy/grafana/leasenode.json"} {
 		named := slices.Sorted(maps.Keys(metricsIn(read(t, path))))
@@ -45,9 +44,8 @@ func TestAlertsAndDashboardNameMetricsOfTheDocuments(t *testing.T) {
 	}
 }
 
-// TestEachAlertHasItsSection holds that the link of each alert leads to its section of
-// docs/operations/alerts.md, and that no section is of an alert that has gone.
-func TestEachAlertHasItsSection(t *testing.T) {
+// Each alert links to its section of docs/operations/alerts.md, and each section has an alert.
+func TestAlertsHaveRunbooks(t *testing.T) {
 	const page = "docs/operations/alerts.md"
 	text := read(t, page)
 	sections := map[string]bool{}

@@ -1,3 +1,3 @@
 // Package repo has no code, only tests of the repository itself: what its scripts hold,
-// and what its go.mod asks for.
+// and what its go.mod requires.
 package repo

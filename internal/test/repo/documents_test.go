@@ -8,6 +8,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 // documents returns the Markdown files that are committed, by path from the root.
@@ -17,26 +19,24 @@ func documents(t *testing.T) map[string]string {
 	cmd.Dir = root
 	out, err := cmd.Output()
 	if err != nil {
-		t.Skipf("this is no git work tree: %v", err)
+		t.Skipf("not a git work tree: %v", err)
 	}
 	texts := map[string]string{}
 	for path := range strings.Lines(string(out)) {
 		path = strings.TrimSpace(path)
 		text, err := os.ReadFile(filepath.Join(root, path))
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		texts[path] = string(text)
 	}
 	return texts
 }
 
-// withoutCode takes the blocks between fences out of a document.
+// withoutCode removes fenced code blocks.
 func withoutCode(text string) string {
 	return regexp.MustCompile("(?ms)^```.*?^```$").ReplaceAllString(text, "")
 }
 
-// anchors returns the names by which a document's headings can be linked to.
+// anchors returns the anchors of a document's headings.
 func anchors(text string) map[string]bool {
 	found := map[string]bool{}
 	punctuation := regexp.MustCompile(`[^\p{L}\p{N} _-]`)
@@ -47,9 +47,8 @@ func anchors(text string) map[string]bool {
 	return found
 }
 
-// TestLinksOfDocumentsLeadSomewhere holds that what a document links to in this repository
-// is there, headings included.
-func TestLinksOfDocumentsLeadSomewhere(t *testing.T) {
+// Relative links must point to existing files and headings.
+func TestDocsLinksResolve(t *testing.T) {
 	texts := documents(t)
 	headings := map[string]map[string]bool{}
 	for path, text := range texts {
@@ -67,7 +66,7 @@ func TestLinksOfDocumentsLeadSomewhere(t *testing.T) {
 				target = filepath.ToSlash(filepath.Join(filepath.Dir(path), to))
 			}
 			if _, err := os.Stat(filepath.Join(root, target)); err != nil {
-				t.Errorf("%s links to %s, which is not there", path, found[1])
+				t.Errorf("%s links to %s, which does not exist", path, found[1])
 				continue
 			}
 			if anchor != "" && !headings[target][anchor] {
@@ -77,9 +76,8 @@ func TestLinksOfDocumentsLeadSomewhere(t *testing.T) {
 	}
 }
 
-// TestDocumentsNameWhatThereIs holds that the files and tests of ours that documents name
-// exist. The changelog may name what has gone.
-func TestDocumentsNameWhatThereIs(t *testing.T) {
+// The changelog is exempt, because it may name removed files and tests.
+func TestDocsNameExistingFilesAndTests(t *testing.T) {
 	tests := testNames(t)
 	file, test := regexp.MustCompile("`([a-z][\\w-]*(?:/[\\w.-]+)+\\.go)`"), regexp.MustCompile("`(Test[A-Z]\\w*)[`/]")
 	for path, text := range documents(t) {
@@ -88,12 +86,12 @@ func TestDocumentsNameWhatThereIs(t *testing.T) {
 		}
 		for _, found := range file.FindAllStringSubmatch(text, -1) {
 			if _, err := os.Stat(filepath.Join(root, found[1])); err != nil {
-				t.Errorf("%s names the file %s, which is not there", path, found[1])
+				t.Errorf("%s names the file %s, which does not exist", path, found[1])
 			}
 		}
 		for _, found := range test.FindAllStringSubmatch(text, -1) {
 			if !tests[found[1]] {
-				t.Errorf("%s names the test %s, which is not there", path, found[1])
+				t.Errorf("%s names the test %s, which does not exist", path, found[1])
 			}
 		}
 	}
@@ -116,15 +114,12 @@ func testNames(t *testing.T) map[string]bool {
 		}
 		return err
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return names
 }
 
-// TestTablesOfDocumentsAreWhole holds that each row of a table is a line with as many cells
-// as the table has columns: one that is wrapped, or joined with the next, is shown wrong.
-func TestTablesOfDocumentsAreWhole(t *testing.T) {
+// A wrapped or joined table row renders incorrectly, so each line must have one cell per column.
+func TestDocsTablesAreWellFormed(t *testing.T) {
 	rule, bar := regexp.MustCompile(`^\|( *:?-+:? *\|)+$`), regexp.MustCompile(`(?:^|[^\\])\|`)
 	for path, text := range documents(t) {
 		columns, before := 0, ""
@@ -136,10 +131,10 @@ func TestTablesOfDocumentsAreWhole(t *testing.T) {
 			case rule.MatchString(line):
 				columns = strings.Count(line, "|") - 1
 				if got := len(bar.FindAllString(before, -1)) - 1; got != columns {
-					t.Errorf("%s: the head has %d cells of %d: %s", path, got, columns, before)
+					t.Errorf("%s: header has %d cells, want %d: %s", path, got, columns, before)
 				}
 			case columns > 0 && (!strings.HasPrefix(line, "|") || !strings.HasSuffix(line, "|") || len(bar.FindAllString(strings.ReplaceAll(line, "||", "| |"), -1))-1 != columns):
-				t.Errorf("%s: this is no row of %d cells: %.80s", path, columns, line)
+				t.Errorf("%s: want a row of %d cells: %.80s", path, columns, line)
 			}
 			before = line
 		}

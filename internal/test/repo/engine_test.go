@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// TestEngine checks that CI fails if the tests of the images do, and not for lack of a container
-// engine. Shell functions stand in for the programs that would install or start one.
+// CI must fail if the image tests fail, but not for lack of a container engine. Shell functions stub the
+// commands that install or start one.
 func TestEngine(t *testing.T) {
 	if _, err := exec.LookPath("bash"); err != nil || runtime.GOOS != "linux" {
 		t.Skip("this needs Linux and bash")
@@ -26,12 +26,12 @@ func TestEngine(t *testing.T) {
 		functions functions
 		skipped   string // the reason; empty if the command has to run
 	}{
-		"already running":      {functions{"docker": "true"}, ""},
-		"one is started":       {nil, ""},
-		"not root":             {functions{"id": "echo 1000"}, "as root"},
-		"the install fails":    {functions{"docker": failing}, "exit code 1: broken"},
-		"dockerd exits":        {functions{"docker": `[ "$1" != info ]`, "unshare": failing}, "dockerd failed to start: broken"},
-		"it runs no container": {functions{"docker": `[ "$1" != run ] || return 125; ` + respondsOnceStarted}, "exit code 125"},
+		"already running":       {functions{"docker": "true"}, ""},
+		"started by the script": {nil, ""},
+		"not root":              {functions{"id": "echo 1000"}, "as root"},
+		"the install fails":     {functions{"docker": failing}, "exit code 1: broken"},
+		"dockerd exits":         {functions{"docker": `[ "$1" != info ]`, "unshare": failing}, "dockerd failed to start: broken"},
+		"containers cannot run": {functions{"docker": `[ "$1" != run ] || return 125; ` + respondsOnceStarted}, "exit code 125"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			all := functions{
@@ -48,10 +48,10 @@ func TestEngine(t *testing.T) {
 			out, err := cmd.CombinedOutput()
 			if c.skipped == "" {
 				if cmd.ProcessState.ExitCode() != 7 {
-					t.Errorf("the exit code is not the command's: %v\n%s", err, out)
+					t.Errorf("got %v, want the command's exit code 7\n%s", err, out)
 				}
 			} else if err != nil || !strings.HasPrefix(string(out), "SKIPPED: ") || !strings.Contains(string(out), c.skipped) {
-				t.Errorf("it does not skip with %q: %v\n%s", c.skipped, err, out)
+				t.Errorf("want a skip with %q, got %v\n%s", c.skipped, err, out)
 			}
 		})
 	}

@@ -9,21 +9,21 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 const root = "../../.."
 
-// TestSubjects holds what the script that make verify runs says of commit subjects.
-func TestSubjects(t *testing.T) {
+// Tests .ci/subjects, which make verify runs.
+func TestCommitSubjects(t *testing.T) {
 	bash, err := exec.LookPath("bash")
 	if err != nil {
-		t.Skip("there is no bash here")
+		t.Skip("requires bash")
 	}
 	script, err := filepath.Abs(filepath.Join(root, ".ci/subjects"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	for subject, fault := range map[string]string{
+	require.NoError(t, err)
+	for subject, wantErr := range map[string]string{
 		"holder: stop renewing before the margin is used up":    "",
 		"docs: say how to contribute, what is defended":         "",
 		"disk, wal: try a sample":                               "",
@@ -33,7 +33,7 @@ func TestSubjects(t *testing.T) {
 		"fsm: pass it on":                                       "",
 		"fsm: " + strings.Repeat("x", 67):                       "",
 		"fsm: " + strings.Repeat("x", 68):                       "73 characters",
-		"fsm: " + strings.Repeat("é", 67):                       "what the commit does", // it begins with no command
+		"fsm: " + strings.Repeat("é", 67):                       "what the commit does", // does not start with a verb
 		"Stop renewing":                                         "what the commit does",
 		"Holder: stop renewing":                                 "what the commit does",
 		"holder: Stop renewing":                                 "what the commit does",
@@ -47,19 +47,16 @@ func TestSubjects(t *testing.T) {
 		cmd := exec.CommandContext(t.Context(), bash, script, "-")
 		cmd.Stdin = strings.NewReader(subject + "\n")
 		out, err := cmd.CombinedOutput()
-		if rejected := err != nil; rejected != (fault != "") || !strings.Contains(string(out), fault) {
+		if rejected := err != nil; rejected != (wantErr != "") || !strings.Contains(string(out), wantErr) {
 			t.Errorf("%q: %v, %s", subject, err, out)
 		}
 	}
 }
 
-// TestGoModAsksForTheOldestRelease holds that whoever embeds the holder is asked for no
-// newer Go than the modules that it needs ask for themselves.
-func TestGoModAsksForTheOldestRelease(t *testing.T) {
+// Importing holder must not require a newer Go version than its dependencies do.
+func TestGoModRequiresOldestPossibleVersion(t *testing.T) {
 	text, err := os.ReadFile(filepath.Join(root, "go.mod"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	ours := regexp.MustCompile(`(?m)^go (\S+)$`).FindSubmatch(text)
 	if ours == nil {
 		t.Fatal("go.mod has no go directive")
@@ -67,24 +64,21 @@ func TestGoModAsksForTheOldestRelease(t *testing.T) {
 	cmd := exec.CommandContext(t.Context(), "go", "list", "-deps", "-f", `{{with .Module}}{{if not .Main}}{{.GoVersion}} {{.Path}}{{end}}{{end}}`, "./holder")
 	cmd.Dir = root
 	out, err := cmd.Output()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	newest, of := "", ""
 	for line := range strings.Lines(string(out)) {
-		asked, path, _ := strings.Cut(strings.TrimSpace(line), " ")
-		if asked != "" && (newest == "" || version.Compare("go"+asked, "go"+newest) > 0) {
-			newest, of = asked, path
+		required, path, _ := strings.Cut(strings.TrimSpace(line), " ")
+		if required != "" && (newest == "" || version.Compare("go"+required, "go"+newest) > 0) {
+			newest, of = required, path
 		}
 	}
 	if newest == "" || version.Compare("go"+string(ours[1]), "go"+newest) > 0 {
-		t.Errorf("go.mod asks for go %s; what it needs asks for %s at most (%s)", ours[1], newest, of)
+		t.Errorf("go.mod requires go %s, but its dependencies require at most %s (%s)", ours[1], newest, of)
 	}
 }
 
-// TestBubblesAreStartedByOnePackage holds that no test can crash the race detector in the way that
-// package bubble describes.
-func TestBubblesAreStartedByOnePackage(t *testing.T) {
+// Calling synctest.Test directly can crash the race detector: see package bubble.
+func TestSynctestIsOnlyCalledThroughBubble(t *testing.T) {
 	err := filepath.WalkDir(root, func(path string, _ fs.DirEntry, err error) error {
 		if err != nil || !strings.HasSuffix(path, "_test.go") {
 			return err
@@ -95,7 +89,5 @@ func TestBubblesAreStartedByOnePackage(t *testing.T) {
 		}
 		return err
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 }

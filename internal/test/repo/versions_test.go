@@ -5,15 +5,15 @@ import (
 	"path/filepath"
 	"regexp"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 // TestVersionsAgree checks that every artifact has the newest version in the changelog.
 func TestVersionsAgree(t *testing.T) {
 	found := func(path, pattern string) string {
 		text, err := os.ReadFile(filepath.Join(root, path))
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		match := regexp.MustCompile(pattern).FindSubmatch(text)
 		if match == nil {
 			t.Fatalf("%s does not match %s", path, pattern)

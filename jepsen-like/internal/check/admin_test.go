@@ -13,12 +13,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// operatedRun is a valid run with an operator, "o". It evicts "a" gracefully, evicts "b"
+// adminRun is a valid run with an operator, "o". It evicts "a" gracefully, evicts "b"
 // immediately during its local view, and retires the key with the floor of "c". Then "a" acquires
 // it and the new key "l", both above the retired epoch.
-func operatedRun() history.Run {
+func adminRun() history.Run {
 	run := goodRun()
-	run.Ops, run.Faults = operatedOps(), nil
+	run.Ops, run.Faults = adminOps(), nil
 	run.LocalViews = []history.LocalView{
 		{Holder: "a", Key: "k", Epoch: 1, From: 10 * ms, Until: 800 * ms},
 		{Holder: "b", Key: "k", Epoch: 2, From: 1110 * ms, Until: 1900 * ms},
@@ -38,7 +38,7 @@ func operatedRun() history.Run {
 	run.Stored = []lease.HistoryEntry{retire, entry(19, lease.OpAcquire, "a", 4, 1905*ms), other, entry(21, lease.OpRelease, "a", 4, 2205*ms)}
 	run.Records = []lease.Record{rec("a", 4, 2205*ms, 0), {Key: "l", Owner: "b", Epoch: 4, LeaseUntil: at(3005 * ms)}}
 	run.Recoveries = nil
-	run.Watched = operatedWatched()
+	run.Watched = adminWatched()
 	return run
 }
 
@@ -47,7 +47,7 @@ func evicted(r lease.Record) lease.Record {
 	return r
 }
 
-func operatedOps() []history.Op {
+func adminOps() []history.Op {
 	free, other := lease.Record{Key: "k"}, lease.Record{Key: "l", Owner: "b", Epoch: 4, LeaseUntil: at(3005 * ms)}
 	ops := []history.Op{
 		{Client: "a", Kind: history.Acquire, Call: 0, Record: rec("a", 1, 1005*ms, 0), Remaining: time.Second, Changed: true},
@@ -92,7 +92,7 @@ func operatedOps() []history.Op {
 	return ops
 }
 
-func operatedWatched() []history.Watched {
+func adminWatched() []history.Watched {
 	event := func(index uint64, kind lease.EventKind, r lease.Record, clock time.Duration) history.Watched {
 		return history.Watched{
 			Mark: history.WatchEvent, Event: kind.String(), Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, LeaseUntil: r.LeaseUntil,
@@ -119,18 +119,18 @@ func operatedWatched() []history.Watched {
 	return append(receivedBy("w1", all), receivedBy("w2", all)...)
 }
 
-// readOfTheNextGrant has "b" read the key once it is granted again, without its floor.
+// readOfTheNextGrant makes "b" read the key after it is granted again, without its floor.
 func readOfTheNextGrant() historyEdit {
 	return op(14, func(o *history.Op) {
 		o.Client, o.Kind, o.Outcome, o.Now = "b", history.Get, history.OK, at(2105*ms)
 	})
 }
 
-func TestARunWithAnOperatorPasses(t *testing.T) {
-	for name, editedHistories := range map[string]historyEdit{
-		"as it is": func(*history.Run) {},
-		"a listing takes back what was retired meanwhile": watch(oneWatcher, func(all []history.Watched) []history.Watched {
-			i := where(all, lease.Acquired, 4)
+func TestAdminRunPasses(t *testing.T) {
+	for name, edit := range map[string]historyEdit{
+		"unchanged": func(*history.Run) {},
+		"a listing retracts a concurrently retired key": watch(oneWatcher, func(all []history.Watched) []history.Watched {
+			i := eventIndex(all, lease.Acquired, 4)
 			return append([]history.Watched{
 				{Mark: history.WatchBegan},
 				{Mark: history.WatchReset, Index: 18, At: at(1705 * ms)},
@@ -144,32 +144,32 @@ func TestARunWithAnOperatorPasses(t *testing.T) {
 			for i := range r.Ops {
 				r.Ops[i].ID = i + 1
 			}
-		}, watch(bothWatches, altered(lease.Evicted, 1, func(w *history.Watched) { w.At = at(1005 * ms) }))),
-		"a retirement is answered after a read of the next grant": all(readOfTheNextGrant(), op(10, func(o *history.Op) { o.Return = 2150 * ms })),
-		"of holders' keys, only what the operator did": func(r *history.Run) {
+		}, watch(bothWatchers, altered(lease.Evicted, 1, func(w *history.Watched) { w.At = at(1005 * ms) }))),
+		"a retire returns after a read of the next grant": all(readOfTheNextGrant(), op(10, func(o *history.Op) { o.Return = 2150 * ms })),
+		"only admin operations are recorded": func(r *history.Run) {
 			r.Ops = slices.DeleteFunc(r.Ops, func(o history.Op) bool { return !o.Kind.IsAdmin() })
 			for i := range r.Ops {
 				r.Ops[i].ID = i + 1
 			}
 		},
 	} {
-		run := operatedRun()
-		editedHistories(&run)
+		run := adminRun()
+		edit(&run)
 		if v := check.Run(run, check.Options{}); v.Status() != check.Pass {
 			t.Errorf("%s: %s", name, v.Summary())
 		}
 	}
 }
 
-// In a cluster of others, too, a key may begin after the epochs of theirs that were retired.
-func TestASharedClusterMayHaveRetiredKeys(t *testing.T) {
-	run := operatedRun()
+// In a shared cluster, a new key may start above epochs that other users retired.
+func TestSharedClusterMayHaveRetiredKeys(t *testing.T) {
+	run := adminRun()
 	of := func(key string) bool { return key != "" && key != "l" }
 	run.Ops = slices.DeleteFunc(run.Ops, func(o history.Op) bool { return of(o.Key) })
 	run.Ops[0].ID = 1
 	run.Stored = slices.DeleteFunc(run.Stored, func(e lease.HistoryEntry) bool { return of(e.Key) })
 	run.Records, run.LocalViews, run.Writes = run.Records[1:], nil, nil
-	watch(bothWatches, func(all []history.Watched) []history.Watched {
+	watch(bothWatchers, func(all []history.Watched) []history.Watched {
 		return slices.DeleteFunc(all, func(w history.Watched) bool { return of(w.Key) })
 	})(&run)
 	if v := check.Run(run, check.Options{Shared: true}); v.Status() != check.Pass {
@@ -178,124 +178,124 @@ func TestASharedClusterMayHaveRetiredKeys(t *testing.T) {
 	v := check.Run(run, check.Options{})
 	for _, name := range []string{"linearizable", "epochs", "history", "watch"} {
 		if v.Check(name).Status != check.Fail {
-			t.Errorf("%s is %s in a cluster that nobody else uses", name, v.Check(name).Status)
+			t.Errorf("%s = %s in an unshared cluster, want fail", name, v.Check(name).Status)
 		}
 	}
 }
 
-// operatedEdit is an invalid edit of operatedRun, with the expected violation.
-type operatedEdit struct {
-	editedHistories historyEdit
-	check, text     string
+// adminEdit is an invalid edit of adminRun, with the expected violation.
+type adminEdit struct {
+	edit        historyEdit
+	check, text string
 }
 
 func TestAdminViolations(t *testing.T) {
-	cases := operatedResponses()
-	maps.Copy(cases, operatedStore())
-	maps.Copy(cases, operatedEvents())
+	cases := adminResponseEdits()
+	maps.Copy(cases, adminStoreEdits())
+	maps.Copy(cases, adminEventEdits())
 	for name, c := range cases {
 		t.Run(name, func(t *testing.T) {
-			run := operatedRun()
-			c.editedHistories(&run)
+			run := adminRun()
+			c.edit(&run)
 			found := check.Run(run, check.Options{}).Check(c.check)
 			if found.Status != check.Fail || !slices.ContainsFunc(found.Violations, func(v check.Violation) bool { return strings.Contains(v.Text, c.text) }) {
-				t.Errorf("%s does not tell %q: %+v", c.check, c.text, found)
+				t.Errorf("%s has no violation containing %q: %+v", c.check, c.text, found)
 			}
 		})
 	}
 }
 
-// operatedResponses returns edits of responses and local views.
-func operatedResponses() map[string]operatedEdit {
+// adminResponseEdits returns edits of responses and local views.
+func adminResponseEdits() map[string]adminEdit {
 	const none = "not linearizable"
-	return map[string]operatedEdit{
+	return map[string]adminEdit{
 		"an evicted lease is renewed": {op(3, func(o *history.Op) {
 			o.Outcome, o.Changed, o.Record, o.Now, o.Remaining = history.OK, true, evicted(rec("a", 1, 1205*ms, 0)), at(205*ms), time.Second
 		}), "linearizable", none},
 		"an eviction is not shown":   {op(3, func(o *history.Op) { o.Record.Evicted = false }), "linearizable", none},
-		"evicted at another's epoch": {op(2, func(o *history.Op) { o.Epoch = 2 }), "linearizable", none},
-		"an eviction at once that waits": {op(5, func(o *history.Op) {
+		"evicted at the wrong epoch": {op(2, func(o *history.Op) { o.Epoch = 2 }), "linearizable", none},
+		"an immediate eviction is deferred": {op(5, func(o *history.Op) {
 			o.Record.LeaseUntil, o.Remaining = at(2105*ms), 800*ms
 		}), "linearizable", none},
 		"retired while held":                {op(14, func(o *history.Op) { o.Outcome, o.Changed, o.Now = history.OK, true, at(2105*ms) }), "linearizable", none},
 		"retired, and still there":          {op(11, func(o *history.Op) { o.Record = rec("c", 3, 1505*ms, 3) }), "epochs", "after the key was retired"},
 		"a read misses that it was retired": {op(11, func(o *history.Op) { o.Record = rec("c", 3, 1505*ms, 3) }), "fresh-reads", "misses a retirement"},
-		"a retired key begins anew":         {op(12, func(o *history.Op) { o.Record.Epoch = 1 }), "linearizable", none},
-		"a retired key leaves out more":     {op(12, func(o *history.Op) { o.Record.Epoch = 9 }), "linearizable", none},
+		"a retired key restarts at epoch 1": {op(12, func(o *history.Op) { o.Record.Epoch = 1 }), "linearizable", none},
+		"a retired key skips epochs":        {op(12, func(o *history.Op) { o.Record.Epoch = 9 }), "linearizable", none},
 		"a floor survives":                  {op(12, func(o *history.Op) { o.Record.ForgottenAtEpoch = 3 }), "linearizable", none},
-		"a floor is retired unasked":        {op(10, func(o *history.Op) { o.Kind = history.Retire }), "floor", "a plain retire removed"},
-		"a read misses a floor that nobody has retired": {
+		"a plain retire removes a floor":    {op(10, func(o *history.Op) { o.Kind = history.Retire }), "floor", "a plain retire removed"},
+		"a read misses a floor that was not retired": {
 			all(readOfTheNextGrant(), op(10, func(o *history.Op) { o.Kind, o.Return = history.Retire, 2150*ms })),
 			"fresh-reads", "misses a floor",
 		},
-		"a floor that nobody set": {
+		"a floor without a forget": {
 			all(without(7), op(8, func(o *history.Op) { o.Record.ForgottenAtEpoch = 0 }), op(10, func(o *history.Op) { o.Record.ForgottenAtEpoch = 0 })),
 			"floor", "no floor prevents it",
 		},
-		"two hold, and only the end was evicted": {op(5, func(o *history.Op) { o.Kind = history.Evict }), "exclusion", "two holders overlap"},
-		"two hold, and another was evicted":      {op(5, func(o *history.Op) { o.Epoch = 1 }), "exclusion", "two holders overlap"},
-		"two hold, and the later was evicted":    {op(5, func(o *history.Op) { o.Epoch = 3 }), "exclusion", "two holders overlap"},
-		"two hold before the eviction":           {op(5, func(o *history.Op) { o.Call = 1450 * ms }), "exclusion", "two holders overlap"},
-		"certain for longer than its lease":      {func(r *history.Run) { r.LocalViews[1].Until = 2400 * ms }, "local-views", "longer than any response"},
-		"certain after an end that runs out":     {func(r *history.Run) { r.LocalViews[0].Until = 1200 * ms }, "local-views", "saw the lease end"},
-		"the resource takes an evicted token":    {func(r *history.Run) { r.Writes[2].Accepted = true }, "fencing", "accepted token 2"},
-		"a stale read of an eviction by nobody":  {op(16, func(o *history.Op) { o.Record = evicted(rec("c", 3, 2405*ms, 0)); o.Remaining = 1005 * ms }), "stale-reads", "an eviction that was never requested"},
-		"an owner who evicts":                    {op(2, func(o *history.Op) { o.Owner = "a" }), "well-formed", "do not match its kind"},
-		"an epoch to retire":                     {op(10, func(o *history.Op) { o.Epoch = 3 }), "well-formed", "do not match its kind"},
-		"a floor that does not matter":           {op(9, func(o *history.Op) { o.Kind = history.RetireWithFloor }), "floor", "no floor prevents it"},
+		"overlap after a graceful eviction":             {op(5, func(o *history.Op) { o.Kind = history.Evict }), "exclusion", "two holders overlap"},
+		"overlap after evicting an older epoch":         {op(5, func(o *history.Op) { o.Epoch = 1 }), "exclusion", "two holders overlap"},
+		"overlap after evicting the newer epoch":        {op(5, func(o *history.Op) { o.Epoch = 3 }), "exclusion", "two holders overlap"},
+		"overlap before the eviction":                   {op(5, func(o *history.Op) { o.Call = 1450 * ms }), "exclusion", "two holders overlap"},
+		"local view outlasts its lease":                 {func(r *history.Run) { r.LocalViews[1].Until = 2400 * ms }, "local-views", "longer than any response"},
+		"local view outlasts a graceful eviction":       {func(r *history.Run) { r.LocalViews[0].Until = 1200 * ms }, "local-views", "saw the lease end"},
+		"the resource takes an evicted token":           {func(r *history.Run) { r.Writes[2].Accepted = true }, "fencing", "accepted token 2"},
+		"a stale read of an eviction without a request": {op(16, func(o *history.Op) { o.Record = evicted(rec("c", 3, 2405*ms, 0)); o.Remaining = 1005 * ms }), "stale-reads", "an eviction that was never requested"},
+		"evict with an owner":                           {op(2, func(o *history.Op) { o.Owner = "a" }), "well-formed", "do not match its kind"},
+		"retire with an epoch":                          {op(10, func(o *history.Op) { o.Epoch = 3 }), "well-formed", "do not match its kind"},
+		"a floor blocks retire-with-floor":              {op(9, func(o *history.Op) { o.Kind = history.RetireWithFloor }), "floor", "no floor prevents it"},
 	}
 }
 
-// operatedStore are edits of what the store has in the end.
-func operatedStore() map[string]operatedEdit {
-	return map[string]operatedEdit{
-		"retired by another":           {func(r *history.Run) { r.Stored[0].By = "p" }, "history", "which no operation accounts for"},
-		"a retirement is missing":      {func(r *history.Run) { r.Stored = r.Stored[1:] }, "history", "not in the stored history"},
-		"a retirement by nobody":       {without(10), "history", "which no operation accounts for"},
-		"a lower epoch after it":       {func(r *history.Run) { r.Stored[1].Epoch = 3 }, "history", "must resume with a grant at a higher epoch"},
-		"a new key leaves out epochs":  {func(r *history.Run) { r.Stored[2].Epoch = 6 }, "history", "where the highest retired epoch was 3"},
-		"a new key has an epoch again": {func(r *history.Run) { r.Stored[2].Epoch = 1 }, "history", "where the highest retired epoch was 3"},
+// adminStoreEdits returns edits of the final state.
+func adminStoreEdits() map[string]adminEdit {
+	return map[string]adminEdit{
+		"retired by another":             {func(r *history.Run) { r.Stored[0].By = "p" }, "history", "which no operation accounts for"},
+		"a retirement is missing":        {func(r *history.Run) { r.Stored = r.Stored[1:] }, "history", "not in the stored history"},
+		"a retirement without a request": {without(10), "history", "which no operation accounts for"},
+		"a lower epoch after it":         {func(r *history.Run) { r.Stored[1].Epoch = 3 }, "history", "must resume with a grant at a higher epoch"},
+		"a new key skips epochs":         {func(r *history.Run) { r.Stored[2].Epoch = 6 }, "history", "where the highest retired epoch was 3"},
+		"a new key reuses an epoch":      {func(r *history.Run) { r.Stored[2].Epoch = 1 }, "history", "where the highest retired epoch was 3"},
 		"renewed after an eviction": {func(r *history.Run) {
 			evict := entry(20, lease.OpEvict, "a", 4, 2010*ms)
 			r.Stored = slices.Insert(r.Stored, 3, evict, entry(20, lease.OpRenew, "a", 4, 2010*ms))
 		}, "history", "the history has renew"},
-		"a retired record is there": {func(r *history.Run) { r.Records[0] = rec("c", 3, 1505*ms, 3) }, "durability", "acknowledged, but lost"},
-		"a retired record is there, as watchers know": {all(without(10), without(12), without(15), func(r *history.Run) {
+		"a retired record remains": {func(r *history.Run) { r.Records[0] = rec("c", 3, 1505*ms, 3) }, "durability", "acknowledged, but lost"},
+		"a record remains after its retired event": {all(without(10), without(12), without(15), func(r *history.Run) {
 			r.Records[0] = rec("c", 3, 1505*ms, 3)
-		}, watch(bothWatches, func(all []history.Watched) []history.Watched {
+		}, watch(bothWatchers, func(all []history.Watched) []history.Watched {
 			return slices.DeleteFunc(all, func(w history.Watched) bool { return w.Key == "k" && w.Epoch == 4 })
 		})), "durability", "saw the key retired"},
-		"an eviction by nobody is there": {func(r *history.Run) { r.Records[0].Evicted = true }, "durability", "has no matching event"},
+		"final record evicted without an event": {func(r *history.Run) { r.Records[0].Evicted = true }, "durability", "has no matching event"},
 	}
 }
 
-// operatedEvents returns edits of watch events.
-func operatedEvents() map[string]operatedEdit {
-	told := func(change func([]history.Watched) []history.Watched, text string) operatedEdit {
-		return operatedEdit{watch(bothWatches, change), "watch", text}
+// adminEventEdits returns edits of watch events.
+func adminEventEdits() map[string]adminEdit {
+	watchEdit := func(change func([]history.Watched) []history.Watched, text string) adminEdit {
+		return adminEdit{watch(bothWatchers, change), "watch", text}
 	}
 	after := func(kind lease.EventKind, epoch uint64, change func(*history.Watched)) func([]history.Watched) []history.Watched {
 		return func(all []history.Watched) []history.Watched {
-			i := where(all, kind, epoch)
+			i := eventIndex(all, kind, epoch)
 			w := all[i]
 			change(&w)
 			return slices.Insert(all, i+1, w)
 		}
 	}
-	return map[string]operatedEdit{
-		"an eviction is missing":       told(dropped(lease.Evicted, 1), "missed an acknowledged change"),
-		"a retirement is missing":      told(dropped(lease.Retired, 3), "missed an entry of the stored history"),
-		"an eviction that is not one":  told(altered(lease.Evicted, 1, func(w *history.Watched) { w.Evicted = false }), "not marked as evicted"),
-		"an eviction with another end": told(altered(lease.Evicted, 1, func(w *history.Watched) { w.LeaseUntil = at(900 * ms) }), "it was held until"),
-		"evicted twice":                told(after(lease.Evicted, 1, func(w *history.Watched) { w.LeaseUntil++ }), "evicted already"),
-		"renewed after an eviction":    told(after(lease.Evicted, 1, func(w *history.Watched) { w.Event = "renewed" }), "its owner was evicted"),
-		"an end after an end at once":  told(after(lease.Evicted, 2, func(w *history.Watched) { w.Event, w.Index, w.At = "expired", 15, at(1405*ms) }), "ended by an eviction"),
-		"retired while held":           told(after(lease.Acquired, 4, func(w *history.Watched) { w.Event = "retired" }), "no event ended the lease"),
-		"an epoch again":               told(altered(lease.Acquired, 4, func(w *history.Watched) { w.Epoch = 3 }), "the previous epoch was 0"),
-		"restored by nobody":           told(altered(lease.Retired, 3, func(w *history.Watched) { w.Event = "restored" }), "no backup was restored"),
-		"granted as evicted":           told(altered(lease.Acquired, 2, func(w *history.Watched) { w.Evicted = true }), "a new grant cannot be evicted"),
-		"listed, and not taken back": {all(watch(oneWatcher, func(all []history.Watched) []history.Watched {
-			i := where(all, lease.Acquired, 4)
+	return map[string]adminEdit{
+		"an eviction is missing":                  watchEdit(dropped(lease.Evicted, 1), "missed an acknowledged change"),
+		"a retirement is missing":                 watchEdit(dropped(lease.Retired, 3), "missed an entry of the stored history"),
+		"eviction event without the evicted flag": watchEdit(altered(lease.Evicted, 1, func(w *history.Watched) { w.Evicted = false }), "not marked as evicted"),
+		"an eviction changes the expiry":          watchEdit(altered(lease.Evicted, 1, func(w *history.Watched) { w.LeaseUntil = at(900 * ms) }), "it was held until"),
+		"evicted twice":                           watchEdit(after(lease.Evicted, 1, func(w *history.Watched) { w.LeaseUntil++ }), "evicted already"),
+		"renewed after an eviction":               watchEdit(after(lease.Evicted, 1, func(w *history.Watched) { w.Event = "renewed" }), "its owner was evicted"),
+		"expiry after an immediate eviction":      watchEdit(after(lease.Evicted, 2, func(w *history.Watched) { w.Event, w.Index, w.At = "expired", 15, at(1405*ms) }), "ended by an eviction"),
+		"retired while held":                      watchEdit(after(lease.Acquired, 4, func(w *history.Watched) { w.Event = "retired" }), "no event ended the lease"),
+		"epoch reused":                            watchEdit(altered(lease.Acquired, 4, func(w *history.Watched) { w.Epoch = 3 }), "the previous epoch was 0"),
+		"restored without a request":              watchEdit(altered(lease.Retired, 3, func(w *history.Watched) { w.Event = "restored" }), "no backup was restored"),
+		"granted as evicted":                      watchEdit(altered(lease.Acquired, 2, func(w *history.Watched) { w.Evicted = true }), "a new grant cannot be evicted"),
+		"a listing retains a retired key": {all(watch(oneWatcher, func(all []history.Watched) []history.Watched {
+			i := eventIndex(all, lease.Acquired, 4)
 			return append([]history.Watched{
 				{Mark: history.WatchBegan},
 				{Mark: history.WatchReset, Index: 18, At: at(1705 * ms)},
@@ -312,7 +312,7 @@ func alsoRenewals(r *history.Run) {
 	}
 }
 
-func TestAStoreWithoutARuleForOperatorsIsCaught(t *testing.T) {
+func TestAdminRuleViolationsAreCaught(t *testing.T) {
 	const seeds = 12
 	for _, rule := range []historytest.Rule{
 		historytest.NoRenewalOfTheEvicted, historytest.ImmediateEvictionEnds, historytest.EvictionAtEndWaits, historytest.BaseEpoch,

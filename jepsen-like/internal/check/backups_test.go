@@ -11,11 +11,11 @@ import (
 )
 
 // backedUp adds a backup requested at the given time.
-func backedUp(asked time.Duration, saved history.Watched, records ...history.Watched) historyEdit {
+func backedUp(requested time.Duration, saved history.Watched, records ...history.Watched) historyEdit {
 	return func(r *history.Run) {
 		saved.Mark = history.WatchSaved
 		for i, w := range append([]history.Watched{{Mark: history.WatchBegan}, saved}, records...) {
-			if w.Watcher, w.Seq, w.When = "backup-1", i+1, asked; w.Mark == "" {
+			if w.Watcher, w.Seq, w.When = "backup-1", i+1, requested; w.Mark == "" {
 				w.Mark = history.WatchListed
 			}
 			r.Watched = append(r.Watched, w)
@@ -30,20 +30,20 @@ func TestBackups(t *testing.T) {
 	before.Floor = 0
 	after16, after15 := history.Watched{Index: 16, At: at(1455 * ms)}, history.Watched{Index: 15, At: at(1405 * ms)}
 	for name, c := range map[string]struct {
-		editedHistories historyEdit
-		text            string // empty if it passes
+		edit historyEdit
+		text string // empty if it passes
 	}{
-		"right":                          {backedUp(1470*ms, after16, forgotten), ""},
-		"asked for before it was known":  {backedUp(1454*ms, after15, before), ""},
-		"of a retired key":               {backedUp(1800*ms, history.Watched{Index: 18, At: at(1705 * ms)}), ""},
-		"behind what was acknowledged":   {backedUp(1470*ms, after15, before), "lacks a change acknowledged"},
-		"behind what watchers were told": {all(onlyWatched, backedUp(1470*ms, after15, before)), "before it was requested"},
-		"without a key":                  {backedUp(1470*ms, after16), `lacks "k" at index 16`},
-		"of another state":               {backedUp(1470*ms, after16, before), `has "k" at index 16`},
-		"with a retired key":             {backedUp(1800*ms, history.Watched{Index: 18, At: at(1705 * ms)}, forgotten), `has "k" at index 18`},
+		"valid": {backedUp(1470*ms, after16, forgotten), ""},
+		"requested before the change was observed": {backedUp(1454*ms, after15, before), ""},
+		"of a retired key":                         {backedUp(1800*ms, history.Watched{Index: 18, At: at(1705 * ms)}), ""},
+		"behind what was acknowledged":             {backedUp(1470*ms, after15, before), "lacks a change acknowledged"},
+		"behind a watch event":                     {all(onlyWatched, backedUp(1470*ms, after15, before)), "before it was requested"},
+		"without a key":                            {backedUp(1470*ms, after16), `lacks "k" at index 16`},
+		"of another state":                         {backedUp(1470*ms, after16, before), `has "k" at index 16`},
+		"with a retired key":                       {backedUp(1800*ms, history.Watched{Index: 18, At: at(1705 * ms)}, forgotten), `has "k" at index 18`},
 	} {
-		run := operatedRun()
-		c.editedHistories(&run)
+		run := adminRun()
+		c.edit(&run)
 		found := check.Run(run, check.Options{}).Check("watch")
 		hasRecord := slices.ContainsFunc(found.Violations, func(v check.Violation) bool { return strings.Contains(v.Text, c.text) })
 		if c.text == "" && found.Status != check.Pass || c.text != "" && !hasRecord {

@@ -22,12 +22,12 @@ func TestCorrectStorePasses(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		run := historytest.Generate(historytest.Setup{
 			Seed: rapid.Uint64().Draw(t, "seed"), Clients: rapid.IntRange(1, 10).Draw(t, "clients"), Keys: []string{"a", "b"},
-			Length: 15 * time.Second, Loss: rapid.IntRange(0, 40).Draw(t, "loss"), Attempts: rapid.IntRange(0, 1).Draw(t, "tries"),
+			Length: 15 * time.Second, Loss: rapid.IntRange(0, 40).Draw(t, "loss"), Attempts: rapid.IntRange(0, 1).Draw(t, "attempts"),
 			Operators: rapid.Bool().Draw(t, "operators"),
 		})
-		verdict := check.Run(run, check.Options{PerKey: 10 * time.Second, Skip: map[string]string{"watch": "nobody watches"}})
-		if verdict.Status() == check.Unknown && onlyTheOrder(verdict) {
-			t.Skip("the search for an order takes too long: there are runs for which no time is enough")
+		verdict := check.Run(run, check.Options{PerKey: 10 * time.Second, Skip: map[string]string{"watch": "no watchers"}})
+		if verdict.Status() == check.Unknown && onlyLinearizabilityOpen(verdict) {
+			t.Skip("the linearizability search timed out, which some histories always do")
 		}
 		if verdict.Status() != check.Pass {
 			t.Fatalf("%s", verdict.Summary())
@@ -35,8 +35,8 @@ func TestCorrectStorePasses(t *testing.T) {
 	})
 }
 
-// onlyTheOrder reports whether linearizability is the only check that did not pass.
-func onlyTheOrder(v check.Verdict) bool {
+// onlyLinearizabilityOpen reports whether linearizability is the only check that did not pass.
+func onlyLinearizabilityOpen(v check.Verdict) bool {
 	for _, c := range v.Checks {
 		if c.Status != check.Pass && c.Status != check.Skipped && c.Name != "linearizable" {
 			return false
@@ -45,8 +45,8 @@ func onlyTheOrder(v check.Verdict) bool {
 	return true
 }
 
-// broken are the broken stores whose rule the runs of historytest come across.
-func broken() map[string]func(lease.Store) lease.Store {
+// brokenStores returns the broken stores whose bugs historytest can trigger.
+func brokenStores() map[string]func(lease.Store) lease.Store {
 	stores := leasetest.BrokenStores()
 	for _, other := range []string{
 		"ClampsTTL", "KeepsAttributes", "ReversesBatch", "ListsExpired",
@@ -57,10 +57,10 @@ func broken() map[string]func(lease.Store) lease.Store {
 	return stores
 }
 
-func TestRunsOfABrokenStoreAreCaught(t *testing.T) {
+func TestBrokenStoresAreCaught(t *testing.T) {
 	// Odd seeds have few clients, so they are fast to check.
 	seeds := []uint64{1, 3, 5, 7, 9, 11, 0, 2, 4, 6, 8, 10}
-	for name, wrap := range broken() {
+	for name, wrap := range brokenStores() {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			for _, seed := range seeds {
@@ -83,7 +83,7 @@ func TestRunsOfABrokenStoreAreCaught(t *testing.T) {
 	}
 }
 
-// nearMisses are runs that look wrong and are not.
+// nearMisses returns valid runs that resemble violations.
 func nearMisses() map[string]historyEdit {
 	return map[string]historyEdit{
 		"a lease that ends in the millisecond of the next grant": all(without(6), without(9), func(r *history.Run) {
@@ -111,7 +111,7 @@ func nearMisses() map[string]historyEdit {
 		"a forget that rounds down":                   op(4, func(o *history.Op) { o.Remaining -= ms }),
 		"a rejection that rounds up":                  op(2, func(o *history.Op) { o.Remaining += ms }),
 		"a rejection in the millisecond of the grant": op(2, func(o *history.Op) { o.Call, o.Remaining = ms, 1001*ms }),
-		"beliefs that touch":                          func(r *history.Run) { r.LocalViews[2].Until = 3010 * ms },
+		"local views that touch":                      func(r *history.Run) { r.LocalViews[2].Until = 3010 * ms },
 		"a read ahead of the log":                     op(5, func(o *history.Op) { o.Now, o.Remaining = at(430*ms), 875*ms }),
 		"an unknown renewal took effect":              all(op(11, func(o *history.Op) { o.Call, o.Return = 2990*ms, 3010*ms }), add(history.Op{Client: "d", Kind: history.Get, Call: 2000 * ms, Return: 2010 * ms, Outcome: history.OK, Record: rec("b", 2, 2555*ms, 1), Now: at(2005 * ms), Remaining: 550 * ms}), stored(5, entry(16, lease.OpRenew, "b", 2, 1555*ms))),
 		"an unknown release took effect, later": all(
@@ -135,7 +135,7 @@ func nearMisses() map[string]historyEdit {
 		"a retried acquire gets its grant": all(add(history.Op{ID: 40, Client: "b", Kind: history.Acquire, Owner: "b", TTL: time.Second, RequestID: "b1", Call: 550 * ms, Return: 560 * ms, Outcome: history.Unknown}),
 			op(8, func(o *history.Op) { o.Changed, o.Record.LeaseUntil, o.Remaining = false, at(1570*ms), 965*ms }), op(9, func(o *history.Op) { o.Record.LeaseUntil, o.Remaining = at(1570*ms), 945*ms }),
 			func(r *history.Run) { r.Stored[4].At = at(570 * ms); r.LocalViews[2].Until = 1300 * ms }),
-		"a client that tries by itself gets its grant": all(op(8, func(o *history.Op) {
+		"an automatic retry gets its grant": all(op(8, func(o *history.Op) {
 			o.Attempts, o.RequestID, o.Call, o.Changed, o.Record.LeaseUntil, o.Remaining = 0, "", 550*ms, false, at(1570*ms), 965*ms
 		}),
 			op(9, func(o *history.Op) { o.Record.LeaseUntil, o.Remaining = at(1570*ms), 945*ms }), func(r *history.Run) { r.Stored[4].At = at(570 * ms); r.LocalViews[2].Until = 1300 * ms }),
@@ -164,10 +164,10 @@ func nearMisses() map[string]historyEdit {
 			func(r *history.Run) {
 				r.Stored[5].At, r.Stored[6].At, r.Records[0].LeaseUntil = at(2004*ms), at(2104*ms), at(2104*ms)
 			}),
-		"history that was trimmed":      func(r *history.Run) { r.Stored = r.Stored[1:] },
-		"operations that were not done": add(history.Op{Client: "d", Kind: history.Acquire, Owner: "d", TTL: time.Second, Call: 100 * ms, Return: 200 * ms, Outcome: history.Unavailable}),
-		"a stale read of long ago":      op(7, func(o *history.Op) { o.Record, o.Now, o.Remaining = rec("a", 1, 1005*ms, 0), at(5*ms), time.Second }),
-		"a stale read of nothing":       op(7, func(o *history.Op) { o.Record, o.Now, o.Remaining = lease.Record{Key: "k"}, at(0), 0 }),
+		"history that was trimmed":            func(r *history.Run) { r.Stored = r.Stored[1:] },
+		"unavailable operations":              add(history.Op{Client: "d", Kind: history.Acquire, Owner: "d", TTL: time.Second, Call: 100 * ms, Return: 200 * ms, Outcome: history.Unavailable}),
+		"a very stale read":                   op(7, func(o *history.Op) { o.Record, o.Now, o.Remaining = rec("a", 1, 1005*ms, 0), at(5*ms), time.Second }),
+		"a stale read before the first grant": op(7, func(o *history.Op) { o.Record, o.Now, o.Remaining = lease.Record{Key: "k"}, at(0), 0 }),
 		"a read of a leader whose clock was lost with it": readAndRelease(
 			read{call: 3400 * ms, now: 3420 * ms}, release{call: 3495 * ms, now: 3400 * ms}),
 		"a clock that is fast within the rate": func(r *history.Run) {
@@ -176,8 +176,7 @@ func nearMisses() map[string]historyEdit {
 	}
 }
 
-// read and release are when each was called, and the clock it tells, both as moments of
-// the harness's; each returns 100 ms after it was called.
+// read and release give an operation's call time and returned clock, both in harness time. Each takes 100 ms.
 type (
 	read    struct{ call, now time.Duration }
 	release struct{ call, now time.Duration }
@@ -202,32 +201,32 @@ func TestWorkloadWithoutOperations(t *testing.T) {
 	}
 	run.LocalViews[2].Until = 3020 * ms
 	if got := check.Run(run, check.Options{}).Check("exclusion").Status; got != check.Fail {
-		t.Errorf("beliefs that overlap: exclusion is %s, want fail", got)
+		t.Errorf("local views that overlap: exclusion is %s, want fail", got)
 	}
 }
 
-// stored puts an entry into the stored history before the i-th.
+// stored inserts e into the stored history at index i.
 func stored(i int, e lease.HistoryEntry) historyEdit {
 	return func(run *history.Run) { run.Stored = slices.Insert(run.Stored, i, e) }
 }
 
 func TestNearMissesPass(t *testing.T) {
 	cases := nearMisses()
-	for what, edit := range cases { // most change what happened, and nobody watches that
+	for what, edit := range cases { // these edits do not update the watch events
 		cases[what] = all(edit, func(r *history.Run) { r.Watched = nil })
 	}
-	maps.Copy(cases, nearWatches())
-	for what, editedHistories := range cases {
+	maps.Copy(cases, watchNearMisses())
+	for what, edit := range cases {
 		t.Run(what, func(t *testing.T) {
 			t.Parallel()
 			run := goodRun()
-			editedHistories(&run)
-			for i := range run.Ops { // some were taken out, and so never asked for
+			edit(&run)
+			for i := range run.Ops { // close the gaps left by removed operations
 				run.Ops[i].ID = i + 1
 			}
 			o := check.Options{Skip: map[string]string{}}
 			if run.Watched == nil {
-				o.Skip["watch"] = "nobody watches"
+				o.Skip["watch"] = "no watchers"
 			}
 			if strings.Contains(what, "rate") {
 				o.Rate = 0.01
@@ -260,9 +259,9 @@ func TestMissingDataIsInconclusive(t *testing.T) {
 				t.Errorf("%s is %s and the run %s, want unknown", name, got, verdict.Status())
 			}
 			if !strings.HasPrefix(verdict.Summary(), "INCONCLUSIVE\n") {
-				t.Errorf("the summary begins otherwise:\n%s", verdict.Summary())
+				t.Errorf("Summary() does not start with INCONCLUSIVE:\n%s", verdict.Summary())
 			}
-			verdict = check.Run(run, check.Options{Skip: map[string]string{name: "not told"}})
+			verdict = check.Run(run, check.Options{Skip: map[string]string{name: "not recorded"}})
 			if got := verdict.Check(name).Status; got != check.Skipped || verdict.Status() != check.Pass {
 				t.Errorf("skipped, %s is %s and the run %s, want skipped and pass", name, got, verdict.Status())
 			}
@@ -270,7 +269,7 @@ func TestMissingDataIsInconclusive(t *testing.T) {
 	}
 }
 
-func TestAKeyThatTakesTooLongIsUnknown(t *testing.T) {
+func TestLinearizabilityTimeoutIsUnknown(t *testing.T) {
 	run := historytest.Generate(historytest.Setup{Seed: 1, Clients: 10, Keys: []string{"k"}, Length: 60 * time.Second, Loss: 15, Attempts: 1})
 	verdict := check.Run(run, check.Options{PerKey: time.Nanosecond})
 	if c := verdict.Check("linearizable"); c.Status != check.Unknown || len(c.Notes) != 1 || !strings.Contains(c.Notes[0], `"k"`) {
@@ -279,18 +278,18 @@ func TestAKeyThatTakesTooLongIsUnknown(t *testing.T) {
 }
 
 // The text and order of violations are deterministic.
-func TestTheSameRecordHasTheSameViolations(t *testing.T) {
+func TestViolationsAreDeterministic(t *testing.T) {
 	run := history.Run{}
 	for i := range 8 {
 		run.LocalViews = append(run.LocalViews, history.LocalView{Holder: fmt.Sprintf("h%d", i), Key: "k", Epoch: uint64(i + 1), From: time.Duration(i), Until: time.Minute})
 	}
 	first := check.Run(run, check.Options{}).Check("exclusion").Violations
 	if len(first) < 2 {
-		t.Fatalf("%d violations", len(first))
+		t.Fatalf("got %d violations, want at least 2", len(first))
 	}
 	for range 50 {
 		if again := check.Run(run, check.Options{}).Check("exclusion").Violations; !reflect.DeepEqual(first, again) {
-			t.Fatalf("%v\n%v", first, again)
+			t.Fatalf("violations differ between runs:\n%v\n%v", first, again)
 		}
 	}
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// heldOnly adds a key that holders had, of which no operation is recorded: two grants, of
-// "h1" and "h2", stored after what the good run has without its last release.
+// heldOnly drops the good run's last release, and adds a key that holders "h1" and "h2" acquire without
+// recorded operations.
 func heldOnly(r *history.Run) {
 	on := func(e lease.HistoryEntry) lease.HistoryEntry { e.Key = "held"; return e }
 	r.Ops = slices.DeleteFunc(r.Ops, func(o history.Op) bool { return o.ID == 12 || o.ID == 13 || o.ID == 14 })
@@ -25,11 +25,11 @@ func heldOnly(r *history.Run) {
 		history.Write{Seq: 2, Holder: "h2", Key: "held", Token: 2, At: 1120 * ms, Accepted: true})
 }
 
-// A history that has forgotten the oldest grants says nothing against who had them.
-func TestAHoldersGrantMayBeForgotten(t *testing.T) {
-	for name, editedHistories := range map[string]historyEdit{
-		"nothing is": heldOnly,
-		"the oldest is": all(heldOnly, func(r *history.Run) {
+// A local view is valid even if its grant was trimmed from the stored history.
+func TestHolderGrantMayBeTrimmed(t *testing.T) {
+	for name, edit := range map[string]historyEdit{
+		"nothing trimmed": heldOnly,
+		"oldest grant trimmed": all(heldOnly, func(r *history.Run) {
 			r.Stored = append(r.Stored[:6:6], r.Stored[7:]...)
 			for epoch := uint64(3); epoch <= 17; epoch++ {
 				e := entry(20+epoch, lease.OpAcquire, "h2", epoch, time.Duration(1300+epoch)*ms)
@@ -40,11 +40,11 @@ func TestAHoldersGrantMayBeForgotten(t *testing.T) {
 		}),
 	} {
 		run := goodRun()
-		editedHistories(&run)
-		if v := check.Run(run, check.Options{Skip: map[string]string{"watch": "nobody watches"}}); v.Status() != check.Pass {
+		edit(&run)
+		if v := check.Run(run, check.Options{Skip: map[string]string{"watch": "no watchers"}}); v.Status() != check.Pass {
 			t.Errorf("%s: %s", name, v.Summary())
 		}
 	}
 }
 
-func nobodyWatched(r *history.Run) { r.Watched = nil }
+func withoutWatchers(r *history.Run) { r.Watched = nil }

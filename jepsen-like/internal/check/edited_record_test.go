@@ -17,116 +17,116 @@ func editedLines() map[string]historyEdit {
 	}
 	fault := func(change func(*history.Fault)) historyEdit { return func(r *history.Run) { change(&r.Faults[0]) } }
 	cases := map[string]historyEdit{
-		"a number twice":       op(7, func(o *history.Op) { o.ID = 6 }),
-		"two at once":          op(7, func(o *history.Op) { o.Call = 429 * ms }),
-		"an id of another key": add(history.Op{Client: "d", Kind: history.Acquire, Owner: "c", TTL: time.Second, RequestID: "c1", Call: 3400 * ms, Return: 3500 * ms, Outcome: history.Unavailable}),
-		"a belief backwards":   view(func(b *history.LocalView) { b.Until = b.From }),
-		"a belief before time": view(func(b *history.LocalView) { b.From = -1 }),
-		"a belief in no grant": view(func(b *history.LocalView) { b.Epoch = 0 }),
-		"a belief of nobody":   view(func(b *history.LocalView) { b.Holder = "" }),
-		"a fault backwards":    fault(func(f *history.Fault) { f.Until = f.From - 1 }),
-		"a fault before time":  fault(func(f *history.Fault) { f.From = -1 }),
-		"a node that is not":   op(7, func(o *history.Op) { o.Node = "n4" }),
-		"a digest of none":     func(r *history.Run) { r.Digests[0].Node = "n4" },
-		"a recovery of none":   func(r *history.Run) { r.Recoveries[0].Node = "n4" },
-		"watched at none":      func(r *history.Run) { r.Watched[2].Node = "n4" },
-		"a recovery twice":     func(r *history.Run) { r.Recoveries[1].Node = "n1" },
-		"a recovery before it": func(r *history.Run) { r.Recoveries[0].Served = r.Recoveries[0].Healed - 1 },
+		"duplicate operation ID":              op(7, func(o *history.Op) { o.ID = 6 }),
+		"concurrent operations of one client": op(7, func(o *history.Op) { o.Call = 429 * ms }),
+		"an id of another key":                add(history.Op{Client: "d", Kind: history.Acquire, Owner: "c", TTL: time.Second, RequestID: "c1", Call: 3400 * ms, Return: 3500 * ms, Outcome: history.Unavailable}),
+		"local view ends before it starts":    view(func(b *history.LocalView) { b.Until = b.From }),
+		"local view with negative start":      view(func(b *history.LocalView) { b.From = -1 }),
+		"local view without an epoch":         view(func(b *history.LocalView) { b.Epoch = 0 }),
+		"local view without a holder":         view(func(b *history.LocalView) { b.Holder = "" }),
+		"fault ends before it starts":         fault(func(f *history.Fault) { f.Until = f.From - 1 }),
+		"fault with negative start":           fault(func(f *history.Fault) { f.From = -1 }),
+		"operation on an unknown node":        op(7, func(o *history.Op) { o.Node = "n4" }),
+		"digest of an unknown node":           func(r *history.Run) { r.Digests[0].Node = "n4" },
+		"recovery of an unknown node":         func(r *history.Run) { r.Recoveries[0].Node = "n4" },
+		"watch on an unknown node":            func(r *history.Run) { r.Watched[2].Node = "n4" },
+		"duplicate recovery":                  func(r *history.Run) { r.Recoveries[1].Node = "n1" },
+		"recovery before healing":             func(r *history.Run) { r.Recoveries[0].Served = r.Recoveries[0].Healed - 1 },
 		"a watcher begins twice": watchLine(2, func(w *history.Watched) {
 			*w = history.Watched{Watcher: w.Watcher, Seq: w.Seq, Renewals: true, Mark: history.WatchBegan}
 		}),
-		"a watcher never begins":    func(r *history.Run) { r.Watched = r.Watched[1:] },
-		"told before the last":      watchLine(3, func(w *history.Watched) { w.When = 0 }),
-		"renewals by times":         watchLine(3, func(w *history.Watched) { w.Renewals = false }),
-		"a mark that is not":        watchLine(3, func(w *history.Watched) { w.Mark = "heard" }),
-		"a rejection with a record": watchLine(3, func(w *history.Watched) { w.Mark, w.Error, w.Event = history.WatchRejected, "why", "" }),
-		"listed at a place":         watchLine(3, func(w *history.Watched) { w.Mark, w.Event = history.WatchListed, "" }),
+		"a watcher never begins":        func(r *history.Run) { r.Watched = r.Watched[1:] },
+		"receive time decreases":        watchLine(3, func(w *history.Watched) { w.When = 0 }),
+		"renewals flag changes":         watchLine(3, func(w *history.Watched) { w.Renewals = false }),
+		"unknown mark":                  watchLine(3, func(w *history.Watched) { w.Mark = "heard" }),
+		"a rejection with a record":     watchLine(3, func(w *history.Watched) { w.Mark, w.Error, w.Event = history.WatchRejected, "why", "" }),
+		"listed record with a position": watchLine(3, func(w *history.Watched) { w.Mark, w.Event = history.WatchListed, "" }),
 	}
 	cases["an id of another key"] = all(cases["an id of another key"], func(r *history.Run) { r.Ops[len(r.Ops)-1].Key = "other" })
 	for what, change := range malformed() {
 		cases["an operation with "+what] = change
 	}
-	for what, change := range misshapenMarks() {
+	for what, change := range malformedMarks() {
 		cases[what] = change
 	}
 	return cases
 }
 
-// malformed are operations of the wrong shape.
+// malformed returns edits that make one operation malformed.
 func malformed() map[string]historyEdit {
 	return map[string]historyEdit{
-		"no number":                   op(7, func(o *history.Op) { o.ID = 0 }),
-		"no client":                   op(7, func(o *history.Op) { o.Client = "" }),
-		"no key":                      op(10, func(o *history.Op) { o.Key = "" }),
-		"no time":                     op(1, func(o *history.Op) { o.Call = -1 }),
-		"its end first":               op(10, func(o *history.Op) { o.Return = o.Call - 1 }),
-		"less than no tries":          op(10, func(o *history.Op) { o.Attempts = -1 }),
-		"an answer about another key": op(2, func(o *history.Op) { o.Record.Key = "other" }),
-		"an epoch and no answer":      op(10, func(o *history.Op) { o.Record.Epoch = 1 }),
-		"a record and no answer":      op(10, func(o *history.Op) { o.Record.Key = "k" }),
-		"a clock and no answer":       op(10, func(o *history.Op) { o.Now = 1 }),
-		"what remains and no answer":  op(10, func(o *history.Op) { o.Remaining = 1 }),
-		"a change and no answer":      op(10, func(o *history.Op) { o.Changed = true }),
-		"a clock in a rejection":      op(2, func(o *history.Op) { o.Now = at(25 * ms) }),
-		"a change in a rejection":     op(2, func(o *history.Op) { o.Changed = true }),
-		"less than nothing left":      op(14, func(o *history.Op) { o.Remaining = -1 }),
-		"an error in an answer":       op(3, func(o *history.Op) { o.Error = "why" }),
-		"an owner who reads":          op(7, func(o *history.Op) { o.Owner = "b" }),
-		"an epoch to read":            op(7, func(o *history.Op) { o.Epoch = 1 }),
-		"a ttl to read":               op(7, func(o *history.Op) { o.TTL = 1 }),
-		"an id to read":               op(7, func(o *history.Op) { o.RequestID = "b9" }),
-		"a read that changes":         op(7, func(o *history.Op) { o.Changed = true }),
-		"a read that is refused":      op(7, func(o *history.Op) { o.Outcome, o.Now = history.Lost, 0 }),
-		"a read that is exhausted":    add(history.Op{Client: "d", Kind: history.Get, Call: 1, Return: 2, Outcome: history.Exhausted}),
-		"nobody who acquires":         op(2, func(o *history.Op) { o.Owner = "" }),
-		"an epoch to acquire":         op(2, func(o *history.Op) { o.Epoch = 1 }),
-		"no ttl to acquire":           op(2, func(o *history.Op) { o.TTL = 0 }),
-		"nobody who renews":           op(10, func(o *history.Op) { o.Owner = "" }),
-		"no epoch to renew":           op(10, func(o *history.Op) { o.Epoch = 0 }),
-		"no ttl to renew":             op(10, func(o *history.Op) { o.TTL = 0 }),
-		"an id to renew":              op(10, func(o *history.Op) { o.RequestID = "b9" }),
-		"a renewal that is held":      op(9, func(o *history.Op) { o.Outcome = history.Held }),
-		"a renewal that is exhausted": op(10, func(o *history.Op) { o.Outcome = history.Exhausted }),
-		"nobody who releases":         op(13, func(o *history.Op) { o.Owner = "" }),
-		"no epoch to release":         op(13, func(o *history.Op) { o.Epoch = 0 }),
-		"a ttl to release":            op(13, func(o *history.Op) { o.TTL = 1 }),
-		"an id to release":            op(13, func(o *history.Op) { o.RequestID = "b9" }),
-		"a release that is held":      op(13, func(o *history.Op) { o.Outcome = history.Held }),
-		"a release that is exhausted": op(13, func(o *history.Op) { o.Outcome, o.Record = history.Exhausted, lease.Record{} }),
+		"no ID":                          op(7, func(o *history.Op) { o.ID = 0 }),
+		"no client":                      op(7, func(o *history.Op) { o.Client = "" }),
+		"no key":                         op(10, func(o *history.Op) { o.Key = "" }),
+		"a negative call time":           op(1, func(o *history.Op) { o.Call = -1 }),
+		"a return before its call":       op(10, func(o *history.Op) { o.Return = o.Call - 1 }),
+		"negative attempts":              op(10, func(o *history.Op) { o.Attempts = -1 }),
+		"a response about another key":   op(2, func(o *history.Op) { o.Record.Key = "other" }),
+		"an epoch and no response":       op(10, func(o *history.Op) { o.Record.Epoch = 1 }),
+		"a record and no response":       op(10, func(o *history.Op) { o.Record.Key = "k" }),
+		"a clock and no response":        op(10, func(o *history.Op) { o.Now = 1 }),
+		"remaining time and no response": op(10, func(o *history.Op) { o.Remaining = 1 }),
+		"a change and no response":       op(10, func(o *history.Op) { o.Changed = true }),
+		"a clock in a rejection":         op(2, func(o *history.Op) { o.Now = at(25 * ms) }),
+		"a change in a rejection":        op(2, func(o *history.Op) { o.Changed = true }),
+		"negative remaining time":        op(14, func(o *history.Op) { o.Remaining = -1 }),
+		"an error in a response":         op(3, func(o *history.Op) { o.Error = "why" }),
+		"an owner to read":               op(7, func(o *history.Op) { o.Owner = "b" }),
+		"an epoch to read":               op(7, func(o *history.Op) { o.Epoch = 1 }),
+		"a ttl to read":                  op(7, func(o *history.Op) { o.TTL = 1 }),
+		"an id to read":                  op(7, func(o *history.Op) { o.RequestID = "b9" }),
+		"a read that changes":            op(7, func(o *history.Op) { o.Changed = true }),
+		"a read that is rejected":        op(7, func(o *history.Op) { o.Outcome, o.Now = history.Lost, 0 }),
+		"a read that is exhausted":       add(history.Op{Client: "d", Kind: history.Get, Call: 1, Return: 2, Outcome: history.Exhausted}),
+		"no owner to acquire":            op(2, func(o *history.Op) { o.Owner = "" }),
+		"an epoch to acquire":            op(2, func(o *history.Op) { o.Epoch = 1 }),
+		"no ttl to acquire":              op(2, func(o *history.Op) { o.TTL = 0 }),
+		"no owner to renew":              op(10, func(o *history.Op) { o.Owner = "" }),
+		"no epoch to renew":              op(10, func(o *history.Op) { o.Epoch = 0 }),
+		"no ttl to renew":                op(10, func(o *history.Op) { o.TTL = 0 }),
+		"an id to renew":                 op(10, func(o *history.Op) { o.RequestID = "b9" }),
+		"a renewal that is held":         op(9, func(o *history.Op) { o.Outcome = history.Held }),
+		"a renewal that is exhausted":    op(10, func(o *history.Op) { o.Outcome = history.Exhausted }),
+		"no owner to release":            op(13, func(o *history.Op) { o.Owner = "" }),
+		"no epoch to release":            op(13, func(o *history.Op) { o.Epoch = 0 }),
+		"a ttl to release":               op(13, func(o *history.Op) { o.TTL = 1 }),
+		"an id to release":               op(13, func(o *history.Op) { o.RequestID = "b9" }),
+		"a release that is held":         op(13, func(o *history.Op) { o.Outcome = history.Held }),
+		"a release that is exhausted":    op(13, func(o *history.Op) { o.Outcome, o.Record = history.Exhausted, lease.Record{} }),
 	}
 }
 
-// misshapenMarks give each mark, in turn, what it has not.
-func misshapenMarks() map[string]historyEdit {
-	lines := map[string]int{"began": 0, "reset": 1, "told": 2, "reached": 10}
-	too := map[string]func(*history.Watched){
+// malformedMarks adds an invalid field to, or removes a required field from, each kind of watch entry.
+func malformedMarks() map[string]historyEdit {
+	lines := map[string]int{"began": 0, "reset": 1, "event": 2, "reached": 10}
+	extraFields := map[string]func(*history.Watched){
 		"a key": func(w *history.Watched) { w.Key = "k" }, "an owner": func(w *history.Watched) { w.Owner = "a" },
 		"an epoch": func(w *history.Watched) { w.Epoch = 1 }, "an end": func(w *history.Watched) { w.LeaseUntil = 1 },
 		"a floor": func(w *history.Watched) { w.Floor = 1 }, "an event": func(w *history.Watched) { w.Event = "renewed" },
 		"an error": func(w *history.Watched) { w.Error = "why" },
 	}
 	cases := map[string]historyEdit{
-		"began with an index": watchLine(0, func(w *history.Watched) { w.Index = 1 }),
-		"began with a clock":  watchLine(0, func(w *history.Watched) { w.At = 1 }),
-		"reset at no index":   watchLine(1, func(w *history.Watched) { w.Index = 0 }),
-		"told with an error":  watchLine(2, func(w *history.Watched) { w.Error = "why" }),
-		"told no key":         watchLine(2, func(w *history.Watched) { w.Key = "" }),
-		"told no owner":       watchLine(2, func(w *history.Watched) { w.Owner = "" }),
-		"told no epoch":       watchLine(2, func(w *history.Watched) { w.Epoch = 0 }),
-		"told no end":         watchLine(2, func(w *history.Watched) { w.LeaseUntil = 0 }),
-		"told at no index":    watchLine(2, func(w *history.Watched) { w.Index = 0 }),
-		"told at no clock":    watchLine(2, func(w *history.Watched) { w.At = 0 }),
-		"told nothing known":  watchLine(2, func(w *history.Watched) { w.Event = "borrowed" }),
-		"refused without why": watchLine(2, func(w *history.Watched) {
+		"began with an index":   watchLine(0, func(w *history.Watched) { w.Index = 1 }),
+		"began with a clock":    watchLine(0, func(w *history.Watched) { w.At = 1 }),
+		"reset at no index":     watchLine(1, func(w *history.Watched) { w.Index = 0 }),
+		"event with an error":   watchLine(2, func(w *history.Watched) { w.Error = "why" }),
+		"event without key":     watchLine(2, func(w *history.Watched) { w.Key = "" }),
+		"event without owner":   watchLine(2, func(w *history.Watched) { w.Owner = "" }),
+		"event without epoch":   watchLine(2, func(w *history.Watched) { w.Epoch = 0 }),
+		"event without expiry":  watchLine(2, func(w *history.Watched) { w.LeaseUntil = 0 }),
+		"event without index":   watchLine(2, func(w *history.Watched) { w.Index = 0 }),
+		"event without clock":   watchLine(2, func(w *history.Watched) { w.At = 0 }),
+		"event of unknown kind": watchLine(2, func(w *history.Watched) { w.Event = "borrowed" }),
+		"rejection without an error": watchLine(2, func(w *history.Watched) {
 			*w = history.Watched{Watcher: w.Watcher, Seq: w.Seq, Renewals: true, Index: 11, Mark: history.WatchRejected}
 		}),
-		"refused at a clock": watchLine(2, func(w *history.Watched) {
+		"rejection with a clock": watchLine(2, func(w *history.Watched) {
 			*w = history.Watched{Watcher: w.Watcher, Seq: w.Seq, Renewals: true, Index: 11, At: w.At, Error: "why", Mark: history.WatchRejected}
 		}),
 	}
 	for mark, line := range lines {
-		for what, add := range too {
-			if mark != "told" {
+		for what, add := range extraFields {
+			if mark != "event" {
 				cases[mark+" with "+what] = watchLine(line, add)
 			}
 		}
@@ -134,7 +134,7 @@ func misshapenMarks() map[string]historyEdit {
 	return cases
 }
 
-// watchLine changes the i-th line of the first watcher, and nothing that follows.
+// watchLine edits entry i of the first watcher.
 func watchLine(i int, change func(*history.Watched)) historyEdit {
 	return func(r *history.Run) { change(&r.Watched[i]) }
 }
@@ -145,29 +145,29 @@ func overlongViews() map[string]historyEdit {
 		return func(r *history.Run) { r.LocalViews[i].Until = until }
 	}
 	return map[string]historyEdit{
-		"after a release":               until(0, 516*ms+1),
-		"after the next grant":          all(until(2, 3016*ms+1), func(r *history.Run) { r.LocalViews = r.LocalViews[:3] }),
-		"after what can have been told": all(heldAtTheEnd, until(2, 4981*ms+1)),
-		"after its end on the clock":    all(heldAtTheEnd, until(2, 1711*ms+2), elsewhere),
-		"after its end, renewed": all(heldAtTheEnd, watch(bothWatches, func(all []history.Watched) []history.Watched {
+		"after a release":                  until(0, 516*ms+1),
+		"after the next grant":             all(until(2, 3016*ms+1), func(r *history.Run) { r.LocalViews = r.LocalViews[:3] }),
+		"beyond any possible response":     all(heldAtTheEnd, until(2, 4981*ms+1)),
+		"past expiry on the cluster clock": all(heldAtTheEnd, until(2, 1711*ms+2), lateClockReading),
+		"after its end, renewed": all(heldAtTheEnd, watch(bothWatchers, func(all []history.Watched) []history.Watched {
 			return slices.Insert(all, len(all)-1, history.Watched{
 				Mark: history.WatchEvent, Event: "renewed", Key: "k", Owner: "b", Epoch: 2, LeaseUntil: at(1655 * ms), Floor: 1, Index: 15, At: at(655 * ms),
 			})
-		}), until(2, 1711*ms+2), elsewhere),
+		}), until(2, 1711*ms+2), lateClockReading),
 	}
 }
 
 // heldAtTheEnd ends the good run while "b" still holds. The last clock reading is 625 ms, observed
 // at 630 ms.
 func heldAtTheEnd(r *history.Run) {
-	all(without(11), without(12), without(13), without(14), watch(bothWatches, func(all []history.Watched) []history.Watched {
-		return append(all[:where(all, lease.Acquired, 2)+1], history.Watched{Mark: history.WatchReached, Index: 15, At: at(605 * ms)})
+	all(without(11), without(12), without(13), without(14), watch(bothWatchers, func(all []history.Watched) []history.Watched {
+		return append(all[:eventIndex(all, lease.Acquired, 2)+1], history.Watched{Mark: history.WatchReached, Index: 15, At: at(605 * ms)})
 	}))(r)
 	r.LocalViews, r.Writes, r.Stored, r.Records[0] = r.LocalViews[:3], r.Writes[:3], r.Stored[:5], rec("b", 2, 1605*ms, 1)
 }
 
-// elsewhere adds a clock reading past the expiry of "b", observed at 1710 ms.
-func elsewhere(r *history.Run) {
+// lateClockReading adds a clock reading past the expiry of "b", observed at 1710 ms.
+func lateClockReading(r *history.Run) {
 	r.Ops = append(r.Ops, history.Op{
 		ID: 11, Client: "d", Kind: history.Acquire, Key: "other", Owner: "d", TTL: time.Second, RequestID: "d1", Attempts: 1, Call: 1700 * ms, Return: 1710 * ms,
 		Outcome: history.OK, Changed: true, Record: lease.Record{Key: "other", Owner: "d", Epoch: 1, LeaseUntil: at(2705 * ms)}, Now: at(1705 * ms), Remaining: time.Second,
@@ -175,57 +175,57 @@ func elsewhere(r *history.Run) {
 }
 
 // A local view may last as long as any response allows.
-func TestAHolderMayBeCertainUntilItsEnd(t *testing.T) {
-	for name, editedHistories := range map[string]historyEdit{
-		"a grant that has not ended":         heldAtTheEnd,
-		"to the last moment":                 all(heldAtTheEnd, func(r *history.Run) { r.LocalViews[2].Until = 4980 * ms }),
-		"as long as the clock was not there": all(heldAtTheEnd, elsewhere, func(r *history.Run) { r.LocalViews[2].Until = 1710 * ms }),
-		"of which not all was told": all(heldAtTheEnd, func(r *history.Run) { r.LocalViews[2].Until = 9 * time.Second }, watch(bothWatches, func(all []history.Watched) []history.Watched {
-			i := where(all, lease.Acquired, 2)
+func TestLocalViewMayLastUntilExpiry(t *testing.T) {
+	for name, edit := range map[string]historyEdit{
+		"a grant that has not ended":              heldAtTheEnd,
+		"to the last moment":                      all(heldAtTheEnd, func(r *history.Run) { r.LocalViews[2].Until = 4980 * ms }),
+		"until the clock is seen past the expiry": all(heldAtTheEnd, lateClockReading, func(r *history.Run) { r.LocalViews[2].Until = 1710 * ms }),
+		"with incomplete events": all(heldAtTheEnd, func(r *history.Run) { r.LocalViews[2].Until = 9 * time.Second }, watch(bothWatchers, func(all []history.Watched) []history.Watched {
+			i := eventIndex(all, lease.Acquired, 2)
 			return []history.Watched{
 				{Mark: history.WatchBegan},
 				{Mark: history.WatchReset, Index: 15, At: at(605 * ms)},
 				{Mark: history.WatchListed, Key: "k", Owner: "b", Epoch: 2, LeaseUntil: all[i].LeaseUntil, Floor: 1},
 			}
 		})),
-		"until its release is told": func(r *history.Run) { r.LocalViews[0].Until = 515 * ms },
-		"until the next is told":    func(r *history.Run) { r.LocalViews[2].Until = 3010 * ms },
+		"until the release is observed":    func(r *history.Run) { r.LocalViews[0].Until = 515 * ms },
+		"until the next grant is observed": func(r *history.Run) { r.LocalViews[2].Until = 3010 * ms },
 	} {
 		run := goodRun()
-		editedHistories(&run)
+		edit(&run)
 		if v := check.Run(run, check.Options{}); v.Check("local-views").Status == check.Fail {
 			t.Errorf("%s: %s", name, v.Summary())
 		}
 	}
 }
 
-// What is missing of a record is no violation, and no pass either.
-func TestARecordWithGapsIsUnknown(t *testing.T) {
+// Missing data is neither a violation nor a pass.
+func TestIncompleteHistoryIsUnknown(t *testing.T) {
 	phase := func(r *history.Run) {
 		r.Recoveries = append(r.Recoveries, history.Recovery{Node: "n1", Healed: 3500 * ms, Served: 3500 * ms})
 	}
 	for name, c := range map[string]struct {
-		editedHistories historyEdit
-		want            check.Status
+		edit historyEdit
+		want check.Status
 	}{
-		"an operation is missing":          {without(7), check.Unknown},
-		"no nodes are named":               {func(r *history.Run) { r.Info.Nodes = nil }, check.Unknown},
-		"nor is there anything about them": {func(r *history.Run) { r.Info.Nodes, r.Digests, r.Recoveries = nil, nil, nil }, check.Pass},
-		"a node of an earlier phase":       {phase, check.Unknown},
-		"a node of the last phase":         {func(r *history.Run) {}, check.Pass},
-		"none of the earlier phase": {all(phase, func(r *history.Run) {
+		"an operation is missing":                 {without(7), check.Unknown},
+		"no nodes are named":                      {func(r *history.Run) { r.Info.Nodes = nil }, check.Unknown},
+		"no nodes and no node data":               {func(r *history.Run) { r.Info.Nodes, r.Digests, r.Recoveries = nil, nil, nil }, check.Pass},
+		"a node is missing from an earlier phase": {phase, check.Unknown},
+		"a node is missing from the last phase":   {func(r *history.Run) {}, check.Pass},
+		"the earlier phase is complete": {all(phase, func(r *history.Run) {
 			r.Recoveries = append(r.Recoveries, history.Recovery{Node: "n3", Healed: 1700 * ms, Served: -1})
 		}), check.Pass},
-		"ids that the client makes":            {all(op(1, func(o *history.Op) { o.RequestID, o.Attempts = "", 0 }), op(8, func(o *history.Op) { o.RequestID, o.Attempts, o.Key = "", 0, "l"; o.Record.Key = "l" })), check.Pass},
-		"an operation that is asked for badly": {op(10, func(o *history.Op) { o.Outcome, o.Epoch = history.Invalid, 0 }), check.Pass},
-		"a position that is refused": {watch(oneWatcher, func(all []history.Watched) []history.Watched {
+		"client-generated request IDs": {all(op(1, func(o *history.Op) { o.RequestID, o.Attempts = "", 0 }), op(8, func(o *history.Op) { o.RequestID, o.Attempts, o.Key = "", 0, "l"; o.Record.Key = "l" })), check.Pass},
+		"an invalid request":           {op(10, func(o *history.Op) { o.Outcome, o.Epoch = history.Invalid, 0 }), check.Pass},
+		"a position that is rejected": {watch(oneWatcher, func(all []history.Watched) []history.Watched {
 			return append(all, history.Watched{Mark: history.WatchRejected, Index: 18, Error: "of the future"})
 		}), check.Pass},
 	} {
 		run := goodRun()
-		c.editedHistories(&run)
+		c.edit(&run)
 		if got := check.Run(run, check.Options{}).Check("well-formed"); got.Status != c.want {
-			t.Errorf("%s: recorded is %s, want %s: %+v", name, got.Status, c.want, got)
+			t.Errorf("%s: well-formed = %s, want %s: %+v", name, got.Status, c.want, got)
 		}
 	}
 }

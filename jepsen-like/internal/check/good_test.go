@@ -10,10 +10,10 @@ import (
 
 const ms = time.Millisecond
 
-// at is the cluster clock at a moment of the harness's, when no time is lost.
+// at converts harness time to the cluster clock, assuming that no time is lost.
 func at(moment time.Duration) lease.Instant { return lease.Instant(1_000_000 * ms).Add(moment) }
 
-// rec is key "k" as it is with that epoch.
+// rec returns a record of key "k".
 func rec(owner string, epoch uint64, until time.Duration, floor uint64) lease.Record {
 	return lease.Record{Key: "k", Owner: owner, Epoch: epoch, LeaseUntil: at(until), ForgottenAtEpoch: floor}
 }
@@ -94,7 +94,7 @@ func entry(index uint64, op lease.Op, owner string, epoch uint64, moment time.Du
 	return lease.HistoryEntry{Index: index, Op: op, Key: "k", Owner: owner, Epoch: epoch, At: at(moment)}
 }
 
-// historyEdit makes a run other than it was.
+// historyEdit modifies a run in place.
 type historyEdit func(*history.Run)
 
 // op changes the operation with that id.
@@ -108,7 +108,7 @@ func op(id int, change func(*history.Op)) historyEdit {
 	}
 }
 
-// add adds an operation, of one try.
+// add appends a single-attempt operation.
 func add(o history.Op) historyEdit {
 	return func(run *history.Run) {
 		o.Key, o.Attempts = "k", 1
@@ -119,10 +119,10 @@ func add(o history.Op) historyEdit {
 	}
 }
 
-// all is one edit after the other.
-func all(doctors ...historyEdit) historyEdit {
+// all applies edits in order.
+func all(edits ...historyEdit) historyEdit {
 	return func(run *history.Run) {
-		for _, d := range doctors {
+		for _, d := range edits {
 			d(run)
 		}
 	}

@@ -14,7 +14,7 @@ import (
 // key is first used during an outage.
 func TestLostResponsesPass(t *testing.T) {
 	// A search that is cut short finds no violation, so its time can be short.
-	o := check.Options{PerKey: 100 * time.Millisecond, Skip: map[string]string{"watch": "nobody watches"}}
+	o := check.Options{PerKey: 100 * time.Millisecond, Skip: map[string]string{"watch": "no watchers"}}
 	for seed := range uint64(testsize.Pick(10_000, 100)) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		run := historytest.Generate(historytest.Setup{

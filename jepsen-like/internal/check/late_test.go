@@ -13,7 +13,7 @@ import (
 // A later response constrains the order less, so a passing run must still pass. In real runs, that
 // happens only when a partition heals.
 func TestLateResponsesPass(t *testing.T) {
-	skip := map[string]string{"watch": "nobody watches", "well-formed": "clients go on before a late answer"}
+	skip := map[string]string{"watch": "no watchers", "well-formed": "delayed responses overlap the client's next call"}
 	for seed := range uint64(testsize.Pick(600, 10)) {
 		run := historytest.Generate(historytest.Setup{Seed: seed, Clients: 4, Keys: []string{"a", "b"}, Length: 20 * time.Second, Loss: int(seed % 3), Attempts: 1, Operators: true})
 		random := rand.New(rand.NewPCG(seed, 0))

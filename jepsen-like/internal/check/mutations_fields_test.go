@@ -10,47 +10,47 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// fieldKind is what a field means, and so how it is mutated.
+// fieldKind determines how a field is mutated.
 type fieldKind int
 
 const (
-	aMoment   fieldKind = iota // of the harness's clock
-	anInstant                  // of the cluster clock
-	aDuration
-	aNumber
-	aName
-	aWord // of a few
-	aTruth
+	harnessTimeField fieldKind = iota
+	clusterTimeField
+	durationField
+	numberField
+	stringField
+	enumField
+	boolField
 )
 
 // fieldsOf are the fields of each kind of line. Stored and records are lists.
 var fieldsOf = map[string]map[string]fieldKind{
-	"info": {"name": aName, "seed": aNumber, "length": aMoment, "began": aName},
+	"info": {"name": stringField, "seed": numberField, "length": harnessTimeField, "began": stringField},
 	"op": {
-		"id": aNumber, "client": aName, "node": aName, "kind": aWord, "key": aName, "owner": aName, "epoch": aNumber,
-		"ttl": aDuration, "request_id": aName, "attempts": aNumber, "call": aMoment, "return": aMoment, "outcome": aWord,
-		"record.key": aName, "record.owner": aName, "record.epoch": aNumber, "record.lease_until": anInstant,
-		"record.forgotten_at_epoch": aNumber, "record.evicted": aTruth, "now": anInstant, "remaining": aDuration, "changed": aTruth, "error": aName,
+		"id": numberField, "client": stringField, "node": stringField, "kind": enumField, "key": stringField, "owner": stringField, "epoch": numberField,
+		"ttl": durationField, "request_id": stringField, "attempts": numberField, "call": harnessTimeField, "return": harnessTimeField, "outcome": enumField,
+		"record.key": stringField, "record.owner": stringField, "record.epoch": numberField, "record.lease_until": clusterTimeField,
+		"record.forgotten_at_epoch": numberField, "record.evicted": boolField, "now": clusterTimeField, "remaining": durationField, "changed": boolField, "error": stringField,
 	},
-	"local_view": {"holder": aName, "key": aName, "epoch": aNumber, "from": aMoment, "until": aMoment},
-	"write":      {"seq": aNumber, "holder": aName, "key": aName, "token": aNumber, "at": aMoment, "accepted": aTruth},
-	"fault":      {"kind": aName, "from": aMoment, "until": aMoment, "detail": aName},
-	"event":      {"node": aName, "what": aName, "at": aMoment, "detail": aName},
-	"stored":     {"index": aNumber, "op": aWord, "key": aName, "owner": aName, "epoch": aNumber, "by": aName, "at": anInstant, "wall": aName},
+	"local_view": {"holder": stringField, "key": stringField, "epoch": numberField, "from": harnessTimeField, "until": harnessTimeField},
+	"write":      {"seq": numberField, "holder": stringField, "key": stringField, "token": numberField, "at": harnessTimeField, "accepted": boolField},
+	"fault":      {"kind": stringField, "from": harnessTimeField, "until": harnessTimeField, "detail": stringField},
+	"event":      {"node": stringField, "what": stringField, "at": harnessTimeField, "detail": stringField},
+	"stored":     {"index": numberField, "op": enumField, "key": stringField, "owner": stringField, "epoch": numberField, "by": stringField, "at": clusterTimeField, "wall": stringField},
 	"records": {
-		"key": aName, "owner": aName, "epoch": aNumber, "lease_until": anInstant, "forgotten_at_epoch": aNumber, "evicted": aTruth,
+		"key": stringField, "owner": stringField, "epoch": numberField, "lease_until": clusterTimeField, "forgotten_at_epoch": numberField, "evicted": boolField,
 	},
-	"digest":   {"node": aName, "index": aNumber, "sum": aName},
-	"recovery": {"node": aName, "healed": aMoment, "served": aMoment},
+	"digest":   {"node": stringField, "index": numberField, "sum": stringField},
+	"recovery": {"node": stringField, "healed": harnessTimeField, "served": harnessTimeField},
 	"watched": {
-		"watcher": aName, "seq": aNumber, "node": aName, "mark": aWord, "renewals": aTruth, "event": aWord, "key": aName,
-		"owner": aName, "epoch": aNumber, "lease_until": anInstant, "forgotten_at_epoch": aNumber, "evicted": aTruth, "index": aNumber,
-		"at": anInstant, "error": aName, "when": aMoment,
+		"watcher": stringField, "seq": numberField, "node": stringField, "mark": enumField, "renewals": boolField, "event": enumField, "key": stringField,
+		"owner": stringField, "epoch": numberField, "lease_until": clusterTimeField, "forgotten_at_epoch": numberField, "evicted": boolField, "index": numberField,
+		"at": clusterTimeField, "error": stringField, "when": harnessTimeField,
 	},
 }
 
-// words lists the values of enumerated fields.
-var words = map[string][]any{
+// enumValues lists the values of enumerated fields.
+var enumValues = map[string][]any{
 	"op.kind":    {"acquire", "renew", "release", "forget", "evict", "evict-now", "retire", "retire-with-floor", "get", "get-stale"},
 	"op.outcome": {"ok", "held", "lost", "in-use", "unavailable", "unknown", "invalid", "exhausted"},
 	"stored.op":  {"acquire", "renew", "release", "forget", "evict", "retire", "restore"},
@@ -61,44 +61,44 @@ var words = map[string][]any{
 	"watched.event": {"acquired", "renewed", "released", "forgotten", "expired", "evicted", "retired", "restored"},
 }
 
-// mutations returns all mutations of the history, by name: what is said of which sort of line.
+// mutations returns all mutations of the history, named by line category and change.
 func (h *historyFile) mutations() map[string][]historyMutation {
 	all := map[string][]historyMutation{}
 	for i, l := range h.lines {
 		for kind, content := range l {
 			list, isList := content.([]any)
 			if !isList {
-				h.mutateFields(all, place{line: i, kind: kind, at: -1}, content.(map[string]any))
+				h.mutateFields(all, location{line: i, kind: kind, at: -1}, content.(map[string]any))
 				continue
 			}
 			for at, one := range list {
-				h.mutateFields(all, place{line: i, kind: kind, at: at}, one.(map[string]any))
+				h.mutateFields(all, location{line: i, kind: kind, at: at}, one.(map[string]any))
 			}
 		}
 	}
 	return all
 }
 
-// place is a line, or an element of one that is a list.
-type place struct {
+// location identifies a line, or an element of a line that is a list.
+type location struct {
 	line int
 	kind string
-	at   int // in the list, -1 if it is none
+	at   int // index in the list, or -1
 }
 
-// of returns what is at p of a line.
-func (p place) of(l map[string]any) map[string]any {
+// of returns the object at p in line l.
+func (p location) of(l map[string]any) map[string]any {
 	if p.at >= 0 {
 		return l[p.kind].([]any)[p.at].(map[string]any)
 	}
 	return l[p.kind].(map[string]any)
 }
 
-func (h *historyFile) mutateFields(all map[string][]historyMutation, p place, content map[string]any) {
-	sortOf := strings.TrimSpace(p.kind + " " + variant(p.kind, content))
+func (h *historyFile) mutateFields(all map[string][]historyMutation, p location, content map[string]any) {
+	category := strings.TrimSpace(p.kind + " " + variant(p.kind, content))
 	add := func(what string, m historyMutation) {
 		m.line, m.what = p.line, what
-		name := sortOf + ": " + what
+		name := category + ": " + what
 		all[name] = append(all[name], m)
 	}
 	if p.at >= 0 {
@@ -118,16 +118,16 @@ func (h *historyFile) mutateFields(all map[string][]historyMutation, p place, co
 		if strings.HasPrefix(field, "record.") && content["record"] == nil {
 			continue
 		}
-		is := get(content, field)
-		for how, value := range h.otherwise(p.kind, field, sort, is) {
-			if value != is {
+		current := get(content, field)
+		for how, value := range h.alternatives(p.kind, field, sort, current) {
+			if value != current {
 				add(field+" "+how, historyMutation{times: 1, mutate: func(l map[string]any) { set(p.of(l), field, value) }})
 			}
 		}
 	}
 }
 
-// variant sorts lines of a kind.
+// variant returns the subcategory of a line.
 func variant(kind string, content map[string]any) string {
 	switch kind {
 	case "op":
@@ -165,48 +165,48 @@ func set(content map[string]any, field string, value any) {
 	content[field] = value
 }
 
-// otherwise returns what a field could be that is something else, by how it was changed.
-func (h *historyFile) otherwise(kind, field string, of fieldKind, is any) map[string]any {
-	ways := map[string]any{}
-	number, _ := strconv.ParseInt(fmt.Sprint(is), 10, 64)
+// alternatives returns other values for a field, keyed by a description of the change.
+func (h *historyFile) alternatives(kind, field string, of fieldKind, current any) map[string]any {
+	values := map[string]any{}
+	number, _ := strconv.ParseInt(fmt.Sprint(current), 10, 64)
 	steps := map[string]int64{}
 	switch of {
-	case aMoment:
+	case harnessTimeField:
 		steps = map[string]int64{"40ms earlier": -40e6, "40ms later": 40e6, "6s earlier": -6e9, "6s later": 6e9}
-	case anInstant:
+	case clusterTimeField:
 		steps = map[string]int64{"3ms earlier": -3e6, "3ms later": 3e6, "6s earlier": -6e9, "6s later": 6e9}
-	case aDuration:
+	case durationField:
 		steps = map[string]int64{"3ms less": -3e6, "3ms more": 3e6, "6s more": 6e9, "none": -number}
-	case aNumber:
+	case numberField:
 		steps = map[string]int64{"one less": -1, "one more": 1}
-	case aTruth:
-		ways["turned"] = is != true
-	case aName:
-		ways["unknown"] = "nobody"
-		if another := h.another(kind, field, is); another != nil {
-			ways["another's"] = another
+	case boolField:
+		values["inverted"] = current != true
+	case stringField:
+		values["unknown"] = "nobody"
+		if another := h.another(kind, field, current); another != nil {
+			values["swapped"] = another
 		}
-	case aWord:
-		for _, word := range words[kind+"."+field] {
-			ways[fmt.Sprint(word)] = word
+	case enumField:
+		for _, word := range enumValues[kind+"."+field] {
+			values[fmt.Sprint(word)] = word
 		}
 	}
 	for how, step := range steps {
-		ways[how] = json.Number(fmt.Sprint(max(0, number+step)))
-		if number == 0 && ways[how] == json.Number("0") {
-			delete(ways, how)
+		values[how] = json.Number(fmt.Sprint(max(0, number+step)))
+		if number == 0 && values[how] == json.Number("0") {
+			delete(values, how)
 		}
 	}
-	return ways
+	return values
 }
 
-// another returns what the field is in the next line in which it is something else.
-func (h *historyFile) another(kind, field string, is any) any {
+// another returns the first different value that the field has in the history.
+func (h *historyFile) another(kind, field string, current any) any {
 	for _, l := range h.lines {
 		content := l[kind]
 		if list, isList := content.([]any); isList {
 			for _, one := range list {
-				if value := get(one.(map[string]any), field); value != "" && value != is {
+				if value := get(one.(map[string]any), field); value != "" && value != current {
 					return value
 				}
 			}
@@ -216,7 +216,7 @@ func (h *historyFile) another(kind, field string, is any) any {
 		if !ok || strings.HasPrefix(field, "record.") && one["record"] == nil {
 			continue
 		}
-		if value := get(one, field); value != "" && value != is {
+		if value := get(one, field); value != "" && value != current {
 			return value
 		}
 	}

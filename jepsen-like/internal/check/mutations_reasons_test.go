@@ -10,71 +10,71 @@ func (e exception) covers(name string) bool {
 	return ok && err == nil
 }
 
-// For whole lines and fields that nothing follows from.
+// Reasons that several exceptions share.
 const (
-	forPeople = "it is for people, and nothing follows from it"
-	context   = "what was done to the cluster is no excuse and no promise: all has to hold whatever it was"
-	whose     = "who asked, and whom, makes no answer right or wrong"
-	wider     = "what may have been at any moment of a shorter time may have been in a longer one"
-	weaker    = "it claims less"
-	open      = "what was not answered may have been anything that was asked, and at any time"
-	rejected  = "what was rejected changed nothing, and would have been rejected in the same words"
-	over      = "of a lease that is over, or was never granted, nothing remains at any later instant"
-	nothing   = "of a key without a record both tell that there is none"
-	late      = "a holder's last renewal, release or forget may have come when the watchers had heard the last"
-	someTime  = "it is as little as the order of events, and the pace of the clock within its interval, leave open"
+	informational   = "the field is informational"
+	faultContext    = "the guarantees hold regardless of faults"
+	anyCaller       = "correctness does not depend on the client or node"
+	wider           = "a wider interval still contains the linearization point"
+	weaker          = "the claim is weaker"
+	indeterminate   = "an operation without a response may take effect at any time, or never"
+	rejected        = "the changed request would get the same rejection"
+	expired         = "a free key has no remaining time at any later instant"
+	noRecord        = "both return an empty record for a missing key"
+	late            = "a holder's last renewal, release or forget may follow the last watch event"
+	withinTolerance = "the change is within the tolerance of event order and clock drift"
 )
 
-// exceptions are what may pass.
+// exceptions lists the mutations that may pass.
 var exceptions = []exception{
-	{"info: *", forPeople},
-	{"fault: *", context},
-	{"event: *", context},
-	{"stored *: wall *", forPeople},
+	{"info: *", informational},
+	{"fault: *", faultContext},
+	{"event: *", faultContext},
+	{"stored *: wall *", informational},
 	{"records: lease_until 3ms *", late},
 	{"records: forgotten_at_epoch one more", late},
-	{"stored *: removed", "the last entry may have been made after the history was read, if nobody was answered that it was"},
-	{"op */*: error *", forPeople},
-	{"op */*: node another's", whose},
-	{"op */*: client *", whose},
-	{"watched *: node another's", whose},
-	{"watched */*: node another's", whose},
+	{"stored *: removed", "an unacknowledged last entry may commit after the history is read"},
+	{"op */*: error *", informational},
+	{"op */*: node swapped", anyCaller},
+	{"op */*: client *", anyCaller},
+	{"watched *: node swapped", anyCaller},
+	{"watched */*: node swapped", anyCaller},
 
 	{"op */*: call 40ms earlier", wider},
 	{"op */*: return 40ms later", wider},
 	{"op */*: return 6s later", wider},
-	{"op */*: call 40ms later", someTime},
-	{"op */*: return 40ms earlier", someTime},
+	{"op */*: call 40ms later", withinTolerance},
+	{"op */*: return 40ms earlier", withinTolerance},
 	{"op get/ok: kind get-stale", weaker},
-	{"op get-stale/ok: now 6s later", over},
-	{"op get*/ok: now 3ms *", over},
-	{"op retire*/ok: now 3ms *", someTime},
-	{"op retire*/ok: kind get*", nothing},
+	{"op get-stale/ok: now 6s later", expired},
+	{"op get*/ok: now 3ms *", expired},
+	{"op retire*/ok: now 3ms *", withinTolerance},
+	{"op retire*/ok: kind get*", noRecord},
 	{"op retire*/ok: kind retire*", "without a floor the two do the same"},
-	{"op acquire/ok: request_id *", "nobody asked again under the id"},
-	{"op */*: attempts *", "a try that was not answered may have been done or not"},
-	{"op */unknown: *", open},
-	{"op */unavailable: *", "it was not done, whatever it was"},
+	{"op acquire/ok: request_id *", "the request was not retried"},
+	{"op */*: attempts *", "an attempt without a response may or may not take effect"},
+	{"op */unknown: *", indeterminate},
+	{"op */unavailable: *", "the operation had no effect"},
 
 	{"op */rejected: owner *", rejected},
 	{"op */rejected: epoch *", rejected},
 	{"op */rejected: ttl *", rejected},
 	{"op */rejected: request_id *", rejected},
 	{"op */rejected: kind *", rejected},
-	{"op */rejected: remaining 3ms *", someTime},
+	{"op */rejected: remaining 3ms *", withinTolerance},
 
 	{"local_view: removed", weaker},
-	{"local_view: epoch one less", "who was evicted at once may be certain until that lease would have ended"},
-	{"local_view: repeated", "to say a thing twice is to say it once"},
-	{"local_view: from 40ms *", someTime},
-	{"local_view: until 40ms *", someTime},
-	{"digest: *", "one of an index that nobody else told is compared with nothing"},
-	{"recovery: removed", "a run that was ended in its last phase says nothing of the nodes that had not served by then"},
+	{"local_view: epoch one less", "after an immediate eviction, a local view may last until the original expiry"},
+	{"local_view: repeated", "local views are idempotent"},
+	{"local_view: from 40ms *", withinTolerance},
+	{"local_view: until 40ms *", withinTolerance},
+	{"digest: *", "no other node may have reported that index"},
+	{"recovery: removed", "an interrupted run may omit recoveries in its last phase"},
 	{"recovery: served * later", weaker},
-	{"watched reached: index one less", "not every entry tells something"},
-	{"watched reached: index one more", "not every entry tells something"},
-	{"watched reset: index one less", "not every entry tells something"},
-	{"watched *: when *", someTime},
-	{"watched */*: when *", someTime},
-	{"write *: at *", someTime},
+	{"watched reached: index one less", "not every entry produces an event"},
+	{"watched reached: index one more", "not every entry produces an event"},
+	{"watched reset: index one less", "not every entry produces an event"},
+	{"watched *: when *", withinTolerance},
+	{"watched */*: when *", withinTolerance},
+	{"write *: at *", withinTolerance},
 }

@@ -15,6 +15,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/jepsen-like/internal/check"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
@@ -23,18 +25,18 @@ import (
 var (
 	historyPath       = flag.String("history", "", "a history.jsonl that passes, to mutate instead of those in testdata; unused exceptions are not reported")
 	placesPerMutation = flag.Int("each", 1, "how many places of a history to try each mutation at")
-	mutationFilter    = flag.String("lie", "", "run only the mutations whose names contain this, and log each verdict")
+	mutationFilter    = flag.String("mutation", "", "run only the mutations whose names contain this, and log each verdict")
 )
 
 // Every plausible change of one field must fail a check, unless it is a listed exception. The
 // histories are 5 s simulations with 3 nodes, named by seed.
-func TestEveryHistoryMutationIsCaught(t *testing.T) {
+func TestHistoryMutationsAreCaught(t *testing.T) {
 	paths, err := filepath.Glob(filepath.Join("testdata", "simulated-*.jsonl"))
 	if *historyPath != "" {
 		paths = []string{*historyPath}
 	}
 	if err != nil || len(paths) == 0 {
-		t.Fatal("there is no history", err)
+		t.Fatal("no history found:", err)
 	}
 	passed := map[string][]string{}
 	for _, path := range paths {
@@ -44,43 +46,43 @@ func TestEveryHistoryMutationIsCaught(t *testing.T) {
 		}
 		h.tryMutations(t, passed)
 	}
-	unseen := 0
+	unexplained := 0
 	for _, name := range slices.Sorted(maps.Keys(passed)) {
 		if !slices.ContainsFunc(exceptions, func(e exception) bool { return e.covers(name) }) {
-			unseen++
+			unexplained++
 			t.Errorf("%s: passes at %s", name, strings.Join(passed[name], ", "))
 		}
 	}
-	t.Logf("%d kinds of mutations pass at times, %d without a reason", len(passed), unseen)
+	t.Logf("%d kinds of mutations can pass, %d without an exception", len(passed), unexplained)
 	if *historyPath != "" || *mutationFilter != "" || testing.Short() {
 		return
 	}
 	for _, e := range exceptions {
 		if !slices.ContainsFunc(slices.Collect(maps.Keys(passed)), e.covers) {
-			t.Errorf("%q is an exception, and was seen at all places", e.mutations)
+			t.Errorf("exception %q is unused: its mutations were all caught", e.mutations)
 		}
 	}
 }
 
-// tryMutations tries each mutation at some places, and notes which passed, and where.
+// tryMutations applies each mutation at a sample of locations, and records those that pass.
 func (h *historyFile) tryMutations(t *testing.T, passed map[string][]string) {
 	var mu sync.Mutex
 	var all sync.WaitGroup
-	mutations, tried, told := h.mutations(), 0, 0
-	free := make(chan struct{}, runtime.GOMAXPROCS(0))
+	mutations, tried, matched := h.mutations(), 0, 0
+	slots := make(chan struct{}, runtime.GOMAXPROCS(0))
 	for _, name := range slices.Sorted(maps.Keys(mutations)) {
 		if !strings.Contains(name, *mutationFilter) {
 			continue
 		}
-		told++
-		if told%testsize.Pick(1, 150) != 0 && *mutationFilter == "" {
+		matched++
+		if matched%testsize.Pick(1, 150) != 0 && *mutationFilter == "" {
 			continue
 		}
 		for _, m := range spread(mutations[name], *placesPerMutation) {
-			free <- struct{}{}
+			slots <- struct{}{}
 			tried++
 			all.Go(func() {
-				defer func() { <-free }()
+				defer func() { <-slots }()
 				if v := h.verdict(t, &m); v.Status() == check.Pass {
 					mu.Lock()
 					defer mu.Unlock()
@@ -93,7 +95,7 @@ func (h *historyFile) tryMutations(t *testing.T, passed map[string][]string) {
 	t.Logf("%s: %d mutations of %d kinds tried", h.path, tried, len(mutations))
 }
 
-// spread returns n of all, from the first to the last.
+// spread returns n evenly spaced elements of all.
 func spread(all []historyMutation, n int) []historyMutation {
 	if len(all) <= n {
 		return all
@@ -110,21 +112,17 @@ type historyFile struct {
 	path    string
 	raw     [][]byte
 	lines   []map[string]any
-	read    []history.Run // what each line makes of an empty run
+	read    []history.Run // each line, parsed as a run
 	options check.Options
 }
 
 func readHistoryFile(t *testing.T, path string) *historyFile {
 	data, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	h := &historyFile{path: path, options: check.Options{Rate: 0.01, Recovery: 30 * time.Second}}
 	for raw := range bytes.Lines(data) {
 		one, err := history.Read(bytes.NewReader(raw))
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		h.raw, h.lines, h.read = append(h.raw, raw), append(h.lines, decodeLine(raw)), append(h.read, one)
 	}
 	return h
@@ -135,7 +133,7 @@ func decodeLine(raw []byte) map[string]any {
 	decoder.UseNumber()
 	var l map[string]any
 	if err := decoder.Decode(&l); err != nil {
-		panic(err) // it is a line of a file that was read
+		panic(err) // history.Read already parsed this line
 	}
 	return l
 }
@@ -143,9 +141,9 @@ func decodeLine(raw []byte) map[string]any {
 // historyMutation changes one line of a history.
 type historyMutation struct {
 	line   int
-	what   string // was changed
+	what   string // describes the change
 	mutate func(map[string]any)
-	// times is how often the line is there: 0 if it was removed.
+	// times is the number of copies of the line: 0 removes it.
 	times int
 }
 
@@ -172,7 +170,7 @@ func (h *historyFile) verdict(t *testing.T, m *historyMutation) check.Verdict {
 	return v
 }
 
-// join adds to a run what another line has, as [history.Read] does.
+// join merges a parsed line into run, as [history.Read] does.
 func join(run *history.Run, one history.Run) {
 	run.Ops, run.LocalViews, run.Writes = append(run.Ops, one.Ops...), append(run.LocalViews, one.LocalViews...), append(run.Writes, one.Writes...)
 	run.Faults, run.Events, run.Digests = append(run.Faults, one.Faults...), append(run.Events, one.Events...), append(run.Digests, one.Digests...)

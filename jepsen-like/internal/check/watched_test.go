@@ -36,15 +36,15 @@ func goodWatched() []history.Watched {
 // receivedBy sets the watcher, sequence number and time of each entry.
 func receivedBy(watcher string, all []history.Watched) []history.Watched {
 	var when time.Duration
-	told := slices.Clone(all)
-	for i := range told {
-		w := &told[i]
+	entries := slices.Clone(all)
+	for i := range entries {
+		w := &entries[i]
 		if w.At > 0 {
 			when = max(when, w.At.Sub(at(0))+10*ms)
 		}
 		w.Watcher, w.Renewals, w.Seq, w.When = watcher, watcher == "w1", i+1, when
 	}
-	return told
+	return entries
 }
 
 // watch edits the entries of the named watchers.
@@ -63,25 +63,25 @@ func watch(names []string, change func([]history.Watched) []history.Watched) his
 }
 
 var (
-	oneWatcher  = []string{"w1"}
-	bothWatches = []string{"w1", "w2"}
+	oneWatcher   = []string{"w1"}
+	bothWatchers = []string{"w1", "w2"}
 )
 
-// where is the place of the event of that kind and epoch.
-func where(all []history.Watched, kind lease.EventKind, epoch uint64) int {
+// eventIndex returns the index of the event with the given kind and epoch.
+func eventIndex(all []history.Watched, kind lease.EventKind, epoch uint64) int {
 	return slices.IndexFunc(all, func(w history.Watched) bool { return w.Event == kind.String() && w.Epoch == epoch })
 }
 
 func dropped(kind lease.EventKind, epoch uint64) func([]history.Watched) []history.Watched {
 	return func(all []history.Watched) []history.Watched {
-		i := where(all, kind, epoch)
+		i := eventIndex(all, kind, epoch)
 		return slices.Delete(all, i, i+1)
 	}
 }
 
 func altered(kind lease.EventKind, epoch uint64, change func(*history.Watched)) func([]history.Watched) []history.Watched {
 	return func(all []history.Watched) []history.Watched {
-		change(&all[where(all, kind, epoch)])
+		change(&all[eventIndex(all, kind, epoch)])
 		return all
 	}
 }
@@ -89,59 +89,59 @@ func altered(kind lease.EventKind, epoch uint64, change func(*history.Watched)) 
 func editedWatches() map[string]historyEdit {
 	after := func(kind lease.EventKind, epoch uint64, w history.Watched) func([]history.Watched) []history.Watched {
 		return func(all []history.Watched) []history.Watched {
-			i := where(all, kind, epoch)
-			made := all[i]
-			made.Event = w.Event
+			i := eventIndex(all, kind, epoch)
+			inserted := all[i]
+			inserted.Event = w.Event
 			if w.Index > 0 {
-				made.Index, made.At = w.Index, w.At
+				inserted.Index, inserted.At = w.Index, w.At
 			}
-			return slices.Insert(all, i+1, made)
+			return slices.Insert(all, i+1, inserted)
 		}
 	}
 	swapped := func(all []history.Watched) []history.Watched {
-		i := where(all, lease.Forgotten, 1)
+		i := eventIndex(all, lease.Forgotten, 1)
 		all[i-1], all[i] = all[i], all[i-1]
 		return all
 	}
 	return map[string]historyEdit{
-		"a gap":                       watch(oneWatcher, dropped(lease.Forgotten, 1)),
-		"a gap for all":               watch(bothWatches, dropped(lease.Forgotten, 1)),
-		"a renewal is missing":        watch(oneWatcher, dropped(lease.Renewed, 1)),
-		"the last is missing for all": watch(bothWatches, dropped(lease.Released, 3)),
-		"a repeat":                    watch(oneWatcher, after(lease.Renewed, 1, history.Watched{Event: "renewed"})),
-		"out of order":                watch(oneWatcher, swapped),
-		"an end is missing":           watch(oneWatcher, dropped(lease.Expired, 2)),
-		"an end is missing for all":   watch(bothWatches, dropped(lease.Expired, 2)),
-		"the last end is missing for all": all(without(11), without(12), without(13), without(14), func(r *history.Run) {
+		"a gap":                                 watch(oneWatcher, dropped(lease.Forgotten, 1)),
+		"a gap for all watchers":                watch(bothWatchers, dropped(lease.Forgotten, 1)),
+		"a renewal is missing":                  watch(oneWatcher, dropped(lease.Renewed, 1)),
+		"the last is missing for all watchers":  watch(bothWatchers, dropped(lease.Released, 3)),
+		"a duplicate":                           watch(oneWatcher, after(lease.Renewed, 1, history.Watched{Event: "renewed"})),
+		"out of order":                          watch(oneWatcher, swapped),
+		"an expiry is missing":                  watch(oneWatcher, dropped(lease.Expired, 2)),
+		"an expiry is missing for all watchers": watch(bothWatchers, dropped(lease.Expired, 2)),
+		"the last expiry is missing for all watchers": all(without(11), without(12), without(13), without(14), func(r *history.Run) {
 			r.Stored, r.Records[0] = r.Stored[:5], rec("b", 2, 1605*ms, 1)
-		}, watch(bothWatches, func(all []history.Watched) []history.Watched {
-			return slices.Delete(all, where(all, lease.Expired, 2), where(all, lease.Released, 3)+1)
+		}, watch(bothWatchers, func(all []history.Watched) []history.Watched {
+			return slices.Delete(all, eventIndex(all, lease.Expired, 2), eventIndex(all, lease.Released, 3)+1)
 		})),
-		"an end twice":                  watch(bothWatches, after(lease.Expired, 2, history.Watched{Event: "expired"})),
-		"an end after a release":        watch(bothWatches, after(lease.Released, 1, history.Watched{Event: "expired", Index: 15, At: at(605 * ms)})),
-		"an end after the last release": watch(bothWatches, after(lease.Released, 3, history.Watched{Event: "expired", Index: 18, At: at(3200 * ms)})),
-		"an end too early":              watch(bothWatches, altered(lease.Expired, 2, func(w *history.Watched) { w.Index, w.At = 15, at(1604*ms) })),
-		"another end":                   watch(oneWatcher, altered(lease.Expired, 2, func(w *history.Watched) { w.LeaseUntil = at(1606 * ms) })),
-		"another epoch":                 watch(oneWatcher, altered(lease.Forgotten, 1, func(w *history.Watched) { w.Epoch = 2 })),
-		"another epoch for all":         watch(bothWatches, altered(lease.Acquired, 3, func(w *history.Watched) { w.Epoch = 4 })),
-		"another owner":                 watch(bothWatches, altered(lease.Acquired, 2, func(w *history.Watched) { w.Owner = "z" })),
-		"another index":                 watch(bothWatches, altered(lease.Released, 3, func(w *history.Watched) { w.Index = 18 })),
-		"invented":                      watch(bothWatches, after(lease.Acquired, 2, history.Watched{Event: "released"})),
-		"a position that is refused": watch(oneWatcher, func(all []history.Watched) []history.Watched {
+		"an expiry twice":                  watch(bothWatchers, after(lease.Expired, 2, history.Watched{Event: "expired"})),
+		"an expiry after a release":        watch(bothWatchers, after(lease.Released, 1, history.Watched{Event: "expired", Index: 15, At: at(605 * ms)})),
+		"an expiry after the last release": watch(bothWatchers, after(lease.Released, 3, history.Watched{Event: "expired", Index: 18, At: at(3200 * ms)})),
+		"an expiry too early":              watch(bothWatchers, altered(lease.Expired, 2, func(w *history.Watched) { w.Index, w.At = 15, at(1604*ms) })),
+		"another expiry":                   watch(oneWatcher, altered(lease.Expired, 2, func(w *history.Watched) { w.LeaseUntil = at(1606 * ms) })),
+		"another epoch":                    watch(oneWatcher, altered(lease.Forgotten, 1, func(w *history.Watched) { w.Epoch = 2 })),
+		"another epoch for all watchers":   watch(bothWatchers, altered(lease.Acquired, 3, func(w *history.Watched) { w.Epoch = 4 })),
+		"another owner":                    watch(bothWatchers, altered(lease.Acquired, 2, func(w *history.Watched) { w.Owner = "z" })),
+		"another index":                    watch(bothWatchers, altered(lease.Released, 3, func(w *history.Watched) { w.Index = 18 })),
+		"invented":                         watch(bothWatchers, after(lease.Acquired, 2, history.Watched{Event: "released"})),
+		"a position that is rejected": watch(oneWatcher, func(all []history.Watched) []history.Watched {
 			return append(all, history.Watched{Mark: history.WatchRejected, Index: 18, Error: "of the future"})
 		}),
-		"told again after a position": watch(bothWatches, func(all []history.Watched) []history.Watched {
-			i := where(all, lease.Released, 3)
+		"event delivered after its position": watch(bothWatchers, func(all []history.Watched) []history.Watched {
+			i := eventIndex(all, lease.Released, 3)
 			return slices.Insert(all, i, history.Watched{Mark: history.WatchReached, Index: 17, At: at(3105 * ms)})
 		}),
 	}
 }
 
-// nearWatches look wrong and are not.
-func nearWatches() map[string]historyEdit {
+// watchNearMisses returns valid watch histories that resemble violations.
+func watchNearMisses() map[string]historyEdit {
 	listing := func(listed history.Watched) func([]history.Watched) []history.Watched {
 		return func(all []history.Watched) []history.Watched {
-			i := where(all, lease.Expired, 2)
+			i := eventIndex(all, lease.Expired, 2)
 			return append([]history.Watched{
 				{Mark: history.WatchBegan}, {Mark: history.WatchReset, Index: 15, At: at(605 * ms)}, listed,
 			}, all[i:]...)
@@ -149,14 +149,14 @@ func nearWatches() map[string]historyEdit {
 	}
 	held := history.Watched{Mark: history.WatchListed, Key: "k", Owner: "b", Epoch: 2, LeaseUntil: at(1605 * ms), Floor: 1}
 	return map[string]historyEdit{
-		"a watcher lists in the midst": watch(oneWatcher, func(all []history.Watched) []history.Watched {
+		"a watcher lists during the run": watch(oneWatcher, func(all []history.Watched) []history.Watched {
 			held.Watcher = "w1"
 			return listing(held)(all)
 		}),
-		"a watcher is cut off and goes on": watch(bothWatches, func(all []history.Watched) []history.Watched {
-			return slices.Insert(all, where(all, lease.Released, 1), history.Watched{Mark: history.WatchReached, Index: 13, At: at(405 * ms)})
+		"a watcher disconnects and resumes": watch(bothWatchers, func(all []history.Watched) []history.Watched {
+			return slices.Insert(all, eventIndex(all, lease.Released, 1), history.Watched{Mark: history.WatchReached, Index: 13, At: at(405 * ms)})
 		}),
-		"an end in the millisecond in which it is found": watch(bothWatches, altered(lease.Expired, 2, func(w *history.Watched) { w.Index, w.At = 16, at(3005*ms) })),
-		"history is trimmed, and watched":                func(r *history.Run) { r.Stored = r.Stored[4:] },
+		"an expiry in the millisecond in which it is found": watch(bothWatchers, altered(lease.Expired, 2, func(w *history.Watched) { w.Index, w.At = 16, at(3005*ms) })),
+		"history is trimmed, and watched":                   func(r *history.Run) { r.Stored = r.Stored[4:] },
 	}
 }

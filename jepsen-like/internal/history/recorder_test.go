@@ -11,11 +11,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// wholeRun has something in every field of a run.
+// wholeRun returns a run with every field set.
 func wholeRun() history.Run {
 	record := lease.Record{Key: "a\"<b>", Owner: "o\u2028", Epoch: 3, LeaseUntil: 1_700_000_000_123_456_789, ForgottenAtEpoch: 2, Evicted: true, Attributes: map[string]string{"k": "v"}}
 	return history.Run{
@@ -68,9 +70,7 @@ func TestRecorderRoundTrip(t *testing.T) {
 	}
 	text := file.String()
 	got, err := history.Read(&file)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("from the file:\n%+v\nwant\n%+v", got, want)
 	}
@@ -81,7 +81,7 @@ func TestRecorderRoundTrip(t *testing.T) {
 	}
 }
 
-func TestAnEmptyListReplacesOneThatWasSet(t *testing.T) {
+func TestRecorderReplacesListWithEmptyList(t *testing.T) {
 	var file bytes.Buffer
 	recorder := history.NewRecorder(&file)
 	recorder.SetStored([]lease.HistoryEntry{{Index: 1, Op: lease.OpAcquire}})
@@ -94,7 +94,7 @@ func TestAnEmptyListReplacesOneThatWasSet(t *testing.T) {
 	}
 }
 
-func TestASnapshotIsNotChangedByWhatComesLater(t *testing.T) {
+func TestRecorderRunReturnsSnapshot(t *testing.T) {
 	recorder := history.NewRecorder(nil)
 	recorder.AddOp(history.Op{ID: 1})
 	before := recorder.Run()
@@ -104,7 +104,7 @@ func TestASnapshotIsNotChangedByWhatComesLater(t *testing.T) {
 	}
 }
 
-func TestManyMayRecordAtOnce(t *testing.T) {
+func TestRecorderConcurrentUse(t *testing.T) {
 	var file bytes.Buffer
 	recorder := history.NewRecorder(&file)
 	var clients sync.WaitGroup
@@ -117,9 +117,7 @@ func TestManyMayRecordAtOnce(t *testing.T) {
 	}
 	clients.Wait()
 	run, err := history.Read(&file)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	seen := map[int]bool{}
 	for _, op := range run.Ops {
 		seen[op.ID] = true
@@ -165,7 +163,7 @@ func (f failing) Write([]byte) (int, error) { return 0, f.err }
 var _ io.Writer = failing{}
 
 // The checkers would silently ignore unknown values.
-func TestUnknownWordsAreRejected(t *testing.T) {
+func TestReadRejectsUnknownEnumValues(t *testing.T) {
 	for _, op := range []string{`"kind":"get","outcome":"OK"`, `"kind":"steal","outcome":"ok"`} {
 		text := `{"op":{"id":7,"client":"c","key":"k","call":1,"return":2,` + op + `}}`
 		if _, err := history.Read(strings.NewReader(text)); err == nil || !strings.Contains(err.Error(), "operation 7") {

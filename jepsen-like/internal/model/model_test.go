@@ -23,13 +23,13 @@ func setup(seed uint64, attempts int) historytest.Setup {
 func TestMemoryStoreIsLinearizable(t *testing.T) {
 	for _, attempts := range []int{0, 1} {
 		for seed := range uint64(8) {
-			t.Run(fmt.Sprintf("tries %d seed %d", attempts, seed), func(t *testing.T) {
+			t.Run(fmt.Sprintf("attempts %d seed %d", attempts, seed), func(t *testing.T) {
 				t.Parallel()
 				run := historytest.Generate(setup(seed, attempts))
 				r := model.Check("k", run.Ops, model.Options{Timeout: time.Minute, RememberedGrants: 16})
-				t.Logf("%d operations, %d judged, %d possible: %v in %v", len(run.Ops), r.Checked, r.Possible, r.Status, r.Took)
+				t.Logf("%d operations, %d checked, %d possible: %v in %v", len(run.Ops), r.Checked, r.Possible, r.Status, r.Took)
 				if r.Status != porcupine.Ok {
-					t.Errorf("%v after %s; no place for", r.Status, r.After)
+					t.Errorf("Check() = %v after %s, want Ok; stuck operations:", r.Status, r.After)
 					for _, op := range r.Stuck[:min(3, len(r.Stuck))] {
 						t.Log(model.Describe(op))
 					}
@@ -39,19 +39,18 @@ func TestMemoryStoreIsLinearizable(t *testing.T) {
 	}
 }
 
-// A search that is not done in time has found nothing, and stops.
-func TestTheSearchIsBounded(t *testing.T) {
+func TestCheckTimesOutAsUnknown(t *testing.T) {
 	run := historytest.Generate(setup(5, 1))
-	// A search can end before its timer is looked at. One that does not shows the bound.
+	// A search can finish before it checks its timer, so retry until one times out.
 	for range 100 {
 		switch r := model.Check("k", run.Ops, model.Options{Timeout: time.Nanosecond}); r.Status {
 		case porcupine.Unknown:
 			return
 		case porcupine.Illegal:
-			t.Fatal("the answer is Illegal, want Unknown")
+			t.Fatal("Check() = Illegal, want Unknown")
 		}
 	}
-	t.Error("every search has run to its end")
+	t.Error("no search timed out")
 }
 
 func TestStuckOperationsAreReported(t *testing.T) {
@@ -65,10 +64,10 @@ func TestStuckOperationsAreReported(t *testing.T) {
 		t.Fatalf("%v, stuck %v; want Illegal and operation 2", r.Status, r.Stuck)
 	}
 	if want := `epoch 1 of "a", ends at 1005 ms`; !strings.Contains(r.After, want) {
-		t.Errorf("the key is left at %s, want %s", r.After, want)
+		t.Errorf("After = %s, want %s", r.After, want)
 	}
 	if got, want := model.Describe(r.Stuck[0]), `#2 get() by b: ok, never granted, clock 6 ms`; got != want {
-		t.Errorf("described as %s, want %s", got, want)
+		t.Errorf("Describe() = %s, want %s", got, want)
 	}
 }
 
@@ -97,7 +96,7 @@ func TestIndeterminateOperations(t *testing.T) {
 		"released and retired":      {grant("a", 1, 5), unknown(history.Release), unknown(history.Retire), gone},
 		"evicted and retired":       {grant("a", 1, 5), unknown(history.EvictNow), unknown(history.Retire), gone},
 		"granted and released":      {unknown(history.Acquire), unknown(history.Release), grant("b", 2, 9)},
-		"released, and shown so":    {unknown(history.Acquire), unknown(history.Release), endedEarly},
+		"released and read":         {unknown(history.Acquire), unknown(history.Release), endedEarly},
 		"granted and forgotten":     {unknown(history.Acquire), unknown(history.Forget), withFloor},
 		"remembered, before a base": {unknown(history.Acquire), attempt, third, repeated},
 	} {
@@ -122,14 +121,13 @@ func TestSplitSortsEachKeyByCalls(t *testing.T) {
 	}
 }
 
-// BenchmarkCheck is a minute of ten clients on one key, a seventh of their operations
-// lost.
+// BenchmarkCheck checks 90 s of ten clients on one key, with 15% of operations lost.
 func BenchmarkCheck(b *testing.B) {
 	for _, attempts := range []int{0, 1} {
 		s := setup(5, attempts)
 		s.Length = 90 * time.Second
 		run := historytest.Generate(s)
-		b.Run(fmt.Sprintf("tries=%d/ops=%d", attempts, len(run.Ops)), func(b *testing.B) {
+		b.Run(fmt.Sprintf("attempts=%d/ops=%d", attempts, len(run.Ops)), func(b *testing.B) {
 			for b.Loop() {
 				if r := model.Check("k", run.Ops, model.Options{RememberedGrants: 16}); r.Status != porcupine.Ok {
 					b.Fatal(r.Status)

@@ -11,7 +11,7 @@ import (
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 )
 
-// target notes what is done to it, and is in the state that real processes would be in.
+// target records the calls it receives, and tracks the state that real processes would be in.
 type target struct {
 	nodes, holders int
 	leader         int
@@ -23,19 +23,19 @@ type target struct {
 	clients map[int]faults.LinkState
 	down    map[int]bool
 	stopped map[int]bool
-	asleep  map[int]bool // holders
+	paused  map[int]bool // holders
 	clocks  map[int]faults.ClockState
 	jumped  time.Duration
 	disks   map[int]faults.DiskState
 	members map[int]faults.MemberState
-	reject  error // of Kill
+	reject  error // returned by Kill
 }
 
 func newTarget(nodes, holders int) *target {
 	return &target{
 		nodes: nodes, holders: holders, leader: -1, began: time.Now(),
 		links: map[[2]int]faults.LinkState{}, clients: map[int]faults.LinkState{}, down: map[int]bool{},
-		stopped: map[int]bool{}, asleep: map[int]bool{}, clocks: map[int]faults.ClockState{}, disks: map[int]faults.DiskState{}, members: map[int]faults.MemberState{},
+		stopped: map[int]bool{}, paused: map[int]bool{}, clocks: map[int]faults.ClockState{}, disks: map[int]faults.DiskState{}, members: map[int]faults.MemberState{},
 	}
 }
 
@@ -89,12 +89,12 @@ func (c *target) Continue(node int) error {
 }
 
 func (c *target) StopHolder(h int) error {
-	c.do(func() { c.asleep[h] = true }, "stop holder %d", h)
+	c.do(func() { c.paused[h] = true }, "stop holder %d", h)
 	return nil
 }
 
 func (c *target) ContinueHolder(h int) error {
-	c.do(func() { c.asleep[h] = false }, "continue holder %d", h)
+	c.do(func() { c.paused[h] = false }, "continue holder %d", h)
 	return nil
 }
 
@@ -118,8 +118,8 @@ func (c *target) SetDisk(node int, disk faults.DiskState) error {
 	return nil
 }
 
-// healthy fails the test if anything is left done to the target.
-func (c *target) healthy(t *testing.T) {
+// checkHealed fails the test if any fault is still active.
+func (c *target) checkHealed(t *testing.T) {
 	t.Helper()
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -133,11 +133,11 @@ func (c *target) healthy(t *testing.T) {
 			t.Errorf("node %d is left client %+v, down %v, stopped %v, clock %+v, disk %q", node, c.clients[node], c.down[node], c.stopped[node], c.clocks[node], c.disks[node])
 		}
 	}
-	for h, asleep := range c.asleep {
-		if asleep {
+	for h, paused := range c.paused {
+		if paused {
 			t.Errorf("holder %d is left stopped", h)
 		}
 	}
 }
 
-var errRejected = errors.New("refused")
+var errRejected = errors.New("rejected")

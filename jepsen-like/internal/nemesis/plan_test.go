@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 )
@@ -14,48 +16,44 @@ import (
 func all(t *testing.T) []nemesis.Kind {
 	t.Helper()
 	kinds, err := nemesis.Parse([]string{"all"})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return kinds
 }
 
-func TestAPlanDependsOnItsOptionsOnly(t *testing.T) {
+func TestPlanIsDeterministic(t *testing.T) {
 	options := nemesis.Options{Seed: 7, Nodes: 3, Holders: 2, Time: 2 * time.Minute, Kinds: all(t)}
 	plan := nemesis.Plan(options)
 	if !reflect.DeepEqual(plan, nemesis.Plan(options)) {
-		t.Error("the same options give another plan")
+		t.Error("equal options produced different plans")
 	}
 	options.Seed = 8
 	if reflect.DeepEqual(plan.Steps, nemesis.Plan(options).Steps) {
-		t.Error("another seed gives the same plan")
+		t.Error("different seeds produced the same plan")
 	}
 }
 
-func TestAPlanIsValidAndSurvivesItsText(t *testing.T) {
+func TestPlanIsValidAndRoundTrips(t *testing.T) {
 	for seed := range uint64(60) {
 		for nodes := 1; nodes <= 5; nodes++ {
 			plan := nemesis.Plan(nemesis.Options{Seed: seed, Nodes: nodes, Holders: int(seed % 3), Time: time.Duration(seed) * time.Second, Kinds: all(t)})
 			text, err := plan.Encode()
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			again, err := nemesis.Decode(text)
 			if err != nil {
 				t.Fatalf("seed %d, %d nodes: %v\n%s", seed, nodes, err, text)
 			}
 			if !reflect.DeepEqual(plan, again) {
-				t.Fatalf("seed %d: read back as another plan:\n%+v\n%+v", seed, plan, again)
+				t.Fatalf("seed %d: the decoded plan differs:\n%+v\n%+v", seed, plan, again)
 			}
 			for _, phase := range plan.Phases {
-				inPhase(t, plan, phase)
+				checkPhase(t, plan, phase)
 			}
 		}
 	}
 }
 
-// inPhase checks what a phase must not have.
-func inPhase(t *testing.T, plan nemesis.Schedule, phase nemesis.Phase) {
+// checkPhase checks that faults end before the phase heals, and that clock faults stay within tolerance.
+func checkPhase(t *testing.T, plan nemesis.Schedule, phase nemesis.Phase) {
 	t.Helper()
 	var jumps int
 	for _, step := range plan.Steps {
@@ -69,22 +67,22 @@ func inPhase(t *testing.T, plan nemesis.Schedule, phase nemesis.Phase) {
 			jumps++
 		}
 		if r := step.Clock.Rate; r > 0.1 || r < -0.15 || step.Clock.Jump > 50*time.Millisecond || step.Clock.Jump < 0 {
-			t.Errorf("%+v is more than the product promises to survive", step.Clock)
+			t.Errorf("clock fault %+v exceeds the guaranteed tolerance", step.Clock)
 		}
 	}
 	if jumps > 1 {
-		t.Errorf("%d jumps of clocks in one phase can add up to more than a margin", jumps)
+		t.Errorf("%d clock jumps in one phase, want at most 1", jumps)
 	}
 }
 
-func TestJumpsOfClocksDoNotAddUp(t *testing.T) {
+func TestPlanHasOneClockJumpPerPhase(t *testing.T) {
 	jumps := nemesis.Plan(nemesis.Options{Seed: 1, Nodes: 3, Time: time.Minute, Kinds: []nemesis.Kind{nemesis.ClockJump}})
 	if len(jumps.Steps) != len(jumps.Phases) {
 		t.Errorf("%d jumps in %d phases", len(jumps.Steps), len(jumps.Phases))
 	}
 }
 
-func TestDisksOfAPlan(t *testing.T) {
+func TestPlanDiskFaults(t *testing.T) {
 	for kind, want := range map[nemesis.Kind]faults.DiskState{
 		nemesis.DiskIsFull: faults.DiskFull, nemesis.DiskFails: faults.DiskFailing, nemesis.DiskIsReadOnly: faults.DiskReadOnly,
 		nemesis.DiskIsSlow: faults.DiskSlow, nemesis.DiskIsHanging: faults.DiskHanging, nemesis.KillSnapshot: faults.DiskDeadly,
@@ -92,23 +90,23 @@ func TestDisksOfAPlan(t *testing.T) {
 		plan := nemesis.Plan(nemesis.Options{Seed: 1, Nodes: 3, Time: time.Minute, Kinds: []nemesis.Kind{kind}})
 		for _, step := range plan.Steps {
 			if step.Disk != want || len(step.Nodes) != 1 {
-				t.Errorf("%s makes the disks of %v %q, want of one %q", kind, step.Nodes, step.Disk, want)
+				t.Errorf("%s sets the disks of %v to %q, want one disk set to %q", kind, step.Nodes, step.Disk, want)
 			}
 		}
 	}
 }
 
-func TestFiveMinutesSeeEveryKind(t *testing.T) {
+func TestPlanCoversEveryKindInFiveMinutes(t *testing.T) {
 	plan := nemesis.Plan(nemesis.Options{Seed: 1, Nodes: 5, Holders: 2, Time: 5 * time.Minute, Kinds: all(t)})
 	if got, want := plan.Kinds(), all(t); !slices.Equal(got, want) {
-		t.Errorf("five minutes have %v, not all of %v", got, want)
+		t.Errorf("Kinds() = %v, want %v", got, want)
 	}
 	if plan := nemesis.Plan(nemesis.Options{Seed: 1, Nodes: 3, Time: time.Minute}); len(plan.Steps) != 0 || len(plan.Phases) != 4 {
 		t.Errorf("a plan without faults has %d steps and %d phases", len(plan.Steps), len(plan.Phases))
 	}
 }
 
-func TestFaultsAreNamedByGroupsAndKinds(t *testing.T) {
+func TestParseGroupsAndKinds(t *testing.T) {
 	for _, c := range []struct{ words, want, fault string }{
 		{words: "none", want: ""},
 		{words: "ring,pause-holder", want: "ring,pause-holder"},

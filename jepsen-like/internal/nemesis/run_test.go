@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
@@ -19,7 +21,7 @@ func sinceNow() func() time.Duration {
 	return func() time.Duration { return time.Since(origin) }
 }
 
-// onePhase is a schedule of steps that has ten seconds for faults and five for rest.
+// onePhase returns a schedule with ten seconds of faults and five of recovery.
 func onePhase(steps ...nemesis.Step) nemesis.Schedule {
 	return nemesis.Schedule{
 		Nodes: 5, Holders: 1, Time: 15 * time.Second, Steps: steps,
@@ -27,7 +29,7 @@ func onePhase(steps ...nemesis.Step) nemesis.Schedule {
 	}
 }
 
-func TestEveryPlanIsDoneAndUndone(t *testing.T) {
+func TestRunInjectsAndHealsEveryFault(t *testing.T) {
 	for seed := range uint64(20) {
 		bubble.Test(t, func(t *testing.T) {
 			c := newTarget(3+int(seed%3), 2)
@@ -39,22 +41,22 @@ func TestEveryPlanIsDoneAndUndone(t *testing.T) {
 			err := nemesis.Run(t.Context(), plan, c, nemesis.Hooks{
 				Now:    now,
 				Fault:  func(f history.Fault) { injected = append(injected, f) },
-				Healed: func(context.Context, time.Duration) { c.healthy(t); healed++ },
+				Healed: func(context.Context, time.Duration) { c.checkHealed(t); healed++ },
 			})
-			c.healthy(t)
+			c.checkHealed(t)
 			if err != nil || healed != len(plan.Phases) || len(injected) != len(plan.Steps) || now() < plan.Time || now() > plan.Time+time.Second {
 				t.Errorf("seed %d: %v; %d healed, %d of %d injected, after %v", seed, err, healed, len(injected), len(plan.Steps), now())
 			}
 			for _, f := range injected {
 				if f.Until < f.From || len(f.Targets) == 0 {
-					t.Errorf("%+v", f)
+					t.Errorf("malformed fault %+v", f)
 				}
 			}
 		})
 	}
 }
 
-func TestPartitionsCutWhatTheySay(t *testing.T) {
+func TestPartitionsCutExpectedLinks(t *testing.T) {
 	for _, c := range []struct {
 		kind  nemesis.Kind
 		nodes []int
@@ -103,7 +105,7 @@ func TestHoldSuspendsTheSchedule(t *testing.T) {
 	})
 }
 
-func TestFaultsThatOverlapAreBothThere(t *testing.T) {
+func TestOverlappingFaultsCombine(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := newTarget(5, 1)
 		plan := onePhase(
@@ -115,7 +117,7 @@ func TestFaultsThatOverlapAreBothThere(t *testing.T) {
 			nemesis.Step{Kind: nemesis.KillMajority, At: 2 * time.Second, For: 500 * time.Millisecond, Nodes: []int{0, 1, 2}},
 		)
 		err := nemesis.Run(t.Context(), plan, c, nemesis.Hooks{Now: sinceNow()})
-		c.healthy(t)
+		c.checkHealed(t)
 		var processes []string
 		for _, line := range c.log {
 			if !strings.Contains(line, "link") {
@@ -124,22 +126,22 @@ func TestFaultsThatOverlapAreBothThere(t *testing.T) {
 		}
 		want := []string{"1s kill 1", "2s kill 0", "2s kill 2", "2.5s start 0", "2.5s start 2", "3s start 1", "3s stop 1", "4.5s continue 1"}
 		if err != nil || !slices.Equal(processes, want) {
-			t.Errorf("%v; was done:\n%s\nwant:\n%s", err, strings.Join(processes, "\n"), strings.Join(want, "\n"))
+			t.Errorf("Run() = %v; calls:\n%s\nwant:\n%s", err, strings.Join(processes, "\n"), strings.Join(want, "\n"))
 		}
 		if line := "0s link 0 4 {Cut:false Delay:1m1s Jitter:0s BytesPerSecond:0 ResetEvery:0s HalfOpen:false MTU:0}"; !slices.Contains(c.log, line) {
-			t.Errorf("no %q", line)
+			t.Errorf("missing call %q", line)
 		}
 		if line := "1s link 0 1 {Cut:true Delay:1s Jitter:0s BytesPerSecond:0 ResetEvery:0s HalfOpen:false MTU:0}"; !slices.Contains(c.log, line) {
-			t.Errorf("no %q", line)
+			t.Errorf("missing call %q", line)
 		}
 		if line := "2s link 0 1 {Cut:false Delay:1s Jitter:0s BytesPerSecond:0 ResetEvery:0s HalfOpen:false MTU:0}"; !slices.Contains(c.log, line) {
-			t.Errorf("no %q", line)
+			t.Errorf("missing call %q", line)
 		}
 	})
 }
 
 // A node that is killed during a pause is paused again after its restart.
-func TestWhatIsStartedIsStoppedAgain(t *testing.T) {
+func TestPauseSurvivesRestart(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := newTarget(5, 1)
 		plan := onePhase(
@@ -148,12 +150,12 @@ func TestWhatIsStartedIsStoppedAgain(t *testing.T) {
 		)
 		err := nemesis.Run(t.Context(), plan, c, nemesis.Hooks{Now: sinceNow()})
 		if want := []string{"0s stop 0", "1s kill 0", "2s start 0", "2s stop 0", "4s continue 0"}; err != nil || !slices.Equal(c.log, want) {
-			t.Errorf("%v; was done %v, want %v", err, c.log, want)
+			t.Errorf("Run() = %v; calls %v, want %v", err, c.log, want)
 		}
 	})
 }
 
-func TestTheLeaderIsWhoLeadsWhenAStepBegins(t *testing.T) {
+func TestLeaderIsResolvedWhenStepBegins(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := newTarget(5, 1)
 		plan := onePhase(
@@ -166,10 +168,10 @@ func TestTheLeaderIsWhoLeadsWhenAStepBegins(t *testing.T) {
 			c.leader = 2
 		}})
 		if err != nil || len(injected) != 2 || injected[0].Targets[0] != "n5" || injected[1].Targets[0] != "n3" {
-			t.Errorf("%v; %+v", err, injected)
+			t.Errorf("Run() = %v, faults = %+v, want targets n5 and n3", err, injected)
 		}
 		if !slices.Contains(c.log, "0s kill 4") || !slices.Contains(c.log, "2s terminate 2") || !slices.Contains(c.log, "3s start 2") {
-			t.Errorf("was done: %v", c.log)
+			t.Errorf("calls: %v", c.log)
 		}
 	})
 }
@@ -178,16 +180,14 @@ func TestPeriodicFaults(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := newTarget(5, 1)
 		plan := onePhase(nemesis.Step{Kind: nemesis.Restarts, For: 3 * time.Second, Nodes: []int{0}, Every: time.Second})
-		if err := nemesis.Run(t.Context(), plan, c, nemesis.Hooks{Now: sinceNow()}); err != nil {
-			t.Error(err)
-		}
+		assert.NoError(t, nemesis.Run(t.Context(), plan, c, nemesis.Hooks{Now: sinceNow()}))
 		if want := []string{"0s kill 0", "1s start 0", "2s kill 0", "3s start 0"}; !slices.Equal(c.log, want) {
-			t.Errorf("was done %v, want %v", c.log, want)
+			t.Errorf("calls %v, want %v", c.log, want)
 		}
 	})
 }
 
-func TestAJumpIsMadeOnce(t *testing.T) {
+func TestClockJumpIsAppliedOnce(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := newTarget(5, 1)
 		plan := onePhase(
@@ -213,14 +213,14 @@ func TestExitedNodesAreRestarted(t *testing.T) {
 			c.down[1] = true
 			c.mu.Unlock()
 		}})
-		c.healthy(t)
+		c.checkHealed(t)
 		if err != nil || !slices.Contains(c.log, "1s start 3") || !slices.Contains(c.log, "2s start 2") || slices.Contains(c.log, "0s kill 2") {
-			t.Errorf("%v; was done: %v", err, c.log)
+			t.Errorf("Run() = %v; calls: %v", err, c.log)
 		}
 	})
 }
 
-func TestTheNextPhaseWaitsForTheRecovery(t *testing.T) {
+func TestPhaseWaitsForRecovery(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := newTarget(3, 0)
 		plan := nemesis.Plan(nemesis.Options{Nodes: 3, Time: 30 * time.Second, Kinds: []nemesis.Kind{nemesis.KillNode}})
@@ -239,12 +239,12 @@ func TestTheNextPhaseWaitsForTheRecovery(t *testing.T) {
 				c.down[1] = true
 				c.mu.Unlock()
 				time.Sleep(20 * time.Second)
-				c.healthy(t) // it was started again meanwhile
+				c.checkHealed(t) // the node was restarted meanwhile
 				busy = false
 			},
 		})
 		if err != nil || now() < 60*time.Second-20*time.Second || now() > 61*time.Second {
-			t.Errorf("%v, after %v", err, now())
+			t.Errorf("Run() = %v after %v, want nil after 40s to 61s", err, now())
 		}
 	})
 }
@@ -266,7 +266,7 @@ func TestCancellationAndErrorsHeal(t *testing.T) {
 		if err != nil || !measured {
 			t.Errorf("%v; the recovery was measured: %v", err, measured)
 		}
-		c.healthy(t)
+		c.checkHealed(t)
 		if since := time.Since(c.began); since > 2*time.Second {
 			t.Errorf("ended %v after its context", since-time.Second)
 		}
@@ -274,11 +274,11 @@ func TestCancellationAndErrorsHeal(t *testing.T) {
 		c = newTarget(5, 1)
 		c.reject = errRejected
 		if err := nemesis.Run(t.Context(), plan, c, nemesis.Hooks{Now: sinceNow()}); !errors.Is(err, errRejected) {
-			t.Errorf("%v", err)
+			t.Errorf("Run() = %v, want errRejected", err)
 		}
-		c.healthy(t)
+		c.checkHealed(t)
 		if err := nemesis.Run(t.Context(), plan, newTarget(3, 1), nemesis.Hooks{Now: sinceNow()}); err == nil {
-			t.Error("a schedule for five nodes was done to three")
+			t.Error("Run() accepted a five-node schedule for three nodes")
 		}
 	})
 }

@@ -5,19 +5,18 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 )
 
-// What fails is a kill with a pause of at least a second: two steps are left, and the
-// pause is as short as it can be.
-func TestShrinkKeepsWhatIsNeeded(t *testing.T) {
+// The failure needs a kill and a pause of at least a second, so Shrink must leave two minimal steps.
+func TestShrinkKeepsRequiredSteps(t *testing.T) {
 	plan := nemesis.Plan(nemesis.Options{Seed: 3, Nodes: 5, Holders: 2, Time: 2 * time.Minute, Kinds: all(t), Intensity: 3})
 	attempts := 0
 	fails := func(s nemesis.Schedule) bool {
 		attempts++
-		if err := s.Validate(); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, s.Validate())
 		kill, pause := false, false
 		for _, step := range s.Steps {
 			kill = kill || step.Kind == nemesis.KillLeader
@@ -26,11 +25,11 @@ func TestShrinkKeepsWhatIsNeeded(t *testing.T) {
 		return kill && pause
 	}
 	if !fails(plan) {
-		t.Fatal("the seed does not have what the test needs")
+		t.Fatal("the initial plan does not fail")
 	}
 	small := nemesis.Shrink(t.Context(), plan, fails)
 	if len(small.Steps) != 2 || !fails(small) {
-		t.Errorf("left are %+v", small.Steps)
+		t.Errorf("Shrink() = %+v, want 2 failing steps", small.Steps)
 	}
 	for _, step := range small.Steps {
 		if step.Kind == nemesis.KillLeader && step.For >= 600*time.Millisecond || step.Kind == nemesis.PauseLeader && step.For >= 2*time.Second {
@@ -38,7 +37,7 @@ func TestShrinkKeepsWhatIsNeeded(t *testing.T) {
 		}
 	}
 	if attempts > 300 {
-		t.Errorf("it took %d tries", attempts)
+		t.Errorf("Shrink() took %d attempts, want at most 300", attempts)
 	}
 }
 
@@ -49,15 +48,15 @@ func TestShrinkFindsThePhase(t *testing.T) {
 		return len(s.Steps) > 0 && s.Steps[len(s.Steps)-1].Kind == last
 	})
 	if len(small.Steps) != 1 || len(small.Phases) != 1 || small.Time > 20*time.Second {
-		t.Errorf("left are %d steps in %v", len(small.Steps), small.Time)
+		t.Errorf("Shrink() left %d steps in %v, want 1 step in 1 phase", len(small.Steps), small.Time)
 	}
 	always := func(nemesis.Schedule) bool { return true }
 	if small := nemesis.Shrink(t.Context(), plan, always); len(small.Steps) != 0 {
-		t.Errorf("what always fails needs %d steps", len(small.Steps))
+		t.Errorf("Shrink() of an unconditional failure left %d steps, want 0", len(small.Steps))
 	}
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	if small := nemesis.Shrink(ended, plan, always); len(small.Steps) != len(plan.Steps) {
-		t.Error("it went on after its context had ended")
+		t.Error("Shrink() continued after cancellation")
 	}
 }

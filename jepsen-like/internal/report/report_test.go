@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/jepsen-like/internal/check"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/historytest"
@@ -18,22 +20,20 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// out returns a report directory. Set REPORT_DIR to keep it.
-func out(t *testing.T, name string) string {
+// reportDir returns a report directory. Set REPORT_DIR to keep it.
+func reportDir(t *testing.T, name string) string {
 	t.Helper()
 	dir := filepath.Join(cmp.Or(os.Getenv("REPORT_DIR"), t.TempDir()), name)
-	if err := os.MkdirAll(dir, 0o755); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.MkdirAll(dir, 0o755))
 	return dir
 }
 
-// example is a run with faults and events, of a store that wrap may break.
+// example returns a run with faults and events. wrap may inject a bug into the store.
 func example(length time.Duration, clients int, keys []string, wrap func(lease.Store) lease.Store) history.Run {
 	run := historytest.Generate(historytest.Setup{Seed: 7, Clients: clients, Keys: keys, Length: length, Loss: 8, Attempts: 1, Wrap: wrap})
 	run.Info.Name = "chaos"
 	run.Info.Options = map[string]string{"faults": "all", "nodes": "3", "time": length.String(), "out": "results"}
-	kinds := []string{"cut one off", "kill -9", "latency", "stop", "one-way loss"}
+	kinds := []string{"isolate one", "kill -9", "latency", "stop", "one-way loss"}
 	for i := range int(length / (5 * time.Second)) {
 		from := time.Duration(i)*5*time.Second + time.Second
 		node := run.Info.Nodes[i%3]
@@ -60,61 +60,54 @@ func keys(n int) []string {
 func write(t *testing.T, dir string, run history.Run, o check.Options) (check.Verdict, string) {
 	t.Helper()
 	verdict := check.Run(run, o)
-	if err := report.Write(dir, run, verdict); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, report.Write(dir, run, verdict))
 	page, err := os.ReadFile(filepath.Join(dir, report.FileName))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return verdict, string(page)
 }
 
-func pictures(t *testing.T, dir string) []string {
+func visualizations(t *testing.T, dir string) []string {
 	t.Helper()
 	found, err := filepath.Glob(filepath.Join(dir, "porcupine-*.html"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return found
 }
 
-func TestAPassingRun(t *testing.T) {
-	dir := out(t, "pass")
-	verdict, page := write(t, dir, example(time.Minute, 16, keys(6), nil), check.Options{Skip: map[string]string{"watch": "nobody watches"}})
+func TestReportOfPassingRun(t *testing.T) {
+	dir := reportDir(t, "pass")
+	verdict, page := write(t, dir, example(time.Minute, 16, keys(6), nil), check.Options{Skip: map[string]string{"watch": "no watchers"}})
 	if verdict.Status() != check.Pass {
 		t.Fatalf("%s", verdict.Summary())
 	}
-	for _, want := range []string{">PASS</div>", "13 of 13 checks passed", "changes of owner", "tenant-3/orders", "cut one off", "kill -9"} {
+	for _, want := range []string{">PASS</div>", "13 of 13 checks passed", "changes of owner", "tenant-3/orders", "isolate one", "kill -9"} {
 		if !strings.Contains(page, want) {
 			t.Errorf("the page lacks %q", want)
 		}
 	}
-	if found := pictures(t, dir); len(found) != 0 {
-		t.Errorf("pictures of keys that passed: %v", found)
+	if found := visualizations(t, dir); len(found) != 0 {
+		t.Errorf("visualizations = %v, want none for passing keys", found)
 	}
 }
 
-func TestAFailingRun(t *testing.T) {
-	dir := out(t, "fail")
+func TestReportOfFailingRun(t *testing.T) {
+	dir := reportDir(t, "fail")
 	run := example(time.Minute, 16, keys(6), leasetest.BrokenStores()["RenewsAfterExpiry"])
 	verdict, page := write(t, dir, run, check.Options{PerKey: 5 * time.Second})
 	if verdict.Status() != check.Fail {
 		t.Fatalf("%s", verdict.Summary())
 	}
-	found := pictures(t, dir)
+	found := visualizations(t, dir)
 	for _, want := range []string{">FAIL</div>", `id="v1"`, `data-show="1"`, `href="porcupine-1.html"`} {
 		if !strings.Contains(page, want) {
 			t.Errorf("the page lacks %q", want)
 		}
 	}
 	if len(found) == 0 {
-		t.Error("no picture of a failing key")
+		t.Error("no visualization of a failing key")
 	}
 }
 
-// A page has to stay usable when a run was long.
-func TestALongRun(t *testing.T) {
+func TestReportSizeIsLimited(t *testing.T) {
 	length, ops, perKey := 4*time.Minute, 60_000, 2*time.Second
 	if testing.Short() {
 		length, ops, perKey = 20*time.Second, 20_000, 100*time.Millisecond
@@ -125,9 +118,9 @@ func TestALongRun(t *testing.T) {
 		op.ID, op.Kind, op.Outcome = n+1_000_000, history.Get, history.Unavailable
 		run.Ops = append(run.Ops, op)
 	}
-	_, page := write(t, out(t, "long"), run, check.Options{PerKey: perKey})
-	if most := 2 << 20; len(page) > most {
-		t.Errorf("the page has %d bytes for %d operations, at most %d is usable", len(page), len(run.Ops), most)
+	_, page := write(t, reportDir(t, "long"), run, check.Options{PerKey: perKey})
+	if limit := 2 << 20; len(page) > limit {
+		t.Errorf("the page has %d bytes for %d operations, at most %d is usable", len(page), len(run.Ops), limit)
 	}
 }
 
@@ -147,22 +140,20 @@ func TestHTMLIsEscaped(t *testing.T) {
 	run.Faults[0].Kind, run.Faults[0].Detail = evil, evil
 	run.Events = append(run.Events, history.NodeEvent{Node: evil, What: evil, Detail: evil})
 	run.Recoveries = append(run.Recoveries, history.Recovery{Node: evil, Served: -1})
-	dir := out(t, "evil")
-	_, page := write(t, dir, run, check.Options{Skip: map[string]string{"watch": "nobody watches"}})
+	dir := reportDir(t, "evil")
+	_, page := write(t, dir, run, check.Options{Skip: map[string]string{"watch": "no watchers"}})
 	pages := map[string]string{report.FileName: page}
-	for _, path := range pictures(t, dir) {
-		picture, err := os.ReadFile(path)
-		if err != nil {
-			t.Fatal(err)
-		}
-		pages[path] = string(picture)
+	for _, path := range visualizations(t, dir) {
+		content, err := os.ReadFile(path)
+		require.NoError(t, err)
+		pages[path] = string(content)
 	}
 	if len(pages) < 2 {
-		t.Error("no picture to look at")
+		t.Error("no visualization was written")
 	}
 	for name, text := range pages {
 		if strings.Contains(text, "<img") || strings.Count(text, "</script>") != 1 {
-			t.Errorf("%s takes a key or an owner for markup", name)
+			t.Errorf("%s contains an unescaped key or owner", name)
 		}
 		if found := stateAsMarkup.FindString(text); found != "" {
 			t.Errorf("%s puts an owner into a page as HTML: %.200s", name, found)
@@ -170,7 +161,7 @@ func TestHTMLIsEscaped(t *testing.T) {
 	}
 }
 
-// stateAsMarkup is what porcupine's script takes for HTML: see its use of innerHTML.
+// stateAsMarkup matches text that porcupine's script would render as HTML through innerHTML.
 var stateAsMarkup = regexp.MustCompile(`"StateDescription":"(?:[^"\\]|\\.)*?\\u003c`)
 
 // The report excludes probes from its counts, as the terminal output does.
@@ -185,7 +176,7 @@ func TestProbesAreNotCounted(t *testing.T) {
 	add("probe", history.Invalid, 1) // a client of that name
 	add("c2", history.Unavailable, 1)
 	add("probe-n1", history.Unavailable, 300)
-	_, page := write(t, out(t, "probes"), run, check.Options{})
+	_, page := write(t, reportDir(t, "probes"), run, check.Options{})
 	for _, want := range []string{
 		"<dt>operations</dt><dd>4</dd>", "<dt>recovery probes</dt><dd>300</dd>", "<dt>keys</dt><dd>3</dd>", "<dt>clients</dt><dd>3</dd>",
 		"75.0% completed with a definite result, and 50.0% succeeded.", ">unavailable 1<",
@@ -197,16 +188,16 @@ func TestProbesAreNotCounted(t *testing.T) {
 }
 
 // Probe keys have no row, and only exits are drawn as exits.
-func TestTheTimelineShowsTheWorkload(t *testing.T) {
+func TestTimelineShowsOnlyWorkloadKeys(t *testing.T) {
 	run := history.Run{Info: history.Info{Seed: 1}}
 	for _, op := range []history.Op{{Client: "c1", Key: "of-a-client"}, {Client: "probe-n1", Key: "of-a-probe"}} {
 		op.Record.Key = op.Key
 		op.ID, op.Kind, op.Outcome, op.Attempts, op.Return = len(run.Ops)+1, history.GetStale, history.OK, 1, 1
 		run.Ops = append(run.Ops, op)
 	}
-	_, page := write(t, out(t, "lines"), run, check.Options{})
+	_, page := write(t, reportDir(t, "lines"), run, check.Options{})
 	if !strings.Contains(page, `of-a-client`) || strings.Contains(page, `"name":"of-a-probe"`) {
-		t.Error("a line of a probe hides those of the workload")
+		t.Error("want a timeline row for the client's key and none for the probe's")
 	}
 	for _, want := range []string{"'snapshot taken': ['◆'", "'snapshot received': ['◇'", "'killed': ['✕'", "`process ${node.name}`"} {
 		if !strings.Contains(page, want) {
@@ -222,35 +213,31 @@ func TestReportStartsWithViolationsAndWorkloadKeys(t *testing.T) {
 		Writes:     []history.Write{{Key: "z"}},
 	}
 	verdict := check.Verdict{Checks: []check.Check{{Status: check.Fail, Found: 2, Violations: []check.Violation{{Key: "b"}, {Key: "z"}}}}}
-	dir := out(t, "order")
-	if err := report.Write(dir, run, verdict); err != nil {
-		t.Fatal(err)
-	}
+	dir := reportDir(t, "order")
+	require.NoError(t, report.Write(dir, run, verdict))
 	page, err := os.ReadFile(filepath.Join(dir, report.FileName))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	if order := `(?s)<code>z<.*<code>b<.*"name":"z".*"name":"b".*"name":"y".*"name":"a"`; !regexp.MustCompile(order).Match(page) {
 		t.Errorf("the page does not match %s", order)
 	}
 }
 
-func TestAnEmptyRun(t *testing.T) {
-	_, page := write(t, out(t, "empty"), history.Run{}, check.Options{Skip: map[string]string{"watch": "nobody watches"}})
+func TestReportOfEmptyRun(t *testing.T) {
+	_, page := write(t, reportDir(t, "empty"), history.Run{}, check.Options{Skip: map[string]string{"watch": "no watchers"}})
 	if !strings.Contains(page, ">INCONCLUSIVE</div>") {
-		t.Error("a run without anything is not called unknown")
+		t.Error("an empty run is not reported as INCONCLUSIVE")
 	}
 }
 
 func TestInconclusiveReasonPrecedesTheTimeline(t *testing.T) {
-	_, page := write(t, out(t, "inconclusive"), history.Run{}, check.Options{RequireEvidence: true})
+	_, page := write(t, reportDir(t, "inconclusive"), history.Run{}, check.Options{RequireEvidence: true})
 	if top, _, _ := strings.Cut(page, `id="timeline"`); !strings.Contains(top, "include owner in --faults") {
 		t.Error("no advice above the timeline")
 	}
 }
 
-func TestADirectoryThatIsNotThere(t *testing.T) {
+func TestWriteFailsWithoutDirectory(t *testing.T) {
 	if err := report.Write(filepath.Join(t.TempDir(), "none"), history.Run{}, check.Verdict{}); err == nil {
-		t.Error("no error")
+		t.Error("Write() to a missing directory succeeded, want an error")
 	}
 }

@@ -56,7 +56,7 @@ type Cluster struct {
 	holders  []*replica
 	// operator is nil if the membership is fixed.
 	operator   *workload.Operator
-	joined     sync.WaitGroup
+	wg         sync.WaitGroup
 	firstStart sync.Once
 
 	mu      sync.Mutex
@@ -182,7 +182,7 @@ func (c *Cluster) Close() error {
 	c.closed = true
 	c.mu.Unlock()
 	c.killAll("end of run")
-	c.joined.Wait()
+	c.wg.Wait()
 	c.network.close()
 	return errors.Join(c.failure, os.RemoveAll(c.dir))
 }

@@ -2,5 +2,5 @@
 
 package sim_test
 
-// defaultSeeds is how many seeds run if nothing is said.
+// defaultSeeds is the default of -seeds.
 const defaultSeeds = 50

@@ -7,6 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
 )
@@ -55,7 +57,7 @@ func (g *ledger) count(owner string) (n int) {
 func (r *operatorRun) compete(owner, clusterID string) (stop func()) {
 	const turn = 500 * time.Millisecond
 	c, err := client.Dial(r.Endpoints(), client.WithDialer(r.dialFrom(outside)), client.WithClusterID(clusterID))
-	r.must(err)
+	require.NoError(r.t, err)
 	h, err := holder.New(c, holder.Config{Owner: owner, TTL: 6 * time.Second, Clock: newClock(0)})
 	if err != nil {
 		r.t.Fatal(errors.Join(err, c.Close()))
@@ -67,9 +69,9 @@ func (r *operatorRun) compete(owner, clusterID string) (stop func()) {
 		}
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	var joined sync.WaitGroup
+	var wg sync.WaitGroup
 	for key, hold := range map[string]time.Duration{"turns": turn, "kept": time.Hour} {
-		joined.Go(func() {
+		wg.Go(func() {
 			for ; ctx.Err() == nil; pause(ctx, turn) {
 				_ = h.Run(ctx, key, func(ctx context.Context, l *holder.Lease) error { // retried after any error
 					r.ledger.add(l)
@@ -82,7 +84,7 @@ func (r *operatorRun) compete(owner, clusterID string) (stop func()) {
 	return func() {
 		cancel()
 		h.Close()
-		joined.Wait()
+		wg.Wait()
 		_ = c.Close()
 	}
 }

@@ -8,6 +8,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/node"
@@ -22,7 +24,7 @@ const (
 
 // operatorRun executes an [operatorPlan].
 type operatorRun struct {
-	*stage
+	*scenario
 	operatorPlan
 	ledger ledger
 	copies map[int]string // directories, by node
@@ -33,9 +35,9 @@ type operatorRun struct {
 // RunOperatorFault runs and checks the operator fault of a seed.
 func RunOperatorFault(t *testing.T, seed uint64) {
 	r := &operatorRun{operatorPlan: drawOperatorPlan(seed), copies: map[int]string{}}
-	t.Logf("%+v\nagain: go test ./jepsen-like/internal/sim -run TestOperatorFaults -first %d -seeds 1 -count 10", r.operatorPlan, seed)
-	playWith(t, Config{Seed: seed, Nodes: len(r.fates), Recorder: history.NewRecorder(nil)}, nil, func(s *stage) {
-		r.stage = s
+	t.Logf("%+v\nrerun: go test ./jepsen-like/internal/sim -run TestOperatorFaults -first %d -seeds 1 -count 10", r.operatorPlan, seed)
+	runScenarioWith(t, Config{Seed: seed, Nodes: len(r.fates), Recorder: history.NewRecorder(nil)}, nil, func(s *scenario) {
+		r.scenario = s
 		r.run()
 		if violations := r.ledger.violations; len(violations) > 0 && r.undetected {
 			s.t.Log("as documented:", violations[0])
@@ -73,16 +75,9 @@ func (r *operatorRun) run() {
 	r.startAndCheck(absent, wiped, olderCopy, newerCopy, restarted, untouched)
 }
 
-func (r *operatorRun) must(err error) {
-	r.t.Helper()
-	if err != nil {
-		r.t.Fatal(err)
-	}
-}
-
 func (r *operatorRun) each(do func(node int) error, fates ...fate) {
 	for _, i := range r.nodes(fates...) {
-		r.must(do(i))
+		require.NoError(r.t, do(i))
 	}
 }
 
@@ -101,11 +96,11 @@ func (r *operatorRun) takeCopies(f fate) {
 	synctest.Wait()
 	for _, i := range nodes {
 		dir, err := os.MkdirTemp(r.dir, "copy-")
-		r.must(err)
+		require.NoError(r.t, err)
 		if proc := r.machines[i].running(); proc != nil {
-			r.must(proc.drive.copyTo(proc.dir, dir))
+			require.NoError(r.t, proc.drive.copyTo(proc.dir, dir))
 		} else {
-			r.must(os.CopyFS(dir, os.DirFS(r.machines[i].dir)))
+			require.NoError(r.t, os.CopyFS(dir, os.DirFS(r.machines[i].dir)))
 		}
 		r.copies[i] = dir
 	}
@@ -113,7 +108,7 @@ func (r *operatorRun) takeCopies(f fate) {
 	r.awaitGrant("old")
 	epoch := r.granted(r.leader(), string(f), "operator", time.Second).Record.Epoch
 	for _, i := range nodes {
-		r.sees(i, string(f), epoch)
+		r.awaitEpoch(i, string(f), epoch)
 	}
 	time.Sleep(evidenceTime)
 }
@@ -146,12 +141,12 @@ func (r *operatorRun) initSecondCluster() {
 		}
 	}
 	r.each(r.Start, wiped)
-	ctx, cancel := within(time.Minute)
+	ctx, cancel := withTimeout(time.Minute)
 	defer cancel()
-	r.must(r.Init(ctx, endpoints...))
+	require.NoError(r.t, r.Init(ctx, endpoints...))
 	r.leader(r.nodes(untouched)...)
 	for _, i := range r.nodes(wiped) {
-		r.mend(i)
+		r.heal(i)
 	}
 }
 
@@ -163,7 +158,7 @@ func (r *operatorRun) startAndCheck(fates ...fate) {
 	r.each(r.Start, fates...)
 	r.repeatInit()
 	switch {
-	case r.undetected: // the logs have diverged, so only the exits of the copies are promised
+	case r.undetected: // the logs have diverged, so only the exits of the copies are guaranteed
 		time.Sleep(evidenceTime)
 	case want == undetectable:
 		r.undetected = true
@@ -186,7 +181,7 @@ func (r *operatorRun) startAndCheck(fates ...fate) {
 func (r *operatorRun) repeatInit() {
 	if nodes := r.nodes(wiped); len(nodes) < len(r.fates) {
 		for _, i := range nodes {
-			ctx, cancel := within(time.Second)
+			ctx, cancel := withTimeout(time.Second)
 			_ = r.Init(ctx, apiAddr(i)) // checkNode looks for the effect
 			cancel()
 		}

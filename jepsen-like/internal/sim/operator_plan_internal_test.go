@@ -72,11 +72,11 @@ type outcome string
 
 const (
 	serves       outcome = "serves"
-	refuses      outcome = "refuses"
+	rejects      outcome = "rejects"
 	undetectable outcome = "undetectable"
 )
 
-// expect returns what docs/operations/disaster-recovery.md promises if only the nodes in up are started: the outcome,
+// expect returns what docs/operations/disaster-recovery.md guarantees if only the nodes in up are started: the outcome,
 // and which nodes exit as rolled back.
 func (p operatorPlan) expect(up []int) (result outcome, exposed []int) {
 	result, voters := serves, 0
@@ -91,7 +91,7 @@ func (p operatorPlan) expect(up []int) (result outcome, exposed []int) {
 		}
 	}
 	if voters <= len(p.fates)/2 {
-		result = refuses
+		result = rejects
 	}
 	return result, exposed
 }

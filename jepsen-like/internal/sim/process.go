@@ -94,7 +94,7 @@ func (m *nodeHost) start() {
 	m.applyDiskLocked()
 	c.event(m, "started", "")
 	config, deps := m.config, proc.deps()
-	c.joined.Go(func() { proc.run(config, deps) })
+	c.wg.Go(func() { proc.run(config, deps) })
 }
 
 // moveLocked assigns a new peer address to a stopped node.
@@ -256,7 +256,7 @@ func (m *nodeHost) applyDiskLocked() {
 	}
 	proc.drive.set(state)
 	if state == faults.DiskHanging && proc.waking.CompareAndSwap(false, true) {
-		m.cluster.joined.Go(proc.wakeLoop)
+		m.cluster.wg.Go(proc.wakeLoop)
 	}
 }
 

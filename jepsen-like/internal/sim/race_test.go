@@ -2,6 +2,5 @@
 
 package sim_test
 
-// defaultSeeds is how many seeds run if nothing is said: under the race detector each
-// takes six times as long.
+// defaultSeeds is the default of -seeds. Each seed takes six times as long under the race detector.
 const defaultSeeds = 8

@@ -4,27 +4,27 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
-// calm runs something that must not shake a cluster: terms grow by less than 3, and a
-// holder with the ttl that is recommended does not lose its lease, nor is it fenced.
-func calm(t *testing.T, shake func(s *stage, leader int)) {
-	play(t, 3, nil, func(s *stage) {
+// checkStable injects a fault. The term must grow by less than 3, and a holder with the recommended TTL must
+// never be fenced.
+func checkStable(t *testing.T, inject func(s *scenario, leader int)) {
+	runScenario(t, 3, nil, func(s *scenario) {
 		leader := s.leader()
-		h, shut := s.holder(0, 10*time.Second)
-		defer shut()
-		ctx, cancel := within(time.Minute)
+		h, cleanup := s.holder(0, 10*time.Second)
+		defer cleanup()
+		ctx, cancel := withTimeout(time.Minute)
 		defer cancel()
 		l, err := h.Acquire(ctx, "k")
-		if err != nil {
-			s.t.Fatal(err)
-		}
+		require.NoError(s.t, err)
 		held := l.Context()
 		before := s.term()
-		shake(s, leader)
+		inject(s, leader)
 		if after := s.term(); after-before >= 3 {
 			s.t.Errorf("the term went from %d to %d", before, after)
 		}
@@ -34,16 +34,14 @@ func calm(t *testing.T, shake func(s *stage, leader int)) {
 	})
 }
 
-// term returns the highest term that a node tells.
-func (s *stage) term() uint64 {
+// term returns the highest term that any node reports.
+func (s *scenario) term() uint64 {
 	s.t.Helper()
 	highest := uint64(0)
 	for _, addr := range s.Endpoints() {
 		client, err := client.Dial([]string{addr}, client.WithFixedEndpoints(), client.WithDialer(s.dialFrom(outside)))
-		if err != nil {
-			s.t.Fatal(err)
-		}
-		ctx, cancel := within(5 * time.Second)
+		require.NoError(s.t, err)
+		ctx, cancel := withTimeout(5 * time.Second)
 		if status, err := client.Status(ctx); err == nil {
 			highest = max(highest, status.Term)
 		}
@@ -53,19 +51,19 @@ func (s *stage) term() uint64 {
 	return highest
 }
 
-// The leader is heard, and hears nobody.
+// The leader can send, but not receive.
 func TestOneWayLossToTheLeader(t *testing.T) {
-	notShort(t)
-	calm(t, oneWayFor(time.Minute, towards))
+	skipIfShort(t)
+	checkStable(t, oneWayFor(time.Minute, inbound))
 }
 
-// The leader hears everybody, and is not heard.
+// The leader can receive, but not send.
 func TestOneWayLossFromTheLeader(t *testing.T) {
-	calm(t, oneWayFor(testsize.Pick(time.Minute, 15*time.Second), away))
+	checkStable(t, oneWayFor(testsize.Pick(time.Minute, 15*time.Second), outbound))
 }
 
-func oneWayFor(length time.Duration, d direction) func(s *stage, leader int) {
-	return func(s *stage, leader int) {
+func oneWayFor(length time.Duration, d direction) func(s *scenario, leader int) {
+	return func(s *scenario, leader int) {
 		s.oneWay(leader, d, faults.LinkState{Cut: true})
 		time.Sleep(length)
 		s.oneWay(leader, d, faults.LinkState{})
@@ -73,22 +71,22 @@ func oneWayFor(length time.Duration, d direction) func(s *stage, leader int) {
 	}
 }
 
-// A node comes and goes every 5 s for 10 minutes: a follower, and the leader.
-func TestAFollowerFlaps(t *testing.T) {
-	notShort(t)
-	calm(t, func(s *stage, leader int) { s.flap((leader + 1) % 3) })
+// The node is partitioned or healed every 5 s for 10 minutes.
+func TestFlappingFollower(t *testing.T) {
+	skipIfShort(t)
+	checkStable(t, func(s *scenario, leader int) { s.flap((leader + 1) % 3) })
 }
 
-func TestTheLeaderFlaps(t *testing.T) {
-	notShort(t)
-	calm(t, func(s *stage, leader int) { s.flap(leader) })
+func TestFlappingLeader(t *testing.T) {
+	skipIfShort(t)
+	checkStable(t, func(s *scenario, leader int) { s.flap(leader) })
 }
 
-func (s *stage) flap(i int) {
+func (s *scenario) flap(i int) {
 	for range 60 {
 		s.isolate(i)
 		time.Sleep(5 * time.Second)
-		s.mend(i)
+		s.heal(i)
 		time.Sleep(5 * time.Second)
 	}
 }

@@ -9,15 +9,15 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// What was acknowledged is there after all have crashed; what a zombie writes is not.
-func TestACrashOfAll(t *testing.T) {
+// Acknowledged writes survive a crash of all nodes. Writes that complete after the crash are discarded.
+func TestCrashOfAllNodes(t *testing.T) {
 	for _, log := range storage.LogKinds() {
 		t.Run(string(log), func(t *testing.T) { crashAll(t, log) })
 	}
 }
 
 func crashAll(t *testing.T, log storage.LogKind) {
-	playOn(t, log, 3, nil, func(s *stage) {
+	runScenarioOn(t, log, 3, nil, func(s *scenario) {
 		leader := s.leader()
 		latest := s.granted(leader, "k", "o", time.Hour).Record.Epoch
 		for i := range s.machines {
@@ -26,12 +26,12 @@ func crashAll(t *testing.T, log storage.LogKind) {
 		s.send(leader, "lost")
 		time.Sleep(100 * time.Millisecond)
 		for i := range s.machines {
-			_ = s.Kill(i) // lets the zombies' disks go on
+			_ = s.Kill(i) // unblocks the killed process's disk writes
 			s.disk(i, faults.DiskHealthy)
 		}
 		s.StartAll()
 		leader = s.leader()
-		ctx, cancel := within(time.Second)
+		ctx, cancel := withTimeout(time.Second)
 		defer cancel()
 		for key, want := range map[string]uint64{"k": latest, "lost": 0} {
 			result, err := s.direct[leader].Get(ctx, lease.GetRequest{Key: key})

@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/lease"
@@ -16,28 +18,27 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
-// disaster is a cluster that is lost for good, and the one that takes its place.
+// disaster is a permanently lost cluster and its replacement.
 type disaster struct {
 	*tracked // the lost one
 	path     string
 	after    *tracked
 }
 
-// A cluster is restored from a backup while holders of the lost one still run until their own
-// clocks say stop. Nobody holds a key together with one of them, and no token comes twice: not of
-// a key that was granted again since the backup, nor of one that was first granted since, nor of
-// one that was retired and granted again, nor of the cluster that was restored from it before.
+// A backup is restored while holders of the lost cluster still have valid leases. Leases must not overlap and
+// no epoch may be reused, even for keys that were created, granted or retired after the backup, or granted by
+// a previous restore of it.
 func TestADisaster(t *testing.T) {
-	notShort(t)
-	for node := range 4 { // the backup is of one node, or of the first that answers
+	skipIfShort(t)
+	for node := range 4 { // back up each node, then whichever responds first
 		t.Run(fmt.Sprint(node), func(t *testing.T) {
-			play(t, 3, nil, func(s *stage) {
+			runScenario(t, 3, nil, func(s *scenario) {
 				lost, closeClient := track(s)
 				defer closeClient()
 				d := &disaster{tracked: lost, path: filepath.Join(t.TempDir(), "backup")}
-				h, shut := s.holder(0, 90*time.Second)
-				defer shut()
-				d.live(h, node)
+				h, cleanup := s.holder(0, 90*time.Second)
+				defer cleanup()
+				d.populate(h, node)
 				for i := range s.machines {
 					_ = s.Kill(i)
 				}
@@ -48,8 +49,8 @@ func TestADisaster(t *testing.T) {
 	}
 }
 
-// live has the cluster grant keys before and after the backup, which is of a node.
-func (d *disaster) live(h *holder.Holder, node int) {
+// populate grants keys before and after it saves a backup from node.
+func (d *disaster) populate(h *holder.Holder, node int) {
 	d.t.Helper()
 	for i := range 80 { // more than one step of a restore
 		d.grant(fmt.Sprintf("many/%02d", i), 1)
@@ -62,15 +63,12 @@ func (d *disaster) live(h *holder.Holder, node int) {
 		endpoints = endpoints[node : node+1]
 	}
 	from, err := client.Dial(endpoints, client.WithFixedEndpoints(), client.WithDialer(d.dialFrom(outside)))
-	if err != nil {
-		d.t.Fatal(err)
-	}
+	require.NoError(d.t, err)
 	defer from.Close()
-	ctx, cancel := within(time.Minute)
+	ctx, cancel := withTimeout(time.Minute)
 	defer cancel()
-	if _, err := backup.Save(d.path, func(w io.Writer) error { return from.Backup(ctx, w) }); err != nil {
-		d.t.Fatal(err)
-	}
+	_, err = backup.Save(d.path, func(w io.Writer) error { return from.Backup(ctx, w) })
+	require.NoError(d.t, err)
 	d.grant("again", 2)
 	outcomes, err := d.client.Retire(ctx, lease.RetireRequest{Keys: []string{"again", "retired"}, Mode: lease.RetireFree})
 	if err != nil || outcomes[0].Err != nil || outcomes[1].Err != nil {
@@ -81,13 +79,11 @@ func (d *disaster) live(h *holder.Holder, node int) {
 	d.hold(h, "held/late")
 }
 
-// rebuild restores the backup into a new cluster, and has all keys be granted there.
+// rebuild restores the backup into a new cluster, and acquires all keys there.
 func (d *disaster) rebuild() {
 	c, err := NewCluster(Config{Seed: d.seed + 1, Nodes: 3, Holders: 2, Tuning: raftnet.DefaultTuning(), Dir: d.options.Dir})
-	if err != nil {
-		d.t.Fatal(err)
-	}
-	after := &stage{Cluster: c, t: d.t}
+	require.NoError(d.t, err)
+	after := &scenario{Cluster: c, t: d.t}
 	defer after.end()
 	after.dialNodes()
 	c.StartAll()
@@ -96,22 +92,20 @@ func (d *disaster) rebuild() {
 	defer closeClient()
 	// Each bubble begins at the same time, and a restore comes later than its backup.
 	restore, err := backup.Prepare(d.path, backup.Options{Now: time.Now().Add(24 * time.Hour)})
-	if err != nil {
-		d.t.Fatal(err)
-	}
+	require.NoError(d.t, err)
 	var waited <-chan error
 	for broken, done := 1, false; !done; broken++ {
-		// Ever later steps are done, and the answer is lost with the leader.
-		via := &breaking{Client: d.after.client, after: broken, broken: func() {
+		// Each attempt gets one step further before the leader crashes and the response is lost.
+		via := &interruptingClient{Client: d.after.client, after: broken, broken: func() {
 			leader := d.after.leader()
 			_ = c.Kill(leader)
 			d.after.leader(leader)
 			_ = c.Start(leader)
 		}}
-		ctx, cancel := within(time.Minute)
+		ctx, cancel := withTimeout(time.Minute)
 		progress, err := restore.Run(ctx, via, func(lease.RestoreProgress) {})
 		cancel()
-		if done = err == nil && progress.Finished; !done && !errors.Is(err, errBroken) {
+		if done = err == nil && progress.Finished; !done && !errors.Is(err, errInterrupted) {
 			d.t.Fatal(err)
 		}
 		if d.contend(); waited == nil {
@@ -126,21 +120,21 @@ func (d *disaster) rebuild() {
 	select {
 	case err := <-waited:
 		if err != nil {
-			d.t.Errorf("who waited through the restore: %v", err)
+			d.t.Errorf("Await() during the restore: %v", err)
 		}
 	case <-time.After(10 * time.Second):
-		d.t.Error("who waited through the restore still waits")
+		d.t.Error("Await() is still blocked after the hold-off")
 	}
 	d.restored(restore.Keys)
 }
 
-// waitFor has a holder of the new cluster wait for a key while the backup is restored.
+// waitFor starts a holder that waits for key during the restore.
 func (k *tracked) waitFor(key string) <-chan error {
 	waited := make(chan error, 1)
-	h, shut := k.holder(1, 10*time.Second)
-	k.joined.Go(func() {
-		defer shut()
-		ctx, cancel := within(10 * time.Minute)
+	h, cleanup := k.holder(1, 10*time.Second)
+	k.wg.Go(func() {
+		defer cleanup()
+		ctx, cancel := withTimeout(10 * time.Minute)
 		defer cancel()
 		_, err := h.Await(ctx, key)
 		waited <- err
@@ -148,32 +142,31 @@ func (k *tracked) waitFor(key string) <-chan error {
 	return waited
 }
 
-var errBroken = errors.New("broken off")
+var errInterrupted = errors.New("interrupted")
 
-// breaking breaks a restore off after some steps.
-type breaking struct {
+// interruptingClient interrupts a restore after a number of steps.
+type interruptingClient struct {
 	*client.Client
 	after  int
 	broken func()
 }
 
-func (b *breaking) Restore(ctx context.Context, step []byte) (lease.RestoreProgress, error) {
+func (b *interruptingClient) Restore(ctx context.Context, step []byte) (lease.RestoreProgress, error) {
 	progress, err := b.Client.Restore(ctx, step)
 	if b.after--; b.after == 0 && err == nil {
 		b.broken()
-		return lease.RestoreProgress{}, errBroken
+		return lease.RestoreProgress{}, errInterrupted
 	}
 	return progress, err
 }
 
-// contend asks the new cluster for all keys, in any order, until one is refused. It reports
-// whether all were granted by now.
+// contend acquires keys from the new cluster until one is rejected. It reports whether all are granted.
 func (d *disaster) contend() bool {
 	leader := d.after.leader()
 	for key, token := range d.tokens {
 		a, err := d.after.acquire(leader, key, "next", time.Hour)
 		switch {
-		case lease.CodeOf(err) == lease.CodeHeld: // by this
+		case lease.CodeOf(err) == lease.CodeHeld: // acquired by an earlier call
 			continue
 		case err != nil:
 			return false
@@ -191,19 +184,15 @@ func (d *disaster) contend() bool {
 	return true
 }
 
-// restored looks whether watchers are told of each key that was restored, once.
+// restored checks that a watcher receives one event per restored key.
 func (d *disaster) restored(keys uint64) {
-	ctx, cancel := within(time.Minute)
+	ctx, cancel := withTimeout(time.Minute)
 	defer cancel()
 	status, err := d.after.client.Status(ctx)
-	if err != nil {
-		d.t.Fatal(err)
-	}
+	require.NoError(d.t, err)
 	restored := map[string]int{}
 	for u, err := range d.after.client.Watch(ctx, lease.WatchRequest{After: lease.Position{ClusterID: status.ClusterID, Index: 1}}) {
-		if err != nil {
-			d.t.Fatal(err)
-		}
+		require.NoError(d.t, err)
 		for _, e := range u.Events {
 			if e.Kind == lease.Restored {
 				restored[e.Record.Key]++
@@ -213,10 +202,10 @@ func (d *disaster) restored(keys uint64) {
 			}
 		}
 		if len(u.Events) == 0 {
-			break // it has told everything
+			break // caught up
 		}
 	}
 	if uint64(len(restored)) != keys {
-		d.t.Errorf("watchers are told of %d restored keys, and there are %d", len(restored), keys)
+		d.t.Errorf("the watcher saw %d restored keys, want %d", len(restored), keys)
 	}
 }

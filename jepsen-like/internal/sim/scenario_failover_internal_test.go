@@ -10,7 +10,7 @@ import (
 )
 
 // settled returns the leader of a cluster that has been quiet for a while, and its term.
-func (s *stage) settled() (leader int, term float64) {
+func (s *scenario) settled() (leader int, term float64) {
 	s.t.Helper()
 	s.leader()
 	time.Sleep(3 * time.Second)
@@ -19,24 +19,23 @@ func (s *stage) settled() (leader int, term float64) {
 	return leader, term
 }
 
-// The leader's process ends: nobody waits for a timeout.
-func TestALeaderThatDiesIsReplacedAtOnce(t *testing.T) {
+// When the leader's process exits, failover does not wait for a timeout.
+func TestFailoverAfterCrashIsImmediate(t *testing.T) {
 	for _, n := range []int{3, 5} {
-		play(t, n, nil, func(s *stage) {
+		runScenario(t, n, nil, func(s *scenario) {
 			leader, _ := s.settled()
 			_ = s.Kill(leader)
 			died := time.Now()
 			next := s.leader(leader)
 			if took := time.Since(died); took > 300*time.Millisecond {
-				s.t.Errorf("%d nodes: it took %v until %s served", n, took, nodeName(next))
+				s.t.Errorf("%d nodes: failover took %v (to %s), want at most 300ms", n, took, nodeName(next))
 			}
 		})
 	}
 }
 
-// quietFor fails the scenario if a node other than leader stands for election within a
-// while. Terms do not go back: nothing is missed between two looks.
-func (s *stage) quietFor(d time.Duration, term float64) {
+// checkNoElection fails if any node exceeds term within d. Terms never decrease, so polling misses nothing.
+func (s *scenario) checkNoElection(d time.Duration, term float64) {
 	s.t.Helper()
 	for began := time.Now(); time.Since(began) < d; time.Sleep(100 * time.Millisecond) {
 		for i, m := range s.machines {
@@ -48,40 +47,39 @@ func (s *stage) quietFor(d time.Duration, term float64) {
 	}
 }
 
-func TestASilentLeaderIsReplacedWithinHalfASecond(t *testing.T) {
-	for _, silence := range []func(*stage, int){
-		func(s *stage, leader int) { _ = s.Stop(leader) },
-		(*stage).isolate,
-		func(s *stage, leader int) { s.bothWays(leader, faults.LinkState{HalfOpen: true}) },
+func TestFailoverFromSilentLeaderTakesHalfASecond(t *testing.T) {
+	for _, silence := range []func(*scenario, int){
+		func(s *scenario, leader int) { _ = s.Stop(leader) },
+		(*scenario).isolate,
+		func(s *scenario, leader int) { s.bothWays(leader, faults.LinkState{HalfOpen: true}) },
 	} {
-		play(t, 3, nil, func(s *stage) {
+		runScenario(t, 3, nil, func(s *scenario) {
 			leader, term := s.settled()
 			silence(s, leader)
-			s.quietFor(200*time.Millisecond, term)
+			s.checkNoElection(200*time.Millisecond, term)
 			silenced := time.Now()
 			s.leader(leader)
 			if took := time.Since(silenced); took > 300*time.Millisecond {
-				s.t.Errorf("it took %v more until another led", took)
+				s.t.Errorf("failover took another %v, want at most 300ms", took)
 			}
 		})
 	}
 }
 
-// The link between the leader and one follower is shut by something that refuses, as a
-// firewall does: to that follower the leader looks dead. The others reach it, and it goes
-// on.
+// A firewall rejects connections between the leader and one follower, to which the leader looks dead. The
+// others still reach the leader, so there must be no election.
 func TestOneLinkThatRejects(t *testing.T) {
-	notShort(t)
+	skipIfShort(t)
 	for _, n := range []int{3, 5} {
-		play(t, n, nil, func(s *stage) {
+		runScenario(t, n, nil, func(s *scenario) {
 			leader, term := s.settled()
 			follower := (leader + 1) % n
 			s.network.reject(host(leader), host(follower))
-			s.quietFor(20*time.Second, term)
+			s.checkNoElection(20*time.Second, term)
 			s.network.letIn(host(leader), host(follower))
-			s.quietFor(5*time.Second, term)
+			s.checkNoElection(5*time.Second, term)
 			if _, err := s.acquire(leader, fmt.Sprint("after ", n), "o", lease.MinTTL); err != nil && !s.t.Failed() {
-				s.t.Errorf("it led all the time: %v", err)
+				s.t.Errorf("Acquire() on the original leader: %v", err)
 			}
 		})
 	}

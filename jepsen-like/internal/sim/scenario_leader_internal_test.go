@@ -5,146 +5,143 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// pause keeps one goroutine of a node from running, between its reading of the
-// monotonic clock and what it does with it.
+// pause suspends one goroutine of a node right after it reads the monotonic clock.
 type pause struct {
-	armed atomic.Bool
-	came  chan struct{} // has a token when one is kept
-	gone  chan struct{} // let it go on with a token
+	armed   atomic.Bool
+	reached chan struct{} // signaled when a goroutine is suspended
+	resume  chan struct{} // signal to resume it
 }
 
-// pauses gives each node a pause. The returned function lets everybody go.
-func (s *stage) pauses() (all []*pause, release func()) {
-	over := make(chan struct{})
+// pauses installs a pause on each node. release resumes all goroutines.
+func (s *scenario) pauses() (all []*pause, release func()) {
+	done := make(chan struct{})
 	for _, m := range s.machines {
-		p := &pause{came: make(chan struct{}, 1), gone: make(chan struct{}, 1)}
+		p := &pause{reached: make(chan struct{}, 1), resume: make(chan struct{}, 1)}
 		m.clock.paused.Store(func() {
 			if !p.armed.CompareAndSwap(true, false) {
 				return
 			}
-			p.came <- struct{}{}
+			p.reached <- struct{}{}
 			select {
-			case <-p.gone:
-			case <-over:
+			case <-p.resume:
+			case <-done:
 			}
 		})
 		all = append(all, p)
 	}
-	return all, func() { close(over) }
+	return all, func() { close(done) }
 }
 
-// comesBack has old, of which a goroutine is kept from running, follow again and lead
-// again under a lease that another has granted. It lets the goroutine go on then, and
-// looks whether the lease lasts.
-func (s *stage) comesBack(old int, kept *pause) {
+// reelect tries to return leadership to old after another leader has granted a lease. It then resumes old's
+// suspended goroutine, and checks that the lease does not expire early.
+func (s *scenario) reelect(old int, paused *pause) {
 	s.t.Helper()
 	other := s.leader(old)
-	s.mend(old)
+	s.heal(old)
 	mark := s.granted(other, "mark", "o", lease.MinTTL)
-	s.sees(old, "mark", mark.Record.Epoch)
+	s.awaitEpoch(old, "mark", mark.Record.Epoch)
 	const ttl = 1500 * time.Millisecond
 	sent := time.Now()
 	grant := s.granted(other, "k", "o", ttl)
-	_ = s.Terminate(other) // it hands over, to old if that is the first in its list
+	_ = s.Terminate(other) // transfers leadership, to old if that is its first candidate
 	s.until("a new leader", func() bool { i, ok := s.Leader(s.t.Context()); return ok && i != other })
-	kept.gone <- struct{}{}
+	paused.resume <- struct{}{}
 	for time.Since(sent) < ttl-200*time.Millisecond {
 		for i := range s.machines {
 			if _, err := s.acquire(i, "k", "thief", ttl); err == nil {
-				s.caught("early end", "a lease of %v at epoch %d was over after %v", ttl, grant.Record.Epoch, time.Since(sent))
+				s.caught("early end", "a lease of %v at epoch %d expired after %v", ttl, grant.Record.Epoch, time.Since(sent))
 				return
 			}
 		}
 		time.Sleep(20 * time.Millisecond)
 	}
-	s.until("the one that handed over has ended", func() bool { return s.machines[other].running() == nil })
+	s.until("the previous leader exits", func() bool { return s.machines[other].running() == nil })
 	_ = s.Start(other)
 	s.leader()
 	time.Sleep(2 * time.Second)
 }
 
-// rounds is how often a scenario is tried that does not come about each time: whether the
-// deposed leader leads again is a matter of luck.
+// rounds is the number of attempts for scenarios that depend on which node wins an election.
 const rounds = 8
 
-// notShort skips a test under -short: another one, or the tests of package raftnet, show much the same.
-func notShort(t *testing.T) {
+// skipIfShort skips a slow test under -short. Other tests here or in raftnet cover similar behavior.
+func skipIfShort(t *testing.T) {
 	t.Helper()
 	if testing.Short() {
-		t.Skip("takes long")
+		t.Skip("slow")
 	}
 }
 
-// some is how many of all rounds are played: under -short a quarter.
-func some(all int) int {
+// scaledRounds returns all, or a quarter of it under -short.
+func scaledRounds(all int) int {
 	if testing.Short() {
 		return all / 4
 	}
 	return all
 }
 
-// A leader stamps an entry when it has been deposed and does not know; before it hands
-// the entry to raft it leads again. The reading is of another time than the one that has
-// passed on the cluster clock, and must not count.
+// A deposed leader timestamps an entry, and is reelected before it submits the entry. The timestamp belongs to
+// the old term and must not advance the cluster clock.
 func TestALeaderThatComesBack(t *testing.T) {
-	play(t, 3, nil, func(s *stage) {
-		kept, release := s.pauses()
+	runScenario(t, 3, nil, func(s *scenario) {
+		paused, release := s.pauses()
 		defer release()
-		for round := 0; round < some(rounds) && !s.t.Failed(); round++ {
+		for round := 0; round < scaledRounds(rounds) && !s.t.Failed(); round++ {
 			old := s.leader()
 			s.isolate(old)
 			s.isolate((old + 1) % 3)    // without a successor, the cluster clock falls behind old's
 			time.Sleep(3 * time.Second) // old steps down only after the election timeout
-			kept[old].armed.Store(true)
+			paused[old].armed.Store(true)
 			s.send(old, "y")
-			s.until("an entry that is stamped", func() bool { return len(kept[old].came) > 0 })
-			<-kept[old].came
+			s.until("a timestamped entry", func() bool { return len(paused[old].reached) > 0 })
+			<-paused[old].reached
 			s.SetLink((old+1)%3, (old+2)%3, faults.LinkState{})
 			s.SetLink((old+2)%3, (old+1)%3, faults.LinkState{})
-			s.comesBack(old, kept[old])
+			s.reelect(old, paused[old])
 		}
 	})
 }
 
-// A leader that is about to open its term is deposed, and then leads again: what has
-// passed before its opening is answered does not count.
+// A leader is deposed just before it opens its term, and is then reelected. Time before the opening entry
+// commits must not advance the cluster clock.
 func TestAnOpeningThatComesLate(t *testing.T) {
-	play(t, 3, nil, func(s *stage) {
-		kept, release := s.pauses()
+	runScenario(t, 3, nil, func(s *scenario) {
+		paused, release := s.pauses()
 		defer release()
-		for round := 0; round < some(rounds) && !s.t.Failed(); round++ {
+		for round := 0; round < scaledRounds(rounds) && !s.t.Failed(); round++ {
 			before := s.leader()
 			others := []int{(before + 1) % 3, (before + 2) % 3}
 			for _, i := range others {
-				kept[i].armed.Store(true)
+				paused[i].armed.Store(true)
 			}
 			_ = s.Kill(before)
 			elected := -1
 			s.until("a leader that opens its term", func() bool {
 				for _, i := range others {
-					if len(kept[i].came) > 0 {
+					if len(paused[i].reached) > 0 {
 						elected = i
 					}
 				}
 				return elected >= 0
 			})
-			<-kept[elected].came
+			<-paused[elected].reached
 			for _, i := range others {
-				kept[i].armed.Store(false)
+				paused[i].armed.Store(false)
 			}
 			s.isolate(elected)
 			_ = s.Start(before)
-			s.comesBack(elected, kept[elected])
+			s.reelect(elected, paused[elected])
 		}
 	})
 }
 
-// A mutation joins an entry that has been waiting for its turn: the entry's reading of
-// the clock must not be of before the mutation was sent.
+// A mutation joins a queued batch. The batch's timestamp must not precede the mutation.
 func TestABatchThatWaits(t *testing.T) {
 	// With the default threshold, the sudden delay can make the followers replace the leader.
 	keepLeader := func(c *Cluster) {
@@ -152,14 +149,14 @@ func TestABatchThatWaits(t *testing.T) {
 			m.limits.tuning.MinSilence = time.Second
 		}
 	}
-	play(t, 3, keepLeader, func(s *stage) {
+	runScenario(t, 3, keepLeader, func(s *scenario) {
 		leader := s.leader()
 		for j := range s.machines {
 			if j != leader {
 				s.SetLink(leader, j, faults.LinkState{Delay: 300 * time.Millisecond})
 			}
 		}
-		for _, key := range []string{"x", "y", "z"} { // two are on their way, one waits
+		for _, key := range []string{"x", "y", "z"} { // two in flight, one queued
 			s.send(leader, key)
 			time.Sleep(5 * time.Millisecond)
 		}
@@ -167,37 +164,34 @@ func TestABatchThatWaits(t *testing.T) {
 		const ttl = time.Second
 		sent := time.Now()
 		grant, err := s.acquire(leader, "k", "o", ttl)
-		if err != nil {
-			s.t.Fatal(err)
-		}
-		s.mend(leader)
+		require.NoError(s.t, err)
+		s.heal(leader)
 		s.granted(leader, "k", "next", ttl)
 		if lasted := time.Since(sent); lasted < ttl-ttl/50 {
-			s.caught("early end", "a lease of %v at epoch %d was over %v after it was asked for", ttl, grant.Record.Epoch, lasted)
+			s.caught("early end", "a lease of %v at epoch %d expired %v after the request", ttl, grant.Record.Epoch, lasted)
 		}
 	})
 }
 
-// Who was told that a lease is over must not see it renewed, whatever became of the
-// leader that said so.
+// Once a read reports a lease as expired, it cannot be renewed, even after a failover.
 func TestAReadThatCallsALeaseOver(t *testing.T) {
-	play(t, 3, nil, func(s *stage) {
-		for round := range some(8) {
+	runScenario(t, 3, nil, func(s *scenario) {
+		for round := range scaledRounds(8) {
 			leader := s.leader()
 			grant := s.granted(leader, "k", "o", time.Second+time.Duration(round)*130*time.Millisecond)
-			s.until("a read that calls it over", func() bool {
-				ctx, cancel := within(time.Second)
+			s.until("a read reports the lease as expired", func() bool {
+				ctx, cancel := withTimeout(time.Second)
 				defer cancel()
 				result, err := s.direct[leader].Get(ctx, lease.GetRequest{Key: "k"})
 				return err == nil && result.Remaining == 0
 			})
 			_ = s.Kill(leader)
 			next := s.leader(leader)
-			ctx, cancel := within(time.Second)
+			ctx, cancel := withTimeout(time.Second)
 			_, err := s.direct[next].Renew(ctx, lease.RenewRequest{Key: "k", Owner: "o", Epoch: grant.Record.Epoch, TTL: time.Second})
 			cancel()
 			if err == nil {
-				s.caught("linearizable", "a lease that a read had called over was renewed")
+				s.caught("linearizable", "a lease was renewed after a read reported it expired")
 				return
 			}
 			_ = s.Start(leader)
@@ -206,17 +200,17 @@ func TestAReadThatCallsALeaseOver(t *testing.T) {
 	})
 }
 
-// A leader that hangs and has been deposed must not serve a read from what it has.
+// A deposed leader with a hung disk must not serve a read from its local state.
 func TestADeposedLeaderIsRead(t *testing.T) {
-	play(t, 3, nil, func(s *stage) {
+	runScenario(t, 3, nil, func(s *scenario) {
 		old := s.leader()
 		s.granted(old, "k", "before", lease.MinTTL)
-		time.Sleep(3 * time.Second) // the log's clock passes its end
+		time.Sleep(3 * time.Second) // the cluster clock passes its expiry
 		s.disk(old, faults.DiskHanging)
 		s.send(old, "x")
 		s.isolate(old)
 		s.granted(s.leader(old), "k", "after", time.Minute)
-		ctx, cancel := within(500 * time.Millisecond)
+		ctx, cancel := withTimeout(500 * time.Millisecond)
 		defer cancel()
 		result, err := s.direct[old].Get(ctx, lease.GetRequest{Key: "k"})
 		if err == nil && result.Record.Owner != "after" {

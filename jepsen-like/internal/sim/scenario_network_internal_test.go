@@ -7,10 +7,9 @@ import (
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 )
 
-// Found by seed 1 of an early version: what is passed on to the leader waited for ever
-// in a connection that had gone silent.
-func TestSilentConnectionsBetweenNodesAreGivenUp(t *testing.T) {
-	play(t, 3, nil, func(s *stage) {
+// Forwarded requests must not wait forever on a half-open connection to the leader.
+func TestHalfOpenPeerConnectionsAreClosed(t *testing.T) {
+	runScenario(t, 3, nil, func(s *scenario) {
 		s.leader()
 		for i := range s.machines {
 			s.until("each node serves", func() bool { return s.reads(i) })
@@ -20,23 +19,22 @@ func TestSilentConnectionsBetweenNodesAreGivenUp(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		for i := range s.machines {
-			s.mend(i)
+			s.heal(i)
 		}
 		healed := time.Now()
 		for i := range s.machines {
 			s.until(nodeName(i)+" serves again", func() bool { return s.reads(i) })
 		}
 		if took := time.Since(healed); took > 20*time.Second {
-			s.t.Errorf("it took %v until all served", took)
+			s.t.Errorf("recovery took %v, want at most 20s", took)
 		}
 	})
 }
 
-// Found by the profile of a scenario: two nodes that waited for a third asked each other
-// without a pause.
-func TestTwoThatWaitForAThirdDoNotSpin(t *testing.T) {
-	play(t, 3, nil, func(s *stage) {
-		_ = s.Kill(2) // before it has met anybody
+// Two nodes that wait for a third must back off between handshakes.
+func TestBootstrapBacksOffWhilePeerIsMissing(t *testing.T) {
+	runScenario(t, 3, nil, func(s *scenario) {
+		_ = s.Kill(2) // before its first handshake
 		time.Sleep(time.Second)
 		made := func() int {
 			s.network.mu.Lock()
@@ -46,7 +44,7 @@ func TestTwoThatWaitForAThirdDoNotSpin(t *testing.T) {
 		before := made()
 		time.Sleep(10 * time.Second)
 		if n := made() - before; n > 200 {
-			s.t.Errorf("they connected %d times in 10 s", n)
+			s.t.Errorf("%d connections in 10s, want at most 200", n)
 		}
 	})
 }

@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -16,12 +18,12 @@ func TestSaturatedClusterKeepsItsOwnersAndRecovers(t *testing.T) {
 			m.limits.tuning.RenewalLoad = 2e-5
 		}
 	}
-	play(t, 3, tiny, func(s *stage) {
+	runScenario(t, 3, tiny, func(s *scenario) {
 		s.leader()
-		h, shut := s.holder(0, time.Second)
-		defer shut()
+		h, cleanup := s.holder(0, time.Second)
+		defer cleanup()
 		acquire := func(key int, timeout time.Duration) (*holder.Lease, error) {
-			ctx, cancel := within(timeout)
+			ctx, cancel := withTimeout(timeout)
 			defer cancel()
 			return h.Acquire(ctx, fmt.Sprint("k", key))
 		}
@@ -39,9 +41,7 @@ func TestSaturatedClusterKeepsItsOwnersAndRecovers(t *testing.T) {
 			if err := l.Check(); err != nil {
 				s.t.Errorf("a held lease was fenced: %v", err)
 			}
-			if err := l.Release(s.t.Context()); err != nil {
-				s.t.Error(err)
-			}
+			assert.NoError(s.t, l.Release(s.t.Context()))
 		}
 		if _, err := acquire(len(held), time.Minute); err != nil {
 			s.t.Errorf("without load: %v", err)

@@ -13,7 +13,7 @@ import (
 
 // lead makes node i the leader of an idle cluster. The next candidate is the other node with the
 // lowest ID.
-func (s *stage) lead(i int) {
+func (s *scenario) lead(i int) {
 	s.t.Helper()
 	s.until(nodeName(i)+" leads", func() bool {
 		leader, _ := s.settled()
@@ -28,7 +28,7 @@ func (s *stage) lead(i int) {
 func TestCandidateThatCanOnlyPingYields(t *testing.T) {
 	var muted atomic.Bool
 	mute := func(c *Cluster) { c.machines[0].filter = func(message) bool { return !muted.Load() } }
-	play(t, 5, mute, func(s *stage) {
+	runScenario(t, 5, mute, func(s *scenario) {
 		s.lead(4)
 		muted.Store(true)
 		_ = s.Kill(4)
@@ -40,13 +40,13 @@ func TestCandidateThatCanOnlyPingYields(t *testing.T) {
 
 // n1 and n2 can win elections and commit small entries, and have the lowest IDs.
 func TestStalledLeadersDoNotTakeTurns(t *testing.T) {
-	play(t, 5, nil, func(s *stage) {
+	runScenario(t, 5, nil, func(s *scenario) {
 		s.lead(0)
 		const mtu = 3000
 		s.bothWays(0, faults.LinkState{MTU: mtu})
 		s.bothWays(1, faults.LinkState{MTU: mtu})
 		for range 3 {
-			ctx, cancel := within(commitBound)
+			ctx, cancel := withTimeout(commitBound)
 			outcomes, err := s.machines[s.leader()].backend().Propose(ctx, largeEntry(2*mtu))
 			cancel()
 			if err == nil && !errors.Is(outcomes[0].Err, lease.ErrOutcomeUnknown) {
@@ -58,7 +58,7 @@ func TestStalledLeadersDoNotTakeTurns(t *testing.T) {
 }
 
 func TestVoteRequestIsRetriedAfterConnectionReset(t *testing.T) {
-	play(t, 3, nil, func(s *stage) {
+	runScenario(t, 3, nil, func(s *scenario) {
 		s.lead(0) // fills its connection pool
 		s.lead(2)
 		_ = s.Kill(1)
@@ -72,7 +72,7 @@ func TestVoteRequestIsRetriedAfterConnectionReset(t *testing.T) {
 }
 
 func TestConnectedQuorumExcludesFaultyNodesAndLinks(t *testing.T) {
-	play(t, 5, nil, func(s *stage) {
+	runScenario(t, 5, nil, func(s *scenario) {
 		s.settled()
 		expect := func(fault string, want ...string) {
 			if got := s.connectedQuorum(); !slices.Equal(got, want) {

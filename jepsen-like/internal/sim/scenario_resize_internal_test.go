@@ -6,18 +6,20 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// interruption is a fault that hits a change of the members, and ends.
-type interruption func(s *stage, roles changeRoles)
+// interruption is a temporary fault during a membership change.
+type interruption func(s *scenario, roles changeRoles)
 
-// changeRoles are the node that makes a change, and the one that it is about.
+// changeRoles identifies the leader and the member being changed.
 type changeRoles struct{ leader, subject int }
 
-// crash kills those of the nodes that run, and starts them again.
-func (s *stage) crash(nodes ...int) {
+// crash kills and restarts the given nodes, if they are running.
+func (s *scenario) crash(nodes ...int) {
 	for _, i := range nodes {
 		if s.machines[i].running() != nil {
 			_ = s.Kill(i)
@@ -27,39 +29,39 @@ func (s *stage) crash(nodes ...int) {
 	time.Sleep(time.Second)
 }
 
-// A cluster grows from three nodes to five, and shrinks to three. A fault hits each step, earlier
-// or later, and the same request finishes the step. No epoch is lost or repeated.
-func TestEachChangeOfMembersIsInterrupted(t *testing.T) {
+// A cluster grows from three nodes to five and back. A fault interrupts each step, and a retry completes it.
+// No epoch is skipped or reused.
+func TestMembershipChangesSurviveInterruption(t *testing.T) {
 	if testing.Short() {
-		t.Skip("the seeds interrupt changes of members too")
+		t.Skip("TestSeeds also interrupts membership changes")
 	}
 	for name, fault := range map[string]interruption{
-		"the leader crashes":    func(s *stage, r changeRoles) { s.crash(r.leader) },
-		"the subject crashes":   func(s *stage, r changeRoles) { s.crash(r.subject) },
-		"all crash":             func(s *stage, _ changeRoles) { s.crash(0, 1, 2, 3, 4) },
-		"the leader is cut off": func(s *stage, r changeRoles) { s.isolate(r.leader); time.Sleep(4 * time.Second); s.mend(r.leader) },
+		"the leader crashes":        func(s *scenario, r changeRoles) { s.crash(r.leader) },
+		"the subject crashes":       func(s *scenario, r changeRoles) { s.crash(r.subject) },
+		"all crash":                 func(s *scenario, _ changeRoles) { s.crash(0, 1, 2, 3, 4) },
+		"the leader is partitioned": func(s *scenario, r changeRoles) { s.isolate(r.leader); time.Sleep(4 * time.Second); s.heal(r.leader) },
 	} {
 		for _, after := range []time.Duration{10 * time.Millisecond, 50 * time.Millisecond, 100 * time.Millisecond, 200 * time.Millisecond} {
 			t.Run(fmt.Sprint(name, " after ", after), func(t *testing.T) {
-				play(t, 5, foundedBy(3), func(s *stage) { s.growAndShrink(fault, after) })
+				runScenario(t, 5, initialMembers(3), func(s *scenario) { s.growAndShrink(fault, after) })
 			})
 		}
 	}
 }
 
-func (s *stage) growAndShrink(fault interruption, after time.Duration) {
+func (s *scenario) growAndShrink(fault interruption, after time.Duration) {
 	epoch := s.grants("k", 1)
 	step := func(action lease.MemberAction, i int) {
 		for node := range s.machines { // so that a change takes long enough to be hit
 			s.bothWays(node, faults.LinkState{Delay: 20 * time.Millisecond})
 		}
-		time.Sleep(3 * time.Second) // pending nodes ask again, and learners catch up
+		time.Sleep(3 * time.Second) // pending nodes retry, and learners catch up
 		leader := s.leader()
-		var asked sync.WaitGroup
-		asked.Go(func() { _ = s.tryChange(action, i, apiAddr(leader)) })
+		var wg sync.WaitGroup
+		wg.Go(func() { _ = s.tryChange(action, i, apiAddr(leader)) })
 		time.Sleep(after)
 		fault(s, changeRoles{leader: leader, subject: i})
-		asked.Wait()
+		wg.Wait()
 		s.change(action, i)
 		epoch++
 		if got := s.grants("k", 1); got != epoch {
@@ -70,18 +72,17 @@ func (s *stage) growAndShrink(fault interruption, after time.Duration) {
 		step(lease.MemberAdd, i)
 		step(lease.MemberPromote, i)
 	}
-	s.hasVoters("n1", "n2", "n3", "n4", "n5")
+	s.checkVoters("n1", "n2", "n3", "n4", "n5")
 	step(lease.MemberTransfer, 0)
 	step(lease.MemberRemove, 0)
 	step(lease.MemberDemote, 1)
 	step(lease.MemberRemove, 1)
-	s.hasVoters("n3", "n4", "n5")
+	s.checkVoters("n3", "n4", "n5")
 }
 
-// Two of five nodes are gone. They can be removed, and no other can. If they come back after all,
-// they end.
-func TestTwoOfFiveAreGone(t *testing.T) {
-	play(t, 5, nil, func(s *stage) {
+// With two of five nodes down, only those two can be removed. They exit if they restart.
+func TestRemoveTwoFailedNodesOfFive(t *testing.T) {
+	runScenario(t, 5, nil, func(s *scenario) {
 		latest := s.grants("k", 1)
 		_, _ = s.Kill(3), s.Kill(4)
 		s.rejected(lease.MemberRemove, 0, "would lose quorum")
@@ -91,34 +92,31 @@ func TestTwoOfFiveAreGone(t *testing.T) {
 		if got := s.grants("k", 1); got != latest+1 {
 			t.Errorf("epoch %d after %d", got, latest)
 		}
-		if !s.endsAsRemoved(3) || !s.endsAsRemoved(4) {
-			t.Error("a removed node runs")
+		if !s.exitsAsRemoved(3) || !s.exitsAsRemoved(4) {
+			t.Error("a removed node is still running")
 		}
 	})
 }
 
-// Of five nodes one is down, and two operators each remove another at once. Either removal leaves
-// a majority that answers, and so do both; a third is refused.
-func TestTwoOperatorsAtOnce(t *testing.T) {
-	play(t, 5, nil, func(s *stage) {
+// With one of five nodes down, two concurrent removals preserve the quorum. A third is rejected.
+func TestRemoveMembersConcurrently(t *testing.T) {
+	runScenario(t, 5, nil, func(s *scenario) {
 		s.change(lease.MemberTransfer, 0)
 		_ = s.Kill(4)
 		var operators sync.WaitGroup
 		for _, i := range []int{2, 3} {
 			operators.Go(func() {
-				if err := s.tryChange(lease.MemberRemove, i, apiAddr(0)); err != nil {
-					t.Error(err)
-				}
+				assert.NoError(t, s.tryChange(lease.MemberRemove, i, apiAddr(0)))
 			})
 		}
 		operators.Wait()
-		s.hasVoters("n1", "n2", "n5")
+		s.checkVoters("n1", "n2", "n5")
 		s.rejected(lease.MemberRemove, 1, "would lose quorum")
 	})
 }
 
-func TestANewNodeWithAWrongAddress(t *testing.T) {
-	play(t, 2, foundedBy(1), func(s *stage) {
+func TestAddMemberRejectsWrongAddress(t *testing.T) {
+	runScenario(t, 2, initialMembers(1), func(s *scenario) {
 		announce := func(addr string) {
 			s.restart(1, func(m *nodeHost) { m.config.PeerAddr, m.config.PeerListen = addr, peerAddr(1) })
 		}
@@ -132,15 +130,15 @@ func TestANewNodeWithAWrongAddress(t *testing.T) {
 	})
 }
 
-// A voter is down while a node gets its vote, and later the two are the only majority. The old
-// one cannot be elected, since its log is behind, so it has to elect the new one.
-func TestAVoterElectsAMemberThatItDoesNotKnow(t *testing.T) {
-	for name, known := range map[string][]int{"at all": nil, "as a voter": {3}} {
+// A voter misses the promotion of a new node, and later the two are the only quorum. The old voter's log is
+// behind, so it must elect the new one.
+func TestVoterElectsUnknownMember(t *testing.T) {
+	for name, known := range map[string][]int{"unknown": nil, "known as a learner": {3}} {
 		t.Run(name, func(t *testing.T) {
-			play(t, 4, foundedBy(3), func(s *stage) {
+			runScenario(t, 4, initialMembers(3), func(s *scenario) {
 				s.restart(3, func(m *nodeHost) { m.config.Join = []string{peerAddr(1)} })
 				s.addLearners(known...)
-				s.sees(0, "k", s.grants("k", 1))
+				s.awaitEpoch(0, "k", s.grants("k", 1))
 				_ = s.Kill(0)
 				s.change(lease.MemberAdd, 3)
 				s.change(lease.MemberPromote, 3)

@@ -5,50 +5,50 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// The leader retires what nobody has used for an hour, while leaders change, a holder goes on, and
-// some keys come into use again at the last moment. No key gets an epoch again, and what is in use
-// or has a floor stays.
-func TestKeysThatNobodyUses(t *testing.T) {
-	notShort(t)
-	play(t, 3, nil, func(s *stage) {
+// Keys that are idle for an hour are retired across leader changes. Keys that are held, recently used or have
+// a floor remain, and no epoch is reused.
+func TestIdleKeysAreRetired(t *testing.T) {
+	skipIfShort(t)
+	runScenario(t, 3, nil, func(s *scenario) {
 		k, closeClient := track(s)
 		defer closeClient()
-		ctx, cancel := within(2 * time.Hour)
+		ctx, cancel := withTimeout(2 * time.Hour)
 		defer cancel()
-		if _, err := k.client.ChangeSettings(ctx, map[string]uint64{"retire-after-ms": 3_600_000}); err != nil {
-			t.Fatal(err)
-		}
+		_, err := k.client.ChangeSettings(ctx, map[string]uint64{"retire-after-ms": 3_600_000})
+		require.NoError(t, err)
 		const keys = 300
 		for i := range keys {
 			k.grant(idleKey(i), 1+i%3)
 		}
-		h, shut := s.holder(0, 10*time.Second)
-		defer shut()
+		h, cleanup := s.holder(0, 10*time.Second)
+		defer cleanup()
 		k.setFloor(h)
-		time.Sleep(55 * time.Minute) // without a lease: the log's clock stands still meanwhile
+		time.Sleep(55 * time.Minute) // with no lease held, the cluster clock is paused
 		k.hold(h, "held")
 		for i := 0; i < keys; i += 10 {
 			k.grant(idleKey(i), 1)
 		}
-		for range 6 { // each leader sweeps
+		for range 6 { // each leader garbage-collects
 			leader := s.leader()
 			_ = s.Kill(leader)
 			s.leader(leader)
 			_ = s.Start(leader)
 			time.Sleep(61 * time.Second)
 		}
-		left := k.left()
-		if !k.held[0].Held() || left["held"] == 0 || left["floor"] == 0 {
-			t.Errorf("held %t; left are %d keys, held at epoch %d and the floor at %d", k.held[0].Held(), len(left), left["held"], left["floor"])
+		remaining := k.remaining()
+		if !k.held[0].Held() || remaining["held"] == 0 || remaining["floor"] == 0 {
+			t.Errorf("Held() = %t; %d keys remain, the held key at epoch %d and the floor key at %d, want both retained", k.held[0].Held(), len(remaining), remaining["held"], remaining["floor"])
 		}
 		for i := range keys {
 			key := idleKey(i)
-			if used := i%10 == 0; used != (left[key] > 0) {
-				t.Errorf("%s: used again %t, and at epoch %d now", key, used, left[key])
+			if used := i%10 == 0; used != (remaining[key] > 0) {
+				t.Errorf("%s: used again %t, and at epoch %d now", key, used, remaining[key])
 			}
 			before := k.tokens[key]
 			if k.grant(key, 1); k.tokens[key] <= before {
@@ -60,10 +60,10 @@ func TestKeysThatNobodyUses(t *testing.T) {
 
 func idleKey(i int) string { return fmt.Sprintf("idle/%03d", i) }
 
-// setFloor has a key with a forgotten floor, that nobody uses.
+// setFloor creates an idle key with a floor.
 func (k *tracked) setFloor(h *holder.Holder) {
 	k.t.Helper()
-	ctx, cancel := within(time.Minute)
+	ctx, cancel := withTimeout(time.Minute)
 	defer cancel()
 	l, err := h.Acquire(ctx, "floor")
 	if err == nil {
@@ -72,27 +72,23 @@ func (k *tracked) setFloor(h *holder.Holder) {
 	if err == nil {
 		err = l.Release(ctx)
 	}
-	if err != nil {
-		k.t.Fatal(err)
-	}
+	require.NoError(k.t, err)
 }
 
-// left returns the epochs of all keys that have a recork.
-func (k *tracked) left() map[string]uint64 {
+// remaining returns the epoch of each key that has a record.
+func (k *tracked) remaining() map[string]uint64 {
 	k.t.Helper()
-	ctx, cancel := within(time.Minute)
+	ctx, cancel := withTimeout(time.Minute)
 	defer cancel()
-	left := map[string]uint64{}
+	remaining := map[string]uint64{}
 	for token := ""; ; {
 		page, err := k.client.List(ctx, lease.ListRequest{PageToken: token})
-		if err != nil {
-			k.t.Fatal(err)
-		}
+		require.NoError(k.t, err)
 		for _, result := range page.Results {
-			left[result.Record.Key] = result.Record.Epoch
+			remaining[result.Record.Key] = result.Record.Epoch
 		}
 		if token = page.NextPageToken; token == "" {
-			return left
+			return remaining
 		}
 	}
 }

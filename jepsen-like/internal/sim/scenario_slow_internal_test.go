@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
@@ -20,31 +22,31 @@ import (
 )
 
 // slowdown applies a delay to one node.
-type slowdown func(s *stage, node int, delay time.Duration)
+type slowdown func(s *scenario, node int, delay time.Duration)
 
-func slowClients(s *stage, node int, roundTrip time.Duration) {
+func slowClients(s *scenario, node int, roundTrip time.Duration) {
 	s.SetClientLink(node, faults.LinkState{Delay: roundTrip / 2})
 }
 
-func slowPeers(s *stage, node int, roundTrip time.Duration) {
+func slowPeers(s *scenario, node int, roundTrip time.Duration) {
 	s.bothWays(node, faults.LinkState{Delay: roundTrip / 2})
 }
 
 // slowDisk delays each log write, which is one fsync with wal and two with bolt.
-func slowDisk(s *stage, node int, delay time.Duration) { s.disk(node, faults.DiskDelayed(delay)) }
+func slowDisk(s *scenario, node int, delay time.Duration) { s.disk(node, faults.DiskDelayed(delay)) }
 
-func stallDisk(s *stage, node int, length time.Duration) {
+func stallDisk(s *scenario, node int, length time.Duration) {
 	s.disk(node, faults.DiskHanging)
-	s.joined.Go(func() {
+	s.wg.Go(func() {
 		time.Sleep(length)
 		s.disk(node, faults.DiskHealthy)
 	})
 }
 
-// playSlow runs act on three nodes with production timeouts, and fails if one exits.
-func playSlow(t *testing.T, act func(s *stage, leader int)) {
+// runSlowScenario runs act on three nodes with production timeouts, and fails if one exits.
+func runSlowScenario(t *testing.T, act func(s *scenario, leader int)) {
 	t.Parallel()
-	playOn(t, storage.LogWAL, 3, nil, func(s *stage) {
+	runScenarioOn(t, storage.LogWAL, 3, nil, func(s *scenario) {
 		act(s, s.leader())
 		for _, m := range s.machines {
 			if m.running() == nil {
@@ -88,10 +90,10 @@ func TestSlowClusterKeepsItsOwners(t *testing.T) {
 	} {
 		t.Run(fmt.Sprintf("%s,%s,%v,ttl=%v", c.what, c.scope, c.delay, c.ttl), func(t *testing.T) {
 			if i >= short {
-				notShort(t)
+				skipIfShort(t)
 			}
-			playSlow(t, func(s *stage, leader int) {
-				s.joined.Go(func() {
+			runSlowScenario(t, func(s *scenario, leader int) {
+				s.wg.Go(func() {
 					time.Sleep(c.ttl / 3) // until all owners have their leases
 					for _, offset := range scopes[c.scope] {
 						slowdowns[c.what](s, (leader+offset)%3, c.delay)
@@ -104,7 +106,7 @@ func TestSlowClusterKeepsItsOwners(t *testing.T) {
 }
 
 // expectAvailable runs the canary for two TTLs, and allows one leader change.
-func (s *stage) expectAvailable(ttl time.Duration) {
+func (s *scenario) expectAvailable(ttl time.Duration) {
 	leaderChanges, recorder := s.countLeaderChanges(), history.NewRecorder(nil)
 	workload.Canary(context.Background(), workload.CanaryOptions{
 		Dial: func() (*client.Client, error) { return s.Client() }, Clock: newClock(0),
@@ -122,7 +124,7 @@ func (s *stage) expectAvailable(ttl time.Duration) {
 
 // countLeaderChanges counts how often a node becomes the leader, until stop is called. The term
 // would count too much: a candidate loses if a delayed entry reaches another voter first.
-func (s *stage) countLeaderChanges() (stop func() int) {
+func (s *scenario) countLeaderChanges() (stop func() int) {
 	ctx, cancel := context.WithCancel(s.t.Context())
 	count := make(chan int, 1)
 	go func() {
@@ -149,7 +151,7 @@ func (s *stage) countLeaderChanges() (stop func() int) {
 type writeStats struct{ latency, gap time.Duration }
 
 // writeFor starts a write every 20 ms. All must succeed.
-func (s *stage) writeFor(c *client.Client, length time.Duration) (stats writeStats) {
+func (s *scenario) writeFor(c *client.Client, length time.Duration) (stats writeStats) {
 	const interval = 20 * time.Millisecond
 	var mu sync.Mutex
 	var all sync.WaitGroup
@@ -157,7 +159,7 @@ func (s *stage) writeFor(c *client.Client, length time.Duration) (stats writeSta
 	last, count := time.Now(), length/interval
 	for range count {
 		all.Go(func() {
-			ctx, cancel := within(5 * time.Second)
+			ctx, cancel := withTimeout(5 * time.Second)
 			defer cancel()
 			sent := time.Now()
 			_, err := c.Acquire(ctx, lease.AcquireRequest{Key: rand.Text(), Owner: "writer", TTL: time.Minute})
@@ -175,13 +177,11 @@ func (s *stage) writeFor(c *client.Client, length time.Duration) (stats writeSta
 	return stats
 }
 
-// playWrites is playSlow with a client that has written to the healthy cluster.
-func playWrites(t *testing.T, act func(s *stage, c *client.Client, healthy writeStats)) {
-	playSlow(t, func(s *stage, _ int) {
+// runWriteScenario is runSlowScenario with a client that has written to the healthy cluster.
+func runWriteScenario(t *testing.T, act func(s *scenario, c *client.Client, healthy writeStats)) {
+	runSlowScenario(t, func(s *scenario, _ int) {
 		c, err := s.Client()
-		if err != nil {
-			s.t.Fatal(err)
-		}
+		require.NoError(s.t, err)
 		defer func() { _ = c.Close() }()
 		act(s, c, s.writeFor(c, 2*time.Second))
 	})
@@ -189,12 +189,12 @@ func playWrites(t *testing.T, act func(s *stage, c *client.Client, healthy write
 
 func TestSilentLeaderInterruptsWritesBriefly(t *testing.T) {
 	const limit = 500 * time.Millisecond // half of etcd's shortest election timeout
-	for name, silence := range map[string]func(*stage, int){
-		"frozen":             func(s *stage, leader int) { _ = s.Stop(leader) },
-		"cut off from peers": (*stage).isolate,
+	for name, silence := range map[string]func(*scenario, int){
+		"frozen":                 func(s *scenario, leader int) { _ = s.Stop(leader) },
+		"partitioned from peers": (*scenario).isolate,
 	} {
 		t.Run(name, func(t *testing.T) {
-			playWrites(t, func(s *stage, c *client.Client, _ writeStats) {
+			runWriteScenario(t, func(s *scenario, c *client.Client, _ writeStats) {
 				silence(s, s.leader())
 				if gap := s.writeFor(c, time.Second).gap; gap > limit {
 					s.t.Errorf("no write succeeded for %v; the limit is %v", gap, limit)
@@ -204,11 +204,11 @@ func TestSilentLeaderInterruptsWritesBriefly(t *testing.T) {
 	}
 }
 
-func TestSlowLeaderHandsOver(t *testing.T) {
-	notShort(t)
+func TestSlowLeaderTransfersLeadership(t *testing.T) {
+	skipIfShort(t)
 	for _, delay := range []time.Duration{80 * time.Millisecond, 400 * time.Millisecond} {
 		t.Run(delay.String(), func(t *testing.T) {
-			playWrites(t, func(s *stage, c *client.Client, healthy writeStats) {
+			runWriteScenario(t, func(s *scenario, c *client.Client, healthy writeStats) {
 				leaderChanges := s.countLeaderChanges()
 				slowDisk(s, s.leader(), delay)
 				s.writeFor(c, 9*time.Second)
@@ -224,18 +224,18 @@ func TestSlowLeaderHandsOver(t *testing.T) {
 }
 
 func TestOwnersReturnAfterAllDisksStall(t *testing.T) {
-	notShort(t)
+	skipIfShort(t)
 	const stall, limit, owners = 8 * time.Second, 2 * time.Second, 4
-	playSlow(t, func(s *stage, _ int) {
+	runSlowScenario(t, func(s *scenario, _ int) {
 		var working atomic.Int32
 		var all sync.WaitGroup
 		defer all.Wait()
 		ctx, cancel := context.WithCancel(context.Background())
 		defer cancel()
 		for i := range owners {
-			h, shut := s.holder(i%2, 10*time.Second)
+			h, cleanup := s.holder(i%2, 10*time.Second)
 			all.Go(func() {
-				defer shut()
+				defer cleanup()
 				_ = h.Run(ctx, fmt.Sprint("k", i), func(ctx context.Context, _ *holder.Lease) error {
 					working.Add(1)
 					defer working.Add(-1)

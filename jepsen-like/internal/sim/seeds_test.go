@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/internal/test/memdir"
@@ -27,35 +29,31 @@ import (
 var (
 	oneSeed    = flag.Uint64("seed", 0, "run this seed only, -repeat times")
 	firstSeed  = flag.Uint64("first", 1, "the first seed")
-	seeds      = flag.Uint64("seeds", 0, "how many seeds to run; 0 for as many as fit")
+	seeds      = flag.Uint64("seeds", 0, "how many seeds to run; 0 for the default")
 	nodes      = flag.Int("nodes", 0, "how many nodes; 0 for 3, and 5 with every fourth seed")
-	logStore   = flag.String("log-store", "", "how the nodes keep their logs, bolt or wal; empty for what each seed says")
+	logStore   = flag.String("log-store", "", "log store, bolt or wal; empty to choose by seed")
 	length     = flag.Duration("length", 20*time.Second, "how long each seed's schedule is, in simulated time")
-	repeat     = flag.Int("repeat", 10, "how often to run the seed of -seed: the order in which goroutines run is not in the seed")
-	out        = flag.String("out", "", "an existing folder for the history, schedule, logs and report of each seed that fails")
+	repeat     = flag.Int("repeat", 10, "how often to run the seed of -seed: the seed does not determine goroutine scheduling")
+	out        = flag.String("out", "", "an existing directory for the history, schedule, logs and report of each seed that fails")
 	shrinkTime = flag.Duration("shrink", 0, "look for a smaller schedule that still fails, for as long as this")
 	hangTime   = flag.Duration("hang", time.Minute, "real time without progress of simulated time after which a seed counts as hung")
-	schedule   = flag.String("schedule", "", "a file with a schedule to run, -repeat times, in place of a seed's")
+	schedule   = flag.String("schedule", "", "a file with a schedule to run, -repeat times, instead of a seed's")
 )
 
-// shortSeed is the one that runs under -short: its nodes have both kinds of logs.
+// shortSeed runs under -short. It uses both log stores.
 const shortSeed = 2
 
-// TestSeeds has clusters go through schedules of faults, one for each seed.
+// TestSeeds simulates and checks one fault schedule per seed.
 func TestSeeds(t *testing.T) {
 	switch {
 	case *schedule != "":
 		text, err := os.ReadFile(*schedule)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		s, err := nemesis.Decode(text)
-		if err != nil {
-			t.Fatal(err)
-		}
-		again(t, s)
+		require.NoError(t, err)
+		runRepeatedly(t, s)
 	case *oneSeed != 0:
-		again(t, plan(*oneSeed))
+		runRepeatedly(t, plan(*oneSeed))
 	default:
 		var mu sync.Mutex
 		runs, evidence := 0, map[string]int{}
@@ -120,8 +118,8 @@ func plan(seed uint64) nemesis.Schedule {
 	return sim.Plan(seed, n, *length)
 }
 
-// again runs one schedule several times.
-func again(t *testing.T, s nemesis.Schedule) {
+// runRepeatedly runs one schedule several times.
+func runRepeatedly(t *testing.T, s nemesis.Schedule) {
 	for i := range *repeat {
 		t.Run(fmt.Sprintf("seed=%d/%d", s.Seed, i+1), func(t *testing.T) {
 			t.Parallel()
@@ -130,7 +128,7 @@ func again(t *testing.T, s nemesis.Schedule) {
 	}
 }
 
-// runOnce runs a schedule, judges what happened, and fails the test if it has to.
+// runOnce simulates a schedule, and fails the test unless all checks pass.
 func runOnce(t *testing.T, s nemesis.Schedule, suffix string) check.Verdict {
 	dir := ""
 	if *out != "" {
@@ -153,18 +151,16 @@ func runOnce(t *testing.T, s nemesis.Schedule, suffix string) check.Verdict {
 
 // replay returns the command that runs a seed again.
 func replay(s nemesis.Schedule) string {
-	return fmt.Sprintf("again: go test ./jepsen-like/internal/sim -run 'TestSeeds$' -seed %d -nodes %d -length %v", s.Seed, s.Nodes, s.Time)
+	return fmt.Sprintf("rerun: go test ./jepsen-like/internal/sim -run 'TestSeeds$' -seed %d -nodes %d -length %v", s.Seed, s.Nodes, s.Time)
 }
 
-// simulate runs a schedule and judges it; with a folder, it leaves everything there.
+// simulate runs and checks a schedule. If dir is set, it writes the artifacts there.
 func simulate(t *testing.T, s nemesis.Schedule, dir string) check.Verdict {
 	o := sim.Options{Schedule: s, Dir: memdir.New(t), Log: storage.LogKind(*logStore)}
 	closeOut := func() error { return nil }
 	if dir != "" {
 		file, err := prepare(dir, s)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		var log bytes.Buffer
 		log.WriteString(sim.Describe(s.Seed, s.Nodes))
 		o.Out, o.Logger = file, hclog.New(&hclog.LoggerOptions{Output: &log, TimeFormat: "04:05.0000"})
@@ -180,14 +176,12 @@ func simulate(t *testing.T, s nemesis.Schedule, dir string) check.Verdict {
 	}
 	v := sim.Check(run)
 	if dir != "" && v.Status() != check.Pass {
-		if err := report.Write(dir, run, v); err != nil {
-			t.Error(err)
-		}
+		assert.NoError(t, report.Write(dir, run, v))
 	}
 	return v
 }
 
-// prepare makes the folder of a run, and the file of its history in it.
+// prepare creates a run's directory, saves its schedule, and returns its history file.
 func prepare(dir string, s nemesis.Schedule) (*os.File, error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, err
@@ -202,7 +196,7 @@ func prepare(dir string, s nemesis.Schedule) (*os.File, error) {
 	return os.Create(filepath.Join(dir, "history.jsonl"))
 }
 
-// failed returns the names of the checks that failed, or could not find out.
+// failed returns the names of the failed and inconclusive checks.
 func failed(v check.Verdict) []string {
 	var names []string
 	for _, c := range v.Checks {
@@ -213,16 +207,15 @@ func failed(v check.Verdict) []string {
 	return names
 }
 
-// shrinkTries is how often a smaller schedule may hold before it is taken as one that
-// does not fail.
-const shrinkTries = 5
+// shrinkAttempts is how many runs a smaller schedule must pass before it is discarded.
+const shrinkAttempts = 5
 
 // shrink looks for a smaller schedule that fails in the same way, and prints it.
 func shrink(t *testing.T, s nemesis.Schedule, found check.Verdict) {
 	ctx, cancel := context.WithTimeout(context.Background(), *shrinkTime)
 	defer cancel()
 	small := nemesis.Shrink(ctx, s, func(smaller nemesis.Schedule) bool {
-		for range shrinkTries {
+		for range shrinkAttempts {
 			if ctx.Err() != nil {
 				return false
 			}
@@ -235,8 +228,6 @@ func shrink(t *testing.T, s nemesis.Schedule, found check.Verdict) {
 		return false
 	})
 	text, err := small.Encode()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Logf("the smallest schedule found that fails, for -schedule FILE:\n%s", text)
 }

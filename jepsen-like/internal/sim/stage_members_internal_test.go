@@ -11,8 +11,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// foundedBy has the first n nodes found the cluster, and the others ask to join it.
-func foundedBy(n int) func(*Cluster) {
+// initialMembers bootstraps the cluster with the first n nodes. The others request to join.
+func initialMembers(n int) func(*Cluster) {
 	return func(c *Cluster) {
 		for i, m := range c.machines {
 			m.config.Cluster = m.config.Cluster[:n]
@@ -23,27 +23,27 @@ func foundedBy(n int) func(*Cluster) {
 	}
 }
 
-// call gives a new client of the endpoints, or of all nodes, some seconds for a call.
-func (s *stage) call(do func(context.Context, *client.Client) error, endpoints ...string) error {
+// call runs do with a timeout and a new client of the endpoints, which default to all nodes.
+func (s *scenario) call(do func(context.Context, *client.Client) error, endpoints ...string) error {
 	c, err := s.Client(endpoints...)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	ctx, cancel := within(5 * time.Second)
+	ctx, cancel := withTimeout(5 * time.Second)
 	defer cancel()
 	return do(ctx, c)
 }
 
-// tryChange asks once for a change of the members.
-func (s *stage) tryChange(action lease.MemberAction, i int, endpoints ...string) error {
+// tryChange requests a membership change once.
+func (s *scenario) tryChange(action lease.MemberAction, i int, endpoints ...string) error {
 	return s.call(func(ctx context.Context, c *client.Client) error {
 		return c.ChangeMember(ctx, lease.MemberChange{Action: action, ID: nodeName(i)})
 	}, endpoints...)
 }
 
-// change asks the nodes at the endpoints until they have made a change of the members.
-func (s *stage) change(action lease.MemberAction, i int, endpoints ...string) {
+// change retries a membership change until it succeeds.
+func (s *scenario) change(action lease.MemberAction, i int, endpoints ...string) {
 	s.t.Helper()
 	s.until(string(action)+" "+nodeName(i), func() bool {
 		err := s.tryChange(action, i, endpoints...)
@@ -54,17 +54,17 @@ func (s *stage) change(action lease.MemberAction, i int, endpoints ...string) {
 	})
 }
 
-// rejected asks once for a change of the members, which has to be refused for that problem.
-func (s *stage) rejected(action lease.MemberAction, i int, problem string) {
+// rejected checks that a membership change is rejected with the given problem.
+func (s *scenario) rejected(action lease.MemberAction, i int, problem string) {
 	s.t.Helper()
 	err := s.tryChange(action, i, apiAddr(s.leader()))
 	if rejection, ok := errors.AsType[*lease.MemberError](err); !ok || !strings.Contains(rejection.Problem, problem) {
-		s.caught("a change that is not refused", "%s %s: got %v, want %q", action, nodeName(i), err, problem)
+		s.caught("an invalid membership change", "%s %s: got %v, want %q", action, nodeName(i), err, problem)
 	}
 }
 
-// status returns what node i says of the cluster.
-func (s *stage) status(i int) (status client.Status) {
+// status returns the cluster status from node i.
+func (s *scenario) status(i int) (status client.Status) {
 	s.t.Helper()
 	s.until("the status of "+nodeName(i), func() bool {
 		return s.call(func(ctx context.Context, c *client.Client) (err error) {
@@ -75,8 +75,8 @@ func (s *stage) status(i int) (status client.Status) {
 	return status
 }
 
-// hasVoters fails the scenario unless the leader has exactly these voters.
-func (s *stage) hasVoters(want ...string) {
+// checkVoters fails the scenario unless the leader has exactly these voters.
+func (s *scenario) checkVoters(want ...string) {
 	s.t.Helper()
 	var got []string
 	for _, m := range s.status(s.leader()).Members {
@@ -90,9 +90,8 @@ func (s *stage) hasVoters(want ...string) {
 	}
 }
 
-// restart kills node i, lets change alter its machine, starts it, and gives it the time to
-// contact the others.
-func (s *stage) restart(i int, change func(*nodeHost)) {
+// restart kills node i, applies change, restarts it, and waits for it to contact its peers.
+func (s *scenario) restart(i int, change func(*nodeHost)) {
 	_ = s.Kill(i)
 	s.mu.Lock()
 	change(s.machines[i])
@@ -101,9 +100,8 @@ func (s *stage) restart(i int, change func(*nodeHost)) {
 	time.Sleep(3 * time.Second)
 }
 
-// endsAsRemoved starts node i on the directory that it had, and reports whether it ends as a node
-// that was removed.
-func (s *stage) endsAsRemoved(i int) bool {
+// exitsAsRemoved restarts node i on its old directory, and reports whether it exits because it was removed.
+func (s *scenario) exitsAsRemoved(i int) bool {
 	s.restart(i, func(m *nodeHost) { m.removed = false })
 	time.Sleep(5 * time.Second)
 	s.mu.Lock()

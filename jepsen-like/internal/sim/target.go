@@ -153,7 +153,7 @@ func (c *Cluster) SetClock(node int, state faults.ClockState) error {
 func (c *Cluster) SetMember(node int, state faults.MemberState) error {
 	name := nodeName(node)
 	change := func(do func(context.Context, string)) error {
-		c.joined.Go(func() { do(context.Background(), name) })
+		c.wg.Go(func() { do(context.Background(), name) })
 		return nil
 	}
 	switch state {

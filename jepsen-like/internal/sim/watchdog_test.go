@@ -45,8 +45,8 @@ func inBubble(t *testing.T, o sim.Options, run func()) {
 // every calls f periodically until stop is called.
 func every(interval time.Duration, f func()) (stop func()) {
 	stopping := make(chan struct{})
-	var joined sync.WaitGroup
-	joined.Go(func() {
+	var wg sync.WaitGroup
+	wg.Go(func() {
 		for {
 			select {
 			case <-stopping:
@@ -58,7 +58,7 @@ func every(interval time.Duration, f func()) (stop func()) {
 	})
 	return func() {
 		close(stopping)
-		joined.Wait()
+		wg.Wait()
 	}
 }
 

@@ -13,15 +13,15 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// administered is a store whose key is held on every other read. It records admin requests.
-type administered struct {
-	failing
-	mu    sync.Mutex
-	reads uint64
-	asked map[string]int
+// adminStore is a store whose key is held on every other read. It records admin requests.
+type adminStore struct {
+	failingStore
+	mu       sync.Mutex
+	reads    uint64
+	requests map[string]int
 }
 
-func (s *administered) Get(context.Context, lease.GetRequest) (lease.Result, error) {
+func (s *adminStore) Get(context.Context, lease.GetRequest) (lease.Result, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.reads++
@@ -32,23 +32,23 @@ func (s *administered) Get(context.Context, lease.GetRequest) (lease.Result, err
 	return result, nil
 }
 
-func (s *administered) Evict(_ context.Context, req lease.EvictRequest) (lease.Result, error) {
+func (s *adminStore) Evict(_ context.Context, req lease.EvictRequest) (lease.Result, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.asked[fmt.Sprintf("evict %d by %s, held %t", req.Mode, req.By, req.Epoch == s.reads && s.reads%2 == 0)]++
+	s.requests[fmt.Sprintf("evict %d by %s, held %t", req.Mode, req.By, req.Epoch == s.reads && s.reads%2 == 0)]++
 	return lease.Result{Record: lease.Record{Key: req.Key, Owner: "o", Epoch: req.Epoch, Evicted: true}, Changed: true}, nil
 }
 
-func (s *administered) Retire(_ context.Context, req lease.RetireRequest) ([]lease.Outcome, error) {
+func (s *adminStore) Retire(_ context.Context, req lease.RetireRequest) ([]lease.Outcome, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.asked[fmt.Sprintf("retire %d by %s, held %t", req.Mode, req.By, s.reads%2 == 0)]++
+	s.requests[fmt.Sprintf("retire %d by %s, held %t", req.Mode, req.By, s.reads%2 == 0)]++
 	return []lease.Outcome{{Err: &lease.InUseError{Key: req.Keys[0], Problem: "it has a floor"}}}, nil
 }
 
-func TestAdministerEvictsHoldersAndRetiresWhatIsFree(t *testing.T) {
+func TestAdministerEvictsHeldAndRetiresFreeKeys(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		store, recorder := &administered{asked: map[string]int{}}, history.NewRecorder(nil)
+		store, recorder := &adminStore{requests: map[string]int{}}, history.NewRecorder(nil)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		workload.Administer(ctx, workload.AdministerOptions{
@@ -58,43 +58,43 @@ func TestAdministerEvictsHoldersAndRetiresWhatIsFree(t *testing.T) {
 			fmt.Sprintf("evict %d by admin, held true", lease.EvictAtEnd), fmt.Sprintf("evict %d by admin, held true", lease.EvictNow),
 			fmt.Sprintf("retire %d by admin, held false", lease.RetireFree), fmt.Sprintf("retire %d by admin, held false", lease.RetireWithFloor),
 		} {
-			if store.asked[want] == 0 {
-				t.Errorf("never: %s", want)
+			if store.requests[want] == 0 {
+				t.Errorf("no request was sent for %s", want)
 			}
 		}
-		if len(store.asked) != 4 {
-			t.Errorf("asked for %v", store.asked)
+		if len(store.requests) != 4 {
+			t.Errorf("requests = %v, want 4 kinds", store.requests)
 		}
 		outcomes := map[history.Outcome]int{}
 		for _, op := range recorder.Run().Ops {
 			if !op.Kind.IsAdmin() {
-				t.Errorf("recorded: %+v", op)
+				t.Errorf("recorded %+v, want only admin operations", op)
 			}
 			outcomes[op.Outcome]++
 		}
 		if len(outcomes) != 2 || outcomes[history.OK] == 0 || outcomes[history.InUse] == 0 {
-			t.Errorf("recorded %v", outcomes)
+			t.Errorf("outcomes = %v, want OK and InUse", outcomes)
 		}
 	})
 }
 
 // Clients send admin operations if the store supports them, and reads otherwise.
-func TestClientsOperateOnAdmins(t *testing.T) {
+func TestClientsSendAdminOperations(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		kinds := map[history.Kind]int{}
-		for _, op := range clientsFor(t, &administered{failing: failing{lease.ErrUnavailable}, asked: map[string]int{}}, 1) {
+		for _, op := range runClients(t, &adminStore{failingStore: failingStore{lease.ErrUnavailable}, requests: map[string]int{}}, 1) {
 			kinds[op.Kind]++
 		}
 		for _, kind := range history.Kinds() {
 			if kinds[kind] == 0 {
-				t.Errorf("never: %s", kind)
+				t.Errorf("no request was sent for %s", kind)
 			}
 		}
 	})
 	bubble.Test(t, func(t *testing.T) {
-		for _, op := range clientsFor(t, failing{lease.ErrUnavailable}, 1) {
+		for _, op := range runClients(t, failingStore{lease.ErrUnavailable}, 1) {
 			if op.Kind.IsAdmin() {
-				t.Fatalf("%+v", op)
+				t.Fatalf("unexpected operation %+v", op)
 			}
 		}
 	})

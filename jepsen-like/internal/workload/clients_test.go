@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
@@ -17,8 +19,8 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// clientsFor runs clients against store for a while of the bubble's time.
-func clientsFor(t *testing.T, store workload.Store, seed uint64) []history.Op {
+// runClients runs clients against store in virtual time, and returns their operations.
+func runClients(t *testing.T, store workload.Store, seed uint64) []history.Op {
 	recorder := history.NewRecorder(nil)
 	ctx, cancel := context.WithTimeout(t.Context(), testsize.Pick(30*time.Second, 12*time.Second))
 	defer cancel()
@@ -31,26 +33,26 @@ func clientsFor(t *testing.T, store workload.Store, seed uint64) []history.Op {
 
 func TestClientsSendEveryKind(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		ops := clientsFor(t, leasetest.NewMemory(lease.NewSystemClock()), 1)
+		ops := runClients(t, leasetest.NewMemory(lease.NewSystemClock()), 1)
 		seen := map[string]int{}
 		for _, op := range ops {
 			if op.ID == 0 || op.Attempts != 1 || op.Return < op.Call || op.Node == "" || op.Outcome == history.Unknown {
-				t.Fatalf("%+v", op)
+				t.Fatalf("unexpected operation %+v", op)
 			}
 			seen[fmt.Sprint(op.Kind, " ", op.Outcome)]++
 			if op.Kind == history.Acquire && op.Outcome == history.OK && !op.Changed {
-				seen["asked again"]++
+				seen["retried"]++
 			}
 			if op.Kind == history.Acquire && (op.RequestID == "" || op.TTL < 300*time.Millisecond || op.TTL > 5*time.Second) {
-				t.Fatalf("%+v", op)
+				t.Fatalf("unexpected operation %+v", op)
 			}
 			if op.Owner != "" && op.Owner != op.Client {
-				seen["for another"]++
+				seen["other owner"]++
 			}
 		}
 		for _, want := range []string{
 			"acquire ok", "acquire held", "acquire lost", "renew ok", "renew lost", "release ok", "release lost",
-			"forget ok", "forget lost", "get ok", "get-stale ok", "asked again", "for another",
+			"forget ok", "forget lost", "get ok", "get-stale ok", "retried", "other owner",
 		} {
 			if seen[want] == 0 {
 				t.Errorf("of %d operations none is %q: %v", len(ops), want, seen)
@@ -59,33 +61,33 @@ func TestClientsSendEveryKind(t *testing.T) {
 	})
 }
 
-func TestOperationsComeFromTheSeed(t *testing.T) {
-	asked := func(seed uint64) (keys map[string][]string) {
+func TestClientsAreDeterministic(t *testing.T) {
+	requests := func(seed uint64) (keys map[string][]string) {
 		keys = map[string][]string{}
 		bubble.Test(t, func(t *testing.T) {
-			for _, op := range clientsFor(t, leasetest.NewMemory(lease.NewSystemClock()), seed) {
+			for _, op := range runClients(t, leasetest.NewMemory(lease.NewSystemClock()), seed) {
 				keys[op.Client] = append(keys[op.Client], fmt.Sprint(op.Kind, op.Key, op.Owner, op.Node, op.TTL > 0))
 			}
 		})
 		return keys
 	}
-	first := asked(5)
-	if !reflect.DeepEqual(first, asked(5)) {
-		t.Error("the same seed asks for something else")
+	first := requests(5)
+	if !reflect.DeepEqual(first, requests(5)) {
+		t.Error("the same seed produced different requests")
 	}
-	if reflect.DeepEqual(first, asked(6)) {
-		t.Error("another seed asks for the same")
+	if reflect.DeepEqual(first, requests(6)) {
+		t.Error("different seeds produced the same requests")
 	}
 }
 
-// shaky fails some calls, which it may still have applied.
-type shaky struct {
+// flakyStore fails some calls, which it may still have applied.
+type flakyStore struct {
 	workload.Store
 	mu    sync.Mutex
 	calls int
 }
 
-func (s *shaky) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
+func (s *flakyStore) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 	s.mu.Lock()
 	s.calls++
 	n := s.calls
@@ -99,7 +101,7 @@ func (s *shaky) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Re
 
 func TestUnknownAcquireIsRetried(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		ops := clientsFor(t, &shaky{Store: leasetest.NewMemory(lease.NewSystemClock())}, 2)
+		ops := runClients(t, &flakyStore{Store: leasetest.NewMemory(lease.NewSystemClock())}, 2)
 		unknown, again := map[string]bool{}, 0
 		for _, op := range ops {
 			if op.Outcome == history.Unknown {
@@ -109,31 +111,31 @@ func TestUnknownAcquireIsRetried(t *testing.T) {
 			}
 		}
 		if len(unknown) < 10 || again < 5 {
-			t.Errorf("%d unknown outcomes, %d asked again", len(unknown), again)
+			t.Errorf("%d unknown outcomes, %d retried", len(unknown), again)
 		}
 	})
 }
 
-// failing returns err from every call.
-type failing struct{ err error }
+// failingStore returns err from every call.
+type failingStore struct{ err error }
 
-func (f failing) Acquire(context.Context, lease.AcquireRequest) (lease.Result, error) {
+func (f failingStore) Acquire(context.Context, lease.AcquireRequest) (lease.Result, error) {
 	return lease.Result{}, f.err
 }
 
-func (f failing) Renew(context.Context, lease.RenewRequest) (lease.Result, error) {
+func (f failingStore) Renew(context.Context, lease.RenewRequest) (lease.Result, error) {
 	return lease.Result{}, f.err
 }
 
-func (f failing) Release(context.Context, lease.ReleaseRequest) (lease.Result, error) {
+func (f failingStore) Release(context.Context, lease.ReleaseRequest) (lease.Result, error) {
 	return lease.Result{}, f.err
 }
 
-func (f failing) Forget(context.Context, lease.ForgetRequest) (lease.Result, error) {
+func (f failingStore) Forget(context.Context, lease.ForgetRequest) (lease.Result, error) {
 	return lease.Result{}, f.err
 }
 
-func (f failing) Get(context.Context, lease.GetRequest) (lease.Result, error) {
+func (f failingStore) Get(context.Context, lease.GetRequest) (lease.Result, error) {
 	return lease.Result{}, f.err
 }
 
@@ -152,13 +154,13 @@ func TestOutcomes(t *testing.T) {
 		{errors.New("something else"), history.Unknown},
 	} {
 		bubble.Test(t, func(t *testing.T) {
-			for _, op := range clientsFor(t, failing{c.err}, 3) {
+			for _, op := range runClients(t, failingStore{c.err}, 3) {
 				want := c.want
 				if op.Kind == history.Get || op.Kind == history.GetStale {
 					want = history.Unavailable
 				}
-				tells := want == history.Held || want == history.Lost
-				if op.Outcome != want || op.Error == "" || tells != (op.Record.Epoch == 3 && op.Remaining == time.Second) {
+				hasRecord := want == history.Held || want == history.Lost
+				if op.Outcome != want || op.Error == "" || hasRecord != (op.Record.Epoch == 3 && op.Remaining == time.Second) {
 					t.Fatalf("%v: %+v", c.err, op)
 				}
 			}
@@ -166,7 +168,7 @@ func TestOutcomes(t *testing.T) {
 	}
 }
 
-// slow takes its time, and says whether its context was ended.
+// slow delays reads, and returns ErrUnavailable if they are canceled.
 type slow struct{ workload.Store }
 
 func (s slow) Get(ctx context.Context, _ lease.GetRequest) (lease.Result, error) {
@@ -178,12 +180,12 @@ func (s slow) Get(ctx context.Context, _ lease.GetRequest) (lease.Result, error)
 	}
 }
 
-// An operation that is out at the end is waited for: its outcome is known.
+// Operations in flight at the end of a run complete, so their outcomes are known.
 func TestClientsWaitForResponses(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		for _, op := range clientsFor(t, slow{leasetest.NewMemory(lease.NewSystemClock())}, 4) {
+		for _, op := range runClients(t, slow{leasetest.NewMemory(lease.NewSystemClock())}, 4) {
 			if op.Outcome == history.Unavailable {
-				t.Fatalf("%+v", op)
+				t.Fatalf("unexpected operation %+v", op)
 			}
 		}
 	})
@@ -191,23 +193,21 @@ func TestClientsWaitForResponses(t *testing.T) {
 
 func TestDirectDoesNotRetry(t *testing.T) {
 	store, err := workload.NewDirect("127.0.0.1:1", nil) // no listener
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer store.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 	defer cancel()
 	began := time.Now()
 	if _, err := store.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Second}); !errors.Is(err, lease.ErrUnavailable) {
-		t.Errorf("%v", err)
+		t.Errorf("Acquire() = %v, want ErrUnavailable", err)
 	}
 	if _, err := store.Get(ctx, lease.GetRequest{Key: "k"}); !errors.Is(err, lease.ErrUnavailable) {
-		t.Errorf("%v", err)
+		t.Errorf("Get() = %v, want ErrUnavailable", err)
 	}
 	if took := time.Since(began); took > 4*time.Second {
-		t.Errorf("it tried for %v", took)
+		t.Errorf("the calls took %v, want no retries", took)
 	}
 	if _, err := store.Renew(ctx, lease.RenewRequest{TTL: time.Nanosecond}); !errors.As(err, new(*lease.InvalidError)) {
-		t.Errorf("%v", err)
+		t.Errorf("Renew() = %v, want InvalidError", err)
 	}
 }

@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
@@ -16,8 +18,8 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// holdersFor has three holders contend for a key for two minutes of the bubble's time.
-func holdersFor(t *testing.T, store func(lease.Store) lease.Store, seed uint64) history.Run {
+// runHolders runs three holders that contend for a key for two minutes of virtual time.
+func runHolders(t *testing.T, store func(lease.Store) lease.Store, seed uint64) history.Run {
 	recorder := history.NewRecorder(nil)
 	now := sinceNow()
 	ledger, resource := workload.NewLedger(0, recorder), workload.NewMemoryResource(now)
@@ -32,9 +34,7 @@ func holdersFor(t *testing.T, store func(lease.Store) lease.Store, seed uint64) 
 				Seed: seed + uint64(n), Name: name, Key: "a key", TTL: time.Second, Store: store(memory),
 				Clock: lease.NewSystemClock(), Now: now, Resource: resource, Sink: ledger.Of(name),
 			})
-			if err != nil {
-				t.Error(err)
-			}
+			assert.NoError(t, err)
 		})
 	}
 	all.Wait()
@@ -54,17 +54,17 @@ func overlap(views []history.LocalView) (worst time.Duration) {
 	return worst
 }
 
-func TestHoldersOfAGoodStoreExcludeEachOther(t *testing.T) {
+func TestHoldersDoNotOverlapOnCorrectStore(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		run := holdersFor(t, func(s lease.Store) lease.Store { return s }, 1)
+		run := runHolders(t, func(s lease.Store) lease.Store { return s }, 1)
 		if worst := overlap(run.LocalViews); worst > 0 {
-			t.Errorf("two believed for %v", worst)
+			t.Errorf("local views overlap by %v, want 0", worst)
 		}
 		holders := map[string]int{}
-		var believed time.Duration
+		var held time.Duration
 		for _, b := range run.LocalViews {
 			holders[b.Holder]++
-			believed += b.Until - b.From
+			held += b.Until - b.From
 		}
 		rejected := 0
 		for _, w := range run.Writes {
@@ -72,25 +72,25 @@ func TestHoldersOfAGoodStoreExcludeEachOther(t *testing.T) {
 				rejected++
 			}
 		}
-		if len(holders) != 3 || len(run.LocalViews) < 20 || believed < 30*time.Second || len(run.Writes) < 200 || rejected == 0 {
-			t.Errorf("%v; %d beliefs, of %v in all; %d writes, %d refused", holders, len(run.LocalViews), believed, len(run.Writes), rejected)
+		if len(holders) != 3 || len(run.LocalViews) < 20 || held < 30*time.Second || len(run.Writes) < 200 || rejected == 0 {
+			t.Errorf("too little activity: holders %v; %d local views totaling %v; %d writes, %d rejected", holders, len(run.LocalViews), held, len(run.Writes), rejected)
 		}
 	})
 }
 
-func TestHoldersOfABrokenStoreShowIt(t *testing.T) {
+func TestHoldersOverlapOnBrokenStore(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		run := holdersFor(t, leasetest.BrokenStores()["EvictsHolder"], 1)
+		run := runHolders(t, leasetest.BrokenStores()["EvictsHolder"], 1)
 		if overlap(run.LocalViews) < 50*time.Millisecond {
-			t.Errorf("the worst overlap is %v", overlap(run.LocalViews))
+			t.Errorf("overlap = %v, want at least 50ms", overlap(run.LocalViews))
 		}
 	})
 }
 
 // Late writes give the resource something to reject.
-func TestTheResourceDecidesInOrder(t *testing.T) {
+func TestResourceOrdersWrites(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		writes := holdersFor(t, func(s lease.Store) lease.Store { return s }, 7).Writes
+		writes := runHolders(t, func(s lease.Store) lease.Store { return s }, 7).Writes
 		slices.SortFunc(writes, func(a, b history.Write) int { return a.Seq - b.Seq })
 		var highest uint64
 		for i, w := range writes {
@@ -102,21 +102,21 @@ func TestTheResourceDecidesInOrder(t *testing.T) {
 	})
 }
 
-// cautious fails the test if a holder is certain for longer than a lease can be used.
-type cautious struct {
+// deadlineSink fails the test if a local view extends past the local deadline.
+type deadlineSink struct {
 	workload.HoldSink
 	t   *testing.T
 	now func() time.Duration
 }
 
-func (c cautious) Held(g reporter.Grant, span reporter.Span) {
+func (c deadlineSink) Held(g reporter.Grant, span reporter.Span) {
 	if now := c.now(); span.From > now || span.From < now-time.Millisecond || span.Until > now+800*time.Millisecond || span.Until <= span.From {
-		c.t.Errorf("at %v: certain from %v until %v", now, span.From, span.Until)
+		c.t.Errorf("at %v: invalid local view from %v until %v", now, span.From, span.Until)
 	}
 	c.HoldSink.Held(g, span)
 }
 
-func TestAHolderIsCertainUntilItsDeadlineOnly(t *testing.T) {
+func TestLocalViewEndsAtDeadline(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		now := sinceNow()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -124,10 +124,10 @@ func TestAHolderIsCertainUntilItsDeadlineOnly(t *testing.T) {
 		ledger := workload.NewLedger(0, history.NewRecorder(nil))
 		err := workload.Hold(ctx, workload.HoldOptions{
 			Name: "h", Key: "k", TTL: time.Second, Store: leasetest.NewMemory(lease.NewSystemClock()), Clock: lease.NewSystemClock(),
-			Now: now, Resource: workload.NewMemoryResource(now), Sink: cautious{ledger.Of("h"), t, now},
+			Now: now, Resource: workload.NewMemoryResource(now), Sink: deadlineSink{ledger.Of("h"), t, now},
 		})
 		if err != nil || ledger.Grants() < 5 {
-			t.Errorf("%v; %d grants", err, ledger.Grants())
+			t.Errorf("Hold() = %v with %d grants, want nil and at least 5", err, ledger.Grants())
 		}
 	})
 }
@@ -135,6 +135,6 @@ func TestAHolderIsCertainUntilItsDeadlineOnly(t *testing.T) {
 func TestInvalidHolder(t *testing.T) {
 	err := workload.Hold(t.Context(), workload.HoldOptions{Name: " ", Key: "k", TTL: time.Second})
 	if err == nil {
-		t.Error("a blank owner is no error")
+		t.Error("Hold() with a blank owner succeeded, want an error")
 	}
 }

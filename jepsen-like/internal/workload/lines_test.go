@@ -38,7 +38,7 @@ func TestProtocolRoundTrip(t *testing.T) {
 }
 
 func TestInvalidLines(t *testing.T) {
-	for text, says := range map[string]string{
+	for text, wantErr := range map[string]string{
 		"":                                                      "no output",
 		"hello\n":                                               `first line is "hello", want "leasenode-workload 1"`,
 		"leasenode-workload 2\n":                                `"leasenode-workload 2"`,
@@ -49,11 +49,11 @@ func TestInvalidLines(t *testing.T) {
 		"leasenode-workload 1\n\nreleased 1 -2 k\n":             `line 3, "released 1 -2 k": AT is "-2"`,
 		"leasenode-workload 1\nwrote 1 0 2 accepted k\n":        `SEQ is "0"`,
 		"leasenode-workload 1\nwrote 1 - 2 perhaps k\n":         `the decision is "perhaps"`,
-		"leasenode-workload 1\nheld 99999999999999999999 2 3 k": "", // without its end
+		"leasenode-workload 1\nheld 99999999999999999999 2 3 k": "", // an unterminated line is ignored
 	} {
 		err := workload.Scan(strings.NewReader(text), func(workload.Line) {})
-		if says == "" && err != nil || says != "" && (err == nil || !strings.Contains(err.Error(), says)) {
-			t.Errorf("%q: %v, want %q", text, err, says)
+		if wantErr == "" && err != nil || wantErr != "" && (err == nil || !strings.Contains(err.Error(), wantErr)) {
+			t.Errorf("%q: %v, want %q", text, err, wantErr)
 		}
 	}
 }
@@ -78,19 +78,19 @@ func entry(verb string, moments ...time.Duration) workload.Line {
 	return line
 }
 
-func TestTheLedgerJoinsAndCuts(t *testing.T) {
+func TestLedgerMergesAndTruncatesViews(t *testing.T) {
 	for name, c := range map[string]struct {
 		lines []workload.Line
 		want  []reporter.Span
 	}{
-		"joined":               {[]workload.Line{entry("held", 1*ms, 5*ms), entry("held", 2*ms, 6*ms), entry("held", 6*ms, 7*ms)}, []reporter.Span{{From: 1 * ms, Until: 7 * ms}}},
-		"within":               {[]workload.Line{entry("held", 1*ms, 9*ms), entry("held", 2*ms, 6*ms)}, []reporter.Span{{From: 1 * ms, Until: 9 * ms}}},
-		"apart":                {[]workload.Line{entry("held", 1*ms, 5*ms), entry("held", 6*ms, 7*ms)}, []reporter.Span{{From: 1 * ms, Until: 5 * ms}, {From: 6 * ms, Until: 7 * ms}}},
-		"released":             {[]workload.Line{entry("held", 1*ms, 5*ms), entry("released", 3*ms)}, []reporter.Span{{From: 1 * ms, Until: 3 * ms}}},
-		"fenced, late":         {[]workload.Line{entry("held", 1*ms, 5*ms), entry("fenced", 8*ms)}, []reporter.Span{{From: 1 * ms, Until: 5 * ms}}},
-		"resumed":              {[]workload.Line{entry("held", 1*ms, 5*ms), entry("fenced", 3*ms), entry("held", 4*ms, 9*ms)}, []reporter.Span{{From: 1 * ms, Until: 3 * ms}, {From: 4 * ms, Until: 9 * ms}}},
-		"before it began":      {[]workload.Line{entry("held", 3*ms, 5*ms), entry("released", 2*ms)}, nil},
-		"nothing to give back": {[]workload.Line{entry("released", 2*ms)}, nil},
+		"merged":                  {[]workload.Line{entry("held", 1*ms, 5*ms), entry("held", 2*ms, 6*ms), entry("held", 6*ms, 7*ms)}, []reporter.Span{{From: 1 * ms, Until: 7 * ms}}},
+		"within":                  {[]workload.Line{entry("held", 1*ms, 9*ms), entry("held", 2*ms, 6*ms)}, []reporter.Span{{From: 1 * ms, Until: 9 * ms}}},
+		"apart":                   {[]workload.Line{entry("held", 1*ms, 5*ms), entry("held", 6*ms, 7*ms)}, []reporter.Span{{From: 1 * ms, Until: 5 * ms}, {From: 6 * ms, Until: 7 * ms}}},
+		"released":                {[]workload.Line{entry("held", 1*ms, 5*ms), entry("released", 3*ms)}, []reporter.Span{{From: 1 * ms, Until: 3 * ms}}},
+		"fenced, late":            {[]workload.Line{entry("held", 1*ms, 5*ms), entry("fenced", 8*ms)}, []reporter.Span{{From: 1 * ms, Until: 5 * ms}}},
+		"resumed":                 {[]workload.Line{entry("held", 1*ms, 5*ms), entry("fenced", 3*ms), entry("held", 4*ms, 9*ms)}, []reporter.Span{{From: 1 * ms, Until: 3 * ms}, {From: 4 * ms, Until: 9 * ms}}},
+		"before it began":         {[]workload.Line{entry("held", 3*ms, 5*ms), entry("released", 2*ms)}, nil},
+		"released but never held": {[]workload.Line{entry("released", 2*ms)}, nil},
 	} {
 		recorder := history.NewRecorder(nil)
 		ledger := workload.NewLedger(1*ms, recorder)
@@ -111,7 +111,7 @@ func TestTheLedgerJoinsAndCuts(t *testing.T) {
 	}
 }
 
-func TestTheLedgerNumbersWhatHasNoNumber(t *testing.T) {
+func TestLedgerAssignsMissingSequenceNumbers(t *testing.T) {
 	recorder := history.NewRecorder(nil)
 	ledger := workload.NewLedger(1*ms, recorder)
 	for _, at := range []time.Duration{5 * ms, 3 * ms, 4 * ms} {

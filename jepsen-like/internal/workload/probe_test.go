@@ -20,37 +20,37 @@ func TestProbe(t *testing.T) {
 		now := sinceNow()
 		time.Sleep(time.Second)
 		workload.Probe(t.Context(), workload.ProbeOptions{
-			Endpoints: []workload.Endpoint{{Node: "n1", Store: memory}, {Node: "n2", Store: failing{lease.ErrUnavailable}}},
+			Endpoints: []workload.Endpoint{{Node: "n1", Store: memory}, {Node: "n2", Store: failingStore{lease.ErrUnavailable}}},
 			Prefix:    "probe/", Now: now, Healed: time.Second, Timeout: 5 * time.Second, Sink: recorder,
 		})
 		run := recorder.Run()
 		want := []history.Recovery{{Node: "n1", Healed: time.Second, Served: time.Second}, {Node: "n2", Healed: time.Second, Served: -1}}
 		if !reflect.DeepEqual(run.Recoveries, want) {
-			t.Errorf("%+v, want %+v", run.Recoveries, want)
+			t.Errorf("Recoveries = %+v, want %+v", run.Recoveries, want)
 		}
 		if took := now(); took < 6*time.Second || took > 7*time.Second {
-			t.Errorf("it took until %v", took)
+			t.Errorf("Probe() returned at %v, want 6s to 7s", took)
 		}
 	})
 }
 
-// A node that reads and cannot write does not serve.
-func TestAProbeWrites(t *testing.T) {
+// A node that serves only reads has not recovered.
+func TestProbeRequiresWrite(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		recorder := history.NewRecorder(nil)
 		memory := leasetest.NewMemory(lease.NewSystemClock())
 		workload.Probe(t.Context(), workload.ProbeOptions{
-			Endpoints: []workload.Endpoint{{Node: "n1", Store: readOnly{failing{lease.ErrUnavailable}, memory}}},
+			Endpoints: []workload.Endpoint{{Node: "n1", Store: readOnly{failingStore{lease.ErrUnavailable}, memory}}},
 			Now:       sinceNow(), Timeout: time.Second, Sink: recorder,
 		})
 		if run := recorder.Run(); len(run.Recoveries) != 1 || run.Recoveries[0].Served >= 0 {
-			t.Errorf("%+v", run.Recoveries)
+			t.Errorf("Recoveries = %+v, want one failed recovery", run.Recoveries)
 		}
 	})
 }
 
 type readOnly struct {
-	failing
+	failingStore
 	reads workload.Store
 }
 
@@ -59,28 +59,28 @@ func (r readOnly) Get(ctx context.Context, req lease.GetRequest) (lease.Result, 
 }
 
 // A node with a slow disk has recovered, even if every write takes over a second.
-func TestAProbeWaitsForASlowNode(t *testing.T) {
+func TestProbeWaitsForSlowNode(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		const bound = 20 * time.Second
-		got := probeSlowNode(t.Context(), 3*time.Second, bound)
-		if len(got) != 1 || got[0].Served < 0 || got[0].Served > bound {
-			t.Errorf("%+v, want that it has served within %v", got, bound)
+		const timeout = 20 * time.Second
+		got := probeSlowNode(t.Context(), 3*time.Second, timeout)
+		if len(got) != 1 || got[0].Served < 0 || got[0].Served > timeout {
+			t.Errorf("Recoveries = %+v, want a recovery within %v", got, timeout)
 		}
 	})
 }
 
-func TestAProbeOfANodeThatHangsEndsAtItsBound(t *testing.T) {
+func TestProbeTimesOutOnHungNode(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		const bound = 20 * time.Second
+		const timeout = 20 * time.Second
 		now := sinceNow()
-		got := probeSlowNode(t.Context(), time.Hour, bound)
-		if len(got) != 1 || got[0].Served >= 0 || now() < bound || now() > bound+2*time.Second {
-			t.Errorf("%+v after %v, want that it has not served, after %v", got, now(), bound)
+		got := probeSlowNode(t.Context(), time.Hour, timeout)
+		if len(got) != 1 || got[0].Served >= 0 || now() < timeout || now() > timeout+2*time.Second {
+			t.Errorf("Recoveries = %+v after %v, want a failed recovery after %v", got, now(), timeout)
 		}
 	})
 }
 
-func TestAProbeEndsWithItsContext(t *testing.T) {
+func TestProbeStopsOnCancellation(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const end = 30 * time.Second
 		now := sinceNow()
@@ -92,12 +92,12 @@ func TestAProbeEndsWithItsContext(t *testing.T) {
 	})
 }
 
-// probeSlowNode returns what a probe says of a node at which a write takes delay.
-func probeSlowNode(ctx context.Context, delay, bound time.Duration) []history.Recovery {
+// probeSlowNode probes a node whose writes take delay.
+func probeSlowNode(ctx context.Context, delay, timeout time.Duration) []history.Recovery {
 	recorder := history.NewRecorder(nil)
 	workload.Probe(ctx, workload.ProbeOptions{
 		Endpoints: []workload.Endpoint{{Node: "n1", Store: slowWrites{leasetest.NewMemory(lease.NewSystemClock()), delay}}},
-		Now:       sinceNow(), Timeout: bound, Sink: recorder,
+		Now:       sinceNow(), Timeout: timeout, Sink: recorder,
 	})
 	return recorder.Run().Recoveries
 }

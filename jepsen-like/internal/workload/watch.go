@@ -45,11 +45,11 @@ const (
 
 // Watchers is a set of running watchers. Create it with [StartWatchers], and call Finish or Stop.
 type Watchers struct {
-	stop   context.CancelFunc
-	again  context.CancelFunc // restarts every watch
-	joined sync.WaitGroup
-	all    []*watcher
-	moved  chan struct{} // signaled when a watcher advances
+	stop  context.CancelFunc
+	again context.CancelFunc // restarts every watch
+	wg    sync.WaitGroup
+	all   []*watcher
+	moved chan struct{} // signaled when a watcher advances
 }
 
 // StartWatchers watches the keys until [Watchers.Finish] or [Watchers.Stop].
@@ -66,7 +66,7 @@ func StartWatchers(o WatchOptions) *Watchers {
 		one.WatchOptions, one.moved = o, w.moved
 		one.random = rand.New(rand.NewPCG(o.Seed, uint64(i)+0x7761746368000000))
 		w.all = append(w.all, one)
-		w.joined.Go(func() { one.loop(ctx, first) })
+		w.wg.Go(func() { one.loop(ctx, first) })
 	}
 	return w
 }
@@ -87,7 +87,7 @@ func (w *Watchers) Finish(ctx context.Context, index uint64) {
 // Stop cancels the watchers and waits for them. It is idempotent.
 func (w *Watchers) Stop() {
 	w.stop()
-	w.joined.Wait()
+	w.wg.Wait()
 }
 
 func (w *Watchers) reached(index uint64) bool {

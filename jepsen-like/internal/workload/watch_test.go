@@ -64,11 +64,11 @@ func TestWatchersRecordEachEventOnce(t *testing.T) {
 		}
 		for watcher, last := range entry {
 			if last < 40 {
-				t.Errorf("%s came to %d, want 40", watcher, last)
+				t.Errorf("%s reached index %d, want 40", watcher, last)
 			}
 		}
 		if len(entry) != 3 || !nodes["n1"] || !nodes["n2"] {
-			t.Errorf("%v were told something, at %v", entry, nodes)
+			t.Errorf("watchers = %v, nodes = %v, want 3 watchers and both nodes", entry, nodes)
 		}
 	})
 }
