@@ -1,15 +1,21 @@
 package sim
 
 import (
+	"context"
+	"errors"
+	"fmt"
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/node"
@@ -202,4 +208,181 @@ func (r *operatorRun) checkNode(i int, exposed bool) {
 	case r.fates[i] == wiped && !r.second && r.machines[i].backend() != nil:
 		r.caught("rejection", "%s has entered a cluster with an empty directory", last.Node)
 	}
+}
+
+// fate is what an operator does to one node.
+type fate string
+
+const (
+	untouched fate = "untouched"
+	restarted fate = "restarted"
+	absent    fate = "absent" // intact, but down from before the first copy until the fault
+	wiped     fate = "wiped"
+	olderCopy fate = "older-copy"
+	newerCopy fate = "newer-copy"
+)
+
+func (f fate) rolledBack() bool { return f == olderCopy || f == newerCopy }
+func (f fate) current() bool    { return f == untouched || f == restarted }
+
+// exposes reports whether a node with fate f has evidence that one with fate other was rolled back.
+func (f fate) exposes(other fate) bool {
+	return f.current() && other.rolledBack() || f == newerCopy && other == olderCopy
+}
+
+// operatorPlan is the operator fault of one seed.
+type operatorPlan struct {
+	fates []fate
+	// stopped says which copies are taken of stopped nodes.
+	stopped map[fate]bool
+	// late keeps the current nodes down until the others have had time to elect a leader.
+	late bool
+	// second initializes another cluster on the wiped nodes.
+	second bool
+}
+
+func drawOperatorPlan(seed uint64) operatorPlan {
+	random := newRandom(seed, "operator")
+	oneIn := func(n int) bool { return random.IntN(n) == 0 }
+	n := []int{1, 3, 3, 3, 3, 3, 5, 5}[random.IntN(8)]
+	mistakes := [][]fate{{wiped}, {newerCopy}, {olderCopy, newerCopy}, {wiped, olderCopy, newerCopy}}[random.IntN(4)]
+	p := operatorPlan{fates: make([]fate, n), stopped: map[fate]bool{olderCopy: oneIn(2), newerCopy: oneIn(2)}}
+	affected := 1 + random.IntN(1+random.IntN(n+1)) // favors minorities
+	for rank, i := range random.Perm(n) {
+		switch {
+		case rank < affected:
+			p.fates[i] = mistakes[random.IntN(len(mistakes))]
+		case rank == affected && oneIn(4):
+			p.fates[i] = absent
+		case oneIn(2):
+			p.fates[i] = restarted
+		default:
+			p.fates[i] = untouched
+		}
+	}
+	p.late = slices.ContainsFunc(p.fates, fate.current) && oneIn(3)
+	p.second = len(p.nodes(wiped))%2 == 1 && oneIn(2)
+	return p
+}
+
+// nodes returns the nodes that have one of the fates.
+func (p operatorPlan) nodes(fates ...fate) (nodes []int) {
+	for i, f := range p.fates {
+		if slices.Contains(fates, f) {
+			nodes = append(nodes, i)
+		}
+	}
+	return nodes
+}
+
+// outcome is what the original cluster does after the fault.
+type outcome string
+
+const (
+	serves       outcome = "serves"
+	rejects      outcome = "rejects"
+	undetectable outcome = "undetectable"
+)
+
+// expect returns what docs/operations/disaster-recovery.md guarantees if only the nodes in up are started: the outcome,
+// and which nodes exit as rolled back.
+func (p operatorPlan) expect(up []int) (result outcome, exposed []int) {
+	result, voters := serves, 0
+	for _, i := range up {
+		switch f := p.fates[i]; {
+		case slices.ContainsFunc(up, func(j int) bool { return p.fates[j].exposes(f) }):
+			exposed = append(exposed, i)
+		case f.rolledBack():
+			result, voters = undetectable, voters+1
+		case f != wiped:
+			voters++
+		}
+	}
+	if voters <= len(p.fates)/2 {
+		result = rejects
+	}
+	return result, exposed
+}
+
+// ledger checks each lease that a holder receives against all earlier ones.
+type ledger struct {
+	mu         sync.Mutex
+	leases     []*holder.Lease
+	violations []string
+}
+
+func (g *ledger) add(l *holder.Lease) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for _, earlier := range g.leases {
+		var problem string
+		switch {
+		case earlier.Key() != l.Key():
+			continue
+		case l.Held() && earlier.Held():
+			problem = "still holds"
+		case l.Epoch() == earlier.Epoch() && l.Owner() != earlier.Owner(), l.Epoch() < earlier.Epoch() && l.Held():
+			problem = "already had"
+		default:
+			continue
+		}
+		g.violations = append(g.violations, fmt.Sprintf("%s received epoch %d of %q, but %s %s epoch %d", l.Owner(), l.Epoch(), l.Key(), earlier.Owner(), problem, earlier.Epoch()))
+	}
+	g.leases = append(g.leases, l)
+}
+
+// count returns how many leases owner has received.
+func (g *ledger) count(owner string) (n int) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for _, l := range g.leases {
+		if l.Owner() == owner {
+			n++
+		}
+	}
+	return n
+}
+
+// compete runs a holder until stop is called. It takes turns with the others on one key, and keeps
+// another for as long as it can. An empty clusterID pins the first cluster that responds.
+func (r *operatorRun) compete(owner, clusterID string) (stop func()) {
+	const turn = 500 * time.Millisecond
+	c, err := client.Dial(r.Endpoints(), client.WithDialer(r.dialFrom(outside)), client.WithClusterID(clusterID))
+	require.NoError(r.t, err)
+	h, err := holder.New(c, holder.Config{Owner: owner, TTL: 6 * time.Second, Clock: newClock(0)})
+	if err != nil {
+		r.t.Fatal(errors.Join(err, c.Close()))
+	}
+	pause := func(ctx context.Context, d time.Duration) {
+		select {
+		case <-ctx.Done():
+		case <-time.After(d):
+		}
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	var wg sync.WaitGroup
+	for key, hold := range map[string]time.Duration{"turns": turn, "kept": time.Hour} {
+		wg.Go(func() {
+			for ; ctx.Err() == nil; pause(ctx, turn) {
+				_ = h.Run(ctx, key, func(ctx context.Context, l *holder.Lease) error { // retried after any error
+					r.ledger.add(l)
+					pause(ctx, hold)
+					return nil
+				})
+			}
+		})
+	}
+	return func() {
+		cancel()
+		h.Close()
+		wg.Wait()
+		_ = c.Close()
+	}
+}
+
+// awaitGrant waits until owner receives another lease.
+func (r *operatorRun) awaitGrant(owner string) {
+	r.t.Helper()
+	before := r.ledger.count(owner)
+	r.until("a grant to the "+owner+" holder", func() bool { return r.ledger.count(owner) > before })
 }

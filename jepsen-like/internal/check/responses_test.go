@@ -10,6 +10,24 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/historytest"
 )
 
+// With few responses, the checkers must infer entire leases. In real runs, that happens only when a
+// key is first used during an outage.
+func TestLostResponsesPass(t *testing.T) {
+	// A search that is cut short finds no violation, so its time can be short.
+	o := check.Options{PerKey: 100 * time.Millisecond, Skip: map[string]string{"watch": "no watchers"}}
+	for seed := range uint64(testsize.Pick(10_000, 100)) {
+		random := rand.New(rand.NewPCG(seed, 0))
+		run := historytest.Generate(historytest.Setup{
+			Seed: seed, Clients: 2 + random.IntN(7), Keys: []string{"a", "b", "c"}[:1+random.IntN(3)],
+			Length: time.Duration(3+random.IntN(10)) * time.Second, Loss: 60 + random.IntN(35),
+			Attempts: min(1, random.IntN(6)), Operators: random.IntN(4) > 0, Guessing: true,
+		})
+		if v := check.Run(run, o); v.Status() == check.Fail {
+			t.Errorf("seed %d: %s", seed, v.Summary())
+		}
+	}
+}
+
 // A later response constrains the order less, so a passing run must still pass. In real runs, that
 // happens only when a partition heals.
 func TestLateResponsesPass(t *testing.T) {

@@ -1,6 +1,8 @@
 package check_test
 
 import (
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -274,3 +276,95 @@ func TestEditedHistoriesAreCaught(t *testing.T) {
 		}
 	}
 }
+
+// Each rule within a checker must report a violation independently.
+func TestEachRuleReportsViolations(t *testing.T) {
+	cases := editedHistories()
+	for name, texts := range map[string]map[string]string{
+		"epochs": {
+			"two owners of one epoch":            "has two owners",
+			"grant of another owner":             "returned another owner's grant",
+			"granted twice":                      "was granted twice",
+			"shared by two requests":             "was granted to two requests",
+			"granted twice to one attempt":       "was granted twice",
+			"shared by two requests without ids": "was granted to two requests",
+			"decreases":                          "epoch decreased",
+			"skipped everywhere":                 "was skipped",
+			"owner without acquiring":            "without a matching acquire",
+			"local view without a grant":         "which was not granted",
+			"two holders report one epoch":       "both reported epoch",
+			"wrong owner in the final record":    "in the final record",
+		},
+		"floor": {
+			"decreases": "decreased", "above the epoch": "is above epoch", "never requested": "without a matching forget", "decreases in the final record": "in the final record",
+		},
+		"stale-reads": {
+			"epoch of the future": "that was granted later", "epoch never granted": "was not granted", "other owner": "with an owner other than",
+			"floor without a forget": "a floor that was never set", "expiry without an operation": "that no operation produced", "expiry without an event": "that matches no event",
+			"expired early": "0 ms remaining, but", "too much remains": "ms remaining, but",
+		},
+		"fencing": {
+			"duplicate sequence number": "duplicate or missing sequence number", "zero sequence number": "duplicate or missing sequence number", "a newer token is rejected": "was rejected",
+			"one holder's writes out of order": "has an earlier time than", "older after newer": "the resource accepted token", "never granted": "which was not granted",
+		},
+		"clock": {
+			"a local view before its grant": "held from", "a write before its grant": "wrote at", "an event too early": "received",
+			"decreases after an event": "decreased", "lease ends early": "early",
+		},
+		"durability": {
+			"a grant is lost": "acknowledged, but lost", "a holder's grant is lost": "held epoch 2", "duplicate key": "duplicate final records",
+			"final expiry without an event": "has no matching event", "a renewal is lost": "acknowledged, but lost",
+		},
+		"local-views": {
+			"after a release": "saw the lease end", "past expiry on the cluster clock": "longer than any response", "beyond any possible response": "longer than any response",
+		},
+	} {
+		for what, text := range texts {
+			run := goodRun()
+			cases[name][what](&run)
+			found := check.Run(run, check.Options{}).Check(name)
+			if !slices.ContainsFunc(found.Violations, func(v check.Violation) bool { return strings.Contains(v.Text, text) }) {
+				t.Errorf("%s, %s: no violation contains %q: %+v", name, what, text, found.Violations)
+			}
+		}
+	}
+}
+
+// heldOnly drops the good run's last release, and adds a key that holders "h1" and "h2" acquire without
+// recorded operations.
+func heldOnly(r *history.Run) {
+	on := func(e lease.HistoryEntry) lease.HistoryEntry { e.Key = "held"; return e }
+	r.Ops = slices.DeleteFunc(r.Ops, func(o history.Op) bool { return o.ID == 12 || o.ID == 13 || o.ID == 14 })
+	r.Stored = append(r.Stored[:6:6], on(entry(17, lease.OpAcquire, "h1", 1, 20*ms)), on(entry(18, lease.OpAcquire, "h2", 2, 1100*ms)), on(entry(19, lease.OpRenew, "h2", 2, 1200*ms)))
+	r.Records = []lease.Record{rec("c", 3, 4005*ms, 1), {Key: "held", Owner: "h2", Epoch: 2, LeaseUntil: at(2200 * ms)}}
+	r.LocalViews = append(r.LocalViews,
+		history.LocalView{Holder: "h1", Key: "held", Epoch: 1, From: 30 * ms, Until: 1000 * ms},
+		history.LocalView{Holder: "h2", Key: "held", Epoch: 2, From: 1110 * ms, Until: 2000 * ms})
+	r.Writes = append(r.Writes,
+		history.Write{Seq: 1, Holder: "h1", Key: "held", Token: 1, At: 40 * ms, Accepted: true},
+		history.Write{Seq: 2, Holder: "h2", Key: "held", Token: 2, At: 1120 * ms, Accepted: true})
+}
+
+// A local view is valid even if its grant was trimmed from the stored history.
+func TestHolderGrantMayBeTrimmed(t *testing.T) {
+	for name, edit := range map[string]historyEdit{
+		"nothing trimmed": heldOnly,
+		"oldest grant trimmed": all(heldOnly, func(r *history.Run) {
+			r.Stored = append(r.Stored[:6:6], r.Stored[7:]...)
+			for epoch := uint64(3); epoch <= 17; epoch++ {
+				e := entry(20+epoch, lease.OpAcquire, "h2", epoch, time.Duration(1300+epoch)*ms)
+				e.Key = "held"
+				r.Stored = append(r.Stored, e)
+			}
+			r.Records[1].Epoch = 17
+		}),
+	} {
+		run := goodRun()
+		edit(&run)
+		if v := check.Run(run, check.Options{Skip: map[string]string{"watch": "no watchers"}}); v.Status() != check.Pass {
+			t.Errorf("%s: %s", name, v.Summary())
+		}
+	}
+}
+
+func withoutWatchers(r *history.Run) { r.Watched = nil }
