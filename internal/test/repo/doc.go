@@ -1,3 +1,3 @@
-// Package repo has no code, only tests of the repository itself: what its scripts hold,
-// and what its go.mod requires.
+// Package repo has no code, only tests of the repository itself: its scripts, its docs
+// and its go.mod.
 package repo
