@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
+	"github.com/leasenode/leasenode/internal/base/parentpipe"
 	"github.com/leasenode/leasenode/internal/base/proccluster"
 )
 
