@@ -68,7 +68,7 @@ func (c cluster) acquire(r lease.AcquireRequest) lease.Record {
 func (c cluster) reject(r lease.AcquireRequest) {
 	c.T.Helper()
 	if _, err := c.c.Acquire(c.T.Context(), r); lease.CodeOf(err) != lease.CodeHeld {
-		c.T.Fatalf("%s asks for %s: %v", r.Owner, r.Key, err)
+		c.T.Fatalf("Acquire() by %s of %s = %v, want a rejection", r.Owner, r.Key, err)
 	}
 }
 
