@@ -18,9 +18,17 @@ in-each = failed=; for dir in $(1); do echo "$@: $$dir"; (cd $$dir && $(2)) || f
 
 .DEFAULT_GOAL := help
 
+# "make help" lists these first, and the other targets under their ##@ headings.
+COMMON_TARGETS = run build test format verify
+
 .PHONY: help
-help: ## list the targets; most pass ARGS="..." to the command that they run
-	@awk -F ':.*## ' '/^##@/{print "\n" substr($$0, 5)} /^[a-z-]+:.*## /{printf "  make %-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+help:
+	@awk -F ':.*## ' -v common=' $(COMMON_TARGETS) ' ' \
+		BEGIN { print "Start here" } \
+		/^##@/ { rest = rest "\n" substr($$0, 5) "\n" } \
+		/^[a-z-]+:.*## / { line = sprintf("  make %-18s %s", $$1, $$2); \
+			if (index(common, " " $$1 " ")) print line; else rest = rest line "\n" } \
+		END { print rest "\nMost targets pass ARGS=\"...\" to the command that they run." }' $(MAKEFILE_LIST)
 
 .PHONY: run
 run: build ## run a local three-node cluster until Ctrl-C; ARGS="--api-port 7211 --peer-port 7111"
@@ -182,7 +190,7 @@ manifests: ## regenerate the Kubernetes manifests from the Helm chart
 ##@ Check
 
 .PHONY: verify
-verify: verify-style verify-modules lint verify-generated verify-systems ## run the next five targets
+verify: verify-style verify-modules lint verify-generated verify-systems ## check style, modules, lint, generated code and cross-compilation; needs .ci/install
 
 .PHONY: verify-style
 verify-style: ## check commit subjects, formatting and the GitHub workflows; needs actionlint
