@@ -9,167 +9,159 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// storeInBubble returns a store on the time of the synctest bubble, with a key that "first"
-// holds for 10 s.
-func storeInBubble(t *testing.T) *leasetest.Faulty {
+// storeWithHeldKey returns a store in which "first" holds "k" for 10 s. In a bubble, it uses the fake
+// clock.
+func storeWithHeldKey(t *testing.T) *leasetest.Faulty {
 	t.Helper()
 	store := leasetest.NewMemory(lease.NewSystemClock())
 	req := lease.AcquireRequest{Key: "k", Owner: "first", TTL: 10 * time.Second}
-	if _, err := store.Acquire(t.Context(), req); err != nil {
-		t.Fatal(err)
-	}
+	_, err := store.Acquire(t.Context(), req)
+	require.NoError(t, err)
 	return leasetest.NewFaulty(store)
 }
 
-func TestWaitUntilFree(t *testing.T) {
+func TestAcquireWaitsUntilKeyIsFree(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		store := storeInBubble(t)
+		store := storeWithHeldKey(t)
 		start := time.Now()
 		got := invocation{cluster: fakeCluster{Store: store}}.run("acquire", "k", "--owner", "second", "--wait", "30s")
-		check(t, "code", got.code, exitOK)
-		check(t, "stderr", got.stderr, `waiting: "k" is held by "first" at epoch 1, for another 10s unless renewed; queue position 1`+"\n")
+		assert.Equal(t, exitOK, got.code, "exit code")
+		assert.Equal(t, `waiting: "k" is held by "first" at epoch 1, for another 10s unless renewed; queue position 1`+"\n", got.stderr, "stderr")
 		if took := time.Since(start); took < 10*time.Second || took > 10*time.Second+10*time.Millisecond {
-			t.Errorf("granted after %v: the lease ended after 10s", took)
+			t.Errorf("granted after %v, want 10s", took)
 		}
-		check(t, "tries", store.Calls(leasetest.Acquire), 1)
+		assert.Equal(t, 1, store.Calls(leasetest.Acquire), "attempts")
 	})
 }
 
-func TestWaitEnds(t *testing.T) {
+func TestAcquireWaitTimesOut(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		start := time.Now()
-		got := invocation{cluster: fakeCluster{Store: storeInBubble(t)}}.run("acquire", "k", "--owner", "second", "--wait", "3s")
-		check(t, "code", got.code, exitHeld)
-		check(t, "waited", time.Since(start), 3*time.Second)
+		got := invocation{cluster: fakeCluster{Store: storeWithHeldKey(t)}}.run("acquire", "k", "--owner", "second", "--wait", "3s")
+		assert.Equal(t, exitHeld, got.code, "exit code")
+		assert.Equal(t, 3*time.Second, time.Since(start), "waited")
 	})
 }
 
-func TestNoWait(t *testing.T) {
-	store := storeInBubble(t)
+func TestAcquireDoesNotWaitByDefault(t *testing.T) {
+	store := storeWithHeldKey(t)
 	got := invocation{cluster: fakeCluster{Store: store}}.run("acquire", "k", "--owner", "second")
-	check(t, "code", got.code, exitHeld)
-	check(t, "tries", store.Calls(leasetest.Acquire), 1)
+	assert.Equal(t, exitHeld, got.code, "exit code")
+	assert.Equal(t, 1, store.Calls(leasetest.Acquire), "attempts")
 }
 
-// TestWaitThroughOutage checks that a wait continues while the cluster has no leader,
-// and that a retry after a lost answer is the same attempt.
-func TestWaitThroughOutage(t *testing.T) {
+// A wait continues while there is no leader, and a retry after a lost response reuses the request
+// ID.
+func TestAcquireWaitsThroughOutage(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		store := storeInBubble(t)
+		store := storeWithHeldKey(t)
 		store.FailNext(leasetest.Acquire, leasetest.Fault{Err: lease.ErrUnavailable})
 		store.FailNext(leasetest.Acquire, leasetest.Fault{LoseResponse: true})
 		got := invocation{cluster: fakeCluster{Store: store}}.run("acquire", "k", "--owner", "second", "--wait", "30s", "--ttl", "1m", "-o", "json")
-		check(t, "code", got.code, exitOK)
+		assert.Equal(t, exitOK, got.code, "exit code")
 		var r recordJSON
-		if err := json.Unmarshal([]byte(got.stdout), &r); err != nil {
-			t.Fatal(err)
-		}
-		check(t, "epoch", r.Epoch, uint64(2))
+		require.NoError(t, json.Unmarshal([]byte(got.stdout), &r))
+		assert.Equal(t, uint64(2), r.Epoch, "epoch")
 	})
 }
 
-// TestWaitBeyondLostGrant checks that a grant whose answer was lost, and whose lease has
-// ended, does not end the wait.
-func TestWaitBeyondLostGrant(t *testing.T) {
+// A grant that expired after its response was lost does not end the wait.
+func TestAcquireWaitsAfterLostGrantExpires(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		store := leasetest.NewFaulty(leasetest.NewMemory(lease.NewSystemClock()))
 		store.FailNext(leasetest.Acquire, leasetest.Fault{LoseResponse: true})
 		i := invocation{cluster: fakeCluster{Store: store}}
 		args := []string{"acquire", "k", "--owner", "o", "--ttl", "100ms", "--wait", "30s"}
 		got := i.run(args...)
-		check(t, "code", got.code, exitOK)
+		assert.Equal(t, exitOK, got.code, "exit code")
 		if !strings.HasPrefix(got.stdout, "acquired k: epoch 2") {
-			t.Error(got.stdout)
+			t.Errorf("unexpected output: %s", got.stdout)
 		}
 		time.Sleep(time.Second)
 		store.FailNext(leasetest.Acquire, leasetest.Fault{LoseResponse: true})
-		check(t, "code for an id of one's own", i.run(append(args, "--request-id", "mine")...).code, exitLost)
+		assert.Equal(t, exitLost, i.run(append(args, "--request-id", "mine")...).code, "exit code with an explicit request ID")
 	})
 }
 
-func TestUnknownNamesRequestID(t *testing.T) {
+func TestUnknownOutcomeReportsRequestID(t *testing.T) {
 	store, _ := pausedStore()
 	faulty := leasetest.NewFaulty(store)
 	faulty.FailNext(leasetest.Acquire, leasetest.Fault{LoseResponse: true})
 	i := invocation{cluster: fakeCluster{Store: faulty}}
 	got := i.run("acquire", "k", "--owner", "o", "-o", "json")
-	check(t, "code", got.code, exitUnavailable)
+	assert.Equal(t, exitUnavailable, got.code, "exit code")
 	var failure errorJSON
-	if err := json.Unmarshal([]byte(got.stdout), &failure); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, json.Unmarshal([]byte(got.stdout), &failure))
 	id := failure.Error.RequestID
 	if id == "" || !strings.Contains(got.stderr, "--request-id "+id) {
-		t.Fatalf("%+v", got)
+		t.Fatalf("unexpected result: %+v", got)
 	}
 	again := i.run("acquire", "k", "--owner", "o", "--request-id", id)
 	if again.code != exitOK || !strings.HasPrefix(again.stdout, "acquired k: epoch 1,") || strings.Contains(again.stdout+again.stderr, id) {
-		t.Errorf("%+v", again)
+		t.Errorf("unexpected result: %+v", again)
 	}
 }
 
-// TestUnknownOutlastsAnOutage checks that a command whose acquire may have been granted does not
-// say "not done" because its later attempts were not.
-func TestUnknownOutlastsAnOutage(t *testing.T) {
+// An acquire that may have been granted is not reported as "not applied" when later attempts fail.
+func TestUnknownOutcomeSurvivesOutage(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		store := storeInBubble(t)
+		store := storeWithHeldKey(t)
 		store.FailNext(leasetest.Acquire, leasetest.Fault{LoseResponse: true})
 		store.FailAll(leasetest.Acquire, leasetest.Fault{Err: lease.ErrUnavailable})
 		got := invocation{cluster: fakeCluster{Store: store}}.run("acquire", "free", "--owner", "o", "--wait", "3s")
-		if got.code != exitUnavailable || strings.Contains(got.stderr, "not applied") || !strings.Contains(got.stderr, "--request-id ") {
-			t.Errorf("%+v", got)
-		}
+		assert.Equal(t, exitUnavailable, got.code, "exit code")
+		assert.NotContains(t, got.stderr, "not applied")
+		assert.Contains(t, got.stderr, "--request-id ")
 	})
 }
 
-// TestUnknownOutlastsARejection holds the same for a rejection that ends the wait, and that it is shown.
-func TestUnknownOutlastsARejection(t *testing.T) {
+func TestUnknownOutcomeSurvivesRejection(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		store := storeInBubble(t)
+		store := storeWithHeldKey(t)
 		store.FailNext(leasetest.Acquire, leasetest.Fault{LoseResponse: true})
 		store.FailAll(leasetest.Acquire, leasetest.Fault{Err: &lease.ExhaustedError{Resource: "calls", Limit: 1}})
 		got := invocation{cluster: fakeCluster{Store: store}}.run("acquire", "free", "--owner", "o", "--wait", "3s")
-		if got.code != exitUnavailable || !strings.Contains(got.stderr, "too many calls") || !strings.Contains(got.stderr, "--request-id ") {
-			t.Errorf("%+v", got)
-		}
-		check(t, "attempts", store.Calls(leasetest.Acquire), 2)
+		assert.Equal(t, exitUnavailable, got.code, "exit code")
+		assert.Contains(t, got.stderr, "too many calls")
+		assert.Contains(t, got.stderr, "--request-id ")
+		assert.Equal(t, 2, store.Calls(leasetest.Acquire), "attempts")
 	})
 }
 
-// TestInterrupt holds what an interrupt reports: an unknown outcome during a request,
-// and the holder between two attempts.
+// An interrupt reports an unknown outcome during a request, and the holder between attempts.
 func TestInterrupt(t *testing.T) {
 	cases := []struct {
-		name  string
-		fault leasetest.Fault
-		args  []string
-		code  int
-		said  string
+		name    string
+		fault   leasetest.Fault
+		args    []string
+		code    int
+		message string
 	}{
-		{"no answer", leasetest.Fault{DelayAfter: time.Hour}, []string{"release", "k", "--owner", "first", "--epoch", "1", "--owner-has-stopped"}, exitUnavailable, "outcome unknown"},
+		{"no response", leasetest.Fault{DelayAfter: time.Hour}, []string{"release", "k", "--owner", "first", "--epoch", "1", "--owner-has-stopped"}, exitUnavailable, "outcome unknown"},
 		{"bare cancellation", leasetest.Fault{Err: context.Canceled}, []string{"release", "k", "--owner", "first", "--epoch", "1", "--owner-has-stopped"}, exitUnavailable, "outcome unknown"},
 		{"waiting", leasetest.Fault{}, []string{"acquire", "k", "--owner", "second", "--wait", "1m"}, exitHeld, `held by "first"`},
-		{"waiting, not heard", leasetest.Fault{LoseResponse: true}, []string{"acquire", "k", "--owner", "second", "--wait", "1m"}, exitUnavailable, `Ctrl-C while waiting for "k"; the lease may have been granted; retry with --request-id `},
+		{"waiting, response lost", leasetest.Fault{LoseResponse: true}, []string{"acquire", "k", "--owner", "second", "--wait", "1m"}, exitUnavailable, `Ctrl-C while waiting for "k"; the lease may have been granted; retry with --request-id `},
 	}
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
-				store := storeInBubble(t)
+				store := storeWithHeldKey(t)
 				store.FailAll(leasetest.Release, c.fault)
 				store.FailAll(leasetest.Acquire, c.fault)
 				ctx, cancel := context.WithTimeoutCause(t.Context(), 3*time.Second, errors.New("Ctrl-C"))
 				defer cancel()
 				start := time.Now()
 				got := invocation{cluster: fakeCluster{Store: store}, ctx: ctx}.run(c.args...)
-				check(t, "code", got.code, c.code)
-				if !strings.Contains(got.stderr, c.said) {
-					t.Errorf("no %q in %q", c.said, got.stderr)
-				}
+				assert.Equal(t, c.code, got.code, "exit code")
+				assert.Contains(t, got.stderr, c.message)
 				if took := time.Since(start); took > 3*time.Second {
 					t.Errorf("ended %v after the interrupt", took-3*time.Second)
 				}
@@ -178,27 +170,27 @@ func TestInterrupt(t *testing.T) {
 	}
 }
 
-func TestTimeoutIsUnknown(t *testing.T) {
+func TestTimeoutReportsUnknownOutcome(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		store := storeInBubble(t)
+		store := storeWithHeldKey(t)
 		store.FailAll(leasetest.Renew, leasetest.Fault{DelayAfter: time.Hour})
 		start := time.Now()
 		got := invocation{cluster: fakeCluster{Store: store}}.run("renew", "k", "--owner", "first", "--epoch", "1", "--timeout", "2s")
-		check(t, "code", got.code, exitUnavailable)
-		check(t, "took", time.Since(start), 2*time.Second)
+		assert.Equal(t, exitUnavailable, got.code, "exit code")
+		assert.Equal(t, 2*time.Second, time.Since(start), "took")
 	})
 }
 
 // TestReleaseTo checks that a key goes to the named waiter, and to no other.
 func TestReleaseTo(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		i := invocation{cluster: fakeCluster{Store: storeInBubble(t)}}
+		i := invocation{cluster: fakeCluster{Store: storeWithHeldKey(t)}}
 		release := []string{"release", "k", "--owner", "first", "--epoch", "1", "--owner-has-stopped", "--to", "third"}
-		check(t, "while nobody waits", i.run(release...), outcome{
+		assert.Equal(t, outcome{
 			exitFailed, "",
 			`leasenode: "k" was not released: "third" is not waiting for it; retry when it is, or release without naming an owner` + "\n",
-		})
-		check(t, "its reason", strings.HasPrefix(i.run(append(release, "-o", "json")...).stdout, `{"error":{"reason":"NOT_WAITING",`), true)
+		}, i.run(release...), "without waiters")
+		assert.True(t, strings.HasPrefix(i.run(append(release, "-o", "json")...).stdout, `{"error":{"reason":"NOT_WAITING",`), "reason")
 		for _, bad := range []string{" ", strings.Repeat("o", 257)} {
 			got := i.run("release", "k", "--owner", "first", "--epoch", "1", "--owner-has-stopped", "--to", bad)
 			if got.code != exitUsage || !strings.Contains(got.stderr, "to ") || !strings.Contains(got.stderr, "256 bytes") {
@@ -214,17 +206,17 @@ func TestReleaseTo(t *testing.T) {
 			synctest.Wait()
 		}
 		got := i.run(release...)
-		check(t, "code", got.code, exitOK)
-		check(t, "stdout", got.stdout, "handed over k to third: released epoch 1\n")
+		assert.Equal(t, exitOK, got.code, "exit code")
+		assert.Equal(t, "handed over k to third: released epoch 1\n", got.stdout, "stdout")
 		third := <-waiting["third"]
-		check(t, "code of the third", third.code, exitOK)
+		assert.Equal(t, exitOK, third.code, "exit code of the third waiter")
 		if !strings.Contains(third.stderr, "queue position 2") {
-			t.Errorf("the third was told %q", third.stderr)
+			t.Errorf("third waiter: stderr = %q, want queue position 2", third.stderr)
 		}
 		second := <-waiting["second"]
-		check(t, "code of the second", second.code, exitHeld)
+		assert.Equal(t, exitHeld, second.code, "exit code of the second waiter")
 		if !strings.Contains(second.stderr, `held by "third" at epoch 2`) {
-			t.Errorf("the second was told %q", second.stderr)
+			t.Errorf("second waiter: stderr = %q, want the new owner", second.stderr)
 		}
 	})
 }

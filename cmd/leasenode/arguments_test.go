@@ -8,12 +8,14 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// TestCommandLineMessages holds the messages for wrong command lines.
-func TestCommandLineMessages(t *testing.T) {
+func TestUsageErrorMessages(t *testing.T) {
 	for args, want := range map[string]string{
 		"get":                           `"leasenode get" requires a KEY (see "leasenode get --help")`,
 		"tenant key a b c":              `"leasenode tenant key" takes 2 arguments, but got 3 (see "leasenode tenant key --help")`,
@@ -54,23 +56,23 @@ func TestCommandLineMessages(t *testing.T) {
 		"bench --duration 1s --count 1": `--duration and --count are mutually exclusive (see "leasenode bench --help")`,
 	} {
 		got := invocation{cluster: fakeCluster{}}.run(strings.Fields(args)...)
-		check(t, args, got, outcome{exitUsage, "", "leasenode: " + want + "\n"})
+		assert.Equal(t, outcome{exitUsage, "", "leasenode: " + want + "\n"}, got, args)
 	}
 }
 
 func TestVersionFlag(t *testing.T) {
-	check(t, "--version", invocation{}.run("--version"), invocation{}.run("version"))
+	assert.Equal(t, invocation{}.run("version"), invocation{}.run("--version"), "--version")
 }
 
-func TestHeldNamesWait(t *testing.T) {
+func TestAcquireOfHeldKeySuggestsWait(t *testing.T) {
 	store, _ := pausedStore()
 	i := invocation{cluster: fakeCluster{Store: store}}
 	i.run("acquire", "k", "--owner", "o", "--ttl", "2h")
 	if got := i.run("acquire", "k", "--owner", "p"); got.code != exitHeld || !strings.Contains(got.stderr, "--wait") {
-		t.Errorf("%+v", got)
+		t.Errorf("unexpected result: %+v", got)
 	}
 	if got := i.run("list", "--prefix", "x", "--held"); got.stdout != "no held keys found\n" {
-		t.Error(got.stdout)
+		t.Errorf("unexpected output: %s", got.stdout)
 	}
 }
 
@@ -79,7 +81,7 @@ func TestAcquireOfOwnKeySuggestsRenew(t *testing.T) {
 	i := invocation{cluster: fakeCluster{Store: store}}
 	i.run("acquire", "k", "--owner", "o")
 	if got := i.run("acquire", "k", "--owner", "o"); got.code != exitHeld || !strings.Contains(got.stderr, "leasenode renew k --owner o --epoch 1") {
-		t.Errorf("%+v", got)
+		t.Errorf("unexpected result: %+v", got)
 	}
 }
 
@@ -88,19 +90,16 @@ func TestRenewWithShorterTTLPrintsTimeLeft(t *testing.T) {
 	i := invocation{cluster: fakeCluster{Store: store}}
 	i.run("acquire", "k", "--owner", "o", "--ttl", "5m")
 	got := i.run("renew", "k", "--owner", "o", "--epoch", "1", "--ttl", "5s")
-	check(t, "output", got.stdout, "renewed k: epoch 1, 5m left (a renewal never shortens a lease)\n")
+	assert.Equal(t, "renewed k: epoch 1, 5m left (a renewal never shortens a lease)\n", got.stdout, "output")
 }
 
-func TestSuggestedTTL(t *testing.T) {
+func TestAcquireSuggestsRenewWithSameTTL(t *testing.T) {
 	store, _ := pausedStore()
 	got := invocation{cluster: fakeCluster{Store: store}}.run("acquire", "k", "--owner", "o", "--ttl", "90m")
-	if !strings.Contains(got.stdout, "--ttl 1h30m\n") {
-		t.Error(got.stdout)
-	}
+	assert.Contains(t, got.stdout, "--ttl 1h30m\n")
 }
 
-// TestUnavailableReads checks that a read is not called "certainly not done", and that a
-// failed status does not suggest status.
+// A failed read is not reported as "not applied", and a failed status does not suggest itself.
 func TestUnavailableReads(t *testing.T) {
 	store, _ := pausedStore()
 	faulty := leasetest.NewFaulty(store)
@@ -110,23 +109,20 @@ func TestUnavailableReads(t *testing.T) {
 	i := invocation{cluster: fakeCluster{Store: faulty, statusErr: lease.ErrUnavailable}}
 	for _, command := range []string{"get k", "list", "history", "status"} {
 		got := i.run(strings.Fields(command)...)
-		check(t, command, got.code, exitUnavailable)
-		if strings.Contains(got.stderr, "not applied") || !strings.Contains(got.stderr, "unavailable") {
-			t.Error(got.stderr)
-		}
-		check(t, command+" names status", strings.Contains(got.stderr, `see "leasenode status"`), command != "status")
+		assert.Equal(t, exitUnavailable, got.code, command)
+		assert.NotContains(t, got.stderr, "not applied")
+		assert.Contains(t, got.stderr, "unavailable")
+		assert.Equal(t, command != "status", strings.Contains(got.stderr, `see "leasenode status"`), command+" names status")
 	}
 }
 
-func TestCompletesNodesAndOperations(t *testing.T) {
+func TestCompletionOfNodesAndOperations(t *testing.T) {
 	dir := t.TempDir()
-	if err := os.WriteFile(filepath.Join(dir, "cluster.json"), []byte(`{"nodes":3,"peer_port":7101}`), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	const plain, joined = ":4\n", ":6\n"
-	check(t, "nodes", invocation{}.run("__complete", "dev", "restart", "--data-dir", dir, "").stdout, "n1\nn2\nn3\n"+plain)
-	check(t, "nodes of the environment", invocation{env: []string{"LEASENODE_DATA_DIR=" + dir}}.run("__complete", "dev", "restart", "").stdout, "n1\nn2\nn3\n"+plain)
-	check(t, "other nodes", invocation{}.run("__complete", "dev", "restart", "--data-dir", dir, "n2", "").stdout, "n1\nn3\n"+plain)
-	check(t, "operations", invocation{}.run("__complete", "bench", "--op", "").stdout, "acquire\nrenew\nrelease\nget\nhandoff\n"+joined)
-	check(t, "more operations", invocation{}.run("__complete", "bench", "--op", "get,re").stdout, "get,acquire\nget,renew\nget,release\nget,handoff\n"+joined)
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "cluster.json"), []byte(`{"nodes":3,"peer_port":7101}`), 0o600))
+	const plain, noSpace = ":4\n", ":6\n"
+	assert.Equal(t, "n1\nn2\nn3\n"+plain, invocation{}.run("__complete", "dev", "restart", "--data-dir", dir, "").stdout, "nodes")
+	assert.Equal(t, "n1\nn2\nn3\n"+plain, invocation{env: []string{"LEASENODE_DATA_DIR=" + dir}}.run("__complete", "dev", "restart", "").stdout, "nodes of the environment")
+	assert.Equal(t, "n1\nn3\n"+plain, invocation{}.run("__complete", "dev", "restart", "--data-dir", dir, "n2", "").stdout, "other nodes")
+	assert.Equal(t, "acquire\nrenew\nrelease\nget\nhandoff\n"+noSpace, invocation{}.run("__complete", "bench", "--op", "").stdout, "operations")
+	assert.Equal(t, "get,acquire\nget,renew\nget,release\nget,handoff\n"+noSpace, invocation{}.run("__complete", "bench", "--op", "get,re").stdout, "more operations")
 }

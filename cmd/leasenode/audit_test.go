@@ -6,13 +6,16 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 )
 
-// TestAuditShapes fixes the lines of a trail, byte for byte, and that the next run goes on after them.
-func TestAuditShapes(t *testing.T) {
+// TestAuditOutput checks the exact lines of an audit log, and that each run resumes after the last.
+func TestAuditOutput(t *testing.T) {
 	store, clock := pausedStore()
 	i := invocation{cluster: fakeCluster{Store: store, Watcher: store}}
-	path := filepath.Join(t.TempDir(), "trail")
+	path := filepath.Join(t.TempDir(), "audit.log")
 	run := func(args ...string) {
 		t.Helper()
 		if got := i.run(append([]string{"audit", "--file", path}, args...)...); got != (outcome{}) {
@@ -30,17 +33,15 @@ func TestAuditShapes(t *testing.T) {
 	store.Compact()
 	run()
 	text, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	_, cluster, _ := strings.Cut(string(text), `"position":"`)
 	cluster, _, _ = strings.Cut(cluster, ":")
-	check(t, "trail", strings.ReplaceAll(string(text), cluster, "c"), `{"event":"begin","index":1,"position":"c:1","prefix":"","renewals":true}
+	assert.Equal(t, `{"event":"begin","index":1,"position":"c:1","prefix":"","renewals":true}
 {"index":2,"op":"acquire","key":"k","owner":"<o>\u202e","epoch":1,"at_ms":1893553445678,"lease_until_ms":1893553455678,"wall_time":"2030-01-02T03:04:05.678Z","position":"c:2"}
 {"index":3,"op":"renew","key":"k","owner":"<o>\u202e","epoch":1,"at_ms":1893553446678,"lease_until_ms":1893553456678,"wall_time":"2030-01-02T03:04:06.678Z","position":"c:3"}
 {"event":"gap","after_index":3,"index":4}
 {"index":4,"op":"release","key":"k","owner":"<o>\u202e","epoch":1,"at_ms":1893553446678,"wall_time":"2030-01-02T03:04:06.678Z","recovered":true,"position":"c:4"}
-`)
+`, strings.ReplaceAll(string(text), cluster, "c"), "audit log")
 	for args, problem := range map[string]string{
 		"--after c:1":                      "omit --after",
 		"--renewals=false":                 "with renewals",
@@ -48,8 +49,7 @@ func TestAuditShapes(t *testing.T) {
 		"--after other:1 --file /dev/null": "start a new audit log",
 	} {
 		got := i.run(append([]string{"audit", "--file", path}, strings.Fields(args)...)...)
-		if got.code != exitUsage || !strings.Contains(got.stderr, problem) {
-			t.Errorf("%s: %+v", args, got)
-		}
+		assert.Equal(t, exitUsage, got.code, args)
+		assert.Contains(t, got.stderr, problem, args)
 	}
 }

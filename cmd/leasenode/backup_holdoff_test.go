@@ -5,27 +5,29 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/assert"
 )
 
 func TestHoldOffIsShownAndEnded(t *testing.T) {
 	t.Parallel()
-	d, file := startStopped(t, 1), filepath.Join(t.TempDir(), "backup")
-	check(t, "save", d.client(t, "backup", "save", file).code, exitOK)
-	check(t, "skip without confirmation", d.client(t, "backup", "restore", file, "--hold-off", "0").code, exitUsage)
-	check(t, "restore", d.client(t, "backup", "restore", file, "--hold-off", "2h").code, exitOK)
+	d, file := startDev(t, 1, "--test-clock"), filepath.Join(t.TempDir(), "backup")
+	assert.Equal(t, exitOK, d.client(t, "backup", "save", file).code, "save")
+	assert.Equal(t, exitUsage, d.client(t, "backup", "restore", file, "--hold-off", "0").code, "skip without confirmation")
+	assert.Equal(t, exitOK, d.client(t, "backup", "restore", file, "--hold-off", "2h").code, "restore")
 	d.advance(t, "1h")
-	check(t, "end without confirmation", d.client(t, "backup", "end-hold-off").code, exitUsage)
+	assert.Equal(t, exitUsage, d.client(t, "backup", "end-hold-off").code, "end without confirmation")
 
 	var during, after statusJSON
-	d.must(t, &during, "status")
-	check(t, "restoring", during.Restoring, true)
-	check(t, "time left", during.HoldOffMS, time.Hour.Milliseconds())
+	d.runJSON(t, &during, "status")
+	assert.True(t, during.Restoring, "restoring")
+	assert.Equal(t, time.Hour.Milliseconds(), during.HoldOffMS, "time left")
 	if text := launch(t, "status", "--endpoints", d.endpoints(), "--timeout", "30s").finish(t).stdout; !strings.Contains(text, "no leases are granted for another 1h") {
 		t.Errorf("status does not show the hold-off:\n%s", text)
 	}
 
-	check(t, "end", d.client(t, "backup", "end-hold-off", "--no-holders-left").code, exitOK)
-	d.must(t, &after, "status")
-	check(t, "restoring after the end", after.Restoring, false)
-	check(t, "acquire", d.client(t, "acquire", "k", "--owner", "a").code, exitOK)
+	assert.Equal(t, exitOK, d.client(t, "backup", "end-hold-off", "--no-holders-left").code, "end")
+	d.runJSON(t, &after, "status")
+	assert.False(t, after.Restoring, "restoring after the end")
+	assert.Equal(t, exitOK, d.client(t, "acquire", "k", "--owner", "a").code, "acquire")
 }

@@ -8,6 +8,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
@@ -21,7 +24,7 @@ func TestMergedLatencyPercentiles(t *testing.T) {
 	slow.add(10*maxLatency, nil)
 	m.merge(slow)
 	r := m.result("get")
-	check(t, "operations", r.Operations, uint64(100))
+	assert.Equal(t, uint64(100), r.Operations, "operations")
 	for want, got := range map[float64]float64{50: r.P50MS, 95: r.P95MS, 99: r.P99MS, float64(maxLatency.Milliseconds()): r.MaxMS} {
 		if got < want || got > want*1.01 {
 			t.Errorf("got %v ms, want %v ms within 1%%", got, want)
@@ -32,29 +35,25 @@ func TestMergedLatencyPercentiles(t *testing.T) {
 func TestBenchMeasuresEachOperation(t *testing.T) {
 	store := leasetest.NewFaulty(leasetest.NewMemory(lease.NewSystemClock()))
 	got := invocation{cluster: fakeCluster{Store: store}}.run("bench", "--count", "50", "--keys", "10", "--clients", "4", "-o", "json")
-	check(t, "code", got.code, exitOK)
+	assert.Equal(t, exitOK, got.code, "exit code")
 	var result benchJSON
-	if err := json.Unmarshal([]byte(got.stdout), &result); err != nil {
-		t.Fatal(err)
-	}
-	check(t, "results", len(result.Results), 4)
+	require.NoError(t, json.Unmarshal([]byte(got.stdout), &result))
+	assert.Equal(t, 4, len(result.Results), "results")
 	for i, r := range result.Results {
-		check(t, "operation", r.Op, benchOps[i])
-		check(t, r.Op, r.Operations, uint64(50))
+		assert.Equal(t, benchOps[i], r.Op, "operation")
+		assert.Equal(t, uint64(50), r.Operations, r.Op)
 		if len(r.Errors) != 0 || r.OperationsPerSecond <= 0 || r.MaxMS < r.P99MS || r.P99MS < r.P50MS {
-			t.Errorf("%+v", r)
+			t.Errorf("unexpected result: %+v", r)
 		}
 	}
 	for method, want := range map[leasetest.Method]int{
 		leasetest.Acquire: 50 + 10 + 50 + 10, leasetest.Renew: 50, leasetest.Release: 50, leasetest.Get: 50,
 	} {
-		check(t, string(method), store.Calls(method), want)
+		assert.Equal(t, want, store.Calls(method), string(method))
 	}
 	page, err := store.List(t.Context(), lease.ListRequest{PageSize: lease.MaxPageSize})
-	if err != nil {
-		t.Fatal(err)
-	}
-	check(t, "keys", len(page.Results), 120)
+	require.NoError(t, err)
+	assert.Equal(t, 120, len(page.Results), "keys")
 	for _, item := range page.Results {
 		if !strings.HasPrefix(item.Record.Key, result.Prefix) {
 			t.Errorf("%s is outside %s", item.Record.Key, result.Prefix)
@@ -68,9 +67,9 @@ func TestBenchTimesAndCountsErrors(t *testing.T) {
 		store.FailAll(leasetest.Get, leasetest.Fault{DelayBefore: 10 * time.Millisecond})
 		store.FailNext(leasetest.Get, leasetest.Fault{Err: lease.ErrUnavailable})
 		got := invocation{cluster: fakeCluster{Store: store}}.run("bench", "--op", "get", "--duration", "1s", "--keys", "3", "--clients", "2")
-		check(t, "code", got.code, exitOK)
+		assert.Equal(t, exitOK, got.code, "exit code")
 		lines := strings.Split(got.stdout, "\n")
-		check(t, "row", strings.Join(strings.Fields(lines[1]), " "), "get 200 200 10.00 ms 10.00 ms 10.00 ms 10.00 ms 1")
+		assert.Equal(t, "get 200 200 10.00 ms 10.00 ms 10.00 ms 10.00 ms 1", strings.Join(strings.Fields(lines[1]), " "), "row")
 	})
 }
 
@@ -78,10 +77,10 @@ func TestBenchFails(t *testing.T) {
 	store := leasetest.NewFaulty(leasetest.NewMemory(lease.NewSystemClock()))
 	store.FailAll(leasetest.Renew, leasetest.Fault{Err: lease.ErrUnavailable})
 	got := invocation{cluster: fakeCluster{Store: store}}.run("bench", "--op", "renew", "--count", "10")
-	check(t, "nothing answered", got.code, exitUnavailable)
+	assert.Equal(t, exitUnavailable, got.code, "all requests fail")
 	store.FailAll(leasetest.Acquire, leasetest.Fault{Err: errors.New("broken")})
 	got = invocation{cluster: fakeCluster{Store: store}}.run("bench", "--op", "renew", "--count", "10")
-	check(t, "nothing prepared", got, outcome{exitFailed, "", "measuring renew ...\nleasenode: prepare to measure renew: broken\n"})
+	assert.Equal(t, outcome{exitFailed, "", "measuring renew ...\nleasenode: prepare to measure renew: broken\n"}, got, "setup fails")
 }
 
 func TestBenchInterrupted(t *testing.T) {
@@ -91,10 +90,10 @@ func TestBenchInterrupted(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
 		got := invocation{cluster: fakeCluster{Store: store}, ctx: ctx}.run("bench", "--op", "get", "--duration", "1h", "--clients", "1", "--keys", "1")
-		check(t, "code", got.code, exitOK)
+		assert.Equal(t, exitOK, got.code, "exit code")
 		row := strings.Fields(strings.Split(got.stdout, "\n")[1])
-		check(t, "count", row[1], "3")
-		check(t, "errors", row[len(row)-1], "0")
+		assert.Equal(t, "3", row[1], "count")
+		assert.Equal(t, "0", row[len(row)-1], "errors")
 	})
 }
 
@@ -102,14 +101,12 @@ func TestBenchMeasuresHandoffs(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		store := leasetest.NewMemory(lease.NewSystemClock())
 		got := invocation{cluster: fakeCluster{Store: store}}.run("bench", "--op", "handoff", "--count", "50", "--waiters", "5", "-o", "json")
-		check(t, "code", got.code, exitOK)
+		assert.Equal(t, exitOK, got.code, "exit code")
 		var result benchJSON
-		if err := json.Unmarshal([]byte(got.stdout), &result); err != nil {
-			t.Fatal(err)
-		}
-		check(t, "clients", result.Clients, 5)
-		if r := result.Results[0]; r.Operations != 49 || len(r.Errors) != 0 { // the first was no handoff
-			t.Errorf("%+v", r)
+		require.NoError(t, json.Unmarshal([]byte(got.stdout), &result))
+		assert.Equal(t, 5, result.Clients, "clients")
+		if r := result.Results[0]; r.Operations != 49 || len(r.Errors) != 0 { // the first grant is not a handoff
+			t.Errorf("unexpected result: %+v", r)
 		}
 	})
 }

@@ -8,13 +8,16 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// TestShapes fixes the output of -o json, byte for byte. Scripts rely on it.
-func TestShapes(t *testing.T) {
+// TestJSONOutput checks the exact output of -o json, which scripts rely on.
+func TestJSONOutput(t *testing.T) {
 	store, clock := pausedStore()
 	i := invocation{cluster: fakeCluster{Store: store, status: twoOfThree()}}
 	const until = "1893553455678" // 10 s after the clock's start
@@ -40,9 +43,9 @@ func TestShapes(t *testing.T) {
 		got := i.run(append(strings.Fields(step.args), "-o", "json")...)
 		code := exitOK
 		if step.args == "status" {
-			code = exitUnavailable // nobody leads
+			code = exitUnavailable // no leader
 		}
-		check(t, step.args, got, outcome{code, step.want + "\n", ""})
+		assert.Equal(t, outcome{code, step.want + "\n", ""}, got, step.args)
 	}
 	clock.Advance(time.Second)
 	got := i.run("history", "k", "-o", "json")
@@ -64,14 +67,13 @@ func twoOfThree() client.Status {
 	}
 }
 
-// TestEmptyStatus checks that the status of a node without data has no null in place of
-// a list.
-func TestEmptyStatus(t *testing.T) {
+// The status of a node without data has empty lists instead of null.
+func TestStatusOfEmptyNode(t *testing.T) {
 	got := invocation{cluster: fakeCluster{}}.run("status", "-o", "json")
-	check(t, "status", got.stdout, `{"cluster_id":"","leader":"","term":0,"members":[],"digest_index":0,"digests":{},"now_ms":0,"keys":0,"max_keys":null}`+"\n")
+	assert.Equal(t, `{"cluster_id":"","leader":"","term":0,"members":[],"digest_index":0,"digests":{},"now_ms":0,"keys":0,"max_keys":null}`+"\n", got.stdout, "status")
 }
 
-func TestFailures(t *testing.T) {
+func TestErrorOutputAndExitCodes(t *testing.T) {
 	store, clock := pausedStore()
 	faulty := leasetest.NewFaulty(store)
 	i := invocation{cluster: fakeCluster{Store: faulty, statusErr: lease.ErrUnavailable}}
@@ -120,58 +122,57 @@ func TestFailures(t *testing.T) {
 	}
 	for _, c := range cases {
 		got := i.run(append(strings.Fields(c.args), "-o", "json")...)
-		check(t, c.args+": code", got.code, c.code)
+		assert.Equal(t, c.code, got.code, c.args+": code")
 		if !strings.HasPrefix(got.stdout, `{"error":{"reason":"`+c.reason+`","message":"`) || !strings.HasSuffix(got.stdout, `,"record":`+c.record+"}}\n") {
 			t.Errorf("%s: %s", c.args, got.stdout)
 		}
-		check(t, c.args+": lines of stderr", strings.Count(got.stderr, "\n"), 1)
+		assert.Equal(t, 1, strings.Count(got.stderr, "\n"), c.args+": lines of stderr")
 		if table := i.run(strings.Fields(c.args)...); table.stdout != "" || table.stderr != got.stderr || table.code != c.code {
 			t.Errorf("%s without -o json: %+v", c.args, table)
 		}
 	}
 }
 
-// TestKeyOfArgument checks that an empty key is refused, and does not stand for all
-// keys.
-func TestKeyOfArgument(t *testing.T) {
+// An empty key must not select all keys.
+func TestEmptyKeyIsRejected(t *testing.T) {
 	store, _ := pausedStore()
 	i := invocation{cluster: fakeCluster{Store: store}}
 	for _, command := range []string{"history", "get"} {
-		check(t, command, i.run(command, "").code, exitUsage)
+		assert.Equal(t, exitUsage, i.run(command, "").code, command)
 	}
 }
 
-func TestTables(t *testing.T) {
+func TestTableOutput(t *testing.T) {
 	store, clock := pausedStore()
 	i := invocation{cluster: fakeCluster{Store: store, status: twoOfThree()}}
-	check(t, "never granted", i.run("get", "k").stdout, "k was never granted, or was retired\n")
-	check(t, "no keys", i.run("list").stdout, "no keys found\n")
-	check(t, "no history", i.run("history").stdout, "no history entries\n")
-	check(t, "acquire", i.run("acquire", "k", "--owner", "the owner", "--ttl", "12300ms").stdout, `acquired k: epoch 1, 12.3s left
+	assert.Equal(t, "k was never granted, or was retired\n", i.run("get", "k").stdout, "never granted")
+	assert.Equal(t, "no keys found\n", i.run("list").stdout, "no keys")
+	assert.Equal(t, "no history entries\n", i.run("history").stdout, "no history")
+	assert.Equal(t, `acquired k: epoch 1, 12.3s left
 
   to renew:   leasenode renew k --owner 'the owner' --epoch 1 --ttl 12.3s
   to release: leasenode release k --owner 'the owner' --epoch 1 --owner-has-stopped
-`)
+`, i.run("acquire", "k", "--owner", "the owner", "--ttl", "12300ms").stdout, "acquire")
 	clock.Advance(300 * time.Millisecond)
-	check(t, "get", i.run("get", "k").stdout, `key    k
+	assert.Equal(t, `key    k
 state  held, 12s left
 owner  "the owner"
 epoch  1
-`)
-	check(t, "renew", i.run("renew", "k", "--owner", "the owner", "--epoch", "1", "--ttl", "1m").stdout, "renewed k: epoch 1, 1m left\n")
-	check(t, "forget", i.run("forget", "k", "--owner", "the owner", "--epoch", "1").stdout, "forgot k: state up to epoch 1 is marked as erased\n")
-	check(t, "release", i.run("release", "k", "--owner", "the owner", "--epoch", "1", "--owner-has-stopped").stdout, "released k: epoch 1\n")
-	check(t, "release again", i.run("release", "k", "--owner", "the owner", "--epoch", "1", "--owner-has-stopped").stdout, "k was already free: epoch 1 had ended\n")
-	check(t, "get after the end", i.run("get", "k").stdout, `key         k
+`, i.run("get", "k").stdout, "get")
+	assert.Equal(t, "renewed k: epoch 1, 1m left\n", i.run("renew", "k", "--owner", "the owner", "--epoch", "1", "--ttl", "1m").stdout, "renew")
+	assert.Equal(t, "forgot k: state up to epoch 1 is marked as erased\n", i.run("forget", "k", "--owner", "the owner", "--epoch", "1").stdout, "forget")
+	assert.Equal(t, "released k: epoch 1\n", i.run("release", "k", "--owner", "the owner", "--epoch", "1", "--owner-has-stopped").stdout, "release")
+	assert.Equal(t, "k was already free: epoch 1 had ended\n", i.run("release", "k", "--owner", "the owner", "--epoch", "1", "--owner-has-stopped").stdout, "release again")
+	assert.Equal(t, `key         k
 state       free
 last owner  "the owner"
 epoch       1
 forgotten   up to epoch 1
-`)
-	check(t, "list", i.run("list").stdout, `KEY  STATE  OWNER        EPOCH  FORGOTTEN  ATTRIBUTES
+`, i.run("get", "k").stdout, "get after the end")
+	assert.Equal(t, `KEY  STATE  OWNER        EPOCH  FORGOTTEN  ATTRIBUTES
 k    free   "the owner"  1      1
-`)
-	check(t, "status", i.run("status").stdout, `cluster  c1
+`, i.run("list").stdout, "list")
+	assert.Equal(t, `cluster  c1
 leader   unknown: the queried node knows no leader, but 2 of 3 nodes do; query one of those
 term     7
 state    2 of 3 nodes compared at index 11: consistent
@@ -181,62 +182,55 @@ NODE  ROLE      HEALTHY  APPLIED  DIGEST  CLIENT ADDRESS  PEER ADDRESS
 n1    follower  yes      12       aa      h:2             h:1
 n2    follower  yes      11       aa      h:4             h:3
 n3    -         down     -        -       -               h:5
-`)
+`, i.run("status").stdout, "status")
 }
 
-func TestStatusShowsDisagreement(t *testing.T) {
+func TestStatusShowsDivergence(t *testing.T) {
 	status := twoOfThree()
 	status.Digests["n2"] = "bb"
 	got := invocation{cluster: fakeCluster{status: status}}.run("status")
-	if !strings.Contains(got.stdout, "DIVERGED at index 11") {
-		t.Error(got.stdout)
-	}
+	assert.Contains(t, got.stdout, "DIVERGED at index 11")
 }
 
-func TestStatusDoesNotCallOneNodeTheSame(t *testing.T) {
+func TestStatusNeedsTwoDigestsToCompare(t *testing.T) {
 	status := twoOfThree()
 	delete(status.Digests, "n2")
 	got := invocation{cluster: fakeCluster{status: status}}.run("status")
-	if strings.Contains(got.stdout, "consistent") || !strings.Contains(got.stdout, "1 of 3 nodes has a digest") {
-		t.Error(got.stdout)
-	}
+	assert.NotContains(t, got.stdout, "consistent")
+	assert.Contains(t, got.stdout, "1 of 3 nodes has a digest")
 }
 
-// TestSuggestedEndpoints checks that suggested commands have the endpoints of the
-// command.
-func TestSuggestedEndpoints(t *testing.T) {
+func TestSuggestedCommandsKeepEndpoints(t *testing.T) {
 	store, _ := pausedStore()
 	i := invocation{cluster: fakeCluster{Store: store}}
 	got := i.run("acquire", "--owner", "o", "--endpoints", "h:1,h:2", "--", "-k")
 	if want := "leasenode release --owner o --epoch 1 --owner-has-stopped --endpoints h:1,h:2 -- -k\n"; !strings.HasSuffix(got.stdout, want) {
-		t.Error(got.stdout)
+		t.Errorf("unexpected output: %s", got.stdout)
 	}
 }
 
-// TestPages checks that list and history print all pages.
-func TestPages(t *testing.T) {
+func TestListAndHistoryPrintAllPages(t *testing.T) {
 	store, _ := pausedStore()
 	const keys = lease.MaxPageSize + 1
 	for k := range keys {
 		req := lease.AcquireRequest{Key: fmt.Sprintf("k%d", k), Owner: "o", TTL: time.Second}
-		if _, err := store.Acquire(t.Context(), req); err != nil {
-			t.Fatal(err)
-		}
+		_, err := store.Acquire(t.Context(), req)
+		require.NoError(t, err)
 	}
 	i := invocation{cluster: fakeCluster{Store: store}}
 	for _, command := range []string{"list", "history"} {
 		got := i.run(command, "-o", "json")
-		check(t, command, strings.Count(got.stdout, `"key"`), keys)
+		assert.Equal(t, keys, strings.Count(got.stdout, `"key"`), command)
 	}
 }
 
-func TestStale(t *testing.T) {
+func TestStaleFlagSetsConsistency(t *testing.T) {
 	for _, command := range []string{"get k", "list", "history k"} {
 		seen := &consistencyStore{}
 		i := invocation{cluster: fakeCluster{Store: seen}}
 		i.run(strings.Fields(command)...)
 		i.run(strings.Fields(command + " --stale")...)
-		check(t, command, fmt.Sprint(seen.got), fmt.Sprint([]lease.Consistency{lease.Linearizable, lease.Stale}))
+		assert.Equal(t, fmt.Sprint([]lease.Consistency{lease.Linearizable, lease.Stale}), fmt.Sprint(seen.got), command)
 	}
 }
 

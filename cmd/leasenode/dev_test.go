@@ -13,6 +13,9 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/devcluster"
 	"github.com/leasenode/leasenode/internal/base/parentpipe"
 	"github.com/leasenode/leasenode/internal/base/portblock"
@@ -23,24 +26,24 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// TestDevLife checks that a dev cluster serves from every node, loses nodes and restarts
-// them, stops cleanly, and continues with its leases.
-func TestDevLife(t *testing.T) {
+// TestDevLifecycle checks that every node serves requests, and that leases survive node failures and a
+// restart of the cluster.
+func TestDevLifecycle(t *testing.T) {
 	t.Parallel()
 	d := startDev(t, 3)
 	var r recordJSON
 	for k := range d.nodes {
 		key := "k" + strconv.Itoa(k)
 		got := launch(t, "acquire", key, "--owner", "o", "--ttl", "1h", "--endpoints", portblock.Addr(d.api+k)).finish(t)
-		check(t, "acquire through node "+strconv.Itoa(k), got.code, exitOK)
+		assert.Equal(t, exitOK, got.code, "acquire through node "+strconv.Itoa(k))
 	}
 
 	follower := "n1"
 	if d.ready.Leader == follower {
 		follower = "n2"
 	}
-	d.loseAndRegain(t, follower)
-	d.loseAndRegain(t, d.leader(t))
+	d.killAndRestart(t, follower)
+	d.killAndRestart(t, d.leader(t))
 
 	got := launch(t, "dev", "--data-dir", d.dir).finish(t)
 	if got.code != exitFailed || !strings.Contains(got.stderr, `another "leasenode dev" is running in `+d.dir) {
@@ -51,7 +54,7 @@ func TestDevLife(t *testing.T) {
 	d.rejectsOtherLayout(t)
 	d.start(t)
 	for k := range d.nodes {
-		d.must(t, &r, "get", "k"+strconv.Itoa(k))
+		d.runJSON(t, &r, "get", "k"+strconv.Itoa(k))
 		if r.Owner != "o" || r.Epoch != 1 || r.RemainingMS == 0 {
 			t.Errorf("after the restart: %+v", r)
 		}
@@ -62,37 +65,37 @@ func TestDevLife(t *testing.T) {
 func (d *devCluster) leader(t *testing.T) string {
 	t.Helper()
 	var status statusJSON
-	polltest.Eventually(t, patience, "somebody leads", func() bool { d.must(t, &status, "status"); return status.Leader != "" })
+	polltest.Eventually(t, waitTimeout, "there is a leader", func() bool { d.runJSON(t, &status, "status"); return status.Leader != "" })
 	return status.Leader
 }
 
-// loseAndRegain kills a node, waits until the others serve without it, and restarts it.
-func (d *devCluster) loseAndRegain(t *testing.T, id string) {
+// killAndRestart kills a node, waits until the others serve without it, and restarts it.
+func (d *devCluster) killAndRestart(t *testing.T, id string) {
 	t.Helper()
 	before := d.pidOf(t, id)
 	d.kill(t, id)
 	if want := "dev restart " + id + " --data-dir " + quote.ShellWord(d.dir); !strings.Contains(d.stderr.String(), want) {
-		t.Errorf("dev does not say how to bring it back: %s", &d.stderr)
+		t.Errorf("dev did not print the restart command: %s", &d.stderr)
 	}
 	var r recordJSON
-	d.must(t, &r, "acquire", "without-"+strconv.Itoa(before), "--owner", "o")
+	d.runJSON(t, &r, "acquire", "without-"+strconv.Itoa(before), "--owner", "o")
 	var status statusJSON
-	polltest.Eventually(t, patience, "the others see that it is gone", func() bool {
-		d.must(t, &status, "status")
+	polltest.Eventually(t, waitTimeout, "the node is reported as unhealthy", func() bool {
+		d.runJSON(t, &status, "status")
 		k := slices.IndexFunc(status.Members, func(m memberJSON) bool { return m.ID == id })
 		return len(status.Members) == d.nodes && !status.Members[k].Healthy && status.Leader != id
 	})
 
 	got := launch(t, "dev", "restart", id, "--data-dir", d.dir, "-o", "json").finish(t)
-	check(t, "dev restart "+id+" "+got.stderr, got.code, exitOK)
-	// On a busy machine a node may answer another too late for its status.
-	polltest.Eventually(t, patience, "all nodes are healthy", func() bool { return strings.Count(d.client(t, "status").stdout, `"healthy":true`) == d.nodes })
+	assert.Equal(t, exitOK, got.code, "dev restart "+id+" "+got.stderr)
+	// On a busy machine a node can miss the deadline of a status probe.
+	polltest.Eventually(t, waitTimeout, "all nodes are healthy", func() bool { return strings.Count(d.client(t, "status").stdout, `"healthy":true`) == d.nodes })
 	if pid := d.pidOf(t, id); pid == before {
-		t.Errorf("%s still is process %d", id, pid)
+		t.Errorf("%s still has PID %d after the restart", id, pid)
 	}
 }
 
-// stopsCleanly stops dev, and holds that no process or file of it is left.
+// stopsCleanly stops dev, and checks that it leaves no processes or runtime files.
 func (d *devCluster) stopsCleanly(t *testing.T, stop func(*testing.T)) {
 	t.Helper()
 	var pids []int
@@ -101,7 +104,7 @@ func (d *devCluster) stopsCleanly(t *testing.T, stop func(*testing.T)) {
 	}
 	stop(t)
 	got := d.finish(t)
-	check(t, "code", got.code, exitOK)
+	assert.Equal(t, exitOK, got.code, "exit code")
 	for _, pid := range pids {
 		if !gone(pid) {
 			t.Errorf("process %d is left over", pid)
@@ -116,9 +119,9 @@ func (d *devCluster) stopsCleanly(t *testing.T, stop func(*testing.T)) {
 			t.Errorf("%s is left over (%v)", path, err)
 		}
 	}
-	nobody := launch(t, "dev", "restart", "n1", "--data-dir", d.dir).finish(t)
-	if nobody.code != exitFailed || !strings.Contains(nobody.stderr, `no "leasenode dev" is running in `+d.dir) {
-		t.Errorf("dev restart: %+v", nobody)
+	restart := launch(t, "dev", "restart", "n1", "--data-dir", d.dir).finish(t)
+	if restart.code != exitFailed || !strings.Contains(restart.stderr, `no "leasenode dev" is running in `+d.dir) {
+		t.Errorf("dev restart: %+v", restart)
 	}
 }
 
@@ -126,14 +129,12 @@ func (d *devCluster) rejectsOtherLayout(t *testing.T) {
 	t.Helper()
 	for _, change := range [][]string{{"--nodes", "5"}, {"--peer-port", "1234"}} {
 		got := launch(t, append(slices.Clone(d.args), change...)...).finish(t)
-		if got.code != exitUsage || !strings.Contains(got.stderr, d.dir+" contains a ") {
-			t.Errorf("%v: %+v", change, got)
-		}
+		assert.Equal(t, exitUsage, got.code, change)
+		assert.Contains(t, got.stderr, d.dir+" contains a ", change)
 	}
 }
 
-// TestDevKilled checks that the nodes end when dev is killed.
-func TestDevKilled(t *testing.T) {
+func TestDevNodesExitWhenDevIsKilled(t *testing.T) {
 	t.Parallel()
 	d := startDev(t, 3)
 	d.signal(t, syscall.SIGKILL)
@@ -146,14 +147,13 @@ func TestDevKilled(t *testing.T) {
 		})
 	}
 	for _, n := range d.ready.Nodes {
-		polltest.Eventually(t, patience, n.ID+" is gone", func() bool { return gone(n.PID) })
+		polltest.Eventually(t, waitTimeout, n.ID+" is gone", func() bool { return gone(n.PID) })
 	}
 	d.start(t)
 	d.stopsCleanly(t, d.interrupt)
 }
 
-// TestDevFiveSurvivesTwo checks that five nodes serve without any two.
-func TestDevFiveSurvivesTwo(t *testing.T) {
+func TestDevFiveNodesSurviveTwoFailures(t *testing.T) {
 	t.Parallel()
 	d := startDev(t, 5)
 	for running := 4; running > 2; running-- {
@@ -162,10 +162,10 @@ func TestDevFiveSurvivesTwo(t *testing.T) {
 			t.Errorf("no %q in %s", want, &d.stderr)
 		}
 		var r recordJSON
-		d.must(t, &r, "acquire", "k", "--owner", "o", "--ttl", "1s", "--wait", "60s")
+		d.runJSON(t, &r, "acquire", "k", "--owner", "o", "--ttl", "1s", "--wait", "60s")
 	}
 	d.interrupt(t)
-	check(t, "code", d.finish(t).code, exitOK)
+	assert.Equal(t, exitOK, d.finish(t).code, "exit code")
 }
 
 func TestDevRestartsRunningNode(t *testing.T) {
@@ -173,22 +173,20 @@ func TestDevRestartsRunningNode(t *testing.T) {
 	d := startDev(t, 1)
 	before := d.pidOf(t, "n1")
 	got := launch(t, "dev", "restart", "n1", "--data-dir", d.dir).finish(t)
-	check(t, "code", got.code, exitOK)
+	assert.Equal(t, exitOK, got.code, "exit code")
 	if d.pidOf(t, "n1") == before || strings.Contains(d.stderr.String(), "exited") {
 		t.Errorf("%s", &d.stderr)
 	}
 	got = launch(t, "dev", "advance", "1s", "--data-dir", d.dir).finish(t)
-	if got.code != exitFailed || !strings.Contains(got.stderr, "has no test clock: start it with --test-clock") {
-		t.Errorf("%+v", got)
-	}
+	assert.Equal(t, exitFailed, got.code, "exit code")
+	assert.Contains(t, got.stderr, "has no test clock: start it with --test-clock")
 	d.kill(t, "n1")
 	if want := "0 of 1 nodes are running, no quorum"; !strings.Contains(d.stderr.String(), want) {
 		t.Errorf("no %q in %s", want, &d.stderr)
 	}
 	got = launch(t, "dev", "restart", "n4", "--data-dir", d.dir).finish(t)
-	if got.code != exitFailed || !strings.Contains(got.stderr, `no node "n4": the nodes are`) {
-		t.Errorf("%+v", got)
-	}
+	assert.Equal(t, exitFailed, got.code, "exit code")
+	assert.Contains(t, got.stderr, `no node "n4": the nodes are`)
 }
 
 func TestDevShowsMetricsAddresses(t *testing.T) {
@@ -199,18 +197,15 @@ func TestDevShowsMetricsAddresses(t *testing.T) {
 		if port != 0 {
 			n.MetricsAddr = portblock.Addr(port)
 		}
-		if err := a.printReady(devcluster.Plan{MetricsPort: port}, devcluster.Ready{Leader: "n1", Nodes: []devcluster.RunningNode{n}}); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, a.printReady(devcluster.Plan{MetricsPort: port}, devcluster.Ready{Leader: "n1", Nodes: []devcluster.RunningNode{n}}))
 		for _, shown := range []string{"METRICS ADDRESS", portblock.Addr(7301)} {
-			check(t, shown+" in "+stdout.String(), strings.Contains(stdout.String(), shown), want)
+			assert.Equal(t, want, strings.Contains(stdout.String(), shown), shown+" in "+stdout.String())
 		}
 	}
 }
 
-// TestDevWithoutMajority checks that the restart of one node without a majority fails
-// with the command that helps, and that several nodes can be restarted together.
-func TestDevWithoutMajority(t *testing.T) {
+// Restarting one node without a quorum fails, and suggests restarting several together.
+func TestDevRestartWithoutQuorum(t *testing.T) {
 	t.Parallel()
 	ports := porttest.Row(t, 2*devcluster.MaxNodes)
 	d := &devCluster{dir: t.TempDir(), nodes: 3, api: ports}
@@ -219,31 +214,28 @@ func TestDevWithoutMajority(t *testing.T) {
 		"--peer-port", strconv.Itoa(ports + 3), "--metrics-port", strconv.Itoa(ports + 6), "-o", "json",
 	}
 	d.start(t)
-	check(t, "metrics address", d.ready.Nodes[2].MetricsAddr, portblock.Addr(ports+8))
+	assert.Equal(t, portblock.Addr(ports+8), d.ready.Nodes[2].MetricsAddr, "metrics address")
 	result, err := http.Get("http://" + d.ready.Nodes[2].APIAddr + "/v1/status")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	_ = result.Body.Close()
-	check(t, "status by HTTP", result.StatusCode, http.StatusOK)
+	assert.Equal(t, http.StatusOK, result.StatusCode, "status by HTTP")
 	for _, n := range d.ready.Nodes {
 		d.kill(t, n.ID)
 	}
 	alone := launch(t, "dev", "restart", "n1", "--data-dir", d.dir).finish(t)
 	for _, want := range []string{"only 1 of 3 nodes are running, no quorum", "dev restart n1 n2 n3 --data-dir " + quote.ShellWord(d.dir)} {
-		if alone.code != exitFailed || !strings.Contains(alone.stderr, want) {
-			t.Errorf("no %q in %+v", want, alone)
-		}
+		assert.Equal(t, exitFailed, alone.code, "exit code")
+		assert.Contains(t, alone.stderr, want)
 	}
 	together := launch(t, "dev", "restart", "n3", "n2", "n4", "n3", "--data-dir", d.dir).finish(t)
-	check(t, "code with one that is not there", together.code, exitFailed)
-	check(t, "lines", strings.Count(together.stdout, "\n"), 2)
-	check(t, "one named twice is restarted once", strings.Contains(together.stderr, "exited"), false)
+	assert.Equal(t, exitFailed, together.code, "exit code with an unknown node")
+	assert.Equal(t, 2, strings.Count(together.stdout, "\n"), "lines")
+	assert.NotContains(t, together.stderr, "exited", "a duplicate is restarted once")
 	if !strings.HasPrefix(together.stdout, "restarted n2: process ") || !strings.Contains(together.stdout, "\nrestarted n3: process ") || !strings.Contains(together.stderr, `no node "n4": the nodes are`) {
-		t.Errorf("%+v", together)
+		t.Errorf("unexpected result: %+v", together)
 	}
 	// n1 was not waited for.
-	polltest.Eventually(t, patience, "three healthy nodes", func() bool { return strings.Count(d.client(t, "status").stdout, `"healthy":true`) == 3 })
+	polltest.Eventually(t, waitTimeout, "three healthy nodes", func() bool { return strings.Count(d.client(t, "status").stdout, `"healthy":true`) == 3 })
 	d.stopsCleanly(t, d.interrupt)
 }
 
@@ -254,19 +246,17 @@ func TestDevPortInUse(t *testing.T) {
 			first := porttest.Row(t, 9)
 			plan := map[string]int{"api-port": first, "peer-port": first + 3, "metrics-port": first + 6}
 			taken, err := net.Listen("tcp", portblock.Addr(plan[flag]+1))
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			defer func() { _ = taken.Close() }()
 			args := []string{"dev", "--data-dir", filepath.Join(t.TempDir(), "d")}
 			for name, port := range plan {
 				args = append(args, "--"+name, strconv.Itoa(port))
 			}
 			got := launch(t, args...).finish(t)
-			check(t, "code", got.code, exitFailed)
-			check(t, "lines", strings.Count(got.stderr, "\n"), 1)
+			assert.Equal(t, exitFailed, got.code, "exit code")
+			assert.Equal(t, 1, strings.Count(got.stderr, "\n"), "lines")
 			if !strings.Contains(got.stderr, strconv.Itoa(plan[flag]+1)) || !strings.Contains(got.stderr, "--"+flag) {
-				t.Errorf("the message names not the port and the flag: %s", got.stderr)
+				t.Errorf("the message lacks the port or the flag: %s", got.stderr)
 			}
 			d := &devCluster{dir: t.TempDir(), nodes: 3}
 			d.args = append(args, "--data-dir", d.dir, "-o", "json")
@@ -279,13 +269,10 @@ func TestDevPortInUse(t *testing.T) {
 
 func TestDevDirUnusable(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "file")
-	if err := os.WriteFile(file, nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(file, nil, 0o600))
 	got := launch(t, "dev", "--data-dir", file).finish(t)
-	if got.code != exitFailed || !strings.Contains(got.stderr, "cannot use --data-dir "+file) {
-		t.Errorf("%+v", got)
-	}
+	assert.Equal(t, exitFailed, got.code, "exit code")
+	assert.Contains(t, got.stderr, "cannot use --data-dir "+file)
 }
 
 // suggestedFlags returns the flags in the message about a port.
@@ -299,8 +286,7 @@ func suggestedFlags(t *testing.T, message string) []string {
 	return strings.Fields(flags)
 }
 
-// TestBadParentPipe checks that a wrong value of the internal variable is refused.
-func TestBadParentPipe(t *testing.T) {
+func TestParentPipeRejectsInvalidValue(t *testing.T) {
 	if _, _, err := withParent(t.Context(), []string{parentpipe.Env + "=x"}); lease.CodeOf(err) != lease.CodeInvalid {
 		t.Error(err)
 	}
@@ -314,11 +300,9 @@ func TestBadParentPipe(t *testing.T) {
 // TestMakeRunPassesArguments checks that the ports of "make run" can be chosen.
 func TestMakeRunPassesArguments(t *testing.T) {
 	makefile, err := filepath.Abs("../../Makefile")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	if _, err := exec.LookPath("make"); err != nil {
-		t.Skip("there is no make")
+		t.Skip("make is not installed")
 	}
 	const args = "--api-port 7211 --peer-port 7111"
 	out, err := exec.Command("make", "-n", "-f", makefile, "run", "ARGS="+args).CombinedOutput()
@@ -334,7 +318,7 @@ func TestDevChoosesFreePorts(t *testing.T) {
 		d.args = []string{"dev", "--nodes", "1", "--data-dir", d.dir, "--api-port", "0", "-o", "json"}
 		d.start(t)
 		got := launch(t, "acquire", "k", "--owner", owner, "--ttl", "1h", "--endpoints", strings.Join(d.ready.Endpoints, ",")).finish(t)
-		check(t, "acquire "+got.stderr, got.code, exitOK)
+		assert.Equal(t, exitOK, got.code, "acquire "+got.stderr)
 
 	}
 }
@@ -346,5 +330,5 @@ func TestDevWithPortZeroKeepsItsPeerPorts(t *testing.T) {
 	d.stopsCleanly(t, d.terminate)
 	d.args = append(d.args, "--api-port", "0", "--peer-port", "0")
 	d.start(t)
-	check(t, "peer address", d.ready.Nodes[0].PeerAddr, before)
+	assert.Equal(t, before, d.ready.Nodes[0].PeerAddr, "peer address")
 }

@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/devcluster"
@@ -25,9 +27,7 @@ import (
 func openPipe(t *testing.T) (r, w *os.File) {
 	t.Helper()
 	r, w, err := os.Pipe()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(func() { _, _ = r.Close(), w.Close() })
 	return r, w
 }
@@ -39,9 +39,7 @@ func fullPipe(t *testing.T) *os.File {
 	if err == nil {
 		_, err = w.Write(make([]byte, size))
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return w
 }
 
@@ -73,11 +71,11 @@ func TestServeWithUnreadOutput(t *testing.T) {
 		peer := portblock.Addr(d.api + 1)
 		p := launchWith(t, unread, "serve", "--id", "n1", "--data-dir", t.TempDir(), "--api-addr", d.endpoints(),
 			"--peer-addr", peer, "--cluster", "n1="+peer, "--otlp-endpoint", "http://"+portblock.Addr(d.api+2))
-		d.must(t, new(any), "init")
+		d.runJSON(t, new(any), "init")
 		p.signal(t, syscall.SIGHUP)
-		d.must(t, new(any), "acquire", "k", "--owner", "o")
+		d.runJSON(t, new(any), "acquire", "k", "--owner", "o")
 		p.terminate(t)
-		check(t, "exit code", p.finish(t).code, exitOK)
+		assert.Equal(t, exitOK, p.finish(t).code, "exit code")
 	})
 }
 
@@ -90,10 +88,10 @@ func TestDevWithUnreadOutput(t *testing.T) {
 		d := &devCluster{dir: t.TempDir(), nodes: 1, api: porttest.Row(t, 2*devcluster.MaxNodes)}
 		p := launchWith(t, unread, "dev", "--nodes", "1", "--data-dir", d.dir,
 			"--api-port", strconv.Itoa(d.api), "--peer-port", strconv.Itoa(d.api+devcluster.MaxNodes))
-		d.must(t, new(any), "acquire", "k", "--owner", "o")
-		d.must(t, new(any), "dev", "restart", "n1", "--data-dir", d.dir)
+		d.runJSON(t, new(any), "acquire", "k", "--owner", "o")
+		d.runJSON(t, new(any), "dev", "restart", "n1", "--data-dir", d.dir)
 		p.signal(t, syscall.SIGHUP)
-		check(t, "exit code", p.finish(t).code, exitOK)
+		assert.Equal(t, exitOK, p.finish(t).code, "exit code")
 	})
 }
 
@@ -101,28 +99,28 @@ func TestClientsWithUnreadOutput(t *testing.T) {
 	t.Parallel()
 	d := startDev(t, 1)
 	forUnreadPipes(t, func(t *testing.T, unread func(*exec.Cmd)) {
-		audit := launchWith(t, unread, "audit", "--endpoints", d.endpoints(), "--file", filepath.Join(t.TempDir(), "trail"))
+		audit := launchWith(t, unread, "audit", "--endpoints", d.endpoints(), "--file", filepath.Join(t.TempDir(), "audit.log"))
 		lock := launchWith(t, unread, "lock", t.Name(), "--endpoints", d.endpoints(), "--", "sh", "-c", "exit 7")
-		check(t, "audit", audit.finish(t).code, exitOK)
-		check(t, "lock", lock.finish(t).code, 7)
-		d.free(t, t.Name())
+		assert.Equal(t, exitOK, audit.finish(t).code, "audit")
+		assert.Equal(t, 7, lock.finish(t).code, "lock")
+		d.assertFree(t, t.Name())
 	})
 	head := func(cmd *exec.Cmd) { cmd.Stdout = brokenPipe(t) }
-	check(t, "status | head", launchWith(t, head, "status", "--endpoints", d.endpoints()).finish(t), outcome{code: -1})
+	assert.Equal(t, outcome{code: -1}, launchWith(t, head, "status", "--endpoints", d.endpoints()).finish(t), "status | head")
 	audit := launchWith(t, head, "audit", "--follow", "--endpoints", d.endpoints())
-	polltest.Eventually(t, patience, "audit exits", func() bool {
+	polltest.Eventually(t, waitTimeout, "audit exits", func() bool {
 		d.client(t, "acquire", rand.Text(), "--owner", "o")
 		return gone(audit.cmd.Process.Pid)
 	})
-	check(t, "audit | head", audit.finish(t), outcome{code: 141})
+	assert.Equal(t, outcome{code: 141}, audit.finish(t), "audit | head")
 }
 
 func TestLostLogLinesAreCounted(t *testing.T) {
 	a := &app{process: process{stderr: brokenPipe(t)}}
-	parts := a.nodeDeps(newServeOptions())
-	polltest.Eventually(t, patience, "a line is counted", func() bool {
-		parts.Logger.Info("lost")
-		return parts.DroppedLogLines() > 0
+	deps := a.nodeDeps(newServeOptions())
+	polltest.Eventually(t, waitTimeout, "a line is counted", func() bool {
+		deps.Logger.Info("lost")
+		return deps.DroppedLogLines() > 0
 	})
 	a.flushDiagnostics()
 }
@@ -132,25 +130,21 @@ func TestHangupReloadsCertificates(t *testing.T) {
 	dir, port, now := t.TempDir(), porttest.Row(t, 2), time.Now()
 	ca, peer := filepath.Join(dir, certs.CAFile), portblock.Addr(port+1)
 	cert, key := certs.Paths(dir, "n1")
-	if err := errors.Join(certs.CreateCA(dir, now), certs.Issue(dir, certs.Request{Name: "n1"}, now)); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(certs.CreateCA(dir, now), certs.Issue(dir, certs.Request{Name: "n1"}, now)))
 	p := launch(t, "serve", "--id", "n1", "--data-dir", t.TempDir(), "--api-addr", portblock.Addr(port),
 		"--peer-addr", peer, "--cluster", "n1="+peer, "--peer-listen", ":"+strconv.Itoa(port+1), "--tls-cert", cert, "--tls-key", key, "--tls-ca", ca)
 	logs := func(text string, times int) {
-		polltest.Eventually(t, patience, "the node logs "+text, func() bool { return strings.Count(p.stderr.String(), text) >= times })
+		polltest.Eventually(t, waitTimeout, "the node logs "+text, func() bool { return strings.Count(p.stderr.String(), text) >= times })
 	}
 	logs("ports=peer", 1) // the warning about authentication, after it has read the files
-	if err := os.Remove(ca); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.Remove(ca))
 	for i := range 2 { // without a signal, it reports the change only once
 		p.signal(t, syscall.SIGHUP)
 		logs("cannot reload certificates", i+1)
 	}
 }
 
-func TestStorageFailureEndsNode(t *testing.T) {
+func TestStorageFailureStopsNode(t *testing.T) {
 	if testing.Short() {
 		t.Skip("waits for a flush")
 	}
@@ -159,11 +153,9 @@ func TestStorageFailureEndsNode(t *testing.T) {
 		d := &devCluster{nodes: 1, api: porttest.Row(t, 2)}
 		peer := portblock.Addr(d.api + 1)
 		p := launchWith(t, change, "serve", "--id", "n1", "--data-dir", t.TempDir(), "--api-addr", d.endpoints(), "--peer-addr", peer, "--cluster", "n1="+peer)
-		d.must(t, new(any), "init")
-		d.must(t, new(any), "acquire", "before", "--owner", "o")
-		if err := unix.Prlimit(p.cmd.Process.Pid, unix.RLIMIT_FSIZE, &unix.Rlimit{}, nil); err != nil {
-			t.Fatal(err)
-		}
+		d.runJSON(t, new(any), "init")
+		d.runJSON(t, new(any), "acquire", "before", "--owner", "o")
+		require.NoError(t, unix.Prlimit(p.cmd.Process.Pid, unix.RLIMIT_FSIZE, &unix.Rlimit{}, nil))
 		launch(t, "acquire", "after", "--owner", "o", "--endpoints", d.endpoints(), "--timeout", "30s")
 		got := p.finish(t)
 		if got.code <= 0 {

@@ -9,7 +9,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// failingCluster makes some changes, and is unavailable for all later ones.
+// failingCluster accepts a number of changes, and then becomes unavailable.
 type failingCluster struct {
 	fakeCluster
 	changes int
@@ -34,7 +34,7 @@ func (f *failingCluster) Restore(context.Context, []byte) (lease.RestoreProgress
 	return lease.RestoreProgress{}, f.change()
 }
 
-func TestACommandThatIsPartlyDoneIsUnknown(t *testing.T) {
+func TestPartialFailureReportsUnknownOutcome(t *testing.T) {
 	for name, args := range map[string][]string{
 		"add":     {"member", "add", "n2"},
 		"replace": {"member", "replace", "n2"},

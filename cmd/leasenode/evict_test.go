@@ -8,15 +8,17 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+
 	"github.com/leasenode/leasenode/lease"
 )
 
-// A try whose answer was lost may have evicted the epoch, so the rejection speaks only of the latest
-// lease.
-func TestARejectedEvictionSaysWhichLeaseStays(t *testing.T) {
+// An attempt whose response was lost may have evicted the epoch, so the error describes only the
+// latest lease.
+func TestEvictRejectionReportsLatestLease(t *testing.T) {
 	err := explainEviction(3, &lease.LostError{Record: lease.Record{Key: "k", Owner: "next", Epoch: 4}})
-	check(t, "text", err.Error(), `epoch mismatch: the latest lease on "k" has epoch 4 (owner "next"), not 3`)
-	check(t, "exit code", exitCode(err), exitLost)
+	assert.Equal(t, `epoch mismatch: the latest lease on "k" has epoch 4 (owner "next"), not 3`, err.Error(), "text")
+	assert.Equal(t, exitLost, exitCode(err), "exit code")
 }
 
 // evictingCluster accepts the eviction of any current epoch, except for the keys in errs.
@@ -45,10 +47,10 @@ func ownedKeys(t *testing.T) fakeCluster {
 	}
 	for key, owner := range owners {
 		_, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: key, Owner: owner, TTL: time.Minute})
-		check(t, "acquire", err, nil)
+		assert.NoError(t, err, "acquire")
 	}
 	_, err := store.Release(t.Context(), lease.ReleaseRequest{Key: "z/3", Owner: "o", Epoch: 1})
-	check(t, "release", err, nil)
+	assert.NoError(t, err, "release")
 	return fakeCluster{Store: store}
 }
 
@@ -63,21 +65,21 @@ func TestOwnerFlagSelectsHeldKeys(t *testing.T) {
 		"evict --owner nobody":        "[] false",
 	} {
 		got := i.run(strings.Fields(args + " -o json")...)
-		check(t, args, got.code, exitOK)
+		assert.Equal(t, exitOK, got.code, args)
 		var output listJSON
-		check(t, args, json.Unmarshal([]byte(got.stdout), &output), nil)
+		assert.NoError(t, json.Unmarshal([]byte(got.stdout), &output), args)
 		var keys []string
 		for _, l := range output.Leases {
 			keys = append(keys, l.Key)
 		}
-		check(t, args, fmt.Sprint(keys, output.More), want)
+		assert.Equal(t, want, fmt.Sprint(keys, output.More), args)
 	}
 }
 
 func TestEvictOwnerReportsPartialFailure(t *testing.T) {
 	i := invocation{cluster: evictingCluster{ownedKeys(t), map[string]error{"z/1": lease.ErrUnavailable}}}
 	got := i.run("evict", "--owner", "o", "-o", "json")
-	if got.code != exitUnavailable || !strings.Contains(got.stdout, `"OUTCOME_UNKNOWN"`) || !strings.Contains(got.stderr, "after 2 evictions") {
-		t.Errorf("%+v", got)
-	}
+	assert.Equal(t, exitUnavailable, got.code, "exit code")
+	assert.Contains(t, got.stdout, `"OUTCOME_UNKNOWN"`)
+	assert.Contains(t, got.stderr, "after 2 evictions")
 }

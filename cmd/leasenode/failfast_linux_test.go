@@ -8,50 +8,52 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/internal/test/porttest"
 )
 
-func TestCommandsFailAtOnceWithoutCluster(t *testing.T) {
+func TestCommandsFailFastWithoutCluster(t *testing.T) {
 	refused := strings.Join(porttest.Addrs(t, 3), ",")
 	for _, line := range timedCommands() {
 		waits := line == "init" || strings.HasPrefix(line, "lock") || strings.HasPrefix(line, "watch") ||
 			strings.Contains(line, "--follow") || strings.Contains(line, "--wait")
 		if !waits {
-			failsAtOnce(t, "--endpoints "+refused+" "+line, "connection refused")
+			assertFailsFast(t, "--endpoints "+refused+" "+line, "connection refused")
 		}
 	}
 	web := httptest.NewServer(http.NotFoundHandler())
 	defer web.Close()
-	failsAtOnce(t, "get k --endpoints "+web.Listener.Addr().String(), "(this is an HTTP port")
+	assertFailsFast(t, "get k --endpoints "+web.Listener.Addr().String(), "(this is an HTTP port")
 }
 
-func TestCommandsFailAtOnceBeforeInit(t *testing.T) {
+func TestCommandsFailFastBeforeInit(t *testing.T) {
 	addrs := porttest.Addrs(t, 3)
 	node := launch(t, "serve", "--id", "n1", "--data-dir", t.TempDir(), "--api-addr", addrs[0], "--peer-addr", addrs[1], "--cluster", "n1="+addrs[1])
-	check(t, "health", runDialing(t.Context(), "health --endpoints "+addrs[0]+" --timeout "+patience.String()).code, exitOK)
+	assert.Equal(t, exitOK, runDialing(t.Context(), "health --endpoints "+addrs[0]+" --timeout "+waitTimeout.String()).code, "health")
 	both := " --endpoints " + addrs[2] + "," + addrs[0]
 	for _, line := range []string{"acquire k --owner o", "get k", "list --stale", "settings get", "audit", "backup save -"} {
-		failsAtOnce(t, line+both, "the cluster is not initialized")
+		assertFailsFast(t, line+both, "the cluster is not initialized")
 	}
 	lock := launch(t, "lock", "k", "--endpoints", addrs[0], "--", "true")
-	polltest.Eventually(t, patience, "lock reports the cause", func() bool {
+	polltest.Eventually(t, waitTimeout, "lock reports the cause", func() bool {
 		return strings.Contains(lock.stderr.String(), `"leasenode init": unavailable: not applied, safe to retry; retrying`)
 	})
-	check(t, "init", runDialing(t.Context(), "init --endpoints "+addrs[0]+" --timeout "+patience.String()).code, exitOK)
-	check(t, "with one endpoint down", runDialing(t.Context(), "get k --stale"+both).code, exitOK)
-	check(t, "lock", lock.finish(t).code, exitOK)
+	assert.Equal(t, exitOK, runDialing(t.Context(), "init --endpoints "+addrs[0]+" --timeout "+waitTimeout.String()).code, "init")
+	assert.Equal(t, exitOK, runDialing(t.Context(), "get k --stale"+both).code, "with one endpoint down")
+	assert.Equal(t, exitOK, lock.finish(t).code, "lock")
 	node.terminate(t)
 	node.finish(t)
 }
 
-// failsAtOnce checks that a command names the cause without having waited for its timeout.
-func failsAtOnce(t *testing.T, line, cause string) {
+// assertFailsFast checks that a command names the cause without having waited for its timeout.
+func assertFailsFast(t *testing.T, line, cause string) {
 	t.Helper()
 	got := runDialing(t.Context(), line)
-	if got.code != exitUnavailable || !strings.Contains(got.stderr, cause) || strings.Contains(got.stderr, "gave up") {
-		t.Errorf("%s: %+v", line, got)
-	}
+	assert.Equal(t, exitUnavailable, got.code, line)
+	assert.Contains(t, got.stderr, cause, line)
+	assert.NotContains(t, got.stderr, "gave up", line)
 }
 
 func TestWaitingCommandsRetryWithoutCluster(t *testing.T) {

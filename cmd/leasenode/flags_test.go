@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+	"github.com/stretchr/testify/assert"
 
 	"github.com/leasenode/leasenode/lease"
 )
@@ -20,46 +21,43 @@ func TestEnvironment(t *testing.T) {
 		want string // in standard output, or in standard error if the code is not 0
 		code int
 	}{
-		{"a bad value", []string{"LEASENODE_TIMEOUT=-"}, "get k", "LEASENODE_TIMEOUT=-", 2},
-		{"the flag wins", []string{"LEASENODE_TIMEOUT=-"}, "get k --timeout 1s", `"epoch":0`, 0},
+		{"invalid value", []string{"LEASENODE_TIMEOUT=-"}, "get k", "LEASENODE_TIMEOUT=-", 2},
+		{"flag takes precedence", []string{"LEASENODE_TIMEOUT=-"}, "get k --timeout 1s", `"epoch":0`, 0},
 		{"empty is not set", []string{"LEASENODE_TIMEOUT="}, "get k", `"epoch":0`, 0},
-		{"the last one counts", []string{"LEASENODE_TIMEOUT=-", "LEASENODE_TIMEOUT=1s"}, "get k", `"epoch":0`, 0},
-		{"a dash, of a server", []string{"LEASENODE_LOG_LEVEL=loud"}, "dev", "LEASENODE_LOG_LEVEL=loud", 2},
-		{"a required flag of a server", []string{"LEASENODE_ID=N", "LEASENODE_PEER_ADDR=h:1", "LEASENODE_API_ADDR=h:2", "LEASENODE_CLUSTER=n1=h:1"}, "serve --data-dir d", `the name "N"`, 2},
-		{"another command's", []string{"LEASENODE_NODES=many"}, "get k", `"epoch":0`, 0},
-		{"not the owner", []string{"LEASENODE_OWNER=env"}, "acquire k", "missing required --owner", 2},
-		{"not the ttl", []string{"LEASENODE_TTL=1h"}, "acquire k --owner o", `"remaining_ms":10000`, 0},
-		{"not the attributes", []string{"LEASENODE_ATTR=a=1,b=2"}, "acquire k --owner o", `"attributes":{}`, 0},
-		{"not the request", []string{"LEASENODE_REQUEST_ID=" + strings.Repeat("x", 65)}, "acquire k --owner o", `"epoch":1`, 0},
-		{"not the heir", []string{"LEASENODE_TO=x"}, "release k --owner o --epoch 1 --owner-has-stopped", "was never granted", 4},
+		{"last value wins", []string{"LEASENODE_TIMEOUT=-", "LEASENODE_TIMEOUT=1s"}, "get k", `"epoch":0`, 0},
+		{"server flag with a dash", []string{"LEASENODE_LOG_LEVEL=loud"}, "dev", "LEASENODE_LOG_LEVEL=loud", 2},
+		{"required server flag", []string{"LEASENODE_ID=N", "LEASENODE_PEER_ADDR=h:1", "LEASENODE_API_ADDR=h:2", "LEASENODE_CLUSTER=n1=h:1"}, "serve --data-dir d", `the name "N"`, 2},
+		{"flag of another command", []string{"LEASENODE_NODES=many"}, "get k", `"epoch":0`, 0},
+		{"ignored for the owner", []string{"LEASENODE_OWNER=env"}, "acquire k", "missing required --owner", 2},
+		{"ignored for the ttl", []string{"LEASENODE_TTL=1h"}, "acquire k --owner o", `"remaining_ms":10000`, 0},
+		{"ignored for the attributes", []string{"LEASENODE_ATTR=a=1,b=2"}, "acquire k --owner o", `"attributes":{}`, 0},
+		{"ignored for the request ID", []string{"LEASENODE_REQUEST_ID=" + strings.Repeat("x", 65)}, "acquire k --owner o", `"epoch":1`, 0},
+		{"ignored for the successor", []string{"LEASENODE_TO=x"}, "release k --owner o --epoch 1 --owner-has-stopped", "was never granted", 4},
 	}
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
 			store, _ := pausedStore()
 			got := invocation{cluster: fakeCluster{Store: store}, env: append(c.env, "LEASENODE_OUTPUT=json")}.run(strings.Fields(c.args)...)
-			check(t, "code", got.code, c.code)
+			assert.Equal(t, c.code, got.code, "exit code")
 			text := got.stdout
 			if c.code != 0 {
 				text = got.stderr
 			}
-			if !strings.Contains(text, c.want) {
-				t.Errorf("no %s in %s", c.want, text)
-			}
+			assert.Contains(t, text, c.want)
 		})
 	}
 }
 
-// What runs under lock has the key and the epoch of lock's lease in its environment. They
-// are no flags of the commands that it calls.
-func TestWhatLockExportsIsNoFlag(t *testing.T) {
+// The variables that lock exports must not set flags of nested leasenode commands.
+func TestLockVariablesDoNotSetFlags(t *testing.T) {
 	env := []string{"LEASENODE_KEY=job/a", "LEASENODE_EPOCH=7"}
-	var asked lease.WatchRequest
-	invocation{env: env, cluster: fakeCluster{Watcher: fakeWatch{err: lease.ErrUnavailable, asked: &asked}}}.run("watch")
-	check(t, "what is watched", asked, lease.WatchRequest{Selection: lease.HeldOnly})
+	var request lease.WatchRequest
+	invocation{env: env, cluster: fakeCluster{Watcher: fakeWatch{err: lease.ErrUnavailable, request: &request}}}.run("watch")
+	assert.Equal(t, lease.WatchRequest{Selection: lease.HeldOnly}, request, "watch request")
 	for _, command := range []string{"renew", "release", "forget"} {
 		store, _ := pausedStore()
 		got := invocation{env: env, cluster: fakeCluster{Store: store}}.run(command, "other", "--owner", "z")
-		check(t, command, got, outcome{exitUsage, "", `leasenode: missing required --epoch (see "leasenode ` + command + ` --help")` + "\n"})
+		assert.Equal(t, outcome{exitUsage, "", `leasenode: missing required --epoch (see "leasenode ` + command + ` --help")` + "\n"}, got, command)
 	}
 }
 
@@ -72,7 +70,7 @@ func TestHelpNamesEnvironment(t *testing.T) {
 	var visit func(cmd *cobra.Command)
 	visit = func(cmd *cobra.Command) {
 		if cmd.Short == "" || (cmd.Runnable() && cmd.Example == "") {
-			t.Errorf("%s does not explain itself", cmd.CommandPath())
+			t.Errorf("%s lacks a description or an example", cmd.CommandPath())
 		}
 		cmd.NonInheritedFlags().VisitAll(func(f *pflag.Flag) {
 			if strings.Contains(f.Usage, "[$"+envName(f.Name)+"]") {
@@ -92,24 +90,23 @@ func TestHelpNamesEnvironment(t *testing.T) {
 		"leasenode dev":   {"api-port", "data-dir", "log-level", "log-store", "max-keys", "metrics-port", "nodes", "otlp-endpoint", "peer-port", "tls"},
 		"leasenode serve": {"allowed-hosts", "api-addr", "api-listen", "calls-mib", "client-connections", "cluster", "data-dir", "dial", "election-timeout", "hold-version", "id", "join", "log-format", "log-level", "log-store", "log-tail-mib", "max-keys", "metrics-addr", "otlp-endpoint", "peer-addr", "peer-listen", "peer-tls-ca", "peer-tls-cert", "peer-tls-key", "peer-tls-mode", "policy", "snapshot-mib", "web-origin"},
 	}
-	check(t, "flags that name a variable", fmt.Sprint(named), fmt.Sprint(want))
+	assert.Equal(t, fmt.Sprint(want), fmt.Sprint(named), "flags that name a variable")
 }
 
 func TestCompletion(t *testing.T) {
 	got := invocation{}.run("completion", "bash")
-	if got.code != 0 || !strings.Contains(got.stdout, "leasenode") {
-		t.Errorf("%+v", got)
-	}
-	check(t, "words of -o", invocation{}.run("__complete", "get", "-o", "").stdout, "table\njson\n:4\n")
+	assert.Equal(t, 0, got.code, "exit code")
+	assert.Contains(t, got.stdout, "leasenode")
+	assert.Equal(t, "table\njson\n:4\n", invocation{}.run("__complete", "get", "-o", "").stdout, "values of -o")
 }
 
-func TestLength(t *testing.T) {
+func TestRoundedDuration(t *testing.T) {
 	for in, want := range map[time.Duration]string{
 		12345 * time.Millisecond: "12.3s", 999 * time.Microsecond: "1ms", 0: "0s", 100 * time.Millisecond: "100ms",
 		61234 * time.Millisecond: "1m1s", 24 * time.Hour: "24h", 10 * time.Hour: "10h",
 		10 * time.Minute: "10m", 90 * time.Minute: "1h30m", 10 * time.Second: "10s",
 	} {
-		check(t, "length", roundedDuration(in), want)
+		assert.Equal(t, want, roundedDuration(in), "length")
 	}
 }
 
@@ -125,8 +122,8 @@ func TestTypedName(t *testing.T) {
 		"/home/go-builder/leasenode":                                "/home/go-builder/leasenode",
 		"/home/u/" + strings.Repeat("0123abcd", 8) + "-e/leasenode": "/home/u/" + strings.Repeat("0123abcd", 8) + "-e/leasenode",
 	} {
-		check(t, in, typedName(in), want)
+		assert.Equal(t, want, typedName(in), in)
 	}
 	t.Chdir("../..")
-	check(t, "in the module", typedName("/tmp/go-build123/b001/exe/leasenode"), "go run ./cmd/leasenode")
+	assert.Equal(t, "go run ./cmd/leasenode", typedName("/tmp/go-build123/b001/exe/leasenode"), "in the module")
 }

@@ -9,11 +9,14 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/stretchr/testify/assert"
+
+	"github.com/leasenode/leasenode/internal/test/logtest"
 )
 
 // runDialing runs a command line with the real client.
 func runDialing(ctx context.Context, line string) outcome {
-	var stdout, stderr syncBuffer
+	var stdout, stderr logtest.Buffer
 	code := run(ctx, process{name: "leasenode", args: strings.Fields(line), stdout: &stdout, stderr: &stderr, zone: time.UTC, dial: dialCluster})
 	return outcome{code, stdout.String(), stderr.String()}
 }
@@ -34,7 +37,7 @@ func TestCommandsUseOrRejectConnectionFlags(t *testing.T) {
 		}
 		help := invocation{}.run(append(strings.Fields(cmd.CommandPath())[1:], "--help")...).stdout
 		for _, flags := range []string{"--endpoints bogus", "--cluster-id bogus\x00", "--token-file bogus", "--tls-ca bogus --tls-cert bogus --tls-key bogus"} {
-			ctx, cancel := context.WithTimeout(t.Context(), patience)
+			ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 			got := runDialing(ctx, flags+" "+line)
 			cancel()
 			flag := strings.Fields(flags)[0]
@@ -42,12 +45,12 @@ func TestCommandsUseOrRejectConnectionFlags(t *testing.T) {
 			if got.code == exitOK || !rejected && !blamesFlag.MatchString(got.stdout+got.stderr) {
 				t.Errorf("%s ignores %s: %+v", line, flag, got)
 			}
-			check(t, line+" --help has "+flag, strings.Contains(help, flag+" string"), !rejected)
+			assert.Equal(t, !rejected, strings.Contains(help, flag+" string"), line+" --help has "+flag)
 		}
 	})
 }
 
 func TestEnvironmentOfUnusedFlagsIsIgnored(t *testing.T) {
 	got := invocation{env: []string{"LEASENODE_ENDPOINTS=h:1", "LEASENODE_TOKEN_FILE="}}.run("version")
-	check(t, "code", got.code, exitOK)
+	assert.Equal(t, exitOK, got.code, "exit code")
 }

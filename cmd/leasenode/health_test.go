@@ -8,14 +8,16 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
+
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// healths is a cluster of nodes by endpoint. An endpoint without an entry does not answer.
-type healths map[string]client.Health
+// healthByEndpoint maps endpoints to their health. Other endpoints do not respond.
+type healthByEndpoint map[string]client.Health
 
-func (h healths) run(args ...string) outcome {
+func (h healthByEndpoint) run(args ...string) outcome {
 	var stdout, stderr bytes.Buffer
 	code := run(context.Background(), process{name: "leasenode", args: args, stdout: &stdout, stderr: &stderr, dial: func(endpoints []string, _ ...client.Option) (clusterClient, error) {
 		health, ok := h[endpoints[0]]
@@ -27,10 +29,10 @@ func (h healths) run(args ...string) outcome {
 	return outcome{code, stdout.String(), stderr.String()}
 }
 
-// TestHealth checks that alive is who answers, and that readiness counts only if asked for: a
-// probe that restarts a node must not do so because others are down.
+// A node is alive if it responds. Readiness counts only with --ready, so that a liveness probe does
+// not restart a node because its peers are down.
 func TestHealth(t *testing.T) {
-	nodes := healths{"ready:1": {Serving: true, Ready: true}, "behind:1": {Serving: true, Problem: "catching up"}, "alone:1": {}}
+	nodes := healthByEndpoint{"ready:1": {Serving: true, Ready: true}, "behind:1": {Serving: true, Problem: "catching up"}, "alone:1": {}}
 	for _, c := range []struct {
 		endpoints           string
 		alive, alsoReady    int
@@ -44,30 +46,30 @@ func TestHealth(t *testing.T) {
 		{"alone:1,ready:1", exitOK, exitUnavailable, "yes no", `"not ready"`},
 	} {
 		table := nodes.run("health", "--endpoints", c.endpoints)
-		check(t, c.endpoints+": alive", table.code, c.alive)
-		check(t, c.endpoints+": standard error", table.stderr, "")
+		assert.Equal(t, c.alive, table.code, c.endpoints+": alive")
+		assert.Empty(t, table.stderr, c.endpoints+": standard error")
 		first := strings.Fields(strings.Split(table.stdout, "\n")[1])
-		check(t, c.endpoints+": table", strings.Join(first[1:3], " "), c.aliveText)
+		assert.Equal(t, c.aliveText, strings.Join(first[1:3], " "), c.endpoints+": table")
 		ready := nodes.run("health", "--endpoints", c.endpoints, "--ready", "-o", "json")
-		check(t, c.endpoints+": ready", ready.code, c.alsoReady)
+		assert.Equal(t, c.alsoReady, ready.code, c.endpoints+": ready")
 		if !strings.HasPrefix(ready.stdout, `{"nodes":[{"endpoint":"`) || !strings.Contains(ready.stdout, `"problem":`+c.problems+"}") || strings.Count(ready.stdout, "\n") != 1 {
 			t.Errorf("%s: %s", c.endpoints, ready.stdout)
 		}
 	}
-	check(t, "no endpoint", nodes.run("health", "--endpoints", "ready").code, exitUsage)
+	assert.Equal(t, exitUsage, nodes.run("health", "--endpoints", "ready").code, "no endpoint")
 }
 
-// TestHealthTimeout checks that a probe has its answer in time, and which nodes did not give one.
+// TestHealthTimeout checks that the command exits on time and names the unresponsive nodes.
 func TestHealthTimeout(t *testing.T) {
 	for what, endpoints := range deadEndpoints(t) {
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 		var stdout, stderr bytes.Buffer
 		code := run(ctx, process{name: "leasenode", args: []string{"health", "--endpoints", endpoints, "--timeout", "300ms"}, stdout: &stdout, stderr: &stderr, dial: dialCluster})
-		check(t, what+": code", code, exitUnavailable)
-		check(t, what+": ended by itself", ctx.Err(), nil)
+		assert.Equal(t, exitUnavailable, code, what+": code")
+		assert.NoError(t, ctx.Err(), what+": exited before the test's deadline")
 		for _, endpoint := range strings.Split(endpoints, ",") {
 			if !regexp.MustCompile(regexp.QuoteMeta(endpoint) + ` +no +no +no response`).MatchString(stdout.String()) {
-				t.Errorf("%s: %s is not said to be down:\n%s%s", what, endpoint, &stdout, &stderr)
+				t.Errorf("%s: %s is not reported as down:\n%s%s", what, endpoint, &stdout, &stderr)
 			}
 		}
 		cancel()

@@ -7,25 +7,27 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/lease"
 )
 
-// TestHistoryIsInTheUsersTime checks that tables have the user's time zone, and -o json
+// TestHistoryUsesLocalTimeZone checks that tables have the user's time zone, and -o json
 // has UTC.
-func TestHistoryIsInTheUsersTime(t *testing.T) {
+func TestHistoryUsesLocalTimeZone(t *testing.T) {
 	store, _ := pausedStore()
 	i := invocation{cluster: fakeCluster{Store: store}, zone: time.FixedZone("ELSE", -5*3600)}
 	i.run("acquire", "k", "--owner", "o")
-	check(t, "history", i.run("history").stdout, `INDEX  TIME                      OPERATION  KEY  OWNER  EPOCH
+	assert.Equal(t, `INDEX  TIME                      OPERATION  KEY  OWNER  EPOCH
 1      2030-01-01 22:04:05 ELSE  acquire    k    o      1
-`)
+`, i.run("history").stdout, "history")
 	if got := i.run("history", "-o", "json").stdout; !strings.Contains(got, `"wall_time":"2030-01-02T03:04:05.678Z"`) {
-		t.Error(got)
+		t.Errorf("unexpected output: %s", got)
 	}
 }
 
-// TestHistoryOfSomeKeys checks that the flags say which entries are shown.
-func TestHistoryOfSomeKeys(t *testing.T) {
+func TestHistoryFilters(t *testing.T) {
 	store, _ := pausedStore()
 	i := invocation{cluster: fakeCluster{Store: store}}
 	for _, key := range []string{"a/1", "b/1", "a/2"} {
@@ -43,10 +45,10 @@ func TestHistoryOfSomeKeys(t *testing.T) {
 				got += words[5] + " "
 			}
 		}
-		check(t, flags, got, want)
+		assert.Equal(t, want, got, flags)
 	}
 	got := i.run("history", "a/1", "--prefix", "a/")
-	check(t, "a key and a prefix: code", got.code, exitUsage)
+	assert.Equal(t, exitUsage, got.code, "a key and a prefix: code")
 }
 
 // pagedHistory has one entry on each page, and counts the pages that were read.
@@ -90,14 +92,14 @@ func TestHistorySince(t *testing.T) {
 		for _, part := range strings.Split(got.stdout, "{")[2:] {
 			indexes += part[:strings.Index(part, ",")+1]
 		}
-		check(t, since+": code", got.code, exitOK)
-		check(t, since, indexes, want)
-		check(t, since+": pages", read, 4)
+		assert.Equal(t, exitOK, got.code, since+": code")
+		assert.Equal(t, want, indexes, since)
+		assert.Equal(t, 4, read, since+": pages")
 	}
 	read := 0
 	i := invocation{cluster: fakeCluster{Store: pagedHistory{walls: []time.Time{hour(6)}, read: &read}}}
 	if got := i.run("history", "--since", "1h").stdout; !strings.HasPrefix(got, "no history entries since 2") || !strings.HasSuffix(got, ", as far as history goes back\n") {
-		t.Error(got)
+		t.Errorf("unexpected output: %s", got)
 	}
 }
 
@@ -124,9 +126,8 @@ func TestParseSince(t *testing.T) {
 	}
 	for _, bad := range []string{"yesterday", "-1h", "0s", "7d", "2030-13-01", "1700000000"} {
 		got := invocation{cluster: fakeCluster{}}.run("history", "--since", bad)
-		if got.code != exitUsage || !strings.Contains(got.stderr, "--since ") {
-			t.Errorf("%s: %+v", bad, got)
-		}
+		assert.Equal(t, exitUsage, got.code, bad)
+		assert.Contains(t, got.stderr, "--since ", bad)
 	}
 }
 
@@ -136,21 +137,20 @@ func TestListLimit(t *testing.T) {
 	store, _ := pausedStore()
 	const keys = lease.MaxPageSize + 5
 	for k := range keys {
-		if _, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: fmt.Sprintf("k%04d", k), Owner: "o", TTL: time.Second}); err != nil {
-			t.Fatal(err)
-		}
+		_, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: fmt.Sprintf("k%04d", k), Owner: "o", TTL: time.Second})
+		require.NoError(t, err)
 	}
 	i := invocation{cluster: fakeCluster{Store: store}}
 	for limit, more := range map[int]bool{1: true, 7: true, lease.MaxPageSize: true, lease.MaxPageSize + 1: true, keys - 1: true, keys: false, keys + 1: false} {
 		got := i.run("list", "--limit", fmt.Sprint(limit), "-o", "json")
-		check(t, fmt.Sprint(limit, ": code"), got.code, exitOK)
-		check(t, fmt.Sprint(limit, ": keys"), strings.Count(got.stdout, `"key"`), min(limit, keys))
-		check(t, fmt.Sprint(limit, ": more"), strings.HasSuffix(got.stdout, `],"more":true}`+"\n"), more)
+		assert.Equal(t, exitOK, got.code, fmt.Sprint(limit, ": code"))
+		assert.Equal(t, min(limit, keys), strings.Count(got.stdout, `"key"`), fmt.Sprint(limit, ": keys"))
+		assert.Equal(t, more, strings.HasSuffix(got.stdout, `],"more":true}`+"\n"), fmt.Sprint(limit, ": more"))
 		table := i.run("list", "--limit", fmt.Sprint(limit)).stdout
-		check(t, fmt.Sprint(limit, ": more, for people"), strings.HasSuffix(table, fmt.Sprintf("\noutput truncated by --limit %d\n", limit)), more)
+		assert.Equal(t, more, strings.HasSuffix(table, fmt.Sprintf("\noutput truncated by --limit %d\n", limit)), fmt.Sprint(limit, ": truncation notice"))
 	}
-	check(t, "without a limit", strings.Contains(i.run("list", "-o", "json").stdout, "more"), false)
+	assert.NotContains(t, i.run("list", "-o", "json").stdout, "more", "without a limit")
 	for _, bad := range []string{"0", "-1", "x"} {
-		check(t, bad, i.run("list", "--limit", bad).code, exitUsage)
+		assert.Equal(t, exitUsage, i.run("list", "--limit", bad).code, bad)
 	}
 }

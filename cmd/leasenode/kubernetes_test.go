@@ -17,6 +17,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/kube"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/lease"
@@ -87,9 +90,7 @@ func (f *fakeRelease) setup(t *testing.T) *releaseSetup {
 	server, dir := httptest.NewTLSServer(f), t.TempDir()
 	t.Cleanup(server.Close)
 	ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})
-	if err := errors.Join(os.WriteFile(filepath.Join(dir, "ca.crt"), ca, 0o600), os.WriteFile(filepath.Join(dir, "token"), nil, 0o600)); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(os.WriteFile(filepath.Join(dir, "ca.crt"), ca, 0o600), os.WriteFile(filepath.Join(dir, "token"), nil, 0o600)))
 	dial := func([]string, ...client.Option) (clusterClient, error) { return f, nil }
 	return &releaseSetup{
 		app:     &app{process: process{stdout: io.Discard, stderr: io.Discard, dial: dial}, timeout: time.Minute},
@@ -141,8 +142,8 @@ func TestKubernetesSetupChanges(t *testing.T) {
 			err := s.attempt(t.Context(), f)
 			f.mu.Lock()
 			defer f.mu.Unlock()
-			check(t, "changes", strings.Join(f.changes, ", "), c.want)
-			check(t, fmt.Sprintf("%v: permanent", err), exitCode(err) == exitUsage, c.permanent)
+			assert.Equal(t, c.want, strings.Join(f.changes, ", "), "changes")
+			assert.Equal(t, c.permanent, exitCode(err) == exitUsage, fmt.Sprintf("%v: permanent", err))
 		})
 	}
 }
@@ -159,10 +160,8 @@ func TestKubernetesSetupWaitsForTheLeadersFirstEntry(t *testing.T) {
 
 func TestKubernetesJoinResumesPromotion(t *testing.T) {
 	f := &fakeRelease{fakeCluster: fakeCluster{status: client.Status{ClusterID: "new"}}}
-	if err := f.setup(t).joinCluster(t.Context(), f, client.Member{ID: "n-3"}); err != nil {
-		t.Fatal(err)
-	}
-	check(t, "changes", strings.Join(f.changes, ", "), "promote n-3")
+	require.NoError(t, f.setup(t).joinCluster(t.Context(), f, client.Member{ID: "n-3"}))
+	assert.Equal(t, "promote n-3", strings.Join(f.changes, ", "), "changes")
 }
 
 func TestKubernetesJoinWaitsForSetup(t *testing.T) {

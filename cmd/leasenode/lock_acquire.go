@@ -18,8 +18,8 @@ import (
 // untilSignal calls work, and cancels it grace after a signal to stop. It returns that signal, or 0.
 func (r *lockCall) untilSignal(ctx context.Context, grace time.Duration, work func(context.Context)) (caught syscall.Signal) {
 	ctx, cancel := context.WithCancel(ctx)
-	var joined sync.WaitGroup
-	joined.Go(func() {
+	var wg sync.WaitGroup
+	wg.Go(func() {
 		if caught = r.app.signals.AwaitStop(ctx); caught != 0 {
 			select {
 			case <-time.After(grace):
@@ -30,7 +30,7 @@ func (r *lockCall) untilSignal(ctx context.Context, grace time.Duration, work fu
 	})
 	work(ctx)
 	cancel()
-	joined.Wait()
+	wg.Wait()
 	return caught
 }
 

@@ -8,6 +8,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/base/quote"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
@@ -18,9 +21,9 @@ func TestLockRunsAJobOncePerRound(t *testing.T) {
 		t.Skip("each round takes 2 s")
 	}
 	t.Parallel()
-	d := startStopped(t, 3)
+	d := startDev(t, 3, "--test-clock")
 	for round := range 3 {
-		var hosts []*locked
+		var hosts []*lockProcess
 		for host := range 3 {
 			if host > 0 {
 				time.Sleep(time.Second) // the skew of the hosts' clocks
@@ -37,10 +40,10 @@ func TestLockRunsAJobOncePerRound(t *testing.T) {
 		}
 		var output strings.Builder
 		for _, host := range hosts {
-			got := host.ends(t, exitOK)
+			got := host.awaitExit(t, exitOK)
 			output.WriteString(got.stdout + got.stderr)
 		}
-		check(t, fmt.Sprint("output of round ", round), output.String(), "ran\n")
+		assert.Equal(t, "ran\n", output.String(), fmt.Sprint("output of round ", round))
 		d.advance(t, "10m")
 	}
 }
@@ -57,21 +60,19 @@ mkdir slot$LEASENODE_SLOT || exit 9
 echo $LEASENODE_KEY
 until [ -e go ]; do sleep 0.1; done
 sleep 0.05; rmdir slot$LEASENODE_SLOT`
-	var all []*locked
+	var all []*lockProcess
 	for range 12 {
 		all = append(all, d.lock(t, "pool", script, "--slots", "3", "--ttl", "20s", "--timeout", "30s"))
 	}
 	for _, l := range all {
-		l.says(t, "pool/") // acquired, or waiting
+		l.awaitOutput(t, "pool/") // acquired, or waiting
 	}
-	polltest.Eventually(t, patience, "three slots are in use", func() bool {
+	polltest.Eventually(t, waitTimeout, "three slots are in use", func() bool {
 		used, err := os.ReadDir(dir)
 		return err == nil && len(used) == 3
 	})
-	if err := os.WriteFile(filepath.Join(dir, "go"), nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "go"), nil, 0o600))
 	for _, l := range all {
-		l.ends(t, exitOK)
+		l.awaitExit(t, exitOK)
 	}
 }

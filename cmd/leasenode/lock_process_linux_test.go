@@ -10,20 +10,22 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/lockrun"
 	"github.com/leasenode/leasenode/internal/base/quote"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
-// TestLock runs real commands under lock on a real cluster, whose nodes are killed in
-// the end.
+// TestLock runs commands under lock on a real cluster, and finally kills its nodes.
 func TestLock(t *testing.T) {
 	t.Parallel()
 	d := startDev(t, 3)
 	t.Run("up", func(t *testing.T) {
 		for name, test := range map[string]func(*testing.T, *devCluster){
-			"passes on":            lockPassesOn,
-			"one at a time":        lockOneAtATime,
+			"environment and exit": lockPassesEnvironmentAndExitCode,
+			"mutual exclusion":     lockMutualExclusion,
 			"slots":                lockSlots,
 			"quiet":                lockQuiet,
 			"killed":               lockKilled,
@@ -36,7 +38,7 @@ func TestLock(t *testing.T) {
 			"leftovers":            lockLeftovers,
 			"leftovers may finish": lockLeftoversFinish,
 			"lost":                 lockLost,
-			"released by hand":     lockReleasedByHand,
+			"manual release":       lockManualRelease,
 			"cannot be executed":   lockNotExecutable,
 			"in a terminal":        lockTerminal,
 			"from the background":  lockForeground,
@@ -52,30 +54,30 @@ func TestLock(t *testing.T) {
 	t.Run("down", func(t *testing.T) { lockLosesCluster(t, d) })
 }
 
-// locked is a running lock whose command is a shell script.
-type locked struct {
+// lockProcess is a running lock whose command is a shell script.
+type lockProcess struct {
 	*program
 	key string
 	dir string
 }
 
-// lock runs a script under the lock of a key, in a folder of its own.
-func (d *devCluster) lock(t *testing.T, key, script string, flags ...string) *locked {
+// lock runs a script under the lock of a key, in its own directory.
+func (d *devCluster) lock(t *testing.T, key, script string, flags ...string) *lockProcess {
 	t.Helper()
-	l := &locked{key: key, dir: t.TempDir()}
+	l := &lockProcess{key: key, dir: t.TempDir()}
 	args := append([]string{"lock", key, "--endpoints", d.endpoints()}, flags...)
 	l.program = launch(t, append(args, "--", "sh", "-c", "cd "+quote.ShellWord(l.dir)+"\n"+script)...)
 	t.Cleanup(func() {
 		if t.Failed() {
-			l.clear()
+			l.killScripts()
 		}
 	})
 	return l
 }
 
-// clear kills the processes whose ids the script has written. They would keep the
-// output open, for which the test waits.
-func (l *locked) clear() {
+// killScripts kills the processes whose PIDs the script recorded. They would keep the output open
+// and block the test.
+func (l *lockProcess) killScripts() {
 	files, err := filepath.Glob(filepath.Join(l.dir, "*"))
 	if err != nil {
 		return
@@ -91,11 +93,11 @@ func (l *locked) clear() {
 	}
 }
 
-// pid returns the process id that the script writes to a file.
-func (l *locked) pid(t *testing.T, name string) int {
+// pid returns the PID that the script writes to a file.
+func (l *lockProcess) pid(t *testing.T, name string) int {
 	t.Helper()
 	pid := 0
-	polltest.Eventually(t, patience, l.key+" writes "+name, func() bool {
+	polltest.Eventually(t, waitTimeout, l.key+" writes "+name, func() bool {
 		text, err := os.ReadFile(filepath.Join(l.dir, name))
 		line, whole := strings.CutSuffix(string(text), "\n")
 		if err != nil || !whole {
@@ -107,51 +109,49 @@ func (l *locked) pid(t *testing.T, name string) int {
 	return pid
 }
 
-// ends waits until lock has exited, and checks its exit code and output.
-func (l *locked) ends(t *testing.T, code int, said ...string) outcome {
+// awaitExit waits until lock has exited, and checks its exit code and output.
+func (l *lockProcess) awaitExit(t *testing.T, code int, messages ...string) outcome {
 	t.Helper()
 	got := l.finish(t)
-	check(t, "code", got.code, code)
-	for _, want := range said {
-		if !strings.Contains(got.stderr, want) {
-			t.Errorf("no %q in %s", want, got.stderr)
-		}
+	assert.Equal(t, code, got.code, "exit code")
+	for _, want := range messages {
+		assert.Contains(t, got.stderr, want)
 	}
 	return got
 }
 
-// says waits for output of the command or of lock.
-func (l *locked) says(t *testing.T, what string) {
+// awaitOutput waits for output of the command or of lock.
+func (l *lockProcess) awaitOutput(t *testing.T, what string) {
 	t.Helper()
-	polltest.Eventually(t, patience, l.key+" says "+what, func() bool {
+	polltest.Eventually(t, waitTimeout, l.key+" prints "+what, func() bool {
 		return strings.Contains(l.stdout.String(), what) || strings.Contains(l.stderr.String(), what)
 	})
 }
 
-// free checks that the key is free.
-func (d *devCluster) free(t *testing.T, key string) {
+// assertFree checks that the key is free.
+func (d *devCluster) assertFree(t *testing.T, key string) {
 	t.Helper()
 	var r recordJSON
-	d.must(t, &r, "get", key)
-	check(t, "remaining of "+key, r.RemainingMS, int64(0))
+	d.runJSON(t, &r, "get", key)
+	assert.Equal(t, int64(0), r.RemainingMS, "remaining of "+key)
 }
 
-func checkGone(t *testing.T, what string, pid int) {
+func assertExited(t *testing.T, what string, pid int) {
 	t.Helper()
 	if !gone(pid) {
-		t.Errorf("%s, process %d, is left", what, pid)
+		t.Errorf("%s (PID %d) is still running", what, pid)
 		_ = syscall.Kill(pid, syscall.SIGKILL)
 	}
 }
 
-// Scripts: one that writes the process ids of itself, its guard and two children, one of
-// which leaves the group, and one that goes on until it is killed.
+// forkingScript records the PIDs of itself, its guard and two children, one of which leaves the
+// process group. ignoreTermScript runs until it is killed.
 const (
-	family   = "echo $PPID >guard; sleep 100 & echo $! >child; setsid sleep 100 & echo $! >daemon; echo $$ >self; wait\n"
-	stubborn = "trap 'echo asked' TERM; echo $PPID >guard; echo $$ >self; " + beats
+	forkingScript    = "echo $PPID >guard; sleep 100 & echo $! >child; setsid sleep 100 & echo $! >daemon; echo $$ >self; wait\n"
+	ignoreTermScript = "trap 'echo SIGTERM' TERM; echo $PPID >guard; echo $$ >self; " + beats
 )
 
-func (l *locked) family(t *testing.T) map[string]int {
+func (l *lockProcess) forkedPIDs(t *testing.T) map[string]int {
 	t.Helper()
 	pids := map[string]int{}
 	for _, name := range []string{"guard", "child", "daemon", "self"} {
@@ -160,91 +160,85 @@ func (l *locked) family(t *testing.T) map[string]int {
 	return pids
 }
 
-func lockPassesOn(t *testing.T, d *devCluster) {
+func lockPassesEnvironmentAndExitCode(t *testing.T, d *devCluster) {
 	l := d.lock(t, "passes", `echo $LEASENODE_KEY $LEASENODE_EPOCH; exit 7`)
-	got := l.ends(t, 7)
-	check(t, "output", got.stdout, "passes 1\n")
-	d.free(t, "passes")
+	got := l.awaitExit(t, 7)
+	assert.Equal(t, "passes 1\n", got.stdout, "output")
+	d.assertFree(t, "passes")
 
 	l = d.lock(t, "passes", `exit 0`, "-o", "json", "--wait", "0s", "--owner", "me")
-	check(t, "an uncontended run is silent", l.finish(t), outcome{exitOK, "", ""})
+	assert.Equal(t, outcome{exitOK, "", ""}, l.finish(t), "an uncontended run is silent")
 	var r recordJSON
-	d.must(t, &r, "get", "passes")
-	check(t, "owner", r.Owner, "me")
+	d.runJSON(t, &r, "get", "passes")
+	assert.Equal(t, "me", r.Owner, "owner")
 }
 
-// lockQuiet holds that with --quiet only the command writes to standard error, also
+// lockQuiet checks that with --quiet only the command writes to standard error, also
 // after a wait.
 func lockQuiet(t *testing.T, d *devCluster) {
 	first := d.lock(t, "quiet", `mkfifo go; echo $$ >self; read line <go`, "--quiet")
 	first.pid(t, "self")
 	second := d.lock(t, "quiet", `echo mine >&2; exit 3`, "--quiet")
-	third := d.lock(t, "quiet", `exit 0`) // which says when it waits, and so does the second
-	third.says(t, `waiting for "quiet"`)
-	if err := os.WriteFile(filepath.Join(first.dir, "go"), []byte("go\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	check(t, "the first", first.finish(t), outcome{exitOK, "", ""})
-	check(t, "the second", second.finish(t), outcome{3, "", "mine\n"})
-	third.ends(t, exitOK, "acquired", "released")
+	third := d.lock(t, "quiet", `exit 0`) // reports waiting, by which time the second waits too
+	third.awaitOutput(t, `waiting for "quiet"`)
+	require.NoError(t, os.WriteFile(filepath.Join(first.dir, "go"), []byte("go\n"), 0o600))
+	assert.Equal(t, outcome{exitOK, "", ""}, first.finish(t), "the first")
+	assert.Equal(t, outcome{3, "", "mine\n"}, second.finish(t), "the second")
+	third.awaitExit(t, exitOK, "acquired", "released")
 }
 
-// lockOneAtATime has several commands write to one file when they begin and end.
-func lockOneAtATime(t *testing.T, d *devCluster) {
+// lockMutualExclusion has several commands write to one file when they begin and end.
+func lockMutualExclusion(t *testing.T, d *devCluster) {
 	var r recordJSON
-	d.must(t, &r, "acquire", "one", "--owner", "other", "--ttl", "1h")
+	d.runJSON(t, &r, "acquire", "one", "--owner", "other", "--ttl", "1h")
 	log := filepath.Join(t.TempDir(), "log")
-	var all []*locked
+	var all []*lockProcess
 	want := ""
 	for i := range 4 {
 		all = append(all, d.lock(t, "one", fmt.Sprintf(`echo begin $LEASENODE_EPOCH >>%s; sleep 0.2; echo end $LEASENODE_EPOCH >>%[1]s`, quote.ShellWord(log))))
 		want += fmt.Sprintf("begin %d\nend %[1]d\n", i+2)
 	}
 	for _, l := range all {
-		l.says(t, `waiting for "one", held by "other" at epoch 1`)
+		l.awaitOutput(t, `waiting for "one", held by "other" at epoch 1`)
 	}
-	d.must(t, &r, "release", "one", "--owner", "other", "--epoch", "1", "--owner-has-stopped")
+	d.runJSON(t, &r, "release", "one", "--owner", "other", "--epoch", "1", "--owner-has-stopped")
 	for _, l := range all {
-		l.ends(t, exitOK)
+		l.awaitExit(t, exitOK)
 	}
 	text, err := os.ReadFile(log)
-	if err != nil {
-		t.Fatal(err)
-	}
-	check(t, "log", string(text), want)
+	require.NoError(t, err)
+	assert.Equal(t, want, string(text), "log")
 }
 
-// lockKilled holds that the command and all its processes end when lock is killed.
+// lockKilled checks that the command and all its processes end when lock is killed.
 func lockKilled(t *testing.T, d *devCluster) {
-	l := d.lock(t, "killed", family, "--ttl", "1h") // at once, and not at the end of the lease
-	pids := l.family(t)
+	l := d.lock(t, "killed", forkingScript, "--ttl", "1h") // so that expiry cannot stop the command
+	pids := l.forkedPIDs(t)
 	l.signal(t, syscall.SIGKILL)
 	for name, pid := range pids {
-		polltest.Eventually(t, patience, name+" is gone", func() bool { return gone(pid) })
+		polltest.Eventually(t, waitTimeout, name+" is gone", func() bool { return gone(pid) })
 	}
 }
 
 func lockGuardKilled(t *testing.T, d *devCluster) {
-	l := d.lock(t, "guard-killed", family)
-	pids := l.family(t)
-	if err := syscall.Kill(pids["guard"], syscall.SIGKILL); err != nil {
-		t.Fatal(err)
-	}
-	l.ends(t, exitFailed, "the guard of sh died")
+	l := d.lock(t, "guard-killed", forkingScript)
+	pids := l.forkedPIDs(t)
+	require.NoError(t, syscall.Kill(pids["guard"], syscall.SIGKILL))
+	l.awaitExit(t, exitFailed, "the guard of sh died")
 	for name, pid := range pids {
-		checkGone(t, name, pid)
+		assertExited(t, name, pid)
 	}
-	d.free(t, "guard-killed")
+	d.assertFree(t, "guard-killed")
 }
 
-// lockStopped holds that the command of a stopped lock, which cannot renew, ends before
+// lockStopped checks that the command of a stopped lock, which cannot renew, ends before
 // the next owner begins.
 func lockStopped(t *testing.T, d *devCluster) {
 	// The test waits for a TTL, so it uses the shortest in which this machine starts the script.
-	var l *locked
+	var l *lockProcess
 	for ttl, started := 4*time.Second, false; !started; ttl *= 2 {
-		l = d.lock(t, "stopped/"+ttl.String(), stubborn, "--ttl", ttl.String())
-		polltest.Eventually(t, patience, "the script starts or is fenced", func() bool {
+		l = d.lock(t, "stopped/"+ttl.String(), ignoreTermScript, "--ttl", ttl.String())
+		polltest.Eventually(t, waitTimeout, "the script starts or is fenced", func() bool {
 			if strings.Contains(l.stderr.String(), "fenced from") {
 				return true
 			}
@@ -256,14 +250,14 @@ func lockStopped(t *testing.T, d *devCluster) {
 	self := l.pid(t, "self")
 	l.signal(t, syscall.SIGSTOP)
 	next := d.lock(t, l.key, fmt.Sprintf(`if kill -0 %d; then echo overlap; fi`, self))
-	got := next.ends(t, exitOK)
-	check(t, "what the next one sees", got.stdout, "")
+	got := next.awaitExit(t, exitOK)
+	assert.Empty(t, got.stdout, "output of the next owner")
 	l.signal(t, syscall.SIGCONT)
-	l.ends(t, exitLost, fmt.Sprintf("fenced from %q at epoch", l.key), "killed sh", "sh was terminated")
-	checkGone(t, "the command", self)
+	l.awaitExit(t, exitLost, fmt.Sprintf("fenced from %q at epoch", l.key), "killed sh", "sh was terminated")
+	assertExited(t, "the command", self)
 }
 
-// lockLeftovers holds that lock kills what the command has left behind before it
+// lockLeftovers checks that lock kills what the command has left behind before it
 // releases the key.
 func lockLeftovers(t *testing.T, d *devCluster) {
 	l := d.lock(t, "leftovers", `
@@ -271,50 +265,46 @@ func lockLeftovers(t *testing.T, d *devCluster) {
 		setsid sh -c 'sleep 100 & echo $! >deep; wait' & echo $! >daemon
 		while ! test -s deep; do sleep 0.02; done
 		exit 3`)
-	got := l.ends(t, 3, "killed the processes that sh left running", `released "leftovers"`)
-	if strings.Contains(got.stderr, "killed sh") {
-		t.Errorf("%s", got.stderr)
-	}
+	got := l.awaitExit(t, 3, "killed the processes that sh left running", `released "leftovers"`)
+	assert.NotContains(t, got.stderr, "killed sh")
 	for _, name := range []string{"child", "daemon", "deep"} {
-		checkGone(t, name, l.pid(t, name))
+		assertExited(t, name, l.pid(t, name))
 	}
 }
 
 func lockLeftoversFinish(t *testing.T, d *devCluster) {
 	l := d.lock(t, "finish", `(sleep 0.3; echo the last words) &`, "--ttl", "1m")
-	check(t, "output", l.ends(t, exitOK).stdout, "the last words\n")
+	assert.Equal(t, "the last words\n", l.awaitExit(t, exitOK).stdout, "output")
 }
 
-// lockLost holds that a command is killed as soon as lock knows that the lease has
+// lockLost checks that a command is killed as soon as lock knows that the lease has
 // ended at the cluster.
 func lockLost(t *testing.T, d *devCluster) {
-	l := d.lock(t, "lost", stubborn, "--owner", "me", "--ttl", "12s") // a busy machine may not renew in less
+	l := d.lock(t, "lost", ignoreTermScript, "--owner", "me", "--ttl", "12s") // a busy machine may not renew in less
 	self := l.pid(t, "self")
 	var r recordJSON
-	d.must(t, &r, "release", "lost", "--owner", "me", "--epoch", "1", "--owner-has-stopped")
-	got := l.ends(t, exitLost, `fenced from "lost" at epoch 1 (lease_lost, expired)`, "killed sh")
-	check(t, "what it was told", got.stdout, "")
-	if strings.Contains(got.stderr, "released") {
-		t.Errorf("%s", got.stderr)
-	}
-	checkGone(t, "the command", self)
+	d.runJSON(t, &r, "release", "lost", "--owner", "me", "--epoch", "1", "--owner-has-stopped")
+	got := l.awaitExit(t, exitLost, `fenced from "lost" at epoch 1 (lease_lost, expired)`, "killed sh")
+	assert.Empty(t, got.stdout, "stdout")
+	assert.NotContains(t, got.stderr, "released")
+	assertExited(t, "the command", self)
 }
 
-// lockReleasedByHand shows why a release needs a confirmation: there are two owners,
-// until the first asks the cluster.
-func lockReleasedByHand(t *testing.T, d *devCluster) {
-	l := d.lock(t, "by-hand", `echo $$ > script; exec sleep 300`, "--ttl", "24h")
+// lockManualRelease shows why a release needs a confirmation: there are two owners,
+// until the first one renews.
+func lockManualRelease(t *testing.T, d *devCluster) {
+	l := d.lock(t, "manual", `echo $$ > script; exec sleep 300`, "--ttl", "24h")
 	l.pid(t, "script")
 	var r recordJSON
-	d.must(t, &r, "get", "by-hand")
-	release := []string{"release", "by-hand", "--owner", r.Owner, "--epoch", "1"}
-	check(t, "unconfirmed", d.client(t, release...).code, exitUsage)
-	check(t, "then it is held", d.client(t, "acquire", "by-hand", "--owner", "other").code, exitHeld)
-	d.must(t, &r, append(release, "--owner-has-stopped")...)
-	d.must(t, &r, "acquire", "by-hand", "--owner", "other")
+	d.runJSON(t, &r, "get", "manual")
+	release := []string{"release", "manual", "--owner", r.Owner, "--epoch", "1"}
+	assert.Equal(t, exitUsage, d.client(t, release...).code, "unconfirmed")
+	assert.Equal(t, exitHeld, d.client(t, "acquire", "manual", "--owner", "other").code, "still held")
+	d.runJSON(t, &r, append(release, "--owner-has-stopped")...)
+	d.runJSON(t, &r, "acquire", "manual", "--owner", "other")
 	select {
 	case <-l.ended:
-		t.Error("lock has ended: it is told at once, and the message of release says otherwise")
+		t.Error("lock exited before its next renewal, contrary to the warning of release")
 	default:
 	}
 	l.terminate(t)
@@ -326,64 +316,52 @@ func lockNotExecutable(t *testing.T, d *devCluster) {
 	syscall.ForkLock.RLock() // a child that inherited the open file would cause ETXTBSY
 	err := os.WriteFile(path, []byte("#!/no/such/interpreter\n"), 0o700)
 	syscall.ForkLock.RUnlock()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	got := launch(t, "lock", "broken", "--at-least", "1h", "--endpoints", d.endpoints(), "--", path).finish(t)
-	check(t, "code", got.code, lockrun.ExitNotFound)
-	if !strings.Contains(got.stderr, "cannot run") || !strings.Contains(got.stderr, "released") {
-		t.Errorf("%s", got.stderr)
-	}
-	d.free(t, "broken")
+	assert.Equal(t, lockrun.ExitNotFound, got.code, "exit code")
+	assert.Contains(t, got.stderr, "cannot run")
+	assert.Contains(t, got.stderr, "released")
+	d.assertFree(t, "broken")
 }
 
-// beats has a script touch a file all the time, so that the file shows when the script
-// ran last.
+// beats touches a file in a loop, so that its modification time shows when the script last ran.
 const beats = "while :; do : >beat; sleep 0.05; done\n"
 
 // lastBeat returns when a script with beats ran last.
-func (l *locked) lastBeat(t *testing.T) time.Time {
+func (l *lockProcess) lastBeat(t *testing.T) time.Time {
 	t.Helper()
 	info, err := os.Stat(filepath.Join(l.dir, "beat"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return info.ModTime()
 }
 
-// lockLosesCluster kills all nodes under three commands: one that stops when asked to,
+// lockLosesCluster kills all nodes under three commands: one that exits on SIGTERM,
 // one that does not, and one whose guard is stopped.
 func lockLosesCluster(t *testing.T, d *devCluster) {
 	const ttl = 8 * time.Second // of which commands have a tenth to stop, on a busy machine
-	meek := d.lock(t, "meek", `trap 'echo asked; exit 0' TERM; : >beat; echo $$ >self; `+beats, "--quiet", "--ttl", ttl.String())
-	tough := d.lock(t, "tough", stubborn, "--ttl", ttl.String())
-	unguarded := d.lock(t, "unguarded", stubborn, "--ttl", ttl.String())
+	graceful := d.lock(t, "graceful", `trap 'echo SIGTERM; exit 0' TERM; : >beat; echo $$ >self; `+beats, "--quiet", "--ttl", ttl.String())
+	stubborn := d.lock(t, "stubborn", ignoreTermScript, "--ttl", ttl.String())
+	unguarded := d.lock(t, "unguarded", ignoreTermScript, "--ttl", ttl.String())
 	pids := map[string]int{}
-	for _, l := range []*locked{meek, tough, unguarded} {
+	for _, l := range []*lockProcess{graceful, stubborn, unguarded} {
 		pids[l.key] = l.pid(t, "self")
 	}
-	if err := syscall.Kill(unguarded.pid(t, "guard"), syscall.SIGSTOP); err != nil {
-		t.Fatal(err)
-	}
-	if err := syscall.Kill(pids["meek"], syscall.SIGSTOP); err != nil { // has to be continued to hear
-		t.Fatal(err)
-	}
+	require.NoError(t, syscall.Kill(unguarded.pid(t, "guard"), syscall.SIGSTOP))
+	require.NoError(t, syscall.Kill(pids["graceful"], syscall.SIGSTOP)) // needs SIGCONT to handle SIGTERM
 	for _, n := range d.ready.Nodes {
 		d.kill(t, n.ID)
 	}
-	// The last renewals that were answered were sent before this.
+	// The last successful renewals were sent before this.
 	down := time.Now()
-	for _, l := range []*locked{meek, tough, unguarded} {
-		polltest.Eventually(t, patience, l.key+" is gone", func() bool { return gone(pids[l.key]) })
+	for _, l := range []*lockProcess{graceful, stubborn, unguarded} {
+		polltest.Eventually(t, waitTimeout, l.key+" is gone", func() bool { return gone(pids[l.key]) })
 		if took := l.lastBeat(t).Sub(down); took > ttl {
 			t.Errorf("%s has outlived its lease by %v", l.key, took-ttl)
 		}
 	}
-	said := []string{"fenced from", "(lease_expired_locally, unreachable)", "sh was terminated"}
-	check(t, "what the meek one was told", meek.ends(t, exitLost, said...).stdout, "asked\n")
-	if strings.Contains(meek.stderr.String(), "killed") {
-		t.Errorf("%s", &meek.stderr)
-	}
-	tough.ends(t, exitLost, append(said, "killed sh")...)
-	unguarded.ends(t, exitLost, append(said, "because its guard failed")...)
+	messages := []string{"fenced from", "(lease_expired_locally, unreachable)", "sh was terminated"}
+	assert.Equal(t, "SIGTERM\n", graceful.awaitExit(t, exitLost, messages...).stdout, "output of the graceful command")
+	assert.NotContains(t, graceful.stderr.String(), "killed")
+	stubborn.awaitExit(t, exitLost, append(messages, "killed sh")...)
+	unguarded.awaitExit(t, exitLost, append(messages, "because its guard failed")...)
 }

@@ -10,8 +10,10 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
+	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
@@ -26,61 +28,55 @@ func runShell(t *testing.T, script string, args ...string) string {
 }
 
 // openTerminal returns both ends of a new pseudo-terminal.
-func openTerminal(t *testing.T) (ours, theirs *os.File) {
+func openTerminal(t *testing.T) (ptmx, tty *os.File) {
 	t.Helper()
-	ours, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
+	ptmx, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
 	if err != nil {
-		t.Skipf("no terminals here: %v", err)
+		t.Skipf("cannot open a pseudo-terminal: %v", err)
 	}
-	t.Cleanup(func() { _ = ours.Close() })
-	raw, err := ours.SyscallConn()
-	if err != nil {
-		t.Fatal(err)
-	}
+	t.Cleanup(func() { _ = ptmx.Close() })
+	raw, err := ptmx.SyscallConn()
+	require.NoError(t, err)
 	number, failed := 0, error(nil)
 	err = raw.Control(func(fd uintptr) {
 		unlocked := unix.IoctlSetPointerInt(int(fd), unix.TIOCSPTLCK, 0)
 		number, failed = unix.IoctlGetInt(int(fd), unix.TIOCGPTN)
 		failed = errors.Join(unlocked, failed)
 	})
-	if err := errors.Join(err, failed); err != nil {
-		t.Fatal(err)
-	}
-	theirs, err = os.OpenFile("/dev/pts/"+strconv.Itoa(number), os.O_RDWR|syscall.O_NOCTTY, 0)
+	require.NoError(t, errors.Join(err, failed))
+	tty, err = os.OpenFile("/dev/pts/"+strconv.Itoa(number), os.O_RDWR|syscall.O_NOCTTY, 0)
 	if err != nil {
-		t.Skipf("no terminals here: %v", err)
+		t.Skipf("cannot open a pseudo-terminal: %v", err)
 	}
-	t.Cleanup(func() { _ = theirs.Close() })
-	return ours, theirs
+	t.Cleanup(func() { _ = tty.Close() })
+	return ptmx, tty
 }
 
 // screen is a terminal with a shell script.
 type screen struct {
 	keys *os.File
-	text syncBuffer
+	text logtest.Buffer
 }
 
 // startScreen runs a script, with arguments, in a terminal.
 func startScreen(t *testing.T, script string, args ...string) *screen {
 	t.Helper()
-	ours, theirs := openTerminal(t)
+	ptmx, tty := openTerminal(t)
 	cmd := exec.Command("sh", append([]string{"-c", script, "sh"}, args...)...)
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = theirs, theirs, theirs
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = tty, tty, tty
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true}
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	_ = theirs.Close()
-	s := &screen{keys: ours}
+	require.NoError(t, cmd.Start())
+	_ = tty.Close()
+	s := &screen{keys: ptmx}
 	read := make(chan struct{})
 	go func() {
 		defer close(read)
-		_, _ = io.Copy(&s.text, ours)
+		_, _ = io.Copy(&s.text, ptmx)
 	}()
 	t.Cleanup(func() {
 		_ = cmd.Process.Kill()
 		_ = cmd.Wait()
-		_ = ours.Close() // hangs up
+		_ = ptmx.Close() // hangs up
 		<-read
 		if t.Failed() {
 			t.Logf("the terminal:\n%s", &s.text)
@@ -92,10 +88,9 @@ func startScreen(t *testing.T, script string, args ...string) *screen {
 // enter types keys and waits for output.
 func (s *screen) enter(t *testing.T, keys, want string) {
 	t.Helper()
-	if _, err := s.keys.WriteString(keys); err != nil {
-		t.Fatal(err)
-	}
-	polltest.Eventually(t, patience, "the terminal shows "+want, func() bool { return strings.Contains(s.text.String(), want) })
+	_, err := s.keys.WriteString(keys)
+	require.NoError(t, err)
+	polltest.Eventually(t, waitTimeout, "the terminal shows "+want, func() bool { return strings.Contains(s.text.String(), want) })
 }
 
 // reader is a single process that reads lines. With child processes, the test would
@@ -134,17 +129,17 @@ func lockForeground(t *testing.T, d *devCluster) {
 // lockSharesTerminal runs command lines that read the terminal twice.
 func lockSharesTerminal(t *testing.T, d *devCluster) {
 	const (
-		ask = `read x </dev/tty; echo got $x >&2; `
+		prompt = `read x </dev/tty; echo got $x >&2; `
 		// The command outlives the pager.
 		paged = `while echo; do sleep 0.05; done' | { read _; `
 	)
 	for name, line := range map[string]string{
-		"stdin is a pipe":    `echo | "$@" '` + ask + ask + `'`,
-		"stdin is a file":    `"$@" '` + ask + ask + `' </dev/null`,
-		"tostop":             `stty tostop; "$@" 'echo hello; ` + ask + ask + `' </dev/null`,
-		"pager":              `"$@" '` + paged + ask + ask + `}`,
-		"prompt, then pager": `"$@" '` + ask + paged + ask + `}`,
-		"prompt, then stty":  `"$@" '` + ask + paged + `stty -echo </dev/tty; ` + ask + `}`,
+		"stdin is a pipe":    `echo | "$@" '` + prompt + prompt + `'`,
+		"stdin is a file":    `"$@" '` + prompt + prompt + `' </dev/null`,
+		"tostop":             `stty tostop; "$@" 'echo hello; ` + prompt + prompt + `' </dev/null`,
+		"pager":              `"$@" '` + paged + prompt + prompt + `}`,
+		"prompt, then pager": `"$@" '` + prompt + paged + prompt + `}`,
+		"prompt, then stty":  `"$@" '` + prompt + paged + `stty -echo </dev/tty; ` + prompt + `}`,
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := startScreen(t, "set -m; "+line+"; read _", binaries.Leasenode(t), "lock", name, "--endpoints", d.endpoints(), "--", "sh", "-c")
@@ -164,6 +159,6 @@ func lockInterruptsScript(t *testing.T, d *devCluster) {
 			binaries.Leasenode(t), "lock", "script", "--endpoints", d.endpoints(), "--", "sh", "-c")
 		s.enter(t, "\n", "running")
 		s.enter(t, "\x03", "code 130")
-		d.free(t, "script")
+		d.assertFree(t, "script")
 	}
 }

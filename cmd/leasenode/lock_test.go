@@ -6,19 +6,22 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/lockrun"
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/internal/test/bubble"
+	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// TestLockRejects holds the messages and exit codes when lock runs no command.
+// TestLockRejects checks the messages and exit codes when lock runs no command.
 func TestLockRejects(t *testing.T) {
 	store, _ := pausedStore()
-	if _, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: "taken", Owner: "other", TTL: defaultTTL}); err != nil {
-		t.Fatal(err)
-	}
+	_, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: "taken", Owner: "other", TTL: defaultTTL})
+	require.NoError(t, err)
 	file := t.TempDir()
 	cases := []struct {
 		args string
@@ -51,10 +54,8 @@ func TestLockRejects(t *testing.T) {
 				args[last] = file
 			}
 			got := invocation{cluster: fakeCluster{Store: store}}.run(args...)
-			check(t, "code", got.code, c.code)
-			if !strings.Contains(got.stderr, c.want) {
-				t.Errorf("no %s in %s", c.want, got.stderr)
-			}
+			assert.Equal(t, c.code, got.code, "exit code")
+			assert.Contains(t, got.stderr, c.want)
 			if !strings.HasPrefix(got.stdout, `{"error":{"reason":"`) {
 				t.Errorf("the error is not on standard output: %s", got.stdout)
 			}
@@ -69,12 +70,11 @@ func TestLockRejects(t *testing.T) {
 // several machines. The exit code and -o json report it.
 func TestLockQuietWhenHeld(t *testing.T) {
 	store, _ := pausedStore()
-	if _, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: "taken", Owner: "other", TTL: defaultTTL}); err != nil {
-		t.Fatal(err)
-	}
+	_, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: "taken", Owner: "other", TTL: defaultTTL})
+	require.NoError(t, err)
 	i := invocation{cluster: fakeCluster{Store: store}}
 	for _, wait := range []string{"0s", "300ms"} {
-		check(t, wait, i.run("lock", "taken", "--quiet", "--wait", wait, "--", "true"), outcome{exitHeld, "", ""})
+		assert.Equal(t, outcome{exitHeld, "", ""}, i.run("lock", "taken", "--quiet", "--wait", wait, "--", "true"), wait)
 		got := i.run("lock", "taken", "--quiet", "--wait", wait, "-o", "json", "--", "true")
 		if got.code != exitHeld || got.stderr != "" || !strings.HasPrefix(got.stdout, `{"error":{"reason":"LEASE_HELD",`) || !strings.Contains(got.stdout, `"owner":"other"`) {
 			t.Errorf("%s: %+v", wait, got)
@@ -83,31 +83,30 @@ func TestLockQuietWhenHeld(t *testing.T) {
 	for args, want := range map[string]string{"k --quiet -- no-such-command": "cannot run", "k --quiet --ttl 1ms -- true": "ttl"} {
 		got := i.run(append([]string{"lock"}, strings.Fields(args)...)...)
 		if !strings.Contains(got.stderr, want) {
-			t.Errorf("%s: what goes wrong is not told: %+v", args, got)
+			t.Errorf("%s: the error is not reported: %+v", args, got)
 		}
 	}
 }
 
 func TestLockSkipsOnlyAHeldKey(t *testing.T) {
 	store, _ := pausedStore()
-	if _, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: "taken", Owner: "other", TTL: defaultTTL}); err != nil {
-		t.Fatal(err)
-	}
+	_, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: "taken", Owner: "other", TTL: defaultTTL})
+	require.NoError(t, err)
 	faulty := leasetest.NewFaulty(store)
 	i := invocation{cluster: fakeCluster{Store: faulty}}
-	check(t, "held", i.run("lock", "taken", "--skip-if-held", "--", "true"), outcome{exitOK, "", ""})
+	assert.Equal(t, outcome{exitOK, "", ""}, i.run("lock", "taken", "--skip-if-held", "--", "true"), "held")
 	for _, fault := range []leasetest.Fault{{Err: lease.ErrUnavailable}, {LoseResponse: true}} {
 		faulty.FailAll(leasetest.Acquire, fault)
-		check(t, "outage", i.run("lock", "taken", "--skip-if-held", "--timeout", "50ms", "--", "true").code, exitUnavailable)
+		assert.Equal(t, exitUnavailable, i.run("lock", "taken", "--skip-if-held", "--timeout", "50ms", "--", "true").code, "outage")
 	}
 }
 
 func TestLockRejectsTheKeyOfAnEnclosingLock(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		cluster := fakeCluster{Store: storeInBubble(t)}
+		cluster := fakeCluster{Store: storeWithHeldKey(t)}
 		var env []string
 		nest := func(key string) error {
-			a := &app{process: process{env: env, stderr: &syncBuffer{}}, timeout: 5 * time.Second}
+			a := &app{process: process{env: env, stderr: &logtest.Buffer{}}, timeout: 5 * time.Second}
 			r := &lockCall{app: a, key: key, owner: "o", noLimit: true}
 			l, err := awaitLock(t, r, cluster)
 			if err == nil {
@@ -115,8 +114,8 @@ func TestLockRejectsTheKeyOfAnEnclosingLock(t *testing.T) {
 			}
 			return err
 		}
-		check(t, "outer", nest("outer"), nil)
-		check(t, "inner", nest("inner"), nil)
+		assert.NoError(t, nest("outer"), "outer")
+		assert.NoError(t, nest("inner"), "inner")
 		for _, key := range []string{"inner", "outer"} {
 			if err := nest(key); err == nil || !strings.Contains(err.Error(), "not reentrant") {
 				t.Errorf("%s: got %v, want an error about reentrancy", key, err)
@@ -127,12 +126,12 @@ func TestLockRejectsTheKeyOfAnEnclosingLock(t *testing.T) {
 
 func TestLockDoesNotSkipForItsOwnGrant(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		store := storeInBubble(t)
+		store := storeWithHeldKey(t)
 		store.FailNext(leasetest.Acquire, leasetest.Fault{DelayAfter: time.Hour})
-		a := &app{process: process{stderr: &syncBuffer{}}, timeout: 5 * time.Second}
+		a := &app{process: process{stderr: &logtest.Buffer{}}, timeout: 5 * time.Second}
 		_, err := awaitLock(t, &lockCall{app: a, key: "free", owner: "o", wait: time.Second}, fakeCluster{Store: store})
 		if err != nil { // otherwise the holder has released the first grant in time
-			check(t, "code", lease.CodeOf(err), lease.CodeOutcomeUnknown)
+			assert.Equal(t, lease.CodeOutcomeUnknown, lease.CodeOf(err), "error code")
 		}
 	})
 }
@@ -142,38 +141,35 @@ func awaitLock(t *testing.T, r *lockCall, c clusterClient) (*holder.Lease, error
 	t.Helper()
 	waiter := r.app.newWaitingClient(c, r.key, r.print)
 	h, err := holder.New(waiter, holder.Config{Owner: "o", TTL: time.Minute, Clock: lease.NewSystemClock()})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer h.Close()
 	return r.await(t.Context(), h, waiter)
 }
 
-// TestLockSaysWhyItGaveUp holds the messages of a lock that does not get the key. They name the
-// flag whose time is over, and no request id.
-func TestLockSaysWhyItGaveUp(t *testing.T) {
+// When lock gives up, its message names the flag that timed out, and no request ID.
+func TestLockReportsWhyItGaveUp(t *testing.T) {
 	const notRun = "; the command was not run, but the key may remain held for up to --ttl"
 	for name, c := range map[string]struct {
 		first, later leasetest.Fault
 		wait         time.Duration
 		code         int
-		said         string
+		message      string
 	}{
-		"held":                      {wait: 3 * time.Second, code: exitHeld, said: "--wait 3s expired"},
+		"held":                      {wait: 3 * time.Second, code: exitHeld, message: "--wait 3s expired"},
 		"unavailable":               {leasetest.Fault{Err: lease.ErrUnavailable}, leasetest.Fault{Err: lease.ErrUnavailable}, 0, exitUnavailable, "timed out after 5s"},
 		"unknown":                   {leasetest.Fault{LoseResponse: true}, leasetest.Fault{LoseResponse: true}, 6 * time.Second, exitUnavailable, notRun},
 		"unknown, then unavailable": {leasetest.Fault{LoseResponse: true}, leasetest.Fault{Err: lease.ErrUnavailable}, time.Second, exitUnavailable, notRun},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
-				store := storeInBubble(t)
+				store := storeWithHeldKey(t)
 				store.FailNext(leasetest.Acquire, c.first)
 				store.FailAll(leasetest.Acquire, c.later)
-				a := &app{process: process{stderr: &syncBuffer{}}, timeout: 5 * time.Second}
+				a := &app{process: process{stderr: &logtest.Buffer{}}, timeout: 5 * time.Second}
 				_, err := awaitLock(t, &lockCall{app: a, key: "k", wait: c.wait}, fakeCluster{Store: store})
-				check(t, "code", exitCode(err), c.code)
-				if said := a.message(err); !strings.Contains(said, c.said) || strings.Contains(strings.ToLower(said), "request id") {
-					t.Error(said)
+				assert.Equal(t, c.code, exitCode(err), "exit code")
+				if message := a.message(err); !strings.Contains(message, c.message) || strings.Contains(strings.ToLower(message), "request id") {
+					t.Error(message)
 				}
 			})
 		})
@@ -182,34 +178,25 @@ func TestLockSaysWhyItGaveUp(t *testing.T) {
 
 func TestLockWithoutCluster(t *testing.T) {
 	got := launch(t, "lock", "k", "--endpoints", "127.0.0.1:1", "--timeout", "200ms", "--wait", "1s", "--", "true").finish(t)
-	check(t, "code", got.code, exitUnavailable)
-	if !strings.Contains(got.stderr, "the cluster has not responded for 200ms") {
-		t.Errorf("%s", got.stderr)
-	}
+	assert.Equal(t, exitUnavailable, got.code, "exit code")
+	assert.Contains(t, got.stderr, "the cluster has not responded for 200ms")
 }
 
-// TestLockPromisesNoEndOfALease holds the message after a failed release: a lease does
-// not expire while the cluster is not available.
-func TestLockPromisesNoEndOfALease(t *testing.T) {
+// The message after a failed release accounts for TTLs being paused while the cluster is down.
+func TestLockReportsFailedRelease(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		store := leasetest.NewFaulty(leasetest.NewMemory(lease.NewSystemClock()))
 		h, err := holder.New(store, holder.Config{Owner: "o", TTL: time.Second, Clock: lease.NewSystemClock()})
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		defer h.Close()
 		l, err := h.Acquire(t.Context(), "cut/1")
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		store.Partition()
-		var said bytes.Buffer
-		r := &lockCall{app: &app{process: process{stderr: &said}, timeout: 100 * time.Millisecond}, key: "cut/1", ttl: time.Second}
+		var stderr bytes.Buffer
+		r := &lockCall{app: &app{process: process{stderr: &stderr}, timeout: 100 * time.Millisecond}, key: "cut/1", ttl: time.Second}
 		r.release(t.Context(), l)
 		for _, part := range []string{`cannot release "cut/1": `, "the lease expires within 1s of cluster uptime\n"} {
-			if !strings.Contains(said.String(), part) {
-				t.Errorf("no %q in %q", part, said.String())
-			}
+			assert.Contains(t, stderr.String(), part)
 		}
 	})
 }

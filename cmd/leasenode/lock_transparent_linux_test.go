@@ -13,6 +13,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
@@ -35,8 +39,8 @@ func TestLockIsTransparent(t *testing.T) {
 			if want == "" {
 				t.Fatal("nothing was observed")
 			}
-			check(t, "with lock", observe(t, d.wrapper(t, name, "--quiet")), want)
-			d.free(t, name)
+			assert.Equal(t, want, observe(t, d.wrapper(t, name, "--quiet")), "with lock")
+			d.assertFree(t, name)
 		})
 	}
 }
@@ -57,9 +61,9 @@ func (w wrapper) behind(script string) wrapper {
 func (w wrapper) around(command ...string) []string { return slices.Concat(w, command) }
 
 // start runs a script in a session of its own, as a service manager does.
-func (w wrapper) start(t *testing.T, script string) *locked {
+func (w wrapper) start(t *testing.T, script string) *lockProcess {
 	t.Helper()
-	l := &locked{key: t.Name(), dir: t.TempDir()}
+	l := &lockProcess{key: t.Name(), dir: t.TempDir()}
 	l.program = launchWith(t, func(cmd *exec.Cmd) {
 		cmd.Args = w.around("/bin/sh", "-c", script)
 		cmd.Path, cmd.Dir, cmd.SysProcAttr = cmd.Args[0], l.dir, &syscall.SysProcAttr{Setsid: true}
@@ -73,7 +77,7 @@ func (w wrapper) start(t *testing.T, script string) *locked {
 }
 
 // status waits for the process, and distinguishes death by a signal from an exit code.
-func (l *locked) status(t *testing.T) string {
+func (l *lockProcess) status(t *testing.T) string {
 	t.Helper()
 	l.finish(t)
 	return strings.TrimSuffix(l.cmd.ProcessState.String(), " (core dumped)")
@@ -121,7 +125,7 @@ func observeSignals(targets func(pid int) []int) func(*testing.T, wrapper) strin
 		l := w.start(t, script)
 		pid := l.cmd.Process.Pid
 		both := func(line string, count int) {
-			polltest.Eventually(t, patience, "both print "+line, func() bool {
+			polltest.Eventually(t, waitTimeout, "both print "+line, func() bool {
 				return strings.Count(l.stdout.String(), line) >= count && strings.Count(l.stderr.String(), line) >= count
 			})
 		}
@@ -136,10 +140,10 @@ func observeSignals(targets func(pid int) []int) func(*testing.T, wrapper) strin
 			for _, target := range targets(pid) {
 				_ = syscall.Kill(target, sig)
 			}
-			polltest.Eventually(t, patience, "the command gets "+sig.String(), func() bool { return l.stdout.String() != before })
+			polltest.Eventually(t, waitTimeout, "the command gets "+sig.String(), func() bool { return l.stdout.String() != before })
 			mark(i + 2)
 		}
-		sorted := func(b *syncBuffer) []string { return slices.Sorted(strings.FieldsSeq(b.String())) }
+		sorted := func(b *logtest.Buffer) []string { return slices.Sorted(strings.FieldsSeq(b.String())) }
 		seen := fmt.Sprintln("command", sorted(&l.stdout), "child", sorted(&l.stderr))
 		_ = syscall.Kill(-pid, last)
 		return seen + l.status(t)
@@ -154,7 +158,7 @@ func observeExitStatus(t *testing.T, w wrapper) string {
 	}
 	for _, sig := range []syscall.Signal{syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT} {
 		l := w.start(t, "ulimit -c 0; echo ready; exec sleep 600")
-		l.says(t, "ready")
+		l.awaitOutput(t, "ready")
 		l.signal(t, sig)
 		seen = append(seen, l.status(t), l.stderr.String())
 	}
@@ -192,30 +196,23 @@ func observeJobControl(t *testing.T, w wrapper) string {
 func lockNotifies(t *testing.T, d *devCluster) {
 	name := fmt.Sprint("@leasenode-test/", os.Getpid())
 	manager, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: name})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer func() { _ = manager.Close() }()
 	raw, _ := manager.SyscallConn()
 	_ = raw.Control(func(fd uintptr) { _ = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_PASSCRED, 1) })
 	l := d.wrapper(t, "notifies", "--quiet").behind(`export NOTIFY_SOCKET=`+name+`; exec "$@"`).start(t, `echo $NOTIFY_SOCKET; exec sleep 600`)
-	l.says(t, "\n")
-	if _, err := manager.WriteToUnix([]byte("MAINPID=2\nREADY=1"), &net.UnixAddr{Net: "unixgram", Name: strings.TrimSpace(l.stdout.String())}); err != nil {
-		t.Fatal(err)
-	}
+	l.awaitOutput(t, "\n")
+	_, err = manager.WriteToUnix([]byte("MAINPID=2\nREADY=1"), &net.UnixAddr{Net: "unixgram", Name: strings.TrimSpace(l.stdout.String())})
+	require.NoError(t, err)
 	text, oob := make([]byte, 100), make([]byte, 100)
-	_ = manager.SetReadDeadline(time.Now().Add(patience))
+	_ = manager.SetReadDeadline(time.Now().Add(waitTimeout))
 	n, oobn, _, _, err := manager.ReadMsgUnix(text, oob)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	controls, _ := syscall.ParseSocketControlMessage(oob[:oobn])
 	sender, err := syscall.ParseUnixCredentials(&controls[0])
-	if err != nil {
-		t.Fatal(err)
-	}
-	check(t, "message", string(text[:n]), "READY=1")
-	check(t, "sender", int(sender.Pid), l.cmd.Process.Pid)
+	require.NoError(t, err)
+	assert.Equal(t, "READY=1", string(text[:n]), "message")
+	assert.Equal(t, l.cmd.Process.Pid, int(sender.Pid), "sender")
 	l.terminate(t)
 	l.finish(t)
 }
@@ -223,35 +220,33 @@ func lockNotifies(t *testing.T, d *devCluster) {
 // lockSignalsBeforeStart signals lock while it waits, and while it starts the command.
 func lockSignalsBeforeStart(t *testing.T, d *devCluster) {
 	var r recordJSON
-	d.must(t, &r, "acquire", "busy", "--owner", "other", "--ttl", "1h")
+	d.runJSON(t, &r, "acquire", "busy", "--owner", "other", "--ttl", "1h")
 	for _, sig := range []syscall.Signal{syscall.SIGTERM, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGALRM} {
 		l := d.wrapper(t, "busy").start(t, "echo never")
-		l.says(t, `waiting for "busy"`)
+		l.awaitOutput(t, `waiting for "busy"`)
 		for _, ignored := range []syscall.Signal{syscall.SIGSTOP, syscall.SIGCONT, syscall.SIGHUP, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGTTIN, syscall.SIGWINCH} {
 			l.signal(t, ignored)
 		}
 		l.signal(t, sig)
-		check(t, "waiting", l.status(t)+l.stdout.String(), "signal: "+sig.String())
+		assert.Equal(t, "signal: "+sig.String(), l.status(t)+l.stdout.String(), "waiting")
 
 		// The reader reacts sooner than the guard can start. Only a lock that has waited reports its grant.
-		d.must(t, &r, "acquire", "starting", "--owner", "other", "--ttl", "1h")
+		d.runJSON(t, &r, "acquire", "starting", "--owner", "other", "--ttl", "1h")
 		l = d.wrapper(t, "starting").behind(`ulimit -c 0; mkfifo log
 			(while read -r _ step _ && [ "$step" != acquired ]; do echo "$step"; done
 			kill -`+strconv.Itoa(int(sig))+` $$; cat) <log & exec "$@" 2>log`).start(t, "exec sleep 600")
-		l.says(t, "waiting")
-		d.must(t, &r, "release", "starting", "--owner", "other", "--epoch", fmt.Sprint(r.Epoch), "--owner-has-stopped")
-		check(t, "starting", l.status(t), "signal: "+sig.String())
-		d.free(t, "starting")
+		l.awaitOutput(t, "waiting")
+		d.runJSON(t, &r, "release", "starting", "--owner", "other", "--epoch", fmt.Sprint(r.Epoch), "--owner-has-stopped")
+		assert.Equal(t, "signal: "+sig.String(), l.status(t), "starting")
+		d.assertFree(t, "starting")
 	}
 
 	s := startScreen(t, `echo $$; exec "$@"`, d.wrapper(t, "busy").around("true")...)
 	s.enter(t, "", "waiting")
 	pid, err := strconv.Atoi(strings.Fields(s.text.String())[0])
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	_ = s.keys.Close()
-	polltest.Eventually(t, patience, "a hangup ends the wait", func() bool {
+	polltest.Eventually(t, waitTimeout, "a hangup ends the wait", func() bool {
 		status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 		return strings.Contains(string(status), "(zombie)")
 	})
@@ -260,30 +255,30 @@ func lockSignalsBeforeStart(t *testing.T, d *devCluster) {
 // lockDrains stops a service behind a shell script, which takes longer than a tenth of the TTL.
 func lockDrains(t *testing.T, d *devCluster) {
 	l := d.lock(t, "drains", `(trap 'sleep 2; echo drained; exit' TERM; echo ready; `+beats+`); exit`, "--ttl", "15s")
-	l.says(t, "ready\n")
+	l.awaitOutput(t, "ready\n")
 	l.terminate(t)
-	check(t, "status", l.status(t), "signal: terminated")
-	check(t, "output", l.stdout.String(), "ready\ndrained\n")
-	d.free(t, "drains")
+	assert.Equal(t, "signal: terminated", l.status(t), "status")
+	assert.Equal(t, "ready\ndrained\n", l.stdout.String(), "output")
+	d.assertFree(t, "drains")
 }
 
 func lockEvicted(t *testing.T, d *devCluster) {
 	l := d.lock(t, "evicted", `echo $$ >self; exec sleep 600`, "--ttl", "12s")
 	l.pid(t, "self")
-	check(t, "evict", d.client(t, "evict", "evicted", "--epoch", "1").code, exitOK)
-	l.ends(t, exitLost, `released "evicted"`)
+	assert.Equal(t, exitOK, d.client(t, "evict", "evicted", "--epoch", "1").code, "evict")
+	l.awaitExit(t, exitLost, `released "evicted"`)
 }
 
 func TestLockStopsCleanupOnSignal(t *testing.T) {
 	t.Parallel()
 	d := startDev(t, 1)
 	var r recordJSON
-	d.must(t, &r, "acquire", "busy", "--owner", "other", "--ttl", "1h")
+	d.runJSON(t, &r, "acquire", "busy", "--owner", "other", "--ttl", "1h")
 	l := d.wrapper(t, "busy", "--timeout", "1h").start(t, "echo never")
-	l.says(t, "waiting")
+	l.awaitOutput(t, "waiting")
 	d.kill(t, "n1")
-	polltest.Eventually(t, patience, "lock exits", func() bool {
+	polltest.Eventually(t, waitTimeout, "lock exits", func() bool {
 		return l.cmd.Process.Signal(syscall.SIGTERM) != nil
 	})
-	check(t, "status", l.status(t), "signal: terminated")
+	assert.Equal(t, "signal: terminated", l.status(t), "status")
 }

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/hashicorp/go-hclog"
+	"github.com/stretchr/testify/assert"
 )
 
 func TestRetriesOnAFullDiskDoNotFloodTheLog(t *testing.T) {
@@ -14,6 +15,6 @@ func TestRetriesOnAFullDiskDoNotFloodTheLog(t *testing.T) {
 		logger.Error("failed to append to logs")
 		logger.Error("something else")
 	}
-	check(t, "repeated lines", strings.Count(log.String(), "failed to append"), 3)
-	check(t, "other lines", strings.Count(log.String(), "something else"), 100)
+	assert.Equal(t, 3, strings.Count(log.String(), "failed to append"), "repeated lines")
+	assert.Equal(t, 100, strings.Count(log.String(), "something else"), "other lines")
 }

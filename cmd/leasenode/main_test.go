@@ -29,7 +29,7 @@ func TestMain(m *testing.M) {
 	}))
 }
 
-// fakeCluster is a cluster on the store of a test.
+// fakeCluster implements clusterClient with a test's store.
 type fakeCluster struct {
 	lease.Store
 	lease.Watcher
@@ -84,7 +84,7 @@ type outcome struct {
 type invocation struct {
 	cluster clusterClient
 	env     []string
-	ctx     context.Context // nil for one that never ends
+	ctx     context.Context // nil for context.Background
 	zone    *time.Location  // nil for UTC
 	stdin   string
 }
@@ -106,11 +106,4 @@ func (i invocation) run(args ...string) outcome {
 func pausedStore() (*leasetest.Memory, *leasetest.ManualClock) {
 	clock := leasetest.NewManualClock(time.Date(2030, 1, 2, 3, 4, 5, 678_000_000, time.UTC))
 	return leasetest.NewMemory(clock), clock
-}
-
-func check(t *testing.T, what string, got, want any) {
-	t.Helper()
-	if got != want {
-		t.Errorf("%s:\n got %v\nwant %v", what, got, want)
-	}
 }

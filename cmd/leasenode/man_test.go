@@ -10,13 +10,13 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/cobra/doc"
 	"github.com/spf13/pflag"
+	"github.com/stretchr/testify/require"
 )
 
-var manDir = flag.String("man", "", "folder to write the man pages to")
+var manDir = flag.String("man", "", "directory to write the man pages to")
 
-// TestManPages checks that each command has a man page with all its flags, and that the pages
-// of one commit are the same at any time. tools/release runs it with -man to write those of a
-// release: only this package knows the commands, and the program needs no generator of pages.
+// TestManPages checks that each command has a reproducible man page with all its flags.
+// tools/release runs it with -man, which keeps the generator out of the binary.
 func TestManPages(t *testing.T) {
 	dir := *manDir
 	if dir == "" {
@@ -31,11 +31,9 @@ func TestManPages(t *testing.T) {
 		cmd.DisableAutoGenTag = true
 		cmd.Long = keepTables(cmd.Long)
 	})
-	if err := doc.GenManTree(root, header, dir); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, doc.GenManTree(root, header, dir))
 	if lock := readText(t, filepath.Join(dir, "leasenode-lock.1")); !strings.Contains(lock, "\n  Windows      Not supported.\n") {
-		t.Error("leasenode-lock.1 does not have the lines of its table as they are")
+		t.Error("leasenode-lock.1 does not preserve the lines of its table")
 	}
 	eachCommand(root, func(cmd *cobra.Command) {
 		name := strings.ReplaceAll(cmd.CommandPath(), " ", "-") + ".1"
@@ -55,8 +53,8 @@ func TestManPages(t *testing.T) {
 	})
 }
 
-// keepTables marks the indented paragraphs of a description, so that their lines stay as they
-// are: cobra takes a description for Markdown.
+// keepTables fences indented paragraphs to preserve their lines, because cobra treats descriptions
+// as Markdown.
 func keepTables(long string) string {
 	paragraphs := strings.Split(long, "\n\n")
 	for i, p := range paragraphs {

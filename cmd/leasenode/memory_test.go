@@ -11,12 +11,13 @@ import (
 
 	"github.com/KimMachineGun/automemlimit/memlimit"
 	"github.com/hashicorp/go-hclog"
+	"github.com/stretchr/testify/assert"
 
 	"github.com/leasenode/leasenode/node"
 )
 
-// TestFitMemory holds what a node makes of the limit of its container, and that it changes
-// nothing that was set by hand.
+// TestFitMemory checks the settings derived from a container's memory limit, and that explicit
+// settings take precedence.
 func TestFitMemory(t *testing.T) {
 	before := debug.SetMemoryLimit(-1)
 	defer debug.SetMemoryLimit(before)
@@ -24,7 +25,7 @@ func TestFitMemory(t *testing.T) {
 	for _, c := range []struct {
 		limit    uint64
 		env      []string
-		calls    uint64 // set by hand
+		calls    uint64 // set explicitly
 		runtime  int64
 		wantMiB  uint64
 		wantText string
@@ -40,8 +41,8 @@ func TestFitMemory(t *testing.T) {
 		config := node.Config{CallsMiB: c.calls}
 		fitMemory(c.env, &config, c.limit, hclog.New(&hclog.LoggerOptions{Output: &log}))
 		what := fmt.Sprintf("%d MiB, %v, %d", c.limit/mib, c.env, c.calls)
-		check(t, what+": runtime", debug.SetMemoryLimit(-1), c.runtime)
-		check(t, what+": calls", config.CallsMiB, c.wantMiB)
+		assert.Equal(t, c.runtime, debug.SetMemoryLimit(-1), what+": runtime")
+		assert.Equal(t, c.wantMiB, config.CallsMiB, what+": calls")
 		if !strings.Contains(log.String(), c.wantText) {
 			t.Errorf("%s: no %s in %s", what, c.wantText, &log)
 		}
@@ -64,7 +65,7 @@ func TestMemoryLimit(t *testing.T) {
 	} {
 		var log bytes.Buffer
 		got := memoryLimit(func() (uint64, error) { return c.limit, c.err }, hclog.New(&hclog.LoggerOptions{Output: &log}))
-		check(t, fmt.Sprintf("%d, %v", c.limit, c.err), got, c.want)
-		check(t, fmt.Sprintf("a warning for %v", c.err), log.Len() > 0, c.warns)
+		assert.Equal(t, c.want, got, fmt.Sprintf("%d, %v", c.limit, c.err))
+		assert.Equal(t, c.warns, log.Len() > 0, fmt.Sprintf("a warning for %v", c.err))
 	}
 }

@@ -5,17 +5,19 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
+
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/test/quotetest"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// TestDeceptive checks that no command prints invisible characters, and that -o json has
+// TestOutputEscapesInvisibleCharacters checks that no command prints invisible characters, and that -o json has
 // them escaped.
-func TestDeceptive(t *testing.T) {
-	tried := map[string]bool{"guard": true, "version": true, "cert": true} // print nothing that was given to them
-	// The tests of package quote have all characters: here it is about all commands.
+func TestOutputEscapesInvisibleCharacters(t *testing.T) {
+	tried := map[string]bool{"guard": true, "version": true, "cert": true} // these do not echo their input
+	// Package quote tests every character. This test covers every command.
 	for _, d := range testsize.Pick(quotetest.Deceptive(), []string{"\u202e", "\U000e0041"}) {
 		key, owner := "k"+d+"1", "o"+d+"1"
 		store, _ := pausedStore()
@@ -90,7 +92,7 @@ func TestDeceptive(t *testing.T) {
 	}
 	for _, command := range (&app{output: newChoice("table", "json")}).rootCommand().Commands() {
 		if !tried[command.Name()] {
-			t.Errorf("%s was not tried", command.Name())
+			t.Errorf("%s is not covered", command.Name())
 		}
 	}
 }
@@ -101,7 +103,7 @@ func TestAttributesText(t *testing.T) {
 		if in == "" {
 			attrs = nil
 		}
-		check(t, "attributes", attributesText(attrs), want)
+		assert.Equal(t, want, attributesText(attrs), "attributes")
 	}
-	check(t, "attributes", attributesText(map[string]string{"a": "1, b=2", "c": "x=y", "d": ""}), `a="1, b=2", c=x=y, d=""`)
+	assert.Equal(t, `a="1, b=2", c=x=y, d=""`, attributesText(map[string]string{"a": "1, b=2", "c": "x=y", "d": ""}), "attributes")
 }

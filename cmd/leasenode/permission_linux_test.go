@@ -7,12 +7,14 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/leasenode/leasenode/internal/consensus/peer"
-
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
+
+	"github.com/leasenode/leasenode/internal/consensus/peer"
 )
 
-// asNobody runs f as a user without special rights, also if the tests run as root.
+// asNobody runs f as an unprivileged user, even if the tests run as root.
 func asNobody(t *testing.T, f func()) {
 	t.Helper()
 	if os.Getuid() != 0 {
@@ -29,35 +31,33 @@ func asNobody(t *testing.T, f func()) {
 		}
 		done <- err
 	}()
-	if err := <-done; err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, <-done)
 }
 
-// TestWithoutPermission checks that data that cannot be read is not reported as missing.
-func TestWithoutPermission(t *testing.T) {
-	const whole, unsearchable, closed = 0o755, 0o644, 0o000
+// TestFilePermissionErrors checks that data that cannot be read is not reported as missing.
+func TestFilePermissionErrors(t *testing.T) {
+	const accessible, unsearchable, closed = 0o755, 0o644, 0o000
 	cases := []struct {
 		name  string
-		modes map[string]os.FileMode // of what is changed
+		modes map[string]os.FileMode // by path
 		args  string
 		want  string
 	}{
-		{"the directory", map[string]os.FileMode{"n1": closed}, "check n1", "n1: permission denied: run this as"},
-		{"its content", map[string]os.FileMode{"n1": unsearchable}, "check n1", "identity.json: permission denied: run this as"},
-		{"a node of a folder", map[string]os.FileMode{"n2": closed}, "check .", "identity.json: permission denied: run this as"},
-		{"who is in the folder", map[string]os.FileMode{"cluster.json": closed}, "check .", "cluster.json: permission denied: run this as"},
-		{"its identity", map[string]os.FileMode{"n1/" + peer.IdentityFile: closed}, "check n1", "identity.json: permission denied: run this as"},
-		{"the lock of dev", map[string]os.FileMode{"dev.lock": closed}, "dev --data-dir . --api-port 1 --peer-port 9001", "dev.lock: permission denied"},
+		{"unreadable directory", map[string]os.FileMode{"n1": closed}, "check n1", "n1: permission denied: run this as"},
+		{"unsearchable directory", map[string]os.FileMode{"n1": unsearchable}, "check n1", "identity.json: permission denied: run this as"},
+		{"one node of a dev cluster", map[string]os.FileMode{"n2": closed}, "check .", "identity.json: permission denied: run this as"},
+		{"cluster file", map[string]os.FileMode{"cluster.json": closed}, "check .", "cluster.json: permission denied: run this as"},
+		{"identity file", map[string]os.FileMode{"n1/" + peer.IdentityFile: closed}, "check n1", "identity.json: permission denied: run this as"},
+		{"dev lock file", map[string]os.FileMode{"dev.lock": closed}, "dev --data-dir . --api-port 1 --peer-port 9001", "dev.lock: permission denied"},
 	}
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
 			top := t.TempDir()
 			for _, dir := range []string{filepath.Dir(top), top} {
-				chmod(t, dir, whole)
+				chmod(t, dir, accessible)
 			}
 			for _, id := range []string{"n1", "n2"} {
-				chmod(t, mkdir(t, filepath.Join(top, id)), whole)
+				chmod(t, mkdir(t, filepath.Join(top, id)), accessible)
 				write(t, filepath.Join(top, id, peer.IdentityFile))
 			}
 			write(t, filepath.Join(top, "dev.json"))
@@ -66,7 +66,7 @@ func TestWithoutPermission(t *testing.T) {
 			for name, mode := range c.modes {
 				path := filepath.Join(top, name)
 				chmod(t, path, mode)
-				t.Cleanup(func() { chmod(t, path, whole) })
+				t.Cleanup(func() { chmod(t, path, accessible) })
 			}
 			args := strings.Fields(c.args)
 			for i, arg := range args {
@@ -76,9 +76,9 @@ func TestWithoutPermission(t *testing.T) {
 			}
 			asNobody(t, func() {
 				got := invocation{}.run(args...)
-				if got.code != exitFailed || !strings.Contains(got.stderr, c.want) || strings.Contains(got.stderr, "not a data directory") {
-					t.Errorf("%+v", got)
-				}
+				assert.Equal(t, exitFailed, got.code, "exit code")
+				assert.Contains(t, got.stderr, c.want)
+				assert.NotContains(t, got.stderr, "not a data directory")
 			})
 		})
 	}
@@ -93,15 +93,11 @@ func chmod(t *testing.T, path string, mode os.FileMode) {
 
 func mkdir(t *testing.T, path string) string {
 	t.Helper()
-	if err := os.Mkdir(path, 0o755); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.Mkdir(path, 0o755))
 	return path
 }
 
 func write(t *testing.T, path string) {
 	t.Helper()
-	if err := os.WriteFile(path, []byte("{}"), 0o644); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(path, []byte("{}"), 0o644))
 }

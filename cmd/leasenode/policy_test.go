@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/assert"
 )
 
 func TestPolicyCheck(t *testing.T) {
@@ -31,7 +33,7 @@ func TestPolicyCheck(t *testing.T) {
 		{valid, "--key k", exitUsage, "requires --identity and --permission"},
 	} {
 		path := filepath.Join(t.TempDir(), "policy.yaml")
-		check(t, "write", os.WriteFile(path, []byte(c.text), 0o600), nil)
+		assert.NoError(t, os.WriteFile(path, []byte(c.text), 0o600), "write")
 		got := invocation{}.run(append([]string{"policy", "check", path}, strings.Fields(c.args)...)...)
 		if got.code != c.code || !strings.Contains(got.stdout+got.stderr, c.want) {
 			t.Errorf("%s: got %+v, want %d and %q", c.args, got, c.code, c.want)

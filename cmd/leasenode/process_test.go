@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -10,47 +9,30 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/devcluster"
 	"github.com/leasenode/leasenode/internal/base/portblock"
+	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/internal/test/porttest"
 )
 
-// patience limits how long real processes may take, on a busy machine.
-const patience = 90 * time.Second
-
-// syncBuffer collects the output of a process, for concurrent reads.
-type syncBuffer struct {
-	mu   sync.Mutex
-	text bytes.Buffer
-}
-
-func (b *syncBuffer) Write(p []byte) (int, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.text.Write(p)
-}
-
-func (b *syncBuffer) String() string {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.text.String()
-}
+// waitTimeout limits how long real processes may take, on a busy machine.
+const waitTimeout = 90 * time.Second
 
 // program is a running leasenode.
 type program struct {
 	cmd            *exec.Cmd
-	stdout, stderr syncBuffer
+	stdout, stderr logtest.Buffer
 	ended          chan struct{}
 }
 
-// launch starts leasenode. It is killed with the test. Unless a flag says otherwise, a dev cluster
-// does not serve by HTTP: it would look for free ports, and so may others at the same moment.
+// launch starts leasenode, and kills it when the test ends.
 func launch(t *testing.T, args ...string) *program {
 	t.Helper()
 	return launchWith(t, func(*exec.Cmd) {}, args...)
@@ -65,9 +47,7 @@ func launchWith(t *testing.T, change func(*exec.Cmd), args ...string) *program {
 	p.cmd.Env = append(os.Environ(), "LEASENODE_HEDGE_DELAY=5s")
 	p.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // as a shell starts it
 	change(p.cmd)
-	if err := p.cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, p.cmd.Start())
 	go func() {
 		defer close(p.ended)
 		_ = p.cmd.Wait()
@@ -87,17 +67,15 @@ func (p *program) finish(t *testing.T) outcome {
 	t.Helper()
 	select {
 	case <-p.ended:
-	case <-time.After(patience):
-		t.Fatalf("it did not end within %v", patience)
+	case <-time.After(waitTimeout):
+		t.Fatalf("the process did not exit within %v", waitTimeout)
 	}
 	return outcome{p.cmd.ProcessState.ExitCode(), p.stdout.String(), p.stderr.String()}
 }
 
 func (p *program) signal(t *testing.T, s syscall.Signal) {
 	t.Helper()
-	if err := p.cmd.Process.Signal(s); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, p.cmd.Process.Signal(s))
 }
 
 // terminate sends SIGTERM, as a service manager does.
@@ -106,9 +84,7 @@ func (p *program) terminate(t *testing.T) { t.Helper(); p.signal(t, syscall.SIGT
 // interrupt signals the process and its group, as Ctrl-C in a terminal does.
 func (p *program) interrupt(t *testing.T) {
 	t.Helper()
-	if err := syscall.Kill(-p.cmd.Process.Pid, syscall.SIGINT); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, syscall.Kill(-p.cmd.Process.Pid, syscall.SIGINT))
 }
 
 // devCluster is a running "leasenode dev".
@@ -122,7 +98,7 @@ type devCluster struct {
 }
 
 // startDev runs a dev cluster and returns when it is ready.
-func startDev(t *testing.T, nodes int) *devCluster {
+func startDev(t *testing.T, nodes int, flags ...string) *devCluster {
 	t.Helper()
 	ports := porttest.Row(t, 2*devcluster.MaxNodes)
 	d := &devCluster{dir: t.TempDir(), nodes: nodes, api: ports}
@@ -130,6 +106,7 @@ func startDev(t *testing.T, nodes int) *devCluster {
 		"dev", "--nodes", strconv.Itoa(nodes), "--data-dir", d.dir,
 		"--api-port", strconv.Itoa(ports), "--peer-port", strconv.Itoa(ports + devcluster.MaxNodes), "-o", "json",
 	}
+	d.args = append(d.args, flags...)
 	d.start(t)
 	return d
 }
@@ -137,10 +114,10 @@ func startDev(t *testing.T, nodes int) *devCluster {
 func (d *devCluster) start(t *testing.T) {
 	t.Helper()
 	d.program = launch(t, d.args...)
-	polltest.Eventually(t, patience, "dev says that the cluster runs", func() bool {
+	polltest.Eventually(t, waitTimeout, "dev is ready", func() bool {
 		select {
 		case <-d.ended:
-			t.Fatal("dev has ended")
+			t.Fatal("dev exited before it was ready")
 		default:
 		}
 		return json.Unmarshal([]byte(d.stdout.String()), &d.ready) == nil
@@ -149,11 +126,11 @@ func (d *devCluster) start(t *testing.T) {
 		t.Fatalf("dev reported ready before accepting control requests: %v", err)
 	}
 	if len(d.ready.Nodes) != d.nodes || d.ready.Leader == "" {
-		t.Fatalf("%+v", d.ready)
+		t.Fatalf("unexpected result: %+v", d.ready)
 	}
 }
 
-// endpoints are those of all nodes but the ones that are down.
+// endpoints returns the client addresses of all nodes.
 func (d *devCluster) endpoints() string {
 	var endpoints []string
 	for k := range d.nodes {
@@ -171,9 +148,9 @@ func (d *devCluster) client(t *testing.T, args ...string) outcome {
 	return launch(t, append(args, "--timeout", "30s", "-o", "json")...).finish(t)
 }
 
-// must runs a client command that has to succeed, and decodes its output. A status
+// runJSON runs a client command that has to succeed, and decodes its output. A status
 // during an election is a success too.
-func (d *devCluster) must(t *testing.T, result any, args ...string) {
+func (d *devCluster) runJSON(t *testing.T, result any, args ...string) {
 	t.Helper()
 	got := d.client(t, args...)
 	if got.code != exitOK && (args[0] != "status" || got.stderr != "") {
@@ -184,11 +161,11 @@ func (d *devCluster) must(t *testing.T, result any, args ...string) {
 	}
 }
 
-// pidOf returns the process id of a running node, from its file. A node serves before it writes
+// pidOf returns the PID of a running node, from its file. A node serves before it writes
 // the file, which until then is missing, empty, or left by a killed process.
 func (d *devCluster) pidOf(t *testing.T, id string) (pid int) {
 	t.Helper()
-	polltest.Eventually(t, patience, id+" writes its process id", func() bool {
+	polltest.Eventually(t, waitTimeout, id+" writes its PID", func() bool {
 		text, err := os.ReadFile(filepath.Join(d.dir, id, pidFile))
 		if err == nil {
 			pid, err = strconv.Atoi(strings.TrimSpace(string(text)))
@@ -202,12 +179,10 @@ func (d *devCluster) pidOf(t *testing.T, id string) (pid int) {
 func (d *devCluster) kill(t *testing.T, id string) {
 	t.Helper()
 	pid := d.pidOf(t, id)
-	if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, syscall.Kill(pid, syscall.SIGKILL))
 	death := fmt.Sprintf("%s (process %d) exited: signal: killed", id, pid)
-	polltest.Eventually(t, patience, "dev says: "+death, func() bool { return strings.Contains(d.stderr.String(), death) })
+	polltest.Eventually(t, waitTimeout, "dev reports: "+death, func() bool { return strings.Contains(d.stderr.String(), death) })
 }
 
-// gone reports whether there is no process with that id.
+// gone reports whether there is no process with that PID.
 func gone(pid int) bool { return errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) }

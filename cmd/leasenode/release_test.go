@@ -3,11 +3,13 @@ package main
 import (
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/assert"
 )
 
-// TestReleaseAsksForConfirmation checks that a release without a confirmation changes
+// TestReleaseRequiresConfirmation checks that a release without a confirmation changes
 // nothing, and that its message says why and what to do.
-func TestReleaseAsksForConfirmation(t *testing.T) {
+func TestReleaseRequiresConfirmation(t *testing.T) {
 	const unconfirmed = `leasenode: "k" was not released: if its owner is still running, the key could have two owners; ` +
 		`add --owner-has-stopped to confirm that it has stopped, or revoke the lease safely with leasenode evict k --epoch 1 (see "leasenode release --help")` + "\n"
 	for args, want := range map[string]string{
@@ -19,12 +21,12 @@ func TestReleaseAsksForConfirmation(t *testing.T) {
 		store, _ := pausedStore()
 		i := invocation{cluster: fakeCluster{Store: store}, env: []string{"LEASENODE_OWNER_HAS_STOPPED=true"}}
 		i.run("acquire", "k", "--owner", "o", "--ttl", "1m")
-		check(t, args, i.run(strings.Fields(args)...), outcome{exitUsage, "", want})
+		assert.Equal(t, outcome{exitUsage, "", want}, i.run(strings.Fields(args)...), args)
 		got := i.run(append(strings.Fields(args), "-o", "json")...)
-		check(t, args+": code", got.code, exitUsage)
+		assert.Equal(t, exitUsage, got.code, args+": code")
 		if !strings.HasPrefix(got.stdout, `{"error":{"reason":"INVALID","message":"`) || !strings.HasSuffix(got.stdout, `,"record":null}}`+"\n") {
 			t.Errorf("%s: %s", args, got.stdout)
 		}
-		check(t, args+": the lease", strings.Contains(i.run("get", "k").stdout, "held, 1m left"), true)
+		assert.Contains(t, i.run("get", "k").stdout, "held, 1m left", args+": the lease")
 	}
 }

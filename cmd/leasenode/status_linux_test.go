@@ -16,9 +16,9 @@ func TestUnauthenticatedPortIsReported(t *testing.T) {
 	port := porttest.Row(t, 2)
 	api, peer := portblock.Addr(port), portblock.Addr(port+1)
 	p := launch(t, "serve", "--id", "n1", "--data-dir", t.TempDir(), "--api-addr", api, "--api-listen", ":"+strconv.Itoa(port), "--peer-addr", peer, "--cluster", "n1="+peer)
-	polltest.Eventually(t, patience, "the node warns", func() bool { return strings.Contains(p.stderr.String(), "ports=api\n") })
+	polltest.Eventually(t, waitTimeout, "the node warns", func() bool { return strings.Contains(p.stderr.String(), "ports=api\n") })
 	for format, want := range map[string]string{"table": "n1 accepts unauthenticated connections from the network (api)", "json": `"unauthenticated":["api"]`} {
-		status := launch(t, "status", "--endpoints", api, "-o", format, "--timeout", patience.String())
-		polltest.Eventually(t, patience, "status prints "+want, func() bool { return strings.Contains(status.stdout.String(), want) })
+		status := launch(t, "status", "--endpoints", api, "-o", format, "--timeout", waitTimeout.String())
+		polltest.Eventually(t, waitTimeout, "status prints "+want, func() bool { return strings.Contains(status.stdout.String(), want) })
 	}
 }

@@ -6,6 +6,9 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 )
 
 const knownTenant = "t-3129611eac9be1d5994a2b216b06ed27"
@@ -14,9 +17,7 @@ const knownTenant = "t-3129611eac9be1d5994a2b216b06ed27"
 func TestTenant(t *testing.T) {
 	secret := strings.Repeat("\a", 32)
 	path := filepath.Join(t.TempDir(), "acme.key")
-	if err := os.WriteFile(path, []byte(secret), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(path, []byte(secret), 0o600))
 	const id = "tenant id https://idp.example/acme user-1 --key-file "
 	for _, c := range []struct{ args, stdin, want string }{
 		{id + path, "", knownTenant},
@@ -28,10 +29,10 @@ func TestTenant(t *testing.T) {
 		{"tenant key acme " + knownTenant + " -o json", "", `{"key":"acme/` + knownTenant + `"}`},
 		{"tenant path acme " + knownTenant + " --root state", "", filepath.Join("state", "orgs", "acme", "tenants", knownTenant)},
 	} {
-		check(t, c.args, invocation{stdin: c.stdin}.run(strings.Fields(c.args)...), outcome{stdout: c.want + "\n"})
+		assert.Equal(t, outcome{stdout: c.want + "\n"}, invocation{stdin: c.stdin}.run(strings.Fields(c.args)...), c.args)
 	}
 	if got := (invocation{stdin: secret + "\n"}).run(strings.Fields(id + "-")...); got.stdout == knownTenant+"\n" {
-		t.Error("a line feed is no part of a raw key")
+		t.Error("a trailing newline was stripped from a raw key")
 	}
 }
 
@@ -50,11 +51,11 @@ func TestTenantRejects(t *testing.T) {
 	} {
 		got := invocation{stdin: "hunter2"}.run(strings.Fields(args)...)
 		if got.code != exitUsage || !strings.Contains(got.stderr, problem) || strings.Contains(got.stderr, "hunter2") || got.stdout != "" {
-			t.Errorf("%s: %+v, want it to say %q", args, got, problem)
+			t.Errorf("%s: %+v, want %q", args, got, problem)
 		}
 	}
 	got := invocation{stdin: strings.Repeat("k", maxTenantKeyFile+1)}.run(strings.Fields("tenant id i s --key-file -")...)
 	if got.code != exitUsage || !strings.Contains(got.stderr, "--key-file exceeds") {
-		t.Errorf("a file that is no key: %+v", got)
+		t.Errorf("oversized key file: %+v", got)
 	}
 }

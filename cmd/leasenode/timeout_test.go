@@ -13,9 +13,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/devcluster"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/test/bubble"
+	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/internal/test/porttest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
@@ -24,18 +28,16 @@ import (
 // deadEndpoints returns endpoints without a cluster.
 func deadEndpoints(t *testing.T) map[string]string {
 	t.Helper()
-	nobody := porttest.Addrs(t, 1)[0]
+	closed := porttest.Addrs(t, 1)[0]
 	hole := blackHole(t)
-	return map[string]string{"refused": nobody, "black hole": hole, "both": nobody + "," + hole}
+	return map[string]string{"refused": closed, "black hole": hole, "both": closed + "," + hole}
 }
 
-// blackHole returns an address that accepts connections and never answers.
+// blackHole returns an address that accepts connections and never responds.
 func blackHole(t *testing.T) string {
 	t.Helper()
 	hole, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	var conns []net.Conn
 	var accepting sync.WaitGroup
 	accepting.Go(func() {
@@ -83,37 +85,37 @@ func TestTimeout(t *testing.T) {
 		}
 		switch command.Name() {
 		case "dev": // below
-		case "health": // says which nodes do not answer: TestHealthTimeout
-		case "serve", "dev-node": // are nodes: they run until they are stopped
-		case "guard", "check", "cert", "policy", "tenant", "version": // ask nobody
+		case "health": // see TestHealthTimeout
+		case "serve", "dev-node": // run until they are stopped
+		case "guard", "check", "cert", "policy", "tenant", "version": // send no requests
 		default:
 			if !known {
-				t.Errorf("%s is in no line of this test", command.Name())
+				t.Errorf("%s is missing from timedCommands", command.Name())
 			}
 		}
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
-	var running sync.WaitGroup // all at once: they do nothing but wait
+	var running sync.WaitGroup // the commands only wait, so they run concurrently
 	defer running.Wait()
 	for what, endpoints := range deadEndpoints(t) {
 		for _, line := range timedCommands() {
 			running.Go(func() {
 				words := strings.Fields(line)
 				args := append([]string{words[0], "--endpoints", endpoints, "--timeout", "300ms"}, words[1:]...)
-				var stdout, stderr syncBuffer
+				var stdout, stderr logtest.Buffer
 				code := run(ctx, process{name: "leasenode", args: args, stdout: &stdout, stderr: &stderr, zone: time.UTC, dial: dialCluster})
 				got := outcome{code, stdout.String(), stderr.String()}
 				if ctx.Err() != nil {
-					t.Errorf("%s at %s has not ended by itself: %+v", line, what, got)
+					t.Errorf("%s at %s did not time out: %+v", line, what, got)
 				}
-				check(t, line+" at "+what, outcome{got.code, got.stdout, ""}, outcome{code: exitUnavailable})
+				assert.Equal(t, outcome{code: exitUnavailable}, outcome{got.code, got.stdout, ""}, line+" at "+what)
 				lines := strings.Split(strings.TrimSuffix(got.stderr, "\n"), "\n")
 				message := lines[len(lines)-1]
-				says := strings.Contains(message, "unavailable") || strings.Contains(message, "unknown") || strings.Contains(message, "no node responded")
-				where := slices.ContainsFunc(strings.Split(endpoints, ","), func(e string) bool { return strings.Contains(message, e) })
-				if !says || !where || !strings.HasPrefix(message, "leasenode: ") {
-					t.Errorf("%s at %s: what is so, or where was asked, is not in %q", line, what, message)
+				hasCause := strings.Contains(message, "unavailable") || strings.Contains(message, "unknown") || strings.Contains(message, "no node responded")
+				hasEndpoint := slices.ContainsFunc(strings.Split(endpoints, ","), func(e string) bool { return strings.Contains(message, e) })
+				if !hasCause || !hasEndpoint || !strings.HasPrefix(message, "leasenode: ") {
+					t.Errorf("%s at %s: message %q lacks the cause or the endpoint", line, what, message)
 				}
 			})
 		}
@@ -121,7 +123,7 @@ func TestTimeout(t *testing.T) {
 }
 
 // TestDevRestartTimeout checks that --timeout limits the wait for a dev that does not
-// answer.
+// respond.
 func TestDevRestartTimeout(t *testing.T) {
 	for what, address := range deadEndpoints(t) {
 		if what == "both" {
@@ -130,17 +132,15 @@ func TestDevRestartTimeout(t *testing.T) {
 		t.Run(what, func(t *testing.T) {
 			dir := t.TempDir()
 			point := fmt.Sprintf(`{"pid":1,"address":%q,"token":"t"}`, address)
-			if err := os.WriteFile(filepath.Join(dir, "dev.json"), []byte(point), 0o600); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, os.WriteFile(filepath.Join(dir, "dev.json"), []byte(point), 0o600))
 			ctx, cancel := context.WithTimeout(t.Context(), devcluster.RestartTimeout)
 			defer cancel()
 			got := invocation{ctx: ctx}.run("dev", "restart", "n1", "n2", "--data-dir", dir, "--timeout", "300ms")
-			check(t, "code", got.code, exitUnavailable)
-			check(t, "ended by itself", ctx.Err(), nil)
-			if !strings.Contains(got.stderr, dir) || !strings.Contains(got.stderr, "process 1") || strings.Contains(got.stderr, "--endpoints") {
-				t.Errorf("%s", got.stderr)
-			}
+			assert.Equal(t, exitUnavailable, got.code, "exit code")
+			assert.NoError(t, ctx.Err(), "exited before the test's deadline")
+			assert.Contains(t, got.stderr, dir)
+			assert.Contains(t, got.stderr, "process 1")
+			assert.NotContains(t, got.stderr, "--endpoints")
 		})
 	}
 }
@@ -152,19 +152,19 @@ func TestDevTimeout(t *testing.T) {
 	args := []string{"dev", "--data-dir", dir, "--api-port", fmt.Sprint(ports), "--peer-port", fmt.Sprint(ports + 3), "--timeout", "1ms"}
 	began := time.Now()
 	got := launch(t, args...).finish(t)
-	check(t, "code", got.code, exitUnavailable)
+	assert.Equal(t, exitUnavailable, got.code, "exit code")
 	if !strings.Contains(got.stderr, "the nodes are not healthy after 1ms; see their logs in "+dir) || strings.Contains(got.stderr, "--endpoints") {
 		t.Errorf("after %v: %s", time.Since(began), got.stderr)
 	}
 }
 
-// dying is a store that answers only a number of reads.
-type dying struct {
+// hangingStore serves a number of reads, and then hangs.
+type hangingStore struct {
 	lease.Store
 	left atomic.Int64
 }
 
-func (d *dying) Get(ctx context.Context, req lease.GetRequest) (lease.Result, error) {
+func (d *hangingStore) Get(ctx context.Context, req lease.GetRequest) (lease.Result, error) {
 	if d.left.Add(-1) < 0 {
 		<-ctx.Done()
 		return lease.Result{}, lease.ErrUnavailable
@@ -172,21 +172,19 @@ func (d *dying) Get(ctx context.Context, req lease.GetRequest) (lease.Result, er
 	return d.Store.Get(ctx, req)
 }
 
-// TestBenchOfAClusterThatGoesAway checks that bench prints its results so far.
-func TestBenchOfAClusterThatGoesAway(t *testing.T) {
+// TestBenchPrintsPartialResultsOnOutage checks that bench prints its results so far.
+func TestBenchPrintsPartialResultsOnOutage(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		store := &dying{Store: leasetest.NewMemory(lease.NewSystemClock())}
+		store := &hangingStore{Store: leasetest.NewMemory(lease.NewSystemClock())}
 		store.left.Store(100)
 		began := time.Now()
 		got := invocation{cluster: fakeCluster{Store: store}}.run("bench", "--op", "get,renew", "--count", "1000000", "--keys", "3", "--clients", "2", "--timeout", "3s")
-		check(t, "code", got.code, exitUnavailable)
-		check(t, "time", time.Since(began), 3*time.Second)
+		assert.Equal(t, exitUnavailable, got.code, "exit code")
+		assert.Equal(t, 3*time.Second, time.Since(began), "time")
 		row := strings.Fields(strings.Split(got.stdout, "\n")[1])
-		check(t, "row", strings.Join([]string{row[0], row[1], row[len(row)-1]}, " "), "get 100 2")
-		check(t, "renew is not begun", strings.Contains(got.stderr, "measuring renew"), false)
-		if !strings.Contains(got.stderr, "get benchmark aborted: unavailable") {
-			t.Errorf("%s", got.stderr)
-		}
+		assert.Equal(t, "get 100 2", strings.Join([]string{row[0], row[1], row[len(row)-1]}, " "), "row")
+		assert.NotContains(t, got.stderr, "measuring renew", "renew is skipped")
+		assert.Contains(t, got.stderr, "get benchmark aborted: unavailable")
 	})
 }
 
@@ -203,36 +201,29 @@ func TestLockSharesItsTimeoutAmongTheNodes(t *testing.T) {
 			<-ctx.Done()
 			return nil, ctx.Err()
 		}))
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		defer c.Close()
-		a := &app{process: process{stderr: &syncBuffer{}}, timeout: time.Second}
+		a := &app{process: process{stderr: &logtest.Buffer{}}, timeout: time.Second}
 		_, err = awaitLock(t, &lockCall{app: a, key: "k", noLimit: true}, c)
-		check(t, "code", lease.CodeOf(err), lease.CodeUnavailable)
+		assert.Equal(t, lease.CodeUnavailable, lease.CodeOf(err), "error code")
 		mu.Lock()
 		defer mu.Unlock()
-		check(t, "the second endpoint is tried", slices.Contains(dialed, "b:1"), true)
+		assert.True(t, slices.Contains(dialed, "b:1"), "the second endpoint is tried")
 	})
 }
 
-// TestLockWaitsOnceTheClusterHasAnswered checks that without --wait, --timeout limits
-// only the wait for the first answer.
-func TestLockWaitsOnceTheClusterHasAnswered(t *testing.T) {
+// TestLockTimeoutCoversOnlyFirstResponse checks that without --wait, --timeout limits
+// only the wait for the first response.
+func TestLockTimeoutCoversOnlyFirstResponse(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		store := leasetest.NewMemory(lease.NewSystemClock())
-		if _, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "other", TTL: time.Minute}); err != nil {
-			t.Fatal(err)
-		}
-		var stderr syncBuffer
+		_, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "other", TTL: time.Minute})
+		require.NoError(t, err)
+		var stderr logtest.Buffer
 		a := &app{process: process{stderr: &stderr}, timeout: 5 * time.Second}
 		l, err := awaitLock(t, &lockCall{app: a, key: "k", noLimit: true}, fakeCluster{Store: store})
-		if err != nil {
-			t.Fatal(err)
-		}
-		check(t, "epoch", l.Epoch(), uint64(2))
-		if !strings.Contains(stderr.String(), `waiting for "k", held by "other"`) {
-			t.Errorf("%s", &stderr)
-		}
+		require.NoError(t, err)
+		assert.Equal(t, uint64(2), l.Epoch(), "epoch")
+		assert.Contains(t, stderr.String(), `waiting for "k", held by "other"`)
 	})
 }

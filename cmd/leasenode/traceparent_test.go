@@ -6,13 +6,15 @@ import (
 	"net"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 
 	"github.com/leasenode/leasenode/api/leasepb"
 )
 
-// tracedServer notes to which spans the calls belong that it gets.
+// tracedServer records the traceparent of each call.
 type tracedServer struct {
 	leasepb.UnimplementedLeaseServiceServer
 	parents chan string
@@ -25,12 +27,9 @@ func (s tracedServer) Get(ctx context.Context, _ *leasepb.GetRequest) (*leasepb.
 	return &leasepb.GetResponse{}, nil
 }
 
-// TestACommandIsPartOfATrace checks that the nodes get the span that TRACEPARENT names.
-func TestACommandIsPartOfATrace(t *testing.T) {
+func TestTraceparentIsPropagated(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	s := tracedServer{parents: make(chan string, 100)}
 	server := grpc.NewServer()
 	leasepb.RegisterLeaseServiceServer(server, s)
@@ -45,7 +44,7 @@ func TestACommandIsPartOfATrace(t *testing.T) {
 	})
 	select {
 	case got := <-s.parents:
-		check(t, "traceparent", got, parent)
+		assert.Equal(t, parent, got, "traceparent")
 	default:
 		t.Errorf("no call came with a traceparent: %s", &output)
 	}

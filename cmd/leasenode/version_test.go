@@ -9,9 +9,12 @@ import (
 	"runtime/debug"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 )
 
-// TestVersionOf holds the version of builds without the variables of make.
+// TestVersionOf checks the version of builds without the variables of make.
 func TestVersionOf(t *testing.T) {
 	for _, c := range []struct {
 		module, vcs string
@@ -28,69 +31,56 @@ func TestVersionOf(t *testing.T) {
 			key, value, _ := strings.Cut(setting, "=")
 			info.Settings = append(info.Settings, debug.BuildSetting{Key: key, Value: value})
 		}
-		check(t, c.module+" "+c.vcs, versionOf(info).text(), c.want)
+		assert.Equal(t, c.want, versionOf(info).text(), c.module+" "+c.vcs)
 	}
 }
 
 func TestVersionJSON(t *testing.T) {
 	got := invocation{}.run("version", "-o", "json")
-	check(t, "code", got.code, exitOK)
+	assert.Equal(t, exitOK, got.code, "exit code")
 	var v map[string]any
-	if err := json.Unmarshal([]byte(got.stdout), &v); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, json.Unmarshal([]byte(got.stdout), &v))
 	for _, field := range []string{"version", "commit", "commit_date", "modified", "module", "go"} {
 		if _, ok := v[field]; !ok {
 			t.Errorf("no %s in %s", field, got.stdout)
 		}
 	}
-	check(t, "version", v["version"], any(release))
+	assert.Equal(t, any(release), v["version"], "version")
 }
 
-// TestReleaseIsTheNewestOfTheChangelog checks that the program and the changelog have
+// TestVersionMatchesChangelog checks that the program and the changelog have
 // the same version.
-func TestReleaseIsTheNewestOfTheChangelog(t *testing.T) {
+func TestVersionMatchesChangelog(t *testing.T) {
 	text, err := os.ReadFile("../../CHANGELOG.md")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	newest := regexp.MustCompile(`(?m)^## \[(\d+\.\d+\.\d+)\] - \d{4}-\d{2}-\d{2}$`).FindSubmatch(text)
 	if newest == nil {
 		t.Fatal("the changelog has no version: ## [1.2.3] - 2030-01-02")
 	}
-	check(t, "release", release, string(newest[1]))
+	assert.Equal(t, string(newest[1]), release, "release")
 }
 
-// TestMakeNotesTheCommit builds a program with the same variables by the Makefile,
-// which prints them.
-func TestMakeNotesTheCommit(t *testing.T) {
+// TestMakeBuildEmbedsCommit uses the Makefile to build a stub that prints the version variables.
+func TestMakeBuildEmbedsCommit(t *testing.T) {
 	if testing.Short() {
 		t.Skip("compiles the standard library again, with -trimpath")
 	}
 	for _, tool := range []string{"make", "git"} {
 		if _, err := exec.LookPath(tool); err != nil {
-			t.Skipf("there is no %s here", tool)
+			t.Skipf("%s is not installed", tool)
 		}
 	}
 	source, err := os.ReadFile("version.go")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	variables := regexp.MustCompile(`(?m)^var commit, commitDate, treeState string$`).Find(source)
 	makefile, err := os.ReadFile("../../Makefile")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	dir := t.TempDir()
 	write := func(name, text string) {
 		t.Helper()
 		path := filepath.Join(dir, name)
-		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.MkdirAll(filepath.Dir(path), 0o755))
+		require.NoError(t, os.WriteFile(path, []byte(text), 0o644))
 	}
 	command := func(name string, args ...string) string {
 		t.Helper()
@@ -115,22 +105,20 @@ func TestMakeNotesTheCommit(t *testing.T) {
 	write(".gitignore", "/bin/\n")
 	write("cmd/leasenode/main.go", "package main\n\nimport \"fmt\"\n\n"+string(variables)+"\n\nfunc main() { fmt.Printf(\"%q\\n\", []string{commit, commitDate, treeState}) }\n")
 
-	check(t, "without git", built(), `["" "" ""]`)
+	assert.Equal(t, `["" "" ""]`, built(), "without git")
 	command("git", "init", "-q")
 	command("git", "add", ".")
 	command("git", "commit", "-qm", "first")
 	commit := command("git", "rev-parse", "HEAD")
-	check(t, "of a commit", built(), `["`+commit+`" "2002-03-03T23:06:07Z" ""]`)
+	assert.Equal(t, `["`+commit+`" "2002-03-03T23:06:07Z" ""]`, built(), "clean tree")
 	write("new.go", "package made\n")
-	check(t, "with changes", built(), `["`+commit+`" "2002-03-03T23:06:07Z" "modified"]`)
+	assert.Equal(t, `["`+commit+`" "2002-03-03T23:06:07Z" "modified"]`, built(), "with changes")
 	outer := dir
 	dir = filepath.Join(outer, "unpacked")
 	for _, name := range []string{"Makefile", "go.mod", "cmd/leasenode/main.go"} {
 		text, err := os.ReadFile(filepath.Join(outer, name))
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		write(name, string(text))
 	}
-	check(t, "in the repository of another", built(), `["" "" ""]`)
+	assert.Equal(t, `["" "" ""]`, built(), "inside another repository")
 }

@@ -8,20 +8,22 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// fakeWatch is a watch with the updates of a test. It keeps the request.
+// fakeWatch yields fixed updates, and records the request.
 type fakeWatch struct {
 	updates []lease.WatchUpdate
 	err     error // after them; nil to wait for the end of the context
-	asked   *lease.WatchRequest
+	request *lease.WatchRequest
 }
 
 func (w fakeWatch) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq2[lease.WatchUpdate, error] {
-	if w.asked != nil {
-		*w.asked = req
+	if w.request != nil {
+		*w.request = req
 	}
 	return func(yield func(lease.WatchUpdate, error) bool) {
 		for _, u := range w.updates {
@@ -57,12 +59,12 @@ func fakeUpdates() []lease.WatchUpdate {
 	}
 }
 
-func TestWatchShapes(t *testing.T) {
+func TestWatchOutput(t *testing.T) {
 	ended := &lease.CompactedError{After: lease.Position{ClusterID: "c1", Index: 14}, Oldest: lease.Position{ClusterID: "c1", Index: 20}}
 	i := invocation{cluster: fakeCluster{Watcher: fakeWatch{updates: fakeUpdates(), err: ended}}, zone: time.FixedZone("elsewhere", -5*3600)}
 	rest := `"key":"k","owner":"an owner","epoch":3,"at_ms":5,"lease_until_ms":7,"forgotten_at_epoch":2,"attributes":{"a":"b"},"remaining_ms":2,"wall_time":"2030-01-02T03:04:05.678Z"`
 	got := i.run("watch", "-o", "json")
-	check(t, "watch", got.stdout, `{"event":"listing"}
+	assert.Equal(t, `{"event":"listing"}
 {"index":0,"event":"held","key":"k","owner":"o","epoch":2,"at_ms":0,"lease_until_ms":6,"forgotten_at_epoch":0,"attributes":{},"remaining_ms":2}
 {"event":"synced","index":9,"at_ms":4,"position":"c1:9"}
 {"index":11,"event":"expired",`+rest+`}
@@ -71,10 +73,10 @@ func TestWatchShapes(t *testing.T) {
 {"index":13,"event":"forgotten",`+rest+`}
 {"index":14,"event":"released",`+rest+`}
 {"error":{"reason":"COMPACTED","message":"events after position c1:14 have been compacted (oldest position: c1:20): list the keys and watch from there","record":null}}
-`)
-	check(t, "code", got.code, exitFailed)
+`, got.stdout, "watch")
+	assert.Equal(t, exitFailed, got.code, "exit code")
 	got = i.run("watch")
-	check(t, "watch", got.stdout, `TIME                 INDEX    EVENT      KEY                   OWNER             EPOCH  LEFT    ATTRIBUTES
+	assert.Equal(t, `TIME                 INDEX    EVENT      KEY                   OWNER             EPOCH  LEFT    ATTRIBUTES
 held now:
 -                    -        held       k                     o                 2      2ms
 end of the list; changes follow:
@@ -83,41 +85,38 @@ end of the list; changes follow:
 2030-01-01 22:04:05  12       renewed    k                     "an owner"        3      2ms     a=b
 2030-01-01 22:04:05  13       forgotten  k                     "an owner"        3      2ms     a=b
 2030-01-01 22:04:05  14       released   k                     "an owner"        3      2ms     a=b
-`)
+`, got.stdout, "watch")
 }
 
-// TestWatchOfOldServer checks that a missing time is not invented, and that an ended
+// TestWatchEventWithoutWallTime checks that a missing time is not invented, and that an ended
 // lease has no remaining time.
-func TestWatchOfOldServer(t *testing.T) {
+func TestWatchEventWithoutWallTime(t *testing.T) {
 	e := lease.Event{Kind: lease.Expired, Index: 1, At: lease.InstantFromMillis(9), Record: lease.Record{Key: "k", Owner: "o", Epoch: 1, LeaseUntil: lease.InstantFromMillis(7)}}
 	i := invocation{cluster: fakeCluster{Watcher: fakeWatch{updates: []lease.WatchUpdate{{Events: []lease.Event{e}}}, err: lease.ErrUnavailable}}}
 	got := i.run("watch").stdout
-	if !strings.Contains(got, "\n-                    1        expired    k                     o                 1      -\n") {
-		t.Error(got)
-	}
+	assert.Contains(t, got, "\n-                    1        expired    k                     o                 1      -\n")
 	got = i.run("watch", "-o", "json").stdout
-	if strings.Contains(got, "wall_time") || !strings.Contains(got, `"remaining_ms":0`) {
-		t.Error(got)
-	}
+	assert.NotContains(t, got, "wall_time")
+	assert.Contains(t, got, `"remaining_ms":0`)
 }
 
-func TestWatchAsksForWhatItWasTold(t *testing.T) {
+func TestWatchFlagsSetRequest(t *testing.T) {
 	for args, want := range map[string]lease.WatchRequest{
 		"watch": {Selection: lease.HeldOnly},
 		"watch --prefix p --renewals --after c:1:42": {Prefix: "p", Renewals: true, After: lease.Position{ClusterID: "c:1", Index: 42}, Selection: lease.HeldOnly},
 		"watch --key k --sync":                       {Key: "k", Sync: true, Selection: lease.HeldOnly},
 	} {
-		var asked lease.WatchRequest
-		invocation{cluster: fakeCluster{Watcher: fakeWatch{err: lease.ErrUnavailable, asked: &asked}}}.run(strings.Fields(args)...)
-		check(t, args, asked, want)
+		var request lease.WatchRequest
+		invocation{cluster: fakeCluster{Watcher: fakeWatch{err: lease.ErrUnavailable, request: &request}}}.run(strings.Fields(args)...)
+		assert.Equal(t, want, request, args)
 	}
 	i := invocation{cluster: fakeCluster{Watcher: fakeWatch{}}}
 	for _, args := range []string{"watch --after x", "watch --after :1", "watch --after c:-1", "watch --prefix p --key k", "watch --key a\x00", "watch a b"} {
-		check(t, args, i.run(strings.Split(args, " ")...).code, exitUsage)
+		assert.Equal(t, exitUsage, i.run(strings.Split(args, " ")...).code, args)
 	}
 }
 
-func TestWatchEndsWell(t *testing.T) {
+func TestWatchExitCodes(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		ctx, interrupt := context.WithCancel(context.Background())
 		watch := fakeWatch{updates: []lease.WatchUpdate{{Position: lease.Position{ClusterID: "c", Index: 1}}}}
@@ -171,7 +170,7 @@ func (w pausingWatch) Watch(ctx context.Context, _ lease.WatchRequest) iter.Seq2
 	}
 }
 
-func TestWatchSaysThatTheClusterDoesNotAnswer(t *testing.T) {
+func TestWatchReportsOutage(t *testing.T) {
 	const silent = "leasenode: the cluster has not responded for 7s (tried 127.0.0.1:7201, 127.0.0.1:7202, 127.0.0.1:7203); the watch will resume automatically\n"
 	const again = "leasenode: the cluster is available again\n"
 	for _, c := range []struct {
@@ -187,8 +186,8 @@ func TestWatchSaysThatTheClusterDoesNotAnswer(t *testing.T) {
 			ctx, cancel := context.WithTimeout(context.Background(), c.end)
 			defer cancel()
 			got := invocation{ctx: ctx, cluster: fakeCluster{Watcher: c.watch}}.run("watch")
-			check(t, "code", got.code, exitOK)
-			check(t, "standard error", got.stderr, c.want)
+			assert.Equal(t, exitOK, got.code, "exit code")
+			assert.Equal(t, c.want, got.stderr, "standard error")
 		})
 	}
 }

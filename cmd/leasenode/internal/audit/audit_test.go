@@ -16,6 +16,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/audit"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
@@ -34,7 +36,7 @@ type fixture struct {
 }
 
 func newFixture(t *testing.T) *fixture {
-	return &fixture{t: t, store: leasetest.NewMemory(leasetest.NewManualClock(time.Unix(1_900_000_000, 0))), path: filepath.Join(t.TempDir(), "trail"), filter: all}
+	return &fixture{t: t, store: leasetest.NewMemory(leasetest.NewManualClock(time.Unix(1_900_000_000, 0))), path: filepath.Join(t.TempDir(), "audit.log"), filter: all}
 }
 
 // grant acquires key, renews it twice at the same instant, and releases it.
@@ -142,21 +144,15 @@ func TestAnAuditLogGoesOnWhereItHasStopped(t *testing.T) {
 }
 
 func TestAnAuditLogHasOneWriter(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "trail")
+	path := filepath.Join(t.TempDir(), "audit.log")
 	first, _, err := audit.OpenFile(path, all)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	if _, _, err := audit.OpenFile(path, all); !errors.As(err, new(*audit.LockedError)) {
 		t.Errorf("while another writes: %v", err)
 	}
-	if err := first.Close(); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, first.Close())
 	next, _, err := audit.OpenFile(path, all)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	if err := next.Close(); err != nil {
 		t.Error(err)
 	}
@@ -190,32 +186,26 @@ func TestAnAuditLogGoesOnAfterACrash(t *testing.T) {
 		tr := newFixture(t)
 		tr.follow(nil, func() { tr.grant("a", 1) })
 		whole, err := os.ReadFile(tr.path)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		want := tr.lines()
 		first := bytes.IndexByte(whole, '\n') + 1
-		for length := first; length < len(whole); length += 7 {
-			if err := os.WriteFile(tr.path, whole[:length], 0o600); err != nil {
-				t.Fatal(err)
-			}
+		for length := first; length < len(accessible); length += 7 {
+			require.NoError(t, os.WriteFile(tr.path, whole[:length], 0o600))
 			tr.follow(nil, func() {})
 			if got := tr.lines(); !slices.Equal(got, want) {
 				t.Fatalf("cut after %d bytes: got %q, want %q", length, got, want)
 			}
 		}
 		for text, isTrail := range map[string]bool{
-			string(whole[:first-1]):       true, // it begins anew
-			string(whole[:5]):             true,
-			"a line":                      false,
-			"a line\n":                    false,
-			string(whole) + "a line\n":    false, // which is not removed
-			string(whole) + "a part":      false,
-			string(whole) + "{\"a\":1}\n": false,
+			string(whole[:first-1]):            true, // it begins anew
+			string(whole[:5]):                  true,
+			"a line":                           false,
+			"a line\n":                         false,
+			string(accessible) + "a line\n":    false, // which is not removed
+			string(accessible) + "a part":      false,
+			string(accessible) + "{\"a\":1}\n": false,
 		} {
-			if err := os.WriteFile(tr.path, []byte(text), 0o600); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, os.WriteFile(tr.path, []byte(text), 0o600))
 			file, _, err := audit.OpenFile(tr.path, all)
 			if isTrail != (err == nil) || !isTrail && !errors.As(err, new(*audit.NotAuditLogError)) {
 				t.Errorf("%q: %v", text, err)

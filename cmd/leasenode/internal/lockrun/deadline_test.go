@@ -9,8 +9,8 @@ import (
 
 const ms = time.Millisecond
 
-// TestDeadlineInOrder is a command that is started, asked to stop, and killed.
-func TestDeadlineInOrder(t *testing.T) {
+// TestDeadlineLifecycle follows a command that is started, fenced and killed.
+func TestDeadlineLifecycle(t *testing.T) {
 	d := deadline{grace: 100 * ms}
 	steps := []struct {
 		what  string
@@ -18,18 +18,18 @@ func TestDeadlineInOrder(t *testing.T) {
 		event func()
 		want  action
 	}{
-		{"ask first", 1000 * ms, nil, doPoll},
-		{"no answer", 1100 * ms, nil, doNothing},
-		{"held until 1500, counted from the question", 1200 * ms, func() { d.update(500 * ms) }, doStart},
-		{"ask again", 1250 * ms, nil, doPoll},
-		{"an answer in time", 1260 * ms, func() { d.update(400 * ms) }, doNothing}, // until 1650
-		{"ask again", 1400 * ms, nil, doPoll},
+		{"first poll", 1000 * ms, nil, doPoll},
+		{"no response", 1100 * ms, nil, doNothing},
+		{"held until 1500, counted from the poll", 1200 * ms, func() { d.update(500 * ms) }, doStart},
+		{"next poll", 1250 * ms, nil, doPoll},
+		{"timely response", 1260 * ms, func() { d.update(400 * ms) }, doNothing}, // until 1650
+		{"next poll", 1400 * ms, nil, doPoll},
 		{"silence", 1649 * ms, nil, doNothing},
 		{"the deadline", 1650 * ms, nil, doFence},
-		{"told once", 1651 * ms, nil, doNothing},
-		{"an answer too late changes nothing", 1660 * ms, func() { d.update(time.Hour) }, doNothing},
+		{"fenced only once", 1651 * ms, nil, doNothing},
+		{"late response is ignored", 1660 * ms, func() { d.update(time.Hour) }, doNothing},
 		{"the last moment", 1749 * ms, nil, doNothing},
-		{"the grace is over", 1750 * ms, nil, doKill},
+		{"grace period ends", 1750 * ms, nil, doKill},
 		{"again", 1755 * ms, nil, doKill},
 	}
 	for _, step := range steps {
@@ -37,7 +37,7 @@ func TestDeadlineInOrder(t *testing.T) {
 			step.event()
 		}
 		if got, _ := d.next(step.at); got != step.want {
-			t.Fatalf("%s at %v: %v instead of %v", step.what, step.at, got, step.want)
+			t.Fatalf("%s at %v: action = %v, want %v", step.what, step.at, got, step.want)
 		}
 	}
 }
@@ -52,7 +52,7 @@ func started(t *testing.T) *deadline {
 	d.next(start)
 	d.update(time.Second)
 	if do, _ := d.next(start); do != doStart {
-		t.Fatalf("%v", do)
+		t.Fatalf("action = %v, want doStart", do)
 	}
 	return d
 }
@@ -61,13 +61,13 @@ func TestDeadlineEvents(t *testing.T) {
 	cases := []struct {
 		name  string
 		event func(*deadline)
-		want  [3]action // at once, before and after the grace
+		want  [3]action // immediately, during the grace period, and after it
 	}{
 		{"fence", (*deadline).fence, [3]action{doFence, doNothing, doNothing}},
 		{"kill", (*deadline).kill, [3]action{doKill, doKill, doKill}},
-		{"it is not held", func(d *deadline) { d.polling = true; d.update(0) }, [3]action{doFence, doNothing, doNothing}},
-		{"it has exited", func(d *deadline) { d.exit(start); d.exit(start + 50*ms) }, [3]action{doNothing, doNothing, doKill}},
-		{"it has exited after the fence", func(d *deadline) { d.fence(); d.exit(start) }, [3]action{doFence, doNothing, doKill}},
+		{"not held", func(d *deadline) { d.polling = true; d.update(0) }, [3]action{doFence, doNothing, doNothing}},
+		{"exited", func(d *deadline) { d.exit(start); d.exit(start + 50*ms) }, [3]action{doNothing, doNothing, doKill}},
+		{"exited after the fence", func(d *deadline) { d.fence(); d.exit(start) }, [3]action{doFence, doNothing, doKill}},
 	}
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
@@ -75,7 +75,7 @@ func TestDeadlineEvents(t *testing.T) {
 			c.event(d)
 			for i, at := range []time.Duration{start, start + 99*ms, start + 100*ms} {
 				if got, _ := d.next(at); got != c.want[i] {
-					t.Errorf("at %v: %v instead of %v", at, got, c.want[i])
+					t.Errorf("at %v: action = %v, want %v", at, got, c.want[i])
 				}
 			}
 		})
@@ -89,14 +89,14 @@ func TestDeadlineEvents(t *testing.T) {
 	}
 }
 
-// TestDeadlineIsNeverLate holds for any order of events: the kill is due when the latest
-// answer, counted from its question, and the grace have passed; without a message from lock,
-// nothing is stopped before that; and no pause is longer than until the next action.
+// TestDeadlineIsNeverLate checks, for any order of events, that the command is not stopped before
+// its deadline, that it is killed after the grace period, and that no delay overshoots the deadline.
+// The deadline is measured from the poll.
 func TestDeadlineIsNeverLate(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		d := deadline{grace: 100 * ms}
 		now := start
-		var asked, end time.Duration
+		var polledAt, end time.Duration
 		polling := false
 		for range rapid.IntRange(1, 60).Draw(t, "steps") {
 			do, delay := d.next(now)
@@ -106,15 +106,15 @@ func TestDeadlineIsNeverLate(t *testing.T) {
 			case (do == doKill || do == doFence) && now < end:
 				t.Fatalf("%v at %v, %v before the end", do, now, end-now)
 			case delay < 0 || delay > maxDelay || (end > now && delay > end-now):
-				t.Fatalf("a pause of %v at %v, with the end at %v", delay, now, end)
+				t.Fatalf("delay of %v at %v, with the end at %v", delay, now, end)
 			case do == doPoll:
-				asked, polling = now, true
+				polledAt, polling = now, true
 			}
 			now += time.Duration(rapid.Int64Range(1, int64(400*ms)).Draw(t, "later"))
-			if polling && rapid.Bool().Draw(t, "answered") {
+			if polling && rapid.Bool().Draw(t, "responded") {
 				left := time.Duration(rapid.Int64Range(1, int64(time.Second)).Draw(t, "left"))
 				if !d.fenced {
-					end = max(end, asked+left)
+					end = max(end, polledAt+left)
 				}
 				d.update(left)
 				polling = false
@@ -123,7 +123,7 @@ func TestDeadlineIsNeverLate(t *testing.T) {
 	})
 }
 
-// TestBackstop checks that a lock that was stopped gives its guard no more time than one that was not.
+// Suspending lock must not extend the time that its guard has to stop the command.
 func TestBackstop(t *testing.T) {
 	b := backstop{wait: 150 * ms}
 	b.record(200*ms, 800*ms)

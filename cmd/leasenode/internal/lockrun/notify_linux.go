@@ -38,8 +38,8 @@ func proxyNotifications(env []string) (commandEnv []string, stop func()) {
 	}
 	raw, _ := conn.SyscallConn() // these calls cannot fail on an open socket
 	_ = raw.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_PASSCRED, 1) })
-	var joined sync.WaitGroup
-	joined.Go(func() {
+	var wg sync.WaitGroup
+	wg.Go(func() {
 		for resendNotification(conn, manager) {
 		}
 	})
@@ -47,7 +47,7 @@ func proxyNotifications(env []string) (commandEnv []string, stop func()) {
 	commandEnv[i] = notifyVariable + name
 	return commandEnv, func() {
 		_ = conn.SetReadDeadline(time.Now().Add(relayDelay)) // for the last messages
-		joined.Wait()
+		wg.Wait()
 		_ = conn.Close()
 	}
 }

@@ -98,7 +98,7 @@ type guardProcess struct {
 	messages chan message // from the guard
 	toGuard  *os.File
 	from     *os.File
-	joined   sync.WaitGroup
+	wg       sync.WaitGroup
 	started  bool               // the guard was allowed to start the command, and is not known to have failed
 	group    int                // process group of the command, once the guard has reported it
 	fenced   *lease.FencedError // set once the command is fenced
@@ -128,7 +128,7 @@ func (c Command) startGuard(l *holder.Lease) (*guardProcess, error) {
 	if err := g.start(guardIn, guardOut); err != nil {
 		return nil, errors.Join(fmt.Errorf("start the guard of %q: %w", l.Key(), err), toGuard.Close(), from.Close())
 	}
-	g.joined.Go(func() { receive(from, g.messages) })
+	g.wg.Go(func() { receive(from, g.messages) })
 	return g, nil
 }
 
@@ -157,7 +157,7 @@ func (g *guardProcess) join() {
 	_ = g.toGuard.Close()
 	for range g.messages { // unread ones would block the guard
 	}
-	g.joined.Wait()
+	g.wg.Wait()
 	_ = g.from.Close()
 	_ = g.cmd.Wait() // the exit status is irrelevant
 }

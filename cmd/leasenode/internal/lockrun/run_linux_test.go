@@ -8,11 +8,13 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/lease"
 )
 
-// TestTakeOverBeforeTheStartIsReported has a guard die between starting the command and saying
-// so. A shell stands for the guard, since a real one cannot be stopped just there.
+// The guard dies after starting the command, but before reporting it. A shell stands in for the
+// guard, because a real one cannot be stopped at that point.
 func TestTakeOverBeforeTheStartIsReported(t *testing.T) {
 	adoptOrphans()
 	var printed strings.Builder
@@ -25,9 +27,7 @@ func TestTakeOverBeforeTheStartIsReported(t *testing.T) {
 			overdue: true, fenced: &lease.FencedError{},
 		}
 		g.cmd.Stdout = &out
-		if err := g.cmd.Start(); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, g.cmd.Start())
 		if _, stopped := errors.AsType[*StoppedError](g.takeOver()); !stopped {
 			t.Error("the command is not reported as stopped")
 		}
@@ -36,17 +36,16 @@ func TestTakeOverBeforeTheStartIsReported(t *testing.T) {
 
 	takeOver("")
 	if printed.Len() != 0 {
-		t.Errorf("nothing was started, and lock says: %s", &printed)
+		t.Errorf("lock printed %q, want nothing before the command starts", &printed)
 	}
 
 	var pid int
-	if _, err := fmt.Sscan(takeOver("setsid sleep 100 >/dev/null & echo $!"), &pid); err != nil {
-		t.Fatal(err)
-	}
+	_, err := fmt.Sscan(takeOver("setsid sleep 100 >/dev/null & echo $!"), &pid)
+	require.NoError(t, err)
 	if syscall.Kill(pid, syscall.SIGKILL) == nil {
-		t.Errorf("process %d is left", pid)
+		t.Errorf("process %d is still running", pid)
 	}
 	if !strings.Contains(printed.String(), "killed job") {
-		t.Errorf("lock does not say that it has killed the command: %q", &printed)
+		t.Errorf("lock did not report killing the command: %q", &printed)
 	}
 }

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 // A service that is killed while it drains has not finished, even if its script has exited with 0.
@@ -20,9 +22,7 @@ func TestKillReportsFenceOnlyWhileDraining(t *testing.T) {
 		"finished, then fenced": {supervisor{shutdown: stopping, deadline: deadline{fenceSent: true}}, false},
 	} {
 		r, w, err := os.Pipe()
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		c.out, c.exited, c.children, c.terminal = w, true, make(chan childStatus), terminal{fd: -1}
 		c.kill()
 		_ = w.Close()

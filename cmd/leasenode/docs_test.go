@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+	"github.com/stretchr/testify/require"
 )
 
 var update = flag.Bool("update", false, "regenerate docs/reference/cli.md")
@@ -32,9 +33,7 @@ for 'dev'. A flag takes precedence over its environment variable. See also
 `, "'", "`"))
 	eachCommand(a.rootCommand(), func(cmd *cobra.Command) { writeFlags(&page, cmd) })
 	if *update {
-		if err := os.WriteFile(flagsPage, []byte(page.String()), 0o644); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(flagsPage, []byte(page.String()), 0o644))
 	}
 	if readText(t, flagsPage) != page.String() {
 		t.Error("docs/reference/cli.md is out of date: run this test with -update")
@@ -82,9 +81,7 @@ func defaultText(f *pflag.Flag) string {
 	return "`" + strings.Trim(f.DefValue, "[]") + "`"
 }
 
-// TestExitCodesAreThoseOfTheDocuments checks that a table of the documents has each exit
-// code.
-func TestExitCodesAreThoseOfTheDocuments(t *testing.T) {
+func TestExitCodesAreDocumented(t *testing.T) {
 	constant := regexp.MustCompile(`(?m)^\s+[eE]xit[A-Z]\w*\s*= (\d+)`)
 	for source, page := range map[string]string{
 		"errors.go":                   "reference/exit-codes.md",
@@ -104,17 +101,15 @@ func TestExitCodesAreThoseOfTheDocuments(t *testing.T) {
 	}
 }
 
-// TestFieldsAreThoseOfTheDocuments checks that docs/reference/cli-output.md names each field that
+// TestJSONFieldsAreDocumented checks that docs/reference/cli-output.md names each field that
 // -o json prints.
-func TestFieldsAreThoseOfTheDocuments(t *testing.T) {
+func TestJSONFieldsAreDocumented(t *testing.T) {
 	documented := map[string]bool{}
 	for _, word := range regexp.MustCompile("[`{,.\"](\\w+)").FindAllStringSubmatch(readText(t, "../../docs/reference/cli-output.md"), -1) {
 		documented[word[1]] = true
 	}
 	sources, err := filepath.Glob("*.go")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	sources = append(sources, "../../node/inspect/result.go")
 	seen := 0
 	for _, source := range sources {
@@ -130,15 +125,13 @@ func TestFieldsAreThoseOfTheDocuments(t *testing.T) {
 		}
 	}
 	if seen < 100 {
-		t.Errorf("only %d fields found: the search is wrong", seen)
+		t.Errorf("found %d JSON fields, want at least 100", seen)
 	}
 }
 
 func readText(t *testing.T, path string) string {
 	t.Helper()
 	text, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return string(text)
 }

@@ -11,6 +11,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/internal/test/porttest"
@@ -18,9 +21,9 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// TestUnreachable holds the message when no node answers: the operation, the endpoints,
+// TestMessageForUnreachableCluster checks the message when no node responds: the operation, the endpoints,
 // the outcome, the reason, and what to do.
-func TestUnreachable(t *testing.T) {
+func TestMessageForUnreachableCluster(t *testing.T) {
 	addr := porttest.Addrs(t, 1)[0]
 	const why = "(connection refused); gave up: timed out after 300ms; "
 	remedy := "tried " + addr + `; see "leasenode status", and check that --endpoints lists client addresses (--api-addr), not peer addresses (--peer-addr)` + "\n"
@@ -34,7 +37,7 @@ func TestUnreachable(t *testing.T) {
 		"watch":                       "watch all keys at " + addr + ": unavailable, retry (connection refused); gave up: timed out starting the watch; " + remedy,
 	} {
 		var got outcome
-		polltest.Until(patience, func() bool { // on a busy machine the time may be up before the rejection
+		polltest.Until(waitTimeout, func() bool { // on a busy machine the timeout can expire before the rejection
 			var stdout, stderr bytes.Buffer
 			code := run(context.Background(), process{
 				name: "leasenode", args: append(strings.Fields(args), "--endpoints", addr, "--timeout", "300ms"),
@@ -43,29 +46,29 @@ func TestUnreachable(t *testing.T) {
 			got = outcome{code, stdout.String(), stderr.String()}
 			return got.code != exitUnavailable || strings.Contains(got.stderr, "connection refused")
 		})
-		check(t, args, got, outcome{exitUnavailable, "", "leasenode: " + want})
+		assert.Equal(t, outcome{exitUnavailable, "", "leasenode: " + want}, got, args)
 	}
 }
 
-// TestNeverGranted holds the message for a key that was never granted.
-func TestNeverGranted(t *testing.T) {
+// TestMessageForUnknownKey checks the message for a key that was never granted.
+func TestMessageForUnknownKey(t *testing.T) {
 	store, _ := pausedStore()
 	for _, command := range []string{"renew", "release", "forget"} {
-		got := invocation{cluster: fakeCluster{Store: store}}.run(append(byHand(command), "k", "--owner", "o", "--epoch", "1")...)
-		check(t, command, got, outcome{exitLost, "", `leasenode: "k" was never granted, or was retired: acquire it first, or check its spelling` + "\n"})
+		got := invocation{cluster: fakeCluster{Store: store}}.run(append(confirmed(command), "k", "--owner", "o", "--epoch", "1")...)
+		assert.Equal(t, outcome{exitLost, "", `leasenode: "k" was never granted, or was retired: acquire it first, or check its spelling` + "\n"}, got, command)
 	}
 }
 
-// byHand returns a command, with the confirmation that release needs.
-func byHand(command string) []string {
+// confirmed returns a command, with the confirmation that release needs.
+func confirmed(command string) []string {
 	if command == "release" {
 		return []string{command, "--owner-has-stopped"}
 	}
 	return []string{command}
 }
 
-// TestNotYours holds the message for a wrong owner or epoch.
-func TestNotYours(t *testing.T) {
+// TestMessageForWrongOwnerOrEpoch checks the message for a wrong owner or epoch.
+func TestMessageForWrongOwnerOrEpoch(t *testing.T) {
 	for args, want := range map[string]string{
 		"--owner a --epoch 99": `"k" is held by "a" at epoch 2; epoch 99 was never granted: check --epoch`,
 		"--owner b --epoch 2":  `"k" is held by "a" at epoch 2, not by "b": check --owner`,
@@ -77,13 +80,13 @@ func TestNotYours(t *testing.T) {
 			i.run("acquire", "k", "--owner", "b")
 			i.run("release", "k", "--owner", "b", "--epoch", "1", "--owner-has-stopped")
 			i.run("acquire", "k", "--owner", "a")
-			check(t, command+" "+args, i.run(append(append(byHand(command), "k"), strings.Fields(args)...)...), outcome{exitLost, "", "leasenode: " + want + "\n"})
+			assert.Equal(t, outcome{exitLost, "", "leasenode: " + want + "\n"}, i.run(append(append(confirmed(command), "k"), strings.Fields(args)...)...), command+" "+args)
 		}
 	}
 }
 
-// TestRemedy checks that "leasenode dev" is not suggested if the endpoints were given.
-func TestRemedy(t *testing.T) {
+// TestHintSuggestsDevOnlyForDefaultEndpoints checks that "leasenode dev" is not suggested if the endpoints were given.
+func TestHintSuggestsDevOnlyForDefaultEndpoints(t *testing.T) {
 	for _, c := range []struct {
 		args string
 		env  []string
@@ -104,30 +107,27 @@ func TestRemedy(t *testing.T) {
 	}
 }
 
-// TestRemedyOfAClusterThatAnswers checks that the message does not blame endpoints at
-// which a node has answered.
-func TestRemedyOfAClusterThatAnswers(t *testing.T) {
+// TestHintDoesNotBlameReachableEndpoints checks that the message does not blame endpoints at
+// which a node has responded.
+func TestHintDoesNotBlameReachableEndpoints(t *testing.T) {
 	store := leasetest.NewFaulty(leasetest.NewMemory(lease.NewSystemClock()))
 	store.FailAll(leasetest.Get, leasetest.Fault{Err: wire.FromCall(wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err(), wire.Reads)})
 	got := invocation{cluster: fakeCluster{Store: store}}.run("get", "k", "--endpoints", "h1:1")
-	check(t, "get", got, outcome{exitUnavailable, "", `leasenode: unavailable, retry; tried h1:1; see "leasenode status"` + "\n"})
+	assert.Equal(t, outcome{exitUnavailable, "", `leasenode: unavailable, retry; tried h1:1; see "leasenode status"` + "\n"}, got, "get")
 }
 
-// TestDevOnATakenPortLeavesNothing checks that dev creates no folder if a port is in
+// TestDevPortInUseCreatesNoDirectory checks that dev creates no directory if a port is in
 // use.
-func TestDevOnATakenPortLeavesNothing(t *testing.T) {
+func TestDevPortInUseCreatesNoDirectory(t *testing.T) {
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer func() { _ = taken.Close() }()
 	_, port, _ := net.SplitHostPort(taken.Addr().String())
 	dir := filepath.Join(t.TempDir(), "cluster")
 	got := invocation{}.run("dev", "--nodes", "1", "--data-dir", dir, "--api-port", port, "--peer-port", "1")
-	if got.code != exitFailed || !strings.Contains(got.stderr, "port "+port+" is not available") {
-		t.Errorf("%+v", got)
-	}
+	assert.Equal(t, exitFailed, got.code, "exit code")
+	assert.Contains(t, got.stderr, "port "+port+" is not available")
 	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("it has made the folder: %v", err)
+		t.Errorf("Stat(data directory) = %v, want ErrNotExist", err)
 	}
 }

@@ -7,21 +7,22 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/leasenode/leasenode/holder/client"
-
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+	"github.com/stretchr/testify/assert"
+
+	"github.com/leasenode/leasenode/holder/client"
 )
 
-// TestEmptyArguments checks that each command refuses an empty argument, as from an
-// unset variable, before it asks the cluster: the fake one would panic.
+// An empty argument, such as an unset variable, is rejected before any request. The fake cluster
+// would panic on one.
 func TestEmptyArguments(t *testing.T) {
 	const unset = " (unset variable?): "
 	key := func(command string) string {
 		return `"leasenode ` + command + `" got an empty KEY` + unset + "provide a value"
 	}
 	cases := []struct {
-		args string // in which _ is empty
+		args string // _ stands for an empty argument
 		want string
 	}{
 		{"acquire _ --owner o", key("acquire")},
@@ -46,8 +47,8 @@ func TestEmptyArguments(t *testing.T) {
 	}
 	for _, c := range cases {
 		got := invocation{cluster: fakeCluster{}}.run(withEmpty(c.args)...)
-		check(t, c.args+": code", got.code, exitUsage)
-		check(t, c.args+": standard output", got.stdout, "")
+		assert.Equal(t, exitUsage, got.code, c.args+": code")
+		assert.Empty(t, got.stdout, c.args+": standard output")
 		if !strings.HasPrefix(got.stderr, "leasenode: "+c.want) {
 			t.Errorf("%s:\n got %swant %s", c.args, got.stderr, c.want)
 		}
@@ -64,8 +65,7 @@ func withEmpty(line string) []string {
 	return args
 }
 
-// TestEmptyFlags holds the same for every flag of every command, but for the flags with
-// a meaning for an empty value.
+// Every flag rejects an empty value, except those in canBeEmpty.
 func TestEmptyFlags(t *testing.T) {
 	a := &app{output: newChoice("table", "json")}
 	seen := map[string]int{}
@@ -88,7 +88,7 @@ func TestEmptyFlags(t *testing.T) {
 			got := invocation{cluster: fakeCluster{}}.run(append(slices.Clone(args), "--"+f.Name+"=")...)
 			allowed := slices.Contains(canBeEmpty, f.Name)
 			seen[f.Name]++
-			check(t, fmt.Sprint(args, " --", f.Name, ": code"), got.code, exitUsage) // others are missing
+			assert.Equal(t, exitUsage, got.code, fmt.Sprint(args, " --", f.Name, ": code")) // others are missing
 			rejected := strings.Contains(got.stderr, "--"+f.Name+" is empty (unset variable?): ") ||
 				strings.Contains(got.stderr, `invalid argument "" for "`) && strings.Contains(got.stderr, "--"+f.Name+`" flag`)
 			if rejected == allowed {
@@ -106,13 +106,13 @@ func TestEmptyFlags(t *testing.T) {
 	visit(a.rootCommand())
 	for _, name := range append([]string{"key", "owner", "to", "request-id", "after", "endpoints", "output", "attr", "epoch", "data-dir", "op"}, canBeEmpty...) {
 		if seen[name] == 0 {
-			t.Errorf("--%s was not tried", name)
+			t.Errorf("--%s is not covered", name)
 		}
 	}
 }
 
-// TestEmptyFlagsOneByOne lists flags whose empty value would have another meaning.
-func TestEmptyFlagsOneByOne(t *testing.T) {
+// An empty value would change the meaning of these flags.
+func TestEmptyFlagMessages(t *testing.T) {
 	const unset = " is empty (unset variable?): "
 	for args, want := range map[string]string{
 		"watch --key _":                            "--key" + unset + "provide a value or omit it (see",
@@ -137,21 +137,20 @@ func TestEmptyFlagsOneByOne(t *testing.T) {
 	}
 	store, _ := pausedStore()
 	got := invocation{cluster: fakeCluster{Store: store}}.run("acquire", "k", "--owner", "o", "--attr", "a=")
-	check(t, "an attribute may be empty", got.code, exitOK)
+	assert.Equal(t, exitOK, got.code, "an attribute may be empty")
 }
 
-// TestEmptyVariables checks that an empty environment variable counts as not set.
-func TestEmptyVariables(t *testing.T) {
+func TestEmptyVariablesCountAsUnset(t *testing.T) {
 	all := []string{"n1", "n2", "n3"}
-	var asked []string
+	var dialed []string
 	got := run(context.Background(), process{
 		name: "leasenode", args: []string{"status"}, stdout: new(strings.Builder), stderr: new(strings.Builder),
 		env: []string{"LEASENODE_ENDPOINTS=", "LEASENODE_OUTPUT=", "LEASENODE_TIMEOUT="},
 		dial: func(endpoints []string, _ ...client.Option) (clusterClient, error) {
-			asked = endpoints
-			return fakeCluster{status: seen("n1", all, all)}, nil
+			dialed = endpoints
+			return fakeCluster{status: clusterStatus("n1", all, all)}, nil
 		},
 	})
-	check(t, "code", got, exitOK)
-	check(t, "endpoints", strings.Join(asked, ","), defaultEndpoints)
+	assert.Equal(t, exitOK, got, "exit code")
+	assert.Equal(t, defaultEndpoints, strings.Join(dialed, ","), "endpoints")
 }

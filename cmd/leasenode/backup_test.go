@@ -4,20 +4,19 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 )
 
 func TestBackupRecognizesALinkToStdout(t *testing.T) {
 	dir := t.TempDir()
 	stdout, err := os.Create(filepath.Join(dir, "out"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer func() { _ = stdout.Close() }()
-	if err := os.Symlink("out", filepath.Join(dir, "link")); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.Symlink("out", filepath.Join(dir, "link")))
 	a := &app{process: process{stdout: stdout}}
 	for name, want := range map[string]bool{"link": true, "absent": false, ".": false} {
-		check(t, "isStdout of "+name, a.isStdout(filepath.Join(dir, name)), want)
+		assert.Equal(t, want, a.isStdout(filepath.Join(dir, name)), "isStdout of "+name)
 	}
 }
