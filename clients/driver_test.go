@@ -18,6 +18,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/test/clustertest"
@@ -100,20 +102,20 @@ func (l language) start(t *testing.T, config driverConfig, clusters ...*clustert
 		}
 	}
 	argument, err := json.Marshal(config)
-	noError(t, err)
+	require.NoError(t, err)
 	cmd := l.command(t)
 	cmd.Args = append(cmd.Args, string(argument))
 	cmd.Env = append(append(cmd.Environ(), config.env...), "LEASENODE_ENDPOINTS="+strings.Join(config.endpoints, ","))
 	log, err := os.Create(filepath.Join(t.TempDir(), "stderr"))
-	noError(t, err)
+	require.NoError(t, err)
 	defer log.Close()
 	stdout, writer, err := os.Pipe()
-	noError(t, err)
+	require.NoError(t, err)
 	defer writer.Close()
 	cmd.Stdout, cmd.Stderr = writer, log
 	stdin, err := cmd.StdinPipe()
-	noError(t, err)
-	noError(t, cmd.Start())
+	require.NoError(t, err)
+	require.NoError(t, cmd.Start())
 	d := &driver{t: t, process: cmd.Process, requests: json.NewEncoder(stdin), stdout: stdout, events: json.NewDecoder(stdout), logPath: log.Name()}
 	t.Cleanup(func() {
 		_ = cmd.Wait() // killed by the test's context
@@ -127,13 +129,13 @@ func (l language) start(t *testing.T, config driverConfig, clusters ...*clustert
 
 func (d *driver) send(request driverRequest) {
 	d.t.Helper()
-	noError(d.t, d.requests.Encode(request))
+	require.NoError(d.t, d.requests.Encode(request))
 }
 
 // expect returns the next event, and fails unless it has the name.
 func (d *driver) expect(name string) (event driverEvent) {
 	d.t.Helper()
-	noError(d.t, d.stdout.SetReadDeadline(time.Now().Add(clustertest.Timeout)))
+	require.NoError(d.t, d.stdout.SetReadDeadline(time.Now().Add(clustertest.Timeout)))
 	if err := d.events.Decode(&event); err != nil || event.Event != name {
 		d.t.Fatalf("got event %+v (error %v), want %s", event, err, name)
 	}
@@ -143,7 +145,7 @@ func (d *driver) expect(name string) (event driverEvent) {
 // await skips events until one has the name.
 func (d *driver) await(name string) {
 	d.t.Helper()
-	noError(d.t, d.stdout.SetReadDeadline(time.Now().Add(clustertest.Timeout)))
+	require.NoError(d.t, d.stdout.SetReadDeadline(time.Now().Add(clustertest.Timeout)))
 	for event := (driverEvent{}); event.Event != name; {
 		if err := d.events.Decode(&event); err != nil {
 			d.t.Fatalf("got %v after event %+v, want %s", err, event, name)
@@ -162,15 +164,8 @@ func (d *driver) do(request driverRequest, event string) driverEvent {
 func (d *driver) log() string {
 	d.t.Helper()
 	text, err := os.ReadFile(d.logPath)
-	noError(d.t, err)
+	require.NoError(d.t, err)
 	return string(text)
-}
-
-func noError(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }
 
 // TestGoDriver is the main function of the Go driver.
@@ -179,17 +174,17 @@ func TestGoDriver(t *testing.T) {
 		t.Skip("runs as a subprocess of TestScenarios")
 	}
 	var config driverConfig
-	noError(t, json.Unmarshal([]byte(flag.Arg(0)), &config))
+	require.NoError(t, json.Unmarshal([]byte(flag.Arg(0)), &config))
 	c, err := client.Dial(strings.Split(os.Getenv("LEASENODE_ENDPOINTS"), ","),
 		client.WithDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 			return new(net.Dialer).DialContext(ctx, "tcp", cmp.Or(config.Relays[addr], addr))
 		}),
 		client.WithClusterID(os.Getenv("LEASENODE_CLUSTER_ID")), client.WithTokenFile(os.Getenv("LEASENODE_TOKEN_FILE")),
 		client.WithTLS(client.TLSFiles{CA: os.Getenv("LEASENODE_TLS_CA"), Cert: os.Getenv("LEASENODE_TLS_CERT"), Key: os.Getenv("LEASENODE_TLS_KEY")}))
-	noError(t, err)
+	require.NoError(t, err)
 	defer c.Close()
 	h, err := holder.New(c, holder.Config{TTL: time.Duration(config.TTLMs) * time.Millisecond})
-	noError(t, err)
+	require.NoError(t, err)
 	defer h.Close()
 	var running sync.WaitGroup
 	t.Cleanup(running.Wait)
@@ -198,7 +193,7 @@ func TestGoDriver(t *testing.T) {
 	d := &goDriver{holder: h, cancel: cancel}
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		var request driverRequest
-		noError(t, json.Unmarshal(lines.Bytes(), &request))
+		require.NoError(t, json.Unmarshal(lines.Bytes(), &request))
 		running.Go(func() {
 			if err := d.execute(ctx, request); err != nil {
 				d.emit(driverEvent{Event: "error", Key: request.Key, Reason: string(lease.CodeOf(err))})

@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/test/clustertest"
 	"github.com/leasenode/leasenode/lease"
@@ -17,11 +19,11 @@ import (
 func occupy(t *testing.T, c *client.Client, key string) (release func()) {
 	t.Helper()
 	granted, err := c.Acquire(t.Context(), lease.AcquireRequest{Key: key, Owner: "other", TTL: time.Hour})
-	noError(t, err)
+	require.NoError(t, err)
 	return func() {
 		_, err := c.Release(t.Context(), lease.ReleaseRequest{Key: key, Owner: "other", Epoch: granted.Record.Epoch})
 		if lease.CodeOf(err) != lease.CodeLost { // a retry, after a waiter got the key
-			noError(t, err)
+			require.NoError(t, err)
 		}
 	}
 }
@@ -59,7 +61,7 @@ func stalledCalls() []stalledCall {
 	}
 }
 
-// loseGrant asks for a minimum, which must not apply because no work starts.
+// loseGrant requests a minimum duration, which must not apply because no work starts.
 func loseGrant(d *driver, r *relay) {
 	r.lose(responses, scenarioKey)
 	d.send(driverRequest{Op: "acquire", Key: scenarioKey, AtLeastMs: scenarioLongTTLMs})
@@ -86,7 +88,7 @@ func scenarioGiveUp(op string) func(*testing.T, language) {
 				r.heal()
 				if op == "shutdown" {
 					d.await("shutdown")
-					noError(t, d.process.Kill()) // nothing may be left to the background
+					require.NoError(t, d.process.Kill()) // nothing may be left to the background
 				}
 				for _, key := range []string{scenarioKey, "working", "queued"} {
 					awaitFree(cluster, key)
@@ -100,7 +102,7 @@ func scenarioTimeout(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
 	d, r := l.startRelayed(t, driverConfig{TTLMs: scenarioLongTTLMs}, cluster)
 	loseGrant(d, r)
-	wantEqual(t, "reason", d.expect("error").Reason, "OUTCOME_UNKNOWN")
+	require.Equal(t, "OUTCOME_UNKNOWN", d.expect("error").Reason, "reason")
 	r.heal()
 	awaitFree(cluster, scenarioKey)
 }
@@ -112,9 +114,9 @@ func scenarioEvictionAndShutdown(t *testing.T, l language) {
 	d.do(driverRequest{Op: "acquire", Key: scenarioKey}, "acquired")
 	evict(t, c)
 	cluster.Eventually("a warning reports the eviction", func(context.Context) bool { return strings.Contains(d.log(), "evicted") })
-	wantEqual(t, "taken before the shutdown", remaining(t, c, scenarioKey) > 0, true)
+	require.True(t, remaining(t, c, scenarioKey) > 0, "taken before the shutdown")
 	d.do(driverRequest{Op: "shutdown"}, "shutdown")
-	wantEqual(t, "remaining time", remaining(t, c, scenarioKey), 0)
+	require.Zero(t, remaining(t, c, scenarioKey), "remaining time")
 }
 
 // evict evicts the lease of scenarioKey, after extending it so that it does not expire.
@@ -122,7 +124,7 @@ func evict(t *testing.T, c *client.Client) {
 	t.Helper()
 	r := read(t, c, scenarioKey).Record
 	_, err := c.Renew(t.Context(), lease.RenewRequest{Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, TTL: time.Hour})
-	noError(t, err)
+	require.NoError(t, err)
 	_, err = c.Evict(t.Context(), lease.EvictRequest{Key: r.Key, Epoch: r.Epoch, Mode: lease.EvictAtEnd})
-	noError(t, err)
+	require.NoError(t, err)
 }

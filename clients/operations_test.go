@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/base/atomicfile"
 	"github.com/leasenode/leasenode/internal/base/certs"
@@ -100,9 +102,9 @@ func scenarioMembership(t *testing.T, l language) {
 func newAuthority(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
-	noError(t, certs.CreateCA(dir, time.Now()))
-	noError(t, certs.Issue(dir, certs.Request{Name: "n1", Hosts: []string{"127.0.0.1"}}, time.Now()))
-	noError(t, certs.Issue(dir, certs.Request{Name: "worker"}, time.Now()))
+	require.NoError(t, certs.CreateCA(dir, time.Now()))
+	require.NoError(t, certs.Issue(dir, certs.Request{Name: "n1", Hosts: []string{"127.0.0.1"}}, time.Now()))
+	require.NoError(t, certs.Issue(dir, certs.Request{Name: "worker"}, time.Now()))
 	return dir
 }
 
@@ -133,10 +135,10 @@ func scenarioCARotation(t *testing.T, l language) {
 		var content []byte
 		for _, source := range sources {
 			part, err := os.ReadFile(filepath.Join(source, name))
-			noError(t, err)
+			require.NoError(t, err)
 			content = append(content, part...)
 		}
-		noError(t, atomicfile.Write(filepath.Join(dir, name), content, 0o600))
+		require.NoError(t, atomicfile.Write(filepath.Join(dir, name), content, 0o600))
 		d.wantWorking()
 	}
 	install(certs.CAFile, dir, next)
@@ -158,18 +160,18 @@ func scenarioTokenRotation(t *testing.T, l language) {
 		for _, token := range tokens {
 			text = fmt.Appendf(text, "- {identity: worker, sha256: '%x'}\n", sha256.Sum256([]byte(token)))
 		}
-		noError(t, atomicfile.Write(policy, text, 0o600))
+		require.NoError(t, atomicfile.Write(policy, text, 0o600))
 	}
 	accept(former, next)
-	noError(t, atomicfile.Write(token, []byte(former+"\n"), 0o600))
+	require.NoError(t, atomicfile.Write(token, []byte(former+"\n"), 0o600))
 	cluster, files := secureCluster(t, dir, "--policy", policy)
 	d := l.start(t, driverConfig{TTLMs: procedureTTLMs, env: []string{"LEASENODE_TLS_CA=" + files.CA, "LEASENODE_TOKEN_FILE=" + token}}, cluster)
 	d.do(driverRequest{Op: "run", Key: scenarioKey}, "started")
 
-	noError(t, atomicfile.Write(token, []byte(next+"\n"), 0o600))
+	require.NoError(t, atomicfile.Write(token, []byte(next+"\n"), 0o600))
 	accept(next)
 	revoked, err := client.Dial(cluster.Endpoints(), client.WithTLS(client.TLSFiles{CA: files.CA}), client.WithToken(former))
-	noError(t, err)
+	require.NoError(t, err)
 	defer revoked.Close()
 	cluster.Eventually("the former token is rejected", func(ctx context.Context) bool {
 		_, err := revoked.Get(ctx, lease.GetRequest{Key: scenarioKey})

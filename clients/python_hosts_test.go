@@ -15,6 +15,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/base/certs"
 	"github.com/leasenode/leasenode/internal/test/clustertest"
 )
@@ -22,9 +24,9 @@ import (
 func TestPythonUnderMonkeyPatching(t *testing.T) {
 	longParallel(t)
 	trusted, other := t.TempDir(), t.TempDir()
-	noError(t, certs.CreateCA(trusted, time.Now()))
-	noError(t, certs.CreateCA(other, time.Now()))
-	noError(t, certs.Issue(trusted, certs.Request{Name: "n1", Hosts: []string{"127.0.0.1", "localhost"}}, time.Now()))
+	require.NoError(t, certs.CreateCA(trusted, time.Now()))
+	require.NoError(t, certs.CreateCA(other, time.Now()))
+	require.NoError(t, certs.Issue(trusted, certs.Request{Name: "n1", Hosts: []string{"127.0.0.1", "localhost"}}, time.Now()))
 	ca := filepath.Join(trusted, certs.CAFile)
 	cert, key := certs.Paths(trusted, "n1")
 	cluster := scenarioCluster(t, 1) // initialized without TLS
@@ -56,7 +58,7 @@ func TestPythonServersHoldLocksThroughFailoverAndReload(t *testing.T) {
 	}
 	h.cluster.Kill(h.cluster.Leader())
 	for _, s := range servers {
-		noError(t, s.process.Signal(syscall.SIGHUP))
+		require.NoError(t, s.process.Signal(syscall.SIGHUP))
 		h.write(s.name+".stop", nil)
 	}
 	c := h.cluster.Dial()
@@ -71,7 +73,7 @@ func TestPythonServersHoldLocksThroughFailoverAndReload(t *testing.T) {
 	h.cluster.Eventually("both scheduled tasks end", func(context.Context) bool {
 		return len(regexp.MustCompile(`send_report\S+ succeeded`).FindAllString(h.log("celery"), -1)) >= 2 // a reload can redeliver
 	})
-	wantEqual(t, "runs of the scheduled task", strings.Count(h.log("celery"), "sending the report"), 1)
+	require.Equal(t, 1, strings.Count(h.log("celery"), "sending the report"), "runs of the scheduled task")
 }
 
 // pythonHost runs the applications in python/tests/hosted*.py in one directory.
@@ -91,7 +93,7 @@ type pythonServer struct {
 func newPythonHost(t *testing.T) pythonHost {
 	t.Helper()
 	h := pythonHost{t: t, cluster: scenarioCluster(t, 3), dir: t.TempDir()}
-	noError(t, os.CopyFS(h.dir, os.DirFS("python/tests")))
+	require.NoError(t, os.CopyFS(h.dir, os.DirFS("python/tests")))
 	return h
 }
 
@@ -107,11 +109,11 @@ func (h pythonHost) command(args ...string) *exec.Cmd {
 
 func (h pythonHost) start(name string, args ...string) *os.Process {
 	log, err := os.Create(filepath.Join(h.dir, name+".log"))
-	noError(h.t, err)
+	require.NoError(h.t, err)
 	defer log.Close()
 	cmd := h.command(args...)
 	cmd.Stdout, cmd.Stderr = log, log
-	noError(h.t, cmd.Start())
+	require.NoError(h.t, cmd.Start())
 	h.t.Cleanup(func() {
 		_ = cmd.Wait() // killed by the test's context
 		if h.t.Failed() {
@@ -140,8 +142,8 @@ func (h pythonHost) gunicorn(worker string) pythonServer {
 func (h pythonHost) celery() pythonServer {
 	h.write("tasks.py", []byte(pythonExamples(h.t, "Run a scheduled job once")[0]))
 	h.write("worker.py", []byte("from celery.__main__ import main\nmain()\n")) // a reload cannot repeat "python -m"
-	noError(h.t, os.Mkdir(filepath.Join(h.dir, "queue"), 0o700))
-	noError(h.t, os.Mkdir(filepath.Join(h.dir, "outbox"), 0o700))
+	require.NoError(h.t, os.Mkdir(filepath.Join(h.dir, "queue"), 0o700))
+	require.NoError(h.t, os.Mkdir(filepath.Join(h.dir, "outbox"), 0o700))
 	process := h.start("celery", "worker.py", "-A", "hosted_celery", "worker", "--pool", "prefork", "--concurrency", "2",
 		"--loglevel", "info", "--without-heartbeat", "--without-gossip", "--without-mingle")
 	return pythonServer{name: "celery", process: process, started: " ready.", stopped: "Restarting", submit: func(key string) {
@@ -150,12 +152,12 @@ func (h pythonHost) celery() pythonServer {
 }
 
 func (h pythonHost) write(name string, data []byte) {
-	noError(h.t, os.WriteFile(filepath.Join(h.dir, name), data, 0o600))
+	require.NoError(h.t, os.WriteFile(filepath.Join(h.dir, name), data, 0o600))
 }
 
 func (h pythonHost) log(name string) string {
 	text, err := os.ReadFile(filepath.Join(h.dir, name+".log"))
-	noError(h.t, err)
+	require.NoError(h.t, err)
 	return string(text)
 }
 

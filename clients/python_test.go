@@ -14,6 +14,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/test/clustertest"
 )
 
@@ -26,7 +28,7 @@ func python(t *testing.T, modules []string, args ...string) *exec.Cmd {
 		t.Skipf("%v: %s", err, path)
 	}
 	source, err := filepath.Abs("python/src")
-	noError(t, err)
+	require.NoError(t, err)
 	cmd := groupCommand(t, strings.TrimSpace(string(path)), args...)
 	cmd.Env = append(os.Environ(), "PYTHONPATH="+source, "PYTHONDONTWRITEBYTECODE=1")
 	return cmd
@@ -63,7 +65,7 @@ func TestPythonTypes(t *testing.T) {
 func pythonExamples(t *testing.T, heading string) (blocks []string) {
 	t.Helper()
 	readme, err := os.ReadFile("python/README.md")
-	noError(t, err)
+	require.NoError(t, err)
 	_, section, _ := strings.Cut(string(readme), "\n## "+heading+"\n")
 	section, _, _ = strings.Cut(section, "\n## ")
 	for _, match := range regexp.MustCompile("(?s)```python\n(.*?)```").FindAllStringSubmatch(section, -1) {
@@ -81,7 +83,7 @@ func TestPythonQuickStart(t *testing.T) {
 	outputIn(t, ".", python(t, []string{"build", "pip", "setuptools", "wheel"}, "python/tests/install_wheel.py", filepath.Join(project, "venv")))
 	cluster := scenarioCluster(t, 1)
 	for i, block := range pythonExamples(t, "Quick start") {
-		noError(t, os.WriteFile(filepath.Join(project, "main.py"), []byte(block), 0o600))
+		require.NoError(t, os.WriteFile(filepath.Join(project, "main.py"), []byte(block), 0o600))
 		cmd := groupCommand(t, filepath.Join(project, "venv/bin/python"), "-I", "main.py")
 		cmd.Env = append(cmd.Environ(), "LEASENODE_ENDPOINTS="+cluster.Nodes[0].APIAddr)
 		if got, want := outputIn(t, project, cmd), "holding orders/7 at epoch "+strconv.Itoa(i+1)+"\n"; got != want {
@@ -108,15 +110,15 @@ func startPostgres(t *testing.T, cluster *clustertest.Cluster) string {
 		t.Skipf("PostgreSQL is not installed: %v", err)
 	}
 	dir, err := os.MkdirTemp("/tmp", "postgres") // short enough for a socket, and accessible to another user
-	noError(t, err)
+	require.NoError(t, err)
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	var credential *syscall.Credential
 	if os.Geteuid() == 0 { // PostgreSQL does not run as root
 		nobody, err := user.Lookup("nobody")
-		noError(t, err)
+		require.NoError(t, err)
 		id, err := strconv.Atoi(nobody.Uid)
-		noError(t, err)
-		noError(t, os.Chown(dir, id, id))
+		require.NoError(t, err)
+		require.NoError(t, os.Chown(dir, id, id))
 		credential = &syscall.Credential{Uid: uint32(id), Gid: uint32(id)}
 	}
 	tool := func(name string, args ...string) *exec.Cmd {
@@ -128,7 +130,7 @@ func startPostgres(t *testing.T, cluster *clustertest.Cluster) string {
 	server := tool("postgres", "-D", dir, "-k", dir, "-h", "", "-F")
 	server.Stderr = t.Output()
 	server.Cancel = func() error { return server.Process.Signal(syscall.SIGQUIT) } // frees its shared memory
-	noError(t, server.Start())
+	require.NoError(t, server.Start())
 	t.Cleanup(func() { _ = server.Wait() })
 	dsn := "user=postgres dbname=postgres host=" + dir
 	cluster.Eventually("PostgreSQL accepts connections", func(context.Context) bool { return tool("pg_isready", "-d", dsn).Run() == nil })

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/test/proctest"
 )
 
@@ -18,7 +20,7 @@ import (
 func quickStarts(t *testing.T, page, prefix string) (blocks [][]byte) {
 	t.Helper()
 	text, err := os.ReadFile(page)
-	noError(t, err)
+	require.NoError(t, err)
 	for _, match := range regexp.MustCompile("(?s)```\\w+\n("+prefix+".*?)```").FindAllSubmatch(text, -1) {
 		blocks = append(blocks, match[1])
 	}
@@ -35,20 +37,20 @@ func TestGoQuickStart(t *testing.T) {
 	t.Parallel()
 	project, cluster := t.TempDir(), scenarioCluster(t, 1)
 	root, err := filepath.Abs("..")
-	noError(t, err)
+	require.NoError(t, err)
 	sums, err := os.ReadFile("../go.sum") // so that the module cache is enough
-	noError(t, err)
+	require.NoError(t, err)
 	const module = "github.com/leasenode/leasenode"
 	for name, content := range map[string][]byte{
 		"go.mod":  fmt.Appendf(nil, "module quickstart\ngo 1.26\nrequire %s v0.0.0\nreplace %[1]s => %q\n", module, root),
 		"go.sum":  sums,
 		"main.go": quickStarts(t, "../docs/guides/go-client.md", "package main")[0],
 	} {
-		noError(t, os.WriteFile(filepath.Join(project, name), content, 0o600))
+		require.NoError(t, os.WriteFile(filepath.Join(project, name), content, 0o600))
 	}
 	cmd := exec.CommandContext(t.Context(), "go", "run", "-mod=mod", ".")
 	cmd.Env = append(os.Environ(), "GOWORK=off", "LEASENODE_ENDPOINTS="+cluster.Nodes[0].APIAddr)
-	wantEqual(t, "output", outputIn(t, project, cmd), "first at epoch 1\nsecond at epoch 1\n")
+	require.Equal(t, "first at epoch 1\nsecond at epoch 1\n", outputIn(t, project, cmd), "output")
 }
 
 func TestTypeScriptQuickStart(t *testing.T) {
@@ -67,11 +69,11 @@ func TestTypeScriptQuickStart(t *testing.T) {
 	cluster := scenarioCluster(t, 1)
 	var output strings.Builder
 	for _, program := range quickStarts(t, "typescript/README.md", "import") {
-		noError(t, os.WriteFile(filepath.Join(project, "main.mjs"), program, 0o600))
+		require.NoError(t, os.WriteFile(filepath.Join(project, "main.mjs"), program, 0o600))
 		cmd := nodeCommand(t, "main.mjs")
 		cmd.Env = append(cmd.Environ(), "LEASENODE_ENDPOINTS="+cluster.Nodes[0].APIAddr)
 		output.WriteString(outputIn(t, project, cmd))
 	}
 	got := regexp.MustCompile(`\d+ ms`).ReplaceAllString(output.String(), "N ms")
-	wantEqual(t, "output", got, "first at epoch 1\nsecond at epoch 1\nepoch 1, for another N ms\n")
+	require.Equal(t, "first at epoch 1\nsecond at epoch 1\nepoch 1, for another N ms\n", got, "output")
 }

@@ -9,6 +9,8 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/test/clustertest"
 )
 
@@ -36,9 +38,9 @@ type relay struct {
 func (l language) startRelayed(t *testing.T, config driverConfig, cluster *clustertest.Cluster) (*driver, *relay) {
 	t.Helper()
 	r := &relay{cluster: cluster, addr: cluster.FreeAddr(), target: cluster.Nodes[0].APIAddr}
-	wantEqual(t, "length of the relay's address", len(r.addr), len(r.target))
+	require.Equal(t, len(r.target), len(r.addr), "length of the relay's address")
 	listener, err := net.Listen("tcp", r.addr)
-	noError(t, err)
+	require.NoError(t, err)
 	var running sync.WaitGroup
 	t.Cleanup(func() { // after the driver has exited
 		_ = listener.Close()

@@ -16,6 +16,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/test/clustertest"
 	"github.com/leasenode/leasenode/lease"
@@ -86,13 +88,6 @@ func scenarioCluster(t *testing.T, nodes int) *clustertest.Cluster {
 	return cluster
 }
 
-func wantEqual[T comparable](t *testing.T, what string, got, want T) {
-	t.Helper()
-	if got != want {
-		t.Fatalf("%s: got %v, want %v", what, got, want)
-	}
-}
-
 func remaining(t *testing.T, c *client.Client, key string) time.Duration {
 	t.Helper()
 	return read(t, c, key).Remaining
@@ -101,7 +96,7 @@ func remaining(t *testing.T, c *client.Client, key string) time.Duration {
 func read(t *testing.T, c *client.Client, key string) lease.Result {
 	t.Helper()
 	result, err := c.Get(t.Context(), lease.GetRequest{Key: key})
-	noError(t, err)
+	require.NoError(t, err)
 	return result
 }
 
@@ -109,15 +104,15 @@ func scenarioShutdown(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
 	c, d := cluster.Dial(), l.start(t, driverConfig{TTLMs: scenarioLongTTLMs}, cluster)
 	acquire := driverRequest{Op: "acquire", Key: "plain"}
-	wantEqual(t, "epoch", d.do(acquire, "acquired").Epoch, 1)
-	wantEqual(t, "second acquire", d.do(acquire, "error").Reason, "LEASE_HELD")
+	require.Equal(t, uint64(1), d.do(acquire, "acquired").Epoch, "epoch")
+	require.Equal(t, "LEASE_HELD", d.do(acquire, "error").Reason, "second acquire")
 	d.do(driverRequest{Op: "release", Key: "plain"}, "released")
-	wantEqual(t, "epoch after the release", d.do(acquire, "acquired").Epoch, 2)
+	require.Equal(t, uint64(2), d.do(acquire, "acquired").Epoch, "epoch after the release")
 	d.do(driverRequest{Op: "run", Key: scenarioKey}, "started")
 	d.do(driverRequest{Op: "shutdown"}, "stopped")
 	d.expect("shutdown")
 	for _, key := range []string{"plain", scenarioKey} {
-		wantEqual(t, "remaining time of "+key, remaining(t, c, key), 0)
+		require.Zero(t, remaining(t, c, key), "remaining time of "+key)
 	}
 }
 
@@ -128,7 +123,7 @@ func scenarioAtLeast(t *testing.T, l language) {
 	granted := remaining(t, c, "passed")
 	cluster.Eventually("the minimum has passed", func(context.Context) bool { return remaining(t, c, "passed") < granted-50*time.Millisecond })
 	d.do(driverRequest{Op: "release", Key: "passed"}, "released")
-	wantEqual(t, "remaining time after the minimum", remaining(t, c, "passed"), 0)
+	require.Zero(t, remaining(t, c, "passed"), "remaining time after the minimum")
 
 	kept := []string{"released", "shut-down"}
 	for _, key := range kept {
@@ -137,7 +132,7 @@ func scenarioAtLeast(t *testing.T, l language) {
 	d.do(driverRequest{Op: "release", Key: "released"}, "released")
 	d.do(driverRequest{Op: "shutdown"}, "shutdown")
 	for _, key := range kept {
-		wantEqual(t, key+" outlasts the TTL", remaining(t, c, key) > time.Minute, true)
+		require.True(t, remaining(t, c, key) > time.Minute, key+" outlasts the TTL")
 	}
 }
 
@@ -148,7 +143,7 @@ func scenarioScheduledJob(t *testing.T, l language) {
 	c, d := cluster.Dial(), l.start(t, driverConfig{TTLMs: scenarioLongTTLMs}, cluster)
 	job := driverRequest{Op: "job", Key: "job", AtLeastMs: minimum.Milliseconds()}
 	d.do(job, "finished")
-	wantEqual(t, "second job of the round", d.do(job, "error").Reason, "LEASE_HELD")
+	require.Equal(t, "LEASE_HELD", d.do(job, "error").Reason, "second job of the round")
 	d.do(driverRequest{Op: "acquire", Key: "shut-down", AtLeastMs: job.AtLeastMs}, "acquired")
 	d.do(driverRequest{Op: "shutdown"}, "shutdown")
 	for _, key := range []string{"job", "shut-down"} {
@@ -161,7 +156,7 @@ func scenarioScheduledJob(t *testing.T, l language) {
 func history(t *testing.T, c *client.Client, key string) []lease.HistoryEntry {
 	t.Helper()
 	page, err := c.History(t.Context(), lease.HistoryRequest{Key: key})
-	noError(t, err)
+	require.NoError(t, err)
 	return page.Entries
 }
 
@@ -180,7 +175,7 @@ func scenarioDefaults(t *testing.T, l language) {
 		t.Errorf("got expiry %d after %+v, want a TTL of %v", record.LeaseUntil, entries, ttl)
 	}
 	host, err := os.Hostname()
-	noError(t, err)
+	require.NoError(t, err)
 	if random, ok := strings.CutPrefix(record.Owner, fmt.Sprintf("%s:%d:", host, d.process.Pid)); !ok || len(random) < 8 {
 		t.Errorf("got owner %q, want HOST:PID:RANDOM", record.Owner)
 	}
@@ -229,13 +224,13 @@ func scenarioFrozenHolder(t *testing.T, l language) {
 	config, run := driverConfig{TTLMs: scenarioTTLMs}, driverRequest{Op: "run", Key: scenarioKey}
 	first, second := l.start(t, config, cluster), l.start(t, config, cluster)
 	first.do(run, "started")
-	noError(t, first.process.Signal(syscall.SIGSTOP))
-	wantEqual(t, "epoch of the successor", second.do(run, "started").Epoch, 2)
-	noError(t, first.process.Signal(syscall.SIGCONT))
+	require.NoError(t, first.process.Signal(syscall.SIGSTOP))
+	require.Equal(t, uint64(2), second.do(run, "started").Epoch, "epoch of the successor")
+	require.NoError(t, first.process.Signal(syscall.SIGCONT))
 	first.expect("stopped")
 	cluster.Eventually("a warning names the key", func(context.Context) bool { return strings.Contains(first.log(), scenarioKey) })
 	second.do(driverRequest{Op: "shutdown"}, "stopped")
-	wantEqual(t, "epoch after reacquiring", first.expect("started").Epoch, 3)
+	require.Equal(t, uint64(3), first.expect("started").Epoch, "epoch after reacquiring")
 }
 
 // The holder releases an evicted lease once the work has stopped.
@@ -245,7 +240,7 @@ func scenarioEviction(t *testing.T, l language) {
 	d.do(driverRequest{Op: "run", Key: scenarioKey}, "started")
 	evict(t, c)
 	d.expect("stopped")
-	wantEqual(t, "epoch after reacquiring", d.expect("started").Epoch, 2)
+	require.Equal(t, uint64(2), d.expect("started").Epoch, "epoch after reacquiring")
 }
 
 // The cluster clock stops during an outage, so the lease is resumed.
@@ -259,7 +254,7 @@ func scenarioOutage(t *testing.T, l language) {
 		return strings.Contains(d.log(), cluster.Nodes[0].APIAddr)
 	})
 	cluster.StartAll()
-	wantEqual(t, "epoch after the outage", d.expect("started").Epoch, 1)
+	require.Equal(t, uint64(1), d.expect("started").Epoch, "epoch after the outage")
 }
 
 // Each node is frozen in turn, so the client has to leave the one it uses within a call.
@@ -270,7 +265,7 @@ func scenarioFrozenNodes(t *testing.T, l language) {
 	for node := range cluster.Nodes {
 		cluster.Signal(node, syscall.SIGSTOP)
 		cluster.AwaitServing()
-		wantEqual(t, "epoch", d.do(driverRequest{Op: "acquire", Key: strconv.Itoa(node)}, "acquired").Epoch, 1)
+		require.Equal(t, uint64(1), d.do(driverRequest{Op: "acquire", Key: strconv.Itoa(node)}, "acquired").Epoch, "epoch")
 		cluster.Signal(node, syscall.SIGCONT)
 	}
 }
@@ -280,7 +275,7 @@ func scenarioWrongCluster(t *testing.T, l language) {
 	d := l.start(t, driverConfig{TTLMs: scenarioLongTTLMs, env: []string{"LEASENODE_CLUSTER_ID=OTHER"}}, cluster)
 	d.do(driverRequest{Op: "acquire", Key: scenarioKey}, "error") // the reason is OUTCOME_UNKNOWN if a timeout interrupts an attempt
 	cluster.Eventually("a warning names the expected cluster", func(context.Context) bool { return strings.Contains(d.log(), "OTHER") })
-	wantEqual(t, "remaining time", remaining(t, cluster.Dial(), scenarioKey), 0)
+	require.Zero(t, remaining(t, cluster.Dial(), scenarioKey), "remaining time")
 }
 
 // A holder with the addresses of two clusters pins the first that responds, does not use the epoch
@@ -289,13 +284,13 @@ func scenarioRollback(t *testing.T, l language) {
 	old, other, snapshot := scenarioCluster(t, 1), scenarioCluster(t, 1), t.TempDir()
 	other.KillAll()
 	old.KillAll()
-	noError(t, os.CopyFS(snapshot, os.DirFS(old.Nodes[0].DataDir)))
+	require.NoError(t, os.CopyFS(snapshot, os.DirFS(old.Nodes[0].DataDir)))
 	old.StartAll()
 	old.AwaitServing()
 	c := old.Dial()
 	for i := range 100 { // enough that the index does not catch up during the test
 		_, err := c.Acquire(t.Context(), lease.AcquireRequest{Key: strconv.Itoa(i), Owner: "o", TTL: time.Hour})
-		noError(t, err)
+		require.NoError(t, err)
 	}
 	d := l.start(t, driverConfig{TTLMs: scenarioTTLMs}, old, other)
 	d.do(driverRequest{Op: "run", Key: scenarioKey}, "started")
@@ -327,7 +322,7 @@ func scenarioRollback(t *testing.T, l language) {
 func scenarioRestoreInPlace(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
 	status, err := cluster.Dial().Status(t.Context())
-	noError(t, err)
+	require.NoError(t, err)
 	cli := func(args ...string) {
 		args = append(args, "--endpoints", cluster.Nodes[0].APIAddr, "--cluster-id", status.ClusterID, "--timeout", "1m")
 		outputIn(t, ".", exec.CommandContext(t.Context(), cluster.Binary, args...))

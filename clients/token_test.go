@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/test/issuertest"
 )
 
@@ -42,7 +44,7 @@ func TestClientsRereadTheirToken(t *testing.T) {
 	}
 	issuer, dir := issuertest.Start(t), newAuthority(t)
 	policy := filepath.Join(dir, "policy.yaml")
-	noError(t, os.WriteFile(policy, []byte("rules: [{identities: [w1], permissions: [hold, read], keys: ['*']}]\n"+issuer.Policy), 0o600))
+	require.NoError(t, os.WriteFile(policy, []byte("rules: [{identities: [w1], permissions: [hold, read], keys: ['*']}]\n"+issuer.Policy), 0o600))
 	// run starts a node and runs a client for three token lifetimes.
 	run := func(name string, command func(t *testing.T, web, seconds string) *exec.Cmd) {
 		t.Run(name, func(t *testing.T) {

@@ -17,12 +17,12 @@ from unittest import mock
 import leasenode
 
 URL = os.environ["NODE_URL"]
-PATIENCE = 60
+WAIT_TIMEOUT = 60
 TTL = 600  # only suspend makes a renewal due or a deadline pass
 
 
 def eventually(condition):
-    end = time.monotonic() + PATIENCE
+    end = time.monotonic() + WAIT_TIMEOUT
     while not condition():
         assert time.monotonic() < end, "the condition was not met in time"
         time.sleep(0.01)
@@ -43,7 +43,7 @@ class Exchange(http.server.BaseHTTPRequestHandler):
     """A request to a proxy. The proxy's intercept function returns a Reply, or None to disconnect."""
 
     def upstream(self):
-        connection = http.client.HTTPConnection(self.server.target.removeprefix("http://"), timeout=PATIENCE)
+        connection = http.client.HTTPConnection(self.server.target.removeprefix("http://"), timeout=WAIT_TIMEOUT)
         connection.request(self.command, self.path, self.raw, dict(self.headers) | {"Connection": "close"})
         return connection.getresponse()
 
@@ -77,7 +77,7 @@ class Case(unittest.TestCase):
     """Has a holder that reaches a real node through a proxy, and a rival that reaches it directly."""
 
     def setUp(self):
-        faulthandler.dump_traceback_later(3 * PATIENCE, exit=True)
+        faulthandler.dump_traceback_later(3 * WAIT_TIMEOUT, exit=True)
         self.key, self.suspended, self.warnings = f"{self.id()}/{time.time_ns()}", 0, []
         real, counting = time.clock_gettime, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
         self.enterContext(mock.patch("time.clock_gettime", lambda c: real(c) + self.suspended * (c == counting)))

@@ -7,7 +7,7 @@ from unittest import mock
 
 import leasenode
 from leasenode._credentials import Token
-from support import PATIENCE, TTL, URL, Case, Exchange, eventually, rejection
+from support import TTL, URL, WAIT_TIMEOUT, Case, Exchange, eventually, rejection
 
 
 class CallerTest(Case):
@@ -38,15 +38,15 @@ class CallerTest(Case):
         asyncio.run(main())
         self.assertEqual(order, list(range(10)))
 
-    def test_concurrent_tries_share_a_rejection(self):
+    def test_concurrent_acquires_share_a_rejection(self):
         self.rival.acquire(self.key)
         self.proxy.intercept = lambda x: self.gate.wait() and x.forward()
 
         async def main():
-            tries = asyncio.gather(*(self.holder.acquire_async(self.key) for _ in range(100)), return_exceptions=True)
+            acquires = asyncio.gather(*(self.holder.acquire_async(self.key) for _ in range(100)), return_exceptions=True)
             await asyncio.to_thread(eventually, lambda: len(self.holder._core._claims) == 100)
             self.gate.set()
-            return {error.record.owner for error in await tries}
+            return {error.record.owner for error in await acquires}
 
         self.assertEqual(asyncio.run(main()), {"rival"})
         self.assertLessEqual(len({x.body["request_id"] for x in self.proxy.seen}), 2)
@@ -113,7 +113,7 @@ class CallerTest(Case):
 
     def test_lease_is_a_context_manager(self):
         async def main():
-            async with await self.holder.acquire_async(self.key, wait=PATIENCE) as lease:
+            async with await self.holder.acquire_async(self.key, wait=WAIT_TIMEOUT) as lease:
                 lease.check()
 
         with self.holder.acquire(self.key) as lease:
@@ -125,7 +125,7 @@ class CallerTest(Case):
 
     def test_second_block_does_not_release_the_lease_of_the_first(self):
         for hold in self.holder.acquire, self.holder.lock:
-            with hold(self.key, wait=PATIENCE) as lease:
+            with hold(self.key, wait=WAIT_TIMEOUT) as lease:
                 error = self.threads.submit(lease.__enter__).exception()
                 self.assertTrue(self.taken())
                 self.assertEqual(error.reason, "INVALID")
@@ -147,7 +147,7 @@ class CallerTest(Case):
         self.rival.acquire(self.key)
         self.threads.submit(self.holder.acquire, self.key, wait=TTL)
         eventually(lambda: len(self.proxy.seen) > 1)
-        self.holder.shutdown(PATIENCE)
+        self.holder.shutdown(WAIT_TIMEOUT)
         waited = {x.body["wait_ms"]: x.body.get("waited_ms", 0) for x in self.proxy.seen}
         self.assertEqual(waited[1], max(waited.values()))  # the cluster keeps the poll that has waited longest
 
@@ -188,7 +188,7 @@ class CallerTest(Case):
             self.disconnect()
         eventually(lambda: "release" in self.proxy.seen[-1].path)
         self.proxy.intercept = Exchange.forward
-        self.assertEqual(self.holder.shutdown(PATIENCE), [])
+        self.assertEqual(self.holder.shutdown(WAIT_TIMEOUT), [])
         self.assertFalse(self.taken())
 
     def test_release_outlasts_an_overload(self):
@@ -222,13 +222,13 @@ class CallerTest(Case):
         self.assertEqual(self.client._runtime.call(token.header), {"Authorization": "Bearer new"})
 
     def test_discovered_member_replaces_an_endpoint(self):
-        with leasenode.Client(self.proxy_url, timeout=PATIENCE) as client:
+        with leasenode.Client(self.proxy_url, timeout=WAIT_TIMEOUT) as client:
             eventually(lambda: client.get(self.key) and client._transport.endpoints.members)
             self.disconnect()
             client.get(self.key)
 
     def test_dropped_client_closes(self):
-        client = leasenode.Client(URL, timeout=PATIENCE)
+        client = leasenode.Client(URL, timeout=WAIT_TIMEOUT)
         lease, runtime = leasenode.Holder(client, ttl=TTL).acquire(self.key), client._runtime
         del client
         gc.collect()

@@ -7,7 +7,7 @@ import sys
 import threading
 
 import leasenode
-from support import PATIENCE, TTL, URL, Case, Exchange, Reply, eventually, rejection
+from support import TTL, URL, WAIT_TIMEOUT, Case, Exchange, Reply, eventually, rejection
 
 FORK = """
 import gc, os, sys, leasenode
@@ -70,7 +70,7 @@ class HolderTest(Case):
             lease = await self.holder.acquire_async(self.key)
             self.proxy.intercept = lambda _: rejection("FORBIDDEN")
             self.suspend(TTL / 2)
-            self.assertTrue(logging.wait(PATIENCE))
+            self.assertTrue(logging.wait(WAIT_TIMEOUT))
             self.assertTrue(lease.held)
             self.proxy.intercept = Exchange.forward
             eventually(lambda: lease.remaining > TTL / 2)
@@ -108,7 +108,7 @@ class HolderTest(Case):
         self.assertEqual(epochs.get(), 1)
         self.suspend(TTL)
         self.assertEqual(epochs.get(), 1)
-        self.holder.shutdown(PATIENCE)
+        self.holder.shutdown(WAIT_TIMEOUT)
         running.result()
         self.await_free()
 

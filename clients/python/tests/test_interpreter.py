@@ -5,7 +5,7 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
-from support import PATIENCE, TTL, URL, Case
+from support import TTL, URL, WAIT_TIMEOUT, Case
 
 PRELUDE = f"""
 import gc, itertools, sys, leasenode
@@ -87,14 +87,14 @@ with holder.lock(key) as lease:
 class InterpreterTest(Case):
     def execute(self, script, imports=""):
         command = [sys.executable, "-c", imports + PRELUDE + script, URL, self.key]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=2 * PATIENCE)
+        done = subprocess.run(command, capture_output=True, text=True, timeout=2 * WAIT_TIMEOUT)
         self.assertEqual(done.returncode, 0, done.stderr)
 
     def test_exit_with_an_open_block(self):
         self.execute("suspended = rows(); next(suspended)")
 
     def test_exit_releases(self):
-        self.execute(f"leasenode._runtime.RELEASE_TIMEOUT = {PATIENCE}; holder.acquire(key)")
+        self.execute(f"leasenode._runtime.RELEASE_TIMEOUT = {WAIT_TIMEOUT}; holder.acquire(key)")
         self.await_free()
 
     def test_exit_does_not_release_under_a_daemon_thread(self):
@@ -128,7 +128,7 @@ class InterpreterTest(Case):
             loop.set_default_executor(ThreadPoolExecutor(1))
             async with self.client:
                 lease = await self.holder.acquire_async(self.key)
-                stopped = loop.run_in_executor(None, lease.wait, PATIENCE)
+                stopped = loop.run_in_executor(None, lease.wait, WAIT_TIMEOUT)
             self.assertTrue(await stopped)
 
         asyncio.run(main())

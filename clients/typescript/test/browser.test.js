@@ -1,4 +1,4 @@
-// The package as it is, in a page. It is skipped where there is no Chromium.
+// Loads the built package in a browser. Skipped without Chromium.
 
 import assert from 'node:assert/strict';
 import { execFileSync, spawn } from 'node:child_process';
@@ -20,7 +20,7 @@ const browser = ['chromium', 'chromium-browser', 'google-chrome'].find((name) =>
   }
 });
 
-/** A page that posts what it has found out. */
+/** A page that posts its results. */
 const page = (endpoints) => `<!doctype html><title>test</title><script type=module>
   import { Client, Holder } from '/dist/index.js';
   const client = new Client(${JSON.stringify(endpoints)});
@@ -34,7 +34,7 @@ const page = (endpoints) => `<!doctype html><title>test</title><script type=modu
   await fetch('/', { method: 'POST', body: out });
 </script>`;
 
-test('a page holds a key, and watches it', { skip: browser ? false : 'SKIPPED: there is no Chromium here' }, async () => {
+test('browser page holds and watches a key', { skip: browser ? false : 'Chromium is not installed' }, async () => {
   let endpoints;
   const server = createServer();
   const posted = new Promise((resolve) => {
@@ -54,7 +54,7 @@ test('a page holds a key, and watches it', { skip: browser ? false : 'SKIPPED: t
   ({ endpoints } = cluster);
   const flags = ['--headless', '--remote-debugging-port=0', '--disable-gpu', '--disable-quic', '--no-first-run', '--disable-background-networking', '--disable-component-update', '--disable-sync', `--user-data-dir=${profile}`];
   if (process.getuid?.() === 0) {
-    flags.push('--no-sandbox'); // without which it does not start as root
+    flags.push('--no-sandbox'); // required to run as root
   }
   const running = spawn(browser, [...flags, origin], { stdio: 'ignore' });
   try {

@@ -3,7 +3,7 @@ import { test } from 'node:test';
 import { Client, OutcomeUnknownError, UnavailableError } from 'leasenode';
 
 // A holder's shutdown cancels its acquires with such a reason.
-test('an acquire that is canceled in flight has an unknown outcome, whatever the reason', async () => {
+test('acquire that is canceled in flight has an unknown outcome, whatever the reason', async () => {
   const call = new AbortController();
   const fetch = async () => {
     call.abort(new UnavailableError('shutting down'));

@@ -30,7 +30,7 @@ function write(epoch) {
   print('wrote', epoch, earlier.length + 1, now(), stale ? 'rejected' : 'accepted', key);
 }
 
-/** Works for two seconds, or until the lease is not held any more. */
+/** Works for two seconds, or until the lease is no longer held. */
 async function work(lease) {
   for (const end = performance.now() + 2000; performance.now() < end && !stop.signal.aborted;) {
     const before = now();
@@ -53,7 +53,7 @@ while (!stop.signal.aborted) {
     await work(lease);
     await lease.release({ timeoutMs: 1000 });
   } catch (error) {
-    console.error(error.message); // a lease that was not released runs out
+    console.error(error.message); // an unreleased lease expires
   }
 }
 process.exit();

@@ -1,5 +1,5 @@
-// A cluster of real processes for the tests. LEASENODE_PROGRAM names the program; "make build"
-// puts one where it is looked for without that.
+// A cluster of real processes. LEASENODE_PROGRAM is the path of the binary, and defaults to the
+// output of "make build".
 
 import { execFile, spawn } from 'node:child_process';
 import { once } from 'node:events';
@@ -15,12 +15,12 @@ import { Client } from 'leasenode';
 const program = process.env.LEASENODE_PROGRAM ?? fileURLToPath(new URL('../../../bin/leasenode', import.meta.url));
 const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith('LEASENODE_')));
 
-/** How long processes may take for anything, on a busy machine. */
-export const patienceMs = 60_000;
+/** The limit for every wait. It allows for a busy machine. */
+export const testTimeoutMs = 60_000;
 
-/** Calls `done` until it returns something true, and returns that. */
+/** Calls `done` until it returns a truthy value, and returns that value. */
 export async function eventually(what, done) {
-  for (const end = performance.now() + patienceMs; performance.now() < end; await sleep(50)) {
+  for (const end = performance.now() + testTimeoutMs; performance.now() < end; await sleep(50)) {
     const result = await done();
     if (result) {
       return result;
@@ -50,17 +50,17 @@ export class Cluster {
     for (const endpoint of cluster.endpoints) {
       await eventually('the cluster is initialized', () => fetch(`${endpoint}/v1/init`, { method: 'POST', body: '{}' }).then((r) => r.json()).then(({ id }) => id, () => undefined));
     }
-    await cluster.client({ timeoutMs: patienceMs }).get('any');
+    await cluster.client({ timeoutMs: testTimeoutMs }).get('any');
     return cluster;
   }
 
-  /** Takes a block of ports as the Go package internal/base/portblock does: whoever has one listens at its first. */
+  /** Reserves a block of ports by listening on the first, like the Go package portblock. */
   async #claimPorts() {
     for (;;) {
       const port = 10_000 + 150 * Math.floor(Math.random() * 150);
       const guard = createServer().listen(port, '127.0.0.1');
       const taken = await once(guard, 'listening').then(() => false, () => true);
-      if (!taken && !(await anyoneAt(port + 3, port + 12))) {
+      if (!taken && !(await anyPortInUse(port + 3, port + 12))) {
         this.#guard = guard;
         return port;
       }
@@ -80,11 +80,11 @@ export class Cluster {
     node.process = spawn(program, [
       'serve', '--id', node.id, '--data-dir', this.dataDir(node), '--peer-addr', node.peer, '--api-addr', node.api,
       '--cluster', this.nodes.map(({ id, peer }) => `${id}=${peer}`).join(','), '--dial', this.links.from(node), ...this.#flags,
-    ], { env: { ...env, LEASENODE_PARENT_PIPE_FD: '3' }, stdio: ['ignore', log, log, 'pipe'] }); // it ends with this process
+    ], { env: { ...env, LEASENODE_PARENT_PIPE_FD: '3' }, stdio: ['ignore', log, log, 'pipe'] }); // the node exits with this process
     closeSync(log);
   }
 
-  /** Returns the node that leads. */
+  /** Returns the leader. */
   async leader() {
     return eventually('somebody leads', async () => {
       for (const node of this.nodes) {
@@ -113,7 +113,7 @@ export class Cluster {
   }
 }
 
-/** The connections between the nodes: each goes through a proxy, for one way to dial. */
+/** Proxies between the nodes, one for each pair and direction. */
 class Links {
   #links = [];
   #sockets = new Set();
@@ -131,7 +131,7 @@ class Links {
   /** The value of --dial for a node. */
   from(node) { return this.#links.filter(({ from }) => from === node).map(({ to, port }) => `${to.id}=127.0.0.1:${port}`).join(','); }
 
-  /** Has nothing get through between a node and the others any more; nobody is told. */
+  /** Partitions a node from the others by silently dropping its traffic. */
   cut(node) {
     this.#links.filter(({ from, to }) => from === node || to === node).forEach((link) => { link.cut = true; });
     this.#sockets.forEach((socket) => socket.link.cut && socket.unpipe().pause());
@@ -165,7 +165,7 @@ class Links {
   }
 }
 
-async function anyoneAt(first, last) {
+async function anyPortInUse(first, last) {
   for (let port = first; port <= last; port++) {
     const socket = connect(port, '127.0.0.1');
     const open = await new Promise((resolve) => { socket.once('connect', () => resolve(true)).once('error', () => resolve(false)); });
@@ -177,20 +177,20 @@ async function anyoneAt(first, last) {
   return false;
 }
 
-/** The network between a client and the nodes, which fails when it is told to. */
+/** Injects faults between a client and the nodes. */
 export class Network {
-  /** Nothing gets through. */
+  /** Connections are refused. */
   down = false;
-  /** Answers are lost, also of what is done. */
+  /** Requests are executed, but their responses are lost. */
   deaf = false;
-  /** Called when a response has come, before the client gets it. */
-  onAnswer = () => {};
-  /** Paths of the requests that got through. */
+  /** Called before a response is delivered to the client. */
+  onResponse = () => {};
+  /** Paths of the delivered requests. */
   requests = [];
-  /** The signals of the requests that are on their way. */
+  /** The signals of the requests in flight. */
   pending = new Set();
 
-  /** With a clock, `onAnswer` receives the send time of the request. */
+  /** With a clock, `onResponse` receives the send time of the request. */
   constructor(clock) { this.clock = clock; }
 
   fetch = async (url, init) => {
@@ -203,7 +203,7 @@ export class Network {
     try {
       const response = await fetch(url, init);
       const text = await response.text();
-      await this.onAnswer(sentAt);
+      await this.onResponse(sentAt);
       if (this.deaf) {
         throw new TypeError('the response was lost by the test');
       }
@@ -214,7 +214,7 @@ export class Network {
   };
 }
 
-/** A clock that is moved by hand. */
+/** A clock that the test advances. */
 export class ManualClock {
   ms = 5000;
   now = () => this.ms;

@@ -7,7 +7,7 @@ import test, { after, before } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
 import { Client, Holder, OutcomeUnknownError, UnavailableError } from 'leasenode';
-import { Cluster, Network, eventually, patienceMs } from './cluster.js';
+import { Cluster, Network, eventually, testTimeoutMs } from './cluster.js';
 
 let cluster;
 const workers = [];
@@ -15,7 +15,7 @@ const holders = [];
 before(async () => { cluster = await Cluster.start(); });
 after(async () => {
   workers.forEach((worker) => worker.process.kill('SIGKILL'));
-  holders.forEach((holder) => holder.close()); // which keep this process running
+  holders.forEach((holder) => holder.close()); // open holders keep this process running
   await cluster?.stop();
 });
 
@@ -25,9 +25,9 @@ function holderOf(client, options) {
   return holder;
 }
 
-/** Renews a lease, again if a leader lost its place before it could answer. */
+/** Renews a lease, and retries if the leader changes. */
 function renewed(lease) {
-  return eventually(`${lease.key} is renewed`, () => lease.renew({ timeoutMs: patienceMs }).then(() => true, (error) => {
+  return eventually(`${lease.key} is renewed`, () => lease.renew({ timeoutMs: testTimeoutMs }).then(() => true, (error) => {
     if (error instanceof OutcomeUnknownError || error instanceof UnavailableError) {
       return false;
     }
@@ -47,7 +47,7 @@ class Worker {
   /** Returns the next line that it prints. */
   async line() { return (await this.lines.next()).value; }
 
-  async ask() {
+  async query() {
     this.process.stdin.write('\n');
     return this.line();
   }
@@ -56,12 +56,12 @@ class Worker {
 async function race(key, owners, ttlMs) {
   const racers = owners.map((owner) => new Worker(key, owner, ttlMs));
   assert.deepEqual(await Promise.all(racers.map((racer) => racer.line())), owners.map(() => 'ready'));
-  const results = await Promise.all(racers.map((racer) => racer.ask()));
+  const results = await Promise.all(racers.map((racer) => racer.query()));
   racers.forEach((racer) => racer.process.kill('SIGKILL')); // as if they had crashed
   return results;
 }
 
-test('of six processes that ask at once one gets the key, and the others learn who', async () => {
+test('acquire race: one of six processes wins, and the others see the owner', async () => {
   const results = await race('race', ['p1', 'p2', 'p3', 'p4', 'p5', 'p6'], 10_000);
   const granted = results.filter((result) => result.startsWith('granted'));
   assert.equal(granted.length, 1, results.join(', '));
@@ -69,27 +69,27 @@ test('of six processes that ask at once one gets the key, and the others learn w
   assert.equal(epoch, '1');
   assert.deepEqual(results.filter((result) => result !== granted[0]), Array(5).fill(`LEASE_HELD ${owner} 1`));
 
-  await eventually('the lease of the crashed owner is over', async () => (await cluster.client().get('race')).remainingMs === 0);
+  await eventually('the lease of the crashed owner has ended', async () => (await cluster.client().get('race')).remainingMs === 0);
   const again = await race('race', ['q1', 'q2', 'q3', 'q4', 'q5', 'q6'], 60_000);
   assert.deepEqual(again.filter((result) => result.startsWith('granted')).map((result) => result.split(' ')[2]), ['2'], again.join(', '));
   assert.deepEqual((await cluster.client().history({ key: 'race' })).items.filter(({ op }) => op === 'acquire').map(({ epoch }) => epoch), [1n, 2n]);
 });
 
-test('a process that was stopped past its deadline knows it at the first check', async () => {
+test('paused process is fenced at its first check after the deadline', async () => {
   const worker = new Worker('stopped', 'w', 5000);
   await worker.line();
-  assert.match(await worker.ask(), /^granted w/);
-  assert.equal(await worker.ask(), 'held');
+  assert.match(await worker.query(), /^granted w/);
+  assert.equal(await worker.query(), 'held');
   worker.process.kill('SIGSTOP');
   const holder = holderOf(cluster.client(), { owner: 'next', ttlMs: 10_000 });
   const lease = await holder.waitFor('stopped');
-  const answer = worker.ask(); // is there before it goes on
+  const reply = worker.query(); // queued before the worker resumes
   worker.process.kill('SIGCONT');
-  assert.match(await answer, /^lease_(expired_locally|lost)/);
+  assert.match(await reply, /^lease_(expired_locally|lost)/);
   await lease.release();
 });
 
-test('a lost answer: the same request id is the same attempt, and the error says what is known', async () => {
+test('lost response has an unknown outcome, and a retry with its request ID is idempotent', async () => {
   const network = new Network();
   const client = cluster.client({ fetch: network.fetch, timeoutMs: 1000 });
   const request = { key: 'unknown', owner: 'o', ttlMs: 60_000 };
@@ -103,28 +103,28 @@ test('a lost answer: the same request id is the same attempt, and the error says
     return error instanceof OutcomeUnknownError;
   });
   network.deaf = false;
-  const answer = await client.acquire({ ...request, requestId, timeoutMs: patienceMs });
-  assert.equal(answer.epoch, 1n);
-  await assert.rejects(client.acquire({ ...request, timeoutMs: patienceMs }), { reason: 'LEASE_HELD' });
+  const reply = await client.acquire({ ...request, requestId, timeoutMs: testTimeoutMs });
+  assert.equal(reply.epoch, 1n);
+  await assert.rejects(client.acquire({ ...request, timeoutMs: testTimeoutMs }), { reason: 'LEASE_HELD' });
 });
 
-test('a wait that may have been granted is not called undone when no node can be reached after it', async () => {
+test('wait keeps an unknown outcome when all nodes become unreachable', async () => {
   const network = new Network();
   const client = cluster.client({ fetch: network.fetch, timeoutMs: 100 });
   network.deaf = true;
-  network.onAnswer = () => { network.down = true; };
+  network.onResponse = () => { network.down = true; };
   await assert.rejects(client.acquire({ key: 'unheard', owner: 'o', ttlMs: 60_000, waitMs: 100 }), (error) => {
     assert.ok(error instanceof OutcomeUnknownError, error.message);
     return error.requestId !== undefined;
   });
 });
 
-test('a repetition that is turned away leaves the outcome unknown', async () => {
-  /** Returns a client whose first answer is lost, and which gets `later` from then on. */
+test('rejected retry leaves the outcome unknown', async () => {
+  /** Returns a client whose first response is lost, and whose retries get `later`. */
   const afterLoss = (status, later) => {
-    let tries = 0;
-    return cluster.client({ timeoutMs: patienceMs, fetch: async () => {
-      if (tries++ === 0) {
+    let attempts = 0;
+    return cluster.client({ timeoutMs: testTimeoutMs, fetch: async () => {
+      if (attempts++ === 0) {
         throw new TypeError('the response was lost by the test');
       }
       return Response.json(later, { status });
@@ -134,7 +134,7 @@ test('a repetition that is turned away leaves the outcome unknown', async () => 
   const unknown = (error) => error instanceof OutcomeUnknownError && error.requestId !== undefined && error.message.includes('turned away');
   const request = { key: 'turned-away', owner: 'o', ttlMs: 60_000 };
   await assert.rejects(afterLoss(429, rejection('EXHAUSTED')).acquire(request), unknown);
-  await assert.rejects(afterLoss(403, rejection('FORBIDDEN')).acquire({ ...request, waitMs: patienceMs }), unknown);
+  await assert.rejects(afterLoss(403, rejection('FORBIDDEN')).acquire({ ...request, waitMs: testTimeoutMs }), unknown);
   const tooLong = { error: { reason: 'INVALID', message: 'turned away', metadata: { field: 'ttl_ms' } } };
   await assert.rejects(afterLoss(400, tooLong).acquire(request), unknown);
   await assert.rejects(afterLoss(400, rejection('INVALID')).acquire(request), { reason: 'INVALID' });
@@ -142,8 +142,8 @@ test('a repetition that is turned away leaves the outcome unknown', async () => 
   assert.equal(outcome.reason, 'OUTCOME_UNKNOWN');
 });
 
-test('a wait that is turned away while it is in the queue may have been granted', async () => {
-  const request = { key: 'queued', ttlMs: 60_000, timeoutMs: patienceMs };
+test('wait that is rejected while queued has an unknown outcome', async () => {
+  const request = { key: 'queued', ttlMs: 60_000, timeoutMs: testTimeoutMs };
   await cluster.client().acquire({ ...request, owner: 'first' });
   let queued = false;
   let hangs = false;
@@ -152,13 +152,13 @@ test('a wait that is turned away while it is in the queue may have been granted'
       return Response.json({ error: { reason: 'FORBIDDEN', message: 'turned away', metadata: {} } }, { status: 403 });
     }
     hangs = queued;
-    return hangs ? sleep(patienceMs, undefined, { signal: init.signal }) : fetch(url, init);
+    return hangs ? sleep(testTimeoutMs, undefined, { signal: init.signal }) : fetch(url, init);
   } });
   const onWaiting = () => { queued = true; };
-  await assert.rejects(client.acquire({ ...request, owner: 'o', ttlMs: 2000, waitMs: patienceMs, onWaiting }), { reason: 'OUTCOME_UNKNOWN', message: /turned away/ });
+  await assert.rejects(client.acquire({ ...request, owner: 'o', ttlMs: 2000, waitMs: testTimeoutMs, onWaiting }), { reason: 'OUTCOME_UNKNOWN', message: /turned away/ });
 });
 
-test('a signal ends each call, and is the cause of its error', async () => {
+test('abort signal cancels each call, and is the cause of its error', async () => {
   const network = new Network();
   const client = cluster.client({ fetch: network.fetch });
   const cancel = new AbortController();
@@ -173,7 +173,7 @@ test('a signal ends each call, and is the cause of its error', async () => {
   assert.deepEqual((await ended).map(({ reason }) => reason.cause.message), ['enough', 'enough', 'enough']);
 });
 
-test('leases, waits and watches go on when the leader is killed, and when a node hangs', async (t) => {
+test('leases, waits and watches survive a leader crash and a hung node', async (t) => {
   const events = [];
   const end = new AbortController();
   t.after(() => end.abort()); // after a failure the watch would keep this process running
@@ -198,25 +198,25 @@ test('leases, waits and watches go on when the leader is killed, and when a node
   await renewed(first);
   assert.equal(first.epoch, 1n);
   cluster.run(leader);
-  const restarted = new Client([`http://${leader.api}`], { timeoutMs: patienceMs, fixedEndpoints: true });
-  await restarted.get('failover'); // else there is no majority without the next one
+  const restarted = new Client([`http://${leader.api}`], { timeoutMs: testTimeoutMs, fixedEndpoints: true });
+  await restarted.get('failover'); // needed for a quorum when the next node hangs
   const hanging = await cluster.leader();
   hanging.process.kill('SIGSTOP');
   try {
     await renewed(first);
     assert.equal(signal.aborted, false, 'it was held all the time');
-    await first.release({ timeoutMs: patienceMs });
+    await first.release({ timeoutMs: testTimeoutMs });
     assert.equal((await second).epoch, 2n);
   } finally {
     hanging.process.kill('SIGCONT');
   }
-  await eventually('the watch tells it', () => events.includes('acquired b 2'));
+  await eventually('the watch reports the grant', () => events.includes('acquired b 2'));
   end.abort();
   await watching;
   assert.deepEqual(events.filter((event) => event.startsWith('acquired')), ['acquired a 1', 'acquired b 2']);
 });
 
-test('an owner that sees only a leader that was cut off stops before the next one begins', async () => {
+test('owner behind a partitioned leader stops before the next owner starts', async () => {
   const leader = await cluster.leader();
   const alone = holderOf(new Client([`http://${leader.api}`], { fixedEndpoints: true }), { owner: 'alone', ttlMs: 5000 });
   const everywhere = holderOf(cluster.client(), { owner: 'everywhere', ttlMs: 30_000 });

@@ -1,5 +1,4 @@
-// The rules of a holder, against a real cluster. What fails is the network before the client, and
-// the clocks that are moved by hand are the holders' own.
+// Tests the holder against a real cluster, with a faulty client network and manual holder clocks.
 
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
@@ -7,7 +6,7 @@ import { readFileSync } from 'node:fs';
 import test, { after, before } from 'node:test';
 import { promisify } from 'node:util';
 import { FencedError, HeldError, Holder, LeaseError, LostError, UnavailableError } from 'leasenode';
-import { Cluster, ManualClock, Network, eventually, patienceMs } from './cluster.js';
+import { Cluster, ManualClock, Network, eventually, testTimeoutMs } from './cluster.js';
 
 const ttlMs = 10_000;
 const marginMs = 2000;
@@ -21,10 +20,10 @@ after(async () => {
   await cluster?.stop();
 });
 
-/** Returns a replica with a network of its own, and a clock that stands still if it is given one. */
+/** Returns a replica with its own network, and optionally a manual clock. */
 function replica(owner, { ttl = ttlMs, clock, ...options } = {}) {
   const network = new Network(clock);
-  const client = cluster.client({ fetch: network.fetch, timeoutMs: patienceMs, ...(clock && { clock: clock.now }) });
+  const client = cluster.client({ fetch: network.fetch, timeoutMs: testTimeoutMs, ...(clock && { clock: clock.now }) });
   const holder = new Holder(client, { owner, ttlMs: ttl, marginMs: ttl / 5, ...options });
   holders.push(holder);
   return { network, client, holder };
@@ -41,20 +40,20 @@ function fenceOf(lease) {
 }
 
 /** Waits until the cluster has ended the lease of a key. */
-function over(key) {
-  return eventually(`the lease of ${key} is over`, async () => (await cluster.client().get(key)).remainingMs === 0);
+function awaitFree(key) {
+  return eventually(`the lease of ${key} has ended`, async () => (await cluster.client().get(key)).remainingMs === 0);
 }
 
 async function ops(key) {
   return (await cluster.client().history({ key })).items.map(({ op, epoch }) => `${op} ${epoch}`);
 }
 
-/** Reports whether a lease is lost: the call finds it out, or an automatic renewal just before. */
+/** Reports whether a lease is lost: either the call or an earlier automatic renewal detects it. */
 function isLost(error) {
   return error instanceof LostError || (error instanceof FencedError && error.fenceReason === 'lease_lost');
 }
 
-test('it stops a margin before the end: held one tick before, and not on the tick', async (t) => {
+test('lease is fenced exactly one margin before it expires', async (t) => {
   const clock = new ManualClock();
   const { holder, client } = replica('r1', { clock });
   const acquire = t.mock.method(client, 'acquire');
@@ -72,30 +71,30 @@ test('it stops a margin before the end: held one tick before, and not on the tic
   assert.ok((await client.get('deadline')).remainingMs > 0, 'the cluster still has the lease');
 });
 
-test('the lease counts from the sending of the try that was answered', async () => {
+test('deadline is measured from the attempt that succeeded', async () => {
   const clock = new ManualClock();
   const { client, holder, network } = replica('r1', { clock });
   const began = clock.ms;
-  network.onAnswer = (sentAt) => {
-    clock.ms = Math.max(clock.ms, sentAt + 1000); // on the way
+  network.onResponse = (sentAt) => {
+    clock.ms = Math.max(clock.ms, sentAt + 1000); // network latency
     if (sentAt === began) {
       throw new TypeError('the response was lost by the test');
     }
   };
-  const answer = await client.acquire({ key: 'sent', owner: 'r1', ttlMs });
-  assert.equal(answer.sentAt, began + 1000, 'neither the first try nor the response');
-  assert.deepEqual(await ops('sent'), ['acquire 1'], 'both tries were one attempt');
+  const reply = await client.acquire({ key: 'sent', owner: 'r1', ttlMs });
+  assert.equal(reply.sentAt, began + 1000, 'sentAt is the send time of the second attempt');
+  assert.deepEqual(await ops('sent'), ['acquire 1'], 'the retry caused no second grant');
   assert.ok((await holder.acquire('sent/lease')).remainingMs <= windowMs - 1000);
 });
 
-test('a key that looks like base64 is granted as it is', async () => {
+test('key that looks like base64 is granted as it is', async () => {
   const { holder, client } = replica('r1');
   await holder.acquire('YWJj');
   assert.ok((await client.get('YWJj')).remainingMs > 0);
   assert.equal((await client.get('abc')).remainingMs, 0);
 });
 
-test('a renewal keeps the epoch and moves the deadline', async () => {
+test('renewal keeps the epoch and moves the deadline', async () => {
   const clock = new ManualClock();
   const { holder } = replica('r1', { clock });
   const lease = await holder.acquire('renewal');
@@ -106,7 +105,7 @@ test('a renewal keeps the epoch and moves the deadline', async () => {
   assert.ok(lease.remainingMs > windowMs - 100 && lease.remainingMs <= windowMs, `${lease.remainingMs}`);
 });
 
-test('in an outage it stops at its deadline, and a renewal that gets through resumes it', async () => {
+test('outage fences the lease at its deadline, and a successful renewal resumes it', async () => {
   const clock = new ManualClock();
   const { holder, network } = replica('r1', { clock });
   const lease = await holder.acquire('outage');
@@ -120,13 +119,13 @@ test('in an outage it stops at its deadline, and a renewal that gets through res
   assert.equal(first.aborted, true);
   assert.equal(first.reason.reason, 'FENCED');
   network.down = false;
-  await lease.renew({ timeoutMs: patienceMs });
+  await lease.renew({ timeoutMs: testTimeoutMs });
   assert.equal(lease.held, true, 'the epoch has not changed, so nobody else was the owner');
   assert.equal(first.aborted, true);
   assert.equal(lease.signal.aborted, false);
 });
 
-test('the fence names a rejected renewal', async () => {
+test('fence names a rejected renewal', async () => {
   const clock = new ManualClock();
   const { holder, client } = replica('r1', { clock });
   const lease = await holder.acquire('rejected');
@@ -137,46 +136,46 @@ test('the fence names a rejected renewal', async () => {
   assert.throws(() => lease.check(), { fenceCause: 'rejected', cause: rejection });
 });
 
-test('a renewal after the end of the lease finds it lost, for good', async () => {
+test('renewal after expiry loses the lease permanently', async () => {
   const { holder, network } = replica('r1', { ttl: 500 });
   const lease = await holder.waitFor('lost');
   network.down = true;
-  await over('lost');
+  await awaitFree('lost');
   network.down = false;
-  await assert.rejects(lease.renew({ timeoutMs: patienceMs }), isLost);
+  await assert.rejects(lease.renew({ timeoutMs: testTimeoutMs }), isLost);
   assert.equal(fenceOf(lease), 'lease_lost, expired');
   await assert.rejects(lease.renew(), (error) => error instanceof FencedError && error.fenceReason === 'lease_lost');
 });
 
-test('after a takeover the new owner has the next epoch, and the old one is rejected', async () => {
+test('takeover increments the epoch, and the former owner is rejected', async () => {
   const a = replica('r1', { ttl: 500 });
   const first = await a.holder.waitFor('takeover');
   a.network.down = true;
-  await over('takeover');
+  await awaitFree('takeover');
   const second = await replica('r2').holder.acquire('takeover');
   assert.equal(second.epoch, first.epoch + 1n);
   assert.match(fenceOf(first), /^lease_expired_locally/);
   a.network.down = false;
-  await assert.rejects(first.renew({ timeoutMs: patienceMs }), isLost);
+  await assert.rejects(first.renew({ timeoutMs: testTimeoutMs }), isLost);
   assert.equal(fenceOf(first), 'lease_lost, superseded');
   second.check();
   await assert.rejects(replica('r3').holder.acquire('takeover'), (error) => error instanceof HeldError && error.record.owner === 'r2' && error.record.epoch === second.epoch);
 });
 
-test('a clock that stands still cannot see a takeover, but the cluster refuses the old owner', async () => {
+test('paused clock hides a takeover, but the cluster rejects the former owner', async () => {
   const a = replica('r1', { ttl: 500, clock: new ManualClock() });
   const first = await a.holder.waitFor('frozen');
   a.network.down = true;
-  await over('frozen');
+  await awaitFree('frozen');
   const second = await replica('r2').holder.acquire('frozen');
   assert.equal(second.epoch, first.epoch + 1n);
   assert.equal(first.held, true, 'this is what the token is for');
   a.network.down = false;
-  await assert.rejects(first.renew({ timeoutMs: patienceMs }), isLost);
+  await assert.rejects(first.renew({ timeoutMs: testTimeoutMs }), isLost);
   assert.equal(first.held, false);
 });
 
-test('a release stops the owner first, and the next one begins at once', async () => {
+test('release fences the owner first, and frees the key immediately', async () => {
   const { holder } = replica('r1');
   const first = await holder.acquire('release');
   const released = first.release();
@@ -189,27 +188,27 @@ test('a release stops the owner first, and the next one begins at once', async (
   second.check();
 });
 
-test('a release that does not get through stops the owner all the same', async () => {
+test('release fences the owner even if the request fails', async () => {
   const { holder, network } = replica('r1', { ttl: 1000 });
   const lease = await holder.waitFor('unreleased');
   network.down = true;
   await assert.rejects(lease.release({ timeoutMs: 100 }), { reason: 'OUTCOME_UNKNOWN' });
   assert.equal(fenceOf(lease), 'lease_released, released');
-  await over('unreleased');
+  await awaitFree('unreleased');
   assert.equal((await replica('r2').holder.acquire('unreleased')).epoch, lease.epoch + 1n);
 });
 
-test('a lease that was used up on its way is given back, and not held', async () => {
+test('grant that arrives after its deadline is released', async () => {
   const clock = new ManualClock();
   const { holder, network } = replica('r1', { clock });
-  network.onAnswer = () => { clock.ms += ttlMs; };
+  network.onResponse = () => { clock.ms += ttlMs; };
   await assert.rejects(holder.acquire('late'), LostError);
   const { epoch, remainingMs } = await cluster.client().get('late');
   assert.deepEqual([epoch, remainingMs], [1n, 0]);
   assert.equal((await replica('r2').holder.acquire('late')).epoch, 2n, 'nobody has to wait');
 });
 
-test('the requests of a lease go one at a time, in the order of the calls', async () => {
+test('requests for one lease are serialized in call order', async () => {
   const { holder, client } = replica('r1', { clock: new ManualClock() });
   const lease = await holder.acquire('order');
   const steps = [];
@@ -225,16 +224,16 @@ test('the requests of a lease go one at a time, in the order of the calls', asyn
   assert.deepEqual(steps, ['renewBatch', 'done', 'renewBatch', 'done', 'release', 'done']);
 });
 
-test('the history can be read of a prefix, and from an index on', async () => {
+test('history filters by prefix and start index', async () => {
   const { holder } = replica('r1');
-  for (const key of ['told/a', 'told/b']) await (await holder.acquire(key)).release();
-  const { items } = await cluster.client().history({ prefix: 'told/' });
-  assert.deepEqual(items.map(({ op, key }) => `${op} ${key}`), ['acquire told/a', 'release told/a', 'acquire told/b', 'release told/b']);
-  const rest = await cluster.client().history({ prefix: 'told/', fromIndex: items[2].index });
+  for (const key of ['history/a', 'history/b']) await (await holder.acquire(key)).release();
+  const { items } = await cluster.client().history({ prefix: 'history/' });
+  assert.deepEqual(items.map(({ op, key }) => `${op} ${key}`), ['acquire history/a', 'release history/a', 'acquire history/b', 'release history/b']);
+  const rest = await cluster.client().history({ prefix: 'history/', fromIndex: items[2].index });
   assert.deepEqual(rest.items, items.slice(2));
 });
 
-test('only who certainly holds a key can forget it, and the floor stays', async () => {
+test('forget requires a held lease, and its floor persists', async () => {
   const clock = new ManualClock();
   const { holder } = replica('r1', { clock });
   const lease = await holder.acquire('forget');
@@ -247,7 +246,7 @@ test('only who certainly holds a key can forget it, and the floor stays', async 
   assert.deepEqual([next.epoch, next.forgottenAtEpoch], [2n, 1n]);
 });
 
-test('a stall of the event loop counts as time: the first check after it throws', async () => {
+test('stall of the event loop counts as time: the first check after it throws', async () => {
   const lease = await replica('r1', { ttl: 500 }).holder.waitFor('stall');
   const { signal } = lease;
   const end = performance.now() + 600;
@@ -257,8 +256,8 @@ test('a stall of the event loop counts as time: the first check after it throws'
   assert.equal(signal.aborted, true);
 });
 
-test('run has its work hold the key, and gives it back', async () => {
-  const { holder } = replica('r1', { ttl: patienceMs });
+test('run holds the key during the work, and then releases it', async () => {
+  const { holder } = replica('r1', { ttl: testTimeoutMs });
   const result = await holder.run('run', async (signal, lease) => {
     assert.equal(signal.aborted, false);
     await assert.rejects(replica('r2').holder.acquire('run'), HeldError);
@@ -269,7 +268,7 @@ test('run has its work hold the key, and gives it back', async () => {
   assert.deepEqual(await ops('run'), ['acquire 1', 'release 1', 'acquire 2', 'release 2']);
 });
 
-test('the signal of a work fires at the fence, and run waits for the work and says so', async () => {
+test('run aborts the work when fenced, waits for it, and reports the fence', async () => {
   const failures = [];
   const clock = new ManualClock();
   const onRenewalError = ({ reason }, [{ key }]) => {
@@ -294,7 +293,7 @@ test('the signal of a work fires at the fence, and run waits for the work and sa
   assert.ok(failures.includes('fence UNAVAILABLE'), failures.join(', '));
 });
 
-test('whoever waits is served in turn, and knows who has the key', async () => {
+test('waiters are served in order, and see the current owner', async () => {
   const first = await replica('r1').holder.acquire('line');
   const positions = [];
   const second = replica('r2').holder.waitFor('line', { onWaiting: ({ record, queuePosition }) => positions.push([record.owner, queuePosition]) });
@@ -310,7 +309,7 @@ test('whoever waits is served in turn, and knows who has the key', async () => {
   assert.equal((await third).epoch, 3n);
 });
 
-test('a wait that is canceled leaves the line', async () => {
+test('canceled wait leaves the queue', async () => {
   const lease = await replica('r1').holder.acquire('cancel');
   const cancel = new AbortController();
   const { holder, network } = replica('r2');
@@ -321,13 +320,13 @@ test('a wait that is canceled leaves the line', async () => {
   };
   const wait = holder.waitFor('cancel', { signal: cancel.signal, onWaiting });
   await assert.rejects(wait, (error) => error.cause?.message === 'enough');
-  assert.ok(polls.every((signal) => signal.aborted), 'the cluster is told at once');
+  assert.ok(polls.every((signal) => signal.aborted), 'the polls are aborted immediately');
   await eventually('the line is empty', async () => (await cluster.client().waiters('cancel')).total === 0);
   lease.check();
   await assert.rejects(holder.waitFor('cancel', { waitMs: 300 }), HeldError);
 });
 
-test('a shutdown stops works and waits, and gives back all leases', async () => {
+test('shutdown stops work and waits, and releases all leases', async () => {
   const { holder } = replica('r1');
   const lease = await holder.acquire('shutdown/lease');
   const began = new Promise((resolve) => {
@@ -349,33 +348,33 @@ for (const method of ['acquire', 'waitFor']) {
   test(`${method} releases a grant whose response is canceled`, async () => {
     const { holder, network } = replica('r1', { ttl });
     const cancel = new AbortController();
-    network.onAnswer = () => cancel.abort();
+    network.onResponse = () => cancel.abort();
     await assert.rejects(holder[method](`abandoned/${method}`, { signal: cancel.signal, atLeastMs: ttl, ...(method === 'waitFor' && { waitMs: ttl }) }));
-    await holder.shutdown({ timeoutMs: patienceMs });
+    await holder.shutdown({ timeoutMs: testTimeoutMs });
     assert.deepEqual(await ops(`abandoned/${method}`), ['acquire 1', 'release 1']);
   });
 }
 
-test('a release completes although its signal is aborted', async () => {
+test('release completes although its signal is aborted', async () => {
   const lease = await replica('r1', { ttl }).holder.acquire('aborted');
   await assert.rejects(lease.release({ signal: AbortSignal.abort() }), { reason: 'OUTCOME_UNKNOWN' });
-  await over('aborted');
+  await awaitFree('aborted');
 });
 
-test('a shutdown releases an evicted lease', async () => {
+test('shutdown releases an evicted lease', async () => {
   const { holder, client } = replica('r1', { ttl });
   const lease = await holder.acquire('evicted');
   await cluster.command('evict', 'evicted', '--epoch', '1');
   await assert.rejects(lease.renew(), isLost);
   assert.ok((await client.get('evicted')).remainingMs > 0, 'the work may still be running');
   await holder[Symbol.asyncDispose]();
-  await over('evicted');
+  await awaitFree('evicted');
 });
 
 test('disposing of a lease releases it', async () => {
   const lease = await replica('r1', { ttl }).holder.acquire('disposed');
   await lease[Symbol.asyncDispose]();
-  await over('disposed');
+  await awaitFree('disposed');
 });
 
 test('local waiters run in order', async () => {
@@ -406,9 +405,9 @@ test('leases, results, events and errors can be logged as JSON', async () => {
   [...values, lease.signal.reason].forEach((value) => assert.match(JSON.stringify(value), /"epoch":"1"/));
 });
 
-test('a nested wait fails at once, but concurrent and later waits succeed', async () => {
+test('nested wait fails at once, but concurrent and later waits succeed', async () => {
   const { holder } = replica('r1', { ttl });
-  const signal = AbortSignal.timeout(patienceMs);
+  const signal = AbortSignal.timeout(testTimeoutMs);
   const run = (options) => holder.run('nested', (_, lease) => lease.epoch, { signal, ...options });
   const error = { reason: 'INVALID', message: /not reentrant/ };
   let entered;
@@ -423,20 +422,20 @@ test('a nested wait fails at once, but concurrent and later waits succeed', asyn
   assert.equal(new Set(await Promise.all(waits)).size, 3);
 });
 
-test('a scheduled job runs on one host, and its own errors are not mistaken for a skip', async () => {
+test('scheduled job runs on one host, and its own errors are not mistaken for a skip', async () => {
   const job = (key, work) => replica(undefined, { ttl }).holder.scheduled(key, work, { atLeastMs: ttl });
   const results = await Promise.all([1, 2, 3].map(() => job('round', (_, __, argument) => argument)('ran')));
   assert.deepEqual(results.sort(), ['ran', undefined, undefined]);
   await assert.rejects(job('round/nested', () => replica('r1').holder.acquire('round'))(), HeldError);
 });
 
-test('the node-cron recipe of the README runs a job on one host', async () => {
+test('node-cron recipe of the README runs a job on one host', async () => {
   const [, recipe] = /```js\n(\/\/ On every host.*?)```/s.exec(readFileSync(new URL('../README.md', import.meta.url), 'utf8'));
   const program = `${recipe.replace("'0 * * * *'", "'* * * * * *'")}
     function sendReport() { console.log('sent'); }
     cron.getTasks().forEach((task) => task.on('execution:finished', () => task.destroy()));`;
   const hosts = await Promise.all([1, 2].map(() => promisify(execFile)(process.execPath, ['--input-type=module', '-e', program], {
-    cwd: new URL('..', import.meta.url), env: { LEASENODE_ENDPOINTS: cluster.nodes.map(({ api }) => api).join() }, timeout: patienceMs,
+    cwd: new URL('..', import.meta.url), env: { LEASENODE_ENDPOINTS: cluster.nodes.map(({ api }) => api).join() }, timeout: testTimeoutMs,
   })));
   assert.equal(hosts.filter(({ stdout }) => /^sent$/m.test(stdout)).length, 1);
 });

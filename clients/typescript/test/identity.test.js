@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { cpSync, renameSync, rmSync } from 'node:fs';
 import test from 'node:test';
 import { Client, Holder, RolledBackError, WrongClusterError } from 'leasenode';
-import { Cluster, eventually, patienceMs } from './cluster.js';
+import { Cluster, eventually, testTimeoutMs } from './cluster.js';
 
 const request = { key: 'k', owner: 'o', ttlMs: 600_000 };
 
@@ -26,35 +26,35 @@ test('real clusters', async (t) => {
     return Promise.all([old.stop(), other.stop()]);
   });
   const [oldId, otherId] = await Promise.all([old, other].map(async (cluster) => {
-    const client = cluster.client({ timeoutMs: patienceMs });
+    const client = cluster.client({ timeoutMs: testTimeoutMs });
     await client.get('k');
     return client.clusterId;
   }));
   const both = [...old.endpoints, ...other.endpoints];
   const reports = [];
-  const client = new Client(both, { clusterId: oldId, timeoutMs: patienceMs, onClusterError: (error) => reports.push(error) });
+  const client = new Client(both, { clusterId: oldId, timeoutMs: testTimeoutMs, onClusterError: (error) => reports.push(error) });
   const holder = new Holder(client, { owner: 'o', ttlMs: request.ttlMs });
   t.after(() => holder.close());
 
-  await t.test('a client stays with the first cluster when its addresses lead to another', async () => {
+  await t.test('client stays with the first cluster when its addresses lead to another', async () => {
     let target = old;
     let reported;
     // One endpoint, because a hedge that is still in flight would make the outcome unknown.
     const moved = new Client(old.endpoints.slice(0, 1), {
-      timeoutMs: patienceMs, onClusterError: (error) => { reported = error; },
+      timeoutMs: testTimeoutMs, onClusterError: (error) => { reported = error; },
       fetch: (url, init) => fetch(url.replace(new URL(url).origin, target.endpoints[0]), init),
     });
     await moved.get('moved');
     target = other;
     await assert.rejects(moved.acquire(request), { name: 'WrongClusterError', expected: oldId, actual: otherId });
     reported = undefined;
-    const waiting = moved.acquire({ ...request, key: 'moved', waitMs: patienceMs });
+    const waiting = moved.acquire({ ...request, key: 'moved', waitMs: testTimeoutMs });
     await eventually('the wait reports the mismatch', () => reported instanceof WrongClusterError);
     target = old;
     assert.equal((await waiting).epoch, 1n);
   });
 
-  await t.test('a rollback fences all leases', async () => {
+  await t.test('rollback fences all leases', async () => {
     const restart = async (change) => {
       await Promise.all(old.nodes.map((node) => old.kill(node)));
       old.nodes.forEach((node) => change(old.dataDir(node)));
@@ -75,7 +75,7 @@ test('real clusters', async (t) => {
     assert.ok(reports.includes(signals[0].reason.cause));
     await assert.rejects(holder.waitFor('k'), RolledBackError);
     await assert.rejects(client.watch({ key: 'k' }).next(), RolledBackError);
-    assert.equal((await old.client({ timeoutMs: patienceMs }).get('k')).epoch, 0n);
+    assert.equal((await old.client({ timeoutMs: testTimeoutMs }).get('k')).epoch, 0n);
   });
 
   await t.test('runs and watches follow a restore', async () => {
@@ -96,7 +96,7 @@ test('real clusters', async (t) => {
 
 /** Returns a client that receives `responses` in order. */
 function scripted(...responses) {
-  return new Client(['http://127.0.0.1:7201'], { timeoutMs: patienceMs, fetch: async () => responses.shift() });
+  return new Client(['http://127.0.0.1:7201'], { timeoutMs: testTimeoutMs, fetch: async () => responses.shift() });
 }
 
 const granted = (id, index) => Response.json(
@@ -107,12 +107,12 @@ const rejected = (expected, actual, successor) => Response.json(
   { error: { reason: 'WRONG_CLUSTER', message: '', metadata: { expected, actual, successor: String(successor) } } }, { status: 412 },
 );
 
-test('a grant from a second cluster is discarded, and its outcome is unknown', async () => {
+test('grant from a second cluster is discarded, and its outcome is unknown', async () => {
   const client = scripted(granted('A', 1), granted('B', 1), rejected('A', 'B', false));
   await Promise.all([client.acquire(request), assert.rejects(client.acquire(request), { reason: 'OUTCOME_UNKNOWN', message: /cluster A.*cluster B/ })]);
 });
 
-test('a client never returns to a replaced cluster', async () => {
+test('client never returns to a replaced cluster', async () => {
   const client = scripted(granted('A', 9), rejected('A', 'B', true), granted('B', 1), rejected('B', 'A', true));
   await client.get('k');
   await client.get('k');

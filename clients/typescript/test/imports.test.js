@@ -10,7 +10,7 @@ function importsOf(file) {
   return [...matches].map(([, name]) => `${name}.ts`);
 }
 
-test('the sources have no import cycle, including type imports', () => {
+test('sources have no import cycle, including type imports', () => {
   const visited = new Set();
   const visit = (file, path) => {
     assert.ok(!path.includes(file), `import cycle: ${[...path, file].join(' -> ')}`);

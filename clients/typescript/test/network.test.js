@@ -6,7 +6,7 @@ import { connect, createServer } from 'node:net';
 import test, { after, before } from 'node:test';
 import { setImmediate } from 'node:timers/promises';
 import { Client, Holder } from 'leasenode';
-import { Cluster, eventually, patienceMs } from './cluster.js';
+import { Cluster, eventually, testTimeoutMs } from './cluster.js';
 
 let cluster;
 before(async () => { cluster = await Cluster.start(); });
@@ -32,7 +32,7 @@ async function startProxy(t, node, roundTripMs = 0) {
   return Object.assign(proxy, { url: `http://127.0.0.1:${server.address().port}` });
 }
 
-test('a holder acquires and renews at a round trip of 2.2 s', async (t) => {
+test('holder acquires and renews at a round trip of 2.2 s', async (t) => {
   const proxies = await Promise.all(cluster.nodes.map((node) => startProxy(t, node, 2200)));
   const holder = new Holder(new Client(proxies.map(({ url }) => url), { fixedEndpoints: true }), { owner: 'o', ttlMs: 20_000 });
   t.after(() => holder.close());
@@ -60,7 +60,7 @@ for (const [fault, inject] of Object.entries({
     const leader = await cluster.leader();
     const follower = cluster.nodes.find((node) => node !== leader);
     const balancer = await startProxy(t, follower);
-    const client = new Client([balancer.url], { timeoutMs: patienceMs, fixedEndpoints: true });
+    const client = new Client([balancer.url], { timeoutMs: testTimeoutMs, fixedEndpoints: true });
     const fillPool = () => Promise.all([1, 2, 3].map(() => fetch(`${balancer.url}/openapi.json`).then((response) => response.text())));
     await fillPool();
     await inject(t, follower);
@@ -68,11 +68,11 @@ for (const [fault, inject] of Object.entries({
       await fillPool(); // idle connections may have expired meanwhile
     }
     balancer.node = leader;
-    assert.equal((await client.acquire({ key: fault, owner: 'o', ttlMs: patienceMs })).epoch, 1n);
+    assert.equal((await client.acquire({ key: fault, owner: 'o', ttlMs: testTimeoutMs })).epoch, 1n);
   });
 }
 
-test('a client moves to a discovered member when its only endpoint dies', async () => {
+test('client moves to a discovered member when its only endpoint dies', async () => {
   const status = await eventually('all members are known', async () => {
     const body = await (await fetch(`${cluster.endpoints[0]}/v1/status`)).json();
     return body.members?.filter(({ api_addr: address }) => address).length === 3 && body;
@@ -85,8 +85,8 @@ test('a client moves to a discovered member when its only endpoint dies', async 
       return url.endsWith('/v1/status') ? Response.json(status) : fetch(url.replace('http://seed', cluster.endpoints[0]), init);
     },
   });
-  await client.get('moved', { timeoutMs: patienceMs });
+  await client.get('moved', { timeoutMs: testTimeoutMs });
   await setImmediate();
   dead = true;
-  assert.equal((await client.acquire({ key: 'moved', owner: 'o', ttlMs: patienceMs, timeoutMs: patienceMs })).epoch, 1n);
+  assert.equal((await client.acquire({ key: 'moved', owner: 'o', ttlMs: testTimeoutMs, timeoutMs: testTimeoutMs })).epoch, 1n);
 });

@@ -12,7 +12,7 @@ const record = (epoch) => ({
   key: 'k', owner: 'o', epoch, lease_until_ms: 0, forgotten_at_epoch: '0', evicted: false, attributes: {}, remaining_ms: 60_000, changed: true,
 });
 
-test('a wait ignores a grant for a request ID that it has abandoned', async () => {
+test('wait ignores a grant for a request ID that it has abandoned', async () => {
   let first;
   const fetch = async (_, { body }) => {
     const id = JSON.parse(body).request_id;
@@ -30,12 +30,12 @@ test('a wait ignores a grant for a request ID that it has abandoned', async () =
   assert.equal(granted.epoch, 2n);
 });
 
-test('a call times out while it waits for its token', async () => {
+test('call times out while it waits for its token', async () => {
   const client = new Client(nodes, { token: never, timeoutMs: 1 });
   await assert.rejects(client.release({ key: 'k', owner: 'o', epoch: 1n }), UnavailableError);
 });
 
-test('a holder reports failed renewals and fences while its callbacks hang', { timeout: 30_000 }, async (t) => {
+test('holder reports failed renewals and fences while its callbacks hang', { timeout: 30_000 }, async (t) => {
   let now = 0;
   const client = new Client(nodes, { clock: () => now, token: () => (now === 0 ? '' : never()), fetch: async () => Response.json(record('1')) });
   const onRenewalError = () => {

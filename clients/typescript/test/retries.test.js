@@ -44,7 +44,7 @@ function simulate(t, respond, options) {
   return { client, attempts, warnings, run };
 }
 
-test('a slow attempt stays open, and the lease counts from its own send time', async (t) => {
+test('slow attempt stays open, and the lease counts from its own send time', async (t) => {
   const { client, attempts, run } = simulate(t, (n) => (n === 0 ? after(9000) : never()));
   assert.equal((await run(client.acquire(request))).sentAt, 0);
   assert.equal(attempts.length, 8);
@@ -52,7 +52,7 @@ test('a slow attempt stays open, and the lease counts from its own send time', a
   assert.ok(attempts.every(({ signal }) => signal.aborted));
 });
 
-test('a hedge overtakes a silent node, which the next call avoids', async (t) => {
+test('hedge overtakes a silent node, which the next call avoids', async (t) => {
   const { client, attempts, run } = simulate(t, (n) => (n === 0 ? never() : after(10)));
   assert.equal((await run(client.acquire(request))).sentAt, 250);
   await run(client.get('k'));
@@ -82,31 +82,31 @@ test('leaving a silent node needs no budget', async (t) => {
 for (const [rejection, firstMs, outcome] of [
   ['LEASE_HELD', 300, 'granted'], ['LEASE_HELD', 5000, 'LEASE_HELD'], ['EXHAUSTED', 5000, 'granted'], ['EXHAUSTED', 20_000, 'OUTCOME_UNKNOWN'],
 ]) {
-  test(`a hedge gets ${rejection} and the first attempt takes ${firstMs} ms: ${outcome}`, async (t) => {
+  test(`hedge gets ${rejection} and the first attempt takes ${firstMs} ms: ${outcome}`, async (t) => {
     const { client, attempts, run } = simulate(t, (n) => (n === 0 ? after(firstMs) : failure(rejection)));
     assert.equal(await run(client.acquire(request).then(() => 'granted', ({ reason }) => reason)), outcome);
     assert.equal(attempts.length, 2);
   });
 }
 
-test('a canceled attempt leaves the outcome of a batch item unknown', async (t) => {
+test('canceled attempt leaves the outcome of a batch item unknown', async (t) => {
   const { client, run } = simulate(t, (n) => (n === 0 ? never() : { results: [failure('EXHAUSTED')] }));
   assert.equal((await run(client.renewBatch([{ ...request, epoch: 1n }])))[0].reason, 'OUTCOME_UNKNOWN');
 });
 
-test('a wait moves on from an overdue poll, but uses its grant', async (t) => {
+test('wait moves on from an overdue poll, but uses its grant', async (t) => {
   const { client, attempts, run } = simulate(t, (n) => (n === 0 ? after(6000) : never()));
   assert.equal((await run(client.acquire({ ...request, waitMs: Infinity }))).sentAt, 0);
   assert.notEqual(attempts[2].node, attempts[0].node);
 });
 
-test('a wait leaves a silent node although its newest poll is not overdue', async (t) => {
+test('wait leaves a silent node although its newest poll is not overdue', async (t) => {
   const { client, attempts, run } = simulate(t, (_, { node }) => (node === attempts[0].node ? never() : record));
   const { sentAt } = await run(client.acquire({ ...request, ttlMs: 60_000, waitMs: Infinity }));
   assert.ok(sentAt < 1500, `${sentAt} ms`);
 });
 
-test('a late rejection does not hide the grant of a newer poll', async (t) => {
+test('late rejection does not hide the grant of a newer poll', async (t) => {
   const { client, run } = simulate(t, (n) => (n === 0 ? after(2000, failure('LEASE_HELD')) : failure(n === 1 ? 'OUTCOME_UNKNOWN' : 'UNAVAILABLE')));
   await assert.rejects(run(client.acquire({ ...request, waitMs: 5000 })), { reason: 'OUTCOME_UNKNOWN' });
 });
@@ -120,7 +120,7 @@ test('overlapping renewals keep a lease at a latency of half the TTL', async (t)
   holder.close();
 });
 
-test('a stuck renewal is reported before the fence, and does not delay the release', async (t) => {
+test('stuck renewal is reported before the fence, and does not delay the release', async (t) => {
   const { client, run } = simulate(t, (_, { renewals }) => (renewals ? never() : record));
   const errors = [];
   const holder = new Holder(client, { owner: 'o', ttlMs: 10_000, onRenewalError: (error) => errors.push(error) });
@@ -136,7 +136,7 @@ for (const [name, start] of Object.entries({
   wait: (client, signal) => client.acquire({ ...request, waitMs: Infinity, signal }),
   watch: (client, signal) => client.watch({ key: 'k', signal }).next(),
 })) {
-  test(`a ${name} at the wrong port warns, with growing intervals`, async (t) => {
+  test(`${name} at the wrong port warns, with growing intervals`, async (t) => {
     const { client, warnings, run } = simulate(t, () => { throw new TypeError('fetch failed', { cause: { code: 'HPE_INVALID_CONSTANT' } }); });
     const end = new AbortController();
     setTimeout(() => end.abort(), 19_000);
@@ -148,13 +148,13 @@ for (const [name, start] of Object.entries({
 
 const overQuota = (metadata) => ({ error: { ...failure('EXHAUSTED').error, metadata } });
 
-test('a wait pauses for the retry delay', async (t) => {
+test('wait pauses for the retry delay', async (t) => {
   const { client, attempts, run } = simulate(t, (n) => (n === 0 ? overQuota({ quota: 'waiters', retry_after_ms: '2000' }) : record));
   await run(client.acquire({ ...request, waitMs: 60_000 }));
   assert.ok(attempts[1].at >= 2000 && attempts[1].at <= 3010, `retried at ${attempts[1].at}`);
 });
 
-test('a key quota ends a wait, unless an open poll is granted', async (t) => {
+test('key quota ends a wait, unless an open poll is granted', async (t) => {
   const { client, run } = simulate(t, (n) => (n === 1 ? after(100) : after(20, overQuota({ quota: 'keys' }))));
   await run(client.acquire({ ...request, waitMs: 600_000 }));
   await assert.rejects(run(client.acquire({ ...request, waitMs: 600_000 })), { reason: 'EXHAUSTED', retryAfterMs: 0 });
@@ -171,7 +171,7 @@ for (const method of ['acquire', 'waitFor']) {
   });
 }
 
-test('a slow bulk request is overlapped only by rounds, and not after the fence', async (t) => {
+test('slow bulk request is overlapped only by rounds, and not after the fence', async (t) => {
   const { client, warnings, run } = simulate(t, () => record);
   const batches = [];
   client.renewBatch = (batch) => { batches.push(batch.length); return never(); };
@@ -185,7 +185,7 @@ test('a slow bulk request is overlapped only by rounds, and not after the fence'
 });
 
 for (const [state, copies] of [['busy', 1], ['silent', 2]]) {
-  test(`a bulk request to a ${state} node is sent ${copies} time(s)`, async (t) => {
+  test(`bulk request to a ${state} node is sent ${copies} time(s)`, async (t) => {
     const { client, attempts, run } = simulate(t, (_, { node, renewals }) => (state === 'silent' && node === attempts[0].node
       ? never()
       : after(10 * renewals.length, { results: renewals.map(() => ({ lease: record, changed: true })) })));
@@ -208,7 +208,7 @@ test('batches fit into 1 MiB, and at most 32 are open', async (t) => {
   assert.equal(open.length, 33);
 });
 
-test('a rejected renewal warns, and successful ones only raise the forgotten floor', async (t) => {
+test('rejected renewal warns, and successful ones only raise the forgotten floor', async (t) => {
   const result = (n) => (n === 1 ? failure('FORBIDDEN') : { lease: { ...record, forgotten_at_epoch: n === 2 ? '1' : '0' }, changed: true });
   const { client, warnings, run } = simulate(t, (n) => ({ ...record, results: [result(n)] }));
   const holder = new Holder(client, { owner: 'o', ttlMs: 10_000 });
@@ -233,7 +233,7 @@ test('run with reacquire fails when the permission for the key is revoked', asyn
   await assert.rejects(run(new Holder(client, { owner: 'o', ttlMs: 1000 }).run('k', work, { reacquire: true })), { reason: 'FORBIDDEN' });
 });
 
-test('an undefined waitMs waits without a limit', async (t) => {
+test('undefined waitMs waits without a limit', async (t) => {
   const { client, run } = simulate(t, (n) => (n === 0 ? failure('LEASE_HELD') : record));
   const holder = new Holder(client, { owner: 'o', ttlMs: 10_000 });
   assert.ok((await run(holder.waitFor('k', { waitMs: undefined }))).held);
@@ -255,20 +255,20 @@ test('local waiters share polls, and each keeps its own time limit', async (t) =
   await run(waits[0]);
 });
 
-test('the next local waiter takes over with the time that it has waited', async (t) => {
+test('next local waiter takes over with the time that it has waited', async (t) => {
   const { client, attempts, run } = simulate(t, (n) => (n === 0 ? after(200, failure('LEASE_HELD')) : n === 1 ? never() : record));
   const first = client.acquire({ ...request, waitMs: Infinity, onWaiting: () => { throw new Error('enough'); } });
   await run(Promise.all([assert.rejects(first, /enough/), client.acquire({ ...request, waitMs: Infinity })]));
   assert.ok(attempts[2].waited_ms >= 200);
 });
 
-test('a burst of acquires opens a limited number of requests, and does not delay renewals', async (t) => {
+test('burst of acquires opens a limited number of requests, and does not delay renewals', async (t) => {
   const { client, attempts, run } = simulate(t, () => after(50));
   await run(Promise.all([...Array.from({ length: 300 }, () => client.acquire(request)), client.renew({ ...request, epoch: 1n })]));
   assert.equal(attempts.filter(({ at }) => at === 0).length, 64 + 1);
 });
 
-test('a release outlasts its caller, an outage and an overload, and shutdown waits for it', async (t) => {
+test('release outlasts its caller, an outage and an overload, and shutdown waits for it', async (t) => {
   const { client, run } = simulate(t, (n, { at }) => (n === 0 || at > 7000 ? record : at < 5000 ? failure('UNAVAILABLE') : overQuota({ retry_after_ms: '100' })));
   const holder = new Holder(client);
   await run(holder.run('k', () => {}));
@@ -277,7 +277,7 @@ test('a release outlasts its caller, an outage and an overload, and shutdown wai
   assert.ok(performance.now() > 7000);
 });
 
-test('a manual lease lasts only while it is renewed', async (t) => {
+test('manual lease lasts only while it is renewed', async (t) => {
   const { client, attempts, run } = simulate(t, () => after(10));
   const lease = await run(new Holder(client, { renewal: 'manual' }).acquire('k'));
   const { signal } = lease;
@@ -292,7 +292,7 @@ test('a manual lease lasts only while it is renewed', async (t) => {
   assert.equal(attempts.length, 3);
 });
 
-test('an idle client discovers members, and uses them only when all endpoints fail', async (t) => {
+test('idle client discovers members, and uses them only when all endpoints fail', async (t) => {
   const { client, attempts, run } = simulate(t, (_, { node, at }) => (node === 'd:1' || at < 2000
     ? { ...record, members: [{ id: 'n4', api_addr: 'd:1' }] }
     : failure('UNAVAILABLE')), { fixedEndpoints: false });
@@ -303,7 +303,7 @@ test('an idle client discovers members, and uses them only when all endpoints fa
   assert.equal(attempts[before].node, 'd:1');
 });
 
-test('a wait that onWaiting ends with the HeldError releases the grant of its open poll', async (t) => {
+test('wait that onWaiting ends with the HeldError releases the grant of its open poll', async (t) => {
   const { client, attempts, run } = simulate(t, (n) => (n === 0 ? after(20, failure('LEASE_HELD')) : after(50)));
   const holder = new Holder(client, { owner: 'o' });
   await assert.rejects(run(holder.waitFor('k', { onWaiting: (held) => { throw held; } })), { reason: 'LEASE_HELD' });
@@ -311,7 +311,7 @@ test('a wait that onWaiting ends with the HeldError releases the grant of its op
   assert.equal(attempts.at(-1).epoch, '1');
 });
 
-test('a canceled wait displaces its poll, which a proxy may keep open', async (t) => {
+test('canceled wait displaces its poll, which a proxy may keep open', async (t) => {
   const { client, attempts, run } = simulate(t, (n) => (n < 2 ? never() : failure('LEASE_HELD')));
   const holder = new Holder(client);
   const canceled = assert.rejects(holder.waitFor('k'));
@@ -322,7 +322,7 @@ test('a canceled wait displaces its poll, which a proxy may keep open', async (t
   assert.ok(last.waited_ms >= poll.waited_ms);
 });
 
-test('a manual renewal fails if the lease is lost before its response', async (t) => {
+test('manual renewal fails if the lease is lost before its response', async (t) => {
   const { client, run } = simulate(t, (n) => after(n === 1 ? 4000 : n === 0 ? 10 : 5000));
   const holder = new Holder(client, { owner: 'o', renewal: 'manual' });
   const lease = await run(holder.acquire('k'));
@@ -332,7 +332,7 @@ test('a manual renewal fails if the lease is lost before its response', async (t
 });
 
 for (const method of ['acquire', 'waitFor']) {
-  test(`an acquire waits for the cleanup of a canceled ${method}`, async (t) => {
+  test(`acquire waits for the cleanup of a canceled ${method}`, async (t) => {
     let granted;
     const { client, run } = simulate(t, (_, { request_id: id }) => {
       if (!id) {

@@ -1,4 +1,4 @@
-// What needs no cluster: what is rejected before it is sent, and clocks.
+// Input validation, error classification and clocks. These tests need no cluster.
 
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
@@ -22,7 +22,7 @@ async function invalid(call, field) {
   await assert.rejects(async () => call(), (error) => error instanceof InvalidError && error.reason === 'INVALID' && error.field === field, field);
 }
 
-test('a misspelled option is an error, and nothing is sent', async () => {
+test('misspelled option is an error, and nothing is sent', async () => {
   await invalid(() => client.acquire({ key: 'k', owner: 'o', ttlMs: 1000, request_id: 'a' }), 'request_id');
   await invalid(() => client.acquire({ key: 'k', owner: 'o', ttl: 1000 }), 'ttl');
   await invalid(() => client.renew({ ...lease, ttlMs: 1000, Epoch: 1n }), 'Epoch');
@@ -35,7 +35,7 @@ test('a misspelled option is an error, and nothing is sent', async () => {
   assert.deepEqual(sent, []);
 });
 
-test('an epoch is a bigint in its range, and nothing that could be sent as another one', async () => {
+test('epochs must be bigints within range', async () => {
   for (const epoch of ['1x', '1', 1, 1.5, 2 ** 53, NaN, null, undefined, 0n, -1n, 2n ** 63n]) {
     await invalid(() => client.renew({ ...lease, ttlMs: 1000, epoch }), 'epoch');
     await invalid(() => client.release({ ...lease, epoch }), 'epoch');
@@ -45,7 +45,7 @@ test('an epoch is a bigint in its range, and nothing that could be sent as anoth
   assert.deepEqual(sent, []);
 });
 
-test('keys, owners and times outside their limits are refused', async () => {
+test('keys, owners and durations outside their limits are rejected', async () => {
   for (const key of ['', 'a\nb', '\ud800', 'é'.repeat(257), 7, undefined, new Uint8Array([1])]) {
     await invalid(() => client.get(key), 'key');
   }
@@ -60,7 +60,7 @@ test('keys, owners and times outside their limits are refused', async () => {
   assert.deepEqual(sent, []);
 });
 
-test('a holder is not made without a usable time, or without a name', async () => {
+test('holder requires valid durations and an owner', async () => {
   for (const marginMs of [0, -1, 1000, 2000, NaN, '1']) {
     await invalid(() => new Holder(client, { owner: 'o', ttlMs: 1000, marginMs }), 'marginMs');
   }
@@ -74,7 +74,7 @@ test('endpoints are URLs', async () => {
   }
 });
 
-test('the token goes along with each try, and can change', async () => {
+test('token is read again for each attempt', async () => {
   const seen = [];
   const enough = new AbortController();
   const fetch = async (_, { headers }) => {
@@ -88,7 +88,7 @@ test('the token goes along with each try, and can change', async () => {
   assert.deepEqual(seen, ['Bearer token 0', 'Bearer token 1']);
 });
 
-test('what has certainly not reached a node is UNAVAILABLE, and all else may have been done', async () => {
+test('errors are UNAVAILABLE only if the request cannot have reached a node', async () => {
   const outcome = async (cause) => {
     const fetch = async () => { throw new TypeError('fetch failed', { cause }); };
     return new Client(['http://127.0.0.1:7201'], { fetch, timeoutMs: 1 }).release(lease).catch(({ reason }) => reason);
@@ -102,7 +102,7 @@ test('what has certainly not reached a node is UNAVAILABLE, and all else may hav
   }
 });
 
-test('the response of a proxy is none of a node', async () => {
+test('proxy responses are not mistaken for node responses', async () => {
   const outcome = async (status, text) => {
     const fetch = async () => new Response(text, { status });
     return new Client(['http://127.0.0.1:7201'], { fetch, timeoutMs: 1 }).release(lease).catch(({ reason }) => reason);
@@ -113,7 +113,7 @@ test('the response of a proxy is none of a node', async () => {
   }
 });
 
-test('renewals come every third of the ttl, and faster as the time runs out', () => {
+test('renewal interval is a third of the TTL, and shrinks near the deadline', () => {
   const timing = new Timing(10_000, 2000);
   assert.equal(timing.interval, 10_000 / 3);
   assert.equal(new Timing(10_000, 8000).interval, 1000, 'a small window has two');
@@ -132,7 +132,7 @@ test('each failure has its own type and a stable reason', () => {
   assert.deepEqual(errors.map((error) => error.reason), ['LEASE_HELD', 'LEASE_LOST', 'FENCED', 'UNAVAILABLE', 'OUTCOME_UNKNOWN', 'INVALID']);
 });
 
-test('the clock goes on in a sleep that performance.now() leaves out', () => {
+test('clock counts suspended time that performance.now() omits', () => {
   let fine = 100;
   let uptime = 50_000;
   const clock = withUptime(() => fine, () => Math.floor(uptime / 10) * 10);
@@ -140,41 +140,41 @@ test('the clock goes on in a sleep that performance.now() leaves out', () => {
   fine += 1000;
   uptime += 1000;
   assert.ok(Math.abs(clock() - began - 1000) <= 10);
-  uptime += 3_600_000; // asleep
+  uptime += 3_600_000; // suspended
   assert.ok(Math.abs(clock() - began - 3_601_000) <= 10);
   const now = clock();
-  uptime -= 5000; // cannot be
+  uptime -= 5000; // an invalid reading
   assert.equal(clock(), now);
 });
 
-test('in a page, a wall clock that jumps forward counts as sleep, and nothing else does', () => {
+test('browser clock counts only forward jumps of the wall clock as suspended time', () => {
   let fine = 100;
   let wall = 1e12;
   const clock = withWallClock(() => fine, () => wall);
   const began = clock();
   fine += 1000;
-  wall += 1100; // being corrected
+  wall += 1100; // slewing
   assert.equal(clock() - began, 1000);
   wall -= 86_400_000; // set back
   assert.equal(clock() - began, 1000);
-  wall += 60_000; // asleep
+  wall += 60_000; // suspended
   assert.equal(clock() - began, 61_000);
 });
 
-test('a response that comes while the event loop stalls is read before its time is over', async () => {
-  const answered = new Int32Array(new SharedArrayBuffer(4));
+test('response that arrives during an event loop stall is read before the timeout fires', async () => {
+  const replied = new Int32Array(new SharedArrayBuffer(4));
   const server = new Worker(`
     const { parentPort, workerData } = require('node:worker_threads');
-    const answer = (socket) => socket.once('data', () => socket.write('answer', () => Atomics.store(workerData, 0, 1)));
-    const server = require('node:net').createServer(answer).listen(0, '127.0.0.1', () => parentPort.postMessage(server.address().port));
-  `, { eval: true, workerData: answered });
+    const reply = (socket) => socket.once('data', () => socket.write('reply', () => Atomics.store(workerData, 0, 1)));
+    const server = require('node:net').createServer(reply).listen(0, '127.0.0.1', () => parentPort.postMessage(server.address().port));
+  `, { eval: true, workerData: replied });
   try {
     const [port] = await once(server, 'message');
     const socket = connect(port, '127.0.0.1');
     await once(socket, 'connect');
     socket.write('question');
     const limit = new Limit(50);
-    for (const end = performance.now() + 100; performance.now() < end || Atomics.load(answered, 0) === 0;); // a long computation
+    for (const end = performance.now() + 100; performance.now() < end || Atomics.load(replied, 0) === 0;); // a long computation
     await once(socket, 'data');
     assert.equal(limit.signal.aborted, false);
     limit.end();
@@ -184,14 +184,14 @@ test('a response that comes while the event loop stalls is read before its time 
   }
 });
 
-test('the clock of this system moves on', () => {
+test('system clock advances', () => {
   const clock = systemClock();
   const [a, b] = [clock(), performance.now()];
   while (performance.now() < b + 50);
   assert.ok(clock() - a >= 40 && clock() - a < 10_000);
 });
 
-test('the JSON of an error has its message and cause, but not the request ID', () => {
+test('JSON of an error has its message and cause, but not the request ID', () => {
   const cause = new Error('reset');
   cause.cause = cause;
   assert.deepEqual(JSON.parse(JSON.stringify(new OutcomeUnknownError('unknown', cause, 'secret'))), {
@@ -199,12 +199,12 @@ test('the JSON of an error has its message and cause, but not the request ID', (
   });
 });
 
-test('the default owner is unique', () => {
+test('default owner is unique', () => {
   assert.match(new Holder(client).owner, new RegExp(`^.+:${process.pid}:\\w+$`));
   assert.notEqual(new Holder(client).owner, new Holder(client).owner);
 });
 
-test('a client without endpoints reads the environment, and keeps the last valid token', async (t) => {
+test('client without endpoints reads the environment, and keeps the last valid token', async (t) => {
   const dir = mkdtempSync(join(tmpdir(), 'leasenode-'));
   const file = join(dir, 'token');
   const { env } = process;

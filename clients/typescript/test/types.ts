@@ -1,4 +1,4 @@
-// What the compiler refuses, and what it knows of answers. It is compiled, and not run.
+// Type-level tests. This file is compiled, but not run.
 
 import { Client, HeldError, Holder, LeaseError, type Lease } from 'leasenode';
 
@@ -16,9 +16,9 @@ export async function correct(signal: AbortSignal): Promise<bigint> {
 }
 
 export function wrong(): void {
-  // @ts-expect-error: an epoch is no number
+  // @ts-expect-error: an epoch is not a number
   void client.renew({ key: 'k', owner: 'o', epoch: 1, ttlMs: 1000 });
-  // @ts-expect-error: and no string
+  // @ts-expect-error: an epoch is not a string
   void client.release({ key: 'k', owner: 'o', epoch: '1' });
   // @ts-expect-error: a misspelled option
   void client.acquire({ key: 'k', owner: 'o', ttlMs: 1000, request_id: 'a' });

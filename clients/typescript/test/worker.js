@@ -1,6 +1,5 @@
-// A replica in a process of its own: node worker.js ENDPOINTS KEY OWNER TTL_MS. When it is told
-// to, it acquires the key, prints what came of it, and then once for each line of its input
-// whether it is the owner.
+// Usage: node worker.js ENDPOINTS KEY OWNER TTL_MS. The first line of input makes the worker acquire
+// the key and print the result. For each later line, it prints whether it holds the key.
 
 import { createInterface } from 'node:readline';
 import { Client, Holder } from 'leasenode';
