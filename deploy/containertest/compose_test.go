@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
 	"go.yaml.in/yaml/v3"
 
 	"github.com/leasenode/leasenode/internal/base/proccluster"
@@ -41,9 +42,7 @@ func services(t *testing.T, files ...string) map[string]service {
 	all := map[string]service{}
 	for _, file := range files {
 		text, err := os.ReadFile(filepath.Join(root, "deploy/compose", file))
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		var parsed struct {
 			Services map[string]service `yaml:"services"`
 		}
@@ -80,9 +79,7 @@ func TestComposeTLS(t *testing.T) {
 		commands = append(commands, []string{"node", node, node, "127.0.0.1"}, []string{"node", node, node, peer})
 	}
 	for _, args := range commands {
-		if err := leasenode(nil, append([]string{"cert", "--dir", dir}, args...)...); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, leasenode(nil, append([]string{"cert", "--dir", dir}, args...)...))
 	}
 	all := services(t, "compose.yaml", "tls.yaml")
 	mounts := strings.NewReplacer("/certs", dir, "/etc/leasenode", filepath.Join(root, "deploy/compose"))
@@ -108,16 +105,14 @@ func TestComposeTLS(t *testing.T) {
 		args := []string{"serve", "--data-dir", n.DataDir}
 		for _, variable := range environment(n.ID, "LEASENODE_PEER_LISTEN="+n.PeerAddr, "LEASENODE_API_LISTEN="+n.APIAddr, "LEASENODE_DIAL="+strings.Join(dial, ","), "LEASENODE_METRICS_ADDR=") {
 			name, value, _ := strings.Cut(strings.TrimPrefix(variable, "LEASENODE_"), "=")
-			args = append(args, "--"+strings.ToLower(strings.ReplaceAll(name, "_", "-"))+"="+value) // a process here gets no variables
+			args = append(args, "--"+strings.ToLower(strings.ReplaceAll(name, "_", "-"))+"="+value) // the test cluster takes only flags
 		}
 		return proccluster.Command{Path: c.Binary, Args: args}
 	}
 	for node := range c.Nodes {
 		c.Start(node)
 	}
-	if err := leasenode(environment("init", "LEASENODE_ENDPOINTS="+strings.Join(c.Endpoints(), ",")), all["init"].Command...); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, leasenode(environment("init", "LEASENODE_ENDPOINTS="+strings.Join(c.Endpoints(), ",")), all["init"].Command...))
 	for _, n := range c.Nodes {
 		var err error
 		c.Eventually(n.ID+" is healthy", func(context.Context) bool {

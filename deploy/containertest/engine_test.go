@@ -20,11 +20,11 @@ var images = sync.OnceValues(func() ([]byte, error) {
 func needEngine(t *testing.T) {
 	t.Helper()
 	if testing.Short() {
-		t.Skip("skipped: -short leaves out what runs in containers")
+		t.Skip("starts containers")
 	}
 	for _, args := range [][]string{{"info"}, {"compose", "version"}} {
 		if out, err := exec.CommandContext(t.Context(), "docker", args...).CombinedOutput(); err != nil {
-			t.Skipf("skipped: this needs a container engine with Compose, but docker %s says: %v: %s", strings.Join(args, " "), err, lastLine(out))
+			t.Skipf("needs a container engine with Compose: docker %s: %v: %s", strings.Join(args, " "), err, lastLine(out))
 		}
 	}
 	if out, err := images(); err != nil {
@@ -37,7 +37,7 @@ func lastLine(out []byte) string {
 	return text[strings.LastIndex(text, "\n")+1:]
 }
 
-// docker runs a command of the engine in the root of the repository, and returns what it prints.
+// docker runs a docker command in the repository root, and returns its output.
 func docker(t *testing.T, args ...string) string {
 	t.Helper()
 	cmd := exec.Command("docker", args...)

@@ -9,9 +9,11 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
-// shell is one shell for all blocks, since later ones use functions and variables of earlier.
+// shell runs all blocks in one process, because they share functions and variables.
 type shell struct {
 	in     io.Writer
 	out    *bufio.Reader
@@ -29,22 +31,16 @@ func startShell(t *testing.T) *shell {
 	cmd := exec.Command("sh")
 	cmd.Dir = root
 	in, err := cmd.StdinPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	out, err := cmd.StdoutPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	if s.stderr, err = os.Create(filepath.Join(dir, "stderr")); err != nil {
 		t.Fatal(err)
 	}
 	cmd.Stderr = s.stderr
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, cmd.Start())
 	t.Cleanup(func() {
-		_ = in.Close() // which ends it
+		_ = in.Close() // the shell exits at EOF
 		if err := cmd.Wait(); err != nil {
 			t.Errorf("the shell: %v", err)
 		}
@@ -61,17 +57,14 @@ func startShell(t *testing.T) *shell {
 // exit code.
 func (s *shell) run(t *testing.T, commands string) (printed, code string) {
 	t.Helper()
-	if err := os.WriteFile(s.script, []byte(commands), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := fmt.Fprintf(s.in, ". %s </dev/null\nprintf '\\n%s%%s\\n' $?\n", s.script, done); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(s.script, []byte(commands), 0o600))
+	_, err := fmt.Fprintf(s.in, ". %s </dev/null\nprintf '\\n%s%%s\\n' $?\n", s.script, done)
+	require.NoError(t, err)
 	var all strings.Builder
 	for {
 		line, err := s.out.ReadString('\n')
 		if err != nil {
-			t.Fatalf("the shell has ended in\n%s%v", commands, err)
+			t.Fatalf("the shell exited while running\n%s%v", commands, err)
 		}
 		if code, ended := strings.CutPrefix(line, done); ended {
 			return all.String(), strings.TrimSpace(code)

@@ -7,14 +7,16 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 )
 
 const (
 	readme = root + "/deploy/compose/README.md"
 	// pulled identifies the block that is skipped because it pulls images from a registry.
 	pulled = "--profile monitoring up"
-	// patience limits the wait for expected output.
-	patience = 2 * time.Minute
+	// waitTimeout limits the wait for expected output.
+	waitTimeout = 2 * time.Minute
 )
 
 // TestTour runs the README's commands in one shell and compares their output with the README,
@@ -22,15 +24,15 @@ const (
 func TestTour(t *testing.T) {
 	needEngine(t)
 	if out := docker(t, "ps", "--all", "--quiet", "--filter", "label=com.docker.compose.project=leasenode"); out != "" {
-		t.Skip("skipped: there are containers of the tour already; remove them with: docker compose --project-name leasenode down --volumes")
+		t.Skip("the demo's containers already exist; remove them with: docker compose --project-name leasenode down --volumes")
 	}
 	t.Cleanup(func() {
 		docker(t, "compose", "--file", "deploy/compose/compose.yaml", "--file", "deploy/compose/tls.yaml", "down", "--volumes", "--timeout", "1")
 	})
 	shell := startShell(t)
-	blocks := blocksOf(t)
+	blocks := readmeBlocks(t)
 	if len(blocks) < 10 {
-		t.Fatalf("only %d blocks found: the search is wrong", len(blocks))
+		t.Fatalf("found only %d code blocks in the README", len(blocks))
 	}
 	for _, b := range blocks {
 		if strings.Contains(b.commands, pulled) {
@@ -41,7 +43,7 @@ func TestTour(t *testing.T) {
 		if b.shown == "" && code != "0" {
 			t.Fatalf("exit code %s: %s", code, out)
 		}
-		for deadline := time.Now().Add(patience); b.shown != "" && shape(out) != shape(b.shown); {
+		for deadline := time.Now().Add(waitTimeout); b.shown != "" && normalize(out) != normalize(b.shown); {
 			if time.Now().After(deadline) {
 				t.Fatalf("got:\n%s\nthe README shows:\n%s", out, b.shown)
 			}
@@ -54,12 +56,10 @@ func TestTour(t *testing.T) {
 // block is a README command block and its expected output, if any.
 type block struct{ commands, shown string }
 
-func blocksOf(t *testing.T) []block {
+func readmeBlocks(t *testing.T) []block {
 	t.Helper()
 	text, err := os.ReadFile(readme)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	var blocks []block
 	for _, fence := range regexp.MustCompile("(?ms)^```(sh|text)\n(.*?)^```$").FindAllStringSubmatch(string(text), -1) {
 		if fence[1] == "sh" {
@@ -71,9 +71,9 @@ func blocksOf(t *testing.T) []block {
 	return blocks
 }
 
-// shape normalizes what varies between runs: IDs, numbers, node names, column widths and line
+// normalize masks what varies between runs: IDs, numbers, node names, column widths and line
 // order.
-func shape(text string) string {
+func normalize(text string) string {
 	for _, r := range []struct{ pattern, by string }{
 		{`(?m)^(latency|slow|problem) .*\n`, ""}, // they depend on timing
 		{`\b[0-9a-f]{12,32}\b`, "ID"}, {`\bn[1-3]\b`, "NODE"}, {`[0-9]+`, "0"}, {`[ \t\r]+`, " "}, {`(?m) $`, ""},
@@ -85,7 +85,7 @@ func shape(text string) string {
 	return strings.Join(lines, "\n")
 }
 
-func TestShape(t *testing.T) {
+func TestNormalize(t *testing.T) {
 	const shown = "leader   n1\nn1    leader    yes      108      7f523a7fbfef  n1:7201\nn2    follower  yes      107      7f523a7fbfef  n2:7201\n"
 	for text, same := range map[string]bool{
 		"leader   n2\r\nn1  follower  yes  9     000000000000  n1:7201\r\nn2  leader    yes  10    000000000000  n2:7201\r\n\n": true,
@@ -93,8 +93,8 @@ func TestShape(t *testing.T) {
 		"leader   n2\nn1  -  down  -  -  -\nn2  leader    yes  10    000000000000  n2:7201\n":                                   false,
 		strings.Replace(shown, "follower", "learner", 1):                                                                        false,
 	} {
-		if (shape(text) == shape(shown)) != same {
-			t.Errorf("is it the same as in the README? %v, but not for\n%s", same, text)
+		if (normalize(text) == normalize(shown)) != same {
+			t.Errorf("want match = %v for\n%s", same, text)
 		}
 	}
 }

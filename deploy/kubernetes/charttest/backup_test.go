@@ -23,17 +23,17 @@ func TestBackupPodsAreClients(t *testing.T) {
 	}
 	for _, object := range all {
 		if s, ok := object.(*core.Service); ok && labels.SelectorFromSet(s.Spec.Selector).Matches(pod) {
-			t.Errorf("the service %s selects them", s.Name)
+			t.Errorf("the service %s selects backup pods", s.Name)
 		}
 	}
 	if selects(only[*apps.StatefulSet](t, all).Spec.Selector) {
-		t.Error("the set of the nodes selects them")
+		t.Error("the StatefulSet selects backup pods")
 	}
 	rules := only[*networking.NetworkPolicy](t, all).Spec.Ingress
 	if selects(rules[0].From[0].PodSelector) {
-		t.Error("they are let in as nodes")
+		t.Error("the network policy admits backup pods as peers")
 	}
 	if own := rules[1].From[len(rules[1].From)-1]; len(own.PodSelector.MatchLabels) == 0 || !selects(own.PodSelector) {
-		t.Error("they are not let in as clients")
+		t.Error("the network policy does not admit backup pods as clients")
 	}
 }

@@ -24,7 +24,7 @@ import (
 
 var update = flag.Bool("update", false, "write the manifests again")
 
-func TestTheChartHasNoLint(t *testing.T) {
+func TestChartPassesLint(t *testing.T) {
 	for _, message := range lint.RunAll(chartDir, secure(), "default").Messages {
 		if message.Severity > support.InfoSev {
 			t.Error(message)
@@ -41,7 +41,7 @@ func TestManifestsAreCurrent(t *testing.T) {
 	for file, m := range map[string]struct {
 		head   string
 		values values
-		only   string // the template that the file is made of, if it is one
+		only   string // if set, the only template to render
 	}{
 		"leasenode.yaml": {head: "# A cluster of three nodes WITHOUT AUTHENTICATION"},
 		"backup.yaml":    {head: "# Nightly backups for leasenode.yaml", values: values{"backup": values{"enabled": true}}, only: "backup.yaml"},
@@ -84,7 +84,7 @@ var everything = values{
 	"prometheusRule": values{"enabled": true, "labels": values{"release": "prometheus"}},
 }
 
-func TestEveryValueIsUsed(t *testing.T) {
+func TestValuesAreAllUsed(t *testing.T) {
 	all := objects(t, "orders", everything)
 	set := only[*apps.StatefulSet](t, all)
 	pod := set.Spec.Template.Spec
@@ -93,22 +93,22 @@ func TestEveryValueIsUsed(t *testing.T) {
 		set.Spec.Template.Annotations["a"] != "b" || *set.Spec.VolumeClaimTemplates[0].Spec.StorageClassName != "fast" ||
 		len(pod.Affinity.PodAntiAffinity.PreferredDuringSchedulingIgnoredDuringExecution) != 1 ||
 		!slices.Contains(pod.Containers[0].Args, "--log-store=wal") {
-		t.Errorf("%+v", set)
+		t.Errorf("StatefulSet ignores a value: %+v", set)
 	}
 	if rules := only[*networking.NetworkPolicy](t, all).Spec.Ingress; len(rules) != 3 || len(rules[1].From) != 2 || len(rules[2].From) != 1 {
-		t.Errorf("%+v", rules)
+		t.Errorf("NetworkPolicy ignores a value: %+v", rules)
 	}
-	if saving := only[*batch.CronJob](t, all).Spec; saving.Schedule != "0 * * * *" || len(saving.JobTemplate.Spec.Template.Spec.Tolerations) != 1 {
-		t.Errorf("%+v", saving)
+	if cronJob := only[*batch.CronJob](t, all).Spec; cronJob.Schedule != "0 * * * *" || len(cronJob.JobTemplate.Spec.Template.Spec.Tolerations) != 1 {
+		t.Errorf("CronJob ignores a value: %+v", cronJob)
 	}
 	if claim := only[*core.PersistentVolumeClaim](t, all).Spec; *claim.StorageClassName != "slow" || claim.Resources.Requests.Storage().String() != "5Gi" {
-		t.Errorf("%+v", claim)
+		t.Errorf("PersistentVolumeClaim ignores a value: %+v", claim)
 	}
 	if monitor := only[*monitoring.ServiceMonitor](t, all); monitor.Labels["release"] != "prometheus" {
-		t.Errorf("%+v", monitor)
+		t.Errorf("ServiceMonitor ignores a value: %+v", monitor)
 	}
 	if rule := only[*monitoring.PrometheusRule](t, all); rule.Labels["release"] != "prometheus" || len(rule.Spec.Groups) == 0 {
-		t.Errorf("%+v", rule)
+		t.Errorf("PrometheusRule ignores a value: %+v", rule)
 	}
 }
 
@@ -123,13 +123,13 @@ func TestAlertsAreCurrent(t *testing.T) {
 		}
 	}
 	if read(t, own) != rules {
-		t.Errorf("%s is not the file that Prometheus gets: run make manifests", own)
+		t.Errorf("%s is out of date: run make manifests", own)
 	}
 }
 
-// TestTheMonitorFindsEveryPodOnce checks that the ServiceMonitor selects one Service, which
+// TestMonitorSelectsEveryPodOnce checks that the ServiceMonitor selects one Service, which
 // includes unready pods.
-func TestTheMonitorFindsEveryPodOnce(t *testing.T) {
+func TestMonitorSelectsEveryPodOnce(t *testing.T) {
 	all := objects(t, "leasenode", everything)
 	monitor := only[*monitoring.ServiceMonitor](t, all)
 	var found []*core.Service
@@ -140,7 +140,7 @@ func TestTheMonitorFindsEveryPodOnce(t *testing.T) {
 	}
 	if len(found) != 1 || !found[0].Spec.PublishNotReadyAddresses ||
 		!slices.ContainsFunc(found[0].Spec.Ports, func(p core.ServicePort) bool { return p.Name == monitor.Spec.Endpoints[0].Port }) {
-		t.Errorf("it selects %+v", found)
+		t.Errorf("ServiceMonitor selects %+v, want one Service that includes unready pods", found)
 	}
 }
 
@@ -149,7 +149,7 @@ func TestMonitorTLS(t *testing.T) {
 	const secret = "leasenode-metrics-tls"
 	endpoint := only[*monitoring.ServiceMonitor](t, objects(t, "leasenode", secure())).Spec.Endpoints[0]
 	if endpoint.Scheme == nil || *endpoint.Scheme != "https" || endpoint.TLSConfig.CA.Secret.Name != secret || endpoint.TLSConfig.Cert.Secret.Name != secret || endpoint.TLSConfig.KeySecret.Name != secret {
-		t.Errorf("%+v", endpoint)
+		t.Errorf("endpoint = %+v, want HTTPS with the metrics certificate", endpoint)
 	}
 	if endpoint := only[*monitoring.ServiceMonitor](t, objects(t, "leasenode", everything)).Spec.Endpoints[0]; endpoint.Scheme != nil {
 		t.Errorf("without TLS: %+v", endpoint)
@@ -166,9 +166,9 @@ func TestInvalidValuesAreRejected(t *testing.T) {
 		"an issuer without TLS":          {"allowUnauthenticated": true, "tls": values{"issuerRef": values{"name": "ca"}}},
 		"two kinds of restore":           {"backup": values{"restore": "a.backup", "restoreEmpty": "0a"}},
 		"an even number of nodes":        {"replicas": 2},
-		"a name that the chart lacks":    {"replica": 5},
+		"an unknown value":               {"replica": 5},
 		"a number as a tag":              {"image": values{"tag": 0.1}},
-		"a setting of TLS that is not":   {"tls": values{"secret": "s"}},
+		"an unknown TLS value":           {"tls": values{"secret": "s"}},
 	} {
 		if _, err := render("leasenode", v); err == nil {
 			t.Errorf("%s is accepted", name)
@@ -180,13 +180,13 @@ func TestInvalidValuesAreRejected(t *testing.T) {
 func TestNamesFit(t *testing.T) {
 	set := only[*apps.StatefulSet](t, objects(t, strings.Repeat("long.", 10)+"x", values{}))
 	if len(set.Name) > 45 || strings.Contains(set.Name, ".") {
-		t.Errorf("the name is %q", set.Name)
+		t.Errorf("name %q leaves no space for suffixes", set.Name)
 	}
 }
 
-// TestThePodsAreRestricted checks the restricted Pod Security Standard, and that there is no CPU
+// TestPodsAreRestricted checks the restricted Pod Security Standard, and that there is no CPU
 // limit.
-func TestThePodsAreRestricted(t *testing.T) {
+func TestPodsAreRestricted(t *testing.T) {
 	template := only[*apps.StatefulSet](t, objects(t, "leasenode", values{})).Spec.Template
 	checkRestricted(t, template)
 	all := objects(t, "leasenode", secure())

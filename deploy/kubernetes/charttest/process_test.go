@@ -15,7 +15,7 @@ import (
 type process struct {
 	url string
 	cmd *exec.Cmd
-	log bytes.Buffer // to be read when the process has ended
+	log bytes.Buffer // read only after the process has exited
 }
 
 // start starts a process with only env in its environment. It must exit cleanly after the test.
@@ -55,7 +55,7 @@ func (p *process) await(t *testing.T, path string) {
 	t.Helper()
 	for deadline := time.Now().Add(time.Minute); p.get(path) != http.StatusOK; time.Sleep(50 * time.Millisecond) {
 		if time.Now().After(deadline) {
-			t.Fatalf("%s%s is still answered with %d", p.url, path, p.get(path))
+			t.Fatalf("%s%s returns %d, want 200", p.url, path, p.get(path))
 		}
 	}
 }

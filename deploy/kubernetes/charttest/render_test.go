@@ -74,7 +74,7 @@ func objects(t *testing.T, release string, v values) []runtime.Object {
 			continue
 		}
 		for _, document := range documents(t, files[name]) {
-			var into runtime.Object // nil for what the scheme has
+			var into runtime.Object // nil for types in the scheme
 			if strings.Contains(document, "apiVersion: cert-manager.io/") {
 				into = &unstructured.Unstructured{}
 			}
@@ -125,7 +125,7 @@ func only[T runtime.Object](t *testing.T, all []runtime.Object) T {
 		}
 	}
 	if len(found) != 1 {
-		t.Fatalf("there are %d of %T", len(found), *new(T))
+		t.Fatalf("got %d objects of type %T, want 1", len(found), *new(T))
 	}
 	return found[0]
 }

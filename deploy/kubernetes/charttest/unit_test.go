@@ -44,12 +44,12 @@ func setting(t *testing.T, unit, name string) string {
 	return value
 }
 
-// TestTheUnitsAreValid has systemd verify the units, with and without TLS. Unknown settings produce
+// TestUnitsAreValid has systemd verify the units, with and without TLS. Unknown settings produce
 // only warnings.
-func TestTheUnitsAreValid(t *testing.T) {
+func TestUnitsAreValid(t *testing.T) {
 	analyze, err := exec.LookPath("systemd-analyze")
 	if err != nil {
-		t.Skip("there is no systemd-analyze here, which checks the unit")
+		t.Skip("systemd-analyze is not installed")
 	}
 	args := []string{"verify", "--man=no"}
 	dir := t.TempDir()

@@ -12,16 +12,14 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 )
 
-// TestDashboard checks that Grafana knows every field of the dashboard, and Prometheus
-// understands every query of it.
+// TestDashboard validates the dashboard against Grafana's schema, and parses its queries.
 func TestDashboard(t *testing.T) {
 	text, err := os.ReadFile("../../grafana/leasenode.json")
 	if err != nil {
 		t.Fatal(err)
 	}
 	plugins.RegisterDefaultPlugins()
-	// The strict decoder only finds faults. Where there are none, the error is an empty list,
-	// and not nil.
+	// The strict decoder only validates. On success, it returns an empty list instead of nil.
 	if err := new(dashboard.Dashboard).UnmarshalJSONStrict(text); err != nil && err.Error() != "" {
 		t.Fatal(err)
 	}
@@ -36,12 +34,12 @@ func TestDashboard(t *testing.T) {
 			continue // a row
 		}
 		if panel.Panel.Description == nil {
-			t.Errorf("the panel %q does not say what it shows", *panel.Panel.Title)
+			t.Errorf("the panel %q has no description", *panel.Panel.Title)
 		}
 		for _, target := range panel.Panel.Targets {
 			query, ok := target.(*prometheus.Dataquery)
 			if !ok {
-				t.Errorf("a query of the panel %q is none of Prometheus: %T", *panel.Panel.Title, target)
+				t.Errorf("panel %q has a query of type %T, want Prometheus", *panel.Panel.Title, target)
 				continue
 			}
 			queries++

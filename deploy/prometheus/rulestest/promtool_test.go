@@ -19,7 +19,7 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// testFile is a file of unit tests as promtool reads it, as far as ours use the format.
+// testFile is the subset of promtool's unit test format that our tests use.
 type testFile struct {
 	RuleFiles []string       `yaml:"rule_files"`
 	Interval  model.Duration `yaml:"evaluation_interval"`
@@ -36,7 +36,7 @@ type ruleTest struct {
 	Checks []alertCheck `yaml:"alert_rule_test"`
 }
 
-// alertCheck is what one alert has to do at a time.
+// alertCheck is the expected state of an alert at a given time.
 type alertCheck struct {
 	At     model.Duration  `yaml:"eval_time"`
 	Alert  string          `yaml:"alertname"`
@@ -112,7 +112,7 @@ func loadRules(t *testing.T, path string, interval time.Duration, data *promqlte
 	return slices.Collect(maps.Values(groups))
 }
 
-// alertsOf returns the alerts of that name that fire, a line each, sorted.
+// alertsOf returns the firing alerts with that name, as sorted lines.
 func alertsOf(t *testing.T, groups []*rules.Group, name string) []string {
 	t.Helper()
 	known, firing := false, []string{}
@@ -149,6 +149,6 @@ func (c alertCheck) compare(t *testing.T, firing []string) {
 	}
 	slices.Sort(want)
 	if !slices.Equal(firing, want) {
-		t.Errorf("%s after %v fires\n%s\nand has to fire\n%s", c.Alert, c.At, strings.Join(firing, "\n"), strings.Join(want, "\n"))
+		t.Errorf("%s after %v fires\n%s\nwant\n%s", c.Alert, c.At, strings.Join(firing, "\n"), strings.Join(want, "\n"))
 	}
 }

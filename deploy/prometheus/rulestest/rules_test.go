@@ -24,9 +24,9 @@ func TestRules(t *testing.T) {
 	}
 }
 
-// TestEachAlertIsTested checks that each alert fires in one unit test at least, and is silent
+// TestAlertsAreAllTested checks that each alert fires in one unit test at least, and is silent
 // in another, or at another time.
-func TestEachAlertIsTested(t *testing.T) {
+func TestAlertsAreAllTested(t *testing.T) {
 	groups, errs := rulefmt.ParseFile(filepath.Join(dir, "rules.yml"), false, model.UTF8Validation, parser.NewParser(parser.Options{}), promslog.NewNopLogger())
 	if len(errs) > 0 {
 		t.Fatal(errs)

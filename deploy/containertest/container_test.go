@@ -28,7 +28,7 @@ func startNode(t *testing.T, more ...string) container {
 
 func (c container) initCluster(t *testing.T) {
 	t.Helper()
-	docker(t, "exec", c.id, "/leasenode", "init", "--timeout", patience.String())
+	docker(t, "exec", c.id, "/leasenode", "init", "--timeout", waitTimeout.String())
 }
 
 // logs waits until the node has written text.
@@ -38,7 +38,7 @@ func (c container) logs(t *testing.T, text string) {
 		runs := c.inspect(t, "Running") == "true"
 		logged := strings.Contains(docker(t, "logs", c.id), text)
 		if !runs && !logged {
-			t.Fatalf("it has ended and did not log %q:\n%s", text, docker(t, "logs", c.id))
+			t.Fatalf("the container exited without logging %q:\n%s", text, docker(t, "logs", c.id))
 		}
 		return logged
 	})
@@ -46,8 +46,8 @@ func (c container) logs(t *testing.T, text string) {
 
 func (c container) eventually(t *testing.T, what string, holds func() bool) {
 	t.Helper()
-	if !polltest.Until(patience, holds) {
-		t.Fatalf("not within %v: %s\n%s", patience, what, docker(t, "logs", c.id))
+	if !polltest.Until(waitTimeout, holds) {
+		t.Fatalf("timed out after %v: %s\n%s", waitTimeout, what, docker(t, "logs", c.id))
 	}
 }
 
@@ -68,22 +68,22 @@ func TestVolumes(t *testing.T) {
 	docker(t, "stop", other.id)
 	for name, c := range map[string]struct {
 		more []string
-		says string
+		want string
 	}{
 		"none":                 {nil, "read-only file system: mount a writable volume there"},
 		"read-only":            {[]string{"--volume", used + ":" + dataDir + ":ro"}, "read-only file system: mount a writable volume there"},
-		"of another user":      {[]string{"--tmpfs", dataDir + ":mode=0755"}, "permission denied: the directory and its files must be owned by user 65532"},
-		"of another node":      {[]string{"--volume", used + ":" + dataDir, "--env", "LEASENODE_ID=n2", "--env", "LEASENODE_CLUSTER=n2=n1:7101"}, `belongs to node "n1", not "n2": use a separate directory for each node`},
-		"full, and it waits":   {[]string{"--tmpfs", dataDir + ":uid=65532,size=512k"}, "disk full: waiting for free space"},
+		"wrong owner":          {[]string{"--tmpfs", dataDir + ":mode=0755"}, "permission denied: the directory and its files must be owned by user 65532"},
+		"wrong node":           {[]string{"--volume", used + ":" + dataDir, "--env", "LEASENODE_ID=n2", "--env", "LEASENODE_CLUSTER=n2=n1:7101"}, `belongs to node "n1", not "n2": use a separate directory for each node`},
+		"full":                 {[]string{"--tmpfs", dataDir + ":uid=65532,size=512k"}, "disk full: waiting for free space"},
 		"too small for a node": {[]string{"--tmpfs", dataDir + ":uid=65532,size=20m"}, "free some space"},
 	} {
-		t.Run(name, func(t *testing.T) { startNode(t, c.more...).logs(t, c.says) })
+		t.Run(name, func(t *testing.T) { startNode(t, c.more...).logs(t, c.want) })
 	}
 }
 
-// TestANodeThatWaitsForOthers checks that an uninitialized node passes its health check, detects
+// TestUninitializedContainerIsLive checks that an uninitialized node passes its health check, detects
 // the memory limit and stops cleanly.
-func TestANodeThatWaitsForOthers(t *testing.T) {
+func TestUninitializedContainerIsLive(t *testing.T) {
 	needEngine(t)
 	c := startNode(t, "--tmpfs", dataDir+":uid=65532", "--memory", "200m", "--env", "LEASENODE_CLUSTER=n1=n1:7101,n2=n2:7101,n3=n3:7101")
 	c.logs(t, "limit_mib=200 gomemlimit_mib=180 calls_mib=100")
@@ -91,13 +91,13 @@ func TestANodeThatWaitsForOthers(t *testing.T) {
 	c.eventually(t, "it is healthy", func() bool { return c.inspect(t, "Health.Status") == "healthy" })
 	docker(t, "stop", c.id)
 	if code := c.inspect(t, "ExitCode"); code != "0" {
-		t.Errorf("it stops with exit code %s", code)
+		t.Errorf("exit code = %s, want 0", code)
 	}
 }
 
-// TestNamesThatComeLateAndMove checks that a cluster bootstraps when names resolve late, and
+// TestDNSDelaysAndAddressChanges checks that a cluster bootstraps when names resolve late, and
 // recovers when a quorum restarts with different IP addresses.
-func TestNamesThatComeLateAndMove(t *testing.T) {
+func TestDNSDelaysAndAddressChanges(t *testing.T) {
 	needEngine(t)
 	network := docker(t, "network", "create", "--internal", "leasenode-"+rand.Text())
 	t.Cleanup(func() { docker(t, "network", "rm", network) })
@@ -114,11 +114,11 @@ func TestNamesThatComeLateAndMove(t *testing.T) {
 
 	before := n2.address(t)
 	docker(t, "stop", n2.id, n3.id)
-	// The engine hands out the lowest free address, so each gets that of the other.
+	// The engine assigns the lowest free address, so the containers swap addresses.
 	docker(t, "start", n3.id)
 	docker(t, "start", n2.id)
 	if n2.address(t) == before {
-		t.Skip("skipped: this engine gives a container the address that it had")
+		t.Skip("the engine reused the container's address")
 	}
 	awaitReady(t, n1, n2, n3)
 }
