@@ -55,6 +55,7 @@ func TestOutputEscapesInvisibleCharacters(t *testing.T) {
 			{"tenant", "path", "acme", knownTenant, "--root", d},
 			{"waiters", key},
 			{"init"},
+			{"kubernetes", "setup", d, "--replicas", d},
 			{"status"},
 			{"health"},
 			{"settings", "set", "s" + d + "=1"},

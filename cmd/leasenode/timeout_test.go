@@ -88,6 +88,7 @@ func TestTimeout(t *testing.T) {
 		case "health": // see TestHealthTimeout
 		case "serve", "dev-node": // run until they are stopped
 		case "guard", "check", "cert", "policy", "tenant", "version": // send no requests
+		case "kubernetes": // retries until it succeeds
 		default:
 			if !known {
 				t.Errorf("%s is missing from timedCommands", command.Name())

@@ -3,6 +3,7 @@ package spec_test
 import (
 	"context"
 	"log/slog"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -28,6 +29,7 @@ type client struct {
 	sentAt    time.Duration                  // of the latest attempt
 	response  lease.Outcome                  // to that attempt
 	responses chan lease.Outcome
+	abandoned sync.Map // request IDs
 }
 
 func newClient(t *testing.T) *client {
@@ -92,7 +94,12 @@ func (c *client) Monotonic() time.Duration { return tick + time.Duration(c.elaps
 
 func (c *client) Wall() time.Time { return time.Time{} }
 
+// Acquire rejects the repetition of an abandoned acquire, whose grant the holder would only release.
+// The model covers it as a stray request.
 func (c *client) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
+	if _, ok := c.abandoned.Load(req.RequestID); ok {
+		return lease.Result{}, &lease.LostError{}
+	}
 	return c.call(ctx, req.Mutation())
 }
 
@@ -116,6 +123,7 @@ func (c *client) call(ctx context.Context, m lease.Mutation) (lease.Result, erro
 	case o := <-c.responses:
 		return o.Result, o.Err
 	case <-ctx.Done():
+		c.abandoned.Store(m.RequestID, true)
 		return lease.Result{}, lease.ErrOutcomeUnknown
 	}
 }

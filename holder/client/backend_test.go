@@ -203,7 +203,7 @@ func (b *backend) BatchRenew(ctx context.Context, p *leasepb.BatchRenewRequest) 
 func (b *backend) BatchRelease(ctx context.Context, p *leasepb.BatchReleaseRequest) (*leasepb.BatchReleaseResponse, error) {
 	reqs := make([]lease.ReleaseRequest, len(p.GetReleases()))
 	for i, r := range p.GetReleases() {
-		reqs[i] = lease.ReleaseRequest{Key: string(r.GetKey()), Owner: string(r.GetOwner()), Epoch: r.GetEpoch(), To: string(r.GetTo())}
+		reqs[i] = lease.ReleaseRequest{Key: string(r.GetKey()), Owner: string(r.GetOwner()), Epoch: r.GetEpoch(), To: string(r.GetTo()), Keep: time.Duration(r.GetKeepMs()) * time.Millisecond}
 	}
 	outcomes, err := b.store.BatchRelease(ctx, reqs)
 	return &leasepb.BatchReleaseResponse{Leader: b.leaderProto(), Results: results(outcomes)}, err
@@ -226,7 +226,7 @@ func (b *backend) Release(ctx context.Context, p *leasepb.ReleaseRequest) (*leas
 	if err != nil {
 		return nil, err
 	}
-	a, err := b.store.Release(ctx, lease.ReleaseRequest{Key: m.Key, Owner: m.Owner, Epoch: m.Epoch, To: string(p.GetTo())})
+	a, err := b.store.Release(ctx, lease.ReleaseRequest{Key: m.Key, Owner: m.Owner, Epoch: m.Epoch, To: string(p.GetTo()), Keep: m.Keep})
 	return &leasepb.ReleaseResponse{Result: wire.MutationResultToProto(a), Leader: b.leaderProto()}, err
 }
 

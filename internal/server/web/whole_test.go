@@ -120,7 +120,7 @@ func TestNothingIsLeftOut(t *testing.T) {
 		{"/v1/status", "", &leasepb.StatusResponse{}},
 		{"/v1/settings", "", &leasepb.SettingsResponse{}},
 		{"/v1/settings", `{"settings": {"max-keys": "1"}}`, &leasepb.SettingsResponse{}},
-		{"/v1/init", `{"epoch_floor": "1", "dry_run": true, "expected_id": "c"}`, &leasepb.InitResponse{}},
+		{"/v1/init", `{"epoch_floor": "1", "dry_run": true, "expected_id": "c", "await_restore": true}`, &leasepb.InitResponse{}},
 		{"/v1/members", `{"action": "add", "id": "n4"}`, &leasepb.ChangeMemberResponse{}},
 	} {
 		fill(c.response.ProtoReflect())
