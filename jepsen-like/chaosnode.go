@@ -10,11 +10,11 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"github.com/leasenode/leasenode/internal/chaos/driftclock"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/internal/chaos/faultydisk"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/jepsen-like/internal/control"
+	"github.com/leasenode/leasenode/jepsen-like/internal/driftclock"
 	"github.com/leasenode/leasenode/jepsen-like/internal/faulty"
 	"github.com/leasenode/leasenode/node"
 	"github.com/leasenode/leasenode/raftnet"

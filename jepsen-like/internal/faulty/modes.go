@@ -5,8 +5,8 @@ import (
 	"strings"
 
 	"github.com/leasenode/leasenode/api"
-	"github.com/leasenode/leasenode/internal/chaos/driftclock"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
+	"github.com/leasenode/leasenode/jepsen-like/internal/driftclock"
 	"github.com/leasenode/leasenode/node"
 )
 

@@ -6,8 +6,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/internal/chaos/driftclock"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
+	"github.com/leasenode/leasenode/jepsen-like/internal/driftclock"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
