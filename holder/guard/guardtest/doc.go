@@ -4,7 +4,7 @@
 //
 // To test a guard, pass a [Subject] to [Run]. [ForGuard] creates one for a [guard.Guard], and
 // [ForBucket] for an [objectguard.Bucket]. For anything else that checks tokens, implement
-// [Resource]. [BrokenSubjects] demonstrate that the checks can fail.
+// [Resource].
 //
 // The suite verifies that tokens survive a process restart, but not that they survive a power
 // failure. It does not import package testing, so a program can also check a live resource.

@@ -11,8 +11,7 @@ import (
 // Memory is an in-memory [guard.Guard], and the reference implementation. It is safe for concurrent
 // use. Create one with [NewMemory].
 type Memory struct {
-	// [BrokenSubjects] replaces validate and admit. admit returns the epoch to store, even on
-	// error.
+	// Tests replace validate and admit. admit returns the epoch to store, even on error.
 	validate func(guard.Token) error
 	admit    func(token guard.Token, newest uint64) (uint64, error)
 
