@@ -50,6 +50,8 @@ func (tokenSource) RequireTransportSecurity() bool { return true }
 
 // WithTLS enables TLS, which is mutual if files includes a client certificate. Each node's
 // certificate must be valid for the host of its endpoint. [Dial] fails if the files cannot be read.
+//
+// If all file names are empty, TLS is disabled and connections use plaintext.
 func WithTLS(files TLSFiles) Option { return func(c *conns) { c.tls = tlsfiles.Files(files) } }
 
 // loadCredentials sets up the transport credentials.
