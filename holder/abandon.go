@@ -46,7 +46,7 @@ func (h *Holder) startCleanup(key string, cause error, limit time.Duration, free
 	}
 	previous := h.cleanups[key]
 	h.cleanups[key] = c
-	h.joined.Go(func() {
+	h.wg.Go(func() {
 		ctx, cancel := context.WithTimeout(h.cleaning, limit)
 		defer cancel()
 		unbind := context.AfterFunc(h.open, func() {

@@ -14,7 +14,7 @@ const maxChanges = 10_000
 // changeQueue delivers changes to a callback, in order, on its own goroutine.
 type changeQueue struct {
 	deliver func(Change)
-	joined  sync.WaitGroup
+	wg      sync.WaitGroup
 
 	mu     sync.Mutex
 	queue  []Change
@@ -27,7 +27,7 @@ type changeQueue struct {
 func startChangeQueue(deliver func(Change)) *changeQueue {
 	c := &changeQueue{deliver: deliver, limit: maxChanges, more: make(chan struct{}, 1)}
 	if deliver != nil {
-		c.joined.Go(c.deliverLoop)
+		c.wg.Go(c.deliverLoop)
 	}
 	return c
 }
@@ -99,5 +99,5 @@ func (c *changeQueue) close() {
 	c.closed = true
 	c.mu.Unlock()
 	wakeup.Signal(c.more)
-	c.joined.Wait()
+	c.wg.Wait()
 }

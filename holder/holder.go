@@ -47,7 +47,7 @@ type Holder struct {
 	cancelLifetime context.CancelFunc
 	cleaning       context.Context // until the end of Close: for cleanups; canceled under mu
 	cancelCleaning context.CancelFunc
-	joined         sync.WaitGroup // renewLoop, its requests, and cleanups
+	wg             sync.WaitGroup // renewLoop, its requests, and cleanups
 
 	mu         sync.Mutex
 	leases     map[*Lease]struct{} // those that have not ended locally
@@ -91,7 +91,7 @@ func New(store lease.Store, config Config) (*Holder, error) {
 	h.open, h.cancelOpen = context.WithCancel(context.Background())
 	h.lifetime, h.cancelLifetime = context.WithCancel(context.Background())
 	h.cleaning, h.cancelCleaning = context.WithCancel(context.Background())
-	h.joined.Go(h.renewLoop)
+	h.wg.Go(h.renewLoop)
 	return h, nil
 }
 
@@ -138,7 +138,7 @@ func (h *Holder) close(ctx context.Context) {
 		h.cancelLifetime()
 	}
 	h.finishCleanups(ctx)
-	h.joined.Wait()
+	h.wg.Wait()
 	h.changes.close()
 }
 

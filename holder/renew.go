@@ -36,7 +36,7 @@ func (h *Holder) renewLoop() {
 			l.checkDeadline(now)
 		}
 		if due := h.takeDue(now); len(due) > 0 {
-			h.joined.Go(func() { h.renewAll(due) })
+			h.wg.Go(func() { h.renewAll(due) })
 		}
 		timer.Reset(min(maxSleep, max(0, h.arm()-h.clock.Monotonic())))
 	}
@@ -63,11 +63,11 @@ func (h *Holder) renewAll(leases []*Lease) {
 	queue := slices.DeleteFunc(leases, func(l *Lease) bool { return !l.queueRenewal() })
 	for batch := range slices.Chunk(queue, lease.MaxBatchRenew) {
 		if !retry.Bulk(len(batch)) {
-			h.joined.Go(func() { h.renewBatch(batch) })
+			h.wg.Go(func() { h.renewBatch(batch) })
 			continue
 		}
 		h.bulkRequests <- struct{}{} // Close cancels the open ones
-		h.joined.Go(func() {
+		h.wg.Go(func() {
 			defer func() { <-h.bulkRequests }()
 			h.renewBatch(batch)
 		})

@@ -209,11 +209,11 @@ func (r runner) watchHardDeadline(l *Lease) (stop func()) {
 		return func() {}
 	}
 	done := make(chan struct{})
-	var joined sync.WaitGroup
-	joined.Go(func() { r.hardDeadlineLoop(l, done) })
+	var wg sync.WaitGroup
+	wg.Go(func() { r.hardDeadlineLoop(l, done) })
 	return func() {
 		close(done)
-		joined.Wait()
+		wg.Wait()
 	}
 }
 

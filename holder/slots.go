@@ -126,10 +126,10 @@ func (r *slotRace) awaitAny(ctx context.Context) error {
 	defer cancel()
 	errs := make([]error, len(r.slots))
 	ended := make(chan int, len(r.slots))
-	var joined sync.WaitGroup
+	var wg sync.WaitGroup
 	for slot, q := range r.slots {
 		q.mode = waitIfHeld
-		joined.Go(func() {
+		wg.Go(func() {
 			_, err := q.run(ctx)
 			ended <- slot
 			errs[slot] = q.awaitUndone(ctx, err)
@@ -137,7 +137,7 @@ func (r *slotRace) awaitAny(ctx context.Context) error {
 	}
 	first := <-ended
 	cancel()
-	joined.Wait()
+	wg.Wait()
 	worst := errs[first]
 	for _, err := range errs {
 		if lease.CodeOf(worst) == lease.CodeHeld || lease.CodeOf(err) == lease.CodeOutcomeUnknown {

@@ -83,8 +83,8 @@ func (p *hedgePolicy) spend() bool {
 // shows cheaply whether another node would do better. If the leader is merely busy, none does.
 func (c *Client) startCanary(ctx context.Context, p *leasepb.RenewRequest) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
-	var joined sync.WaitGroup
-	joined.Go(func() {
+	var wg sync.WaitGroup
+	wg.Go(func() {
 		for retry.Sleep(ctx, c.conns.hedges.delay(ctx, firstHedgeDelay)) {
 			_, _ = call(ctx, c.conns, &rpc[*leasepb.RenewResponse]{
 				operation: operationOf(lease.OpRenew, string(p.GetKey())), effect: wire.Mutates, quiet: true,
@@ -94,6 +94,6 @@ func (c *Client) startCanary(ctx context.Context, p *leasepb.RenewRequest) (stop
 	})
 	return func() {
 		cancel()
-		joined.Wait()
+		wg.Wait()
 	}
 }

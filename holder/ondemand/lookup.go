@@ -51,7 +51,7 @@ func (r *Replica[T]) joinLookupLocked(key string) (*lookup[T], error) {
 		// The key may be a substring of a large request, which the cache must not retain.
 		q = &lookup[T]{replica: r, key: strings.Clone(key), began: r.clock.Monotonic(), done: make(chan struct{})}
 		r.lookups[q.key] = q
-		r.joined.Go(func() { q.finish(q.run()) })
+		r.wg.Go(func() { q.finish(q.run()) })
 	}
 	q.waiters++
 	return q, nil
@@ -173,7 +173,7 @@ func (q *lookup[T]) finish(a *activation[T], o outcome) {
 	if a != nil {
 		r.active[q.key] = a
 		a.addCallersLocked(q.waiters)
-		r.joined.Go(a.run)
+		r.wg.Go(a.run)
 	}
 	close(q.done)
 }

@@ -35,7 +35,7 @@ type Replica[T any] struct {
 	keeping       context.Context // until Drain
 	cancelKeeping context.CancelFunc
 	releasing     chan struct{}  // semaphore
-	joined        sync.WaitGroup // lookups and activations
+	wg            sync.WaitGroup // lookups and activations
 
 	mu       sync.Mutex
 	lookups  map[string]*lookup[T]
@@ -219,7 +219,7 @@ func (r *Replica[T]) Shutdown(ctx context.Context) error {
 		r.holder.Close()
 		return err
 	}
-	r.joined.Wait()
+	r.wg.Wait()
 	return r.holder.Shutdown(ctx)
 }
 

@@ -62,10 +62,10 @@ func (s *Shards) Run(ctx context.Context) error {
 		return errAlreadyRunning
 	}
 	defer s.end()
-	var joined sync.WaitGroup
-	defer joined.Wait()
-	joined.Go(func() { r.holdMembership(ctx) })
-	joined.Go(func() { r.watchMembers(ctx) })
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { r.holdMembership(ctx) })
+	wg.Go(func() { r.watchMembers(ctx) })
 	r.rebalanceLoop(ctx)
 	return r.stop(ctx)
 }
@@ -186,15 +186,15 @@ func (r *replica) applyMembers(u lease.WatchUpdate) {
 func (r *replica) stop(ctx context.Context) error {
 	r.stopIdle()
 	ctx, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
-	var joined sync.WaitGroup
-	joined.Go(func() {
+	var wg sync.WaitGroup
+	wg.Go(func() {
 		r.running.Wait() // waits only for the work, since Shutdown does the releasing
 		retry.Sleep(ctx, group.ReleaseTimeout)
 		cancel(fmt.Errorf("not released within %v", group.ReleaseTimeout))
 	})
 	err := r.holder.Shutdown(ctx)
 	cancel(nil)
-	joined.Wait()
+	wg.Wait()
 	if err != nil {
 		return fmt.Errorf("run shards: %w", err)
 	}
