@@ -2,10 +2,12 @@ package holder_test
 
 import (
 	"context"
-	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/lease"
@@ -18,49 +20,49 @@ func timeout(t *testing.T, d time.Duration) context.Context {
 	return ctx
 }
 
-func TestGivingUpLeavesNoKeyTaken(t *testing.T) {
+func TestCanceledCallLeavesNoKeyHeld(t *testing.T) {
 	type step func(*testing.T, *harness, *holder.Holder)
 	for call, giveUp := range map[string]step{
 		"acquire": func(t *testing.T, w *harness, h *holder.Holder) {
 			w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{DelayAfter: time.Hour})
 			w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{Err: lease.ErrUnavailable})
-			_, err := h.Acquire(timeout(t, time.Second), aKey, holder.WithAtLeast(time.Hour))
+			_, err := h.Acquire(timeout(t, time.Second), testKey, holder.WithAtLeast(time.Hour))
 			wantCode(t, "acquire", err, lease.CodeOutcomeUnknown)
 		},
 		"await": func(t *testing.T, w *harness, h *holder.Holder) {
 			w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{DelayAfter: time.Hour})
-			_, err := h.Await(timeout(t, time.Second), aKey)
+			_, err := h.Await(timeout(t, time.Second), testKey)
 			wantCode(t, "await", err, lease.CodeOutcomeUnknown)
 		},
 		"run": func(t *testing.T, w *harness, h *holder.Holder) {
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
 			w.faulty.AfterAcquire(func(lease.Result) { cancel() })
-			err := h.Run(ctx, aKey, func(context.Context, *holder.Lease) error { return errWork }, holder.WithAtLeast(time.Hour))
-			want(t, "canceled", errors.Is(err, context.Canceled), true)
+			err := h.Run(ctx, testKey, func(context.Context, *holder.Lease) error { return errWork }, holder.WithAtLeast(time.Hour))
+			assert.ErrorIs(t, err, context.Canceled, "canceled")
 		},
 		"release": func(t *testing.T, _ *harness, h *holder.Holder) {
-			wantCode(t, "release", acquire(t, h, aKey).Release(timeout(t, time.Millisecond)), lease.CodeUnavailable)
+			wantCode(t, "release", acquire(t, h, testKey).Release(timeout(t, time.Millisecond)), lease.CodeUnavailable)
 		},
 		"deferred release": func(t *testing.T, _ *harness, h *holder.Holder) {
-			succeed(t, "release", acquire(t, h, aKey).Release(timeout(t, 0)))
+			require.NoError(t, acquire(t, h, testKey).Release(timeout(t, 0)))
 		},
 	} {
 		for next, then := range map[string]step{
 			"continue": func(*testing.T, *harness, *holder.Holder) { time.Sleep(time.Second) },
 			"retry": func(t *testing.T, _ *harness, h *holder.Holder) {
-				succeed(t, "release", acquire(t, h, aKey).Release(t.Context()))
+				require.NoError(t, acquire(t, h, testKey).Release(t.Context()))
 			},
 			"close":    func(_ *testing.T, _ *harness, h *holder.Holder) { h.Close() },
-			"shutdown": func(t *testing.T, _ *harness, h *holder.Holder) { succeed(t, "shut down", h.Shutdown(timeout(t, 0))) },
+			"shutdown": func(t *testing.T, _ *harness, h *holder.Holder) { require.NoError(t, h.Shutdown(timeout(t, 0))) },
 		} {
 			t.Run(call+"/"+next, func(t *testing.T) {
-				inLiveWorld(t, func(t *testing.T, w *harness) {
+				withLiveHarness(t, func(t *testing.T, w *harness) {
 					w.faulty.FailAll(leasetest.Release, leasetest.Fault{DelayBefore: 100 * time.Millisecond})
 					h := w.holder("a", lease.NewSystemClock())
 					giveUp(t, w, h)
 					then(t, w, h)
-					want(t, "keys taken", w.heldAt(), 0)
+					assert.Zero(t, w.heldInStore(), "keys held")
 				})
 			})
 		}
@@ -68,35 +70,35 @@ func TestGivingUpLeavesNoKeyTaken(t *testing.T) {
 }
 
 func TestShutdownReportsUnresolvedAcquire(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("a", lease.NewSystemClock())
 		w.faulty.Hang()
-		_, err := h.Acquire(timeout(t, time.Second), aKey, holder.WithAtLeast(time.Hour))
+		_, err := h.Acquire(timeout(t, time.Second), testKey, holder.WithAtLeast(time.Hour))
 		wantCode(t, "acquire", err, lease.CodeOutcomeUnknown)
 		began := time.Now()
 		wantCode(t, "shut down", h.Shutdown(t.Context()), lease.CodeOutcomeUnknown)
-		want(t, "time to shut down", time.Since(began), ttl)
+		assert.Equal(t, ttl, time.Since(began), "time to shut down")
 	})
 }
 
 func TestShutdownReleasesEvictedAndUnreleasedLeases(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("a", lease.NewSystemClock())
 		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{Err: &lease.LostError{Record: lease.Record{Epoch: 1, Evicted: true}, Remaining: ttl}})
 		wantCode(t, "renew", acquire(t, h, "evicted").Renew(t.Context()), lease.CodeLost)
 		w.faulty.FailNext(leasetest.Release, leasetest.Fault{Err: lease.ErrUnavailable})
 		wantCode(t, "release", acquire(t, h, "unreleased").Release(t.Context()), lease.CodeUnavailable)
 		go func() {
-			_ = h.Run(t.Context(), aKey, func(ctx context.Context, l *holder.Lease) error {
+			_ = h.Run(t.Context(), testKey, func(ctx context.Context, l *holder.Lease) error {
 				err := l.Renew(ctx)
 				time.Sleep(time.Second)
-				want(t, "keys taken while the work runs", w.heldAt(), 1)
+				assert.Equal(t, 1, w.heldInStore(), "keys taken while the work runs")
 				return err
 			})
 		}()
 		synctest.Wait()
-		succeed(t, "shut down", h.Shutdown(t.Context()))
-		want(t, "keys taken", w.heldAt(), 0)
+		require.NoError(t, h.Shutdown(t.Context()))
+		assert.Zero(t, w.heldInStore(), "keys held")
 	})
 }
 
@@ -107,13 +109,13 @@ func TestAbandonedGrantIsReleasedAfterOutage(t *testing.T) {
 		"beyond a TTL":  func(f *leasetest.Faulty) { f.FailNext(leasetest.Acquire, leasetest.Fault{DelayBefore: 2 * ttl}) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			inLiveWorld(t, func(t *testing.T, w *harness) {
+			withLiveHarness(t, func(t *testing.T, w *harness) {
 				w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{DelayAfter: time.Hour})
 				fail(w.faulty)
-				_, err := w.holder("a", lease.NewSystemClock()).Acquire(timeout(t, time.Second), aKey, holder.WithAtLeast(time.Hour))
+				_, err := w.holder("a", lease.NewSystemClock()).Acquire(timeout(t, time.Second), testKey, holder.WithAtLeast(time.Hour))
 				wantCode(t, "acquire", err, lease.CodeOutcomeUnknown)
 				time.Sleep(3 * ttl)
-				want(t, "keys taken", w.heldAt(), 0)
+				assert.Zero(t, w.heldInStore(), "keys held")
 			})
 		})
 	}

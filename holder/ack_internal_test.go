@@ -6,9 +6,11 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 )
 
-func TestTheTimingProofUsesTheMarginsOfTheCode(t *testing.T) {
+func TestTimingProofUsesTheMarginsOfTheCode(t *testing.T) {
 	c := Config{TTL: 10 * time.Second}.withDefaults()
 	terms := timing{ttl: c.TTL, margin: c.Margin}
 	margin, hard := c.TTL-terms.deadline(c.TTL), c.TTL-terms.hardDeadline(c.TTL)
@@ -20,16 +22,14 @@ func TestTheTimingProofUsesTheMarginsOfTheCode(t *testing.T) {
 		{"../clients/python/src/leasenode/_holder.py", fmt.Sprintf("margin=ttl / %v if", divisor)},
 	} {
 		source, err := os.ReadFile(want.path)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		if !strings.Contains(string(source), want.text) {
 			t.Errorf("%s does not contain %q", want.path, want.text)
 		}
 	}
 }
 
-func TestTheMarginGrowsWithAGrantBeyondTheTTL(t *testing.T) {
+func TestMarginGrowsWithAGrantBeyondTheTTL(t *testing.T) {
 	terms := timing{ttl: 10 * time.Second, margin: 2 * time.Second}
 	for remaining, want := range map[time.Duration]time.Duration{
 		5 * time.Second: 3 * time.Second, 10 * time.Second: 8 * time.Second, 20 * time.Hour: 16 * time.Hour,

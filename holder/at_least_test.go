@@ -5,6 +5,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -16,17 +19,17 @@ func TestAtLeastOutlivesTheHolder(t *testing.T) {
 		"crash":    func(h *holder.Holder, _ *holder.Lease) error { h.Close(); return nil },
 	} {
 		t.Run(name, func(t *testing.T) {
-			inLiveWorld(t, func(t *testing.T, w *harness) {
+			withLiveHarness(t, func(t *testing.T, w *harness) {
 				h := w.holder("a", lease.NewSystemClock())
-				l, err := h.Acquire(t.Context(), aKey, holder.WithAtLeast(time.Minute))
-				succeed(t, "acquire", err)
-				want(t, "time to the deadline", l.Remaining(), window)
+				l, err := h.Acquire(t.Context(), testKey, holder.WithAtLeast(time.Minute))
+				require.NoError(t, err, "acquire")
+				assert.Equal(t, window, l.Remaining(), "time to the deadline")
 				time.Sleep(20 * time.Second)
-				succeed(t, name, end(h, l))
-				want(t, "held", l.Held(), false)
-				want(t, "remaining", w.record().Remaining, 40*time.Second)
+				require.NoError(t, end(h, l), name)
+				assert.False(t, l.Held(), "held")
+				assert.Equal(t, 40*time.Second, w.record().Remaining, "remaining")
 				time.Sleep(41 * time.Second)
-				want(t, "remaining afterwards", w.record().Remaining, 0)
+				assert.Zero(t, w.record().Remaining, "remaining afterwards")
 			})
 		})
 	}
@@ -34,23 +37,23 @@ func TestAtLeastOutlivesTheHolder(t *testing.T) {
 
 func TestRunReleasesOnlyAfterAtLeast(t *testing.T) {
 	for took, kept := range map[time.Duration]bool{0: true, 60500 * time.Millisecond: true, 61 * time.Second: false} {
-		inLiveWorld(t, func(t *testing.T, w *harness) {
-			succeed(t, "run", w.holder("a", lease.NewSystemClock()).Run(t.Context(), aKey, func(ctx context.Context, l *holder.Lease) error {
+		withLiveHarness(t, func(t *testing.T, w *harness) {
+			require.NoError(t, w.holder("a", lease.NewSystemClock()).Run(t.Context(), testKey, func(ctx context.Context, l *holder.Lease) error {
 				time.Sleep(took)
 				return l.Release(ctx)
 			}, holder.WithAtLeast(time.Minute)))
-			want(t, "kept after "+took.String(), w.record().Remaining > 0, kept)
+			assert.Equal(t, kept, w.record().Remaining > 0, "kept after "+took.String())
 		})
 	}
 }
 
 func TestAtLeastFreesTheKeyBeforeTheTTL(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
-		l, err := w.holder("a", lease.NewSystemClock()).Acquire(t.Context(), aKey, holder.WithAtLeast(2*time.Second))
-		succeed(t, "acquire", err)
+	withLiveHarness(t, func(t *testing.T, w *harness) {
+		l, err := w.holder("a", lease.NewSystemClock()).Acquire(t.Context(), testKey, holder.WithAtLeast(2*time.Second))
+		require.NoError(t, err, "acquire")
 		time.Sleep(time.Second)
-		succeed(t, "release", l.Release(t.Context()))
-		want(t, "remaining", w.record().Remaining, 1020*time.Millisecond)
+		require.NoError(t, l.Release(t.Context()))
+		assert.Equal(t, 1020*time.Millisecond, w.record().Remaining, "remaining")
 	})
 }
 
@@ -64,34 +67,34 @@ func (s longPoll) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.
 }
 
 func TestAtLeastAcceptsTheGrantOfALongPoll(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := newHolder(t, longPoll{w.memory}, holder.Config{Owner: "a", TTL: ttl, Clock: lease.NewSystemClock()})
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		l, err := h.Await(ctx, aKey, holder.WithAtLeast(time.Hour), holder.WithWaitForNextRound())
-		succeed(t, "await", err)
-		want(t, "time to the deadline", l.Remaining(), window)
+		l, err := h.Await(ctx, testKey, holder.WithAtLeast(time.Hour), holder.WithWaitForNextRound())
+		require.NoError(t, err, "await")
+		assert.Equal(t, window, l.Remaining(), "time to the deadline")
 	})
 }
 
 func TestAtLeastWaitsOnlyOnRequest(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h, once, runs := w.holder("a", lease.NewSystemClock()), holder.WithAtLeast(time.Minute), 0
 		job := func(context.Context, *holder.Lease) error { runs++; return nil }
-		succeed(t, "first run", h.Run(t.Context(), aKey, job, once))
-		wantCode(t, "second run", h.Run(t.Context(), aKey, job, once), lease.CodeHeld)
-		wantCode(t, "reacquire", h.Run(t.Context(), aKey, job, once, holder.WithReacquire()), lease.CodeInvalid)
-		_, err := h.Await(t.Context(), aKey, once)
+		require.NoError(t, h.Run(t.Context(), testKey, job, once), "first run")
+		wantCode(t, "second run", h.Run(t.Context(), testKey, job, once), lease.CodeHeld)
+		wantCode(t, "reacquire", h.Run(t.Context(), testKey, job, once, holder.WithReacquire()), lease.CodeInvalid)
+		_, err := h.Await(t.Context(), testKey, once)
 		wantCode(t, "await", err, lease.CodeInvalid)
-		succeed(t, "next round", h.Run(t.Context(), aKey, job, once, holder.WithWaitForNextRound()))
-		want(t, "runs", runs, 2)
+		require.NoError(t, h.Run(t.Context(), testKey, job, once, holder.WithWaitForNextRound()), "next round")
+		assert.Equal(t, 2, runs, "runs")
 	})
 }
 
 func TestAtLeastLimits(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		for _, d := range []time.Duration{-time.Second, time.Microsecond, 25 * time.Hour} {
-			_, err := w.holder("a", lease.NewSystemClock()).Acquire(t.Context(), aKey, holder.WithAtLeast(d))
+			_, err := w.holder("a", lease.NewSystemClock()).Acquire(t.Context(), testKey, holder.WithAtLeast(d))
 			wantCode(t, d.String(), err, lease.CodeInvalid)
 		}
 	})
@@ -116,7 +119,7 @@ func TestAtLeastToleratesDriftDuringALateResponse(t *testing.T) {
 			w.hold("b", w.replica())
 		}}
 		h := newHolder(t, store, holder.Config{Owner: "a", TTL: ttl, Clock: w.replica()})
-		_, err := h.Acquire(t.Context(), aKey, holder.WithAtLeast(time.Hour))
+		_, err := h.Acquire(t.Context(), testKey, holder.WithAtLeast(time.Hour))
 		wantCode(t, "acquire of a key that b holds", err, lease.CodeLost)
 	})
 }

@@ -5,56 +5,59 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// silent is a store that does not say when what it answers was sent.
-type silent struct{ lease.Store }
+// noSentAtStore does not report Result.SentAt.
+type noSentAtStore struct{ lease.Store }
 
-func (s silent) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
+func (s noSentAtStore) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 	req.Clock = nil
 	return s.Store.Acquire(ctx, req)
 }
 
-func (s silent) Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
+func (s noSentAtStore) Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
 	req.Clock = nil
 	return s.Store.Renew(ctx, req)
 }
 
-// early is a store that says that what it answers was sent in an hour.
-type early struct{ lease.Store }
+// futureSentAtStore reports a SentAt one hour in the future.
+type futureSentAtStore struct{ lease.Store }
 
-func (s early) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
+func (s futureSentAtStore) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 	result, err := s.Store.Acquire(ctx, req)
 	result.SentAt = req.Clock.Monotonic() + time.Hour
 	return result, err
 }
 
-func TestASendingThatIsStillToComeIsNotBelieved(t *testing.T) {
+func TestFutureSentAtIsIgnored(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
-		h := newHolder(t, early{w.memory}, holder.Config{Owner: "r1", TTL: ttl, Margin: margin, Clock: w.replica()})
-		want(t, "remaining", acquire(t, h, aKey).Remaining(), window)
+		h := newHolder(t, futureSentAtStore{w.memory}, holder.Config{Owner: "r1", TTL: ttl, Margin: margin, Clock: w.replica()})
+		assert.Equal(t, window, acquire(t, h, testKey).Remaining(), "remaining")
 	})
 }
 
-// A grant that was waited for so long that nothing of it is left, as it is counted from the
-// call, is given back; from then on the store is asked to wait for less.
-func TestAStoreThatDoesNotSayIsAskedToWaitForLess(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
-		h := newHolder(t, silent{w.memory}, holder.Config{Owner: "r2", TTL: ttl, Margin: margin, Clock: lease.NewSystemClock()})
+// Without SentAt, a grant is measured from the start of the call, so a long wait consumes it. The
+// holder releases that grant and shortens later waits.
+func TestAwaitShortensWaitsWithoutSentAt(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
+		h := newHolder(t, noSentAtStore{w.memory}, holder.Config{Owner: "r2", TTL: ttl, Margin: margin, Clock: lease.NewSystemClock()})
 		other := w.holder("r1", lease.NewSystemClock())
 		for _, c := range []struct {
 			key   string
 			epoch uint64
-		}{{aKey, 3}, {"another", 2}} {
+		}{{testKey, 3}, {"another", 2}} {
 			first := acquire(t, other, c.key)
 			time.AfterFunc(time.Minute, func() { _ = first.Release(context.Background()) })
 			l, err := h.Await(t.Context(), c.key)
-			succeed(t, "await", err)
-			want(t, "epoch", l.Epoch(), c.epoch)
+			require.NoError(t, err, "await")
+			assert.Equal(t, c.epoch, l.Epoch(), "epoch")
 			if left := l.Remaining(); left < window-ttl/4 {
-				t.Errorf("%v left of %v", left, window)
+				t.Errorf("Remaining() = %v, want nearly %v", left, window)
 			}
 		}
 	})

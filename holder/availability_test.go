@@ -1,89 +1,72 @@
 package holder_test
 
 import (
-	"bytes"
 	"log/slog"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// logBuffer is a log that can be read while it is written.
-type logBuffer struct {
-	mu sync.Mutex
-	b  bytes.Buffer
-}
+func logTo(b *logtest.Buffer) *slog.Logger { return slog.New(slog.NewTextHandler(b, nil)) }
 
-func (l *logBuffer) Write(p []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.b.Write(p)
-}
-
-func (l *logBuffer) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.b.String()
-}
-
-func logTo(b *logBuffer) *slog.Logger { return slog.New(slog.NewTextHandler(b, nil)) }
-
-// says holds that the log has that many lines with the words.
-func says(t *testing.T, log *logBuffer, times int, words string) {
+// wantLogged checks how many times words occur in the log.
+func wantLogged(t *testing.T, log *logtest.Buffer, times int, words string) {
 	t.Helper()
 	synctest.Wait() // for queued records
 	if got := strings.Count(log.String(), words); got != times {
-		t.Errorf("the log says %d times %q, want %d:\n%s", got, words, times, log)
+		t.Errorf("log has %d occurrences of %q, want %d:\n%s", got, words, times, log)
 	}
 }
 
-const complaint = "level=WARN msg=\"the cluster is unavailable: no node responds, or there is no leader"
+const outageWarning = "level=WARN msg=\"the cluster is unavailable: no node responds, or there is no leader"
 
-func TestRenewalsThatNobodyAnswersAreToldOf(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
-		var log logBuffer
+func TestRenewTimeoutIsLogged(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
+		var log logtest.Buffer
 		h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) { c.Logger = logTo(&log) })
-		acquire(t, h, aKey)
+		acquire(t, h, testKey)
 		w.faulty.Partition()
 		time.Sleep(ttl)
-		says(t, &log, 1, complaint)
+		wantLogged(t, &log, 1, outageWarning)
 		w.faulty.Heal()
 		time.Sleep(ttl)
-		says(t, &log, 1, "the cluster is available again")
+		wantLogged(t, &log, 1, "the cluster is available again")
 		h.Close()
 	})
 }
 
-// A failure now and then, with answers between them, is no reason to worry.
-func TestFailuresBetweenAnswersAreNoOutage(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
-		var log logBuffer
+func TestIntermittentFailuresAreNotLoggedAsOutage(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
+		var log logtest.Buffer
 		h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) { c.Logger = logTo(&log) })
-		l := acquire(t, h, aKey)
+		l := acquire(t, h, testKey)
 		for range 20 {
 			w.faulty.FailNext(leasetest.Renew, leasetest.Fault{Err: lease.ErrUnavailable})
 			_ = l.Renew(t.Context())
 			time.Sleep(time.Second)
-			succeed(t, "renew", l.Renew(t.Context()))
+			require.NoError(t, l.Renew(t.Context()))
 		}
-		says(t, &log, 0, complaint)
-		says(t, &log, 0, "available again")
+		wantLogged(t, &log, 0, outageWarning)
+		wantLogged(t, &log, 0, "available again")
 		h.Close()
 	})
 }
 
-func TestTriesToAcquireThatFailAreCounted(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+func TestStatsCountFailedAcquireAttempts(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{Err: lease.ErrUnavailable})
 		w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{LoseResponse: true})
 		h := w.holder("r1", lease.NewSystemClock())
-		acquire(t, h, aKey)
-		want(t, "failed", h.Stats().Failed, 2)
+		acquire(t, h, testKey)
+		assert.EqualValues(t, 2, h.Stats().Failed, "failed")
 	})
 }

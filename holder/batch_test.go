@@ -8,13 +8,16 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// acquireMany has h own n keys.
+// acquireMany acquires n keys.
 func acquireMany(t *testing.T, h *holder.Holder, n int) []*holder.Lease {
 	t.Helper()
 	leases := make([]*holder.Lease, n)
@@ -24,35 +27,34 @@ func acquireMany(t *testing.T, h *holder.Holder, n int) []*holder.Lease {
 	return leases
 }
 
-// What ten thousand leases of ten seconds cost: a few requests a second, no goroutine
-// each, and little memory.
-func TestTenThousandLeasesCostLittle(t *testing.T) {
+// 10,000 leases need a few requests per second, little memory and no goroutine per lease.
+func TestManyLeasesUseFewResources(t *testing.T) {
 	const seconds = 30
 	n := 10_000
 	if testing.Short() {
 		n = 2000
 	}
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		before, goroutines := heapInUse(), runtime.NumGoroutine()
-		stored := leasetest.NewMemory(lease.NewSystemClock()) // what the store itself takes
+		stored := leasetest.NewMemory(lease.NewSystemClock()) // to subtract the store's own memory
 		leases := acquireMany(t, h, n)
 		after := heapInUse()
 		for _, l := range leases {
 			_, err := stored.Acquire(t.Context(), lease.AcquireRequest{Key: l.Key(), Owner: "r1", TTL: ttl, RequestID: l.Key()})
-			succeed(t, "acquire", err)
+			require.NoError(t, err, "acquire")
 		}
 		each := (int(after-before) - int(heapInUse()-after)) / n
 		more := runtime.NumGoroutine() - goroutines
 		requests := h.Stats().Requests
 		time.Sleep(seconds * time.Second)
 		rate := float64(h.Stats().Requests-requests) / seconds
-		t.Logf("%d leases: %.1f requests a second, about %d bytes each, %d goroutines more", n, rate, each, more)
+		t.Logf("%d leases: %.1f requests/s, about %d bytes each, %d extra goroutines", n, rate, each, more)
 		if rate > 6 || each > 1000 || more > 0 {
-			t.Errorf("that is too much")
+			t.Errorf("want at most 6 requests/s, 1000 bytes per lease and no extra goroutines")
 		}
 		for _, l := range leases {
-			succeed(t, "check", l.Check())
+			require.NoError(t, l.Check())
 		}
 		runtime.KeepAlive(stored)
 	})
@@ -65,10 +67,9 @@ func heapInUse() uint64 {
 	return m.HeapAlloc
 }
 
-// All of them come through an outage shorter than their window, and through a time
-// when half of the batches fail.
-func TestManyLeasesComeThroughAnOutage(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+// Leases survive an outage shorter than their window, and then the loss of every other response.
+func TestManyLeasesSurviveOutage(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		leases := acquireMany(t, w.holder("r1", lease.NewSystemClock()), testsize.Pick(3000, lease.MaxBatchRenew+100))
 		time.Sleep(ttl)
 		w.faulty.Partition()
@@ -81,22 +82,22 @@ func TestManyLeasesComeThroughAnOutage(t *testing.T) {
 		}
 		time.Sleep(2 * ttl)
 		for _, l := range leases {
-			succeed(t, "check", l.Check())
+			require.NoError(t, l.Check())
 		}
 	})
 }
 
-// renewals is a store that notes how renewals come.
-type renewals struct {
+// batchRecorder is a store that records batch renewals.
+type batchRecorder struct {
 	lease.Store
 	mu      sync.Mutex
-	sizes   []int          // of the batches that were answered
-	perKey  map[string]int // outstanding
+	sizes   []int          // of successful batches
+	perKey  map[string]int // requests in flight
 	overlap bool
-	respond func(lease.RenewRequest) error // nil: as the store does
+	respond func(lease.RenewRequest) error // optionally fails a renewal
 }
 
-func (r *renewals) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]lease.Outcome, error) {
+func (r *batchRecorder) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]lease.Outcome, error) {
 	r.mu.Lock()
 	for _, req := range reqs {
 		if r.perKey[req.Key]++; r.perKey[req.Key] > 1 {
@@ -122,9 +123,9 @@ func (r *renewals) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([
 	return outcomes, err
 }
 
-func TestRenewalsThatAreDueTogetherTravelTogether(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
-		store := &renewals{Store: w.faulty, perKey: map[string]int{}}
+func TestRenewalsAreBatched(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
+		store := &batchRecorder{Store: w.faulty, perKey: map[string]int{}}
 		h := newHolder(t, store, holder.Config{Owner: "r1", TTL: ttl, Clock: lease.NewSystemClock()})
 		n := testsize.Pick(2500, lease.MaxBatchRenew+100)
 		acquireMany(t, h, n)
@@ -137,7 +138,7 @@ func TestRenewalsThatAreDueTogetherTravelTogether(t *testing.T) {
 		if most > lease.MaxBatchRenew || total < 8*n || len(store.sizes) > 100 {
 			t.Errorf("%d renewals in %d batches of at most %d", total, len(store.sizes), most)
 		}
-		want(t, "two requests of one lease at once", store.overlap, false)
+		assert.False(t, store.overlap, "concurrent requests for one lease")
 		if stats := h.Stats(); int(stats.Renewed) < total || stats.Failed != 0 {
 			t.Errorf("%+v", stats)
 		}
@@ -145,9 +146,9 @@ func TestRenewalsThatAreDueTogetherTravelTogether(t *testing.T) {
 }
 
 // Each lease of a batch gets its own outcome.
-func TestOneLossInABatchIsThatOneOnly(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
-		store := &renewals{Store: w.faulty, perKey: map[string]int{}}
+func TestBatchLossAffectsOnlyOneLease(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
+		store := &batchRecorder{Store: w.faulty, perKey: map[string]int{}}
 		h := newHolder(t, store, holder.Config{Owner: "r1", TTL: ttl, Clock: lease.NewSystemClock()})
 		leases := acquireMany(t, h, 50)
 		lost := &lease.LostError{Record: lease.Record{Key: "shard/7", Epoch: 2}}
@@ -170,32 +171,32 @@ func TestOneLossInABatchIsThatOneOnly(t *testing.T) {
 				wanted = "lease_lost, superseded"
 			case 8:
 				if l.Held() || l.Remaining() != 0 {
-					continue // renewed alone, or in a batch: both are right
+					continue // it may have been renewed outside a batch
 				}
 				wanted = "lease_expired_locally, unreachable"
 			}
-			want(t, l.Key(), fence(l.Check()), wanted)
+			assert.Equal(t, wanted, fence(l.Check()), l.Key())
 		}
 	})
 }
 
-// A store that answers fewer outcomes than it was asked for has answered none.
-type forgetful struct{ lease.Store }
+// truncatingStore omits the first outcome of each batch.
+type truncatingStore struct{ lease.Store }
 
-func (f forgetful) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]lease.Outcome, error) {
+func (f truncatingStore) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]lease.Outcome, error) {
 	outcomes, err := f.Store.BatchRenew(ctx, reqs)
 	return outcomes[1:], err
 }
 
-func TestABatchWithAnOutcomeMissingIsNoAnswer(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
-		h := newHolder(t, forgetful{w.faulty}, holder.Config{Owner: "r1", TTL: ttl, Margin: margin, Clock: lease.NewSystemClock()})
+func TestBatchWithMissingOutcomeFails(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
+		h := newHolder(t, truncatingStore{w.faulty}, holder.Config{Owner: "r1", TTL: ttl, Margin: margin, Clock: lease.NewSystemClock()})
 		start := time.Now()
 		leases := acquireMany(t, h, 10)
 		time.Sleep(ttl * 4 / 10)
 		for _, l := range leases {
 			if l.Remaining() > window-time.Since(start) && w.faulty.Calls(leasetest.Renew) == 0 {
-				t.Errorf("%v left", l.Remaining())
+				t.Errorf("Remaining() = %v: an incomplete response extended the lease", l.Remaining())
 			}
 		}
 		if h.Stats().Failed == 0 {

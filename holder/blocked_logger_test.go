@@ -9,13 +9,16 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/lease"
 )
 
 func TestBlockedLoggerDoesNotDelayFencing(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		const keys = 5
 		h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) { c.Logger = slog.New(logtest.Blocked(t.Context())) })
 		var started, fenced, overdue atomic.Int32
@@ -35,20 +38,20 @@ func TestBlockedLoggerDoesNotDelayFencing(t *testing.T) {
 			})
 		}
 		time.Sleep(3 * ttl)
-		want(t, "fenced while the store is reachable", fenced.Load(), 0)
+		assert.Zero(t, fenced.Load(), "fenced while the store is reachable")
 
 		w.faulty.Partition()
 		time.Sleep(ttl)
-		want(t, "fenced", fenced.Load(), keys)
-		want(t, "hard deadlines", overdue.Load(), keys)
+		assert.EqualValues(t, keys, fenced.Load(), "fenced")
+		assert.EqualValues(t, keys, overdue.Load(), "hard deadlines")
 
 		w.faulty.Heal()
 		time.Sleep(ttl)
-		want(t, "started", started.Load(), 2*keys)
+		assert.EqualValues(t, 2*keys, started.Load(), "started")
 
 		began := time.Now()
-		succeed(t, "shut down", h.Shutdown(t.Context()))
+		require.NoError(t, h.Shutdown(t.Context()))
 		runs.Wait()
-		want(t, "time to shut down", time.Since(began), time.Second)
+		assert.Equal(t, time.Second, time.Since(began), "time to shut down")
 	})
 }

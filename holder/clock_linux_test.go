@@ -4,13 +4,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
 	"github.com/leasenode/leasenode/holder"
 )
 
-// The clock is the one that goes on while the machine sleeps, and not Go's.
-func TestTheClockIsBootTime(t *testing.T) {
+// Unlike Go's monotonic clock, CLOCK_BOOTTIME advances during suspend.
+func TestClockIsBootTime(t *testing.T) {
 	clock := holder.NewClock()
 	for range 1000 {
 		before := bootTime(t)
@@ -27,8 +28,6 @@ func TestTheClockIsBootTime(t *testing.T) {
 func bootTime(t *testing.T) time.Duration {
 	t.Helper()
 	var ts unix.Timespec
-	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts))
 	return time.Duration(ts.Nano())
 }

@@ -7,7 +7,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-func TestTheDeadlineIsTheSendOfTheAnsweredTryPlusWhatRemainsLessTheMargin(t *testing.T) {
+func TestDeadlineIsSentAtPlusRemainingMinusMargin(t *testing.T) {
 	for _, c := range []struct {
 		sent, remaining, margin time.Duration
 		deadline, hard, end     time.Duration
@@ -25,33 +25,33 @@ func TestTheDeadlineIsTheSendOfTheAnsweredTryPlusWhatRemainsLessTheMargin(t *tes
 	}
 }
 
-func TestTheIntervalIsAThirdOfTheTTL(t *testing.T) {
+func TestRenewalIntervalIsThirdOfTTL(t *testing.T) {
 	for _, ttl := range []time.Duration{100 * time.Millisecond, 10 * time.Second, 24 * time.Hour} {
 		if got := (timing{ttl: ttl, margin: ttl / 5}).interval(); got != ttl/3 {
-			t.Errorf("ttl %v: %v", ttl, got)
+			t.Errorf("TTL %v: interval() = %v, want a third", ttl, got)
 		}
 	}
 	if got := (timing{ttl: 10 * time.Second, margin: 8 * time.Second}).interval(); got != time.Second {
-		t.Errorf("with a window of 2s: %v", got)
+		t.Errorf("interval() with a 2s window = %v, want 1s", got)
 	}
 }
 
-func TestPausesShortenAsTheDeadlineNears(t *testing.T) {
+func TestRetryDelayShrinksNearDeadline(t *testing.T) {
 	terms := timing{ttl: 10 * time.Second, margin: 2 * time.Second}
 	pause := terms.retryDelay(8 * time.Second)
 	for left := 8 * time.Second; left > 0; left -= 10 * time.Millisecond {
 		next := terms.retryDelay(left)
 		if next > pause || next < minRetryDelay {
-			t.Fatalf("with %v left: pause %v after %v", left, next, pause)
+			t.Fatalf("retryDelay(%v) = %v, want between minRetryDelay and %v", left, next, pause)
 		}
 		pause = next
 	}
 	if pause != minRetryDelay {
-		t.Errorf("in the end: pause %v", pause)
+		t.Errorf("final delay = %v, want minRetryDelay", pause)
 	}
 }
 
-func TestWhatThereIsToSave(t *testing.T) {
+func TestTimeLeftForRenewal(t *testing.T) {
 	terms := timing{ttl: 10 * time.Second, margin: 2 * time.Second}
 	for now, want := range map[time.Duration]time.Duration{
 		0: 8 * time.Second, 7 * time.Second: time.Second, 8*time.Second - 1: 1,
@@ -64,11 +64,11 @@ func TestWhatThereIsToSave(t *testing.T) {
 	}
 }
 
-func TestSpreadIsATenthEitherWay(t *testing.T) {
+func TestSpreadIsWithinTenPercent(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		d := time.Duration(rapid.Int64Range(0, int64(24*time.Hour)).Draw(t, "d"))
 		if got := spread(d); got < d-d/10 || got > d+d/10 {
-			t.Fatalf("%v became %v", d, got)
+			t.Fatalf("spread(%v) = %v, want within 10%%", d, got)
 		}
 	})
 }

@@ -7,76 +7,79 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-func TestHeldUntilTheDeadlineAndNotAtIt(t *testing.T) {
+func TestLeaseIsHeldUntilDeadline(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", w.replica())
-		want(t, "epoch", l.Epoch(), 1)
-		want(t, "remaining", l.Remaining(), window)
+		assert.EqualValues(t, 1, l.Epoch(), "epoch")
+		assert.Equal(t, window, l.Remaining(), "remaining")
 		w.advance(window - 1)
-		want(t, "a nanosecond before", fence(l.Check()), "<nil>")
-		want(t, "held", l.Held(), true)
-		want(t, "remaining", l.Remaining(), 1)
+		assert.NoError(t, l.Check(), "a nanosecond before")
+		assert.True(t, l.Held(), "held")
+		assert.EqualValues(t, 1, l.Remaining(), "remaining")
 		w.advance(1)
-		want(t, "at the deadline", fence(l.Check()), "lease_expired_locally, expired")
-		want(t, "held", l.Held(), false)
-		want(t, "remaining", l.Remaining(), 0)
+		assert.Equal(t, "lease_expired_locally, expired", fence(l.Check()), "at the deadline")
+		assert.False(t, l.Held(), "held")
+		assert.Zero(t, l.Remaining(), "remaining")
 		if w.record().Remaining <= 0 {
-			t.Error("the store has ended the lease: the holder did not stop before")
+			t.Error("the lease expired in the store before the holder was fenced")
 		}
 	})
 }
 
-func TestARenewalKeepsTheEpochAndCountsFromItsSending(t *testing.T) {
+func TestRenewExtendsDeadlineAndKeepsEpoch(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", w.replica())
 		w.advance(3 * time.Second)
-		succeed(t, "renew", l.Renew(t.Context()))
-		want(t, "epoch", l.Epoch(), 1)
-		want(t, "remaining", l.Remaining(), window)
-		want(t, "remaining at the store", w.record().Remaining, ttl)
+		require.NoError(t, l.Renew(t.Context()))
+		assert.EqualValues(t, 1, l.Epoch(), "epoch")
+		assert.Equal(t, window, l.Remaining(), "remaining")
+		assert.Equal(t, ttl, w.record().Remaining, "remaining at the store")
 	})
 }
 
-func TestAnOutageEndsNothingBeforeTheDeadlineAndARenewalAfterItResumes(t *testing.T) {
+func TestOutageFencesAtDeadlineAndRenewResumes(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", w.replica())
 		first := l.Context()
 		w.advance(5 * time.Second)
 		w.faulty.Partition()
 		wantCode(t, "renew in the outage", l.Renew(t.Context()), lease.CodeUnavailable)
-		want(t, "held in the outage", l.Held(), true)
+		assert.True(t, l.Held(), "held in the outage")
 		w.advance(3500 * time.Millisecond)
-		want(t, "after the deadline", fence(l.Check()), "lease_expired_locally, unreachable")
-		want(t, "cause of the context", fence(context.Cause(first)), "lease_expired_locally, unreachable")
+		assert.Equal(t, "lease_expired_locally, unreachable", fence(l.Check()), "after the deadline")
+		assert.Equal(t, "lease_expired_locally, unreachable", fence(context.Cause(first)), "cause of the context")
 		w.faulty.Heal()
-		succeed(t, "renew before the store's end", l.Renew(t.Context()))
-		want(t, "resumed", fence(l.Check()), "<nil>")
-		want(t, "epoch", l.Epoch(), 1)
+		require.NoError(t, l.Renew(t.Context()), "renew before expiry")
+		assert.NoError(t, l.Check(), "resumed")
+		assert.EqualValues(t, 1, l.Epoch(), "epoch")
 		if first.Err() == nil || l.Context().Err() != nil || l.Context() == first {
-			t.Error("the context that was cancelled has to stay so, and a new one to be there")
+			t.Error("want the old context canceled and a new, live one")
 		}
 	})
 }
 
-func TestARenewalAfterTheStoresEndIsRejectedAndLostIsFinal(t *testing.T) {
+func TestRenewAfterExpiryLosesLeasePermanently(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", w.replica())
 		w.faulty.Partition()
 		w.advance(ttl + 500*time.Millisecond)
 		w.faulty.Heal()
 		wantCode(t, "renew", l.Renew(t.Context()), lease.CodeLost)
-		want(t, "check", fence(l.Check()), "lease_lost, expired")
+		assert.Equal(t, "lease_lost, expired", fence(l.Check()), "check")
 		calls := w.faulty.Calls(leasetest.Renew)
-		want(t, "renew again", fence(l.Renew(t.Context())), "lease_lost, expired")
-		want(t, "forget", fence(l.Forget(t.Context())), "lease_lost, expired")
-		succeed(t, "release: there is nothing to give back", l.Release(t.Context()))
-		want(t, "check after release", fence(l.Check()), "lease_lost, expired")
-		want(t, "requests of a lost lease", w.faulty.Calls(leasetest.Renew)-calls+w.faulty.Calls(leasetest.Release), 0)
+		assert.Equal(t, "lease_lost, expired", fence(l.Renew(t.Context())), "renew again")
+		assert.Equal(t, "lease_lost, expired", fence(l.Forget(t.Context())), "forget")
+		require.NoError(t, l.Release(t.Context()), "release of a lost lease")
+		assert.Equal(t, "lease_lost, expired", fence(l.Check()), "check after release")
+		assert.Zero(t, w.faulty.Calls(leasetest.Renew)-calls+w.faulty.Calls(leasetest.Release), "requests of a lost lease")
 	})
 }
 
@@ -85,184 +88,184 @@ func TestTakeoverAfterExpiry(t *testing.T) {
 		a := w.hold("r1", w.replica())
 		w.advance(ttl + 1)
 		b := w.hold("r2", w.replica())
-		want(t, "epoch of the next", b.Epoch(), 2)
-		want(t, "the former", fence(a.Check()), "lease_expired_locally, expired")
-		wantCode(t, "its renewal", a.Renew(t.Context()), lease.CodeLost)
-		want(t, "the former", fence(a.Check()), "lease_lost, superseded")
-		succeed(t, "the next", b.Check())
-		_, err := w.holder("r3", w.replica()).Acquire(t.Context(), aKey)
+		assert.EqualValues(t, 2, b.Epoch(), "next owner's epoch")
+		assert.Equal(t, "lease_expired_locally, expired", fence(a.Check()), "former owner")
+		wantCode(t, "former owner's renewal", a.Renew(t.Context()), lease.CodeLost)
+		assert.Equal(t, "lease_lost, superseded", fence(a.Check()), "former owner")
+		require.NoError(t, b.Check(), "next owner")
+		_, err := w.holder("r3", w.replica()).Acquire(t.Context(), testKey)
 		held, ok := errors.AsType[*lease.HeldError](err)
 		if !ok || held.Record.Owner != "r2" || held.Record.Epoch != 2 {
-			t.Errorf("a third: %v", err)
+			t.Errorf("third Acquire = %v, want held by r2 at epoch 2", err)
 		}
 	})
 }
 
-func TestAFrozenClockSeesNoTakeoverButTheStoreRejects(t *testing.T) {
+func TestFrozenClockMissesTakeoverUntilRenew(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		frozen := leasetest.NewManualClock(time.Now())
 		a := w.hold("r1", frozen)
 		w.advance(ttl + 1)
-		want(t, "epoch of the next", w.hold("r2", w.replica()).Epoch(), 2)
-		want(t, "the frozen one passes its own check", a.Held(), true)
-		wantCode(t, "its renewal", a.Renew(t.Context()), lease.CodeLost)
-		want(t, "after that", fence(a.Check()), "lease_lost, superseded")
+		assert.EqualValues(t, 2, w.hold("r2", w.replica()).Epoch(), "next owner's epoch")
+		assert.True(t, a.Held(), "held on the frozen clock")
+		wantCode(t, "former owner's renewal", a.Renew(t.Context()), lease.CodeLost)
+		assert.Equal(t, "lease_lost, superseded", fence(a.Check()), "after the renewal")
 	})
 }
 
-func TestReleaseStopsFirstAndIsIdempotent(t *testing.T) {
+func TestReleaseFencesFirstAndIsIdempotent(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		a := w.hold("r1", w.replica())
 		work := a.Context()
-		succeed(t, "release", a.Release(t.Context()))
-		want(t, "check", fence(a.Check()), "lease_released, released")
-		want(t, "context", fence(context.Cause(work)), "lease_released, released")
-		want(t, "a later context", fence(context.Cause(a.Context())), "lease_released, released")
+		require.NoError(t, a.Release(t.Context()))
+		assert.Equal(t, "lease_released, released", fence(a.Check()), "check")
+		assert.Equal(t, "lease_released, released", fence(context.Cause(work)), "context")
+		assert.Equal(t, "lease_released, released", fence(context.Cause(a.Context())), "a later context")
 		b := w.hold("r2", w.replica())
-		want(t, "epoch of the next, at once", b.Epoch(), 2)
-		succeed(t, "release again", a.Release(t.Context()))
-		want(t, "renew", fence(a.Renew(t.Context())), "lease_released, released")
-		succeed(t, "the next", b.Check())
-		want(t, "history", history(t, w.memory, aKey), "acquire:1 release:1 acquire:2")
+		assert.EqualValues(t, 2, b.Epoch(), "next owner's epoch")
+		require.NoError(t, a.Release(t.Context()), "release again")
+		assert.Equal(t, "lease_released, released", fence(a.Renew(t.Context())), "renew")
+		require.NoError(t, b.Check(), "next owner")
+		assert.Equal(t, "acquire:1 release:1 acquire:2", history(t, w.memory, testKey), "history")
 	})
 }
 
-func TestReleaseInAnOutageStopsAndCanBeRepeated(t *testing.T) {
+func TestReleaseDuringOutageFencesAndCanBeRetried(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
-		var changes notes
-		a := acquire(t, w.holder("r1", w.replica(), changes.states), aKey)
+		var changes recorder
+		a := acquire(t, w.holder("r1", w.replica(), changes.states), testKey)
 		w.faulty.Partition()
 		wantCode(t, "release", a.Release(t.Context()), lease.CodeUnavailable)
-		want(t, "check", fence(a.Check()), "lease_released, released")
+		assert.Equal(t, "lease_released, released", fence(a.Check()), "check")
 		w.faulty.Heal()
-		want(t, "renew", fence(a.Renew(t.Context())), "lease_released, released")
-		want(t, "forget", fence(a.Forget(t.Context())), "lease_released, released")
-		want(t, "requests of that", w.faulty.Calls(leasetest.Renew)+w.faulty.Calls(leasetest.Forget), 0)
-		_, err := w.holder("r2", w.replica()).Acquire(t.Context(), aKey)
-		wantCode(t, "the next", err, lease.CodeHeld)
-		succeed(t, "release again", a.Release(t.Context()))
-		want(t, "epoch of the next", w.hold("r2", w.replica()).Epoch(), 2)
+		assert.Equal(t, "lease_released, released", fence(a.Renew(t.Context())), "renew")
+		assert.Equal(t, "lease_released, released", fence(a.Forget(t.Context())), "forget")
+		assert.Zero(t, w.faulty.Calls(leasetest.Renew)+w.faulty.Calls(leasetest.Forget), "requests sent")
+		_, err := w.holder("r2", w.replica()).Acquire(t.Context(), testKey)
+		wantCode(t, "next owner", err, lease.CodeHeld)
+		require.NoError(t, a.Release(t.Context()), "release again")
+		assert.EqualValues(t, 2, w.hold("r2", w.replica()).Epoch(), "next owner's epoch")
 		calls := w.faulty.Calls(leasetest.Release)
-		succeed(t, "release once more", a.Release(t.Context()))
-		want(t, "requests of that", w.faulty.Calls(leasetest.Release)-calls, 0)
+		require.NoError(t, a.Release(t.Context()), "release once more")
+		assert.Zero(t, w.faulty.Calls(leasetest.Release)-calls, "requests sent")
 		synctest.Wait()
-		want(t, "changes", changes.String(), "held; releasing; released")
+		assert.Equal(t, "held; releasing; released", changes.String(), "changes")
 	})
 }
 
-func TestWithoutARepeatedReleaseTheNextWaitsOutTheLease(t *testing.T) {
+func TestFailedReleaseLeavesLeaseToExpire(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		a := w.hold("r1", w.replica())
 		w.faulty.Partition()
 		wantCode(t, "release", a.Release(t.Context()), lease.CodeUnavailable)
 		w.faulty.Heal()
 		w.advance(ttl)
-		want(t, "epoch of the next", w.hold("r2", w.replica()).Epoch(), 2)
-		succeed(t, "a release that comes too late finds it over", a.Release(t.Context()))
-		want(t, "history", history(t, w.memory, aKey), "acquire:1 acquire:2")
+		assert.EqualValues(t, 2, w.hold("r2", w.replica()).Epoch(), "next owner's epoch")
+		require.NoError(t, a.Release(t.Context()), "release after a takeover")
+		assert.Equal(t, "acquire:1 acquire:2", history(t, w.memory, testKey), "history")
 	})
 }
 
-func TestAGrantWhoseAnswerAteTheWindowIsHandedBack(t *testing.T) {
+func TestGrantReceivedAfterDeadlineIsReleased(t *testing.T) {
 	for _, late := range []time.Duration{window, ttl, ttl + time.Second} {
 		withHarness(t, func(t *testing.T, w *harness) {
 			slow := w.replica()
 			w.faulty.AfterAcquire(func(lease.Result) { slow.Advance(late) })
-			var changes notes
+			var changes recorder
 			h := w.holder("r1", slow, changes.states)
-			_, err := h.Acquire(t.Context(), aKey)
+			_, err := h.Acquire(t.Context(), testKey)
 			wantCode(t, "acquire", err, lease.CodeLost)
 			synctest.Wait()
-			want(t, "changes of a lease that never was", changes.String(), "")
-			want(t, "history", history(t, w.memory, aKey), "acquire:1 release:1")
-			want(t, "leases", h.Stats().Leases, 0)
+			assert.Empty(t, changes.String(), "changes")
+			assert.Equal(t, "acquire:1 release:1", history(t, w.memory, testKey), "history")
+			assert.Zero(t, h.Stats().Leases, "leases")
 			w.faulty.AfterAcquire(nil)
-			want(t, "epoch of the next, at once", w.hold("r2", w.replica()).Epoch(), 2)
+			assert.EqualValues(t, 2, w.hold("r2", w.replica()).Epoch(), "next owner's epoch")
 		})
 	}
 }
 
-func TestAGrantWithTimeLeftIsKept(t *testing.T) {
+func TestGrantWithTimeLeftIsKept(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		slow := w.replica()
-		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{Err: lease.ErrUnavailable}) // else one may come first
+		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{Err: lease.ErrUnavailable}) // a renewal would change Remaining
 		w.faulty.AfterAcquire(func(lease.Result) { slow.Advance(window - 1) })
-		want(t, "remaining", w.hold("r1", slow).Remaining(), 1)
+		assert.EqualValues(t, 1, w.hold("r1", slow).Remaining(), "remaining")
 	})
 }
 
 func TestForgetNeedsAHeldLeaseAndRaisesTheFloor(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", w.replica())
-		want(t, "floor before", l.ForgottenAtEpoch(), 0)
-		succeed(t, "forget", l.Forget(t.Context()))
-		want(t, "floor", l.ForgottenAtEpoch(), 1)
-		want(t, "floor at the store", w.record().Record.ForgottenAtEpoch, 1)
-		want(t, "remaining: it extends nothing", l.Remaining(), window)
+		assert.Zero(t, l.ForgottenAtEpoch(), "floor before")
+		require.NoError(t, l.Forget(t.Context()))
+		assert.EqualValues(t, 1, l.ForgottenAtEpoch(), "floor")
+		assert.EqualValues(t, 1, w.record().Record.ForgottenAtEpoch, "floor at the store")
+		assert.Equal(t, window, l.Remaining(), "remaining after forget")
 		w.advance(window)
 		calls := w.faulty.Calls(leasetest.Forget)
-		want(t, "a fenced holder", fence(l.Forget(t.Context())), "lease_expired_locally, expired")
-		want(t, "its requests", w.faulty.Calls(leasetest.Forget)-calls, 0)
+		assert.Equal(t, "lease_expired_locally, expired", fence(l.Forget(t.Context())), "a fenced holder")
+		assert.Zero(t, w.faulty.Calls(leasetest.Forget)-calls, "requests sent")
 		w.advance(margin + 1)
 		next := w.hold("r2", w.replica())
-		want(t, "epoch of the next", next.Epoch(), 2)
-		want(t, "the floor it gets", next.ForgottenAtEpoch(), 1)
-		want(t, "floor at the store", w.record().Record.ForgottenAtEpoch, 1)
+		assert.EqualValues(t, 2, next.Epoch(), "next owner's epoch")
+		assert.EqualValues(t, 1, next.ForgottenAtEpoch(), "next owner's floor")
+		assert.EqualValues(t, 1, w.record().Record.ForgottenAtEpoch, "floor at the store")
 	})
 }
 
-// The holder learns of a forget whose answer was lost, and of an operator's, by the next renewal.
-func TestTheFloorComesWithARenewal(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
-		l := acquire(t, w.holder("r1", lease.NewSystemClock()), aKey)
+// The next renewal reports a forget whose response was lost, or one by an operator.
+func TestRenewUpdatesForgottenAtEpoch(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
+		l := acquire(t, w.holder("r1", lease.NewSystemClock()), testKey)
 		w.faulty.FailNext(leasetest.Forget, leasetest.Fault{LoseResponse: true})
 		wantCode(t, "forget", l.Forget(t.Context()), lease.CodeOutcomeUnknown)
 		synctest.Wait()
 		time.Sleep(time.Second)
-		want(t, "floor", l.ForgottenAtEpoch(), 1)
+		assert.EqualValues(t, 1, l.ForgottenAtEpoch(), "floor")
 	})
 }
 
-func TestAForgetThatFindsTheLeaseLostEndsIt(t *testing.T) {
+func TestForgetDetectsLostLease(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", leasetest.NewManualClock(time.Now()))
 		w.advance(ttl)
 		wantCode(t, "forget", l.Forget(t.Context()), lease.CodeLost)
-		want(t, "check", fence(l.Check()), "lease_lost, expired")
+		assert.Equal(t, "lease_lost, expired", fence(l.Check()), "check")
 	})
 }
 
-func TestTheContextOfAFencedLeaseHasEnded(t *testing.T) {
+func TestContextOfFencedLeaseIsCanceled(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", w.replica())
 		w.advance(window)
-		want(t, "asked for only then", fence(context.Cause(l.Context())), "lease_expired_locally, expired")
+		assert.Equal(t, "lease_expired_locally, expired", fence(context.Cause(l.Context())), "context created after the fence")
 	})
 }
 
-func TestALeaseSaysWhatItIs(t *testing.T) {
+func TestLeaseKeyOwnerAndAttributes(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		attributes := map[string]string{"addr": "10.0.0.7:80"}
-		l := acquire(t, w.holder("r1", w.replica(), func(c *holder.Config) { c.Attributes = attributes }), aKey)
-		want(t, "key and owner", l.Key()+" of "+l.Owner(), aKey+" of r1")
-		want(t, "attributes at the store", w.record().Record.Attributes["addr"], "10.0.0.7:80")
+		l := acquire(t, w.holder("r1", w.replica(), func(c *holder.Config) { c.Attributes = attributes }), testKey)
+		assert.Equal(t, testKey+" of r1", l.Key()+" of "+l.Owner(), "key and owner")
+		assert.Equal(t, "10.0.0.7:80", w.record().Record.Attributes["addr"], "attributes at the store")
 	})
 }
 
-func TestAnAnswerAboutAnotherGrantExtendsNothing(t *testing.T) {
+func TestRenewIgnoresResponseForAnotherGrant(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
-		h := newHolder(t, foreign{w.memory}, holder.Config{Owner: "r1", TTL: ttl, Margin: margin, Clock: w.replica()})
-		l := acquire(t, h, aKey)
+		h := newHolder(t, foreignRecordStore{w.memory}, holder.Config{Owner: "r1", TTL: ttl, Margin: margin, Clock: w.replica()})
+		l := acquire(t, h, testKey)
 		w.advance(time.Second)
 		wantCode(t, "renew", l.Renew(t.Context()), lease.CodeOutcomeUnknown)
-		want(t, "remaining", l.Remaining(), window-time.Second)
+		assert.Equal(t, window-time.Second, l.Remaining(), "remaining")
 	})
 }
 
-// foreign is a store that answers renewals with the record of somebody else.
-type foreign struct{ lease.Store }
+// foreignRecordStore responds to renewals with another owner's record.
+type foreignRecordStore struct{ lease.Store }
 
-func (f foreign) Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
+func (f foreignRecordStore) Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
 	result, err := f.Store.Renew(ctx, req)
 	result.Record.Owner = "r2"
 	return result, err
@@ -271,14 +274,10 @@ func (f foreign) Renew(ctx context.Context, req lease.RenewRequest) (lease.Resul
 // Check is called before every write.
 func BenchmarkCheck(b *testing.B) {
 	h, err := holder.New(leasetest.NewMemory(holder.NewClock()), holder.Config{Owner: "r1", TTL: time.Hour})
-	if err != nil {
-		b.Fatal(err)
-	}
+	require.NoError(b, err)
 	defer h.Close()
-	l, err := h.Acquire(b.Context(), aKey)
-	if err != nil {
-		b.Fatal(err)
-	}
+	l, err := h.Acquire(b.Context(), testKey)
+	require.NoError(b, err)
 	for b.Loop() {
 		if err := l.Check(); err != nil {
 			b.Fatal(err)

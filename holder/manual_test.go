@@ -6,6 +6,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
@@ -13,55 +16,54 @@ import (
 
 func manual(c *holder.Config) { c.Renewal = holder.Manual }
 
-// Work that hangs loses its lease at the deadline, and is told, however long its process lives.
-func TestAManualLeaseLastsAsLongAsItIsRenewed(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
-		var seen notes
-		l := acquire(t, w.holder("r1", lease.NewSystemClock(), manual, seen.states), aKey)
+// Work that hangs is fenced at the deadline, even though its process is alive.
+func TestManualLeaseLastsAsLongAsItIsRenewed(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
+		var seen recorder
+		l := acquire(t, w.holder("r1", lease.NewSystemClock(), manual, seen.states), testKey)
 		work := l.Context()
 		for range 10 {
 			time.Sleep(ttl / 3)
-			succeed(t, "renew", l.Renew(t.Context()))
+			require.NoError(t, l.Renew(t.Context()))
 		}
-		want(t, "only the owner renews", w.faulty.Calls(leasetest.Renew), 10)
+		assert.Equal(t, 10, w.faulty.Calls(leasetest.Renew), "only the owner renews")
 		time.Sleep(window - time.Nanosecond)
-		succeed(t, "just before the deadline", l.Check())
+		require.NoError(t, l.Check(), "just before the deadline")
 		time.Sleep(time.Nanosecond)
-		want(t, "held at the deadline", l.Held(), false)
-		want(t, "at the deadline", fence(context.Cause(work)), "lease_expired_locally, expired")
-		succeed(t, "a renewal before the store's end", l.Renew(t.Context()))
-		succeed(t, "is held again", l.Check())
+		assert.False(t, l.Held(), "held at the deadline")
+		assert.Equal(t, "lease_expired_locally, expired", fence(context.Cause(work)), "at the deadline")
+		require.NoError(t, l.Renew(t.Context()), "renew before expiry")
+		require.NoError(t, l.Check(), "check after resuming")
 		time.Sleep(ttl)
-		wantCode(t, "a renewal after it", l.Renew(t.Context()), lease.CodeLost)
-		want(t, "then", fence(l.Check()), "lease_lost, expired")
-		want(t, "renewals in all", w.faulty.Calls(leasetest.Renew), 12)
+		wantCode(t, "renew after expiry", l.Renew(t.Context()), lease.CodeLost)
+		assert.Equal(t, "lease_lost, expired", fence(l.Check()), "after the renewal")
+		assert.Equal(t, 12, w.faulty.Calls(leasetest.Renew), "total renewals")
 		synctest.Wait()
-		want(t, "changes", seen.String(), "held; fenced; held; fenced; lost")
+		assert.Equal(t, "held; fenced; held; fenced; lost", seen.String(), "changes")
 	})
 }
 
-// A manual renewal that fails is not repeated by the holder.
-func TestAManualRenewalThatFailsIsLeftToItsOwner(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
-		l := acquire(t, w.holder("r1", lease.NewSystemClock(), manual), aKey)
+func TestManualRenewalIsNotRetried(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
+		l := acquire(t, w.holder("r1", lease.NewSystemClock(), manual), testKey)
 		w.faulty.FailNext(leasetest.Renew, leasetest.Fault{Err: lease.ErrUnavailable})
 		wantCode(t, "renew", l.Renew(t.Context()), lease.CodeUnavailable)
 		time.Sleep(window - time.Nanosecond)
-		succeed(t, "check", l.Check())
-		want(t, "tries", w.faulty.Calls(leasetest.Renew), 1)
+		require.NoError(t, l.Check())
+		assert.Equal(t, 1, w.faulty.Calls(leasetest.Renew), "attempts")
 		time.Sleep(time.Nanosecond)
-		want(t, "at the deadline", fence(l.Check()), "lease_expired_locally, unreachable")
+		assert.Equal(t, "lease_expired_locally, unreachable", fence(l.Check()), "at the deadline")
 	})
 }
 
-// Run takes the key up again after work that did not renew it, and no renewal goes on under the work.
+// Run resumes a lease that the work failed to renew, but never renews while the work runs.
 func TestRunWithManualRenewals(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock(), manual)
 		runs, renewed := 0, 0
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
-		err := h.Run(ctx, aKey, func(ctx context.Context, l *holder.Lease) error {
+		err := h.Run(ctx, testKey, func(ctx context.Context, l *holder.Lease) error {
 			runs++
 			before := w.faulty.Calls(leasetest.Renew)
 			if runs == 3 {
@@ -71,9 +73,9 @@ func TestRunWithManualRenewals(t *testing.T) {
 			renewed += w.faulty.Calls(leasetest.Renew) - before
 			return nil
 		}, holder.WithReacquire())
-		succeed(t, "run", err)
-		want(t, "runs", runs, 3)
-		want(t, "renewals under the work", renewed, 0)
-		want(t, "epoch, which nobody else had", w.record().Record.Epoch, 1)
+		require.NoError(t, err, "run")
+		assert.Equal(t, 3, runs, "runs")
+		assert.Zero(t, renewed, "renewals while the work runs")
+		assert.EqualValues(t, 1, w.record().Record.Epoch, "epoch")
 	})
 }

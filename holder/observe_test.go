@@ -8,86 +8,88 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/lease"
 )
 
-func TestTheLogTellsOfFencesAndFailures(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+func TestFencesAndFailuresAreLogged(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		var log bytes.Buffer
 		h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) {
 			c.Logger = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))
 		})
-		acquire(t, h, aKey)
+		acquire(t, h, testKey)
 		w.faulty.Partition()
 		time.Sleep(ttl)
 		h.Close()
-		for _, part := range []string{"msg=held key=" + aKey + " epoch=1", "level=WARN msg=fenced key=" + aKey + " epoch=1 cause=unreachable", "renewals failed", "injected outage", "msg=closed", "closed without releasing leases"} {
+		for _, part := range []string{"msg=held key=" + testKey + " epoch=1", "level=WARN msg=fenced key=" + testKey + " epoch=1 cause=unreachable", "renewals failed", "injected outage", "msg=closed", "closed without releasing leases"} {
 			if !strings.Contains(log.String(), part) {
-				t.Errorf("the log does not say %q: %s", part, &log)
+				t.Errorf("log does not contain %q: %s", part, &log)
 			}
 		}
 	})
 }
 
-// A callback is part of the program: it may do with leases what it likes.
-func TestACallbackCanUseTheLease(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+func TestOnChangeCanCallLeaseMethods(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) {
 			c.OnChange = func(change holder.Change) {
 				if change.State == holder.StateHeld {
-					succeed(t, "renew", change.Lease.Renew(t.Context()))
-					succeed(t, "release", change.Lease.Release(t.Context()))
+					require.NoError(t, change.Lease.Renew(t.Context()))
+					require.NoError(t, change.Lease.Release(t.Context()))
 				}
 			}
 		})
-		acquire(t, h, aKey)
+		acquire(t, h, testKey)
 		synctest.Wait()
-		want(t, "remaining at the store", w.record().Remaining, 0)
+		assert.Zero(t, w.record().Remaining, "remaining at the store")
 	})
 }
 
-// TestACallbackThatHangsGetsTheLatest has many leases come and go while the callback hangs. It then gets
-// the latest state of those that it knows or that are held, and a bounded number of others.
-func TestACallbackThatHangsGetsTheLatest(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+// After blocking, the callback receives the latest state of each lease that it has seen or that is
+// held, and a limited number of other changes.
+func TestOnChangeCoalescesWhileBlocked(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		const churn = 5_000 // leases, of three changes each
-		goOn := make(chan struct{})
+		unblock := make(chan struct{})
 		calls, latest := 0, map[*holder.Lease]string{}
 		h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) {
 			c.OnChange = func(change holder.Change) {
-				<-goOn
+				<-unblock
 				calls++
 				latest[change.Lease] += string(change.State) + " "
 			}
 		})
 		known := acquire(t, h, "known")
-		synctest.Wait() // the callback hangs with it
-		succeed(t, "release", known.Release(t.Context()))
+		synctest.Wait() // until the callback blocks
+		require.NoError(t, known.Release(t.Context()))
 		held := acquire(t, h, "held")
 		for range churn {
-			succeed(t, "release", acquire(t, h, "churn").Release(t.Context()))
+			require.NoError(t, acquire(t, h, "churn").Release(t.Context()))
 		}
-		close(goOn)
+		close(unblock)
 		synctest.Wait()
-		want(t, "the one that it knew", latest[known], "held released ")
-		want(t, "the one that is held", latest[held], "held ")
+		assert.Equal(t, "held released ", latest[known], "states of the known lease")
+		assert.Equal(t, "held ", latest[held], "states of the held lease")
 		if calls > 11_000 {
-			t.Errorf("%d changes were kept", calls)
+			t.Errorf("got %d changes, want at most 11000", calls)
 		}
 		for l, states := range latest {
 			if l != known && l != held && states != "held releasing released " {
-				t.Fatalf("of another lease it got %q", states)
+				t.Fatalf("states of a short-lived lease = %q, want all three", states)
 			}
 		}
 	})
 }
 
-func TestStatsCountWhatHappened(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+func TestStatsCountLeaseEvents(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		a, _ := acquire(t, h, "a"), acquire(t, h, "b")
-		succeed(t, "release", a.Release(t.Context()))
+		require.NoError(t, a.Release(t.Context()))
 		w.faulty.Partition()
 		time.Sleep(window + margin/2)
 		w.faulty.Heal()
@@ -101,6 +103,6 @@ func TestStatsCountWhatHappened(t *testing.T) {
 			t.Errorf("%+v", got)
 		}
 		got.Failed, got.Renewed, got.Requests = 0, 0, 0
-		want(t, "stats", got, holder.Stats{Acquired: 2, Releasing: 1, Released: 1, Fenced: 2, Resumed: 1, Lost: 1})
+		assert.Equal(t, holder.Stats{Acquired: 2, Releasing: 1, Released: 1, Fenced: 2, Resumed: 1, Lost: 1}, got, "stats")
 	})
 }

@@ -6,6 +6,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
@@ -22,7 +25,7 @@ func wantRequests(t *testing.T, h *holder.Holder, d time.Duration, limit uint64)
 }
 
 func TestLeasesShareRounds(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		for i := range 20 {
 			l := acquire(t, h, fmt.Sprint(i))
@@ -31,23 +34,23 @@ func TestLeasesShareRounds(t *testing.T) {
 			time.Sleep(ttl / 7)
 		}
 		wantRequests(t, h, 3*ttl, 10)
-		want(t, "fenced", h.Stats().Fenced, 0)
+		assert.Zero(t, h.Stats().Fenced, "fenced")
 	})
 }
 
-func TestALateGrantDoesNotWaitForTheRound(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+func TestLateGrantDoesNotWaitForTheRound(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		acquire(t, h, "first")
 		w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{DelayAfter: window - time.Millisecond})
 		held := acquire(t, h, "late").Context()
 		time.Sleep(ttl)
-		succeed(t, "held", context.Cause(held))
+		require.NoError(t, context.Cause(held), "held")
 	})
 }
 
-func TestAnOutageDoesNotSynchroniseHolders(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+func TestOutageDoesNotSynchroniseHolders(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		const holders = 40
 		for i := range holders {
 			acquire(t, w.holder("r1", lease.NewSystemClock()), fmt.Sprint(i))
@@ -77,12 +80,12 @@ func TestBulkRenewalsDoNotAmplifyAnOverload(t *testing.T) {
 		"rejected": {leasetest.Fault{Err: &lease.ExhaustedError{}}, 50, 101},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inLiveWorld(t, func(t *testing.T, w *harness) {
+			withLiveHarness(t, func(t *testing.T, w *harness) {
 				h := w.holder("r1", lease.NewSystemClock())
 				acquireMany(t, h, 101)
 				w.faulty.FailAll(leasetest.BatchRenew, c.fault)
 				wantRequests(t, h, 3*ttl, c.requests)
-				want(t, "fenced", h.Stats().Fenced, c.fenced)
+				assert.Equal(t, c.fenced, h.Stats().Fenced, "fenced")
 			})
 		})
 	}
@@ -103,37 +106,37 @@ func (pausedStore) BatchRenew(_ context.Context, reqs []lease.RenewRequest) ([]l
 	return outcomes, nil
 }
 
-func TestALargeHolderLimitsItsRequestsAndResumes(t *testing.T) {
+func TestLargeHolderLimitsItsRequestsAndResumes(t *testing.T) {
 	if testing.Short() {
 		t.Skip("needs many leases")
 	}
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		const n = 40 * lease.MaxBatchRenew
 		w.faulty = leasetest.NewFaulty(pausedStore{})
 		h := w.holder("r1", lease.NewSystemClock())
 		acquireMany(t, h, n)
 		w.faulty.FailAll(leasetest.BatchRenew, leasetest.Fault{DelayBefore: time.Hour})
 		wantRequests(t, h, ttl, 32)
-		want(t, "fenced", h.Stats().Fenced, n)
+		assert.EqualValues(t, n, h.Stats().Fenced, "fenced")
 		time.Sleep(ttl / 2)
 		w.faulty.FailAll(leasetest.BatchRenew, leasetest.Fault{})
 		time.Sleep(ttl)
-		want(t, "resumed", h.Stats().Resumed, n)
+		assert.EqualValues(t, n, h.Stats().Resumed, "resumed")
 	})
 }
 
 func TestRoundsKeepTheOrderOfGrants(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
-		var keys notes
-		store := &renewals{Store: w.faulty, perKey: map[string]int{}, respond: func(r lease.RenewRequest) error {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
+		var keys recorder
+		store := &batchRecorder{Store: w.faulty, perKey: map[string]int{}, respond: func(r lease.RenewRequest) error {
 			keys.add(r.Key)
 			return nil
 		}}
 		h := newHolder(t, store, holder.Config{Owner: "r1", TTL: ttl, Clock: lease.NewSystemClock()})
 		for _, l := range acquireMany(t, h, 20)[2:18] {
-			succeed(t, "release", l.Release(t.Context()))
+			require.NoError(t, l.Release(t.Context()))
 		}
 		time.Sleep(ttl / 2)
-		want(t, "round", keys.String(), "shard/0; shard/1; shard/18; shard/19")
+		assert.Equal(t, "shard/0; shard/1; shard/18; shard/19", keys.String(), "round")
 	})
 }

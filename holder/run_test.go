@@ -9,6 +9,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
@@ -16,74 +19,73 @@ import (
 
 var errWork = errors.New("the work failed")
 
-func TestRunGivesTheLeaseBackWhenTheWorkReturns(t *testing.T) {
+func TestRunReleasesWhenWorkReturns(t *testing.T) {
 	for _, wanted := range []error{nil, errWork} {
-		inLiveWorld(t, func(t *testing.T, w *harness) {
+		withLiveHarness(t, func(t *testing.T, w *harness) {
 			h := w.holder("r1", lease.NewSystemClock())
-			err := h.Run(t.Context(), aKey, func(ctx context.Context, l *holder.Lease) error {
+			err := h.Run(t.Context(), testKey, func(ctx context.Context, l *holder.Lease) error {
 				time.Sleep(time.Minute)
-				succeed(t, "check", l.Check())
-				succeed(t, "context", ctx.Err())
+				require.NoError(t, l.Check())
+				require.NoError(t, ctx.Err(), "context")
 				return wanted
 			})
-			want(t, "result", err, wanted)
-			want(t, "remaining at the store", w.record().Remaining, 0)
-			want(t, "epoch", w.record().Record.Epoch, 1)
+			assert.Equal(t, wanted, err, "result")
+			assert.Zero(t, w.record().Remaining, "remaining at the store")
+			assert.EqualValues(t, 1, w.record().Record.Epoch, "epoch")
 		})
 	}
 }
 
-// The worker and the renewals end together, however the worker ends.
-func TestAPanicReleasesTheLeaseAndGoesOn(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+func TestRunReleasesAndPropagatesPanic(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		func() {
-			defer func() { want(t, "panic", recover(), any("oh")) }()
-			_ = h.Run(t.Context(), aKey, func(context.Context, *holder.Lease) error { panic("oh") }, holder.WithHardDeadline(func(*holder.Lease) {}))
+			defer func() { assert.Equal(t, any("oh"), recover(), "panic") }()
+			_ = h.Run(t.Context(), testKey, func(context.Context, *holder.Lease) error { panic("oh") }, holder.WithHardDeadline(func(*holder.Lease) {}))
 		}()
-		want(t, "history", history(t, w.memory, aKey), "acquire:1 release:1")
-		want(t, "leases", h.Stats().Leases, 0)
+		assert.Equal(t, "acquire:1 release:1", history(t, w.memory, testKey), "history")
+		assert.Zero(t, h.Stats().Leases, "leases")
 	})
 }
 
-func TestAPanicInAnOutageLetsTheLeaseLapse(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+func TestRunStopsRenewingAfterPanicDuringOutage(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		func() {
 			defer func() { _ = recover() }()
-			_ = h.Run(t.Context(), aKey, func(context.Context, *holder.Lease) error { w.faulty.Partition(); panic("oh") })
+			_ = h.Run(t.Context(), testKey, func(context.Context, *holder.Lease) error { w.faulty.Partition(); panic("oh") })
 		}()
 		w.faulty.Heal()
 		time.Sleep(ttl)
-		want(t, "renewals", w.faulty.Calls(leasetest.Renew), 0)
-		want(t, "remaining at the store", w.record().Remaining, 0)
+		assert.Zero(t, w.faulty.Calls(leasetest.Renew), "renewals")
+		assert.Zero(t, w.record().Remaining, "remaining at the store")
 	})
 }
 
-func TestRunEndsWithItsContextAndGivesTheLeaseBack(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+func TestRunReleasesWhenContextEnds(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		err := h.Run(ctx, aKey, func(ctx context.Context, l *holder.Lease) error {
+		err := h.Run(ctx, testKey, func(ctx context.Context, l *holder.Lease) error {
 			<-ctx.Done()
-			time.Sleep(ttl) // it takes its time, and is the owner all the while
-			succeed(t, "check", l.Check())
+			time.Sleep(ttl) // the lease stays held during a slow stop
+			require.NoError(t, l.Check())
 			return context.Cause(ctx)
 		})
-		want(t, "result", err, context.DeadlineExceeded)
-		want(t, "remaining at the store", w.record().Remaining, 0)
+		assert.Equal(t, context.DeadlineExceeded, err, "result")
+		assert.Zero(t, w.record().Remaining, "remaining at the store")
 	})
 }
 
-func TestRunWaitsItsTurn(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
-		var order notes
+func TestRunIsMutuallyExclusive(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
+		var order recorder
 		done := make(chan error)
 		for i := range 5 {
 			h := w.holder(fmt.Sprintf("r%d", i), lease.NewSystemClock())
 			go func() {
-				done <- h.Run(t.Context(), aKey, func(_ context.Context, l *holder.Lease) error {
+				done <- h.Run(t.Context(), testKey, func(_ context.Context, l *holder.Lease) error {
 					order.add(fmt.Sprintf("begin %d", l.Epoch()))
 					time.Sleep(ttl)
 					order.add(fmt.Sprintf("end %d", l.Epoch()))
@@ -92,132 +94,131 @@ func TestRunWaitsItsTurn(t *testing.T) {
 			}()
 		}
 		for range 5 {
-			succeed(t, "run", <-done)
+			require.NoError(t, <-done, "run")
 		}
-		want(t, "order", order.String(), "begin 1; end 1; begin 2; end 2; begin 3; end 3; begin 4; end 4; begin 5; end 5")
+		assert.Equal(t, "begin 1; end 1; begin 2; end 2; begin 3; end 3; begin 4; end 4; begin 5; end 5", order.String(), "order")
 	})
 }
 
-func TestTheWorkIsCancelledAtTheDeadlineWithTheReason(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+func TestRunCancelsWorkAtDeadlineWithCause(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{Err: lease.ErrUnavailable})
 		start := time.Now()
-		err := h.Run(t.Context(), aKey, func(ctx context.Context, _ *holder.Lease) error {
+		err := h.Run(t.Context(), testKey, func(ctx context.Context, _ *holder.Lease) error {
 			<-ctx.Done()
-			want(t, "cancelled after", time.Since(start), window)
-			want(t, "cause", fence(context.Cause(ctx)), "lease_expired_locally, unreachable")
+			assert.Equal(t, window, time.Since(start), "cancelled after")
+			assert.Equal(t, "lease_expired_locally, unreachable", fence(context.Cause(ctx)), "cause")
 			return errWork
 		})
-		want(t, "result", fence(err), "lease_expired_locally, unreachable")
+		assert.Equal(t, "lease_expired_locally, unreachable", fence(err), "result")
 		if !errors.Is(err, errWork) {
-			t.Errorf("%v does not say what the work said", err)
+			t.Errorf("Run = %v, want it to wrap the work's error", err)
 		}
 	})
 }
 
-// Work that returned nil after the fence may have done its last act too late.
+// Work that returns nil after a fence may have acted without the lease.
 func TestRunDoesNotHideAFence(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{Err: lease.ErrUnavailable})
-		err := h.Run(t.Context(), aKey, func(context.Context, *holder.Lease) error {
+		err := h.Run(t.Context(), testKey, func(context.Context, *holder.Lease) error {
 			time.Sleep(window)
 			w.faulty.FailAll(leasetest.Renew, leasetest.Fault{})
-			time.Sleep(margin) // and it was resumed
+			time.Sleep(margin) // the lease resumes
 			return nil
 		})
-		want(t, "result", fence(err), "lease_expired_locally, unreachable")
+		assert.Equal(t, "lease_expired_locally, unreachable", fence(err), "result")
 	})
 }
 
-func TestWorkThatIgnoresItsContextIsNotGivenAway(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+func TestRunKeepsLeaseUntilWorkReturns(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) { c.TTL, c.Margin = 3*time.Second, 600*time.Millisecond })
 		ctx, cancel := context.WithCancel(t.Context())
-		succeed(t, "run", h.Run(ctx, aKey, func(ctx context.Context, l *holder.Lease) error {
+		require.NoError(t, h.Run(ctx, testKey, func(ctx context.Context, l *holder.Lease) error {
 			cancel()
 			time.Sleep(5 * time.Second)
-			succeed(t, "check", l.Check())
-			want(t, "releases while it runs", w.faulty.Calls(leasetest.Release), 0)
+			require.NoError(t, l.Check())
+			assert.Zero(t, w.faulty.Calls(leasetest.Release), "releases while it runs")
 			return nil
 		}))
-		want(t, "releases after", w.faulty.Calls(leasetest.Release), 1)
+		assert.Equal(t, 1, w.faulty.Calls(leasetest.Release), "releases after")
 	})
 }
 
-func TestTheHardDeadlineComesHalfwayThroughTheMarginAndOnce(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
-		var changes notes
+func TestHardDeadlineFiresOnceHalfwayThroughMargin(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
+		var changes recorder
 		h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) { c.TTL, c.Margin = 3*time.Second, 600*time.Millisecond }, changes.states)
 		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{Err: lease.ErrUnavailable})
 		start := time.Now()
 		overdue := 0
 		hook := holder.WithHardDeadline(func(l *holder.Lease) {
 			overdue++
-			want(t, "overdue after", time.Since(start), 2700*time.Millisecond)
-			want(t, "key", l.Key(), aKey)
+			assert.Equal(t, 2700*time.Millisecond, time.Since(start), "overdue after")
+			assert.Equal(t, testKey, l.Key(), "key")
 		})
-		err := h.Run(t.Context(), aKey, func(context.Context, *holder.Lease) error {
+		err := h.Run(t.Context(), testKey, func(context.Context, *holder.Lease) error {
 			time.Sleep(5 * time.Second)
-			want(t, "releases while it runs", w.faulty.Calls(leasetest.Release), 0)
+			assert.Zero(t, w.faulty.Calls(leasetest.Release), "releases while it runs")
 			return nil
 		}, hook)
-		want(t, "result", fence(err), "lease_expired_locally, unreachable")
-		want(t, "overdue", overdue, 1)
+		assert.Equal(t, "lease_expired_locally, unreachable", fence(err), "result")
+		assert.Equal(t, 1, overdue, "overdue")
 		synctest.Wait()
-		want(t, "changes", changes.String(), "held; fenced; releasing; released")
+		assert.Equal(t, "held; fenced; releasing; released", changes.String(), "changes")
 	})
 }
 
-func TestTheHardDeadlineIsAtOnceIfTheLeaseIsLost(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+func TestHardDeadlineFiresOnceAfterEviction(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		start := time.Now()
 		overdue := 0
-		err := h.Run(t.Context(), aKey, func(_ context.Context, l *holder.Lease) error {
-			// Somebody evicts the owner.
-			_, err := w.memory.Release(t.Context(), lease.ReleaseRequest{Key: aKey, Owner: l.Owner(), Epoch: l.Epoch()})
-			succeed(t, "evict", err)
+		err := h.Run(t.Context(), testKey, func(_ context.Context, l *holder.Lease) error {
+			// Simulate an eviction.
+			_, err := w.memory.Release(t.Context(), lease.ReleaseRequest{Key: testKey, Owner: l.Owner(), Epoch: l.Epoch()})
+			require.NoError(t, err, "evict")
 			wantCode(t, "renew", l.Renew(t.Context()), lease.CodeLost)
 			time.Sleep(5 * time.Second)
 			return nil
 		}, holder.WithHardDeadline(func(*holder.Lease) {
 			overdue++
 			if took := time.Since(start); took > time.Second {
-				t.Errorf("overdue after %v", took)
+				t.Errorf("the hard deadline fired after %v, want at most 1s", took)
 			}
 		}))
-		want(t, "result", fence(err), "lease_lost, expired")
-		want(t, "overdue", overdue, 1)
+		assert.Equal(t, "lease_lost, expired", fence(err), "result")
+		assert.Equal(t, 1, overdue, "overdue")
 	})
 }
 
-func TestTheHardDeadlineMovesWithTheLease(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+func TestHardDeadlineMovesWithTheLease(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		overdue := holder.WithHardDeadline(func(*holder.Lease) { t.Error("overdue") })
-		succeed(t, "run", h.Run(t.Context(), aKey, func(context.Context, *holder.Lease) error { time.Sleep(10 * ttl); return nil }, overdue))
-		succeed(t, "run that gives back itself", h.Run(t.Context(), aKey, func(_ context.Context, l *holder.Lease) error {
+		require.NoError(t, h.Run(t.Context(), testKey, func(context.Context, *holder.Lease) error { time.Sleep(10 * ttl); return nil }, overdue))
+		require.NoError(t, h.Run(t.Context(), testKey, func(_ context.Context, l *holder.Lease) error {
 			err := l.Release(t.Context())
 			time.Sleep(10 * ttl)
 			return err
-		}, overdue))
+		}, overdue), "run whose work releases")
 	})
 }
 
-// A lease that the store may still have is renewed, under the same epoch; only one that
-// is lost is contended for, under a fresh one.
-func TestRunContendsAgainOnlyForALeaseThatIsLost(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
-		var changes notes
+// Run resumes a lease at the same epoch while the store may still have it.
+func TestRunReacquiresOnlyLostLease(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
+		var changes recorder
 		h := w.holder("r1", lease.NewSystemClock(), changes.states)
 		var dead *holder.Lease
 		runs := 0
-		succeed(t, "run", h.Run(t.Context(), aKey, func(ctx context.Context, l *holder.Lease) error {
+		require.NoError(t, h.Run(t.Context(), testKey, func(ctx context.Context, l *holder.Lease) error {
 			runs++
-			succeed(t, "check, as a run begins", l.Check())
-			want(t, "epoch", l.Epoch(), []uint64{1, 1, 2, 2, 2}[runs-1])
+			require.NoError(t, l.Check(), "check, as a run begins")
+			assert.Equal(t, []uint64{1, 1, 2, 2, 2}[runs-1], l.Epoch(), "epoch")
 			if runs == 4 {
 				return nil
 			}
@@ -225,38 +226,37 @@ func TestRunContendsAgainOnlyForALeaseThatIsLost(t *testing.T) {
 			w.faulty.Partition()
 			<-ctx.Done()
 			switch runs {
-			case 1: // the store has it a margin longer; the work takes less time to return
+			case 1: // heal before it expires in the store
 				time.AfterFunc(margin/2, w.faulty.Heal)
-			case 2: // the store has ended it
+			case 2: // heal after it has expired
 				time.AfterFunc(ttl, w.faulty.Heal)
-			case 3: // held again when the work returns
+			case 3: // resume before the work returns
 				w.faulty.Heal()
 				time.Sleep(2 * ttl)
 			}
 			return errWork
 		}, holder.WithReacquire()))
 		synctest.Wait()
-		want(t, "runs", runs, 4)
-		want(t, "changes", changes.String(), "held; fenced; held; fenced; lost; held; fenced; held; releasing; released")
-		want(t, "the handle", fence(dead.Renew(t.Context())), "lease_released, released")
-		want(t, "operations but renewals", strings.ReplaceAll(strings.ReplaceAll(history(t, w.memory, aKey), "renew:1 ", ""), "renew:2 ", ""), "acquire:1 acquire:2 release:2")
+		assert.Equal(t, 4, runs, "runs")
+		assert.Equal(t, "held; fenced; held; fenced; lost; held; fenced; held; releasing; released", changes.String(), "changes")
+		assert.Equal(t, "lease_released, released", fence(dead.Renew(t.Context())), "the handle")
+		assert.Equal(t, "acquire:1 acquire:2 release:2", strings.ReplaceAll(strings.ReplaceAll(history(t, w.memory, testKey), "renew:1 ", ""), "renew:2 ", ""), "history without renewals")
 	})
 }
 
-// The clock of a cluster stands still while nobody leads it, so a lease can be there
-// after an outage of twice its ttl: it is taken up again soon after.
-func TestRunTakesItsLeaseUpAgainAfterALongOutageOfAStoreWhoseClockStood(t *testing.T) {
-	for name, begin := range map[string]func(*leasetest.Faulty){"refusing": (*leasetest.Faulty).Partition, "hanging": (*leasetest.Faulty).Hang} {
+// The cluster clock pauses without a leader, so a lease can survive an outage of twice its TTL.
+func TestRunResumesAfterLongOutageWithPausedClock(t *testing.T) {
+	for name, begin := range map[string]func(*leasetest.Faulty){"partitioned": (*leasetest.Faulty).Partition, "hanging": (*leasetest.Faulty).Hang} {
 		t.Run(name, func(t *testing.T) {
-			withHarness(t, func(t *testing.T, w *harness) { // w.clock, the store's, stands still
+			withHarness(t, func(t *testing.T, w *harness) { // the store's clock is paused
 				h := w.holder("r1", lease.NewSystemClock())
 				var healed time.Time
 				runs := 0
-				succeed(t, "run", h.Run(t.Context(), aKey, func(ctx context.Context, l *holder.Lease) error {
+				require.NoError(t, h.Run(t.Context(), testKey, func(ctx context.Context, l *holder.Lease) error {
 					if runs++; runs == 2 {
-						want(t, "epoch", l.Epoch(), 1)
+						assert.EqualValues(t, 1, l.Epoch(), "epoch")
 						if took := time.Since(healed); took > 2*time.Second {
-							t.Errorf("it began again %v after the outage", took)
+							t.Errorf("the work restarted %v after the outage, want at most 2s", took)
 						}
 						return nil
 					}
@@ -265,140 +265,137 @@ func TestRunTakesItsLeaseUpAgainAfterALongOutageOfAStoreWhoseClockStood(t *testi
 					time.AfterFunc(2*ttl, func() { healed = time.Now(); w.faulty.Heal() })
 					return context.Cause(ctx)
 				}, holder.WithReacquire()))
-				want(t, "runs", runs, 2)
-				want(t, "acquires", w.faulty.Calls(leasetest.Acquire), 1)
+				assert.Equal(t, 2, runs, "runs")
+				assert.Equal(t, 1, w.faulty.Calls(leasetest.Acquire), "acquires")
 			})
 		})
 	}
 }
 
-// While it waits for its lease to be held again, Run can be stopped, and does not wait
-// for a store that refuses to renew it.
-func TestRunDoesNotWaitForALeaseThatIsNotRenewed(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+func TestRunStopsWaitingWhenRenewalsAreRejected(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		rejection := &lease.ExhaustedError{Resource: "renewals", Limit: 1}
-		err := h.Run(t.Context(), aKey, func(ctx context.Context, _ *holder.Lease) error {
+		err := h.Run(t.Context(), testKey, func(ctx context.Context, _ *holder.Lease) error {
 			w.faulty.FailAll(leasetest.Renew, leasetest.Fault{Err: rejection})
 			w.faulty.FailAll(leasetest.Acquire, leasetest.Fault{Err: rejection})
 			<-ctx.Done()
 			return nil
 		}, holder.WithReacquire())
-		wantCode(t, "a store that refuses", err, lease.CodeExhausted)
-		want(t, "history", strings.Contains(history(t, w.memory, aKey), "release:1"), true)
+		wantCode(t, "run", err, lease.CodeExhausted)
+		assert.Contains(t, history(t, w.memory, testKey), "release:1", "history")
 	})
 }
 
-func TestRunIsStoppedInAnOutageThatHangs(t *testing.T) {
+func TestRunReturnsOnCancelWhileStoreHangs(t *testing.T) {
 	for name, c := range map[string]struct {
 		options []holder.RunOption
-		wait    time.Duration // from the beginning of the outage to the stop
+		wait    time.Duration // from the start of the outage to the cancellation
 	}{
-		"while the work runs":             {nil, time.Second},
-		"after the deadline":              {nil, window},
-		"while it waits to be held again": {[]holder.RunOption{holder.WithReacquire()}, window + margin/2},
-		"long after the end of the lease": {[]holder.RunOption{holder.WithReacquire()}, 5 * ttl},
+		"while the work runs":     {nil, time.Second},
+		"after the deadline":      {nil, window},
+		"while waiting to resume": {[]holder.RunOption{holder.WithReacquire()}, window + margin/2},
+		"long after expiry":       {[]holder.RunOption{holder.WithReacquire()}, 5 * ttl},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inLiveWorld(t, func(t *testing.T, w *harness) {
+			withLiveHarness(t, func(t *testing.T, w *harness) {
 				h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) { c.TTL, c.Margin = 3*ttl, 3*margin })
 				ctx, cancel := context.WithCancel(t.Context())
 				var stopped time.Time
-				_ = h.Run(ctx, aKey, func(ctx context.Context, _ *holder.Lease) error {
+				_ = h.Run(ctx, testKey, func(ctx context.Context, _ *holder.Lease) error {
 					w.faulty.Hang()
 					time.AfterFunc(c.wait, func() { stopped = time.Now(); cancel() })
 					<-ctx.Done()
 					return context.Cause(ctx)
 				}, c.options...)
 				if took := time.Since(stopped); took > 3*time.Second {
-					t.Errorf("it returned %v after it was stopped", took)
+					t.Errorf("Run returned %v after the cancellation, want at most 3s", took)
 				}
 			})
 		})
 	}
 }
 
-func TestRunIsStoppedByClosingItsHolderInAnOutageThatHangs(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+func TestRunReturnsOnCloseWhileStoreHangs(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) { c.TTL, c.Margin = 3*ttl, 3*margin })
 		var closed time.Time
-		_ = h.Run(t.Context(), aKey, func(ctx context.Context, _ *holder.Lease) error {
+		_ = h.Run(t.Context(), testKey, func(ctx context.Context, _ *holder.Lease) error {
 			w.faulty.Hang()
 			time.AfterFunc(time.Second, func() { closed = time.Now(); h.Close() })
 			<-ctx.Done()
 			return context.Cause(ctx)
 		})
 		if took := time.Since(closed); took > 3*time.Second {
-			t.Errorf("it returned %v after Close", took)
+			t.Errorf("Run returned %v after Close, want at most 3s", took)
 		}
 	})
 }
 
-// Work that ends by itself has no one who waits for a stop: its lease is given back as
-// soon as the store is there, within what is left of it.
-func TestRunGivesBackForAsLongAsThereIsSomethingLeft(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+// If the work returns without being canceled, no caller is waiting for a quick stop.
+func TestRunRetriesReleaseUntilExpiry(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		var began time.Time
 		work := func(context.Context, *holder.Lease) error { w.faulty.Hang(); began = time.Now(); return nil }
 		time.AfterFunc(window, w.faulty.Heal)
-		succeed(t, "run", h.Run(t.Context(), aKey, work))
-		want(t, "given back after", time.Since(began), window)
-		want(t, "history", history(t, w.memory, aKey), "acquire:1 release:1")
-		succeed(t, "run in an outage", h.Run(t.Context(), aKey, work))
-		want(t, "given up after", time.Since(began), ttl)
+		require.NoError(t, h.Run(t.Context(), testKey, work))
+		assert.Equal(t, window, time.Since(began), "time to release")
+		assert.Equal(t, "acquire:1 release:1", history(t, w.memory, testKey), "history")
+		require.NoError(t, h.Run(t.Context(), testKey, work), "run in an outage")
+		assert.Equal(t, ttl, time.Since(began), "time to abandon the release")
 		w.faulty.Heal()
 	})
 }
 
-func TestRunDoesNotContendAgainAfterItsOwnEnd(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+func TestRunDoesNotReacquireAfterWorkErrorOrClose(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
-		want(t, "work that failed", h.Run(t.Context(), aKey, func(context.Context, *holder.Lease) error { return errWork }, holder.WithReacquire()), errWork)
-		err := h.Run(t.Context(), aKey, func(ctx context.Context, _ *holder.Lease) error {
+		assert.Same(t, errWork, h.Run(t.Context(), testKey, func(context.Context, *holder.Lease) error { return errWork }, holder.WithReacquire()), "work that failed")
+		err := h.Run(t.Context(), testKey, func(ctx context.Context, _ *holder.Lease) error {
 			h.Close()
 			<-ctx.Done()
 			return nil
 		}, holder.WithReacquire())
-		want(t, "a closed holder", fence(err), "holder_closed, closed")
-		want(t, "acquires", w.faulty.Calls(leasetest.Acquire), 2)
+		assert.Equal(t, "holder_closed, closed", fence(err), "a closed holder")
+		assert.Equal(t, 2, w.faulty.Calls(leasetest.Acquire), "acquires")
 	})
 }
 
-func TestRunThatCannotBeginSaysWhy(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+func TestRunReturnsAcquireError(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		w.hold("r0", lease.NewSystemClock())
 		h := w.holder("r1", lease.NewSystemClock())
-		never := func(context.Context, *holder.Lease) error { t.Error("it ran"); return nil }
+		never := func(context.Context, *holder.Lease) error { t.Error("the work ran without a lease"); return nil }
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		wantCode(t, "held by another", h.Run(ctx, aKey, never), lease.CodeHeld)
+		wantCode(t, "held by another", h.Run(ctx, testKey, never), lease.CodeHeld)
 		wantCode(t, "a bad key", h.Run(t.Context(), "", never), lease.CodeInvalid)
 	})
 }
 
-// Work that hands on why its context has ended says nothing new.
-func TestRunSaysOnceThatItWasFenced(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+// The work returns its context's cause, which Run must not repeat.
+func TestRunReportsFenceOnce(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
-		err := h.Run(t.Context(), aKey, func(ctx context.Context, _ *holder.Lease) error {
+		err := h.Run(t.Context(), testKey, func(ctx context.Context, _ *holder.Lease) error {
 			w.faulty.Partition()
 			<-ctx.Done()
 			return fmt.Errorf("working: %w", context.Cause(ctx))
 		})
-		want(t, "result", err.Error(), `run: working: fenced from "`+aKey+`" at epoch 1 (lease_expired_locally, unreachable): stop, and wait for a renewal, or acquire it again`)
+		assert.Equal(t, `run: working: fenced from "`+testKey+`" at epoch 1 (lease_expired_locally, unreachable): stop, and wait for a renewal, or acquire it again`, err.Error(), "result")
 		wantCode(t, "result", err, lease.CodeFenced)
 	})
 }
 
 func TestHardDeadlineFiresImmediatelyOnLoss(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		fired := make(chan time.Time, 1)
 		w.faulty.FailNext(leasetest.Renew, leasetest.Fault{DelayBefore: time.Millisecond, Err: &lease.LostError{}})
-		err := w.holder("a", lease.NewSystemClock()).Run(t.Context(), aKey, func(ctx context.Context, l *holder.Lease) error {
+		err := w.holder("a", lease.NewSystemClock()).Run(t.Context(), testKey, func(ctx context.Context, l *holder.Lease) error {
 			wantCode(t, "renew", l.Renew(ctx), lease.CodeLost)
 			lost := time.Now()
-			want(t, "delay", (<-fired).Sub(lost), 0)
+			assert.Zero(t, (<-fired).Sub(lost), "delay")
 			return nil
 		}, holder.WithHardDeadline(func(*holder.Lease) { fired <- time.Now() }))
 		wantCode(t, "run", err, lease.CodeFenced)

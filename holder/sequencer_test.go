@@ -7,12 +7,14 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// calls makes calls one after the other, each before the one before it has returned,
-// and returns their errors.
+// overlapping starts each call once the previous one has blocked, and returns their errors.
 func overlapping(t *testing.T, calls ...func() error) []error {
 	t.Helper()
 	errs := make([]error, len(calls))
@@ -30,8 +32,8 @@ func overlapping(t *testing.T, calls ...func() error) []error {
 	return errs
 }
 
-func TestRequestsOfALeaseGoOneAtATimeInCallOrder(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+func TestLeaseRequestsAreSerializedInCallOrder(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", lease.NewSystemClock())
 		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{DelayBefore: 5 * time.Millisecond})
 		renew := func() error { return l.Renew(t.Context()) }
@@ -39,15 +41,15 @@ func TestRequestsOfALeaseGoOneAtATimeInCallOrder(t *testing.T) {
 		forget := func() error { return l.Forget(t.Context()) }
 		errs := overlapping(t, renew, renew, forget, renew, release, renew)
 		for _, err := range errs[:5] {
-			succeed(t, "asked before the release returned", err)
+			require.NoError(t, err, "call up to the release")
 		}
-		want(t, "asked after the release", fence(errs[5]), "lease_released, released")
-		want(t, "history", history(t, w.memory, aKey), "acquire:1 renew:1 renew:1 forget:1 renew:1 release:1")
-		want(t, "most requests at once", w.faulty.MaxInFlight(), 1)
+		assert.Equal(t, "lease_released, released", fence(errs[5]), "call after the release")
+		assert.Equal(t, "acquire:1 renew:1 renew:1 forget:1 renew:1 release:1", history(t, w.memory, testKey), "history")
+		assert.EqualValues(t, 1, w.faulty.MaxInFlight(), "concurrent requests")
 	})
 }
 
-func TestARenewalBehindOneThatFindsTheLeaseLostIsNotSent(t *testing.T) {
+func TestQueuedRenewIsNotSentAfterLoss(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", w.replica())
 		w.advance(ttl)
@@ -55,12 +57,12 @@ func TestARenewalBehindOneThatFindsTheLeaseLostIsNotSent(t *testing.T) {
 		renew := func() error { return l.Renew(t.Context()) }
 		errs := overlapping(t, renew, renew)
 		wantCode(t, "the first", errs[0], lease.CodeLost)
-		want(t, "the second", fence(errs[1]), "lease_lost, expired")
-		want(t, "requests", w.faulty.Calls(leasetest.Renew), 1)
+		assert.Equal(t, "lease_lost, expired", fence(errs[1]), "the second")
+		assert.Equal(t, 1, w.faulty.Calls(leasetest.Renew), "requests")
 	})
 }
 
-func TestHeldIsFalseFromTheCallOfRelease(t *testing.T) {
+func TestReleaseFencesWhileQueued(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", w.replica())
 		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{DelayBefore: 5 * time.Millisecond})
@@ -68,13 +70,13 @@ func TestHeldIsFalseFromTheCallOfRelease(t *testing.T) {
 			func() error { return l.Renew(t.Context()) },
 			func() error { return l.Release(t.Context()) },
 			l.Check)
-		want(t, "while the release waits its turn", fence(errs[2]), "lease_released, released")
-		succeed(t, "renew", errs[0])
-		succeed(t, "release", errs[1])
+		assert.Equal(t, "lease_released, released", fence(errs[2]), "check while the release is queued")
+		require.NoError(t, errs[0], "renew")
+		require.NoError(t, errs[1], "release")
 	})
 }
 
-func TestWhoGivesUpWaitingLeavesTheTurnToTheNext(t *testing.T) {
+func TestQueuedRequestTimeoutDoesNotBlockNext(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", w.replica())
 		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{DelayAfter: 100 * time.Millisecond})
@@ -84,17 +86,17 @@ func TestWhoGivesUpWaitingLeavesTheTurnToTheNext(t *testing.T) {
 			func() error { return l.Renew(t.Context()) },
 			func() error { return l.Renew(short) },
 			func() error { return l.Renew(t.Context()) })
-		succeed(t, "the first", errs[0])
-		wantCode(t, "who gave up", errs[1], lease.CodeUnavailable)
+		require.NoError(t, errs[0], "the first")
+		wantCode(t, "renew that timed out", errs[1], lease.CodeUnavailable)
 		if !errors.Is(errs[1], context.DeadlineExceeded) {
-			t.Errorf("%v does not say why", errs[1])
+			t.Errorf("Renew = %v, want DeadlineExceeded", errs[1])
 		}
-		succeed(t, "the last", errs[2])
-		want(t, "requests", w.faulty.Calls(leasetest.Renew), 2)
+		require.NoError(t, errs[2], "the last")
+		assert.Equal(t, 2, w.faulty.Calls(leasetest.Renew), "requests")
 	})
 }
 
-func TestAForgetThatWaitedPastTheDeadlineIsNotSent(t *testing.T) {
+func TestQueuedForgetIsNotSentAfterDeadline(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", w.replica())
 		w.faulty.FailNext(leasetest.Renew, leasetest.Fault{DelayBefore: time.Millisecond, Err: lease.ErrUnavailable})
@@ -102,7 +104,7 @@ func TestAForgetThatWaitedPastTheDeadlineIsNotSent(t *testing.T) {
 			func() error { return l.Renew(t.Context()) },
 			func() error { return l.Forget(t.Context()) },
 			func() error { w.pass(window); return nil })
-		want(t, "forget", fence(errs[1]), "lease_expired_locally, unreachable")
-		want(t, "requests", w.faulty.Calls(leasetest.Forget), 0)
+		assert.Equal(t, "lease_expired_locally, unreachable", fence(errs[1]), "forget")
+		assert.Zero(t, w.faulty.Calls(leasetest.Forget), "requests")
 	})
 }

@@ -8,23 +8,26 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// takeSlots has another owner take the slots of aKey for these durations.
+// takeSlots acquires the slots of testKey for another owner, with the given TTLs.
 func (w *harness) takeSlots(durations ...time.Duration) {
 	for slot, d := range durations {
-		_, err := w.memory.Acquire(w.t.Context(), lease.AcquireRequest{Key: fmt.Sprint(aKey, "/", slot), Owner: "other", TTL: d})
-		succeed(w.t, "take a slot", err)
+		_, err := w.memory.Acquire(w.t.Context(), lease.AcquireRequest{Key: fmt.Sprint(testKey, "/", slot), Owner: "other", TTL: d})
+		require.NoError(w.t, err, "take a slot")
 	}
 }
 
 // takenSlots counts how many of the first three slots are taken.
 func (w *harness) takenSlots() (n int) {
 	for slot := range 3 {
-		result, err := w.memory.Get(w.t.Context(), lease.GetRequest{Key: fmt.Sprint(aKey, "/", slot)})
+		result, err := w.memory.Get(w.t.Context(), lease.GetRequest{Key: fmt.Sprint(testKey, "/", slot)})
 		if err == nil && result.Remaining > 0 {
 			n++
 		}
@@ -33,36 +36,36 @@ func (w *harness) takenSlots() (n int) {
 }
 
 func TestSimultaneousCallersFillTheSlots(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		w.faulty.FailAll(leasetest.Acquire, leasetest.Fault{DelayAfter: time.Millisecond})
 		h := w.holder("a", lease.NewSystemClock())
-		var joined sync.WaitGroup
+		var wg sync.WaitGroup
 		for range 3 {
-			joined.Go(func() {
-				if l, err := h.Acquire(t.Context(), aKey, holder.WithSlots(3)); err != nil || l.Epoch() != 1 {
+			wg.Go(func() {
+				if l, err := h.Acquire(t.Context(), testKey, holder.WithSlots(3)); err != nil || l.Epoch() != 1 {
 					t.Errorf("not the first grant of a slot: %v", err)
 				}
 			})
 		}
-		joined.Wait()
-		_, err := h.Acquire(t.Context(), aKey, holder.WithSlots(3))
+		wg.Wait()
+		_, err := h.Acquire(t.Context(), testKey, holder.WithSlots(3))
 		wantCode(t, "a fourth caller", err, lease.CodeHeld)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		_, err = h.Await(ctx, aKey, holder.WithSlots(3))
+		_, err = h.Await(ctx, testKey, holder.WithSlots(3))
 		wantCode(t, "a waiter", err, lease.CodeHeld)
 	})
 }
 
-func TestAWaiterTakesTheFirstFreeSlot(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+func TestWaiterTakesTheFirstFreeSlot(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		w.takeSlots(time.Hour, time.Second, time.Minute)
-		l, err := w.holder("a", lease.NewSystemClock()).Await(t.Context(), aKey, holder.WithSlots(3))
-		succeed(t, "await", err)
-		want(t, "slot", l.Slot(), 1)
-		want(t, "key", l.Key(), aKey+"/1")
+		l, err := w.holder("a", lease.NewSystemClock()).Await(t.Context(), testKey, holder.WithSlots(3))
+		require.NoError(t, err, "await")
+		assert.EqualValues(t, 1, l.Slot(), "slot")
+		assert.Equal(t, testKey+"/1", l.Key(), "key")
 		time.Sleep(61 * time.Second)
-		want(t, "a slot that became free later", strings.Contains(history(t, w.memory, aKey+"/2"), "acquire:2"), false)
+		assert.NotContains(t, history(t, w.memory, testKey+"/2"), "acquire:2", "a slot that became free later")
 	})
 }
 
@@ -78,7 +81,7 @@ func (s slowGrants) Acquire(ctx context.Context, req lease.AcquireRequest) (leas
 	if err != nil || req.Wait < time.Second {
 		return result, err
 	}
-	if req.Key == aKey+"/0" {
+	if req.Key == testKey+"/0" {
 		time.Sleep(time.Second)
 		return result, nil
 	}
@@ -86,55 +89,55 @@ func (s slowGrants) Acquire(ctx context.Context, req lease.AcquireRequest) (leas
 	return result, s.err
 }
 
-func TestAWaiterKeepsOneSlot(t *testing.T) {
+func TestWaiterKeepsOneSlot(t *testing.T) {
 	for name, err := range map[string]error{"surplus": nil, "unknown": lease.ErrOutcomeUnknown} {
 		t.Run(name, func(t *testing.T) {
-			inLiveWorld(t, func(t *testing.T, w *harness) {
+			withLiveHarness(t, func(t *testing.T, w *harness) {
 				w.takeSlots(time.Second, time.Second, time.Second)
 				h := newHolder(t, slowGrants{w.memory, err}, holder.Config{Owner: "a", TTL: ttl, Clock: lease.NewSystemClock()})
-				l, err := h.Await(t.Context(), aKey, holder.WithSlots(3), holder.WithAtLeast(time.Hour), holder.WithWaitForNextRound())
-				succeed(t, "await", err)
-				want(t, "taken", w.takenSlots(), 1)
-				want(t, "reported grants", h.Stats().Acquired, 1)
-				succeed(t, "release", l.Release(t.Context()))
-				want(t, "taken after the release", w.takenSlots(), 1)
+				l, err := h.Await(t.Context(), testKey, holder.WithSlots(3), holder.WithAtLeast(time.Hour), holder.WithWaitForNextRound())
+				require.NoError(t, err, "await")
+				assert.Equal(t, 1, w.takenSlots(), "taken")
+				assert.EqualValues(t, 1, h.Stats().Acquired, "reported grants")
+				require.NoError(t, l.Release(t.Context()))
+				assert.Equal(t, 1, w.takenSlots(), "taken after the release")
 			})
 		})
 	}
 }
 
-func TestASlotWhoseResponseWasLost(t *testing.T) {
+func TestSlotAcquireWithLostResponse(t *testing.T) {
 	for code, taken := range map[lease.Code]int{lease.CodeUnavailable: 0, lease.CodeOutcomeUnknown: 1} {
-		inLiveWorld(t, func(t *testing.T, w *harness) {
+		withLiveHarness(t, func(t *testing.T, w *harness) {
 			w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{DelayAfter: time.Hour})
 			w.faulty.FailAll(leasetest.Acquire, leasetest.Fault{LoseResponse: code == lease.CodeOutcomeUnknown})
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
-			_, err := w.holder("a", lease.NewSystemClock()).Acquire(ctx, aKey, holder.WithSlots(3))
+			_, err := w.holder("a", lease.NewSystemClock()).Acquire(ctx, testKey, holder.WithSlots(3))
 			wantCode(t, "acquire", err, code)
-			want(t, "taken", w.takenSlots(), taken)
+			assert.Equal(t, taken, w.takenSlots(), "taken")
 		})
 	}
 }
 
 func TestRunReacquiresAnotherSlot(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		var slots []int
-		succeed(t, "run", w.holder("a", lease.NewSystemClock()).Run(t.Context(), aKey, func(ctx context.Context, l *holder.Lease) error {
+		require.NoError(t, w.holder("a", lease.NewSystemClock()).Run(t.Context(), testKey, func(ctx context.Context, l *holder.Lease) error {
 			if slots = append(slots, l.Slot()); len(slots) == 1 {
 				_, err := w.memory.Release(ctx, lease.ReleaseRequest{Key: l.Key(), Owner: "a", Epoch: l.Epoch()})
-				succeed(t, "release at the store", err)
+				require.NoError(t, err, "release at the store")
 				w.takeSlots(time.Hour)
 				<-ctx.Done()
 			}
 			return nil
 		}, holder.WithSlots(2), holder.WithReacquire()))
-		want(t, "slots", fmt.Sprint(slots), "[0 1]")
+		assert.Equal(t, "[0 1]", fmt.Sprint(slots), "slots")
 	})
 }
 
 func TestSlotLimits(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		for key, n := range map[string]int{"none": 0, "many": holder.MaxSlots + 1, strings.Repeat("k", lease.MaxKeyBytes-2): 11} {
 			_, err := w.holder("a", lease.NewSystemClock()).Acquire(t.Context(), key, holder.WithSlots(n))
 			wantCode(t, fmt.Sprint(n, " slots"), err, lease.CodeInvalid)
@@ -143,15 +146,15 @@ func TestSlotLimits(t *testing.T) {
 }
 
 // The winning slot can end while the call is still releasing the others.
-func TestASlotThatEndedMeanwhileIsNotReturned(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+func TestSlotThatEndedMeanwhileIsNotReturned(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		w.takeSlots(time.Second, time.Second)
 		w.faulty.FailNext(leasetest.Release, leasetest.Fault{DelayAfter: time.Hour})
 		h := newHolder(t, w.faulty, holder.Config{Owner: "a", TTL: 2 * time.Second, Renewal: holder.Manual, Clock: lease.NewSystemClock()})
 		w.faulty.FailAll(leasetest.Acquire, leasetest.Fault{DelayAfter: 100 * time.Millisecond})
-		l, err := h.Await(t.Context(), aKey, holder.WithSlots(2), holder.WithAtLeast(time.Hour), holder.WithWaitForNextRound())
-		succeed(t, "await", err)
-		succeed(t, "check", l.Check())
-		want(t, "taken", w.takenSlots(), 1)
+		l, err := h.Await(t.Context(), testKey, holder.WithSlots(2), holder.WithAtLeast(time.Hour), holder.WithWaitForNextRound())
+		require.NoError(t, err, "await")
+		require.NoError(t, l.Check())
+		assert.Equal(t, 1, w.takenSlots(), "taken")
 	})
 }

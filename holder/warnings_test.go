@@ -8,72 +8,75 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
 // captureDefaultLog replaces the default logger, so the test must not be parallel.
-func captureDefaultLog(t *testing.T) *logBuffer {
+func captureDefaultLog(t *testing.T) *logtest.Buffer {
 	logger, output, flags := slog.Default(), log.Writer(), log.Flags()
 	t.Cleanup(func() {
 		slog.SetDefault(logger)
 		log.SetOutput(output)
 		log.SetFlags(flags)
 	})
-	var logged logBuffer
+	var logged logtest.Buffer
 	slog.SetDefault(logTo(&logged))
 	return &logged
 }
 
 func TestOutageWarnsByDefault(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		logged := captureDefaultLog(t)
 		h := w.holder("r1", lease.NewSystemClock())
 		for i := range 10 {
 			acquire(t, h, strconv.Itoa(i))
 		}
 		time.Sleep(ttl)
-		says(t, logged, 0, "level=")
+		wantLogged(t, logged, 0, "level=")
 		w.faulty.Partition()
 		time.Sleep(ttl)
-		says(t, logged, 1, complaint)
-		says(t, logged, 1, "WARN msg=fenced")
+		wantLogged(t, logged, 1, outageWarning)
+		wantLogged(t, logged, 1, "WARN msg=fenced")
 		time.Sleep(time.Minute)
-		says(t, logged, 4, complaint) // after 5, 10, 20 and 40 s
+		wantLogged(t, logged, 4, outageWarning) // after 5, 10, 20 and 40 s
 		w.faulty.Heal()
 		time.Sleep(ttl)
-		says(t, logged, 1, "lost=10")
-		says(t, logged, 6, "level=")
+		wantLogged(t, logged, 1, "lost=10")
+		wantLogged(t, logged, 6, "level=")
 	})
 }
 
 func TestRejectedRenewalsWarnOnceAMinute(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		logged := captureDefaultLog(t)
 		store := leasetest.Override{Store: w.memory, OnRenew: func(context.Context, lease.RenewRequest) (lease.Result, error) {
 			return lease.Result{}, &lease.InvalidError{Field: "ttl"}
 		}}
-		acquire(t, newHolder(t, store, holder.Config{Owner: "r1", TTL: ttl, Clock: lease.NewSystemClock()}), aKey)
+		acquire(t, newHolder(t, store, holder.Config{Owner: "r1", TTL: ttl, Clock: lease.NewSystemClock()}), testKey)
 		for minutes := 1; minutes <= 2; minutes++ {
 			time.Sleep(time.Minute)
-			says(t, logged, minutes, `WARN msg="renewals failed`)
+			wantLogged(t, logged, minutes, `WARN msg="renewals failed`)
 		}
 	})
 }
 
 func TestLeasesLostTogetherWarnOnce(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *harness) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
 		logged := captureDefaultLog(t)
 		h := w.holder("r1", lease.NewSystemClock())
 		for round := 1; round <= 2; round++ {
 			for i := range 10 {
 				l := acquire(t, h, strconv.Itoa(i))
 				_, err := w.memory.Release(t.Context(), lease.ReleaseRequest{Key: l.Key(), Owner: l.Owner(), Epoch: l.Epoch()})
-				succeed(t, "release", err)
+				require.NoError(t, err, "release")
 			}
 			time.Sleep(ttl)
-			says(t, logged, round, "WARN msg=lost")
+			wantLogged(t, logged, round, "WARN msg=lost")
 		}
 	})
 }

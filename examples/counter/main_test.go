@@ -10,6 +10,9 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/test/clustertest"
 	"github.com/leasenode/leasenode/internal/test/proctest"
 )
@@ -46,9 +49,7 @@ func TestCounterForwardsAndTakesOver(t *testing.T) {
 	start := func(addr string) *exec.Cmd {
 		cmd := exec.CommandContext(t.Context(), os.Args[0], "--addr", addr, "--endpoints", c.Endpoints()[0])
 		cmd.Env, cmd.Stderr = append(os.Environ(), asCommand+"=1"), t.Output()
-		if err := cmd.Start(); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, cmd.Start())
 		t.Cleanup(func() { _ = cmd.Wait() })
 		return cmd
 	}
@@ -70,8 +71,6 @@ func TestCounterForwardsAndTakesOver(t *testing.T) {
 	want(a, a+" epoch 1 request 1\n")
 	want(b, a+" epoch 1 request 2\n")
 	_ = first.Process.Signal(syscall.SIGTERM)
-	if err := first.Wait(); err != nil {
-		t.Error(err)
-	}
+	assert.NoError(t, first.Wait())
 	want(b, b+" epoch 2 request 1\n")
 }

@@ -20,7 +20,7 @@ import (
 	"github.com/leasenode/leasenode/internal/test/proctest"
 )
 
-// asCommand has the test binary be the command.
+// asCommand makes the test binary run main.
 const asCommand = "TENANTS_COMMAND"
 
 func TestMain(m *testing.M) {
@@ -36,8 +36,8 @@ func TestMain(m *testing.M) {
 
 var binaries proctest.Binaries
 
-// It is what README.md shows.
-func TestAReplicaIsKilled(t *testing.T) {
+// This is the scenario in README.md.
+func TestTakeoverAfterReplicaIsKilled(t *testing.T) {
 	ports, err := portblock.Claim()
 	if err != nil {
 		t.Fatal(err)
@@ -67,19 +67,19 @@ func TestAReplicaIsKilled(t *testing.T) {
 		processes[name] = process
 	}
 	url := func(n int) string { return "http://" + portblock.Addr(first[2]+n-1) }
-	if got := ask(t, "PUT", url(1)+"/alice/milk"); got.Owner != "r1" {
-		t.Fatalf("r1 was asked first, and the owner is %s", got.Owner)
+	if got := send(t, "PUT", url(1)+"/alice/milk"); got.Owner != "r1" {
+		t.Fatalf("owner = %s, want r1, which received the first request", got.Owner)
 	}
-	ask(t, "PUT", url(2)+"/alice/bread")
+	send(t, "PUT", url(2)+"/alice/bread")
 	if err := syscall.Kill(processes["r1"], syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	if got := ask(t, "GET", url(3)+"/alice"); got.Owner != "r3" || len(got.Notes) != 2 || got.Notes[1].Name != "bread" {
+	if got := send(t, "GET", url(3)+"/alice"); got.Owner != "r3" || len(got.Notes) != 2 || got.Notes[1].Name != "bread" {
 		t.Errorf("after r1 was killed: %+v", got)
 	}
 }
 
-// start starts a command that ends with the test, and returns the lines that it prints.
+// start runs a command until the test ends, and returns its output.
 func start(t *testing.T, name string, args ...string) *bufio.Scanner {
 	t.Helper()
 	cmd := exec.Command(name, args...)
@@ -103,8 +103,8 @@ func start(t *testing.T, name string, args ...string) *bufio.Scanner {
 	return bufio.NewScanner(stdout)
 }
 
-// ask repeats a request until it is answered.
-func ask(t *testing.T, method, url string) (result service.Response) {
+// send retries a request until it succeeds.
+func send(t *testing.T, method, url string) (result service.Response) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()

@@ -21,7 +21,7 @@ func (b *backend) Backup(*leasepb.BackupRequest, grpc.ServerStreamingServer[leas
 	return wire.StatusOf(fmt.Errorf("no leader is known: %w", lease.ErrUnavailable), wire.Leader{}).Err()
 }
 
-func TestAFailedBackupReportsTheNodeThatAnswered(t *testing.T) {
+func TestBackupErrorPrefersServerResponse(t *testing.T) {
 	nodes, _ := startCluster(t, 2)
 	nodes[1].server.Stop()
 	c := dial(t, nodes...)
@@ -32,6 +32,6 @@ func TestAFailedBackupReportsTheNodeThatAnswered(t *testing.T) {
 	polltest.Eventually(t, time.Minute, "both nodes were tried", func() bool { return nodes[0].count() > 2 })
 	cancel()
 	if err := <-failed; err == nil || !strings.Contains(err.Error(), "no leader is known") {
-		t.Errorf("got %v", err)
+		t.Errorf("unexpected error: %v", err)
 	}
 }

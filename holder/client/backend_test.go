@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/keepalive"
@@ -25,11 +26,10 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// serveCall makes the answer that a node would give.
+// serveCall runs the handler and returns its response.
 type serveCall func() (any, error)
 
-// backend is a node as a client sees one: a real gRPC server, around a
-// store in memory that it may share with others.
+// backend is a fake node: a real gRPC server on an in-memory store, which nodes may share.
 type backend struct {
 	leasepb.UnimplementedLeaseServiceServer
 	leasepb.UnimplementedClusterServiceServer
@@ -41,15 +41,14 @@ type backend struct {
 	mu     sync.Mutex
 	leader wire.Leader
 	calls  int
-	ids    []string // the request ids of the acquires
-	waits  []int64  // and for how long each was to wait, in milliseconds
-	// fault stands between the network and the node: it gets the number of the call,
-	// from 1, and may serve it, or not, and answer what it likes. Nil serves.
+	ids    []string // request ID of each acquire
+	waits  []int64  // wait of each acquire, in milliseconds
+	// fault, if set, intercepts each call. n counts calls from 1.
 	fault func(ctx context.Context, n int, serve serveCall) (any, error)
 }
 
-// maxStreams is how many calls of one connection a test node serves at a time: half as many as a
-// real one, so that fewer are needed to exceed it.
+// maxStreams limits concurrent calls per connection. It is half a real node's limit, so that tests
+// exceed it sooner.
 const maxStreams = 500
 
 // closedAddr refuses connections. The port of a stopped node could be reused by another test.
@@ -59,9 +58,7 @@ const closedAddr = "127.0.0.1:1"
 func startNode(t *testing.T, id string, store lease.Store) *backend {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return serveNode(t, l, &backend{id: id, addr: l.Addr().String(), store: store})
 }
 
@@ -83,7 +80,7 @@ func startInBubble(t *testing.T, n int, store lease.Store, options ...client.Opt
 	c, err := client.Dial(addrs, append(options, client.WithDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 		return listeners[addr].DialContext(ctx)
 	}))...)
-	succeed(t, "dial", err)
+	require.NoError(t, err, "dial")
 	t.Cleanup(func() { _ = c.Close() })
 	return nodes, c
 }
@@ -288,40 +285,34 @@ func rarelyHedge() client.Option { return client.WithHedgeDelay(5 * time.Second)
 func dialAddrs(t *testing.T, addrs ...string) *client.Client {
 	t.Helper()
 	client, err := client.Dial(addrs, rarelyHedge())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(func() { _ = client.Close() })
 	return client
 }
 
-func within(t *testing.T, d time.Duration) context.Context {
+func timeoutContext(t *testing.T, d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), d)
 	t.Cleanup(cancel)
 	return ctx
 }
 
-// long is enough for anything that works.
+// long is the timeout of calls that should succeed.
 const long = 30 * time.Second
 
 var acquireK = lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Second}
 
-func acquired(t *testing.T, c *client.Client, req lease.AcquireRequest) lease.Result {
+func mustAcquire(t *testing.T, c *client.Client, req lease.AcquireRequest) lease.Result {
 	t.Helper()
-	a, err := c.Acquire(within(t, long), req)
-	if err != nil {
-		t.Fatal(err)
-	}
+	a, err := c.Acquire(timeoutContext(t, long), req)
+	require.NoError(t, err)
 	return a
 }
 
 // grants counts the acquires in the history of k.
 func grants(t *testing.T, c *client.Client) int {
 	t.Helper()
-	page, err := c.History(within(t, long), lease.HistoryRequest{Key: "k"})
-	if err != nil {
-		t.Fatal(err)
-	}
+	page, err := c.History(timeoutContext(t, long), lease.HistoryRequest{Key: "k"})
+	require.NoError(t, err)
 	n := 0
 	for _, e := range page.Entries {
 		if e.Op == lease.OpAcquire {

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -19,44 +20,44 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-func TestConformanceThroughTheWire(t *testing.T) {
+func TestConformanceOverGRPC(t *testing.T) {
 	t.Parallel()
 	nodes, clock := startCluster(t, 1)
 	subject := leasetest.Subject{Store: dial(t, nodes...), Retries: true, Advance: func(_ context.Context, d time.Duration) error { clock.Advance(d); return nil }}
-	for _, failure := range leasetest.Run(within(t, 5*time.Minute), subject) {
+	for _, failure := range leasetest.Run(timeoutContext(t, 5*time.Minute), subject) {
 		t.Errorf("%s: %v", failure.Check, failure.Err)
 	}
 }
 
-// An endpoint without a port would be taken for one with gRPC's default port, and only
-// fail when it is used.
-func TestEndpointsThatAreNone(t *testing.T) {
+// Without validation, an endpoint that lacks a port would get gRPC's default port and fail only on
+// first use.
+func TestDialValidatesEndpoints(t *testing.T) {
 	none := func(context.Context, string) (net.Conn, error) { return nil, errors.New("not now") }
 	for name, c := range map[string]struct {
 		endpoints []string
 		options   []client.Option
 		bad       bool
 	}{
-		"none":                {nil, nil, true},
-		"blank":               {[]string{""}, nil, true},
-		"no port":             {[]string{"10.0.0.1:7201", "foo"}, nil, true},
-		"an empty port":       {[]string{"foo:"}, nil, true},
-		"port 0":              {[]string{"foo:0"}, nil, true},
-		"port 65536":          {[]string{"foo:65536"}, nil, true},
-		"bare IPv6":           {[]string{"::1"}, nil, true},
-		"a scheme":            {[]string{"dns:///foo:7201"}, nil, true},
-		"a URL":               {[]string{"http://foo:7201"}, nil, true},
-		"two in one":          {[]string{"foo:7201, bar:7201"}, nil, true},
-		"a path":              {[]string{"/run/node:7201"}, nil, true},
-		"a space":             {[]string{"foo bar:7201"}, nil, true},
-		"a name":              {[]string{"foo:7201"}, nil, false},
-		"a named port":        {[]string{"foo:leasenode"}, nil, false},
-		"IPv6":                {[]string{"[::1]:7201"}, nil, false},
-		"this machine":        {[]string{":7201"}, nil, false},
-		"dialled as told":     {[]string{"/run/leasenode.sock"}, []client.Option{client.WithDialer(none)}, false},
-		"nothing to dial":     {[]string{""}, []client.Option{client.WithDialer(none)}, true},
-		"no one to dial":      {nil, []client.Option{client.WithDialer(none)}, true},
-		"the largest, spoilt": {[]string{"foo:99999999999999999999"}, nil, true},
+		"none":                         {nil, nil, true},
+		"blank":                        {[]string{""}, nil, true},
+		"no port":                      {[]string{"10.0.0.1:7201", "foo"}, nil, true},
+		"an empty port":                {[]string{"foo:"}, nil, true},
+		"port 0":                       {[]string{"foo:0"}, nil, true},
+		"port 65536":                   {[]string{"foo:65536"}, nil, true},
+		"bare IPv6":                    {[]string{"::1"}, nil, true},
+		"a scheme":                     {[]string{"dns:///foo:7201"}, nil, true},
+		"a URL":                        {[]string{"http://foo:7201"}, nil, true},
+		"two in one":                   {[]string{"foo:7201, bar:7201"}, nil, true},
+		"a path":                       {[]string{"/run/node:7201"}, nil, true},
+		"a space":                      {[]string{"foo bar:7201"}, nil, true},
+		"a name":                       {[]string{"foo:7201"}, nil, false},
+		"a named port":                 {[]string{"foo:leasenode"}, nil, false},
+		"IPv6":                         {[]string{"[::1]:7201"}, nil, false},
+		"no host":                      {[]string{":7201"}, nil, false},
+		"dialer with a path":           {[]string{"/run/leasenode.sock"}, []client.Option{client.WithDialer(none)}, false},
+		"dialer with a blank endpoint": {[]string{""}, []client.Option{client.WithDialer(none)}, true},
+		"dialer without endpoints":     {nil, []client.Option{client.WithDialer(none)}, true},
+		"port overflow":                {[]string{"foo:99999999999999999999"}, nil, true},
 	} {
 		client, err := client.Dial(c.endpoints, c.options...)
 		if err == nil {
@@ -69,28 +70,27 @@ func TestEndpointsThatAreNone(t *testing.T) {
 	}
 }
 
-func TestItGoesWhereTheLeaderIs(t *testing.T) {
+func TestClientFollowsLeaderHint(t *testing.T) {
 	nodes, _ := startCluster(t, 2)
 	leader, follower := nodes[0], nodes[1]
-	c := dial(t, follower) // is not told of the leader
-	acquired(t, c, acquireK)
+	c := dial(t, follower) // the leader is not an endpoint
+	mustAcquire(t, c, acquireK)
 	for range 3 {
-		if _, err := c.Get(within(t, long), lease.GetRequest{Key: "k"}); err != nil {
-			t.Fatal(err)
-		}
+		_, err := c.Get(timeoutContext(t, long), lease.GetRequest{Key: "k"})
+		require.NoError(t, err)
 	}
 	if follower.count() != 1 || leader.count() != 3 {
 		t.Errorf("%d calls at the follower and %d at the leader, want 1 and 3", follower.count(), leader.count())
 	}
 }
 
-func TestARejectionNamesTheLeaderToo(t *testing.T) {
+func TestClientFollowsLeaderHintInRejection(t *testing.T) {
 	nodes, _ := startCluster(t, 2)
 	leader, follower := nodes[0], nodes[1]
-	acquired(t, dial(t, leader), acquireK)
+	mustAcquire(t, dial(t, leader), acquireK)
 	c, before := dial(t, follower), leader.count()
 	for range 3 {
-		if _, err := c.Acquire(within(t, long), acquireK); lease.CodeOf(err) != lease.CodeHeld {
+		if _, err := c.Acquire(timeoutContext(t, long), acquireK); lease.CodeOf(err) != lease.CodeHeld {
 			t.Fatal(err)
 		}
 	}
@@ -99,35 +99,32 @@ func TestARejectionNamesTheLeaderToo(t *testing.T) {
 	}
 }
 
-func TestItStaysWithItsEndpointsIfTold(t *testing.T) {
+func TestFixedEndpointsIgnoreLeaderHint(t *testing.T) {
 	nodes, _ := startCluster(t, 2)
 	c, err := client.Dial([]string{nodes[1].addr}, rarelyHedge(), client.WithFixedEndpoints())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(func() { _ = c.Close() })
-	acquired(t, c, acquireK)
-	if _, err := c.Acquire(within(t, long), acquireK); lease.CodeOf(err) != lease.CodeHeld {
+	mustAcquire(t, c, acquireK)
+	if _, err := c.Acquire(timeoutContext(t, long), acquireK); lease.CodeOf(err) != lease.CodeHeld {
 		t.Fatal(err)
 	}
 	if nodes[0].count() != 0 {
-		t.Error("it went where it was told not to")
+		t.Error("the client called the leader, which is not one of its endpoints")
 	}
 }
 
-func TestUnavailableNamesTheLeaderToGoTo(t *testing.T) {
+func TestClientFollowsLeaderHintInUnavailable(t *testing.T) {
 	nodes, _ := startCluster(t, 2)
 	nodes[1].set(func() {
 		nodes[1].fault = func(context.Context, int, serveCall) (any, error) {
 			return nil, wire.StatusOf(lease.ErrUnavailable, nodes[0].leader).Err()
 		}
 	})
-	acquired(t, dial(t, nodes[1]), acquireK)
+	mustAcquire(t, dial(t, nodes[1]), acquireK)
 }
 
-// Whoever has to say what is wrong can tell a cluster without a leader from addresses at
-// which nobody is.
-func TestWhatANodeHasAnsweredIsToldFromSilence(t *testing.T) {
+// Callers can distinguish a cluster without a leader from an unreachable one.
+func TestIsServerError(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 1, leasetest.NewMemory(lease.NewSystemClock()), rarelyHedge())
 		node := nodes[0]
@@ -135,128 +132,118 @@ func TestWhatANodeHasAnsweredIsToldFromSilence(t *testing.T) {
 			return nil, wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err()
 		}
 		fromServer := func() bool {
-			_, err := c.Get(within(t, time.Second), lease.GetRequest{Key: "k"})
+			_, err := c.Get(timeoutContext(t, time.Second), lease.GetRequest{Key: "k"})
 			wantCode(t, "get", err, lease.CodeUnavailable)
 			return client.IsServerError(err)
 		}
 		if !fromServer() {
-			t.Error("the response of a node counts as silence")
+			t.Error("IsServerError = false for a node's response")
 		}
 		node.server.Stop()
 		if fromServer() {
-			t.Error("a node that has stopped has answered")
+			t.Error("IsServerError = true for a stopped node")
 		}
 	})
 }
 
-func TestADeadLeaderIsLeft(t *testing.T) {
+func TestClientFailsOverFromDeadLeader(t *testing.T) {
 	nodes, _ := startCluster(t, 3)
 	c := dial(t, nodes...)
-	acquired(t, c, acquireK)
+	mustAcquire(t, c, acquireK)
 	nodes[0].server.Stop()
 	for _, n := range nodes[1:] {
 		n.set(func() { n.leader = nodes[2].leader })
 	}
-	if _, err := c.Renew(within(t, long), lease.RenewRequest{Key: "k", Owner: "o", Epoch: 1, TTL: time.Second}); err != nil {
-		t.Fatal(err)
-	}
+	_, err := c.Renew(timeoutContext(t, long), lease.RenewRequest{Key: "k", Owner: "o", Epoch: 1, TTL: time.Second})
+	require.NoError(t, err)
 }
 
-func TestABlackHoleIsLeftWithinTheDeadline(t *testing.T) {
+func TestClientFailsOverFromBlackHoleWithinDeadline(t *testing.T) {
 	t.Parallel()
-	silent, err := net.Listen("tcp", "127.0.0.1:0") // accepts, and says nothing
-	if err != nil {
-		t.Fatal(err)
-	}
+	silent, err := net.Listen("tcp", "127.0.0.1:0") // accepts connections and never responds
+	require.NoError(t, err)
 	t.Cleanup(func() { _ = silent.Close() })
 	nodes, _ := startCluster(t, 1)
 	c := dialAddrs(t, silent.Addr().String(), nodes[0].addr)
-	if _, err := c.Acquire(within(t, 3*time.Second), acquireK); err != nil {
-		t.Fatal(err)
-	}
+	_, err = c.Acquire(timeoutContext(t, 3*time.Second), acquireK)
+	require.NoError(t, err)
 }
 
-func TestALeaderThatIsCutOffFromHereAloneIsAvoided(t *testing.T) {
+func TestClientAvoidsUnreachableLeader(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 2, leasetest.NewMemory(lease.NewSystemClock()))
 		leader := nodes[0]
 		leader.set(func() {
 			leader.fault = func(ctx context.Context, _ int, _ serveCall) (any, error) { <-ctx.Done(); return nil, ctx.Err() }
 		})
-		for range 5 { // the follower answers, and names the leader every time
-			if _, err := c.Get(within(t, 600*time.Millisecond), lease.GetRequest{Key: "k"}); err != nil {
-				t.Fatal(err)
-			}
+		for range 5 { // every response of the follower has a leader hint
+			_, err := c.Get(timeoutContext(t, 600*time.Millisecond), lease.GetRequest{Key: "k"})
+			require.NoError(t, err)
 		}
 		if leader.count() != 1 {
-			t.Errorf("%d of 5 calls were lost on the leader first, want 1", leader.count())
+			t.Errorf("%d of 5 calls went to the leader, want 1", leader.count())
 		}
 	})
 }
 
-func TestStaleReadsGoInTheOrderGiven(t *testing.T) {
+func TestStaleReadsUseEndpointOrder(t *testing.T) {
 	nodes, _ := startCluster(t, 3)
 	c := dial(t, nodes[2], nodes[1], nodes[0])
-	if _, err := c.Get(within(t, long), lease.GetRequest{Key: "k"}); err != nil { // learns the leader
+	if _, err := c.Get(timeoutContext(t, long), lease.GetRequest{Key: "k"}); err != nil { // learns the leader
 		t.Fatal(err)
 	}
 	before := nodes[2].count()
 	for range 3 {
-		if _, err := c.Get(within(t, long), lease.GetRequest{Key: "k", Consistency: lease.Stale}); err != nil {
-			t.Fatal(err)
-		}
+		_, err := c.Get(timeoutContext(t, long), lease.GetRequest{Key: "k", Consistency: lease.Stale})
+		require.NoError(t, err)
 	}
 	if got := nodes[2].count() - before; got != 3 {
-		t.Errorf("%d of 3 went to the first endpoint", got)
+		t.Errorf("%d reads went to the first endpoint, want 3", got)
 	}
 	nodes[2].server.Stop()
-	if _, err := c.List(within(t, long), lease.ListRequest{Consistency: lease.Stale}); err != nil {
-		t.Errorf("the first is dead: %v", err)
+	if _, err := c.List(timeoutContext(t, long), lease.ListRequest{Consistency: lease.Stale}); err != nil {
+		t.Errorf("List with the first endpoint down: %v", err)
 	}
 	if nodes[1].count() != 1 {
-		t.Error("the second endpoint was not asked next")
+		t.Error("the read did not fail over to the second endpoint")
 	}
 }
 
-func TestStatusIsThatOfTheFirstThatAnswers(t *testing.T) {
+func TestStatusUsesFirstReachableNode(t *testing.T) {
 	nodes, _ := startCluster(t, 2)
 	nodes[0].server.Stop()
-	s, err := dial(t, nodes...).Status(within(t, long))
-	if err != nil {
-		t.Fatal(err)
-	}
+	s, err := dial(t, nodes...).Status(timeoutContext(t, long))
+	require.NoError(t, err)
 	want := client.Member{ID: "b", PeerAddr: "p:1", APIAddr: nodes[1].addr, Role: "leader", Healthy: true, AppliedIndex: 9}
 	if s.ClusterID != "c" || s.Leader != "a" || s.Term != 3 || s.Now != lease.InstantFromMillis(5) || s.DigestIndex != 8 || s.Digests["b"] != "ff" || len(s.Members) != 1 || !reflect.DeepEqual(s.Members[0], want) {
 		t.Errorf("got %+v", s)
 	}
 }
 
-func TestWhatNoServerReadsIsRejectedAtOnce(t *testing.T) {
+func TestOversizedRequestIsNotRetried(t *testing.T) {
 	nodes, _ := startCluster(t, 1)
 	req := acquireK
 	req.Key = strings.Repeat("k", 5<<20)
-	_, err := dial(t, nodes...).Acquire(within(t, long), req)
+	_, err := dial(t, nodes...).Acquire(timeoutContext(t, long), req)
 	if lease.CodeOf(err) != lease.CodeExhausted || nodes[0].count() != 0 {
 		t.Errorf("got %v after %d calls", err, nodes[0].count())
 	}
 }
 
-func TestAClosedClient(t *testing.T) {
+func TestClosedClientIsUnavailable(t *testing.T) {
 	nodes, _ := startCluster(t, 1)
 	c := dial(t, nodes...)
-	acquired(t, c, acquireK)
-	if err := errors.Join(c.Close(), c.Close()); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := c.Acquire(within(t, long), acquireK); !errors.Is(err, lease.ErrUnavailable) {
+	mustAcquire(t, c, acquireK)
+	require.NoError(t, errors.Join(c.Close(), c.Close()))
+	if _, err := c.Acquire(timeoutContext(t, long), acquireK); !errors.Is(err, lease.ErrUnavailable) {
 		t.Errorf("acquire: %v", err)
 	}
-	if _, err := c.Status(within(t, long)); !errors.Is(err, lease.ErrUnavailable) {
+	if _, err := c.Status(timeoutContext(t, long)); !errors.Is(err, lease.ErrUnavailable) {
 		t.Errorf("status: %v", err)
 	}
 }
 
-func TestClosingDoesNotMakeAnUnknownOutcomeKnown(t *testing.T) {
+func TestCloseDuringCallLeavesOutcomeUnknown(t *testing.T) {
 	nodes, _ := startCluster(t, 1)
 	c := dial(t, nodes...)
 	reached := make(chan struct{})
@@ -267,17 +254,17 @@ func TestClosingDoesNotMakeAnUnknownOutcomeKnown(t *testing.T) {
 		return resp, err
 	}
 	go func() { <-reached; _ = c.Close() }()
-	_, err := c.Acquire(within(t, long), acquireK)
+	_, err := c.Acquire(timeoutContext(t, long), acquireK)
 	if !errors.Is(err, lease.ErrOutcomeUnknown) || errors.Is(err, lease.ErrUnavailable) {
-		t.Errorf("got %v", err)
+		t.Errorf("unexpected error: %v", err)
 	}
 }
 
-func TestAnAnswerThatCannotBeReadIsNoSuccess(t *testing.T) {
+func TestUnrecognizedStatusIsUnavailable(t *testing.T) {
 	nodes, _ := startCluster(t, 1)
 	nodes[0].fault = func(context.Context, int, serveCall) (any, error) { return nil, status.Error(codes.Unimplemented, "") }
-	_, err := dial(t, nodes...).Get(within(t, 200*time.Millisecond), lease.GetRequest{Key: "k"})
+	_, err := dial(t, nodes...).Get(timeoutContext(t, 200*time.Millisecond), lease.GetRequest{Key: "k"})
 	if lease.CodeOf(err) != lease.CodeUnavailable {
-		t.Errorf("got %v", err)
+		t.Errorf("unexpected error: %v", err)
 	}
 }

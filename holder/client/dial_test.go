@@ -8,13 +8,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// The option's dial is given the addresses as the caller and the nodes name them: no
-// resolver has to know them.
-func TestItDialsAsItIsTold(t *testing.T) {
+// The dialer receives endpoints and leader hints verbatim, without name resolution.
+func TestWithDialerReceivesUnresolvedAddresses(t *testing.T) {
 	nodes, _ := startCluster(t, 2)
 	leader, follower := nodes[0], nodes[1]
 	named := map[string]string{"follower.invalid:1": follower.addr, "leader.invalid:2": leader.addr}
@@ -29,20 +30,17 @@ func TestItDialsAsItIsTold(t *testing.T) {
 		var d net.Dialer
 		return d.DialContext(ctx, "tcp", named[addr])
 	}))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(func() { _ = c.Close() })
-	acquired(t, c, acquireK)
-	if _, err := c.Renew(within(t, long), lease.RenewRequest{Key: "k", Owner: "o", Epoch: 1, TTL: time.Second}); err != nil {
-		t.Fatal(err)
-	}
+	mustAcquire(t, c, acquireK)
+	_, err = c.Renew(timeoutContext(t, long), lease.RenewRequest{Key: "k", Owner: "o", Epoch: 1, TTL: time.Second})
+	require.NoError(t, err)
 	mu.Lock()
 	defer mu.Unlock()
 	if want := []string{"follower.invalid:1", "leader.invalid:2"}; !slices.Equal(slices.Compact(dialed), want) {
-		t.Errorf("it dialed %v, want %v", dialed, want)
+		t.Errorf("dialed %v, want %v", dialed, want)
 	}
 	if leader.count() == 0 {
-		t.Error("it did not follow to the leader")
+		t.Error("the client did not follow the leader hint")
 	}
 }

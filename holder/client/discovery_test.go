@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/test/bufconn"
 
@@ -18,24 +19,24 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// member is a node of a cluster whose other members are known.
+// member is a backend that reports the cluster's members.
 type member struct {
 	*backend
 	members []*leasepb.Member
-	asked   atomic.Bool
+	called  atomic.Bool
 }
 
 // Status implements leasepb.ClusterServiceServer. The first call fails.
 func (m *member) Status(context.Context, *leasepb.StatusRequest) (*leasepb.StatusResponse, error) {
-	if !m.asked.Swap(true) {
+	if !m.called.Swap(true) {
 		return nil, lease.ErrUnavailable
 	}
 	return &leasepb.StatusResponse{Members: m.members}, nil
 }
 
-// TestClientFindsTheClusterAfterItsEndpointsAreGone has the only node that a client was told of
-// be replaced while the client is in use, or before its first call.
-func TestClientFindsTheClusterAfterItsEndpointsAreGone(t *testing.T) {
+// The client's only endpoint is replaced, either while the client is in use or before its first
+// call.
+func TestClientDiscoversMembers(t *testing.T) {
 	for name, options := range map[string][]client.Option{"members": nil, "idle": nil, "fixed endpoints": {client.WithFixedEndpoints()}} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
@@ -61,23 +62,23 @@ func TestClientFindsTheClusterAfterItsEndpointsAreGone(t *testing.T) {
 					}
 					return nodes[addr].DialContext(ctx)
 				}))...)
-				succeed(t, "dial", err)
+				require.NoError(t, err, "dial")
 				defer func() { _ = c.Close() }()
 				get := func() error {
 					ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 					defer cancel()
-					_, err := c.Get(ctx, lease.GetRequest{Key: aKey})
+					_, err := c.Get(ctx, lease.GetRequest{Key: testKey})
 					return err
 				}
 				if name != "idle" {
-					succeed(t, "get", get())
+					require.NoError(t, get(), "get")
 				}
 				time.Sleep(time.Second) // the client has learned the members
 
 				gone.Store(true)
 				servers[before].Stop()
 				if err := get(); (err == nil) != (options == nil) {
-					t.Errorf("after the node has gone: %v", err)
+					t.Errorf("Get after the endpoint was removed: %v", err)
 				}
 			})
 		})

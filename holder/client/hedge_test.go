@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/test/bufconn"
 
 	"github.com/leasenode/leasenode/api/leasepb"
@@ -20,7 +22,7 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// delayResponses makes nodes apply requests at once, and respond after d.
+// delayResponses makes nodes apply requests immediately, and respond after d.
 func delayResponses(d time.Duration, nodes ...*backend) {
 	for _, b := range nodes {
 		b.set(func() {
@@ -48,9 +50,8 @@ func rejectWith(err error, nodes ...*backend) {
 func timeGet(t *testing.T, c *client.Client) time.Duration {
 	t.Helper()
 	start := time.Now()
-	if _, err := c.Get(within(t, long), lease.GetRequest{Key: "k"}); err != nil {
-		t.Error(err)
-	}
+	_, err := c.Get(timeoutContext(t, long), lease.GetRequest{Key: "k"})
+	assert.NoError(t, err)
 	return time.Since(start)
 }
 
@@ -70,7 +71,7 @@ func withWarmClient(t *testing.T, test func(*testing.T, []*backend, *client.Clie
 	})
 }
 
-func TestTheLeaseCountsFromTheWinningAttempt(t *testing.T) {
+func TestHedgedAcquireReportsSentAtOfWinningAttempt(t *testing.T) {
 	for name, tc := range map[string]struct{ others, wait, sent time.Duration }{
 		"slow first attempt": {others: 4 * time.Second},
 		"overdue poll":       {others: 4 * time.Second, wait: time.Minute},
@@ -81,7 +82,7 @@ func TestTheLeaseCountsFromTheWinningAttempt(t *testing.T) {
 			delayResponses(tc.others, nodes[1:]...)
 			clock := lease.NewSystemClock()
 			start := clock.Monotonic()
-			a, err := c.Acquire(within(t, 5*time.Second), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: tc.wait, Clock: clock})
+			a, err := c.Acquire(timeoutContext(t, 5*time.Second), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: tc.wait, Clock: clock})
 			if err != nil || a.SentAt-start != tc.sent || a.SentAt+a.Remaining > start+time.Minute || a.Record.Epoch != 1 {
 				t.Errorf("%s: began at %v, got %+v, %v", name, start, a, err)
 			}
@@ -89,25 +90,25 @@ func TestTheLeaseCountsFromTheWinningAttempt(t *testing.T) {
 	}
 }
 
-func TestCallsLeaveASilentNodeBeyondTheBudget(t *testing.T) {
+func TestFailoverFromSilentNodeIgnoresHedgeBudget(t *testing.T) {
 	withWarmClient(t, func(t *testing.T, nodes []*backend, c *client.Client) {
 		delayResponses(time.Hour, nodes[0])
 		var calls sync.WaitGroup
 		for range 100 {
 			calls.Go(func() {
 				if took := timeGet(t, c); took > 200*time.Millisecond {
-					t.Errorf("a call took %v", took)
+					t.Errorf("Get took %v, want at most 200ms", took)
 				}
 			})
 		}
 		calls.Wait()
 		if took := timeGet(t, c); took > 0 {
-			t.Errorf("a new call took %v", took)
+			t.Errorf("Get after the failover took %v, want 0", took)
 		}
 	})
 }
 
-func TestHedgesHaveABudgetThatRefills(t *testing.T) {
+func TestHedgeBudgetRefills(t *testing.T) {
 	withWarmClient(t, func(t *testing.T, nodes []*backend, c *client.Client) {
 		delayResponses(time.Hour, nodes...)
 		var calls sync.WaitGroup
@@ -116,7 +117,7 @@ func TestHedgesHaveABudgetThatRefills(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		if hedges := totalCalls(nodes) - 101; hedges != 10 {
-			t.Errorf("%d hedges", hedges)
+			t.Errorf("got %d hedges, want 10", hedges)
 		}
 		delayResponses(0, nodes[1:]...)
 		calls.Wait()
@@ -133,7 +134,7 @@ func TestLoadSheddingEarnsNoHedges(t *testing.T) {
 		}
 		calls.Wait()
 		if hedges := totalCalls(nodes[1:]); hedges != 10 {
-			t.Errorf("%d hedges", hedges)
+			t.Errorf("got %d hedges, want 10", hedges)
 		}
 	})
 }
@@ -143,12 +144,12 @@ func TestWithHedgeDelayPostponesHedges(t *testing.T) {
 		nodes, c := startInBubble(t, 3, leasetest.NewMemory(lease.NewSystemClock()), client.WithHedgeDelay(2*time.Second))
 		delayResponses(time.Hour, nodes[0])
 		if took := timeGet(t, c); took != 2*time.Second {
-			t.Errorf("the call took %v", took)
+			t.Errorf("Get took %v, want 2s", took)
 		}
 	})
 }
 
-func TestTheHedgeDelayAdapts(t *testing.T) {
+func TestHedgeDelayAdapts(t *testing.T) {
 	withWarmClient(t, func(t *testing.T, nodes []*backend, c *client.Client) {
 		delayResponses(2*time.Second, nodes...)
 		timeGet(t, c)
@@ -157,12 +158,12 @@ func TestTheHedgeDelayAdapts(t *testing.T) {
 			timeGet(t, c)
 		}
 		if n := totalCalls(nodes) - before; n != 10 {
-			t.Errorf("%d attempts for 10 calls", n)
+			t.Errorf("got %d attempts for 10 calls, want 10", n)
 		}
 	})
 }
 
-func TestARejectedHedgeDoesNotHideAnOpenAttempt(t *testing.T) {
+func TestRejectedHedgeDoesNotHideAnOpenAttempt(t *testing.T) {
 	full, held := &lease.ExhaustedError{Resource: "calls", Limit: 1}, &lease.HeldError{Record: lease.Record{Key: "k"}}
 	for _, tc := range []struct {
 		rejection error
@@ -177,7 +178,7 @@ func TestARejectedHedgeDoesNotHideAnOpenAttempt(t *testing.T) {
 		withWarmClient(t, func(t *testing.T, nodes []*backend, c *client.Client) {
 			delayResponses(tc.first, nodes[0])
 			rejectWith(tc.rejection, nodes[1:]...)
-			if _, err := c.Acquire(within(t, long), acquireK); lease.CodeOf(err) != tc.want {
+			if _, err := c.Acquire(timeoutContext(t, long), acquireK); lease.CodeOf(err) != tc.want {
 				t.Errorf("%+v: got %v", tc, err)
 			}
 		})
@@ -188,17 +189,17 @@ func (b *backend) ChangeSettings(context.Context, *leasepb.ChangeSettingsRequest
 	return &leasepb.SettingsResponse{}, nil
 }
 
-func TestAdministrationIsNotDuplicated(t *testing.T) {
+func TestAdminCallsAreNotHedged(t *testing.T) {
 	withWarmClient(t, func(t *testing.T, nodes []*backend, c *client.Client) {
 		delayResponses(10*time.Second, nodes...)
-		_, err := c.ChangeSettings(within(t, long), nil)
+		_, err := c.ChangeSettings(timeoutContext(t, long), nil)
 		if n := totalCalls(nodes) - 1; err != nil || n != 1 {
 			t.Errorf("%d attempts: %v", n, err)
 		}
 	})
 }
 
-func TestANewConnectionReachesAnotherNodeBehindOneAddress(t *testing.T) {
+func TestReconnectReachesAnotherNodeBehindLoadBalancer(t *testing.T) {
 	for name, fail := range map[string]func(*backend){
 		"silent":    func(b *backend) { delayResponses(time.Hour, b) },
 		"no leader": func(b *backend) { rejectWith(lease.ErrUnavailable, b) },
@@ -217,10 +218,10 @@ func TestANewConnectionReachesAnotherNodeBehindOneAddress(t *testing.T) {
 					}
 					return good.DialContext(ctx)
 				}))
-				succeed(t, "dial", err)
+				require.NoError(t, err, "dial")
 				defer func() { _ = c.Close() }()
 				for _, key := range []string{"a", "b", "c", "d", "e"} {
-					acquired(t, c, lease.AcquireRequest{Key: key, Owner: "o", TTL: time.Minute, Wait: wait})
+					mustAcquire(t, c, lease.AcquireRequest{Key: key, Owner: "o", TTL: time.Minute, Wait: wait})
 				}
 				if took := time.Since(start); took > 4*time.Second || dials.Load() > 6 {
 					t.Errorf("%s, wait %v: %d connections in %v", name, wait, dials.Load(), took)
@@ -239,15 +240,15 @@ func TestSlowConnectingIsNotAbandoned(t *testing.T) {
 				retry.Sleep(ctx, 6*time.Second)
 				return l.DialContext(ctx)
 			}))
-			succeed(t, "dial", err)
+			require.NoError(t, err, "dial")
 			defer func() { _ = c.Close() }()
-			_, err = c.Acquire(within(t, 8*time.Second), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: wait})
-			succeed(t, "acquire", err)
+			_, err = c.Acquire(timeoutContext(t, 8*time.Second), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: wait})
+			require.NoError(t, err, "acquire")
 		})
 	}
 }
 
-func TestOwnersAreBackSoonAfterAStall(t *testing.T) {
+func TestOwnersRecoverSoonAfterStall(t *testing.T) {
 	for _, stall := range []time.Duration{8 * time.Second, 25 * time.Second} {
 		for _, applied := range []bool{false, true} { // whether only the responses stall
 			withWarmClient(t, func(t *testing.T, nodes []*backend, c *client.Client) {

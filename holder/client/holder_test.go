@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/polltest"
@@ -17,12 +19,12 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// These tests are of a holder that has a client for its store.
+// These tests run a holder on top of a client.
 
 const (
-	ttl    = 10 * time.Second
-	margin = 2 * time.Second
-	aKey   = "acme/tenant-7"
+	ttl     = 10 * time.Second
+	margin  = 2 * time.Second
+	testKey = "acme/tenant-7"
 )
 
 func newHolder(t *testing.T, store lease.Store, config holder.Config, change ...func(*holder.Config)) *holder.Holder {
@@ -31,9 +33,7 @@ func newHolder(t *testing.T, store lease.Store, config holder.Config, change ...
 		do(&config)
 	}
 	h, err := holder.New(store, config)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(h.Close)
 	return h
 }
@@ -41,9 +41,7 @@ func newHolder(t *testing.T, store lease.Store, config holder.Config, change ...
 func acquire(t *testing.T, h *holder.Holder, key string) *holder.Lease {
 	t.Helper()
 	l, err := h.Acquire(t.Context(), key)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return l
 }
 
@@ -54,14 +52,7 @@ func wantCode(t *testing.T, what string, err error, code lease.Code) {
 	}
 }
 
-func succeed(t *testing.T, what string, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatalf("%s: %v", what, err)
-	}
-}
-
-// hangOnce has the next call of b hang until it is given up, and later ones served.
+// hangOnce makes the next call to b block until it is canceled.
 func hangOnce(b *backend) {
 	b.set(func() {
 		var given atomic.Bool
@@ -75,81 +66,76 @@ func hangOnce(b *backend) {
 	})
 }
 
-// A client tries on by itself. The lease counts from the try that was answered.
-func TestALeaseCountsFromTheTryThatWasAnswered(t *testing.T) {
+func TestDeadlineIsMeasuredFromSuccessfulAttempt(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		const ttl, window, firstTry = 3 * time.Second, 2400 * time.Millisecond, 750 * time.Millisecond
+		const ttl, window, firstAttempt = 3 * time.Second, 2400 * time.Millisecond, 750 * time.Millisecond
 		nodes, client := startInBubble(t, 1, leasetest.NewMemory(lease.NewSystemClock()), rarelyHedge())
 		h := newHolder(t, client, holder.Config{Owner: "r1", TTL: ttl, Renewal: holder.Manual, Clock: lease.NewSystemClock()})
 		hangOnce(nodes[0])
 		start := time.Now()
-		l := acquire(t, h, aKey)
-		if took := time.Since(start); took < firstTry {
-			t.Fatalf("answered after %v: not by a hedge", took)
+		l := acquire(t, h, testKey)
+		if took := time.Since(start); took < firstAttempt {
+			t.Fatalf("Acquire took %v, too little for a hedge", took)
 		}
-		if left := l.Remaining(); left < window-firstTry/2 {
-			t.Errorf("%v left of %v: counted from the first try", left, window)
+		if left := l.Remaining(); left < window-firstAttempt/2 {
+			t.Errorf("Remaining() = %v, want nearly %v", left, window)
 		}
 		hangOnce(nodes[0])
-		succeed(t, "renew", l.Renew(within(t, time.Minute)))
+		require.NoError(t, l.Renew(timeoutContext(t, time.Minute)))
 		if left := l.Remaining(); left < window-200*time.Millisecond {
-			t.Errorf("%v left of %v after the renewal: counted from the first try", left, window)
+			t.Errorf("Remaining() after Renew = %v, want nearly %v", left, window)
 		}
 	})
 }
 
-// silent is a store that does not say when what it answers was sent.
-type silent struct{ lease.Store }
+// noSentAtStore does not report Result.SentAt.
+type noSentAtStore struct{ lease.Store }
 
-func (s silent) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
+func (s noSentAtStore) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 	req.Clock = nil
 	return s.Store.Acquire(ctx, req)
 }
 
-func (s silent) Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
+func (s noSentAtStore) Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
 	req.Clock = nil
 	return s.Store.Renew(ctx, req)
 }
 
-// What does not say when it was sent may try as it likes, so that the lease counts from the
-// call.
-func TestALeaseFromAStoreThatDoesNotSayCountsFromTheCall(t *testing.T) {
+func TestDeadlineWithoutSentAtIsMeasuredFromCall(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		const ttl, window, firstTry = 3 * time.Second, 2400 * time.Millisecond, 750 * time.Millisecond
+		const ttl, window, firstAttempt = 3 * time.Second, 2400 * time.Millisecond, 750 * time.Millisecond
 		nodes, client := startInBubble(t, 1, leasetest.NewMemory(lease.NewSystemClock()), rarelyHedge())
-		h := newHolder(t, silent{client}, holder.Config{Owner: "r1", TTL: ttl, Renewal: holder.Manual, Clock: lease.NewSystemClock()})
+		h := newHolder(t, noSentAtStore{client}, holder.Config{Owner: "r1", TTL: ttl, Renewal: holder.Manual, Clock: lease.NewSystemClock()})
 		hangOnce(nodes[0])
-		l := acquire(t, h, aKey)
-		if left := l.Remaining(); left > window-firstTry {
-			t.Errorf("%v left of %v", left, window)
+		l := acquire(t, h, testKey)
+		if left := l.Remaining(); left > window-firstAttempt {
+			t.Errorf("Remaining() = %v, want %v minus the first attempt", left, window)
 		}
-		succeed(t, "a renewal at once", l.Renew(within(t, time.Minute)))
-		if left := l.Remaining(); left < window-firstTry/2 {
-			t.Errorf("%v left of %v after it", left, window)
+		require.NoError(t, l.Renew(timeoutContext(t, time.Minute)))
+		if left := l.Remaining(); left < window-firstAttempt/2 {
+			t.Errorf("Remaining() after Renew = %v, want nearly %v", left, window)
 		}
 	})
 }
 
-// What stands between a holder and its client passes on what the client says.
-func TestALeaseThroughAnotherStoreCountsFromTheTryThatWasAnswered(t *testing.T) {
+func TestSentAtPassesThroughStoreWrapper(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		const ttl, window, firstTry = 3 * time.Second, 2400 * time.Millisecond, 750 * time.Millisecond
+		const ttl, window, firstAttempt = 3 * time.Second, 2400 * time.Millisecond, 750 * time.Millisecond
 		nodes, client := startInBubble(t, 1, leasetest.NewMemory(lease.NewSystemClock()), rarelyHedge())
 		h := newHolder(t, leasetest.NewFaulty(client), holder.Config{Owner: "r1", TTL: ttl, Clock: lease.NewSystemClock()})
 		hangOnce(nodes[0])
-		if left := acquire(t, h, aKey).Remaining(); left < window-firstTry/2 {
-			t.Errorf("%v left of %v: counted from the first try", left, window)
+		if left := acquire(t, h, testKey).Remaining(); left < window-firstAttempt/2 {
+			t.Errorf("Remaining() = %v, want nearly %v", left, window)
 		}
 	})
 }
 
-// A node that takes renewals and answers none, for ever: there are others.
-func TestALeaseIsKeptThroughAnotherNode(t *testing.T) {
+func TestRenewalsFailOverFromSilentNode(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const ttl = 3 * time.Second
 		nodes, client := startInBubble(t, 2, leasetest.NewMemory(lease.NewSystemClock()), rarelyHedge())
 		h := newHolder(t, client, holder.Config{Owner: "r1", TTL: ttl, Clock: lease.NewSystemClock()})
-		l := acquire(t, h, aKey)
+		l := acquire(t, h, testKey)
 		work := l.Context()
 		nodes[0].set(func() {
 			nodes[0].fault = func(ctx context.Context, _ int, _ serveCall) (any, error) {
@@ -162,11 +148,11 @@ func TestALeaseIsKeptThroughAnotherNode(t *testing.T) {
 			t.Errorf("%v", context.Cause(work))
 		case <-time.After(ttl * 3 / 2):
 		}
-		succeed(t, "check", l.Check())
+		require.NoError(t, l.Check())
 	})
 }
 
-func TestASlowRenewalIsNotAbandoned(t *testing.T) {
+func TestSlowRenewalIsNotAbandoned(t *testing.T) {
 	t.Parallel()
 	for _, leases := range []int{1, 20} { // by Renew, and by BatchRenew
 		nodes, _ := startCluster(t, 1)
@@ -192,8 +178,7 @@ func TestASlowRenewalIsNotAbandoned(t *testing.T) {
 	}
 }
 
-// Through the wire, many leases at once.
-func TestManyLeasesThroughAClient(t *testing.T) {
+func TestRenewalsAreBatchedOverGRPC(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		_, client := startInBubble(t, 1, leasetest.NewMemory(lease.NewSystemClock()), rarelyHedge())
 		h := newHolder(t, client, holder.Config{Owner: "r1", TTL: 3 * time.Second, Clock: lease.NewSystemClock()})
@@ -207,27 +192,27 @@ func TestManyLeasesThroughAClient(t *testing.T) {
 			}
 		}
 		for _, l := range leases {
-			succeed(t, "check", l.Check())
+			require.NoError(t, l.Check())
 		}
 		if stats := h.Stats(); stats.Requests > 100+stats.Renewed/5 {
 			t.Errorf("%+v", stats)
 		}
-		succeed(t, "release", leases[0].Release(within(t, time.Minute)))
-		result, err := client.Get(within(t, time.Minute), lease.GetRequest{Key: leases[0].Key()})
+		require.NoError(t, leases[0].Release(timeoutContext(t, time.Minute)))
+		result, err := client.Get(timeoutContext(t, time.Minute), lease.GetRequest{Key: leases[0].Key()})
 		if err != nil || result.Remaining != 0 {
 			t.Errorf("%v, %v", result, err)
 		}
 	})
 }
 
-// The lease is counted from the sending of the poll that was answered: not from a later
-// one, which is on its way too, and not from the beginning of the wait.
-func TestAWaitIsCountedFromTheAnsweredPoll(t *testing.T) {
+// The deadline is measured from the poll that succeeded, not from a later poll in flight or from
+// the start of the wait.
+func TestAwaitDeadlineIsMeasuredFromSuccessfulPoll(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		store := liveStore(t)
 		nodes, client := startInBubble(t, 1, store, rarelyHedge())
-		const asked, late = 2 * time.Second, 600 * time.Millisecond
-		delay := sync.OnceValue(func() context.Context { return within(t, late) })
+		const requested, late = 2 * time.Second, 600 * time.Millisecond
+		delay := sync.OnceValue(func() context.Context { return timeoutContext(t, late) })
 		nodes[0].fault = func(_ context.Context, n int, serve serveCall) (any, error) {
 			resp, err := serve()
 			if err == nil {
@@ -235,38 +220,33 @@ func TestAWaitIsCountedFromTheAnsweredPoll(t *testing.T) {
 			}
 			return resp, err
 		}
-		h := newHolder(t, client, holder.Config{Owner: "o", TTL: asked, Margin: asked / 10, Clock: lease.NewSystemClock()})
+		h := newHolder(t, client, holder.Config{Owner: "o", TTL: requested, Margin: requested / 10, Clock: lease.NewSystemClock()})
 		time.AfterFunc(3*time.Second, func() { releaseFirst(t, store) })
-		l, err := h.Await(within(t, long), "k")
-		if err != nil {
-			t.Fatal(err)
-		}
+		l, err := h.Await(timeoutContext(t, long), "k")
+		require.NoError(t, err)
 		left := l.Remaining()
 		record, err := store.Get(t.Context(), lease.GetRequest{Key: "k"})
-		if err != nil {
-			t.Fatal(err)
-		}
-		if left <= 0 || left > record.Remaining-asked/10 {
-			t.Errorf("%v left of a lease that has %v at the store", left, record.Remaining)
+		require.NoError(t, err)
+		if left <= 0 || left > record.Remaining-requested/10 {
+			t.Errorf("Remaining() = %v, want positive and a margin below the store's %v", left, record.Remaining)
 		}
 	})
 }
 
-// Who cancels a Run that waits is told just that, and why, once.
-func TestARunThatIsCancelledWhileItWaitsSaysSoOnce(t *testing.T) {
+func TestRunCanceledWhileWaitingReportsCauseOnce(t *testing.T) {
 	node, _ := liveNode(t)
-	errStop := errors.New("we go home")
-	for name, c := range map[string]struct{ cause, says error }{"bare": {nil, context.Canceled}, "with a cause": {errStop, errStop}} {
+	errStop := errors.New("shutting down")
+	for name, c := range map[string]struct{ cause, want error }{"bare": {nil, context.Canceled}, "with a cause": {errStop, errStop}} {
 		t.Run(name, func(t *testing.T) {
 			h := newHolder(t, dial(t, node), holder.Config{Owner: "o", TTL: ttl, Margin: margin})
 			ctx, cancel := context.WithCancelCause(t.Context())
 			waiting := holder.WithWaitObserver(func(lease.HeldError) { cancel(c.cause) })
-			err := h.Run(ctx, "k", func(context.Context, *holder.Lease) error { t.Error("it ran"); return nil }, waiting)
-			if !errors.Is(err, context.Canceled) || !errors.Is(err, c.says) {
-				t.Errorf("it does not say that it was cancelled: %v", err)
+			err := h.Run(ctx, "k", func(context.Context, *holder.Lease) error { t.Error("the work ran without a lease"); return nil }, waiting)
+			if !errors.Is(err, context.Canceled) || !errors.Is(err, c.want) {
+				t.Errorf("Run = %v, want Canceled and its cause", err)
 			}
-			if text := err.Error(); strings.Count(text, c.says.Error()) != 1 || strings.Contains(text, "outcome unknown") {
-				t.Errorf("got %s", text)
+			if text := err.Error(); strings.Count(text, c.want.Error()) != 1 || strings.Contains(text, "outcome unknown") {
+				t.Errorf("Run = %s, want the cause once and a known outcome", text)
 			}
 		})
 	}

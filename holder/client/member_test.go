@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"github.com/leasenode/leasenode/api/leasepb"
@@ -14,9 +15,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// TestAChangeOfTheClusterThatMayBeDoneIsUnknown has a node fail the first try in one way, and all
-// later ones in another.
-func TestAChangeOfTheClusterThatMayBeDoneIsUnknown(t *testing.T) {
+// The first attempt fails in one way, and all retries in another.
+func TestAdminRetriesPreserveUnknownOutcome(t *testing.T) {
 	changes := map[string]func(context.Context, *client.Client) error{
 		"members": func(ctx context.Context, c *client.Client) error {
 			return c.ChangeMember(ctx, lease.MemberChange{Action: lease.MemberDemote, ID: "n3"})
@@ -36,11 +36,11 @@ func TestAChangeOfTheClusterThatMayBeDoneIsUnknown(t *testing.T) {
 		first, later error
 		want         lease.Code
 	}{
-		"never done":             {notDone, notDone, lease.CodeUnavailable},
-		"answer lost":            {errReset, notDone, lease.CodeOutcomeUnknown},
-		"unknown":                {unknown, notDone, lease.CodeOutcomeUnknown},
-		"unknown, and then full": {unknown, wire.StatusOf(&lease.ExhaustedError{}, wire.Leader{}).Err(), lease.CodeOutcomeUnknown},
-		"unknown, and then done": {unknown, nil, ""},
+		"never applied":           {notDone, notDone, lease.CodeUnavailable},
+		"response lost":           {errReset, notDone, lease.CodeOutcomeUnknown},
+		"unknown":                 {unknown, notDone, lease.CodeOutcomeUnknown},
+		"unknown, then exhausted": {unknown, wire.StatusOf(&lease.ExhaustedError{}, wire.Leader{}).Err(), lease.CodeOutcomeUnknown},
+		"unknown, then applied":   {unknown, nil, ""},
 	} {
 		for what, change := range changes {
 			t.Run(name+"/"+what, func(t *testing.T) {
@@ -54,7 +54,7 @@ func TestAChangeOfTheClusterThatMayBeDoneIsUnknown(t *testing.T) {
 							return &emptypb.Empty{}, test.later
 						}
 					})
-					if err := change(within(t, 10*time.Second), c); lease.CodeOf(err) != test.want {
+					if err := change(timeoutContext(t, 10*time.Second), c); lease.CodeOf(err) != test.want {
 						t.Errorf("got %v, want %q", err, test.want)
 					}
 				})
@@ -63,14 +63,14 @@ func TestAChangeOfTheClusterThatMayBeDoneIsUnknown(t *testing.T) {
 	}
 }
 
-func TestARemovedNodeIsAskedNoMore(t *testing.T) {
+func TestClientStopsUsingRemovedNode(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 2, nil)
 		nodes[0].set(func() {
 			nodes[0].fault = func(context.Context, int, serveCall) (any, error) { return &leasepb.ChangeMemberResponse{}, nil }
 		})
-		succeed(t, "remove", c.ChangeMember(within(t, long), lease.MemberChange{Action: lease.MemberRemove, ID: "a"}))
-		status, err := c.Status(within(t, long))
+		require.NoError(t, c.ChangeMember(timeoutContext(t, long), lease.MemberChange{Action: lease.MemberRemove, ID: "a"}), "remove")
+		status, err := c.Status(timeoutContext(t, long))
 		if err != nil || status.Members[0].ID != "b" {
 			t.Errorf("got %+v, %v", status, err)
 		}

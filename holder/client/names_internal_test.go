@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/resolver"
 	"google.golang.org/grpc/resolver/manual"
 
@@ -26,18 +27,14 @@ func (r addressRecorder) UpdateState(state resolver.State) error {
 
 func TestNewConnectionUsesLastAddressUntilDNSResponds(t *testing.T) {
 	c, err := newConns([]string{"127.0.0.1:1"}, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer c.close()
 	c.background.Wait()
 	for _, step := range []struct{ cached, fresh string }{{"127.0.0.1:1", "10.0.0.2:1"}, {"10.0.0.2:1", "10.0.0.3:1"}} {
 		dns, conn := manual.NewBuilderWithScheme("dns"), addressRecorder{addrs: make(chan string, 2)}
 		c.names.Builder = dns
 		r, err := c.names.Build(resolver.Target{URL: url.URL{Path: "/127.0.0.1:1"}}, conn, resolver.BuildOptions{})
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		cached := <-conn.addrs
 		dns.UpdateState(resolver.State{Addresses: []resolver.Address{{Addr: step.fresh}}})
 		if fresh := <-conn.addrs; cached != step.cached || fresh != step.fresh {

@@ -9,6 +9,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/lease"
@@ -25,18 +28,15 @@ func TestRejectedAcquiresBackOffTogether(t *testing.T) {
 	} {
 		withWarmClient(t, func(t *testing.T, nodes []*backend, c *client.Client) {
 			h, err := holder.New(c, holder.Config{Owner: "o", TTL: time.Minute, Clock: lease.NewSystemClock()})
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			defer h.Close()
 			rejectWith(&lease.ExhaustedError{RetryAfter: time.Second}, nodes...)
 			const keys = 100
 			var calls sync.WaitGroup
 			for i := range keys {
 				calls.Go(func() {
-					if _, err := acquire(h, t.Context(), fmt.Sprint(i)); err != nil {
-						t.Error(err)
-					}
+					_, err := acquire(h, t.Context(), fmt.Sprint(i))
+					assert.NoError(t, err)
 				})
 			}
 			time.Sleep(10 * time.Second)
@@ -64,7 +64,7 @@ func (c *countingClock) Monotonic() time.Duration {
 	return c.Clock.Monotonic()
 }
 
-func TestBulkRenewalsAreRarelyRepeated(t *testing.T) {
+func TestBulkRenewalsAreRarelyRetried(t *testing.T) {
 	for name, tc := range map[string]struct {
 		fault    func([]*backend)
 		attempts int64
@@ -78,7 +78,7 @@ func TestBulkRenewalsAreRarelyRepeated(t *testing.T) {
 			tc.fault(nodes)
 			clock, began := &countingClock{Clock: lease.NewSystemClock()}, time.Now()
 			batch := slices.Repeat([]lease.RenewRequest{{Key: "k", Owner: "o", Epoch: 1, TTL: time.Minute, Clock: clock}}, 101)
-			_, err := c.BatchRenew(within(t, 4*time.Second), batch)
+			_, err := c.BatchRenew(timeoutContext(t, 4*time.Second), batch)
 			if n := clock.readings.Load(); n > tc.attempts || time.Since(began) > tc.took || (err != nil) != (name == "unavailable") {
 				t.Errorf("%s: %d attempts in %v: %v", name, n, time.Since(began), err)
 			}

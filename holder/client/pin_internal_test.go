@@ -3,6 +3,8 @@ package client
 import (
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -10,9 +12,7 @@ import (
 func TestPinDiscardsAConcurrentFirstResponseOfAnotherCluster(t *testing.T) {
 	var p pin
 	sent := p.current()
-	if err := p.receive(sent, "a", 5, nil); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, p.receive(sent, "a", 5, nil))
 	held := wire.StatusOf(&lease.HeldError{}, wire.Leader{ID: "n1", APIAddr: "foreign:1"}).Err()
 	for _, response := range []error{nil, held} {
 		err := p.receive(sent, "b", 9, response)
@@ -32,9 +32,7 @@ func TestPinDistinguishesReorderingFromRollback(t *testing.T) {
 	for _, index := range []uint64{9, 5, 0} {
 		_ = p.receive(sent, "a", index, nil)
 	}
-	if err := p.current().rolledBack; err != nil {
-		t.Fatal(err)
-	}
+	require.Nil(t, p.current().rolledBack)
 	for _, index := range []uint64{8, 100} {
 		_ = p.receive(p.current(), "a", index, nil)
 		if p.current().rolledBack == nil {

@@ -20,9 +20,9 @@ func TestWaitHonoursRetryAfter(t *testing.T) {
 			return serve()
 		}
 		began := time.Now()
-		acquired(t, c, lease.AcquireRequest{Key: "free", Owner: "o", TTL: time.Minute, Wait: time.Minute})
+		mustAcquire(t, c, lease.AcquireRequest{Key: "free", Owner: "o", TTL: time.Minute, Wait: time.Minute})
 		if took := time.Since(began); took < 2*time.Second || took > 3100*time.Millisecond {
-			t.Errorf("retried after %v", took)
+			t.Errorf("retried after %v, want 2s to 3.1s", took)
 		}
 	})
 }
@@ -38,7 +38,7 @@ func TestKeyQuotaEndsWaitUnlessOpenPollIsGranted(t *testing.T) {
 			return nil, wire.StatusOf(&lease.ExhaustedError{Quota: lease.QuotaKeys}, wire.Leader{}).Err()
 		}
 		began, req := time.Now(), lease.AcquireRequest{Key: "free", Owner: "o", TTL: time.Minute, Wait: time.Minute}
-		acquired(t, c, req)
+		mustAcquire(t, c, req)
 		if _, err := c.Acquire(t.Context(), req); lease.CodeOf(err) != lease.CodeExhausted || time.Since(began) > time.Second {
 			t.Errorf("got %v after %v", err, time.Since(began))
 		}

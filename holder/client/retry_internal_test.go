@@ -11,9 +11,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Of the failures of several tries the one that a node has answered is told, not that
-// another could not be reached; and nothing of a try that was cut off.
-func TestTheMostTellingErrorIsKept(t *testing.T) {
+// A server's response takes precedence over a connection error, which takes precedence over a
+// canceled attempt.
+func TestLastErrorKeepsMostInformative(t *testing.T) {
 	fromServer := wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err()
 	rejected := errors.New("connection refused")
 	ended, end := context.WithCancel(t.Context())
@@ -22,16 +22,16 @@ func TestTheMostTellingErrorIsKept(t *testing.T) {
 		ctx         context.Context
 		failed, err error
 	}
-	told, later, unreached, cut := errors.New("a node says"), errors.New("another says"), errors.New("not reached"), errors.New("cut off")
+	first, later, unreached, cut := errors.New("first response"), errors.New("later response"), errors.New("unreachable"), errors.New("canceled")
 	for name, c := range map[string]struct {
 		attempts []try
 		want     error
 	}{
-		"answered, then not reached": {[]try{{t.Context(), fromServer, told}, {t.Context(), rejected, unreached}}, told},
-		"not reached, then answered": {[]try{{t.Context(), rejected, unreached}, {t.Context(), fromServer, told}}, told},
-		"answered twice":             {[]try{{t.Context(), fromServer, told}, {t.Context(), fromServer, later}}, later},
-		"cut off at last":            {[]try{{t.Context(), rejected, unreached}, {ended, rejected, cut}}, unreached},
-		"only cut off":               {[]try{{ended, rejected, cut}}, cut},
+		"response, then unreachable": {[]try{{t.Context(), fromServer, first}, {t.Context(), rejected, unreached}}, first},
+		"unreachable, then response": {[]try{{t.Context(), rejected, unreached}, {t.Context(), fromServer, first}}, first},
+		"two responses":              {[]try{{t.Context(), fromServer, first}, {t.Context(), fromServer, later}}, later},
+		"unreachable, then canceled": {[]try{{t.Context(), rejected, unreached}, {ended, rejected, cut}}, unreached},
+		"only canceled":              {[]try{{ended, rejected, cut}}, cut},
 	} {
 		var last lastError
 		for _, try := range c.attempts {
@@ -43,9 +43,7 @@ func TestTheMostTellingErrorIsKept(t *testing.T) {
 	}
 }
 
-// Many calls that fail together at one node are one failure of it: it is not avoided for
-// longer than after one.
-func TestCallsThatFailTogetherAreOneFailure(t *testing.T) {
+func TestConcurrentFailuresIncreaseBackoffOnce(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := &conns{endpoints: []string{"a", "b"}, backoffs: map[string]addressBackoff{}}
 		for _, want := range []time.Duration{firstAvoid, 2 * firstAvoid, 4 * firstAvoid} {

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -19,11 +20,10 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// errReset is the failure of a call whose answer was lost.
+// errReset simulates a lost response.
 var errReset = status.Error(codes.Unavailable, "connection reset")
 
-// loseResponses has the node do its work and then lose the answers to the first n calls;
-// after runs when each is lost.
+// loseResponses makes b apply the next n calls and drop their responses. It calls after for each.
 func loseResponses(b *backend, n int, after func()) {
 	b.set(func() {
 		start := b.calls
@@ -38,93 +38,93 @@ func loseResponses(b *backend, n int, after func()) {
 	})
 }
 
-func nothing() {}
+func noop() {}
 
-func TestAnAcquireWhoseAnswerWasLostIsOneAttempt(t *testing.T) {
+func TestAcquireRetriesReuseRequestID(t *testing.T) {
 	for name, id := range map[string]string{"own id": "mine", "no id": ""} {
 		nodes, _ := startCluster(t, 1)
 		c := dial(t, nodes...)
-		loseResponses(nodes[0], 2, nothing)
+		loseResponses(nodes[0], 2, noop)
 		req := acquireK
 		req.RequestID = id
-		a := acquired(t, c, req)
+		a := mustAcquire(t, c, req)
 		if a.Record.Epoch != 1 || a.Changed || grants(t, c) != 1 {
 			t.Errorf("%s: got %+v and %d grants", name, a, grants(t, c))
 		}
 		ids := nodes[0].ids
 		if len(ids) != 3 || ids[0] == "" || ids[1] != ids[0] || ids[2] != ids[0] || (id != "" && ids[0] != id) {
-			t.Errorf("%s: the tries had the request ids %q", name, ids)
+			t.Errorf("%s: request IDs = %q, want the same ID three times", name, ids)
 		}
 	}
 }
 
-func TestTwoAcquiresWithoutAnIDAreTwoAttempts(t *testing.T) {
+func TestAcquireGeneratesUniqueRequestIDs(t *testing.T) {
 	nodes, _ := startCluster(t, 1)
 	c := dial(t, nodes...)
-	acquired(t, c, acquireK)
-	if _, err := c.Acquire(within(t, long), acquireK); lease.CodeOf(err) != lease.CodeHeld {
-		t.Errorf("got %v", err)
+	mustAcquire(t, c, acquireK)
+	if _, err := c.Acquire(timeoutContext(t, long), acquireK); lease.CodeOf(err) != lease.CodeHeld {
+		t.Errorf("unexpected error: %v", err)
 	}
 	if ids := nodes[0].ids; len(ids[0]) < 26 || ids[0] == ids[1] {
-		t.Errorf("the request ids are %q", ids)
+		t.Errorf("request IDs = %q, want two distinct random IDs", ids)
 	}
 }
 
-func TestAGrantThatEndedBeforeItsAnswerBeginsAnew(t *testing.T) {
+func TestAcquireUsesNewRequestIDAfterGrantExpired(t *testing.T) {
 	nodes, clock := startCluster(t, 1)
 	c := dial(t, nodes...)
 	loseResponses(nodes[0], 1, func() { clock.Advance(2 * time.Second) })
-	if a := acquired(t, c, acquireK); a.Record.Epoch != 2 || !a.Changed {
+	if a := mustAcquire(t, c, acquireK); a.Record.Epoch != 2 || !a.Changed {
 		t.Errorf("got %+v, want a second grant", a)
 	}
 	if ids := nodes[0].ids; len(ids) != 3 || ids[1] != ids[0] || ids[2] == ids[0] {
-		t.Errorf("the request ids are %q", ids)
+		t.Errorf("request IDs = %q, want one ID twice and then a new one", ids)
 	}
 
 	own := lease.AcquireRequest{Key: "k2", Owner: "o", TTL: time.Second, RequestID: "mine"}
 	loseResponses(nodes[0], 1, func() { clock.Advance(2 * time.Second) })
-	if _, err := c.Acquire(within(t, long), own); lease.CodeOf(err) != lease.CodeLost {
-		t.Errorf("the caller's own attempt: got %v, want it lost", err)
+	if _, err := c.Acquire(timeoutContext(t, long), own); lease.CodeOf(err) != lease.CodeLost {
+		t.Errorf("Acquire with an explicit request ID = %v, want LEASE_LOST", err)
 	}
 }
 
-func TestAnewIsOnlyAfterATryThatMayHaveBeenDone(t *testing.T) {
+func TestAcquireRetriesLossOnlyAfterUnknownOutcome(t *testing.T) {
 	nodes, _ := startCluster(t, 1)
 	nodes[0].fault = func(context.Context, int, serveCall) (any, error) {
 		return nil, wire.StatusOf(&lease.LostError{Record: lease.Record{Key: "k"}}, wire.Leader{}).Err()
 	}
-	_, err := dial(t, nodes...).Acquire(within(t, long), acquireK)
+	_, err := dial(t, nodes...).Acquire(timeoutContext(t, long), acquireK)
 	if lease.CodeOf(err) != lease.CodeLost || nodes[0].count() != 1 {
 		t.Errorf("got %v after %d calls", err, nodes[0].count())
 	}
 }
 
-func TestALaterAnswerMakesAnUnknownTryDefinite(t *testing.T) {
+func TestRetryResolvesUnknownOutcome(t *testing.T) {
 	nodes, clock := startCluster(t, 1)
 	c := dial(t, nodes...)
-	acquired(t, c, acquireK)
+	mustAcquire(t, c, acquireK)
 	renew := lease.RenewRequest{Key: "k", Owner: "o", Epoch: 1, TTL: time.Second}
 	release := lease.ReleaseRequest{Key: "k", Owner: "o", Epoch: 1}
 
-	loseResponses(nodes[0], 1, nothing)
-	if _, err := c.Renew(within(t, long), renew); err != nil {
+	loseResponses(nodes[0], 1, noop)
+	if _, err := c.Renew(timeoutContext(t, long), renew); err != nil {
 		t.Errorf("renew: %v", err)
 	}
-	loseResponses(nodes[0], 1, nothing)
-	if _, err := c.Forget(within(t, long), lease.ForgetRequest{Key: release.Key, Owner: release.Owner, Epoch: release.Epoch}); err != nil {
+	loseResponses(nodes[0], 1, noop)
+	if _, err := c.Forget(timeoutContext(t, long), lease.ForgetRequest{Key: release.Key, Owner: release.Owner, Epoch: release.Epoch}); err != nil {
 		t.Errorf("forget: %v", err)
 	}
-	loseResponses(nodes[0], 1, nothing)
-	if a, err := c.Release(within(t, long), release); err != nil || a.Changed {
+	loseResponses(nodes[0], 1, noop)
+	if a, err := c.Release(timeoutContext(t, long), release); err != nil || a.Changed {
 		t.Errorf("release: %+v, %v", a, err)
 	}
 	loseResponses(nodes[0], 1, func() { clock.Advance(time.Minute) })
-	if _, err := c.Renew(within(t, long), renew); lease.CodeOf(err) != lease.CodeLost {
-		t.Errorf("renew of what has ended: %v", err)
+	if _, err := c.Renew(timeoutContext(t, long), renew); lease.CodeOf(err) != lease.CodeLost {
+		t.Errorf("Renew of an ended lease = %v, want LEASE_LOST", err)
 	}
 }
 
-// operations are all calls of a store, by name.
+// operations returns a call of each store method, by name.
 func operations(c *client.Client) map[string]func(context.Context) error {
 	return map[string]func(context.Context) error{
 		"acquire": func(ctx context.Context) error { _, err := c.Acquire(ctx, acquireK); return err },
@@ -162,19 +162,19 @@ func isRead(name string) bool {
 	return slices.Contains([]string{"get", "get stale", "list", "history"}, name)
 }
 
-// wantEnd checks the error of a call that was still without an answer at its end.
-func wantEnd(t *testing.T, err error, want lease.Code) {
+// wantTimeout checks the error of a call that reached its deadline.
+func wantTimeout(t *testing.T, err error, want lease.Code) {
 	t.Helper()
 	other := lease.ErrOutcomeUnknown
 	if want == lease.CodeOutcomeUnknown {
 		other = lease.ErrUnavailable
 	}
 	if lease.CodeOf(err) != want || errors.Is(err, other) || !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("got %v, want %s and the end of the deadline alone", err, want)
+		t.Errorf("got %v, want only %s and DeadlineExceeded", err, want)
 	}
 }
 
-func TestWhatWasSentAndNeverAnsweredIsUnknown(t *testing.T) {
+func TestMutationWithoutResponseHasUnknownOutcome(t *testing.T) {
 	for what, fault := range map[string]func(context.Context, int, serveCall) (any, error){
 		"reset":   func(context.Context, int, serveCall) (any, error) { return nil, errReset },
 		"hanging": func(ctx context.Context, _ int, _ serveCall) (any, error) { <-ctx.Done(); return nil, ctx.Err() },
@@ -190,29 +190,29 @@ func TestWhatWasSentAndNeverAnsweredIsUnknown(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
 				nodes, c := startInBubble(t, 1, leasetest.NewMemory(lease.NewSystemClock()), rarelyHedge())
 				nodes[0].fault = fault
-				err = operations(c)[name](within(t, 200*time.Millisecond))
+				err = operations(c)[name](timeoutContext(t, 200*time.Millisecond))
 			})
 			want := lease.CodeOutcomeUnknown
 			if isRead(name) {
 				want = lease.CodeUnavailable
 			}
-			t.Run(what+" "+name, func(t *testing.T) { wantEnd(t, err, want) })
+			t.Run(what+" "+name, func(t *testing.T) { wantTimeout(t, err, want) })
 			if what == "reset" && (err == nil || !strings.HasPrefix(err.Error(), strings.TrimSuffix(name, " stale")) || strings.Contains(err.Error(), "\n")) {
-				t.Errorf("%s: the message does not say so in one line: %v", name, err)
+				t.Errorf("%s: got %v, want one line that starts with the operation", name, err)
 			}
 		}
 	}
 }
 
-func TestWhatWasNeverSentIsUnavailable(t *testing.T) {
+func TestUnsentCallIsUnavailable(t *testing.T) {
 	t.Parallel()
 	for name, call := range operations(dialAddrs(t, closedAddr)) {
-		err := call(within(t, 200*time.Millisecond))
-		t.Run(name, func(t *testing.T) { wantEnd(t, err, lease.CodeUnavailable) })
+		err := call(timeoutContext(t, 200*time.Millisecond))
+		t.Run(name, func(t *testing.T) { wantTimeout(t, err, lease.CodeUnavailable) })
 	}
 }
 
-func TestWhatWasAlwaysRejectedIsUnavailable(t *testing.T) {
+func TestCallRejectedByAllNodesIsUnavailable(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 3, leasetest.NewMemory(lease.NewSystemClock()))
 		for _, n := range nodes {
@@ -221,17 +221,17 @@ func TestWhatWasAlwaysRejectedIsUnavailable(t *testing.T) {
 			}
 		}
 		for _, call := range operations(c) {
-			wantEnd(t, call(within(t, 250*time.Millisecond)), lease.CodeUnavailable)
+			wantTimeout(t, call(timeoutContext(t, 250*time.Millisecond)), lease.CodeUnavailable)
 		}
 		for i, n := range nodes {
 			if n.count() == 0 {
-				t.Errorf("node %d was never asked", i)
+				t.Errorf("node %d received no call", i)
 			}
 		}
 	})
 }
 
-func TestAnElectionIsWaitedOut(t *testing.T) {
+func TestClientRetriesDuringElection(t *testing.T) {
 	nodes, _ := startCluster(t, 3)
 	for _, n := range nodes {
 		n.fault = func(_ context.Context, call int, serve serveCall) (any, error) {
@@ -241,10 +241,10 @@ func TestAnElectionIsWaitedOut(t *testing.T) {
 			return serve()
 		}
 	}
-	acquired(t, dial(t, nodes...), acquireK)
+	mustAcquire(t, dial(t, nodes...), acquireK)
 }
 
-func TestACallThatIsGivenUpEndsAtOnce(t *testing.T) {
+func TestCanceledCallReturnsImmediately(t *testing.T) {
 	nodes, _ := startCluster(t, 1)
 	reached := make(chan struct{})
 	nodes[0].fault = func(ctx context.Context, _ int, _ serveCall) (any, error) {
@@ -252,7 +252,7 @@ func TestACallThatIsGivenUpEndsAtOnce(t *testing.T) {
 		<-ctx.Done()
 		return nil, ctx.Err()
 	}
-	ctx, cancel := context.WithCancel(within(t, long))
+	ctx, cancel := context.WithCancel(timeoutContext(t, long))
 	go func() { <-reached; cancel() }()
 	_, err := dial(t, nodes...).Acquire(ctx, acquireK)
 	if !errors.Is(err, lease.ErrOutcomeUnknown) || !errors.Is(err, context.Canceled) {
@@ -264,7 +264,7 @@ func TestACallThatIsGivenUpEndsAtOnce(t *testing.T) {
 	}
 }
 
-func TestTheOutcomeOfAnEarlierAttemptIsNotForgotten(t *testing.T) {
+func TestUnknownOutcomeSurvivesNewRequestID(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		clock := leasetest.NewManualClock(time.Now())
 		nodes, c := startInBubble(t, 1, leasetest.NewMemory(clock))
@@ -274,29 +274,27 @@ func TestTheOutcomeOfAnEarlierAttemptIsNotForgotten(t *testing.T) {
 			case 1:
 				clock.Advance(2 * time.Second)
 				return nil, errReset
-			case 2: // lost: the call goes on under another id
+			case 2: // lost, so the call continues with a new ID
 				return resp, err
 			default:
 				return nil, wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err()
 			}
 		}
-		_, err := c.Acquire(within(t, 500*time.Millisecond), acquireK)
-		wantEnd(t, err, lease.CodeOutcomeUnknown)
+		_, err := c.Acquire(timeoutContext(t, 500*time.Millisecond), acquireK)
+		wantTimeout(t, err, lease.CodeOutcomeUnknown)
 	})
 }
 
-func TestABatchKeepsItsOrder(t *testing.T) {
+func TestBatchRenewPreservesOrder(t *testing.T) {
 	nodes, _ := startCluster(t, 1)
 	c := dial(t, nodes...)
-	acquired(t, c, acquireK)
+	mustAcquire(t, c, acquireK)
 	good := lease.RenewRequest{Key: "k", Owner: "o", Epoch: 1, TTL: time.Second}
 	lost, invalid, fraction := good, good, good
 	lost.Epoch, invalid.Owner, fraction.TTL = 7, " ", time.Second+1
-	loseResponses(nodes[0], 1, nothing)
-	outcomes, err := c.BatchRenew(within(t, long), []lease.RenewRequest{invalid, good, fraction, lost, good})
-	if err != nil {
-		t.Fatal(err)
-	}
+	loseResponses(nodes[0], 1, noop)
+	outcomes, err := c.BatchRenew(timeoutContext(t, long), []lease.RenewRequest{invalid, good, fraction, lost, good})
+	require.NoError(t, err)
 	var got []lease.Code
 	for _, o := range outcomes {
 		got = append(got, lease.CodeOf(o.Err))
@@ -308,23 +306,21 @@ func TestABatchKeepsItsOrder(t *testing.T) {
 	if !errors.As(outcomes[2].Err, &ttl) || ttl.Field != "ttl" {
 		t.Errorf("a fraction of a millisecond: %v", outcomes[2].Err)
 	}
-	if _, err := c.BatchRenew(within(t, long), make([]lease.RenewRequest, lease.MaxBatchRenew+1)); lease.CodeOf(err) != lease.CodeInvalid {
+	if _, err := c.BatchRenew(timeoutContext(t, long), make([]lease.RenewRequest, lease.MaxBatchRenew+1)); lease.CodeOf(err) != lease.CodeInvalid {
 		t.Errorf("1001 renewals: %v", err)
 	}
 }
 
-func TestABatchOfReleasesIsRepeatedAndKeepsItsOrder(t *testing.T) {
+func TestBatchReleaseRetriesAndPreservesOrder(t *testing.T) {
 	nodes, _ := startCluster(t, 1)
 	c := dial(t, nodes...)
-	acquired(t, c, acquireK)
+	mustAcquire(t, c, acquireK)
 	good := lease.ReleaseRequest{Key: "k", Owner: "o", Epoch: 1}
 	lost, invalid, named := good, good, good
 	lost.Epoch, invalid.Owner, named.To = 7, " ", "b"
-	loseResponses(nodes[0], 1, nothing)
-	outcomes, err := c.BatchRelease(within(t, long), []lease.ReleaseRequest{invalid, good, named, lost, good})
-	if err != nil {
-		t.Fatal(err)
-	}
+	loseResponses(nodes[0], 1, noop)
+	outcomes, err := c.BatchRelease(timeoutContext(t, long), []lease.ReleaseRequest{invalid, good, named, lost, good})
+	require.NoError(t, err)
 	var got []lease.Code
 	for _, o := range outcomes {
 		got = append(got, lease.CodeOf(o.Err))
@@ -332,12 +328,12 @@ func TestABatchOfReleasesIsRepeatedAndKeepsItsOrder(t *testing.T) {
 	if want := []lease.Code{lease.CodeInvalid, "", lease.CodeInvalid, lease.CodeLost, ""}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
-	if _, err := c.BatchRelease(within(t, long), make([]lease.ReleaseRequest, lease.MaxBatchRelease+1)); lease.CodeOf(err) != lease.CodeInvalid {
+	if _, err := c.BatchRelease(timeoutContext(t, long), make([]lease.ReleaseRequest, lease.MaxBatchRelease+1)); lease.CodeOf(err) != lease.CodeInvalid {
 		t.Errorf("1001 releases: %v", err)
 	}
 }
 
-func TestAnswersThatNoServerCanGive(t *testing.T) {
+func TestMalformedResponsesAreErrors(t *testing.T) {
 	nodes, _ := startCluster(t, 1)
 	c := dial(t, nodes...)
 	nodes[0].fault = func(_ context.Context, _ int, serve serveCall) (any, error) {
@@ -355,7 +351,7 @@ func TestAnswersThatNoServerCanGive(t *testing.T) {
 		return resp, err
 	}
 	for name, want := range map[string]lease.Code{"get": lease.CodeUnavailable, "acquire": lease.CodeOutcomeUnknown, "renew 1 leases": lease.CodeOutcomeUnknown, "release 1 leases": lease.CodeOutcomeUnknown} {
-		if err := operations(c)[name](within(t, long)); lease.CodeOf(err) != want {
+		if err := operations(c)[name](timeoutContext(t, long)); lease.CodeOf(err) != want {
 			t.Errorf("%s: got %v", name, err)
 		}
 	}

@@ -8,7 +8,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// countingClock says how often it was read. It cannot be compared.
+// countingClock counts its readings. The type is not comparable.
 type countingClock struct{ count []time.Duration }
 
 func (c countingClock) Monotonic() time.Duration {

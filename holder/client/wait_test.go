@@ -12,6 +12,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/test/bubble"
@@ -20,13 +23,12 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// liveStore returns a store whose clock goes by itself, with k held.
+// liveStore returns a store on the system clock, with k held.
 func liveStore(t *testing.T) lease.Store {
 	t.Helper()
 	store := leasetest.NewMemory(lease.NewSystemClock())
-	if _, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "first", TTL: time.Minute}); err != nil {
-		t.Fatal(err)
-	}
+	_, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "first", TTL: time.Minute})
+	require.NoError(t, err)
 	return store
 }
 
@@ -39,14 +41,13 @@ func liveNode(t *testing.T) (*backend, lease.Store) {
 
 func releaseFirst(t *testing.T, store lease.Store) {
 	t.Helper()
-	if _, err := store.Release(t.Context(), lease.ReleaseRequest{Key: "k", Owner: "first", Epoch: 1}); err != nil {
-		t.Error(err)
-	}
+	_, err := store.Release(t.Context(), lease.ReleaseRequest{Key: "k", Owner: "first", Epoch: 1})
+	assert.NoError(t, err)
 }
 
-// A wait is a row of polls of one request id, each sent before the one before ends, at
-// least four in a ttl, so that the place is never without one.
-func TestAWaitIsARowOfPolls(t *testing.T) {
+// Polls share a request ID and overlap, at least four per TTL, so that the waiter keeps its queue
+// position.
+func TestWaitSendsOverlappingPolls(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		store := liveStore(t)
 		nodes, c := startInBubble(t, 1, store)
@@ -68,7 +69,7 @@ func TestAWaitIsARowOfPolls(t *testing.T) {
 			return serve()
 		}
 		time.AfterFunc(4*time.Second, func() { releaseFirst(t, store) })
-		result, err := c.Acquire(within(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: 4 * time.Second, Wait: long})
+		result, err := c.Acquire(timeoutContext(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: 4 * time.Second, Wait: long})
 		if err != nil || result.Record.Epoch != 2 {
 			t.Fatalf("%v, %v", result, err)
 		}
@@ -76,42 +77,43 @@ func TestAWaitIsARowOfPolls(t *testing.T) {
 		defer mu.Unlock()
 		node.set(func() {
 			if n := len(node.ids); n < 5 || n > 9 {
-				t.Errorf("%d polls in 4 s, a ttl", n)
+				t.Errorf("got %d polls in one TTL, want 5 to 9", n)
 			}
 			for _, id := range node.ids {
 				if id == "" || id != node.ids[0] {
-					t.Errorf("request ids %q", node.ids)
+					t.Errorf("request IDs = %q, want all equal", node.ids)
 				}
 			}
 		})
 		if least < 1 {
-			t.Error("a poll ended without another on its way")
+			t.Error("a poll returned with no other in flight")
 		}
 	})
 }
 
-func TestAWaitThatIsOver(t *testing.T) {
+func TestWaitTimeoutReturnsHeldError(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		_, c := startInBubble(t, 1, liveStore(t))
-		var told []string
-		onAttempt := lease.WaitObserver(func(held lease.HeldError) { told = append(told, held.Record.Owner) })
+		var reported []string
+		onAttempt := lease.WaitObserver(func(held lease.HeldError) { reported = append(reported, held.Record.Owner) })
 		began := time.Now()
-		_, err := c.Acquire(within(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: 300 * time.Millisecond, OnAttempt: onAttempt})
+		_, err := c.Acquire(timeoutContext(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: 300 * time.Millisecond, OnAttempt: onAttempt})
 		held, ok := errors.AsType[*lease.HeldError](err)
 		if took := time.Since(began); !ok || held.QueuePosition != 1 || took < 280*time.Millisecond || took > 320*time.Millisecond {
-			t.Errorf("after %v: %v", took, err)
+			t.Errorf("Acquire took %v and returned %v, want 300ms and queue position 1", took, err)
 		}
-		if !slices.Equal(told, []string{"first"}) {
-			t.Errorf("told of %q", told)
+		if !slices.Equal(reported, []string{"first"}) {
+			t.Errorf("observed owners = %q, want only first", reported)
 		}
 	})
 }
 
-// A deadline ends the wait so early that the rejection is known; a cancellation does not.
-func TestAWaitWhoseContextEnds(t *testing.T) {
+// A wait stops early enough before a deadline to receive the rejection. It cannot anticipate a
+// cancellation.
+func TestWaitOutcomeWhenContextEnds(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		_, client := startInBubble(t, 1, liveStore(t))
-		_, err := client.Acquire(within(t, 500*time.Millisecond), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long})
+		_, err := client.Acquire(timeoutContext(t, 500*time.Millisecond), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long})
 		wantCode(t, "with a deadline", err, lease.CodeHeld)
 		ctx, cancel := context.WithCancel(t.Context())
 		go func() {
@@ -121,14 +123,14 @@ func TestAWaitWhoseContextEnds(t *testing.T) {
 		_, err = client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long})
 		wantCode(t, "cancelled", err, lease.CodeOutcomeUnknown)
 		if !errors.Is(err, context.Canceled) {
-			t.Errorf("%v", err)
+			t.Errorf("unexpected error: %v", err)
 		}
 	})
 }
 
-// After a poll that may have been granted unheard, the outcome of a cancelled wait is unknown. Its
-// error says why the latest poll failed.
-func TestACancelledWaitSaysWhyPollsFailed(t *testing.T) {
+// After a lost response, a canceled wait has an unknown outcome. Its error includes the latest
+// poll's failure.
+func TestWaitCancellationReportsPollFailure(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 1, liveStore(t), rarelyHedge())
 		nodes[0].fault = func(_ context.Context, n int, _ serveCall) (any, error) {
@@ -147,19 +149,19 @@ func TestACancelledWaitSaysWhyPollsFailed(t *testing.T) {
 		_, err := c.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long, OnAttempt: onAttempt})
 		wantCode(t, "cancelled", err, lease.CodeOutcomeUnknown)
 		if errors.Is(err, lease.ErrUnavailable) || !errors.Is(err, enough) || !strings.Contains(err.Error(), "no leader is known") {
-			t.Errorf("%v", err)
+			t.Errorf("unexpected error: %v", err)
 		}
 	})
 }
 
-// When the leader goes, the wait goes on at another, under the same request id; when
-// the answer is that a grant has ended unheard, under a new one.
-func TestAWaitOutlivesItsLeader(t *testing.T) {
+// A wait keeps its request ID across a leader change, and replaces it only when a grant is reported
+// as lost.
+func TestWaitSurvivesLeaderChange(t *testing.T) {
 	store := liveStore(t)
 	a, b := startNode(t, "a", store), startNode(t, "b", store)
 	b.leader = a.leader
-	inLine := make(chan struct{}, 8)
-	onAttempt := lease.WaitObserver(func(lease.HeldError) { inLine <- struct{}{} })
+	queued := make(chan struct{}, 8)
+	onAttempt := lease.WaitObserver(func(lease.HeldError) { queued <- struct{}{} })
 	var newID atomic.Bool
 	b.fault = func(_ context.Context, n int, serve serveCall) (any, error) {
 		var old bool
@@ -172,20 +174,18 @@ func TestAWaitOutlivesItsLeader(t *testing.T) {
 	}
 	done := make(chan error, 1)
 	go func() {
-		result, err := dial(t, a, b).Acquire(within(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long, OnAttempt: onAttempt})
+		result, err := dial(t, a, b).Acquire(timeoutContext(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long, OnAttempt: onAttempt})
 		if err == nil && result.Record.Epoch != 2 {
-			err = errors.New("another epoch")
+			err = errors.New("granted at the wrong epoch")
 		}
 		done <- err
 	}()
-	<-inLine
+	<-queued
 	b.set(func() { b.leader.ID, b.leader.APIAddr = "b", b.addr })
 	a.server.Stop()
 	polltest.Eventually(t, long, "a poll has a new request id", newID.Load)
 	releaseFirst(t, store)
-	if err := <-done; err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, <-done)
 	a.set(func() {
 		b.set(func() {
 			if b.ids[0] != a.ids[0] {
@@ -195,14 +195,12 @@ func TestAWaitOutlivesItsLeader(t *testing.T) {
 	})
 }
 
-// The wait ends at its end, also if the last that is heard of it is that an old poll has
-// had no answer.
-func TestAWaitEndsThoughAnOldPollEndsLast(t *testing.T) {
+func TestWaitEndsOnTimeDespiteHangingPoll(t *testing.T) {
 	node, _ := liveNode(t)
 	began := time.Now()
 	node.fault = func(ctx context.Context, n int, serve serveCall) (any, error) {
 		switch {
-		case n == 1: // the leader hears of it and answers no more
+		case n == 1: // the leader never responds
 			<-ctx.Done()
 			return nil, ctx.Err()
 		case time.Since(began) < 2*time.Second:
@@ -210,45 +208,44 @@ func TestAWaitEndsThoughAnOldPollEndsLast(t *testing.T) {
 		}
 		return serve()
 	}
-	ctx := within(t, long)
+	ctx := timeoutContext(t, long)
 	_, err := dial(t, node).Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: 10 * time.Second, Wait: time.Second})
 	if lease.CodeOf(err) != lease.CodeHeld || ctx.Err() != nil {
 		t.Errorf("after %v: %v", time.Since(began), err)
 	}
 }
 
-// However many wait, all are in line, and the other calls of a process are served.
-func TestPollsDoNotHoldUpOthers(t *testing.T) {
+// With more waiters than a connection has streams, all are queued and other calls still succeed.
+func TestPollsDoNotBlockOtherCalls(t *testing.T) {
 	node, _ := liveNode(t)
 	client := dial(t, node)
 	ctx, cancel := context.WithCancel(t.Context())
-	var joined, ended sync.WaitGroup
+	var queued, wg sync.WaitGroup
 	for i := range maxStreams + 50 {
-		joined.Add(1)
-		ended.Go(func() {
+		queued.Add(1)
+		wg.Go(func() {
 			var once sync.Once
-			onAttempt := lease.WaitObserver(func(lease.HeldError) { once.Do(joined.Done) })
+			onAttempt := lease.WaitObserver(func(lease.HeldError) { once.Do(queued.Done) })
 			_, _ = client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: strings.Repeat("o", i%200+1), TTL: time.Minute, Wait: long, OnAttempt: onAttempt})
-			once.Do(joined.Done)
+			once.Do(queued.Done)
 		})
 	}
-	joined.Wait()
-	acquired(t, client, lease.AcquireRequest{Key: "another", Owner: "o", TTL: time.Minute})
+	queued.Wait()
+	mustAcquire(t, client, lease.AcquireRequest{Key: "another", Owner: "o", TTL: time.Minute})
 	cancel()
-	ended.Wait()
+	wg.Wait()
 }
 
-// A machine that was suspended while the answer was on its way has less of the lease left,
-// though no timer has seen it: what remains is counted on the client's clock.
-func TestWhatRemainsAfterAWaitIsCountedOnTheClientsClock(t *testing.T) {
+// Timers miss a suspend while the response is in flight, so Remaining must use the client's clock.
+func TestWaitMeasuresRemainingOnClientClock(t *testing.T) {
 	const slept = 20 * time.Second
-	for name, wait := range map[string]time.Duration{"of the answered poll": long, "of the last word": time.Millisecond} {
+	for name, wait := range map[string]time.Duration{"poll": long, "final attempt": time.Millisecond} {
 		t.Run(name, func(t *testing.T) {
 			node, store := liveNode(t)
 			clock := leasetest.NewManualClock(time.Now())
 			var granted sync.Once
 			node.fault = func(_ context.Context, n int, serve serveCall) (any, error) {
-				if wait < time.Second && n == 1 { // the only poll fails, so that it is asked again without waiting
+				if wait < time.Second && n == 1 { // the only poll fails, which forces a final attempt
 					time.Sleep(10 * time.Millisecond)
 					releaseFirst(t, store)
 					return nil, wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err()
@@ -263,13 +260,11 @@ func TestWhatRemainsAfterAWaitIsCountedOnTheClientsClock(t *testing.T) {
 				time.AfterFunc(50*time.Millisecond, func() { releaseFirst(t, store) })
 			}
 			client, err := client.Dial([]string{node.addr}, rarelyHedge(), client.WithClock(clock))
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			defer client.Close()
-			result, err := client.Acquire(within(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: wait})
+			result, err := client.Acquire(timeoutContext(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: wait})
 			if err != nil || result.Remaining > time.Minute-slept || result.Remaining < time.Minute-slept-time.Second {
-				t.Errorf("%v remain, %v", result.Remaining, err)
+				t.Errorf("Remaining = %v, %v, want about 40s", result.Remaining, err)
 			}
 		})
 	}

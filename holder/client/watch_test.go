@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 
 	"github.com/leasenode/leasenode/api/leasepb"
@@ -20,21 +21,21 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// watchNode is a node as a watch sees one. serve answers each watch; the end of it is
-// its own.
+// watchNode is a fake node that handles watches with serve. If serve returns nil, the stream stays
+// open.
 type watchNode struct {
 	leasepb.UnimplementedLeaseServiceServer
-	addr  string
-	mu    sync.Mutex
-	asked []lease.WatchRequest
-	serve func(req lease.WatchRequest, send func(lease.WatchUpdate)) error
+	addr     string
+	mu       sync.Mutex
+	requests []lease.WatchRequest
+	serve    func(req lease.WatchRequest, send func(lease.WatchUpdate)) error
 }
 
 func (n *watchNode) Watch(p *leasepb.WatchRequest, stream grpc.ServerStreamingServer[leasepb.WatchResponse]) error {
 	req, err := wire.WatchFromProto(p)
 	if err == nil {
 		n.mu.Lock()
-		n.asked = append(n.asked, req)
+		n.requests = append(n.requests, req)
 		n.mu.Unlock()
 		err = n.serve(req, func(u lease.WatchUpdate) { _ = stream.Send(wire.UpdateToProto(u)) })
 	}
@@ -51,9 +52,7 @@ func startWatchNodes(t *testing.T, serve ...func(req lease.WatchRequest, send fu
 	var endpoints []string
 	for _, s := range serve {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		n := &watchNode{addr: l.Addr().String(), serve: s}
 		server := grpc.NewServer(grpc.WaitForHandlers(true))
 		leasepb.RegisterLeaseServiceServer(server, n)
@@ -63,9 +62,7 @@ func startWatchNodes(t *testing.T, serve ...func(req lease.WatchRequest, send fu
 		nodes, endpoints = append(nodes, n), append(endpoints, n.addr)
 	}
 	client, err := client.Dial(endpoints, rarelyHedge())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(func() { _ = client.Close() })
 	return nodes, client
 }
@@ -76,15 +73,14 @@ func watchContext(t *testing.T) context.Context {
 	return ctx
 }
 
-func placeAt(index uint64) lease.Position { return lease.Position{ClusterID: "c", Index: index} }
+func positionAt(index uint64) lease.Position { return lease.Position{ClusterID: "c", Index: index} }
 
 func eventAt(index uint64, kind lease.EventKind, owner string, epoch uint64, until int64) lease.Event {
 	return lease.Event{Kind: kind, Index: index, At: lease.InstantFromMillis(int64(index)), Record: lease.Record{Key: "k", Owner: owner, Epoch: epoch, LeaseUntil: lease.InstantFromMillis(until)}}
 }
 
-// TestWatchHasNoGapAndNoRepeat reads one log from three nodes that break off whenever
-// they like, in the midst of an entry too, in every way there is.
-func TestWatchHasNoGapAndNoRepeat(t *testing.T) {
+// Three nodes serve one log, and fail their streams at random points, including within an entry.
+func TestWatchHasNoGapsOrDuplicates(t *testing.T) {
 	var log []lease.Event
 	for index := uint64(1); index <= 60; index++ {
 		for range rand.N(6) {
@@ -101,7 +97,7 @@ func TestWatchHasNoGapAndNoRepeat(t *testing.T) {
 			}
 			u.Events = append(u.Events, e)
 			if ends := i == len(log)-1 || log[i+1].Index != e.Index; ends && rand.N(2) == 0 || i == len(log)-1 {
-				u.Position = placeAt(e.Index)
+				u.Position = positionAt(e.Index)
 			} else if rand.N(3) > 0 {
 				continue
 			}
@@ -116,10 +112,8 @@ func TestWatchHasNoGapAndNoRepeat(t *testing.T) {
 	for range 5 {
 		_, client := startWatchNodes(t, serve, serve, serve)
 		var got []lease.Event
-		for u, err := range client.Watch(watchContext(t), lease.WatchRequest{After: placeAt(0)}) {
-			if err != nil {
-				t.Fatal(err)
-			}
+		for u, err := range client.Watch(watchContext(t), lease.WatchRequest{After: positionAt(0)}) {
+			require.NoError(t, err)
 			got = append(got, u.Events...)
 			if n := len(got); n > 0 && u.Position.Index > 0 && u.Position.Index < got[n-1].Index {
 				t.Fatalf("position %v after %+v", u.Position, got[n-1])
@@ -134,19 +128,18 @@ func TestWatchHasNoGapAndNoRepeat(t *testing.T) {
 	}
 }
 
-// TestWatchAsksAllNodesBeforeItGivesUp has one node that has kept what the other two
-// have not.
-func TestWatchAsksAllNodesBeforeItGivesUp(t *testing.T) {
+// One node retains events that the other two have compacted.
+func TestWatchTriesAllNodesBeforeReportingCompaction(t *testing.T) {
 	gone := func(req lease.WatchRequest, send func(lease.WatchUpdate)) error {
 		if req.Sync {
 			send(lease.WatchUpdate{Records: []lease.Record{{Key: "k", Epoch: 7}}})
-			send(lease.WatchUpdate{Synced: true, Position: placeAt(90)})
+			send(lease.WatchUpdate{Synced: true, Position: positionAt(90)})
 			return nil
 		}
-		return &lease.CompactedError{After: req.After, Oldest: placeAt(80)}
+		return &lease.CompactedError{After: req.After, Oldest: positionAt(80)}
 	}
 	kept := func(_ lease.WatchRequest, send func(lease.WatchUpdate)) error {
-		send(lease.WatchUpdate{Position: placeAt(50)})
+		send(lease.WatchUpdate{Position: positionAt(50)})
 		return nil
 	}
 	first := func(client *client.Client, req lease.WatchRequest) (u lease.WatchUpdate, err error) {
@@ -159,21 +152,21 @@ func TestWatchAsksAllNodesBeforeItGivesUp(t *testing.T) {
 	}
 	_, client := startWatchNodes(t, gone, kept, gone)
 	for range 5 {
-		if u, err := first(client, lease.WatchRequest{After: placeAt(5)}); err != nil || u.Position != placeAt(50) {
+		if u, err := first(client, lease.WatchRequest{After: positionAt(5)}); err != nil || u.Position != positionAt(50) {
 			t.Fatalf("%+v, %v", u, err)
 		}
 	}
 	_, client = startWatchNodes(t, gone, gone, gone)
-	_, err := first(client, lease.WatchRequest{After: placeAt(5)})
-	if want := (&lease.CompactedError{After: placeAt(5), Oldest: placeAt(80)}); !reflect.DeepEqual(err, error(want)) {
-		t.Errorf("got %v", err)
+	_, err := first(client, lease.WatchRequest{After: positionAt(5)})
+	if want := (&lease.CompactedError{After: positionAt(5), Oldest: positionAt(80)}); !reflect.DeepEqual(err, error(want)) {
+		t.Errorf("unexpected error: %v", err)
 	}
-	if u, err := first(client, lease.WatchRequest{After: placeAt(5), Sync: true}); err != nil || !u.Synced || u.Position != placeAt(90) {
+	if u, err := first(client, lease.WatchRequest{After: positionAt(5), Sync: true}); err != nil || !u.Synced || u.Position != positionAt(90) {
 		t.Errorf("%+v, %v", u, err)
 	}
 }
 
-func TestWatchEndsWithAReason(t *testing.T) {
+func TestWatchTerminalErrors(t *testing.T) {
 	nodes, client := startWatchNodes(t, func(lease.WatchRequest, func(lease.WatchUpdate)) error {
 		return &lease.InvalidError{Field: "after"}
 	})
@@ -187,8 +180,8 @@ func TestWatchEndsWithAReason(t *testing.T) {
 			t.Errorf("%+v: %v", req, err)
 		}
 	}
-	if len(nodes[0].asked) != 1 {
-		t.Errorf("asked %v", nodes[0].asked)
+	if len(nodes[0].requests) != 1 {
+		t.Errorf("requests = %v, want 1", nodes[0].requests)
 	}
 	nodes[0].serve = func(lease.WatchRequest, func(lease.WatchUpdate)) error { return lease.ErrUnavailable }
 	ctx, cancel := context.WithCancelCause(watchContext(t))
@@ -203,11 +196,11 @@ func TestWatchEndsWithAReason(t *testing.T) {
 	}
 }
 
-// endingContext ends just after it was asked for its error a number of times.
+// endingContext is canceled right after a given number of calls to Err.
 type endingContext struct {
 	context.Context
 	end    func()
-	checks atomic.Int32 // that are left; no limit while it is not positive
+	checks atomic.Int32 // remaining calls; unlimited unless positive
 }
 
 func (c *endingContext) Err() error {
@@ -218,11 +211,11 @@ func (c *endingContext) Err() error {
 	return err
 }
 
-// The node knows of a deadline, too, and may end the stream a moment before it: the end of
-// the context is no failure of the cluster then, between whichever two steps it comes.
-func TestAStreamThatEndsJustBeforeItsContextIsNoFailure(t *testing.T) {
+// The node also knows the deadline and may close the stream just before it. That is not a cluster
+// failure, wherever the client then notices the deadline.
+func TestWatchStreamClosedAtDeadlineIsNotFailure(t *testing.T) {
 	_, client := startWatchNodes(t, func(_ lease.WatchRequest, send func(lease.WatchUpdate)) error {
-		send(lease.WatchUpdate{Position: placeAt(5)})
+		send(lease.WatchUpdate{Position: positionAt(5)})
 		return lease.ErrUnavailable
 	})
 	for checks := range int32(10) {
@@ -239,17 +232,16 @@ func TestAStreamThatEndsJustBeforeItsContextIsNoFailure(t *testing.T) {
 	}
 }
 
-// TestWatchLeavesANodeThatIsSilent has one node take the call and say nothing.
-func TestWatchLeavesANodeThatIsSilent(t *testing.T) {
+func TestWatchFailsOverFromSilentNode(t *testing.T) {
 	silent := func(lease.WatchRequest, func(lease.WatchUpdate)) error { return nil }
-	speaks := func(_ lease.WatchRequest, send func(lease.WatchUpdate)) error {
-		send(lease.WatchUpdate{Position: placeAt(5)})
+	responsive := func(_ lease.WatchRequest, send func(lease.WatchUpdate)) error {
+		send(lease.WatchUpdate{Position: positionAt(5)})
 		return nil
 	}
-	_, client := startWatchNodes(t, silent, speaks)
-	for range 2 { // it begins anywhere
+	_, client := startWatchNodes(t, silent, responsive)
+	for range 2 { // a watch may start at either node
 		for u, err := range client.Watch(watchContext(t), lease.WatchRequest{}) {
-			if err != nil || u.Position != placeAt(5) {
+			if err != nil || u.Position != positionAt(5) {
 				t.Fatalf("%+v, %v", u, err)
 			}
 			break
@@ -257,11 +249,9 @@ func TestWatchLeavesANodeThatIsSilent(t *testing.T) {
 	}
 }
 
-// TestManyWatchesLeaveRoomForCalls has more watches than a server takes calls of one
-// connection, and a call beside them.
-func TestManyWatchesLeaveRoomForCalls(t *testing.T) {
+func TestManyWatchesAllStart(t *testing.T) {
 	_, client := startWatchNodes(t, func(_ lease.WatchRequest, send func(lease.WatchUpdate)) error {
-		send(lease.WatchUpdate{Position: placeAt(5)})
+		send(lease.WatchUpdate{Position: positionAt(5)})
 		return nil
 	})
 	ctx, stop := context.WithCancel(watchContext(t))
@@ -280,44 +270,42 @@ func TestManyWatchesLeaveRoomForCalls(t *testing.T) {
 		select {
 		case <-begun:
 		case <-ctx.Done():
-			t.Fatal("not all have begun")
+			t.Fatal("not all watches started")
 		}
 	}
 	stop()
 	watches.Wait()
 }
 
-func TestObserveTellsEachOwnerOnce(t *testing.T) {
+func TestObserveReportsEachOwnerOnce(t *testing.T) {
 	at := lease.InstantFromMillis
 	round := 0
 	serve := func(req lease.WatchRequest, send func(lease.WatchUpdate)) error {
 		round++
 		switch {
 		case round == 1:
-			send(lease.WatchUpdate{Synced: true, Position: placeAt(1), Now: at(1)})
-			send(lease.WatchUpdate{Events: []lease.Event{eventAt(2, lease.Acquired, "a", 1, 100), eventAt(3, lease.Renewed, "a", 1, 200), eventAt(4, lease.Forgotten, "a", 1, 200)}, Position: placeAt(4)})
-			send(lease.WatchUpdate{Events: []lease.Event{eventAt(201, lease.Expired, "a", 1, 200), eventAt(201, lease.Acquired, "b", 2, 300)}, Position: placeAt(201)})
+			send(lease.WatchUpdate{Synced: true, Position: positionAt(1), Now: at(1)})
+			send(lease.WatchUpdate{Events: []lease.Event{eventAt(2, lease.Acquired, "a", 1, 100), eventAt(3, lease.Renewed, "a", 1, 200), eventAt(4, lease.Forgotten, "a", 1, 200)}, Position: positionAt(4)})
+			send(lease.WatchUpdate{Events: []lease.Event{eventAt(201, lease.Expired, "a", 1, 200), eventAt(201, lease.Acquired, "b", 2, 300)}, Position: positionAt(201)})
 			return lease.ErrUnavailable
 		case !req.Sync:
-			return &lease.CompactedError{After: req.After, Oldest: placeAt(400)}
-		case round == 3: // the listing breaks off
+			return &lease.CompactedError{After: req.After, Oldest: positionAt(400)}
+		case round == 3: // the listing is interrupted
 			send(lease.WatchUpdate{Records: []lease.Record{{Key: "k", Owner: "void", Epoch: 9, LeaseUntil: at(1000)}}})
 			return lease.ErrUnavailable
 		case round == 4: // nothing has changed
-			send(lease.WatchUpdate{Records: []lease.Record{{Key: "k", Owner: "b", Epoch: 2, LeaseUntil: at(500)}}, Synced: true, Position: placeAt(401), Now: at(401)})
+			send(lease.WatchUpdate{Records: []lease.Record{{Key: "k", Owner: "b", Epoch: 2, LeaseUntil: at(500)}}, Synced: true, Position: positionAt(401), Now: at(401)})
 			return lease.ErrUnavailable
 		default:
-			send(lease.WatchUpdate{Records: []lease.Record{{Key: "k", Owner: "c", Epoch: 4, LeaseUntil: at(900)}}, Synced: true, Position: placeAt(801), Now: at(801)})
-			send(lease.WatchUpdate{Events: []lease.Event{eventAt(850, lease.Released, "c", 4, 850)}, Position: placeAt(850)})
+			send(lease.WatchUpdate{Records: []lease.Record{{Key: "k", Owner: "c", Epoch: 4, LeaseUntil: at(900)}}, Synced: true, Position: positionAt(801), Now: at(801)})
+			send(lease.WatchUpdate{Events: []lease.Event{eventAt(850, lease.Released, "c", 4, 850)}, Position: positionAt(850)})
 			return nil
 		}
 	}
 	_, client := startWatchNodes(t, serve)
 	var got []string
 	for result, err := range client.Observe(watchContext(t), "k") {
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		got = append(got, fmt.Sprintf("%s %d %v", result.Record.Owner, result.Record.Epoch, result.Remaining))
 		if result.Record.Owner == "c" && result.Remaining == 0 {
 			break
@@ -337,8 +325,8 @@ func TestObserveTellsEachOwnerOnce(t *testing.T) {
 func TestRenewalsKeepTheAttributesOfTheirEpoch(t *testing.T) {
 	_, c := startWatchNodes(t, func(_ lease.WatchRequest, send func(lease.WatchUpdate)) error {
 		send(lease.WatchUpdate{Records: []lease.Record{{Key: "k", Owner: "a", Epoch: 1, Attributes: map[string]string{"addr": "x"}}}})
-		send(lease.WatchUpdate{Synced: true, Position: placeAt(1)})
-		send(lease.WatchUpdate{Position: placeAt(4), Events: []lease.Event{
+		send(lease.WatchUpdate{Synced: true, Position: positionAt(1)})
+		send(lease.WatchUpdate{Position: positionAt(4), Events: []lease.Event{
 			eventAt(2, lease.Renewed, "a", 1, 200), eventAt(3, lease.Acquired, "b", 2, 300), eventAt(4, lease.Renewed, "b", 2, 400),
 		}})
 		return nil

@@ -7,26 +7,28 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/test/clustertest"
 	"github.com/leasenode/leasenode/lease"
 )
 
-const patience = clustertest.Timeout
+const waitTimeout = clustertest.Timeout
 
 const nodes = 3
 
-// cluster is a cluster of processes, with a client of it.
+// cluster is a multi-process cluster and a client.
 type cluster struct {
 	*clustertest.Cluster
 	client *client.Client
 }
 
-// startCluster returns a cluster of three nodes that serves.
+// startCluster starts three nodes and waits until they are ready.
 func startCluster(t *testing.T) *cluster {
 	t.Helper()
-	c := clustertest.Start(t, programs.Leasenode(t), nodes)
+	c := clustertest.Start(t, binaries.Leasenode(t), nodes)
 	return &cluster{c, c.Dial()}
 }
 
@@ -34,15 +36,13 @@ func startCluster(t *testing.T) *cluster {
 func (c *cluster) holder(client *client.Client, config holder.Config) *holder.Holder {
 	c.T.Helper()
 	h, err := holder.New(client, config)
-	if err != nil {
-		c.T.Fatal(err)
-	}
+	require.NoError(c.T, err)
 	c.T.Cleanup(h.Close)
 	return h
 }
 
-func (c *cluster) within() context.Context {
-	ctx, cancel := context.WithTimeout(c.T.Context(), patience)
+func (c *cluster) timeoutContext() context.Context {
+	ctx, cancel := context.WithTimeout(c.T.Context(), waitTimeout)
 	c.T.Cleanup(cancel)
 	return ctx
 }
@@ -50,10 +50,8 @@ func (c *cluster) within() context.Context {
 // history returns the grants of key: "owner:epoch owner:epoch".
 func (c *cluster) history(key string) string {
 	c.T.Helper()
-	page, err := c.client.History(c.within(), lease.HistoryRequest{Key: key, PageSize: lease.MaxPageSize})
-	if err != nil {
-		c.T.Fatal(err)
-	}
+	page, err := c.client.History(c.timeoutContext(), lease.HistoryRequest{Key: key, PageSize: lease.MaxPageSize})
+	require.NoError(c.T, err)
 	var grants []string
 	for _, entry := range page.Entries {
 		if entry.Op == lease.OpAcquire {
@@ -71,8 +69,8 @@ func (c *cluster) signalAll(s syscall.Signal) {
 	}
 }
 
-// majority returns the leader and as many others as a majority needs.
-func (c *cluster) majority() []int {
+// quorum returns the leader and one follower.
+func (c *cluster) quorum() []int {
 	c.T.Helper()
 	leader := c.Leader()
 	return []int{leader, (leader + 1) % nodes}

@@ -1,5 +1,4 @@
-// Package e2e_test holds the holder library against what it is for: real processes,
-// real nodes, real signals.
+// Package e2e_test tests the holder library with real processes, nodes and signals.
 package e2e_test
 
 import (
@@ -12,8 +11,7 @@ import (
 	"github.com/leasenode/leasenode/internal/test/proctest"
 )
 
-// programs are those that the tests run.
-var programs proctest.Binaries
+var binaries proctest.Binaries
 
 func TestMain(m *testing.M) {
 	if endpoints := os.Getenv(endpointsVariable); endpoints != "" {
@@ -39,7 +37,7 @@ func TestMain(m *testing.M) {
 	}
 	proctest.DefaultSignals()
 	goleak.VerifyTestMain(m, goleak.Cleanup(func(code int) {
-		_ = programs.Remove()
+		_ = binaries.Remove()
 		os.Exit(code)
 	}))
 }

@@ -10,25 +10,26 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// A minute of it: go test ./holder/e2e -run Leader -args -kills 20
-var kills = flag.Int("kills", 0, "how often the leader is killed; 0 for 8 times, and 2 under -short")
+// For a longer run: go test ./holder/e2e -run Leader -args -kills 20
+var kills = flag.Int("kills", 0, "number of leader kills (default 8, or 2 with -short)")
 
-func TestHoldersStopOnTimeWithoutAStoreAndResumeWithIt(t *testing.T) {
+func TestHoldersAreFencedDuringOutageAndResume(t *testing.T) {
 	c := startCluster(t)
 	const ttl, margin = 8 * time.Second, 5 * time.Second
 	h := c.holder(c.Dial(), holder.Config{Owner: "r1", TTL: ttl, Margin: margin})
 	var leases []*holder.Lease
 	for i := range 20 {
-		l, err := h.Acquire(c.within(), fmt.Sprintf("k%d", i))
-		if err != nil {
-			t.Fatal(err)
-		}
+		l, err := h.Acquire(c.timeoutContext(), fmt.Sprintf("k%d", i))
+		require.NoError(t, err)
 		leases = append(leases, l)
 	}
 	c.signalAll(syscall.SIGSTOP)
@@ -37,7 +38,7 @@ func TestHoldersStopOnTimeWithoutAStoreAndResumeWithIt(t *testing.T) {
 			t.Errorf("%s is held for %v more, into the margin", l.Key(), left)
 		}
 	}
-	// That a context ends just at the deadline is shown in package holder, on a clock that no load holds up.
+	// Package holder tests the exact time of the cancellation, in virtual time.
 	for _, l := range leases {
 		<-l.Context().Done()
 		if l.Held() {
@@ -53,14 +54,14 @@ func TestHoldersStopOnTimeWithoutAStoreAndResumeWithIt(t *testing.T) {
 	}
 }
 
-// tenure is how long an owner held a key, as the owner itself saw it.
+// tenure is the interval in which an owner considered a key held.
 type tenure struct {
 	key      string
 	epoch    uint64
 	from, to time.Duration
 }
 
-// tenures are those of all owners, on one clock.
+// tenures records the tenures of all owners on one clock.
 type tenures struct {
 	clock lease.Clock
 	mu    sync.Mutex
@@ -87,16 +88,15 @@ func (ts *tenures) check(t *testing.T) {
 	for i, a := range ts.list {
 		for _, b := range ts.list[:i] {
 			if a.key == b.key && a.from < b.to && b.from < a.to {
-				t.Errorf("two owners at one time: %+v and %+v", a, b)
+				t.Errorf("overlapping owners: %+v and %+v", a, b)
 			}
 		}
 	}
 	t.Logf("%d tenures", len(ts.list))
 }
 
-// Leaders die, again and again, under 200 holders: 150 that keep their keys, and 50 that
-// hand 25 keys to and fro.
-func TestNoHolderNoticesThatLeadersAreKilled(t *testing.T) {
+// The leader is killed repeatedly while 150 holders keep their keys and 50 contend for 25 keys.
+func TestLeaderKillsFenceNoHolder(t *testing.T) {
 	const perClient = 10
 	keepers, pairs := testsize.Pick(150, 30), testsize.Pick(25, 5)
 	c := startCluster(t)
@@ -117,17 +117,15 @@ func TestNoHolderNoticesThatLeadersAreKilled(t *testing.T) {
 	ts := &tenures{clock: lease.NewSystemClock()}
 	var kept []*holder.Lease
 	for i := range keepers {
-		l, err := newHolder(i).Acquire(c.within(), fmt.Sprintf("kept/%d", i))
-		if err != nil {
-			t.Fatal(err)
-		}
+		l, err := newHolder(i).Acquire(c.timeoutContext(), fmt.Sprintf("kept/%d", i))
+		require.NoError(t, err)
 		kept = append(kept, l)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	var contenders sync.WaitGroup
 	for i := range 2 * pairs {
 		h := newHolder(keepers + i)
-		contenders.Go(func() { takeTurns(ctx, t, h, fmt.Sprintf("shared/%d", i/2), ts) })
+		contenders.Go(func() { contend(ctx, t, h, fmt.Sprintf("shared/%d", i/2), ts) })
 	}
 	n := *kills
 	switch {
@@ -147,8 +145,8 @@ func TestNoHolderNoticesThatLeadersAreKilled(t *testing.T) {
 	}
 }
 
-// takeTurns holds key for a while, again and again.
-func takeTurns(ctx context.Context, t *testing.T, h *holder.Holder, key string, ts *tenures) {
+// contend repeatedly acquires key and holds it briefly.
+func contend(ctx context.Context, t *testing.T, h *holder.Holder, key string, ts *tenures) {
 	for ctx.Err() == nil {
 		err := h.Run(ctx, key, func(ctx context.Context, l *holder.Lease) error {
 			from := ts.clock.Monotonic()
@@ -167,7 +165,7 @@ func takeTurns(ctx context.Context, t *testing.T, h *holder.Holder, key string, 
 	}
 }
 
-// killLeaders kills whoever leads, two seconds after the last one was replaced.
+// killLeaders kills each leader two seconds after its election.
 func killLeaders(c *cluster, times int) {
 	c.T.Helper()
 	for range times {
@@ -176,7 +174,7 @@ func killLeaders(c *cluster, times int) {
 		began := time.Now()
 		c.Restart(leader)
 		c.Leader()
-		c.T.Logf("n%d was killed; answered again after %v", leader+1, time.Since(began).Round(time.Millisecond))
+		c.T.Logf("killed n%d; the cluster recovered after %v", leader+1, time.Since(began).Round(time.Millisecond))
 		select {
 		case <-time.After(2 * time.Second):
 		case <-c.T.Context().Done():
@@ -184,22 +182,21 @@ func killLeaders(c *cluster, times int) {
 	}
 }
 
-// The cluster clock stands still while nobody leads, so the store has the lease longer
-// than its holder thinks: Run takes it up again, under the same epoch, though the outage
-// was longer than a ttl.
-func TestRunTakesItsLeaseUpAgainAfterAnOutageLongerThanATTL(t *testing.T) {
+// The cluster clock pauses without a leader, so the lease survives an outage longer than its TTL,
+// and Run resumes it at the same epoch.
+func TestRunResumesAfterOutageLongerThanTTL(t *testing.T) {
 	c := startCluster(t)
 	const ttl, margin = 12 * time.Second, 8 * time.Second
 	h := c.holder(c.Dial(), holder.Config{Owner: "r1", TTL: ttl, Margin: margin})
 	runs := 0
-	err := h.Run(c.within(), "k", func(ctx context.Context, l *holder.Lease) error {
+	err := h.Run(c.timeoutContext(), "k", func(ctx context.Context, l *holder.Lease) error {
 		if err := l.Check(); err != nil || l.Epoch() != 1 {
 			t.Errorf("run %d begins at epoch %d: %v", runs, l.Epoch(), err)
 		}
 		if runs++; runs == 2 {
 			return nil
 		}
-		down := c.majority()
+		down := c.quorum()
 		for _, node := range down {
 			c.Signal(node, syscall.SIGKILL)
 		}
@@ -219,53 +216,45 @@ func TestRunTakesItsLeaseUpAgainAfterAnOutageLongerThanATTL(t *testing.T) {
 	}
 }
 
-// What is given back in a batch goes to those who wait, like any release, and what cannot be
-// given back is said within the caller's time.
-func TestShutdownHandsAllOverAndSaysWhatItCannot(t *testing.T) {
+// A batch release hands keys to their waiters. In an outage, Shutdown reports the unreleased leases
+// by its deadline.
+func TestShutdownHandsOffKeysAndReportsUnreleased(t *testing.T) {
 	c := startCluster(t)
 	const keys = 1200
 	first := c.holder(c.Dial(), holder.Config{Owner: "first", TTL: time.Minute})
 	acquired := make(chan error, keys)
 	for i := range keys {
 		go func() {
-			_, err := first.Acquire(c.within(), fmt.Sprintf("k%d", i))
+			_, err := first.Acquire(c.timeoutContext(), fmt.Sprintf("k%d", i))
 			acquired <- err
 		}()
 	}
 	for range keys {
-		if err := <-acquired; err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, <-acquired)
 	}
 	next := c.holder(c.Dial(), holder.Config{Owner: "next", TTL: time.Minute})
 	const waiting = 20
 	granted := make(chan error, waiting)
 	for i := range waiting {
 		go func() {
-			inLine := make(chan struct{})
+			queued := make(chan struct{})
 			var once sync.Once
-			waiting := holder.WithWaitObserver(func(lease.HeldError) { once.Do(func() { close(inLine) }) })
-			go func() { <-inLine; granted <- nil }()
-			_, err := next.Await(c.within(), fmt.Sprintf("k%d", i), waiting)
+			waiting := holder.WithWaitObserver(func(lease.HeldError) { once.Do(func() { close(queued) }) })
+			go func() { <-queued; granted <- nil }()
+			_, err := next.Await(c.timeoutContext(), fmt.Sprintf("k%d", i), waiting)
 			granted <- err
 		}()
 	}
-	for range waiting { // all are in line
-		if err := <-granted; err != nil {
-			t.Fatal(err)
-		}
+	for range waiting { // until all are queued
+		require.NoError(t, <-granted)
 	}
 	before := first.Stats().Requests
-	if err := first.Shutdown(c.within()); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, first.Shutdown(c.timeoutContext()))
 	if n := first.Stats().Requests - before; n > 10 {
-		t.Errorf("%d requests", n)
+		t.Errorf("Shutdown sent %d requests, want at most 10", n)
 	}
 	for range waiting {
-		if err := <-granted; err != nil {
-			t.Error(err)
-		}
+		assert.NoError(t, <-granted)
 	}
 	c.signalAll(syscall.SIGSTOP)
 	defer c.signalAll(syscall.SIGCONT)
@@ -282,7 +271,7 @@ func TestShutdownHandsAllOverAndSaysWhatItCannot(t *testing.T) {
 	if !ok || len(left.Leases) != waiting {
 		t.Errorf("got %v", left)
 	}
-	if took := time.Since(began); took > patience/2 {
-		t.Errorf("it took %v", took)
+	if took := time.Since(began); took > waitTimeout/2 {
+		t.Errorf("Shutdown took %v, want about 1s", took)
 	}
 }

@@ -7,30 +7,32 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// race has the replicas acquire key at one moment, and returns who was granted it,
-// after a look at what the others were told.
+// race makes the replicas acquire key concurrently, checks that the losers are rejected, and
+// returns the winner.
 func race(t *testing.T, key string, replicas map[string]*process, epoch uint64) (winner string) {
 	t.Helper()
 	for _, p := range replicas {
-		p.say("acquire " + key)
+		p.send("acquire " + key)
 	}
-	told := map[string]string{}
+	responses := map[string]string{}
 	for owner, p := range replicas {
-		told[owner] = p.line()
-		if told[owner] == fmt.Sprintf("held at %d", epoch) {
+		responses[owner] = p.line()
+		if responses[owner] == fmt.Sprintf("held at %d", epoch) {
 			if winner != "" {
 				t.Fatalf("%s and %s were both granted epoch %d", winner, owner, epoch)
 			}
 			winner = owner
 		}
 	}
-	for owner, result := range told {
+	for owner, result := range responses {
 		if owner != winner && result != fmt.Sprintf("LEASE_HELD by %s at %d", winner, epoch) {
-			t.Errorf("%s was told %q; %q has epoch %d", owner, result, winner, epoch)
+			t.Errorf("%s got %q, want LEASE_HELD by %q at epoch %d", owner, result, winner, epoch)
 		}
 	}
 	return winner
@@ -46,7 +48,7 @@ func startReplicas(t *testing.T, c *cluster, prefix string, ttl time.Duration) m
 	return replicas
 }
 
-func TestOfSixProcessesOneIsGrantedAFreshKeyAndOneAnExpiredOne(t *testing.T) {
+func TestConcurrentAcquiresHaveOneWinner(t *testing.T) {
 	c := startCluster(t)
 	const key = "acme/tenant-7"
 	first := startReplicas(t, c, "p", 3*time.Second)
@@ -56,12 +58,10 @@ func TestOfSixProcessesOneIsGrantedAFreshKeyAndOneAnExpiredOne(t *testing.T) {
 	}
 
 	second := startReplicas(t, c, "q", time.Minute)
-	first[winner].signal(syscall.SIGKILL) // it tells nobody
+	first[winner].signal(syscall.SIGKILL) // without releasing
 	for {
-		result, err := c.client.Get(c.within(), lease.GetRequest{Key: key})
-		if err != nil {
-			t.Fatal(err)
-		}
+		result, err := c.client.Get(c.timeoutContext(), lease.GetRequest{Key: key})
+		require.NoError(t, err)
 		if result.Remaining == 0 {
 			break
 		}
@@ -73,7 +73,7 @@ func TestOfSixProcessesOneIsGrantedAFreshKeyAndOneAnExpiredOne(t *testing.T) {
 	}
 }
 
-// resource refuses a token that is lower than one it has seen.
+// resource rejects stale tokens.
 type resource struct{ seen uint64 }
 
 func (r *resource) write(token uint64) bool {
@@ -84,38 +84,38 @@ func (r *resource) write(token uint64) bool {
 	return true
 }
 
-func TestAProcessThatWasStoppedSaysFencedFirst(t *testing.T) {
+func TestPausedProcessIsFencedOnResume(t *testing.T) {
 	c := startCluster(t)
 	const key = "acme/tenant-7"
 	var data resource
 	stopped := startReplica(t, c, "stopped", 3*time.Second)
-	stopped.say("acquire " + key)
+	stopped.send("acquire " + key)
 	stopped.wantLine("held at 1")
 	data.write(1)
 	stopped.signal(syscall.SIGSTOP)
 	next := c.holder(c.Dial(), holder.Config{Owner: "next", TTL: time.Minute})
-	l, err := next.Await(c.within(), key)
+	l, err := next.Await(c.timeoutContext(), key)
 	if err != nil || l.Epoch() != 2 {
-		t.Fatalf("the next: %v, %v", l, err)
+		t.Fatalf("Await = %v, %v, want epoch 2", l, err)
 	}
 	data.write(l.Epoch())
-	stopped.say("check") // waits there when the process comes round
+	stopped.send("check") // the first command after the process resumes
 	stopped.signal(syscall.SIGCONT)
 	if first := stopped.line(); !strings.HasPrefix(first, "FENCED lease_") {
-		t.Errorf("the first it says is %q", first)
+		t.Errorf("first check = %q, want FENCED", first)
 	}
 	if data.write(1) {
-		t.Error("the resource took the token of the stopped one")
+		t.Error("the resource accepted a stale token")
 	}
-	stopped.say("renew")
+	stopped.send("renew")
 	if late := stopped.line(); !strings.HasPrefix(late, "LEASE_LOST") && !strings.HasPrefix(late, "FENCED lease_lost, superseded") {
-		t.Errorf("its late renewal: %q", late)
+		t.Errorf("late renewal = %q, want a lost lease", late)
 	}
-	_, err = c.client.Renew(c.within(), lease.RenewRequest{Key: key, Owner: "stopped", Epoch: 1, TTL: time.Minute})
+	_, err = c.client.Renew(c.timeoutContext(), lease.RenewRequest{Key: key, Owner: "stopped", Epoch: 1, TTL: time.Minute})
 	if lease.CodeOf(err) != lease.CodeLost {
-		t.Errorf("the store, asked with its epoch: %v", err)
+		t.Errorf("Renew at the old epoch = %v, want LEASE_LOST", err)
 	}
 	if err := l.Check(); err != nil {
-		t.Errorf("the next: %v", err)
+		t.Errorf("new owner's Check: %v", err)
 	}
 }

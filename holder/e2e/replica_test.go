@@ -11,20 +11,22 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// The test program, started with these in its environment, is a replica: it does what
-// it reads line by line, and answers each with a line.
+// With these variables set, the test binary runs as a replica. It reads one command per line and
+// prints one response per line.
 const (
 	endpointsVariable = "LEASENODE_E2E_ENDPOINTS"
 	ownerVariable     = "LEASENODE_E2E_OWNER"
 	ttlVariable       = "LEASENODE_E2E_TTL"
 )
 
-// replica is the life of such a process.
+// replica is the main function of a replica process.
 func replica(endpoints string) {
 	client, err := client.Dial(strings.Split(endpoints, ","))
 	if err != nil {
@@ -41,7 +43,7 @@ func replica(endpoints string) {
 	var l *holder.Lease
 	fmt.Println("ready")
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 		word, key, _ := strings.Cut(lines.Text(), " ")
 		var err error
 		switch word {
@@ -60,7 +62,7 @@ func replica(endpoints string) {
 	}
 }
 
-// describe tells in one line what came of a command.
+// describe formats the result of a command as one line.
 func describe(l *holder.Lease, err error) string {
 	if held, ok := errors.AsType[*lease.HeldError](err); ok {
 		return fmt.Sprintf("LEASE_HELD by %s at %d", held.Record.Owner, held.Record.Epoch)
@@ -89,18 +91,14 @@ func startReplica(t *testing.T, c *cluster, owner string, ttl time.Duration) *pr
 	p.cmd.Env = append(os.Environ(), endpointsVariable+"="+strings.Join(c.Endpoints(), ","), ownerVariable+"="+owner, ttlVariable+"="+ttl.String())
 	p.cmd.Stderr = os.Stderr
 	read, write, err := os.Pipe()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	p.cmd.Stdin, p.in = read, write
 	out, err := p.cmd.StdoutPipe()
 	if err == nil {
 		err = p.cmd.Start()
 	}
 	_ = read.Close()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
@@ -119,22 +117,21 @@ func startReplica(t *testing.T, c *cluster, owner string, ttl time.Duration) *pr
 	return p
 }
 
-// say tells the replica what to do next.
-func (p *process) say(command string) {
+// send writes a command to the replica.
+func (p *process) send(command string) {
 	p.t.Helper()
-	if _, err := fmt.Fprintln(p.in, command); err != nil {
-		p.t.Fatal(err)
-	}
+	_, err := fmt.Fprintln(p.in, command)
+	require.NoError(p.t, err)
 }
 
-// line returns its next answer.
+// line returns the next response.
 func (p *process) line() string {
 	p.t.Helper()
 	select {
 	case line := <-p.lines:
 		return line
-	case <-time.After(patience):
-		p.t.Fatal("the replica does not answer")
+	case <-time.After(waitTimeout):
+		p.t.Fatal("the replica did not respond")
 		return ""
 	}
 }
@@ -142,13 +139,11 @@ func (p *process) line() string {
 func (p *process) wantLine(wanted string) {
 	p.t.Helper()
 	if got := p.line(); !strings.HasPrefix(got, wanted) {
-		p.t.Fatalf("the replica said %q, want %q", got, wanted)
+		p.t.Fatalf("response = %q, want %q", got, wanted)
 	}
 }
 
 func (p *process) signal(s os.Signal) {
 	p.t.Helper()
-	if err := p.cmd.Process.Signal(s); err != nil {
-		p.t.Fatal(err)
-	}
+	require.NoError(p.t, p.cmd.Process.Signal(s))
 }

@@ -17,6 +17,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/holder/ondemand"
@@ -43,7 +46,7 @@ func routedReplica(endpoints, addr string) error {
 	if err != nil {
 		return err
 	}
-	router, err := httproute.New(r, httproute.Config{RouteTimeout: patience, ShutdownTimeout: patience})
+	router, err := httproute.New(r, httproute.Config{RouteTimeout: waitTimeout, ShutdownTimeout: waitTimeout})
 	if err != nil {
 		return err
 	}
@@ -59,7 +62,7 @@ func routedReplica(endpoints, addr string) error {
 	if err != nil {
 		return err
 	}
-	return router.Serve(ctx, &http.Server{Handler: mux, ReadTimeout: patience}, listener)
+	return router.Serve(ctx, &http.Server{Handler: mux, ReadTimeout: waitTimeout}, listener)
 }
 
 // fleet is three routed replicas behind a load balancer, with a check of every response.
@@ -90,7 +93,7 @@ func startFleet(t *testing.T) *fleet {
 		f.addrs[i] = f.FreeAddr()
 		f.startReplica(i)
 	}
-	f.sweep(func(tenant int) { f.send(tenant) })
+	f.forEachTenant(func(tenant int) { f.send(tenant) })
 	return f
 }
 
@@ -98,9 +101,7 @@ func (f *fleet) startReplica(i int) {
 	cmd := exec.CommandContext(f.T.Context(), os.Args[0])
 	cmd.Env = append(os.Environ(), endpointsVariable+"="+strings.Join(f.Endpoints(), ","), routedVariable+"="+f.addrs[i])
 	cmd.Stderr = f.T.Output()
-	if err := cmd.Start(); err != nil {
-		f.T.Fatal(err)
-	}
+	require.NoError(f.T, cmd.Start())
 	f.T.Cleanup(func() { _ = cmd.Wait() })
 	f.processes[i] = cmd
 	f.control(i, "/heal")
@@ -165,8 +166,8 @@ func (f *fleet) post(addr string, tenant int, header http.Header) (pid int) {
 	return pid
 }
 
-// sweep visits every tenant.
-func (f *fleet) sweep(visit func(tenant int)) {
+// forEachTenant visits every tenant.
+func (f *fleet) forEachTenant(visit func(tenant int)) {
 	const workers = 25
 	var all sync.WaitGroup
 	for w := range workers {
@@ -193,7 +194,7 @@ func (f *fleet) underLoad(faults func()) {
 		})
 	}
 	faults()
-	f.sweep(func(tenant int) { f.send(tenant) })
+	f.forEachTenant(func(tenant int) { f.send(tenant) })
 }
 
 func (f *fleet) wantTakeovers(atLeast int) {
@@ -210,9 +211,7 @@ func TestRoutingLosesNoRequestInARollingRestart(t *testing.T) {
 		for i, process := range f.processes {
 			f.balanced[i].Lock()
 			_ = process.Process.Signal(syscall.SIGTERM)
-			if err := process.Wait(); err != nil {
-				t.Error(err)
-			}
+			assert.NoError(t, process.Wait())
 			f.startReplica(i)
 			f.balanced[i].Unlock()
 		}
@@ -230,8 +229,8 @@ func TestRoutingKeepsOneOwnerThroughKillsAndPartitions(t *testing.T) {
 	f.underLoad(func() {
 		f.balanced[0].Lock()
 		f.control(0, "/partition")
-		ctx := f.within()
-		f.sweep(func(tenant int) {
+		ctx := f.timeoutContext()
+		f.forEachTenant(func(tenant int) {
 			for f.send(tenant) == f.processes[0].Process.Pid {
 				if ctx.Err() != nil {
 					t.Errorf("tenant %d is still served by the partitioned replica", tenant)

@@ -9,33 +9,34 @@ import (
 	"strings"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/jepsen-like/reporter"
 )
 
-// event is something that happens to the service.
+// event is a fault to inject.
 type event struct {
 	name string
-	// lost is for how long tenants have no owner, beyond an outage of the cluster: a ttl when
-	// it is their owner that something happens to.
+	// lost is how long tenants may lack an owner beyond the cluster's outage: one TTL if the owner
+	// itself fails.
 	lost time.Duration
-	// kept says that leases outlast it: nothing is granted anew.
+	// kept means that all leases must survive.
 	kept   bool
-	happen func(s *service)
+	inject func(s *service)
 }
 
-// serviceTTL is the ttl of the leases.
 const serviceTTL = 10 * time.Second
 
 // grace is how much longer a tenant may be without an owner than the outage lasts.
 const grace = 3 * time.Second
 
-// during has e happen, and holds that tenants were without an owner not much longer than the
-// cluster did not answer.
-func (s *service) during(e event) {
+// runEvent injects e, and checks that tenants lack an owner for little longer than the cluster is
+// unavailable.
+func (s *service) runEvent(e event) {
 	s.T.Helper()
 	began, before := reporter.Now(), s.latest()
-	e.happen(s)
-	s.allOwned()
+	e.inject(s)
+	s.waitAllOwned()
 	ended, after := reporter.Now(), s.latest()
 	s.Eventually("a probe has seen the end of the outage", func(context.Context) bool {
 		s.mu.Lock()
@@ -61,17 +62,16 @@ func (s *service) during(e event) {
 			worst, where = gap, key
 		}
 	}
-	s.T.Logf("%-40s the cluster did not answer for %5.1f s, and a tenant had no owner for %5.1f s; %d of %d were granted anew", e.name, outage.Seconds(), worst.Seconds(), granted, len(after))
+	s.T.Logf("%-40s cluster unavailable for %5.1f s, longest ownership gap %5.1f s, %d of %d reacquired", e.name, outage.Seconds(), worst.Seconds(), granted, len(after))
 	if worst > outage+e.lost+grace {
-		s.T.Errorf("%s: %s had no owner for %v, the cluster did not answer for %v", e.name, where, worst, outage)
+		s.T.Errorf("%s: %s had no owner for %v, but the cluster was unavailable for only %v", e.name, where, worst, outage)
 	}
 	if e.kept && granted > 0 {
-		s.T.Errorf("%s: %d tenants were granted anew", e.name, granted)
+		s.T.Errorf("%s: %d tenants were reacquired, want 0", e.name, granted)
 	}
 }
 
-// longestGap returns the longest time without any of the spans that reaches into what is from
-// began to ended.
+// longestGap returns the longest gap between spans that overlaps the interval from began to ended.
 func longestGap(spans []span, began, ended time.Duration) time.Duration {
 	spans = slices.Clone(spans)
 	slices.SortFunc(spans, func(a, b span) int { return cmp.Compare(a.until, b.until) })
@@ -84,9 +84,9 @@ func longestGap(spans []span, began, ended time.Duration) time.Duration {
 	return longest
 }
 
-// exclusive holds that no tenant had two owners: what a Check said of an epoch came before
-// what any said of a later one, and each epoch had one owner.
-func (s *service) exclusive() {
+// checkExclusive checks that each epoch had one owner, and that no Check succeeded after one at a
+// later epoch.
+func (s *service) checkExclusive() {
 	s.T.Helper()
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -98,7 +98,7 @@ func (s *service) exclusive() {
 		var highest sample
 		for _, a := range samples {
 			if other, taken := owners[a.epoch]; taken && other != a.owner {
-				s.T.Errorf("%s: epoch %d is of %s and of %s", key, a.epoch, other, a.owner)
+				s.T.Errorf("%s: epoch %d was held by both %s and %s", key, a.epoch, other, a.owner)
 			}
 			owners[a.epoch] = a.owner
 			if a.epoch < highest.epoch && a.from > highest.until {
@@ -109,7 +109,7 @@ func (s *service) exclusive() {
 			}
 		}
 	}
-	for _, w := range s.wrong {
+	for _, w := range s.violations {
 		s.T.Error(w)
 	}
 	if n < 2*tenants {
@@ -118,19 +118,15 @@ func (s *service) exclusive() {
 	s.T.Logf("%d samples", n)
 }
 
-// written holds that the resource has taken writes for each tenant, in the order of the tokens.
-func (s *service) written() {
+// checkWrites checks that the resource accepted writes, in token order.
+func (s *service) checkWrites() {
 	s.T.Helper()
 	files, err := os.ReadDir(s.dir)
-	if err != nil {
-		s.T.Fatal(err)
-	}
+	require.NoError(s.T, err)
 	accepted, rejected := 0, 0
 	for _, file := range files {
 		text, err := os.ReadFile(s.dir + "/" + file.Name())
-		if err != nil {
-			s.T.Fatal(err)
-		}
+		require.NoError(s.T, err)
 		last := uint64(0)
 		for line := range strings.Lines(string(text)) {
 			var seq, highest, token uint64
@@ -144,12 +140,12 @@ func (s *service) written() {
 			}
 			accepted++
 			if token < last {
-				s.T.Errorf("%s: token %d was taken after %d", file.Name(), token, last)
+				s.T.Errorf("%s: token %d was accepted after %d", file.Name(), token, last)
 			}
 			last = token
 		}
 	}
-	s.T.Logf("%d writes were taken, %d refused", accepted, rejected)
+	s.T.Logf("%d writes accepted, %d rejected", accepted, rejected)
 	if accepted < 2*tenants {
 		s.T.Error("too few writes")
 	}

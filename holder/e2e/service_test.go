@@ -13,32 +13,31 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// service is three replicas that own tenants, as processes, and what they said.
+// service runs three replica processes that own tenants, and records their reports.
 type service struct {
 	*cluster
 	dir      string // of the resource
 	replicas map[string]*tenantProcess
 	started  int
-	joined   sync.WaitGroup
+	wg       sync.WaitGroup
 
-	mu      sync.Mutex
-	samples map[string][]sample // by key
-	probes  []span              // calls of the cluster that were answered
-	wrong   []string
+	mu         sync.Mutex
+	samples    map[string][]sample // by key
+	probes     []span              // successful calls to the cluster
+	violations []string
 }
 
 // tenantProcess is one replica.
 type tenantProcess struct {
 	*process
 	owner, member string
-	ended         chan struct{} // closed when it has said its last
+	ended         chan struct{} // closed at the end of its output
 }
 
-// span is between two moments on the clock that all processes share.
+// span is an interval on the clock that all processes share.
 type span struct{ from, until time.Duration }
 
-// sample is that an owner's Check has said, at some moment of the span, that the lease of that
-// epoch is held.
+// sample records that an owner's Check succeeded at some point in the span.
 type sample struct {
 	span
 	owner string
@@ -50,19 +49,19 @@ func startService(t *testing.T) *service {
 	t.Helper()
 	s := &service{cluster: startCluster(t), dir: t.TempDir(), replicas: map[string]*tenantProcess{}, samples: map[string][]sample{}}
 	ctx, cancel := context.WithCancel(context.Background())
-	s.joined.Go(func() { s.probe(ctx) })
-	t.Cleanup(func() { // after the processes have ended: clean-ups run in reverse order
+	s.wg.Go(func() { s.probe(ctx) })
+	t.Cleanup(func() { // cleanups run in reverse order, so the processes have exited
 		cancel()
-		s.joined.Wait()
+		s.wg.Wait()
 	})
 	for _, member := range []string{"m1", "m2", "m3"} {
 		s.startReplica(member)
 	}
-	s.allOwned()
+	s.waitAllOwned()
 	return s
 }
 
-// startReplica runs a replica. Its owner's name is of this process alone.
+// startReplica runs a replica with a unique owner name.
 func (s *service) startReplica(member string) {
 	s.T.Helper()
 	s.started++
@@ -71,16 +70,16 @@ func (s *service) startReplica(member string) {
 	s.T.Setenv(memberVariable, member)
 	p := &tenantProcess{process: startReplica(s.T, s.cluster, owner, serviceTTL), owner: owner, member: member, ended: make(chan struct{})}
 	s.replicas[member] = p
-	s.joined.Go(func() {
+	s.wg.Go(func() {
 		defer close(p.ended)
 		for line := range p.lines {
-			s.hear(p.owner, line)
+			s.recordLine(p.owner, line)
 		}
 	})
 }
 
-// hear takes in a line of a replica.
-func (s *service) hear(owner, line string) {
+// recordLine parses a line of a replica's output.
+func (s *service) recordLine(owner, line string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var key string
@@ -90,14 +89,14 @@ func (s *service) hear(owner, line string) {
 		s.samples[key] = append(s.samples[key], a)
 		return
 	}
-	if line != "stopped" && !strings.HasPrefix(line, "held ") { // of one that is killed, the last can be half a line
-		s.wrong = append(s.wrong, owner+": "+line)
+	if line != "stopped" && !strings.HasPrefix(line, "held ") { // a killed replica may leave a partial line
+		s.violations = append(s.violations, owner+": "+line)
 	}
 }
 
-// probe calls the cluster again and again, as somebody without leases.
+// probe measures the cluster's availability with periodic reads.
 func (s *service) probe(ctx context.Context) {
-	for ; ctx.Err() == nil; time.Sleep(sampled / 2) {
+	for ; ctx.Err() == nil; time.Sleep(sampleInterval / 2) {
 		call, cancel := context.WithTimeout(ctx, time.Second)
 		from := reporter.Now()
 		_, err := s.client.Get(call, lease.GetRequest{Key: "probe"})
@@ -110,8 +109,8 @@ func (s *service) probe(ctx context.Context) {
 	}
 }
 
-// allOwned waits until each tenant has an owner now, and those that are divided are so evenly.
-func (s *service) allOwned() {
+// waitAllOwned waits until every tenant has an owner and the sharded tenants are balanced.
+func (s *service) waitAllOwned() {
 	s.T.Helper()
 	now := reporter.Now()
 	s.Eventually("each tenant has an owner, and each replica its share", func(context.Context) bool {
@@ -120,7 +119,7 @@ func (s *service) allOwned() {
 			if a.from < now {
 				return false
 			}
-			if strings.HasPrefix(key, divided) {
+			if strings.HasPrefix(key, sharded) {
 				loads[a.owner]++
 			}
 		}
@@ -138,7 +137,7 @@ func (s *service) latest() map[string]sample {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	latest := map[string]sample{}
-	for _, key := range append(tenantKeys(contended), tenantKeys(divided)...) {
+	for _, key := range append(tenantKeys(contended), tenantKeys(sharded)...) {
 		latest[key] = sample{}
 		for _, a := range s.samples[key] {
 			if a.until > latest[key].until {
@@ -149,7 +148,7 @@ func (s *service) latest() map[string]sample {
 	return latest
 }
 
-// owner returns the replica that has the most of those tenants for which all contend.
+// owner returns the replica with the most contended tenants.
 func (s *service) owner() *tenantProcess {
 	loads := map[string]int{}
 	for key, a := range s.latest() {
@@ -173,11 +172,10 @@ func (s *service) sleep(d time.Duration) {
 	}
 }
 
-// Three replicas own twenty tenants for which they contend, and twenty that they divide,
-// while everything happens to the cluster and to them that happens in a year.
-func TestAServiceThatOwnsTenantsInTheFaceOfFaults(t *testing.T) {
+// Three replicas own 20 contended and 20 sharded tenants while nodes and replicas fail.
+func TestTenantServiceSurvivesFaults(t *testing.T) {
 	if testing.Short() {
-		t.Skip("the other tests of this package have one fault each, and those of jepsen-like several")
+		t.Skip("slow; other tests cover each fault separately")
 	}
 	s := startService(t)
 	for _, e := range []event{
@@ -187,20 +185,20 @@ func TestAServiceThatOwnsTenantsInTheFaceOfFaults(t *testing.T) {
 			s.sleep(time.Second)
 			s.Restart(leader)
 		}},
-		{"the leader is stopped for a ttl", 0, true, func(s *service) {
+		{"the leader is paused for a TTL", 0, true, func(s *service) {
 			leader := s.Leader()
 			s.Signal(leader, syscall.SIGSTOP)
 			s.sleep(serviceTTL)
 			s.Signal(leader, syscall.SIGCONT)
 		}},
-		{"all nodes are restarted, one by one", 0, true, func(s *service) {
+		{"rolling restart", 0, true, func(s *service) {
 			for node := range nodes {
 				s.Restart(node)
 				s.Leader()
 			}
 		}},
-		{"a majority is down for two ttls", 0, true, func(s *service) {
-			down := s.majority()
+		{"quorum is lost for two TTLs", 0, true, func(s *service) {
+			down := s.quorum()
 			for _, node := range down {
 				s.Signal(node, syscall.SIGKILL)
 			}
@@ -209,31 +207,31 @@ func TestAServiceThatOwnsTenantsInTheFaceOfFaults(t *testing.T) {
 				s.Restart(node)
 			}
 		}},
-		{"the replica with the most is killed", serviceTTL, false, func(s *service) {
+		{"the busiest replica is killed", serviceTTL, false, func(s *service) {
 			p := s.owner()
 			p.signal(syscall.SIGKILL)
 			<-p.ended
 			s.startReplica(p.member)
 		}},
-		{"the replica with the most is stopped", serviceTTL, false, func(s *service) {
+		{"the busiest replica is paused", serviceTTL, false, func(s *service) {
 			p := s.owner()
 			p.signal(syscall.SIGSTOP)
 			s.sleep(2 * serviceTTL)
 			p.signal(syscall.SIGCONT)
 		}},
-		{"the replica with the most is restarted", 0, false, func(s *service) {
+		{"the busiest replica is restarted", 0, false, func(s *service) {
 			p := s.owner()
 			p.signal(syscall.SIGTERM)
 			select {
 			case <-p.ended:
-			case <-time.After(patience):
+			case <-time.After(waitTimeout):
 				s.T.Error("the replica does not stop")
 			}
 			s.startReplica(p.member)
 		}},
 	} {
-		s.during(e)
+		s.runEvent(e)
 	}
-	s.exclusive()
-	s.written()
+	s.checkExclusive()
+	s.checkWrites()
 }

@@ -8,45 +8,44 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/shards"
 )
 
-// division is replicas of one process that divide keys.
-type division struct {
+// shardedService runs in-process replicas that share a set of keys.
+type shardedService struct {
 	*cluster
 	keys []string
 
 	mu     sync.Mutex
 	owners map[string]string
-	free   map[string]time.Time // since when keys have no owner that had one
-	gap    time.Duration        // the longest time that a key had none
+	free   map[string]time.Time // when each key last lost its owner
+	gap    time.Duration        // the longest time without an owner
 }
 
-// start runs a replica, and returns what stops it.
-func (d *division) start(name string) (replica *shards.Shards, stop func()) {
+// start runs a replica until stop is called or the test ends.
+func (d *shardedService) start(name string) (replica *shards.Shards, stop func()) {
 	d.T.Helper()
 	replica, err := shards.New(d.Dial(), shards.Config{
 		Holder:       holder.Config{Owner: name, TTL: 10 * time.Second},
 		MemberPrefix: "members/", Keys: d.keys, Work: d.work,
 	})
-	if err != nil {
-		d.T.Fatal(err)
-	}
+	require.NoError(d.T, err)
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error)
 	go func() { done <- replica.Run(ctx) }()
 	stop = sync.OnceFunc(func() {
 		cancel()
-		if err := <-done; err != nil {
-			d.T.Error(err)
-		}
+		assert.NoError(d.T, <-done)
 	})
 	d.T.Cleanup(stop)
 	return replica, stop
 }
 
-func (d *division) work(ctx context.Context, l *holder.Lease) error {
+func (d *shardedService) work(ctx context.Context, l *holder.Lease) error {
 	if ctx.Err() != nil {
 		return nil
 	}
@@ -67,8 +66,8 @@ func (d *division) work(ctx context.Context, l *holder.Lease) error {
 	return nil
 }
 
-// settle waits until the replicas have equal shares, and returns who has what then.
-func (d *division) settle(replicas int) map[string]string {
+// settle waits until the keys are balanced, and returns the owner of each.
+func (d *shardedService) settle(replicas int) map[string]string {
 	d.T.Helper()
 	var owners map[string]string
 	d.Eventually(fmt.Sprintf("%d replicas have equal shares", replicas), func(context.Context) bool {
@@ -90,7 +89,7 @@ func (d *division) settle(replicas int) map[string]string {
 }
 
 // takeGap returns the longest time that a key had no owner since the last call.
-func (d *division) takeGap() time.Duration {
+func (d *shardedService) takeGap() time.Duration {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	gap := d.gap
@@ -98,11 +97,11 @@ func (d *division) takeGap() time.Duration {
 	return gap.Round(time.Millisecond)
 }
 
-func TestAThousandKeysAreDividedAnewWhenAReplicaComesAndGoes(t *testing.T) {
+func TestShardsRebalanceWhenReplicaJoinsAndLeaves(t *testing.T) {
 	if testing.Short() {
-		t.Skip("the tests of package shards have the same with fewer keys")
+		t.Skip("slow; package shards covers this with fewer keys")
 	}
-	d := &division{cluster: startCluster(t), owners: map[string]string{}, free: map[string]time.Time{}}
+	d := &shardedService{cluster: startCluster(t), owners: map[string]string{}, free: map[string]time.Time{}}
 	for i := range 1000 {
 		d.keys = append(d.keys, fmt.Sprintf("tenants/%03d", i))
 	}
@@ -126,19 +125,19 @@ func TestAThousandKeysAreDividedAnewWhenAReplicaComesAndGoes(t *testing.T) {
 	d.takeGap()
 	_, stop := d.start("r5")
 	five := d.settle(5)
-	t.Logf("a fifth came: %d keys moved in %v, none without an owner for more than %v", moved(four, five), time.Since(began).Round(time.Millisecond), d.takeGap())
+	t.Logf("join: %d keys moved in %v, longest ownership gap %v", moved(four, five), time.Since(began).Round(time.Millisecond), d.takeGap())
 	if n := moved(four, five); n > 270 {
-		t.Errorf("%d of 1000 keys moved for a fifth replica", n)
+		t.Errorf("%d of 1000 keys moved, want at most 270", n)
 	}
 	began = time.Now()
 	stop()
 	again := d.settle(4)
-	t.Logf("it stopped: %d keys moved in %v, none without an owner for more than %v", moved(five, again), time.Since(began).Round(time.Millisecond), d.takeGap())
+	t.Logf("leave: %d keys moved in %v, longest ownership gap %v", moved(five, again), time.Since(began).Round(time.Millisecond), d.takeGap())
 	if n := moved(four, again); n != 0 {
-		t.Errorf("%d keys are elsewhere than before it came", n)
+		t.Errorf("%d keys did not return to their original owner", n)
 	}
-	d.Eventually("the status of the first says so", func(context.Context) bool {
-		status := first.Status() // what was given back is a share until its release is answered
+	d.Eventually("the first replica reports 4 members and 250 shards", func(context.Context) bool {
+		status := first.Status() // a shard is listed until its release is acknowledged
 		return status.IsMember && len(status.Members) == 4 && len(status.Shards) == 250
 	})
 }

@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/holder/statestore"
@@ -19,8 +21,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// The test program, started with this in its environment besides what a replica has, publishes the state
-// of stateKey in that folder, and waits for a line in the middle of its second upload.
+// With stateVariable set, a replica publishes the state of stateKey to that directory, and blocks
+// in its second upload until it reads a line.
 const (
 	stateVariable = "LEASENODE_E2E_STATE"
 	stateKey      = "orders/7"
@@ -55,11 +57,11 @@ func publishTwice(ctx context.Context, l *holder.Lease) error {
 		return err
 	}
 	objects := statestoretest.NewFaulty(dir)
-	state, image, err := statestore.Open(ctx, objects, l)
+	state, checkpoint, err := statestore.Open(ctx, objects, l)
 	if err != nil {
 		return err
 	}
-	fmt.Printf("begins with %q at %d\n", image, l.Epoch())
+	fmt.Printf("begins with %q at %d\n", checkpoint, l.Epoch())
 	if err := state.Publish(ctx, []byte("acknowledged")); err != nil {
 		return err
 	}
@@ -77,9 +79,9 @@ func publishTwice(ctx context.Context, l *holder.Lease) error {
 	return nil
 }
 
-// An owner is stopped in the middle of an upload, for longer than its lease. The next one begins with
-// what was acknowledged. When the first goes on, its upload arrives, and it learns that it is too late.
-func TestATakeoverInTheMiddleOfAnUpload(t *testing.T) {
+// An owner is paused during an upload until its lease expires. The next owner restores the
+// acknowledged checkpoint. When the first resumes, its upload completes but Publish fails.
+func TestTakeoverDuringUpload(t *testing.T) {
 	c := startCluster(t)
 	dir := t.TempDir()
 	t.Setenv(stateVariable, dir)
@@ -89,37 +91,29 @@ func TestATakeoverInTheMiddleOfAnUpload(t *testing.T) {
 	old.signal(syscall.SIGSTOP)
 
 	objects, err := statestore.OpenDirectory(dir)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	next := c.holder(c.client, holder.Config{Owner: "next", TTL: 10 * time.Second})
 	begin := func(want string) (*holder.Lease, *statestore.State) {
 		t.Helper()
-		l, err := next.Await(c.within(), stateKey)
-		if err != nil {
-			t.Fatal(err)
-		}
-		state, image, err := statestore.Open(c.within(), objects, l)
-		if err != nil || string(image) != want {
-			t.Fatalf("epoch %d begins with %q, %v, want %q", l.Epoch(), image, err, want)
+		l, err := next.Await(c.timeoutContext(), stateKey)
+		require.NoError(t, err)
+		state, checkpoint, err := statestore.Open(c.timeoutContext(), objects, l)
+		if err != nil || string(checkpoint) != want {
+			t.Fatalf("epoch %d restored %q, %v, want %q", l.Epoch(), checkpoint, err, want)
 		}
 		return l, state
 	}
 	l, _ := begin("acknowledged")
 	old.signal(syscall.SIGCONT)
-	old.say("go on")
+	old.send("continue")
 	old.wantLine(string(statestore.LeaseEnded) + ": lease_") // expired_locally, or lost if the cluster was faster
-	if names, err := objects.List(c.within(), ""); err != nil || len(names) != 4 {
-		t.Errorf("the late image has not arrived: %q, %v", names, err)
+	if names, err := objects.List(c.timeoutContext(), ""); err != nil || len(names) != 4 {
+		t.Errorf("List = %q, %v, want 4 objects including the late checkpoint", names, err)
 	}
-	if err := l.Release(c.within()); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, l.Release(c.timeoutContext()))
 
 	l, state := begin("acknowledged")
-	if err := errors.Join(state.Publish(c.within(), []byte("newer")), state.GarbageCollect(c.within()), l.Release(c.within())); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(state.Publish(c.timeoutContext(), []byte("newer")), state.GarbageCollect(c.timeoutContext()), l.Release(c.timeoutContext())))
 	begin("newer")
 	if got := c.history(stateKey); got != "old:1 next:2 next:3 next:4" {
 		t.Errorf("the owners were %s", got)

@@ -18,20 +18,18 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/reporter"
 )
 
-// The test program, started with this in its environment besides what a replica has, owns
-// tenants until it is told to stop.
+// With these variables set, a replica owns tenants until it receives SIGTERM.
 const (
-	resourceVariable = "LEASENODE_E2E_RESOURCE" // the folder of the fenced resource
+	resourceVariable = "LEASENODE_E2E_RESOURCE" // the directory of the fenced resource
 	memberVariable   = "LEASENODE_E2E_MEMBER"
 )
 
-// tenants is how many there are of each kind: those for which all replicas contend with
-// Run, and those which they divide.
+// tenants is the number of tenants of each kind: contended and sharded.
 const tenants = 20
 
 const (
 	contended = "contended/"
-	divided   = "divided/"
+	sharded   = "divided/"
 )
 
 func tenantKeys(prefix string) []string {
@@ -42,11 +40,11 @@ func tenantKeys(prefix string) []string {
 	return keys
 }
 
-// tenantService is the life of such a process.
+// tenantService runs a replica that owns tenants.
 func tenantService(endpoints string) error {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
-	go func() { // not to outlive the test
+	go func() { // exit with the test
 		_, _ = io.Copy(io.Discard, os.Stdin)
 		os.Exit(1)
 	}()
@@ -67,27 +65,27 @@ func tenantService(endpoints string) error {
 	defer h.Close()
 	tenant := tenant{resource: reporter.NewFileResource(os.Getenv(resourceVariable))}
 	replica, err := shards.New(client, shards.Config{
-		Holder: config, MemberPrefix: "members/", Member: os.Getenv(memberVariable), Keys: tenantKeys(divided), Work: tenant.work,
+		Holder: config, MemberPrefix: "members/", Member: os.Getenv(memberVariable), Keys: tenantKeys(sharded), Work: tenant.work,
 	})
 	if err != nil {
 		return err
 	}
 	fmt.Println("ready")
-	var joined sync.WaitGroup
+	var wg sync.WaitGroup
 	errs := make(chan error, tenants+2)
-	joined.Go(func() { errs <- replica.Run(ctx) })
+	wg.Go(func() { errs <- replica.Run(ctx) })
 	for _, key := range tenantKeys(contended) {
-		joined.Go(func() {
+		wg.Go(func() {
 			if err := h.Run(context.WithoutCancel(ctx), key, tenant.work, holder.WithReacquire()); err != nil && ctx.Err() == nil {
 				errs <- err
 			}
 		})
 	}
 	<-ctx.Done()
-	shut, cancel := context.WithTimeout(context.WithoutCancel(ctx), patience)
+	shut, cancel := context.WithTimeout(context.WithoutCancel(ctx), waitTimeout)
 	defer cancel()
 	errs <- h.Shutdown(shut)
-	joined.Wait()
+	wg.Wait()
 	close(errs)
 	for err := range errs {
 		if err != nil {
@@ -97,16 +95,15 @@ func tenantService(endpoints string) error {
 	return nil
 }
 
-// tenant is what a replica does for each of its tenants.
+// tenant runs the work of each tenant.
 type tenant struct{ resource *reporter.FileResource }
 
-// sampled is how often an owner tells that it is one.
-const sampled = 100 * time.Millisecond
+// sampleInterval is how often an owner reports that it holds its lease.
+const sampleInterval = 100 * time.Millisecond
 
-// work writes to the resource, and says between which two moments Check said that the lease
-// is held.
+// work writes to the resource, and reports the interval around each successful Check.
 func (t tenant) work(ctx context.Context, l *holder.Lease) error {
-	tick := time.NewTicker(sampled)
+	tick := time.NewTicker(sampleInterval)
 	defer tick.Stop()
 	for {
 		before := reporter.Now()
@@ -130,7 +127,7 @@ func (t tenant) work(ctx context.Context, l *holder.Lease) error {
 	}
 }
 
-// tenantsMain runs the process, and says how it ended.
+// tenantsMain runs tenantService and prints its result.
 func tenantsMain(endpoints string) {
 	if err := tenantService(endpoints); err != nil {
 		fmt.Println("failed", err)

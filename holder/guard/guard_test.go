@@ -5,11 +5,13 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
+
 	"github.com/leasenode/leasenode/holder/guard"
 	"github.com/leasenode/leasenode/lease"
 )
 
-func TestAgainst(t *testing.T) {
+func TestCheckAgainst(t *testing.T) {
 	for _, c := range []struct {
 		epoch, newest uint64
 		stale         bool
@@ -37,7 +39,7 @@ func TestStaleErrorNamesKeyAndEpochs(t *testing.T) {
 	err := guard.Token{Key: "orders/7", Epoch: 11}.CheckAgainst(12)
 	for _, part := range []string{`"orders/7"`, "11", "12", "stop"} {
 		if !strings.Contains(err.Error(), part) {
-			t.Errorf("%q does not say %s", err, part)
+			t.Errorf("%q does not contain %s", err, part)
 		}
 	}
 	if lease.CodeOf(err) != guard.CodeStale {
@@ -45,7 +47,7 @@ func TestStaleErrorNamesKeyAndEpochs(t *testing.T) {
 	}
 }
 
-func TestOnlyTokensOfLeasesAreValid(t *testing.T) {
+func TestTokenValidate(t *testing.T) {
 	for token, field := range map[guard.Token]string{
 		{Key: "orders/7", Epoch: 1}:                  "",
 		{Key: "orders/7", Epoch: lease.MaxEpoch}:     "",
@@ -62,11 +64,9 @@ func TestOnlyTokensOfLeasesAreValid(t *testing.T) {
 	}
 }
 
-func TestATokenIsOfOneKey(t *testing.T) {
+func TestTokenValidateFor(t *testing.T) {
 	token := guard.Token{Key: "orders/7", Epoch: 1}
-	if err := token.ValidateFor("orders/7"); err != nil {
-		t.Error(err)
-	}
+	assert.NoError(t, token.ValidateFor("orders/7"))
 	for _, err := range []error{token.ValidateFor("orders/8"), token.ValidateFor(""), guard.Token{Key: "orders/7"}.ValidateFor("orders/7")} {
 		if lease.CodeOf(err) != lease.CodeInvalid {
 			t.Error(err)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/holdermetrics"
@@ -19,13 +20,6 @@ import (
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 // scrape returns the exposition of h, which must contain the samples and only documented metrics.
 func scrape(t *testing.T, h *holder.Holder, samples ...string) string {
@@ -40,7 +34,7 @@ func scrape(t *testing.T, h *holder.Holder, samples ...string) string {
 		}
 	}
 	readme, err := os.ReadFile("README.md")
-	must(t, err)
+	require.NoError(t, err)
 	for _, name := range regexp.MustCompile(`# TYPE (\w+)`).FindAllStringSubmatch(text, -1) {
 		if !strings.Contains(string(readme), "`"+name[1]+"`") {
 			t.Errorf("%s is not documented", name[1])
@@ -58,18 +52,18 @@ func TestCollectorFollowsLeases(t *testing.T) {
 			return store.Renew(ctx, req)
 		}}
 		h, err := holder.New(slow, holder.Config{Owner: "o", TTL: 10 * time.Second, Clock: clock, Renewal: holder.Manual, Logger: slog.New(slog.DiscardHandler)})
-		must(t, err)
+		require.NoError(t, err)
 		defer h.Close()
 		if text := scrape(t, h, "leases_held 0", `fences_total{cause="evicted"} 0`); strings.Contains(text, "time_to_deadline") {
 			t.Error("a holder without leases reports a deadline")
 		}
 
 		_, err = h.Acquire(t.Context(), "idle")
-		must(t, err)
+		require.NoError(t, err)
 		time.Sleep(2 * time.Second)
 		l, err := h.Acquire(t.Context(), "renewed")
-		must(t, err)
-		must(t, l.Renew(t.Context()))
+		require.NoError(t, err)
+		require.NoError(t, l.Renew(t.Context()))
 		scrape(t, h, "leases_held 2", "time_to_deadline_seconds 5", "renewals_total 1", "renewal_duration_seconds_sum 1",
 			`renewal_duration_seconds_bucket{le="0.512"} 0`, `renewal_duration_seconds_bucket{le="1.024"} 1`)
 

@@ -11,6 +11,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/internal/test/bubble"
@@ -28,7 +30,7 @@ type service struct {
 	memory *leasetest.Memory
 }
 
-func inService(t *testing.T, test func(service)) {
+func withService(t *testing.T, test func(service)) {
 	bubble.Test(t, func(t *testing.T) { test(service{t, leasetest.NewMemory(lease.NewSystemClock())}) })
 }
 
@@ -60,9 +62,8 @@ func (s service) start(c config) *replica {
 		c.Holder.Clock = lease.NewSystemClock()
 	}
 	var err error
-	if r.Replica, err = ondemand.New(r.store, c); err != nil {
-		s.Fatal(err)
-	}
+	r.Replica, err = ondemand.New(r.store, c)
+	require.NoError(s, err)
 	s.Cleanup(func() { _ = r.Shutdown(context.Background()) })
 	return r
 }
@@ -81,21 +82,19 @@ func (r *replica) try(key string, timeout time.Duration) (*ondemand.Route[int], 
 func (r *replica) want(key, want string) *ondemand.Route[int] {
 	r.t.Helper()
 	route, err := r.try(key, time.Minute)
-	if err != nil {
-		r.t.Fatal(err)
-	}
+	require.NoError(r.t, err)
 	got := route.Address
 	if route.Lease != nil {
 		got = fmt.Sprint("epoch ", route.Lease.Epoch())
 	}
-	equal(r.t, got, want)
+	require.Equal(r.t, want, got)
 	return route
 }
 
 func (r *replica) wantCode(key string, want lease.Code) {
 	r.t.Helper()
 	_, err := r.try(key, 200*time.Millisecond)
-	equal(r.t, lease.CodeOf(err), want)
+	require.Equal(r.t, want, lease.CodeOf(err))
 }
 
 // wantHooks expects the hooks since the last call: "+k1" started k at epoch 1, and "-k1" stopped it.
@@ -106,22 +105,15 @@ func (r *replica) wantHooks(want string) {
 	for len(r.hooks) > 0 {
 		got = append(got, <-r.hooks)
 	}
-	equal(r.t, strings.Join(got, " "), want)
+	require.Equal(r.t, want, strings.Join(got, " "))
 }
 
 func (r *replica) requests() int {
 	return r.store.Calls(leasetest.Get) + r.store.Calls(leasetest.Acquire)
 }
 
-func equal[V comparable](t testing.TB, got, want V) {
-	t.Helper()
-	if got != want {
-		t.Fatalf("got %v, want %v", got, want)
-	}
-}
-
 func TestCallersShareAnAcquireThatOutlivesTheFirst(t *testing.T) {
-	inService(t, func(s service) {
+	withService(t, func(s service) {
 		a := s.start(config{Address: "a"})
 		a.store.FailAll(leasetest.Acquire, leasetest.Fault{DelayAfter: time.Second})
 		a.wantCode("k", lease.CodeUnavailable)
@@ -132,12 +124,12 @@ func TestCallersShareAnAcquireThatOutlivesTheFirst(t *testing.T) {
 		callers.Wait()
 		a.want("k", "epoch 1")
 		a.wantHooks("+k1")
-		equal(s, a.requests(), 2)
+		require.Equal(s, 2, a.requests())
 	})
 }
 
 func TestRemoteOwnerIsCachedWhileItsAddressIsConfirmed(t *testing.T) {
-	inService(t, func(s service) {
+	withService(t, func(s service) {
 		a, b := s.start(config{Address: "a"}), s.start(config{Address: "b"})
 		for _, key := range []string{"x", "y"} {
 			a.want(key, "epoch 1").Done()
@@ -146,8 +138,8 @@ func TestRemoteOwnerIsCachedWhileItsAddressIsConfirmed(t *testing.T) {
 		time.Sleep(ondemand.MaxAddressAge)
 		b.want("x", "a")
 		b.want("y", "a")
-		equal(s, b.requests(), 3)
-		equal(s, a.Drain(s.Context()), nil)
+		require.Equal(s, 3, b.requests())
+		require.NoError(s, a.Drain(s.Context()))
 		b.Invalidate(b.want("x", "a"))
 		b.want("x", "epoch 2")
 		time.Sleep(ondemand.MaxAddressAge)
@@ -156,23 +148,23 @@ func TestRemoteOwnerIsCachedWhileItsAddressIsConfirmed(t *testing.T) {
 }
 
 func TestResumedLeaseKeepsItsStateAndRunsNoHook(t *testing.T) {
-	inService(t, func(s service) {
+	withService(t, func(s service) {
 		a := s.start(config{Address: "a"})
 		before := a.want("k", "epoch 1")
 		a.store.Partition()
 		<-before.Context.Done()
-		equal(s, lease.CodeOf(context.Cause(before.Context)), lease.CodeFenced)
+		require.Equal(s, lease.CodeFenced, lease.CodeOf(context.Cause(before.Context)))
 		a.wantCode("k", lease.CodeUnavailable)
 		a.store.Heal()
 		after := a.want("k", "epoch 1")
-		equal(s, after.State, before.State)
-		equal(s, after.Context.Err(), nil)
+		require.Same(s, before.State, after.State)
+		require.NoError(s, after.Context.Err())
 		a.wantHooks("+k1")
 	})
 }
 
 func TestPartitionedReplicaStopsItsKeys(t *testing.T) {
-	inService(t, func(s service) {
+	withService(t, func(s service) {
 		a := s.start(config{Address: "a"})
 		a.want("k", "epoch 1").Done()
 		a.store.Partition()
@@ -183,19 +175,19 @@ func TestPartitionedReplicaStopsItsKeys(t *testing.T) {
 }
 
 func TestLocalReadsTheClockAfterAPause(t *testing.T) {
-	inService(t, func(s service) {
+	withService(t, func(s service) {
 		clock := leasetest.NewManualClock(time.Now())
 		a := s.start(config{Address: "a", Holder: holder.Config{Clock: clock}})
 		a.want("k", "epoch 1")
 		synctest.Wait()
 		clock.Advance(ttl)
 		_, local := a.Local("k")
-		equal(s, local, false)
+		require.False(s, local)
 	})
 }
 
 func TestLostKeyStopsBeforeItStartsAgain(t *testing.T) {
-	inService(t, func(s service) {
+	withService(t, func(s service) {
 		a, b := s.start(config{Address: "a"}), s.start(config{Address: "b"})
 		stuck := a.want("k", "epoch 1")
 		a.store.Partition()
@@ -203,7 +195,7 @@ func TestLostKeyStopsBeforeItStartsAgain(t *testing.T) {
 		b.want("k", "epoch 2").Done()
 		a.store.Heal()
 		a.want("k", "b")
-		equal(s, b.Shutdown(s.Context()), nil)
+		require.NoError(s, b.Shutdown(s.Context()))
 		time.Sleep(ttl)
 		a.wantCode("k", lease.CodeUnavailable)
 		a.wantHooks("+k1")
@@ -214,13 +206,13 @@ func TestLostKeyStopsBeforeItStartsAgain(t *testing.T) {
 }
 
 func TestRestartedReplicaWaitsForItsPredecessor(t *testing.T) {
-	inService(t, func(s service) {
+	withService(t, func(s service) {
 		same := config{Address: "a", Holder: holder.Config{Owner: "a"}}
 		crashed, began := s.start(same), time.Now()
 		crashed.want("k", "epoch 1")
 		crashed.store.Partition()
 		s.start(same).want("k", "epoch 2")
-		equal(s, time.Since(began) >= ttl, true)
+		require.True(s, time.Since(began) >= ttl)
 	})
 }
 
@@ -230,11 +222,11 @@ func TestFailedStartReleasesTheKey(t *testing.T) {
 		"panic: bug":                func(context.Context, *holder.Lease, *int) error { panic("bug") },
 		"context deadline exceeded": func(ctx context.Context, _ *holder.Lease, _ *int) error { <-ctx.Done(); return ctx.Err() },
 	} {
-		inService(t, func(s service) {
+		withService(t, func(s service) {
 			a := s.start(config{Address: "a", Start: hook, MaxKeys: 1})
 			for _, key := range []string{"x", "x", "y"} {
 				_, err := a.try(key, time.Minute)
-				equal(s, fmt.Sprint(err), fmt.Sprintf("resolve %q: start hook: %s", key, want))
+				require.Equal(s, fmt.Sprintf("resolve %q: start hook: %s", key, want), fmt.Sprint(err))
 			}
 			a.wantHooks("+x1 +y1")
 			s.start(config{Address: "b"}).want("x", "epoch 2")
@@ -243,7 +235,7 @@ func TestFailedStartReleasesTheKey(t *testing.T) {
 }
 
 func TestKeyIsHeldUntilASlowStopHasPanicked(t *testing.T) {
-	inService(t, func(s service) {
+	withService(t, func(s service) {
 		a := s.start(config{Address: "a", IdleTimeout: time.Second, Stop: func(context.Context, *holder.Lease, *int) error {
 			time.Sleep(3 * ttl)
 			panic("bug")
@@ -256,7 +248,7 @@ func TestKeyIsHeldUntilASlowStopHasPanicked(t *testing.T) {
 }
 
 func TestIdleTimeoutCountsFromTheLastCaller(t *testing.T) {
-	inService(t, func(s service) {
+	withService(t, func(s service) {
 		a := s.start(config{Address: "a", IdleTimeout: time.Minute})
 		route := a.want("k", "epoch 1")
 		time.Sleep(90 * time.Second)
@@ -270,7 +262,7 @@ func TestIdleTimeoutCountsFromTheLastCaller(t *testing.T) {
 }
 
 func TestMaxKeysDisplacesTheLongestIdleKey(t *testing.T) {
-	inService(t, func(s service) {
+	withService(t, func(s service) {
 		a := s.start(config{Address: "a", MaxKeys: 2})
 		s.start(config{Address: "b"}).want("remote", "epoch 1")
 		x, y := a.want("x", "epoch 1"), a.want("y", "epoch 1")
@@ -284,7 +276,7 @@ func TestMaxKeysDisplacesTheLongestIdleKey(t *testing.T) {
 }
 
 func TestMaxKeysDisplacesOneKeyDespiteASlowStop(t *testing.T) {
-	inService(t, func(s service) {
+	withService(t, func(s service) {
 		a := s.start(config{Address: "a", MaxKeys: 2, Stop: func(context.Context, *holder.Lease, *int) error {
 			time.Sleep(2 * ttl)
 			return nil
@@ -297,9 +289,9 @@ func TestMaxKeysDisplacesOneKeyDespiteASlowStop(t *testing.T) {
 }
 
 func TestDrainedReplicaHoldsKeysOnlyForWaitingCallers(t *testing.T) {
-	inService(t, func(s service) {
+	withService(t, func(s service) {
 		a := s.start(config{Address: "a"})
-		equal(s, a.Drain(s.Context()), nil)
+		require.NoError(s, a.Drain(s.Context()))
 		route := a.want("k", "epoch 1")
 		a.wantHooks("+k1")
 		route.Done()
@@ -308,56 +300,56 @@ func TestDrainedReplicaHoldsKeysOnlyForWaitingCallers(t *testing.T) {
 }
 
 func TestShutdownWaitsForCallers(t *testing.T) {
-	inService(t, func(s service) {
+	withService(t, func(s service) {
 		a, b := s.start(config{Address: "a"}), s.start(config{Address: "b"})
 		busy := a.want("x", "epoch 1")
 		a.want("y", "epoch 1").Done()
 		result := make(chan error, 1)
 		go func() { result <- a.Shutdown(s.Context()) }()
 		a.wantHooks("+x1 +y1 -y1")
-		equal(s, busy.Context.Err(), nil)
+		require.NoError(s, busy.Context.Err())
 		_, err := a.try("x", time.Second)
-		equal(s, errors.Is(err, ondemand.ErrClosed), true)
+		require.ErrorIs(s, err, ondemand.ErrClosed)
 		time.Sleep(2 * ttl)
-		equal(s, context.Cause(busy.Context), ondemand.ErrDrainTimeout)
+		require.Same(s, ondemand.ErrDrainTimeout, context.Cause(busy.Context))
 		b.Invalidate(b.want("x", "a"))
 		busy.Done()
-		equal(s, <-result, nil)
+		require.NoError(s, <-result)
 		a.wantHooks("-x1")
 		b.want("x", "epoch 2")
 	})
 }
 
 func TestShutdownTimeoutFencesWithoutReleasing(t *testing.T) {
-	inService(t, func(s service) {
+	withService(t, func(s service) {
 		a := s.start(config{Address: "a"})
 		busy := a.want("k", "epoch 1")
 		ctx, cancel := context.WithTimeout(s.Context(), time.Second)
 		defer cancel()
-		equal(s, errors.Is(a.Shutdown(ctx), context.DeadlineExceeded), true)
-		equal(s, busy.Lease.Held(), false)
+		require.ErrorIs(s, a.Shutdown(ctx), context.DeadlineExceeded)
+		require.False(s, busy.Lease.Held())
 		s.start(config{Address: "b"}).want("k", "a")
 	})
 }
 
 func TestShutdownWithAnEndedContextReleases(t *testing.T) {
-	inService(t, func(s service) {
+	withService(t, func(s service) {
 		a := s.start(config{Address: "a"})
 		time.AfterFunc(time.Second, a.want("k", "epoch 1").Done)
 		ctx, cancel := context.WithCancel(s.Context())
 		cancel()
-		equal(s, a.Shutdown(ctx), nil)
+		require.NoError(s, a.Shutdown(ctx))
 		a.wantHooks("+k1 -k1")
 	})
 }
 
 func TestShutdownCancelsStart(t *testing.T) {
-	inService(t, func(s service) {
+	withService(t, func(s service) {
 		a := s.start(config{Address: "a", Start: func(ctx context.Context, _ *holder.Lease, _ *int) error { <-ctx.Done(); return nil }})
 		a.wantCode("k", lease.CodeUnavailable)
 		began := time.Now()
-		equal(s, a.Shutdown(s.Context()), nil)
-		equal(s, time.Since(began), 0)
+		require.NoError(s, a.Shutdown(s.Context()))
+		require.Zero(s, time.Since(began))
 		a.wantHooks("+k1 -k1")
 	})
 }

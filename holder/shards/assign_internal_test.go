@@ -15,7 +15,7 @@ func names(prefix string, n int) []string {
 	return list
 }
 
-// owners returns who has which key.
+// owners returns the member assigned to each key.
 func owners(s keySet, members []string) map[string]string {
 	by := map[string]string{}
 	for k, m := range s.assign(members) {
@@ -43,7 +43,7 @@ func TestSharesDifferByAtMostOneKey(t *testing.T) {
 	}
 }
 
-// moves returns how many keys change hands on average, as a ratio to how many have to.
+// moves returns the mean number of keys that move, relative to the minimum.
 func moves(keys, members, trials int) float64 {
 	moved := 0
 	for trial := range trials {
@@ -61,36 +61,36 @@ func moves(keys, members, trials int) float64 {
 	return float64(moved) / float64(trials) / (float64(keys) / float64(members))
 }
 
-// That is when one goes, and equally when it comes.
-func TestFewKeysMoveWhenAMemberComesOrGoes(t *testing.T) {
+// Joining and leaving are symmetric, so only leaving is measured.
+func TestMembershipChangeMovesFewKeys(t *testing.T) {
 	for _, c := range []struct{ keys, members, trials int }{{20, 3, 200}, {20, 4, 200}, {100, 5, 50}, {1000, 10, 20}, {10000, 30, 3}} {
 		ratio := moves(c.keys, c.members, c.trials)
 		t.Logf("%d keys, one of %d members: %.2f times 1/%d of the keys move", c.keys, c.members, ratio, c.members)
 		if ratio > 1.35 {
-			t.Errorf("%d keys, one of %d members: %.2f times as many keys move as have to", c.keys, c.members, ratio)
+			t.Errorf("%d keys, one of %d members: moves are %.2f times the minimum, want at most 1.35", c.keys, c.members, ratio)
 		}
 	}
 }
 
-func TestTheOrderOfTheKeysDoesNotMatter(t *testing.T) {
+func TestKeySetIgnoresOrder(t *testing.T) {
 	keys := names("k", 50)
 	one := newKeySet(keys)
 	slices.Reverse(keys)
 	other := newKeySet(keys)
 	if one.id != other.id || !slices.Equal(one.keys, other.keys) {
-		t.Errorf("%s and %s", one.id, other.id)
+		t.Errorf("reordering the keys changed the set: IDs %s and %s", one.id, other.id)
 	}
 	if another := newKeySet(keys[1:]); another.id == one.id {
-		t.Error("another list has the same id")
+		t.Error("different key sets have the same ID")
 	}
-	if joined := newKeySet([]string{"ab", "c"}); joined.id == newKeySet([]string{"a", "bc"}).id {
-		t.Error("keys run into each other")
+	if split := newKeySet([]string{"ab", "c"}); split.id == newKeySet([]string{"a", "bc"}).id {
+		t.Error("the ID ignores key boundaries")
 	}
 }
 
-// Replicas of different builds have to agree, or keys move to and fro during an update: change
-// rules with this.
-func TestTheSharesAreTheSameInEveryBuild(t *testing.T) {
+// Versions must agree on the assignment, or keys move back and forth during an upgrade. If the
+// result changes, change the constant rules too.
+func TestAssignmentIsStableAcrossVersions(t *testing.T) {
 	s := newKeySet(names("tenants/", 10))
 	got := fmt.Sprint(s.id, " ", owners(s, names("replica-", 3)))
 	const want = "fd1d741be2abff71 map[tenants/000:replica-000 tenants/001:replica-002 tenants/002:replica-001 tenants/003:replica-002 tenants/004:replica-000 tenants/005:replica-000 tenants/006:replica-001 tenants/007:replica-001 tenants/008:replica-001 tenants/009:replica-002]"

@@ -7,14 +7,16 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/shards"
 	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-func TestAReplicaThatDiesIsSucceededWithinATTL(t *testing.T) {
-	inService(t, func(t *testing.T, s *service) {
+func TestDeadReplicaIsReplacedWithinTTL(t *testing.T) {
+	withService(t, func(t *testing.T, s *service) {
 		dead := s.start("r1")
 		s.start("r2")
 		s.start("r3")
@@ -28,9 +30,9 @@ func TestAReplicaThatDiesIsSucceededWithinATTL(t *testing.T) {
 	})
 }
 
-// An outage that is longer than a ttl: the clock of this store goes on, and leases end.
-func TestAfterAnOutageEachKeyHasItsOwnerAgain(t *testing.T) {
-	inService(t, func(t *testing.T, s *service) {
+// This store's clock keeps running, so the leases expire.
+func TestKeysAreReacquiredAfterLongOutage(t *testing.T) {
+	withService(t, func(t *testing.T, s *service) {
 		all := []*replica{s.start("r1"), s.start("r2"), s.start("r3")}
 		time.Sleep(settled)
 		for _, r := range all {
@@ -46,9 +48,8 @@ func TestAfterAnOutageEachKeyHasItsOwnerAgain(t *testing.T) {
 	})
 }
 
-// In an outage shorter than what the store keeps nothing moves, and epochs stay.
-func TestAShortOutageMovesNothing(t *testing.T) {
-	inService(t, func(t *testing.T, s *service) {
+func TestShortOutageMovesNothing(t *testing.T) {
+	withService(t, func(t *testing.T, s *service) {
 		all := []*replica{s.start("r1"), s.start("r2"), s.start("r3")}
 		time.Sleep(settled)
 		before := s.owned()
@@ -60,16 +61,16 @@ func TestAShortOutageMovesNothing(t *testing.T) {
 			r.store.Heal()
 		}
 		time.Sleep(settled)
-		if n, begun := s.moved(before), s.begun(); n != 0 || begun != 20 {
-			t.Errorf("%d keys moved, %d works began", n, begun)
+		if n, workStarts := s.moved(before), s.workStarts(); n != 0 || workStarts != 20 {
+			t.Errorf("%d keys moved and work started %d times, want 0 and 20", n, workStarts)
 		}
 	})
 }
 
-// Where the holders stop long before the store ends their leases, they take them up again
-// under the same epochs.
-func TestAfterAnOutageLeasesAreResumed(t *testing.T) {
-	inService(t, func(t *testing.T, s *service) {
+// With a large margin, holders are fenced long before their leases expire, and resume at the same
+// epochs.
+func TestLeasesResumeAfterOutage(t *testing.T) {
+	withService(t, func(t *testing.T, s *service) {
 		r := s.start("r1", func(c *shards.Config) { c.Holder.Margin = ttl * 8 / 10 })
 		time.Sleep(settled)
 		r.store.Partition()
@@ -87,9 +88,9 @@ func TestAfterAnOutageLeasesAreResumed(t *testing.T) {
 }
 
 func TestRunReturnsInAnOutage(t *testing.T) {
-	for name, begin := range map[string]func(*store){"refused": func(s *store) { s.Partition() }, "hangs": func(s *store) { s.Hang() }} {
+	for name, begin := range map[string]func(*store){"unavailable": func(s *store) { s.Partition() }, "hangs": func(s *store) { s.Hang() }} {
 		t.Run(name, func(t *testing.T) {
-			inService(t, func(t *testing.T, s *service) {
+			withService(t, func(t *testing.T, s *service) {
 				r := s.start("r1")
 				time.Sleep(settled)
 				begin(r.store)
@@ -104,16 +105,16 @@ func TestRunReturnsInAnOutage(t *testing.T) {
 	}
 }
 
-// Leases are acquired few at a time, and renewed and given back many in one request.
-func TestManyKeysCostFewRequestsAtATime(t *testing.T) {
-	inService(t, func(t *testing.T, s *service) {
+// Concurrent acquires are limited, and renewals and releases are batched.
+func TestManyKeysNeedFewRequests(t *testing.T) {
+	withService(t, func(t *testing.T, s *service) {
 		const keys = 600
 		many := func(c *shards.Config) { c.Keys = tenants(keys); c.MaxMoves = 50 }
 		s.latency = time.Millisecond
 		first := s.start("r1", many)
 		time.Sleep(settled)
 		if n := first.store.MaxInFlight(); n > 64+10 {
-			t.Errorf("%d requests at a time", n)
+			t.Errorf("got %d concurrent requests, want at most 74", n)
 		}
 		calls := first.store.Calls(leasetest.BatchRenew) + first.store.Calls(leasetest.Renew)
 		time.Sleep(time.Minute)
@@ -121,41 +122,35 @@ func TestManyKeysCostFewRequestsAtATime(t *testing.T) {
 		if calls > 200 {
 			t.Errorf("%d requests a minute to renew %d leases", calls, keys)
 		}
-		if err := first.stop(); err != nil {
-			t.Error(err)
-		}
+		assert.NoError(t, first.stop())
 		if n := first.store.Calls(leasetest.Release) + first.store.Calls(leasetest.BatchRelease); n > 10 {
-			t.Errorf("%d requests to give back %d leases", n, keys)
+			t.Errorf("got %d requests to release %d leases, want at most 10", n, keys)
 		}
 	})
 }
 
-func TestRunAgain(t *testing.T) {
-	inService(t, func(t *testing.T, s *service) {
+func TestRunIsRestartableButNotConcurrent(t *testing.T) {
+	withService(t, func(t *testing.T, s *service) {
 		r := s.start("r1")
 		time.Sleep(settled)
 		if err := r.Run(t.Context()); err == nil {
-			t.Error("it runs twice")
+			t.Error("a concurrent Run succeeded")
 		}
-		if err := r.stop(); err != nil {
-			t.Error(err)
-		}
+		assert.NoError(t, r.stop())
 		if got := r.Status(); got.Member != "r1" || got.Shards != nil {
-			t.Errorf("status of a replica that does not run: %+v", got)
+			t.Errorf("Status() after stop = %+v, want r1 without shards", got)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), settled)
 		defer cancel()
-		if err := r.Run(ctx); err != nil {
-			t.Error(err)
-		}
-		if n := s.begun(); n != 40 {
-			t.Errorf("%d works have begun", n)
+		assert.NoError(t, r.Run(ctx))
+		if n := s.workStarts(); n != 40 {
+			t.Errorf("work started %d times, want 40", n)
 		}
 	})
 }
 
 func TestBlockedLoggerDoesNotDelayMovesOrFencing(t *testing.T) {
-	inService(t, func(t *testing.T, s *service) {
+	withService(t, func(t *testing.T, s *service) {
 		blocked := s.start("r1", func(c *shards.Config) { c.Holder.Logger = slog.New(logtest.Blocked(t.Context())) })
 		time.Sleep(settled)
 		s.want("r1:20")
@@ -167,8 +162,6 @@ func TestBlockedLoggerDoesNotDelayMovesOrFencing(t *testing.T) {
 		s.want("r2:20")
 		blocked.store.Heal()
 		time.Sleep(ttl)
-		if err := blocked.stop(); err != nil {
-			t.Error(err)
-		}
+		assert.NoError(t, blocked.stop())
 	})
 }

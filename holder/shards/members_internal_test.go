@@ -7,7 +7,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-func TestMembersAreThoseWhoseLeaseIsNotOver(t *testing.T) {
+func TestMembersTrackLiveLeases(t *testing.T) {
 	record := func(name string, until lease.Instant) lease.Record {
 		return lease.Record{Key: "members/" + name, Epoch: 1, LeaseUntil: until, Attributes: map[string]string{keysAttribute: "id"}}
 	}

@@ -5,31 +5,33 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+
 	"github.com/leasenode/leasenode/holder/shards"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
 func TestReplicasDivideTheKeysEvenly(t *testing.T) {
-	inService(t, func(t *testing.T, s *service) {
+	withService(t, func(t *testing.T, s *service) {
 		for _, name := range []string{"r1", "r2", "r3"} {
 			s.start(name)
 		}
 		time.Sleep(settled)
 		s.want("r1:6 r2:7 r3:7")
-		if n := s.begun(); n != 20 {
-			t.Errorf("%d works have begun for 20 keys: those that start together are to be counted together", n)
+		if n := s.workStarts(); n != 20 {
+			t.Errorf("work started %d times, want 20: replicas that start together must not rebalance", n)
 		}
 		calm := testsize.Pick(time.Hour, 5*time.Minute)
 		time.Sleep(calm)
 		s.want("r1:6 r2:7 r3:7")
-		if n := s.begun(); n != 20 {
-			t.Errorf("%d works have begun after %v in which nothing happened", n, calm)
+		if n := s.workStarts(); n != 20 {
+			t.Errorf("work started %d times after %v without changes, want 20", n, calm)
 		}
 	})
 }
 
-func TestFewKeysMoveWhenAReplicaComesAndGoes(t *testing.T) {
-	inService(t, func(t *testing.T, s *service) {
+func TestReplicaJoinAndLeaveMoveFewKeys(t *testing.T) {
+	withService(t, func(t *testing.T, s *service) {
 		for _, name := range []string{"r1", "r2", "r3"} {
 			s.start(name)
 		}
@@ -39,43 +41,38 @@ func TestFewKeysMoveWhenAReplicaComesAndGoes(t *testing.T) {
 		time.Sleep(settled)
 		s.want("r1:5 r2:5 r3:5 r4:5")
 		if n := s.moved(three); n > 7 {
-			t.Errorf("%d of 20 keys moved to or for the fourth", n)
+			t.Errorf("%d of 20 keys moved, want at most 7", n)
 		}
-		if err := fourth.stop(); err != nil {
-			t.Error(err)
-		}
+		assert.NoError(t, fourth.stop())
 		time.Sleep(settled)
 		s.want("r1:6 r2:7 r3:7")
 		if n := s.moved(three); n != 0 {
-			t.Errorf("%d keys are elsewhere than before the fourth came", n)
+			t.Errorf("%d keys did not return to their original owner", n)
 		}
 	})
 }
 
-// Nobody waits for a lease to end when its owner stops.
-func TestAReplicaThatStopsIsSucceededAtOnce(t *testing.T) {
-	inService(t, func(t *testing.T, s *service) {
+func TestStoppedReplicaIsReplacedImmediately(t *testing.T) {
+	withService(t, func(t *testing.T, s *service) {
 		first := s.start("r1")
 		s.start("r2")
 		time.Sleep(settled)
 		before := time.Now()
-		if err := first.stop(); err != nil {
-			t.Error(err)
-		}
+		assert.NoError(t, first.stop())
 		if took := time.Since(before); took > time.Second {
-			t.Errorf("it took %v to stop", took)
+			t.Errorf("stop took %v, want at most 1s", took)
 		}
 		time.Sleep(500 * time.Millisecond)
 		s.want("r2:20")
 	})
 }
 
-// Replicas that do not know of each other wait for each other's keys.
+// While replicas disagree on the membership, they wait for each other's keys.
 func TestReplicasThatDisagreeWait(t *testing.T) {
-	inService(t, func(t *testing.T, s *service) {
-		blind := s.start("r1")
+	withService(t, func(t *testing.T, s *service) {
+		first := s.start("r1")
 		time.Sleep(settled)
-		blind.store.setBlind(true)
+		first.store.setWatchPaused(true)
 		second := s.start("r2")
 		time.Sleep(2 * ttl)
 		s.want("r1:20")
@@ -88,14 +85,14 @@ func TestReplicasThatDisagreeWait(t *testing.T) {
 				t.Errorf("status of %+v", shard)
 			}
 		}
-		blind.store.setBlind(false)
+		first.store.setWatchPaused(false)
 		time.Sleep(2 * settled)
 		s.want("r1:10 r2:10")
 	})
 }
 
-func TestASecondProcessOfANameWaitsForTheFirst(t *testing.T) {
-	inService(t, func(t *testing.T, s *service) {
+func TestDuplicateMemberWaitsForFirst(t *testing.T) {
+	withService(t, func(t *testing.T, s *service) {
 		first := s.start("r1")
 		time.Sleep(settled)
 		second := s.start("r1-again", func(c *shards.Config) { c.Member = "r1" })
@@ -105,17 +102,15 @@ func TestASecondProcessOfANameWaitsForTheFirst(t *testing.T) {
 		if status.IsMember || len(status.Shards) > 0 || status.MemberHeld == nil || status.MemberHeld.Record.Owner != "r1" {
 			t.Errorf("status: %+v", status)
 		}
-		if err := first.stop(); err != nil {
-			t.Error(err)
-		}
+		assert.NoError(t, first.stop())
 		time.Sleep(settled)
 		s.want("r1-again:20")
 	})
 }
 
-// A new list is rolled out one replica at a time: each key has an owner all the while.
-func TestAListOfKeysIsRolledOut(t *testing.T) {
-	inService(t, func(t *testing.T, s *service) {
+// Every key has an owner while a new list is rolled out one replica at a time.
+func TestKeyListRollout(t *testing.T) {
+	withService(t, func(t *testing.T, s *service) {
 		longer := func(c *shards.Config) { c.Keys = tenants(22) }
 		first, second := s.start("r1"), s.start("r2")
 		time.Sleep(settled)

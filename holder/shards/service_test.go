@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
 	"github.com/leasenode/leasenode/holder"
@@ -24,8 +25,7 @@ import (
 
 const (
 	ttl = 10 * time.Second
-	// settled is longer than anything takes that follows from a change of the members, and
-	// is no failure.
+	// settled is enough time to rebalance in the absence of faults.
 	settled = 5 * time.Second
 )
 
@@ -34,20 +34,19 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// service is a store in memory and the replicas that divide keys by it, all in one bubble
-// of testing/synctest.
+// service is an in-memory store and the replicas that share it, in a bubble.
 type service struct {
 	t       *testing.T
 	memory  *leasetest.Memory
-	latency time.Duration // of replicas that start
+	latency time.Duration // for replicas started later
 
 	mu     sync.Mutex
-	owners map[string]string // those that work under each key now
-	worked int               // how many works have begun
+	owners map[string]string // the replica working on each key
+	worked int               // how many times work has started
 	faults []string
 }
 
-func inService(t *testing.T, test func(t *testing.T, s *service)) {
+func withService(t *testing.T, test func(t *testing.T, s *service)) {
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) {
 		s := &service{t: t, memory: leasetest.NewMemory(lease.NewSystemClock()), owners: map[string]string{}}
@@ -58,7 +57,7 @@ func inService(t *testing.T, test func(t *testing.T, s *service)) {
 	})
 }
 
-// replica is one that runs.
+// replica is a running Shards.
 type replica struct {
 	*shards.Shards
 	store   *store
@@ -68,27 +67,27 @@ type replica struct {
 	err     error
 }
 
-// store is the store as one replica sees it, which can be cut off from it.
+// store is one replica's connection to the store, with fault injection.
 type store struct {
 	*leasetest.Faulty
-	memory *leasetest.Memory
-	mu     sync.Mutex
-	blind  bool
+	memory      *leasetest.Memory
+	mu          sync.Mutex
+	watchPaused bool
 }
 
-// Watch is that of the memory; what happens while the replica is blind comes afterwards.
+// Watch buffers updates while watchPaused is set.
 func (s *store) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq2[lease.WatchUpdate, error] {
 	return func(yield func(lease.WatchUpdate, error) bool) {
 		var late []lease.WatchUpdate
 		for u, err := range s.memory.Watch(ctx, req) {
 			s.mu.Lock()
-			blind := s.blind
+			watchPaused := s.watchPaused
 			s.mu.Unlock()
 			if err != nil {
 				yield(u, err)
 				return
 			}
-			if late = append(late, u); blind {
+			if late = append(late, u); watchPaused {
 				continue
 			}
 			for _, u := range late {
@@ -101,10 +100,10 @@ func (s *store) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq2[lea
 	}
 }
 
-func (s *store) setBlind(blind bool) {
+func (s *store) setWatchPaused(watchPaused bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.blind = blind
+	s.watchPaused = watchPaused
 }
 
 // start runs a replica of that name until the test ends or it is stopped.
@@ -119,9 +118,8 @@ func (s *service) start(name string, changes ...func(*shards.Config)) *replica {
 		change(&config)
 	}
 	var err error
-	if r.Shards, err = shards.New(r.store, config); err != nil {
-		s.t.Fatal(err)
-	}
+	r.Shards, err = shards.New(r.store, config)
+	require.NoError(s.t, err)
 	for _, method := range []leasetest.Method{leasetest.Acquire, leasetest.BatchRelease} {
 		r.store.FailAll(method, leasetest.Fault{DelayBefore: s.latency})
 	}
@@ -132,7 +130,7 @@ func (s *service) start(name string, changes ...func(*shards.Config)) *replica {
 	return r
 }
 
-// stop ends the replica and returns what it says.
+// stop cancels Run and returns its error.
 func (r *replica) stop() error {
 	r.cancel()
 	r.stopped.Do(func() { r.err = <-r.done })
@@ -147,7 +145,7 @@ func tenants(n int) []string {
 	return keys
 }
 
-// work is the owner of a key until ctx ends.
+// work records the key's owner until ctx ends.
 func (s *service) work(ctx context.Context, l *holder.Lease) error {
 	if ctx.Err() == nil {
 		s.enter(l)
@@ -179,7 +177,7 @@ func (s *service) owned() map[string]string {
 	return maps.Clone(s.owners)
 }
 
-// loads returns how many keys each replica works under: "r1:7 r2:7 r3:6".
+// loads returns the number of keys per replica, such as "r1:7 r2:7 r3:6".
 func (s *service) loads() string {
 	loads := map[string]int{}
 	for _, owner := range s.owned() {
@@ -200,7 +198,7 @@ func (s *service) want(loads string) {
 	}
 }
 
-// moved returns how many keys have another owner than before.
+// moved returns how many keys have changed owner.
 func (s *service) moved(before map[string]string) int {
 	n := 0
 	for key, owner := range s.owned() {
@@ -211,7 +209,7 @@ func (s *service) moved(before map[string]string) int {
 	return n
 }
 
-func (s *service) begun() int {
+func (s *service) workStarts() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.worked

@@ -13,9 +13,8 @@ import (
 	"github.com/leasenode/leasenode/holder/shards"
 )
 
-// A work that takes its time to stop is not overtaken, and its successor begins right after.
-func TestAKeyMovesWhenItsWorkHasStopped(t *testing.T) {
-	inService(t, func(t *testing.T, s *service) {
+func TestKeyMovesOnlyAfterWorkStops(t *testing.T) {
+	withService(t, func(t *testing.T, s *service) {
 		var stopping atomic.Bool
 		slow := func(c *shards.Config) {
 			c.Work = func(ctx context.Context, l *holder.Lease) error {
@@ -29,7 +28,7 @@ func TestAKeyMovesWhenItsWorkHasStopped(t *testing.T) {
 					return nil
 				}
 				if moved, ok := errors.AsType[*shards.MovedError](context.Cause(ctx)); !ok || moved.To != "r2" || moved.Key != l.Key() {
-					t.Errorf("the cause is %v", context.Cause(ctx))
+					t.Errorf("cause = %v, want a MovedError to r2", context.Cause(ctx))
 				}
 				time.Sleep(3 * ttl)
 				return l.Check()
@@ -48,7 +47,7 @@ func TestAKeyMovesWhenItsWorkHasStopped(t *testing.T) {
 			}
 		}
 		if moving != 4 {
-			t.Errorf("%d are moving at a time", moving)
+			t.Errorf("%d keys are moving, want 4", moving)
 		}
 		time.Sleep(3 * ttl)
 		s.want("r1:16 r2:4")
@@ -58,9 +57,9 @@ func TestAKeyMovesWhenItsWorkHasStopped(t *testing.T) {
 	})
 }
 
-// A member that goes before it has got its keys: those whose works stop for it begin again.
-func TestAKeyThatDoesNotMoveAfterAllIsTakenUpAgain(t *testing.T) {
-	inService(t, func(t *testing.T, s *service) {
+// The target member leaves before it receives its keys.
+func TestWorkRestartsAfterAbortedMove(t *testing.T) {
+	withService(t, func(t *testing.T, s *service) {
 		s.start("r1", func(c *shards.Config) {
 			c.Work = func(ctx context.Context, l *holder.Lease) error {
 				defer time.Sleep(3 * ttl)
@@ -77,9 +76,8 @@ func TestAKeyThatDoesNotMoveAfterAllIsTakenUpAgain(t *testing.T) {
 	})
 }
 
-// A work that ends by itself while its key waits to be moved does not contend again.
-func TestAKeyThatIsToMoveIsLetGoWhenItsWorkReturns(t *testing.T) {
-	inService(t, func(t *testing.T, s *service) {
+func TestKeyAwaitingMoveIsReleasedWhenWorkReturns(t *testing.T) {
+	withService(t, func(t *testing.T, s *service) {
 		returns := make(chan struct{})
 		first := s.start("r1", func(c *shards.Config) {
 			c.MaxMoves = 1
@@ -102,13 +100,13 @@ func TestAKeyThatIsToMoveIsLetGoWhenItsWorkReturns(t *testing.T) {
 		time.Sleep(settled)
 		s.want("r2:9")
 		if n := len(first.Status().Shards); n != 11 {
-			t.Errorf("the first has or tries to have %d keys", n)
+			t.Errorf("r1 has %d shards, want 11", n)
 		}
 	})
 }
 
-func TestAWorkThatReturnsIsBegunAgainAfterPausesThatGrow(t *testing.T) {
-	inService(t, func(t *testing.T, s *service) {
+func TestWorkRestartsWithBackoff(t *testing.T) {
+	withService(t, func(t *testing.T, s *service) {
 		var mu sync.Mutex
 		var began []time.Time
 		failed := errors.New("no such table")
@@ -125,10 +123,10 @@ func TestAWorkThatReturnsIsBegunAgainAfterPausesThatGrow(t *testing.T) {
 		mu.Lock()
 		defer mu.Unlock()
 		if n := len(began); n < 15 || n > 30 {
-			t.Errorf("begun %d times in 2 minutes", n)
+			t.Errorf("work started %d times in 2 minutes, want 15 to 30", n)
 		}
 		if last := began[len(began)-1].Sub(began[len(began)-2]); last < 5*time.Second || last > 10*time.Second {
-			t.Errorf("the last pause was %v", last)
+			t.Errorf("last backoff = %v, want 5s to 10s", last)
 		}
 		got := r.Status().Shards
 		if len(got) != 1 || got[0].State != shards.BackingOff || !errors.Is(got[0].Err, failed) {

@@ -5,31 +5,25 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/statestore"
 )
 
-// BenchmarkPublish is how long an owner waits for a checkpoint to be durable in a directory.
+// BenchmarkPublish measures the latency of a durable checkpoint in a directory.
 func BenchmarkPublish(b *testing.B) {
 	for _, size := range []int{1 << 10, 1 << 20, 16 << 20} {
 		b.Run(fmt.Sprintf("%dKiB", size>>10), func(b *testing.B) {
 			objects, err := statestore.OpenDirectory(b.TempDir())
-			if err != nil {
-				b.Fatal(err)
-			}
+			require.NoError(b, err)
 			h, err := holder.New(newLeases(), holder.Config{Owner: "r", TTL: time.Hour})
-			if err != nil {
-				b.Fatal(err)
-			}
+			require.NoError(b, err)
 			defer h.Close()
-			l, err := h.Acquire(b.Context(), aKey)
-			if err != nil {
-				b.Fatal(err)
-			}
+			l, err := h.Acquire(b.Context(), testKey)
+			require.NoError(b, err)
 			state, _, err := statestore.Open(b.Context(), objects, l)
-			if err != nil {
-				b.Fatal(err)
-			}
+			require.NoError(b, err)
 			checkpoint := make([]byte, size)
 			b.SetBytes(int64(size))
 			for b.Loop() {

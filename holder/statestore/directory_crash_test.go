@@ -10,11 +10,12 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 )
 
-// A put that ends before any of its steps has either put all or nothing, and who looks later sees no
-// trace of it.
-func TestAPutThatIsInterrupted(t *testing.T) {
+func TestDirectoryInterruptedPutIsAtomic(t *testing.T) {
 	const name = "orders_2f7/00000000000000000001/00000000000000000001"
 	object := bytes.Repeat([]byte("checkpoint"), 1000)
 	steps := []string{"write", "sync the file", "link", "sync the directories"}
@@ -22,7 +23,7 @@ func TestAPutThatIsInterrupted(t *testing.T) {
 	dir := openDirectory(t, t.TempDir())
 	dir.step = func(step string) error { taken = append(taken, step); return nil }
 	if err := dir.PutIfAbsent(t.Context(), name, object); err != nil || !slices.Equal(taken, steps) {
-		t.Fatalf("the steps are %q, %v: a file is durable before it has a name, and its name before the answer", taken, err)
+		t.Fatalf("steps = %q, %v, want a sync before and after the link", taken, err)
 	}
 	for _, last := range steps {
 		t.Run("before "+last, func(t *testing.T) {
@@ -50,7 +51,7 @@ func TestAPutThatIsInterrupted(t *testing.T) {
 				t.Errorf("put again: %v", err)
 			}
 			if names, err := again.List(t.Context(), ""); err != nil || !slices.Equal(names, []string{name}) {
-				t.Errorf("there are %q, %v", names, err)
+				t.Errorf("List = %q, %v, want only the object", names, err)
 			}
 		})
 	}
@@ -59,35 +60,30 @@ func TestAPutThatIsInterrupted(t *testing.T) {
 func openDirectory(t *testing.T, dir string) *Directory {
 	t.Helper()
 	directory, err := OpenDirectory(dir)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return directory
 }
 
-// What a killed process has left of a put is no object, and goes after a day. What is younger may still be
-// written.
-func TestFilesOfKilledProcesses(t *testing.T) {
+// Temporary files are never listed, and are deleted after a day. Newer ones may still be in use.
+func TestDirectoryRemovesStaleTempFiles(t *testing.T) {
 	dir := t.TempDir()
 	for name, age := range map[string]time.Duration{tempPrefix + "old": maxTempAge + time.Hour, tempPrefix + "young": time.Hour} {
 		path := filepath.Join(dir, name)
 		written := time.Now().Add(-age)
-		if err := errors.Join(os.WriteFile(path, []byte("half an ima"), 0o600), os.Chtimes(path, written, written)); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, errors.Join(os.WriteFile(path, []byte("partial"), 0o600), os.Chtimes(path, written, written)))
 	}
 	directory := openDirectory(t, dir)
 	if names, err := directory.List(t.Context(), ""); err != nil || len(names) != 0 {
-		t.Errorf("the store has %q, %v", names, err)
+		t.Errorf("List = %q, %v, want no objects", names, err)
 	}
 	entries, err := os.ReadDir(dir)
 	if err != nil || len(entries) != 1 || entries[0].Name() != tempPrefix+"young" {
-		t.Errorf("the directory has %v, %v", entries, err)
+		t.Errorf("ReadDir = %v, %v, want only the recent file", entries, err)
 	}
 }
 
-// Deletions remove empty directories, at the same time as others put objects into them.
-func TestPutsIntoADirectoryThatIsBeingRemoved(t *testing.T) {
+// DeletePrefix removes empty directories while puts create objects in them.
+func TestDirectoryPutRacesWithDelete(t *testing.T) {
 	dir := openDirectory(t, t.TempDir())
 	deleted := make(chan error)
 	stop := make(chan struct{})
@@ -110,19 +106,15 @@ func TestPutsIntoADirectoryThatIsBeingRemoved(t *testing.T) {
 		}
 	}
 	close(stop)
-	if err := <-deleted; err != nil {
-		t.Error(err)
-	}
-	if err := dir.DeletePrefix(t.Context(), ""); err != nil {
-		t.Error(err)
-	}
+	assert.NoError(t, <-deleted)
+	assert.NoError(t, dir.DeletePrefix(t.Context(), ""))
 	if entries, err := os.ReadDir(dir.dir); err != nil || len(entries) != 0 {
-		t.Errorf("the directory has %v, %v", entries, err)
+		t.Errorf("ReadDir = %v, %v, want no entries", entries, err)
 	}
 }
 
-// An error that is not understood is no promise that nothing was put: a network file system may have done it.
-func TestALinkThatFails(t *testing.T) {
+// After an unrecognized error, a network file system may still have created the link.
+func TestDirectoryLinkFailure(t *testing.T) {
 	dir := openDirectory(t, t.TempDir())
 	if err := dir.PutIfAbsent(t.Context(), strings.Repeat("a", 300), nil); !errors.Is(err, ErrOutcomeUnknown) {
 		t.Errorf("a name that is too long for the file system: %v", err)
@@ -137,16 +129,14 @@ func TestALinkThatFails(t *testing.T) {
 		t.Errorf("the store is gone: %v", err)
 	}
 	if _, err := os.Stat(dir.dir); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("the store was made anew: %v", err)
+		t.Errorf("the directory was recreated: %v", err)
 	}
 }
 
-// A store that was unmounted is no store without objects: an owner would begin anew.
-func TestADirectoryThatHasGone(t *testing.T) {
+// An unmounted store must not look empty, or an owner would start without its state.
+func TestDirectoryIsUnavailableAfterRemoval(t *testing.T) {
 	dir := openDirectory(t, t.TempDir())
-	if err := os.Remove(dir.dir); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.Remove(dir.dir))
 	_, get := dir.Get(t.Context(), "a/b")
 	_, list := dir.List(t.Context(), "a/")
 	for call, err := range map[string]error{"get": get, "list": list, "delete": dir.DeletePrefix(t.Context(), "a/"), "put": dir.PutIfAbsent(t.Context(), "a/b", nil)} {
@@ -156,12 +146,10 @@ func TestADirectoryThatHasGone(t *testing.T) {
 	}
 }
 
-func TestADirectoryThatIsNotThere(t *testing.T) {
+func TestOpenDirectoryRequiresExistingDirectory(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, "file")
-	if err := os.WriteFile(file, nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(file, nil, 0o600))
 	for _, path := range []string{filepath.Join(dir, "missing"), file} {
 		if _, err := OpenDirectory(path); err == nil || !strings.Contains(err.Error(), path) {
 			t.Errorf("%s: %v", path, err)
@@ -169,24 +157,22 @@ func TestADirectoryThatIsNotThere(t *testing.T) {
 	}
 }
 
-func TestNamesThatLeadElsewhere(t *testing.T) {
+func TestDirectoryRejectsUnsafeNames(t *testing.T) {
 	parent := t.TempDir()
-	if err := os.Mkdir(filepath.Join(parent, "store"), 0o700); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.Mkdir(filepath.Join(parent, "store"), 0o700))
 	dir := openDirectory(t, filepath.Join(parent, "store"))
 	for _, name := range []string{"", "/", "/a", "a/", "a//b", "../a", "a/../../b", ".new-1", "A", `a\b`, "a:b", "a\x00", "ä"} {
 		if err := dir.PutIfAbsent(t.Context(), name, nil); err == nil {
-			t.Errorf("put %q", name)
+			t.Errorf("PutIfAbsent(%q) succeeded", name)
 		}
 		if _, err := dir.Get(t.Context(), name); err == nil || errors.Is(err, ErrNotFound) {
 			t.Errorf("get %q: %v", name, err)
 		}
 	}
 	if _, err := dir.List(t.Context(), "../"); err == nil {
-		t.Error("listed what is next to the store")
+		t.Error("List escaped the directory")
 	}
 	if err := dir.DeletePrefix(t.Context(), "../"); err == nil {
-		t.Error("deleted what is next to the store")
+		t.Error("DeletePrefix escaped the directory")
 	}
 }

@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/statestore"
 	"github.com/leasenode/leasenode/holder/statestore/statestoretest"
@@ -17,11 +19,11 @@ import (
 )
 
 const (
-	aKey = "orders/7"
-	ttl  = 10 * time.Second
+	testKey = "orders/7"
+	ttl     = 10 * time.Second
 )
 
-// dir is where the objects of aKey are.
+// dir is the prefix of testKey's objects.
 const dir = "orders_2f7/"
 
 var (
@@ -31,7 +33,7 @@ var (
 	anything = regexp.MustCompile(`^`)
 )
 
-// harness has a lease store and an object store, both in memory, in one bubble of testing/synctest.
+// harness is an in-memory lease store and object store, in a bubble.
 type harness struct {
 	t       *testing.T
 	leases  *leasetest.Memory
@@ -51,17 +53,17 @@ func withHarness(t *testing.T, test func(t *testing.T, w *harness)) {
 
 func newLeases() *leasetest.Memory { return leasetest.NewMemory(lease.NewSystemClock()) }
 
-// advance has time pass in the bubble.
+// advance moves the bubble's clock forward.
 func advance(d time.Duration) { time.Sleep(d) }
 
-// acquire has a new owner acquire the key.
+// acquire acquires testKey with a new holder.
 func (w *harness) acquire(owner string) *holder.Lease {
 	w.t.Helper()
 	return w.acquireWith(w.leases, holder.Config{Owner: owner, TTL: ttl, Clock: lease.NewSystemClock()})
 }
 
-// acquirePaused returns a lease of a machine that is paused from now on, and does not know it: its clock
-// stands still. It sends renewals only when it is told to, and none while leases is cut.
+// acquirePaused returns a lease whose holder's clock is frozen, so it neither expires locally nor
+// renews automatically. leases is the holder's connection to the store.
 func (w *harness) acquirePaused() (l *holder.Lease, leases *leasetest.Faulty) {
 	w.t.Helper()
 	leases = leasetest.NewFaulty(w.leases)
@@ -71,30 +73,24 @@ func (w *harness) acquirePaused() (l *holder.Lease, leases *leasetest.Faulty) {
 func (w *harness) acquireWith(leases lease.Store, config holder.Config) *holder.Lease {
 	w.t.Helper()
 	h, err := holder.New(leases, config)
-	if err != nil {
-		w.t.Fatal(err)
-	}
+	require.NoError(w.t, err)
 	w.t.Cleanup(h.Close)
-	l, err := h.Acquire(w.t.Context(), aKey)
-	if err != nil {
-		w.t.Fatal(err)
-	}
+	l, err := h.Acquire(w.t.Context(), testKey)
+	require.NoError(w.t, err)
 	return l
 }
 
-// open opens the state, and wants that checkpoint: "-" for none.
+// open opens the state and checks the restored checkpoint. "-" means none.
 func (w *harness) open(l *holder.Lease, want string) *statestore.State {
 	w.t.Helper()
 	s, checkpoint, err := statestore.Open(w.t.Context(), w.objects, l)
-	if err != nil {
-		w.t.Fatal(err)
-	}
+	require.NoError(w.t, err)
 	got := string(checkpoint)
 	if checkpoint == nil {
 		got = "-"
 	}
 	if got != want {
-		w.t.Fatalf("%s at epoch %d begins with %q, want %q", l.Owner(), l.Epoch(), got, want)
+		w.t.Fatalf("%s at epoch %d restored %q, want %q", l.Owner(), l.Epoch(), got, want)
 	}
 	return s
 }
@@ -108,23 +104,18 @@ func (w *harness) publish(s *statestore.State, checkpoint string) {
 
 func (w *harness) release(l *holder.Lease) {
 	w.t.Helper()
-	if err := l.Release(w.t.Context()); err != nil {
-		w.t.Fatal(err)
-	}
+	require.NoError(w.t, l.Release(w.t.Context()))
 }
 
 // names returns the objects as epoch/number, or as epoch.generation/number after a reopen.
 func (w *harness) names() string {
 	w.t.Helper()
 	names, err := w.memory.List(context.Background(), "")
-	if err != nil {
-		w.t.Fatal(err)
-	}
+	require.NoError(w.t, err)
 	for i, name := range names {
 		var epoch, generation, number int
-		if _, err := fmt.Sscanf(name, dir+"%d/%d/%d", &epoch, &generation, &number); err != nil {
-			w.t.Fatal(err)
-		}
+		_, err := fmt.Sscanf(name, dir+"%d/%d/%d", &epoch, &generation, &number)
+		require.NoError(w.t, err)
 		names[i] = fmt.Sprintf("%d/%d", epoch, number)
 		if generation > 1 {
 			names[i] = fmt.Sprintf("%d.%d/%d", epoch, generation, number)

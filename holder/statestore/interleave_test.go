@@ -11,12 +11,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/statestore"
 )
 
-// Several workers open, publish and sweep concurrently under one lease, and keep using a State
-// after it has failed. The lease changes hands once, while requests are still in flight.
+// Several workers open, publish and garbage-collect concurrently under one lease, and keep using a
+// State after it has failed. The owner changes once, while requests are still in flight.
 func TestRandomInterleavingsUnderOneLease(t *testing.T) {
 	var acked, rejected, unknown int
 	for seed := range seedCount() {
@@ -37,9 +39,7 @@ func TestRandomInterleavingsUnderOneLease(t *testing.T) {
 			}
 			r.store.late.Wait()
 			_, checkpoint, err := statestore.Open(t.Context(), w.memory, w.acquire("last"))
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			r.check(string(checkpoint))
 			acked, rejected, unknown = acked+len(r.acked), rejected+len(r.rejected), unknown+r.unknown
 		})
@@ -70,8 +70,8 @@ func (r *interleaving) run(l *holder.Lease, name string) {
 	if state == nil {
 		return
 	}
-	var sweeps sync.WaitGroup
-	defer sweeps.Wait()
+	var collections sync.WaitGroup
+	defer collections.Wait()
 	for step := range r.store.intN(12) {
 		r.store.delay()
 		next := fmt.Sprintf("%s%s.%d ", checkpoint, name, step)
@@ -79,7 +79,7 @@ func (r *interleaving) run(l *holder.Lease, name string) {
 			checkpoint = next
 		}
 		if r.store.intN(2) == 0 {
-			sweeps.Go(func() { _ = state.GarbageCollect(r.t.Context()) })
+			collections.Go(func() { _ = state.GarbageCollect(r.t.Context()) })
 		}
 	}
 }

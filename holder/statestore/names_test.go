@@ -5,13 +5,14 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Objects are found by these names for as long as there are any: they never change.
-func TestNamesOfObjects(t *testing.T) {
+// Names are part of the storage format and must never change.
+func TestObjectNames(t *testing.T) {
 	long := strings.Repeat("ä", lease.MaxKeyBytes/2)
 	for key, want := range map[string]string{
 		"orders":      "orders",
@@ -23,7 +24,7 @@ func TestNamesOfObjects(t *testing.T) {
 		long:          strings.Repeat("_c3_a4", 15) + "__080cf4f42be27583303f1d18f51c4f6666bf3f95fdefa52ddda27b4462a31835",
 	} {
 		if got := keyDir(key); got != want {
-			t.Errorf("%.20q is in %s, want %s", key, got, want)
+			t.Errorf("keyDir(%.20q) = %s, want %s", key, got, want)
 		}
 	}
 	r := ref{math.MaxUint64, 2, 7}
@@ -32,13 +33,13 @@ func TestNamesOfObjects(t *testing.T) {
 	}
 }
 
-func TestEachKeyHasADirectoryOfItsOwn(t *testing.T) {
+func TestKeyDirIsUnique(t *testing.T) {
 	keys := rapid.OneOf(rapid.StringMatching(`[a-c_./2f]{1,12}`), rapid.StringN(1, -1, lease.MaxKeyBytes))
 	rapid.Check(t, func(t *rapid.T) {
 		a, b := keys.Draw(t, "a"), keys.Draw(t, "b")
 		one, other := keyDir(a), keyDir(b)
 		if (a == b) != (one == other) {
-			t.Errorf("%q is in %s, and %q in %s", a, one, b, other)
+			t.Errorf("keyDir(%q) = %s, and keyDir(%q) = %s", a, one, b, other)
 		}
 		if _, err := (&Directory{}).path(one); err != nil || len(one) > 200 {
 			t.Errorf("%s, of %d bytes: %v", one, len(one), err)
@@ -46,27 +47,27 @@ func TestEachKeyHasADirectoryOfItsOwn(t *testing.T) {
 	})
 }
 
-func TestNumbersInNames(t *testing.T) {
+func TestRefRoundTripAndOrder(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		a := ref{rapid.Uint64Min(1).Draw(t, "epoch"), rapid.Uint64().Draw(t, "generation"), rapid.Uint64().Draw(t, "number")}
 		b := ref{rapid.Uint64Min(1).Draw(t, "epoch"), rapid.Uint64().Draw(t, "generation"), rapid.Uint64().Draw(t, "number")}
 		if got, ok := parseRef(a.String()); !ok || got != a {
-			t.Errorf("%s is read as %v", a, got)
+			t.Errorf("parseRef(%s) = %v", a, got)
 		}
 		if a.before(b) != (a.String() < b.String()) {
-			t.Errorf("%s and %s sort otherwise than their numbers", a, b)
+			t.Errorf("%s and %s do not sort numerically", a, b)
 		}
 	})
 	const one, rest = "00000000000000000001", "/00000000000000000001/00000000000000000001"
 	for _, s := range []string{"", "1/1/1", one, one + "/" + one, one + rest + "/1", one + rest + "x", "00000000000000000000" + rest, "99999999999999999999" + rest} {
 		if got, ok := parseRef(s); ok {
-			t.Errorf("%q is read as %v", s, got)
+			t.Errorf("parseRef(%q) = %v, want a failure", s, got)
 		}
 	}
 }
 
-// Objects of this format are read for ever.
-func TestTheFormatOfObjects(t *testing.T) {
+// Future versions must be able to read this format.
+func TestObjectFormat(t *testing.T) {
 	h := header{Key: "orders/7", Owner: "r1", Attempt: "X-1", From: "00000000000000000001/00000000000000000001/00000000000000000002"}
 	const want = `{"leasenode_state":1,"key":"orders/7","owner":"r1","attempt":"X-1","from":"00000000000000000001/00000000000000000001/00000000000000000002","bytes":9,"sha256":"99b6542cfb69cc694a262655c51967190379170ba3a92a00febaf3c324a5c004"}` + "\nthe\nstate"
 	object, err := encode(h, []byte("the\nstate"))
@@ -80,9 +81,7 @@ func TestTheFormatOfObjects(t *testing.T) {
 
 func FuzzDecode(f *testing.F) {
 	object, err := encode(header{Key: "k", Owner: "o", Attempt: "a-1"}, []byte("checkpoint"))
-	if err != nil {
-		f.Fatal(err)
-	}
+	require.NoError(f, err)
 	f.Add(object)
 	f.Add([]byte("{}\n"))
 	f.Fuzz(func(t *testing.T, object []byte) {

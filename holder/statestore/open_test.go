@@ -7,14 +7,17 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder/statestore"
 	"github.com/leasenode/leasenode/holder/statestore/statestoretest"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// An upload of the former owner arrives while the next one restores: what the listing has counts, for
-// this owner and all later ones.
-func TestAnUploadArrivesDuringARestore(t *testing.T) {
+// The former owner's upload completes during Open. The listing decides whether this owner and all
+// later ones see it.
+func TestOpenRacesWithLateUpload(t *testing.T) {
 	for name, test := range map[string]struct {
 		when func(f *statestoretest.Faulty, upload func(context.Context))
 		want string
@@ -34,7 +37,7 @@ func TestAnUploadArrivesDuringARestore(t *testing.T) {
 				test.when(w.objects, func(context.Context) { w.publish(s, "late") })
 				w.open(next, test.want)
 				if got := w.names(); got != "1/0 1/1 1/2 2/0" {
-					t.Fatalf("the store has %s", got)
+					t.Fatalf("objects = %s, want the late upload among them", got)
 				}
 				w.release(next)
 				w.open(w.acquire("third"), test.want)
@@ -57,7 +60,7 @@ func (s *hookedStore) Get(ctx context.Context, name string) ([]byte, error) {
 	return s.ObjectStore.Get(ctx, name)
 }
 
-func TestTheLeaseEndsDuringARestore(t *testing.T) {
+func TestOpenFailsIfLeaseEnds(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r")
 		w.objects.SlowPuts(openings, func(context.Context) { w.release(l) })
@@ -67,9 +70,8 @@ func TestTheLeaseEndsDuringARestore(t *testing.T) {
 	})
 }
 
-// An owner whose machine was paused opens the state after the next one has looked. It would begin with less
-// than that one, and not know it.
-func TestAFormerOwnerOpensNothing(t *testing.T) {
+// A paused owner that opens the state after a takeover could restore a stale checkpoint.
+func TestOpenRejectsFormerOwner(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		old, leases := w.acquirePaused()
 		leases.Partition()
@@ -79,16 +81,16 @@ func TestAFormerOwnerOpensNothing(t *testing.T) {
 			w.acquire("next")
 		})
 		if _, _, err := statestore.Open(t.Context(), w.objects, old); !errors.Is(err, lease.ErrUnavailable) {
-			t.Errorf("opened without the lease store: %v", err)
+			t.Errorf("Open during a partition = %v, want ErrUnavailable", err)
 		}
 		leases.Heal()
 		if _, _, err := statestore.Open(t.Context(), w.objects, old); lease.CodeOf(err) != lease.CodeLost {
-			t.Errorf("opened without a lease: %v", err)
+			t.Errorf("Open after a takeover = %v, want LEASE_LOST", err)
 		}
 	})
 }
 
-func TestARestoreWithAFailingStore(t *testing.T) {
+func TestOpenWithStoreFaults(t *testing.T) {
 	for name, test := range map[string]struct {
 		fault func(f *statestoretest.Faulty)
 		want  error
@@ -128,14 +130,12 @@ func TestForgottenStateIsNotRestored(t *testing.T) {
 		w.publish(s, "b")
 		w.objects.SlowPuts(checkpoints, func(context.Context) {
 			w.objects.SlowPuts(nil, nil)
-			if err := l.Forget(t.Context()); err != nil {
-				t.Error(err)
-			}
+			assert.NoError(t, l.Forget(t.Context()))
 		})
 		wantOutcome(t, s.Publish(t.Context(), []byte("while it is forgotten")), statestore.NotPublished, statestore.ErrForgotten)
 		wantOutcome(t, s.Publish(t.Context(), []byte("after that")), statestore.NotPublished, statestore.ErrForgotten)
 		if _, _, err := statestore.Open(t.Context(), w.objects, l); !errors.Is(err, statestore.ErrForgotten) {
-			t.Errorf("opened: %v", err)
+			t.Errorf("Open = %v, want ErrForgotten", err)
 		}
 		w.release(l)
 		l = w.acquire("r3")
@@ -147,7 +147,7 @@ func TestForgottenStateIsNotRestored(t *testing.T) {
 	})
 }
 
-func TestNothingCorruptIsRestored(t *testing.T) {
+func TestOpenDetectsCorruption(t *testing.T) {
 	checkpoint := dir + "00000000000000000001/00000000000000000001/00000000000000000001"
 	edit := func(change func([]byte) []byte) func(*testing.T, *statestoretest.Memory) {
 		return func(t *testing.T, m *statestoretest.Memory) {
@@ -155,28 +155,22 @@ func TestNothingCorruptIsRestored(t *testing.T) {
 			if err == nil {
 				err = errors.Join(m.DeletePrefix(t.Context(), checkpoint), m.PutIfAbsent(t.Context(), checkpoint, change(object)))
 			}
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 		}
 	}
 	for name, test := range map[string]struct {
-		damage func(*testing.T, *statestoretest.Memory)
-		want   string
+		corrupt func(*testing.T, *statestoretest.Memory)
+		want    string
 	}{
-		"a bit":      {edit(func(b []byte) []byte { b[len(b)-1] ^= 1; return b }), "checksum"},
-		"the end":    {edit(func(b []byte) []byte { return b[:len(b)-1] }), "it has 11 bytes instead of 12"},
-		"all":        {edit(func([]byte) []byte { return nil }), "header"},
-		"of another": {edit(func(b []byte) []byte { return bytes.Replace(b, []byte(`orders/7`), []byte(`orders/8`), 1) }), "orders/8"},
+		"bit flip":  {edit(func(b []byte) []byte { b[len(b)-1] ^= 1; return b }), "checksum"},
+		"truncated": {edit(func(b []byte) []byte { return b[:len(b)-1] }), "it has 11 bytes instead of 12"},
+		"all":       {edit(func([]byte) []byte { return nil }), "header"},
+		"wrong key": {edit(func(b []byte) []byte { return bytes.Replace(b, []byte(`orders/7`), []byte(`orders/8`), 1) }), "orders/8"},
 		"missing": {func(t *testing.T, m *statestoretest.Memory) {
-			if err := m.DeletePrefix(t.Context(), checkpoint); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, m.DeletePrefix(t.Context(), checkpoint))
 		}, "missing"},
-		"a strange name": {func(t *testing.T, m *statestoretest.Memory) {
-			if err := m.PutIfAbsent(t.Context(), dir+"1/2", nil); err != nil {
-				t.Fatal(err)
-			}
+		"invalid name": {func(t *testing.T, m *statestoretest.Memory) {
+			require.NoError(t, m.PutIfAbsent(t.Context(), dir+"1/2", nil))
 		}, "name"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -187,20 +181,19 @@ func TestNothingCorruptIsRestored(t *testing.T) {
 				l = w.acquire("r2")
 				w.open(l, "a state of 1") // whose opening names the checkpoint
 				w.release(l)
-				test.damage(t, w.memory)
+				test.corrupt(t, w.memory)
 				_, checkpoint, err := statestore.Open(t.Context(), w.objects, w.acquire("r3"))
 				corrupt, ok := errors.AsType[*statestore.CorruptError](err)
 				if !ok || !strings.Contains(corrupt.Error(), test.want) || checkpoint != nil {
-					t.Errorf("got %q, %v, want something with %q", checkpoint, err, test.want)
+					t.Errorf("Open = %q, %v, want a CorruptError with %q", checkpoint, err, test.want)
 				}
 			})
 		})
 	}
 }
 
-// Epochs that begin again at 1, as in a cluster that was founded anew, are not taken for those of the
-// state.
-func TestAStateOfAnotherCluster(t *testing.T) {
+// A newly bootstrapped cluster restarts its epochs at 1.
+func TestOpenRejectsStateOfAnotherCluster(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		for range 3 {
 			l := w.acquire("r")
@@ -211,7 +204,7 @@ func TestAStateOfAnotherCluster(t *testing.T) {
 		_, _, err := statestore.Open(t.Context(), w.objects, other.acquire("r"))
 		superseded, ok := errors.AsType[*statestore.SupersededError](err)
 		if !ok || superseded.Epoch != 1 || superseded.Newer != 3 || lease.CodeOf(err) != "" {
-			t.Errorf("got %v", err)
+			t.Errorf("unexpected error: %v", err)
 		}
 	})
 }
@@ -221,9 +214,7 @@ func TestNewerFormatIsNotCorrupt(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		w.release(w.acquire("r1"))
 		name := dir + "00000000000000000001/00000000000000000001/00000000000000000001"
-		if err := w.memory.PutIfAbsent(t.Context(), name, []byte(`{"leasenode_state":2}`+"\n")); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, w.memory.PutIfAbsent(t.Context(), name, []byte(`{"leasenode_state":2}`+"\n")))
 		_, checkpoint, err := statestore.Open(t.Context(), w.objects, w.acquire("r2"))
 		if _, corrupt := errors.AsType[*statestore.CorruptError](err); corrupt || !errors.Is(err, errors.ErrUnsupported) || checkpoint != nil {
 			t.Errorf("got %q, %v, want ErrUnsupported", checkpoint, err)

@@ -8,21 +8,24 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder/statestore"
 	"github.com/leasenode/leasenode/holder/statestore/statestoretest"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// wantOutcome checks what Publish says of a checkpoint that is not certainly published. cause may be nil.
+// wantOutcome checks a PublishError. cause may be nil.
 func wantOutcome(t *testing.T, err error, outcome statestore.Outcome, cause error) {
 	t.Helper()
 	failed, ok := errors.AsType[*statestore.PublishError](err)
-	if !ok || failed.Outcome != outcome || cause != nil && !errors.Is(err, cause) || failed.Key != aKey || failed.Epoch == 0 {
+	if !ok || failed.Outcome != outcome || cause != nil && !errors.Is(err, cause) || failed.Key != testKey || failed.Epoch == 0 {
 		t.Errorf("got %v, want the outcome %q because of %v", err, outcome, cause)
 	}
 }
 
-func TestEachOwnerBeginsWithTheNewestCheckpoint(t *testing.T) {
+func TestOpenRestoresNewestCheckpoint(t *testing.T) {
 	withHarness(t, func(_ *testing.T, w *harness) {
 		want := "-"
 		for _, published := range [][]string{{"a", "b"}, nil, {""}, {"c"}} {
@@ -38,7 +41,7 @@ func TestEachOwnerBeginsWithTheNewestCheckpoint(t *testing.T) {
 	})
 }
 
-func TestNothingIsUploadedWithoutALease(t *testing.T) {
+func TestPublishRequiresLease(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r1")
 		s := w.open(l, "-")
@@ -47,24 +50,24 @@ func TestNothingIsUploadedWithoutALease(t *testing.T) {
 		err := s.Publish(t.Context(), []byte("b"))
 		wantOutcome(t, err, statestore.NotPublished, nil)
 		if fenced, ok := errors.AsType[*lease.FencedError](err); !ok || fenced.Reason != lease.ReasonReleased {
-			t.Errorf("got %v", err)
+			t.Errorf("unexpected error: %v", err)
 		}
 		if got := w.names(); got != "1/0 1/1" {
-			t.Errorf("the store has %s", got)
+			t.Errorf("objects = %s, want 1/0 1/1", got)
 		}
 		if _, _, err := statestore.Open(t.Context(), w.objects, l); lease.CodeOf(err) != lease.CodeFenced {
-			t.Errorf("opened: %v", err)
+			t.Errorf("Open = %v, want FENCED", err)
 		}
 	})
 }
 
-// uploadFault is something that goes wrong with one upload.
+// uploadFault is a fault in one upload, and its expected result.
 type uploadFault struct {
 	fault func(f *statestoretest.Faulty)
 	// outcome and cause of the first upload; no outcome if it is published.
 	outcome statestore.Outcome
 	cause   error
-	// after is what the next owner has if nothing more is published.
+	// after is the checkpoint that the next owner restores if nothing else is published.
 	after string
 }
 
@@ -78,22 +81,22 @@ func uploadFaults() map[string]uploadFault {
 			func(f *statestoretest.Faulty) { f.Partition() },
 			statestore.NotPublished, statestore.ErrUnavailable, "a",
 		},
-		"lost answer": {
+		"lost response": {
 			func(f *statestoretest.Faulty) { f.LoseNextResponse(checkpoints, statestore.ErrOutcomeUnknown) },
 			"", nil, "b",
 		},
-		"lost answer, and the store says that nothing was put": {
+		"lost response reported as unavailable": {
 			func(f *statestoretest.Faulty) { f.LoseNextResponse(checkpoints, statestore.ErrUnavailable) },
 			statestore.NotPublished, statestore.ErrUnavailable, "b",
 		},
-		"conflict with nobody": {
+		"spurious conflict": {
 			func(f *statestoretest.Faulty) { f.ConflictNextPut(checkpoints) },
 			"", nil, "b",
 		},
 	}
 }
 
-func TestFailedAndLostUploads(t *testing.T) {
+func TestPublishWithStoreFaults(t *testing.T) {
 	for name, test := range uploadFaults() {
 		for _, again := range []string{"", "c"} {
 			t.Run(name+" "+again, func(t *testing.T) {
@@ -122,59 +125,55 @@ func TestFailedAndLostUploads(t *testing.T) {
 	}
 }
 
-// Who gives up an upload does not know whether it arrives. The next one comes after it either way.
-func TestAnUploadThatIsGivenUp(t *testing.T) {
+// An abandoned upload may still complete. Later checkpoints supersede it either way.
+func TestPublishSupersedesAbandonedUpload(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r")
 		late := &lateStore{ObjectStore: w.objects, match: checkpoints}
 		s, _, err := statestore.Open(t.Context(), late, l)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		for _, checkpoint := range []string{"a", "b"} {
 			wantOutcome(t, s.Publish(t.Context(), []byte(checkpoint)), statestore.Unknown, statestore.ErrOutcomeUnknown)
 		}
 		late.match = regexp.MustCompile(`^$`)
 		w.publish(s, "c")
-		w.objects.BeforeNextList(func(context.Context) { t.Error("it still looks for the upload") })
+		w.objects.BeforeNextList(func(context.Context) { t.Error("Publish listed the store") })
 		w.publish(s, "d")
 		w.objects.BeforeNextList(nil)
 		late.arrive(t, 2)
 		if got := w.names(); got != "1/0 1/1 1/2 1/3 1/4" {
-			t.Errorf("the store has %s", got)
+			t.Errorf("objects = %s, want 1/0 to 1/4", got)
 		}
 		w.release(l)
 		w.open(w.acquire("next"), "d")
 	})
 }
 
-func TestALostAnswerCostsNoSecondCheckpoint(t *testing.T) {
+func TestPublishDoesNotDuplicateAfterLostResponse(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		s := w.open(w.acquire("r"), "-")
 		w.objects.LoseNextResponse(checkpoints, statestore.ErrOutcomeUnknown)
 		w.publish(s, "a")
 		if got := w.names(); got != "1/0 1/1" {
-			t.Errorf("the store has %s", got)
+			t.Errorf("objects = %s, want 1/0 1/1", got)
 		}
 	})
 }
 
-// The store says that there is a checkpoint of that name. It may be this one, if the store has tried twice by
-// itself. But it is gone, and then the store is, too.
-func TestACheckpointThatWasThere(t *testing.T) {
+// A conflict may come from the store's own retry of this upload. If the object is then missing and
+// the next put fails, the outcome is unknown.
+func TestPublishUnverifiedConflictIsUnknown(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		store := &hookedStore{ObjectStore: w.objects}
 		s, _, err := statestore.Open(t.Context(), store, w.acquire("r"))
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		w.objects.ConflictNextPut(checkpoints)
 		store.beforeGet = func() { w.objects.FailNextPut(checkpoints) }
 		wantOutcome(t, s.Publish(t.Context(), []byte("a")), statestore.Unknown, statestore.ErrUnavailable)
 	})
 }
 
-// lateStore answers puts that match at once, and puts later.
+// lateStore reports an unknown outcome for matching puts, and applies them later.
 type lateStore struct {
 	statestore.ObjectStore
 	match *regexp.Regexp
@@ -190,7 +189,7 @@ func (s *lateStore) PutIfAbsent(ctx context.Context, name string, object []byte)
 	return statestore.ErrOutcomeUnknown
 }
 
-// arrive has everything arrive that is on its way, the newest last, and wants so many to succeed.
+// arrive applies the pending puts in order, and checks how many succeed.
 func (s *lateStore) arrive(t *testing.T, want int) {
 	t.Helper()
 	done := 0
@@ -204,9 +203,9 @@ func (s *lateStore) arrive(t *testing.T, want int) {
 	}
 }
 
-// A function that runs again under the same lease begins with what its earlier run has published. What that
-// run still publishes is refused, also when the later one has swept all that it knew.
-func TestTwoStatesOfOneLease(t *testing.T) {
+// Reopening under the same lease restores the latest checkpoint. The older State can no longer
+// publish, even after its objects are garbage-collected.
+func TestReopenInvalidatesOlderState(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r")
 		first := w.open(l, "-")
@@ -217,47 +216,45 @@ func TestTwoStatesOfOneLease(t *testing.T) {
 			err := first.Publish(t.Context(), []byte(checkpoint))
 			wantOutcome(t, err, statestore.NotPublished, nil)
 			if !errors.As(err, new(*statestore.ConflictError)) {
-				t.Errorf("got %v", err)
+				t.Errorf("unexpected error: %v", err)
 			}
 		}
 		rejected("b")
 		w.publish(second, "c")
-		w.sweep(second, "1.2/0 1.2/1")
+		w.collect(second, "1.2/0 1.2/1")
 		rejected("d")
 		third := w.open(l, "c")
 		w.publish(third, "e")
-		w.sweep(third, "1.3/0 1.3/1")
+		w.collect(third, "1.3/0 1.3/1")
 		rejected("f")
 		w.release(l)
 		w.open(w.acquire("next"), "e")
 	})
 }
 
-// The earlier run has an upload that was not answered, and is there. The later run begins with it, and sweeps
-// it: its name is free again.
-func TestAnEarlierStateIsNotFooledByAGarbageCollection(t *testing.T) {
+// The older State has an unacknowledged upload. The newer one restores and garbage-collects it,
+// which frees its name.
+func TestOlderStateConflictsAfterGarbageCollect(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r")
 		late := &lateStore{ObjectStore: w.objects, match: checkpoints}
 		first, _, err := statestore.Open(t.Context(), late, l)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		wantOutcome(t, first.Publish(t.Context(), []byte("a")), statestore.Unknown, nil)
 		late.arrive(t, 1)
 		late.match = regexp.MustCompile(`^$`)
 		second := w.open(l, "a")
 		w.publish(second, "b")
-		w.sweep(second, "1.2/0 1.2/1")
+		w.collect(second, "1.2/0 1.2/1")
 		if err := first.Publish(t.Context(), []byte("c")); !errors.As(err, new(*statestore.ConflictError)) {
-			t.Errorf("got %v", err)
+			t.Errorf("unexpected error: %v", err)
 		}
 		w.release(l)
 		w.open(w.acquire("next"), "b")
 	})
 }
 
-func TestPublishWaitsForItsTurnOnlyAsLongAsItMay(t *testing.T) {
+func TestPublishTimesOutWhileQueued(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		s := w.open(w.acquire("r"), "-")
 		w.objects.SlowPuts(checkpoints, statestoretest.Delay(time.Minute))
@@ -267,8 +264,6 @@ func TestPublishWaitsForItsTurnOnlyAsLongAsItMay(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		wantOutcome(t, s.Publish(ctx, []byte("b")), statestore.NotPublished, context.DeadlineExceeded)
-		if err := <-slow; err != nil {
-			t.Error(err)
-		}
+		assert.NoError(t, <-slow)
 	})
 }

@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/statestore"
 	"github.com/leasenode/leasenode/holder/statestore/statestoretest"
@@ -21,8 +23,8 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// More of it: go test ./holder/statestore -run Random -args -seeds 10000
-var seeds = flag.Int("seeds", 0, "how many random runs there are; 0 for 200, and 5 under -short")
+// For a longer run: go test ./holder/statestore -run Random -args -seeds 10000
+var seeds = flag.Int("seeds", 0, "number of random runs (default 200, or 5 with -short)")
 
 func seedCount() int {
 	switch {
@@ -34,9 +36,9 @@ func seedCount() int {
 	return 200
 }
 
-// Replicas take turns with a key for some minutes, on stores that delay, fail, lose answers, and have
-// uploads and deletions arrive long after they were given up. Every second run has slow clocks, too: the
-// replicas hold their leases longer than the cluster thinks.
+// Replicas contend for a key on stores that delay and fail requests, lose responses, and apply
+// abandoned requests late. Every other run also has slow clocks, so that replicas overrun their
+// leases.
 func TestRandomRuns(t *testing.T) {
 	n := seedCount()
 	var total counts
@@ -51,13 +53,13 @@ func TestRandomRuns(t *testing.T) {
 		}
 	}
 	t.Logf("%+v", total)
-	if n >= 200 && (total.again == 0 || total.published == 0 || total.rejected == 0 || total.ended == 0 || total.unknown == 0 || total.swept == 0) {
-		t.Errorf("something never happened: %+v", total)
+	if n >= 200 && (total.again == 0 || total.published == 0 || total.rejected == 0 || total.ended == 0 || total.unknown == 0 || total.collected == 0) {
+		t.Errorf("an outcome never occurred: %+v", total)
 	}
 }
 
-// counts says what has happened.
-type counts struct{ opened, again, published, rejected, ended, unknown, swept int }
+// counts tallies outcomes.
+type counts struct{ opened, again, published, rejected, ended, unknown, collected int }
 
 func (c *counts) add(o counts) {
 	c.opened += o.opened
@@ -66,26 +68,26 @@ func (c *counts) add(o counts) {
 	c.rejected += o.rejected
 	c.ended += o.ended
 	c.unknown += o.unknown
-	c.swept += o.swept
+	c.collected += o.collected
 }
 
-// randomRun is one run. A checkpoint is a list of changes, each with a name of its own.
+// randomRun is one run. A checkpoint is a list of uniquely named changes.
 type randomRun struct {
 	t          *testing.T
 	slowClocks bool
-	late       sync.WaitGroup // calls that were given up, and arrive
+	late       sync.WaitGroup // abandoned calls that are still in flight
 
 	mu       sync.Mutex
 	rng      *rand.Rand
-	made     []uint64          // at which epoch each change was made
-	acked    map[string]uint64 // changes that are certainly published, with their epochs
-	rejected map[string]bool   // changes that are certainly not
-	last     []string          // with what the latest owner began
-	at       uint64            // and its epoch
+	made     []uint64          // the epoch of each change
+	acked    map[string]uint64 // acknowledged changes, with their epochs
+	rejected map[string]bool   // changes reported as not published
+	last     []string          // the checkpoint that the latest owner restored
+	at       uint64            // that owner's epoch
 	counts   counts
 }
 
-// chance is true once in n times.
+// chance returns true with probability 1/n.
 func (r *randomRun) chance(n int) bool { return r.upTo(n) == 0 }
 
 func (r *randomRun) upTo(n int) int {
@@ -109,14 +111,12 @@ func (r *randomRun) run() {
 			config.Clock = slowClock{config.Clock}
 		}
 		h, err := holder.New(mine, config)
-		if err != nil {
-			r.t.Fatal(err)
-		}
+		require.NoError(r.t, err)
 		defer h.Close()
 		replicas.Go(func() {
 			var earlier *statestore.State
 			for ctx.Err() == nil {
-				_ = h.Run(ctx, aKey, func(_ context.Context, l *holder.Lease) (err error) {
+				_ = h.Run(ctx, testKey, func(_ context.Context, l *holder.Lease) (err error) {
 					earlier, err = r.own(ctx, objects, l, earlier)
 					return err
 				}, holder.WithReacquire())
@@ -136,13 +136,13 @@ func (r *randomRun) run() {
 	r.late.Wait()
 }
 
-// slowClock sees a third of the time.
+// slowClock runs at a third of the speed.
 type slowClock struct{ lease.Clock }
 
 func (c slowClock) Monotonic() time.Duration { return c.Clock.Monotonic() / 3 }
 
-// own is what a replica does as the owner. It does not heed the end of its lease, only what the state
-// says. It returns its State, with which a later run still tries to publish.
+// own is the owner's work. It ignores the lease's context and relies on the State's errors. It
+// returns the State, so that a later run can try to publish with it.
 func (r *randomRun) own(ctx context.Context, objects statestore.ObjectStore, l *holder.Lease, earlier *statestore.State) (*statestore.State, error) {
 	state, checkpoint, err := statestore.Open(ctx, objects, l)
 	if errors.As(err, new(*statestore.CorruptError)) {
@@ -169,7 +169,7 @@ func (r *randomRun) publish(ctx context.Context, l *holder.Lease, state *statest
 		r.pause(2 * time.Second)
 		if r.chance(3) {
 			if state.GarbageCollect(ctx) == nil {
-				r.count(&r.counts.swept)
+				r.count(&r.counts.collected)
 			}
 			continue
 		}
@@ -201,7 +201,7 @@ func (r *randomRun) count(what *int) {
 	*what++
 }
 
-// began checks the checkpoint with which an owner begins.
+// began checks the checkpoint that an owner restored.
 func (r *randomRun) began(epoch uint64, changes []string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -211,30 +211,30 @@ func (r *randomRun) began(epoch uint64, changes []string) {
 	}
 	if epoch >= r.at {
 		if len(changes) < len(r.last) || !slices.Equal(changes[:len(r.last)], r.last) {
-			r.t.Errorf("epoch %d began with %v, and epoch %d with %v", r.at, r.last, epoch, changes)
+			r.t.Errorf("epoch %d restored %v, but epoch %d restored %v", r.at, r.last, epoch, changes)
 			return
 		}
 		for _, change := range changes[len(r.last):] {
 			if n, err := strconv.Atoi(change); err != nil || r.made[n] < r.at {
-				r.t.Errorf("epoch %d began without %s, which was made before, and epoch %d with it", r.at, change, epoch)
+				r.t.Errorf("epoch %d did not restore the older change %s, but epoch %d did", r.at, change, epoch)
 			}
 		}
 		r.at, r.last = epoch, changes
 	}
 	for _, change := range changes {
 		if r.rejected[change] {
-			r.t.Errorf("epoch %d begins with %s, which was said not to be published", epoch, change)
+			r.t.Errorf("epoch %d restored %s, which was reported as not published", epoch, change)
 		}
 	}
 	for change, at := range r.acked {
 		if at <= epoch && !r.slowClocks && !slices.Contains(changes, change) {
-			r.t.Errorf("epoch %d begins without %s, which was published at %d", epoch, change, at)
+			r.t.Errorf("epoch %d did not restore %s, which was published at epoch %d", epoch, change, at)
 		}
 	}
 }
 
-// published notes the outcome for a checkpoint whose last change is new, and returns whether the owner goes
-// on with it.
+// published records the outcome of publishing the last change, and reports whether the owner keeps
+// it.
 func (r *randomRun) published(epoch uint64, changes []string, err error) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -263,13 +263,13 @@ func (r *randomRun) published(epoch uint64, changes []string, err error) bool {
 	return true
 }
 
-// chaoticStore does to calls what networks do, within the contract.
+// chaoticStore injects the network faults that the ObjectStore contract allows.
 type chaoticStore struct {
 	statestore.ObjectStore
 	r *randomRun
 }
 
-// change makes a call that changes something: now, later, or not at all.
+// change applies a mutation now, later or never.
 func (s *chaoticStore) change(ctx context.Context, call func(context.Context) error) error {
 	s.r.pause(3 * time.Second)
 	switch s.r.upTo(10) {

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder/statestore"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -47,20 +49,19 @@ func TestLaterOfTwoConcurrentOpensWins(t *testing.T) {
 	})
 }
 
-// The response to a put is lost, and the checkpoint is restored and swept before Publish can verify it.
+// The response to a put is lost, and the checkpoint is restored and garbage-collected before
+// Publish can verify it.
 func TestRestoredCheckpointIsNotReportedAsUnpublished(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r")
 		store := &hookedStore{ObjectStore: w.objects}
 		old, _, err := statestore.Open(t.Context(), store, l)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		w.objects.LoseNextResponse(checkpoints, statestore.ErrOutcomeUnknown)
 		store.beforeGet = func() {
 			reopened := w.open(l, "a")
 			w.publish(reopened, "b")
-			w.sweep(reopened, "1.2/0 1.2/1")
+			w.collect(reopened, "1.2/0 1.2/1")
 		}
 		err = old.Publish(t.Context(), []byte("a"))
 		wantOutcome(t, err, statestore.Unknown, nil)
@@ -70,7 +71,7 @@ func TestRestoredCheckpointIsNotReportedAsUnpublished(t *testing.T) {
 	})
 }
 
-func TestCheckpointSweptByNextOwnerIsNotReportedAsCorrupt(t *testing.T) {
+func TestCheckpointCollectedByNextOwnerIsNotReportedAsCorrupt(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		old, _ := w.acquirePaused()
 		w.publish(w.open(old, "-"), "a")
@@ -78,10 +79,10 @@ func TestCheckpointSweptByNextOwnerIsNotReportedAsCorrupt(t *testing.T) {
 			advance(ttl)
 			next := w.open(w.acquire("next"), "a")
 			w.publish(next, "b")
-			w.sweep(next, "2/0 2/1")
+			w.collect(next, "2/0 2/1")
 		}}
 		if _, _, err := statestore.Open(t.Context(), store, old); lease.CodeOf(err) != lease.CodeLost {
-			t.Errorf("got %v", err)
+			t.Errorf("unexpected error: %v", err)
 		}
 	})
 }
@@ -95,7 +96,7 @@ func TestForeignObjectIsNotMistakenForOwnUpload(t *testing.T) {
 			other.open(other.acquire("r"), "-")
 		})
 		if _, _, err := statestore.Open(t.Context(), w.objects, w.acquire("r")); !errors.As(err, new(*statestore.SupersededError)) {
-			t.Errorf("got %v", err)
+			t.Errorf("unexpected error: %v", err)
 		}
 	})
 }

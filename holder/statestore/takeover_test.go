@@ -6,6 +6,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/statestore"
 	"github.com/leasenode/leasenode/holder/statestore/statestoretest"
@@ -13,9 +16,9 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// An upload that is under way when the lease ends still arrives. If the next owner has begun by then, no
-// owner ever begins with it.
-func TestATakeoverDuringAnUpload(t *testing.T) {
+// An upload in flight when the lease ends still completes. If the next owner has already opened the
+// state, it is never restored.
+func TestTakeoverDuringUpload(t *testing.T) {
 	for name, test := range map[string]struct {
 		opened bool // before the upload arrives
 		want   string
@@ -39,8 +42,8 @@ func TestATakeoverDuringAnUpload(t *testing.T) {
 				})
 				err := s.Publish(t.Context(), []byte("late"))
 				wantOutcome(t, err, statestore.LeaseEnded, nil)
-				if fenced, ok := errors.AsType[*lease.FencedError](err); !ok || fenced.Key != aKey {
-					t.Errorf("the old owner learns %v", err)
+				if fenced, ok := errors.AsType[*lease.FencedError](err); !ok || fenced.Key != testKey {
+					t.Errorf("Publish = %v, want a FencedError", err)
 				}
 				w.open(next, test.want) // again, or for the first time
 				w.release(next)         // without a checkpoint of its own
@@ -50,9 +53,9 @@ func TestATakeoverDuringAnUpload(t *testing.T) {
 	}
 }
 
-// The cluster cannot be reached, and the upload takes longer than the lease lasts by the owner's clock. When
-// the cluster is back in time, the owner goes on, and its next checkpoint is certain.
-func TestAnUploadOutlastsTheLease(t *testing.T) {
+// The lease expires locally during an upload in a partition. Once it resumes, the owner can publish
+// again.
+func TestUploadOutlastsTheLease(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		leases := leasetest.NewFaulty(w.leases)
 		l := w.acquireWith(leases, holder.Config{Owner: "r", TTL: ttl, Margin: ttl / 2, Clock: lease.NewSystemClock()})
@@ -62,21 +65,19 @@ func TestAnUploadOutlastsTheLease(t *testing.T) {
 		err := s.Publish(t.Context(), []byte("a"))
 		wantOutcome(t, err, statestore.LeaseEnded, nil)
 		if fenced, ok := errors.AsType[*lease.FencedError](err); !ok || fenced.Reason != lease.ReasonExpiredLocally {
-			t.Errorf("got %v", err)
+			t.Errorf("unexpected error: %v", err)
 		}
 		w.objects.SlowPuts(nil, nil)
 		leases.Heal()
-		if err := l.Renew(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, l.Renew(t.Context()))
 		w.publish(s, "b")
 		w.release(l)
 		w.open(w.acquire("next"), "b")
 	})
 }
 
-// An owner that is told to stop still owns the key while its function runs, and publishes what it has.
-func TestTheLastCheckpointOfAnOwner(t *testing.T) {
+// Canceled work holds its lease until it returns, so it can publish a final checkpoint.
+func TestPublishDuringShutdown(t *testing.T) {
 	for name, stop := range map[string]func(cancel context.CancelFunc, h *holder.Holder) error{
 		"context":  func(cancel context.CancelFunc, _ *holder.Holder) error { cancel(); return nil },
 		"shutdown": func(_ context.CancelFunc, h *holder.Holder) error { return h.Shutdown(context.Background()) },
@@ -84,14 +85,12 @@ func TestTheLastCheckpointOfAnOwner(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withHarness(t, func(t *testing.T, w *harness) {
 				h, err := holder.New(w.leases, holder.Config{Owner: "r", TTL: ttl, Clock: lease.NewSystemClock()})
-				if err != nil {
-					t.Fatal(err)
-				}
+				require.NoError(t, err)
 				defer h.Close()
 				ctx, cancel := context.WithCancel(t.Context())
 				defer cancel()
 				stopped := make(chan error, 1)
-				err = h.Run(ctx, aKey, func(ctx context.Context, l *holder.Lease) error {
+				err = h.Run(ctx, testKey, func(ctx context.Context, l *holder.Lease) error {
 					s := w.open(l, "-")
 					go func() { stopped <- stop(cancel, h) }()
 					<-ctx.Done()
@@ -102,9 +101,7 @@ func TestTheLastCheckpointOfAnOwner(t *testing.T) {
 				if failed, ok := errors.AsType[*statestore.PublishError](err); ok {
 					t.Error(failed)
 				}
-				if err := <-stopped; err != nil {
-					t.Error(err)
-				}
+				assert.NoError(t, <-stopped)
 				w.open(w.acquire("next"), "last")
 			})
 		})
@@ -113,7 +110,7 @@ func TestTheLastCheckpointOfAnOwner(t *testing.T) {
 
 // The old owner's machine was paused, so it holds its lease by its own clock, and publishes at
 // the same time as the new one.
-func TestTwoReplicasPublishAtOnce(t *testing.T) {
+func TestPublishRacesWithFormerOwner(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		old, _ := w.acquirePaused()
 		s := w.open(old, "-")
@@ -127,13 +124,13 @@ func TestTwoReplicasPublishAtOnce(t *testing.T) {
 		go func() { results <- s2.Publish(t.Context(), []byte("b")) }()
 		for range 2 {
 			if err := <-results; err != nil {
-				t.Error(err) // also the old one: only the names are proof against its clock
+				t.Error(err) // both succeed: only the object names protect against a frozen clock
 			}
 		}
 		w.release(next)
 		w.open(w.acquire("third"), "b")
 		if _, _, err := statestore.Open(t.Context(), w.objects, old); !errors.As(err, new(*statestore.SupersededError)) {
-			t.Errorf("the old one opens again: %v", err)
+			t.Errorf("former owner's Open = %v, want a SupersededError", err)
 		}
 	})
 }

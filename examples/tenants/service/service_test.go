@@ -6,66 +6,66 @@ import (
 	"testing"
 )
 
-func TestTheNextOwnerHasWhatWasWritten(t *testing.T) {
-	w := newWorld(t)
+func TestTakeoverPreservesWrites(t *testing.T) {
+	w := newHarness(t)
 	r1, r2 := w.start("r1"), w.start("r2")
-	w.want(r1.ask("PUT", "/ann/milk"), "r1: 1=milk@1")
-	w.want(r2.ask("PUT", "/ann/bread"), "r1: 2=bread@1")
-	w.want(r2.ask("PUT", "/bob/milk"), "r2: 1=milk@1")
-	w.want(r2.askHere("GET", "/ann"), "421")
+	w.want(r1.send("PUT", "/ann/milk"), "r1: 1=milk@1")
+	w.want(r2.send("PUT", "/ann/bread"), "r1: 2=bread@1")
+	w.want(r2.send("PUT", "/bob/milk"), "r2: 1=milk@1")
+	w.want(r2.sendLocal("GET", "/ann"), "421")
 	r1.stop()
-	w.want(r2.ask("GET", "/ann"), "r2: 1=milk@1 2=bread@1")
-	w.want(r2.ask("PUT", "/ann/milk"), "r2: 1=milk@1") // repeated
-	w.want(r2.ask("PUT", "/ann/jam"), "r2: 3=jam@2")
+	w.want(r2.send("GET", "/ann"), "r2: 1=milk@1 2=bread@1")
+	w.want(r2.send("PUT", "/ann/milk"), "r2: 1=milk@1") // a retry
+	w.want(r2.send("PUT", "/ann/jam"), "r2: 3=jam@2")
 }
 
-func TestNothingIsToldThatIsNotShipped(t *testing.T) {
-	w := newWorld(t)
+func TestUnpublishedWritesAreNotVisible(t *testing.T) {
+	w := newHarness(t)
 	r1, r2 := w.start("r1"), w.start("r2")
-	w.want(r1.ask("PUT", "/ann/milk"), "r1: 1=milk@1")
+	w.want(r1.send("PUT", "/ann/milk"), "r1: 1=milk@1")
 	w.bucket.Partition()
-	w.want(r1.ask("PUT", "/ann/bread"), "500")
-	w.want(r1.ask("GET", "/ann"), "500") // it would show the bread
+	w.want(r1.send("PUT", "/ann/bread"), "500")
+	w.want(r1.send("GET", "/ann"), "500") // it would expose the unpublished write
 	w.bucket.Heal()
-	w.want(r1.ask("GET", "/ann"), "r1: 1=milk@1 2=bread@1")
+	w.want(r1.send("GET", "/ann"), "r1: 1=milk@1 2=bread@1")
 	w.bucket.FailNextPut(regexp.MustCompile(``))
-	w.want(r1.ask("PUT", "/ann/jam"), "500")
-	r1.stop() // ships it
-	w.want(r2.ask("GET", "/ann"), "r2: 1=milk@1 2=bread@1 3=jam@1")
+	w.want(r1.send("PUT", "/ann/jam"), "500")
+	r1.stop() // publishes it
+	w.want(r2.send("GET", "/ann"), "r2: 1=milk@1 2=bread@1 3=jam@1")
 }
 
-func TestAFormerOwnerAnswersNothing(t *testing.T) {
-	w := newWorld(t)
+func TestFormerOwnerRejectsRequests(t *testing.T) {
+	w := newHarness(t)
 	r1, r2 := w.start("r1"), w.start("r2")
-	w.want(r1.ask("PUT", "/ann/milk"), "r1: 1=milk@1")
+	w.want(r1.send("PUT", "/ann/milk"), "r1: 1=milk@1")
 	r1.cluster.Partition()
 	w.clock.Advance(ttl)
-	w.want(r2.ask("PUT", "/ann/bread"), "r2: 2=bread@2")
-	w.want(r1.askHere("GET", "/ann"), "421")
-	w.want(r1.askHere("PUT", "/ann/jam"), "421")
+	w.want(r2.send("PUT", "/ann/bread"), "r2: 2=bread@2")
+	w.want(r1.sendLocal("GET", "/ann"), "421")
+	w.want(r1.sendLocal("PUT", "/ann/jam"), "421")
 	r1.cluster.Heal()
-	w.want(r1.ask("GET", "/ann"), "r2: 1=milk@1 2=bread@2")
+	w.want(r1.send("GET", "/ann"), "r2: 1=milk@1 2=bread@2")
 }
 
-func TestAWriteThatOutlastsItsLeaseIsNotAcknowledged(t *testing.T) {
-	w := newWorld(t)
+func TestWriteThatOutlastsLeaseIsNotAcknowledged(t *testing.T) {
+	w := newHarness(t)
 	r1, r2 := w.start("r1"), w.start("r2")
-	w.want(r1.ask("GET", "/ann"), "r1:")
+	w.want(r1.send("GET", "/ann"), "r1:")
 	r1.cluster.Partition()
 	w.bucket.SlowPuts(regexp.MustCompile(``), func(context.Context) { w.clock.Advance(ttl) })
-	w.want(r1.ask("PUT", "/ann/milk"), "500")
+	w.want(r1.send("PUT", "/ann/milk"), "500")
 	w.bucket.SlowPuts(nil, nil)
 	r1.cluster.Heal()
-	w.want(r2.ask("PUT", "/ann/milk")[:11], "r2: 1=milk@") // the fence may or may not have canceled the upload
+	w.want(r2.send("PUT", "/ann/milk")[:11], "r2: 1=milk@") // the fence may or may not have canceled the upload
 }
 
-func TestAReadThatOutlastsItsLeaseIsNotAnswered(t *testing.T) {
-	w := newWorld(t)
+func TestReadThatOutlastsLeaseFails(t *testing.T) {
+	w := newHarness(t)
 	r1 := w.start("r1")
-	w.want(r1.ask("GET", "/ann"), "r1:")
+	w.want(r1.send("GET", "/ann"), "r1:")
 	r1.cluster.Partition()
 	w.clock.Arm(2, ttl) // after the checks at the beginning, unless the holder reads the clock too
-	if got := r1.askHere("GET", "/ann"); got != "421" {
+	if got := r1.sendLocal("GET", "/ann"); got != "421" {
 		w.want(got, "500")
 	}
 	r1.cluster.Heal()

@@ -29,7 +29,7 @@ type harness struct {
 func newHarness(t *testing.T) harness {
 	t.Helper()
 	if testing.Short() {
-		t.Skip("takes long")
+		t.Skip("runs the chaos harness")
 	}
 	h := harness{t, t.TempDir()}
 	if out, err := exec.CommandContext(t.Context(), "go", "build", "-o", h.dir, ".").CombinedOutput(); err != nil {
@@ -51,7 +51,7 @@ func (h harness) check(faults, duration, flags string) (verdict string) {
 	return verdict
 }
 
-func TestTheServiceKeepsItsPromise(t *testing.T) {
+func TestServicePassesChaosTest(t *testing.T) {
 	if verdict := newHarness(t).check("kill-leader,client-cut,owner", "5s", ""); !strings.HasPrefix(verdict, "PASS") {
 		t.Error(verdict)
 	}
@@ -59,7 +59,7 @@ func TestTheServiceKeepsItsPromise(t *testing.T) {
 
 // After the pause, the replica's next report almost always precedes the cluster's response that
 // ends its lease. The retries are for when it does not.
-func TestWithoutTheCheckOfTheLeaseItIsCaught(t *testing.T) {
+func TestMissingLeaseCheckIsCaught(t *testing.T) {
 	h := newHarness(t)
 	var verdict string
 	for range 10 {

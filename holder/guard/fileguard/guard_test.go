@@ -12,19 +12,22 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder/guard"
 	"github.com/leasenode/leasenode/holder/guard/fileguard"
 	"github.com/leasenode/leasenode/holder/guard/guardtest"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// folder is a resource of one file for each key, with the guard's directory among them.
-type folder struct {
+// directory is a resource with one file per key, next to the guard's directory.
+type directory struct {
 	dir   string
 	guard *fileguard.Guard
 }
 
-func (f folder) Write(ctx context.Context, w guardtest.Write) error {
+func (f directory) Write(ctx context.Context, w guardtest.Write) error {
 	return f.guard.Do(ctx, w.Token, func(context.Context) error {
 		w.BeforeWrite()
 		file := filepath.Join(f.dir, nameOf(w.Token.Key))
@@ -35,7 +38,7 @@ func (f folder) Write(ctx context.Context, w guardtest.Write) error {
 	})
 }
 
-func (f folder) Read(_ context.Context, key string) (string, error) {
+func (f directory) Read(_ context.Context, key string) (string, error) {
 	text, err := os.ReadFile(filepath.Join(f.dir, nameOf(key)))
 	if errors.Is(err, os.ErrNotExist) {
 		return "", nil
@@ -43,7 +46,7 @@ func (f folder) Read(_ context.Context, key string) (string, error) {
 	return string(text), err
 }
 
-func (folder) Close() error { return nil }
+func (directory) Close() error { return nil }
 
 // nameOf returns a name for the file of key.
 func nameOf(key string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(key))) }
@@ -53,7 +56,7 @@ func TestConformance(t *testing.T) {
 	subject := guardtest.Subject{
 		Open: func(context.Context) (guardtest.Resource, error) {
 			g, err := fileguard.Open(filepath.Join(dir, "guard"))
-			return folder{dir, g}, err
+			return directory{dir, g}, err
 		},
 		Backup: func(context.Context) (func(context.Context) error, error) {
 			saved := filepath.Join(t.TempDir(), "saved")
@@ -83,22 +86,19 @@ func TestConformance(t *testing.T) {
 func open(t *testing.T, dir string) *fileguard.Guard {
 	t.Helper()
 	g, err := fileguard.Open(dir)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return g
 }
 
-func nothing(context.Context) error { return nil }
+func noop(context.Context) error { return nil }
 
-// TestOnlyWritesOfOneKeyWait holds that a write waits for another one of its key, at most until its
-// context ends, and for none of other keys.
-func TestOnlyWritesOfOneKeyWait(t *testing.T) {
+// A write waits only for writes to the same key, and only until its context ends.
+func TestWritesAreSerializedPerKey(t *testing.T) {
 	dir := t.TempDir()
 	one, two := open(t, dir), open(t, dir)
 	err := one.Do(t.Context(), guard.Token{Key: "a", Epoch: 1}, func(ctx context.Context) error {
 		for _, g := range []*fileguard.Guard{one, two} {
-			if err := g.Do(ctx, guard.Token{Key: "b", Epoch: 1}, nothing); err != nil {
+			if err := g.Do(ctx, guard.Token{Key: "b", Epoch: 1}, noop); err != nil {
 				t.Errorf("another key: %v", err)
 			}
 			ctx, cancel := context.WithTimeout(ctx, 10*time.Millisecond)
@@ -111,22 +111,19 @@ func TestOnlyWritesOfOneKeyWait(t *testing.T) {
 		}
 		return nil
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 }
 
-// TestAnOwnerThatKeepsWritingIsReplaced holds that a newer owner waits for the write that is under
-// way, and not for further ones of the older owner.
-func TestAnOwnerThatKeepsWritingIsReplaced(t *testing.T) {
+// A newer owner waits for the write in progress, but not for the older owner's later writes.
+func TestBusyOwnerDoesNotStarveNewerOwner(t *testing.T) {
 	dir := t.TempDir()
 	older, newer := open(t, dir), open(t, dir)
 	result := make(chan error, 1)
 	err := older.Do(t.Context(), guard.Token{Key: "a", Epoch: 1}, func(ctx context.Context) error {
-		go func() { result <- newer.Do(ctx, guard.Token{Key: "a", Epoch: 2}, nothing) }()
+		go func() { result <- newer.Do(ctx, guard.Token{Key: "a", Epoch: 2}, noop) }()
 		for deadline := time.Now().Add(time.Minute); ; {
 			next, cancel := context.WithTimeout(ctx, time.Millisecond)
-			err := older.Do(next, guard.Token{Key: "a", Epoch: 1}, nothing)
+			err := older.Do(next, guard.Token{Key: "a", Epoch: 1}, noop)
 			cancel()
 			if lease.CodeOf(err) == guard.CodeStale {
 				break
@@ -143,16 +140,11 @@ func TestAnOwnerThatKeepsWritingIsReplaced(t *testing.T) {
 		}
 		return nil
 	})
-	if err != nil {
-		t.Error(err)
-	}
-	if err := <-result; err != nil {
-		t.Error(err)
-	}
+	assert.NoError(t, err)
+	assert.NoError(t, <-result)
 }
 
-// TestAPanicUnlocks holds that a write that panics holds up nobody.
-func TestAPanicUnlocks(t *testing.T) {
+func TestPanicReleasesLock(t *testing.T) {
 	g := open(t, t.TempDir())
 	func() {
 		defer func() { _ = recover() }()
@@ -160,28 +152,20 @@ func TestAPanicUnlocks(t *testing.T) {
 	}()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	if err := g.Do(ctx, guard.Token{Key: "a", Epoch: 2}, nothing); err != nil {
-		t.Error(err)
-	}
+	assert.NoError(t, g.Do(ctx, guard.Token{Key: "a", Epoch: 2}, noop))
 }
 
-// TestACorruptTokenIsNoMissingOne holds that nothing is written while nobody knows the newest
-// token.
-func TestACorruptTokenIsNoMissingOne(t *testing.T) {
+func TestCorruptTokenBlocksWrites(t *testing.T) {
 	for _, text := range []string{"", "{", `{"key":"a"}`, `{"key":"b","epoch":3}`, `{"key":"a","epoch":9223372036854775808}`} {
 		dir := t.TempDir()
-		if err := open(t, dir).Do(t.Context(), guard.Token{Key: "a", Epoch: 3}, nothing); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, open(t, dir).Do(t.Context(), guard.Token{Key: "a", Epoch: 3}, noop))
 		files, err := filepath.Glob(filepath.Join(dir, "*.token"))
 		if err != nil || len(files) != 1 {
 			t.Fatal(files, err)
 		}
-		if err := os.WriteFile(files[0], []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(files[0], []byte(text), 0o600))
 		err = open(t, dir).Do(t.Context(), guard.Token{Key: "a", Epoch: 4}, func(context.Context) error {
-			t.Errorf("%q: it writes", text)
+			t.Errorf("token file %q: the write ran", text)
 			return nil
 		})
 		if err == nil || !strings.Contains(err.Error(), files[0]) || lease.CodeOf(err) != "" {
@@ -190,54 +174,45 @@ func TestACorruptTokenIsNoMissingOne(t *testing.T) {
 	}
 }
 
-// TestAnotherProcessWritesTheTokenAgain holds that a Guard relies only on tokens that it has synced
-// itself: who wrote the file may have been killed before it did.
-func TestAnotherProcessWritesTheTokenAgain(t *testing.T) {
+// A Guard trusts only tokens that it has synced itself, because the file's writer may have been
+// killed before syncing.
+func TestNewGuardRewritesToken(t *testing.T) {
 	dir := t.TempDir()
 	written := func(g *fileguard.Guard) os.FileInfo {
 		t.Helper()
-		if err := g.Do(t.Context(), guard.Token{Key: "a", Epoch: 3}, nothing); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, g.Do(t.Context(), guard.Token{Key: "a", Epoch: 3}, noop))
 		files, err := filepath.Glob(filepath.Join(dir, "*.token"))
 		if err != nil || len(files) != 1 {
 			t.Fatal(files, err)
 		}
 		info, err := os.Stat(files[0])
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		return info
 	}
 	first, second := open(t, dir), open(t, dir)
 	before := written(first)
 	if !os.SameFile(before, written(first)) {
-		t.Error("a token that is on disk is written again")
+		t.Error("a synced token was rewritten")
 	}
 	if os.SameFile(before, written(second)) {
-		t.Error("it relies on what another Guard has written")
+		t.Error("another Guard's token was not rewritten")
 	}
 }
 
 func TestOpenCreatesMissingParents(t *testing.T) {
-	if _, err := fileguard.Open(filepath.Join(t.TempDir(), "missing", "guard")); err != nil {
-		t.Error(err)
-	}
+	_, err := fileguard.Open(filepath.Join(t.TempDir(), "missing", "guard"))
+	assert.NoError(t, err)
 }
 
-// BenchmarkWrite measures a small write that is synced, by itself and guarded, in turns, so that
-// both meet the same load of the machine. It reports the median of each.
+// BenchmarkWrite reports the median latency of a small synced write with and without the guard. The
+// two alternate, so that noise affects both alike.
 func BenchmarkWrite(b *testing.B) {
 	dir := b.TempDir()
 	file, err := os.Create(filepath.Join(dir, "data"))
-	if err != nil {
-		b.Fatal(err)
-	}
+	require.NoError(b, err)
 	defer file.Close()
 	g, err := fileguard.Open(filepath.Join(dir, "guard"))
-	if err != nil {
-		b.Fatal(err)
-	}
+	require.NoError(b, err)
 	write := func(context.Context) error {
 		if _, err := file.WriteAt(make([]byte, 100), 0); err != nil {
 			return err

@@ -10,28 +10,29 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder/guard"
 	"github.com/leasenode/leasenode/holder/guard/fileguard"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// writerDir names the environment variable that makes this program a writer that never ends its
-// write.
+// writerDir is the environment variable that makes the test binary block inside a write.
 const writerDir = "FILEGUARD_TEST_WRITER_DIR"
 
 func TestMain(m *testing.M) {
 	if dir := os.Getenv(writerDir); dir != "" {
-		neverEnd(dir)
+		writeForever(dir)
 	}
 	os.Exit(m.Run())
 }
 
-func neverEnd(dir string) {
+func writeForever(dir string) {
 	g, err := fileguard.Open(dir)
 	if err == nil {
 		err = g.Do(context.Background(), guard.Token{Key: "a", Epoch: 5}, func(context.Context) error {
 			fmt.Println("writing")
-			time.Sleep(time.Hour) // it is killed
+			time.Sleep(time.Hour) // until killed
 			return nil
 		})
 	}
@@ -39,9 +40,9 @@ func neverEnd(dir string) {
 	os.Exit(1)
 }
 
-// TestAKilledWriter holds that a newer owner waits for the write of another process, that it goes
-// on when that is killed, and that the token of a killed writer counts.
-func TestAKilledWriter(t *testing.T) {
+// A newer owner waits for another process's write until that process is killed. The killed writer's
+// token remains in effect.
+func TestKilledWriterReleasesLockAndKeepsToken(t *testing.T) {
 	dir := t.TempDir()
 	writer := exec.CommandContext(t.Context(), os.Args[0])
 	writer.Env = append(os.Environ(), writerDir+"="+dir)
@@ -49,26 +50,22 @@ func TestAKilledWriter(t *testing.T) {
 	if err == nil {
 		err = writer.Start()
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	if line, err := bufio.NewReader(output).ReadString('\n'); line != "writing\n" {
 		t.Fatal(line, err)
 	}
 	g := open(t, dir)
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 	defer cancel()
-	if err := g.Do(ctx, guard.Token{Key: "a", Epoch: 6}, nothing); !errors.Is(err, context.DeadlineExceeded) {
+	if err := g.Do(ctx, guard.Token{Key: "a", Epoch: 6}, noop); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("while another process writes: %v", err)
 	}
-	if err := writer.Process.Kill(); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, writer.Process.Kill())
 	_ = writer.Wait()
-	if err := g.Do(t.Context(), guard.Token{Key: "a", Epoch: 4}, nothing); lease.CodeOf(err) != guard.CodeStale {
-		t.Errorf("an older token than that of the killed writer: %v", err)
+	if err := g.Do(t.Context(), guard.Token{Key: "a", Epoch: 4}, noop); lease.CodeOf(err) != guard.CodeStale {
+		t.Errorf("Do with an older token = %v, want a stale token error", err)
 	}
-	if err := g.Do(t.Context(), guard.Token{Key: "a", Epoch: 6}, nothing); err != nil {
+	if err := g.Do(t.Context(), guard.Token{Key: "a", Epoch: 6}, noop); err != nil {
 		t.Errorf("after the writer was killed: %v", err)
 	}
 }

@@ -11,6 +11,8 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
@@ -25,18 +27,18 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// data is what all instances of the service have.
+// data is the state that all instances of the service share.
 type data struct {
-	values  sync.Map // by key
-	between sync.Map // functions, by the id in the request
+	values      sync.Map // by key
+	beforeWrite sync.Map // hooks, by request ID
 }
 
 const putMethod, getMethod = "/test.Data/Put", "/test.Data/Get"
 
 func (d *data) put(_ context.Context, request any) (any, error) {
 	fields := request.(*structpb.Struct).GetFields()
-	if between, ok := d.between.Load(fields["between"].GetStringValue()); ok {
-		between.(func())()
+	if beforeWrite, ok := d.beforeWrite.Load(fields["between"].GetStringValue()); ok {
+		beforeWrite.(func())()
 	}
 	d.values.Store(fields["key"].GetStringValue(), fields["value"].GetStringValue())
 	return &structpb.Struct{}, nil
@@ -90,8 +92,8 @@ func (i *instance) Write(ctx context.Context, w guardtest.Write) error {
 		return err
 	}
 	id := fmt.Sprintf("%p", &w)
-	i.data.between.Store(id, w.BeforeWrite)
-	defer i.data.between.Delete(id)
+	i.data.beforeWrite.Store(id, w.BeforeWrite)
+	defer i.data.beforeWrite.Delete(id)
 	_, err := i.call(grpcguard.WithToken(ctx, w.Token), putMethod, map[string]any{"key": w.Token.Key, "value": w.Value, "between": id})
 	return grpcguard.ErrorOf(err)
 }
@@ -131,19 +133,16 @@ func TestConformance(t *testing.T) {
 	}
 }
 
-// TestCallsThatAreRejected holds that a call without the token of the right key changes nothing.
-func TestCallsThatAreRejected(t *testing.T) {
+func TestCallWithoutValidTokenIsRejected(t *testing.T) {
 	d := &data{}
 	i, err := newInstance(d, grpcguard.Server{Guard: guardtest.NewMemory(), KeyOf: keyOf})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer i.Close()
 	const key, epoch = grpcguard.KeyMetadata, grpcguard.EpochMetadata
 	for _, c := range []struct {
 		metadata []string
 		code     codes.Code
-		says     string
+		want     string
 	}{
 		{[]string{epoch, "3"}, codes.InvalidArgument, key},
 		{[]string{key, "orders/7", key, "orders/7", epoch, "3"}, codes.InvalidArgument, key},
@@ -158,15 +157,13 @@ func TestCallsThatAreRejected(t *testing.T) {
 		ctx := metadata.AppendToOutgoingContext(t.Context(), c.metadata...)
 		_, err := i.call(ctx, putMethod, map[string]any{"key": "orders/7", "value": "after"})
 		value, _ := d.values.Load("orders/7")
-		if status.Code(err) != c.code || c.says != "" && !strings.Contains(err.Error(), c.says) || (value == "after") != (c.code == codes.OK) {
+		if status.Code(err) != c.code || c.want != "" && !strings.Contains(err.Error(), c.want) || (value == "after") != (c.code == codes.OK) {
 			t.Errorf("%q: %v, value %v", c.metadata, err, value)
 		}
 	}
 }
 
-// TestATokenReplacesAnother holds that a context has the token that it was given last, and the
-// other metadata.
-func TestATokenReplacesAnother(t *testing.T) {
+func TestWithTokenReplacesTokenAndKeepsMetadata(t *testing.T) {
 	ctx := metadata.AppendToOutgoingContext(t.Context(), "other", "a")
 	first := grpcguard.WithToken(ctx, guard.Token{Key: "a", Epoch: 1})
 	second := grpcguard.WithToken(first, guard.Token{Key: "b", Epoch: lease.MaxEpoch})
@@ -186,34 +183,27 @@ func (failing) Do(context.Context, guard.Token, func(context.Context) error) err
 	return errors.New("open /secret: permission denied")
 }
 
-// TestAFailingGuardIsLogged holds that the service learns why tokens cannot be checked, and the
-// client does not.
-func TestAFailingGuardIsLogged(t *testing.T) {
+// The cause is logged, but not sent to the client.
+func TestFailingGuardIsLogged(t *testing.T) {
 	var log strings.Builder
 	d := &data{}
 	i, err := newInstance(d, grpcguard.Server{Guard: failing{}, KeyOf: keyOf, Logger: slog.New(slog.NewTextHandler(&log, nil))})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	err = i.Write(t.Context(), guardtest.Write{Token: guard.Token{Key: "a", Epoch: 1}, Value: "after"})
 	if _, written := d.values.Load("a"); written || status.Code(err) != codes.Unavailable || strings.Contains(err.Error(), "secret") {
 		t.Errorf("written %v: %v", written, err)
 	}
-	if err := i.Close(); err != nil {
-		t.Error(err)
-	}
+	assert.NoError(t, i.Close())
 	if !strings.Contains(log.String(), "secret") {
 		t.Errorf("log: %s", &log)
 	}
 }
 
-// TestErrorsOfMethodsArePassedOn holds that a client takes no other error for the end of its lease.
-func TestErrorsOfMethodsArePassedOn(t *testing.T) {
+// A client must not mistake other errors for a stale token.
+func TestErrorOfPreservesOtherErrors(t *testing.T) {
 	own := status.Error(codes.FailedPrecondition, "the account is closed")
 	if err := grpcguard.ErrorOf(own); !errors.Is(err, own) {
 		t.Error(err)
 	}
-	if err := grpcguard.ErrorOf(nil); err != nil {
-		t.Error(err)
-	}
+	assert.NoError(t, grpcguard.ErrorOf(nil))
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/leasenode/leasenode/holder/guard/guardtest"
 )
 
-func TestMemoryKeepsTheRules(t *testing.T) {
+func TestMemoryConformance(t *testing.T) {
 	m := guardtest.NewMemory()
 	subject := guardtest.ForGuard(func(context.Context) (guard.Guard, error) { return m, nil })
 	for _, failure := range guardtest.Run(t.Context(), subject) {
@@ -18,8 +18,7 @@ func TestMemoryKeepsTheRules(t *testing.T) {
 	}
 }
 
-// TestBrokenGuardsAreCaught holds that each rule has a guard that breaks it and is caught, and that
-// a broken guard passes the checks that are about something else.
+// Every check must catch a broken guard, and broken guards must pass unrelated checks.
 func TestBrokenGuardsAreCaught(t *testing.T) {
 	const (
 		older      = "an older token is rejected after a newer one"
@@ -37,7 +36,7 @@ func TestBrokenGuardsAreCaught(t *testing.T) {
 		waiting    = "a blocked write is rejected if a newer one overtakes it"
 		race       = "the newest of many concurrent writers wins"
 	)
-	cases := map[string]struct{ red, green []string }{
+	cases := map[string]struct{ fail, pass []string }{
 		"ChecksNothing":           {[]string{older, afterEqual}, []string{invalid}},
 		"ChecksWithoutLock":       {[]string{slow, repetition}, []string{older, afterEqual, restart}},
 		"ChecksBeforeItWaits":     {[]string{waiting}, []string{older, afterEqual, slow, repetition}},
@@ -54,22 +53,22 @@ func TestBrokenGuardsAreCaught(t *testing.T) {
 	var caught []string
 	for name, subject := range guardtest.BrokenSubjects() {
 		t.Run(name, func(t *testing.T) {
-			if slices.Contains(cases[name].red, slow) {
-				subject.Wait = time.Minute // the newer write does not wait, so nothing takes that long
+			if slices.Contains(cases[name].fail, slow) {
+				subject.Wait = time.Minute // never reached: the newer write does not block
 			}
 			for _, check := range guardtest.Checks() {
 				switch {
-				case slices.Contains(cases[name].red, check.Name):
+				case slices.Contains(cases[name].fail, check.Name):
 					if !fails(t, check, subject) {
-						t.Errorf("it passes %q", check.Name)
+						t.Errorf("check %q passed, want a failure", check.Name)
 					}
-				case slices.Contains(cases[name].green, check.Name):
+				case slices.Contains(cases[name].pass, check.Name):
 					if err := check.Run(t.Context(), subject); err != nil {
-						t.Errorf("it does not pass %q: %v", check.Name, err)
+						t.Errorf("check %q failed: %v", check.Name, err)
 					}
 				}
 			}
-			caught = append(caught, cases[name].red...)
+			caught = append(caught, cases[name].fail...)
 		})
 	}
 	for _, check := range guardtest.Checks() {
@@ -79,7 +78,7 @@ func TestBrokenGuardsAreCaught(t *testing.T) {
 	}
 }
 
-// fails reports whether a subject fails a check. Races may take several tries on a busy machine.
+// fails reports whether subject fails check. A race may need several attempts on a busy machine.
 func fails(t *testing.T, check guardtest.Check, subject guardtest.Subject) bool {
 	t.Helper()
 	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); {

@@ -15,6 +15,8 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder/guard"
 	"github.com/leasenode/leasenode/holder/guard/fileguard"
 	"github.com/leasenode/leasenode/holder/guard/guardtest"
@@ -22,10 +24,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// data is what all instances of the service have.
+// data is the state that all instances of the service share.
 type data struct {
-	values  sync.Map // by key
-	between sync.Map // functions, by the id in the request
+	values      sync.Map // by key
+	beforeWrite sync.Map // hooks, by request ID
 }
 
 func (d *data) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -39,8 +41,8 @@ func (d *data) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if err != nil {
 		return
 	}
-	if between, ok := d.between.Load(r.Header.Get("Between")); ok {
-		between.(func())()
+	if beforeWrite, ok := d.beforeWrite.Load(r.Header.Get("Between")); ok {
+		beforeWrite.(func())()
 	}
 	d.values.Store(key, string(value))
 }
@@ -67,8 +69,8 @@ func (i instance) Write(ctx context.Context, w guardtest.Write) error {
 		return err
 	}
 	id := fmt.Sprintf("%p", &w)
-	i.data.between.Store(id, w.BeforeWrite)
-	defer i.data.between.Delete(id)
+	i.data.beforeWrite.Store(id, w.BeforeWrite)
+	defer i.data.beforeWrite.Delete(id)
 	r, err := http.NewRequestWithContext(ctx, http.MethodPut, i.URL+"?key="+url.QueryEscape(w.Token.Key), strings.NewReader(w.Value))
 	if err != nil {
 		return err
@@ -119,9 +121,7 @@ func TestConformance(t *testing.T) {
 	}
 }
 
-// TestRequestsThatAreRejected holds that a request without the token of the right key changes
-// nothing.
-func TestRequestsThatAreRejected(t *testing.T) {
+func TestRequestWithoutValidTokenIsRejected(t *testing.T) {
 	right := http.Header{}
 	httpguard.SetToken(right, guard.Token{Key: "orders/7", Epoch: 3})
 	with := func(name string, values ...string) http.Header {
@@ -134,7 +134,7 @@ func TestRequestsThatAreRejected(t *testing.T) {
 	for _, c := range []struct {
 		header http.Header
 		code   int
-		says   string
+		want   string
 	}{
 		{with(httpguard.KeyHeader), 400, httpguard.KeyHeader},
 		{with(httpguard.KeyHeader, "orders/7", "orders/7"), 400, httpguard.KeyHeader},
@@ -153,25 +153,24 @@ func TestRequestsThatAreRejected(t *testing.T) {
 		w := httptest.NewRecorder()
 		handler.ServeHTTP(w, r)
 		value, _ := d.values.Load("orders/7")
-		if w.Code != c.code || !strings.Contains(w.Body.String(), c.says) || (value == "after") != (c.code == 200) {
+		if w.Code != c.code || !strings.Contains(w.Body.String(), c.want) || (value == "after") != (c.code == 200) {
 			t.Errorf("%v: %d %s, value %v", c.header, w.Code, w.Body, value)
 		}
 	}
 }
 
-func TestKeysTravelWhole(t *testing.T) {
+func TestTokenHeaderRoundTrip(t *testing.T) {
 	for _, key := range []string{"orders/7", " a b ", "100%", "%2F", "ö/日本", "*", "//a", "a?b#c;d=e,f", `"\`, ":a"} {
 		h, want := http.Header{}, guard.Token{Key: key, Epoch: lease.MaxEpoch}
 		httpguard.SetToken(h, want)
 		text := h.Get(httpguard.KeyHeader)
 		if got, err := httpguard.TokenOf(h); got != want || err != nil || strings.TrimSpace(text) != text {
-			t.Errorf("%q travels as %q and becomes %+v, %v", key, text, got, err)
+			t.Errorf("key %q was encoded as %q and decoded as %+v, %v", key, text, got, err)
 		}
 	}
 }
 
-// FuzzTokenOf holds that whatever the headers are, a token that is taken from them is valid, and is
-// the same after it was sent on.
+// FuzzTokenOf checks that every parsed token is valid and survives a round trip.
 func FuzzTokenOf(f *testing.F) {
 	f.Add("orders/7", "12")
 	f.Add("a%20b%25", "9223372036854775807")
@@ -181,13 +180,11 @@ func FuzzTokenOf(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if err := token.Validate(); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, token.Validate())
 		h := http.Header{}
 		httpguard.SetToken(h, token)
 		if again, err := httpguard.TokenOf(h); again != token || err != nil {
-			t.Errorf("%+v has become %+v, %v", token, again, err)
+			t.Errorf("round trip of %+v = %+v, %v", token, again, err)
 		}
 		if text := h.Get(httpguard.KeyHeader); strings.ContainsFunc(text, func(r rune) bool { return r <= ' ' || r > '~' }) {
 			t.Errorf("the header %q is not plain text", text)
@@ -202,9 +199,8 @@ func (failing) Do(context.Context, guard.Token, func(context.Context) error) err
 	return errors.New("open /secret: permission denied")
 }
 
-// TestAFailingGuardIsLogged holds that the service learns why tokens cannot be checked, and the
-// client does not.
-func TestAFailingGuardIsLogged(t *testing.T) {
+// The cause is logged, but not sent to the client.
+func TestFailingGuardIsLogged(t *testing.T) {
 	var log strings.Builder
 	d := &data{}
 	handler := httpguard.Handler{Guard: failing{}, KeyOf: keyOf, Next: d, Logger: slog.New(slog.NewTextHandler(&log, nil))}
@@ -220,9 +216,7 @@ func TestAFailingGuardIsLogged(t *testing.T) {
 	}
 }
 
-// TestOnlyStaleTokensAreStaleErrors holds that a client takes no other answer for the end of its
-// lease.
-func TestOnlyStaleTokensAreStaleErrors(t *testing.T) {
+func TestErrorOfReportsOnlyStaleTokens(t *testing.T) {
 	w := httptest.NewRecorder()
 	httpguard.WriteError(w, &guard.StaleError{Key: "a b", Epoch: 3, Newest: 5})
 	var stale *guard.StaleError

@@ -8,6 +8,8 @@ import (
 	"io/fs"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder/guard"
 	"github.com/leasenode/leasenode/holder/guard/guardtest"
 	"github.com/leasenode/leasenode/holder/guard/objectguard"
@@ -24,16 +26,13 @@ func TestConformance(t *testing.T) {
 
 func token(epoch uint64) guard.Token { return guard.Token{Key: "orders/7", Epoch: epoch} }
 
-// TestAClaimStopsOlderWriters holds that an owner that has claimed an object has read its last
-// state.
-func TestAClaimStopsOlderWriters(t *testing.T) {
+// Former owners cannot change what Claim has returned.
+func TestClaimStopsOlderWriters(t *testing.T) {
 	ctx, g := t.Context(), objectguard.New(guardtest.NewBucket())
 	if body, err := g.Claim(ctx, "7", token(1)); body != nil || err != nil {
 		t.Fatalf("%q, %v", body, err)
 	}
-	if err := g.Write(ctx, "7", token(1), []byte("a\nb")); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, g.Write(ctx, "7", token(1), []byte("a\nb")))
 	if body, err := g.Claim(ctx, "7", token(2)); string(body) != "a\nb" || err != nil {
 		t.Fatalf("%q, %v", body, err)
 	}
@@ -46,29 +45,26 @@ func TestAClaimStopsOlderWriters(t *testing.T) {
 	}
 }
 
-// TestOnlyItsOwnObjects holds that a guard leaves alone what it knows no token of, and objects of
-// other keys: epochs of different keys cannot be compared.
-func TestOnlyItsOwnObjects(t *testing.T) {
+// A guard overwrites neither objects without a token nor those of other keys, whose epochs are not
+// comparable.
+func TestForeignObjectsAreNotOverwritten(t *testing.T) {
 	ctx, bucket := t.Context(), guardtest.NewBucket()
 	g := objectguard.New(bucket)
 	for i, body := range []string{"", "plain", `{"leasenode_key":"orders/7","leasenode_epoch":"1"}`, `{"leasenode_key":"orders/7","leasenode_epoch":"0"}` + "\n", `{"leasenode_key":"orders/8","leasenode_epoch":"1"}` + "\n"} {
 		name := fmt.Sprint(i)
-		if err := bucket.Put(ctx, name, objectguard.Object{Body: []byte(body)}); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, bucket.Put(ctx, name, objectguard.Object{Body: []byte(body)}))
 		if err := g.Write(ctx, name, token(9), nil); err == nil {
 			t.Errorf("%q was overwritten", body)
 		}
 		if left, err := bucket.Get(ctx, name); string(left.Body) != body || err != nil {
-			t.Errorf("%q has become %q, %v", body, left.Body, err)
+			t.Errorf("object %q changed to %q, %v", body, left.Body, err)
 		}
 	}
 }
 
-// TestErrorsOfChangeWriteNothing holds that change can refuse.
-func TestErrorsOfChangeWriteNothing(t *testing.T) {
+func TestUpdateWritesNothingIfCallbackFails(t *testing.T) {
 	ctx, g := t.Context(), objectguard.New(guardtest.NewBucket())
-	rejected := errors.New("refused")
+	rejected := errors.New("rejected")
 	if _, err := g.Update(ctx, "7", token(1), func([]byte) ([]byte, error) { return nil, rejected }); !errors.Is(err, rejected) {
 		t.Error(err)
 	}
@@ -77,37 +73,30 @@ func TestErrorsOfChangeWriteNothing(t *testing.T) {
 	}
 }
 
-// FuzzRead holds that an object, whatever is in it, is refused or has a valid token and can be
-// written again.
+// FuzzRead checks that every object is either rejected or survives a round trip.
 func FuzzRead(f *testing.F) {
 	f.Add([]byte(`{"leasenode_key":"orders/7","leasenode_epoch":"12"}` + "\nbody"))
 	f.Add([]byte("\n"))
 	f.Fuzz(func(t *testing.T, object []byte) {
 		ctx, bucket := t.Context(), guardtest.NewBucket()
-		if err := bucket.Put(ctx, "7", objectguard.Object{Body: object}); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, bucket.Put(ctx, "7", objectguard.Object{Body: object}))
 		g := objectguard.New(bucket)
 		body, by, err := g.Read(ctx, "7")
 		if err != nil {
 			return
 		}
-		if err := g.Write(ctx, "7", by, body); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, g.Write(ctx, "7", by, body))
 		if again, byAgain, err := g.Read(ctx, "7"); !bytes.Equal(again, body) || byAgain != by || err != nil {
-			t.Errorf("%q by %v has become %q by %v, %v", body, by, again, byAgain, err)
+			t.Errorf("round trip of %q by %v = %q by %v, %v", body, by, again, byAgain, err)
 		}
 	})
 }
 
-// busy is a bucket in which somebody else always writes first.
+// busy is a bucket in which every put conflicts.
 type busy struct{ *guardtest.Bucket }
 
 func (busy) Put(context.Context, string, objectguard.Object) error { return objectguard.ErrChanged }
 
-// TestContentionEndsWithTheContext holds that an object that others keep writing is not tried for
-// ever.
 func TestContentionEndsWithTheContext(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	calls := 0

@@ -10,8 +10,8 @@ import (
 	"github.com/leasenode/leasenode/holder/guard"
 )
 
-// BenchmarkWrite measures a transaction of one small write, by itself and guarded, in turns, so
-// that both meet the same load of the machine. It reports the median of each.
+// BenchmarkWrite reports the median latency of a small transaction with and without the guard. The
+// two alternate, so that noise affects both alike.
 func BenchmarkWrite(b *testing.B) {
 	for name, start := range databases() {
 		b.Run(name, func(b *testing.B) {

@@ -16,11 +16,11 @@ import (
 	"github.com/leasenode/leasenode/holder/guard/sqlguard"
 )
 
-// database is a database that serves, with the tables that the tests need.
+// database is a running database with the test tables.
 type database struct {
 	dialect sqlguard.Dialect
 	open    func() (*sql.DB, error)
-	source  string // what open connects to, in PostgreSQL
+	source  string // the connection string; PostgreSQL only
 	// levels are the isolation levels of its transactions.
 	levels []sql.IsolationLevel
 	// put sets the value of a key.
@@ -34,7 +34,7 @@ func databases() map[string]func(testing.TB) database {
 }
 
 func postgreSQL(t testing.TB) database {
-	path := program(t, "postgres", "/usr/lib/postgresql/*/bin")
+	path := findBinary(t, "postgres", "/usr/lib/postgresql/*/bin")
 	s := newServer(t)
 	data := filepath.Join(s.dir, "data")
 	s.run(t, filepath.Join(filepath.Dir(path), "initdb"), "--pgdata", data, "--username", "test", "--auth", "trust", "--no-sync")
@@ -53,7 +53,7 @@ func postgreSQL(t testing.TB) database {
 }
 
 func mySQL(t testing.TB) database {
-	path := program(t, "mysqld", "/usr/sbin")
+	path := findBinary(t, "mysqld", "/usr/sbin")
 	s := newServer(t)
 	data, socket := filepath.Join(s.dir, "data"), filepath.Join(s.dir, "socket")
 	version, output := s.command(t.Context(), path, "--version")
@@ -62,7 +62,7 @@ func mySQL(t testing.TB) database {
 	}
 	t.Logf("%s", output)
 	if strings.Contains(output.String(), "MariaDB") {
-		s.run(t, program(t, "mariadb-install-db"), "--no-defaults", "--datadir="+data, "--auth-root-authentication-method=normal")
+		s.run(t, findBinary(t, "mariadb-install-db"), "--no-defaults", "--datadir="+data, "--auth-root-authentication-method=normal")
 	} else {
 		s.run(t, path, "--no-defaults", "--initialize-insecure", "--datadir="+data)
 	}
@@ -108,7 +108,7 @@ func (d database) connect(t testing.TB) *sql.DB {
 	return db
 }
 
-// ping returns nil if the database answers.
+// ping checks that the database accepts connections.
 func (d database) ping(ctx context.Context) error {
 	db, err := d.open()
 	if err != nil {
@@ -117,7 +117,7 @@ func (d database) ping(ctx context.Context) error {
 	return errors.Join(db.PingContext(ctx), db.Close())
 }
 
-// migrate creates the tables, that of the guard twice, as each start of a program may do.
+// migrate creates the tables. It applies the guard's schema twice, which must be idempotent.
 func (d database) migrate(t testing.TB, data string) {
 	t.Helper()
 	db := d.connect(t)

@@ -71,7 +71,7 @@ func TestS3(t *testing.T) {
 
 // seaweedFS starts SeaweedFS, and returns a new bucket in it.
 func seaweedFS(t testing.TB) s3Bucket {
-	path := program(t, "weed")
+	path := findBinary(t, "weed")
 	s := newServer(t)
 	s.as = nil // weed can run as root, and may be installed where other users cannot read it
 	args := []string{"server", "-dir=" + s.dir, "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.volumeSizeLimitMB=64", "-filer", "-s3", "-s3.port.iceberg=0"}

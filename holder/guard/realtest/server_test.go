@@ -15,9 +15,9 @@ import (
 	"time"
 )
 
-// program returns the path of the program name, on PATH or else in the last of the directories that
-// the patterns match. It skips the test if there is none.
-func program(t testing.TB, name string, patterns ...string) string {
+// findBinary looks for name on PATH, and then in the last directory that matches a pattern. It
+// skips the test if there is none.
+func findBinary(t testing.TB, name string, patterns ...string) string {
 	t.Helper()
 	if path, err := exec.LookPath(name); err == nil {
 		if path, err = filepath.EvalSymlinks(path); err == nil {
@@ -33,21 +33,21 @@ func program(t testing.TB, name string, patterns ...string) string {
 			return slices.MaxFunc(found, func(a, b string) int { return len(a) - len(b) + strings.Compare(a, b) })
 		}
 	}
-	t.Skipf("SKIPPED: there is no %s here, so nobody knows whether the guard works with it", name)
+	t.Skipf("%s is not installed", name)
 	return ""
 }
 
-// server is a database server with a directory of its own.
+// server is a database server with its own directory.
 type server struct {
 	dir string
 	as  *syscall.Credential // nil for the user who runs the test
 }
 
-// newServer makes a directory for a server. Servers refuse to run as root: then they run as the
-// user nobody.
+// newServer creates a server's directory. Databases do not run as root, so root uses the user
+// nobody.
 func newServer(t testing.TB) server {
 	t.Helper()
-	dir, err := os.MkdirTemp("", "guard") // paths of sockets are short
+	dir, err := os.MkdirTemp("", "guard") // socket paths must be short
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -81,7 +81,7 @@ func (s server) command(ctx context.Context, path string, args ...string) (*exec
 	return cmd, &output
 }
 
-// run runs a program to its end.
+// run runs a command to completion.
 func (s server) run(t testing.TB, path string, args ...string) {
 	t.Helper()
 	cmd, output := s.command(t.Context(), path, args...)
@@ -90,7 +90,7 @@ func (s server) run(t testing.TB, path string, args ...string) {
 	}
 }
 
-// start starts the server, waits until it is ready, and ends it with the test.
+// start runs the server until the test ends, and waits until it is ready.
 func (s server) start(t testing.TB, ready func(context.Context) error, path string, args ...string) {
 	t.Helper()
 	cmd, output := s.command(context.WithoutCancel(t.Context()), path, args...)
@@ -118,11 +118,11 @@ func (s server) start(t testing.TB, ready func(context.Context) error, path stri
 		}
 		select {
 		case <-ended:
-			t.Fatalf("%s has ended:\n%s", filepath.Base(path), output)
+			t.Fatalf("%s exited:\n%s", filepath.Base(path), output)
 		default:
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("%s does not answer: %v", filepath.Base(path), err)
+			t.Fatalf("%s is not ready: %v", filepath.Base(path), err)
 		}
 	}
 }

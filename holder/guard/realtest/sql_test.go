@@ -14,7 +14,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// table is the table data as one process has it open.
+// table is one process's connection to the data table.
 type table struct {
 	database
 	db    *sql.DB
@@ -41,7 +41,7 @@ func (d table) Read(ctx context.Context, key string) (string, error) { return d.
 
 func (d table) Close() error { return d.db.Close() }
 
-// TestDatabases holds each database to the checks of guardtest, under each isolation level.
+// TestDatabases runs the conformance suite on each database at each isolation level.
 func TestDatabases(t *testing.T) {
 	for name, start := range databases() {
 		t.Run(name, func(t *testing.T) {
@@ -55,17 +55,17 @@ func TestDatabases(t *testing.T) {
 					for _, failure := range guardtest.Run(t.Context(), subject) {
 						t.Errorf("%s: %v", failure.Check, failure.Err)
 					}
-					testWhatIsReadAfterTheCheckIsFinal(t, table{d, d.connect(t), level})
+					testReadAfterCheckIsFinal(t, table{d, d.connect(t), level})
 				})
 			}
 		})
 	}
 }
 
-// checkedApart is a table whose writes are in another transaction than their checks.
-type checkedApart struct{ table }
+// splitTxTable checks the token and writes in separate transactions.
+type splitTxTable struct{ table }
 
-func (d checkedApart) Write(ctx context.Context, w guardtest.Write) error {
+func (d splitTxTable) Write(ctx context.Context, w guardtest.Write) error {
 	tx, err := d.db.BeginTx(ctx, &sql.TxOptions{Isolation: d.level})
 	if err != nil {
 		return err
@@ -82,16 +82,15 @@ func (d checkedApart) Write(ctx context.Context, w guardtest.Write) error {
 	return err
 }
 
-// TestACheckInAnotherTransactionIsCaught holds that guardtest finds that on a real database, under
-// the strictest level, too.
-func TestACheckInAnotherTransactionIsCaught(t *testing.T) {
+// The suite must catch this mistake on a real database, even with serializable isolation.
+func TestCheckInAnotherTransactionIsCaught(t *testing.T) {
 	d := postgreSQL(t)
 	subject := guardtest.Subject{
 		Open: func(context.Context) (guardtest.Resource, error) {
 			db, err := d.open()
-			return checkedApart{table{d, db, sql.LevelSerializable}}, err
+			return splitTxTable{table{d, db, sql.LevelSerializable}}, err
 		},
-		Wait: time.Minute, // the newer write does not wait, so nothing takes that long
+		Wait: time.Minute, // never reached: the newer write does not block
 	}
 	failures := guardtest.Run(t.Context(), subject)
 	if len(failures) < 2 {
@@ -102,7 +101,7 @@ func TestACheckInAnotherTransactionIsCaught(t *testing.T) {
 	}
 }
 
-// TestStatementWithoutDatabaseSQL holds that the statement serves the clients of pgx by itself.
+// The statement also works with the native pgx API.
 func TestStatementWithoutDatabaseSQL(t *testing.T) {
 	d := postgreSQL(t)
 	ctx := t.Context()
@@ -128,9 +127,9 @@ func TestStatementWithoutDatabaseSQL(t *testing.T) {
 	}
 }
 
-// testWhatIsReadAfterTheCheckIsFinal holds that a new owner, which checks its token first, reads
-// what an older one has committed, or has to begin again.
-func testWhatIsReadAfterTheCheckIsFinal(t *testing.T, d table) {
+// testReadAfterCheckIsFinal verifies that a new owner that checks its token first either reads the
+// older owner's commit or has to retry.
+func testReadAfterCheckIsFinal(t *testing.T, d table) {
 	key := "final/" + d.level.String()
 	type result struct {
 		value string
@@ -144,7 +143,7 @@ func testWhatIsReadAfterTheCheckIsFinal(t *testing.T, d table) {
 				value, err := d.readFirst(t.Context(), guard.Token{Key: key, Epoch: 2})
 				newer <- result{value, err}
 			}()
-			time.Sleep(100 * time.Millisecond) // so that it waits; if it comes later, it still has to be right
+			time.Sleep(100 * time.Millisecond) // let it block; the test also holds if it starts later
 		},
 	})
 	if err != nil {

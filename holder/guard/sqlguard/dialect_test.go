@@ -13,10 +13,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// The guards run on real databases in ../realtest, which is a module of its own: make
-// test-modules.
+// The module ../realtest tests the dialects on real databases: make test-modules.
 
-func TestAnInvalidTokenDoesNotReachTheDatabase(t *testing.T) {
+func TestInvalidTokenDoesNotReachTheDatabase(t *testing.T) {
 	for _, d := range []sqlguard.Dialect{sqlguard.PostgreSQL, sqlguard.MySQL, sqlguard.SQLite} {
 		err := d.Check(t.Context(), nil, guard.Token{Key: "orders/7", Epoch: lease.MaxEpoch + 1})
 		if _, invalid := errors.AsType[*lease.InvalidError](err); !invalid {

@@ -5,8 +5,7 @@ import (
 	"time"
 )
 
-// The delays are short while a leader that died is being replaced, and grow from then on:
-// clients must not press a cluster that has no leader.
+// Delays are short during a normal election, and then grow to spare a cluster that has no leader.
 func TestCallBackoffGrowsSlowly(t *testing.T) {
 	var elapsed time.Duration
 	for n := 0; callBackoff().ceiling(n) < MaxDelay; n++ {

@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/holder/ondemand/httproute"
 	"github.com/leasenode/leasenode/internal/test/bubble"
@@ -44,9 +46,9 @@ func TestForwardingGivesUpOnlyOnASilentFormerOwner(t *testing.T) {
 				fmt.Fprint(owner, "HTTP/1.0 200 OK\r\n\r\n")
 				time.Sleep(time.Minute)
 				fmt.Fprint(owner, "ok")
-				equal(t, owner.Close(), nil)
-				equal(t, r.Shutdown(t.Context()), nil)
-				equal(t, <-result, test.want)
+				require.NoError(t, owner.Close())
+				require.NoError(t, r.Shutdown(t.Context()))
+				require.Equal(t, test.want, <-result)
 			})
 		})
 	}

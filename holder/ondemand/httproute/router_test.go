@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
 	"github.com/leasenode/leasenode/holder"
@@ -39,13 +40,6 @@ func must[V any](value V, err error) V {
 	return value
 }
 
-func equal[V comparable](t testing.TB, got, want V) {
-	t.Helper()
-	if got != want {
-		t.Fatalf("got %.200s, want %.200s", fmt.Sprint(got), fmt.Sprint(want))
-	}
-}
-
 // replica serves /api/KEY.
 type replica struct {
 	*ondemand.Replica[int]
@@ -64,7 +58,7 @@ func newReplica(t testing.TB, store lease.Store, scheme string) *replica {
 	r.Replica = must(ondemand.New(store, ondemand.Config[int]{Address: scheme + "://" + r.server.Listener.Addr().String(), Holder: holder.Config{TTL: time.Hour}}))
 	t.Cleanup(func() {
 		r.server.Close()
-		equal(t, r.Shutdown(context.Background()), nil)
+		require.NoError(t, r.Shutdown(context.Background()))
 	})
 	return r
 }
@@ -116,11 +110,11 @@ func TestForwardingPreservesTheRequest(t *testing.T) {
 	})
 	request := other.request("POST", "k?a=1;b", nil)
 	request.Host, request.Header = "example.com", http.Header{"X-Forwarded-For": {"192.0.2.1"}, "X-Forwarded-Proto": {"https"}}
-	equal(t, other.do(request), "200 example.com /api/k?a=1;b 0 [192.0.2.1, 127.0.0.1] [https]")
-	equal(t, owner.received.Load(), 1)
+	require.Equal(t, "200 example.com /api/k?a=1;b 0 [192.0.2.1, 127.0.0.1] [https]", other.do(request))
+	require.EqualValues(t, 1, owner.received.Load())
 	response := must(other.server.Client().Do(request))
 	defer response.Body.Close()
-	equal(t, len(response.Header["Access-Control-Allow-Origin"]), 1)
+	require.Len(t, response.Header["Access-Control-Allow-Origin"], 1)
 }
 
 func TestBodySurvivesAChangeOfOwner(t *testing.T) {
@@ -139,9 +133,9 @@ func TestBodySurvivesAChangeOfOwner(t *testing.T) {
 				body := strings.Repeat("x", size)
 				request := others[0].request("POST", "k", strings.NewReader(body))
 				request.ContentLength = int64(length)
-				equal(t, others[0].do(request), "200 "+body)
-				equal(t, former.received.Load(), 1)
-				equal(t, others[1].received.Load(), int64(next))
+				require.Equal(t, "200 "+body, others[0].do(request))
+				require.EqualValues(t, 1, former.received.Load())
+				require.Equal(t, int64(next), others[1].received.Load())
 			}
 		}
 	}
@@ -155,11 +149,11 @@ func TestExecutedRequestIsNotReplayed(t *testing.T) {
 					panic(http.ErrAbortHandler)
 				}
 			})
-			equal(t, other.do(other.request("GET", "k", nil)), "200") // net/http replays only on reused connections
+			require.Equal(t, "200", other.do(other.request("GET", "k", nil))) // net/http replays only on reused connections
 			request := other.request(method, "k?crash", strings.NewReader(body))
 			request.Header.Set("Idempotency-Key", "1")
-			equal(t, other.do(request), "502 Bad Gateway")
-			equal(t, owner.received.Load(), 2)
+			require.Equal(t, "502 Bad Gateway", other.do(request))
+			require.EqualValues(t, 2, owner.received.Load())
 		}
 	}
 }
@@ -171,8 +165,8 @@ func TestHandlerCannotForgeARejection(t *testing.T) {
 	})
 	request := other.request("POST", "k", nil)
 	request.Header.Set("Connection", "Leasenode-Forwarded")
-	equal(t, other.do(request), "421")
-	equal(t, owner.received.Load(), 1)
+	require.Equal(t, "421", other.do(request))
+	require.EqualValues(t, 1, owner.received.Load())
 }
 
 func TestForgedHeaderNeitherServesNorForwards(t *testing.T) {
@@ -180,9 +174,9 @@ func TestForgedHeaderNeitherServesNorForwards(t *testing.T) {
 	for _, key := range []string{"k", "free"} {
 		request := other.request("GET", key, nil)
 		request.Header.Set("Leasenode-Forwarded", "1")
-		equal(t, other.do(request), "421")
+		require.Equal(t, "421", other.do(request))
 	}
-	equal(t, owner.received.Load(), 0)
+	require.Zero(t, owner.received.Load())
 }
 
 func TestUnusableOwnerIsUnavailable(t *testing.T) {
@@ -193,9 +187,9 @@ func TestUnusableOwnerIsUnavailable(t *testing.T) {
 	for i, address := range []string{"", r.Address(), alias, "http://127.0.0.1:1", "file:///etc"} {
 		key := fmt.Sprint(i)
 		must(store.Acquire(t.Context(), lease.AcquireRequest{Key: key, Owner: "other", TTL: time.Hour, Attributes: map[string]string{ondemand.AddressAttribute: address}}))
-		equal(t, r.do(r.request("POST", key, strings.NewReader("text"))), "503 Service Unavailable")
+		require.Equal(t, "503 Service Unavailable", r.do(r.request("POST", key, strings.NewReader("text"))))
 	}
-	equal(t, r.do(r.request("GET", "", nil)), "400 Bad Request")
+	require.Equal(t, "400 Bad Request", r.do(r.request("GET", "", nil)))
 }
 
 func TestTLSRouterForwardsOnlyOverTLS(t *testing.T) {
@@ -208,10 +202,10 @@ func TestTLSRouterForwardsOnlyOverTLS(t *testing.T) {
 	other.server.StartTLS()
 	must(owner.Resolve(t.Context(), "k")).Done()
 	for _, body := range []string{"", "text", strings.Repeat("x", 1<<20)} {
-		equal(t, other.do(other.request("POST", "k", strings.NewReader(body))), strings.TrimSpace("200 "+body))
+		require.Equal(t, strings.TrimSpace("200 "+body), other.do(other.request("POST", "k", strings.NewReader(body))))
 	}
 	must(start(t, store, echo).Resolve(t.Context(), "plain")).Done()
-	equal(t, other.do(other.request("GET", "plain", nil)), "503 Service Unavailable")
+	require.Equal(t, "503 Service Unavailable", other.do(other.request("GET", "plain", nil)))
 }
 
 func TestStreamEndsAtTheFence(t *testing.T) {
@@ -224,9 +218,9 @@ func TestStreamEndsAtTheFence(t *testing.T) {
 	response := must(other.server.Client().Do(other.request("GET", "k", nil)))
 	defer response.Body.Close()
 	lines := bufio.NewReader(response.Body)
-	equal(t, must(lines.ReadString('\n')), "first\n")
+	require.Equal(t, "first\n", must(lines.ReadString('\n')))
 	owner.Holder().Close()
-	equal(t, string(must(io.ReadAll(lines))), "FENCED")
+	require.Equal(t, "FENCED", string(must(io.ReadAll(lines))))
 }
 
 func TestFencedHandlerDoesNotSucceedByDefault(t *testing.T) {
@@ -246,7 +240,7 @@ func TestFencedHandlerDoesNotSucceedByDefault(t *testing.T) {
 			r.Holder().Close()
 			test.respond(w)
 		}).server.Start()
-		equal(t, r.do(r.request("POST", "k", nil)), test.want)
+		require.Equal(t, test.want, r.do(r.request("POST", "k", nil)))
 	}
 }
 
@@ -256,8 +250,8 @@ func TestDrainedHandlerDoesNotSucceedByDefault(t *testing.T) {
 		http.HandlerFunc(func(_ http.ResponseWriter, req *http.Request) { _ = r.Drain(req.Context()) }))
 	response := httptest.NewRecorder()
 	handler.ServeHTTP(response, httptest.NewRequestWithContext(t.Context(), "POST", "/", nil))
-	equal(t, r.Shutdown(t.Context()), nil)
-	equal(t, response.Code, http.StatusBadGateway)
+	require.NoError(t, r.Shutdown(t.Context()))
+	require.Equal(t, http.StatusBadGateway, response.Code)
 }
 
 func TestStalledClientCannotKeepAKey(t *testing.T) {
@@ -285,7 +279,7 @@ func TestStalledClientCannotKeepAKey(t *testing.T) {
 	owner.Holder().Close()
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
-	equal(t, owner.Drain(ctx), nil)
+	require.NoError(t, owner.Drain(ctx))
 }
 
 func TestUpgradeIsForwarded(t *testing.T) {
@@ -299,9 +293,9 @@ func TestUpgradeIsForwarded(t *testing.T) {
 	request.Header = http.Header{"Connection": {"Upgrade"}, "Upgrade": {"echo"}}
 	response := must(other.server.Client().Do(request))
 	defer response.Body.Close()
-	equal(t, response.StatusCode, http.StatusSwitchingProtocols)
+	require.Equal(t, http.StatusSwitchingProtocols, response.StatusCode)
 	fmt.Fprintln(response.Body.(io.Writer), "hello")
-	equal(t, must(bufio.NewReader(response.Body).ReadString('\n')), "hello\n")
+	require.Equal(t, "hello\n", must(bufio.NewReader(response.Body).ReadString('\n')))
 }
 
 func TestShutdownOutlastsTheCachesOfOtherReplicas(t *testing.T) {
@@ -313,21 +307,21 @@ func TestShutdownOutlastsTheCachesOfOtherReplicas(t *testing.T) {
 	polltest.Eventually(t, time.Minute, "the replica asks clients to disconnect", func() bool {
 		response := must(owner.server.Client().Do(owner.request("GET", "late", nil)))
 		defer response.Body.Close()
-		equal(t, response.StatusCode, http.StatusOK)
+		require.Equal(t, http.StatusOK, response.StatusCode)
 		return response.Close
 	})
 	released := time.Now()
 	busy.Done()
-	equal(t, <-result, nil)
-	equal(t, time.Since(released) > ondemand.MaxAddressAge, true)
+	require.NoError(t, <-result)
+	require.True(t, time.Since(released) > ondemand.MaxAddressAge)
 }
 
 func TestNewRejectsUnreachableAddresses(t *testing.T) {
 	for _, address := range []string{"host:80", "http://:80", "http://0.0.0.0:80", "http://[::]:80", "http://host/path"} {
 		r := must(ondemand.New(newStore(), ondemand.Config[int]{Address: address}))
 		_, err := httproute.New(r, httproute.Config{})
-		equal(t, lease.CodeOf(err), lease.CodeInvalid)
-		equal(t, r.Shutdown(t.Context()), nil)
+		require.Equal(t, lease.CodeInvalid, lease.CodeOf(err))
+		require.NoError(t, r.Shutdown(t.Context()))
 	}
 }
 
@@ -364,7 +358,7 @@ func compareLatency(b *testing.B, keys int, handler http.HandlerFunc) {
 			began := time.Now()
 			got := r.do(request)
 			latencies[arm] = append(latencies[arm], float64(time.Since(began)))
-			equal(b, got, "200 ok")
+			require.Equal(b, "200 ok", got)
 		}
 	}
 	median := func(values []float64) float64 { slices.Sort(values); return values[len(values)/2] }

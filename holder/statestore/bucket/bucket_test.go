@@ -23,13 +23,13 @@ func conform(t *testing.T, s statestoretest.Subject) {
 	}
 }
 
-func TestABucketInMemoryKeepsTheContract(t *testing.T) {
+func TestMemoryBucketConformance(t *testing.T) {
 	objects := memblob.OpenBucket(nil)
 	defer objects.Close()
 	conform(t, statestoretest.Subject{Store: bucket.New(objects), PageSize: 1000})
 }
 
-func TestABucketInADirectoryKeepsTheContract(t *testing.T) {
+func TestFileBucketConformance(t *testing.T) {
 	dir := t.TempDir()
 	open := func() (statestore.ObjectStore, error) {
 		objects, err := fileblob.OpenBucket(dir, &fileblob.Options{Metadata: fileblob.MetadataDontWrite})

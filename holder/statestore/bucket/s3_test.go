@@ -21,11 +21,11 @@ import (
 	"github.com/leasenode/leasenode/internal/test/porttest"
 )
 
-// patience is how long a server may take to start, on a busy machine.
-const patience = 90 * time.Second
+// waitTimeout is how long a server may take to start, on a busy machine.
+const waitTimeout = 90 * time.Second
 
-// TestS3KeepsTheContract runs against SeaweedFS, which speaks the protocol of S3.
-func TestS3KeepsTheContract(t *testing.T) {
+// SeaweedFS provides the S3 API.
+func TestS3Conformance(t *testing.T) {
 	client := startS3(t)
 	open := func() (statestore.ObjectStore, error) {
 		objects, err := s3blob.OpenBucket(t.Context(), client, "state", nil)
@@ -42,12 +42,12 @@ func TestS3KeepsTheContract(t *testing.T) {
 	conform(t, statestoretest.Subject{Store: store, Reopen: open, PageSize: 1000, PartSize: 16 << 20})
 }
 
-// startS3 returns a client of a server that ends with the test, and has the bucket "state".
+// startS3 runs a server with the bucket "state" until the test ends, and returns a client.
 func startS3(t *testing.T) *s3.Client {
 	t.Helper()
 	weed, err := exec.LookPath("weed")
 	if err != nil {
-		t.Skip("there is no S3 here: have weed, of SeaweedFS, in the PATH")
+		t.Skip("weed (SeaweedFS) is not installed")
 	}
 	dir := t.TempDir()
 	endpoint, args := serverArgs(t, dir)
@@ -72,7 +72,7 @@ func startS3(t *testing.T) *s3.Client {
 		BaseEndpoint: aws.String(endpoint), Region: "any", UsePathStyle: true,
 		Credentials: credentials.NewStaticCredentialsProvider("test", "test", ""),
 	})
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	for {
 		_, err := client.CreateBucket(ctx, &s3.CreateBucketInput{Bucket: aws.String("state")})
@@ -86,12 +86,12 @@ func startS3(t *testing.T) *s3.Client {
 		select {
 		case <-time.After(200 * time.Millisecond):
 		case <-ctx.Done():
-			t.Fatalf("there is no S3 after %v: %v", patience, err)
+			t.Fatalf("S3 is not ready after %v: %v", waitTimeout, err)
 		}
 	}
 }
 
-// serverArgs returns the arguments of a server that keeps its files in dir, and where it serves S3.
+// serverArgs returns the S3 endpoint and the arguments of a server that stores its data in dir.
 func serverArgs(t *testing.T, dir string) (endpoint string, args []string) {
 	t.Helper()
 	identities := filepath.Join(dir, "identities.json")

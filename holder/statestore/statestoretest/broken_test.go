@@ -15,7 +15,7 @@ import (
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
-// override is a store of which some methods are others.
+// override replaces some methods of a store.
 type override struct {
 	statestore.ObjectStore
 	put    func(ctx context.Context, name string, object []byte) error
@@ -52,7 +52,7 @@ func (o override) DeletePrefix(ctx context.Context, prefix string) error {
 	return o.remove(ctx, prefix)
 }
 
-// replace puts an object whether or not there is one.
+// replace puts an object unconditionally.
 func replace(ctx context.Context, s statestore.ObjectStore, name string, object []byte) error {
 	return errors.Join(s.DeletePrefix(ctx, name), s.PutIfAbsent(ctx, name, object))
 }
@@ -61,9 +61,8 @@ func replacesObjects(s statestore.ObjectStore) statestore.ObjectStore {
 	return override{ObjectStore: s, put: func(ctx context.Context, name string, object []byte) error { return replace(ctx, s, name, object) }}
 }
 
-// looksThenPuts is right for one caller at a time. In a bubble, those who come together all look before
-// one puts.
-func looksThenPuts(s statestore.ObjectStore) statestore.ObjectStore {
+// checksThenPuts is not atomic. In a bubble, concurrent callers all check before any of them puts.
+func checksThenPuts(s statestore.ObjectStore) statestore.ObjectStore {
 	return override{ObjectStore: s, put: func(ctx context.Context, name string, object []byte) error {
 		if _, err := s.Get(ctx, name); err == nil {
 			return statestore.ErrExists
@@ -92,7 +91,7 @@ func putsInParts(s statestore.ObjectStore) statestore.ObjectStore {
 	}}
 }
 
-func answersWithNothing(s statestore.ObjectStore) statestore.ObjectStore {
+func hidesNotFound(s statestore.ObjectStore) statestore.ObjectStore {
 	return override{ObjectStore: s, get: func(ctx context.Context, name string) ([]byte, error) {
 		object, err := s.Get(ctx, name)
 		if errors.Is(err, statestore.ErrNotFound) {
@@ -132,7 +131,7 @@ func listsOnePage(s statestore.ObjectStore) statestore.ObjectStore {
 	}}
 }
 
-// listsLate answers with the listing before.
+// listsLate returns the previous listing.
 func listsLate(s statestore.ObjectStore) statestore.ObjectStore {
 	before := map[string][]string{}
 	var mu sync.Mutex
@@ -146,14 +145,14 @@ func listsLate(s statestore.ObjectStore) statestore.ObjectStore {
 	}}
 }
 
-// wholeParts takes a prefix for a folder.
-func wholeParts(prefix string) string { return strings.TrimSuffix(prefix, "/") + "/" }
+// asDirectory treats a prefix as a directory name.
+func asDirectory(prefix string) string { return strings.TrimSuffix(prefix, "/") + "/" }
 
-func listsFolders(s statestore.ObjectStore) statestore.ObjectStore {
-	return override{ObjectStore: s, list: func(ctx context.Context, prefix string) ([]string, error) { return s.List(ctx, wholeParts(prefix)) }}
+func listsDirectories(s statestore.ObjectStore) statestore.ObjectStore {
+	return override{ObjectStore: s, list: func(ctx context.Context, prefix string) ([]string, error) { return s.List(ctx, asDirectory(prefix)) }}
 }
 
-func deletesFolders(s statestore.ObjectStore) statestore.ObjectStore {
+func deletesDirectories(s statestore.ObjectStore) statestore.ObjectStore {
 	return override{ObjectStore: s, remove: func(ctx context.Context, prefix string) error {
 		return s.DeletePrefix(ctx, prefix[:strings.LastIndexByte(prefix, '/')+1])
 	}}
@@ -168,7 +167,7 @@ func deletesOnce(s statestore.ObjectStore) statestore.ObjectStore {
 	}}
 }
 
-// keepsTombstones refuses a name that was deleted.
+// keepsTombstones rejects a name that was deleted.
 func keepsTombstones(s statestore.ObjectStore) statestore.ObjectStore {
 	var taken sync.Map
 	return override{ObjectStore: s, put: func(ctx context.Context, name string, object []byte) error {
@@ -183,12 +182,12 @@ func same(s statestore.ObjectStore) statestore.ObjectStore { return s }
 
 const pageSize = 30
 
-// TestBrokenStoresAreCaught holds that each check can fail, and which one does.
+// Every check must catch a broken store.
 func TestBrokenStoresAreCaught(t *testing.T) {
 	caught := map[string]bool{}
 	// These stores force an interleaving, so each runs only under its own check.
 	concurrent := map[string]func(statestore.ObjectStore) statestore.ObjectStore{
-		"exactly one of many concurrent puts succeeds": looksThenPuts,
+		"exactly one of many concurrent puts succeeds": checksThenPuts,
 		"a partial object is never visible":            putsInParts,
 	}
 	for _, check := range statestoretest.Checks() {
@@ -196,26 +195,26 @@ func TestBrokenStoresAreCaught(t *testing.T) {
 			caught[check.Name] = true
 			bubble.Test(t, func(t *testing.T) {
 				if check.Run(t.Context(), statestoretest.Subject{Store: wrap(statestoretest.NewMemory())}) == nil {
-					t.Errorf("%q has to fail", check.Name)
+					t.Errorf("check %q passed, want a failure", check.Name)
 				}
 			})
 		}
 	}
 	for name, broken := range map[string]struct {
 		wrap func(statestore.ObjectStore) statestore.ObjectStore
-		// reopened is what there is after a restart; nil for the same.
+		// reopened is the store after a restart. Nil means the same store.
 		reopened statestore.ObjectStore
 		check    string
 	}{
 		"replaces objects":      {replacesObjects, nil, "an object is never replaced"},
-		"answers with nothing":  {answersWithNothing, nil, "a missing object returns ErrNotFound"},
+		"hides not found":       {hidesNotFound, nil, "a missing object returns ErrNotFound"},
 		"keeps slices":          {keepsSlices, nil, "slices belong to the caller"},
 		"trims space":           {trimsSpace, nil, "get returns the bytes that were put"},
 		"forgets at a restart":  {same, statestoretest.NewMemory(), "an object survives reopening the store"},
 		"lists one page":        {listsOnePage, nil, "list returns all pages"},
 		"lists late":            {listsLate, nil, "list reflects puts and deletes immediately"},
-		"lists folders":         {listsFolders, nil, "list returns exactly the names with the prefix"},
-		"deletes folders":       {deletesFolders, nil, "delete removes exactly the names with the prefix"},
+		"lists directories":     {listsDirectories, nil, "list returns exactly the names with the prefix"},
+		"deletes directories":   {deletesDirectories, nil, "delete removes exactly the names with the prefix"},
 		"deletes once":          {deletesOnce, nil, "delete is idempotent and frees the name"},
 		"keeps deleted objects": {keepsTombstones, nil, "delete is idempotent and frees the name"},
 	} {
@@ -229,7 +228,7 @@ func TestBrokenStoresAreCaught(t *testing.T) {
 				Store: store, PageSize: pageSize, Reopen: func() (statestore.ObjectStore, error) { return reopened, nil },
 			})
 			if !slices.ContainsFunc(failures, func(f statestoretest.Failure) bool { return f.Check == broken.check }) {
-				t.Errorf("%q has to fail, and there is %v", broken.check, failures)
+				t.Errorf("check %q passed, want it among the failures %v", broken.check, failures)
 			}
 			if len(failures) == len(statestoretest.Checks()) {
 				t.Error("all checks fail")
@@ -239,7 +238,7 @@ func TestBrokenStoresAreCaught(t *testing.T) {
 	}
 	for _, check := range statestoretest.Checks() {
 		if !caught[check.Name] {
-			t.Errorf("no broken store is for %q", check.Name)
+			t.Errorf("no broken store covers %q", check.Name)
 		}
 	}
 }

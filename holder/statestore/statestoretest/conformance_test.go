@@ -3,6 +3,9 @@ package statestoretest_test
 import (
 	"testing"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder/statestore"
 	"github.com/leasenode/leasenode/holder/statestore/statestoretest"
 )
@@ -11,30 +14,26 @@ func conform(t *testing.T, s statestoretest.Subject) {
 	t.Helper()
 	for _, check := range statestoretest.Checks() {
 		t.Run(check.Name, func(t *testing.T) {
-			if err := check.Run(t.Context(), s); err != nil {
-				t.Error(err)
-			}
+			assert.NoError(t, check.Run(t.Context(), s))
 		})
 	}
 	if left, err := s.Store.List(t.Context(), ""); err != nil || len(left) != 0 {
-		t.Errorf("the checks have left %q, %v", left, err)
+		t.Errorf("List after the checks = %q, %v, want no objects", left, err)
 	}
 }
 
-func TestTheStoreInMemoryKeepsTheContract(t *testing.T) {
+func TestMemoryConformance(t *testing.T) {
 	memory := statestoretest.NewMemory()
 	conform(t, statestoretest.Subject{Store: memory, Reopen: func() (statestore.ObjectStore, error) { return memory, nil }, PageSize: 1000})
 }
 
-func TestADirectoryKeepsTheContract(t *testing.T) {
+func TestDirectoryConformance(t *testing.T) {
 	dir := t.TempDir()
-	folder, err := statestore.OpenDirectory(dir)
-	if err != nil {
-		t.Fatal(err)
-	}
-	conform(t, statestoretest.Subject{Store: folder, Reopen: func() (statestore.ObjectStore, error) { return statestore.OpenDirectory(dir) }})
+	store, err := statestore.OpenDirectory(dir)
+	require.NoError(t, err)
+	conform(t, statestoretest.Subject{Store: store, Reopen: func() (statestore.ObjectStore, error) { return statestore.OpenDirectory(dir) }})
 }
 
-func TestAStoreWithoutFaultsKeepsTheContract(t *testing.T) {
+func TestFaultyConformance(t *testing.T) {
 	conform(t, statestoretest.Subject{Store: statestoretest.NewFaulty(statestoretest.NewMemory())})
 }

@@ -7,12 +7,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+
 	"github.com/leasenode/leasenode/holder/statestore"
 	"github.com/leasenode/leasenode/holder/statestore/statestoretest"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
-func TestAnOutageIsOfAllCalls(t *testing.T) {
+func TestFaultyPartitionFailsAllCalls(t *testing.T) {
 	ctx := t.Context()
 	f := statestoretest.NewFaulty(statestoretest.NewMemory())
 	all := func() map[string]error {
@@ -29,11 +31,9 @@ func TestAnOutageIsOfAllCalls(t *testing.T) {
 	}
 	f.Heal()
 	if err := f.PutIfAbsent(ctx, "a/1", nil); !errors.Is(err, statestore.ErrUnavailable) {
-		t.Errorf("the outage has used up the failure of the next put: %v", err)
+		t.Errorf("the partition consumed FailNextPut: %v", err)
 	}
-	if err := f.PutIfAbsent(ctx, "a/1", nil); err != nil {
-		t.Error(err)
-	}
+	assert.NoError(t, f.PutIfAbsent(ctx, "a/1", nil))
 	for call, err := range all() {
 		if call != "put" && err != nil {
 			t.Errorf("%s after the outage: %v", call, err)
@@ -41,17 +41,16 @@ func TestAnOutageIsOfAllCalls(t *testing.T) {
 	}
 }
 
-// A put waits first, then fails, then conflicts, then is done, and then its answer is lost. Each fault
-// waits for the name that it is for.
-func TestAPutMeetsItsFaultsInOrder(t *testing.T) {
+// The order is delay, failure, conflict, lost response. Each fault applies only to matching names.
+func TestFaultyAppliesPutFaultsInOrder(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		ctx := t.Context()
 		f := statestoretest.NewFaulty(statestoretest.NewMemory())
-		images := regexp.MustCompile(`^a/`)
-		f.LoseNextResponse(images, statestore.ErrOutcomeUnknown)
-		f.ConflictNextPut(images)
-		f.FailNextPut(images)
-		f.SlowPuts(images, statestoretest.Delay(time.Second))
+		pattern := regexp.MustCompile(`^a/`)
+		f.LoseNextResponse(pattern, statestore.ErrOutcomeUnknown)
+		f.ConflictNextPut(pattern)
+		f.FailNextPut(pattern)
+		f.SlowPuts(pattern, statestoretest.Delay(time.Second))
 		if err := f.PutIfAbsent(ctx, "b/1", nil); err != nil {
 			t.Errorf("another name: %v", err)
 		}
@@ -70,23 +69,21 @@ func TestAPutMeetsItsFaultsInOrder(t *testing.T) {
 		short, cancel := context.WithTimeout(ctx, time.Millisecond)
 		defer cancel()
 		if err := f.PutIfAbsent(short, "a/2", nil); !errors.Is(err, statestore.ErrOutcomeUnknown) {
-			t.Errorf("a put that was given up: %v", err)
+			t.Errorf("put that timed out = %v, want ErrOutcomeUnknown", err)
 		}
 		f.SlowPuts(nil, nil)
 		began := time.Now()
 		if err := f.PutIfAbsent(ctx, "a/2", nil); err != nil || time.Since(began) != 0 {
-			t.Errorf("not slow any more: %v, %v", err, time.Since(began))
+			t.Errorf("put without a delay = %v after %v, want immediate success", err, time.Since(began))
 		}
 	})
 }
 
-func TestListsAndDeletesMeetTheirFaultsOnce(t *testing.T) {
+func TestFaultyAppliesListAndDeleteFaultsOnce(t *testing.T) {
 	ctx := t.Context()
 	f := statestoretest.NewFaulty(statestoretest.NewMemory())
 	f.BeforeNextList(func(ctx context.Context) {
-		if err := f.PutIfAbsent(ctx, "a/1", nil); err != nil {
-			t.Error(err)
-		}
+		assert.NoError(t, f.PutIfAbsent(ctx, "a/1", nil))
 	})
 	for range 2 {
 		if names, err := f.List(ctx, "a/"); err != nil || len(names) != 1 {

@@ -17,7 +17,7 @@ func states() []Mutant {
 		{
 			Name: "state-opened-unconfirmed", Rule: "Open confirms the lease after storing the open marker",
 			Edits:   []Edit{{open, "return checkpoint, s.confirm(ctx)", "return checkpoint, s.lease.Check()"}},
-			Package: pkg, Test: "TestAFormerOwnerOpensNothing",
+			Package: pkg, Test: "TestOpenRejectsFormerOwner",
 		},
 		{
 			Name: "state-forgotten-and-restored", Rule: "state at or below the forgotten floor is erased",
@@ -27,7 +27,7 @@ func states() []Mutant {
 		{
 			Name: "state-acknowledged-unchecked", Rule: "a checkpoint is acknowledged only if the lease is held after the upload",
 			Edits:   []Edit{{publish, "return reject(LeaseEnded, err)", "return nil"}},
-			Package: pkg, Test: "TestATakeoverDuringAnUpload",
+			Package: pkg, Test: "TestTakeoverDuringUpload",
 		},
 		{
 			Name: "state-unknown-is-not-published", Rule: "an upload without a response may have succeeded",
@@ -37,7 +37,7 @@ func states() []Mutant {
 		{
 			Name: "state-of-an-earlier-run", Rule: "an older generation cannot publish under the same lease",
 			Edits:   []Edit{{publish, "newer != s.marker.generation {", "false {"}},
-			Package: pkg, Test: "TestTwoStatesOfOneLease",
+			Package: pkg, Test: "TestReopenInvalidatesOlderState",
 		},
 		{
 			Name: "state-reopened-during-an-upload", Rule: "a checkpoint is acknowledged only if the state was not reopened during the upload",
@@ -47,7 +47,7 @@ func states() []Mutant {
 		{
 			Name: "state-swept-unconfirmed", Rule: "garbage collection runs only if later owners will see the newest checkpoint",
 			Edits:   []Edit{{sweep, "s.confirm(ctx)", "s.lease.Check()"}},
-			Package: pkg, Test: "TestAFormerOwnerSweepsNothing",
+			Package: pkg, Test: "TestGarbageCollectRejectsFormerOwner",
 		},
 		{
 			Name: "state-swept-with-the-rest", Rule: "garbage collection retains the newest checkpoint, even from an older epoch",

@@ -7,22 +7,24 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// endOf returns the error that a sequence ends with.
-func endOf[T any](seq iter.Seq2[T, error]) (last error) {
+// lastErrorOf returns the final error of seq.
+func lastErrorOf[T any](seq iter.Seq2[T, error]) (last error) {
 	for _, err := range seq {
 		last = err
 	}
 	return last
 }
 
-// endServed returns the error with which a watch ends when its context, made by end, does.
-// A context that ends before the first update has arrived is followed by a longer one.
-func endServed[T any](t *testing.T, end func(context.Context, time.Duration) (context.Context, context.CancelFunc), watch func(context.Context) iter.Seq2[T, error]) (last error) {
+// errorAfterFirstUpdate returns the final error of a watch whose context, created by end, is done.
+// It retries with a longer timeout if no update arrived first.
+func errorAfterFirstUpdate[T any](t *testing.T, end func(context.Context, time.Duration) (context.Context, context.CancelFunc), watch func(context.Context) iter.Seq2[T, error]) (last error) {
 	t.Helper()
 	for after := 100 * time.Millisecond; after < time.Minute; after = after * 3 / 2 {
 		ctx, cancel := end(t.Context(), after)
@@ -35,7 +37,7 @@ func endServed[T any](t *testing.T, end func(context.Context, time.Duration) (co
 			return last
 		}
 	}
-	t.Fatal("the node does not serve")
+	t.Fatal("the watch received no update")
 	return nil
 }
 
@@ -48,9 +50,8 @@ func cancelAfter(cause error) func(context.Context, time.Duration) (context.Cont
 	}
 }
 
-// A watch that is served until its caller ends it has not failed: the error is the
-// context's, and no word of the cluster.
-func TestTheEndOfAContextIsNoFailureOfTheCluster(t *testing.T) {
+// A healthy watch that its caller cancels returns the context's error, without an error code.
+func TestWatchCancellationIsNotClusterFailure(t *testing.T) {
 	stopped := errors.New("stopped")
 	for name, c := range map[string]struct {
 		end    func(context.Context, time.Duration) (context.Context, context.CancelFunc)
@@ -62,13 +63,13 @@ func TestTheEndOfAContextIsNoFailureOfTheCluster(t *testing.T) {
 		"cause":     {cancelAfter(stopped), []error{context.Canceled, stopped}, "stopped"},
 	} {
 		_, client := startWatchNodes(t, func(req lease.WatchRequest, send func(lease.WatchUpdate)) error {
-			send(lease.WatchUpdate{Synced: req.Sync, Position: placeAt(5)})
+			send(lease.WatchUpdate{Synced: req.Sync, Position: positionAt(5)})
 			return nil
 		})
-		watched := endServed(t, c.end, func(ctx context.Context) iter.Seq2[lease.WatchUpdate, error] {
+		watched := errorAfterFirstUpdate(t, c.end, func(ctx context.Context) iter.Seq2[lease.WatchUpdate, error] {
 			return client.Watch(ctx, lease.WatchRequest{Key: "k"})
 		})
-		observed := endServed(t, c.end, func(ctx context.Context) iter.Seq2[lease.Result, error] { return client.Observe(ctx, "k") })
+		observed := errorAfterFirstUpdate(t, c.end, func(ctx context.Context) iter.Seq2[lease.Result, error] { return client.Observe(ctx, "k") })
 		for subject, err := range map[string]error{`watch "k"`: watched, `observe "k"`: observed} {
 			if want := subject + ": context done: " + c.reason; err == nil || err.Error() != want {
 				t.Errorf("%s: got %v, want %s", name, err, want)
@@ -85,15 +86,12 @@ func TestTheEndOfAContextIsNoFailureOfTheCluster(t *testing.T) {
 	}
 }
 
-// An error says first what was asked for and where, then what it means, and at last, in
-// few words, why.
-func TestErrorsOfTheWayBeginWithWhatWasDone(t *testing.T) {
+// An error gives the operation and the endpoint, then the outcome, then the cause.
+func TestTransportErrorFormat(t *testing.T) {
 	t.Parallel()
 	const addr = closedAddr
 	c, err := client.Dial([]string{addr}, rarelyHedge())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(func() { _ = c.Close() })
 	const why = " (connection refused); gave up: context deadline exceeded"
 	for text, call := range map[string]func(context.Context) error{
@@ -114,24 +112,27 @@ func TestErrorsOfTheWayBeginWithWhatWasDone(t *testing.T) {
 			return err
 		},
 		`watch prefix "k" at ` + addr + ": unavailable, retry" + why: func(ctx context.Context) error {
-			return endOf(c.Watch(ctx, lease.WatchRequest{Prefix: "k"}))
+			return lastErrorOf(c.Watch(ctx, lease.WatchRequest{Prefix: "k"}))
 		},
 		`observe "k" at ` + addr + ": unavailable, retry" + why: func(ctx context.Context) error {
-			return endOf(c.Observe(ctx, "k"))
+			return lastErrorOf(c.Observe(ctx, "k"))
 		},
 	} {
 		var err error
-		// On a busy machine the time may be up before the connection is refused.
-		if !polltest.Until(long, func() bool { err = call(within(t, 200*time.Millisecond)); return err != nil && err.Error() == text }) {
+		// On a busy machine, the deadline may pass before the connection is refused.
+		if !polltest.Until(long, func() bool {
+			err = call(timeoutContext(t, 200*time.Millisecond))
+			return err != nil && err.Error() == text
+		}) {
 			t.Errorf("got  %v\nwant %s", err, text)
 		}
 		if !errors.Is(err, lease.ErrUnavailable) || !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("%v is not unavailable, or not the context's", err)
+			t.Errorf("got %v, want ErrUnavailable and DeadlineExceeded", err)
 		}
 	}
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := endOf(c.Watch(ended, lease.WatchRequest{})); err == nil || err.Error() != "watch all keys: no node responded; gave up: context canceled" || !errors.Is(err, lease.ErrUnavailable) {
-		t.Errorf("ended before it began: %v", err)
+	if err := lastErrorOf(c.Watch(ended, lease.WatchRequest{})); err == nil || err.Error() != "watch all keys: no node responded; gave up: context canceled" || !errors.Is(err, lease.ErrUnavailable) {
+		t.Errorf("Watch with a canceled context: %v", err)
 	}
 }

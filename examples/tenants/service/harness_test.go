@@ -19,35 +19,35 @@ import (
 
 const ttl = 10 * time.Second
 
-// world is a cluster and a bucket, whose clock moves when a test says so.
-type world struct {
+// harness is a lease store and a bucket with a manual clock.
+type harness struct {
 	*testing.T
 	clock  *leasetest.JumpingClock
 	leases *leasetest.Memory
 	bucket *statestoretest.Faulty
 }
 
-func newWorld(t *testing.T) *world {
+func newHarness(t *testing.T) *harness {
 	t.Parallel()
 	clock := leasetest.NewJumpingClock(time.Now())
-	return &world{t, clock, leasetest.NewMemory(clock), statestoretest.NewFaulty(statestoretest.NewMemory())}
+	return &harness{t, clock, leasetest.NewMemory(clock), statestoretest.NewFaulty(statestoretest.NewMemory())}
 }
 
-// replica is one that runs.
+// replica is a running instance of the service.
 type replica struct {
-	*world
+	*harness
 	url     string
-	cluster *leasetest.Faulty // its way there
-	stop    func()            // returns when it has handed its tenants over
+	cluster *leasetest.Faulty // its connection to the lease store
+	stop    func()            // returns after it has released its tenants
 }
 
-func (w *world) start(name string) *replica {
+func (w *harness) start(name string) *replica {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		w.Fatal(err)
 	}
 	dir := w.TempDir()
-	r := &replica{world: w, url: "http://" + listener.Addr().String(), cluster: leasetest.NewFaulty(w.leases)}
+	r := &replica{harness: w, url: "http://" + listener.Addr().String(), cluster: leasetest.NewFaulty(w.leases)}
 	ctx, cancel := context.WithCancel(w.Context())
 	ended := make(chan struct{})
 	go func() {
@@ -65,19 +65,19 @@ func (w *world) start(name string) *replica {
 	return r
 }
 
-// ask returns the answer to a request, of whichever replica; or the code and the text of a rejection.
-func (r *replica) ask(method, path string) string {
+// send returns a summary of the response, or its status code if that is not 200.
+func (r *replica) send(method, path string) string {
 	r.Helper()
-	return r.askWith(http.Header{}, method, path)
+	return r.sendWithHeader(http.Header{}, method, path)
 }
 
-// askHere sends a request that is not forwarded.
-func (r *replica) askHere(method, path string) string {
+// sendLocal sends a request that is not forwarded.
+func (r *replica) sendLocal(method, path string) string {
 	r.Helper()
-	return r.askWith(http.Header{"Leasenode-Forwarded": {"test"}}, method, path)
+	return r.sendWithHeader(http.Header{"Leasenode-Forwarded": {"test"}}, method, path)
 }
 
-func (r *replica) askWith(header http.Header, method, path string) string {
+func (r *replica) sendWithHeader(header http.Header, method, path string) string {
 	r.Helper()
 	request, err := http.NewRequestWithContext(r.Context(), method, r.url+path, strings.NewReader("text"))
 	if err != nil {
@@ -107,7 +107,7 @@ func (r *replica) askWith(header http.Header, method, path string) string {
 	return text
 }
 
-func (w *world) want(got, want string) {
+func (w *harness) want(got, want string) {
 	w.Helper()
 	if got != want {
 		w.Fatalf("got %q, want %q", got, want)

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/test/bufconn"
 
 	"github.com/leasenode/leasenode/holder/client"
@@ -26,13 +27,13 @@ func dialPastUnreachable(t *testing.T, store lease.Store) *client.Client {
 		}
 		return listener.DialContext(ctx)
 	}))
-	succeed(t, "dial", err)
+	require.NoError(t, err, "dial")
 	t.Cleanup(func() { _ = c.Close() })
 	return c
 }
 
-// dialPastSilent returns a client, for a bubble, whose first endpoint takes calls and never
-// answers. The second one is a node on store.
+// dialPastSilent returns a client, for a bubble, whose first endpoint accepts calls and never
+// responds. The second one is a node on store.
 func dialPastSilent(t *testing.T, store lease.Store) *client.Client {
 	t.Helper()
 	nodes, c := startInBubble(t, 2, store)
@@ -43,8 +44,8 @@ func dialPastSilent(t *testing.T, store lease.Store) *client.Client {
 	return c
 }
 
-// A node that does not answer gets a share of the caller's time, as from a call that does not wait.
-func TestAWaitLeavesANodeThatDoesNotAnswer(t *testing.T) {
+// As with other calls, an unresponsive node gets only part of the caller's timeout.
+func TestWaitFailsOverFromUnresponsiveNode(t *testing.T) {
 	for name, c := range map[string]struct {
 		dial                func(*testing.T, lease.Store) *client.Client
 		wait, timeout, want time.Duration
@@ -58,7 +59,7 @@ func TestAWaitLeavesANodeThatDoesNotAnswer(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
 				began := time.Now()
-				_, err := c.dial(t, liveStore(t)).Acquire(within(t, c.timeout), lease.AcquireRequest{Key: "free", Owner: "o", TTL: time.Minute, Wait: c.wait})
+				_, err := c.dial(t, liveStore(t)).Acquire(timeoutContext(t, c.timeout), lease.AcquireRequest{Key: "free", Owner: "o", TTL: time.Minute, Wait: c.wait})
 				if took := time.Since(began); err != nil || took > c.want {
 					t.Errorf("after %v: %v; want a grant within %v", took, err, c.want)
 				}
@@ -68,15 +69,15 @@ func TestAWaitLeavesANodeThatDoesNotAnswer(t *testing.T) {
 }
 
 // Polls that were never sent do not make the outcome of a wait unknown.
-func TestAWaitPastAnUnreachableNodeIsRejected(t *testing.T) {
+func TestWaitPastAnUnreachableNodeIsRejected(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		_, err := dialPastUnreachable(t, liveStore(t)).Acquire(within(t, time.Second), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long})
+		_, err := dialPastUnreachable(t, liveStore(t)).Acquire(timeoutContext(t, time.Second), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long})
 		wantCode(t, "the wait", err, lease.CodeHeld)
 	})
 }
 
 // Nothing shows that a node hangs until a poll is overdue, so no poll takes all the caller's time.
-func TestAWaitLeavesANodeThatHangsLater(t *testing.T) {
+func TestWaitFailsOverFromNodeThatHangsLater(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		store := liveStore(t)
 		nodes, c := startInBubble(t, 2, store)
@@ -88,13 +89,13 @@ func TestAWaitLeavesANodeThatHangsLater(t *testing.T) {
 			return nil, ctx.Err()
 		}
 		time.AfterFunc(time.Second, func() { releaseFirst(t, store) })
-		_, err := c.Acquire(within(t, 10*time.Second), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long})
-		succeed(t, "the wait", err)
+		_, err := c.Acquire(timeoutContext(t, 10*time.Second), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long})
+		require.NoError(t, err, "the wait")
 	})
 }
 
-// Who held the key before an outage is no answer at its end.
-func TestAWaitThatEndsInAnOutageIsUnavailable(t *testing.T) {
+// A rejection from before the outage is stale.
+func TestWaitThatEndsInAnOutageIsUnavailable(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 1, liveStore(t))
 		began := time.Now()

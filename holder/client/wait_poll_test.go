@@ -6,15 +6,17 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// A poll that ends early though it is the newest has been replaced by one that the store
-// took for newer: the next is sent soon, so that the place is not without one for long.
-func TestAPollThatWasReplacedIsFollowedSoon(t *testing.T) {
+// If the newest poll returns early, a reordered poll has superseded it. The client must poll again
+// soon to keep its queue position.
+func TestWaitReplacesSupersededPollPromptly(t *testing.T) {
 	node, store := liveNode(t)
 	third, polls := make(chan struct{}), pollOrder{node: node}
 	node.fault = func(_ context.Context, n int, serve serveCall) (any, error) {
@@ -26,18 +28,18 @@ func TestAPollThatWasReplacedIsFollowedSoon(t *testing.T) {
 		}
 		return serve()
 	}
-	waitOnAfter(t, dial(t, node), store, third)
+	wantEarlyPoll(t, dial(t, node), store, third)
 }
 
-// pollOrder tells the first poll of a wait, which is a short one, from the others: they have
-// connections of their own, and need not arrive in the order in which they were sent.
+// pollOrder distinguishes the short first poll of a wait from later ones. They use separate
+// connections, so they may arrive out of order.
 type pollOrder struct {
 	node  *backend
 	later int
 }
 
-// of returns 0 if call n is a first poll, and else how many of the others have
-// come, this one included. All calls of the node have to be acquires.
+// of returns 0 if call n is a first poll, and otherwise its rank among the later polls, from 1. All
+// calls to the node must be acquires.
 func (o *pollOrder) of(n int) (later int) {
 	o.node.set(func() {
 		if o.node.waits[n-1] > 1000 {
@@ -48,29 +50,27 @@ func (o *pollOrder) of(n int) (later int) {
 	return later
 }
 
-// waitOnAfter has client wait for "k", which is free once soon is closed; that has to be
-// sooner than the next poll would be sent by itself, which is after 7.5 s.
-func waitOnAfter(t *testing.T, client *client.Client, store lease.Store, soon chan struct{}) {
+// wantEarlyPoll waits for "k", and releases it once soon is closed. That must happen before the
+// next regular poll, which is due after 7.5 s.
+func wantEarlyPoll(t *testing.T, client *client.Client, store lease.Store, soon chan struct{}) {
 	t.Helper()
 	done := make(chan error, 1)
 	go func() {
-		_, err := client.Acquire(within(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: 10 * time.Minute, Wait: long})
+		_, err := client.Acquire(timeoutContext(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: 10 * time.Minute, Wait: long})
 		done <- err
 	}()
 	select {
 	case <-soon:
 	case <-time.After(7 * time.Second):
-		t.Error("the next poll is not sent")
+		t.Error("no poll was sent within 7s")
 	}
 	releaseFirst(t, store)
-	if err := <-done; err != nil {
-		t.Error(err)
-	}
+	assert.NoError(t, <-done)
 }
 
-// When an older poll hears that the attempt was granted, unheard, and has ended, the wait
-// goes on under a new request id soon, though a newer poll under the old one is out.
-func TestAWaitGoesOnUnderANewRequestIDSoon(t *testing.T) {
+// When an older poll reports that an unacknowledged grant has expired, the wait switches to a new
+// request ID even though a newer poll is in flight.
+func TestWaitSwitchesRequestIDPromptly(t *testing.T) {
 	node, store := liveNode(t)
 	second, third, polls := make(chan struct{}), make(chan struct{}), pollOrder{node: node}
 	var lost atomic.Bool
@@ -91,17 +91,17 @@ func TestAWaitGoesOnUnderANewRequestIDSoon(t *testing.T) {
 		}
 		return serve()
 	}
-	waitOnAfter(t, dial(t, node), store, third)
+	wantEarlyPoll(t, dial(t, node), store, third)
 	node.set(func() {
 		if ids := node.ids; len(ids) < 3 || ids[0] != ids[1] || ids[2] == ids[0] {
-			t.Errorf("request ids %q", ids)
+			t.Errorf("request IDs = %q, want one ID twice and then a new one", ids)
 		}
 	})
 }
 
-// After a poll has failed the caller learns soon who has the key, and not only when a long poll
-// ends: until then it would take the cluster for unavailable.
-func TestAWaitLearnsWhoHoldsSoonAfterAFailure(t *testing.T) {
+// After a failed poll, the caller considers the cluster unavailable until it learns the owner, so
+// that must not take a whole long poll.
+func TestWaitReportsOwnerSoonAfterFailure(t *testing.T) {
 	for name, fails := range map[string]struct {
 		poll  int
 		after time.Duration
@@ -127,10 +127,10 @@ func TestAWaitLearnsWhoHoldsSoonAfterAFailure(t *testing.T) {
 						learned = time.Now()
 					}
 				}
-				_, err := c.Acquire(within(t, time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: 20 * time.Second, OnAttempt: onAttempt})
+				_, err := c.Acquire(timeoutContext(t, time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: 20 * time.Second, OnAttempt: onAttempt})
 				wantCode(t, "the wait", err, lease.CodeHeld)
 				if after := learned.Sub(failed); learned.IsZero() || after > time.Second {
-					t.Errorf("it has learned who holds %v after the failure", after)
+					t.Errorf("the owner was reported %v after the failure, want at most 1s", after)
 				}
 			})
 		})
@@ -148,15 +148,14 @@ func TestWaitIgnoresGrantForAbandonedRequestID(t *testing.T) {
 			case 1:
 				defer time.Sleep(100 * time.Millisecond)
 			case 2:
-				if _, err := store.Release(ctx, lease.ReleaseRequest{Key: "k", Owner: "o", Epoch: 2}); err != nil {
-					t.Error(err)
-				}
+				_, err := store.Release(ctx, lease.ReleaseRequest{Key: "k", Owner: "o", Epoch: 2})
+				assert.NoError(t, err)
 			default:
 				time.Sleep(200 * time.Millisecond)
 			}
 			return serve()
 		}
-		granted, err := c.Acquire(within(t, time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: 20 * time.Second})
+		granted, err := c.Acquire(timeoutContext(t, time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: 20 * time.Second})
 		if err != nil || granted.Record.Epoch != 3 {
 			t.Errorf("got epoch %d, %v, want epoch 3", granted.Record.Epoch, err)
 		}

@@ -14,9 +14,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// grantUnheard has node grant the first call and lose the answer. It is unavailable to later calls
-// for the time of outage.
-func grantUnheard(node *backend, outage time.Duration) {
+// grantAndLoseResponse makes node apply the first call, drop its response, and then be unavailable
+// for outage.
+func grantAndLoseResponse(node *backend, outage time.Duration) {
 	end := time.Now().Add(outage)
 	node.fault = func(_ context.Context, n int, serve serveCall) (any, error) {
 		switch {
@@ -30,30 +30,30 @@ func grantUnheard(node *backend, outage time.Duration) {
 	}
 }
 
-// The last call of a wait is a retry of its polls: that it is not served does not undo their grant.
-func TestAWaitThatMayHaveBeenGrantedIsNotCalledUndone(t *testing.T) {
+// The final call of a wait retries its polls, so its failure does not rule out an earlier grant.
+func TestWaitOutcomeStaysUnknownAfterLostGrant(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 1, liveStore(t))
-		grantUnheard(nodes[0], time.Hour)
-		_, err := c.Acquire(within(t, 2*time.Second), lease.AcquireRequest{Key: "free", Owner: "o", TTL: time.Minute, Wait: time.Second})
+		grantAndLoseResponse(nodes[0], time.Hour)
+		_, err := c.Acquire(timeoutContext(t, 2*time.Second), lease.AcquireRequest{Key: "free", Owner: "o", TTL: time.Minute, Wait: time.Second})
 		if !errors.Is(err, lease.ErrOutcomeUnknown) || errors.Is(err, lease.ErrUnavailable) {
-			t.Errorf("the key is granted, and the error is %v", err)
+			t.Errorf("Acquire = %v, want only ErrOutcomeUnknown", err)
 		}
 	})
 }
 
-func TestAWaitWhoseGrantHasEndedUnheardAsksAgain(t *testing.T) {
+func TestWaitRetriesAfterLostGrantExpires(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 1, liveStore(t))
-		grantUnheard(nodes[0], 2*time.Second)
-		result := acquired(t, c, lease.AcquireRequest{Key: "free", Owner: "o", TTL: time.Second, Wait: time.Second})
+		grantAndLoseResponse(nodes[0], 2*time.Second)
+		result := mustAcquire(t, c, lease.AcquireRequest{Key: "free", Owner: "o", TTL: time.Second, Wait: time.Second})
 		if result.Record.Epoch != 2 {
 			t.Errorf("granted at epoch %d, want 2", result.Record.Epoch)
 		}
 	})
 }
 
-// rejectAfterLoss has node lose the answer to its first call, and refuse all others.
+// rejectAfterLoss makes node drop its first response and reject all later calls.
 func rejectAfterLoss(node *backend, rejection error) {
 	node.fault = func(_ context.Context, n int, _ serveCall) (any, error) {
 		if n == 1 {
@@ -63,8 +63,8 @@ func rejectAfterLoss(node *backend, rejection error) {
 	}
 }
 
-// A node that is too busy to answer in time is likely to refuse the next try for its load.
-func TestARejectionForLoadLeavesTheOutcomeUnknown(t *testing.T) {
+// A node that is too busy to respond in time is likely to shed the retry.
+func TestLoadSheddingLeavesOutcomeUnknown(t *testing.T) {
 	full := &lease.ExhaustedError{Resource: "calls", Limit: 1}
 	for name := range operations(nil) {
 		bubble.Test(t, func(t *testing.T) {
@@ -74,26 +74,26 @@ func TestARejectionForLoadLeavesTheOutcomeUnknown(t *testing.T) {
 			if isRead(name) {
 				want = lease.CodeExhausted
 			}
-			if err := operations(c)[name](within(t, long)); lease.CodeOf(err) != want || !strings.Contains(err.Error(), full.Error()) {
+			if err := operations(c)[name](timeoutContext(t, long)); lease.CodeOf(err) != want || !strings.Contains(err.Error(), full.Error()) {
 				t.Errorf("%s: got %v, want %s and the rejection", name, err, want)
 			}
 		})
 	}
 }
 
-func TestAWaitThatIsForbiddenAfterALostAnswerIsUnknown(t *testing.T) {
+func TestWaitForbiddenAfterLostResponseIsUnknown(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 1, liveStore(t))
 		rejectAfterLoss(nodes[0], &lease.ForbiddenError{Identity: "o", Permission: "hold", Key: "k"})
-		_, err := c.Acquire(within(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: time.Second})
+		_, err := c.Acquire(timeoutContext(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: time.Second})
 		if lease.CodeOf(err) != lease.CodeOutcomeUnknown {
-			t.Errorf("got %v", err)
+			t.Errorf("unexpected error: %v", err)
 		}
 	})
 }
 
-// The poll before the one that is refused may be granted at that moment.
-func TestAWaitThatIsForbiddenWhileItIsInTheQueueIsUnknown(t *testing.T) {
+// The previous poll may be granted just as the next one is rejected.
+func TestWaitForbiddenWhileQueuedIsUnknown(t *testing.T) {
 	for allowed, want := range map[int]lease.Code{0: lease.CodeForbidden, 2: lease.CodeOutcomeUnknown} {
 		bubble.Test(t, func(t *testing.T) {
 			nodes, c := startInBubble(t, 1, liveStore(t))
@@ -103,7 +103,7 @@ func TestAWaitThatIsForbiddenWhileItIsInTheQueueIsUnknown(t *testing.T) {
 				}
 				return nil, wire.StatusOf(&lease.ForbiddenError{Identity: "o", Permission: "hold", Key: "k"}, wire.Leader{}).Err()
 			}
-			_, err := c.Acquire(within(t, time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: 30 * time.Second})
+			_, err := c.Acquire(timeoutContext(t, time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: 30 * time.Second})
 			if lease.CodeOf(err) != want {
 				t.Errorf("after %d polls: got %v, want %s", allowed, err, want)
 			}
@@ -111,7 +111,7 @@ func TestAWaitThatIsForbiddenWhileItIsInTheQueueIsUnknown(t *testing.T) {
 	}
 }
 
-func TestARequestOfABatchIsNotCalledUndoneAfterALostAnswer(t *testing.T) {
+func TestBatchItemOutcomeStaysUnknownAfterLostResponse(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 1, liveStore(t))
 		nodes[0].fault = func(_ context.Context, n int, _ serveCall) (any, error) {
@@ -120,7 +120,7 @@ func TestARequestOfABatchIsNotCalledUndoneAfterALostAnswer(t *testing.T) {
 			}
 			return &leasepb.BatchReleaseResponse{Results: results([]lease.Outcome{{Err: lease.ErrUnavailable}})}, nil
 		}
-		outcomes, err := c.BatchRelease(within(t, long), []lease.ReleaseRequest{{Key: "k", Owner: "first", Epoch: 1}})
+		outcomes, err := c.BatchRelease(timeoutContext(t, long), []lease.ReleaseRequest{{Key: "k", Owner: "first", Epoch: 1}})
 		if err != nil || lease.CodeOf(outcomes[0].Err) != lease.CodeOutcomeUnknown {
 			t.Errorf("got %+v, %v", outcomes, err)
 		}
@@ -138,7 +138,7 @@ func TestClosingTheClientLeavesTheOutcomeUnknown(t *testing.T) {
 	}
 }
 
-func TestALateRejectionDoesNotHideTheGrantOfANewerPoll(t *testing.T) {
+func TestLateRejectionDoesNotHideTheGrantOfANewerPoll(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		store := liveStore(t)
 		nodes, c := startInBubble(t, 1, store)
@@ -155,7 +155,7 @@ func TestALateRejectionDoesNotHideTheGrantOfANewerPoll(t *testing.T) {
 			return nil, wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err()
 		}
 		time.AfterFunc(time.Second, func() { releaseFirst(t, store) })
-		_, err := c.Acquire(within(t, 10*time.Second), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: 5 * time.Second})
+		_, err := c.Acquire(timeoutContext(t, 10*time.Second), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: 5 * time.Second})
 		wantCode(t, "the wait", err, lease.CodeOutcomeUnknown)
 	})
 }
