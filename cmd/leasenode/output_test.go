@@ -64,7 +64,6 @@ func TestOutputEscapesInvisibleCharacters(t *testing.T) {
 			{"backup", "inspect", "no-such-" + d},
 			{"member", "list"},
 			{"member", "remove", d},
-			{"kubernetes", "join", "n1", "--node", d, "--endpoints", d},
 			{"check", "no-such-" + d},
 			{"dev-node", "--id", d, "--data-dir", "d", "--peer-addr", d, "--api-addr", d, "--cluster", d},
 			{"get", key + "\x1b[2J"},

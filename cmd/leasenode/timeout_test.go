@@ -87,7 +87,6 @@ func TestTimeout(t *testing.T) {
 		case "dev": // below
 		case "health": // see TestHealthTimeout
 		case "serve", "dev-node": // run until they are stopped
-		case "kubernetes": // retries until Kubernetes stops its container
 		case "guard", "check", "cert", "policy", "tenant", "version": // send no requests
 		case "kubernetes": // retries until it succeeds
 		default:
