@@ -12,16 +12,16 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-func TestWhatWasAppliedIsSeenBeforeItIsInTheStateFile(t *testing.T) {
+func TestReadsSeeUnflushedWrites(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	m.do(acquire("a", "x", "", time.Minute))
 	checkUncommitted := func(when string, want int) {
 		t.Helper()
 		if got := m.Uncommitted(); got != want {
-			t.Errorf("%s %d records are not in the state file, want %d", when, got, want)
+			t.Errorf("%s: Uncommitted() = %d, want %d", when, got, want)
 		}
 	}
-	for name, look := range map[string]func() (lease.Record, error){
+	for name, read := range map[string]func() (lease.Record, error){
 		"get": func() (lease.Record, error) {
 			view, err := m.Get("a")
 			checkUncommitted("after a get", 1)
@@ -56,8 +56,8 @@ func TestWhatWasAppliedIsSeenBeforeItIsInTheStateFile(t *testing.T) {
 		m.do(release("a", m.mustGet("a").Owner, m.mustGet("a").Epoch))
 		m.do(acquire("a", name, "", time.Minute))
 		want := m.mustGet("a").Epoch
-		if r, err := look(); err != nil || r.Owner != name || r.Epoch != want {
-			t.Errorf("%s shows %+v, %v; want epoch %d of %q", name, r, err, want, name)
+		if r, err := read(); err != nil || r.Owner != name || r.Epoch != want {
+			t.Errorf("%s = %+v, %v; want epoch %d and owner %q", name, r, err, want, name)
 		}
 	}
 }
@@ -70,7 +70,7 @@ func (m *machine) mustGet(key string) lease.Record {
 	return view.Record
 }
 
-func TestTheStateFileIsNeverFarBehind(t *testing.T) {
+func TestWriteBufferIsBounded(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	highest := 0
 	for i := range 1500 {
@@ -78,27 +78,27 @@ func TestTheStateFileIsNeverFarBehind(t *testing.T) {
 		highest = max(highest, m.Uncommitted())
 	}
 	if highest < 500 || highest > 1024 {
-		t.Errorf("up to %d records were not in the state file", highest)
+		t.Errorf("peak Uncommitted() = %d, want 500 to 1024", highest)
 	}
 	long := map[string]string{"a": string(make([]byte, 1000))}
 	for i := range 20_000 {
 		r := acquire(fmt.Sprint("k", i%10), "y", "", time.Minute)
 		r.Attributes = long
-		m.do(r) // is refused, but is an entry too
+		m.do(r) // rejected, but its size counts
 		m.do(release(fmt.Sprint("k", i%10), "x", 1))
 		if m.Uncommitted() == 0 && i > 10 {
 			return
 		}
 	}
-	t.Error("entries of 20 MB are kept for ten records")
+	t.Error("no flush after 20 MB of entries for ten records")
 }
 
-func TestACommitThatFailsStopsTheNode(t *testing.T) {
-	for name, meet := range map[string]func(m *machine) error{
-		"a list":     func(m *machine) error { _, err := m.List(query.List{}); return err },
-		"a history":  func(m *machine) error { _, err := m.History(query.History{}); return err },
-		"a snapshot": func(m *machine) error { return m.persist(&sink{}) },
-		"verifying":  func(m *machine) error { _, err := m.Verify(); return err },
+func TestCommitFailureStopsNode(t *testing.T) {
+	for name, read := range map[string]func(m *machine) error{
+		"list":     func(m *machine) error { _, err := m.List(query.List{}); return err },
+		"history":  func(m *machine) error { _, err := m.History(query.History{}); return err },
+		"snapshot": func(m *machine) error { return m.persist(&sink{}) },
+		"verify":   func(m *machine) error { _, err := m.Verify(); return err },
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := openMachine(t, fsm.Settings{})
@@ -107,21 +107,20 @@ func TestACommitThatFailsStopsTheNode(t *testing.T) {
 				t.Fatal(err)
 			}
 			if view, err := m.Get("a"); err != nil || view.Record.Owner != "x" {
-				t.Errorf("before: %+v, %v", view, err)
+				t.Errorf("Get() before the commit = %+v, %v; want owner x", view, err)
 			}
-			if err := meet(m); err == nil {
-				t.Error("no error")
+			if err := read(m); err == nil {
+				t.Error("first read succeeded, want the commit error")
 			}
-			if err := meet(m); err == nil {
-				t.Error("no error the second time: it shows what was before the last entries")
+			if err := read(m); err == nil {
+				t.Error("second read returned stale state, want the commit error")
 			}
 			checkStopped(t, m, []any{m.log(batch(m.stamp()))})
 		})
 	}
 }
 
-// A reader must not see a key go back, whether the state file has it or not.
-func TestReadersNeverGoBackAcrossCommitsAndRestores(t *testing.T) {
+func TestReadsAreMonotonicAcrossCommitsAndRestores(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	m.do(acquire("k", "x", "", time.Minute))
 	done := make(chan struct{})
@@ -137,7 +136,7 @@ func TestReadersNeverGoBackAcrossCommitsAndRestores(t *testing.T) {
 				}
 				view, err := m.Get("k")
 				if err != nil || view.Record.Epoch < last.Record.Epoch || view.Now < last.Now {
-					t.Errorf("after %+v came %+v, %v", last, view, err)
+					t.Errorf("Get() regressed from %+v to %+v, %v", last, view, err)
 					return
 				}
 				last = view
@@ -155,7 +154,7 @@ func TestReadersNeverGoBackAcrossCommitsAndRestores(t *testing.T) {
 			applied := m.AppliedIndex()
 			view, err := m.List(query.List{})
 			if err != nil || view.Index < last || view.Index < applied {
-				t.Errorf("applied was %d, and the list is of %d after %d, %v", applied, view.Index, last, err)
+				t.Errorf("applied index %d: List() returned index %d after %d, %v; want no regression", applied, view.Index, last, err)
 				return
 			}
 			last = view.Index
@@ -176,24 +175,24 @@ func TestReadersNeverGoBackAcrossCommitsAndRestores(t *testing.T) {
 	}
 }
 
-func TestClosingLetsGoOfWhatIsNotCommitted(t *testing.T) {
+func TestCloseDiscardsUnflushedWrites(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	m.do(acquire("a", "x", "", time.Minute))
 	if err := m.Close(); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := m.Get("a"); !errors.Is(err, fsm.ErrClosed) {
-		t.Errorf("a get after closing: %v", err)
+		t.Errorf("Get() after Close = %v, want ErrClosed", err)
 	}
 }
 
-func TestWhatCameBeforeAnEntryThatIsNotUnderstoodCanBeRead(t *testing.T) {
+func TestStateIsReadableAfterUnknownEntry(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	m.do(acquire("a", "x", "", time.Minute))
 	m.log([]byte("of a newer version"))
 	checkStopped(t, m, nil)
 	stats, err := m.Verify()
 	if err != nil || stats.Keys != 1 {
-		t.Errorf("verified %+v, %v", stats, err)
+		t.Errorf("Verify() = %+v, %v; want 1 key", stats, err)
 	}
 }

@@ -15,12 +15,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-var someInfo = fsm.BackupInfo{ClusterID: "c1", Node: "n1", Created: began}
+var testInfo = fsm.BackupInfo{ClusterID: "c1", Node: "n1", Created: startTime}
 
 func (m *machine) backup() []byte {
 	m.t.Helper()
 	var to bytes.Buffer
-	if err := m.WriteBackup(&to, someInfo); err != nil {
+	if err := m.WriteBackup(&to, testInfo); err != nil {
 		m.t.Fatal(err)
 	}
 	return to.Bytes()
@@ -40,13 +40,13 @@ func readBackup(t testing.TB, data []byte) (fsm.Backup, []lease.Record) {
 	return b, records
 }
 
-func TestABackupHasTheWholeState(t *testing.T) {
+func TestBackupContainsFullState(t *testing.T) {
 	m := administered(t)
 	b, records := readBackup(t, m.backup())
 	now, _ := m.Clock()
 	settings, _ := m.Settings()
 	want := fsm.Backup{
-		BackupInfo: someInfo, Digest: m.lastDigest(), Now: now, Keys: 3, Held: 2, HighestEpoch: 4,
+		BackupInfo: testInfo, Digest: m.lastDigest(), Now: now, Keys: 3, Held: 2, HighestEpoch: 4,
 		BaseEpoch: 1, LongestTTL: 2 * time.Hour, Settings: settings,
 	}
 	if !reflect.DeepEqual(b, want) {
@@ -58,7 +58,7 @@ func TestABackupHasTheWholeState(t *testing.T) {
 	}
 }
 
-func TestCorruptBackupsAreRejected(t *testing.T) {
+func TestBackupCorruptionIsRejected(t *testing.T) {
 	good := administered(t).backup()
 	read := func(data []byte) error {
 		_, err := fsm.ReadBackup(bytes.NewReader(data), func(lease.Record) error { return nil })
@@ -67,12 +67,12 @@ func TestCorruptBackupsAreRejected(t *testing.T) {
 	reject := func(name string, data []byte) {
 		t.Helper()
 		if _, ok := errors.AsType[*fsm.CorruptBackupError](read(data)); !ok {
-			t.Errorf("%s: %v", name, read(data))
+			t.Errorf("ReadBackup(%s) = %v, want a CorruptBackupError", name, read(data))
 		}
 	}
-	stride := testsize.Pick(1, 7) // bytes from one damage to the next
+	stride := testsize.Pick(1, 7) // bytes between corrupted offsets
 	for n := 0; n < len(good); n += stride {
-		reject("cut short", good[:n])
+		reject("truncated", good[:n])
 	}
 	reject("trailing", append(bytes.Clone(good), 0))
 	reject("twice", slices.Concat(good, good))
@@ -102,17 +102,17 @@ func TestCorruptBackupsAreRejected(t *testing.T) {
 	}
 	content[len("LEASEBAK")]++
 	if unknown, ok := errors.AsType[*fsm.UnknownSnapshotError](read(pack(content))); !ok || unknown.Version != 3 {
-		t.Errorf("a newer one: %v", unknown)
+		t.Errorf("ReadBackup(newer version) = %v, want an UnknownSnapshotError for version 3", unknown)
 	}
-	reject("a snapshot", pack(eventful(t).snapshot()))
+	reject("a snapshot", pack(populated(t).snapshot()))
 	reject("never opened", newMachine(t).backup())
-	// A flipped bit of the compressed bytes is found, or changes nothing, as in the header of gzip.
+	// A bit flip in the compressed data is either detected or harmless, as in the gzip header.
 	want, wantRecords := readBackup(t, good)
 	for i := 0; i < len(good); i += stride {
 		good[i] ^= 1
 		if read(good) == nil {
 			if got, records := readBackup(t, good); !reflect.DeepEqual(got, want) || !reflect.DeepEqual(records, wantRecords) {
-				t.Errorf("byte %d: read as something else", i)
+				t.Errorf("flip in byte %d changed the content undetected", i)
 			}
 		}
 		good[i] ^= 1
@@ -121,19 +121,19 @@ func TestCorruptBackupsAreRejected(t *testing.T) {
 
 func TestLongestTTLFollowsTheLimitAndHeldLeases(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
-	expect := func(when string, want time.Duration) {
+	checkLongestTTL := func(when string, want time.Duration) {
 		t.Helper()
 		if b, _ := readBackup(t, m.backup()); b.LongestTTL != want {
 			t.Errorf("%s: got %v, want %v", when, b.LongestTTL, want)
 		}
 	}
-	m.must(acquire("held", "o", "", time.Hour))
-	m.must(acquire("released", "o", "", 10*time.Hour))
+	m.mustApply(acquire("held", "o", "", time.Hour))
+	m.mustApply(acquire("released", "o", "", 10*time.Hour))
 	m.since = 50 * time.Minute
-	m.must(release("released", "o", 1))
-	expect("the released lease could be granted again", 10*time.Hour)
+	m.mustApply(release("released", "o", 1))
+	checkLongestTTL("the released lease could be granted again", 10*time.Hour)
 	m.log(fsm.EncodeChanges(map[string]uint64{"max-ttl-ms": 60_000}))
-	expect("the held lease could be renewed", time.Hour)
-	m.must(release("held", "o", 1))
-	expect("no lease exceeds the limit", time.Minute)
+	checkLongestTTL("the held lease could be renewed", time.Hour)
+	m.mustApply(release("held", "o", 1))
+	checkLongestTTL("no lease exceeds the limit", time.Minute)
 }

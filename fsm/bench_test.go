@@ -18,7 +18,7 @@ func perMutation(b *testing.B, size int) {
 	b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N*size), "ns/mutation")
 }
 
-// BenchmarkApply applies entries of so many mutations, one entry a transaction.
+// BenchmarkApply measures Apply for several batch sizes.
 func BenchmarkApply(b *testing.B) {
 	for _, size := range batchSizes {
 		b.Run(fmt.Sprintf("acquire/%d", size), func(b *testing.B) {
@@ -26,7 +26,7 @@ func BenchmarkApply(b *testing.B) {
 			mutations := make([]lease.Mutation, size)
 			for n := 0; b.Loop(); n++ {
 				for i := range mutations {
-					// Neighbours in time are not neighbours in the tree.
+					// Scatter consecutive keys across the B-tree.
 					mutations[i] = acquire(benchKey((n*size+i)*7919%100_000_007), "host-1/worker-1", "request-0123456789", 10*time.Second)
 				}
 				m.do(mutations...)
@@ -65,7 +65,7 @@ func BenchmarkEncode(b *testing.B) {
 		b.Run(strconv.Itoa(size), func(b *testing.B) {
 			mutations := mutationsFor(size, func(i int) lease.Mutation { return renew(benchKey(i), "host-1/worker-1", 7, 10*time.Second) })
 			for b.Loop() {
-				batch(someStamp, mutations...)
+				batch(testStamp, mutations...)
 			}
 			perMutation(b, size)
 		})
@@ -75,7 +75,7 @@ func BenchmarkEncode(b *testing.B) {
 func BenchmarkDecode(b *testing.B) {
 	for _, size := range batchSizes {
 		b.Run(strconv.Itoa(size), func(b *testing.B) {
-			data := batch(someStamp, mutationsFor(size, func(i int) lease.Mutation { return renew(benchKey(i), "host-1/worker-1", 7, 10*time.Second) })...)
+			data := batch(testStamp, mutationsFor(size, func(i int) lease.Mutation { return renew(benchKey(i), "host-1/worker-1", 7, 10*time.Second) })...)
 			for b.Loop() {
 				if _, _, err := fsm.DecodeBatch(data); err != nil {
 					b.Fatal(err)

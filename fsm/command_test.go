@@ -13,42 +13,42 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-var someStamp = fsm.Stamp{Reading: 1_772_366_400_123_456_789, Term: 7, Wall: began}
+var testStamp = fsm.Stamp{Reading: 1_772_366_400_123_456_789, Term: 7, Wall: startTime}
 
-// entries are one of each kind of log entry, by the name of their golden file.
+// entries returns one log entry of each kind, keyed by golden file name.
 func entries() map[string][]byte {
 	full := acquire("orgs/a", "host-1/é", "request-1", 10*time.Second)
 	full.Attributes = map[string]string{"version": "1.2", "addr": "10.0.0.1:80", "empty": ""}
 	return map[string][]byte{
-		"entry-opening":         fsm.EncodeOpening(fsm.Opening{Wall: began, Settings: fsm.Settings{RetireAfter: 100_000_000}}),
+		"entry-opening":         fsm.EncodeOpening(fsm.Opening{Wall: startTime, Settings: fsm.Settings{RetireAfter: 100_000_000}}),
 		"entry-changes":         fsm.EncodeChanges(map[string]uint64{"max-keys": 300, "max-ttl-ms": 60_000, "retire-after-ms": 100_000_000}),
-		"entry-tick":            batch(someStamp),
-		"entry-acquire":         batch(someStamp, full),
-		"entry-quota":           batch(someStamp, acquireWithin("a/k", lease.PrefixQuota{Prefix: "a/", Keys: 300, AttributeBytes: 5})),
-		"entry-renew":           batch(someStamp, renew("k", "x", 300, time.Minute)),
-		"entry-release":         batch(someStamp, release("k", "x", math.MaxUint64)),
-		"entry-forget":          batch(someStamp, forget("k", "x", 1)),
-		"entry-batch":           batch(someStamp, acquire("k", "x", "", lease.MinTTL), release("k", "x", 1), acquire("k", "x", "r", -1)),
-		"entry-evict":           batch(someStamp, evict("k", 300, lease.EvictNow, "ops")),
-		"entry-retire":          batch(someStamp, retire("k", lease.RetireIdle, "")),
-		"entry-restore-begin":   fsm.EncodeRestore(someStamp, fsm.EncodeRestoreStep(restoreSteps()[0])),
-		"entry-restore-records": fsm.EncodeRestore(someStamp, fsm.EncodeRestoreStep(restoreSteps()[1])),
-		"entry-restore-finish":  fsm.EncodeRestore(someStamp, fsm.EncodeRestoreStep(restoreSteps()[2])),
+		"entry-tick":            batch(testStamp),
+		"entry-acquire":         batch(testStamp, full),
+		"entry-quota":           batch(testStamp, acquireWithin("a/k", lease.PrefixQuota{Prefix: "a/", Keys: 300, AttributeBytes: 5})),
+		"entry-renew":           batch(testStamp, renew("k", "x", 300, time.Minute)),
+		"entry-release":         batch(testStamp, release("k", "x", math.MaxUint64)),
+		"entry-forget":          batch(testStamp, forget("k", "x", 1)),
+		"entry-batch":           batch(testStamp, acquire("k", "x", "", lease.MinTTL), release("k", "x", 1), acquire("k", "x", "r", -1)),
+		"entry-evict":           batch(testStamp, evict("k", 300, lease.EvictNow, "ops")),
+		"entry-retire":          batch(testStamp, retire("k", lease.RetireIdle, "")),
+		"entry-restore-begin":   fsm.EncodeRestore(testStamp, fsm.EncodeRestoreStep(restoreSteps()[0])),
+		"entry-restore-records": fsm.EncodeRestore(testStamp, fsm.EncodeRestoreStep(restoreSteps()[1])),
+		"entry-restore-finish":  fsm.EncodeRestore(testStamp, fsm.EncodeRestoreStep(restoreSteps()[2])),
 	}
 }
 
-func TestEntriesAreWrittenAsTheyAlwaysWere(t *testing.T) {
+func TestEntryEncodingIsStable(t *testing.T) {
 	for name, data := range entries() {
 		golden(t, name, data)
 		again, err := fsm.Reencode(data)
 		if err != nil || !bytes.Equal(again, data) {
-			t.Errorf("%s: decoded and encoded again it is %x, %v; want %x", name, again, err, data)
+			t.Errorf("Reencode(%s) = %x, %v; want %x", name, again, err, data)
 		}
 	}
 }
 
-func TestEntriesDecodeToWhatWasEncoded(t *testing.T) {
-	opening := fsm.Opening{Wall: began, Settings: fsm.Settings{MaxKeys: 1, HistoryGrants: 2, HistoryRenewals: 3, HistoryOperations: 4, MaxTTL: 500, EntryVersion: 3, RetireAfter: 3_600_000}}
+func TestEntryRoundTrip(t *testing.T) {
+	opening := fsm.Opening{Wall: startTime, Settings: fsm.Settings{MaxKeys: 1, HistoryGrants: 2, HistoryRenewals: 3, HistoryOperations: 4, MaxTTL: 500, EntryVersion: 3, RetireAfter: 3_600_000}}
 	if got, err := fsm.DecodeOpening(fsm.EncodeOpening(opening)); err != nil || got != opening {
 		t.Errorf("got %v, %v; want %v", got, err, opening)
 	}
@@ -57,21 +57,21 @@ func TestEntriesDecodeToWhatWasEncoded(t *testing.T) {
 	delayed := release("k", "x", 1)
 	delayed.Keep = lease.MaxTTL
 	mutations := []lease.Mutation{full, delayed, renew("", "", 0, math.MinInt64), release("\xff", strings.Repeat("o", 5000), math.MaxUint64), forget("k", "x", 1)}
-	stamp, got, err := fsm.DecodeBatch(batch(someStamp, mutations...))
-	if err != nil || stamp != someStamp || !reflect.DeepEqual(got, mutations) {
-		t.Errorf("got %v, %v, %v; want %v, %v", stamp, got, err, someStamp, mutations)
+	stamp, got, err := fsm.DecodeBatch(batch(testStamp, mutations...))
+	if err != nil || stamp != testStamp || !reflect.DeepEqual(got, mutations) {
+		t.Errorf("got %v, %v, %v; want %v, %v", stamp, got, err, testStamp, mutations)
 	}
 	mutations = []lease.Mutation{evict("k", 7, lease.EvictNow, "ops"), retire("k", lease.RetireWithFloor, "é"), evict("", 0, 99, "")}
-	if _, got, err := fsm.DecodeBatch(batch(someStamp, mutations...)); err != nil || !reflect.DeepEqual(got, mutations) {
+	if _, got, err := fsm.DecodeBatch(batch(testStamp, mutations...)); err != nil || !reflect.DeepEqual(got, mutations) {
 		t.Errorf("got %v, %v; want %v", got, err, mutations)
 	}
 }
 
-func TestOpeningFillsInDefaultsAndKeepsTheWallTimeInBounds(t *testing.T) {
+func TestOpeningAppliesDefaultsAndClampsWallTime(t *testing.T) {
 	latest := time.Unix(0, 1<<62).UTC()
 	for wall, want := range map[time.Time]time.Time{
 		{}:                             time.Unix(0, 0).UTC(),
-		began:                          began,
+		startTime:                      startTime,
 		latest.Add(time.Second):        latest,
 		time.Unix(math.MaxInt32<<9, 0): latest,
 	} {
@@ -79,13 +79,13 @@ func TestOpeningFillsInDefaultsAndKeepsTheWallTimeInBounds(t *testing.T) {
 		settings := fsm.DefaultSettings()
 		settings.MaxKeys = 5
 		if err != nil || !got.Wall.Equal(want) || got.Settings != settings {
-			t.Errorf("wall %v: got %v, %v", wall, got, err)
+			t.Errorf("DecodeOpening(wall %v) = %v, %v; want a clamped time and default settings", wall, got, err)
 		}
 	}
 }
 
-func TestEntriesThatAreNotUnderstood(t *testing.T) {
-	good := batch(someStamp, renew("k", "x", 1, time.Second))
+func TestEntryWithUnknownFieldIsRejected(t *testing.T) {
+	good := batch(testStamp, renew("k", "x", 1, time.Second))
 	changed := func(at int, to byte) []byte {
 		b := bytes.Clone(good)
 		b[at] = to
@@ -101,38 +101,38 @@ func TestEntriesThatAreNotUnderstood(t *testing.T) {
 		_, err := fsm.Reencode(data)
 		var unknown *fsm.UnknownEntryError
 		if !errors.As(err, &unknown) || unknown.Field != name {
-			t.Errorf("%s: got %v", name, err)
+			t.Errorf("Reencode(unknown %s) = %v, want an UnknownEntryError for that field", name, err)
 		}
 	}
 }
 
 func TestPreReleaseEntriesAreRejected(t *testing.T) {
 	for version := range uint64(fsm.MinEntryVersion) {
-		entry := batch(someStamp)
+		entry := batch(testStamp)
 		fsm.SetEntryVersion(entry, version)
 		_, err := fsm.Reencode(entry)
 		if unknown, ok := errors.AsType[*fsm.UnknownEntryError](err); !ok || unknown.Number != version || !strings.Contains(err.Error(), "pre-release") {
-			t.Errorf("version %d: %v", version, err)
+			t.Errorf("Reencode(version %d) = %v, want a pre-release UnknownEntryError", version, err)
 		}
 	}
 }
 
 func TestCorruptEntriesAreRejected(t *testing.T) {
-	good := batch(someStamp, acquire("key", "x", "r", time.Second))
+	good := batch(testStamp, acquire("key", "x", "r", time.Second))
 	corrupt := map[string][]byte{
-		"empty":              {},
-		"trailing":           append(bytes.Clone(good), 0),
-		"too long":           append([]byte{3, 2, 0, 0, 0, 1}, make([]byte, fsm.MaxEntryBytes+1)...),
-		"many mutations":     {3, 2, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, 0x0f},
-		"long number":        {3, 2, 0x80, 0, 0, 0, 0},
-		"number of 65 bits":  {3, 2, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 2, 0, 0},
-		"overlong number":    append([]byte{3, 2}, bytes.Repeat([]byte{0xff}, 11)...),
-		"reading":            append([]byte{3, 2}, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 0, 0, 0),
-		"wall":               append([]byte{3, 2, 0, 0}, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 0),
-		"settings of 0":      {3, 1, 0, 0, 1, 1, 1, 100, 3, 0},
-		"settings reverse":   {3, 3, 2, 1, 5, 0, 5},
-		"attributes reverse": {3, 2, 0, 0, 0, 1, 1, 1, 'k', 1, 'x', 0, 0, 2, 1, 'b', 0, 1, 'a', 0},
-		"attributes twice":   {3, 2, 0, 0, 0, 1, 1, 1, 'k', 1, 'x', 0, 0, 2, 1, 'a', 0, 1, 'a', 0},
+		"empty":               {},
+		"trailing":            append(bytes.Clone(good), 0),
+		"too long":            append([]byte{3, 2, 0, 0, 0, 1}, make([]byte, fsm.MaxEntryBytes+1)...),
+		"many mutations":      {3, 2, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, 0x0f},
+		"long number":         {3, 2, 0x80, 0, 0, 0, 0},
+		"number of 65 bits":   {3, 2, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 2, 0, 0},
+		"overlong number":     append([]byte{3, 2}, bytes.Repeat([]byte{0xff}, 11)...),
+		"reading":             append([]byte{3, 2}, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 0, 0, 0),
+		"wall":                append([]byte{3, 2, 0, 0}, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 0),
+		"settings of 0":       {3, 1, 0, 0, 1, 1, 1, 100, 3, 0},
+		"unsorted settings":   {3, 3, 2, 1, 5, 0, 5},
+		"unsorted attributes": {3, 2, 0, 0, 0, 1, 1, 1, 'k', 1, 'x', 0, 0, 2, 1, 'b', 0, 1, 'a', 0},
+		"duplicate attribute": {3, 2, 0, 0, 0, 1, 1, 1, 'k', 1, 'x', 0, 0, 2, 1, 'a', 0, 1, 'a', 0},
 	}
 	for n := range good {
 		corrupt["cut at "+string(rune('a'+n))] = good[:n]
@@ -141,22 +141,22 @@ func TestCorruptEntriesAreRejected(t *testing.T) {
 		_, err := fsm.Reencode(data)
 		var bad *fsm.CorruptEntryError
 		if !errors.As(err, &bad) || bad.Offset > len(data) {
-			t.Errorf("%s: got %v", name, err)
+			t.Errorf("Reencode(%s) = %v, want a CorruptEntryError", name, err)
 		}
 	}
 }
 
-func TestEncodingPanicsRatherThanPoisonTheLog(t *testing.T) {
+func TestEncodePanicsOnInvalidEntry(t *testing.T) {
 	for name, encode := range map[string]func(){
 		"operation": func() { fsm.EncodeMutation(lease.Mutation{Op: 9}) },
 		"reading":   func() { batch(fsm.Stamp{Reading: -1}) },
-		"length":    func() { fsm.EncodeBatch(someStamp, [][]byte{make([]byte, fsm.MaxEntryBytes+1)}) },
+		"length":    func() { fsm.EncodeBatch(testStamp, [][]byte{make([]byte, fsm.MaxEntryBytes+1)}) },
 		"settings":  func() { fsm.EncodeOpening(fsm.Opening{Settings: fsm.Settings{HistoryGrants: 1 << 20}}) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			defer func() {
 				if recover() == nil {
-					t.Error("it encoded what no node would decode")
+					t.Error("encoded an undecodable entry, want a panic")
 				}
 			}()
 			encode()
@@ -164,7 +164,7 @@ func TestEncodingPanicsRatherThanPoisonTheLog(t *testing.T) {
 	}
 }
 
-func TestAFullEntryFits(t *testing.T) {
+func TestEntryAtMaxSizeDecodes(t *testing.T) {
 	body := fsm.EncodeMutation(release("key", "x", 1))
 	bodies := make([][]byte, fsm.MaxEntryBytes/len(body))
 	for i := range bodies {
@@ -189,9 +189,9 @@ func FuzzEntry(f *testing.F) {
 		var corrupt *fsm.CorruptEntryError
 		switch {
 		case err == nil && !bytes.Equal(again, data):
-			t.Errorf("%x was accepted, and is %x when encoded again", data, again)
+			t.Errorf("Reencode(%x) = %x, want the input", data, again)
 		case err != nil && !errors.As(err, &unknown) && !errors.As(err, &corrupt):
-			t.Errorf("untyped: %v", err)
+			t.Errorf("Reencode() returned an untyped error: %v", err)
 		}
 	})
 }

@@ -24,7 +24,7 @@ func flipMachine(t *testing.T) *machine {
 	limits := fsm.DefaultLimits()
 	limits.BufferRecords, limits.MmapBytes = 32, 16<<20
 	m := newMachineWith(t, fsm.Config{Limits: limits})
-	m.log(fsm.EncodeOpening(fsm.Opening{Wall: began, Settings: fsm.Settings{HistoryOperations: 60}}))
+	m.log(fsm.EncodeOpening(fsm.Opening{Wall: startTime, Settings: fsm.Settings{HistoryOperations: 60}}))
 	for i := 0; i < flipKeys; i += 4 {
 		m.do(mutationsFor(4, func(j int) lease.Mutation { return acquire(flipKey(i+j), "x", "", time.Hour) })...)
 		m.do(renew(flipKey(i), "x", 1, time.Hour), release(flipKey(i+1), "x", 1), release(flipKey(i+2), "x", 1))
@@ -103,7 +103,7 @@ func flipBit(t *testing.T, m *machine, r *rand.Rand) {
 
 // After a flip, each call responds as an intact machine does, or stops the machine. The calls continue
 // after that, and so does Close: a lock that was left held would block them.
-func TestBitFlipsNeverDecideAResponse(t *testing.T) {
+func TestBitFlipsNeverAffectResponses(t *testing.T) {
 	const flipsPerSeed = 20
 	seeds := 27
 	if testing.Short() {
@@ -164,12 +164,12 @@ func TestHistoryTrimmingIsBoundedPerFlush(t *testing.T) {
 	limits := fsm.DefaultLimits()
 	limits.BufferRecords, limits.TrimEntries = 32, 10
 	m := newMachineWith(t, fsm.Config{Limits: limits})
-	m.log(fsm.EncodeOpening(fsm.Opening{Wall: began}))
+	m.log(fsm.EncodeOpening(fsm.Opening{Wall: startTime}))
 	for i := range 240 {
 		if i == 200 {
 			m.log(fsm.EncodeChanges(map[string]uint64{"history-operations": 1}))
 		}
-		m.must(acquire(fmt.Sprint(i), "x", "", time.Hour))
+		m.mustApply(acquire(fmt.Sprint(i), "x", "", time.Hour))
 		if got := m.Trimmed(); got >= limits.BufferRecords {
 			t.Fatalf("%d deletions wait for a flush, want fewer than %d", got, limits.BufferRecords)
 		}

@@ -15,10 +15,9 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestBatchingAndSnapshotsLeaveNoTrace applies one log an entry at a time, and
-// again in batches as they come, with a snapshot installed on another machine on
-// the way.
-func TestBatchingAndSnapshotsLeaveNoTrace(t *testing.T) {
+// The test applies a log entry by entry, and again in random batches with a snapshot restore in
+// between.
+func TestStateIsIndependentOfBatchingAndSnapshots(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		logs, _ := drawLog(rt)
 		one, other := newMachine(t), newMachine(t)
@@ -26,12 +25,12 @@ func TestBatchingAndSnapshotsLeaveNoTrace(t *testing.T) {
 		for _, log := range logs {
 			want = append(want, one.Apply(log))
 		}
-		moves := rapid.IntRange(0, len(logs)).Draw(rt, "snapshot after")
+		snapshotAt := rapid.IntRange(0, len(logs)).Draw(rt, "snapshot after")
 		for len(got) < len(logs) {
 			n := rapid.IntRange(1, len(logs)-len(got)).Draw(rt, "batch")
 			got = append(got, other.ApplyBatch(logs[len(got):len(got)+n])...)
-			if moves >= 0 && len(got) >= moves {
-				moves = -1
+			if snapshotAt >= 0 && len(got) >= snapshotAt {
+				snapshotAt = -1
 				before := other
 				other = before.restored()
 				if !reflect.DeepEqual(other.lastDigest(), before.lastDigest()) {
@@ -87,28 +86,28 @@ func TestDigestsDoNotDependOnBatching(t *testing.T) {
 	}
 	got := other.Digests()
 	if len(got) < 16 || !slices.Equal(got, one.Digests()) {
-		t.Errorf("got %d digests, want those of %d", len(got), len(one.Digests()))
+		t.Errorf("got %d digests, want the same %d as without batching", len(got), len(one.Digests()))
 	}
 	for _, d := range got {
 		if d != want[d.Index] {
-			t.Errorf("the digest at %d is %x, and was %x when it was the last one", d.Index, d.Sum, want[d.Index].Sum)
+			t.Errorf("digest at index %d = %x, want %x", d.Index, d.Sum, want[d.Index].Sum)
 		}
 	}
 }
 
-func TestDigestsTellStatesApart(t *testing.T) {
+func TestDigestsDistinguishStates(t *testing.T) {
 	seen := map[query.Digest]string{}
 	for name, act := range map[string]func(m *machine){
 		"nothing":    func(*machine) {},
 		"later":      func(m *machine) { m.since = time.Second; m.do() },
-		"a key":      func(m *machine) { m.must(acquire("k", "x", "", time.Second)) },
-		"owner":      func(m *machine) { m.must(acquire("k", "y", "", time.Second)) },
-		"request id": func(m *machine) { m.must(acquire("k", "x", "r", time.Second)) },
-		"end":        func(m *machine) { m.must(acquire("k", "x", "", time.Minute)) },
+		"a key":      func(m *machine) { m.mustApply(acquire("k", "x", "", time.Second)) },
+		"owner":      func(m *machine) { m.mustApply(acquire("k", "y", "", time.Second)) },
+		"request id": func(m *machine) { m.mustApply(acquire("k", "x", "r", time.Second)) },
+		"end":        func(m *machine) { m.mustApply(acquire("k", "x", "", time.Minute)) },
 		"attributes": func(m *machine) {
 			with := acquire("k", "x", "", time.Second)
 			with.Attributes = map[string]string{"a": ""}
-			m.must(with)
+			m.mustApply(with)
 		},
 		"another index": func(m *machine) { m.index++ },
 	} {
@@ -123,7 +122,7 @@ func TestDigestsTellStatesApart(t *testing.T) {
 		digest := m.lastDigest()
 		digest.Index = 0
 		if other, ok := seen[digest]; ok {
-			t.Errorf("%q and %q have one digest", name, other)
+			t.Errorf("%q and %q have the same digest", name, other)
 		}
 		seen[digest] = name
 	}
@@ -134,16 +133,16 @@ func TestDigestsTellStatesApart(t *testing.T) {
 	digest := m.lastDigest()
 	digest.Index = 0
 	if other, ok := seen[digest]; ok {
-		t.Errorf("other settings and %q have one digest", other)
+		t.Errorf("different settings and %q have the same digest", other)
 	}
 }
 
-func TestListingOfAllOperationsIsBounded(t *testing.T) {
+func TestGlobalHistoryIsBounded(t *testing.T) {
 	m := openMachine(t, fsm.Settings{HistoryGrants: 5, HistoryRenewals: 50, HistoryOperations: 3})
-	m.must(acquire("k", "x", "", time.Second))
+	m.mustApply(acquire("k", "x", "", time.Second))
 	for range 20 {
 		m.since += time.Millisecond
-		m.must(renew("k", "x", 1, time.Second))
+		m.mustApply(renew("k", "x", 1, time.Second))
 	}
 	m.do(acquire("a", "x", "", time.Second), acquire("b", "x", "", time.Second))
 	var got []string
@@ -154,31 +153,31 @@ func TestListingOfAllOperationsIsBounded(t *testing.T) {
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
-	// Entries go as a whole, and the latest stays even if it is too long alone.
+	// Trimming removes whole entries, and retains the latest even if it exceeds the limit.
 	m.do(acquire("c", "x", "", time.Second), acquire("d", "x", "", time.Second), acquire("e", "x", "", time.Second), acquire("f", "x", "", time.Second))
 	var keys string
 	for _, e := range m.history("", 1000)[3:] {
 		keys += e.Key
 	}
 	if keys != "cdef" {
-		t.Errorf("got %q", keys)
+		t.Errorf("keys in the history = %q, want cdef", keys)
 	}
 }
 
-func TestAnEpochAtItsLargestIsNeverGrantedAgain(t *testing.T) {
+func TestAcquireFailsAtMaxEpoch(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	if err := m.Plant(lease.Record{Key: "k", Owner: "x", Epoch: lease.MaxEpoch - 1}, 1); err != nil {
 		t.Fatal(err)
 	}
 	m = m.restored()
-	if a := m.must(acquire("k", "x", "r1", time.Second)); a.Record.Epoch != lease.MaxEpoch {
-		t.Fatalf("epoch %d", a.Record.Epoch)
+	if a := m.mustApply(acquire("k", "x", "r1", time.Second)); a.Record.Epoch != lease.MaxEpoch {
+		t.Fatalf("epoch = %d, want MaxEpoch", a.Record.Epoch)
 	}
-	m.must(renew("k", "x", lease.MaxEpoch, 2*time.Second))
+	m.mustApply(renew("k", "x", lease.MaxEpoch, 2*time.Second))
 	if verdict, _ := verdictOf(m.do(acquire("k", "y", "r2", time.Second))[0]); verdict != "held" {
-		t.Errorf("while it is held: %s", verdict)
+		t.Errorf("acquire of a held key = %s, want held", verdict)
 	}
-	m.must(release("k", "x", lease.MaxEpoch))
+	m.mustApply(release("k", "x", lease.MaxEpoch))
 	for range 2 {
 		got := m.do(acquire("k", "y", "r2", time.Second))[0].Err
 		if want := (&lease.ExhaustedError{Resource: "epochs", Limit: lease.MaxEpoch, Key: "k"}); !reflect.DeepEqual(got, want) {
@@ -187,6 +186,6 @@ func TestAnEpochAtItsLargestIsNeverGrantedAgain(t *testing.T) {
 		m = m.restored()
 	}
 	if r := m.get("k").Record; r.Epoch != lease.MaxEpoch || r.Owner != "x" {
-		t.Errorf("got %v", r)
+		t.Errorf("record = %v, want owner x at MaxEpoch", r)
 	}
 }

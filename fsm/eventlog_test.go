@@ -32,17 +32,17 @@ type eventModel struct {
 // apply applies a log entry, given the outcomes of its mutations.
 func (m *eventModel) apply(index uint64, stamp fsm.Stamp, ops []lease.Mutation, outcomes []lease.Outcome) {
 	m.now = max(m.now, stamp.Reading)
-	var over []lease.Record
+	var expired []lease.Record
 	for key, r := range m.live {
 		if r.ExpiredAt(m.now) {
-			over = append(over, r)
+			expired = append(expired, r)
 			delete(m.live, key)
 		}
 	}
-	slices.SortFunc(over, func(a, b lease.Record) int {
+	slices.SortFunc(expired, func(a, b lease.Record) int {
 		return cmp.Or(cmp.Compare(a.LeaseUntil, b.LeaseUntil), cmp.Compare(a.Key, b.Key))
 	})
-	for _, r := range over {
+	for _, r := range expired {
 		m.events = append(m.events, lease.Event{Kind: lease.Expired, Record: r, Index: index, At: m.now, Wall: stamp.Wall})
 	}
 	for i, o := range outcomes {
@@ -57,7 +57,7 @@ func (m *eventModel) apply(index uint64, stamp fsm.Stamp, ops []lease.Mutation, 
 	}
 }
 
-// want returns the events after index of a selection.
+// want returns the events that match a filter and follow the given index.
 func (m *eventModel) want(s query.KeyFilter, after uint64) (events []lease.Event) {
 	for _, e := range m.events {
 		if e.Index > after && (s.Renewals || e.Kind != lease.Renewed) && (s.Key == "" && len(e.Record.Key) >= len(s.Prefix) && e.Record.Key[:len(s.Prefix)] == s.Prefix || s.Key == e.Record.Key) {
@@ -70,31 +70,31 @@ func (m *eventModel) want(s query.KeyFilter, after uint64) (events []lease.Event
 // eventReader reads from an event log; a test decides how far it falls behind.
 type eventReader struct {
 	query.Watcher
-	wants  query.KeyFilter
+	filter query.KeyFilter
 	after  uint64
-	room   int // for the events of more than one entry; 0 for any number
+	budget int // bytes per batch; 0 is unlimited
 	events []lease.Event
 	index  uint64
 }
 
-func watchEvents(t testing.TB, m *machine, wants query.KeyFilter, after uint64) *eventReader {
+func watchEvents(t testing.TB, m *machine, filter query.KeyFilter, after uint64) *eventReader {
 	t.Helper()
-	w, err := m.EventLog().Watch(wants, after)
+	w, err := m.EventLog().Watch(filter, after)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(w.Close)
-	return &eventReader{Watcher: w, wants: wants, after: after}
+	return &eventReader{Watcher: w, filter: filter, after: after}
 }
 
-// readTo reads until everything up to index was read.
+// readTo reads all events up to index.
 func (r *eventReader) readTo(index uint64) error {
 	deadline := time.After(20 * time.Second)
 	for {
-		batch, err := r.NextWithin(cmp.Or(r.room, math.MaxInt))
+		batch, err := r.NextWithin(cmp.Or(r.budget, math.MaxInt))
 		if short, ok := errors.AsType[*query.BudgetError](err); ok {
 			if batch, err = r.NextWithin(short.Bytes); err == nil && (len(batch.Events) == 0 || batch.Events[0].Index != batch.Events[len(batch.Events)-1].Index) {
-				return fmt.Errorf("with room for %d bytes, those of one entry, it read %+v", short.Bytes, batch)
+				return fmt.Errorf("NextWithin(%d) = %+v, want exactly one entry", short.Bytes, batch)
 			}
 		}
 		if err != nil {
@@ -103,7 +103,7 @@ func (r *eventReader) readTo(index uint64) error {
 		r.events = append(r.events, batch.Events...)
 		if !batch.More {
 			if batch.Index < r.index {
-				return fmt.Errorf("the index went back from %d to %d", r.index, batch.Index)
+				return fmt.Errorf("index decreased from %d to %d", r.index, batch.Index)
 			}
 			if r.index = batch.Index; r.index >= index {
 				return nil
@@ -116,12 +116,12 @@ func (r *eventReader) readTo(index uint64) error {
 		case <-r.Ready():
 		case <-time.After(time.Millisecond): // events for others do not wake this watcher
 		case <-deadline:
-			return fmt.Errorf("came to %d, want %d", r.index, index)
+			return fmt.Errorf("timed out at index %d, want %d", r.index, index)
 		}
 	}
 }
 
-func drawSelection(t *rapid.T) query.KeyFilter {
+func drawFilter(t *rapid.T) query.KeyFilter {
 	s := query.KeyFilter{Renewals: rapid.Bool().Draw(t, "renewals")}
 	if rapid.Bool().Draw(t, "one key") {
 		s.Key = rapid.SampledFrom([]string{"a", "a/", "b", "c"}).Draw(t, "watched key")
@@ -131,27 +131,26 @@ func drawSelection(t *rapid.T) query.KeyFilter {
 	return s
 }
 
-// TestEventsAgreeWithTheModel watches one log on a machine from its beginning and on
-// another that was restored from a snapshot meanwhile, from different places, some
-// of the watchers reading all the time and some at the end only.
-func TestEventsAgreeWithTheModel(t *testing.T) {
+// The test watches one log on two machines, one of them restored from a snapshot. Watchers start at
+// different indexes; some read continuously and others only at the end.
+func TestEventsMatchModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		logs, batches := drawLog(rt)
 		one, model := newMachine(t), &eventModel{now: instant(0), live: map[string]lease.Record{}}
-		moves := rapid.IntRange(1, len(logs)).Draw(rt, "snapshot after")
+		snapshotAt := rapid.IntRange(1, len(logs)).Draw(rt, "snapshot after")
 		var other *machine
 		machines := []*machine{one}
 		readers := map[*machine][]*eventReader{}
 		join := func(m *machine, after uint64) {
 			for range 3 {
-				r := watchEvents(t, m, drawSelection(rt), after)
-				r.room = rapid.SampledFrom([]int{0, 1, 100, 200, 400}).Draw(rt, "room")
+				r := watchEvents(t, m, drawFilter(rt), after)
+				r.budget = rapid.SampledFrom([]int{0, 1, 100, 200, 400}).Draw(rt, "budget")
 				readers[m] = append(readers[m], r)
 			}
 		}
 		join(one, 0)
 		for i, log := range logs {
-			if i == moves {
+			if i == snapshotAt {
 				one.index, one.term = 0, 0
 				other = one.restored()
 				machines = append(machines, other)
@@ -180,8 +179,8 @@ func TestEventsAgreeWithTheModel(t *testing.T) {
 				if err := r.readTo(m.AppliedIndex()); err != nil {
 					rt.Fatal(err)
 				}
-				if want := model.want(r.wants, r.after); !reflect.DeepEqual(r.events, want) {
-					rt.Fatalf("%+v after %d:\n got %+v\nwant %+v", r.wants, r.after, r.events, want)
+				if want := model.want(r.filter, r.after); !reflect.DeepEqual(r.events, want) {
+					rt.Fatalf("%+v after %d:\n got %+v\nwant %+v", r.filter, r.after, r.events, want)
 				}
 			}
 		}
@@ -214,10 +213,9 @@ func await(t interface{ Fatal(...any) }, m *machine, index uint64) {
 	}
 }
 
-// TestManyLeasesEndAtOneInstant has an entry find 200,000 leases over, while others are
-// applied behind it that take some of the keys again: applying does not wait, each
-// lease is reported with the record that it had, and in order.
-func TestManyLeasesEndAtOneInstant(t *testing.T) {
+// One entry expires 200,000 leases, and the next entries reacquire some of the keys. Apply must not
+// block, and the expiries must be reported in order, with the records that expired.
+func TestEventLogMassExpiry(t *testing.T) {
 	const perEntry = 2000
 	leases := testsize.Pick(200_000, 6000)
 	m := openMachine(t, fsm.Settings{})
@@ -233,14 +231,14 @@ func TestManyLeasesEndAtOneInstant(t *testing.T) {
 	m.do()
 	var slowest time.Duration
 	for i := range 100 {
-		began := time.Now()
-		// The last keys first: the event log reaches them long after they were taken again.
+		startTime := time.Now()
+		// Start with the last keys, which the event log reaches long after they are reacquired.
 		m.do(acquire(key(leases-1-i), "y", "", time.Minute))
-		slowest = max(slowest, time.Since(began))
+		slowest = max(slowest, time.Since(startTime))
 	}
 	t.Logf("the slowest of 100 entries took %v", slowest)
 	if behind := m.index - m.EventLog().Head().Index; behind == 0 {
-		t.Log("the event log has kept up: nothing was taken again before it was reported")
+		t.Log("the event log kept up: no key was reacquired before its expiry was reported")
 	}
 	for _, r := range []*eventReader{all, one} {
 		if err := r.readTo(m.index); err != nil {
@@ -248,57 +246,56 @@ func TestManyLeasesEndAtOneInstant(t *testing.T) {
 		}
 	}
 	if len(all.events) != leases+100 || len(one.events) != 2 || one.events[0].Kind != lease.Expired || one.events[1].Kind != lease.Acquired {
-		t.Fatalf("%d events of all keys, and of one %+v", len(all.events), one.events)
+		t.Fatalf("got %d events, and %+v for the last key; want one per expiry and acquire", len(all.events), one.events)
 	}
 	for i, e := range all.events[:leases] {
 		if e.Kind != lease.Expired || e.Record.Key != key(i) || e.Record.Owner != "x" || e.Record.Epoch != 1 || e.Index != before+1 {
-			t.Fatalf("event %d is %+v", i, e)
+			t.Fatalf("event %d = %+v, want the expiry of epoch 1 in key order", i, e)
 		}
 	}
 	if slowest > time.Second && !testing.Short() { // on a busy machine, any entry can take that long
-		t.Errorf("an entry took %v to be applied", slowest)
+		t.Errorf("slowest Apply took %v, want at most 1s", slowest)
 	}
 }
 
-// TestTooSlowWatchersEnd fills the ring past a watcher. Watchers that begin again, or at the
-// oldest index, get all events that are kept.
-func TestTooSlowWatchersEnd(t *testing.T) {
+// The ring buffer overruns a watcher. A new watch from the oldest index gets all retained events.
+func TestWatcherFailsWhenTooSlow(t *testing.T) {
 	f, err := fsm.Open(fsm.Config{Dir: t.TempDir(), EventLog: eventlog.Limits{Events: 100}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	m := &machine{t: t, term: 1, FSM: f}
 	defer m.Close()
-	m.log(fsm.EncodeOpening(fsm.Opening{Wall: began}))
+	m.log(fsm.EncodeOpening(fsm.Opening{Wall: startTime}))
 	slow, idle, renewed := watchEvents(t, m, query.KeyFilter{}, 1), watchEvents(t, m, query.KeyFilter{Key: "quiet"}, 1), watchEvents(t, m, query.KeyFilter{Renewals: true}, 1)
 	if err := errors.Join(idle.readTo(1), slow.readTo(1), renewed.readTo(1)); err != nil {
 		t.Fatal(err)
 	}
-	m.must(acquire("k", "o", "", time.Minute))
+	m.mustApply(acquire("k", "o", "", time.Minute))
 	for range 300 {
 		m.since += time.Millisecond
-		m.must(renew("k", "o", 1, time.Minute))
+		m.mustApply(renew("k", "o", 1, time.Minute))
 	}
 	await(t, m, m.index)
 	if err := slow.readTo(m.index); err != nil || len(slow.events) != 1 {
-		t.Errorf("renewals have pushed a grant out: %v, %v", slow.events, err)
+		t.Errorf("watcher without renewals read %v, %v; want the grant", slow.events, err)
 	}
 	if err := renewed.readTo(m.index); !errors.Is(err, query.ErrTooSlow) {
-		t.Errorf("one who wants renewals and did not read: %v", err)
+		t.Errorf("lagging watcher with renewals: got %v, want ErrTooSlow", err)
 	}
 	for range 150 {
-		m.must(release("k", "o", m.get("k").Record.Epoch))
-		m.must(acquire("k", "o", "", time.Minute))
+		m.mustApply(release("k", "o", m.get("k").Record.Epoch))
+		m.mustApply(acquire("k", "o", "", time.Minute))
 	}
 	await(t, m, m.index)
 	if kept := slow.Check(); !errors.Is(kept, query.ErrTooSlow) || idle.Check() != nil {
-		t.Errorf("the watcher that did not read: %v, the one without events: %v", kept, idle.Check())
+		t.Errorf("Check() = %v (lagging) and %v (idle), want ErrTooSlow and nil", kept, idle.Check())
 	}
 	if err := slow.readTo(m.index); !errors.Is(err, query.ErrTooSlow) {
-		t.Errorf("one who did not read: %v", err)
+		t.Errorf("lagging watcher: got %v, want ErrTooSlow", err)
 	}
 	if err := idle.readTo(m.index); err != nil || len(idle.events) > 0 {
-		t.Errorf("the watcher without events: %v, %v", idle.events, err)
+		t.Errorf("idle watcher read %v, %v; want no events", idle.events, err)
 	}
 	_, err = f.EventLog().Watch(query.KeyFilter{}, 1)
 	gone, ok := errors.AsType[*query.GoneError](err)
@@ -307,16 +304,15 @@ func TestTooSlowWatchersEnd(t *testing.T) {
 	}
 	again := watchEvents(t, m, query.KeyFilter{}, gone.Oldest)
 	if err := again.readTo(m.index); err != nil || len(again.events) != 100 {
-		t.Errorf("%d events, %v", len(again.events), err)
+		t.Errorf("watch from the oldest index read %d events, %v; want 100", len(again.events), err)
 	}
 }
 
-// TestWatchersEndAfterARestoreOrOverflow also checks that the leases from before the
-// resynchronization still expire.
-func TestWatchersEndAfterARestoreOrOverflow(t *testing.T) {
+// Leases granted before the resynchronization must still expire.
+func TestWatcherFailsAfterRestoreOrOverflow(t *testing.T) {
 	for name, lose := range map[string]func(m *machine) error{
-		"a restore": func(m *machine) error { return m.restore(m.snapshot()) },
-		"a backlog": func(m *machine) error {
+		"restore": func(m *machine) error { return m.restore(m.snapshot()) },
+		"overflow": func(m *machine) error {
 			m.do(mutationsFor(200, func(i int) lease.Mutation { return acquire(fmt.Sprint("filler/", i), "o", "", time.Hour) })...)
 			return nil
 		},
@@ -328,9 +324,9 @@ func TestWatchersEndAfterARestoreOrOverflow(t *testing.T) {
 			}
 			m := &machine{t: t, term: 1, FSM: f}
 			defer m.Close()
-			m.log(fsm.EncodeOpening(fsm.Opening{Wall: began}))
-			m.must(acquire("k", "o", "", time.Minute))
-			m.must(acquire("l", "o", "", time.Second))
+			m.log(fsm.EncodeOpening(fsm.Opening{Wall: startTime}))
+			m.mustApply(acquire("k", "o", "", time.Minute))
+			m.mustApply(acquire("l", "o", "", time.Second))
 			behind, ahead := watchEvents(t, m, query.KeyFilter{}, 1), watchEvents(t, m, query.KeyFilter{}, 1)
 			await(t, m, m.index)
 			if err := ahead.readTo(m.index); err != nil {
@@ -341,16 +337,16 @@ func TestWatchersEndAfterARestoreOrOverflow(t *testing.T) {
 			}
 			polltest.Eventually(t, 20*time.Second, "the event log begins at the last entry", func() bool { return oldest(f.EventLog()) == m.index })
 			if err := behind.readTo(m.index); !errors.Is(err, query.ErrRestored) {
-				t.Errorf("one who had not read everything: %v", err)
+				t.Errorf("lagging watcher: got %v, want ErrRestored", err)
 			}
-			if err := ahead.readTo(m.index); name == "a backlog" && !errors.Is(err, query.ErrRestored) || name == "a restore" && err != nil {
-				t.Errorf("one who had read everything: %v", err)
+			if err := ahead.readTo(m.index); name == "overflow" && !errors.Is(err, query.ErrRestored) || name == "restore" && err != nil {
+				t.Errorf("caught-up watcher: got %v, want ErrRestored only after an overflow", err)
 			}
 			after := watchEvents(t, m, query.KeyFilter{Prefix: "k"}, m.index)
 			m.since = time.Minute
 			m.do()
 			if err := after.readTo(m.index); err != nil || len(after.events) != 1 || after.events[0].Kind != lease.Expired || after.events[0].Record.Owner != "o" {
-				t.Errorf("got %v, %v", after.events, err)
+				t.Errorf("new watcher read %v, %v; want one expiry", after.events, err)
 			}
 		})
 	}

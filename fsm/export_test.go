@@ -10,7 +10,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Reencode returns what an accepted log entry encodes to.
+// Reencode decodes a log entry and encodes it again.
 func Reencode(data []byte) ([]byte, error) {
 	e, err := decodeEntry(data, EntryVersion, nil)
 	if err != nil {
@@ -48,7 +48,7 @@ func DecodeBatch(data []byte) (Stamp, []lease.Mutation, error) {
 	return e.stamp, e.mutations, err
 }
 
-// ReencodeRecord returns what an accepted value of a record encodes to.
+// ReencodeRecord decodes a stored record and encodes it again.
 func ReencodeRecord(key, value string) ([]byte, error) {
 	s, err := decodeRecord(key, value)
 	if err != nil {
@@ -71,7 +71,7 @@ func (f *FSM) BufferedRenewals() (leases, bytes int) {
 	return len(f.file.renewals.slots), f.file.renewals.bytes
 }
 
-// BreakStateFile makes the state file fail whatever is written to it from now on.
+// BreakStateFile makes all later writes to the state file fail.
 func (f *FSM) BreakStateFile() error {
 	if err := f.change(f.flushLocked); err != nil {
 		return err
@@ -79,7 +79,7 @@ func (f *FSM) BreakStateFile() error {
 	return f.file.store.db.Close()
 }
 
-// BreakCommit makes the next commit of what was applied fail.
+// BreakCommit makes the next flush of the write buffer fail.
 func (f *FSM) BreakCommit() error {
 	return f.change(func() error {
 		b, err := f.openBuffer()
@@ -98,8 +98,7 @@ func (f *FSM) Uncommitted() int {
 	return len(f.applied.values)
 }
 
-// Plant puts a key that nothing has granted, as a restore from a backup might
-// have, with one grant in its history.
+// Plant inserts a record with one grant in its history, bypassing the lease rules.
 func (f *FSM) Plant(record lease.Record, grantedAt uint64) error {
 	if err := f.change(f.flushLocked); err != nil {
 		return err
@@ -123,8 +122,7 @@ func CheckSnapshot(r io.Reader) error {
 	return err
 }
 
-// WriteOver writes a record over another, as apply does; one with an empty key
-// stands for none.
+// WriteOver replaces a record as Apply does. An empty key means no record.
 func WriteOver(before, after lease.Record, op lease.Op) error {
 	wrap := func(r lease.Record) *stored {
 		if r.Key == "" {
@@ -136,5 +134,5 @@ func WriteOver(before, after lease.Record, op lease.Op) error {
 	return b.write(wrap(before), change{op: op, after: wrap(after)})
 }
 
-// Operations returns how many operations other than renewals the listing of all keys has.
+// Operations returns the number of operations in the global history, excluding renewals.
 func (f *FSM) Operations() uint64 { return f.applied.latest().references[lifecycle] }

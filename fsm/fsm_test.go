@@ -19,7 +19,7 @@ func TestOpenStartsEmptyAndCloseLeavesNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, name := range []string{"state-1.db", "state-7.db"} {
-		if err := os.WriteFile(filepath.Join(dir, name), []byte("of an earlier life"), 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte("from a previous run"), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -28,7 +28,7 @@ func TestOpenStartsEmptyAndCloseLeavesNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	if f.AppliedIndex() != 0 || f.Keys() != 0 || len(f.Digests()) != 0 {
-		t.Error("it is not empty")
+		t.Error("state is not empty after Open")
 	}
 	for range 2 {
 		if err := f.Close(); err != nil {
@@ -36,21 +36,21 @@ func TestOpenStartsEmptyAndCloseLeavesNothing(t *testing.T) {
 		}
 	}
 	if left, err := os.ReadDir(dir); err != nil || len(left) != 0 {
-		t.Errorf("left behind: %v, %v", left, err)
+		t.Errorf("files after Close = %v, %v; want none", left, err)
 	}
 	if _, err := f.Get("k"); !errors.Is(err, fsm.ErrClosed) {
-		t.Errorf("get: %v", err)
+		t.Errorf("Get() = %v, want ErrClosed", err)
 	}
 	if _, err := f.Snapshot(); !errors.Is(err, fsm.ErrClosed) {
-		t.Errorf("snapshot: %v", err)
+		t.Errorf("Snapshot() = %v, want ErrClosed", err)
 	}
 	response := f.Apply(&raft.Log{Index: 1, Term: 1, Type: raft.LogConfiguration})
 	if err, ok := response.(error); !ok || !errors.Is(err, fsm.ErrClosed) {
-		t.Errorf("apply: %v", response)
+		t.Errorf("Apply() = %v, want ErrClosed", response)
 	}
 }
 
-func TestResponses(t *testing.T) {
+func TestApplyBatchResponses(t *testing.T) {
 	m := newMachine(t)
 	m.term = 3
 	configuration := &raft.Log{Index: 1, Term: 3, Type: raft.LogConfiguration, Data: []byte("raft's own")}
@@ -59,7 +59,7 @@ func TestResponses(t *testing.T) {
 	stale.Term = 2
 	got := m.ApplyBatch([]*raft.Log{
 		configuration,
-		m.entry(fsm.EncodeOpening(fsm.Opening{Wall: began})),
+		m.entry(fsm.EncodeOpening(fsm.Opening{Wall: startTime})),
 		m.entry(batch(m.stamp())),
 		m.entry(batch(stale, acquire("k", "x", "", time.Second))),
 		m.entry(batch(m.stamp(), acquire("k", "x", "", time.Second))),
@@ -76,13 +76,13 @@ func TestResponses(t *testing.T) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 	if m.AppliedIndex() != 5 {
-		t.Errorf("applied index %d", m.AppliedIndex())
+		t.Errorf("AppliedIndex() = %d, want 5", m.AppliedIndex())
 	}
 }
 
-func TestABatchOfAnotherTermChangesNothing(t *testing.T) {
+func TestApplyRejectsBatchFromAnotherTerm(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
-	m.must(acquire("k", "x", "", time.Second))
+	m.mustApply(acquire("k", "x", "", time.Second))
 	m.since = time.Hour
 	stamp := m.stamp()
 	m.term = 2
@@ -94,38 +94,38 @@ func TestABatchOfAnotherTermChangesNothing(t *testing.T) {
 	}
 	now, end := m.Clock()
 	if now != instant(0) || end != instant(time.Second) || m.Keys() != 1 || m.get("k").Record.Epoch != 1 || m.AppliedIndex() != m.index {
-		t.Errorf("now %d, latest end %d, %d keys, %v", now, end, m.Keys(), m.get("k"))
+		t.Errorf("rejected batch changed the state: now %d, latest expiry %d, %d keys, %v", now, end, m.Keys(), m.get("k"))
 	}
 }
 
-func TestOnlyTheFirstOpeningSetsClockAndSettings(t *testing.T) {
+func TestOpeningSetsClockAndSettingsOnce(t *testing.T) {
 	m := openMachine(t, fsm.Settings{MaxKeys: 1})
 	m.since = time.Second
 	m.do()
 	m.term = 2
-	opened := m.log(fsm.EncodeOpening(fsm.Opening{Wall: began.Add(time.Hour), Settings: fsm.Settings{MaxKeys: 2}}))
+	opened := m.log(fsm.EncodeOpening(fsm.Opening{Wall: startTime.Add(time.Hour), Settings: fsm.Settings{MaxKeys: 2}}))
 	if want := (fsm.Opened{Term: 2, Now: instant(time.Second)}); opened != want {
 		t.Errorf("got %v, want %v", opened, want)
 	}
-	m.must(acquire("k", "x", "", time.Second))
+	m.mustApply(acquire("k", "x", "", time.Second))
 	var exhausted *lease.ExhaustedError
 	if err := m.do(acquire("j", "x", "", time.Second))[0].Err; !errors.As(err, &exhausted) || *exhausted != (lease.ExhaustedError{Resource: "keys", Limit: 1, Key: "j"}) {
-		t.Errorf("got %v", err)
+		t.Errorf("acquire of a second key = %v, want an ExhaustedError with limit 1", err)
 	}
 }
 
-func TestClockTellsTheLatestEndEverSet(t *testing.T) {
+func TestClockReportsLatestExpiry(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
-	m.must(acquire("k", "x", "", time.Minute))
-	m.must(renew("k", "x", 1, time.Hour))
-	m.must(release("k", "x", 1))
+	m.mustApply(acquire("k", "x", "", time.Minute))
+	m.mustApply(renew("k", "x", 1, time.Hour))
+	m.mustApply(release("k", "x", 1))
 	if now, end := m.Clock(); now != instant(0) || end != instant(time.Hour) {
-		t.Errorf("now %d, latest end %d", now, end)
+		t.Errorf("Clock() = %d, %d; want the start time and one hour later", now, end)
 	}
 }
 
-// bad are entries that must stop the node, with what their error has to be.
-func bad(m *machine) map[string]func() *raft.Log {
+// fatalEntries returns entries that must stop the node.
+func fatalEntries(m *machine) map[string]func() *raft.Log {
 	return map[string]func() *raft.Log{
 		"newer": func() *raft.Log { return m.entry([]byte{fsm.EntryVersion + 1, 1}) },
 		"corrupt": func() *raft.Log {
@@ -138,21 +138,21 @@ func bad(m *machine) map[string]func() *raft.Log {
 	}
 }
 
-func TestAnUnknownEntryStopsTheNodeAndKeepsWhatCameBefore(t *testing.T) {
-	for name := range bad(nil) {
+func TestApplyStopsAtInvalidEntry(t *testing.T) {
+	for name := range fatalEntries(nil) {
 		t.Run(name, func(t *testing.T) {
 			m := openMachine(t, fsm.Settings{})
 			good := m.entry(batch(m.stamp(), acquire("good", "x", "", time.Second)))
 			applied := m.index
-			stop := bad(m)[name]()
+			stop := fatalEntries(m)[name]()
 			after := m.entry(batch(m.stamp(), acquire("after", "x", "", time.Second)))
 			got := m.ApplyBatch([]*raft.Log{good, stop, after})
 			if outcomes, ok := got[0].([]lease.Outcome); !ok || outcomes[0].Err != nil {
-				t.Errorf("the entry before it: %v", got[0])
+				t.Errorf("response to the preceding entry = %v, want success", got[0])
 			}
 			checkStopped(t, m, got[1:])
 			if m.AppliedIndex() != applied || m.Keys() != 1 || m.get("good").Record.Epoch != 1 || m.lastDigest().Index != applied {
-				t.Errorf("applied index %d, %d keys", m.AppliedIndex(), m.Keys())
+				t.Errorf("applied index %d with %d keys, want the state after the preceding entry", m.AppliedIndex(), m.Keys())
 			}
 		})
 	}
@@ -163,7 +163,7 @@ func TestAnUnknownEntryStopsTheNodeAndKeepsWhatCameBefore(t *testing.T) {
 func checkStopped(t *testing.T, m *machine, responses []any) {
 	t.Helper()
 	if len(m.failures) != 1 {
-		t.Fatalf("OnFailure got %v", m.failures)
+		t.Fatalf("OnFailure received %v, want one error", m.failures)
 	}
 	want := m.failures[0]
 	responses = append(responses, m.log(batch(m.stamp())))
@@ -180,35 +180,35 @@ func checkStopped(t *testing.T, m *machine, responses []any) {
 	}
 }
 
-func TestAFailureOfTheStateFileStopsTheNode(t *testing.T) {
+func TestStateFileFailureStopsNode(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	if err := m.BreakStateFile(); err != nil {
 		t.Fatal(err)
 	}
 	checkStopped(t, m, []any{m.log(batch(m.stamp()))})
 	if m.AppliedIndex() != 1 {
-		t.Errorf("applied index %d", m.AppliedIndex())
+		t.Errorf("AppliedIndex() = %d, want 1", m.AppliedIndex())
 	}
 }
 
-func TestABatchWithoutAClockStopsTheNode(t *testing.T) {
+func TestBatchBeforeOpeningStopsNode(t *testing.T) {
 	m := newMachine(t)
 	response := m.log(batch(m.stamp(), acquire("k", "x", "", time.Second)))
 	var broken *fsm.InvariantError
 	if err, ok := response.(error); !ok || !errors.As(err, &broken) {
-		t.Errorf("got %v", response)
+		t.Errorf("Apply() = %v, want an InvariantError", response)
 	}
 	checkStopped(t, m, nil)
 }
 
-func TestDigestsAreKeptAtMultiplesAndAtTheEnd(t *testing.T) {
+func TestDigestRetention(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	for m.index < 64*70+20 {
 		m.do()
 	}
 	digests := m.Digests()
 	if len(digests) != 64 || digests[63].Index != m.index {
-		t.Fatalf("%d digests, the last of %d", len(digests), digests[len(digests)-1].Index)
+		t.Fatalf("got %d digests up to index %d, want 64 up to the applied index", len(digests), digests[len(digests)-1].Index)
 	}
 	for i, d := range digests {
 		want := uint64(64 * (23 + i))
@@ -216,11 +216,11 @@ func TestDigestsAreKeptAtMultiplesAndAtTheEnd(t *testing.T) {
 			want = m.index - 63 + uint64(i)
 		}
 		if d.Index != want {
-			t.Errorf("digest %d is of %d, want %d", i, d.Index, want)
+			t.Errorf("digest %d has index %d, want %d", i, d.Index, want)
 		}
 	}
 	m.do()
 	if m.lastDigest().Sum == digests[63].Sum {
-		t.Error("the index is not in the digest")
+		t.Error("digest does not depend on the index")
 	}
 }

@@ -16,30 +16,30 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-var update = flag.Bool("update", false, "write the files in testdata again")
+var update = flag.Bool("update", false, "update the golden files in testdata")
 
-// began is the wall time of every test's opening, and so its clock's beginning.
-var began = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
+// startTime is the wall time of the first opening entry, at which the lease clock starts.
+var startTime = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 
-// machine is an FSM and the end of its log.
+// machine wraps an FSM and tracks its last log index and term.
 type machine struct {
 	*fsm.FSM
 	t     testing.TB
 	index uint64
 	term  uint64
-	// since is how long after began the next batch is read.
+	// since is the clock reading of the next batch, relative to startTime.
 	since time.Duration
-	// failures are the errors that OnFailure got.
+	// failures holds the errors passed to OnFailure.
 	failures []error
 }
 
-// newMachine returns an FSM without any entry.
+// newMachine returns an empty FSM.
 func newMachine(t testing.TB) *machine {
 	t.Helper()
 	return newMachineWith(t, fsm.Config{})
 }
 
-// newMachineWith is newMachine with a configuration, of which it sets Dir and OnFailure.
+// newMachineWith is like newMachine, but uses config. It overrides Dir and OnFailure.
 func newMachineWith(t testing.TB, config fsm.Config) *machine {
 	t.Helper()
 	m := &machine{t: t, term: 1}
@@ -61,7 +61,7 @@ func newMachineWith(t testing.TB, config fsm.Config) *machine {
 func openMachine(t testing.TB, settings fsm.Settings) *machine {
 	t.Helper()
 	m := newMachine(t)
-	m.log(fsm.EncodeOpening(fsm.Opening{Wall: began, Settings: settings}))
+	m.log(fsm.EncodeOpening(fsm.Opening{Wall: startTime, Settings: settings}))
 	return m
 }
 
@@ -77,7 +77,7 @@ func (m *machine) entry(data []byte) *raft.Log {
 func (m *machine) log(data []byte) any { return m.Apply(m.entry(data)) }
 
 func (m *machine) stamp() fsm.Stamp {
-	return fsm.Stamp{Reading: instant(m.since), Term: m.term, Wall: began.Add(m.since)}
+	return fsm.Stamp{Reading: instant(m.since), Term: m.term, Wall: startTime.Add(m.since)}
 }
 
 func batch(stamp fsm.Stamp, mutations ...lease.Mutation) []byte {
@@ -99,8 +99,8 @@ func (m *machine) do(mutations ...lease.Mutation) []lease.Outcome {
 	return outcomes
 }
 
-// must applies one mutation that has to succeed.
-func (m *machine) must(mutation lease.Mutation) lease.Result {
+// mustApply applies one mutation and fails the test if it is rejected.
+func (m *machine) mustApply(mutation lease.Mutation) lease.Result {
 	m.t.Helper()
 	outcome := m.do(mutation)[0]
 	if outcome.Err != nil {
@@ -118,7 +118,7 @@ func (m *machine) get(key string) query.View {
 	return view
 }
 
-// history returns all of a key's history, or of all keys', by pages of limit.
+// history returns the history of key, or of all keys if key is empty, in pages of limit entries.
 func (m *machine) history(key string, limit int) []lease.HistoryEntry {
 	m.t.Helper()
 	var entries []lease.HistoryEntry
@@ -133,7 +133,7 @@ func (m *machine) history(key string, limit int) []lease.HistoryEntry {
 			return entries
 		}
 		if view.Next == q.After {
-			m.t.Fatalf("the page after %v leads nowhere", q.After)
+			m.t.Fatalf("History(After: %v) did not advance", q.After)
 		}
 		q.After = view.Next
 	}
@@ -157,7 +157,7 @@ func (m *machine) persist(to *sink) error {
 	return s.Persist(to)
 }
 
-// snapshot returns the snapshot of the state as it is.
+// snapshot returns a snapshot of the current state.
 func (m *machine) snapshot() []byte {
 	m.t.Helper()
 	var to sink
@@ -174,7 +174,7 @@ func (m *machine) restore(snapshot []byte) error {
 	return m.Restore(io.NopCloser(bytes.NewReader(snapshot)))
 }
 
-// restored returns another machine with m's state, by way of a snapshot.
+// restored returns a new machine restored from a snapshot of m.
 func (m *machine) restored() *machine {
 	m.t.Helper()
 	other := newMachine(m.t)
@@ -191,7 +191,7 @@ func (m *machine) lastDigest() query.Digest {
 }
 
 func instant(since time.Duration) lease.Instant {
-	return lease.Instant(began.UnixNano()).Add(since)
+	return lease.Instant(startTime.UnixNano()).Add(since)
 }
 
 func acquire(key, owner, requestID string, ttl time.Duration) lease.Mutation {

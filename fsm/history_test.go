@@ -9,18 +9,17 @@ import (
 	"github.com/leasenode/leasenode/fsm"
 )
 
-// TestEveryRenewalIsInTheHistory has a clock that stands still, so that no renewal makes the lease
-// longer.
-func TestEveryRenewalIsInTheHistory(t *testing.T) {
+// The clock does not advance, so neither renewal extends the lease.
+func TestHistoryIncludesEveryRenewal(t *testing.T) {
 	want := []string{"acquire 1", "renew 1", "renew 1", "release 1"}
 	m := openMachine(t, fsm.Settings{})
-	end := m.must(acquire("k", "x", "", time.Minute)).Record.LeaseUntil
+	end := m.mustApply(acquire("k", "x", "", time.Minute)).Record.LeaseUntil
 	for _, ttl := range []time.Duration{time.Minute, time.Second} {
-		if a := m.must(renew("k", "x", 1, ttl)); a.Changed || a.Record.LeaseUntil != end || a.Remaining != ttl {
-			t.Errorf("a renewal for %v: %+v", ttl, a)
+		if a := m.mustApply(renew("k", "x", 1, ttl)); a.Changed || a.Record.LeaseUntil != end || a.Remaining != ttl {
+			t.Errorf("renew(TTL: %v) = %+v, want an unchanged expiry", ttl, a)
 		}
 	}
-	m.must(release("k", "x", 1))
+	m.mustApply(release("k", "x", 1))
 	for _, key := range []string{"k", ""} {
 		if got := m.operations(key); !slices.Equal(got, want) {
 			t.Errorf("history of %q: %q, want %q", key, got, want)

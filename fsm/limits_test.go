@@ -10,8 +10,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Never change these numbers: nodes with different programs would apply the same entry differently.
-// Another limit needs a later entry version, and apply has to keep this one for the earlier ones.
+// Never change these numbers: nodes on different versions would apply the same entry differently. A
+// new limit needs a new entry version, and older entry versions must keep the old limit.
 func TestLimitsOfEntryVersionsArePermanent(t *testing.T) {
 	text := func(n int) string { return strings.Repeat("x", n) }
 	limits := []struct {
@@ -40,7 +40,7 @@ func TestLimitsOfEntryVersionsArePermanent(t *testing.T) {
 				return m.do(r.Mutation())[0].Err
 			}
 			if beyond, inside := apply(limit.beyond), apply(limit.inside); lease.CodeOf(beyond) != lease.CodeInvalid || inside != nil {
-				t.Errorf("version %d, %s: %d gives %v, and %d gives %v", version, limit.name, limit.inside, inside, limit.beyond, beyond)
+				t.Errorf("version %d, %s: apply(%d) = %v, apply(%d) = %v; want nil and INVALID", version, limit.name, limit.inside, inside, limit.beyond, beyond)
 			}
 		}
 	}

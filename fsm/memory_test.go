@@ -12,13 +12,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// TestSnapshotsTakeNoMemoryForKeys holds the heap to a bound that the state is
-// many times larger than.
-func TestSnapshotsTakeNoMemoryForKeys(t *testing.T) {
+// The heap limit is much smaller than the state.
+func TestSnapshotMemoryIsBounded(t *testing.T) {
 	if testing.Short() {
 		t.Skip("writes 200,000 records")
 	}
-	const records, perEntry, bound = 200_000, 2000, 24 << 20
+	const records, perEntry, limit = 200_000, 2000, 24 << 20
 	m := openMachine(t, fsm.Settings{})
 	for i := range records / perEntry {
 		mutations := make([]lease.Mutation, perEntry)
@@ -54,8 +53,8 @@ func TestSnapshotsTakeNoMemoryForKeys(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Logf("a snapshot of %d MiB took %d MiB of heap", size>>20, peak.max>>20)
-	if peak.max > bound {
-		t.Errorf("the heap grew by %d MiB, and %d are allowed", peak.max>>20, bound>>20)
+	if peak.max > limit {
+		t.Errorf("heap grew by %d MiB, want at most %d", peak.max>>20, limit>>20)
 	}
 	if other.lastDigest() != m.lastDigest() || other.Keys() != records {
 		t.Error("the states differ")
@@ -76,7 +75,7 @@ func liveHeap() uint64 {
 
 func (p *heapPeak) start() { p.base = liveHeap() }
 
-func (p *heapPeak) look() {
+func (p *heapPeak) sample() {
 	if p.calls++; p.calls%20 != 0 {
 		return
 	}
@@ -90,7 +89,7 @@ type fileSink struct {
 	peak *heapPeak
 }
 
-func (s *fileSink) Write(b []byte) (int, error) { s.peak.look(); return s.File.Write(b) }
+func (s *fileSink) Write(b []byte) (int, error) { s.peak.sample(); return s.File.Write(b) }
 func (*fileSink) Close() error                  { return nil }
 func (*fileSink) Cancel() error                 { return nil }
 func (*fileSink) ID() string                    { return "file" }
@@ -100,4 +99,4 @@ type peakReader struct {
 	peak *heapPeak
 }
 
-func (r *peakReader) Read(b []byte) (int, error) { r.peak.look(); return r.Reader.Read(b) }
+func (r *peakReader) Read(b []byte) (int, error) { r.peak.sample(); return r.Reader.Read(b) }

@@ -13,7 +13,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// The bounds in the property tests are small, so that they are reached.
+// modelSettings has small limits, so that the property tests reach them.
 var modelSettings = fsm.Settings{MaxKeys: 3, HistoryGrants: 2, HistoryRenewals: 2, HistoryOperations: 6}
 
 // model is a second, minimal implementation of the rules.
@@ -144,8 +144,8 @@ func drawMutation(t *rapid.T) lease.Mutation {
 	return m
 }
 
-// drawLog returns a log that begins with an opening, and the batches in it by
-// index; those that must be refused for their term are left out.
+// drawLog returns a log that starts with an opening, and its batches by index. The map omits
+// batches with a stale term.
 func drawLog(t *rapid.T) ([]*raft.Log, map[uint64][]lease.Mutation) {
 	var logs []*raft.Log
 	batches := map[uint64][]lease.Mutation{}
@@ -161,7 +161,7 @@ func drawLog(t *rapid.T) ([]*raft.Log, map[uint64][]lease.Mutation) {
 		what := rapid.IntRange(0, 19).Draw(t, "kind")
 		if what == 0 || term == 0 {
 			term++
-			add(raft.LogCommand, fsm.EncodeOpening(fsm.Opening{Wall: began.Add(time.Duration(index) * time.Hour), Settings: modelSettings}))
+			add(raft.LogCommand, fsm.EncodeOpening(fsm.Opening{Wall: startTime.Add(time.Duration(index) * time.Hour), Settings: modelSettings}))
 			continue
 		}
 		if what == 1 {
@@ -169,11 +169,11 @@ func drawLog(t *rapid.T) ([]*raft.Log, map[uint64][]lease.Mutation) {
 			continue
 		}
 		if what == 2 {
-			index += 40 // what raft keeps to itself
+			index += 40 // raft-internal entries, which the FSM never sees
 		}
 		since += time.Duration(rapid.IntRange(-300, 900).Draw(t, "step")) * time.Millisecond
 		since = max(since, 0)
-		stamp := fsm.Stamp{Reading: instant(since), Term: term, Wall: began.Add(-since)}
+		stamp := fsm.Stamp{Reading: instant(since), Term: term, Wall: startTime.Add(-since)}
 		mutations := rapid.SliceOfN(rapid.Custom(drawMutation), 0, 5).Draw(t, "mutations")
 		if what == 3 {
 			stamp.Term--
@@ -185,7 +185,7 @@ func drawLog(t *rapid.T) ([]*raft.Log, map[uint64][]lease.Mutation) {
 	return logs, batches
 }
 
-func TestRulesAgreeWithTheModel(t *testing.T) {
+func TestApplyMatchesModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		logs, batches := drawLog(rt)
 		m := newMachine(t)
@@ -248,14 +248,14 @@ func checkHistories(t *rapid.T, m *machine, w *model) {
 				renewals++
 			}
 			if want := k.Epoch - min(k.Epoch-k.first, modelSettings.HistoryGrants) + grants; e.Epoch != want {
-				t.Fatalf("an entry of epoch %d after %d grants at %d", e.Epoch, grants, k.Epoch)
+				t.Fatalf("unexpected epoch %d after %d grants in the history of a key at epoch %d", e.Epoch, grants, k.Epoch)
 			}
 			if e.Op == lease.OpAcquire && e.Owner != k.attempts[e.Epoch-k.first-1][0] {
-				t.Fatalf("epoch %d of %q", e.Epoch, e.Owner)
+				t.Fatalf("history attributes epoch %d to the wrong owner %q", e.Epoch, e.Owner)
 			}
 		}
 		if grants != min(k.Epoch-k.first, modelSettings.HistoryGrants) || renewals > modelSettings.HistoryRenewals {
-			t.Fatalf("%d grants and %d renewals are remembered of epoch %d", grants, renewals, k.Epoch)
+			t.Fatalf("history retains %d grants and %d renewals at epoch %d, want the configured limits", grants, renewals, k.Epoch)
 		}
 	}
 }

@@ -32,7 +32,7 @@ func TestKeyQuotaIsExact(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m, keys := newMachineWith(outer, fsm.Config{Limits: limits}), map[string]bool{}
 		defer m.Close()
-		m.log(fsm.EncodeOpening(fsm.Opening{Wall: began}))
+		m.log(fsm.EncodeOpening(fsm.Opening{Wall: startTime}))
 		for range 10 {
 			m.since += 48 * time.Hour
 			mutations := rapid.SliceOfN(mutation, 1, 8).Draw(t, "batch")
@@ -80,11 +80,11 @@ func TestLoweredQuotaDoesNotRejectRetry(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	a := acquireWithin("a/1", lease.PrefixQuota{Prefix: "a/", Keys: 1, AttributeBytes: 4})
 	a.RequestID, a.Attributes = "r", map[string]string{"ab": "cd"}
-	m.must(a)
+	m.mustApply(a)
 	a.Quota.AttributeBytes--
-	m.must(a)
+	m.mustApply(a)
 	a.RequestID, m.since = "next", time.Minute
 	if err := m.do(a)[0].Err; lease.CodeOf(err) != lease.CodeExhausted {
-		t.Errorf("attributes over quota: %v", err)
+		t.Errorf("acquire with attributes over quota = %v, want EXHAUSTED", err)
 	}
 }

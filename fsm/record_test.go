@@ -10,8 +10,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// eventful returns a machine with a key that has seen every operation of an owner.
-func eventful(t testing.TB) *machine {
+// populated returns a machine with a key whose history has every owner operation.
+func populated(t testing.TB) *machine {
 	m := openMachine(t, fsm.Settings{})
 	full := acquire("k", "x", "r1", time.Second)
 	full.Attributes = map[string]string{"version": "2", "addr": "h:1"}
@@ -25,9 +25,9 @@ func eventful(t testing.TB) *machine {
 	return m
 }
 
-// administered is eventful, followed by evictions and a retired key.
+// administered is like populated, but adds evictions and a retired key.
 func administered(t testing.TB) *machine {
-	m := eventful(t)
+	m := populated(t)
 	m.do(acquire("gone", "x", "", time.Second), release("gone", "x", 1), retire("gone", lease.RetireFree, "ops"),
 		evict("j", 1, lease.EvictAtEnd, "ops"), acquire("new", "x", "", time.Second), evict("k", 3, lease.EvictNow, ""))
 	m.since += time.Second
@@ -35,8 +35,8 @@ func administered(t testing.TB) *machine {
 	return m
 }
 
-func TestRecordsAreWrittenAsTheyAlwaysWere(t *testing.T) {
-	m := eventful(t)
+func TestRecordEncodingIsStable(t *testing.T) {
+	m := populated(t)
 	value, err := m.StoredValue("k")
 	if err != nil {
 		t.Fatal(err)
@@ -51,17 +51,17 @@ func TestRecordsAreWrittenAsTheyAlwaysWere(t *testing.T) {
 	}
 	again, err := fsm.ReencodeRecord("k", string(value))
 	if err != nil || !bytes.Equal(again, value) {
-		t.Errorf("decoded and encoded again it is %x, %v; want %x", again, err, value)
+		t.Errorf("ReencodeRecord() = %x, %v; want %x", again, err, value)
 	}
 }
 
 func TestCorruptRecordsAreRejected(t *testing.T) {
-	m := eventful(t)
+	m := populated(t)
 	value, err := m.StoredValue("k")
 	if err != nil {
 		t.Fatal(err)
 	}
-	// Epoch 2 with one grant, but the number of grants says 2, or 1.
+	// A record at epoch 2 with one grant. Byte 9 is the grant count: 1 is valid, 2 is not.
 	other := []byte{0, 14, 1, 2, 0, 1, 'x', 0, 0, 2, 1, 1, 1, 0, 0, 0, 0}
 	broken := [][]byte{append(bytes.Clone(value), 0), other}
 	other[9] = 1
@@ -76,12 +76,12 @@ func TestCorruptRecordsAreRejected(t *testing.T) {
 		_, err := fsm.ReencodeRecord("k", string(b))
 		var corrupt *fsm.CorruptStateError
 		if !errors.As(err, &corrupt) {
-			t.Errorf("%x: got %v", b, err)
+			t.Errorf("ReencodeRecord(%x) = %v, want a CorruptStateError", b, err)
 		}
 	}
 }
 
-func TestRenewalsMustBeInOrderWithOtherOperations(t *testing.T) {
+func TestRecordRejectsMisorderedRenewals(t *testing.T) {
 	for name, c := range map[string]struct {
 		index, at byte
 		corrupt   bool
@@ -104,7 +104,7 @@ func TestRenewalsMustBeInOrderWithOtherOperations(t *testing.T) {
 }
 
 func FuzzRecord(f *testing.F) {
-	m := eventful(f)
+	m := populated(f)
 	for _, key := range []string{"k", "j"} {
 		for _, m := range []*machine{m, administered(f)} {
 			value, err := m.StoredValue(key)
@@ -119,14 +119,14 @@ func FuzzRecord(f *testing.F) {
 		var corrupt *fsm.CorruptStateError
 		switch {
 		case err == nil && !bytes.Equal(again, value):
-			t.Errorf("%x was accepted, and is %x when encoded again", value, again)
+			t.Errorf("ReencodeRecord(%x) = %x, want the input", value, again)
 		case err != nil && !errors.As(err, &corrupt):
-			t.Errorf("untyped: %v", err)
+			t.Errorf("ReencodeRecord() returned an untyped error: %v", err)
 		}
 	})
 }
 
-func TestGuardRejectsWhatNothingMayDo(t *testing.T) {
+func TestWriteEnforcesInvariants(t *testing.T) {
 	before := lease.Record{Key: "k", Owner: "x", Epoch: 5, LeaseUntil: 100, ForgottenAtEpoch: 3}
 	with := func(change func(*lease.Record)) lease.Record {
 		after := before
@@ -138,27 +138,27 @@ func TestGuardRejectsWhatNothingMayDo(t *testing.T) {
 		op            lease.Op
 		rejected      bool
 	}{
-		"nothing":             {before: before, after: before, op: lease.OpRenew},
-		"epoch + 1":           {before: before, after: with(func(r *lease.Record) { r.Epoch++; r.Owner = "y" }), op: lease.OpAcquire},
-		"epoch + 2":           {before: before, after: with(func(r *lease.Record) { r.Epoch += 2 }), op: lease.OpAcquire, rejected: true},
-		"epoch - 1":           {before: before, after: with(func(r *lease.Record) { r.Epoch-- }), op: lease.OpAcquire, rejected: true},
-		"first epoch":         {after: lease.Record{Key: "k", Owner: "x", Epoch: 1}, op: lease.OpAcquire},
-		"first epoch 0":       {after: lease.Record{Key: "k", Owner: "x"}, op: lease.OpAcquire, rejected: true},
-		"first epoch 2":       {after: lease.Record{Key: "k", Owner: "x", Epoch: 2}, op: lease.OpAcquire, rejected: true},
-		"floor up":            {before: before, after: with(func(r *lease.Record) { r.ForgottenAtEpoch = 5 }), op: lease.OpForget},
-		"floor back":          {before: before, after: with(func(r *lease.Record) { r.ForgottenAtEpoch-- }), op: lease.OpForget, rejected: true},
-		"floor above epoch":   {before: before, after: with(func(r *lease.Record) { r.ForgottenAtEpoch = 6 }), op: lease.OpForget, rejected: true},
-		"removal":             {before: before, op: lease.OpRelease, rejected: true},
-		"another key":         {before: before, after: with(func(r *lease.Record) { r.Key = "j" }), op: lease.OpRenew, rejected: true},
-		"owner within epoch":  {before: before, after: with(func(r *lease.Record) { r.Owner = "y" }), op: lease.OpRenew, rejected: true},
-		"end back by release": {before: before, after: with(func(r *lease.Record) { r.LeaseUntil-- }), op: lease.OpRelease},
-		"end back by renew":   {before: before, after: with(func(r *lease.Record) { r.LeaseUntil-- }), op: lease.OpRenew, rejected: true},
-		"end back by acquire": {before: before, after: with(func(r *lease.Record) { r.Epoch++; r.LeaseUntil-- }), op: lease.OpAcquire, rejected: true},
+		"nothing":            {before: before, after: before, op: lease.OpRenew},
+		"epoch + 1":          {before: before, after: with(func(r *lease.Record) { r.Epoch++; r.Owner = "y" }), op: lease.OpAcquire},
+		"epoch + 2":          {before: before, after: with(func(r *lease.Record) { r.Epoch += 2 }), op: lease.OpAcquire, rejected: true},
+		"epoch - 1":          {before: before, after: with(func(r *lease.Record) { r.Epoch-- }), op: lease.OpAcquire, rejected: true},
+		"first epoch":        {after: lease.Record{Key: "k", Owner: "x", Epoch: 1}, op: lease.OpAcquire},
+		"first epoch 0":      {after: lease.Record{Key: "k", Owner: "x"}, op: lease.OpAcquire, rejected: true},
+		"first epoch 2":      {after: lease.Record{Key: "k", Owner: "x", Epoch: 2}, op: lease.OpAcquire, rejected: true},
+		"floor increases":    {before: before, after: with(func(r *lease.Record) { r.ForgottenAtEpoch = 5 }), op: lease.OpForget},
+		"floor decreases":    {before: before, after: with(func(r *lease.Record) { r.ForgottenAtEpoch-- }), op: lease.OpForget, rejected: true},
+		"floor above epoch":  {before: before, after: with(func(r *lease.Record) { r.ForgottenAtEpoch = 6 }), op: lease.OpForget, rejected: true},
+		"removal":            {before: before, op: lease.OpRelease, rejected: true},
+		"another key":        {before: before, after: with(func(r *lease.Record) { r.Key = "j" }), op: lease.OpRenew, rejected: true},
+		"owner within epoch": {before: before, after: with(func(r *lease.Record) { r.Owner = "y" }), op: lease.OpRenew, rejected: true},
+		"release shortens":   {before: before, after: with(func(r *lease.Record) { r.LeaseUntil-- }), op: lease.OpRelease},
+		"renew shortens":     {before: before, after: with(func(r *lease.Record) { r.LeaseUntil-- }), op: lease.OpRenew, rejected: true},
+		"acquire shortens":   {before: before, after: with(func(r *lease.Record) { r.Epoch++; r.LeaseUntil-- }), op: lease.OpAcquire, rejected: true},
 	} {
 		err := fsm.WriteOver(c.before, c.after, c.op)
 		var broken *fsm.InvariantError
 		if errors.As(err, &broken) != c.rejected {
-			t.Errorf("%s: got %v, want it refused: %v", name, err, c.rejected)
+			t.Errorf("WriteOver(%s) = %v, want rejected: %v", name, err, c.rejected)
 		}
 	}
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// One machine buffers all renewals and the other none or few. Nobody may see a difference.
+// One machine buffers all renewals and the other few or none. They must behave identically.
 func TestRenewalBufferIsInvisible(t *testing.T) {
 	keys := []string{"a", "b", "c", "d", "e"}
 	for seed := range uint64(testsize.Pick(30, 4)) {
@@ -30,7 +30,7 @@ func TestRenewalBufferIsInvisible(t *testing.T) {
 			}
 		}
 		apply := func(entry []byte) { both("response", func(m *machine) any { return m.log(entry) }) }
-		apply(fsm.EncodeOpening(fsm.Opening{Wall: began, Settings: fsm.Settings{HistoryGrants: 2}}))
+		apply(fsm.EncodeOpening(fsm.Opening{Wall: startTime, Settings: fsm.Settings{HistoryGrants: 2}}))
 		for step := range 200 {
 			one.since += time.Duration(random.IntN(300)) * time.Millisecond
 			apply(batch(one.stamp(), mutationsFor(random.IntN(8), func(int) lease.Mutation {
@@ -112,7 +112,7 @@ func TestRenewalCostIsIndependentOfAttributesAndHistory(t *testing.T) {
 		before := allocated()
 		m.renewFleet(50)
 		if n := m.Uncommitted(); n > 0 {
-			t.Errorf("renewals have rewritten %d records", n)
+			t.Errorf("renewals rewrote %d records, want 0", n)
 		}
 		return allocated() - before
 	}
@@ -158,13 +158,13 @@ func TestRenewalBufferEvictsExcessAndExpiredLeases(t *testing.T) {
 	limits := fsm.DefaultLimits()
 	limits.RenewalBytes = 10_000
 	m := newMachineWith(t, fsm.Config{Limits: limits})
-	m.log(fsm.EncodeOpening(fsm.Opening{Wall: began}))
+	m.log(fsm.EncodeOpening(fsm.Opening{Wall: startTime}))
 	m.acquireFleet(1)
 	for range 5 {
 		m.renewFleet(1)
 		m.do()
 		if n, size := m.BufferedRenewals(); n == 0 || size > limits.RenewalBytes {
-			t.Fatalf("%d leases take %d bytes", n, size)
+			t.Fatalf("BufferedRenewals() = %d leases, %d bytes; want a non-empty buffer within the limit", n, size)
 		}
 	}
 	end := instant(m.since + time.Minute)
@@ -173,11 +173,11 @@ func TestRenewalBufferEvictsExcessAndExpiredLeases(t *testing.T) {
 		m.do()
 	}
 	if n, size := m.BufferedRenewals(); n != 0 || size != 0 {
-		t.Errorf("%d expired leases take %d bytes", n, size)
+		t.Errorf("BufferedRenewals() after expiry = %d leases, %d bytes; want 0", n, size)
 	}
 	for i := range fleetLeases {
 		if r := m.get(benchKey(i)).Record; r.LeaseUntil != end {
-			t.Fatalf("%+v has lost its last renewal, until %d", r, end)
+			t.Fatalf("record = %+v, want the renewed expiry %d", r, end)
 		}
 	}
 }

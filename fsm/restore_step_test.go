@@ -18,7 +18,7 @@ import (
 
 var listAll = query.List{Limit: 1000}
 
-// restoreSteps returns a whole restore of two keys.
+// restoreSteps returns the steps of a complete restore of two keys.
 func restoreSteps() []fsm.RestoreStep {
 	return []fsm.RestoreStep{
 		{ID: "r", Begin: &fsm.RestoreBegin{
@@ -41,7 +41,7 @@ func (m *machine) mustStep(s fsm.RestoreStep) lease.RestoreProgress {
 	m.t.Helper()
 	p, ok := m.step(s).(lease.RestoreProgress)
 	if !ok {
-		m.t.Fatalf("%+v: %v", s, m.step(s))
+		m.t.Fatalf("step(%+v) = %v, want progress", s, m.step(s))
 	}
 	return p
 }
@@ -54,35 +54,35 @@ func TestRestoreInSteps(t *testing.T) {
 		t.Helper()
 		for _, key := range []string{"a", "b", "new"} {
 			if err, ok := errors.AsType[*lease.RestoringError](acquireNow(key)); !ok || err.Remaining != remaining {
-				t.Errorf("%s: %v", key, err)
+				t.Errorf("acquire(%s) = %v, want a RestoringError with the remaining hold-off", key, err)
 			}
 		}
 	}
 	if got, want := m.mustStep(steps[0]), (lease.RestoreProgress{BaseEpoch: 1000}); got != want {
-		t.Errorf("begun: %+v", got)
+		t.Errorf("progress after begin = %+v, want only the base epoch", got)
 	}
 	rejected(0)
 	one := fsm.RestoreStep{ID: "r", Records: steps[1].Records[:1]}
 	if got, want := m.mustStep(one), (lease.RestoreProgress{LastKey: "a", Keys: 1, BaseEpoch: 1000}); got != want {
-		t.Errorf("after a record: %+v", got)
+		t.Errorf("progress after one record = %+v, want 1 key", got)
 	}
-	// Steps are repeated, and can come too early: nothing changes, and the response says where to
-	// go on. So it is when another node takes over from a snapshot.
+	// Retried and premature steps change nothing, and the response says where to resume. The progress
+	// also survives a snapshot.
 	m = m.restored()
 	for _, s := range []fsm.RestoreStep{steps[0], one, {ID: "r", After: "b", Records: []lease.Record{{Key: "c", Owner: "x", Epoch: 9}}}} {
 		if got, want := m.mustStep(s), (lease.RestoreProgress{LastKey: "a", Keys: 1, BaseEpoch: 1000}); got != want {
-			t.Errorf("%+v: %+v", s, got)
+			t.Errorf("step(%+v) = %+v, want unchanged progress", s, got)
 		}
 	}
 	if err, _ := m.step(steps[2]).(error); lease.CodeOf(err) != lease.CodeRestoreRejected {
-		t.Errorf("finished too early: %v", err)
+		t.Errorf("premature finish = %v, want a RestoreError", err)
 	}
 	m.mustStep(fsm.RestoreStep{ID: "r", After: "a", Records: steps[1].Records[1:]})
 	rejected(0)
 	m.since = time.Second
 	for range 2 {
 		if got, want := m.mustStep(steps[2]), (lease.RestoreProgress{LastKey: "b", Keys: 2, BaseEpoch: 1000, Finished: true, HoldOff: time.Minute}); got != want {
-			t.Errorf("finished: %+v", got)
+			t.Errorf("progress after finish = %+v, want 2 keys and a hold-off of 1m", got)
 		}
 	}
 	m.since = time.Minute
@@ -90,29 +90,29 @@ func TestRestoreInSteps(t *testing.T) {
 	m.since = time.Minute + time.Second
 	a := lease.Record{Key: "a", Owner: "x", Epoch: 1000, LeaseUntil: instant(0), ForgottenAtEpoch: 7, Attributes: map[string]string{"addr": "h:1"}}
 	if got := m.get("a").Record; !reflect.DeepEqual(got, a) {
-		t.Errorf("%+v", got)
+		t.Errorf("restored record = %+v, want a free key at the base epoch", got)
 	}
 	if h := m.history("a", 10); len(h) != 1 || h[0].Op != lease.OpRestore || h[0].Epoch != 1000 || h[0].Owner != "x" {
-		t.Errorf("%v", h)
+		t.Errorf("history = %v, want one restore at epoch 1000", h)
 	}
 	for key, epoch := range map[string]uint64{"a": 1001, "b": 1001} {
-		if got := m.must(acquire(key, "z", "", time.Hour)).Record.Epoch; got != epoch {
-			t.Errorf("%s: epoch %d", key, got)
+		if got := m.mustApply(acquire(key, "z", "", time.Hour)).Record.Epoch; got != epoch {
+			t.Errorf("acquire(%s) granted epoch %d, want 1001", key, got)
 		}
 	}
 	// The settings came with the backup, and allow one key.
 	if err := acquireNow("new"); lease.CodeOf(err) != lease.CodeExhausted {
-		t.Errorf("a new key: %v", err)
+		t.Errorf("acquire(new) = %v, want EXHAUSTED", err)
 	}
 	m.log(fsm.EncodeChanges(map[string]uint64{"max-keys": 9}))
-	if got := m.must(acquire("new", "z", "", time.Hour)).Record.Epoch; got != 1001 {
-		t.Errorf("a new key: epoch %d", got)
+	if got := m.mustApply(acquire("new", "z", "", time.Hour)).Record.Epoch; got != 1001 {
+		t.Errorf("acquire(new) granted epoch %d, want 1001", got)
 	}
 	if _, err := m.Verify(); err != nil {
 		t.Error(err)
 	}
 	if other := m.restored(); !bytes.Equal(other.snapshot(), m.snapshot()) {
-		t.Error("it is restored as something else")
+		t.Error("state changed in a snapshot round trip")
 	}
 }
 
@@ -121,42 +121,42 @@ func TestEndHoldOff(t *testing.T) {
 	steps := restoreSteps()
 	for i, s := range steps {
 		if _, rejected := m.step(end).(*lease.RestoreError); !rejected {
-			t.Errorf("accepted after %d steps", i)
+			t.Errorf("EndHoldOff was accepted after %d steps, want a RestoreError", i)
 		}
 		if left, restoring := m.Restoring(); left != 0 || restoring != (i > 0) {
-			t.Errorf("after %d steps: %v, %v", i, left, restoring)
+			t.Errorf("after %d steps: Restoring() = %v, %v; want no hold-off yet", i, left, restoring)
 		}
 		m.mustStep(s)
 	}
 	if left, restoring := m.Restoring(); left != time.Minute || !restoring {
-		t.Errorf("after the restore: %v, %v", left, restoring)
+		t.Errorf("Restoring() = %v, %v; want 1m, true", left, restoring)
 	}
-	// Repeating the request or the restore does not start the hold-off again.
+	// Retrying the request or the restore does not restart the hold-off.
 	for _, s := range append([]fsm.RestoreStep{end, end}, steps...) {
 		if got := m.mustStep(s); !got.Finished || got.HoldOff != 0 {
-			t.Errorf("%+v: %+v", s, got)
+			t.Errorf("step(%+v) = %+v, want finished without a hold-off", s, got)
 		}
 	}
-	m.restored().must(acquire("a", "z", "", time.Hour))
+	m.restored().mustApply(acquire("a", "z", "", time.Hour))
 }
 
-func TestRestoresThatAreRejected(t *testing.T) {
+func TestRestoreRejections(t *testing.T) {
 	steps := restoreSteps()
 	reject := func(m *machine, s fsm.RestoreStep, text string) {
 		t.Helper()
 		before := m.get("a").Record
 		if err, ok := m.step(s).(*lease.RestoreError); !ok || !strings.Contains(err.Problem, text) {
-			t.Errorf("%v does not say %q", err, text)
+			t.Errorf("step() = %v, want an error containing %q", err, text)
 		}
 		if after := m.get("a").Record; !reflect.DeepEqual(before, after) {
-			t.Errorf("%v is %v now", before, after)
+			t.Errorf("rejected step changed %v to %v", before, after)
 		}
 	}
 	used := openMachine(t, fsm.Settings{})
-	used.must(acquire("a", "x", "", time.Second))
+	used.mustApply(acquire("a", "x", "", time.Second))
 	reject(used, steps[0], "has granted leases")
-	used.must(release("a", "x", 1))
-	used.must(retire("a", lease.RetireFree, ""))
+	used.mustApply(release("a", "x", 1))
+	used.mustApply(retire("a", lease.RetireFree, ""))
 	reject(used, steps[0], "has granted leases")
 
 	m := openMachine(t, fsm.Settings{})
@@ -169,38 +169,38 @@ func TestRestoresThatAreRejected(t *testing.T) {
 	reject(m, fsm.RestoreStep{ID: "r", Records: []lease.Record{{Key: "a", Owner: "x", Epoch: 1000}}}, "must be below")
 	m.mustStep(steps[1])
 	if err := m.do(retire("b", lease.RetireFree, ""))[0].Err; lease.CodeOf(err) != lease.CodeKeyInUse {
-		t.Errorf("retired meanwhile: %v", err)
+		t.Errorf("retire during a restore = %v, want an InUseError", err)
 	}
 	m.mustStep(steps[2])
 	reject(m, other, "was already restored")
 }
 
-func TestStepsThatNoEntryMayHave(t *testing.T) {
+func TestRestoreStepValidation(t *testing.T) {
 	begin := func(change func(*fsm.RestoreBegin)) fsm.RestoreStep {
 		s := restoreSteps()[0]
 		change(s.Begin)
 		return s
 	}
 	for name, s := range map[string]fsm.RestoreStep{
-		"no id":           {},
-		"a long id":       {ID: strings.Repeat("i", 65)},
-		"no base epoch":   begin(func(b *fsm.RestoreBegin) { b.BaseEpoch = 0 }),
-		"a high one":      begin(func(b *fsm.RestoreBegin) { b.BaseEpoch = fsm.MaxBase + 1 }),
-		"a long hold-off": begin(func(b *fsm.RestoreBegin) { b.HoldOff = fsm.MaxHoldOff + 1 }),
-		"keys reversed":   {ID: "r", Records: []lease.Record{{Key: "b", Owner: "x", Epoch: 1}, {Key: "a", Owner: "x", Epoch: 1}}},
-		"keys before":     {ID: "r", After: "b", Records: []lease.Record{{Key: "b", Owner: "x", Epoch: 1}}},
-		"no owner":        {ID: "r", Records: []lease.Record{{Key: "b", Epoch: 1}}},
-		"no epoch":        {ID: "r", Records: []lease.Record{{Key: "b", Owner: "x"}}},
-		"a high floor":    {ID: "r", Records: []lease.Record{{Key: "b", Owner: "x", Epoch: 1, ForgottenAtEpoch: 2}}},
-		"too large":       {ID: "r", Records: manyRecords(2000)},
+		"no id":              {},
+		"a long id":          {ID: strings.Repeat("i", 65)},
+		"no base epoch":      begin(func(b *fsm.RestoreBegin) { b.BaseEpoch = 0 }),
+		"high base epoch":    begin(func(b *fsm.RestoreBegin) { b.BaseEpoch = fsm.MaxBase + 1 }),
+		"a long hold-off":    begin(func(b *fsm.RestoreBegin) { b.HoldOff = fsm.MaxHoldOff + 1 }),
+		"keys reversed":      {ID: "r", Records: []lease.Record{{Key: "b", Owner: "x", Epoch: 1}, {Key: "a", Owner: "x", Epoch: 1}}},
+		"key not past After": {ID: "r", After: "b", Records: []lease.Record{{Key: "b", Owner: "x", Epoch: 1}}},
+		"no owner":           {ID: "r", Records: []lease.Record{{Key: "b", Epoch: 1}}},
+		"no epoch":           {ID: "r", Records: []lease.Record{{Key: "b", Owner: "x"}}},
+		"a high floor":       {ID: "r", Records: []lease.Record{{Key: "b", Owner: "x", Epoch: 1, ForgottenAtEpoch: 2}}},
+		"too large":          {ID: "r", Records: manyRecords(2000)},
 	} {
 		if _, err := fsm.DecodeRestoreStep(fsm.EncodeRestoreStep(s)); lease.CodeOf(err) != lease.CodeInvalid {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("DecodeRestoreStep(%s) = %v, want INVALID", name, err)
 		}
 	}
 	for _, s := range restoreSteps() {
 		if got, err := fsm.DecodeRestoreStep(fsm.EncodeRestoreStep(s)); err != nil || !reflect.DeepEqual(got, s) {
-			t.Errorf("%+v, %v; want %+v", got, err, s)
+			t.Errorf("DecodeRestoreStep() = %+v, %v; want %+v", got, err, s)
 		}
 	}
 }
@@ -213,10 +213,9 @@ func manyRecords(n int) []lease.Record {
 	return records
 }
 
-// TestNoTokenOfTheOldClusterIsReached does random things to a cluster, saves it at some time, and
-// restores it. Whatever the old cluster has granted, before the backup or after it, each token of
-// the new one is higher.
-func TestNoTokenOfTheOldClusterIsReached(t *testing.T) {
+// The test backs up a random log at a random point, and restores it. Every new epoch must exceed
+// those that the old cluster granted, before or after the backup.
+func TestRestoreNeverReusesEpochs(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		logs, _ := drawLog(rt)
 		old := newMachine(t)
@@ -234,7 +233,7 @@ func TestNoTokenOfTheOldClusterIsReached(t *testing.T) {
 		}
 		b, records := readBackup(t, backup)
 		m := openMachine(t, fsm.Settings{})
-		// At most that many grants came after the backup.
+		// Each entry after the backup has at most five grants.
 		begin := &fsm.RestoreBegin{BaseEpoch: max(b.BaseEpoch, b.HighestEpoch) + 5*uint64(len(logs)-saved) + 1, Keys: b.Keys, Settings: b.Settings}
 		m.mustStep(fsm.RestoreStep{ID: "r", Begin: begin})
 		if len(records) > 0 {
@@ -246,8 +245,8 @@ func TestNoTokenOfTheOldClusterIsReached(t *testing.T) {
 			if key == "" {
 				continue
 			}
-			if got := m.must(acquire(key, "z", "", time.Second)).Record.Epoch; got <= token {
-				rt.Fatalf("%q: epoch %d, and the old cluster has granted %d", key, got, token)
+			if got := m.mustApply(acquire(key, "z", "", time.Second)).Record.Epoch; got <= token {
+				rt.Fatalf("acquire(%q) granted epoch %d, want more than the old cluster's %d", key, got, token)
 			}
 		}
 		if _, err := m.Verify(); err != nil {

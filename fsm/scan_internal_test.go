@@ -9,7 +9,7 @@ import (
 
 func TestScanIsPacedByTheRenewalRate(t *testing.T) {
 	const slice = 5 * time.Millisecond
-	// By renewals during the first slice: 15 are 3,000 a second.
+	// Keyed by the number of renewals in the first slice: 15 is 3,000 per second.
 	for renewals, want := range map[int]time.Duration{0: 0, 14: 0, 16: slice, 61: 4 * slice, 10_000: 12 * slice} {
 		bubble.Test(t, func(t *testing.T) {
 			f := &FSM{}
@@ -21,9 +21,9 @@ func TestScanIsPacedByTheRenewalRate(t *testing.T) {
 			// The scan works for a whole slice before each delay.
 			for i, want := range []time.Duration{0, want, 0} {
 				time.Sleep(slice / 2)
-				began := time.Now()
+				startTime := time.Now()
 				pace()
-				if got := time.Since(began); got != want {
+				if got := time.Since(startTime); got != want {
 					t.Errorf("%d renewals, step %d: slept for %v, want %v", renewals, i, got, want)
 				}
 			}

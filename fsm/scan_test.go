@@ -12,13 +12,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Every read of the whole state notices records that do not match the digest, and stops the node.
-func TestCorruptionStopsTheNode(t *testing.T) {
+// Every full scan detects records that do not match the digest.
+func TestScanStopsNodeOnCorruption(t *testing.T) {
 	faults := map[string]func(*machine) error{
 		"lost record": func(m *machine) error { return m.Overwrite(fsm.Records, "k", nil) },
 		"old record": func(m *machine) error {
 			old, err := m.StoredValue("k")
-			m.must(renew("k", "x", 1, 2*time.Hour))
+			m.mustApply(renew("k", "x", 1, 2*time.Hour))
 			return errors.Join(err, m.Overwrite(fsm.Records, "k", old))
 		},
 	}
@@ -44,7 +44,7 @@ func TestCorruptionStopsTheNode(t *testing.T) {
 				}
 				err := scan(m)
 				if _, ok := errors.AsType[*fsm.CorruptStateError](err); !ok {
-					t.Fatalf("got %v", err)
+					t.Fatalf("scan = %v, want a CorruptStateError", err)
 				}
 				checkStopped(t, m, nil)
 			})
@@ -53,7 +53,7 @@ func TestCorruptionStopsTheNode(t *testing.T) {
 }
 
 // The index value of an entry has the owner of each key that it retires.
-func TestAnEntryFullOfRetiresCanBeReadBack(t *testing.T) {
+func TestSnapshotRestoresLargeRetireEntry(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	var keys []string
 	for range 9 {

@@ -59,7 +59,7 @@ type scenario struct {
 	waiting []lease.Mutation
 }
 
-func (s *scenario) say(format string, args ...any) { fmt.Fprintf(&s.out, "= "+format+"\n", args...) }
+func (s *scenario) printf(format string, args ...any) { fmt.Fprintf(&s.out, "= "+format+"\n", args...) }
 
 // flush applies the mutations that are waiting, as one entry.
 func (s *scenario) flush() {
@@ -67,7 +67,7 @@ func (s *scenario) flush() {
 		return
 	}
 	for _, outcome := range s.do(s.waiting...) {
-		s.say("%s", describe(outcome))
+		s.printf("%s", describe(outcome))
 	}
 	s.waiting = nil
 }
@@ -92,11 +92,11 @@ func (s *scenario) run(words []string) {
 			s.t.Fatal(err)
 		}
 		if err, rejected := s.log(fsm.EncodeChanges(map[string]uint64{name: value})).(error); rejected {
-			s.say("%v", err)
+			s.printf("%v", err)
 		}
 	case "get":
 		view := s.get(argument)
-		s.say("%s at %v", recordText(view.Record), sinceBegan(view.Now))
+		s.printf("%s at %v", recordText(view.Record), sinceStart(view.Now))
 	case "list":
 		s.list(words[1:])
 	case "history":
@@ -105,22 +105,22 @@ func (s *scenario) run(words []string) {
 			if e.By != "" {
 				by = " by " + e.By
 			}
-			s.say("%d %v %s of %s epoch %d at %v%s", e.Index, e.Op, e.Key, e.Owner, e.Epoch, sinceBegan(e.At), by)
+			s.printf("%d %v %s of %s epoch %d at %v%s", e.Index, e.Op, e.Key, e.Owner, e.Epoch, sinceStart(e.At), by)
 		}
 	case "tick":
-		s.say("%v", s.log(batch(s.stamp())))
+		s.printf("%v", s.log(batch(s.stamp())))
 	case "open":
 		s.term++
-		opened := s.log(fsm.EncodeOpening(fsm.Opening{Wall: began.Add(s.since)})).(fsm.Opened)
-		s.say("term %d at %v", opened.Term, sinceBegan(opened.Now))
+		opened := s.log(fsm.EncodeOpening(fsm.Opening{Wall: startTime.Add(s.since)})).(fsm.Opened)
+		s.printf("term %d at %v", opened.Term, sinceStart(opened.Now))
 	case "stale-tick":
 		stamp := s.stamp()
 		stamp.Term--
-		s.say("%v", s.log(batch(stamp)))
+		s.printf("%v", s.log(batch(stamp)))
 	case "reinstall":
 		s.machine = s.restored()
 	default:
-		s.t.Fatalf("no such command: %q", words)
+		s.t.Fatalf("unknown command %q", words)
 	}
 }
 
@@ -138,7 +138,7 @@ func (s *scenario) list(words []string) {
 		s.t.Fatal(err)
 	}
 	for _, record := range view.Records {
-		s.say("%s", recordText(record))
+		s.printf("%s", recordText(record))
 	}
 }
 
@@ -210,14 +210,14 @@ func describe(o lease.Outcome) string {
 	if !o.Result.Changed {
 		done = "found"
 	}
-	return fmt.Sprintf("%s: %s at %v, %v left", done, recordText(o.Result.Record), sinceBegan(o.Result.Now), o.Result.Remaining)
+	return fmt.Sprintf("%s: %s at %v, %v left", done, recordText(o.Result.Record), sinceStart(o.Result.Now), o.Result.Remaining)
 }
 
 func recordText(r lease.Record) string {
 	if r.Epoch == 0 {
 		return fmt.Sprintf("%s never granted", r.Key)
 	}
-	text := fmt.Sprintf("%s of %s epoch %d until %v", r.Key, r.Owner, r.Epoch, sinceBegan(r.LeaseUntil))
+	text := fmt.Sprintf("%s of %s epoch %d until %v", r.Key, r.Owner, r.Epoch, sinceStart(r.LeaseUntil))
 	if r.Evicted {
 		text += " evicted"
 	}
@@ -230,4 +230,4 @@ func recordText(r lease.Record) string {
 	return text
 }
 
-func sinceBegan(t lease.Instant) time.Duration { return t.Sub(instant(0)) }
+func sinceStart(t lease.Instant) time.Duration { return t.Sub(instant(0)) }

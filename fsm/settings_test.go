@@ -11,9 +11,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Every setting is compared during a bootstrap, and has bounds. This test fails if a new one is
-// left out.
-func TestEverySettingIsComparedAndBounded(t *testing.T) {
+// Bootstrap compares every setting, and every setting has limits. This test fails if a new setting
+// lacks either.
+func TestSettingsAreComparedAndValidated(t *testing.T) {
 	own := fsm.DefaultSettings()
 	if d := own.Differences(own); d != nil {
 		t.Errorf("equal settings differ: %v", d)
@@ -29,12 +29,12 @@ func TestEverySettingIsComparedAndBounded(t *testing.T) {
 		reflect.ValueOf(&none).Elem().Field(i).SetUint(0)
 		d := own.Differences(others)
 		if len(d) != 1 || d[0].Own != d[0].Others+1 || names[d[0].Name] {
-			t.Errorf("%s: %v", field.Name, d)
+			t.Errorf("%s: Differences() = %v, want one with a unique name", field.Name, d)
 			continue
 		}
 		names[d[0].Name] = true
 		if others.Validate() != nil || none.Validate() == nil && field.Name != "RetireAfter" {
-			t.Errorf("%s: %v, %v", field.Name, others.Validate(), none.Validate())
+			t.Errorf("%s: Validate() = %v, and %v for zero; want nil and an error", field.Name, others.Validate(), none.Validate())
 		}
 	}
 }
@@ -43,36 +43,36 @@ func TestSettingsChange(t *testing.T) {
 	m := openMachine(t, fsm.Settings{MaxKeys: 3, HistoryGrants: 4})
 	for _, key := range []string{"a", "b", "c"} {
 		for epoch := uint64(1); epoch <= 4; epoch++ {
-			m.must(acquire(key, "o", "", time.Hour))
-			m.must(release(key, "o", epoch))
+			m.mustApply(acquire(key, "o", "", time.Hour))
+			m.mustApply(release(key, "o", epoch))
 		}
 	}
 	change := func(changes map[string]uint64) any { return m.log(fsm.EncodeChanges(changes)) }
 	got, ok := change(map[string]uint64{"max-keys": 2, "history-grants": 1, "history-operations": 1, "max-ttl-ms": 60_000}).(fsm.Settings)
 	if want := (fsm.Settings{MaxKeys: 2, HistoryGrants: 1, HistoryRenewals: 8, HistoryOperations: 1, MaxTTL: 60_000, EntryVersion: fsm.MinEntryVersion}); !ok || got != want {
-		t.Fatalf("%+v", got)
+		t.Fatalf("settings = %+v, want the changes applied", got)
 	}
-	// What there is stays; it only does not grow.
+	// Lower limits prevent growth, but remove nothing.
 	if m.Keys() != 3 || len(m.history("a", 10)) != 8 {
-		t.Errorf("%d keys, %d entries", m.Keys(), len(m.history("a", 10)))
+		t.Errorf("got %d keys and %d history entries, want 3 and 8", m.Keys(), len(m.history("a", 10)))
 	}
 	if exhausted, ok := errors.AsType[*lease.ExhaustedError](m.do(acquire("d", "o", "", time.Minute))[0].Err); !ok || exhausted.Limit != 2 {
-		t.Errorf("a new key: %v", exhausted)
+		t.Errorf("acquire of a new key = %v, want an ExhaustedError with limit 2", exhausted)
 	}
 	if invalid, ok := errors.AsType[*lease.InvalidError](m.do(acquire("a", "o", "", time.Minute+time.Millisecond))[0].Err); !ok || invalid.Field != "ttl_ms" {
-		t.Errorf("a longer ttl: %v", invalid)
+		t.Errorf("acquire above the TTL limit = %v, want an InvalidError for ttl_ms", invalid)
 	}
-	m.must(acquire("a", "o", "", time.Minute))
+	m.mustApply(acquire("a", "o", "", time.Minute))
 	if history := m.history("a", 10); len(history) != 1 || history[0].Epoch != 5 {
-		t.Errorf("%v", history)
+		t.Errorf("history = %v, want only epoch 5", history)
 	}
-	// A snapshot of a state with more than its bounds allow is restored.
+	// A snapshot can be restored even if the state exceeds its limits.
 	if other := m.restored(); other.lastSettings() != m.lastSettings() || !bytes.Equal(other.snapshot(), m.snapshot()) {
-		t.Error("it is restored as something else")
+		t.Error("state changed in a snapshot round trip")
 	}
 	for _, bad := range []map[string]uint64{{"max-keys": 0}, {"max-ttl-ms": 99}, {"history-grants": fsm.MaxHistoryPerKey + 1}, {"retire-after-ms": 59_999}} {
 		if err, _ := change(bad).(error); lease.CodeOf(err) != lease.CodeInvalid || m.lastSettings() != got {
-			t.Errorf("%v: %v", bad, err)
+			t.Errorf("change(%v) = %v, want INVALID and unchanged settings", bad, err)
 		}
 	}
 	if len(m.failures) > 0 {
@@ -85,9 +85,8 @@ func (m *machine) lastSettings() fsm.Settings {
 	return s
 }
 
-// A much lower bound on the operations of all keys is reached in steps: one entry must not
-// take long.
-func TestOperationsAreTrimmedInSteps(t *testing.T) {
+// Lowering the global history limit must not make a single entry slow.
+func TestGlobalHistoryIsTrimmedIncrementally(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	const before = 2500
 	for range before {
@@ -99,7 +98,7 @@ func TestOperationsAreTrimmedInSteps(t *testing.T) {
 		m.do(acquire("k", "o", "", lease.MinTTL))
 		m.since += time.Second
 		if got := int(m.Operations()); got != want {
-			t.Errorf("after %d entries there are %d", i+1, got)
+			t.Errorf("after %d entries: Operations() = %d, want %d", i+1, got, want)
 		}
 	}
 }
@@ -107,8 +106,8 @@ func TestOperationsAreTrimmedInSteps(t *testing.T) {
 func TestHeldLeaseKeepsItsTTLUnderALowerLimit(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	first := acquire("k", "o", "first", time.Hour)
-	m.must(first)
-	m.must(acquire("short", "o", "", time.Second))
+	m.mustApply(first)
+	m.mustApply(acquire("short", "o", "", time.Second))
 	m.log(fsm.EncodeChanges(map[string]uint64{"max-ttl-ms": 60_000, "history-grants": 1, "history-renewals": 1}))
 	rejected := func(mutation lease.Mutation, want lease.Code) {
 		t.Helper()
@@ -117,26 +116,26 @@ func TestHeldLeaseKeepsItsTTLUnderALowerLimit(t *testing.T) {
 		}
 	}
 	rejected(renew("short", "o", 1, time.Hour), lease.CodeInvalid)
-	m.must(renew("short", "o", 1, time.Minute))
+	m.mustApply(renew("short", "o", 1, time.Minute))
 
 	m.since += time.Minute
-	m.must(forget("k", "o", 1))
+	m.mustApply(forget("k", "o", 1))
 	for range 3 {
 		m = m.restored()
 		m.since += 40*time.Minute + time.Nanosecond
 		rejected(renew("k", "o", 1, time.Hour+time.Millisecond), lease.CodeInvalid)
-		if got := m.must(renew("k", "o", 1, time.Hour)); got.Remaining != time.Hour {
-			t.Errorf("renewal: %+v", got)
+		if got := m.mustApply(renew("k", "o", 1, time.Hour)); got.Remaining != time.Hour {
+			t.Errorf("renew = %+v, want 1h remaining", got)
 		}
-		if got := m.must(first); got.Changed || got.Record.Epoch != 1 {
-			t.Errorf("retried acquire: %+v", got)
+		if got := m.mustApply(first); got.Changed || got.Record.Epoch != 1 {
+			t.Errorf("retried acquire = %+v, want the original grant", got)
 		}
 	}
 
-	m.must(release("k", "o", 1))
+	m.mustApply(release("k", "o", 1))
 	rejected(first, lease.CodeLost)
 	rejected(renew("k", "o", 1, time.Hour), lease.CodeLost)
 	rejected(acquire("k", "o", "second", time.Hour), lease.CodeInvalid)
-	m.must(acquire("k", "o", "third", time.Minute))
+	m.mustApply(acquire("k", "o", "third", time.Minute))
 	rejected(renew("k", "o", 2, time.Hour), lease.CodeInvalid)
 }

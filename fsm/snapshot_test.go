@@ -21,42 +21,42 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-func TestSnapshotsAreWrittenAsTheyAlwaysWere(t *testing.T) {
-	golden(t, "snapshot", eventful(t).snapshot())
+func TestSnapshotEncodingIsStable(t *testing.T) {
+	golden(t, "snapshot", populated(t).snapshot())
 	golden(t, "snapshot-administered", administered(t).snapshot())
 }
 
-func TestAnOldSnapshotIsRestored(t *testing.T) {
+func TestSnapshotGoldenFileRestores(t *testing.T) {
 	data, err := os.ReadFile("testdata/snapshot")
 	if err != nil {
 		t.Fatal(err)
 	}
-	m, want := newMachine(t), eventful(t)
+	m, want := newMachine(t), populated(t)
 	if err := m.restore(data); err != nil {
 		t.Fatal(err)
 	}
 	if m.lastDigest() != want.lastDigest() || m.Keys() != 2 || m.AppliedIndex() != want.AppliedIndex() {
-		t.Errorf("index %d, %d keys", m.AppliedIndex(), m.Keys())
+		t.Errorf("restored state (index %d, %d keys) differs from the original", m.AppliedIndex(), m.Keys())
 	}
 	now, end := m.Clock()
 	if wantNow, wantEnd := want.Clock(); now != wantNow || end != wantEnd {
-		t.Errorf("now %d, latest end %d", now, end)
+		t.Errorf("Clock() = %d, %d; want %d, %d", now, end, wantNow, wantEnd)
 	}
 	if !reflect.DeepEqual(m.history("", 3), want.history("", 1000)) {
 		t.Error("the histories differ")
 	}
 }
 
-// resum gives data, whose content was changed, a checksum that fits.
-func resum(data []byte) []byte {
+// fixChecksum returns a copy of a modified snapshot with a valid checksum.
+func fixChecksum(data []byte) []byte {
 	sum := checksum(data[:len(data)-checksumBytes])
 	return append(bytes.Clone(data[:len(data)-checksumBytes]), sum...)
 }
 
-func TestACorruptSnapshotIsRejectedAndTheStateKept(t *testing.T) {
-	good := eventful(t).snapshot()
+func TestSnapshotCorruptionLeavesStateIntact(t *testing.T) {
+	good := populated(t).snapshot()
 	m := openMachine(t, fsm.Settings{})
-	m.must(acquire("mine", "x", "", time.Second))
+	m.mustApply(acquire("mine", "x", "", time.Second))
 	before := m.snapshot()
 	reject := func(name string, data []byte) {
 		t.Helper()
@@ -64,10 +64,10 @@ func TestACorruptSnapshotIsRejectedAndTheStateKept(t *testing.T) {
 		var corrupt *fsm.CorruptSnapshotError
 		var unknown *fsm.UnknownSnapshotError
 		if !errors.As(err, &corrupt) && !errors.As(err, &unknown) {
-			t.Errorf("%s: got %v", name, err)
+			t.Errorf("Restore(%s) = %v, want a CorruptSnapshotError or UnknownSnapshotError", name, err)
 		}
 		if corrupt != nil && (corrupt.Offset < 0 || corrupt.Offset > int64(len(data))) {
-			t.Errorf("%s: offset %d", name, corrupt.Offset)
+			t.Errorf("Restore(%s) reported offset %d, outside the snapshot", name, corrupt.Offset)
 		}
 	}
 	for _, n := range []int{0, 5, 8, 9, 40, len(good) / 2, len(good) - 33, len(good) - 32, len(good) - 1} {
@@ -76,15 +76,15 @@ func TestACorruptSnapshotIsRejectedAndTheStateKept(t *testing.T) {
 	reject("trailing", append(bytes.Clone(good), 0))
 	reject("twice", append(bytes.Clone(good), good...))
 	if !bytes.Equal(m.snapshot(), before) {
-		t.Error("the state has changed")
+		t.Error("failed Restore changed the state")
 	}
 	if len(m.failures) != 0 {
-		t.Errorf("it failed: %v", m.failures)
+		t.Errorf("OnFailure received %v, want no calls", m.failures)
 	}
-	m.must(acquire("another", "x", "", time.Second))
+	m.mustApply(acquire("another", "x", "", time.Second))
 }
 
-func TestEveryFlippedBitOfASnapshotIsFound(t *testing.T) {
+func TestSnapshotDetectsEveryBitFlip(t *testing.T) {
 	good := administered(t).snapshot()
 	if err := fsm.CheckSnapshot(bytes.NewReader(good)); err != nil {
 		t.Fatal(err)
@@ -94,16 +94,15 @@ func TestEveryFlippedBitOfASnapshotIsFound(t *testing.T) {
 			data := bytes.Clone(good)
 			data[i] ^= 1 << bit
 			if err := fsm.CheckSnapshot(bytes.NewReader(data)); err == nil {
-				t.Errorf("bit %d of byte %d", bit, i)
+				t.Errorf("flip of bit %d in byte %d was not detected", bit, i)
 			}
 		}
 	}
 }
 
-// TestRecordsOfASnapshotAreHeldAgainstTheDigest flips bits under a checksum that
-// fits, as a program that is wrong would.
-func TestRecordsOfASnapshotAreHeldAgainstTheDigest(t *testing.T) {
-	good := eventful(t).snapshot()
+// The test flips bits and recomputes the checksum, as a buggy writer would.
+func TestSnapshotRecordsAreCheckedAgainstDigest(t *testing.T) {
+	good := populated(t).snapshot()
 	at, records := 9, 0
 	for _, frame := range frames(t, good) {
 		if frame[0] == 2 {
@@ -112,8 +111,8 @@ func TestRecordsOfASnapshotAreHeldAgainstTheDigest(t *testing.T) {
 				for bit := range 8 {
 					data := bytes.Clone(good)
 					data[at+i] ^= 1 << bit
-					if err := fsm.CheckSnapshot(bytes.NewReader(resum(data))); err == nil {
-						t.Errorf("bit %d of byte %d", bit, at+i)
+					if err := fsm.CheckSnapshot(bytes.NewReader(fixChecksum(data))); err == nil {
+						t.Errorf("flip of bit %d in byte %d was not detected", bit, at+i)
 					}
 				}
 			}
@@ -121,45 +120,45 @@ func TestRecordsOfASnapshotAreHeldAgainstTheDigest(t *testing.T) {
 		at += len(frame)
 	}
 	if records != 2 {
-		t.Errorf("%d records", records)
+		t.Errorf("snapshot has %d records, want 2", records)
 	}
 }
 
-func TestASnapshotOfANewerVersionIsRejected(t *testing.T) {
-	data := eventful(t).snapshot()
+func TestSnapshotRejectsNewerVersion(t *testing.T) {
+	data := populated(t).snapshot()
 	data[8]++
 	var unknown *fsm.UnknownSnapshotError
-	if err := newMachine(t).restore(resum(data)); !errors.As(err, &unknown) || unknown.Version != 3 {
-		t.Errorf("got %v", err)
+	if err := newMachine(t).restore(fixChecksum(data)); !errors.As(err, &unknown) || unknown.Version != 3 {
+		t.Errorf("Restore() = %v, want an UnknownSnapshotError for version 3", err)
 	}
 }
 
-func TestRecordsThatCannotBeAreRejected(t *testing.T) {
+func TestSnapshotRejectsInvalidRecords(t *testing.T) {
 	for name, plant := range map[string]struct {
 		record    lease.Record
 		grantedAt uint64
 	}{
-		"sound":                    {lease.Record{Key: "k", Owner: "x", Epoch: 7, LeaseUntil: instant(0)}, 1},
-		"after the latest end":     {lease.Record{Key: "k", Owner: "x", Epoch: 7, LeaseUntil: instant(1)}, 1},
-		"granted after the state":  {lease.Record{Key: "k", Owner: "x", Epoch: 7, LeaseUntil: instant(0)}, 9},
-		"an owner outside a limit": {lease.Record{Key: "k", Owner: " ", Epoch: 7, LeaseUntil: instant(0)}, 1},
-		"a key outside a limit":    {lease.Record{Key: "k\n", Owner: "x", Epoch: 7, LeaseUntil: instant(0)}, 1},
+		"valid":                   {lease.Record{Key: "k", Owner: "x", Epoch: 7, LeaseUntil: instant(0)}, 1},
+		"after the latest expiry": {lease.Record{Key: "k", Owner: "x", Epoch: 7, LeaseUntil: instant(1)}, 1},
+		"granted after the state": {lease.Record{Key: "k", Owner: "x", Epoch: 7, LeaseUntil: instant(0)}, 9},
+		"invalid owner":           {lease.Record{Key: "k", Owner: " ", Epoch: 7, LeaseUntil: instant(0)}, 1},
+		"invalid key":             {lease.Record{Key: "k\n", Owner: "x", Epoch: 7, LeaseUntil: instant(0)}, 1},
 	} {
 		m := openMachine(t, fsm.Settings{})
-		m.must(acquire("j", "x", "", lease.MinTTL))
-		m.must(release("j", "x", 1))
+		m.mustApply(acquire("j", "x", "", lease.MinTTL))
+		m.mustApply(release("j", "x", 1))
 		plant.record.LeaseUntil = plant.record.LeaseUntil.Add(lease.MinTTL)
 		if err := m.Plant(plant.record, plant.grantedAt); err != nil {
 			t.Fatal(err)
 		}
 		var corrupt *fsm.CorruptStateError
-		if err := m.persist(&sink{}); errors.As(err, &corrupt) == (name == "sound") {
-			t.Errorf("%s: got %v", name, err)
+		if err := m.persist(&sink{}); errors.As(err, &corrupt) == (name == "valid") {
+			t.Errorf("Persist(%s) = %v, want a CorruptStateError only for an invalid record", name, err)
 		}
 	}
 }
 
-func TestADigestIsKnownOfARestoredState(t *testing.T) {
+func TestSnapshotRestoresDigest(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	for m.index < 64 {
 		m.do()
@@ -172,16 +171,16 @@ func TestADigestIsKnownOfARestoredState(t *testing.T) {
 	}
 }
 
-func TestAReaderThatFailsFailsTheRestore(t *testing.T) {
+func TestSnapshotReadErrorFailsRestore(t *testing.T) {
 	broken := errors.New("broken")
-	data := eventful(t).snapshot()
+	data := populated(t).snapshot()
 	m := newMachine(t)
 	err := m.Restore(io.NopCloser(io.MultiReader(bytes.NewReader(data[:len(data)/2]), iotest.ErrReader(broken))))
 	if !errors.Is(err, broken) {
-		t.Errorf("got %v", err)
+		t.Errorf("Restore() = %v, want the read error", err)
 	}
 	if err := m.restore(data); err != nil {
-		t.Errorf("afterwards: %v", err)
+		t.Errorf("second Restore() = %v, want nil", err)
 	}
 }
 
@@ -200,8 +199,8 @@ func (s *failingSink) Write(b []byte) (int, error) {
 	return s.sink.Write(b)
 }
 
-func TestASinkThatFailsIsCancelled(t *testing.T) {
-	m := eventful(t)
+func TestSnapshotWriteErrorCancelsSink(t *testing.T) {
+	m := populated(t)
 	s, err := m.Snapshot()
 	if err != nil {
 		t.Fatal(err)
@@ -209,7 +208,7 @@ func TestASinkThatFailsIsCancelled(t *testing.T) {
 	defer s.Release()
 	to := &failingSink{left: 10}
 	if err := s.Persist(to); !errors.Is(err, errSink) || !to.cancelled || to.closed {
-		t.Errorf("got %v, cancelled %v, closed %v", err, to.cancelled, to.closed)
+		t.Errorf("Persist() = %v, canceled %v, closed %v; want the write error and a canceled sink", err, to.cancelled, to.closed)
 	}
 }
 
@@ -241,50 +240,50 @@ func TestApplyDoesNotWaitForAPendingSnapshot(t *testing.T) {
 	}
 }
 
-func TestASnapshotNeverLacksEntriesOfItsIndex(t *testing.T) {
+func TestSnapshotRejectsStateOlderThanItsIndex(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	older := m.snapshot()
-	m.must(acquire("k", "x", "", time.Second))
+	m.mustApply(acquire("k", "x", "", time.Second))
 	s, err := m.Snapshot()
 	if err := errors.Join(err, m.restore(older)); err != nil {
 		t.Fatal(err)
 	}
 	if to := (&sink{}); s.Persist(to) == nil || !to.cancelled {
-		t.Error("an older state was written")
+		t.Error("Persist wrote an older state, want an error and a canceled sink")
 	}
 }
 
 func FuzzSnapshot(f *testing.F) {
-	for _, m := range []*machine{eventful(f), administered(f)} {
+	for _, m := range []*machine{populated(f), administered(f)} {
 		good := m.snapshot()
 		f.Add(good[:len(good)-checksumBytes])
 	}
 	empty := newMachine(f).snapshot()
 	f.Add(empty[:len(empty)-checksumBytes])
 	f.Fuzz(func(t *testing.T, content []byte) {
-		// The checksum always fits, so that what is behind it is reached.
+		// Use a valid checksum, so that the fuzzer reaches the other checks.
 		sum := checksum(content)
 		data := append(bytes.Clone(content), sum...)
 		err := fsm.CheckSnapshot(bytes.NewReader(data))
 		var unknown *fsm.UnknownSnapshotError
 		var corrupt *fsm.CorruptSnapshotError
 		if err != nil && !errors.As(err, &unknown) && !errors.As(err, &corrupt) {
-			t.Errorf("untyped: %v", err)
+			t.Errorf("CheckSnapshot() returned an untyped error: %v", err)
 		}
 		if err != nil {
 			return
 		}
 		m := newMachine(t)
 		if err := m.restore(data); err != nil {
-			t.Fatalf("it passes, and is not restored: %v", err)
+			t.Fatalf("Restore() of a valid snapshot = %v, want nil", err)
 		}
 		if !bytes.Equal(m.snapshot(), data) {
-			t.Error("what was accepted is written in another way")
+			t.Error("snapshot changed in a round trip")
 		}
 	})
 }
 
-// frames returns the frames of a snapshot, from its first to its last.
+// frames splits a snapshot into its frames.
 func frames(t *testing.T, snapshot []byte) [][]byte {
 	var all [][]byte
 	rest := snapshot[9 : len(snapshot)-checksumBytes]
@@ -295,46 +294,46 @@ func frames(t *testing.T, snapshot []byte) [][]byte {
 		rest = rest[end:]
 	}
 	if len(all) < 4 {
-		t.Fatal("few frames")
+		t.Fatal("snapshot has fewer than 4 frames")
 	}
 	return all
 }
 
-func TestFramesOutOfOrderAreRejected(t *testing.T) {
-	good := eventful(t).snapshot()
+func TestSnapshotRejectsInvalidFrameSequences(t *testing.T) {
+	good := populated(t).snapshot()
 	header := good[:9]
 	all := frames(t, good)
 	join := func(frames ...[]byte) []byte {
 		content := slices.Concat(append([][]byte{header}, frames...)...)
-		return resum(append(content, make([]byte, checksumBytes)...))
+		return fixChecksum(append(content, make([]byte, checksumBytes)...))
 	}
 	if err := fsm.CheckSnapshot(bytes.NewReader(join(all...))); err != nil {
 		t.Fatal(err)
 	}
 	last := len(all) - 1
 	if !bytes.Equal(all[last], []byte{5, 3, 2, 3, 2}) {
-		t.Fatalf("the end is %x", all[last])
+		t.Fatalf("end frame = %x, want 0503020302", all[last])
 	}
 	moreKeys := bytes.Clone(all[0])
-	moreKeys[2+4+9+9]++ // after kind, length, four numbers of a byte and two of nine
+	moreKeys[2+4+9+9]++ // skip the kind, the length, four 1-byte varints and two 9-byte varints
 	for name, data := range map[string][]byte{
-		"no meta":                        join(all[1:]...),
-		"meta twice":                     join(slices.Insert(slices.Clone(all), 0, all[0])...),
-		"records swapped":                join(slices.Concat(all[:1], all[2:3], all[1:2], all[3:])...),
-		"a record twice":                 join(slices.Insert(slices.Clone(all), 1, all[1])...),
-		"a record less":                  join(slices.Delete(slices.Clone(all), 1, 2)...),
-		"an operation less":              join(slices.Delete(slices.Clone(all), 3, 4)...),
-		"no end":                         join(all[:last]...),
-		"end twice":                      join(append(slices.Clone(all), all[last])...),
-		"a frame of kind 6":              join(slices.Insert(slices.Clone(all), last, []byte{6, 0})...),
-		"a frame too long":               join(slices.Insert(slices.Clone(all), last, []byte{4, 0xff, 0xff, 0xff, 0x7f})...),
-		"another end, an operation less": join(slices.Concat(all[:3], all[4:last], [][]byte{{5, 3, 2, 2, 2}})...),
-		"another number of keys":         join(slices.Insert(slices.Clone(all[1:]), 0, moreKeys)...),
-		"an empty operation":             join(slices.Insert(slices.Clone(all), last, []byte{4, 0})...),
+		"no meta":                         join(all[1:]...),
+		"meta twice":                      join(slices.Insert(slices.Clone(all), 0, all[0])...),
+		"records swapped":                 join(slices.Concat(all[:1], all[2:3], all[1:2], all[3:])...),
+		"duplicate record":                join(slices.Insert(slices.Clone(all), 1, all[1])...),
+		"missing record":                  join(slices.Delete(slices.Clone(all), 1, 2)...),
+		"missing operation":               join(slices.Delete(slices.Clone(all), 3, 4)...),
+		"no end":                          join(all[:last]...),
+		"end twice":                       join(append(slices.Clone(all), all[last])...),
+		"unknown frame kind":              join(slices.Insert(slices.Clone(all), last, []byte{6, 0})...),
+		"oversized frame":                 join(slices.Insert(slices.Clone(all), last, []byte{4, 0xff, 0xff, 0xff, 0x7f})...),
+		"missing operation, adjusted end": join(slices.Concat(all[:3], all[4:last], [][]byte{{5, 3, 2, 2, 2}})...),
+		"wrong key count":                 join(slices.Insert(slices.Clone(all[1:]), 0, moreKeys)...),
+		"an empty operation":              join(slices.Insert(slices.Clone(all), last, []byte{4, 0})...),
 	} {
 		var corrupt *fsm.CorruptSnapshotError
 		if err := fsm.CheckSnapshot(bytes.NewReader(data)); !errors.As(err, &corrupt) {
-			t.Errorf("%s: got %v", name, err)
+			t.Errorf("CheckSnapshot(%s) = %v, want a CorruptSnapshotError", name, err)
 		}
 	}
 }

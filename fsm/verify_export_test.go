@@ -6,13 +6,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// The parts of a state file, for Overwrite.
+// Buckets of the state file, for Overwrite.
 const (
 	Records   = recordsBucket
 	Lifecycle = lifecycle
 )
 
-// Overwrite puts value in the place of what bucket has for key, nil for nothing.
+// Overwrite sets key in bucket to value. A nil value deletes it.
 func (f *FSM) Overwrite(bucket int, key string, value []byte) error {
 	if err := f.change(f.flushLocked); err != nil {
 		return err

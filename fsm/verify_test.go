@@ -15,9 +15,9 @@ import (
 func TestVerifyCounts(t *testing.T) {
 	m := newMachine(t)
 	if stats, err := m.Verify(); err != nil || stats.Keys != 0 {
-		t.Errorf("before anything: %+v, %v", stats, err)
+		t.Errorf("Verify() of an empty state = %+v, %v; want 0 keys", stats, err)
 	}
-	m = eventful(t)
+	m = populated(t)
 	for _, state := range []*machine{m, m.restored()} {
 		stats, err := state.Verify()
 		if err != nil {
@@ -26,18 +26,17 @@ func TestVerifyCounts(t *testing.T) {
 		now, _ := m.Clock()
 		want := fsm.Stats{Digest: m.lastDigest(), Now: now, Keys: 2, Held: 2, HighestEpoch: 3}
 		if stats != want {
-			t.Errorf("%+v, want %+v", stats, want)
+			t.Errorf("Verify() = %+v, want %+v", stats, want)
 		}
 	}
 	m.since = 48 * time.Hour
-	m.must(acquire("k", "z", "", time.Minute))
+	m.mustApply(acquire("k", "z", "", time.Minute))
 	if stats, err := m.Verify(); err != nil || stats.Held != 1 || stats.HighestEpoch != 4 {
-		t.Errorf("%+v, %v", stats, err)
+		t.Errorf("Verify() = %+v, %v; want 1 held key and highest epoch 4", stats, err)
 	}
 }
 
-// Verify accepts every state that the rules can lead to.
-func TestVerifyAcceptsWhatTheRulesMake(t *testing.T) {
+func TestVerifyAcceptsReachableStates(t *testing.T) {
 	for seed := range uint64(20) {
 		r := rand.New(rand.NewPCG(seed, 1))
 		m := openMachine(t, fsm.Settings{MaxKeys: 4, HistoryGrants: 2, HistoryRenewals: 2, HistoryOperations: 9})
@@ -53,12 +52,12 @@ func TestVerifyAcceptsWhatTheRulesMake(t *testing.T) {
 			m.do([]lease.Mutation{delayed, acquire(key, owner, "", ttl), renew(key, owner, epoch, ttl), release(key, owner, epoch), forget(key, owner, epoch)}[r.IntN(5)])
 		}
 		if stats, err := m.Verify(); err != nil || stats.Keys == 0 || stats.Digest != m.lastDigest() {
-			t.Fatalf("seed %d: %+v, %v", seed, stats, err)
+			t.Fatalf("seed %d: Verify() = %+v, %v; want the latest digest", seed, stats, err)
 		}
 	}
 }
 
-func TestVerifyFindsWhatIsWrong(t *testing.T) {
+func TestVerifyDetectsCorruption(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		alter func(*lease.Record)
@@ -67,13 +66,13 @@ func TestVerifyFindsWhatIsWrong(t *testing.T) {
 		{"another owner", func(r *lease.Record) { r.Owner = "thief" }, "do not match the digest"},
 		{"no owner", func(r *lease.Record) { r.Owner = "" }, "owner"},
 		{"epoch 0", func(r *lease.Record) { r.Epoch = 0 }, "corrupt"},
-		{"a floor above the epoch", func(r *lease.Record) { r.ForgottenAtEpoch = 9 }, "forgotten floor"},
-		{"a floor that went back", func(r *lease.Record) { r.ForgottenAtEpoch = 0 }, "epoch 1 was forgotten"},
-		{"an end in the future", func(r *lease.Record) { r.LeaseUntil = r.LeaseUntil.Add(240 * time.Hour) }, "after the latest recorded expiry"},
-		{"an end before its grant", func(r *lease.Record) { r.LeaseUntil = 1 }, "granted at"},
+		{"floor above epoch", func(r *lease.Record) { r.ForgottenAtEpoch = 9 }, "forgotten floor"},
+		{"decreased floor", func(r *lease.Record) { r.ForgottenAtEpoch = 0 }, "epoch 1 was forgotten"},
+		{"expiry too late", func(r *lease.Record) { r.LeaseUntil = r.LeaseUntil.Add(240 * time.Hour) }, "after the latest recorded expiry"},
+		{"expiry before grant", func(r *lease.Record) { r.LeaseUntil = 1 }, "granted at"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			m := eventful(t)
+			m := populated(t)
 			value, err := m.StoredValue("k")
 			if err != nil {
 				t.Fatal(err)
@@ -81,17 +80,17 @@ func TestVerifyFindsWhatIsWrong(t *testing.T) {
 			if value, err = fsm.AlterRecord("k", value, c.alter); err != nil {
 				t.Fatal(err)
 			}
-			wrong(t, m, fsm.Records, "k", value, c.want)
+			checkVerifyFails(t, m, fsm.Records, "k", value, c.want)
 		})
 	}
-	t.Run("a record that is gone", func(t *testing.T) { wrong(t, eventful(t), fsm.Records, "k", nil, "no record") })
-	t.Run("bytes", func(t *testing.T) { wrong(t, eventful(t), fsm.Records, "k", []byte{9}, "corrupt") })
-	t.Run("an operation too many", func(t *testing.T) {
-		wrong(t, eventful(t), fsm.Lifecycle, "\xff\xff\xff\xff\xff\xff\xff\xff", []byte{1, 0, 1, 'k'}, "the count is")
+	t.Run("missing record", func(t *testing.T) { checkVerifyFails(t, populated(t), fsm.Records, "k", nil, "no record") })
+	t.Run("bytes", func(t *testing.T) { checkVerifyFails(t, populated(t), fsm.Records, "k", []byte{9}, "corrupt") })
+	t.Run("extra operation", func(t *testing.T) {
+		checkVerifyFails(t, populated(t), fsm.Lifecycle, "\xff\xff\xff\xff\xff\xff\xff\xff", []byte{1, 0, 1, 'k'}, "the count is")
 	})
-	t.Run("a released lease that ends earlier", func(t *testing.T) {
-		m := eventful(t)
-		m.must(release("k", "x", 3))
+	t.Run("expiry before release", func(t *testing.T) {
+		m := populated(t)
+		m.mustApply(release("k", "x", 3))
 		value, err := m.StoredValue("k")
 		if err != nil {
 			t.Fatal(err)
@@ -99,12 +98,12 @@ func TestVerifyFindsWhatIsWrong(t *testing.T) {
 		if value, err = fsm.AlterRecord("k", value, func(r *lease.Record) { r.LeaseUntil-- }); err != nil {
 			t.Fatal(err)
 		}
-		wrong(t, m, fsm.Records, "k", value, "release was at")
+		checkVerifyFails(t, m, fsm.Records, "k", value, "release was at")
 	})
 }
 
-// wrong overwrites a part of m's state, and checks that Verify finds the fault.
-func wrong(t *testing.T, m *machine, bucket int, key string, value []byte, want string) {
+// checkVerifyFails overwrites a value in m's state file, and checks that Verify reports it.
+func checkVerifyFails(t *testing.T, m *machine, bucket int, key string, value []byte, want string) {
 	t.Helper()
 	if err := m.Overwrite(bucket, key, value); err != nil {
 		t.Fatal(err)
@@ -113,9 +112,9 @@ func wrong(t *testing.T, m *machine, bucket int, key string, value []byte, want 
 	var corrupt *fsm.CorruptStateError
 	var invariant *fsm.InvariantError
 	if !errors.As(err, &corrupt) && !errors.As(err, &invariant) {
-		t.Fatalf("the error is %v", err)
+		t.Fatalf("Verify() = %v, want a CorruptStateError or InvariantError", err)
 	}
 	if !strings.Contains(err.Error(), want) {
-		t.Errorf("%q is not in: %v", want, err)
+		t.Errorf("Verify() = %v, want an error containing %q", err, want)
 	}
 }

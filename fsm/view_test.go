@@ -25,34 +25,34 @@ func keysOf(view query.ListView) string {
 func TestListPages(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	for _, key := range []string{"a", "b1", "b2", "b3", "b4", "c"} {
-		m.must(acquire(key, "owner", "", time.Second))
+		m.mustApply(acquire(key, "owner", "", time.Second))
 	}
-	m.must(release("b2", "owner", 1))
-	m.must(release("b3", "owner", 1))
+	m.mustApply(release("b2", "owner", 1))
+	m.mustApply(release("b3", "owner", 1))
 	for name, c := range map[string]struct {
 		query query.List
 		keys  string
 		next  string
 		more  bool
 	}{
-		"all":                  {query.List{}, "a b1 b2 b3 b4 c", "c", false},
-		"prefix":               {query.List{Prefix: "b"}, "b1 b2 b3 b4", "b4", false},
-		"limit":                {query.List{Prefix: "b", Limit: 2}, "b1 b2", "b2", true},
-		"limit at the end":     {query.List{Prefix: "b", Limit: 4}, "b1 b2 b3 b4", "b4", false},
-		"after":                {query.List{Prefix: "b", After: "b2", Limit: 1}, "b3", "b3", true},
-		"after no key":         {query.List{Prefix: "b", After: "b11"}, "b2 b3 b4", "b4", false},
-		"after before prefix":  {query.List{Prefix: "b", After: "a"}, "b1 b2 b3 b4", "b4", false},
-		"after the last":       {query.List{Prefix: "b", After: "b4"}, "", "b4", false},
-		"bytes":                {query.List{MaxBytes: 13}, "a b1", "b1", true},
-		"bytes of one":         {query.List{MaxBytes: 1}, "a", "a", true},
-		"held":                 {query.List{Selection: lease.HeldOnly, Prefix: "b"}, "b1 b4", "b4", false},
-		"examined":             {query.List{Selection: lease.HeldOnly, MaxExamined: 3}, "a b1", "b2", true},
-		"examined and no hits": {query.List{Selection: lease.HeldOnly, After: "b1", MaxExamined: 2}, "", "b3", true},
-		"no such prefix":       {query.List{Prefix: "x"}, "", "", false},
+		"all":                    {query.List{}, "a b1 b2 b3 b4 c", "c", false},
+		"prefix":                 {query.List{Prefix: "b"}, "b1 b2 b3 b4", "b4", false},
+		"limit":                  {query.List{Prefix: "b", Limit: 2}, "b1 b2", "b2", true},
+		"limit at the end":       {query.List{Prefix: "b", Limit: 4}, "b1 b2 b3 b4", "b4", false},
+		"after":                  {query.List{Prefix: "b", After: "b2", Limit: 1}, "b3", "b3", true},
+		"after a missing key":    {query.List{Prefix: "b", After: "b11"}, "b2 b3 b4", "b4", false},
+		"after before prefix":    {query.List{Prefix: "b", After: "a"}, "b1 b2 b3 b4", "b4", false},
+		"after the last":         {query.List{Prefix: "b", After: "b4"}, "", "b4", false},
+		"bytes":                  {query.List{MaxBytes: 13}, "a b1", "b1", true},
+		"bytes below one record": {query.List{MaxBytes: 1}, "a", "a", true},
+		"held":                   {query.List{Selection: lease.HeldOnly, Prefix: "b"}, "b1 b4", "b4", false},
+		"examined":               {query.List{Selection: lease.HeldOnly, MaxExamined: 3}, "a b1", "b2", true},
+		"examined and no hits":   {query.List{Selection: lease.HeldOnly, After: "b1", MaxExamined: 2}, "", "b3", true},
+		"no such prefix":         {query.List{Prefix: "x"}, "", "", false},
 	} {
 		view, err := m.List(c.query)
 		if err != nil || keysOf(view) != c.keys || view.Next != c.next || view.More != c.more || view.Now != instant(0) {
-			t.Errorf("%s: got %q next %q more %v, %v", name, keysOf(view), view.Next, view.More, err)
+			t.Errorf("List(%s) = %q next %q more %v, %v; want %+v", name, keysOf(view), view.Next, view.More, err, c)
 		}
 	}
 }
@@ -73,14 +73,14 @@ func TestHistoryPages(t *testing.T) {
 		"key":              {query.History{Key: "a"}, "acquire renew release", 3, false},
 		"prefix":           {query.History{Prefix: "b"}, "acquire", 3, false},
 		"prefix, limit":    {query.History{Prefix: "a", Limit: 2}, "acquire renew", 2, true},
-		"prefix, of none":  {query.History{Prefix: "ab"}, "", 3, false},
+		"prefix, no match": {query.History{Prefix: "ab"}, "", 3, false},
 		"key, limit":       {query.History{Key: "a", Limit: 2}, "acquire renew", 2, true},
 		"key, after":       {query.History{Key: "a", After: query.OpPosition{Index: 2, Ordinal: 1}}, "renew release", 3, false},
 		"key, bytes":       {query.History{Key: "a", MaxBytes: 12}, "acquire renew", 2, true},
-		"key, bytes of 1":  {query.History{Key: "a", MaxBytes: 1}, "acquire", 0, true},
+		"key, 1 byte":      {query.History{Key: "a", MaxBytes: 1}, "acquire", 0, true},
 		"bytes":            {query.History{MaxBytes: 12}, "acquire acquire", 1, true},
-		"key without":      {query.History{Key: "c"}, "", 0, false},
-		"key at its last":  {query.History{Key: "b", Limit: 1}, "acquire", 1, false},
+		"unknown key":      {query.History{Key: "c"}, "", 0, false},
+		"key at the limit": {query.History{Key: "b", Limit: 1}, "acquire", 1, false},
 		"all at the limit": {query.History{Limit: 4}, "acquire acquire renew release", 3, false},
 	} {
 		view, err := m.History(c.query)
@@ -89,40 +89,39 @@ func TestHistoryPages(t *testing.T) {
 			ops = append(ops, e.Op.String())
 		}
 		if got := strings.Join(ops, " "); err != nil || got != c.ops || view.Next.Ordinal != c.next || view.More != c.more {
-			t.Errorf("%s: got %q next %v more %v, %v", name, got, view.Next, view.More, err)
+			t.Errorf("History(%s) = %q next %v more %v, %v; want %+v", name, got, view.Next, view.More, err, c)
 		}
 	}
 	for i, e := range m.history("", 1) {
-		want := lease.HistoryEntry{Index: 2, Op: e.Op, Key: []string{"a", "b", "a", "a"}[i], Owner: "owner", Epoch: 1, At: instant(0), Wall: began}
+		want := lease.HistoryEntry{Index: 2, Op: e.Op, Key: []string{"a", "b", "a", "a"}[i], Owner: "owner", Epoch: 1, At: instant(0), Wall: startTime}
 		if e != want {
 			t.Errorf("entry %d: got %v, want %v", i, e, want)
 		}
 	}
 }
 
-func TestAPageOfHistoryEndsWhereKeysHaveForgotten(t *testing.T) {
+func TestHistoryPageLimitsScanOfTrimmedOperations(t *testing.T) {
 	m := openMachine(t, fsm.Settings{HistoryRenewals: 1})
-	m.must(acquire("k", "x", "", time.Second))
+	m.mustApply(acquire("k", "x", "", time.Second))
 	renewals := make([]lease.Mutation, 1000)
 	for range 9 {
 		for i := range renewals {
-			// Each one moves the end by a little.
+			// Each renewal extends the lease slightly.
 			renewals[i] = renew("k", "x", 1, time.Second+time.Duration(m.index)*time.Second+time.Duration(i)*time.Millisecond)
 		}
 		m.do(renewals...)
 	}
 	view, err := m.History(query.History{})
 	if err != nil || len(view.Entries) != 1 || !view.More {
-		t.Errorf("%d entries, more %v, %v", len(view.Entries), view.More, err)
+		t.Errorf("History() = %d entries, more %v, %v; want 1 entry and more", len(view.Entries), view.More, err)
 	}
 	if all := m.history("", 10); len(all) != 2 {
-		t.Errorf("in all: %v", all)
+		t.Errorf("full history = %v, want 2 entries", all)
 	}
 }
 
-// TestViewsAreConcurrent reads from several goroutines while entries are
-// applied and snapshots taken and restored. What each sees is one state.
-func TestViewsAreConcurrent(t *testing.T) {
+// Concurrent readers see consistent states while entries are applied and snapshots are restored.
+func TestViewsAreConsistentDuringWrites(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	const pairs = 20
 	// Both keys of a pair are granted by one entry, so they are equal in every state.
@@ -145,7 +144,7 @@ func TestViewsAreConcurrent(t *testing.T) {
 					return
 				default:
 				}
-				if fault := lookAround(m.FSM, pairs); fault != nil {
+				if fault := checkViews(m.FSM, pairs); fault != nil {
 					t.Error(fault)
 					return
 				}
@@ -164,23 +163,23 @@ func TestViewsAreConcurrent(t *testing.T) {
 	readers.Wait()
 }
 
-func lookAround(f *fsm.FSM, pairs int) error {
+func checkViews(f *fsm.FSM, pairs int) error {
 	if digests := f.Digests(); digests[len(digests)-1].Index > f.AppliedIndex() || f.Keys() != uint64(2*pairs) {
-		return fmt.Errorf("%d keys, and a digest of the future", f.Keys())
+		return fmt.Errorf("wrong key count %d, or a digest beyond the applied index", f.Keys())
 	}
 	if now, end := f.Clock(); end < now {
-		return fmt.Errorf("the latest end %d is before now %d", end, now)
+		return fmt.Errorf("latest expiry %d is before the current time %d", end, now)
 	}
 	view, err := f.List(query.List{})
 	if err != nil || len(view.Records) != 2*pairs {
 		return fmt.Errorf("%d records, %w", len(view.Records), err)
 	}
 	if i := slices.IndexFunc(view.Records, func(r lease.Record) bool { return r.Epoch != view.Records[0].Epoch }); i >= 0 {
-		return fmt.Errorf("%v and %v", view.Records[i], view.Records[0])
+		return fmt.Errorf("List() returned different epochs: %v and %v", view.Records[i], view.Records[0])
 	}
 	one, err := f.Get("left-00")
 	if err != nil || one.Record.LeaseUntil != one.Now.Add(time.Second) {
-		return fmt.Errorf("%v at %d, %w", one.Record, one.Now, err)
+		return fmt.Errorf("Get() = %v at %d, %w; want 1s remaining", one.Record, one.Now, err)
 	}
 	_, err = f.History(query.History{Limit: 50})
 	return err

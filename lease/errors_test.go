@@ -26,7 +26,7 @@ func TestCodeOf(t *testing.T) {
 		{&lease.NotWaitingError{}, "NOT_WAITING"},
 	} {
 		t.Run(string(c.want), func(t *testing.T) {
-			for _, err := range []error{c.err, fmt.Errorf("asking n1: %w", c.err), errors.Join(context.Canceled, c.err)} {
+			for _, err := range []error{c.err, fmt.Errorf("call n1: %w", c.err), errors.Join(context.Canceled, c.err)} {
 				if got := lease.CodeOf(err); got != c.want {
 					t.Errorf("CodeOf(%q) = %q, want %q", err, got, c.want)
 				}
@@ -40,22 +40,22 @@ func TestCodeOf(t *testing.T) {
 	}
 }
 
-func TestNotDoneAndNotKnownAreApart(t *testing.T) {
+func TestUnavailableAndOutcomeUnknownAreDistinct(t *testing.T) {
 	if errors.Is(lease.ErrUnavailable, lease.ErrOutcomeUnknown) || errors.Is(lease.ErrOutcomeUnknown, lease.ErrUnavailable) {
-		t.Error("one of them is the other")
+		t.Error("errors.Is matches ErrUnavailable with ErrOutcomeUnknown")
 	}
 }
 
-// Who retries what was not done must not take a fence for that.
-func TestFencedIsNoOtherError(t *testing.T) {
+// Callers that retry transient errors must not retry a FencedError.
+func TestFencedErrorIsNotRetryable(t *testing.T) {
 	err := error(&lease.FencedError{Reason: lease.ReasonExpiredLocally, Cause: lease.CauseUnreachable})
 	if errors.Is(err, lease.ErrUnavailable) || errors.Is(err, lease.ErrOutcomeUnknown) {
-		t.Error("fenced, yet certainly not done or not known")
+		t.Error("FencedError matches ErrUnavailable or ErrOutcomeUnknown")
 	}
 }
 
-// Scripts and metrics rely on these words.
-func TestReasonsAndCausesHaveTheirNames(t *testing.T) {
+// Scripts and metrics rely on these names.
+func TestReasonAndCauseNamesAreStable(t *testing.T) {
 	got := fmt.Sprint(lease.ReasonExpiredLocally, " ", lease.ReasonLost, " ", lease.ReasonReleased, " ", lease.ReasonClosed, "; ",
 		lease.CauseUnreachable, " ", lease.CauseSuperseded, " ", lease.CauseExpired, " ", lease.CauseReleased, " ", lease.CauseClosed)
 	if want := "lease_expired_locally lease_lost lease_released holder_closed; unreachable superseded expired released closed"; got != want {
@@ -63,41 +63,41 @@ func TestReasonsAndCausesHaveTheirNames(t *testing.T) {
 	}
 }
 
-func TestErrorsSayWhatHappenedAndWhatToDo(t *testing.T) {
+func TestErrorMessagesGiveCauseAndRemedy(t *testing.T) {
 	record := lease.Record{Key: "the/key", Owner: "r1", Epoch: 7}
 	for name, c := range map[string]struct {
 		err  error
 		want []string
 	}{
-		"held":         {&lease.HeldError{Record: record, Remaining: 1500 * time.Millisecond}, []string{`"the/key"`, `"r1"`, "epoch 7", "1.5s", "wait"}},
-		"never given":  {&lease.LostError{Record: lease.Record{Key: "the/key"}}, []string{`"the/key"`, "never granted", "acquire"}},
-		"over":         {&lease.LostError{Record: record}, []string{`"the/key"`, `"r1"`, "epoch 7", "has ended", "stop"}},
-		"superseded":   {&lease.LostError{Record: record, Remaining: time.Second}, []string{`"the/key"`, `held by "r1" at epoch 7`, "not by the given owner at the given epoch", "stop"}},
-		"fenced":       {&lease.FencedError{Reason: lease.ReasonExpiredLocally, Cause: lease.CauseUnreachable, Key: "the/key", Epoch: 7}, []string{`"the/key"`, "epoch 7", "lease_expired_locally", "unreachable", "stop", "renewal"}},
-		"fenced, lost": {&lease.FencedError{Reason: lease.ReasonLost, Cause: lease.CauseSuperseded, Key: "the/key", Epoch: 7}, []string{`"the/key"`, "epoch 7", "lease_lost", "superseded", "stop", "acquire it again"}},
-		"closed":       {&lease.FencedError{Reason: lease.ReasonClosed, Cause: lease.CauseClosed, Key: "the/key", Epoch: 7}, []string{`"the/key" at epoch 7 is no longer held`, "holder_closed", "without releasing it"}},
-		"released":     {&lease.FencedError{Reason: lease.ReasonReleased, Cause: lease.CauseReleased, Key: "the/key", Epoch: 7}, []string{`"the/key" at epoch 7 is no longer held`, "lease_released", "being released"}},
-		"invalid":      {&lease.InvalidError{Field: "ttl", Problem: "0s is outside", Limit: "100ms to 24h"}, []string{"ttl", "0s is outside", "100ms to 24h"}},
-		"exhausted":    {&lease.ExhaustedError{Resource: "keys", Limit: 10}, []string{"keys", "10"}},
-		"of a key":     {&lease.ExhaustedError{Resource: "epochs", Limit: 10, Key: "the/key"}, []string{"epochs", "10", `"the/key"`}},
-		"not waiting":  {&lease.NotWaitingError{Key: "the/key", Owner: "r2"}, []string{`"the/key" was not released`, `"r2" is not waiting`, "without naming an owner"}},
-		"evicted":      {&lease.LostError{Record: lease.Record{Key: "the/key", Owner: "r1", Epoch: 7, Evicted: true}, Remaining: time.Second}, []string{`"the/key"`, `"r1"`, "epoch 7", "was evicted", "1s", "stop"}},
-		"in use":       {&lease.InUseError{Key: "the/key", Problem: "somebody waits"}, []string{`"the/key" was not retired`, "somebody waits"}},
-		"loading":      {&lease.RestoringError{Key: "the/key"}, []string{`"the/key"`, "being restored", "retry"}},
-		"hold-off":     {&lease.RestoringError{Key: "the/key", Remaining: time.Second}, []string{`"the/key"`, "another 1s"}},
-		"no restore":   {&lease.RestoreError{Problem: "it is used"}, []string{"was not restored", "it is used"}},
-		"outdated":     {&lease.NotSupportedError{Feature: "evict", Members: []string{"n1", "n2"}}, []string{"evict is not supported yet", "upgrade n1, n2"}},
-		"soon":         {&lease.NotSupportedError{Feature: "evict"}, []string{"evict is not supported yet", "retry", "--hold-version"}},
-		"unavailable":  {lease.ErrUnavailable, []string{"not applied", "retry"}},
-		"unknown":      {lease.ErrOutcomeUnknown, []string{"may have been applied", "same request ID"}},
+		"held":          {&lease.HeldError{Record: record, Remaining: 1500 * time.Millisecond}, []string{`"the/key"`, `"r1"`, "epoch 7", "1.5s", "wait"}},
+		"never granted": {&lease.LostError{Record: lease.Record{Key: "the/key"}}, []string{`"the/key"`, "never granted", "acquire"}},
+		"over":          {&lease.LostError{Record: record}, []string{`"the/key"`, `"r1"`, "epoch 7", "has ended", "stop"}},
+		"superseded":    {&lease.LostError{Record: record, Remaining: time.Second}, []string{`"the/key"`, `held by "r1" at epoch 7`, "not by the given owner at the given epoch", "stop"}},
+		"fenced":        {&lease.FencedError{Reason: lease.ReasonExpiredLocally, Cause: lease.CauseUnreachable, Key: "the/key", Epoch: 7}, []string{`"the/key"`, "epoch 7", "lease_expired_locally", "unreachable", "stop", "renewal"}},
+		"fenced, lost":  {&lease.FencedError{Reason: lease.ReasonLost, Cause: lease.CauseSuperseded, Key: "the/key", Epoch: 7}, []string{`"the/key"`, "epoch 7", "lease_lost", "superseded", "stop", "acquire it again"}},
+		"closed":        {&lease.FencedError{Reason: lease.ReasonClosed, Cause: lease.CauseClosed, Key: "the/key", Epoch: 7}, []string{`"the/key" at epoch 7 is no longer held`, "holder_closed", "without releasing it"}},
+		"released":      {&lease.FencedError{Reason: lease.ReasonReleased, Cause: lease.CauseReleased, Key: "the/key", Epoch: 7}, []string{`"the/key" at epoch 7 is no longer held`, "lease_released", "being released"}},
+		"invalid":       {&lease.InvalidError{Field: "ttl", Problem: "0s is outside", Limit: "100ms to 24h"}, []string{"ttl", "0s is outside", "100ms to 24h"}},
+		"exhausted":     {&lease.ExhaustedError{Resource: "keys", Limit: 10}, []string{"keys", "10"}},
+		"exhausted key": {&lease.ExhaustedError{Resource: "epochs", Limit: 10, Key: "the/key"}, []string{"epochs", "10", `"the/key"`}},
+		"not waiting":   {&lease.NotWaitingError{Key: "the/key", Owner: "r2"}, []string{`"the/key" was not released`, `"r2" is not waiting`, "without naming an owner"}},
+		"evicted":       {&lease.LostError{Record: lease.Record{Key: "the/key", Owner: "r1", Epoch: 7, Evicted: true}, Remaining: time.Second}, []string{`"the/key"`, `"r1"`, "epoch 7", "was evicted", "1s", "stop"}},
+		"in use":        {&lease.InUseError{Key: "the/key", Problem: "somebody waits"}, []string{`"the/key" was not retired`, "somebody waits"}},
+		"loading":       {&lease.RestoringError{Key: "the/key"}, []string{`"the/key"`, "being restored", "retry"}},
+		"hold-off":      {&lease.RestoringError{Key: "the/key", Remaining: time.Second}, []string{`"the/key"`, "another 1s"}},
+		"no restore":    {&lease.RestoreError{Problem: "it is used"}, []string{"was not restored", "it is used"}},
+		"outdated":      {&lease.NotSupportedError{Feature: "evict", Members: []string{"n1", "n2"}}, []string{"evict is not supported yet", "upgrade n1, n2"}},
+		"soon":          {&lease.NotSupportedError{Feature: "evict"}, []string{"evict is not supported yet", "retry", "--hold-version"}},
+		"unavailable":   {lease.ErrUnavailable, []string{"not applied", "retry"}},
+		"unknown":       {lease.ErrOutcomeUnknown, []string{"may have been applied", "same request ID"}},
 	} {
 		for _, part := range c.want {
 			if !strings.Contains(c.err.Error(), part) {
-				t.Errorf("%s: %q does not say %q", name, c.err, part)
+				t.Errorf("%s: Error() = %q, want it to contain %q", name, c.err, part)
 			}
 		}
 		if name == "released" && (strings.Contains(c.err.Error(), "fenced") || strings.Contains(c.err.Error(), "acquire")) {
-			t.Errorf("a release that reads as an alarm: %q", c.err)
+			t.Errorf("Error() after a release = %q, want no mention of fencing or acquiring", c.err)
 		}
 		if strings.Contains(c.err.Error(), "\n") {
 			t.Errorf("%s: %q is not one line", name, c.err)
@@ -105,8 +105,8 @@ func TestErrorsSayWhatHappenedAndWhatToDo(t *testing.T) {
 	}
 }
 
-// Who reads a rejection on a terminal must not be written to by a key.
-func TestErrorsQuoteWhatCallersGave(t *testing.T) {
+// A key or owner must not inject control sequences into a terminal.
+func TestErrorMessagesQuoteUserInput(t *testing.T) {
 	record := lease.Record{Key: "k\n\x1b[2J", Owner: "o\n\x1b[2J", Epoch: 1}
 	for _, err := range []error{
 		&lease.HeldError{Record: record},
@@ -143,11 +143,11 @@ func TestKeepUnknown(t *testing.T) {
 		{nil, lease.ErrUnavailable, lease.CodeUnavailable},
 	} {
 		if got := lease.KeepUnknown(c.earlier, c.latest); lease.CodeOf(got) != c.want {
-			t.Errorf("%v, then %v: got %v, want the code %q", c.earlier, c.latest, got, c.want)
+			t.Errorf("KeepUnknown(%v, %v) = %v, want code %q", c.earlier, c.latest, got, c.want)
 		}
 	}
 	twice := lease.KeepUnknown(lease.KeepUnknown(unknown, lease.ErrUnauthenticated), lease.ErrUnauthenticated)
 	if strings.Count(twice.Error(), lease.ErrUnauthenticated.Error()) != 1 || errors.Is(twice, lease.ErrUnauthenticated) {
-		t.Errorf("after two rejections: %v", twice)
+		t.Errorf("KeepUnknown() after two rejections = %v, want the rejection mentioned once and not wrapped", twice)
 	}
 }

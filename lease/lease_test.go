@@ -14,16 +14,16 @@ func TestInstantMillis(t *testing.T) {
 		want    int64
 	}{{0, 0}, {1, 0}, {999_999, 0}, {1_000_000, 1}, {1_999_999, 1}, {1_764_000_000_123_456_789, 1_764_000_000_123}} {
 		if got := c.instant.Millis(); got != c.want {
-			t.Errorf("%d ns are %d ms, want %d", c.instant, got, c.want)
+			t.Errorf("Instant(%d).Millis() = %d, want %d", c.instant, got, c.want)
 		}
 	}
 }
 
-func TestInstantOfMillis(t *testing.T) {
+func TestInstantFromMillis(t *testing.T) {
 	for _, ms := range []int64{0, 1, 1_764_000_000_123} {
 		instant := lease.InstantFromMillis(ms)
 		if instant.Millis() != ms || int64(instant) != ms*1_000_000 {
-			t.Errorf("%d ms became %d ns and came back as %d ms", ms, instant, instant.Millis())
+			t.Errorf("InstantFromMillis(%d) = %d ns, which converts back to %d ms", ms, instant, instant.Millis())
 		}
 	}
 }
@@ -32,17 +32,17 @@ func TestInstantArithmetic(t *testing.T) {
 	start := lease.InstantFromMillis(1000)
 	end := start.Add(250 * time.Millisecond)
 	if end.Millis() != 1250 || end.Sub(start) != 250*time.Millisecond || start.Sub(end) != -250*time.Millisecond {
-		t.Errorf("1000 ms + 250 ms = %d ms, apart by %v and %v", end.Millis(), end.Sub(start), start.Sub(end))
+		t.Errorf("Add(250ms) = %d ms, Sub() = %v and %v; want 1250, 250ms and -250ms", end.Millis(), end.Sub(start), start.Sub(end))
 	}
 }
 
-func TestRecordHasExpiredAtItsEndInstant(t *testing.T) {
+func TestRecordExpiresAtLeaseUntil(t *testing.T) {
 	end := lease.InstantFromMillis(1000)
 	granted := lease.Record{Key: "k", Owner: "o", Epoch: 1, LeaseUntil: end}
 	for _, c := range []struct {
 		record    lease.Record
 		now       lease.Instant
-		over      bool
+		expired   bool
 		remaining time.Duration
 	}{
 		{granted, end - 1, false, 1},
@@ -52,22 +52,22 @@ func TestRecordHasExpiredAtItsEndInstant(t *testing.T) {
 		{lease.Record{Key: "k"}, 0, true, 0},
 		{lease.Record{Key: "k", LeaseUntil: end}, 0, true, 0},
 	} {
-		if over, remaining := c.record.ExpiredAt(c.now), c.record.RemainingAt(c.now); over != c.over || remaining != c.remaining {
-			t.Errorf("epoch %d until %d at %d: over %v, remaining %v, want %v, %v", c.record.Epoch, c.record.LeaseUntil, c.now, over, remaining, c.over, c.remaining)
+		if expired, remaining := c.record.ExpiredAt(c.now), c.record.RemainingAt(c.now); expired != c.expired || remaining != c.remaining {
+			t.Errorf("epoch %d until %d at %d: expired %v, remaining %v; want %v, %v", c.record.Epoch, c.record.LeaseUntil, c.now, expired, remaining, c.expired, c.remaining)
 		}
 	}
 }
 
-// The numbers are in logs and snapshots, the words in scripts and dashboards.
-func TestOpNumbersAndWords(t *testing.T) {
+// Logs and snapshots store the numbers. Scripts and dashboards use the names.
+func TestOpNumbersAndNamesAreStable(t *testing.T) {
 	for op, c := range map[lease.Op]struct {
 		number uint8
-		word   string
+		name   string
 	}{
 		lease.OpAcquire: {1, "acquire"}, lease.OpRenew: {2, "renew"}, lease.OpRelease: {3, "release"}, lease.OpForget: {4, "forget"}, 99: {99, "op(99)"},
 	} {
-		if uint8(op) != c.number || op.String() != c.word {
-			t.Errorf("op %d is %q, want %d and %q", op, op, c.number, c.word)
+		if uint8(op) != c.number || op.String() != c.name {
+			t.Errorf("op %d is %q, want %d and %q", op, op, c.number, c.name)
 		}
 	}
 }
@@ -96,7 +96,7 @@ func TestRequestsAsMutations(t *testing.T) {
 			t.Errorf("%s is %+v, want %+v", name, c.got, c.want)
 		}
 		if err := c.got.Validate(); err != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: Validate() = %v, want nil", name, err)
 		}
 	}
 }
@@ -108,14 +108,14 @@ func TestSystemClock(t *testing.T) {
 	for range 1000 {
 		next := clock.Monotonic()
 		if next < last {
-			t.Fatalf("went back from %v to %v", last, next)
+			t.Fatalf("Monotonic() decreased from %v to %v", last, next)
 		}
 		last = next
 	}
 	if passed := time.Since(before); last > passed {
-		t.Errorf("%v have passed on the clock, %v in truth", last, passed)
+		t.Errorf("Monotonic() = %v, want at most %v", last, passed)
 	}
 	if wall := clock.Wall(); wall.Sub(before).Abs() > time.Hour {
-		t.Errorf("the wall clock says %v, it is %v", wall, before)
+		t.Errorf("Wall() = %v, want about %v", wall, before)
 	}
 }

@@ -11,8 +11,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// limitCase is a value on one side of a limit. It is refused if field is set, and
-// then the error names that field and contains limit.
+// limitCase is a value on one side of a limit. If field is set, the value is invalid, and the error
+// must name field and contain limit.
 type limitCase struct {
 	mutation lease.Mutation
 	field    string
@@ -73,7 +73,7 @@ func (c limitCase) check(t *testing.T) {
 	err := c.mutation.Validate()
 	if c.field == "" {
 		if err != nil {
-			t.Fatalf("refused: %v", err)
+			t.Fatalf("Validate() = %v, want nil", err)
 		}
 		return
 	}
@@ -84,16 +84,16 @@ func wantInvalid(t *testing.T, err error, field, limit string) {
 	t.Helper()
 	var invalid *lease.InvalidError
 	if !errors.As(err, &invalid) {
-		t.Fatalf("got %v, want an InvalidError of %s", err, field)
+		t.Fatalf("got %v, want an InvalidError for %s", err, field)
 	}
 	if invalid.Field != field || !strings.Contains(err.Error(), field) || !strings.Contains(err.Error(), invalid.Limit) {
 		t.Errorf("got %q of field %q, want it to name %q and the limit", err, invalid.Field, field)
 	}
 	if !strings.Contains(invalid.Limit, limit) {
-		t.Errorf("the limit is %q, want it to say %q", invalid.Limit, limit)
+		t.Errorf("Limit = %q, want it to contain %q", invalid.Limit, limit)
 	}
 	if got := lease.CodeOf(err); got != lease.CodeInvalid {
-		t.Errorf("code is %q", got)
+		t.Errorf("CodeOf() = %q, want INVALID", got)
 	}
 }
 
@@ -119,7 +119,7 @@ func textCases(field string, limit int, set func(string) lease.Mutation) map[str
 	}
 }
 
-// An absent request id is none, not an invalid one.
+// The request ID is optional, so an empty one is valid.
 func requestIDCases() map[string]limitCase {
 	cases := textCases("request_id", 64, reqID)
 	cases["empty"] = limitCase{reqID(""), "", ""}
@@ -194,14 +194,14 @@ func TestMutationValidateNamesTheFirstField(t *testing.T) {
 	wantInvalid(t, m.Validate(), "ttl", "100ms")
 }
 
-// A rejection of something huge has to stay readable.
+// The error for a huge value must stay readable.
 func TestInvalidErrorIsShort(t *testing.T) {
 	for name, m := range map[string]lease.Mutation{
 		"value": attributes(map[string]string{"a": strings.Repeat("\x00", 1<<20)}),
 		"key":   key(strings.Repeat("\x01", 512)),
 	} {
 		if err := m.Validate(); err == nil || len(err.Error()) > 600 {
-			t.Errorf("%s: %d bytes of error", name, len(err.Error()))
+			t.Errorf("%s: error has %d bytes, want at most 600", name, len(err.Error()))
 		}
 	}
 }
@@ -214,7 +214,7 @@ func TestValidateKeyAndPrefix(t *testing.T) {
 	wantInvalid(t, lease.ValidateKey(""), "key", "1 to 512")
 	for _, good := range []string{"", "a", "\xc3", strings.Repeat("k", 512)} {
 		if err := lease.ValidatePrefix(good); err != nil {
-			t.Errorf("prefix %.10q: %v", good, err)
+			t.Errorf("ValidatePrefix(%.10q) = %v, want nil", good, err)
 		}
 	}
 	wantInvalid(t, lease.ValidatePrefix(strings.Repeat("k", 513)), "prefix", "512")
@@ -232,33 +232,32 @@ func TestPageSize(t *testing.T) {
 	}
 }
 
-func TestTTLOfMillis(t *testing.T) {
+func TestTTLFromMillis(t *testing.T) {
 	for ms, want := range map[int64]time.Duration{100: 100 * time.Millisecond, 12345: 12345 * time.Millisecond, 86_400_000: 24 * time.Hour} {
 		if got, err := lease.TTLFromMillis(ms); err != nil || got != want {
-			t.Errorf("TTLOfMillis(%d) = %v, %v, want %v", ms, got, err, want)
+			t.Errorf("TTLFromMillis(%d) = %v, %v, want %v", ms, got, err, want)
 		}
 	}
-	// The last one is 2^64 nanoseconds and a second more: multiplied first, it would
-	// wrap to within the limits.
+	// The last value is 2^64 ns plus one second, which would overflow into the valid range.
 	for _, ms := range []int64{-1, 0, 1, 99, 86_400_001, math.MaxInt64, math.MinInt64, 18446744074710} {
 		_, err := lease.TTLFromMillis(ms)
 		wantInvalid(t, err, "ttl", "100ms")
 	}
 }
 
-// The same attributes get the same answer: of several bad pairs it names the first.
-func TestTheFirstBadAttributeIsNamed(t *testing.T) {
+// The error must not depend on map order.
+func TestMutationValidateNamesTheFirstInvalidAttribute(t *testing.T) {
 	bad := map[string]string{}
 	for _, name := range []string{"a", "b", "c", "d", "e", "f", "g", "h"} {
 		bad[name] = "\x00"
 	}
 	want := attributes(bad).Validate()
 	if want == nil || !strings.Contains(want.Error(), `"a=`) {
-		t.Fatalf("%v", want)
+		t.Fatalf("Validate() = %v, want an error that names attribute a", want)
 	}
 	for range 100 {
 		if got := attributes(bad).Validate(); got.Error() != want.Error() {
-			t.Fatalf("%v, and %v", want, got)
+			t.Fatalf("Validate() = %v, want %v", got, want)
 		}
 	}
 }

@@ -30,30 +30,30 @@ func TestPollLimits(t *testing.T) {
 		{"no request id", "request_id", valid(func(p *lease.Poll) { p.Mutation.RequestID = "" })},
 		{"waited", "", valid(func(p *lease.Poll) { p.Waited = lease.MaxWait })},
 		{"waited too long", "waited", valid(func(p *lease.Poll) { p.Waited = lease.MaxWait + 1 })},
-		{"waited in the future", "waited", valid(func(p *lease.Poll) { p.Waited = -1 })},
+		{"negative waited", "waited", valid(func(p *lease.Poll) { p.Waited = -1 })},
 		{"a bad mutation", "ttl", valid(func(p *lease.Poll) { p.Mutation.TTL = 0 })},
 	} {
 		err := c.poll.Validate()
 		invalid, ok := errors.AsType[*lease.InvalidError](err)
 		if ok != (c.field != "") || ok && invalid.Field != c.field {
-			t.Errorf("%s: %v", c.name, err)
+			t.Errorf("Validate(%s) = %v, want invalid field %q", c.name, err, c.field)
 		}
 	}
 }
 
-func TestWaitObserverTellsWhatIsNews(t *testing.T) {
-	var told []int
-	onTry := lease.WaitObserver(func(held lease.HeldError) { told = append(told, held.QueuePosition) })
-	try := func(owner string, epoch uint64, place int, remaining time.Duration) {
-		onTry(fmt.Errorf("try: %w", &lease.HeldError{Record: lease.Record{Owner: owner, Epoch: epoch}, QueuePosition: place, Remaining: remaining}))
+func TestWaitObserverReportsOnlyChanges(t *testing.T) {
+	var positions []int
+	observe := lease.WaitObserver(func(held lease.HeldError) { positions = append(positions, held.QueuePosition) })
+	attempt := func(owner string, epoch uint64, position int, remaining time.Duration) {
+		observe(fmt.Errorf("attempt: %w", &lease.HeldError{Record: lease.Record{Owner: owner, Epoch: epoch}, QueuePosition: position, Remaining: remaining}))
 	}
-	onTry(lease.ErrUnavailable)
-	try("o", 1, 2, 0)
-	try("o", 1, 2, time.Second)
-	onTry(lease.ErrUnavailable)
-	try("o", 1, 1, 0)
-	try("o", 2, 1, 0)
-	if !slices.Equal(told, []int{2, 1, 1}) {
-		t.Errorf("%v", told)
+	observe(lease.ErrUnavailable)
+	attempt("o", 1, 2, 0)
+	attempt("o", 1, 2, time.Second)
+	observe(lease.ErrUnavailable)
+	attempt("o", 1, 1, 0)
+	attempt("o", 2, 1, 0)
+	if !slices.Equal(positions, []int{2, 1, 1}) {
+		t.Errorf("reported positions = %v, want [2 1 1]", positions)
 	}
 }

@@ -6,118 +6,118 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// brokenWatcher is to be caught by the checks in red, and by none of those in green.
+// brokenWatcher is a watcher with a bug, and the expected results of checks against it.
 type brokenWatcher struct {
-	wrap       func(lease.Watcher) lease.Watcher
-	red, green []string
+	wrap               func(lease.Watcher) lease.Watcher
+	mustFail, mustPass []string
 }
 
-// The names of the checks of watching.
+// Names of the watch checks.
 const (
-	whatHappens    = "a watch reports each change with its record, index and time"
+	reportsChanges = "a watch reports each change with its record, index and time"
 	everyRenewal   = "a watch reports renewals that do not extend the lease"
 	onlyChanges    = "a watch omits rejected operations and no-ops"
-	renewalsAsked  = "a watch reports renewals only on request"
-	byBytes        = "a watch filters by key or byte prefix"
-	once           = "an unreleased lease produces one event when it expires"
-	endsFirst      = "expiry events come first in an entry, ordered by time and key"
+	renewalsOptIn  = "a watch reports renewals only on request"
+	filtersKeys    = "a watch filters by key or byte prefix"
+	expiresOnce    = "an unreleased lease produces one event when it expires"
+	expiriesFirst  = "expiry events come first in an entry, ordered by time and key"
 	wholeEntries   = "the events of one log entry arrive in one update"
-	theHistory     = "events match the history, in order"
+	matchesHistory = "events match the history, in order"
 	fromNow        = "a new watch starts with its position and no past events"
-	afterEach      = "a watch resumes from any position without gaps or duplicates"
-	inSilence      = "an idle watch reports its position"
+	resumes        = "a watch resumes from any position without gaps or duplicates"
+	idleProgress   = "an idle watch reports its position"
 	foreign        = "a future position or one from another cluster is rejected"
-	isGone         = "a compacted position is rejected with the oldest available one"
+	compacted      = "a compacted position is rejected with the oldest available one"
 	requestLimits  = "watch requests are validated"
 	withContext    = "a watch ends with its context, and wraps the cause"
-	theState       = "a watch can begin with a listing of the state at a position"
-	aListingGoesOn = "applying events to a listing yields the current state"
-	whatIsHeld     = "a held-only watch listing omits free keys"
+	listsState     = "a watch can begin with a listing of the state at a position"
+	listThenWatch  = "applying events to a listing yields the current state"
+	heldOnly       = "a held-only watch listing omits free keys"
 	oneKey         = "a single-key watch lists only that key, if it exists"
-	nothingListed  = "a resumed watch skips the listing if its events are retained"
+	skipsListing   = "a resumed watch skips the listing if its events are retained"
 )
 
 func brokenWatchers() map[string]brokenWatcher {
 	watchers := map[string]brokenWatcher{
 		"skips releases": {
-			wrap:  tells(dropKind(lease.Released)),
-			red:   []string{whatHappens, theHistory, fromNow, aListingGoesOn},
-			green: []string{afterEach, endsFirst, theState},
+			wrap:     alterUpdates(dropKind(lease.Released)),
+			mustFail: []string{reportsChanges, matchesHistory, fromNow, listThenWatch},
+			mustPass: []string{resumes, expiriesFirst, listsState},
 		},
 		"repeats the events of the latest entry": {
-			wrap:  repeatsEvents,
-			red:   []string{whatHappens, theHistory, afterEach},
-			green: []string{foreign, oneKey},
+			wrap:     repeatsEvents,
+			mustFail: []string{reportsChanges, matchesHistory, resumes},
+			mustPass: []string{foreign, oneKey},
 		},
-		"tells renewals to everyone": {
-			wrap:  asks(func(req *lease.WatchRequest) { req.Renewals = true }),
-			red:   []string{renewalsAsked},
-			green: []string{whatHappens, theHistory, afterEach, aListingGoesOn},
+		"always reports renewals": {
+			wrap:     alterRequest(func(req *lease.WatchRequest) { req.Renewals = true }),
+			mustFail: []string{renewalsOptIn},
+			mustPass: []string{reportsChanges, matchesHistory, resumes, listThenWatch},
 		},
-		"tells renewals to nobody": {
-			wrap:  asks(func(req *lease.WatchRequest) { req.Renewals = false }),
-			red:   []string{renewalsAsked, whatHappens, theHistory, aListingGoesOn},
-			green: []string{once, endsFirst, theState},
+		"never reports renewals": {
+			wrap:     alterRequest(func(req *lease.WatchRequest) { req.Renewals = false }),
+			mustFail: []string{renewalsOptIn, reportsChanges, matchesHistory, listThenWatch},
+			mustPass: []string{expiresOnce, expiriesFirst, listsState},
 		},
 		"expires last": {
-			wrap:  tells(expiresLast),
-			red:   []string{endsFirst, theHistory},
-			green: []string{onlyChanges, fromNow, theState},
+			wrap:     alterUpdates(expiresLast),
+			mustFail: []string{expiriesFirst, matchesHistory},
+			mustPass: []string{onlyChanges, fromNow, listsState},
 		},
 		"expires in the order of keys": {
-			wrap:  tells(expiresInOrderOfKeys),
-			red:   []string{endsFirst, theHistory},
-			green: []string{once, wholeEntries, afterEach},
+			wrap:     alterUpdates(expiresInOrderOfKeys),
+			mustFail: []string{expiriesFirst, matchesHistory},
+			mustPass: []string{expiresOnce, wholeEntries, resumes},
 		},
-		"takes a prefix for a path": {
-			wrap:  tells(takesPrefixForPath),
-			red:   []string{byBytes},
-			green: []string{whatHappens, theHistory, afterEach},
+		"treats a prefix as a path": {
+			wrap:     alterUpdates(treatsPrefixAsPath),
+			mustFail: []string{filtersKeys},
+			mustPass: []string{reportsChanges, matchesHistory, resumes},
 		},
-		"takes a key for a prefix": {
-			wrap:  asks(takesKeyForPrefix),
-			red:   []string{byBytes, oneKey},
-			green: []string{whatHappens, theHistory, afterEach, requestLimits},
+		"treats a key as a prefix": {
+			wrap:     alterRequest(treatsKeyAsPrefix),
+			mustFail: []string{filtersKeys, oneKey},
+			mustPass: []string{reportsChanges, matchesHistory, resumes, requestLimits},
 		},
 		"resumes an entry early": {
-			wrap:  asks(resumesEarly),
-			red:   []string{afterEach},
-			green: []string{whatHappens, theHistory, fromNow, aListingGoesOn},
+			wrap:     alterRequest(resumesEarly),
+			mustFail: []string{resumes},
+			mustPass: []string{reportsChanges, matchesHistory, fromNow, listThenWatch},
 		},
 		"resumes an entry late": {
-			wrap:  tells(resumesLate),
-			red:   []string{afterEach, nothingListed},
-			green: []string{whatHappens, theHistory, fromNow, foreign},
+			wrap:     alterUpdates(resumesLate),
+			mustFail: []string{resumes, skipsListing},
+			mustPass: []string{reportsChanges, matchesHistory, fromNow, foreign},
 		},
 		"has positions an entry early": {
-			wrap:  tells(positionsEarly),
-			red:   []string{afterEach, whatHappens},
-			green: []string{foreign, requestLimits},
+			wrap:     alterUpdates(positionsEarly),
+			mustFail: []string{resumes, reportsChanges},
+			mustPass: []string{foreign, requestLimits},
 		},
 		"has positions an entry late": {
-			wrap:  tells(positionsLate),
-			red:   []string{afterEach},
-			green: []string{foreign, requestLimits},
+			wrap:     alterUpdates(positionsLate),
+			mustFail: []string{resumes},
+			mustPass: []string{foreign, requestLimits},
 		},
 		"splits entries": {
-			wrap:  splitsEntries,
-			red:   []string{wholeEntries, afterEach},
-			green: []string{fromNow, theState, foreign},
+			wrap:     splitsEntries,
+			mustFail: []string{wholeEntries, resumes},
+			mustPass: []string{fromNow, listsState, foreign},
 		},
-		"jumps gaps": {
-			wrap:  jumpsGaps,
-			red:   []string{isGone},
-			green: []string{afterEach, theState, foreign},
+		"skips gaps": {
+			wrap:     skipsGaps,
+			mustFail: []string{compacted},
+			mustPass: []string{resumes, listsState, foreign},
 		},
-		"lists finished keys": {
-			wrap:  asks(func(req *lease.WatchRequest) { req.Selection = lease.AllRecords }),
-			red:   []string{whatIsHeld},
-			green: []string{theState, aListingGoesOn, oneKey},
+		"lists free keys": {
+			wrap:     alterRequest(func(req *lease.WatchRequest) { req.Selection = lease.AllRecords }),
+			mustFail: []string{heldOnly},
+			mustPass: []string{listsState, listThenWatch, oneKey},
 		},
-		"lists instead of going on": {
-			wrap:  asks(listsInsteadOfGoingOn),
-			red:   []string{nothingListed, foreign},
-			green: []string{theState, whatIsHeld, afterEach},
+		"lists instead of resuming": {
+			wrap:     alterRequest(listsInsteadOfResuming),
+			mustFail: []string{skipsListing, foreign},
+			mustPass: []string{listsState, heldOnly, resumes},
 		},
 	}
 	maps.Copy(watchers, flawedWatchers())

@@ -13,29 +13,28 @@ import (
 
 type updates = iter.Seq2[lease.WatchUpdate, error]
 
-// alteredWatch is a watcher of which what is asked and what is told can be changed; nil
-// leaves it.
+// alteredWatch rewrites a watcher's requests, updates and errors. Each hook is optional.
 type alteredWatch struct {
 	lease.Watcher
-	ask  func(*lease.WatchRequest)
-	tell func(lease.WatchRequest, *lease.WatchUpdate)
-	fail func(error) error // nil for no element at all
+	onRequest func(*lease.WatchRequest)
+	onUpdate  func(lease.WatchRequest, *lease.WatchUpdate)
+	onError   func(error) error // returning nil ends the watch silently
 }
 
 func (w alteredWatch) Watch(ctx context.Context, req lease.WatchRequest) updates {
-	if w.ask != nil {
-		w.ask(&req)
+	if w.onRequest != nil {
+		w.onRequest(&req)
 	}
 	return func(yield func(lease.WatchUpdate, error) bool) {
 		for u, err := range w.Watcher.Watch(ctx, req) {
-			if err != nil && w.fail != nil {
-				if err = w.fail(err); err == nil {
+			if err != nil && w.onError != nil {
+				if err = w.onError(err); err == nil {
 					return
 				}
 			}
-			if w.tell != nil && err == nil {
+			if w.onUpdate != nil && err == nil {
 				u.Events = slices.Clone(u.Events)
-				w.tell(req, &u)
+				w.onUpdate(req, &u)
 			}
 			if !yield(u, err) {
 				return
@@ -44,28 +43,28 @@ func (w alteredWatch) Watch(ctx context.Context, req lease.WatchRequest) updates
 	}
 }
 
-func asks(ask func(*lease.WatchRequest)) func(lease.Watcher) lease.Watcher {
-	return func(w lease.Watcher) lease.Watcher { return alteredWatch{Watcher: w, ask: ask} }
+func alterRequest(onRequest func(*lease.WatchRequest)) func(lease.Watcher) lease.Watcher {
+	return func(w lease.Watcher) lease.Watcher { return alteredWatch{Watcher: w, onRequest: onRequest} }
 }
 
-func tells(tell func(lease.WatchRequest, *lease.WatchUpdate)) func(lease.Watcher) lease.Watcher {
-	return func(w lease.Watcher) lease.Watcher { return alteredWatch{Watcher: w, tell: tell} }
+func alterUpdates(onUpdate func(lease.WatchRequest, *lease.WatchUpdate)) func(lease.Watcher) lease.Watcher {
+	return func(w lease.Watcher) lease.Watcher { return alteredWatch{Watcher: w, onUpdate: onUpdate} }
 }
 
-func fails(fail func(error) error) func(lease.Watcher) lease.Watcher {
-	return func(w lease.Watcher) lease.Watcher { return alteredWatch{Watcher: w, fail: fail} }
+func alterError(onError func(error) error) func(lease.Watcher) lease.Watcher {
+	return func(w lease.Watcher) lease.Watcher { return alteredWatch{Watcher: w, onError: onError} }
 }
 
-// watchFunc is a watcher that is one function.
+// watchFunc adapts a function to [lease.Watcher].
 type watchFunc func(context.Context, lease.WatchRequest) updates
 
 func (f watchFunc) Watch(ctx context.Context, req lease.WatchRequest) updates { return f(ctx, req) }
 
-// repeatsEvents puts the events of the last update before those of the next.
+// repeatsEvents prepends the previous update's events to each update.
 func repeatsEvents(w lease.Watcher) lease.Watcher {
 	return watchFunc(func(ctx context.Context, req lease.WatchRequest) updates {
 		var last []lease.Event
-		return tells(func(_ lease.WatchRequest, u *lease.WatchUpdate) {
+		return alterUpdates(func(_ lease.WatchRequest, u *lease.WatchUpdate) {
 			events := u.Events
 			u.Events = append(slices.Clone(last), events...)
 			last = events
@@ -73,7 +72,7 @@ func repeatsEvents(w lease.Watcher) lease.Watcher {
 	})
 }
 
-// expiresLast moves the expired leases behind the other events of their entry.
+// expiresLast moves expiries after the other events of their entry.
 func expiresLast(_ lease.WatchRequest, u *lease.WatchUpdate) {
 	slices.SortStableFunc(u.Events, func(a, b lease.Event) int {
 		return cmp.Or(cmp.Compare(a.Index, b.Index), cmp.Compare(a.Kind/lease.Expired, b.Kind/lease.Expired))
@@ -89,15 +88,15 @@ func expiresInOrderOfKeys(_ lease.WatchRequest, u *lease.WatchUpdate) {
 	})
 }
 
-// takesPrefixForPath has for the prefix "a" only the events of "a" and of what is below "a/".
-func takesPrefixForPath(req lease.WatchRequest, u *lease.WatchUpdate) {
+// treatsPrefixAsPath makes the prefix "a" match only "a" and keys under "a/".
+func treatsPrefixAsPath(req lease.WatchRequest, u *lease.WatchUpdate) {
 	u.Events = slices.DeleteFunc(u.Events, func(e lease.Event) bool {
 		rest := strings.TrimPrefix(e.Record.Key, strings.TrimSuffix(req.Prefix, "/"))
 		return req.Prefix != "" && rest != "" && !strings.HasPrefix(rest, "/")
 	})
 }
 
-func takesKeyForPrefix(req *lease.WatchRequest) {
+func treatsKeyAsPrefix(req *lease.WatchRequest) {
 	if req.Validate() == nil && req.Key != "" {
 		req.Key, req.Prefix = "", req.Key
 	}
@@ -127,8 +126,8 @@ func positionsLate(_ lease.WatchRequest, u *lease.WatchUpdate) {
 	}
 }
 
-// splitsEntries has each event in an update of its own with the position of its entry: a
-// client that resumes there misses the rest.
+// splitsEntries sends each event in a separate update with its entry's position, so a client that
+// resumes there misses the rest.
 func splitsEntries(w lease.Watcher) lease.Watcher {
 	return watchFunc(func(ctx context.Context, req lease.WatchRequest) updates {
 		return func(yield func(lease.WatchUpdate, error) bool) {
@@ -149,14 +148,14 @@ func splitsEntries(w lease.Watcher) lease.Watcher {
 	})
 }
 
-// jumpsGaps resumes after the oldest position when the requested one is no longer kept.
-func jumpsGaps(w lease.Watcher) lease.Watcher {
+// skipsGaps resumes from the oldest position if the requested one is compacted.
+func skipsGaps(w lease.Watcher) lease.Watcher {
 	return watchFunc(func(ctx context.Context, req lease.WatchRequest) updates {
 		return func(yield func(lease.WatchUpdate, error) bool) {
 			for u, err := range w.Watch(ctx, req) {
 				if gone, ok := errors.AsType[*lease.CompactedError](err); ok {
 					req.After = gone.Oldest
-					jumpsGaps(w).Watch(ctx, req)(yield)
+					skipsGaps(w).Watch(ctx, req)(yield)
 					return
 				}
 				if !yield(u, err) || err != nil {
@@ -167,7 +166,7 @@ func jumpsGaps(w lease.Watcher) lease.Watcher {
 	})
 }
 
-func listsInsteadOfGoingOn(req *lease.WatchRequest) {
+func listsInsteadOfResuming(req *lease.WatchRequest) {
 	if req.Sync {
 		req.After = lease.Position{}
 	}

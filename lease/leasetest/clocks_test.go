@@ -8,24 +8,24 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-func TestManualClockMovesOnlyWhenTold(t *testing.T) {
+func TestManualClockAdvanceAndSetWall(t *testing.T) {
 	wall := time.Unix(1_764_000_000, 0)
 	clock := leasetest.NewManualClock(wall)
 	if clock.Monotonic() != 0 || !clock.Wall().Equal(wall) {
-		t.Fatalf("began at %v, %v", clock.Monotonic(), clock.Wall())
+		t.Fatalf("new clock = %v, %v; want 0 and the given wall time", clock.Monotonic(), clock.Wall())
 	}
 	clock.Advance(time.Minute)
 	clock.Advance(0)
 	if clock.Monotonic() != time.Minute || !clock.Wall().Equal(wall.Add(time.Minute)) {
-		t.Errorf("a minute later: %v, %v", clock.Monotonic(), clock.Wall())
+		t.Errorf("clock after Advance = %v, %v; want both 1m later", clock.Monotonic(), clock.Wall())
 	}
 	clock.SetWall(wall.Add(-time.Hour))
 	if clock.Monotonic() != time.Minute || !clock.Wall().Equal(wall.Add(-time.Hour)) {
-		t.Errorf("the time of day set back: %v, %v", clock.Monotonic(), clock.Wall())
+		t.Errorf("clock after SetWall = %v, %v; want only the wall time changed", clock.Monotonic(), clock.Wall())
 	}
 }
 
-func TestClocksDoNotGoBack(t *testing.T) {
+func TestClocksPanicOnNegativeDuration(t *testing.T) {
 	for name, back := range map[string]func(){
 		"advance": func() { newClock().Advance(-1) },
 		"jump":    func() { leasetest.NewJumpingClock(time.Time{}).Arm(0, -1) },
@@ -33,7 +33,7 @@ func TestClocksDoNotGoBack(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			defer func() {
 				if recover() == nil {
-					t.Error("went back without a word")
+					t.Error("negative duration was accepted, want a panic")
 				}
 			}()
 			back()
@@ -44,24 +44,24 @@ func TestClocksDoNotGoBack(t *testing.T) {
 func TestManualClockConcurrently(t *testing.T) {
 	const goroutines, times = 8, 100
 	clock := newClock()
-	var group sync.WaitGroup
+	var wg sync.WaitGroup
 	for range goroutines {
-		group.Go(func() {
+		wg.Go(func() {
 			last := clock.Monotonic()
 			for range times {
 				clock.Advance(time.Millisecond)
 				clock.SetWall(clock.Wall())
 				if next := clock.Monotonic(); next < last+time.Millisecond {
-					t.Errorf("%v came after %v and an advance", next, last)
+					t.Errorf("Monotonic() = %v, want at least 1ms after %v", next, last)
 				} else {
 					last = next
 				}
 			}
 		})
 	}
-	group.Wait()
+	wg.Wait()
 	if got, want := clock.Monotonic(), goroutines*times*time.Millisecond; got != want {
-		t.Errorf("advanced to %v, want %v", got, want)
+		t.Errorf("Monotonic() = %v, want %v", got, want)
 	}
 }
 
@@ -75,7 +75,7 @@ func TestJumpingClockJumpsOnceAfterItsReads(t *testing.T) {
 		}
 	}
 	if got := clock.Wall().Unix(); got != 1_764_000_001 {
-		t.Errorf("the time of day did not jump along: %d", got)
+		t.Errorf("Wall() after the jump = %d, want 1764000001", got)
 	}
 	clock.Arm(5, time.Hour)
 	clock.Arm(0, time.Minute)

@@ -12,12 +12,12 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// newClock starts at a time of day that is no whole number of milliseconds.
+// newClock returns a clock whose wall time is not a whole number of milliseconds.
 func newClock() *leasetest.ManualClock {
 	return leasetest.NewManualClock(time.Unix(1_764_000_000, 123_456_789))
 }
 
-// subject returns wrap's store around a new reference store, and its clock.
+// subject returns a Subject for a new Memory store wrapped by wrap.
 func subject(wrap func(lease.Store) lease.Store) leasetest.Subject {
 	clock := newClock()
 	return leasetest.Subject{
@@ -34,7 +34,7 @@ func healthy(s lease.Store) lease.Store { return s }
 func TestMemoryConforms(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := subject(healthy)
-		for range 2 { // the second run finds a store in use
+		for range 2 { // the second run starts with a non-empty store
 			for _, failure := range leasetest.Run(t.Context(), s) {
 				t.Errorf("%s: %v", failure.Check, failure.Err)
 			}
@@ -42,7 +42,7 @@ func TestMemoryConforms(t *testing.T) {
 	})
 }
 
-// conforms runs the checks against wrap's store. The bubble's time is that of waits.
+// conforms runs the checks against a wrapped store. Waits use virtual time.
 func conforms(t *testing.T, wrap func(lease.Store) lease.Store) {
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) {
@@ -52,11 +52,11 @@ func conforms(t *testing.T, wrap func(lease.Store) lease.Store) {
 	})
 }
 
-func TestMemoryConformsBehindRoundedInstants(t *testing.T) {
+func TestMemoryConformsWithRoundedInstants(t *testing.T) {
 	conforms(t, func(s lease.Store) lease.Store { return roundsInstants{s} })
 }
 
-func TestMemoryConformsBehindALibraryThatAddsRequestIDs(t *testing.T) {
+func TestMemoryConformsWithGeneratedRequestIDs(t *testing.T) {
 	conforms(t, func(s lease.Store) lease.Store { return &addsRequestIDs{Store: s} })
 }
 
@@ -64,16 +64,16 @@ func TestFaultyWithoutAFaultConforms(t *testing.T) {
 	conforms(t, func(s lease.Store) lease.Store { return leasetest.NewFaulty(s) })
 }
 
-func TestRunReportsEveryFailureOfAStoreThatIsDown(t *testing.T) {
+func TestRunFailsEveryCheckOnUnavailableStore(t *testing.T) {
 	faulty := leasetest.NewFaulty(leasetest.NewMemory(newClock()))
 	faulty.Partition()
 	failures := leasetest.Run(t.Context(), leasetest.Subject{Store: faulty, Advance: func(context.Context, time.Duration) error { return nil }})
 	if len(failures) != len(leasetest.Checks()) {
-		t.Errorf("%d of %d checks failed", len(failures), len(leasetest.Checks()))
+		t.Errorf("%d checks failed, want %d", len(failures), len(leasetest.Checks()))
 	}
 	for _, failure := range failures {
 		if failure.Err == nil || lease.CodeOf(failure.Err) == "" {
-			t.Errorf("%s: the failure %v does not wrap what the store said", failure.Check, failure.Err)
+			t.Errorf("%s: failure %v does not wrap the store's error", failure.Check, failure.Err)
 		}
 	}
 }
@@ -82,26 +82,25 @@ func TestCheckNamesAreUnique(t *testing.T) {
 	seen := map[string]bool{}
 	for _, check := range slices.Concat(leasetest.Checks(), leasetest.WatchChecks()) {
 		if seen[check.Name] {
-			t.Errorf("two checks are called %q", check.Name)
+			t.Errorf("duplicate check name %q", check.Name)
 		}
 		seen[check.Name] = true
 	}
 }
 
-// TestBrokenStoresFail shows that each check can fail, and that each broken store
-// is caught by the checks that are about what it breaks.
+// Every check can fail, and every broken store fails the checks that cover its bug.
 func TestBrokenStoresFail(t *testing.T) {
 	caught := map[string]bool{}
 	for name, c := range brokenStores(t) {
 		t.Run(name, func(t *testing.T) {
 			failed := failuresIn(t, func(t *testing.T) []leasetest.Failure {
-				defer time.Sleep(lease.MaxWait) // for what a broken store has left waiting
+				defer time.Sleep(lease.MaxWait) // let leaked waiters time out
 				if testing.Short() {
-					return runOnly(t, subject(c.wrap), slices.Concat(c.red, c.green))
+					return runOnly(t, subject(c.wrap), slices.Concat(c.mustFail, c.mustPass))
 				}
 				return leasetest.Run(t.Context(), subject(c.wrap))
 			})
-			checkFailed(t, failed, c.red, c.green)
+			checkFailed(t, failed, c.mustFail, c.mustPass)
 			maps.Copy(caught, failed)
 		})
 	}
@@ -110,7 +109,7 @@ func TestBrokenStoresFail(t *testing.T) {
 	}
 }
 
-// runOnly runs the checks of these names.
+// runOnly runs the named checks.
 func runOnly(t *testing.T, s leasetest.Subject, names []string) (failures []leasetest.Failure) {
 	for _, check := range leasetest.Checks() {
 		if !slices.Contains(names, check.Name) {
@@ -123,7 +122,7 @@ func runOnly(t *testing.T, s leasetest.Subject, names []string) (failures []leas
 	return failures
 }
 
-// failuresIn returns the checks that fail when run runs in a bubble.
+// failuresIn calls run in a bubble, and returns the checks that failed.
 func failuresIn(t *testing.T, run func(*testing.T) []leasetest.Failure) map[string]bool {
 	failed := map[string]bool{}
 	bubble.Test(t, func(t *testing.T) {
@@ -134,16 +133,16 @@ func failuresIn(t *testing.T, run func(*testing.T) []leasetest.Failure) map[stri
 	return failed
 }
 
-func checkFailed(t *testing.T, failed map[string]bool, red, green []string) {
+func checkFailed(t *testing.T, failed map[string]bool, mustFail, mustPass []string) {
 	t.Helper()
-	for _, check := range red {
+	for _, check := range mustFail {
 		if !failed[check] {
-			t.Errorf("passed %q; failed %q", check, slices.Sorted(maps.Keys(failed)))
+			t.Errorf("check %q passed, want it to fail; failed checks: %q", check, slices.Sorted(maps.Keys(failed)))
 		}
 	}
-	for _, check := range green {
+	for _, check := range mustPass {
 		if failed[check] {
-			t.Errorf("failed %q, which it keeps", check)
+			t.Errorf("check %q failed, want it to pass", check)
 		}
 	}
 }
@@ -152,15 +151,15 @@ func checkAllCaught(t *testing.T, caught map[string]bool, checks []leasetest.Che
 	t.Helper()
 	for _, check := range checks {
 		if !caught[check.Name] {
-			t.Errorf("nothing broken fails %q", check.Name)
+			t.Errorf("no broken implementation fails check %q", check.Name)
 		}
 	}
 }
 
-func TestRunEndsWithItsContext(t *testing.T) {
+func TestRunFailsWithCanceledContext(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if failures := leasetest.Run(ctx, subject(healthy)); len(failures) != len(leasetest.Checks()) {
-		t.Errorf("%d of %d checks failed", len(failures), len(leasetest.Checks()))
+		t.Errorf("%d checks failed, want %d", len(failures), len(leasetest.Checks()))
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// watchSubject returns wrap's watcher around a new reference store.
+// watchSubject returns a Subject for a new Memory store whose watcher is wrapped by wrap.
 func watchSubject(wrap func(lease.Watcher) lease.Watcher) leasetest.Subject {
 	clock := newClock()
 	store := leasetest.NewMemory(clock)
@@ -32,7 +32,7 @@ func watchSubject(wrap func(lease.Watcher) lease.Watcher) leasetest.Subject {
 func TestMemoryConformsAsAWatcher(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := watchSubject(func(w lease.Watcher) lease.Watcher { return w })
-		for range 2 { // the second run finds a store in use
+		for range 2 { // the second run starts with a non-empty store
 			for _, failure := range leasetest.RunWatch(t.Context(), s) {
 				t.Errorf("%s: %v", failure.Check, failure.Err)
 			}
@@ -42,18 +42,17 @@ func TestMemoryConformsAsAWatcher(t *testing.T) {
 
 func TestRunWatchFailsWithoutAWatcher(t *testing.T) {
 	if failures := leasetest.RunWatch(t.Context(), subject(healthy)); len(failures) != len(leasetest.WatchChecks()) {
-		t.Errorf("%d of %d checks failed", len(failures), len(leasetest.WatchChecks()))
+		t.Errorf("%d checks failed, want %d", len(failures), len(leasetest.WatchChecks()))
 	}
 }
 
-// TestBrokenWatchersFail shows that each check of watching can fail, and that each
-// broken watcher is caught by the checks that are about what it breaks.
+// Every watch check can fail, and every broken watcher fails the checks that cover its bug.
 func TestBrokenWatchersFail(t *testing.T) {
 	caught := map[string]bool{}
 	for name, c := range brokenWatchers() {
 		t.Run(name, func(t *testing.T) {
 			failed := failuresIn(t, func(t *testing.T) []leasetest.Failure { return leasetest.RunWatch(t.Context(), watchSubject(c.wrap)) })
-			checkFailed(t, failed, c.red, c.green)
+			checkFailed(t, failed, c.mustFail, c.mustPass)
 			maps.Copy(caught, failed)
 		})
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// roundsInstants answers as if over a wire that has milliseconds.
+// roundsInstants truncates times to milliseconds, as the wire format does.
 type roundsInstants struct{ lease.Store }
 
 func (s roundsInstants) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
@@ -47,7 +47,7 @@ func rounded(result lease.Result) lease.Result {
 	return result
 }
 
-// addsRequestIDs fills in a fresh request id where a caller gave none.
+// addsRequestIDs generates a request ID if the caller sets none.
 type addsRequestIDs struct {
 	lease.Store
 	used atomic.Uint64

@@ -25,7 +25,7 @@ func epochOf(t *testing.T, s lease.Store, key string) uint64 {
 	return result.Record.Epoch
 }
 
-func TestFaultyCutAndHeal(t *testing.T) {
+func TestFaultyPartitionAndHeal(t *testing.T) {
 	faulty := newFaulty()
 	faulty.Partition()
 	for method, err := range callAll(t.Context(), faulty) {
@@ -35,11 +35,11 @@ func TestFaultyCutAndHeal(t *testing.T) {
 	}
 	faulty.Heal()
 	if epoch := epochOf(t, faulty, "k"); epoch != 0 {
-		t.Errorf("the outage let an acquire through: epoch %d", epoch)
+		t.Errorf("epoch after the partition = %d, want 0", epoch)
 	}
 	for method, err := range callAll(t.Context(), faulty) {
 		if err != nil {
-			t.Errorf("%s after the outage: %v", method, err)
+			t.Errorf("%s after Heal = %v, want nil", method, err)
 		}
 	}
 }
@@ -61,40 +61,40 @@ func TestFaultyHangsUntilTheContextEnds(t *testing.T) {
 			}
 		}
 		if took := time.Since(start); took != time.Minute {
-			t.Errorf("hung for %v", took)
+			t.Errorf("calls hung for %v, want 1m", took)
 		}
 		faulty.Heal()
 		if epoch := epochOf(t, faulty, "k"); epoch != 0 {
-			t.Errorf("the outage let an acquire through: epoch %d", epoch)
+			t.Errorf("epoch after the hang = %d, want 0", epoch)
 		}
 	})
 }
 
-func TestFaultyHangsUntilItIsHealed(t *testing.T) {
+func TestFaultyHangsUntilHealed(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		faulty := newFaulty()
 		faulty.FailNext(leasetest.Acquire, leasetest.Fault{DelayAfter: time.Second})
-		time.AfterFunc(time.Second/2, faulty.Hang) // while the answer is on its way
+		time.AfterFunc(time.Second/2, faulty.Hang) // while the response is in flight
 		time.AfterFunc(time.Minute, faulty.Heal)
 		start := time.Now()
 		acquire(t, faulty, "k")
 		if took := time.Since(start); took != time.Minute {
-			t.Errorf("the answer came after %v", took)
+			t.Errorf("Acquire took %v, want 1m", took)
 		}
 		faulty.Hang()
 		time.AfterFunc(time.Minute, faulty.Partition)
 		if _, err := faulty.Get(t.Context(), lease.GetRequest{Key: "k"}); !errors.Is(err, lease.ErrUnavailable) {
-			t.Errorf("when it is cut: %v", err)
+			t.Errorf("hung Get() after Partition = %v, want ErrUnavailable", err)
 		}
 		faulty.Hang()
 		time.AfterFunc(time.Minute, faulty.Heal)
 		if epoch := epochOf(t, faulty, "k"); epoch != 1 {
-			t.Errorf("epoch is %d", epoch)
+			t.Errorf("epoch = %d, want 1", epoch)
 		}
 	})
 }
 
-func TestFaultyFailNextIsUsedUp(t *testing.T) {
+func TestFaultyFailNextAppliesOnce(t *testing.T) {
 	faulty := newFaulty()
 	first, second := errors.New("first"), errors.New("second")
 	for _, method := range []leasetest.Method{
@@ -112,7 +112,7 @@ func TestFaultyFailNextIsUsedUp(t *testing.T) {
 		}
 	}
 	if epoch := epochOf(t, faulty, "k"); epoch != 1 {
-		t.Errorf("epoch is %d: a failure got through", epoch)
+		t.Errorf("epoch = %d, want 1: a failed call reached the store", epoch)
 	}
 }
 
@@ -129,14 +129,14 @@ func TestFaultyFailAllLastsUntilReplaced(t *testing.T) {
 	faulty.FailAll(leasetest.Renew, leasetest.Fault{})
 	acquire(t, faulty, "other")
 	if _, err := faulty.Renew(t.Context(), lease.RenewRequest{Key: "other", Owner: "o", Epoch: 1, TTL: time.Minute}); err != nil {
-		t.Errorf("after it was replaced: %v", err)
+		t.Errorf("Renew() after clearing the fault = %v, want nil", err)
 	}
 	if calls := faulty.Calls(leasetest.Renew); calls != 4 {
 		t.Errorf("counted %d renewals, want 4", calls)
 	}
 }
 
-func TestFaultyLosesAnswersAfterTheEffect(t *testing.T) {
+func TestFaultyLosesResponseAfterApplying(t *testing.T) {
 	faulty := newFaulty()
 	for _, method := range []leasetest.Method{leasetest.Acquire, leasetest.Renew, leasetest.BatchRenew, leasetest.Forget, leasetest.Release, leasetest.BatchRelease} {
 		faulty.FailNext(method, leasetest.Fault{LoseResponse: true})
@@ -155,7 +155,7 @@ func TestFaultyLosesAnswersAfterTheEffect(t *testing.T) {
 	}
 	page, err := faulty.History(t.Context(), lease.HistoryRequest{Key: "k"})
 	if err != nil || len(page.Entries) != 5 {
-		t.Errorf("got %+v, %v, want the acquire, both renewals, forget and release of which no answer came", page.Entries, err)
+		t.Errorf("History() = %+v, %v; want the acquire, both renewals, the forget and the release", page.Entries, err)
 	}
 }
 
@@ -171,7 +171,7 @@ func TestFaultyDelays(t *testing.T) {
 	})
 }
 
-func TestFaultyObeysContextsWhileItDelays(t *testing.T) {
+func TestFaultyDelayHonorsContext(t *testing.T) {
 	for name, c := range map[string]struct {
 		fault leasetest.Fault
 		want  error
@@ -180,7 +180,7 @@ func TestFaultyObeysContextsWhileItDelays(t *testing.T) {
 		"before the effect":        {leasetest.Fault{DelayBefore: time.Hour}, lease.ErrUnavailable, 0},
 		"before an injected error": {leasetest.Fault{DelayBefore: time.Hour, Err: errors.New("injected")}, lease.ErrUnavailable, 0},
 		"after the effect":         {leasetest.Fault{DelayAfter: time.Hour}, lease.ErrOutcomeUnknown, 1},
-		"never answered":           {leasetest.Fault{DelayAfter: math.MaxInt64}, lease.ErrOutcomeUnknown, 1},
+		"no response":              {leasetest.Fault{DelayAfter: math.MaxInt64}, lease.ErrOutcomeUnknown, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
@@ -191,7 +191,7 @@ func TestFaultyObeysContextsWhileItDelays(t *testing.T) {
 				start := time.Now()
 				_, err := faulty.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute})
 				if !errors.Is(err, c.want) || !errors.Is(err, context.DeadlineExceeded) {
-					t.Errorf("got %v, want %v for want of time", err, c.want)
+					t.Errorf("Acquire() = %v, want %v and DeadlineExceeded", err, c.want)
 				}
 				if took := time.Since(start); took != time.Second {
 					t.Errorf("took %v, want 1s", took)
@@ -204,7 +204,7 @@ func TestFaultyObeysContextsWhileItDelays(t *testing.T) {
 	}
 }
 
-func TestFaultyCutMeetsACallUnderWay(t *testing.T) {
+func TestFaultyPartitionFailsInFlightCall(t *testing.T) {
 	for name, c := range map[string]struct {
 		fault leasetest.Fault
 		want  error
@@ -218,13 +218,13 @@ func TestFaultyCutMeetsACallUnderWay(t *testing.T) {
 				faulty := newFaulty()
 				faulty.FailNext(leasetest.Acquire, c.fault)
 				var err error
-				var group sync.WaitGroup
-				group.Go(func() {
+				var wg sync.WaitGroup
+				wg.Go(func() {
 					_, err = faulty.Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute})
 				})
 				synctest.Wait()
 				faulty.Partition()
-				group.Wait()
+				wg.Wait()
 				faulty.Heal()
 				if !errors.Is(err, c.want) {
 					t.Errorf("got %v, want %v", err, c.want)
@@ -245,30 +245,30 @@ func TestFaultyAfterAcquire(t *testing.T) {
 	})
 	acquire(t, faulty, "k")
 	if _, err := faulty.Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute}); lease.CodeOf(err) != lease.CodeHeld {
-		t.Errorf("got %v, want it held", err)
+		t.Errorf("second Acquire() = %v, want LEASE_HELD", err)
 	}
 	faulty.AfterAcquire(nil)
 	acquire(t, faulty, "other")
 	if len(seen) != 2 || seen[0] != 1 || seen[1] != 1 {
-		t.Errorf("the hook saw %v, want the one grant and what the store says by then", seen)
+		t.Errorf("hook saw epochs %v, want [1 1]", seen)
 	}
 }
 
-func TestFaultyCountsCallsAtOnce(t *testing.T) {
+func TestFaultyMaxInFlight(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		faulty := newFaulty()
 		callAll(t.Context(), faulty)
 		if peak := faulty.MaxInFlight(); peak != 1 {
-			t.Errorf("one call after the other were %d at once", peak)
+			t.Errorf("MaxInFlight() after sequential calls = %d, want 1", peak)
 		}
 		faulty.FailAll(leasetest.Get, leasetest.Fault{DelayBefore: time.Second})
-		var group sync.WaitGroup
+		var wg sync.WaitGroup
 		for range 5 {
-			group.Go(func() { epochOf(t, faulty, "k") })
+			wg.Go(func() { epochOf(t, faulty, "k") })
 		}
-		group.Wait()
+		wg.Wait()
 		if peak, calls := faulty.MaxInFlight(), faulty.Calls(leasetest.Get); peak != 5 || calls != 6 {
-			t.Errorf("%d of %d reads were at once, want 5 of 6", peak, calls)
+			t.Errorf("MaxInFlight() = %d, Calls() = %d; want 5 and 6", peak, calls)
 		}
 	})
 }

@@ -10,62 +10,62 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// flawedStores has a flaw for each check that none of [leasetest.BrokenStores] is about.
+// flawedStores returns a broken store for each check that [leasetest.BrokenStores] does not cover.
 func flawedStores() map[string]brokenCase {
 	return map[string]brokenCase{
-		"ignores contexts": {wrap: ignoresContexts, red: []string{"a call with a canceled context has no effect"}},
-		"splits batches":   {wrap: splitsBatches, red: []string{"a batch has at most 1000 renewals"}},
-		"splits releases":  {wrap: splitsReleases, red: []string{"a batch has at most 1000 releases"}},
+		"ignores contexts": {wrap: ignoresContexts, mustFail: []string{"a call with a canceled context has no effect"}},
+		"splits batches":   {wrap: splitsBatches, mustFail: []string{"a batch has at most 1000 renewals"}},
+		"splits releases":  {wrap: splitsReleases, mustFail: []string{"a batch has at most 1000 releases"}},
 		"releases for anyone, in batches": {
-			wrap:  releasesForAnyone,
-			red:   []string{"batch releases have independent outcomes, in request order", "a batch release is safe to retry"},
-			green: []string{"a batch has at most 1000 releases"},
+			wrap:     releasesForAnyone,
+			mustFail: []string{"batch releases have independent outcomes, in request order", "a batch release is safe to retry"},
+			mustPass: []string{"a batch has at most 1000 releases"},
 		},
 		"unknown keys are errors": {
-			wrap: rejectsUnknownKeys,
-			red:  []string{"reading an unknown key returns epoch 0"},
+			wrap:     rejectsUnknownKeys,
+			mustFail: []string{"reading an unknown key returns epoch 0"},
 		},
-		"no stale reads": {wrap: rejectsStaleReads, red: []string{"stale reads succeed"}},
+		"no stale reads": {wrap: rejectsStaleReads, mustFail: []string{"stale reads succeed"}},
 		"lists by path": {
-			wrap: listsByPath,
-			red:  []string{"list filters by byte prefix and sorts in byte order"},
+			wrap:     listsByPath,
+			mustFail: []string{"list filters by byte prefix and sorts in byte order"},
 		},
-		"loses the last of a page": {
-			wrap:  losesTheLastOfAPage,
-			red:   []string{"list pagination is complete"},
-			green: []string{"history pagination is complete"},
+		"drops the last result of a page": {
+			wrap:     dropsLastResult,
+			mustFail: []string{"list pagination is complete"},
+			mustPass: []string{"history pagination is complete"},
 		},
-		"cuts long text": {
-			wrap: cutsLongText,
-			red:  []string{"keys are validated", "owners are validated", "attributes are validated"},
+		"truncates long text": {
+			wrap:     truncatesLongText,
+			mustFail: []string{"keys are validated", "owners are validated", "attributes are validated"},
 		},
-		"clamps pages": {wrap: clampsPages, red: []string{"page sizes, prefixes and page tokens are validated"}},
+		"clamps pages": {wrap: clampsPages, mustFail: []string{"page sizes, prefixes and page tokens are validated"}},
 		"folds case": {
-			wrap: foldsCase,
-			red:  []string{"keys are independent"},
+			wrap:     foldsCase,
+			mustFail: []string{"keys are independent"},
 		},
-		"shares attributes": {wrap: sharesAttributes, red: []string{"results are copies"}},
+		"shares attributes": {wrap: sharesAttributes, mustFail: []string{"results are copies"}},
 		"request ids are global": {
-			wrap: globalRequestIDs,
-			red:  []string{"a request ID is scoped to its owner and key"},
+			wrap:     globalRequestIDs,
+			mustFail: []string{"a request ID is scoped to its owner and key"},
 		},
 		"keeps no renewals": {
-			wrap: keepsNoRenewals,
-			red:  []string{"history retains a key's latest renewals without displacing grants"},
+			wrap:     keepsNoRenewals,
+			mustFail: []string{"history retains a key's latest renewals without displacing grants"},
 		},
-		"keeps longer leases only": {
-			wrap:  keepsLongerLeases,
-			red:   []string{"history includes renewals that do not extend the lease"},
-			green: []string{"history lists every applied operation in order", "history omits rejected operations and no-ops"},
+		"records only extending renewals": {
+			wrap:     recordsOnlyExtensions,
+			mustFail: []string{"history includes renewals that do not extend the lease"},
+			mustPass: []string{"history lists every applied operation in order", "history omits rejected operations and no-ops"},
 		},
-		"has one history": {wrap: hasOneHistory, red: []string{"history filters by key or byte prefix"}},
-		"begins history anew": {
-			wrap:  restartsHistory,
-			red:   []string{"history starts at the requested index"},
-			green: []string{"history filters by key or byte prefix"},
+		"ignores the history prefix": {wrap: ignoresHistoryPrefix, mustFail: []string{"history filters by key or byte prefix"}},
+		"ignores FromIndex": {
+			wrap:     ignoresFromIndex,
+			mustFail: []string{"history starts at the requested index"},
+			mustPass: []string{"history filters by key or byte prefix"},
 		},
-		"keeps few grants": {wrap: keepsFewGrants, red: []string{"history retains a key's latest grants in full"}},
-		"forgets anew":     {wrap: forgetsAgain, red: []string{"forget is idempotent"}},
+		"keeps few grants":               {wrap: keepsFewGrants, mustFail: []string{"history retains a key's latest grants in full"}},
+		"forget always reports a change": {wrap: forgetsAgain, mustFail: []string{"forget is idempotent"}},
 	}
 }
 
@@ -111,7 +111,7 @@ func splitsReleases(s lease.Store) lease.Store {
 	}}
 }
 
-// releasesForAnyone ends whatever lease there is of the key.
+// releasesForAnyone releases the key's current lease, regardless of owner and epoch.
 func releasesForAnyone(s lease.Store) lease.Store {
 	return leasetest.Override{Store: s, OnBatchRelease: func(ctx context.Context, reqs []lease.ReleaseRequest) ([]lease.Outcome, error) {
 		outcomes, err := s.BatchRelease(ctx, reqs)
@@ -144,7 +144,7 @@ func rejectsStaleReads(s lease.Store) lease.Store {
 	}}
 }
 
-// listsByPath takes a prefix for a folder.
+// listsByPath treats a prefix as a directory.
 func listsByPath(s lease.Store) lease.Store {
 	return leasetest.Override{Store: s, OnList: func(ctx context.Context, req lease.ListRequest) (lease.ListPage, error) {
 		page, err := s.List(ctx, req)
@@ -156,7 +156,7 @@ func listsByPath(s lease.Store) lease.Store {
 	}}
 }
 
-func losesTheLastOfAPage(s lease.Store) lease.Store {
+func dropsLastResult(s lease.Store) lease.Store {
 	return leasetest.Override{Store: s, OnList: func(ctx context.Context, req lease.ListRequest) (lease.ListPage, error) {
 		page, err := s.List(ctx, req)
 		if page.NextPageToken != "" {
@@ -166,7 +166,7 @@ func losesTheLastOfAPage(s lease.Store) lease.Store {
 	}}
 }
 
-func cutsLongText(s lease.Store) lease.Store {
+func truncatesLongText(s lease.Store) lease.Store {
 	return leasetest.Override{Store: s, OnAcquire: func(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 		req.Key = req.Key[:min(len(req.Key), lease.MaxKeyBytes)]
 		req.Owner = req.Owner[:min(len(req.Owner), lease.MaxOwnerBytes)]
@@ -209,7 +209,7 @@ func sharesAttributes(s lease.Store) lease.Store {
 	}}
 }
 
-// globalRequestIDs gives a grant to whoever knows its request id.
+// globalRequestIDs returns a grant to any owner that presents its request ID.
 func globalRequestIDs(s lease.Store) lease.Store {
 	owners := map[string]string{}
 	return leasetest.Override{Store: s, OnAcquire: func(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
@@ -231,8 +231,8 @@ func keepsNoRenewals(s lease.Store) lease.Store {
 	}}
 }
 
-// keepsLongerLeases leaves out a renewal at the instant of what came before it.
-func keepsLongerLeases(s lease.Store) lease.Store {
+// recordsOnlyExtensions omits a renewal that has the same time as the preceding operation.
+func recordsOnlyExtensions(s lease.Store) lease.Store {
 	return leasetest.Override{Store: s, OnHistory: func(ctx context.Context, req lease.HistoryRequest) (lease.HistoryPage, error) {
 		page, err := s.History(ctx, req)
 		var before lease.Instant
@@ -245,14 +245,14 @@ func keepsLongerLeases(s lease.Store) lease.Store {
 	}}
 }
 
-func hasOneHistory(s lease.Store) lease.Store {
+func ignoresHistoryPrefix(s lease.Store) lease.Store {
 	return leasetest.Override{Store: s, OnHistory: func(ctx context.Context, req lease.HistoryRequest) (lease.HistoryPage, error) {
 		req.Prefix = ""
 		return s.History(ctx, req)
 	}}
 }
 
-func restartsHistory(s lease.Store) lease.Store {
+func ignoresFromIndex(s lease.Store) lease.Store {
 	return leasetest.Override{Store: s, OnHistory: func(ctx context.Context, req lease.HistoryRequest) (lease.HistoryPage, error) {
 		req.FromIndex = 0
 		return s.History(ctx, req)

@@ -9,18 +9,18 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// tellsEvents changes each event.
-func tellsEvents(change func(*lease.Event)) func(lease.Watcher) lease.Watcher {
-	return tells(func(_ lease.WatchRequest, u *lease.WatchUpdate) {
+// alterEvents applies change to each event.
+func alterEvents(change func(*lease.Event)) func(lease.Watcher) lease.Watcher {
+	return alterUpdates(func(_ lease.WatchRequest, u *lease.WatchUpdate) {
 		for i := range u.Events {
 			change(&u.Events[i])
 		}
 	})
 }
 
-// withMore has another event follow each that more gives one for, with the same entry.
-func withMore(more func(lease.Event) (lease.Event, bool)) func(lease.Watcher) lease.Watcher {
-	return tells(func(_ lease.WatchRequest, u *lease.WatchUpdate) {
+// addEvents inserts the event that more returns, if any, after each event.
+func addEvents(more func(lease.Event) (lease.Event, bool)) func(lease.Watcher) lease.Watcher {
+	return alterUpdates(func(_ lease.WatchRequest, u *lease.WatchUpdate) {
 		var events []lease.Event
 		for _, e := range u.Events {
 			events = append(events, e)
@@ -32,45 +32,45 @@ func withMore(more func(lease.Event) (lease.Event, bool)) func(lease.Watcher) le
 	})
 }
 
-// flawedWatchers have a flaw for whatever no exported broken watcher is about.
+// flawedWatchers returns the remaining cases of brokenWatchers.
 func flawedWatchers() map[string]brokenWatcher {
 	return map[string]brokenWatcher{
-		"forgets attributes":         {wrap: tellsEvents(func(e *lease.Event) { e.Record.Attributes = nil }), red: []string{whatHappens}, green: []string{afterEach}},
-		"tells the clock of the end": {wrap: tellsEvents(func(e *lease.Event) { e.At = e.Record.LeaseUntil }), red: []string{whatHappens, theHistory}, green: []string{afterEach}},
-		"tells the floor late":       {wrap: tellsEvents(func(e *lease.Event) { e.Record.ForgottenAtEpoch = 0 }), red: []string{whatHappens, aListingGoesOn}, green: []string{afterEach}},
-		"numbers entries anew":       {wrap: tellsEvents(func(e *lease.Event) { e.Index += 1000 }), red: []string{whatHappens, theHistory}},
-		"expires what was released":  {wrap: withMore(expired(lease.Released)), red: []string{once, whatHappens}},
-		"expires at once":            {wrap: withMore(expired(lease.Acquired)), red: []string{once, whatHappens}},
-		"never expires":              {wrap: tells(dropKind(lease.Expired)), red: []string{once, endsFirst}, green: []string{theHistory}},
-		"tells what changed nothing": {wrap: withMore(func(e lease.Event) (lease.Event, bool) { return e, e.Kind == lease.Forgotten }), red: []string{onlyChanges}},
-		"tells longer leases only":   {wrap: reportsLongerLeases, red: []string{everyRenewal}, green: []string{whatHappens, onlyChanges}},
-		"tells all that went before": {wrap: reportsAllEarlierEvents, red: []string{fromNow, endsFirst}, green: []string{onlyChanges}},
-		"says nothing of itself":     {wrap: tells(func(req lease.WatchRequest, u *lease.WatchUpdate) { u.Position.Index = 0 }), red: []string{fromNow, whatHappens}},
-		"stays where it is":          {wrap: staysWhereItIs, red: []string{inSilence}, green: []string{whatHappens, afterEach, theState}},
-		"reverses an entry's events": {wrap: tells(reversed), red: []string{endsFirst, theHistory}},
-		"tells of the wrong cluster": {wrap: tells(otherCluster), red: []string{afterEach, isGone}, green: []string{whatHappens}},
-		"takes any cluster's":        {wrap: takesAnyCluster, red: []string{foreign}},
-		"takes the future":           {wrap: takesTheFuture, red: []string{foreign}, green: []string{afterEach}},
-		"calls the past invalid":     {wrap: fails(callsThePastInvalid), red: []string{isGone}, green: []string{foreign}},
-		"misstates the oldest":       {wrap: fails(misstatesTheOldest), red: []string{isGone}, green: []string{foreign}},
-		"names one too old":          {wrap: fails(namesOneOlder), red: []string{isGone}, green: []string{foreign}},
-		"cuts long names":            {wrap: asks(cutsNames), red: []string{requestLimits}, green: []string{byBytes}},
-		"prefers the key":            {wrap: asks(prefersTheKey), red: []string{requestLimits}, green: []string{byBytes}},
-		"names no field":             {wrap: fails(namesNoField), red: []string{requestLimits, foreign}},
-		"ends without an error":      {wrap: fails(func(error) error { return nil }), red: []string{withContext, requestLimits}},
-		"hides the cause":            {wrap: fails(hidesTheCause), red: []string{withContext}, green: []string{requestLimits}},
-		"outlives its context":       {wrap: outlivesContexts, red: []string{withContext}, green: []string{foreign}},
-		"hides the context's error":  {wrap: hides(context.Canceled), red: []string{withContext}, green: []string{requestLimits}},
-		"blames the store":           {wrap: fails(blamesTheStore), red: []string{withContext}, green: []string{requestLimits}},
-		"calls it served":            {wrap: hides(lease.ErrUnavailable), red: []string{withContext}, green: []string{requestLimits}},
-		"lists without a beginning":  {wrap: tells(func(_ lease.WatchRequest, u *lease.WatchUpdate) { u.Reset = false }), red: []string{theState, isGone}, green: []string{afterEach}},
-		"loses the last listed":      {wrap: tells(losesTheLastListed), red: []string{theState, aListingGoesOn}, green: []string{afterEach}},
-		"lists what was":             {wrap: tells(listsWhatWas), red: []string{theState}, green: []string{afterEach}},
-		"lists with an old clock":    {wrap: tells(func(_ lease.WatchRequest, u *lease.WatchUpdate) { u.Now = u.Now.Add(-1e9) }), red: []string{theState}, green: []string{afterEach}},
-		"lists its neighbours":       {wrap: listsNeighbours, red: []string{oneKey}, green: []string{theState}},
-		"lists once more":            {wrap: tells(listsOnceMore), red: []string{aListingGoesOn, theState}},
-		"has positions in a listing": {wrap: hasPositionsInAListing, red: []string{aListingGoesOn, theState}},
-		"lists only, then is silent": {wrap: tells(isSilentAfterAListing), red: []string{aListingGoesOn}, green: []string{afterEach}},
+		"drops attributes":             {wrap: alterEvents(func(e *lease.Event) { e.Record.Attributes = nil }), mustFail: []string{reportsChanges}, mustPass: []string{resumes}},
+		"uses expiry as event time":    {wrap: alterEvents(func(e *lease.Event) { e.At = e.Record.LeaseUntil }), mustFail: []string{reportsChanges, matchesHistory}, mustPass: []string{resumes}},
+		"omits the floor":              {wrap: alterEvents(func(e *lease.Event) { e.Record.ForgottenAtEpoch = 0 }), mustFail: []string{reportsChanges, listThenWatch}, mustPass: []string{resumes}},
+		"renumbers entries":            {wrap: alterEvents(func(e *lease.Event) { e.Index += 1000 }), mustFail: []string{reportsChanges, matchesHistory}},
+		"expires released leases":      {wrap: addEvents(expired(lease.Released)), mustFail: []string{expiresOnce, reportsChanges}},
+		"expires immediately":          {wrap: addEvents(expired(lease.Acquired)), mustFail: []string{expiresOnce, reportsChanges}},
+		"never expires":                {wrap: alterUpdates(dropKind(lease.Expired)), mustFail: []string{expiresOnce, expiriesFirst}, mustPass: []string{matchesHistory}},
+		"reports no-ops":               {wrap: addEvents(func(e lease.Event) (lease.Event, bool) { return e, e.Kind == lease.Forgotten }), mustFail: []string{onlyChanges}},
+		"reports only extensions":      {wrap: reportsOnlyExtensions, mustFail: []string{everyRenewal}, mustPass: []string{reportsChanges, onlyChanges}},
+		"replays past events":          {wrap: reportsAllEarlierEvents, mustFail: []string{fromNow, expiriesFirst}, mustPass: []string{onlyChanges}},
+		"omits its position":           {wrap: alterUpdates(func(req lease.WatchRequest, u *lease.WatchUpdate) { u.Position.Index = 0 }), mustFail: []string{fromNow, reportsChanges}},
+		"stalls when idle":             {wrap: stallsWhenIdle, mustFail: []string{idleProgress}, mustPass: []string{reportsChanges, resumes, listsState}},
+		"reverses an entry's events":   {wrap: alterUpdates(reversed), mustFail: []string{expiriesFirst, matchesHistory}},
+		"reports the wrong cluster":    {wrap: alterUpdates(otherCluster), mustFail: []string{resumes, compacted}, mustPass: []string{reportsChanges}},
+		"accepts any cluster":          {wrap: acceptsAnyCluster, mustFail: []string{foreign}},
+		"accepts future positions":     {wrap: acceptsFuturePositions, mustFail: []string{foreign}, mustPass: []string{resumes}},
+		"reports compacted as invalid": {wrap: alterError(reportsCompactedAsInvalid), mustFail: []string{compacted}, mustPass: []string{foreign}},
+		"misstates the oldest":         {wrap: alterError(misstatesTheOldest), mustFail: []string{compacted}, mustPass: []string{foreign}},
+		"understates the oldest":       {wrap: alterError(understatesTheOldest), mustFail: []string{compacted}, mustPass: []string{foreign}},
+		"truncates long keys":          {wrap: alterRequest(truncatesKeys), mustFail: []string{requestLimits}, mustPass: []string{filtersKeys}},
+		"prefers the key":              {wrap: alterRequest(prefersTheKey), mustFail: []string{requestLimits}, mustPass: []string{filtersKeys}},
+		"names no field":               {wrap: alterError(namesNoField), mustFail: []string{requestLimits, foreign}},
+		"ends without an error":        {wrap: alterError(func(error) error { return nil }), mustFail: []string{withContext, requestLimits}},
+		"hides the cause":              {wrap: alterError(hidesTheCause), mustFail: []string{withContext}, mustPass: []string{requestLimits}},
+		"outlives its context":         {wrap: outlivesContexts, mustFail: []string{withContext}, mustPass: []string{foreign}},
+		"hides the context's error":    {wrap: hides(context.Canceled), mustFail: []string{withContext}, mustPass: []string{requestLimits}},
+		"blames the store":             {wrap: alterError(blamesTheStore), mustFail: []string{withContext}, mustPass: []string{requestLimits}},
+		"hides ErrUnavailable":         {wrap: hides(lease.ErrUnavailable), mustFail: []string{withContext}, mustPass: []string{requestLimits}},
+		"lists without Reset":          {wrap: alterUpdates(func(_ lease.WatchRequest, u *lease.WatchUpdate) { u.Reset = false }), mustFail: []string{listsState, compacted}, mustPass: []string{resumes}},
+		"loses the last listed":        {wrap: alterUpdates(losesTheLastListed), mustFail: []string{listsState, listThenWatch}, mustPass: []string{resumes}},
+		"lists stale records":          {wrap: alterUpdates(listsStaleRecords), mustFail: []string{listsState}, mustPass: []string{resumes}},
+		"lists with an old clock":      {wrap: alterUpdates(func(_ lease.WatchRequest, u *lease.WatchUpdate) { u.Now = u.Now.Add(-1e9) }), mustFail: []string{listsState}, mustPass: []string{resumes}},
+		"lists neighboring keys":       {wrap: listsNeighbors, mustFail: []string{oneKey}, mustPass: []string{listsState}},
+		"lists once more":              {wrap: alterUpdates(listsOnceMore), mustFail: []string{listThenWatch, listsState}},
+		"has positions in a listing":   {wrap: hasPositionsInAListing, mustFail: []string{listThenWatch, listsState}},
+		"stops after the listing":      {wrap: alterUpdates(isSilentAfterAListing), mustFail: []string{listThenWatch}, mustPass: []string{resumes}},
 	}
 }
 
@@ -88,10 +88,10 @@ func dropKind(kind lease.EventKind) func(lease.WatchRequest, *lease.WatchUpdate)
 	}
 }
 
-// reportsLongerLeases leaves out renewals that have moved no end.
-func reportsLongerLeases(w lease.Watcher) lease.Watcher {
+// reportsOnlyExtensions omits renewals that do not extend the lease.
+func reportsOnlyExtensions(w lease.Watcher) lease.Watcher {
 	ends := map[string]lease.Instant{}
-	return tells(func(_ lease.WatchRequest, u *lease.WatchUpdate) {
+	return alterUpdates(func(_ lease.WatchRequest, u *lease.WatchUpdate) {
 		u.Events = slices.DeleteFunc(u.Events, func(e lease.Event) bool {
 			moved := ends[e.Record.Key] != e.Record.LeaseUntil
 			ends[e.Record.Key] = e.Record.LeaseUntil
@@ -109,25 +109,25 @@ func otherCluster(_ lease.WatchRequest, u *lease.WatchUpdate) {
 }
 
 func reportsAllEarlierEvents(w lease.Watcher) lease.Watcher {
-	return asks(func(req *lease.WatchRequest) {
+	return alterRequest(func(req *lease.WatchRequest) {
 		if req.After == (lease.Position{}) && !req.Sync && req.Validate() == nil {
-			req.After = lease.Position{ClusterID: here(w).ClusterID}
+			req.After = lease.Position{ClusterID: currentPosition(w).ClusterID}
 		}
 	})(w)
 }
 
-// here returns the position as it is now.
-func here(w lease.Watcher) lease.Position {
+// currentPosition returns the position at which a new watch starts.
+func currentPosition(w lease.Watcher) lease.Position {
 	for u := range w.Watch(context.Background(), lease.WatchRequest{}) {
 		return u.Position
 	}
-	panic("a watch has not begun")
+	panic("watch ended without an update")
 }
 
-// staysWhereItIs has the position of its latest event, or of its beginning.
-func staysWhereItIs(w lease.Watcher) lease.Watcher {
+// stallsWhenIdle advances its position only with events.
+func stallsWhenIdle(w lease.Watcher) lease.Watcher {
 	var at lease.Position
-	return tells(func(_ lease.WatchRequest, u *lease.WatchUpdate) {
+	return alterUpdates(func(_ lease.WatchRequest, u *lease.WatchUpdate) {
 		if len(u.Events) > 0 || u.Synced || u.Position.ClusterID != at.ClusterID {
 			at = u.Position
 		} else if u.Position != (lease.Position{}) {
@@ -136,21 +136,21 @@ func staysWhereItIs(w lease.Watcher) lease.Watcher {
 	})(w)
 }
 
-func takesAnyCluster(w lease.Watcher) lease.Watcher {
-	return asks(func(req *lease.WatchRequest) {
+func acceptsAnyCluster(w lease.Watcher) lease.Watcher {
+	return alterRequest(func(req *lease.WatchRequest) {
 		if req.After != (lease.Position{}) {
-			req.After.ClusterID = here(w).ClusterID
+			req.After.ClusterID = currentPosition(w).ClusterID
 		}
 	})(w)
 }
 
-func takesTheFuture(w lease.Watcher) lease.Watcher {
-	return asks(func(req *lease.WatchRequest) { req.After.Index = min(req.After.Index, here(w).Index) })(w)
+func acceptsFuturePositions(w lease.Watcher) lease.Watcher {
+	return alterRequest(func(req *lease.WatchRequest) { req.After.Index = min(req.After.Index, currentPosition(w).Index) })(w)
 }
 
-func callsThePastInvalid(err error) error {
+func reportsCompactedAsInvalid(err error) error {
 	if lease.CodeOf(err) == lease.CodeCompacted {
-		return &lease.InvalidError{Field: "after", Problem: "is of the past", Limit: "a new one"}
+		return &lease.InvalidError{Field: "after", Problem: "is too old", Limit: "a new one"}
 	}
 	return err
 }
@@ -163,7 +163,7 @@ func misstatesTheOldest(err error) error {
 	return err
 }
 
-func namesOneOlder(err error) error {
+func understatesTheOldest(err error) error {
 	var gone *lease.CompactedError
 	if errors.As(err, &gone) {
 		oldest := gone.Oldest
@@ -173,7 +173,7 @@ func namesOneOlder(err error) error {
 	return err
 }
 
-func cutsNames(req *lease.WatchRequest) {
+func truncatesKeys(req *lease.WatchRequest) {
 	req.Key = req.Key[:min(len(req.Key), lease.MaxKeyBytes)]
 	req.Prefix = req.Prefix[:min(len(req.Prefix), lease.MaxKeyBytes)]
 }
@@ -202,19 +202,19 @@ func hidesTheCause(err error) error {
 	}
 }
 
-// without is an error that does not tell of being hidden.
-type without struct {
+// maskedError matches everything that its error does, except hidden.
+type maskedError struct {
 	error
 	hidden error
 }
 
-func (e without) Is(target error) bool { return target != e.hidden && errors.Is(e.error, target) }
+func (e maskedError) Is(target error) bool { return target != e.hidden && errors.Is(e.error, target) }
 
 // hides changes the errors of watches whose context has ended.
 func hides(hidden error) func(lease.Watcher) lease.Watcher {
-	return fails(func(err error) error {
+	return alterError(func(err error) error {
 		if errors.Is(err, context.Canceled) {
-			return without{err, hidden}
+			return maskedError{err, hidden}
 		}
 		return err
 	})
@@ -227,9 +227,9 @@ func blamesTheStore(err error) error {
 	return err
 }
 
-// outlivesContexts goes on until the silence of the check ends it, for another reason.
+// outlivesContexts simulates a watch that ignores cancellation until the check times out.
 func outlivesContexts(w lease.Watcher) lease.Watcher {
-	return fails(func(err error) error {
+	return alterError(func(err error) error {
 		if errors.Is(err, context.Canceled) {
 			return errors.Join(err, context.DeadlineExceeded)
 		}
@@ -243,15 +243,15 @@ func losesTheLastListed(_ lease.WatchRequest, u *lease.WatchUpdate) {
 	}
 }
 
-func listsWhatWas(_ lease.WatchRequest, u *lease.WatchUpdate) {
+func listsStaleRecords(_ lease.WatchRequest, u *lease.WatchUpdate) {
 	u.Records = slices.Clone(u.Records)
 	for i := range u.Records {
 		u.Records[i].LeaseUntil = u.Records[i].LeaseUntil.Add(-1e6)
 	}
 }
 
-func listsNeighbours(w lease.Watcher) lease.Watcher {
-	return asks(func(req *lease.WatchRequest) {
+func listsNeighbors(w lease.Watcher) lease.Watcher {
+	return alterRequest(func(req *lease.WatchRequest) {
 		if req.Sync && req.Key != "" && req.After == (lease.Position{}) && req.Validate() == nil {
 			req.Key, req.Prefix = "", strings.TrimSuffix(req.Key, "/")
 		}
@@ -271,9 +271,9 @@ func isSilentAfterAListing(req lease.WatchRequest, u *lease.WatchUpdate) {
 }
 
 func hasPositionsInAListing(w lease.Watcher) lease.Watcher {
-	return tells(func(_ lease.WatchRequest, u *lease.WatchUpdate) {
+	return alterUpdates(func(_ lease.WatchRequest, u *lease.WatchUpdate) {
 		if u.Reset && !u.Synced {
-			u.Position = here(w)
+			u.Position = currentPosition(w)
 		}
 	})(w)
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-func TestMemoryStartsItsClockAtTheTimeOfDay(t *testing.T) {
+func TestMemoryClockStartsAtWallTime(t *testing.T) {
 	clock := newClock()
 	clock.Advance(time.Hour)
 	start := clock.Wall()
@@ -21,11 +21,11 @@ func TestMemoryStartsItsClockAtTheTimeOfDay(t *testing.T) {
 	clock.Advance(time.Second)
 	result, err := store.Get(t.Context(), lease.GetRequest{Key: "k"})
 	if err != nil || int64(result.Now) != start.Add(time.Second).UnixNano() {
-		t.Errorf("a second after %d it is %d, %v", start.UnixNano(), result.Now, err)
+		t.Errorf("started at %d: Get().Now = %d, %v; want 1s later", start.UnixNano(), result.Now, err)
 	}
 }
 
-func TestMemoryHistoryHasTheTimeOfDay(t *testing.T) {
+func TestMemoryHistoryRecordsWallTime(t *testing.T) {
 	clock := newClock()
 	store := leasetest.NewMemory(clock)
 	wall := time.Unix(1_000_000_000, 0)
@@ -33,7 +33,7 @@ func TestMemoryHistoryHasTheTimeOfDay(t *testing.T) {
 	acquire(t, store, "k")
 	page, err := store.History(t.Context(), lease.HistoryRequest{})
 	if err != nil || len(page.Entries) != 1 || !page.Entries[0].Wall.Equal(wall) {
-		t.Errorf("got %+v, %v, want an entry of %v", page.Entries, err, wall)
+		t.Errorf("History() = %+v, %v; want one entry at %v", page.Entries, err, wall)
 	}
 }
 
@@ -46,14 +46,14 @@ func acquire(t *testing.T, store lease.Store, key string) lease.Result {
 	return result
 }
 
-func TestMemoryRejectsEndedContextsWithTheirCause(t *testing.T) {
+func TestMemoryWrapsCancellationCause(t *testing.T) {
 	store := leasetest.NewMemory(newClock())
 	cause := errors.New("the reason")
 	ctx, cancel := context.WithCancelCause(t.Context())
 	cancel(cause)
 	for name, err := range callAll(ctx, store) {
 		if !errors.Is(err, lease.ErrUnavailable) || !errors.Is(err, cause) {
-			t.Errorf("%s: got %v", name, err)
+			t.Errorf("%s = %v, want ErrUnavailable wrapping the cause", name, err)
 		}
 	}
 }
@@ -73,7 +73,7 @@ func callAll(ctx context.Context, s lease.Store) map[leasetest.Method]error {
 	return errs
 }
 
-func TestMemoryKeepsTheLatestOfAllKeys(t *testing.T) {
+func TestMemoryGlobalHistoryIsBounded(t *testing.T) {
 	store := leasetest.NewMemory(newClock())
 	const kept, more = 10_000, 10
 	for i := range kept + more {
@@ -93,15 +93,14 @@ func TestMemoryKeepsTheLatestOfAllKeys(t *testing.T) {
 		}
 		if req.PageToken = page.NextPageToken; req.PageToken == "" {
 			if next != kept+more {
-				t.Errorf("the history ends before %d", next)
+				t.Errorf("history ends before key %d, want all retained keys", next)
 			}
 			return
 		}
 	}
 }
 
-// A page that begins where entries have been trimmed meanwhile goes on with the
-// oldest that are left.
+// A page token that points at trimmed entries resumes at the oldest retained one.
 func TestMemoryHistoryTokenOutlivesItsEntry(t *testing.T) {
 	store := leasetest.NewMemory(newClock())
 	grant := func() {
@@ -125,32 +124,31 @@ func TestMemoryHistoryTokenOutlivesItsEntry(t *testing.T) {
 	}
 }
 
-func TestMemoryRejectsTheTokenOfAnotherReading(t *testing.T) {
+func TestMemoryHistoryRejectsListToken(t *testing.T) {
 	store := leasetest.NewMemory(newClock())
 	for _, key := range []string{"a", "b"} {
 		acquire(t, store, key)
 	}
 	listing, err := store.List(t.Context(), lease.ListRequest{PageSize: 1})
 	if err != nil || listing.NextPageToken == "" {
-		t.Fatalf("got the token %q, %v", listing.NextPageToken, err)
+		t.Fatalf("List() returned token %q, %v; want a token", listing.NextPageToken, err)
 	}
 	_, err = store.History(t.Context(), lease.HistoryRequest{PageToken: listing.NextPageToken})
 	if lease.CodeOf(err) != lease.CodeInvalid {
-		t.Errorf("got %v, want it refused", err)
+		t.Errorf("History(list token) = %v, want INVALID", err)
 	}
 }
 
-// Many owners contend for few keys on a clock that runs: no epoch is granted
-// twice, none is left out, and one after the other they all let go.
-func TestMemoryConcurrently(t *testing.T) {
+// Many owners contend for a few keys while the clock advances.
+func TestMemoryGrantsEachEpochOnce(t *testing.T) {
 	const owners, rounds, keys = 8, 200, 3
 	clock := newClock()
 	store := leasetest.NewMemory(clock)
 	var mu sync.Mutex
 	granted := map[string]map[uint64]int{}
-	var group sync.WaitGroup
+	var wg sync.WaitGroup
 	for owner := range owners {
-		group.Go(func() {
+		wg.Go(func() {
 			for round := range rounds {
 				key := fmt.Sprint("k", round%keys)
 				result := contend(t, store, lease.AcquireRequest{Key: key, Owner: fmt.Sprint("o", owner), TTL: time.Second, RequestID: fmt.Sprint(round)})
@@ -166,7 +164,7 @@ func TestMemoryConcurrently(t *testing.T) {
 			}
 		})
 	}
-	group.Wait()
+	wg.Wait()
 	for key, epochs := range granted {
 		for epoch := uint64(1); epoch <= uint64(len(epochs)); epoch++ {
 			if epochs[epoch] != 1 {
@@ -176,8 +174,8 @@ func TestMemoryConcurrently(t *testing.T) {
 	}
 }
 
-// contend acquires, and with a grant goes through everything else; it returns the
-// grant, or nothing.
+// contend tries to acquire a key and, on success, uses and releases the lease. It returns the
+// grant, or a zero Result.
 func contend(t *testing.T, store lease.Store, req lease.AcquireRequest) lease.Result {
 	ctx := t.Context()
 	result, err := store.Acquire(ctx, req)

@@ -13,16 +13,16 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// follow has a watch go on beside the test, until the test ends, and returns its updates.
+// follow runs a watch in the background until the test ends, and returns its updates.
 func follow(t *testing.T, w lease.Watcher, req lease.WatchRequest) <-chan lease.WatchUpdate {
 	updates := make(chan lease.WatchUpdate)
 	ctx, cancel := context.WithCancel(t.Context())
-	var followed sync.WaitGroup
-	followed.Go(func() {
+	var wg sync.WaitGroup
+	wg.Go(func() {
 		for u, err := range w.Watch(ctx, req) {
 			if err != nil {
 				if ctx.Err() == nil {
-					t.Errorf("%+v: %v", req, err)
+					t.Errorf("Watch(%+v) failed: %v", req, err)
 				}
 				return
 			}
@@ -32,17 +32,17 @@ func follow(t *testing.T, w lease.Watcher, req lease.WatchRequest) <-chan lease.
 			}
 		}
 	})
-	t.Cleanup(func() { cancel(); followed.Wait() })
+	t.Cleanup(func() { cancel(); wg.Wait() })
 	return updates
 }
 
-// silent expects that a watch, which has had all the time it needs, tells nothing.
-func silent(t *testing.T, updates <-chan lease.WatchUpdate) {
+// wantNoUpdate fails the test if an update is pending once all goroutines are blocked.
+func wantNoUpdate(t *testing.T, updates <-chan lease.WatchUpdate) {
 	t.Helper()
 	synctest.Wait()
 	select {
 	case u := <-updates:
-		t.Errorf("want nothing told, got %+v", u)
+		t.Errorf("got %+v, want no update", u)
 	default:
 	}
 }
@@ -54,42 +54,42 @@ func wantEvent(t *testing.T, u lease.WatchUpdate, kind lease.EventKind, key stri
 	}
 }
 
-func TestMemoryTellsAnEndWhenAManualClockPassesIt(t *testing.T) {
+func TestMemoryWatchReportsExpiryOnManualClock(t *testing.T) {
 	for name, clock := range map[string]interface {
 		lease.Clock
 		Advance(time.Duration)
-	}{"manual": newClock(), "tripping": leasetest.NewJumpingClock(time.Now()), "built on one": struct{ *leasetest.ManualClock }{newClock()}} {
+	}{"manual": newClock(), "jumping": leasetest.NewJumpingClock(time.Now()), "embedded": struct{ *leasetest.ManualClock }{newClock()}} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
 				store := leasetest.NewMemory(clock)
 				updates := follow(t, store, lease.WatchRequest{})
 				<-updates
-				began := time.Now()
+				start := time.Now()
 				acquire(t, store, "k")
 				wantEvent(t, <-updates, lease.Acquired, "k")
 				clock.Advance(time.Minute - 1)
-				silent(t, updates)
+				wantNoUpdate(t, updates)
 				clock.Advance(1)
 				wantEvent(t, <-updates, lease.Expired, "k")
-				if waited := time.Since(began); waited != 0 {
-					t.Errorf("it took %v of other clocks", waited)
+				if waited := time.Since(start); waited != 0 {
+					t.Errorf("expiry was reported after %v, want immediately", waited)
 				}
 			})
 		})
 	}
 }
 
-func TestMemoryTellsAnEndOnTheClockOfTheBubble(t *testing.T) {
+func TestMemoryWatchReportsExpiryOnSystemClock(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		store := leasetest.NewMemory(lease.NewSystemClock())
 		updates := follow(t, store, lease.WatchRequest{})
 		<-updates
-		began := time.Now()
+		start := time.Now()
 		acquire(t, store, "k")
 		for u := range updates {
 			if len(u.Events) > 0 && u.Events[0].Kind == lease.Expired {
-				if at := u.Events[0].At.Sub(u.Events[0].Record.LeaseUntil); at != 0 || time.Since(began) != time.Minute {
-					t.Errorf("it was found %v after the end, after %v", at, time.Since(began))
+				if at := u.Events[0].At.Sub(u.Events[0].Record.LeaseUntil); at != 0 || time.Since(start) != time.Minute {
+					t.Errorf("expiry was reported %v late, after %v; want exactly at 1m", at, time.Since(start))
 				}
 				return
 			}
@@ -97,54 +97,54 @@ func TestMemoryTellsAnEndOnTheClockOfTheBubble(t *testing.T) {
 	})
 }
 
-// ownClock is a manual clock that says nothing of its moves.
-type ownClock struct{ manual *leasetest.ManualClock }
+// customClock is a manual clock that does not notify the store when it advances.
+type customClock struct{ manual *leasetest.ManualClock }
 
-func (c ownClock) Monotonic() time.Duration { return c.manual.Monotonic() }
-func (c ownClock) Wall() time.Time          { return c.manual.Wall() }
+func (c customClock) Monotonic() time.Duration { return c.manual.Monotonic() }
+func (c customClock) Wall() time.Time          { return c.manual.Wall() }
 
-func TestMemoryTellsAnEndOnAnyClockSoon(t *testing.T) {
+func TestMemoryWatchPollsCustomClock(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		clock := ownClock{newClock()}
+		clock := customClock{newClock()}
 		store := leasetest.NewMemory(clock)
 		updates := follow(t, store, lease.WatchRequest{})
 		<-updates
 		acquire(t, store, "k")
 		wantEvent(t, <-updates, lease.Acquired, "k")
 		clock.manual.Advance(time.Minute)
-		began := time.Now()
+		start := time.Now()
 		wantEvent(t, <-updates, lease.Expired, "k")
-		if waited := time.Since(began); waited > 100*time.Millisecond {
-			t.Errorf("it took %v", waited)
+		if waited := time.Since(start); waited > 100*time.Millisecond {
+			t.Errorf("expiry was reported after %v, want at most 100ms", waited)
 		}
 	})
 }
 
-// A watch of a store in which no lease is held wakes up to tell its position only.
-func TestMemoryTellsItsPositionInSilence(t *testing.T) {
+// With no lease held, a watch wakes only to report its position.
+func TestMemoryWatchReportsPositionWhenIdle(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		store := leasetest.NewMemory(lease.NewSystemClock())
 		updates := follow(t, store, lease.WatchRequest{})
-		first, began := <-updates, time.Now()
+		first, start := <-updates, time.Now()
 		for range 10 {
 			if u := <-updates; u.Position != first.Position || len(u.Events) > 0 {
-				t.Errorf("want %v told, got %+v", first.Position, u)
+				t.Errorf("update = %+v, want only position %v", u, first.Position)
 			}
 		}
-		if passed := time.Since(began); passed != 40*time.Second {
-			t.Errorf("ten positions took %v", passed)
+		if passed := time.Since(start); passed != 40*time.Second {
+			t.Errorf("ten updates took %v, want 40s", passed)
 		}
 	})
 }
 
-func TestMemoryEndsAWatchAtOnceWithItsContext(t *testing.T) {
+func TestMemoryWatchEndsWithContext(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		began := time.Now()
+		start := time.Now()
 		for _, err := range leasetest.NewMemory(newClock()).Watch(ctx, lease.WatchRequest{}) {
-			if passed := time.Since(began); err != nil && (passed != time.Second || !errors.Is(err, context.DeadlineExceeded) || lease.CodeOf(err) != "") {
-				t.Errorf("after %v: %v", passed, err)
+			if passed := time.Since(start); err != nil && (passed != time.Second || !errors.Is(err, context.DeadlineExceeded) || lease.CodeOf(err) != "") {
+				t.Errorf("watch ended after %v with %v, want DeadlineExceeded after 1s", passed, err)
 			}
 		}
 	})

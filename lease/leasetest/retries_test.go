@@ -14,69 +14,68 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// triesAgain is a store that is far: of some of its mutations the answer is lost, and
-// each of those is tried again.
-type triesAgain struct {
+// retryingStore simulates a remote store: it loses some responses, and retries those mutations.
+type retryingStore struct {
 	lease.Store
 	lost  func(mutation int) bool // counted from 1
 	count atomic.Int64
 }
 
-// again does what do does, and again if the answer to that is lost.
-func again[T any](s *triesAgain, do func() (T, error)) (T, error) {
+// withRetry calls do, and calls it again if its response is lost.
+func withRetry[T any](s *retryingStore, do func() (T, error)) (T, error) {
 	if s.lost(int(s.count.Add(1))) {
 		_, _ = do()
 	}
 	return do()
 }
 
-func (s *triesAgain) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
+func (s *retryingStore) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 	if req.Wait > 0 {
 		return s.Store.Acquire(ctx, req)
 	}
 	if req.RequestID == "" {
 		req.RequestID = rand.Text()
 	}
-	return again(s, func() (lease.Result, error) { return s.Store.Acquire(ctx, req) })
+	return withRetry(s, func() (lease.Result, error) { return s.Store.Acquire(ctx, req) })
 }
 
-func (s *triesAgain) Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
-	return again(s, func() (lease.Result, error) { return s.Store.Renew(ctx, req) })
+func (s *retryingStore) Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
+	return withRetry(s, func() (lease.Result, error) { return s.Store.Renew(ctx, req) })
 }
 
-func (s *triesAgain) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]lease.Outcome, error) {
-	return again(s, func() ([]lease.Outcome, error) { return s.Store.BatchRenew(ctx, reqs) })
+func (s *retryingStore) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]lease.Outcome, error) {
+	return withRetry(s, func() ([]lease.Outcome, error) { return s.Store.BatchRenew(ctx, reqs) })
 }
 
-func (s *triesAgain) Release(ctx context.Context, req lease.ReleaseRequest) (lease.Result, error) {
-	return again(s, func() (lease.Result, error) { return s.Store.Release(ctx, req) })
+func (s *retryingStore) Release(ctx context.Context, req lease.ReleaseRequest) (lease.Result, error) {
+	return withRetry(s, func() (lease.Result, error) { return s.Store.Release(ctx, req) })
 }
 
-func (s *triesAgain) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) ([]lease.Outcome, error) {
-	return again(s, func() ([]lease.Outcome, error) { return s.Store.BatchRelease(ctx, reqs) })
+func (s *retryingStore) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) ([]lease.Outcome, error) {
+	return withRetry(s, func() ([]lease.Outcome, error) { return s.Store.BatchRelease(ctx, reqs) })
 }
 
-func (s *triesAgain) Forget(ctx context.Context, req lease.ForgetRequest) (lease.Result, error) {
-	return again(s, func() (lease.Result, error) { return s.Store.Forget(ctx, req) })
+func (s *retryingStore) Forget(ctx context.Context, req lease.ForgetRequest) (lease.Result, error) {
+	return withRetry(s, func() (lease.Result, error) { return s.Store.Forget(ctx, req) })
 }
 
-// against runs a check against a store that tries those mutations again.
-func against(t *testing.T, check leasetest.Check, retries bool, lost func(mutation int) bool) (err error) {
+// runWithRetries runs a check against a store that retries the mutations selected by lost.
+func runWithRetries(t *testing.T, check leasetest.Check, retries bool, lost func(mutation int) bool) (err error) {
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) {
 		s := watchSubject(func(w lease.Watcher) lease.Watcher { return w })
-		// A store in which nothing has happened has no position of its own to refuse.
+		// An empty store has no position of its own to reject.
 		if _, err := s.Store.Acquire(t.Context(), lease.AcquireRequest{Key: "before", Owner: "o", TTL: lease.MinTTL}); err != nil {
 			t.Fatal(err)
 		}
-		s.Store, s.Retries = &triesAgain{Store: s.Store, lost: lost}, retries
+		s.Store, s.Retries = &retryingStore{Store: s.Store, lost: lost}, retries
 		err = check.Run(t.Context(), s)
 	})
 	return err
 }
 
-// looksAtChanges are the checks that see whether a call was tried again.
-var looksAtChanges = []string{
+// retrySensitive lists the checks that can observe a retry.
+var retrySensitive = []string{
 	"an unexpired lease excludes everyone else",
 	"a renewal extends the lease by its TTL from now and keeps the epoch",
 	"a release ends the lease immediately",
@@ -84,27 +83,27 @@ var looksAtChanges = []string{
 	"batch renewals have independent outcomes, in request order",
 	"a release grants the key to waiters in FIFO order",
 	"a targeted release bypasses the queue, but only for a waiter",
-	whatHappens,
+	reportsChanges,
 }
 
-func TestACallThatWasTriedAgainIsNoFault(t *testing.T) {
+func TestChecksTolerateRetries(t *testing.T) {
 	for _, check := range slices.Concat(leasetest.Checks(), leasetest.WatchChecks()) {
 		seen := false
 		for n := 1; n <= testsize.Pick(12, 5); n++ {
 			nth := func(mutation int) bool { return mutation == n }
-			if err := against(t, check, true, nth); err != nil {
-				t.Errorf("%s: mutation %d was tried again: %v", check.Name, n, err)
+			if err := runWithRetries(t, check, true, nth); err != nil {
+				t.Errorf("%s: got an error when mutation %d was retried: %v", check.Name, n, err)
 			}
-			seen = seen || against(t, check, false, nth) != nil
+			seen = seen || runWithRetries(t, check, false, nth) != nil
 		}
-		if !seen && slices.Contains(looksAtChanges, check.Name) {
-			t.Errorf("%s: passed without a word of retries", check.Name)
+		if !seen && slices.Contains(retrySensitive, check.Name) {
+			t.Errorf("%s: passed without Subject.Retries, want a failure", check.Name)
 		}
 	}
 }
 
 // A hedge can be applied after its call has returned and the clock has advanced.
-func TestLateDuplicateOfARenewalIsNoFault(t *testing.T) {
+func TestChecksTolerateLateDuplicateRenewal(t *testing.T) {
 	checks := leasetest.Checks()
 	check := checks[slices.IndexFunc(checks, func(c leasetest.Check) bool { return c.Name == "a batch has at most 1000 renewals" })]
 	for _, retries := range []bool{true, false} {
@@ -122,34 +121,34 @@ func TestLateDuplicateOfARenewalIsNoFault(t *testing.T) {
 				},
 			}
 			if err := check.Run(t.Context(), s); (err == nil) != retries {
-				t.Errorf("Retries is %v: got %v", retries, err)
+				t.Errorf("Run(Retries: %v) = %v, want success only with retries", retries, err)
 			}
 		})
 	}
 }
 
-// A store that answers every call as a repetition is wrong, however far it is.
-func TestCallsAreNotAlwaysTriedAgain(t *testing.T) {
+// Even a remote store must not respond to every call as if it were a retry.
+func TestChecksFailIfEveryCallIsRetried(t *testing.T) {
 	for _, check := range slices.Concat(leasetest.Checks(), leasetest.WatchChecks()) {
 		always := func(int) bool { return true }
-		if err := against(t, check, true, always); err == nil && slices.Contains(looksAtChanges, check.Name) {
-			t.Errorf("%s: passed", check.Name)
+		if err := runWithRetries(t, check, true, always); err == nil && slices.Contains(retrySensitive, check.Name) {
+			t.Errorf("%s: passed, want a failure", check.Name)
 		}
 	}
 }
 
-// What was wrong once is a fault, also beside what was tried again.
-func TestAFaultIsNotTriedUntilItIsGone(t *testing.T) {
+// One wrong result fails a check, even if another call was retried.
+func TestChecksDoNotMaskFaultsWithRetries(t *testing.T) {
 	for _, check := range leasetest.Checks() {
-		if check.Name != "a lease expires exactly at its expiry time" { // which has parts
+		if check.Name != "a lease expires exactly at its expiry time" { // a check with several phases
 			continue
 		}
-		for _, again := range []int{0, 2} { // mutation 2 is the first of the part that follows
+		for _, retried := range []int{0, 2} { // mutation 2 starts the second phase
 			bubble.Test(t, func(t *testing.T) {
 				s, lied := subject(healthy), false
 				inner := s.Store
 				s.Retries = true
-				s.Store = &triesAgain{lost: func(mutation int) bool { return mutation == again }, Store: leasetest.Override{
+				s.Store = &retryingStore{lost: func(mutation int) bool { return mutation == retried }, Store: leasetest.Override{
 					Store: inner,
 					OnGet: func(ctx context.Context, req lease.GetRequest) (lease.Result, error) {
 						result, err := inner.Get(ctx, req)
@@ -161,14 +160,13 @@ func TestAFaultIsNotTriedUntilItIsGone(t *testing.T) {
 					},
 				}}
 				if check.Run(t.Context(), s) == nil {
-					t.Errorf("mutation %d was tried again: passed", again)
+					t.Errorf("check passed when mutation %d was retried, want a failure", retried)
 				}
 			})
 		}
 	}
 }
 
-// A broken store is as broken if it is far.
 func TestBrokenStoresFailWithRetries(t *testing.T) {
 	if testing.Short() {
 		t.Skip("TestBrokenStoresFail shows nearly the same")
@@ -182,11 +180,11 @@ func TestBrokenStoresFailWithRetries(t *testing.T) {
 				for _, failure := range leasetest.Run(t.Context(), s) {
 					failed = append(failed, failure.Check)
 				}
-				time.Sleep(lease.MaxWait) // for what a broken store has left waiting
+				time.Sleep(lease.MaxWait) // let leaked waiters time out
 			})
-			for _, check := range c.red {
+			for _, check := range c.mustFail {
 				if !slices.Contains(failed, check) {
-					t.Errorf("passed %q; failed %q", check, failed)
+					t.Errorf("check %q passed, want it to fail; failed checks: %q", check, failed)
 				}
 			}
 		})

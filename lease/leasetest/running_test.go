@@ -12,33 +12,32 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// takesTime is a store whose clock runs: each call takes a little of the bubble's time.
-type takesTime struct{ lease.Store }
+// slowStore adds a little virtual time to each call.
+type slowStore struct{ lease.Store }
 
-func (s takesTime) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
+func (s slowStore) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 	time.Sleep(1234 * time.Microsecond)
 	return s.Store.Acquire(ctx, req)
 }
 
-func (s takesTime) Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
+func (s slowStore) Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
 	time.Sleep(1234 * time.Microsecond)
 	return s.Store.Renew(ctx, req)
 }
 
-func (s takesTime) Get(ctx context.Context, req lease.GetRequest) (lease.Result, error) {
+func (s slowStore) Get(ctx context.Context, req lease.GetRequest) (lease.Result, error) {
 	time.Sleep(1234 * time.Microsecond)
 	return s.Store.Get(ctx, req)
 }
 
-// running returns a subject whose clock nobody can move.
+// running returns a subject whose clock the checks cannot advance.
 func running(wrap func(lease.Store) lease.Store) leasetest.Subject {
 	memory := leasetest.NewMemory(lease.NewSystemClock())
-	return leasetest.Subject{Store: takesTime{wrap(memory)}, Watcher: memory, Prefix: "mine/"}
+	return leasetest.Subject{Store: slowStore{wrap(memory)}, Watcher: memory, Prefix: "mine/"}
 }
 
-// With a clock that runs, a check fails no store that keeps the contract, and says where it would have
-// needed more time to pass.
-func TestChecksOfARunningClock(t *testing.T) {
+// Without Advance, each check on a correct store either passes or returns ErrNeedsClock.
+func TestChecksPassWithARunningClock(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := running(healthy)
 		whole, partial := 0, 0
@@ -53,15 +52,15 @@ func TestChecksOfARunningClock(t *testing.T) {
 			}
 		}
 		if whole < partial/2 || partial == 0 {
-			t.Errorf("%d checks ran as a whole, %d in part", whole, partial)
+			t.Errorf("%d checks passed and %d need a clock, want at least a third to pass and some to need one", whole, partial)
 		}
 		if keys, err := s.Store.List(t.Context(), lease.ListRequest{Selection: lease.AllRecords}); err != nil || len(keys.Results) == 0 || keys.Results[0].Record.Key[:5] != "mine/" {
-			t.Errorf("the keys are not below the prefix: %v", err)
+			t.Errorf("List() returned no key under the prefix; error: %v", err)
 		}
 	})
 }
 
-// Only what a store does wrong at the end of a lease needs a clock to be seen.
+// Only expiry bugs need a controllable clock to be detected.
 func TestBrokenStoresFailWithARunningClock(t *testing.T) {
 	hidden := []string{"ExpiresEarly", "NoHandoffOnExpiry"}
 	few := append([]string{"AdmitsHolderAgain", "ReleasesOnce", "RenewsForAnyone"}, hidden...)
@@ -71,11 +70,11 @@ func TestBrokenStoresFailWithARunningClock(t *testing.T) {
 		}
 		t.Run(name, func(t *testing.T) {
 			failed := failuresIn(t, func(t *testing.T) []leasetest.Failure {
-				defer time.Sleep(lease.MaxWait) // for what a broken store has left waiting
+				defer time.Sleep(lease.MaxWait) // let leaked waiters time out
 				return leasetest.Run(t.Context(), running(wrap))
 			})
 			if slices.Contains(hidden, name) != (len(failed) == 0) {
-				t.Errorf("%d checks failed", len(failed))
+				t.Errorf("%d checks failed, want 0 only for an expiry bug", len(failed))
 			}
 		})
 	}

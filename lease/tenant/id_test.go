@@ -30,7 +30,7 @@ func derive(t *testing.T, key []byte, who tenant.Identity) string {
 		t.Fatalf("DeriveID(%+v): %v", who, err)
 	}
 	if err := tenant.ValidateID(id); err != nil {
-		t.Fatalf("DeriveID(%+v) made an id that is refused: %v", who, err)
+		t.Fatalf("DeriveID(%+v) returned an invalid ID: %v", who, err)
 	}
 	return id
 }
@@ -49,7 +49,7 @@ func wantInvalid(t *testing.T, err error, field string) {
 	}
 }
 
-func TestDeriveIDKnownAnswer(t *testing.T) {
+func TestDeriveIDKnownVector(t *testing.T) {
 	if got := derive(t, secret(), acmeUser("user-1")); got != knownID {
 		t.Errorf("got %s, want %s", got, knownID)
 	}
@@ -67,7 +67,7 @@ func TestDeriveIDIsTruncatedHMAC(t *testing.T) {
 	}
 }
 
-func TestDeriveIDTellsIdentitiesApart(t *testing.T) {
+func TestDeriveIDDistinguishesIdentities(t *testing.T) {
 	seen := map[string]string{}
 	for name, id := range map[string]string{
 		"reference":              derive(t, secret(), acmeUser("user-1")),
@@ -85,7 +85,7 @@ func TestDeriveIDTellsIdentitiesApart(t *testing.T) {
 	}
 }
 
-func TestDeriveIDAcceptsWhatIsWithinLimits(t *testing.T) {
+func TestDeriveIDAcceptsValidIdentities(t *testing.T) {
 	for name, who := range map[string]tenant.Identity{
 		"one byte":               {Issuer: "i", Subject: "s"},
 		"512 bytes":              {Issuer: strings.Repeat("i", 512), Subject: strings.Repeat("s", 512)},
@@ -116,33 +116,33 @@ func TestDeriveIDRejects(t *testing.T) {
 		"trailing NUL":           {secret(), acmeUser("user\x00"), "subject"},
 		"surrogate alone":        {secret(), acmeUser("\xed\xa0\x80"), "subject"},
 		"surrogate inside":       {secret(), acmeUser("a\xed\xa0\x81b"), "subject"},
-		"cut-off character":      {secret(), acmeUser("\xe7\x94"), "subject"},
+		"truncated character":    {secret(), acmeUser("\xe7\x94"), "subject"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			id, err := tenant.DeriveID(c.key, c.who)
 			wantInvalid(t, err, c.field)
 			if id != "" {
-				t.Errorf("refused, and gave the id %q", id)
+				t.Errorf("DeriveID() returned %q with an error, want no ID", id)
 			}
 		})
 	}
 }
 
-func TestInvalidIDErrorKeepsSecrets(t *testing.T) {
+func TestInvalidIDErrorOmitsSecrets(t *testing.T) {
 	_, err := tenant.DeriveID([]byte("hunter2"), acmeUser("user"))
 	if strings.Contains(err.Error(), "hunter2") {
-		t.Errorf("the key is in %q", err)
+		t.Errorf("error %q contains the key", err)
 	}
 	_, err = tenant.DeriveID(secret(), acmeUser("alice@example.org\x00"))
 	if strings.Contains(err.Error(), "alice") {
-		t.Errorf("the subject is in %q", err)
+		t.Errorf("error %q contains the subject", err)
 	}
 }
 
 func TestValidateOrganizationID(t *testing.T) {
 	for _, good := range []string{"acme", "a", "0", "acme-eu-1", "0day", "a-", "a--b", strings.Repeat("a", 63)} {
 		if err := tenant.ValidateOrganizationID(good); err != nil {
-			t.Errorf("%q is refused: %v", good, err)
+			t.Errorf("ValidateOrganizationID(%q) = %v, want nil", good, err)
 		}
 	}
 	for _, bad := range badOrganizations() {
@@ -163,7 +163,7 @@ func badOrganizations() []string {
 func TestValidateID(t *testing.T) {
 	for _, good := range []string{knownID, "t-" + strings.Repeat("0", 32), "t-" + strings.Repeat("f", 32)} {
 		if err := tenant.ValidateID(good); err != nil {
-			t.Errorf("%q is refused: %v", good, err)
+			t.Errorf("ValidateID(%q) = %v, want nil", good, err)
 		}
 	}
 	for _, bad := range badTenants() {
@@ -195,11 +195,11 @@ func TestRefBuildsKeyAndPath(t *testing.T) {
 		t.Errorf("StateRoot() = %q, %v, want %q", path, err, want)
 	}
 	if _, err := os.Stat(root); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("naming a directory touched the file system: %v", err)
+		t.Errorf("Stat(root) after StateRoot = %v, want ErrNotExist", err)
 	}
 }
 
-func TestRefOfLongestIDsMakesAValidLeaseKey(t *testing.T) {
+func TestRefLongestLeaseKeyIsValid(t *testing.T) {
 	key, err := tenant.Ref{Organization: strings.Repeat("a", 63), Tenant: knownID}.LeaseKey()
 	if err != nil {
 		t.Fatal(err)
@@ -218,7 +218,7 @@ func TestRefRejectsBadIDs(t *testing.T) {
 			path, err := ref.StateRoot(root)
 			wantInvalid(t, err, field)
 			if key != "" || path != "" {
-				t.Errorf("refused, and gave %q and %q", key, path)
+				t.Errorf("got key %q and path %q with an error, want both empty", key, path)
 			}
 		})
 	}
@@ -230,7 +230,7 @@ func TestRefRejectsBadIDs(t *testing.T) {
 	}
 	check(tenant.Ref{Organization: knownID, Tenant: "acme"}, "tenant_id")
 	if entries, err := os.ReadDir(root); err != nil || len(entries) > 0 {
-		t.Errorf("the root has %v, %v: a refused id touched it", entries, err)
+		t.Errorf("ReadDir(root) = %v, %v; want it empty", entries, err)
 	}
 }
 

@@ -61,7 +61,7 @@ func readVectors(t *testing.T) vectors {
 		"rejected_organizations": len(v.RejectedOrganizations), "rejected_tenants": len(v.RejectedTenants),
 	} {
 		if n == 0 {
-			t.Errorf("there are no %s", name)
+			t.Errorf("vectors.json has no %s", name)
 		}
 	}
 	return v
@@ -71,7 +71,7 @@ func TestVectorsOfIDs(t *testing.T) {
 	v := readVectors(t)
 	for _, c := range v.IDs {
 		if got := derive(t, c.Key, tenant.Identity{Issuer: c.Issuer, Subject: c.Subject}); got != c.TenantID {
-			t.Errorf("%q at %q: %s, want %s", c.Subject, c.Issuer, got, c.TenantID)
+			t.Errorf("DeriveID(%q at %q) = %s, want %s", c.Subject, c.Issuer, got, c.TenantID)
 		}
 	}
 	for _, c := range v.RejectedIdentities {

@@ -18,13 +18,13 @@ import (
 	"github.com/leasenode/leasenode/node/backup"
 )
 
-// began is when the cluster of the tests was founded.
-var began = time.Unix(1_800_000_000, 0)
+// startTime is when the test cluster was bootstrapped.
+var startTime = time.Unix(1_800_000_000, 0)
 
 // saved returns a backup of two keys.
 func saved(t *testing.T) []byte {
 	t.Helper()
-	return savedAs(t, fsm.BackupInfo{ClusterID: "c", Node: "n1", Created: began})
+	return savedAs(t, fsm.BackupInfo{ClusterID: "c", Node: "n1", Created: startTime})
 }
 
 func savedAs(t *testing.T, info fsm.BackupInfo) []byte {
@@ -52,7 +52,7 @@ func newCluster(t *testing.T) *cluster {
 	}
 	t.Cleanup(func() { _ = state.Close() })
 	c := &cluster{t: t, state: state}
-	c.apply(fsm.EncodeOpening(fsm.Opening{Wall: began}))
+	c.apply(fsm.EncodeOpening(fsm.Opening{Wall: startTime}))
 	return c
 }
 
@@ -74,7 +74,7 @@ func (c *cluster) save(info fsm.BackupInfo) []byte {
 func (c *cluster) Restore(_ context.Context, step []byte) (lease.RestoreProgress, error) {
 	progress, ok := c.apply(fsm.EncodeRestore(fsm.Stamp{Term: 1}, step)).(lease.RestoreProgress)
 	if !ok {
-		c.t.Fatalf("the state machine refuses %q", step)
+		c.t.Fatalf("state machine rejected step %q", step)
 	}
 	return progress, nil
 }
@@ -90,10 +90,10 @@ func TestSaveAndRead(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "backup")
 	s, err := backup.Save(path, writing(saved(t)))
 	if err != nil || s.Keys != 2 || s.LongestTTLMS != 3_600_000 || s.ClusterID != "c" {
-		t.Fatalf("%+v, %v", s, err)
+		t.Fatalf("Save() = %+v, %v; want 2 keys of cluster c with a longest TTL of 1h", s, err)
 	}
 	if again, err := backup.Read(path); err != nil || again.Digest != s.Digest {
-		t.Errorf("%+v, %v", again, err)
+		t.Errorf("Read() = %+v, %v; want the saved digest", again, err)
 	}
 }
 
@@ -110,8 +110,8 @@ func TestSaveFollowsSymbolicLinks(t *testing.T) {
 	}
 }
 
-// What was saved before stays until a new backup is complete, and nothing is left of one that failed.
-func TestASaveThatFailsChangesNothing(t *testing.T) {
+// A failed save also leaves no temporary file.
+func TestSaveFailureKeepsPreviousBackup(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "backup")
 	good := saved(t)
 	if _, err := backup.Save(path, writing(good)); err != nil {
@@ -119,25 +119,25 @@ func TestASaveThatFailsChangesNothing(t *testing.T) {
 	}
 	broken := errors.New("broken")
 	for name, write := range map[string]func(io.Writer) error{
-		"cut short": writing(good[:len(good)-1]),
-		"damaged":   writing(append(bytes.Clone(good[:len(good)/2]), make([]byte, 100_000)...)),
+		"truncated": writing(good[:len(good)-1]),
+		"corrupt":   writing(append(bytes.Clone(good[:len(good)/2]), make([]byte, 100_000)...)),
 		"foreign":   writing(make([]byte, 100_000)),
 		"failed":    func(io.Writer) error { return broken },
 	} {
 		if _, err := backup.Save(path, write); err == nil {
-			t.Errorf("%s: saved", name)
+			t.Errorf("Save(%s) succeeded, want an error", name)
 		}
 		got, err := os.ReadFile(path)
 		if err != nil || !bytes.Equal(got, good) {
-			t.Errorf("%s: the old backup has %d bytes, %v", name, len(got), err)
+			t.Errorf("%s: previous backup has %d bytes, %v; want it unchanged", name, len(got), err)
 		}
 		if left := names(t, filepath.Dir(path)); !slices.Equal(left, []string{"backup"}) {
-			t.Errorf("%s: there are %q", name, left)
+			t.Errorf("%s: files = %q, want only the backup", name, left)
 		}
 	}
 }
 
-func TestOptionsOfARestore(t *testing.T) {
+func TestRestoreOptions(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "backup")
 	if err := os.WriteFile(path, saved(t), 0o600); err != nil {
 		t.Fatal(err)
@@ -150,7 +150,7 @@ func TestOptionsOfARestore(t *testing.T) {
 		"--hold-off ": {Jump: 1000, HoldOff: &second}, // the backup has a longer TTL
 	} {
 		if invalid, ok := errors.AsType[*lease.InvalidError](errorOf(backup.Prepare(path, o))); !ok || invalid.Field != string(bytes.TrimSpace([]byte(field))) {
-			t.Errorf("%s: %v", field, invalid)
+			t.Errorf("Prepare(invalid %s) = %v, want an InvalidError for that flag", field, invalid)
 		}
 	}
 	now := time.Unix(1_800_000_100, 0)
@@ -164,14 +164,14 @@ func TestOptionsOfARestore(t *testing.T) {
 			t.Fatal(err)
 		}
 		if c.begin.HoldOff != want || c.begin.BaseEpoch != uint64(now.UnixMicro()) || len(c.keys) != 2 {
-			t.Errorf("a hold-off of %v, base epoch %d, keys %v", c.begin.HoldOff, c.begin.BaseEpoch, c.keys)
+			t.Errorf("restore has hold-off %v, base epoch %d, keys %v; want the options applied to 2 keys", c.begin.HoldOff, c.begin.BaseEpoch, c.keys)
 		}
 	}
 }
 
 func errorOf[A any](_ A, err error) error { return err }
 
-// recorder takes the steps of a restore.
+// recorder records the steps of a restore.
 type recorder struct {
 	begin *fsm.RestoreBegin
 	keys  []string

@@ -11,10 +11,10 @@ import (
 	"github.com/leasenode/leasenode/node/backup"
 )
 
-// Whichever backup is restored next, and however soon, the new cluster begins above all before it.
-func TestEachRestoreBeginsHigher(t *testing.T) {
-	dir, now := t.TempDir(), began
-	var highest uint64 // that any cluster has
+// A restored cluster starts above the epochs of all previous ones, whichever backup it uses.
+func TestRestoreAlwaysRaisesBaseEpoch(t *testing.T) {
+	dir, now := t.TempDir(), startTime
+	var highest uint64 // across all clusters
 	// restore restores the backup named from, and saves one of the new cluster a second later.
 	restore := func(from, to string, jump uint64) {
 		t.Helper()
@@ -33,7 +33,7 @@ func TestEachRestoreBeginsHigher(t *testing.T) {
 			t.Fatal(err)
 		}
 		if s.BaseEpoch <= highest {
-			t.Errorf("restored from %s, %s begins at %d, and another cluster has %d", from, to, s.BaseEpoch, highest)
+			t.Errorf("restore %s to %s: base epoch = %d, want more than %d", from, to, s.BaseEpoch, highest)
 		}
 		highest = max(s.BaseEpoch, s.HighestEpoch)
 	}
@@ -51,16 +51,16 @@ func TestEachRestoreBeginsHigher(t *testing.T) {
 	for _, name := range []string{"ahead", "further ahead"} {
 		_, err := backup.Prepare(filepath.Join(dir, name), backup.Options{Now: now})
 		if invalid, ok := errors.AsType[*lease.InvalidError](err); !ok || invalid.Field != "--jump" {
-			t.Errorf("restoring %q without --jump: %v", name, err)
+			t.Errorf("Prepare(%q) without a jump = %v, want an InvalidError for --jump", name, err)
 		}
 	}
 }
 
 // Each cluster in a chain of restores is saved two hours into its hold-off. The first backup has
 // a ttl of one hour.
-func TestHoldOffIsPassedOn(t *testing.T) {
+func TestRestoreInheritsHoldOff(t *testing.T) {
 	path, data := filepath.Join(t.TempDir(), "backup"), saved(t)
-	o := backup.Options{Now: began, HoldOff: new(6 * time.Hour)}
+	o := backup.Options{Now: startTime, HoldOff: new(6 * time.Hour)}
 	for _, want := range []time.Duration{6 * time.Hour, 4 * time.Hour, 2 * time.Hour, time.Hour} {
 		if _, err := backup.Save(path, writing(data)); err != nil {
 			t.Fatal(err)

@@ -28,8 +28,8 @@ func names(t *testing.T, dir string) []string {
 	return all
 }
 
-// The oldest backups of a cluster go when a new one is complete. Those of another cluster, and what
-// has another name, stay.
+// SaveIn deletes a cluster's oldest backups once a new one is complete. It ignores other clusters'
+// backups and unrelated files.
 func TestSaveInKeepsTheLatest(t *testing.T) {
 	dir := t.TempDir()
 	abandoned, present := filepath.Join(dir, "leasenode-1.part"), filepath.Join(dir, "leasenode-2.part")
@@ -43,9 +43,9 @@ func TestSaveInKeepsTheLatest(t *testing.T) {
 	}
 	save := func(cluster string, day, keep int) {
 		t.Helper()
-		path, s, err := backup.SaveIn(dir, keep, writing(savedAs(t, fsm.BackupInfo{ClusterID: cluster, Created: began.AddDate(0, 0, day)})))
+		path, s, err := backup.SaveIn(dir, keep, writing(savedAs(t, fsm.BackupInfo{ClusterID: cluster, Created: startTime.AddDate(0, 0, day)})))
 		if err != nil || s.Keys != 2 {
-			t.Fatalf("%+v, %v", s, err)
+			t.Fatalf("SaveIn() = %+v, %v; want 2 keys", s, err)
 		}
 		if _, err := backup.Read(path); err != nil {
 			t.Error(err)
@@ -56,7 +56,7 @@ func TestSaveInKeepsTheLatest(t *testing.T) {
 		save("abcdef0123456789", day, 0)
 	}
 	if _, _, err := backup.SaveIn(dir, 1, writing(nil)); err == nil {
-		t.Error("a backup without content is saved")
+		t.Error("SaveIn(empty backup) succeeded, want an error")
 	}
 	save("abcdef0123456789", 4, 2)
 	save("abcdef0123456789", -1, 2) // by a node whose clock is slow
@@ -68,17 +68,17 @@ func TestSaveInKeepsTheLatest(t *testing.T) {
 		"leasenode-mine.backup",
 	}
 	if got := names(t, dir); !slices.Equal(got, want) {
-		t.Errorf("there are %q", got)
+		t.Errorf("files = %q, want %q", got, want)
 	}
 }
 
-func TestSaveInAPlaceThatIsNone(t *testing.T) {
+func TestSaveInMissingDirectory(t *testing.T) {
 	if _, _, err := backup.SaveIn(filepath.Join(t.TempDir(), "none"), 1, writing(nil)); !errors.Is(err, os.ErrNotExist) {
 		t.Error(err)
 	}
 }
 
-// A pipe, and so a device like /dev/null, is not replaced by a file.
+// Save must not replace a pipe, or a device such as /dev/null, with a file.
 func TestSaveToAPipe(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "pipe")
 	if err := syscall.Mkfifo(path, 0o600); err != nil {
@@ -86,13 +86,13 @@ func TestSaveToAPipe(t *testing.T) {
 	}
 	good, read := saved(t), make(chan []byte)
 	go func() {
-		data, _ := os.ReadFile(path) // what is missing shows below
+		data, _ := os.ReadFile(path) // an error fails the comparison below
 		read <- data
 	}()
 	if s, err := backup.Save(path, writing(good)); err != nil || s.Keys != 2 {
-		t.Errorf("%+v, %v", s, err)
+		t.Errorf("Save() = %+v, %v; want 2 keys", s, err)
 	}
 	if !bytes.Equal(<-read, good) {
-		t.Error("the reader of the pipe has not got the backup")
+		t.Error("data read from the pipe differs from the backup")
 	}
 }

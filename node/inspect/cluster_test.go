@@ -25,8 +25,8 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
-// patience is how long anything may take on a busy machine.
-const patience = 90 * time.Second
+// waitTimeout limits each wait, and allows for a busy machine.
+const waitTimeout = 90 * time.Second
 
 // A snapshot is due after snapshotBytes. The log keeps trailingBytes, which reach back to the
 // older snapshot because the writer waits for all nodes after every pace calls.
@@ -36,11 +36,11 @@ const (
 	pace          = 10
 )
 
-// stopped is the folder of a cluster that has run, with its last status.
+// stopped is the directory and final status of a stopped cluster.
 type stopped struct {
 	dir    string
-	status client.Status // shortly before the end, when all had applied the same
-	// keys are the records that were answered last, and held those that are held.
+	status client.Status // taken once all nodes had the same applied index
+	// keys holds the latest record of each key, and held the keys that are still held.
 	keys map[string]lease.Record
 	held map[string]bool
 }
@@ -50,9 +50,9 @@ type stopped struct {
 func stoppedCluster(t *testing.T) stopped {
 	t.Helper()
 	registries := make([]*prometheus.Registry, 3)
-	c := nodetest.New(t, 3, func(i int, _ *node.Config, parts *node.Deps) {
-		parts.Tuning.SnapshotBytes, parts.Tuning.TrailingBytes, parts.Tuning.LogRatio = snapshotBytes, trailingBytes, 0
-		registries[i] = parts.Registry
+	c := nodetest.New(t, 3, func(i int, _ *node.Config, deps *node.Deps) {
+		deps.Tuning.SnapshotBytes, deps.Tuning.TrailingBytes, deps.Tuning.LogRatio = snapshotBytes, trailingBytes, 0
+		registries[i] = deps.Registry
 	})
 	c.StartNodes()
 	s := stopped{dir: c.Dir, keys: map[string]lease.Record{}, held: map[string]bool{}}
@@ -71,9 +71,9 @@ func (s *stopped) fill(t *testing.T, apis []string, registries []*prometheus.Reg
 		t.Fatal(err)
 	}
 	defer client.Close()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
-	for i := 0; i < 250 || !s.shortened(t); i++ {
+	for i := 0; i < 250 || !s.hasTwoSnapshots(t); i++ {
 		key := fmt.Sprintf("orders/%d", i%40)
 		result, err := client.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: "worker", TTL: time.Hour})
 		if lease.CodeOf(err) == lease.CodeHeld {
@@ -87,12 +87,12 @@ func (s *stopped) fill(t *testing.T, apis []string, registries []*prometheus.Reg
 			delete(s.held, key)
 		}
 		if (i+1)%pace == 0 {
-			polltest.Eventually(t, patience, "all nodes keep up", func() bool { return keepUp(t, registries) })
+			polltest.Eventually(t, waitTimeout, "all nodes keep up", func() bool { return keepUp(t, registries) })
 		}
 	}
-	for ; !s.agrees(ctx, client); time.Sleep(20 * time.Millisecond) {
+	for ; !s.converged(ctx, client); time.Sleep(20 * time.Millisecond) {
 		if ctx.Err() != nil {
-			t.Fatalf("the nodes do not agree: %+v", s.status)
+			t.Fatalf("nodes did not converge: %+v", s.status)
 		}
 	}
 }
@@ -113,8 +113,8 @@ func keepUp(t *testing.T, registries []*prometheus.Registry) bool {
 	return slices.Max(applied)-slices.Min(applied) < pace && slices.Max(gauges["leasenode_log_replay_bytes"]) < snapshotBytes
 }
 
-// agrees reports whether all nodes have applied the same entries, and sets the status.
-func (s *stopped) agrees(ctx context.Context, client *client.Client) bool {
+// converged reports whether all nodes have applied the same entries, and sets the status.
+func (s *stopped) converged(ctx context.Context, client *client.Client) bool {
 	var err error
 	s.status, err = client.Status(ctx)
 	for _, m := range s.status.Members {
@@ -125,8 +125,8 @@ func (s *stopped) agrees(ctx context.Context, client *client.Client) bool {
 	return err == nil && len(s.status.Digests) == 3
 }
 
-// shortened reports whether each node has two snapshots.
-func (s *stopped) shortened(t *testing.T) bool {
+// hasTwoSnapshots reports whether each node has two snapshots.
+func (s *stopped) hasTwoSnapshots(t *testing.T) bool {
 	for k := range 3 {
 		names, err := filepath.Glob(filepath.Join(s.dir, fmt.Sprintf("n%d", k+1), snapshotsDir, "*-*-*", "meta.sum"))
 		if err != nil {
@@ -139,7 +139,7 @@ func (s *stopped) shortened(t *testing.T) bool {
 	return true
 }
 
-// copyOf returns a copy of a folder.
+// copyOf returns a copy of a directory.
 func copyOf(t *testing.T, dir string) string {
 	t.Helper()
 	to := filepath.Join(t.TempDir(), filepath.Base(dir))
@@ -149,7 +149,7 @@ func copyOf(t *testing.T, dir string) string {
 	return to
 }
 
-// contents returns every file and folder in dir with the checksum of its bytes, its mode and time.
+// contents returns the modification time, mode and checksum of everything in dir, by path.
 func contents(t *testing.T, dir string) map[string]string {
 	t.Helper()
 	found := map[string]string{}

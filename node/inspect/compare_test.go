@@ -17,7 +17,7 @@ import (
 )
 
 func (s stopped) checkSeveral(t *testing.T) {
-	t.Run("one is gone", func(t *testing.T) {
+	t.Run("missing directory", func(t *testing.T) {
 		dir := copyOf(t, s.dir)
 		remove(t, filepath.Join(dir, "n2"))
 		result, err := Dirs(t.Context(), []string{filepath.Join(dir, "n1"), filepath.Join(dir, "n2"), filepath.Join(dir, "n3")})
@@ -28,40 +28,40 @@ func (s stopped) checkSeveral(t *testing.T) {
 		expectProblem(t, result, Problem{Kind: Corrupt, Part: PartIdentity, File: "n2/identity.json", Message: "member n2 has no data"})
 		check(t, "compared", len(result.Comparison.Digests), 2)
 	})
-	t.Run("of two clusters", func(t *testing.T) {
+	t.Run("different clusters", func(t *testing.T) {
 		other := t.TempDir()
-		stranger, err := peer.OpenIdentity(other, "n9")
+		foreign, err := peer.OpenIdentity(other, "n9")
 		if err == nil {
-			err = stranger.Join(peer.InitialMembership(peer.Table{{ID: "n9", Addr: "h:1", Incarnation: stranger.Incarnation}}), fsm.DefaultSettings())
+			err = foreign.Join(peer.InitialMembership(peer.Table{{ID: "n9", Addr: "h:1", Incarnation: foreign.Incarnation}}), fsm.DefaultSettings())
 		}
 		if err != nil {
 			t.Fatal(err)
 		}
-		result := checked(t, other)
+		result := mustInspect(t, other)
 		if !result.OK || result.Nodes[0].Log != nil || result.Nodes[0].Vote != nil || result.Nodes[0].State != nil {
-			t.Errorf("one that is about to begin: %+v", result)
+			t.Errorf("Dirs(node without a log) = %+v, want OK with no log, vote or state", result)
 		}
-		result = checked(t, filepath.Join(s.dir, "n1"), other)
+		result = mustInspect(t, filepath.Join(s.dir, "n1"), other)
 		check(t, "found", verdictOf(result), Corrupt)
 		expectProblem(t, result, Problem{Kind: Diverged, Part: PartIdentity, Message: "different clusters"})
 	})
-	t.Run("one state differs", func(t *testing.T) {
+	t.Run("diverged state", func(t *testing.T) {
 		a, b, c := s.withEntry(t, 0, acquireBy("a")), s.withEntry(t, 0, acquireBy("b")), s.withEntry(t, 0, acquireBy("b"))
-		result := checked(t, a, b, c)
+		result := mustInspect(t, a, b, c)
 		check(t, "found", verdictOf(result), Corrupt)
 		check(t, "differ", fmt.Sprint(result.Comparison.Diverged), fmt.Sprint([]string{a}))
 		expectProblem(t, result, Problem{Kind: Diverged, Part: PartState, Message: a + " at log entry"})
-		result = checked(t, a, b)
-		check(t, "one against one", len(result.Comparison.Diverged), 2)
+		result = mustInspect(t, a, b)
+		check(t, "diverged nodes in a tie", len(result.Comparison.Diverged), 2)
 	})
-	t.Run("other entries that were never committed", func(t *testing.T) {
+	t.Run("conflicting uncommitted entries", func(t *testing.T) {
 		a, b := s.withEntry(t, 1, acquireBy("a")), s.withEntry(t, 2, acquireBy("b"))
-		result := checked(t, a, b)
+		result := mustInspect(t, a, b)
 		check(t, "found", verdictOf(result), "")
 		check(t, "compared at", result.Comparison.Index, result.Nodes[0].Log.LastIndex-1)
 	})
-	t.Run("one that is shortest", func(t *testing.T) { s.checkBehind(t) })
-	t.Run("an older copy", func(t *testing.T) {
+	t.Run("lagging node", func(t *testing.T) { s.checkBehind(t) })
+	t.Run("rolled-back directory", func(t *testing.T) {
 		nodes := s.inspectAll(t)
 		nodes[0].identity.StartCount = 0
 		compareIdentities(nodes)
@@ -94,19 +94,19 @@ func acquireBy(owner string) func(term uint64) []byte {
 // snapshot before it.
 func (s stopped) checkBehind(t *testing.T) {
 	dir := copyOf(t, s.dir)
-	whole := checked(t, dir)
-	shortest := slices.MinFunc(whole.Nodes, func(a, b NodeReport) int { return cmp.Compare(a.Snapshots[0].Index, b.Snapshots[0].Index) })
+	intact := mustInspect(t, dir)
+	shortest := slices.MinFunc(intact.Nodes, func(a, b NodeReport) int { return cmp.Compare(a.Snapshots[0].Index, b.Snapshots[0].Index) })
 	index, compared := shortest.Snapshots[0].Index, 3
-	for _, n := range whole.Nodes {
+	for _, n := range intact.Nodes {
 		if n.Snapshots[0].Index != index && n.Snapshots[1].Index > index {
 			compared = 2
 		}
 	}
 	s.tamper(t, shortest.Dir, func(stores *storage.Stores, last raft.Log) error { return stores.Logs.DeleteRange(index+1, last.Index) })
-	result := checked(t, dir)
+	result := mustInspect(t, dir)
 	check(t, "found", verdictOf(result), "")
 	check(t, "compared", len(result.Comparison.Digests), compared)
-	check(t, "left out", len(result.Comparison.NotCompared), 3-compared)
+	check(t, "not compared", len(result.Comparison.NotCompared), 3-compared)
 	if compared == 3 {
 		check(t, "index", result.Comparison.Index, index)
 	}

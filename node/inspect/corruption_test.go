@@ -36,13 +36,13 @@ func (s stopped) checkCorruption(t *testing.T) {
 		want   Problem
 		state  string // complete, partial or none
 	}{
-		{"an entry", func(t *testing.T, dir string) {
+		{"corrupt entry", func(t *testing.T, dir string) {
 			alter(t, filepath.Join(dir, storage.LogFile), func(b []byte) []byte { return bytes.ReplaceAll(b, []byte("orders/3"), []byte("orders/X")) })
 		}, Problem{Kind: Corrupt, Part: PartLog, File: storage.LogFile, Message: "move the data directory aside"}, "partial"},
-		{"a truncated log", func(t *testing.T, dir string) {
+		{"truncated log", func(t *testing.T, dir string) {
 			alter(t, filepath.Join(dir, storage.LogFile), func(b []byte) []byte { return b[:5*4096] })
 		}, Problem{Kind: Corrupt, Part: PartLog, File: storage.LogFile, Message: "move the data directory aside"}, "partial"},
-		{"an empty log", func(t *testing.T, dir string) {
+		{"empty log", func(t *testing.T, dir string) {
 			alter(t, filepath.Join(dir, storage.LogFile), func([]byte) []byte { return nil })
 		}, Problem{Kind: Corrupt, Part: PartLog, File: storage.LogFile, Message: "empty"}, "partial"},
 		{
@@ -50,10 +50,10 @@ func (s stopped) checkCorruption(t *testing.T) {
 			Problem{Kind: Corrupt, Part: PartLog, File: storage.LogFile, Message: "missing"},
 			"none",
 		},
-		{"the newest snapshot damaged", func(t *testing.T, dir string) {
+		{"corrupt newest snapshot", func(t *testing.T, dir string) {
 			alter(t, filepath.Join(s.snapshot(t, dir, 0), snapshotFile), flip(rand.New(rand.NewPCG(1, 1))))
 		}, Problem{Kind: Corrupt, Part: PartSnapshot, File: snapshotFile, Message: "skips this snapshot"}, "complete"},
-		{"the newest snapshot without a sum", func(t *testing.T, dir string) {
+		{"newest snapshot without checksum", func(t *testing.T, dir string) {
 			remove(t, filepath.Join(s.snapshot(t, dir, 0), "meta.sum"))
 		}, Problem{Kind: Corrupt, Part: PartSnapshot, File: "meta.sum", Message: "skips this snapshot"}, "complete"},
 		{
@@ -61,12 +61,12 @@ func (s stopped) checkCorruption(t *testing.T) {
 			Problem{Kind: Corrupt, Part: PartLog, File: storage.LogFile, Message: "from all usable snapshots"},
 			"none",
 		},
-		{"a damaged identity", func(t *testing.T, dir string) {
+		{"corrupt identity", func(t *testing.T, dir string) {
 			alter(t, filepath.Join(dir, "identity.json"), func(b []byte) []byte {
 				return bytes.Replace(b, []byte(`"start_count": 1`), []byte(`"start_count": 2`), 1)
 			})
 		}, Problem{Kind: Corrupt, Part: PartIdentity, File: "identity.json", Message: "is corrupt"}, "complete"},
-		{"an identity of a newer format", func(t *testing.T, dir string) {
+		{"newer identity format", func(t *testing.T, dir string) {
 			alter(t, filepath.Join(dir, "identity.json"), func(b []byte) []byte {
 				b = bytes.Replace(b, []byte(`"format": 5`), []byte(`"format": 7`), 1)
 				return resealed(b)
@@ -81,7 +81,7 @@ func (s stopped) checkCorruption(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			dir := copyOf(t, filepath.Join(s.dir, "n1"))
 			c.change(t, dir)
-			result := checked(t, dir)
+			result := mustInspect(t, dir)
 			check(t, "found", verdictOf(result), c.want.Kind)
 			expectProblem(t, result, c.want)
 			state := "none"
@@ -93,12 +93,12 @@ func (s stopped) checkCorruption(t *testing.T) {
 			check(t, "state", state, c.state)
 		})
 	}
-	t.Run("a snapshot that was never finished", func(t *testing.T) {
+	t.Run("unfinished snapshot", func(t *testing.T) {
 		dir := copyOf(t, filepath.Join(s.dir, "n1"))
 		if err := os.Mkdir(filepath.Join(dir, snapshotsDir, "9-99-1.tmp"), 0o700); err != nil {
 			t.Fatal(err)
 		}
-		result := checked(t, dir)
+		result := mustInspect(t, dir)
 		check(t, "found", verdictOf(result), "")
 		check(t, "unfinished", len(result.Nodes[0].UnfinishedSnapshots), 1)
 	})
@@ -114,7 +114,7 @@ func remove(t *testing.T, path string) {
 // checkBits flips random bits: each is reported, or has no effect on the result.
 func (s stopped) checkBits(t *testing.T) {
 	original := filepath.Join(s.dir, "n2")
-	whole := checked(t, original)
+	intact := mustInspect(t, original)
 	var files []string
 	for path := range contents(t, original) {
 		if info, err := os.Stat(path); err == nil && info.Mode().IsRegular() && info.Size() > 0 {
@@ -131,28 +131,28 @@ func (s stopped) checkBits(t *testing.T) {
 		name := files[int(seed)%len(files)]
 		dir := copyOf(t, original)
 		alter(t, filepath.Join(dir, name), flip(r))
-		result := checked(t, dir)
+		result := mustInspect(t, dir)
 		if verdictOf(result) == Corrupt {
 			continue
 		}
-		if !result.OK || *result.Nodes[0].State != *whole.Nodes[0].State || strings.Contains(name, snapshotsDir) || strings.HasSuffix(name, "identity.json") {
-			t.Errorf("seed %d, a bit of %s: %+v", seed, name, result)
+		if !result.OK || *result.Nodes[0].State != *intact.Nodes[0].State || strings.Contains(name, snapshotsDir) || strings.HasSuffix(name, "identity.json") {
+			t.Errorf("seed %d, bit flip in %s: Dirs() = %+v, want corruption or an unchanged state", seed, name, result)
 		}
 	}
 }
 
-// checkContent holds that data with right checksums and wrong content is reported.
+// checkContent checks that invalid data is reported even if its checksums are valid.
 func (s stopped) checkContent(t *testing.T) {
 	for _, c := range []struct {
 		name, entry, snapshot string
 		want                  Problem
 	}{
-		{name: "a newer entry", entry: "\x63", want: Problem{Kind: Unsupported, Part: PartState, File: storage.LogFile, Message: "newer leasenode"}},
-		{name: "a pre-release entry", entry: "\x02\x02", want: Problem{Kind: Corrupt, Part: PartState, File: storage.LogFile, Message: "pre-release"}},
-		{name: "no entry", entry: "\x03\x02\xff", want: Problem{Kind: Corrupt, Part: PartState, File: storage.LogFile, Message: "corrupt"}},
-		{name: "a newer snapshot", snapshot: "LEASENOD\x63", want: Problem{Kind: Unsupported, Part: PartSnapshot, File: snapshotFile, Message: "newer leasenode"}},
-		{name: "a snapshot of newer entries", snapshot: upgradedSnapshot(t), want: Problem{Kind: Unsupported, Part: PartSnapshot, File: snapshotFile, Message: "newer leasenode"}},
-		{name: "no snapshot", snapshot: "nonsense, all of it", want: Problem{Kind: Corrupt, Part: PartSnapshot, File: snapshotFile, Message: "corrupt"}},
+		{name: "newer entry", entry: "\x63", want: Problem{Kind: Unsupported, Part: PartState, File: storage.LogFile, Message: "newer leasenode"}},
+		{name: "pre-release entry", entry: "\x02\x02", want: Problem{Kind: Corrupt, Part: PartState, File: storage.LogFile, Message: "pre-release"}},
+		{name: "malformed entry", entry: "\x03\x02\xff", want: Problem{Kind: Corrupt, Part: PartState, File: storage.LogFile, Message: "corrupt"}},
+		{name: "newer snapshot", snapshot: "LEASENOD\x63", want: Problem{Kind: Unsupported, Part: PartSnapshot, File: snapshotFile, Message: "newer leasenode"}},
+		{name: "snapshot with newer entry version", snapshot: upgradedSnapshot(t), want: Problem{Kind: Unsupported, Part: PartSnapshot, File: snapshotFile, Message: "newer leasenode"}},
+		{name: "malformed snapshot", snapshot: "nonsense, all of it", want: Problem{Kind: Corrupt, Part: PartSnapshot, File: snapshotFile, Message: "corrupt"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			dir := copyOf(t, filepath.Join(s.dir, "n1"))
@@ -170,12 +170,12 @@ func (s stopped) checkContent(t *testing.T) {
 				_, err = sink.Write([]byte(c.snapshot))
 				return errors.Join(err, sink.Close())
 			})
-			result := checked(t, dir)
+			result := mustInspect(t, dir)
 			check(t, "found", verdictOf(result), c.want.Kind)
 			check(t, "problems", len(result.Problems), 1)
 			expectProblem(t, result, c.want)
 			if st := result.Nodes[0].State; st == nil || st.AppliedIndex != index || st.Complete != (c.entry == "") {
-				t.Errorf("%+v", st)
+				t.Errorf("state = %+v, want a replay up to the last valid entry", st)
 			}
 		})
 	}

@@ -17,17 +17,17 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
 
-// checked runs [Dirs], and holds that it changes nothing and leaves nothing behind.
-func checked(t *testing.T, dirs ...string) Result {
+// mustInspect runs [Dirs], and checks that it modifies nothing and leaves no temporary files.
+func mustInspect(t *testing.T, dirs ...string) Result {
 	t.Helper()
-	result, err := tryCheck(t, dirs...)
+	result, err := tryInspect(t, dirs...)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return result
 }
 
-func tryCheck(t *testing.T, dirs ...string) (Result, error) {
+func tryInspect(t *testing.T, dirs ...string) (Result, error) {
 	t.Helper()
 	scratch := t.TempDir()
 	t.Setenv("TMPDIR", scratch)
@@ -52,17 +52,17 @@ func tryCheck(t *testing.T, dirs ...string) (Result, error) {
 			}
 		}
 		if len(after) != len(before[i]) {
-			t.Errorf("%s has %d files, and had %d", dir, len(after), len(before[i]))
+			t.Errorf("%s has %d files, want %d", dir, len(after), len(before[i]))
 		}
 	}
 	if left, err := os.ReadDir(scratch); err != nil || len(left) > 0 {
-		t.Errorf("left behind: %v, %v", left, err)
+		t.Errorf("temporary files = %v, %v; want none", left, err)
 	}
 	return result, err
 }
 
-// verdictOf returns what decides the exit code of "leasenode check": [Corrupt] for damage and
-// contradictions, [Newer], or "" for no problem.
+// verdictOf returns what determines the exit code of "leasenode check": [Corrupt] for corruption or
+// divergence, [Unsupported], or "" if there is no problem.
 func verdictOf(result Result) string {
 	switch {
 	case result.HasCorruption():
@@ -100,7 +100,7 @@ func flip(r *rand.Rand) func([]byte) []byte {
 	}
 }
 
-// expectProblem holds that result has a problem like want, in a file with that name.
+// expectProblem checks that result has a problem that matches want.
 func expectProblem(t *testing.T, result Result, want Problem) {
 	t.Helper()
 	for _, p := range result.Problems {
@@ -108,16 +108,16 @@ func expectProblem(t *testing.T, result Result, want Problem) {
 			return
 		}
 	}
-	t.Errorf("%+v is not among %+v", want, result.Problems)
+	t.Errorf("problems = %+v, want one matching %+v", result.Problems, want)
 }
 
 func TestCheck(t *testing.T) {
 	s := stoppedCluster(t)
-	t.Run("a whole cluster", func(t *testing.T) { s.checkWhole(t) })
-	t.Run("its digest is the cluster's", func(t *testing.T) { s.checkDigest(t) })
-	t.Run("damage", func(t *testing.T) { s.checkCorruption(t) })
-	t.Run("bits", func(t *testing.T) { s.checkBits(t) })
-	t.Run("logs in files", func(t *testing.T) { s.checkWAL(t) })
+	t.Run("healthy cluster", func(t *testing.T) { s.checkHealthy(t) })
+	t.Run("digest matches cluster", func(t *testing.T) { s.checkDigest(t) })
+	t.Run("corruption", func(t *testing.T) { s.checkCorruption(t) })
+	t.Run("bit flips", func(t *testing.T) { s.checkBits(t) })
+	t.Run("WAL", func(t *testing.T) { s.checkWAL(t) })
 	t.Run("content", func(t *testing.T) { s.checkContent(t) })
 	t.Run("several nodes", func(t *testing.T) { s.checkSeveral(t) })
 	t.Run("backup with a corrupt identity", func(t *testing.T) {
@@ -133,33 +133,33 @@ func TestCheck(t *testing.T) {
 	t.Run("in use", func(t *testing.T) { s.checkInUse(t) })
 }
 
-func (s stopped) checkWhole(t *testing.T) {
-	result := checked(t, s.dir)
+func (s stopped) checkHealthy(t *testing.T) {
+	result := mustInspect(t, s.dir)
 	if !result.OK || len(result.Problems) > 0 || len(result.Nodes) != 3 {
-		t.Fatalf("%+v", result)
+		t.Fatalf("Dirs() = %+v, want 3 healthy nodes", result)
 	}
 	for k, n := range result.Nodes {
 		if n.ID != fmt.Sprintf("n%d", k+1) || n.Identity.ClusterID != s.status.ClusterID || n.Identity.StartCount != 1 || len(n.Identity.InitialMembers) != 3 || len(n.Identity.SeenPeers) != 2 {
-			t.Errorf("identity: %+v, %+v", n, n.Identity)
+			t.Errorf("node %+v has identity %+v, want a member of the test cluster", n, n.Identity)
 		}
 		if n.Vote.Term < s.status.Term || !n.Log.OK || n.Log.FirstIndex < 2 || n.Log.VerifiedIndex != n.Log.LastIndex {
-			t.Errorf("%+v, %+v", n.Vote, n.Log)
+			t.Errorf("vote = %+v, log = %+v; want the latest term and a verified, truncated log", n.Vote, n.Log)
 		}
 		if len(n.Snapshots) != 2 || !n.Snapshots[0].Usable || n.Snapshots[0].Index <= n.Snapshots[1].Index || n.Snapshots[0].Bytes == 0 {
-			t.Errorf("%+v", n.Snapshots)
+			t.Errorf("snapshots = %+v, want 2, newest first", n.Snapshots)
 		}
 		st := n.State
 		if st == nil || !st.Complete || st.Keys != uint64(len(s.keys)) || st.Held != uint64(len(s.held)) || st.HighestEpoch < 2 || st.AppliedIndex != n.Log.LastIndex || st.SnapshotIndex != n.Snapshots[0].Index {
-			t.Errorf("%+v, want %d keys, %d held", st, len(s.keys), len(s.held))
+			t.Errorf("state = %+v, want %d keys, %d held", st, len(s.keys), len(s.held))
 		}
 	}
 	c := result.Comparison
 	if c == nil || len(c.Digests) != 3 || len(c.Diverged) > 0 || c.Index < s.status.DigestIndex || c.Digests["n1"] != c.Digests["n3"] || c.Digests["n1"] == "" {
-		t.Errorf("%+v", c)
+		t.Errorf("comparison = %+v, want 3 equal digests", c)
 	}
 }
 
-// checkDigest holds that a replay gives the digest that the cluster has reported.
+// checkDigest checks that a replay yields the digest that the cluster reported.
 func (s stopped) checkDigest(t *testing.T) {
 	n, err := readDataDir(t.Context(), filepath.Join(s.dir, "n1"), t.TempDir())
 	if err != nil {
@@ -178,30 +178,30 @@ func (s stopped) checkDigest(t *testing.T) {
 		check(t, "index", n.digestIndex, s.status.DigestIndex)
 		check(t, "close", r.close(), nil)
 	}
-	// raft keeps no-ops from the state machine.
+	// raft does not pass no-ops to the state machine.
 	dir := copyOf(t, n.Dir)
 	s.tamper(t, dir, func(stores *storage.Stores, last raft.Log) error {
 		return stores.Logs.StoreLog(&raft.Log{Index: last.Index + 1, Term: last.Term, Type: raft.LogNoop})
 	})
-	before := checked(t, n.Dir)
-	after := checked(t, dir)
-	check(t, "up to", after.Nodes[0].State.AppliedIndex, before.Nodes[0].State.AppliedIndex+1)
+	before := mustInspect(t, n.Dir)
+	after := mustInspect(t, dir)
+	check(t, "applied index", after.Nodes[0].State.AppliedIndex, before.Nodes[0].State.AppliedIndex+1)
 	check(t, "digest after a no-op", after.Nodes[0].State.Digest, before.Nodes[0].State.Digest)
 }
 
 func (s stopped) checkInUse(t *testing.T) {
 	lock := flock.New(filepath.Join(s.dir, "n2", "lock"))
 	if taken, err := lock.TryLock(); err != nil || !taken {
-		t.Fatalf("%t, %v", taken, err)
+		t.Fatalf("TryLock() = %t, %v; want true", taken, err)
 	}
-	if _, err := tryCheck(t, s.dir); err == nil || !strings.Contains(err.Error(), "a node is running in "+filepath.Join(s.dir, "n2")) {
+	if _, err := tryInspect(t, s.dir); err == nil || !strings.Contains(err.Error(), "a node is running in "+filepath.Join(s.dir, "n2")) {
 		t.Error(err)
 	}
-	// The others were let go again.
+	// The locks on the other directories must be released.
 	first := flock.New(filepath.Join(s.dir, "n1", "lock"))
 	taken, err := first.TryLock()
 	if err != nil || !taken {
-		t.Errorf("%t, %v", taken, err)
+		t.Errorf("TryLock() = %t, %v; want true", taken, err)
 	}
 	if err := errors.Join(lock.Close(), first.Close()); err != nil {
 		t.Error(err)

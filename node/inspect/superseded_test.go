@@ -40,10 +40,10 @@ func (s stopped) checkSuperseded(t *testing.T) {
 		must(err)
 		return errors.Join(snapshot.Persist(sink), stores.Logs.DeleteRange(0, last.Index+1))
 	})
-	if result := checked(t, dir); !result.OK {
+	if result := mustInspect(t, dir); !result.OK {
 		t.Errorf("a healthy directory has problems: %+v", result.Problems)
 	}
-	if result := checked(t, dir, s.withEntry(t, 0, acquireBy("a"))); !result.OK {
+	if result := mustInspect(t, dir, s.withEntry(t, 0, acquireBy("a"))); !result.OK {
 		t.Errorf("an uncommitted entry contradicts another node's snapshot: %+v", result.Problems)
 	}
 	must(WriteBackup(t.Context(), dir, io.Discard))

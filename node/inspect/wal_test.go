@@ -14,7 +14,7 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
 
-// inWAL returns a copy of the cluster with logs of the other kind.
+// inWAL returns a copy of the cluster with its logs converted to the WAL format.
 func (s stopped) inWAL(t *testing.T) string {
 	t.Helper()
 	dir := copyOf(t, s.dir)
@@ -69,16 +69,16 @@ func copyStores(to, from *storage.Stores) error {
 	return nil
 }
 
-// checkWAL holds that the result is the same for both kinds of logs.
+// checkWAL checks that both log stores give the same result.
 func (s stopped) checkWAL(t *testing.T) {
 	dir := s.inWAL(t)
-	whole := checked(t, s.dir)
-	result := checked(t, dir)
+	intact := mustInspect(t, s.dir)
+	result := mustInspect(t, dir)
 	check(t, "found", verdictOf(result), "")
 	for i, n := range result.Nodes {
-		was := whole.Nodes[i]
+		was := intact.Nodes[i]
 		if *n.Log != *was.Log || *n.Vote != *was.Vote || n.State == nil || n.State.Digest != was.State.Digest {
-			t.Errorf("%s: %+v, %+v, %+v; it was %+v, %+v, %+v", n.ID, n.Log, n.Vote, n.State, was.Log, was.Vote, was.State)
+			t.Errorf("%s: got %+v, %+v, %+v; want %+v, %+v, %+v", n.ID, n.Log, n.Vote, n.State, was.Log, was.Vote, was.State)
 		}
 	}
 	segment := filepath.Join(storage.WALDir, "00000001.seg")
@@ -87,14 +87,14 @@ func (s stopped) checkWAL(t *testing.T) {
 		change func([]byte) []byte
 		want   Problem
 	}{
-		"an entry": {segment, func(b []byte) []byte { return bytes.Replace(b, []byte("orders/3"), []byte("orders/X"), 1) }, Problem{Kind: Corrupt, Part: PartLog, File: segment, Message: "move the data directory aside"}},
-		"the end":  {segment, func(b []byte) []byte { return b[:len(b)/2] }, Problem{Kind: Corrupt, Part: PartLog, File: segment, Message: "move the data directory aside"}},
-		"the mark": {filepath.Join(storage.WALDir, "mark"), func([]byte) []byte { return nil }, Problem{Kind: Corrupt, Part: PartLog, File: "mark", Message: "move the data directory aside"}},
+		"corrupt entry":     {segment, func(b []byte) []byte { return bytes.Replace(b, []byte("orders/3"), []byte("orders/X"), 1) }, Problem{Kind: Corrupt, Part: PartLog, File: segment, Message: "move the data directory aside"}},
+		"truncated segment": {segment, func(b []byte) []byte { return b[:len(b)/2] }, Problem{Kind: Corrupt, Part: PartLog, File: segment, Message: "move the data directory aside"}},
+		"empty marker":      {filepath.Join(storage.WALDir, "mark"), func([]byte) []byte { return nil }, Problem{Kind: Corrupt, Part: PartLog, File: "mark", Message: "move the data directory aside"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			corrupt := copyOf(t, filepath.Join(dir, "n1"))
 			alter(t, filepath.Join(corrupt, c.file), c.change)
-			result := checked(t, corrupt)
+			result := mustInspect(t, corrupt)
 			check(t, "found", verdictOf(result), Corrupt)
 			expectProblem(t, result, c.want)
 		})
@@ -102,7 +102,7 @@ func (s stopped) checkWAL(t *testing.T) {
 	t.Run("no log", func(t *testing.T) {
 		corrupt := copyOf(t, filepath.Join(dir, "n1"))
 		remove(t, filepath.Join(corrupt, storage.WALDir))
-		result := checked(t, corrupt)
+		result := mustInspect(t, corrupt)
 		check(t, "found", verdictOf(result), Corrupt)
 		expectProblem(t, result, Problem{Kind: Corrupt, Part: PartLog, Message: "missing"})
 	})

@@ -8,7 +8,7 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/peer"
 )
 
-// bootstrappedWith creates the directories of a founded cluster without logs.
+// bootstrappedWith creates the directories of a bootstrapped cluster, without logs.
 func bootstrappedWith(t *testing.T, ids ...string) (dirs []string) {
 	t.Helper()
 	var table peer.Table
@@ -39,33 +39,31 @@ func newDir(t *testing.T, id string) string {
 	return dir
 }
 
-// TestCheckOfWipedDirectory holds that a new directory with the name of a member is
-// recognized.
-func TestCheckOfWipedDirectory(t *testing.T) {
+// A wiped directory has a member's ID, but a new incarnation.
+func TestCheckDetectsWipedDirectory(t *testing.T) {
 	dirs := bootstrappedWith(t, "n1", "n2", "n3")
 	wiped := newDir(t, "n2")
-	result := checked(t, dirs[0], wiped)
+	result := mustInspect(t, dirs[0], wiped)
 	check(t, "found", verdictOf(result), Corrupt)
 	expectProblem(t, result, Problem{
 		Kind: Diverged, Part: PartIdentity, File: filepath.Join(wiped, peer.IdentityFile), Message: "reattach the original or, if it is lost, start the node and replace the member",
 	})
 	check(t, "problems", len(result.Problems), 1)
-	result = checked(t, wiped, dirs[0], dirs[2])
-	check(t, "found with two others", verdictOf(result), Corrupt)
+	result = mustInspect(t, wiped, dirs[0], dirs[2])
+	check(t, "verdict with two others", verdictOf(result), Corrupt)
 	check(t, "problems with two others", len(result.Problems), 1)
 }
 
-// TestNothingToCompare holds that nodes that could not be compared are listed: their states
-// are not known to be the same.
-func TestNothingToCompare(t *testing.T) {
+// Nodes that could not be compared must not appear to agree.
+func TestCheckListsUncomparedNodes(t *testing.T) {
 	dirs := bootstrappedWith(t, "n1", "n2")
 	for _, paths := range [][]string{dirs, {newDir(t, "a"), newDir(t, "b")}, {dirs[0], newDir(t, "other")}} {
-		result := checked(t, paths...)
+		result := mustInspect(t, paths...)
 		if !result.OK || len(result.Comparison.Digests) > 0 || len(result.Comparison.NotCompared) != 2 {
-			t.Errorf("%+v", result)
+			t.Errorf("Dirs() = %+v, want OK with 2 nodes not compared", result)
 		}
 	}
-	if result := checked(t, dirs[0]); !result.OK || result.Comparison != nil {
-		t.Errorf("one alone: %+v", result)
+	if result := mustInspect(t, dirs[0]); !result.OK || result.Comparison != nil {
+		t.Errorf("Dirs(one node) = %+v, want OK without a comparison", result)
 	}
 }

@@ -11,9 +11,8 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
 
-// BenchmarkWrite appends entries, as many at a time as raft would, on the disk of the temporary
-// folder. To know how much is written, read the counters of the disk: those of the process count
-// whole folios, of which less is written.
+// BenchmarkWrite appends batches of typical sizes to a log in the temporary directory. To measure
+// bytes written, use the disk's counters: the process's count whole folios, and overstate it.
 func BenchmarkWrite(b *testing.B) {
 	for _, load := range []struct{ entries, bytes int }{{1, 100}, {64, 96}} {
 		for _, kind := range storage.LogKinds() {

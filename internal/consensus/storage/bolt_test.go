@@ -19,9 +19,8 @@ import (
 	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
-// openBetween opens a storage that calls do between the two transactions of each change that
-// deletes entries.
-func openBetween(t *testing.T, dir string, do func()) *storage.Stores {
+// openWithDeletionHook opens stores that call do between the two transactions of each deletion.
+func openWithDeletionHook(t *testing.T, dir string, do func()) *storage.Stores {
 	t.Helper()
 	cfg := config(t, dir)
 	cfg.Wrap = func(m storage.Backend) storage.Backend {
@@ -45,16 +44,16 @@ func deletions() map[string]deletion {
 		return func(t *testing.T, s *storage.Stores) { must(t, s.Logs.DeleteRange(first, last)) }
 	}
 	return map[string]deletion{
-		"the front": {cut(1, 170), entries(171, 400, 1), 401},
-		"one":       {cut(1, 1), entries(2, 400, 1), 401},
-		"the end":   {cut(250, 400), entries(1, 249, 1), 250},
-		"all":       {cut(1, 400), nil, 201},
-		"all, by a snapshot": {func(t *testing.T, s *storage.Stores) {
+		"prefix": {cut(1, 170), entries(171, 400, 1), 401},
+		"one":    {cut(1, 1), entries(2, 400, 1), 401},
+		"suffix": {cut(250, 400), entries(1, 249, 1), 250},
+		"all":    {cut(1, 400), nil, 201},
+		"all, after a snapshot": {func(t *testing.T, s *storage.Stores) {
 			_, err := takeSnapshot(s, 400, 1, 100)
 			must(t, err)
 			cut(1, 400)(t, s)
 		}, nil, 401},
-		"all, for entries behind a gap": {func(t *testing.T, s *storage.Stores) {
+		"all, before a gap": {func(t *testing.T, s *storage.Stores) {
 			_, err := takeSnapshot(s, 1000, 1, 100)
 			must(t, err)
 			must(t, s.Logs.StoreLogs(entries(1001, 1003, 2)))
@@ -62,14 +61,14 @@ func deletions() map[string]deletion {
 	}
 }
 
-// A change that deletes entries is done when its first transaction is durable, and the next start
-// completes the deletion. Entries that are written at the same indexes later are not deleted.
-func TestACrashBetweenTheTransactionsOfADeletion(t *testing.T) {
+// A deletion takes effect once its first transaction is durable, and the next start completes it.
+// Entries written later at the same indexes must survive.
+func TestBoltCrashDuringDeletion(t *testing.T) {
 	for name, d := range deletions() {
 		t.Run(name, func(t *testing.T) {
 			dir := memdir.New(t)
 			var between []string
-			s := openBetween(t, dir, func() { between = append(between, crashed(t, dir)) })
+			s := openWithDeletionHook(t, dir, func() { between = append(between, crashed(t, dir)) })
 			must(t, s.Logs.StoreLogs(entries(1, 400, 1)))
 			must(t, setTerm(s, 5))
 			must(t, castVote(s, 5, "n2"))
@@ -79,7 +78,7 @@ func TestACrashBetweenTheTransactionsOfADeletion(t *testing.T) {
 			o := original{log: d.log, vote: vote{5, 5, "n2"}}
 			closeStores(t, s)
 			if len(between) != 1 {
-				t.Fatalf("there were %d moments between", len(between))
+				t.Fatalf("deletion hook ran %d times, want 1", len(between))
 			}
 			crash := between[0]
 			last := uint64(0)
@@ -87,37 +86,37 @@ func TestACrashBetweenTheTransactionsOfADeletion(t *testing.T) {
 				last = o.log[len(o.log)-1].Index
 			}
 			if r := inspect(t, crash); r.Log != nil || r.Last != last || r.VoteCandidate != "n2" {
-				t.Errorf("it is inspected as %+v", r)
+				t.Errorf("Inspect() = %+v, want an intact log with the deletion applied", r)
 			}
-			o.checkAgainAndAgain(t, crash, d.next)
+			o.checkRepeatedCrashes(t, crash, d.next)
 		})
 	}
 }
 
-// checkAgainAndAgain opens a crashed directory, crashes it again, and writes to it.
-func (o *original) checkAgainAndAgain(t *testing.T, dir string, next uint64) {
+// checkRepeatedCrashes opens a crashed directory, crashes it again, and writes to it.
+func (o *original) checkRepeatedCrashes(t *testing.T, dir string, next uint64) {
 	t.Helper()
 	for range 2 { // a crash before anything is written, and one after that
 		if rejected, err := o.check(t, crashed(t, dir)); rejected || err != nil {
-			t.Fatalf("refused %t, %v", rejected, err)
+			t.Fatalf("Open() after a crash: rejected %t, %v; want the original content", rejected, err)
 		}
 		s := open(t, config(t, dir))
 		checkLog(t, s.Logs, o.log)
 		dir = crashed(t, dir)
 		closeStores(t, s)
 	}
-	more := entries(next, next+200, 7) // again where entries were deleted, for some
+	more := entries(next, next+200, 7) // reuses deleted indexes in some cases
 	s := open(t, config(t, dir))
 	must(t, s.Logs.StoreLogs(more))
 	closeStores(t, s)
 	o.log = append(o.log[:len(o.log):len(o.log)], more...)
 	if rejected, err := o.check(t, dir); rejected || err != nil {
-		t.Errorf("after more was written: refused %t, %v", rejected, err)
+		t.Errorf("Open() after more writes: rejected %t, %v; want all entries", rejected, err)
 	}
 }
 
 // raft-boltdb writes a transaction when it opens a file; a crash may come right after.
-func TestACrashWhileTheLogIsOpened(t *testing.T) {
+func TestBoltCrashDuringOpen(t *testing.T) {
 	o := newOriginal(t)
 	path := filepath.Join(o.dir, storage.LogFile)
 	openOnly := func() {
@@ -125,33 +124,33 @@ func TestACrashWhileTheLogIsOpened(t *testing.T) {
 		must(t, err)
 		must(t, store.Close())
 	}
-	for range 3 { // a start each
+	for range 3 { // restarts
 		openOnly()
 		if r := inspect(t, o.dir); r.Log != nil || r.Last != 89 {
-			t.Errorf("it is inspected as %+v", r)
+			t.Errorf("Inspect() = %+v, want an intact log up to 89", r)
 		}
 		if rejected, err := o.check(t, o.dir); rejected || err != nil {
-			t.Fatalf("refused %t, %v", rejected, err)
+			t.Fatalf("Open(): rejected %t, %v; want the original content", rejected, err)
 		}
 	}
-	// Two such transactions in a row are never written, so that is damage.
+	// A node never writes two such transactions in a row, so this is corruption.
 	openOnly()
 	openOnly()
 	if rejected, err := o.check(t, o.dir); !rejected || err != nil {
-		t.Errorf("after two transactions without a metadata record: refused %t, %v", rejected, err)
+		t.Errorf("Open() after two transactions without metadata: rejected %t, %v; want rejection", rejected, err)
 	}
 }
 
 // Either all pending entries exist or none, and only deletions and empty transactions have no
 // metadata record.
-func TestATransactionWithoutAMetadataRecordIsRejected(t *testing.T) {
+func TestBoltRejectsTransactionWithoutMetadata(t *testing.T) {
 	dir := memdir.New(t)
 	var between string
-	s := openBetween(t, dir, func() { between = crashed(t, dir) })
+	s := openWithDeletionHook(t, dir, func() { between = crashed(t, dir) })
 	must(t, s.Logs.StoreLogs(entries(1, 40, 1)))
 	_, err := takeSnapshot(s, 30, 1, 100)
 	must(t, err)
-	whole := crashed(t, dir)
+	intact := crashed(t, dir)
 	must(t, s.Logs.DeleteRange(1, 20))
 	closeStores(t, s)
 	remove := func(first, last uint64) func(b *bbolt.Bucket) error {
@@ -167,13 +166,13 @@ func TestATransactionWithoutAMetadataRecordIsRejected(t *testing.T) {
 		change   func(b *bbolt.Bucket) error
 		rejected bool
 	}{
-		"the deletion":          {between, remove(1, 20), false},
-		"a part of it":          {between, remove(1, 19), true},
-		"more than it":          {between, remove(1, 21), true},
-		"something else":        {between, func(b *bbolt.Bucket) error { return b.Put([]byte("12345678"), []byte("x")) }, true},
-		"a deletion not begun":  {whole, remove(1, 20), true},
-		"one after the last":    {whole, remove(40, 40), true},
-		"an entry, put as such": {whole, func(b *bbolt.Bucket) error { return b.Put(binary.BigEndian.AppendUint64(nil, 41), []byte("x")) }, true},
+		"pending deletion":    {between, remove(1, 20), false},
+		"partial deletion":    {between, remove(1, 19), true},
+		"excess deletion":     {between, remove(1, 21), true},
+		"unrelated write":     {between, func(b *bbolt.Bucket) error { return b.Put([]byte("12345678"), []byte("x")) }, true},
+		"unrecorded deletion": {intact, remove(1, 20), true},
+		"last entry deleted":  {intact, remove(40, 40), true},
+		"unrecorded append":   {intact, func(b *bbolt.Bucket) error { return b.Put(binary.BigEndian.AppendUint64(nil, 41), []byte("x")) }, true},
 	} {
 		o := original{log: entries(21, 40, 1)}
 		dir := crashed(t, c.dir)
@@ -182,13 +181,13 @@ func TestATransactionWithoutAMetadataRecordIsRejected(t *testing.T) {
 		must(t, db.Update(func(tx *bbolt.Tx) error { return c.change(tx.Bucket([]byte("logs"))) }))
 		must(t, db.Close())
 		if rejected, err := o.check(t, dir); rejected != c.rejected || err != nil {
-			t.Errorf("%s: refused %t, %v", name, rejected, err)
+			t.Errorf("Open(%s): rejected %t, %v; want %t", name, rejected, err, c.rejected)
 		}
 	}
 }
 
-// A lost write is noticed even if the newest transaction has no metadata record.
-func TestALostWriteAtACrashIsRightOrRejected(t *testing.T) {
+// A lost write is detected even if the newest transaction has no metadata record.
+func TestBoltDetectsLostWriteAfterCrash(t *testing.T) {
 	dir := memdir.New(t)
 	path := filepath.Join(dir, storage.LogFile)
 	read := func() []byte {
@@ -197,7 +196,7 @@ func TestALostWriteAtACrashIsRightOrRejected(t *testing.T) {
 		return state
 	}
 	var states [][]byte
-	s := openBetween(t, dir, func() { states = append(states, read()) })
+	s := openWithDeletionHook(t, dir, func() { states = append(states, read()) })
 	m := model{log: entries(1, 60, 1)}
 	must(t, s.Logs.StoreLogs(m.log))
 	r := rand.New(rand.NewPCG(6, 6))
@@ -219,19 +218,19 @@ func TestALostWriteAtACrashIsRightOrRejected(t *testing.T) {
 	for name, last := range map[string][]byte{"between": states[len(states)-1], "deleted": deleted} {
 		rejections := o.checkLostWrites(t, dir, last, states)
 		if rejections < len(states)/2 {
-			t.Errorf("%s: only %d were refused", name, rejections)
+			t.Errorf("%s: only %d lost writes were detected", name, rejections)
 		}
 	}
 	// After a deletion raft-boltdb's transaction is not expected: the metadata record is
 	// written first.
 	must(t, os.WriteFile(path, unchanged, 0o600))
 	if rejected, err := o.check(t, dir); !rejected || err != nil {
-		t.Errorf("refused %t, %v", rejected, err)
+		t.Errorf("Open(): rejected %t, %v; want rejection", rejected, err)
 	}
 }
 
-// checkLostWrites replaces each page of last by that of earlier states, and returns how often the
-// result was refused.
+// checkLostWrites reverts each page of last to its older versions, and returns how many of the
+// resulting files Open rejected.
 func (o *original) checkLostWrites(t *testing.T, dir string, last []byte, states [][]byte) (rejections int) {
 	t.Helper()
 	const metas = 2
@@ -255,33 +254,32 @@ func (o *original) checkLostWrites(t *testing.T, dir string, last []byte, states
 	return rejections
 }
 
-// After a failure between the two transactions nothing is written any more, and the change is
-// done.
-func TestAFailureBetweenTheTransactionsOfADeletion(t *testing.T) {
+// A failure between the two transactions stops all writes, but the deletion has taken effect.
+func TestBoltFailureDuringDeletion(t *testing.T) {
 	dir := t.TempDir()
 	var failed failures
-	var medium storage.Backend
+	var backend storage.Backend
 	cfg := config(t, dir)
 	cfg.OnFailure = failed.onFailure
 	cfg.Wrap = func(m storage.Backend) storage.Backend {
-		medium = m
-		storage.BeforeDeletion(m, func() { panic("page 7 makes no sense") })
+		backend = m
+		storage.BeforeDeletion(m, func() { panic("invalid page 7") })
 		return m
 	}
 	s, err := storage.Open(cfg)
 	must(t, err)
 	must(t, s.Logs.StoreLogs(entries(1, 9, 1)))
 	err = s.Logs.DeleteRange(7, 9)
-	checkTripped(t, s, err, &failed)
+	checkFailStop(t, s, err, &failed)
 	checkLog(t, open(t, config(t, crashed(t, dir))).Logs, entries(1, 6, 1))
 	if s.Close() == nil {
-		t.Error("a backend that has panicked was closed")
+		t.Error("Close() after a panic succeeded, want an error")
 	}
-	must(t, medium.Close())
+	must(t, backend.Close())
 }
 
 // raft-boltdb deletes with a cursor, which skipped entries in some versions of bbolt.
-func TestLongDeletions(t *testing.T) {
+func TestBoltLargeDeletions(t *testing.T) {
 	o := original{dir: memdir.New(t)}
 	first, last := uint64(1), uint64(3000)
 	s := open(t, config(t, o.dir))
@@ -304,7 +302,7 @@ func TestLongDeletions(t *testing.T) {
 	}
 }
 
-func TestWhatAChangeLeavesToDelete(t *testing.T) {
+func TestLogChangeLeftover(t *testing.T) {
 	put := func(first, last uint64) []storage.Entry {
 		var all []storage.Entry
 		for i := first; i <= last; i++ {
@@ -333,13 +331,12 @@ func TestWhatAChangeLeavesToDelete(t *testing.T) {
 		}
 		got, err := storage.LeftoverOf(change)
 		if got != c.want || (err != nil) != c.rejected {
-			t.Errorf("%v, then %v: %v, %v, want %v", c.deleted, c.written, got, err, c.want)
+			t.Errorf("LeftoverOf(delete %v, put %v) = %v, %v; want %v", c.deleted, c.written, got, err, c.want)
 		}
 	}
 }
 
-// The same entries have the same encoding, whenever they are written.
-func TestWhatIsStoredDoesNotDependOnTheTime(t *testing.T) {
+func TestBoltEncodingIsDeterministic(t *testing.T) {
 	var stored [2]map[string]string
 	for i := range stored {
 		dir := t.TempDir()
@@ -358,12 +355,12 @@ func TestWhatIsStoredDoesNotDependOnTheTime(t *testing.T) {
 		must(t, db.Close())
 	}
 	if len(stored[0]) != 51 || !maps.Equal(stored[0], stored[1]) {
-		t.Errorf("%d and %d values differ", len(stored[0]), len(stored[1]))
+		t.Errorf("logs have %d and %d values, want 51 identical ones", len(stored[0]), len(stored[1]))
 	}
 }
 
-// A value that raft-boltdb cannot decode is damage, and not a failed read.
-func TestAValueThatCannotBeDecodedIsCorruption(t *testing.T) {
+// A value that raft-boltdb cannot decode is corruption, not an I/O error.
+func TestBoltReportsUndecodableValueAsCorrupt(t *testing.T) {
 	var failed failures
 	cfg := config(t, t.TempDir())
 	cfg.OnFailure = failed.onFailure
@@ -375,6 +372,6 @@ func TestAValueThatCannotBeDecodedIsCorruption(t *testing.T) {
 	must(t, s.Logs.StoreLogs(entries(1, 9, 1)))
 	err := s.Logs.GetLog(5, &raft.Log{})
 	if corrupt, ok := errors.AsType[*storage.CorruptError](err); !ok || corrupt.Index != 5 {
-		t.Errorf("%v", err)
+		t.Errorf("GetLog(5) = %v, want a CorruptError at index 5", err)
 	}
 }

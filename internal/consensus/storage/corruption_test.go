@@ -18,10 +18,10 @@ import (
 	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
-// pageSize is that of the files that are damaged here.
+// pageSize is bbolt's page size.
 var pageSize = os.Getpagesize()
 
-// corruptionSeeds is the number of random damages in each test.
+// corruptionSeeds is the number of random corruptions per test.
 func corruptionSeeds() int { return testsize.Pick(1000, 60) }
 
 // original is an intact directory with all kinds of data, and its expected content.
@@ -31,8 +31,8 @@ type original struct {
 	vote vote
 }
 
-// newOriginal creates a directory whose log still has pages of earlier transactions: an old
-// page in the place of a new one is the damage that is hardest to notice.
+// newOriginal creates a directory whose log still contains pages of older transactions, because a
+// stale page is the hardest corruption to detect.
 func newOriginal(t *testing.T) *original {
 	t.Helper()
 	o := &original{dir: t.TempDir(), vote: vote{9, 9, "n2"}}
@@ -62,8 +62,8 @@ func newOriginal(t *testing.T) *original {
 	return o
 }
 
-// check opens dir. It returns an error unless dir either has exactly the original content, or is
-// refused with an error that has the file and what to do.
+// check opens dir. It returns an error unless dir has exactly the original content, or is rejected
+// with an error that names the file and the remedy.
 func (o *original) check(t *testing.T, dir string) (rejected bool, err error) {
 	t.Helper()
 	s, err := storage.Open(config(t, dir))
@@ -73,26 +73,26 @@ func (o *original) check(t *testing.T, dir string) (rejected bool, err error) {
 			wrong = !strings.HasPrefix(corrupt.File, filepath.Join(dir, storage.WALDir))
 		}
 		if wrong || corrupt.Location == "" || !strings.Contains(err.Error(), "move the data directory aside") {
-			return true, fmt.Errorf("it says only: %w", err)
+			return true, fmt.Errorf("error lacks the file, location or remedy: %w", err)
 		}
 		return true, nil
 	}
 	if err != nil {
-		return true, fmt.Errorf("an error of another type: %w", err)
+		return true, fmt.Errorf("got %w, want a CorruptError", err)
 	}
 	defer func() { err = errors.Join(err, s.Close()) }()
 	if got := readVote(t, s); got != o.vote {
-		return false, fmt.Errorf("it reads the vote %+v, want %+v", got, o.vote)
+		return false, fmt.Errorf("vote = %+v, want %+v", got, o.vote)
 	}
 	return false, compareLog(s.Logs, o.log)
 }
 
-// corruption changes b randomly: mostly one bit, and mostly in the headers.
-func corruption(r *rand.Rand, b []byte) ([]byte, string) {
+// corruptBolt changes b randomly: usually one bit, and usually in a header.
+func corruptBolt(r *rand.Rand, b []byte) ([]byte, string) {
 	switch kind := r.IntN(20); {
 	case kind == 0:
 		n := r.IntN(len(b))
-		return b[:n], fmt.Sprintf("cut off at %d", n)
+		return b[:n], fmt.Sprintf("truncated at %d", n)
 	case kind == 1:
 		at := r.IntN(len(b))
 		n := min(len(b)-at, 1+r.IntN(8192))
@@ -101,7 +101,7 @@ func corruption(r *rand.Rand, b []byte) ([]byte, string) {
 	case kind == 2:
 		from, to := r.IntN(len(b)/pageSize), r.IntN(len(b)/pageSize)
 		copy(b[to*pageSize:(to+1)*pageSize], b[from*pageSize:])
-		return b, fmt.Sprintf("page %d in the place of %d", from, to)
+		return b, fmt.Sprintf("page %d copied over page %d", from, to)
 	case kind == 3: // a meta page
 		at, bit := r.IntN(2)*pageSize+r.IntN(80), r.IntN(8)
 		b[at] ^= 1 << bit
@@ -118,15 +118,15 @@ func corruption(r *rand.Rand, b []byte) ([]byte, string) {
 	}
 }
 
-func TestACorruptLogIsRightOrRejected(t *testing.T) {
+func TestBoltDetectsRandomCorruption(t *testing.T) {
 	o := newOriginal(t)
-	whole, err := os.ReadFile(filepath.Join(o.dir, storage.LogFile))
+	intact, err := os.ReadFile(filepath.Join(o.dir, storage.LogFile))
 	must(t, err)
 	dir := crashed(t, o.dir)
 	path := filepath.Join(dir, storage.LogFile)
 	rejections := 0
 	for seed := range uint64(corruptionSeeds()) {
-		corrupt, what := corruption(rand.New(rand.NewPCG(seed, 1)), append([]byte{}, whole...))
+		corrupt, what := corruptBolt(rand.New(rand.NewPCG(seed, 1)), append([]byte{}, intact...))
 		must(t, os.WriteFile(path, corrupt, 0o600))
 		rejected, err := o.check(t, dir)
 		if err != nil {
@@ -137,20 +137,20 @@ func TestACorruptLogIsRightOrRejected(t *testing.T) {
 		}
 		report, err := storage.Inspect(dir)
 		if err != nil || (report.Log != nil) != rejected {
-			t.Errorf("seed %d, %s: refused %t, inspected: %v, %v", seed, what, rejected, report, err)
+			t.Errorf("seed %d, %s: Open rejected: %t, but Inspect() = %v, %v", seed, what, rejected, report, err)
 		}
 	}
 	if rejections < corruptionSeeds()/20 {
-		t.Errorf("only %d of %d were refused: the damage does not hit what matters", rejections, corruptionSeeds())
+		t.Errorf("only %d of %d files were rejected: the corruption misses the pages in use", rejections, corruptionSeeds())
 	}
-	must(t, os.WriteFile(path, whole, 0o600))
+	must(t, os.WriteFile(path, intact, 0o600))
 	if rejected, err := o.check(t, dir); rejected || err != nil {
-		t.Errorf("undamaged: refused %t, %v", rejected, err)
+		t.Errorf("Open(intact log): rejected %t, %v; want the original content", rejected, err)
 	}
 }
 
-// If the disk loses a write, an earlier page is in the place of a later one.
-func TestALostWriteIsRightOrRejected(t *testing.T) {
+// A lost write leaves a stale page in the file.
+func TestBoltDetectsLostWrite(t *testing.T) {
 	const metas = 2
 	dir := memdir.New(t)
 	path := filepath.Join(dir, storage.LogFile)
@@ -188,12 +188,12 @@ func TestALostWriteIsRightOrRejected(t *testing.T) {
 		}
 	}
 	if rejections < len(states)/2 {
-		t.Errorf("only %d were refused", rejections)
+		t.Errorf("only %d lost writes were detected", rejections)
 	}
 }
 
 // A page with the entries of an earlier leader at the same indexes has valid checksums.
-func TestEntriesOfAnotherLeaderAreRejected(t *testing.T) {
+func TestBoltRejectsEntriesOfPreviousLeader(t *testing.T) {
 	for name, n := range map[string]uint64{"in one page of many": 300, "in the only page": 20} {
 		dir := t.TempDir()
 		path := filepath.Join(dir, storage.LogFile)
@@ -204,16 +204,16 @@ func TestEntriesOfAnotherLeaderAreRejected(t *testing.T) {
 		must(t, s.Logs.DeleteRange(1, n))
 		must(t, s.Logs.StoreLogs(entries(1, n, 2)))
 		closeStores(t, s)
-		whole, err := os.ReadFile(path)
+		intact, err := os.ReadFile(path)
 		must(t, err)
 		o := original{log: entries(1, n, 2)}
 		rejections := 0
-		for at := 2 * pageSize; at < len(whole); at += pageSize {
+		for at := 2 * pageSize; at < len(intact); at += pageSize {
 			for from := 2 * pageSize; from < len(earlier); from += pageSize {
-				if !isLogPage(whole[at:]) || !isLogPage(earlier[from:]) || !bytes.Equal(firstKey(whole[at:]), firstKey(earlier[from:])) {
+				if !isLogPage(intact[at:]) || !isLogPage(earlier[from:]) || !bytes.Equal(firstKey(intact[at:]), firstKey(earlier[from:])) {
 					continue
 				}
-				changed := append([]byte{}, whole...)
+				changed := append([]byte{}, intact...)
 				copy(changed[at+8:at+pageSize], earlier[from+8:]) // all but the page's id
 				must(t, os.WriteFile(path, changed, 0o600))
 				rejected, err := o.check(t, dir)
@@ -226,7 +226,7 @@ func TestEntriesOfAnotherLeaderAreRejected(t *testing.T) {
 			}
 		}
 		if rejections == 0 {
-			t.Errorf("%s: nothing was refused", name)
+			t.Errorf("%s: no stale page was detected", name)
 		}
 	}
 }
@@ -248,19 +248,19 @@ func firstKey(page []byte) []byte {
 }
 
 // Branch pages have no checksum.
-func TestABranchIsRightOrRejected(t *testing.T) {
+func TestBoltDetectsBranchPageCorruption(t *testing.T) {
 	o := newOriginal(t)
 	path := filepath.Join(o.dir, storage.LogFile)
-	whole, err := os.ReadFile(path)
+	intact, err := os.ReadFile(path)
 	must(t, err)
 	rejections := 0
-	for page := 2 * pageSize; page < len(whole); page += pageSize {
-		if whole[page+8] != 1 {
+	for page := 2 * pageSize; page < len(intact); page += pageSize {
+		if intact[page+8] != 1 {
 			continue
 		}
 		for at := page; at < page+120; at += testsize.Pick(1, 4) {
-			whole[at] ^= 1 << (at % 3)
-			must(t, os.WriteFile(path, whole, 0o600))
+			intact[at] ^= 1 << (at % 3)
+			must(t, os.WriteFile(path, intact, 0o600))
 			rejected, err := o.check(t, o.dir)
 			if err != nil {
 				t.Errorf("bit %d of %d, %d in its page: %v", at%3, at, at%pageSize, err)
@@ -268,15 +268,15 @@ func TestABranchIsRightOrRejected(t *testing.T) {
 			if rejected {
 				rejections++
 			}
-			whole[at] ^= 1 << (at % 3)
+			intact[at] ^= 1 << (at % 3)
 		}
 	}
 	if rejections < testsize.Pick(40, 10) {
-		t.Errorf("only %d were refused", rejections)
+		t.Errorf("only %d bit flips were detected", rejections)
 	}
 }
 
-func TestFilesThatAreNoLogAreRejected(t *testing.T) {
+func TestOpenRejectsInvalidLogFile(t *testing.T) {
 	for name, content := range map[string]string{
 		"empty": "", "short": "x", "text": strings.Repeat("a log, surely\n", 1000), "zeros": string(make([]byte, 1<<20)),
 	} {
@@ -284,51 +284,50 @@ func TestFilesThatAreNoLogAreRejected(t *testing.T) {
 		must(t, os.WriteFile(filepath.Join(dir, storage.LogFile), []byte(content), 0o600))
 		_, err := storage.Open(config(t, dir))
 		if _, ok := errors.AsType[*storage.CorruptError](err); !ok || !strings.Contains(err.Error(), dir) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("Open(%s) = %v, want a CorruptError that names the directory", name, err)
 		}
 		after, err := os.ReadFile(filepath.Join(dir, storage.LogFile))
 		if err != nil || string(after) != content {
-			t.Errorf("%s: the file was changed", name)
+			t.Errorf("Open(%s) modified the file", name)
 		}
 	}
 	cfg := config(t, t.TempDir())
 	cfg.Initialized = true
 	_, err := storage.Open(cfg)
 	if _, ok := errors.AsType[*storage.CorruptError](err); !ok {
-		t.Errorf("a log that is missing: %v", err)
+		t.Errorf("Open(missing log) = %v, want a CorruptError", err)
 	}
 }
 
-// A damaged snapshot is skipped, and the one before it is used, since the log continues from
-// there.
-func TestACorruptSnapshotIsRightOrSkipped(t *testing.T) {
+// The previous snapshot is usable because the log reaches back to it.
+func TestSnapshotCorruptionFallsBackToPrevious(t *testing.T) {
 	o := newOriginal(t)
 	names, err := filepath.Glob(filepath.Join(o.dir, "snapshots", "1-50-*", "*"))
 	if err != nil || len(names) != 3 {
-		t.Fatalf("%v, %v", names, err)
+		t.Fatalf("snapshot files = %v, %v; want 3", names, err)
 	}
 	for seed := range uint64(corruptionSeeds() / 4) {
 		r := rand.New(rand.NewPCG(seed, 2))
 		dir := crashed(t, o.dir)
 		name := names[r.IntN(len(names))]
 		path := filepath.Join(dir, strings.TrimPrefix(name, o.dir))
-		whole, err := os.ReadFile(path)
+		intact, err := os.ReadFile(path)
 		must(t, err)
-		at := r.IntN(len(whole))
+		at := r.IntN(len(intact))
 		if r.IntN(4) == 0 {
 			must(t, os.Truncate(path, int64(at)))
 		} else {
-			whole[at] ^= 1 << r.IntN(8)
-			must(t, os.WriteFile(path, whole, 0o600))
+			intact[at] ^= 1 << r.IntN(8)
+			must(t, os.WriteFile(path, intact, 0o600))
 		}
 		s := open(t, config(t, dir))
 		usable, err := s.Snapshots.List()
 		must(t, err)
 		if len(usable) != 1 || usable[0].Index != 30 {
-			t.Errorf("seed %d, %s at %d: %+v are usable", seed, filepath.Base(path), at, usable)
+			t.Errorf("seed %d, %s at %d: List() = %+v, want only snapshot 30", seed, filepath.Base(path), at, usable)
 		}
 		if _, _, err := s.Snapshots.Open(filepath.Base(filepath.Dir(path))); err == nil {
-			t.Errorf("seed %d, %s at %d: it opens", seed, filepath.Base(path), at)
+			t.Errorf("seed %d, %s at %d: Open succeeded, want an error", seed, filepath.Base(path), at)
 		}
 		closeStores(t, s)
 	}

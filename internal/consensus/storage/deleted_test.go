@@ -13,7 +13,7 @@ import (
 )
 
 func TestDeletedLogFileStopsTheStores(t *testing.T) {
-	onEach(t, func(t *testing.T) {
+	forEachKind(t, func(t *testing.T) {
 		for name, remove := range map[string]func(path string) error{
 			"deleted":  os.Remove,
 			"replaced": func(path string) error { return errors.Join(os.Remove(path), os.WriteFile(path, nil, 0o600)) },

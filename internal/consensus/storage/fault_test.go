@@ -25,18 +25,18 @@ var errInjected = errors.New("input/output error")
 type faulty struct {
 	storage.Backend
 	failWrite, failRead int32
-	way                 way
+	failMode            failMode
 
 	writes, reads, after atomic.Int32
 }
 
-type way int
+type failMode int
 
 const (
-	failBefore way = iota // nothing is done
-	failAfter             // all is done, and then it fails
-	failPanic             // bbolt's way with damaged pages
-	ways
+	failBefore failMode = iota // fail without writing
+	failAfter                  // write, then fail
+	failPanic                  // panic, as bbolt does on a corrupt page
+	numFailModes
 )
 
 func (f *faulty) Write(c storage.LogChange) error {
@@ -47,11 +47,11 @@ func (f *faulty) Write(c storage.LogChange) error {
 	if n != f.failWrite {
 		return f.Backend.Write(c)
 	}
-	switch f.way {
+	switch f.failMode {
 	case failAfter:
 		return errors.Join(f.Backend.Write(c), errInjected)
 	case failPanic:
-		panic("page 7 makes no sense")
+		panic("invalid page 7")
 	default:
 		return errInjected
 	}
@@ -64,7 +64,7 @@ func (f *faulty) Read(index uint64) ([]byte, error) {
 	return f.Backend.Read(index)
 }
 
-// model is the expected content of a storage.
+// model is the expected content of the stores.
 type model struct {
 	log     []*raft.Log
 	vote    vote
@@ -74,7 +74,7 @@ type model struct {
 // last is the index of the last entry.
 func (m *model) last() uint64 { return m.log[len(m.log)-1].Index }
 
-// step does one random thing to s, and returns the model after it.
+// step applies a random operation to s, and returns the resulting model.
 func (m *model) step(r *rand.Rand, s *storage.Stores) (model, error) {
 	next := *m
 	switch r.IntN(8) {
@@ -112,26 +112,25 @@ func (m *model) step(r *rand.Rand, s *storage.Stores) (model, error) {
 	}
 }
 
-// has returns an error if the content of s differs from the model.
-func (m *model) has(t *testing.T, s *storage.Stores) error {
+// compare returns an error if the content of s differs from the model.
+func (m *model) compare(t *testing.T, s *storage.Stores) error {
 	if got := readVote(t, s); got != m.vote {
 		return fmt.Errorf("the vote is %+v, want %+v", got, m.vote)
 	}
 	return compareLog(s.Logs, m.log)
 }
 
-// After the first failed write, nothing is acknowledged any more, and all earlier writes are
-// intact.
-func TestNothingIsAcknowledgedAfterTheFirstFailure(t *testing.T) {
-	onEach(t, testNothingIsAcknowledgedAfterTheFirstFailure)
+// No write is acknowledged after the first failure, and all earlier writes are intact.
+func TestFailStopAfterWriteError(t *testing.T) {
+	forEachKind(t, testFailStopAfterWriteError)
 }
 
-func testNothingIsAcknowledgedAfterTheFirstFailure(t *testing.T) {
+func testFailStopAfterWriteError(t *testing.T) {
 	for seed := range uint64(testsize.Pick(300, 15)) {
 		r := rand.New(rand.NewPCG(seed, 3))
 		dir := memdir.New(t)
 		var failed failures
-		f := &faulty{failWrite: 2 + r.Int32N(40), way: way(r.IntN(int(ways)))}
+		f := &faulty{failWrite: 2 + r.Int32N(40), failMode: failMode(r.IntN(int(numFailModes)))}
 		cfg := config(t, dir)
 		cfg.OnFailure = failed.onFailure
 		cfg.Wrap = func(m storage.Backend) storage.Backend { f.Backend = m; return f }
@@ -144,30 +143,30 @@ func testNothingIsAcknowledgedAfterTheFirstFailure(t *testing.T) {
 			before = after
 			after, err = before.step(r, s)
 		}
-		checkTripped(t, s, err, &failed)
+		checkFailStop(t, s, err, &failed)
 		if n := f.after.Load(); n > 0 {
 			t.Errorf("seed %d: %d writes after the failure", seed, n)
 		}
 		again := open(t, config(t, crashed(t, dir)))
-		if err1, err2 := before.has(t, again), after.has(t, again); err1 != nil && err2 != nil {
-			t.Errorf("seed %d: it has neither what was before (%v) nor what is after (%v)", seed, err1, err2)
+		if err1, err2 := before.compare(t, again), after.compare(t, again); err1 != nil && err2 != nil {
+			t.Errorf("seed %d: content matches neither the state before the failed write (%v) nor after it (%v)", seed, err1, err2)
 		}
 		closeStores(t, again)
-		if err := s.Close(); err != nil && f.way != failPanic {
+		if err := s.Close(); err != nil && f.failMode != failPanic {
 			t.Error(err)
 		}
-		if f.way == failPanic {
-			must(t, f.Backend.Close()) // what has panicked is not closed
+		if f.failMode == failPanic {
+			must(t, f.Backend.Close()) // Stores.Close skips a backend that panicked
 		}
 	}
 }
 
 // checkTripped fails the test unless every write fails with err.
-func checkTripped(t *testing.T, s *storage.Stores, err error, failed *failures) {
+func checkFailStop(t *testing.T, s *storage.Stores, err error, failed *failures) {
 	t.Helper()
 	want, ok := errors.AsType[*storage.Error](err)
 	if !ok || s.Err() != error(want) || failed.count.Load() != 1 || *failed.err.Load() != error(want) {
-		t.Fatalf("%v, %v, %d failures", err, s.Err(), failed.count.Load())
+		t.Fatalf("got %v, Err() = %v, %d OnFailure calls; want the same storage.Error, reported once", err, s.Err(), failed.count.Load())
 	}
 	last, _ := s.Logs.LastIndex()
 	_, create := takeSnapshot(s, 1000, 1000, 8)
@@ -180,17 +179,17 @@ func checkTripped(t *testing.T, s *storage.Stores, err error, failed *failures) 
 		"Create":         create,
 	} {
 		if got, _ := errors.AsType[*storage.Error](err); got != want {
-			t.Errorf("%s after the failure: %v", what, err)
+			t.Errorf("%s after the failure = %v, want the first error", what, err)
 		}
 	}
 	if failed.count.Load() != 1 {
-		t.Errorf("OnFailure was called %d times", failed.count.Load())
+		t.Errorf("OnFailure was called %d times, want 1", failed.count.Load())
 	}
 }
 
-func TestAReadThatFailsIsAFailure(t *testing.T) { onEach(t, testAReadThatFailsIsAFailure) }
+func TestFailStopAfterReadError(t *testing.T) { forEachKind(t, testFailStopAfterReadError) }
 
-func testAReadThatFailsIsAFailure(t *testing.T) {
+func testFailStopAfterReadError(t *testing.T) {
 	var failed failures
 	f := &faulty{failRead: 3}
 	cfg := config(t, t.TempDir())
@@ -202,31 +201,31 @@ func testAReadThatFailsIsAFailure(t *testing.T) {
 	for i := uint64(1); err == nil && i < 9; i++ {
 		err = s.Logs.GetLog(i, &raft.Log{})
 	}
-	checkTripped(t, s, err, &failed)
+	checkFailStop(t, s, err, &failed)
 }
 
-// rotten is a backend that returns wrong bytes.
-type rotten struct {
+// corruptingBackend is a backend that returns wrong bytes.
+type corruptingBackend struct {
 	storage.Backend
 	change func(index uint64, value []byte) []byte
 }
 
-func (m *rotten) Read(index uint64) ([]byte, error) {
+func (m *corruptingBackend) Read(index uint64) ([]byte, error) {
 	v, err := m.Backend.Read(index)
 	return m.change(index, v), err
 }
 
-func TestOtherBytesAreRejectedWhenTheyAreRead(t *testing.T) {
-	onEach(t, testOtherBytesAreRejectedWhenTheyAreRead)
+func TestFailStopAfterCorruptRead(t *testing.T) {
+	forEachKind(t, testFailStopAfterCorruptRead)
 }
 
-func testOtherBytesAreRejectedWhenTheyAreRead(t *testing.T) {
+func testFailStopAfterCorruptRead(t *testing.T) {
 	var first []byte
 	for name, change := range map[string]func(uint64, []byte) []byte{
-		"a bit":         func(_ uint64, v []byte) []byte { v[len(v)-1] ^= 4; return v },
-		"nothing":       func(uint64, []byte) []byte { return nil },
-		"too few":       func(_ uint64, v []byte) []byte { return v[:7] },
-		"another entry": func(uint64, []byte) []byte { return first },
+		"bit flip":    func(_ uint64, v []byte) []byte { v[len(v)-1] ^= 4; return v },
+		"nothing":     func(uint64, []byte) []byte { return nil },
+		"truncated":   func(_ uint64, v []byte) []byte { return v[:7] },
+		"wrong entry": func(uint64, []byte) []byte { return first },
 	} {
 		t.Run(name, func(t *testing.T) {
 			var failed failures
@@ -234,7 +233,7 @@ func testOtherBytesAreRejectedWhenTheyAreRead(t *testing.T) {
 			cfg := config(t, t.TempDir())
 			cfg.OnFailure = failed.onFailure
 			cfg.Wrap = func(m storage.Backend) storage.Backend {
-				return &rotten{m, func(index uint64, v []byte) []byte {
+				return &corruptingBackend{m, func(index uint64, v []byte) []byte {
 					if index == 1 {
 						first = v
 					}
@@ -251,19 +250,19 @@ func testOtherBytesAreRejectedWhenTheyAreRead(t *testing.T) {
 			err := s.Logs.GetLog(5, &raft.Log{})
 			corrupt, ok := errors.AsType[*storage.CorruptError](err)
 			if !ok || corrupt.Index != 5 {
-				t.Fatalf("%v", err)
+				t.Fatalf("GetLog(5) = %v, want a CorruptError at index 5", err)
 			}
-			checkTripped(t, s, err, &failed)
+			checkFailStop(t, s, err, &failed)
 		})
 	}
 }
 
-// While one call fails, many others are in progress. Those that return nil were done before it.
-func TestTheFailStopHoldsForConcurrentCalls(t *testing.T) {
-	onEach(t, testTheFailStopHoldsForConcurrentCalls)
+// Every call that succeeds concurrently with the failure must be durable.
+func TestFailStopWithConcurrentCalls(t *testing.T) {
+	forEachKind(t, testFailStopWithConcurrentCalls)
 }
 
-func testTheFailStopHoldsForConcurrentCalls(t *testing.T) {
+func testFailStopWithConcurrentCalls(t *testing.T) {
 	var failed failures
 	f := &faulty{failWrite: 60}
 	dir := t.TempDir()
@@ -289,13 +288,13 @@ func testTheFailStopHoldsForConcurrentCalls(t *testing.T) {
 		done.Go(func() {
 			for s.Err() == nil {
 				if err := s.Logs.GetLog(acknowledged.Load(), &raft.Log{}); err != nil {
-					t.Errorf("an acknowledged entry: %v", err)
+					t.Errorf("GetLog(acknowledged entry) = %v, want nil", err)
 				}
 			}
 		})
 	}
 	done.Wait()
-	checkTripped(t, s, s.Err(), &failed)
+	checkFailStop(t, s, s.Err(), &failed)
 	again := open(t, config(t, crashed(t, dir)))
 	checkLog(t, again.Logs, entries(1, acknowledged.Load(), 1))
 	if got := readVote(t, again).current; got != term.Load() {
@@ -305,17 +304,17 @@ func testTheFailStopHoldsForConcurrentCalls(t *testing.T) {
 
 // A write that is in progress when another call fails is not acknowledged, and no call returns
 // the failure before OnFailure has returned.
-func TestAFailureComesBeforeAllThatIsReturned(t *testing.T) {
-	onEach(t, testAFailureComesBeforeAllThatIsReturned)
+func TestFailStopCallsOnFailureFirst(t *testing.T) {
+	forEachKind(t, testFailStopCallsOnFailureFirst)
 }
 
-func testAFailureComesBeforeAllThatIsReturned(t *testing.T) {
+func testFailStopCallsOnFailureFirst(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		told, hang := make(chan struct{}), make(chan struct{})
+		unblock, hang := make(chan struct{}), make(chan struct{})
 		inner := &slow{}
 		f := &faulty{failRead: 1, Backend: inner}
 		cfg := config(t, t.TempDir())
-		cfg.OnFailure = func(error) { <-told }
+		cfg.OnFailure = func(error) { <-unblock }
 		cfg.Wrap = func(m storage.Backend) storage.Backend { inner.Backend = m; f.failWrite = 99; return f }
 		s := open(t, cfg)
 		must(t, s.Logs.StoreLogs(entries(1, 9, 1)))
@@ -329,14 +328,14 @@ func testAFailureComesBeforeAllThatIsReturned(t *testing.T) {
 			synctest.Wait()
 		}
 		if len(returned) > 0 {
-			t.Errorf("returned before OnFailure has returned: %v", <-returned)
+			t.Errorf("call returned %v before OnFailure returned", <-returned)
 		}
-		close(told)
+		close(unblock)
 		synctest.Wait()
 		close(hang)
 		for range cap(returned) {
 			if err := <-returned; err == nil || err != s.Err() {
-				t.Errorf("%v was returned, want %v", err, s.Err())
+				t.Errorf("call returned %v, want %v", err, s.Err())
 			}
 		}
 		closeStores(t, s)
@@ -345,7 +344,7 @@ func testAFailureComesBeforeAllThatIsReturned(t *testing.T) {
 
 // After a crash, any part of a transaction's data pages can be written, but its meta page only
 // if all of them are. A change that deletes entries has two transactions.
-func TestAnyPartOfATransactionIsNoneOfIt(t *testing.T) {
+func TestBoltDiscardsTornTransaction(t *testing.T) {
 	dir := memdir.New(t)
 	path := filepath.Join(dir, storage.LogFile)
 	read := func() []byte {
@@ -354,7 +353,7 @@ func TestAnyPartOfATransactionIsNoneOfIt(t *testing.T) {
 		return state
 	}
 	var states [][]byte
-	s := openBetween(t, dir, func() { states = append(states, read()) })
+	s := openWithDeletionHook(t, dir, func() { states = append(states, read()) })
 	before := model{log: entries(1, 30, 1)}
 	must(t, s.Logs.StoreLogs(before.log))
 	second := 0
@@ -374,7 +373,7 @@ func TestAnyPartOfATransactionIsNoneOfIt(t *testing.T) {
 				state := tear(r, states[n], states[n+1], try == 0)
 				must(t, os.WriteFile(filepath.Join(crash, storage.LogFile), state, 0o600))
 				again := open(t, config(t, crash))
-				if err := want.has(t, again); err != nil {
+				if err := want.compare(t, again); err != nil {
 					t.Errorf("seed %d, transaction %d, try %d: %v", seed, n, try, err)
 				}
 				closeStores(t, again)

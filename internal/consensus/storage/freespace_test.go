@@ -17,11 +17,11 @@ import (
 
 const reserve = 64 << 20
 
-func TestAFullDiskRejectsWhatGrowsAndNothingElse(t *testing.T) {
-	onEach(t, testAFullDiskRejectsWhatGrowsAndNothingElse)
+func TestFullDiskRejectsOnlyGrowth(t *testing.T) {
+	forEachKind(t, testFullDiskRejectsOnlyGrowth)
 }
 
-func testAFullDiskRejectsWhatGrowsAndNothingElse(t *testing.T) {
+func testFullDiskRejectsOnlyGrowth(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var free atomic.Uint64
 		free.Store(1 << 40)
@@ -41,42 +41,41 @@ func testAFullDiskRejectsWhatGrowsAndNothingElse(t *testing.T) {
 			"Create":    func() error { _, err := takeSnapshot(s, 9, 1, 8); return err }(),
 		} {
 			if full, ok := errors.AsType[*storage.FullError](err); !ok || full.Free != reserve-1 || full.Reserve != reserve+reserve/4 {
-				t.Errorf("%s: %v", what, err)
+				t.Errorf("%s = %v, want a FullError with the free space and reserve", what, err)
 			}
 		}
-		if !s.Full() || s.Err() != nil || testGauge(t, cfg, "leasenode_disk_full") != 1 {
-			t.Errorf("full %t, %v", s.Full(), s.Err())
+		if !s.Full() || s.Err() != nil || gaugeValue(t, cfg, "leasenode_disk_full") != 1 {
+			t.Errorf("Full() = %t, Err() = %v; want true, nil and leasenode_disk_full 1", s.Full(), s.Err())
 		}
-		if free := testGauge(t, cfg, "leasenode_disk_free_bytes"); free != reserve-1 {
-			t.Errorf("%v bytes are called free", free)
+		if free := gaugeValue(t, cfg, "leasenode_disk_free_bytes"); free != reserve-1 {
+			t.Errorf("leasenode_disk_free_bytes = %v, want one below the reserve", free)
 		}
 		must(t, castVote(s, 3, "n2"))
 		must(t, s.Logs.DeleteRange(1, 5))
 		checkLog(t, s.Logs, entries(6, 9, 1))
 
-		free.Store(reserve + 1) // somewhat more is needed to begin again
+		free.Store(reserve + 1) // hysteresis: resuming needs more than the reserve
 		time.Sleep(250 * time.Millisecond)
 		if !s.Full() {
-			t.Error("it flaps")
+			t.Error("Full() = false just above the reserve, want true")
 		}
 		free.Store(2 * reserve)
 		time.Sleep(250 * time.Millisecond)
 		must(t, s.Logs.StoreLogs(entries(10, 12, 1)))
 		if s.Full() {
-			t.Error("it is still full")
+			t.Error("Full() = true at twice the reserve, want false")
 		}
 		checkLog(t, open(t, config(t, crashed(t, dir))).Logs, entries(6, 12, 1))
 		closeStores(t, s)
 	})
 }
 
-// If the replacing entries were refused, raft would continue as if the deleted ones still
-// existed.
-func TestReplacingEntriesAreNotRejected(t *testing.T) {
-	onEach(t, testReplacingEntriesAreNotRejected)
+// If the replacements were rejected, raft would continue as if the deleted entries still existed.
+func TestFullDiskAcceptsReplacementEntries(t *testing.T) {
+	forEachKind(t, testFullDiskAcceptsReplacementEntries)
 }
 
-func testReplacingEntriesAreNotRejected(t *testing.T) {
+func testFullDiskAcceptsReplacementEntries(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var free atomic.Uint64
 		free.Store(plenty)
@@ -89,16 +88,16 @@ func testReplacingEntriesAreNotRejected(t *testing.T) {
 		time.Sleep(time.Second)
 		must(t, s.Logs.StoreLogs(entries(8, 9, 2)))
 		if _, ok := errors.AsType[*storage.FullError](s.Logs.StoreLog(entry(10, 2))); !ok {
-			t.Error("later entries are not refused")
+			t.Error("StoreLog after the replacements did not return a FullError")
 		}
 		closeStores(t, s)
 	})
 }
 
 // Between two checks of the disk, written bytes are subtracted from the free space.
-func TestABurstDoesNotRunPastTheReserve(t *testing.T) { onEach(t, testABurstDoesNotRunPastTheReserve) }
+func TestReserveHoldsDuringWriteBurst(t *testing.T) { forEachKind(t, testReserveHoldsDuringWriteBurst) }
 
-func testABurstDoesNotRunPastTheReserve(t *testing.T) {
+func testReserveHoldsDuringWriteBurst(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var written atomic.Uint64
 		cfg := config(t, t.TempDir())
@@ -114,14 +113,14 @@ func testABurstDoesNotRunPastTheReserve(t *testing.T) {
 			}
 		}
 		if _, ok := errors.AsType[*storage.FullError](err); !ok || written.Load() > 3<<20+200<<10 || written.Load() < 2<<20 {
-			t.Errorf("%v after %d bytes", err, written.Load())
+			t.Errorf("StoreLog() = %v after %d bytes, want a FullError after 2 to 3 MiB", err, written.Load())
 		}
 		closeStores(t, s)
 	})
 }
 
 // The reserve is at least twice the largest batch.
-func TestTheReserveGrowsWithTheBatches(t *testing.T) {
+func TestReserveGrowsWithBatchSize(t *testing.T) {
 	cfg := config(t, t.TempDir())
 	cfg.Reserve = 1 << 20
 	cfg.Free = func(string) (uint64, error) { return 5 << 20, nil }
@@ -130,43 +129,43 @@ func TestTheReserveGrowsWithTheBatches(t *testing.T) {
 	big.Data = make([]byte, 3<<20)
 	full, ok := errors.AsType[*storage.FullError](s.Logs.StoreLogs([]*raft.Log{big}))
 	if !ok || full.Reserve < 6<<20 {
-		t.Errorf("%v", full)
+		t.Errorf("StoreLogs() = %v, want a FullError with a reserve of at least 6 MiB", full)
 	}
 }
 
-func TestTheBallastFileIsDeletedAndCreatedAgain(t *testing.T) {
-	onEach(t, testTheBallastFileIsDeletedAndCreatedAgain)
+func TestBallastIsDeletedAndRecreated(t *testing.T) {
+	forEachKind(t, testBallastIsDeletedAndRecreated)
 }
 
-func testTheBallastFileIsDeletedAndCreatedAgain(t *testing.T) {
+func testBallastIsDeletedAndRecreated(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var free atomic.Uint64
 		free.Store(1 << 40)
 		cfg := config(t, t.TempDir())
 		cfg.Free = func(string) (uint64, error) { return free.Load(), nil }
 		s := open(t, cfg)
-		spare := func(want bool) {
+		checkBallast := func(want bool) {
 			t.Helper()
 			time.Sleep(time.Second)
 			info, err := os.Stat(filepath.Join(cfg.Dir, storage.BallastFile))
 			if (err == nil) != want || want && info.Size() != 4<<20 {
-				t.Errorf("there is a ballast file: %v, %v; want %t", info, err, want)
+				t.Errorf("Stat(ballast) = %v, %v; want exists: %t", info, err, want)
 			}
 		}
-		spare(true)
-		free.Store(10 << 20) // full, but not to the last byte
-		spare(true)
+		checkBallast(true)
+		free.Store(10 << 20) // below the reserve, but not exhausted
+		checkBallast(true)
 		free.Store(1 << 20)
-		spare(false)
+		checkBallast(false)
 		free.Store(5 << 20)
-		spare(false)
+		checkBallast(false)
 		free.Store(1 << 40)
-		spare(true)
+		checkBallast(true)
 		closeStores(t, s)
 	})
 }
 
-func TestAStartWaitsForSpace(t *testing.T) {
+func TestWaitForSpace(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var free atomic.Uint64
 		cfg := config(t, t.TempDir())
@@ -182,36 +181,36 @@ func TestAStartWaitsForSpace(t *testing.T) {
 		began := time.Now()
 		must(t, storage.WaitForSpace(t.Context(), cfg))
 		if _, err := os.Stat(path); err == nil || time.Since(began) > 0 {
-			t.Errorf("the ballast file: %v, after %v", err, time.Since(began))
+			t.Errorf("Stat(ballast) = %v after %v, want it deleted immediately", err, time.Since(began))
 		}
 		free.Store(0)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		if err := storage.WaitForSpace(ctx, cfg); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("without room: %v", err)
+			t.Errorf("WaitForSpace() on a full disk = %v, want DeadlineExceeded", err)
 		}
 		began = time.Now()
 		time.AfterFunc(10*time.Second, func() { free.Store(1 << 30) })
 		must(t, storage.WaitForSpace(t.Context(), cfg))
 		if waited := time.Since(began); waited < 10*time.Second || waited > 12*time.Second {
-			t.Errorf("it waited for %v", waited)
+			t.Errorf("WaitForSpace took %v, want 10s to 12s", waited)
 		}
 	})
 }
 
-func TestIfTheSpaceIsNotKnownNothingIsRejected(t *testing.T) {
-	onEach(t, testIfTheSpaceIsNotKnownNothingIsRejected)
+func TestFreeSpaceErrorDoesNotRejectWrites(t *testing.T) {
+	forEachKind(t, testFreeSpaceErrorDoesNotRejectWrites)
 }
 
-func testIfTheSpaceIsNotKnownNothingIsRejected(t *testing.T) {
+func testFreeSpaceErrorDoesNotRejectWrites(t *testing.T) {
 	cfg := config(t, t.TempDir())
 	cfg.Free = func(string) (uint64, error) { return 0, errInjected }
 	s := open(t, cfg)
 	must(t, s.Logs.StoreLogs(entries(1, 9, 1)))
 	if s.Full() {
-		t.Error("it is full")
+		t.Error("Full() = true, want false")
 	}
 	if err := storage.WaitForSpace(t.Context(), cfg); !errors.Is(err, errInjected) {
-		t.Errorf("%v", err)
+		t.Errorf("WaitForSpace() = %v, want the injected error", err)
 	}
 }

@@ -24,15 +24,15 @@ import (
 // copy.
 const plenty = 70 << 20
 
-// onEach runs a test on each kind of log.
-func onEach(t *testing.T, test func(t *testing.T)) {
+// forEachKind runs a test on each kind of log.
+func forEachKind(t *testing.T, test func(t *testing.T)) {
 	t.Helper()
 	for _, kind := range storage.LogKinds() {
 		t.Run(string(kind), test)
 	}
 }
 
-// kindOf returns the kind of log that onEach runs the test on. The name of the test has it.
+// kindOf returns the log kind that forEachKind put in the test's name, or bolt.
 func kindOf(t *testing.T) storage.LogKind {
 	for _, kind := range storage.LogKinds() {
 		if slices.Contains(strings.Split(t.Name(), "/"), string(kind)) {
@@ -42,19 +42,18 @@ func kindOf(t *testing.T) storage.LogKind {
 	return storage.LogBolt
 }
 
-// config returns the configuration of a storage in dir with enough space. A failure fails the
-// test.
+// config returns a configuration for dir with enough free space. A storage failure fails the test.
 func config(t *testing.T, dir string) storage.Config {
 	return storage.Config{
 		Dir: dir, Log: kindOf(t), Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
-		OnFailure: func(err error) { t.Errorf("failed: %v", err) },
-		OnHang:    func(err error) { t.Errorf("ended: %v", err) },
+		OnFailure: func(err error) { t.Errorf("unexpected OnFailure(%v)", err) },
+		OnHang:    func(err error) { t.Errorf("unexpected OnHang(%v)", err) },
 		IsLeader:  func() bool { return false },
 		Free:      func(string) (uint64, error) { return plenty, nil },
 	}
 }
 
-// open opens a storage and closes it when the test ends.
+// open opens the stores and closes them when the test ends.
 func open(t *testing.T, cfg storage.Config) *storage.Stores {
 	t.Helper()
 	s, err := storage.Open(cfg)
@@ -72,13 +71,13 @@ func closeStores(t *testing.T, s *storage.Stores) {
 	}
 }
 
-// crashed returns a copy of dir as it would be if the process ended now.
+// crashed returns a copy of dir as a process crash would leave it.
 func crashed(t *testing.T, dir string) string {
 	t.Helper()
 	for {
 		to := filepath.Join(t.TempDir(), "copy")
 		err := os.CopyFS(to, os.DirFS(dir))
-		if errors.Is(err, fs.ErrNotExist) { // a new segment was renamed meanwhile
+		if errors.Is(err, fs.ErrNotExist) { // a new segment was renamed during the copy
 			must(t, os.RemoveAll(to))
 			continue
 		}
@@ -130,7 +129,7 @@ func compareLog(logs raft.LogStore, want []*raft.Log) error {
 		wantFirst, wantLast = want[0].Index, want[len(want)-1].Index
 	}
 	if first != wantFirst || last != wantLast {
-		return fmt.Errorf("the log is %d to %d, want %d to %d", first, last, wantFirst, wantLast)
+		return fmt.Errorf("log range = %d to %d, want %d to %d", first, last, wantFirst, wantLast)
 	}
 	for _, w := range want {
 		var got raft.Log
@@ -143,7 +142,7 @@ func compareLog(logs raft.LogStore, want []*raft.Log) error {
 	}
 	for _, outside := range []uint64{wantFirst - 1, wantLast + 1} {
 		if err := logs.GetLog(outside, &raft.Log{}); !errors.Is(err, raft.ErrLogNotFound) {
-			return fmt.Errorf("entry %d outside of the log: %v", outside, err)
+			return fmt.Errorf("GetLog(%d) = %v, want ErrLogNotFound", outside, err)
 		}
 	}
 	return nil
@@ -186,8 +185,8 @@ func castVote(s *storage.Stores, term uint64, candidate string) error {
 // takeSnapshot takes a snapshot of size bytes up to index.
 func takeSnapshot(s *storage.Stores, index, term uint64, size int) (string, error) {
 	_, trans := raft.NewInmemTransport("n1")
-	founders := raft.Configuration{Servers: []raft.Server{{ID: "n1", Address: "n1"}}}
-	sink, err := s.Snapshots.Create(1, index, term, founders, 1, trans)
+	members := raft.Configuration{Servers: []raft.Server{{ID: "n1", Address: "n1"}}}
+	sink, err := s.Snapshots.Create(1, index, term, members, 1, trans)
 	if err != nil {
 		return "", err
 	}
@@ -203,7 +202,7 @@ func snapshotState(index uint64, size int) []byte {
 	return bytes.Repeat([]byte{byte(index), 1, 2, 3}, size/4+1)[:size]
 }
 
-// failures is an OnFailure that counts.
+// failures records calls to OnFailure.
 type failures struct {
 	count atomic.Int32
 	err   atomic.Pointer[error]

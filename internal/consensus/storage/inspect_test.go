@@ -11,7 +11,7 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
 
-// tree returns everything in dir, with its times.
+// tree returns the modification time and content of everything in dir, by path.
 func tree(t *testing.T, dir string) map[string]string {
 	t.Helper()
 	found := map[string]string{}
@@ -52,41 +52,41 @@ func inspect(t *testing.T, dir string) *storage.Report {
 	return report
 }
 
-func TestInspect(t *testing.T) { onEach(t, testInspect) }
+func TestInspect(t *testing.T) { forEachKind(t, testInspect) }
 
 func testInspect(t *testing.T) {
 	o := newOriginal(t)
 	must(t, os.Mkdir(filepath.Join(o.dir, "snapshots", "9-99-1.tmp"), 0o700))
 	r := inspect(t, o.dir)
 	if r.Term != 9 || r.VoteTerm != 9 || r.VoteCandidate != "n2" || r.First != 21 || r.Last != 89 || r.Verified != 89 || r.VerifiedTerm != 9 || r.Covered != 50 {
-		t.Errorf("%+v", r)
+		t.Errorf("Inspect() = %+v, want the original vote and entries 21 to 89", r)
 	}
 	if r.Log != nil || r.Gap != nil || len(r.Unfinished) != 1 || len(r.Snapshots) != 2 {
-		t.Errorf("%+v", r)
+		t.Errorf("Inspect() = %+v, want 2 snapshots, 1 unfinished and no errors", r)
 	}
 	newest := r.Snapshots[0]
 	if newest.Index != 50 || newest.Term != 1 || newest.Size != 3000 || newest.Corruption != nil || time.Since(newest.Created) > time.Hour {
-		t.Errorf("%+v", newest)
+		t.Errorf("newest snapshot = %+v, want index 50 with 3000 bytes", newest)
 	}
 }
 
 func TestInspectNamesTheFirstCorruptEntry(t *testing.T) {
 	o := newOriginal(t)
 	path := filepath.Join(o.dir, storage.LogFile)
-	whole, err := os.ReadFile(path)
+	intact, err := os.ReadFile(path)
 	must(t, err)
-	damaged := false
-	for at := range whole { // in every copy of it, old pages too
-		if string(whole[at:min(at+15, len(whole))]) == "entry 45 of ter" {
-			whole[at] = 'E'
-			damaged = true
+	modified := false
+	for at := range intact { // corrupt every copy, including stale pages
+		if string(intact[at:min(at+15, len(intact))]) == "entry 45 of ter" {
+			intact[at] = 'E'
+			modified = true
 		}
 	}
-	must(t, os.WriteFile(path, whole, 0o600))
+	must(t, os.WriteFile(path, intact, 0o600))
 	r := inspect(t, o.dir)
 	corrupt, ok := errors.AsType[*storage.CorruptError](r.Log)
-	if !damaged || !ok || corrupt.Index != 45 || r.Verified != 44 || r.Last != 89 || r.Term != 9 {
-		t.Errorf("%+v", r)
+	if !modified || !ok || corrupt.Index != 45 || r.Verified != 44 || r.Last != 89 || r.Term != 9 {
+		t.Errorf("Inspect() = %+v, want corruption at entry 45", r)
 	}
 	for _, name := range []string{r.Snapshots[0].ID, r.Snapshots[1].ID} {
 		must(t, os.WriteFile(filepath.Join(o.dir, "snapshots", name, "meta.json"), []byte("{}"), 0o600))
@@ -94,39 +94,39 @@ func TestInspectNamesTheFirstCorruptEntry(t *testing.T) {
 	r = inspect(t, o.dir)
 	gap, ok := errors.AsType[*storage.GapError](r.Gap)
 	if !ok || gap.From != 1 || gap.To != 20 || r.Snapshots[0].Corruption == nil || r.Snapshots[1].Corruption == nil {
-		t.Errorf("%+v", r)
+		t.Errorf("Inspect() = %+v, want corrupt snapshots and gap 1 to 20", r)
 	}
 }
 
-func TestOnlyAStoppedNodeIsInspected(t *testing.T) { onEach(t, testOnlyAStoppedNodeIsInspected) }
+func TestInspectRequiresStoppedNode(t *testing.T) { forEachKind(t, testInspectRequiresStoppedNode) }
 
-func testOnlyAStoppedNodeIsInspected(t *testing.T) {
+func testInspectRequiresStoppedNode(t *testing.T) {
 	dir := t.TempDir()
 	s := open(t, config(t, dir))
 	if _, err := storage.Inspect(dir); err == nil {
-		t.Error("a running one is inspected")
+		t.Error("Inspect() of an open directory succeeded, want an error")
 	}
 	if _, err := storage.Open(config(t, dir)); err == nil {
-		t.Error("a running one is opened again")
+		t.Error("second Open() succeeded, want an error")
 	}
 	closeStores(t, s)
 	if r := inspect(t, dir); r.Log != nil || r.Last != 0 || r.Gap != nil {
-		t.Errorf("%+v", r)
+		t.Errorf("Inspect() = %+v, want an empty log", r)
 	}
 	if _, err := storage.Inspect(t.TempDir()); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("an empty directory: %v", err)
+		t.Errorf("Inspect(empty directory) = %v, want ErrNotExist", err)
 	}
 }
 
-func TestAfterCloseAllIsRejected(t *testing.T) { onEach(t, testAfterCloseAllIsRejected) }
+func TestStoresRejectCallsAfterClose(t *testing.T) { forEachKind(t, testStoresRejectCallsAfterClose) }
 
-func testAfterCloseAllIsRejected(t *testing.T) {
+func testStoresRejectCallsAfterClose(t *testing.T) {
 	s := open(t, config(t, t.TempDir()))
 	must(t, s.Logs.StoreLogs(entries(1, 3, 1)))
 	closeStores(t, s)
 	for _, err := range []error{s.Logs.StoreLog(entry(4, 1)), s.Logs.GetLog(1, entry(0, 0)), setTerm(s, 4), s.Logs.DeleteRange(1, 3)} {
 		if !errors.Is(err, storage.ErrClosed) {
-			t.Errorf("%v", err)
+			t.Errorf("call after Close = %v, want ErrClosed", err)
 		}
 	}
 	if s.Err() != nil {

@@ -10,9 +10,9 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
 
-func TestLogReturnsWhatWasStored(t *testing.T) { onEach(t, testLogReturnsWhatWasStored) }
+func TestLogRoundTrip(t *testing.T) { forEachKind(t, testLogRoundTrip) }
 
-func testLogReturnsWhatWasStored(t *testing.T) {
+func testLogRoundTrip(t *testing.T) {
 	dir := t.TempDir()
 	logs := []*raft.Log{
 		{Index: 1, Term: 1, Type: raft.LogConfiguration, Data: []byte("members")},
@@ -27,15 +27,15 @@ func testLogReturnsWhatWasStored(t *testing.T) {
 	must(t, s.Logs.StoreLogs(nil))
 	checkLog(t, s.Logs, logs)
 	if logs[2].Extensions == nil || string(logs[2].Extensions) != "extra" {
-		t.Error("what is replicated was changed")
+		t.Error("StoreLogs modified the caller's entry")
 	}
 	closeStores(t, s)
 	checkLog(t, open(t, config(t, dir)).Logs, logs)
 }
 
-func TestLogIsCutAtBothEnds(t *testing.T) { onEach(t, testLogIsCutAtBothEnds) }
+func TestLogTruncatesPrefixAndSuffix(t *testing.T) { forEachKind(t, testLogTruncatesPrefixAndSuffix) }
 
-func testLogIsCutAtBothEnds(t *testing.T) {
+func testLogTruncatesPrefixAndSuffix(t *testing.T) {
 	dir := t.TempDir()
 	s := open(t, config(t, dir))
 	must(t, s.Logs.StoreLogs(entries(1, 20, 1)))
@@ -59,7 +59,7 @@ func testLogIsCutAtBothEnds(t *testing.T) {
 	checkLog(t, again.Logs, entries(6, 7, 3))
 }
 
-func TestLogBehindASnapshotIsReplaced(t *testing.T) { onEach(t, testLogBehindASnapshotIsReplaced) }
+func TestLogBehindASnapshotIsReplaced(t *testing.T) { forEachKind(t, testLogBehindASnapshotIsReplaced) }
 
 func testLogBehindASnapshotIsReplaced(t *testing.T) {
 	dir := t.TempDir()
@@ -68,28 +68,28 @@ func testLogBehindASnapshotIsReplaced(t *testing.T) {
 	if _, err := takeSnapshot(s, 100, 2, 8); err != nil {
 		t.Fatal(err)
 	}
-	s = open(t, config(t, crashed(t, dir))) // raft deletes no entries at a start
+	s = open(t, config(t, crashed(t, dir))) // raft deletes no entries at startup
 	checkLog(t, s.Logs, entries(1, 5, 1))
 	must(t, s.Logs.StoreLogs(entries(101, 102, 2)))
 	checkLog(t, s.Logs, entries(101, 102, 2))
 }
 
-func TestHolesAreRejected(t *testing.T) { onEach(t, testHolesAreRejected) }
+func TestLogRejectsGaps(t *testing.T) { forEachKind(t, testLogRejectsGaps) }
 
-func testHolesAreRejected(t *testing.T) {
-	for name, astray := range map[string]func(*storage.Stores) error{
-		"a gap":              func(s *storage.Stores) error { return s.Logs.StoreLog(entry(12, 1)) },
-		"a gap in the batch": func(s *storage.Stores) error { return s.Logs.StoreLogs([]*raft.Log{entry(11, 1), entry(13, 1)}) },
-		"an entry again":     func(s *storage.Stores) error { return s.Logs.StoreLog(entry(10, 1)) },
-		"an entry that a snapshot has": func(s *storage.Stores) error {
+func testLogRejectsGaps(t *testing.T) {
+	for name, write := range map[string]func(*storage.Stores) error{
+		"gap":              func(s *storage.Stores) error { return s.Logs.StoreLog(entry(12, 1)) },
+		"gap within batch": func(s *storage.Stores) error { return s.Logs.StoreLogs([]*raft.Log{entry(11, 1), entry(13, 1)}) },
+		"duplicate entry":  func(s *storage.Stores) error { return s.Logs.StoreLog(entry(10, 1)) },
+		"entry covered by snapshot": func(s *storage.Stores) error {
 			if _, err := takeSnapshot(s, 10, 1, 8); err != nil {
 				return err
 			}
 			return s.Logs.StoreLog(entry(10, 1))
 		},
-		"index 0":           func(s *storage.Stores) error { return s.Logs.StoreLog(entry(0, 1)) },
-		"the middle":        func(s *storage.Stores) error { return s.Logs.DeleteRange(4, 6) },
-		"before a snapshot": func(s *storage.Stores) error { return s.Logs.DeleteRange(1, 9) },
+		"index 0":                 func(s *storage.Stores) error { return s.Logs.StoreLog(entry(0, 1)) },
+		"delete middle":           func(s *storage.Stores) error { return s.Logs.DeleteRange(4, 6) },
+		"delete without snapshot": func(s *storage.Stores) error { return s.Logs.DeleteRange(1, 9) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			var failed failures
@@ -98,16 +98,16 @@ func testHolesAreRejected(t *testing.T) {
 			cfg.OnFailure = failed.onFailure
 			s := open(t, cfg)
 			must(t, s.Logs.StoreLogs(entries(1, 10, 1)))
-			err := astray(s)
+			err := write(s)
 			var storage *storage.Error
 			if !errors.As(err, &storage) || failed.count.Load() != 1 {
-				t.Fatalf("%v, %d failures", err, failed.count.Load())
+				t.Fatalf("got %v with %d OnFailure calls, want a storage.Error and 1", err, failed.count.Load())
 			}
 			checkLog(t, open(t, config(t, crashed(t, dir))).Logs, entries(1, 10, 1))
 		})
 	}
 	s := open(t, config(t, t.TempDir()))
 	if err := s.Logs.DeleteRange(1, 5); err != nil {
-		t.Errorf("nothing to delete: %v", err)
+		t.Errorf("DeleteRange() on an empty log = %v, want nil", err)
 	}
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
 
-// otherKind returns the other kind of log than kindOf.
+// otherKind returns the log kind that is not under test.
 func otherKind(t *testing.T) storage.LogKind {
 	if kindOf(t) == storage.LogWAL {
 		return storage.LogBolt
@@ -21,15 +21,15 @@ func otherKind(t *testing.T) storage.LogKind {
 	return storage.LogWAL
 }
 
-// checkUnchanged fails the test if dir has other files than it had, or other content.
-func checkUnchanged(t *testing.T, dir string, had map[string]string) {
+// checkUnchanged fails the test if dir differs from an earlier result of tree.
+func checkUnchanged(t *testing.T, dir string, want map[string]string) {
 	t.Helper()
-	has := tree(t, dir)
-	if len(has) != len(had) {
-		t.Errorf("there were %d files and are %d", len(had), len(has))
+	got := tree(t, dir)
+	if len(got) != len(want) {
+		t.Errorf("file count changed from %d to %d", len(want), len(got))
 	}
-	for path, content := range had {
-		if has[path] != content {
+	for path, content := range want {
+		if got[path] != content {
 			t.Errorf("%s was changed", path)
 		}
 	}
@@ -40,19 +40,19 @@ func isCorrupt(err error) bool {
 	return ok
 }
 
-func TestALogOfTheOtherKindIsRejected(t *testing.T) { onEach(t, testALogOfTheOtherKindIsRejected) }
+func TestOpenRejectsLogKindMismatch(t *testing.T) { forEachKind(t, testOpenRejectsLogKindMismatch) }
 
-func testALogOfTheOtherKindIsRejected(t *testing.T) {
+func testOpenRejectsLogKindMismatch(t *testing.T) {
 	o := newOriginal(t)
-	had := tree(t, o.dir)
+	want := tree(t, o.dir)
 	cfg := config(t, o.dir)
 	cfg.Log, cfg.Initialized = otherKind(t), true
 	_, err := storage.Open(cfg)
 	rejected, ok := errors.AsType[*storage.KindError](err)
 	if !ok || rejected.Kind != kindOf(t) || rejected.Wanted != otherKind(t) || filepath.Dir(rejected.Path) != o.dir || !strings.Contains(err.Error(), "use --log-store "+string(kindOf(t))) {
-		t.Fatalf("%v", err)
+		t.Fatalf("Open() = %v, want a KindError that names --log-store", err)
 	}
-	checkUnchanged(t, o.dir, had)
+	checkUnchanged(t, o.dir, want)
 	for _, wanted := range []storage.LogKind{"", kindOf(t)} {
 		cfg := config(t, o.dir)
 		cfg.Log, cfg.Initialized = wanted, true
@@ -62,9 +62,9 @@ func testALogOfTheOtherKindIsRejected(t *testing.T) {
 	}
 }
 
-func TestTwoLogsAreRejected(t *testing.T) { onEach(t, testTwoLogsAreRejected) }
+func TestOpenRejectsTwoLogs(t *testing.T) { forEachKind(t, testOpenRejectsTwoLogs) }
 
-func testTwoLogsAreRejected(t *testing.T) {
+func testOpenRejectsTwoLogs(t *testing.T) {
 	o := newOriginal(t)
 	other := config(t, t.TempDir())
 	other.Log = otherKind(t)
@@ -72,23 +72,23 @@ func testTwoLogsAreRejected(t *testing.T) {
 	path, _, err := storage.FindLog(other.Dir)
 	must(t, err)
 	must(t, os.Rename(path, filepath.Join(o.dir, filepath.Base(path))))
-	had := tree(t, o.dir)
+	want := tree(t, o.dir)
 	for _, wanted := range append(storage.LogKinds(), "") {
 		cfg := config(t, o.dir)
 		cfg.Log = wanted
 		if _, err := storage.Open(cfg); !isCorrupt(err) {
-			t.Errorf("as %q: %v", wanted, err)
+			t.Errorf("Open(Log: %q) = %v, want a CorruptError", wanted, err)
 		}
 	}
-	checkUnchanged(t, o.dir, had)
+	checkUnchanged(t, o.dir, want)
 }
 
-// An incomplete log that a crash has left is created again.
-func TestALogThatWasNotFinishedIsMadeAgain(t *testing.T) {
-	onEach(t, testALogThatWasNotFinishedIsMadeAgain)
+// A crash during the first start can leave an incomplete log.
+func TestOpenRecreatesIncompleteLog(t *testing.T) {
+	forEachKind(t, testOpenRecreatesIncompleteLog)
 }
 
-func testALogThatWasNotFinishedIsMadeAgain(t *testing.T) {
+func testOpenRecreatesIncompleteLog(t *testing.T) {
 	dir := t.TempDir()
 	must(t, os.WriteFile(filepath.Join(dir, storage.LogFile+".new"), []byte("half"), 0o600))
 	must(t, os.MkdirAll(filepath.Join(dir, storage.WALDir+".new", "00000001.seg"), 0o700))
@@ -97,33 +97,33 @@ func testALogThatWasNotFinishedIsMadeAgain(t *testing.T) {
 	closeStores(t, s)
 	for _, name := range []string{storage.LogFile, storage.WALDir} {
 		if _, err := os.Lstat(filepath.Join(dir, name+".new")); !errors.Is(err, fs.ErrNotExist) {
-			t.Errorf("%s.new is still there: %v", name, err)
+			t.Errorf("Lstat(%s.new) = %v, want ErrNotExist", name, err)
 		}
 	}
 	checkLog(t, open(t, config(t, dir)).Logs, entries(1, 3, 1))
 }
 
-func TestKindsOfLogs(t *testing.T) {
+func TestLogKindSelection(t *testing.T) {
 	cfg := config(t, t.TempDir())
 	cfg.Log = "paper"
 	if _, err := storage.Open(cfg); err == nil {
-		t.Error("a kind that is not known is taken")
+		t.Error("Open(unknown kind) succeeded, want an error")
 	}
 	cfg.Log = ""
 	s := open(t, cfg)
 	must(t, s.Logs.StoreLogs([]*raft.Log{entry(1, 1)}))
 	closeStores(t, s)
 	if _, kind, err := storage.FindLog(cfg.Dir); kind != storage.LogBolt || err != nil {
-		t.Errorf("without a word it is kept in %q, %v", kind, err)
+		t.Errorf("FindLog() = %q, %v; want bolt by default", kind, err)
 	}
 	if _, _, err := storage.FindLog(t.TempDir()); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("an empty directory: %v", err)
+		t.Errorf("FindLog(empty directory) = %v, want ErrNotExist", err)
 	}
 	for _, kind := range storage.LogKinds() {
 		missing := config(t, t.TempDir())
 		missing.Initialized, missing.Log = true, kind
 		if _, err := storage.Open(missing); !isCorrupt(err) {
-			t.Errorf("a log that is missing: %v", err)
+			t.Errorf("Open(missing log) = %v, want a CorruptError", err)
 		}
 	}
 }

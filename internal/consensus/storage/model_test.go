@@ -12,11 +12,10 @@ import (
 	"github.com/leasenode/leasenode/internal/test/memdir"
 )
 
-// After any sequence of operations, stops and crashes, a storage has the same content as a
-// model in memory.
-func TestAStorageIsAsItsModel(t *testing.T) { onEach(t, testAStorageIsAsItsModel) }
+// The stores match an in-memory model after any sequence of operations, restarts and crashes.
+func TestStoresMatchModel(t *testing.T) { forEachKind(t, testStoresMatchModel) }
 
-func testAStorageIsAsItsModel(t *testing.T) {
+func testStoresMatchModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		dir := memdir.New(t)
 		ok := func(err error) {
@@ -24,12 +23,12 @@ func testAStorageIsAsItsModel(t *testing.T) {
 				rt.Fatal(err)
 			}
 		}
-		life := func() *storage.Stores {
+		reopen := func() *storage.Stores {
 			s, err := storage.Open(config(t, dir))
 			ok(err)
 			return s
 		}
-		s := life()
+		s := reopen()
 		m := model{}
 		var last uint64
 		defer func() { closeStores(t, s) }()
@@ -47,7 +46,7 @@ func testAStorageIsAsItsModel(t *testing.T) {
 				ok(setTerm(s, m.vote.current))
 				ok(castVote(s, m.vote.term, m.vote.candidate))
 			},
-			"cut the end": func(rt *rapid.T) {
+			"truncate suffix": func(rt *rapid.T) {
 				if len(m.log) == 0 || last <= m.covered {
 					return
 				}
@@ -55,7 +54,7 @@ func testAStorageIsAsItsModel(t *testing.T) {
 				ok(s.Logs.DeleteRange(low, last))
 				m.log, last = m.log[:low-m.log[0].Index], low-1
 			},
-			"cut the front": func(rt *rapid.T) {
+			"truncate prefix": func(rt *rapid.T) {
 				if len(m.log) == 0 {
 					return
 				}
@@ -70,21 +69,21 @@ func testAStorageIsAsItsModel(t *testing.T) {
 			},
 			"stop": func(*rapid.T) {
 				closeStores(t, s)
-				s = life()
+				s = reopen()
 			},
 			"crash": func(*rapid.T) {
 				left := crashed(t, dir)
 				closeStores(t, s)
 				ok(os.RemoveAll(dir))
 				ok(os.CopyFS(dir, os.DirFS(left)))
-				s = life()
+				s = reopen()
 			},
 			"": func(rt *rapid.T) {
-				if err := m.has(t, s); err != nil {
+				if err := m.compare(t, s); err != nil {
 					rt.Fatal(err)
 				}
 				if err := s.Logs.GetLog(last+1, &raft.Log{}); err == nil {
-					rt.Fatal("there is an entry after the last")
+					rt.Fatal("GetLog(last+1) succeeded, want an error")
 				}
 			},
 		})

@@ -54,27 +54,27 @@ func (n counted) Persist(sink raft.SnapshotSink) error {
 
 func (counted) Release() {}
 
-// peer is a real raft on a real storage.
+// peer is a real raft node on real stores.
 type peer struct {
 	*raft.Raft
 	*counter
 	stores *storage.Stores
 }
 
-// startPeers starts a raft in each of dirs, connected to each other.
+// startPeers starts a connected raft node in each directory. It skips empty names.
 func startPeers(t *testing.T, dirs []string) []*peer {
 	t.Helper()
-	var founders raft.Configuration
+	var members raft.Configuration
 	transports := make([]*raft.InmemTransport, len(dirs))
 	for i := range dirs {
 		id := fmt.Sprintf("n%d", i)
-		founders.Servers = append(founders.Servers, raft.Server{ID: raft.ServerID(id), Address: raft.ServerAddress(id)})
+		members.Servers = append(members.Servers, raft.Server{ID: raft.ServerID(id), Address: raft.ServerAddress(id)})
 		_, transports[i] = raft.NewInmemTransport(raft.ServerAddress(id))
 	}
 	for i, a := range transports {
 		for j, b := range transports {
 			if i != j {
-				a.Connect(founders.Servers[j].Address, b)
+				a.Connect(members.Servers[j].Address, b)
 			}
 		}
 	}
@@ -84,13 +84,13 @@ func startPeers(t *testing.T, dirs []string) []*peer {
 			continue
 		}
 		conf := raft.DefaultConfig()
-		conf.LocalID, conf.Logger = founders.Servers[i].ID, hclog.NewNullLogger()
+		conf.LocalID, conf.Logger = members.Servers[i].ID, hclog.NewNullLogger()
 		conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = 100*time.Millisecond, 100*time.Millisecond, 50*time.Millisecond
 		conf.CommitTimeout, conf.TrailingLogs, conf.SnapshotInterval = 5*time.Millisecond, 5, time.Hour
 		p := &peer{counter: &counter{}, stores: open(t, config(t, dir))}
 		if exists, err := raft.HasExistingState(p.stores.Logs, p.stores.Stable, p.stores.Snapshots); err != nil || !exists {
 			must(t, err)
-			must(t, raft.BootstrapCluster(conf, p.stores.Logs, p.stores.Stable, p.stores.Snapshots, transports[i], founders))
+			must(t, raft.BootstrapCluster(conf, p.stores.Logs, p.stores.Stable, p.stores.Snapshots, transports[i], members))
 		}
 		var err error
 		p.Raft, err = raft.NewRaft(conf, p.counter, p.stores.Logs, p.stores.Stable, p.stores.Snapshots, transports[i])
@@ -130,7 +130,7 @@ func apply(t *testing.T, peers []*peer, n int) {
 
 // A follower that lags behind the start of the leader's log receives a snapshot, and then
 // entries that leave a gap after its own log.
-func TestRaftContinuesAfterASnapshot(t *testing.T) { onEach(t, testRaftContinuesAfterASnapshot) }
+func TestRaftContinuesAfterASnapshot(t *testing.T) { forEachKind(t, testRaftContinuesAfterASnapshot) }
 
 func testRaftContinuesAfterASnapshot(t *testing.T) {
 	dirs := []string{memdir.New(t), memdir.New(t), memdir.New(t)}
@@ -141,10 +141,10 @@ func testRaftContinuesAfterASnapshot(t *testing.T) {
 	peers = startPeers(t, []string{dirs[0], dirs[1], ""})
 	apply(t, peers, 50)
 	for _, p := range peers[:2] {
-		polltest.Eventually(t, time.Minute, "all to be applied", func() bool { return p.value() >= 60 })
+		polltest.Eventually(t, time.Minute, "all entries are applied", func() bool { return p.value() >= 60 })
 		must(t, p.Raft.Snapshot().Error())
 		if first, err := p.stores.Logs.FirstIndex(); first < 40 || err != nil {
-			t.Fatalf("the log begins at %d, %v", first, err)
+			t.Fatalf("FirstIndex() = %d, %v; want at least 40", first, err)
 		}
 	}
 	apply(t, peers, 10)
@@ -153,11 +153,11 @@ func testRaftContinuesAfterASnapshot(t *testing.T) {
 	for range 2 { // the second time from the stored state
 		peers = startPeers(t, dirs)
 		apply(t, peers, 10)
-		polltest.Eventually(t, time.Minute, "all to have counted the same", func() bool {
+		polltest.Eventually(t, time.Minute, "the counters converge", func() bool {
 			return peers[0].value() == peers[1].value() && peers[1].value() == peers[2].value() && peers[0].value() >= 80
 		})
 		if first, err := peers[2].stores.Logs.FirstIndex(); first < 40 || err != nil {
-			t.Errorf("the log begins at %d, %v", first, err)
+			t.Errorf("FirstIndex() = %d, %v; want at least 40", first, err)
 		}
 		stopPeers(t, peers)
 	}

@@ -29,13 +29,13 @@ func usable(t *testing.T, s *storage.Stores) []uint64 {
 func wantUsable(t *testing.T, s *storage.Stores, want ...uint64) {
 	t.Helper()
 	if got := usable(t, s); !slices.Equal(got, want) {
-		t.Errorf("%v are usable, want %v", got, want)
+		t.Errorf("usable snapshots = %v, want %v", got, want)
 	}
 }
 
-func TestSnapshotsReturnWhatWasStored(t *testing.T) { onEach(t, testSnapshotsReturnWhatWasStored) }
+func TestSnapshotRoundTrip(t *testing.T) { forEachKind(t, testSnapshotRoundTrip) }
 
-func testSnapshotsReturnWhatWasStored(t *testing.T) {
+func testSnapshotRoundTrip(t *testing.T) {
 	dir := t.TempDir()
 	cfg := config(t, dir)
 	s := open(t, cfg)
@@ -52,22 +52,22 @@ func testSnapshotsReturnWhatWasStored(t *testing.T) {
 	content, err := io.ReadAll(state)
 	must(t, errors.Join(err, state.Close()))
 	if !bytes.Equal(content, snapshotState(30, 5000)) || meta.Index != 30 || meta.Term != 3 || meta.Configuration.Servers[0].ID != "n1" || meta.Size != 5000 {
-		t.Errorf("%d bytes, %+v", len(content), meta)
+		t.Errorf("Open() = %d bytes, %+v; want snapshot 30 with 5000 bytes", len(content), meta)
 	}
 	if _, _, err := s.Snapshots.Open(ids[0]); err == nil {
-		t.Error("a removed snapshot opens")
+		t.Error("Open(removed snapshot) succeeded, want an error")
 	}
-	if size := testGauge(t, cfg, "leasenode_snapshot_bytes"); size != 5000 {
-		t.Errorf("its size is reported as %v", size)
+	if size := gaugeValue(t, cfg, "leasenode_snapshot_bytes"); size != 5000 {
+		t.Errorf("leasenode_snapshot_bytes = %v, want 5000", size)
 	}
 	wantUsable(t, open(t, config(t, crashed(t, dir))), 30, 20)
 }
 
-func TestAnIncompleteSnapshotIsSkipped(t *testing.T) {
-	onEach(t, testAnIncompleteSnapshotIsSkipped)
+func TestSnapshotIsSkippedIfIncomplete(t *testing.T) {
+	forEachKind(t, testSnapshotIsSkippedIfIncomplete)
 }
 
-func testAnIncompleteSnapshotIsSkipped(t *testing.T) {
+func testSnapshotIsSkippedIfIncomplete(t *testing.T) {
 	dir := t.TempDir()
 	s := open(t, config(t, dir))
 	must(t, s.Logs.StoreLogs(entries(1, 40, 1)))
@@ -82,34 +82,34 @@ func testAnIncompleteSnapshotIsSkipped(t *testing.T) {
 	copied := crashed(t, dir) // while it is being written
 	again := open(t, config(t, copied))
 	wantUsable(t, again, 10)
-	noneUnfinished(t, copied)
+	checkNoUnfinished(t, copied)
 	closeStores(t, again)
 	must(t, sink.Close())
 	must(t, sink.Close())
 	must(t, sink.Cancel())
 	wantUsable(t, s, 20, 10)
 
-	// A crash after raft's own last step and before ours.
+	// Crash after raft has finished the snapshot, but before its checksum is written.
 	copied = crashed(t, dir)
 	must(t, os.Remove(filepath.Join(copied, "snapshots", sink.ID(), "meta.sum")))
 	again = open(t, config(t, copied))
 	wantUsable(t, again, 10)
 	closeStores(t, again)
-	noneUnfinished(t, dir)
+	checkNoUnfinished(t, dir)
 }
 
-func noneUnfinished(t *testing.T, dir string) {
+func checkNoUnfinished(t *testing.T, dir string) {
 	t.Helper()
 	if left, err := filepath.Glob(filepath.Join(dir, "snapshots", "*.tmp")); err != nil || len(left) > 0 {
-		t.Errorf("%v is left, %v", left, err)
+		t.Errorf("unfinished snapshots = %v, %v; want none", left, err)
 	}
 }
 
-func TestACancelledSnapshotLeavesNothing(t *testing.T) {
-	onEach(t, testACancelledSnapshotLeavesNothing)
+func TestSnapshotCancelRemovesFiles(t *testing.T) {
+	forEachKind(t, testSnapshotCancelRemovesFiles)
 }
 
-func testACancelledSnapshotLeavesNothing(t *testing.T) {
+func testSnapshotCancelRemovesFiles(t *testing.T) {
 	cfg := config(t, t.TempDir())
 	s := open(t, cfg)
 	must(t, s.Logs.StoreLogs(entries(1, 40, 1)))
@@ -118,23 +118,23 @@ func testACancelledSnapshotLeavesNothing(t *testing.T) {
 	must(t, err)
 	must(t, sink.Cancel())
 	if err := sink.Close(); err == nil {
-		t.Error("it can be finished after")
+		t.Error("Close() after Cancel succeeded, want an error")
 	}
 	wantUsable(t, s)
 	if left, err := os.ReadDir(filepath.Join(cfg.Dir, "snapshots")); err != nil || len(left) > 0 {
-		t.Errorf("%v is left, %v", left, err)
+		t.Errorf("snapshot directories = %v, %v; want none", left, err)
 	}
-	if failures := testMetric(t, cfg, "leasenode_snapshot_failures_total", "taken"); failures != 1 {
-		t.Errorf("%v failures are counted", failures)
+	if failures := metricValue(t, cfg, "leasenode_snapshot_failures_total", "taken"); failures != 1 {
+		t.Errorf("leasenode_snapshot_failures_total = %v, want 1", failures)
 	}
 }
 
 // An interrupted transfer from the leader does not count as a failure to take a snapshot.
-func TestABrokenTransferIsNoFailureToTakeASnapshot(t *testing.T) {
-	onEach(t, testABrokenTransferIsNoFailureToTakeASnapshot)
+func TestSnapshotFailuresAreCountedBySource(t *testing.T) {
+	forEachKind(t, testSnapshotFailuresAreCountedBySource)
 }
 
-func testABrokenTransferIsNoFailureToTakeASnapshot(t *testing.T) {
+func testSnapshotFailuresAreCountedBySource(t *testing.T) {
 	cfg := config(t, t.TempDir())
 	s := open(t, cfg)
 	must(t, s.Logs.StoreLogs(entries(1, 40, 1)))
@@ -143,18 +143,18 @@ func testABrokenTransferIsNoFailureToTakeASnapshot(t *testing.T) {
 	must(t, err)
 	must(t, sink.Cancel())
 	for source, want := range map[string]float64{"taken": 0, "received": 1} {
-		if failures := testMetric(t, cfg, "leasenode_snapshot_failures_total", source); failures != want {
-			t.Errorf("%v failures of those %s are counted", failures, source)
+		if failures := metricValue(t, cfg, "leasenode_snapshot_failures_total", source); failures != want {
+			t.Errorf("leasenode_snapshot_failures_total{%s} = %v, want %v", source, failures, want)
 		}
 	}
 }
 
-// Corrupt snapshots do not count as kept when old ones are deleted.
-func TestAGoodSnapshotIsNotRemovedForACorruptOne(t *testing.T) {
-	onEach(t, testAGoodSnapshotIsNotRemovedForACorruptOne)
+// Corrupt snapshots do not count toward the number retained.
+func TestSnapshotRetentionIgnoresCorruptSnapshots(t *testing.T) {
+	forEachKind(t, testSnapshotRetentionIgnoresCorruptSnapshots)
 }
 
-func testAGoodSnapshotIsNotRemovedForACorruptOne(t *testing.T) {
+func testSnapshotRetentionIgnoresCorruptSnapshots(t *testing.T) {
 	dir := t.TempDir()
 	s := open(t, config(t, dir))
 	must(t, s.Logs.StoreLogs(entries(1, 40, 1)))
@@ -173,27 +173,27 @@ func testAGoodSnapshotIsNotRemovedForACorruptOne(t *testing.T) {
 	must(t, err)
 	wantUsable(t, s, 40, 30)
 	if left, err := os.ReadDir(filepath.Join(dir, "snapshots")); err != nil || len(left) != 2 {
-		t.Errorf("%v is left, %v", left, err)
+		t.Errorf("snapshot directories = %v, %v; want 2", left, err)
 	}
 }
 
-func TestAnOlderSnapshotThanThereIsIsRejected(t *testing.T) {
-	onEach(t, testAnOlderSnapshotThanThereIsIsRejected)
+func TestSnapshotOlderThanLatestIsRejected(t *testing.T) {
+	forEachKind(t, testSnapshotOlderThanLatestIsRejected)
 }
 
-func testAnOlderSnapshotThanThereIsIsRejected(t *testing.T) {
+func testSnapshotOlderThanLatestIsRejected(t *testing.T) {
 	s := open(t, config(t, t.TempDir()))
 	must(t, s.Logs.StoreLogs(entries(1, 40, 1)))
 	_, err := takeSnapshot(s, 30, 1, 100)
 	must(t, err)
 	if _, err := takeSnapshot(s, 29, 1, 100); err == nil || s.Err() != nil {
-		t.Errorf("%v, %v", err, s.Err())
+		t.Errorf("takeSnapshot() = %v, Err() = %v; want an error and nil", err, s.Err())
 	}
 }
 
-func TestContinuous(t *testing.T) { onEach(t, testContinuous) }
+func TestCheckGap(t *testing.T) { forEachKind(t, testCheckGap) }
 
-func testContinuous(t *testing.T) {
+func testCheckGap(t *testing.T) {
 	for _, c := range []struct {
 		name     string
 		extent   storage.Contents
@@ -205,30 +205,30 @@ func testContinuous(t *testing.T) {
 		{"overlapping", storage.Contents{First: 5, Last: 20, Snapshot: 9, SnapshotIndex: 9}, 0, 0},
 		{"joining", storage.Contents{First: 10, Last: 20, Snapshot: 9, SnapshotIndex: 9}, 0, 0},
 		{"the log is behind", storage.Contents{First: 1, Last: 5, Snapshot: 9, SnapshotIndex: 9}, 0, 0},
-		{"a snapshot not noted", storage.Contents{First: 1, Last: 20, Snapshot: 9}, 0, 0},
-		{"fallen back, the log makes up", storage.Contents{First: 1, Last: 20, Snapshot: 5, SnapshotIndex: 9}, 0, 0},
-		{"fallen back, the log just makes up", storage.Contents{First: 6, Last: 9, Snapshot: 5, SnapshotIndex: 9}, 0, 0},
-		{"no snapshot, the log makes up", storage.Contents{First: 1, Last: 20, SnapshotIndex: 9}, 0, 0},
-		{"a hole", storage.Contents{First: 11, Last: 20, Snapshot: 9, SnapshotIndex: 9}, 10, 10},
+		{"unrecorded snapshot", storage.Contents{First: 1, Last: 20, Snapshot: 9}, 0, 0},
+		{"older snapshot, log covers the rest", storage.Contents{First: 1, Last: 20, Snapshot: 5, SnapshotIndex: 9}, 0, 0},
+		{"older snapshot, log exactly covers the rest", storage.Contents{First: 6, Last: 9, Snapshot: 5, SnapshotIndex: 9}, 0, 0},
+		{"no snapshot, complete log", storage.Contents{First: 1, Last: 20, SnapshotIndex: 9}, 0, 0},
+		{"gap", storage.Contents{First: 11, Last: 20, Snapshot: 9, SnapshotIndex: 9}, 10, 10},
 		{"no snapshot", storage.Contents{First: 10, Last: 20, SnapshotIndex: 9}, 1, 9},
 		{"no snapshot and no log", storage.Contents{SnapshotIndex: 9}, 1, 9},
-		{"fallen back to before the log", storage.Contents{First: 10, Last: 20, Snapshot: 5, SnapshotIndex: 9}, 6, 9},
-		{"fallen back, and the log is too short", storage.Contents{First: 3, Last: 7, Snapshot: 5, SnapshotIndex: 9}, 8, 9},
-		{"fallen back, and there is no log", storage.Contents{Snapshot: 5, SnapshotIndex: 9}, 6, 9},
-		{"fallen back, and the log is behind that", storage.Contents{First: 1, Last: 3, Snapshot: 5, SnapshotIndex: 9}, 6, 9},
+		{"older snapshot, log starts too late", storage.Contents{First: 10, Last: 20, Snapshot: 5, SnapshotIndex: 9}, 6, 9},
+		{"older snapshot, log ends too early", storage.Contents{First: 3, Last: 7, Snapshot: 5, SnapshotIndex: 9}, 8, 9},
+		{"older snapshot, no log", storage.Contents{Snapshot: 5, SnapshotIndex: 9}, 6, 9},
+		{"older snapshot, log ends before it", storage.Contents{First: 1, Last: 3, Snapshot: 5, SnapshotIndex: 9}, 6, 9},
 	} {
 		err := storage.CheckGap("dir", c.extent)
 		gap, rejected := errors.AsType[*storage.GapError](err)
 		if rejected != (c.from > 0) || rejected && (gap.From != c.from || gap.To != c.to) {
-			t.Errorf("%s: %v", c.name, err)
+			t.Errorf("CheckGap(%s) = %v, want gap %d to %d", c.name, err, c.from, c.to)
 		}
 	}
 }
 
 // Without this check, raft would continue with the older state.
-func TestALostSnapshotIsAGap(t *testing.T) { onEach(t, testALostSnapshotIsAGap) }
+func TestOpenReportsLostSnapshotAsGap(t *testing.T) { forEachKind(t, testOpenReportsLostSnapshotAsGap) }
 
-func testALostSnapshotIsAGap(t *testing.T) {
+func testOpenReportsLostSnapshotAsGap(t *testing.T) {
 	dir := t.TempDir()
 	s := open(t, config(t, dir))
 	must(t, s.Logs.StoreLogs(entries(1, 40, 1)))
@@ -253,7 +253,7 @@ func testALostSnapshotIsAGap(t *testing.T) {
 		again, err := storage.Open(config(t, copied))
 		gap, rejected := errors.AsType[*storage.GapError](err)
 		if rejected != (c.from > 0) || rejected && (gap.From != c.from || gap.To != c.to) {
-			t.Errorf("without %v: %v", c.lost, err)
+			t.Errorf("Open() without %v = %v, want gap %d to %d", c.lost, err, c.from, c.to)
 		}
 		if err == nil {
 			closeStores(t, again)

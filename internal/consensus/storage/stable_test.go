@@ -4,19 +4,19 @@ import (
 	"testing"
 )
 
-func TestAVoteIsNeverHalfWritten(t *testing.T) { onEach(t, testAVoteIsNeverHalfWritten) }
+func TestVoteIsWrittenAtomically(t *testing.T) { forEachKind(t, testVoteIsWrittenAtomically) }
 
-func testAVoteIsNeverHalfWritten(t *testing.T) {
+func testVoteIsWrittenAtomically(t *testing.T) {
 	dir := t.TempDir()
 	s := open(t, config(t, dir))
 	after := func(want vote) {
 		t.Helper()
 		if got := readVote(t, s); got != want {
-			t.Errorf("it reads %+v, want %+v", got, want)
+			t.Errorf("vote = %+v, want %+v", got, want)
 		}
 		again := open(t, config(t, crashed(t, dir)))
 		if got := readVote(t, again); got != want {
-			t.Errorf("after a crash it reads %+v, want %+v", got, want)
+			t.Errorf("vote after a crash = %+v, want %+v", got, want)
 		}
 		closeStores(t, again)
 	}
@@ -32,7 +32,7 @@ func testAVoteIsNeverHalfWritten(t *testing.T) {
 	after(vote{6, 6, "b"})
 	// Without its term, the candidate would belong to the earlier term.
 	if err := s.Stable.Set([]byte("LastVoteCand"), []byte("c")); err == nil {
-		t.Error("a candidate without its term was taken")
+		t.Error("Set(candidate) without a term succeeded, want an error")
 	}
 	after(vote{6, 6, "b"})
 	// The term of an unfinished vote is not combined with a later candidate.
@@ -42,7 +42,7 @@ func testAVoteIsNeverHalfWritten(t *testing.T) {
 	after(vote{8, 8, "d"})
 }
 
-func TestStableValues(t *testing.T) { onEach(t, testStableValues) }
+func TestStableValues(t *testing.T) { forEachKind(t, testStableValues) }
 
 func testStableValues(t *testing.T) {
 	s := open(t, config(t, t.TempDir()))
@@ -51,22 +51,22 @@ func testStableValues(t *testing.T) {
 		func() error { _, err := s.Stable.GetUint64([]byte("k")); return err },
 	} {
 		if err := get(); err == nil || err.Error() != "not found" {
-			t.Errorf("an absent key: %v", err)
+			t.Errorf("read of a missing key = %v, want not found", err)
 		}
 	}
 	must(t, s.Stable.Set([]byte("k"), nil))
 	if v, err := s.Stable.Get([]byte("k")); err != nil || len(v) != 0 {
-		t.Errorf("%q, %v", v, err)
+		t.Errorf("Get() = %q, %v; want an empty value", v, err)
 	}
 	if _, err := s.Stable.GetUint64([]byte("k")); err == nil {
-		t.Error("nothing is a number")
+		t.Error("GetUint64() of an empty value succeeded, want an error")
 	}
 	for _, key := range [][]byte{nil, make([]byte, 5000)} {
 		if err := s.Stable.Set(key, nil); err == nil {
-			t.Errorf("a key of %d bytes was taken", len(key))
+			t.Errorf("Set() with a %d-byte key succeeded, want an error", len(key))
 		}
 	}
 	if err := s.Stable.Set([]byte("k"), make([]byte, 5000)); err == nil {
-		t.Error("a value of 5000 bytes was taken")
+		t.Error("Set() with a 5000-byte value succeeded, want an error")
 	}
 }

@@ -62,9 +62,9 @@ func hogMore(t *testing.T, dir string) {
 	must(t, f.Close())
 }
 
-func TestARealDiskThatFillsUp(t *testing.T) { onEach(t, testARealDiskThatFillsUp) }
+func TestRealDiskFillsAndRecovers(t *testing.T) { forEachKind(t, testRealDiskFillsAndRecovers) }
 
-func testARealDiskThatFillsUp(t *testing.T) {
+func testRealDiskFillsAndRecovers(t *testing.T) {
 	dir := smallDisk(t, "size=40m")
 	cfg := config(t, dir)
 	cfg.Free, cfg.Reserve = nil, 2<<20
@@ -84,7 +84,7 @@ func testARealDiskThatFillsUp(t *testing.T) {
 		}
 	}
 	if _, ok := errors.AsType[*storage.FullError](fill()); !ok || !s.Full() {
-		t.Fatalf("full %t, %v", s.Full(), s.Err())
+		t.Fatalf("Full() = %t, Err() = %v; want true after a FullError", s.Full(), s.Err())
 	}
 	release := hog(t, dir) // other files use up the reserve too
 	polltest.Eventually(t, time.Minute, "the ballast file to be deleted", func() bool {
@@ -94,7 +94,7 @@ func testARealDiskThatFillsUp(t *testing.T) {
 	})
 	must(t, castVote(s, 9, "n3"))
 	if _, ok := errors.AsType[*storage.FullError](s.Logs.StoreLog(entry(written+1, 1))); !ok {
-		t.Error("it goes on")
+		t.Error("StoreLog on a full disk did not return a FullError")
 	}
 	release()
 	must(t, os.Remove(filler))
@@ -104,17 +104,17 @@ func testARealDiskThatFillsUp(t *testing.T) {
 
 	again := open(t, config(t, dir))
 	if last, err := again.Logs.LastIndex(); last != written+1 || err != nil || written < 50 {
-		t.Errorf("the log ends at %d, want %d, %v", last, written+1, err)
+		t.Errorf("LastIndex() = %d, want %d; error: %v", last, written+1, err)
 	}
 	if got := readVote(t, again); got.candidate != "n3" {
-		t.Errorf("the vote is %+v", got)
+		t.Errorf("vote = %+v, want candidate n3", got)
 	}
 	closeStores(t, again)
 }
 
 // If the disk is completely full, a write fails and the node stops. When there is space again,
 // it starts with everything that it has acknowledged.
-func TestARealDiskWithoutALastByte(t *testing.T) {
+func TestRealDiskENOSPCStopsBolt(t *testing.T) {
 	dir := smallDisk(t, "size=24m")
 	var failed failures
 	cfg := config(t, dir)
@@ -132,7 +132,7 @@ func TestARealDiskWithoutALastByte(t *testing.T) {
 	if !errors.Is(err, unix.ENOSPC) {
 		t.Fatal(err)
 	}
-	checkTripped(t, s, err, &failed)
+	checkFailStop(t, s, err, &failed)
 	closeStores(t, s)
 	checkLog(t, open(t, config(t, crashed(t, dir))).Logs, entries(1, last, 1))
 	release()
@@ -144,11 +144,11 @@ func TestARealDiskWithoutALastByte(t *testing.T) {
 
 // With preallocated segments, ENOSPC occurs before anything is changed. The node continues to
 // run, and can vote.
-func TestARealDiskWithoutALastByteRejects(t *testing.T) {
+func TestRealDiskENOSPCDoesNotStopWAL(t *testing.T) {
 	t.Run(string(storage.LogWAL), func(t *testing.T) {
 		dir := smallDisk(t, "size=24m")
 		cfg := config(t, dir)
-		// Only a write finds out: cfg.Free goes on reporting space, as the last check before it was gone.
+		// cfg.Free keeps reporting free space, like a stale check, so only a write sees ENOSPC.
 		cfg.Reserve = 1
 		s := open(t, cfg)
 		must(t, s.Logs.StoreLogs(entries(1, 50, 1)))
@@ -161,7 +161,7 @@ func TestARealDiskWithoutALastByteRejects(t *testing.T) {
 			}
 		}
 		if _, ok := errors.AsType[*storage.FullError](err); !ok || s.Err() != nil || last < 80 {
-			t.Fatalf("after %d entries: %v", last, err)
+			t.Fatalf("after %d entries: StoreLog() = %v, want a FullError after at least 80", last, err)
 		}
 		for term := uint64(2); term < 12; term++ {
 			must(t, setTerm(s, term))
@@ -178,32 +178,32 @@ func TestARealDiskWithoutALastByteRejects(t *testing.T) {
 }
 
 // Nothing depends on a snapshot before it is finished, so ENOSPC only cancels it.
-func TestASnapshotThatDoesNotFitIsCancelled(t *testing.T) {
-	onEach(t, testASnapshotThatDoesNotFitIsCancelled)
+func TestRealDiskENOSPCCancelsSnapshot(t *testing.T) {
+	forEachKind(t, testRealDiskENOSPCCancelsSnapshot)
 }
 
-func testASnapshotThatDoesNotFitIsCancelled(t *testing.T) {
+func testRealDiskENOSPCCancelsSnapshot(t *testing.T) {
 	dir := smallDisk(t, "size=8m")
 	cfg := config(t, dir)
 	cfg.Reserve = 1
-	cfg.Free = func(string) (uint64, error) { return 10 << 20, nil } // more than there is
+	cfg.Free = func(string) (uint64, error) { return 10 << 20, nil } // overstates the free space
 	s := open(t, cfg)
 	must(t, s.Logs.StoreLogs(entries(1, 9, 1)))
 	if _, err := takeSnapshot(s, 4, 1, 100<<10); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := takeSnapshot(s, 9, 1, 20<<20); !errors.Is(err, unix.ENOSPC) {
-		t.Fatalf("%v", err)
+		t.Fatalf("takeSnapshot() = %v, want ENOSPC", err)
 	}
 	must(t, os.WriteFile(filepath.Join(dir, "other"), make([]byte, 6<<20), 0o600)) // the space of the snapshot is free again
 	must(t, s.Logs.StoreLogs(entries(10, 12, 1)))
 	usable, err := s.Snapshots.List()
 	if err != nil || len(usable) != 1 || usable[0].Index != 4 {
-		t.Errorf("%v, %v", usable, err)
+		t.Errorf("List() = %v, %v; want only snapshot 4", usable, err)
 	}
-	noneUnfinished(t, dir)
-	if failures := testMetric(t, cfg, "leasenode_snapshot_failures_total", "taken"); failures != 1 {
-		t.Errorf("%v failures are counted", failures)
+	checkNoUnfinished(t, dir)
+	if failures := metricValue(t, cfg, "leasenode_snapshot_failures_total", "taken"); failures != 1 {
+		t.Errorf("leasenode_snapshot_failures_total = %v, want 1", failures)
 	}
 	closeStores(t, s)
 }

@@ -44,8 +44,8 @@ func put(t *testing.T, dir string, files map[string][]byte) {
 	}
 }
 
-// corruptionWAL changes a file of a WAL randomly.
-func corruptionWAL(r *rand.Rand, files map[string][]byte) string {
+// corruptWAL changes a file of a WAL randomly.
+func corruptWAL(r *rand.Rand, files map[string][]byte) string {
 	names := slices.Sorted(maps.Keys(files))
 	name := names[r.IntN(len(names))]
 	b := bytes.Clone(files[name])
@@ -58,7 +58,7 @@ func corruptionWAL(r *rand.Rand, files map[string][]byte) string {
 	switch kind := r.IntN(12); kind {
 	case 0:
 		files[name] = b[:at]
-		return fmt.Sprintf("%s cut off at %d", name, at)
+		return fmt.Sprintf("%s truncated at %d", name, at)
 	case 1:
 		n := min(len(b)-at, 1+r.IntN(8192))
 		clear(b[at : at+n])
@@ -67,7 +67,7 @@ func corruptionWAL(r *rand.Rand, files map[string][]byte) string {
 		other := files[names[r.IntN(len(names))]]
 		from := r.IntN(len(other)/block) * block
 		copy(b[at/block*block:], other[from:from+block])
-		return fmt.Sprintf("another block in the place of that at %d of %s", at, name)
+		return fmt.Sprintf("misplaced block at %d of %s", at, name)
 	case 3:
 		delete(files, name)
 		return "without " + name
@@ -78,17 +78,17 @@ func corruptionWAL(r *rand.Rand, files map[string][]byte) string {
 	}
 }
 
-func TestACorruptLog(t *testing.T) {
+func TestWALDetectsRandomCorruption(t *testing.T) {
 	t.Run(string(storage.LogWAL), func(t *testing.T) {
 		o := newOriginal(t)
-		whole := walFiles(t, o.dir)
+		intact := walFiles(t, o.dir)
 		dir := memdir.New(t)
 		must(t, os.CopyFS(filepath.Join(dir, "copy"), os.DirFS(o.dir)))
 		dir = filepath.Join(dir, "copy")
 		rejections := 0
 		for seed := range uint64(corruptionSeeds() / 2) {
-			files := maps.Clone(whole)
-			what := corruptionWAL(rand.New(rand.NewPCG(seed, 1)), files)
+			files := maps.Clone(intact)
+			what := corruptWAL(rand.New(rand.NewPCG(seed, 1)), files)
 			put(t, dir, files)
 			report, err := storage.Inspect(dir)
 			must(t, err)
@@ -100,21 +100,21 @@ func TestACorruptLog(t *testing.T) {
 				rejections++
 			}
 			if (report.Log != nil) != rejected {
-				t.Errorf("seed %d, %s: refused %t, inspected: %v", seed, what, rejected, report.Log)
+				t.Errorf("seed %d, %s: Open rejected: %t, but Inspect reported %v", seed, what, rejected, report.Log)
 			}
 			o.checkReport(t, report, what)
 		}
 		if rejections < corruptionSeeds()/2*9/10 {
-			t.Errorf("only %d of %d were refused", rejections, corruptionSeeds()/2)
+			t.Errorf("%d of %d corruptions were detected, want at least 90%%", rejections, corruptionSeeds()/2)
 		}
-		put(t, dir, whole)
+		put(t, dir, intact)
 		if rejected, err := o.check(t, dir); rejected || err != nil {
-			t.Errorf("undamaged: refused %t, %v", rejected, err)
+			t.Errorf("Open(intact log): rejected %t, %v; want the original content", rejected, err)
 		}
 	})
 }
 
-// checkReport fails the test if the report on a damaged log is wrong.
+// checkReport fails the test if the report on a corrupt log is wrong.
 func (o *original) checkReport(t *testing.T, r *storage.Report, what string) {
 	t.Helper()
 	if r.Term == 0 && r.Last == 0 && r.Verified == 0 {
@@ -122,41 +122,41 @@ func (o *original) checkReport(t *testing.T, r *storage.Report, what string) {
 	}
 	first, last := o.log[0].Index, o.log[len(o.log)-1].Index
 	if r.Term != o.vote.current || r.VoteTerm != o.vote.term || r.VoteCandidate != o.vote.candidate || r.First != first || r.Last != last {
-		t.Errorf("%s: it is reported as %+v", what, r)
+		t.Errorf("%s: Inspect() = %+v, want the original vote and log range", what, r)
 	}
 	if r.Verified > 0 && r.VerifiedTerm != o.log[r.Verified-first].Term {
 		t.Errorf("%s: entry %d is reported with term %d", what, r.Verified, r.VerifiedTerm)
 	}
 }
 
-func TestInspectNamesTheFirstCorruptEntryOfFiles(t *testing.T) {
+func TestInspectNamesTheFirstCorruptWALEntry(t *testing.T) {
 	t.Run(string(storage.LogWAL), func(t *testing.T) {
 		o := newOriginal(t)
 		files := walFiles(t, o.dir)
-		damaged := false
+		modified := false
 		for name, content := range files {
 			if at := bytes.Index(content, []byte("entry 45 of ter")); at >= 0 {
 				content[at] = 'E'
 				must(t, os.WriteFile(filepath.Join(o.dir, name), content, 0o600))
-				damaged = true
+				modified = true
 			}
 		}
 		r := inspect(t, o.dir)
 		corrupt, ok := errors.AsType[*storage.CorruptError](r.Log)
 		// The record has entries 45 to 48.
-		if !damaged || !ok || corrupt.Index != 45 || r.Verified != 44 || r.Last != 89 || r.Term != 9 || !strings.Contains(corrupt.File, ".seg") {
-			t.Errorf("%+v", r)
+		if !modified || !ok || corrupt.Index != 45 || r.Verified != 44 || r.Last != 89 || r.Term != 9 || !strings.Contains(corrupt.File, ".seg") {
+			t.Errorf("Inspect() = %+v, want corruption at entry 45", r)
 		}
 		must(t, os.RemoveAll(filepath.Join(o.dir, storage.WALDir, "mark")))
 		r = inspect(t, o.dir)
 		if r.Log == nil || !strings.Contains(r.Log.Error(), "mark") || r.Term != 0 {
-			t.Errorf("without a marker: %+v", r)
+			t.Errorf("Inspect() without a marker = %+v, want an error that names it", r)
 		}
 	})
 }
 
 // After a crash, any part of the blocks of a write can be on the disk.
-func TestAnyPartOfARecordIsNoneOfIt(t *testing.T) {
+func TestWALDiscardsTornRecord(t *testing.T) {
 	t.Run(string(storage.LogWAL), func(t *testing.T) {
 		dir := memdir.New(t)
 		s := open(t, config(t, dir))
@@ -187,7 +187,7 @@ func TestAnyPartOfARecordIsNoneOfIt(t *testing.T) {
 				put(t, crash, state)
 				again, err := storage.Open(config(t, crash))
 				must(t, err)
-				if err := want.has(t, again); err != nil && after.has(t, again) != nil {
+				if err := want.compare(t, again); err != nil && after.compare(t, again) != nil {
 					t.Errorf("seed %d, try %d: %v", seed, try, err)
 				}
 				closeStores(t, again)
@@ -209,8 +209,7 @@ func tearRecord(r *rand.Rand, old, written []byte) []byte {
 	return state
 }
 
-// Segments without needed entries are deleted.
-func TestTheFilesOfADeletedFrontAreRemoved(t *testing.T) {
+func TestWALRemovesTruncatedSegments(t *testing.T) {
 	t.Run(string(storage.LogWAL), func(t *testing.T) {
 		dir := t.TempDir()
 		cfg := config(t, dir)
@@ -230,21 +229,21 @@ func TestTheFilesOfADeletedFrontAreRemoved(t *testing.T) {
 			_, err := os.Stat(filepath.Join(dir, storage.WALDir, "00000002.seg"))
 			return err != nil
 		})
-		if left := testGauge(t, cfg, "leasenode_log_bytes"); left < 60_000 {
-			t.Errorf("the log has %v bytes", left)
+		if left := gaugeValue(t, cfg, "leasenode_log_bytes"); left < 60_000 {
+			t.Errorf("leasenode_log_bytes = %v, want at least 60000", left)
 		}
 		closeStores(t, s)
 		again := open(t, config(t, dir))
 		if first, err := again.Logs.FirstIndex(); first != 30 || err != nil {
-			t.Errorf("the log begins at %d, %v", first, err)
+			t.Errorf("FirstIndex() = %d, %v; want 30", first, err)
 		}
 		if got := readVote(t, again); got.candidate != "n3" {
-			t.Errorf("%+v", got)
+			t.Errorf("vote = %+v, want candidate n3", got)
 		}
 	})
 }
 
-func TestALongLogIsVerified(t *testing.T) {
+func TestWALVerifiesLongLog(t *testing.T) {
 	t.Run(string(storage.LogWAL), func(t *testing.T) {
 		dir, n := t.TempDir(), testsize.Pick[uint64](20_000, 5000)
 		s := open(t, config(t, dir))
@@ -258,12 +257,12 @@ func TestALongLogIsVerified(t *testing.T) {
 }
 
 // The marker has to be copied first, so that the copy has the record that it names.
-func TestTheMarkerIsCopiedFirst(t *testing.T) {
+func TestLogFilesListsMarkerFirst(t *testing.T) {
 	cfg := config(t, t.TempDir())
 	cfg.Log = storage.LogWAL
 	open(t, cfg)
 	names, err := storage.LogFiles(cfg.Dir)
 	if err != nil || len(names) < 2 || filepath.Base(names[0]) != wal.MarkerName {
-		t.Errorf("got %q, %v", names, err)
+		t.Errorf("LogFiles() = %q, %v; want the marker first", names, err)
 	}
 }

@@ -18,7 +18,7 @@ import (
 	"github.com/leasenode/leasenode/internal/test/memdir"
 )
 
-// slow is a backend whose writes take a given time or, while it hangs, until it is released.
+// slow is a backend whose writes are delayed, or hang until released.
 type slow struct {
 	storage.Backend
 	took atomic.Int64 // a time.Duration
@@ -33,17 +33,17 @@ func (m *slow) Write(c storage.LogChange) error {
 	return m.Backend.Write(c)
 }
 
-// slowStorage is a storage on a slow disk, in a synctest bubble.
+// slowStorage runs the stores on a slow disk, in a synctest bubble.
 type slowStorage struct {
 	*storage.Stores
 	cfg      storage.Config
 	slow     *slow
 	isLeader atomic.Bool
-	// ended and why are the time and the reason of the call to End.
-	mu    sync.Mutex
-	ended time.Time
-	why   *storage.HangError
-	index uint64
+	// hungAt and hangErr record the call to OnHang.
+	mu      sync.Mutex
+	hungAt  time.Time
+	hangErr *storage.HangError
+	index   uint64
 }
 
 func openSlow(t *testing.T, change func(*storage.Config)) *slowStorage {
@@ -55,9 +55,9 @@ func openSlow(t *testing.T, change func(*storage.Config)) *slowStorage {
 	p.cfg.OnHang = func(err error) {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		p.ended = time.Now()
-		if !errors.As(err, &p.why) {
-			t.Errorf("ended with %v", err)
+		p.hungAt = time.Now()
+		if !errors.As(err, &p.hangErr) {
+			t.Errorf("OnHang(%v), want a HangError", err)
 		}
 	}
 	if change != nil {
@@ -78,8 +78,7 @@ func (p *slowStorage) write(t *testing.T, d time.Duration) {
 	}
 }
 
-// hangFor makes one write hang for d. It returns the time after which End was called, 0 if it
-// was not.
+// hangFor makes one write hang for d. It returns the delay until OnHang was called, or 0.
 func (p *slowStorage) hangFor(t *testing.T, d time.Duration) time.Duration {
 	t.Helper()
 	release := make(chan struct{})
@@ -94,13 +93,13 @@ func (p *slowStorage) hangFor(t *testing.T, d time.Duration) time.Duration {
 	must(t, <-done)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.why == nil {
+	if p.hangErr == nil {
 		return 0
 	}
-	return p.ended.Sub(began)
+	return p.hungAt.Sub(began)
 }
 
-func TestOnlyACallThatHangsForAMinuteEndsTheProcess(t *testing.T) {
+func TestWatchdogFiresAfterOneMinute(t *testing.T) {
 	for _, isLeader := range []bool{false, true} {
 		bubble.Test(t, func(t *testing.T) {
 			p := openSlow(t, nil)
@@ -111,16 +110,16 @@ func TestOnlyACallThatHangsForAMinuteEndsTheProcess(t *testing.T) {
 			}
 			p.slow.took.Store(0)
 			if after := p.hangFor(t, 70*time.Second); after < time.Minute || after > 61*time.Second {
-				t.Errorf("leader %v: ended %v after the hang began: %v", isLeader, after, p.why)
+				t.Errorf("leader %v: OnHang was called after %v with %v, want after 1m", isLeader, after, p.hangErr)
 			}
 			closeStores(t, p.Stores)
 		})
 	}
 }
 
-// A stopped process has no wake-ups, and one when it continues. By the clock, a call then took
-// as long as the process was stopped.
-func TestAStoppedProcessIsNotTakenForAHangingDisk(t *testing.T) {
+// A paused process gets a single tick when it resumes. By the clock, a call in progress then lasted
+// for the whole pause.
+func TestWatchdogIgnoresProcessPause(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		wakeUps := make(chan time.Time)
 		wake := func() {
@@ -137,40 +136,40 @@ func TestAStoppedProcessIsNotTakenForAHangingDisk(t *testing.T) {
 			synctest.Wait()
 			wake()
 			wake()
-			time.Sleep(90 * time.Second) // the stop
+			time.Sleep(90 * time.Second) // the pause
 			wake()
 			p.slow.hang.Store(nil)
 			close(release)
 			call.Wait()
 			wake()
 		}
-		if p.why != nil {
-			t.Error(p.why)
+		if p.hangErr != nil {
+			t.Error(p.hangErr)
 		}
 		if took := storageSeconds(t, p.cfg, "write"); took < 5*89 || took > 5*91 {
-			t.Errorf("the calls took %v s", took)
+			t.Errorf("total write time = %v s, want about 450", took)
 		}
 		closeStores(t, p.Stores)
 	})
 }
 
-// The log can be a file on the hanging disk.
-func TestAHangEndsTheProcessEvenIfItCannotLog(t *testing.T) {
+// The logger may write to the hung disk.
+func TestWatchdogFiresWithBlockedLogger(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		stuck, written := io.Pipe()
 		p := openSlow(t, func(cfg *storage.Config) {
 			cfg.Logger = hclog.New(&hclog.LoggerOptions{Output: written})
 		})
 		if after := p.hangFor(t, 70*time.Second); after < time.Minute || after > 61*time.Second {
-			t.Errorf("ended after %v", after)
+			t.Errorf("OnHang was called after %v, want 1m", after)
 		}
-		if hangs := testGauge(t, p.cfg, "leasenode_storage_hangs_total"); hangs != 1 {
-			t.Errorf("%v hangs are counted", hangs)
+		if hangs := gaugeValue(t, p.cfg, "leasenode_storage_hangs_total"); hangs != 1 {
+			t.Errorf("leasenode_storage_hangs_total = %v, want 1", hangs)
 		}
 		line := make([]byte, 4096)
 		n, err := stuck.Read(line)
 		if err != nil || !bytes.Contains(line[:n], []byte("disk hung")) {
-			t.Errorf("%q, %v", line[:n], err)
+			t.Errorf("log line = %q, %v; want disk hung", line[:n], err)
 		}
 		closeStores(t, p.Stores)
 	})
@@ -188,18 +187,18 @@ func storageSeconds(t *testing.T, cfg storage.Config, op string) float64 {
 			}
 		}
 	}
-	t.Fatalf("there are no calls %q", op)
+	t.Fatalf("no samples for operation %q", op)
 	return 0
 }
 
-// testGauge returns the value of a metric without labels.
-func testGauge(t *testing.T, cfg storage.Config, name string) float64 {
+// gaugeValue returns the value of a metric without labels.
+func gaugeValue(t *testing.T, cfg storage.Config, name string) float64 {
 	t.Helper()
-	return testMetric(t, cfg, name, "")
+	return metricValue(t, cfg, name, "")
 }
 
-// testMetric returns the gauge or counter of that name that has this label, if any.
-func testMetric(t *testing.T, cfg storage.Config, name, label string) float64 {
+// metricValue returns the value of a gauge or counter. An empty label matches any.
+func metricValue(t *testing.T, cfg storage.Config, name, label string) float64 {
 	t.Helper()
 	families, err := cfg.Registry.(prometheus.Gatherer).Gather()
 	must(t, err)
@@ -210,6 +209,6 @@ func testMetric(t *testing.T, cfg storage.Config, name, label string) float64 {
 			}
 		}
 	}
-	t.Fatalf("there is no metric %s", name)
+	t.Fatalf("metric %s not found", name)
 	return 0
 }

@@ -21,9 +21,9 @@ func (noState) Records(keys []string) ([]lease.Record, uint64, error) {
 	return make([]lease.Record, len(keys)), 0, nil
 }
 
-// A watcher that an entry wakes reads all of it and its index in one batch. It could not
-// resume after a batch without an index.
-func TestAShortEntryIsReadAtOnce(t *testing.T) {
+// A watcher reads an entry's events and its index in one batch, because it cannot resume from a
+// batch without an index.
+func TestWatcherReadsSmallEntryInOneBatch(t *testing.T) {
 	const entries, watchers = 5_000, 4
 	log := eventlog.Open(noState{}, eventlog.Limits{})
 	defer log.Close()
@@ -40,7 +40,7 @@ func TestAShortEntryIsReadAtOnce(t *testing.T) {
 				batch, err := w.NextWithin(math.MaxInt)
 				switch {
 				case err != nil || batch.More:
-					t.Errorf("%d events up to %d, more: %v, %v", len(batch.Events), batch.Index, batch.More, err)
+					t.Errorf("NextWithin() = %d events up to %d, more: %v, %v; want a complete batch", len(batch.Events), batch.Index, batch.More, err)
 					return
 				case batch.Index >= entries:
 					return
@@ -50,14 +50,14 @@ func TestAShortEntryIsReadAtOnce(t *testing.T) {
 				select {
 				case <-w.Ready():
 				case <-deadline:
-					t.Errorf("no more after %d", batch.Index)
+					t.Errorf("timed out at index %d", batch.Index)
 					return
 				}
 			}
 		})
 	}
 	for i := range uint64(entries) {
-		if err := log.Await(t.Context(), i); err != nil { // the readers wait for the next, too
+		if err := log.Await(t.Context(), i); err != nil { // lets the readers block on the next entry
 			t.Fatal(err)
 		}
 		r := lease.Record{Key: fmt.Sprint("k", i), Owner: "o", Epoch: 1, LeaseUntil: 1 << 60}

@@ -68,7 +68,7 @@ func operators() []Mutant {
 		{
 			Name: "restored-epochs-not-checked", Rule: "a restore rejects epochs at or above the new base epoch",
 			Edits:   []Edit{{restore, "if r.Epoch >= b.meta.base {", "if false {"}},
-			Package: state, Test: "TestRestoresThatAreRejected",
+			Package: state, Test: "TestRestoreRejections",
 		},
 		{
 			Name: "restored-without-the-time", Rule: "a second restore of a backup does not reuse the epochs of the first",
@@ -93,7 +93,7 @@ func operators() []Mutant {
 		{
 			Name: "restored-over-grants", Rule: "a cluster that has granted a lease rejects a restore",
 			Edits:   []Edit{{restore, "case m.keys > 0 || m.base > 0:", "case false:"}},
-			Package: state, Test: "TestRestoresThatAreRejected",
+			Package: state, Test: "TestRestoreRejections",
 		},
 	}
 }

@@ -23,11 +23,11 @@ type original struct {
 		name     string
 		from, to int
 	}
-	// earlier is what the files were after each record.
+	// earlier holds the content of the files after each append.
 	earlier []map[string][]byte
 }
 
-func contents(m *memory) map[string][]byte {
+func contents(m *memFS) map[string][]byte {
 	files := map[string][]byte{}
 	for name, f := range m.copied().names {
 		files[name] = f.written
@@ -37,7 +37,7 @@ func contents(m *memory) map[string][]byte {
 
 func newOriginal(t *testing.T) *original {
 	t.Helper()
-	disk := newMemory()
+	disk := newMemFS()
 	l, w := create(t, disk)
 	o := &original{}
 	for _, size := range []int{10, 3000, 20_000, 500, 20_000, 9000, 40_000, 30, 40, 2500} {
@@ -55,45 +55,44 @@ func newOriginal(t *testing.T) *original {
 	return o
 }
 
-// with returns the files with a change.
-func (o *original) with(change func(files map[string][]byte)) *memory {
+// with returns a file system with the original files, modified by change.
+func (o *original) with(change func(files map[string][]byte)) *memFS {
 	files := maps.Clone(o.files)
 	change(files)
-	m := newMemory()
+	m := newMemFS()
 	for name, content := range files {
 		m.put(name, content)
 	}
 	return m
 }
 
-// changed is with for one file, of which change gets a copy.
-func (o *original) changed(name string, change func([]byte) []byte) *memory {
+// changed returns a file system in which change has modified a copy of one file.
+func (o *original) changed(name string, change func([]byte) []byte) *memFS {
 	return o.with(func(files map[string][]byte) { files[name] = change(slices.Clone(files[name])) })
 }
 
-// mustReject fails the test unless the damage is found, and all records that can still be read
-// are right.
-func (o *original) mustReject(t *testing.T, m *memory, what string, args ...any) {
+// mustReject fails the test unless Scan detects corruption and returns only intact records.
+func (o *original) mustReject(t *testing.T, m *memFS, what string, args ...any) {
 	t.Helper()
 	f, err := o.scan(m)
 	if err != nil || f.view.Corruption == nil || f.view.Corruption.Name == "" {
-		t.Errorf("%s: %v, %+v", fmt.Sprintf(what, args...), err, f.view)
+		t.Errorf("%s: Scan() = %v, %+v; want corruption", fmt.Sprintf(what, args...), err, f.view)
 	}
 	if _, err := wal.Open(f.view); err == nil {
-		t.Errorf("%s: it is opened", fmt.Sprintf(what, args...))
+		t.Errorf("%s: Open succeeded, want an error", fmt.Sprintf(what, args...))
 	}
 }
 
-func TestWholeFilesAreNotRejected(t *testing.T) {
+func TestScanAcceptsIntactLog(t *testing.T) {
 	o := newOriginal(t)
 	f, err := o.scan(o.with(func(map[string][]byte) {}))
 	must(t, err)
 	if f.view.Corruption != nil || !f.view.Newest || f.last != uint64(len(o.written)) || len(o.files) != 3 {
-		t.Errorf("%+v, %d files", f, len(o.files))
+		t.Errorf("Scan() = %+v with %d files, want an intact log with 3", f, len(o.files))
 	}
 }
 
-func TestAFlippedBitIsCorruption(t *testing.T) {
+func TestScanDetectsBitFlip(t *testing.T) {
 	o := newOriginal(t)
 	for name, content := range o.files {
 		for at := 0; at < len(content); at += 211 * testsize.Pick(1, 8) { // each offset within a block is hit in some block
@@ -103,12 +102,12 @@ func TestAFlippedBitIsCorruption(t *testing.T) {
 	}
 }
 
-func TestAFlippedBitInASegmentWithoutRecordsIsCorruption(t *testing.T) {
+func TestScanDetectsBitFlipInEmptySegment(t *testing.T) {
 	o := &original{}
 	bubble.Test(t, func(t *testing.T) {
-		disk := newMemory()
+		disk := newMemFS()
 		l, w := create(t, disk)
-		synctest.Wait() // the segment is made
+		synctest.Wait() // wait for the next segment to be preallocated
 		must(t, l.Close())
 		o.written, o.files = w, contents(disk)
 	})
@@ -117,26 +116,25 @@ func TestAFlippedBitInASegmentWithoutRecordsIsCorruption(t *testing.T) {
 	}
 }
 
-func TestAMissingEndIsCorruption(t *testing.T) {
+func TestScanDetectsWrongFileSize(t *testing.T) {
 	o := newOriginal(t)
 	for name, content := range o.files {
 		for size := 0; size < len(content); size += 1 + len(content)/testsize.Pick(61, 13) {
-			o.mustReject(t, o.changed(name, func(b []byte) []byte { return b[:size] }), "%s cut off at %d", name, size)
+			o.mustReject(t, o.changed(name, func(b []byte) []byte { return b[:size] }), "%s truncated at %d", name, size)
 		}
 		o.mustReject(t, o.changed(name, func(b []byte) []byte { return append(b, make([]byte, sector)...) }), "%s is longer", name)
 	}
 }
 
-func TestALostFileIsCorruption(t *testing.T) {
+func TestScanDetectsMissingFile(t *testing.T) {
 	o := newOriginal(t)
 	for name := range o.files {
 		m := o.with(func(files map[string][]byte) { delete(files, name) })
 		switch f, err := o.scan(m); {
 		case name == segment(1):
-			// It might have been truncated. The user of the log notices that its records are
-			// missing.
+			// This looks like a truncation. The caller detects that records are missing.
 			if err != nil || f.first == 1 {
-				t.Errorf("without %s it begins with %d, %v", name, f.first, err)
+				t.Errorf("without %s: first record = %d, %v; want more than 1", name, f.first, err)
 			}
 		default:
 			o.mustReject(t, m, "without %s", name)
@@ -146,7 +144,7 @@ func TestALostFileIsCorruption(t *testing.T) {
 
 func segment(number int) string { return fmt.Sprintf("%08d.seg", number) }
 
-func TestZeroesAreCorruption(t *testing.T) {
+func TestScanDetectsZeroedBlocks(t *testing.T) {
 	o := newOriginal(t)
 	for name, content := range o.files {
 		for from := 0; from < len(content); from += testsize.Pick(1, 9) * sector {
@@ -161,7 +159,7 @@ func TestZeroesAreCorruption(t *testing.T) {
 	}
 }
 
-func TestBlocksInOtherPlacesAreCorruption(t *testing.T) {
+func TestScanDetectsMisplacedBlocks(t *testing.T) {
 	o := newOriginal(t)
 	r := rand.New(rand.NewPCG(1, 1))
 	names := slices.Sorted(maps.Keys(o.files))
@@ -177,21 +175,20 @@ func TestBlocksInOtherPlacesAreCorruption(t *testing.T) {
 			continue
 		}
 		m := o.changed(to, func(b []byte) []byte { copy(b[place:], block); return b })
-		o.mustReject(t, m, "block at %d of %s in the place of %d of %s", at, from, place, to)
+		o.mustReject(t, m, "block at %d of %s copied to %d of %s", at, from, place, to)
 	}
 }
 
-// A damaged last segment may have had the newest record, so that is not known.
-func TestOfACorruptLastSegmentTheNewestRecordIsNotKnown(t *testing.T) {
+// A corrupt last segment may have held the newest record, so Scan must not claim to have read it.
+func TestScanDetectsCorruptLastSegment(t *testing.T) {
 	o := newOriginal(t)
 	o.files["mark"] = o.earlier[0]["mark"]
-	o.mustReject(t, o.changed(o.last.name, func(b []byte) []byte { return b[:o.last.from] }), "cut off before the last record")
+	o.mustReject(t, o.changed(o.last.name, func(b []byte) []byte { return b[:o.last.from] }), "truncated before the last record")
 	o.mustReject(t, o.changed(o.last.name, func(b []byte) []byte { b[30] ^= 1; return b }), "without its first block")
 }
 
-// Earlier content in any of the blocks is damage too. Only a complete earlier state of the disk
-// is not noticed.
-func TestLostWritesAreCorruption(t *testing.T) {
+// Any stale block is corruption. Only a rollback of the whole disk is undetectable.
+func TestScanDetectsLostWrites(t *testing.T) {
 	o := newOriginal(t)
 	rejected := 0
 	for i, earlier := range o.earlier {
@@ -212,12 +209,12 @@ func TestLostWritesAreCorruption(t *testing.T) {
 		}
 	}
 	if rejected < 200 {
-		t.Errorf("only %d were tried", rejected)
+		t.Errorf("found %d stale blocks to test, want at least 200", rejected)
 	}
 }
 
-// A file of another log with the same records is refused.
-func TestFilesOfAnotherLogAreCorruption(t *testing.T) {
+// The other log has the same records.
+func TestScanDetectsFilesOfAnotherLog(t *testing.T) {
 	o, other := newOriginal(t), newOriginal(t)
 	for name := range o.files {
 		o.mustReject(t, o.with(func(files map[string][]byte) { files[name] = other.files[name] }), "%s of another log", name)
@@ -228,9 +225,8 @@ func TestFilesOfAnotherLogAreCorruption(t *testing.T) {
 	}
 }
 
-// Without a clean stop, the marker lags. Then the last record can be incomplete because of a
-// crash; anything else is damage.
-func TestAfterACrashOnlyTheLastRecordMayBeIncomplete(t *testing.T) {
+// After a crash the marker lags, and the last record can be torn. Anything else is corruption.
+func TestScanAllowsOnlyLastRecordToBeTorn(t *testing.T) {
 	o := newOriginal(t)
 	o.files["mark"] = o.earlier[0]["mark"]
 	without := o.written[:len(o.written)-1]
@@ -248,12 +244,12 @@ func TestAfterACrashOnlyTheLastRecordMayBeIncomplete(t *testing.T) {
 		f, err := without.scan(m)
 		must(t, err)
 		if f.view.Corruption != nil || f.last != uint64(len(without)) {
-			t.Fatalf("without blocks %b it ends at %d: %v", lost, f.last, f.view.Corruption)
+			t.Fatalf("without blocks %b: last record = %d, corruption: %v; want only the torn record dropped", lost, f.last, f.view.Corruption)
 		}
 		l, err := wal.Open(f.view)
 		must(t, err)
 		again := without[:len(without):len(without)]
-		for range 3 { // in the place of what was there
+		for range 3 { // overwrite the torn record
 			again, _ = again.add(t, l, 600)
 		}
 		must(t, l.Close())

@@ -15,7 +15,7 @@ import (
 
 // image is the state of the disk after a crash, and its expected content.
 type image struct {
-	*memory
+	*memFS
 	op string
 	// acknowledged is the number of acknowledged records, and needed the first one that was not
 	// truncated.
@@ -29,20 +29,20 @@ type crashes struct {
 	images               []image
 }
 
-func (c *crashes) take(m *memory, op string) {
+func (c *crashes) take(m *memFS, op string) {
 	c.images = append(c.images, image{m.crash(c.r), op, c.acknowledged.Load(), c.needed.Load()})
 }
 
 // After a crash at any time, all acknowledged records exist, and the record that was being
 // written exists completely or not at all.
-func TestACrashAtAnyPointLosesNothing(t *testing.T) {
+func TestCrashLosesNoAcknowledgedRecord(t *testing.T) {
 	images := 0
 	for seed := range testsize.Pick(5, 1) {
 		bubble.Test(t, func(t *testing.T) {
 			w, c := runWithCrashes(t, uint64(seed))
 			for i, left := range c.images {
 				var again *crashes
-				if i%testsize.Pick(4, 60) == 0 { // crashes while it is opened after a crash
+				if i%testsize.Pick(4, 60) == 0 { // also crash during recovery
 					again = &crashes{r: c.r}
 				}
 				if err := w.checkCrash(left, again); err != nil {
@@ -55,16 +55,16 @@ func TestACrashAtAnyPointLosesNothing(t *testing.T) {
 	t.Logf("%d images", images)
 }
 
-// runWithCrashes writes a log, and returns its records and the images of crashes meanwhile.
+// runWithCrashes writes a log, and returns its records and a crash image for each disk operation.
 func runWithCrashes(t *testing.T, seed uint64) (written, *crashes) {
 	t.Helper()
-	disk := newMemory()
+	disk := newMemFS()
 	r := rand.New(rand.NewPCG(seed, 1))
 	c := &crashes{r: rand.New(rand.NewPCG(seed, 2))}
 	l, w := create(t, disk)
 	c.acknowledged.Store(1)
 	c.needed.Store(1)
-	disk.set(func(m *memory) {
+	disk.set(func(m *memFS) {
 		m.before = func(op string) {
 			if op != "read" && op != "size" && op != "list" && op != "open" {
 				c.take(disk, op)
@@ -91,12 +91,13 @@ func runWithCrashes(t *testing.T, seed uint64) (written, *crashes) {
 		}
 	}
 	must(t, l.Close())
-	disk.set(func(m *memory) { m.before = nil })
+	disk.set(func(m *memFS) { m.before = nil })
 	c.take(disk, "the end")
 	return w, c
 }
 
-// checkCrash opens an image and writes to it, with further crashes meanwhile.
+// checkCrash opens an image and writes to it. If further is set, it also checks crashes during that
+// recovery.
 func (w written) checkCrash(left image, further *crashes) error {
 	upTo := min(left.acknowledged+1, uint64(len(w)))
 	f, err := w[:upTo].scan(left)
@@ -108,12 +109,12 @@ func (w written) checkCrash(left image, further *crashes) error {
 		return err
 	}
 	if f.view.Corruption != nil || f.last < left.acknowledged || f.first > left.needed {
-		return fmt.Errorf("it has records %d to %d, damage: %v; %d are needed", f.first, f.last, f.view.Corruption, left.needed)
+		return fmt.Errorf("got records %d to %d, corruption: %v; want all acknowledged records from %d", f.first, f.last, f.view.Corruption, left.needed)
 	}
 	if further != nil {
 		further.acknowledged.Store(f.last)
 		further.needed.Store(f.first)
-		left.set(func(m *memory) { m.before = func(op string) { further.take(left.memory, op) } })
+		left.set(func(m *memFS) { m.before = func(op string) { further.take(left.memFS, op) } })
 	}
 	l, err := wal.Open(f.view)
 	if err != nil {
@@ -126,7 +127,7 @@ func (w written) checkCrash(left image, further *crashes) error {
 	if err := l.Close(); err != nil {
 		return err
 	}
-	left.set(func(m *memory) { m.before = nil })
+	left.set(func(m *memFS) { m.before = nil })
 	if further != nil {
 		for i, left := range further.images {
 			if err := w.checkCrash(left, nil); err != nil {
@@ -136,7 +137,7 @@ func (w written) checkCrash(left image, further *crashes) error {
 	}
 	again, err := w.scan(left.copied())
 	if err == nil && (again.view.Corruption != nil || again.last != uint64(len(w))) {
-		err = fmt.Errorf("then it has %d of %d, damage: %v", again.last, len(w), again.view.Corruption)
+		err = fmt.Errorf("after recovery: got %d of %d records, corruption: %v", again.last, len(w), again.view.Corruption)
 	}
 	return err
 }

@@ -23,7 +23,7 @@ func payload(number uint64, size int) []byte {
 	for i := 0; len(b) < size && i < 1<<16; i++ {
 		b = append(b, byte(number)+byte(i>>8), byte(i))
 	}
-	for len(b) < size { // the same over again
+	for len(b) < size { // repeat the pattern
 		b = append(b, b[begin:min(len(b), begin+size-len(b))]...)
 	}
 	return b
@@ -51,27 +51,27 @@ func (w written) add(t *testing.T, l *wal.Log, size int) (written, wal.PayloadPo
 	got, err := l.Read(at, len(p))
 	must(t, err)
 	if !bytes.Equal(got, p) {
-		t.Errorf("record %d is read as %q", len(w)+1, got)
+		t.Errorf("Read(record %d) = %q, want the appended payload", len(w)+1, got)
 	}
 	return append(w[:len(w):len(w)], p), at
 }
 
-// found is the result of reading a log.
-type found struct {
+// scanResult is the result of reading a log.
+type scanResult struct {
 	view        *wal.ScannedLog
 	first, last uint64
 }
 
 // scan reads a whole log, and returns an error if a record is not what was written.
-func (w written) scan(files wal.FS) (found, error) {
-	var f found
+func (w written) scan(files wal.FS) (scanResult, error) {
+	var f scanResult
 	var wrong error
 	view, err := wal.Scan(files, func(r wal.ScannedRecord) error {
 		if f.first == 0 {
 			f.first = r.Number
 		}
 		if r.Number <= f.last || r.Number > uint64(len(w)) || !bytes.Equal(r.Payload, w[r.Number-1]) {
-			wrong = errors.Join(wrong, fmt.Errorf("after %d comes record %d: %.40q", f.last, r.Number, r.Payload))
+			wrong = errors.Join(wrong, fmt.Errorf("after record %d: unexpected record %d: %.40q", f.last, r.Number, r.Payload))
 		}
 		f.last = r.Number
 		return nil
@@ -81,19 +81,19 @@ func (w written) scan(files wal.FS) (found, error) {
 	}
 	f.view = view
 	if view.Newest && f.last != uint64(len(w)) {
-		wrong = errors.Join(wrong, fmt.Errorf("record %d is said to be the newest of %d", f.last, len(w)))
+		wrong = errors.Join(wrong, fmt.Errorf("newest record = %d, want %d", f.last, len(w)))
 	}
 	return f, wrong
 }
 
-// open opens a log that has to be intact up to the last record.
+// open opens a log, and fails unless all records are intact.
 func (w written) open(files wal.FS) (*wal.Log, error) {
 	f, err := w.scan(files)
 	if err != nil {
 		return nil, err
 	}
 	if f.view.Corruption != nil || f.last != uint64(len(w)) {
-		return nil, errors.Join(fmt.Errorf("record %d of %d is the last, damage %v", f.last, len(w), f.view.Corruption), f.view.Close())
+		return nil, errors.Join(fmt.Errorf("last record = %d, want %d; corruption: %v", f.last, len(w), f.view.Corruption), f.view.Close())
 	}
 	return wal.Open(f.view)
 }

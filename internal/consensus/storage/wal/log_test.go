@@ -26,30 +26,30 @@ func failAt(op string) func(string) error {
 	}
 }
 
-func TestARecordIsOneWriteAndOneSync(t *testing.T) {
-	disk := newMemory()
+func TestAppendCostsOneWriteAndOneSync(t *testing.T) {
+	disk := newMemFS()
 	bubble.Test(t, func(t *testing.T) {
 		l, w := create(t, disk)
 		time.Sleep(time.Second)
 		synctest.Wait()
-		disk.set(func(m *memory) { clear(m.count) })
+		disk.set(func(m *memFS) { clear(m.count) })
 		w.add(t, l, 5000)
 		if count := disk.counted(); count["write"] != 1 || count["sync"] != 1 || len(count) != 3 { // and one read
-			t.Errorf("%v", count)
+			t.Errorf("operations = %v, want 1 write, 1 sync and a read", count)
 		}
 		time.Sleep(time.Second) // for the marker
 		synctest.Wait()
 		if count := disk.counted(); count["write"] != 2 || count["sync"] != 2 {
-			t.Errorf("%v", count)
+			t.Errorf("operations = %v, want 2 writes and 2 syncs", count)
 		}
 		must(t, l.Close())
 	})
 }
 
-// The marker lags by at most maxMarkerDelay, also while records are appended all the time.
-func TestTheMarkerFollows(t *testing.T) {
+// The marker lags by at most maxMarkerDelay, even under continuous appends.
+func TestMarkerLagIsBounded(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		disk := newMemory()
+		disk := newMemFS()
 		l, w := create(t, disk)
 		for range 85 { // in one segment
 			w, _ = w.add(t, l, 10)
@@ -57,8 +57,8 @@ func TestTheMarkerFollows(t *testing.T) {
 		}
 		left := disk.copied()
 		must(t, l.Close())
-		lost := func(records int) *memory {
-			m := newMemory()
+		lost := func(records int) *memFS {
+			m := newMemFS()
 			for name, f := range left.names {
 				m.put(name, f.written)
 			}
@@ -68,53 +68,52 @@ func TestTheMarkerFollows(t *testing.T) {
 			return m
 		}
 		if f, err := w[:len(w)-3].scan(lost(3)); err != nil || f.view.Corruption != nil {
-			t.Errorf("what was written within 50 ms is said to be missing: %v, %v", f.view.Corruption, err)
+			t.Errorf("Scan() without the last 3 records = %v, %v; want no corruption", f.view.Corruption, err)
 		}
 		for _, n := range []int{25, 60, 80} {
 			if f, err := w.scan(lost(n)); err != nil || f.view.Corruption == nil {
-				t.Errorf("%d lost records are not noticed, %v", n, err)
+				t.Errorf("loss of %d records was not detected; error: %v", n, err)
 			}
 		}
 	})
 }
 
-func TestAfterAFailureNothingIsWritten(t *testing.T) {
+func TestAppendFailureStopsWrites(t *testing.T) {
 	for _, failing := range []string{"write", "sync"} {
 		bubble.Test(t, func(t *testing.T) {
-			disk := newMemory()
+			disk := newMemFS()
 			l, w := create(t, disk)
 			synctest.Wait()
 			w.add(t, l, 100)
-			disk.set(func(m *memory) { m.fail = failAt(failing) })
+			disk.set(func(m *memFS) { m.fail = failAt(failing) })
 			if _, err := l.Append([]byte("x")); !errors.Is(err, errInjected) {
-				t.Errorf("%v", err)
+				t.Errorf("Append() = %v, want the injected error", err)
 			}
-			disk.set(func(m *memory) { m.fail = nil })
-			disk.set(func(m *memory) { clear(m.count) })
+			disk.set(func(m *memFS) { m.fail = nil })
+			disk.set(func(m *memFS) { clear(m.count) })
 			if _, err := l.Append([]byte("x")); !errors.Is(err, errInjected) {
-				t.Errorf("%v", err)
+				t.Errorf("Append() = %v, want the injected error", err)
 			}
 			must(t, l.Close())
 			if disk.counted()["write"] > 0 {
-				t.Errorf("%s: it was written to", failing)
+				t.Errorf("log wrote after a failed %s", failing)
 			}
 		})
 	}
 }
 
-// If the marker cannot be written, the log fails.
-func TestAfterAFailedMarkerNothingIsWritten(t *testing.T) {
+func TestMarkerFailureStopsWrites(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		disk := newMemory()
+		disk := newMemFS()
 		l, w := create(t, disk)
 		synctest.Wait()
 		w.add(t, l, 100)
-		disk.set(func(m *memory) { m.fail = failAt("sync") })
+		disk.set(func(m *memFS) { m.fail = failAt("sync") })
 		time.Sleep(time.Second)
 		synctest.Wait()
-		disk.set(func(m *memory) { m.fail = nil })
+		disk.set(func(m *memFS) { m.fail = nil })
 		if _, err := l.Append([]byte("x")); !errors.Is(err, errInjected) {
-			t.Errorf("%v", err)
+			t.Errorf("Append() = %v, want the injected error", err)
 		}
 		must(t, l.Close())
 	})
@@ -122,7 +121,7 @@ func TestAfterAFailedMarkerNothingIsWritten(t *testing.T) {
 
 func TestTruncatedSegmentsAreDeletedInOrder(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		disk := newMemory()
+		disk := newMemFS()
 		l, w := create(t, disk)
 		var at wal.PayloadPosition
 		var first wal.PayloadPosition
@@ -135,25 +134,25 @@ func TestTruncatedSegmentsAreDeletedInOrder(t *testing.T) {
 		synctest.Wait()
 		before := l.Bytes()
 		var done []string
-		disk.set(func(m *memory) { m.before = func(op string) { done = append(done, op) } })
+		disk.set(func(m *memFS) { m.before = func(op string) { done = append(done, op) } })
 		l.TruncateBefore(4)
 		l.TruncateBefore(2) // a lower number has no effect
 		synctest.Wait()
-		disk.set(func(m *memory) { m.before = nil })
+		disk.set(func(m *memFS) { m.before = nil })
 		if want := []string{"remove", "sync names", "remove", "sync names", "remove", "sync names"}; !slices.Equal(done, want) {
-			t.Errorf("it does %q, want %q", done, want)
+			t.Errorf("operations = %q, want %q", done, want)
 		}
 		names, err := disk.List()
 		must(t, err)
 		slices.Sort(names)
 		if want := []string{segment(4), segment(5), segment(6), "mark"}; !slices.Equal(names, want) {
-			t.Errorf("there are %v, want %v", names, want)
+			t.Errorf("files = %v, want %v", names, want)
 		}
 		if freed := before - l.Bytes(); freed != (64+128+256)<<10 {
-			t.Errorf("%d bytes are free", freed)
+			t.Errorf("truncation freed %d bytes, want 448 KiB", freed)
 		}
 		if _, err := l.Read(first, 10); !errors.Is(err, fs.ErrNotExist) {
-			t.Errorf("what was dropped is read: %v", err)
+			t.Errorf("Read(truncated record) = %v, want ErrNotExist", err)
 		}
 		emptied := &original{written: w, files: contents(disk)}
 		clear(emptied.files[segment(4)][sector:])
@@ -165,13 +164,13 @@ func TestTruncatedSegmentsAreDeletedInOrder(t *testing.T) {
 		f, err := w.scan(disk)
 		must(t, err)
 		if f.view.Corruption != nil || f.last != uint64(len(w)) {
-			t.Errorf("it ends at %d of %d: %v", f.last, len(w), f.view.Corruption)
+			t.Errorf("last record = %d, want %d; corruption: %v", f.last, len(w), f.view.Corruption)
 		}
 	})
 }
 
-func TestSegmentsGrowAndTakeWhatIsLonger(t *testing.T) {
-	disk := newMemory()
+func TestSegmentsGrowForLargeRecords(t *testing.T) {
+	disk := newMemFS()
 	l, w := create(t, disk)
 	if !testing.Short() {
 		w, _ = w.add(t, l, 20<<20)
@@ -183,7 +182,7 @@ func TestSegmentsGrowAndTakeWhatIsLonger(t *testing.T) {
 	l, err := w.open(disk)
 	must(t, err)
 	if size := l.Bytes(); size > 60<<20 {
-		t.Errorf("it has %d bytes", size)
+		t.Errorf("Bytes() = %d, want at most 60 MiB", size)
 	}
 	must(t, l.Close())
 }
@@ -214,7 +213,7 @@ func TestReadsAndAppendsAreConcurrent(t *testing.T) {
 					continue
 				}
 				if b, err := l.Read(r.at, len(r.text)); err != nil && !errors.Is(err, fs.ErrNotExist) || err == nil && string(b) != r.text {
-					t.Errorf("%q is read as %q, %v", r.text, b, err)
+					t.Errorf("Read() = %q, %v; want %q", b, err, r.text)
 					return
 				}
 			}
@@ -231,7 +230,7 @@ func TestReadsAndAppendsAreConcurrent(t *testing.T) {
 	must(t, l.Close())
 }
 
-func TestOneProcessHasTheLog(t *testing.T) {
+func TestDirLocking(t *testing.T) {
 	dir := t.TempDir() + "/log"
 	created, err := wal.CreateDir(dir)
 	must(t, err)
@@ -239,10 +238,10 @@ func TestOneProcessHasTheLog(t *testing.T) {
 	writer, err := wal.OpenDir(dir)
 	must(t, err)
 	if _, err := wal.OpenDir(dir); !errors.Is(err, wal.ErrInUse) {
-		t.Errorf("it is opened twice: %v", err)
+		t.Errorf("second OpenDir() = %v, want ErrInUse", err)
 	}
 	if _, err := wal.OpenDirReadOnly(dir); !errors.Is(err, wal.ErrInUse) {
-		t.Errorf("it is read while it is written: %v", err)
+		t.Errorf("OpenDirReadOnly() with a writer = %v, want ErrInUse", err)
 	}
 	must(t, writer.Close())
 	first, err := wal.OpenDirReadOnly(dir)
@@ -250,10 +249,10 @@ func TestOneProcessHasTheLog(t *testing.T) {
 	second, err := wal.OpenDirReadOnly(dir)
 	must(t, err)
 	if _, err := wal.OpenDir(dir); !errors.Is(err, wal.ErrInUse) {
-		t.Errorf("it is written while it is read: %v", err)
+		t.Errorf("OpenDir() with readers = %v, want ErrInUse", err)
 	}
 	must(t, errors.Join(first.Close(), second.Close()))
 	if _, err := wal.OpenDir(dir + "/nothing"); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("a folder that is not there: %v", err)
+		t.Errorf("OpenDir(missing directory) = %v, want ErrNotExist", err)
 	}
 }

@@ -15,80 +15,80 @@ import (
 
 const sector = 512
 
-// memory is a simulated folder that knows which data and names are durable.
-type memory struct {
+// memFS is a simulated directory that tracks which data and names are durable.
+type memFS struct {
 	mu sync.Mutex
-	// names has the files as a process sees them, durable those that are certainly on the disk,
-	// and changed the changes of names since.
-	names, durable map[string]*memoryFile
-	changed        []func(map[string]*memoryFile)
+	// names holds the files that a process sees, and durable those as of the last Sync. changed lists
+	// the directory operations since then.
+	names, durable map[string]*memFile
+	changed        []func(map[string]*memFile)
 	// before is called, if set, with the lock held, before anything is changed.
 	before func(op string)
 	// fail returns the error of an operation.
 	fail func(op string) error
-	// room is the free space in bytes, -1 for no limit.
-	room int64
+	// free is the free space in bytes, -1 for no limit.
+	free int64
 	// count is how often each operation was done.
 	count map[string]int
 }
 
-type memoryFile struct {
-	owner            *memory
+type memFile struct {
+	owner            *memFS
 	written, durable []byte
 	closed           bool
 }
 
-func newMemory() *memory {
-	return &memory{names: map[string]*memoryFile{}, durable: map[string]*memoryFile{}, room: -1, count: map[string]int{}}
+func newMemFS() *memFS {
+	return &memFS{names: map[string]*memFile{}, durable: map[string]*memFile{}, free: -1, count: map[string]int{}}
 }
 
 // set changes how the disk behaves.
-func (m *memory) set(change func(*memory)) {
+func (m *memFS) set(change func(*memFS)) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	change(m)
 }
 
 // counted returns how often each operation was done.
-func (m *memory) counted() map[string]int {
+func (m *memFS) counted() map[string]int {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return maps.Clone(m.count)
 }
 
-// crash returns the folder as a crash of the machine can leave it: with any subset of the
-// sectors and names that are not durable. The caller holds the lock, or has the only reference.
-func (m *memory) crash(r *rand.Rand) *memory {
+// crash returns the directory as a power failure can leave it, with any subset of the unsynced
+// sectors and names. The caller holds the lock, or has the only reference.
+func (m *memFS) crash(r *rand.Rand) *memFS {
 	names := maps.Clone(m.durable)
 	for _, change := range m.changed {
 		if r.IntN(2) == 0 {
 			change(names)
 		}
 	}
-	left := newMemory()
+	left := newMemFS()
 	for name, f := range names {
 		left.put(name, f.crash(r))
 	}
 	return left
 }
 
-// copied returns the folder as a crash of the process would leave it.
-func (m *memory) copied() *memory {
+// copied returns the directory as a process crash would leave it.
+func (m *memFS) copied() *memFS {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	left := newMemory()
+	left := newMemFS()
 	for name, f := range m.names {
 		left.put(name, slices.Clone(f.written))
 	}
 	return left
 }
 
-func (m *memory) put(name string, content []byte) {
-	f := &memoryFile{owner: m, written: slices.Clone(content), durable: slices.Clone(content)}
+func (m *memFS) put(name string, content []byte) {
+	f := &memFile{owner: m, written: slices.Clone(content), durable: slices.Clone(content)}
 	m.names[name], m.durable[name] = f, f
 }
 
-func (f *memoryFile) crash(r *rand.Rand) []byte {
+func (f *memFile) crash(r *rand.Rand) []byte {
 	left := slices.Clone(f.durable)
 	if bytes.Equal(left, f.written) {
 		return left
@@ -105,7 +105,7 @@ func (f *memoryFile) crash(r *rand.Rand) []byte {
 }
 
 // begin starts an operation, and takes the lock.
-func (m *memory) begin(op string) error {
+func (m *memFS) begin(op string) error {
 	m.mu.Lock()
 	m.count[op]++
 	if m.before != nil {
@@ -117,29 +117,29 @@ func (m *memory) begin(op string) error {
 	return nil
 }
 
-func (m *memory) rename(change func(map[string]*memoryFile)) {
+func (m *memFS) rename(change func(map[string]*memFile)) {
 	change(m.names)
 	m.changed = append(m.changed, change)
 }
 
-func (m *memory) List() ([]string, error) {
+func (m *memFS) List() ([]string, error) {
 	err := m.begin("list")
 	defer m.mu.Unlock()
 	return slices.Collect(maps.Keys(m.names)), err
 }
 
-func (m *memory) Create(name string) (wal.File, error) {
+func (m *memFS) Create(name string) (wal.File, error) {
 	err := m.begin("create")
 	defer m.mu.Unlock()
 	if err != nil {
 		return nil, err
 	}
-	f := &memoryFile{owner: m}
-	m.rename(func(names map[string]*memoryFile) { names[name] = f })
+	f := &memFile{owner: m}
+	m.rename(func(names map[string]*memFile) { names[name] = f })
 	return f, nil
 }
 
-func (m *memory) Open(name string) (wal.File, error) {
+func (m *memFS) Open(name string) (wal.File, error) {
 	err := m.begin("open")
 	defer m.mu.Unlock()
 	f, ok := m.names[name]
@@ -153,21 +153,21 @@ func (m *memory) Open(name string) (wal.File, error) {
 	return f, nil
 }
 
-func (m *memory) Rename(from, to string) error {
+func (m *memFS) Rename(from, to string) error {
 	err := m.begin("rename")
 	defer m.mu.Unlock()
 	if err != nil {
 		return err
 	}
 	f := m.names[from]
-	m.rename(func(names map[string]*memoryFile) {
+	m.rename(func(names map[string]*memFile) {
 		delete(names, from)
 		names[to] = f
 	})
 	return nil
 }
 
-func (m *memory) Remove(name string) error {
+func (m *memFS) Remove(name string) error {
 	err := m.begin("remove")
 	defer m.mu.Unlock()
 	f, ok := m.names[name]
@@ -177,14 +177,14 @@ func (m *memory) Remove(name string) error {
 	if err != nil {
 		return err
 	}
-	if m.room >= 0 {
-		m.room += int64(len(f.written))
+	if m.free >= 0 {
+		m.free += int64(len(f.written))
 	}
-	m.rename(func(names map[string]*memoryFile) { delete(names, name) })
+	m.rename(func(names map[string]*memFile) { delete(names, name) })
 	return nil
 }
 
-func (m *memory) Sync() error {
+func (m *memFS) Sync() error {
 	err := m.begin("sync names")
 	defer m.mu.Unlock()
 	if err == nil {
@@ -193,7 +193,7 @@ func (m *memory) Sync() error {
 	return err
 }
 
-func (f *memoryFile) ReadAt(b []byte, at int64) (int, error) {
+func (f *memFile) ReadAt(b []byte, at int64) (int, error) {
 	err := f.owner.begin("read")
 	defer f.owner.mu.Unlock()
 	if f.closed {
@@ -212,25 +212,25 @@ func (f *memoryFile) ReadAt(b []byte, at int64) (int, error) {
 	return n, nil
 }
 
-func (f *memoryFile) WriteAt(b []byte, at int64) (int, error) {
+func (f *memFile) WriteAt(b []byte, at int64) (int, error) {
 	err := f.owner.begin("write")
 	defer f.owner.mu.Unlock()
 	if err != nil {
 		return 0, err
 	}
 	if more := at + int64(len(b)) - int64(len(f.written)); more > 0 {
-		if f.owner.room >= 0 {
-			if more > f.owner.room {
+		if f.owner.free >= 0 {
+			if more > f.owner.free {
 				return 0, syscall.ENOSPC
 			}
-			f.owner.room -= more
+			f.owner.free -= more
 		}
 		f.written = append(f.written, make([]byte, more)...)
 	}
 	return copy(f.written[at:], b), nil
 }
 
-func (f *memoryFile) Sync() error {
+func (f *memFile) Sync() error {
 	err := f.owner.begin("sync")
 	defer f.owner.mu.Unlock()
 	if err == nil {
@@ -239,13 +239,13 @@ func (f *memoryFile) Sync() error {
 	return err
 }
 
-func (f *memoryFile) Size() (int64, error) {
+func (f *memFile) Size() (int64, error) {
 	err := f.owner.begin("size")
 	defer f.owner.mu.Unlock()
 	return int64(len(f.written)), err
 }
 
-func (f *memoryFile) Close() error {
+func (f *memFile) Close() error {
 	f.owner.mu.Lock()
 	defer f.owner.mu.Unlock()
 	f.closed = true

@@ -11,12 +11,12 @@ import (
 
 // If there is no space for a new segment, Preallocate fails with nothing changed, short records
 // can still be appended, and everything works again when there is space.
-func TestWithoutSpaceOnlyWhatGrowsIsRejected(t *testing.T) {
+func TestPreallocateOnFullDisk(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		disk := newMemory()
+		disk := newMemFS()
 		l, w := create(t, disk)
 		synctest.Wait() // a segment is ready
-		disk.set(func(m *memory) { m.room = 0 })
+		disk.set(func(m *memFS) { m.free = 0 })
 		for {
 			err := l.Preallocate(1000)
 			if errors.Is(err, syscall.ENOSPC) {
@@ -26,7 +26,7 @@ func TestWithoutSpaceOnlyWhatGrowsIsRejected(t *testing.T) {
 			w, _ = w.add(t, l, 1000)
 		}
 		if len(w) < 100 || !errors.Is(l.Preallocate(1000), syscall.ENOSPC) {
-			t.Errorf("%d records had room", len(w))
+			t.Errorf("appended %d records, want at least 100 and then ENOSPC", len(w))
 		}
 		vote := func() error {
 			p := payload(uint64(len(w)+1), 30)
@@ -39,12 +39,12 @@ func TestWithoutSpaceOnlyWhatGrowsIsRejected(t *testing.T) {
 		for range 20 {
 			must(t, vote())
 		}
-		disk.set(func(m *memory) { m.room = 100 << 10 }) // not enough for a segment of the usual size
+		disk.set(func(m *memFS) { m.free = 100 << 10 }) // not enough for a segment of the usual size
 		must(t, l.Preallocate(1000))
 		for range 200 {
 			w, _ = w.add(t, l, 30)
 			must(t, vote())
-			disk.set(func(m *memory) { m.room = 10 << 20 })
+			disk.set(func(m *memFS) { m.free = 10 << 20 })
 		}
 		must(t, l.Close())
 		l, err := w.open(disk)
@@ -53,13 +53,13 @@ func TestWithoutSpaceOnlyWhatGrowsIsRejected(t *testing.T) {
 	})
 }
 
-func TestSpaceIsReservedForShortRecordsToo(t *testing.T) {
+func TestPreallocateReservesSpaceForShortRecords(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		disk := newMemory()
+		disk := newMemFS()
 		l, w := create(t, disk)
 		synctest.Wait()
 		must(t, l.Preallocate(150_000))
-		disk.set(func(m *memory) { m.room = 0 })
+		disk.set(func(m *memFS) { m.free = 0 })
 		w, _ = w.add(t, l, 150_000)
 		for range 20 {
 			w, _ = w.add(t, l, 30)

@@ -9,8 +9,8 @@ import (
 
 // After a crash, an incomplete record is zeroed and replaced. If the disk loses that write, the
 // old record has valid checksums.
-func TestARecordThatWasReplacedIsCorruption(t *testing.T) {
-	disk := newMemory()
+func TestScanDetectsStaleReplacedRecord(t *testing.T) {
+	disk := newMemFS()
 	l, w := create(t, disk)
 	w, _ = w.add(t, l, 100)
 	before := disk.copied()
@@ -36,7 +36,7 @@ func TestARecordThatWasReplacedIsCorruption(t *testing.T) {
 	unmarked.files["mark"] = mark
 	whole := o.changed(segment(1), func(b []byte) []byte { return b })
 	if f, err := o.scan(whole); err != nil || f.view.Corruption != nil {
-		t.Fatalf("%v, %v", f.view.Corruption, err)
+		t.Fatalf("Scan(intact log) = %v, %v; want no corruption", f.view.Corruption, err)
 	}
 	for at := 3 * sector; at < 7*sector; at += sector {
 		for _, blocks := range []int{1, 2, 3} {
@@ -53,17 +53,17 @@ func TestARecordThatWasReplacedIsCorruption(t *testing.T) {
 				view, err := wal.Scan(m, func(wal.ScannedRecord) error { return nil })
 				must(t, err)
 				if view.Corruption == nil {
-					t.Errorf("blocks %d to %d of what was cut off are taken", at/sector, end/sector)
+					t.Errorf("stale blocks %d to %d were not detected", at/sector, end/sector)
 				}
 			}
 		}
 	}
 }
 
-// A lost record at the end of a segment is damage, even if there is an incomplete one at the
-// start of the next segment.
-func TestALostRecordBeforeAnUnfinishedOneIsCorruption(t *testing.T) {
-	disk := newMemory()
+// A lost record at the end of a segment is corruption, even if the next segment starts with a torn
+// record.
+func TestScanDetectsLostRecordBeforeTornRecord(t *testing.T) {
+	disk := newMemFS()
 	l, w := create(t, disk)
 	mark := contents(disk)["mark"]
 	var at wal.PayloadPosition
