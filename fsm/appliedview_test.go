@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
@@ -103,9 +105,7 @@ func TestCommitFailureStopsNode(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			m := openMachine(t, fsm.Settings{})
 			m.do(acquire("a", "x", "", time.Minute))
-			if err := m.BreakCommit(); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, m.BreakCommit())
 			if view, err := m.Get("a"); err != nil || view.Record.Owner != "x" {
 				t.Errorf("Get() before the commit = %+v, %v; want owner x", view, err)
 			}
@@ -163,9 +163,7 @@ func TestReadsAreMonotonicAcrossCommitsAndRestores(t *testing.T) {
 	for epoch := range uint64(600) {
 		m.do(release("k", "x", epoch+1), acquire("k", "x", "", time.Minute))
 		if epoch%100 == 99 {
-			if err := m.restore(m.snapshot()); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, m.restore(m.snapshot()))
 		}
 	}
 	close(done)
@@ -178,9 +176,7 @@ func TestReadsAreMonotonicAcrossCommitsAndRestores(t *testing.T) {
 func TestCloseDiscardsUnflushedWrites(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	m.do(acquire("a", "x", "", time.Minute))
-	if err := m.Close(); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, m.Close())
 	if _, err := m.Get("a"); !errors.Is(err, fsm.ErrClosed) {
 		t.Errorf("Get() after Close = %v, want ErrClosed", err)
 	}

@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
@@ -20,9 +22,7 @@ var testInfo = fsm.BackupInfo{ClusterID: "c1", Node: "n1", Created: startTime}
 func (m *machine) backup() []byte {
 	m.t.Helper()
 	var to bytes.Buffer
-	if err := m.WriteBackup(&to, testInfo); err != nil {
-		m.t.Fatal(err)
-	}
+	require.NoError(m.t, m.WriteBackup(&to, testInfo))
 	return to.Bytes()
 }
 
@@ -34,9 +34,7 @@ func readBackup(t testing.TB, data []byte) (fsm.Backup, []lease.Record) {
 		records = append(records, r)
 		return nil
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return b, records
 }
 
@@ -78,13 +76,9 @@ func TestBackupCorruptionIsRejected(t *testing.T) {
 	reject("twice", slices.Concat(good, good))
 	reject("foreign", []byte("PK\x03\x04 this is something else"))
 	unpack, err := gzip.NewReader(bytes.NewReader(good))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	content, err := io.ReadAll(unpack)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	pack := func(content []byte) []byte {
 		var packed bytes.Buffer
 		w := gzip.NewWriter(&packed)

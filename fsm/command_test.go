@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -174,9 +176,8 @@ func TestEntryAtMaxSizeDecodes(t *testing.T) {
 		t.Fatalf("bodies of %d bytes do not fill an entry", len(body))
 	}
 	stamp := fsm.Stamp{Reading: math.MaxInt64 - lease.Instant(lease.MaxTTL), Term: math.MaxUint64, Wall: time.Unix(1<<40, 0)}
-	if _, err := fsm.Reencode(fsm.EncodeBatch(stamp, bodies)); err != nil {
-		t.Error(err)
-	}
+	_, err := fsm.Reencode(fsm.EncodeBatch(stamp, bodies))
+	assert.NoError(t, err)
 }
 
 func FuzzEntry(f *testing.F) {

@@ -9,6 +9,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -51,18 +54,14 @@ func TestCompactReclaimsSpaceOfRetiredKeys(t *testing.T) {
 	keys := fillLarge(m)
 	m.since = time.Minute
 	m.mustApply(acquire("stays", "x", "r", time.Hour))
-	if err := m.Compact(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, m.Compact(t.Context()))
 	before := m.Bytes()
 	retireAll(m, keys)
 	want := m.snapshot()
 	if after := m.Bytes(); after < before {
 		t.Fatalf("file shrank from %d to %d bytes before Compact", before, after)
 	}
-	if err := m.Compact(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, m.Compact(t.Context()))
 	if after := m.Bytes(); after > before/10 {
 		t.Errorf("Compact left %d of %d bytes, want at most a tenth", after, before)
 	}
@@ -70,9 +69,8 @@ func TestCompactReclaimsSpaceOfRetiredKeys(t *testing.T) {
 		t.Error("Compact changed the state")
 	}
 	m.mustApply(renew("stays", "x", 1, 2*time.Hour))
-	if _, err := m.Verify(); err != nil {
-		t.Error(err)
-	}
+	_, err := m.Verify()
+	assert.NoError(t, err)
 }
 
 // compactable returns a machine that is due for compaction, with key "k" held. Compact calls
@@ -133,9 +131,7 @@ func TestCompactKeepsConcurrentWrites(t *testing.T) {
 func TestCompactKeepsConcurrentRestore(t *testing.T) {
 	want := populated(t).snapshot()
 	m := compactable(t, nil, func(m *machine) {
-		if err := m.restore(want); err != nil {
-			t.Error(err)
-		}
+		assert.NoError(t, m.restore(want))
 	})
 	if err := m.Compact(t.Context()); err != nil || !bytes.Equal(m.snapshot(), want) {
 		t.Errorf("Compact() = %v, want nil and the restored state", err)

@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
@@ -84,21 +86,15 @@ func flipCalls(r *rand.Rand) (calls []flipCall) {
 // which direct bbolt.
 func flipBit(t *testing.T, m *machine, r *rand.Rand) {
 	path, pages, err := m.UsedPages()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	page := pages[r.IntN(len(pages))]
 	at := int64(page.Offset + r.IntN([]int{64, page.Size}[r.IntN(2)]))
 	file, err := os.OpenFile(path, os.O_RDWR, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	var b [1]byte
 	_, readErr := file.ReadAt(b[:], at)
 	_, err = file.WriteAt([]byte{b[0] ^ 1<<r.IntN(8)}, at)
-	if err := errors.Join(readErr, err, file.Close()); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(readErr, err, file.Close()))
 }
 
 // After a flip, each call responds as an intact machine does, or stops the machine. The calls continue

@@ -9,10 +9,12 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
+	"pgregory.net/rapid"
+
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
-	"pgregory.net/rapid"
 )
 
 // The test applies a log entry by entry, and again in random batches with a snapshot restore in
@@ -166,9 +168,7 @@ func TestGlobalHistoryIsBounded(t *testing.T) {
 
 func TestAcquireFailsAtMaxEpoch(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
-	if err := m.Plant(lease.Record{Key: "k", Owner: "x", Epoch: lease.MaxEpoch - 1}, 1); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, m.Plant(lease.Record{Key: "k", Owner: "x", Epoch: lease.MaxEpoch - 1}, 1))
 	m = m.restored()
 	if a := m.mustApply(acquire("k", "x", "r1", time.Second)); a.Record.Epoch != lease.MaxEpoch {
 		t.Fatalf("epoch = %d, want MaxEpoch", a.Record.Epoch)

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
 	"github.com/leasenode/leasenode/fsm"
@@ -80,9 +81,7 @@ type eventReader struct {
 func watchEvents(t testing.TB, m *machine, filter query.KeyFilter, after uint64) *eventReader {
 	t.Helper()
 	w, err := m.EventLog().Watch(filter, after)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(w.Close)
 	return &eventReader{Watcher: w, filter: filter, after: after}
 }
@@ -164,9 +163,7 @@ func TestEventsMatchModel(t *testing.T) {
 			for _, m := range machines {
 				for n, r := range readers[m] {
 					if n != 1 && rapid.Bool().Draw(rt, "read") {
-						if err := r.readTo(log.Index); err != nil {
-							rt.Fatal(err)
-						}
+						require.NoError(rt, r.readTo(log.Index))
 					}
 				}
 			}
@@ -176,18 +173,14 @@ func TestEventsMatchModel(t *testing.T) {
 			after := rapid.Uint64Range(readers[m][0].after, m.AppliedIndex()).Draw(rt, "after")
 			join(m, after)
 			for _, r := range readers[m] {
-				if err := r.readTo(m.AppliedIndex()); err != nil {
-					rt.Fatal(err)
-				}
+				require.NoError(rt, r.readTo(m.AppliedIndex()))
 				if want := model.want(r.filter, r.after); !reflect.DeepEqual(r.events, want) {
 					rt.Fatalf("%+v after %d:\n got %+v\nwant %+v", r.filter, r.after, r.events, want)
 				}
 			}
 		}
 		for _, m := range machines {
-			if err := m.Close(); err != nil {
-				rt.Fatal(err)
-			}
+			require.NoError(rt, m.Close())
 		}
 	})
 }
@@ -198,19 +191,15 @@ func applyToModel(t *rapid.T, model *eventModel, response any, log *raft.Log, ba
 		return
 	}
 	stamp, _, err := fsm.DecodeBatch(log.Data)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	model.apply(log.Index, stamp, mutations, response.([]lease.Outcome))
 }
 
 // await waits until the event log has reached index.
-func await(t interface{ Fatal(...any) }, m *machine, index uint64) {
+func await(t require.TestingT, m *machine, index uint64) {
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 	defer cancel()
-	if err := m.EventLog().Await(ctx, index); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, m.EventLog().Await(ctx, index))
 }
 
 // One entry expires 200,000 leases, and the next entries reacquire some of the keys. Apply must not
@@ -241,9 +230,7 @@ func TestEventLogMassExpiry(t *testing.T) {
 		t.Log("the event log kept up: no key was reacquired before its expiry was reported")
 	}
 	for _, r := range []*eventReader{all, one} {
-		if err := r.readTo(m.index); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, r.readTo(m.index))
 	}
 	if len(all.events) != leases+100 || len(one.events) != 2 || one.events[0].Kind != lease.Expired || one.events[1].Kind != lease.Acquired {
 		t.Fatalf("got %d events, and %+v for the last key; want one per expiry and acquire", len(all.events), one.events)
@@ -261,16 +248,12 @@ func TestEventLogMassExpiry(t *testing.T) {
 // The ring buffer overruns a watcher. A new watch from the oldest index gets all retained events.
 func TestWatcherFailsWhenTooSlow(t *testing.T) {
 	f, err := fsm.Open(fsm.Config{Dir: t.TempDir(), EventLog: eventlog.Limits{Events: 100}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	m := &machine{t: t, term: 1, FSM: f}
 	defer m.Close()
 	m.log(fsm.EncodeOpening(fsm.Opening{Wall: startTime}))
 	slow, idle, renewed := watchEvents(t, m, query.KeyFilter{}, 1), watchEvents(t, m, query.KeyFilter{Key: "quiet"}, 1), watchEvents(t, m, query.KeyFilter{Renewals: true}, 1)
-	if err := errors.Join(idle.readTo(1), slow.readTo(1), renewed.readTo(1)); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(idle.readTo(1), slow.readTo(1), renewed.readTo(1)))
 	m.mustApply(acquire("k", "o", "", time.Minute))
 	for range 300 {
 		m.since += time.Millisecond
@@ -319,9 +302,7 @@ func TestWatcherFailsAfterRestoreOrOverflow(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			f, err := fsm.Open(fsm.Config{Dir: t.TempDir(), EventLog: eventlog.Limits{QueueBytes: 20_000}})
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			m := &machine{t: t, term: 1, FSM: f}
 			defer m.Close()
 			m.log(fsm.EncodeOpening(fsm.Opening{Wall: startTime}))
@@ -329,12 +310,8 @@ func TestWatcherFailsAfterRestoreOrOverflow(t *testing.T) {
 			m.mustApply(acquire("l", "o", "", time.Second))
 			behind, ahead := watchEvents(t, m, query.KeyFilter{}, 1), watchEvents(t, m, query.KeyFilter{}, 1)
 			await(t, m, m.index)
-			if err := ahead.readTo(m.index); err != nil {
-				t.Fatal(err)
-			}
-			if err := lose(m); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, ahead.readTo(m.index))
+			require.NoError(t, lose(m))
 			polltest.Eventually(t, 20*time.Second, "the event log begins at the last entry", func() bool { return oldest(f.EventLog()) == m.index })
 			if err := behind.readTo(m.index); !errors.Is(err, query.ErrRestored) {
 				t.Errorf("lagging watcher: got %v, want ErrRestored", err)

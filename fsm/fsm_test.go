@@ -9,31 +9,25 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/lease"
 )
 
 func TestOpenStartsEmptyAndCloseLeavesNothing(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "fsm")
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.MkdirAll(dir, 0o700))
 	for _, name := range []string{"state-1.db", "state-7.db"} {
-		if err := os.WriteFile(filepath.Join(dir, name), []byte("from a previous run"), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte("from a previous run"), 0o600))
 	}
 	f, err := fsm.Open(fsm.Config{Dir: dir})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	if f.AppliedIndex() != 0 || f.Keys() != 0 || len(f.Digests()) != 0 {
 		t.Error("state is not empty after Open")
 	}
 	for range 2 {
-		if err := f.Close(); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, f.Close())
 	}
 	if left, err := os.ReadDir(dir); err != nil || len(left) != 0 {
 		t.Errorf("files after Close = %v, %v; want none", left, err)
@@ -182,9 +176,7 @@ func checkStopped(t *testing.T, m *machine, responses []any) {
 
 func TestStateFileFailureStopsNode(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
-	if err := m.BreakStateFile(); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, m.BreakStateFile())
 	checkStopped(t, m, []any{m.log(batch(m.stamp()))})
 	if m.AppliedIndex() != 1 {
 		t.Errorf("AppliedIndex() = %d, want 1", m.AppliedIndex())

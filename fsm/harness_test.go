@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/state/query"
@@ -45,14 +47,8 @@ func newMachineWith(t testing.TB, config fsm.Config) *machine {
 	m := &machine{t: t, term: 1}
 	config.Dir, config.OnFailure = t.TempDir(), func(err error) { m.failures = append(m.failures, err) }
 	f, err := fsm.Open(config)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		if err := f.Close(); err != nil {
-			t.Error(err)
-		}
-	})
+	require.NoError(t, err)
+	t.Cleanup(func() { assert.NoError(t, f.Close()) })
 	m.FSM = f
 	return m
 }
@@ -112,9 +108,7 @@ func (m *machine) mustApply(mutation lease.Mutation) lease.Result {
 func (m *machine) get(key string) query.View {
 	m.t.Helper()
 	view, err := m.Get(key)
-	if err != nil {
-		m.t.Fatal(err)
-	}
+	require.NoError(m.t, err)
 	return view
 }
 
@@ -125,9 +119,7 @@ func (m *machine) history(key string, limit int) []lease.HistoryEntry {
 	q := query.History{Key: key, Limit: limit}
 	for {
 		view, err := m.History(q)
-		if err != nil {
-			m.t.Fatal(err)
-		}
+		require.NoError(m.t, err)
 		entries = append(entries, view.Entries...)
 		if !view.More {
 			return entries
@@ -161,9 +153,7 @@ func (m *machine) persist(to *sink) error {
 func (m *machine) snapshot() []byte {
 	m.t.Helper()
 	var to sink
-	if err := m.persist(&to); err != nil {
-		m.t.Fatal(err)
-	}
+	require.NoError(m.t, m.persist(&to))
 	if !to.closed || to.cancelled {
 		m.t.Fatal("the sink was not closed")
 	}
@@ -178,9 +168,7 @@ func (m *machine) restore(snapshot []byte) error {
 func (m *machine) restored() *machine {
 	m.t.Helper()
 	other := newMachine(m.t)
-	if err := other.restore(m.snapshot()); err != nil {
-		m.t.Fatal(err)
-	}
+	require.NoError(m.t, other.restore(m.snapshot()))
 	other.index, other.term, other.since = m.index, m.term, m.since
 	return other
 }
@@ -224,14 +212,10 @@ func golden(t *testing.T, name string, got []byte) {
 	path := "testdata/" + name
 	// Encodings are released formats, so -update only adds new ones. It rewrites scenarios.
 	if _, err := os.Stat(path); *update && (err != nil || strings.HasPrefix(name, "scenarios/")) {
-		if err := os.WriteFile(path, got, 0o644); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(path, got, 0o644))
 	}
 	want, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	if !bytes.Equal(got, want) {
 		t.Errorf("%s has changed:\n got %q\nwant %q", path, got, want)
 	}

@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -27,31 +29,20 @@ func TestSnapshotMemoryIsBounded(t *testing.T) {
 		m.do(mutations...)
 	}
 	file, err := os.Create(t.TempDir() + "/snapshot")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer file.Close()
 	peak := &heapPeak{}
 	s, err := m.Snapshot()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	peak.start()
-	if err := s.Persist(&fileSink{file, peak}); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, s.Persist(&fileSink{file, peak}))
 	s.Release()
 	size, err := file.Seek(0, io.SeekCurrent)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := file.Seek(0, io.SeekStart); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
+	_, err = file.Seek(0, io.SeekStart)
+	require.NoError(t, err)
 	other := newMachine(t)
-	if err := other.Restore(io.NopCloser(&peakReader{file, peak})); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, other.Restore(io.NopCloser(&peakReader{file, peak})))
 	t.Logf("a snapshot of %d MiB took %d MiB of heap", size>>20, peak.max>>20)
 	if peak.max > limit {
 		t.Errorf("heap grew by %d MiB, want at most %d", peak.max>>20, limit>>20)

@@ -7,10 +7,12 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
+	"pgregory.net/rapid"
+
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
-	"pgregory.net/rapid"
 )
 
 // modelSettings has small limits, so that the property tests reach them.
@@ -195,9 +197,7 @@ func TestApplyMatchesModel(t *testing.T) {
 			mutations, ok := batches[log.Index]
 			if ok {
 				stamp, _, err := fsm.DecodeBatch(log.Data)
-				if err != nil {
-					rt.Fatal(err)
-				}
+				require.NoError(rt, err)
 				w.now = max(w.now, stamp.Reading)
 				compareWithModel(rt, w, mutations, response.([]lease.Outcome))
 			} else if log.Type == raft.LogCommand {
@@ -207,9 +207,7 @@ func TestApplyMatchesModel(t *testing.T) {
 			}
 		}
 		checkHistories(rt, m, w)
-		if err := m.Close(); err != nil {
-			rt.Fatal(err)
-		}
+		require.NoError(rt, m.Close())
 	})
 }
 

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
 	"github.com/leasenode/leasenode/fsm"
@@ -60,9 +61,7 @@ func TestKeyQuotaIsExact(t *testing.T) {
 			case 3:
 				err = m.Compact(t.Context())
 			}
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 		}
 	})
 }

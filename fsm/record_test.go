@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -38,15 +40,11 @@ func administered(t testing.TB) *machine {
 func TestRecordEncodingIsStable(t *testing.T) {
 	m := populated(t)
 	value, err := m.StoredValue("k")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	golden(t, "record", value)
 	for name, key := range map[string]string{"record-evicted": "j", "record-with-eviction": "k"} {
 		value, err := administered(t).StoredValue(key)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		golden(t, name, value)
 	}
 	again, err := fsm.ReencodeRecord("k", string(value))
@@ -58,16 +56,13 @@ func TestRecordEncodingIsStable(t *testing.T) {
 func TestCorruptRecordsAreRejected(t *testing.T) {
 	m := populated(t)
 	value, err := m.StoredValue("k")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	// A record at epoch 2 with one grant. Byte 9 is the grant count: 1 is valid, 2 is not.
 	other := []byte{0, 14, 1, 2, 0, 1, 'x', 0, 0, 2, 1, 1, 1, 0, 0, 0, 0}
 	broken := [][]byte{append(bytes.Clone(value), 0), other}
 	other[9] = 1
-	if _, err := fsm.ReencodeRecord("k", string(other)); err != nil {
-		t.Fatal(err)
-	}
+	_, err = fsm.ReencodeRecord("k", string(other))
+	require.NoError(t, err)
 	other[9] = 2
 	for n := range value {
 		broken = append(broken, value[:n])
@@ -108,9 +103,7 @@ func FuzzRecord(f *testing.F) {
 	for _, key := range []string{"k", "j"} {
 		for _, m := range []*machine{m, administered(f)} {
 			value, err := m.StoredValue(key)
-			if err != nil {
-				f.Fatal(err)
-			}
+			require.NoError(f, err)
 			f.Add(value)
 		}
 	}

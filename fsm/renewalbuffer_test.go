@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/internal/test/testsize"
@@ -42,15 +44,12 @@ func TestRenewalBufferIsInvisible(t *testing.T) {
 				continue
 			}
 			apply(fsm.EncodeChanges(map[string]uint64{"history-renewals": 1 + random.Uint64N(9)}))
-			if err := other.Compact(t.Context()); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, other.Compact(t.Context()))
 			both("views", func(m *machine) any {
 				held, _ := m.List(query.List{Selection: lease.HeldOnly})
 				idle, _ := m.Idle(query.Idle{Now: instant(one.since), MaxExamined: 9})
-				if _, err := m.Verify(); err != nil {
-					t.Fatal(err)
-				}
+				_, err := m.Verify()
+				require.NoError(t, err)
 				return []any{held, idle, m.history("", 100), m.snapshot()}
 			})
 		}
@@ -99,9 +98,7 @@ func TestRenewalCostIsIndependentOfAttributesAndHistory(t *testing.T) {
 	cost := func(attributeBytes, history int) uint64 {
 		m := openMachine(t, fsm.Settings{HistoryRenewals: uint64(history)})
 		allocated := func() uint64 {
-			if err := m.EventLog().Await(t.Context(), m.index); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, m.EventLog().Await(t.Context(), m.index))
 			var stats runtime.MemStats
 			runtime.ReadMemStats(&stats)
 			return stats.TotalAlloc
@@ -141,9 +138,7 @@ func TestSnapshotNeitherFlushesNorBlocksRenewals(t *testing.T) {
 		t.Errorf("%d leases are buffered after a snapshot, want %d", n, fleetLeases)
 	}
 	s, err := m.Snapshot()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	to := &applyingSink{apply: func() {
 		m.renewFleet(1)
 		// This removes keys from the buffer, and moves others to their slots.

@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
 	"github.com/leasenode/leasenode/fsm"
@@ -108,9 +110,8 @@ func TestRestoreInSteps(t *testing.T) {
 	if got := m.mustApply(acquire("new", "z", "", time.Hour)).Record.Epoch; got != 1001 {
 		t.Errorf("acquire(new) granted epoch %d, want 1001", got)
 	}
-	if _, err := m.Verify(); err != nil {
-		t.Error(err)
-	}
+	_, err := m.Verify()
+	assert.NoError(t, err)
 	if other := m.restored(); !bytes.Equal(other.snapshot(), m.snapshot()) {
 		t.Error("state changed in a snapshot round trip")
 	}
@@ -249,11 +250,8 @@ func TestRestoreNeverReusesEpochs(t *testing.T) {
 				rt.Fatalf("acquire(%q) granted epoch %d, want more than the old cluster's %d", key, got, token)
 			}
 		}
-		if _, err := m.Verify(); err != nil {
-			rt.Fatal(err)
-		}
-		if err := errors.Join(m.Close(), old.Close()); err != nil {
-			rt.Fatal(err)
-		}
+		_, err := m.Verify()
+		require.NoError(rt, err)
+		require.NoError(rt, errors.Join(m.Close(), old.Close()))
 	})
 }

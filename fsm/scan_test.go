@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -39,9 +41,7 @@ func TestScanStopsNodeOnCorruption(t *testing.T) {
 		for name, scan := range scans {
 			t.Run(fault+"/"+name, func(t *testing.T) {
 				m := compactable(t, nil, func(*machine) {})
-				if err := errors.Join(m.CheckIntegrity(t.Context()), corrupt(m)); err != nil {
-					t.Fatal(err)
-				}
+				require.NoError(t, errors.Join(m.CheckIntegrity(t.Context()), corrupt(m)))
 				err := scan(m)
 				if _, ok := errors.AsType[*fsm.CorruptStateError](err); !ok {
 					t.Fatalf("scan = %v, want a CorruptStateError", err)

@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
@@ -27,9 +29,7 @@ func TestScenarios(t *testing.T) {
 	for _, path := range paths {
 		t.Run(strings.TrimSuffix(filepath.Base(path), ".txt"), func(t *testing.T) {
 			text, err := os.ReadFile(path)
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			golden(t, "scenarios/"+filepath.Base(path), []byte(runScenario(t, string(text))))
 		})
 	}
@@ -77,9 +77,7 @@ func (s *scenario) run(words []string) {
 	switch words[0] {
 	case "at":
 		since, err := time.ParseDuration(argument)
-		if err != nil {
-			s.t.Fatal(err)
-		}
+		require.NoError(s.t, err)
 		s.since = since
 	case "acquire", "renew", "release", "forget":
 		s.waiting = append(s.waiting, s.parse(words))
@@ -88,9 +86,7 @@ func (s *scenario) run(words []string) {
 	case "set":
 		name, text, _ := strings.Cut(argument, "=")
 		value, err := strconv.ParseUint(text, 10, 64)
-		if err != nil {
-			s.t.Fatal(err)
-		}
+		require.NoError(s.t, err)
 		if err, rejected := s.log(fsm.EncodeChanges(map[string]uint64{name: value})).(error); rejected {
 			s.printf("%v", err)
 		}
@@ -134,9 +130,7 @@ func (s *scenario) list(words []string) {
 		}
 	}
 	view, err := s.List(q)
-	if err != nil {
-		s.t.Fatal(err)
-	}
+	require.NoError(s.t, err)
 	for _, record := range view.Records {
 		s.printf("%s", recordText(record))
 	}
@@ -161,9 +155,7 @@ func (s *scenario) parse(words []string) lease.Mutation {
 			attribute, content, _ := strings.Cut(word, ":")
 			m.Attributes = map[string]string{attribute: content}
 		}
-		if err != nil {
-			s.t.Fatal(err)
-		}
+		require.NoError(s.t, err)
 	}
 	return m
 }
@@ -173,9 +165,7 @@ func (s *scenario) parseAdmin(words []string) lease.Mutation {
 	m := retire(words[1], lease.RetireFree, "")
 	if words[0] == "evict" {
 		epoch, err := strconv.ParseUint(words[2], 10, 64)
-		if err != nil {
-			s.t.Fatal(err)
-		}
+		require.NoError(s.t, err)
 		m = evict(words[1], epoch, lease.EvictAtEnd, "")
 	}
 	for _, word := range words[2:] {

@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"github.com/cespare/xxhash/v2"
-
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/lease"
@@ -28,13 +28,9 @@ func TestSnapshotEncodingIsStable(t *testing.T) {
 
 func TestSnapshotGoldenFileRestores(t *testing.T) {
 	data, err := os.ReadFile("testdata/snapshot")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	m, want := newMachine(t), populated(t)
-	if err := m.restore(data); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, m.restore(data))
 	if m.lastDigest() != want.lastDigest() || m.Keys() != 2 || m.AppliedIndex() != want.AppliedIndex() {
 		t.Errorf("restored state (index %d, %d keys) differs from the original", m.AppliedIndex(), m.Keys())
 	}
@@ -86,9 +82,7 @@ func TestSnapshotCorruptionLeavesStateIntact(t *testing.T) {
 
 func TestSnapshotDetectsEveryBitFlip(t *testing.T) {
 	good := administered(t).snapshot()
-	if err := fsm.CheckSnapshot(bytes.NewReader(good)); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, fsm.CheckSnapshot(bytes.NewReader(good)))
 	for i := range good {
 		for bit := range 8 {
 			data := bytes.Clone(good)
@@ -148,9 +142,7 @@ func TestSnapshotRejectsInvalidRecords(t *testing.T) {
 		m.mustApply(acquire("j", "x", "", lease.MinTTL))
 		m.mustApply(release("j", "x", 1))
 		plant.record.LeaseUntil = plant.record.LeaseUntil.Add(lease.MinTTL)
-		if err := m.Plant(plant.record, plant.grantedAt); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, m.Plant(plant.record, plant.grantedAt))
 		var corrupt *fsm.CorruptStateError
 		if err := m.persist(&sink{}); errors.As(err, &corrupt) == (name == "valid") {
 			t.Errorf("Persist(%s) = %v, want a CorruptStateError only for an invalid record", name, err)
@@ -202,9 +194,7 @@ func (s *failingSink) Write(b []byte) (int, error) {
 func TestSnapshotWriteErrorCancelsSink(t *testing.T) {
 	m := populated(t)
 	s, err := m.Snapshot()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer s.Release()
 	to := &failingSink{left: 10}
 	if err := s.Persist(to); !errors.Is(err, errSink) || !to.cancelled || to.closed {
@@ -216,9 +206,7 @@ func TestSnapshotWriteErrorCancelsSink(t *testing.T) {
 func TestApplyDoesNotWaitForAPendingSnapshot(t *testing.T) {
 	m := compactable(t, func(l *fsm.Limits) { l.MmapBytes, l.BufferRecords = 1, 1 }, nil)
 	s, err := m.Snapshot()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	var later []*raft.Log
 	for i := range 500 {
 		later = append(later, m.entry(batch(m.stamp(), acquire(longKey("new", i), "x", "", time.Second))))
@@ -226,9 +214,7 @@ func TestApplyDoesNotWaitForAPendingSnapshot(t *testing.T) {
 	m.ApplyBatch(later[:490])
 	var to sink
 	other := newMachine(t)
-	if err := errors.Join(s.Persist(&to), other.restore(to.Bytes())); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(s.Persist(&to), other.restore(to.Bytes())))
 	m.ApplyBatch(later[490:])
 	for entries := range slices.Chunk(later, 100) { // raft replays all entries since the call of Snapshot
 		if responses := other.ApplyBatch(entries); len(responses) != len(entries) {
@@ -245,9 +231,7 @@ func TestSnapshotRejectsStateOlderThanItsIndex(t *testing.T) {
 	older := m.snapshot()
 	m.mustApply(acquire("k", "x", "", time.Second))
 	s, err := m.Snapshot()
-	if err := errors.Join(err, m.restore(older)); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(err, m.restore(older)))
 	if to := (&sink{}); s.Persist(to) == nil || !to.cancelled {
 		t.Error("Persist wrote an older state, want an error and a canceled sink")
 	}
@@ -307,9 +291,7 @@ func TestSnapshotRejectsInvalidFrameSequences(t *testing.T) {
 		content := slices.Concat(append([][]byte{header}, frames...)...)
 		return fixChecksum(append(content, make([]byte, checksumBytes)...))
 	}
-	if err := fsm.CheckSnapshot(bytes.NewReader(join(all...))); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, fsm.CheckSnapshot(bytes.NewReader(join(all...))))
 	last := len(all) - 1
 	if !bytes.Equal(all[last], []byte{5, 3, 2, 3, 2}) {
 		t.Fatalf("end frame = %x, want 0503020302", all[last])

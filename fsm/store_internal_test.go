@@ -10,19 +10,14 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
-)
 
-func noError(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
+	"github.com/stretchr/testify/require"
+)
 
 func newTestStore(t *testing.T) *store {
 	s, err := createStore(filepath.Join(t.TempDir(), "store"), 256<<20)
-	noError(t, err)
-	t.Cleanup(func() { noError(t, s.remove()) })
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, s.remove()) })
 	return s
 }
 
@@ -41,11 +36,11 @@ func TestStoreAgreesWithAMap(t *testing.T) {
 			}
 			writes = append(writes, w)
 		}
-		noError(t, s.write(storeBatch{recordsBucket: writes}, randomFill))
+		require.NoError(t, s.write(storeBatch{recordsBucket: writes}, randomFill))
 	}
 	check := func(round int) {
 		tx, err := s.begin()
-		noError(t, err)
+		require.NoError(t, err)
 		defer tx.close()
 		want, start := maps.Clone(model), key(r.IntN(keys))
 		for range 3 {
@@ -77,13 +72,13 @@ func TestStoreDetectsCorruptionDuringACommit(t *testing.T) {
 			put := func(key string) error {
 				return s.write(storeBatch{recordsBucket: {{[]byte(key), make([]byte, s.pageSize/2)}}}, randomFill)
 			}
-			noError(t, put("a"))
+			require.NoError(t, put("a"))
 			leaf := s.latest.Load().root.children[recordsBucket]
 			leaf.verified = s.tracker.txID + 1 // the next write has already checked it
 			file, err := os.OpenFile(s.file.Name(), os.O_WRONLY, 0)
-			noError(t, err)
+			require.NoError(t, err)
 			_, err = file.WriteAt([]byte{1}, int64(leaf.id)*int64(s.pageSize)+offset)
-			noError(t, errors.Join(err, file.Close()))
+			require.NoError(t, errors.Join(err, file.Close()))
 			if err := put("b"); !errors.As(err, new(*CorruptStateError)) {
 				t.Errorf("write = %v, want a CorruptStateError", err)
 			}

@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -20,9 +22,7 @@ func TestVerifyCounts(t *testing.T) {
 	m = populated(t)
 	for _, state := range []*machine{m, m.restored()} {
 		stats, err := state.Verify()
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		now, _ := m.Clock()
 		want := fsm.Stats{Digest: m.lastDigest(), Now: now, Keys: 2, Held: 2, HighestEpoch: 3}
 		if stats != want {
@@ -74,12 +74,9 @@ func TestVerifyDetectsCorruption(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			m := populated(t)
 			value, err := m.StoredValue("k")
-			if err != nil {
-				t.Fatal(err)
-			}
-			if value, err = fsm.AlterRecord("k", value, c.alter); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
+			value, err = fsm.AlterRecord("k", value, c.alter)
+			require.NoError(t, err)
 			checkVerifyFails(t, m, fsm.Records, "k", value, c.want)
 		})
 	}
@@ -92,12 +89,9 @@ func TestVerifyDetectsCorruption(t *testing.T) {
 		m := populated(t)
 		m.mustApply(release("k", "x", 3))
 		value, err := m.StoredValue("k")
-		if err != nil {
-			t.Fatal(err)
-		}
-		if value, err = fsm.AlterRecord("k", value, func(r *lease.Record) { r.LeaseUntil-- }); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
+		value, err = fsm.AlterRecord("k", value, func(r *lease.Record) { r.LeaseUntil-- })
+		require.NoError(t, err)
 		checkVerifyFails(t, m, fsm.Records, "k", value, "release was at")
 	})
 }
@@ -105,9 +99,7 @@ func TestVerifyDetectsCorruption(t *testing.T) {
 // checkVerifyFails overwrites a value in m's state file, and checks that Verify reports it.
 func checkVerifyFails(t *testing.T, m *machine, bucket int, key string, value []byte, want string) {
 	t.Helper()
-	if err := m.Overwrite(bucket, key, value); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, m.Overwrite(bucket, key, value))
 	_, err := m.Verify()
 	var corrupt *fsm.CorruptStateError
 	var invariant *fsm.InvariantError

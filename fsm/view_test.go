@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/internal/test/testsize"
@@ -154,9 +156,7 @@ func TestViewsAreConsistentDuringWrites(t *testing.T) {
 	for i := range testsize.Pick(100, 40) {
 		step()
 		if i%20 == 19 {
-			if err := m.restore(m.snapshot()); err != nil {
-				t.Error(err)
-			}
+			assert.NoError(t, m.restore(m.snapshot()))
 		}
 	}
 	close(done)

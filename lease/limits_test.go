@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -207,9 +209,7 @@ func TestInvalidErrorIsShort(t *testing.T) {
 }
 
 func TestValidateKeyAndPrefix(t *testing.T) {
-	if err := lease.ValidateKey(strings.Repeat("k", 512)); err != nil {
-		t.Error(err)
-	}
+	assert.NoError(t, lease.ValidateKey(strings.Repeat("k", 512)))
 	wantInvalid(t, lease.ValidateKey(strings.Repeat("k", 513)), "key", "512")
 	wantInvalid(t, lease.ValidateKey(""), "key", "1 to 512")
 	for _, good := range []string{"", "a", "\xc3", strings.Repeat("k", 512)} {

@@ -9,6 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -38,7 +40,7 @@ func newClient(t *testing.T) *client {
 	c.holder, err = holder.New(c, holder.Config{
 		Owner: ours, TTL: ttl, Margin: margin, Renewal: holder.Manual, Clock: c, Logger: slog.New(slog.DiscardHandler),
 	})
-	must(t, err)
+	require.NoError(t, err)
 	t.Cleanup(func() { c.holder.Close() })
 	return c
 }
@@ -73,7 +75,7 @@ func (c *client) giveUp() {
 	c.cancel()
 	synctest.Wait()
 	if c.lease != nil {
-		must(c.t, c.lease.Release(c.t.Context()))
+		require.NoError(c.t, c.lease.Release(c.t.Context()))
 		c.lease = nil
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/state/query"
@@ -46,8 +47,8 @@ func newCluster(t *testing.T) *cluster {
 // start begins with an empty state.
 func (c *cluster) start() {
 	f, err := fsm.Open(fsm.Config{Dir: c.t.TempDir()})
-	must(c.t, err)
-	c.t.Cleanup(func() { must(c.t, f.Close()) })
+	require.NoError(c.t, err)
+	c.t.Cleanup(func() { require.NoError(c.t, f.Close()) })
 	c.fsm = f
 	c.elect()
 }
@@ -137,7 +138,7 @@ func (c *cluster) commit(m lease.Mutation) (lease.Outcome, string) {
 
 func (c *cluster) lastEntryInHistory() bool {
 	view, err := c.fsm.History(query.History{Key: key})
-	must(c.t, err)
+	require.NoError(c.t, err)
 	return len(view.Entries) > 0 && view.Entries[len(view.Entries)-1].Index == c.index
 }
 
@@ -146,14 +147,14 @@ func (c *cluster) operatorTime() time.Time { return time.UnixMicro(int64(max(c.h
 
 func (c *cluster) backup() {
 	var b bytes.Buffer
-	must(c.t, c.fsm.WriteBackup(&b, fsm.BackupInfo{ClusterID: fmt.Sprintf("%032x", c.base), Created: c.operatorTime()}))
-	must(c.t, os.WriteFile(c.backupPath, b.Bytes(), 0o600))
+	require.NoError(c.t, c.fsm.WriteBackup(&b, fsm.BackupInfo{ClusterID: fmt.Sprintf("%032x", c.base), Created: c.operatorTime()}))
+	require.NoError(c.t, os.WriteFile(c.backupPath, b.Bytes(), 0o600))
 }
 
 func (c *cluster) beginRestore() {
 	var err error
 	c.restore, err = backup.Prepare(c.backupPath, backup.Options{Now: c.operatorTime()})
-	must(c.t, err)
+	require.NoError(c.t, err)
 	c.start()
 	c.runRestore(1)
 }
@@ -163,7 +164,7 @@ func (c *cluster) runRestore(steps int) {
 	c.stepsLeft = steps
 	_, err := c.restore.Run(c.t.Context(), c, func(p lease.RestoreProgress) { c.base = p.BaseEpoch })
 	if !errors.Is(err, lease.ErrUnavailable) {
-		must(c.t, err)
+		require.NoError(c.t, err)
 	}
 }
 

@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -47,20 +49,13 @@ func TestReplay(t *testing.T) {
 
 func readBehaviors(t *testing.T) []string {
 	file, err := os.Open("testdata/behaviors.gz")
-	must(t, err)
+	require.NoError(t, err)
 	defer file.Close()
 	reader, err := gzip.NewReader(file)
-	must(t, err)
+	require.NoError(t, err)
 	text, err := io.ReadAll(reader)
-	must(t, err)
+	require.NoError(t, err)
 	return strings.Split(strings.TrimSpace(string(text)), "\n\n")
-}
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }
 
 type world struct {
@@ -78,7 +73,7 @@ func (w world) perform(line string) string {
 	var slot, epoch uint64
 	var ticks time.Duration
 	_, err := fmt.Sscan(line, &step, &slot, &op, &owner, &epoch, &ticks)
-	must(w.t, err)
+	require.NoError(w.t, err)
 	cluster, client, result := w.cluster, w.clients[slot], noResult
 	switch step {
 	case "Tick":
@@ -127,7 +122,7 @@ func (w world) tickHolders() {
 // state returns the observable state, in the format that lease.pml prints.
 func (w world) state() string {
 	view, err := w.cluster.fsm.Get(key)
-	must(w.t, err)
+	require.NoError(w.t, err)
 	r, a, b := view.Record, w.clients[0], w.clients[1]
 	released := w.cluster.highest > 0 && (a.released[w.cluster.highest] || b.released[w.cluster.highest])
 	return fmt.Sprintf("record %s %d %v %d %d holders %v %v %d",

@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -74,9 +76,7 @@ func timeoutContext(t *testing.T) context.Context {
 func position(t *testing.T, w lease.Watcher) lease.Position {
 	t.Helper()
 	u, err := first(t, w, lease.WatchRequest{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return u.Position
 }
 
@@ -104,9 +104,7 @@ func TestMemoryCompactDuringWatch(t *testing.T) {
 				got = append(got, "gone")
 				break
 			}
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			if next = u.Position; len(got) == 0 {
 				acquire(t, store, "k")
 				store.Compact()
@@ -154,14 +152,11 @@ func TestMemoryWatchRejectsForeignPosition(t *testing.T) {
 func TestMemoryWatchReturnsCopies(t *testing.T) {
 	store := leasetest.NewMemory(newClock())
 	at := position(t, store)
-	if _, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Attributes: map[string]string{"a": "1"}}); err != nil {
-		t.Fatal(err)
-	}
+	_, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Attributes: map[string]string{"a": "1"}})
+	require.NoError(t, err)
 	for _, req := range []lease.WatchRequest{{After: at}, {Sync: true}} {
 		u, err := first(t, store, req)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		for _, r := range append(u.Records, recordsOf(u.Events)...) {
 			r.Attributes["a"] = "2"
 		}
@@ -202,9 +197,8 @@ func TestMemoryWatchWithConcurrentWriters(t *testing.T) {
 	}
 	wg.Wait()
 	clock.Advance(time.Hour)
-	if _, err := store.Acquire(ctx, lease.AcquireRequest{Key: "end", Owner: "end", TTL: time.Second}); err != nil {
-		t.Fatal(err)
-	}
+	_, err := store.Acquire(ctx, lease.AcquireRequest{Key: "end", Owner: "end", TTL: time.Second})
+	require.NoError(t, err)
 	watchers.Wait()
 	want := watchState(t, ctx, store, lease.WatchRequest{Sync: true})
 	for i, got := range watched {

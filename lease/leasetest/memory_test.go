@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -82,9 +84,7 @@ func TestMemoryGlobalHistoryIsBounded(t *testing.T) {
 	req := lease.HistoryRequest{PageSize: lease.MaxPageSize}
 	for next := more; ; {
 		page, err := store.History(t.Context(), req)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		for _, e := range page.Entries {
 			if want := fmt.Sprintf("k%05d", next); e.Key != want {
 				t.Fatalf("got %s, want %s", e.Key, want)
@@ -105,16 +105,13 @@ func TestMemoryHistoryTokenOutlivesItsEntry(t *testing.T) {
 	store := leasetest.NewMemory(newClock())
 	grant := func() {
 		result := acquire(t, store, "k")
-		if _, err := store.Release(t.Context(), lease.ReleaseRequest{Key: "k", Owner: "o", Epoch: result.Record.Epoch}); err != nil {
-			t.Fatal(err)
-		}
+		_, err := store.Release(t.Context(), lease.ReleaseRequest{Key: "k", Owner: "o", Epoch: result.Record.Epoch})
+		require.NoError(t, err)
 	}
 	grant()
 	grant()
 	first, err := store.History(t.Context(), lease.HistoryRequest{Key: "k", PageSize: 1})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for range leasetest.RetainedGrants {
 		grant()
 	}

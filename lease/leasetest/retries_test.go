@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
@@ -65,9 +67,8 @@ func runWithRetries(t *testing.T, check leasetest.Check, retries bool, lost func
 	bubble.Test(t, func(t *testing.T) {
 		s := watchSubject(func(w lease.Watcher) lease.Watcher { return w })
 		// An empty store has no position of its own to reject.
-		if _, err := s.Store.Acquire(t.Context(), lease.AcquireRequest{Key: "before", Owner: "o", TTL: lease.MinTTL}); err != nil {
-			t.Fatal(err)
-		}
+		_, err = s.Store.Acquire(t.Context(), lease.AcquireRequest{Key: "before", Owner: "o", TTL: lease.MinTTL})
+		require.NoError(t, err)
 		s.Store, s.Retries = &retryingStore{Store: s.Store, lost: lost}, retries
 		err = check.Run(t.Context(), s)
 	})

@@ -11,6 +11,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/tenant"
 )
@@ -201,12 +204,8 @@ func TestRefBuildsKeyAndPath(t *testing.T) {
 
 func TestRefLongestLeaseKeyIsValid(t *testing.T) {
 	key, err := tenant.Ref{Organization: strings.Repeat("a", 63), Tenant: knownID}.LeaseKey()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := lease.ValidateKey(key); err != nil {
-		t.Error(err)
-	}
+	require.NoError(t, err)
+	assert.NoError(t, lease.ValidateKey(key))
 }
 
 func TestRefRejectsBadIDs(t *testing.T) {

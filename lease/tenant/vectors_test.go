@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/lease/tenant"
 )
 
@@ -46,16 +48,12 @@ func (h *hexText) UnmarshalText(text []byte) (err error) {
 func readVectors(t *testing.T) vectors {
 	t.Helper()
 	file, err := os.Open("testdata/vectors.json")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer file.Close()
 	var v vectors
 	decoder := json.NewDecoder(file)
 	decoder.DisallowUnknownFields()
-	if err := decoder.Decode(&v); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, decoder.Decode(&v))
 	for name, n := range map[string]int{
 		"ids": len(v.IDs), "rejected_identities": len(v.RejectedIdentities), "references": len(v.References),
 		"rejected_organizations": len(v.RejectedOrganizations), "rejected_tenants": len(v.RejectedTenants),

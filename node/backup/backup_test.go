@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/lease"
@@ -47,9 +48,7 @@ type cluster struct {
 func newCluster(t *testing.T) *cluster {
 	t.Helper()
 	state, err := fsm.Open(fsm.Config{Dir: t.TempDir()})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(func() { _ = state.Close() })
 	c := &cluster{t: t, state: state}
 	c.apply(fsm.EncodeOpening(fsm.Opening{Wall: startTime}))
@@ -65,9 +64,7 @@ func (c *cluster) apply(entry []byte) any {
 func (c *cluster) save(info fsm.BackupInfo) []byte {
 	c.t.Helper()
 	var to bytes.Buffer
-	if err := c.state.WriteBackup(&to, info); err != nil {
-		c.t.Fatal(err)
-	}
+	require.NoError(c.t, c.state.WriteBackup(&to, info))
 	return to.Bytes()
 }
 
@@ -99,12 +96,9 @@ func TestSaveAndRead(t *testing.T) {
 
 func TestSaveFollowsSymbolicLinks(t *testing.T) {
 	link, target := filepath.Join(t.TempDir(), "link"), filepath.Join(t.TempDir(), "backup")
-	if err := errors.Join(os.WriteFile(target, nil, 0o600), os.Symlink(target, link)); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := backup.Save(link, writing(saved(t))); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(os.WriteFile(target, nil, 0o600), os.Symlink(target, link)))
+	_, err := backup.Save(link, writing(saved(t)))
+	require.NoError(t, err)
 	if _, err := backup.Read(target); err != nil {
 		t.Errorf("read the target: %v, want a backup", err)
 	}
@@ -114,9 +108,8 @@ func TestSaveFollowsSymbolicLinks(t *testing.T) {
 func TestSaveFailureKeepsPreviousBackup(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "backup")
 	good := saved(t)
-	if _, err := backup.Save(path, writing(good)); err != nil {
-		t.Fatal(err)
-	}
+	_, err := backup.Save(path, writing(good))
+	require.NoError(t, err)
 	broken := errors.New("broken")
 	for name, write := range map[string]func(io.Writer) error{
 		"truncated": writing(good[:len(good)-1]),
@@ -139,9 +132,7 @@ func TestSaveFailureKeepsPreviousBackup(t *testing.T) {
 
 func TestRestoreOptions(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "backup")
-	if err := os.WriteFile(path, saved(t), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(path, saved(t), 0o600))
 	second, day, negative := time.Second, 31*24*time.Hour, -time.Second
 	for field, o := range map[string]backup.Options{
 		" --jump":    {Jump: fsm.MaxBase / 2},            // the backup has epochs
@@ -156,13 +147,10 @@ func TestRestoreOptions(t *testing.T) {
 	now := time.Unix(1_800_000_100, 0)
 	for want, o := range map[time.Duration]backup.Options{time.Hour: {Now: now}, 2 * time.Hour: {Now: now, HoldOff: new(2 * time.Hour)}} {
 		restore, err := backup.Prepare(path, o)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		c := &recorder{}
-		if _, err := restore.Run(t.Context(), c, func(lease.RestoreProgress) {}); err != nil {
-			t.Fatal(err)
-		}
+		_, err = restore.Run(t.Context(), c, func(lease.RestoreProgress) {})
+		require.NoError(t, err)
 		if c.begin.HoldOff != want || c.begin.BaseEpoch != uint64(now.UnixMicro()) || len(c.keys) != 2 {
 			t.Errorf("restore has hold-off %v, base epoch %d, keys %v; want the options applied to 2 keys", c.begin.HoldOff, c.begin.BaseEpoch, c.keys)
 		}

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node/backup"
@@ -20,26 +22,20 @@ func TestRestoreAlwaysRaisesBaseEpoch(t *testing.T) {
 		t.Helper()
 		now = now.Add(time.Second)
 		r, err := backup.Prepare(filepath.Join(dir, from), backup.Options{Now: now, Jump: jump})
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		c := newCluster(t)
-		if _, err := r.Run(t.Context(), c, func(lease.RestoreProgress) {}); err != nil {
-			t.Fatal(err)
-		}
+		_, err = r.Run(t.Context(), c, func(lease.RestoreProgress) {})
+		require.NoError(t, err)
 		now = now.Add(time.Second)
 		s, err := backup.Save(filepath.Join(dir, to), writing(c.save(fsm.BackupInfo{ClusterID: to, Created: now})))
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		if s.BaseEpoch <= highest {
 			t.Errorf("restore %s to %s: base epoch = %d, want more than %d", from, to, s.BaseEpoch, highest)
 		}
 		highest = max(s.BaseEpoch, s.HighestEpoch)
 	}
-	if _, err := backup.Save(filepath.Join(dir, "first"), writing(saved(t))); err != nil {
-		t.Fatal(err)
-	}
+	_, err := backup.Save(filepath.Join(dir, "first"), writing(saved(t)))
+	require.NoError(t, err)
 	restore("first", "second", 0)
 	restore("second", "third", 0)
 	restore("second", "fourth", 0)
@@ -62,13 +58,10 @@ func TestRestoreInheritsHoldOff(t *testing.T) {
 	path, data := filepath.Join(t.TempDir(), "backup"), saved(t)
 	o := backup.Options{Now: startTime, HoldOff: new(6 * time.Hour)}
 	for _, want := range []time.Duration{6 * time.Hour, 4 * time.Hour, 2 * time.Hour, time.Hour} {
-		if _, err := backup.Save(path, writing(data)); err != nil {
-			t.Fatal(err)
-		}
+		_, err := backup.Save(path, writing(data))
+		require.NoError(t, err)
 		r, err := backup.Prepare(path, o)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		c := newCluster(t)
 		if p, err := r.Run(t.Context(), c, func(lease.RestoreProgress) {}); err != nil || p.HoldOff != want {
 			t.Fatalf("hold-off %v, %v; want %v", p.HoldOff, err, want)

@@ -10,6 +10,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/node/backup"
 )
@@ -18,9 +21,7 @@ import (
 func names(t *testing.T, dir string) []string {
 	t.Helper()
 	entries, err := os.ReadDir(dir)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	var all []string
 	for _, entry := range entries {
 		all = append(all, entry.Name())
@@ -34,22 +35,17 @@ func TestSaveInKeepsTheLatest(t *testing.T) {
 	dir := t.TempDir()
 	abandoned, present := filepath.Join(dir, "leasenode-1.part"), filepath.Join(dir, "leasenode-2.part")
 	for _, path := range []string{abandoned, present, filepath.Join(dir, "leasenode-mine.backup")} {
-		if err := os.WriteFile(path, nil, 0o600); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(path, nil, 0o600))
 	}
-	if err := os.Chtimes(abandoned, time.Time{}, time.Now().Add(-25*time.Hour)); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.Chtimes(abandoned, time.Time{}, time.Now().Add(-25*time.Hour)))
 	save := func(cluster string, day, keep int) {
 		t.Helper()
 		path, s, err := backup.SaveIn(dir, keep, writing(savedAs(t, fsm.BackupInfo{ClusterID: cluster, Created: startTime.AddDate(0, 0, day)})))
 		if err != nil || s.Keys != 2 {
 			t.Fatalf("SaveIn() = %+v, %v; want 2 keys", s, err)
 		}
-		if _, err := backup.Read(path); err != nil {
-			t.Error(err)
-		}
+		_, err = backup.Read(path)
+		assert.NoError(t, err)
 	}
 	save("../0123456789", 0, 1)
 	for day := range 4 {
@@ -81,9 +77,7 @@ func TestSaveInMissingDirectory(t *testing.T) {
 // Save must not replace a pipe, or a device such as /dev/null, with a file.
 func TestSaveToAPipe(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "pipe")
-	if err := syscall.Mkfifo(path, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, syscall.Mkfifo(path, 0o600))
 	good, read := saved(t), make(chan []byte)
 	go func() {
 		data, _ := os.ReadFile(path) // an error fails the comparison below

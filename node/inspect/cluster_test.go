@@ -16,6 +16,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
@@ -67,9 +68,7 @@ func stoppedCluster(t *testing.T) stopped {
 func (s *stopped) fill(t *testing.T, apis []string, registries []*prometheus.Registry) {
 	t.Helper()
 	client, err := nodetest.Dial(apis)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer client.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
@@ -79,9 +78,7 @@ func (s *stopped) fill(t *testing.T, apis []string, registries []*prometheus.Reg
 		if lease.CodeOf(err) == lease.CodeHeld {
 			result, err = client.Release(ctx, lease.ReleaseRequest{Key: key, Owner: "worker", Epoch: s.keys[key].Epoch})
 		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		s.keys[key] = result.Record
 		if s.held[key] = true; result.Remaining == 0 {
 			delete(s.held, key)
@@ -102,9 +99,7 @@ func keepUp(t *testing.T, registries []*prometheus.Registry) bool {
 	gauges := map[string][]float64{}
 	for _, registry := range registries {
 		families, err := registry.Gather()
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		for _, f := range families {
 			gauges[f.GetName()] = append(gauges[f.GetName()], f.GetMetric()[0].GetGauge().GetValue())
 		}
@@ -129,9 +124,7 @@ func (s *stopped) converged(ctx context.Context, client *client.Client) bool {
 func (s *stopped) hasTwoSnapshots(t *testing.T) bool {
 	for k := range 3 {
 		names, err := filepath.Glob(filepath.Join(s.dir, fmt.Sprintf("n%d", k+1), snapshotsDir, "*-*-*", "meta.sum"))
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		if len(names) < 2 {
 			return false
 		}
@@ -143,9 +136,7 @@ func (s *stopped) hasTwoSnapshots(t *testing.T) bool {
 func copyOf(t *testing.T, dir string) string {
 	t.Helper()
 	to := filepath.Join(t.TempDir(), filepath.Base(dir))
-	if err := os.CopyFS(to, os.DirFS(dir)); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.CopyFS(to, os.DirFS(dir)))
 	return to
 }
 
@@ -169,9 +160,7 @@ func contents(t *testing.T, dir string) map[string]string {
 		}
 		return nil
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return found
 }
 
@@ -195,9 +184,7 @@ func (s stopped) tamper(t *testing.T, dir string, change func(stores *storage.St
 		Dir: dir, Initialized: true, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
 		OnFailure: fail, OnHang: fail, IsLeader: func() bool { return false },
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	var last raft.Log
 	index, err := stores.Logs.LastIndex()
 	if err == nil {
@@ -206,7 +193,5 @@ func (s stopped) tamper(t *testing.T, dir string, change func(stores *storage.St
 	if err == nil {
 		err = change(stores, last)
 	}
-	if err := errors.Join(err, stores.Close()); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(err, stores.Close()))
 }

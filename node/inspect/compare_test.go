@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/consensus/peer"
@@ -21,12 +23,10 @@ func (s stopped) checkSeveral(t *testing.T) {
 		dir := copyOf(t, s.dir)
 		remove(t, filepath.Join(dir, "n2"))
 		result, err := Dirs(t.Context(), []string{filepath.Join(dir, "n1"), filepath.Join(dir, "n2"), filepath.Join(dir, "n3")})
-		if err != nil {
-			t.Fatal(err)
-		}
-		check(t, "found", verdictOf(result), Corrupt)
+		require.NoError(t, err)
+		assert.Equal(t, Corrupt, verdictOf(result))
 		expectProblem(t, result, Problem{Kind: Corrupt, Part: PartIdentity, File: "n2/identity.json", Message: "member n2 has no data"})
-		check(t, "compared", len(result.Comparison.Digests), 2)
+		assert.Len(t, result.Comparison.Digests, 2)
 	})
 	t.Run("different clusters", func(t *testing.T) {
 		other := t.TempDir()
@@ -34,31 +34,29 @@ func (s stopped) checkSeveral(t *testing.T) {
 		if err == nil {
 			err = foreign.Join(peer.InitialMembership(peer.Table{{ID: "n9", Addr: "h:1", Incarnation: foreign.Incarnation}}), fsm.DefaultSettings())
 		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		result := mustInspect(t, other)
 		if !result.OK || result.Nodes[0].Log != nil || result.Nodes[0].Vote != nil || result.Nodes[0].State != nil {
 			t.Errorf("Dirs(node without a log) = %+v, want OK with no log, vote or state", result)
 		}
 		result = mustInspect(t, filepath.Join(s.dir, "n1"), other)
-		check(t, "found", verdictOf(result), Corrupt)
+		assert.Equal(t, Corrupt, verdictOf(result))
 		expectProblem(t, result, Problem{Kind: Diverged, Part: PartIdentity, Message: "different clusters"})
 	})
 	t.Run("diverged state", func(t *testing.T) {
 		a, b, c := s.withEntry(t, 0, acquireBy("a")), s.withEntry(t, 0, acquireBy("b")), s.withEntry(t, 0, acquireBy("b"))
 		result := mustInspect(t, a, b, c)
-		check(t, "found", verdictOf(result), Corrupt)
-		check(t, "differ", fmt.Sprint(result.Comparison.Diverged), fmt.Sprint([]string{a}))
+		assert.Equal(t, Corrupt, verdictOf(result))
+		assert.Equal(t, fmt.Sprint([]string{a}), fmt.Sprint(result.Comparison.Diverged))
 		expectProblem(t, result, Problem{Kind: Diverged, Part: PartState, Message: a + " at log entry"})
 		result = mustInspect(t, a, b)
-		check(t, "diverged nodes in a tie", len(result.Comparison.Diverged), 2)
+		assert.Len(t, result.Comparison.Diverged, 2)
 	})
 	t.Run("conflicting uncommitted entries", func(t *testing.T) {
 		a, b := s.withEntry(t, 1, acquireBy("a")), s.withEntry(t, 2, acquireBy("b"))
 		result := mustInspect(t, a, b)
-		check(t, "found", verdictOf(result), "")
-		check(t, "compared at", result.Comparison.Index, result.Nodes[0].Log.LastIndex-1)
+		assert.Empty(t, verdictOf(result))
+		assert.Equal(t, result.Nodes[0].Log.LastIndex-1, result.Comparison.Index)
 	})
 	t.Run("lagging node", func(t *testing.T) { s.checkBehind(t) })
 	t.Run("rolled-back directory", func(t *testing.T) {
@@ -66,7 +64,7 @@ func (s stopped) checkSeveral(t *testing.T) {
 		nodes[0].identity.StartCount = 0
 		compareIdentities(nodes)
 		expectProblem(t, Result{Problems: nodes[0].problems}, Problem{Kind: Diverged, Part: PartIdentity, Message: "an older copy"})
-		check(t, "others", len(nodes[1].problems)+len(nodes[2].problems), 0)
+		assert.Equal(t, 0, len(nodes[1].problems)+len(nodes[2].problems))
 	})
 }
 
@@ -104,11 +102,11 @@ func (s stopped) checkBehind(t *testing.T) {
 	}
 	s.tamper(t, shortest.Dir, func(stores *storage.Stores, last raft.Log) error { return stores.Logs.DeleteRange(index+1, last.Index) })
 	result := mustInspect(t, dir)
-	check(t, "found", verdictOf(result), "")
-	check(t, "compared", len(result.Comparison.Digests), compared)
-	check(t, "not compared", len(result.Comparison.NotCompared), 3-compared)
+	assert.Empty(t, verdictOf(result))
+	assert.Len(t, result.Comparison.Digests, compared)
+	assert.Len(t, result.Comparison.NotCompared, 3-compared)
 	if compared == 3 {
-		check(t, "index", result.Comparison.Index, index)
+		assert.Equal(t, index, result.Comparison.Index)
 	}
 }
 
@@ -118,10 +116,8 @@ func (s stopped) inspectAll(t *testing.T) []*dataDir {
 	var nodes []*dataDir
 	for k := range 3 {
 		n, err := readDataDir(t.Context(), filepath.Join(s.dir, fmt.Sprintf("n%d", k+1)), t.TempDir())
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { check(t, "close", n.close(), nil) })
+		require.NoError(t, err)
+		t.Cleanup(func() { assert.NoError(t, n.close()) })
 		nodes = append(nodes, n)
 	}
 	return nodes

@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
@@ -23,9 +25,7 @@ import (
 func (s stopped) snapshot(t *testing.T, dir string, which int) string {
 	t.Helper()
 	report, err := storage.Inspect(dir)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return filepath.Join(dir, snapshotsDir, report.Snapshots[which].ID)
 }
 
@@ -82,7 +82,7 @@ func (s stopped) checkCorruption(t *testing.T) {
 			dir := copyOf(t, filepath.Join(s.dir, "n1"))
 			c.change(t, dir)
 			result := mustInspect(t, dir)
-			check(t, "found", verdictOf(result), c.want.Kind)
+			assert.Equal(t, c.want.Kind, verdictOf(result))
 			expectProblem(t, result, c.want)
 			state := "none"
 			if st := result.Nodes[0].State; st != nil && st.Complete {
@@ -90,25 +90,21 @@ func (s stopped) checkCorruption(t *testing.T) {
 			} else if st != nil {
 				state = "partial"
 			}
-			check(t, "state", state, c.state)
+			assert.Equal(t, c.state, state)
 		})
 	}
 	t.Run("unfinished snapshot", func(t *testing.T) {
 		dir := copyOf(t, filepath.Join(s.dir, "n1"))
-		if err := os.Mkdir(filepath.Join(dir, snapshotsDir, "9-99-1.tmp"), 0o700); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.Mkdir(filepath.Join(dir, snapshotsDir, "9-99-1.tmp"), 0o700))
 		result := mustInspect(t, dir)
-		check(t, "found", verdictOf(result), "")
-		check(t, "unfinished", len(result.Nodes[0].UnfinishedSnapshots), 1)
+		assert.Empty(t, verdictOf(result))
+		assert.Len(t, result.Nodes[0].UnfinishedSnapshots, 1)
 	})
 }
 
 func remove(t *testing.T, path string) {
 	t.Helper()
-	if err := os.RemoveAll(path); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.RemoveAll(path))
 }
 
 // checkBits flips random bits: each is reported, or has no effect on the result.
@@ -171,8 +167,8 @@ func (s stopped) checkContent(t *testing.T) {
 				return errors.Join(err, sink.Close())
 			})
 			result := mustInspect(t, dir)
-			check(t, "found", verdictOf(result), c.want.Kind)
-			check(t, "problems", len(result.Problems), 1)
+			assert.Equal(t, c.want.Kind, verdictOf(result))
+			assert.Len(t, result.Problems, 1)
 			expectProblem(t, result, c.want)
 			if st := result.Nodes[0].State; st == nil || st.AppliedIndex != index || st.Complete != (c.entry == "") {
 				t.Errorf("state = %+v, want a replay up to the last valid entry", st)
@@ -186,9 +182,7 @@ func upgradedSnapshot(t *testing.T) string {
 	t.Helper()
 	const next = fsm.EntryVersion + 1
 	state, err := fsm.Open(fsm.Config{Dir: t.TempDir(), EntryVersion: next})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer state.Close()
 	state.ApplyBatch([]*raft.Log{
 		{Index: 1, Term: 1, Data: fsm.EncodeOpening(fsm.Opening{Wall: time.Now(), Settings: fsm.DefaultSettings()})},
@@ -199,9 +193,7 @@ func upgradedSnapshot(t *testing.T) string {
 	if err == nil {
 		err = snapshot.Persist(&sink)
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return sink.text.String()
 }
 

@@ -12,6 +12,8 @@ import (
 
 	"github.com/gofrs/flock"
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
@@ -21,9 +23,7 @@ import (
 func mustInspect(t *testing.T, dirs ...string) Result {
 	t.Helper()
 	result, err := tryInspect(t, dirs...)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return result
 }
 
@@ -38,9 +38,7 @@ func tryInspect(t *testing.T, dirs ...string) (Result, error) {
 	var all []string
 	for _, dir := range dirs {
 		found, err := FindDirs(dir)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		all = append(all, found...)
 	}
 	result, err := Dirs(t.Context(), all)
@@ -74,23 +72,12 @@ func verdictOf(result Result) string {
 	}
 }
 
-func check(t *testing.T, what string, got, want any) {
-	t.Helper()
-	if got != want {
-		t.Errorf("%s:\n got %v\nwant %v", what, got, want)
-	}
-}
-
 // alter changes the content of a file.
 func alter(t *testing.T, path string, change func([]byte) []byte) {
 	t.Helper()
 	content, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(path, change(content), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
+	require.NoError(t, os.WriteFile(path, change(content), 0o600))
 }
 
 func flip(r *rand.Rand) func([]byte) []byte {
@@ -122,9 +109,7 @@ func TestCheck(t *testing.T) {
 	t.Run("several nodes", func(t *testing.T) { s.checkSeveral(t) })
 	t.Run("backup with a corrupt identity", func(t *testing.T) {
 		dir := copyOf(t, filepath.Join(s.dir, "n1"))
-		if err := os.WriteFile(filepath.Join(dir, peer.IdentityFile), []byte("{"), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(filepath.Join(dir, peer.IdentityFile), []byte("{"), 0o600))
 		if err := WriteBackup(t.Context(), dir, io.Discard); err == nil || !strings.Contains(err.Error(), "is corrupt") {
 			t.Errorf("got %v, want the corruption to be reported", err)
 		}
@@ -162,21 +147,15 @@ func (s stopped) checkHealthy(t *testing.T) {
 // checkDigest checks that a replay yields the digest that the cluster reported.
 func (s stopped) checkDigest(t *testing.T) {
 	n, err := readDataDir(t.Context(), filepath.Join(s.dir, "n1"), t.TempDir())
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer func() { check(t, "close", n.close(), nil) }()
+	require.NoError(t, err)
+	defer func() { assert.NoError(t, n.close()) }()
 	for _, limit := range []uint64{s.status.DigestIndex, n.report.Snapshots[1].Index} { // from the newest snapshot, and from the one before
 		r, err := n.newReplay(limit)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := r.computeDigest(t.Context(), s.status.DigestIndex); err != nil {
-			t.Fatal(err)
-		}
-		check(t, "digest", n.digest, s.status.Digests["n1"])
-		check(t, "index", n.digestIndex, s.status.DigestIndex)
-		check(t, "close", r.close(), nil)
+		require.NoError(t, err)
+		require.NoError(t, r.computeDigest(t.Context(), s.status.DigestIndex))
+		assert.Equal(t, s.status.Digests["n1"], n.digest)
+		assert.Equal(t, s.status.DigestIndex, n.digestIndex)
+		assert.NoError(t, r.close())
 	}
 	// raft does not pass no-ops to the state machine.
 	dir := copyOf(t, n.Dir)
@@ -185,8 +164,8 @@ func (s stopped) checkDigest(t *testing.T) {
 	})
 	before := mustInspect(t, n.Dir)
 	after := mustInspect(t, dir)
-	check(t, "applied index", after.Nodes[0].State.AppliedIndex, before.Nodes[0].State.AppliedIndex+1)
-	check(t, "digest after a no-op", after.Nodes[0].State.Digest, before.Nodes[0].State.Digest)
+	assert.Equal(t, before.Nodes[0].State.AppliedIndex+1, after.Nodes[0].State.AppliedIndex)
+	assert.Equal(t, before.Nodes[0].State.Digest, after.Nodes[0].State.Digest)
 }
 
 func (s stopped) checkInUse(t *testing.T) {
@@ -203,7 +182,5 @@ func (s stopped) checkInUse(t *testing.T) {
 	if err != nil || !taken {
 		t.Errorf("TryLock() = %t, %v; want true", taken, err)
 	}
-	if err := errors.Join(lock.Close(), first.Close()); err != nil {
-		t.Error(err)
-	}
+	assert.NoError(t, errors.Join(lock.Close(), first.Close()))
 }

@@ -10,6 +10,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
@@ -20,13 +22,9 @@ func (s stopped) inWAL(t *testing.T) string {
 	dir := copyOf(t, s.dir)
 	for _, id := range []string{"n1", "n2", "n3"} {
 		from := openStores(t, filepath.Join(copyOf(t, s.dir), id), storage.LogBolt)
-		if err := os.Remove(filepath.Join(dir, id, storage.LogFile)); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.Remove(filepath.Join(dir, id, storage.LogFile)))
 		to := openStores(t, filepath.Join(dir, id), storage.LogWAL)
-		if err := errors.Join(copyStores(to, from), from.Close(), to.Close()); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, errors.Join(copyStores(to, from), from.Close(), to.Close()))
 	}
 	return dir
 }
@@ -38,9 +36,7 @@ func openStores(t *testing.T, dir string, kind storage.LogKind) *storage.Stores 
 		Dir: dir, Log: kind, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
 		OnFailure: fail, OnHang: fail, IsLeader: func() bool { return false },
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return stores
 }
 
@@ -74,7 +70,7 @@ func (s stopped) checkWAL(t *testing.T) {
 	dir := s.inWAL(t)
 	intact := mustInspect(t, s.dir)
 	result := mustInspect(t, dir)
-	check(t, "found", verdictOf(result), "")
+	assert.Empty(t, verdictOf(result))
 	for i, n := range result.Nodes {
 		was := intact.Nodes[i]
 		if *n.Log != *was.Log || *n.Vote != *was.Vote || n.State == nil || n.State.Digest != was.State.Digest {
@@ -95,7 +91,7 @@ func (s stopped) checkWAL(t *testing.T) {
 			corrupt := copyOf(t, filepath.Join(dir, "n1"))
 			alter(t, filepath.Join(corrupt, c.file), c.change)
 			result := mustInspect(t, corrupt)
-			check(t, "found", verdictOf(result), Corrupt)
+			assert.Equal(t, Corrupt, verdictOf(result))
 			expectProblem(t, result, c.want)
 		})
 	}
@@ -103,7 +99,7 @@ func (s stopped) checkWAL(t *testing.T) {
 		corrupt := copyOf(t, filepath.Join(dir, "n1"))
 		remove(t, filepath.Join(corrupt, storage.WALDir))
 		result := mustInspect(t, corrupt)
-		check(t, "found", verdictOf(result), Corrupt)
+		assert.Equal(t, Corrupt, verdictOf(result))
 		expectProblem(t, result, Problem{Kind: Corrupt, Part: PartLog, Message: "missing"})
 	})
 }

@@ -4,6 +4,9 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/consensus/peer"
 )
@@ -16,16 +19,12 @@ func bootstrappedWith(t *testing.T, ids ...string) (dirs []string) {
 	for _, id := range ids {
 		dir := t.TempDir()
 		identity, err := peer.OpenIdentity(dir, id)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		dirs, identities = append(dirs, dir), append(identities, identity)
 		table = append(table, peer.Member{ID: id, Addr: id + ":1", Incarnation: identity.Incarnation})
 	}
 	for _, identity := range identities {
-		if err := identity.Join(peer.InitialMembership(table), fsm.DefaultSettings()); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, identity.Join(peer.InitialMembership(table), fsm.DefaultSettings()))
 	}
 	return dirs
 }
@@ -33,9 +32,8 @@ func bootstrappedWith(t *testing.T, ids ...string) (dirs []string) {
 func newDir(t *testing.T, id string) string {
 	t.Helper()
 	dir := t.TempDir()
-	if _, err := peer.OpenIdentity(dir, id); err != nil {
-		t.Fatal(err)
-	}
+	_, err := peer.OpenIdentity(dir, id)
+	require.NoError(t, err)
 	return dir
 }
 
@@ -44,14 +42,14 @@ func TestCheckDetectsWipedDirectory(t *testing.T) {
 	dirs := bootstrappedWith(t, "n1", "n2", "n3")
 	wiped := newDir(t, "n2")
 	result := mustInspect(t, dirs[0], wiped)
-	check(t, "found", verdictOf(result), Corrupt)
+	assert.Equal(t, Corrupt, verdictOf(result))
 	expectProblem(t, result, Problem{
 		Kind: Diverged, Part: PartIdentity, File: filepath.Join(wiped, peer.IdentityFile), Message: "reattach the original or, if it is lost, start the node and replace the member",
 	})
-	check(t, "problems", len(result.Problems), 1)
+	assert.Len(t, result.Problems, 1)
 	result = mustInspect(t, wiped, dirs[0], dirs[2])
-	check(t, "verdict with two others", verdictOf(result), Corrupt)
-	check(t, "problems with two others", len(result.Problems), 1)
+	assert.Equal(t, Corrupt, verdictOf(result))
+	assert.Len(t, result.Problems, 1)
 }
 
 // Nodes that could not be compared must not appear to agree.

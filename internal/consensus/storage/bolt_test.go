@@ -12,6 +12,7 @@ import (
 
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
+	"github.com/stretchr/testify/require"
 	"go.etcd.io/bbolt"
 
 	"github.com/leasenode/leasenode/internal/consensus/storage"
@@ -41,7 +42,7 @@ type deletion struct {
 
 func deletions() map[string]deletion {
 	cut := func(first, last uint64) func(t *testing.T, s *storage.Stores) {
-		return func(t *testing.T, s *storage.Stores) { must(t, s.Logs.DeleteRange(first, last)) }
+		return func(t *testing.T, s *storage.Stores) { require.NoError(t, s.Logs.DeleteRange(first, last)) }
 	}
 	return map[string]deletion{
 		"prefix": {cut(1, 170), entries(171, 400, 1), 401},
@@ -50,13 +51,13 @@ func deletions() map[string]deletion {
 		"all":    {cut(1, 400), nil, 201},
 		"all, after a snapshot": {func(t *testing.T, s *storage.Stores) {
 			_, err := takeSnapshot(s, 400, 1, 100)
-			must(t, err)
+			require.NoError(t, err)
 			cut(1, 400)(t, s)
 		}, nil, 401},
 		"all, before a gap": {func(t *testing.T, s *storage.Stores) {
 			_, err := takeSnapshot(s, 1000, 1, 100)
-			must(t, err)
-			must(t, s.Logs.StoreLogs(entries(1001, 1003, 2)))
+			require.NoError(t, err)
+			require.NoError(t, s.Logs.StoreLogs(entries(1001, 1003, 2)))
 		}, entries(1001, 1003, 2), 1004},
 	}
 }
@@ -69,11 +70,11 @@ func TestBoltCrashDuringDeletion(t *testing.T) {
 			dir := memdir.New(t)
 			var between []string
 			s := openWithDeletionHook(t, dir, func() { between = append(between, crashed(t, dir)) })
-			must(t, s.Logs.StoreLogs(entries(1, 400, 1)))
-			must(t, setTerm(s, 5))
-			must(t, castVote(s, 5, "n2"))
+			require.NoError(t, s.Logs.StoreLogs(entries(1, 400, 1)))
+			require.NoError(t, setTerm(s, 5))
+			require.NoError(t, castVote(s, 5, "n2"))
 			_, err := takeSnapshot(s, 200, 1, 100)
-			must(t, err)
+			require.NoError(t, err)
 			d.do(t, s)
 			o := original{log: d.log, vote: vote{5, 5, "n2"}}
 			closeStores(t, s)
@@ -107,7 +108,7 @@ func (o *original) checkRepeatedCrashes(t *testing.T, dir string, next uint64) {
 	}
 	more := entries(next, next+200, 7) // reuses deleted indexes in some cases
 	s := open(t, config(t, dir))
-	must(t, s.Logs.StoreLogs(more))
+	require.NoError(t, s.Logs.StoreLogs(more))
 	closeStores(t, s)
 	o.log = append(o.log[:len(o.log):len(o.log)], more...)
 	if rejected, err := o.check(t, dir); rejected || err != nil {
@@ -121,8 +122,8 @@ func TestBoltCrashDuringOpen(t *testing.T) {
 	path := filepath.Join(o.dir, storage.LogFile)
 	openOnly := func() {
 		store, err := raftboltdb.New(raftboltdb.Options{Path: path, BoltOptions: &bbolt.Options{NoFreelistSync: true}})
-		must(t, err)
-		must(t, store.Close())
+		require.NoError(t, err)
+		require.NoError(t, store.Close())
 	}
 	for range 3 { // restarts
 		openOnly()
@@ -147,16 +148,16 @@ func TestBoltRejectsTransactionWithoutMetadata(t *testing.T) {
 	dir := memdir.New(t)
 	var between string
 	s := openWithDeletionHook(t, dir, func() { between = crashed(t, dir) })
-	must(t, s.Logs.StoreLogs(entries(1, 40, 1)))
+	require.NoError(t, s.Logs.StoreLogs(entries(1, 40, 1)))
 	_, err := takeSnapshot(s, 30, 1, 100)
-	must(t, err)
+	require.NoError(t, err)
 	intact := crashed(t, dir)
-	must(t, s.Logs.DeleteRange(1, 20))
+	require.NoError(t, s.Logs.DeleteRange(1, 20))
 	closeStores(t, s)
 	remove := func(first, last uint64) func(b *bbolt.Bucket) error {
 		return func(b *bbolt.Bucket) error {
 			for i := first; i <= last; i++ {
-				must(t, b.Delete(binary.BigEndian.AppendUint64(nil, i)))
+				require.NoError(t, b.Delete(binary.BigEndian.AppendUint64(nil, i)))
 			}
 			return nil
 		}
@@ -177,9 +178,9 @@ func TestBoltRejectsTransactionWithoutMetadata(t *testing.T) {
 		o := original{log: entries(21, 40, 1)}
 		dir := crashed(t, c.dir)
 		db, err := bbolt.Open(filepath.Join(dir, storage.LogFile), 0o600, &bbolt.Options{NoFreelistSync: true})
-		must(t, err)
-		must(t, db.Update(func(tx *bbolt.Tx) error { return c.change(tx.Bucket([]byte("logs"))) }))
-		must(t, db.Close())
+		require.NoError(t, err)
+		require.NoError(t, db.Update(func(tx *bbolt.Tx) error { return c.change(tx.Bucket([]byte("logs"))) }))
+		require.NoError(t, db.Close())
 		if rejected, err := o.check(t, dir); rejected != c.rejected || err != nil {
 			t.Errorf("Open(%s): rejected %t, %v; want %t", name, rejected, err, c.rejected)
 		}
@@ -192,27 +193,27 @@ func TestBoltDetectsLostWriteAfterCrash(t *testing.T) {
 	path := filepath.Join(dir, storage.LogFile)
 	read := func() []byte {
 		state, err := os.ReadFile(path)
-		must(t, err)
+		require.NoError(t, err)
 		return state
 	}
 	var states [][]byte
 	s := openWithDeletionHook(t, dir, func() { states = append(states, read()) })
 	m := model{log: entries(1, 60, 1)}
-	must(t, s.Logs.StoreLogs(m.log))
+	require.NoError(t, s.Logs.StoreLogs(m.log))
 	r := rand.New(rand.NewPCG(6, 6))
 	for range testsize.Pick(30, 10) {
 		var err error
 		m, err = m.step(r, s)
-		must(t, err)
+		require.NoError(t, err)
 		states = append(states, read())
 	}
-	must(t, s.Logs.DeleteRange(m.last(), m.last()))
+	require.NoError(t, s.Logs.DeleteRange(m.last(), m.last()))
 	m.log = m.log[:len(m.log)-1]
 	closeStores(t, s)
 	deleted := read()
 	store, err := raftboltdb.New(raftboltdb.Options{Path: path, BoltOptions: &bbolt.Options{NoFreelistSync: true}})
-	must(t, err)
-	must(t, store.Close())
+	require.NoError(t, err)
+	require.NoError(t, store.Close())
 	unchanged := read()
 	o := original{log: m.log, vote: m.vote}
 	for name, last := range map[string][]byte{"between": states[len(states)-1], "deleted": deleted} {
@@ -223,7 +224,7 @@ func TestBoltDetectsLostWriteAfterCrash(t *testing.T) {
 	}
 	// After a deletion raft-boltdb's transaction is not expected: the metadata record is
 	// written first.
-	must(t, os.WriteFile(path, unchanged, 0o600))
+	require.NoError(t, os.WriteFile(path, unchanged, 0o600))
 	if rejected, err := o.check(t, dir); !rejected || err != nil {
 		t.Errorf("Open(): rejected %t, %v; want rejection", rejected, err)
 	}
@@ -241,7 +242,7 @@ func (o *original) checkLostWrites(t *testing.T, dir string, last []byte, states
 			}
 			lost := append([]byte{}, last...)
 			copy(lost[at:], state[at:at+pageSize])
-			must(t, os.WriteFile(filepath.Join(dir, storage.LogFile), lost, 0o600))
+			require.NoError(t, os.WriteFile(filepath.Join(dir, storage.LogFile), lost, 0o600))
 			rejected, err := o.check(t, dir)
 			if err != nil {
 				t.Errorf("page %d of state %d: %v", at/pageSize, n, err)
@@ -267,15 +268,15 @@ func TestBoltFailureDuringDeletion(t *testing.T) {
 		return m
 	}
 	s, err := storage.Open(cfg)
-	must(t, err)
-	must(t, s.Logs.StoreLogs(entries(1, 9, 1)))
+	require.NoError(t, err)
+	require.NoError(t, s.Logs.StoreLogs(entries(1, 9, 1)))
 	err = s.Logs.DeleteRange(7, 9)
 	checkFailStop(t, s, err, &failed)
 	checkLog(t, open(t, config(t, crashed(t, dir))).Logs, entries(1, 6, 1))
 	if s.Close() == nil {
 		t.Error("Close() after a panic succeeded, want an error")
 	}
-	must(t, backend.Close())
+	require.NoError(t, backend.Close())
 }
 
 // raft-boltdb deletes with a cursor, which skipped entries in some versions of bbolt.
@@ -283,18 +284,18 @@ func TestBoltLargeDeletions(t *testing.T) {
 	o := original{dir: memdir.New(t)}
 	first, last := uint64(1), uint64(3000)
 	s := open(t, config(t, o.dir))
-	must(t, s.Logs.StoreLogs(entries(first, last, 1)))
+	require.NoError(t, s.Logs.StoreLogs(entries(first, last, 1)))
 	r := rand.New(rand.NewPCG(7, 7))
 	for range testsize.Pick(12, 1) {
 		first += 1 + r.Uint64N(200)
 		_, err := takeSnapshot(s, first-1, 1, 10)
-		must(t, err)
-		must(t, s.Logs.DeleteRange(0, first-1))
+		require.NoError(t, err)
+		require.NoError(t, s.Logs.DeleteRange(0, first-1))
 		closeStores(t, s)
 		s = open(t, config(t, o.dir))
 		checkLog(t, s.Logs, entries(first, last, 1))
 		low := last - 1 - r.Uint64N(30)
-		must(t, s.Logs.DeleteRange(low, last))
+		require.NoError(t, s.Logs.DeleteRange(low, last))
 		last = low - 1
 		closeStores(t, s)
 		s = open(t, config(t, o.dir))
@@ -341,18 +342,18 @@ func TestBoltEncodingIsDeterministic(t *testing.T) {
 	for i := range stored {
 		dir := t.TempDir()
 		s := open(t, config(t, dir))
-		must(t, s.Logs.StoreLogs(entries(1, 50, 1)))
+		require.NoError(t, s.Logs.StoreLogs(entries(1, 50, 1)))
 		closeStores(t, s)
 		stored[i] = map[string]string{}
 		db, err := bbolt.Open(filepath.Join(dir, storage.LogFile), 0o600, &bbolt.Options{ReadOnly: true})
-		must(t, err)
-		must(t, db.View(func(tx *bbolt.Tx) error {
+		require.NoError(t, err)
+		require.NoError(t, db.View(func(tx *bbolt.Tx) error {
 			return tx.Bucket([]byte("logs")).ForEach(func(k, v []byte) error {
 				stored[i][string(k)] = string(v)
 				return nil
 			})
 		}))
-		must(t, db.Close())
+		require.NoError(t, db.Close())
 	}
 	if len(stored[0]) != 51 || !maps.Equal(stored[0], stored[1]) {
 		t.Errorf("logs have %d and %d values, want 51 identical ones", len(stored[0]), len(stored[1]))
@@ -369,7 +370,7 @@ func TestBoltReportsUndecodableValueAsCorrupt(t *testing.T) {
 		return m
 	}
 	s := open(t, cfg)
-	must(t, s.Logs.StoreLogs(entries(1, 9, 1)))
+	require.NoError(t, s.Logs.StoreLogs(entries(1, 9, 1)))
 	err := s.Logs.GetLog(5, &raft.Log{})
 	if corrupt, ok := errors.AsType[*storage.CorruptError](err); !ok || corrupt.Index != 5 {
 		t.Errorf("GetLog(5) = %v, want a CorruptError at index 5", err)

@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/internal/test/memdir"
@@ -37,25 +38,24 @@ func newOriginal(t *testing.T) *original {
 	t.Helper()
 	o := &original{dir: t.TempDir(), vote: vote{9, 9, "n2"}}
 	s := open(t, config(t, o.dir))
-	must(t, setTerm(s, 1))
+	require.NoError(t, setTerm(s, 1))
 	for i := uint64(1); i <= 80; i += 4 {
-		must(t, s.Logs.StoreLogs(entries(i, i+3, 1)))
-		must(t, castVote(s, i, "n1"))
+		require.NoError(t, s.Logs.StoreLogs(entries(i, i+3, 1)))
+		require.NoError(t, castVote(s, i, "n1"))
 	}
 	big := entry(81, 2)
 	big.Data = make([]byte, 20_000)
-	must(t, s.Logs.StoreLog(big))
+	require.NoError(t, s.Logs.StoreLog(big))
 	for _, index := range []uint64{30, 50} {
-		if _, err := takeSnapshot(s, index, 1, 3000); err != nil {
-			t.Fatal(err)
-		}
+		_, err := takeSnapshot(s, index, 1, 3000)
+		require.NoError(t, err)
 	}
-	must(t, s.Logs.DeleteRange(1, 20))
-	must(t, s.Logs.StoreLogs(entries(82, 90, 2)))
-	must(t, s.Logs.DeleteRange(88, 90))
-	must(t, setTerm(s, 9))
-	must(t, castVote(s, 9, "n2"))
-	must(t, s.Logs.StoreLogs(entries(88, 89, 9)))
+	require.NoError(t, s.Logs.DeleteRange(1, 20))
+	require.NoError(t, s.Logs.StoreLogs(entries(82, 90, 2)))
+	require.NoError(t, s.Logs.DeleteRange(88, 90))
+	require.NoError(t, setTerm(s, 9))
+	require.NoError(t, castVote(s, 9, "n2"))
+	require.NoError(t, s.Logs.StoreLogs(entries(88, 89, 9)))
 	closeStores(t, s)
 	o.log = append(entries(21, 80, 1), big)
 	o.log = append(append(o.log, entries(82, 87, 2)...), entries(88, 89, 9)...)
@@ -121,13 +121,13 @@ func corruptBolt(r *rand.Rand, b []byte) ([]byte, string) {
 func TestBoltDetectsRandomCorruption(t *testing.T) {
 	o := newOriginal(t)
 	intact, err := os.ReadFile(filepath.Join(o.dir, storage.LogFile))
-	must(t, err)
+	require.NoError(t, err)
 	dir := crashed(t, o.dir)
 	path := filepath.Join(dir, storage.LogFile)
 	rejections := 0
 	for seed := range uint64(corruptionSeeds()) {
 		corrupt, what := corruptBolt(rand.New(rand.NewPCG(seed, 1)), append([]byte{}, intact...))
-		must(t, os.WriteFile(path, corrupt, 0o600))
+		require.NoError(t, os.WriteFile(path, corrupt, 0o600))
 		rejected, err := o.check(t, dir)
 		if err != nil {
 			t.Errorf("seed %d, %s: %v", seed, what, err)
@@ -143,7 +143,7 @@ func TestBoltDetectsRandomCorruption(t *testing.T) {
 	if rejections < corruptionSeeds()/20 {
 		t.Errorf("only %d of %d files were rejected: the corruption misses the pages in use", rejections, corruptionSeeds())
 	}
-	must(t, os.WriteFile(path, intact, 0o600))
+	require.NoError(t, os.WriteFile(path, intact, 0o600))
 	if rejected, err := o.check(t, dir); rejected || err != nil {
 		t.Errorf("Open(intact log): rejected %t, %v; want the original content", rejected, err)
 	}
@@ -156,15 +156,15 @@ func TestBoltDetectsLostWrite(t *testing.T) {
 	path := filepath.Join(dir, storage.LogFile)
 	s := open(t, config(t, dir))
 	m := model{log: entries(1, 60, 1)}
-	must(t, s.Logs.StoreLogs(m.log))
+	require.NoError(t, s.Logs.StoreLogs(m.log))
 	var states [][]byte
 	r := rand.New(rand.NewPCG(5, 5))
 	for range testsize.Pick(40, 15) {
 		var err error
 		m, err = m.step(r, s)
-		must(t, err)
+		require.NoError(t, err)
 		state, err := os.ReadFile(path)
-		must(t, err)
+		require.NoError(t, err)
 		states = append(states, state)
 	}
 	closeStores(t, s)
@@ -176,7 +176,7 @@ func TestBoltDetectsLostWrite(t *testing.T) {
 			}
 			lost := append([]byte{}, last...)
 			copy(lost[at:], state[at:at+pageSize])
-			must(t, os.WriteFile(path, lost, 0o600))
+			require.NoError(t, os.WriteFile(path, lost, 0o600))
 			o := original{log: m.log, vote: m.vote}
 			rejected, err := o.check(t, dir)
 			if err != nil {
@@ -198,14 +198,14 @@ func TestBoltRejectsEntriesOfPreviousLeader(t *testing.T) {
 		dir := t.TempDir()
 		path := filepath.Join(dir, storage.LogFile)
 		s := open(t, config(t, dir))
-		must(t, s.Logs.StoreLogs(entries(1, n, 1)))
+		require.NoError(t, s.Logs.StoreLogs(entries(1, n, 1)))
 		earlier, err := os.ReadFile(path)
-		must(t, err)
-		must(t, s.Logs.DeleteRange(1, n))
-		must(t, s.Logs.StoreLogs(entries(1, n, 2)))
+		require.NoError(t, err)
+		require.NoError(t, s.Logs.DeleteRange(1, n))
+		require.NoError(t, s.Logs.StoreLogs(entries(1, n, 2)))
 		closeStores(t, s)
 		intact, err := os.ReadFile(path)
-		must(t, err)
+		require.NoError(t, err)
 		o := original{log: entries(1, n, 2)}
 		rejections := 0
 		for at := 2 * pageSize; at < len(intact); at += pageSize {
@@ -215,7 +215,7 @@ func TestBoltRejectsEntriesOfPreviousLeader(t *testing.T) {
 				}
 				changed := append([]byte{}, intact...)
 				copy(changed[at+8:at+pageSize], earlier[from+8:]) // all but the page's id
-				must(t, os.WriteFile(path, changed, 0o600))
+				require.NoError(t, os.WriteFile(path, changed, 0o600))
 				rejected, err := o.check(t, dir)
 				if err != nil {
 					t.Errorf("%s, page %d from %d: %v", name, at/pageSize, from/pageSize, err)
@@ -252,7 +252,7 @@ func TestBoltDetectsBranchPageCorruption(t *testing.T) {
 	o := newOriginal(t)
 	path := filepath.Join(o.dir, storage.LogFile)
 	intact, err := os.ReadFile(path)
-	must(t, err)
+	require.NoError(t, err)
 	rejections := 0
 	for page := 2 * pageSize; page < len(intact); page += pageSize {
 		if intact[page+8] != 1 {
@@ -260,7 +260,7 @@ func TestBoltDetectsBranchPageCorruption(t *testing.T) {
 		}
 		for at := page; at < page+120; at += testsize.Pick(1, 4) {
 			intact[at] ^= 1 << (at % 3)
-			must(t, os.WriteFile(path, intact, 0o600))
+			require.NoError(t, os.WriteFile(path, intact, 0o600))
 			rejected, err := o.check(t, o.dir)
 			if err != nil {
 				t.Errorf("bit %d of %d, %d in its page: %v", at%3, at, at%pageSize, err)
@@ -281,7 +281,7 @@ func TestOpenRejectsInvalidLogFile(t *testing.T) {
 		"empty": "", "short": "x", "text": strings.Repeat("a log, surely\n", 1000), "zeros": string(make([]byte, 1<<20)),
 	} {
 		dir := t.TempDir()
-		must(t, os.WriteFile(filepath.Join(dir, storage.LogFile), []byte(content), 0o600))
+		require.NoError(t, os.WriteFile(filepath.Join(dir, storage.LogFile), []byte(content), 0o600))
 		_, err := storage.Open(config(t, dir))
 		if _, ok := errors.AsType[*storage.CorruptError](err); !ok || !strings.Contains(err.Error(), dir) {
 			t.Errorf("Open(%s) = %v, want a CorruptError that names the directory", name, err)
@@ -312,17 +312,17 @@ func TestSnapshotCorruptionFallsBackToPrevious(t *testing.T) {
 		name := names[r.IntN(len(names))]
 		path := filepath.Join(dir, strings.TrimPrefix(name, o.dir))
 		intact, err := os.ReadFile(path)
-		must(t, err)
+		require.NoError(t, err)
 		at := r.IntN(len(intact))
 		if r.IntN(4) == 0 {
-			must(t, os.Truncate(path, int64(at)))
+			require.NoError(t, os.Truncate(path, int64(at)))
 		} else {
 			intact[at] ^= 1 << r.IntN(8)
-			must(t, os.WriteFile(path, intact, 0o600))
+			require.NoError(t, os.WriteFile(path, intact, 0o600))
 		}
 		s := open(t, config(t, dir))
 		usable, err := s.Snapshots.List()
-		must(t, err)
+		require.NoError(t, err)
 		if len(usable) != 1 || usable[0].Index != 30 {
 			t.Errorf("seed %d, %s at %d: List() = %+v, want only snapshot 30", seed, filepath.Base(path), at, usable)
 		}

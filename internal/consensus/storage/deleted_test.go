@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
@@ -23,10 +25,10 @@ func TestDeletedLogFileStopsTheStores(t *testing.T) {
 				cfg.OnFailure = func(err error) { failures <- err }
 				s := open(t, cfg)
 				time.Sleep(2 * time.Second)
-				must(t, s.Logs.StoreLog(entry(1, 1)))
+				require.NoError(t, s.Logs.StoreLog(entry(1, 1)))
 				files, err := storage.LogFiles(cfg.Dir)
-				must(t, err)
-				must(t, remove(filepath.Join(cfg.Dir, slices.Min(files))))
+				require.NoError(t, err)
+				require.NoError(t, remove(filepath.Join(cfg.Dir, slices.Min(files))))
 				time.Sleep(2 * time.Second)
 				err = s.Logs.StoreLog(entry(2, 1))
 				if _, corrupt := errors.AsType[*storage.CorruptError](err); !corrupt || len(failures) != 1 {

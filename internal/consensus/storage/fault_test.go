@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/internal/test/bubble"
@@ -135,9 +136,9 @@ func testFailStopAfterWriteError(t *testing.T) {
 		cfg.OnFailure = failed.onFailure
 		cfg.Wrap = func(m storage.Backend) storage.Backend { f.Backend = m; return f }
 		s, err := storage.Open(cfg)
-		must(t, err)
+		require.NoError(t, err)
 		before := model{log: entries(1, 1, 1)}
-		must(t, s.Logs.StoreLogs(before.log))
+		require.NoError(t, s.Logs.StoreLogs(before.log))
 		after := before
 		for err == nil {
 			before = after
@@ -156,7 +157,7 @@ func testFailStopAfterWriteError(t *testing.T) {
 			t.Error(err)
 		}
 		if f.failMode == failPanic {
-			must(t, f.Backend.Close()) // Stores.Close skips a backend that panicked
+			require.NoError(t, f.Backend.Close()) // Stores.Close skips a backend that panicked
 		}
 	}
 }
@@ -196,7 +197,7 @@ func testFailStopAfterReadError(t *testing.T) {
 	cfg.OnFailure = failed.onFailure
 	cfg.Wrap = func(m storage.Backend) storage.Backend { f.Backend = m; return f }
 	s := open(t, cfg)
-	must(t, s.Logs.StoreLogs(entries(1, 9, 1)))
+	require.NoError(t, s.Logs.StoreLogs(entries(1, 9, 1)))
 	var err error
 	for i := uint64(1); err == nil && i < 9; i++ {
 		err = s.Logs.GetLog(i, &raft.Log{})
@@ -244,8 +245,8 @@ func testFailStopAfterCorruptRead(t *testing.T) {
 				}}
 			}
 			s := open(t, cfg)
-			must(t, s.Logs.StoreLogs(entries(1, 9, 1)))
-			must(t, s.Logs.GetLog(1, &raft.Log{}))
+			require.NoError(t, s.Logs.StoreLogs(entries(1, 9, 1)))
+			require.NoError(t, s.Logs.GetLog(1, &raft.Log{}))
 			on = true
 			err := s.Logs.GetLog(5, &raft.Log{})
 			corrupt, ok := errors.AsType[*storage.CorruptError](err)
@@ -270,7 +271,7 @@ func testFailStopWithConcurrentCalls(t *testing.T) {
 	cfg.OnFailure = failed.onFailure
 	cfg.Wrap = func(m storage.Backend) storage.Backend { f.Backend = m; return f }
 	s := open(t, cfg)
-	must(t, s.Logs.StoreLog(entry(1, 1)))
+	require.NoError(t, s.Logs.StoreLog(entry(1, 1)))
 	var acknowledged, term atomic.Uint64
 	acknowledged.Store(1)
 	var done sync.WaitGroup
@@ -317,7 +318,7 @@ func testFailStopCallsOnFailureFirst(t *testing.T) {
 		cfg.OnFailure = func(error) { <-unblock }
 		cfg.Wrap = func(m storage.Backend) storage.Backend { inner.Backend = m; f.failWrite = 99; return f }
 		s := open(t, cfg)
-		must(t, s.Logs.StoreLogs(entries(1, 9, 1)))
+		require.NoError(t, s.Logs.StoreLogs(entries(1, 9, 1)))
 		inner.hang.Store(&hang)
 		returned := make(chan error, 3)
 		go func() { returned <- setTerm(s, 7) }()
@@ -349,19 +350,19 @@ func TestBoltDiscardsTornTransaction(t *testing.T) {
 	path := filepath.Join(dir, storage.LogFile)
 	read := func() []byte {
 		state, err := os.ReadFile(path)
-		must(t, err)
+		require.NoError(t, err)
 		return state
 	}
 	var states [][]byte
 	s := openWithDeletionHook(t, dir, func() { states = append(states, read()) })
 	before := model{log: entries(1, 30, 1)}
-	must(t, s.Logs.StoreLogs(before.log))
+	require.NoError(t, s.Logs.StoreLogs(before.log))
 	second := 0
 	for seed := range uint64(testsize.Pick(60, 12)) {
 		r := rand.New(rand.NewPCG(seed, 4))
 		states = [][]byte{read()}
 		after, err := before.step(r, s)
-		must(t, err)
+		require.NoError(t, err)
 		states = append(states, read())
 		crash := crashed(t, dir)
 		for n := range states[1:] {
@@ -371,7 +372,7 @@ func TestBoltDiscardsTornTransaction(t *testing.T) {
 					want = &before
 				}
 				state := tear(r, states[n], states[n+1], try == 0)
-				must(t, os.WriteFile(filepath.Join(crash, storage.LogFile), state, 0o600))
+				require.NoError(t, os.WriteFile(filepath.Join(crash, storage.LogFile), state, 0o600))
 				again := open(t, config(t, crash))
 				if err := want.compare(t, again); err != nil {
 					t.Errorf("seed %d, transaction %d, try %d: %v", seed, n, try, err)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/internal/test/bubble"
@@ -29,10 +30,9 @@ func testFullDiskRejectsOnlyGrowth(t *testing.T) {
 		cfg := config(t, dir)
 		cfg.Free = func(string) (uint64, error) { return free.Load(), nil }
 		s := open(t, cfg)
-		must(t, s.Logs.StoreLogs(entries(1, 9, 1)))
-		if _, err := takeSnapshot(s, 5, 1, 8); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, s.Logs.StoreLogs(entries(1, 9, 1)))
+		_, err := takeSnapshot(s, 5, 1, 8)
+		require.NoError(t, err)
 		free.Store(reserve - 1)
 		time.Sleep(250 * time.Millisecond)
 		for what, err := range map[string]error{
@@ -50,8 +50,8 @@ func testFullDiskRejectsOnlyGrowth(t *testing.T) {
 		if free := gaugeValue(t, cfg, "leasenode_disk_free_bytes"); free != reserve-1 {
 			t.Errorf("leasenode_disk_free_bytes = %v, want one below the reserve", free)
 		}
-		must(t, castVote(s, 3, "n2"))
-		must(t, s.Logs.DeleteRange(1, 5))
+		require.NoError(t, castVote(s, 3, "n2"))
+		require.NoError(t, s.Logs.DeleteRange(1, 5))
 		checkLog(t, s.Logs, entries(6, 9, 1))
 
 		free.Store(reserve + 1) // hysteresis: resuming needs more than the reserve
@@ -61,7 +61,7 @@ func testFullDiskRejectsOnlyGrowth(t *testing.T) {
 		}
 		free.Store(2 * reserve)
 		time.Sleep(250 * time.Millisecond)
-		must(t, s.Logs.StoreLogs(entries(10, 12, 1)))
+		require.NoError(t, s.Logs.StoreLogs(entries(10, 12, 1)))
 		if s.Full() {
 			t.Error("Full() = true at twice the reserve, want false")
 		}
@@ -82,11 +82,11 @@ func testFullDiskAcceptsReplacementEntries(t *testing.T) {
 		cfg := config(t, t.TempDir())
 		cfg.Free = func(string) (uint64, error) { return free.Load(), nil }
 		s := open(t, cfg)
-		must(t, s.Logs.StoreLogs(entries(1, 9, 1)))
-		must(t, s.Logs.DeleteRange(8, 9))
+		require.NoError(t, s.Logs.StoreLogs(entries(1, 9, 1)))
+		require.NoError(t, s.Logs.DeleteRange(8, 9))
 		free.Store(0)
 		time.Sleep(time.Second)
-		must(t, s.Logs.StoreLogs(entries(8, 9, 2)))
+		require.NoError(t, s.Logs.StoreLogs(entries(8, 9, 2)))
 		if _, ok := errors.AsType[*storage.FullError](s.Logs.StoreLog(entry(10, 2))); !ok {
 			t.Error("StoreLog after the replacements did not return a FullError")
 		}
@@ -170,7 +170,7 @@ func TestWaitForSpace(t *testing.T) {
 		var free atomic.Uint64
 		cfg := config(t, t.TempDir())
 		path := filepath.Join(cfg.Dir, storage.BallastFile)
-		must(t, os.WriteFile(path, make([]byte, 4<<20), 0o600))
+		require.NoError(t, os.WriteFile(path, make([]byte, 4<<20), 0o600))
 		cfg.Free = func(string) (uint64, error) {
 			if _, err := os.Stat(path); err != nil {
 				return free.Load(), nil
@@ -179,7 +179,7 @@ func TestWaitForSpace(t *testing.T) {
 		}
 		free.Store(4 << 20)
 		began := time.Now()
-		must(t, storage.WaitForSpace(t.Context(), cfg))
+		require.NoError(t, storage.WaitForSpace(t.Context(), cfg))
 		if _, err := os.Stat(path); err == nil || time.Since(began) > 0 {
 			t.Errorf("Stat(ballast) = %v after %v, want it deleted immediately", err, time.Since(began))
 		}
@@ -191,7 +191,7 @@ func TestWaitForSpace(t *testing.T) {
 		}
 		began = time.Now()
 		time.AfterFunc(10*time.Second, func() { free.Store(1 << 30) })
-		must(t, storage.WaitForSpace(t.Context(), cfg))
+		require.NoError(t, storage.WaitForSpace(t.Context(), cfg))
 		if waited := time.Since(began); waited < 10*time.Second || waited > 12*time.Second {
 			t.Errorf("WaitForSpace took %v, want 10s to 12s", waited)
 		}
@@ -206,7 +206,7 @@ func testFreeSpaceErrorDoesNotRejectWrites(t *testing.T) {
 	cfg := config(t, t.TempDir())
 	cfg.Free = func(string) (uint64, error) { return 0, errInjected }
 	s := open(t, cfg)
-	must(t, s.Logs.StoreLogs(entries(1, 9, 1)))
+	require.NoError(t, s.Logs.StoreLogs(entries(1, 9, 1)))
 	if s.Full() {
 		t.Error("Full() = true, want false")
 	}

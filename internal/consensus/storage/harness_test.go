@@ -16,6 +16,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
@@ -57,18 +59,14 @@ func config(t *testing.T, dir string) storage.Config {
 func open(t *testing.T, cfg storage.Config) *storage.Stores {
 	t.Helper()
 	s, err := storage.Open(cfg)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(func() { closeStores(t, s) })
 	return s
 }
 
 func closeStores(t *testing.T, s *storage.Stores) {
 	t.Helper()
-	if err := s.Close(); err != nil {
-		t.Error(err)
-	}
+	assert.NoError(t, s.Close())
 }
 
 // crashed returns a copy of dir as a process crash would leave it.
@@ -78,10 +76,10 @@ func crashed(t *testing.T, dir string) string {
 		to := filepath.Join(t.TempDir(), "copy")
 		err := os.CopyFS(to, os.DirFS(dir))
 		if errors.Is(err, fs.ErrNotExist) { // a new segment was renamed during the copy
-			must(t, os.RemoveAll(to))
+			require.NoError(t, os.RemoveAll(to))
 			continue
 		}
-		must(t, err)
+		require.NoError(t, err)
 		return to
 	}
 }
@@ -98,13 +96,6 @@ func entries(first, last, term uint64) []*raft.Log {
 	return logs
 }
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func sameEntry(a, b *raft.Log) bool {
 	return a.Index == b.Index && a.Term == b.Term && a.Type == b.Type && bytes.Equal(a.Data, b.Data) &&
 		bytes.Equal(a.Extensions, b.Extensions) && a.AppendedAt.Equal(b.AppendedAt)
@@ -113,9 +104,7 @@ func sameEntry(a, b *raft.Log) bool {
 // checkLog fails the test if the log is not exactly want.
 func checkLog(t *testing.T, logs raft.LogStore, want []*raft.Log) {
 	t.Helper()
-	if err := compareLog(logs, want); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, compareLog(logs, want))
 }
 
 func compareLog(logs raft.LogStore, want []*raft.Log) error {

@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
 
@@ -15,7 +17,7 @@ import (
 func tree(t *testing.T, dir string) map[string]string {
 	t.Helper()
 	found := map[string]string{}
-	must(t, filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
+	require.NoError(t, filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 		if err != nil {
 			return err
 		}
@@ -39,16 +41,8 @@ func inspect(t *testing.T, dir string) *storage.Report {
 	t.Helper()
 	before := tree(t, dir)
 	report, err := storage.Inspect(dir)
-	must(t, err)
-	after := tree(t, dir)
-	if len(before) != len(after) {
-		t.Errorf("there were %d files and are %d", len(before), len(after))
-	}
-	for path, content := range before {
-		if after[path] != content {
-			t.Errorf("%s was changed", path)
-		}
-	}
+	require.NoError(t, err)
+	checkUnchanged(t, dir, before)
 	return report
 }
 
@@ -56,7 +50,7 @@ func TestInspect(t *testing.T) { forEachKind(t, testInspect) }
 
 func testInspect(t *testing.T) {
 	o := newOriginal(t)
-	must(t, os.Mkdir(filepath.Join(o.dir, "snapshots", "9-99-1.tmp"), 0o700))
+	require.NoError(t, os.Mkdir(filepath.Join(o.dir, "snapshots", "9-99-1.tmp"), 0o700))
 	r := inspect(t, o.dir)
 	if r.Term != 9 || r.VoteTerm != 9 || r.VoteCandidate != "n2" || r.First != 21 || r.Last != 89 || r.Verified != 89 || r.VerifiedTerm != 9 || r.Covered != 50 {
 		t.Errorf("Inspect() = %+v, want the original vote and entries 21 to 89", r)
@@ -74,7 +68,7 @@ func TestInspectNamesTheFirstCorruptEntry(t *testing.T) {
 	o := newOriginal(t)
 	path := filepath.Join(o.dir, storage.LogFile)
 	intact, err := os.ReadFile(path)
-	must(t, err)
+	require.NoError(t, err)
 	modified := false
 	for at := range intact { // corrupt every copy, including stale pages
 		if string(intact[at:min(at+15, len(intact))]) == "entry 45 of ter" {
@@ -82,14 +76,14 @@ func TestInspectNamesTheFirstCorruptEntry(t *testing.T) {
 			modified = true
 		}
 	}
-	must(t, os.WriteFile(path, intact, 0o600))
+	require.NoError(t, os.WriteFile(path, intact, 0o600))
 	r := inspect(t, o.dir)
 	corrupt, ok := errors.AsType[*storage.CorruptError](r.Log)
 	if !modified || !ok || corrupt.Index != 45 || r.Verified != 44 || r.Last != 89 || r.Term != 9 {
 		t.Errorf("Inspect() = %+v, want corruption at entry 45", r)
 	}
 	for _, name := range []string{r.Snapshots[0].ID, r.Snapshots[1].ID} {
-		must(t, os.WriteFile(filepath.Join(o.dir, "snapshots", name, "meta.json"), []byte("{}"), 0o600))
+		require.NoError(t, os.WriteFile(filepath.Join(o.dir, "snapshots", name, "meta.json"), []byte("{}"), 0o600))
 	}
 	r = inspect(t, o.dir)
 	gap, ok := errors.AsType[*storage.GapError](r.Gap)
@@ -122,7 +116,7 @@ func TestStoresRejectCallsAfterClose(t *testing.T) { forEachKind(t, testStoresRe
 
 func testStoresRejectCallsAfterClose(t *testing.T) {
 	s := open(t, config(t, t.TempDir()))
-	must(t, s.Logs.StoreLogs(entries(1, 3, 1)))
+	require.NoError(t, s.Logs.StoreLogs(entries(1, 3, 1)))
 	closeStores(t, s)
 	for _, err := range []error{s.Logs.StoreLog(entry(4, 1)), s.Logs.GetLog(1, entry(0, 0)), setTerm(s, 4), s.Logs.DeleteRange(1, 3)} {
 		if !errors.Is(err, storage.ErrClosed) {

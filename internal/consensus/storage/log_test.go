@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
@@ -22,9 +23,9 @@ func testLogRoundTrip(t *testing.T) {
 	}
 	s := open(t, config(t, dir))
 	checkLog(t, s.Logs, nil)
-	must(t, s.Logs.StoreLog(logs[0]))
-	must(t, s.Logs.StoreLogs(logs[1:]))
-	must(t, s.Logs.StoreLogs(nil))
+	require.NoError(t, s.Logs.StoreLog(logs[0]))
+	require.NoError(t, s.Logs.StoreLogs(logs[1:]))
+	require.NoError(t, s.Logs.StoreLogs(nil))
 	checkLog(t, s.Logs, logs)
 	if logs[2].Extensions == nil || string(logs[2].Extensions) != "extra" {
 		t.Error("StoreLogs modified the caller's entry")
@@ -38,24 +39,23 @@ func TestLogTruncatesPrefixAndSuffix(t *testing.T) { forEachKind(t, testLogTrunc
 func testLogTruncatesPrefixAndSuffix(t *testing.T) {
 	dir := t.TempDir()
 	s := open(t, config(t, dir))
-	must(t, s.Logs.StoreLogs(entries(1, 20, 1)))
-	if _, err := takeSnapshot(s, 10, 1, 8); err != nil {
-		t.Fatal(err)
-	}
-	must(t, s.Logs.DeleteRange(0, 5))
+	require.NoError(t, s.Logs.StoreLogs(entries(1, 20, 1)))
+	_, err := takeSnapshot(s, 10, 1, 8)
+	require.NoError(t, err)
+	require.NoError(t, s.Logs.DeleteRange(0, 5))
 	checkLog(t, s.Logs, entries(6, 20, 1))
-	must(t, s.Logs.DeleteRange(15, 99))
-	must(t, s.Logs.DeleteRange(30, 40))
-	must(t, s.Logs.DeleteRange(12, 11))
+	require.NoError(t, s.Logs.DeleteRange(15, 99))
+	require.NoError(t, s.Logs.DeleteRange(30, 40))
+	require.NoError(t, s.Logs.DeleteRange(12, 11))
 	checkLog(t, s.Logs, entries(6, 14, 1))
-	must(t, s.Logs.StoreLogs(entries(15, 17, 2)))
+	require.NoError(t, s.Logs.StoreLogs(entries(15, 17, 2)))
 	want := append(entries(6, 14, 1), entries(15, 17, 2)...)
 	checkLog(t, s.Logs, want)
 	again := open(t, config(t, crashed(t, dir)))
 	checkLog(t, again.Logs, want)
-	must(t, again.Logs.DeleteRange(6, 17))
+	require.NoError(t, again.Logs.DeleteRange(6, 17))
 	checkLog(t, again.Logs, nil)
-	must(t, again.Logs.StoreLogs(entries(6, 7, 3)))
+	require.NoError(t, again.Logs.StoreLogs(entries(6, 7, 3)))
 	checkLog(t, again.Logs, entries(6, 7, 3))
 }
 
@@ -64,13 +64,12 @@ func TestLogBehindASnapshotIsReplaced(t *testing.T) { forEachKind(t, testLogBehi
 func testLogBehindASnapshotIsReplaced(t *testing.T) {
 	dir := t.TempDir()
 	s := open(t, config(t, dir))
-	must(t, s.Logs.StoreLogs(entries(1, 5, 1)))
-	if _, err := takeSnapshot(s, 100, 2, 8); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, s.Logs.StoreLogs(entries(1, 5, 1)))
+	_, err := takeSnapshot(s, 100, 2, 8)
+	require.NoError(t, err)
 	s = open(t, config(t, crashed(t, dir))) // raft deletes no entries at startup
 	checkLog(t, s.Logs, entries(1, 5, 1))
-	must(t, s.Logs.StoreLogs(entries(101, 102, 2)))
+	require.NoError(t, s.Logs.StoreLogs(entries(101, 102, 2)))
 	checkLog(t, s.Logs, entries(101, 102, 2))
 }
 
@@ -97,7 +96,7 @@ func testLogRejectsGaps(t *testing.T) {
 			cfg := config(t, dir)
 			cfg.OnFailure = failed.onFailure
 			s := open(t, cfg)
-			must(t, s.Logs.StoreLogs(entries(1, 10, 1)))
+			require.NoError(t, s.Logs.StoreLogs(entries(1, 10, 1)))
 			err := write(s)
 			var storage *storage.Error
 			if !errors.As(err, &storage) || failed.count.Load() != 1 {

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
@@ -70,8 +71,8 @@ func testOpenRejectsTwoLogs(t *testing.T) {
 	other.Log = otherKind(t)
 	closeStores(t, open(t, other))
 	path, _, err := storage.FindLog(other.Dir)
-	must(t, err)
-	must(t, os.Rename(path, filepath.Join(o.dir, filepath.Base(path))))
+	require.NoError(t, err)
+	require.NoError(t, os.Rename(path, filepath.Join(o.dir, filepath.Base(path))))
 	want := tree(t, o.dir)
 	for _, wanted := range append(storage.LogKinds(), "") {
 		cfg := config(t, o.dir)
@@ -90,10 +91,10 @@ func TestOpenRecreatesIncompleteLog(t *testing.T) {
 
 func testOpenRecreatesIncompleteLog(t *testing.T) {
 	dir := t.TempDir()
-	must(t, os.WriteFile(filepath.Join(dir, storage.LogFile+".new"), []byte("half"), 0o600))
-	must(t, os.MkdirAll(filepath.Join(dir, storage.WALDir+".new", "00000001.seg"), 0o700))
+	require.NoError(t, os.WriteFile(filepath.Join(dir, storage.LogFile+".new"), []byte("half"), 0o600))
+	require.NoError(t, os.MkdirAll(filepath.Join(dir, storage.WALDir+".new", "00000001.seg"), 0o700))
 	s := open(t, config(t, dir))
-	must(t, s.Logs.StoreLogs(entries(1, 3, 1)))
+	require.NoError(t, s.Logs.StoreLogs(entries(1, 3, 1)))
 	closeStores(t, s)
 	for _, name := range []string{storage.LogFile, storage.WALDir} {
 		if _, err := os.Lstat(filepath.Join(dir, name+".new")); !errors.Is(err, fs.ErrNotExist) {
@@ -111,7 +112,7 @@ func TestLogKindSelection(t *testing.T) {
 	}
 	cfg.Log = ""
 	s := open(t, cfg)
-	must(t, s.Logs.StoreLogs([]*raft.Log{entry(1, 1)}))
+	require.NoError(t, s.Logs.StoreLogs([]*raft.Log{entry(1, 1)}))
 	closeStores(t, s)
 	if _, kind, err := storage.FindLog(cfg.Dir); kind != storage.LogBolt || err != nil {
 		t.Errorf("FindLog() = %q, %v; want bolt by default", kind, err)

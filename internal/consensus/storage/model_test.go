@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
 	"github.com/leasenode/leasenode/internal/consensus/storage"
@@ -18,14 +19,9 @@ func TestStoresMatchModel(t *testing.T) { forEachKind(t, testStoresMatchModel) }
 func testStoresMatchModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		dir := memdir.New(t)
-		ok := func(err error) {
-			if err != nil {
-				rt.Fatal(err)
-			}
-		}
 		reopen := func() *storage.Stores {
 			s, err := storage.Open(config(t, dir))
-			ok(err)
+			require.NoError(rt, err)
 			return s
 		}
 		s := reopen()
@@ -37,21 +33,21 @@ func testStoresMatchModel(t *testing.T) {
 				n := rapid.Uint64Range(1, 40).Draw(rt, "entries")
 				more := entries(last+1, last+n, m.vote.current)
 				more[0].Data = make([]byte, rapid.IntRange(0, 30_000).Draw(rt, "bytes"))
-				ok(s.Logs.StoreLogs(more))
+				require.NoError(rt, s.Logs.StoreLogs(more))
 				m.log, last = append(slices.Clip(m.log), more...), last+n
 			},
 			"vote": func(rt *rapid.T) {
 				m.vote.current++
 				m.vote.term, m.vote.candidate = m.vote.current, rapid.StringN(1, 9, -1).Draw(rt, "candidate")
-				ok(setTerm(s, m.vote.current))
-				ok(castVote(s, m.vote.term, m.vote.candidate))
+				require.NoError(rt, setTerm(s, m.vote.current))
+				require.NoError(rt, castVote(s, m.vote.term, m.vote.candidate))
 			},
 			"truncate suffix": func(rt *rapid.T) {
 				if len(m.log) == 0 || last <= m.covered {
 					return
 				}
 				low := rapid.Uint64Range(max(m.covered+1, m.log[0].Index), last).Draw(rt, "low")
-				ok(s.Logs.DeleteRange(low, last))
+				require.NoError(rt, s.Logs.DeleteRange(low, last))
 				m.log, last = m.log[:low-m.log[0].Index], low-1
 			},
 			"truncate prefix": func(rt *rapid.T) {
@@ -61,10 +57,10 @@ func testStoresMatchModel(t *testing.T) {
 				high := rapid.Uint64Range(m.log[0].Index, last).Draw(rt, "high")
 				if high > m.covered {
 					_, err := takeSnapshot(s, high, m.vote.current, 100)
-					ok(err)
+					require.NoError(rt, err)
 					m.covered = high
 				}
-				ok(s.Logs.DeleteRange(0, high))
+				require.NoError(rt, s.Logs.DeleteRange(0, high))
 				m.log = m.log[high-m.log[0].Index+1:]
 			},
 			"stop": func(*rapid.T) {
@@ -74,14 +70,12 @@ func testStoresMatchModel(t *testing.T) {
 			"crash": func(*rapid.T) {
 				left := crashed(t, dir)
 				closeStores(t, s)
-				ok(os.RemoveAll(dir))
-				ok(os.CopyFS(dir, os.DirFS(left)))
+				require.NoError(rt, os.RemoveAll(dir))
+				require.NoError(rt, os.CopyFS(dir, os.DirFS(left)))
 				s = reopen()
 			},
 			"": func(rt *rapid.T) {
-				if err := m.compare(t, s); err != nil {
-					rt.Fatal(err)
-				}
+				require.NoError(rt, m.compare(t, s))
 				if err := s.Logs.GetLog(last+1, &raft.Log{}); err == nil {
 					rt.Fatal("GetLog(last+1) succeeded, want an error")
 				}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/internal/test/memdir"
@@ -89,12 +90,12 @@ func startPeers(t *testing.T, dirs []string) []*peer {
 		conf.CommitTimeout, conf.TrailingLogs, conf.SnapshotInterval = 5*time.Millisecond, 5, time.Hour
 		p := &peer{counter: &counter{}, stores: open(t, config(t, dir))}
 		if exists, err := raft.HasExistingState(p.stores.Logs, p.stores.Stable, p.stores.Snapshots); err != nil || !exists {
-			must(t, err)
-			must(t, raft.BootstrapCluster(conf, p.stores.Logs, p.stores.Stable, p.stores.Snapshots, transports[i], members))
+			require.NoError(t, err)
+			require.NoError(t, raft.BootstrapCluster(conf, p.stores.Logs, p.stores.Stable, p.stores.Snapshots, transports[i], members))
 		}
 		var err error
 		p.Raft, err = raft.NewRaft(conf, p.counter, p.stores.Logs, p.stores.Stable, p.stores.Snapshots, transports[i])
-		must(t, err)
+		require.NoError(t, err)
 		peers[i] = p
 	}
 	return peers
@@ -104,7 +105,7 @@ func stopPeers(t *testing.T, peers []*peer) {
 	t.Helper()
 	for _, p := range peers {
 		if p != nil {
-			must(t, p.Shutdown().Error())
+			require.NoError(t, p.Shutdown().Error())
 			closeStores(t, p.stores)
 		}
 	}
@@ -142,7 +143,7 @@ func testRaftContinuesAfterASnapshot(t *testing.T) {
 	apply(t, peers, 50)
 	for _, p := range peers[:2] {
 		polltest.Eventually(t, time.Minute, "all entries are applied", func() bool { return p.value() >= 60 })
-		must(t, p.Raft.Snapshot().Error())
+		require.NoError(t, p.Raft.Snapshot().Error())
 		if first, err := p.stores.Logs.FirstIndex(); first < 40 || err != nil {
 			t.Fatalf("FirstIndex() = %d, %v; want at least 40", first, err)
 		}

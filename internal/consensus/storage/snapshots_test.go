@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
@@ -18,7 +19,7 @@ import (
 func usable(t *testing.T, s *storage.Stores) []uint64 {
 	t.Helper()
 	metas, err := s.Snapshots.List()
-	must(t, err)
+	require.NoError(t, err)
 	var indexes []uint64
 	for _, m := range metas {
 		indexes = append(indexes, m.Index)
@@ -39,18 +40,18 @@ func testSnapshotRoundTrip(t *testing.T) {
 	dir := t.TempDir()
 	cfg := config(t, dir)
 	s := open(t, cfg)
-	must(t, s.Logs.StoreLogs(entries(1, 40, 3)))
+	require.NoError(t, s.Logs.StoreLogs(entries(1, 40, 3)))
 	var ids []string
 	for _, index := range []uint64{10, 20, 30} {
 		id, err := takeSnapshot(s, index, 3, 5000)
-		must(t, err)
+		require.NoError(t, err)
 		ids = append(ids, id)
 	}
 	wantUsable(t, s, 30, 20)
 	meta, state, err := s.Snapshots.Open(ids[2])
-	must(t, err)
+	require.NoError(t, err)
 	content, err := io.ReadAll(state)
-	must(t, errors.Join(err, state.Close()))
+	require.NoError(t, errors.Join(err, state.Close()))
 	if !bytes.Equal(content, snapshotState(30, 5000)) || meta.Index != 30 || meta.Term != 3 || meta.Configuration.Servers[0].ID != "n1" || meta.Size != 5000 {
 		t.Errorf("Open() = %d bytes, %+v; want snapshot 30 with 5000 bytes", len(content), meta)
 	}
@@ -70,28 +71,28 @@ func TestSnapshotIsSkippedIfIncomplete(t *testing.T) {
 func testSnapshotIsSkippedIfIncomplete(t *testing.T) {
 	dir := t.TempDir()
 	s := open(t, config(t, dir))
-	must(t, s.Logs.StoreLogs(entries(1, 40, 1)))
+	require.NoError(t, s.Logs.StoreLogs(entries(1, 40, 1)))
 	_, err := takeSnapshot(s, 10, 1, 5000)
-	must(t, err)
+	require.NoError(t, err)
 	_, trans := raft.NewInmemTransport("n1")
 	sink, err := s.Snapshots.Create(1, 20, 1, raft.Configuration{}, 1, trans)
-	must(t, err)
+	require.NoError(t, err)
 	_, err = sink.Write(make([]byte, 9000))
-	must(t, err)
+	require.NoError(t, err)
 
 	copied := crashed(t, dir) // while it is being written
 	again := open(t, config(t, copied))
 	wantUsable(t, again, 10)
 	checkNoUnfinished(t, copied)
 	closeStores(t, again)
-	must(t, sink.Close())
-	must(t, sink.Close())
-	must(t, sink.Cancel())
+	require.NoError(t, sink.Close())
+	require.NoError(t, sink.Close())
+	require.NoError(t, sink.Cancel())
 	wantUsable(t, s, 20, 10)
 
 	// Crash after raft has finished the snapshot, but before its checksum is written.
 	copied = crashed(t, dir)
-	must(t, os.Remove(filepath.Join(copied, "snapshots", sink.ID(), "meta.sum")))
+	require.NoError(t, os.Remove(filepath.Join(copied, "snapshots", sink.ID(), "meta.sum")))
 	again = open(t, config(t, copied))
 	wantUsable(t, again, 10)
 	closeStores(t, again)
@@ -112,11 +113,11 @@ func TestSnapshotCancelRemovesFiles(t *testing.T) {
 func testSnapshotCancelRemovesFiles(t *testing.T) {
 	cfg := config(t, t.TempDir())
 	s := open(t, cfg)
-	must(t, s.Logs.StoreLogs(entries(1, 40, 1)))
+	require.NoError(t, s.Logs.StoreLogs(entries(1, 40, 1)))
 	_, trans := raft.NewInmemTransport("n1")
 	sink, err := s.Snapshots.Create(1, 20, 1, raft.Configuration{}, 1, trans)
-	must(t, err)
-	must(t, sink.Cancel())
+	require.NoError(t, err)
+	require.NoError(t, sink.Cancel())
 	if err := sink.Close(); err == nil {
 		t.Error("Close() after Cancel succeeded, want an error")
 	}
@@ -137,11 +138,11 @@ func TestSnapshotFailuresAreCountedBySource(t *testing.T) {
 func testSnapshotFailuresAreCountedBySource(t *testing.T) {
 	cfg := config(t, t.TempDir())
 	s := open(t, cfg)
-	must(t, s.Logs.StoreLogs(entries(1, 40, 1)))
+	require.NoError(t, s.Logs.StoreLogs(entries(1, 40, 1)))
 	_, trans := raft.NewInmemTransport("n1")
 	sink, err := s.Snapshots.Create(1, 90, 1, raft.Configuration{}, 1, trans)
-	must(t, err)
-	must(t, sink.Cancel())
+	require.NoError(t, err)
+	require.NoError(t, sink.Cancel())
 	for source, want := range map[string]float64{"taken": 0, "received": 1} {
 		if failures := metricValue(t, cfg, "leasenode_snapshot_failures_total", source); failures != want {
 			t.Errorf("leasenode_snapshot_failures_total{%s} = %v, want %v", source, failures, want)
@@ -157,20 +158,20 @@ func TestSnapshotRetentionIgnoresCorruptSnapshots(t *testing.T) {
 func testSnapshotRetentionIgnoresCorruptSnapshots(t *testing.T) {
 	dir := t.TempDir()
 	s := open(t, config(t, dir))
-	must(t, s.Logs.StoreLogs(entries(1, 40, 1)))
+	require.NoError(t, s.Logs.StoreLogs(entries(1, 40, 1)))
 	_, err := takeSnapshot(s, 10, 1, 100)
-	must(t, err)
+	require.NoError(t, err)
 	id, err := takeSnapshot(s, 20, 1, 100)
-	must(t, err)
+	require.NoError(t, err)
 	closeStores(t, s)
-	must(t, os.Truncate(filepath.Join(dir, "snapshots", id, "state.bin"), 99))
+	require.NoError(t, os.Truncate(filepath.Join(dir, "snapshots", id, "state.bin"), 99))
 	s = open(t, config(t, dir))
 	wantUsable(t, s, 10)
 	_, err = takeSnapshot(s, 30, 1, 100)
-	must(t, err)
+	require.NoError(t, err)
 	wantUsable(t, s, 30, 10)
 	_, err = takeSnapshot(s, 40, 1, 100)
-	must(t, err)
+	require.NoError(t, err)
 	wantUsable(t, s, 40, 30)
 	if left, err := os.ReadDir(filepath.Join(dir, "snapshots")); err != nil || len(left) != 2 {
 		t.Errorf("snapshot directories = %v, %v; want 2", left, err)
@@ -183,9 +184,9 @@ func TestSnapshotOlderThanLatestIsRejected(t *testing.T) {
 
 func testSnapshotOlderThanLatestIsRejected(t *testing.T) {
 	s := open(t, config(t, t.TempDir()))
-	must(t, s.Logs.StoreLogs(entries(1, 40, 1)))
+	require.NoError(t, s.Logs.StoreLogs(entries(1, 40, 1)))
 	_, err := takeSnapshot(s, 30, 1, 100)
-	must(t, err)
+	require.NoError(t, err)
 	if _, err := takeSnapshot(s, 29, 1, 100); err == nil || s.Err() != nil {
 		t.Errorf("takeSnapshot() = %v, Err() = %v; want an error and nil", err, s.Err())
 	}
@@ -231,12 +232,12 @@ func TestOpenReportsLostSnapshotAsGap(t *testing.T) { forEachKind(t, testOpenRep
 func testOpenReportsLostSnapshotAsGap(t *testing.T) {
 	dir := t.TempDir()
 	s := open(t, config(t, dir))
-	must(t, s.Logs.StoreLogs(entries(1, 40, 1)))
+	require.NoError(t, s.Logs.StoreLogs(entries(1, 40, 1)))
 	first, err := takeSnapshot(s, 10, 1, 100)
-	must(t, err)
+	require.NoError(t, err)
 	second, err := takeSnapshot(s, 30, 1, 100)
-	must(t, err)
-	must(t, s.Logs.DeleteRange(1, 20))
+	require.NoError(t, err)
+	require.NoError(t, s.Logs.DeleteRange(1, 20))
 	closeStores(t, s)
 	for _, c := range []struct {
 		lost     []string
@@ -248,7 +249,7 @@ func testOpenReportsLostSnapshotAsGap(t *testing.T) {
 	} {
 		copied := crashed(t, dir)
 		for _, id := range c.lost {
-			must(t, os.RemoveAll(filepath.Join(copied, "snapshots", id)))
+			require.NoError(t, os.RemoveAll(filepath.Join(copied, "snapshots", id)))
 		}
 		again, err := storage.Open(config(t, copied))
 		gap, rejected := errors.AsType[*storage.GapError](err)

@@ -2,6 +2,8 @@ package storage_test
 
 import (
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 func TestVoteIsWrittenAtomically(t *testing.T) { forEachKind(t, testVoteIsWrittenAtomically) }
@@ -21,14 +23,14 @@ func testVoteIsWrittenAtomically(t *testing.T) {
 		closeStores(t, again)
 	}
 	after(vote{})
-	must(t, setTerm(s, 5))
-	must(t, castVote(s, 5, "a"))
+	require.NoError(t, setTerm(s, 5))
+	require.NoError(t, castVote(s, 5, "a"))
 	after(vote{5, 5, "a"})
-	must(t, setTerm(s, 6))
+	require.NoError(t, setTerm(s, 6))
 	after(vote{6, 5, "a"})
-	must(t, s.Stable.SetUint64([]byte("LastVoteTerm"), 6))
+	require.NoError(t, s.Stable.SetUint64([]byte("LastVoteTerm"), 6))
 	after(vote{6, 5, "a"})
-	must(t, s.Stable.Set([]byte("LastVoteCand"), []byte("b")))
+	require.NoError(t, s.Stable.Set([]byte("LastVoteCand"), []byte("b")))
 	after(vote{6, 6, "b"})
 	// Without its term, the candidate would belong to the earlier term.
 	if err := s.Stable.Set([]byte("LastVoteCand"), []byte("c")); err == nil {
@@ -36,9 +38,9 @@ func testVoteIsWrittenAtomically(t *testing.T) {
 	}
 	after(vote{6, 6, "b"})
 	// The term of an unfinished vote is not combined with a later candidate.
-	must(t, s.Stable.SetUint64([]byte("LastVoteTerm"), 7))
-	must(t, setTerm(s, 8))
-	must(t, castVote(s, 8, "d"))
+	require.NoError(t, s.Stable.SetUint64([]byte("LastVoteTerm"), 7))
+	require.NoError(t, setTerm(s, 8))
+	require.NoError(t, castVote(s, 8, "d"))
 	after(vote{8, 8, "d"})
 }
 
@@ -54,7 +56,7 @@ func testStableValues(t *testing.T) {
 			t.Errorf("read of a missing key = %v, want not found", err)
 		}
 	}
-	must(t, s.Stable.Set([]byte("k"), nil))
+	require.NoError(t, s.Stable.Set([]byte("k"), nil))
 	if v, err := s.Stable.Get([]byte("k")); err != nil || len(v) != 0 {
 		t.Errorf("Get() = %q, %v; want an empty value", v, err)
 	}

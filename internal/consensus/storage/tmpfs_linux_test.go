@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
 	"github.com/leasenode/leasenode/internal/consensus/storage"
@@ -21,11 +23,7 @@ func smallDisk(t *testing.T, options string) string {
 	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, options); err != nil {
 		t.Skipf("mount a file system: %v", err)
 	}
-	t.Cleanup(func() {
-		if err := unix.Unmount(dir, unix.MNT_DETACH); err != nil {
-			t.Error(err)
-		}
-	})
+	t.Cleanup(func() { assert.NoError(t, unix.Unmount(dir, unix.MNT_DETACH)) })
 	return dir
 }
 
@@ -34,15 +32,15 @@ func hog(t *testing.T, dir string) (release func()) {
 	t.Helper()
 	path := filepath.Join(dir, "hog")
 	f, err := os.Create(path)
-	must(t, err)
+	require.NoError(t, err)
 	for err == nil {
 		_, err = f.Write(make([]byte, 4096))
 	}
 	if !errors.Is(err, unix.ENOSPC) {
 		t.Fatal(err)
 	}
-	must(t, f.Close())
-	return func() { must(t, os.Remove(path)) }
+	require.NoError(t, f.Close())
+	return func() { require.NoError(t, os.Remove(path)) }
 }
 
 // hogMore uses up the space that has become free since hog, from a segment that was being
@@ -50,16 +48,16 @@ func hog(t *testing.T, dir string) (release func()) {
 func hogMore(t *testing.T, dir string) {
 	t.Helper()
 	f, err := os.OpenFile(filepath.Join(dir, "hog"), os.O_APPEND|os.O_WRONLY, 0)
-	must(t, err)
+	require.NoError(t, err)
 	for err == nil {
 		var fs unix.Statfs_t
-		must(t, unix.Statfs(dir, &fs))
+		require.NoError(t, unix.Statfs(dir, &fs))
 		if fs.Bavail*uint64(fs.Bsize) <= 1<<20 {
 			break
 		}
 		_, err = f.Write(make([]byte, 4096))
 	}
-	must(t, f.Close())
+	require.NoError(t, f.Close())
 }
 
 func TestRealDiskFillsAndRecovers(t *testing.T) { forEachKind(t, testRealDiskFillsAndRecovers) }
@@ -69,7 +67,7 @@ func testRealDiskFillsAndRecovers(t *testing.T) {
 	cfg := config(t, dir)
 	cfg.Free, cfg.Reserve = nil, 2<<20
 	filler := filepath.Join(dir, "filler")
-	must(t, os.WriteFile(filler, make([]byte, 16<<20), 0o600))
+	require.NoError(t, os.WriteFile(filler, make([]byte, 16<<20), 0o600))
 	s := open(t, cfg)
 	polltest.Eventually(t, time.Minute, "a ballast file", func() bool { _, err := os.Stat(filepath.Join(dir, storage.BallastFile)); return err == nil })
 	written := uint64(0)
@@ -92,14 +90,14 @@ func testRealDiskFillsAndRecovers(t *testing.T) {
 		_, err := os.Stat(filepath.Join(dir, storage.BallastFile))
 		return err != nil
 	})
-	must(t, castVote(s, 9, "n3"))
+	require.NoError(t, castVote(s, 9, "n3"))
 	if _, ok := errors.AsType[*storage.FullError](s.Logs.StoreLog(entry(written+1, 1))); !ok {
 		t.Error("StoreLog on a full disk did not return a FullError")
 	}
 	release()
-	must(t, os.Remove(filler))
+	require.NoError(t, os.Remove(filler))
 	polltest.Eventually(t, time.Minute, "the disk to have space", func() bool { return !s.Full() })
-	must(t, s.Logs.StoreLog(entry(written+1, 1)))
+	require.NoError(t, s.Logs.StoreLog(entry(written+1, 1)))
 	closeStores(t, s)
 
 	again := open(t, config(t, dir))
@@ -120,7 +118,7 @@ func TestRealDiskENOSPCStopsBolt(t *testing.T) {
 	cfg := config(t, dir)
 	cfg.OnFailure, cfg.Reserve = failed.onFailure, 1 // practically no reserve
 	s := open(t, cfg)
-	must(t, s.Logs.StoreLogs(entries(1, 50, 1)))
+	require.NoError(t, s.Logs.StoreLogs(entries(1, 50, 1)))
 	release := hog(t, dir)
 	var err error
 	last := uint64(50)
@@ -137,7 +135,7 @@ func TestRealDiskENOSPCStopsBolt(t *testing.T) {
 	checkLog(t, open(t, config(t, crashed(t, dir))).Logs, entries(1, last, 1))
 	release()
 	again := open(t, config(t, dir))
-	must(t, again.Logs.StoreLogs(entries(last+1, last+20, 1)))
+	require.NoError(t, again.Logs.StoreLogs(entries(last+1, last+20, 1)))
 	checkLog(t, again.Logs, entries(1, last+20, 1))
 	closeStores(t, again)
 }
@@ -151,7 +149,7 @@ func TestRealDiskENOSPCDoesNotStopWAL(t *testing.T) {
 		// cfg.Free keeps reporting free space, like a stale check, so only a write sees ENOSPC.
 		cfg.Reserve = 1
 		s := open(t, cfg)
-		must(t, s.Logs.StoreLogs(entries(1, 50, 1)))
+		require.NoError(t, s.Logs.StoreLogs(entries(1, 50, 1)))
 		release := hog(t, dir)
 		var err error
 		last := uint64(50)
@@ -164,12 +162,12 @@ func TestRealDiskENOSPCDoesNotStopWAL(t *testing.T) {
 			t.Fatalf("after %d entries: StoreLog() = %v, want a FullError after at least 80", last, err)
 		}
 		for term := uint64(2); term < 12; term++ {
-			must(t, setTerm(s, term))
-			must(t, castVote(s, term, "n2"))
+			require.NoError(t, setTerm(s, term))
+			require.NoError(t, castVote(s, term, "n2"))
 		}
 		release()
 		polltest.Eventually(t, time.Minute, "the disk to have space", func() bool { return !s.Full() })
-		must(t, s.Logs.StoreLogs(entries(last+1, last+500, 1)))
+		require.NoError(t, s.Logs.StoreLogs(entries(last+1, last+500, 1)))
 		closeStores(t, s)
 		again := open(t, config(t, dir))
 		checkLog(t, again.Logs, entries(1, last+500, 1))
@@ -188,15 +186,14 @@ func testRealDiskENOSPCCancelsSnapshot(t *testing.T) {
 	cfg.Reserve = 1
 	cfg.Free = func(string) (uint64, error) { return 10 << 20, nil } // overstates the free space
 	s := open(t, cfg)
-	must(t, s.Logs.StoreLogs(entries(1, 9, 1)))
-	if _, err := takeSnapshot(s, 4, 1, 100<<10); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, s.Logs.StoreLogs(entries(1, 9, 1)))
+	_, err := takeSnapshot(s, 4, 1, 100<<10)
+	require.NoError(t, err)
 	if _, err := takeSnapshot(s, 9, 1, 20<<20); !errors.Is(err, unix.ENOSPC) {
 		t.Fatalf("takeSnapshot() = %v, want ENOSPC", err)
 	}
-	must(t, os.WriteFile(filepath.Join(dir, "other"), make([]byte, 6<<20), 0o600)) // the space of the snapshot is free again
-	must(t, s.Logs.StoreLogs(entries(10, 12, 1)))
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "other"), make([]byte, 6<<20), 0o600)) // the space of the snapshot is free again
+	require.NoError(t, s.Logs.StoreLogs(entries(10, 12, 1)))
 	usable, err := s.Snapshots.List()
 	if err != nil || len(usable) != 1 || usable[0].Index != 4 {
 		t.Errorf("List() = %v, %v; want only snapshot 4", usable, err)

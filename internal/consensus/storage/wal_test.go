@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/internal/consensus/storage/wal"
 	"github.com/leasenode/leasenode/internal/test/memdir"
@@ -25,10 +27,10 @@ func walFiles(t *testing.T, dir string) map[string][]byte {
 	t.Helper()
 	files := map[string][]byte{}
 	names, err := storage.LogFiles(dir)
-	must(t, err)
+	require.NoError(t, err)
 	for _, name := range names {
 		content, err := os.ReadFile(filepath.Join(dir, name))
-		must(t, err)
+		require.NoError(t, err)
 		files[name] = content
 	}
 	return files
@@ -37,10 +39,10 @@ func walFiles(t *testing.T, dir string) map[string][]byte {
 // put replaces the files of the log in dir.
 func put(t *testing.T, dir string, files map[string][]byte) {
 	t.Helper()
-	must(t, os.RemoveAll(filepath.Join(dir, storage.WALDir)))
-	must(t, os.Mkdir(filepath.Join(dir, storage.WALDir), 0o700))
+	require.NoError(t, os.RemoveAll(filepath.Join(dir, storage.WALDir)))
+	require.NoError(t, os.Mkdir(filepath.Join(dir, storage.WALDir), 0o700))
 	for name, content := range files {
-		must(t, os.WriteFile(filepath.Join(dir, name), content, 0o600))
+		require.NoError(t, os.WriteFile(filepath.Join(dir, name), content, 0o600))
 	}
 }
 
@@ -83,7 +85,7 @@ func TestWALDetectsRandomCorruption(t *testing.T) {
 		o := newOriginal(t)
 		intact := walFiles(t, o.dir)
 		dir := memdir.New(t)
-		must(t, os.CopyFS(filepath.Join(dir, "copy"), os.DirFS(o.dir)))
+		require.NoError(t, os.CopyFS(filepath.Join(dir, "copy"), os.DirFS(o.dir)))
 		dir = filepath.Join(dir, "copy")
 		rejections := 0
 		for seed := range uint64(corruptionSeeds() / 2) {
@@ -91,7 +93,7 @@ func TestWALDetectsRandomCorruption(t *testing.T) {
 			what := corruptWAL(rand.New(rand.NewPCG(seed, 1)), files)
 			put(t, dir, files)
 			report, err := storage.Inspect(dir)
-			must(t, err)
+			require.NoError(t, err)
 			rejected, err := o.check(t, dir)
 			if err != nil {
 				t.Errorf("seed %d, %s: %v", seed, what, err)
@@ -137,7 +139,7 @@ func TestInspectNamesTheFirstCorruptWALEntry(t *testing.T) {
 		for name, content := range files {
 			if at := bytes.Index(content, []byte("entry 45 of ter")); at >= 0 {
 				content[at] = 'E'
-				must(t, os.WriteFile(filepath.Join(o.dir, name), content, 0o600))
+				require.NoError(t, os.WriteFile(filepath.Join(o.dir, name), content, 0o600))
 				modified = true
 			}
 		}
@@ -147,7 +149,7 @@ func TestInspectNamesTheFirstCorruptWALEntry(t *testing.T) {
 		if !modified || !ok || corrupt.Index != 45 || r.Verified != 44 || r.Last != 89 || r.Term != 9 || !strings.Contains(corrupt.File, ".seg") {
 			t.Errorf("Inspect() = %+v, want corruption at entry 45", r)
 		}
-		must(t, os.RemoveAll(filepath.Join(o.dir, storage.WALDir, "mark")))
+		require.NoError(t, os.RemoveAll(filepath.Join(o.dir, storage.WALDir, "mark")))
 		r = inspect(t, o.dir)
 		if r.Log == nil || !strings.Contains(r.Log.Error(), "mark") || r.Term != 0 {
 			t.Errorf("Inspect() without a marker = %+v, want an error that names it", r)
@@ -161,13 +163,13 @@ func TestWALDiscardsTornRecord(t *testing.T) {
 		dir := memdir.New(t)
 		s := open(t, config(t, dir))
 		before := model{log: entries(1, 30, 1)}
-		must(t, s.Logs.StoreLogs(before.log))
+		require.NoError(t, s.Logs.StoreLogs(before.log))
 		for seed := range uint64(testsize.Pick(40, 8)) {
 			r := rand.New(rand.NewPCG(seed, 4))
 			crash := crashed(t, dir)
 			old := walFiles(t, crash)
 			after, err := before.step(r, s)
-			must(t, err)
+			require.NoError(t, err)
 			crash = crashed(t, dir)
 			written := walFiles(t, crash)
 			for try := range 6 {
@@ -186,7 +188,7 @@ func TestWALDiscardsTornRecord(t *testing.T) {
 				}
 				put(t, crash, state)
 				again, err := storage.Open(config(t, crash))
-				must(t, err)
+				require.NoError(t, err)
 				if err := want.compare(t, again); err != nil && after.compare(t, again) != nil {
 					t.Errorf("seed %d, try %d: %v", seed, try, err)
 				}
@@ -218,13 +220,12 @@ func TestWALRemovesTruncatedSegments(t *testing.T) {
 		for i := uint64(1); i <= 30; i++ {
 			e := entry(i, 1)
 			e.Data = big
-			must(t, s.Logs.StoreLog(e))
+			require.NoError(t, s.Logs.StoreLog(e))
 		}
-		if _, err := takeSnapshot(s, 29, 1, 8); err != nil {
-			t.Fatal(err)
-		}
-		must(t, s.Logs.DeleteRange(1, 29))
-		must(t, castVote(s, 4, "n3"))
+		_, err := takeSnapshot(s, 29, 1, 8)
+		require.NoError(t, err)
+		require.NoError(t, s.Logs.DeleteRange(1, 29))
+		require.NoError(t, castVote(s, 4, "n3"))
 		polltest.Eventually(t, time.Minute, "the files to be removed", func() bool {
 			_, err := os.Stat(filepath.Join(dir, storage.WALDir, "00000002.seg"))
 			return err != nil
@@ -247,7 +248,7 @@ func TestWALVerifiesLongLog(t *testing.T) {
 	t.Run(string(storage.LogWAL), func(t *testing.T) {
 		dir, n := t.TempDir(), testsize.Pick[uint64](20_000, 5000)
 		s := open(t, config(t, dir))
-		must(t, s.Logs.StoreLogs(entries(1, n, 1)))
+		require.NoError(t, s.Logs.StoreLogs(entries(1, n, 1)))
 		closeStores(t, s)
 		began := time.Now()
 		s = open(t, config(t, dir))

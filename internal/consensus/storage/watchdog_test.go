@@ -12,6 +12,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/internal/test/bubble"
@@ -64,7 +65,7 @@ func openSlow(t *testing.T, change func(*storage.Config)) *slowStorage {
 		change(&p.cfg)
 	}
 	s, err := storage.Open(p.cfg)
-	must(t, err)
+	require.NoError(t, err)
 	p.Stores = s
 	return p
 }
@@ -74,7 +75,7 @@ func (p *slowStorage) write(t *testing.T, d time.Duration) {
 	t.Helper()
 	for began := time.Now(); time.Since(began) < d; {
 		p.index++
-		must(t, p.Logs.StoreLog(entry(p.index, 1)))
+		require.NoError(t, p.Logs.StoreLog(entry(p.index, 1)))
 	}
 }
 
@@ -90,7 +91,7 @@ func (p *slowStorage) hangFor(t *testing.T, d time.Duration) time.Duration {
 	time.Sleep(d)
 	p.slow.hang.Store(nil)
 	close(release)
-	must(t, <-done)
+	require.NoError(t, <-done)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.hangErr == nil {
@@ -132,7 +133,7 @@ func TestWatchdogIgnoresProcessPause(t *testing.T) {
 			p.slow.hang.Store(&release)
 			var call sync.WaitGroup
 			p.index++
-			call.Go(func() { must(t, p.Logs.StoreLog(entry(p.index, 1))) })
+			call.Go(func() { require.NoError(t, p.Logs.StoreLog(entry(p.index, 1))) })
 			synctest.Wait()
 			wake()
 			wake()
@@ -179,7 +180,7 @@ func TestWatchdogFiresWithBlockedLogger(t *testing.T) {
 func storageSeconds(t *testing.T, cfg storage.Config, op string) float64 {
 	t.Helper()
 	families, err := cfg.Registry.(prometheus.Gatherer).Gather()
-	must(t, err)
+	require.NoError(t, err)
 	for _, f := range families {
 		for _, m := range f.GetMetric() {
 			if f.GetName() == "leasenode_storage_op_seconds" && m.GetLabel()[0].GetValue() == op {
@@ -201,7 +202,7 @@ func gaugeValue(t *testing.T, cfg storage.Config, name string) float64 {
 func metricValue(t *testing.T, cfg storage.Config, name, label string) float64 {
 	t.Helper()
 	families, err := cfg.Registry.(prometheus.Gatherer).Gather()
-	must(t, err)
+	require.NoError(t, err)
 	for _, f := range families {
 		for _, m := range f.GetMetric() {
 			if f.GetName() == name && (label == "" || m.GetLabel()[0].GetValue() == label) {

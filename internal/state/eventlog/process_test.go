@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/state/eventlog"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
@@ -30,9 +32,7 @@ func TestWatcherReadsSmallEntryInOneBatch(t *testing.T) {
 	var readers sync.WaitGroup
 	for range watchers {
 		w, err := log.Watch(query.KeyFilter{Prefix: "k"}, 0)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		readers.Go(func() {
 			defer w.Close()
 			deadline := time.After(time.Minute)
@@ -57,9 +57,7 @@ func TestWatcherReadsSmallEntryInOneBatch(t *testing.T) {
 		})
 	}
 	for i := range uint64(entries) {
-		if err := log.Await(t.Context(), i); err != nil { // lets the readers block on the next entry
-			t.Fatal(err)
-		}
+		require.NoError(t, log.Await(t.Context(), i)) // lets the readers block on the next entry
 		r := lease.Record{Key: fmt.Sprint("k", i), Owner: "o", Epoch: 1, LeaseUntil: 1 << 60}
 		before := lease.Record{Key: r.Key}
 		log.Add([]eventlog.AppliedEntry{{Index: i + 1, Now: lease.Instant(i), Changes: []eventlog.RecordChange{{Op: lease.OpAcquire, Before: &before, After: &r}, {Op: lease.OpForget, Before: &r, After: &r}}}})

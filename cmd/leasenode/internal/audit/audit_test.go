@@ -16,6 +16,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/audit"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
@@ -44,18 +47,14 @@ func (f *fixture) grant(key string, epoch uint64) {
 	_, acquired := f.store.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: "o", TTL: time.Minute})
 	_, renewed := f.store.BatchRenew(ctx, slices.Repeat([]lease.RenewRequest{{Key: key, Owner: "o", Epoch: epoch, TTL: time.Minute}}, 2))
 	_, released := f.store.Release(ctx, lease.ReleaseRequest{Key: key, Owner: "o", Epoch: epoch})
-	if err := errors.Join(acquired, renewed, released); err != nil {
-		f.t.Fatal(err)
-	}
+	require.NoError(f.t, errors.Join(acquired, renewed, released))
 }
 
 // follow writes the audit log while do runs, and returns once it has caught up.
 func (f *fixture) follow(change func(*audit.Config), do func()) {
 	f.t.Helper()
 	file, after, err := audit.OpenFile(f.path, f.filter)
-	if err != nil {
-		f.t.Fatal(err)
-	}
+	require.NoError(f.t, err)
 	defer file.Close()
 	config := audit.Config{Source: f.store, Log: file, Filter: f.filter, After: after, MarkInterval: time.Minute}
 	if change != nil {
@@ -68,18 +67,14 @@ func (f *fixture) follow(change func(*audit.Config), do func()) {
 	do()
 	synctest.Wait()
 	cancel()
-	if err := <-ended; err != nil {
-		f.t.Error(err)
-	}
+	assert.NoError(f.t, <-ended)
 }
 
 // position returns the position of the last line.
 func (f *fixture) position() lease.Position {
 	f.t.Helper()
 	file, position, err := audit.OpenFile(f.path, all)
-	if err != nil {
-		f.t.Fatal(err)
-	}
+	require.NoError(f.t, err)
 	_ = file.Close()
 	return position
 }
@@ -88,9 +83,7 @@ func (f *fixture) position() lease.Position {
 func (f *fixture) lines() (lines []string) {
 	f.t.Helper()
 	text, err := os.ReadFile(f.path)
-	if err != nil {
-		f.t.Fatal(err)
-	}
+	require.NoError(f.t, err)
 	for line := range bytes.Lines(text) {
 		var l struct {
 			audit.Operation
@@ -144,22 +137,14 @@ func TestFollowResumesFromLastPosition(t *testing.T) {
 func TestOpenFileAllowsOneWriter(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "audit.log")
 	first, _, err := audit.OpenFile(path, all)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	if _, _, err := audit.OpenFile(path, all); !errors.As(err, new(*audit.LockedError)) {
 		t.Errorf("second OpenFile() = %v, want a LockedError", err)
 	}
-	if err := first.Close(); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, first.Close())
 	next, _, err := audit.OpenFile(path, all)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := next.Close(); err != nil {
-		t.Error(err)
-	}
+	require.NoError(t, err)
+	assert.NoError(t, next.Close())
 }
 
 // Changing the filter would leave an unreported gap in the log.
@@ -189,15 +174,11 @@ func TestFollowResumesAfterTornWrite(t *testing.T) {
 		f := newFixture(t)
 		f.follow(nil, func() { f.grant("a", 1) })
 		whole, err := os.ReadFile(f.path)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		want := f.lines()
 		first := bytes.IndexByte(whole, '\n') + 1
 		for length := first; length < len(whole); length += 7 {
-			if err := os.WriteFile(f.path, whole[:length], 0o600); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, os.WriteFile(f.path, whole[:length], 0o600))
 			f.follow(nil, func() {})
 			if got := f.lines(); !slices.Equal(got, want) {
 				t.Fatalf("truncated to %d bytes: got %q, want %q", length, got, want)
@@ -212,9 +193,7 @@ func TestFollowResumesAfterTornWrite(t *testing.T) {
 			string(whole) + "a part":      false,
 			string(whole) + "{\"a\":1}\n": false,
 		} {
-			if err := os.WriteFile(f.path, []byte(text), 0o600); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, os.WriteFile(f.path, []byte(text), 0o600))
 			file, _, err := audit.OpenFile(f.path, all)
 			if valid != (err == nil) || !valid && !errors.As(err, new(*audit.NotAuditLogError)) {
 				t.Errorf("OpenFile(%q) = %v, want accepted: %t", text, err, valid)

@@ -9,6 +9,8 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/consensus/storage/wal"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/testsize"
@@ -49,7 +51,7 @@ func newOriginal(t *testing.T) *original {
 		o.last.to = o.last.from + (size+header+content-1)/content*sector
 		o.earlier = append(o.earlier, contents(disk))
 	}
-	must(t, l.Close())
+	require.NoError(t, l.Close())
 	o.written, o.files = w, contents(disk)
 	delete(o.files, segment(3)) // it has no records, so it may be missing
 	return o
@@ -86,7 +88,7 @@ func (o *original) mustReject(t *testing.T, m *memFS, what string, args ...any) 
 func TestScanAcceptsIntactLog(t *testing.T) {
 	o := newOriginal(t)
 	f, err := o.scan(o.with(func(map[string][]byte) {}))
-	must(t, err)
+	require.NoError(t, err)
 	if f.view.Corruption != nil || !f.view.Newest || f.last != uint64(len(o.written)) || len(o.files) != 3 {
 		t.Errorf("Scan() = %+v with %d files, want an intact log with 3", f, len(o.files))
 	}
@@ -108,7 +110,7 @@ func TestScanDetectsBitFlipInEmptySegment(t *testing.T) {
 		disk := newMemFS()
 		l, w := create(t, disk)
 		synctest.Wait() // wait for the next segment to be preallocated
-		must(t, l.Close())
+		require.NoError(t, l.Close())
 		o.written, o.files = w, contents(disk)
 	})
 	for _, at := range []int{0, 3, 25, 600, 128<<10 - 1} {
@@ -242,20 +244,20 @@ func TestScanAllowsOnlyLastRecordToBeTorn(t *testing.T) {
 			return b
 		})
 		f, err := without.scan(m)
-		must(t, err)
+		require.NoError(t, err)
 		if f.view.Corruption != nil || f.last != uint64(len(without)) {
 			t.Fatalf("without blocks %b: last record = %d, corruption: %v; want only the torn record dropped", lost, f.last, f.view.Corruption)
 		}
 		l, err := wal.Open(f.view)
-		must(t, err)
+		require.NoError(t, err)
 		again := without[:len(without):len(without)]
 		for range 3 { // overwrite the torn record
 			again, _ = again.add(t, l, 600)
 		}
-		must(t, l.Close())
+		require.NoError(t, l.Close())
 		l, err = again.open(m.copied())
-		must(t, err)
-		must(t, l.Close())
+		require.NoError(t, err)
+		require.NoError(t, l.Close())
 	}
 	for at := sector; at < o.last.from; at += sector {
 		m := o.changed(o.last.name, func(b []byte) []byte { clear(b[at : at+sector]); return b })

@@ -8,6 +8,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/consensus/storage/wal"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/testsize"
@@ -90,7 +92,7 @@ func runWithCrashes(t *testing.T, seed uint64) (written, *crashes) {
 			synctest.Wait()
 		}
 	}
-	must(t, l.Close())
+	require.NoError(t, l.Close())
 	disk.set(func(m *memFS) { m.before = nil })
 	c.take(disk, "the end")
 	return w, c

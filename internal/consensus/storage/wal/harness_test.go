@@ -6,15 +6,10 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/consensus/storage/wal"
 )
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 // payload returns the payload of a record, with size bytes or a few more.
 func payload(number uint64, size int) []byte {
@@ -36,9 +31,9 @@ type written [][]byte
 func create(t *testing.T, files wal.FS) (*wal.Log, written) {
 	t.Helper()
 	w := written{payload(1, 30)}
-	must(t, wal.Create(files, w[0]))
+	require.NoError(t, wal.Create(files, w[0]))
 	l, err := w.open(files)
-	must(t, err)
+	require.NoError(t, err)
 	return l, w
 }
 
@@ -47,9 +42,9 @@ func (w written) add(t *testing.T, l *wal.Log, size int) (written, wal.PayloadPo
 	t.Helper()
 	p := payload(uint64(len(w)+1), size)
 	at, err := l.Append(p)
-	must(t, err)
+	require.NoError(t, err)
 	got, err := l.Read(at, len(p))
-	must(t, err)
+	require.NoError(t, err)
 	if !bytes.Equal(got, p) {
 		t.Errorf("Read(record %d) = %q, want the appended payload", len(w)+1, got)
 	}

@@ -10,6 +10,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/consensus/storage/wal"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
@@ -42,7 +44,7 @@ func TestAppendCostsOneWriteAndOneSync(t *testing.T) {
 		if count := disk.counted(); count["write"] != 2 || count["sync"] != 2 {
 			t.Errorf("operations = %v, want 2 writes and 2 syncs", count)
 		}
-		must(t, l.Close())
+		require.NoError(t, l.Close())
 	})
 }
 
@@ -56,7 +58,7 @@ func TestMarkerLagIsBounded(t *testing.T) {
 			time.Sleep(10 * time.Millisecond)
 		}
 		left := disk.copied()
-		must(t, l.Close())
+		require.NoError(t, l.Close())
 		lost := func(records int) *memFS {
 			m := newMemFS()
 			for name, f := range left.names {
@@ -94,7 +96,7 @@ func TestAppendFailureStopsWrites(t *testing.T) {
 			if _, err := l.Append([]byte("x")); !errors.Is(err, errInjected) {
 				t.Errorf("Append() = %v, want the injected error", err)
 			}
-			must(t, l.Close())
+			require.NoError(t, l.Close())
 			if disk.counted()["write"] > 0 {
 				t.Errorf("log wrote after a failed %s", failing)
 			}
@@ -115,7 +117,7 @@ func TestMarkerFailureStopsWrites(t *testing.T) {
 		if _, err := l.Append([]byte("x")); !errors.Is(err, errInjected) {
 			t.Errorf("Append() = %v, want the injected error", err)
 		}
-		must(t, l.Close())
+		require.NoError(t, l.Close())
 	})
 }
 
@@ -143,7 +145,7 @@ func TestTruncatedSegmentsAreDeletedInOrder(t *testing.T) {
 			t.Errorf("operations = %q, want %q", done, want)
 		}
 		names, err := disk.List()
-		must(t, err)
+		require.NoError(t, err)
 		slices.Sort(names)
 		if want := []string{segment(4), segment(5), segment(6), "mark"}; !slices.Equal(names, want) {
 			t.Errorf("files = %v, want %v", names, want)
@@ -160,9 +162,9 @@ func TestTruncatedSegmentsAreDeletedInOrder(t *testing.T) {
 		l.TruncateBefore(99)
 		synctest.Wait()
 		w, _ = w.add(t, l, 10)
-		must(t, l.Close())
+		require.NoError(t, l.Close())
 		f, err := w.scan(disk)
-		must(t, err)
+		require.NoError(t, err)
 		if f.view.Corruption != nil || f.last != uint64(len(w)) {
 			t.Errorf("last record = %d, want %d; corruption: %v", f.last, len(w), f.view.Corruption)
 		}
@@ -178,20 +180,20 @@ func TestSegmentsGrowForLargeRecords(t *testing.T) {
 	w, _ = w.add(t, l, 9<<20)
 	w, _ = w.add(t, l, 10)
 	w, _ = w.add(t, l, 64<<10)
-	must(t, l.Close())
+	require.NoError(t, l.Close())
 	l, err := w.open(disk)
-	must(t, err)
+	require.NoError(t, err)
 	if size := l.Bytes(); size > 60<<20 {
 		t.Errorf("Bytes() = %d, want at most 60 MiB", size)
 	}
-	must(t, l.Close())
+	require.NoError(t, l.Close())
 }
 
 // Reads can be concurrent with appends and deletions.
 func TestReadsAndAppendsAreConcurrent(t *testing.T) {
 	dir := t.TempDir() + "/log"
 	files, err := wal.CreateDir(dir)
-	must(t, err)
+	require.NoError(t, err)
 	l, w := create(t, files)
 	type record struct {
 		at   wal.PayloadPosition
@@ -227,31 +229,31 @@ func TestReadsAndAppendsAreConcurrent(t *testing.T) {
 	}
 	close(stop)
 	readers.Wait()
-	must(t, l.Close())
+	require.NoError(t, l.Close())
 }
 
 func TestDirLocking(t *testing.T) {
 	dir := t.TempDir() + "/log"
 	created, err := wal.CreateDir(dir)
-	must(t, err)
-	must(t, wal.Create(created, []byte("first")))
+	require.NoError(t, err)
+	require.NoError(t, wal.Create(created, []byte("first")))
 	writer, err := wal.OpenDir(dir)
-	must(t, err)
+	require.NoError(t, err)
 	if _, err := wal.OpenDir(dir); !errors.Is(err, wal.ErrInUse) {
 		t.Errorf("second OpenDir() = %v, want ErrInUse", err)
 	}
 	if _, err := wal.OpenDirReadOnly(dir); !errors.Is(err, wal.ErrInUse) {
 		t.Errorf("OpenDirReadOnly() with a writer = %v, want ErrInUse", err)
 	}
-	must(t, writer.Close())
+	require.NoError(t, writer.Close())
 	first, err := wal.OpenDirReadOnly(dir)
-	must(t, err)
+	require.NoError(t, err)
 	second, err := wal.OpenDirReadOnly(dir)
-	must(t, err)
+	require.NoError(t, err)
 	if _, err := wal.OpenDir(dir); !errors.Is(err, wal.ErrInUse) {
 		t.Errorf("OpenDir() with readers = %v, want ErrInUse", err)
 	}
-	must(t, errors.Join(first.Close(), second.Close()))
+	require.NoError(t, errors.Join(first.Close(), second.Close()))
 	if _, err := wal.OpenDir(dir + "/nothing"); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("OpenDir(missing directory) = %v, want ErrNotExist", err)
 	}

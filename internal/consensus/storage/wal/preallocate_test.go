@@ -6,6 +6,8 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
@@ -22,7 +24,7 @@ func TestPreallocateOnFullDisk(t *testing.T) {
 			if errors.Is(err, syscall.ENOSPC) {
 				break
 			}
-			must(t, err)
+			require.NoError(t, err)
 			w, _ = w.add(t, l, 1000)
 		}
 		if len(w) < 100 || !errors.Is(l.Preallocate(1000), syscall.ENOSPC) {
@@ -37,19 +39,19 @@ func TestPreallocateOnFullDisk(t *testing.T) {
 			return err
 		}
 		for range 20 {
-			must(t, vote())
+			require.NoError(t, vote())
 		}
 		disk.set(func(m *memFS) { m.free = 100 << 10 }) // not enough for a segment of the usual size
-		must(t, l.Preallocate(1000))
+		require.NoError(t, l.Preallocate(1000))
 		for range 200 {
 			w, _ = w.add(t, l, 30)
-			must(t, vote())
+			require.NoError(t, vote())
 			disk.set(func(m *memFS) { m.free = 10 << 20 })
 		}
-		must(t, l.Close())
+		require.NoError(t, l.Close())
 		l, err := w.open(disk)
-		must(t, err)
-		must(t, l.Close())
+		require.NoError(t, err)
+		require.NoError(t, l.Close())
 	})
 }
 
@@ -58,15 +60,15 @@ func TestPreallocateReservesSpaceForShortRecords(t *testing.T) {
 		disk := newMemFS()
 		l, w := create(t, disk)
 		synctest.Wait()
-		must(t, l.Preallocate(150_000))
+		require.NoError(t, l.Preallocate(150_000))
 		disk.set(func(m *memFS) { m.free = 0 })
 		w, _ = w.add(t, l, 150_000)
 		for range 20 {
 			w, _ = w.add(t, l, 30)
 		}
-		must(t, l.Close())
+		require.NoError(t, l.Close())
 		l, err := w.open(disk)
-		must(t, err)
-		must(t, l.Close())
+		require.NoError(t, err)
+		require.NoError(t, l.Close())
 	})
 }

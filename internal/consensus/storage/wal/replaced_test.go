@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/consensus/storage/wal"
 )
 
@@ -17,21 +19,21 @@ func TestScanDetectsStaleReplacedRecord(t *testing.T) {
 	cut := append(w[:len(w):len(w)], []byte("a record that is cut off"), bytes.Repeat([]byte("cut off"), 150))
 	for _, p := range cut[len(w):] {
 		_, err := l.Append(p)
-		must(t, err)
+		require.NoError(t, err)
 	}
 	replaced := contents(disk)
-	must(t, l.Close())
+	require.NoError(t, l.Close())
 	l, err := w.open(before)
-	must(t, err)
+	require.NoError(t, err)
 	o, unmarked := &original{}, &original{}
 	mark := contents(before)["mark"]
 	o.written = append(w[:len(w):len(w)], []byte("a record that replaces it"), bytes.Repeat([]byte("replaced"), 140), []byte("the end"))
 	for _, p := range o.written[len(w):] {
 		unmarked.files = contents(before)
 		_, err := l.Append(p)
-		must(t, err)
+		require.NoError(t, err)
 	}
-	must(t, l.Close())
+	require.NoError(t, l.Close())
 	o.files = contents(before)
 	unmarked.files["mark"] = mark
 	whole := o.changed(segment(1), func(b []byte) []byte { return b })
@@ -51,7 +53,7 @@ func TestScanDetectsStaleReplacedRecord(t *testing.T) {
 			for _, o := range tried {
 				m := o.changed(segment(1), func(b []byte) []byte { copy(b[at:end], replaced[segment(1)][at:]); return b })
 				view, err := wal.Scan(m, func(wal.ScannedRecord) error { return nil })
-				must(t, err)
+				require.NoError(t, err)
 				if view.Corruption == nil {
 					t.Errorf("stale blocks %d to %d were not detected", at/sector, end/sector)
 				}
@@ -70,7 +72,7 @@ func TestScanDetectsLostRecordBeforeTornRecord(t *testing.T) {
 	for at.Segment < 2 {
 		w, at = w.add(t, l, 1200)
 	}
-	must(t, l.Close())
+	require.NoError(t, l.Close())
 	o := &original{written: w, files: contents(disk)}
 	o.files["mark"] = mark
 	const blocks = 3
