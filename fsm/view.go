@@ -3,6 +3,7 @@ package fsm
 import (
 	"strings"
 
+	"github.com/leasenode/leasenode/internal/state/eventlog"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -92,4 +93,69 @@ func (p *page) admits(size int) bool {
 		p.size += size
 	}
 	return true
+}
+
+// Idle returns a page of keys that have been idle for at least q.For and have no forgotten floor.
+// Errors: [ErrClosed], [*CorruptStateError].
+func (f *FSM) Idle(q query.Idle) (query.IdleView, error) {
+	view := query.IdleView{Next: q.After}
+	err := f.read(func(tx *readTx) error {
+		for key, value := range tx.records(max(q.Prefix, keyAfter(q.After))) {
+			if !strings.HasPrefix(key, q.Prefix) {
+				break
+			}
+			if view.Examined == q.MaxExamined {
+				view.More = true
+				return nil
+			}
+			view.Examined++
+			record, err := decodeNumbers(key, value)
+			if err != nil {
+				return err
+			}
+			view.Next = record.Key
+			if record.ExpiredAt(q.Now) && record.ForgottenAtEpoch == 0 && q.Now.Sub(record.LeaseUntil) >= q.For {
+				view.Keys = append(view.Keys, query.IdleKey{Key: key, Since: record.LeaseUntil})
+			}
+		}
+		return nil
+	})
+	return view, err
+}
+
+// eventLogState implements [eventlog.State].
+type eventLogState struct{ fsm *FSM }
+
+var _ eventlog.State = eventLogState{}
+
+// Leases implements [eventlog.State]. It holds a read transaction, and no more than one
+// record at a time.
+func (s eventLogState) Leases(yield func(key string, end lease.Instant)) (index uint64, now lease.Instant, err error) {
+	err = s.fsm.read(func(tx *readTx) error {
+		index, now = tx.meta.index, tx.meta.now
+		for key, value := range tx.records("") {
+			record, err := decodeNumbers(key, value)
+			if err != nil {
+				return err
+			}
+			if !record.ExpiredAt(now) {
+				yield(record.Key, record.LeaseUntil)
+			}
+		}
+		return nil
+	})
+	return index, now, err
+}
+
+// Records implements [eventlog.State].
+func (s eventLogState) Records(keys []string) (records []lease.Record, index uint64, err error) {
+	records = make([]lease.Record, len(keys))
+	m, err := s.fsm.lookUp(keys, func(i int, value []byte) error {
+		records[i].Key = keys[i]
+		if value == nil {
+			return nil
+		}
+		return decodeReadable(&records[i], string(value))
+	})
+	return records, m.index, err
 }

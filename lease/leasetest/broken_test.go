@@ -1,7 +1,11 @@
 package leasetest_test
 
 import (
+	"context"
+	"errors"
 	"maps"
+	"slices"
+	"strings"
 	"testing"
 
 	"github.com/leasenode/leasenode/lease"
@@ -162,4 +166,261 @@ func brokenWaiting() map[string]brokenCase {
 			mustPass: []string{inOrder, "a canceled waiter is not granted the key"},
 		},
 	}
+}
+
+// flawedStores returns a broken store for each check that [leasetest.BrokenStores] does not cover.
+func flawedStores() map[string]brokenCase {
+	return map[string]brokenCase{
+		"ignores contexts": {wrap: ignoresContexts, mustFail: []string{"a call with a canceled context has no effect"}},
+		"splits batches":   {wrap: splitsBatches, mustFail: []string{"a batch has at most 1000 renewals"}},
+		"splits releases":  {wrap: splitsReleases, mustFail: []string{"a batch has at most 1000 releases"}},
+		"releases for anyone, in batches": {
+			wrap:     releasesForAnyone,
+			mustFail: []string{"batch releases have independent outcomes, in request order", "a batch release is safe to retry"},
+			mustPass: []string{"a batch has at most 1000 releases"},
+		},
+		"unknown keys are errors": {
+			wrap:     rejectsUnknownKeys,
+			mustFail: []string{"reading an unknown key returns epoch 0"},
+		},
+		"no stale reads": {wrap: rejectsStaleReads, mustFail: []string{"stale reads succeed"}},
+		"lists by path": {
+			wrap:     listsByPath,
+			mustFail: []string{"list filters by byte prefix and sorts in byte order"},
+		},
+		"drops the last result of a page": {
+			wrap:     dropsLastResult,
+			mustFail: []string{"list pagination is complete"},
+			mustPass: []string{"history pagination is complete"},
+		},
+		"truncates long text": {
+			wrap:     truncatesLongText,
+			mustFail: []string{"keys are validated", "owners are validated", "attributes are validated"},
+		},
+		"clamps pages": {wrap: clampsPages, mustFail: []string{"page sizes, prefixes and page tokens are validated"}},
+		"folds case": {
+			wrap:     foldsCase,
+			mustFail: []string{"keys are independent"},
+		},
+		"shares attributes": {wrap: sharesAttributes, mustFail: []string{"results are copies"}},
+		"request ids are global": {
+			wrap:     globalRequestIDs,
+			mustFail: []string{"a request ID is scoped to its owner and key"},
+		},
+		"keeps no renewals": {
+			wrap:     keepsNoRenewals,
+			mustFail: []string{"history retains a key's latest renewals without displacing grants"},
+		},
+		"records only extending renewals": {
+			wrap:     recordsOnlyExtensions,
+			mustFail: []string{"history includes renewals that do not extend the lease"},
+			mustPass: []string{"history lists every applied operation in order", "history omits rejected operations and no-ops"},
+		},
+		"ignores the history prefix": {wrap: ignoresHistoryPrefix, mustFail: []string{"history filters by key or byte prefix"}},
+		"ignores FromIndex": {
+			wrap:     ignoresFromIndex,
+			mustFail: []string{"history starts at the requested index"},
+			mustPass: []string{"history filters by key or byte prefix"},
+		},
+		"keeps few grants":               {wrap: keepsFewGrants, mustFail: []string{"history retains a key's latest grants in full"}},
+		"forget always reports a change": {wrap: forgetsAgain, mustFail: []string{"forget is idempotent"}},
+	}
+}
+
+func ignoresContexts(s lease.Store) lease.Store {
+	return leasetest.Override{Store: s, OnAcquire: func(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
+		return s.Acquire(context.WithoutCancel(ctx), req)
+	}}
+}
+
+func forgetsAgain(s lease.Store) lease.Store {
+	return leasetest.Override{Store: s, OnForget: func(ctx context.Context, req lease.ForgetRequest) (lease.Result, error) {
+		result, err := s.Forget(ctx, req)
+		result.Changed = err == nil
+		return result, err
+	}}
+}
+
+func splitsBatches(s lease.Store) lease.Store {
+	return leasetest.Override{Store: s, OnBatchRenew: func(ctx context.Context, reqs []lease.RenewRequest) ([]lease.Outcome, error) {
+		var all []lease.Outcome
+		for part := range slices.Chunk(reqs, lease.MaxBatchRenew) {
+			outcomes, err := s.BatchRenew(ctx, part)
+			if err != nil {
+				return nil, err
+			}
+			all = append(all, outcomes...)
+		}
+		return all, nil
+	}}
+}
+
+func splitsReleases(s lease.Store) lease.Store {
+	return leasetest.Override{Store: s, OnBatchRelease: func(ctx context.Context, reqs []lease.ReleaseRequest) ([]lease.Outcome, error) {
+		var all []lease.Outcome
+		for part := range slices.Chunk(reqs, lease.MaxBatchRelease) {
+			outcomes, err := s.BatchRelease(ctx, part)
+			if err != nil {
+				return nil, err
+			}
+			all = append(all, outcomes...)
+		}
+		return all, nil
+	}}
+}
+
+// releasesForAnyone releases the key's current lease, regardless of owner and epoch.
+func releasesForAnyone(s lease.Store) lease.Store {
+	return leasetest.Override{Store: s, OnBatchRelease: func(ctx context.Context, reqs []lease.ReleaseRequest) ([]lease.Outcome, error) {
+		outcomes, err := s.BatchRelease(ctx, reqs)
+		for i, outcome := range outcomes {
+			lost, ok := errors.AsType[*lease.LostError](outcome.Err)
+			if ok && lost.Record.Epoch > 0 {
+				outcomes[i].Result, outcomes[i].Err = s.Release(ctx, lease.ReleaseRequest{Key: reqs[i].Key, Owner: lost.Record.Owner, Epoch: lost.Record.Epoch})
+			}
+		}
+		return outcomes, err
+	}}
+}
+
+func rejectsUnknownKeys(s lease.Store) lease.Store {
+	return leasetest.Override{Store: s, OnGet: func(ctx context.Context, req lease.GetRequest) (lease.Result, error) {
+		result, err := s.Get(ctx, req)
+		if err == nil && result.Record.Epoch == 0 {
+			err = &lease.LostError{Record: result.Record}
+		}
+		return result, err
+	}}
+}
+
+func rejectsStaleReads(s lease.Store) lease.Store {
+	return leasetest.Override{Store: s, OnGet: func(ctx context.Context, req lease.GetRequest) (lease.Result, error) {
+		if req.Consistency == lease.Stale {
+			return lease.Result{}, lease.ErrUnavailable
+		}
+		return s.Get(ctx, req)
+	}}
+}
+
+// listsByPath treats a prefix as a directory.
+func listsByPath(s lease.Store) lease.Store {
+	return leasetest.Override{Store: s, OnList: func(ctx context.Context, req lease.ListRequest) (lease.ListPage, error) {
+		page, err := s.List(ctx, req)
+		page.Results = slices.DeleteFunc(page.Results, func(a lease.Result) bool {
+			rest := strings.TrimPrefix(a.Record.Key, strings.TrimSuffix(req.Prefix, "/"))
+			return rest != "" && !strings.HasPrefix(rest, "/")
+		})
+		return page, err
+	}}
+}
+
+func dropsLastResult(s lease.Store) lease.Store {
+	return leasetest.Override{Store: s, OnList: func(ctx context.Context, req lease.ListRequest) (lease.ListPage, error) {
+		page, err := s.List(ctx, req)
+		if page.NextPageToken != "" {
+			page.Results = page.Results[:len(page.Results)-1]
+		}
+		return page, err
+	}}
+}
+
+func truncatesLongText(s lease.Store) lease.Store {
+	return leasetest.Override{Store: s, OnAcquire: func(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
+		req.Key = req.Key[:min(len(req.Key), lease.MaxKeyBytes)]
+		req.Owner = req.Owner[:min(len(req.Owner), lease.MaxOwnerBytes)]
+		kept := map[string]string{}
+		for name, value := range req.Attributes {
+			if len(kept) < lease.MaxAttributes {
+				kept[name] = value[:min(len(value), 100)]
+			}
+		}
+		req.Attributes = kept
+		return s.Acquire(ctx, req)
+	}}
+}
+
+func clampsPages(s lease.Store) lease.Store {
+	return leasetest.Override{Store: s, OnList: func(ctx context.Context, req lease.ListRequest) (lease.ListPage, error) {
+		req.PageSize = min(max(req.PageSize, 0), lease.MaxPageSize)
+		return s.List(ctx, req)
+	}}
+}
+
+func foldsCase(s lease.Store) lease.Store {
+	return leasetest.Override{Store: s, OnAcquire: func(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
+		req.Key = strings.ToLower(req.Key)
+		return s.Acquire(ctx, req)
+	}}
+}
+
+func sharesAttributes(s lease.Store) lease.Store {
+	shared := map[string]string{}
+	return leasetest.Override{Store: s, OnGet: func(ctx context.Context, req lease.GetRequest) (lease.Result, error) {
+		result, err := s.Get(ctx, req)
+		for name, value := range result.Record.Attributes {
+			if _, known := shared[name]; !known {
+				shared[name] = value
+			}
+		}
+		result.Record.Attributes = shared
+		return result, err
+	}}
+}
+
+// globalRequestIDs returns a grant to any owner that presents its request ID.
+func globalRequestIDs(s lease.Store) lease.Store {
+	owners := map[string]string{}
+	return leasetest.Override{Store: s, OnAcquire: func(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
+		if req.RequestID != "" {
+			if owner, known := owners[req.Key+req.RequestID]; known {
+				req.Owner = owner
+			}
+			owners[req.Key+req.RequestID] = req.Owner
+		}
+		return s.Acquire(ctx, req)
+	}}
+}
+
+func keepsNoRenewals(s lease.Store) lease.Store {
+	return leasetest.Override{Store: s, OnHistory: func(ctx context.Context, req lease.HistoryRequest) (lease.HistoryPage, error) {
+		page, err := s.History(ctx, req)
+		page.Entries = slices.DeleteFunc(page.Entries, func(e lease.HistoryEntry) bool { return e.Op == lease.OpRenew })
+		return page, err
+	}}
+}
+
+// recordsOnlyExtensions omits a renewal that has the same time as the preceding operation.
+func recordsOnlyExtensions(s lease.Store) lease.Store {
+	return leasetest.Override{Store: s, OnHistory: func(ctx context.Context, req lease.HistoryRequest) (lease.HistoryPage, error) {
+		page, err := s.History(ctx, req)
+		var before lease.Instant
+		page.Entries = slices.DeleteFunc(page.Entries, func(e lease.HistoryEntry) bool {
+			moved := e.At != before
+			before = e.At
+			return e.Op == lease.OpRenew && !moved
+		})
+		return page, err
+	}}
+}
+
+func ignoresHistoryPrefix(s lease.Store) lease.Store {
+	return leasetest.Override{Store: s, OnHistory: func(ctx context.Context, req lease.HistoryRequest) (lease.HistoryPage, error) {
+		req.Prefix = ""
+		return s.History(ctx, req)
+	}}
+}
+
+func ignoresFromIndex(s lease.Store) lease.Store {
+	return leasetest.Override{Store: s, OnHistory: func(ctx context.Context, req lease.HistoryRequest) (lease.HistoryPage, error) {
+		req.FromIndex = 0
+		return s.History(ctx, req)
+	}}
+}
+
+func keepsFewGrants(s lease.Store) lease.Store {
+	return leasetest.Override{Store: s, OnHistory: func(ctx context.Context, req lease.HistoryRequest) (lease.HistoryPage, error) {
+		page, err := s.History(ctx, req)
+		page.Entries = page.Entries[max(0, len(page.Entries)-leasetest.RetainedGrants):]
+		return page, err
+	}}
 }

@@ -2,8 +2,10 @@ package leasetest_test
 
 import (
 	"context"
+	"fmt"
 	"maps"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -162,4 +164,103 @@ func TestRunFailsWithCanceledContext(t *testing.T) {
 	if failures := leasetest.Run(ctx, subject(healthy)); len(failures) != len(leasetest.Checks()) {
 		t.Errorf("%d checks failed, want %d", len(failures), len(leasetest.Checks()))
 	}
+}
+
+// roundsInstants truncates times to milliseconds, as the wire format does.
+type roundsInstants struct{ lease.Store }
+
+func (s roundsInstants) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
+	result, err := s.Store.Acquire(ctx, req)
+	return rounded(result), err
+}
+
+func (s roundsInstants) Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
+	result, err := s.Store.Renew(ctx, req)
+	return rounded(result), err
+}
+
+func (s roundsInstants) Release(ctx context.Context, req lease.ReleaseRequest) (lease.Result, error) {
+	result, err := s.Store.Release(ctx, req)
+	return rounded(result), err
+}
+
+func (s roundsInstants) Get(ctx context.Context, req lease.GetRequest) (lease.Result, error) {
+	result, err := s.Store.Get(ctx, req)
+	return rounded(result), err
+}
+
+func (s roundsInstants) History(ctx context.Context, req lease.HistoryRequest) (lease.HistoryPage, error) {
+	page, err := s.Store.History(ctx, req)
+	for i := range page.Entries {
+		page.Entries[i].At = lease.InstantFromMillis(page.Entries[i].At.Millis())
+		page.Entries[i].Wall = page.Entries[i].Wall.Truncate(time.Millisecond)
+	}
+	return page, err
+}
+
+func rounded(result lease.Result) lease.Result {
+	result.Now = lease.InstantFromMillis(result.Now.Millis())
+	result.Record.LeaseUntil = lease.InstantFromMillis(result.Record.LeaseUntil.Millis())
+	return result
+}
+
+// addsRequestIDs generates a request ID if the caller sets none.
+type addsRequestIDs struct {
+	lease.Store
+	used atomic.Uint64
+}
+
+func (s *addsRequestIDs) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
+	if req.RequestID == "" {
+		req.RequestID = fmt.Sprintf("library-%d", s.used.Add(1))
+	}
+	return s.Store.Acquire(ctx, req)
+}
+
+// watchSubject returns a Subject for a new Memory store whose watcher is wrapped by wrap.
+func watchSubject(wrap func(lease.Watcher) lease.Watcher) leasetest.Subject {
+	clock := newClock()
+	store := leasetest.NewMemory(clock)
+	return leasetest.Subject{
+		Store:   store,
+		Watcher: wrap(store),
+		Advance: func(_ context.Context, d time.Duration) error {
+			clock.Advance(d)
+			return nil
+		},
+		Compact: func(context.Context) error {
+			store.Compact()
+			return nil
+		},
+	}
+}
+
+func TestMemoryConformsAsAWatcher(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		s := watchSubject(func(w lease.Watcher) lease.Watcher { return w })
+		for range 2 { // the second run starts with a non-empty store
+			for _, failure := range leasetest.RunWatch(t.Context(), s) {
+				t.Errorf("%s: %v", failure.Check, failure.Err)
+			}
+		}
+	})
+}
+
+func TestRunWatchFailsWithoutAWatcher(t *testing.T) {
+	if failures := leasetest.RunWatch(t.Context(), subject(healthy)); len(failures) != len(leasetest.WatchChecks()) {
+		t.Errorf("%d checks failed, want %d", len(failures), len(leasetest.WatchChecks()))
+	}
+}
+
+// Every watch check can fail, and every broken watcher fails the checks that cover its bug.
+func TestBrokenWatchersFail(t *testing.T) {
+	caught := map[string]bool{}
+	for name, c := range brokenWatchers() {
+		t.Run(name, func(t *testing.T) {
+			failed := failuresIn(t, func(t *testing.T) []leasetest.Failure { return leasetest.RunWatch(t.Context(), watchSubject(c.wrap)) })
+			checkFailed(t, failed, c.mustFail, c.mustPass)
+			maps.Copy(caught, failed)
+		})
+	}
+	checkAllCaught(t, caught, leasetest.WatchChecks())
 }

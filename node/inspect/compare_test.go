@@ -2,7 +2,10 @@ package inspect
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
+	"io"
+	"math"
 	"path/filepath"
 	"slices"
 	"testing"
@@ -121,4 +124,90 @@ func (s stopped) inspectAll(t *testing.T) []*dataDir {
 		nodes = append(nodes, n)
 	}
 	return nodes
+}
+
+// checkSuperseded inspects a deposed leader that has installed its successor's snapshot, and stopped
+// before its own uncommitted entries after that snapshot were replaced.
+func (s stopped) checkSuperseded(t *testing.T) {
+	successor, err := readDataDir(t.Context(), s.withEntry(t, 1, acquireBy("b")), t.TempDir())
+	require.NoError(t, err)
+	defer func() { require.NoError(t, successor.close()) }()
+	r, err := successor.newReplay(math.MaxUint64)
+	require.NoError(t, err)
+	defer func() { require.NoError(t, r.close()) }()
+	require.NoError(t, r.finish(t.Context()))
+	snapshot, err := r.state.Snapshot()
+	require.NoError(t, err)
+
+	dir := copyOf(t, filepath.Join(s.dir, "n1"))
+	s.tamper(t, dir, func(stores *storage.Stores, last raft.Log) error {
+		for i := range uint64(2) {
+			require.NoError(t, stores.Logs.StoreLog(&raft.Log{Index: last.Index + 1 + i, Term: last.Term, Data: acquireBy("a")(last.Term)}))
+		}
+		sink, err := stores.Snapshots.Create(raft.SnapshotVersionMax, last.Index+1, last.Term+1, raft.Configuration{}, 1, nil)
+		require.NoError(t, err)
+		return errors.Join(snapshot.Persist(sink), stores.Logs.DeleteRange(0, last.Index+1))
+	})
+	if result := mustInspect(t, dir); !result.OK {
+		t.Errorf("a healthy directory has problems: %+v", result.Problems)
+	}
+	if result := mustInspect(t, dir, s.withEntry(t, 0, acquireBy("a"))); !result.OK {
+		t.Errorf("an uncommitted entry contradicts another node's snapshot: %+v", result.Problems)
+	}
+	require.NoError(t, WriteBackup(t.Context(), dir, io.Discard))
+}
+
+// bootstrappedWith creates the directories of a bootstrapped cluster, without logs.
+func bootstrappedWith(t *testing.T, ids ...string) (dirs []string) {
+	t.Helper()
+	var table peer.Table
+	var identities []*peer.Identity
+	for _, id := range ids {
+		dir := t.TempDir()
+		identity, err := peer.OpenIdentity(dir, id)
+		require.NoError(t, err)
+		dirs, identities = append(dirs, dir), append(identities, identity)
+		table = append(table, peer.Member{ID: id, Addr: id + ":1", Incarnation: identity.Incarnation})
+	}
+	for _, identity := range identities {
+		require.NoError(t, identity.Join(peer.InitialMembership(table), fsm.DefaultSettings()))
+	}
+	return dirs
+}
+
+func newDir(t *testing.T, id string) string {
+	t.Helper()
+	dir := t.TempDir()
+	_, err := peer.OpenIdentity(dir, id)
+	require.NoError(t, err)
+	return dir
+}
+
+// A wiped directory has a member's ID, but a new incarnation.
+func TestCheckDetectsWipedDirectory(t *testing.T) {
+	dirs := bootstrappedWith(t, "n1", "n2", "n3")
+	wiped := newDir(t, "n2")
+	result := mustInspect(t, dirs[0], wiped)
+	assert.Equal(t, Corrupt, verdictOf(result))
+	expectProblem(t, result, Problem{
+		Kind: Diverged, Part: PartIdentity, File: filepath.Join(wiped, peer.IdentityFile), Message: "reattach the original or, if it is lost, start the node and replace the member",
+	})
+	assert.Len(t, result.Problems, 1)
+	result = mustInspect(t, wiped, dirs[0], dirs[2])
+	assert.Equal(t, Corrupt, verdictOf(result))
+	assert.Len(t, result.Problems, 1)
+}
+
+// Nodes that could not be compared must not appear to agree.
+func TestCheckListsUncomparedNodes(t *testing.T) {
+	dirs := bootstrappedWith(t, "n1", "n2")
+	for _, paths := range [][]string{dirs, {newDir(t, "a"), newDir(t, "b")}, {dirs[0], newDir(t, "other")}} {
+		result := mustInspect(t, paths...)
+		if !result.OK || len(result.Comparison.Digests) > 0 || len(result.Comparison.NotCompared) != 2 {
+			t.Errorf("Dirs() = %+v, want OK with 2 nodes not compared", result)
+		}
+	}
+	if result := mustInspect(t, dirs[0]); !result.OK || result.Comparison != nil {
+		t.Errorf("Dirs(one node) = %+v, want OK without a comparison", result)
+	}
 }

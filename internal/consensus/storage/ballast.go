@@ -2,8 +2,10 @@ package storage
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -110,4 +112,12 @@ func WaitForSpace(ctx context.Context, cfg Config) error {
 		case <-ticker.C:
 		}
 	}
+}
+
+// fill writes random bytes, which no file system can compress.
+func fill(f *os.File, size int64) error {
+	if _, err := io.CopyN(f, rand.Reader, size); err != nil {
+		return err
+	}
+	return f.Sync()
 }

@@ -87,7 +87,7 @@ type Stores struct {
 	checkLog  func() error
 
 	stop    chan struct{}
-	joined  sync.WaitGroup
+	wg      sync.WaitGroup
 	closing sync.Once
 	closed  error
 }
@@ -110,9 +110,9 @@ func Open(cfg Config) (*Stores, error) {
 			return nil, errors.Join(err, s.Close())
 		}
 	}
-	s.joined.Go(func() { s.watchdog.watchLoop(cfg.Wake, s.stop) })
-	s.joined.Go(func() { s.space.monitorLoop(s.stop) })
-	s.joined.Go(s.checkFilesLoop)
+	s.wg.Go(func() { s.watchdog.watchLoop(cfg.Wake, s.stop) })
+	s.wg.Go(func() { s.space.monitorLoop(s.stop) })
+	s.wg.Go(s.checkFilesLoop)
 	return s, nil
 }
 
@@ -198,7 +198,7 @@ func (s *Stores) Err() error { return s.failStop.failure() }
 func (s *Stores) Close() error {
 	s.closing.Do(func() {
 		close(s.stop)
-		s.joined.Wait()
+		s.wg.Wait()
 		if s.guard != nil {
 			s.closed = s.guard.Close()
 		}

@@ -45,7 +45,7 @@ type Log struct {
 
 	// prepare wakes prepareLoop, appended wakes markerLoop.
 	prepare, appended, stop chan struct{}
-	joined                  sync.WaitGroup
+	wg                      sync.WaitGroup
 }
 
 const (
@@ -107,8 +107,8 @@ func Open(v *ScannedLog) (*Log, error) {
 	}
 	l.newest.Store(&v.lastRecord)
 	wakeup.Signal(l.prepare)
-	l.joined.Go(l.prepareLoop)
-	l.joined.Go(l.markerLoop)
+	l.wg.Go(l.prepareLoop)
+	l.wg.Go(l.markerLoop)
 	return l, nil
 }
 
@@ -218,7 +218,7 @@ func (l *Log) Bytes() int64 {
 // Close waits for all goroutines, writes the marker, and closes the files.
 func (l *Log) Close() error {
 	close(l.stop)
-	l.joined.Wait()
+	l.wg.Wait()
 	errs := []error{l.writeMarker(), l.markFile.Close()}
 	for _, g := range append(l.live, l.preallocated...) {
 		errs = append(errs, g.file.Close())
