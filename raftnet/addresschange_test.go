@@ -6,14 +6,15 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/assert"
 
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/raftnet"
 )
 
 // A response from the old address arrives after the address has changed. raft must not process it,
-// so with two nodes its entry is committed only when the new address answers.
-func TestAResponseFromAnOldAddressIsDropped(t *testing.T) {
+// so with two nodes its entry is committed only when the new address responds.
+func TestResponseFromOldAddressIsDropped(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 2)
 		defer c.close()
@@ -35,8 +36,6 @@ func TestAResponseFromAnOldAddressIsDropped(t *testing.T) {
 			t.Errorf("entry %d is committed, want %d", got, committed)
 		}
 		leader.net.(*memTransport).Connect(raft.ServerAddress("elsewhere"), follower.net.(*memTransport).InmemTransport)
-		if err := moved.Error(); err != nil {
-			t.Error(err)
-		}
+		assert.NoError(t, moved.Error())
 	})
 }

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
@@ -29,7 +31,7 @@ func recordEntry(l *renewalLoad, fill float64, lanes ...laneName) {
 	l.record(items, fill, 50*time.Millisecond)
 }
 
-func TestWhoseLoadClosesAdmission(t *testing.T) {
+func TestAdmissionAttributesLoadToFlows(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		flood := laneName{priorityRenewal, "flood"}
 		if l := loadOf(flood); l.saturationFor("flood") < 1 || l.saturationFor("other") >= 1 {
@@ -86,7 +88,7 @@ func TestAbandonedRenewalsDoNotPileUpInAStall(t *testing.T) {
 	}
 }
 
-func TestAFlowDoesNotInheritThePeakOfAnother(t *testing.T) {
+func TestFlowDoesNotInheritPeakOfAnother(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		l := loadOf(laneName{priorityRenewal, "flood"})
 		other := laneName{priorityRenewal, "other"}
@@ -120,14 +122,12 @@ func TestAcquiresThatDelayRenewalsCloseAdmission(t *testing.T) {
 	})
 }
 
-func TestABusyLeaderPacksFewAcquires(t *testing.T) {
+func TestBusyLeaderPacksFewAcquires(t *testing.T) {
 	for saturation, want := range map[float64]int{0: 1000, throttleSaturation: minNormalItems} {
 		q := newProposalQueue(1 << 20)
 		q.maxNormal = entryCost{}.normalLimit(saturation)
 		for _, p := range []priority{priorityNormal, priorityRenewal} {
-			if err := q.add(callOf(laneName{priority: p}, 1000, 1)); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, q.add(callOf(laneName{priority: p}, 1000, 1)))
 		}
 		if got := len(q.takeBatch(1<<20)) - 1000; got != want {
 			t.Errorf("at saturation %v, an entry has %d acquires besides the renewals, want %d", saturation, got, want)

@@ -45,14 +45,14 @@ func (m *member) rejects(t *testing.T, key string) {
 	}
 }
 
-func TestASaturatedLeaderRejectsOnlyNewLeases(t *testing.T) {
+func TestSaturatedLeaderRejectsOnlyNewLeases(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, _ *cluster, l *member, _ []*member) {
 		granted := acquire("k", "first", time.Hour)
 		granted.RequestID = "id"
-		l.must(t, granted)
-		l.must(t, acquire("old", "o", time.Second))
+		l.mustDo(t, granted)
+		l.mustDo(t, acquire("old", "o", time.Second))
 		time.Sleep(11 * time.Second)
-		l.must(t, acquire("recent", "o", time.Second))
+		l.mustDo(t, acquire("recent", "o", time.Second))
 		late := renewals{size: 1, delay: 100 * time.Millisecond}
 		late.sendUntil(l, func() bool { return false })
 
@@ -65,10 +65,10 @@ func TestASaturatedLeaderRejectsOnlyNewLeases(t *testing.T) {
 		if n := l.metric(t, "leasenode_admission_rejections_total", "").GetCounter().GetValue(); n != 3 || l.entries(t, "applied") > entries+1 {
 			t.Errorf("%v rejections took %d entries", n, l.entries(t, "applied")-entries)
 		}
-		if a := l.must(t, granted); a.Record.Epoch != 1 {
+		if a := l.mustDo(t, granted); a.Record.Epoch != 1 {
 			t.Errorf("the retry of a granted acquire: %+v", a)
 		}
-		l.must(t, acquire("recent", "successor", time.Second))
+		l.mustDo(t, acquire("recent", "successor", time.Second))
 		if _, err := l.Propose(flow.With(t.Context(), "other"), []lease.Mutation{acquire("other", "o", time.Hour)}); err != nil {
 			t.Errorf("another flow: %v", err)
 		}
@@ -77,13 +77,13 @@ func TestASaturatedLeaderRejectsOnlyNewLeases(t *testing.T) {
 		late.sendUntil(l, func() bool { return false })
 		l.rejects(t, "recent")
 		waiter := l.poll("waiter", time.Second, 0)
-		l.must(t, release("first", 1))
+		l.mustDo(t, release("first", 1))
 		waiter.granted(t, "waiter", 2)
 
 		time.Sleep(2 * time.Second) // a dip
 		l.rejects(t, "new")
 		time.Sleep(25 * time.Second)
-		l.must(t, acquire("new", "o", time.Hour))
+		l.mustDo(t, acquire("new", "o", time.Hour))
 	})
 }
 

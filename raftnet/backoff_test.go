@@ -8,12 +8,14 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/raftnet"
 )
 
-// fullLog is a log that refuses entries while it is full.
+// fullLog is a log that rejects entries while it is full.
 type fullLog struct {
 	raft.LogStore
 	full atomic.Bool
@@ -26,10 +28,10 @@ func (l *fullLog) StoreLogs(logs []*raft.Log) error {
 	return l.LogStore.StoreLogs(logs)
 }
 
-// As in a rolling update: one follower comes back, and the other one goes. The outages differ,
-// so that they end at different points of raft's pause.
-func TestAFollowerThatIsBackGetsEntriesImmediately(t *testing.T) {
-	for _, fault := range []string{"cut off", "needs a snapshot", "full disk"} {
+// As in a rolling upgrade: one follower returns, and the other stops. The outages differ,
+// so that they end at different points of raft's backoff.
+func TestReplicationResumesImmediatelyAfterOutage(t *testing.T) {
+	for _, fault := range []string{"partitioned", "needs a snapshot", "full disk"} {
 		for _, outage := range []time.Duration{14 * time.Second, 25 * time.Second} {
 			t.Run(fault+" for "+outage.String(), func(t *testing.T) {
 				bubble.Test(t, func(t *testing.T) { writeAfterOutage(t, fault, outage) })
@@ -62,22 +64,20 @@ func writeAfterOutage(t *testing.T, fault string, outage time.Duration) {
 		write(key)
 	}
 	if fault == "needs a snapshot" {
-		if err := raftnet.TakeSnapshot(leader.Node); err != nil {
-			t.Error(err)
-		}
+		assert.NoError(t, raftnet.TakeSnapshot(leader.Node))
 	}
 	time.Sleep(outage)
 	c.heal()
 	logs[followers[0].id].full.Store(false)
-	time.Sleep(1500 * time.Millisecond) // it answers heartbeats again
+	time.Sleep(1500 * time.Millisecond) // it responds to heartbeats again
 	c.isolate(followers[1])
 	write("after")
 	c.heal()
 }
 
-// A follower has begun an election that nobody heard of. It ignores the leader from then on, and
+// A follower has begun an election while partitioned. It ignores the leader from then on, and
 // loses each pre-vote, until the leader learns of its term.
-func TestAFollowerThatIsBackInALaterTermGetsEntries(t *testing.T) {
+func TestReplicationResumesToFollowerInLaterTerm(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 3)
 		defer c.close()
@@ -85,18 +85,14 @@ func TestAFollowerThatIsBackInALaterTermGetsEntries(t *testing.T) {
 		follower := c.members[(slices.Index(c.members, leader)+1)%3]
 		c.isolate(follower)
 		elect := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}
-		if err := leader.net.(*memTransport).InmemTransport.TimeoutNow(follower.id, raft.ServerAddress(follower.id), elect, &raft.TimeoutNowResponse{}); err != nil {
-			t.Fatal(err)
-		}
-		if _, err := leader.do(acquire("k", "o", time.Second)); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, leader.net.(*memTransport).InmemTransport.TimeoutNow(follower.id, raft.ServerAddress(follower.id), elect, &raft.TimeoutNowResponse{}))
+		leader.mustDo(t, acquire("k", "o", time.Second))
 		written := raftnet.Raft(leader.Node).LastIndex()
 		time.Sleep(14 * time.Second)
 		c.heal()
 		time.Sleep(time.Minute)
 		if got := raftnet.Raft(follower.Node).LastIndex(); got < written {
-			t.Errorf("its log ends at %d, want %d", got, written)
+			t.Errorf("follower's last index = %d, want %d", got, written)
 		}
 	})
 }

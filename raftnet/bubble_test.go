@@ -12,13 +12,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/consensus/peer"
-
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet"
 )
@@ -225,23 +226,15 @@ func (c *cluster) openMember(table peer.Table, id string, transport raftnet.Tran
 	t.Helper()
 	dir := t.TempDir()
 	identity, err := peer.OpenIdentity(dir, id)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	identity.Incarnation = id
-	if err := identity.Join(peer.InitialMembership(table), fsm.DefaultSettings()); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, identity.Join(peer.InitialMembership(table), fsm.DefaultSettings()))
 	store := raft.NewInmemStore()
 	log := &slowLog{LogStore: store, StableStore: store}
 	stores := raftnet.Stores{Logs: log, Stable: log, Snapshots: raft.NewInmemSnapshotStore()}
-	if err := raftnet.InitLog(identity, stores); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, raftnet.InitLog(identity, stores))
 	state, err := fsm.Open(fsm.Config{Dir: dir, Logger: hclog.NewNullLogger(), OnFailure: func(err error) { t.Errorf("%s: %v", id, err) }})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	m := &member{id: raft.ServerID(id), fsm: state, log: log, abstains: &atomic.Bool{}, registry: prometheus.NewRegistry(), net: transport}
 	config := raftnet.Config{
 		ID: id, Settings: fsm.DefaultSettings(), FSM: state, Transport: transport, Peers: c.net.listen(m.id), Stores: stores, Abstain: m.abstains.Load, Clock: lease.NewSystemClock(),
@@ -252,20 +245,14 @@ func (c *cluster) openMember(table peer.Table, id string, transport raftnet.Tran
 		c.change(&config)
 	}
 	m.Node, err = raftnet.Open(config)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return m
 }
 
 func (c *cluster) close() {
 	for _, m := range c.members {
-		if err := m.Close(); err != nil {
-			c.t.Error(err)
-		}
-		if err := m.fsm.Close(); err != nil {
-			c.t.Error(err)
-		}
+		assert.NoError(c.t, m.Close())
+		assert.NoError(c.t, m.fsm.Close())
 	}
 }
 
@@ -274,7 +261,7 @@ func (c *cluster) leader(except ...*member) *member {
 	c.t.Helper()
 	for began := time.Now(); time.Since(began) < time.Minute; time.Sleep(time.Millisecond) {
 		for _, m := range c.members {
-			if m.IsLeader() && !contains(except, m) {
+			if m.IsLeader() && !slices.Contains(except, m) {
 				return m
 			}
 		}
@@ -283,18 +270,9 @@ func (c *cluster) leader(except ...*member) *member {
 	return nil
 }
 
-// others returns the members but m.
+// others returns all members except m.
 func (c *cluster) others(m *member) []*member {
 	return slices.DeleteFunc(slices.Clone(c.members), func(o *member) bool { return o == m })
-}
-
-func contains(ms []*member, m *member) bool {
-	for _, x := range ms {
-		if x == m {
-			return true
-		}
-	}
-	return false
 }
 
 // isolate cuts all links of m in both directions; heal restores all links.

@@ -9,6 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
@@ -27,14 +29,14 @@ func TestAcknowledgedGrantsSurviveTheLeader(t *testing.T) {
 			}
 			c.isolate(l)
 			c.leader(l)
-			time.Sleep(2 * time.Second) // of the bubble: the lease runs out
+			time.Sleep(2 * time.Second) // the lease expires
 			c.heal()
 			time.Sleep(2 * time.Second)
 		}
 	})
 }
 
-// A deposed leader had a hanging disk, and gets the answers to its earlier heartbeats late. They
+// A deposed leader had a hanging disk, and gets the responses to its earlier heartbeats late. They
 // must not confirm its leadership.
 func TestConfirmNeverServesAStaleRead(t *testing.T) {
 	for i := 0; i < 60; i += testsize.Pick(1, 5) {
@@ -46,9 +48,7 @@ func staleReadRound(t *testing.T, yields int) {
 	c := openCluster(t, 3)
 	defer c.close()
 	old := c.leader()
-	if _, err := old.do(acquire("k", "first", time.Second)); err != nil {
-		t.Fatal(err)
-	}
+	old.mustDo(t, acquire("k", "first", time.Second))
 	time.Sleep(3 * time.Second)
 	resume := old.log.hang()
 	hung := make(chan error, 1)
@@ -63,15 +63,13 @@ func staleReadRound(t *testing.T, yields int) {
 		}
 	}
 	release := c.net.hold(back...)
-	time.Sleep(250 * time.Millisecond) // heartbeats are sent and answered; the answers are held
+	time.Sleep(250 * time.Millisecond) // heartbeats are delivered; the responses are held
 	c.net.mu.Lock()
 	for _, l := range out {
 		c.net.cut[l] = true
 	}
 	c.net.mu.Unlock()
-	if _, err := c.leader(old).do(acquire("k", "second", time.Minute)); err != nil {
-		t.Fatal(err)
-	}
+	c.leader(old).mustDo(t, acquire("k", "second", time.Minute))
 	confirmed := make(chan error, 1)
 	go func() {
 		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
@@ -121,9 +119,9 @@ func TestConfirm(t *testing.T) {
 	}
 }
 
-// raft does not answer all futures when it stops or has no quorum. The callers must still get a
+// raft does not resolve all futures when it stops or has no quorum. The callers must still get a
 // result, which is ErrOutcomeUnknown if the entry may be committed.
-func TestEveryWaitEnds(t *testing.T) {
+func TestProposeReturnsWithoutQuorum(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 3)
 		defer c.close()
@@ -135,7 +133,7 @@ func TestEveryWaitEnds(t *testing.T) {
 			t.Errorf("without a quorum: %v, %v", outcomes, err)
 		}
 		if took := time.Since(began); took > raftnet.DefaultTuning().ElectionTimeout+time.Second {
-			t.Errorf("it took %v", took)
+			t.Errorf("call returned late, after %v", took)
 		}
 		c.heal()
 	})
@@ -164,7 +162,7 @@ func TestStoppingCompletesPendingMutations(t *testing.T) {
 		}()
 		for range cap(errs) {
 			if err := <-errs; !errors.Is(err, lease.ErrOutcomeUnknown) && !errors.Is(err, lease.ErrUnavailable) {
-				t.Errorf("%v", err)
+				t.Errorf("unexpected result: error = %v", err)
 			}
 		}
 		resume()
@@ -174,7 +172,7 @@ func TestStoppingCompletesPendingMutations(t *testing.T) {
 
 // A mutation that is not packed when its caller gives up is never proposed. The outcome of a
 // packed one is unknown.
-func TestCancelledBeforeItWasPackedIsNotProposed(t *testing.T) {
+func TestProposeDropsCanceledMutations(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 3)
 		defer c.close()
@@ -210,9 +208,7 @@ func TestCancelledBeforeItWasPackedIsNotProposed(t *testing.T) {
 			t.Errorf("%d unknown, %d not proposed", unknown, len(never))
 		}
 		resume()
-		if _, err := c.leader().do(acquire("last", "o", time.Second)); err != nil {
-			t.Fatal(err)
-		}
+		c.leader().mustDo(t, acquire("last", "o", time.Second))
 		for _, key := range never {
 			if view, err := c.leader().fsm.Get(key); err != nil || view.Record.Epoch != 0 {
 				t.Errorf("%s was granted, %v", key, err)
@@ -221,7 +217,7 @@ func TestCancelledBeforeItWasPackedIsNotProposed(t *testing.T) {
 	})
 }
 
-// A lease of 30 s is not renewed, and the leader is isolated every 10 s. The lease ends, never
+// A lease of 30 s is not renewed, and the leader is isolated every 10 s. The lease expires, never
 // early, and late by at most the cost of each leader change.
 func TestLeaseIsNeverShortenedByLeaderChanges(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
@@ -238,7 +234,7 @@ func TestLeaseIsNeverShortenedByLeaderChanges(t *testing.T) {
 			if err == nil {
 				held := time.Since(began)
 				if grants > 0 && (held < ttl || held > ttl+lost+time.Second) {
-					t.Errorf("epoch %d came after %v; %v were lost", result.Record.Epoch, held, lost)
+					t.Errorf("epoch %d granted after %v, with %v lost to failovers", result.Record.Epoch, held, lost)
 				}
 				grants++
 				began, lost = sent, 0
@@ -270,9 +266,7 @@ func TestClusterClockDoesNotRunAhead(t *testing.T) {
 			l := c.leader()
 			asked := time.Now()
 			result, err := l.do(acquire(fmt.Sprint(i), "o", time.Hour))
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			if passed := result.Now.Sub(before.Now); i > 0 && passed > time.Since(sent) {
 				t.Errorf("the cluster clock advanced by %v within %v", passed, time.Since(sent))
 			}
@@ -294,9 +288,7 @@ func TestIdleLeaderTicks(t *testing.T) {
 		defer c.close()
 		l := c.leader()
 		result, err := l.do(acquire("k", "o", time.Minute))
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		const idle = 30 * time.Second
 		time.Sleep(idle)
 		for _, m := range c.members {
@@ -304,11 +296,11 @@ func TestIdleLeaderTicks(t *testing.T) {
 				t.Errorf("%s: the clock of the log advanced by %v in %v", m.id, now.Sub(result.Now), idle)
 			}
 		}
-		time.Sleep(time.Minute) // the lease has ended, so ticks stop
+		time.Sleep(time.Minute) // the lease has expired, so ticks stop
 		still, _ := l.fsm.Clock()
 		time.Sleep(idle)
 		if now, _ := l.fsm.Clock(); now != still {
-			t.Errorf("the clock ticks by %v though no lease runs", now.Sub(still))
+			t.Errorf("clock advanced by %v without leases, want 0", now.Sub(still))
 		}
 	})
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/test/bubble"
@@ -51,11 +52,11 @@ func (c diskCluster) fill(m *member) {
 func (c diskCluster) grant(leader *member, keys int) {
 	for range keys {
 		_, err := leader.do(acquire(fmt.Sprint(leader.fsm.Keys()), "o", lease.MinTTL))
-		must(c.t, err)
+		require.NoError(c.t, err)
 	}
 }
 
-func TestALeaderWithAFullDiskStoresAConfiguration(t *testing.T) {
+func TestLeaderWithFullDiskStoresConfiguration(t *testing.T) {
 	withDisks(t, nil, func(t *testing.T, c diskCluster) {
 		leader := c.leader()
 		c.fill(leader)
@@ -81,7 +82,7 @@ func TestMemberChangesDoNotRelyOnAFullDisk(t *testing.T) {
 		rejected(lease.MemberTransfer, full)
 		rejected(lease.MemberRemove, healthy)
 		rejected(lease.MemberDemote, healthy)
-		must(t, leader.ChangeMember(t.Context(), lease.MemberChange{Action: lease.MemberDemote, ID: string(full.id)}))
+		require.NoError(t, leader.ChangeMember(t.Context(), lease.MemberChange{Action: lease.MemberDemote, ID: string(full.id)}))
 		c.full[full.id].Store(false)
 		time.Sleep(2 * time.Second) // it catches up
 		c.fill(full)
@@ -104,7 +105,7 @@ func (d resendDetector) AppendEntries(id raft.ServerID, target raft.ServerAddres
 	return d.Transport.AppendEntries(id, target, args, resp)
 }
 
-func TestAFullDiskIsNotALogMismatch(t *testing.T) {
+func TestFullDiskIsNotLogMismatch(t *testing.T) {
 	var floor atomic.Uint64
 	withDisks(t, func(cfg *raftnet.Config) { cfg.Transport = resendDetector{cfg.Transport, t, &floor} }, func(_ *testing.T, c diskCluster) {
 		leader := c.leader()
@@ -137,7 +138,7 @@ func (s *losingSnapshots) lose(t *testing.T) {
 	}
 }
 
-func TestALeaderReplacesACorruptSnapshot(t *testing.T) {
+func TestLeaderReplacesCorruptSnapshot(t *testing.T) {
 	snapshots := map[string]*losingSnapshots{}
 	withDisks(t, func(cfg *raftnet.Config) {
 		snapshots[cfg.ID] = &losingSnapshots{SnapshotStore: cfg.Stores.Snapshots}
@@ -157,7 +158,7 @@ func TestALeaderReplacesACorruptSnapshot(t *testing.T) {
 	})
 }
 
-func TestAMemberChangeAtADeposedLeaderCanBeRetried(t *testing.T) {
+func TestMemberChangeAtDeposedLeaderCanBeRetried(t *testing.T) {
 	withDisks(t, nil, func(t *testing.T, c diskCluster) {
 		leader := c.leader()
 		others := c.others(leader)
@@ -175,20 +176,20 @@ func TestAMemberChangeAtADeposedLeaderCanBeRetried(t *testing.T) {
 	})
 }
 
-func TestACompactionStopsAtTheReserveOfTheDisk(t *testing.T) {
+func TestCompactionStopsAtReserveOfDisk(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		dir, limits := t.TempDir(), fsm.DefaultLimits()
 		limits.CompactBytes, limits.CompactRatio = 1, math.MaxInt64
 		copied, resume := make(chan struct{}), make(chan struct{})
 		state, err := fsm.Open(fsm.Config{Dir: dir, Limits: limits, Yield: sync.OnceFunc(func() { close(copied); <-resume })})
-		must(t, err)
+		require.NoError(t, err)
 		defer state.Close()
 		c := openClusterWith(t, 1, func(cfg *raftnet.Config) { cfg.FSM = state })
 		defer c.close()
 		leader := c.leader()
 		for _, m := range append([]lease.Mutation{acquire("k", "o", lease.MinTTL)}, lease.RetireRequest{Keys: []string{"k"}, Mode: lease.RetireFree}.Mutations()...) {
 			_, err := leader.do(m)
-			must(t, err)
+			require.NoError(t, err)
 			time.Sleep(time.Second)
 		}
 		<-copied

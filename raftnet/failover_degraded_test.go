@@ -11,35 +11,35 @@ import (
 
 // In these tests the leader fails while a follower is degraded, or shortly afterwards.
 
-func TestAFollowersEarlierStallDoesNotProtectAHungLeader(t *testing.T) {
+func TestFailoverIgnoresPastFollowerStall(t *testing.T) {
 	inBubble(t, 3, func(_ *testing.T, c *cluster, l *member, followers []*member) {
 		resume := followers[0].log.hang()
 		time.Sleep(9 * time.Second)
 		resume()
 		time.Sleep(5 * time.Second)
 		defer l.log.hang()()
-		c.succeeded(l, 3*time.Second)
+		c.awaitFailover(l, 3*time.Second)
 	})
 }
 
-func TestAVoterWithASlowDiskLeavesTheElectionToOthers(t *testing.T) {
+func TestFailoverSkipsVoterWithSlowDisk(t *testing.T) {
 	inBubble(t, 5, func(_ *testing.T, c *cluster, l *member, followers []*member) {
 		slowDisks(100*time.Millisecond, followers[0])
 		time.Sleep(3 * time.Second)
-		c.die(l)
-		c.succeeded(l, atOnce)
+		c.kill(l)
+		c.awaitFailover(l, afterExit)
 	})
 }
 
-func TestADistantVoterDoesNotDelayTheNextCandidate(t *testing.T) {
+func TestDistantVoterDoesNotDelayNextCandidate(t *testing.T) {
 	inBubble(t, 5, func(_ *testing.T, c *cluster, l *member, followers []*member) {
 		c.setRoundTrip(time.Second, followers[3])
 		time.Sleep(4 * time.Second)
 		for _, f := range followers[1:] {
 			c.net.reject(followers[0].id, f.id) // the best candidate cannot poll
 		}
-		c.die(l)
-		c.succeeded(l, afterSilence)
+		c.kill(l)
+		c.awaitFailover(l, afterSilence)
 	})
 }
 
@@ -48,10 +48,10 @@ func TestElectionsDoNotPileUpAtABlockedVoter(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		term, blocked := l.Term(), make(chan struct{})
 		raftnet.Raft(followers[1].Node).RegisterObserver(raft.NewObserver(nil, false, func(*raft.Observation) bool { <-blocked; return false }))
-		c.die(l)
+		c.kill(l)
 		time.Sleep(4 * time.Second)
 		close(blocked)
-		if terms := c.succeeded(l, afterSilence).Term() - term; terms > 7 {
+		if terms := c.awaitFailover(l, afterSilence).Term() - term; terms > 7 {
 			t.Errorf("the failover took %d terms", terms)
 		}
 	})

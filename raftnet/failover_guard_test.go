@@ -7,34 +7,36 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/raftnet"
 )
 
-// The best candidate is leaderless, but its own pings reach nobody.
-func TestTheNextCampaignsIfTheBestDoesNot(t *testing.T) {
+// The best candidate is leaderless, but its outgoing pings are dropped.
+func TestFailoverFallsBackToNextCandidate(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		c.net.reject(followers[0].id, followers[1].id)
-		c.die(l)
+		c.kill(l)
 		began := time.Now()
-		c.succeeded(l, afterSilence)
+		c.awaitFailover(l, afterSilence)
 		if took := time.Since(began); took < 100*time.Millisecond {
-			t.Errorf("it did not wait: %v", took)
+			t.Errorf("next candidate campaigned too early, after %v", took)
 		}
 	})
 }
 
-// A stopped node does not respond to pings; the reports of a majority are enough.
-func TestASilentNodeDelaysNobody(t *testing.T) {
+// A stopped node does not respond to pings; the reports of a quorum are enough.
+func TestFailoverDoesNotWaitForSilentNode(t *testing.T) {
 	inBubble(t, 5, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		c.isolate(followers[3])
-		c.die(l)
-		c.succeeded(l, atOnce)
+		c.kill(l)
+		c.awaitFailover(l, afterExit)
 	})
 }
 
-// A node that has voted in a newer term does not stand against the candidate it voted for.
-func TestANodeThatHasVotedDoesNotCampaign(t *testing.T) {
+// A node that has voted in a newer term does not campaign against the candidate it voted for.
+func TestNodeThatHasVotedDoesNotCampaign(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		voter, other := followers[0], followers[1]
 		header := raft.RPCHeader{ProtocolVersion: 3, ID: []byte(other.id), Addr: []byte(other.id)}
@@ -43,54 +45,50 @@ func TestANodeThatHasVotedDoesNotCampaign(t *testing.T) {
 		if err := other.net.RequestVote(voter.id, raft.ServerAddress(voter.id), &raft.RequestVoteRequest{RPCHeader: header, Term: l.Term() + 1, LastLogTerm: l.Term(), LastLogIndex: last, LeadershipTransfer: true}, &vote); err != nil || !vote.Granted {
 			t.Fatal(vote, err)
 		}
-		c.die(l)
+		c.kill(l)
 		time.Sleep(90 * time.Millisecond)
 		if voter.events("campaigned") != 0 {
-			t.Error("it has stood for election")
+			t.Error("node campaigned after voting")
 		}
-		c.succeeded(l, afterSilence) // that candidate does not take over
+		c.awaitFailover(l, afterSilence) // that candidate does not take over
 	})
 }
 
-// A node that was isolated for long requests pre-votes at once. It does not get them, and that
+// A node that was isolated for long requests pre-votes immediately. It does not get them, and that
 // does not delay the others.
-func TestANodeWithoutPreVotesDelaysNobody(t *testing.T) {
+func TestFailoverDoesNotWaitForNodeWithoutPreVotes(t *testing.T) {
 	inBubble(t, 5, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		header := raft.RPCHeader{ProtocolVersion: 3, ID: []byte(followers[3].id), Addr: []byte(followers[3].id)}
 		for _, f := range followers[:3] {
-			if err := followers[3].net.RequestPreVote(f.id, raft.ServerAddress(f.id), &raft.RequestPreVoteRequest{RPCHeader: header, Term: l.Term() + 1}, &raft.RequestPreVoteResponse{}); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, followers[3].net.RequestPreVote(f.id, raft.ServerAddress(f.id), &raft.RequestPreVoteRequest{RPCHeader: header, Term: l.Term() + 1}, &raft.RequestPreVoteResponse{}))
 		}
-		c.die(l)
-		c.succeeded(l, atOnce)
+		c.kill(l)
+		c.awaitFailover(l, afterExit)
 	})
 }
 
-// A node that cannot write its log does not stand for election. It reports that, so the others
+// A node that cannot write its log does not campaign. It reports that, so the others
 // do not wait for it.
-func TestAnAbstainingNodeLeavesTheElectionToOthers(t *testing.T) {
+func TestFailoverSkipsAbstainingNode(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		followers[0].abstains.Store(true)
-		c.die(l)
-		if next := c.succeeded(l, atOnce); next != followers[1] {
-			t.Errorf("%s leads", next.id)
+		c.kill(l)
+		if next := c.awaitFailover(l, afterExit); next != followers[1] {
+			t.Errorf("unexpected leader %s", next.id)
 		}
 		if full := followers[0]; full.events("campaigned") != 0 {
-			t.Error("the full node stood for election")
+			t.Error("abstaining node campaigned")
 		}
 	})
 }
 
-func TestANonVoterDoesNotCampaign(t *testing.T) {
+func TestNonVoterDoesNotCampaign(t *testing.T) {
 	inBubble(t, 4, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		learner := followers[0]
-		if err := raftnet.Raft(l.Node).DemoteVoter(learner.id, 0, 0).Error(); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, raftnet.Raft(l.Node).DemoteVoter(learner.id, 0, 0).Error())
 		time.Sleep(time.Second)
-		c.die(l)
-		if next := c.succeeded(l, atOnce); next == learner {
+		c.kill(l)
+		if next := c.awaitFailover(l, afterExit); next == learner {
 			t.Error("the learner leads")
 		}
 		if learner.events("campaigned") != 0 {
@@ -111,17 +109,17 @@ func TestFailoverWhileTheMembersChange(t *testing.T) {
 		for raftnet.Raft(ahead.Node).LastIndex() == before {
 			time.Sleep(time.Millisecond)
 		}
-		c.die(l)
-		c.succeeded(l, atOnce)
+		c.kill(l)
+		c.awaitFailover(l, afterExit)
 	})
 }
 
 // Requests to a node that is elected, but has not opened its term yet, wait until it has.
-func TestAnElectedNodeHoldsWhatComes(t *testing.T) {
+func TestRequestsWaitUntilTermIsOpened(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		next := followers[0]
 		slowDisks(10*time.Millisecond, next)
-		c.die(l)
+		c.kill(l)
 		for !next.Elected() {
 			time.Sleep(time.Millisecond)
 		}
@@ -133,10 +131,8 @@ func TestAnElectedNodeHoldsWhatComes(t *testing.T) {
 		go func() { confirmed <- next.ConfirmLeadership(t.Context()) }()
 		synctest.Wait()
 		if next.IsLeader() || len(done) != 0 || len(confirmed) != 0 {
-			t.Error("it did not wait")
+			t.Error("request returned before the term was opened")
 		}
-		if err := errors.Join(<-done, <-confirmed); err != nil {
-			t.Error(err)
-		}
+		assert.NoError(t, errors.Join(<-done, <-confirmed))
 	})
 }

@@ -6,14 +6,15 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
-// atOnce limits the failover after the leader's process has exited, afterSilence that after it has
+// afterExit limits the failover after the leader's process has exited, afterSilence that after it has
 // stopped responding.
 const (
-	atOnce       = 50 * time.Millisecond
+	afterExit    = 50 * time.Millisecond
 	afterSilence = 400 * time.Millisecond
 )
 
@@ -42,16 +43,14 @@ func inBubble(t *testing.T, n int, test func(t *testing.T, c *cluster, l *member
 		defer c.close()
 		defer c.heal()
 		l := c.leader()
-		if _, err := l.do(acquire("before", "o", time.Hour)); err != nil {
-			t.Fatal(err)
-		}
+		l.mustDo(t, acquire("before", "o", time.Hour))
 		time.Sleep(5200 * time.Millisecond) // between two ticks, so that the logs are equal
 		test(t, c, l, c.others(l))
 	})
 }
 
-// succeeded waits for a leader other than l. It checks that the failover took at most limit.
-func (c *cluster) succeeded(l *member, limit time.Duration) *member {
+// awaitFailover waits for a leader other than l. It checks that the failover took at most limit.
+func (c *cluster) awaitFailover(l *member, limit time.Duration) *member {
 	c.t.Helper()
 	began := time.Now()
 	next := c.leader(l)
@@ -61,8 +60,8 @@ func (c *cluster) succeeded(l *member, limit time.Duration) *member {
 	return next
 }
 
-// undisturbed checks that l is still the leader of the term, and that there was no election.
-func (c *cluster) undisturbed(l *member, term uint64) {
+// assertStillLeader checks that l is still the leader of the term, and that there was no election.
+func (c *cluster) assertStillLeader(l *member, term uint64) {
 	c.t.Helper()
 	if !l.IsLeader() || l.Term() != term {
 		c.t.Errorf("%s led term %d; now term %d, leading: %v", l.id, term, l.Term(), l.IsLeader())
@@ -72,12 +71,12 @@ func (c *cluster) undisturbed(l *member, term uint64) {
 	}
 }
 
-func TestAFailedLeaderIsReplacedInOneTerm(t *testing.T) {
+func TestFailedLeaderIsReplacedInOneTerm(t *testing.T) {
 	for name, failure := range map[string]struct {
 		inject func(*cluster, *member)
 		limit  time.Duration
 	}{
-		"exited": {(*cluster).die, atOnce},
+		"exited": {(*cluster).kill, afterExit},
 		"silent": {(*cluster).isolate, afterSilence},
 		"sends but cannot receive": {func(c *cluster, l *member) {
 			for _, f := range c.others(l) {
@@ -90,9 +89,9 @@ func TestAFailedLeaderIsReplacedInOneTerm(t *testing.T) {
 				inBubble(t, n, func(t *testing.T, c *cluster, l *member, _ []*member) {
 					term := l.Term()
 					failure.inject(c, l)
-					next := c.succeeded(l, failure.limit)
+					next := c.awaitFailover(l, failure.limit)
 					time.Sleep(10 * time.Second)
-					c.undisturbed(next, term+1)
+					c.assertStillLeader(next, term+1)
 					if next.events("suspected") != 1 || next.events("campaigned") != 1 {
 						t.Errorf("suspected %d, campaigned %d", next.events("suspected"), next.events("campaigned"))
 					}
@@ -102,18 +101,18 @@ func TestAFailedLeaderIsReplacedInOneTerm(t *testing.T) {
 	}
 }
 
-func TestTheFirstLeaderIsElectedWithoutWaitingForTheTimeout(t *testing.T) {
+func TestFirstLeaderIsElectedWithoutWaitingForTimeout(t *testing.T) {
 	for _, n := range []int{1, 3, 5} {
 		bubble.Test(t, func(t *testing.T) {
 			c := openCluster(t, n)
 			defer c.close()
-			c.succeeded(nil, atOnce)
+			c.awaitFailover(nil, afterExit)
 		})
 	}
 }
 
 // After the election timeout all nodes are candidates, which ignore TimeoutNow.
-func TestALeaderIsElectedAsSoonAsAQuorumIsBack(t *testing.T) {
+func TestLeaderIsElectedAsSoonAsQuorumIsBack(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
 		term := l.Term()
 		for _, m := range c.members {
@@ -124,11 +123,11 @@ func TestALeaderIsElectedAsSoonAsAQuorumIsBack(t *testing.T) {
 			t.Errorf("an isolated node has raised its term from %d to %d", term, l.Term())
 		}
 		c.heal()
-		c.succeeded(nil, afterSilence)
+		c.awaitFailover(nil, afterSilence)
 	})
 }
 
-func TestAMinorityDeposesNobody(t *testing.T) {
+func TestFailoverRequiresQuorum(t *testing.T) {
 	for _, n := range []int{3, 5} {
 		inBubble(t, n, func(t *testing.T, c *cluster, l *member, followers []*member) {
 			term := l.Term()
@@ -141,12 +140,12 @@ func TestAMinorityDeposesNobody(t *testing.T) {
 			if f := followers[0]; f.events("suspected") != 1 || f.events("recovered") != 1 {
 				t.Errorf("suspected %d, recovered %d", f.events("suspected"), f.events("recovered"))
 			}
-			c.undisturbed(l, term)
+			c.assertStillLeader(l, term)
 		})
 	}
 }
 
-func TestConnectionResetsAreNoAlarm(t *testing.T) {
+func TestConnectionResetsCauseNoElection(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		term := l.Term()
 		for range 100 {
@@ -154,34 +153,30 @@ func TestConnectionResetsAreNoAlarm(t *testing.T) {
 			c.net.reset(followers[1].id, l.id)
 			time.Sleep(37 * time.Millisecond)
 		}
-		c.undisturbed(l, term)
+		c.assertStillLeader(l, term)
 	})
 }
 
 // A leader that has stepped down, or was restarted, responds to pings and reports that itself.
-func TestALeaderThatHasSteppedDownIsReplaced(t *testing.T) {
+func TestLeaderThatHasSteppedDownIsReplaced(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		l.abstains.Store(true)
 		request := &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3}, Term: l.Term()}
-		if err := followers[0].net.AppendEntries(l.id, raft.ServerAddress(l.id), request, &raft.AppendEntriesResponse{}); err != nil {
-			t.Fatal(err)
-		}
-		c.succeeded(l, 2*atOnce)
+		require.NoError(t, followers[0].net.AppendEntries(l.id, raft.ServerAddress(l.id), request, &raft.AppendEntriesResponse{}))
+		c.awaitFailover(l, 2*afterExit)
 	})
 }
 
-// Of the nodes that find the leader gone, the one with the most complete log stands for
-// election, whatever its name.
-func TestTheBetterLogCampaigns(t *testing.T) {
+// Of the nodes that find the leader gone, the one with the most complete log campaigns,
+// regardless of its name.
+func TestFailoverPrefersMostCompleteLog(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		behind, ahead := followers[0], followers[1]
 		c.sever(l, behind)
-		if _, err := l.do(acquire("k", "o", time.Hour)); err != nil {
-			t.Fatal(err)
-		}
-		c.die(l)
-		if next := c.succeeded(l, atOnce); next != ahead || behind.events("campaigned") != 0 {
-			t.Errorf("%s is the leader; the node that lags has stood for election %d times", next.id, behind.events("campaigned"))
+		l.mustDo(t, acquire("k", "o", time.Hour))
+		c.kill(l)
+		if next := c.awaitFailover(l, afterExit); next != ahead || behind.events("campaigned") != 0 {
+			t.Errorf("%s is the leader; the lagging node campaigned %d times", next.id, behind.events("campaigned"))
 		}
 	})
 }

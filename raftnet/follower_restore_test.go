@@ -6,16 +6,17 @@ import (
 	"testing/synctest"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/raftnet"
 )
 
-func TestASnapshotDoesNotMoveTheStateBack(t *testing.T) {
+func TestSnapshotDoesNotRollBackState(t *testing.T) {
 	withFollower(t, func(t *testing.T, f *follower) {
 		log := newLeaderLog().through(9, 2)
 		request, data := f.snapshotOf(log, 9)
 		request.LastLogIndex = 5 // the leader applied more entries before it wrote the snapshot
-		must(t, f.send(request, bytes.NewReader(data)))
+		require.NoError(t, f.send(request, bytes.NewReader(data)))
 		f.wantApplied(9)
 		log = log.through(11, 3)
 		f.install(log, 7)
@@ -30,7 +31,7 @@ func TestRaftGetsNoRequestAfterAFailedRestore(t *testing.T) {
 		log := newLeaderLog().through(9, 2)
 		f.replicate(log, 2, 4, 2)
 		request, data := f.snapshotOf(log, 6)
-		must(t, f.fsm.Close())
+		require.NoError(t, f.fsm.Close())
 		go func() { _ = f.send(request, bytes.NewReader(data)) }()
 		<-f.failures
 		raftnet.Cancel(f.Node)

@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/consensus/peer"
@@ -67,24 +68,17 @@ func openStores(t *testing.T) (*storage.Stores, *atomic.Bool) {
 			return 1 << 30, nil
 		},
 	})
-	must(t, err)
-	t.Cleanup(func() { must(t, stores.Close()) })
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, stores.Close()) })
 	return stores, full
 }
 
 // useStores replaces the bootstrapped stores of cfg.
 func useStores(t *testing.T, cfg *raftnet.Config, stores *storage.Stores) {
 	var first raft.Log
-	must(t, cfg.Stores.Logs.GetLog(1, &first))
-	must(t, errors.Join(stores.Logs.StoreLog(&first), stores.Stable.SetUint64([]byte("CurrentTerm"), 1)))
+	require.NoError(t, cfg.Stores.Logs.GetLog(1, &first))
+	require.NoError(t, errors.Join(stores.Logs.StoreLog(&first), stores.Stable.SetUint64([]byte("CurrentTerm"), 1)))
 	cfg.Stores, cfg.Abstain = raftnet.Stores{Logs: stores.Logs, Stable: stores.Stable, Snapshots: stores.Snapshots}, stores.Full
-}
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }
 
 func fromLeader() raft.RPCHeader {
@@ -119,7 +113,7 @@ func (l leaderLog) term() uint64 { return l[len(l)-1].Term }
 func (f *follower) replicate(l leaderLog, first, last, commit uint64) {
 	f.t.Helper()
 	var response raft.AppendEntriesResponse
-	must(f.t, f.leader.AppendEntries("n0", "n0", &raft.AppendEntriesRequest{
+	require.NoError(f.t, f.leader.AppendEntries("n0", "n0", &raft.AppendEntriesRequest{
 		RPCHeader: fromLeader(), Term: l.term(), PrevLogEntry: first - 1, PrevLogTerm: l[first-1].Term, Entries: l[first : last+1], LeaderCommitIndex: commit,
 	}, &response))
 	if !response.Success {
@@ -130,13 +124,13 @@ func (f *follower) replicate(l leaderLog, first, last, commit uint64) {
 // snapshotOf returns the leader's snapshot at index.
 func (f *follower) snapshotOf(l leaderLog, index uint64) (*raft.InstallSnapshotRequest, []byte) {
 	state, err := fsm.Open(fsm.Config{Dir: f.t.TempDir()})
-	must(f.t, err)
+	require.NoError(f.t, err)
 	defer state.Close()
 	state.ApplyBatch(l[2 : index+1])
 	snapshot, err := state.Snapshot()
-	must(f.t, err)
+	require.NoError(f.t, err)
 	var sink bufferSink
-	must(f.t, snapshot.Persist(&sink))
+	require.NoError(f.t, snapshot.Persist(&sink))
 	return &raft.InstallSnapshotRequest{
 		RPCHeader: fromLeader(), SnapshotVersion: raft.SnapshotVersionMax, Term: l.term(), LastLogIndex: index, LastLogTerm: l[index].Term,
 		Configuration: votersOf("n0", "n1", "n2"), ConfigurationIndex: 1, Size: int64(len(sink.data)),
@@ -164,7 +158,7 @@ func (f *follower) send(request *raft.InstallSnapshotRequest, data io.Reader) er
 func (f *follower) install(l leaderLog, index uint64) {
 	f.t.Helper()
 	request, data := f.snapshotOf(l, index)
-	must(f.t, f.send(request, bytes.NewReader(data)))
+	require.NoError(f.t, f.send(request, bytes.NewReader(data)))
 }
 
 func (f *follower) wantApplied(index uint64) {
@@ -182,7 +176,7 @@ func (f *follower) wantSnapshots(n int) {
 	}
 }
 
-func TestAFollowerCommitsOnlyWhatARequestHasMatched(t *testing.T) {
+func TestFollowerCommitsOnlyWhatRequestHasMatched(t *testing.T) {
 	withFollower(t, func(_ *testing.T, f *follower) {
 		common := newLeaderLog().through(3, 2)
 		f.replicate(common.through(6, 2), 2, 6, 2)
@@ -204,7 +198,7 @@ func TestEntriesAtTheSnapshotBoundaryCanBeRetried(t *testing.T) {
 	})
 }
 
-func TestASnapshotReplacesAConflictingLog(t *testing.T) {
+func TestSnapshotReplacesConflictingLog(t *testing.T) {
 	for _, end := range []uint64{5, 6, 8} { // before, at and after the snapshot
 		withFollower(t, func(t *testing.T, f *follower) {
 			common := newLeaderLog().through(3, 2)
@@ -222,7 +216,7 @@ func TestASnapshotReplacesAConflictingLog(t *testing.T) {
 	}
 }
 
-func TestALateSnapshotUndoesNothing(t *testing.T) {
+func TestSnapshotArrivingLateKeepsNewerEntries(t *testing.T) {
 	withFollower(t, func(t *testing.T, f *follower) {
 		log := newLeaderLog().through(9, 2)
 		log[8].Type, log[8].Data = raft.LogConfiguration, votersOf("n0", "n1")
@@ -237,7 +231,7 @@ func TestALateSnapshotUndoesNothing(t *testing.T) {
 	})
 }
 
-func TestAFollowerVotesWhileATransferIsStalled(t *testing.T) {
+func TestFollowerVotesWhileTransferIsStalled(t *testing.T) {
 	withFollower(t, func(t *testing.T, f *follower) {
 		request, data := f.snapshotOf(newLeaderLog().through(9, 2), 5)
 		reader, writer := io.Pipe()
@@ -250,7 +244,7 @@ func TestAFollowerVotesWhileATransferIsStalled(t *testing.T) {
 			t.Errorf("no vote: %v", err)
 		}
 		_, _ = writer.Write(data[10:])
-		must(t, writer.Close())
+		require.NoError(t, writer.Close())
 		if <-sent == nil {
 			t.Error("the snapshot of a deposed leader was installed")
 		}
@@ -258,14 +252,14 @@ func TestAFollowerVotesWhileATransferIsStalled(t *testing.T) {
 	})
 }
 
-func TestACorruptSnapshotReplacesNothing(t *testing.T) {
+func TestSnapshotWithCorruptionIsNotInstalled(t *testing.T) {
 	withFollower(t, func(t *testing.T, f *follower) {
 		log := newLeaderLog().through(9, 2)
 		f.replicate(log, 2, 3, 2)
 		request, data := f.snapshotOf(log, 5)
 		data[len(data)/2]++
 		if _, corrupt := errors.AsType[*fsm.CorruptSnapshotError](f.send(request, bytes.NewReader(data))); !corrupt {
-			t.Error("it was not rejected as corrupt")
+			t.Error("snapshot was not rejected as corrupt")
 		}
 		f.wantSnapshots(0)
 		f.replicate(log, 4, 9, 9)
@@ -273,12 +267,12 @@ func TestACorruptSnapshotReplacesNothing(t *testing.T) {
 	})
 }
 
-func TestAStoredSnapshotThatCannotBeRestoredStopsTheNode(t *testing.T) {
+func TestStoredSnapshotThatCannotBeRestoredStopsNode(t *testing.T) {
 	withFollower(t, func(t *testing.T, f *follower) {
 		request, data := f.snapshotOf(newLeaderLog().through(9, 2), 5)
-		must(t, f.fsm.Close())
+		require.NoError(t, f.fsm.Close())
 		if f.send(request, bytes.NewReader(data)) == nil || len(f.failures) != 1 {
-			t.Error("the node continues")
+			t.Error("node did not report the failed restore")
 		}
 	})
 }

@@ -28,7 +28,7 @@ func (c *stallingClock) Wall() time.Time {
 }
 
 // Between two terms of one leader, a retry can learn of the grant from another leader.
-func TestAnAbandonedGrantIsNotReleasedInALaterTerm(t *testing.T) {
+func TestAbandonedGrantIsNotReleasedInLaterTerm(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		clock := &stallingClock{Clock: lease.NewSystemClock(), resume: make(chan struct{})}
 		c := openClusterWith(t, 3, func(config *raftnet.Config) { config.Clock = clock })

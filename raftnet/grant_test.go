@@ -7,14 +7,16 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
 // A grant belongs to the poll whose acquire is in the entry. A poll that arrives while that entry
-// is in flight is answered with an entry of its own: otherwise its holder would count the lease
+// is in flight gets an entry of its own: otherwise its holder would count the lease
 // from a later time than the stamp.
-func TestAGrantBelongsToThePollInTheEntry(t *testing.T) {
+func TestGrantBelongsToPollInEntry(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
 		first := l.poll("a", 10*time.Second, 0)
 		resume := l.log.hang()
@@ -30,9 +32,7 @@ func TestAGrantBelongsToThePollInTheEntry(t *testing.T) {
 		first.pending(t, "the first poll")
 		sent := time.Now()
 		resume()
-		if err := errors.Join(<-released, <-filled); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, errors.Join(<-released, <-filled))
 		one, two := first.granted(t, "a", 2), second.granted(t, "a", 2)
 		end := one.Now.Add(one.Remaining)
 		if one.Remaining != heldTTL || two.Now.Add(two.Remaining) > end {
@@ -44,20 +44,20 @@ func TestAGrantBelongsToThePollInTheEntry(t *testing.T) {
 	})
 }
 
-// A poll that a later one replaces is answered at once; only the later one gets the grant.
-func TestALaterPollReplacesTheEarlier(t *testing.T) {
+// A poll that a later one replaces returns immediately; only the later one gets the grant.
+func TestPollReplacesOlderPoll(t *testing.T) {
 	withHeldKey(t, 1, func(t *testing.T, c *cluster, l *member) {
 		first := l.poll("a", 10*time.Second, 0)
 		b := l.poll("b", 10*time.Second, 0)
 		time.Sleep(time.Second)
 		before := l.fsm.AppliedIndex()
 		second := l.poll("a", 10*time.Second, 0)
-		first.placed(t, "a", 1)
+		first.wantPosition(t, "a", 1)
 		if used := l.fsm.AppliedIndex() - before; used != 0 {
 			t.Errorf("replacing a poll took %d entries", used)
 		}
 		first.cancel() // has no effect on the second
-		l.must(t, release("holder", 1))
+		l.mustDo(t, release("holder", 1))
 		second.granted(t, "a", 2)
 		b.pending(t, "b")
 		b.cancel()
@@ -65,7 +65,7 @@ func TestALaterPollReplacesTheEarlier(t *testing.T) {
 }
 
 // A grant for a call that has ended is released if no other call can learn of it.
-func TestAGrantToAnEndedCallIsReleased(t *testing.T) {
+func TestGrantToCanceledCallIsReleased(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
 		a, b := l.poll("a", 10*time.Second, 0), l.poll("b", 10*time.Second, 0)
 		resume := l.log.hang()
@@ -77,20 +77,18 @@ func TestAGrantToAnEndedCallIsReleased(t *testing.T) {
 			t.Errorf("a: %v", got.err)
 		}
 		resume()
-		if err := <-released; err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, <-released)
 		b.granted(t, "b", 3)
-		// Repeating the attempt does not acquire the key.
+		// Retrying the attempt does not acquire the key.
 		if _, err := l.do(lease.AcquireRequest{Key: "k", Owner: "a", TTL: heldTTL, RequestID: "a"}.Mutation()); lease.CodeOf(err) != lease.CodeLost {
-			t.Errorf("a again: %v", err)
+			t.Errorf("retry of a: %v", err)
 		}
 	})
 }
 
 // But it is not released if another call can learn of it: a later poll, or an acquire without
 // waiting that has the same request id.
-func TestAGrantThatACallCanLearnOfIsNotReleased(t *testing.T) {
+func TestGrantVisibleToAnotherCallIsNotReleased(t *testing.T) {
 	for name, again := range map[string]func(l *member) waiting{
 		"a later poll": func(l *member) waiting { return l.poll("a", 10*time.Second, 0) },
 		"a plain acquire": func(l *member) waiting {
@@ -131,7 +129,7 @@ func TestReleaseToAWaiter(t *testing.T) {
 		ctx := context.Background()
 		_, err := l.ReleaseTo(ctx, release("holder", 1), "nobody")
 		if rejected, ok := errors.AsType[*lease.NotWaitingError](err); !ok || *rejected != (lease.NotWaitingError{Key: "k", Owner: "nobody"}) {
-			t.Errorf("to nobody: %v", err)
+			t.Errorf("ReleaseTo(non-waiter) = %v", err)
 		}
 		a.pending(t, "a")
 		if _, err := l.ReleaseTo(ctx, release("holder", 1), "b"); err != nil {
@@ -139,15 +137,15 @@ func TestReleaseToAWaiter(t *testing.T) {
 		}
 		b.granted(t, "b", 2)
 		if _, err := l.ReleaseTo(ctx, release("holder", 1), "b"); lease.CodeOf(err) != lease.CodeLost {
-			t.Errorf("a repetition: %v", err)
+			t.Errorf("retried ReleaseTo() = %v", err)
 		}
 		a.pending(t, "a")
 		a.cancel()
 	})
 }
 
-// Only the owner can name the next owner, also when the lease has just ended.
-func TestOnlyTheOwnerNamesTheNextOwner(t *testing.T) {
+// Only the owner can name the next owner, also when the lease has just expired.
+func TestReleaseToRequiresCurrentOwner(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, _ *cluster, l *member) {
 		end := time.Now().Add(heldTTL)
 		time.Sleep(heldTTL - 6*time.Second)

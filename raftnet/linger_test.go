@@ -12,20 +12,20 @@ import (
 //
 // The timer of the lease's end can cause one extra entry at the moment of a release, so there are
 // up to three attempts.
-func TestAnOwnerThatQueuesAgainNeedsNoEntryOfItsOwn(t *testing.T) {
+func TestRequeuedOwnerSharesNextEntry(t *testing.T) {
 	var used [2]uint64
 	for range 3 {
 		withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
 			a, b := l.poll("a", 10*time.Second, 0), l.poll("b", 10*time.Second, 0)
 			time.Sleep(time.Second)
 			before := l.fsm.AppliedIndex()
-			l.must(t, release("holder", 1))
+			l.mustDo(t, release("holder", 1))
 			a.granted(t, "a", 2)
 			again := l.poll("holder", 10*time.Second, 0)
-			l.must(t, release("a", 2))
+			l.mustDo(t, release("a", 2))
 			b.granted(t, "b", 3)
 			used[0] = l.fsm.AppliedIndex() - before
-			l.must(t, release("b", 3))
+			l.mustDo(t, release("b", 3))
 			again.granted(t, "holder", 4)
 			used[1] = l.fsm.AppliedIndex() - before
 		})
@@ -36,9 +36,9 @@ func TestAnOwnerThatQueuesAgainNeedsNoEntryOfItsOwn(t *testing.T) {
 	t.Errorf("two handoffs took %d entries, three %d", used[0], used[1])
 }
 
-// A new attempt gets an entry of its own at most maxLinger after its first poll. It gets one at
-// once if no other waiter comes before it.
-func TestANewAttemptIsProposedInTime(t *testing.T) {
+// A new attempt gets an entry of its own at most maxLinger after its first poll. It gets one
+// immediately if no other waiter comes before it.
+func TestNewAttemptIsProposedInTime(t *testing.T) {
 	const linger = 10 * time.Millisecond
 	withHeldKey(t, 1, func(t *testing.T, c *cluster, l *member) {
 		last := l.fsm.AppliedIndex()
@@ -55,29 +55,29 @@ func TestANewAttemptIsProposedInTime(t *testing.T) {
 		b := l.poll("b", 10*time.Second, 0)
 		time.Sleep(linger - time.Millisecond)
 		b2 := l.poll("b", 10*time.Second, 0)
-		b.placed(t, "b", 2)
+		b.wantPosition(t, "b", 2)
 		entries("one behind another, while it lingers", 0)
 		time.Sleep(2 * time.Millisecond)
 		entries("one behind another", 1)
 		first := l.poll("first", 10*time.Second, 2*time.Minute)
 		entries("one that has waited longest", 1)
-		l.must(t, release("holder", 1))
+		l.mustDo(t, release("holder", 1))
 		first.granted(t, "first", 2)
 		a.cancel()
 		b2.cancel()
 	})
 }
 
-// A repetition of a granted attempt is answered with that grant, as soon as a new attempt would
-// be answered that the key is held. After the end of the grant it is answered with LEASE_LOST.
-func TestARetryAmongWaitersIsNoNewAttempt(t *testing.T) {
+// A retry of a granted attempt returns that grant as quickly as a new attempt would return a
+// HeldError. After the lease has ended, it returns LEASE_LOST.
+func TestRetryAmongWaitersIsIdempotent(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
 		a, b := l.poll("a", 10*time.Second, 0), l.poll("b", 10*time.Second, 0)
-		l.must(t, release("holder", 1))
+		l.mustDo(t, release("holder", 1))
 		a.granted(t, "a", 2)
 		l.poll("a", 10*time.Second, 0).granted(t, "a", 2)
 		late := l.poll("a", 10*time.Second, 0)
-		l.must(t, release("a", 2))
+		l.mustDo(t, release("a", 2))
 		late.granted(t, "a", 2) // it was sent before the release
 		b.granted(t, "b", 3)
 		got := <-l.poll("a", 10*time.Second, 0).result

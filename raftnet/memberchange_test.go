@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/internal/test/bubble"
@@ -15,7 +16,7 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
-// lateTimeoutNow keeps a TimeoutNow for the test to deliver, and returns answer to the sender.
+// lateTimeoutNow keeps a TimeoutNow for the test to deliver, and returns its result to the sender.
 type lateTimeoutNow struct {
 	raftnet.Transport
 	result  error
@@ -32,8 +33,8 @@ func (l lateTimeoutNow) TimeoutNow(id raft.ServerID, target raft.ServerAddress, 
 	}
 }
 
-func TestATransferWhoseElectionComesLateIsUnknown(t *testing.T) {
-	for name, result := range map[string]error{"answered": nil, "not answered": errPartitioned} {
+func TestLeadershipTransferTimeoutHasUnknownOutcome(t *testing.T) {
+	for name, result := range map[string]error{"acknowledged": nil, "response lost": errPartitioned} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
 				deliver := make(chan func() error, 1)
@@ -53,9 +54,7 @@ func TestATransferWhoseElectionComesLateIsUnknown(t *testing.T) {
 				if !errors.Is(err, lease.ErrOutcomeUnknown) || errors.Is(err, lease.ErrUnavailable) {
 					t.Errorf("transfer: %v", err)
 				}
-				if err := (<-deliver)(); err != nil {
-					t.Fatal(err)
-				}
+				require.NoError(t, (<-deliver)())
 				if got := c.leader(leader); got != successor {
 					t.Errorf("%s leads, want %s", got.id, successor.id)
 				}
@@ -64,7 +63,7 @@ func TestATransferWhoseElectionComesLateIsUnknown(t *testing.T) {
 	}
 }
 
-// joining is a directory in which a node with a new data directory asks to join under the name of
+// joining is a directory in which a node with a new data directory is waiting to join under the name of
 // each of three members.
 type joining struct {
 	// reach is called when the leader looks for such a node at its address.
@@ -88,7 +87,7 @@ func (j *joining) Identify(_ context.Context, n peer.PendingNode) (string, error
 	return n.Incarnation, j.reach()
 }
 
-func TestAReplacementThatIsHalfDoneIsUnknown(t *testing.T) {
+func TestPartialReplacementHasUnknownOutcome(t *testing.T) {
 	for name, trouble := range map[string]func(c *cluster, leader *member) error{
 		"the new node is gone": func(*cluster, *member) error { return errPartitioned },
 		"the leader is deposed": func(c *cluster, leader *member) error {
@@ -125,7 +124,7 @@ func TestAReplacementThatIsHalfDoneIsUnknown(t *testing.T) {
 				c.isolate(lost)
 				leader = c.leader()
 				if err := leader.ChangeMember(t.Context(), replace); err != nil || len(leader.Members()) != 3 {
-					t.Errorf("repeated: the members are %v: %v", leader.Members(), err)
+					t.Errorf("after retry: the members are %v: %v", leader.Members(), err)
 				}
 
 				directory.reach = func() error {

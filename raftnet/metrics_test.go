@@ -10,6 +10,7 @@ import (
 	"time"
 
 	dto "github.com/prometheus/client_model/go"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/lease"
 )
@@ -19,9 +20,7 @@ import (
 func (m *member) metric(t *testing.T, name, label string) *dto.Metric {
 	t.Helper()
 	families, err := m.registry.Gather()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for _, family := range families {
 		for _, metric := range family.GetMetric() {
 			if family.GetName() == name && (label == "" || metric.GetLabel()[0].GetValue() == label) {
@@ -54,7 +53,7 @@ func TestEntriesAreCountedByOutcome(t *testing.T) {
 			t.Errorf("%d entries count as applied by the isolated leader", got-applied)
 		}
 		if got := l.entries(t, "unknown"); got == 0 {
-			t.Error("none is counted as unknown")
+			t.Error("unknown entries = 0, want at least 1")
 		}
 		for _, name := range []string{"leasenode_commit_seconds", "leasenode_batch_size"} {
 			if got := l.metric(t, name, "").GetHistogram().GetSampleCount(); got != uint64(applied) {
@@ -65,7 +64,7 @@ func TestEntriesAreCountedByOutcome(t *testing.T) {
 }
 
 // A grant to a call that had ended is released, and does not count as a handoff.
-func TestAReleasedGrantIsNoHandoff(t *testing.T) {
+func TestHandoffMetricExcludesUndeliveredGrants(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, _ *cluster, l *member) {
 		a, b := l.poll("a", 10*time.Second, 0), l.poll("b", 10*time.Second, 0)
 		resume := l.log.hang()
@@ -75,15 +74,13 @@ func TestAReleasedGrantIsNoHandoff(t *testing.T) {
 		a.cancel()
 		<-a.result
 		resume()
-		if err := <-released; err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, <-released)
 		b.granted(t, "b", 3) // a had epoch 2
 		if got := l.metric(t, "leasenode_handoffs_total", "release").GetCounter().GetValue(); got != 1 {
-			t.Errorf("%v handoffs are counted", got)
+			t.Errorf("unexpected handoff count %v", got)
 		}
 		if got := l.metric(t, "leasenode_waiters", "").GetGauge().GetValue(); got != 0 {
-			t.Errorf("%v wait", got)
+			t.Errorf("unexpected waiter count %v", got)
 		}
 	})
 }
@@ -99,7 +96,7 @@ func TestMemoryIsMeasuredInBytes(t *testing.T) {
 		}
 		const keys = 30
 		for i := range keys {
-			l.must(t, large(fmt.Sprint("k", i)))
+			l.mustDo(t, large(fmt.Sprint("k", i)))
 		}
 		synctest.Wait()
 		for _, name := range []string{"leasenode_log_cache_bytes", "leasenode_event_bytes", "leasenode_state_bytes"} {
@@ -108,7 +105,7 @@ func TestMemoryIsMeasuredInBytes(t *testing.T) {
 			}
 		}
 		if got := gauge("leasenode_proposal_queue_bytes"); got != 0 {
-			t.Errorf("%.0f bytes wait to be proposed, of nothing", got)
+			t.Errorf("idle proposal queue has %.0f bytes, want 0", got)
 		}
 		resume := l.log.hang()
 		var asked sync.WaitGroup

@@ -27,7 +27,7 @@ func TestLeaderThatCannotReplicateIsReplaced(t *testing.T) {
 	inBubble(t, 3, func(_ *testing.T, c *cluster, l *member, _ []*member) {
 		for range 3 { // the threshold recovers between the faults
 			slowEntries(20*time.Second, l)
-			next := c.succeeded(l, stallFailover)
+			next := c.awaitFailover(l, stallFailover)
 			slowEntries(0, l)
 			time.Sleep(40 * time.Second)
 			l = next
@@ -37,10 +37,10 @@ func TestLeaderThatCannotReplicateIsReplaced(t *testing.T) {
 
 func TestLeaderWithOnlyAMinorityIsReplaced(t *testing.T) {
 	inBubble(t, 5, func(_ *testing.T, c *cluster, l *member, followers []*member) {
-		c.die(followers[0])
+		c.kill(followers[0])
 		c.sever(followers[1], l)
 		c.sever(followers[2], l)
-		c.succeeded(l, stallFailover)
+		c.awaitFailover(l, stallFailover)
 	})
 }
 
@@ -76,7 +76,7 @@ func TestQuorumOfFullDisksCausesNoElection(t *testing.T) {
 				t.Errorf("acquire with full = %v: %v", full, err)
 			}
 		}
-		c.undisturbed(l, term)
+		c.assertStillLeader(l, term)
 	})
 }
 
@@ -85,15 +85,13 @@ func TestLeaderWithSlowLinksStays(t *testing.T) {
 		term := l.Term()
 		c.setRoundTrip(200*time.Millisecond, l)
 		c.write(10 * time.Second)
-		c.undisturbed(l, term)
+		c.assertStillLeader(l, term)
 	})
 }
 
 func TestTickFollowsAWriteWithinItsInterval(t *testing.T) {
 	inBubble(t, 1, func(t *testing.T, _ *cluster, l *member, _ []*member) {
-		if _, err := l.do(acquire("k", "o", time.Hour)); err != nil {
-			t.Fatal(err)
-		}
+		l.mustDo(t, acquire("k", "o", time.Hour))
 		written, _ := l.fsm.Clock()
 		time.Sleep(raftnet.DefaultTuning().Tick)
 		if now, _ := l.fsm.Clock(); now <= written {
@@ -115,9 +113,7 @@ func TestLogLimitsFollowTheSnapshotSize(t *testing.T) {
 		for i := range entries * 3 / 2 {
 			m := acquire(fmt.Sprint(i), "o", time.Hour)
 			m.Attributes = map[string]string{"a": strings.Repeat("x", entryBytes)}
-			if _, err := c.leader().do(m); err != nil {
-				t.Fatal(err)
-			}
+			c.leader().mustDo(t, m)
 			time.Sleep(time.Millisecond) // for a snapshot that is due
 		}
 		snapshots, _ := stores.Snapshots.List()
@@ -136,7 +132,7 @@ func TestLogTailIsLongerWhileAFollowerCatchesUp(t *testing.T) {
 		lagging := c.others(l)[0]
 		defer lagging.log.hang()()
 		for i := range 60 {
-			l.must(t, acquire(fmt.Sprint(i), "o", time.Hour))
+			l.mustDo(t, acquire(fmt.Sprint(i), "o", time.Hour))
 		}
 		for _, want := range []uint64{40, 10} {
 			time.Sleep(1500 * time.Millisecond)
@@ -145,7 +141,7 @@ func TestLogTailIsLongerWhileAFollowerCatchesUp(t *testing.T) {
 			if got := raftnet.Raft(l.Node).LastIndex() + 1 - first; err != nil || got < want || got > want*5/4 {
 				t.Errorf("TakeSnapshot() = %v and left %d entries, want about %d", err, got, want)
 			}
-			c.die(lagging)
+			c.kill(lagging)
 		}
 	})
 }

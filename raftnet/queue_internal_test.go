@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/base/flow"
 	"github.com/leasenode/leasenode/lease"
@@ -23,9 +25,7 @@ func nextEntry(t *testing.T, calls ...*call) []int {
 	t.Helper()
 	q, counts := newProposalQueue(DefaultLimits().QueueBytes), make([]int, len(calls))
 	for _, c := range calls {
-		if err := q.add(c); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, q.add(c))
 	}
 	for _, it := range q.takeBatch(fsm.MaxEntryBytes) {
 		counts[slices.Index(calls, it.call)]++
@@ -33,7 +33,7 @@ func nextEntry(t *testing.T, calls ...*call) []int {
 	return counts
 }
 
-func TestAFloodDelaysOtherFlowsByOneEntryAtMost(t *testing.T) {
+func TestFloodDelaysOtherFlowsByOneEntryAtMost(t *testing.T) {
 	for _, flood := range []priority{priorityNormal, priorityRenewal} {
 		for _, victim := range []priority{priorityNormal, priorityRenewal} {
 			for _, size := range []int{20, 4000} {
@@ -55,7 +55,7 @@ func TestPriorities(t *testing.T) {
 	}
 }
 
-func TestAFloodLeavesSpaceInTheQueue(t *testing.T) {
+func TestFloodLeavesSpaceInQueue(t *testing.T) {
 	q := newProposalQueue(1 << 20)
 	for _, name := range []laneName{{priorityNormal, "a"}, {priorityRenewal, "a"}, {priorityNormal, "b"}} {
 		added := 0
@@ -96,7 +96,7 @@ func TestWaitedOvertakesNoOtherIdentity(t *testing.T) {
 
 // The release of an undelivered grant must precede a later acquire that would find that grant,
 // although the two are of different flows.
-func TestAnUndeliveredGrantIsReleasedBeforeLaterAcquires(t *testing.T) {
+func TestUndeliveredGrantIsReleasedBeforeLaterAcquires(t *testing.T) {
 	qs := newWaitQueues(t.Context(), newProposalQueue(1<<20), nil)
 	w := &waiter{grant: &lease.Record{Key: "k", Owner: "o", Epoch: 1}}
 	w.queue = &waitQueue{key: "k", waiters: map[attemptName]*waiter{{}: w}}
@@ -110,7 +110,7 @@ func TestAnUndeliveredGrantIsReleasedBeforeLaterAcquires(t *testing.T) {
 }
 
 // An acquire that was queued before its waiter existed can still follow it in the log.
-func TestAnOvertakenAcquireKeepsItsWaitersGrant(t *testing.T) {
+func TestOvertakenAcquireKeepsItsWaitersGrant(t *testing.T) {
 	qs := newWaitQueues(t.Context(), newProposalQueue(1<<20), nil)
 	plain := callOf(laneName{priorityNormal, "a"}, 1, 20)
 	plain.items[0].mutation = &lease.Mutation{Op: lease.OpAcquire, Key: "k", Owner: "o", RequestID: "r"}
@@ -138,9 +138,7 @@ func TestEntriesShrinkWhenTheyAreSlowToApply(t *testing.T) {
 		p.timings.applies.record(cost.apply)
 		p.timings.writes.record(cost.write)
 		p.adaptEntries(cost.items)
-		if err := p.queue.add(callOf(laneName{priorityRenewal, "a"}, 5000, 20)); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, p.queue.add(callOf(laneName{priorityRenewal, "a"}, 5000, 20)))
 		if got := len(p.queue.takeBatch(fsm.MaxEntryBytes)); got != want {
 			t.Errorf("after %+v: %d items, want %d", cost, got, want)
 		}
@@ -148,7 +146,7 @@ func TestEntriesShrinkWhenTheyAreSlowToApply(t *testing.T) {
 }
 
 // Another flow's release can overtake the queued item of a poll, and hand the key to that poll.
-func TestAWaiterIsForgottenWhenItsGrantOvertakesItsQueuedItem(t *testing.T) {
+func TestWaiterIsForgottenWhenItsGrantOvertakesItsQueuedItem(t *testing.T) {
 	qs := newWaitQueues(t.Context(), newProposalQueue(1<<20), nil)
 	qs.now = func() time.Duration { return 0 }
 	qs.clusterNow = func() (lease.Instant, bool) { return 0, true }

@@ -32,6 +32,6 @@ func TestHoldOffStartsWhenTheRestoreEnds(t *testing.T) {
 			t.Fatalf("acquire in the last second of the hold-off returned %v, want a RestoringError", err)
 		}
 		time.Sleep(time.Second)
-		l.must(t, acquire("k", "o", time.Minute))
+		l.mustDo(t, acquire("k", "o", time.Minute))
 	})
 }

@@ -8,45 +8,47 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet"
 )
 
-// The leader retires keys that nobody has used for the time of the setting, and no others.
+// The leader retires keys that have been idle for retire-after-ms, and no others.
 func TestIdleKeysAreRetired(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 1) // package sim has several, whose heartbeats take long for an hour
 		defer c.close()
 		l := c.leader()
 		for _, key := range []string{"idle", "floor", "used", "held"} {
-			l.must(t, acquire(key, "o", time.Minute))
+			l.mustDo(t, acquire(key, "o", time.Minute))
 		}
-		l.must(t, lease.ForgetRequest{Key: "floor", Owner: "o", Epoch: 1}.Mutation())
+		l.mustDo(t, lease.ForgetRequest{Key: "floor", Owner: "o", Epoch: 1}.Mutation())
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		if _, err := l.ChangeSettings(ctx, map[string]uint64{"retire-after-ms": 3_600_000}); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(30 * time.Minute) // of the bubble
-		l.must(t, acquire("used", "o", time.Minute))
-		l.must(t, acquire("held", "o", time.Hour))
+		time.Sleep(30 * time.Minute) // virtual time
+		l.mustDo(t, acquire("used", "o", time.Minute))
+		l.mustDo(t, acquire("held", "o", time.Hour))
 		time.Sleep(29 * time.Minute)
 		if keys := l.keys(t); len(keys) != 4 {
-			t.Errorf("too early: %v are left", keys)
+			t.Errorf("keys before retire-after-ms = %v", keys)
 		}
 		time.Sleep(10 * time.Minute)
 		if keys := l.keys(t); !slices.Equal(keys, []string{"floor", "held", "used"}) {
-			t.Errorf("%v are left", keys)
+			t.Errorf("keys after retire-after-ms = %v", keys)
 		}
-		if result := l.must(t, acquire("idle", "o", time.Minute)); result.Record.Epoch != 2 {
+		if result := l.mustDo(t, acquire("idle", "o", time.Minute)); result.Record.Epoch != 2 {
 			t.Errorf("granted again at epoch %d", result.Record.Epoch)
 		}
 	})
 }
 
-// withKeyLimit runs test with room for limit keys under "orders/": once by max-keys, and once by a
+// withKeyLimit runs test with capacity for limit keys under "orders/": once by max-keys, and once by a
 // quota. order returns an acquire of such a key.
 func withKeyLimit(t *testing.T, limit uint64, test func(t *testing.T, l *member, order func(id int, ttl time.Duration) lease.Mutation)) {
 	for name, quota := range map[string]*lease.PrefixQuota{"max-keys": nil, "quota": {Prefix: "orders/", Keys: limit}} {
@@ -65,7 +67,7 @@ func withKeyLimit(t *testing.T, limit uint64, test func(t *testing.T, l *member,
 				defer c.close()
 				l := c.leader()
 				for _, key := range outside {
-					l.must(t, acquire(key, "o", lease.MinTTL))
+					l.mustDo(t, acquire(key, "o", lease.MinTTL))
 				}
 				test(t, l, func(id int, ttl time.Duration) lease.Mutation {
 					m := acquire(orderKey(id), "o", ttl)
@@ -89,9 +91,9 @@ func orderKey(id int) string { return fmt.Sprintf("orders/%d/%d", id%7, id) }
 func TestRetirementSustainsSingleUseKeys(t *testing.T) {
 	withKeyLimit(t, 100, func(t *testing.T, l *member, order func(int, time.Duration) lease.Mutation) {
 		for id := range 400 {
-			r := l.must(t, order(id, time.Second)).Record
+			r := l.mustDo(t, order(id, time.Second)).Record
 			if id%2 == 0 { // the others expire
-				l.must(t, lease.ReleaseRequest{Key: r.Key, Owner: r.Owner, Epoch: r.Epoch}.Mutation())
+				l.mustDo(t, lease.ReleaseRequest{Key: r.Key, Owner: r.Owner, Epoch: r.Epoch}.Mutation())
 			}
 			time.Sleep(time.Second)
 		}
@@ -100,17 +102,17 @@ func TestRetirementSustainsSingleUseKeys(t *testing.T) {
 
 func TestRetirementTakesKeysThatWereFreeLongest(t *testing.T) {
 	withKeyLimit(t, 100, func(t *testing.T, l *member, order func(int, time.Duration) lease.Mutation) {
-		l.must(t, order(0, time.Hour))
-		l.must(t, order(1, time.Second))
-		l.must(t, lease.ForgetRequest{Key: orderKey(1), Owner: "o", Epoch: 1}.Mutation())
+		l.mustDo(t, order(0, time.Hour))
+		l.mustDo(t, order(1, time.Second))
+		l.mustDo(t, lease.ForgetRequest{Key: orderKey(1), Owner: "o", Epoch: 1}.Mutation())
 		for id := 2; id < 75; id++ {
-			l.must(t, order(id, time.Duration(id)*time.Second))
+			l.mustDo(t, order(id, time.Duration(id)*time.Second))
 		}
 		time.Sleep(3 * fsm.MinIdle)
 		if got := l.retiredOrders(t, 75); len(got) > 0 {
 			t.Fatalf("at 75%% of the limit, orders %v were retired, want none", got)
 		}
-		l.must(t, order(75, time.Second))
+		l.mustDo(t, order(75, time.Second))
 		time.Sleep(fsm.MinIdle)
 		if got, want := l.retiredOrders(t, 76), []int{2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12}; !slices.Equal(got, want) {
 			t.Errorf("at 76%% of the limit, orders %v were retired, want %v", got, want)
@@ -158,9 +160,7 @@ func (m *member) keys(t *testing.T) []string {
 	var keys []string
 	for _, key := range []string{"floor", "held", "idle", "used"} {
 		view, err := m.fsm.Get(key)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		if view.Record.Epoch > 0 {
 			keys = append(keys, key)
 		}
@@ -168,7 +168,7 @@ func (m *member) keys(t *testing.T) []string {
 	return keys
 }
 
-// A key for which somebody waits is not retired, and an eviction at once serves who waits.
+// A key with waiters is not retired, and an immediate eviction grants it to the first waiter.
 func TestWaitersAndOperators(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, _ *cluster, l *member) {
 		first := l.poll("first", 10*time.Second, 0)
@@ -178,10 +178,10 @@ func TestWaitersAndOperators(t *testing.T) {
 			t.Errorf("retired: %v", err)
 		}
 		evict := lease.EvictRequest{Key: "k", Epoch: 1, Mode: lease.EvictAtEnd}
-		l.must(t, evict.Mutation())
-		first.pending(t, "first, after an eviction at the end")
+		l.mustDo(t, evict.Mutation())
+		first.pending(t, "first, after an eviction at expiry")
 		evict.Mode = lease.EvictNow
-		l.must(t, evict.Mutation())
+		l.mustDo(t, evict.Mutation())
 		first.granted(t, "first", 2)
 		second.pending(t, "second")
 		second.cancel()

@@ -16,7 +16,7 @@ import (
 func (c *cluster) write(d time.Duration) (latency time.Duration) {
 	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(200 * time.Millisecond) {
 		began := time.Now()
-		_, _ = c.leader().do(acquire(fmt.Sprint(began), "o", time.Hour)) // may fail in a handoff
+		_, _ = c.leader().do(acquire(fmt.Sprint(began), "o", time.Hour)) // may fail during a leadership transfer
 		latency = time.Since(began)
 	}
 	return latency
@@ -44,12 +44,12 @@ func TestUniformSlownessCausesNoElection(t *testing.T) {
 					}
 					slow(c, 0)
 					c.write(5 * time.Second)
-					c.undisturbed(l, term)
+					c.assertStillLeader(l, term)
 
 					slow(c, d)
 					c.write(5 * d)
-					c.die(l)
-					if next := c.succeeded(l, 12*d); next.Term() != term+1 {
+					c.kill(l)
+					if next := c.awaitFailover(l, 12*d); next.Term() != term+1 {
 						t.Errorf("a slow election took %d terms", next.Term()-term)
 					}
 				})
@@ -58,7 +58,7 @@ func TestUniformSlownessCausesNoElection(t *testing.T) {
 	}
 }
 
-func TestASlowLeaderHandsOverOnce(t *testing.T) {
+func TestSlowLeaderTransfersLeadershipOnce(t *testing.T) {
 	for _, delay := range []time.Duration{20 * time.Millisecond, time.Second, 3 * time.Second} {
 		t.Run(delay.String(), func(t *testing.T) {
 			inBubble(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
@@ -76,21 +76,21 @@ func TestASlowLeaderHandsOverOnce(t *testing.T) {
 	}
 }
 
-func TestASlowLeaderStaysWithoutAHealthierVoter(t *testing.T) {
+func TestSlowLeaderStaysWithoutHealthierVoter(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		term := l.Term()
 		slowDisks(100*time.Millisecond, l)
 		slowDisks(50*time.Millisecond, followers[0])
 		followers[1].abstains.Store(true)
 		c.write(20 * time.Second)
-		c.undisturbed(l, term)
+		c.assertStillLeader(l, term)
 	})
 }
 
-func TestALeaderWithAHungDiskIsDeposed(t *testing.T) {
+func TestLeaderWithHungDiskIsDeposed(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
 		defer l.log.hang()()
-		c.succeeded(l, 3*time.Second) // the next tick hangs
+		c.awaitFailover(l, 3*time.Second) // the next tick hangs
 		if stalled := l.Health().Stalled; stalled < time.Second {
 			t.Errorf("stalled for %v", stalled)
 		}
@@ -98,13 +98,13 @@ func TestALeaderWithAHungDiskIsDeposed(t *testing.T) {
 }
 
 // Raft's heartbeats continue while its main loop is blocked, here by an observer.
-func TestALeaderWithABlockedMainLoopIsDeposed(t *testing.T) {
+func TestLeaderWithBlockedMainLoopIsDeposed(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
 		blocked := make(chan struct{})
 		defer close(blocked)
 		raftnet.Raft(l.Node).RegisterObserver(raft.NewObserver(nil, false, func(*raft.Observation) bool { <-blocked; return false }))
 		raftnet.Raft(l.Node).AddNonvoter("n9", "n9", 0, 0)
-		c.succeeded(l, 2*time.Second)
+		c.awaitFailover(l, 2*time.Second)
 	})
 }
 
@@ -131,8 +131,8 @@ func TestWritesResumeRightAfterAllDisksHaveStalled(t *testing.T) {
 	}
 }
 
-// Delays below the threshold raise it, so that longer ones are no alarm. It then decays.
-func TestTheThresholdFollowsTheRoundTrips(t *testing.T) {
+// Delays below the threshold raise it, so that longer ones cause no election. It then decays.
+func TestSilenceThresholdFollowsRoundTripTime(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		term := l.Term()
 		for _, pause := range []time.Duration{250, 500, 900} {
@@ -141,15 +141,15 @@ func TestTheThresholdFollowsTheRoundTrips(t *testing.T) {
 			release()
 			time.Sleep(time.Second)
 		}
-		c.undisturbed(l, term)
+		c.assertStillLeader(l, term)
 		time.Sleep(90 * time.Second)
 		c.isolate(l)
-		c.succeeded(l, afterSilence)
+		c.awaitFailover(l, afterSilence)
 	})
 }
 
 // A mutation waits for at most one write, and is then written by the leader and by a follower.
-func TestAMutationTakesAtMostThreeSlowWrites(t *testing.T) {
+func TestMutationTakesAtMostThreeSlowWrites(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
 		const write = time.Second
 		c.setRoundTrip(2*time.Millisecond, c.members...)
@@ -170,7 +170,7 @@ func TestAMutationTakesAtMostThreeSlowWrites(t *testing.T) {
 	})
 }
 
-func TestALeaderWithoutAQuorumClosesPromptly(t *testing.T) {
+func TestLeaderWithoutQuorumClosesPromptly(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
 		c.isolate(l)
 		began := time.Now()

@@ -3,10 +3,13 @@ package raftnet_test
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
@@ -30,7 +33,7 @@ func (c *cluster) advance(to lease.Instant, except ...*member) {
 	defer cancel()
 	var asked sync.WaitGroup
 	for _, m := range c.members {
-		if !contains(except, m) {
+		if !slices.Contains(except, m) {
 			asked.Go(func() {
 				if err := m.AdvanceClock(ctx, to); err != nil {
 					c.t.Errorf("%s: %v", m.id, err)
@@ -41,12 +44,12 @@ func (c *cluster) advance(to lease.Instant, except ...*member) {
 	asked.Wait()
 }
 
-// A lease of a second lasts for as long as the clock stands, through changes of leaders, and ends
-// at the millisecond at which it should.
-func TestATestClockMovesOnlyWhenTold(t *testing.T) {
+// A one-second lease survives leader changes while the clock is frozen, and expires at the exact
+// millisecond.
+func TestFrozenClockMovesOnlyWhenAdvanced(t *testing.T) {
 	withTestClock(t, func(t *testing.T, c *cluster) {
 		l := c.leader()
-		end := l.must(t, acquire("k", "a", time.Second)).Record.LeaseUntil
+		end := l.mustDo(t, acquire("k", "a", time.Second)).Record.LeaseUntil
 		stillHeld := func(m *member, left time.Duration) {
 			t.Helper()
 			_, err := m.do(acquire("k", "b", time.Second))
@@ -54,7 +57,7 @@ func TestATestClockMovesOnlyWhenTold(t *testing.T) {
 				t.Errorf("want it held for %v, got %v", left, err)
 			}
 		}
-		time.Sleep(time.Minute) // of the bubble
+		time.Sleep(time.Minute) // virtual time
 		stillHeld(l, time.Second)
 		c.advance(end.Add(-time.Millisecond))
 		stillHeld(l, time.Millisecond)
@@ -63,10 +66,10 @@ func TestATestClockMovesOnlyWhenTold(t *testing.T) {
 		next := c.leader(l)
 		time.Sleep(time.Minute)
 		stillHeld(next, time.Millisecond)
-		c.advance(end.Add(-time.Second), l) // that is over
+		c.advance(end.Add(-time.Second), l) // in the past
 		stillHeld(next, time.Millisecond)
 		c.advance(end, l)
-		if result := next.must(t, acquire("k", "b", time.Second)); result.Record.Epoch != 2 || result.Now != end {
+		if result := next.mustDo(t, acquire("k", "b", time.Second)); result.Record.Epoch != 2 || result.Now != end {
 			t.Errorf("granted epoch %d at %d, and the lease ended at %d", result.Record.Epoch, result.Now, end)
 		}
 		c.heal()
@@ -74,28 +77,28 @@ func TestATestClockMovesOnlyWhenTold(t *testing.T) {
 	})
 }
 
-// An advance that no majority can make is made by the next leader, once.
-func TestAnAdvanceOutlivesItsLeader(t *testing.T) {
+// An advance that fails without a quorum is applied exactly once by the next leader.
+func TestAdvanceClockSurvivesFailover(t *testing.T) {
 	withTestClock(t, func(t *testing.T, c *cluster) {
 		l := c.leader()
-		start := l.must(t, acquire("k", "a", time.Minute)).Now
+		start := l.mustDo(t, acquire("k", "a", time.Minute)).Now
 		c.isolate(l)
 		for _, by := range []time.Duration{time.Second, time.Millisecond} {
 			ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 			defer cancel()
 			if err := l.AdvanceClock(ctx, start.Add(by)); !errors.Is(err, context.DeadlineExceeded) {
-				t.Errorf("without a majority: %v", err)
+				t.Errorf("without a quorum: %v", err)
 			}
 			if now, isLeader := l.Reading(); !isLeader || now != start.Add(time.Second) {
-				t.Errorf("the reading is %v later, and not %v: it went back", now.Sub(start), time.Second)
+				t.Errorf("reading advanced by %v, want %v", now.Sub(start), time.Second)
 			}
 		}
 		for _, again := range []time.Duration{time.Second, time.Second, 2 * time.Second} {
 			c.advance(start.Add(again), l)
-			if now := c.leader(l).must(t, acquire("k2", "a", lease.MinTTL)).Now; now != start.Add(again) {
-				t.Errorf("the clock was moved by %v, not %v", now.Sub(start), again)
+			if now := c.leader(l).mustDo(t, acquire("k2", "a", lease.MinTTL)).Now; now != start.Add(again) {
+				t.Errorf("clock advanced by %v, want %v", now.Sub(start), again)
 			}
-			c.leader(l).must(t, lease.ReleaseRequest{Key: "k2", Owner: "a", Epoch: c.leader(l).epoch(t, "k2")}.Mutation())
+			c.leader(l).mustDo(t, lease.ReleaseRequest{Key: "k2", Owner: "a", Epoch: c.leader(l).epoch(t, "k2")}.Mutation())
 		}
 	})
 }
@@ -103,18 +106,16 @@ func TestAnAdvanceOutlivesItsLeader(t *testing.T) {
 func (m *member) epoch(t *testing.T, key string) uint64 {
 	t.Helper()
 	view, err := m.fsm.Get(key)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return view.Record.Epoch
 }
 
-// Those who wait for a key, and the sweep of idle keys, follow the clock as soon as it has moved.
+// Waiters and the retirement of idle keys follow the clock as soon as it has moved.
 func TestWaitsFollowTheTestClock(t *testing.T) {
 	withTestClock(t, func(t *testing.T, c *cluster) {
 		l := c.leader()
-		end := l.must(t, acquire("k", "holder", heldTTL)).Record.LeaseUntil
-		l.must(t, acquire("idle", "o", time.Minute))
+		end := l.mustDo(t, acquire("k", "holder", heldTTL)).Record.LeaseUntil
+		l.mustDo(t, acquire("idle", "o", time.Minute))
 		if _, err := l.ChangeSettings(t.Context(), map[string]uint64{"retire-after-ms": 3_600_000}); err != nil {
 			t.Fatal(err)
 		}
@@ -136,17 +137,17 @@ func TestWaitsFollowTheTestClock(t *testing.T) {
 	})
 }
 
-func TestARunningClockCannotBeMoved(t *testing.T) {
+func TestAdvanceClockRequiresTestClock(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 1)
 		defer c.close()
 		l := c.leader()
-		before := l.must(t, acquire("k", "a", time.Minute)).Now
+		before := l.mustDo(t, acquire("k", "a", time.Minute)).Now
 		if err := l.AdvanceClock(t.Context(), before.Add(time.Hour)); err == nil {
-			t.Error("it was moved")
+			t.Error("AdvanceClock() = nil, want an error")
 		}
-		if now := l.must(t, acquire("k2", "a", time.Minute)).Now; now.Sub(before) > time.Minute {
-			t.Errorf("it was moved by %v", now.Sub(before))
+		if now := l.mustDo(t, acquire("k2", "a", time.Minute)).Now; now.Sub(before) > time.Minute {
+			t.Errorf("clock advanced by %v", now.Sub(before))
 		}
 	})
 }

@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/mutants"
@@ -53,17 +55,11 @@ func TestUndecodableEntryIsNotProposed(t *testing.T) {
 // evict and the setting retire-after-ms, and runs the tests in testdata/nextversion_test.go.
 func TestNextEntryVersion(t *testing.T) {
 	tests, err := os.ReadFile("testdata/nextversion_test.go")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	self, err := os.ReadFile("version_test.go")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	root, err := filepath.Abs("..")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	const constant, lookup = "const EntryVersion = %d", "func OperationVersion(op lease.Op) uint64 {"
 	overlay, err := mutants.Mutant{Name: "next-version", Edits: []mutants.Edit{
 		{File: "fsm/command.go", Old: fmt.Sprintf(constant, fsm.EntryVersion), New: fmt.Sprintf(constant, fsm.EntryVersion+1)},
@@ -71,9 +67,7 @@ func TestNextEntryVersion(t *testing.T) {
 		{File: "internal/state/setting/setting.go", Old: "maxRetireAfter.Milliseconds()), MinEntryVersion", New: "maxRetireAfter.Milliseconds()), " + fmt.Sprint(fsm.EntryVersion+1)},
 		{File: "raftnet/version_test.go", Old: string(self), New: string(tests)},
 	}}.Overlay(root, t.TempDir())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	out, err := exec.CommandContext(t.Context(), "go", "test", "-overlay", overlay, "-vet=off", "-count=1", "-v", "-run=^TestNextVersion", ".").CombinedOutput()
 	if err != nil || !strings.Contains(string(out), "--- PASS") {
 		t.Fatalf("%v\n%s", err, out)

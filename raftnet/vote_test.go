@@ -41,7 +41,7 @@ func TestVotesForUnknownCandidates(t *testing.T) {
 }
 
 // Only a quorum that was rolled back can elect a node that lacks committed entries.
-func TestANodeThatLacksCommittedEntriesIsNotElected(t *testing.T) {
+func TestNodeThatLacksCommittedEntriesIsNotElected(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := openClusterWith(t, 3, func(cfg *raftnet.Config) { cfg.Committed = func() uint64 { return 2 } })
 		defer c.close()

@@ -8,6 +8,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
@@ -40,13 +42,13 @@ func (m *member) poll(owner string, wait, waited time.Duration) waiting {
 	return w
 }
 
-// pending fails the test if the poll has been answered.
+// pending fails the test if the poll has returned.
 func (w waiting) pending(t *testing.T, who string) {
 	t.Helper()
 	synctest.Wait()
 	select {
 	case got := <-w.result:
-		t.Errorf("%s: answered with epoch %d of %q, %v", who, got.Record.Epoch, got.Record.Owner, got.err)
+		t.Errorf("%s: poll returned epoch %d of %q, %v; want it pending", who, got.Record.Epoch, got.Record.Owner, got.err)
 	default:
 	}
 }
@@ -61,8 +63,8 @@ func (w waiting) granted(t *testing.T, who string, epoch uint64) lease.Result {
 	return got.Result
 }
 
-// placed waits for a HeldError with this position in the queue.
-func (w waiting) placed(t *testing.T, who string, position int) {
+// wantPosition waits for a HeldError with this position in the queue.
+func (w waiting) wantPosition(t *testing.T, who string, position int) {
 	t.Helper()
 	got := <-w.result
 	var held *lease.HeldError
@@ -79,9 +81,7 @@ func release(owner string, epoch uint64) lease.Mutation {
 func (m *member) history(t *testing.T) []string {
 	t.Helper()
 	view, err := m.fsm.History(query.History{Key: "k", Limit: 1000, MaxBytes: 1 << 20})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	var lines []string
 	for _, e := range view.Entries {
 		lines = append(lines, fmt.Sprintf("%d %v %s %d", e.Index, e.Op, e.Owner, e.Epoch))
@@ -97,12 +97,12 @@ func withHeldKey(t *testing.T, n int, test func(t *testing.T, c *cluster, l *mem
 		c := openCluster(t, n)
 		defer c.close()
 		l := c.leader()
-		l.must(t, acquire("k", "holder", heldTTL))
+		l.mustDo(t, acquire("k", "holder", heldTTL))
 		test(t, c, l)
 	})
 }
 
-func (m *member) must(t *testing.T, mutation lease.Mutation) lease.Result {
+func (m *member) mustDo(t *testing.T, mutation lease.Mutation) lease.Result {
 	t.Helper()
 	result, err := m.do(mutation)
 	if err != nil {

@@ -15,7 +15,7 @@ import (
 
 func quietMetrics() *Metrics { return NewMetrics(prometheus.NewRegistry()) }
 
-// collect handles the new answers to polls, and checks that they are allowed.
+// collect handles the new responses to polls, and checks that they are allowed.
 func (w *queueSim) collect() {
 	for _, call := range w.calls {
 		if call.p == nil || call.seen || !call.p.completed {
@@ -30,7 +30,7 @@ func (w *queueSim) collect() {
 			w.receiveGrant(call, outcome.Result)
 		case errors.As(outcome.Err, &held):
 			if !call.timedOut && !call.replaced {
-				w.t.Fatalf("the poll of %s that was sent at %v was answered with its position, though it is the newest", call.id, call.sent)
+				w.t.Fatalf("the poll of %s that was sent at %v returned its position, though it is the newest", call.id, call.sent)
 			}
 		case errors.As(outcome.Err, &lost) && call.client.id == call.id && call.client.holding == 0:
 			w.renew(call.client)
@@ -67,7 +67,7 @@ func (w *queueSim) check() {
 			continue
 		}
 		x := call.p.waiter
-		if x.queue == nil && call.p.inFlight > 0 { // the leadership ended, and the entry's outcome will answer it
+		if x.queue == nil && call.p.inFlight > 0 { // the leadership ended, and the entry's outcome will complete it
 			continue
 		}
 		if x.queue == nil || x.newest() == nil || !x.queued && x.inFlight == 0 {
@@ -93,7 +93,7 @@ func (w *queueSim) finishAll() {
 			return
 		}
 	}
-	w.t.Fatal("there are always further entries")
+	w.t.Fatal("proposal queue never drained")
 }
 
 // step does one random step.
@@ -179,7 +179,7 @@ func (w *queueSim) giveUp(c *simClient) {
 }
 
 // Whatever happens to polls, entries and leaders: no client relies on a lease that has ended, the
-// newest poll of an attempt is not answered before its time is over, and a grant that no client
+// newest poll of an attempt does not return before its timeout, and a grant that no client
 // can know of is released. Afterwards every client gets the key once.
 func TestWaitQueuesWithPollsInAnyOrder(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
@@ -202,13 +202,13 @@ func TestWaitQueuesWithPollsInAnyOrder(t *testing.T) {
 		if len(w.queues.keys) > 0 || w.queues.count.Load() != 0 || len(w.queues.absent) > 0 {
 			rt.Fatalf("%d keys, %d waiters and %d absent waiters are left", len(w.queues.keys), w.queues.count.Load(), len(w.queues.absent))
 		}
-		w.everyoneGetsATurn(rt)
+		w.grantToAll(rt)
 	})
 }
 
-// everyoneGetsATurn makes all clients wait, with polls that overlap and arrive in any order. Each
+// grantToAll makes all clients wait, with polls that overlap and arrive in any order. Each
 // releases the key as soon as it has it.
-func (w *queueSim) everyoneGetsATurn(t *rapid.T) {
+func (w *queueSim) grantToAll(t *rapid.T) {
 	w.propose(lease.AcquireRequest{Key: "k", Owner: "plain", TTL: simTTL}.Mutation(), "")
 	for _, c := range w.clients {
 		w.renew(c)
@@ -250,9 +250,9 @@ func (w *queueSim) everyoneGetsATurn(t *rapid.T) {
 	}
 }
 
-// The time of a poll can be over at the moment when its call ends. If it was the last poll that
+// A poll can time out just as its call is canceled. If it was the last poll that
 // could learn of a grant, the grant is released.
-func TestAGrantIsReleasedWhenTheLastPollExpires(t *testing.T) {
+func TestGrantIsReleasedWhenLastPollExpires(t *testing.T) {
 	w := newQueueSim(t, 1)
 	a := w.clients[0]
 	first, second := w.send(a), w.send(a)
@@ -280,7 +280,7 @@ func TestAGrantIsReleasedWhenTheLastPollExpires(t *testing.T) {
 func TestWaitQueuesKeepTheOrder(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		w := newQueueSim(rt, 4)
-		w.everyoneGetsATurn(rt)
+		w.grantToAll(rt)
 		if got := strings.Join(w.grants, ""); got != "abcd" {
 			rt.Fatalf("granted in the order %s", got)
 		}

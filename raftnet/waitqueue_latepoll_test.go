@@ -7,6 +7,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -23,35 +26,33 @@ func (m *member) packTogether(t *testing.T) (resume func()) {
 	return func() {
 		let()
 		for range 2 {
-			if err := <-filled; err != nil {
-				t.Error(err)
-			}
+			assert.NoError(t, <-filled)
 		}
 	}
 }
 
 // A poll that arrives after one that was sent later does not replace it: the client cancels the
 // older one first.
-func TestALatePollDoesNotReplaceTheNewer(t *testing.T) {
+func TestLatePollDoesNotReplaceNewer(t *testing.T) {
 	withHeldKey(t, 1, func(t *testing.T, _ *cluster, l *member) {
 		b := l.poll("b", 10*time.Second, 0)
 		newer := l.poll("a", 10*time.Second, 20*time.Millisecond)
 		before := l.fsm.AppliedIndex()
 		late := l.poll("a", 250*time.Millisecond, 10*time.Millisecond)
 		later := l.poll("a", 2*time.Second, 0)
-		newer.pending(t, "the newer")
-		late.pending(t, "the late one")
+		newer.pending(t, "newer poll")
+		late.pending(t, "late poll")
 		if used := l.fsm.AppliedIndex() - before; used != 0 {
 			t.Errorf("late polls took %d entries", used)
 		}
 		began := time.Now()
-		late.placed(t, "the late one", 1) // it has waited longer than b
+		late.wantPosition(t, "late poll", 1) // it has waited longer than b
 		if took := time.Since(began); took != 250*time.Millisecond {
-			t.Errorf("the late one was answered after %v", took)
+			t.Errorf("late poll returned after %v", took)
 		}
-		later.placed(t, "the later one", 1)
-		newer.pending(t, "the newer")
-		l.must(t, release("holder", 1))
+		later.wantPosition(t, "later poll", 1)
+		newer.pending(t, "newer poll")
+		l.mustDo(t, release("holder", 1))
 		newer.granted(t, "a", 2)
 		b.pending(t, "b")
 		b.cancel()
@@ -60,29 +61,29 @@ func TestALatePollDoesNotReplaceTheNewer(t *testing.T) {
 
 // Of two late polls, the later one by Waited replaces the other; if Waited is equal, the one that
 // arrived later does.
-func TestALatePollReplacesThoseBeforeIt(t *testing.T) {
+func TestLatePollReplacesOlderPolls(t *testing.T) {
 	withHeldKey(t, 1, func(t *testing.T, _ *cluster, l *member) {
 		newer := l.poll("a", 10*time.Second, time.Second)
 		one := l.poll("a", 10*time.Second, 0)
 		two := l.poll("a", 10*time.Second, 0)
-		one.placed(t, "the first", 1)
+		one.wantPosition(t, "first poll", 1)
 		three := l.poll("a", 10*time.Second, 10*time.Millisecond)
-		two.placed(t, "the second", 1)
+		two.wantPosition(t, "second poll", 1)
 		newer.cancel()
 		<-newer.result
-		l.must(t, release("holder", 1))
+		l.mustDo(t, release("holder", 1))
 		three.granted(t, "a", 2)
 	})
 }
 
 // When the newer poll ends, the late one takes over its position without a gap.
-func TestALatePollTakesThePlaceOfOneThatEnds(t *testing.T) {
+func TestLatePollInheritsPosition(t *testing.T) {
 	for name, end := range map[string]func(t *testing.T, newer waiting){
-		"by its time": func(t *testing.T, newer waiting) { newer.placed(t, "the newer", 1) },
-		"by its call": func(t *testing.T, newer waiting) {
+		"timeout": func(t *testing.T, newer waiting) { newer.wantPosition(t, "newer poll", 1) },
+		"cancellation": func(t *testing.T, newer waiting) {
 			newer.cancel()
 			if got := <-newer.result; !errors.Is(got.err, lease.ErrUnavailable) {
-				t.Errorf("the newer: %v", got.err)
+				t.Errorf("newer poll: %v", got.err)
 			}
 		},
 	} {
@@ -92,8 +93,8 @@ func TestALatePollTakesThePlaceOfOneThatEnds(t *testing.T) {
 				b := l.poll("b", 10*time.Second, 0)
 				late := l.poll("a", 10*time.Second, 0)
 				end(t, newer)
-				late.pending(t, "the late one")
-				l.must(t, release("holder", 1))
+				late.pending(t, "late poll")
+				l.mustDo(t, release("holder", 1))
 				late.granted(t, "a", 2)
 				b.pending(t, "b")
 				b.cancel()
@@ -104,51 +105,51 @@ func TestALatePollTakesThePlaceOfOneThatEnds(t *testing.T) {
 
 // The same if the newer poll was not in an entry yet: then the attempt is not in the log, and the
 // late poll has to be proposed.
-func TestALatePollTakesThePlaceOfOneThatWasNeverTried(t *testing.T) {
+func TestLatePollReplacesUnproposedPoll(t *testing.T) {
 	withHeldKey(t, 1, func(t *testing.T, _ *cluster, l *member) {
 		resume := l.packTogether(t)
 		newer := l.poll("a", 10*time.Second, time.Second)
 		late := l.poll("a", time.Second, 0)
 		newer.cancel()
 		if got := <-newer.result; !errors.Is(got.err, lease.ErrUnavailable) {
-			t.Errorf("the newer: %v", got.err)
+			t.Errorf("newer poll: %v", got.err)
 		}
 		resume()
-		late.placed(t, "the late one", 1)
+		late.wantPosition(t, "late poll", 1)
 	})
 }
 
 // A late poll finds the grant of the newer one with an entry of its own, and gets the time that
 // remains at that entry.
-func TestALatePollFindsTheGrant(t *testing.T) {
+func TestLatePollFindsGrant(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, _ *cluster, l *member) {
 		newer := l.poll("a", 10*time.Second, time.Second)
 		late, later := l.poll("a", 10*time.Second, time.Millisecond), l.poll("a", 10*time.Second, 0)
 		before := l.fsm.AppliedIndex()
-		l.must(t, release("holder", 1))
+		l.mustDo(t, release("holder", 1))
 		one, two, three := newer.granted(t, "a", 2), late.granted(t, "a", 2), later.granted(t, "a", 2)
 		if !one.Changed || two.Changed || three.Changed {
 			t.Errorf("changed: %v, %v, %v", one.Changed, two.Changed, three.Changed)
 		}
 		if two.Now.Add(two.Remaining) > one.Now.Add(one.Remaining) {
-			t.Errorf("the late one has %v at %d, the newer %v at %d", two.Remaining, two.Now, one.Remaining, one.Now)
+			t.Errorf("late poll has %v at %d, the newer %v at %d", two.Remaining, two.Now, one.Remaining, one.Now)
 		}
 		if used := l.fsm.AppliedIndex() - before; used != 3 {
-			t.Errorf("%d entries", used)
+			t.Errorf("unexpected number of log entries: %d", used)
 		}
 	})
 }
 
 // A grant for a newer poll whose call has ended is not released if a late poll can learn of it.
-// And a poll that arrived after the entry was stamped is not answered with that grant.
-func TestAGrantIsNotReleasedWhileALatePollWaits(t *testing.T) {
+// And a poll that arrived after the entry was stamped does not return that grant.
+func TestGrantIsNotReleasedWhileLatePollWaits(t *testing.T) {
 	for name, join := range map[string]func(l *member, hang func()) waiting{
-		"that was here before": func(l *member, hang func()) waiting {
+		"arrives before the entry": func(l *member, hang func()) waiting {
 			w := l.poll("a", 10*time.Second, 0)
 			hang()
 			return w
 		},
-		"that comes meanwhile": func(l *member, hang func()) waiting { hang(); return l.poll("a", 10*time.Second, 0) },
+		"arrives during the entry": func(l *member, hang func()) waiting { hang(); return l.poll("a", 10*time.Second, 0) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			withHeldKey(t, 3, func(t *testing.T, _ *cluster, l *member) {
@@ -160,18 +161,16 @@ func TestAGrantIsNotReleasedWhileALatePollWaits(t *testing.T) {
 					go func() { _, err := l.do(release("holder", 1)); released <- err }()
 					synctest.Wait()
 				})
-				time.Sleep(400 * time.Millisecond) // of the bubble; the leader stays one
+				time.Sleep(400 * time.Millisecond) // too short for the leader to step down
 				newer.cancel()
 				if got := <-newer.result; !errors.Is(got.err, lease.ErrOutcomeUnknown) {
-					t.Errorf("the newer: %v", got.err)
+					t.Errorf("newer poll: %v", got.err)
 				}
-				late.pending(t, "the late one")
+				late.pending(t, "late poll")
 				resume()
-				if err := <-released; err != nil {
-					t.Fatal(err)
-				}
+				require.NoError(t, <-released)
 				if got := late.granted(t, "a", 2); got.Remaining > heldTTL-400*time.Millisecond {
-					t.Errorf("it has %v", got.Remaining)
+					t.Errorf("unexpected remaining TTL %v", got.Remaining)
 				}
 				time.Sleep(time.Second)
 				if view, err := l.fsm.Get("k"); err != nil || view.Record.ExpiredAt(view.Now) {
@@ -186,16 +185,16 @@ func TestAGrantIsNotReleasedWhileALatePollWaits(t *testing.T) {
 func TestLatePollsEndWithTheLeadership(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
 		polls := []waiting{l.poll("a", 10*time.Second, time.Second), l.poll("a", 10*time.Second, 0)}
-		time.Sleep(time.Second) // so that nothing of them is in an entry
+		time.Sleep(time.Second) // so that none of them is in flight
 		began := time.Now()
 		c.isolate(l)
 		for _, w := range polls {
 			if got := <-w.result; !errors.Is(got.err, lease.ErrUnavailable) {
-				t.Errorf("%v", got.err)
+				t.Errorf("Wait() returned unexpected error %v", got.err)
 			}
 		}
 		if took := time.Since(began); took > 3*time.Second {
-			t.Errorf("answered after %v", took)
+			t.Errorf("poll returned after %v", took)
 		}
 	})
 }
@@ -209,20 +208,20 @@ func TestTooManyPollsOfOneAttempt(t *testing.T) {
 		}
 		got := <-l.poll("a", 10*time.Second, 0).result
 		if exhausted, ok := errors.AsType[*lease.ExhaustedError](got.err); !ok || exhausted.Limit != limit || exhausted.Key != "k" {
-			t.Errorf("one more: %v", got.err)
+			t.Errorf("poll beyond the limit: %v", got.err)
 		}
 		newest := l.poll("a", 10*time.Second, time.Minute)
 		for _, w := range polls {
-			w.placed(t, "one that was replaced", 1)
+			w.wantPosition(t, "replaced poll", 1)
 		}
-		l.must(t, release("holder", 1))
+		l.mustDo(t, release("holder", 1))
 		newest.granted(t, "a", 2)
 	})
 }
 
-// The first poll of a wait is answered with the current owner, even if a second poll replaces it
+// The first poll of a wait returns the current owner, even if a second poll replaces it
 // before the leader knows the record of the key: clients send the first poll to learn the owner.
-func TestAPollThatIsReplacedBeforeTheRecordIsKnown(t *testing.T) {
+func TestReplacedPollReportsOwner(t *testing.T) {
 	withHeldKey(t, 1, func(t *testing.T, _ *cluster, l *member) {
 		resume := l.packTogether(t)
 		first := l.poll("a", 250*time.Millisecond, 0)
@@ -230,18 +229,18 @@ func TestAPollThatIsReplacedBeforeTheRecordIsKnown(t *testing.T) {
 		resume()
 		got := <-first.result
 		if held, ok := errors.AsType[*lease.HeldError](got.err); !ok || held.Record.Owner != "holder" || held.QueuePosition != 1 {
-			t.Errorf("the first: %v, %v", got.Result, got.err)
+			t.Errorf("first poll: %v, %v", got.Result, got.err)
 		}
-		second.pending(t, "the second")
-		l.must(t, release("holder", 1))
+		second.pending(t, "second poll")
+		l.mustDo(t, release("holder", 1))
 		second.granted(t, "a", 2)
 	})
 }
 
 // The same if the key is free: the first poll gets the grant, and the second one finds it.
-func TestAPollThatIsReplacedHasTheKey(t *testing.T) {
+func TestReplacedPollAcquiresFreeKey(t *testing.T) {
 	withHeldKey(t, 1, func(t *testing.T, _ *cluster, l *member) {
-		l.must(t, release("holder", 1))
+		l.mustDo(t, release("holder", 1))
 		resume := l.packTogether(t)
 		first := l.poll("a", 250*time.Millisecond, 0)
 		second := l.poll("a", 10*time.Second, 10*time.Millisecond)

@@ -145,7 +145,7 @@ func (w *queueSim) leave(call *simPoll) {
 	w.collect()
 }
 
-// advance advances the time. Polls end when their time is over.
+// advance advances the time. Polls can time out.
 func (w *queueSim) advance(d time.Duration) {
 	for ; d > 0; d -= time.Millisecond {
 		w.now += time.Millisecond

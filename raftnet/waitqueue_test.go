@@ -10,6 +10,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/base/flow"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
@@ -20,10 +23,10 @@ func TestWaitersAreServedInOrder(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
 		a, b := l.poll("a", 10*time.Second, 0), l.poll("b", 10*time.Second, 0)
 		before := l.fsm.AppliedIndex()
-		l.must(t, release("holder", 1))
+		l.mustDo(t, release("holder", 1))
 		a.granted(t, "a", 2)
 		b.pending(t, "b")
-		l.must(t, release("a", 2))
+		l.mustDo(t, release("a", 2))
 		b.granted(t, "b", 3)
 		if used := l.fsm.AppliedIndex() - before; used != 2 {
 			t.Errorf("two handoffs took %d entries", used)
@@ -40,68 +43,68 @@ func TestWaitersAreServedInOrder(t *testing.T) {
 	})
 }
 
-func TestAPollEndsWithItsPosition(t *testing.T) {
+func TestPollTimeoutReportsPosition(t *testing.T) {
 	withHeldKey(t, 1, func(t *testing.T, c *cluster, l *member) {
 		began := time.Now()
 		a, b := l.poll("a", 2*time.Second, 0), l.poll("b", time.Second, 0)
-		b.placed(t, "b", 2)
+		b.wantPosition(t, "b", 2)
 		if took := time.Since(began); took != time.Second {
 			t.Errorf("b waited %v", took)
 		}
 		b = l.poll("b", 4*time.Second, 0) // in time to keep its position
-		a.placed(t, "a", 1)
+		a.wantPosition(t, "a", 1)
 		time.Sleep(3 * time.Second) // a loses its position
-		b.placed(t, "b", 1)
+		b.wantPosition(t, "b", 1)
 		if b, err := l.do(acquire("k", "c", heldTTL)); lease.CodeOf(err) != lease.CodeHeld || err.(*lease.HeldError).QueuePosition != 0 {
 			t.Errorf("a plain acquire: %v, %v", b, err)
 		}
 	})
 }
 
-// When a lease expires, the key goes at once to the first waiter that has a poll.
-func TestHandoffAtTheEnd(t *testing.T) {
+// When a lease expires, the key goes immediately to the first waiter that has a poll.
+func TestHandoffAtExpiry(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
 		end := time.Now().Add(heldTTL)
 		gone := l.poll("gone", time.Second, 0)
-		gone.placed(t, "gone", 1)
+		gone.wantPosition(t, "gone", 1)
 		time.Sleep(heldTTL - 6*time.Second)
 		away, b := l.poll("away", time.Second, time.Minute), l.poll("b", 10*time.Second, 0)
-		away.placed(t, "away", 1)
+		away.wantPosition(t, "away", 1)
 		b.granted(t, "b", 2)
 		if late := time.Since(end); late < 0 || late > 5*time.Millisecond {
-			t.Errorf("granted %v after the end", late)
+			t.Errorf("granted %v after expiry", late)
 		}
 	})
 }
 
 // A renewal postpones the next attempt of the first waiter.
-func TestARenewalKeepsWaitersWaiting(t *testing.T) {
+func TestRenewalKeepsWaitersWaiting(t *testing.T) {
 	withHeldKey(t, 1, func(t *testing.T, c *cluster, l *member) {
 		time.Sleep(heldTTL - 5*time.Second)
 		a := l.poll("a", 10*time.Second, 0)
 		before := l.fsm.AppliedIndex()
-		l.must(t, lease.RenewRequest{Key: "k", Owner: "holder", Epoch: 1, TTL: heldTTL}.Mutation())
-		a.placed(t, "a", 1)
+		l.mustDo(t, lease.RenewRequest{Key: "k", Owner: "holder", Epoch: 1, TTL: heldTTL}.Mutation())
+		a.wantPosition(t, "a", 1)
 		if used := l.fsm.AppliedIndex() - before; used > 11 { // the renewal, and a tick a second
-			t.Errorf("%d entries", used)
+			t.Errorf("unexpected number of log entries: %d", used)
 		}
 	})
 }
 
 func TestWaitReportsAttributesAfterRenewal(t *testing.T) {
 	withHeldKey(t, 1, func(t *testing.T, _ *cluster, l *member) {
-		l.must(t, release("holder", 1))
-		l.must(t, lease.AcquireRequest{Key: "k", Owner: "holder", TTL: heldTTL, Attributes: map[string]string{"addr": "x"}}.Mutation())
+		l.mustDo(t, release("holder", 1))
+		l.mustDo(t, lease.AcquireRequest{Key: "k", Owner: "holder", TTL: heldTTL, Attributes: map[string]string{"addr": "x"}}.Mutation())
 		standby := l.poll("standby", 2*time.Second, 0)
 		time.Sleep(time.Second)
-		l.must(t, lease.RenewRequest{Key: "k", Owner: "holder", Epoch: 2, TTL: heldTTL}.Mutation())
+		l.mustDo(t, lease.RenewRequest{Key: "k", Owner: "holder", Epoch: 2, TTL: heldTTL}.Mutation())
 		if held, ok := errors.AsType[*lease.HeldError]((<-standby.result).err); !ok || held.Record.Attributes["addr"] != "x" {
 			t.Errorf("Wait() = %#v, want a HeldError with the attribute addr", held)
 		}
 	})
 }
 
-// A waiter whose call ends leaves the queue at once. A waiter between two polls keeps its
+// A waiter whose call ends leaves the queue immediately. A waiter between two polls keeps its
 // position, but is skipped.
 func TestWaitersWithoutAPollAreSkipped(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
@@ -111,18 +114,18 @@ func TestWaitersWithoutAPollAreSkipped(t *testing.T) {
 		if got := <-a.result; !errors.Is(got.err, lease.ErrUnavailable) {
 			t.Errorf("a: %v", got.err)
 		}
-		b.placed(t, "b", 1)
-		l.must(t, release("holder", 1))
+		b.wantPosition(t, "b", 1)
+		l.mustDo(t, release("holder", 1))
 		d.granted(t, "d", 2)
 		b = l.poll("b", 10*time.Second, 0)
-		l.must(t, release("d", 2))
+		l.mustDo(t, release("d", 2))
 		b.granted(t, "b", 3)
 	})
 }
 
 // A plain acquire does not overtake waiters, whether it comes before the release, after it in the
-// same entry, or when the lease has just ended.
-func TestAPlainAcquireDoesNotOvertake(t *testing.T) {
+// same entry, or when the lease has just expired.
+func TestPlainAcquireDoesNotOvertake(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
 		a, b := l.poll("a", 10*time.Second, 0), l.poll("b", 10*time.Second, 0)
 		resume := l.log.hang() // mutations that come now are packed into one entry
@@ -159,7 +162,7 @@ func TestAPlainAcquireDoesNotOvertake(t *testing.T) {
 	})
 }
 
-func TestAPlainAcquireDoesNotOvertakeAtTheEnd(t *testing.T) {
+func TestPlainAcquireDoesNotOvertakeAtExpiry(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
 		end := time.Now().Add(heldTTL)
 		time.Sleep(heldTTL - 5*time.Second)
@@ -170,7 +173,7 @@ func TestAPlainAcquireDoesNotOvertakeAtTheEnd(t *testing.T) {
 			go func() {
 				for time.Since(end) < 50*time.Millisecond {
 					if _, err := l.do(acquire("k", fmt.Sprint("plain", i), heldTTL)); err == nil {
-						t.Errorf("plain %d was granted %v after the end", i, time.Since(end))
+						t.Errorf("plain %d was granted %v after expiry", i, time.Since(end))
 					}
 					time.Sleep(137 * time.Microsecond)
 				}
@@ -189,21 +192,21 @@ func TestAPlainAcquireDoesNotOvertakeAtTheEnd(t *testing.T) {
 func TestWaitQueuesEndWithTheLeadership(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
 		a, b := l.poll("a", 10*time.Second, 0), l.poll("b", 10*time.Second, 0)
-		time.Sleep(time.Second) // so that nothing of them is in an entry
+		time.Sleep(time.Second) // so that none of them is in flight
 		began := time.Now()
 		c.isolate(l)
 		for _, w := range []waiting{a, b} {
 			if got := <-w.result; !errors.Is(got.err, lease.ErrUnavailable) {
-				t.Errorf("%v", got.err)
+				t.Errorf("Wait() returned unexpected error %v", got.err)
 			}
 		}
 		if took := time.Since(began); took > 3*time.Second {
-			t.Errorf("answered after %v", took)
+			t.Errorf("poll returned after %v", took)
 		}
 		next := c.leader(l)
 		c.heal()
 		b, a = next.poll("b", 10*time.Second, time.Second), next.poll("a", 10*time.Second, 2*time.Second)
-		next.must(t, release("holder", 1))
+		next.mustDo(t, release("holder", 1))
 		a.granted(t, "a", 2)
 		b.pending(t, "b")
 		b.cancel()
@@ -217,7 +220,7 @@ func TestStoppingEndsWaits(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 1)
 		l := c.leader()
-		l.must(t, acquire("k", "holder", heldTTL))
+		l.mustDo(t, acquire("k", "holder", heldTTL))
 		a := l.poll("a", 10*time.Second, 0)
 		began := time.Now()
 		c.close()
@@ -227,8 +230,8 @@ func TestStoppingEndsWaits(t *testing.T) {
 	})
 }
 
-// A thousand handoffs cost a thousand entries, with no refused acquires.
-func TestAHandoffCostsOneEntry(t *testing.T) {
+// A thousand handoffs cost a thousand entries, with no rejected acquires.
+func TestHandoffCostsOneEntry(t *testing.T) {
 	withHeldKey(t, 1, func(t *testing.T, c *cluster, l *member) {
 		const n = 1000
 		order := make(chan string, n)
@@ -237,14 +240,14 @@ func TestAHandoffCostsOneEntry(t *testing.T) {
 			waiters = append(waiters, l.poll(fmt.Sprint(i), 10*time.Second, 0))
 		}
 		before := l.fsm.AppliedIndex()
-		l.must(t, release("holder", 1))
+		l.mustDo(t, release("holder", 1))
 		for i, w := range waiters {
 			who := fmt.Sprint(i)
 			w.granted(t, who, uint64(i+2))
 			order <- who
-			l.must(t, release(who, uint64(i+2)))
+			l.mustDo(t, release(who, uint64(i+2)))
 		}
-		if used := l.fsm.AppliedIndex() - before; used > n+n/10 { // a tick now and then
+		if used := l.fsm.AppliedIndex() - before; used > n+n/10 { // allows for ticks
 			t.Errorf("%d entries for %d handoffs", used, n)
 		}
 	})
@@ -266,17 +269,17 @@ func TestTooManyWaiters(t *testing.T) {
 		synctest.Wait()
 		got := <-l.poll("one more", 10*time.Second, 0).result
 		if exhausted, ok := errors.AsType[*lease.ExhaustedError](got.err); !ok || exhausted.Limit != lease.MaxWaitersPerKey || exhausted.Key != "k" {
-			t.Errorf("%v", got.err)
+			t.Errorf("Wait() returned unexpected error %v", got.err)
 		}
 		cancel()
 		synctest.Wait()
 		another := l.poll("another", time.Second, 0)
-		another.placed(t, "another", 1)
+		another.wantPosition(t, "another", 1)
 	})
 }
 
 // The acquires of waiters do not make an entry larger than allowed.
-func TestAnEntryWithWaitersIsNotTooLarge(t *testing.T) {
+func TestEntryWithWaitersIsNotTooLarge(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 1)
 		defer c.close()
@@ -287,7 +290,7 @@ func TestAnEntryWithWaitersIsNotTooLarge(t *testing.T) {
 		granted := make(chan error, n)
 		for i := range n {
 			key := fmt.Sprint("k", i)
-			l.must(t, acquire(key, "holder", heldTTL))
+			l.mustDo(t, acquire(key, "holder", heldTTL))
 			releases = append(releases, lease.ReleaseRequest{Key: key, Owner: "holder", Epoch: 1}.Mutation())
 			m := lease.AcquireRequest{Key: key, Owner: "w", TTL: heldTTL, RequestID: key, Attributes: large}.Mutation()
 			go func() {
@@ -297,24 +300,20 @@ func TestAnEntryWithWaitersIsNotTooLarge(t *testing.T) {
 		}
 		synctest.Wait()
 		outcomes, err := l.Propose(context.Background(), releases)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		for i, o := range outcomes {
 			if o.Err != nil {
 				t.Errorf("release %d: %v", i, o.Err)
 			}
 		}
 		for range n {
-			if err := <-granted; err != nil {
-				t.Error(err)
-			}
+			assert.NoError(t, <-granted)
 		}
 	})
 }
 
-// A first poll is parked when its acquire has been applied, the next one at once.
-func TestAPollIsParkedAfterItsAcquireIsApplied(t *testing.T) {
+// A first poll is parked when its acquire has been applied, the next one immediately.
+func TestPollIsParkedAfterItsAcquireIsApplied(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, _ *cluster, l *member) {
 		want := l.fsm.AppliedIndex() + 1
 		m := lease.AcquireRequest{Key: "k", Owner: "a", TTL: heldTTL, RequestID: "a"}.Mutation()

@@ -8,6 +8,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/consensus/peer"
@@ -16,7 +17,7 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
-func TestAStaleConfigurationIndexIsRetryable(t *testing.T) {
+func TestStaleConfigurationIndexIsRetryable(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 1)
 		defer c.close()
@@ -35,7 +36,7 @@ type blockingLogger struct {
 
 func (l blockingLogger) Info(string, ...any) { <-l.resume }
 
-func TestATermIsOpenedAfterAMissedStepDown(t *testing.T) {
+func TestTermIsOpenedAfterMissedStepDown(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		resume := make(chan struct{})
 		c := openClusterWith(t, 1, func(cfg *raftnet.Config) { cfg.Logger = blockingLogger{cfg.Logger, resume} })
@@ -54,16 +55,16 @@ func TestATermIsOpenedAfterAMissedStepDown(t *testing.T) {
 	})
 }
 
-func TestAnInterruptedBootstrapIsCompleted(t *testing.T) {
+func TestInterruptedBootstrapIsCompleted(t *testing.T) {
 	identity, err := peer.OpenIdentity(t.TempDir(), "n0")
-	must(t, err)
+	require.NoError(t, err)
 	members := peer.Table{{ID: "n0", Addr: "n0", Incarnation: identity.Incarnation}}
-	must(t, identity.Join(peer.InitialMembership(members), fsm.DefaultSettings()))
+	require.NoError(t, identity.Join(peer.InitialMembership(members), fsm.DefaultSettings()))
 	store := raft.NewInmemStore()
-	must(t, store.SetUint64([]byte("CurrentTerm"), 1)) // the first of raft's two writes
-	must(t, raftnet.InitLog(identity, raftnet.Stores{Logs: store, Stable: store, Snapshots: raft.NewInmemSnapshotStore()}))
+	require.NoError(t, store.SetUint64([]byte("CurrentTerm"), 1)) // the first of raft's two writes
+	require.NoError(t, raftnet.InitLog(identity, raftnet.Stores{Logs: store, Stable: store, Snapshots: raft.NewInmemSnapshotStore()}))
 	var first raft.Log
-	must(t, store.GetLog(1, &first))
+	require.NoError(t, store.GetLog(1, &first))
 	if first.Term != 1 || first.Type != raft.LogConfiguration || !bytes.Equal(first.Data, votersOf("n0")) {
 		t.Errorf("entry 1 is %+v, want the bootstrap configuration", first)
 	}

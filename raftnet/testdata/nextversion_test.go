@@ -12,6 +12,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/internal/test/bubble"
@@ -20,7 +23,7 @@ import (
 )
 
 // upgrading is a directory in which n2 holds back the next version until upgraded is set, and a
-// node with the old binary asks to join.
+// node with the old binary is waiting to join.
 type upgrading struct {
 	joining
 	upgraded atomic.Bool
@@ -121,9 +124,7 @@ func TestNextVersionIsNotRaisedWhileANodeIsAdded(t *testing.T) {
 			u.upgraded.Store(false)
 			return nil
 		}
-		if err := l.ChangeMember(t.Context(), lease.MemberChange{Action: lease.MemberAdd, ID: "old"}); err != nil {
-			t.Error(err)
-		}
+		assert.NoError(t, l.ChangeMember(t.Context(), lease.MemberChange{Action: lease.MemberAdd, ID: "old"}))
 	})
 }
 
@@ -134,15 +135,11 @@ func TestNextVersionKeepsTheLongestTTL(t *testing.T) {
 		c := openClusterWith(t, 1, u.configure)
 		defer c.close()
 		l := c.leader()
-		if _, err := l.do(acquire("k", "o", time.Hour)); err != nil {
-			t.Fatal(err)
-		}
+		l.mustDo(t, acquire("k", "o", time.Hour))
 		time.Sleep(5 * time.Second)
 		for _, version := range []uint64{fsm.EntryVersion - 1, fsm.EntryVersion} {
 			var saved bytes.Buffer
-			if err := l.fsm.WriteBackup(&saved, fsm.BackupInfo{}); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, l.fsm.WriteBackup(&saved, fsm.BackupInfo{}))
 			b, err := fsm.ReadBackup(&saved, func(lease.Record) error { return nil })
 			if err != nil || b.Settings.EntryVersion != version || b.LongestTTL != time.Hour {
 				t.Errorf("backup at version %d: %+v, %v", version, b, err)

@@ -9,7 +9,7 @@ import (
 )
 
 // The handshake of a node no longer counts after it has restarted with other settings.
-func TestAHandshakeBeforeOtherSettingsDoesNotCount(t *testing.T) {
+func TestBootstrapDiscardsHandshakeAfterSettingsChange(t *testing.T) {
 	settings := fsm.DefaultSettings()
 	list := map[string]string{"n1": "a:1", "n2": "a:2", "n3": "a:3"}
 	all := map[string]string{"n1": "i1", "n2": "i2", "n3": "i3"}
@@ -41,7 +41,7 @@ func TestAHandshakeBeforeOtherSettingsDoesNotCount(t *testing.T) {
 	}
 }
 
-func TestOnlyAnApprovalOfTheseDirectoriesBootstraps(t *testing.T) {
+func TestBootstrapRequiresApprovalOfSameIncarnations(t *testing.T) {
 	open := func(incarnation string) *bootstrapper {
 		return newBootstrapper(&Identity{ID: "n1", Incarnation: incarnation}, BootstrapConfig{List: map[string]string{"n1": "a:1"}}, hclog.NewNullLogger())
 	}

@@ -9,8 +9,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/consensus/peer"
+	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/internal/test/memdir"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
@@ -59,7 +62,7 @@ func (ps *testPeers) mustBootstrap(who ...*testPeer) {
 	}
 }
 
-func TestThreeNodesBootstrapOneCluster(t *testing.T) {
+func TestBootstrapFormsOneCluster(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
 	all := []*testPeer{ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t)), ps.open("n3", memdir.New(t))}
 	ps.mustBootstrap(all...)
@@ -79,17 +82,17 @@ func TestThreeNodesBootstrapOneCluster(t *testing.T) {
 		}
 	}
 	if got := all[0].port.APIAddr("n2"); got != "api-of-n2" {
-		t.Errorf("n1 knows n2's API as %q", got)
+		t.Errorf("API address of n2 at n1 = %q", got)
 	}
 }
 
-func TestNothingIsBootstrappedWhileANodeIsMissing(t *testing.T) {
+func TestBootstrapWaitsForAllNodes(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
 	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))
 	_, errs := ps.bootstrap(within(t, time.Second), n1, n2)
 	for _, err := range errs {
 		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "n3") {
-			t.Errorf("%v", err)
+			t.Errorf("unexpected result: error = %v", err)
 		}
 	}
 }
@@ -109,19 +112,17 @@ func TestWipedNodesCannotBootstrapASecondCluster(t *testing.T) {
 	}
 }
 
-func TestANodeThatHadNotWrittenTheTableAdoptsIt(t *testing.T) {
+func TestBootstrapAdoptsMembershipAfterCrash(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
 	n3 := ps.open("n3", memdir.New(t))
 	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))
 	ps.mustBootstrap(n1, n2, n3)
 	n3.close()
-	// as if n3 had crashed before it wrote the table
-	if err := n3.identity.Join(peer.Membership{}, fsm.Settings{}); err != nil {
-		t.Fatal(err)
-	}
+	// as if n3 had crashed before it stored the membership
+	require.NoError(t, n3.identity.Join(peer.Membership{}, fsm.Settings{}))
 	n3 = ps.open("n3", n3.dir)
 	if n3.identity.ClusterID() != "" {
-		t.Fatal("the table is still there")
+		t.Fatal("membership was not cleared")
 	}
 	ps.mustBootstrap(n3)
 	if n3.identity.ClusterID() != n1.identity.ClusterID() {
@@ -131,7 +132,7 @@ func TestANodeThatHadNotWrittenTheTableAdoptsIt(t *testing.T) {
 
 // A cluster keeps the settings of its bootstrap, also on a node that stopped before it wrote them
 // and was restarted with others.
-func TestTheSettingsOfTheBootstrapStay(t *testing.T) {
+func TestBootstrapSettingsOverrideLaterFlags(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
 	agreed := fsm.DefaultSettings()
 	agreed.MaxKeys = 20
@@ -142,21 +143,19 @@ func TestTheSettingsOfTheBootstrapStay(t *testing.T) {
 	ps.mustBootstrap(all...)
 	n3 := all[2]
 	n3.close()
-	if err := n3.identity.Join(peer.Membership{}, fsm.Settings{}); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, n3.identity.Join(peer.Membership{}, fsm.Settings{}))
 	all[2] = ps.open("n3", n3.dir)
 	all[2].settings.MaxKeys = 5
 	ps.mustBootstrap(all[2])
 	for _, p := range all {
 		if kept, err := peer.ReadIdentity(p.dir); err != nil || kept.Settings != agreed {
-			t.Errorf("%s keeps %+v, %v", p.identity.ID, kept, err)
+			t.Errorf("%s stored %+v, %v", p.identity.ID, kept, err)
 		}
 	}
 }
 
 // An earlier handshake with a node does not count after it has restarted with other settings.
-func TestANodeThatComesBackWithOtherSettingsBootstrapsNothing(t *testing.T) {
+func TestBootstrapRejectsRestartWithOtherSettings(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
 	n1 := ps.startInitialMember("n1", memdir.New(t), fsm.DefaultSettings())
 	n2 := ps.startInitialMember("n2", memdir.New(t), fsm.DefaultSettings())
@@ -186,12 +185,12 @@ func TestANodeThatComesBackWithOtherSettingsBootstrapsNothing(t *testing.T) {
 // initialMember is a peer whose bootstrap runs in the background.
 type initialMember struct {
 	*testPeer
-	log  *buffer
+	log  *logtest.Buffer
 	stop func() error // ends the bootstrap, and returns its error
 }
 
 func (ps *testPeers) startInitialMember(id, dir string, settings fsm.Settings) *initialMember {
-	log := &buffer{}
+	log := &logtest.Buffer{}
 	ps.log = log
 	p := ps.open(id, dir)
 	p.settings = settings
@@ -213,7 +212,7 @@ func (f *initialMember) awaitLog(t *testing.T, text string) {
 }
 
 // Nodes whose lists differ do not dial each other in a busy loop, and log each difference once.
-func TestDifferingListsBootstrapNothing(t *testing.T) {
+func TestBootstrapRejectsMemberListMismatch(t *testing.T) {
 	for name, others := range map[string]func(addrs map[string]string) map[string]string{
 		"one more": func(addrs map[string]string) map[string]string {
 			return map[string]string{"n1": addrs["n1"], "n2": addrs["n2"], "n3": "127.0.0.1:1"}
@@ -227,7 +226,7 @@ func TestDifferingListsBootstrapNothing(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			var log, otherLog buffer
+			var log, otherLog logtest.Buffer
 			ps := newPeers(t, "n1", "n2")
 			ps.log = &log
 			other := &testPeers{t: t, addrs: others(ps.addrs), log: &otherLog}
@@ -240,17 +239,17 @@ func TestDifferingListsBootstrapNothing(t *testing.T) {
 			for peers, port := range map[*testPeers]*testPeer{ps: n1, other: n2} {
 				founding.Go(func() {
 					if _, errs := peers.bootstrap(ctx, port); !errors.Is(errs[0], context.Canceled) {
-						t.Errorf("the founding ended with %v", errs[0])
+						t.Errorf("Bootstrap() = %v", errs[0])
 					}
 				})
 			}
 			polltest.Eventually(t, time.Minute, "a warning", func() bool { return strings.Contains(log.String()+otherLog.String(), "[WARN]") })
-			<-within(t, 2*time.Second).Done() // the time in which they could repeat themselves
+			<-within(t, 2*time.Second).Done() // time for redundant dials and warnings
 			if dials, seconds := ps.dials.Load()+other.dials.Load(), time.Since(began).Seconds(); float64(dials) > 30*seconds {
-				t.Errorf("they dialled %d times in %.1f s", dials, seconds)
+				t.Errorf("too many dials: %d in %.1f s", dials, seconds)
 			}
 			if text := log.String() + otherLog.String(); strings.Count(text, "[WARN]") > 8 {
-				t.Errorf("they logged:\n%.3000s", text)
+				t.Errorf("unexpected log output:\n%.3000s", text)
 			}
 		})
 	}

@@ -12,23 +12,20 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+	"github.com/stretchr/testify/require"
 )
 
-// FuzzHandshake has a member get any message as a handshake. It reads no more than that message,
-// and lets nobody in who is no member.
+// FuzzHandshake sends arbitrary handshakes to a member. It reads no more than that message,
+// and accepts only members.
 func FuzzHandshake(f *testing.F) {
 	identity, err := OpenIdentity(f.TempDir(), "n1")
-	if err != nil {
-		f.Fatal(err)
-	}
+	require.NoError(f, err)
 	members := InitialMembership(Table{{ID: "n1", Incarnation: identity.Incarnation, Addr: "a:1"}, {ID: "n2", Incarnation: "i2", Addr: "a:2"}})
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		f.Fatal(err)
-	}
+	require.NoError(f, err)
 	port := OpenPort(PortConfig{
 		Identity: identity, Listener: listener, Logger: hclog.NewNullLogger(),
-		Dial: func(context.Context, string) (net.Conn, error) { return nil, errors.New("nobody is there") },
+		Dial: func(context.Context, string) (net.Conn, error) { return nil, errors.New("unreachable") },
 	})
 	f.Cleanup(func() { _ = port.Close() })
 	port.Serve(members)
@@ -45,9 +42,7 @@ func FuzzHandshake(f *testing.F) {
 		h := member
 		change(&h)
 		var sent bytes.Buffer
-		if err := writeHandshake(&sent, h); err != nil {
-			f.Fatal(err)
-		}
+		require.NoError(f, writeHandshake(&sent, h))
 		f.Add(sent.Bytes()[8:])
 	}
 	f.Fuzz(func(t *testing.T, body []byte) {
@@ -57,7 +52,7 @@ func FuzzHandshake(f *testing.F) {
 		rest := bytes.NewReader(append(frame, "rest"...))
 		h, err := readHandshake(rest)
 		if rest.Len() != len("rest") {
-			t.Fatalf("%d bytes are left of what follows", rest.Len())
+			t.Fatalf("handshake consumed trailing data: %d bytes left", rest.Len())
 		}
 		if err != nil {
 			return
@@ -75,7 +70,7 @@ func FuzzHandshake(f *testing.F) {
 			t.Errorf("read once as %+v and once as %+v", h, got)
 		}
 		if err == nil && port.listeners[got.Purpose] != nil && !port.membership().Has(got.ID, got.Incarnation) { // it may have sent a newer one
-			t.Errorf("%+v is let in", got)
+			t.Errorf("accepted non-member %+v", got)
 		}
 	})
 }

@@ -1,7 +1,6 @@
 package peer_test
 
 import (
-	"bytes"
 	"context"
 	"crypto/tls"
 	"encoding/binary"
@@ -12,69 +11,46 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/base/certs"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/internal/consensus/peer"
+	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/internal/test/memdir"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
-// buffer is a log that is read while it is written.
-type buffer struct {
-	mu   sync.Mutex
-	text bytes.Buffer
-}
-
-func (b *buffer) Write(p []byte) (int, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.text.Write(p)
-}
-
-func (b *buffer) String() string {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.text.String()
-}
-
-// secured returns the certificate of a node, of a CA of its own.
+// secured returns a node certificate from a new CA.
 func secured(t *testing.T, name string) *peer.Security {
 	t.Helper()
 	return issued(t, newCA(t), name)
 }
 
-// newCA returns the folder of a CA.
+// newCA creates a CA and returns its directory.
 func newCA(t *testing.T) string {
 	t.Helper()
 	dir := memdir.New(t)
-	if err := certs.CreateCA(dir, time.Now()); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, certs.CreateCA(dir, time.Now()))
 	return dir
 }
 
-// issued returns the certificate of a node, of the CA in dir.
+// issued returns a node certificate from the CA in dir.
 func issued(t *testing.T, dir, name string) *peer.Security {
 	t.Helper()
-	if err := certs.Issue(dir, certs.Request{Name: name, Hosts: []string{"127.0.0.1"}}, time.Now()); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, certs.Issue(dir, certs.Request{Name: name, Hosts: []string{"127.0.0.1"}}, time.Now()))
 	cert, key := certs.Paths(dir, name)
 	source, err := tlsfiles.Open(tlsfiles.Files{Cert: cert, Key: key, CA: filepath.Join(dir, certs.CAFile)}, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return &peer.Security{Source: source, Required: true}
 }
 
-// TestBothSidesSayThatOneUsesNoTLS has a node with a certificate meet one without, which refuse each
-// other.
-func TestBothSidesSayThatOneUsesNoTLS(t *testing.T) {
-	log := &buffer{}
+// TestTLSMismatchIsReportedOnBothSides connects a node with a certificate to one without.
+func TestTLSMismatchIsReportedOnBothSides(t *testing.T) {
+	log := &logtest.Buffer{}
 	ps := newPeers(t, "n1", "n2")
 	ps.log = log
 	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))
@@ -89,19 +65,19 @@ func TestBothSidesSayThatOneUsesNoTLS(t *testing.T) {
 		t.Errorf("the node with TLS: %v", err)
 	}
 	for _, warning := range []string{"[WARN]  rejected peer connection: peer does not use TLS", "[WARN]  rejected peer connection: peer uses TLS"} {
-		// A node answers first, and logs then.
+		// A node logs after it responds.
 		polltest.Eventually(t, time.Minute, "a node logs "+warning, func() bool { return strings.Contains(log.String(), warning) })
 	}
 }
 
-// TestAForgedHandshakeGetsNothing poses as a member with a late start, for each purpose, without the
-// certificate of that member. The answer has nothing about the cluster, and the member is not locked out.
-func TestAForgedHandshakeGetsNothing(t *testing.T) {
+// TestHandshakeRejectsForgery poses as a member with a high start count, for each purpose, without the
+// certificate of that member. The response reveals nothing about the cluster, and the member is not locked out.
+func TestHandshakeRejectsForgery(t *testing.T) {
 	ps, ca := newPeers(t, "n1", "n2"), newCA(t)
 	ps.security = map[string]*peer.Security{"n1": issued(t, ca, "n1"), "n2": issued(t, ca, "n2")}
 	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))
 	ps.mustBootstrap(n1, n2)
-	n2.close() // or it would answer in place of the forger
+	n2.close() // or it would respond instead of the forger
 	forged := peer.Handshake{ID: "n2", Incarnation: n2.identity.Incarnation, Cluster: n2.identity.ClusterID(), StartCount: 1 << 40}
 	for name, config := range map[string]*tls.Config{
 		"no TLS":         nil,
@@ -123,17 +99,13 @@ func TestAForgedHandshakeGetsNothing(t *testing.T) {
 	_ = conn.Close()
 }
 
-// sendHandshake returns all that the port at addr answers to h. config is nil for no TLS.
+// sendHandshake returns the full response of the port at addr to h. config is nil for no TLS.
 func sendHandshake(t *testing.T, addr string, config *tls.Config, h peer.Handshake) string {
 	t.Helper()
 	text, err := json.Marshal(h)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	conn, err := net.Dial("tcp", addr)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer conn.Close()
 	if config != nil {
 		conn = tls.Client(conn, &tls.Config{Certificates: config.Certificates, InsecureSkipVerify: true})
@@ -142,15 +114,15 @@ func sendHandshake(t *testing.T, addr string, config *tls.Config, h peer.Handsha
 	_, _ = conn.Write(append(binary.BigEndian.AppendUint32([]byte("LNP2"), uint32(len(text))), text...))
 	result, err := io.ReadAll(conn)
 	if errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Error("the connection stays open")
+		t.Error("connection was not closed")
 	}
 	return string(result)
 }
 
-// recorded is a connection that keeps what is written to it.
+// recorded is a connection that records what is written to it.
 type recorded struct {
 	net.Conn
-	sent *buffer
+	sent *logtest.Buffer
 }
 
 func (r recorded) Write(b []byte) (int, error) {
@@ -158,10 +130,10 @@ func (r recorded) Write(b []byte) (int, error) {
 	return r.Conn.Write(b)
 }
 
-// TestAReplayedHandshakeGetsNothing repeats the first bytes of a peer after that has started again:
+// TestHandshakeRejectsReplay replays the first bytes of a peer after it has restarted:
 // to a node without TLS, which knows the later start, and to one with TLS.
-func TestAReplayedHandshakeGetsNothing(t *testing.T) {
-	sent := &buffer{}
+func TestHandshakeRejectsReplay(t *testing.T) {
+	sent := &logtest.Buffer{}
 	ps := newPeers(t, "n1", "n2")
 	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))
 	ps.mustBootstrap(n1, n2)
@@ -170,32 +142,28 @@ func TestAReplayedHandshakeGetsNothing(t *testing.T) {
 		conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", addr)
 		return recorded{conn, sent}, err
 	}
-	meet := func() {
+	connect := func() {
 		t.Helper()
 		n2 = ps.open("n2", n2.dir)
 		conn, err := n2.port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		_ = conn.Close()
 		n2.close()
 	}
-	meet()
+	connect()
 	replayed := sent.String()
 	ps.dial = nil
-	meet() // a later start
+	connect() // a later start
 	replay := func() string {
 		t.Helper()
 		conn, err := net.Dial("tcp", n1.addr)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		defer conn.Close()
 		_, _ = io.WriteString(conn, replayed)
 		_ = conn.SetReadDeadline(time.Now().Add(10 * time.Second))
 		result, err := io.ReadAll(conn)
 		if errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Error("the connection stays open")
+			t.Error("connection was not closed")
 		}
 		return string(result)
 	}
@@ -210,20 +178,18 @@ func TestAReplayedHandshakeGetsNothing(t *testing.T) {
 	}
 }
 
-// TestSlowHandshakesDelayNobody has many connections that say less than a handshake, or take their
-// time for a large one.
-func TestSlowHandshakesDelayNobody(t *testing.T) {
+// TestSlowHandshakesDoNotBlockPeers opens many connections that send a partial handshake, or
+// send a large one slowly.
+func TestSlowHandshakesDoNotBlockPeers(t *testing.T) {
 	ps := newPeers(t, "n1", "n2")
 	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))
 	ps.mustBootstrap(n1, n2)
-	head := binary.BigEndian.AppendUint32([]byte("LNP2"), 64<<10) // the largest that there is
+	head := binary.BigEndian.AppendUint32([]byte("LNP2"), 64<<10) // the maximum size
 	var slow []net.Conn
 	for _, begun := range []string{"", "L", string(head), string(head) + `{"id":"` + strings.Repeat("n", 60_000), "\x16\x03\x01"} {
 		for range 20 {
 			conn, err := net.Dial("tcp", n1.addr)
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			defer conn.Close()
 			if _, err := io.WriteString(conn, begun); err != nil {
 				t.Fatal(err)
@@ -233,13 +199,13 @@ func TestSlowHandshakesDelayNobody(t *testing.T) {
 	}
 	conn, err := n2.port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft)
 	if err != nil {
-		t.Fatalf("a peer next to them: %v", err)
+		t.Fatalf("Dial() during slow handshakes: %v", err)
 	}
 	defer conn.Close()
-	for _, c := range slow { // they are given up, and the peer is not
+	for _, c := range slow { // these time out, but the peer's connection does not
 		_ = c.SetReadDeadline(time.Now().Add(20 * time.Second))
 		if _, err := io.ReadAll(c); errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Fatal("a handshake that does not end is not given up")
+			t.Fatal("incomplete handshake did not time out")
 		}
 	}
 	_ = conn.SetReadDeadline(time.Now().Add(10 * time.Millisecond))

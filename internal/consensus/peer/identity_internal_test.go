@@ -5,22 +5,20 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
-func TestAFailedWriteOfTheIdentityIsRetried(t *testing.T) {
+func TestIdentityWriteIsRetried(t *testing.T) {
 	dir := t.TempDir()
 	identity, err := OpenIdentity(dir, "n1")
 	obstacle := filepath.Join(dir, IdentityFile+".new")
-	if err := errors.Join(err, os.Mkdir(obstacle, 0o700)); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(err, os.Mkdir(obstacle, 0o700)))
 	members, start := InitialMembership(Table{{ID: "n1"}, {ID: "n2"}}), LastStart{StartCount: 2}
 	if identity.update(members) == nil || identity.setLastStart("n2", start) == nil {
-		t.Fatal("a write has not failed")
+		t.Fatal("write succeeded, want an error")
 	}
-	if err := errors.Join(os.Remove(obstacle), identity.update(members), identity.setLastStart("n2", start)); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(os.Remove(obstacle), identity.update(members), identity.setLastStart("n2", start)))
 	if stored, err := ReadIdentity(dir); err != nil || !stored.Membership.Exists() || stored.LastStarts["n2"] != start {
 		t.Errorf("the file has %+v: %v", stored, err)
 	}

@@ -9,13 +9,12 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/leasenode/leasenode/internal/consensus/peer"
-
 	"github.com/hashicorp/go-hclog"
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
-
+	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/raftnet"
 )
@@ -29,8 +28,8 @@ func TestIdentityRejects(t *testing.T) {
 	for _, c := range []struct{ name, id, content, want string }{
 		{"another node", "n2", "", `belongs to node "n1"`},
 		{"a newer format", "n1", seal(`{"format": 6, "id": "n1", "new": "x", "checksum": ""}`), "has format 6"},
-		{"a newer format that is damaged", "n1", strings.Replace(seal(`{"format": 6, "id": "n1", "new": "x", "checksum": ""}`), "x", "y", 1), "corrupt"},
-		{"an earlier format", "n1", seal(`{"format": 1, "id": "n1", "checksum": ""}`), "has format 1"},
+		{"corrupt newer format", "n1", strings.Replace(seal(`{"format": 6, "id": "n1", "new": "x", "checksum": ""}`), "x", "y", 1), "corrupt"},
+		{"older format", "n1", seal(`{"format": 1, "id": "n1", "checksum": ""}`), "has format 1"},
 		{"the format with the old keys", "n1", seal(`{"format": 4, "id": "n1", "starts": 1, "boot": "b", "checksum": ""}`), "has format 4"},
 		{"other white space", "n1", seal(`{"format": 5,"id": "n1", "incarnation": "x", "start_count": 1, "process_nonce": "b", "checksum": ""}`), "corrupt"},
 		{"no checksum", "n1", `{"format":2,"id":"n1","incarnation":"x","start_count":1}`, "corrupt"},
@@ -38,32 +37,26 @@ func TestIdentityRejects(t *testing.T) {
 		{"no incarnation", "n1", `{"format":2,"id":"n1"}`, "corrupt"},
 	} {
 		if c.content != "" {
-			if err := os.WriteFile(path, []byte(c.content), 0o600); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, os.WriteFile(path, []byte(c.content), 0o600))
 		}
 		if _, err := peer.OpenIdentity(dir, c.id); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %v", c.name, err)
 		}
 	}
 	lost := t.TempDir()
-	if err := os.WriteFile(filepath.Join(lost, storage.LogFile), nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(filepath.Join(lost, storage.LogFile), nil, 0o600))
 	if _, err := peer.OpenIdentity(lost, "n1"); err == nil {
-		t.Error("a log without an identity was taken")
+		t.Error("a log without an identity was accepted")
 	}
-	// What "rm DIR/*" leaves: the folders.
+	// What "rm DIR/*" leaves: the subdirectories.
 	emptied := t.TempDir()
-	if err := os.MkdirAll(filepath.Join(emptied, "snapshots", "2-2983-1798127853330"), 0o700); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.MkdirAll(filepath.Join(emptied, "snapshots", "2-2983-1798127853330"), 0o700))
 	if _, err := peer.OpenIdentity(emptied, "n1"); err == nil || !strings.Contains(err.Error(), "contains a snapshot") {
 		t.Errorf("a snapshot without an identity: %v", err)
 	}
 }
 
-func TestALostLogIsRejected(t *testing.T) {
+func TestLostLogIsRejected(t *testing.T) {
 	dir, other := t.TempDir(), t.TempDir()
 	begin := func(dir string) error {
 		identity, err := peer.OpenIdentity(dir, "n1")
@@ -88,39 +81,27 @@ func TestALostLogIsRejected(t *testing.T) {
 			t.Fatalf("start %d: %v", i, err)
 		}
 	}
-	if err := os.Remove(filepath.Join(dir, storage.LogFile)); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.Remove(filepath.Join(dir, storage.LogFile)))
 	if err := begin(dir); err == nil || !strings.Contains(err.Error(), "missing") {
 		t.Errorf("an empty log: %v", err)
 	}
-	if err := os.Rename(filepath.Join(other, storage.LogFile), filepath.Join(dir, storage.LogFile)); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.Rename(filepath.Join(other, storage.LogFile), filepath.Join(dir, storage.LogFile)))
 	if err := begin(dir); err == nil || !strings.Contains(err.Error(), "another data directory") {
 		t.Errorf("the log of another directory: %v", err)
 	}
 }
 
-func TestNoCorruptionToTheIdentityIsOverlooked(t *testing.T) {
+func TestIdentityCorruptionIsDetected(t *testing.T) {
 	dir := t.TempDir()
 	identity, err := peer.OpenIdentity(dir, "n1")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := identity.Join(peer.InitialMembership(peer.Table{{ID: "n1", Addr: "a:1", Incarnation: identity.Incarnation}}), fsm.DefaultSettings()); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
+	require.NoError(t, identity.Join(peer.InitialMembership(peer.Table{{ID: "n1", Addr: "a:1", Incarnation: identity.Incarnation}}), fsm.DefaultSettings()))
 	path := filepath.Join(dir, peer.IdentityFile)
 	good, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for offset := range good {
 		for name, bad := range map[string][]byte{"cut": good[:offset], "flipped": flip(good, offset)} {
-			if err := os.WriteFile(path, bad, 0o600); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, os.WriteFile(path, bad, 0o600))
 			if _, err := peer.ReadIdentity(dir); err == nil || errors.Is(err, os.ErrNotExist) {
 				t.Errorf("%s at %d: %v", name, offset, err)
 			}

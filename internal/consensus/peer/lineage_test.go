@@ -7,22 +7,22 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/internal/test/memdir"
 )
 
-// A copy of a directory from before its last start is refused however often it is started:
+// A copy of a directory from before its last start is rejected however often it is started:
 // its own starts do not make up for the one that it does not have.
-func TestAnOldCopyIsRejectedHoweverOftenItIsStarted(t *testing.T) {
+func TestStaleCopyIsRejectedAfterRestarts(t *testing.T) {
 	ps := newPeers(t, "n1", "n2")
 	dir, old := memdir.New(t), memdir.New(t)
 	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", dir)
 	ps.mustBootstrap(n1, n2)
 	n2.close()
-	if err := os.CopyFS(old, os.DirFS(dir)); err != nil {
-		t.Fatal(err)
-	}
-	meet := func(dir string) error {
+	require.NoError(t, os.CopyFS(old, os.DirFS(dir)))
+	connect := func(dir string) error {
 		n2 := ps.open("n2", dir)
 		defer n2.close()
 		conn, err := n2.port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft)
@@ -32,18 +32,18 @@ func TestAnOldCopyIsRejectedHoweverOftenItIsStarted(t *testing.T) {
 		return err
 	}
 	for range 2 {
-		if err := meet(dir); err != nil {
-			t.Fatalf("the directory itself: %v", err)
+		if err := connect(dir); err != nil {
+			t.Fatalf("original directory: %v", err)
 		}
 	}
 	for start := range 5 {
 		var rejected *peer.RejectedError
-		if err := meet(copyDir(t, old)); !errors.As(err, &rejected) || !strings.Contains(err.Error(), "copy") {
+		if err := connect(copyDir(t, old)); !errors.As(err, &rejected) || !strings.Contains(err.Error(), "copy") {
 			t.Errorf("start %d of the copy: %v", start+1, err)
 		}
-		ps.open("n2", old).close() // without meeting a member, which would mark it
+		ps.open("n2", old).close() // without contacting a member, which would mark it
 	}
-	if err := meet(dir); err != nil {
-		t.Errorf("the directory itself, after its copy: %v", err)
+	if err := connect(dir); err != nil {
+		t.Errorf("original directory, after its copy: %v", err)
 	}
 }

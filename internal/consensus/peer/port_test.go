@@ -13,13 +13,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/consensus/peer"
-
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
-
+	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/internal/test/memdir"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/internal/test/porttest"
@@ -59,9 +58,7 @@ func newPeers(t *testing.T, ids ...string) *testPeers {
 func listen(t *testing.T, addr string) net.Listener {
 	t.Helper()
 	ln, err := net.Listen("tcp", addr)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return ln
 }
 
@@ -74,9 +71,7 @@ func (ps *testPeers) open(id, dir string) *testPeer {
 func (ps *testPeers) openAt(id, listenAddr, dir string) *testPeer {
 	ps.t.Helper()
 	identity, err := peer.OpenIdentity(dir, id)
-	if err != nil {
-		ps.t.Fatal(err)
-	}
+	require.NoError(ps.t, err)
 	dial := ps.dial
 	if dial == nil {
 		var dialer net.Dialer
@@ -109,14 +104,10 @@ func TestUnknownMembersAreRejectedInBothDirections(t *testing.T) {
 	members := all[0].identity.Current()
 	reopen := func(change func(identity *peer.Identity)) *testPeer {
 		identity, err := peer.OpenIdentity(memdir.New(t), "n3")
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		identity.Incarnation, identity.StartCount, identity.Membership = all[2].identity.Incarnation, 9, members
 		change(identity)
-		if err := identity.SetJoined(); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, identity.SetJoined())
 		return &testPeer{identity: identity}
 	}
 	rejections := map[string]func(*peer.Identity){
@@ -128,9 +119,7 @@ func TestUnknownMembersAreRejectedInBothDirections(t *testing.T) {
 		"a later start": func(i *peer.Identity) { i.StartCount = 0 },
 	}
 	met, err := all[0].port.Dial(within(t, 10*time.Second), "n3", peer.PurposeCall)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	_ = met.Close()
 	all[2].close()
 	for want, change := range rejections {
@@ -147,10 +136,10 @@ func TestUnknownMembersAreRejectedInBothDirections(t *testing.T) {
 		stranger.port.Serve(stranger.identity.Current())
 		var rejected *peer.RejectedError
 		if _, err := all[0].port.Dial(within(t, 10*time.Second), "n3", peer.PurposeRaft); !errors.As(err, &rejected) {
-			t.Errorf("%s: a member dials the stranger: %v", want, err)
+			t.Errorf("%s: a member dials the non-member: %v", want, err)
 		}
 		if _, err := stranger.port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft); !errors.As(err, &rejected) || !strings.Contains(err.Error(), want) && want != "belongs to cluster" {
-			t.Errorf("%s: the stranger dials a member: %v", want, err)
+			t.Errorf("%s: the non-member dials a member: %v", want, err)
 		}
 		stranger.close()
 	}
@@ -160,16 +149,12 @@ func TestPortSurvivesNoise(t *testing.T) {
 	ps := newPeers(t, "n1", "n2")
 	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))
 	ps.mustBootstrap(n1, n2)
-	silent, err := net.Dial("tcp", n1.addr) // holds its connection open and says nothing
-	if err != nil {
-		t.Fatal(err)
-	}
+	silent, err := net.Dial("tcp", n1.addr) // holds its connection open and sends nothing
+	require.NoError(t, err)
 	defer silent.Close()
 	for _, noise := range []string{"GET / HTTP/1.1\r\n\r\n", strings.Repeat("\xff", 100), "LNP2\x00\x00\x00\x05hello", "LNP2\xff\xff\xff\xff"} {
 		conn, err := net.Dial("tcp", n1.addr)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		_, _ = conn.Write([]byte(noise))
 		_ = conn.SetReadDeadline(time.Now().Add(10 * time.Second))
 		if _, err := io.ReadAll(conn); errors.Is(err, os.ErrDeadlineExceeded) {
@@ -186,7 +171,7 @@ func TestPortSurvivesNoise(t *testing.T) {
 
 // A process uses a copy of a running node's directory, at another address. Its peers reach the
 // first process at the known address, and reject the copy.
-func TestACopyOfARunningNodeIsRejected(t *testing.T) {
+func TestCopyOfRunningNodeIsRejected(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
 	all := []*testPeer{ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t)), ps.open("n3", memdir.New(t))}
 	ps.mustBootstrap(all...)
@@ -198,29 +183,27 @@ func TestACopyOfARunningNodeIsRejected(t *testing.T) {
 	}
 	conn, err := all[2].port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft)
 	if err != nil {
-		t.Fatalf("the first dials a member: %v", err)
+		t.Fatalf("the original dials a member: %v", err)
 	}
 	_ = conn.Close()
 }
 
 // A node that has seen a later start of a peer rejects an older copy of the peer's directory,
 // also after its own restart. It also rejects a second process with the same start count.
-func TestAnOlderCopyIsRejected(t *testing.T) {
+func TestOlderCopyIsRejected(t *testing.T) {
 	ps := newPeers(t, "n1", "n2")
 	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))
 	ps.mustBootstrap(n1, n2)
 	older := copyDir(t, n2.dir)
-	meet := func() {
+	connect := func() {
 		t.Helper()
 		conn, err := n2.port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		_ = conn.Close()
 	}
 	n2.close()
 	n2 = ps.open("n2", n2.dir) // its second start
-	meet()
+	connect()
 	n2.close()
 	n1.close()
 	n1 = ps.open("n1", n1.dir)
@@ -236,34 +219,30 @@ func TestAnOlderCopyIsRejected(t *testing.T) {
 func copyDir(t *testing.T, dir string) string {
 	t.Helper()
 	copied := memdir.New(t)
-	if err := os.CopyFS(copied, os.DirFS(dir)); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.CopyFS(copied, os.DirFS(dir)))
 	return copied
 }
 
-// Pipelined replication can stop for good when a follower falls behind.
-func TestTheTransportHasNoPipeline(t *testing.T) {
+// Pipelined replication can deadlock when a follower falls behind.
+func TestTransportHasNoPipeline(t *testing.T) {
 	ps := newPeers(t, "n1", "n2")
 	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))
 	ps.mustBootstrap(n1, n2)
 	transport := peer.NewTransport(n1.port, hclog.NewNullLogger())
 	defer transport.Close()
 	if _, err := transport.AppendEntriesPipeline("n2", "n2"); !errors.Is(err, raft.ErrPipelineReplicationNotSupported) {
-		t.Errorf("a pipeline: %v", err)
+		t.Errorf("AppendEntriesPipeline() = %v, want it to be unsupported", err)
 	}
 }
 
-func TestANodeWithoutEntriesLearnsOfItsRemoval(t *testing.T) {
+func TestNodeWithoutEntriesLearnsOfItsRemoval(t *testing.T) {
 	ps := newPeers(t, "n1", "n2")
 	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))
 	ps.mustBootstrap(n1, n2)
 	err := n2.port.Contact(t.Context())
 	m := n1.identity.Current()
 	m.Index, m.Members = m.Index+1, m.Members[:1]
-	if err := errors.Join(err, n1.port.SetMembership(m)); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(err, n1.port.SetMembership(m)))
 	polltest.Eventually(t, time.Minute, "n2 knows that it was removed", func() bool { return n2.identity.Usable() != nil })
 }
 
@@ -286,9 +265,7 @@ func TestCloseClosesPooledConnections(t *testing.T) {
 		rpc := <-to.Consumer()
 		rpc.Respond(&raft.TimeoutNowResponse{}, nil)
 	}()
-	if err := errors.Join(from.TimeoutNow("n2", "n2", &raft.TimeoutNowRequest{}, &raft.TimeoutNowResponse{}), from.Close()); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(from.TimeoutNow("n2", "n2", &raft.TimeoutNowRequest{}, &raft.TimeoutNowResponse{}), from.Close()))
 	if err := (*latest.Load()).Close(); !errors.Is(err, net.ErrClosed) {
 		t.Errorf("the pooled connection was still open: %v", err)
 	}

@@ -9,6 +9,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/internal/test/memdir"
 )
@@ -37,8 +40,8 @@ func (h *hostsFile) dial(ctx context.Context, name string) (net.Conn, error) {
 	return dialer.DialContext(ctx, "tcp", addr)
 }
 
-// meet connects to another node as raft does.
-func (p *testPeer) meet(t *testing.T, id string) error {
+// connect connects to another node as raft does.
+func (p *testPeer) connect(t *testing.T, id string) error {
 	t.Helper()
 	conn, err := p.port.Dial(within(t, 10*time.Second), id, peer.PurposeRaft)
 	if err == nil {
@@ -66,48 +69,42 @@ func restartElsewhere(t *testing.T) (hosts *hostsFile, n1, n2 *testPeer) {
 	return hosts, n1, ps.openAt("n2", at["n2 later"], n2.dir)
 }
 
-func TestANameIsResolvedAtEachDial(t *testing.T) {
+func TestDialResolvesNameEachTime(t *testing.T) {
 	hosts, n1, n2 := restartElsewhere(t)
 	hosts.set(nameOfN2, n2.addr)
-	if err := n1.meet(t, "n2"); err != nil {
-		t.Error(err)
-	}
+	assert.NoError(t, n1.connect(t, "n2"))
 }
 
 // A DNS cache can return the old address for some time.
-func TestAPeerWithAStaleNameIsDialedWhereItConnectedFrom(t *testing.T) {
+func TestDialFallsBackToSourceHost(t *testing.T) {
 	hosts, n1, n2 := restartElsewhere(t)
 	hosts.set(sourceOfN2, n2.addr)
-	if err := n2.meet(t, "n1"); err != nil {
-		t.Fatal(err)
-	}
-	if err := n1.meet(t, "n2"); err != nil { // n1 has tried the name when n2 connected
+	require.NoError(t, n2.connect(t, "n1"))
+	if err := n1.connect(t, "n2"); err != nil { // n1 has tried the name when n2 connected
 		t.Error(err)
 	}
 
 	hosts.set(sourceOfN2, "")
 	hosts.set(nameOfN2, n2.addr)
-	if err := n1.meet(t, "n2"); err == nil {
+	if err := n1.connect(t, "n2"); err == nil {
 		t.Error("n2 is reached at its old address")
 	}
-	if err := n1.meet(t, "n2"); err != nil {
+	if err := n1.connect(t, "n2"); err != nil {
 		t.Errorf("the name is not tried again: %v", err)
 	}
 }
 
 // If a host refuses connections, the address is right and the peer's process may have ended. The
 // failure detector has to see that, so the peer must not be dialed at another address.
-func TestANameThatLeadsToARejectionIsNotStale(t *testing.T) {
+func TestDialDoesNotFallBackAfterConnectionRefused(t *testing.T) {
 	hosts, n1, n2 := restartElsewhere(t)
 	hosts.set(sourceOfN2, n2.addr)
 	hosts.set(nameOfN2, n2.addr)
-	if err := n2.meet(t, "n1"); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, n2.connect(t, "n1"))
 	n2.close()
 	hosts.set(sourceOfN2, "")
 	for range 3 {
-		if err := n1.meet(t, "n2"); !errors.Is(err, syscall.ECONNREFUSED) {
+		if err := n1.connect(t, "n2"); !errors.Is(err, syscall.ECONNREFUSED) {
 			t.Errorf("n1 dials n2: %v", err)
 		}
 	}

@@ -14,25 +14,19 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+	"github.com/stretchr/testify/require"
 )
 
 // offlinePort returns the port of a node in dir, which can neither accept nor dial.
 func offlinePort(t *testing.T, dir, id string) *Port {
 	t.Helper()
 	identity, err := OpenIdentity(dir, id)
-	must(t, err)
+	require.NoError(t, err)
 	listener := newMuxListener(&net.TCPAddr{})
 	p := OpenPort(PortConfig{Identity: identity, Listener: listener, Logger: hclog.NewNullLogger()})
 	t.Cleanup(func() { _ = p.Close() })
 	p.Serve(identity.Current())
 	return p
-}
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }
 
 func dirOf(p *Port) string { return filepath.Dir(p.cfg.Identity.path) }
@@ -47,7 +41,7 @@ func tableOf(ports ...*Port) (table Table) {
 func offlinePair(t *testing.T) (n1, n2 *Port) {
 	n1, n2 = offlinePort(t, t.TempDir(), "n1"), offlinePort(t, t.TempDir(), "n2")
 	m := InitialMembership(tableOf(n1, n2))
-	must(t, errors.Join(n1.SetMembership(m), n2.SetMembership(m)))
+	require.NoError(t, errors.Join(n1.SetMembership(m), n2.SetMembership(m)))
 	return n1, n2
 }
 
@@ -58,12 +52,12 @@ func sponsor(t *testing.T, p *Port, id string) *Port {
 		t.Error("a pending node has received a voucher")
 	}
 	m.Index, m.Members = m.Index+1, append(tableOf(added), m.Members...)
-	must(t, errors.Join(p.SetMembership(m), added.SetMembership(m)))
+	require.NoError(t, errors.Join(p.SetMembership(m), added.SetMembership(m)))
 	added.cfg.Identity.Vouchers = p.responseTo(added.newHandshake(PurposeJoin)).Issued
 	return added
 }
 
-func TestALaggingNodeAcceptsOnlyVouchedMembers(t *testing.T) {
+func TestLaggingNodeAcceptsOnlyVouchedMembers(t *testing.T) {
 	lagging, n2 := offlinePair(t)
 	n3 := sponsor(t, n2, "n3")
 	n4 := sponsor(t, n3, "n4")
@@ -81,14 +75,14 @@ func TestALaggingNodeAcceptsOnlyVouchedMembers(t *testing.T) {
 			t.Fatalf("%s: the handshake had an effect: %v", name, err)
 		}
 	}
-	must(t, lagging.authenticate(n4.newHandshake(PurposeRaft)))
+	require.NoError(t, lagging.authenticate(n4.newHandshake(PurposeRaft)))
 	m := lagging.membership()
 	if len(m.Members) != 4 {
 		t.Fatalf("the members are %v", m.Members.Names())
 	}
 
 	m.Index, m.Members = m.Index+1, tableOf(lagging, n2, n3)
-	must(t, lagging.SetMembership(m))
+	require.NoError(t, lagging.SetMembership(m))
 	h := n4.newHandshake(PurposeRaft)
 	h.Membership.Index = 1000
 	if err := lagging.authenticate(h); err == nil || lagging.membership().Index != m.Index {
@@ -96,27 +90,27 @@ func TestALaggingNodeAcceptsOnlyVouchedMembers(t *testing.T) {
 	}
 }
 
-func TestAStrangerIsNotToldTheMembership(t *testing.T) {
+func TestHandshakeHidesMembershipFromNonMembers(t *testing.T) {
 	n1, _ := offlinePair(t)
 	if result := n1.responseTo(Handshake{ID: "x", Purpose: PurposeIdentify, Cluster: n1.membership().ClusterID()}); result.Membership != nil {
 		t.Error("the response has the membership")
 	}
 }
 
-func TestACopyOfARunningNodeIsProvedOutdated(t *testing.T) {
+func TestCopyOfRunningNodeIsProvedOutdated(t *testing.T) {
 	witness, n2 := offlinePair(t)
-	must(t, n2.cfg.Identity.checkpoint(10))
+	require.NoError(t, n2.cfg.Identity.checkpoint(10))
 	delayed, copied := n2.newHandshake(PurposeProbe), t.TempDir()
-	must(t, os.CopyFS(copied, os.DirFS(dirOf(n2))))
-	must(t, witness.authenticate(delayed))
-	must(t, n2.cfg.Identity.checkpoint(20))
-	must(t, witness.authenticate(n2.newHandshake(PurposeProbe)))
-	must(t, witness.authenticate(delayed))
-	must(t, witness.cfg.Identity.checkpoint(0))
+	require.NoError(t, os.CopyFS(copied, os.DirFS(dirOf(n2))))
+	require.NoError(t, witness.authenticate(delayed))
+	require.NoError(t, n2.cfg.Identity.checkpoint(20))
+	require.NoError(t, witness.authenticate(n2.newHandshake(PurposeProbe)))
+	require.NoError(t, witness.authenticate(delayed))
+	require.NoError(t, witness.cfg.Identity.checkpoint(0))
 	witness = offlinePort(t, dirOf(witness), "n1")
 
 	// Neither further progress nor a restart hides the rollback.
-	must(t, offlinePort(t, copied, "n2").cfg.Identity.checkpoint(30))
+	require.NoError(t, offlinePort(t, copied, "n2").cfg.Identity.checkpoint(30))
 	outdated := offlinePort(t, copied, "n2")
 	if witness.authenticate(outdated.newHandshake(PurposeRaft)) == nil {
 		t.Error("the witness accepts the copy")
@@ -130,11 +124,11 @@ func TestACopyOfARunningNodeIsProvedOutdated(t *testing.T) {
 	}
 
 	n2 = offlinePort(t, dirOf(n2), "n2")
-	must(t, n2.authenticate(witness.newHandshake(PurposeRaft)))
-	must(t, witness.authenticate(n2.newHandshake(PurposeRaft)))
+	require.NoError(t, n2.authenticate(witness.newHandshake(PurposeRaft)))
+	require.NoError(t, witness.authenticate(n2.newHandshake(PurposeRaft)))
 }
 
-func TestACrashLoopDoesNotHideARollback(t *testing.T) {
+func TestCrashLoopDoesNotHideRollback(t *testing.T) {
 	h := Handshake{StartCount: 2 * maxResumed, Resumed: slices.Repeat([]uint64{10}, maxResumed)}
 	if h.rollbackEvidence(LastStart{StartCount: 1, Progress: 11}) == "" {
 		t.Error("the copy is accepted")
@@ -144,17 +138,17 @@ func TestACrashLoopDoesNotHideARollback(t *testing.T) {
 	}
 }
 
-func TestARolledBackNodeRejectsPeersWhileItsDiskIsSlow(t *testing.T) {
+func TestRolledBackNodeRejectsPeersWhileItsDiskIsSlow(t *testing.T) {
 	n1, n2 := offlinePair(t)
 	plain, proof := n1.newHandshake(PurposeRaft), n1.newHandshake(PurposeRaft)
 	proof.LastStarts = map[string]LastStart{"n2": {StartCount: 9}}
-	must(t, n2.authenticate(plain))
+	require.NoError(t, n2.authenticate(plain))
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	local, remote := net.Pipe()
 	wg.Go(func() { n2.listeners[PurposeRaft].deliver("n1", local) })
 	_, err := n2.Listener(PurposeRaft).Accept()
-	must(t, err)
+	require.NoError(t, err)
 
 	n2.cfg.Identity.writing.Lock() // a checkpoint waits for the disk
 	defer n2.cfg.Identity.writing.Unlock()
@@ -165,23 +159,23 @@ func TestARolledBackNodeRejectsPeersWhileItsDiskIsSlow(t *testing.T) {
 	}
 }
 
-func TestTheCommittedIndexOfALateMemberCounts(t *testing.T) {
+func TestCommittedIndexOfLateMemberCounts(t *testing.T) {
 	n1, late := offlinePair(t)
-	must(t, n1.Contact(t.Context()))
-	must(t, late.cfg.Identity.checkpoint(7))
-	must(t, n1.authenticate(late.newHandshake(PurposeProbe)))
+	require.NoError(t, n1.Contact(t.Context()))
+	require.NoError(t, late.cfg.Identity.checkpoint(7))
+	require.NoError(t, n1.authenticate(late.newHandshake(PurposeProbe)))
 	if got := n1.Committed(); got != 7 {
 		t.Errorf("got index %d, want 7", got)
 	}
 }
 
-func TestAClientCertificateIsNotANode(t *testing.T) {
+func TestClientCertificateIsNotNode(t *testing.T) {
 	certificate := &x509.Certificate{URIs: []*url.URL{{Path: "/workers/n2"}}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
 	if checkCertificate(certificate, "n2") == nil {
-		t.Error("it was accepted")
+		t.Error("client certificate was accepted as a node")
 	}
 	certificate.ExtKeyUsage = append(certificate.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
-	must(t, checkCertificate(certificate, "n2"))
+	require.NoError(t, checkCertificate(certificate, "n2"))
 }
 
 func TestPeerReportStopsOnlyTheCurrentProcess(t *testing.T) {
@@ -199,8 +193,8 @@ func TestPeerReportStopsOnlyTheCurrentProcess(t *testing.T) {
 			if err := n2.authenticate(h); err == nil || cause == nil {
 				t.Fatalf("authenticate: got %v and stop cause %v, want two errors", err, cause)
 			}
-			must(t, n2.cfg.Identity.checkpoint(1))
-			must(t, offlinePort(t, dirOf(n2), "n2").authenticate(n1.newHandshake(PurposeProbe)))
+			require.NoError(t, n2.cfg.Identity.checkpoint(1))
+			require.NoError(t, offlinePort(t, dirOf(n2), "n2").authenticate(n1.newHandshake(PurposeProbe)))
 		})
 	}
 }
@@ -208,7 +202,7 @@ func TestPeerReportStopsOnlyTheCurrentProcess(t *testing.T) {
 func TestDiscoveryIgnoresDuplicateOfRunningMember(t *testing.T) {
 	n1, n2 := offlinePair(t)
 	copied := t.TempDir()
-	must(t, os.CopyFS(copied, os.DirFS(dirOf(n2))))
+	require.NoError(t, os.CopyFS(copied, os.DirFS(dirOf(n2))))
 	ports := map[string]*Port{"n2": n2, "copy": offlinePort(t, copied, "n2")}
 	n1.cfg.AddrOf = func(name string) (string, bool) { return name, true }
 	n1.cfg.Dial = func(_ context.Context, addr string) (net.Conn, error) {
@@ -219,7 +213,7 @@ func TestDiscoveryIgnoresDuplicateOfRunningMember(t *testing.T) {
 	}
 	n1.cfg.Timeout = time.Minute
 	n1.discover(t.Context(), "copy")
-	must(t, n1.authenticate(n2.newHandshake(PurposeProbe)))
+	require.NoError(t, n1.authenticate(n2.newHandshake(PurposeProbe)))
 }
 
 func TestIdentityIsReadableDuringWrite(t *testing.T) {
@@ -236,8 +230,8 @@ func TestIdentityIsReadableDuringWrite(t *testing.T) {
 		}
 		return nil
 	}
-	must(t, n1.authenticate(n2.newHandshake(PurposeProbe)))
-	must(t, identity.checkpoint(0))
+	require.NoError(t, n1.authenticate(n2.newHandshake(PurposeProbe)))
+	require.NoError(t, identity.checkpoint(0))
 	if writes != 1 {
 		t.Errorf("one change: got %d writes, want 1", writes)
 	}
@@ -272,20 +266,20 @@ func TestHaltedNodeAdoptsNoMembership(t *testing.T) {
 func TestRollbackEvidenceOutlastsRestartLoop(t *testing.T) {
 	witness, n2 := offlinePair(t)
 	copied := t.TempDir()
-	must(t, os.CopyFS(copied, os.DirFS(dirOf(n2))))
-	must(t, n2.cfg.Identity.checkpoint(20))
-	must(t, witness.authenticate(n2.newHandshake(PurposeProbe)))
+	require.NoError(t, os.CopyFS(copied, os.DirFS(dirOf(n2))))
+	require.NoError(t, n2.cfg.Identity.checkpoint(20))
+	require.NoError(t, witness.authenticate(n2.newHandshake(PurposeProbe)))
 	outdated := offlinePort(t, copied, "n2")
-	must(t, outdated.cfg.Identity.checkpoint(30)) // while the witness was unreachable
+	require.NoError(t, outdated.cfg.Identity.checkpoint(30)) // while the witness was unreachable
 	for restarts := range 2 * maxMarks {
 		if witness.authenticate(outdated.newHandshake(PurposeProbe)) == nil {
 			t.Fatalf("the witness accepts the copy after %d restarts", restarts)
 		}
 		outdated.cfg.Identity.recordStart()
 	}
-	must(t, n2.cfg.Identity.checkpoint(21))
-	must(t, witness.authenticate(n2.newHandshake(PurposeProbe)))
-	must(t, witness.cfg.Identity.checkpoint(0))
+	require.NoError(t, n2.cfg.Identity.checkpoint(21))
+	require.NoError(t, witness.authenticate(n2.newHandshake(PurposeProbe)))
+	require.NoError(t, witness.cfg.Identity.checkpoint(0))
 	witness = offlinePort(t, dirOf(witness), "n1")
 	err := outdated.authenticate(witness.newHandshake(PurposeProbe))
 	if _, ok := errors.AsType[*RolledBackError](err); !ok {
@@ -295,6 +289,6 @@ func TestRollbackEvidenceOutlastsRestartLoop(t *testing.T) {
 	for range 2 * maxMarks { // the original may restart any number of times unseen
 		n2.cfg.Identity.recordStart()
 	}
-	must(t, n2.authenticate(witness.newHandshake(PurposeProbe)))
-	must(t, witness.authenticate(n2.newHandshake(PurposeProbe)))
+	require.NoError(t, n2.authenticate(witness.newHandshake(PurposeProbe)))
+	require.NoError(t, witness.authenticate(n2.newHandshake(PurposeProbe)))
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
-func TestThisNodesOwnPauseIsNotSilence(t *testing.T) {
+func TestDetectorIgnoresLocalPause(t *testing.T) {
 	for pause, want := range map[time.Duration]time.Duration{time.Second: 600 * time.Millisecond, time.Minute: 300 * time.Millisecond} {
 		bubble.Test(t, func(t *testing.T) {
 			d := New(Config{MinSilence: 300 * time.Millisecond})

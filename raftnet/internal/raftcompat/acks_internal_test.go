@@ -30,17 +30,17 @@ func (g *heldTransport) RequestVote(raft.ServerID, raft.ServerAddress, *raft.Req
 
 func neverAbstain() bool { return false }
 
-func TestAFullNodeDoesNotCampaign(t *testing.T) {
+func TestNodeWithFullDiskRequestsNoVotes(t *testing.T) {
 	tracker := voteRequester{&heldTransport{}, func() bool { return true }}
 	if err := tracker.RequestVote("b", "b", nil, nil); !errors.Is(err, errAbstains) {
-		t.Errorf("it asks for a vote: %v", err)
+		t.Errorf("RequestVote() while abstaining = %v", err)
 	}
 	if err := tracker.RequestPreVote("b", "b", nil, nil); !errors.Is(err, errAbstains) {
-		t.Errorf("it asks whether it would get a vote: %v", err)
+		t.Errorf("RequestPreVote() while abstaining = %v", err)
 	}
 }
 
-func TestOnlyResponsesInTheTermToLaterRequestsConfirm(t *testing.T) {
+func TestAcksConfirmOnlyLaterRequestsInTerm(t *testing.T) {
 	voters := []raft.ServerID{"a", "b", "c"}
 	g := &heldTransport{arrived: make(chan struct{}), release: make(chan raft.AppendEntriesResponse)}
 	tracker := newAckTracker(g)
@@ -58,35 +58,35 @@ func TestOnlyResponsesInTheTermToLaterRequestsConfirm(t *testing.T) {
 	barrier := ReadBarrier{Term: 7, after: tracker.sent.Load()}
 	early(raft.AppendEntriesResponse{Term: 7, Success: true})
 	if tracker.Confirmed(barrier, "a", voters) {
-		t.Error("an answer to a request sent before counts")
+		t.Error("response to an older request confirmed the barrier")
 	}
 	ask(7)(raft.AppendEntriesResponse{Term: 8})
 	if tracker.Confirmed(barrier, "a", voters) {
-		t.Error("an answer of a later term counts")
+		t.Error("response from a later term confirmed the barrier")
 	}
 	ask(6)(raft.AppendEntriesResponse{Term: 6, Success: true})
 	if tracker.Confirmed(barrier, "a", voters) {
-		t.Error("an answer in an earlier term counts")
+		t.Error("response from an older term confirmed the barrier")
 	}
 	ask(7)(raft.AppendEntriesResponse{Term: 7, Success: false})
 	if !tracker.Confirmed(barrier, "a", voters) {
-		t.Error("an answer in the term to a later request does not count")
+		t.Error("response to a later request in the term did not confirm the barrier")
 	}
 	if tracker.Confirmed(barrier, "a", []raft.ServerID{"a", "b", "c", "d"}) || tracker.Confirmed(barrier, "x", voters) {
-		t.Error("half of the voters count as a majority")
+		t.Error("half of the voters count as a quorum")
 	}
 	if !tracker.Confirmed(barrier, "a", []raft.ServerID{"a"}) {
-		t.Error("a quorum of one is not confirmed at once")
+		t.Error("a quorum of one is not confirmed immediately")
 	}
 }
 
 func TestAcksOfOtherTermsDoNotConfirm(t *testing.T) {
 	voters := []raft.ServerID{"a", "b", "c"}
-	for _, answered := range []uint64{6, 8} {
+	for _, responseTerm := range []uint64{6, 8} {
 		tracker := newAckTracker(&heldTransport{})
-		tracker.record("b", ack{term: answered, sent: 9})
+		tracker.record("b", ack{term: responseTerm, sent: 9})
 		if tracker.Confirmed(ReadBarrier{Term: 7, after: 1}, "a", voters) {
-			t.Errorf("an answer in term %d confirms term 7", answered)
+			t.Errorf("response in term %d confirms term 7", responseTerm)
 		}
 	}
 }
@@ -95,7 +95,7 @@ func TestFastPathsAreDisabled(t *testing.T) {
 	tracker := noFastPaths{&heldTransport{}} // its embedded transport is nil: to reach it would panic
 	tracker.SetHeartbeatHandler(func(raft.RPC) {})
 	if _, err := tracker.AppendEntriesPipeline("b", "b"); !errors.Is(err, raft.ErrPipelineReplicationNotSupported) {
-		t.Errorf("a pipeline: %v", err)
+		t.Errorf("AppendEntriesPipeline() = %v, want it to be unsupported", err)
 	}
 }
 

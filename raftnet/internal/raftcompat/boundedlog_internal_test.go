@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 )
 
@@ -82,19 +83,15 @@ func bigEntries(first uint64, n, size int) []*raft.Log {
 	return entries
 }
 
-func TestTheCacheOfTheLogIsBoundedInBytes(t *testing.T) {
+func TestLogCacheHasByteLimit(t *testing.T) {
 	store := raft.NewInmemStore()
 	const cachedEntries, cachedBytes = 256, 16 << 20
 	limits := Limits{CacheEntries: cachedEntries, CacheBytes: cachedBytes}
 	log, err := newBoundedLog(store, limits)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := log.StoreLogs(bigEntries(1, cachedEntries, 512<<10)); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
+	require.NoError(t, log.StoreLogs(bigEntries(1, cachedEntries, 512<<10)))
 	if len(log.newest) == 0 || log.cached > cachedBytes {
-		t.Errorf("%d entries of %d bytes are kept, the bound is %d", len(log.newest), log.cached, cachedBytes)
+		t.Errorf("%d entries of %d bytes are cached, want at most %d", len(log.newest), log.cached, cachedBytes)
 	}
 	for _, index := range []uint64{1, cachedEntries} { // one that is not cached, and one that is
 		var entry raft.Log
@@ -102,24 +99,18 @@ func TestTheCacheOfTheLogIsBoundedInBytes(t *testing.T) {
 			t.Errorf("entry %d: %v, it is %d of %d bytes", index, err, entry.Index, len(entry.Data))
 		}
 	}
-	if err := log.StoreLogs(bigEntries(cachedEntries+1, 2*cachedEntries, 1)); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, log.StoreLogs(bigEntries(cachedEntries+1, 2*cachedEntries, 1)))
 	if len(log.newest) != cachedEntries {
-		t.Errorf("%d entries are kept, the bound is %d", len(log.newest), cachedEntries)
+		t.Errorf("%d entries are cached, want at most %d", len(log.newest), cachedEntries)
 	}
-	if err := log.DeleteRange(3*cachedEntries-1, 3*cachedEntries); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, log.DeleteRange(3*cachedEntries-1, 3*cachedEntries))
 	var entry raft.Log
 	if err := log.GetLog(3*cachedEntries, &entry); !errors.Is(err, raft.ErrLogNotFound) {
 		t.Errorf("an entry that was deleted: %v", err)
 	}
 
 	again, err := newBoundedLog(store, limits)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	bytes, entries := log.After(10)
 	if b, e := again.After(10); b != bytes || e != entries || e != 3*cachedEntries-12 {
 		t.Errorf("opened again, %d bytes in %d entries come after 10, and %d in %d before", b, e, bytes, entries)
@@ -143,7 +134,7 @@ func (r *recorded) AppendEntries(_ raft.ServerID, _ raft.ServerAddress, args *ra
 
 // The entries of one request are bounded, and args have those that were sent: raft continues
 // after them.
-func TestAMessageToAFollowerIsBoundedInBytes(t *testing.T) {
+func TestAppendEntriesHasByteLimit(t *testing.T) {
 	sent := &recorded{}
 	w := &appendLimiter{Transport: sent, maxBytes: 4 << 20}
 	for _, c := range []struct {
@@ -160,9 +151,7 @@ func TestAMessageToAFollowerIsBoundedInBytes(t *testing.T) {
 		for i, size := range c.sizes {
 			args.Entries = append(args.Entries, bigEntries(uint64(i+1), 1, size)...)
 		}
-		if err := w.AppendEntries("b", "b", args, &raft.AppendEntriesResponse{}); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, w.AppendEntries("b", "b", args, &raft.AppendEntriesResponse{}))
 		if got := len(sent.sent[len(sent.sent)-1]); got != c.want || len(args.Entries) != c.want {
 			t.Errorf("%d of %d entries were sent, and args have %d: want %d", got, len(c.sizes), len(args.Entries), c.want)
 		}
@@ -172,9 +161,7 @@ func TestAMessageToAFollowerIsBoundedInBytes(t *testing.T) {
 // On the leader, an entry is a part of raft's future, which also has the response.
 func TestLogCacheDoesNotRetainFutures(t *testing.T) {
 	l, err := newBoundedLog(raft.NewInmemStore(), Limits{CacheEntries: 1, CacheBytes: 1 << 10})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	entry := &raft.Log{Index: 1}
 	if err := l.StoreLog(entry); err != nil || l.newest[0] == entry {
 		t.Errorf("the cache points to the caller's entry; error: %v", err)

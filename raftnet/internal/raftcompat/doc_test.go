@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 // TestWorkaroundsAreDocumented checks that the table links exactly the files that cite each ID, and
@@ -14,9 +16,7 @@ import (
 func TestWorkaroundsAreDocumented(t *testing.T) {
 	repo := os.DirFS("../../..")
 	page, err := fs.ReadFile(repo, "docs/internals/raft-workarounds.md")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	cited, tests := scanSources(t, repo)
 	link, testName := regexp.MustCompile(`\(\.\./\.\./(\S+\.go)\)`), regexp.MustCompile(`\bTest\w+`)
 	for _, match := range regexp.MustCompile(`(?m)^\| (RW\d+) .*`).FindAllStringSubmatch(string(page), -1) {
@@ -67,9 +67,7 @@ func scanSources(t *testing.T, repo fs.FS) (cited map[string][]string, tests map
 		return err
 	}
 	for _, dir := range []string{"fsm", "internal", "jepsen-like", "raftnet"} {
-		if err := fs.WalkDir(repo, dir, visit); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, fs.WalkDir(repo, dir, visit))
 	}
 	return cited, tests
 }

@@ -7,15 +7,15 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 )
 
 // tcpTransport returns raft's TCP transport, on loopback.
 func tcpTransport(t *testing.T) Transport {
 	t.Helper()
 	transport, err := raft.NewTCPTransport("127.0.0.1:0", nil, 1, time.Minute, io.Discard)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(transport.CloseStreams) // Close leaves the pooled connections open
 	return plainTransport{transport}
 }
@@ -31,10 +31,10 @@ func TestHeartbeatsTakeNoFastPath(t *testing.T) {
 		fast <- struct{}{}
 		rpc.Respond(&raft.AppendEntriesResponse{}, nil)
 	})
-	answered := make(chan error, 1)
+	responded := make(chan error, 1)
 	go func() {
 		var resp raft.AppendEntriesResponse
-		answered <- from.AppendEntries("n2", to.LocalAddr(), &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3, ID: []byte("n1"), Addr: []byte("n1")}, Term: 3}, &resp)
+		responded <- from.AppendEntries("n2", to.LocalAddr(), &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3, ID: []byte("n1"), Addr: []byte("n1")}, Term: 3}, &resp)
 	}()
 	select {
 	case rpc := <-to.Consumer():
@@ -44,10 +44,8 @@ func TestHeartbeatsTakeNoFastPath(t *testing.T) {
 	case <-time.After(time.Minute):
 		t.Error("the heartbeat did not arrive")
 	}
-	if err := <-answered; err != nil {
-		t.Error(err)
-	}
+	assert.NoError(t, <-responded)
 	if _, err := to.AppendEntriesPipeline("n2", to.LocalAddr()); !errors.Is(err, raft.ErrPipelineReplicationNotSupported) {
-		t.Errorf("a pipeline: %v", err)
+		t.Errorf("AppendEntriesPipeline() = %v, want it to be unsupported", err)
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
@@ -38,22 +39,18 @@ func withNode(t *testing.T, test func(*testing.T, *Node)) {
 		conf, store, snapshots := raft.DefaultConfig(), raft.NewInmemStore(), raft.NewInmemSnapshotStore()
 		conf.LocalID, conf.Logger = "a", hclog.NewNullLogger()
 		_, transport := raft.NewInmemTransport("a")
-		if err := raft.BootstrapCluster(conf, store, store, snapshots, transport, twoVoters()); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, raft.BootstrapCluster(conf, store, store, snapshots, transport, twoVoters()))
 		n, err := New(t.Context(), Config{
 			Raft: conf, FSM: &nopFSM{}, Logs: store, Stable: store, Snapshots: snapshots, Transport: plainTransport{transport}, Logger: conf.Logger,
 			Abstain: neverAbstain, Recovered: func(raft.ServerID, time.Time) bool { return true }, OnFailure: func(err error) { t.Error(err) },
 		})
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		t.Cleanup(func() { _ = n.Shutdown().Error() })
 		test(t, n)
 	})
 }
 
-func TestACandidateCampaignsAgain(t *testing.T) {
+func TestCandidateCampaignsAgain(t *testing.T) {
 	withNode(t, func(t *testing.T, n *Node) {
 		for attempt := range 3 {
 			before := n.CurrentTerm()
@@ -109,7 +106,7 @@ func (twoSnapshots) List() ([]*raft.SnapshotMeta, error) {
 	return []*raft.SnapshotMeta{{Index: 9}, {Index: 5}}, nil
 }
 
-func TestOnlyTheNewestSnapshotIsListed(t *testing.T) {
+func TestSnapshotStoreListsOnlyNewest(t *testing.T) {
 	listed, err := (&snapshotStore{SnapshotStore: twoSnapshots{}}).List()
 	if err != nil || len(listed) != 1 || listed[0].Index != 9 {
 		t.Errorf("got %v, %v; want only the snapshot at index 9", listed, err)

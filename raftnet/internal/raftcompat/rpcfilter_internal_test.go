@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/assert"
 
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
@@ -27,9 +28,7 @@ func withFilter(t *testing.T, test func(t *testing.T, in chan raft.RPC, f *rpcFi
 		f := newRPCFilter(&fakeInbound{in: in})
 		f.start(func(request any) any { return request }, func(rpc raft.RPC, _ *raft.InstallSnapshotRequest) { f.out <- rpc })
 		test(t, in, f)
-		if err := f.Close(); err != nil {
-			t.Error(err)
-		}
+		assert.NoError(t, f.Close())
 	})
 }
 
@@ -56,7 +55,7 @@ func TestInjectionIsCheckedAfterRaftHasDrained(t *testing.T) {
 		}
 		synctest.Wait()
 		if asked {
-			t.Error("checked before raft has answered")
+			t.Error("checked before raft responded")
 		}
 		busy = false
 		drain.Respond(&raft.AppendEntriesResponse{}, nil)

@@ -17,7 +17,7 @@ type fakeFuture struct {
 
 func (f fakeFuture) Index() uint64 { return f.index }
 
-func TestOnlyErrorsWithoutAnIndexAreCertain(t *testing.T) {
+func TestApplyErrorIsDefiniteOnlyWithoutIndex(t *testing.T) {
 	for _, c := range []struct {
 		err   error
 		index uint64
@@ -40,7 +40,7 @@ func TestOnlyErrorsWithoutAnIndexAreCertain(t *testing.T) {
 	}
 }
 
-func TestAChangeOfMembersThatWasAppendedIsUnknown(t *testing.T) {
+func TestAppendedMemberChangeHasUnknownOutcome(t *testing.T) {
 	for failure, want := range map[error]lease.Code{
 		raft.ErrNotLeader:      lease.CodeUnavailable,
 		raft.ErrEnqueueTimeout: lease.CodeUnavailable,

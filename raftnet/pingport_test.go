@@ -105,8 +105,8 @@ func (n *network) reject(from, to raft.ServerID) {
 	n.reset(from, to)
 }
 
-// die simulates the exit of m's process: its connections close, and its port refuses new ones.
-func (c *cluster) die(m *member) {
+// kill simulates the exit of m's process: its connections close, and its port refuses new ones.
+func (c *cluster) kill(m *member) {
 	c.isolate(m)
 	for _, o := range c.others(m) {
 		c.net.reject(o.id, m.id)
