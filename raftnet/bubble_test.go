@@ -175,6 +175,7 @@ func (s *slowLog) hang() (resume func()) {
 
 type member struct {
 	*raftnet.Node
+	config   raftnet.Config
 	id       raft.ServerID
 	fsm      *fsm.FSM
 	log      *slowLog
@@ -244,9 +245,28 @@ func (c *cluster) openMember(table peer.Table, id string, transport raftnet.Tran
 	if c.change != nil {
 		c.change(&config)
 	}
+	m.config = config
 	m.Node, err = raftnet.Open(config)
 	require.NoError(t, err)
 	return m
+}
+
+// restart kills m, and after downtime starts a new node on its log. It heals the network.
+func (c *cluster) restart(m *member, downtime time.Duration) {
+	c.kill(m)
+	require.NoError(c.t, errors.Join(m.Close(), m.fsm.Close()))
+	time.Sleep(downtime)
+	var err error
+	m.fsm, err = fsm.Open(fsm.Config{Dir: c.t.TempDir(), Logger: m.config.Logger, OnFailure: m.config.OnFailure})
+	require.NoError(c.t, err)
+	for _, o := range c.others(m) {
+		m.net.(*memTransport).Connect(raft.ServerAddress(o.id), o.net.(*memTransport).InmemTransport)
+	}
+	m.registry = prometheus.NewRegistry()
+	m.config.FSM, m.config.Peers, m.config.Metrics = m.fsm, c.net.listen(m.id), raftnet.NewMetrics(m.registry)
+	c.heal()
+	m.Node, err = raftnet.Open(m.config)
+	require.NoError(c.t, err)
 }
 
 func (c *cluster) close() {

@@ -145,6 +145,24 @@ func TestFailoverRequiresQuorum(t *testing.T) {
 	}
 }
 
+// In virtual time the leader is never slow, so any suspicion is a false alarm.
+func TestFollowerRestartRaisesNoSuspicion(t *testing.T) {
+	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
+		term := l.Term()
+		for _, downtime := range []time.Duration{0, afterSilence, 3 * l.config.Tuning.ElectionTimeout} {
+			for _, f := range followers {
+				c.restart(f, downtime)
+				time.Sleep(2 * l.config.Tuning.ElectionTimeout)
+				require.Equal(t, l.fsm.Keys(), f.fsm.Keys(), "keys at %s after %v of downtime", f.id, downtime)
+				for _, m := range c.members {
+					require.Zero(t, m.events("suspected")+m.events("handed_over"), "alarms at %s after %s was down for %v", m.id, f.id, downtime)
+				}
+				c.assertStillLeader(l, term)
+			}
+		}
+	})
+}
+
 func TestConnectionResetsCauseNoElection(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		term := l.Term()
