@@ -37,7 +37,7 @@ func waits() []Mutant {
 		{
 			Name: "given-back-though-claimed", Rule: "a grant that another acquire can observe is not released",
 			Edits:   []Edit{{queue, "w.grant != nil && !w.delivered && !w.plainAcquire", "w.grant != nil && !w.delivered"}},
-			Package: "./raftnet", Test: "TestAnOvertakenAcquireKeepsItsWaitersGrant",
+			Package: "./raftnet", Test: "TestOvertakenAcquireKeepsItsWaitersGrant",
 		},
 	}
 }
