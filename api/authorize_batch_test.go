@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/metadata"
 
 	"github.com/leasenode/leasenode/api"
@@ -16,22 +17,20 @@ import (
 
 // startWithPolicy runs a leader, and returns the context of a client that may hold orders/*, and
 // read jobs/*.
-func startWithPolicy(t *testing.T) (context.Context, *running) {
+func startWithPolicy(t *testing.T) (context.Context, *testNode) {
 	t.Helper()
 	policy, err := access.Parse(fmt.Appendf(nil, `
 tokens: [{identity: worker, sha256: %x}]
 rules:
   - {identities: [worker], permissions: [hold], keys: ["orders/*"]}
   - {identities: [worker], permissions: [read], keys: ["jobs/*"]}`, sha256.Sum256([]byte("secret"))))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	n := startWith(t, "n1", func(f *fakeNode, node *api.Config) { f.leads, node.Access = true, access.NewControl(policy) })
-	return metadata.AppendToOutgoingContext(within(t), "authorization", "Bearer secret"), n
+	return metadata.AppendToOutgoingContext(testContext(t), "authorization", "Bearer secret"), n
 }
 
-// TestPartlyForbiddenBatchHasAllResults has answers that are large enough to count as unread, too.
-func TestPartlyForbiddenBatchHasAllResults(t *testing.T) {
+// The responses are large enough to count against the response budget.
+func TestBatchPartlyForbiddenHasAllResults(t *testing.T) {
 	ctx, n := startWithPolicy(t)
 	client := leasepb.NewLeaseServiceClient(n.public)
 	for _, size := range []int{1, 2, 100} {
@@ -54,7 +53,7 @@ func TestPartlyForbiddenBatchHasAllResults(t *testing.T) {
 	}
 }
 
-func TestABatchIsCompactOnlyIfAllOfItSucceeds(t *testing.T) {
+func TestBatchIsCompactOnlyIfAllSucceed(t *testing.T) {
 	ctx, n := startWithPolicy(t)
 	req := &leasepb.BatchRenewRequest{Compact: true, Renewals: []*leasepb.RenewRequest{renewal("orders/1"), renewal("orders/2")}}
 	for ttl, compact := range map[int64]int{1000: 2, 1: 0} {

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/hashicorp/go-hclog"
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
@@ -18,8 +19,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// TestTooLargeBatchIsNotDecoded holds that the memory for a batch is bounded by what it may have.
-func TestTooLargeBatchIsNotDecoded(t *testing.T) {
+func TestOversizedBatchIsNotDecoded(t *testing.T) {
 	c := newCodec()
 	for _, n := range []int{lease.MaxBatchRenew, lease.MaxBatchRenew + 1} {
 		for _, r := range []struct{ sent, received any }{
@@ -27,13 +27,9 @@ func TestTooLargeBatchIsNotDecoded(t *testing.T) {
 			{&leasepb.BatchReleaseRequest{Releases: make([]*leasepb.ReleaseRequest, n)}, &leasepb.BatchReleaseRequest{}},
 		} {
 			data, err := c.Marshal(r.sent)
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			e := envelope{request: r.received}
-			if err := c.Unmarshal(data, &e); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, c.Unmarshal(data, &e))
 			decoded := proto.Size(r.received.(proto.Message)) > 0
 			if fits := n <= lease.MaxBatchRenew; decoded != fits || fits != (e.err == nil) || !fits && lease.CodeOf(e.err) != lease.CodeInvalid {
 				t.Errorf("%T of %d: decoded %v, %v", r.sent, n, decoded, e.err)
@@ -42,13 +38,11 @@ func TestTooLargeBatchIsNotDecoded(t *testing.T) {
 	}
 }
 
-// TestTooLargeBatchIsRejectedAsAWhole holds that a client without rights gets no answer for each
-// request of a batch that is too large: a message of 1 MiB can have half a million.
-func TestTooLargeBatchIsRejectedAsAWhole(t *testing.T) {
+// A client without permissions must not get a result per request: a message of 1 MiB can contain half
+// a million.
+func TestOversizedBatchIsRejectedAsAWhole(t *testing.T) {
 	policy, err := access.Parse([]byte("rules: [{identities: [other], permissions: [hold], keys: ['*']}]"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	a := newAuthorizer(Config{Access: access.NewControl(policy), Logger: hclog.NewNullLogger()})
 	handle := func(context.Context, any) (any, error) {
 		t.Error("a batch that is too large was handled")
@@ -65,8 +59,8 @@ func TestTooLargeBatchIsRejectedAsAWhole(t *testing.T) {
 	}
 }
 
-// FuzzCertificateNames has a client with any names in its certificate ask for a right that it does not
-// have. The rejection can be sent, and the client does not pass for another one.
+// FuzzCertificateNames checks that no certificate name impersonates another identity, or makes a
+// denial impossible to encode.
 func FuzzCertificateNames(f *testing.F) {
 	for _, names := range [][2]string{
 		{"worker-1", ""},
@@ -80,9 +74,7 @@ func FuzzCertificateNames(f *testing.F) {
 		f.Add(names[0], names[1])
 	}
 	policy, err := access.Parse([]byte("rules: [{identities: [\"spiffe://example.org/orders/*\", alice], permissions: [admin]}]"))
-	if err != nil {
-		f.Fatal(err)
-	}
+	require.NoError(f, err)
 	f.Fuzz(func(t *testing.T, commonName, uri string) {
 		certificate := &x509.Certificate{Subject: pkix.Name{CommonName: commonName}}
 		if parsed, err := url.Parse(uri); err == nil && uri != "" {

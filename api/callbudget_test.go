@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protowire"
@@ -20,36 +21,32 @@ import (
 )
 
 // A message on a full call stream counts while it waits. Beyond the budget, the stream ends.
-func TestQueuedRequestsCountAgainstTheBudget(t *testing.T) {
+func TestCallBudgetCountsQueuedRequests(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const size, metric = 1_000_000, "leasenode_call_bytes"
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) { f.callBudget = 96 << 20 })
-		h := hold(n.running)
+		h := hold(n.testNode)
 		_, n.public = n.client()
-		stream := openCallStream(t, n.running)
+		stream := openCallStream(t, n.testNode)
 		send := func(calls ...*leasepb.Call) {
-			if err := stream.Send(&leasepb.CallBatch{Calls: calls}); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, stream.Send(&leasepb.CallBatch{Calls: calls}))
 			synctest.Wait()
 		}
 		renewal := &leasepb.Call{Method: leasepb.Method_METHOD_RENEW, Request: encodedRenewal(t)}
 		padded := &leasepb.Call{Method: renewal.Method, Request: renewal.Request, Traceparent: make([]byte, size)}
 		send(slices.Repeat([]*leasepb.Call{renewal}, 1000)...)
-		admitted := gauge(t, n.running, metric)
+		admitted := gauge(t, n.testNode, metric)
 		wantQueued := func(want int) {
 			t.Helper()
 			synctest.Wait()
-			if got := int(gauge(t, n.running, metric)-admitted) / size; got != want {
+			if got := int(gauge(t, n.testNode, metric)-admitted) / size; got != want {
 				t.Errorf("%d large requests are counted, want %d", got, want)
 			}
 		}
 		send(padded)
 		wantQueued(1)
 		h.let <- struct{}{}
-		if _, err := stream.Recv(); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, errOf(stream.Recv()))
 		wantQueued(0)
 
 		// Each counts twice. After them the flow has more than four times what is free of 72 MiB.
@@ -70,7 +67,7 @@ func TestQueuedRequestsCountAgainstTheBudget(t *testing.T) {
 		}
 		cancel()
 		time.Sleep(time.Second) // the connection is throttled
-		if used := gauge(t, n.running, metric); used != 0 {
+		if used := gauge(t, n.testNode, metric); used != 0 {
 			t.Errorf("%.0f bytes are still counted", used)
 		}
 	})
@@ -83,7 +80,7 @@ func paddedAcquire(size int) *leasepb.AcquireRequest {
 	return r
 }
 
-func TestTheLargestFlowIsRejectedFirst(t *testing.T) {
+func TestCallBudgetRejectsLargestFlowFirst(t *testing.T) {
 	for name, call := range map[string]tenantCall{"acquire": acquireCall, "poll": pollCall, "renew": renewCall} {
 		onBothPorts(t, name, 4<<20, func(t *testing.T, n *tenants) {
 			if got := n.start("noisy", 300, call); got < 40 || got > 160 || int(n.rejected.Load()) != 300-got {
@@ -102,7 +99,7 @@ func TestTheLargestFlowIsRejectedFirst(t *testing.T) {
 	}
 }
 
-func TestOnlyAConnectionWithRejectedCallsIsThrottled(t *testing.T) {
+func TestConnectionIsThrottledOnlyAfterRejections(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) { f.callBudget = 128 << 10 })
 		for size, want := range map[int]bool{1: false, 50 << 10: true} {

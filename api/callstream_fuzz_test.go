@@ -6,14 +6,15 @@ import (
 	"maps"
 	"testing"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// FuzzCallBatch sends whatever can be decoded as a message of calls: each call gets one
-// reply, which is a response or a failure, and the stream goes on.
+// FuzzCallBatch checks that each call of any decodable batch gets exactly one reply, and that the
+// stream stays open.
 func FuzzCallBatch(f *testing.F) {
 	key := []byte("k")
 	request, _ := proto.Marshal(&leasepb.RenewRequest{Key: key, Owner: key, Epoch: 1, TtlMs: 1000})
@@ -23,9 +24,7 @@ func FuzzCallBatch(f *testing.F) {
 		{Calls: []*leasepb.Call{{Method: leasepb.Method_METHOD_ACQUIRE, TimeoutMs: -1, Request: request}, {Method: 99, TimeoutMs: 1}, {Id: 1<<64 - 1, Method: leasepb.Method_METHOD_RELEASE, Request: []byte{0xff}}}},
 	} {
 		data, err := proto.Marshal(seed)
-		if err != nil {
-			f.Fatal(err)
-		}
+		require.NoError(f, err)
 		f.Add(data)
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
@@ -46,7 +45,7 @@ func FuzzCallBatch(f *testing.F) {
 	})
 }
 
-// repliesToEach sends message and one more call, and returns what is wrong with the replies.
+// repliesToEach sends message and one more call, and validates the replies.
 func repliesToEach(stream leasepb.CallStreamService_StreamClient, message *leasepb.CallBatch) error {
 	more := &leasepb.Call{Id: 12345, Method: leasepb.Method_METHOD_GET}
 	for _, m := range []*leasepb.CallBatch{message, {Calls: []*leasepb.Call{more}}} {
@@ -64,7 +63,7 @@ func repliesToEach(stream leasepb.CallStreamService_StreamClient, message *lease
 	for left > 0 {
 		got, err := stream.Recv()
 		if err != nil {
-			return fmt.Errorf("%d calls are not answered: %w", left, err)
+			return fmt.Errorf("no reply to %d calls: %w", left, err)
 		}
 		for _, reply := range got.GetReplies() {
 			open[reply.GetId()]--

@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	spb "google.golang.org/genproto/googleapis/rpc/status"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
@@ -24,8 +25,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// TestStreamCallMatchesUnaryCall does every method both ways, with every outcome, at
-// the leader and through a follower.
+// Covers every method and outcome, on the leader and through a follower.
 func TestStreamCallMatchesUnaryCall(t *testing.T) {
 	leader, follower := startPair(t)
 	record := lease.Record{Key: "k", Owner: "o", Epoch: 3, LeaseUntil: lease.InstantFromMillis(2_000_000), Attributes: map[string]string{"a": "b"}}
@@ -47,21 +47,20 @@ func TestStreamCallMatchesUnaryCall(t *testing.T) {
 				}
 			})
 		}
-		for _, n := range []*running{leader, follower} {
+		for _, n := range []*testNode{leader, follower} {
 			plain := leasepb.NewLeaseServiceClient(n.public)
 			for method, call := range eachMethod() {
-				got, gotErr := call(within(t), n.leases)
-				want, wantErr := call(within(t), plain)
+				got, gotErr := call(testContext(t), n.leases)
+				want, wantErr := call(testContext(t), plain)
 				if !proto.Equal(got, want) || !sameFailure(gotErr, wantErr) {
-					t.Errorf("%s, %s at %s: on a stream\n%v %v\nplain\n%v %v", name, method, n.id, got, gotErr, want, wantErr)
+					t.Errorf("%s, %s at %s: stream returned\n%v %v\nunary returned\n%v %v", name, method, n.id, got, gotErr, want, wantErr)
 				}
 			}
 		}
 	}
 }
 
-// sameFailure compares statuses with their details, which are bytes in them, in which the
-// order of a map is anyone's guess.
+// sameFailure compares statuses by their decoded details, because map encoding is not deterministic.
 func sameFailure(a, b error) bool {
 	x, y := status.Convert(a), status.Convert(b)
 	return x.Code() == y.Code() && x.Message() == y.Message() && slices.EqualFunc(x.Details(), y.Details(), func(a, b any) bool {
@@ -69,7 +68,7 @@ func sameFailure(a, b error) bool {
 	})
 }
 
-// eachMethod are calls of the methods that can be called on a stream, one of them invalid.
+// eachMethod returns a call for each method that call streams support, and an invalid one.
 func eachMethod() map[string]func(context.Context, leasepb.LeaseServiceClient) (proto.Message, error) {
 	key := []byte("k")
 	return map[string]func(context.Context, leasepb.LeaseServiceClient) (proto.Message, error){
@@ -95,26 +94,20 @@ func eachMethod() map[string]func(context.Context, leasepb.LeaseServiceClient) (
 }
 
 // openCallStream opens a stream to n that ends with the test.
-func openCallStream(t *testing.T, n *running) leasepb.CallStreamService_StreamClient {
+func openCallStream(t *testing.T, n *testNode) leasepb.CallStreamService_StreamClient {
 	t.Helper()
 	stream, err := leasepb.NewCallStreamServiceClient(n.public).Stream(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return stream
 }
 
 // exchange sends calls and returns the reply to the first of them.
 func exchange(t *testing.T, stream leasepb.CallStreamService_StreamClient, calls ...*leasepb.Call) *leasepb.Reply {
 	t.Helper()
-	if err := stream.Send(&leasepb.CallBatch{Calls: calls}); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, stream.Send(&leasepb.CallBatch{Calls: calls}))
 	for {
 		replies, err := stream.Recv()
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		for _, reply := range replies.GetReplies() {
 			if reply.GetId() == calls[0].GetId() {
 				return reply
@@ -126,18 +119,14 @@ func exchange(t *testing.T, stream leasepb.CallStreamService_StreamClient, calls
 func wantReplyInvalid(t *testing.T, reply *leasepb.Reply, field string) {
 	t.Helper()
 	var failed spb.Status
-	if err := proto.Unmarshal(reply.GetStatus(), &failed); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, proto.Unmarshal(reply.GetStatus(), &failed))
 	wantInvalid(t, status.ErrorProto(&failed), field)
 }
 
 func encoded(t *testing.T, m proto.Message) []byte {
 	t.Helper()
 	data, err := proto.Marshal(m)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return data
 }
 
@@ -145,9 +134,7 @@ func encodedRenewal(t *testing.T) []byte {
 	return encoded(t, &leasepb.RenewRequest{Key: []byte("k"), Owner: []byte("o"), Epoch: 1, TtlMs: 1000})
 }
 
-// TestACallThatMakesNoSenseIsRejectedAlone sends what no client of ours would, on one stream
-// that goes on.
-func TestACallThatMakesNoSenseIsRejectedAlone(t *testing.T) {
+func TestCallStreamSurvivesInvalidCall(t *testing.T) {
 	n := startLeader(t)
 	stream := openCallStream(t, n)
 	wantReplyInvalid(t, exchange(t, stream, &leasepb.Call{Id: 1, Method: leasepb.Method_METHOD_RENEW, Request: []byte{0xff}}), "request")
@@ -157,25 +144,25 @@ func TestACallThatMakesNoSenseIsRejectedAlone(t *testing.T) {
 	wait := encoded(t, &leasepb.AcquireRequest{Key: []byte("k"), Owner: []byte("o"), TtlMs: 1000, RequestId: []byte("r"), WaitMs: 100})
 	wantReplyInvalid(t, exchange(t, stream, &leasepb.Call{Id: 6, Method: leasepb.Method_METHOD_ACQUIRE, Request: wait}), "wait")
 	if n := counted(t, n, "LeaseService/Acquire", "INVALID"); n != 1 {
-		t.Errorf("what was refused was counted %v times", n)
+		t.Errorf("rejections were counted %v times", n)
 	}
 	for _, ms := range []int64{0, -1, 1 << 62} {
 		reply := exchange(t, stream, &leasepb.Call{Id: 4, Method: leasepb.Method_METHOD_RENEW, TimeoutMs: ms, Request: encodedRenewal(t)}, &leasepb.Call{Id: 77, Cancel: true})
 		if len(reply.GetStatus()) > 0 || len(reply.GetResponse()) == 0 {
-			t.Errorf("with a time of %d ms: %v", ms, reply)
+			t.Errorf("timeout of %d ms: %v", ms, reply)
 		}
 	}
 }
 
-// holding has n hold the calls that come until their contexts end or the test lets one go.
-type holding struct {
+// proposalGate blocks proposals until their contexts are done or the test releases them.
+type proposalGate struct {
 	begun, ended chan struct{}
 	let          chan struct{}
 	left         func() time.Duration // of the call that began last
 }
 
-func hold(n *running) *holding {
-	h := &holding{begun: make(chan struct{}, 5000), ended: make(chan struct{}, 5000), let: make(chan struct{})}
+func hold(n *testNode) *proposalGate {
+	h := &proposalGate{begun: make(chan struct{}, 5000), ended: make(chan struct{}, 5000), let: make(chan struct{})}
 	var mu sync.Mutex
 	var left time.Duration
 	h.left = func() time.Duration { mu.Lock(); defer mu.Unlock(); return left }
@@ -203,33 +190,31 @@ func await(t *testing.T, what string, from <-chan struct{}, n int) {
 	for i := range n {
 		select {
 		case <-from:
-		case <-within(t).Done():
+		case <-testContext(t).Done():
 			t.Fatalf("%s: %d of %d", what, i, n)
 		}
 	}
 }
 
-func TestACallOnAStreamEndsWithItsTimeOrWhenItIsTakenBack(t *testing.T) {
+func TestCallStreamHonorsTimeoutAndCancellation(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(*fakeNode) {})
-		h := hold(n.running)
+		h := hold(n.testNode)
 		_, n.public = n.client()
-		stream := openCallStream(t, n.running)
+		stream := openCallStream(t, n.testNode)
 		send := func(call *leasepb.Call) {
-			if err := stream.Send(&leasepb.CallBatch{Calls: []*leasepb.Call{call}}); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, stream.Send(&leasepb.CallBatch{Calls: []*leasepb.Call{call}}))
 		}
 		send(&leasepb.Call{Id: 1, Method: leasepb.Method_METHOD_RENEW, TimeoutMs: 20, Request: encodedRenewal(t)})
 		await(t, "begun", h.begun, 1)
 		if left := h.left(); left != 20*time.Millisecond {
-			t.Errorf("with a time of 20 ms it is given %v", left)
+			t.Errorf("timeout of 20 ms: handler deadline is in %v", left)
 		}
-		await(t, "ended by its time", h.ended, 1)
+		await(t, "timed out", h.ended, 1)
 		send(&leasepb.Call{Id: 2, Method: leasepb.Method_METHOD_RENEW, Request: encodedRenewal(t)})
 		await(t, "begun", h.begun, 1)
 		if left := h.left(); left != 30*time.Second {
-			t.Errorf("without a time it is given %v", left)
+			t.Errorf("no timeout: handler deadline is in %v", left)
 		}
 		send(&leasepb.Call{Id: 3, Cancel: true})
 		synctest.Wait()
@@ -237,103 +222,87 @@ func TestACallOnAStreamEndsWithItsTimeOrWhenItIsTakenBack(t *testing.T) {
 			t.Fatal("ended by the cancellation of another call")
 		}
 		send(&leasepb.Call{Id: 2, Cancel: true})
-		await(t, "ended by its client", h.ended, 1)
+		await(t, "canceled", h.ended, 1)
 	})
 }
 
-// TestCallsOfOneStreamAreBounded has more calls in progress than allowed: the rest
-// waits, and goes on when replies are sent.
-func TestCallsOfOneStreamAreBounded(t *testing.T) {
+// Calls beyond the limit wait until replies are sent.
+func TestCallStreamLimitsConcurrentCalls(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const limit, more = 1000, 300
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(*fakeNode) {})
-		h := hold(n.running)
+		h := hold(n.testNode)
 		_, n.public = n.client()
-		stream := openCallStream(t, n.running)
+		stream := openCallStream(t, n.testNode)
 		for id := range limit + more {
-			if err := stream.Send(&leasepb.CallBatch{Calls: []*leasepb.Call{{Id: uint64(id + 1), Method: leasepb.Method_METHOD_RENEW, Request: encodedRenewal(t)}}}); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, stream.Send(&leasepb.CallBatch{Calls: []*leasepb.Call{{Id: uint64(id + 1), Method: leasepb.Method_METHOD_RENEW, Request: encodedRenewal(t)}}}))
 		}
 		synctest.Wait()
 		if begun := len(h.begun); begun != limit {
-			t.Errorf("%d are under way", begun)
+			t.Errorf("%d calls are in flight", begun)
 		}
 		close(h.let)
 		for got := 0; got < limit+more; {
 			replies, err := stream.Recv()
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			got += len(replies.GetReplies())
 		}
 	})
 }
 
-// TestUnreadRepliesCount has a client that reads no replies: they count as unread until they are
-// written to its connection, or it has gone.
-func TestUnreadRepliesCount(t *testing.T) {
+// Replies count as unread until they are written or the client disconnects.
+func TestCallStreamCountsUnreadReplies(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const calls, value = 500, 4000
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
 			f.records = []lease.Record{{Key: "k", Owner: "o", Epoch: 1, Attributes: map[string]string{"a": strings.Repeat("x", value)}}}
 		})
 		request, err := proto.Marshal(&leasepb.GetRequest{Key: []byte("k")})
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		settle := func() {
-			time.Sleep(time.Second) // a node that has many calls of a client pauses before it reads more
+			time.Sleep(time.Second) // the connection may be throttled
 			synctest.Wait()
 		}
 		for _, reads := range []bool{true, false} {
 			_, conn := n.client()
 			n.public = conn
-			stream := openCallStream(t, n.running)
+			stream := openCallStream(t, n.testNode)
 			for id := range calls {
-				if err := stream.Send(&leasepb.CallBatch{Calls: []*leasepb.Call{{Id: uint64(id + 1), Method: leasepb.Method_METHOD_GET, Request: request}}}); err != nil {
-					t.Fatal(err)
-				}
+				require.NoError(t, stream.Send(&leasepb.CallBatch{Calls: []*leasepb.Call{{Id: uint64(id + 1), Method: leasepb.Method_METHOD_GET, Request: request}}}))
 			}
 			settle()
-			if used := gauge(t, n.running, unreadBytes); used < calls*value/2 || used > calls*value*2 {
-				t.Errorf("%d replies of %d bytes take up %.0f", calls, value, used)
+			if used := gauge(t, n.testNode, unreadBytes); used < calls*value/2 || used > calls*value*2 {
+				t.Errorf("%d replies of %d bytes count as %.0f bytes", calls, value, used)
 			}
 			for got := 0; reads && got < calls; {
 				replies, err := stream.Recv()
-				if err != nil {
-					t.Fatal(err)
-				}
+				require.NoError(t, err)
 				got += len(replies.GetReplies())
 			}
 			if !reads {
 				_ = conn.Close()
 			}
 			settle()
-			if used := gauge(t, n.running, unreadBytes); used != 0 {
-				t.Errorf("reads: %v, and %.0f bytes are kept for nobody", reads, used)
+			if used := gauge(t, n.testNode, unreadBytes); used != 0 {
+				t.Errorf("client reads: %v: %.0f bytes are still counted, want 0", reads, used)
 			}
 		}
 	})
 }
 
-func TestAClientThatGoesTakesItsCallsAlong(t *testing.T) {
+func TestCallStreamDisconnectCancelsCalls(t *testing.T) {
 	n := startLeader(t)
 	h := hold(n)
 	ctx, cancel := context.WithCancel(t.Context())
 	stream, err := leasepb.NewCallStreamServiceClient(n.public).Stream(ctx)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := stream.Send(&leasepb.CallBatch{Calls: []*leasepb.Call{{Id: 1, Method: leasepb.Method_METHOD_RENEW, Request: encodedRenewal(t)}}}); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
+	require.NoError(t, stream.Send(&leasepb.CallBatch{Calls: []*leasepb.Call{{Id: 1, Method: leasepb.Method_METHOD_RENEW, Request: encodedRenewal(t)}}}))
 	await(t, "begun", h.begun, 1)
 	cancel()
 	await(t, "ended", h.ended, 1)
 }
 
-func TestCallStreamsOfOneConnectionAreBounded(t *testing.T) {
+func TestCallStreamsPerConnectionAreLimited(t *testing.T) {
 	n := startLeader(t)
 	call := &leasepb.Call{Id: 1, Method: leasepb.Method_METHOD_RENEW, Request: encodedRenewal(t)}
 	var open []leasepb.CallStreamService_StreamClient
@@ -344,13 +313,11 @@ func TestCallStreamsOfOneConnectionAreBounded(t *testing.T) {
 	_, err := openCallStream(t, n).Recv()
 	var exhausted *lease.ExhaustedError
 	if !errors.As(wire.FromCall(err, wire.Reads), &exhausted) {
-		t.Errorf("a ninth: got %v", err)
+		t.Errorf("ninth stream: got %v, want a rejection", err)
 	}
-	if err := open[0].CloseSend(); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, open[0].CloseSend())
 	if _, err := open[0].Recv(); !errors.Is(err, io.EOF) {
-		t.Errorf("after the end: %v", err)
+		t.Errorf("after closing a stream: %v", err)
 	}
 	exchange(t, openCallStream(t, n), call)
 }

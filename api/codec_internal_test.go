@@ -5,6 +5,7 @@ import (
 	"errors"
 	"testing"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
@@ -16,7 +17,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-func TestEveryRepeatedFieldIsLimitedBeforeDecoding(t *testing.T) {
+func TestRepeatedFieldsAreLimitedBeforeDecoding(t *testing.T) {
 	for _, file := range []protoreflect.FileDescriptor{leasepb.File_api_leasepb_lease_proto, peerpb.File_internal_rpc_peerpb_peer_proto} {
 		for s := range file.Services().Len() {
 			methods := file.Services().Get(s).Methods()
@@ -35,16 +36,12 @@ func TestEveryRepeatedFieldIsLimitedBeforeDecoding(t *testing.T) {
 func checkLimited(t *testing.T, field protoreflect.FieldDescriptor) {
 	t.Helper()
 	kind, err := protoregistry.GlobalTypes.FindMessageByName(field.ContainingMessage().FullName())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	many := bytes.Repeat(append(protowire.AppendTag(nil, field.Number(), protowire.BytesType), 0), 1001)
 	for name, data := range map[string][]byte{"well-formed": many, "malformed at the end": append(many, 0xff)} {
 		request := kind.New().Interface()
 		e := envelope{request: request}
-		if err := newCodec().Unmarshal(mem.BufferSlice{mem.SliceBuffer(data)}, &e); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, newCodec().Unmarshal(mem.BufferSlice{mem.SliceBuffer(data)}, &e))
 		if invalid, ok := errors.AsType[*lease.InvalidError](e.err); !ok || invalid.Field != string(field.Name()) || proto.Size(request) > 0 {
 			t.Errorf("%s, %s: %d bytes decoded, %v", field.FullName(), name, proto.Size(request), e.err)
 		}
@@ -55,9 +52,7 @@ func TestMemoryIsReservedBeforeDecoding(t *testing.T) {
 	request := &leasepb.BatchRenewRequest{}
 	e := envelope{request: request, memory: NewCallBudget(100_000).NewReservation(t.Context(), false)}
 	emptyRenewals := bytes.Repeat([]byte{0x0a, 0}, 1000)
-	if err := newCodec().Unmarshal(mem.BufferSlice{mem.SliceBuffer(emptyRenewals)}, &e); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, newCodec().Unmarshal(mem.BufferSlice{mem.SliceBuffer(emptyRenewals)}, &e))
 	if e.err == nil || len(request.GetRenewals()) > 0 {
 		t.Errorf("decoded %d renewals with error %v, want none and a rejection", len(request.GetRenewals()), e.err)
 	}

@@ -24,7 +24,7 @@ func (c distantConn) Invoke(ctx context.Context, method string, req, resp any, o
 	return c.ClientConnInterface.Invoke(ctx, method, req, resp, options...)
 }
 
-func TestASlowClusterIsReadyAndItsStatusNamesTheCause(t *testing.T) {
+func TestSlowClusterIsReadyAndReportsCause(t *testing.T) {
 	const roundTrip = 1500 * time.Millisecond
 	leader := startLeader(t)
 	follower := startWith(t, "n2", func(f *fakeNode, n *api.Config) {

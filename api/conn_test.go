@@ -12,31 +12,29 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/credentials"
 
 	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/internal/base/certs"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
+	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
-// nodeCertificate returns a certificate for n1, of a new CA.
+// nodeCertificate returns a certificate for n1 from a new CA.
 func nodeCertificate(t *testing.T) *tlsfiles.Source {
 	t.Helper()
 	dir := t.TempDir()
-	if err := errors.Join(certs.CreateCA(dir, time.Now()), certs.Issue(dir, certs.Request{Name: "n1", Hosts: []string{"127.0.0.1"}}, time.Now())); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(certs.CreateCA(dir, time.Now()), certs.Issue(dir, certs.Request{Name: "n1", Hosts: []string{"127.0.0.1"}}, time.Now())))
 	cert, key := certs.Paths(dir, "n1")
 	source, err := tlsfiles.Open(tlsfiles.Files{Cert: cert, Key: key, CA: filepath.Join(dir, certs.CAFile)}, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return source
 }
 
-func TestANodeSaysWhyItRejectsACertificate(t *testing.T) {
-	source, log := nodeCertificate(t), &logged{}
+func TestTLSHandshakeFailureIsLogged(t *testing.T) {
+	source, log := nodeCertificate(t), &logtest.Buffer{}
 	n := startWith(t, "n1", func(_ *fakeNode, n *api.Config) {
 		n.Credentials, n.Logger = credentials.NewTLS(source.Server(nil, "h2")), hclog.New(&hclog.LoggerOptions{Output: log})
 	})
@@ -50,14 +48,13 @@ func TestANodeSaysWhyItRejectsACertificate(t *testing.T) {
 	polltest.Eventually(t, 20*time.Second, "the node logs why", func() bool { return strings.Contains(log.String(), "unknown authority") })
 }
 
-// TestANodeSaysThatAClientUsesNoTLS connects with TLS to a node without, and the other way round.
-func TestANodeSaysThatAClientUsesNoTLS(t *testing.T) {
+func TestTLSMismatchIsLogged(t *testing.T) {
 	source := nodeCertificate(t)
 	for want, secured := range map[string]credentials.TransportCredentials{
 		"client uses TLS, but this node has no certificate": nil,
 		"client does not use TLS, which this node requires": credentials.NewTLS(source.Server(nil, "h2")),
 	} {
-		log := &logged{}
+		log := &logtest.Buffer{}
 		n := startWith(t, "n1", func(_ *fakeNode, n *api.Config) {
 			n.Credentials, n.Logger = secured, hclog.New(&hclog.LoggerOptions{Output: log})
 		})
@@ -65,13 +62,11 @@ func TestANodeSaysThatAClientUsesNoTLS(t *testing.T) {
 		if secured == nil {
 			_, err := tls.Dial("tcp", addr, &tls.Config{RootCAs: x509.NewCertPool(), NextProtos: []string{"h2"}})
 			if _, plain := errors.AsType[tls.RecordHeaderError](err); !plain {
-				t.Errorf("the client cannot tell that the node uses no TLS: %v", err)
+				t.Errorf("error does not show that the node has no TLS: %v", err)
 			}
 		} else {
 			conn, err := net.Dial("tcp", addr)
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			_, _ = io.WriteString(conn, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
 			_, _ = io.ReadAll(conn) // the node closes it
 			_ = conn.Close()

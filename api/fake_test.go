@@ -12,6 +12,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
@@ -29,8 +30,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// fakeNode is the consensus, the state and the peers of one node, all told by the
-// test; the gRPC servers around it are the real ones.
+// fakeNode fakes the consensus, state and peers of one node. The gRPC servers around it are real.
 type fakeNode struct {
 	id string
 
@@ -48,22 +48,22 @@ type fakeNode struct {
 	proposed []lease.Mutation
 
 	now      lease.Instant
-	records  []lease.Record // in the order of their keys
+	records  []lease.Record // sorted by key
 	entries  []lease.HistoryEntry
 	digests  []query.Digest
 	eventLog *eventlog.Log
 	listed   func() // called after each page
-	named    func() // called once, when the leader is asked for
+	named    func() // called once, by Leader
 	applied  uint64
 
-	peers map[string]grpc.ClientConnInterface
-	asked []string // the peers to which a connection was wanted
+	peers  map[string]grpc.ClientConnInterface
+	dialed []string // the arguments of Conn
 
 	network memoryNetwork // nil for loopback TCP
 
-	answerBudget int             // in bytes; 0 for the default
-	access       *access.Control // in a bubble
-	callBudget   uint64          // in bytes; 0 for 1 GiB, in a bubble
+	responseBudget int             // in bytes; 0 for the default
+	access         *access.Control // in a bubble
+	callBudget     uint64          // in bytes; 0 for 1 GiB, in a bubble
 }
 
 // locked runs change with the node's lock held.
@@ -258,33 +258,33 @@ func (f *fakeNode) EventLog() api.EventLog {
 func (f *fakeNode) Conn(id string) (grpc.ClientConnInterface, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.asked = append(f.asked, id)
+	f.dialed = append(f.dialed, id)
 	if conn, ok := f.peers[id]; ok {
 		return conn, nil
 	}
 	return nil, errors.New("no address")
 }
 
-// running is a node's two servers, and clients of them.
-type running struct {
+// testNode is a node's two servers, and clients of them.
+type testNode struct {
 	*fakeNode
-	leases   leasepb.LeaseServiceClient // over call streams, as clients of ours do it
+	leases   leasepb.LeaseServiceClient // uses call streams, like the Go client
 	public   *grpc.ClientConn
 	peer     *grpc.ClientConn
-	peerStop func() // ends the peer server and its connections at once
+	peerStop func() // stops the peer server and closes its connections
 	gateway  *api.Gateway
 	health   *api.Health
 	registry *prometheus.Registry
 }
 
-// start runs a node that knows of nobody, with a clock at one million milliseconds.
-func start(t *testing.T, id string) *running {
+// start runs a node without a leader or peers. Its clock is at one million milliseconds.
+func start(t *testing.T, id string) *testNode {
 	t.Helper()
 	return startWith(t, id, func(*fakeNode, *api.Config) {})
 }
 
-// startWith is start, with change done before anything runs.
-func startWith(t *testing.T, id string, change func(*fakeNode, *api.Config)) *running {
+// startWith is like start, but first calls change.
+func startWith(t *testing.T, id string, change func(*fakeNode, *api.Config)) *testNode {
 	t.Helper()
 	f := &fakeNode{id: id, applied: 42, now: lease.InstantFromMillis(1_000_000), reading: lease.InstantFromMillis(1_000_000), peers: map[string]grpc.ClientConnInterface{}}
 	f.members = []api.Member{{ID: "n1", PeerAddr: "p1:1", Role: api.RoleVoter}, {ID: "n2", PeerAddr: "p2:1", Role: api.RoleVoter}, {ID: "n3", PeerAddr: "p3:1", Role: api.RoleLearner}}
@@ -294,11 +294,9 @@ func startWith(t *testing.T, id string, change func(*fakeNode, *api.Config)) *ru
 		return api.Condition{RoundTrips: map[string]time.Duration{"distant": 4 * time.Second}}
 	}
 	change(f, &node)
-	r := &running{fakeNode: f, health: api.NewHealth(node), registry: prometheus.NewRegistry()}
+	r := &testNode{fakeNode: f, health: api.NewHealth(node), registry: prometheus.NewRegistry()}
 	public, err := api.NewPublicServer(node, r.health, r.registry)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	r.gateway = public.Gateway
 	peer := api.NewPeerServer(node, public)
 	r.peerStop = peer.Stop
@@ -331,19 +329,17 @@ func (f *fakeNode) serve(t *testing.T, server grpcServer) *grpc.ClientConn {
 	return f.network.connect(t, addr)
 }
 
-// connect makes a connection to addr as nodes have it to each other.
+// connect dials addr with the options of a peer connection.
 func connect(t *testing.T, addr string, options ...grpc.DialOption) *grpc.ClientConn {
 	t.Helper()
 	options = append(append(callstream.DialOptions(), grpc.WithTransportCredentials(insecure.NewCredentials())), options...)
 	conn, err := grpc.NewClient("passthrough:///"+addr, options...)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(func() { _ = conn.Close() })
 	return conn
 }
 
-// streamed returns a connection to where conn goes, of which calls travel on a call stream.
+// streamed returns a connection to the target of conn that uses a call stream.
 func (f *fakeNode) streamed(t *testing.T, conn *grpc.ClientConn) *callstream.Conn {
 	t.Helper()
 	b := callstream.Over(f.network.connect(t, strings.TrimPrefix(conn.Target(), "passthrough:///")))
@@ -351,23 +347,23 @@ func (f *fakeNode) streamed(t *testing.T, conn *grpc.ClientConn) *callstream.Con
 	return b
 }
 
-// startLeader runs a node that leads.
-func startLeader(t *testing.T) *running {
+// startLeader runs a leader.
+func startLeader(t *testing.T) *testNode {
 	n := start(t, "n1")
 	n.locked(func() { n.leads, n.leader = true, api.Leader{ID: "n1", APIAddr: "n1:7201"} })
 	awaitReady(t, n)
 	return n
 }
 
-// awaitReady waits until n is ready. Before, it asks the leader to confirm that it leads, which
-// tests may have hang.
-func awaitReady(t *testing.T, n *running) {
+// awaitReady waits until n is ready. Until then, n calls ConfirmLeadership on the leader, which some
+// tests block.
+func awaitReady(t *testing.T, n *testNode) {
 	t.Helper()
 	polltest.Eventually(t, 20*time.Second, "the node is ready", func() bool { return n.health.NotReady() == nil })
 }
 
 // startPair runs a leader, n1, and a follower, n2, that knows it.
-func startPair(t *testing.T) (leader, follower *running) {
+func startPair(t *testing.T) (leader, follower *testNode) {
 	leader, follower = startLeader(t), start(t, "n2")
 	follower.locked(func() {
 		follower.leader, follower.peers["n1"] = api.Leader{ID: "n1", APIAddr: "n1:7201"}, leader.streamed(t, leader.peer)
@@ -376,8 +372,8 @@ func startPair(t *testing.T) (leader, follower *running) {
 	return leader, follower
 }
 
-// within is a context that lasts long enough for anything that works.
-func within(t *testing.T) context.Context {
+// testContext returns a context with a generous timeout.
+func testContext(t *testing.T) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	t.Cleanup(cancel)
 	return ctx
@@ -389,7 +385,7 @@ func renewal(key string) *leasepb.RenewRequest {
 	return &leasepb.RenewRequest{Key: []byte(key), Owner: []byte("o"), Epoch: 1, TtlMs: 1000}
 }
 
-// wantCode checks what the failure of a call stands for.
+// wantCode checks the lease error code of a failed call.
 func wantCode(t *testing.T, err error, effect wire.Effect, want lease.Code) {
 	t.Helper()
 	if got := lease.CodeOf(wire.FromCall(err, effect)); got != want || !wire.IsServerStatus(err) {

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
@@ -26,8 +27,8 @@ import (
 
 // tenants is a leader that commits nothing, with the identities "noisy", "loud" and "quiet".
 type tenants struct {
-	*bubbled
-	*holding
+	*bubbleNode
+	*proposalGate
 	park     chan struct{} // each value parks a poll
 	rejected atomic.Int64
 }
@@ -37,11 +38,9 @@ func startTenants(t *testing.T, budget uint64) *tenants {
 tokens: [{identity: noisy, sha256: %x}, {identity: quiet, sha256: %x}, {identity: loud, sha256: %x}]
 rules: [{identities: [noisy, quiet, loud], permissions: [hold], keys: ["k*"]}]
 `, sha256.Sum256([]byte("noisy")), sha256.Sum256([]byte("quiet")), sha256.Sum256([]byte("loud"))))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	n := &tenants{park: make(chan struct{})}
-	n.bubbled = startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
+	n.bubbleNode = startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
 		f.callBudget, f.access = budget, access.NewControl(policy)
 		f.wait = func(ctx context.Context, _ lease.Poll) (lease.Result, error) {
 			n.begun <- struct{}{}
@@ -54,7 +53,7 @@ rules: [{identities: [noisy, quiet, loud], permissions: [hold], keys: ["k*"]}]
 			return lease.Result{}, ctx.Err()
 		}
 	})
-	n.holding = hold(n.running)
+	n.proposalGate = hold(n.testNode)
 	return n
 }
 
@@ -96,18 +95,18 @@ func (n *tenants) start(identity string, calls int, call tenantCall) int {
 type tenantCall func(context.Context, leasepb.LeaseServiceClient) error
 
 func acquireCall(ctx context.Context, c leasepb.LeaseServiceClient) error {
-	return second(c.Acquire(ctx, paddedAcquire(0)))
+	return errOf(c.Acquire(ctx, paddedAcquire(0)))
 }
 
 func pollCall(ctx context.Context, c leasepb.LeaseServiceClient) error {
-	return second(c.Acquire(ctx, &leasepb.AcquireRequest{Key: []byte("k"), Owner: []byte("o"), TtlMs: 10_000, RequestId: []byte("r"), WaitMs: 100, WaitedMs: 600_000}))
+	return errOf(c.Acquire(ctx, &leasepb.AcquireRequest{Key: []byte("k"), Owner: []byte("o"), TtlMs: 10_000, RequestId: []byte("r"), WaitMs: 100, WaitedMs: 600_000}))
 }
 
 func renewCall(ctx context.Context, c leasepb.LeaseServiceClient) error {
-	return second(c.Renew(ctx, renewal("k")))
+	return errOf(c.Renew(ctx, renewal("k")))
 }
 
-func TestAClientThatFloodsANodeWaitsForItself(t *testing.T) {
+func TestFloodDelaysOnlyItsOwnFlow(t *testing.T) {
 	onBothPorts(t, "acquire", 0, func(t *testing.T, n *tenants) {
 		if got := n.start("noisy", 600, acquireCall) + n.start("noisy", 600, acquireCall); got != 1000 {
 			t.Errorf("two replicas have %d calls in progress, want 1000", got)
@@ -121,7 +120,7 @@ func TestAClientThatFloodsANodeWaitsForItself(t *testing.T) {
 	})
 }
 
-func TestAPollHoldsItsSlotUntilItIsParked(t *testing.T) {
+func TestPollHoldsSlotUntilParked(t *testing.T) {
 	onBothPorts(t, "poll", 0, func(t *testing.T, n *tenants) {
 		if got := n.start("noisy", 505, pollCall) + n.start("noisy", 505, pollCall); got != 1000 {
 			t.Errorf("%d polls are in progress, want 1000", got)
@@ -137,11 +136,11 @@ func TestAPollHoldsItsSlotUntilItIsParked(t *testing.T) {
 	})
 }
 
-func TestBatchesDoNotQueueBehindThoseOfAnotherFlow(t *testing.T) {
+func TestBatchesDoNotQueueBehindOtherFlows(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		batch := func(size int) tenantCall {
 			return func(ctx context.Context, c leasepb.LeaseServiceClient) error {
-				return second(c.BatchRenew(ctx, &leasepb.BatchRenewRequest{Renewals: many(size)}))
+				return errOf(c.BatchRenew(ctx, &leasepb.BatchRenewRequest{Renewals: many(size)}))
 			}
 		}
 		n := startTenants(t, 0)
@@ -151,7 +150,7 @@ func TestBatchesDoNotQueueBehindThoseOfAnotherFlow(t *testing.T) {
 	})
 }
 
-func TestAFlowIsForwardedAndCannotBeForged(t *testing.T) {
+func TestFlowIsForwardedAndCannotBeForged(t *testing.T) {
 	leader, follower := startPair(t)
 	flows := make(chan string, 1)
 	leader.locked(func() {
@@ -160,11 +159,9 @@ func TestAFlowIsForwardedAndCannotBeForged(t *testing.T) {
 			return make([]lease.Outcome, len(ms)), nil
 		}
 	})
-	for _, n := range []*running{leader, follower} {
+	for _, n := range []*testNode{leader, follower} {
 		for _, method := range []string{"Renew", "BatchRenew"} { // on a call stream, and unary
-			if _, err := calls()[method](flow.With(within(t), "forged"), n.leases); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, errOf(calls()[method](flow.With(testContext(t), "forged"), n.leases)))
 			if got := <-flows; got != "@127.0.0.1/32" {
 				t.Errorf("%s at %s has the flow %q", method, n.id, got)
 			}
@@ -175,10 +172,23 @@ func TestAFlowIsForwardedAndCannotBeForged(t *testing.T) {
 func TestLargeAcquiresTakeMoreSlots(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		large := func(ctx context.Context, c leasepb.LeaseServiceClient) error {
-			return second(c.Acquire(ctx, paddedAcquire(4000)))
+			return errOf(c.Acquire(ctx, paddedAcquire(4000)))
 		}
 		if got := startTenants(t, 0).start("noisy", 50, large); got != 31 {
 			t.Errorf("%d acquires are in progress, want 31", got)
+		}
+	})
+}
+
+func TestWatchStartWaitsForCallSlot(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		n := startTenants(t, 0)
+		n.start("noisy", 1000, acquireCall)
+		for _, identity := range []string{"noisy", "quiet"} {
+			n.start(identity, 1, func(ctx context.Context, c leasepb.LeaseServiceClient) error {
+				return errOf(c.Watch(ctx, &leasepb.WatchRequest{Key: []byte("k")}))
+			})
+			require.Equal(t, 1, int(gauge(t, n.testNode, "leasenode_throttled_calls")), "after a watch by %s", identity)
 		}
 	})
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/leasenode/leasenode/api"
@@ -16,20 +17,20 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-func TestAFollowerForwardsEverything(t *testing.T) {
+func TestForwardAllMethods(t *testing.T) {
 	leader, follower := startPair(t)
 	leader.locked(func() { leader.records = []lease.Record{{Key: "k", Owner: "o", Epoch: 3, LeaseUntil: at(1_002_000)}} })
 	for name, call := range calls() {
-		direct, err := call(within(t), leader.leases)
+		direct, err := call(testContext(t), leader.leases)
 		if err != nil {
 			t.Fatalf("%s on the leader: %v", name, err)
 		}
-		passed, err := call(within(t), follower.leases)
+		passed, err := call(testContext(t), follower.leases)
 		if err != nil {
 			t.Fatalf("%s on the follower: %v", name, err)
 		}
 		if !proto.Equal(direct, passed) {
-			t.Errorf("%s: the leader says %v, through a follower %v", name, direct, passed)
+			t.Errorf("%s: leader returned %v, follower returned %v", name, direct, passed)
 		}
 		if id := passed.(interface{ GetLeader() *leasepb.Leader }).GetLeader().GetId(); id != "n1" {
 			t.Errorf("%s names the leader %q", name, id)
@@ -40,7 +41,7 @@ func TestAFollowerForwardsEverything(t *testing.T) {
 	}
 }
 
-// calls are one call of each method.
+// calls returns one call for each method.
 func calls() map[string]func(context.Context, leasepb.LeaseServiceClient) (proto.Message, error) {
 	k, o := []byte("k"), []byte("o")
 	type client = leasepb.LeaseServiceClient
@@ -80,7 +81,7 @@ func effectOf(method string) wire.Effect {
 	}
 }
 
-func TestARejectionComesThroughAFollowerAsItIs(t *testing.T) {
+func TestForwardPreservesRejection(t *testing.T) {
 	leader, follower := startPair(t)
 	held := &lease.HeldError{Record: lease.Record{Key: "k", Owner: "x", Epoch: 3, LeaseUntil: at(1_000_500), Attributes: map[string]string{"at": "h:1"}}, Remaining: 500 * time.Millisecond}
 	leader.locked(func() {
@@ -88,43 +89,42 @@ func TestARejectionComesThroughAFollowerAsItIs(t *testing.T) {
 			return []lease.Outcome{{Err: held}}, nil
 		}
 	})
-	_, err := follower.leases.Acquire(within(t), &leasepb.AcquireRequest{Key: []byte("k"), Owner: []byte("o"), TtlMs: 1000})
+	_, err := follower.leases.Acquire(testContext(t), &leasepb.AcquireRequest{Key: []byte("k"), Owner: []byte("o"), TtlMs: 1000})
 	var got *lease.HeldError
 	if !errors.As(wire.FromCall(err, wire.Mutates), &got) || got.Error() != held.Error() || got.Record.Attributes["at"] != "h:1" {
 		t.Errorf("got %v, want %v", err, held)
 	}
 	if l := wire.LeaderOf(err); l != (api.Leader{ID: "n1", APIAddr: "n1:7201"}) {
-		t.Errorf("names the leader %v", l)
+		t.Errorf("unexpected leader hint %v", l)
 	}
 }
 
-func TestWithoutALeaderNothingIsDone(t *testing.T) {
+func TestForwardWithoutLeaderIsUnavailable(t *testing.T) {
 	for name, leader := range map[string]api.Leader{
-		"unknown":      {},
-		"out of reach": {ID: "n1", APIAddr: "n1:7201"},
+		"unknown":     {},
+		"unreachable": {ID: "n1", APIAddr: "n1:7201"},
 	} {
 		n := start(t, "n2")
 		n.locked(func() { n.leader = leader })
 		for method, call := range calls() {
-			_, err := call(within(t), n.leases)
+			_, err := call(testContext(t), n.leases)
 			t.Run(name+" "+method, func(t *testing.T) {
 				wantCode(t, err, effectOf(method), lease.CodeUnavailable)
 				if got := wire.LeaderOf(err); got != leader {
-					t.Errorf("names the leader %v, want %v", got, leader)
+					t.Errorf("leader hint = %v, want %v", got, leader)
 				}
 			})
 		}
 		if len(n.proposed) != 0 {
 			t.Errorf("%s: proposed %v", name, n.proposed)
 		}
-		if leader.ID != "n1" && len(n.asked) != 0 {
-			t.Errorf("%s: it was forwarded to %q", name, n.asked)
+		if leader.ID != "n1" && len(n.dialed) != 0 {
+			t.Errorf("%s: forwarded to %q, want no forwarding", name, n.dialed)
 		}
 	}
 }
 
-// A node that has been elected opens its term for what comes, and holds that so long.
-func TestAnElectedNodeHoldsWhatComes(t *testing.T) {
+func TestNewLeaderQueuesCallsUntilTermOpens(t *testing.T) {
 	n := start(t, "n2")
 	n.locked(func() {
 		n.leader = api.Leader{ID: "n2", APIAddr: "n2:7201"}
@@ -137,44 +137,44 @@ func TestAnElectedNodeHoldsWhatComes(t *testing.T) {
 	})
 	for method, call := range calls() {
 		n.locked(func() { n.leads = false })
-		if _, err := call(within(t), n.leases); err != nil {
+		if _, err := call(testContext(t), n.leases); err != nil {
 			t.Errorf("%s: %v", method, err)
 		}
 	}
-	if len(n.asked) != 0 {
-		t.Errorf("it was forwarded to %q", n.asked)
+	if len(n.dialed) != 0 {
+		t.Errorf("forwarded to %q, want no forwarding", n.dialed)
 	}
 }
 
-func TestTwoNodesThatTakeEachOtherForTheLeaderDoNotLoop(t *testing.T) {
+func TestForwardDoesNotLoop(t *testing.T) {
 	a, b := start(t, "n1"), start(t, "n2")
 	a.locked(func() { a.leader, a.peers["n2"] = api.Leader{ID: "n2"}, b.peer })
 	b.locked(func() { b.leader, b.peers["n1"] = api.Leader{ID: "n1"}, a.peer })
 	for method, call := range calls() {
-		_, err := call(within(t), a.leases)
+		_, err := call(testContext(t), a.leases)
 		wantCode(t, err, effectOf(method), lease.CodeUnavailable)
 		if got := wire.LeaderOf(err); got.ID != "n1" {
-			t.Errorf("%s: answered by %v and not by the node asked second", method, got)
+			t.Errorf("%s: leader hint = %v, want that of the second node", method, got)
 		}
 	}
 }
 
-func TestALeaderThatStepsDownHasNotDoneIt(t *testing.T) {
+func TestForwardToDeposedLeaderIsUnavailable(t *testing.T) {
 	n := startLeader(t)
 	n.locked(func() {
 		n.propose = func(context.Context, []lease.Mutation) ([]lease.Outcome, error) {
 			n.locked(func() { n.leads, n.leader = false, api.Leader{ID: "n2", APIAddr: "n2:7201"} })
-			return nil, fmt.Errorf("no longer: %w", lease.ErrUnavailable)
+			return nil, fmt.Errorf("deposed: %w", lease.ErrUnavailable)
 		}
 	})
-	_, err := n.leases.Renew(within(t), renewal("k"))
+	_, err := n.leases.Renew(testContext(t), renewal("k"))
 	wantCode(t, err, wire.Mutates, lease.CodeUnavailable)
 	if got := wire.LeaderOf(err); got.ID != "n2" {
-		t.Errorf("names the leader %v, want the new one", got)
+		t.Errorf("leader hint = %v, want the new leader", got)
 	}
 }
 
-func TestWhatWasSentAndNotHeardOfIsUnknown(t *testing.T) {
+func TestForwardWithoutResponseIsUnknown(t *testing.T) {
 	for method, call := range calls() {
 		want := lease.CodeOutcomeUnknown
 		if effectOf(method) == wire.Reads {
@@ -187,7 +187,7 @@ func TestWhatWasSentAndNotHeardOfIsUnknown(t *testing.T) {
 			defer cancel()
 			_, err := call(ctx, follower.leases)
 			if len(reached) == 0 || ctx.Err() != nil {
-				t.Errorf("%s did not reach the leader, or was not answered before its deadline: %v", method, err)
+				t.Errorf("%s did not reach the leader, or got no response before its deadline: %v", method, err)
 			}
 			wantCode(t, err, effectOf(method), want)
 		})
@@ -195,12 +195,13 @@ func TestWhatWasSentAndNotHeardOfIsUnknown(t *testing.T) {
 	leader, follower := startPair(t)
 	reached := hangCalls(leader)
 	go func() { <-reached; leader.peerStop() }()
-	_, err := follower.leases.Renew(within(t), renewal("k"))
+	_, err := follower.leases.Renew(testContext(t), renewal("k"))
 	wantCode(t, err, wire.Mutates, lease.CodeOutcomeUnknown)
 }
 
-// hangCalls has calls hang at leader until their contexts end. The channel gets a token for each.
-func hangCalls(leader *running) <-chan struct{} {
+// hangCalls blocks calls on leader until their contexts are done. The channel receives a value for
+// each.
+func hangCalls(leader *testNode) <-chan struct{} {
 	reached := make(chan struct{}, 1)
 	hang := func(ctx context.Context) error { reached <- struct{}{}; <-ctx.Done(); return ctx.Err() }
 	leader.locked(func() {
@@ -210,9 +211,9 @@ func hangCalls(leader *running) <-chan struct{} {
 	return reached
 }
 
-// A leader that was cut off does not hear of its end: what was forwarded to it ends when
-// another leads, and not only at its deadline.
-func TestForwardedCallsEndWhenAnotherLeads(t *testing.T) {
+// A partitioned leader does not learn that it was deposed. Calls forwarded to it must not wait for
+// their deadline.
+func TestForwardedCallsFailOnLeaderChange(t *testing.T) {
 	leader, follower := startPair(t)
 	reached := hangCalls(leader)
 	for method, call := range calls() {
@@ -222,7 +223,7 @@ func TestForwardedCallsEndWhenAnotherLeads(t *testing.T) {
 			follower.locked(func() { follower.leader = api.Leader{ID: "n3", APIAddr: "n3:7201"} })
 		}()
 		began := time.Now()
-		_, err := call(within(t), follower.leases)
+		_, err := call(testContext(t), follower.leases)
 		if took := time.Since(began); took > 10*time.Second {
 			t.Errorf("%s ended after %v", method, took)
 		}
@@ -237,44 +238,44 @@ func TestForwardedCallsEndWhenAnotherLeads(t *testing.T) {
 	}
 }
 
-func TestAForwardedReadMovesToTheNewLeader(t *testing.T) {
+func TestForwardedReadMovesToNewLeader(t *testing.T) {
 	leader, follower := startPair(t)
 	reached := hangCalls(leader)
 	go func() {
 		<-reached
 		follower.locked(func() { follower.leads, follower.leader = true, api.Leader{ID: "n2"} })
 	}()
-	got, err := follower.leases.Get(within(t), &leasepb.GetRequest{Key: []byte("k")})
+	got, err := follower.leases.Get(testContext(t), &leasepb.GetRequest{Key: []byte("k")})
 	if err != nil || got.GetLeader().GetId() != "n2" {
 		t.Errorf("got %v, %v", got, err)
 	}
 }
 
-func TestWhatCouldNotBeSentIsNotDone(t *testing.T) {
+func TestForwardUnsentCallIsUnavailable(t *testing.T) {
 	n := start(t, "n2")
 	n.locked(func() { n.leader, n.peers["n1"] = api.Leader{ID: "n1"}, connect(t, "127.0.0.1:1") })
-	_, err := n.leases.Renew(within(t), renewal("k"))
+	_, err := n.leases.Renew(testContext(t), renewal("k"))
 	wantCode(t, err, wire.Mutates, lease.CodeUnavailable)
 }
 
-func TestAFailureThatExplainsNothingIsTakenForTheWorst(t *testing.T) {
+func TestForwardFailureWithoutReasonIsConservative(t *testing.T) {
 	n := startLeader(t)
 	n.locked(func() {
 		n.propose = func(context.Context, []lease.Mutation) ([]lease.Outcome, error) { return nil, errors.New("a bug") }
 		n.confirm = func(context.Context) error { return errors.New("a bug") }
 	})
-	_, err := n.leases.Renew(within(t), renewal("k"))
+	_, err := n.leases.Renew(testContext(t), renewal("k"))
 	wantCode(t, err, wire.Mutates, lease.CodeOutcomeUnknown)
-	_, err = n.leases.Get(within(t), &leasepb.GetRequest{Key: []byte("k")})
+	_, err = n.leases.Get(testContext(t), &leasepb.GetRequest{Key: []byte("k")})
 	wantCode(t, err, wire.Reads, lease.CodeUnavailable)
 	n.locked(func() {
 		n.propose = func(context.Context, []lease.Mutation) ([]lease.Outcome, error) { return nil, nil }
 	})
-	_, err = n.leases.Renew(within(t), renewal("k"))
+	_, err = n.leases.Renew(testContext(t), renewal("k"))
 	wantCode(t, err, wire.Mutates, lease.CodeOutcomeUnknown)
 }
 
-func TestABatchHasAResultForEachRenewal(t *testing.T) {
+func TestBatchRenewHasResultPerRenewal(t *testing.T) {
 	leader, follower := startPair(t)
 	leader.locked(func() {
 		leader.propose = func(_ context.Context, ms []lease.Mutation) ([]lease.Outcome, error) {
@@ -298,10 +299,8 @@ func TestABatchHasAResultForEachRenewal(t *testing.T) {
 	invalid.TtlMs = 1
 	req := &leasepb.BatchRenewRequest{Renewals: []*leasepb.RenewRequest{renewal("a"), invalid, renewal("lost"), renewal("unknown"), renewal("unavailable"), renewal("b")}}
 	for _, client := range []leasepb.LeaseServiceClient{leader.leases, follower.leases} {
-		resp, err := client.BatchRenew(within(t), req)
-		if err != nil {
-			t.Fatal(err)
-		}
+		resp, err := client.BatchRenew(testContext(t), req)
+		require.NoError(t, err)
 		var got []string
 		for _, r := range resp.GetResults() {
 			if f := r.GetFailure(); f != nil {
@@ -319,7 +318,7 @@ func TestABatchHasAResultForEachRenewal(t *testing.T) {
 	}
 }
 
-func TestAnUnservedBatchFailsAsAWhole(t *testing.T) {
+func TestBatchFailsAsAWholeIfUnserved(t *testing.T) {
 	leader, _ := startPair(t)
 	for want, outcomes := range map[lease.Code][]lease.Outcome{
 		lease.CodeUnavailable:    {{Err: lease.ErrUnavailable}, {Err: lease.ErrUnavailable}},
@@ -329,14 +328,14 @@ func TestAnUnservedBatchFailsAsAWhole(t *testing.T) {
 		leader.locked(func() {
 			leader.propose = func(context.Context, []lease.Mutation) ([]lease.Outcome, error) { return outcomes, nil }
 		})
-		_, err := leader.leases.BatchRenew(within(t), &leasepb.BatchRenewRequest{Renewals: []*leasepb.RenewRequest{renewal("a"), renewal("b")}})
+		_, err := leader.leases.BatchRenew(testContext(t), &leasepb.BatchRenewRequest{Renewals: []*leasepb.RenewRequest{renewal("a"), renewal("b")}})
 		if lease.CodeOf(wire.FromCall(err, wire.Mutates)) != want {
 			t.Errorf("got %v, want %q", err, want)
 		}
 	}
 }
 
-func TestABatchOfReleasesHasAResultForEach(t *testing.T) {
+func TestBatchReleaseHasResultPerRelease(t *testing.T) {
 	leader, follower := startPair(t)
 	leader.locked(func() {
 		leader.propose = func(_ context.Context, ms []lease.Mutation) ([]lease.Outcome, error) {
@@ -356,14 +355,10 @@ func TestABatchOfReleasesHasAResultForEach(t *testing.T) {
 	noEpoch, named := release("a"), release("a")
 	noEpoch.Epoch, named.To = 0, []byte("b")
 	for _, client := range []leasepb.LeaseServiceClient{leader.leases, follower.leases} {
-		resp, err := client.BatchRelease(within(t), &leasepb.BatchReleaseRequest{Releases: []*leasepb.ReleaseRequest{release("a"), noEpoch, release("unknown"), named, release("b")}})
-		if err != nil {
-			t.Fatal(err)
-		}
+		resp, err := client.BatchRelease(testContext(t), &leasepb.BatchReleaseRequest{Releases: []*leasepb.ReleaseRequest{release("a"), noEpoch, release("unknown"), named, release("b")}})
+		require.NoError(t, err)
 		outcomes, err := wire.OutcomesFromProto(resp, 5)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		var got []string
 		for _, o := range outcomes {
 			if invalid, ok := errors.AsType[*lease.InvalidError](o.Err); ok {
@@ -384,8 +379,8 @@ func TestABatchOfReleasesHasAResultForEach(t *testing.T) {
 	if n := len(leader.proposed); n != 6 {
 		t.Errorf("%d releases were proposed in two calls, want 3 each", n)
 	}
-	resp, err := follower.leases.BatchRelease(within(t), &leasepb.BatchReleaseRequest{})
+	resp, err := follower.leases.BatchRelease(testContext(t), &leasepb.BatchReleaseRequest{})
 	if err != nil || len(resp.GetResults()) != 0 {
-		t.Errorf("none: %v, %v", resp, err)
+		t.Errorf("empty batch: %v, %v", resp, err)
 	}
 }

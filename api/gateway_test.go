@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 
 	"github.com/leasenode/leasenode/api"
@@ -22,17 +23,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// serveByHTTP serves the HTTP interface of n until the test ends, and returns where.
-func serveByHTTP(t *testing.T, n *running) string {
+// serveHTTP serves the HTTP API of n until the test ends, and returns its address.
+func serveHTTP(t *testing.T, n *testNode) string {
 	t.Helper()
 	handler, err := web.New(web.Config{Calls: n.gateway})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	server := &http.Server{Handler: handler, ConnContext: n.gateway.ConnContext}
 	served := make(chan struct{})
 	go func() { defer close(served); _ = server.Serve(api.OpenPort(listener, n.gateway, nil).HTTP()) }()
@@ -40,33 +37,27 @@ func serveByHTTP(t *testing.T, n *running) string {
 	return listener.Addr().String()
 }
 
-// requestUnread sends a request at addr, and reads nothing of the answer.
+// requestUnread sends a request to addr without reading the response.
 func requestUnread(t *testing.T, addr, head, body string) net.Conn {
 	t.Helper()
-	conn, err := (&net.Dialer{}).DialContext(within(t), "tcp", addr)
-	if err != nil {
-		t.Fatal(err)
-	}
+	conn, err := (&net.Dialer{}).DialContext(testContext(t), "tcp", addr)
+	require.NoError(t, err)
 	t.Cleanup(func() { _ = conn.Close() })
-	if err := conn.(*net.TCPConn).SetReadBuffer(4 << 10); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := fmt.Fprintf(conn, "%s HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n%s", head, len(body), body); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, conn.(*net.TCPConn).SetReadBuffer(4<<10))
+	require.NoError(t, errOf(fmt.Fprintf(conn, "%s HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n%s", head, len(body), body)))
 	return conn
 }
 
-// TestUnreadHTTPResponsesCount holds that pages, watches and batches that a client has not read by HTTP
-// use the budgets of those by gRPC, until the client has gone.
-func TestUnreadHTTPResponsesCount(t *testing.T) {
+// Unread pages, watches and batches count against the same budgets as with gRPC, until the client
+// disconnects.
+func TestHTTPUnreadResponsesAreCounted(t *testing.T) {
 	n := startWith(t, "n1", func(f *fakeNode, _ *api.Config) {
 		f.leads, f.leader, f.propose = true, api.Leader{ID: "n1", APIAddr: "n1:7201"}, grantLarge
 		for i := range lease.MaxPageSize {
 			f.records = append(f.records, lease.Record{Key: fmt.Sprintf("k%04d", i), Owner: "o", Epoch: 1, LeaseUntil: at(9_000_000), Attributes: map[string]string{"a": strings.Repeat("x", largeValue)}})
 		}
 	})
-	addr := serveByHTTP(t, n)
+	addr := serveHTTP(t, n)
 	renewals := strings.Repeat(`{"key": "k", "owner": "o", "epoch": 1, "ttl_ms": 1000},`, lease.MaxBatchRenew)
 	for _, c := range []struct{ head, body, metric string }{
 		{"GET /v1/leases?page_size=1000", "", pendingBytes},
@@ -79,9 +70,8 @@ func TestUnreadHTTPResponsesCount(t *testing.T) {
 	}
 }
 
-// TestCallsByHTTPAreThoseOfClients holds that calls by HTTP are counted, forwarded and given a
-// deadline, as those by gRPC.
-func TestCallsByHTTPAreThoseOfClients(t *testing.T) {
+// HTTP calls are counted, forwarded and given a deadline, like gRPC calls.
+func TestHTTPCallsUseInterceptors(t *testing.T) {
 	leader, follower := startPair(t)
 	var left time.Duration
 	leader.locked(func() {
@@ -91,25 +81,22 @@ func TestCallsByHTTPAreThoseOfClients(t *testing.T) {
 			return grantLarge(ctx, ms)
 		}
 	})
-	result, err := http.Post("http://"+serveByHTTP(t, follower)+"/v1/renew", "", strings.NewReader(`{"key": "small", "owner": "o", "epoch": 1, "ttl_ms": 1000}`))
-	if err != nil {
-		t.Fatal(err)
-	}
+	result, err := http.Post("http://"+serveHTTP(t, follower)+"/v1/renew", "", strings.NewReader(`{"key": "small", "owner": "o", "epoch": 1, "ttl_ms": 1000}`))
+	require.NoError(t, err)
 	defer result.Body.Close()
 	text, err := io.ReadAll(result.Body)
 	if err != nil || result.StatusCode != http.StatusOK || !strings.Contains(string(text), `"leader":{"id":"n1"`) {
 		t.Errorf("%d, %s, %v", result.StatusCode, text, err)
 	}
 	if left < 20*time.Second || left > 30*time.Second {
-		t.Errorf("the call had %v", left)
+		t.Errorf("handler deadline is in %v, want the default timeout", left)
 	}
 	if calls := seconds(t, follower, "LeaseService/Renew"); calls != 1 {
 		t.Errorf("the follower has counted %v calls", calls)
 	}
 }
 
-// TestTracesGoOnByHTTP holds that the trace of a client has its calls by HTTP in it.
-func TestTracesGoOnByHTTP(t *testing.T) {
+func TestHTTPPropagatesTraceContext(t *testing.T) {
 	const parent = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
 	traced := ""
 	n := startWith(t, "n1", func(f *fakeNode, node *api.Config) {
@@ -121,24 +108,20 @@ func TestTracesGoOnByHTTP(t *testing.T) {
 			return handle(ctx, request)
 		}
 	})
-	request, err := http.NewRequestWithContext(within(t), http.MethodGet, "http://"+serveByHTTP(t, n)+"/v1/lease?key=k", nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	request, err := http.NewRequestWithContext(testContext(t), http.MethodGet, "http://"+serveHTTP(t, n)+"/v1/lease?key=k", nil)
+	require.NoError(t, err)
 	request.Header.Set("traceparent", parent)
 	result, err := http.DefaultClient.Do(request)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	_ = result.Body.Close()
 	if traced != parent {
-		t.Errorf("the call is of the trace %q", traced)
+		t.Errorf("traceparent = %q, want the client's", traced)
 	}
 }
 
-func TestAnHTTPBodyCountsBeforeItIsDecoded(t *testing.T) {
+func TestHTTPBodyCountsBeforeDecoding(t *testing.T) {
 	n := startWith(t, "n1", func(_ *fakeNode, n *api.Config) { n.Calls = api.NewCallBudget(256 << 10) })
-	addr := serveByHTTP(t, n)
+	addr := serveHTTP(t, n)
 	// The body fits into three quarters of the budget, but not into the renewals' quarter.
 	for head, want := range map[string]string{"POST /v1/renew": "429", "POST /v1/acquire": "400"} {
 		line, err := bufio.NewReader(requestUnread(t, addr, head, strings.Repeat("x", 40<<10))).ReadString('\n')
@@ -153,18 +136,14 @@ func TestHTTPDenialPrecedesTheBody(t *testing.T) {
 	n := startWith(t, "n1", func(_ *fakeNode, n *api.Config) { n.Access = tokenPolicy(t) })
 	const origin = "https://example.org"
 	handler, err := web.New(web.Config{Calls: n.gateway, Origins: []string{origin}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	server := httptest.NewUnstartedServer(handler)
 	server.Listener, server.Config.ConnContext = api.OpenPort(server.Listener, n.gateway, nil).HTTP(), n.gateway.ConnContext
 	server.Start()
 	defer server.Close()
 	for token, want := range map[string]int{"": http.StatusUnauthorized, "eve": http.StatusForbidden, "a.forged.jwt": http.StatusServiceUnavailable} {
 		conn, err := net.Dial("tcp", server.Listener.Addr().String())
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		_, _ = fmt.Fprintf(conn, "POST /v1/renew HTTP/1.1\r\nHost: localhost\r\nOrigin: %s\r\nAuthorization: Bearer %s\r\nContent-Length: 1000\r\n\r\n", origin, token)
 		response, err := http.ReadResponse(bufio.NewReader(conn), nil)
 		if err != nil || response.StatusCode != want || response.Header.Get("Access-Control-Allow-Origin") != origin {

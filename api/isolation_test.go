@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/credentials"
 
 	"github.com/leasenode/leasenode/api"
@@ -21,7 +22,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-func TestOneFlowCannotTakeAllWatches(t *testing.T) {
+func TestWatchesAreLimitedPerFlow(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) { f.callBudget = 1 << 20 })
 		flooder, _ := n.client()
@@ -40,7 +41,7 @@ func TestOneFlowCannotTakeAllWatches(t *testing.T) {
 			t.Errorf("another flow: %v", err)
 		}
 		closeFirst()
-		time.Sleep(time.Second) // the node pauses after a rejection
+		time.Sleep(time.Second) // the connection is throttled
 		synctest.Wait()
 		if _, err := open(flooder); err != nil {
 			t.Errorf("after a watch has ended: %v", err)
@@ -48,10 +49,10 @@ func TestOneFlowCannotTakeAllWatches(t *testing.T) {
 	})
 }
 
-func TestOneFlowCannotFlushTheRejectionsOfAnother(t *testing.T) {
+func TestRejectionsSurviveFloodFromOtherFlow(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(*fakeNode) {})
-		loseAll(n.running)
+		rejectMutations(n.testNode)
 		flooder, _ := n.client()
 		other, conn := n.client()
 		_, _ = other.Renew(t.Context(), renewal("other"))
@@ -59,9 +60,7 @@ func TestOneFlowCannotFlushTheRejectionsOfAnother(t *testing.T) {
 		for i := range lease.MaxBatchRenew {
 			batch.Renewals = append(batch.Renewals, renewal(fmt.Sprint(i)))
 		}
-		if _, err := flooder.BatchRenew(t.Context(), batch); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, errOf(flooder.BatchRenew(t.Context(), batch)))
 		got, err := leasepb.NewClusterServiceClient(conn).Rejections(t.Context(), &leasepb.RejectionsRequest{Prefix: []byte("other")})
 		if err != nil || len(got.GetRejections()) != 1 {
 			t.Errorf("got %v, %v", got, err)
@@ -77,16 +76,12 @@ func TestStalledHandshakesDoNotBlockTheirAddress(t *testing.T) {
 	config.NextProtos, config.ServerName = []string{"h2"}, "127.0.0.1"
 	for range 100 {
 		conn, err := net.Dial("tcp", addr)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		defer conn.Close()
 		_ = conn.SetReadDeadline(time.Now()) // stalls after the ClientHello
 		_ = tls.Client(conn, config).Handshake()
 	}
 	conn, err := tls.DialWithDialer(&net.Dialer{Timeout: 8 * time.Second}, "tcp", addr, config) // the others time out after 10 s
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	_ = conn.Close()
 }

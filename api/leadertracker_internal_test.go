@@ -10,23 +10,23 @@ import (
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
-// electorate is a follower's consensus, whose leader the test sets.
-type electorate struct {
+// fakeElection is a follower's consensus, whose leader the test sets.
+type fakeElection struct {
 	Consensus
 	leader  atomic.Value
 	changed chan struct{}
 }
 
-func (e *electorate) IsLeader() bool { return false }
-func (e *electorate) Leader() Leader { return Leader{ID: e.leader.Load().(string)} }
-func (e *electorate) elect(id string) {
+func (e *fakeElection) IsLeader() bool { return false }
+func (e *fakeElection) Leader() Leader { return Leader{ID: e.leader.Load().(string)} }
+func (e *fakeElection) elect(id string) {
 	e.leader.Store(id)
 	e.changed <- struct{}{}
 }
 
 func TestCallsWaitForAnElectionButNotForAnOutage(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		e := &electorate{changed: make(chan struct{}, 1)}
+		e := &fakeElection{changed: make(chan struct{}, 1)}
 		e.elect("")
 		h := NewHealth(Config{ID: "n3", Backend: func() Backend { return Backend{Consensus: e} }, LeaderChanged: e.changed})
 		h.wg.Go(h.checkLoop)

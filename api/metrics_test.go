@@ -5,6 +5,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 
 	"github.com/leasenode/leasenode/api/leasepb"
@@ -12,9 +13,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// hang has n's mutations and reads wait until their calls end, and returns what tells of
-// each that has begun.
-func hang(n *running) <-chan struct{} {
+// hang blocks mutations and reads on n until their contexts are done. The channel receives a value for
+// each.
+func hang(n *testNode) <-chan struct{} {
 	begun := make(chan struct{}, 100)
 	n.locked(func() {
 		n.propose = func(ctx context.Context, ms []lease.Mutation) ([]lease.Outcome, error) {
@@ -31,13 +32,11 @@ func hang(n *running) <-chan struct{} {
 	return begun
 }
 
-// seconds returns how many calls of method leasenode_request_seconds has the time of.
-func seconds(t *testing.T, n *running, method string) uint64 {
+// seconds returns the sample count of leasenode_request_seconds for method.
+func seconds(t *testing.T, n *testNode, method string) uint64 {
 	t.Helper()
 	families, err := n.registry.Gather()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for _, family := range families {
 		for _, m := range family.GetMetric() {
 			if family.GetName() == "leasenode_request_seconds" && m.GetLabel()[0].GetValue() == method {
@@ -48,17 +47,15 @@ func seconds(t *testing.T, n *running, method string) uint64 {
 	return 0
 }
 
-// A call that its client gives up is counted as that, and its time is none of an answer;
-// one that runs out of time was not served. Unary and on a call stream, at the leader and
-// through a follower.
-func TestGivenUpIsNotUnserved(t *testing.T) {
-	bubble.Test(t, testGivenUpIsNotUnserved)
+// A canceled call counts as canceled and has no latency sample. One that times out counts as unserved.
+func TestMetricsSeparateCancellationFromTimeout(t *testing.T) {
+	bubble.Test(t, testMetricsSeparateCancellationFromTimeout)
 }
 
-func testGivenUpIsNotUnserved(t *testing.T) {
+func testMetricsSeparateCancellationFromTimeout(t *testing.T) {
 	leader, follower := startPairInBubble(t)
 	begun := hang(leader)
-	for name, n := range map[string]*running{"leader": leader, "follower": follower} {
+	for name, n := range map[string]*testNode{"leader": leader, "follower": follower} {
 		for way, conn := range map[string]grpc.ClientConnInterface{"unary": n.public, "on a stream": n.streamed(t, n.public)} {
 			client := leasepb.NewLeaseServiceClient(conn)
 			for method, call := range map[string]struct {
@@ -72,7 +69,7 @@ func testGivenUpIsNotUnserved(t *testing.T) {
 				}},
 			} {
 				given, unserved, timed := counted(t, n, method, "Canceled"), counted(t, n, method, call.unserved), seconds(t, n, method)
-				ctx, cancel := context.WithCancel(within(t))
+				ctx, cancel := context.WithCancel(testContext(t))
 				go func() {
 					<-begun
 					cancel()
@@ -82,25 +79,25 @@ func testGivenUpIsNotUnserved(t *testing.T) {
 				}
 				synctest.Wait()
 				if got := counted(t, n, method, "Canceled"); got != given+1 {
-					t.Errorf("%s %s %s, given up: %v more are canceled", name, method, way, got-given)
+					t.Errorf("%s %s %s, canceled: canceled count rose by %v", name, method, way, got-given)
 				}
 				if got := counted(t, n, method, call.unserved); got != unserved || seconds(t, n, method) != timed {
-					t.Errorf("%s %s %s, given up: %v more are not served, and %d more have a time", name, method, way, got-unserved, seconds(t, n, method)-timed)
+					t.Errorf("%s %s %s, canceled: unserved count rose by %v, latency samples by %d", name, method, way, got-unserved, seconds(t, n, method)-timed)
 				}
-				if err := call.do(within(t)); err == nil {
-					t.Errorf("%s %s %s, out of time: no error", name, method, way)
+				if err := call.do(testContext(t)); err == nil {
+					t.Errorf("%s %s %s, timed out: no error", name, method, way)
 				}
 				await(t, "begun", begun, 1)
 				synctest.Wait()
 				if got := counted(t, n, method, call.unserved); got != unserved+1 {
-					t.Errorf("%s %s %s, out of time: %v more are not served", name, method, way, got-unserved)
+					t.Errorf("%s %s %s, timed out: unserved count rose by %v", name, method, way, got-unserved)
 				}
 			}
 		}
 	}
-	for _, n := range []*running{leader, follower} {
+	for _, n := range []*testNode{leader, follower} {
 		if got := counted(t, n, "CallStreamService/Stream", "Internal"); got != 0 {
-			t.Errorf("%v streams are faults", got)
+			t.Errorf("%v streams were counted as errors", got)
 		}
 	}
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/codes"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	reflectionpb "google.golang.org/grpc/reflection/grpc_reflection_v1"
@@ -32,12 +33,10 @@ func digests(pairs ...byte) []query.Digest {
 	return list
 }
 
-func clusterStatus(t *testing.T, n *running) *leasepb.StatusResponse {
+func clusterStatus(t *testing.T, n *testNode) *leasepb.StatusResponse {
 	t.Helper()
-	resp, err := leasepb.NewClusterServiceClient(n.public).Status(within(t), &leasepb.StatusRequest{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	resp, err := leasepb.NewClusterServiceClient(n.public).Status(testContext(t), &leasepb.StatusRequest{})
+	require.NoError(t, err)
 	return resp
 }
 
@@ -49,7 +48,7 @@ func describe(s *leasepb.StatusResponse) string {
 	return strings.Join(parts, "; ")
 }
 
-func TestStatusOfAWholeCluster(t *testing.T) {
+func TestStatusOfHealthyCluster(t *testing.T) {
 	leader, follower := startPair(t)
 	learner := start(t, "n3")
 	leader.locked(func() { leader.digests = digests(8, 1, 16, 2, 24, 3) })
@@ -68,9 +67,9 @@ func TestStatusOfAWholeCluster(t *testing.T) {
 	}
 }
 
-// A node that is started anew knows a leader before it has applied anything, and is not
-// to be told from one that is well by that: only by what the others have.
-func TestWhoIsBehindIsNotHealthy(t *testing.T) {
+// A restarted node knows the leader before it has applied anything. Only the applied indexes of the
+// others show that it lags.
+func TestStatusReportsLaggingNodeUnhealthy(t *testing.T) {
 	for _, c := range []struct {
 		leads, follows uint64
 		healthy        bool
@@ -80,7 +79,7 @@ func TestWhoIsBehindIsNotHealthy(t *testing.T) {
 		{0, 0, true},
 		{2000, 1000, true},
 		{2000, 999, false},
-		{999, 2000, false}, // the leader itself: it has opened no term yet, whatever it says
+		{999, 2000, false}, // a leader that has not opened its term
 	} {
 		leader, follower := startPair(t)
 		leader.locked(func() { leader.applied, leader.digests = c.leads, digests(8, 1, 16, 2) })
@@ -96,12 +95,10 @@ func TestWhoIsBehindIsNotHealthy(t *testing.T) {
 	}
 }
 
-func TestStatusNeedsNobodyElse(t *testing.T) {
+func TestStatusWorksWithoutPeers(t *testing.T) {
 	n := startWith(t, "n2", func(_ *fakeNode, n *api.Config) { n.Condition = nil }) // the shortest timeout
-	silent, err := net.Listen("tcp", "127.0.0.1:0")                                 // never answers
-	if err != nil {
-		t.Fatal(err)
-	}
+	silent, err := net.Listen("tcp", "127.0.0.1:0")                                 // never responds
+	require.NoError(t, err)
 	t.Cleanup(func() { _ = silent.Close() })
 	imposter := start(t, "n7")
 	n.locked(func() { n.peers["n1"], n.peers["n3"] = connect(t, silent.Addr().String()), imposter.peer })
@@ -114,14 +111,14 @@ func TestStatusNeedsNobodyElse(t *testing.T) {
 	}
 }
 
-func TestDigestsOfTheHealthyAlone(t *testing.T) {
+func TestStatusComparesOnlyHealthyDigests(t *testing.T) {
 	leader, follower := startPair(t)
 	leader.locked(func() { leader.digests = digests(8, 1, 16, 2) })
-	lost := start(t, "n3") // answers, and knows no leader
+	lost := start(t, "n3") // reachable, but has no leader
 	lost.locked(func() { lost.digests = digests(24, 7) })
 	follower.locked(func() { follower.digests, follower.peers["n3"] = digests(8, 9), lost.peer })
 	if s := clusterStatus(t, follower); s.GetDigestIndex() != 8 || s.GetDigests()["n1"] == s.GetDigests()["n2"] {
-		t.Errorf("a difference is hidden: %v", s)
+		t.Errorf("divergence is not reported: %v", s)
 	}
 	follower.locked(func() { follower.digests = nil })
 	if s := clusterStatus(t, follower); s.GetDigestIndex() != 0 || len(s.GetDigests()) != 0 {
@@ -132,17 +129,17 @@ func TestDigestsOfTheHealthyAlone(t *testing.T) {
 func TestPeerPortReportsState(t *testing.T) {
 	leader, _ := startPair(t)
 	leader.locked(func() { leader.digests = digests(8, 1) })
-	s, err := peerpb.NewPeerServiceClient(leader.peer).State(within(t), &peerpb.StateRequest{})
+	s, err := peerpb.NewPeerServiceClient(leader.peer).State(testContext(t), &peerpb.StateRequest{})
 	if err != nil || s.GetId() != "n1" || s.GetApiAddr() != "n1:7201" || s.GetRole() != "leader" || !s.GetHealthy() || s.GetTerm() != 7 || s.GetAppliedIndex() != 42 || len(s.GetDigests()) != 1 {
 		t.Errorf("got %v, %v", s, err)
 	}
-	_, err = peerpb.NewPeerServiceClient(leader.public).State(within(t), &peerpb.StateRequest{})
+	_, err = peerpb.NewPeerServiceClient(leader.public).State(testContext(t), &peerpb.StateRequest{})
 	if status.Code(err) != codes.Unimplemented {
-		t.Errorf("the public port answers what is for nodes: %v", err)
+		t.Errorf("PeerService on the API port: got %v, want Unimplemented", err)
 	}
 }
 
-func TestCallsWithoutADeadlineAreGivenOne(t *testing.T) {
+func TestDefaultDeadlineIsApplied(t *testing.T) {
 	n := startLeader(t)
 	left := make(chan time.Duration, 1)
 	n.locked(func() {
@@ -152,11 +149,9 @@ func TestCallsWithoutADeadlineAreGivenOne(t *testing.T) {
 			return nil
 		}
 	})
-	if _, err := n.leases.Get(context.Background(), &leasepb.GetRequest{Key: []byte("k")}); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errOf(n.leases.Get(context.Background(), &leasepb.GetRequest{Key: []byte("k")})))
 	if d := <-left; d <= 0 || d > 30*time.Second {
-		t.Errorf("%v are left", d)
+		t.Errorf("handler deadline is in %v, want the default timeout", d)
 	}
 }
 
@@ -167,12 +162,12 @@ func TestRequestsAreCounted(t *testing.T) {
 			return []lease.Outcome{{Err: &lease.LostError{Record: lease.Record{Key: "k"}}}}, nil
 		}
 	})
-	_, _ = follower.leases.Renew(within(t), renewal("k"))
+	_, _ = follower.leases.Renew(testContext(t), renewal("k"))
 	if got := counted(t, follower, "LeaseService/Renew", "LEASE_LOST"); got != 1 {
-		t.Errorf("counted %v where it was sent", got)
+		t.Errorf("the receiving node counted %v requests", got)
 	}
 	if got := counted(t, leader, "LeaseService/Renew", "LEASE_LOST"); got != 0 {
-		t.Errorf("counted %v again where it was forwarded to", got)
+		t.Errorf("the leader counted %v forwarded requests, want 0", got)
 	}
 	_, err := api.NewPublicServer(api.Config{}, nil, follower.registry)
 	if err == nil {
@@ -181,12 +176,10 @@ func TestRequestsAreCounted(t *testing.T) {
 }
 
 // counted returns leasenode_requests_total of n.
-func counted(t *testing.T, n *running, method, code string) float64 {
+func counted(t *testing.T, n *testNode, method, code string) float64 {
 	t.Helper()
 	families, err := n.registry.Gather()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for _, family := range families {
 		for _, m := range family.GetMetric() {
 			labels := map[string]string{}
@@ -201,38 +194,30 @@ func counted(t *testing.T, n *running, method, code string) float64 {
 	return 0
 }
 
-func TestLogsNameNobodyAboveDebug(t *testing.T) {
+func TestLogsOmitUserDataAboveDebug(t *testing.T) {
 	var log bytes.Buffer
 	f := &fakeNode{id: "n1", leads: true}
 	node := api.Config{ID: "n1", Backend: f.backend, Peers: f, Logger: hclog.New(&hclog.LoggerOptions{Output: &log, Level: hclog.Info}), Rejections: api.NewRejectionLog(), Calls: api.NewCallBudget(1 << 30)}
 	server, err := api.NewPublicServer(node, api.NewHealth(node), prometheus.NewRegistry())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	conn := f.serve(t, server.Server)
 	f.confirm = func(context.Context) error { return lease.ErrUnavailable }
-	_, _ = leasepb.NewLeaseServiceClient(conn).Get(within(t), &leasepb.GetRequest{Key: []byte("secret")})
+	_, _ = leasepb.NewLeaseServiceClient(conn).Get(testContext(t), &leasepb.GetRequest{Key: []byte("secret")})
 	server.Stop()
 	if log.Len() != 0 {
 		t.Errorf("logged %s", log.String())
 	}
 }
 
-func TestReflectionListsWhatIsServed(t *testing.T) {
+func TestReflectionListsServices(t *testing.T) {
 	n := startLeader(t)
-	ctx, cancel := context.WithCancel(within(t))
+	ctx, cancel := context.WithCancel(testContext(t))
 	defer cancel()
 	stream, err := reflectionpb.NewServerReflectionClient(n.public).ServerReflectionInfo(ctx)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := stream.Send(&reflectionpb.ServerReflectionRequest{MessageRequest: &reflectionpb.ServerReflectionRequest_ListServices{}}); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
+	require.NoError(t, stream.Send(&reflectionpb.ServerReflectionRequest{MessageRequest: &reflectionpb.ServerReflectionRequest_ListServices{}}))
 	result, err := stream.Recv()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	var names []string
 	for _, s := range result.GetListServicesResponse().GetService() {
 		names = append(names, s.GetName())
@@ -246,17 +231,15 @@ func TestReflectionListsWhatIsServed(t *testing.T) {
 
 const up, down = healthpb.HealthCheckResponse_SERVING, healthpb.HealthCheckResponse_NOT_SERVING
 
-// healthOf returns what n says of a service.
-func healthOf(t *testing.T, n *running, service string) healthpb.HealthCheckResponse_ServingStatus {
+// healthOf returns the health status of a service on n.
+func healthOf(t *testing.T, n *testNode, service string) healthpb.HealthCheckResponse_ServingStatus {
 	t.Helper()
-	resp, err := healthpb.NewHealthClient(n.public).Check(within(t), &healthpb.HealthCheckRequest{Service: service})
-	if err != nil {
-		t.Fatal(err)
-	}
+	resp, err := healthpb.NewHealthClient(n.public).Check(testContext(t), &healthpb.HealthCheckRequest{Service: service})
+	require.NoError(t, err)
 	return resp.GetStatus()
 }
 
-func TestHealthFollowsWhatTheNodeCanServe(t *testing.T) {
+func TestHealthTracksServingState(t *testing.T) {
 	other, n := startLeader(t), start(t, "n2")
 	want := func(what string, whole, local healthpb.HealthCheckResponse_ServingStatus) {
 		t.Helper()
@@ -268,45 +251,44 @@ func TestHealthFollowsWhatTheNodeCanServe(t *testing.T) {
 	n.locked(func() { n.leader, n.peers["n1"] = api.Leader{ID: "n1"}, other.peer })
 	want("another leads", up, up)
 	n.locked(func() { n.leader = api.Leader{ID: "n2"} })
-	want("it is elected and not ready", down, up)
+	want("elected but not ready", down, up)
 	n.locked(func() { n.leads = true })
 	want("it leads", up, up)
 	n.health.Close()
 	if healthOf(t, n, "") != down || healthOf(t, n, "leasenode.v1.ClusterService") != down {
-		t.Error("it still says it serves after Close")
+		t.Error("still SERVING after Close")
 	}
 	n.health.Close()
 }
 
-// A node that was restarted passes requests on before it is ready: whoever restarts one node
-// after the other waits for that.
-func TestReadyOnceTheNodeHasWhatTheLeaderHad(t *testing.T) {
+// A restarted node forwards requests before it is ready. Rolling restarts wait for readiness.
+func TestReadinessWaitsForCatchUp(t *testing.T) {
 	leader, n := startLeader(t), startWith(t, "n2", func(f *fakeNode, _ *api.Config) { f.applied = 41 })
 	n.locked(func() { n.leader = api.Leader{ID: "n1"} })
-	polltest.Eventually(t, 20*time.Second, "it passes on", func() bool { return healthOf(t, n, "leasenode.v1.LeaseService") == up })
+	polltest.Eventually(t, 20*time.Second, "the node forwards requests", func() bool { return healthOf(t, n, "leasenode.v1.LeaseService") == up })
 	notReady := func(why string) {
 		t.Helper()
 		if err := n.health.NotReady(); healthOf(t, n, "") != down || err == nil || !strings.HasPrefix(err.Error(), "catching up") {
 			t.Errorf("%s: %v", why, err)
 		}
 	}
-	notReady("it has not heard how far the leader is")
-	var asked int
-	n.locked(func() { n.peers["n1"], asked = leader.peer, len(n.asked) })
-	polltest.Eventually(t, 20*time.Second, "the leader is asked", func() bool { n.mu.Lock(); defer n.mu.Unlock(); return len(n.asked) > asked })
-	notReady("it has applied 41 of 42 entries")
+	notReady("leader index unknown")
+	var dialed int
+	n.locked(func() { n.peers["n1"], dialed = leader.peer, len(n.dialed) })
+	polltest.Eventually(t, 20*time.Second, "the leader is queried", func() bool { n.mu.Lock(); defer n.mu.Unlock(); return len(n.dialed) > dialed })
+	notReady("applied 41 of 42 entries")
 	n.locked(func() { n.applied = 42 })
-	polltest.Eventually(t, 20*time.Second, "it is ready", func() bool { return healthOf(t, n, "") == up && n.health.NotReady() == nil })
+	polltest.Eventually(t, 20*time.Second, "the node is ready", func() bool { return healthOf(t, n, "") == up && n.health.NotReady() == nil })
 	leader.locked(func() { leader.applied = 100_000 })
 	n.locked(func() { n.leader = api.Leader{} })
 	polltest.Eventually(t, 20*time.Second, "no leader is known", func() bool { return healthOf(t, n, "") == down })
 	n.locked(func() { n.leader = api.Leader{ID: "n1"} })
-	polltest.Eventually(t, 20*time.Second, "it is ready again, however far the leader is", func() bool { return healthOf(t, n, "") == up })
+	polltest.Eventually(t, 20*time.Second, "the node is ready again, regardless of lag", func() bool { return healthOf(t, n, "") == up })
 }
 
-func TestHealthThatWasNotStartedCanBeClosed(t *testing.T) {
+func TestHealthCloseBeforeStart(t *testing.T) {
 	f := &fakeNode{}
 	h := api.NewHealth(api.Config{Backend: f.backend})
 	h.Close()
-	h.Start() // does nothing any more
+	h.Start() // a no-op after Close
 }

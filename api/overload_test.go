@@ -8,6 +8,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/api/internal/watch"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/base/flow"
@@ -18,7 +20,7 @@ import (
 )
 
 // After a failover, all renewals of a fleet behind one address arrive at once.
-func TestABurstOfRenewalsWaitsAndIsNotRejected(t *testing.T) {
+func TestRenewalBurstIsQueuedNotRejected(t *testing.T) {
 	batches := 200
 	if testing.Short() {
 		batches = 21
@@ -52,21 +54,21 @@ func TestABurstOfRenewalsWaitsAndIsNotRejected(t *testing.T) {
 	})
 }
 
-func TestAnAcquireBeyondTheBudgetHasARetryDelay(t *testing.T) {
+func TestCallBudgetRejectsAcquireWithRetryDelay(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		client, _ := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) { f.callBudget = 128 << 10 }).client()
 		waiting := paddedAcquire(20 << 10)
 		waiting.WaitMs = 100
 		for _, request := range []*leasepb.AcquireRequest{paddedAcquire(50 << 10), waiting} {
 			if _, err := client.Acquire(t.Context(), request); lease.RetryAfter(wire.FromCall(err, wire.Mutates)) == 0 {
-				t.Errorf("got %v", err)
+				t.Errorf("Acquire = %v, want a rejection with a retry delay", err)
 			}
 		}
 		time.Sleep(time.Second) // the connection is throttled
 	})
 }
 
-func TestACallThatExpiresOnAFullStreamIsNotProposed(t *testing.T) {
+func TestCallStreamDropsCallsThatExpireInQueue(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
 			f.propose = func(ctx context.Context, _ []lease.Mutation) ([]lease.Outcome, error) {
@@ -75,19 +77,15 @@ func TestACallThatExpiresOnAFullStreamIsNotProposed(t *testing.T) {
 			}
 		})
 		_, n.public = n.client()
-		stream := openCallStream(t, n.running)
+		stream := openCallStream(t, n.testNode)
 		call := &leasepb.Call{Method: leasepb.Method_METHOD_RENEW, Request: encodedRenewal(t), TimeoutMs: 1000}
 		for _, count := range []int{1000, 10} {
-			if err := stream.Send(&leasepb.CallBatch{Calls: slices.Repeat([]*leasepb.Call{call}, count)}); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, stream.Send(&leasepb.CallBatch{Calls: slices.Repeat([]*leasepb.Call{call}, count)}))
 			synctest.Wait()
 		}
 		for replies := 0; replies < 1010; {
 			batch, err := stream.Recv()
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			replies += len(batch.GetReplies())
 		}
 		if len(n.proposed) != 1000 {
@@ -97,7 +95,7 @@ func TestACallThatExpiresOnAFullStreamIsNotProposed(t *testing.T) {
 }
 
 // The proposal queue drops a mutation whose context has ended.
-func TestGivingUpReachesTheLeader(t *testing.T) {
+func TestCancellationReachesLeader(t *testing.T) {
 	leader, follower := startPair(t)
 	proposed := make(chan context.Context, 1)
 	leader.mu.Lock()
@@ -113,16 +111,16 @@ func TestGivingUpReachesTheLeader(t *testing.T) {
 		select {
 		case <-ctx.Done():
 		case <-time.After(10 * time.Second):
-			t.Errorf("%s: the call goes on", how)
+			t.Errorf("%s: the proposal was not canceled", how)
 		}
 	}
-	for _, n := range []*running{leader, follower} {
+	for _, n := range []*testNode{leader, follower} {
 		for _, method := range []string{"Acquire", "BatchRenew"} {
 			ctx, cancel := context.WithCancel(t.Context())
 			go func() { _, _ = calls()[method](ctx, n.leases) }()
 			check(method+" at "+n.id, cancel)
 		}
-		conn := requestUnread(t, serveByHTTP(t, n), "POST /v1/acquire", `{"key":"k","owner":"o","ttl_ms":1000}`)
+		conn := requestUnread(t, serveHTTP(t, n), "POST /v1/acquire", `{"key":"k","owner":"o","ttl_ms":1000}`)
 		check("HTTP at "+n.id, func() { _ = conn.Close() })
 	}
 }

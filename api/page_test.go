@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 
 	"github.com/leasenode/leasenode/api/internal/watch"
@@ -18,9 +19,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// TestUnreadPagesStayWithinTheBudget has many listings that nobody reads, on many
-// connections, beside a client that reads its own: no more pages are made than the
-// budget allows, and the reader waits no longer than it takes to find out who does not.
+// With many unread listings, the node builds only the pages that fit in the budget. An active reader
+// waits only until the stalled connections are evicted.
 func TestUnreadPagesStayWithinTheBudget(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const budget, connections, records = 8 << 20, 20, 20
@@ -37,23 +37,19 @@ func TestUnreadPagesStayWithinTheBudget(t *testing.T) {
 			_, conn := n.client()
 			for range each {
 				stream, err := conn.NewStream(t.Context(), &grpc.StreamDesc{}, leasepb.LeaseService_List_FullMethodName)
-				if err != nil {
-					t.Fatal(err)
-				}
-				if err := stream.SendMsg(request); err != nil {
-					t.Fatal(err)
-				}
+				require.NoError(t, err)
+				require.NoError(t, stream.SendMsg(request))
 			}
 		}
 		synctest.Wait()
-		used := gauge(t, n.running, pendingBytes)
+		used := gauge(t, n.testNode, pendingBytes)
 		if pages := made.Load(); used > budget || used < budget/2 || pages > budget/(4000*records) {
-			t.Errorf("%d pages were made and %.0f of %d bytes are pending", pages, used, budget)
+			t.Errorf("%d pages were built and %.0f of %d bytes are pending", pages, used, budget)
 		}
 		client, _ := n.client()
 		began := time.Now()
 		for range 10 {
-			page, err := client.List(within(t), request)
+			page, err := client.List(testContext(t), request)
 			if err != nil || len(page.GetLeases()) != records {
 				t.Fatalf("after %v: %d records, %v", time.Since(began), len(page.GetLeases()), err)
 			}
@@ -63,14 +59,13 @@ func TestUnreadPagesStayWithinTheBudget(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		synctest.Wait()
-		if used := gauge(t, n.running, pendingBytes); used > budget {
-			t.Errorf("%.0f bytes are on their way", used)
+		if used := gauge(t, n.testNode, pendingBytes); used > budget {
+			t.Errorf("%.0f bytes are pending", used)
 		}
 	})
 }
 
-// TestPagesReleaseTheirBudget holds that a page no longer counts when it has been read,
-// given up, refused or cut off.
+// A page stops counting when it is read, canceled or rejected, or its connection closes.
 func TestPagesReleaseTheirBudget(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
@@ -78,34 +73,32 @@ func TestPagesReleaseTheirBudget(t *testing.T) {
 		})
 		client, conn := n.client()
 		for range 3 {
-			if _, err := client.List(within(t), &leasepb.ListRequest{}); err != nil {
+			if _, err := client.List(testContext(t), &leasepb.ListRequest{}); err != nil {
 				t.Error(err)
 			}
-			if _, err := client.History(within(t), &leasepb.HistoryRequest{}); err != nil {
+			if _, err := client.History(testContext(t), &leasepb.HistoryRequest{}); err != nil {
 				t.Error(err)
 			}
-			if _, err := client.Waiters(within(t), &leasepb.WaitersRequest{Key: []byte("k")}); err != nil {
+			if _, err := client.Waiters(testContext(t), &leasepb.WaitersRequest{Key: []byte("k")}); err != nil {
 				t.Error(err)
 			}
-			if _, err := client.List(within(t), &leasepb.ListRequest{PageSize: 5000}); err == nil {
-				t.Error("a page of 5000 is not refused")
+			if _, err := client.List(testContext(t), &leasepb.ListRequest{PageSize: 5000}); err == nil {
+				t.Error("List(PageSize: 5000) succeeded, want a rejection")
 			}
 		}
 		synctest.Wait()
-		if used := gauge(t, n.running, pendingBytes); used != 0 {
-			t.Errorf("%.0f bytes are kept for nobody", used)
+		if used := gauge(t, n.testNode, pendingBytes); used != 0 {
+			t.Errorf("%.0f bytes are still counted, want 0", used)
 		}
 		stream, err := conn.NewStream(t.Context(), &grpc.StreamDesc{}, leasepb.LeaseService_List_FullMethodName)
 		if err == nil {
 			err = stream.SendMsg(&leasepb.ListRequest{})
 		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		_ = conn.Close()
 		synctest.Wait()
-		if used := gauge(t, n.running, pendingBytes); used != 0 {
-			t.Errorf("%.0f bytes are kept for a client that has gone", used)
+		if used := gauge(t, n.testNode, pendingBytes); used != 0 {
+			t.Errorf("%.0f bytes are counted after the client disconnected, want 0", used)
 		}
 	})
 }

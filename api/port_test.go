@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/test/bufconn"
 
 	"github.com/leasenode/leasenode/api"
@@ -23,9 +24,7 @@ func openPort(t *testing.T) (_ *api.Port, send func(first string) net.Conn) {
 	t.Cleanup(func() { _ = port.Close() })
 	return port, func(first string) net.Conn {
 		conn, err := listener.DialContext(t.Context())
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		go func() { _, _ = io.WriteString(conn, first) }()
 		synctest.Wait()
 		return conn

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
@@ -14,16 +16,14 @@ import (
 
 const stale = leasepb.Consistency_CONSISTENCY_STALE
 
-func get(t *testing.T, n *running, consistency leasepb.Consistency) *leasepb.Result {
+func get(t *testing.T, n *testNode, consistency leasepb.Consistency) *leasepb.Result {
 	t.Helper()
-	resp, err := n.leases.Get(within(t), &leasepb.GetRequest{Key: []byte("k"), Consistency: consistency})
-	if err != nil {
-		t.Fatal(err)
-	}
+	resp, err := n.leases.Get(testContext(t), &leasepb.GetRequest{Key: []byte("k"), Consistency: consistency})
+	require.NoError(t, err)
 	return resp.GetResult()
 }
 
-func TestWhatRemainsIsCountedOnTheLeadersClock(t *testing.T) {
+func TestReadUsesLeaderClockForRemainingTime(t *testing.T) {
 	n := startLeader(t)
 	for _, c := range []struct {
 		name             string
@@ -33,8 +33,8 @@ func TestWhatRemainsIsCountedOnTheLeadersClock(t *testing.T) {
 	}{
 		{"held", at(1_000_500), at(1_000_000), at(1_000_200), 300, 0},
 		{"held by a nanosecond", at(1_000_500), at(1_000_000), at(1_000_500) - 1, 1, 0},
-		{"over by the leader's clock alone", at(1_000_500), at(1_000_000), at(1_000_500), 0, 1},
-		{"over by the log", at(1_000_500), at(1_000_500), at(1_000_500), 0, 0},
+		{"expired only on the leader's clock", at(1_000_500), at(1_000_000), at(1_000_500), 0, 1},
+		{"expired in the log", at(1_000_500), at(1_000_500), at(1_000_500), 0, 0},
 		{"a reading behind the log", at(1_000_500), at(1_000_400), at(1_000_000), 100, 0},
 	} {
 		n.locked(func() {
@@ -48,7 +48,7 @@ func TestWhatRemainsIsCountedOnTheLeadersClock(t *testing.T) {
 	}
 }
 
-func TestAKeyThatWasNeverGrantedIsFree(t *testing.T) {
+func TestReadOfUnknownKeyIsFree(t *testing.T) {
 	n := startLeader(t)
 	a := get(t, n, 0)
 	if string(a.GetRecord().GetKey()) != "k" || a.GetRecord().GetEpoch() != 0 || a.GetRemainingMs() != 0 || n.ticks != 0 {
@@ -56,12 +56,12 @@ func TestAKeyThatWasNeverGrantedIsFree(t *testing.T) {
 	}
 }
 
-func TestALeaseIsOverOnlyWhenTheLogSaysSo(t *testing.T) {
+func TestReadReportsExpiryOnlyOnceCommitted(t *testing.T) {
 	n := startLeader(t)
 	n.locked(func() {
 		n.records = []lease.Record{{Key: "k", Owner: "o", Epoch: 1, LeaseUntil: at(1_000_500)}}
 		n.reading = at(2_000_000)
-		n.tick = func(context.Context) error { return nil } // goes in, and moves nothing
+		n.tick = func(context.Context) error { return nil } // succeeds without advancing the clock
 	})
 	if a := get(t, n, 0); a.GetRemainingMs() != 500 || a.GetNowMs() != 1_000_000 {
 		t.Errorf("got %v: the log has the lease held for another 500 ms", a)
@@ -71,12 +71,12 @@ func TestALeaseIsOverOnlyWhenTheLogSaysSo(t *testing.T) {
 	}
 }
 
-func TestAReadThatProvesNothingIsUnavailable(t *testing.T) {
+func TestReadWithoutConfirmationIsUnavailable(t *testing.T) {
 	for name, breakIt := range map[string]func(*fakeNode){
 		"no confirmation": func(f *fakeNode) { f.confirm = func(context.Context) error { return lease.ErrUnavailable } },
 		"tick unknown":    func(f *fakeNode) { f.tick = func(context.Context) error { return lease.ErrOutcomeUnknown } },
 		"tick impossible": func(f *fakeNode) { f.tick = func(context.Context) error { return lease.ErrUnavailable } },
-		"leadership is gone": func(f *fakeNode) {
+		"leadership lost": func(f *fakeNode) {
 			f.confirm = func(context.Context) error { f.locked(func() { f.leads = false }); return nil }
 		},
 	} {
@@ -86,36 +86,36 @@ func TestAReadThatProvesNothingIsUnavailable(t *testing.T) {
 			n.reading = at(1_000_500)
 			breakIt(n.fakeNode)
 		})
-		_, err := n.leases.Get(within(t), &leasepb.GetRequest{Key: []byte("k")})
+		_, err := n.leases.Get(testContext(t), &leasepb.GetRequest{Key: []byte("k")})
 		t.Run(name, func(t *testing.T) { wantCode(t, err, wire.Mutates, lease.CodeUnavailable) })
 	}
 }
 
-func TestStaleReadsNeedNobody(t *testing.T) {
+func TestStaleReadNeedsNoLeader(t *testing.T) {
 	n := start(t, "n3") // no leader, no peers
 	n.locked(func() {
-		n.confirm = func(context.Context) error { return errors.New("asked") }
+		n.confirm = func(context.Context) error { return errors.New("unexpected ConfirmLeadership") }
 		n.records = []lease.Record{{Key: "k", Owner: "o", Epoch: 1, LeaseUntil: at(1_000_500)}}
 		n.entries = []lease.HistoryEntry{{Index: 1, Op: lease.OpAcquire, Key: "k", Owner: "o", Epoch: 1}}
 	})
 	if a := get(t, n, stale); a.GetRemainingMs() != 500 || a.GetRecord().GetEpoch() != 1 {
 		t.Errorf("got %v", a)
 	}
-	list, err := n.leases.List(within(t), &leasepb.ListRequest{Consistency: stale})
+	list, err := n.leases.List(testContext(t), &leasepb.ListRequest{Consistency: stale})
 	if err != nil || len(list.GetLeases()) != 1 || list.GetNowMs() != 1_000_000 {
 		t.Errorf("got %v, %v", list, err)
 	}
-	history, err := n.leases.History(within(t), &leasepb.HistoryRequest{Consistency: stale})
+	history, err := n.leases.History(testContext(t), &leasepb.HistoryRequest{Consistency: stale})
 	if err != nil || len(history.GetEntries()) != 1 {
 		t.Errorf("got %v, %v", history, err)
 	}
 }
 
-func TestAListingIsOneStateAPage(t *testing.T) {
+func TestListPageIsConsistent(t *testing.T) {
 	n := startLeader(t)
 	n.locked(func() {
 		n.reading = at(1_000_250)
-		for i := range 10 { // a0 to a9 end 100 ms apart
+		for i := range 10 { // a0 to a9 expire 100 ms apart
 			n.records = append(n.records, lease.Record{Key: fmt.Sprintf("a%d", i), Owner: "o", Epoch: 1, LeaseUntil: at(1_000_000 + int64(i)*100)})
 		}
 		n.records = append(n.records, lease.Record{Key: "b", Owner: "o", Epoch: 1, LeaseUntil: at(1_009_000)})
@@ -123,10 +123,8 @@ func TestAListingIsOneStateAPage(t *testing.T) {
 	req := &leasepb.ListRequest{Prefix: []byte("a"), HeldOnly: true, PageSize: 3}
 	var seen []string
 	for {
-		resp, err := n.leases.List(within(t), req)
-		if err != nil {
-			t.Fatal(err)
-		}
+		resp, err := n.leases.List(testContext(t), req)
+		require.NoError(t, err)
 		for _, l := range resp.GetLeases() {
 			seen = append(seen, fmt.Sprintf("%s:%d", l.GetRecord().GetKey(), l.GetRemainingMs()))
 		}
@@ -138,11 +136,11 @@ func TestAListingIsOneStateAPage(t *testing.T) {
 		t.Errorf("got %s, want %s", got, want)
 	}
 	if n.ticks != 1 {
-		t.Errorf("%d ticks, want the one of the first page", n.ticks)
+		t.Errorf("%d ticks, want 1 for the first page", n.ticks)
 	}
 }
 
-func TestLeasesThatEndAllTheTimeDoNotHoldAPageUp(t *testing.T) {
+func TestListCompletesDuringContinuousExpiry(t *testing.T) {
 	n := startLeader(t)
 	n.locked(func() {
 		for i := range 100 {
@@ -151,7 +149,7 @@ func TestLeasesThatEndAllTheTimeDoNotHoldAPageUp(t *testing.T) {
 		n.reading = at(1_000_005)
 		n.tick = func(context.Context) error { n.now, n.reading = n.reading, n.reading.Add(5_000_000); return nil }
 	})
-	resp, err := n.leases.List(within(t), &leasepb.ListRequest{})
+	resp, err := n.leases.List(testContext(t), &leasepb.ListRequest{})
 	if err != nil || n.ticks != 2 {
 		t.Fatalf("%v after %d ticks", err, n.ticks)
 	}
@@ -162,7 +160,7 @@ func TestLeasesThatEndAllTheTimeDoNotHoldAPageUp(t *testing.T) {
 	}
 }
 
-func TestHistoryInPages(t *testing.T) {
+func TestHistoryPagination(t *testing.T) {
 	n := startLeader(t)
 	n.locked(func() {
 		for i := range 7 {
@@ -172,10 +170,8 @@ func TestHistoryInPages(t *testing.T) {
 	req := &leasepb.HistoryRequest{Key: []byte("k"), PageSize: 3}
 	var seen []uint64
 	for {
-		resp, err := n.leases.History(within(t), req)
-		if err != nil {
-			t.Fatal(err)
-		}
+		resp, err := n.leases.History(testContext(t), req)
+		require.NoError(t, err)
 		for _, e := range resp.GetEntries() {
 			seen = append(seen, e.GetIndex())
 		}
@@ -188,17 +184,17 @@ func TestHistoryInPages(t *testing.T) {
 	}
 }
 
-func TestAPageTokenIsGoodForItsRequestOnly(t *testing.T) {
+func TestPageTokenIsBoundToRequest(t *testing.T) {
 	n := startLeader(t)
 	n.locked(func() {
 		n.records = []lease.Record{{Key: "a1", Epoch: 1}, {Key: "a2", Epoch: 1}}
 		n.entries = []lease.HistoryEntry{{Index: 1, Key: "a1"}, {Index: 2, Key: "a1"}}
 	})
-	list, err := n.leases.List(within(t), &leasepb.ListRequest{Prefix: []byte("a"), PageSize: 1})
+	list, err := n.leases.List(testContext(t), &leasepb.ListRequest{Prefix: []byte("a"), PageSize: 1})
 	if err != nil || list.GetNextPageToken() == "" {
 		t.Fatalf("%v, %v", list, err)
 	}
-	history, err := n.leases.History(within(t), &leasepb.HistoryRequest{Key: []byte("a1"), PageSize: 1})
+	history, err := n.leases.History(testContext(t), &leasepb.HistoryRequest{Key: []byte("a1"), PageSize: 1})
 	if err != nil || history.GetNextPageToken() == "" {
 		t.Fatalf("%v, %v", history, err)
 	}
@@ -206,24 +202,24 @@ func TestAPageTokenIsGoodForItsRequestOnly(t *testing.T) {
 	for name, req := range map[string]*leasepb.ListRequest{
 		"other prefix":     {Prefix: []byte("b"), PageToken: token},
 		"other selection":  {Prefix: []byte("a"), HeldOnly: true, PageToken: token},
-		"of a history":     {Prefix: []byte("a1"), PageToken: history.GetNextPageToken()},
+		"history token":    {Prefix: []byte("a1"), PageToken: history.GetNextPageToken()},
 		"cut":              {Prefix: []byte("a"), PageToken: token[:len(token)-2]},
 		"lengthened":       {Prefix: []byte("a"), PageToken: token + "AA"},
 		"another version":  {Prefix: []byte("a"), PageToken: "Ag" + token[2:]},
 		"with a line feed": {Prefix: []byte("a"), PageToken: token[:4] + "\n" + token[4:]},
 		"not base64":       {Prefix: []byte("a"), PageToken: "ö"},
 	} {
-		_, err := n.leases.List(within(t), req)
+		_, err := n.leases.List(testContext(t), req)
 		t.Run(name, func(t *testing.T) { wantInvalid(t, err, "page_token") })
 	}
 	for name, req := range map[string]*leasepb.HistoryRequest{
-		"other key": {Key: []byte("a2"), PageToken: history.GetNextPageToken()},
-		"prefix":    {Prefix: []byte("a1"), PageToken: history.GetNextPageToken()},
-		"an index":  {Key: []byte("a1"), FromIndex: 1, PageToken: history.GetNextPageToken()},
-		"all keys":  {PageToken: history.GetNextPageToken()},
-		"of a list": {Key: []byte("a"), PageToken: token},
+		"other key":  {Key: []byte("a2"), PageToken: history.GetNextPageToken()},
+		"prefix":     {Prefix: []byte("a1"), PageToken: history.GetNextPageToken()},
+		"an index":   {Key: []byte("a1"), FromIndex: 1, PageToken: history.GetNextPageToken()},
+		"all keys":   {PageToken: history.GetNextPageToken()},
+		"list token": {Key: []byte("a"), PageToken: token},
 	} {
-		_, err := n.leases.History(within(t), req)
+		_, err := n.leases.History(testContext(t), req)
 		t.Run(name, func(t *testing.T) { wantInvalid(t, err, "page_token") })
 	}
 }

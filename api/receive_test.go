@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
 	"google.golang.org/grpc/codes"
@@ -40,13 +41,11 @@ func tokenPolicy(t *testing.T) *access.Control {
 rules: [{identities: [bob], permissions: [hold, evict], keys: ['*']}]
 quotas: [{identities: [bob], requests_per_second: 1}]
 tokens: [{identity: bob, sha256: %x}, {identity: eve, sha256: %x}]`, sha256.Sum256([]byte("bob")), sha256.Sum256([]byte("eve"))))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return access.NewControl(policy.WithVerifier(unfetchedKeys{}))
 }
 
-func startWithTokens(t *testing.T) *bubbled {
+func startWithTokens(t *testing.T) *bubbleNode {
 	return startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) { f.access, f.callBudget = tokenPolicy(t), 16<<20 })
 }
 
@@ -62,11 +61,9 @@ type frameClient struct {
 	ended map[codes.Code]int
 }
 
-func dialFrames(n *bubbled, token string) *frameClient {
+func dialFrames(n *bubbleNode, token string) *frameClient {
 	conn, err := n.listener.Dial()
-	if err != nil {
-		n.t.Fatal(err)
-	}
+	require.NoError(n.t, err)
 	n.t.Cleanup(func() { _ = conn.Close() })
 	c := &frameClient{Framer: http2.NewFramer(conn, conn), Closer: conn, t: n.t, token: token, next: 1, ended: map[codes.Code]int{}}
 	c.ReadMetaHeaders = hpack.NewDecoder(4096, nil)
@@ -98,9 +95,7 @@ func (c *frameClient) send(count int, method string, data []byte) {
 	}
 	for range count {
 		_ = c.WriteHeaders(http2.HeadersFrameParam{StreamID: c.next, BlockFragment: block.Bytes(), EndHeaders: true})
-		if err := c.WriteData(c.next, false, data); err != nil {
-			c.t.Fatal(err)
-		}
+		require.NoError(c.t, c.WriteData(c.next, false, data))
 		c.next += 2
 	}
 }
@@ -133,19 +128,17 @@ func TestDenialPrecedesTheBody(t *testing.T) {
 				}
 			}
 		}
-		counted := requestsByCode(t, n.running)
+		counted := requestsByCode(t, n.testNode)
 		if len(counted) != 2 || counted["FORBIDDEN"] == 0 || counted["UNAUTHENTICATED"] != 2*counted["FORBIDDEN"] {
 			t.Errorf("counted %v, want a third as FORBIDDEN and the rest as UNAUTHENTICATED", counted)
 		}
 	})
 }
 
-func requestsByCode(t *testing.T, n *running) map[string]float64 {
+func requestsByCode(t *testing.T, n *testNode) map[string]float64 {
 	t.Helper()
 	families, err := n.registry.Gather()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	counted := map[string]float64{}
 	for _, family := range families {
 		for _, m := range family.GetMetric() {
@@ -185,7 +178,7 @@ func TestUnfinishedRequestsAreLimited(t *testing.T) {
 				c.wantEnded(name, test.want, 1)
 				_ = c.Close()
 				n.server.Stop()
-				if used := gauge(t, n.running, "leasenode_call_bytes"); used != 0 {
+				if used := gauge(t, n.testNode, "leasenode_call_bytes"); used != 0 {
 					t.Errorf("%.0f bytes are reserved after the connection closed, want 0", used)
 				}
 			})
@@ -204,7 +197,7 @@ func TestUnfinishedRequestTimesOut(t *testing.T) {
 			c.send(1, healthpb.Health_Check_FullMethodName, nil) // keeps the connection alive
 		}
 		c.wantEnded("renew", codes.DeadlineExceeded, 1)
-		if used := gauge(t, n.running, "leasenode_call_bytes"); used != 0 {
+		if used := gauge(t, n.testNode, "leasenode_call_bytes"); used != 0 {
 			t.Errorf("%.0f bytes are reserved after the timeout, want 0", used)
 		}
 	})

@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/test/polltest"
@@ -15,12 +17,10 @@ import (
 )
 
 // rejectionsAt returns the rejections that n lists, as sorted lines, and the members that are missing.
-func rejectionsAt(ctx context.Context, t *testing.T, n *running, r *leasepb.RejectionsRequest) (lines, missing []string) {
+func rejectionsAt(ctx context.Context, t *testing.T, n *testNode, r *leasepb.RejectionsRequest) (lines, missing []string) {
 	t.Helper()
 	page, err := leasepb.NewClusterServiceClient(n.public).Rejections(ctx, r)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for _, c := range page.GetRejections() {
 		lines = append(lines, fmt.Sprintf("%s %s %s %s %s %d", c.GetNode(), c.GetOp(), c.GetKey(), c.GetOwner(), c.GetReason(), c.GetCount()))
 	}
@@ -28,8 +28,8 @@ func rejectionsAt(ctx context.Context, t *testing.T, n *running, r *leasepb.Reje
 	return lines, page.GetMissing()
 }
 
-// loseAll has n refuse all mutations but those of the key "held".
-func loseAll(n *running) {
+// rejectMutations makes n reject all mutations except those of the key "held".
+func rejectMutations(n *testNode) {
 	n.locked(func() {
 		n.propose = func(_ context.Context, ms []lease.Mutation) ([]lease.Outcome, error) {
 			outcomes := make([]lease.Outcome, len(ms))
@@ -48,8 +48,8 @@ func loseAll(n *running) {
 
 func TestRejectionsOfAllMembers(t *testing.T) {
 	leader, follower := startPair(t)
-	loseAll(leader)
-	ctx := within(t)
+	rejectMutations(leader)
+	ctx := testContext(t)
 	for _, key := range []string{"a", "held", "a", "\xff", strings.Repeat("k", lease.MaxKeyBytes+1)} {
 		_, _ = leader.leases.Renew(ctx, renewal(key))
 	}
@@ -57,7 +57,7 @@ func TestRejectionsOfAllMembers(t *testing.T) {
 	_, _ = follower.leases.BatchRenew(ctx, &leasepb.BatchRenewRequest{Renewals: []*leasepb.RenewRequest{renewal("held"), renewal("b")}})
 	_, _ = follower.leases.BatchRelease(ctx, &leasepb.BatchReleaseRequest{Releases: []*leasepb.ReleaseRequest{{Key: []byte("c"), Owner: []byte("o")}}})
 	var got, missing []string
-	polltest.Eventually(t, 20*time.Second, "the leader answers in time", func() bool {
+	polltest.Eventually(t, 20*time.Second, "the leader responds in time", func() bool {
 		got, missing = rejectionsAt(ctx, t, follower, &leasepb.RejectionsRequest{})
 		return slices.Equal(missing, []string{"n3"})
 	})
@@ -65,21 +65,21 @@ func TestRejectionsOfAllMembers(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 	if got, _ := rejectionsAt(ctx, t, follower, &leasepb.RejectionsRequest{PageSize: 1}); len(got) != 1 {
-		t.Errorf("a page of one has %q", got)
+		t.Errorf("Rejections(PageSize: 1) = %q, want 1 entry", got)
 	}
 }
 
 func TestRejectionsAreBounded(t *testing.T) {
 	n := startLeader(t)
-	loseAll(n)
+	rejectMutations(n)
 	batch := &leasepb.BatchRenewRequest{Renewals: []*leasepb.RenewRequest{renewal("old/repeated"), renewal("old/once")}}
 	for i := range 998 {
 		batch.Renewals = append(batch.Renewals, renewal(fmt.Sprint(i)))
 	}
-	_, _ = n.leases.BatchRenew(within(t), batch)
-	_, _ = n.leases.Renew(within(t), renewal("old/repeated"))
-	_, _ = n.leases.Renew(within(t), renewal("new"))
-	got, _ := rejectionsAt(within(t), t, n, &leasepb.RejectionsRequest{Prefix: []byte("old/")})
+	_, _ = n.leases.BatchRenew(testContext(t), batch)
+	_, _ = n.leases.Renew(testContext(t), renewal("old/repeated"))
+	_, _ = n.leases.Renew(testContext(t), renewal("new"))
+	got, _ := rejectionsAt(testContext(t), t, n, &leasepb.RejectionsRequest{Prefix: []byte("old/")})
 	if !slices.Equal(got, []string{"n1 renew old/repeated o LEASE_LOST 2"}) {
 		t.Errorf("got %q", got)
 	}
@@ -88,7 +88,7 @@ func TestRejectionsAreBounded(t *testing.T) {
 func TestRejectionsFollowThePolicy(t *testing.T) {
 	ctx, n := startWithPolicy(t)
 	client := leasepb.NewLeaseServiceClient(n.public)
-	_, _ = client.Renew(within(t), renewal("jobs/of-an-unknown-client"))
+	_, _ = client.Renew(testContext(t), renewal("jobs/of-an-unknown-client"))
 	_, _ = client.Renew(ctx, renewal("jobs/1"))
 	_, _ = client.BatchRenew(ctx, &leasepb.BatchRenewRequest{Renewals: []*leasepb.RenewRequest{renewal("mail/1"), renewal("jobs/1")}})
 	got, _ := rejectionsAt(ctx, t, n, &leasepb.RejectionsRequest{Prefix: []byte("jobs/")})
@@ -97,6 +97,6 @@ func TestRejectionsFollowThePolicy(t *testing.T) {
 	}
 	_, err := leasepb.NewClusterServiceClient(n.public).Rejections(ctx, &leasepb.RejectionsRequest{})
 	if lease.CodeOf(wire.FromCall(err, wire.Reads)) != lease.CodeForbidden {
-		t.Errorf("those of all keys: %v", err)
+		t.Errorf("Rejections for all keys: %v", err)
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
@@ -28,11 +29,11 @@ import (
 const (
 	unreadBytes  = "leasenode_unread_response_bytes"
 	unreadClosed = "leasenode_unread_connections_closed_total"
-	// largeValue is nearly all that the attributes of a record can have.
+	// largeValue is close to the size limit of a record's attributes.
 	largeValue = 4000
 )
 
-// grantLarge answers each mutation with a record of its own of some 4 KiB, unless its key is small.
+// grantLarge returns a distinct record of about 4 KiB for each mutation, unless its key is "small".
 func grantLarge(_ context.Context, ms []lease.Mutation) ([]lease.Outcome, error) {
 	outcomes := make([]lease.Outcome, len(ms))
 	for i, m := range ms {
@@ -45,7 +46,7 @@ func grantLarge(_ context.Context, ms []lease.Mutation) ([]lease.Outcome, error)
 	return outcomes, nil
 }
 
-// sendUnread sends a call on conn whose answer nobody reads.
+// sendUnread sends a call on conn without reading the response.
 func sendUnread(t *testing.T, conn *grpc.ClientConn, method string, request proto.Message) (grpc.ClientStream, error) {
 	stream, err := conn.NewStream(t.Context(), &grpc.StreamDesc{}, method)
 	if err != nil {
@@ -72,8 +73,8 @@ func (c *pausedConn) Read(b []byte) (int, error) {
 	}
 }
 
-// Write notices that the node has closed the connection, which a client that does not read learns
-// in no other way.
+// Write detects that the node has closed the connection, which a paused client cannot learn by
+// reading.
 func (c *pausedConn) Write(b []byte) (int, error) {
 	n, err := c.Conn.Write(b)
 	if err != nil {
@@ -87,8 +88,8 @@ func (c *pausedConn) Close() error {
 	return c.Conn.Close()
 }
 
-// connectPausing connects with dial, to a client that reads until pause is called. After that it
-// does not connect again.
+// connectPausing returns a connection that stops reading when pause is called, and then never
+// reconnects.
 func connectPausing(t *testing.T, dial func(ctx context.Context) (net.Conn, error)) (conn *grpc.ClientConn, pause func()) {
 	t.Helper()
 	paused := make(chan struct{})
@@ -98,12 +99,10 @@ func connectPausing(t *testing.T, dial func(ctx context.Context) (net.Conn, erro
 			return nil, net.ErrClosed
 		default:
 		}
-		under, err := dial(ctx)
-		return &pausedConn{Conn: under, paused: paused, closed: make(chan struct{})}, err
+		raw, err := dial(ctx)
+		return &pausedConn{Conn: raw, paused: paused, closed: make(chan struct{})}, err
 	}))
-	if _, err := leasepb.NewLeaseServiceClient(conn).Renew(within(t), renewal("small")); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errOf(leasepb.NewLeaseServiceClient(conn).Renew(testContext(t), renewal("small"))))
 	return conn, func() { close(paused) }
 }
 
@@ -115,14 +114,13 @@ func heap() int {
 	return int(m.HeapAlloc)
 }
 
-// TestMemoryOfUnreadBatches has clients that send batches and read no answer, over real
-// connections: some read nothing at all any more. The memory of the node stays within its bound,
-// and the renewals of another client go through meanwhile.
-func TestMemoryOfUnreadBatches(t *testing.T) {
+// Clients send batches over TCP and read no responses; some stop reading the socket. The heap must
+// stay bounded, and another client's renewals must succeed.
+func TestUnreadBatchesUseBoundedMemory(t *testing.T) {
 	if testing.Short() {
-		t.Skip("it measures the heap for seconds; TestUnreadSmallAnswersStayWithinTheBudget has the budget")
+		t.Skip("it measures the heap for seconds; TestUnreadSmallResponsesStayWithinTheBudget has the budget")
 	}
-	const budget, connections, each = 16 << 20, 6, 15 // 370 MB of answers
+	const budget, connections, each = 16 << 20, 6, 15 // 370 MB of responses
 	n := startWith(t, "n1", func(f *fakeNode, node *api.Config) {
 		f.leads, f.leader, f.propose = true, api.Leader{ID: "n1", APIAddr: "n1:7201"}, grantLarge
 		node.ResponseBudget = budget
@@ -140,7 +138,7 @@ func TestMemoryOfUnreadBatches(t *testing.T) {
 			pause()
 		}
 		for range each {
-			sending.Go(func() { // the server may read no more of a client that reads nothing, or close its connection
+			sending.Go(func() { // the server may stop reading, or close the connection
 				_, _ = sendUnread(t, conn, leasepb.LeaseService_BatchRenew_FullMethodName, request)
 			})
 		}
@@ -149,30 +147,27 @@ func TestMemoryOfUnreadBatches(t *testing.T) {
 	most, slowest := 0.0, time.Duration(0)
 	for end := time.Now().Add(4 * time.Second); time.Now().Before(end); {
 		began := time.Now()
-		if result, err := n.leases.BatchRenew(within(t), own); err != nil || len(result.GetResults()) != 100 {
+		if result, err := n.leases.BatchRenew(testContext(t), own); err != nil || len(result.GetResults()) != 100 {
 			t.Fatalf("%d results: %v", len(result.GetResults()), err)
 		}
-		if _, err := n.leases.Renew(within(t), renewal("k")); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, errOf(n.leases.Renew(testContext(t), renewal("k"))))
 		slowest = max(slowest, time.Since(began))
 		most = max(most, gauge(t, n, unreadBytes))
 	}
 	if most < budget/4 || most > 2*budget {
 		t.Errorf("at most %.0f bytes were unread, with a budget of %d", most, budget)
 	}
-	var kept int // for the clients, too, which are in this process
-	polltest.Eventually(t, 20*time.Second, "the memory is within its bound", func() bool { kept = heap() - before; return kept < 4*budget })
+	var kept int // includes the clients, which run in this process
+	polltest.Eventually(t, 20*time.Second, "the heap is within its limit", func() bool { kept = heap() - before; return kept < 4*budget })
 	t.Logf("%d MiB are in use; at most %.0f MiB were unread; %.0f connections were closed; the slowest renewals took %v", kept>>20, most/(1<<20), gauge(t, n, unreadClosed), slowest)
 }
 
-// TestABatchWaitsForItsOwnClientOnly has a client with as many unread answers as it may have: its
-// next batch waits while it reads, and is refused when it does not. Nothing is done for it before,
-// and another client notices nothing.
-func TestABatchWaitsForItsOwnClientOnly(t *testing.T) {
+// At its limit of unread responses, a client's next batch waits while the client reads, and is
+// otherwise rejected without being proposed. Other clients are unaffected.
+func TestBatchWaitsOnlyForItsOwnClient(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
-			f.propose, f.answerBudget = grantLarge, 10<<20 // enough for two answers
+			f.propose, f.responseBudget = grantLarge, 10<<20 // enough for two responses
 		})
 		proposed := func() int {
 			synctest.Wait()
@@ -185,80 +180,72 @@ func TestABatchWaitsForItsOwnClientOnly(t *testing.T) {
 		var streams []grpc.ClientStream
 		for range 3 {
 			stream, err := sendUnread(t, conn, leasepb.LeaseService_BatchRenew_FullMethodName, large)
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			streams = append(streams, stream)
 			synctest.Wait() // the calls of a connection begin in any order
 		}
 		if got := proposed(); got != 2*lease.MaxBatchRenew {
-			t.Errorf("%d renewals were proposed: the third batch has no room", got)
+			t.Errorf("%d renewals were proposed, want the third batch to wait", got)
 		}
 		other, _ := n.client()
 		began := time.Now()
-		if _, err := other.BatchRelease(within(t), &leasepb.BatchReleaseRequest{Releases: manyReleases(lease.MaxBatchRelease)}); err != nil || time.Since(began) > 0 {
+		if _, err := other.BatchRelease(testContext(t), &leasepb.BatchReleaseRequest{Releases: manyReleases(lease.MaxBatchRelease)}); err != nil || time.Since(began) > 0 {
 			t.Errorf("another client waited for %v: %v", time.Since(began), err)
 		}
 		time.Sleep(time.Second)
-		if err := streams[0].RecvMsg(&leasepb.BatchRenewResponse{}); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, streams[0].RecvMsg(&leasepb.BatchRenewResponse{}))
 		if got := proposed(); got != 4*lease.MaxBatchRenew {
-			t.Errorf("%d were proposed: the client reads, so its third batch has room", got)
+			t.Errorf("%d renewals were proposed, want the third batch to proceed after a read", got)
 		}
-		for _, patience := range []time.Duration{2 * time.Second, 0} {
+		for _, wait := range []time.Duration{2 * time.Second, 0} {
 			began := time.Now()
-			_, err := leasepb.NewLeaseServiceClient(conn).BatchRenew(within(t), large)
+			_, err := leasepb.NewLeaseServiceClient(conn).BatchRenew(testContext(t), large)
 			wantCode(t, err, wire.Mutates, lease.CodeExhausted)
-			if took := time.Since(began); took != patience || proposed() != 4*lease.MaxBatchRenew {
-				t.Errorf("it was refused after %v, with %d proposed", took, proposed())
+			if took := time.Since(began); took != wait || proposed() != 4*lease.MaxBatchRenew {
+				t.Errorf("rejected after %v, with %d proposed", took, proposed())
 			}
 		}
-		if _, err := leasepb.NewLeaseServiceClient(conn).Renew(within(t), renewal("k")); err != nil {
+		if _, err := leasepb.NewLeaseServiceClient(conn).Renew(testContext(t), renewal("k")); err != nil {
 			t.Errorf("a single renewal of that client: %v", err)
 		}
 		_ = conn.Close()
 		synctest.Wait()
-		if left := gauge(t, n.running, unreadBytes); left != 0 {
-			t.Errorf("%v bytes count for nobody", left)
+		if left := gauge(t, n.testNode, unreadBytes); left != 0 {
+			t.Errorf("%v bytes are still counted, want 0", left)
 		}
 	})
 }
 
-// TestQueuedBatchesDoNotBlockOthers has a client that does not read send more batches than there
-// is room for: what waits takes nothing from the renewals of others.
+// The queued batches of a stalled client must leave memory for other clients' renewals.
 func TestQueuedBatchesDoNotBlockOthers(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
-			f.propose, f.answerBudget, f.callBudget = grantLarge, 10<<20, 8<<20 // 2 MiB are for renewals
+			f.propose, f.responseBudget, f.callBudget = grantLarge, 10<<20, 8<<20 // 2 MiB are for renewals
 		})
 		_, conn := n.client()
 		for range testsize.Pick(200, 110) { // each counts as 170 KiB
-			if _, err := sendUnread(t, conn, leasepb.LeaseService_BatchRenew_FullMethodName, &leasepb.BatchRenewRequest{Renewals: many(lease.MaxBatchRenew)}); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, errOf(sendUnread(t, conn, leasepb.LeaseService_BatchRenew_FullMethodName, &leasepb.BatchRenewRequest{Renewals: many(lease.MaxBatchRenew)})))
 		}
 		synctest.Wait()
-		if used := gauge(t, n.running, "leasenode_call_bytes"); used < 1<<20 || used > 4<<20 {
+		if used := gauge(t, n.testNode, "leasenode_call_bytes"); used < 1<<20 || used > 4<<20 {
 			t.Errorf("%.0f bytes are in use by calls", used)
 		}
 		other, _ := n.client()
 		began := time.Now()
 		for range 3 {
-			if _, err := other.BatchRenew(within(t), &leasepb.BatchRenewRequest{Renewals: many(lease.MaxBatchRenew)}); err != nil || time.Since(began) > 0 {
+			if _, err := other.BatchRenew(testContext(t), &leasepb.BatchRenewRequest{Renewals: many(lease.MaxBatchRenew)}); err != nil || time.Since(began) > 0 {
 				t.Errorf("after %v: %v", time.Since(began), err)
 			}
 		}
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
-		if used := gauge(t, n.running, "leasenode_call_bytes"); used != 0 {
+		if used := gauge(t, n.testNode, "leasenode_call_bytes"); used != 0 {
 			t.Errorf("%.0f bytes are in use by calls of a client that does not read", used)
 		}
 	})
 }
 
-// TestQueuedListingsDoNotBlockOthers has a client ask for more pages than there is memory for as
-// many calls, and read none.
+// A client requests more pages than the call budget allows, and reads none.
 func TestQueuedListingsDoNotBlockOthers(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
@@ -269,32 +256,28 @@ func TestQueuedListingsDoNotBlockOthers(t *testing.T) {
 		})
 		_, conn := n.client()
 		for range 600 { // each counts as 16 KiB
-			if _, err := sendUnread(t, conn, leasepb.LeaseService_List_FullMethodName, &leasepb.ListRequest{PageSize: lease.MaxPageSize}); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, errOf(sendUnread(t, conn, leasepb.LeaseService_List_FullMethodName, &leasepb.ListRequest{PageSize: lease.MaxPageSize})))
 		}
 		synctest.Wait()
-		if used := gauge(t, n.running, "leasenode_call_bytes"); used > 3<<20 {
+		if used := gauge(t, n.testNode, "leasenode_call_bytes"); used > 3<<20 {
 			t.Errorf("%.0f bytes are in use by listings that wait", used)
 		}
 		other, _ := n.client()
-		if _, err := other.Renew(within(t), renewal("k")); err != nil {
+		if _, err := other.Renew(testContext(t), renewal("k")); err != nil {
 			t.Error(err)
 		}
 	})
 }
 
-// TestBatchesWaitForResponseCapacity has more batches in progress than the node makes answers for at the same
-// time: the next begins when one is answered, whether or not its client reads the answer.
+// When response capacity is exhausted, the next batch starts as soon as one completes, even if its
+// response is unread.
 func TestBatchesWaitForResponseCapacity(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) { f.answerBudget = 10 << 20 })
-		h := hold(n.running)
+		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) { f.responseBudget = 10 << 20 })
+		h := hold(n.testNode)
 		for range 5 {
 			_, conn := n.client()
-			if _, err := sendUnread(t, conn, leasepb.LeaseService_BatchRenew_FullMethodName, &leasepb.BatchRenewRequest{Renewals: many(lease.MaxBatchRenew)}); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, errOf(sendUnread(t, conn, leasepb.LeaseService_BatchRenew_FullMethodName, &leasepb.BatchRenewRequest{Renewals: many(lease.MaxBatchRenew)})))
 		}
 		for _, begun := range []int{2, 3, 4, 5, 5} {
 			synctest.Wait()
@@ -306,15 +289,13 @@ func TestBatchesWaitForResponseCapacity(t *testing.T) {
 	})
 }
 
-// TestUnreadSmallResponsesStayWithinTheBudget has many clients that read no answer to 1,000 calls
-// each, of some 4 KiB: the slowest are closed, and nobody else is refused.
+// Many clients leave 4 KiB responses unread. The slowest are disconnected, and no other client is
+// rejected.
 func TestUnreadSmallResponsesStayWithinTheBudget(t *testing.T) {
 	get := &leasepb.GetRequest{Key: []byte("k")}
 	encoded, err := proto.Marshal(get)
-	if err != nil {
-		t.Fatal(err)
-	}
-	const calls = 400 // of a connection
+	require.NoError(t, err)
+	const calls = 400 // per connection
 	// The node may close the connection while they send.
 	for name, send := range map[string]func(t *testing.T, conn *grpc.ClientConn){
 		"unary": func(t *testing.T, conn *grpc.ClientConn) {
@@ -328,9 +309,7 @@ func TestUnreadSmallResponsesStayWithinTheBudget(t *testing.T) {
 				batch.Calls = append(batch.Calls, &leasepb.Call{Id: id, Method: leasepb.Method_METHOD_GET, Request: encoded})
 			}
 			stream, err := leasepb.NewCallStreamServiceClient(conn).Stream(t.Context())
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			_ = stream.Send(&batch)
 		},
 	} {
@@ -338,7 +317,7 @@ func TestUnreadSmallResponsesStayWithinTheBudget(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
 				const budget, connections = 4 << 20, 6
 				n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
-					f.answerBudget = budget
+					f.responseBudget = budget
 					f.records = []lease.Record{{Key: "k", Owner: "o", Epoch: 1, Attributes: map[string]string{"a": strings.Repeat("x", largeValue)}}}
 				})
 				client, _ := n.client()
@@ -347,19 +326,19 @@ func TestUnreadSmallResponsesStayWithinTheBudget(t *testing.T) {
 					pause()
 					send(t, conn)
 					synctest.Wait()
-					if unread := gauge(t, n.running, unreadBytes); unread > 2*budget {
+					if unread := gauge(t, n.testNode, unreadBytes); unread > 2*budget {
 						t.Errorf("%.0f bytes are unread, of a budget of %d", unread, budget)
 					}
-					if _, err := client.Renew(within(t), renewal("k")); err != nil {
+					if _, err := client.Renew(testContext(t), renewal("k")); err != nil {
 						t.Error(err)
 					}
 				}
-				time.Sleep(time.Second) // who has read nothing for so long is slow
-				if _, err := client.Get(within(t), get); err != nil {
+				time.Sleep(time.Second) // the connections now count as slow
+				if _, err := client.Get(testContext(t), get); err != nil {
 					t.Error(err)
 				}
 				synctest.Wait()
-				unread, closed := gauge(t, n.running, unreadBytes), gauge(t, n.running, unreadClosed)
+				unread, closed := gauge(t, n.testNode, unreadBytes), gauge(t, n.testNode, unreadClosed)
 				if unread > budget || unread < budget/4 || closed == 0 || closed == connections {
 					t.Errorf("%.0f bytes are unread, of a budget of %d, and %.0f of %d connections were closed", unread, budget, closed, connections)
 				}

@@ -10,7 +10,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// A poll that waits, and a release to somebody, go to the leader as what they are.
+// Forwarding preserves the wait of a poll and the successor of a release.
 func TestWaitsAreForwarded(t *testing.T) {
 	leader, follower := startPair(t)
 	var polls []lease.Poll
@@ -25,18 +25,18 @@ func TestWaitsAreForwarded(t *testing.T) {
 			return lease.Result{Record: lease.Record{Key: m.Key, Owner: m.Owner, Epoch: m.Epoch}, Changed: true}, nil
 		}
 	})
-	for _, n := range []*running{leader, follower} {
-		_, err := n.leases.Acquire(within(t), &leasepb.AcquireRequest{Key: []byte("k"), Owner: []byte("o"), TtlMs: 4000, RequestId: []byte("r"), WaitMs: 900, WaitedMs: 100})
+	for _, n := range []*testNode{leader, follower} {
+		_, err := n.leases.Acquire(testContext(t), &leasepb.AcquireRequest{Key: []byte("k"), Owner: []byte("o"), TtlMs: 4000, RequestId: []byte("r"), WaitMs: 900, WaitedMs: 100})
 		held, ok := wire.FromCall(err, wire.Mutates).(*lease.HeldError)
 		if !ok || held.QueuePosition != 7 || held.Record.Owner != "first" {
 			t.Errorf("%s: %v", n.id, err)
 		}
-		if _, err := n.leases.Release(within(t), &leasepb.ReleaseRequest{Key: []byte("k"), Owner: []byte("o"), Epoch: 3, To: []byte("next")}); err != nil {
+		if _, err := n.leases.Release(testContext(t), &leasepb.ReleaseRequest{Key: []byte("k"), Owner: []byte("o"), Epoch: 3, To: []byte("next")}); err != nil {
 			t.Errorf("%s: %v", n.id, err)
 		}
 	}
 	if len(polls) != 2 || polls[1].Wait != 900*time.Millisecond || polls[1].Waited != 100*time.Millisecond || polls[1].Mutation.RequestID != "r" {
-		t.Errorf("%+v", polls)
+		t.Errorf("unexpected polls on the leader: %+v", polls)
 	}
 	if len(to) != 2 || to[1] != "next" {
 		t.Errorf("%q", to)
@@ -45,8 +45,8 @@ func TestWaitsAreForwarded(t *testing.T) {
 	leader.locked(func() {
 		leader.handOver = func(context.Context, lease.Mutation, string) (lease.Result, error) { return lease.Result{}, &rejection }
 	})
-	for _, n := range []*running{leader, follower} {
-		_, err := n.leases.Release(within(t), &leasepb.ReleaseRequest{Key: []byte("k"), Owner: []byte("o"), Epoch: 3, To: []byte("next")})
+	for _, n := range []*testNode{leader, follower} {
+		_, err := n.leases.Release(testContext(t), &leasepb.ReleaseRequest{Key: []byte("k"), Owner: []byte("o"), Epoch: 3, To: []byte("next")})
 		if got, ok := wire.FromCall(err, wire.Mutates).(*lease.NotWaitingError); !ok || *got != rejection {
 			t.Errorf("%s: %v", n.id, err)
 		}

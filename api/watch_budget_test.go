@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 
 	"github.com/leasenode/leasenode/api/internal/watch"
@@ -21,7 +22,7 @@ import (
 
 const pendingBytes = "leasenode_watch_send_pending_bytes"
 
-// large are changes of n records of some 4 KiB.
+// large returns changes to n records of about 4 KiB each.
 func large(round, n int) (changes []eventlog.RecordChange) {
 	for i := range n {
 		c := granted(fmt.Sprintf("k/%03d", i), map[string]string{"a": strings.Repeat("x", 4000)})
@@ -31,11 +32,11 @@ func large(round, n int) (changes []eventlog.RecordChange) {
 	return changes
 }
 
-// reading is a watch whose events are taken as they come.
+// reading consumes a watch without delay.
 type reading struct {
 	mu     sync.Mutex
 	events []lease.Event
-	late   time.Duration // the longest that one took
+	late   time.Duration // the highest event latency
 	err    error
 }
 
@@ -58,16 +59,14 @@ func (r *reading) read(stream grpc.ServerStreamingClient[leasepb.WatchResponse],
 	}
 }
 
-// TestUnreadWatchesStayWithinTheBudget has many watches, on many connections, that
-// nobody reads, beside some that are read: those are told everything, soon, and nothing
-// holds the writer up.
+// Many unread watches must neither block the writer nor keep active readers from receiving every event
+// promptly.
 func TestUnreadWatchesStayWithinTheBudget(t *testing.T) {
 	t.Run("several on a connection", func(t *testing.T) { unreadWatches(t, 20, testsize.Pick(4, 2)) })
 	t.Run("one on a connection", func(t *testing.T) { unreadWatches(t, 40, 1) })
 }
 
-// unreadWatches has so many watches on each of so many connections. A message of theirs is
-// a tenth of the budget.
+// unreadWatches opens each watches per connection. One message is a tenth of the budget.
 func unreadWatches(t *testing.T, connections, each int) {
 	bubble.Test(t, func(t *testing.T) {
 		const budget = 1 << 20
@@ -92,7 +91,7 @@ func unreadWatches(t *testing.T, connections, each int) {
 		synctest.Wait()
 		highest := 0.0
 		for round := range entries {
-			if round == 3 { // the others have shown that they read
+			if round == 3 { // the readers have priority by now
 				for range connections {
 					client, _ := n.client()
 					for range each {
@@ -102,19 +101,19 @@ func unreadWatches(t *testing.T, connections, each int) {
 				synctest.Wait()
 			}
 			before := time.Now()
-			begun.Store(n.happen(large(round+1, 24)...), before)
+			begun.Store(n.applyEntry(large(round+1, 24)...), before)
 			if took := time.Since(before); took > 0 {
-				t.Errorf("the writer was held up for %v", took)
+				t.Errorf("the writer was blocked for %v", took)
 			}
 			for range 4 {
 				synctest.Wait()
-				highest = max(highest, gauge(t, n.running, pendingBytes))
+				highest = max(highest, gauge(t, n.testNode, pendingBytes))
 				time.Sleep(25 * time.Millisecond)
 			}
 		}
 		time.Sleep(5 * time.Second)
 		synctest.Wait()
-		closed := gauge(t, n.running, "leasenode_slow_watch_connections_closed_total")
+		closed := gauge(t, n.testNode, "leasenode_slow_watch_connections_closed_total")
 		t.Logf("at most %.0f of %d bytes were pending; %v connections were closed", highest, budget, closed)
 		if highest > budget || highest < budget/2 {
 			t.Errorf("at most %.0f of %d bytes were pending", highest, budget)
@@ -128,20 +127,19 @@ func unreadWatches(t *testing.T, connections, each int) {
 			if r.err != nil || len(r.events) != entries*24 || r.late > 2500*time.Millisecond {
 				t.Errorf("reader %d: %d events, the latest after %v: %v", i, len(r.events), r.late, r.err)
 			}
-			t.Logf("a reader was told after %v at most", r.late)
+			t.Logf("highest event latency: %v", r.late)
 			r.mu.Unlock()
 		}
-		// Those that are left are in nobody's way.
-		left := gauge(t, n.running, "leasenode_watchers") - float64(len(readers))
+		// The remaining watches block no other client.
+		left := gauge(t, n.testNode, "leasenode_watchers") - float64(len(readers))
 		if left != (float64(connections)-closed)*float64(each) {
 			t.Errorf("%v unread watches are left", left)
 		}
 	})
 }
 
-// TestAMessageCountsUntilTheClientReadsOrEnds holds that what gRPC keeps for a stream counts after
-// its watch was cut off, and no longer than gRPC keeps it.
-func TestAMessageCountsUntilTheClientReadsOrEnds(t *testing.T) {
+// A message counts for exactly as long as gRPC retains it, even after its watch is canceled.
+func TestWatchMessageCountsUntilReadOrClosed(t *testing.T) {
 	for name, letGo := range map[string]func(stream grpc.ServerStreamingClient[leasepb.WatchResponse], cancel func(), conn *grpc.ClientConn){
 		"by reading": func(stream grpc.ServerStreamingClient[leasepb.WatchResponse], _ func(), _ *grpc.ClientConn) {
 			_, err := drain(stream)
@@ -160,30 +158,29 @@ func TestAMessageCountsUntilTheClientReadsOrEnds(t *testing.T) {
 				client, conn := n.client()
 				stream, cancel := n.begin(client, &leasepb.WatchRequest{})
 				synctest.Wait()
-				n.happen(large(1, 24)...)
+				n.applyEntry(large(1, 24)...)
 				time.Sleep(20 * time.Second)
-				if cut := gauge(t, n.running, "leasenode_slow_watchers_total"); cut != 0 {
-					t.Errorf("%v were cut off too soon", cut)
+				if cut := gauge(t, n.testNode, "leasenode_slow_watchers_total"); cut != 0 {
+					t.Errorf("%v watches were canceled too early", cut)
 				}
 				time.Sleep(20 * time.Second)
-				cut, left := gauge(t, n.running, "leasenode_slow_watchers_total"), gauge(t, n.running, "leasenode_watchers")
-				if kept := gauge(t, n.running, pendingBytes); cut != 1 || left != 0 || kept < 90_000 || kept > 110_000 {
-					t.Errorf("%v cut off, %v left, %v bytes kept", cut, left, kept)
+				cut, left := gauge(t, n.testNode, "leasenode_slow_watchers_total"), gauge(t, n.testNode, "leasenode_watchers")
+				if kept := gauge(t, n.testNode, pendingBytes); cut != 1 || left != 0 || kept < 90_000 || kept > 110_000 {
+					t.Errorf("%v watches canceled, %v open, %v bytes pending", cut, left, kept)
 				}
 				letGo(stream, cancel, conn)
 				synctest.Wait()
-				if kept := gauge(t, n.running, pendingBytes); kept != 0 {
-					t.Errorf("%v bytes are kept for nobody", kept)
+				if kept := gauge(t, n.testNode, pendingBytes); kept != 0 {
+					t.Errorf("%v bytes are still counted, want 0", kept)
 				}
 			})
 		})
 	}
 }
 
-// TestConnectionHasItsShare has a connection with watches that nobody reads, and one that
-// is read. Others are not concerned; and the one that is read goes on, elsewhere, since
-// the connection is closed rather than blocked.
-func TestConnectionHasItsShare(t *testing.T) {
+// Unread watches exhaust the share of their connection. It is closed, so that an active watch on it
+// can resume elsewhere. Other connections are unaffected.
+func TestWatchBudgetIsLimitedPerConnection(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const budget = 8 << 20 // and a share of 1 MiB
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{SendBudget: budget}, func(*fakeNode) {})
@@ -197,27 +194,26 @@ func TestConnectionHasItsShare(t *testing.T) {
 		take(t, beside)
 		take(t, apart)
 		synctest.Wait()
-		n.happen(large(1, 24)...)
+		n.applyEntry(large(1, 24)...)
 		take(t, apart)
 		synctest.Wait()
-		if used := gauge(t, n.running, pendingBytes); used > budget/8+budget/64 || used < budget/16 {
+		if used := gauge(t, n.testNode, pendingBytes); used > budget/8+budget/64 || used < budget/16 {
 			t.Errorf("one connection has %v bytes of %d", used, budget)
 		}
 		began := time.Now()
 		_, err := drain(beside)
 		if took := time.Since(began); took < time.Second || took > 2*time.Second {
-			t.Errorf("it was blocked for %v: %v", took, err)
+			t.Errorf("the watch was blocked for %v: %v", took, err)
 		}
-		n.happen(large(2, 24)...)
+		n.applyEntry(large(2, 24)...)
 		if u := take(t, apart); len(u.Events) != 24 {
 			t.Errorf("got %+v", u)
 		}
 	})
 }
 
-// TestSmallMessagesDoNotWaitForLargeOnes fills what large messages may have, and has small
-// ones take up the rest.
-func TestSmallMessagesDoNotWaitForLargeOnes(t *testing.T) {
+// Part of the budget is reserved for small messages.
+func TestWatchSmallMessagesBypassLargeOnes(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const budget = 1 << 20
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{SendBudget: budget}, func(*fakeNode) {})
@@ -231,13 +227,13 @@ func TestSmallMessagesDoNotWaitForLargeOnes(t *testing.T) {
 			small = append(small, stream)
 		}
 		synctest.Wait()
-		n.happen(large(1, 22)...) // nine of them leave little of what large ones may have
+		n.applyEntry(large(1, 22)...) // nine of these nearly exhaust the share of large messages
 		synctest.Wait()
-		if used := gauge(t, n.running, pendingBytes); used < budget*5/8 || used > budget*7/8 {
-			t.Errorf("the large ones take up %v bytes of %d", used, budget)
+		if used := gauge(t, n.testNode, pendingBytes); used < budget*5/8 || used > budget*7/8 {
+			t.Errorf("large messages use %v of %d bytes", used, budget)
 		}
 		began := time.Now()
-		n.happen(granted("small", nil))
+		n.applyEntry(granted("small", nil))
 		for _, stream := range small {
 			if u := take(t, stream); len(u.Events) != 1 || time.Since(began) > 0 {
 				t.Errorf("after %v: %+v", time.Since(began), u)
@@ -246,8 +242,7 @@ func TestSmallMessagesDoNotWaitForLargeOnes(t *testing.T) {
 	})
 }
 
-// TestUnreadListingsStayWithinTheBudget is the same for watches that begin with a
-// listing, beside one who reads it.
+// Unread initial listings must not block a client that reads its own.
 func TestUnreadListingsStayWithinTheBudget(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const budget, connections, records = 1 << 20, 10, 3000
@@ -257,7 +252,7 @@ func TestUnreadListingsStayWithinTheBudget(t *testing.T) {
 		for i := range records {
 			changes = append(changes, granted(fmt.Sprintf("k/%05d", i), map[string]string{"addr": strings.Repeat("x", 100)}))
 		}
-		n.happen(changes...)
+		n.applyEntry(changes...)
 		for range connections {
 			client, _ := n.client()
 			for range each {
@@ -268,7 +263,7 @@ func TestUnreadListingsStayWithinTheBudget(t *testing.T) {
 		stream, _ := n.begin(client, &leasepb.WatchRequest{Sync: true})
 		began, seen := time.Now(), 0
 		for u := take(t, stream); ; u = take(t, stream) {
-			if used := gauge(t, n.running, pendingBytes); used > budget {
+			if used := gauge(t, n.testNode, pendingBytes); used > budget {
 				t.Errorf("%v of %d bytes were pending", used, budget)
 			}
 			if seen += len(u.Records); u.Synced {
@@ -281,22 +276,21 @@ func TestUnreadListingsStayWithinTheBudget(t *testing.T) {
 	})
 }
 
-// TestListingEndsWhenItsChangesAreGone has a client that reads so slowly that what has
-// changed since its first page is kept no longer: it is told at the next page.
-func TestListingEndsWhenItsChangesAreGone(t *testing.T) {
+// The changes since a slow client's first page are compacted, so its next page fails.
+func TestWatchListingFailsAfterCompaction(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{Events: 5000}, watch.Options{}, func(*fakeNode) {})
 		var changes []eventlog.RecordChange
 		for i := range 5000 {
 			changes = append(changes, granted(fmt.Sprintf("k/%05d", i), map[string]string{"addr": strings.Repeat("x", 100)}))
 		}
-		n.happen(changes...)
+		n.applyEntry(changes...)
 		client, _ := n.client()
 		stream, _ := n.begin(client, &leasepb.WatchRequest{Sync: true})
 		seen := len(take(t, stream).Records)
 		synctest.Wait()
 		for i := range 6000 {
-			n.happen(granted(fmt.Sprintf("z/%05d", i), nil))
+			n.applyEntry(granted(fmt.Sprintf("z/%05d", i), nil))
 		}
 		synctest.Wait()
 		for {
@@ -306,8 +300,23 @@ func TestListingEndsWhenItsChangesAreGone(t *testing.T) {
 			}
 			seen += len(m.GetRecords())
 		}
-		if cut := gauge(t, n.running, "leasenode_slow_watchers_total"); cut != 1 || seen > 2000 {
-			t.Errorf("%v were cut off, after %d records", cut, seen)
+		if cut := gauge(t, n.testNode, "leasenode_slow_watchers_total"); cut != 1 || seen > 2000 {
+			t.Errorf("%v watches were canceled, after %d records", cut, seen)
 		}
+	})
+}
+
+func TestWatchEncodingIsLimited(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		building := make(chan struct{}, 20)
+		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
+			f.listed = func() { building <- struct{}{}; <-t.Context().Done() }
+		})
+		for range cap(building) {
+			client, _ := n.client()
+			n.begin(client, &leasepb.WatchRequest{Sync: true})
+		}
+		time.Sleep(time.Second)
+		require.Len(t, building, 16)
 	})
 }

@@ -20,8 +20,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// TestWatchEndsWithoutALeader holds what clients are promised: a message at least every 5
-// seconds, and the end when no leader is known for 4 to 8 seconds.
+// The protocol guarantees a message at least every 5 s, and an error after 4 to 8 s without a leader.
 func TestWatchEndsWithoutALeader(t *testing.T) {
 	for offset := time.Duration(0); offset < 4*time.Second; offset += 700 * time.Millisecond {
 		t.Run(offset.String(), func(t *testing.T) {
@@ -53,13 +52,13 @@ func TestWatchEndsWithoutALeader(t *testing.T) {
 						}
 					})
 				}
-				// Two outages, each seen at one mark, with events after the first: no end.
+				// The watch survives two outages of one progress interval each, with events in between.
 				time.Sleep(3*time.Second + offset/2)
 				leads(false)
 				time.Sleep(3900 * time.Millisecond)
 				leads(true)
 				for i := range 20 {
-					n.happen(granted(fmt.Sprint(i), nil))
+					n.applyEntry(granted(fmt.Sprint(i), nil))
 					time.Sleep(900 * time.Millisecond)
 				}
 				leads(false)
@@ -81,12 +80,11 @@ func TestWatchEndsWithoutALeader(t *testing.T) {
 	}
 }
 
-// TestWatchResumedWithoutLeaderSendsNothing is what a client does when the leader is
-// gone for long: a node that has nothing new for it must not look as if it served.
+// A node without a leader or new events must not appear healthy to a resuming client.
 func TestWatchResumedWithoutLeaderSendsNothing(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(*fakeNode) {})
-		n.happen(granted("k", nil))
+		n.applyEntry(granted("k", nil))
 		synctest.Wait()
 		n.locked(func() { n.leads, n.leader = false, api.Leader{} })
 		client, _ := n.client()
@@ -106,13 +104,13 @@ func TestWatchResumedWithoutLeaderSendsNothing(t *testing.T) {
 	})
 }
 
-// leaderQueried is a leader that takes its time to say how far it is.
-type leaderQueried struct {
+// slowLeader is a leader that is slow to report its index.
+type slowLeader struct {
 	grpc.ClientConnInterface
 	results chan uint64
 }
 
-func (l leaderQueried) Invoke(ctx context.Context, _ string, _, reply any, _ ...grpc.CallOption) error {
+func (l slowLeader) Invoke(ctx context.Context, _ string, _, reply any, _ ...grpc.CallOption) error {
 	select {
 	case index := <-l.results:
 		state := reply.(*peerpb.StateResponse)
@@ -123,14 +121,13 @@ func (l leaderQueried) Invoke(ctx context.Context, _ string, _, reply any, _ ...
 	}
 }
 
-// TestAWatchThatWaitsForTheLeaderCanBeCancelled has three watches begin while the leader is being
-// asked for another, and the first of them given up: it ends at once, and the other two
-// are answered by one more question, asked after they came.
-func TestAWatchThatWaitsForTheLeaderCanBeCancelled(t *testing.T) {
+// Three watches start during another's query to the leader. One is canceled and returns immediately.
+// The other two share one new query.
+func TestWatchCanBeCanceledDuringLeaderQuery(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		results := make(chan uint64)
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
-			f.id, f.leads, f.peers["n1"] = "n2", false, leaderQueried{results: results}
+			f.id, f.leads, f.peers["n1"] = "n2", false, slowLeader{results: results}
 		})
 		client, _ := n.client()
 		begin := func() (grpc.ServerStreamingClient[leasepb.WatchResponse], context.CancelFunc) {
@@ -138,7 +135,7 @@ func TestAWatchThatWaitsForTheLeaderCanBeCancelled(t *testing.T) {
 			synctest.Wait()
 			return stream, cancel
 		}
-		asks, _ := begin()
+		querying, _ := begin()
 		_, giveUp := begin()
 		var waits []grpc.ServerStreamingClient[leasepb.WatchResponse]
 		for range 2 {
@@ -147,11 +144,11 @@ func TestAWatchThatWaitsForTheLeaderCanBeCancelled(t *testing.T) {
 		}
 		giveUp()
 		synctest.Wait()
-		if left := gauge(t, n.running, "leasenode_watchers"); left != 3 {
-			t.Errorf("%v watches are left while the leader is being asked, want 3", left)
+		if left := gauge(t, n.testNode, "leasenode_watchers"); left != 3 {
+			t.Errorf("%v watches are open during the query, want 3", left)
 		}
 		results <- 0
-		take(t, asks)
+		take(t, querying)
 		results <- 0
 		for _, stream := range waits {
 			take(t, stream)
@@ -159,9 +156,9 @@ func TestAWatchThatWaitsForTheLeaderCanBeCancelled(t *testing.T) {
 	})
 }
 
-// TestPositionComesBeforeAnyEvent has an entry happen just before the first message is
-// made, loses the stream in the midst of that entry, and goes on from the first message.
-func TestPositionComesBeforeAnyEvent(t *testing.T) {
+// An entry is applied just before the first message is built. The stream breaks within that entry, and
+// the client resumes from the first message.
+func TestWatchSendsPositionBeforeEvents(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const events = 25_000
 		var changes []eventlog.RecordChange
@@ -169,12 +166,12 @@ func TestPositionComesBeforeAnyEvent(t *testing.T) {
 			changes = append(changes, granted(fmt.Sprintf("%05d", i), nil))
 		}
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(*fakeNode) {})
-		n.happen(granted("before", nil))
+		n.applyEntry(granted("before", nil))
 		synctest.Wait()
-		// The leader is named in the first message, and asked for when that is made.
+		// Building the first message calls Leader.
 		n.locked(func() {
 			n.named = func() {
-				n.happen(changes...)
+				n.applyEntry(changes...)
 				if err := n.eventLog.Await(t.Context(), 2); err != nil {
 					t.Error(err)
 				}
@@ -196,7 +193,7 @@ func TestPositionComesBeforeAnyEvent(t *testing.T) {
 			u := take(t, again)
 			for _, e := range u.Events {
 				if want := changes[seen].After.Key; e.Record.Key != want {
-					t.Fatalf("event %d is of %q, want %q", seen, e.Record.Key, want)
+					t.Fatalf("event %d has key %q, want %q", seen, e.Record.Key, want)
 				}
 				seen++
 			}
@@ -211,8 +208,7 @@ func TestPositionComesBeforeAnyEvent(t *testing.T) {
 	})
 }
 
-// TestFirstMessageHasAPositionWhileMuchHappens begins watches beside a writer.
-func TestFirstMessageHasAPositionWhileMuchHappens(t *testing.T) {
+func TestWatchSendsPositionFirstUnderLoad(t *testing.T) {
 	n := startWatched(t, eventlog.Limits{}, watch.Options{})
 	stop, stopped := make(chan struct{}), make(chan struct{})
 	go func() {
@@ -222,7 +218,7 @@ func TestFirstMessageHasAPositionWhileMuchHappens(t *testing.T) {
 			case <-stop:
 				return
 			default:
-				if err := n.eventLog.Await(t.Context(), n.happen(granted("k", nil))); err != nil {
+				if err := n.eventLog.Await(t.Context(), n.applyEntry(granted("k", nil))); err != nil {
 					return
 				}
 			}
@@ -236,7 +232,7 @@ func TestFirstMessageHasAPositionWhileMuchHappens(t *testing.T) {
 			t.Fatalf("the first message is at %v and has %d events", first.Position, len(first.Events))
 		}
 		if next := take(t, stream); len(next.Events) == 0 || next.Events[0].Index != first.Position.Index+1 {
-			t.Fatalf("after %v came %+v", first.Position, next)
+			t.Fatalf("unexpected update after %v: %+v", first.Position, next)
 		}
 		cancel()
 	}

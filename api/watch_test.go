@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -27,7 +28,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// eventLogState is a fake node's records as its event log reads them.
+// eventLogState exposes a fake node's records to its event log.
 type eventLogState struct{ *fakeNode }
 
 func (s eventLogState) Leases(func(string, lease.Instant)) (uint64, lease.Instant, error) {
@@ -45,18 +46,18 @@ func (s eventLogState) Records(keys []string) ([]lease.Record, uint64, error) {
 }
 
 // startWatched runs a leader with an event log.
-func startWatched(t *testing.T, bounds eventlog.Limits, times watch.Options) *running {
+func startWatched(t *testing.T, limits eventlog.Limits, options watch.Options) *testNode {
 	t.Helper()
 	n := startWith(t, "n1", func(f *fakeNode, node *api.Config) {
-		f.eventLog, node.Watch = eventlog.Open(eventLogState{f}, bounds), times
+		f.eventLog, node.Watch = eventlog.Open(eventLogState{f}, limits), options
 		f.leads, f.leader, f.applied = true, api.Leader{ID: "n1", APIAddr: "n1:7201"}, 0
 	})
 	t.Cleanup(n.eventLog.Close)
 	return n
 }
 
-// happen has an entry with changes of records.
-func (f *fakeNode) happen(changes ...eventlog.RecordChange) uint64 {
+// applyEntry applies a log entry with the given changes.
+func (f *fakeNode) applyEntry(changes ...eventlog.RecordChange) uint64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.applied++
@@ -81,34 +82,28 @@ func granted(key string, attributes map[string]string) eventlog.RecordChange {
 	return eventlog.RecordChange{Op: lease.OpAcquire, After: &lease.Record{Key: key, Owner: "o", Epoch: 1, LeaseUntil: at(1_000_000_000), Attributes: attributes}}
 }
 
-func (n *running) watch(t *testing.T, req *leasepb.WatchRequest) grpc.ServerStreamingClient[leasepb.WatchResponse] {
+func (n *testNode) watch(t *testing.T, req *leasepb.WatchRequest) grpc.ServerStreamingClient[leasepb.WatchResponse] {
 	t.Helper()
 	stream, _ := n.watchFor(t, req)
 	return stream
 }
 
 // watchFor begins a watch that ends when cancel is called.
-func (n *running) watchFor(t *testing.T, req *leasepb.WatchRequest) (stream grpc.ServerStreamingClient[leasepb.WatchResponse], cancel context.CancelFunc) {
+func (n *testNode) watchFor(t *testing.T, req *leasepb.WatchRequest) (stream grpc.ServerStreamingClient[leasepb.WatchResponse], cancel context.CancelFunc) {
 	t.Helper()
-	ctx, cancel := context.WithCancel(within(t))
+	ctx, cancel := context.WithCancel(testContext(t))
 	t.Cleanup(cancel)
 	stream, err := n.leases.Watch(ctx, req)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return stream, cancel
 }
 
 func take(t *testing.T, stream grpc.ServerStreamingClient[leasepb.WatchResponse]) lease.WatchUpdate {
 	t.Helper()
 	m, err := stream.Recv()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	u, err := wire.UpdateFromProto(m)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return u
 }
 
@@ -134,16 +129,16 @@ func TestWatchSendsPositionAtStartAndWhenIdle(t *testing.T) {
 func testWatchSendsPositionAtStartAndWhenIdle(t *testing.T) {
 	n := startInBubble(t, eventlog.Limits{}, watch.Options{ProgressInterval: 50 * time.Millisecond}, func(*fakeNode) {})
 	n.leases, _ = n.client()
-	n.happen(granted("before", nil))
+	n.applyEntry(granted("before", nil))
 	stream := n.watch(t, &leasepb.WatchRequest{})
 	if u := take(t, stream); u.Position != position(1) || len(u.Events) > 0 || u.Now != at(1_000_000) {
-		t.Errorf("began with %+v", u)
+		t.Errorf("unexpected first update %+v", u)
 	}
-	n.happen(granted("k", map[string]string{"a": "b"}))
+	n.applyEntry(granted("k", map[string]string{"a": "b"}))
 	if u := take(t, stream); u.Position != position(2) || len(u.Events) != 1 || !reflect.DeepEqual(u.Events[0].Record, *granted("k", map[string]string{"a": "b"}).After) {
 		t.Errorf("got %+v", u)
 	}
-	n.happen()
+	n.applyEntry()
 	for u := take(t, stream); u.Position != position(3); u = take(t, stream) {
 		if u.Position != position(2) || len(u.Events) > 0 {
 			t.Fatalf("got %+v", u)
@@ -154,14 +149,14 @@ func testWatchSendsPositionAtStartAndWhenIdle(t *testing.T) {
 		t.Errorf("without a leader: %v", err)
 	}
 	if _, err := drain(n.watch(t, &leasepb.WatchRequest{})); !errors.Is(err, lease.ErrUnavailable) {
-		t.Errorf("begun without a leader: %v", err)
+		t.Errorf("new watch without a leader: %v", err)
 	}
 	if got := n.watch(t, &leasepb.WatchRequest{After: wire.PositionToProto(position(1))}); len(take(t, got).Events) != 1 {
-		t.Error("what is here needs no leader")
+		t.Error("retained events were not served without a leader")
 	}
 }
 
-func TestEntryThatIsTooLargeForAMessageHasOnePosition(t *testing.T) {
+func TestWatchSplitsLargeEntryWithOnePosition(t *testing.T) {
 	n := startWatched(t, eventlog.Limits{}, watch.Options{})
 	stream := n.watch(t, &leasepb.WatchRequest{})
 	take(t, stream)
@@ -169,13 +164,13 @@ func TestEntryThatIsTooLargeForAMessageHasOnePosition(t *testing.T) {
 	for i := range changes {
 		changes[i] = granted(fmt.Sprintf("%05d", i), nil)
 	}
-	n.happen(changes...)
+	n.applyEntry(changes...)
 	var events []lease.Event
 	for messages := 1; ; messages++ {
 		u := take(t, stream)
 		events = append(events, u.Events...)
 		if u.Position == (lease.Position{}) || (u.Position == position(0) && len(u.Events) == 0) {
-			continue // the latter is a mark of the time before the entry
+			continue // a progress message from before the entry
 		}
 		if u.Position != position(1) || messages < 3 || len(events) != len(changes) {
 			t.Errorf("%d messages with %d events up to %v", messages, len(events), u.Position)
@@ -184,26 +179,26 @@ func TestEntryThatIsTooLargeForAMessageHasOnePosition(t *testing.T) {
 	}
 	for i, e := range events {
 		if e.Record.Key != changes[i].After.Key {
-			t.Fatalf("event %d is of %s", i, e.Record.Key)
+			t.Fatalf("event %d has unexpected key %s", i, e.Record.Key)
 		}
 	}
 }
 
-func TestWhoDoesNotReadIsCutOff(t *testing.T) {
+func TestWatchCancelsSlowClient(t *testing.T) {
 	large := map[string]string{"a": strings.Repeat("x", 4000)}
 	for name, c := range map[string]struct {
-		bounds  eventlog.Limits
+		limits  eventlog.Limits
 		times   watch.Options
 		entries int
 	}{
-		"what it has not read is gone": {eventlog.Limits{Events: 100}, watch.Options{}, testsize.Pick(20_000, 6000)},
-		"it takes no message":          {eventlog.Limits{}, watch.Options{SendTimeout: 100 * time.Millisecond}, 6000}, // all of them are kept
+		"unread events are compacted": {eventlog.Limits{Events: 100}, watch.Options{}, testsize.Pick(20_000, 6000)},
+		"send timeout":                {eventlog.Limits{}, watch.Options{SendTimeout: 100 * time.Millisecond}, 6000}, // all of them are kept
 	} {
 		t.Run(name, func(t *testing.T) {
-			n := startWatched(t, c.bounds, c.times)
+			n := startWatched(t, c.limits, c.times)
 			var streams []grpc.ServerStreamingClient[leasepb.WatchResponse]
-			// A client is in this process, too: its windows must not grow, as what is in them
-			// would be counted with what the node keeps.
+			// The clients run in this process. Fixed windows keep their buffers from distorting the heap
+			// measurement.
 			n.leases = leasepb.NewLeaseServiceClient(connect(t, strings.TrimPrefix(n.public.Target(), "passthrough:///"), grpc.WithInitialWindowSize(64<<10), grpc.WithInitialConnWindowSize(64<<10)))
 			for range 20 {
 				streams = append(streams, n.watch(t, &leasepb.WatchRequest{}))
@@ -211,31 +206,29 @@ func TestWhoDoesNotReadIsCutOff(t *testing.T) {
 			}
 			before := liveHeap()
 			for i := range c.entries {
-				n.happen(granted(fmt.Sprint(i%100), large))
+				n.applyEntry(granted(fmt.Sprint(i%100), large))
 			}
-			if err := n.eventLog.Await(within(t), uint64(c.entries)); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, n.eventLog.Await(testContext(t), uint64(c.entries)))
 			if c.times.SendTimeout > 0 {
-				polltest.Eventually(t, 20*time.Second, "all are cut off", func() bool { return gauge(t, n, "leasenode_slow_watchers_total") == 20 })
+				polltest.Eventually(t, 20*time.Second, "all watches are canceled", func() bool { return gauge(t, n, "leasenode_slow_watchers_total") == 20 })
 			}
 			grown := int64(liveHeap()) - int64(before)
 			t.Logf("after %d MB of events that 20 watchers have not read, the heap has %d MB more", c.entries*4/1000, grown>>20)
-			// What is kept once and the room for messages are some 90 MB, and this process has
-			// the clients, too. A queue for each would take 20 times what was told.
+			// The event log and the send budget take about 90 MB, plus the clients. A queue per watcher would take
+			// 20 times the size of the events.
 			if grown > 200<<20 {
-				t.Error("that is more than what is kept and what is on its way")
+				t.Error("the heap grew by more than the event log and the send budget")
 			}
 			for _, stream := range streams {
 				last, err := drain(stream)
 				slow, ok := errors.AsType[*lease.WatchTooSlowError](err)
-				// A message that was not taken in time may have come in the end.
+				// A message that timed out may still have been delivered.
 				if !ok || c.times.SendTimeout == 0 && last.Index > 0 && slow.Last != last || slow.Last.ClusterID != "c-1" {
 					t.Fatalf("after %v: %v", last, err)
 				}
 			}
 			if cut, now := gauge(t, n, "leasenode_slow_watchers_total"), gauge(t, n, "leasenode_watchers"); cut != 20 || now != 0 {
-				t.Errorf("%v were cut off, %v are left", cut, now)
+				t.Errorf("%v watches were canceled, %v are open", cut, now)
 			}
 		})
 	}
@@ -243,18 +236,16 @@ func TestWhoDoesNotReadIsCutOff(t *testing.T) {
 
 func liveHeap() uint64 {
 	runtime.GC()
-	runtime.GC() // the first leaves what is pooled
+	runtime.GC() // the first cycle does not free pooled objects
 	var stats runtime.MemStats
 	runtime.ReadMemStats(&stats)
 	return stats.HeapAlloc
 }
 
-func gauge(t *testing.T, n *running, name string) float64 {
+func gauge(t *testing.T, n *testNode, name string) float64 {
 	t.Helper()
 	families, err := n.registry.Gather()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for _, family := range families {
 		if family.GetName() == name {
 			return family.GetMetric()[0].GetGauge().GetValue() + family.GetMetric()[0].GetCounter().GetValue()
@@ -264,15 +255,15 @@ func gauge(t *testing.T, n *running, name string) float64 {
 	return 0
 }
 
-// TestListingIsOneState has records change between the pages of a listing: behind, at
-// and before where the listing stands. The event log keeps the changes of only a few pages.
-func TestListingIsOneState(t *testing.T) {
+// Records before, at and after the cursor change between pages. The event log retains the changes of
+// only a few pages.
+func TestWatchListingIsConsistent(t *testing.T) {
 	n := startWatched(t, eventlog.Limits{Events: 16}, watch.Options{})
 	var changes []eventlog.RecordChange
 	for i := range 2500 {
 		changes = append(changes, granted(fmt.Sprintf("k/%04d", i), nil))
 	}
-	n.happen(changes...)
+	n.applyEntry(changes...)
 	pages := 0
 	n.locked(func() {
 		n.listed = func() {
@@ -288,7 +279,7 @@ func TestListingIsOneState(t *testing.T) {
 				retired.Op, retired.Before = lease.OpRetire, retired.After
 				changes = append(changes, retired)
 			}
-			n.happen(changes...)
+			n.applyEntry(changes...)
 		}
 	})
 	stream := n.watch(t, &leasepb.WatchRequest{Prefix: []byte("k/"), Sync: true})
@@ -306,7 +297,7 @@ func TestListingIsOneState(t *testing.T) {
 	if pages < 3 || u.Position.Index <= 1 {
 		t.Fatalf("%d pages up to %v", pages, u.Position)
 	}
-	// The last page was of the state before the change that followed it.
+	// The last page does not include the change that followed it.
 	want := map[string]lease.Record{}
 	for _, c := range changes {
 		want[c.After.Key] = *c.After
@@ -324,12 +315,12 @@ func TestListingIsOneState(t *testing.T) {
 		t.Errorf("at %v: %d records, want %d", u.Position, len(records), len(want))
 	}
 	if next := take(t, stream); len(next.Events) != 4 || next.Events[0].Index != u.Position.Index+1 {
-		t.Errorf("then came %+v", next)
+		t.Errorf("unexpected update after the listing: %+v", next)
 	}
 }
 
 // All leases are renewed between the two pages, and one is replaced directly after the last page.
-func TestListingCompletesRenewedRecords(t *testing.T) {
+func TestWatchListingCompletesRenewedRecords(t *testing.T) {
 	const keys = 100 // their attributes need several messages
 	n := startWatched(t, eventlog.Limits{}, watch.Options{ListRecords: keys - 1, ListBytes: 1 << 20})
 	attributes := map[string]string{"a": strings.Repeat("x", 4000)}
@@ -341,11 +332,11 @@ func TestListingCompletesRenewedRecords(t *testing.T) {
 	}
 	replacement := granted("0", map[string]string{"a": "next"})
 	replacement.After.Epoch = 2
-	n.happen(grants...)
+	n.applyEntry(grants...)
 	afterPage := [][]eventlog.RecordChange{renewals, {replacement}}
 	n.locked(func() {
 		n.listed = func() {
-			n.happen(afterPage[0]...)
+			n.applyEntry(afterPage[0]...)
 			afterPage = afterPage[1:]
 		}
 	})
@@ -368,14 +359,12 @@ func TestListingCompletesRenewedRecords(t *testing.T) {
 	}
 }
 
-func TestWatchesAreRejected(t *testing.T) {
+func TestWatchRejectsInvalidRequests(t *testing.T) {
 	n := startWatched(t, eventlog.Limits{Events: 10}, watch.Options{})
 	for i := range 30 {
-		n.happen(granted(fmt.Sprint(i), nil))
+		n.applyEntry(granted(fmt.Sprint(i), nil))
 	}
-	if err := n.eventLog.Await(within(t), 30); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, n.eventLog.Await(testContext(t), 30))
 	for name, c := range map[string]struct {
 		req  *leasepb.WatchRequest
 		code lease.Code
@@ -384,7 +373,7 @@ func TestWatchesAreRejected(t *testing.T) {
 		"another cluster":    {&leasepb.WatchRequest{After: &leasepb.Position{ClusterId: []byte("c-2"), Index: 30}}, lease.CodeInvalid, codes.InvalidArgument},
 		"the future":         {&leasepb.WatchRequest{After: &leasepb.Position{ClusterId: []byte("c-1"), Index: 31}}, lease.CodeInvalid, codes.InvalidArgument},
 		"an empty position":  {&leasepb.WatchRequest{After: &leasepb.Position{}}, lease.CodeInvalid, codes.InvalidArgument},
-		"a listing too":      {&leasepb.WatchRequest{After: &leasepb.Position{ClusterId: []byte("c-1"), Index: 30}, Sync: true}, lease.CodeInvalid, codes.InvalidArgument},
+		"position with sync": {&leasepb.WatchRequest{After: &leasepb.Position{ClusterId: []byte("c-1"), Index: 30}, Sync: true}, lease.CodeInvalid, codes.InvalidArgument},
 		"a key and a prefix": {&leasepb.WatchRequest{Key: []byte("k"), Prefix: []byte("k")}, lease.CodeInvalid, codes.InvalidArgument},
 		"a bad key":          {&leasepb.WatchRequest{Key: []byte("\xff")}, lease.CodeInvalid, codes.InvalidArgument},
 		"a long prefix":      {&leasepb.WatchRequest{Prefix: make([]byte, 513)}, lease.CodeInvalid, codes.InvalidArgument},
@@ -401,40 +390,36 @@ func TestWatchesAreRejected(t *testing.T) {
 	if got := counted(t, n, "LeaseService/Watch", "COMPACTED"); got != 1 {
 		t.Errorf("counted %v", got)
 	}
-	stream, err := leasepb.NewLeaseServiceClient(n.peer).Watch(within(t), &leasepb.WatchRequest{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	stream, err := leasepb.NewLeaseServiceClient(n.peer).Watch(testContext(t), &leasepb.WatchRequest{})
+	require.NoError(t, err)
 	_, err = stream.Recv()
 	wantCode(t, err, wire.Reads, lease.CodeUnavailable)
 }
 
-// TestFollowerBeginsWhereTheLeaderIs has a follower that is behind begin a watch.
-func TestFollowerBeginsWhereTheLeaderIs(t *testing.T) {
+func TestWatchOnLaggingFollowerStartsAtLeaderIndex(t *testing.T) {
 	leader := startWatched(t, eventlog.Limits{}, watch.Options{})
 	follower := startWith(t, "n2", func(f *fakeNode, _ *api.Config) {
 		f.eventLog, f.leader, f.applied, f.peers["n1"] = eventlog.Open(eventLogState{f}, eventlog.Limits{}), api.Leader{ID: "n1"}, 0, leader.peer
 	})
 	t.Cleanup(follower.eventLog.Close)
-	leader.happen(granted("k", nil))
+	leader.applyEntry(granted("k", nil))
 	stream := follower.watch(t, &leasepb.WatchRequest{})
 	began := make(chan lease.WatchUpdate)
 	go func() { began <- take(t, stream) }()
 	select {
 	case u := <-began:
-		t.Fatalf("began with %+v", u)
+		t.Fatalf("unexpected first update %+v", u)
 	case <-time.After(100 * time.Millisecond):
 	}
-	follower.happen(granted("k", nil))
+	follower.applyEntry(granted("k", nil))
 	if u := <-began; u.Position != position(1) || len(u.Events) > 0 {
-		t.Errorf("began with %+v", u)
+		t.Errorf("unexpected first update %+v", u)
 	}
 }
 
-// TestDeposedLeaderRejectsNoPosition has a client go on, after a position of the new leader,
-// at a node that still takes the old one for the leader. The position is good, so the answer
-// must be one after which a client tries again.
-func TestDeposedLeaderRejectsNoPosition(t *testing.T) {
+// A client resumes from a position of the new leader, on a node that still follows the old one. The
+// position is valid, so the error must be retryable.
+func TestWatchWithDeposedLeaderIsRetryable(t *testing.T) {
 	deposed := startWatched(t, eventlog.Limits{}, watch.Options{})
 	deposed.locked(func() {
 		deposed.confirm = func(context.Context) error { return fmt.Errorf("deposed: %w", lease.ErrUnavailable) }
@@ -443,7 +428,7 @@ func TestDeposedLeaderRejectsNoPosition(t *testing.T) {
 		f.eventLog, f.leader, f.applied, f.peers["n1"] = eventlog.Open(eventLogState{f}, eventlog.Limits{}), api.Leader{ID: "n1"}, 0, deposed.peer
 	})
 	t.Cleanup(follower.eventLog.Close)
-	for _, n := range []*running{deposed, follower} {
+	for _, n := range []*testNode{deposed, follower} {
 		_, err := n.watch(t, &leasepb.WatchRequest{After: wire.PositionToProto(position(7))}).Recv()
 		wantCode(t, err, wire.Reads, lease.CodeUnavailable)
 	}

@@ -2,10 +2,12 @@ package admission
 
 import (
 	"context"
+	"runtime"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 
 	"github.com/leasenode/leasenode/api/leasepb"
@@ -16,7 +18,7 @@ import (
 // allSlots is a weight that fills any limiter.
 const allSlots = 1 << 20
 
-func TestPagesOfAClientThatFloodsHavePauses(t *testing.T) {
+func TestPagesOfFloodingClientAreDelayed(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := NewFlowLimiters()
 		ctx, cancel := context.WithCancel(t.Context())
@@ -27,20 +29,18 @@ func TestPagesOfAClientThatFloodsHavePauses(t *testing.T) {
 		synctest.Wait()
 		for client, want := range map[string]time.Duration{"flooding": 9 * time.Millisecond, "other": 0} {
 			done, err := c.AcquirePage(ctx, client)
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			time.Sleep(time.Millisecond)
 			done()
 			began := time.Now()
 			if _, err := c.pages.acquire(ctx, client, allSlots); err != nil || time.Since(began) != want {
-				t.Errorf("%s: a page of 1 ms is followed by a pause of %v, want %v: %v", client, time.Since(began), want, err)
+				t.Errorf("%s: delay after a page of 1 ms = %v, want %v: %v", client, time.Since(began), want, err)
 			}
 		}
 	})
 }
 
-func TestRenewalBatchesHaveTheirOwnLimit(t *testing.T) {
+func TestFlowLimitersLimitEachKind(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := NewFlowLimiters()
 		// admitted starts n calls that block until the test ends, and counts those that reach the handler.
@@ -60,12 +60,21 @@ func TestRenewalBatchesHaveTheirOwnLimit(t *testing.T) {
 		}
 		batch := &leasepb.BatchRenewRequest{Renewals: make([]*leasepb.RenewRequest, 1000)}
 		for _, client := range []string{"a", "b"} {
-			if got := admitted(10, client, leasepb.LeaseService_BatchRenew_FullMethodName, batch); got != 7 {
-				t.Errorf("%s has %d full batches in flight, want 7", client, got)
-			}
-			if admitted(1, client, leasepb.LeaseService_Renew_FullMethodName, &leasepb.RenewRequest{}) != 1 {
-				t.Errorf("a single renewal of %s is queued behind batches", client)
-			}
+			require.Equal(t, 7, admitted(10, client, leasepb.LeaseService_BatchRenew_FullMethodName, batch))
+			require.Equal(t, 1000, admitted(1001, client, leasepb.LeaseService_Renew_FullMethodName, &leasepb.RenewRequest{}))
+			require.Equal(t, 32, admitted(33, client, leasepb.LeaseService_List_FullMethodName, &leasepb.ListRequest{}))
+			require.Equal(t, max(1, runtime.GOMAXPROCS(0)/2), pageSlots(t, c, client))
 		}
 	})
+}
+
+// pageSlots takes and counts the free page slots of a client.
+func pageSlots(t *testing.T, c *FlowLimiters, client string) int {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	defer cancel()
+	for n := 0; ; n++ {
+		if _, err := c.AcquirePage(ctx, client); err != nil {
+			return n
+		}
+	}
 }

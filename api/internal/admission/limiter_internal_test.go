@@ -31,7 +31,7 @@ func take(t *testing.T, all *limiter, client string, weight int) (done func()) {
 	return done
 }
 
-func TestAClientWaitsForItselfOnly(t *testing.T) {
+func TestLimiterQueuesPerFlow(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		all := newLimiter(work, waiting, 0)
 		var busy []func()
@@ -51,23 +51,21 @@ func TestAClientWaitsForItselfOnly(t *testing.T) {
 			synctest.Wait()
 		}
 		if n := all.waiting("flood"); n != waiting || len(served) > 0 {
-			t.Errorf("%d wait, and %d are served", n, len(served))
+			t.Errorf("%d queued and %d admitted, want all queued", n, len(served))
 		}
 		if _, err := all.acquire(t.Context(), "flood", 1); lease.CodeOf(err) != lease.CodeExhausted {
-			t.Errorf("more may wait: %v", err)
+			t.Errorf("acquire with a full queue = %v, want EXHAUSTED", err)
 		}
 		take(t, all, "other", work)()
 		busy[0]()
 		synctest.Wait()
 		if order := []int{<-served, <-served, <-served}; !slices.IsSorted(order) {
-			t.Errorf("served in the order %v", order)
+			t.Errorf("admission order = %v, want FIFO", order)
 		}
 	})
 }
 
-// TestHeavyWorkIsServed holds that neither work that is larger than the limit, nor what is behind
-// it, waits for ever.
-func TestHeavyWorkIsServed(t *testing.T) {
+func TestLimiterAdmitsOversizedRequestInOrder(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		all := newLimiter(work, waiting, 0)
 		small := take(t, all, "c", 1)
@@ -87,18 +85,17 @@ func TestHeavyWorkIsServed(t *testing.T) {
 			synctest.Wait()
 		}
 		if len(served) > 0 {
-			t.Errorf("%v overtakes", served)
+			t.Errorf("admitted %v while a slot was held, want none", served)
 		}
 		small()
 		synctest.Wait()
 		if fmt.Sprint(served) != "[large small]" {
-			t.Errorf("served: %v", served)
+			t.Errorf("admitted %v, want [large small]", served)
 		}
 	})
 }
 
-// TestCanceledRequestFreesItsSlot holds that who waits no longer does not take up anything.
-func TestCanceledRequestFreesItsSlot(t *testing.T) {
+func TestLimiterCancellationFreesSlot(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		all := newLimiter(work, waiting, 0)
 		busy := take(t, all, "c", work)
@@ -112,7 +109,7 @@ func TestCanceledRequestFreesItsSlot(t *testing.T) {
 		synctest.Wait()
 		cancel(gone)
 		if err := <-ended; !errors.Is(err, gone) || !errors.Is(err, lease.ErrUnavailable) {
-			t.Errorf("it ends with %v", err)
+			t.Errorf("acquire = %v, want ErrUnavailable with the cause", err)
 		}
 		busy()
 		take(t, all, "c", work)()

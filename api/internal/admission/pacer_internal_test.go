@@ -5,6 +5,8 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
@@ -43,9 +45,7 @@ func bytesBeforeYield(t *testing.T, p *Pacer) int {
 	t.Helper()
 	limiters := NewFlowLimiters()
 	release, err := limiters.reads.acquire(t.Context(), "client", allSlots)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer release()
 	total := 0
 	go func() {

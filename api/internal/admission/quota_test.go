@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/api/internal/admission"
 	"github.com/leasenode/leasenode/internal/server/access"
@@ -27,7 +28,7 @@ func drain(request func() error) (n int, err error) {
 	return n, err
 }
 
-func TestRate(t *testing.T) {
+func TestQuotaLimitsRequestRate(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		q := access.IdentityQuota{RequestsPerSecond: 10}
 		l := limiter(&q)
@@ -41,7 +42,7 @@ func TestRate(t *testing.T) {
 	})
 }
 
-func TestOverlappingPollsAreFreeUnlessTheyFlood(t *testing.T) {
+func TestQuotaExemptsOverlappingPolls(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		l, previous := limiter(&access.IdentityQuota{RequestsPerSecond: 1, Burst: 1}), func() {}
 		poll := func() error {
@@ -53,9 +54,7 @@ func TestOverlappingPollsAreFreeUnlessTheyFlood(t *testing.T) {
 			return err
 		}
 		for range 20 {
-			if err := poll(); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, poll())
 			time.Sleep(lease.MaxPollFor(lease.MinTTL) * 3 / 4)
 		}
 		if n, _ := drain(poll); n > 4 {
@@ -69,11 +68,9 @@ func TestOverlappingPollsAreFreeUnlessTheyFlood(t *testing.T) {
 	})
 }
 
-func TestWatchesAreLimitedAndMetricsBounded(t *testing.T) {
+func TestQuotaLimitsWatchesAndMetricLabels(t *testing.T) {
 	l, registry := limiter(&access.IdentityQuota{Watches: 1}), prometheus.NewRegistry()
-	if err := l.Register(registry); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, l.Register(registry))
 	for i := range 500 {
 		identity := strconv.Itoa(i)
 		done, _ := l.Watch(identity)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/api/internal/sendbudget"
 	"github.com/leasenode/leasenode/internal/test/bubble"
@@ -24,7 +25,7 @@ const (
 	largeBytes = budgetBytes / 16
 )
 
-// conns returns connections of n clients, with a budget of their own.
+// conns returns connections of n clients that share a new budget.
 func conns(t *testing.T, n int) []*sendbudget.Conn {
 	t.Helper()
 	clients := make([]string, n)
@@ -34,13 +35,11 @@ func conns(t *testing.T, n int) []*sendbudget.Conn {
 	return connsOf(t, clients...)
 }
 
-// connsOf returns a connection of each of the given clients, with a budget of their own.
+// connsOf returns a connection for each client. They share a new budget.
 func connsOf(t *testing.T, clients ...string) []*sendbudget.Conn {
 	t.Helper()
 	budget, err := sendbudget.New(budgetBytes, hclog.NewNullLogger(), prometheus.NewRegistry())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	conns := make([]*sendbudget.Conn, len(clients))
 	for i, client := range clients {
 		here, there := net.Pipe()
@@ -54,23 +53,21 @@ func large(p sendbudget.Priority) sendbudget.Request {
 	return sendbudget.Request{MinBytes: largeBytes, MaxBytes: largeBytes, Priority: p, Timeout: time.Minute}
 }
 
-// fill has each connection use its share.
+// fill exhausts the share of each connection.
 func fill(t *testing.T, conns []*sendbudget.Conn) []*sendbudget.Reservation {
 	t.Helper()
 	var reservations []*sendbudget.Reservation
 	for _, c := range conns {
 		for range 2 {
 			r, err := c.Reserve(t.Context(), large(sendbudget.Reader))
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			reservations = append(reservations, r)
 		}
 	}
 	return reservations
 }
 
-func TestWaitersAreServedReadersFirstAndConnectionsInTurn(t *testing.T) {
+func TestBudgetServesReadersFirstThenRoundRobin(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		all := conns(t, 10)
 		full, waiting := fill(t, all[:7]), all[7:]
@@ -110,7 +107,7 @@ func TestWaitersAreServedReadersFirstAndConnectionsInTurn(t *testing.T) {
 	})
 }
 
-func TestOnlyAConnectionThatDoesNotReadIsClosed(t *testing.T) {
+func TestBudgetClosesOnlyStalledConnections(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		all := conns(t, 8)
 		full := fill(t, all[:7])
@@ -132,18 +129,17 @@ func TestOnlyAConnectionThatDoesNotReadIsClosed(t *testing.T) {
 			}
 		}
 		if !full[0].Evicted() || full[2].Evicted() {
-			t.Error("the wrong messages were given up")
+			t.Error("the wrong messages were evicted")
 		}
 	})
 }
 
-// A client with many connections, of which none reads, keeps nobody else waiting, and its own
-// connections that do read get the room of those that do not.
-func TestConnectionsOfOneClientShareAHalf(t *testing.T) {
+// A client's stalled connections delay no other client, and are evicted in favor of its active ones.
+func TestBudgetLimitsClientToHalf(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		all := connsOf(t, "many", "many", "many", "many", "many", "other")
 		full := fill(t, all[:4])
-		for _, r := range full[1:] { // the first is still being made
+		for _, r := range full[1:] { // the first is still being built
 			r.Message(make([]byte, largeBytes-sendbudget.OverheadBytes), time.Now())
 		}
 		for i, want := range []time.Duration{0, time.Second} {
@@ -167,7 +163,7 @@ func TestConnectionsOfOneClientShareAHalf(t *testing.T) {
 	})
 }
 
-func TestAWaiterGivesUpAfterItsTimeout(t *testing.T) {
+func TestBudgetReserveTimesOut(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		all := conns(t, 8)
 		full := fill(t, all[:7])
@@ -178,12 +174,12 @@ func TestAWaiterGivesUpAfterItsTimeout(t *testing.T) {
 		}
 		full[0].Release()
 		if _, err := all[7].Reserve(t.Context(), want); err != nil {
-			t.Errorf("with room: %v", err)
+			t.Errorf("Reserve with free capacity: %v", err)
 		}
 	})
 }
 
-func TestAnIdentifiedConnectionLeavesTheShareOfItsAddress(t *testing.T) {
+func TestBudgetMovesConnectionToItsIdentity(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		all := connsOf(t, "@a", "@a", "@a", "@a", "@a", "flooder")
 		fill(t, all[:4])

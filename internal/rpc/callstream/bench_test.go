@@ -14,35 +14,34 @@ import (
 	"github.com/leasenode/leasenode/internal/rpc/callstream"
 )
 
-// BenchmarkCalls compares calls of so many callers, unary and on a stream, over loopback. The
-// server is in the same process and does next to nothing: what is measured is the way.
+// BenchmarkCalls compares the transport overhead of unary calls and call streams over loopback.
 func BenchmarkCalls(b *testing.B) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		b.Fatal(err)
 	}
-	s := &script{stream: repliesUnseen}
+	s := &script{stream: replyWithoutRecording}
 	server := grpc.NewServer()
 	leasepb.RegisterLeaseServiceServer(server, s)
 	leasepb.RegisterCallStreamServiceServer(server, s)
 	served := make(chan struct{})
 	go func() { defer close(served); _ = server.Serve(l) }()
 	defer func() { server.Stop(); <-served }()
-	under, err := grpc.NewClient("passthrough:///"+l.Addr().String(), append(callstream.DialOptions(), grpc.WithTransportCredentials(insecure.NewCredentials()))...)
+	grpcConn, err := grpc.NewClient("passthrough:///"+l.Addr().String(), append(callstream.DialOptions(), grpc.WithTransportCredentials(insecure.NewCredentials()))...)
 	if err != nil {
 		b.Fatal(err)
 	}
-	conn := callstream.Over(under)
+	conn := callstream.Over(grpcConn)
 	defer conn.Close()
 	for _, callers := range []int{1, 32, 256} {
-		for name, over := range map[string]grpc.ClientConnInterface{"unary": under, "stream": conn} {
+		for name, over := range map[string]grpc.ClientConnInterface{"unary": grpcConn, "stream": conn} {
 			b.Run(fmt.Sprintf("%s/%d", name, callers), func(b *testing.B) { callFrom(b, callers, over) })
 		}
 	}
 }
 
-// repliesUnseen is answers, without a note of what came.
-func repliesUnseen(_ *script, stream bidi) error {
+// replyWithoutRecording is like results, but does not record the calls.
+func replyWithoutRecording(_ *script, stream bidi) error {
 	for {
 		message, err := stream.Recv()
 		if err != nil {
@@ -54,7 +53,7 @@ func repliesUnseen(_ *script, stream bidi) error {
 	}
 }
 
-// callFrom shares b.N calls out among callers.
+// callFrom divides b.N calls among callers.
 func callFrom(b *testing.B, callers int, over grpc.ClientConnInterface) {
 	var left atomic.Int64
 	left.Store(int64(b.N))

@@ -20,7 +20,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-func TestEachCallGetsItsReply(t *testing.T) {
+func TestRepliesMatchCalls(t *testing.T) {
 	s := &script{stream: results}
 	conn := run(t, s)
 	var callers sync.WaitGroup
@@ -29,19 +29,18 @@ func TestEachCallGetsItsReply(t *testing.T) {
 			for n := range 100 {
 				key := fmt.Sprintf("%d-%d", caller, n)
 				if got, err := renew(t.Context(), conn, key); err != nil || got != key {
-					t.Errorf("renew %q: answered with %q, %v", key, got, err)
+					t.Errorf("renew(%q) = %q, %v", key, got, err)
 				}
 			}
 		})
 	}
 	callers.Wait()
 	if c := s.counts(); c.calls != 6400 || c.streams != 1 || c.plain != 0 || c.messages >= c.calls {
-		t.Errorf("6,400 calls of 64 callers came as %+v", c)
+		t.Errorf("64 callers sent 6,400 calls, server counted %+v", c)
 	}
 }
 
-// TestWhatWaitsTravelsTogether holds the stream up and has calls wait.
-func TestWhatWaitsTravelsTogether(t *testing.T) {
+func TestQueuedCallsAreBatched(t *testing.T) {
 	full, read := make(chan struct{}), make(chan struct{})
 	s := &script{stream: func(s *script, stream bidi) error {
 		close(full)
@@ -60,13 +59,13 @@ func TestWhatWaitsTravelsTogether(t *testing.T) {
 		})
 	}
 	<-full
-	// A call that cannot be sent in its time is certainly not done. Those that are sent before the
-	// window is full are not answered either.
-	givenUp, sent := "", 0
+	// A call that times out before it is sent is not applied. Those sent before the window fills get no
+	// reply either.
+	abandoned, sent := "", 0
 	for ; ; sent++ {
-		givenUp = fmt.Sprintf("given up %d.", sent)
+		abandoned = fmt.Sprintf("given up %d.", sent)
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
-		_, err := renew(ctx, conn, givenUp)
+		_, err := renew(ctx, conn, abandoned)
 		cancel()
 		if errors.Is(wire.FromCall(err, wire.Mutates), lease.ErrUnavailable) {
 			break
@@ -77,8 +76,8 @@ func TestWhatWaitsTravelsTogether(t *testing.T) {
 	for _, message := range s.sent() {
 		size := 0
 		for _, call := range message {
-			if strings.Contains(string(call.GetRequest()), givenUp) {
-				t.Error("what was given up was sent")
+			if strings.Contains(string(call.GetRequest()), abandoned) {
+				t.Error("an abandoned call was sent")
 			}
 			size += proto.Size(call)
 		}
@@ -87,12 +86,11 @@ func TestWhatWaitsTravelsTogether(t *testing.T) {
 		}
 	}
 	if c := s.counts(); c.calls != n+sent || c.messages > n/2 {
-		t.Errorf("%d calls came as %+v", n+sent, c)
+		t.Errorf("sent %d calls, server counted %+v", n+sent, c)
 	}
 }
 
-// TestAFailureIsTheSameOnAStream compares with a plain call.
-func TestAFailureIsTheSameOnAStream(t *testing.T) {
+func TestStreamErrorMatchesUnaryError(t *testing.T) {
 	held := &lease.HeldError{Record: lease.Record{Key: "k", Owner: "o", Epoch: 7}, Remaining: time.Second}
 	want := wire.StatusOf(held, wire.Leader{ID: "n1", APIAddr: "h:1"})
 	s := &script{stream: func(s *script, stream bidi) error {
@@ -114,14 +112,14 @@ func TestAFailureIsTheSameOnAStream(t *testing.T) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 	if !wire.IsServerStatus(err) || wire.LeaderOf(err).ID != "n1" {
-		t.Errorf("it is no answer, or names no leader: %v", err)
+		t.Errorf("error has no reason or no leader hint: %v", err)
 	}
 }
 
-func TestADeadlineEndsACall(t *testing.T) {
+func TestCallDeadline(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := &script{stream: func(s *script, stream bidi) error {
-			if _, err := s.receive(stream); err != nil { // which stays without an answer
+			if _, err := s.receive(stream); err != nil { // never replied to
 				return err
 			}
 			return results(s, stream)
@@ -135,18 +133,18 @@ func TestADeadlineEndsACall(t *testing.T) {
 			t.Errorf("got %v", err)
 		}
 		if ms := s.sent()[0][0].GetTimeoutMs(); ms < 1 || ms > 150 {
-			t.Errorf("the server was told %d ms", ms)
+			t.Errorf("the server received a timeout of %d ms", ms)
 		}
 		ctx, cancel = context.WithTimeout(t.Context(), 0)
 		defer cancel()
 		if _, err = renew(ctx, conn, "k"); !errors.Is(wire.FromCall(err, wire.Mutates), lease.ErrUnavailable) {
-			t.Errorf("without any time: got %v", err)
+			t.Errorf("expired deadline: got %v", err)
 		}
 		if _, err := renew(t.Context(), conn, "the next"); err != nil {
 			t.Error(err)
 		}
 		if c := s.counts(); c.cancels != 0 || c.calls != 2 {
-			t.Errorf("a call whose end the server knows was taken back: %+v", c)
+			t.Errorf("sent a redundant cancellation for a call that timed out: %+v", c)
 		}
 	})
 }
@@ -172,7 +170,7 @@ func TestTimeInTheSendQueueCountsAgainstTheTimeout(t *testing.T) {
 	})
 }
 
-func TestACancelledCallIsTakenBack(t *testing.T) {
+func TestCancellationIsSentToServer(t *testing.T) {
 	s := &script{stream: silent}
 	conn := run(t, s)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -185,13 +183,12 @@ func TestACancelledCallIsTakenBack(t *testing.T) {
 	}
 	eventually(t, s, "the cancellation", func(c counts) bool { return c.cancels == 1 })
 	if got, made := s.sent()[1][0].GetId(), s.sent()[0][0].GetId(); got != made {
-		t.Errorf("call %d was taken back, and %d cancelled", got, made)
+		t.Errorf("cancellation names call %d, want %d", got, made)
 	}
 }
 
-// TestAServerWithoutCallStreams has every call be done once, plainly, and is not asked for a
-// call stream again.
-func TestAServerWithoutCallStreams(t *testing.T) {
+// Without server support, each call is sent once as a unary call, and the stream is not retried.
+func TestUnaryFallback(t *testing.T) {
 	s := &script{}
 	conn := run(t, s)
 	var callers sync.WaitGroup
@@ -206,11 +203,11 @@ func TestAServerWithoutCallStreams(t *testing.T) {
 	}
 	callers.Wait()
 	if c := s.counts(); c.plain != 200 || c.streams != 1 {
-		t.Errorf("200 calls were done %d times, after %d tries of a stream", c.plain, c.streams)
+		t.Errorf("200 calls were executed %d times, after %d stream attempts", c.plain, c.streams)
 	}
 }
 
-func TestWhatIsNoneForAStream(t *testing.T) {
+func TestIneligibleCallsAreUnary(t *testing.T) {
 	s := &script{stream: results}
 	conn := run(t, s)
 	client := leasepb.NewLeaseServiceClient(conn)
@@ -253,7 +250,7 @@ func TestMalformedRepliesAreUnknown(t *testing.T) {
 			if err != nil {
 				return err
 			}
-			// A reply to a call that there is not is passed over.
+			// A reply with an unknown ID is ignored.
 			mine := &leasepb.Reply{Id: calls[0].GetId(), Response: reply.GetResponse(), Status: reply.GetStatus()}
 			if err := stream.Send(&leasepb.ReplyBatch{Replies: []*leasepb.Reply{{Id: 1 << 60}, mine}}); err != nil {
 				return err

@@ -23,7 +23,7 @@ const unaryPeriod = time.Minute
 
 // Conn is a connection to one server. It is safe for concurrent use.
 type Conn struct {
-	under *grpc.ClientConn
+	conn *grpc.ClientConn
 	// streams counts the streams that have not ended.
 	streams sync.WaitGroup
 
@@ -37,21 +37,21 @@ var _ grpc.ClientConnInterface = (*Conn)(nil)
 
 // Over returns a Conn that owns conn, which must be dialed with [DialOptions]. It starts no
 // goroutine.
-func Over(conn *grpc.ClientConn) *Conn { return &Conn{under: conn} }
+func Over(conn *grpc.ClientConn) *Conn { return &Conn{conn: conn} }
 
 // Close closes the connection, cancels the calls in flight and waits for them.
 func (c *Conn) Close() error {
 	c.mu.Lock()
 	c.closed = true
 	c.mu.Unlock()
-	err := c.under.Close() // which ends the streams
+	err := c.conn.Close() // which ends the streams
 	c.streams.Wait()
 	return err
 }
 
 // NewStream implements [grpc.ClientConnInterface].
 func (c *Conn) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, options ...grpc.CallOption) (grpc.ClientStream, error) {
-	return c.under.NewStream(ctx, desc, method, options...)
+	return c.conn.NewStream(ctx, desc, method, options...)
 }
 
 // Invoke implements [grpc.ClientConnInterface].
@@ -59,14 +59,14 @@ func (c *Conn) Invoke(ctx context.Context, name string, request, response any, o
 	method, message, ok := methodOf(name, request)
 	into, decodes := response.(proto.Message)
 	if !ok || !decodes || slices.ContainsFunc(options, needsUnary) {
-		return c.under.Invoke(ctx, name, request, response, options...)
+		return c.conn.Invoke(ctx, name, request, response, options...)
 	}
 	err := c.invokeOnStream(ctx, method, message, into, clusterOption(options))
 	// A stream has the token with which it was opened. A unary call sends the current one, and
 	// gets the details that the calls of a denied stream lack.
 	code := status.Code(err)
 	if errors.Is(err, errNoStreams) || code == codes.Unauthenticated || code == codes.PermissionDenied && !wire.IsServerStatus(err) {
-		return c.under.Invoke(ctx, name, request, response, options...)
+		return c.conn.Invoke(ctx, name, request, response, options...)
 	}
 	return err
 }
@@ -133,7 +133,7 @@ func (c *Conn) enqueue(call *pending) (*stream, error) {
 	s := newStream(c.detach)
 	s.add(call)
 	c.stream = s
-	c.streams.Go(func() { s.run(leasepb.NewCallStreamServiceClient(c.under)) })
+	c.streams.Go(func() { s.run(leasepb.NewCallStreamServiceClient(c.conn)) })
 	return s, nil
 }
 

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
@@ -20,9 +21,7 @@ import (
 func dialWith(t *testing.T, addr string, options ...grpc.DialOption) leasepb.LeaseServiceClient {
 	t.Helper()
 	conn, err := grpc.NewClient("passthrough:///"+addr, append(options, grpc.WithTransportCredentials(insecure.NewCredentials()))...)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(func() { _ = conn.Close() })
 	return leasepb.NewLeaseServiceClient(conn)
 }
@@ -30,17 +29,15 @@ func dialWith(t *testing.T, addr string, options ...grpc.DialOption) leasepb.Lea
 func listen(t *testing.T) net.Listener {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(func() { _ = l.Close() })
 	return l
 }
 
-func TestARequestThatNeverLeftWasNotDone(t *testing.T) {
+func TestUnsentRequestIsUnavailable(t *testing.T) {
 	closed := listen(t)
 	_ = closed.Close()
-	silent := listen(t) // accepts in the kernel, and never says a word of HTTP/2
+	silent := listen(t) // accepts connections, but never speaks HTTP/2
 	for _, addr := range []string{closed.Addr().String(), silent.Addr().String()} {
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
@@ -53,11 +50,11 @@ func TestARequestThatNeverLeftWasNotDone(t *testing.T) {
 	cancel()
 	_, failed := dialWith(t, silent.Addr().String(), callstream.DialOptions()...).Renew(ended, &leasepb.RenewRequest{})
 	if err := wire.FromCall(failed, wire.Mutates); !errors.Is(err, lease.ErrUnavailable) || !errors.Is(err, context.Canceled) {
-		t.Errorf("cancelled before: got %v", err)
+		t.Errorf("already canceled: got %v", err)
 	}
 }
 
-func TestARequestThatNobodyReadsIsNotSent(t *testing.T) {
+func TestOversizedRequestIsNotSent(t *testing.T) {
 	closed := listen(t)
 	_ = closed.Close()
 	client := dialWith(t, closed.Addr().String(), callstream.DialOptions()...)
@@ -72,7 +69,7 @@ func TestARequestThatNobodyReadsIsNotSent(t *testing.T) {
 	}
 }
 
-func TestWithoutTheDialOptionsNothingIsKnown(t *testing.T) {
+func TestOutcomeIsUnknownWithoutDialOptions(t *testing.T) {
 	closed := listen(t)
 	_ = closed.Close()
 	_, failed := dialWith(t, closed.Addr().String()).Renew(t.Context(), &leasepb.RenewRequest{})
@@ -81,7 +78,7 @@ func TestWithoutTheDialOptionsNothingIsKnown(t *testing.T) {
 	}
 }
 
-// hanging is a server that reads a renewal and never answers it.
+// hanging is a server that reads a renewal and never responds.
 type hanging struct {
 	leasepb.UnimplementedLeaseServiceServer
 	got chan struct{}

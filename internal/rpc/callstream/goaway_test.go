@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"golang.org/x/net/http2"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
@@ -20,23 +21,21 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// TestAStreamThatIsTurnedAwayEnds has a server go away just as a stream is opened, and accept no
-// other connection. The call ends at once, so that its caller can try another node.
-func TestAStreamThatIsTurnedAwayEnds(t *testing.T) {
+// The server shuts down just as a stream opens. The call must fail immediately, so that the caller can
+// try another node.
+func TestStreamFailsOnGoAway(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		listener := bufconn.Listen(64 << 10)
 		var serving sync.WaitGroup
 		defer serving.Wait()
 		defer listener.Close()
 		serving.Go(func() { goAway(listener) })
-		under, err := grpc.NewClient("passthrough:///n1", append(callstream.DialOptions(),
+		grpcConn, err := grpc.NewClient("passthrough:///n1", append(callstream.DialOptions(),
 			grpc.WithTransportCredentials(insecure.NewCredentials()),
 			grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return listener.DialContext(ctx) }),
 		)...)
-		if err != nil {
-			t.Fatal(err)
-		}
-		conn := callstream.Over(under)
+		require.NoError(t, err)
+		conn := callstream.Over(grpcConn)
 		defer conn.Close()
 		began := time.Now()
 		_, err = renew(t.Context(), conn, "k")
@@ -46,8 +45,8 @@ func TestAStreamThatIsTurnedAwayEnds(t *testing.T) {
 	})
 }
 
-// goAway accepts one connection, and answers its first message with GOAWAY, as a server does that
-// stops and has not processed any stream.
+// goAway accepts one connection, and responds to its first message with a GOAWAY that acknowledges no
+// stream.
 func goAway(listener net.Listener) {
 	conn, err := listener.Accept()
 	if err != nil {

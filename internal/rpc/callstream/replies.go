@@ -73,7 +73,7 @@ func (q *replyQueue) count(more int) {
 }
 
 // sendLoop sends replies until ctx ends. It leaves the end of the stream to the receiver.
-func (q *replyQueue) sendLoop(ctx context.Context, under grpc.BidiStreamingServer[leasepb.CallBatch, leasepb.ReplyBatch]) {
+func (q *replyQueue) sendLoop(ctx context.Context, stream grpc.BidiStreamingServer[leasepb.CallBatch, leasepb.ReplyBatch]) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -83,7 +83,7 @@ func (q *replyQueue) sendLoop(ctx context.Context, under grpc.BidiStreamingServe
 		runtime.Gosched() // lets the other calls of the same log entry add their replies
 		for message, bytes := q.next(); message != nil; message, bytes = q.next() {
 			replies := len(message.GetReplies())
-			if q.send(under, message, bytes) != nil {
+			if q.send(stream, message, bytes) != nil {
 				return
 			}
 			for range replies { // do not use message here, so that it can be freed once encoded
@@ -94,11 +94,11 @@ func (q *replyQueue) sendLoop(ctx context.Context, under grpc.BidiStreamingServe
 }
 
 // send sends message, which has that many bytes.
-func (q *replyQueue) send(under grpc.BidiStreamingServer[leasepb.CallBatch, leasepb.ReplyBatch], message *leasepb.ReplyBatch, bytes int) error {
+func (q *replyQueue) send(stream grpc.BidiStreamingServer[leasepb.CallBatch, leasepb.ReplyBatch], message *leasepb.ReplyBatch, bytes int) error {
 	if q.unread == nil || bytes < minCountedBytes {
-		return under.Send(message)
+		return stream.Send(message)
 	}
-	return under.SendMsg(q.unread.Message(message))
+	return stream.SendMsg(q.unread.Message(message))
 }
 
 // drop discards the unsent replies of a stream that has ended.

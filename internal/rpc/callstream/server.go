@@ -56,17 +56,17 @@ func NewServer(cfg Config) *Server { return &Server{cfg: cfg} }
 
 // Stream implements leasepb.CallStreamServiceServer. When it returns, all calls of the stream
 // have ended.
-func (s *Server) Stream(under grpc.BidiStreamingServer[leasepb.CallBatch, leasepb.ReplyBatch]) error {
-	ctx, cancel := context.WithCancel(under.Context())
-	calls := s.newCalls(under.Context())
+func (s *Server) Stream(stream grpc.BidiStreamingServer[leasepb.CallBatch, leasepb.ReplyBatch]) error {
+	ctx, cancel := context.WithCancel(stream.Context())
+	calls := s.newCalls(stream.Context())
 	defer calls.replies.drop()
 	var sending sync.WaitGroup
-	sending.Go(func() { calls.replies.sendLoop(ctx, under) })
+	sending.Go(func() { calls.replies.sendLoop(ctx, stream) })
 	defer sending.Wait()
 	defer calls.workers.Wait()
 	defer cancel()
 	for {
-		message, err := under.Recv()
+		message, err := stream.Recv()
 		if errors.Is(err, io.EOF) { // the client waits for no replies
 			return nil
 		}

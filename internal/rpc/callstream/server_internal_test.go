@@ -15,8 +15,8 @@ import (
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
-// scripted are the calls of one stream to a service that answers a renewal at once and a
-// forget when its context has ended, and fails a release with a text that is not UTF-8.
+// scripted returns the calls of a stream on which Renew returns immediately, Forget blocks until it is
+// canceled, and Release fails with invalid UTF-8.
 func scripted(t *testing.T) (*serverCalls, context.Context) {
 	ctx, cancel := context.WithCancel(t.Context())
 	c := NewServer(Config{ClusterID: func() string { return "" }, Handle: func(ctx context.Context, call *leasepb.Call) (proto.Message, error) {
@@ -50,10 +50,9 @@ func nextReply(c *serverCalls) *leasepb.Reply {
 	}
 }
 
-// TestIDIsReusableAfterReply cancels the second call of each id: the first does
-// not interfere, and nothing is left of either.
+// Canceling the second call with an ID is unaffected by the first, and leaks nothing.
 func TestIDIsReusableAfterReply(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) { // time stands still, so no call ends by its deadline
+	bubble.Test(t, func(t *testing.T) { // virtual time, so no call times out
 		c, ctx := scripted(t)
 		for id := range uint64(3000) {
 			c.receive(ctx, &leasepb.Call{Id: id, Method: leasepb.Method_METHOD_RENEW}, time.Now())
@@ -69,13 +68,13 @@ func TestIDIsReusableAfterReply(t *testing.T) {
 		}
 		synctest.Wait()
 		if n := c.idle.Load(); len(c.cancels) != 0 || len(c.replies.slots) != 0 || n > 3 {
-			t.Errorf("no call is left, but %d can be cancelled, %d have a slot, and %d workers wait", len(c.cancels), len(c.replies.slots), n)
+			t.Errorf("leaked %d cancel functions and %d slots; %d workers are idle", len(c.cancels), len(c.replies.slots), n)
 		}
 	})
 }
 
-// TestAFailureIsNeverEmpty since an empty status would be a success.
-func TestAFailureIsNeverEmpty(t *testing.T) {
+// An empty status would mean success.
+func TestFailureStatusIsNeverEmpty(t *testing.T) {
 	c, ctx := scripted(t)
 	c.receive(ctx, &leasepb.Call{Id: 1, Method: leasepb.Method_METHOD_RELEASE}, time.Now())
 	reply := nextReply(c)

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -22,14 +23,14 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// script is a server that does with a stream what a test says, and counts plain calls.
+// script is a server with a configurable stream handler. It counts unary calls.
 type script struct {
 	leasepb.UnimplementedCallStreamServiceServer
 	leasepb.UnimplementedLeaseServiceServer
 	stream func(*script, bidi) error // nil for a server without call streams
 
 	mu       sync.Mutex
-	messages [][]*leasepb.Call // as they came
+	messages [][]*leasepb.Call // in order of arrival
 	streams  int
 	plain    int
 	ended    int // streams
@@ -43,7 +44,7 @@ func (s *script) Stream(stream bidi) error {
 	return s.stream(s, stream)
 }
 
-// Renew is the plain call.
+// Renew handles the unary call.
 func (s *script) Renew(context.Context, *leasepb.RenewRequest) (*leasepb.RenewResponse, error) {
 	s.locked(func() { s.plain++ })
 	return &leasepb.RenewResponse{Result: &leasepb.Result{NowMs: 1}}, nil
@@ -65,14 +66,14 @@ func (s *script) locked(do func()) {
 	do()
 }
 
-// sent are the messages that came.
+// sent returns the messages received.
 func (s *script) sent() [][]*leasepb.Call {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.Clone(s.messages)
 }
 
-// counts are what came so far.
+// counts summarizes what the server has received.
 type counts struct{ streams, ended, messages, calls, cancels, plain int }
 
 func (s *script) counts() counts {
@@ -91,7 +92,7 @@ func (s *script) counts() counts {
 	return c
 }
 
-// receive takes the next message of the stream in.
+// receive reads and records the next message.
 func (s *script) receive(stream bidi) ([]*leasepb.Call, error) {
 	message, err := stream.Recv()
 	if err != nil {
@@ -101,8 +102,8 @@ func (s *script) receive(stream bidi) ([]*leasepb.Call, error) {
 	return message.GetCalls(), nil
 }
 
-// answered returns the reply to a renewal: its key as the epoch's owner.
-func answered(call *leasepb.Call) *leasepb.Reply {
+// replyTo returns the reply to a renewal, which echoes its key as the owner.
+func replyTo(call *leasepb.Call) *leasepb.Reply {
 	var request leasepb.RenewRequest
 	if err := proto.Unmarshal(call.GetRequest(), &request); err != nil {
 		panic(err)
@@ -114,7 +115,7 @@ func answered(call *leasepb.Call) *leasepb.Reply {
 	return &leasepb.Reply{Id: call.GetId(), Response: response}
 }
 
-// results answers what comes, the last of a message first.
+// results replies to the calls of each message in reverse order.
 func results(s *script, stream bidi) error {
 	for {
 		calls, err := s.receive(stream)
@@ -131,13 +132,13 @@ func repliesTo(calls []*leasepb.Call) *leasepb.ReplyBatch {
 	var replies leasepb.ReplyBatch
 	for _, call := range slices.Backward(calls) {
 		if !call.GetCancel() {
-			replies.Replies = append(replies.Replies, answered(call))
+			replies.Replies = append(replies.Replies, replyTo(call))
 		}
 	}
 	return &replies
 }
 
-// silent takes everything in and answers nothing.
+// silent reads all calls and never replies.
 func silent(s *script, stream bidi) error {
 	for {
 		if _, err := s.receive(stream); err != nil {
@@ -150,9 +151,7 @@ func silent(s *script, stream bidi) error {
 func run(t *testing.T, s *script) *callstream.Conn {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	server := grpc.NewServer(grpc.UnknownServiceHandler(func(any, grpc.ServerStream) error {
 		s.locked(func() { s.streams++ })
 		return status.Error(codes.Unimplemented, "unknown service")
@@ -169,11 +168,9 @@ func run(t *testing.T, s *script) *callstream.Conn {
 
 func dial(t *testing.T, addr string) *callstream.Conn {
 	t.Helper()
-	under, err := grpc.NewClient("passthrough:///"+addr, append(callstream.DialOptions(), grpc.WithTransportCredentials(insecure.NewCredentials()))...)
-	if err != nil {
-		t.Fatal(err)
-	}
-	conn := callstream.Over(under)
+	grpcConn, err := grpc.NewClient("passthrough:///"+addr, append(callstream.DialOptions(), grpc.WithTransportCredentials(insecure.NewCredentials()))...)
+	require.NoError(t, err)
+	conn := callstream.Over(grpcConn)
 	t.Cleanup(func() { _ = conn.Close() })
 	return conn
 }
@@ -183,10 +180,10 @@ func renew(ctx context.Context, conn grpc.ClientConnInterface, key string) (stri
 	return string(response.GetResult().GetRecord().GetKey()), err
 }
 
-// eventually waits until what the script has counted is as wanted.
+// eventually waits until the counts of s satisfy wanted.
 func eventually(t *testing.T, s *script, what string, wanted func(counts) bool) {
 	t.Helper()
 	if !polltest.Until(20*time.Second, func() bool { return wanted(s.counts()) }) {
-		t.Fatalf("%s: did not come: %+v", what, s.counts())
+		t.Fatalf("%s: timed out with %+v", what, s.counts())
 	}
 }

@@ -116,17 +116,17 @@ func (s *stream) failLocked(call *pending, err error) {
 // run sends and receives until the stream has ended.
 func (s *stream) run(service leasepb.CallStreamServiceClient) {
 	defer s.cancel()
-	under, err := service.Stream(s.ctx)
+	stream, err := service.Stream(s.ctx)
 	if err != nil {
 		s.end(err)
 		return
 	}
 	// This turns off gRPC's transparent retry, which [grpc.WithDisableRetry] leaves on: if a server
 	// turns the stream away, it waits for a new connection, with a mutex that Send needs.
-	_ = under.Context()
+	_ = stream.Context()
 	var receiving sync.WaitGroup
-	receiving.Go(func() { s.end(s.receiveLoop(under)) })
-	s.sendLoop(under)
+	receiving.Go(func() { s.end(s.receiveLoop(stream)) })
+	s.sendLoop(stream)
 	// Nothing more is sent. If the server does not end the stream in time, the client does.
 	left := time.AfterFunc(endTime, s.cancel)
 	defer left.Stop()
@@ -156,9 +156,9 @@ func (s *stream) end(why error) {
 }
 
 // receiveLoop receives replies until the stream ends, and returns the reason.
-func (s *stream) receiveLoop(under grpc.BidiStreamingClient[leasepb.CallBatch, leasepb.ReplyBatch]) error {
+func (s *stream) receiveLoop(stream grpc.BidiStreamingClient[leasepb.CallBatch, leasepb.ReplyBatch]) error {
 	for {
-		replies, err := under.Recv()
+		replies, err := stream.Recv()
 		if errors.Is(err, io.EOF) { // the server may not end a stream with calls in progress
 			return status.Error(codes.Unavailable, "the server ended the stream")
 		}
@@ -183,7 +183,7 @@ func (s *stream) receive(replies []*leasepb.Reply) {
 }
 
 // sendLoop sends calls and cancellations until the stream ends. It closes an idle stream.
-func (s *stream) sendLoop(under grpc.BidiStreamingClient[leasepb.CallBatch, leasepb.ReplyBatch]) {
+func (s *stream) sendLoop(stream grpc.BidiStreamingClient[leasepb.CallBatch, leasepb.ReplyBatch]) {
 	idle := time.NewTimer(idleTime)
 	defer idle.Stop()
 	for {
@@ -193,7 +193,7 @@ func (s *stream) sendLoop(under grpc.BidiStreamingClient[leasepb.CallBatch, leas
 		case <-idle.C:
 			if s.closeIdle() {
 				s.onEnd(s, errIdle)
-				_ = under.CloseSend() // it never fails
+				_ = stream.CloseSend() // it never fails
 				return
 			}
 			idle.Reset(idleTime)
@@ -202,7 +202,7 @@ func (s *stream) sendLoop(under grpc.BidiStreamingClient[leasepb.CallBatch, leas
 		}
 		runtime.Gosched() // lets concurrent callers add their calls
 		for calls := s.next(); calls != nil; calls = s.next() {
-			if err := under.Send(calls); err != nil {
+			if err := stream.Send(calls); err != nil {
 				return // receiveLoop gets the reason
 			}
 		}

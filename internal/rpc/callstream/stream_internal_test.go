@@ -5,6 +5,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
@@ -12,14 +13,13 @@ import (
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
-// noStream has no connection behind it: what is added stays in the queue.
+// noStream returns a stream without a connection, so calls stay queued.
 func noStream() *stream { return newStream(func(*stream, error) {}) }
 
 func newPending() *pending {
 	return &pending{call: leasepb.Call{Request: make([]byte, 100)}, done: make(chan struct{})}
 }
 
-// TestAbandonedCallsLeaveTheQueue has calls come and go while nothing can be sent.
 func TestAbandonedCallsLeaveTheQueue(t *testing.T) {
 	s := noStream()
 	defer s.cancel()
@@ -32,18 +32,18 @@ func TestAbandonedCallsLeaveTheQueue(t *testing.T) {
 		<-call.done
 	}
 	if len(s.queue) > 4 || len(s.calls) != 1 {
-		t.Errorf("%d are in the queue, %d under way: there is one call", len(s.queue), len(s.calls))
+		t.Errorf("%d queued and %d in flight, with only one live call", len(s.queue), len(s.calls))
 	}
 	if m := s.next(); len(m.GetCalls()) != 1 || m.GetCalls()[0] != &waits.call {
 		t.Errorf("got %v", m)
 	}
 	if m := s.next(); m != nil || s.abandoned != 0 || len(s.queue) != 0 {
-		t.Errorf("there is more: %v, %d in the queue, %d of them stale", m, len(s.queue), s.abandoned)
+		t.Errorf("unexpected batch %v, with %d queued and %d stale", m, len(s.queue), s.abandoned)
 	}
 }
 
-// TestAMessageTakesFewCallsBack keeps it within what a server reads.
-func TestAMessageTakesFewCallsBack(t *testing.T) {
+// A batch must stay within the server's limit.
+func TestCancellationsAreSplitIntoBatches(t *testing.T) {
 	s := noStream()
 	defer s.cancel()
 	const n = 3 * MaxBatchCalls / 2
@@ -57,23 +57,21 @@ func TestAMessageTakesFewCallsBack(t *testing.T) {
 	for _, call := range calls {
 		s.abandon(call, context.Canceled)
 	}
-	told := map[uint64]bool{}
+	canceled := map[uint64]bool{}
 	for m := s.next(); m != nil; m = s.next() {
 		if len(m.GetCalls()) > MaxBatchCalls {
-			t.Errorf("a message takes %d calls back", len(m.GetCalls()))
+			t.Errorf("a batch has %d cancellations", len(m.GetCalls()))
 		}
 		for _, call := range m.GetCalls() {
-			told[call.GetId()] = call.GetCancel()
+			canceled[call.GetId()] = call.GetCancel()
 		}
 	}
-	if len(told) != n || len(s.calls)+len(s.cancels)+len(s.queue) != 0 {
-		t.Errorf("%d of %d were taken back; %d, %d and %d are left", len(told), n, len(s.calls), len(s.cancels), len(s.queue))
+	if len(canceled) != n || len(s.calls)+len(s.cancels)+len(s.queue) != 0 {
+		t.Errorf("sent %d of %d cancellations; %d, %d and %d entries leaked", len(canceled), n, len(s.calls), len(s.cancels), len(s.queue))
 	}
 }
 
-// TestAStreamIsClosedWithoutCalls has it stay open while one is under way, and take none
-// once it is to be closed.
-func TestAStreamIsClosedWithoutCalls(t *testing.T) {
+func TestStreamClosesOnlyWhenIdle(t *testing.T) {
 	s := noStream()
 	defer s.cancel()
 	call := newPending()
@@ -81,16 +79,16 @@ func TestAStreamIsClosedWithoutCalls(t *testing.T) {
 	s.next()
 	for range 3 {
 		if s.closeIdle() {
-			t.Error("it is closed with a call under way")
+			t.Error("the stream closed with a call in flight")
 		}
 	}
 	s.receive([]*leasepb.Reply{{Id: call.call.GetId()}})
 	if !s.closeIdle() || s.add(newPending()) {
-		t.Error("it is not closed, or takes a call")
+		t.Error("the idle stream is still open, or accepts calls")
 	}
 }
 
-// slowStream is one whose end is slow to be received.
+// slowStream blocks in Recv until the test releases it.
 type slowStream struct {
 	leasepb.CallStreamServiceClient
 	grpc.BidiStreamingClient[leasepb.CallBatch, leasepb.ReplyBatch]
@@ -111,13 +109,11 @@ func (s *slowStream) Recv() (*leasepb.ReplyBatch, error) {
 	return nil, s.ctx.Err()
 }
 
-func TestCloseIsDoneWhenAllStreamsAre(t *testing.T) {
+func TestCloseWaitsForStreams(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		under, err := grpc.NewClient("passthrough:///n1", grpc.WithTransportCredentials(insecure.NewCredentials()))
-		if err != nil {
-			t.Fatal(err)
-		}
-		conn, s, slow := Over(under), noStream(), &slowStream{end: make(chan struct{})}
+		grpcConn, err := grpc.NewClient("passthrough:///n1", grpc.WithTransportCredentials(insecure.NewCredentials()))
+		require.NoError(t, err)
+		conn, s, slow := Over(grpcConn), noStream(), &slowStream{end: make(chan struct{})}
 		conn.streams.Go(func() { s.run(slow) })
 		synctest.Wait()
 		s.cancel()
@@ -126,7 +122,7 @@ func TestCloseIsDoneWhenAllStreamsAre(t *testing.T) {
 		synctest.Wait()
 		select {
 		case <-closed:
-			t.Error("it does not wait for what is received")
+			t.Error("Close returned before Recv did")
 		default:
 		}
 		close(slow.end)

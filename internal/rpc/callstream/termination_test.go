@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -18,15 +19,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// TestAStreamThatBreaksTellsNothing ends the stream in ways that might be taken for the
-// answer of a call.
-func TestAStreamThatBreaksTellsNothing(t *testing.T) {
+// The status of a stream must not be mistaken for the result of a call.
+func TestBrokenStreamOutcomeIsUnknown(t *testing.T) {
 	held := wire.StatusOf(&lease.HeldError{Record: lease.Record{Key: "k"}}, wire.Leader{}).Err()
 	for name, end := range map[string]error{
-		"as if nothing was done": wire.StatusOf(fmt.Errorf("not now: %w", lease.ErrUnavailable), wire.Leader{}).Err(),
-		"as if it was held":      held,
-		"without a word":         nil,
-		"by a fault":             status.Error(codes.Internal, "a bug"),
+		"unavailable":    wire.StatusOf(fmt.Errorf("not now: %w", lease.ErrUnavailable), wire.Leader{}).Err(),
+		"held":           held,
+		"no error":       nil,
+		"internal error": status.Error(codes.Internal, "a bug"),
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := &script{stream: func(s *script, stream bidi) error {
@@ -49,24 +49,22 @@ func TestAStreamThatBreaksTellsNothing(t *testing.T) {
 	}
 }
 
-func TestWhatNeverLeftWasNotDone(t *testing.T) {
+func TestUnsentCallIsUnavailable(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close() // it accepts in the kernel, and never says a word of HTTP/2
+	require.NoError(t, err)
+	defer l.Close() // accepts connections, but never speaks HTTP/2
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
 	if _, err = renew(ctx, dial(t, l.Addr().String()), "k"); !errors.Is(wire.FromCall(err, wire.Mutates), lease.ErrUnavailable) {
-		t.Errorf("nobody spoke: got %v", err)
+		t.Errorf("silent server: got %v", err)
 	}
 	if _, err = renew(t.Context(), dial(t, "127.0.0.1:1"), "k"); !errors.Is(wire.FromCall(err, wire.Mutates), lease.ErrUnavailable) {
-		t.Errorf("refused: got %v", err)
+		t.Errorf("connection refused: got %v", err)
 	}
 }
 
-// TestNoUnaryFallbackAfterAReply has a stream end, with a call under way, as if it
-// did not: that call may have been done, and is not made again.
+// Once a stream has replied, a call in flight may have been applied, so it must not be resent as a
+// unary call.
 func TestNoUnaryFallbackAfterAReply(t *testing.T) {
 	s := &script{stream: func(s *script, stream bidi) error {
 		calls, err := s.receive(stream)
@@ -95,7 +93,7 @@ func TestNoUnaryFallbackAfterAReply(t *testing.T) {
 	}
 }
 
-func TestCloseEndsWhatIsUnderWay(t *testing.T) {
+func TestCloseFailsCallsInFlight(t *testing.T) {
 	s := &script{stream: silent}
 	conn := run(t, s)
 	ended := make(chan error)
@@ -105,15 +103,14 @@ func TestCloseEndsWhatIsUnderWay(t *testing.T) {
 		t.Error(err)
 	}
 	if err := <-ended; !errors.Is(wire.FromCall(err, wire.Mutates), lease.ErrOutcomeUnknown) {
-		t.Errorf("under way: got %v", err)
+		t.Errorf("call in flight: got %v", err)
 	}
 	if _, err := renew(t.Context(), conn, "k"); !errors.Is(wire.FromCall(err, wire.Mutates), lease.ErrUnavailable) {
-		t.Errorf("after it: got %v", err)
+		t.Errorf("call after Close: got %v", err)
 	}
 }
 
-// TestCloseWaitsForAllThatItsStreamsRun looks at what runs when Close has returned.
-func TestCloseWaitsForAllThatItsStreamsRun(t *testing.T) {
+func TestCloseWaitsForGoroutines(t *testing.T) {
 	for _, serve := range []func(*script, bidi) error{silent, results} {
 		s := &script{stream: serve}
 		conn := run(t, s)
@@ -142,9 +139,8 @@ func TestCloseWaitsForAllThatItsStreamsRun(t *testing.T) {
 	}
 }
 
-// TestAnIdleStreamEnds leaves no stream with a server whose client does nothing, and loses
-// no call that comes just then.
-func TestAnIdleStreamEnds(t *testing.T) {
+// An idle client closes its stream, without losing concurrent calls.
+func TestIdleStreamIsClosed(t *testing.T) {
 	s := &script{stream: results}
 	conn := run(t, s)
 	if _, err := renew(t.Context(), conn, "k"); err != nil {

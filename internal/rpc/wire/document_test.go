@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/genproto/googleapis/rpc/code"
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 
@@ -13,21 +14,16 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// TestReasonsAreThoseOfTheDocument holds the table of docs/reference/grpc-api.md: each reason has a row with its
-// gRPC code and the names in its metadata.
-func TestReasonsAreThoseOfTheDocument(t *testing.T) {
+// docs/reference/grpc-api.md must list each reason with its gRPC code and metadata keys.
+func TestReasonsAreDocumented(t *testing.T) {
 	page, err := os.ReadFile("../../../docs/reference/grpc-api.md")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	rows := map[string][]string{} // by reason: the other cells
 	for _, row := range regexp.MustCompile("(?m)^\\| `([A-Z_]+)` \\| ([A-Z_]+) \\| (.*) \\|$").FindAllStringSubmatch(string(page), -1) {
 		rows[row[1]] = row[2:]
 	}
 	source, err := os.ReadFile("../../../lease/errors.go")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for _, declared := range regexp.MustCompile(`Code = "([A-Z_]+)"`).FindAllStringSubmatch(string(source), -1) {
 		if reason := declared[1]; rows[reason] == nil && reason != string(lease.CodeFenced) && reason != string(lease.CodeRolledBack) {
 			t.Errorf("%s has no row", reason)

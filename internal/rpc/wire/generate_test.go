@@ -8,8 +8,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Generators of what a store can have, with the edges that matter on the wire:
-// whole milliseconds where the wire keeps no more, and bytes of any script.
+// These generators cover the edge cases of the wire format: millisecond precision and non-ASCII text.
 
 func keys() *rapid.Generator[string] {
 	return rapid.OneOf(rapid.StringMatching(`[a-z/]{1,20}`), rapid.StringN(1, 100, 512))
@@ -19,7 +18,7 @@ func instants() *rapid.Generator[lease.Instant] {
 	return rapid.Map(rapid.Int64Range(0, 1<<42), lease.InstantFromMillis)
 }
 
-// walls are times of day, and the zero time of who does not tell it.
+// walls generates wall-clock times, including the zero time.
 func walls() *rapid.Generator[time.Time] {
 	return rapid.Map(rapid.Int64Range(0, 1<<42), func(ms int64) time.Time {
 		if ms == 0 {
@@ -56,7 +55,7 @@ func results() *rapid.Generator[lease.Result] {
 	})
 }
 
-// typedErrors are the errors that carry data, and come back as they were.
+// typedErrors generates the errors that carry data.
 func typedErrors() *rapid.Generator[error] {
 	return rapid.Custom(func(t *rapid.T) error {
 		switch rapid.IntRange(0, 6).Draw(t, "kind") {

@@ -9,12 +9,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// goldens are all messages in testdata.
+// goldens returns all messages in testdata.
 func goldens() []golden {
 	return slices.Concat(goldenMutations(), goldenAdmin(), goldenReads(), goldenResponses(), goldenWatches(), goldenStatuses(), goldenFailures())
 }
 
-// must is for what can be written.
+// must unwraps a conversion in a table of golden messages.
 func must[M any](m M, err error) M {
 	if err != nil {
 		panic(err)

@@ -70,7 +70,7 @@ func goldenResponses() []golden {
 	}
 }
 
-// fromLeader is an answer that names the leader.
+// fromLeader is a response with a leader hint.
 type fromLeader struct {
 	result lease.Result
 	leader wire.Leader
@@ -112,13 +112,13 @@ func goldenWatches() []golden {
 }
 
 func goldenStatuses() []golden {
-	founding := unread("the status of a founding", &leasepb.StatusResponse{
+	bootstrapping := unread("the status of a founding", &leasepb.StatusResponse{
 		MissingPeers: []string{"n3"}, Mismatches: []string{"--max-keys is 5 at n1 and 10 at n3"}, Keys: 3, MaxKeys: 1 << 40,
 	})
 	joining := unread("the status with a pending node", &leasepb.StatusResponse{Pending: []*leasepb.PendingNode{{Id: "n4", PeerAddr: "10.0.0.4:7101", ApiAddr: "10.0.0.4:7201"}}})
 	changed := unread("a change of the members is done", &leasepb.ChangeMemberResponse{Leader: &leasepb.Leader{Id: "n2", ApiAddr: "10.0.0.2:7201"}})
 	settings := unread("settings", &leasepb.SettingsResponse{Settings: map[string]uint64{"max-keys": 1 << 40}, Leader: &leasepb.Leader{Id: "n2", ApiAddr: "10.0.0.2:7201"}})
-	policed := unread("the status of a node with a policy", &leasepb.StatusResponse{Members: []*leasepb.Member{{Id: "n1", Policy: "0123456789ab"}}})
+	withPolicy := unread("the status of a node with a policy", &leasepb.StatusResponse{Members: []*leasepb.Member{{Id: "n1", Policy: "0123456789ab"}}})
 	exposed := unread("the status of a node without authentication", &leasepb.StatusResponse{Members: []*leasepb.Member{{Id: "n1", Unauthenticated: []string{"api"}}}})
 	versions := unread("the status with versions", &leasepb.StatusResponse{EntryVersion: 2, Members: []*leasepb.Member{{Id: "n1", Version: "0.2.0"}}})
 	stopped := unread("the status of a node with a test clock", &leasepb.StatusResponse{TestClock: true})
@@ -129,7 +129,7 @@ func goldenStatuses() []golden {
 	rejected := unread("what was refused", &leasepb.RejectionsResponse{Missing: []string{"n3"}, Rejections: []*leasepb.RejectedCall{
 		{Op: "renew", Key: []byte("k"), Owner: []byte("o"), Reason: "LEASE_LOST", Count: 3, Node: "n1", WallTimeMs: 1_764_000_000_123},
 	}})
-	return []golden{rejected, founding, joining, changed, settings, policed, exposed, versions, stopped, restored, slow, unread("the status", &leasepb.StatusResponse{
+	return []golden{rejected, bootstrapping, joining, changed, settings, withPolicy, exposed, versions, stopped, restored, slow, unread("the status", &leasepb.StatusResponse{
 		ClusterId: "0123456789abcdef", Leader: "n2", Term: 7, DigestIndex: 1 << 40, Digests: map[string]string{"n2": "00ff"}, NowMs: 1_764_000_000_123, MissingPeers: []string{"n3"},
 		Members: []*leasepb.Member{{Id: "n2", PeerAddr: "127.0.0.1:7302", ApiAddr: "127.0.0.1:7202", Role: "leader", Healthy: true, AppliedIndex: 1 << 40}},
 	})}
@@ -169,7 +169,7 @@ func goldenFailures() []golden {
 	}
 }
 
-// failed is what matters of an error without data.
+// failed holds the comparable parts of a sentinel error.
 type failed struct {
 	code   lease.Code
 	leader wire.Leader

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
 	spb "google.golang.org/genproto/googleapis/rpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -25,21 +26,21 @@ const goldenHeader = `# Messages as they were written when they were added here.
 # change nothing.
 `
 
-// golden is a message that is kept in testdata.
+// golden is a message stored in testdata.
 type golden struct {
 	name    string
 	written proto.Message // as this version writes it
-	want    any           // what it has to be read as
+	want    any           // the expected decoded value
 	// read reads a message of the type of written.
 	read func(proto.Message) (any, error)
 }
 
-// message is a golden message of which read makes want.
+// message returns a golden message that read decodes to want.
 func message[M proto.Message, V any](name string, written M, read func(M) (V, error), want V) golden {
 	return golden{name: name, written: written, want: want, read: func(m proto.Message) (any, error) { return read(m.(M)) }}
 }
 
-// unread is a golden message that package wire does not read: its fields are what counts.
+// unread returns a golden message without a decoder in package wire. Only its fields are compared.
 func unread[M proto.Message](name string, written M) golden {
 	return golden{name: name, written: written, want: nil, read: func(proto.Message) (any, error) { return nil, nil }}
 }
@@ -59,7 +60,7 @@ func load(t *testing.T) map[string][]byte {
 		name, digits, _ := strings.Cut(line, ":")
 		data, err := hex.DecodeString(strings.TrimSpace(digits))
 		if _, twice := kept[name]; twice || err != nil {
-			t.Fatalf("%s: the line of %q is bad: %v", goldenFile, name, err)
+			t.Fatalf("%s: invalid line for %q: %v", goldenFile, name, err)
 		}
 		kept[name] = data
 	}
@@ -78,25 +79,20 @@ func add(t *testing.T, kept map[string][]byte) {
 			continue
 		}
 		data, err := proto.MarshalOptions{Deterministic: true}.Marshal(g.written)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		kept[g.name] = data
 		fmt.Fprintf(&missing, "%s: %x\n", g.name, data)
 	}
 	file, err := os.OpenFile(goldenFile, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o644)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer file.Close()
 	if _, err := file.WriteString(missing.String()); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// TestMessagesAreWhatTheyAlwaysWere reads what is in testdata, and holds that this
-// version writes the same: the same fields, not the same order of bytes.
-func TestMessagesAreWhatTheyAlwaysWere(t *testing.T) {
+// This version must decode the messages in testdata, and encode the same fields, in any order.
+func TestGoldenMessages(t *testing.T) {
 	kept := load(t)
 	if *update {
 		add(t, kept)
@@ -125,8 +121,8 @@ func TestMessagesAreWhatTheyAlwaysWere(t *testing.T) {
 	}
 }
 
-// sameMessage compares the details of a status one by one: they are bytes in it, in
-// which the order of a map is anyone's guess. Its text is for people, and may change.
+// sameMessage compares a status by its decoded details, because map encoding is not deterministic. It
+// ignores the status text, which may change.
 func sameMessage(a, b proto.Message) bool {
 	s, ok := a.(*spb.Status)
 	if !ok {
@@ -146,9 +142,7 @@ func sameMessage(a, b proto.Message) bool {
 	return true
 }
 
-// TestEveryFieldIsInAGoldenMessage has a field that is added to the interface be added
-// to the golden messages.
-func TestEveryFieldIsInAGoldenMessage(t *testing.T) {
+func TestGoldenMessagesCoverAllFields(t *testing.T) {
 	set := map[protoreflect.FullName]bool{}
 	for _, g := range goldens() {
 		collect(g.written.ProtoReflect(), set)
@@ -169,11 +163,11 @@ func wantFields(t *testing.T, m protoreflect.MessageDescriptor, set map[protoref
 		wantFields(t, m.Messages().Get(i), set)
 	}
 	if !set[m.FullName()] && !m.IsMapEntry() {
-		t.Errorf("%s is no golden message, and in none", m.FullName())
+		t.Errorf("%s is not covered by a golden message", m.FullName())
 	}
 }
 
-// collect notes the message, its fields, and those in it.
+// collect records the names of m and its populated fields, recursively.
 func collect(m protoreflect.Message, set map[protoreflect.FullName]bool) {
 	set[m.Descriptor().FullName()] = true
 	if s, ok := m.Interface().(*spb.Status); ok {

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
@@ -20,7 +21,7 @@ import (
 
 var leader = wire.Leader{ID: "n2", APIAddr: "127.0.0.1:7202"}
 
-// overTheWire returns err as the client's call fails with it.
+// overTheWire returns err as a client receives it.
 func overTheWire(err error) error {
 	data, merr := proto.Marshal(wire.StatusOf(err, leader).Proto())
 	if merr != nil {
@@ -33,7 +34,7 @@ func overTheWire(err error) error {
 	return status.ErrorProto(back)
 }
 
-func TestTypedErrorsComeBack(t *testing.T) {
+func TestTypedErrorsRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		want := typedErrors().Draw(t, "error")
 		failed := overTheWire(fmt.Errorf("while serving: %w", want))
@@ -41,15 +42,15 @@ func TestTypedErrorsComeBack(t *testing.T) {
 			t.Fatalf("sent %#v\ngot  %#v", want, got)
 		}
 		if !wire.IsServerStatus(failed) || wire.LeaderOf(failed) != leader {
-			t.Fatalf("%v is not ours, or names no leader", failed)
+			t.Fatalf("%v has no reason or no leader hint", failed)
 		}
 		if got := wire.FailureFromProto(sent(t, wire.FailureToProto(want)), wire.Mutates); !reflect.DeepEqual(want, got) {
-			t.Fatalf("inside an answer: sent %#v\ngot  %#v", want, got)
+			t.Fatalf("inside a response: sent %#v\ngot  %#v", want, got)
 		}
 	})
 }
 
-func TestSentinelsComeBackWithTheirText(t *testing.T) {
+func TestSentinelErrorsRoundTrip(t *testing.T) {
 	for _, c := range []struct {
 		err, want error
 		effect    wire.Effect
@@ -76,7 +77,7 @@ func TestSentinelsComeBackWithTheirText(t *testing.T) {
 	}
 }
 
-func TestEachCodeHasItsStatus(t *testing.T) {
+func TestStatusCodes(t *testing.T) {
 	for err, want := range map[error]codes.Code{
 		&lease.HeldError{}:       codes.FailedPrecondition,
 		&lease.LostError{}:       codes.Aborted,
@@ -88,7 +89,7 @@ func TestEachCodeHasItsStatus(t *testing.T) {
 		context.Canceled:         codes.Canceled,
 		context.DeadlineExceeded: codes.DeadlineExceeded,
 		errors.New("a bug"):      codes.Internal,
-		// what gRPC says of a stream that its client has ended
+		// gRPC's error for a stream that its client canceled
 		status.Error(codes.Canceled, "context canceled"):                            codes.Canceled,
 		fmt.Errorf("receive: %w", status.Error(codes.Canceled, "context canceled")): codes.Canceled,
 		status.Error(codes.Unimplemented, "unknown"):                                codes.Internal,
@@ -102,11 +103,9 @@ func TestEachCodeHasItsStatus(t *testing.T) {
 	}
 }
 
-func TestFailuresWithoutAReasonAreTakenForTheWorst(t *testing.T) {
+func TestStatusWithoutReasonIsConservative(t *testing.T) {
 	stranger, err := status.New(codes.Aborted, "not ours").WithDetails(&leasepb.Leader{Id: "n1"})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for _, failed := range []error{
 		status.Error(codes.Unavailable, "connection reset"),
 		status.Error(codes.Internal, "a bug"),
@@ -116,7 +115,7 @@ func TestFailuresWithoutAReasonAreTakenForTheWorst(t *testing.T) {
 		errors.New("no status at all"),
 	} {
 		if wire.IsServerStatus(failed) {
-			t.Errorf("%v counts as ours", failed)
+			t.Errorf("%v is treated as a leasenode status", failed)
 		}
 		if got := wire.FromCall(failed, wire.Mutates); !errors.Is(got, lease.ErrOutcomeUnknown) || errors.Is(got, lease.ErrUnavailable) || !errors.Is(got, failed) {
 			t.Errorf("mutation: %v became %v", failed, got)
@@ -132,7 +131,7 @@ func TestFailuresWithoutAReasonAreTakenForTheWorst(t *testing.T) {
 	}
 }
 
-func TestTheEndOfAContextIsFound(t *testing.T) {
+func TestContextErrorsArePreserved(t *testing.T) {
 	for failed, want := range map[error]error{
 		status.Error(codes.Canceled, "gave up"):          context.Canceled,
 		status.Error(codes.DeadlineExceeded, "too late"): context.DeadlineExceeded,
@@ -146,7 +145,7 @@ func TestTheEndOfAContextIsFound(t *testing.T) {
 	}
 }
 
-func TestAForwardedFailureStaysAsItIs(t *testing.T) {
+func TestForwardedStatusIsUnchanged(t *testing.T) {
 	failed := overTheWire(&lease.HeldError{Record: lease.Record{Key: "k", Owner: "o", Epoch: 3}})
 	got := wire.StatusOf(failed, wire.Leader{ID: "n9"})
 	if !proto.Equal(got.Proto(), status.Convert(failed).Proto()) {
@@ -154,7 +153,7 @@ func TestAForwardedFailureStaysAsItIs(t *testing.T) {
 	}
 }
 
-func TestBytesThatAreNoTextAreStillSent(t *testing.T) {
+func TestStatusWithInvalidUTF8IsSent(t *testing.T) {
 	failed := overTheWire(&lease.ExhaustedError{Resource: "epochs", Limit: 5, Key: "\xff"})
 	var exhausted *lease.ExhaustedError
 	if err := wire.FromCall(failed, wire.Mutates); !errors.As(err, &exhausted) || exhausted.Limit != 5 || strings.Contains(err.Error(), "\xff") {

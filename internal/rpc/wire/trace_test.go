@@ -8,8 +8,8 @@ import (
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
 
-// TestTraceparents holds that a call which is not traced costs no context, that the latest span
-// counts, and that what others send is bounded.
+// An untraced call allocates no context, the latest span wins, and received values are limited in
+// size.
 func TestTraceparents(t *testing.T) {
 	ctx := t.Context()
 	if wire.WithTraceparent(ctx, "") != ctx || wire.WithReceivedTraceparent(ctx, nil) != ctx {
@@ -20,7 +20,7 @@ func TestTraceparents(t *testing.T) {
 	}
 	for _, c := range []struct{ sent, want string }{{"a", "a"}, {strings.Repeat("a", 128), strings.Repeat("a", 128)}, {strings.Repeat("a", 129), ""}} {
 		if got := wire.ReceivedTraceparent(wire.WithReceivedTraceparent(context.Background(), []byte(c.sent))); got != c.want {
-			t.Errorf("of %d bytes came %q", len(c.sent), got)
+			t.Errorf("traceparent of %d bytes was received as %q", len(c.sent), got)
 		}
 	}
 }

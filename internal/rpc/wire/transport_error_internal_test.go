@@ -7,7 +7,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-func TestTransportReasonIsTheReasonAlone(t *testing.T) {
+func TestTransportReasonOmitsWrappers(t *testing.T) {
 	for message, want := range map[string]string{
 		`connection error: desc = "transport: Error while dialing: dial tcp 127.0.0.1:7201: connect: connection refused"`:                "connection refused",
 		`connection error: desc = "transport: Error while dialing: dial tcp [::1]:7201: connect: connection refused"`:                    "connection refused",
@@ -27,8 +27,8 @@ func TestTransportReasonIsTheReasonAlone(t *testing.T) {
 	}
 }
 
-// A node says "expired" also of a certificate that is not yet valid by its clock.
-func TestAnExpiredCertificateIsNotCalledMissing(t *testing.T) {
+// TLS also reports a certificate that is not yet valid as "expired".
+func TestExpiredCertificateIsNotReportedMissing(t *testing.T) {
 	got := transportText(lease.ErrUnavailable, Reads, "error reading server preface: remote error: tls: expired certificate")
 	if !strings.HasSuffix(got, "the client's certificate has expired, or the node's clock is wrong)") {
 		t.Error(got)

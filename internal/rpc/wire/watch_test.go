@@ -3,6 +3,7 @@ package wire_test
 import (
 	"testing"
 
+	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
 	"github.com/leasenode/leasenode/api/leasepb"
@@ -10,7 +11,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-func TestWatchesComeBack(t *testing.T) {
+func TestWatchMessagesRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		req := lease.WatchRequest{Renewals: rapid.Bool().Draw(t, "renewals"), Selection: lease.Selection(rapid.IntRange(0, 1).Draw(t, "selection"))}
 		if rapid.Bool().Draw(t, "one key") {
@@ -22,7 +23,8 @@ func TestWatchesComeBack(t *testing.T) {
 			req.After = positions().Draw(t, "after")
 		}
 		gotReq, err := wire.WatchFromProto(sent(t, wire.WatchToProto(req)))
-		same(t, req, gotReq, err)
+		require.NoError(t, err)
+		require.Equal(t, req, gotReq)
 
 		u := lease.WatchUpdate{
 			Records: rapid.SliceOfN(records(), 0, 3).Draw(t, "records"), Synced: rapid.Bool().Draw(t, "synced"), Now: instants().Draw(t, "now"),
@@ -40,17 +42,18 @@ func TestWatchesComeBack(t *testing.T) {
 			u.Events = nil
 		}
 		got, err := wire.UpdateFromProto(sent(t, wire.UpdateToProto(u)))
-		same(t, u, got, err)
+		require.NoError(t, err)
+		require.Equal(t, u, got)
 	})
 }
 
-func TestUpdatesThatNoServerGivesAreErrors(t *testing.T) {
+func TestWatchUpdateRejectsInvalidFields(t *testing.T) {
 	for name, p := range map[string]*leasepb.WatchResponse{
-		"a clock that wraps":       {NowMs: 1<<63 - 1},
-		"an event without record":  {Events: []*leasepb.WatchEvent{{Event: "acquired"}}},
-		"an instant that wraps":    {Events: []*leasepb.WatchEvent{{Event: "acquired", Record: &leasepb.Record{}, AtMs: 1<<63 - 1}}},
-		"a record with a bad end":  {Records: []*leasepb.Record{{LeaseUntilMs: 1<<63 - 1}}},
-		"a record with a bad pair": {Records: []*leasepb.Record{{Attributes: []*leasepb.Attribute{{}, {}}}}},
+		"clock overflow":          {NowMs: 1<<63 - 1},
+		"an event without record": {Events: []*leasepb.WatchEvent{{Event: "acquired"}}},
+		"event time overflow":     {Events: []*leasepb.WatchEvent{{Event: "acquired", Record: &leasepb.Record{}, AtMs: 1<<63 - 1}}},
+		"expiry overflow":         {Records: []*leasepb.Record{{LeaseUntilMs: 1<<63 - 1}}},
+		"invalid attributes":      {Records: []*leasepb.Record{{Attributes: []*leasepb.Attribute{{}, {}}}}},
 	} {
 		if _, err := wire.UpdateFromProto(p); err == nil {
 			t.Errorf("%s: no error", name)

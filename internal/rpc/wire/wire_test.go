@@ -3,10 +3,10 @@ package wire_test
 import (
 	"errors"
 	"math"
-	"reflect"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
 
@@ -15,7 +15,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// sent returns p as the other side gets it.
+// sent returns p after encoding and decoding.
 func sent[M proto.Message](t *rapid.T, p M) M {
 	data, err := proto.Marshal(p)
 	if err != nil {
@@ -28,43 +28,39 @@ func sent[M proto.Message](t *rapid.T, p M) M {
 	return back.(M)
 }
 
-func same[T any](t *rapid.T, want, got T, err error) {
-	if err != nil {
-		t.Fatalf("came back as error: %v", err)
-	}
-	if !reflect.DeepEqual(want, got) {
-		t.Fatalf("sent %#v\ngot  %#v", want, got)
-	}
-}
-
 func TestRecordsResultsAndPagesRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		a := results().Draw(t, "answer")
+		a := results().Draw(t, "result")
 		record, err := wire.RecordFromProto(sent(t, wire.RecordToProto(a.Record)))
-		same(t, a.Record, record, err)
+		require.NoError(t, err)
+		require.Equal(t, a.Record, record)
 		got, err := wire.ResultFromProto(sent(t, wire.MutationResultToProto(a)))
-		same(t, a, got, err)
+		require.NoError(t, err)
+		require.Equal(t, a, got)
 		got, err = wire.ResultFromProto(sent(t, wire.ReadResultToProto(a)))
-		same(t, a, got, err)
+		require.NoError(t, err)
+		require.Equal(t, a, got)
 
 		page := lease.ListPage{Now: a.Now, NextPageToken: rapid.String().Draw(t, "token")}
-		for _, item := range rapid.SliceOfN(results(), 0, 4).Draw(t, "answers") {
+		for _, item := range rapid.SliceOfN(results(), 0, 4).Draw(t, "results") {
 			item.Now, item.Changed = page.Now, false
 			page.Results = append(page.Results, item)
 		}
 		gotPage, err := wire.ListPageFromProto(sent(t, wire.ListPageToProto(page)))
-		same(t, page, gotPage, err)
+		require.NoError(t, err)
+		require.Equal(t, page, gotPage)
 
 		history := lease.HistoryPage{NextPageToken: page.NextPageToken, Entries: []lease.HistoryEntry{{
 			Index: rapid.Uint64().Draw(t, "index"), Op: lease.Op(rapid.IntRange(1, 4).Draw(t, "op")), Key: a.Record.Key, Owner: a.Record.Owner,
 			Epoch: a.Record.Epoch, At: a.Now, Wall: time.UnixMilli(rapid.Int64Range(0, 1<<42).Draw(t, "wall")).UTC(),
 		}}}
 		gotHistory, err := wire.HistoryPageFromProto(sent(t, wire.HistoryPageToProto(history)))
-		same(t, history, gotHistory, err)
+		require.NoError(t, err)
+		require.Equal(t, history, gotHistory)
 	})
 }
 
-func TestRequestsComeBack(t *testing.T) {
+func TestRequestsRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		acquire := lease.AcquireRequest{
 			Key: rapid.StringMatching(`[a-zé/]{1,20}`).Draw(t, "key"), Owner: "o", RequestID: rapid.StringMatching(`[a-z]{0,20}`).Draw(t, "request id"),
@@ -72,52 +68,51 @@ func TestRequestsComeBack(t *testing.T) {
 			Attributes: rapid.MapOfN(rapid.StringMatching(`[a-z]{1,9}`), rapid.StringMatching(`[a-z]{0,9}`), 1, 5).Draw(t, "attributes"),
 		}
 		p, err := wire.AcquireToProto(acquire)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		m, err := wire.AcquireFromProto(sent(t, p))
-		same(t, acquire.Mutation(), m, err)
+		require.NoError(t, err)
+		require.Equal(t, acquire.Mutation(), m)
 
 		renew := lease.RenewRequest{Key: acquire.Key, Owner: "o", Epoch: rapid.Uint64Range(1, lease.MaxEpoch).Draw(t, "epoch"), TTL: acquire.TTL}
 		rp, err := wire.RenewToProto(renew)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		m, err = wire.RenewFromProto(sent(t, rp))
-		same(t, renew.Mutation(), m, err)
+		require.NoError(t, err)
+		require.Equal(t, renew.Mutation(), m)
 
 		release := lease.ReleaseRequest{Key: acquire.Key, Owner: "o", Epoch: renew.Epoch}
 		m, err = wire.ReleaseFromProto(sent(t, wire.ReleaseToProto(release)))
-		same(t, release.Mutation(), m, err)
+		require.NoError(t, err)
+		require.Equal(t, release.Mutation(), m)
 		forget := lease.ForgetRequest{Key: release.Key, Owner: release.Owner, Epoch: release.Epoch}
 		m, err = wire.ForgetFromProto(sent(t, wire.ForgetToProto(forget)))
-		same(t, forget.Mutation(), m, err)
+		require.NoError(t, err)
+		require.Equal(t, forget.Mutation(), m)
 	})
 }
 
-func TestReadRequestsComeBack(t *testing.T) {
+func TestReadRequestsRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		consistency := lease.Consistency(rapid.IntRange(0, 1).Draw(t, "consistency"))
 		get := lease.GetRequest{Key: "k", Consistency: consistency}
 		gotGet, err := wire.GetFromProto(sent(t, wire.GetToProto(get)))
-		same(t, get, gotGet, err)
+		require.NoError(t, err)
+		require.Equal(t, get, gotGet)
 
 		size := rapid.IntRange(1, lease.MaxPageSize).Draw(t, "size")
 		list := lease.ListRequest{Prefix: string(rapid.SliceOfN(rapid.Byte(), 0, 9).Draw(t, "prefix")), Selection: lease.Selection(rapid.IntRange(0, 1).Draw(t, "selection")), Consistency: consistency, PageSize: size, PageToken: "t"}
 		lp, err := wire.ListToProto(list)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		gotList, err := wire.ListFromProto(sent(t, lp))
-		same(t, list, gotList, err)
+		require.NoError(t, err)
+		require.Equal(t, list, gotList)
 
 		history := lease.HistoryRequest{Key: "k", Consistency: consistency, PageSize: size, PageToken: "t"}
 		hp, err := wire.HistoryToProto(history)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		gotHistory, err := wire.HistoryFromProto(sent(t, hp))
-		same(t, history, gotHistory, err)
+		require.NoError(t, err)
+		require.Equal(t, history, gotHistory)
 	})
 }
 
@@ -144,7 +139,7 @@ func TestRemainingIsRoundedDownForAHolderAndUpForAReader(t *testing.T) {
 	}
 }
 
-func TestWhatWouldWrapIsRejected(t *testing.T) {
+func TestOverflowIsRejected(t *testing.T) {
 	for _, ttl := range []int64{math.MinInt64, -1, 0, 99, 86400001, math.MaxInt64, math.MaxInt64/1_000_000 + 1, 18446744073710} {
 		_, err := wire.AcquireFromProto(&leasepb.AcquireRequest{Key: []byte("k"), Owner: []byte("o"), TtlMs: ttl})
 		wantInvalid(t, err, "ttl")
@@ -172,12 +167,12 @@ func TestWhatWouldWrapIsRejected(t *testing.T) {
 		{Record: &leasepb.Record{}, RemainingMs: math.MaxInt64},
 	} {
 		if a, err := wire.ResultFromProto(p); err == nil {
-			t.Errorf("%v came out as %v", p, a)
+			t.Errorf("%v was converted to %v", p, a)
 		}
 	}
 }
 
-func TestAttributesThatAMapCannotHoldAreRejected(t *testing.T) {
+func TestInvalidAttributesAreRejected(t *testing.T) {
 	p := &leasepb.AcquireRequest{Key: []byte("k"), Owner: []byte("o"), TtlMs: 1000, Attributes: []*leasepb.Attribute{{Name: []byte("a"), Value: []byte("1")}, {Name: []byte("a"), Value: []byte("2")}}}
 	_, err := wire.AcquireFromProto(p)
 	wantInvalid(t, err, "attributes")
@@ -186,7 +181,7 @@ func TestAttributesThatAMapCannotHoldAreRejected(t *testing.T) {
 	wantInvalid(t, err, "attributes")
 }
 
-func TestOperationsOfANewerServerAreNoError(t *testing.T) {
+func TestUnknownOperationsAreAccepted(t *testing.T) {
 	page, err := wire.HistoryPageFromProto(&leasepb.HistoryResponse{Entries: []*leasepb.HistoryEntry{{Op: "lend", Epoch: 3}}})
 	if err != nil || page.Entries[0].Op != 0 || page.Entries[0].Epoch != 3 {
 		t.Errorf("got %v, %v", page, err)
@@ -197,7 +192,7 @@ func wantInvalid(t *testing.T, err error, field string) {
 	t.Helper()
 	var invalid *lease.InvalidError
 	if !errors.As(err, &invalid) || invalid.Field != field || invalid.Limit == "" {
-		t.Errorf("got %v, want %s refused", err, field)
+		t.Errorf("got %v, want an InvalidError for %s", err, field)
 	}
 }
 

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/server/access"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -35,9 +37,7 @@ tokens:
 func parse(t testing.TB, text string) *access.Policy {
 	t.Helper()
 	p, err := access.Parse([]byte(text))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return p
 }
 
@@ -87,33 +87,29 @@ func TestCheck(t *testing.T) {
 	}
 }
 
-// TestReplacedPolicyEndsUses holds that what lasts ends with the right for it, and only that.
-func TestReplacedPolicyEndsUses(t *testing.T) {
+// A new policy cancels exactly the long-running calls that lose their permission.
+func TestPolicyReloadCancelsRevokedCalls(t *testing.T) {
 	c := access.NewControl(parse(t, text))
 	need := access.Requirement{Permission: access.Read, Key: "orders/", Prefix: true}
 	if _, _, err := c.While(t.Context(), access.Credentials{Certificate: "worker-1"}, need); lease.CodeOf(err) != lease.CodeForbidden {
-		t.Errorf("without the right: %v", err)
+		t.Errorf("without the permission: %v", err)
 	}
 	lost, release, err := c.While(t.Context(), access.Credentials{Certificate: "spiffe://example.org/orders/a"}, need)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer release()
 	kept, releaseKept, err := c.While(t.Context(), access.Credentials{Certificate: "worker-1"}, access.Requirement{Permission: access.Read, Key: "public"})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer releaseKept()
 	c.Replace(parse(t, strings.ReplaceAll(text, "orders", "invoices")))
 	if cause := context.Cause(lost); lease.CodeOf(cause) != lease.CodeForbidden {
-		t.Errorf("the right is gone: %v", cause)
+		t.Errorf("permission revoked: %v", cause)
 	}
 	if kept.Err() != nil {
-		t.Errorf("the right is still there: %v", context.Cause(kept))
+		t.Errorf("permission retained: %v", context.Cause(kept))
 	}
 }
 
-// FuzzToken holds that nobody is known by anything but a token of the policy.
+// FuzzToken checks that only the policy's tokens authenticate.
 func FuzzToken(f *testing.F) {
 	p := parse(f, text)
 	for _, token := range []string{"foo", "", "foo\n", " foo", "2c26b46b68ffc68ff99b453c1d30413413422d706483bfa0f98a5e886266e7ae", "\xff\x00"} {
@@ -121,7 +117,7 @@ func FuzzToken(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, token string) {
 		if identity := p.Identity(access.Credentials{Token: token}); (identity == "worker-2") != (token == "foo") || identity != "" && identity != "worker-2" {
-			t.Errorf("%q is known as %q", token, identity)
+			t.Errorf("token %q authenticated as %q", token, identity)
 		}
 	})
 }

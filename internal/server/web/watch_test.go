@@ -12,8 +12,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// TestWatchResumes holds what an EventSource gets when it connects again: it cannot say more than the
-// last id that it has read, and gives up after another status than 200.
+// A reconnecting EventSource sends only its last event ID, and stops retrying after any status but
+// 200.
 func TestWatchResumes(t *testing.T) {
 	here := &leasepb.Position{ClusterId: []byte("c"), Index: 9}
 	listing := func(send func(*leasepb.WatchResponse) error) error {
@@ -33,22 +33,22 @@ func TestWatchResumes(t *testing.T) {
 		code      int
 		begins    string
 	}{
-		"begins with a listing":                 {"/v1/watch?sync=true", "", nil, http.StatusOK, listed},
-		"goes on":                               {"/v1/watch?sync=true", "c:3", nil, http.StatusOK, "retry: 1000\nid: c:9\ndata: {\"reset\":false,"},
-		"lists again what is gone":              {"/v1/watch?sync=true", "c:1", compacted, http.StatusOK, listed},
-		"lists another cluster":                 {"/v1/watch?sync=true", "d:3", foreign, http.StatusOK, listed},
-		"what is gone, without a listing":       {"/v1/watch", "c:1", compacted, http.StatusGone, `{"error":{"reason":"COMPACTED"`},
-		"a position that somebody has given":    {"/v1/watch?sync=true&after=d:3", "", foreign, http.StatusBadRequest, `{"error":{"reason":"INVALID"`},
-		"is told in the stream what passes":     {"/v1/watch", "c:3", lease.ErrUnavailable, http.StatusOK, "retry: 1000\nevent: failure\ndata: {\"error\":{\"reason\":\"UNAVAILABLE\""},
-		"is told by the status what does not":   {"/v1/watch", "c:3", lease.ErrUnauthenticated, http.StatusUnauthorized, `{"error":{"reason":"UNAUTHENTICATED"`},
-		"goes on after what somebody has given": {"/v1/watch?after=c:3", "", nil, http.StatusOK, "retry: 1000\nid: c:9\n"},
+		"begins with a listing":          {"/v1/watch?sync=true", "", nil, http.StatusOK, listed},
+		"goes on":                        {"/v1/watch?sync=true", "c:3", nil, http.StatusOK, "retry: 1000\nid: c:9\ndata: {\"reset\":false,"},
+		"lists again after compaction":   {"/v1/watch?sync=true", "c:1", compacted, http.StatusOK, listed},
+		"lists another cluster":          {"/v1/watch?sync=true", "d:3", foreign, http.StatusOK, listed},
+		"compacted without sync":         {"/v1/watch", "c:1", compacted, http.StatusGone, `{"error":{"reason":"COMPACTED"`},
+		"explicit foreign position":      {"/v1/watch?sync=true&after=d:3", "", foreign, http.StatusBadRequest, `{"error":{"reason":"INVALID"`},
+		"transient error is an event":    {"/v1/watch", "c:3", lease.ErrUnavailable, http.StatusOK, "retry: 1000\nevent: failure\ndata: {\"error\":{\"reason\":\"UNAVAILABLE\""},
+		"permanent error is a status":    {"/v1/watch", "c:3", lease.ErrUnauthenticated, http.StatusUnauthorized, `{"error":{"reason":"UNAUTHENTICATED"`},
+		"resumes from explicit position": {"/v1/watch?after=c:3", "", nil, http.StatusOK, "retry: 1000\nid: c:9\n"},
 	} {
 		calls := &fakeCalls{watch: func(_ context.Context, r *leasepb.WatchRequest, send func(*leasepb.WatchResponse) error) error {
 			switch {
 			case r.GetAfter() == nil:
 				return listing(send)
 			case r.GetSync():
-				t.Errorf("%s: a position and a listing are asked for", name)
+				t.Errorf("%s: request has both a position and sync", name)
 			case c.rejection != nil:
 				return c.rejection
 			}
@@ -63,15 +63,15 @@ func TestWatchResumes(t *testing.T) {
 			t.Errorf("%s: %d, %s", name, w.Code, text)
 		}
 		if c.begins == listed && !strings.HasSuffix(w.Body.String(), "\"leader\":null}\n\n") {
-			t.Errorf("%s: the end is not told: %s", name, w.Body)
+			t.Errorf("%s: no failure event: %s", name, w.Body)
 		}
 		if w.Code == http.StatusOK && (w.Header().Get("Content-Type") != "text/event-stream" || w.Header().Get("X-Accel-Buffering") != "no" || !w.Flushed) {
-			t.Errorf("%s: proxies may keep it back: %v", name, w.Header())
+			t.Errorf("%s: headers allow proxy buffering: %v", name, w.Header())
 		}
 	}
 }
 
-// TestCloseEndsWatches holds that a node that stops does not wait for watches, and refuses new ones.
+// Close cancels open watches, and rejects new ones.
 func TestCloseEndsWatches(t *testing.T) {
 	watching := make(chan struct{})
 	handler := newHandler(t, &fakeCalls{watch: func(ctx context.Context, _ *leasepb.WatchRequest, _ func(*leasepb.WatchResponse) error) error {
@@ -88,6 +88,6 @@ func TestCloseEndsWatches(t *testing.T) {
 	handler.Close()
 	<-ended
 	if w, f := serve(handler, "/v1/watch", ""); w.Code != http.StatusServiceUnavailable || f.Error.Reason != "UNAVAILABLE" {
-		t.Errorf("after the end: %d, %+v", w.Code, f)
+		t.Errorf("after Close: %d, %+v", w.Code, f)
 	}
 }

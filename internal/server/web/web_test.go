@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
@@ -23,8 +24,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// fakeCalls is a node that answers each call with the same response or error, and each watch with
-// what watch does.
+// fakeCalls returns a fixed response or error for every call, and delegates watches to watch.
 type fakeCalls struct {
 	response proto.Message
 	err      error
@@ -32,7 +32,7 @@ type fakeCalls struct {
 
 	mu     sync.Mutex
 	called []proto.Message
-	begun  int // less those that have ended
+	begun  int // calls in flight
 }
 
 func (f *fakeCalls) Begin(r *http.Request, _ http.Header) (context.Context, func()) {
@@ -78,14 +78,12 @@ func (f *fakeCalls) Watch(ctx context.Context, r *leasepb.WatchRequest, send fun
 func newHandler(t *testing.T, calls *fakeCalls, origins ...string) *web.Handler {
 	t.Helper()
 	handler, err := web.New(web.Config{Calls: calls, Origins: origins, Hosts: []string{"example.com"}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(handler.Close)
 	return handler
 }
 
-// failure is the body of an answer that is none.
+// failure is the body of an error response.
 type failure struct {
 	Error struct {
 		Reason, Message string
@@ -96,7 +94,7 @@ type failure struct {
 	Leader map[string]string
 }
 
-// serve answers a request, whose body is sent by POST; without one it is a GET.
+// serve handles a POST with body, or a GET if body is empty.
 func serve(handler http.Handler, url, body string, change ...func(*http.Request)) (*httptest.ResponseRecorder, failure) {
 	method := http.MethodGet
 	if body != "" {
@@ -109,13 +107,12 @@ func serve(handler http.Handler, url, body string, change ...func(*http.Request)
 	w := httptest.NewRecorder()
 	handler.ServeHTTP(w, r)
 	var f failure
-	_ = json.Unmarshal(w.Body.Bytes(), &f) // else it is empty
+	_ = json.Unmarshal(w.Body.Bytes(), &f) // f stays empty on error
 	return w, f
 }
 
-// TestWhatWouldBeDroppedIsRejected holds that nothing in a request is ignored, rounded or replaced,
-// and that the rejection names the field.
-func TestWhatWouldBeDroppedIsRejected(t *testing.T) {
+// No part of a request is ignored, rounded or replaced. The error names the field.
+func TestRequestDecodingIsStrict(t *testing.T) {
 	calls := &fakeCalls{}
 	handler := newHandler(t, calls)
 	many := `{"renewals": [` + strings.TrimSuffix(strings.Repeat("{},", 30_000), ",") + `]}`
@@ -160,15 +157,14 @@ func TestWhatWouldBeDroppedIsRejected(t *testing.T) {
 		t.Errorf("calls were made: %v", calls.called)
 	}
 	if _, f := serve(handler, "/v1/renew", `{"key": "a\"1234567890123456789", "epoch": "9223372036854775807", "ttl_ms": "1000"}`); f.Error.Reason != "" {
-		t.Errorf("a request that is right: %+v", f)
+		t.Errorf("valid request: %+v", f)
 	}
 	if r := calls.called[0].(*leasepb.RenewRequest); r.GetEpoch() != 1<<63-1 || r.GetTtlMs() != 1000 || string(r.GetKey()) != `a"1234567890123456789` {
 		t.Errorf("%v", r)
 	}
 }
 
-// TestFailures holds that each failure has its reason and a status of its kind, and that one which
-// may have been done is never told as one that was not.
+// Each error has its reason and HTTP status. An unknown outcome is never reported as not applied.
 func TestFailures(t *testing.T) {
 	held := lease.Record{Key: "k", Owner: "o", Epoch: 3}
 	for _, c := range []struct {
@@ -206,7 +202,6 @@ func TestFailures(t *testing.T) {
 	}
 }
 
-// TestOrigins tells pages that may call a node in a browser from others.
 func TestOrigins(t *testing.T) {
 	const trusted = "https://leases.example.org"
 	handler := newHandler(t, &fakeCalls{response: &leasepb.ReleaseResponse{}}, trusted)
@@ -221,18 +216,18 @@ func TestOrigins(t *testing.T) {
 		code   int
 		shared string // Access-Control-Allow-Origin
 	}{
-		"no browser":                        {nil, http.StatusOK, ""},
-		"a page of the node":                {[]func(*http.Request){header("Sec-Fetch-Site", "same-origin"), header("Origin", "https://example.com")}, http.StatusOK, ""},
-		"a page of another":                 {[]func(*http.Request){header("Sec-Fetch-Site", "cross-site"), header("Origin", "https://evil.example")}, http.StatusForbidden, ""},
-		"one of an old browser":             {[]func(*http.Request){header("Origin", "https://evil.example")}, http.StatusForbidden, ""},
-		"one that hides its origin":         {[]func(*http.Request){header("Sec-Fetch-Site", "cross-site"), header("Origin", "null")}, http.StatusForbidden, ""},
-		"a trusted page":                    {[]func(*http.Request){header("Sec-Fetch-Site", "cross-site"), header("Origin", trusted)}, http.StatusOK, trusted},
-		"one that leads its name to a node": {[]func(*http.Request){host("evil.example:7201"), header("Sec-Fetch-Site", "same-origin")}, http.StatusForbidden, ""},
-		"a client library under any name":   {[]func(*http.Request){host("leases.example:7201"), header("Sec-Leasenode-Client", "python")}, http.StatusOK, ""},
-		"a node at localhost":               {[]func(*http.Request){host("localhost:7201")}, http.StatusOK, ""},
-		"a node at 127.0.0.1":               {[]func(*http.Request){host("127.0.0.1:7201")}, http.StatusOK, ""},
-		"a node at ::1":                     {[]func(*http.Request){host("[::1]:7201")}, http.StatusOK, ""},
-		"the host of a trusted origin":      {[]func(*http.Request){host("leases.example.org")}, http.StatusOK, ""},
+		"no browser":                      {nil, http.StatusOK, ""},
+		"same origin":                     {[]func(*http.Request){header("Sec-Fetch-Site", "same-origin"), header("Origin", "https://example.com")}, http.StatusOK, ""},
+		"cross origin":                    {[]func(*http.Request){header("Sec-Fetch-Site", "cross-site"), header("Origin", "https://evil.example")}, http.StatusForbidden, ""},
+		"cross origin, old browser":       {[]func(*http.Request){header("Origin", "https://evil.example")}, http.StatusForbidden, ""},
+		"null origin":                     {[]func(*http.Request){header("Sec-Fetch-Site", "cross-site"), header("Origin", "null")}, http.StatusForbidden, ""},
+		"trusted origin":                  {[]func(*http.Request){header("Sec-Fetch-Site", "cross-site"), header("Origin", trusted)}, http.StatusOK, trusted},
+		"DNS rebinding":                   {[]func(*http.Request){host("evil.example:7201"), header("Sec-Fetch-Site", "same-origin")}, http.StatusForbidden, ""},
+		"a client library under any name": {[]func(*http.Request){host("leases.example:7201"), header("Sec-Leasenode-Client", "python")}, http.StatusOK, ""},
+		"a node at localhost":             {[]func(*http.Request){host("localhost:7201")}, http.StatusOK, ""},
+		"a node at 127.0.0.1":             {[]func(*http.Request){host("127.0.0.1:7201")}, http.StatusOK, ""},
+		"a node at ::1":                   {[]func(*http.Request){host("[::1]:7201")}, http.StatusOK, ""},
+		"the host of a trusted origin":    {[]func(*http.Request){host("leases.example.org")}, http.StatusOK, ""},
 	} {
 		w, f := serve(handler, "/v1/release", `{"key": "k"}`, c.change...)
 		if w.Code != c.code || w.Header().Get("Access-Control-Allow-Origin") != c.shared {
@@ -241,14 +236,14 @@ func TestOrigins(t *testing.T) {
 	}
 	preflight := func(r *http.Request) { r.Method = http.MethodOptions }
 	if w, _ := serve(handler, "/v1/release", "", preflight, header("Origin", trusted)); w.Code != http.StatusNoContent || !strings.Contains(w.Header().Get("Access-Control-Allow-Headers"), "Authorization") {
-		t.Errorf("a trusted page asks: %d, %v", w.Code, w.Header())
+		t.Errorf("preflight from a trusted origin: %d, %v", w.Code, w.Header())
 	}
 	if w, _ := serve(handler, "/v1/release", "", preflight, header("Origin", "https://evil.example")); w.Code < 400 || w.Header().Get("Access-Control-Allow-Origin") != "" {
-		t.Errorf("another page asks: %d, %v", w.Code, w.Header())
+		t.Errorf("preflight from another origin: %d, %v", w.Code, w.Header())
 	}
 	for _, origin := range []string{"leases.example.org", "https://leases.example.org/page", "*"} {
 		if _, err := web.New(web.Config{Calls: &fakeCalls{}, Origins: []string{origin}}); err == nil || !strings.Contains(err.Error(), origin) {
-			t.Errorf("%q is an origin: %v", origin, err)
+			t.Errorf("invalid origin %q: %v", origin, err)
 		}
 	}
 }

@@ -62,7 +62,7 @@ func one(field protoreflect.FieldDescriptor) protoreflect.Value {
 	}
 }
 
-// missing returns the paths of what is zero or empty in a JSON value.
+// missing returns the paths of the zero or empty fields in a JSON value.
 func missing(path string, value any) (paths []string) {
 	switch v := value.(type) {
 	case map[string]any:
@@ -95,9 +95,8 @@ func missing(path string, value any) (paths []string) {
 	return []string{path}
 }
 
-// TestNothingIsLeftOut holds that requests and answers by HTTP have all that those of leasepb have: it
-// has each with all fields set, and looks for what has not arrived.
-func TestNothingIsLeftOut(t *testing.T) {
+// Every field of the leasepb requests and responses must survive conversion.
+func TestConversionCoversAllFields(t *testing.T) {
 	batch := func(name, request string) string { return fmt.Sprintf(`{"%s": [%s]}`, name, request) }
 	const renewal, release = `{"key": "k", "owner": "o", "epoch": "1", "ttl_ms": 1}`, `{"key": "k", "owner": "o", "epoch": "1", "to": "t", "keep_ms": 1}`
 	for _, c := range []struct {
@@ -132,7 +131,7 @@ func TestNothingIsLeftOut(t *testing.T) {
 			continue
 		}
 		if paths := missing("", result); len(paths) > 0 {
-			t.Errorf("the answer of %s lacks %s", c.path, strings.Join(paths, ", "))
+			t.Errorf("the response of %s lacks %s", c.path, strings.Join(paths, ", "))
 		}
 		request := calls.called[0]
 		whole := proto.Clone(request)

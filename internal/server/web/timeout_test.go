@@ -10,6 +10,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
@@ -28,7 +30,7 @@ func (p pipes) Accept() (net.Conn, error) {
 func (p pipes) Close() error   { return nil }
 func (p pipes) Addr() net.Addr { return &net.TCPAddr{} }
 
-// dial serves handler on a connection, which it returns. It is for a bubble.
+// dial returns an in-memory connection to handler. Call it in a bubble.
 func dial(t *testing.T, handler http.Handler) net.Conn {
 	t.Helper()
 	p := pipes{make(chan net.Conn, 1)}
@@ -42,14 +44,12 @@ func dial(t *testing.T, handler http.Handler) net.Conn {
 		<-served
 		_ = s.Close()
 		_ = client.Close()
-		time.Sleep(time.Second) // a server closes a connection that had a fault half a second later
+		time.Sleep(time.Second) // net/http closes a failed connection after 500 ms
 	})
 	return client
 }
 
-// TestSlowClients holds that a client has its time to send a request and to read the answer, and no
-// more.
-func TestSlowClients(t *testing.T) {
+func TestSlowClientsTimeOut(t *testing.T) {
 	for _, begin := range []string{"POST /v1/renew", "POST /v1/renew?key=k", "GET /v1/watch", "GET /openapi.json"} {
 		t.Run("sends no body: "+begin, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
@@ -59,9 +59,7 @@ func TestSlowClients(t *testing.T) {
 					t.Fatal(err)
 				}
 				result, err := http.ReadResponse(bufio.NewReader(client), nil)
-				if err != nil {
-					t.Fatal(err)
-				}
+				require.NoError(t, err)
 				defer result.Body.Close()
 				text, _ := io.ReadAll(result.Body)
 				if result.StatusCode != http.StatusBadRequest || !strings.Contains(string(text), "sent within 10s") || time.Since(began) != 10*time.Second {
@@ -70,7 +68,7 @@ func TestSlowClients(t *testing.T) {
 			})
 		})
 	}
-	t.Run("send large bodies, and do not end them", func(t *testing.T) {
+	t.Run("unfinished large bodies", func(t *testing.T) {
 		bubble.Test(t, func(t *testing.T) {
 			handler := newHandler(t, &fakeCalls{})
 			part := "POST /v1/renew HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1000000\r\n\r\n" + strings.Repeat(" ", 300_000)
@@ -88,16 +86,16 @@ func TestSlowClients(t *testing.T) {
 			began := time.Now()
 			w, f := serve(handler, "/v1/renew", strings.Repeat(" ", 300_000)+"{}")
 			if took := time.Since(began); w.Code != http.StatusOK || took != 0 {
-				t.Errorf("a large one that is whole, after %v: %d, %+v", took, w.Code, f)
+				t.Errorf("complete large request, after %v: %d, %+v", took, w.Code, f)
 			}
 		})
 	})
-	t.Run("asks again after a while", func(t *testing.T) {
+	t.Run("idle connection is reused", func(t *testing.T) {
 		bubble.Test(t, func(t *testing.T) {
 			client := dial(t, newHandler(t, &fakeCalls{}))
 			results := bufio.NewReader(client)
 			for range 2 {
-				go func() { // the server asks for the body before it answers
+				go func() { // the server reads the body before it responds
 					_, _ = io.WriteString(client, "POST /v1/renew HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n{}")
 				}()
 				for _, code := range []int{http.StatusContinue, http.StatusOK} {
@@ -111,7 +109,7 @@ func TestSlowClients(t *testing.T) {
 			}
 		})
 	})
-	t.Run("reads no answer", func(t *testing.T) {
+	t.Run("unread response", func(t *testing.T) {
 		bubble.Test(t, func(t *testing.T) {
 			page := &leasepb.ListResponse{}
 			for range 100 {
@@ -125,11 +123,11 @@ func TestSlowClients(t *testing.T) {
 			unread := func() int { synctest.Wait(); calls.mu.Lock(); defer calls.mu.Unlock(); return calls.begun }
 			time.Sleep(29 * time.Second)
 			if unread() != 1 {
-				t.Error("the answer was given up before its time")
+				t.Error("the response was abandoned before the timeout")
 			}
 			time.Sleep(2 * time.Second)
 			if unread() != 0 {
-				t.Error("the answer still waits to be read")
+				t.Error("the response is still pending after the timeout")
 			}
 		})
 	})

@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/keepalive"
@@ -23,8 +24,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// server is one whose process can be stopped and go on: connections to it are taken, and
-// what is sent is kept, up to a size, but nothing is read. It runs in a bubble.
+// server simulates a process that can be paused: it then accepts connections and buffers data, but
+// reads nothing. It runs in a bubble.
 type server struct {
 	*bufconn.Listener
 	mu      sync.Mutex
@@ -42,7 +43,7 @@ func (s *server) stop() {
 	s.running = make(chan struct{})
 }
 
-func (s *server) goOn() {
+func (s *server) resume() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	close(s.running)
@@ -72,7 +73,7 @@ func (c *stoppedConn) Close() error {
 	return c.Conn.Close()
 }
 
-// runInBubble serves s until the test ends, and returns a connection as clients have it.
+// runInBubble serves s until the test ends, and returns a client connection.
 func runInBubble(t *testing.T, s *script) (*server, *callstream.Conn) {
 	t.Helper()
 	road := &server{Listener: bufconn.Listen(64 << 10), running: make(chan struct{})}
@@ -83,22 +84,19 @@ func runInBubble(t *testing.T, s *script) (*server, *callstream.Conn) {
 	served := make(chan struct{})
 	go func() { defer close(served); _ = g.Serve(road) }()
 	t.Cleanup(func() { g.Stop(); <-served })
-	under, err := grpc.NewClient("passthrough:///n1", append(callstream.DialOptions(),
+	grpcConn, err := grpc.NewClient("passthrough:///n1", append(callstream.DialOptions(),
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 3 * time.Second, PermitWithoutStream: true}),
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return road.DialContext(ctx) }),
 	)...)
-	if err != nil {
-		t.Fatal(err)
-	}
-	conn := callstream.Over(under)
+	require.NoError(t, err)
+	conn := callstream.Over(grpcConn)
 	t.Cleanup(func() { _ = conn.Close() })
 	return road, conn
 }
 
-// TestACallMayComeAsItsStreamIsClosed has calls come in the very moment in which a stream
-// that is idle ends, many times: each is done, once.
-func TestACallMayComeAsItsStreamIsClosed(t *testing.T) {
+// Calls that race with the closing of an idle stream are executed exactly once.
+func TestCallRacesWithIdleClose(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const rounds, callers = 300, 4
 		s := &script{stream: results}
@@ -109,25 +107,24 @@ func TestACallMayComeAsItsStreamIsClosed(t *testing.T) {
 				calling.Go(func() {
 					key := fmt.Sprintf("%d-%d", round, caller)
 					if got, err := renew(t.Context(), conn, key); err != nil || got != key {
-						t.Errorf("renew %q: answered with %q, %v", key, got, err)
+						t.Errorf("renew(%q) = %q, %v", key, got, err)
 					}
 				})
 			}
 			calling.Wait()
-			time.Sleep(4 * time.Second) // it is looked at every 2 s
+			time.Sleep(4 * time.Second) // the idle check runs every 2 s
 		}
 		time.Sleep(10 * time.Second)
 		synctest.Wait()
 		if c := s.counts(); c.calls != rounds*callers || c.plain != 0 || c.streams < 2 || c.ended != c.streams {
-			t.Errorf("%d calls came as %+v", rounds*callers, c)
+			t.Errorf("sent %d calls, server counted %+v", rounds*callers, c)
 		}
 	})
 }
 
-// TestAServerThatIsStopped takes what is sent, and answers nothing. Its callers get away in
-// their time, and are told that a call is certainly not done only if it is not done
-// when the server goes on.
-func TestAServerThatIsStopped(t *testing.T) {
+// Calls to a paused server return by their deadline. One reported as not applied must not be executed
+// when the server resumes.
+func TestPausedServerOutcomes(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := &script{stream: results}
 		server, conn := runInBubble(t, s)
@@ -135,11 +132,11 @@ func TestAServerThatIsStopped(t *testing.T) {
 			t.Fatal(err)
 		}
 		server.stop()
-		notDone, unknown := callInVain(t, conn)
+		notDone, unknown := callUntilTimeout(t, conn)
 		if len(notDone) == 0 || len(unknown) == 0 {
-			t.Errorf("%d are told to be not done, %d unknown: want both", len(notDone), len(unknown))
+			t.Errorf("%d calls are unavailable and %d unknown, want some of each", len(notDone), len(unknown))
 		}
-		server.goOn()
+		server.resume()
 		if _, err := renew(t.Context(), conn, "after"); err != nil {
 			t.Error(err)
 		}
@@ -153,7 +150,7 @@ func TestAServerThatIsStopped(t *testing.T) {
 		}
 		for _, key := range notDone {
 			if done[key] {
-				t.Errorf("%s came, and was told to be not done", key)
+				t.Errorf("%s reached the server, but was reported as not applied", key)
 			}
 		}
 		if c := s.counts(); c.streams != 1 {
@@ -162,9 +159,8 @@ func TestAServerThatIsStopped(t *testing.T) {
 	})
 }
 
-// callInVain makes many calls with a time of 1 s, and returns the keys of those that are
-// told to be not done, and the others'.
-func callInVain(t *testing.T, conn grpc.ClientConnInterface) (notDone, unknown []string) {
+// callUntilTimeout makes many calls with a 1 s timeout, and returns their keys by outcome.
+func callUntilTimeout(t *testing.T, conn grpc.ClientConnInterface) (notDone, unknown []string) {
 	t.Helper()
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -189,14 +185,13 @@ func callInVain(t *testing.T, conn grpc.ClientConnInterface) (notDone, unknown [
 	}
 	calling.Wait()
 	if took := time.Since(began); took != time.Second {
-		t.Errorf("it took %v", took)
+		t.Errorf("the calls returned after %v", took)
 	}
 	return notDone, unknown
 }
 
-// TestAServerThatStaysStoppedIsGivenUp ends a call without a deadline when the connection
-// is found dead.
-func TestAServerThatStaysStoppedIsGivenUp(t *testing.T) {
+// A call without a deadline fails when the keepalive does.
+func TestPausedServerFailsKeepalive(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := &script{stream: results}
 		server, conn := runInBubble(t, s)
@@ -209,7 +204,7 @@ func TestAServerThatStaysStoppedIsGivenUp(t *testing.T) {
 		if got := wire.FromCall(err, wire.Mutates); !errors.Is(got, lease.ErrOutcomeUnknown) || time.Since(began) > 25*time.Second {
 			t.Errorf("after %v: %v", time.Since(began), err)
 		}
-		server.goOn()
+		server.resume()
 		time.Sleep(5 * time.Second)
 		if _, err := renew(t.Context(), conn, "after"); err != nil {
 			t.Error(err)
@@ -220,8 +215,7 @@ func TestAServerThatStaysStoppedIsGivenUp(t *testing.T) {
 	})
 }
 
-// TestAStreamThatIsNotEndedIsLeft closes a stream to a server that does not care.
-func TestAStreamThatIsNotEndedIsLeft(t *testing.T) {
+func TestStreamIsCanceledIfServerIgnoresClose(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := &script{stream: func(s *script, stream bidi) error {
 			err := results(s, stream)
