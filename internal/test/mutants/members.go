@@ -9,12 +9,12 @@ func members() []Mutant {
 		{
 			Name: "membership-not-adopted", Rule: "a newer membership in a handshake is adopted",
 			Edits: []Edit{{"internal/consensus/peer/verify.go", "if !p.membership().precedes(m) {", "if true {"}},
-			Test:  "TestARemovedNodeComesBack",
+			Test:  "TestRemovedNodeExitsAtEveryStart",
 		},
 		{
 			Name: "membership-not-stored", Rule: "a membership is on the disk before it is used",
 			Edits: []Edit{{"internal/consensus/peer/verify.go", "err := p.cfg.Identity.update(m);", "err := error(nil);"}},
-			Test:  "TestARemovedNodeComesBack",
+			Test:  "TestRemovedNodeExitsAtEveryStart",
 		},
 		{
 			Name: "progress-not-compared", Rule: "a node stops if a member has seen an index that its directory lacks",
@@ -24,7 +24,7 @@ func members() []Mutant {
 		{
 			Name: "promoted-without-its-entry", Rule: "a learner gets no vote before it has the entry that added it",
 			Edits: []Edit{{"raftnet/memberchange.go", "case matched < added:", "case false && matched < added:"}},
-			Test:  "TestALearnerThatDoesNotCatchUp",
+			Test:  "TestLearnerIsNotPromotedUntilCaughtUp",
 		},
 		{
 			Name: "learners-confirm-reads", Rule: "only voters confirm a read",
@@ -34,7 +34,7 @@ func members() []Mutant {
 		{
 			Name: "committed-voters-confirm-reads", Rule: "the voters of the latest configuration confirm a read, committed or not",
 			Edits: []Edit{{"raftnet/replica.go", "for _, m := range r.Members() {\n\t\tif m.Voter {", "_, c := r.raft.Committed.Get()\n\tfor _, m := range c.Servers {\n\t\tif m.Suffrage == raft.Voter {"}},
-			Test:  "TestAPromotionThatIsNotCommitted",
+			Test:  "TestUncommittedPromotionChangesQuorum",
 		},
 	}
 }
@@ -50,7 +50,7 @@ func versions() []Mutant {
 		{
 			Name: "version-raised-without-learners", Rule: "the entry version is raised only when learners support it too",
 			Edits: []Edit{{"internal/consensus/peer/verify.go", "lowest = min(lowest, p.supportedLocked(m))", "if !m.Learner {\n\t\t\tlowest = min(lowest, p.supportedLocked(m))\n\t\t}"}},
-			Test:  "TestALearnerWithAnEarlierProgram",
+			Test:  "TestUpgradeWaitsForLearner",
 		},
 		{
 			Name: "limit-of-the-program", Rule: "apply uses the replicated limits, not the binary's defaults",

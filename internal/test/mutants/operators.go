@@ -73,7 +73,7 @@ func operators() []Mutant {
 		{
 			Name: "restored-without-the-time", Rule: "a second restore of a backup does not reuse the epochs of the first",
 			Edits: []Edit{{"node/backup/restore.go", "begin.BaseEpoch = max(highest+o.Jump, clockEpoch(o.Now))", "begin.BaseEpoch = highest + 1_000_000_000"}},
-			Test:  "TestADisaster",
+			Test:  "TestRestorePreservesExclusionAndEpochs",
 		},
 		{
 			Name: "no-hold-off", Rule: "nothing is granted after a restore until the holders of the old cluster have stopped",

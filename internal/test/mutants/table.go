@@ -17,12 +17,12 @@ func rules() []Mutant {
 		{
 			Name: "no-term-check", Rule: "an entry whose stamp and log terms do not match is rejected",
 			Edits: []Edit{{file, "if e.stamp.Term != m.term {", "if false {"}},
-			Test:  "TestALeaderThatComesBack",
+			Test:  "TestClockIgnoresTimestampFromOlderTerm",
 		},
 		{
 			Name: "rejected-entry-moves-clock", Rule: "an entry rejected for its term does not advance the clock",
 			Edits: []Edit{{file, "return effects{meta: m, response: &TermError{", "m.now = max(m.now, e.stamp.Reading)\n\t\treturn effects{meta: m, response: &TermError{"}},
-			Test:  "TestALeaderThatComesBack",
+			Test:  "TestClockIgnoresTimestampFromOlderTerm",
 		},
 		{
 			Name: "wall-clock-of-proposer", Rule: "an opening entry's wall time only initializes the cluster clock",
@@ -69,7 +69,7 @@ func leaders() []Mutant {
 				{lead, "\tentry := fsm.EncodeOpening(", "\tanchor := n.cfg.Clock.Monotonic()\n\tentry := fsm.EncodeOpening("},
 				{lead, "anchor: n.cfg.Clock.Monotonic()}", "anchor: anchor}"},
 			},
-			Test: "TestAnOpeningThatComesLate",
+			Test: "TestClockIgnoresDelayedTermOpening",
 		},
 		{
 			Name: "batch-stamped-when-it-opens", Rule: "the reading is taken after the last mutation has joined",
@@ -80,27 +80,27 @@ func leaders() []Mutant {
 				{propose, "func (p *proposer) proposeEntry() {", "func (p *proposer) proposeEntry(opened time.Duration) {"},
 				{propose, "l.reading(p.cfg.Clock.Monotonic()), Term", "l.reading(opened), Term"},
 			},
-			Test: "TestABatchThatWaits",
+			Test: "TestBatchTimestampFollowsLastMutation",
 		},
 		{
 			Name: "no-tick-before-a-read", Rule: "a read commits the clock before it reports a lease as expired",
 			Edits: []Edit{{"api/read.go", "case result.consistentAt(reading):", "case true:"}},
-			Test:  "TestAReadThatCallsALeaseOver",
+			Test:  "TestReadOfExpiredLeaseSurvivesFailover",
 		},
 		{
 			Name: "older-responses-confirm", Rule: "only responses to requests sent after a read confirm it",
 			Edits: []Edit{{acks, "a.term == b.Term && a.sent > b.after", "a.term == b.Term"}},
-			Test:  "TestADeposedLeaderIsRead",
+			Test:  "TestReadFromDeposedLeaderIsNotStale",
 		},
 		{
 			Name: "verify-leader-confirms", Rule: "raft's VerifyLeader does not prove leadership",
 			Edits: []Edit{{"raftnet/readindex.go", "err := r.runBarrier(prompt)", "err := r.await(r.ctx, r.raft.VerifyLeader())"}},
-			Test:  "TestADeposedLeaderIsAskedToVerify",
+			Test:  "TestReadIgnoresEarlierHeartbeatResponses",
 		},
 		{
 			Name: "heartbeat-fast-path", Rule: "heartbeats go through raft's main loop",
 			Edits: []Edit{{"raftnet/internal/raftcompat/fastpath.go", "func (t noFastPaths) SetHeartbeatHandler(func(raft.RPC)) {}", "func (t noFastPaths) SetHeartbeatHandler(f func(raft.RPC)) { t.Transport.SetHeartbeatHandler(f) }"}},
-			Test:  "TestAHeartbeatInTheMidst",
+			Test:  "TestHeartbeatDuringAppendKeepsEntryTerm",
 		},
 	}
 }
@@ -122,14 +122,14 @@ func identities() []Mutant {
 				{bootstrap, "&& own.Incarnation == b.identity.Incarnation:", "&& own.Incarnation != \"\":"},
 				{"internal/consensus/peer/rollback.go", "case h.StartCount < seen.StartCount:", "case true:\n\t\treturn \"\"\n\tcase false:"},
 			},
-			Test: "TestAWipedNodeComesBack",
+			Test: "TestWipedNodeFormsNoQuorum",
 		},
 		{
 			Name: "bootstrapped-by-a-quorum", Rule: "bootstrap requires a handshake between every pair of initial members",
 			Edits: []Edit{
 				{bootstrap, "\tslices.Sort(ids)\n", "\tif 2*len(ids) < len(b.list) {\n\t\treturn nil\n\t}\n"},
 			},
-			Test: "TestAWipedMajority",
+			Test: "TestWipedQuorumCannotBootstrap",
 		},
 		{
 			Name: "replaced-node-votes-for-its-name", Rule: "a replacement node has a new raft ID",
@@ -145,7 +145,7 @@ func holders() []Mutant {
 		{
 			Name: "counted-from-the-receipt", Rule: "a holder measures a lease from the request, not the response",
 			Edits: []Edit{{"holder/attempts.go", "sent = result.SentAt", "sent = h.clock.Monotonic()"}},
-			Test:  "TestAnAnswerThatComesLate",
+			Test:  "TestAcquireDeadlineIgnoresResponseDelay",
 		},
 		{
 			Name: "counted-without-what-remains", Rule: "a holder uses the result's remaining time, not the requested TTL",

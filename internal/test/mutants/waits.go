@@ -6,8 +6,8 @@ func waits() []Mutant {
 		handoff = "raftnet/waitqueue_grant.go"
 		queue   = "raftnet/waitqueue.go"
 		wait    = "holder/client/wait.go"
-		long    = "TestAHandOverThatTakesLong"
-		later   = "TestAGrantThatALaterPollIsToldOf"
+		long    = "TestHandoffDeadlineUsesGrantedPoll"
+		later   = "TestCanceledGrantIsKeptForRetriedPoll"
 	)
 	return []Mutant{
 		{
@@ -48,7 +48,7 @@ func failovers() []Mutant {
 		{
 			Name: "suspicion-is-enough", Rule: "a leader is replaced only if a quorum suspects it",
 			Edits: []Edit{{"raftnet/internal/failover/poll.go", "t.votes <= t.voters/2 {", "t.votes == 0 || s.Leader == \"\" && t.votes <= t.voters/2 {"}},
-			Test:  "TestOneLinkThatRejects",
+			Test:  "TestRejectedLinkCausesNoElection",
 		},
 	}
 }

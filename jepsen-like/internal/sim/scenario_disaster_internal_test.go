@@ -28,7 +28,7 @@ type disaster struct {
 // A backup is restored while holders of the lost cluster still have valid leases. Leases must not overlap and
 // no epoch may be reused, even for keys that were created, granted or retired after the backup, or granted by
 // a previous restore of it.
-func TestADisaster(t *testing.T) {
+func TestRestorePreservesExclusionAndEpochs(t *testing.T) {
 	skipIfShort(t)
 	for node := range 4 { // back up each node, then whichever responds first
 		t.Run(fmt.Sprint(node), func(t *testing.T) {

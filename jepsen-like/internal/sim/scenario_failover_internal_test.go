@@ -68,7 +68,7 @@ func TestFailoverFromSilentLeaderTakesHalfASecond(t *testing.T) {
 
 // A firewall rejects connections between the leader and one follower, to which the leader looks dead. The
 // others still reach the leader, so there must be no election.
-func TestOneLinkThatRejects(t *testing.T) {
+func TestRejectedLinkCausesNoElection(t *testing.T) {
 	skipIfShort(t)
 	for _, n := range []int{3, 5} {
 		runScenario(t, n, nil, func(s *scenario) {

@@ -34,7 +34,7 @@ const (
 
 // A leader submits an entry just as its successor's first heartbeat arrives. The entry must not be appended
 // with the successor's term.
-func TestAHeartbeatInTheMidst(t *testing.T) {
+func TestHeartbeatDuringAppendKeepsEntryTerm(t *testing.T) {
 	var allowed, heartbeats atomic.Int32
 	recorder := history.NewRecorder(nil)
 	arrange := func(c *Cluster) {
@@ -86,7 +86,7 @@ func TestAHeartbeatInTheMidst(t *testing.T) {
 
 // A deposed leader receives a read, followed by delayed heartbeat responses. Heartbeats sent before the read
 // must not confirm its leadership.
-func TestADeposedLeaderIsAskedToVerify(t *testing.T) {
+func TestReadIgnoresEarlierHeartbeatResponses(t *testing.T) {
 	runScenario(t, 3, neverStepDown, func(s *scenario) {
 		for round := 0; round < scaledRounds(rounds) && !s.t.Failed(); round++ {
 			s.electFirstNode()

@@ -46,7 +46,7 @@ func (s *scenario) checkHandoff(key string, first *holder.Lease, ttl time.Durati
 }
 
 // The deadline is measured from when the request was sent, however late the response is.
-func TestAnAnswerThatComesLate(t *testing.T) {
+func TestAcquireDeadlineIgnoresResponseDelay(t *testing.T) {
 	runScenario(t, 3, nil, func(s *scenario) {
 		s.leader()
 		const ttl = 3 * time.Second

@@ -50,7 +50,7 @@ func (s *scenario) checkNoEpochReuse(key string, latest uint64, nodes ...int) {
 
 // A node acknowledges entries and restarts with an empty disk. It must not form a quorum with a node that
 // lacks them.
-func TestAWipedNodeComesBack(t *testing.T) {
+func TestWipedNodeFormsNoQuorum(t *testing.T) {
 	runScenario(t, 3, nil, func(s *scenario) {
 		s.leader()
 		_ = s.Kill(2)
@@ -63,7 +63,7 @@ func TestAWipedNodeComesBack(t *testing.T) {
 }
 
 // Two wiped nodes of three must not bootstrap a second cluster.
-func TestAWipedMajority(t *testing.T) {
+func TestWipedQuorumCannotBootstrap(t *testing.T) {
 	runScenario(t, 3, nil, func(s *scenario) {
 		latest := s.grants("k", 2)
 		_, _, _ = s.Kill(0), s.Kill(1), s.Kill(2)

@@ -88,7 +88,7 @@ func scaledRounds(all int) int {
 
 // A deposed leader timestamps an entry, and is reelected before it submits the entry. The timestamp belongs to
 // the old term and must not advance the cluster clock.
-func TestALeaderThatComesBack(t *testing.T) {
+func TestClockIgnoresTimestampFromOlderTerm(t *testing.T) {
 	runScenario(t, 3, nil, func(s *scenario) {
 		paused, release := s.pauses()
 		defer release()
@@ -110,7 +110,7 @@ func TestALeaderThatComesBack(t *testing.T) {
 
 // A leader is deposed just before it opens its term, and is then reelected. Time before the opening entry
 // commits must not advance the cluster clock.
-func TestAnOpeningThatComesLate(t *testing.T) {
+func TestClockIgnoresDelayedTermOpening(t *testing.T) {
 	runScenario(t, 3, nil, func(s *scenario) {
 		paused, release := s.pauses()
 		defer release()
@@ -142,7 +142,7 @@ func TestAnOpeningThatComesLate(t *testing.T) {
 }
 
 // A mutation joins a queued batch. The batch's timestamp must not precede the mutation.
-func TestABatchThatWaits(t *testing.T) {
+func TestBatchTimestampFollowsLastMutation(t *testing.T) {
 	// With the default threshold, the sudden delay can make the followers replace the leader.
 	keepLeader := func(c *Cluster) {
 		for _, m := range c.machines {
@@ -174,7 +174,7 @@ func TestABatchThatWaits(t *testing.T) {
 }
 
 // Once a read reports a lease as expired, it cannot be renewed, even after a failover.
-func TestAReadThatCallsALeaseOver(t *testing.T) {
+func TestReadOfExpiredLeaseSurvivesFailover(t *testing.T) {
 	runScenario(t, 3, nil, func(s *scenario) {
 		for round := range scaledRounds(8) {
 			leader := s.leader()
@@ -201,7 +201,7 @@ func TestAReadThatCallsALeaseOver(t *testing.T) {
 }
 
 // A deposed leader with a hung disk must not serve a read from its local state.
-func TestADeposedLeaderIsRead(t *testing.T) {
+func TestReadFromDeposedLeaderIsNotStale(t *testing.T) {
 	runScenario(t, 3, nil, func(s *scenario) {
 		old := s.leader()
 		s.granted(old, "k", "before", lease.MinTTL)

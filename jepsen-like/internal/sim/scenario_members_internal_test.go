@@ -55,7 +55,7 @@ func TestReplacedNodesDoNotVoteForTheirNames(t *testing.T) {
 }
 
 // A node that was down when it was removed learns that from a handshake, at every start.
-func TestARemovedNodeComesBack(t *testing.T) {
+func TestRemovedNodeExitsAtEveryStart(t *testing.T) {
 	runScenario(t, 3, nil, func(s *scenario) {
 		s.awaitEpoch(2, "k", s.grants("k", 1))
 		_ = s.Kill(2)
@@ -81,7 +81,7 @@ func onlyHeartbeats(c *Cluster, on *atomic.Bool) {
 }
 
 // A lagging or unreachable learner is not promoted, and does not block writes.
-func TestALearnerThatDoesNotCatchUp(t *testing.T) {
+func TestLearnerIsNotPromotedUntilCaughtUp(t *testing.T) {
 	var starved atomic.Bool
 	starved.Store(true)
 	runScenario(t, 2, func(c *Cluster) { initialMembers(1)(c); onlyHeartbeats(c, &starved) }, func(s *scenario) {
@@ -124,7 +124,7 @@ func TestLearnersConfirmNoRead(t *testing.T) {
 }
 
 // Once the leader appends a fourth voter, two nodes are no longer a quorum, and further changes must wait.
-func TestAPromotionThatIsNotCommitted(t *testing.T) {
+func TestUncommittedPromotionChangesQuorum(t *testing.T) {
 	var starved atomic.Bool
 	starveVoters := func(c *Cluster) { // a learner that stores no entries is not promoted
 		initialMembers(3)(c)

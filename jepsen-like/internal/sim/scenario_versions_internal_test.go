@@ -29,7 +29,7 @@ func entryVersion(t *testing.T, s *scenario) (version uint64) {
 }
 
 // The version is not raised until the last member supports it, even a learner.
-func TestALearnerWithAnEarlierProgram(t *testing.T) {
+func TestUpgradeWaitsForLearner(t *testing.T) {
 	old := func(c *Cluster) {
 		initialMembers(1)(c)
 		for _, m := range c.machines {

@@ -28,7 +28,7 @@ func (s *scenario) release(i int, key, owner string, epoch uint64) {
 
 // A slow disk delays a handoff while two more polls arrive. The deadline must be measured from the poll that
 // the entry contains.
-func TestAHandOverThatTakesLong(t *testing.T) {
+func TestHandoffDeadlineUsesGrantedPoll(t *testing.T) {
 	runScenario(t, 3, nil, func(s *scenario) {
 		// Polls are sent 375 ms apart, and a lease of 2 s is fenced 400 ms before its end.
 		const ttl, hold = 2 * time.Second, time.Second
@@ -69,7 +69,7 @@ func TestAHandOverThatTakesLong(t *testing.T) {
 
 // A poll is canceled while its grant is in flight. If a retry with the same request ID receives that grant,
 // the leader must not release it.
-func TestAGrantThatALaterPollIsToldOf(t *testing.T) {
+func TestCanceledGrantIsKeptForRetriedPoll(t *testing.T) {
 	grantTwice(t, func(ctx context.Context, c leasepb.LeaseServiceClient, p lease.Poll) (*leasepb.AcquireResponse, error) {
 		return c.Acquire(ctx, pollToProto(p))
 	})
