@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -404,8 +405,15 @@ func TestWatchOnLaggingFollowerStartsAtLeaderIndex(t *testing.T) {
 	t.Cleanup(follower.eventLog.Close)
 	leader.applyEntry(granted("k", nil))
 	stream := follower.watch(t, &leasepb.WatchRequest{})
-	began := make(chan lease.WatchUpdate)
-	go func() { began <- take(t, stream) }()
+	began := make(chan lease.WatchUpdate, 1)
+	go func() {
+		defer close(began)
+		if m, err := stream.Recv(); assert.NoError(t, err) {
+			u, err := wire.UpdateFromProto(m)
+			assert.NoError(t, err)
+			began <- u
+		}
+	}()
 	select {
 	case u := <-began:
 		t.Fatalf("unexpected first update %+v", u)

@@ -217,7 +217,7 @@ func TestRepeatedTakeoversNeverOverlap(t *testing.T) {
 					}
 					from := clock.Monotonic()
 					time.Sleep(time.Duration(l.Epoch()%7) * 100 * time.Millisecond)
-					require.NoError(t, l.Check())
+					assert.NoError(t, l.Check())
 					mu.Lock()
 					terms = append(terms, term{l.Epoch(), from, clock.Monotonic() + l.Remaining()})
 					if len(terms) == rounds {

@@ -26,7 +26,7 @@ func (w *harness) heldInStore() int {
 	n, req := 0, lease.ListRequest{Selection: lease.HeldOnly, PageSize: lease.MaxPageSize}
 	for {
 		page, err := w.memory.List(context.WithoutCancel(w.t.Context()), req)
-		require.NoError(w.t, err)
+		assert.NoError(w.t, err) // also called from timers
 		n += len(page.Results)
 		if req.PageToken = page.NextPageToken; req.PageToken == "" {
 			return n
@@ -138,7 +138,7 @@ func TestShutdownWaitsForWork(t *testing.T) {
 				results <- h.Run(t.Context(), fmt.Sprintf("run/%d", i), func(ctx context.Context, l *holder.Lease) error {
 					<-ctx.Done()
 					time.Sleep(3 * ttl) // the lease stays held meanwhile
-					require.NoError(t, l.Check())
+					assert.NoError(t, l.Check())
 					return errWork
 				})
 			}()

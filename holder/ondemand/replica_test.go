@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder"
@@ -119,7 +120,11 @@ func TestCallersShareAnAcquireThatOutlivesTheFirst(t *testing.T) {
 		a.wantCode("k", lease.CodeUnavailable)
 		var callers sync.WaitGroup
 		for range 50 {
-			callers.Go(func() { a.want("k", "epoch 1") })
+			callers.Go(func() {
+				if route, err := a.try("k", time.Minute); assert.NoError(s, err) && assert.NotNil(s, route.Lease) {
+					assert.EqualValues(s, 1, route.Lease.Epoch())
+				}
+			})
 		}
 		callers.Wait()
 		a.want("k", "epoch 1")

@@ -12,6 +12,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/consensus/storage"
@@ -133,7 +134,7 @@ func TestWatchdogIgnoresProcessPause(t *testing.T) {
 			p.slow.hang.Store(&release)
 			var call sync.WaitGroup
 			p.index++
-			call.Go(func() { require.NoError(t, p.Logs.StoreLog(entry(p.index, 1))) })
+			call.Go(func() { assert.NoError(t, p.Logs.StoreLog(entry(p.index, 1))) })
 			synctest.Wait()
 			wake()
 			wake()

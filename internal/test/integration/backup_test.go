@@ -132,7 +132,8 @@ func TestBackupsAreLimitedToOnePerNode(t *testing.T) {
 	writers.Wait()
 	reader, writer := io.Pipe()
 	first := make(chan error, 1)
-	go func() { first <- c.dialOnly(0).Backup(c.within(time.Minute), writer) }()
+	direct := c.dialOnly(0)
+	go func() { first <- direct.Backup(c.within(time.Minute), writer) }()
 	if _, err := reader.Read(make([]byte, 1)); err != nil { // the backup now blocks on this reader
 		t.Fatal(err)
 	}
