@@ -33,7 +33,7 @@ func (w *queueSim) collect() {
 				w.t.Fatalf("the poll of %s that was sent at %v returned its position, though it is the newest", call.id, call.sent)
 			}
 		case errors.As(outcome.Err, &lost) && call.client.id == call.id && call.client.holding == 0:
-			w.renew(call.client)
+			w.newAttempt(call.client)
 		}
 	}
 	w.check()
@@ -86,9 +86,9 @@ func (w *queueSim) finishAll() {
 			w.commit()
 		}
 		for _, e := range slices.Clone(w.entries) {
-			w.settle(e)
+			w.finishEntry(e)
 		}
-		w.pack()
+		w.appendEntry()
 		if len(w.entries) == 0 {
 			return
 		}
@@ -128,13 +128,13 @@ func (w *queueSim) step(t *rapid.T) {
 		w.advance(time.Duration(rapid.IntRange(1, 6).Draw(t, "ms")) * time.Millisecond)
 	case "pack":
 		if len(w.entries) < inFlightEntries {
-			w.pack()
+			w.appendEntry()
 		}
 	case "commit":
 		w.commit()
 	case "settle":
 		if decided := slices.DeleteFunc(slices.Clone(w.entries), func(e *simEntry) bool { return !e.decided }); len(decided) > 0 {
-			w.settle(rapid.SampledFrom(decided).Draw(t, "entry"))
+			w.finishEntry(rapid.SampledFrom(decided).Draw(t, "entry"))
 		}
 	case "release":
 		if c.holding > 0 {
@@ -163,7 +163,7 @@ func (w *queueSim) step(t *rapid.T) {
 	case "plain":
 		w.propose(lease.AcquireRequest{Key: "k", Owner: "plain", TTL: simTTL}.Mutation(), "")
 	case "change":
-		w.change(rapid.IntRange(0, len(w.entries)).Draw(t, "committed"))
+		w.changeTerm(rapid.IntRange(0, len(w.entries)).Draw(t, "committed"))
 	}
 }
 
@@ -174,7 +174,7 @@ func (w *queueSim) giveUp(c *simClient) {
 		}
 	}
 	if c.holding == 0 {
-		w.renew(c)
+		w.newAttempt(c)
 	}
 }
 
@@ -211,7 +211,7 @@ func TestWaitQueuesWithPollsInAnyOrder(t *testing.T) {
 func (w *queueSim) grantToAll(t *rapid.T) {
 	w.propose(lease.AcquireRequest{Key: "k", Owner: "plain", TTL: simTTL}.Mutation(), "")
 	for _, c := range w.clients {
-		w.renew(c)
+		w.newAttempt(c)
 		w.advance(5 * time.Millisecond) // longer than a poll takes to arrive
 		w.finishAll()
 	}
@@ -220,7 +220,7 @@ func (w *queueSim) grantToAll(t *rapid.T) {
 	waiting := slices.Clone(w.clients)
 	for round := range 200 {
 		if round == change {
-			w.change(0)
+			w.changeTerm(0)
 		}
 		var polls []*simPoll
 		for range 2 {
@@ -257,15 +257,15 @@ func TestGrantIsReleasedWhenLastPollExpires(t *testing.T) {
 	a := w.clients[0]
 	first, second := w.send(a), w.send(a)
 	w.deliver(first)
-	w.pack()
+	w.appendEntry()
 	w.deliver(second)
 	first.cancel() // the leader does not notice it yet
 	w.commit()
-	w.settle(w.entries[0]) // the second has an item of its own now
-	w.pack()
+	w.finishEntry(w.entries[0]) // the second has an item of its own now
+	w.appendEntry()
 	second.cancel()
 	w.commit()
-	w.settle(w.entries[0])
+	w.finishEntry(w.entries[0])
 	w.advance(simWait)
 	w.leave(first)
 	w.leave(second)

@@ -23,7 +23,7 @@ type queueSim struct {
 	now     time.Duration // real time; the cluster clock is behind by lag
 	lag     time.Duration
 	number  uint64
-	entries []*simEntry // without their outcomes, in the order of the log
+	entries []*simEntry // in flight, in log order
 	state   simState
 	clients []*simClient
 	calls   []*simPoll
@@ -31,7 +31,7 @@ type queueSim struct {
 
 	ended   map[uint64]time.Duration // the latest time at which the lease of an epoch can have ended
 	known   map[uint64]bool          // epochs that a client knows of, or may know of
-	claimed map[string]bool          // request ids of acquires that do not wait
+	claimed map[string]bool          // request IDs of acquires that do not wait
 	leases  []simLease
 	grants  []string // owners, in the order of epochs
 }
@@ -55,13 +55,13 @@ type simEntry struct {
 type simState struct {
 	record lease.Record
 	id     string
-	over   map[string]bool // request ids of all grants
+	over   map[string]bool // request IDs of all grants
 }
 
 // simClient waits for the key, holds it, releases it, and waits again.
 type simClient struct {
 	name    string
-	id      string // request id of the current attempt
+	id      string // request ID of the current attempt
 	began   time.Duration
 	holding uint64 // the epoch of the lease that it holds in its own view, 0 if none
 }
@@ -81,7 +81,7 @@ type simPoll struct {
 	seen     bool
 }
 
-// simLease is a lease in the local view of its client: counted from the sending of the poll.
+// simLease is a lease as its client sees it, measured from when the poll was sent.
 type simLease struct {
 	epoch uint64
 	until time.Duration
@@ -97,15 +97,15 @@ func newQueueSim(t rapid.TB, clients int) *queueSim {
 	w.queues.open(1)
 	for i := range clients {
 		w.clients = append(w.clients, &simClient{name: string(rune('a' + i))})
-		w.renew(w.clients[i])
+		w.newAttempt(w.clients[i])
 	}
 	return w
 }
 
 func (w *queueSim) reading() lease.Instant { return lease.Instant(time.Hour + w.now - w.lag) }
 
-// renew begins another attempt.
-func (w *queueSim) renew(c *simClient) {
+// newAttempt starts another acquire, with a new request ID.
+func (w *queueSim) newAttempt(c *simClient) {
 	w.names++
 	c.id, c.began, c.holding = fmt.Sprint(c.name, w.names), w.now, 0
 }
@@ -176,11 +176,11 @@ func (w *queueSim) propose(m lease.Mutation, to string) {
 func (w *queueSim) release(c *simClient, to string) {
 	w.propose(lease.ReleaseRequest{Key: "k", Owner: c.name, Epoch: c.holding}.Mutation(), to)
 	w.leases = slices.DeleteFunc(w.leases, func(b simLease) bool { return b.epoch == c.holding })
-	w.renew(c)
+	w.newAttempt(c)
 }
 
-// pack packs the queued items into an entry.
-func (w *queueSim) pack() {
+// appendEntry batches the queued items into an entry.
+func (w *queueSim) appendEntry() {
 	items := w.queues.takeBatch(fsm.MaxEntryBytes)
 	if w.queues.needPlan(items) {
 		items = w.queues.plan(items, func(string) (query.View, error) {
@@ -189,7 +189,7 @@ func (w *queueSim) pack() {
 	}
 	for _, it := range items {
 		if it.cause != "" && it.poll.ctx.Err() != nil {
-			w.t.Fatalf("%s is tried, but its call has ended", it.mutation.RequestID)
+			w.t.Fatalf("%s was proposed after its call ended", it.mutation.RequestID)
 		}
 	}
 	if len(items) > 0 {
@@ -213,8 +213,8 @@ func (w *queueSim) commit() {
 	}
 }
 
-// settle delivers the outcomes of an entry, in any order of entries.
-func (w *queueSim) settle(e *simEntry) {
+// finishEntry delivers the outcomes of an entry. Entries may finish in any order.
+func (w *queueSim) finishEntry(e *simEntry) {
 	w.entries = slices.DeleteFunc(w.entries, func(o *simEntry) bool { return o == e })
 	for i, it := range e.items {
 		if !e.decided {
@@ -227,7 +227,7 @@ func (w *queueSim) settle(e *simEntry) {
 	w.collect()
 }
 
-// apply has the rules of acquire and release.
+// apply models the state machine for acquires and releases.
 func (w *queueSim) apply(m *lease.Mutation, e *simEntry) lease.Outcome {
 	b := &w.state
 	over := b.record.ExpiredAt(e.stamp)
@@ -261,9 +261,9 @@ func (w *queueSim) end(epoch uint64, at time.Duration) {
 	}
 }
 
-// change makes the leader lose its leadership and gain it again in a new term. Of the entries in
+// changeTerm makes the leader lose its leadership and gain it again in a new term. Of the entries in
 // flight, the first ones are committed, but their outcomes are unknown.
-func (w *queueSim) change(committed int) {
+func (w *queueSim) changeTerm(committed int) {
 	for range committed {
 		w.commit()
 	}
@@ -273,7 +273,7 @@ func (w *queueSim) change(committed int) {
 		for i := range e.outcomes {
 			e.outcomes[i] = lease.Outcome{Err: lease.ErrOutcomeUnknown}
 		}
-		w.settle(e)
+		w.finishEntry(e)
 	}
 	w.known[w.state.record.Epoch] = true
 	w.queues.open(1)

@@ -21,7 +21,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-func (s stopped) checkSeveral(t *testing.T) {
+func (s stopped) checkComparison(t *testing.T) {
 	t.Run("missing directory", func(t *testing.T) {
 		dir := copyOf(t, s.dir)
 		remove(t, filepath.Join(dir, "n2"))
@@ -61,23 +61,23 @@ func (s stopped) checkSeveral(t *testing.T) {
 		assert.Empty(t, verdictOf(result))
 		assert.Equal(t, result.Nodes[0].Log.LastIndex-1, result.Comparison.Index)
 	})
-	t.Run("lagging node", func(t *testing.T) { s.checkBehind(t) })
+	t.Run("lagging node", func(t *testing.T) { s.checkLaggingNode(t) })
 	t.Run("rolled-back directory", func(t *testing.T) {
 		nodes := s.inspectAll(t)
 		nodes[0].identity.StartCount = 0
 		compareIdentities(nodes)
 		expectProblem(t, Result{Problems: nodes[0].problems}, Problem{Kind: Diverged, Part: PartIdentity, Message: "an older copy"})
-		assert.Equal(t, 0, len(nodes[1].problems)+len(nodes[2].problems))
+		assert.Empty(t, nodes[1].problems)
+		assert.Empty(t, nodes[2].problems)
 	})
 }
 
-// withEntry returns a copy of n1 with one more entry, in a term that is higher by
-// later.
-func (s stopped) withEntry(t *testing.T, later uint64, encode func(term uint64) []byte) string {
+// withEntry returns a copy of n1 with one more entry, whose term is raised by termDelta.
+func (s stopped) withEntry(t *testing.T, termDelta uint64, encode func(term uint64) []byte) string {
 	t.Helper()
 	dir := copyOf(t, filepath.Join(s.dir, "n1"))
 	s.tamper(t, dir, func(stores *storage.Stores, last raft.Log) error {
-		term := last.Term + later
+		term := last.Term + termDelta
 		return stores.Logs.StoreLog(&raft.Log{Index: last.Index + 1, Term: term, Type: raft.LogCommand, Data: encode(term)})
 	})
 	return dir
@@ -90,10 +90,10 @@ func acquireBy(owner string) func(term uint64) []byte {
 	}
 }
 
-// checkBehind truncates the log of one node to its newest snapshot, which is the oldest
+// checkLaggingNode truncates the log of one node to its newest snapshot, which is the oldest
 // of all nodes. The others are then compared at that entry, or left out if they have no
 // snapshot before it.
-func (s stopped) checkBehind(t *testing.T) {
+func (s stopped) checkLaggingNode(t *testing.T) {
 	dir := copyOf(t, s.dir)
 	intact := mustInspect(t, dir)
 	shortest := slices.MinFunc(intact.Nodes, func(a, b NodeReport) int { return cmp.Compare(a.Snapshots[0].Index, b.Snapshots[0].Index) })

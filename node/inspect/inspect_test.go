@@ -106,7 +106,7 @@ func TestCheck(t *testing.T) {
 	t.Run("bit flips", func(t *testing.T) { s.checkBits(t) })
 	t.Run("WAL", func(t *testing.T) { s.checkWAL(t) })
 	t.Run("content", func(t *testing.T) { s.checkContent(t) })
-	t.Run("several nodes", func(t *testing.T) { s.checkSeveral(t) })
+	t.Run("several nodes", func(t *testing.T) { s.checkComparison(t) })
 	t.Run("backup with a corrupt identity", func(t *testing.T) {
 		dir := copyOf(t, filepath.Join(s.dir, "n1"))
 		require.NoError(t, os.WriteFile(filepath.Join(dir, peer.IdentityFile), []byte("{"), 0o600))

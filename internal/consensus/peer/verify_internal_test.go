@@ -64,7 +64,7 @@ func TestLaggingNodeAcceptsOnlyVouchedMembers(t *testing.T) {
 	for name, forge := range map[string]func(*Handshake){
 		"no vouchers":       func(h *Handshake) { h.Vouchers = nil },
 		"a broken chain":    func(h *Handshake) { h.Vouchers = h.Vouchers[1:] },
-		"those of another":  func(h *Handshake) { h.Vouchers = h.Vouchers[:1] },
+		"another node's":    func(h *Handshake) { h.Vouchers = h.Vouchers[:1] },
 		"a wrong signature": func(h *Handshake) { h.Vouchers[0].Index++ },
 		"a malformed key":   func(h *Handshake) { h.Vouchers[1].SponsorKey = nil },
 	} {
@@ -78,7 +78,7 @@ func TestLaggingNodeAcceptsOnlyVouchedMembers(t *testing.T) {
 	require.NoError(t, lagging.authenticate(n4.newHandshake(PurposeRaft)))
 	m := lagging.membership()
 	if len(m.Members) != 4 {
-		t.Fatalf("the members are %v", m.Members.Names())
+		t.Fatalf("members = %v, want 4", m.Members.Names())
 	}
 
 	m.Index, m.Members = m.Index+1, tableOf(lagging, n2, n3)
@@ -97,7 +97,7 @@ func TestHandshakeHidesMembershipFromNonMembers(t *testing.T) {
 	}
 }
 
-func TestCopyOfRunningNodeIsProvedOutdated(t *testing.T) {
+func TestCopyOfRunningNodeIsDetectedAsRollback(t *testing.T) {
 	witness, n2 := offlinePair(t)
 	require.NoError(t, n2.cfg.Identity.checkpoint(10))
 	delayed, copied := n2.newHandshake(PurposeProbe), t.TempDir()
@@ -119,7 +119,7 @@ func TestCopyOfRunningNodeIsProvedOutdated(t *testing.T) {
 	restarted := offlinePort(t, copied, "n2").authenticate(witness.newHandshake(PurposeRaft))
 	for _, err := range []error{proved, restarted} {
 		if _, ok := errors.AsType[*RolledBackError](err); !ok {
-			t.Errorf("got %v", err)
+			t.Errorf("got %v, want a RolledBackError", err)
 		}
 	}
 

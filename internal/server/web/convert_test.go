@@ -31,17 +31,17 @@ func fill(m protoreflect.Message) {
 		case field.IsList() && field.Message() != nil:
 			fill(m.Mutable(field).List().AppendMutable().Message())
 		case field.IsList():
-			m.Mutable(field).List().Append(one(field))
+			m.Mutable(field).List().Append(nonZero(field))
 		case field.Message() != nil:
 			fill(m.Mutable(field).Message())
 		default:
-			m.Set(field, one(field))
+			m.Set(field, nonZero(field))
 		}
 	}
 }
 
-// one returns a value that is not the zero value.
-func one(field protoreflect.FieldDescriptor) protoreflect.Value {
+// nonZero returns a value that is not the zero value.
+func nonZero(field protoreflect.FieldDescriptor) protoreflect.Value {
 	switch field.Kind() {
 	case protoreflect.BoolKind:
 		return protoreflect.ValueOfBool(true)
@@ -62,19 +62,19 @@ func one(field protoreflect.FieldDescriptor) protoreflect.Value {
 	}
 }
 
-// missing returns the paths of the zero or empty fields in a JSON value.
-func missing(path string, value any) (paths []string) {
+// emptyFields returns the paths of the zero or empty fields in a JSON value.
+func emptyFields(path string, value any) (paths []string) {
 	switch v := value.(type) {
 	case map[string]any:
 		for name, inner := range v {
-			paths = append(paths, missing(path+"."+name, inner)...)
+			paths = append(paths, emptyFields(path+"."+name, inner)...)
 		}
 		if len(v) > 0 {
 			return paths
 		}
 	case []any:
 		for i, inner := range v {
-			paths = append(paths, missing(fmt.Sprintf("%s[%d]", path, i), inner)...)
+			paths = append(paths, emptyFields(fmt.Sprintf("%s[%d]", path, i), inner)...)
 		}
 		if len(v) > 0 {
 			return paths
@@ -130,17 +130,17 @@ func TestConversionCoversAllFields(t *testing.T) {
 			t.Errorf("%s: %d, %s", c.path, w.Code, w.Body)
 			continue
 		}
-		if paths := missing("", result); len(paths) > 0 {
+		if paths := emptyFields("", result); len(paths) > 0 {
 			t.Errorf("the response of %s lacks %s", c.path, strings.Join(paths, ", "))
 		}
 		request := calls.called[0]
-		whole := proto.Clone(request)
-		fill(whole.ProtoReflect())
-		if r, ok := whole.(*leasepb.BatchRenewRequest); ok {
+		filled := proto.Clone(request)
+		fill(filled.ProtoReflect())
+		if r, ok := filled.(*leasepb.BatchRenewRequest); ok {
 			r.Compact = false // an encoding for gRPC only
 		}
-		if !proto.Equal(request, whole) {
-			t.Errorf("%s: the call has %v of %v", c.path, request, whole)
+		if !proto.Equal(request, filled) {
+			t.Errorf("%s: request = %v, want all fields set as in %v", c.path, request, filled)
 		}
 	}
 }

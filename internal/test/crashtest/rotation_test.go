@@ -55,10 +55,10 @@ func (a authority) flags(id string) []string {
 }
 
 // replace overwrites file with the concatenation of the given files.
-func (a authority) replace(file string, by ...string) {
+func (a authority) replace(file string, sources ...string) {
 	a.t.Helper()
 	var text []byte
-	for _, path := range by {
+	for _, path := range sources {
 		part, err := os.ReadFile(path)
 		require.NoError(a.t, err)
 		text = append(text, part...)
@@ -79,22 +79,22 @@ func (a authority) copyFrom(other authority, others ...string) {
 
 // renewals are clients that renew continuously, each over its own connections.
 type renewals struct {
-	stop context.CancelFunc
-	done sync.WaitGroup
-	each []atomic.Int64
+	stop   context.CancelFunc
+	wg     sync.WaitGroup
+	counts []atomic.Int64
 }
 
 func (c *cluster) startRenewals(n int) *renewals {
 	c.T.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
-	r := &renewals{stop: cancel, each: make([]atomic.Int64, n)}
+	r := &renewals{stop: cancel, counts: make([]atomic.Int64, n)}
 	c.T.Cleanup(r.end)
 	for i := range n {
 		store := c.Dial()
 		key, owner := fmt.Sprint("k/", i), fmt.Sprint("o-", i)
 		granted, err := store.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: owner, TTL: time.Hour, RequestID: key})
 		require.NoError(c.T, err)
-		r.done.Go(func() {
+		r.wg.Go(func() {
 			pace := time.NewTicker(testsize.Pick(10*time.Millisecond, 100*time.Millisecond)) // leave CPU time for the nodes
 			defer pace.Stop()
 			for ctx.Err() == nil {
@@ -103,10 +103,10 @@ func (c *cluster) startRenewals(n int) *renewals {
 				_, err := store.Renew(call, lease.RenewRequest{Key: key, Owner: owner, Epoch: granted.Record.Epoch, TTL: time.Hour})
 				cancel()
 				if err != nil && ctx.Err() == nil {
-					c.T.Errorf("a renewal has failed: %v", err)
+					c.T.Errorf("Renew() = %v", err)
 					return
 				}
-				r.each[i].Add(1)
+				r.counts[i].Add(1)
 			}
 		})
 	}
@@ -115,19 +115,19 @@ func (c *cluster) startRenewals(n int) *renewals {
 
 func (r *renewals) end() {
 	r.stop()
-	r.done.Wait()
+	r.wg.Wait()
 }
 
 // await waits until each client has renewed its lease twice: one renewal may have begun before.
 func (r *renewals) await(c *cluster) {
 	c.T.Helper()
-	before := make([]int64, len(r.each))
-	for i := range r.each {
-		before[i] = r.each[i].Load()
+	before := make([]int64, len(r.counts))
+	for i := range r.counts {
+		before[i] = r.counts[i].Load()
 	}
 	c.Eventually("all clients renew their leases", func(context.Context) bool {
-		for i := range r.each {
-			if r.each[i].Load() < before[i]+2 {
+		for i := range r.counts {
+			if r.counts[i].Load() < before[i]+2 {
 				return c.T.Failed()
 			}
 		}

@@ -16,7 +16,7 @@ import (
 // in a tight loop cannot saturate a CPU.
 const rejectionTime = 3 * time.Second
 
-// listener is a listener that rejects the connections that its pool does not admit.
+// listener rejects the connections that its pool does not admit.
 type listener struct {
 	net.Listener
 	pool     *pool
