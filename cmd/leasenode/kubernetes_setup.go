@@ -195,16 +195,19 @@ func (s *releaseSetup) initialize(ctx context.Context, c clusterClient) error {
 	return err
 }
 
-// recordJump lets only one cluster use a jump. Values outlive the restore that they were chosen for.
+// recordJump requires each jump to exceed those of earlier clusters. Values outlive the restore that
+// they were chosen for.
 func (s *releaseSetup) recordJump(ctx context.Context, clusters map[string]string, id string) error {
 	if s.options.Jump == 0 {
 		return nil
 	}
-	entry := fmt.Sprint("jump.", s.options.Jump)
-	if used := clusters[entry]; used != "" && used != id {
-		return permanentf("cluster %s was restored with the same --jump, which could repeat its epochs: raise it in backup.restoreArgs above every epoch granted since", used)
+	for entry, cluster := range clusters {
+		var jump uint64
+		if _, err := fmt.Sscanf(entry, "jump.%d", &jump); err == nil && cluster != id && jump >= s.options.Jump {
+			return permanentf("cluster %s was restored with --jump %d, and this one could repeat its epochs: raise it in backup.restoreArgs above every epoch granted since", cluster, jump)
+		}
 	}
-	return s.release.Record(ctx, kube.Cluster{Origin: entry, ID: id})
+	return s.release.Record(ctx, kube.Cluster{Origin: fmt.Sprint("jump.", s.options.Jump), ID: id})
 }
 
 func (s *releaseSetup) requestInit(ctx context.Context, c clusterClient, req lease.InitRequest) (lease.InitResult, error) {

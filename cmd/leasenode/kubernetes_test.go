@@ -129,6 +129,7 @@ func TestKubernetesSetupChanges(t *testing.T) {
 		"restore below the floor": {lost: "old", floor: 1 << 59, permanent: true},
 		"jump above the floor":    {lost: "old", floor: 1 << 59, jump: 1 << 60, want: "record map[jump.1152921504606846976:new], record map[restore-empty.old:new], init new restore=true"},
 		"reused jump":             {lost: "second", jump: 7, record: record{"jump.7": "second"}, permanent: true},
+		"lower jump":              {lost: "second", jump: 6, record: record{"jump.7": "second"}, permanent: true},
 		"sync after restore":      {status: running, file: "gone", record: record{"restore.gone": "new"}},
 		"restored volumes lost":   {lost: "old", record: record{"restore-empty.old": "second"}, permanent: true},
 		"shrink":                  {status: running, record: record{}, surplus: 2, want: "remove n-3, remove n-4, delete data-n-3, delete data-n-4"},
