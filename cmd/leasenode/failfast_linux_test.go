@@ -38,7 +38,7 @@ func TestCommandsFailFastBeforeInit(t *testing.T) {
 	}
 	lock := launch(t, "lock", "k", "--endpoints", addrs[0], "--", "true")
 	polltest.Eventually(t, waitTimeout, "lock reports the cause", func() bool {
-		return strings.Contains(lock.stderr.String(), `"leasenode init": unavailable: not applied, safe to retry; retrying`)
+		return strings.Contains(lock.stderr.String(), `a lost cluster: unavailable: not applied, safe to retry; retrying`)
 	})
 	assert.Equal(t, exitOK, runDialing(t.Context(), "init --endpoints "+addrs[0]+" --timeout "+waitTimeout.String()).code, "init")
 	assert.Equal(t, exitOK, runDialing(t.Context(), "get k --stale"+both).code, "with one endpoint down")
