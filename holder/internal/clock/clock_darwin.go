@@ -7,4 +7,8 @@ import (
 )
 
 // sinceBoot includes sleep. On macOS, CLOCK_MONOTONIC does, unlike the clock that Go uses.
-func sinceBoot() (time.Duration, bool) { return readClock(unix.CLOCK_MONOTONIC) }
+func sinceBoot() (time.Duration, bool) {
+	var ts unix.Timespec
+	err := unix.ClockGettime(unix.CLOCK_MONOTONIC, &ts)
+	return time.Duration(ts.Nano()), err == nil
+}
