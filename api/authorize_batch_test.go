@@ -47,7 +47,7 @@ func TestBatchPartlyForbiddenHasAllResults(t *testing.T) {
 		released, releaseErr := client.BatchRelease(ctx, release)
 		for _, results := range [][]*leasepb.MutationResult{renewed.GetResults(), released.GetResults()} {
 			if len(results) != size || results[0].GetFailure().GetReason() != string(lease.CodeForbidden) {
-				t.Errorf("%d requests have %d results, or the first is not forbidden: %v, %v", size, len(results), renewErr, releaseErr)
+				t.Errorf("batch of %d: got %d results (errors %v, %v), want one per request and the first FORBIDDEN", size, len(results), renewErr, releaseErr)
 			}
 		}
 	}
@@ -60,7 +60,7 @@ func TestBatchIsCompactOnlyIfAllSucceed(t *testing.T) {
 		req.Renewals[0].TtlMs = ttl
 		resp, err := leasepb.NewLeaseServiceClient(n.public).BatchRenew(ctx, req)
 		if err != nil || len(resp.GetRenewed().GetRemainingMs()) != compact || len(resp.GetResults()) != 2-compact {
-			t.Errorf("ttl %d: %v, %v", ttl, resp, err)
+			t.Errorf("BatchRenew(TTL %d) = %v, %v, want %d of 2 results compact", ttl, resp, err, compact)
 		}
 	}
 }

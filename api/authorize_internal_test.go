@@ -32,7 +32,7 @@ func TestOversizedBatchIsNotDecoded(t *testing.T) {
 			require.NoError(t, c.Unmarshal(data, &e))
 			decoded := proto.Size(r.received.(proto.Message)) > 0
 			if fits := n <= lease.MaxBatchRenew; decoded != fits || fits != (e.err == nil) || !fits && lease.CodeOf(e.err) != lease.CodeInvalid {
-				t.Errorf("%T of %d: decoded %v, %v", r.sent, n, decoded, e.err)
+				t.Errorf("Unmarshal(%T of %d): decoded %v, error %v, want decoded within the limit and INVALID above it", r.sent, n, decoded, e.err)
 			}
 		}
 	}
@@ -54,7 +54,7 @@ func TestOversizedBatchIsRejectedAsAWhole(t *testing.T) {
 		&leasepb.BatchReleaseRequest{Releases: make([]*leasepb.ReleaseRequest, lease.MaxBatchRelease+1)},
 	} {
 		if result, err := a.unary(t.Context(), request, info, handle); lease.CodeOf(err) != lease.CodeInvalid {
-			t.Errorf("%T: %T, %v", request, result, err)
+			t.Errorf("unary(%T) = %T, %v, want INVALID", request, result, err)
 		}
 	}
 }
@@ -84,7 +84,7 @@ func FuzzCertificateNames(f *testing.F) {
 		err := policy.Check(access.Credentials{Certificate: identity}, access.Requirement{Permission: access.Admin})
 		allowed := commonName == "alice" && len(certificate.URIs) == 0 || len(certificate.URIs) > 0 && (strings.HasPrefix(identity, "spiffe://example.org/orders/") || identity == "alice")
 		if (err == nil) != allowed {
-			t.Errorf("%q, %q is %q: %v", commonName, uri, identity, err)
+			t.Errorf("name %q, URI %q: Check(%q) = %v, want allowed = %v", commonName, uri, identity, err, allowed)
 		}
 		if err == nil {
 			return

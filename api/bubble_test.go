@@ -44,12 +44,12 @@ func startInBubble(t *testing.T, limits eventlog.Limits, options watch.Options, 
 // startPairInBubble is startPair with in-memory connections. Call it in a bubble.
 func startPairInBubble(t *testing.T) (leader, follower *testNode) {
 	t.Helper()
-	named := api.Leader{ID: "n1", APIAddr: "n1:7201"}
+	hint := api.Leader{ID: "n1", APIAddr: "n1:7201"}
 	leader = startWith(t, "n1", func(f *fakeNode, _ *api.Config) {
-		f.network, f.leader, f.leads = memoryNetwork{}, named, true
+		f.network, f.leader, f.leads = memoryNetwork{}, hint, true
 	})
 	follower = startWith(t, "n2", func(f *fakeNode, _ *api.Config) {
-		f.network, f.leader, f.peers["n1"] = leader.network, named, leader.streamed(t, leader.peer)
+		f.network, f.leader, f.peers["n1"] = leader.network, hint, leader.streamed(t, leader.peer)
 	})
 	awaitReady(t, follower)
 	return leader, follower
@@ -120,8 +120,8 @@ func (n *bubbleNode) client() (leasepb.LeaseServiceClient, *grpc.ClientConn) {
 	return leasepb.NewLeaseServiceClient(conn), conn
 }
 
-// begin starts a watch that the caller may leave unread.
-func (n *bubbleNode) begin(client leasepb.LeaseServiceClient, req *leasepb.WatchRequest) (grpc.ServerStreamingClient[leasepb.WatchResponse], context.CancelFunc) {
+// startWatch starts a watch that the caller may leave unread.
+func (n *bubbleNode) startWatch(client leasepb.LeaseServiceClient, req *leasepb.WatchRequest) (grpc.ServerStreamingClient[leasepb.WatchResponse], context.CancelFunc) {
 	n.t.Helper()
 	ctx, cancel := context.WithCancel(n.t.Context())
 	n.t.Cleanup(cancel)

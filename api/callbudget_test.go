@@ -25,7 +25,7 @@ func TestCallBudgetCountsQueuedRequests(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const size, metric = 1_000_000, "leasenode_call_bytes"
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) { f.callBudget = 96 << 20 })
-		h := hold(n.testNode)
+		h := blockProposals(n.testNode)
 		_, n.public = n.client()
 		stream := openCallStream(t, n.testNode)
 		send := func(calls ...*leasepb.Call) {
@@ -45,7 +45,7 @@ func TestCallBudgetCountsQueuedRequests(t *testing.T) {
 		}
 		send(padded)
 		wantQueued(1)
-		h.let <- struct{}{}
+		h.unblock <- struct{}{}
 		require.NoError(t, errOf(stream.Recv()))
 		wantQueued(0)
 
@@ -63,12 +63,12 @@ func TestCallBudgetCountsQueuedRequests(t *testing.T) {
 			_, err = stream.Recv()
 		}
 		if status.Code(err) == codes.ResourceExhausted || !strings.Contains(err.Error(), lease.ErrOutcomeUnknown.Error()) {
-			t.Errorf("a stream with calls in progress ended with: %v", err)
+			t.Errorf("Recv over budget = %v, want an unknown outcome", err)
 		}
 		cancel()
 		time.Sleep(time.Second) // the connection is throttled
 		if used := gauge(t, n.testNode, metric); used != 0 {
-			t.Errorf("%.0f bytes are still counted", used)
+			t.Errorf("%.0f bytes are still counted, want 0", used)
 		}
 	})
 }
@@ -84,7 +84,7 @@ func TestCallBudgetRejectsLargestFlowFirst(t *testing.T) {
 	for name, call := range map[string]tenantCall{"acquire": acquireCall, "poll": pollCall, "renew": renewCall} {
 		onBothPorts(t, name, 4<<20, func(t *testing.T, n *tenants) {
 			if got := n.start("noisy", 300, call); got < 40 || got > 160 || int(n.rejected.Load()) != 300-got {
-				t.Errorf("%d calls are in progress, and %d were rejected", got, n.rejected.Load())
+				t.Errorf("%d calls are in progress, and %d were rejected, want 40 to 160 and the rest of 300", got, n.rejected.Load())
 			}
 			if n.start("noisy", 1, call) != 0 {
 				t.Error("another replica got more memory")
@@ -109,7 +109,7 @@ func TestConnectionIsThrottledOnlyAfterRejections(t *testing.T) {
 				_, _ = client.Acquire(t.Context(), paddedAcquire(size))
 			}
 			if took := time.Since(began); (took > 0) != want {
-				t.Errorf("requests of %d bytes took %v", size, took)
+				t.Errorf("requests of %d bytes took %v, want throttled = %v", size, took, want)
 			}
 		}
 	})

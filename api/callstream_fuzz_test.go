@@ -35,7 +35,7 @@ func FuzzCallBatch(f *testing.F) {
 		n := startLeader(t)
 		n.locked(func() {
 			n.wait = func(context.Context, lease.Poll) (lease.Result, error) { return lease.Result{}, lease.ErrUnavailable }
-			n.handOver = func(context.Context, lease.Mutation, string) (lease.Result, error) {
+			n.releaseTo = func(context.Context, lease.Mutation, string) (lease.Result, error) {
 				return lease.Result{}, lease.ErrUnavailable
 			}
 		})

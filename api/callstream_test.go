@@ -143,13 +143,13 @@ func TestCallStreamSurvivesInvalidCall(t *testing.T) {
 	wantReplyInvalid(t, exchange(t, stream, &leasepb.Call{Id: 5, Method: leasepb.Method_METHOD_RENEW, Request: encoded(t, &leasepb.RenewRequest{Owner: make([]byte, 16<<10)})}), "request")
 	wait := encoded(t, &leasepb.AcquireRequest{Key: []byte("k"), Owner: []byte("o"), TtlMs: 1000, RequestId: []byte("r"), WaitMs: 100})
 	wantReplyInvalid(t, exchange(t, stream, &leasepb.Call{Id: 6, Method: leasepb.Method_METHOD_ACQUIRE, Request: wait}), "wait")
-	if n := counted(t, n, "LeaseService/Acquire", "INVALID"); n != 1 {
-		t.Errorf("rejections were counted %v times", n)
+	if n := requestCount(t, n, "LeaseService/Acquire", "INVALID"); n != 1 {
+		t.Errorf("rejections were counted %v times, want 1", n)
 	}
 	for _, ms := range []int64{0, -1, 1 << 62} {
 		reply := exchange(t, stream, &leasepb.Call{Id: 4, Method: leasepb.Method_METHOD_RENEW, TimeoutMs: ms, Request: encodedRenewal(t)}, &leasepb.Call{Id: 77, Cancel: true})
 		if len(reply.GetStatus()) > 0 || len(reply.GetResponse()) == 0 {
-			t.Errorf("timeout of %d ms: %v", ms, reply)
+			t.Errorf("Renew with a timeout of %d ms = %v, want success", ms, reply)
 		}
 	}
 }
@@ -157,12 +157,12 @@ func TestCallStreamSurvivesInvalidCall(t *testing.T) {
 // proposalGate blocks proposals until their contexts are done or the test releases them.
 type proposalGate struct {
 	begun, ended chan struct{}
-	let          chan struct{}
+	unblock      chan struct{}
 	left         func() time.Duration // of the call that began last
 }
 
-func hold(n *testNode) *proposalGate {
-	h := &proposalGate{begun: make(chan struct{}, 5000), ended: make(chan struct{}, 5000), let: make(chan struct{})}
+func blockProposals(n *testNode) *proposalGate {
+	h := &proposalGate{begun: make(chan struct{}, 5000), ended: make(chan struct{}, 5000), unblock: make(chan struct{})}
 	var mu sync.Mutex
 	var left time.Duration
 	h.left = func() time.Duration { mu.Lock(); defer mu.Unlock(); return left }
@@ -177,7 +177,7 @@ func hold(n *testNode) *proposalGate {
 			select {
 			case <-ctx.Done():
 				return nil, ctx.Err()
-			case <-h.let:
+			case <-h.unblock:
 				return make([]lease.Outcome, len(ms)), nil
 			}
 		}
@@ -191,7 +191,7 @@ func await(t *testing.T, what string, from <-chan struct{}, n int) {
 		select {
 		case <-from:
 		case <-testContext(t).Done():
-			t.Fatalf("%s: %d of %d", what, i, n)
+			t.Fatalf("%s: timed out after %d calls, want %d", what, i, n)
 		}
 	}
 }
@@ -199,7 +199,7 @@ func await(t *testing.T, what string, from <-chan struct{}, n int) {
 func TestCallStreamHonorsTimeoutAndCancellation(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(*fakeNode) {})
-		h := hold(n.testNode)
+		h := blockProposals(n.testNode)
 		_, n.public = n.client()
 		stream := openCallStream(t, n.testNode)
 		send := func(call *leasepb.Call) {
@@ -208,13 +208,13 @@ func TestCallStreamHonorsTimeoutAndCancellation(t *testing.T) {
 		send(&leasepb.Call{Id: 1, Method: leasepb.Method_METHOD_RENEW, TimeoutMs: 20, Request: encodedRenewal(t)})
 		await(t, "begun", h.begun, 1)
 		if left := h.left(); left != 20*time.Millisecond {
-			t.Errorf("timeout of 20 ms: handler deadline is in %v", left)
+			t.Errorf("timeout of 20 ms: handler deadline is in %v, want 20ms", left)
 		}
 		await(t, "timed out", h.ended, 1)
 		send(&leasepb.Call{Id: 2, Method: leasepb.Method_METHOD_RENEW, Request: encodedRenewal(t)})
 		await(t, "begun", h.begun, 1)
 		if left := h.left(); left != 30*time.Second {
-			t.Errorf("no timeout: handler deadline is in %v", left)
+			t.Errorf("no timeout: handler deadline is in %v, want 30s", left)
 		}
 		send(&leasepb.Call{Id: 3, Cancel: true})
 		synctest.Wait()
@@ -231,7 +231,7 @@ func TestCallStreamLimitsConcurrentCalls(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const limit, more = 1000, 300
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(*fakeNode) {})
-		h := hold(n.testNode)
+		h := blockProposals(n.testNode)
 		_, n.public = n.client()
 		stream := openCallStream(t, n.testNode)
 		for id := range limit + more {
@@ -239,9 +239,9 @@ func TestCallStreamLimitsConcurrentCalls(t *testing.T) {
 		}
 		synctest.Wait()
 		if begun := len(h.begun); begun != limit {
-			t.Errorf("%d calls are in flight", begun)
+			t.Errorf("%d calls are in flight, want %d", begun, limit)
 		}
-		close(h.let)
+		close(h.unblock)
 		for got := 0; got < limit+more; {
 			replies, err := stream.Recv()
 			require.NoError(t, err)
@@ -272,7 +272,7 @@ func TestCallStreamCountsUnreadReplies(t *testing.T) {
 			}
 			settle()
 			if used := gauge(t, n.testNode, unreadBytes); used < calls*value/2 || used > calls*value*2 {
-				t.Errorf("%d replies of %d bytes count as %.0f bytes", calls, value, used)
+				t.Errorf("%d replies of %d bytes count as %.0f bytes, want their size within a factor of 2", calls, value, used)
 			}
 			for got := 0; reads && got < calls; {
 				replies, err := stream.Recv()
@@ -292,7 +292,7 @@ func TestCallStreamCountsUnreadReplies(t *testing.T) {
 
 func TestCallStreamDisconnectCancelsCalls(t *testing.T) {
 	n := startLeader(t)
-	h := hold(n)
+	h := blockProposals(n)
 	ctx, cancel := context.WithCancel(t.Context())
 	stream, err := leasepb.NewCallStreamServiceClient(n.public).Stream(ctx)
 	require.NoError(t, err)
@@ -317,7 +317,7 @@ func TestCallStreamsPerConnectionAreLimited(t *testing.T) {
 	}
 	require.NoError(t, open[0].CloseSend())
 	if _, err := open[0].Recv(); !errors.Is(err, io.EOF) {
-		t.Errorf("after closing a stream: %v", err)
+		t.Errorf("Recv after CloseSend = %v, want EOF", err)
 	}
 	exchange(t, openCallStream(t, n), call)
 }

@@ -43,7 +43,7 @@ func checkLimited(t *testing.T, field protoreflect.FieldDescriptor) {
 		e := envelope{request: request}
 		require.NoError(t, newCodec().Unmarshal(mem.BufferSlice{mem.SliceBuffer(data)}, &e))
 		if invalid, ok := errors.AsType[*lease.InvalidError](e.err); !ok || invalid.Field != string(field.Name()) || proto.Size(request) > 0 {
-			t.Errorf("%s, %s: %d bytes decoded, %v", field.FullName(), name, proto.Size(request), e.err)
+			t.Errorf("%s, %s: %d bytes decoded, %v, want none and an InvalidError for the field", field.FullName(), name, proto.Size(request), e.err)
 		}
 	}
 }

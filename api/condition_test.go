@@ -36,7 +36,7 @@ func TestSlowClusterIsReadyAndReportsCause(t *testing.T) {
 	awaitReady(t, follower)
 	s := clusterStatus(t, follower)
 	if !s.GetMembers()[0].GetHealthy() || !s.GetMembers()[1].GetHealthy() || s.GetCommitLatencyMs() != 3000 || s.GetSafeTtlMs() != 20_100 {
-		t.Errorf("got %v", s)
+		t.Errorf("Status = %v, want n1 and n2 healthy, commit latency 3000 ms and safe TTL 20100 ms", s)
 	}
 	want := []string{"link between n1 and n2: a round trip takes 1500 ms", "disk of n2: a log write takes 1000 ms"}
 	if !slices.Equal(s.GetSlow(), want) {

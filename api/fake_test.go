@@ -34,27 +34,27 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 type fakeNode struct {
 	id string
 
-	mu       sync.Mutex
-	leads    bool
-	leader   api.Leader
-	members  []api.Member
-	reading  lease.Instant
-	propose  func(ctx context.Context, ms []lease.Mutation) ([]lease.Outcome, error)
-	confirm  func(ctx context.Context) error
-	tick     func(ctx context.Context) error
-	wait     func(ctx context.Context, poll lease.Poll) (lease.Result, error)
-	handOver func(ctx context.Context, m lease.Mutation, to string) (lease.Result, error)
-	ticks    int
-	proposed []lease.Mutation
+	mu        sync.Mutex
+	leads     bool
+	leader    api.Leader
+	members   []api.Member
+	reading   lease.Instant
+	propose   func(ctx context.Context, ms []lease.Mutation) ([]lease.Outcome, error)
+	confirm   func(ctx context.Context) error
+	tick      func(ctx context.Context) error
+	wait      func(ctx context.Context, poll lease.Poll) (lease.Result, error)
+	releaseTo func(ctx context.Context, m lease.Mutation, to string) (lease.Result, error)
+	ticks     int
+	proposed  []lease.Mutation
 
-	now      lease.Instant
-	records  []lease.Record // sorted by key
-	entries  []lease.HistoryEntry
-	digests  []query.Digest
-	eventLog *eventlog.Log
-	listed   func() // called after each page
-	named    func() // called once, by Leader
-	applied  uint64
+	now       lease.Instant
+	records   []lease.Record // sorted by key
+	entries   []lease.HistoryEntry
+	digests   []query.Digest
+	eventLog  *eventlog.Log
+	afterList func() // called after each page
+	onLeader  func() // called once, by Leader
+	applied   uint64
 
 	peers  map[string]grpc.ClientConnInterface
 	dialed []string // the arguments of Conn
@@ -97,7 +97,7 @@ func (f *fakeNode) Waiters(lease.WaitersRequest) (lease.WaitersPage, error) {
 }
 
 func (f *fakeNode) ReleaseTo(ctx context.Context, m lease.Mutation, to string) (lease.Result, error) {
-	return f.handOver(ctx, m, to)
+	return f.releaseTo(ctx, m, to)
 }
 
 func (f *fakeNode) ConfirmLeadership(ctx context.Context) error {
@@ -135,10 +135,10 @@ func (f *fakeNode) IsLeader() bool {
 
 func (f *fakeNode) Leader() api.Leader {
 	f.mu.Lock()
-	if named := f.named; named != nil {
-		f.named = nil
+	if onLeader := f.onLeader; onLeader != nil {
+		f.onLeader = nil
 		f.mu.Unlock()
-		named()
+		onLeader()
 		f.mu.Lock()
 	}
 	defer f.mu.Unlock()
@@ -187,8 +187,8 @@ func (f *fakeNode) Get(key string) (query.View, error) {
 
 func (f *fakeNode) List(q query.List) (query.ListView, error) {
 	f.mu.Lock()
-	if f.listed != nil {
-		defer f.listed()
+	if f.afterList != nil {
+		defer f.afterList()
 	}
 	defer f.mu.Unlock()
 	view := query.ListView{Now: f.now, Next: q.After, Index: f.applied}

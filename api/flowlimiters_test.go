@@ -53,7 +53,7 @@ rules: [{identities: [noisy, quiet, loud], permissions: [hold], keys: ["k*"]}]
 			return lease.Result{}, ctx.Err()
 		}
 	})
-	n.proposalGate = hold(n.testNode)
+	n.proposalGate = blockProposals(n.testNode)
 	return n
 }
 
@@ -128,7 +128,7 @@ func TestPollHoldsSlotUntilParked(t *testing.T) {
 		n.park <- struct{}{}
 		synctest.Wait()
 		if got := len(n.begun); got != 1001 {
-			t.Errorf("%d polls have begun after one was parked", got)
+			t.Errorf("%d polls have begun after one was parked, want 1001", got)
 		}
 		if n.start("noisy", 1, renewCall) != 1 {
 			t.Error("a renewal waits for polls")
@@ -140,7 +140,7 @@ func TestBatchesDoNotQueueBehindOtherFlows(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		batch := func(size int) tenantCall {
 			return func(ctx context.Context, c leasepb.LeaseServiceClient) error {
-				return errOf(c.BatchRenew(ctx, &leasepb.BatchRenewRequest{Renewals: many(size)}))
+				return errOf(c.BatchRenew(ctx, &leasepb.BatchRenewRequest{Renewals: manyRenewals(size)}))
 			}
 		}
 		n := startTenants(t, 0)
@@ -161,9 +161,9 @@ func TestFlowIsForwardedAndCannotBeForged(t *testing.T) {
 	})
 	for _, n := range []*testNode{leader, follower} {
 		for _, method := range []string{"Renew", "BatchRenew"} { // on a call stream, and unary
-			require.NoError(t, errOf(calls()[method](flow.With(testContext(t), "forged"), n.leases)))
+			require.NoError(t, errOf(callsByMethod()[method](flow.With(testContext(t), "forged"), n.leases)))
 			if got := <-flows; got != "@127.0.0.1/32" {
-				t.Errorf("%s at %s has the flow %q", method, n.id, got)
+				t.Errorf("%s at %s has the flow %q, want @127.0.0.1/32", method, n.id, got)
 			}
 		}
 	}

@@ -20,29 +20,29 @@ import (
 func TestForwardAllMethods(t *testing.T) {
 	leader, follower := startPair(t)
 	leader.locked(func() { leader.records = []lease.Record{{Key: "k", Owner: "o", Epoch: 3, LeaseUntil: at(1_002_000)}} })
-	for name, call := range calls() {
+	for name, call := range callsByMethod() {
 		direct, err := call(testContext(t), leader.leases)
 		if err != nil {
 			t.Fatalf("%s on the leader: %v", name, err)
 		}
-		passed, err := call(testContext(t), follower.leases)
+		forwarded, err := call(testContext(t), follower.leases)
 		if err != nil {
 			t.Fatalf("%s on the follower: %v", name, err)
 		}
-		if !proto.Equal(direct, passed) {
-			t.Errorf("%s: leader returned %v, follower returned %v", name, direct, passed)
+		if !proto.Equal(direct, forwarded) {
+			t.Errorf("%s: leader returned %v, follower returned %v", name, direct, forwarded)
 		}
-		if id := passed.(interface{ GetLeader() *leasepb.Leader }).GetLeader().GetId(); id != "n1" {
-			t.Errorf("%s names the leader %q", name, id)
+		if id := forwarded.(interface{ GetLeader() *leasepb.Leader }).GetLeader().GetId(); id != "n1" {
+			t.Errorf("%s names the leader %q, want n1", name, id)
 		}
 	}
 	if len(follower.proposed) != 0 {
-		t.Errorf("the follower proposed %v", follower.proposed)
+		t.Errorf("the follower proposed %v, want nothing", follower.proposed)
 	}
 }
 
-// calls returns one call for each method.
-func calls() map[string]func(context.Context, leasepb.LeaseServiceClient) (proto.Message, error) {
+// callsByMethod returns one call for each method.
+func callsByMethod() map[string]func(context.Context, leasepb.LeaseServiceClient) (proto.Message, error) {
 	k, o := []byte("k"), []byte("o")
 	type client = leasepb.LeaseServiceClient
 	return map[string]func(context.Context, client) (proto.Message, error){
@@ -57,7 +57,7 @@ func calls() map[string]func(context.Context, leasepb.LeaseServiceClient) (proto
 			return c.Forget(ctx, &leasepb.ForgetRequest{Key: k, Owner: o, Epoch: 1})
 		},
 		"BatchRenew": func(ctx context.Context, c client) (proto.Message, error) {
-			return c.BatchRenew(ctx, &leasepb.BatchRenewRequest{Renewals: many(3)})
+			return c.BatchRenew(ctx, &leasepb.BatchRenewRequest{Renewals: manyRenewals(3)})
 		},
 		"BatchRelease": func(ctx context.Context, c client) (proto.Message, error) {
 			return c.BatchRelease(ctx, &leasepb.BatchReleaseRequest{Releases: manyReleases(3)})
@@ -95,7 +95,7 @@ func TestForwardPreservesRejection(t *testing.T) {
 		t.Errorf("got %v, want %v", err, held)
 	}
 	if l := wire.LeaderOf(err); l != (api.Leader{ID: "n1", APIAddr: "n1:7201"}) {
-		t.Errorf("unexpected leader hint %v", l)
+		t.Errorf("leader hint = %v, want n1", l)
 	}
 }
 
@@ -106,7 +106,7 @@ func TestForwardWithoutLeaderIsUnavailable(t *testing.T) {
 	} {
 		n := start(t, "n2")
 		n.locked(func() { n.leader = leader })
-		for method, call := range calls() {
+		for method, call := range callsByMethod() {
 			_, err := call(testContext(t), n.leases)
 			t.Run(name+" "+method, func(t *testing.T) {
 				wantCode(t, err, effectOf(method), lease.CodeUnavailable)
@@ -116,7 +116,7 @@ func TestForwardWithoutLeaderIsUnavailable(t *testing.T) {
 			})
 		}
 		if len(n.proposed) != 0 {
-			t.Errorf("%s: proposed %v", name, n.proposed)
+			t.Errorf("%s: proposed %v, want nothing", name, n.proposed)
 		}
 		if leader.ID != "n1" && len(n.dialed) != 0 {
 			t.Errorf("%s: forwarded to %q, want no forwarding", name, n.dialed)
@@ -135,7 +135,7 @@ func TestNewLeaderQueuesCallsUntilTermOpens(t *testing.T) {
 		}
 		n.confirm = func(context.Context) error { open(); return nil }
 	})
-	for method, call := range calls() {
+	for method, call := range callsByMethod() {
 		n.locked(func() { n.leads = false })
 		if _, err := call(testContext(t), n.leases); err != nil {
 			t.Errorf("%s: %v", method, err)
@@ -150,7 +150,7 @@ func TestForwardDoesNotLoop(t *testing.T) {
 	a, b := start(t, "n1"), start(t, "n2")
 	a.locked(func() { a.leader, a.peers["n2"] = api.Leader{ID: "n2"}, b.peer })
 	b.locked(func() { b.leader, b.peers["n1"] = api.Leader{ID: "n1"}, a.peer })
-	for method, call := range calls() {
+	for method, call := range callsByMethod() {
 		_, err := call(testContext(t), a.leases)
 		wantCode(t, err, effectOf(method), lease.CodeUnavailable)
 		if got := wire.LeaderOf(err); got.ID != "n1" {
@@ -175,7 +175,7 @@ func TestForwardToDeposedLeaderIsUnavailable(t *testing.T) {
 }
 
 func TestForwardWithoutResponseIsUnknown(t *testing.T) {
-	for method, call := range calls() {
+	for method, call := range callsByMethod() {
 		want := lease.CodeOutcomeUnknown
 		if effectOf(method) == wire.Reads {
 			want = lease.CodeUnavailable
@@ -216,7 +216,7 @@ func hangCalls(leader *testNode) <-chan struct{} {
 func TestForwardedCallsFailOnLeaderChange(t *testing.T) {
 	leader, follower := startPair(t)
 	reached := hangCalls(leader)
-	for method, call := range calls() {
+	for method, call := range callsByMethod() {
 		follower.locked(func() { follower.leader = api.Leader{ID: "n1", APIAddr: "n1:7201"} })
 		go func() {
 			<-reached
@@ -225,7 +225,7 @@ func TestForwardedCallsFailOnLeaderChange(t *testing.T) {
 		began := time.Now()
 		_, err := call(testContext(t), follower.leases)
 		if took := time.Since(began); took > 10*time.Second {
-			t.Errorf("%s ended after %v", method, took)
+			t.Errorf("%s ended after %v, want at most 10s", method, took)
 		}
 		want := lease.CodeOutcomeUnknown
 		if effectOf(method) == wire.Reads {
@@ -233,7 +233,7 @@ func TestForwardedCallsFailOnLeaderChange(t *testing.T) {
 		}
 		wantCode(t, err, effectOf(method), want)
 		if got := wire.LeaderOf(err); got.ID != "n3" {
-			t.Errorf("%s names the leader %v", method, got)
+			t.Errorf("%s names the leader %v, want n3", method, got)
 		}
 	}
 }
@@ -247,7 +247,7 @@ func TestForwardedReadMovesToNewLeader(t *testing.T) {
 	}()
 	got, err := follower.leases.Get(testContext(t), &leasepb.GetRequest{Key: []byte("k")})
 	if err != nil || got.GetLeader().GetId() != "n2" {
-		t.Errorf("got %v, %v", got, err)
+		t.Errorf("Get = %v, %v, want a response from n2", got, err)
 	}
 }
 
@@ -352,10 +352,10 @@ func TestBatchReleaseHasResultPerRelease(t *testing.T) {
 	release := func(key string) *leasepb.ReleaseRequest {
 		return &leasepb.ReleaseRequest{Key: []byte(key), Owner: []byte("o"), Epoch: 1}
 	}
-	noEpoch, named := release("a"), release("a")
-	noEpoch.Epoch, named.To = 0, []byte("b")
+	noEpoch, withSuccessor := release("a"), release("a")
+	noEpoch.Epoch, withSuccessor.To = 0, []byte("b")
 	for _, client := range []leasepb.LeaseServiceClient{leader.leases, follower.leases} {
-		resp, err := client.BatchRelease(testContext(t), &leasepb.BatchReleaseRequest{Releases: []*leasepb.ReleaseRequest{release("a"), noEpoch, release("unknown"), named, release("b")}})
+		resp, err := client.BatchRelease(testContext(t), &leasepb.BatchReleaseRequest{Releases: []*leasepb.ReleaseRequest{release("a"), noEpoch, release("unknown"), withSuccessor, release("b")}})
 		require.NoError(t, err)
 		outcomes, err := wire.OutcomesFromProto(resp, 5)
 		require.NoError(t, err)
@@ -373,7 +373,7 @@ func TestBatchReleaseHasResultPerRelease(t *testing.T) {
 	}
 	for _, m := range leader.proposed {
 		if m.Op != lease.OpRelease {
-			t.Errorf("proposed %+v", m)
+			t.Errorf("proposed %+v, want a release", m)
 		}
 	}
 	if n := len(leader.proposed); n != 6 {
@@ -381,6 +381,6 @@ func TestBatchReleaseHasResultPerRelease(t *testing.T) {
 	}
 	resp, err := follower.leases.BatchRelease(testContext(t), &leasepb.BatchReleaseRequest{})
 	if err != nil || len(resp.GetResults()) != 0 {
-		t.Errorf("empty batch: %v, %v", resp, err)
+		t.Errorf("empty BatchRelease = %v, %v, want no results", resp, err)
 	}
 }

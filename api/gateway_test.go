@@ -86,13 +86,13 @@ func TestHTTPCallsUseInterceptors(t *testing.T) {
 	defer result.Body.Close()
 	text, err := io.ReadAll(result.Body)
 	if err != nil || result.StatusCode != http.StatusOK || !strings.Contains(string(text), `"leader":{"id":"n1"`) {
-		t.Errorf("%d, %s, %v", result.StatusCode, text, err)
+		t.Errorf("POST /v1/renew = %d, %s, %v, want 200 with leader n1", result.StatusCode, text, err)
 	}
 	if left < 20*time.Second || left > 30*time.Second {
 		t.Errorf("handler deadline is in %v, want the default timeout", left)
 	}
-	if calls := seconds(t, follower, "LeaseService/Renew"); calls != 1 {
-		t.Errorf("the follower has counted %v calls", calls)
+	if calls := latencySamples(t, follower, "LeaseService/Renew"); calls != 1 {
+		t.Errorf("the follower has counted %v calls, want 1", calls)
 	}
 }
 

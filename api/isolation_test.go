@@ -28,7 +28,7 @@ func TestWatchesAreLimitedPerFlow(t *testing.T) {
 		flooder, _ := n.client()
 		other, _ := n.client()
 		open := func(client leasepb.LeaseServiceClient) (context.CancelFunc, error) {
-			stream, cancel := n.begin(client, &leasepb.WatchRequest{})
+			stream, cancel := n.startWatch(client, &leasepb.WatchRequest{})
 			_, err := stream.Recv()
 			return cancel, err
 		}
@@ -38,13 +38,13 @@ func TestWatchesAreLimitedPerFlow(t *testing.T) {
 		}
 		wantCode(t, err, wire.Reads, lease.CodeExhausted)
 		if _, err := open(other); err != nil {
-			t.Errorf("another flow: %v", err)
+			t.Errorf("Watch from another flow: %v", err)
 		}
 		closeFirst()
 		time.Sleep(time.Second) // the connection is throttled
 		synctest.Wait()
 		if _, err := open(flooder); err != nil {
-			t.Errorf("after a watch has ended: %v", err)
+			t.Errorf("Watch after another has ended: %v", err)
 		}
 	})
 }
@@ -63,7 +63,7 @@ func TestRejectionsSurviveFloodFromOtherFlow(t *testing.T) {
 		require.NoError(t, errOf(flooder.BatchRenew(t.Context(), batch)))
 		got, err := leasepb.NewClusterServiceClient(conn).Rejections(t.Context(), &leasepb.RejectionsRequest{Prefix: []byte("other")})
 		if err != nil || len(got.GetRejections()) != 1 {
-			t.Errorf("got %v, %v", got, err)
+			t.Errorf("Rejections = %v, %v, want 1 entry", got, err)
 		}
 	})
 }

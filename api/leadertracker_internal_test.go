@@ -55,7 +55,7 @@ func TestCallsWaitForAnElectionButNotForAnOutage(t *testing.T) {
 		time.AfterFunc(33*time.Millisecond, func() { e.elect("n2") })
 		second := await("during an election", time.Minute, "n2", 33*time.Millisecond)
 		if first.tenure.Err() == nil || second.tenure.Err() != nil {
-			t.Errorf("the old tenure: %v; the new one: %v", first.tenure.Err(), second.tenure.Err())
+			t.Errorf("tenure errors: old %v, new %v, want only the old one canceled", first.tenure.Err(), second.tenure.Err())
 		}
 
 		e.elect("")

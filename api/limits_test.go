@@ -116,10 +116,10 @@ func TestRequestLimits(t *testing.T) {
 			return errOf(n.leases.Forget(ctx, &leasepb.ForgetRequest{Key: key, Owner: []byte("\t"), Epoch: 1}))
 		}},
 		"1000 renewals": {"", func() error {
-			return errOf(n.leases.BatchRenew(ctx, &leasepb.BatchRenewRequest{Renewals: many(1000)}))
+			return errOf(n.leases.BatchRenew(ctx, &leasepb.BatchRenewRequest{Renewals: manyRenewals(1000)}))
 		}},
 		"1001 renewals": {"renewals", func() error {
-			return errOf(n.leases.BatchRenew(ctx, &leasepb.BatchRenewRequest{Renewals: many(1001)}))
+			return errOf(n.leases.BatchRenew(ctx, &leasepb.BatchRenewRequest{Renewals: manyRenewals(1001)}))
 		}},
 		"1000 releases": {"", func() error {
 			return errOf(n.leases.BatchRelease(ctx, &leasepb.BatchReleaseRequest{Releases: manyReleases(1000)}))
@@ -144,7 +144,7 @@ func TestRequestLimits(t *testing.T) {
 		err := c.call()
 		if c.field == "" {
 			if err != nil {
-				t.Errorf("%s: %v", name, err)
+				t.Errorf("%s: valid request was rejected: %v", name, err)
 			}
 			continue
 		}
@@ -154,7 +154,7 @@ func TestRequestLimits(t *testing.T) {
 
 func errOf[T any](_ T, err error) error { return err }
 
-func many(n int) []*leasepb.RenewRequest {
+func manyRenewals(n int) []*leasepb.RenewRequest {
 	list := make([]*leasepb.RenewRequest, n)
 	for i := range list {
 		list[i] = renewal("k")
@@ -191,7 +191,7 @@ func TestOversizedRequestIsRejectedWithReason(t *testing.T) {
 		}
 		wantCode(t, err, wire.Mutates, lease.CodeExhausted)
 		if status.Code(err) != codes.ResourceExhausted {
-			t.Errorf("%d bytes: %v", size, err)
+			t.Errorf("Get of %d bytes = %v, want ResourceExhausted", size, err)
 		}
 	}
 }
@@ -216,7 +216,7 @@ func TestMalformedRequestIsInvalid(t *testing.T) {
 		err := n.public.Invoke(testContext(t), leasepb.LeaseService_List_FullMethodName, raw, &result, grpc.ForceCodec(rawCodec{}))
 		t.Run(name, func(t *testing.T) { wantInvalid(t, err, "request") })
 	}
-	if got := counted(t, n, "LeaseService/List", "INVALID"); got != 3 {
+	if got := requestCount(t, n, "LeaseService/List", "INVALID"); got != 3 {
 		t.Errorf("counted %v requests, want 3", got)
 	}
 }
@@ -227,7 +227,7 @@ func TestCanceledCallIsNotProposed(t *testing.T) {
 	cancel()
 	_, err := n.leases.Renew(ctx, renewal("k"))
 	if got := wire.FromCall(err, wire.Mutates); !errors.Is(got, lease.ErrUnavailable) || !errors.Is(got, context.Canceled) {
-		t.Errorf("got %v", got)
+		t.Errorf("canceled Renew = %v, want ErrUnavailable and Canceled", got)
 	}
 	if len(n.proposed) != 0 {
 		t.Error("canceled call was proposed")

@@ -13,9 +13,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// hang blocks mutations and reads on n until their contexts are done. The channel receives a value for
+// blockCalls blocks mutations and reads on n until their contexts are done. The channel receives a value for
 // each.
-func hang(n *testNode) <-chan struct{} {
+func blockCalls(n *testNode) <-chan struct{} {
 	begun := make(chan struct{}, 100)
 	n.locked(func() {
 		n.propose = func(ctx context.Context, ms []lease.Mutation) ([]lease.Outcome, error) {
@@ -32,8 +32,8 @@ func hang(n *testNode) <-chan struct{} {
 	return begun
 }
 
-// seconds returns the sample count of leasenode_request_seconds for method.
-func seconds(t *testing.T, n *testNode, method string) uint64 {
+// latencySamples returns the sample count of leasenode_request_seconds for method.
+func latencySamples(t *testing.T, n *testNode, method string) uint64 {
 	t.Helper()
 	families, err := n.registry.Gather()
 	require.NoError(t, err)
@@ -54,9 +54,9 @@ func TestMetricsSeparateCancellationFromTimeout(t *testing.T) {
 
 func testMetricsSeparateCancellationFromTimeout(t *testing.T) {
 	leader, follower := startPairInBubble(t)
-	begun := hang(leader)
+	begun := blockCalls(leader)
 	for name, n := range map[string]*testNode{"leader": leader, "follower": follower} {
-		for way, conn := range map[string]grpc.ClientConnInterface{"unary": n.public, "on a stream": n.streamed(t, n.public)} {
+		for transport, conn := range map[string]grpc.ClientConnInterface{"unary": n.public, "on a stream": n.streamed(t, n.public)} {
 			client := leasepb.NewLeaseServiceClient(conn)
 			for method, call := range map[string]struct {
 				unserved string
@@ -68,36 +68,36 @@ func testMetricsSeparateCancellationFromTimeout(t *testing.T) {
 					return err
 				}},
 			} {
-				given, unserved, timed := counted(t, n, method, "Canceled"), counted(t, n, method, call.unserved), seconds(t, n, method)
+				canceled, unserved, samples := requestCount(t, n, method, "Canceled"), requestCount(t, n, method, call.unserved), latencySamples(t, n, method)
 				ctx, cancel := context.WithCancel(testContext(t))
 				go func() {
 					<-begun
 					cancel()
 				}()
 				if err := call.do(ctx); err == nil {
-					t.Errorf("%s %s %s: no error", name, method, way)
+					t.Errorf("%s %s %s: no error", name, method, transport)
 				}
 				synctest.Wait()
-				if got := counted(t, n, method, "Canceled"); got != given+1 {
-					t.Errorf("%s %s %s, canceled: canceled count rose by %v", name, method, way, got-given)
+				if got := requestCount(t, n, method, "Canceled"); got != canceled+1 {
+					t.Errorf("%s %s %s, canceled: canceled count rose by %v, want 1", name, method, transport, got-canceled)
 				}
-				if got := counted(t, n, method, call.unserved); got != unserved || seconds(t, n, method) != timed {
-					t.Errorf("%s %s %s, canceled: unserved count rose by %v, latency samples by %d", name, method, way, got-unserved, seconds(t, n, method)-timed)
+				if got := requestCount(t, n, method, call.unserved); got != unserved || latencySamples(t, n, method) != samples {
+					t.Errorf("%s %s %s, canceled: unserved count rose by %v, latency samples by %d, want 0 and 0", name, method, transport, got-unserved, latencySamples(t, n, method)-samples)
 				}
 				if err := call.do(testContext(t)); err == nil {
-					t.Errorf("%s %s %s, timed out: no error", name, method, way)
+					t.Errorf("%s %s %s, timed out: no error", name, method, transport)
 				}
 				await(t, "begun", begun, 1)
 				synctest.Wait()
-				if got := counted(t, n, method, call.unserved); got != unserved+1 {
-					t.Errorf("%s %s %s, timed out: unserved count rose by %v", name, method, way, got-unserved)
+				if got := requestCount(t, n, method, call.unserved); got != unserved+1 {
+					t.Errorf("%s %s %s, timed out: unserved count rose by %v, want 1", name, method, transport, got-unserved)
 				}
 			}
 		}
 	}
 	for _, n := range []*testNode{leader, follower} {
-		if got := counted(t, n, "CallStreamService/Stream", "Internal"); got != 0 {
-			t.Errorf("%v streams were counted as errors", got)
+		if got := requestCount(t, n, "CallStreamService/Stream", "Internal"); got != 0 {
+			t.Errorf("%v streams were counted as errors, want 0", got)
 		}
 	}
 }

@@ -40,7 +40,7 @@ func clusterStatus(t *testing.T, n *testNode) *leasepb.StatusResponse {
 	return resp
 }
 
-func describe(s *leasepb.StatusResponse) string {
+func formatMembers(s *leasepb.StatusResponse) string {
 	var parts []string
 	for _, m := range s.GetMembers() {
 		parts = append(parts, fmt.Sprintf("%s %s %q %s %v %d", m.GetId(), m.GetPeerAddr(), m.GetApiAddr(), m.GetRole(), m.GetHealthy(), m.GetAppliedIndex()))
@@ -55,15 +55,15 @@ func TestStatusOfHealthyCluster(t *testing.T) {
 	follower.locked(func() { follower.digests, follower.peers["n3"] = digests(16, 2, 24, 3, 32, 4), learner.peer })
 	learner.locked(func() { learner.digests, learner.leader = digests(8, 1, 16, 2), api.Leader{ID: "n1"} })
 	s := clusterStatus(t, follower)
-	if want := `n1 p1:1 "n1:7201" leader true 42; n2 p2:1 "n2:7201" follower true 42; n3 p3:1 "n3:7201" learner true 42`; describe(s) != want {
-		t.Errorf("got  %s\nwant %s", describe(s), want)
+	if want := `n1 p1:1 "n1:7201" leader true 42; n2 p2:1 "n2:7201" follower true 42; n3 p3:1 "n3:7201" learner true 42`; formatMembers(s) != want {
+		t.Errorf("got  %s\nwant %s", formatMembers(s), want)
 	}
 	if s.GetClusterId() != "c-1" || s.GetLeader() != "n1" || s.GetTerm() != 7 || s.GetNowMs() != 1_000_000 {
-		t.Errorf("got %v", s)
+		t.Errorf("Status = %v, want cluster c-1, leader n1, term 7 and time 1000000", s)
 	}
 	sum := "02" + strings.Repeat("00", 31)
 	if s.GetDigestIndex() != 16 || fmt.Sprint(s.GetDigests()) != fmt.Sprintf("map[n1:%s n2:%s n3:%s]", sum, sum, sum) {
-		t.Errorf("digests at %d: %v", s.GetDigestIndex(), s.GetDigests())
+		t.Errorf("digests at %d: %v, want three equal digests at 16", s.GetDigestIndex(), s.GetDigests())
 	}
 }
 
@@ -87,10 +87,10 @@ func TestStatusReportsLaggingNodeUnhealthy(t *testing.T) {
 		s := clusterStatus(t, follower)
 		healthy := s.GetMembers()[0].GetHealthy() && s.GetMembers()[1].GetHealthy()
 		if healthy != c.healthy || s.GetMembers()[1].GetAppliedIndex() != c.follows {
-			t.Errorf("%d and %d applied: %s", c.leads, c.follows, describe(s))
+			t.Errorf("%d and %d applied: %s, want the follower's index and healthy = %v", c.leads, c.follows, formatMembers(s), c.healthy)
 		}
 		if compared := s.GetDigestIndex() > 0; c.leads > c.follows && compared == c.healthy {
-			t.Errorf("%d and %d applied: digests are compared at %d", c.leads, c.follows, s.GetDigestIndex())
+			t.Errorf("%d and %d applied: digests are compared at %d, want a comparison only if the follower is unhealthy", c.leads, c.follows, s.GetDigestIndex())
 		}
 	}
 }
@@ -103,26 +103,26 @@ func TestStatusWorksWithoutPeers(t *testing.T) {
 	imposter := start(t, "n7")
 	n.locked(func() { n.peers["n1"], n.peers["n3"] = connect(t, silent.Addr().String()), imposter.peer })
 	s := clusterStatus(t, n)
-	if want := `n1 p1:1 "" follower false 0; n2 p2:1 "n2:7201" follower false 42; n3 p3:1 "" learner false 0`; describe(s) != want {
-		t.Errorf("got  %s\nwant %s", describe(s), want)
+	if want := `n1 p1:1 "" follower false 0; n2 p2:1 "n2:7201" follower false 42; n3 p3:1 "" learner false 0`; formatMembers(s) != want {
+		t.Errorf("got  %s\nwant %s", formatMembers(s), want)
 	}
 	if s.GetLeader() != "" || s.GetDigestIndex() != 0 || len(s.GetDigests()) != 0 {
-		t.Errorf("got %v", s)
+		t.Errorf("Status = %v, want no leader and no digests", s)
 	}
 }
 
 func TestStatusComparesOnlyHealthyDigests(t *testing.T) {
 	leader, follower := startPair(t)
 	leader.locked(func() { leader.digests = digests(8, 1, 16, 2) })
-	lost := start(t, "n3") // reachable, but has no leader
-	lost.locked(func() { lost.digests = digests(24, 7) })
-	follower.locked(func() { follower.digests, follower.peers["n3"] = digests(8, 9), lost.peer })
+	leaderless := start(t, "n3") // reachable, but has no leader
+	leaderless.locked(func() { leaderless.digests = digests(24, 7) })
+	follower.locked(func() { follower.digests, follower.peers["n3"] = digests(8, 9), leaderless.peer })
 	if s := clusterStatus(t, follower); s.GetDigestIndex() != 8 || s.GetDigests()["n1"] == s.GetDigests()["n2"] {
 		t.Errorf("divergence is not reported: %v", s)
 	}
 	follower.locked(func() { follower.digests = nil })
 	if s := clusterStatus(t, follower); s.GetDigestIndex() != 0 || len(s.GetDigests()) != 0 {
-		t.Errorf("got %v", s)
+		t.Errorf("Status = %v, want no digests", s)
 	}
 }
 
@@ -131,7 +131,7 @@ func TestPeerPortReportsState(t *testing.T) {
 	leader.locked(func() { leader.digests = digests(8, 1) })
 	s, err := peerpb.NewPeerServiceClient(leader.peer).State(testContext(t), &peerpb.StateRequest{})
 	if err != nil || s.GetId() != "n1" || s.GetApiAddr() != "n1:7201" || s.GetRole() != "leader" || !s.GetHealthy() || s.GetTerm() != 7 || s.GetAppliedIndex() != 42 || len(s.GetDigests()) != 1 {
-		t.Errorf("got %v, %v", s, err)
+		t.Errorf("State = %v, %v, want healthy leader n1 in term 7 at index 42 with 1 digest", s, err)
 	}
 	_, err = peerpb.NewPeerServiceClient(leader.public).State(testContext(t), &peerpb.StateRequest{})
 	if status.Code(err) != codes.Unimplemented {
@@ -163,10 +163,10 @@ func TestRequestsAreCounted(t *testing.T) {
 		}
 	})
 	_, _ = follower.leases.Renew(testContext(t), renewal("k"))
-	if got := counted(t, follower, "LeaseService/Renew", "LEASE_LOST"); got != 1 {
-		t.Errorf("the receiving node counted %v requests", got)
+	if got := requestCount(t, follower, "LeaseService/Renew", "LEASE_LOST"); got != 1 {
+		t.Errorf("the receiving node counted %v requests, want 1", got)
 	}
-	if got := counted(t, leader, "LeaseService/Renew", "LEASE_LOST"); got != 0 {
+	if got := requestCount(t, leader, "LeaseService/Renew", "LEASE_LOST"); got != 0 {
 		t.Errorf("the leader counted %v forwarded requests, want 0", got)
 	}
 	_, err := api.NewPublicServer(api.Config{}, nil, follower.registry)
@@ -175,8 +175,8 @@ func TestRequestsAreCounted(t *testing.T) {
 	}
 }
 
-// counted returns leasenode_requests_total of n.
-func counted(t *testing.T, n *testNode, method, code string) float64 {
+// requestCount returns leasenode_requests_total of n.
+func requestCount(t *testing.T, n *testNode, method, code string) float64 {
 	t.Helper()
 	families, err := n.registry.Gather()
 	require.NoError(t, err)
@@ -205,7 +205,7 @@ func TestLogsOmitUserDataAboveDebug(t *testing.T) {
 	_, _ = leasepb.NewLeaseServiceClient(conn).Get(testContext(t), &leasepb.GetRequest{Key: []byte("secret")})
 	server.Stop()
 	if log.Len() != 0 {
-		t.Errorf("logged %s", log.String())
+		t.Errorf("logged %q, want nothing", log.String())
 	}
 }
 
@@ -241,10 +241,10 @@ func healthOf(t *testing.T, n *testNode, service string) healthpb.HealthCheckRes
 
 func TestHealthTracksServingState(t *testing.T) {
 	other, n := startLeader(t), start(t, "n2")
-	want := func(what string, whole, local healthpb.HealthCheckResponse_ServingStatus) {
+	want := func(what string, overall, local healthpb.HealthCheckResponse_ServingStatus) {
 		t.Helper()
 		polltest.Eventually(t, 20*time.Second, what, func() bool {
-			return healthOf(t, n, "") == whole && healthOf(t, n, "leasenode.v1.LeaseService") == whole && healthOf(t, n, "leasenode.v1.ClusterService") == local
+			return healthOf(t, n, "") == overall && healthOf(t, n, "leasenode.v1.LeaseService") == overall && healthOf(t, n, "leasenode.v1.ClusterService") == local
 		})
 	}
 	want("no leader is known", down, up)
@@ -269,7 +269,7 @@ func TestReadinessWaitsForCatchUp(t *testing.T) {
 	notReady := func(why string) {
 		t.Helper()
 		if err := n.health.NotReady(); healthOf(t, n, "") != down || err == nil || !strings.HasPrefix(err.Error(), "catching up") {
-			t.Errorf("%s: %v", why, err)
+			t.Errorf("%s: NotReady() = %v, want catching up and NOT_SERVING", why, err)
 		}
 	}
 	notReady("leader index unknown")

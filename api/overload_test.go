@@ -38,7 +38,7 @@ func TestRenewalBurstIsQueuedNotRejected(t *testing.T) {
 			}
 		})
 		client, _ := n.client()
-		request := &leasepb.BatchRenewRequest{Renewals: many(lease.MaxBatchRenew)}
+		request := &leasepb.BatchRenewRequest{Renewals: manyRenewals(lease.MaxBatchRenew)}
 		var all sync.WaitGroup
 		for range batches {
 			all.Go(func() {
@@ -49,7 +49,7 @@ func TestRenewalBurstIsQueuedNotRejected(t *testing.T) {
 		}
 		all.Wait()
 		if perSecond := float64(batches*lease.MaxBatchRenew) / time.Since(began).Seconds(); perSecond < 120_000 {
-			t.Errorf("%.0f renewals per second with commits of %v", perSecond, commit)
+			t.Errorf("%.0f renewals per second with commits of %v, want at least 120000", perSecond, commit)
 		}
 	})
 }
@@ -117,7 +117,7 @@ func TestCancellationReachesLeader(t *testing.T) {
 	for _, n := range []*testNode{leader, follower} {
 		for _, method := range []string{"Acquire", "BatchRenew"} {
 			ctx, cancel := context.WithCancel(t.Context())
-			go func() { _, _ = calls()[method](ctx, n.leases) }()
+			go func() { _, _ = callsByMethod()[method](ctx, n.leases) }()
 			check(method+" at "+n.id, cancel)
 		}
 		conn := requestUnread(t, serveHTTP(t, n), "POST /v1/acquire", `{"key":"k","owner":"o","ttl_ms":1000}`)

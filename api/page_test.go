@@ -24,18 +24,18 @@ import (
 func TestUnreadPagesStayWithinTheBudget(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const budget, connections, records = 8 << 20, 20, 20
-		each := testsize.Pick(100, 20)
-		var made atomic.Int64
+		perConn := testsize.Pick(100, 20)
+		var built atomic.Int64
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{SendBudget: budget}, func(f *fakeNode) {
 			for i := range records {
 				f.records = append(f.records, lease.Record{Key: fmt.Sprintf("k%02d", i), Owner: "o", Epoch: 1, LeaseUntil: at(9_000_000), Attributes: map[string]string{"a": strings.Repeat("x", 4000)}})
 			}
-			f.listed = func() { made.Add(1) }
+			f.afterList = func() { built.Add(1) }
 		})
 		request := &leasepb.ListRequest{PageSize: records}
 		for range connections {
 			_, conn := n.client()
-			for range each {
+			for range perConn {
 				stream, err := conn.NewStream(t.Context(), &grpc.StreamDesc{}, leasepb.LeaseService_List_FullMethodName)
 				require.NoError(t, err)
 				require.NoError(t, stream.SendMsg(request))
@@ -43,24 +43,24 @@ func TestUnreadPagesStayWithinTheBudget(t *testing.T) {
 		}
 		synctest.Wait()
 		used := gauge(t, n.testNode, pendingBytes)
-		if pages := made.Load(); used > budget || used < budget/2 || pages > budget/(4000*records) {
-			t.Errorf("%d pages were built and %.0f of %d bytes are pending", pages, used, budget)
+		if pages := built.Load(); used > budget || used < budget/2 || pages > budget/(4000*records) {
+			t.Errorf("%d pages were built and %.0f of %d bytes are pending, want half to all of the budget used", pages, used, budget)
 		}
 		client, _ := n.client()
 		began := time.Now()
 		for range 10 {
 			page, err := client.List(testContext(t), request)
 			if err != nil || len(page.GetLeases()) != records {
-				t.Fatalf("after %v: %d records, %v", time.Since(began), len(page.GetLeases()), err)
+				t.Fatalf("List after %v: %d records, %v, want %d records", time.Since(began), len(page.GetLeases()), err, records)
 			}
 		}
 		if took := time.Since(began); took > 10*time.Second {
-			t.Errorf("it took %v to read 10 pages", took)
+			t.Errorf("it took %v to read 10 pages, want at most 10s", took)
 		}
 		time.Sleep(time.Minute)
 		synctest.Wait()
 		if used := gauge(t, n.testNode, pendingBytes); used > budget {
-			t.Errorf("%.0f bytes are pending", used)
+			t.Errorf("%.0f bytes are pending, want at most %d", used, budget)
 		}
 	})
 }

@@ -40,7 +40,7 @@ func TestPortRoutesByFirstBytes(t *testing.T) {
 			send(first)
 			conn, err := server.Accept()
 			if err != nil || time.Since(start) > 0 {
-				t.Fatalf("%q: %v after %v", first, err, time.Since(start))
+				t.Fatalf("%q: Accept = %v after %v, want immediate success", first, err, time.Since(start))
 			}
 			time.Sleep(time.Minute) // no deadline remains
 			got := make([]byte, len(first))

@@ -52,7 +52,7 @@ func TestReadOfUnknownKeyIsFree(t *testing.T) {
 	n := startLeader(t)
 	a := get(t, n, 0)
 	if string(a.GetRecord().GetKey()) != "k" || a.GetRecord().GetEpoch() != 0 || a.GetRemainingMs() != 0 || n.ticks != 0 {
-		t.Errorf("got %v after %d ticks", a, n.ticks)
+		t.Errorf("Get = %v after %d ticks, want a free key and no ticks", a, n.ticks)
 	}
 }
 
@@ -64,15 +64,15 @@ func TestReadReportsExpiryOnlyOnceCommitted(t *testing.T) {
 		n.tick = func(context.Context) error { return nil } // succeeds without advancing the clock
 	})
 	if a := get(t, n, 0); a.GetRemainingMs() != 500 || a.GetNowMs() != 1_000_000 {
-		t.Errorf("got %v: the log has the lease held for another 500 ms", a)
+		t.Errorf("Get = %v, want 500 ms remaining at 1000000", a)
 	}
 	if n.ticks == 0 || n.ticks > 2 {
-		t.Errorf("%d ticks for one read", n.ticks)
+		t.Errorf("%d ticks for one read, want 1 or 2", n.ticks)
 	}
 }
 
 func TestReadWithoutConfirmationIsUnavailable(t *testing.T) {
-	for name, breakIt := range map[string]func(*fakeNode){
+	for name, injectFault := range map[string]func(*fakeNode){
 		"no confirmation": func(f *fakeNode) { f.confirm = func(context.Context) error { return lease.ErrUnavailable } },
 		"tick unknown":    func(f *fakeNode) { f.tick = func(context.Context) error { return lease.ErrOutcomeUnknown } },
 		"tick impossible": func(f *fakeNode) { f.tick = func(context.Context) error { return lease.ErrUnavailable } },
@@ -84,7 +84,7 @@ func TestReadWithoutConfirmationIsUnavailable(t *testing.T) {
 		n.locked(func() {
 			n.records = []lease.Record{{Key: "k", Owner: "o", Epoch: 1, LeaseUntil: at(1_000_500)}}
 			n.reading = at(1_000_500)
-			breakIt(n.fakeNode)
+			injectFault(n.fakeNode)
 		})
 		_, err := n.leases.Get(testContext(t), &leasepb.GetRequest{Key: []byte("k")})
 		t.Run(name, func(t *testing.T) { wantCode(t, err, wire.Mutates, lease.CodeUnavailable) })
@@ -99,15 +99,15 @@ func TestStaleReadNeedsNoLeader(t *testing.T) {
 		n.entries = []lease.HistoryEntry{{Index: 1, Op: lease.OpAcquire, Key: "k", Owner: "o", Epoch: 1}}
 	})
 	if a := get(t, n, stale); a.GetRemainingMs() != 500 || a.GetRecord().GetEpoch() != 1 {
-		t.Errorf("got %v", a)
+		t.Errorf("stale Get = %v, want epoch 1 with 500 ms remaining", a)
 	}
 	list, err := n.leases.List(testContext(t), &leasepb.ListRequest{Consistency: stale})
 	if err != nil || len(list.GetLeases()) != 1 || list.GetNowMs() != 1_000_000 {
-		t.Errorf("got %v, %v", list, err)
+		t.Errorf("stale List = %v, %v, want 1 lease at 1000000", list, err)
 	}
 	history, err := n.leases.History(testContext(t), &leasepb.HistoryRequest{Consistency: stale})
 	if err != nil || len(history.GetEntries()) != 1 {
-		t.Errorf("got %v, %v", history, err)
+		t.Errorf("stale History = %v, %v, want 1 entry", history, err)
 	}
 }
 
@@ -151,11 +151,11 @@ func TestListCompletesDuringContinuousExpiry(t *testing.T) {
 	})
 	resp, err := n.leases.List(testContext(t), &leasepb.ListRequest{})
 	if err != nil || n.ticks != 2 {
-		t.Fatalf("%v after %d ticks", err, n.ticks)
+		t.Fatalf("List = %v after %d ticks, want success after 2", err, n.ticks)
 	}
 	for i, l := range resp.GetLeases() {
 		if want := max(0, 1_000_000+int64(i)-resp.GetNowMs()); l.GetRemainingMs() != want {
-			t.Errorf("%v: want %d at %d", l, want, resp.GetNowMs())
+			t.Errorf("listed %v, want %d ms remaining at %d", l, want, resp.GetNowMs())
 		}
 	}
 }
@@ -180,7 +180,7 @@ func TestHistoryPagination(t *testing.T) {
 		}
 	}
 	if fmt.Sprint(seen) != "[1 2 3 4 5 6 7]" {
-		t.Errorf("got %v", seen)
+		t.Errorf("History indexes = %v, want 1 to 7", seen)
 	}
 }
 
@@ -192,11 +192,11 @@ func TestPageTokenIsBoundToRequest(t *testing.T) {
 	})
 	list, err := n.leases.List(testContext(t), &leasepb.ListRequest{Prefix: []byte("a"), PageSize: 1})
 	if err != nil || list.GetNextPageToken() == "" {
-		t.Fatalf("%v, %v", list, err)
+		t.Fatalf("List = %v, %v, want a page token", list, err)
 	}
 	history, err := n.leases.History(testContext(t), &leasepb.HistoryRequest{Key: []byte("a1"), PageSize: 1})
 	if err != nil || history.GetNextPageToken() == "" {
-		t.Fatalf("%v, %v", history, err)
+		t.Fatalf("History = %v, %v, want a page token", history, err)
 	}
 	token := list.GetNextPageToken()
 	for name, req := range map[string]*leasepb.ListRequest{

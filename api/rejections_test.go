@@ -81,7 +81,7 @@ func TestRejectionsAreBounded(t *testing.T) {
 	_, _ = n.leases.Renew(testContext(t), renewal("new"))
 	got, _ := rejectionsAt(testContext(t), t, n, &leasepb.RejectionsRequest{Prefix: []byte("old/")})
 	if !slices.Equal(got, []string{"n1 renew old/repeated o LEASE_LOST 2"}) {
-		t.Errorf("got %q", got)
+		t.Errorf("Rejections = %q, want only old/repeated, with count 2", got)
 	}
 }
 
@@ -93,10 +93,10 @@ func TestRejectionsFollowThePolicy(t *testing.T) {
 	_, _ = client.BatchRenew(ctx, &leasepb.BatchRenewRequest{Renewals: []*leasepb.RenewRequest{renewal("mail/1"), renewal("jobs/1")}})
 	got, _ := rejectionsAt(ctx, t, n, &leasepb.RejectionsRequest{Prefix: []byte("jobs/")})
 	if !slices.Equal(got, []string{"n1 renew jobs/1 o FORBIDDEN 2"}) {
-		t.Errorf("got %q", got)
+		t.Errorf("Rejections = %q, want only jobs/1, FORBIDDEN twice", got)
 	}
 	_, err := leasepb.NewClusterServiceClient(n.public).Rejections(ctx, &leasepb.RejectionsRequest{})
 	if lease.CodeOf(wire.FromCall(err, wire.Reads)) != lease.CodeForbidden {
-		t.Errorf("Rejections for all keys: %v", err)
+		t.Errorf("Rejections for all keys: %v, want FORBIDDEN", err)
 	}
 }

@@ -120,7 +120,7 @@ func TestUnreadBatchesUseBoundedMemory(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it measures the heap for seconds; TestUnreadSmallResponsesStayWithinTheBudget has the budget")
 	}
-	const budget, connections, each = 16 << 20, 6, 15 // 370 MB of responses
+	const budget, connections, perConn = 16 << 20, 6, 15 // 370 MB of responses
 	n := startWith(t, "n1", func(f *fakeNode, node *api.Config) {
 		f.leads, f.leader, f.propose = true, api.Leader{ID: "n1", APIAddr: "n1:7201"}, grantLarge
 		node.ResponseBudget = budget
@@ -131,35 +131,35 @@ func TestUnreadBatchesUseBoundedMemory(t *testing.T) {
 	var sending sync.WaitGroup
 	t.Cleanup(sending.Wait)
 	before := heap()
-	request := &leasepb.BatchRenewRequest{Renewals: many(lease.MaxBatchRenew)}
+	request := &leasepb.BatchRenewRequest{Renewals: manyRenewals(lease.MaxBatchRenew)}
 	for i := range connections {
 		conn, pause := connectPausing(t, dial)
 		if i%2 == 0 {
 			pause()
 		}
-		for range each {
+		for range perConn {
 			sending.Go(func() { // the server may stop reading, or close the connection
 				_, _ = sendUnread(t, conn, leasepb.LeaseService_BatchRenew_FullMethodName, request)
 			})
 		}
 	}
-	own := &leasepb.BatchRenewRequest{Renewals: many(100)}
-	most, slowest := 0.0, time.Duration(0)
+	own := &leasepb.BatchRenewRequest{Renewals: manyRenewals(100)}
+	peakUnread, slowest := 0.0, time.Duration(0)
 	for end := time.Now().Add(4 * time.Second); time.Now().Before(end); {
 		began := time.Now()
 		if result, err := n.leases.BatchRenew(testContext(t), own); err != nil || len(result.GetResults()) != 100 {
-			t.Fatalf("%d results: %v", len(result.GetResults()), err)
+			t.Fatalf("BatchRenew = %d results, %v, want 100", len(result.GetResults()), err)
 		}
 		require.NoError(t, errOf(n.leases.Renew(testContext(t), renewal("k"))))
 		slowest = max(slowest, time.Since(began))
-		most = max(most, gauge(t, n, unreadBytes))
+		peakUnread = max(peakUnread, gauge(t, n, unreadBytes))
 	}
-	if most < budget/4 || most > 2*budget {
-		t.Errorf("at most %.0f bytes were unread, with a budget of %d", most, budget)
+	if peakUnread < budget/4 || peakUnread > 2*budget {
+		t.Errorf("peak unread bytes = %.0f, want 0.25 to 2 times %d", peakUnread, budget)
 	}
-	var kept int // includes the clients, which run in this process
-	polltest.Eventually(t, 20*time.Second, "the heap is within its limit", func() bool { kept = heap() - before; return kept < 4*budget })
-	t.Logf("%d MiB are in use; at most %.0f MiB were unread; %.0f connections were closed; the slowest renewals took %v", kept>>20, most/(1<<20), gauge(t, n, unreadClosed), slowest)
+	var heapGrowth int // includes the clients, which run in this process
+	polltest.Eventually(t, 20*time.Second, "the heap is within its limit", func() bool { heapGrowth = heap() - before; return heapGrowth < 4*budget })
+	t.Logf("%d MiB are in use; at most %.0f MiB were unread; %.0f connections were closed; the slowest renewals took %v", heapGrowth>>20, peakUnread/(1<<20), gauge(t, n, unreadClosed), slowest)
 }
 
 // At its limit of unread responses, a client's next batch waits while the client reads, and is
@@ -175,7 +175,7 @@ func TestBatchWaitsOnlyForItsOwnClient(t *testing.T) {
 			defer n.mu.Unlock()
 			return len(n.proposed)
 		}
-		large := &leasepb.BatchRenewRequest{Renewals: many(lease.MaxBatchRenew)}
+		large := &leasepb.BatchRenewRequest{Renewals: manyRenewals(lease.MaxBatchRenew)}
 		_, conn := n.client()
 		var streams []grpc.ClientStream
 		for range 3 {
@@ -202,7 +202,7 @@ func TestBatchWaitsOnlyForItsOwnClient(t *testing.T) {
 			_, err := leasepb.NewLeaseServiceClient(conn).BatchRenew(testContext(t), large)
 			wantCode(t, err, wire.Mutates, lease.CodeExhausted)
 			if took := time.Since(began); took != wait || proposed() != 4*lease.MaxBatchRenew {
-				t.Errorf("rejected after %v, with %d proposed", took, proposed())
+				t.Errorf("rejected after %v, with %d proposed, want after %v with no new proposals", took, proposed(), wait)
 			}
 		}
 		if _, err := leasepb.NewLeaseServiceClient(conn).Renew(testContext(t), renewal("k")); err != nil {
@@ -223,24 +223,24 @@ func TestQueuedBatchesDoNotBlockOthers(t *testing.T) {
 			f.propose, f.responseBudget, f.callBudget = grantLarge, 10<<20, 8<<20 // 2 MiB are for renewals
 		})
 		_, conn := n.client()
-		for range testsize.Pick(200, 110) { // each counts as 170 KiB
-			require.NoError(t, errOf(sendUnread(t, conn, leasepb.LeaseService_BatchRenew_FullMethodName, &leasepb.BatchRenewRequest{Renewals: many(lease.MaxBatchRenew)})))
+		for range testsize.Pick(200, 110) { // perConn counts as 170 KiB
+			require.NoError(t, errOf(sendUnread(t, conn, leasepb.LeaseService_BatchRenew_FullMethodName, &leasepb.BatchRenewRequest{Renewals: manyRenewals(lease.MaxBatchRenew)})))
 		}
 		synctest.Wait()
 		if used := gauge(t, n.testNode, "leasenode_call_bytes"); used < 1<<20 || used > 4<<20 {
-			t.Errorf("%.0f bytes are in use by calls", used)
+			t.Errorf("%.0f bytes are in use by calls, want 1 to 4 MiB", used)
 		}
 		other, _ := n.client()
 		began := time.Now()
 		for range 3 {
-			if _, err := other.BatchRenew(testContext(t), &leasepb.BatchRenewRequest{Renewals: many(lease.MaxBatchRenew)}); err != nil || time.Since(began) > 0 {
-				t.Errorf("after %v: %v", time.Since(began), err)
+			if _, err := other.BatchRenew(testContext(t), &leasepb.BatchRenewRequest{Renewals: manyRenewals(lease.MaxBatchRenew)}); err != nil || time.Since(began) > 0 {
+				t.Errorf("another client's BatchRenew after %v: %v, want immediate success", time.Since(began), err)
 			}
 		}
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
 		if used := gauge(t, n.testNode, "leasenode_call_bytes"); used != 0 {
-			t.Errorf("%.0f bytes are in use by calls of a client that does not read", used)
+			t.Errorf("%.0f bytes are in use by calls of a client that does not read, want 0", used)
 		}
 	})
 }
@@ -255,12 +255,12 @@ func TestQueuedListingsDoNotBlockOthers(t *testing.T) {
 			}
 		})
 		_, conn := n.client()
-		for range 600 { // each counts as 16 KiB
+		for range 600 { // perConn counts as 16 KiB
 			require.NoError(t, errOf(sendUnread(t, conn, leasepb.LeaseService_List_FullMethodName, &leasepb.ListRequest{PageSize: lease.MaxPageSize})))
 		}
 		synctest.Wait()
 		if used := gauge(t, n.testNode, "leasenode_call_bytes"); used > 3<<20 {
-			t.Errorf("%.0f bytes are in use by listings that wait", used)
+			t.Errorf("%.0f bytes are in use by listings that wait, want at most 3 MiB", used)
 		}
 		other, _ := n.client()
 		if _, err := other.Renew(testContext(t), renewal("k")); err != nil {
@@ -274,17 +274,17 @@ func TestQueuedListingsDoNotBlockOthers(t *testing.T) {
 func TestBatchesWaitForResponseCapacity(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) { f.responseBudget = 10 << 20 })
-		h := hold(n.testNode)
+		h := blockProposals(n.testNode)
 		for range 5 {
 			_, conn := n.client()
-			require.NoError(t, errOf(sendUnread(t, conn, leasepb.LeaseService_BatchRenew_FullMethodName, &leasepb.BatchRenewRequest{Renewals: many(lease.MaxBatchRenew)})))
+			require.NoError(t, errOf(sendUnread(t, conn, leasepb.LeaseService_BatchRenew_FullMethodName, &leasepb.BatchRenewRequest{Renewals: manyRenewals(lease.MaxBatchRenew)})))
 		}
 		for _, begun := range []int{2, 3, 4, 5, 5} {
 			synctest.Wait()
 			if got := len(h.begun); got != begun {
 				t.Errorf("%d batches have begun, want %d", got, begun)
 			}
-			h.let <- struct{}{}
+			h.unblock <- struct{}{}
 		}
 	})
 }
@@ -327,7 +327,7 @@ func TestUnreadSmallResponsesStayWithinTheBudget(t *testing.T) {
 					send(t, conn)
 					synctest.Wait()
 					if unread := gauge(t, n.testNode, unreadBytes); unread > 2*budget {
-						t.Errorf("%.0f bytes are unread, of a budget of %d", unread, budget)
+						t.Errorf("%.0f bytes are unread, want at most twice %d", unread, budget)
 					}
 					if _, err := client.Renew(testContext(t), renewal("k")); err != nil {
 						t.Error(err)
@@ -340,7 +340,7 @@ func TestUnreadSmallResponsesStayWithinTheBudget(t *testing.T) {
 				synctest.Wait()
 				unread, closed := gauge(t, n.testNode, unreadBytes), gauge(t, n.testNode, unreadClosed)
 				if unread > budget || unread < budget/4 || closed == 0 || closed == connections {
-					t.Errorf("%.0f bytes are unread, of a budget of %d, and %.0f of %d connections were closed", unread, budget, closed, connections)
+					t.Errorf("%.0f bytes are unread, want 0.25 to 1 times %d; %.0f of %d connections were closed, want only some", unread, budget, closed, connections)
 				}
 			})
 		})

@@ -20,7 +20,7 @@ func TestWaitsAreForwarded(t *testing.T) {
 			polls = append(polls, p)
 			return lease.Result{}, &lease.HeldError{Record: lease.Record{Key: "k", Owner: "first", Epoch: 3}, Remaining: time.Second, QueuePosition: 7}
 		}
-		leader.handOver = func(_ context.Context, m lease.Mutation, owner string) (lease.Result, error) {
+		leader.releaseTo = func(_ context.Context, m lease.Mutation, owner string) (lease.Result, error) {
 			to = append(to, owner)
 			return lease.Result{Record: lease.Record{Key: m.Key, Owner: m.Owner, Epoch: m.Epoch}, Changed: true}, nil
 		}
@@ -29,26 +29,26 @@ func TestWaitsAreForwarded(t *testing.T) {
 		_, err := n.leases.Acquire(testContext(t), &leasepb.AcquireRequest{Key: []byte("k"), Owner: []byte("o"), TtlMs: 4000, RequestId: []byte("r"), WaitMs: 900, WaitedMs: 100})
 		held, ok := wire.FromCall(err, wire.Mutates).(*lease.HeldError)
 		if !ok || held.QueuePosition != 7 || held.Record.Owner != "first" {
-			t.Errorf("%s: %v", n.id, err)
+			t.Errorf("Acquire at %s = %v, want held by first with queue position 7", n.id, err)
 		}
 		if _, err := n.leases.Release(testContext(t), &leasepb.ReleaseRequest{Key: []byte("k"), Owner: []byte("o"), Epoch: 3, To: []byte("next")}); err != nil {
-			t.Errorf("%s: %v", n.id, err)
+			t.Errorf("Release at %s: %v", n.id, err)
 		}
 	}
 	if len(polls) != 2 || polls[1].Wait != 900*time.Millisecond || polls[1].Waited != 100*time.Millisecond || polls[1].Mutation.RequestID != "r" {
-		t.Errorf("unexpected polls on the leader: %+v", polls)
+		t.Errorf("polls on the leader = %+v, want 2 with the request's ID and wait times", polls)
 	}
 	if len(to) != 2 || to[1] != "next" {
-		t.Errorf("%q", to)
+		t.Errorf("successors = %q, want next twice", to)
 	}
 	rejection := lease.NotWaitingError{Key: "k", Owner: "next"}
 	leader.locked(func() {
-		leader.handOver = func(context.Context, lease.Mutation, string) (lease.Result, error) { return lease.Result{}, &rejection }
+		leader.releaseTo = func(context.Context, lease.Mutation, string) (lease.Result, error) { return lease.Result{}, &rejection }
 	})
 	for _, n := range []*testNode{leader, follower} {
 		_, err := n.leases.Release(testContext(t), &leasepb.ReleaseRequest{Key: []byte("k"), Owner: []byte("o"), Epoch: 3, To: []byte("next")})
 		if got, ok := wire.FromCall(err, wire.Mutates).(*lease.NotWaitingError); !ok || *got != rejection {
-			t.Errorf("%s: %v", n.id, err)
+			t.Errorf("Release at %s = %v, want %+v", n.id, err, rejection)
 		}
 	}
 }

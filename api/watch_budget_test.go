@@ -22,26 +22,26 @@ import (
 
 const pendingBytes = "leasenode_watch_send_pending_bytes"
 
-// large returns changes to n records of about 4 KiB each.
-func large(round, n int) (changes []eventlog.RecordChange) {
+// largeChanges returns changes to n records of about 4 KiB each.
+func largeChanges(round, n int) (changes []eventlog.RecordChange) {
 	for i := range n {
-		c := granted(fmt.Sprintf("k/%03d", i), map[string]string{"a": strings.Repeat("x", 4000)})
+		c := grantChange(fmt.Sprintf("k/%03d", i), map[string]string{"a": strings.Repeat("x", 4000)})
 		c.Before, c.After.Epoch = new(*c.After), uint64(round)
 		changes = append(changes, c)
 	}
 	return changes
 }
 
-// reading consumes a watch without delay.
-type reading struct {
-	mu     sync.Mutex
-	events []lease.Event
-	late   time.Duration // the highest event latency
-	err    error
+// watchReader consumes a watch without delay.
+type watchReader struct {
+	mu         sync.Mutex
+	events     []lease.Event
+	maxLatency time.Duration // the highest event latency
+	err        error
 }
 
-// read reads stream until it fails. begun is when each log entry was written.
-func (r *reading) read(stream grpc.ServerStreamingClient[leasepb.WatchResponse], begun *sync.Map) {
+// read reads stream until it fails. writtenAt is when each log entry was written.
+func (r *watchReader) read(stream grpc.ServerStreamingClient[leasepb.WatchResponse], writtenAt *sync.Map) {
 	for {
 		m, err := stream.Recv()
 		r.mu.Lock()
@@ -50,8 +50,8 @@ func (r *reading) read(stream grpc.ServerStreamingClient[leasepb.WatchResponse],
 			return
 		}
 		for _, e := range m.GetEvents() {
-			if at, ok := begun.Load(e.GetIndex()); ok {
-				r.late = max(r.late, time.Since(at.(time.Time)))
+			if at, ok := writtenAt.Load(e.GetIndex()); ok {
+				r.maxLatency = max(r.maxLatency, time.Since(at.(time.Time)))
 			}
 			r.events = append(r.events, lease.Event{Index: e.GetIndex()})
 		}
@@ -66,14 +66,14 @@ func TestUnreadWatchesStayWithinTheBudget(t *testing.T) {
 	t.Run("one on a connection", func(t *testing.T) { unreadWatches(t, 40, 1) })
 }
 
-// unreadWatches opens each watches per connection. One message is a tenth of the budget.
-func unreadWatches(t *testing.T, connections, each int) {
+// unreadWatches opens perConn watches per connection. One message is a tenth of the budget.
+func unreadWatches(t *testing.T, connections, perConn int) {
 	bubble.Test(t, func(t *testing.T) {
 		const budget = 1 << 20
 		entries := testsize.Pick(60, 40)
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{SendBudget: budget}, func(*fakeNode) {})
-		var begun sync.Map
-		var readers [3]reading
+		var writtenAt sync.Map
+		var readers [3]watchReader
 		var reads sync.WaitGroup
 		var cancels []func()
 		defer func() {
@@ -84,8 +84,8 @@ func unreadWatches(t *testing.T, connections, each int) {
 		}()
 		for i := range readers {
 			client, _ := n.client()
-			stream, cancel := n.begin(client, &leasepb.WatchRequest{})
-			reads.Go(func() { readers[i].read(stream, &begun) })
+			stream, cancel := n.startWatch(client, &leasepb.WatchRequest{})
+			reads.Go(func() { readers[i].read(stream, &writtenAt) })
 			cancels = append(cancels, cancel)
 		}
 		synctest.Wait()
@@ -94,14 +94,14 @@ func unreadWatches(t *testing.T, connections, each int) {
 			if round == 3 { // the readers have priority by now
 				for range connections {
 					client, _ := n.client()
-					for range each {
-						n.begin(client, &leasepb.WatchRequest{})
+					for range perConn {
+						n.startWatch(client, &leasepb.WatchRequest{})
 					}
 				}
 				synctest.Wait()
 			}
 			before := time.Now()
-			begun.Store(n.applyEntry(large(round+1, 24)...), before)
+			writtenAt.Store(n.applyEntry(largeChanges(round+1, 24)...), before)
 			if took := time.Since(before); took > 0 {
 				t.Errorf("the writer was blocked for %v", took)
 			}
@@ -116,35 +116,35 @@ func unreadWatches(t *testing.T, connections, each int) {
 		closed := gauge(t, n.testNode, "leasenode_slow_watch_connections_closed_total")
 		t.Logf("at most %.0f of %d bytes were pending; %v connections were closed", highest, budget, closed)
 		if highest > budget || highest < budget/2 {
-			t.Errorf("at most %.0f of %d bytes were pending", highest, budget)
+			t.Errorf("peak pending bytes = %.0f, want half to all of %d", highest, budget)
 		}
-		if closed < float64(connections)*3/4 || each > 1 && closed != float64(connections) {
-			t.Errorf("%v connections of %d were closed", closed, connections)
+		if closed < float64(connections)*3/4 || perConn > 1 && closed != float64(connections) {
+			t.Errorf("%v connections of %d were closed, want all (three quarters with one watch each)", closed, connections)
 		}
 		for i := range readers {
 			r := &readers[i]
 			r.mu.Lock()
-			if r.err != nil || len(r.events) != entries*24 || r.late > 2500*time.Millisecond {
-				t.Errorf("reader %d: %d events, the latest after %v: %v", i, len(r.events), r.late, r.err)
+			if r.err != nil || len(r.events) != entries*24 || r.maxLatency > 2500*time.Millisecond {
+				t.Errorf("reader %d: %d events, the latest after %v: %v, want all events within 2.5s", i, len(r.events), r.maxLatency, r.err)
 			}
-			t.Logf("highest event latency: %v", r.late)
+			t.Logf("highest event latency: %v", r.maxLatency)
 			r.mu.Unlock()
 		}
 		// The remaining watches block no other client.
 		left := gauge(t, n.testNode, "leasenode_watchers") - float64(len(readers))
-		if left != (float64(connections)-closed)*float64(each) {
-			t.Errorf("%v unread watches are left", left)
+		if left != (float64(connections)-closed)*float64(perConn) {
+			t.Errorf("%v unread watches are left, want %d per open connection", left, perConn)
 		}
 	})
 }
 
 // A message counts for exactly as long as gRPC retains it, even after its watch is canceled.
 func TestWatchMessageCountsUntilReadOrClosed(t *testing.T) {
-	for name, letGo := range map[string]func(stream grpc.ServerStreamingClient[leasepb.WatchResponse], cancel func(), conn *grpc.ClientConn){
+	for name, release := range map[string]func(stream grpc.ServerStreamingClient[leasepb.WatchResponse], cancel func(), conn *grpc.ClientConn){
 		"by reading": func(stream grpc.ServerStreamingClient[leasepb.WatchResponse], _ func(), _ *grpc.ClientConn) {
 			_, err := drain(stream)
 			if _, ok := errors.AsType[*lease.WatchTooSlowError](err); !ok {
-				t.Errorf("got %v", err)
+				t.Errorf("Recv = %v, want WatchTooSlowError", err)
 			}
 		},
 		"by cancelling": func(_ grpc.ServerStreamingClient[leasepb.WatchResponse], cancel func(), _ *grpc.ClientConn) { cancel() },
@@ -156,22 +156,22 @@ func TestWatchMessageCountsUntilReadOrClosed(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
 				n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(*fakeNode) {})
 				client, conn := n.client()
-				stream, cancel := n.begin(client, &leasepb.WatchRequest{})
+				stream, cancel := n.startWatch(client, &leasepb.WatchRequest{})
 				synctest.Wait()
-				n.applyEntry(large(1, 24)...)
+				n.applyEntry(largeChanges(1, 24)...)
 				time.Sleep(20 * time.Second)
-				if cut := gauge(t, n.testNode, "leasenode_slow_watchers_total"); cut != 0 {
-					t.Errorf("%v watches were canceled too early", cut)
+				if canceled := gauge(t, n.testNode, "leasenode_slow_watchers_total"); canceled != 0 {
+					t.Errorf("%v watches were canceled too early", canceled)
 				}
 				time.Sleep(20 * time.Second)
-				cut, left := gauge(t, n.testNode, "leasenode_slow_watchers_total"), gauge(t, n.testNode, "leasenode_watchers")
-				if kept := gauge(t, n.testNode, pendingBytes); cut != 1 || left != 0 || kept < 90_000 || kept > 110_000 {
-					t.Errorf("%v watches canceled, %v open, %v bytes pending", cut, left, kept)
+				canceled, left := gauge(t, n.testNode, "leasenode_slow_watchers_total"), gauge(t, n.testNode, "leasenode_watchers")
+				if pending := gauge(t, n.testNode, pendingBytes); canceled != 1 || left != 0 || pending < 90_000 || pending > 110_000 {
+					t.Errorf("%v watches canceled, %v open, %v bytes pending, want 1, 0 and about 100000", canceled, left, pending)
 				}
-				letGo(stream, cancel, conn)
+				release(stream, cancel, conn)
 				synctest.Wait()
-				if kept := gauge(t, n.testNode, pendingBytes); kept != 0 {
-					t.Errorf("%v bytes are still counted, want 0", kept)
+				if pending := gauge(t, n.testNode, pendingBytes); pending != 0 {
+					t.Errorf("%v bytes are still counted, want 0", pending)
 				}
 			})
 		})
@@ -186,28 +186,28 @@ func TestWatchBudgetIsLimitedPerConnection(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{SendBudget: budget}, func(*fakeNode) {})
 		client, _ := n.client()
 		for range 20 {
-			n.begin(client, &leasepb.WatchRequest{Prefix: []byte("k/")})
+			n.startWatch(client, &leasepb.WatchRequest{Prefix: []byte("k/")})
 		}
-		beside, _ := n.begin(client, &leasepb.WatchRequest{Prefix: []byte("k/")})
+		sameConn, _ := n.startWatch(client, &leasepb.WatchRequest{Prefix: []byte("k/")})
 		other, _ := n.client()
-		apart, _ := n.begin(other, &leasepb.WatchRequest{Prefix: []byte("k/")})
-		take(t, beside)
-		take(t, apart)
+		otherConn, _ := n.startWatch(other, &leasepb.WatchRequest{Prefix: []byte("k/")})
+		recvUpdate(t, sameConn)
+		recvUpdate(t, otherConn)
 		synctest.Wait()
-		n.applyEntry(large(1, 24)...)
-		take(t, apart)
+		n.applyEntry(largeChanges(1, 24)...)
+		recvUpdate(t, otherConn)
 		synctest.Wait()
 		if used := gauge(t, n.testNode, pendingBytes); used > budget/8+budget/64 || used < budget/16 {
-			t.Errorf("one connection has %v bytes of %d", used, budget)
+			t.Errorf("one connection has %v bytes of %d, want a sixteenth to about an eighth", used, budget)
 		}
 		began := time.Now()
-		_, err := drain(beside)
+		_, err := drain(sameConn)
 		if took := time.Since(began); took < time.Second || took > 2*time.Second {
-			t.Errorf("the watch was blocked for %v: %v", took, err)
+			t.Errorf("the watch was blocked for %v: %v, want 1s to 2s", took, err)
 		}
-		n.applyEntry(large(2, 24)...)
-		if u := take(t, apart); len(u.Events) != 24 {
-			t.Errorf("got %+v", u)
+		n.applyEntry(largeChanges(2, 24)...)
+		if u := recvUpdate(t, otherConn); len(u.Events) != 24 {
+			t.Errorf("update = %+v, want 24 events", u)
 		}
 	})
 }
@@ -220,23 +220,23 @@ func TestWatchSmallMessagesBypassLargeOnes(t *testing.T) {
 		var small []grpc.ServerStreamingClient[leasepb.WatchResponse]
 		for range 20 {
 			client, _ := n.client()
-			n.begin(client, &leasepb.WatchRequest{Prefix: []byte("k/")})
+			n.startWatch(client, &leasepb.WatchRequest{Prefix: []byte("k/")})
 			client, _ = n.client()
-			stream, _ := n.begin(client, &leasepb.WatchRequest{Key: []byte("small")})
-			take(t, stream)
+			stream, _ := n.startWatch(client, &leasepb.WatchRequest{Key: []byte("small")})
+			recvUpdate(t, stream)
 			small = append(small, stream)
 		}
 		synctest.Wait()
-		n.applyEntry(large(1, 22)...) // nine of these nearly exhaust the share of large messages
+		n.applyEntry(largeChanges(1, 22)...) // nine of these nearly exhaust the share of large messages
 		synctest.Wait()
 		if used := gauge(t, n.testNode, pendingBytes); used < budget*5/8 || used > budget*7/8 {
-			t.Errorf("large messages use %v of %d bytes", used, budget)
+			t.Errorf("large messages use %v of %d bytes, want 5/8 to 7/8", used, budget)
 		}
 		began := time.Now()
-		n.applyEntry(granted("small", nil))
+		n.applyEntry(grantChange("small", nil))
 		for _, stream := range small {
-			if u := take(t, stream); len(u.Events) != 1 || time.Since(began) > 0 {
-				t.Errorf("after %v: %+v", time.Since(began), u)
+			if u := recvUpdate(t, stream); len(u.Events) != 1 || time.Since(began) > 0 {
+				t.Errorf("update after %v: %+v, want 1 event immediately", time.Since(began), u)
 			}
 		}
 	})
@@ -246,32 +246,32 @@ func TestWatchSmallMessagesBypassLargeOnes(t *testing.T) {
 func TestUnreadListingsStayWithinTheBudget(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const budget, connections, records = 1 << 20, 10, 3000
-		each := testsize.Pick(20, 8)
+		perConn := testsize.Pick(20, 8)
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{SendBudget: budget}, func(*fakeNode) {})
 		var changes []eventlog.RecordChange
 		for i := range records {
-			changes = append(changes, granted(fmt.Sprintf("k/%05d", i), map[string]string{"addr": strings.Repeat("x", 100)}))
+			changes = append(changes, grantChange(fmt.Sprintf("k/%05d", i), map[string]string{"addr": strings.Repeat("x", 100)}))
 		}
 		n.applyEntry(changes...)
 		for range connections {
 			client, _ := n.client()
-			for range each {
-				n.begin(client, &leasepb.WatchRequest{Sync: true})
+			for range perConn {
+				n.startWatch(client, &leasepb.WatchRequest{Sync: true})
 			}
 		}
 		client, _ := n.client()
-		stream, _ := n.begin(client, &leasepb.WatchRequest{Sync: true})
+		stream, _ := n.startWatch(client, &leasepb.WatchRequest{Sync: true})
 		began, seen := time.Now(), 0
-		for u := take(t, stream); ; u = take(t, stream) {
+		for u := recvUpdate(t, stream); ; u = recvUpdate(t, stream) {
 			if used := gauge(t, n.testNode, pendingBytes); used > budget {
-				t.Errorf("%v of %d bytes were pending", used, budget)
+				t.Errorf("%v bytes were pending, want at most %d", used, budget)
 			}
 			if seen += len(u.Records); u.Synced {
 				break
 			}
 		}
 		if took := time.Since(began); seen != records || took > 15*time.Second {
-			t.Errorf("%d records after %v", seen, took)
+			t.Errorf("listed %d records after %v, want %d within 15s", seen, took, records)
 		}
 	})
 }
@@ -282,15 +282,15 @@ func TestWatchListingFailsAfterCompaction(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{Events: 5000}, watch.Options{}, func(*fakeNode) {})
 		var changes []eventlog.RecordChange
 		for i := range 5000 {
-			changes = append(changes, granted(fmt.Sprintf("k/%05d", i), map[string]string{"addr": strings.Repeat("x", 100)}))
+			changes = append(changes, grantChange(fmt.Sprintf("k/%05d", i), map[string]string{"addr": strings.Repeat("x", 100)}))
 		}
 		n.applyEntry(changes...)
 		client, _ := n.client()
-		stream, _ := n.begin(client, &leasepb.WatchRequest{Sync: true})
-		seen := len(take(t, stream).Records)
+		stream, _ := n.startWatch(client, &leasepb.WatchRequest{Sync: true})
+		seen := len(recvUpdate(t, stream).Records)
 		synctest.Wait()
 		for i := range 6000 {
-			n.applyEntry(granted(fmt.Sprintf("z/%05d", i), nil))
+			n.applyEntry(grantChange(fmt.Sprintf("z/%05d", i), nil))
 		}
 		synctest.Wait()
 		for {
@@ -300,8 +300,8 @@ func TestWatchListingFailsAfterCompaction(t *testing.T) {
 			}
 			seen += len(m.GetRecords())
 		}
-		if cut := gauge(t, n.testNode, "leasenode_slow_watchers_total"); cut != 1 || seen > 2000 {
-			t.Errorf("%v watches were canceled, after %d records", cut, seen)
+		if canceled := gauge(t, n.testNode, "leasenode_slow_watchers_total"); canceled != 1 || seen > 2000 {
+			t.Errorf("%v watches were canceled, after %d records, want 1 after at most 2000", canceled, seen)
 		}
 	})
 }
@@ -310,11 +310,11 @@ func TestWatchEncodingIsLimited(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		building := make(chan struct{}, 20)
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
-			f.listed = func() { building <- struct{}{}; <-t.Context().Done() }
+			f.afterList = func() { building <- struct{}{}; <-t.Context().Done() }
 		})
 		for range cap(building) {
 			client, _ := n.client()
-			n.begin(client, &leasepb.WatchRequest{Sync: true})
+			n.startWatch(client, &leasepb.WatchRequest{Sync: true})
 		}
 		time.Sleep(time.Second)
 		require.Len(t, building, 16)

@@ -27,27 +27,27 @@ func TestWatchEndsWithoutALeader(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
 				n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(*fakeNode) {})
 				client, _ := n.client()
-				stream, _ := n.begin(client, &leasepb.WatchRequest{})
+				stream, _ := n.startWatch(client, &leasepb.WatchRequest{})
 				ended := make(chan time.Time, 1)
 				go func() {
 					last := time.Now()
 					for {
 						_, err := stream.Recv()
 						if silent := time.Since(last); silent > 5*time.Second {
-							t.Errorf("silent for %v", silent)
+							t.Errorf("watch was silent for %v, want at most 5s", silent)
 						}
 						if last = time.Now(); err != nil {
 							if err := wire.FromCall(err, wire.Reads); !errors.Is(err, lease.ErrUnavailable) {
-								t.Errorf("ended with %v", err)
+								t.Errorf("watch ended with %v, want ErrUnavailable", err)
 							}
 							ended <- last
 							return
 						}
 					}
 				}()
-				leads := func(does bool) {
+				leads := func(isLeader bool) {
 					n.locked(func() {
-						if n.leads, n.leader = does, (api.Leader{}); does {
+						if n.leads, n.leader = isLeader, (api.Leader{}); isLeader {
 							n.leader = api.Leader{ID: "n1"}
 						}
 					})
@@ -58,7 +58,7 @@ func TestWatchEndsWithoutALeader(t *testing.T) {
 				time.Sleep(3900 * time.Millisecond)
 				leads(true)
 				for i := range 20 {
-					n.applyEntry(granted(fmt.Sprint(i), nil))
+					n.applyEntry(grantChange(fmt.Sprint(i), nil))
 					time.Sleep(900 * time.Millisecond)
 				}
 				leads(false)
@@ -67,13 +67,13 @@ func TestWatchEndsWithoutALeader(t *testing.T) {
 				time.Sleep(6*time.Second + offset)
 				select {
 				case <-ended:
-					t.Fatal("ended with a leader")
+					t.Fatal("watch ended although the node has a leader")
 				default:
 				}
 				leads(false)
 				lost := time.Now()
 				if took := (<-ended).Sub(lost); took < 4*time.Second || took > 8*time.Second {
-					t.Errorf("ended %v after the leader was lost", took)
+					t.Errorf("watch ended %v after the leader was lost, want 4s to 8s", took)
 				}
 			})
 		})
@@ -84,22 +84,22 @@ func TestWatchEndsWithoutALeader(t *testing.T) {
 func TestWatchResumedWithoutLeaderSendsNothing(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(*fakeNode) {})
-		n.applyEntry(granted("k", nil))
+		n.applyEntry(grantChange("k", nil))
 		synctest.Wait()
 		n.locked(func() { n.leads, n.leader = false, api.Leader{} })
 		client, _ := n.client()
 		began := time.Now()
-		stream, _ := n.begin(client, &leasepb.WatchRequest{After: wire.PositionToProto(position(1))})
+		stream, _ := n.startWatch(client, &leasepb.WatchRequest{After: wire.PositionToProto(position(1))})
 		if m, err := stream.Recv(); err == nil || !errors.Is(wire.FromCall(err, wire.Reads), lease.ErrUnavailable) {
-			t.Errorf("got %v, %v", m, err)
+			t.Errorf("Recv = %v, %v, want ErrUnavailable", m, err)
 		}
 		if took := time.Since(began); took < 4*time.Second || took > 8*time.Second {
-			t.Errorf("ended after %v", took)
+			t.Errorf("watch ended after %v, want 4s to 8s", took)
 		}
-		late, _ := n.begin(client, &leasepb.WatchRequest{After: wire.PositionToProto(position(1))})
+		late, _ := n.startWatch(client, &leasepb.WatchRequest{After: wire.PositionToProto(position(1))})
 		n.locked(func() { n.leads, n.leader = true, api.Leader{ID: "n1"} })
-		if u := take(t, late); u.Position != position(1) {
-			t.Errorf("with a leader: %+v", u)
+		if u := recvUpdate(t, late); u.Position != position(1) {
+			t.Errorf("update with a leader: %+v, want position 1", u)
 		}
 	})
 }
@@ -130,28 +130,28 @@ func TestWatchCanBeCanceledDuringLeaderQuery(t *testing.T) {
 			f.id, f.leads, f.peers["n1"] = "n2", false, slowLeader{results: results}
 		})
 		client, _ := n.client()
-		begin := func() (grpc.ServerStreamingClient[leasepb.WatchResponse], context.CancelFunc) {
-			stream, cancel := n.begin(client, &leasepb.WatchRequest{})
+		startWatch := func() (grpc.ServerStreamingClient[leasepb.WatchResponse], context.CancelFunc) {
+			stream, cancel := n.startWatch(client, &leasepb.WatchRequest{})
 			synctest.Wait()
 			return stream, cancel
 		}
-		querying, _ := begin()
-		_, giveUp := begin()
-		var waits []grpc.ServerStreamingClient[leasepb.WatchResponse]
+		querying, _ := startWatch()
+		_, cancelWatch := startWatch()
+		var waiting []grpc.ServerStreamingClient[leasepb.WatchResponse]
 		for range 2 {
-			stream, _ := begin()
-			waits = append(waits, stream)
+			stream, _ := startWatch()
+			waiting = append(waiting, stream)
 		}
-		giveUp()
+		cancelWatch()
 		synctest.Wait()
 		if left := gauge(t, n.testNode, "leasenode_watchers"); left != 3 {
 			t.Errorf("%v watches are open during the query, want 3", left)
 		}
 		results <- 0
-		take(t, querying)
+		recvUpdate(t, querying)
 		results <- 0
-		for _, stream := range waits {
-			take(t, stream)
+		for _, stream := range waiting {
+			recvUpdate(t, stream)
 		}
 	})
 }
@@ -163,14 +163,14 @@ func TestWatchSendsPositionBeforeEvents(t *testing.T) {
 		const events = 25_000
 		var changes []eventlog.RecordChange
 		for i := range events {
-			changes = append(changes, granted(fmt.Sprintf("%05d", i), nil))
+			changes = append(changes, grantChange(fmt.Sprintf("%05d", i), nil))
 		}
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(*fakeNode) {})
-		n.applyEntry(granted("before", nil))
+		n.applyEntry(grantChange("before", nil))
 		synctest.Wait()
 		// Building the first message calls Leader.
 		n.locked(func() {
-			n.named = func() {
+			n.onLeader = func() {
 				n.applyEntry(changes...)
 				if err := n.eventLog.Await(t.Context(), 2); err != nil {
 					t.Error(err)
@@ -178,19 +178,19 @@ func TestWatchSendsPositionBeforeEvents(t *testing.T) {
 			}
 		})
 		client, _ := n.client()
-		stream, cancel := n.begin(client, &leasepb.WatchRequest{})
+		stream, cancel := n.startWatch(client, &leasepb.WatchRequest{})
 		began := time.Now()
-		first := take(t, stream)
+		first := recvUpdate(t, stream)
 		if first.Position != position(1) || len(first.Events) > 0 || time.Since(began) > 0 {
-			t.Fatalf("the first message is at %v and has %d events, after %v", first.Position, len(first.Events), time.Since(began))
+			t.Fatalf("the first message is at %v and has %d events, after %v, want only position 1, immediately", first.Position, len(first.Events), time.Since(began))
 		}
-		if part := take(t, stream); part.Position != (lease.Position{}) || len(part.Events) == 0 || len(part.Events) == events {
-			t.Fatalf("the second message is at %v and has %d events", part.Position, len(part.Events))
+		if part := recvUpdate(t, stream); part.Position != (lease.Position{}) || len(part.Events) == 0 || len(part.Events) == events {
+			t.Fatalf("the second message is at %v and has %d events, want part of the entry and no position", part.Position, len(part.Events))
 		}
 		cancel()
-		again, _ := n.begin(client, &leasepb.WatchRequest{After: wire.PositionToProto(first.Position)})
+		resumed, _ := n.startWatch(client, &leasepb.WatchRequest{After: wire.PositionToProto(first.Position)})
 		for seen := 0; ; {
-			u := take(t, again)
+			u := recvUpdate(t, resumed)
 			for _, e := range u.Events {
 				if want := changes[seen].After.Key; e.Record.Key != want {
 					t.Fatalf("event %d has key %q, want %q", seen, e.Record.Key, want)
@@ -201,7 +201,7 @@ func TestWatchSendsPositionBeforeEvents(t *testing.T) {
 				continue
 			}
 			if seen != events || u.Position != position(2) {
-				t.Errorf("%d events up to %v", seen, u.Position)
+				t.Errorf("received %d events up to %v, want %d up to position 2", seen, u.Position, events)
 			}
 			return
 		}
@@ -218,7 +218,7 @@ func TestWatchSendsPositionFirstUnderLoad(t *testing.T) {
 			case <-stop:
 				return
 			default:
-				if err := n.eventLog.Await(t.Context(), n.applyEntry(granted("k", nil))); err != nil {
+				if err := n.eventLog.Await(t.Context(), n.applyEntry(grantChange("k", nil))); err != nil {
 					return
 				}
 			}
@@ -227,12 +227,12 @@ func TestWatchSendsPositionFirstUnderLoad(t *testing.T) {
 	defer func() { close(stop); <-stopped }()
 	for range 30 {
 		stream, cancel := n.watchFor(t, &leasepb.WatchRequest{})
-		first := take(t, stream)
+		first := recvUpdate(t, stream)
 		if first.Position == (lease.Position{}) || len(first.Events) > 0 {
-			t.Fatalf("the first message is at %v and has %d events", first.Position, len(first.Events))
+			t.Fatalf("the first message is at %v and has %d events, want only a position", first.Position, len(first.Events))
 		}
-		if next := take(t, stream); len(next.Events) == 0 || next.Events[0].Index != first.Position.Index+1 {
-			t.Fatalf("unexpected update after %v: %+v", first.Position, next)
+		if next := recvUpdate(t, stream); len(next.Events) == 0 || next.Events[0].Index != first.Position.Index+1 {
+			t.Fatalf("update after %v = %+v, want events at the next index", first.Position, next)
 		}
 		cancel()
 	}

@@ -79,7 +79,7 @@ func (f *fakeNode) applyEntry(changes ...eventlog.RecordChange) uint64 {
 	return f.applied
 }
 
-func granted(key string, attributes map[string]string) eventlog.RecordChange {
+func grantChange(key string, attributes map[string]string) eventlog.RecordChange {
 	return eventlog.RecordChange{Op: lease.OpAcquire, After: &lease.Record{Key: key, Owner: "o", Epoch: 1, LeaseUntil: at(1_000_000_000), Attributes: attributes}}
 }
 
@@ -99,7 +99,7 @@ func (n *testNode) watchFor(t *testing.T, req *leasepb.WatchRequest) (stream grp
 	return stream, cancel
 }
 
-func take(t *testing.T, stream grpc.ServerStreamingClient[leasepb.WatchResponse]) lease.WatchUpdate {
+func recvUpdate(t *testing.T, stream grpc.ServerStreamingClient[leasepb.WatchResponse]) lease.WatchUpdate {
 	t.Helper()
 	m, err := stream.Recv()
 	require.NoError(t, err)
@@ -130,29 +130,29 @@ func TestWatchSendsPositionAtStartAndWhenIdle(t *testing.T) {
 func testWatchSendsPositionAtStartAndWhenIdle(t *testing.T) {
 	n := startInBubble(t, eventlog.Limits{}, watch.Options{ProgressInterval: 50 * time.Millisecond}, func(*fakeNode) {})
 	n.leases, _ = n.client()
-	n.applyEntry(granted("before", nil))
+	n.applyEntry(grantChange("before", nil))
 	stream := n.watch(t, &leasepb.WatchRequest{})
-	if u := take(t, stream); u.Position != position(1) || len(u.Events) > 0 || u.Now != at(1_000_000) {
-		t.Errorf("unexpected first update %+v", u)
+	if u := recvUpdate(t, stream); u.Position != position(1) || len(u.Events) > 0 || u.Now != at(1_000_000) {
+		t.Errorf("first update = %+v, want position 1 at time 1000000 without events", u)
 	}
-	n.applyEntry(granted("k", map[string]string{"a": "b"}))
-	if u := take(t, stream); u.Position != position(2) || len(u.Events) != 1 || !reflect.DeepEqual(u.Events[0].Record, *granted("k", map[string]string{"a": "b"}).After) {
-		t.Errorf("got %+v", u)
+	n.applyEntry(grantChange("k", map[string]string{"a": "b"}))
+	if u := recvUpdate(t, stream); u.Position != position(2) || len(u.Events) != 1 || !reflect.DeepEqual(u.Events[0].Record, *grantChange("k", map[string]string{"a": "b"}).After) {
+		t.Errorf("update = %+v, want the grant of k at position 2", u)
 	}
 	n.applyEntry()
-	for u := take(t, stream); u.Position != position(3); u = take(t, stream) {
+	for u := recvUpdate(t, stream); u.Position != position(3); u = recvUpdate(t, stream) {
 		if u.Position != position(2) || len(u.Events) > 0 {
-			t.Fatalf("got %+v", u)
+			t.Fatalf("idle update = %+v, want position 2 without events", u)
 		}
 	}
 	n.locked(func() { n.leads, n.leader = false, api.Leader{} })
 	if _, err := drain(stream); !errors.Is(err, lease.ErrUnavailable) || errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("without a leader: %v", err)
+		t.Errorf("watch without a leader: %v, want ErrUnavailable", err)
 	}
 	if _, err := drain(n.watch(t, &leasepb.WatchRequest{})); !errors.Is(err, lease.ErrUnavailable) {
-		t.Errorf("new watch without a leader: %v", err)
+		t.Errorf("new watch without a leader: %v, want ErrUnavailable", err)
 	}
-	if got := n.watch(t, &leasepb.WatchRequest{After: wire.PositionToProto(position(1))}); len(take(t, got).Events) != 1 {
+	if got := n.watch(t, &leasepb.WatchRequest{After: wire.PositionToProto(position(1))}); len(recvUpdate(t, got).Events) != 1 {
 		t.Error("retained events were not served without a leader")
 	}
 }
@@ -160,21 +160,21 @@ func testWatchSendsPositionAtStartAndWhenIdle(t *testing.T) {
 func TestWatchSplitsLargeEntryWithOnePosition(t *testing.T) {
 	n := startWatched(t, eventlog.Limits{}, watch.Options{})
 	stream := n.watch(t, &leasepb.WatchRequest{})
-	take(t, stream)
+	recvUpdate(t, stream)
 	changes := make([]eventlog.RecordChange, 25_000)
 	for i := range changes {
-		changes[i] = granted(fmt.Sprintf("%05d", i), nil)
+		changes[i] = grantChange(fmt.Sprintf("%05d", i), nil)
 	}
 	n.applyEntry(changes...)
 	var events []lease.Event
 	for messages := 1; ; messages++ {
-		u := take(t, stream)
+		u := recvUpdate(t, stream)
 		events = append(events, u.Events...)
 		if u.Position == (lease.Position{}) || (u.Position == position(0) && len(u.Events) == 0) {
 			continue // a progress message from before the entry
 		}
 		if u.Position != position(1) || messages < 3 || len(events) != len(changes) {
-			t.Errorf("%d messages with %d events up to %v", messages, len(events), u.Position)
+			t.Errorf("%d messages with %d events up to %v, want at least 3 with all events up to position 1", messages, len(events), u.Position)
 		}
 		break
 	}
@@ -189,28 +189,28 @@ func TestWatchCancelsSlowClient(t *testing.T) {
 	large := map[string]string{"a": strings.Repeat("x", 4000)}
 	for name, c := range map[string]struct {
 		limits  eventlog.Limits
-		times   watch.Options
+		opts    watch.Options
 		entries int
 	}{
 		"unread events are compacted": {eventlog.Limits{Events: 100}, watch.Options{}, testsize.Pick(20_000, 6000)},
 		"send timeout":                {eventlog.Limits{}, watch.Options{SendTimeout: 100 * time.Millisecond}, 6000}, // all of them are kept
 	} {
 		t.Run(name, func(t *testing.T) {
-			n := startWatched(t, c.limits, c.times)
+			n := startWatched(t, c.limits, c.opts)
 			var streams []grpc.ServerStreamingClient[leasepb.WatchResponse]
 			// The clients run in this process. Fixed windows keep their buffers from distorting the heap
 			// measurement.
 			n.leases = leasepb.NewLeaseServiceClient(connect(t, strings.TrimPrefix(n.public.Target(), "passthrough:///"), grpc.WithInitialWindowSize(64<<10), grpc.WithInitialConnWindowSize(64<<10)))
 			for range 20 {
 				streams = append(streams, n.watch(t, &leasepb.WatchRequest{}))
-				take(t, streams[len(streams)-1])
+				recvUpdate(t, streams[len(streams)-1])
 			}
 			before := liveHeap()
 			for i := range c.entries {
-				n.applyEntry(granted(fmt.Sprint(i%100), large))
+				n.applyEntry(grantChange(fmt.Sprint(i%100), large))
 			}
 			require.NoError(t, n.eventLog.Await(testContext(t), uint64(c.entries)))
-			if c.times.SendTimeout > 0 {
+			if c.opts.SendTimeout > 0 {
 				polltest.Eventually(t, 20*time.Second, "all watches are canceled", func() bool { return gauge(t, n, "leasenode_slow_watchers_total") == 20 })
 			}
 			grown := int64(liveHeap()) - int64(before)
@@ -224,12 +224,12 @@ func TestWatchCancelsSlowClient(t *testing.T) {
 				last, err := drain(stream)
 				slow, ok := errors.AsType[*lease.WatchTooSlowError](err)
 				// A message that timed out may still have been delivered.
-				if !ok || c.times.SendTimeout == 0 && last.Index > 0 && slow.Last != last || slow.Last.ClusterID != "c-1" {
-					t.Fatalf("after %v: %v", last, err)
+				if !ok || c.opts.SendTimeout == 0 && last.Index > 0 && slow.Last != last || slow.Last.ClusterID != "c-1" {
+					t.Fatalf("Recv after %v: %v, want WatchTooSlowError with the last position", last, err)
 				}
 			}
-			if cut, now := gauge(t, n, "leasenode_slow_watchers_total"), gauge(t, n, "leasenode_watchers"); cut != 20 || now != 0 {
-				t.Errorf("%v watches were canceled, %v are open", cut, now)
+			if canceled, now := gauge(t, n, "leasenode_slow_watchers_total"), gauge(t, n, "leasenode_watchers"); canceled != 20 || now != 0 {
+				t.Errorf("%v watches were canceled, %v are open, want 20 and 0", canceled, now)
 			}
 		})
 	}
@@ -262,21 +262,21 @@ func TestWatchListingIsConsistent(t *testing.T) {
 	n := startWatched(t, eventlog.Limits{Events: 16}, watch.Options{})
 	var changes []eventlog.RecordChange
 	for i := range 2500 {
-		changes = append(changes, granted(fmt.Sprintf("k/%04d", i), nil))
+		changes = append(changes, grantChange(fmt.Sprintf("k/%04d", i), nil))
 	}
 	n.applyEntry(changes...)
 	pages := 0
 	n.locked(func() {
-		n.listed = func() {
+		n.afterList = func() {
 			pages++
-			again := func(key string, epoch uint64) eventlog.RecordChange {
-				c := granted(key, nil)
+			regrant := func(key string, epoch uint64) eventlog.RecordChange {
+				c := grantChange(key, nil)
 				c.Before, c.After.Epoch = new(*c.After), epoch
 				return c
 			}
-			changes := []eventlog.RecordChange{again("k/0000", uint64(pages+1)), again("k/1500", uint64(pages+1)), again("k/2499", uint64(pages+1)), granted(fmt.Sprintf("k/0000/%d", pages), nil), granted(fmt.Sprintf("z/%d", pages), nil)}
+			changes := []eventlog.RecordChange{regrant("k/0000", uint64(pages+1)), regrant("k/1500", uint64(pages+1)), regrant("k/2499", uint64(pages+1)), grantChange(fmt.Sprintf("k/0000/%d", pages), nil), grantChange(fmt.Sprintf("z/%d", pages), nil)}
 			if pages == 1 {
-				retired := granted("k/0001", nil)
+				retired := grantChange("k/0001", nil)
 				retired.Op, retired.Before = lease.OpRetire, retired.After
 				changes = append(changes, retired)
 			}
@@ -287,16 +287,16 @@ func TestWatchListingIsConsistent(t *testing.T) {
 	records := map[string]lease.Record{}
 	var u lease.WatchUpdate
 	for !u.Synced {
-		u = take(t, stream)
+		u = recvUpdate(t, stream)
 		for _, r := range u.Records {
 			records[r.Key] = r
 		}
 		if len(u.Events) > 0 || !u.Synced && u.Position != (lease.Position{}) {
-			t.Fatalf("within the listing: %+v", u)
+			t.Fatalf("update within the listing: %+v, want no events, and no position until synced", u)
 		}
 	}
 	if pages < 3 || u.Position.Index <= 1 {
-		t.Fatalf("%d pages up to %v", pages, u.Position)
+		t.Fatalf("listed %d pages up to %v, want at least 3 and a position above 1", pages, u.Position)
 	}
 	// The last page does not include the change that followed it.
 	want := map[string]lease.Record{}
@@ -310,13 +310,13 @@ func TestWatchListingIsConsistent(t *testing.T) {
 			r.Epoch = uint64(i + 1)
 			want[key] = r
 		}
-		want[fmt.Sprintf("k/0000/%d", i)] = *granted(fmt.Sprintf("k/0000/%d", i), nil).After
+		want[fmt.Sprintf("k/0000/%d", i)] = *grantChange(fmt.Sprintf("k/0000/%d", i), nil).After
 	}
 	if u.Position != position(uint64(pages)) || !maps.EqualFunc(records, want, func(a, b lease.Record) bool { return reflect.DeepEqual(a, b) }) {
 		t.Errorf("at %v: %d records, want %d", u.Position, len(records), len(want))
 	}
-	if next := take(t, stream); len(next.Events) != 4 || next.Events[0].Index != u.Position.Index+1 {
-		t.Errorf("unexpected update after the listing: %+v", next)
+	if next := recvUpdate(t, stream); len(next.Events) != 4 || next.Events[0].Index != u.Position.Index+1 {
+		t.Errorf("update after the listing = %+v, want 4 events at the next index", next)
 	}
 }
 
@@ -327,16 +327,16 @@ func TestWatchListingCompletesRenewedRecords(t *testing.T) {
 	attributes := map[string]string{"a": strings.Repeat("x", 4000)}
 	var grants, renewals []eventlog.RecordChange
 	for i := range keys {
-		renewal := granted(fmt.Sprint(i), nil)
+		renewal := grantChange(fmt.Sprint(i), nil)
 		renewal.Op, renewal.After.LeaseUntil = lease.OpRenew, at(2_000_000_000)
-		grants, renewals = append(grants, granted(fmt.Sprint(i), attributes)), append(renewals, renewal)
+		grants, renewals = append(grants, grantChange(fmt.Sprint(i), attributes)), append(renewals, renewal)
 	}
-	replacement := granted("0", map[string]string{"a": "next"})
+	replacement := grantChange("0", map[string]string{"a": "next"})
 	replacement.After.Epoch = 2
 	n.applyEntry(grants...)
 	afterPage := [][]eventlog.RecordChange{renewals, {replacement}}
 	n.locked(func() {
-		n.listed = func() {
+		n.afterList = func() {
 			n.applyEntry(afterPage[0]...)
 			afterPage = afterPage[1:]
 		}
@@ -344,7 +344,7 @@ func TestWatchListingCompletesRenewedRecords(t *testing.T) {
 	stream, got := n.watch(t, &leasepb.WatchRequest{Sync: true}), map[string]lease.Record{}
 	var u lease.WatchUpdate
 	for !u.Synced {
-		u = take(t, stream)
+		u = recvUpdate(t, stream)
 		for _, r := range u.Records {
 			got[r.Key] = r
 		}
@@ -363,7 +363,7 @@ func TestWatchListingCompletesRenewedRecords(t *testing.T) {
 func TestWatchRejectsInvalidRequests(t *testing.T) {
 	n := startWatched(t, eventlog.Limits{Events: 10}, watch.Options{})
 	for i := range 30 {
-		n.applyEntry(granted(fmt.Sprint(i), nil))
+		n.applyEntry(grantChange(fmt.Sprint(i), nil))
 	}
 	require.NoError(t, n.eventLog.Await(testContext(t), 30))
 	for name, c := range map[string]struct {
@@ -382,14 +382,14 @@ func TestWatchRejectsInvalidRequests(t *testing.T) {
 	} {
 		_, err := n.watch(t, c.req).Recv()
 		if wantCode(t, err, wire.Reads, c.code); status.Code(err) != c.grpc {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: Watch = %v, want %v", name, err, c.grpc)
 		}
 	}
-	if got := take(t, n.watch(t, &leasepb.WatchRequest{After: wire.PositionToProto(position(20))})); len(got.Events) != 10 {
-		t.Errorf("after the oldest: %+v", got)
+	if got := recvUpdate(t, n.watch(t, &leasepb.WatchRequest{After: wire.PositionToProto(position(20))})); len(got.Events) != 10 {
+		t.Errorf("Watch after the oldest position = %+v, want 10 events", got)
 	}
-	if got := counted(t, n, "LeaseService/Watch", "COMPACTED"); got != 1 {
-		t.Errorf("counted %v", got)
+	if got := requestCount(t, n, "LeaseService/Watch", "COMPACTED"); got != 1 {
+		t.Errorf("counted %v COMPACTED watches, want 1", got)
 	}
 	stream, err := leasepb.NewLeaseServiceClient(n.peer).Watch(testContext(t), &leasepb.WatchRequest{})
 	require.NoError(t, err)
@@ -403,7 +403,7 @@ func TestWatchOnLaggingFollowerStartsAtLeaderIndex(t *testing.T) {
 		f.eventLog, f.leader, f.applied, f.peers["n1"] = eventlog.Open(eventLogState{f}, eventlog.Limits{}), api.Leader{ID: "n1"}, 0, leader.peer
 	})
 	t.Cleanup(follower.eventLog.Close)
-	leader.applyEntry(granted("k", nil))
+	leader.applyEntry(grantChange("k", nil))
 	stream := follower.watch(t, &leasepb.WatchRequest{})
 	began := make(chan lease.WatchUpdate, 1)
 	go func() {
@@ -416,12 +416,12 @@ func TestWatchOnLaggingFollowerStartsAtLeaderIndex(t *testing.T) {
 	}()
 	select {
 	case u := <-began:
-		t.Fatalf("unexpected first update %+v", u)
+		t.Fatalf("received %+v, want nothing until the follower catches up", u)
 	case <-time.After(100 * time.Millisecond):
 	}
-	follower.applyEntry(granted("k", nil))
+	follower.applyEntry(grantChange("k", nil))
 	if u := <-began; u.Position != position(1) || len(u.Events) > 0 {
-		t.Errorf("unexpected first update %+v", u)
+		t.Errorf("first update = %+v, want position 1 without events", u)
 	}
 }
 

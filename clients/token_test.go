@@ -61,7 +61,7 @@ func TestClientsRereadTheirToken(t *testing.T) {
 				out, err = try(20 * time.Second)
 			}
 			if err != nil {
-				t.Errorf("%v\n%s", err, out)
+				t.Errorf("client failed: %v\n%s", err, out)
 			}
 		})
 	}

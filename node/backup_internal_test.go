@@ -31,7 +31,7 @@ func TestSpool(t *testing.T) {
 		}
 		got := make([]byte, 3)
 		if _, err := io.ReadFull(s, got); err != nil || string(got) != part {
-			t.Errorf("read %q, %v", got, err)
+			t.Errorf("read %q, %v, want %q", got, err, part)
 		}
 	}
 	rest := make(chan string)
@@ -69,6 +69,6 @@ func TestSpoolReportsWriteErrors(t *testing.T) {
 	}
 	s.finish(err)
 	if got, err := io.ReadAll(s); string(got) != "part" || !errors.Is(err, errDiskFull) {
-		t.Errorf("read %q, %v", got, err)
+		t.Errorf("ReadAll() = %q, %v, want part and errDiskFull", got, err)
 	}
 }

@@ -52,7 +52,7 @@ func TestDigestChecker(t *testing.T) {
 			err := checker.check(ids[len(c.learner):], states)
 			_, stops := errors.AsType[*DivergedError](err)
 			if stops != c.stops || (log.Len() > 0) != (c.tie && round == tieRounds) {
-				t.Errorf("%s, round %d: error %v, log %q", c.name, round, err, log.String())
+				t.Errorf("%s, round %d: error %v, log %q, want diverged = %v, tie logged in the last round = %v", c.name, round, err, log.String(), c.stops, c.tie)
 			}
 		}
 	}

@@ -52,7 +52,7 @@ func TestPolicyReloadFailsClosed(t *testing.T) {
 		}
 		err := control.Policy().Check(access.Credentials{Certificate: "a"}, access.Requirement{Permission: access.Hold, Key: "k", Owner: "b"})
 		if failed := reloadFailed(t, n); failed != step.failed || (err == nil) != step.granted {
-			t.Errorf("%s: the metric is %v, and another owner gets %v", step.name, failed, err)
+			t.Errorf("%s: reload failure metric = %v, Check(another owner) = %v, want %v and granted = %v", step.name, failed, err, step.failed, step.granted)
 		}
 	}
 }

@@ -22,7 +22,7 @@ func TestStallDetector(t *testing.T) {
 			applied = uint64(c.applied[i] - '0')
 			d.check(uint64(c.committed[i] - '0'))
 			if d.stalled() != (want == 'S') {
-				t.Errorf("%s, round %d: stalled = %v", c.name, i+1, d.stalled())
+				t.Errorf("%s, round %d: stalled = %v, want the pattern %s", c.name, i+1, d.stalled(), c.want)
 			}
 		}
 		if applied++; d.stalled() {
@@ -41,7 +41,7 @@ func TestLagIsMeasuredInTimeAndNotInLoad(t *testing.T) {
 			d.check(applied + behind*perRound)
 		}
 		if d.lagging.Load() != want || d.stalled() {
-			t.Errorf("%d rounds behind: lagging %v, stalled %v", behind, d.lagging.Load(), d.stalled())
+			t.Errorf("%d rounds behind: lagging %v, stalled %v, want %v and false", behind, d.lagging.Load(), d.stalled(), want)
 		}
 	}
 }

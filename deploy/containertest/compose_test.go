@@ -47,7 +47,7 @@ func services(t *testing.T, files ...string) map[string]service {
 			Services map[string]service `yaml:"services"`
 		}
 		if err := yaml.Unmarshal(text, &parsed); err != nil {
-			t.Fatalf("%s: %v", file, err)
+			t.Fatalf("parse %s: %v", file, err)
 		}
 		for name, s := range parsed.Services {
 			merged := service{maps.Clone(all[name].Environment), slices.Concat(all[name].Volumes, s.Volumes), slices.Concat(all[name].Command, s.Command)}
@@ -122,7 +122,7 @@ func TestComposeTLS(t *testing.T) {
 	}
 	for _, name := range []string{"cli", "replica-1", "replica-5"} {
 		if err := leasenode(environment(name, "LEASENODE_ENDPOINTS="+strings.Join(c.Endpoints(), ",")), "status"); err != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("status as %s: %v", name, err)
 		}
 	}
 	replica := environment("replica-1", "LEASENODE_ENDPOINTS="+c.Endpoints()[0])

@@ -31,22 +31,22 @@ func (c container) initCluster(t *testing.T) {
 	docker(t, "exec", c.id, "/leasenode", "init", "--timeout", waitTimeout.String())
 }
 
-// logs waits until the node has written text.
-func (c container) logs(t *testing.T, text string) {
+// awaitLog waits until the node has written text.
+func (c container) awaitLog(t *testing.T, text string) {
 	t.Helper()
 	c.eventually(t, "it logs: "+text, func() bool {
-		runs := c.inspect(t, "Running") == "true"
+		running := c.inspect(t, "Running") == "true"
 		logged := strings.Contains(docker(t, "logs", c.id), text)
-		if !runs && !logged {
+		if !running && !logged {
 			t.Fatalf("the container exited without logging %q:\n%s", text, docker(t, "logs", c.id))
 		}
 		return logged
 	})
 }
 
-func (c container) eventually(t *testing.T, what string, holds func() bool) {
+func (c container) eventually(t *testing.T, what string, condition func() bool) {
 	t.Helper()
-	if !polltest.Until(waitTimeout, holds) {
+	if !polltest.Until(waitTimeout, condition) {
 		t.Fatalf("timed out after %v: %s\n%s", waitTimeout, what, docker(t, "logs", c.id))
 	}
 }
@@ -64,7 +64,7 @@ func TestVolumes(t *testing.T) {
 	t.Cleanup(func() { docker(t, "volume", "rm", used) })
 	other := startNode(t, "--volume", used+":"+dataDir)
 	other.initCluster(t)
-	other.logs(t, "became leader")
+	other.awaitLog(t, "became leader")
 	docker(t, "stop", other.id)
 	for name, c := range map[string]struct {
 		more []string
@@ -77,7 +77,7 @@ func TestVolumes(t *testing.T) {
 		"full":                 {[]string{"--tmpfs", dataDir + ":uid=65532,size=512k"}, "disk full: waiting for free space"},
 		"too small for a node": {[]string{"--tmpfs", dataDir + ":uid=65532,size=20m"}, "free some space"},
 	} {
-		t.Run(name, func(t *testing.T) { startNode(t, c.more...).logs(t, c.want) })
+		t.Run(name, func(t *testing.T) { startNode(t, c.more...).awaitLog(t, c.want) })
 	}
 }
 
@@ -86,8 +86,8 @@ func TestVolumes(t *testing.T) {
 func TestUninitializedContainerIsLive(t *testing.T) {
 	needEngine(t)
 	c := startNode(t, "--tmpfs", dataDir+":uid=65532", "--memory", "200m", "--env", "LEASENODE_CLUSTER=n1=n1:7101,n2=n2:7101,n3=n3:7101")
-	c.logs(t, "limit_mib=200 gomemlimit_mib=180 calls_mib=100")
-	c.logs(t, `the cluster is not initialized: waiting_for="n2, n3"`)
+	c.awaitLog(t, "limit_mib=200 gomemlimit_mib=180 calls_mib=100")
+	c.awaitLog(t, `the cluster is not initialized: waiting_for="n2, n3"`)
 	c.eventually(t, "it is healthy", func() bool { return c.inspect(t, "Health.Status") == "healthy" })
 	docker(t, "stop", c.id)
 	if code := c.inspect(t, "ExitCode"); code != "0" {
@@ -107,7 +107,7 @@ func TestDNSDelaysAndAddressChanges(t *testing.T) {
 			"--env", "LEASENODE_CLUSTER=n1=n1:7101,n2=n2:7101,n3=n3:7101")
 	}
 	n1 := start("n1")
-	n1.logs(t, "the cluster is not initialized")
+	n1.awaitLog(t, "the cluster is not initialized")
 	n2, n3 := start("n2"), start("n3")
 	n1.initCluster(t)
 	awaitReady(t, n1, n2, n3)

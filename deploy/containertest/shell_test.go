@@ -21,8 +21,8 @@ type shell struct {
 	stderr *os.File
 }
 
-// done begins the line that the shell prints after a block, with its exit code.
-const done = "--- the block has ended with exit code "
+// exitMarker begins the line that the shell prints after a block, with its exit code.
+const exitMarker = "--- the block has ended with exit code "
 
 func startShell(t *testing.T) *shell {
 	t.Helper()
@@ -58,7 +58,7 @@ func startShell(t *testing.T) *shell {
 func (s *shell) run(t *testing.T, commands string) (printed, code string) {
 	t.Helper()
 	require.NoError(t, os.WriteFile(s.script, []byte(commands), 0o600))
-	_, err := fmt.Fprintf(s.in, ". %s </dev/null\nprintf '\\n%s%%s\\n' $?\n", s.script, done)
+	_, err := fmt.Fprintf(s.in, ". %s </dev/null\nprintf '\\n%s%%s\\n' $?\n", s.script, exitMarker)
 	require.NoError(t, err)
 	var all strings.Builder
 	for {
@@ -66,7 +66,7 @@ func (s *shell) run(t *testing.T, commands string) (printed, code string) {
 		if err != nil {
 			t.Fatalf("the shell exited while running\n%s%v", commands, err)
 		}
-		if code, ended := strings.CutPrefix(line, done); ended {
+		if code, ended := strings.CutPrefix(line, exitMarker); ended {
 			return all.String(), strings.TrimSpace(code)
 		}
 		all.WriteString(line)

@@ -32,7 +32,7 @@ func TestTour(t *testing.T) {
 	shell := startShell(t)
 	blocks := readmeBlocks(t)
 	if len(blocks) < 10 {
-		t.Fatalf("found only %d code blocks in the README", len(blocks))
+		t.Fatalf("found only %d code blocks in the README, want at least 10", len(blocks))
 	}
 	for _, b := range blocks {
 		if strings.Contains(b.commands, pulled) {

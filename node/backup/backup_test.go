@@ -22,13 +22,13 @@ import (
 // startTime is when the test cluster was bootstrapped.
 var startTime = time.Unix(1_800_000_000, 0)
 
-// saved returns a backup of two keys.
-func saved(t *testing.T) []byte {
+// sampleBackup returns a backup of two keys.
+func sampleBackup(t *testing.T) []byte {
 	t.Helper()
-	return savedAs(t, fsm.BackupInfo{ClusterID: "c", Node: "n1", Created: startTime})
+	return sampleBackupWith(t, fsm.BackupInfo{ClusterID: "c", Node: "n1", Created: startTime})
 }
 
-func savedAs(t *testing.T, info fsm.BackupInfo) []byte {
+func sampleBackupWith(t *testing.T, info fsm.BackupInfo) []byte {
 	t.Helper()
 	c := newCluster(t)
 	c.apply(fsm.EncodeBatch(fsm.Stamp{Term: 1}, [][]byte{
@@ -76,7 +76,7 @@ func (c *cluster) Restore(_ context.Context, step []byte) (lease.RestoreProgress
 	return progress, nil
 }
 
-func writing(data []byte) func(io.Writer) error {
+func writeBytes(data []byte) func(io.Writer) error {
 	return func(w io.Writer) error {
 		_, err := w.Write(data)
 		return err
@@ -85,7 +85,7 @@ func writing(data []byte) func(io.Writer) error {
 
 func TestSaveAndRead(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "backup")
-	s, err := backup.Save(path, writing(saved(t)))
+	s, err := backup.Save(path, writeBytes(sampleBackup(t)))
 	if err != nil || s.Keys != 2 || s.LongestTTLMS != 3_600_000 || s.ClusterID != "c" {
 		t.Fatalf("Save() = %+v, %v; want 2 keys of cluster c with a longest TTL of 1h", s, err)
 	}
@@ -97,7 +97,7 @@ func TestSaveAndRead(t *testing.T) {
 func TestSaveFollowsSymbolicLinks(t *testing.T) {
 	link, target := filepath.Join(t.TempDir(), "link"), filepath.Join(t.TempDir(), "backup")
 	require.NoError(t, errors.Join(os.WriteFile(target, nil, 0o600), os.Symlink(target, link)))
-	_, err := backup.Save(link, writing(saved(t)))
+	_, err := backup.Save(link, writeBytes(sampleBackup(t)))
 	require.NoError(t, err)
 	if _, err := backup.Read(target); err != nil {
 		t.Errorf("read the target: %v, want a backup", err)
@@ -107,14 +107,14 @@ func TestSaveFollowsSymbolicLinks(t *testing.T) {
 // A failed save also leaves no temporary file.
 func TestSaveFailureKeepsPreviousBackup(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "backup")
-	good := saved(t)
-	_, err := backup.Save(path, writing(good))
+	good := sampleBackup(t)
+	_, err := backup.Save(path, writeBytes(good))
 	require.NoError(t, err)
 	broken := errors.New("broken")
 	for name, write := range map[string]func(io.Writer) error{
-		"truncated": writing(good[:len(good)-1]),
-		"corrupt":   writing(append(bytes.Clone(good[:len(good)/2]), make([]byte, 100_000)...)),
-		"foreign":   writing(make([]byte, 100_000)),
+		"truncated": writeBytes(good[:len(good)-1]),
+		"corrupt":   writeBytes(append(bytes.Clone(good[:len(good)/2]), make([]byte, 100_000)...)),
+		"foreign":   writeBytes(make([]byte, 100_000)),
 		"failed":    func(io.Writer) error { return broken },
 	} {
 		if _, err := backup.Save(path, write); err == nil {
@@ -124,7 +124,7 @@ func TestSaveFailureKeepsPreviousBackup(t *testing.T) {
 		if err != nil || !bytes.Equal(got, good) {
 			t.Errorf("%s: previous backup has %d bytes, %v; want it unchanged", name, len(got), err)
 		}
-		if left := names(t, filepath.Dir(path)); !slices.Equal(left, []string{"backup"}) {
+		if left := fileNames(t, filepath.Dir(path)); !slices.Equal(left, []string{"backup"}) {
 			t.Errorf("%s: files = %q, want only the backup", name, left)
 		}
 	}
@@ -132,12 +132,12 @@ func TestSaveFailureKeepsPreviousBackup(t *testing.T) {
 
 func TestRestoreOptions(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "backup")
-	require.NoError(t, os.WriteFile(path, saved(t), 0o600))
-	second, day, negative := time.Second, 31*24*time.Hour, -time.Second
+	require.NoError(t, os.WriteFile(path, sampleBackup(t), 0o600))
+	second, month, negative := time.Second, 31*24*time.Hour, -time.Second
 	for field, o := range map[string]backup.Options{
 		" --jump":    {Jump: fsm.MaxBase / 2},            // the backup has epochs
 		"--jump ":    {Now: time.Unix(1_700_000_000, 0)}, // before the backup
-		"--hold-off": {Jump: 1000, HoldOff: &day}, " --hold-off": {Jump: 1000, HoldOff: &negative},
+		"--hold-off": {Jump: 1000, HoldOff: &month}, " --hold-off": {Jump: 1000, HoldOff: &negative},
 		"--hold-off ": {Jump: 1000, HoldOff: &second}, // the backup has a longer TTL
 	} {
 		if invalid, ok := errors.AsType[*lease.InvalidError](errorOf(backup.Prepare(path, o))); !ok || invalid.Field != string(bytes.TrimSpace([]byte(field))) {

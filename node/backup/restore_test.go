@@ -27,14 +27,14 @@ func TestRestoreAlwaysRaisesBaseEpoch(t *testing.T) {
 		_, err = r.Run(t.Context(), c, func(lease.RestoreProgress) {})
 		require.NoError(t, err)
 		now = now.Add(time.Second)
-		s, err := backup.Save(filepath.Join(dir, to), writing(c.save(fsm.BackupInfo{ClusterID: to, Created: now})))
+		s, err := backup.Save(filepath.Join(dir, to), writeBytes(c.save(fsm.BackupInfo{ClusterID: to, Created: now})))
 		require.NoError(t, err)
 		if s.BaseEpoch <= highest {
 			t.Errorf("restore %s to %s: base epoch = %d, want more than %d", from, to, s.BaseEpoch, highest)
 		}
 		highest = max(s.BaseEpoch, s.HighestEpoch)
 	}
-	_, err := backup.Save(filepath.Join(dir, "first"), writing(saved(t)))
+	_, err := backup.Save(filepath.Join(dir, "first"), writeBytes(sampleBackup(t)))
 	require.NoError(t, err)
 	restore("first", "second", 0)
 	restore("second", "third", 0)
@@ -55,10 +55,10 @@ func TestRestoreAlwaysRaisesBaseEpoch(t *testing.T) {
 // Each cluster in a chain of restores is saved two hours into its hold-off. The first backup has
 // a ttl of one hour.
 func TestRestoreInheritsHoldOff(t *testing.T) {
-	path, data := filepath.Join(t.TempDir(), "backup"), saved(t)
+	path, data := filepath.Join(t.TempDir(), "backup"), sampleBackup(t)
 	o := backup.Options{Now: startTime, HoldOff: new(6 * time.Hour)}
 	for _, want := range []time.Duration{6 * time.Hour, 4 * time.Hour, 2 * time.Hour, time.Hour} {
-		_, err := backup.Save(path, writing(data))
+		_, err := backup.Save(path, writeBytes(data))
 		require.NoError(t, err)
 		r, err := backup.Prepare(path, o)
 		require.NoError(t, err)

@@ -17,8 +17,8 @@ import (
 	"github.com/leasenode/leasenode/node/backup"
 )
 
-// names returns the names of the files in dir.
-func names(t *testing.T, dir string) []string {
+// fileNames returns the names of the files in dir.
+func fileNames(t *testing.T, dir string) []string {
 	t.Helper()
 	entries, err := os.ReadDir(dir)
 	require.NoError(t, err)
@@ -40,7 +40,7 @@ func TestSaveInKeepsTheLatest(t *testing.T) {
 	require.NoError(t, os.Chtimes(abandoned, time.Time{}, time.Now().Add(-25*time.Hour)))
 	save := func(cluster string, day, keep int) {
 		t.Helper()
-		path, s, err := backup.SaveIn(dir, keep, writing(savedAs(t, fsm.BackupInfo{ClusterID: cluster, Created: startTime.AddDate(0, 0, day)})))
+		path, s, err := backup.SaveIn(dir, keep, writeBytes(sampleBackupWith(t, fsm.BackupInfo{ClusterID: cluster, Created: startTime.AddDate(0, 0, day)})))
 		if err != nil || s.Keys != 2 {
 			t.Fatalf("SaveIn() = %+v, %v; want 2 keys", s, err)
 		}
@@ -51,7 +51,7 @@ func TestSaveInKeepsTheLatest(t *testing.T) {
 	for day := range 4 {
 		save("abcdef0123456789", day, 0)
 	}
-	if _, _, err := backup.SaveIn(dir, 1, writing(nil)); err == nil {
+	if _, _, err := backup.SaveIn(dir, 1, writeBytes(nil)); err == nil {
 		t.Error("SaveIn(empty backup) succeeded, want an error")
 	}
 	save("abcdef0123456789", 4, 2)
@@ -63,14 +63,14 @@ func TestSaveInKeepsTheLatest(t *testing.T) {
 		"leasenode-abcdef01-20270119T080000Z.backup",
 		"leasenode-mine.backup",
 	}
-	if got := names(t, dir); !slices.Equal(got, want) {
+	if got := fileNames(t, dir); !slices.Equal(got, want) {
 		t.Errorf("files = %q, want %q", got, want)
 	}
 }
 
 func TestSaveInMissingDirectory(t *testing.T) {
-	if _, _, err := backup.SaveIn(filepath.Join(t.TempDir(), "none"), 1, writing(nil)); !errors.Is(err, os.ErrNotExist) {
-		t.Error(err)
+	if _, _, err := backup.SaveIn(filepath.Join(t.TempDir(), "none"), 1, writeBytes(nil)); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("SaveIn() = %v, want ErrNotExist", err)
 	}
 }
 
@@ -78,12 +78,12 @@ func TestSaveInMissingDirectory(t *testing.T) {
 func TestSaveToAPipe(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "pipe")
 	require.NoError(t, syscall.Mkfifo(path, 0o600))
-	good, read := saved(t), make(chan []byte)
+	good, read := sampleBackup(t), make(chan []byte)
 	go func() {
 		data, _ := os.ReadFile(path) // an error fails the comparison below
 		read <- data
 	}()
-	if s, err := backup.Save(path, writing(good)); err != nil || s.Keys != 2 {
+	if s, err := backup.Save(path, writeBytes(good)); err != nil || s.Keys != 2 {
 		t.Errorf("Save() = %+v, %v; want 2 keys", s, err)
 	}
 	if !bytes.Equal(<-read, good) {

@@ -37,8 +37,8 @@ const (
 	pace          = 10
 )
 
-// stopped is the directory and final status of a stopped cluster.
-type stopped struct {
+// clusterFixture is the directory and final status of a stopped cluster.
+type clusterFixture struct {
 	dir    string
 	status client.Status // taken once all nodes had the same applied index
 	// keys holds the latest record of each key, and held the keys that are still held.
@@ -48,7 +48,7 @@ type stopped struct {
 
 // stoppedCluster runs three nodes in this process until each has two snapshots and a
 // truncated log, and stops them.
-func stoppedCluster(t *testing.T) stopped {
+func stoppedCluster(t *testing.T) clusterFixture {
 	t.Helper()
 	registries := make([]*prometheus.Registry, 3)
 	c := nodetest.New(t, 3, func(i int, _ *node.Config, deps *node.Deps) {
@@ -56,7 +56,7 @@ func stoppedCluster(t *testing.T) stopped {
 		registries[i] = deps.Registry
 	})
 	c.StartNodes()
-	s := stopped{dir: c.Dir, keys: map[string]lease.Record{}, held: map[string]bool{}}
+	s := clusterFixture{dir: c.Dir, keys: map[string]lease.Record{}, held: map[string]bool{}}
 	s.fill(t, c.APIs, registries)
 	for i := range c.Peers {
 		c.Stop(i)
@@ -65,7 +65,7 @@ func stoppedCluster(t *testing.T) stopped {
 }
 
 // fill acquires and releases keys until there are enough snapshots.
-func (s *stopped) fill(t *testing.T, apis []string, registries []*prometheus.Registry) {
+func (s *clusterFixture) fill(t *testing.T, apis []string, registries []*prometheus.Registry) {
 	t.Helper()
 	client, err := nodetest.Dial(apis)
 	require.NoError(t, err)
@@ -84,7 +84,7 @@ func (s *stopped) fill(t *testing.T, apis []string, registries []*prometheus.Reg
 			delete(s.held, key)
 		}
 		if (i+1)%pace == 0 {
-			polltest.Eventually(t, waitTimeout, "all nodes keep up", func() bool { return keepUp(t, registries) })
+			polltest.Eventually(t, waitTimeout, "all nodes keep up", func() bool { return caughtUp(t, registries) })
 		}
 	}
 	for ; !s.converged(ctx, client); time.Sleep(20 * time.Millisecond) {
@@ -94,8 +94,8 @@ func (s *stopped) fill(t *testing.T, apis []string, registries []*prometheus.Reg
 	}
 }
 
-// keepUp reports whether no node lags or has a snapshot due.
-func keepUp(t *testing.T, registries []*prometheus.Registry) bool {
+// caughtUp reports whether no node lags or has a snapshot due.
+func caughtUp(t *testing.T, registries []*prometheus.Registry) bool {
 	gauges := map[string][]float64{}
 	for _, registry := range registries {
 		families, err := registry.Gather()
@@ -109,7 +109,7 @@ func keepUp(t *testing.T, registries []*prometheus.Registry) bool {
 }
 
 // converged reports whether all nodes have applied the same entries, and sets the status.
-func (s *stopped) converged(ctx context.Context, client *client.Client) bool {
+func (s *clusterFixture) converged(ctx context.Context, client *client.Client) bool {
 	var err error
 	s.status, err = client.Status(ctx)
 	for _, m := range s.status.Members {
@@ -121,7 +121,7 @@ func (s *stopped) converged(ctx context.Context, client *client.Client) bool {
 }
 
 // hasTwoSnapshots reports whether each node has two snapshots.
-func (s *stopped) hasTwoSnapshots(t *testing.T) bool {
+func (s *clusterFixture) hasTwoSnapshots(t *testing.T) bool {
 	for k := range 3 {
 		names, err := filepath.Glob(filepath.Join(s.dir, fmt.Sprintf("n%d", k+1), snapshotsDir, "*-*-*", "meta.sum"))
 		require.NoError(t, err)
@@ -177,7 +177,7 @@ func checksum(path string) (string, error) {
 }
 
 // tamper changes the log and the snapshots in dir.
-func (s stopped) tamper(t *testing.T, dir string, change func(stores *storage.Stores, last raft.Log) error) {
+func (s clusterFixture) tamper(t *testing.T, dir string, change func(stores *storage.Stores, last raft.Log) error) {
 	t.Helper()
 	fail := func(err error) { t.Error(err) }
 	stores, err := storage.Open(storage.Config{

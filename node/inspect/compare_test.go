@@ -21,7 +21,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-func (s stopped) checkComparison(t *testing.T) {
+func (s clusterFixture) checkComparison(t *testing.T) {
 	t.Run("missing directory", func(t *testing.T) {
 		dir := copyOf(t, s.dir)
 		remove(t, filepath.Join(dir, "n2"))
@@ -73,7 +73,7 @@ func (s stopped) checkComparison(t *testing.T) {
 }
 
 // withEntry returns a copy of n1 with one more entry, whose term is raised by termDelta.
-func (s stopped) withEntry(t *testing.T, termDelta uint64, encode func(term uint64) []byte) string {
+func (s clusterFixture) withEntry(t *testing.T, termDelta uint64, encode func(term uint64) []byte) string {
 	t.Helper()
 	dir := copyOf(t, filepath.Join(s.dir, "n1"))
 	s.tamper(t, dir, func(stores *storage.Stores, last raft.Log) error {
@@ -93,7 +93,7 @@ func acquireBy(owner string) func(term uint64) []byte {
 // checkLaggingNode truncates the log of one node to its newest snapshot, which is the oldest
 // of all nodes. The others are then compared at that entry, or left out if they have no
 // snapshot before it.
-func (s stopped) checkLaggingNode(t *testing.T) {
+func (s clusterFixture) checkLaggingNode(t *testing.T) {
 	dir := copyOf(t, s.dir)
 	intact := mustInspect(t, dir)
 	shortest := slices.MinFunc(intact.Nodes, func(a, b NodeReport) int { return cmp.Compare(a.Snapshots[0].Index, b.Snapshots[0].Index) })
@@ -114,7 +114,7 @@ func (s stopped) checkLaggingNode(t *testing.T) {
 }
 
 // inspectAll reads all nodes.
-func (s stopped) inspectAll(t *testing.T) []*dataDir {
+func (s clusterFixture) inspectAll(t *testing.T) []*dataDir {
 	t.Helper()
 	var nodes []*dataDir
 	for k := range 3 {
@@ -128,7 +128,7 @@ func (s stopped) inspectAll(t *testing.T) []*dataDir {
 
 // checkSuperseded inspects a deposed leader that has installed its successor's snapshot, and stopped
 // before its own uncommitted entries after that snapshot were replaced.
-func (s stopped) checkSuperseded(t *testing.T) {
+func (s clusterFixture) checkSuperseded(t *testing.T) {
 	successor, err := readDataDir(t.Context(), s.withEntry(t, 1, acquireBy("b")), t.TempDir())
 	require.NoError(t, err)
 	defer func() { require.NoError(t, successor.close()) }()

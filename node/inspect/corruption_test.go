@@ -22,14 +22,14 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
 
-func (s stopped) snapshot(t *testing.T, dir string, which int) string {
+func (s clusterFixture) snapshot(t *testing.T, dir string, which int) string {
 	t.Helper()
 	report, err := storage.Inspect(dir)
 	require.NoError(t, err)
 	return filepath.Join(dir, snapshotsDir, report.Snapshots[which].ID)
 }
 
-func (s stopped) checkCorruption(t *testing.T) {
+func (s clusterFixture) checkCorruption(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		change func(t *testing.T, dir string)
@@ -37,13 +37,13 @@ func (s stopped) checkCorruption(t *testing.T) {
 		state  string // complete, partial or none
 	}{
 		{"corrupt entry", func(t *testing.T, dir string) {
-			alter(t, filepath.Join(dir, storage.LogFile), func(b []byte) []byte { return bytes.ReplaceAll(b, []byte("orders/3"), []byte("orders/X")) })
+			editFile(t, filepath.Join(dir, storage.LogFile), func(b []byte) []byte { return bytes.ReplaceAll(b, []byte("orders/3"), []byte("orders/X")) })
 		}, Problem{Kind: Corrupt, Part: PartLog, File: storage.LogFile, Message: "move the data directory aside"}, "partial"},
 		{"truncated log", func(t *testing.T, dir string) {
-			alter(t, filepath.Join(dir, storage.LogFile), func(b []byte) []byte { return b[:5*4096] })
+			editFile(t, filepath.Join(dir, storage.LogFile), func(b []byte) []byte { return b[:5*4096] })
 		}, Problem{Kind: Corrupt, Part: PartLog, File: storage.LogFile, Message: "move the data directory aside"}, "partial"},
 		{"empty log", func(t *testing.T, dir string) {
-			alter(t, filepath.Join(dir, storage.LogFile), func([]byte) []byte { return nil })
+			editFile(t, filepath.Join(dir, storage.LogFile), func([]byte) []byte { return nil })
 		}, Problem{Kind: Corrupt, Part: PartLog, File: storage.LogFile, Message: "empty"}, "partial"},
 		{
 			"no log", func(t *testing.T, dir string) { remove(t, filepath.Join(dir, storage.LogFile)) },
@@ -51,7 +51,7 @@ func (s stopped) checkCorruption(t *testing.T) {
 			"none",
 		},
 		{"corrupt newest snapshot", func(t *testing.T, dir string) {
-			alter(t, filepath.Join(s.snapshot(t, dir, 0), snapshotFile), flip(rand.New(rand.NewPCG(1, 1))))
+			editFile(t, filepath.Join(s.snapshot(t, dir, 0), snapshotFile), flipRandomBit(rand.New(rand.NewPCG(1, 1))))
 		}, Problem{Kind: Corrupt, Part: PartSnapshot, File: snapshotFile, Message: "skips this snapshot"}, "complete"},
 		{"newest snapshot without checksum", func(t *testing.T, dir string) {
 			remove(t, filepath.Join(s.snapshot(t, dir, 0), "meta.sum"))
@@ -62,14 +62,14 @@ func (s stopped) checkCorruption(t *testing.T) {
 			"none",
 		},
 		{"corrupt identity", func(t *testing.T, dir string) {
-			alter(t, filepath.Join(dir, "identity.json"), func(b []byte) []byte {
+			editFile(t, filepath.Join(dir, "identity.json"), func(b []byte) []byte {
 				return bytes.Replace(b, []byte(`"start_count": 1`), []byte(`"start_count": 2`), 1)
 			})
 		}, Problem{Kind: Corrupt, Part: PartIdentity, File: "identity.json", Message: "is corrupt"}, "complete"},
 		{"newer identity format", func(t *testing.T, dir string) {
-			alter(t, filepath.Join(dir, "identity.json"), func(b []byte) []byte {
+			editFile(t, filepath.Join(dir, "identity.json"), func(b []byte) []byte {
 				b = bytes.Replace(b, []byte(`"format": 5`), []byte(`"format": 7`), 1)
-				return resealed(b)
+				return withValidChecksum(b)
 			})
 		}, Problem{Kind: Unsupported, Part: PartIdentity, File: "identity.json", Message: "has format 7"}, "complete"},
 		{
@@ -108,7 +108,7 @@ func remove(t *testing.T, path string) {
 }
 
 // checkBits flips random bits: each is reported, or has no effect on the result.
-func (s stopped) checkBits(t *testing.T) {
+func (s clusterFixture) checkBits(t *testing.T) {
 	original := filepath.Join(s.dir, "n2")
 	intact := mustInspect(t, original)
 	var files []string
@@ -126,7 +126,7 @@ func (s stopped) checkBits(t *testing.T) {
 		r := rand.New(rand.NewPCG(seed, 3))
 		name := files[int(seed)%len(files)]
 		dir := copyOf(t, original)
-		alter(t, filepath.Join(dir, name), flip(r))
+		editFile(t, filepath.Join(dir, name), flipRandomBit(r))
 		result := mustInspect(t, dir)
 		if verdictOf(result) == Corrupt {
 			continue
@@ -138,7 +138,7 @@ func (s stopped) checkBits(t *testing.T) {
 }
 
 // checkContent checks that invalid data is reported even if its checksums are valid.
-func (s stopped) checkContent(t *testing.T) {
+func (s clusterFixture) checkContent(t *testing.T) {
 	for _, c := range []struct {
 		name, entry, snapshot string
 		want                  Problem
@@ -204,8 +204,8 @@ type textSink struct {
 
 func (s *textSink) Write(b []byte) (int, error) { return s.text.Write(b) }
 
-// resealed returns the content of an identity file with a valid checksum.
-func resealed(content []byte) []byte {
+// withValidChecksum returns the content of an identity file with a valid checksum.
+func withValidChecksum(content []byte) []byte {
 	open := regexp.MustCompile(`"checksum": "[0-9a-f]*"`)
 	empty := open.ReplaceAll(bytes.TrimSuffix(content, []byte("\n")), []byte(`"checksum": ""`))
 	sum := sha256.Sum256(empty)

@@ -72,15 +72,15 @@ func verdictOf(result Result) string {
 	}
 }
 
-// alter changes the content of a file.
-func alter(t *testing.T, path string, change func([]byte) []byte) {
+// editFile changes the content of a file.
+func editFile(t *testing.T, path string, change func([]byte) []byte) {
 	t.Helper()
 	content, err := os.ReadFile(path)
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(path, change(content), 0o600))
 }
 
-func flip(r *rand.Rand) func([]byte) []byte {
+func flipRandomBit(r *rand.Rand) func([]byte) []byte {
 	return func(b []byte) []byte {
 		b[r.IntN(len(b))] ^= 1 << r.IntN(8)
 		return b
@@ -118,7 +118,7 @@ func TestCheck(t *testing.T) {
 	t.Run("in use", func(t *testing.T) { s.checkInUse(t) })
 }
 
-func (s stopped) checkHealthy(t *testing.T) {
+func (s clusterFixture) checkHealthy(t *testing.T) {
 	result := mustInspect(t, s.dir)
 	if !result.OK || len(result.Problems) > 0 || len(result.Nodes) != 3 {
 		t.Fatalf("Dirs() = %+v, want 3 healthy nodes", result)
@@ -145,7 +145,7 @@ func (s stopped) checkHealthy(t *testing.T) {
 }
 
 // checkDigest checks that a replay yields the digest that the cluster reported.
-func (s stopped) checkDigest(t *testing.T) {
+func (s clusterFixture) checkDigest(t *testing.T) {
 	n, err := readDataDir(t.Context(), filepath.Join(s.dir, "n1"), t.TempDir())
 	require.NoError(t, err)
 	defer func() { assert.NoError(t, n.close()) }()
@@ -168,13 +168,13 @@ func (s stopped) checkDigest(t *testing.T) {
 	assert.Equal(t, before.Nodes[0].State.Digest, after.Nodes[0].State.Digest)
 }
 
-func (s stopped) checkInUse(t *testing.T) {
+func (s clusterFixture) checkInUse(t *testing.T) {
 	lock := flock.New(filepath.Join(s.dir, "n2", "lock"))
 	if taken, err := lock.TryLock(); err != nil || !taken {
 		t.Fatalf("TryLock() = %t, %v; want true", taken, err)
 	}
 	if _, err := tryInspect(t, s.dir); err == nil || !strings.Contains(err.Error(), "a node is running in "+filepath.Join(s.dir, "n2")) {
-		t.Error(err)
+		t.Errorf("Dirs() = %v, want an error that n2 is running", err)
 	}
 	// The locks on the other directories must be released.
 	first := flock.New(filepath.Join(s.dir, "n1", "lock"))

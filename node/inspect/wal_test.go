@@ -16,8 +16,8 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
 
-// inWAL returns a copy of the cluster with its logs converted to the WAL format.
-func (s stopped) inWAL(t *testing.T) string {
+// copyAsWAL returns a copy of the cluster with its logs converted to the WAL format.
+func (s clusterFixture) copyAsWAL(t *testing.T) string {
 	t.Helper()
 	dir := copyOf(t, s.dir)
 	for _, id := range []string{"n1", "n2", "n3"} {
@@ -66,8 +66,8 @@ func copyStores(to, from *storage.Stores) error {
 }
 
 // checkWAL checks that both log stores give the same result.
-func (s stopped) checkWAL(t *testing.T) {
-	dir := s.inWAL(t)
+func (s clusterFixture) checkWAL(t *testing.T) {
+	dir := s.copyAsWAL(t)
 	intact := mustInspect(t, s.dir)
 	result := mustInspect(t, dir)
 	assert.Empty(t, verdictOf(result))
@@ -89,7 +89,7 @@ func (s stopped) checkWAL(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			corrupt := copyOf(t, filepath.Join(dir, "n1"))
-			alter(t, filepath.Join(corrupt, c.file), c.change)
+			editFile(t, filepath.Join(corrupt, c.file), c.change)
 			result := mustInspect(t, corrupt)
 			assert.Equal(t, Corrupt, verdictOf(result))
 			expectProblem(t, result, c.want)

@@ -15,16 +15,16 @@ import (
 )
 
 const (
-	work    = 4
+	slots   = 4
 	waiting = 3
 )
 
-// take fails the test if the client has to wait.
-func take(t *testing.T, all *limiter, client string, weight int) (done func()) {
+// mustAcquire fails the test if the client has to wait.
+func mustAcquire(t *testing.T, lim *limiter, client string, weight int) (done func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	done, err := all.acquire(ctx, client, weight)
+	done, err := lim.acquire(ctx, client, weight)
 	if err != nil {
 		t.Fatalf("%s has to wait: %v", client, err)
 	}
@@ -33,15 +33,15 @@ func take(t *testing.T, all *limiter, client string, weight int) (done func()) {
 
 func TestLimiterQueuesPerFlow(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		all := newLimiter(work, waiting, 0)
+		lim := newLimiter(slots, waiting, 0)
 		var busy []func()
-		for range work {
-			busy = append(busy, take(t, all, "flood", 1))
+		for range slots {
+			busy = append(busy, mustAcquire(t, lim, "flood", 1))
 		}
 		served := make(chan int, waiting)
 		for i := range waiting {
 			go func() {
-				done, err := all.acquire(t.Context(), "flood", 1)
+				done, err := lim.acquire(t.Context(), "flood", 1)
 				if err != nil {
 					t.Error(err)
 				}
@@ -50,13 +50,13 @@ func TestLimiterQueuesPerFlow(t *testing.T) {
 			}()
 			synctest.Wait()
 		}
-		if n := all.waiting("flood"); n != waiting || len(served) > 0 {
+		if n := lim.waiting("flood"); n != waiting || len(served) > 0 {
 			t.Errorf("%d queued and %d admitted, want all queued", n, len(served))
 		}
-		if _, err := all.acquire(t.Context(), "flood", 1); lease.CodeOf(err) != lease.CodeExhausted {
+		if _, err := lim.acquire(t.Context(), "flood", 1); lease.CodeOf(err) != lease.CodeExhausted {
 			t.Errorf("acquire with a full queue = %v, want EXHAUSTED", err)
 		}
-		take(t, all, "other", work)()
+		mustAcquire(t, lim, "other", slots)()
 		busy[0]()
 		synctest.Wait()
 		if order := []int{<-served, <-served, <-served}; !slices.IsSorted(order) {
@@ -67,15 +67,15 @@ func TestLimiterQueuesPerFlow(t *testing.T) {
 
 func TestLimiterAdmitsOversizedRequestInOrder(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		all := newLimiter(work, waiting, 0)
-		small := take(t, all, "c", 1)
+		lim := newLimiter(slots, waiting, 0)
+		small := mustAcquire(t, lim, "c", 1)
 		var served []string
 		for _, w := range []struct {
 			name   string
 			weight int
-		}{{"large", 9 * work}, {"small", 1}} {
+		}{{"large", 9 * slots}, {"small", 1}} {
 			go func() {
-				done, err := all.acquire(t.Context(), "c", w.weight)
+				done, err := lim.acquire(t.Context(), "c", w.weight)
 				if err != nil {
 					t.Error(err)
 				}
@@ -97,22 +97,22 @@ func TestLimiterAdmitsOversizedRequestInOrder(t *testing.T) {
 
 func TestLimiterCancellationFreesSlot(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		all := newLimiter(work, waiting, 0)
-		busy := take(t, all, "c", work)
-		gone := errors.New("gone")
+		lim := newLimiter(slots, waiting, 0)
+		busy := mustAcquire(t, lim, "c", slots)
+		cause := errors.New("gone")
 		ctx, cancel := context.WithCancelCause(t.Context())
 		ended := make(chan error, 1)
 		go func() {
-			_, err := all.acquire(ctx, "c", 1)
+			_, err := lim.acquire(ctx, "c", 1)
 			ended <- err
 		}()
 		synctest.Wait()
-		cancel(gone)
-		if err := <-ended; !errors.Is(err, gone) || !errors.Is(err, lease.ErrUnavailable) {
+		cancel(cause)
+		if err := <-ended; !errors.Is(err, cause) || !errors.Is(err, lease.ErrUnavailable) {
 			t.Errorf("acquire = %v, want ErrUnavailable with the cause", err)
 		}
 		busy()
-		take(t, all, "c", work)()
-		require.Empty(t, all.flows)
+		mustAcquire(t, lim, "c", slots)()
+		require.Empty(t, lim.flows)
 	})
 }

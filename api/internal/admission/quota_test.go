@@ -58,7 +58,7 @@ func TestQuotaExemptsOverlappingPolls(t *testing.T) {
 			time.Sleep(lease.MaxPollFor(lease.MinTTL) * 3 / 4)
 		}
 		if n, _ := drain(poll); n > 4 {
-			t.Errorf("admitted %d polls at once", n)
+			t.Errorf("admitted %d polls at once, want at most 4", n)
 		}
 		previous()
 		time.Sleep(100 * time.Millisecond)
@@ -78,16 +78,16 @@ func TestQuotaLimitsWatchesAndMetricLabels(t *testing.T) {
 		l.Observe(identity, second)
 		done()
 		if _, third := l.Watch(identity); lease.RetryAfter(second) == 0 || third != nil {
-			t.Fatalf("over quota: %v; after the first has ended: %v", second, third)
+			t.Fatalf("Watch over quota = %v, after the first ended = %v, want a retry delay and nil", second, third)
 		}
 	}
 	families, err := registry.Gather()
 	if len(families) != 3 {
-		t.Fatal(len(families), err)
+		t.Fatalf("Gather() = %d families, %v, want 3", len(families), err)
 	}
 	for _, f := range families {
 		if n := len(f.GetMetric()); n > 201 {
-			t.Errorf("%s has %d series", f.GetName(), n)
+			t.Errorf("%s has %d series, want at most 201", f.GetName(), n)
 		}
 	}
 }

@@ -42,9 +42,9 @@ func connsOf(t *testing.T, clients ...string) []*sendbudget.Conn {
 	require.NoError(t, err)
 	conns := make([]*sendbudget.Conn, len(clients))
 	for i, client := range clients {
-		here, there := net.Pipe()
-		conns[i] = budget.Wrap(here, client)
-		t.Cleanup(func() { _, _ = conns[i].Close(), there.Close() })
+		local, remote := net.Pipe()
+		conns[i] = budget.Wrap(local, client)
+		t.Cleanup(func() { _, _ = conns[i].Close(), remote.Close() })
 	}
 	return conns
 }
@@ -84,7 +84,7 @@ func TestBudgetServesReadersFirstThenRoundRobin(t *testing.T) {
 		} {
 			go func() {
 				if _, err := w.conn.Reserve(t.Context(), large(w.priority)); err != nil {
-					t.Errorf("%s: %v", w.name, err)
+					t.Errorf("%s: Reserve: %v", w.name, err)
 				}
 				served <- w.name
 			}()
@@ -120,12 +120,12 @@ func TestBudgetClosesOnlyStalledConnections(t *testing.T) {
 			t.Fatal(err)
 		}
 		if took := time.Since(began); took < time.Second || took > 1100*time.Millisecond {
-			t.Errorf("a connection that does not read was closed after %v", took)
+			t.Errorf("a connection that does not read was closed after %v, want 1s to 1.1s", took)
 		}
 		<-full[0].Done()
 		for i, c := range all {
 			if c.Evicted() != (i == 0) {
-				t.Errorf("connection %d: closed is %v", i, c.Evicted())
+				t.Errorf("connection %d: Evicted() = %v, want only connection 0 evicted", i, c.Evicted())
 			}
 		}
 		if !full[0].Evicted() || full[2].Evicted() {
@@ -158,7 +158,7 @@ func TestBudgetLimitsClientToHalf(t *testing.T) {
 			}
 		}
 		if closed != 1 {
-			t.Errorf("%d connections were closed", closed)
+			t.Errorf("%d connections were closed, want 1", closed)
 		}
 	})
 }
@@ -170,7 +170,7 @@ func TestBudgetReserveTimesOut(t *testing.T) {
 		want := large(sendbudget.Reader)
 		want.Timeout = 10 * time.Second
 		if _, err := all[7].Reserve(t.Context(), want); !errors.Is(err, lease.ErrUnavailable) {
-			t.Errorf("got %v", err)
+			t.Errorf("Reserve with a full budget = %v, want ErrUnavailable", err)
 		}
 		full[0].Release()
 		if _, err := all[7].Reserve(t.Context(), want); err != nil {

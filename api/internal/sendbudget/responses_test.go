@@ -19,13 +19,13 @@ func TestDroppedResponseStopsCounting(t *testing.T) {
 	registry := prometheus.NewRegistry()
 	budget, err := sendbudget.NewResponseBudget(budgetBytes, hclog.NewNullLogger(), registry)
 	require.NoError(t, err)
-	here, there := net.Pipe()
-	conn := budget.Wrap(here)
-	defer func() { _, _ = conn.Close(), there.Close() }()
+	local, remote := net.Pipe()
+	conn := budget.Wrap(local)
+	defer func() { _, _ = conn.Close(), remote.Close() }()
 	m, err := conn.Message(wrapperspb.Bytes(make([]byte, largeBytes)))
 	require.NoError(t, err)
 	if unread := unreadBytes(t, registry); unread < largeBytes {
-		t.Errorf("%v bytes are unread", unread)
+		t.Errorf("%v bytes are unread, want at least %d", unread, largeBytes)
 	}
 	runtime.KeepAlive(m)
 	for deadline := time.Now().Add(20 * time.Second); unreadBytes(t, registry) != 0; runtime.GC() {

@@ -14,20 +14,20 @@ import (
 	"github.com/leasenode/leasenode/internal/test/logtest"
 )
 
-// pipe blocks writes until open is closed.
-type pipe struct {
+// blockingWriter blocks writes until open is closed.
+type blockingWriter struct {
 	open chan struct{}
 	text bytes.Buffer
 }
 
-func (p *pipe) Write(b []byte) (int, error) {
+func (p *blockingWriter) Write(b []byte) (int, error) {
 	<-p.open
 	return p.text.Write(b)
 }
 
 func TestFullQueueDropsRecordsOfOneLevel(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		out := &pipe{open: make(chan struct{})}
+		out := &blockingWriter{open: make(chan struct{})}
 		log := logqueue.New(slog.New(slog.NewTextHandler(out, nil)))
 		log.WithGroup("g").With("a", 1).Info("first")
 		synctest.Wait()
@@ -73,7 +73,7 @@ func TestFlushWaitsForBlockedHandlerOnce(t *testing.T) {
 func TestNilLoggerSendsOnlyWarningsToDefault(t *testing.T) {
 	defer slog.SetDefault(slog.Default())
 	bubble.Test(t, func(t *testing.T) {
-		out := &pipe{open: make(chan struct{})}
+		out := &blockingWriter{open: make(chan struct{})}
 		slog.SetDefault(slog.New(slog.NewTextHandler(out, nil)))
 		log := logqueue.New(logqueue.New(nil).With("key", "k"))
 		log.Info("held")

@@ -13,7 +13,7 @@ import (
 func TestWriterLimitsLinesAndBytes(t *testing.T) {
 	for line, fit := range map[string]int{"\n": 10460, strings.Repeat("x", 1<<20): 4} {
 		bubble.Test(t, func(t *testing.T) {
-			out := &pipe{open: make(chan struct{})}
+			out := &blockingWriter{open: make(chan struct{})}
 			w := logqueue.NewWriter(out, func(dropped int) { fmt.Fprintln(out, "dropped", dropped) })
 			fmt.Fprintln(w, "first")
 			synctest.Wait()

@@ -34,11 +34,11 @@ func TestHandshakeRejectsConcurrentlyRemovedCA(t *testing.T) {
 			time.Sleep(2 * time.Second)
 			return &config.Certificates[0], err
 		}
-		near, far := net.Pipe()
-		defer near.Close()
-		go func() { _, _ = io.Copy(io.Discard, tls.Client(far, config)) }()
-		_ = near.SetDeadline(now.Add(time.Minute)) // a pipe has no buffer for the alert
-		err = tls.Server(near, source.Server(nil)).Handshake()
+		serverConn, clientConn := net.Pipe()
+		defer serverConn.Close()
+		go func() { _, _ = io.Copy(io.Discard, tls.Client(clientConn, config)) }()
+		_ = serverConn.SetDeadline(now.Add(time.Minute)) // a pipe has no buffer for the alert
+		err = tls.Server(serverConn, source.Server(nil)).Handshake()
 		if _, ok := errors.AsType[x509.UnknownAuthorityError](err); !ok {
 			t.Errorf("Handshake() = %v, want UnknownAuthorityError", err)
 		}

@@ -81,7 +81,7 @@ func TestDeadlyDiskKillsDuringSnapshot(t *testing.T) {
 		}
 	}
 	if deaths != 60 {
-		t.Errorf("died %d times in 60 snapshots: %v", deaths, died)
+		t.Errorf("died %d times, want once in each of 60 snapshots: %v", deaths, died)
 	}
 	metas, err := stores.Snapshots.List()
 	if err != nil || len(metas) == 0 || metas[0].Index != 69 || metas[0].Size != int64(len(content)) {

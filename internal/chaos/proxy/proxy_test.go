@@ -292,6 +292,6 @@ func TestOpenReportsPortInUse(t *testing.T) {
 	s := newFixture(t)
 	_, err := proxy.Open(proxy.Config{Listen: s.target, Target: s.target, Upstream: s.upstream, Downstream: s.downstream})
 	if !errors.Is(err, syscall.EADDRINUSE) {
-		t.Error(err)
+		t.Errorf("Open() = %v, want EADDRINUSE", err)
 	}
 }

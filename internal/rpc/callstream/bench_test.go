@@ -20,7 +20,7 @@ func BenchmarkCalls(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	s := &script{stream: replyWithoutRecording}
+	s := &fakeServer{stream: replyWithoutRecording}
 	server := grpc.NewServer()
 	leasepb.RegisterLeaseServiceServer(server, s)
 	leasepb.RegisterCallStreamServiceServer(server, s)
@@ -40,8 +40,8 @@ func BenchmarkCalls(b *testing.B) {
 	}
 }
 
-// replyWithoutRecording is like results, but does not record the calls.
-func replyWithoutRecording(_ *script, stream bidi) error {
+// replyWithoutRecording is like replyToAll, but does not record the calls.
+func replyWithoutRecording(_ *fakeServer, stream bidi) error {
 	for {
 		message, err := stream.Recv()
 		if err != nil {

@@ -21,33 +21,33 @@ import (
 )
 
 func TestRepliesMatchCalls(t *testing.T) {
-	s := &script{stream: results}
-	conn := run(t, s)
+	s := &fakeServer{stream: replyToAll}
+	conn := startServer(t, s)
 	var callers sync.WaitGroup
 	for caller := range 64 {
 		callers.Go(func() {
 			for n := range 100 {
 				key := fmt.Sprintf("%d-%d", caller, n)
 				if got, err := renew(t.Context(), conn, key); err != nil || got != key {
-					t.Errorf("renew(%q) = %q, %v", key, got, err)
+					t.Errorf("renew(%q) = %q, %v, want the key echoed", key, got, err)
 				}
 			}
 		})
 	}
 	callers.Wait()
-	if c := s.counts(); c.calls != 6400 || c.streams != 1 || c.plain != 0 || c.messages >= c.calls {
-		t.Errorf("64 callers sent 6,400 calls, server counted %+v", c)
+	if c := s.counts(); c.calls != 6400 || c.streams != 1 || c.unary != 0 || c.messages >= c.calls {
+		t.Errorf("server counted %+v, want 6400 batched calls on 1 stream", c)
 	}
 }
 
 func TestQueuedCallsAreBatched(t *testing.T) {
 	full, read := make(chan struct{}), make(chan struct{})
-	s := &script{stream: func(s *script, stream bidi) error {
+	s := &fakeServer{stream: func(s *fakeServer, stream bidi) error {
 		close(full)
 		<-read // until then the window of the stream fills up
-		return results(s, stream)
+		return replyToAll(s, stream)
 	}}
-	conn := run(t, s)
+	conn := startServer(t, s)
 	var callers sync.WaitGroup
 	const n = 400
 	for range n {
@@ -82,18 +82,18 @@ func TestQueuedCallsAreBatched(t *testing.T) {
 			size += proto.Size(call)
 		}
 		if size > 64<<10+5000 {
-			t.Errorf("a message has %d bytes", size)
+			t.Errorf("a message has %d bytes, want at most 64 KiB plus one call", size)
 		}
 	}
 	if c := s.counts(); c.calls != n+sent || c.messages > n/2 {
-		t.Errorf("sent %d calls, server counted %+v", n+sent, c)
+		t.Errorf("sent %d calls, server counted %+v, want all of them, batched", n+sent, c)
 	}
 }
 
 func TestStreamErrorMatchesUnaryError(t *testing.T) {
 	held := &lease.HeldError{Record: lease.Record{Key: "k", Owner: "o", Epoch: 7}, Remaining: time.Second}
 	want := wire.StatusOf(held, wire.Leader{ID: "n1", APIAddr: "h:1"})
-	s := &script{stream: func(s *script, stream bidi) error {
+	s := &fakeServer{stream: func(s *fakeServer, stream bidi) error {
 		calls, err := s.receive(stream)
 		if err != nil {
 			return err
@@ -107,7 +107,7 @@ func TestStreamErrorMatchesUnaryError(t *testing.T) {
 		}
 		return silent(s, stream)
 	}}
-	_, err := renew(t.Context(), run(t, s), "k")
+	_, err := renew(t.Context(), startServer(t, s), "k")
 	if got := status.Convert(err); !proto.Equal(got.Proto(), want.Proto()) {
 		t.Errorf("got %v, want %v", got, want)
 	}
@@ -118,11 +118,11 @@ func TestStreamErrorMatchesUnaryError(t *testing.T) {
 
 func TestCallDeadline(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		s := &script{stream: func(s *script, stream bidi) error {
+		s := &fakeServer{stream: func(s *fakeServer, stream bidi) error {
 			if _, err := s.receive(stream); err != nil { // never replied to
 				return err
 			}
-			return results(s, stream)
+			return replyToAll(s, stream)
 		}}
 		_, conn := runInBubble(t, s)
 		ctx, cancel := context.WithTimeout(t.Context(), 150*time.Millisecond)
@@ -130,15 +130,15 @@ func TestCallDeadline(t *testing.T) {
 		_, err := renew(ctx, conn, "k")
 		got := wire.FromCall(err, wire.Mutates)
 		if status.Code(err) != codes.DeadlineExceeded || !errors.Is(got, lease.ErrOutcomeUnknown) || !errors.Is(got, context.DeadlineExceeded) {
-			t.Errorf("got %v", err)
+			t.Errorf("Renew = %v, want ErrOutcomeUnknown and DeadlineExceeded", err)
 		}
 		if ms := s.sent()[0][0].GetTimeoutMs(); ms < 1 || ms > 150 {
-			t.Errorf("the server received a timeout of %d ms", ms)
+			t.Errorf("the server received a timeout of %d ms, want 1 to 150", ms)
 		}
 		ctx, cancel = context.WithTimeout(t.Context(), 0)
 		defer cancel()
 		if _, err = renew(ctx, conn, "k"); !errors.Is(wire.FromCall(err, wire.Mutates), lease.ErrUnavailable) {
-			t.Errorf("expired deadline: got %v", err)
+			t.Errorf("Renew past its deadline = %v, want ErrUnavailable", err)
 		}
 		if _, err := renew(t.Context(), conn, "the next"); err != nil {
 			t.Error(err)
@@ -151,9 +151,9 @@ func TestCallDeadline(t *testing.T) {
 
 func TestTimeInTheSendQueueCountsAgainstTheTimeout(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		s := &script{stream: func(s *script, stream bidi) error {
+		s := &fakeServer{stream: func(s *fakeServer, stream bidi) error {
 			time.Sleep(time.Second) // the window of the stream fills up
-			return results(s, stream)
+			return replyToAll(s, stream)
 		}}
 		_, conn := runInBubble(t, s)
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
@@ -171,26 +171,26 @@ func TestTimeInTheSendQueueCountsAgainstTheTimeout(t *testing.T) {
 }
 
 func TestCancellationIsSentToServer(t *testing.T) {
-	s := &script{stream: silent}
-	conn := run(t, s)
+	s := &fakeServer{stream: silent}
+	conn := startServer(t, s)
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error)
 	go func() { _, err := renew(ctx, conn, "k"); ended <- err }()
 	eventually(t, s, "the call", func(c counts) bool { return c.calls == 1 })
 	cancel()
 	if err := <-ended; !errors.Is(wire.FromCall(err, wire.Mutates), lease.ErrOutcomeUnknown) {
-		t.Errorf("got %v", err)
+		t.Errorf("canceled Renew = %v, want ErrOutcomeUnknown", err)
 	}
 	eventually(t, s, "the cancellation", func(c counts) bool { return c.cancels == 1 })
-	if got, made := s.sent()[1][0].GetId(), s.sent()[0][0].GetId(); got != made {
-		t.Errorf("cancellation names call %d, want %d", got, made)
+	if got, callID := s.sent()[1][0].GetId(), s.sent()[0][0].GetId(); got != callID {
+		t.Errorf("cancellation names call %d, want %d", got, callID)
 	}
 }
 
 // Without server support, each call is sent once as a unary call, and the stream is not retried.
 func TestUnaryFallback(t *testing.T) {
-	s := &script{}
-	conn := run(t, s)
+	s := &fakeServer{}
+	conn := startServer(t, s)
 	var callers sync.WaitGroup
 	for range 20 {
 		callers.Go(func() {
@@ -202,14 +202,14 @@ func TestUnaryFallback(t *testing.T) {
 		})
 	}
 	callers.Wait()
-	if c := s.counts(); c.plain != 200 || c.streams != 1 {
-		t.Errorf("200 calls were executed %d times, after %d stream attempts", c.plain, c.streams)
+	if c := s.counts(); c.unary != 200 || c.streams != 1 {
+		t.Errorf("200 calls were executed %d times, after %d stream attempts, want 200 and 1", c.unary, c.streams)
 	}
 }
 
 func TestIneligibleCallsAreUnary(t *testing.T) {
-	s := &script{stream: results}
-	conn := run(t, s)
+	s := &fakeServer{stream: replyToAll}
+	conn := startServer(t, s)
 	client := leasepb.NewLeaseServiceClient(conn)
 	for name, call := range map[string]func() error{
 		"a wait": func() error {
@@ -231,10 +231,10 @@ func TestIneligibleCallsAreUnary(t *testing.T) {
 	} {
 		before := s.counts()
 		if err := call(); err != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("call with %s: %v", name, err)
 		}
-		if c := s.counts(); c.plain != before.plain+1 || c.calls != 0 {
-			t.Errorf("%s: %+v", name, c)
+		if c := s.counts(); c.unary != before.unary+1 || c.calls != 0 {
+			t.Errorf("%s: server counted %+v, want one more unary call and no stream calls", name, c)
 		}
 	}
 }
@@ -245,20 +245,20 @@ func TestMalformedRepliesAreUnknown(t *testing.T) {
 		"status":              {Status: []byte{0xff}},
 		"status without code": {Status: []byte{0x12, 1, 'x'}},
 	} {
-		s := &script{stream: func(s *script, stream bidi) error {
+		s := &fakeServer{stream: func(s *fakeServer, stream bidi) error {
 			calls, err := s.receive(stream)
 			if err != nil {
 				return err
 			}
 			// A reply with an unknown ID is ignored.
-			mine := &leasepb.Reply{Id: calls[0].GetId(), Response: reply.GetResponse(), Status: reply.GetStatus()}
-			if err := stream.Send(&leasepb.ReplyBatch{Replies: []*leasepb.Reply{{Id: 1 << 60}, mine}}); err != nil {
+			malformed := &leasepb.Reply{Id: calls[0].GetId(), Response: reply.GetResponse(), Status: reply.GetStatus()}
+			if err := stream.Send(&leasepb.ReplyBatch{Replies: []*leasepb.Reply{{Id: 1 << 60}, malformed}}); err != nil {
 				return err
 			}
 			return silent(s, stream)
 		}}
-		if _, err := renew(t.Context(), run(t, s), "k"); !errors.Is(wire.FromCall(err, wire.Mutates), lease.ErrOutcomeUnknown) {
-			t.Errorf("%s: got %v", name, err)
+		if _, err := renew(t.Context(), startServer(t, s), "k"); !errors.Is(wire.FromCall(err, wire.Mutates), lease.ErrOutcomeUnknown) {
+			t.Errorf("malformed %s: Renew = %v, want ErrOutcomeUnknown", name, err)
 		}
 	}
 }

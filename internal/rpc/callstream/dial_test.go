@@ -43,14 +43,14 @@ func TestUnsentRequestIsUnavailable(t *testing.T) {
 		defer cancel()
 		_, failed := dialWith(t, addr, callstream.DialOptions()...).Renew(ctx, &leasepb.RenewRequest{})
 		if err := wire.FromCall(failed, wire.Mutates); !errors.Is(err, lease.ErrUnavailable) || errors.Is(err, lease.ErrOutcomeUnknown) {
-			t.Errorf("%s: got %v", addr, err)
+			t.Errorf("Renew at %s = %v, want only ErrUnavailable", addr, err)
 		}
 	}
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	_, failed := dialWith(t, silent.Addr().String(), callstream.DialOptions()...).Renew(ended, &leasepb.RenewRequest{})
 	if err := wire.FromCall(failed, wire.Mutates); !errors.Is(err, lease.ErrUnavailable) || !errors.Is(err, context.Canceled) {
-		t.Errorf("already canceled: got %v", err)
+		t.Errorf("canceled Renew = %v, want ErrUnavailable and Canceled", err)
 	}
 }
 
@@ -60,12 +60,12 @@ func TestOversizedRequestIsNotSent(t *testing.T) {
 	client := dialWith(t, closed.Addr().String(), callstream.DialOptions()...)
 	_, failed := client.Renew(t.Context(), &leasepb.RenewRequest{Key: make([]byte, wire.MaxRequestBytes-4)})
 	if err := wire.FromCall(failed, wire.Mutates); !errors.Is(err, lease.ErrUnavailable) {
-		t.Errorf("the largest request: got %v", err)
+		t.Errorf("Renew at the size limit = %v, want ErrUnavailable", err)
 	}
 	_, failed = client.Renew(t.Context(), &leasepb.RenewRequest{Key: make([]byte, wire.MaxRequestBytes-3)})
 	var exhausted *lease.ExhaustedError
 	if err := wire.FromCall(failed, wire.Mutates); !errors.As(err, &exhausted) || exhausted.Limit != wire.MaxRequestBytes {
-		t.Errorf("one byte more: got %v", err)
+		t.Errorf("Renew over the size limit = %v, want an ExhaustedError with the limit", err)
 	}
 }
 
@@ -74,24 +74,24 @@ func TestOutcomeIsUnknownWithoutDialOptions(t *testing.T) {
 	_ = closed.Close()
 	_, failed := dialWith(t, closed.Addr().String()).Renew(t.Context(), &leasepb.RenewRequest{})
 	if err := wire.FromCall(failed, wire.Mutates); !errors.Is(err, lease.ErrOutcomeUnknown) {
-		t.Errorf("got %v", err)
+		t.Errorf("Renew = %v, want ErrOutcomeUnknown", err)
 	}
 }
 
-// hanging is a server that reads a renewal and never responds.
-type hanging struct {
+// hangingServer is a server that reads a renewal and never responds.
+type hangingServer struct {
 	leasepb.UnimplementedLeaseServiceServer
 	got chan struct{}
 }
 
-func (h hanging) Renew(ctx context.Context, _ *leasepb.RenewRequest) (*leasepb.RenewResponse, error) {
+func (h hangingServer) Renew(ctx context.Context, _ *leasepb.RenewRequest) (*leasepb.RenewResponse, error) {
 	close(h.got)
 	<-ctx.Done()
 	return nil, ctx.Err()
 }
 
 func TestSentRequestWithoutResponseIsUnknown(t *testing.T) {
-	l, h, server := listen(t), hanging{got: make(chan struct{})}, grpc.NewServer()
+	l, h, server := listen(t), hangingServer{got: make(chan struct{})}, grpc.NewServer()
 	leasepb.RegisterLeaseServiceServer(server, h)
 	served := make(chan struct{})
 	go func() { defer close(served); _ = server.Serve(l) }()
@@ -101,6 +101,6 @@ func TestSentRequestWithoutResponseIsUnknown(t *testing.T) {
 	go func() { <-h.got; cancel() }()
 	_, failed := dialWith(t, l.Addr().String(), callstream.DialOptions()...).Renew(ctx, &leasepb.RenewRequest{})
 	if err := wire.FromCall(failed, wire.Mutates); !errors.Is(err, lease.ErrOutcomeUnknown) || !errors.Is(err, context.Canceled) {
-		t.Errorf("got %v", err)
+		t.Errorf("Renew = %v, want ErrOutcomeUnknown and Canceled", err)
 	}
 }

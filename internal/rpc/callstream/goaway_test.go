@@ -40,7 +40,7 @@ func TestStreamFailsOnGoAway(t *testing.T) {
 		began := time.Now()
 		_, err = renew(t.Context(), conn, "k")
 		if got := wire.FromCall(err, wire.Mutates); !errors.Is(got, lease.ErrOutcomeUnknown) || time.Since(began) > 0 {
-			t.Errorf("after %v: %v", time.Since(began), got)
+			t.Errorf("Renew after %v: %v, want ErrOutcomeUnknown immediately", time.Since(began), got)
 		}
 	})
 }

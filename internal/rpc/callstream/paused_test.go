@@ -74,32 +74,32 @@ func (c *stoppedConn) Close() error {
 }
 
 // runInBubble serves s until the test ends, and returns a client connection.
-func runInBubble(t *testing.T, s *script) (*server, *callstream.Conn) {
+func runInBubble(t *testing.T, s *fakeServer) (*server, *callstream.Conn) {
 	t.Helper()
-	road := &server{Listener: bufconn.Listen(64 << 10), running: make(chan struct{})}
-	close(road.running)
+	pausable := &server{Listener: bufconn.Listen(64 << 10), running: make(chan struct{})}
+	close(pausable.running)
 	g := grpc.NewServer(grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}))
 	leasepb.RegisterLeaseServiceServer(g, s)
 	leasepb.RegisterCallStreamServiceServer(g, s)
 	served := make(chan struct{})
-	go func() { defer close(served); _ = g.Serve(road) }()
+	go func() { defer close(served); _ = g.Serve(pausable) }()
 	t.Cleanup(func() { g.Stop(); <-served })
 	grpcConn, err := grpc.NewClient("passthrough:///n1", append(callstream.DialOptions(),
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 3 * time.Second, PermitWithoutStream: true}),
-		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return road.DialContext(ctx) }),
+		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return pausable.DialContext(ctx) }),
 	)...)
 	require.NoError(t, err)
 	conn := callstream.Over(grpcConn)
 	t.Cleanup(func() { _ = conn.Close() })
-	return road, conn
+	return pausable, conn
 }
 
 // Calls that race with the closing of an idle stream are executed exactly once.
 func TestCallRacesWithIdleClose(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const rounds, callers = 300, 4
-		s := &script{stream: results}
+		s := &fakeServer{stream: replyToAll}
 		_, conn := runInBubble(t, s)
 		for round := range rounds {
 			var calling sync.WaitGroup
@@ -107,7 +107,7 @@ func TestCallRacesWithIdleClose(t *testing.T) {
 				calling.Go(func() {
 					key := fmt.Sprintf("%d-%d", round, caller)
 					if got, err := renew(t.Context(), conn, key); err != nil || got != key {
-						t.Errorf("renew(%q) = %q, %v", key, got, err)
+						t.Errorf("renew(%q) = %q, %v, want the key echoed", key, got, err)
 					}
 				})
 			}
@@ -116,8 +116,8 @@ func TestCallRacesWithIdleClose(t *testing.T) {
 		}
 		time.Sleep(10 * time.Second)
 		synctest.Wait()
-		if c := s.counts(); c.calls != rounds*callers || c.plain != 0 || c.streams < 2 || c.ended != c.streams {
-			t.Errorf("sent %d calls, server counted %+v", rounds*callers, c)
+		if c := s.counts(); c.calls != rounds*callers || c.unary != 0 || c.streams < 2 || c.ended != c.streams {
+			t.Errorf("sent %d calls, server counted %+v, want all of them on several streams, all ended", rounds*callers, c)
 		}
 	})
 }
@@ -126,15 +126,15 @@ func TestCallRacesWithIdleClose(t *testing.T) {
 // when the server resumes.
 func TestPausedServerOutcomes(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		s := &script{stream: results}
+		s := &fakeServer{stream: replyToAll}
 		server, conn := runInBubble(t, s)
 		if _, err := renew(t.Context(), conn, "before"); err != nil {
 			t.Fatal(err)
 		}
 		server.stop()
-		notDone, unknown := callUntilTimeout(t, conn)
-		if len(notDone) == 0 || len(unknown) == 0 {
-			t.Errorf("%d calls are unavailable and %d unknown, want some of each", len(notDone), len(unknown))
+		notApplied, unknown := callUntilTimeout(t, conn)
+		if len(notApplied) == 0 || len(unknown) == 0 {
+			t.Errorf("%d calls are unavailable and %d unknown, want some of each", len(notApplied), len(unknown))
 		}
 		server.resume()
 		if _, err := renew(t.Context(), conn, "after"); err != nil {
@@ -143,24 +143,24 @@ func TestPausedServerOutcomes(t *testing.T) {
 		done := map[string]bool{}
 		for _, message := range s.sent() {
 			for _, call := range message {
-				for _, key := range notDone {
+				for _, key := range notApplied {
 					done[key] = done[key] || strings.Contains(string(call.GetRequest()), key)
 				}
 			}
 		}
-		for _, key := range notDone {
+		for _, key := range notApplied {
 			if done[key] {
 				t.Errorf("%s reached the server, but was reported as not applied", key)
 			}
 		}
 		if c := s.counts(); c.streams != 1 {
-			t.Errorf("got %+v", c)
+			t.Errorf("server counted %+v, want 1 stream", c)
 		}
 	})
 }
 
 // callUntilTimeout makes many calls with a 1 s timeout, and returns their keys by outcome.
-func callUntilTimeout(t *testing.T, conn grpc.ClientConnInterface) (notDone, unknown []string) {
+func callUntilTimeout(t *testing.T, conn grpc.ClientConnInterface) (notApplied, unknown []string) {
 	t.Helper()
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -175,9 +175,9 @@ func callUntilTimeout(t *testing.T, conn grpc.ClientConnInterface) (notDone, unk
 			defer mu.Unlock()
 			switch err = wire.FromCall(err, wire.Mutates); {
 			case !errors.Is(err, context.DeadlineExceeded):
-				t.Errorf("%s: got %v", key, err)
+				t.Errorf("Renew(%s) = %v, want DeadlineExceeded", key, err)
 			case errors.Is(err, lease.ErrUnavailable):
-				notDone = append(notDone, key)
+				notApplied = append(notApplied, key)
 			case errors.Is(err, lease.ErrOutcomeUnknown):
 				unknown = append(unknown, key)
 			}
@@ -185,15 +185,15 @@ func callUntilTimeout(t *testing.T, conn grpc.ClientConnInterface) (notDone, unk
 	}
 	calling.Wait()
 	if took := time.Since(began); took != time.Second {
-		t.Errorf("the calls returned after %v", took)
+		t.Errorf("the calls returned after %v, want 1s", took)
 	}
-	return notDone, unknown
+	return notApplied, unknown
 }
 
 // A call without a deadline fails when the keepalive does.
 func TestPausedServerFailsKeepalive(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		s := &script{stream: results}
+		s := &fakeServer{stream: replyToAll}
 		server, conn := runInBubble(t, s)
 		if _, err := renew(t.Context(), conn, "before"); err != nil {
 			t.Fatal(err)
@@ -202,7 +202,7 @@ func TestPausedServerFailsKeepalive(t *testing.T) {
 		began := time.Now()
 		_, err := renew(t.Context(), conn, "k")
 		if got := wire.FromCall(err, wire.Mutates); !errors.Is(got, lease.ErrOutcomeUnknown) || time.Since(began) > 25*time.Second {
-			t.Errorf("after %v: %v", time.Since(began), err)
+			t.Errorf("Renew after %v: %v, want ErrOutcomeUnknown within 25s", time.Since(began), err)
 		}
 		server.resume()
 		time.Sleep(5 * time.Second)
@@ -210,15 +210,15 @@ func TestPausedServerFailsKeepalive(t *testing.T) {
 			t.Error(err)
 		}
 		if c := s.counts(); c.streams != 2 {
-			t.Errorf("got %+v", c)
+			t.Errorf("server counted %+v, want 2 streams", c)
 		}
 	})
 }
 
 func TestStreamIsCanceledIfServerIgnoresClose(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		s := &script{stream: func(s *script, stream bidi) error {
-			err := results(s, stream)
+		s := &fakeServer{stream: func(s *fakeServer, stream bidi) error {
+			err := replyToAll(s, stream)
 			<-stream.Context().Done()
 			return err
 		}}
@@ -230,7 +230,7 @@ func TestStreamIsCanceledIfServerIgnoresClose(t *testing.T) {
 			time.Sleep(20 * time.Second)
 		}
 		if c := s.counts(); c.streams != 3 || c.ended != 3 {
-			t.Errorf("got %+v", c)
+			t.Errorf("server counted %+v, want 3 streams, all ended", c)
 		}
 	})
 }

@@ -15,9 +15,9 @@ import (
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
-// scripted returns the calls of a stream on which Renew returns immediately, Forget blocks until it is
+// newTestCalls returns the calls of a stream on which Renew returns immediately, Forget blocks until it is
 // canceled, and Release fails with invalid UTF-8.
-func scripted(t *testing.T) (*serverCalls, context.Context) {
+func newTestCalls(t *testing.T) (*serverCalls, context.Context) {
 	ctx, cancel := context.WithCancel(t.Context())
 	c := NewServer(Config{ClusterID: func() string { return "" }, Handle: func(ctx context.Context, call *leasepb.Call) (proto.Message, error) {
 		switch call.GetMethod() {
@@ -53,11 +53,11 @@ func nextReply(c *serverCalls) *leasepb.Reply {
 // Canceling the second call with an ID is unaffected by the first, and leaks nothing.
 func TestIDIsReusableAfterReply(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) { // virtual time, so no call times out
-		c, ctx := scripted(t)
+		c, ctx := newTestCalls(t)
 		for id := range uint64(3000) {
 			c.receive(ctx, &leasepb.Call{Id: id, Method: leasepb.Method_METHOD_RENEW}, time.Now())
 			if reply := nextReply(c); reply.GetId() != id || len(reply.GetResponse()) == 0 {
-				t.Fatalf("got %v", reply)
+				t.Fatalf("reply = %v, want a response to call %d", reply, id)
 			}
 			c.receive(ctx, &leasepb.Call{Id: id, Method: leasepb.Method_METHOD_FORGET, TimeoutMs: 3_600_000}, time.Now())
 			c.receive(ctx, &leasepb.Call{Id: id, Cancel: true}, time.Now())
@@ -75,11 +75,11 @@ func TestIDIsReusableAfterReply(t *testing.T) {
 
 // An empty status would mean success.
 func TestFailureStatusIsNeverEmpty(t *testing.T) {
-	c, ctx := scripted(t)
+	c, ctx := newTestCalls(t)
 	c.receive(ctx, &leasepb.Call{Id: 1, Method: leasepb.Method_METHOD_RELEASE}, time.Now())
 	reply := nextReply(c)
 	var failed spb.Status
 	if err := proto.Unmarshal(reply.GetStatus(), &failed); err != nil || codes.Code(failed.GetCode()) != codes.Aborted || failed.GetMessage() != "\uFFFD" {
-		t.Errorf("got %v, with status %v, %v", reply, &failed, err)
+		t.Errorf("reply = %v with status %v, %v, want Aborted with a replacement character", reply, &failed, err)
 	}
 }

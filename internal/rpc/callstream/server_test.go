@@ -23,63 +23,63 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// script is a server with a configurable stream handler. It counts unary calls.
-type script struct {
+// fakeServer is a server with a configurable stream handler. It counts unary calls.
+type fakeServer struct {
 	leasepb.UnimplementedCallStreamServiceServer
 	leasepb.UnimplementedLeaseServiceServer
-	stream func(*script, bidi) error // nil for a server without call streams
+	stream func(*fakeServer, bidi) error // nil for a server without call streams
 
 	mu       sync.Mutex
 	messages [][]*leasepb.Call // in order of arrival
 	streams  int
-	plain    int
+	unary    int
 	ended    int // streams
 }
 
 type bidi = grpc.BidiStreamingServer[leasepb.CallBatch, leasepb.ReplyBatch]
 
-func (s *script) Stream(stream bidi) error {
+func (s *fakeServer) Stream(stream bidi) error {
 	s.locked(func() { s.streams++ })
 	defer s.locked(func() { s.ended++ })
 	return s.stream(s, stream)
 }
 
 // Renew handles the unary call.
-func (s *script) Renew(context.Context, *leasepb.RenewRequest) (*leasepb.RenewResponse, error) {
-	s.locked(func() { s.plain++ })
+func (s *fakeServer) Renew(context.Context, *leasepb.RenewRequest) (*leasepb.RenewResponse, error) {
+	s.locked(func() { s.unary++ })
 	return &leasepb.RenewResponse{Result: &leasepb.Result{NowMs: 1}}, nil
 }
 
-func (s *script) Acquire(context.Context, *leasepb.AcquireRequest) (*leasepb.AcquireResponse, error) {
-	s.locked(func() { s.plain++ })
+func (s *fakeServer) Acquire(context.Context, *leasepb.AcquireRequest) (*leasepb.AcquireResponse, error) {
+	s.locked(func() { s.unary++ })
 	return &leasepb.AcquireResponse{}, nil
 }
 
-func (s *script) List(context.Context, *leasepb.ListRequest) (*leasepb.ListResponse, error) {
-	s.locked(func() { s.plain++ })
+func (s *fakeServer) List(context.Context, *leasepb.ListRequest) (*leasepb.ListResponse, error) {
+	s.locked(func() { s.unary++ })
 	return &leasepb.ListResponse{}, nil
 }
 
-func (s *script) locked(do func()) {
+func (s *fakeServer) locked(do func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	do()
 }
 
 // sent returns the messages received.
-func (s *script) sent() [][]*leasepb.Call {
+func (s *fakeServer) sent() [][]*leasepb.Call {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.Clone(s.messages)
 }
 
 // counts summarizes what the server has received.
-type counts struct{ streams, ended, messages, calls, cancels, plain int }
+type counts struct{ streams, ended, messages, calls, cancels, unary int }
 
-func (s *script) counts() counts {
+func (s *fakeServer) counts() counts {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	c := counts{streams: s.streams, ended: s.ended, messages: len(s.messages), plain: s.plain}
+	c := counts{streams: s.streams, ended: s.ended, messages: len(s.messages), unary: s.unary}
 	for _, message := range s.messages {
 		for _, call := range message {
 			if call.GetCancel() {
@@ -93,7 +93,7 @@ func (s *script) counts() counts {
 }
 
 // receive reads and records the next message.
-func (s *script) receive(stream bidi) ([]*leasepb.Call, error) {
+func (s *fakeServer) receive(stream bidi) ([]*leasepb.Call, error) {
 	message, err := stream.Recv()
 	if err != nil {
 		return nil, err
@@ -102,7 +102,7 @@ func (s *script) receive(stream bidi) ([]*leasepb.Call, error) {
 	return message.GetCalls(), nil
 }
 
-// replyTo returns the reply to a renewal, which echoes its key as the owner.
+// replyTo returns the reply to a renewal, which echoes its key.
 func replyTo(call *leasepb.Call) *leasepb.Reply {
 	var request leasepb.RenewRequest
 	if err := proto.Unmarshal(call.GetRequest(), &request); err != nil {
@@ -115,8 +115,8 @@ func replyTo(call *leasepb.Call) *leasepb.Reply {
 	return &leasepb.Reply{Id: call.GetId(), Response: response}
 }
 
-// results replies to the calls of each message in reverse order.
-func results(s *script, stream bidi) error {
+// replyToAll replies to the calls of each message in reverse order.
+func replyToAll(s *fakeServer, stream bidi) error {
 	for {
 		calls, err := s.receive(stream)
 		if err != nil {
@@ -139,7 +139,7 @@ func repliesTo(calls []*leasepb.Call) *leasepb.ReplyBatch {
 }
 
 // silent reads all calls and never replies.
-func silent(s *script, stream bidi) error {
+func silent(s *fakeServer, stream bidi) error {
 	for {
 		if _, err := s.receive(stream); err != nil {
 			return nil
@@ -147,8 +147,8 @@ func silent(s *script, stream bidi) error {
 	}
 }
 
-// run serves s until the test ends, and returns a connection to it.
-func run(t *testing.T, s *script) *callstream.Conn {
+// startServer serves s until the test ends, and returns a connection to it.
+func startServer(t *testing.T, s *fakeServer) *callstream.Conn {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -181,7 +181,7 @@ func renew(ctx context.Context, conn grpc.ClientConnInterface, key string) (stri
 }
 
 // eventually waits until the counts of s satisfy wanted.
-func eventually(t *testing.T, s *script, what string, wanted func(counts) bool) {
+func eventually(t *testing.T, s *fakeServer, what string, wanted func(counts) bool) {
 	t.Helper()
 	if !polltest.Until(20*time.Second, func() bool { return wanted(s.counts()) }) {
 		t.Fatalf("%s: timed out with %+v", what, s.counts())

@@ -13,18 +13,18 @@ import (
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
-// noStream returns a stream without a connection, so calls stay queued.
-func noStream() *stream { return newStream(func(*stream, error) {}) }
+// unconnectedStream returns a stream without a connection, so calls stay queued.
+func unconnectedStream() *stream { return newStream(func(*stream, error) {}) }
 
 func newPending() *pending {
 	return &pending{call: leasepb.Call{Request: make([]byte, 100)}, done: make(chan struct{})}
 }
 
 func TestAbandonedCallsLeaveTheQueue(t *testing.T) {
-	s := noStream()
+	s := unconnectedStream()
 	defer s.cancel()
-	waits := newPending()
-	s.add(waits)
+	live := newPending()
+	s.add(live)
 	for range 10_000 {
 		call := newPending()
 		s.add(call)
@@ -32,19 +32,19 @@ func TestAbandonedCallsLeaveTheQueue(t *testing.T) {
 		<-call.done
 	}
 	if len(s.queue) > 4 || len(s.calls) != 1 {
-		t.Errorf("%d queued and %d in flight, with only one live call", len(s.queue), len(s.calls))
+		t.Errorf("%d calls queued and %d in flight, want at most 4 and exactly 1", len(s.queue), len(s.calls))
 	}
-	if m := s.next(); len(m.GetCalls()) != 1 || m.GetCalls()[0] != &waits.call {
-		t.Errorf("got %v", m)
+	if m := s.next(); len(m.GetCalls()) != 1 || m.GetCalls()[0] != &live.call {
+		t.Errorf("next() = %v, want only the live call", m)
 	}
 	if m := s.next(); m != nil || s.abandoned != 0 || len(s.queue) != 0 {
-		t.Errorf("unexpected batch %v, with %d queued and %d stale", m, len(s.queue), s.abandoned)
+		t.Errorf("next() = %v with %d queued and %d abandoned, want nil, 0 and 0", m, len(s.queue), s.abandoned)
 	}
 }
 
 // A batch must stay within the server's limit.
 func TestCancellationsAreSplitIntoBatches(t *testing.T) {
-	s := noStream()
+	s := unconnectedStream()
 	defer s.cancel()
 	const n = 3 * MaxBatchCalls / 2
 	var calls []*pending
@@ -60,7 +60,7 @@ func TestCancellationsAreSplitIntoBatches(t *testing.T) {
 	canceled := map[uint64]bool{}
 	for m := s.next(); m != nil; m = s.next() {
 		if len(m.GetCalls()) > MaxBatchCalls {
-			t.Errorf("a batch has %d cancellations", len(m.GetCalls()))
+			t.Errorf("a batch has %d cancellations, want at most %d", len(m.GetCalls()), MaxBatchCalls)
 		}
 		for _, call := range m.GetCalls() {
 			canceled[call.GetId()] = call.GetCancel()
@@ -72,7 +72,7 @@ func TestCancellationsAreSplitIntoBatches(t *testing.T) {
 }
 
 func TestStreamClosesOnlyWhenIdle(t *testing.T) {
-	s := noStream()
+	s := unconnectedStream()
 	defer s.cancel()
 	call := newPending()
 	s.add(call)
@@ -113,7 +113,7 @@ func TestCloseWaitsForStreams(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		grpcConn, err := grpc.NewClient("passthrough:///n1", grpc.WithTransportCredentials(insecure.NewCredentials()))
 		require.NoError(t, err)
-		conn, s, slow := Over(grpcConn), noStream(), &slowStream{end: make(chan struct{})}
+		conn, s, slow := Over(grpcConn), unconnectedStream(), &slowStream{end: make(chan struct{})}
 		conn.streams.Go(func() { s.run(slow) })
 		synctest.Wait()
 		s.cancel()
@@ -131,7 +131,7 @@ func TestCloseWaitsForStreams(t *testing.T) {
 }
 
 func TestSmallCallsAreSplitIntoBatches(t *testing.T) {
-	s := noStream()
+	s := unconnectedStream()
 	defer s.cancel()
 	for range MaxBatchCalls + 1 {
 		s.add(&pending{})

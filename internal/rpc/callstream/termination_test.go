@@ -29,20 +29,20 @@ func TestBrokenStreamOutcomeIsUnknown(t *testing.T) {
 		"internal error": status.Error(codes.Internal, "a bug"),
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := &script{stream: func(s *script, stream bidi) error {
+			s := &fakeServer{stream: func(s *fakeServer, stream bidi) error {
 				if _, err := s.receive(stream); err != nil {
 					return err
 				}
 				return end
 			}}
-			conn := run(t, s)
+			conn := startServer(t, s)
 			for n := range 2 {
 				_, err := renew(t.Context(), conn, "k")
 				if got := wire.FromCall(err, wire.Mutates); wire.IsServerStatus(err) || !errors.Is(got, lease.ErrOutcomeUnknown) {
-					t.Errorf("got %v", got)
+					t.Errorf("Renew = %v, want ErrOutcomeUnknown without a server status", got)
 				}
-				if c := s.counts(); c.streams != n+1 || c.plain != 0 {
-					t.Errorf("after %d calls: %+v", n+1, c)
+				if c := s.counts(); c.streams != n+1 || c.unary != 0 {
+					t.Errorf("after %d calls, server counted %+v, want one stream each and no unary calls", n+1, c)
 				}
 			}
 		})
@@ -56,17 +56,17 @@ func TestUnsentCallIsUnavailable(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
 	if _, err = renew(ctx, dial(t, l.Addr().String()), "k"); !errors.Is(wire.FromCall(err, wire.Mutates), lease.ErrUnavailable) {
-		t.Errorf("silent server: got %v", err)
+		t.Errorf("silent server: got %v, want ErrUnavailable", err)
 	}
 	if _, err = renew(t.Context(), dial(t, "127.0.0.1:1"), "k"); !errors.Is(wire.FromCall(err, wire.Mutates), lease.ErrUnavailable) {
-		t.Errorf("connection refused: got %v", err)
+		t.Errorf("connection refused: got %v, want ErrUnavailable", err)
 	}
 }
 
 // Once a stream has replied, a call in flight may have been applied, so it must not be resent as a
 // unary call.
 func TestNoUnaryFallbackAfterAReply(t *testing.T) {
-	s := &script{stream: func(s *script, stream bidi) error {
+	s := &fakeServer{stream: func(s *fakeServer, stream bidi) error {
 		calls, err := s.receive(stream)
 		if err != nil {
 			return err
@@ -79,23 +79,23 @@ func TestNoUnaryFallbackAfterAReply(t *testing.T) {
 		}
 		return status.Error(codes.Unimplemented, "not here")
 	}}
-	conn := run(t, s)
+	conn := startServer(t, s)
 	for n := range 2 {
 		if _, err := renew(t.Context(), conn, "k"); err != nil {
 			t.Error(err)
 		}
 		if _, err := renew(t.Context(), conn, "k"); !errors.Is(wire.FromCall(err, wire.Mutates), lease.ErrOutcomeUnknown) {
-			t.Errorf("got %v", err)
+			t.Errorf("second Renew = %v, want ErrOutcomeUnknown", err)
 		}
-		if c := s.counts(); c.plain != 0 || c.streams != n+1 {
-			t.Errorf("got %+v", c)
+		if c := s.counts(); c.unary != 0 || c.streams != n+1 {
+			t.Errorf("server counted %+v, want one stream per round and no unary calls", c)
 		}
 	}
 }
 
 func TestCloseFailsCallsInFlight(t *testing.T) {
-	s := &script{stream: silent}
-	conn := run(t, s)
+	s := &fakeServer{stream: silent}
+	conn := startServer(t, s)
 	ended := make(chan error)
 	go func() { _, err := renew(t.Context(), conn, "k"); ended <- err }()
 	eventually(t, s, "the call", func(c counts) bool { return c.calls == 1 })
@@ -103,17 +103,17 @@ func TestCloseFailsCallsInFlight(t *testing.T) {
 		t.Error(err)
 	}
 	if err := <-ended; !errors.Is(wire.FromCall(err, wire.Mutates), lease.ErrOutcomeUnknown) {
-		t.Errorf("call in flight: got %v", err)
+		t.Errorf("call in flight: got %v, want ErrOutcomeUnknown", err)
 	}
 	if _, err := renew(t.Context(), conn, "k"); !errors.Is(wire.FromCall(err, wire.Mutates), lease.ErrUnavailable) {
-		t.Errorf("call after Close: got %v", err)
+		t.Errorf("call after Close: got %v, want ErrUnavailable", err)
 	}
 }
 
 func TestCloseWaitsForGoroutines(t *testing.T) {
-	for _, serve := range []func(*script, bidi) error{silent, results} {
-		s := &script{stream: serve}
-		conn := run(t, s)
+	for _, serve := range []func(*fakeServer, bidi) error{silent, replyToAll} {
+		s := &fakeServer{stream: serve}
+		conn := startServer(t, s)
 		var callers sync.WaitGroup
 		for range 20 {
 			callers.Go(func() {
@@ -132,7 +132,7 @@ func TestCloseWaitsForGoroutines(t *testing.T) {
 		stacks = stacks[:runtime.Stack(stacks, true)]
 		for _, loop := range []string{").run(", ").sendLoop(", ").receiveLoop("} {
 			if strings.Contains(string(stacks), "callstream.(*stream"+loop) {
-				t.Errorf("%q still runs", loop)
+				t.Errorf("%q still runs after Close", loop)
 			}
 		}
 		callers.Wait()
@@ -141,8 +141,8 @@ func TestCloseWaitsForGoroutines(t *testing.T) {
 
 // An idle client closes its stream, without losing concurrent calls.
 func TestIdleStreamIsClosed(t *testing.T) {
-	s := &script{stream: results}
-	conn := run(t, s)
+	s := &fakeServer{stream: replyToAll}
+	conn := startServer(t, s)
 	if _, err := renew(t.Context(), conn, "k"); err != nil {
 		t.Fatal(err)
 	}
@@ -150,7 +150,7 @@ func TestIdleStreamIsClosed(t *testing.T) {
 	if _, err := renew(t.Context(), conn, "k"); err != nil {
 		t.Error(err)
 	}
-	if c := s.counts(); c.streams != 2 || c.calls != 2 || c.plain != 0 {
-		t.Errorf("got %+v", c)
+	if c := s.counts(); c.streams != 2 || c.calls != 2 || c.unary != 0 {
+		t.Errorf("server counted %+v, want 2 calls on 2 streams and no unary calls", c)
 	}
 }

@@ -25,7 +25,7 @@ func TestCompactRenewals(t *testing.T) {
 	for _, remaining := range [][]int64{nil, {-1}, {1, 1}} {
 		p.Renewed.RemainingMs = remaining
 		if _, err := wire.RenewalsFromProto(p, reqs); !errors.Is(err, lease.ErrOutcomeUnknown) {
-			t.Errorf("remaining_ms %v: %v", remaining, err)
+			t.Errorf("RenewalsFromProto(remaining_ms %v) = %v, want ErrOutcomeUnknown", remaining, err)
 		}
 	}
 	if wire.RenewedToProto([]lease.Outcome{{Result: result}, {Err: lease.ErrUnavailable}}) != nil {

@@ -17,56 +17,56 @@ var (
 		Key: "orgs/é", Owner: "host-1", Epoch: 300, LeaseUntil: lease.InstantFromMillis(1_764_000_090_123), ForgottenAtEpoch: 299,
 		Attributes: map[string]string{"addr": "10.0.0.1:80", "version": "1.2"},
 	}
-	goldenAnswer   = lease.Result{Record: goldenRecord, Now: lease.InstantFromMillis(1_764_000_000_123), Remaining: 90 * time.Second, Changed: true}
+	goldenResult   = lease.Result{Record: goldenRecord, Now: lease.InstantFromMillis(1_764_000_000_123), Remaining: 90 * time.Second, Changed: true}
 	goldenPosition = lease.Position{ClusterID: "0123456789abcdef", Index: 1 << 40}
 )
 
 func goldenResponses() []golden {
-	mutated, read := wire.MutationResultToProto(goldenAnswer), wire.ReadResultToProto(goldenAnswer)
+	mutated, read := wire.MutationResultToProto(goldenResult), wire.ReadResultToProto(goldenResult)
 	by := wire.LeaderToProto(leader)
 	lost := &lease.LostError{Record: goldenRecord, Remaining: 1500 * time.Millisecond}
-	outcomes := []lease.Outcome{{Result: goldenAnswer}, {Err: lost}, {Err: &lease.InvalidError{Field: "ttl", Problem: "is 1", Limit: "more"}}}
+	outcomes := []lease.Outcome{{Result: goldenResult}, {Err: lost}, {Err: &lease.InvalidError{Field: "ttl", Problem: "is 1", Limit: "more"}}}
 	results := []*leasepb.MutationResult{{Outcome: &leasepb.MutationResult_Result{Result: mutated}}}
 	for _, o := range outcomes[1:] {
 		failure := wire.FailureToProto(o.Err)
 		failure.Message = "for people"
 		results = append(results, &leasepb.MutationResult{Outcome: &leasepb.MutationResult_Failure{Failure: failure}})
 	}
-	readAnswer := goldenAnswer
-	readAnswer.Changed = false
-	list := lease.ListPage{Results: []lease.Result{readAnswer}, Now: readAnswer.Now, NextPageToken: "token"}
+	readResult := goldenResult
+	readResult.Changed = false
+	list := lease.ListPage{Results: []lease.Result{readResult}, Now: readResult.Now, NextPageToken: "token"}
 	listed := wire.ListPageToProto(list)
 	listed.Leader = by
 	history := lease.HistoryPage{NextPageToken: "token"}
 	for op := lease.OpAcquire; op <= lease.OpForget; op++ {
-		history.Entries = append(history.Entries, lease.HistoryEntry{Index: 1 << 40, Op: op, Key: "k", Owner: "o", Epoch: 300, At: goldenAnswer.Now, Wall: time.UnixMilli(1_764_000_000_456).UTC()})
+		history.Entries = append(history.Entries, lease.HistoryEntry{Index: 1 << 40, Op: op, Key: "k", Owner: "o", Epoch: 300, At: goldenResult.Now, Wall: time.UnixMilli(1_764_000_000_456).UTC()})
 	}
 	admins := lease.HistoryPage{}
 	for op := lease.OpEvict; op <= lease.OpRestore; op++ {
-		admins.Entries = append(admins.Entries, lease.HistoryEntry{Index: 1 << 40, Op: op, Key: "k", Owner: "o", Epoch: 300, By: "ops", At: goldenAnswer.Now, Wall: time.UnixMilli(1_764_000_000_456).UTC()})
+		admins.Entries = append(admins.Entries, lease.HistoryEntry{Index: 1 << 40, Op: op, Key: "k", Owner: "o", Epoch: 300, By: "ops", At: goldenResult.Now, Wall: time.UnixMilli(1_764_000_000_456).UTC()})
 	}
-	ok := wire.HistoryPageToProto(history)
-	ok.Leader = by
+	historyProto := wire.HistoryPageToProto(history)
+	historyProto.Leader = by
 	waiters := lease.WaitersPage{Total: 300, Waiters: []lease.Waiter{{Position: 17, Owner: "host-1", Waited: 90 * time.Second, Absent: true}, {Position: 18, Owner: "o"}}}
-	awaiting := wire.WaitersPageToProto(waiters)
-	awaiting.Leader = by
+	waitersProto := wire.WaitersPageToProto(waiters)
+	waitersProto.Leader = by
 	return []golden{
 		message("the history of operators", wire.HistoryPageToProto(admins), wire.HistoryPageFromProto, admins),
-		message("acquired", &leasepb.AcquireResponse{Result: mutated, Leader: by}, resultOf[*leasepb.AcquireResponse], fromLeader{goldenAnswer, leader}),
-		message("renewed", &leasepb.RenewResponse{Result: mutated, Leader: by}, resultOf[*leasepb.RenewResponse], fromLeader{goldenAnswer, leader}),
+		message("acquired", &leasepb.AcquireResponse{Result: mutated, Leader: by}, resultOf[*leasepb.AcquireResponse], fromLeader{goldenResult, leader}),
+		message("renewed", &leasepb.RenewResponse{Result: mutated, Leader: by}, resultOf[*leasepb.RenewResponse], fromLeader{goldenResult, leader}),
 		message("renewed, many", &leasepb.BatchRenewResponse{Results: results, Leader: by}, func(p *leasepb.BatchRenewResponse) ([]lease.Outcome, error) {
 			return wire.OutcomesFromProto(p, len(outcomes))
 		}, outcomes),
-		unread("renewed, compact", &leasepb.BatchRenewResponse{Renewed: wire.RenewedToProto([]lease.Outcome{{Result: goldenAnswer}})}),
-		message("released", &leasepb.ReleaseResponse{Result: mutated, Leader: by}, resultOf[*leasepb.ReleaseResponse], fromLeader{goldenAnswer, leader}),
+		fieldsOnly("renewed, compact", &leasepb.BatchRenewResponse{Renewed: wire.RenewedToProto([]lease.Outcome{{Result: goldenResult}})}),
+		message("released", &leasepb.ReleaseResponse{Result: mutated, Leader: by}, resultOf[*leasepb.ReleaseResponse], fromLeader{goldenResult, leader}),
 		message("released, many", &leasepb.BatchReleaseResponse{Results: results, Leader: by}, func(p *leasepb.BatchReleaseResponse) ([]lease.Outcome, error) {
 			return wire.OutcomesFromProto(p, len(outcomes))
 		}, outcomes),
-		message("forgotten", &leasepb.ForgetResponse{Result: mutated, Leader: by}, resultOf[*leasepb.ForgetResponse], fromLeader{goldenAnswer, leader}),
-		message("got", &leasepb.GetResponse{Result: read, Leader: by}, resultOf[*leasepb.GetResponse], fromLeader{goldenAnswer, leader}),
+		message("forgotten", &leasepb.ForgetResponse{Result: mutated, Leader: by}, resultOf[*leasepb.ForgetResponse], fromLeader{goldenResult, leader}),
+		message("got", &leasepb.GetResponse{Result: read, Leader: by}, resultOf[*leasepb.GetResponse], fromLeader{goldenResult, leader}),
 		message("listed", listed, wire.ListPageFromProto, list),
-		message("who waits", awaiting, wire.WaitersPageFromProto, waiters),
-		message("told", ok, wire.HistoryPageFromProto, history),
+		message("who waits", waitersProto, wire.WaitersPageFromProto, waiters),
+		message("told", historyProto, wire.HistoryPageFromProto, history),
 	}
 }
 
@@ -86,18 +86,18 @@ func resultOf[M interface {
 }
 
 func goldenWatches() []golden {
-	events := lease.WatchUpdate{Position: goldenPosition, Now: goldenAnswer.Now}
+	events := lease.WatchUpdate{Position: goldenPosition, Now: goldenResult.Now}
 	for kind := lease.Acquired; kind <= lease.Expired; kind++ {
-		events.Events = append(events.Events, lease.Event{Kind: kind, Record: goldenRecord, Index: goldenPosition.Index, At: goldenAnswer.Now})
+		events.Events = append(events.Events, lease.Event{Kind: kind, Record: goldenRecord, Index: goldenPosition.Index, At: goldenResult.Now})
 	}
-	timed := lease.WatchUpdate{Position: goldenPosition, Now: goldenAnswer.Now, Events: slices.Clone(events.Events[:1])}
+	timed := lease.WatchUpdate{Position: goldenPosition, Now: goldenResult.Now, Events: slices.Clone(events.Events[:1])}
 	timed.Events[0].Wall = time.UnixMilli(1_764_000_000_456).UTC()
-	by := lease.WatchUpdate{Position: goldenPosition, Now: goldenAnswer.Now, Events: slices.Clone(events.Events[:1])}
+	by := lease.WatchUpdate{Position: goldenPosition, Now: goldenResult.Now, Events: slices.Clone(events.Events[:1])}
 	by.Events[0].Kind, by.Events[0].By = lease.Evicted, "ops"
 	part := lease.WatchUpdate{Events: events.Events[:1]}
 	listing := lease.WatchUpdate{Records: []lease.Record{goldenRecord, {Key: "k", Owner: "o", Epoch: 1}}}
-	synced := lease.WatchUpdate{Synced: true, Position: goldenPosition, Now: goldenAnswer.Now}
-	mark := lease.WatchUpdate{Position: goldenPosition, Now: goldenAnswer.Now}
+	synced := lease.WatchUpdate{Synced: true, Position: goldenPosition, Now: goldenResult.Now}
+	mark := lease.WatchUpdate{Position: goldenPosition, Now: goldenResult.Now}
 	marked := wire.UpdateToProto(mark)
 	marked.Leader = wire.LeaderToProto(leader)
 	return []golden{
@@ -112,24 +112,24 @@ func goldenWatches() []golden {
 }
 
 func goldenStatuses() []golden {
-	bootstrapping := unread("the status of a founding", &leasepb.StatusResponse{
+	bootstrapping := fieldsOnly("the status of a founding", &leasepb.StatusResponse{
 		MissingPeers: []string{"n3"}, Mismatches: []string{"--max-keys is 5 at n1 and 10 at n3"}, Keys: 3, MaxKeys: 1 << 40,
 	})
-	joining := unread("the status with a pending node", &leasepb.StatusResponse{Pending: []*leasepb.PendingNode{{Id: "n4", PeerAddr: "10.0.0.4:7101", ApiAddr: "10.0.0.4:7201"}}})
-	changed := unread("a change of the members is done", &leasepb.ChangeMemberResponse{Leader: &leasepb.Leader{Id: "n2", ApiAddr: "10.0.0.2:7201"}})
-	settings := unread("settings", &leasepb.SettingsResponse{Settings: map[string]uint64{"max-keys": 1 << 40}, Leader: &leasepb.Leader{Id: "n2", ApiAddr: "10.0.0.2:7201"}})
-	withPolicy := unread("the status of a node with a policy", &leasepb.StatusResponse{Members: []*leasepb.Member{{Id: "n1", Policy: "0123456789ab"}}})
-	exposed := unread("the status of a node without authentication", &leasepb.StatusResponse{Members: []*leasepb.Member{{Id: "n1", Unauthenticated: []string{"api"}}}})
-	versions := unread("the status with versions", &leasepb.StatusResponse{EntryVersion: 2, Members: []*leasepb.Member{{Id: "n1", Version: "0.2.0"}}})
-	stopped := unread("the status of a node with a test clock", &leasepb.StatusResponse{TestClock: true})
-	restored := unread("the status during a hold-off", &leasepb.StatusResponse{Restoring: true, HoldOffMs: 60_000})
-	slow := unread("the status of a slow cluster", &leasepb.StatusResponse{
+	joining := fieldsOnly("the status with a pending node", &leasepb.StatusResponse{Pending: []*leasepb.PendingNode{{Id: "n4", PeerAddr: "10.0.0.4:7101", ApiAddr: "10.0.0.4:7201"}}})
+	changed := fieldsOnly("a change of the members is done", &leasepb.ChangeMemberResponse{Leader: &leasepb.Leader{Id: "n2", ApiAddr: "10.0.0.2:7201"}})
+	settings := fieldsOnly("settings", &leasepb.SettingsResponse{Settings: map[string]uint64{"max-keys": 1 << 40}, Leader: &leasepb.Leader{Id: "n2", ApiAddr: "10.0.0.2:7201"}})
+	withPolicy := fieldsOnly("the status of a node with a policy", &leasepb.StatusResponse{Members: []*leasepb.Member{{Id: "n1", Policy: "0123456789ab"}}})
+	exposed := fieldsOnly("the status of a node without authentication", &leasepb.StatusResponse{Members: []*leasepb.Member{{Id: "n1", Unauthenticated: []string{"api"}}}})
+	versions := fieldsOnly("the status with versions", &leasepb.StatusResponse{EntryVersion: 2, Members: []*leasepb.Member{{Id: "n1", Version: "0.2.0"}}})
+	stopped := fieldsOnly("the status of a node with a test clock", &leasepb.StatusResponse{TestClock: true})
+	restored := fieldsOnly("the status during a hold-off", &leasepb.StatusResponse{Restoring: true, HoldOffMs: 60_000})
+	slow := fieldsOnly("the status of a slow cluster", &leasepb.StatusResponse{
 		CommitLatencyMs: 1000, SafeTtlMs: 6300, Slow: []string{"disk of n2"}, Members: []*leasepb.Member{{Id: "n1", Problem: "disk full"}},
 	})
-	rejected := unread("what was refused", &leasepb.RejectionsResponse{Missing: []string{"n3"}, Rejections: []*leasepb.RejectedCall{
+	rejected := fieldsOnly("what was refused", &leasepb.RejectionsResponse{Missing: []string{"n3"}, Rejections: []*leasepb.RejectedCall{
 		{Op: "renew", Key: []byte("k"), Owner: []byte("o"), Reason: "LEASE_LOST", Count: 3, Node: "n1", WallTimeMs: 1_764_000_000_123},
 	}})
-	return []golden{rejected, bootstrapping, joining, changed, settings, withPolicy, exposed, versions, stopped, restored, slow, unread("the status", &leasepb.StatusResponse{
+	return []golden{rejected, bootstrapping, joining, changed, settings, withPolicy, exposed, versions, stopped, restored, slow, fieldsOnly("the status", &leasepb.StatusResponse{
 		ClusterId: "0123456789abcdef", Leader: "n2", Term: 7, DigestIndex: 1 << 40, Digests: map[string]string{"n2": "00ff"}, NowMs: 1_764_000_000_123, MissingPeers: []string{"n3"},
 		Members: []*leasepb.Member{{Id: "n2", PeerAddr: "127.0.0.1:7302", ApiAddr: "127.0.0.1:7202", Role: "leader", Healthy: true, AppliedIndex: 1 << 40}},
 	})}

@@ -40,8 +40,8 @@ func message[M proto.Message, V any](name string, written M, read func(M) (V, er
 	return golden{name: name, written: written, want: want, read: func(m proto.Message) (any, error) { return read(m.(M)) }}
 }
 
-// unread returns a golden message without a decoder in package wire. Only its fields are compared.
-func unread[M proto.Message](name string, written M) golden {
+// fieldsOnly returns a golden message without a decoder in package wire. Only its fields are compared.
+func fieldsOnly[M proto.Message](name string, written M) golden {
 	return golden{name: name, written: written, want: nil, read: func(proto.Message) (any, error) { return nil, nil }}
 }
 
@@ -52,35 +52,35 @@ func load(t *testing.T) map[string][]byte {
 	if err != nil && !(*update && os.IsNotExist(err)) {
 		t.Fatal(err)
 	}
-	kept := map[string][]byte{}
+	stored := map[string][]byte{}
 	for line := range strings.Lines(string(text)) {
 		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {
 			continue
 		}
 		name, digits, _ := strings.Cut(line, ":")
 		data, err := hex.DecodeString(strings.TrimSpace(digits))
-		if _, twice := kept[name]; twice || err != nil {
+		if _, twice := stored[name]; twice || err != nil {
 			t.Fatalf("%s: invalid line for %q: %v", goldenFile, name, err)
 		}
-		kept[name] = data
+		stored[name] = data
 	}
-	return kept
+	return stored
 }
 
 // add writes the messages that are missing.
-func add(t *testing.T, kept map[string][]byte) {
+func add(t *testing.T, stored map[string][]byte) {
 	t.Helper()
 	var missing strings.Builder
-	if len(kept) == 0 {
+	if len(stored) == 0 {
 		missing.WriteString(goldenHeader)
 	}
 	for _, g := range goldens() {
-		if _, ok := kept[g.name]; ok {
+		if _, ok := stored[g.name]; ok {
 			continue
 		}
 		data, err := proto.MarshalOptions{Deterministic: true}.Marshal(g.written)
 		require.NoError(t, err)
-		kept[g.name] = data
+		stored[g.name] = data
 		fmt.Fprintf(&missing, "%s: %x\n", g.name, data)
 	}
 	file, err := os.OpenFile(goldenFile, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o644)
@@ -93,20 +93,20 @@ func add(t *testing.T, kept map[string][]byte) {
 
 // This version must decode the messages in testdata, and encode the same fields, in any order.
 func TestGoldenMessages(t *testing.T) {
-	kept := load(t)
+	stored := load(t)
 	if *update {
-		add(t, kept)
+		add(t, stored)
 	}
 	for _, g := range goldens() {
-		data, ok := kept[g.name]
+		data, ok := stored[g.name]
 		if !ok {
 			t.Errorf("%s is not in %s: run this with -update", g.name, goldenFile)
 			continue
 		}
-		delete(kept, g.name)
+		delete(stored, g.name)
 		m := g.written.ProtoReflect().New().Interface()
 		if err := proto.Unmarshal(data, m); err != nil {
-			t.Errorf("%s: %v", g.name, err)
+			t.Errorf("unmarshal %s: %v", g.name, err)
 			continue
 		}
 		if !sameMessage(m, g.written) {
@@ -116,7 +116,7 @@ func TestGoldenMessages(t *testing.T) {
 			t.Errorf("%s is read as\n%#v, %v\nwant\n%#v", g.name, got, err, g.want)
 		}
 	}
-	for name := range kept {
+	for name := range stored {
 		t.Errorf("%s is in %s and is not tested", name, goldenFile)
 	}
 }

@@ -18,6 +18,6 @@ func TestQuotaRejectionHasRetryInfo(t *testing.T) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 	if info, _ := st.Details()[1].(*errdetails.RetryInfo); info.GetRetryDelay().AsDuration() != time.Second {
-		t.Errorf("details: %v", st.Details())
+		t.Errorf("Details() = %v, want a retry delay of 1s", st.Details())
 	}
 }

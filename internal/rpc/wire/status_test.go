@@ -27,11 +27,11 @@ func overTheWire(err error) error {
 	if merr != nil {
 		panic(merr)
 	}
-	back := wire.StatusOf(nil, wire.Leader{}).Proto()
-	if merr := proto.Unmarshal(data, back); merr != nil {
+	decoded := wire.StatusOf(nil, wire.Leader{}).Proto()
+	if merr := proto.Unmarshal(data, decoded); merr != nil {
 		panic(merr)
 	}
-	return status.ErrorProto(back)
+	return status.ErrorProto(decoded)
 }
 
 func TestTypedErrorsRoundTrip(t *testing.T) {
@@ -44,7 +44,7 @@ func TestTypedErrorsRoundTrip(t *testing.T) {
 		if !wire.IsServerStatus(failed) || wire.LeaderOf(failed) != leader {
 			t.Fatalf("%v has no reason or no leader hint", failed)
 		}
-		if got := wire.FailureFromProto(sent(t, wire.FailureToProto(want)), wire.Mutates); !reflect.DeepEqual(want, got) {
+		if got := wire.FailureFromProto(roundTrip(t, wire.FailureToProto(want)), wire.Mutates); !reflect.DeepEqual(want, got) {
 			t.Fatalf("inside a response: sent %#v\ngot  %#v", want, got)
 		}
 	})
@@ -68,7 +68,7 @@ func TestSentinelErrorsRoundTrip(t *testing.T) {
 		failed := overTheWire(sentErr)
 		for _, got := range []error{wire.FromCall(failed, c.effect), wire.FailureFromProto(wire.FailureToProto(sentErr), c.effect)} {
 			if !errors.Is(got, c.want) || lease.CodeOf(got) != lease.CodeOf(c.want) || got.Error() != sentErr.Error() {
-				t.Errorf("sent %v, got %v", sentErr, got)
+				t.Errorf("sent %v, got %v, want %v with the same text", sentErr, got, c.want)
 			}
 		}
 		if got := status.Code(failed); got != c.code {
@@ -99,18 +99,18 @@ func TestStatusCodes(t *testing.T) {
 		}
 	}
 	if got := wire.StatusOf(nil, leader).Code(); got != codes.OK {
-		t.Errorf("success has code %v", got)
+		t.Errorf("success has code %v, want OK", got)
 	}
 }
 
 func TestStatusWithoutReasonIsConservative(t *testing.T) {
-	stranger, err := status.New(codes.Aborted, "not ours").WithDetails(&leasepb.Leader{Id: "n1"})
+	foreign, err := status.New(codes.Aborted, "not ours").WithDetails(&leasepb.Leader{Id: "n1"})
 	require.NoError(t, err)
 	for _, failed := range []error{
 		status.Error(codes.Unavailable, "connection reset"),
 		status.Error(codes.Internal, "a bug"),
 		status.Error(codes.ResourceExhausted, "from a proxy"),
-		stranger.Err(),
+		foreign.Err(),
 		overTheWire(errors.New("a bug")),
 		errors.New("no status at all"),
 	} {
@@ -118,15 +118,15 @@ func TestStatusWithoutReasonIsConservative(t *testing.T) {
 			t.Errorf("%v is treated as a leasenode status", failed)
 		}
 		if got := wire.FromCall(failed, wire.Mutates); !errors.Is(got, lease.ErrOutcomeUnknown) || errors.Is(got, lease.ErrUnavailable) || !errors.Is(got, failed) {
-			t.Errorf("mutation: %v became %v", failed, got)
+			t.Errorf("FromCall(%v, Mutates) = %v, want ErrOutcomeUnknown with the cause", failed, got)
 		}
 		if got := wire.FromCall(failed, wire.Reads); !errors.Is(got, lease.ErrUnavailable) || errors.Is(got, lease.ErrOutcomeUnknown) {
-			t.Errorf("read: %v became %v", failed, got)
+			t.Errorf("FromCall(%v, Reads) = %v, want ErrUnavailable", failed, got)
 		}
 	}
 	for _, f := range []*leasepb.Failure{nil, {}, {Reason: "OF_A_NEWER_SERVER"}, {Reason: "LEASE_HELD"}, {Reason: "LEASE_LOST"}, {Reason: "EXHAUSTED"}, {Reason: "LEASE_LOST", Rejection: &leasepb.Rejection{Record: &leasepb.Record{}, RemainingMs: -1}}} {
 		if got := wire.FailureFromProto(f, wire.Mutates); !errors.Is(got, lease.ErrOutcomeUnknown) {
-			t.Errorf("%v became %v", f, got)
+			t.Errorf("FailureFromProto(%v) = %v, want ErrOutcomeUnknown", f, got)
 		}
 	}
 }
@@ -139,7 +139,7 @@ func TestContextErrorsArePreserved(t *testing.T) {
 	} {
 		for effect, is := range map[wire.Effect]error{wire.Mutates: lease.ErrOutcomeUnknown, wire.Reads: lease.ErrUnavailable} {
 			if got := wire.FromCall(failed, effect); !errors.Is(got, want) || !errors.Is(got, is) {
-				t.Errorf("%v became %v, without %v or %v", failed, got, want, is)
+				t.Errorf("FromCall(%v) = %v, want %v and %v", failed, got, want, is)
 			}
 		}
 	}
@@ -149,7 +149,7 @@ func TestForwardedStatusIsUnchanged(t *testing.T) {
 	failed := overTheWire(&lease.HeldError{Record: lease.Record{Key: "k", Owner: "o", Epoch: 3}})
 	got := wire.StatusOf(failed, wire.Leader{ID: "n9"})
 	if !proto.Equal(got.Proto(), status.Convert(failed).Proto()) {
-		t.Errorf("sent %v, got %v", failed, got)
+		t.Errorf("StatusOf(%v) = %v, want it unchanged", failed, got)
 	}
 }
 
@@ -157,7 +157,7 @@ func TestStatusWithInvalidUTF8IsSent(t *testing.T) {
 	failed := overTheWire(&lease.ExhaustedError{Resource: "epochs", Limit: 5, Key: "\xff"})
 	var exhausted *lease.ExhaustedError
 	if err := wire.FromCall(failed, wire.Mutates); !errors.As(err, &exhausted) || exhausted.Limit != 5 || strings.Contains(err.Error(), "\xff") {
-		t.Errorf("got %v", err)
+		t.Errorf("FromCall = %v, want an ExhaustedError with limit 5 in valid UTF-8", err)
 	}
 }
 

@@ -20,7 +20,7 @@ func TestTraceparents(t *testing.T) {
 	}
 	for _, c := range []struct{ sent, want string }{{"a", "a"}, {strings.Repeat("a", 128), strings.Repeat("a", 128)}, {strings.Repeat("a", 129), ""}} {
 		if got := wire.ReceivedTraceparent(wire.WithReceivedTraceparent(context.Background(), []byte(c.sent))); got != c.want {
-			t.Errorf("traceparent of %d bytes was received as %q", len(c.sent), got)
+			t.Errorf("traceparent of %d bytes was received as %q, want %q", len(c.sent), got, c.want)
 		}
 	}
 }

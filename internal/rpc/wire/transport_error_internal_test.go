@@ -31,7 +31,7 @@ func TestTransportReasonOmitsWrappers(t *testing.T) {
 func TestExpiredCertificateIsNotReportedMissing(t *testing.T) {
 	got := transportText(lease.ErrUnavailable, Reads, "error reading server preface: remote error: tls: expired certificate")
 	if !strings.HasSuffix(got, "the client's certificate has expired, or the node's clock is wrong)") {
-		t.Error(got)
+		t.Errorf("transportText() = %q, want the expiry hint", got)
 	}
 }
 

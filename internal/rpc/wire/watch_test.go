@@ -22,7 +22,7 @@ func TestWatchMessagesRoundTrip(t *testing.T) {
 		if req.Sync = rapid.Bool().Draw(t, "sync"); !req.Sync {
 			req.After = positions().Draw(t, "after")
 		}
-		gotReq, err := wire.WatchFromProto(sent(t, wire.WatchToProto(req)))
+		gotReq, err := wire.WatchFromProto(roundTrip(t, wire.WatchToProto(req)))
 		require.NoError(t, err)
 		require.Equal(t, req, gotReq)
 
@@ -41,7 +41,7 @@ func TestWatchMessagesRoundTrip(t *testing.T) {
 		if len(u.Events) == 0 {
 			u.Events = nil
 		}
-		got, err := wire.UpdateFromProto(sent(t, wire.UpdateToProto(u)))
+		got, err := wire.UpdateFromProto(roundTrip(t, wire.UpdateToProto(u)))
 		require.NoError(t, err)
 		require.Equal(t, u, got)
 	})
@@ -56,11 +56,11 @@ func TestWatchUpdateRejectsInvalidFields(t *testing.T) {
 		"invalid attributes":      {Records: []*leasepb.Record{{Attributes: []*leasepb.Attribute{{}, {}}}}},
 	} {
 		if _, err := wire.UpdateFromProto(p); err == nil {
-			t.Errorf("%s: no error", name)
+			t.Errorf("%s: UpdateFromProto succeeded, want an error", name)
 		}
 	}
 	u, err := wire.UpdateFromProto(&leasepb.WatchResponse{Events: []*leasepb.WatchEvent{{Event: "of a newer server", Record: &leasepb.Record{}}}})
 	if err != nil || len(u.Events) != 1 || u.Events[0].Kind != 0 {
-		t.Errorf("an unknown event: %+v, %v", u, err)
+		t.Errorf("UpdateFromProto(unknown event) = %+v, %v, want 1 event of kind 0", u, err)
 	}
 }

@@ -15,29 +15,29 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// sent returns p after encoding and decoding.
-func sent[M proto.Message](t *rapid.T, p M) M {
+// roundTrip returns p after encoding and decoding.
+func roundTrip[M proto.Message](t *rapid.T, p M) M {
 	data, err := proto.Marshal(p)
 	if err != nil {
 		t.Fatalf("marshal: %v", err)
 	}
-	back := p.ProtoReflect().New().Interface()
-	if err := proto.Unmarshal(data, back); err != nil {
+	decoded := p.ProtoReflect().New().Interface()
+	if err := proto.Unmarshal(data, decoded); err != nil {
 		t.Fatalf("unmarshal: %v", err)
 	}
-	return back.(M)
+	return decoded.(M)
 }
 
 func TestRecordsResultsAndPagesRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		a := results().Draw(t, "result")
-		record, err := wire.RecordFromProto(sent(t, wire.RecordToProto(a.Record)))
+		record, err := wire.RecordFromProto(roundTrip(t, wire.RecordToProto(a.Record)))
 		require.NoError(t, err)
 		require.Equal(t, a.Record, record)
-		got, err := wire.ResultFromProto(sent(t, wire.MutationResultToProto(a)))
+		got, err := wire.ResultFromProto(roundTrip(t, wire.MutationResultToProto(a)))
 		require.NoError(t, err)
 		require.Equal(t, a, got)
-		got, err = wire.ResultFromProto(sent(t, wire.ReadResultToProto(a)))
+		got, err = wire.ResultFromProto(roundTrip(t, wire.ReadResultToProto(a)))
 		require.NoError(t, err)
 		require.Equal(t, a, got)
 
@@ -46,7 +46,7 @@ func TestRecordsResultsAndPagesRoundTrip(t *testing.T) {
 			item.Now, item.Changed = page.Now, false
 			page.Results = append(page.Results, item)
 		}
-		gotPage, err := wire.ListPageFromProto(sent(t, wire.ListPageToProto(page)))
+		gotPage, err := wire.ListPageFromProto(roundTrip(t, wire.ListPageToProto(page)))
 		require.NoError(t, err)
 		require.Equal(t, page, gotPage)
 
@@ -54,7 +54,7 @@ func TestRecordsResultsAndPagesRoundTrip(t *testing.T) {
 			Index: rapid.Uint64().Draw(t, "index"), Op: lease.Op(rapid.IntRange(1, 4).Draw(t, "op")), Key: a.Record.Key, Owner: a.Record.Owner,
 			Epoch: a.Record.Epoch, At: a.Now, Wall: time.UnixMilli(rapid.Int64Range(0, 1<<42).Draw(t, "wall")).UTC(),
 		}}}
-		gotHistory, err := wire.HistoryPageFromProto(sent(t, wire.HistoryPageToProto(history)))
+		gotHistory, err := wire.HistoryPageFromProto(roundTrip(t, wire.HistoryPageToProto(history)))
 		require.NoError(t, err)
 		require.Equal(t, history, gotHistory)
 	})
@@ -69,23 +69,23 @@ func TestRequestsRoundTrip(t *testing.T) {
 		}
 		p, err := wire.AcquireToProto(acquire)
 		require.NoError(t, err)
-		m, err := wire.AcquireFromProto(sent(t, p))
+		m, err := wire.AcquireFromProto(roundTrip(t, p))
 		require.NoError(t, err)
 		require.Equal(t, acquire.Mutation(), m)
 
 		renew := lease.RenewRequest{Key: acquire.Key, Owner: "o", Epoch: rapid.Uint64Range(1, lease.MaxEpoch).Draw(t, "epoch"), TTL: acquire.TTL}
 		rp, err := wire.RenewToProto(renew)
 		require.NoError(t, err)
-		m, err = wire.RenewFromProto(sent(t, rp))
+		m, err = wire.RenewFromProto(roundTrip(t, rp))
 		require.NoError(t, err)
 		require.Equal(t, renew.Mutation(), m)
 
 		release := lease.ReleaseRequest{Key: acquire.Key, Owner: "o", Epoch: renew.Epoch}
-		m, err = wire.ReleaseFromProto(sent(t, wire.ReleaseToProto(release)))
+		m, err = wire.ReleaseFromProto(roundTrip(t, wire.ReleaseToProto(release)))
 		require.NoError(t, err)
 		require.Equal(t, release.Mutation(), m)
 		forget := lease.ForgetRequest{Key: release.Key, Owner: release.Owner, Epoch: release.Epoch}
-		m, err = wire.ForgetFromProto(sent(t, wire.ForgetToProto(forget)))
+		m, err = wire.ForgetFromProto(roundTrip(t, wire.ForgetToProto(forget)))
 		require.NoError(t, err)
 		require.Equal(t, forget.Mutation(), m)
 	})
@@ -95,7 +95,7 @@ func TestReadRequestsRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		consistency := lease.Consistency(rapid.IntRange(0, 1).Draw(t, "consistency"))
 		get := lease.GetRequest{Key: "k", Consistency: consistency}
-		gotGet, err := wire.GetFromProto(sent(t, wire.GetToProto(get)))
+		gotGet, err := wire.GetFromProto(roundTrip(t, wire.GetToProto(get)))
 		require.NoError(t, err)
 		require.Equal(t, get, gotGet)
 
@@ -103,14 +103,14 @@ func TestReadRequestsRoundTrip(t *testing.T) {
 		list := lease.ListRequest{Prefix: string(rapid.SliceOfN(rapid.Byte(), 0, 9).Draw(t, "prefix")), Selection: lease.Selection(rapid.IntRange(0, 1).Draw(t, "selection")), Consistency: consistency, PageSize: size, PageToken: "t"}
 		lp, err := wire.ListToProto(list)
 		require.NoError(t, err)
-		gotList, err := wire.ListFromProto(sent(t, lp))
+		gotList, err := wire.ListFromProto(roundTrip(t, lp))
 		require.NoError(t, err)
 		require.Equal(t, list, gotList)
 
 		history := lease.HistoryRequest{Key: "k", Consistency: consistency, PageSize: size, PageToken: "t"}
 		hp, err := wire.HistoryToProto(history)
 		require.NoError(t, err)
-		gotHistory, err := wire.HistoryFromProto(sent(t, hp))
+		gotHistory, err := wire.HistoryFromProto(roundTrip(t, hp))
 		require.NoError(t, err)
 		require.Equal(t, history, gotHistory)
 	})
@@ -167,7 +167,7 @@ func TestOverflowIsRejected(t *testing.T) {
 		{Record: &leasepb.Record{}, RemainingMs: math.MaxInt64},
 	} {
 		if a, err := wire.ResultFromProto(p); err == nil {
-			t.Errorf("%v was converted to %v", p, a)
+			t.Errorf("ResultFromProto(%v) = %v, want an error", p, a)
 		}
 	}
 }
@@ -184,7 +184,7 @@ func TestInvalidAttributesAreRejected(t *testing.T) {
 func TestUnknownOperationsAreAccepted(t *testing.T) {
 	page, err := wire.HistoryPageFromProto(&leasepb.HistoryResponse{Entries: []*leasepb.HistoryEntry{{Op: "lend", Epoch: 3}}})
 	if err != nil || page.Entries[0].Op != 0 || page.Entries[0].Epoch != 3 {
-		t.Errorf("got %v, %v", page, err)
+		t.Errorf("HistoryPageFromProto = %v, %v, want op 0 at epoch 3", page, err)
 	}
 }
 
@@ -220,7 +220,7 @@ func FuzzAcquireFromProto(f *testing.F) {
 			return
 		}
 		if m, err := wire.AcquireFromProto(&p); err == nil && m.Validate() != nil {
-			t.Errorf("outside the limits: %v", m)
+			t.Errorf("AcquireFromProto accepted the invalid mutation %v", m)
 		}
 	})
 }

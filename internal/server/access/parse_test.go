@@ -12,9 +12,9 @@ import (
 // invalidPolicies returns policies, each with a part of its error.
 func invalidPolicies() []struct{ text, want string } {
 	const (
-		begun  = "rules:\n  - identities: [a]\n"
-		issuer = "issuers:\n  - {issuer: 'https://a', audience: l, identity_prefix: a}\n"
-		hold   = begun + "    permissions: [hold]\n    keys: [k]\n"
+		rulePrefix = "rules:\n  - identities: [a]\n"
+		issuer     = "issuers:\n  - {issuer: 'https://a', audience: l, identity_prefix: a}\n"
+		hold       = rulePrefix + "    permissions: [hold]\n    keys: [k]\n"
 	)
 	token := func(identity, secret string) string {
 		return fmt.Sprintf("  - {identity: %s, sha256: %x}\n", identity, sha256.Sum256([]byte(secret)))
@@ -30,15 +30,15 @@ func invalidPolicies() []struct{ text, want string } {
 		{"rules:\n  - {identities: [a, ~], permissions: [admin]}", `line 2: an item of "identities" is empty`},
 		{"rules:\n  - {identities: [!not a], permissions: [admin]}", `line 2: the YAML tag "!not"`},
 		{"rules: &a [*a]", "line 1: anchors, aliases and merge keys"},
-		{begun + "    rigths: [read]", `line 3: the field "rigths" is unknown`},
-		{begun + "    keys: [k]", "line 2: the rule has no permissions"},
-		{begun + "    permissions: [read]", "line 2: the rule has no keys"},
-		{begun + "    permissions: [read]\n    keys: ['']", `line 4: an item of "keys" is empty`},
-		{begun + "    permissions: [own]\n    keys: [k]", `line 2: the permission "own" is unknown: it must be one of [read hold forget evict admin metrics]`},
-		{begun + "    permissions: [read]\n    keys: ['{identity}/*']", `line 2: {identity} is not expanded in keys`},
-		{begun + "    permissions: [read]\n    keys: ['a*b*']", `line 2: "a*b*" has a "*" that is not at its end`},
-		{begun + "    permissions: [read, admin]\n    keys: ['w/*']", `line 2: the permission "admin" applies to the whole cluster`},
-		{begun + "    permissions: [evict]\n    keys: [k]\n    owner: a", "line 2: the owner has no effect"},
+		{rulePrefix + "    rigths: [read]", `line 3: the field "rigths" is unknown`},
+		{rulePrefix + "    keys: [k]", "line 2: the rule has no permissions"},
+		{rulePrefix + "    permissions: [read]", "line 2: the rule has no keys"},
+		{rulePrefix + "    permissions: [read]\n    keys: ['']", `line 4: an item of "keys" is empty`},
+		{rulePrefix + "    permissions: [own]\n    keys: [k]", `line 2: the permission "own" is unknown: it must be one of [read hold forget evict admin metrics]`},
+		{rulePrefix + "    permissions: [read]\n    keys: ['{identity}/*']", `line 2: {identity} is not expanded in keys`},
+		{rulePrefix + "    permissions: [read]\n    keys: ['a*b*']", `line 2: "a*b*" has a "*" that is not at its end`},
+		{rulePrefix + "    permissions: [read, admin]\n    keys: ['w/*']", `line 2: the permission "admin" applies to the whole cluster`},
+		{rulePrefix + "    permissions: [evict]\n    keys: [k]\n    owner: a", "line 2: the owner has no effect"},
 		{hold + "quotas: [{identities: [a], waiters: 0}]", `line 5: the quota has a limit of 0`},
 		{hold + "quotas: [{identities: [a], keys: 1}]", `line 5: a quota has either`},
 		{hold + "quotas: [{prefix: a}]", `line 5: a quota has either`},
@@ -92,7 +92,7 @@ func FuzzParse(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string) {
 		p, err := access.Parse([]byte(text))
 		if (p == nil) == (err == nil) {
-			t.Fatal(p, err)
+			t.Fatalf("Parse() = %v, %v, want either a policy or an error", p, err)
 		}
 		if err != nil {
 			return

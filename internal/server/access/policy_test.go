@@ -71,14 +71,14 @@ func TestCheck(t *testing.T) {
 	} {
 		err := p.Check(access.Credentials{Certificate: c.identity}, c.need)
 		if (err == nil) != c.allowed || err != nil && lease.CodeOf(err) != lease.CodeForbidden {
-			t.Errorf("%s, %+v: %v", c.identity, c.need, err)
+			t.Errorf("Check(%s, %+v) = %v, want allowed = %v (a denial is FORBIDDEN)", c.identity, c.need, err, c.allowed)
 		}
 	}
 	for client, want := range map[access.Credentials]lease.Code{
 		{Token: "foo"}: "", {Token: "bar"}: lease.CodeUnauthenticated, {}: lease.CodeUnauthenticated, {Certificate: "worker-3", Token: "foo"}: lease.CodeForbidden,
 	} {
 		if err := p.Check(client, access.Requirement{Permission: access.Hold, Key: "leader", Owner: "worker-2/0"}); lease.CodeOf(err) != want {
-			t.Errorf("%+v: %v", client, err)
+			t.Errorf("Check(%+v) = %v, want code %q", client, err, want)
 		}
 	}
 	err := p.Check(access.Credentials{Certificate: "worker-1"}, access.Requirement{Permission: access.Hold, Key: "jobs/1", Owner: "other"})
@@ -92,7 +92,7 @@ func TestPolicyReloadCancelsRevokedCalls(t *testing.T) {
 	c := access.NewControl(parse(t, text))
 	need := access.Requirement{Permission: access.Read, Key: "orders/", Prefix: true}
 	if _, _, err := c.While(t.Context(), access.Credentials{Certificate: "worker-1"}, need); lease.CodeOf(err) != lease.CodeForbidden {
-		t.Errorf("without the permission: %v", err)
+		t.Errorf("While without the permission: %v, want FORBIDDEN", err)
 	}
 	lost, release, err := c.While(t.Context(), access.Credentials{Certificate: "spiffe://example.org/orders/a"}, need)
 	require.NoError(t, err)
@@ -102,10 +102,10 @@ func TestPolicyReloadCancelsRevokedCalls(t *testing.T) {
 	defer releaseKept()
 	c.Replace(parse(t, strings.ReplaceAll(text, "orders", "invoices")))
 	if cause := context.Cause(lost); lease.CodeOf(cause) != lease.CodeForbidden {
-		t.Errorf("permission revoked: %v", cause)
+		t.Errorf("permission revoked: cause = %v, want FORBIDDEN", cause)
 	}
 	if kept.Err() != nil {
-		t.Errorf("permission retained: %v", context.Cause(kept))
+		t.Errorf("permission retained: cause = %v, want nil", context.Cause(kept))
 	}
 }
 

@@ -127,7 +127,7 @@ func TestConversionCoversAllFields(t *testing.T) {
 		w, _ := serve(newHandler(t, calls), c.path, c.body)
 		var result any
 		if err := json.Unmarshal(w.Body.Bytes(), &result); err != nil || w.Code != http.StatusOK {
-			t.Errorf("%s: %d, %s", c.path, w.Code, w.Body)
+			t.Errorf("%s: %d, %s, want 200 with JSON", c.path, w.Code, w.Body)
 			continue
 		}
 		if paths := emptyFields("", result); len(paths) > 0 {

@@ -11,7 +11,7 @@ func TestRetryAfterIsRoundedUp(t *testing.T) {
 	for delay, want := range map[time.Duration]string{0: "", 1100 * time.Millisecond: "2"} {
 		w, _ := serve(newHandler(t, &fakeCalls{err: &lease.ExhaustedError{RetryAfter: delay}}), "/v1/acquire", `{"key": "k", "owner": "o", "ttl_ms": 1000}`)
 		if got := w.Header().Get("Retry-After"); got != want {
-			t.Errorf("%v: got %q, want %q: %s", delay, got, want, w.Body)
+			t.Errorf("delay %v: Retry-After = %q, want %q: %s", delay, got, want, w.Body)
 		}
 	}
 }

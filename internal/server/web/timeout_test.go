@@ -16,10 +16,10 @@ import (
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
-// pipes is a listener whose connections are in memory, so that they work in a bubble.
-type pipes struct{ conns chan net.Conn }
+// pipeListener is a listener whose connections are in memory, so that they work in a bubble.
+type pipeListener struct{ conns chan net.Conn }
 
-func (p pipes) Accept() (net.Conn, error) {
+func (p pipeListener) Accept() (net.Conn, error) {
 	conn, ok := <-p.conns
 	if !ok {
 		return nil, net.ErrClosed
@@ -27,13 +27,13 @@ func (p pipes) Accept() (net.Conn, error) {
 	return conn, nil
 }
 
-func (p pipes) Close() error   { return nil }
-func (p pipes) Addr() net.Addr { return &net.TCPAddr{} }
+func (p pipeListener) Close() error   { return nil }
+func (p pipeListener) Addr() net.Addr { return &net.TCPAddr{} }
 
 // dial returns an in-memory connection to handler. Call it in a bubble.
 func dial(t *testing.T, handler http.Handler) net.Conn {
 	t.Helper()
-	p := pipes{make(chan net.Conn, 1)}
+	p := pipeListener{make(chan net.Conn, 1)}
 	client, server := net.Pipe()
 	p.conns <- server
 	s := &http.Server{Handler: handler}
@@ -63,7 +63,7 @@ func TestSlowClientsTimeOut(t *testing.T) {
 				defer result.Body.Close()
 				text, _ := io.ReadAll(result.Body)
 				if result.StatusCode != http.StatusBadRequest || !strings.Contains(string(text), "sent within 10s") || time.Since(began) != 10*time.Second {
-					t.Errorf("after %v: %d, %s", time.Since(began), result.StatusCode, text)
+					t.Errorf("response after %v: %d, %s, want 400 after 10s", time.Since(began), result.StatusCode, text)
 				}
 			})
 		})
@@ -81,12 +81,12 @@ func TestSlowClientsTimeOut(t *testing.T) {
 			go func() { _, _ = io.WriteString(another, part) }()
 			synctest.Wait()
 			if w, f := serve(handler, "/v1/renew", `{"key": "k"}`); w.Code != http.StatusOK {
-				t.Errorf("a small request: %d, %+v", w.Code, f)
+				t.Errorf("a small request: %d, %+v, want 200", w.Code, f)
 			}
 			began := time.Now()
 			w, f := serve(handler, "/v1/renew", strings.Repeat(" ", 300_000)+"{}")
 			if took := time.Since(began); w.Code != http.StatusOK || took != 0 {
-				t.Errorf("complete large request, after %v: %d, %+v", took, w.Code, f)
+				t.Errorf("complete large request, after %v: %d, %+v, want 200 immediately", took, w.Code, f)
 			}
 		})
 	})
@@ -101,7 +101,7 @@ func TestSlowClientsTimeOut(t *testing.T) {
 				for _, code := range []int{http.StatusContinue, http.StatusOK} {
 					result, err := http.ReadResponse(results, nil)
 					if err != nil || result.StatusCode != code {
-						t.Fatalf("%+v, %v", result, err)
+						t.Fatalf("ReadResponse = %+v, %v, want status %d", result, err, code)
 					}
 					_, _ = io.Copy(io.Discard, result.Body)
 				}
@@ -120,7 +120,7 @@ func TestSlowClientsTimeOut(t *testing.T) {
 			if _, err := io.WriteString(client, "GET /v1/leases HTTP/1.1\r\nHost: localhost\r\n\r\n"); err != nil {
 				t.Fatal(err)
 			}
-			unread := func() int { synctest.Wait(); calls.mu.Lock(); defer calls.mu.Unlock(); return calls.begun }
+			unread := func() int { synctest.Wait(); calls.mu.Lock(); defer calls.mu.Unlock(); return calls.inFlight }
 			time.Sleep(29 * time.Second)
 			if unread() != 1 {
 				t.Error("the response was abandoned before the timeout")

@@ -15,9 +15,9 @@ import (
 // A reconnecting EventSource sends only its last event ID, and stops retrying after any status but
 // 200.
 func TestWatchResumes(t *testing.T) {
-	here := &leasepb.Position{ClusterId: []byte("c"), Index: 9}
+	position := &leasepb.Position{ClusterId: []byte("c"), Index: 9}
 	listing := func(send func(*leasepb.WatchResponse) error) error {
-		for _, m := range []*leasepb.WatchResponse{{Records: []*leasepb.Record{{Key: []byte("k")}}}, {Synced: true, Position: here}} {
+		for _, m := range []*leasepb.WatchResponse{{Records: []*leasepb.Record{{Key: []byte("k")}}}, {Synced: true, Position: position}} {
 			if err := send(m); err != nil {
 				return err
 			}
@@ -28,10 +28,10 @@ func TestWatchResumes(t *testing.T) {
 	foreign := &lease.InvalidError{Field: "after", Problem: "is of another cluster", Limit: "of this one"}
 	const listed = "retry: 1000\nid\ndata: {\"reset\":true,"
 	for name, c := range map[string]struct {
-		url, last string
-		rejection error // of the position
-		code      int
-		begins    string
+		url, last  string
+		rejection  error // of the position
+		code       int
+		wantPrefix string
 	}{
 		"begins with a listing":          {"/v1/watch?sync=true", "", nil, http.StatusOK, listed},
 		"goes on":                        {"/v1/watch?sync=true", "c:3", nil, http.StatusOK, "retry: 1000\nid: c:9\ndata: {\"reset\":false,"},
@@ -52,17 +52,17 @@ func TestWatchResumes(t *testing.T) {
 			case c.rejection != nil:
 				return c.rejection
 			}
-			return send(&leasepb.WatchResponse{Position: here})
+			return send(&leasepb.WatchResponse{Position: position})
 		}}
 		w, _ := serve(newHandler(t, calls), c.url, "", func(r *http.Request) {
 			if c.last != "" {
 				r.Header.Set("Last-Event-ID", c.last)
 			}
 		})
-		if text := w.Body.String(); w.Code != c.code || !strings.HasPrefix(text, c.begins) {
-			t.Errorf("%s: %d, %s", name, w.Code, text)
+		if text := w.Body.String(); w.Code != c.code || !strings.HasPrefix(text, c.wantPrefix) {
+			t.Errorf("%s: response = %d, %q, want %d with prefix %q", name, w.Code, text, c.code, c.wantPrefix)
 		}
-		if c.begins == listed && !strings.HasSuffix(w.Body.String(), "\"leader\":null}\n\n") {
+		if c.wantPrefix == listed && !strings.HasSuffix(w.Body.String(), "\"leader\":null}\n\n") {
 			t.Errorf("%s: no failure event: %s", name, w.Body)
 		}
 		if w.Code == http.StatusOK && (w.Header().Get("Content-Type") != "text/event-stream" || w.Header().Get("X-Accel-Buffering") != "no" || !w.Flushed) {
@@ -88,6 +88,6 @@ func TestCloseEndsWatches(t *testing.T) {
 	handler.Close()
 	<-ended
 	if w, f := serve(handler, "/v1/watch", ""); w.Code != http.StatusServiceUnavailable || f.Error.Reason != "UNAVAILABLE" {
-		t.Errorf("after Close: %d, %+v", w.Code, f)
+		t.Errorf("watch after Close: %d, %+v, want 503 UNAVAILABLE", w.Code, f)
 	}
 }

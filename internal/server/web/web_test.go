@@ -30,19 +30,19 @@ type fakeCalls struct {
 	err      error
 	watch    func(ctx context.Context, r *leasepb.WatchRequest, send func(*leasepb.WatchResponse) error) error
 
-	mu     sync.Mutex
-	called []proto.Message
-	begun  int // calls in flight
+	mu       sync.Mutex
+	called   []proto.Message
+	inFlight int // calls in flight
 }
 
 func (f *fakeCalls) Begin(r *http.Request, _ http.Header) (context.Context, func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.begun++
+	f.inFlight++
 	return r.Context(), func() {
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		f.begun--
+		f.inFlight--
 	}
 }
 
@@ -153,14 +153,14 @@ func TestRequestDecodingIsStrict(t *testing.T) {
 			t.Errorf("%s %.60q: %d, %+v, want the field %s", c.url, c.body, w.Code, f, c.field)
 		}
 	}
-	if len(calls.called) > 0 || calls.begun != 0 {
-		t.Errorf("calls were made: %v", calls.called)
+	if len(calls.called) > 0 || calls.inFlight != 0 {
+		t.Errorf("invalid requests made the calls %v, want none", calls.called)
 	}
 	if _, f := serve(handler, "/v1/renew", `{"key": "a\"1234567890123456789", "epoch": "9223372036854775807", "ttl_ms": "1000"}`); f.Error.Reason != "" {
-		t.Errorf("valid request: %+v", f)
+		t.Errorf("valid request: %+v, want no error", f)
 	}
 	if r := calls.called[0].(*leasepb.RenewRequest); r.GetEpoch() != 1<<63-1 || r.GetTtlMs() != 1000 || string(r.GetKey()) != `a"1234567890123456789` {
-		t.Errorf("%v", r)
+		t.Errorf("decoded request = %v, want the key, epoch and TTL as sent", r)
 	}
 }
 
@@ -185,20 +185,20 @@ func TestFailures(t *testing.T) {
 	} {
 		w, f := serve(newHandler(t, &fakeCalls{err: c.err}), "/v1/release", `{"key": "k"}`)
 		if w.Code != c.code || f.Error.Reason != string(c.reason) || f.Leader["id"] != "n1" && c.err != context.DeadlineExceeded {
-			t.Errorf("%v: %d, %+v", c.err, w.Code, f)
+			t.Errorf("%v: response = %d, %+v, want %d %s with leader n1", c.err, w.Code, f, c.code, c.reason)
 		}
 		if c.reason == lease.CodeHeld && (f.Error.Record["epoch"] != "3" || f.Error.Record["remaining_ms"] != 2.0 || f.Error.Place != 4) {
-			t.Errorf("%+v", f)
+			t.Errorf("LEASE_HELD body = %+v, want epoch 3, 2 ms remaining and queue position 4", f)
 		}
 		if authenticate := w.Header().Get("WWW-Authenticate"); (authenticate == "Bearer") != (w.Code == http.StatusUnauthorized) {
-			t.Errorf("%v: WWW-Authenticate is %q", c.err, authenticate)
+			t.Errorf("%v: WWW-Authenticate is %q, want Bearer exactly with status 401", c.err, authenticate)
 		}
 	}
 	if w, f := serve(newHandler(t, &fakeCalls{err: errors.New("a bug")}), "/v1/lease?key=k", ""); w.Code != http.StatusServiceUnavailable || f.Error.Reason != "UNAVAILABLE" {
-		t.Errorf("a read: %d, %+v", w.Code, f)
+		t.Errorf("failed read: %d, %+v, want 503 UNAVAILABLE", w.Code, f)
 	}
 	if w, f := serve(newHandler(t, &fakeCalls{}), "/v1/release", strings.Repeat(" ", 1<<20+1)); w.Code != http.StatusRequestEntityTooLarge || f.Error.Reason != "EXHAUSTED" {
-		t.Errorf("a request that is too large: %d, %+v", w.Code, f)
+		t.Errorf("a request that is too large: %d, %+v, want 413 EXHAUSTED", w.Code, f)
 	}
 }
 
@@ -212,9 +212,9 @@ func TestOrigins(t *testing.T) {
 		return func(r *http.Request) { r.Host = host }
 	}
 	for name, c := range map[string]struct {
-		change []func(*http.Request)
-		code   int
-		shared string // Access-Control-Allow-Origin
+		change      []func(*http.Request)
+		code        int
+		allowOrigin string // Access-Control-Allow-Origin
 	}{
 		"no browser":                      {nil, http.StatusOK, ""},
 		"same origin":                     {[]func(*http.Request){header("Sec-Fetch-Site", "same-origin"), header("Origin", "https://example.com")}, http.StatusOK, ""},
@@ -230,20 +230,20 @@ func TestOrigins(t *testing.T) {
 		"the host of a trusted origin":    {[]func(*http.Request){host("leases.example.org")}, http.StatusOK, ""},
 	} {
 		w, f := serve(handler, "/v1/release", `{"key": "k"}`, c.change...)
-		if w.Code != c.code || w.Header().Get("Access-Control-Allow-Origin") != c.shared {
-			t.Errorf("%s: %d, %v, %+v", name, w.Code, w.Header(), f)
+		if w.Code != c.code || w.Header().Get("Access-Control-Allow-Origin") != c.allowOrigin {
+			t.Errorf("%s: %d, %v, %+v, want %d with allowed origin %q", name, w.Code, w.Header(), f, c.code, c.allowOrigin)
 		}
 	}
 	preflight := func(r *http.Request) { r.Method = http.MethodOptions }
 	if w, _ := serve(handler, "/v1/release", "", preflight, header("Origin", trusted)); w.Code != http.StatusNoContent || !strings.Contains(w.Header().Get("Access-Control-Allow-Headers"), "Authorization") {
-		t.Errorf("preflight from a trusted origin: %d, %v", w.Code, w.Header())
+		t.Errorf("preflight from a trusted origin: %d, %v, want 204 allowing Authorization", w.Code, w.Header())
 	}
 	if w, _ := serve(handler, "/v1/release", "", preflight, header("Origin", "https://evil.example")); w.Code < 400 || w.Header().Get("Access-Control-Allow-Origin") != "" {
-		t.Errorf("preflight from another origin: %d, %v", w.Code, w.Header())
+		t.Errorf("preflight from another origin: %d, %v, want a rejection with no allowed origin", w.Code, w.Header())
 	}
 	for _, origin := range []string{"leases.example.org", "https://leases.example.org/page", "*"} {
 		if _, err := web.New(web.Config{Calls: &fakeCalls{}, Origins: []string{origin}}); err == nil || !strings.Contains(err.Error(), origin) {
-			t.Errorf("invalid origin %q: %v", origin, err)
+			t.Errorf("New(origin %q) = %v, want an error that names it", origin, err)
 		}
 	}
 }

@@ -15,20 +15,20 @@ import (
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
-// pipes is a listener of in-memory connections with chosen remote addresses.
-type pipes struct {
+// pipeListener is a listener of in-memory connections with chosen remote addresses.
+type pipeListener struct {
 	net.Listener // nil: only Accept and Addr are called
 	conns        chan net.Conn
 }
 
-func (p pipes) Accept() (net.Conn, error) {
+func (p pipeListener) Accept() (net.Conn, error) {
 	conn, open := <-p.conns
 	if !open {
 		return nil, net.ErrClosed
 	}
 	return conn, nil
 }
-func (p pipes) Addr() net.Addr { return &net.TCPAddr{} }
+func (p pipeListener) Addr() net.Addr { return &net.TCPAddr{} }
 
 type pipeFrom struct {
 	net.Conn
@@ -38,7 +38,7 @@ type pipeFrom struct {
 func (c pipeFrom) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.ParseIP(c.host), Port: 1} }
 
 // connect returns the client's side.
-func (p pipes) connect(host string) net.Conn {
+func (p pipeListener) connect(host string) net.Conn {
 	client, server := net.Pipe()
 	p.conns <- pipeFrom{server, host}
 	return client
@@ -47,7 +47,7 @@ func (p pipes) connect(host string) net.Conn {
 func TestConnectionsAreLimitedPerAddress(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const perAddress = 2
-		p := pipes{conns: make(chan net.Conn)}
+		p := pipeListener{conns: make(chan net.Conn)}
 		rejected := rejectedConnections().WithLabelValues("api")
 		accepted := make(chan net.Conn, 10)
 		go func() {
@@ -77,7 +77,7 @@ func TestConnectionsAreLimitedPerAddress(t *testing.T) {
 		}{{2 * perAddress, 0}, {perAddress, rejectionTime}} {
 			_, err := clients[closed.conn].Read(make([]byte, 1))
 			if took := time.Since(began); !errors.Is(err, io.EOF) || took != closed.after {
-				t.Errorf("connection %d: %v after %v", closed.conn, err, took)
+				t.Errorf("connection %d: Read = %v after %v, want EOF after %v", closed.conn, err, took, closed.after)
 			}
 		}
 		first := <-accepted
@@ -86,7 +86,7 @@ func TestConnectionsAreLimitedPerAddress(t *testing.T) {
 		_ = p.connect("10.0.0.1").Close()
 		synctest.Wait()
 		if n := len(accepted); n != perAddress+1 {
-			t.Errorf("%d connections are open after one was closed", n)
+			t.Errorf("%d connections are open after one was closed, want the freed slot reused once", n)
 		}
 		close(p.conns)
 		for conn := range accepted {
@@ -101,9 +101,9 @@ func TestConnectionsLeaveDescriptorsForStorage(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		limiter, err := New(Config{Descriptors: 1024, PerClient: 2000, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry()})
 		require.NoError(t, err)
-		ports := map[Port]pipes{}
+		ports := map[Port]pipeListener{}
 		for _, port := range []Port{Peer, API, Metrics} {
-			ports[port] = pipes{conns: make(chan net.Conn)}
+			ports[port] = pipeListener{conns: make(chan net.Conn)}
 			l := limiter.Limit(port, ports[port])
 			go func() {
 				for err := error(nil); err == nil; {
@@ -134,7 +134,7 @@ func TestConnectionsLeaveDescriptorsForStorage(t *testing.T) {
 				}
 			}
 			if open != flood.want {
-				t.Errorf("%+v: %d connections are open", flood, open)
+				t.Errorf("%+v: %d connections are open, want %d", flood, open, flood.want)
 			}
 		}
 		for _, p := range ports {
@@ -144,7 +144,7 @@ func TestConnectionsLeaveDescriptorsForStorage(t *testing.T) {
 }
 
 func TestConnectionsAreLimitedPerIdentity(t *testing.T) {
-	p := pipes{conns: make(chan net.Conn, 1)}
+	p := pipeListener{conns: make(chan net.Conn, 1)}
 	pool := newPool(limits{total: 12, perAddress: 8})
 	limit := newListener(p, pool, rejectedConnections().WithLabelValues("api"), hclog.NewNullLogger())
 	var open []net.Conn
@@ -164,7 +164,7 @@ func TestConnectionsAreLimitedPerIdentity(t *testing.T) {
 			}
 		}
 		if got := len(open) - before; got != c.want {
-			t.Fatalf("%+v: %d are admitted", c, got)
+			t.Fatalf("%+v: admitted %d connections, want %d", c, got, c.want)
 		}
 	}
 	for _, conn := range open {

@@ -28,7 +28,7 @@ import (
 	"github.com/leasenode/leasenode/node/internal/jwtauth"
 )
 
-func trusting(t testing.TB, section string) (*access.Policy, *prometheus.Registry) {
+func policyWithIssuers(t testing.TB, section string) (*access.Policy, *prometheus.Registry) {
 	t.Helper()
 	registry := prometheus.NewRegistry()
 	issuers, err := jwtauth.New(t.TempDir(), hclog.NewNullLogger(), registry)
@@ -39,8 +39,8 @@ func trusting(t testing.TB, section string) (*access.Policy, *prometheus.Registr
 	return issuers.Apply(p), registry
 }
 
-// withFile writes a JWKS, and returns its path and the policy section for it.
-func withFile(t testing.TB, url string, jwks []byte) (path, section string) {
+// writeJWKS writes a JWKS, and returns its path and the policy section for it.
+func writeJWKS(t testing.TB, url string, jwks []byte) (path, section string) {
 	path = filepath.Join(t.TempDir(), "jwks.json")
 	require.NoError(t, os.WriteFile(path, jwks, 0o600))
 	return path, fmt.Sprintf("issuers:\n  - issuer: %q\n    audience: leasenode\n    jwks_file: %q\n", url, path)
@@ -52,8 +52,8 @@ func login(p *access.Policy, token string) lease.Code {
 
 func TestInvalidTokensAreRejected(t *testing.T) {
 	issuer := issuertest.Start(t)
-	_, section := withFile(t, issuer.URL, issuer.JWKS())
-	p, _ := trusting(t, section)
+	_, section := writeJWKS(t, issuer.URL, issuer.JWKS())
+	p, _ := policyWithIssuers(t, section)
 	changed := func(change func(*jwt.Claims)) string {
 		claims := issuer.Claims("a", time.Hour)
 		change(&claims)
@@ -61,7 +61,7 @@ func TestInvalidTokensAreRejected(t *testing.T) {
 	}
 	valid := changed(func(*jwt.Claims) {})
 	if code := login(p, valid); code != "" {
-		t.Fatal(code)
+		t.Fatalf("login with a valid token = %q, want success", code)
 	}
 	if n := testing.AllocsPerRun(1000, func() { login(p, valid) }); n > 5 {
 		t.Errorf("%v allocations: the result is not cached", n)
@@ -87,7 +87,7 @@ func TestInvalidTokensAreRejected(t *testing.T) {
 		"malformed":       "..",
 	} {
 		if code := login(p, token); code != lease.CodeUnauthenticated {
-			t.Errorf("%s: got %q", name, code)
+			t.Errorf("%s: login = %q, want UNAUTHENTICATED", name, code)
 		}
 	}
 }
@@ -99,9 +99,9 @@ func TestIssuersHaveSeparateKeysAndPrefixes(t *testing.T) {
 	key := jose.JSONWebKey{Key: private}
 	jwks, err := json.Marshal(jose.JSONWebKeySet{Keys: []jose.JSONWebKey{key.Public()}})
 	require.NoError(t, err)
-	_, first := withFile(t, one.URL, one.JWKS())
-	_, second := withFile(t, two.URL, jwks)
-	p, _ := trusting(t, first+"    identity_prefix: one/"+strings.TrimPrefix(second, "issuers:")+"    identity_prefix: two/")
+	_, first := writeJWKS(t, one.URL, one.JWKS())
+	_, second := writeJWKS(t, two.URL, jwks)
+	p, _ := policyWithIssuers(t, first+"    identity_prefix: one/"+strings.TrimPrefix(second, "issuers:")+"    identity_prefix: two/")
 	for token, want := range map[string]string{
 		one.Token("a", time.Hour):                             "one/a",
 		one.Token("", time.Hour):                              "",
@@ -109,7 +109,7 @@ func TestIssuersHaveSeparateKeysAndPrefixes(t *testing.T) {
 		two.Sign(one.Claims("a", time.Hour), jose.RS256, key): "",
 	} {
 		if got := p.Identity(access.Credentials{Token: token}); got != want {
-			t.Errorf("got %q, want %q", got, want)
+			t.Errorf("Identity() = %q, want %q", got, want)
 		}
 	}
 }
@@ -117,8 +117,8 @@ func TestIssuersHaveSeparateKeysAndPrefixes(t *testing.T) {
 func TestKeyFileIsReloaded(t *testing.T) {
 	issuer := issuertest.Start(t)
 	bubble.Test(t, func(t *testing.T) {
-		path, section := withFile(t, issuer.URL, issuer.JWKS())
-		p, registry := trusting(t, section)
+		path, section := writeJWKS(t, issuer.URL, issuer.JWKS())
+		p, registry := policyWithIssuers(t, section)
 		replace := func(text []byte) {
 			synctest.Wait()
 			require.NoError(t, os.WriteFile(path, text, 0o600))
@@ -157,7 +157,7 @@ func TestUnknownKeysAreFetchedAtALimitedRate(t *testing.T) {
 		t.Skip("waits for a second fetch")
 	}
 	issuer, began := issuertest.Start(t), time.Now()
-	p, _ := trusting(t, issuer.Policy)
+	p, _ := policyWithIssuers(t, issuer.Policy)
 	old := issuer.Token("a", time.Hour)
 	polltest.Eventually(t, 30*time.Second, "the key is fetched", func() bool { return login(p, old) == "" })
 	issuer.Rotate()
@@ -177,12 +177,12 @@ func TestUnknownKeysAreFetchedAtALimitedRate(t *testing.T) {
 
 func BenchmarkCachedToken(b *testing.B) {
 	issuer := issuertest.Start(b)
-	_, section := withFile(b, issuer.URL, issuer.JWKS())
-	p, _ := trusting(b, section)
+	_, section := writeJWKS(b, issuer.URL, issuer.JWKS())
+	p, _ := policyWithIssuers(b, section)
 	token := issuer.Token(strings.Repeat("a", 512), time.Hour) // about the size of a service-account token
 	for b.Loop() {
 		if code := login(p, token); code != "" {
-			b.Fatal(code)
+			b.Fatalf("login with a valid token = %q, want success", code)
 		}
 	}
 }

@@ -35,7 +35,7 @@ func TestFilesHaveContentTypeAndSecurityHeaders(t *testing.T) {
 	for _, path := range paths {
 		response := get(t, http.MethodGet, path, nil)
 		if response.StatusCode != http.StatusOK {
-			t.Errorf("%s: %s", path, response.Status)
+			t.Errorf("GET %s = %s, want 200", path, response.Status)
 		}
 		extension := path[strings.LastIndexByte(path, '.')+1:]
 		if path == "/" {
@@ -79,7 +79,7 @@ func TestFilesAreCachedByETag(t *testing.T) {
 func TestUnknownPathsAndMethodsAreRejected(t *testing.T) {
 	for path, want := range map[string]int{"/static/": 404, "/static/app.js": 404, "/page.go": 404, "/../page.go": 404, "/favicon.ico": 404} {
 		if response := get(t, http.MethodGet, path, nil); response.StatusCode != want {
-			t.Errorf("%s: %s", path, response.Status)
+			t.Errorf("GET %s = %s, want %d", path, response.Status, want)
 		}
 	}
 	if response := get(t, http.MethodPost, "/", nil); response.StatusCode != http.StatusMethodNotAllowed || response.Header.Get("Allow") != "GET, HEAD" {
@@ -96,7 +96,7 @@ func TestSourceAvoidsExternalResourcesAndHTMLParsing(t *testing.T) {
 		data, err := os.ReadFile("static/" + entry.Name())
 		require.NoError(t, err)
 		for _, found := range banned.FindAll(data, -1) {
-			t.Errorf("%s has %q", entry.Name(), found)
+			t.Errorf("%s contains the banned text %q", entry.Name(), found)
 		}
 	}
 }
