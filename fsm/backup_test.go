@@ -48,11 +48,11 @@ func TestBackupContainsFullState(t *testing.T) {
 		BaseEpoch: 1, LongestTTL: 2 * time.Hour, Settings: settings,
 	}
 	if !reflect.DeepEqual(b, want) {
-		t.Errorf("got %+v, want %+v", b, want)
+		t.Errorf("ReadBackup() = %+v, want %+v", b, want)
 	}
 	view, err := m.List(listAll)
 	if err != nil || !reflect.DeepEqual(records, view.Records) {
-		t.Errorf("got %v, want %v (%v)", records, view.Records, err)
+		t.Errorf("backup records = %v, want %v (List error: %v)", records, view.Records, err)
 	}
 }
 
@@ -118,7 +118,7 @@ func TestLongestTTLFollowsTheLimitAndHeldLeases(t *testing.T) {
 	checkLongestTTL := func(when string, want time.Duration) {
 		t.Helper()
 		if b, _ := readBackup(t, m.backup()); b.LongestTTL != want {
-			t.Errorf("%s: got %v, want %v", when, b.LongestTTL, want)
+			t.Errorf("%s: LongestTTL = %v, want %v", when, b.LongestTTL, want)
 		}
 	}
 	m.mustApply(acquire("held", "o", "", time.Hour))

@@ -52,10 +52,10 @@ func BenchmarkApply(b *testing.B) {
 	}
 }
 
-func mutationsFor(n int, of func(i int) lease.Mutation) []lease.Mutation {
+func mutationsFor(n int, mutationAt func(i int) lease.Mutation) []lease.Mutation {
 	mutations := make([]lease.Mutation, n)
 	for i := range mutations {
-		mutations[i] = of(i)
+		mutations[i] = mutationAt(i)
 	}
 	return mutations
 }

@@ -42,9 +42,9 @@ func entries() map[string][]byte {
 func TestEntryEncodingIsStable(t *testing.T) {
 	for name, data := range entries() {
 		golden(t, name, data)
-		again, err := fsm.Reencode(data)
-		if err != nil || !bytes.Equal(again, data) {
-			t.Errorf("Reencode(%s) = %x, %v; want %x", name, again, err, data)
+		reencoded, err := fsm.Reencode(data)
+		if err != nil || !bytes.Equal(reencoded, data) {
+			t.Errorf("Reencode(%s) = %x, %v; want %x", name, reencoded, err, data)
 		}
 	}
 }
@@ -52,7 +52,7 @@ func TestEntryEncodingIsStable(t *testing.T) {
 func TestEntryRoundTrip(t *testing.T) {
 	opening := fsm.Opening{Wall: startTime, Settings: fsm.Settings{MaxKeys: 1, HistoryGrants: 2, HistoryRenewals: 3, HistoryOperations: 4, MaxTTL: 500, EntryVersion: 3, RetireAfter: 3_600_000}}
 	if got, err := fsm.DecodeOpening(fsm.EncodeOpening(opening)); err != nil || got != opening {
-		t.Errorf("got %v, %v; want %v", got, err, opening)
+		t.Errorf("DecodeOpening() = %v, %v; want %v", got, err, opening)
 	}
 	full := acquire("k", "x", "r", time.Hour)
 	full.Attributes = map[string]string{"b": "1", "a": "2"}
@@ -61,11 +61,11 @@ func TestEntryRoundTrip(t *testing.T) {
 	mutations := []lease.Mutation{full, delayed, renew("", "", 0, math.MinInt64), release("\xff", strings.Repeat("o", 5000), math.MaxUint64), forget("k", "x", 1)}
 	stamp, got, err := fsm.DecodeBatch(batch(testStamp, mutations...))
 	if err != nil || stamp != testStamp || !reflect.DeepEqual(got, mutations) {
-		t.Errorf("got %v, %v, %v; want %v, %v", stamp, got, err, testStamp, mutations)
+		t.Errorf("DecodeBatch() = %v, %v, %v; want %v, %v", stamp, got, err, testStamp, mutations)
 	}
 	mutations = []lease.Mutation{evict("k", 7, lease.EvictNow, "ops"), retire("k", lease.RetireWithFloor, "é"), evict("", 0, 99, "")}
 	if _, got, err := fsm.DecodeBatch(batch(testStamp, mutations...)); err != nil || !reflect.DeepEqual(got, mutations) {
-		t.Errorf("got %v, %v; want %v", got, err, mutations)
+		t.Errorf("DecodeBatch() = %v, %v; want %v", got, err, mutations)
 	}
 }
 
@@ -185,12 +185,12 @@ func FuzzEntry(f *testing.F) {
 		f.Add(data)
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
-		again, err := fsm.Reencode(data)
+		reencoded, err := fsm.Reencode(data)
 		var unknown *fsm.UnknownEntryError
 		var corrupt *fsm.CorruptEntryError
 		switch {
-		case err == nil && !bytes.Equal(again, data):
-			t.Errorf("Reencode(%x) = %x, want the input", data, again)
+		case err == nil && !bytes.Equal(reencoded, data):
+			t.Errorf("Reencode(%x) = %x, want the input", data, reencoded)
 		case err != nil && !errors.As(err, &unknown) && !errors.As(err, &corrupt):
 			t.Errorf("Reencode() returned an untyped error: %v", err)
 		}

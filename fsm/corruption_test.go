@@ -43,8 +43,8 @@ type flipCall struct {
 // flipCalls returns calls of every kind that reads the state file. The last one reads all leaves.
 func flipCalls(r *rand.Rand) (calls []flipCall) {
 	key := func() string { return flipKey(r.IntN(flipKeys + 20)) }
-	apply := func(of func(int) lease.Mutation) flipCall {
-		mutations := mutationsFor(6, of)
+	apply := func(mutationAt func(int) lease.Mutation) flipCall {
+		mutations := mutationsFor(6, mutationAt)
 		return flipCall{"apply", func(m *machine) (any, error) {
 			response := m.log(batch(m.stamp(), mutations...))
 			err, _ := response.(error)
@@ -105,7 +105,7 @@ func TestBitFlipsNeverAffectResponses(t *testing.T) {
 	if testing.Short() {
 		seeds = 5
 	}
-	detected, by := 0, map[string]int{}
+	detected, detectedByCall := 0, map[string]int{}
 	for seed := range seeds {
 		r := rand.New(rand.NewPCG(uint64(seed), 0))
 		calls, intact := flipCalls(r), flipMachine(t)
@@ -120,13 +120,13 @@ func TestBitFlipsNeverAffectResponses(t *testing.T) {
 			t.Run(fmt.Sprintf("%d.%d", seed, flip), func(t *testing.T) {
 				if name := runWithFlip(t, r, calls, want); name != "" {
 					detected++
-					by[name]++
+					detectedByCall[name]++
 				}
 			})
 		}
 	}
 	flips := seeds * flipsPerSeed
-	t.Logf("%d of %d flips were detected, by %v", detected, flips, by)
+	t.Logf("%d of %d flips were detected, by %v", detected, flips, detectedByCall)
 	// A flip in a meta page or a branch is harmless until bbolt uses it. About 5% are, and the number
 	// varies, because bbolt allocates pages in map order.
 	if detected < flips*3/4 {

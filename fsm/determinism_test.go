@@ -41,7 +41,7 @@ func TestStateIsIndependentOfBatchingAndSnapshots(t *testing.T) {
 			}
 		}
 		if !reflect.DeepEqual(got, want) {
-			rt.Fatalf("got %v, want %v", got, want)
+			rt.Fatalf("ApplyBatch() responses = %v, want %v", got, want)
 		}
 		compareMachines(rt, one, other)
 	})
@@ -107,9 +107,9 @@ func TestDigestsDistinguishStates(t *testing.T) {
 		"request id": func(m *machine) { m.mustApply(acquire("k", "x", "r", time.Second)) },
 		"end":        func(m *machine) { m.mustApply(acquire("k", "x", "", time.Minute)) },
 		"attributes": func(m *machine) {
-			with := acquire("k", "x", "", time.Second)
-			with.Attributes = map[string]string{"a": ""}
-			m.mustApply(with)
+			withAttributes := acquire("k", "x", "", time.Second)
+			withAttributes.Attributes = map[string]string{"a": ""}
+			m.mustApply(withAttributes)
 		},
 		"another index": func(m *machine) { m.index++ },
 	} {
@@ -153,7 +153,7 @@ func TestGlobalHistoryIsBounded(t *testing.T) {
 	}
 	want := []string{"2 acquire k", "20 renew k", "21 renew k", "22 renew k", "23 acquire a", "23 acquire b"}
 	if !slices.Equal(got, want) {
-		t.Errorf("got %q, want %q", got, want)
+		t.Errorf("global history = %q, want %q", got, want)
 	}
 	// Trimming removes whole entries, and retains the latest even if it exceeds the limit.
 	m.do(acquire("c", "x", "", time.Second), acquire("d", "x", "", time.Second), acquire("e", "x", "", time.Second), acquire("f", "x", "", time.Second))
@@ -181,7 +181,7 @@ func TestAcquireFailsAtMaxEpoch(t *testing.T) {
 	for range 2 {
 		got := m.do(acquire("k", "y", "r2", time.Second))[0].Err
 		if want := (&lease.ExhaustedError{Resource: "epochs", Limit: lease.MaxEpoch, Key: "k"}); !reflect.DeepEqual(got, want) {
-			t.Errorf("got %v, want %v", got, want)
+			t.Errorf("acquire after MaxEpoch = %v, want %v", got, want)
 		}
 		m = m.restored()
 	}

@@ -271,8 +271,8 @@ func TestWatcherFailsWhenTooSlow(t *testing.T) {
 		m.mustApply(acquire("k", "o", "", time.Minute))
 	}
 	await(t, m, m.index)
-	if kept := slow.Check(); !errors.Is(kept, query.ErrTooSlow) || idle.Check() != nil {
-		t.Errorf("Check() = %v (lagging) and %v (idle), want ErrTooSlow and nil", kept, idle.Check())
+	if checkErr := slow.Check(); !errors.Is(checkErr, query.ErrTooSlow) || idle.Check() != nil {
+		t.Errorf("Check() = %v (lagging) and %v (idle), want ErrTooSlow and nil", checkErr, idle.Check())
 	}
 	if err := slow.readTo(m.index); !errors.Is(err, query.ErrTooSlow) {
 		t.Errorf("lagging watcher: got %v, want ErrTooSlow", err)
@@ -283,11 +283,11 @@ func TestWatcherFailsWhenTooSlow(t *testing.T) {
 	_, err = f.EventLog().Watch(query.KeyFilter{}, 1)
 	gone, ok := errors.AsType[*query.GoneError](err)
 	if !ok || gone.Oldest != m.index-100 {
-		t.Fatalf("got %v, want %d as the oldest", err, m.index-100)
+		t.Fatalf("Watch(compacted index) = %v, want a GoneError with oldest index %d", err, m.index-100)
 	}
-	again := watchEvents(t, m, query.KeyFilter{}, gone.Oldest)
-	if err := again.readTo(m.index); err != nil || len(again.events) != 100 {
-		t.Errorf("watch from the oldest index read %d events, %v; want 100", len(again.events), err)
+	resumed := watchEvents(t, m, query.KeyFilter{}, gone.Oldest)
+	if err := resumed.readTo(m.index); err != nil || len(resumed.events) != 100 {
+		t.Errorf("watch from the oldest index read %d events, %v; want 100", len(resumed.events), err)
 	}
 }
 

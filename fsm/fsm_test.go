@@ -67,7 +67,7 @@ func TestApplyBatchResponses(t *testing.T) {
 		[]lease.Outcome{{Result: lease.Result{Record: record, Now: instant(0), Remaining: time.Second, Changed: true}}},
 	}
 	if !reflect.DeepEqual(got, want) {
-		t.Errorf("got %v, want %v", got, want)
+		t.Errorf("ApplyBatch() = %v, want %v", got, want)
 	}
 	if m.AppliedIndex() != 5 {
 		t.Errorf("AppliedIndex() = %d, want 5", m.AppliedIndex())
@@ -83,7 +83,7 @@ func TestApplyRejectsBatchFromAnotherTerm(t *testing.T) {
 	for _, stamp.Term = range []uint64{1, 3} {
 		response := m.log(batch(stamp, acquire("k", "y", "", time.Second), acquire("j", "y", "", time.Second)))
 		if want := (&fsm.TermError{Entry: stamp.Term, Log: 2}); !reflect.DeepEqual(response, want) {
-			t.Errorf("got %v, want %v", response, want)
+			t.Errorf("Apply(batch of another term) = %v, want %v", response, want)
 		}
 	}
 	now, end := m.Clock()
@@ -99,7 +99,7 @@ func TestOpeningSetsClockAndSettingsOnce(t *testing.T) {
 	m.term = 2
 	opened := m.log(fsm.EncodeOpening(fsm.Opening{Wall: startTime.Add(time.Hour), Settings: fsm.Settings{MaxKeys: 2}}))
 	if want := (fsm.Opened{Term: 2, Now: instant(time.Second)}); opened != want {
-		t.Errorf("got %v, want %v", opened, want)
+		t.Errorf("Apply(second opening) = %v, want %v", opened, want)
 	}
 	m.mustApply(acquire("k", "x", "", time.Second))
 	var exhausted *lease.ExhaustedError

@@ -90,7 +90,7 @@ func (m *machine) do(mutations ...lease.Mutation) []lease.Outcome {
 	response := m.log(batch(m.stamp(), mutations...))
 	outcomes, ok := response.([]lease.Outcome)
 	if !ok || len(outcomes) != len(mutations) {
-		m.t.Fatalf("entry %d: %v", m.index, response)
+		m.t.Fatalf("Apply(entry %d) = %v, want one outcome per mutation", m.index, response)
 	}
 	return outcomes
 }

@@ -40,7 +40,7 @@ func (w *model) decide(m lease.Mutation) (verdict string, remaining time.Duratio
 	if k == nil {
 		k = &modelKey{first: w.base}
 	}
-	held, mine := w.now < k.LeaseUntil, k.Epoch > 0 && k.Owner == m.Owner && k.Epoch == m.Epoch
+	held, isOwner := w.now < k.LeaseUntil, k.Epoch > 0 && k.Owner == m.Owner && k.Epoch == m.Epoch
 	left := max(0, k.LeaseUntil.Sub(w.now))
 	attempt := [2]string{m.Owner, m.RequestID}
 	switch {
@@ -77,7 +77,7 @@ func (w *model) decide(m lease.Mutation) (verdict string, remaining time.Duratio
 		k.Record = lease.Record{Key: m.Key, Owner: m.Owner, Epoch: k.first + uint64(len(k.attempts)), LeaseUntil: w.now.Add(m.TTL), ForgottenAtEpoch: k.ForgottenAtEpoch}
 		w.keys[m.Key] = k
 		return "done", m.TTL
-	case !mine || m.Op != lease.OpRelease && !held || m.Op == lease.OpRenew && k.Evicted:
+	case !isOwner || m.Op != lease.OpRelease && !held || m.Op == lease.OpRenew && k.Evicted:
 		return "lost", left
 	case m.Op == lease.OpRenew && w.now.Add(m.TTL) > k.LeaseUntil:
 		k.LeaseUntil = w.now.Add(m.TTL)
@@ -160,24 +160,24 @@ func drawLog(t *rapid.T) ([]*raft.Log, map[uint64][]lease.Mutation) {
 		logs = append(logs, &raft.Log{Index: index, Term: term, Type: kind, Data: data})
 	}
 	for range rapid.IntRange(1, 40).Draw(t, "entries") {
-		what := rapid.IntRange(0, 19).Draw(t, "kind")
-		if what == 0 || term == 0 {
+		entryKind := rapid.IntRange(0, 19).Draw(t, "kind")
+		if entryKind == 0 || term == 0 {
 			term++
 			add(raft.LogCommand, fsm.EncodeOpening(fsm.Opening{Wall: startTime.Add(time.Duration(index) * time.Hour), Settings: modelSettings}))
 			continue
 		}
-		if what == 1 {
+		if entryKind == 1 {
 			add(raft.LogConfiguration, nil)
 			continue
 		}
-		if what == 2 {
+		if entryKind == 2 {
 			index += 40 // raft-internal entries, which the FSM never sees
 		}
 		since += time.Duration(rapid.IntRange(-300, 900).Draw(t, "step")) * time.Millisecond
 		since = max(since, 0)
 		stamp := fsm.Stamp{Reading: instant(since), Term: term, Wall: startTime.Add(-since)}
 		mutations := rapid.SliceOfN(rapid.Custom(drawMutation), 0, 5).Draw(t, "mutations")
-		if what == 3 {
+		if entryKind == 3 {
 			stamp.Term--
 		} else {
 			batches[index+1] = mutations
@@ -202,7 +202,7 @@ func TestApplyMatchesModel(t *testing.T) {
 				compareWithModel(rt, w, mutations, response.([]lease.Outcome))
 			} else if log.Type == raft.LogCommand {
 				if _, ok := response.([]lease.Outcome); ok {
-					rt.Fatalf("entry %d was applied: %v", log.Index, response)
+					rt.Fatalf("Apply(entry %d) = %v, want no outcomes for an opening or a stale batch", log.Index, response)
 				}
 			}
 		}
@@ -235,7 +235,7 @@ func checkHistories(t *rapid.T, m *machine, w *model) {
 	for key, k := range w.keys {
 		view, err := m.Get(key)
 		if err != nil || !reflect.DeepEqual(view, query.View{Record: k.Record, Now: w.now, Index: view.Index}) {
-			t.Fatalf("got %v, %v; want %v", view, err, k.Record)
+			t.Fatalf("Get() = %v, %v; want %v", view, err, k.Record)
 		}
 		grants, renewals := uint64(0), uint64(0)
 		for _, e := range m.history(key, 3) {
@@ -246,7 +246,7 @@ func checkHistories(t *rapid.T, m *machine, w *model) {
 				renewals++
 			}
 			if want := k.Epoch - min(k.Epoch-k.first, modelSettings.HistoryGrants) + grants; e.Epoch != want {
-				t.Fatalf("unexpected epoch %d after %d grants in the history of a key at epoch %d", e.Epoch, grants, k.Epoch)
+				t.Fatalf("history has epoch %d after %d grants of a key at epoch %d, want %d", e.Epoch, grants, k.Epoch, want)
 			}
 			if e.Op == lease.OpAcquire && e.Owner != k.attempts[e.Epoch-k.first-1][0] {
 				t.Fatalf("history attributes epoch %d to the wrong owner %q", e.Epoch, e.Owner)

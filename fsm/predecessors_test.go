@@ -13,13 +13,13 @@ func TestPredecessorsAreBounded(t *testing.T) {
 		p = p.With(strconv.Itoa(i))
 	}
 	if p != "19 18 17 16 15 14 13 12 11 10 9 8 7 6 5 4" {
-		t.Errorf("got %q, want the newest 16", p)
+		t.Errorf("predecessors = %q, want the newest 16", p)
 	}
 	for list, valid := range map[fsm.Predecessors]bool{p: true, "": true, p + " 3": false, "a  b": false, "a/b": false} {
 		begin := &fsm.RestoreBegin{BaseEpoch: 1, Settings: fsm.DefaultSettings(), Predecessors: list}
 		step, err := fsm.DecodeRestoreStep(fsm.EncodeRestoreStep(fsm.RestoreStep{ID: "r", Begin: begin}))
 		if (err == nil) != valid || valid && step.Begin.Predecessors != list {
-			t.Errorf("%q decodes to %+v, %v", list, step.Begin, err)
+			t.Errorf("DecodeRestoreStep(predecessors %q) = %+v, %v; want valid = %t", list, step.Begin, err, valid)
 		}
 	}
 }

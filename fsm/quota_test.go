@@ -41,7 +41,7 @@ func TestKeyQuotaIsExact(t *testing.T) {
 				key, q := mutations[i].Key, mutations[i].Quota
 				want := q != nil && q.Keys > 0 && !keys[key] && keysUnder(keys, q.Prefix) >= int(q.Keys)
 				if (lease.CodeOf(outcome.Err) == lease.CodeExhausted) != want {
-					t.Fatalf("%q with quota %v and keys %v: %v", key, q, keys, outcome.Err)
+					t.Fatalf("mutation of %q with quota %v and keys %v = %v, want exhausted = %t", key, q, keys, outcome.Err, want)
 				}
 				if outcome.Err == nil {
 					keys[key] = q != nil
@@ -49,7 +49,7 @@ func TestKeyQuotaIsExact(t *testing.T) {
 			}
 			for prefix, n := range m.QuotaKeys() {
 				if n != keysUnder(keys, prefix) {
-					t.Fatalf("counted %d keys under %q in %v", n, prefix, keys)
+					t.Fatalf("QuotaKeys() = %d for %q, want the number of such keys in %v", n, prefix, keys)
 				}
 			}
 			var err error

@@ -47,9 +47,9 @@ func TestRecordEncodingIsStable(t *testing.T) {
 		require.NoError(t, err)
 		golden(t, name, value)
 	}
-	again, err := fsm.ReencodeRecord("k", string(value))
-	if err != nil || !bytes.Equal(again, value) {
-		t.Errorf("ReencodeRecord() = %x, %v; want %x", again, err, value)
+	reencoded, err := fsm.ReencodeRecord("k", string(value))
+	if err != nil || !bytes.Equal(reencoded, value) {
+		t.Errorf("ReencodeRecord() = %x, %v; want %x", reencoded, err, value)
 	}
 }
 
@@ -93,7 +93,7 @@ func TestRecordRejectsMisorderedRenewals(t *testing.T) {
 		value := []byte{99, 19, 1, 1, 1, 1, 'x', 0, 0, 1, 2, byte(lease.OpAcquire), 2, 0, 10, 0, byte(lease.OpForget), 2, 0, 10, 0, 1, c.index, 0, c.at, 0}
 		_, err := fsm.ReencodeRecord("k", string(value))
 		if _, corrupt := errors.AsType[*fsm.CorruptStateError](err); corrupt != c.corrupt {
-			t.Errorf("%s: got %v, want corrupt: %v", name, err, c.corrupt)
+			t.Errorf("ReencodeRecord(%s) = %v, want corrupt = %v", name, err, c.corrupt)
 		}
 	}
 }
@@ -108,11 +108,11 @@ func FuzzRecord(f *testing.F) {
 		}
 	}
 	f.Fuzz(func(t *testing.T, value []byte) {
-		again, err := fsm.ReencodeRecord("k", string(value))
+		reencoded, err := fsm.ReencodeRecord("k", string(value))
 		var corrupt *fsm.CorruptStateError
 		switch {
-		case err == nil && !bytes.Equal(again, value):
-			t.Errorf("ReencodeRecord(%x) = %x, want the input", value, again)
+		case err == nil && !bytes.Equal(reencoded, value):
+			t.Errorf("ReencodeRecord(%x) = %x, want the input", value, reencoded)
 		case err != nil && !errors.As(err, &corrupt):
 			t.Errorf("ReencodeRecord() returned an untyped error: %v", err)
 		}

@@ -25,27 +25,27 @@ func TestRenewalBufferIsInvisible(t *testing.T) {
 		limits.RenewalBytes, limits.BufferRecords = 1+int(seed%2)*700, 1+random.IntN(8)
 		limits.CompactBytes, limits.CompactRatio = 1, 1<<30
 		one, other := newMachine(t), newMachineWith(t, fsm.Config{Limits: limits})
-		both := func(what string, do func(*machine) any) {
+		requireSame := func(label string, do func(*machine) any) {
 			t.Helper()
 			if want, got := do(one), do(other); !reflect.DeepEqual(got, want) {
-				t.Fatalf("seed %d, index %d, %s:\n got %+v\nwant %+v", seed, one.index, what, got, want)
+				t.Fatalf("seed %d, index %d, %s:\n got %+v\nwant %+v", seed, one.index, label, got, want)
 			}
 		}
-		apply := func(entry []byte) { both("response", func(m *machine) any { return m.log(entry) }) }
+		apply := func(entry []byte) { requireSame("response", func(m *machine) any { return m.log(entry) }) }
 		apply(fsm.EncodeOpening(fsm.Opening{Wall: startTime, Settings: fsm.Settings{HistoryGrants: 2}}))
 		for step := range 200 {
 			one.since += time.Duration(random.IntN(300)) * time.Millisecond
 			apply(batch(one.stamp(), mutationsFor(random.IntN(8), func(int) lease.Mutation {
 				return mostlyRenewals(random, one.get(keys[random.IntN(len(keys))]).Record)
 			})...))
-			both("digest", func(m *machine) any { return m.lastDigest() })
-			both("record", func(m *machine) any { return m.get(keys[step%len(keys)]) })
+			requireSame("digest", func(m *machine) any { return m.lastDigest() })
+			requireSame("record", func(m *machine) any { return m.get(keys[step%len(keys)]) })
 			if step%20 != 19 {
 				continue
 			}
 			apply(fsm.EncodeChanges(map[string]uint64{"history-renewals": 1 + random.Uint64N(9)}))
 			require.NoError(t, other.Compact(t.Context()))
-			both("views", func(m *machine) any {
+			requireSame("views", func(m *machine) any {
 				held, _ := m.List(query.List{Selection: lease.HeldOnly})
 				idle, _ := m.Idle(query.Idle{Now: instant(one.since), MaxExamined: 9})
 				_, err := m.Verify()
@@ -114,7 +114,7 @@ func TestRenewalCostIsIndependentOfAttributesAndHistory(t *testing.T) {
 		return allocated() - before
 	}
 	if small, large := cost(1, 8), cost(3400, 100); large > small*13/10 {
-		t.Errorf("renewals allocate %d bytes with large records, and %d with small ones", large, small)
+		t.Errorf("renewals allocate %d bytes with large records, and %d with small ones; want at most 30%% more", large, small)
 	}
 }
 

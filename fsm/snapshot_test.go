@@ -160,7 +160,7 @@ func TestSnapshotRestoresDigest(t *testing.T) {
 	other := m.restored()
 	other.do()
 	if got := other.Digests(); len(got) != 2 || got[0] != want {
-		t.Errorf("got %v, want %v first", got, want)
+		t.Errorf("Digests() = %v, want 2 starting with %v", got, want)
 	}
 }
 
@@ -219,7 +219,7 @@ func TestApplyDoesNotWaitForAPendingSnapshot(t *testing.T) {
 	m.ApplyBatch(later[490:])
 	for entries := range slices.Chunk(later, 100) { // raft replays all entries since the call of Snapshot
 		if responses := other.ApplyBatch(entries); len(responses) != len(entries) {
-			t.Errorf("%d responses to %d entries", len(responses), len(entries))
+			t.Errorf("ApplyBatch() returned %d responses, want %d", len(responses), len(entries))
 		}
 	}
 	if !bytes.Equal(other.snapshot(), m.snapshot()) {

@@ -97,7 +97,7 @@ func TestHistoryPages(t *testing.T) {
 	for i, e := range m.history("", 1) {
 		want := lease.HistoryEntry{Index: 2, Op: e.Op, Key: []string{"a", "b", "a", "a"}[i], Owner: "owner", Epoch: 1, At: instant(0), Wall: startTime}
 		if e != want {
-			t.Errorf("entry %d: got %v, want %v", i, e, want)
+			t.Errorf("history entry %d = %v, want %v", i, e, want)
 		}
 	}
 }

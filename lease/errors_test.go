@@ -59,7 +59,7 @@ func TestReasonAndCauseNamesAreStable(t *testing.T) {
 	got := fmt.Sprint(lease.ReasonExpiredLocally, " ", lease.ReasonLost, " ", lease.ReasonReleased, " ", lease.ReasonClosed, "; ",
 		lease.CauseUnreachable, " ", lease.CauseSuperseded, " ", lease.CauseExpired, " ", lease.CauseReleased, " ", lease.CauseClosed)
 	if want := "lease_expired_locally lease_lost lease_released holder_closed; unreachable superseded expired released closed"; got != want {
-		t.Errorf("got %s, want %s", got, want)
+		t.Errorf("reason and cause names = %s, want %s", got, want)
 	}
 }
 

@@ -23,7 +23,7 @@ func TestInstantFromMillis(t *testing.T) {
 	for _, ms := range []int64{0, 1, 1_764_000_000_123} {
 		instant := lease.InstantFromMillis(ms)
 		if instant.Millis() != ms || int64(instant) != ms*1_000_000 {
-			t.Errorf("InstantFromMillis(%d) = %d ns, which converts back to %d ms", ms, instant, instant.Millis())
+			t.Errorf("InstantFromMillis(%d) = %d ns, which converts back to %d ms; want an exact round trip", ms, instant, instant.Millis())
 		}
 	}
 }

@@ -33,7 +33,7 @@ func TestResponseFromOldAddressIsDropped(t *testing.T) {
 		release()
 		time.Sleep(time.Millisecond)
 		if got := r.CommitIndex(); got != committed {
-			t.Errorf("entry %d is committed, want %d", got, committed)
+			t.Errorf("CommitIndex() = %d, want %d", got, committed)
 		}
 		leader.net.(*memTransport).Connect(raft.ServerAddress("elsewhere"), follower.net.(*memTransport).InmemTransport)
 		assert.NoError(t, moved.Error())

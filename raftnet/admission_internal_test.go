@@ -35,10 +35,10 @@ func TestAdmissionAttributesLoadToFlows(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		flood := laneName{priorityRenewal, "flood"}
 		if l := loadOf(flood); l.saturationFor("flood") < 1 || l.saturationFor("other") >= 1 {
-			t.Errorf("one flood: %.2f for itself, %.2f for others", l.saturationFor("flood"), l.saturationFor("other"))
+			t.Errorf("saturation = %.2f for the flood, %.2f for others; want >= 1 and < 1", l.saturationFor("flood"), l.saturationFor("other"))
 		}
 		if s := loadOf(flood, laneName{priorityNormal, "acquires"}).saturation(); s >= 1 {
-			t.Errorf("entries that are full because of acquires: %.2f", s)
+			t.Errorf("saturation with entries filled by acquires = %.2f, want < 1", s)
 		}
 		var fleet []laneName
 		for i := range 20 {
@@ -46,11 +46,11 @@ func TestAdmissionAttributesLoadToFlows(t *testing.T) {
 		}
 		l := loadOf(fleet...)
 		if s := l.saturationFor("newcomer"); s < 1 {
-			t.Errorf("many flows: %.2f for a newcomer", s)
+			t.Errorf("saturation for a new flow among many = %.2f, want >= 1", s)
 		}
 		time.Sleep(time.Minute)
 		if s := l.saturation(); s > 0.1 || len(l.flows) > 0 {
-			t.Errorf("after a minute without load: %.2f, with %d flows", s, len(l.flows))
+			t.Errorf("saturation after an idle minute = %.2f with %d flows, want <= 0.1 and no flows", s, len(l.flows))
 		}
 	})
 }
@@ -80,11 +80,11 @@ func TestAbandonedRenewalsDoNotPileUpInAStall(t *testing.T) {
 		err := q.add(c)
 		cancel()
 		if err != nil {
-			t.Fatalf("attempt %d: %v", attempt, err)
+			t.Fatalf("attempt %d: add() = %v, want nil", attempt, err)
 		}
 	}
 	if items := q.takeBatch(1000); len(items) > 0 || q.size() > 0 {
-		t.Errorf("%d items are proposed, and %d bytes are left", len(items), q.size())
+		t.Errorf("takeBatch() returned %d items and left %d bytes, want 0 and 0", len(items), q.size())
 	}
 }
 
@@ -95,14 +95,14 @@ func TestFlowDoesNotInheritPeakOfAnother(t *testing.T) {
 		for range 200 {
 			recordEntry(l, 0.2, other)
 			if s := l.saturationFor("other"); s >= 1 {
-				t.Fatalf("a light flow after a flood: %.2f", s)
+				t.Fatalf("saturation for a light flow after a flood = %.2f, want < 1", s)
 			}
 		}
 		for range 100 {
 			recordEntry(l, 1, other)
 		}
 		if s := l.saturationFor("other"); s < 1 {
-			t.Errorf("the next flood: %.2f", s)
+			t.Errorf("saturation for the next flood = %.2f, want >= 1", s)
 		}
 	})
 }
@@ -117,7 +117,7 @@ func TestAcquiresThatDelayRenewalsCloseAdmission(t *testing.T) {
 			l.record([]*item{&renewal.items[0], &acquire.items[0], &acquire.items[1]}, 1, 50*time.Millisecond)
 		}
 		if surge, owner := l.saturationFor("surge"), l.saturationFor("owner"); surge < 1 || owner >= 1 {
-			t.Errorf("%.2f for the surge, %.2f for the owner", surge, owner)
+			t.Errorf("saturation = %.2f for the surge, %.2f for the owner; want >= 1 and < 1", surge, owner)
 		}
 	})
 }
@@ -145,7 +145,7 @@ func TestOneLateEntryDoesNotCloseAdmission(t *testing.T) {
 			l.record([]*item{&renewal.items[0]}, 0, time.Millisecond)
 			time.Sleep(loadInterval)
 			if s := l.saturation(); s >= 1 != want {
-				t.Errorf("saturation after %d late entries: %.2f", i+1, s)
+				t.Errorf("saturation after %d late entries = %.2f, want saturated = %t", i+1, s, want)
 			}
 		}
 	})

@@ -38,7 +38,7 @@ func (r renewals) sendUntil(l *member, done func() bool) {
 	}
 }
 
-func (m *member) rejects(t *testing.T, key string) {
+func (m *member) wantRejected(t *testing.T, key string) {
 	t.Helper()
 	if _, err := m.do(acquire(key, "new", time.Hour)); lease.RetryAfter(err) < time.Second {
 		t.Errorf("acquire %q at saturation %.2f: %v, want a rejection with a retry delay", key, m.saturation(t), err)
@@ -46,7 +46,7 @@ func (m *member) rejects(t *testing.T, key string) {
 }
 
 func TestSaturatedLeaderRejectsOnlyNewLeases(t *testing.T) {
-	inBubble(t, 3, func(t *testing.T, _ *cluster, l *member, _ []*member) {
+	withIdleCluster(t, 3, func(t *testing.T, _ *cluster, l *member, _ []*member) {
 		granted := acquire("k", "first", time.Hour)
 		granted.RequestID = "id"
 		l.mustDo(t, granted)
@@ -57,31 +57,31 @@ func TestSaturatedLeaderRejectsOnlyNewLeases(t *testing.T) {
 		late.sendUntil(l, func() bool { return false })
 
 		entries := l.entries(t, "applied")
-		l.rejects(t, "new")
-		l.rejects(t, "old")
+		l.wantRejected(t, "new")
+		l.wantRejected(t, "old")
 		if _, err := l.Wait(t.Context(), lease.Poll{Mutation: acquire("new", "o", time.Hour), Wait: time.Second}); lease.RetryAfter(err) == 0 {
-			t.Errorf("wait for a free key: %v", err)
+			t.Errorf("Wait(free key) = %v, want a rejection with a retry delay", err)
 		}
 		if n := l.metric(t, "leasenode_admission_rejections_total", "").GetCounter().GetValue(); n != 3 || l.entries(t, "applied") > entries+1 {
-			t.Errorf("%v rejections took %d entries", n, l.entries(t, "applied")-entries)
+			t.Errorf("%v rejections took %d entries, want 3 rejections and at most 1 entry", n, l.entries(t, "applied")-entries)
 		}
 		if a := l.mustDo(t, granted); a.Record.Epoch != 1 {
-			t.Errorf("the retry of a granted acquire: %+v", a)
+			t.Errorf("retried acquire = %+v, want epoch 1", a)
 		}
 		l.mustDo(t, acquire("recent", "successor", time.Second))
 		if _, err := l.Propose(flow.With(t.Context(), "other"), []lease.Mutation{acquire("other", "o", time.Hour)}); err != nil {
-			t.Errorf("another flow: %v", err)
+			t.Errorf("Propose() in another flow = %v, want nil", err)
 		}
 
 		late.delay *= 3
 		late.sendUntil(l, func() bool { return false })
-		l.rejects(t, "recent")
+		l.wantRejected(t, "recent")
 		waiter := l.poll("waiter", time.Second, 0)
 		l.mustDo(t, release("first", 1))
 		waiter.granted(t, "waiter", 2)
 
 		time.Sleep(2 * time.Second) // a dip
-		l.rejects(t, "new")
+		l.wantRejected(t, "new")
 		time.Sleep(25 * time.Second)
 		l.mustDo(t, acquire("new", "o", time.Hour))
 	})
@@ -105,11 +105,11 @@ func TestSlownessSaturatesOnlyUnderLoad(t *testing.T) {
 		"disks under load": {slow: disks, size: 1000, saturates: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
+			withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
 				tc.slow(c)
 				renewals{size: tc.size}.sendUntil(l, func() bool { return l.saturation(t) > 1.05 })
 				if s := l.saturation(t); tc.saturates && s < 1 || !tc.saturates && s > 0.7 {
-					t.Errorf("the saturation is %.2f", s)
+					t.Errorf("saturation = %.2f, want saturated = %t (>= 1 if so, otherwise <= 0.7)", s, tc.saturates)
 				}
 			})
 		})

@@ -51,7 +51,7 @@ func writeAfterOutage(t *testing.T, fault string, outage time.Duration) {
 	write := func(key string) {
 		began := time.Now()
 		if _, err := leader.do(acquire(key, "o", time.Second)); err != nil || time.Since(began) > 100*time.Millisecond {
-			t.Errorf("%s took %v of simulated time: %v", key, time.Since(began), err)
+			t.Errorf("acquire %s took %v and returned %v, want nil within 100ms", key, time.Since(began), err)
 		}
 	}
 	followers := slices.DeleteFunc(slices.Clone(c.members), func(m *member) bool { return m == leader })

@@ -234,13 +234,13 @@ func (c *cluster) openMember(table peer.Table, id string, transport raftnet.Tran
 	log := &slowLog{LogStore: store, StableStore: store}
 	stores := raftnet.Stores{Logs: log, Stable: log, Snapshots: raft.NewInmemSnapshotStore()}
 	require.NoError(t, raftnet.InitLog(identity, stores))
-	state, err := fsm.Open(fsm.Config{Dir: dir, Logger: hclog.NewNullLogger(), OnFailure: func(err error) { t.Errorf("%s: %v", id, err) }})
+	state, err := fsm.Open(fsm.Config{Dir: dir, Logger: hclog.NewNullLogger(), OnFailure: func(err error) { t.Errorf("%s: unexpected state machine failure: %v", id, err) }})
 	require.NoError(t, err)
 	m := &member{id: raft.ServerID(id), fsm: state, log: log, abstains: &atomic.Bool{}, registry: prometheus.NewRegistry(), net: transport}
 	config := raftnet.Config{
 		ID: id, Settings: fsm.DefaultSettings(), FSM: state, Transport: transport, Peers: c.net.listen(m.id), Stores: stores, Abstain: m.abstains.Load, Clock: lease.NewSystemClock(),
 		Tuning: raftnet.DefaultTuning(), Logger: hclog.NewNullLogger(), Metrics: raftnet.NewMetrics(m.registry),
-		OnFailure: func(err error) { t.Errorf("%s: %v", id, err) },
+		OnFailure: func(err error) { t.Errorf("%s: unexpected node failure: %v", id, err) },
 	}
 	if c.change != nil {
 		c.change(&config)

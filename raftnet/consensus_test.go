@@ -25,7 +25,7 @@ func TestAcknowledgedGrantsSurviveTheLeader(t *testing.T) {
 			l := c.leader()
 			result, err := l.do(acquire("k", fmt.Sprintf("o%d", round), time.Second))
 			if err != nil || result.Record.Epoch != round {
-				t.Fatalf("round %d: epoch %d, %v", round, result.Record.Epoch, err)
+				t.Fatalf("round %d: acquire = epoch %d, %v; want epoch %d", round, result.Record.Epoch, err, round)
 			}
 			c.isolate(l)
 			c.leader(l)
@@ -56,16 +56,16 @@ func staleReadRound(t *testing.T, yields int) {
 		_, err := old.do(acquire("other", "o", time.Second))
 		hung <- err
 	}()
-	var back, out []link
+	var inbound, outbound []link
 	for _, m := range c.members {
 		if m != old {
-			back, out = append(back, link{m.id, old.id}), append(out, link{old.id, m.id})
+			inbound, outbound = append(inbound, link{m.id, old.id}), append(outbound, link{old.id, m.id})
 		}
 	}
-	release := c.net.hold(back...)
+	release := c.net.hold(inbound...)
 	time.Sleep(250 * time.Millisecond) // heartbeats are delivered; the responses are held
 	c.net.mu.Lock()
-	for _, l := range out {
+	for _, l := range outbound {
 		c.net.cut[l] = true
 	}
 	c.net.mu.Unlock()
@@ -85,7 +85,7 @@ func staleReadRound(t *testing.T, yields int) {
 	if err := <-confirmed; err == nil {
 		view, err := old.fsm.Get("k")
 		if err != nil || view.Record.Owner != "second" {
-			t.Errorf("a confirmed read saw %q, %v", view.Record.Owner, err)
+			t.Errorf("confirmed Get() = owner %q, %v; want second", view.Record.Owner, err)
 		}
 	}
 	c.heal()
@@ -101,11 +101,11 @@ func TestConfirm(t *testing.T) {
 			ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 			defer cancel()
 			if err := l.ConfirmLeadership(ctx); err != nil {
-				t.Errorf("%d nodes: %v", n, err)
+				t.Errorf("%d nodes: ConfirmLeadership() = %v, want nil", n, err)
 			}
 			for _, m := range c.members {
 				if m != l && !errors.Is(m.ConfirmLeadership(ctx), lease.ErrUnavailable) {
-					t.Errorf("%s does not lead and was confirmed", m.id)
+					t.Errorf("ConfirmLeadership() on follower %s did not return ErrUnavailable", m.id)
 				}
 			}
 			if n == 1 {
@@ -113,7 +113,7 @@ func TestConfirm(t *testing.T) {
 			}
 			c.isolate(l)
 			if err := l.ConfirmLeadership(ctx); !errors.Is(err, lease.ErrUnavailable) {
-				t.Errorf("%d nodes: an isolated leader: %v", n, err)
+				t.Errorf("%d nodes: ConfirmLeadership() on an isolated leader = %v, want ErrUnavailable", n, err)
 			}
 		})
 	}
@@ -130,10 +130,10 @@ func TestProposeReturnsWithoutQuorum(t *testing.T) {
 		began := time.Now()
 		outcomes, err := l.Propose(context.Background(), []lease.Mutation{acquire("k", "o", time.Second)})
 		if err != nil || !errors.Is(outcomes[0].Err, lease.ErrOutcomeUnknown) {
-			t.Errorf("without a quorum: %v, %v", outcomes, err)
+			t.Errorf("Propose() without a quorum = %v, %v; want the outcome ErrOutcomeUnknown", outcomes, err)
 		}
 		if took := time.Since(began); took > raftnet.DefaultTuning().ElectionTimeout+time.Second {
-			t.Errorf("call returned late, after %v", took)
+			t.Errorf("Propose() took %v, want at most the election timeout plus 1s", took)
 		}
 		c.heal()
 	})
@@ -162,7 +162,7 @@ func TestStoppingCompletesPendingMutations(t *testing.T) {
 		}()
 		for range cap(errs) {
 			if err := <-errs; !errors.Is(err, lease.ErrOutcomeUnknown) && !errors.Is(err, lease.ErrUnavailable) {
-				t.Errorf("unexpected result: error = %v", err)
+				t.Errorf("Propose() during Close = %v, want ErrOutcomeUnknown or ErrUnavailable", err)
 			}
 		}
 		resume()
@@ -193,25 +193,25 @@ func TestProposeDropsCanceledMutations(t *testing.T) {
 			synctest.Wait()
 		}
 		cancel()
-		unknown, never := 0, []string{}
+		unknown, notProposed := 0, []string{}
 		for key, ch := range errs {
 			switch err := <-ch; {
 			case errors.Is(err, lease.ErrOutcomeUnknown):
 				unknown++
 			case errors.Is(err, lease.ErrUnavailable) && errors.Is(err, context.Canceled):
-				never = append(never, key)
+				notProposed = append(notProposed, key)
 			default:
-				t.Errorf("%s: %v", key, err)
+				t.Errorf("canceled Propose(%s) = %v, want ErrOutcomeUnknown, or ErrUnavailable wrapping Canceled", key, err)
 			}
 		}
-		if unknown == 0 || len(never) == 0 {
-			t.Errorf("%d unknown, %d not proposed", unknown, len(never))
+		if unknown == 0 || len(notProposed) == 0 {
+			t.Errorf("canceled mutations: %d unknown, %d not proposed; want some of each", unknown, len(notProposed))
 		}
 		resume()
 		c.leader().mustDo(t, acquire("last", "o", time.Second))
-		for _, key := range never {
+		for _, key := range notProposed {
 			if view, err := c.leader().fsm.Get(key); err != nil || view.Record.Epoch != 0 {
-				t.Errorf("%s was granted, %v", key, err)
+				t.Errorf("Get(%s): error %v, epoch %d; want the key never granted", key, err, view.Record.Epoch)
 			}
 		}
 	})
@@ -234,7 +234,7 @@ func TestLeaseIsNeverShortenedByLeaderChanges(t *testing.T) {
 			if err == nil {
 				held := time.Since(began)
 				if grants > 0 && (held < ttl || held > ttl+lost+time.Second) {
-					t.Errorf("epoch %d granted after %v, with %v lost to failovers", result.Record.Epoch, held, lost)
+					t.Errorf("epoch %d granted after %v, with %v lost to failovers; want %v plus at most the lost time and 1s", result.Record.Epoch, held, lost, ttl)
 				}
 				grants++
 				began, lost = sent, 0
@@ -249,7 +249,7 @@ func TestLeaseIsNeverShortenedByLeaderChanges(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 		if grants < minutes {
-			t.Errorf("only %d grants in %d minutes", grants, minutes)
+			t.Errorf("%d grants in %d minutes, want at least one per minute", grants, minutes)
 		}
 	})
 }
@@ -264,13 +264,13 @@ func TestClusterClockDoesNotRunAhead(t *testing.T) {
 		var sent time.Time
 		for i := range 2 {
 			l := c.leader()
-			asked := time.Now()
+			requestedAt := time.Now()
 			result, err := l.do(acquire(fmt.Sprint(i), "o", time.Hour))
 			require.NoError(t, err)
 			if passed := result.Now.Sub(before.Now); i > 0 && passed > time.Since(sent) {
-				t.Errorf("the cluster clock advanced by %v within %v", passed, time.Since(sent))
+				t.Errorf("the cluster clock advanced by %v within %v, want no more than real time", passed, time.Since(sent))
 			}
-			before, sent = result, asked
+			before, sent = result, requestedAt
 			if i == 0 {
 				if err := l.Close(); err != nil { // transfers the leadership
 					t.Fatal(err)
@@ -293,14 +293,14 @@ func TestIdleLeaderTicks(t *testing.T) {
 		time.Sleep(idle)
 		for _, m := range c.members {
 			if now, _ := m.fsm.Clock(); now.Sub(result.Now) < idle-3*time.Second {
-				t.Errorf("%s: the clock of the log advanced by %v in %v", m.id, now.Sub(result.Now), idle)
+				t.Errorf("%s: cluster clock advanced by %v in %v, want a lag of at most 3s", m.id, now.Sub(result.Now), idle)
 			}
 		}
 		time.Sleep(time.Minute) // the lease has expired, so ticks stop
-		still, _ := l.fsm.Clock()
+		stoppedAt, _ := l.fsm.Clock()
 		time.Sleep(idle)
-		if now, _ := l.fsm.Clock(); now != still {
-			t.Errorf("clock advanced by %v without leases, want 0", now.Sub(still))
+		if now, _ := l.fsm.Clock(); now != stoppedAt {
+			t.Errorf("clock advanced by %v without leases, want 0", now.Sub(stoppedAt))
 		}
 	})
 }

@@ -63,7 +63,7 @@ func TestLeaderWithFullDiskStoresConfiguration(t *testing.T) {
 		others := c.others(leader)
 		err := raftnet.Raft(leader.Node).RemoveServer(others[0].id, 0, 0).Error()
 		if err != nil || !slices.Equal(leader.Members(), others[1].Members()) {
-			t.Errorf("the leader has the members %v, and a follower %v: %v", leader.Members(), others[1].Members(), err)
+			t.Errorf("RemoveServer(): leader has %v, follower %v, error %v; want the same members", leader.Members(), others[1].Members(), err)
 		}
 	})
 }
@@ -76,7 +76,7 @@ func TestMemberChangesDoNotRelyOnAFullDisk(t *testing.T) {
 		rejected := func(action lease.MemberAction, m *member) {
 			err := leader.ChangeMember(t.Context(), lease.MemberChange{Action: action, ID: string(m.id)})
 			if _, ok := errors.AsType[*lease.MemberError](err); !ok {
-				t.Fatalf("%s: %v", action, err)
+				t.Fatalf("ChangeMember(%s) = %v, want a MemberError", action, err)
 			}
 		}
 		rejected(lease.MemberTransfer, full)
@@ -131,7 +131,7 @@ func (s *losingSnapshots) List() ([]*raft.SnapshotMeta, error) {
 func (s *losingSnapshots) lose(t *testing.T) {
 	all, err := s.List()
 	if len(all) == 0 {
-		t.Fatalf("there is no snapshot: %v", err)
+		t.Fatalf("List() returned no snapshots (error %v), want at least one", err)
 	}
 	for _, m := range all {
 		s.lost.Store(m.ID, true)
@@ -153,7 +153,7 @@ func TestLeaderReplacesCorruptSnapshot(t *testing.T) {
 		c.heal()
 		time.Sleep(10 * time.Second)
 		if got := behind.fsm.Keys(); got != 10 {
-			t.Errorf("the follower has %d of 10 keys", got)
+			t.Errorf("follower has %d keys, want 10", got)
 		}
 	})
 }
@@ -170,7 +170,7 @@ func TestMemberChangeAtDeposedLeaderCanBeRetried(t *testing.T) {
 		}()
 		err := leader.ChangeMember(t.Context(), lease.MemberChange{Action: lease.MemberRemove, ID: string(others[0].id)})
 		if !errors.Is(err, lease.ErrUnavailable) {
-			t.Errorf("got %v, want a retryable error", err)
+			t.Errorf("ChangeMember() = %v, want ErrUnavailable", err)
 		}
 		c.leader(leader)
 	})
@@ -199,7 +199,7 @@ func TestCompactionStopsAtReserveOfDisk(t *testing.T) {
 		wantFile := func(name string) {
 			synctest.Wait()
 			if files, _ := os.ReadDir(dir); len(files) != 1 || files[0].Name() != name {
-				t.Errorf("got %v, want %s", files, name)
+				t.Errorf("state files = %v, want only %s", files, name)
 			}
 		}
 		wantFile("state-1.db")

@@ -12,7 +12,7 @@ import (
 // In these tests the leader fails while a follower is degraded, or shortly afterwards.
 
 func TestFailoverIgnoresPastFollowerStall(t *testing.T) {
-	inBubble(t, 3, func(_ *testing.T, c *cluster, l *member, followers []*member) {
+	withIdleCluster(t, 3, func(_ *testing.T, c *cluster, l *member, followers []*member) {
 		resume := followers[0].log.hang()
 		time.Sleep(9 * time.Second)
 		resume()
@@ -23,7 +23,7 @@ func TestFailoverIgnoresPastFollowerStall(t *testing.T) {
 }
 
 func TestFailoverSkipsVoterWithSlowDisk(t *testing.T) {
-	inBubble(t, 5, func(_ *testing.T, c *cluster, l *member, followers []*member) {
+	withIdleCluster(t, 5, func(_ *testing.T, c *cluster, l *member, followers []*member) {
 		slowDisks(100*time.Millisecond, followers[0])
 		time.Sleep(3 * time.Second)
 		c.kill(l)
@@ -32,7 +32,7 @@ func TestFailoverSkipsVoterWithSlowDisk(t *testing.T) {
 }
 
 func TestDistantVoterDoesNotDelayNextCandidate(t *testing.T) {
-	inBubble(t, 5, func(_ *testing.T, c *cluster, l *member, followers []*member) {
+	withIdleCluster(t, 5, func(_ *testing.T, c *cluster, l *member, followers []*member) {
 		c.setRoundTrip(time.Second, followers[3])
 		time.Sleep(4 * time.Second)
 		for _, f := range followers[1:] {
@@ -45,14 +45,14 @@ func TestDistantVoterDoesNotDelayNextCandidate(t *testing.T) {
 
 // Restoring a snapshot blocks the main loop. Each election meanwhile would cost the voter two writes later.
 func TestElectionsDoNotPileUpAtABlockedVoter(t *testing.T) {
-	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
+	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		term, blocked := l.Term(), make(chan struct{})
 		raftnet.Raft(followers[1].Node).RegisterObserver(raft.NewObserver(nil, false, func(*raft.Observation) bool { <-blocked; return false }))
 		c.kill(l)
 		time.Sleep(4 * time.Second)
 		close(blocked)
 		if terms := c.awaitFailover(l, afterSilence).Term() - term; terms > 7 {
-			t.Errorf("the failover took %d terms", terms)
+			t.Errorf("the failover took %d terms, want at most 7", terms)
 		}
 	})
 }

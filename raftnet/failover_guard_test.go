@@ -15,20 +15,20 @@ import (
 
 // The best candidate is leaderless, but its outgoing pings are dropped.
 func TestFailoverFallsBackToNextCandidate(t *testing.T) {
-	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
+	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		c.net.reject(followers[0].id, followers[1].id)
 		c.kill(l)
 		began := time.Now()
 		c.awaitFailover(l, afterSilence)
 		if took := time.Since(began); took < 100*time.Millisecond {
-			t.Errorf("next candidate campaigned too early, after %v", took)
+			t.Errorf("failover to the next candidate took %v, want at least 100ms", took)
 		}
 	})
 }
 
 // A stopped node does not respond to pings; the reports of a quorum are enough.
 func TestFailoverDoesNotWaitForSilentNode(t *testing.T) {
-	inBubble(t, 5, func(t *testing.T, c *cluster, l *member, followers []*member) {
+	withIdleCluster(t, 5, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		c.isolate(followers[3])
 		c.kill(l)
 		c.awaitFailover(l, afterExit)
@@ -37,7 +37,7 @@ func TestFailoverDoesNotWaitForSilentNode(t *testing.T) {
 
 // A node that has voted in a newer term does not campaign against the candidate it voted for.
 func TestNodeThatHasVotedDoesNotCampaign(t *testing.T) {
-	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
+	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		voter, other := followers[0], followers[1]
 		header := raft.RPCHeader{ProtocolVersion: 3, ID: []byte(other.id), Addr: []byte(other.id)}
 		last := raftnet.Raft(other.Node).LastIndex()
@@ -57,7 +57,7 @@ func TestNodeThatHasVotedDoesNotCampaign(t *testing.T) {
 // A node that was isolated for long requests pre-votes immediately. It does not get them, and that
 // does not delay the others.
 func TestFailoverDoesNotWaitForNodeWithoutPreVotes(t *testing.T) {
-	inBubble(t, 5, func(t *testing.T, c *cluster, l *member, followers []*member) {
+	withIdleCluster(t, 5, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		header := raft.RPCHeader{ProtocolVersion: 3, ID: []byte(followers[3].id), Addr: []byte(followers[3].id)}
 		for _, f := range followers[:3] {
 			require.NoError(t, followers[3].net.RequestPreVote(f.id, raft.ServerAddress(f.id), &raft.RequestPreVoteRequest{RPCHeader: header, Term: l.Term() + 1}, &raft.RequestPreVoteResponse{}))
@@ -70,11 +70,11 @@ func TestFailoverDoesNotWaitForNodeWithoutPreVotes(t *testing.T) {
 // A node that cannot write its log does not campaign. It reports that, so the others
 // do not wait for it.
 func TestFailoverSkipsAbstainingNode(t *testing.T) {
-	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
+	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		followers[0].abstains.Store(true)
 		c.kill(l)
 		if next := c.awaitFailover(l, afterExit); next != followers[1] {
-			t.Errorf("unexpected leader %s", next.id)
+			t.Errorf("leader = %s, want %s", next.id, followers[1].id)
 		}
 		if full := followers[0]; full.events("campaigned") != 0 {
 			t.Error("abstaining node campaigned")
@@ -83,7 +83,7 @@ func TestFailoverSkipsAbstainingNode(t *testing.T) {
 }
 
 func TestNonVoterDoesNotCampaign(t *testing.T) {
-	inBubble(t, 4, func(t *testing.T, c *cluster, l *member, followers []*member) {
+	withIdleCluster(t, 4, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		learner := followers[0]
 		require.NoError(t, raftnet.Raft(l.Node).DemoteVoter(learner.id, 0, 0).Error())
 		time.Sleep(time.Second)
@@ -99,7 +99,7 @@ func TestNonVoterDoesNotCampaign(t *testing.T) {
 
 // Like raft, the poll uses the latest configuration, committed or not.
 func TestFailoverWhileTheMembersChange(t *testing.T) {
-	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
+	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		ahead, behind := followers[0], followers[1]
 		c.net.mu.Lock() // ahead gets the change, but cannot acknowledge it
 		c.net.cut[link{l.id, behind.id}], c.net.cut[link{ahead.id, l.id}] = true, true
@@ -116,7 +116,7 @@ func TestFailoverWhileTheMembersChange(t *testing.T) {
 
 // Requests to a node that is elected, but has not opened its term yet, wait until it has.
 func TestRequestsWaitUntilTermIsOpened(t *testing.T) {
-	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
+	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		next := followers[0]
 		slowDisks(10*time.Millisecond, next)
 		c.kill(l)

@@ -34,9 +34,9 @@ func (m *member) events(event string) int {
 	return 0
 }
 
-// inBubble runs a test on a cluster of n that has been quiet for a while. followers are
+// withIdleCluster runs a test on a cluster of n that has been quiet for a while. followers are
 // in the order of their names.
-func inBubble(t *testing.T, n int, test func(t *testing.T, c *cluster, l *member, followers []*member)) {
+func withIdleCluster(t *testing.T, n int, test func(t *testing.T, c *cluster, l *member, followers []*member)) {
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, n)
@@ -55,7 +55,7 @@ func (c *cluster) awaitFailover(l *member, limit time.Duration) *member {
 	began := time.Now()
 	next := c.leader(l)
 	if took := time.Since(began); took > limit {
-		c.t.Errorf("%s is the leader after %v, want %v", next.id, took, limit)
+		c.t.Errorf("failover to %s took %v, want at most %v", next.id, took, limit)
 	}
 	return next
 }
@@ -64,7 +64,7 @@ func (c *cluster) awaitFailover(l *member, limit time.Duration) *member {
 func (c *cluster) assertStillLeader(l *member, term uint64) {
 	c.t.Helper()
 	if !l.IsLeader() || l.Term() != term {
-		c.t.Errorf("%s led term %d; now term %d, leading: %v", l.id, term, l.Term(), l.IsLeader())
+		c.t.Errorf("%s led term %d; now term %d, leading: %v; want the same leader and term", l.id, term, l.Term(), l.IsLeader())
 	}
 	if _, err := l.do(acquire(fmt.Sprint(time.Now()), "o", time.Hour)); err != nil {
 		c.t.Error(err)
@@ -86,14 +86,14 @@ func TestFailedLeaderIsReplacedInOneTerm(t *testing.T) {
 	} {
 		for _, n := range []int{3, 5} {
 			t.Run(fmt.Sprint(name, n), func(t *testing.T) {
-				inBubble(t, n, func(t *testing.T, c *cluster, l *member, _ []*member) {
+				withIdleCluster(t, n, func(t *testing.T, c *cluster, l *member, _ []*member) {
 					term := l.Term()
 					failure.inject(c, l)
 					next := c.awaitFailover(l, failure.limit)
 					time.Sleep(10 * time.Second)
 					c.assertStillLeader(next, term+1)
 					if next.events("suspected") != 1 || next.events("campaigned") != 1 {
-						t.Errorf("suspected %d, campaigned %d", next.events("suspected"), next.events("campaigned"))
+						t.Errorf("events: suspected %d, campaigned %d; want 1 each", next.events("suspected"), next.events("campaigned"))
 					}
 				})
 			})
@@ -113,7 +113,7 @@ func TestFirstLeaderIsElectedWithoutWaitingForTimeout(t *testing.T) {
 
 // After the election timeout all nodes are candidates, which ignore TimeoutNow.
 func TestLeaderIsElectedAsSoonAsQuorumIsBack(t *testing.T) {
-	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
+	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
 		term := l.Term()
 		for _, m := range c.members {
 			c.isolate(m)
@@ -129,7 +129,7 @@ func TestLeaderIsElectedAsSoonAsQuorumIsBack(t *testing.T) {
 
 func TestFailoverRequiresQuorum(t *testing.T) {
 	for _, n := range []int{3, 5} {
-		inBubble(t, n, func(t *testing.T, c *cluster, l *member, followers []*member) {
+		withIdleCluster(t, n, func(t *testing.T, c *cluster, l *member, followers []*member) {
 			term := l.Term()
 			for _, f := range followers[:n/2] {
 				c.net.reject(f.id, l.id)
@@ -138,7 +138,7 @@ func TestFailoverRequiresQuorum(t *testing.T) {
 			c.heal()
 			time.Sleep(time.Second)
 			if f := followers[0]; f.events("suspected") != 1 || f.events("recovered") != 1 {
-				t.Errorf("suspected %d, recovered %d", f.events("suspected"), f.events("recovered"))
+				t.Errorf("events: suspected %d, recovered %d; want 1 each", f.events("suspected"), f.events("recovered"))
 			}
 			c.assertStillLeader(l, term)
 		})
@@ -147,7 +147,7 @@ func TestFailoverRequiresQuorum(t *testing.T) {
 
 // In virtual time the leader is never slow, so any suspicion is a false alarm.
 func TestFollowerRestartRaisesNoSuspicion(t *testing.T) {
-	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
+	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		term := l.Term()
 		for _, downtime := range []time.Duration{0, afterSilence, 3 * l.config.Tuning.ElectionTimeout} {
 			for _, f := range followers {
@@ -164,7 +164,7 @@ func TestFollowerRestartRaisesNoSuspicion(t *testing.T) {
 }
 
 func TestConnectionResetsCauseNoElection(t *testing.T) {
-	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
+	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		term := l.Term()
 		for range 100 {
 			c.net.reset(followers[0].id, l.id)
@@ -177,7 +177,7 @@ func TestConnectionResetsCauseNoElection(t *testing.T) {
 
 // A leader that has stepped down, or was restarted, responds to pings and reports that itself.
 func TestLeaderThatHasSteppedDownIsReplaced(t *testing.T) {
-	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
+	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		l.abstains.Store(true)
 		request := &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3}, Term: l.Term()}
 		require.NoError(t, followers[0].net.AppendEntries(l.id, raft.ServerAddress(l.id), request, &raft.AppendEntriesResponse{}))
@@ -188,13 +188,13 @@ func TestLeaderThatHasSteppedDownIsReplaced(t *testing.T) {
 // Of the nodes that find the leader gone, the one with the most complete log campaigns,
 // regardless of its name.
 func TestFailoverPrefersMostCompleteLog(t *testing.T) {
-	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
+	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		behind, ahead := followers[0], followers[1]
 		c.sever(l, behind)
 		l.mustDo(t, acquire("k", "o", time.Hour))
 		c.kill(l)
 		if next := c.awaitFailover(l, afterExit); next != ahead || behind.events("campaigned") != 0 {
-			t.Errorf("%s is the leader; the lagging node campaigned %d times", next.id, behind.events("campaigned"))
+			t.Errorf("%s is the leader; the lagging node campaigned %d times; want %s and 0", next.id, behind.events("campaigned"), ahead.id)
 		}
 	})
 }

@@ -41,7 +41,7 @@ func TestRaftGetsNoRequestAfterAFailedRestore(t *testing.T) {
 			RPCHeader: fromLeader(), Term: 3, PrevLogEntry: 4, PrevLogTerm: 2, Entries: log[5:], LeaderCommitIndex: 9,
 		}, &raft.AppendEntriesResponse{})
 		if err == nil {
-			t.Error("raft has responded")
+			t.Error("AppendEntries() after a failed restore succeeded, want an error")
 		}
 	})
 }

@@ -206,7 +206,7 @@ func TestSnapshotReplacesConflictingLog(t *testing.T) {
 			log := common.through(9, 3)
 			f.install(log, 6)
 			if err := f.stores.Logs.GetLog(4, &raft.Log{}); !errors.Is(err, raft.ErrLogNotFound) {
-				t.Errorf("log up to %d: an entry that was never committed remains below the snapshot: %v", end, err)
+				t.Errorf("log up to %d: GetLog(uncommitted entry below the snapshot) = %v, want ErrLogNotFound", end, err)
 			}
 			f.replicate(log, 7, 6, 9)
 			f.wantApplied(6)
@@ -226,7 +226,7 @@ func TestSnapshotArrivingLateKeepsNewerEntries(t *testing.T) {
 		f.install(log, 7)
 		f.wantApplied(7)
 		if members := f.Members(); len(members) != 2 {
-			t.Errorf("the configuration after the snapshot is lost: %v", members)
+			t.Errorf("Members() = %v, want the 2 configured after the snapshot", members)
 		}
 	})
 }
@@ -241,7 +241,7 @@ func TestFollowerVotesWhileTransferIsStalled(t *testing.T) {
 		var vote raft.RequestVoteResponse
 		err := f.leader.RequestVote("n0", "n0", &raft.RequestVoteRequest{RPCHeader: fromLeader(), Term: 3, LastLogIndex: 9, LastLogTerm: 2}, &vote)
 		if err != nil || !vote.Granted {
-			t.Errorf("no vote: %v", err)
+			t.Errorf("RequestVote() = %v, granted %t; want the vote granted", err, vote.Granted)
 		}
 		_, _ = writer.Write(data[10:])
 		require.NoError(t, writer.Close())

@@ -59,7 +59,7 @@ func TestAbandonedGrantIsNotReleasedInLaterTerm(t *testing.T) {
 		transfer(others[0], l)
 		close(clock.resume)
 		if got, err := l.do(acquire("k", "b", heldTTL)); lease.CodeOf(err) != lease.CodeHeld {
-			t.Errorf("while a holds the key, b got epoch %d, %v", got.Record.Epoch, err)
+			t.Errorf("acquire of a held key = epoch %d, %v; want a HeldError", got.Record.Epoch, err)
 		}
 	})
 }

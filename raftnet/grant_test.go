@@ -36,7 +36,7 @@ func TestGrantBelongsToPollInEntry(t *testing.T) {
 		one, two := first.granted(t, "a", 2), second.granted(t, "a", 2)
 		end := one.Now.Add(one.Remaining)
 		if one.Remaining != heldTTL || two.Now.Add(two.Remaining) > end {
-			t.Errorf("the first has %v at %d, the second %v at %d", one.Remaining, one.Now, two.Remaining, two.Now)
+			t.Errorf("first poll has %v at %d, second %v at %d; want the full TTL, then no later expiry", one.Remaining, one.Now, two.Remaining, two.Now)
 		}
 		if limit := heldTTL - 400*time.Millisecond; two.Remaining > limit {
 			t.Errorf("the second poll, sent at %v, has %v, more than %v", sent, two.Remaining, limit)
@@ -54,7 +54,7 @@ func TestPollReplacesOlderPoll(t *testing.T) {
 		second := l.poll("a", 10*time.Second, 0)
 		first.wantPosition(t, "a", 1)
 		if used := l.fsm.AppliedIndex() - before; used != 0 {
-			t.Errorf("replacing a poll took %d entries", used)
+			t.Errorf("replacing a poll took %d entries, want 0", used)
 		}
 		first.cancel() // has no effect on the second
 		l.mustDo(t, release("holder", 1))
@@ -74,14 +74,14 @@ func TestGrantToCanceledCallIsReleased(t *testing.T) {
 		synctest.Wait()
 		a.cancel()
 		if got := <-a.result; !errors.Is(got.err, lease.ErrOutcomeUnknown) {
-			t.Errorf("a: %v", got.err)
+			t.Errorf("canceled poll = %v, want ErrOutcomeUnknown", got.err)
 		}
 		resume()
 		require.NoError(t, <-released)
 		b.granted(t, "b", 3)
 		// Retrying the attempt does not acquire the key.
 		if _, err := l.do(lease.AcquireRequest{Key: "k", Owner: "a", TTL: heldTTL, RequestID: "a"}.Mutation()); lease.CodeOf(err) != lease.CodeLost {
-			t.Errorf("retry of a: %v", err)
+			t.Errorf("retried acquire = %v, want a LostError", err)
 		}
 	})
 }
@@ -89,7 +89,7 @@ func TestGrantToCanceledCallIsReleased(t *testing.T) {
 // But it is not released if another call can learn of it: a later poll, or an acquire without
 // waiting that has the same request id.
 func TestGrantVisibleToAnotherCallIsNotReleased(t *testing.T) {
-	for name, again := range map[string]func(l *member) waiting{
+	for name, secondCall := range map[string]func(l *member) waiting{
 		"a later poll": func(l *member) waiting { return l.poll("a", 10*time.Second, 0) },
 		"a plain acquire": func(l *member) waiting {
 			w := waiting{result: make(chan pollResult, 1)}
@@ -108,7 +108,7 @@ func TestGrantVisibleToAnotherCallIsNotReleased(t *testing.T) {
 				released := make(chan error, 1)
 				go func() { _, err := l.do(release("holder", 1)); released <- err }()
 				synctest.Wait()
-				second := again(l)
+				second := secondCall(l)
 				a.cancel()
 				<-a.result
 				resume()
@@ -116,7 +116,7 @@ func TestGrantVisibleToAnotherCallIsNotReleased(t *testing.T) {
 				second.granted(t, "a", 2)
 				time.Sleep(time.Second)
 				if view, err := l.fsm.Get("k"); err != nil || view.Record.ExpiredAt(view.Now) {
-					t.Errorf("released while its holder relies on it: %+v, %v", view, err)
+					t.Errorf("Get() = %+v, %v; want the lease still held", view, err)
 				}
 			})
 		})
@@ -129,7 +129,7 @@ func TestReleaseToAWaiter(t *testing.T) {
 		ctx := context.Background()
 		_, err := l.ReleaseTo(ctx, release("holder", 1), "nobody")
 		if rejected, ok := errors.AsType[*lease.NotWaitingError](err); !ok || *rejected != (lease.NotWaitingError{Key: "k", Owner: "nobody"}) {
-			t.Errorf("ReleaseTo(non-waiter) = %v", err)
+			t.Errorf("ReleaseTo(non-waiter) = %v, want a NotWaitingError with the key and owner", err)
 		}
 		a.pending(t, "a")
 		if _, err := l.ReleaseTo(ctx, release("holder", 1), "b"); err != nil {
@@ -137,7 +137,7 @@ func TestReleaseToAWaiter(t *testing.T) {
 		}
 		b.granted(t, "b", 2)
 		if _, err := l.ReleaseTo(ctx, release("holder", 1), "b"); lease.CodeOf(err) != lease.CodeLost {
-			t.Errorf("retried ReleaseTo() = %v", err)
+			t.Errorf("retried ReleaseTo() = %v, want a LostError", err)
 		}
 		a.pending(t, "a")
 		a.cancel()

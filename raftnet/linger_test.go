@@ -21,19 +21,19 @@ func TestRequeuedOwnerSharesNextEntry(t *testing.T) {
 			before := l.fsm.AppliedIndex()
 			l.mustDo(t, release("holder", 1))
 			a.granted(t, "a", 2)
-			again := l.poll("holder", 10*time.Second, 0)
+			requeued := l.poll("holder", 10*time.Second, 0)
 			l.mustDo(t, release("a", 2))
 			b.granted(t, "b", 3)
 			used[0] = l.fsm.AppliedIndex() - before
 			l.mustDo(t, release("b", 3))
-			again.granted(t, "holder", 4)
+			requeued.granted(t, "holder", 4)
 			used[1] = l.fsm.AppliedIndex() - before
 		})
 		if used == [2]uint64{2, 3} {
 			return
 		}
 	}
-	t.Errorf("two handoffs took %d entries, three %d", used[0], used[1])
+	t.Errorf("two handoffs took %d entries, three %d; want 2 and 3", used[0], used[1])
 }
 
 // A new attempt gets an entry of its own at most maxLinger after its first poll. It gets one
@@ -42,25 +42,25 @@ func TestNewAttemptIsProposedInTime(t *testing.T) {
 	const linger = 10 * time.Millisecond
 	withHeldKey(t, 1, func(t *testing.T, c *cluster, l *member) {
 		last := l.fsm.AppliedIndex()
-		entries := func(who string, want uint64) {
+		wantEntries := func(label string, want uint64) {
 			t.Helper()
 			now := l.fsm.AppliedIndex()
 			if now-last != want {
-				t.Errorf("%s: %d entries, want %d", who, now-last, want)
+				t.Errorf("%s: %d entries, want %d", label, now-last, want)
 			}
 			last = now
 		}
 		a := l.poll("a", 10*time.Second, time.Minute)
-		entries("the only one", 1)
+		wantEntries("the only one", 1)
 		b := l.poll("b", 10*time.Second, 0)
 		time.Sleep(linger - time.Millisecond)
 		b2 := l.poll("b", 10*time.Second, 0)
 		b.wantPosition(t, "b", 2)
-		entries("one behind another, while it lingers", 0)
+		wantEntries("one behind another, while it lingers", 0)
 		time.Sleep(2 * time.Millisecond)
-		entries("one behind another", 1)
+		wantEntries("one behind another", 1)
 		first := l.poll("first", 10*time.Second, 2*time.Minute)
-		entries("one that has waited longest", 1)
+		wantEntries("one that has waited longest", 1)
 		l.mustDo(t, release("holder", 1))
 		first.granted(t, "first", 2)
 		a.cancel()
@@ -82,7 +82,7 @@ func TestRetryAmongWaitersIsIdempotent(t *testing.T) {
 		b.granted(t, "b", 3)
 		got := <-l.poll("a", 10*time.Second, 0).result
 		if lease.CodeOf(got.err) != lease.CodeLost {
-			t.Errorf("after the release: %+v", got)
+			t.Errorf("retried poll after the release = %+v, want a LostError", got)
 		}
 	})
 }

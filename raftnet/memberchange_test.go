@@ -46,13 +46,13 @@ func TestLeadershipTransferTimeoutHasUnknownOutcome(t *testing.T) {
 				// The leader only begins with a transfer: however that ends, it is not removed.
 				err := leader.ChangeMember(t.Context(), lease.MemberChange{Action: lease.MemberRemove, ID: string(leader.id)})
 				if !errors.Is(err, lease.ErrUnavailable) || errors.Is(err, lease.ErrOutcomeUnknown) {
-					t.Errorf("remove: %v", err)
+					t.Errorf("ChangeMember(remove) = %v, want only ErrUnavailable", err)
 				}
 				<-deliver
 
 				err = leader.ChangeMember(t.Context(), lease.MemberChange{Action: lease.MemberTransfer, ID: string(successor.id)})
 				if !errors.Is(err, lease.ErrOutcomeUnknown) || errors.Is(err, lease.ErrUnavailable) {
-					t.Errorf("transfer: %v", err)
+					t.Errorf("ChangeMember(transfer) = %v, want only ErrOutcomeUnknown", err)
 				}
 				require.NoError(t, (<-deliver)())
 				if got := c.leader(leader); got != successor {
@@ -88,7 +88,7 @@ func (j *joining) Identify(_ context.Context, n peer.PendingNode) (string, error
 }
 
 func TestPartialReplacementHasUnknownOutcome(t *testing.T) {
-	for name, trouble := range map[string]func(c *cluster, leader *member) error{
+	for name, injectFault := range map[string]func(c *cluster, leader *member) error{
 		"the new node is gone": func(*cluster, *member) error { return errPartitioned },
 		"the leader is deposed": func(c *cluster, leader *member) error {
 			c.isolate(leader)
@@ -102,20 +102,20 @@ func TestPartialReplacementHasUnknownOutcome(t *testing.T) {
 				c := openClusterWith(t, 3, func(cfg *raftnet.Config) { cfg.Members = directory })
 				defer c.close()
 				leader := c.leader()
-				lost, left := c.others(leader)[0], c.others(leader)[1]
+				lost, survivor := c.others(leader)[0], c.others(leader)[1]
 				c.isolate(lost)
 				directory.reach = func() error {
 					if len(leader.Members()) == 3 {
 						return nil
 					}
-					return trouble(c, leader)
+					return injectFault(c, leader)
 				}
 				replace := lease.MemberChange{Action: lease.MemberReplace, ID: string(lost.id)}
 				err := leader.ChangeMember(t.Context(), replace)
 				if _, rejected := errors.AsType[*lease.MemberError](err); rejected || !errors.Is(err, lease.ErrOutcomeUnknown) || errors.Is(err, lease.ErrUnavailable) {
-					t.Errorf("got %v", err)
+					t.Errorf("ChangeMember(replace) = %v, want only ErrOutcomeUnknown", err)
 				}
-				if got := left.Members(); len(got) != 2 {
+				if got := survivor.Members(); len(got) != 2 {
 					t.Fatalf("the members are %v, want two", got)
 				}
 
@@ -124,7 +124,7 @@ func TestPartialReplacementHasUnknownOutcome(t *testing.T) {
 				c.isolate(lost)
 				leader = c.leader()
 				if err := leader.ChangeMember(t.Context(), replace); err != nil || len(leader.Members()) != 3 {
-					t.Errorf("after retry: the members are %v: %v", leader.Members(), err)
+					t.Errorf("retried ChangeMember(): members %v, error %v; want 3 members", leader.Members(), err)
 				}
 
 				directory.reach = func() error {

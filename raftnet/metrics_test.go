@@ -39,25 +39,25 @@ func (m *member) entries(t *testing.T, outcome string) int {
 
 // An entry that a deposed leader could not commit does not count as a commit.
 func TestEntriesAreCountedByOutcome(t *testing.T) {
-	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
+	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
 		applied := l.entries(t, "applied")
 		if applied == 0 || l.entries(t, "unknown") != 0 || l.entries(t, "not_done") != 0 {
-			t.Errorf("before: %d applied, %d unknown, %d not done", applied, l.entries(t, "unknown"), l.entries(t, "not_done"))
+			t.Errorf("initial entries: %d applied, %d unknown, %d not done; want only applied entries", applied, l.entries(t, "unknown"), l.entries(t, "not_done"))
 		}
 		c.isolate(l)
 		if _, err := l.do(acquire("k", "o", time.Minute)); !errors.Is(err, lease.ErrOutcomeUnknown) {
-			t.Errorf("acquire: %v", err)
+			t.Errorf("acquire on an isolated leader = %v, want ErrOutcomeUnknown", err)
 		}
 		synctest.Wait()
 		if got := l.entries(t, "applied"); got != applied {
-			t.Errorf("%d entries count as applied by the isolated leader", got-applied)
+			t.Errorf("%d entries count as applied by the isolated leader, want 0", got-applied)
 		}
 		if got := l.entries(t, "unknown"); got == 0 {
 			t.Error("unknown entries = 0, want at least 1")
 		}
 		for _, name := range []string{"leasenode_commit_seconds", "leasenode_batch_size"} {
 			if got := l.metric(t, name, "").GetHistogram().GetSampleCount(); got != uint64(applied) {
-				t.Errorf("%s has %d entries, and %d were applied", name, got, applied)
+				t.Errorf("%s has %d samples, want %d (one per applied entry)", name, got, applied)
 			}
 		}
 	})
@@ -77,17 +77,17 @@ func TestHandoffMetricExcludesUndeliveredGrants(t *testing.T) {
 		require.NoError(t, <-released)
 		b.granted(t, "b", 3) // a had epoch 2
 		if got := l.metric(t, "leasenode_handoffs_total", "release").GetCounter().GetValue(); got != 1 {
-			t.Errorf("unexpected handoff count %v", got)
+			t.Errorf("leasenode_handoffs_total = %v, want 1", got)
 		}
 		if got := l.metric(t, "leasenode_waiters", "").GetGauge().GetValue(); got != 0 {
-			t.Errorf("unexpected waiter count %v", got)
+			t.Errorf("leasenode_waiters = %v, want 0", got)
 		}
 	})
 }
 
 // Each part of a node's memory has a metric in bytes.
 func TestMemoryIsMeasuredInBytes(t *testing.T) {
-	inBubble(t, 3, func(t *testing.T, _ *cluster, l *member, _ []*member) {
+	withIdleCluster(t, 3, func(t *testing.T, _ *cluster, l *member, _ []*member) {
 		gauge := func(name string) float64 { return l.metric(t, name, "").GetGauge().GetValue() }
 		large := func(key string) lease.Mutation {
 			m := acquire(key, "o", time.Hour)
@@ -101,22 +101,22 @@ func TestMemoryIsMeasuredInBytes(t *testing.T) {
 		synctest.Wait()
 		for _, name := range []string{"leasenode_log_cache_bytes", "leasenode_event_bytes", "leasenode_state_bytes"} {
 			if got := gauge(name); name != "leasenode_state_bytes" && got < 4000*keys || got == 0 || got > 1<<20 {
-				t.Errorf("%s is %.0f after %d keys of 4 kB", name, got, keys)
+				t.Errorf("%s is %.0f after %d keys of 4 kB, want it to reflect their size, up to 1 MiB", name, got, keys)
 			}
 		}
 		if got := gauge("leasenode_proposal_queue_bytes"); got != 0 {
 			t.Errorf("idle proposal queue has %.0f bytes, want 0", got)
 		}
 		resume := l.log.hang()
-		var asked sync.WaitGroup
+		var acquires sync.WaitGroup
 		for i := range 5 {
-			asked.Go(func() { _, _ = l.do(large(fmt.Sprint("later", i))) })
+			acquires.Go(func() { _, _ = l.do(large(fmt.Sprint("later", i))) })
 			synctest.Wait()
 		}
 		if got := gauge("leasenode_proposal_queue_bytes"); got < 4000 || got > 5*5000 {
-			t.Errorf("%.0f bytes wait to be proposed, while the log hangs", got)
+			t.Errorf("proposal queue has %.0f bytes while the log hangs, want 4000 to 25000", got)
 		}
 		resume()
-		asked.Wait()
+		acquires.Wait()
 	})
 }

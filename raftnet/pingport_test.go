@@ -70,17 +70,17 @@ type pingConn struct {
 func (c *pingConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	if err == nil {
-		c.travel(link{c.caller, c.port.id})
+		c.awaitLink(link{c.caller, c.port.id})
 	}
 	return n, err
 }
 
 func (c *pingConn) Write(b []byte) (int, error) {
-	c.travel(link{c.port.id, c.caller})
+	c.awaitLink(link{c.port.id, c.caller})
 	return c.Conn.Write(b)
 }
 
-func (c *pingConn) travel(l link) {
+func (c *pingConn) awaitLink(l link) {
 	for !c.port.net.pass(l) {
 		select {
 		case <-time.After(50 * time.Millisecond):

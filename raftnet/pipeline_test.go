@@ -13,7 +13,7 @@ import (
 // While an entry is in flight, a second one is pipelined only if its batch is at least as large.
 // A smaller batch waits until the first entry is done.
 func TestSmallBatchIsNotPipelined(t *testing.T) {
-	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
+	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		const large = 10
 		var calls sync.WaitGroup
 		n := 0

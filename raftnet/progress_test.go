@@ -24,7 +24,7 @@ func slowEntries(d time.Duration, members ...*member) {
 }
 
 func TestLeaderThatCannotReplicateIsReplaced(t *testing.T) {
-	inBubble(t, 3, func(_ *testing.T, c *cluster, l *member, _ []*member) {
+	withIdleCluster(t, 3, func(_ *testing.T, c *cluster, l *member, _ []*member) {
 		for range 3 { // the threshold recovers between the faults
 			slowEntries(20*time.Second, l)
 			next := c.awaitFailover(l, stallFailover)
@@ -36,7 +36,7 @@ func TestLeaderThatCannotReplicateIsReplaced(t *testing.T) {
 }
 
 func TestLeaderWithOnlyAMinorityIsReplaced(t *testing.T) {
-	inBubble(t, 5, func(_ *testing.T, c *cluster, l *member, followers []*member) {
+	withIdleCluster(t, 5, func(_ *testing.T, c *cluster, l *member, followers []*member) {
 		c.kill(followers[0])
 		c.sever(followers[1], l)
 		c.sever(followers[2], l)
@@ -45,7 +45,7 @@ func TestLeaderWithOnlyAMinorityIsReplaced(t *testing.T) {
 }
 
 func TestStallThresholdBacksOffWhenEveryLeaderIsSlow(t *testing.T) {
-	inBubble(t, 3, func(t *testing.T, c *cluster, _ *member, _ []*member) {
+	withIdleCluster(t, 3, func(t *testing.T, c *cluster, _ *member, _ []*member) {
 		slowEntries(10*time.Second, c.members...)
 		time.Sleep(time.Minute)
 		l := c.leader()
@@ -73,7 +73,7 @@ func TestQuorumOfFullDisksCausesNoElection(t *testing.T) {
 				logs[f.id].full.Store(full)
 			}
 			if _, err := l.do(acquire(fmt.Sprint(full), "o", time.Hour)); (err != nil) != full {
-				t.Errorf("acquire with full = %v: %v", full, err)
+				t.Errorf("acquire with full = %v: %v, want an error only with full disks", full, err)
 			}
 		}
 		c.assertStillLeader(l, term)
@@ -81,7 +81,7 @@ func TestQuorumOfFullDisksCausesNoElection(t *testing.T) {
 }
 
 func TestLeaderWithSlowLinksStays(t *testing.T) {
-	inBubble(t, 3, func(_ *testing.T, c *cluster, l *member, _ []*member) {
+	withIdleCluster(t, 3, func(_ *testing.T, c *cluster, l *member, _ []*member) {
 		term := l.Term()
 		c.setRoundTrip(200*time.Millisecond, l)
 		c.write(10 * time.Second)
@@ -90,12 +90,12 @@ func TestLeaderWithSlowLinksStays(t *testing.T) {
 }
 
 func TestTickFollowsAWriteWithinItsInterval(t *testing.T) {
-	inBubble(t, 1, func(t *testing.T, _ *cluster, l *member, _ []*member) {
+	withIdleCluster(t, 1, func(t *testing.T, _ *cluster, l *member, _ []*member) {
 		l.mustDo(t, acquire("k", "o", time.Hour))
 		written, _ := l.fsm.Clock()
 		time.Sleep(raftnet.DefaultTuning().Tick)
 		if now, _ := l.fsm.Clock(); now <= written {
-			t.Errorf("the cluster clock is still at %v one interval after a write", now)
+			t.Errorf("the cluster clock is still at %v one interval after a write, want it to advance", now)
 		}
 	})
 }

@@ -35,7 +35,7 @@ func TestApplyErrorIsDefiniteOnlyWithoutIndex(t *testing.T) {
 		{errNoResponse, 0, lease.ErrOutcomeUnknown},
 	} {
 		if err := classifyError(c.err, fakeFuture{index: c.index}); !errors.Is(err, c.want) || !errors.Is(err, c.err) {
-			t.Errorf("%v with index %d: %v", c.err, c.index, err)
+			t.Errorf("classifyError(%v, index %d) = %v, want %v wrapping the cause", c.err, c.index, err, c.want)
 		}
 	}
 }
@@ -49,7 +49,7 @@ func TestAppendedMemberChangeHasUnknownOutcome(t *testing.T) {
 		errNoResponse:          lease.CodeOutcomeUnknown,
 	} {
 		if err := classifyChangeError(failure); lease.CodeOf(err) != want {
-			t.Errorf("%v: %v", failure, err)
+			t.Errorf("classifyChangeError(%v) = %v, want code %s", failure, err, want)
 		}
 	}
 }

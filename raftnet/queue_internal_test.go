@@ -38,7 +38,7 @@ func TestFloodDelaysOtherFlowsByOneEntryAtMost(t *testing.T) {
 		for _, victim := range []priority{priorityNormal, priorityRenewal} {
 			for _, size := range []int{20, 4000} {
 				if got := nextEntry(t, callOf(laneName{flood, "a"}, 8000, size), callOf(laneName{victim, "b"}, 200, 40)); got[1] != 200 {
-					t.Errorf("priority %d behind priority %d of %d bytes: %v", victim, flood, size, got)
+					t.Errorf("priority %d behind priority %d of %d bytes: items per call = %v, want 200 of the second", victim, flood, size, got)
 				}
 			}
 		}
@@ -48,10 +48,10 @@ func TestFloodDelaysOtherFlowsByOneEntryAtMost(t *testing.T) {
 func TestPriorities(t *testing.T) {
 	many := func(p priority) *call { return callOf(laneName{p, "a"}, 5000, 20) }
 	if got := nextEntry(t, many(priorityNormal), many(priorityRenewal), callOf(laneName{priorityLast, ""}, 1, 0)); !slices.Equal(got, []int{256, 3840, 0}) {
-		t.Errorf("normal, renewals, last: %v", got)
+		t.Errorf("items by priority (normal, renewal, last) = %v, want [256 3840 0]", got)
 	}
 	if got := nextEntry(t, many(priorityFirst), many(priorityNormal), many(priorityRenewal)); got[1]+got[2] != 0 {
-		t.Errorf("first, normal, renewals: %v", got)
+		t.Errorf("items by priority (first, normal, renewal) = %v, want only the first", got)
 	}
 }
 
@@ -63,7 +63,7 @@ func TestFloodLeavesSpaceInQueue(t *testing.T) {
 			added++
 		}
 		if added < 100 || q.size() > 1<<20 {
-			t.Errorf("%v: %d calls, %d bytes in all", name, added, q.size())
+			t.Errorf("lane %v accepted %d calls, queue has %d bytes; want at least 100 calls and at most 1 MiB", name, added, q.size())
 		}
 	}
 }
@@ -87,10 +87,10 @@ func orderOf(t *testing.T, flows ...string) (order string) {
 
 func TestWaitedOvertakesNoOtherIdentity(t *testing.T) {
 	if got := orderOf(t, "a", "a", "b", "a"); got != "1023" {
-		t.Errorf("identities: %s", got)
+		t.Errorf("queue order with identities = %s, want 1023", got)
 	}
 	if got := orderOf(t, "@1", "@2"); got != "10" {
-		t.Errorf("addresses: %s", got)
+		t.Errorf("queue order with addresses = %s, want 10", got)
 	}
 }
 
@@ -172,7 +172,7 @@ func TestWaiterIsForgottenWhenItsGrantOvertakesItsQueuedItem(t *testing.T) {
 	endCalls()
 	qs.queue.failAll(lease.ErrUnavailable)
 	if left := qs.waitersByFlow(); len(left) != 0 {
-		t.Errorf("waiters left: %v", left)
+		t.Errorf("waitersByFlow() = %v, want none", left)
 	}
 }
 
@@ -184,6 +184,6 @@ func TestRenewalsOvertakeTheAcquiresOfWaiters(t *testing.T) {
 	}
 	_ = p.queue.add(renewal)
 	if items := p.nextItems(); items[0].call != renewal || items[1] != &waiters.items[0] || len(items)+len(p.carryOver) != 1001 {
-		t.Errorf("the renewal is not first, or items are lost: %d and %d", len(items), len(p.carryOver))
+		t.Errorf("nextItems() returned %d items and carried over %d, want 1001 in total with the renewal first", len(items), len(p.carryOver))
 	}
 }

@@ -36,14 +36,14 @@ func TestIdleKeysAreRetired(t *testing.T) {
 		l.mustDo(t, acquire("held", "o", time.Hour))
 		time.Sleep(29 * time.Minute)
 		if keys := l.keys(t); len(keys) != 4 {
-			t.Errorf("keys before retire-after-ms = %v", keys)
+			t.Errorf("keys before retire-after-ms = %v, want all 4", keys)
 		}
 		time.Sleep(10 * time.Minute)
 		if keys := l.keys(t); !slices.Equal(keys, []string{"floor", "held", "used"}) {
-			t.Errorf("keys after retire-after-ms = %v", keys)
+			t.Errorf("keys after retire-after-ms = %v, want [floor held used]", keys)
 		}
 		if result := l.mustDo(t, acquire("idle", "o", time.Minute)); result.Record.Epoch != 2 {
-			t.Errorf("granted again at epoch %d", result.Record.Epoch)
+			t.Errorf("acquire of a retired key = epoch %d, want 2", result.Record.Epoch)
 		}
 	})
 }
@@ -175,7 +175,7 @@ func TestWaitersAndOperators(t *testing.T) {
 		second := l.poll("second", 10*time.Second, 0)
 		retire := lease.RetireRequest{Keys: []string{"k"}, Mode: lease.RetireFree}.Mutations()[0]
 		if _, err := l.do(retire); lease.CodeOf(err) != lease.CodeKeyInUse {
-			t.Errorf("retired: %v", err)
+			t.Errorf("retire with waiters = %v, want CodeKeyInUse", err)
 		}
 		evict := lease.EvictRequest{Key: "k", Epoch: 1, Mode: lease.EvictAtEnd}
 		l.mustDo(t, evict.Mutation())
@@ -186,7 +186,7 @@ func TestWaitersAndOperators(t *testing.T) {
 		second.pending(t, "second")
 		second.cancel()
 		if got := <-second.result; !errors.Is(got.err, lease.ErrUnavailable) {
-			t.Errorf("second: %v", got.err)
+			t.Errorf("canceled poll = %v, want ErrUnavailable", got.err)
 		}
 	})
 }

@@ -35,12 +35,12 @@ func TestUniformSlownessCausesNoElection(t *testing.T) {
 			"disks": func(c *cluster, d time.Duration) { slowDisks(d, c.members...) },
 		} {
 			t.Run(fmt.Sprint(name, d), func(t *testing.T) {
-				inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
+				withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 					term := l.Term()
 					slow(c, d)
 					c.write(20 * time.Second)
 					if h := followers[0].Health(); h.CommitLatency < d || max(h.WriteLatency, h.Peers[string(l.id)].RoundTrip) != d {
-						t.Errorf("health: %+v", h)
+						t.Errorf("Health() = %+v, want latencies that reflect the delay of %v", h, d)
 					}
 					slow(c, 0)
 					c.write(5 * time.Second)
@@ -50,7 +50,7 @@ func TestUniformSlownessCausesNoElection(t *testing.T) {
 					c.write(5 * d)
 					c.kill(l)
 					if next := c.awaitFailover(l, 12*d); next.Term() != term+1 {
-						t.Errorf("a slow election took %d terms", next.Term()-term)
+						t.Errorf("a slow election took %d terms, want 1", next.Term()-term)
 					}
 				})
 			})
@@ -61,15 +61,15 @@ func TestUniformSlownessCausesNoElection(t *testing.T) {
 func TestSlowLeaderTransfersLeadershipOnce(t *testing.T) {
 	for _, delay := range []time.Duration{20 * time.Millisecond, time.Second, 3 * time.Second} {
 		t.Run(delay.String(), func(t *testing.T) {
-			inBubble(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
+			withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
 				term := l.Term()
 				slowDisks(delay, l)
 				if latency := c.write(10 * time.Second); latency > time.Millisecond {
-					t.Errorf("a write still takes %v", latency)
+					t.Errorf("write latency = %v, want at most 1ms", latency)
 				}
 				c.write(10 * time.Second)
 				if next := c.leader(); next == l || next.Term() != term+1 {
-					t.Errorf("%s leads term %d after %s in term %d", next.id, next.Term(), l.id, term)
+					t.Errorf("%s leads term %d after %s in term %d, want another leader in the next term", next.id, next.Term(), l.id, term)
 				}
 			})
 		})
@@ -77,7 +77,7 @@ func TestSlowLeaderTransfersLeadershipOnce(t *testing.T) {
 }
 
 func TestSlowLeaderStaysWithoutHealthierVoter(t *testing.T) {
-	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
+	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		term := l.Term()
 		slowDisks(100*time.Millisecond, l)
 		slowDisks(50*time.Millisecond, followers[0])
@@ -88,18 +88,18 @@ func TestSlowLeaderStaysWithoutHealthierVoter(t *testing.T) {
 }
 
 func TestLeaderWithHungDiskIsDeposed(t *testing.T) {
-	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
+	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
 		defer l.log.hang()()
 		c.awaitFailover(l, 3*time.Second) // the next tick hangs
 		if stalled := l.Health().Stalled; stalled < time.Second {
-			t.Errorf("stalled for %v", stalled)
+			t.Errorf("Health().Stalled = %v, want at least 1s", stalled)
 		}
 	})
 }
 
 // Raft's heartbeats continue while its main loop is blocked, here by an observer.
 func TestLeaderWithBlockedMainLoopIsDeposed(t *testing.T) {
-	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
+	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
 		blocked := make(chan struct{})
 		defer close(blocked)
 		raftnet.Raft(l.Node).RegisterObserver(raft.NewObserver(nil, false, func(*raft.Observation) bool { <-blocked; return false }))
@@ -110,7 +110,7 @@ func TestLeaderWithBlockedMainLoopIsDeposed(t *testing.T) {
 
 func TestWritesResumeRightAfterAllDisksHaveStalled(t *testing.T) {
 	for _, leaderFirst := range []bool{true, false} {
-		inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
+		withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 			resume := []func(){followers[0].log.hang(), followers[1].log.hang()}
 			if !leaderFirst {
 				time.Sleep(time.Second) // the followers hang in a tick, so the leader loses its quorum
@@ -125,7 +125,7 @@ func TestWritesResumeRightAfterAllDisksHaveStalled(t *testing.T) {
 				_, err = c.leader().do(acquire("retry", "o", time.Hour))
 			}
 			if took := time.Since(began); took > 500*time.Millisecond {
-				t.Errorf("leader first: %v: the first write took %v", leaderFirst, took)
+				t.Errorf("leader first: %v: the first write took %v, want at most 500ms", leaderFirst, took)
 			}
 		})
 	}
@@ -133,7 +133,7 @@ func TestWritesResumeRightAfterAllDisksHaveStalled(t *testing.T) {
 
 // Delays below the threshold raise it, so that longer ones cause no election. It then decays.
 func TestSilenceThresholdFollowsRoundTripTime(t *testing.T) {
-	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
+	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		term := l.Term()
 		for _, pause := range []time.Duration{250, 500, 900} {
 			release := c.net.hold(link{l.id, followers[0].id}, link{l.id, followers[1].id})
@@ -150,7 +150,7 @@ func TestSilenceThresholdFollowsRoundTripTime(t *testing.T) {
 
 // A mutation waits for at most one write, and is then written by the leader and by a follower.
 func TestMutationTakesAtMostThreeSlowWrites(t *testing.T) {
-	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
+	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
 		const write = time.Second
 		c.setRoundTrip(2*time.Millisecond, c.members...)
 		slowDisks(write, c.members...)
@@ -162,7 +162,7 @@ func TestMutationTakesAtMostThreeSlowWrites(t *testing.T) {
 			calls.Go(func() {
 				began := time.Now()
 				if _, err := l.do(acquire(fmt.Sprint(i), "o", time.Hour)); err != nil || time.Since(began) > write*13/4 {
-					t.Errorf("mutation %d: %v after %v", i, err, time.Since(began))
+					t.Errorf("acquire %d = %v after %v, want nil within 3.25 disk writes", i, err, time.Since(began))
 				}
 			})
 		}
@@ -171,11 +171,11 @@ func TestMutationTakesAtMostThreeSlowWrites(t *testing.T) {
 }
 
 func TestLeaderWithoutQuorumClosesPromptly(t *testing.T) {
-	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
+	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
 		c.isolate(l)
 		began := time.Now()
 		if err := l.Close(); err != nil || time.Since(began) > 1500*time.Millisecond {
-			t.Errorf("%v after %v", err, time.Since(began))
+			t.Errorf("Close() = %v after %v, want nil within 1.5s", err, time.Since(began))
 		}
 	})
 }

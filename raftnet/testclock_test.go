@@ -31,17 +31,17 @@ func (c *cluster) advance(to lease.Instant, except ...*member) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	var asked sync.WaitGroup
+	var calls sync.WaitGroup
 	for _, m := range c.members {
 		if !slices.Contains(except, m) {
-			asked.Go(func() {
+			calls.Go(func() {
 				if err := m.AdvanceClock(ctx, to); err != nil {
-					c.t.Errorf("%s: %v", m.id, err)
+					c.t.Errorf("AdvanceClock() on %s = %v, want nil", m.id, err)
 				}
 			})
 		}
 	}
-	asked.Wait()
+	calls.Wait()
 }
 
 // A one-second lease survives leader changes while the clock is frozen, and expires at the exact
@@ -54,7 +54,7 @@ func TestFrozenClockMovesOnlyWhenAdvanced(t *testing.T) {
 			t.Helper()
 			_, err := m.do(acquire("k", "b", time.Second))
 			if held, ok := errors.AsType[*lease.HeldError](err); !ok || held.Remaining != left {
-				t.Errorf("want it held for %v, got %v", left, err)
+				t.Errorf("acquire = %[2]v, want a HeldError with %[1]v remaining", left, err)
 			}
 		}
 		time.Sleep(time.Minute) // virtual time
@@ -70,7 +70,7 @@ func TestFrozenClockMovesOnlyWhenAdvanced(t *testing.T) {
 		stillHeld(next, time.Millisecond)
 		c.advance(end, l)
 		if result := next.mustDo(t, acquire("k", "b", time.Second)); result.Record.Epoch != 2 || result.Now != end {
-			t.Errorf("granted epoch %d at %d, and the lease ended at %d", result.Record.Epoch, result.Now, end)
+			t.Errorf("acquire = epoch %d at %d, want epoch 2 at %d", result.Record.Epoch, result.Now, end)
 		}
 		c.heal()
 		c.advance(end) // the former leader has it, too
@@ -87,16 +87,16 @@ func TestAdvanceClockSurvivesFailover(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 			defer cancel()
 			if err := l.AdvanceClock(ctx, start.Add(by)); !errors.Is(err, context.DeadlineExceeded) {
-				t.Errorf("without a quorum: %v", err)
+				t.Errorf("AdvanceClock() without a quorum = %v, want DeadlineExceeded", err)
 			}
 			if now, isLeader := l.Reading(); !isLeader || now != start.Add(time.Second) {
 				t.Errorf("reading advanced by %v, want %v", now.Sub(start), time.Second)
 			}
 		}
-		for _, again := range []time.Duration{time.Second, time.Second, 2 * time.Second} {
-			c.advance(start.Add(again), l)
-			if now := c.leader(l).mustDo(t, acquire("k2", "a", lease.MinTTL)).Now; now != start.Add(again) {
-				t.Errorf("clock advanced by %v, want %v", now.Sub(start), again)
+		for _, offset := range []time.Duration{time.Second, time.Second, 2 * time.Second} {
+			c.advance(start.Add(offset), l)
+			if now := c.leader(l).mustDo(t, acquire("k2", "a", lease.MinTTL)).Now; now != start.Add(offset) {
+				t.Errorf("clock advanced by %v, want %v", now.Sub(start), offset)
 			}
 			c.leader(l).mustDo(t, lease.ReleaseRequest{Key: "k2", Owner: "a", Epoch: c.leader(l).epoch(t, "k2")}.Mutation())
 		}
@@ -132,7 +132,7 @@ func TestWaitsFollowTheTestClock(t *testing.T) {
 			time.Sleep(time.Millisecond)
 		}
 		if took := time.Since(began); took > time.Second {
-			t.Errorf("an idle key was retired after %v", took)
+			t.Errorf("an idle key was retired after %v, want at most 1s", took)
 		}
 	})
 }
@@ -147,7 +147,7 @@ func TestAdvanceClockRequiresTestClock(t *testing.T) {
 			t.Error("AdvanceClock() = nil, want an error")
 		}
 		if now := l.mustDo(t, acquire("k2", "a", time.Minute)).Now; now.Sub(before) > time.Minute {
-			t.Errorf("clock advanced by %v", now.Sub(before))
+			t.Errorf("clock advanced by %v, want at most 1m", now.Sub(before))
 		}
 	})
 }

@@ -20,20 +20,20 @@ import (
 )
 
 func TestUnsupportedOperationIsRejected(t *testing.T) {
-	inBubble(t, 3, func(t *testing.T, _ *cluster, l *member, followers []*member) {
+	withIdleCluster(t, 3, func(t *testing.T, _ *cluster, l *member, followers []*member) {
 		settings := fsm.DefaultSettings()
 		settings.EntryVersion = fsm.EntryVersion + 1
 		_, err := l.Restore(t.Context(), fsm.EncodeRestoreStep(fsm.RestoreStep{ID: "r", Begin: &fsm.RestoreBegin{BaseEpoch: 1, Settings: settings}}))
 		if _, ok := errors.AsType[*lease.NotSupportedError](err); !ok {
-			t.Fatalf("restoring a backup of a newer version: %v", err)
+			t.Fatalf("Restore(newer version) = %v, want a NotSupportedError", err)
 		}
 		mutations := []lease.Mutation{{Op: lease.OpRestore + 1, Key: "k"}}
 		_, err = l.Propose(t.Context(), mutations)
 		if _, ok := errors.AsType[*lease.NotSupportedError](err); !ok {
-			t.Errorf("leader: %v", err)
+			t.Errorf("Propose(unknown operation) on the leader = %v, want a NotSupportedError", err)
 		}
 		if _, err := followers[0].Propose(t.Context(), mutations); !errors.Is(err, lease.ErrUnavailable) {
-			t.Errorf("follower, whose settings may be stale: %v", err)
+			t.Errorf("Propose(unknown operation) on a follower = %v, want ErrUnavailable", err)
 		}
 	})
 }
@@ -46,7 +46,7 @@ func TestUndecodableEntryIsNotProposed(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		// The cluster fails the test if the state machine receives the entry.
 		if m := c.members[0]; !m.Elected() || m.IsLeader() {
-			t.Errorf("elected: %v, term opened: %v", m.Elected(), m.IsLeader())
+			t.Errorf("elected: %v, term opened: %v; want true, false", m.Elected(), m.IsLeader())
 		}
 	})
 }
@@ -70,6 +70,6 @@ func TestNextEntryVersion(t *testing.T) {
 	require.NoError(t, err)
 	out, err := exec.CommandContext(t.Context(), "go", "test", "-overlay", overlay, "-vet=off", "-count=1", "-v", "-run=^TestNextVersion", ".").CombinedOutput()
 	if err != nil || !strings.Contains(string(out), "--- PASS") {
-		t.Fatalf("%v\n%s", err, out)
+		t.Fatalf("go test with the next entry version = %v, want passing tests:\n%s", err, out)
 	}
 }

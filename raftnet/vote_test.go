@@ -34,7 +34,7 @@ func TestVotesForUnknownCandidates(t *testing.T) {
 			request := raft.RequestVoteRequest{RPCHeader: header, Term: term + 2, LastLogTerm: test.lastTerm, LastLogIndex: test.lastIndex, LeadershipTransfer: true}
 			var response raft.RequestVoteResponse
 			if err := transport.RequestVote(voter.id, "voter", &request, &response); err != nil || response.Granted != test.granted {
-				t.Errorf("%s: granted is %v (%v)", test.candidate, response.Granted, err)
+				t.Errorf("RequestVote(%s) = granted %v, %v; want granted %v", test.candidate, response.Granted, err, test.granted)
 			}
 		}
 	})
@@ -47,7 +47,7 @@ func TestNodeThatLacksCommittedEntriesIsNotElected(t *testing.T) {
 		defer c.close()
 		time.Sleep(time.Minute)
 		if leader := c.members[0].Leader(); leader != "" {
-			t.Errorf("%s was elected", leader)
+			t.Errorf("Leader() = %s, want none", leader)
 		}
 	})
 }

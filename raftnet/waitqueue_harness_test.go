@@ -58,7 +58,7 @@ func (w waiting) granted(t *testing.T, who string, epoch uint64) lease.Result {
 	t.Helper()
 	got := <-w.result
 	if got.err != nil || got.Record.Epoch != epoch || got.Record.Owner != who {
-		t.Errorf("%s: want epoch %d, got epoch %d of %q, %v", who, epoch, got.Record.Epoch, got.Record.Owner, got.err)
+		t.Errorf("%s: Wait() = epoch %[3]d of %[4]q, %[5]v; want epoch %[2]d", who, epoch, got.Record.Epoch, got.Record.Owner, got.err)
 	}
 	return got.Result
 }
@@ -69,7 +69,7 @@ func (w waiting) wantPosition(t *testing.T, who string, position int) {
 	got := <-w.result
 	var held *lease.HeldError
 	if !errors.As(got.err, &held) || held.QueuePosition != position {
-		t.Errorf("%s: want position %d, got %+v, %v", who, position, got.Result, got.err)
+		t.Errorf("%s: Wait() = %+[3]v, %[4]v; want a HeldError with position %[2]d", who, position, got.Result, got.err)
 	}
 }
 
@@ -106,7 +106,7 @@ func (m *member) mustDo(t *testing.T, mutation lease.Mutation) lease.Result {
 	t.Helper()
 	result, err := m.do(mutation)
 	if err != nil {
-		t.Fatalf("%v: %v", mutation.Op, err)
+		t.Fatalf("Propose(%v) = %v, want nil", mutation.Op, err)
 	}
 	return result
 }

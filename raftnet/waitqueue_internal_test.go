@@ -98,20 +98,20 @@ func (w *queueSim) finishAll() {
 
 // step does one random step.
 func (w *queueSim) step(t *rapid.T) {
-	some := func(name string, of func(*simPoll) bool) *simPoll {
-		var which []*simPoll
+	pickPoll := func(name string, matches func(*simPoll) bool) *simPoll {
+		var candidates []*simPoll
 		for _, call := range w.calls {
-			if of(call) {
-				which = append(which, call)
+			if matches(call) {
+				candidates = append(candidates, call)
 			}
 		}
-		if len(which) == 0 {
+		if len(candidates) == 0 {
 			return nil
 		}
-		return rapid.SampledFrom(which).Draw(t, name)
+		return rapid.SampledFrom(candidates).Draw(t, name)
 	}
-	travels := func(call *simPoll) bool { return call.p == nil && call.ctx.Err() == nil }
-	here := func(call *simPoll) bool { return call.p != nil && !call.seen }
+	inTransit := func(call *simPoll) bool { return call.p == nil && call.ctx.Err() == nil }
+	atLeader := func(call *simPoll) bool { return call.p != nil && !call.seen }
 	c := rapid.SampledFrom(w.clients).Draw(t, "who")
 	switch rapid.SampledFrom(strings.Fields(
 		"send send send send deliver deliver deliver deliver deliver pass pack pack pack commit commit settle settle release release releaseTo leave cancel lose giveUp claim plain change",
@@ -121,7 +121,7 @@ func (w *queueSim) step(t *rapid.T) {
 			w.send(c)
 		}
 	case "deliver":
-		if call := some("poll", travels); call != nil {
+		if call := pickPoll("poll", inTransit); call != nil {
 			w.deliver(call)
 		}
 	case "pass":
@@ -145,15 +145,15 @@ func (w *queueSim) step(t *rapid.T) {
 			w.release(c, rapid.SampledFrom(w.clients).Draw(t, "to").name)
 		}
 	case "leave":
-		if call := some("poll", here); call != nil {
+		if call := pickPoll("poll", atLeader); call != nil {
 			w.leave(call)
 		}
 	case "cancel": // the leader notices it later
-		if call := some("poll", here); call != nil {
+		if call := pickPoll("poll", atLeader); call != nil {
 			call.cancel()
 		}
 	case "lose":
-		if call := some("poll", travels); call != nil {
+		if call := pickPoll("poll", inTransit); call != nil {
 			call.cancel()
 		}
 	case "giveUp":
@@ -200,7 +200,7 @@ func TestWaitQueuesWithPollsInAnyOrder(t *testing.T) {
 		}
 		w.advance(simWait) // waiters without a poll lose their position
 		if len(w.queues.keys) > 0 || w.queues.count.Load() != 0 || len(w.queues.absent) > 0 {
-			rt.Fatalf("%d keys, %d waiters and %d absent waiters are left", len(w.queues.keys), w.queues.count.Load(), len(w.queues.absent))
+			rt.Fatalf("%d keys, %d waiters and %d absent waiters are left, want none", len(w.queues.keys), w.queues.count.Load(), len(w.queues.absent))
 		}
 		w.grantToAll(rt)
 	})
@@ -246,7 +246,7 @@ func (w *queueSim) grantToAll(t *rapid.T) {
 		}
 	}
 	if len(waiting) > 0 {
-		w.t.Fatalf("%d never got the key: grants %q", len(waiting), w.grants)
+		w.t.Fatalf("%d clients never got the key, want 0; grants: %q", len(waiting), w.grants)
 	}
 }
 
@@ -271,7 +271,7 @@ func TestGrantIsReleasedWhenLastPollExpires(t *testing.T) {
 	w.leave(second)
 	w.finishAll()
 	if w.state.record.Epoch != 1 || !w.state.record.ExpiredAt(w.reading()) || w.queues.count.Load() != 0 {
-		t.Errorf("%d waiters, and the record is %+v at %d", w.queues.count.Load(), w.state.record, w.reading())
+		t.Errorf("%d waiters, record %+v at %d; want no waiters and epoch 1 released", w.queues.count.Load(), w.state.record, w.reading())
 	}
 }
 
@@ -282,7 +282,7 @@ func TestWaitQueuesKeepTheOrder(t *testing.T) {
 		w := newQueueSim(rt, 4)
 		w.grantToAll(rt)
 		if got := strings.Join(w.grants, ""); got != "abcd" {
-			rt.Fatalf("granted in the order %s", got)
+			rt.Fatalf("grant order = %s, want abcd", got)
 		}
 	})
 }

@@ -17,14 +17,14 @@ import (
 // arrive until resume is called are packed into one entry.
 func (m *member) packTogether(t *testing.T) (resume func()) {
 	t.Helper()
-	let := m.log.hang()
+	unblock := m.log.hang()
 	filled := make(chan error, 2)
 	for _, key := range []string{"x", "y"} {
 		go func() { _, err := m.do(acquire(key, "o", heldTTL)); filled <- err }()
 		synctest.Wait()
 	}
 	return func() {
-		let()
+		unblock()
 		for range 2 {
 			assert.NoError(t, <-filled)
 		}
@@ -43,12 +43,12 @@ func TestLatePollDoesNotReplaceNewer(t *testing.T) {
 		newer.pending(t, "newer poll")
 		late.pending(t, "late poll")
 		if used := l.fsm.AppliedIndex() - before; used != 0 {
-			t.Errorf("late polls took %d entries", used)
+			t.Errorf("late polls took %d entries, want 0", used)
 		}
 		began := time.Now()
 		late.wantPosition(t, "late poll", 1) // it has waited longer than b
 		if took := time.Since(began); took != 250*time.Millisecond {
-			t.Errorf("late poll returned after %v", took)
+			t.Errorf("late poll returned after %v, want 250ms", took)
 		}
 		later.wantPosition(t, "later poll", 1)
 		newer.pending(t, "newer poll")
@@ -83,7 +83,7 @@ func TestLatePollInheritsPosition(t *testing.T) {
 		"cancellation": func(t *testing.T, newer waiting) {
 			newer.cancel()
 			if got := <-newer.result; !errors.Is(got.err, lease.ErrUnavailable) {
-				t.Errorf("newer poll: %v", got.err)
+				t.Errorf("canceled poll = %v, want ErrUnavailable", got.err)
 			}
 		},
 	} {
@@ -112,7 +112,7 @@ func TestLatePollReplacesUnproposedPoll(t *testing.T) {
 		late := l.poll("a", time.Second, 0)
 		newer.cancel()
 		if got := <-newer.result; !errors.Is(got.err, lease.ErrUnavailable) {
-			t.Errorf("newer poll: %v", got.err)
+			t.Errorf("canceled poll = %v, want ErrUnavailable", got.err)
 		}
 		resume()
 		late.wantPosition(t, "late poll", 1)
@@ -129,13 +129,13 @@ func TestLatePollFindsGrant(t *testing.T) {
 		l.mustDo(t, release("holder", 1))
 		one, two, three := newer.granted(t, "a", 2), late.granted(t, "a", 2), later.granted(t, "a", 2)
 		if !one.Changed || two.Changed || three.Changed {
-			t.Errorf("changed: %v, %v, %v", one.Changed, two.Changed, three.Changed)
+			t.Errorf("Changed = %v, %v, %v; want true, false, false", one.Changed, two.Changed, three.Changed)
 		}
 		if two.Now.Add(two.Remaining) > one.Now.Add(one.Remaining) {
-			t.Errorf("late poll has %v at %d, the newer %v at %d", two.Remaining, two.Now, one.Remaining, one.Now)
+			t.Errorf("late poll has %v at %d, the newer %v at %d; want the late poll's expiry to be no later", two.Remaining, two.Now, one.Remaining, one.Now)
 		}
 		if used := l.fsm.AppliedIndex() - before; used != 3 {
-			t.Errorf("unexpected number of log entries: %d", used)
+			t.Errorf("release and late polls took %d entries, want 3", used)
 		}
 	})
 }
@@ -164,17 +164,17 @@ func TestGrantIsNotReleasedWhileLatePollWaits(t *testing.T) {
 				time.Sleep(400 * time.Millisecond) // too short for the leader to step down
 				newer.cancel()
 				if got := <-newer.result; !errors.Is(got.err, lease.ErrOutcomeUnknown) {
-					t.Errorf("newer poll: %v", got.err)
+					t.Errorf("canceled poll = %v, want ErrOutcomeUnknown", got.err)
 				}
 				late.pending(t, "late poll")
 				resume()
 				require.NoError(t, <-released)
 				if got := late.granted(t, "a", 2); got.Remaining > heldTTL-400*time.Millisecond {
-					t.Errorf("unexpected remaining TTL %v", got.Remaining)
+					t.Errorf("late poll: Remaining = %v, want at least 400ms less than the TTL", got.Remaining)
 				}
 				time.Sleep(time.Second)
 				if view, err := l.fsm.Get("k"); err != nil || view.Record.ExpiredAt(view.Now) {
-					t.Errorf("released while its holder relies on it: %+v, %v", view, err)
+					t.Errorf("Get() = %+v, %v; want the lease still held", view, err)
 				}
 			})
 		})
@@ -190,11 +190,11 @@ func TestLatePollsEndWithTheLeadership(t *testing.T) {
 		c.isolate(l)
 		for _, w := range polls {
 			if got := <-w.result; !errors.Is(got.err, lease.ErrUnavailable) {
-				t.Errorf("Wait() returned unexpected error %v", got.err)
+				t.Errorf("Wait() on an isolated leader = %v, want ErrUnavailable", got.err)
 			}
 		}
 		if took := time.Since(began); took > 3*time.Second {
-			t.Errorf("poll returned after %v", took)
+			t.Errorf("poll returned after %v, want at most 3s", took)
 		}
 	})
 }
@@ -208,7 +208,7 @@ func TestTooManyPollsOfOneAttempt(t *testing.T) {
 		}
 		got := <-l.poll("a", 10*time.Second, 0).result
 		if exhausted, ok := errors.AsType[*lease.ExhaustedError](got.err); !ok || exhausted.Limit != limit || exhausted.Key != "k" {
-			t.Errorf("poll beyond the limit: %v", got.err)
+			t.Errorf("poll beyond the limit = %v, want an ExhaustedError for k with limit %d", got.err, limit)
 		}
 		newest := l.poll("a", 10*time.Second, time.Minute)
 		for _, w := range polls {
@@ -229,7 +229,7 @@ func TestReplacedPollReportsOwner(t *testing.T) {
 		resume()
 		got := <-first.result
 		if held, ok := errors.AsType[*lease.HeldError](got.err); !ok || held.Record.Owner != "holder" || held.QueuePosition != 1 {
-			t.Errorf("first poll: %v, %v", got.Result, got.err)
+			t.Errorf("first poll = %v, %v; want a HeldError with owner holder and position 1", got.Result, got.err)
 		}
 		second.pending(t, "second poll")
 		l.mustDo(t, release("holder", 1))
@@ -247,7 +247,7 @@ func TestReplacedPollAcquiresFreeKey(t *testing.T) {
 		resume()
 		one, two := first.granted(t, "a", 2), second.granted(t, "a", 2)
 		if !one.Changed || two.Changed {
-			t.Errorf("changed: %v, %v", one.Changed, two.Changed)
+			t.Errorf("Changed = %v, %v; want true, false", one.Changed, two.Changed)
 		}
 		if _, err := l.Propose(context.Background(), []lease.Mutation{release("a", 2)}); err != nil {
 			t.Fatal(err)

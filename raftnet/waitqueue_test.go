@@ -29,7 +29,7 @@ func TestWaitersAreServedInOrder(t *testing.T) {
 		l.mustDo(t, release("a", 2))
 		b.granted(t, "b", 3)
 		if used := l.fsm.AppliedIndex() - before; used != 2 {
-			t.Errorf("two handoffs took %d entries", used)
+			t.Errorf("two handoffs took %d entries, want 2", used)
 		}
 		history := l.history(t)
 		i := before + 1
@@ -38,7 +38,7 @@ func TestWaitersAreServedInOrder(t *testing.T) {
 			fmt.Sprint(i+1, " release a 2"), fmt.Sprint(i+1, " acquire b 3"),
 		}
 		if !slices.Equal(history[1:], want) {
-			t.Errorf("got %q, want %q", history[1:], want)
+			t.Errorf("history = %q, want %q", history[1:], want)
 		}
 	})
 }
@@ -49,14 +49,14 @@ func TestPollTimeoutReportsPosition(t *testing.T) {
 		a, b := l.poll("a", 2*time.Second, 0), l.poll("b", time.Second, 0)
 		b.wantPosition(t, "b", 2)
 		if took := time.Since(began); took != time.Second {
-			t.Errorf("b waited %v", took)
+			t.Errorf("poll of b returned after %v, want 1s", took)
 		}
 		b = l.poll("b", 4*time.Second, 0) // in time to keep its position
 		a.wantPosition(t, "a", 1)
 		time.Sleep(3 * time.Second) // a loses its position
 		b.wantPosition(t, "b", 1)
 		if b, err := l.do(acquire("k", "c", heldTTL)); lease.CodeOf(err) != lease.CodeHeld || err.(*lease.HeldError).QueuePosition != 0 {
-			t.Errorf("a plain acquire: %v, %v", b, err)
+			t.Errorf("plain acquire = %v, %v; want a HeldError without a queue position", b, err)
 		}
 	})
 }
@@ -72,7 +72,7 @@ func TestHandoffAtExpiry(t *testing.T) {
 		away.wantPosition(t, "away", 1)
 		b.granted(t, "b", 2)
 		if late := time.Since(end); late < 0 || late > 5*time.Millisecond {
-			t.Errorf("granted %v after expiry", late)
+			t.Errorf("granted %v after expiry, want 0 to 5ms", late)
 		}
 	})
 }
@@ -86,7 +86,7 @@ func TestRenewalKeepsWaitersWaiting(t *testing.T) {
 		l.mustDo(t, lease.RenewRequest{Key: "k", Owner: "holder", Epoch: 1, TTL: heldTTL}.Mutation())
 		a.wantPosition(t, "a", 1)
 		if used := l.fsm.AppliedIndex() - before; used > 11 { // the renewal, and a tick a second
-			t.Errorf("unexpected number of log entries: %d", used)
+			t.Errorf("renewal and wait took %d entries, want at most 11", used)
 		}
 	})
 }
@@ -112,7 +112,7 @@ func TestWaitersWithoutAPollAreSkipped(t *testing.T) {
 		d := l.poll("d", 10*time.Second, 0)
 		a.cancel()
 		if got := <-a.result; !errors.Is(got.err, lease.ErrUnavailable) {
-			t.Errorf("a: %v", got.err)
+			t.Errorf("canceled poll = %v, want ErrUnavailable", got.err)
 		}
 		b.wantPosition(t, "b", 1)
 		l.mustDo(t, release("holder", 1))
@@ -145,15 +145,15 @@ func TestPlainAcquireDoesNotOvertake(t *testing.T) {
 		}
 		propose(acquire("k", "early", heldTTL), release("holder", 1), acquire("k", "late", heldTTL))
 		resume()
-		var together []lease.Outcome
+		var batchOutcomes []lease.Outcome
 		for range 3 {
 			if got := <-outcomes; len(got) > 1 {
-				together = got
+				batchOutcomes = got
 			}
 		}
-		for i, o := range together {
+		for i, o := range batchOutcomes {
 			if held := lease.CodeOf(o.Err) == lease.CodeHeld; held != (i%2 == 0) {
-				t.Errorf("mutation %d: %v", i, o.Err)
+				t.Errorf("mutation %d = %v, want a HeldError for exactly the two acquires", i, o.Err)
 			}
 		}
 		a.granted(t, "a", 2)
@@ -173,7 +173,7 @@ func TestPlainAcquireDoesNotOvertakeAtExpiry(t *testing.T) {
 			go func() {
 				for time.Since(end) < 50*time.Millisecond {
 					if _, err := l.do(acquire("k", fmt.Sprint("plain", i), heldTTL)); err == nil {
-						t.Errorf("plain %d was granted %v after expiry", i, time.Since(end))
+						t.Errorf("plain acquire %d succeeded %v after expiry, want the waiter to get the key", i, time.Since(end))
 					}
 					time.Sleep(137 * time.Microsecond)
 				}
@@ -197,11 +197,11 @@ func TestWaitQueuesEndWithTheLeadership(t *testing.T) {
 		c.isolate(l)
 		for _, w := range []waiting{a, b} {
 			if got := <-w.result; !errors.Is(got.err, lease.ErrUnavailable) {
-				t.Errorf("Wait() returned unexpected error %v", got.err)
+				t.Errorf("Wait() on an isolated leader = %v, want ErrUnavailable", got.err)
 			}
 		}
 		if took := time.Since(began); took > 3*time.Second {
-			t.Errorf("poll returned after %v", took)
+			t.Errorf("poll returned after %v, want at most 3s", took)
 		}
 		next := c.leader(l)
 		c.heal()
@@ -211,7 +211,7 @@ func TestWaitQueuesEndWithTheLeadership(t *testing.T) {
 		b.pending(t, "b")
 		b.cancel()
 		if _, err := l.Wait(context.Background(), lease.Poll{Mutation: acquire("k", "x", heldTTL), Wait: time.Second}); !errors.Is(err, lease.ErrUnavailable) {
-			t.Errorf("at the old leader: %v", err)
+			t.Errorf("Wait() on the old leader = %v, want ErrUnavailable", err)
 		}
 	})
 }
@@ -225,7 +225,7 @@ func TestStoppingEndsWaits(t *testing.T) {
 		began := time.Now()
 		c.close()
 		if got := <-a.result; !errors.Is(got.err, lease.ErrUnavailable) || time.Since(began) > time.Second {
-			t.Errorf("after %v: %v", time.Since(began), got.err)
+			t.Errorf("Wait() returned %v after Close with %v, want ErrUnavailable within 1s", time.Since(began), got.err)
 		}
 	})
 }
@@ -242,13 +242,13 @@ func TestHandoffCostsOneEntry(t *testing.T) {
 		before := l.fsm.AppliedIndex()
 		l.mustDo(t, release("holder", 1))
 		for i, w := range waiters {
-			who := fmt.Sprint(i)
-			w.granted(t, who, uint64(i+2))
-			order <- who
-			l.mustDo(t, release(who, uint64(i+2)))
+			waiterName := fmt.Sprint(i)
+			w.granted(t, waiterName, uint64(i+2))
+			order <- waiterName
+			l.mustDo(t, release(waiterName, uint64(i+2)))
 		}
 		if used := l.fsm.AppliedIndex() - before; used > n+n/10 { // allows for ticks
-			t.Errorf("%d entries for %d handoffs", used, n)
+			t.Errorf("%d entries for %d handoffs, want at most 10%% extra", used, n)
 		}
 	})
 }
@@ -269,7 +269,7 @@ func TestTooManyWaiters(t *testing.T) {
 		synctest.Wait()
 		got := <-l.poll("one more", 10*time.Second, 0).result
 		if exhausted, ok := errors.AsType[*lease.ExhaustedError](got.err); !ok || exhausted.Limit != lease.MaxWaitersPerKey || exhausted.Key != "k" {
-			t.Errorf("Wait() returned unexpected error %v", got.err)
+			t.Errorf("Wait() beyond the limit = %v, want an ExhaustedError for k with MaxWaitersPerKey", got.err)
 		}
 		cancel()
 		synctest.Wait()
@@ -303,7 +303,7 @@ func TestEntryWithWaitersIsNotTooLarge(t *testing.T) {
 		require.NoError(t, err)
 		for i, o := range outcomes {
 			if o.Err != nil {
-				t.Errorf("release %d: %v", i, o.Err)
+				t.Errorf("release %d = %v, want nil", i, o.Err)
 			}
 		}
 		for range n {

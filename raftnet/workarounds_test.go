@@ -23,7 +23,7 @@ func TestStaleConfigurationIndexIsRetryable(t *testing.T) {
 		defer c.close()
 		err := raftnet.Raft(c.leader().Node).AddNonvoter("n1", "n1", 99, 0).Error()
 		if err = raftnet.ClassifyChangeError(err); !errors.Is(err, lease.ErrUnavailable) {
-			t.Errorf("got %v, want %v", err, lease.ErrUnavailable)
+			t.Errorf("ClassifyChangeError(stale index) = %v, want %v", err, lease.ErrUnavailable)
 		}
 	})
 }

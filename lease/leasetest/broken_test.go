@@ -34,7 +34,7 @@ func brokenStores(t *testing.T) map[string]brokenCase {
 		cases[name] = c
 	}
 	if len(wraps) != len(cases) {
-		t.Errorf("%d broken stores have %d cases", len(wraps), len(cases))
+		t.Errorf("%d broken stores have %d cases, want one each", len(wraps), len(cases))
 	}
 	maps.Copy(cases, flawedStores())
 	return cases

@@ -150,7 +150,7 @@ func brokenWatchers() map[string]brokenWatcher {
 		"hides the cause":              {wrap: alterError(hidesTheCause), mustFail: []string{withContext}, mustPass: []string{requestLimits}},
 		"outlives its context":         {wrap: outlivesContexts, mustFail: []string{withContext}, mustPass: []string{foreign}},
 		"hides the context's error":    {wrap: hides(context.Canceled), mustFail: []string{withContext}, mustPass: []string{requestLimits}},
-		"blames the store":             {wrap: alterError(blamesTheStore), mustFail: []string{withContext}, mustPass: []string{requestLimits}},
+		"blames the store":             {wrap: alterError(addsErrUnavailable), mustFail: []string{withContext}, mustPass: []string{requestLimits}},
 		"hides ErrUnavailable":         {wrap: hides(lease.ErrUnavailable), mustFail: []string{withContext}, mustPass: []string{requestLimits}},
 		"lists without Reset":          {wrap: alterUpdates(func(_ lease.WatchRequest, u *lease.WatchUpdate) { u.Reset = false }), mustFail: []string{listsState, compacted}, mustPass: []string{resumes}},
 		"loses the last listed":        {wrap: alterUpdates(losesTheLastListed), mustFail: []string{listsState, listThenWatch}, mustPass: []string{resumes}},
@@ -305,8 +305,8 @@ func skipsGaps(w lease.Watcher) lease.Watcher {
 	return watchFunc(func(ctx context.Context, req lease.WatchRequest) updates {
 		return func(yield func(lease.WatchUpdate, error) bool) {
 			for u, err := range w.Watch(ctx, req) {
-				if gone, ok := errors.AsType[*lease.CompactedError](err); ok {
-					req.After = gone.Oldest
+				if compactedErr, ok := errors.AsType[*lease.CompactedError](err); ok {
+					req.After = compactedErr.Oldest
 					skipsGaps(w).Watch(ctx, req)(yield)
 					return
 				}
@@ -339,8 +339,8 @@ func addEvents(more func(lease.Event) (lease.Event, bool)) func(lease.Watcher) l
 		var events []lease.Event
 		for _, e := range u.Events {
 			events = append(events, e)
-			if also, ok := more(e); ok {
-				events = append(events, also)
+			if extra, ok := more(e); ok {
+				events = append(events, extra)
 			}
 		}
 		u.Events = events
@@ -349,9 +349,9 @@ func addEvents(more func(lease.Event) (lease.Event, bool)) func(lease.Watcher) l
 
 func expired(after lease.EventKind) func(lease.Event) (lease.Event, bool) {
 	return func(e lease.Event) (lease.Event, bool) {
-		also := e
-		also.Kind, also.At = lease.Expired, max(e.At, e.Record.LeaseUntil)
-		return also, e.Kind == after
+		extra := e
+		extra.Kind, extra.At = lease.Expired, max(e.At, e.Record.LeaseUntil)
+		return extra, e.Kind == after
 	}
 }
 
@@ -429,19 +429,19 @@ func reportsCompactedAsInvalid(err error) error {
 }
 
 func misstatesTheOldest(err error) error {
-	var gone *lease.CompactedError
-	if errors.As(err, &gone) {
-		return &lease.CompactedError{After: gone.After, Oldest: gone.After}
+	var compactedErr *lease.CompactedError
+	if errors.As(err, &compactedErr) {
+		return &lease.CompactedError{After: compactedErr.After, Oldest: compactedErr.After}
 	}
 	return err
 }
 
 func understatesTheOldest(err error) error {
-	var gone *lease.CompactedError
-	if errors.As(err, &gone) {
-		oldest := gone.Oldest
+	var compactedErr *lease.CompactedError
+	if errors.As(err, &compactedErr) {
+		oldest := compactedErr.Oldest
 		oldest.Index--
-		return &lease.CompactedError{After: gone.After, Oldest: oldest}
+		return &lease.CompactedError{After: compactedErr.After, Oldest: oldest}
 	}
 	return err
 }
@@ -493,7 +493,7 @@ func hides(hidden error) func(lease.Watcher) lease.Watcher {
 	})
 }
 
-func blamesTheStore(err error) error {
+func addsErrUnavailable(err error) error {
 	if errors.Is(err, context.Canceled) {
 		return errors.Join(lease.ErrUnavailable, err)
 	}

@@ -28,28 +28,28 @@ func TestMemoryEventsAreBounded(t *testing.T) {
 			after = position(t, store)
 		}
 	}
-	_, err := first(t, store, lease.WatchRequest{After: start})
-	gone, ok := errors.AsType[*lease.CompactedError](err)
-	if !ok || gone.After != start || gone.Oldest != after {
+	_, err := firstUpdate(t, store, lease.WatchRequest{After: start})
+	compacted, ok := errors.AsType[*lease.CompactedError](err)
+	if !ok || compacted.After != start || compacted.Oldest != after {
 		t.Errorf("Watch(After: start) = %v, want a CompactedError with oldest position %v", err, after)
 	}
-	if u, err := first(t, store, lease.WatchRequest{After: after}); err != nil || len(u.Events) != 1 || u.Events[0].Record.Key != "10" {
+	if u, err := firstUpdate(t, store, lease.WatchRequest{After: after}); err != nil || len(u.Events) != 1 || u.Events[0].Record.Key != "10" {
 		t.Errorf("Watch(After: oldest) = %+v, %v; want the event of key 10", u, err)
 	}
 }
 
 // The latest entry is retained in full, so that a caught-up watcher can resume.
 func TestMemoryRetainsOversizedLatestEntry(t *testing.T) {
-	const many = 10_500
+	const numLeases = 10_500
 	clock := newClock()
 	store := leasetest.NewMemory(clock)
-	for i := range many {
+	for i := range numLeases {
 		acquire(t, store, fmt.Sprintf("%05d", i))
 	}
 	before := position(t, store)
 	clock.Advance(time.Minute)
-	u, err := first(t, store, lease.WatchRequest{After: before})
-	if err != nil || len(u.Events) != many || u.Position.Index != u.Events[0].Index || u.Events[many-1].Index != u.Events[0].Index {
+	u, err := firstUpdate(t, store, lease.WatchRequest{After: before})
+	if err != nil || len(u.Events) != numLeases || u.Position.Index != u.Events[0].Index || u.Events[numLeases-1].Index != u.Events[0].Index {
 		t.Fatalf("Watch() = %d events up to %v, %v; want all expiries in one entry", len(u.Events), u.Position, err)
 	}
 	if !slices.IsSortedFunc(u.Events, func(a, b lease.Event) int { return int(a.Record.LeaseUntil - b.Record.LeaseUntil) }) {
@@ -57,8 +57,8 @@ func TestMemoryRetainsOversizedLatestEntry(t *testing.T) {
 	}
 }
 
-// first returns the first update of a watch.
-func first(t *testing.T, w lease.Watcher, req lease.WatchRequest) (lease.WatchUpdate, error) {
+// firstUpdate returns the first update of a watch.
+func firstUpdate(t *testing.T, w lease.Watcher, req lease.WatchRequest) (lease.WatchUpdate, error) {
 	for u, err := range w.Watch(timeoutContext(t), req) {
 		return u, err
 	}
@@ -75,7 +75,7 @@ func timeoutContext(t *testing.T) context.Context {
 
 func position(t *testing.T, w lease.Watcher) lease.Position {
 	t.Helper()
-	u, err := first(t, w, lease.WatchRequest{})
+	u, err := firstUpdate(t, w, lease.WatchRequest{})
 	require.NoError(t, err)
 	return u.Position
 }
@@ -87,7 +87,7 @@ func TestMemoryWatchOmitsEarlierExpiries(t *testing.T) {
 	acquire(t, store, "k")
 	clock.Advance(time.Minute)
 	for _, req := range []lease.WatchRequest{{}, {Key: "k"}} {
-		if u, err := first(t, store, req); err != nil || len(u.Events) > 0 {
+		if u, err := firstUpdate(t, store, req); err != nil || len(u.Events) > 0 {
 			t.Errorf("Watch(%+v) = %+v, %v; want no events", req, u, err)
 		}
 	}
@@ -100,7 +100,7 @@ func TestMemoryCompactDuringWatch(t *testing.T) {
 		next := lease.Position{}
 		var got []string
 		for u, err := range store.Watch(timeoutContext(t), lease.WatchRequest{Sync: resync}) {
-			if gone, ok := errors.AsType[*lease.CompactedError](err); ok && gone.After == next && !resync {
+			if compacted, ok := errors.AsType[*lease.CompactedError](err); ok && compacted.After == next && !resync {
 				got = append(got, "gone")
 				break
 			}
@@ -119,7 +119,7 @@ func TestMemoryCompactDuringWatch(t *testing.T) {
 			want = []string{"reset true, records 0, events 0", "reset true, records 1, events 0"}
 		}
 		if !slices.Equal(got, want) {
-			t.Errorf("sync %v: got %q, want %q", resync, got, want)
+			t.Errorf("Watch(Sync: %v) = %q, want %q", resync, got, want)
 		}
 	}
 }
@@ -136,7 +136,7 @@ func TestMemoryWatchResumesAfterCompact(t *testing.T) {
 		}
 	}
 	store.Compact()
-	if u, err := first(t, store, lease.WatchRequest{After: at}); err != nil || len(u.Events) > 0 || u.Position.Index <= at.Index {
+	if u, err := firstUpdate(t, store, lease.WatchRequest{After: at}); err != nil || len(u.Events) > 0 || u.Position.Index <= at.Index {
 		t.Errorf("Watch() = %+v, %v; want a later position and no events", u, err)
 	}
 }
@@ -144,7 +144,7 @@ func TestMemoryWatchResumesAfterCompact(t *testing.T) {
 func TestMemoryWatchRejectsForeignPosition(t *testing.T) {
 	clock := newClock()
 	a, b := leasetest.NewMemory(clock), leasetest.NewMemory(clock)
-	if _, err := first(t, a, lease.WatchRequest{After: position(t, b)}); lease.CodeOf(err) != lease.CodeInvalid {
+	if _, err := firstUpdate(t, a, lease.WatchRequest{After: position(t, b)}); lease.CodeOf(err) != lease.CodeInvalid {
 		t.Errorf("Watch(position of another store) = %v, want INVALID", err)
 	}
 }
@@ -155,13 +155,13 @@ func TestMemoryWatchReturnsCopies(t *testing.T) {
 	_, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Attributes: map[string]string{"a": "1"}})
 	require.NoError(t, err)
 	for _, req := range []lease.WatchRequest{{After: at}, {Sync: true}} {
-		u, err := first(t, store, req)
+		u, err := firstUpdate(t, store, req)
 		require.NoError(t, err)
 		for _, r := range append(u.Records, recordsOf(u.Events)...) {
 			r.Attributes["a"] = "2"
 		}
 	}
-	u, err := first(t, store, lease.WatchRequest{After: at})
+	u, err := firstUpdate(t, store, lease.WatchRequest{After: at})
 	result, _ := store.Get(t.Context(), lease.GetRequest{Key: "k"})
 	if err != nil || u.Events[0].Record.Attributes["a"] != "1" || result.Record.Attributes["a"] != "1" {
 		t.Errorf("Watch() = %+v, %v and Get() = %+v, want unmodified attributes", u, err, result)

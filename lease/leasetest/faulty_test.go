@@ -123,7 +123,7 @@ func TestFaultyFailAllLastsUntilReplaced(t *testing.T) {
 	faulty.FailNext(leasetest.Renew, leasetest.Fault{Err: once})
 	for _, want := range []error{once, standing, standing} {
 		if err := callAll(t.Context(), faulty)[leasetest.Renew]; !errors.Is(err, want) {
-			t.Errorf("got %v, want %v", err, want)
+			t.Errorf("Renew() = %v, want %v", err, want)
 		}
 	}
 	faulty.FailAll(leasetest.Renew, leasetest.Fault{})
@@ -166,7 +166,7 @@ func TestFaultyDelays(t *testing.T) {
 		start := time.Now()
 		acquire(t, faulty, "k")
 		if took := time.Since(start); took != 3*time.Second {
-			t.Errorf("took %v, want 3s", took)
+			t.Errorf("Acquire() took %v, want 3s", took)
 		}
 	})
 }
@@ -194,7 +194,7 @@ func TestFaultyDelayHonorsContext(t *testing.T) {
 					t.Errorf("Acquire() = %v, want %v and DeadlineExceeded", err, c.want)
 				}
 				if took := time.Since(start); took != time.Second {
-					t.Errorf("took %v, want 1s", took)
+					t.Errorf("Acquire() took %v, want 1s", took)
 				}
 				if epoch := epochOf(t, faulty, "k"); epoch != c.epoch {
 					t.Errorf("epoch is %d, want %d", epoch, c.epoch)
@@ -227,7 +227,7 @@ func TestFaultyPartitionFailsInFlightCall(t *testing.T) {
 				wg.Wait()
 				faulty.Heal()
 				if !errors.Is(err, c.want) {
-					t.Errorf("got %v, want %v", err, c.want)
+					t.Errorf("Acquire() = %v, want %v", err, c.want)
 				}
 				if epoch := epochOf(t, faulty, "k"); epoch != c.epoch {
 					t.Errorf("epoch is %d, want %d", epoch, c.epoch)

@@ -87,7 +87,7 @@ func TestMemoryGlobalHistoryIsBounded(t *testing.T) {
 		require.NoError(t, err)
 		for _, e := range page.Entries {
 			if want := fmt.Sprintf("k%05d", next); e.Key != want {
-				t.Fatalf("got %s, want %s", e.Key, want)
+				t.Fatalf("History() key = %s, want %s", e.Key, want)
 			}
 			next++
 		}
@@ -117,7 +117,7 @@ func TestMemoryHistoryTokenOutlivesItsEntry(t *testing.T) {
 	}
 	second, err := store.History(t.Context(), lease.HistoryRequest{Key: "k", PageSize: 1, PageToken: first.NextPageToken})
 	if err != nil || len(second.Entries) != 1 || second.Entries[0].Epoch != 3 {
-		t.Errorf("got %+v, %v, want the grant of epoch 3", second.Entries, err)
+		t.Errorf("History() = %+v, %v; want the grant of epoch 3", second.Entries, err)
 	}
 }
 
@@ -165,7 +165,7 @@ func TestMemoryGrantsEachEpochOnce(t *testing.T) {
 	for key, epochs := range granted {
 		for epoch := uint64(1); epoch <= uint64(len(epochs)); epoch++ {
 			if epochs[epoch] != 1 {
-				t.Errorf("epoch %d of %s was granted %d times", epoch, key, epochs[epoch])
+				t.Errorf("epoch %d of %s was granted %d times, want once", epoch, key, epochs[epoch])
 			}
 		}
 	}
@@ -188,7 +188,7 @@ func contend(t *testing.T, store lease.Store, req lease.AcquireRequest) lease.Re
 	var lost *lease.LostError
 	check := func(err error) {
 		if err != nil && !errors.As(err, &lost) {
-			t.Errorf("epoch %d of %s: %v", epoch, req.Key, err)
+			t.Errorf("epoch %d of %s: %v, want nil or a LostError", epoch, req.Key, err)
 		}
 	}
 	_, err = store.Renew(ctx, lease.RenewRequest{Key: req.Key, Owner: req.Owner, Epoch: epoch, TTL: req.TTL})

@@ -42,7 +42,7 @@ func wantNoUpdate(t *testing.T, updates <-chan lease.WatchUpdate) {
 	synctest.Wait()
 	select {
 	case u := <-updates:
-		t.Errorf("got %+v, want no update", u)
+		t.Errorf("Watch() yielded %+v, want no update", u)
 	default:
 	}
 }
@@ -50,7 +50,7 @@ func wantNoUpdate(t *testing.T, updates <-chan lease.WatchUpdate) {
 func wantEvent(t *testing.T, u lease.WatchUpdate, kind lease.EventKind, key string) {
 	t.Helper()
 	if len(u.Events) != 1 || u.Events[0].Kind != kind || u.Events[0].Record.Key != key {
-		t.Errorf("want %q %v, got %+v", key, kind, u)
+		t.Errorf("Watch() yielded %+[3]v, want one %[2]v event for %[1]q", key, kind, u)
 	}
 }
 

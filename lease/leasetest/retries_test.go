@@ -146,17 +146,17 @@ func TestChecksDoNotMaskFaultsWithRetries(t *testing.T) {
 		}
 		for _, retried := range []int{0, 2} { // mutation 2 starts the second phase
 			bubble.Test(t, func(t *testing.T) {
-				s, lied := subject(healthy), false
+				s, faultInjected := subject(healthy), false
 				inner := s.Store
 				s.Retries = true
 				s.Store = &retryingStore{lost: func(mutation int) bool { return mutation == retried }, Store: leasetest.Override{
 					Store: inner,
 					OnGet: func(ctx context.Context, req lease.GetRequest) (lease.Result, error) {
 						result, err := inner.Get(ctx, req)
-						if !lied {
+						if !faultInjected {
 							result.Record.Epoch++
 						}
-						lied = true
+						faultInjected = true
 						return result, err
 					},
 				}}

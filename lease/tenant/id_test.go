@@ -26,14 +26,14 @@ func acmeUser(subject string) tenant.Identity {
 	return tenant.Identity{Issuer: "https://idp.example/acme", Subject: subject}
 }
 
-func derive(t *testing.T, key []byte, who tenant.Identity) string {
+func derive(t *testing.T, key []byte, identity tenant.Identity) string {
 	t.Helper()
-	id, err := tenant.DeriveID(key, who)
+	id, err := tenant.DeriveID(key, identity)
 	if err != nil {
-		t.Fatalf("DeriveID(%+v): %v", who, err)
+		t.Fatalf("DeriveID(%+v): %v", identity, err)
 	}
 	if err := tenant.ValidateID(id); err != nil {
-		t.Fatalf("DeriveID(%+v) returned an invalid ID: %v", who, err)
+		t.Fatalf("DeriveID(%+v) returned an invalid ID: %v", identity, err)
 	}
 	return id
 }
@@ -54,7 +54,7 @@ func wantInvalid(t *testing.T, err error, field string) {
 
 func TestDeriveIDKnownVector(t *testing.T) {
 	if got := derive(t, secret(), acmeUser("user-1")); got != knownID {
-		t.Errorf("got %s, want %s", got, knownID)
+		t.Errorf("DeriveID() = %s, want %s", got, knownID)
 	}
 }
 
@@ -65,7 +65,7 @@ func TestDeriveIDIsTruncatedHMAC(t *testing.T) {
 	want := fmt.Sprintf("t-%x", mac.Sum(nil)[:16])
 	for range 2 {
 		if got := derive(t, key, tenant.Identity{Issuer: "iss", Subject: "sub"}); got != want {
-			t.Errorf("got %s, want %s", got, want)
+			t.Errorf("DeriveID() = %s, want %s", got, want)
 		}
 	}
 }
@@ -89,22 +89,22 @@ func TestDeriveIDDistinguishesIdentities(t *testing.T) {
 }
 
 func TestDeriveIDAcceptsValidIdentities(t *testing.T) {
-	for name, who := range map[string]tenant.Identity{
+	for name, identity := range map[string]tenant.Identity{
 		"one byte":               {Issuer: "i", Subject: "s"},
 		"512 bytes":              {Issuer: strings.Repeat("i", 512), Subject: strings.Repeat("s", 512)},
 		"512 bytes in 256 runes": {Issuer: "i", Subject: strings.Repeat("é", 256)},
 		"beyond ASCII and BMP":   acmeUser("用户-é-😀"),
 		"line feed":              acmeUser("a\nb"),
 	} {
-		t.Run(name, func(t *testing.T) { derive(t, secret(), who) })
+		t.Run(name, func(t *testing.T) { derive(t, secret(), identity) })
 	}
 }
 
 func TestDeriveIDRejects(t *testing.T) {
 	for name, c := range map[string]struct {
-		key   []byte
-		who   tenant.Identity
-		field string
+		key      []byte
+		identity tenant.Identity
+		field    string
 	}{
 		"no key":                 {nil, acmeUser("user"), "key"},
 		"31 byte key":            {secret()[:31], acmeUser("user"), "key"},
@@ -122,7 +122,7 @@ func TestDeriveIDRejects(t *testing.T) {
 		"truncated character":    {secret(), acmeUser("\xe7\x94"), "subject"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			id, err := tenant.DeriveID(c.key, c.who)
+			id, err := tenant.DeriveID(c.key, c.identity)
 			wantInvalid(t, err, c.field)
 			if id != "" {
 				t.Errorf("DeriveID() returned %q with an error, want no ID", id)
@@ -190,7 +190,7 @@ func TestRefBuildsKeyAndPath(t *testing.T) {
 	ref := tenant.Ref{Organization: "acme", Tenant: knownID}
 	key, err := ref.LeaseKey()
 	if err != nil || key != "acme/"+knownID {
-		t.Errorf("LeaseKey() = %q, %v", key, err)
+		t.Errorf("LeaseKey() = %q, %v; want acme/%s", key, err, knownID)
 	}
 	root := filepath.Join(t.TempDir(), "state")
 	path, err := ref.StateRoot(root)

@@ -71,17 +71,17 @@ func TestNextVersionWaitsForAllMembers(t *testing.T) {
 		c := openClusterWith(t, 3, u.configure)
 		defer c.close()
 		l := c.leader()
-		for what, err := range useNextVersion(l) {
+		for operation, err := range useNextVersion(l) {
 			if e, ok := errors.AsType[*lease.NotSupportedError](err); !ok || !slices.Equal(e.Members, []string{"n2"}) {
-				t.Errorf("%s before the upgrade: %v", what, err)
+				t.Errorf("%s before the upgrade = %v, want a NotSupportedError naming n2", operation, err)
 			}
 		}
 		u.upgrade()
 		c.isolate(l) // the next opening entry must not lower the version
 		defer c.heal()
-		for what, err := range useNextVersion(c.leader(l)) {
+		for operation, err := range useNextVersion(c.leader(l)) {
 			if err != nil {
-				t.Errorf("%s after the upgrade: %v", what, err)
+				t.Errorf("%s after the upgrade = %v, want nil", operation, err)
 			}
 		}
 	})
@@ -98,11 +98,11 @@ func TestNextVersionIsUnavailableUntilSettingsAreLoaded(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		m := c.members[0]
 		if _, loaded := m.fsm.Settings(); loaded || !m.Elected() {
-			t.Errorf("settings loaded: %v, elected: %v", loaded, m.Elected())
+			t.Errorf("settings loaded: %v, elected: %v; want false, true", loaded, m.Elected())
 		}
-		for what, err := range useNextVersion(m) {
+		for operation, err := range useNextVersion(m) {
 			if !errors.Is(err, lease.ErrUnavailable) {
-				t.Errorf("%s: %v", what, err)
+				t.Errorf("%s before settings are loaded = %v, want ErrUnavailable", operation, err)
 			}
 		}
 		resume()
@@ -142,7 +142,7 @@ func TestNextVersionKeepsTheLongestTTL(t *testing.T) {
 			require.NoError(t, l.fsm.WriteBackup(&saved, fsm.BackupInfo{}))
 			b, err := fsm.ReadBackup(&saved, func(lease.Record) error { return nil })
 			if err != nil || b.Settings.EntryVersion != version || b.LongestTTL != time.Hour {
-				t.Errorf("backup at version %d: %+v, %v", version, b, err)
+				t.Errorf("ReadBackup() at version %d = %+v, %v; want that version and LongestTTL 1h", version, b, err)
 			}
 			u.upgrade()
 		}

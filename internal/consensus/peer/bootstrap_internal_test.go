@@ -12,16 +12,16 @@ import (
 func TestBootstrapDiscardsHandshakeAfterSettingsChange(t *testing.T) {
 	settings := fsm.DefaultSettings()
 	list := map[string]string{"n1": "a:1", "n2": "a:2", "n3": "a:3"}
-	all := map[string]string{"n1": "i1", "n2": "i2", "n3": "i3"}
-	decided := func(others func(h *Handshake)) bool {
+	incarnations := map[string]string{"n1": "i1", "n2": "i2", "n3": "i3"}
+	decided := func(modify func(h *Handshake)) bool {
 		f := newBootstrapper(&Identity{ID: "n1", Incarnation: "i1"}, BootstrapConfig{List: list, Settings: settings}, hclog.NewNullLogger())
 		handshake := func(id string) Handshake {
-			return Handshake{ID: id, Incarnation: all[id], Bootstrap: &BootstrapView{List: f.listed(), Handshaken: all, Settings: settings}}
+			return Handshake{ID: id, Incarnation: incarnations[id], Bootstrap: &BootstrapView{List: f.listed(), Handshaken: incarnations, Settings: settings}}
 		}
 		f.receive(handshake("n2"))
-		again := handshake("n2")
-		others(&again)
-		f.receive(again)
+		restarted := handshake("n2")
+		modify(&restarted)
+		f.receive(restarted)
 		f.receive(handshake("n3"))
 		f.decideLocked(Approval{ClusterID: f.newTable().ClusterID()})
 		members, _, err := f.outcome()
@@ -50,7 +50,7 @@ func TestBootstrapRequiresApprovalOfSameIncarnations(t *testing.T) {
 		f := open(incarnation)
 		f.decideLocked(approval)
 		if members, _, _ := f.outcome(); members.Exists() != want {
-			t.Errorf("the %s directory has the membership %+v", incarnation, members)
+			t.Errorf("%s directory: membership = %+v, want exists = %t", incarnation, members, want)
 		}
 	}
 }

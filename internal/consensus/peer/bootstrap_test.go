@@ -20,10 +20,10 @@ import (
 )
 
 // bootstrap runs a bootstrap on all given peers, and returns the result of each.
-func (ps *testPeers) bootstrap(ctx context.Context, who ...*testPeer) (members []peer.Membership, errs []error) {
-	members, errs = make([]peer.Membership, len(who)), make([]error, len(who))
+func (ps *testPeers) bootstrap(ctx context.Context, nodes ...*testPeer) (members []peer.Membership, errs []error) {
+	members, errs = make([]peer.Membership, len(nodes)), make([]error, len(nodes))
 	done := make(chan struct{})
-	for i, p := range who {
+	for i, p := range nodes {
 		go func() {
 			members[i], errs[i] = peer.Bootstrap(ctx, p.port, peer.BootstrapConfig{List: ps.addrs, Settings: cmp.Or(p.settings, fsm.DefaultSettings())})
 			if errs[i] == nil {
@@ -32,12 +32,12 @@ func (ps *testPeers) bootstrap(ctx context.Context, who ...*testPeer) (members [
 			done <- struct{}{}
 		}()
 	}
-	for left := len(who); left > 0; {
+	for left := len(nodes); left > 0; {
 		select {
 		case <-done:
 			left--
 		case <-time.After(50 * time.Millisecond):
-			if port := who[len(who)-1].port; len(port.MissingPeers()) == 0 {
+			if port := nodes[len(nodes)-1].port; len(port.MissingPeers()) == 0 {
 				_, _ = port.Init(ctx, lease.InitRequest{}) // the bootstraps report the outcome
 			}
 		}
@@ -45,19 +45,19 @@ func (ps *testPeers) bootstrap(ctx context.Context, who ...*testPeer) (members [
 	return members, errs
 }
 
-func within(t *testing.T, d time.Duration) context.Context {
+func timeoutContext(t *testing.T, d time.Duration) context.Context {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), d)
 	t.Cleanup(cancel)
 	return ctx
 }
 
-func (ps *testPeers) mustBootstrap(who ...*testPeer) {
+func (ps *testPeers) mustBootstrap(nodes ...*testPeer) {
 	ps.t.Helper()
-	members, errs := ps.bootstrap(within(ps.t, time.Minute), who...)
-	for i := range who {
+	members, errs := ps.bootstrap(timeoutContext(ps.t, time.Minute), nodes...)
+	for i := range nodes {
 		if errs[i] != nil || members[i].ClusterID() != members[0].ClusterID() {
-			ps.t.Fatalf("%s: %v, %v", who[i].identity.ID, members[i], errs[i])
+			ps.t.Fatalf("Bootstrap(%s) = %v, %v; want the same cluster on all nodes", nodes[i].identity.ID, members[i], errs[i])
 		}
 	}
 }
@@ -67,14 +67,14 @@ func TestBootstrapFormsOneCluster(t *testing.T) {
 	all := []*testPeer{ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t)), ps.open("n3", memdir.New(t))}
 	ps.mustBootstrap(all...)
 	for _, p := range all {
-		again, err := peer.OpenIdentity(p.dir, p.identity.ID)
-		if err != nil || again.ClusterID() != all[0].identity.ClusterID() || again.StartCount != 2 {
-			t.Errorf("%s after a restart: %+v, %v", p.identity.ID, again, err)
+		reopened, err := peer.OpenIdentity(p.dir, p.identity.ID)
+		if err != nil || reopened.ClusterID() != all[0].identity.ClusterID() || reopened.StartCount != 2 {
+			t.Errorf("OpenIdentity(%s) after a restart = %+v, %v; want the same cluster and start count 2", p.identity.ID, reopened, err)
 		}
 		for id := range ps.addrs {
-			if conn, err := p.port.Dial(within(t, 10*time.Second), id, peer.PurposeCall); id != p.identity.ID {
+			if conn, err := p.port.Dial(timeoutContext(t, 10*time.Second), id, peer.PurposeCall); id != p.identity.ID {
 				if err != nil {
-					t.Errorf("%s dials %s: %v", p.identity.ID, id, err)
+					t.Errorf("%s: Dial(%s) = %v, want nil", p.identity.ID, id, err)
 				} else {
 					_ = conn.Close()
 				}
@@ -82,17 +82,17 @@ func TestBootstrapFormsOneCluster(t *testing.T) {
 		}
 	}
 	if got := all[0].port.APIAddr("n2"); got != "api-of-n2" {
-		t.Errorf("API address of n2 at n1 = %q", got)
+		t.Errorf("API address of n2 at n1 = %q, want api-of-n2", got)
 	}
 }
 
 func TestBootstrapWaitsForAllNodes(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
 	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))
-	_, errs := ps.bootstrap(within(t, time.Second), n1, n2)
+	_, errs := ps.bootstrap(timeoutContext(t, time.Second), n1, n2)
 	for _, err := range errs {
 		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "n3") {
-			t.Errorf("unexpected result: error = %v", err)
+			t.Errorf("Bootstrap() without n3 = %v, want DeadlineExceeded naming n3", err)
 		}
 	}
 }
@@ -104,10 +104,10 @@ func TestWipedNodesCannotBootstrapASecondCluster(t *testing.T) {
 	all[0].close()
 	all[1].close()
 	wiped := []*testPeer{ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))}
-	_, errs := ps.bootstrap(within(t, time.Minute), wiped...)
+	_, errs := ps.bootstrap(timeoutContext(t, time.Minute), wiped...)
 	for i, err := range errs {
 		if err == nil || !strings.Contains(err.Error(), "another data directory") {
-			t.Errorf("%s: %v", wiped[i].identity.ID, err)
+			t.Errorf("Bootstrap(wiped %s) = %v, want an error about another data directory", wiped[i].identity.ID, err)
 		}
 	}
 }
@@ -126,7 +126,7 @@ func TestBootstrapAdoptsMembershipAfterCrash(t *testing.T) {
 	}
 	ps.mustBootstrap(n3)
 	if n3.identity.ClusterID() != n1.identity.ClusterID() {
-		t.Errorf("n3 is in cluster %q, n1 in %q", n3.identity.ClusterID(), n1.identity.ClusterID())
+		t.Errorf("n3 is in cluster %q, n1 in %q; want the same cluster", n3.identity.ClusterID(), n1.identity.ClusterID())
 	}
 }
 
@@ -148,8 +148,8 @@ func TestBootstrapSettingsOverrideLaterFlags(t *testing.T) {
 	all[2].settings.MaxKeys = 5
 	ps.mustBootstrap(all[2])
 	for _, p := range all {
-		if kept, err := peer.ReadIdentity(p.dir); err != nil || kept.Settings != agreed {
-			t.Errorf("%s stored %+v, %v", p.identity.ID, kept, err)
+		if stored, err := peer.ReadIdentity(p.dir); err != nil || stored.Settings != agreed {
+			t.Errorf("ReadIdentity(%s) = %+v, %v; want settings %+v", p.identity.ID, stored, err, agreed)
 		}
 	}
 }
@@ -173,11 +173,11 @@ func TestBootstrapRejectsRestartWithOtherSettings(t *testing.T) {
 	// The error of n1 need not name the difference: a late handshake of the first start of n2 hides it
 	// until the next round.
 	if err := n1.stop(); !errors.Is(err, context.Canceled) {
-		t.Errorf("n1: %v", err)
+		t.Errorf("Bootstrap(n1) = %v, want Canceled", err)
 	}
 	for _, f := range all[1:] {
 		if err := f.stop(); err == nil || !strings.Contains(err.Error(), "--max-keys is ") || !strings.Contains(err.Error(), "5 at n2") {
-			t.Errorf("%s: %v", f.identity.ID, err)
+			t.Errorf("Bootstrap(%s) = %v, want an error naming the --max-keys of n2", f.identity.ID, err)
 		}
 	}
 }
@@ -233,23 +233,23 @@ func TestBootstrapRejectsMemberListMismatch(t *testing.T) {
 			n1, n2 := ps.open("n1", memdir.New(t)), other.openAt("n2", ps.addrs["n2"], memdir.New(t))
 			ctx, stop := context.WithCancel(t.Context())
 			began := time.Now()
-			var founding sync.WaitGroup
-			defer founding.Wait()
+			var bootstraps sync.WaitGroup
+			defer bootstraps.Wait()
 			defer stop()
 			for peers, port := range map[*testPeers]*testPeer{ps: n1, other: n2} {
-				founding.Go(func() {
+				bootstraps.Go(func() {
 					if _, errs := peers.bootstrap(ctx, port); !errors.Is(errs[0], context.Canceled) {
-						t.Errorf("Bootstrap() = %v", errs[0])
+						t.Errorf("Bootstrap() = %v, want Canceled", errs[0])
 					}
 				})
 			}
 			polltest.Eventually(t, time.Minute, "a warning", func() bool { return strings.Contains(log.String()+otherLog.String(), "[WARN]") })
-			<-within(t, 2*time.Second).Done() // time for redundant dials and warnings
+			<-timeoutContext(t, 2*time.Second).Done() // time for redundant dials and warnings
 			if dials, seconds := ps.dials.Load()+other.dials.Load(), time.Since(began).Seconds(); float64(dials) > 30*seconds {
-				t.Errorf("too many dials: %d in %.1f s", dials, seconds)
+				t.Errorf("%d dials in %.1f s, want at most 30 per second", dials, seconds)
 			}
 			if text := log.String() + otherLog.String(); strings.Count(text, "[WARN]") > 8 {
-				t.Errorf("unexpected log output:\n%.3000s", text)
+				t.Errorf("log has more than 8 warnings:\n%.3000s", text)
 			}
 		})
 	}

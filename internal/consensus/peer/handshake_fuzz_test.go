@@ -52,7 +52,7 @@ func FuzzHandshake(f *testing.F) {
 		rest := bytes.NewReader(append(frame, "rest"...))
 		h, err := readHandshake(rest)
 		if rest.Len() != len("rest") {
-			t.Fatalf("handshake consumed trailing data: %d bytes left", rest.Len())
+			t.Fatalf("readHandshake() left %d bytes, want 4", rest.Len())
 		}
 		if err != nil {
 			return
@@ -67,7 +67,7 @@ func FuzzHandshake(f *testing.F) {
 		got, err := port.respond(server)
 		_ = server.Close()
 		if err == nil && !reflect.DeepEqual(got, h) {
-			t.Errorf("read once as %+v and once as %+v", h, got)
+			t.Errorf("readHandshake() = %+v, respond() = %+v; want them equal", h, got)
 		}
 		if err == nil && port.listeners[got.Purpose] != nil && !port.membership().Has(got.ID, got.Incarnation) { // it may have sent a newer one
 			t.Errorf("accepted non-member %+v", got)

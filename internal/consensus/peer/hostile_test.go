@@ -24,10 +24,10 @@ import (
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
-// secured returns a node certificate from a new CA.
-func secured(t *testing.T, name string) *peer.Security {
+// certFromNewCA returns a node certificate from a new CA.
+func certFromNewCA(t *testing.T, name string) *peer.Security {
 	t.Helper()
-	return issued(t, newCA(t), name)
+	return issueCert(t, newCA(t), name)
 }
 
 // newCA creates a CA and returns its directory.
@@ -38,8 +38,8 @@ func newCA(t *testing.T) string {
 	return dir
 }
 
-// issued returns a node certificate from the CA in dir.
-func issued(t *testing.T, dir, name string) *peer.Security {
+// issueCert returns a node certificate from the CA in dir.
+func issueCert(t *testing.T, dir, name string) *peer.Security {
 	t.Helper()
 	require.NoError(t, certs.Issue(dir, certs.Request{Name: name, Hosts: []string{"127.0.0.1"}}, time.Now()))
 	cert, key := certs.Paths(dir, name)
@@ -56,13 +56,13 @@ func TestTLSMismatchIsReportedOnBothSides(t *testing.T) {
 	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))
 	ps.mustBootstrap(n1, n2)
 	n1.close()
-	ps.security = map[string]*peer.Security{"n1": secured(t, "n1")}
+	ps.security = map[string]*peer.Security{"n1": certFromNewCA(t, "n1")}
 	n1 = ps.open("n1", n1.dir)
-	if _, err := n2.port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft); err == nil || !strings.Contains(err.Error(), "peer does not use TLS, which this node requires") {
-		t.Errorf("the node without TLS: %v", err)
+	if _, err := n2.port.Dial(timeoutContext(t, 10*time.Second), "n1", peer.PurposeRaft); err == nil || !strings.Contains(err.Error(), "peer does not use TLS, which this node requires") {
+		t.Errorf("Dial() without TLS = %v, want an error that TLS is required", err)
 	}
-	if _, err := n1.port.Dial(within(t, 10*time.Second), "n2", peer.PurposeRaft); err == nil || !strings.Contains(err.Error(), "does not use TLS: configure") {
-		t.Errorf("the node with TLS: %v", err)
+	if _, err := n1.port.Dial(timeoutContext(t, 10*time.Second), "n2", peer.PurposeRaft); err == nil || !strings.Contains(err.Error(), "does not use TLS: configure") {
+		t.Errorf("Dial() with TLS = %v, want an error that the peer does not use TLS", err)
 	}
 	for _, warning := range []string{"[WARN]  rejected peer connection: peer does not use TLS", "[WARN]  rejected peer connection: peer uses TLS"} {
 		// A node logs after it responds.
@@ -74,7 +74,7 @@ func TestTLSMismatchIsReportedOnBothSides(t *testing.T) {
 // certificate of that member. The response reveals nothing about the cluster, and the member is not locked out.
 func TestHandshakeRejectsForgery(t *testing.T) {
 	ps, ca := newPeers(t, "n1", "n2"), newCA(t)
-	ps.security = map[string]*peer.Security{"n1": issued(t, ca, "n1"), "n2": issued(t, ca, "n2")}
+	ps.security = map[string]*peer.Security{"n1": issueCert(t, ca, "n1"), "n2": issueCert(t, ca, "n2")}
 	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))
 	ps.mustBootstrap(n1, n2)
 	n2.close() // or it would respond instead of the forger
@@ -82,19 +82,19 @@ func TestHandshakeRejectsForgery(t *testing.T) {
 	for name, config := range map[string]*tls.Config{
 		"no TLS":         nil,
 		"no certificate": {},
-		"another CA":     secured(t, "n2").Source.Client(),
-		"another name":   issued(t, ca, "n9").Source.Client(),
+		"another CA":     certFromNewCA(t, "n2").Source.Client(),
+		"another name":   issueCert(t, ca, "n9").Source.Client(),
 	} {
 		for _, forged.Purpose = range []peer.Purpose{peer.PurposeRaft, peer.PurposeCall, peer.PurposeBootstrap, peer.PurposeIdentify, peer.PurposeProbe, peer.PurposeJoin} {
 			result := sendHandshake(t, n1.addr, config, forged)
 			if result != "" && !strings.Contains(result, "certificate") || strings.Contains(result, forged.Cluster) {
-				t.Errorf("%s, %s: %q", name, forged.Purpose, result)
+				t.Errorf("%s, %s: response = %q, want none, or a certificate error without the cluster ID", name, forged.Purpose, result)
 			}
 		}
 	}
-	conn, err := ps.open("n2", n2.dir).port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft)
+	conn, err := ps.open("n2", n2.dir).port.Dial(timeoutContext(t, 10*time.Second), "n1", peer.PurposeRaft)
 	if err != nil {
-		t.Fatalf("the member: %v", err)
+		t.Fatalf("Dial() by the real member = %v, want nil", err)
 	}
 	_ = conn.Close()
 }
@@ -119,13 +119,13 @@ func sendHandshake(t *testing.T, addr string, config *tls.Config, h peer.Handsha
 	return string(result)
 }
 
-// recorded is a connection that records what is written to it.
-type recorded struct {
+// recordingConn is a connection that records what is written to it.
+type recordingConn struct {
 	net.Conn
 	sent *logtest.Buffer
 }
 
-func (r recorded) Write(b []byte) (int, error) {
+func (r recordingConn) Write(b []byte) (int, error) {
 	_, _ = r.sent.Write(b)
 	return r.Conn.Write(b)
 }
@@ -140,12 +140,12 @@ func TestHandshakeRejectsReplay(t *testing.T) {
 	n2.close()
 	ps.dial = func(ctx context.Context, addr string) (net.Conn, error) {
 		conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", addr)
-		return recorded{conn, sent}, err
+		return recordingConn{conn, sent}, err
 	}
 	connect := func() {
 		t.Helper()
 		n2 = ps.open("n2", n2.dir)
-		conn, err := n2.port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft)
+		conn, err := n2.port.Dial(timeoutContext(t, 10*time.Second), "n1", peer.PurposeRaft)
 		require.NoError(t, err)
 		_ = conn.Close()
 		n2.close()
@@ -168,13 +168,13 @@ func TestHandshakeRejectsReplay(t *testing.T) {
 		return string(result)
 	}
 	if result := replay(); !strings.Contains(result, "a later start was seen") {
-		t.Errorf("without TLS: %q", result)
+		t.Errorf("replay without TLS = %q, want a rejection citing a later start", result)
 	}
 	n1.close()
-	ps.security = map[string]*peer.Security{"n1": secured(t, "n1")}
+	ps.security = map[string]*peer.Security{"n1": certFromNewCA(t, "n1")}
 	n1 = ps.open("n1", n1.dir)
 	if result := replay(); !strings.Contains(result, "requires") || strings.Contains(result, "membership") {
-		t.Errorf("with TLS: %q", result)
+		t.Errorf("replay with TLS = %q, want a TLS rejection without the membership", result)
 	}
 }
 
@@ -186,18 +186,18 @@ func TestSlowHandshakesDoNotBlockPeers(t *testing.T) {
 	ps.mustBootstrap(n1, n2)
 	head := binary.BigEndian.AppendUint32([]byte("LNP2"), 64<<10) // the maximum size
 	var slow []net.Conn
-	for _, begun := range []string{"", "L", string(head), string(head) + `{"id":"` + strings.Repeat("n", 60_000), "\x16\x03\x01"} {
+	for _, partial := range []string{"", "L", string(head), string(head) + `{"id":"` + strings.Repeat("n", 60_000), "\x16\x03\x01"} {
 		for range 20 {
 			conn, err := net.Dial("tcp", n1.addr)
 			require.NoError(t, err)
 			defer conn.Close()
-			if _, err := io.WriteString(conn, begun); err != nil {
+			if _, err := io.WriteString(conn, partial); err != nil {
 				t.Fatal(err)
 			}
 			slow = append(slow, conn)
 		}
 	}
-	conn, err := n2.port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft)
+	conn, err := n2.port.Dial(timeoutContext(t, 10*time.Second), "n1", peer.PurposeRaft)
 	if err != nil {
 		t.Fatalf("Dial() during slow handshakes: %v", err)
 	}
@@ -210,6 +210,6 @@ func TestSlowHandshakesDoNotBlockPeers(t *testing.T) {
 	}
 	_ = conn.SetReadDeadline(time.Now().Add(10 * time.Millisecond))
 	if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Errorf("the connection of the peer: %v", err)
+		t.Errorf("Read() on the peer's connection = %v, want a timeout on an open connection", err)
 	}
 }

@@ -20,6 +20,6 @@ func TestIdentityWriteIsRetried(t *testing.T) {
 	}
 	require.NoError(t, errors.Join(os.Remove(obstacle), identity.update(members), identity.setLastStart("n2", start)))
 	if stored, err := ReadIdentity(dir); err != nil || !stored.Membership.Exists() || stored.LastStarts["n2"] != start {
-		t.Errorf("the file has %+v: %v", stored, err)
+		t.Errorf("ReadIdentity() = %+v, %v; want the membership and the last start of n2", stored, err)
 	}
 }

@@ -27,11 +27,11 @@ func TestIdentityRejects(t *testing.T) {
 	path := filepath.Join(dir, "identity.json")
 	for _, c := range []struct{ name, id, content, want string }{
 		{"another node", "n2", "", `belongs to node "n1"`},
-		{"a newer format", "n1", seal(`{"format": 6, "id": "n1", "new": "x", "checksum": ""}`), "has format 6"},
-		{"corrupt newer format", "n1", strings.Replace(seal(`{"format": 6, "id": "n1", "new": "x", "checksum": ""}`), "x", "y", 1), "corrupt"},
-		{"older format", "n1", seal(`{"format": 1, "id": "n1", "checksum": ""}`), "has format 1"},
-		{"the format with the old keys", "n1", seal(`{"format": 4, "id": "n1", "starts": 1, "boot": "b", "checksum": ""}`), "has format 4"},
-		{"other white space", "n1", seal(`{"format": 5,"id": "n1", "incarnation": "x", "start_count": 1, "process_nonce": "b", "checksum": ""}`), "corrupt"},
+		{"a newer format", "n1", withChecksum(`{"format": 6, "id": "n1", "new": "x", "checksum": ""}`), "has format 6"},
+		{"corrupt newer format", "n1", strings.Replace(withChecksum(`{"format": 6, "id": "n1", "new": "x", "checksum": ""}`), "x", "y", 1), "corrupt"},
+		{"older format", "n1", withChecksum(`{"format": 1, "id": "n1", "checksum": ""}`), "has format 1"},
+		{"the format with the old keys", "n1", withChecksum(`{"format": 4, "id": "n1", "starts": 1, "boot": "b", "checksum": ""}`), "has format 4"},
+		{"other white space", "n1", withChecksum(`{"format": 5,"id": "n1", "incarnation": "x", "start_count": 1, "process_nonce": "b", "checksum": ""}`), "corrupt"},
 		{"no checksum", "n1", `{"format":2,"id":"n1","incarnation":"x","start_count":1}`, "corrupt"},
 		{"damage", "n1", `{"format":2,`, "corrupt"},
 		{"no incarnation", "n1", `{"format":2,"id":"n1"}`, "corrupt"},
@@ -40,7 +40,7 @@ func TestIdentityRejects(t *testing.T) {
 			require.NoError(t, os.WriteFile(path, []byte(c.content), 0o600))
 		}
 		if _, err := peer.OpenIdentity(dir, c.id); err == nil || !strings.Contains(err.Error(), c.want) {
-			t.Errorf("%s: %v", c.name, err)
+			t.Errorf("OpenIdentity(%s) = %v, want an error containing %q", c.name, err, c.want)
 		}
 	}
 	lost := t.TempDir()
@@ -52,13 +52,13 @@ func TestIdentityRejects(t *testing.T) {
 	emptied := t.TempDir()
 	require.NoError(t, os.MkdirAll(filepath.Join(emptied, "snapshots", "2-2983-1798127853330"), 0o700))
 	if _, err := peer.OpenIdentity(emptied, "n1"); err == nil || !strings.Contains(err.Error(), "contains a snapshot") {
-		t.Errorf("a snapshot without an identity: %v", err)
+		t.Errorf("OpenIdentity() with only a snapshot = %v, want an error about the snapshot", err)
 	}
 }
 
 func TestLostLogIsRejected(t *testing.T) {
 	dir, other := t.TempDir(), t.TempDir()
-	begin := func(dir string) error {
+	startNode := func(dir string) error {
 		identity, err := peer.OpenIdentity(dir, "n1")
 		if err != nil {
 			return err
@@ -66,10 +66,10 @@ func TestLostLogIsRejected(t *testing.T) {
 		if err := identity.Join(peer.InitialMembership(peer.Table{{ID: "n1", Addr: "a", Incarnation: identity.Incarnation}}), fsm.DefaultSettings()); err != nil {
 			return err
 		}
-		ended := func(err error) { t.Errorf("storage: %v", err) }
+		onFailure := func(err error) { t.Errorf("storage: %v", err) }
 		stores, err := storage.Open(storage.Config{
 			Dir: dir, Initialized: identity.Joined, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
-			OnFailure: ended, OnHang: ended, IsLeader: func() bool { return false },
+			OnFailure: onFailure, OnHang: onFailure, IsLeader: func() bool { return false },
 		})
 		if err != nil {
 			return err
@@ -77,17 +77,17 @@ func TestLostLogIsRejected(t *testing.T) {
 		return errors.Join(raftnet.InitLog(identity, raftnet.Stores{Logs: stores.Logs, Stable: stores.Stable, Snapshots: stores.Snapshots}), stores.Close())
 	}
 	for i := range 2 {
-		if err := errors.Join(begin(dir), begin(other)); err != nil {
+		if err := errors.Join(startNode(dir), startNode(other)); err != nil {
 			t.Fatalf("start %d: %v", i, err)
 		}
 	}
 	require.NoError(t, os.Remove(filepath.Join(dir, storage.LogFile)))
-	if err := begin(dir); err == nil || !strings.Contains(err.Error(), "missing") {
-		t.Errorf("an empty log: %v", err)
+	if err := startNode(dir); err == nil || !strings.Contains(err.Error(), "missing") {
+		t.Errorf("start without a log = %v, want an error that it is missing", err)
 	}
 	require.NoError(t, os.Rename(filepath.Join(other, storage.LogFile), filepath.Join(dir, storage.LogFile)))
-	if err := begin(dir); err == nil || !strings.Contains(err.Error(), "another data directory") {
-		t.Errorf("the log of another directory: %v", err)
+	if err := startNode(dir); err == nil || !strings.Contains(err.Error(), "another data directory") {
+		t.Errorf("start with a foreign log = %v, want an error about another data directory", err)
 	}
 }
 
@@ -100,22 +100,22 @@ func TestIdentityCorruptionIsDetected(t *testing.T) {
 	good, err := os.ReadFile(path)
 	require.NoError(t, err)
 	for offset := range good {
-		for name, bad := range map[string][]byte{"cut": good[:offset], "flipped": flip(good, offset)} {
+		for name, bad := range map[string][]byte{"cut": good[:offset], "flipped": flipBit(good, offset)} {
 			require.NoError(t, os.WriteFile(path, bad, 0o600))
 			if _, err := peer.ReadIdentity(dir); err == nil || errors.Is(err, os.ErrNotExist) {
-				t.Errorf("%s at %d: %v", name, offset, err)
+				t.Errorf("ReadIdentity(%s at %d) = %v, want a corruption error", name, offset, err)
 			}
 		}
 	}
 }
 
-// seal fills in the checksum of an identity.
-func seal(text string) string {
+// withChecksum fills in the checksum of an identity.
+func withChecksum(text string) string {
 	sum := sha256.Sum256([]byte(text))
 	return strings.Replace(text, `"checksum": ""`, `"checksum": "`+hex.EncodeToString(sum[:])+`"`, 1) + "\n"
 }
 
-func flip(good []byte, offset int) []byte {
+func flipBit(good []byte, offset int) []byte {
 	bad := append([]byte{}, good...)
 	bad[offset] ^= 1 << (offset % 8)
 	return bad

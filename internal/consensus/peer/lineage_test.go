@@ -25,7 +25,7 @@ func TestStaleCopyIsRejectedAfterRestarts(t *testing.T) {
 	connect := func(dir string) error {
 		n2 := ps.open("n2", dir)
 		defer n2.close()
-		conn, err := n2.port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft)
+		conn, err := n2.port.Dial(timeoutContext(t, 10*time.Second), "n1", peer.PurposeRaft)
 		if err == nil {
 			err = conn.Close()
 		}
@@ -33,17 +33,17 @@ func TestStaleCopyIsRejectedAfterRestarts(t *testing.T) {
 	}
 	for range 2 {
 		if err := connect(dir); err != nil {
-			t.Fatalf("original directory: %v", err)
+			t.Fatalf("Dial() from the original directory = %v, want nil", err)
 		}
 	}
 	for start := range 5 {
 		var rejected *peer.RejectedError
 		if err := connect(copyDir(t, old)); !errors.As(err, &rejected) || !strings.Contains(err.Error(), "copy") {
-			t.Errorf("start %d of the copy: %v", start+1, err)
+			t.Errorf("Dial() at start %d of the copy = %v, want a RejectedError about the copy", start+1, err)
 		}
 		ps.open("n2", old).close() // without contacting a member, which would mark it
 	}
 	if err := connect(dir); err != nil {
-		t.Errorf("original directory, after its copy: %v", err)
+		t.Errorf("Dial() from the original directory after its copy = %v, want nil", err)
 	}
 }

@@ -118,30 +118,30 @@ func TestUnknownMembersAreRejectedInBothDirections(t *testing.T) {
 		},
 		"a later start": func(i *peer.Identity) { i.StartCount = 0 },
 	}
-	met, err := all[0].port.Dial(within(t, 10*time.Second), "n3", peer.PurposeCall)
+	firstConn, err := all[0].port.Dial(timeoutContext(t, 10*time.Second), "n3", peer.PurposeCall)
 	require.NoError(t, err)
-	_ = met.Close()
+	_ = firstConn.Close()
 	all[2].close()
 	for want, change := range rejections {
-		stranger := reopen(change)
+		nonMember := reopen(change)
 		var dialer net.Dialer
-		stranger.port = peer.OpenPort(peer.PortConfig{
-			Identity: stranger.identity, Listener: listen(t, ps.addrs["n3"]), Logger: hclog.NewNullLogger(),
+		nonMember.port = peer.OpenPort(peer.PortConfig{
+			Identity: nonMember.identity, Listener: listen(t, ps.addrs["n3"]), Logger: hclog.NewNullLogger(),
 			Dial: func(ctx context.Context, addr string) (net.Conn, error) {
 				ps.dials.Add(1)
 				return dialer.DialContext(ctx, "tcp", addr)
 			},
 			AddrOf: func(id string) (string, bool) { addr, ok := ps.addrs[id]; return addr, ok },
 		})
-		stranger.port.Serve(stranger.identity.Current())
+		nonMember.port.Serve(nonMember.identity.Current())
 		var rejected *peer.RejectedError
-		if _, err := all[0].port.Dial(within(t, 10*time.Second), "n3", peer.PurposeRaft); !errors.As(err, &rejected) {
-			t.Errorf("%s: a member dials the non-member: %v", want, err)
+		if _, err := all[0].port.Dial(timeoutContext(t, 10*time.Second), "n3", peer.PurposeRaft); !errors.As(err, &rejected) {
+			t.Errorf("%s: Dial() to the non-member = %v, want a RejectedError", want, err)
 		}
-		if _, err := stranger.port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft); !errors.As(err, &rejected) || !strings.Contains(err.Error(), want) && want != "belongs to cluster" {
-			t.Errorf("%s: the non-member dials a member: %v", want, err)
+		if _, err := nonMember.port.Dial(timeoutContext(t, 10*time.Second), "n1", peer.PurposeRaft); !errors.As(err, &rejected) || !strings.Contains(err.Error(), want) && want != "belongs to cluster" {
+			t.Errorf("%s: Dial() by the non-member = %v, want a RejectedError with that reason", want, err)
 		}
-		stranger.close()
+		nonMember.close()
 	}
 }
 
@@ -162,9 +162,9 @@ func TestPortSurvivesNoise(t *testing.T) {
 		}
 		_ = conn.Close()
 	}
-	conn, err := n2.port.Dial(within(t, 10*time.Second), "n1", peer.PurposeCall)
+	conn, err := n2.port.Dial(timeoutContext(t, 10*time.Second), "n1", peer.PurposeCall)
 	if err != nil {
-		t.Fatalf("after the noise: %v", err)
+		t.Fatalf("Dial() after invalid input = %v, want nil", err)
 	}
 	_ = conn.Close()
 }
@@ -178,12 +178,12 @@ func TestCopyOfRunningNodeIsRejected(t *testing.T) {
 	elsewhere := &testPeers{t: t, addrs: map[string]string{"n1": ps.addrs["n1"], "n2": ps.addrs["n2"], "n3": newPeers(t, "n3").addrs["n3"]}}
 	copied := elsewhere.open("n3", copyDir(t, all[2].dir))
 	var rejected *peer.RejectedError
-	if _, err := copied.port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft); !errors.As(err, &rejected) || !strings.Contains(err.Error(), "another process is running") {
-		t.Errorf("the copy dials a member: %v", err)
+	if _, err := copied.port.Dial(timeoutContext(t, 10*time.Second), "n1", peer.PurposeRaft); !errors.As(err, &rejected) || !strings.Contains(err.Error(), "another process is running") {
+		t.Errorf("Dial() by the copy = %v, want a RejectedError about another process", err)
 	}
-	conn, err := all[2].port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft)
+	conn, err := all[2].port.Dial(timeoutContext(t, 10*time.Second), "n1", peer.PurposeRaft)
 	if err != nil {
-		t.Fatalf("the original dials a member: %v", err)
+		t.Fatalf("Dial() by the original = %v, want nil", err)
 	}
 	_ = conn.Close()
 }
@@ -197,7 +197,7 @@ func TestOlderCopyIsRejected(t *testing.T) {
 	older := copyDir(t, n2.dir)
 	connect := func() {
 		t.Helper()
-		conn, err := n2.port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft)
+		conn, err := n2.port.Dial(timeoutContext(t, 10*time.Second), "n1", peer.PurposeRaft)
 		require.NoError(t, err)
 		_ = conn.Close()
 	}
@@ -208,11 +208,11 @@ func TestOlderCopyIsRejected(t *testing.T) {
 	n1.close()
 	n1 = ps.open("n1", n1.dir)
 	n2 = ps.open("n2", older) // the second start of the copy
-	if _, err := n2.port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft); err == nil || !strings.Contains(err.Error(), "copy of its data directory") {
-		t.Errorf("the same start of a copy: %v", err)
+	if _, err := n2.port.Dial(timeoutContext(t, 10*time.Second), "n1", peer.PurposeRaft); err == nil || !strings.Contains(err.Error(), "copy of its data directory") {
+		t.Errorf("Dial() by a copy with the same start count = %v, want an error about the copy", err)
 	}
-	if _, err := n1.port.Dial(within(t, 10*time.Second), "n2", peer.PurposeRaft); err == nil {
-		t.Error("a member dials the copy")
+	if _, err := n1.port.Dial(timeoutContext(t, 10*time.Second), "n2", peer.PurposeRaft); err == nil {
+		t.Error("Dial() to the copy succeeded, want an error")
 	}
 }
 
@@ -267,6 +267,6 @@ func TestCloseClosesPooledConnections(t *testing.T) {
 	}()
 	require.NoError(t, errors.Join(from.TimeoutNow("n2", "n2", &raft.TimeoutNowRequest{}, &raft.TimeoutNowResponse{}), from.Close()))
 	if err := (*latest.Load()).Close(); !errors.Is(err, net.ErrClosed) {
-		t.Errorf("the pooled connection was still open: %v", err)
+		t.Errorf("Close() of the pooled connection = %v, want ErrClosed", err)
 	}
 }

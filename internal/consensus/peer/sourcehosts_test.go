@@ -43,7 +43,7 @@ func (h *hostsFile) dial(ctx context.Context, name string) (net.Conn, error) {
 // connect connects to another node as raft does.
 func (p *testPeer) connect(t *testing.T, id string) error {
 	t.Helper()
-	conn, err := p.port.Dial(within(t, 10*time.Second), id, peer.PurposeRaft)
+	conn, err := p.port.Dial(timeoutContext(t, 10*time.Second), id, peer.PurposeRaft)
 	if err == nil {
 		_ = conn.Close()
 	}
@@ -87,10 +87,10 @@ func TestDialFallsBackToSourceHost(t *testing.T) {
 	hosts.set(sourceOfN2, "")
 	hosts.set(nameOfN2, n2.addr)
 	if err := n1.connect(t, "n2"); err == nil {
-		t.Error("n2 is reached at its old address")
+		t.Error("Dial() to the stale source host succeeded, want an error")
 	}
 	if err := n1.connect(t, "n2"); err != nil {
-		t.Errorf("the name is not tried again: %v", err)
+		t.Errorf("Dial() after the source host failed = %v, want success by name", err)
 	}
 }
 
@@ -105,7 +105,7 @@ func TestDialDoesNotFallBackAfterConnectionRefused(t *testing.T) {
 	hosts.set(sourceOfN2, "")
 	for range 3 {
 		if err := n1.connect(t, "n2"); !errors.Is(err, syscall.ECONNREFUSED) {
-			t.Errorf("n1 dials n2: %v", err)
+			t.Errorf("Dial() to a stopped peer = %v, want ECONNREFUSED", err)
 		}
 	}
 }

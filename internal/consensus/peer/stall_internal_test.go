@@ -89,7 +89,7 @@ func TestRequestWithoutProgressTimesOut(t *testing.T) {
 			withRaftConns(t, func(t *testing.T, c *raftConns) {
 				began := time.Now()
 				if err := stall(c); !errors.Is(err, os.ErrDeadlineExceeded) || time.Since(began) != DefaultTimeout {
-					t.Errorf("got %v after %v, want a timeout after %v", err, time.Since(began), DefaultTimeout)
+					t.Errorf("stalled request = %v after %v, want a timeout after %v", err, time.Since(began), DefaultTimeout)
 				}
 			})
 		})
@@ -104,7 +104,7 @@ func TestRequestIsCanceledWithItsTerm(t *testing.T) {
 				time.AfterFunc(at, func() { c.term.Store(term) })
 				began := time.Now()
 				if _, err := c.call(); !errors.Is(err, errRequestCanceled) || time.Since(began) > at+time.Second {
-					t.Errorf("term %d at %v: got %v after %v, want a cancellation within 1s", term, at, err, time.Since(began))
+					t.Errorf("term %d at %v: call() = %v after %v, want a cancellation within 1s", term, at, err, time.Since(began))
 				}
 			})
 		}

@@ -72,7 +72,7 @@ func TestLaggingNodeAcceptsOnlyVouchedMembers(t *testing.T) {
 		h.Vouchers, h.LastStarts = slices.Clone(h.Vouchers), map[string]LastStart{"n1": {StartCount: 99}}
 		forge(&h)
 		if err := lagging.authenticate(h); err == nil || lagging.membership().Index != 1 || lagging.cfg.Identity.Usable() != nil {
-			t.Fatalf("%s: the handshake had an effect: %v", name, err)
+			t.Fatalf("authenticate(%s) = %v, want an error and no state change", name, err)
 		}
 	}
 	require.NoError(t, lagging.authenticate(n4.newHandshake(PurposeRaft)))
@@ -86,7 +86,7 @@ func TestLaggingNodeAcceptsOnlyVouchedMembers(t *testing.T) {
 	h := n4.newHandshake(PurposeRaft)
 	h.Membership.Index = 1000
 	if err := lagging.authenticate(h); err == nil || lagging.membership().Index != m.Index {
-		t.Errorf("a removed member has added itself again: %v", err)
+		t.Errorf("authenticate(removed member) = %v, want an error and no membership change", err)
 	}
 }
 
@@ -119,7 +119,7 @@ func TestCopyOfRunningNodeIsDetectedAsRollback(t *testing.T) {
 	restarted := offlinePort(t, copied, "n2").authenticate(witness.newHandshake(PurposeRaft))
 	for _, err := range []error{proved, restarted} {
 		if _, ok := errors.AsType[*RolledBackError](err); !ok {
-			t.Errorf("got %v, want a RolledBackError", err)
+			t.Errorf("authenticate() = %v, want a RolledBackError", err)
 		}
 	}
 
@@ -165,7 +165,7 @@ func TestCommittedIndexOfLateMemberCounts(t *testing.T) {
 	require.NoError(t, late.cfg.Identity.checkpoint(7))
 	require.NoError(t, n1.authenticate(late.newHandshake(PurposeProbe)))
 	if got := n1.Committed(); got != 7 {
-		t.Errorf("got index %d, want 7", got)
+		t.Errorf("Committed() = %d, want 7", got)
 	}
 }
 
@@ -245,7 +245,7 @@ func TestEmptyNodeRejoinsOnlyClusterThatListsItsAddress(t *testing.T) {
 		m := InitialMembership(Table{{ID: "n1", Addr: addr}, {ID: "n2"}})
 		empty.noteCaller(Handshake{ID: "n2", Cluster: m.ClusterID(), Membership: &m})
 		if _, _, err := b.outcome(); (err != nil) != want {
-			t.Errorf("listed at %s: got %v, want rejoin = %t", addr, err, want)
+			t.Errorf("listed at %s: outcome() = %v, want rejoin = %t", addr, err, want)
 		}
 	}
 }
@@ -258,7 +258,7 @@ func TestHaltedNodeAdoptsNoMembership(t *testing.T) {
 		h.LastStarts = starts
 		err := n2.authenticate(h)
 		if index := n2.cfg.Identity.Current().Index; err == nil || index != bootstrapIndex {
-			t.Fatalf("got %v and membership %d, want an error and membership %d", err, index, bootstrapIndex)
+			t.Fatalf("authenticate() = %v with membership %d, want an error and membership %d", err, index, bootstrapIndex)
 		}
 	}
 }
@@ -283,7 +283,7 @@ func TestRollbackEvidenceOutlastsRestartLoop(t *testing.T) {
 	witness = offlinePort(t, dirOf(witness), "n1")
 	err := outdated.authenticate(witness.newHandshake(PurposeProbe))
 	if _, ok := errors.AsType[*RolledBackError](err); !ok {
-		t.Errorf("the copy: got %v, want a RolledBackError", err)
+		t.Errorf("authenticate() on the copy = %v, want a RolledBackError", err)
 	}
 
 	for range 2 * maxMarks { // the original may restart any number of times unseen

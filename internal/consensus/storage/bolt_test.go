@@ -69,7 +69,7 @@ func TestBoltCrashDuringDeletion(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			dir := memdir.New(t)
 			var between []string
-			s := openWithDeletionHook(t, dir, func() { between = append(between, crashed(t, dir)) })
+			s := openWithDeletionHook(t, dir, func() { between = append(between, crashCopy(t, dir)) })
 			require.NoError(t, s.Logs.StoreLogs(entries(1, 400, 1)))
 			require.NoError(t, setTerm(s, 5))
 			require.NoError(t, castVote(s, 5, "n2"))
@@ -98,12 +98,12 @@ func TestBoltCrashDuringDeletion(t *testing.T) {
 func (o *original) checkRepeatedCrashes(t *testing.T, dir string, next uint64) {
 	t.Helper()
 	for range 2 { // a crash before anything is written, and one after that
-		if rejected, err := o.check(t, crashed(t, dir)); rejected || err != nil {
+		if rejected, err := o.check(t, crashCopy(t, dir)); rejected || err != nil {
 			t.Fatalf("Open() after a crash: rejected %t, %v; want the original content", rejected, err)
 		}
 		s := open(t, config(t, dir))
 		checkLog(t, s.Logs, o.log)
-		dir = crashed(t, dir)
+		dir = crashCopy(t, dir)
 		closeStores(t, s)
 	}
 	more := entries(next, next+200, 7) // reuses deleted indexes in some cases
@@ -147,11 +147,11 @@ func TestBoltCrashDuringOpen(t *testing.T) {
 func TestBoltRejectsTransactionWithoutMetadata(t *testing.T) {
 	dir := memdir.New(t)
 	var between string
-	s := openWithDeletionHook(t, dir, func() { between = crashed(t, dir) })
+	s := openWithDeletionHook(t, dir, func() { between = crashCopy(t, dir) })
 	require.NoError(t, s.Logs.StoreLogs(entries(1, 40, 1)))
 	_, err := takeSnapshot(s, 30, 1, 100)
 	require.NoError(t, err)
-	intact := crashed(t, dir)
+	intact := crashCopy(t, dir)
 	require.NoError(t, s.Logs.DeleteRange(1, 20))
 	closeStores(t, s)
 	remove := func(first, last uint64) func(b *bbolt.Bucket) error {
@@ -176,7 +176,7 @@ func TestBoltRejectsTransactionWithoutMetadata(t *testing.T) {
 		"unrecorded append":   {intact, func(b *bbolt.Bucket) error { return b.Put(binary.BigEndian.AppendUint64(nil, 41), []byte("x")) }, true},
 	} {
 		o := original{log: entries(21, 40, 1)}
-		dir := crashed(t, c.dir)
+		dir := crashCopy(t, c.dir)
 		db, err := bbolt.Open(filepath.Join(dir, storage.LogFile), 0o600, &bbolt.Options{NoFreelistSync: true})
 		require.NoError(t, err)
 		require.NoError(t, db.Update(func(tx *bbolt.Tx) error { return c.change(tx.Bucket([]byte("logs"))) }))
@@ -219,7 +219,7 @@ func TestBoltDetectsLostWriteAfterCrash(t *testing.T) {
 	for name, last := range map[string][]byte{"between": states[len(states)-1], "deleted": deleted} {
 		rejections := o.checkLostWrites(t, dir, last, states)
 		if rejections < len(states)/2 {
-			t.Errorf("%s: only %d lost writes were detected", name, rejections)
+			t.Errorf("%s: only %d lost writes were detected, want at least one per two states", name, rejections)
 		}
 	}
 	// After a deletion raft-boltdb's transaction is not expected: the metadata record is
@@ -272,7 +272,7 @@ func TestBoltFailureDuringDeletion(t *testing.T) {
 	require.NoError(t, s.Logs.StoreLogs(entries(1, 9, 1)))
 	err = s.Logs.DeleteRange(7, 9)
 	checkFailStop(t, s, err, &failed)
-	checkLog(t, open(t, config(t, crashed(t, dir))).Logs, entries(1, 6, 1))
+	checkLog(t, open(t, config(t, crashCopy(t, dir))).Logs, entries(1, 6, 1))
 	if s.Close() == nil {
 		t.Error("Close() after a panic succeeded, want an error")
 	}

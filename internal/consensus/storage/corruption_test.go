@@ -68,11 +68,11 @@ func (o *original) check(t *testing.T, dir string) (rejected bool, err error) {
 	t.Helper()
 	s, err := storage.Open(config(t, dir))
 	if corrupt, ok := errors.AsType[*storage.CorruptError](err); ok {
-		wrong := corrupt.File != filepath.Join(dir, storage.LogFile)
+		wrongFile := corrupt.File != filepath.Join(dir, storage.LogFile)
 		if kindOf(t) == storage.LogWAL {
-			wrong = !strings.HasPrefix(corrupt.File, filepath.Join(dir, storage.WALDir))
+			wrongFile = !strings.HasPrefix(corrupt.File, filepath.Join(dir, storage.WALDir))
 		}
-		if wrong || corrupt.Location == "" || !strings.Contains(err.Error(), "move the data directory aside") {
+		if wrongFile || corrupt.Location == "" || !strings.Contains(err.Error(), "move the data directory aside") {
 			return true, fmt.Errorf("error lacks the file, location or remedy: %w", err)
 		}
 		return true, nil
@@ -122,22 +122,22 @@ func TestBoltDetectsRandomCorruption(t *testing.T) {
 	o := newOriginal(t)
 	intact, err := os.ReadFile(filepath.Join(o.dir, storage.LogFile))
 	require.NoError(t, err)
-	dir := crashed(t, o.dir)
+	dir := crashCopy(t, o.dir)
 	path := filepath.Join(dir, storage.LogFile)
 	rejections := 0
 	for seed := range uint64(corruptionSeeds()) {
-		corrupt, what := corruptBolt(rand.New(rand.NewPCG(seed, 1)), append([]byte{}, intact...))
+		corrupt, corruption := corruptBolt(rand.New(rand.NewPCG(seed, 1)), append([]byte{}, intact...))
 		require.NoError(t, os.WriteFile(path, corrupt, 0o600))
 		rejected, err := o.check(t, dir)
 		if err != nil {
-			t.Errorf("seed %d, %s: %v", seed, what, err)
+			t.Errorf("seed %d, %s: %v", seed, corruption, err)
 		}
 		if rejected {
 			rejections++
 		}
 		report, err := storage.Inspect(dir)
 		if err != nil || (report.Log != nil) != rejected {
-			t.Errorf("seed %d, %s: Open rejected: %t, but Inspect() = %v, %v", seed, what, rejected, report, err)
+			t.Errorf("seed %d, %s: Open rejected: %t, but Inspect() = %v, %v", seed, corruption, rejected, report, err)
 		}
 	}
 	if rejections < corruptionSeeds()/20 {
@@ -188,7 +188,7 @@ func TestBoltDetectsLostWrite(t *testing.T) {
 		}
 	}
 	if rejections < len(states)/2 {
-		t.Errorf("only %d lost writes were detected", rejections)
+		t.Errorf("%d lost writes were detected, want at least one per two steps", rejections)
 	}
 }
 
@@ -308,7 +308,7 @@ func TestSnapshotCorruptionFallsBackToPrevious(t *testing.T) {
 	}
 	for seed := range uint64(corruptionSeeds() / 4) {
 		r := rand.New(rand.NewPCG(seed, 2))
-		dir := crashed(t, o.dir)
+		dir := crashCopy(t, o.dir)
 		name := names[r.IntN(len(names))]
 		path := filepath.Join(dir, strings.TrimPrefix(name, o.dir))
 		intact, err := os.ReadFile(path)

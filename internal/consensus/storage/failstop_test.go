@@ -148,13 +148,13 @@ func testFailStopAfterWriteError(t *testing.T) {
 		}
 		checkFailStop(t, s, err, &failed)
 		if n := f.after.Load(); n > 0 {
-			t.Errorf("seed %d: %d writes after the failure", seed, n)
+			t.Errorf("seed %d: %d writes after the failure, want 0", seed, n)
 		}
-		again := open(t, config(t, crashed(t, dir)))
-		if err1, err2 := before.compare(t, again), after.compare(t, again); err1 != nil && err2 != nil {
+		reopened := open(t, config(t, crashCopy(t, dir)))
+		if err1, err2 := before.compare(t, reopened), after.compare(t, reopened); err1 != nil && err2 != nil {
 			t.Errorf("seed %d: content matches neither the state before the failed write (%v) nor after it (%v)", seed, err1, err2)
 		}
-		closeStores(t, again)
+		closeStores(t, reopened)
 		if err := s.Close(); err != nil && f.failMode != failPanic {
 			t.Error(err)
 		}
@@ -164,7 +164,7 @@ func testFailStopAfterWriteError(t *testing.T) {
 	}
 }
 
-// checkTripped fails the test unless every write fails with err.
+// checkFailStop fails the test unless every write fails with err.
 func checkFailStop(t *testing.T, s *storage.Stores, err error, failed *failures) {
 	t.Helper()
 	want, ok := errors.AsType[*storage.Error](err)
@@ -173,7 +173,7 @@ func checkFailStop(t *testing.T, s *storage.Stores, err error, failed *failures)
 	}
 	last, _ := s.Logs.LastIndex()
 	_, create := takeSnapshot(s, 1000, 1000, 8)
-	for what, err := range map[string]error{
+	for operation, err := range map[string]error{
 		"StoreLog":       s.Logs.StoreLog(entry(last+1, 1)),
 		"DeleteRange":    s.Logs.DeleteRange(last, last),
 		"SetUint64":      setTerm(s, 1000),
@@ -182,7 +182,7 @@ func checkFailStop(t *testing.T, s *storage.Stores, err error, failed *failures)
 		"Create":         create,
 	} {
 		if got, _ := errors.AsType[*storage.Error](err); got != want {
-			t.Errorf("%s after the failure = %v, want the first error", what, err)
+			t.Errorf("%s after the failure = %v, want the first error", operation, err)
 		}
 	}
 	if failed.count.Load() != 1 {
@@ -232,7 +232,7 @@ func testFailStopAfterCorruptRead(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			var failed failures
-			on := false
+			corrupting := false
 			cfg := config(t, t.TempDir())
 			cfg.OnFailure = failed.onFailure
 			cfg.Wrap = func(m storage.Backend) storage.Backend {
@@ -240,7 +240,7 @@ func testFailStopAfterCorruptRead(t *testing.T) {
 					if index == 1 {
 						first = v
 					}
-					if !on {
+					if !corrupting {
 						return v
 					}
 					return change(index, v)
@@ -249,7 +249,7 @@ func testFailStopAfterCorruptRead(t *testing.T) {
 			s := open(t, cfg)
 			require.NoError(t, s.Logs.StoreLogs(entries(1, 9, 1)))
 			require.NoError(t, s.Logs.GetLog(1, &raft.Log{}))
-			on = true
+			corrupting = true
 			err := s.Logs.GetLog(5, &raft.Log{})
 			corrupt, ok := errors.AsType[*storage.CorruptError](err)
 			if !ok || corrupt.Index != 5 {
@@ -298,9 +298,9 @@ func testFailStopWithConcurrentCalls(t *testing.T) {
 	}
 	done.Wait()
 	checkFailStop(t, s, s.Err(), &failed)
-	again := open(t, config(t, crashed(t, dir)))
-	checkLog(t, again.Logs, entries(1, acknowledged.Load(), 1))
-	if got := readVote(t, again).current; got != term.Load() {
+	reopened := open(t, config(t, crashCopy(t, dir)))
+	checkLog(t, reopened.Logs, entries(1, acknowledged.Load(), 1))
+	if got := readVote(t, reopened).current; got != term.Load() {
 		t.Errorf("the term is %d, want %d", got, term.Load())
 	}
 }
@@ -366,7 +366,7 @@ func TestBoltDiscardsTornTransaction(t *testing.T) {
 		after, err := before.step(r, s)
 		require.NoError(t, err)
 		states = append(states, read())
-		crash := crashed(t, dir)
+		crash := crashCopy(t, dir)
 		for n := range states[1:] {
 			for try := range 6 {
 				want := &after
@@ -375,11 +375,11 @@ func TestBoltDiscardsTornTransaction(t *testing.T) {
 				}
 				state := tear(r, states[n], states[n+1], try == 0)
 				require.NoError(t, os.WriteFile(filepath.Join(crash, storage.LogFile), state, 0o600))
-				again := open(t, config(t, crash))
-				if err := want.compare(t, again); err != nil {
+				reopened := open(t, config(t, crash))
+				if err := want.compare(t, reopened); err != nil {
 					t.Errorf("seed %d, transaction %d, try %d: %v", seed, n, try, err)
 				}
-				closeStores(t, again)
+				closeStores(t, reopened)
 			}
 			second += n
 		}

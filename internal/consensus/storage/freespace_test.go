@@ -35,13 +35,13 @@ func testFullDiskRejectsOnlyGrowth(t *testing.T) {
 		require.NoError(t, err)
 		free.Store(reserve - 1)
 		time.Sleep(250 * time.Millisecond)
-		for what, err := range map[string]error{
+		for operation, err := range map[string]error{
 			"StoreLogs": s.Logs.StoreLogs(entries(10, 12, 1)),
 			"cutting":   s.Logs.DeleteRange(9, 9),
 			"Create":    func() error { _, err := takeSnapshot(s, 9, 1, 8); return err }(),
 		} {
 			if full, ok := errors.AsType[*storage.FullError](err); !ok || full.Free != reserve-1 || full.Reserve != reserve+reserve/4 {
-				t.Errorf("%s = %v, want a FullError with the free space and reserve", what, err)
+				t.Errorf("%s = %v, want a FullError with the free space and reserve", operation, err)
 			}
 		}
 		if !s.Full() || s.Err() != nil || gaugeValue(t, cfg, "leasenode_disk_full") != 1 {
@@ -65,7 +65,7 @@ func testFullDiskRejectsOnlyGrowth(t *testing.T) {
 		if s.Full() {
 			t.Error("Full() = true at twice the reserve, want false")
 		}
-		checkLog(t, open(t, config(t, crashed(t, dir))).Logs, entries(6, 12, 1))
+		checkLog(t, open(t, config(t, crashCopy(t, dir))).Logs, entries(6, 12, 1))
 		closeStores(t, s)
 	})
 }
@@ -78,7 +78,7 @@ func TestFullDiskAcceptsReplacementEntries(t *testing.T) {
 func testFullDiskAcceptsReplacementEntries(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var free atomic.Uint64
-		free.Store(plenty)
+		free.Store(defaultFreeBytes)
 		cfg := config(t, t.TempDir())
 		cfg.Free = func(string) (uint64, error) { return free.Load(), nil }
 		s := open(t, cfg)

@@ -22,9 +22,9 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
 
-// plenty is enough free space for writes, but not for a ballast file, which tests would have to
+// defaultFreeBytes is enough for writes, but not for a ballast file, which tests would have to
 // copy.
-const plenty = 70 << 20
+const defaultFreeBytes = 70 << 20
 
 // forEachKind runs a test on each kind of log.
 func forEachKind(t *testing.T, test func(t *testing.T)) {
@@ -51,7 +51,7 @@ func config(t *testing.T, dir string) storage.Config {
 		OnFailure: func(err error) { t.Errorf("unexpected OnFailure(%v)", err) },
 		OnHang:    func(err error) { t.Errorf("unexpected OnHang(%v)", err) },
 		IsLeader:  func() bool { return false },
-		Free:      func(string) (uint64, error) { return plenty, nil },
+		Free:      func(string) (uint64, error) { return defaultFreeBytes, nil },
 	}
 }
 
@@ -69,8 +69,8 @@ func closeStores(t *testing.T, s *storage.Stores) {
 	assert.NoError(t, s.Close())
 }
 
-// crashed returns a copy of dir as a process crash would leave it.
-func crashed(t *testing.T, dir string) string {
+// crashCopy returns a copy of dir as a process crash would leave it.
+func crashCopy(t *testing.T, dir string) string {
 	t.Helper()
 	for {
 		to := filepath.Join(t.TempDir(), "copy")

@@ -51,12 +51,12 @@ func testLogTruncatesPrefixAndSuffix(t *testing.T) {
 	require.NoError(t, s.Logs.StoreLogs(entries(15, 17, 2)))
 	want := append(entries(6, 14, 1), entries(15, 17, 2)...)
 	checkLog(t, s.Logs, want)
-	again := open(t, config(t, crashed(t, dir)))
-	checkLog(t, again.Logs, want)
-	require.NoError(t, again.Logs.DeleteRange(6, 17))
-	checkLog(t, again.Logs, nil)
-	require.NoError(t, again.Logs.StoreLogs(entries(6, 7, 3)))
-	checkLog(t, again.Logs, entries(6, 7, 3))
+	reopened := open(t, config(t, crashCopy(t, dir)))
+	checkLog(t, reopened.Logs, want)
+	require.NoError(t, reopened.Logs.DeleteRange(6, 17))
+	checkLog(t, reopened.Logs, nil)
+	require.NoError(t, reopened.Logs.StoreLogs(entries(6, 7, 3)))
+	checkLog(t, reopened.Logs, entries(6, 7, 3))
 }
 
 func TestLogBehindASnapshotIsReplaced(t *testing.T) { forEachKind(t, testLogBehindASnapshotIsReplaced) }
@@ -67,7 +67,7 @@ func testLogBehindASnapshotIsReplaced(t *testing.T) {
 	require.NoError(t, s.Logs.StoreLogs(entries(1, 5, 1)))
 	_, err := takeSnapshot(s, 100, 2, 8)
 	require.NoError(t, err)
-	s = open(t, config(t, crashed(t, dir))) // raft deletes no entries at startup
+	s = open(t, config(t, crashCopy(t, dir))) // raft deletes no entries at startup
 	checkLog(t, s.Logs, entries(1, 5, 1))
 	require.NoError(t, s.Logs.StoreLogs(entries(101, 102, 2)))
 	checkLog(t, s.Logs, entries(101, 102, 2))
@@ -100,9 +100,9 @@ func testLogRejectsGaps(t *testing.T) {
 			err := write(s)
 			var storage *storage.Error
 			if !errors.As(err, &storage) || failed.count.Load() != 1 {
-				t.Fatalf("got %v with %d OnFailure calls, want a storage.Error and 1", err, failed.count.Load())
+				t.Fatalf("invalid write = %v with %d OnFailure calls, want a storage.Error and 1", err, failed.count.Load())
 			}
-			checkLog(t, open(t, config(t, crashed(t, dir))).Logs, entries(1, 10, 1))
+			checkLog(t, open(t, config(t, crashCopy(t, dir))).Logs, entries(1, 10, 1))
 		})
 	}
 	s := open(t, config(t, t.TempDir()))

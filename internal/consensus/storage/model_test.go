@@ -68,10 +68,10 @@ func testStoresMatchModel(t *testing.T) {
 				s = reopen()
 			},
 			"crash": func(*rapid.T) {
-				left := crashed(t, dir)
+				crashDir := crashCopy(t, dir)
 				closeStores(t, s)
 				require.NoError(rt, os.RemoveAll(dir))
-				require.NoError(rt, os.CopyFS(dir, os.DirFS(left)))
+				require.NoError(rt, os.CopyFS(dir, os.DirFS(crashDir)))
 				s = reopen()
 			},
 			"": func(rt *rapid.T) {

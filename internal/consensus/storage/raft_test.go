@@ -35,7 +35,7 @@ func (c *counter) value() int {
 	return c.n
 }
 
-func (c *counter) Snapshot() (raft.FSMSnapshot, error) { return counted(c.value()), nil }
+func (c *counter) Snapshot() (raft.FSMSnapshot, error) { return counterSnapshot(c.value()), nil }
 
 func (c *counter) Restore(r io.ReadCloser) error {
 	c.mu.Lock()
@@ -44,16 +44,16 @@ func (c *counter) Restore(r io.ReadCloser) error {
 	return err
 }
 
-type counted int
+type counterSnapshot int
 
-func (n counted) Persist(sink raft.SnapshotSink) error {
+func (n counterSnapshot) Persist(sink raft.SnapshotSink) error {
 	if _, err := fmt.Fprintln(sink, int(n)); err != nil {
 		return err
 	}
 	return sink.Close()
 }
 
-func (counted) Release() {}
+func (counterSnapshot) Release() {}
 
 // peer is a real raft node on real stores.
 type peer struct {

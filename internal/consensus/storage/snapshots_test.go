@@ -61,7 +61,7 @@ func testSnapshotRoundTrip(t *testing.T) {
 	if size := gaugeValue(t, cfg, "leasenode_snapshot_bytes"); size != 5000 {
 		t.Errorf("leasenode_snapshot_bytes = %v, want 5000", size)
 	}
-	wantUsable(t, open(t, config(t, crashed(t, dir))), 30, 20)
+	wantUsable(t, open(t, config(t, crashCopy(t, dir))), 30, 20)
 }
 
 func TestSnapshotIsSkippedIfIncomplete(t *testing.T) {
@@ -80,22 +80,22 @@ func testSnapshotIsSkippedIfIncomplete(t *testing.T) {
 	_, err = sink.Write(make([]byte, 9000))
 	require.NoError(t, err)
 
-	copied := crashed(t, dir) // while it is being written
-	again := open(t, config(t, copied))
-	wantUsable(t, again, 10)
+	copied := crashCopy(t, dir) // while it is being written
+	reopened := open(t, config(t, copied))
+	wantUsable(t, reopened, 10)
 	checkNoUnfinished(t, copied)
-	closeStores(t, again)
+	closeStores(t, reopened)
 	require.NoError(t, sink.Close())
 	require.NoError(t, sink.Close())
 	require.NoError(t, sink.Cancel())
 	wantUsable(t, s, 20, 10)
 
 	// Crash after raft has finished the snapshot, but before its checksum is written.
-	copied = crashed(t, dir)
+	copied = crashCopy(t, dir)
 	require.NoError(t, os.Remove(filepath.Join(copied, "snapshots", sink.ID(), "meta.sum")))
-	again = open(t, config(t, copied))
-	wantUsable(t, again, 10)
-	closeStores(t, again)
+	reopened = open(t, config(t, copied))
+	wantUsable(t, reopened, 10)
+	closeStores(t, reopened)
 	checkNoUnfinished(t, dir)
 }
 
@@ -247,17 +247,17 @@ func testOpenReportsLostSnapshotAsGap(t *testing.T) {
 		{[]string{second}, 11, 20},
 		{[]string{first, second}, 1, 20},
 	} {
-		copied := crashed(t, dir)
+		copied := crashCopy(t, dir)
 		for _, id := range c.lost {
 			require.NoError(t, os.RemoveAll(filepath.Join(copied, "snapshots", id)))
 		}
-		again, err := storage.Open(config(t, copied))
+		reopened, err := storage.Open(config(t, copied))
 		gap, rejected := errors.AsType[*storage.GapError](err)
 		if rejected != (c.from > 0) || rejected && (gap.From != c.from || gap.To != c.to) {
 			t.Errorf("Open() without %v = %v, want gap %d to %d", c.lost, err, c.from, c.to)
 		}
 		if err == nil {
-			closeStores(t, again)
+			closeStores(t, reopened)
 		}
 	}
 }

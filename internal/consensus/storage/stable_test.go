@@ -11,37 +11,37 @@ func TestVoteIsWrittenAtomically(t *testing.T) { forEachKind(t, testVoteIsWritte
 func testVoteIsWrittenAtomically(t *testing.T) {
 	dir := t.TempDir()
 	s := open(t, config(t, dir))
-	after := func(want vote) {
+	wantVote := func(want vote) {
 		t.Helper()
 		if got := readVote(t, s); got != want {
 			t.Errorf("vote = %+v, want %+v", got, want)
 		}
-		again := open(t, config(t, crashed(t, dir)))
-		if got := readVote(t, again); got != want {
+		reopened := open(t, config(t, crashCopy(t, dir)))
+		if got := readVote(t, reopened); got != want {
 			t.Errorf("vote after a crash = %+v, want %+v", got, want)
 		}
-		closeStores(t, again)
+		closeStores(t, reopened)
 	}
-	after(vote{})
+	wantVote(vote{})
 	require.NoError(t, setTerm(s, 5))
 	require.NoError(t, castVote(s, 5, "a"))
-	after(vote{5, 5, "a"})
+	wantVote(vote{5, 5, "a"})
 	require.NoError(t, setTerm(s, 6))
-	after(vote{6, 5, "a"})
+	wantVote(vote{6, 5, "a"})
 	require.NoError(t, s.Stable.SetUint64([]byte("LastVoteTerm"), 6))
-	after(vote{6, 5, "a"})
+	wantVote(vote{6, 5, "a"})
 	require.NoError(t, s.Stable.Set([]byte("LastVoteCand"), []byte("b")))
-	after(vote{6, 6, "b"})
+	wantVote(vote{6, 6, "b"})
 	// Without its term, the candidate would belong to the earlier term.
 	if err := s.Stable.Set([]byte("LastVoteCand"), []byte("c")); err == nil {
 		t.Error("Set(candidate) without a term succeeded, want an error")
 	}
-	after(vote{6, 6, "b"})
+	wantVote(vote{6, 6, "b"})
 	// The term of an unfinished vote is not combined with a later candidate.
 	require.NoError(t, s.Stable.SetUint64([]byte("LastVoteTerm"), 7))
 	require.NoError(t, setTerm(s, 8))
 	require.NoError(t, castVote(s, 8, "d"))
-	after(vote{8, 8, "d"})
+	wantVote(vote{8, 8, "d"})
 }
 
 func TestStableValues(t *testing.T) { forEachKind(t, testStableValues) }

@@ -27,8 +27,8 @@ func smallDisk(t *testing.T, options string) string {
 	return dir
 }
 
-// hog uses up all free space. release frees it again.
-func hog(t *testing.T, dir string) (release func()) {
+// fillDisk uses up all free space. release frees it again.
+func fillDisk(t *testing.T, dir string) (release func()) {
 	t.Helper()
 	path := filepath.Join(dir, "hog")
 	f, err := os.Create(path)
@@ -43,9 +43,9 @@ func hog(t *testing.T, dir string) (release func()) {
 	return func() { require.NoError(t, os.Remove(path)) }
 }
 
-// hogMore uses up the space that has become free since hog, from a segment that was being
+// refillDisk uses up the space that has become free since fillDisk, from a segment that was being
 // preallocated. It leaves some space for a vote, since the ballast file may have been deleted.
-func hogMore(t *testing.T, dir string) {
+func refillDisk(t *testing.T, dir string) {
 	t.Helper()
 	f, err := os.OpenFile(filepath.Join(dir, "hog"), os.O_APPEND|os.O_WRONLY, 0)
 	require.NoError(t, err)
@@ -84,9 +84,9 @@ func testRealDiskFillsAndRecovers(t *testing.T) {
 	if _, ok := errors.AsType[*storage.FullError](fill()); !ok || !s.Full() {
 		t.Fatalf("Full() = %t, Err() = %v; want true after a FullError", s.Full(), s.Err())
 	}
-	release := hog(t, dir) // other files use up the reserve too
+	release := fillDisk(t, dir) // other files use up the reserve too
 	polltest.Eventually(t, time.Minute, "the ballast file to be deleted", func() bool {
-		hogMore(t, dir)
+		refillDisk(t, dir)
 		_, err := os.Stat(filepath.Join(dir, storage.BallastFile))
 		return err != nil
 	})
@@ -100,14 +100,14 @@ func testRealDiskFillsAndRecovers(t *testing.T) {
 	require.NoError(t, s.Logs.StoreLog(entry(written+1, 1)))
 	closeStores(t, s)
 
-	again := open(t, config(t, dir))
-	if last, err := again.Logs.LastIndex(); last != written+1 || err != nil || written < 50 {
+	reopened := open(t, config(t, dir))
+	if last, err := reopened.Logs.LastIndex(); last != written+1 || err != nil || written < 50 {
 		t.Errorf("LastIndex() = %d, want %d; error: %v", last, written+1, err)
 	}
-	if got := readVote(t, again); got.candidate != "n3" {
+	if got := readVote(t, reopened); got.candidate != "n3" {
 		t.Errorf("vote = %+v, want candidate n3", got)
 	}
-	closeStores(t, again)
+	closeStores(t, reopened)
 }
 
 // If the disk is completely full, a write fails and the node stops. When there is space again,
@@ -119,7 +119,7 @@ func TestRealDiskENOSPCStopsBolt(t *testing.T) {
 	cfg.OnFailure, cfg.Reserve = failed.onFailure, 1 // practically no reserve
 	s := open(t, cfg)
 	require.NoError(t, s.Logs.StoreLogs(entries(1, 50, 1)))
-	release := hog(t, dir)
+	release := fillDisk(t, dir)
 	var err error
 	last := uint64(50)
 	for err == nil {
@@ -132,12 +132,12 @@ func TestRealDiskENOSPCStopsBolt(t *testing.T) {
 	}
 	checkFailStop(t, s, err, &failed)
 	closeStores(t, s)
-	checkLog(t, open(t, config(t, crashed(t, dir))).Logs, entries(1, last, 1))
+	checkLog(t, open(t, config(t, crashCopy(t, dir))).Logs, entries(1, last, 1))
 	release()
-	again := open(t, config(t, dir))
-	require.NoError(t, again.Logs.StoreLogs(entries(last+1, last+20, 1)))
-	checkLog(t, again.Logs, entries(1, last+20, 1))
-	closeStores(t, again)
+	reopened := open(t, config(t, dir))
+	require.NoError(t, reopened.Logs.StoreLogs(entries(last+1, last+20, 1)))
+	checkLog(t, reopened.Logs, entries(1, last+20, 1))
+	closeStores(t, reopened)
 }
 
 // With preallocated segments, ENOSPC occurs before anything is changed. The node continues to
@@ -150,7 +150,7 @@ func TestRealDiskENOSPCDoesNotStopWAL(t *testing.T) {
 		cfg.Reserve = 1
 		s := open(t, cfg)
 		require.NoError(t, s.Logs.StoreLogs(entries(1, 50, 1)))
-		release := hog(t, dir)
+		release := fillDisk(t, dir)
 		var err error
 		last := uint64(50)
 		for err == nil {
@@ -169,9 +169,9 @@ func TestRealDiskENOSPCDoesNotStopWAL(t *testing.T) {
 		polltest.Eventually(t, time.Minute, "the disk to have space", func() bool { return !s.Full() })
 		require.NoError(t, s.Logs.StoreLogs(entries(last+1, last+500, 1)))
 		closeStores(t, s)
-		again := open(t, config(t, dir))
-		checkLog(t, again.Logs, entries(1, last+500, 1))
-		closeStores(t, again)
+		reopened := open(t, config(t, dir))
+		checkLog(t, reopened.Logs, entries(1, last+500, 1))
+		closeStores(t, reopened)
 	})
 }
 

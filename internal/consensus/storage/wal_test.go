@@ -36,8 +36,8 @@ func walFiles(t *testing.T, dir string) map[string][]byte {
 	return files
 }
 
-// put replaces the files of the log in dir.
-func put(t *testing.T, dir string, files map[string][]byte) {
+// writeWALFiles replaces the files of the log in dir.
+func writeWALFiles(t *testing.T, dir string, files map[string][]byte) {
 	t.Helper()
 	require.NoError(t, os.RemoveAll(filepath.Join(dir, storage.WALDir)))
 	require.NoError(t, os.Mkdir(filepath.Join(dir, storage.WALDir), 0o700))
@@ -90,26 +90,26 @@ func TestWALDetectsRandomCorruption(t *testing.T) {
 		rejections := 0
 		for seed := range uint64(corruptionSeeds() / 2) {
 			files := maps.Clone(intact)
-			what := corruptWAL(rand.New(rand.NewPCG(seed, 1)), files)
-			put(t, dir, files)
+			corruption := corruptWAL(rand.New(rand.NewPCG(seed, 1)), files)
+			writeWALFiles(t, dir, files)
 			report, err := storage.Inspect(dir)
 			require.NoError(t, err)
 			rejected, err := o.check(t, dir)
 			if err != nil {
-				t.Errorf("seed %d, %s: %v", seed, what, err)
+				t.Errorf("seed %d, %s: %v", seed, corruption, err)
 			}
 			if rejected {
 				rejections++
 			}
 			if (report.Log != nil) != rejected {
-				t.Errorf("seed %d, %s: Open rejected: %t, but Inspect reported %v", seed, what, rejected, report.Log)
+				t.Errorf("seed %d, %s: Open rejected: %t, but Inspect reported %v", seed, corruption, rejected, report.Log)
 			}
-			o.checkReport(t, report, what)
+			o.checkReport(t, report, corruption)
 		}
 		if rejections < corruptionSeeds()/2*9/10 {
 			t.Errorf("%d of %d corruptions were detected, want at least 90%%", rejections, corruptionSeeds()/2)
 		}
-		put(t, dir, intact)
+		writeWALFiles(t, dir, intact)
 		if rejected, err := o.check(t, dir); rejected || err != nil {
 			t.Errorf("Open(intact log): rejected %t, %v; want the original content", rejected, err)
 		}
@@ -117,17 +117,17 @@ func TestWALDetectsRandomCorruption(t *testing.T) {
 }
 
 // checkReport fails the test if the report on a corrupt log is wrong.
-func (o *original) checkReport(t *testing.T, r *storage.Report, what string) {
+func (o *original) checkReport(t *testing.T, r *storage.Report, corruption string) {
 	t.Helper()
 	if r.Term == 0 && r.Last == 0 && r.Verified == 0 {
 		return
 	}
 	first, last := o.log[0].Index, o.log[len(o.log)-1].Index
 	if r.Term != o.vote.current || r.VoteTerm != o.vote.term || r.VoteCandidate != o.vote.candidate || r.First != first || r.Last != last {
-		t.Errorf("%s: Inspect() = %+v, want the original vote and log range", what, r)
+		t.Errorf("%s: Inspect() = %+v, want the original vote and log range", corruption, r)
 	}
 	if r.Verified > 0 && r.VerifiedTerm != o.log[r.Verified-first].Term {
-		t.Errorf("%s: entry %d is reported with term %d", what, r.Verified, r.VerifiedTerm)
+		t.Errorf("%s: entry %d is reported with term %d", corruption, r.Verified, r.VerifiedTerm)
 	}
 }
 
@@ -166,11 +166,11 @@ func TestWALDiscardsTornRecord(t *testing.T) {
 		require.NoError(t, s.Logs.StoreLogs(before.log))
 		for seed := range uint64(testsize.Pick(40, 8)) {
 			r := rand.New(rand.NewPCG(seed, 4))
-			crash := crashed(t, dir)
+			crash := crashCopy(t, dir)
 			old := walFiles(t, crash)
 			after, err := before.step(r, s)
 			require.NoError(t, err)
-			crash = crashed(t, dir)
+			crash = crashCopy(t, dir)
 			written := walFiles(t, crash)
 			for try := range 6 {
 				want := &before
@@ -186,13 +186,13 @@ func TestWALDiscardsTornRecord(t *testing.T) {
 				if try == 0 {
 					want = &after
 				}
-				put(t, crash, state)
-				again, err := storage.Open(config(t, crash))
+				writeWALFiles(t, crash, state)
+				reopened, err := storage.Open(config(t, crash))
 				require.NoError(t, err)
-				if err := want.compare(t, again); err != nil && after.compare(t, again) != nil {
+				if err := want.compare(t, reopened); err != nil && after.compare(t, reopened) != nil {
 					t.Errorf("seed %d, try %d: %v", seed, try, err)
 				}
-				closeStores(t, again)
+				closeStores(t, reopened)
 			}
 			before = after
 		}
@@ -234,11 +234,11 @@ func TestWALRemovesTruncatedSegments(t *testing.T) {
 			t.Errorf("leasenode_log_bytes = %v, want at least 60000", left)
 		}
 		closeStores(t, s)
-		again := open(t, config(t, dir))
-		if first, err := again.Logs.FirstIndex(); first != 30 || err != nil {
+		reopened := open(t, config(t, dir))
+		if first, err := reopened.Logs.FirstIndex(); first != 30 || err != nil {
 			t.Errorf("FirstIndex() = %d, %v; want 30", first, err)
 		}
-		if got := readVote(t, again); got.candidate != "n3" {
+		if got := readVote(t, reopened); got.candidate != "n3" {
 			t.Errorf("vote = %+v, want candidate n3", got)
 		}
 	})

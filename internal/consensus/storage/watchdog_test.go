@@ -23,15 +23,15 @@ import (
 // slow is a backend whose writes are delayed, or hang until released.
 type slow struct {
 	storage.Backend
-	took atomic.Int64 // a time.Duration
-	hang atomic.Pointer[chan struct{}]
+	delay atomic.Int64 // a time.Duration
+	hang  atomic.Pointer[chan struct{}]
 }
 
 func (m *slow) Write(c storage.LogChange) error {
 	if hang := m.hang.Load(); hang != nil {
 		<-*hang
 	}
-	time.Sleep(time.Duration(m.took.Load()))
+	time.Sleep(time.Duration(m.delay.Load()))
 	return m.Backend.Write(c)
 }
 
@@ -106,11 +106,11 @@ func TestWatchdogFiresAfterOneMinute(t *testing.T) {
 		bubble.Test(t, func(t *testing.T) {
 			p := openSlow(t, nil)
 			p.isLeader.Store(isLeader)
-			for _, took := range []time.Duration{500 * time.Millisecond, 8 * time.Second, 59 * time.Second} {
-				p.slow.took.Store(int64(took))
+			for _, delay := range []time.Duration{500 * time.Millisecond, 8 * time.Second, 59 * time.Second} {
+				p.slow.delay.Store(int64(delay))
 				p.write(t, 70*time.Second)
 			}
-			p.slow.took.Store(0)
+			p.slow.delay.Store(0)
 			if after := p.hangFor(t, 70*time.Second); after < time.Minute || after > 61*time.Second {
 				t.Errorf("leader %v: OnHang was called after %v with %v, want after 1m", isLeader, after, p.hangErr)
 			}
@@ -148,8 +148,8 @@ func TestWatchdogIgnoresProcessPause(t *testing.T) {
 		if p.hangErr != nil {
 			t.Error(p.hangErr)
 		}
-		if took := storageSeconds(t, p.cfg, "write"); took < 5*89 || took > 5*91 {
-			t.Errorf("total write time = %v s, want about 450", took)
+		if delay := storageSeconds(t, p.cfg, "write"); delay < 5*89 || delay > 5*91 {
+			t.Errorf("total write time = %v s, want about 450", delay)
 		}
 		closeStores(t, p.Stores)
 	})

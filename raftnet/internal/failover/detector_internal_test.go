@@ -16,7 +16,7 @@ func TestDetectorIgnoresLocalPause(t *testing.T) {
 			time.Sleep(pause)
 			d.discountLocked(pause)
 			if threshold := d.thresholdLocked(l); !d.responsiveLocked(l) || threshold != want {
-				t.Errorf("after %v: silence %v, threshold %v", pause, l.silence(), threshold)
+				t.Errorf("after a pause of %v: silence %v, threshold %v; want a responsive link and threshold %v", pause, l.silence(), threshold, want)
 			}
 		})
 	}

@@ -33,10 +33,10 @@ func neverAbstain() bool { return false }
 func TestNodeWithFullDiskRequestsNoVotes(t *testing.T) {
 	tracker := voteRequester{&heldTransport{}, func() bool { return true }}
 	if err := tracker.RequestVote("b", "b", nil, nil); !errors.Is(err, errAbstains) {
-		t.Errorf("RequestVote() while abstaining = %v", err)
+		t.Errorf("RequestVote() while abstaining = %v, want errAbstains", err)
 	}
 	if err := tracker.RequestPreVote("b", "b", nil, nil); !errors.Is(err, errAbstains) {
-		t.Errorf("RequestPreVote() while abstaining = %v", err)
+		t.Errorf("RequestPreVote() while abstaining = %v, want errAbstains", err)
 	}
 }
 
@@ -44,7 +44,7 @@ func TestAcksConfirmOnlyLaterRequestsInTerm(t *testing.T) {
 	voters := []raft.ServerID{"a", "b", "c"}
 	g := &heldTransport{arrived: make(chan struct{}), release: make(chan raft.AppendEntriesResponse)}
 	tracker := newAckTracker(g)
-	ask := func(term uint64) (result func(raft.AppendEntriesResponse)) {
+	startAppend := func(term uint64) (respond func(raft.AppendEntriesResponse)) {
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
@@ -54,21 +54,21 @@ func TestAcksConfirmOnlyLaterRequestsInTerm(t *testing.T) {
 		<-g.arrived
 		return func(r raft.AppendEntriesResponse) { g.release <- r; <-done }
 	}
-	early := ask(7)
+	early := startAppend(7)
 	barrier := ReadBarrier{Term: 7, after: tracker.sent.Load()}
 	early(raft.AppendEntriesResponse{Term: 7, Success: true})
 	if tracker.Confirmed(barrier, "a", voters) {
 		t.Error("response to an older request confirmed the barrier")
 	}
-	ask(7)(raft.AppendEntriesResponse{Term: 8})
+	startAppend(7)(raft.AppendEntriesResponse{Term: 8})
 	if tracker.Confirmed(barrier, "a", voters) {
 		t.Error("response from a later term confirmed the barrier")
 	}
-	ask(6)(raft.AppendEntriesResponse{Term: 6, Success: true})
+	startAppend(6)(raft.AppendEntriesResponse{Term: 6, Success: true})
 	if tracker.Confirmed(barrier, "a", voters) {
 		t.Error("response from an older term confirmed the barrier")
 	}
-	ask(7)(raft.AppendEntriesResponse{Term: 7, Success: false})
+	startAppend(7)(raft.AppendEntriesResponse{Term: 7, Success: false})
 	if !tracker.Confirmed(barrier, "a", voters) {
 		t.Error("response to a later request in the term did not confirm the barrier")
 	}
@@ -102,11 +102,11 @@ func TestFastPathsAreDisabled(t *testing.T) {
 func TestVoteRequestsAreRetriedOverStaleConnections(t *testing.T) {
 	g := &heldTransport{votes: []error{io.EOF, io.EOF, nil}}
 	if err := (voteRequester{g, neverAbstain}).RequestVote("b", "b", nil, nil); err != nil || len(g.votes) != 0 {
-		t.Errorf("%v, %d left", err, len(g.votes))
+		t.Errorf("RequestVote() = %v with %d attempts unused, want nil and 0", err, len(g.votes))
 	}
 	rejected := errors.New("refused")
 	g = &heldTransport{votes: []error{rejected, nil}}
 	if err := (voteRequester{g, neverAbstain}).RequestVote("b", "b", nil, nil); !errors.Is(err, rejected) {
-		t.Errorf("another error: %v", err)
+		t.Errorf("RequestVote() = %v, want %v without a retry", err, rejected)
 	}
 }

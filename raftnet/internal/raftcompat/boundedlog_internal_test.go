@@ -14,11 +14,11 @@ import (
 func TestEntrySizes(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var sizes entrySizes
-		var plain []uint64 // of the entries from first on
+		var model []uint64 // of the entries from first on
 		first := uint64(0)
-		last := func() uint64 { return first + uint64(len(plain)) - 1 }
-		sum := func(of []uint64) (total uint64) {
-			for _, n := range of {
+		last := func() uint64 { return first + uint64(len(model)) - 1 }
+		sum := func(values []uint64) (total uint64) {
+			for _, n := range values {
 				total += n
 			}
 			return total
@@ -26,47 +26,47 @@ func TestEntrySizes(t *testing.T) {
 		t.Repeat(map[string]func(*rapid.T){
 			"append": func(t *rapid.T) {
 				index := rapid.Uint64Range(1, 5).Draw(t, "gap")
-				if len(plain) > 0 {
+				if len(model) > 0 {
 					if index += last(); index > last()+1 {
-						plain = nil
+						model = nil
 					}
 				}
-				if len(plain) == 0 {
+				if len(model) == 0 {
 					first = index
 				}
 				size := rapid.Uint64Range(0, 9).Draw(t, "size")
-				plain = append(plain, size)
+				model = append(model, size)
 				sizes.append(index, size)
 			},
 			"remove the first": func(t *rapid.T) {
-				if len(plain) == 0 {
+				if len(model) == 0 {
 					return
 				}
-				n := rapid.IntRange(1, len(plain)).Draw(t, "n")
+				n := rapid.IntRange(1, len(model)).Draw(t, "n")
 				sizes.remove(0, first+uint64(n)-1)
-				plain, first = plain[n:], first+uint64(n)
+				model, first = model[n:], first+uint64(n)
 			},
 			"remove the last": func(t *rapid.T) {
-				if len(plain) == 0 {
+				if len(model) == 0 {
 					return
 				}
-				n := rapid.IntRange(1, len(plain)).Draw(t, "n")
+				n := rapid.IntRange(1, len(model)).Draw(t, "n")
 				sizes.remove(last()-uint64(n)+1, last()+7)
-				plain = plain[:len(plain)-n]
+				model = model[:len(model)-n]
 			},
 			"": func(t *rapid.T) {
 				bytes := rapid.Uint64Range(0, 50).Draw(t, "bytes")
 				want := 0
-				for want < len(plain) && sum(plain[len(plain)-want-1:]) <= bytes {
+				for want < len(model) && sum(model[len(model)-want-1:]) <= bytes {
 					want++
 				}
 				if got := sizes.tail(bytes); got != uint64(want) {
-					t.Errorf("%d of %v have at most %d, not %d", want, plain, bytes, got)
+					t.Errorf("tail(%[3]d) of %[2]v = %[4]d, want %[1]d", want, model, bytes, got)
 				}
-				for i := range plain {
+				for i := range model {
 					index := first + uint64(i)
-					if got := sizes.total() - sizes.through(index); got != sum(plain[i+1:]) {
-						t.Errorf("%d bytes come after %d of %v from %d on, not %d", sum(plain[i+1:]), index, plain, first, got)
+					if got := sizes.total() - sizes.through(index); got != sum(model[i+1:]) {
+						t.Errorf("bytes after index %[2]d of %[3]v (first index %[4]d) = %[5]d, want %[1]d", sum(model[i+1:]), index, model, first, got)
 					}
 				}
 			},
@@ -96,7 +96,7 @@ func TestLogCacheHasByteLimit(t *testing.T) {
 	for _, index := range []uint64{1, cachedEntries} { // one that is not cached, and one that is
 		var entry raft.Log
 		if err := log.GetLog(index, &entry); err != nil || entry.Index != index || len(entry.Data) != 512<<10 {
-			t.Errorf("entry %d: %v, it is %d of %d bytes", index, err, entry.Index, len(entry.Data))
+			t.Errorf("GetLog(%d) = %v with index %d and %d bytes, want that entry with 512 KiB", index, err, entry.Index, len(entry.Data))
 		}
 	}
 	require.NoError(t, log.StoreLogs(bigEntries(cachedEntries+1, 2*cachedEntries, 1)))
@@ -106,24 +106,24 @@ func TestLogCacheHasByteLimit(t *testing.T) {
 	require.NoError(t, log.DeleteRange(3*cachedEntries-1, 3*cachedEntries))
 	var entry raft.Log
 	if err := log.GetLog(3*cachedEntries, &entry); !errors.Is(err, raft.ErrLogNotFound) {
-		t.Errorf("an entry that was deleted: %v", err)
+		t.Errorf("GetLog(deleted entry) = %v, want ErrLogNotFound", err)
 	}
 
-	again, err := newBoundedLog(store, limits)
+	reopened, err := newBoundedLog(store, limits)
 	require.NoError(t, err)
 	bytes, entries := log.After(10)
-	if b, e := again.After(10); b != bytes || e != entries || e != 3*cachedEntries-12 {
-		t.Errorf("opened again, %d bytes in %d entries come after 10, and %d in %d before", b, e, bytes, entries)
+	if b, e := reopened.After(10); b != bytes || e != entries || e != 3*cachedEntries-12 {
+		t.Errorf("After(10) after reopening = %d bytes, %d entries; want %d, %d as before, with 756 entries", b, e, bytes, entries)
 	}
 }
 
-// recorded is a transport that accepts all requests and records the entries in them.
-type recorded struct {
+// recordingTransport is a transport that accepts all requests and records the entries in them.
+type recordingTransport struct {
 	Transport
 	sent [][]uint64
 }
 
-func (r *recorded) AppendEntries(_ raft.ServerID, _ raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (r *recordingTransport) AppendEntries(_ raft.ServerID, _ raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	var indexes []uint64
 	for _, entry := range args.Entries {
 		indexes = append(indexes, entry.Index)
@@ -135,7 +135,7 @@ func (r *recorded) AppendEntries(_ raft.ServerID, _ raft.ServerAddress, args *ra
 // The entries of one request are bounded, and args have those that were sent: raft continues
 // after them.
 func TestAppendEntriesHasByteLimit(t *testing.T) {
-	sent := &recorded{}
+	sent := &recordingTransport{}
 	w := &appendLimiter{Transport: sent, maxBytes: 4 << 20}
 	for _, c := range []struct {
 		sizes []int

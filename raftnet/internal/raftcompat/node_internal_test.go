@@ -73,7 +73,7 @@ func TestRequestsOfAnOldTermAreNotSent(t *testing.T) {
 			n.filter.InstallSnapshot("b", "b", &raft.InstallSnapshotRequest{Term: old}, &raft.InstallSnapshotResponse{}, nil),
 		} {
 			if !errors.Is(err, errStaleTerm) {
-				t.Errorf("got %v, want %v", err, errStaleTerm)
+				t.Errorf("request of an old term = %v, want %v", err, errStaleTerm)
 			}
 		}
 	})
@@ -109,6 +109,6 @@ func (twoSnapshots) List() ([]*raft.SnapshotMeta, error) {
 func TestSnapshotStoreListsOnlyNewest(t *testing.T) {
 	listed, err := (&snapshotStore{SnapshotStore: twoSnapshots{}}).List()
 	if err != nil || len(listed) != 1 || listed[0].Index != 9 {
-		t.Errorf("got %v, %v; want only the snapshot at index 9", listed, err)
+		t.Errorf("List() = %v, %v; want only the snapshot at index 9", listed, err)
 	}
 }

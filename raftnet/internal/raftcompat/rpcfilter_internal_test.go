@@ -41,9 +41,9 @@ func inject(f *rpcFilter, allowed func() bool) <-chan bool {
 // The conditions are checked only when raft has processed all earlier requests.
 func TestInjectionIsCheckedAfterRaftHasDrained(t *testing.T) {
 	withFilter(t, func(t *testing.T, in chan raft.RPC, f *rpcFilter) {
-		busy, asked := true, false
+		busy, checked := true, false
 		result := inject(f, func() bool {
-			asked = true
+			checked = true
 			if busy {
 				t.Error("checked while raft was busy")
 			}
@@ -51,10 +51,10 @@ func TestInjectionIsCheckedAfterRaftHasDrained(t *testing.T) {
 		})
 		drain := <-f.Consumer()
 		if c, ok := drain.Command.(*raft.AppendEntriesRequest); !ok || c.Term != 0 || len(c.Entries) != 0 {
-			t.Errorf("raft was given %+v first", drain.Command)
+			t.Errorf("first request to raft = %+v, want an empty AppendEntries with term 0", drain.Command)
 		}
 		synctest.Wait()
-		if asked {
+		if checked {
 			t.Error("checked before raft responded")
 		}
 		busy = false
@@ -81,8 +81,8 @@ func TestWaitingRequestsGoBeforeAnInjection(t *testing.T) {
 			t.Error("the request did not come first")
 		}
 		voted = true
-		again := <-f.Consumer()
-		again.Respond(&raft.AppendEntriesResponse{}, nil)
+		secondDrain := <-f.Consumer()
+		secondDrain.Respond(&raft.AppendEntriesResponse{}, nil)
 		if <-result {
 			t.Error("TimeoutNow was injected")
 		}

@@ -74,14 +74,14 @@ func (o *original) changed(name string, change func([]byte) []byte) *memFS {
 }
 
 // mustReject fails the test unless Scan detects corruption and returns only intact records.
-func (o *original) mustReject(t *testing.T, m *memFS, what string, args ...any) {
+func (o *original) mustReject(t *testing.T, m *memFS, format string, args ...any) {
 	t.Helper()
 	f, err := o.scan(m)
 	if err != nil || f.view.Corruption == nil || f.view.Corruption.Name == "" {
-		t.Errorf("%s: Scan() = %v, %+v; want corruption", fmt.Sprintf(what, args...), err, f.view)
+		t.Errorf("%s: Scan() = %v, %+v; want corruption", fmt.Sprintf(format, args...), err, f.view)
 	}
 	if _, err := wal.Open(f.view); err == nil {
-		t.Errorf("%s: Open succeeded, want an error", fmt.Sprintf(what, args...))
+		t.Errorf("%s: Open succeeded, want an error", fmt.Sprintf(format, args...))
 	}
 }
 
@@ -171,13 +171,13 @@ func TestScanDetectsMisplacedBlocks(t *testing.T) {
 	}
 	for range testsize.Pick(1000, 100) {
 		from, at := pick()
-		to, place := pick()
+		to, targetAt := pick()
 		block := o.files[from][at : at+sector]
-		if bytes.Equal(block, o.files[to][place:place+sector]) {
+		if bytes.Equal(block, o.files[to][targetAt:targetAt+sector]) {
 			continue
 		}
-		m := o.changed(to, func(b []byte) []byte { copy(b[place:], block); return b })
-		o.mustReject(t, m, "block at %d of %s copied to %d of %s", at, from, place, to)
+		m := o.changed(to, func(b []byte) []byte { copy(b[targetAt:], block); return b })
+		o.mustReject(t, m, "block at %d of %s copied to %d of %s", at, from, targetAt, to)
 	}
 }
 
@@ -231,7 +231,7 @@ func TestScanDetectsFilesOfAnotherLog(t *testing.T) {
 func TestScanAllowsOnlyLastRecordToBeTorn(t *testing.T) {
 	o := newOriginal(t)
 	o.files["mark"] = o.earlier[0]["mark"]
-	without := o.written[:len(o.written)-1]
+	complete := o.written[:len(o.written)-1]
 	blocks := (o.last.to - o.last.from) / sector
 	for lost := 1; lost < 1<<blocks; lost += testsize.Pick(1, 5) {
 		m := o.changed(o.last.name, func(b []byte) []byte {
@@ -243,19 +243,19 @@ func TestScanAllowsOnlyLastRecordToBeTorn(t *testing.T) {
 			}
 			return b
 		})
-		f, err := without.scan(m)
+		f, err := complete.scan(m)
 		require.NoError(t, err)
-		if f.view.Corruption != nil || f.last != uint64(len(without)) {
+		if f.view.Corruption != nil || f.last != uint64(len(complete)) {
 			t.Fatalf("without blocks %b: last record = %d, corruption: %v; want only the torn record dropped", lost, f.last, f.view.Corruption)
 		}
 		l, err := wal.Open(f.view)
 		require.NoError(t, err)
-		again := without[:len(without):len(without)]
+		rewritten := complete[:len(complete):len(complete)]
 		for range 3 { // overwrite the torn record
-			again, _ = again.add(t, l, 600)
+			rewritten, _ = rewritten.add(t, l, 600)
 		}
 		require.NoError(t, l.Close())
-		l, err = again.open(m.copied())
+		l, err = rewritten.open(m.copied())
 		require.NoError(t, err)
 		require.NoError(t, l.Close())
 	}
@@ -295,8 +295,8 @@ func TestScanDetectsStaleReplacedRecord(t *testing.T) {
 	require.NoError(t, l.Close())
 	o.files = contents(before)
 	unmarked.files["mark"] = mark
-	whole := o.changed(segment(1), func(b []byte) []byte { return b })
-	if f, err := o.scan(whole); err != nil || f.view.Corruption != nil {
+	intact := o.changed(segment(1), func(b []byte) []byte { return b })
+	if f, err := o.scan(intact); err != nil || f.view.Corruption != nil {
 		t.Fatalf("Scan(intact log) = %v, %v; want no corruption", f.view.Corruption, err)
 	}
 	for at := 3 * sector; at < 7*sector; at += sector {
@@ -305,11 +305,11 @@ func TestScanDetectsStaleReplacedRecord(t *testing.T) {
 				continue
 			}
 			end := at + blocks*sector
-			tried := []*original{o}
+			variants := []*original{o}
 			if at == 5*sector && blocks == 1 { // within the last record, which the marker does not have yet
-				tried = append(tried, unmarked)
+				variants = append(variants, unmarked)
 			}
-			for _, o := range tried {
+			for _, o := range variants {
 				m := o.changed(segment(1), func(b []byte) []byte { copy(b[at:end], replaced[segment(1)][at:]); return b })
 				view, err := wal.Scan(m, func(wal.ScannedRecord) error { return nil })
 				require.NoError(t, err)

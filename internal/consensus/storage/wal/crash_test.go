@@ -42,13 +42,13 @@ func TestCrashLosesNoAcknowledgedRecord(t *testing.T) {
 	for seed := range testsize.Pick(5, 1) {
 		bubble.Test(t, func(t *testing.T) {
 			w, c := runWithCrashes(t, uint64(seed))
-			for i, left := range c.images {
+			for i, img := range c.images {
 				var again *crashes
 				if i%testsize.Pick(4, 60) == 0 { // also crash during recovery
 					again = &crashes{r: c.r}
 				}
-				if err := w.checkCrash(left, again); err != nil {
-					t.Errorf("seed %d, image %d, before %s, %d acknowledged: %v", seed, i, left.op, left.acknowledged, err)
+				if err := w.checkCrash(img, again); err != nil {
+					t.Errorf("seed %d, image %d, before %s, %d acknowledged: %v", seed, i, img.op, img.acknowledged, err)
 				}
 			}
 			images += len(c.images)
@@ -98,25 +98,25 @@ func runWithCrashes(t *testing.T, seed uint64) (written, *crashes) {
 	return w, c
 }
 
-// checkCrash opens an image and writes to it. If further is set, it also checks crashes during that
+// checkCrash opens an image and writes to it. If recoveryCrashes is set, it also checks crashes during that
 // recovery.
-func (w written) checkCrash(left image, further *crashes) error {
-	upTo := min(left.acknowledged+1, uint64(len(w)))
-	f, err := w[:upTo].scan(left)
-	if f.last == left.acknowledged { // the record that was being written does not exist
-		w, err = w[:left.acknowledged], nil
-		f, err = w.scan(left)
+func (w written) checkCrash(img image, recoveryCrashes *crashes) error {
+	upTo := min(img.acknowledged+1, uint64(len(w)))
+	f, err := w[:upTo].scan(img)
+	if f.last == img.acknowledged { // the record that was being written does not exist
+		w, err = w[:img.acknowledged], nil
+		f, err = w.scan(img)
 	}
 	if err != nil {
 		return err
 	}
-	if f.view.Corruption != nil || f.last < left.acknowledged || f.first > left.needed {
-		return fmt.Errorf("got records %d to %d, corruption: %v; want all acknowledged records from %d", f.first, f.last, f.view.Corruption, left.needed)
+	if f.view.Corruption != nil || f.last < img.acknowledged || f.first > img.needed {
+		return fmt.Errorf("got records %d to %d, corruption: %v; want all acknowledged records from %d", f.first, f.last, f.view.Corruption, img.needed)
 	}
-	if further != nil {
-		further.acknowledged.Store(f.last)
-		further.needed.Store(f.first)
-		left.set(func(m *memFS) { m.before = func(op string) { further.take(left.memFS, op) } })
+	if recoveryCrashes != nil {
+		recoveryCrashes.acknowledged.Store(f.last)
+		recoveryCrashes.needed.Store(f.first)
+		img.set(func(m *memFS) { m.before = func(op string) { recoveryCrashes.take(img.memFS, op) } })
 	}
 	l, err := wal.Open(f.view)
 	if err != nil {
@@ -129,15 +129,15 @@ func (w written) checkCrash(left image, further *crashes) error {
 	if err := l.Close(); err != nil {
 		return err
 	}
-	left.set(func(m *memFS) { m.before = nil })
-	if further != nil {
-		for i, left := range further.images {
-			if err := w.checkCrash(left, nil); err != nil {
-				return fmt.Errorf("further image %d, before %s: %w", i, left.op, err)
+	img.set(func(m *memFS) { m.before = nil })
+	if recoveryCrashes != nil {
+		for i, img := range recoveryCrashes.images {
+			if err := w.checkCrash(img, nil); err != nil {
+				return fmt.Errorf("recovery image %d, before %s: %w", i, img.op, err)
 			}
 		}
 	}
-	again, err := w.scan(left.copied())
+	again, err := w.scan(img.copied())
 	if err == nil && (again.view.Corruption != nil || again.last != uint64(len(w))) {
 		err = fmt.Errorf("after recovery: got %d of %d records, corruption: %v", again.last, len(w), again.view.Corruption)
 	}

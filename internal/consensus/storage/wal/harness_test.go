@@ -60,13 +60,13 @@ type scanResult struct {
 // scan reads a whole log, and returns an error if a record is not what was written.
 func (w written) scan(files wal.FS) (scanResult, error) {
 	var f scanResult
-	var wrong error
+	var mismatch error
 	view, err := wal.Scan(files, func(r wal.ScannedRecord) error {
 		if f.first == 0 {
 			f.first = r.Number
 		}
 		if r.Number <= f.last || r.Number > uint64(len(w)) || !bytes.Equal(r.Payload, w[r.Number-1]) {
-			wrong = errors.Join(wrong, fmt.Errorf("after record %d: unexpected record %d: %.40q", f.last, r.Number, r.Payload))
+			mismatch = errors.Join(mismatch, fmt.Errorf("after record %d: unexpected record %d: %.40q", f.last, r.Number, r.Payload))
 		}
 		f.last = r.Number
 		return nil
@@ -76,9 +76,9 @@ func (w written) scan(files wal.FS) (scanResult, error) {
 	}
 	f.view = view
 	if view.Newest && f.last != uint64(len(w)) {
-		wrong = errors.Join(wrong, fmt.Errorf("newest record = %d, want %d", f.last, len(w)))
+		mismatch = errors.Join(mismatch, fmt.Errorf("newest record = %d, want %d", f.last, len(w)))
 	}
-	return f, wrong
+	return f, mismatch
 }
 
 // open opens a log, and fails unless all records are intact.

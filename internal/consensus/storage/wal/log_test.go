@@ -20,8 +20,8 @@ var errInjected = errors.New("input/output error")
 
 // failAt fails each operation op.
 func failAt(op string) func(string) error {
-	return func(doing string) error {
-		if doing == op {
+	return func(current string) error {
+		if current == op {
 			return errInjected
 		}
 		return nil
@@ -57,11 +57,11 @@ func TestMarkerLagIsBounded(t *testing.T) {
 			w, _ = w.add(t, l, 10)
 			time.Sleep(10 * time.Millisecond)
 		}
-		left := disk.copied()
+		diskCopy := disk.copied()
 		require.NoError(t, l.Close())
-		lost := func(records int) *memFS {
+		withoutLast := func(records int) *memFS {
 			m := newMemFS()
-			for name, f := range left.names {
+			for name, f := range diskCopy.names {
 				m.put(name, f.written)
 			}
 			content := m.names[segment(1)].written
@@ -69,11 +69,11 @@ func TestMarkerLagIsBounded(t *testing.T) {
 			clear(content[end-records*sector : end])
 			return m
 		}
-		if f, err := w[:len(w)-3].scan(lost(3)); err != nil || f.view.Corruption != nil {
+		if f, err := w[:len(w)-3].scan(withoutLast(3)); err != nil || f.view.Corruption != nil {
 			t.Errorf("Scan() without the last 3 records = %v, %v; want no corruption", f.view.Corruption, err)
 		}
 		for _, n := range []int{25, 60, 80} {
-			if f, err := w.scan(lost(n)); err != nil || f.view.Corruption == nil {
+			if f, err := w.scan(withoutLast(n)); err != nil || f.view.Corruption == nil {
 				t.Errorf("loss of %d records was not detected; error: %v", n, err)
 			}
 		}
@@ -135,14 +135,14 @@ func TestTruncatedSegmentsAreDeletedInOrder(t *testing.T) {
 		}
 		synctest.Wait()
 		before := l.Bytes()
-		var done []string
-		disk.set(func(m *memFS) { m.before = func(op string) { done = append(done, op) } })
+		var operations []string
+		disk.set(func(m *memFS) { m.before = func(op string) { operations = append(operations, op) } })
 		l.TruncateBefore(4)
 		l.TruncateBefore(2) // a lower number has no effect
 		synctest.Wait()
 		disk.set(func(m *memFS) { m.before = nil })
-		if want := []string{"remove", "sync names", "remove", "sync names", "remove", "sync names"}; !slices.Equal(done, want) {
-			t.Errorf("operations = %q, want %q", done, want)
+		if want := []string{"remove", "sync names", "remove", "sync names", "remove", "sync names"}; !slices.Equal(operations, want) {
+			t.Errorf("operations = %q, want %q", operations, want)
 		}
 		names, err := disk.List()
 		require.NoError(t, err)

@@ -65,22 +65,22 @@ func (m *memFS) crash(r *rand.Rand) *memFS {
 			change(names)
 		}
 	}
-	left := newMemFS()
+	survived := newMemFS()
 	for name, f := range names {
-		left.put(name, f.crash(r))
+		survived.put(name, f.crash(r))
 	}
-	return left
+	return survived
 }
 
 // copied returns the directory as a process crash would leave it.
 func (m *memFS) copied() *memFS {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	left := newMemFS()
+	survived := newMemFS()
 	for name, f := range m.names {
-		left.put(name, slices.Clone(f.written))
+		survived.put(name, slices.Clone(f.written))
 	}
-	return left
+	return survived
 }
 
 func (m *memFS) put(name string, content []byte) {
@@ -89,19 +89,19 @@ func (m *memFS) put(name string, content []byte) {
 }
 
 func (f *memFile) crash(r *rand.Rand) []byte {
-	left := slices.Clone(f.durable)
-	if bytes.Equal(left, f.written) {
-		return left
+	survived := slices.Clone(f.durable)
+	if bytes.Equal(survived, f.written) {
+		return survived
 	}
-	if len(f.written) != len(left) && r.IntN(2) == 0 {
-		left = append(left, make([]byte, max(0, len(f.written)-len(left)))...)[:len(f.written)]
+	if len(f.written) != len(survived) && r.IntN(2) == 0 {
+		survived = append(survived, make([]byte, max(0, len(f.written)-len(survived)))...)[:len(f.written)]
 	}
-	for at := 0; at < min(len(left), len(f.written)); at += sector {
-		if end := min(at+sector, len(left), len(f.written)); r.IntN(2) == 0 {
-			copy(left[at:end], f.written[at:end])
+	for at := 0; at < min(len(survived), len(f.written)); at += sector {
+		if end := min(at+sector, len(survived), len(f.written)); r.IntN(2) == 0 {
+			copy(survived[at:end], f.written[at:end])
 		}
 	}
-	return left
+	return survived
 }
 
 // begin starts an operation, and takes the lock.
