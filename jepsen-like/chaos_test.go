@@ -31,11 +31,11 @@ func TestLeasenodePasses(t *testing.T) {
 	r.expect(t, exitPass, "PASS", "  pass     watch", "omitted faults: kill-snapshot, clock-fast, ", "stalled-disks (these require --node chaosnode)", "rerun:  leasenode-chaos --chaosnode", "--seed 11", "recovery: ")
 	for _, name := range []string{historyFile, scheduleFile, "report.html", "nodes/n1.log", "nodes/n3.log", "holders/h3.log"} {
 		if info, err := os.Stat(filepath.Join(r.dir, name)); err != nil || info.Size() == 0 && !strings.HasPrefix(name, "holders") {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("output file %s is missing or empty: %v", name, err)
 		}
 	}
-	again := command(t.Context(), "--check", r.dir)
-	again.expect(t, exitPass, "PASS", "--seed 11", "omitted faults: kill-snapshot, ")
+	rechecked := command(t.Context(), "--check", r.dir)
+	rechecked.expect(t, exitPass, "PASS", "--seed 11", "omitted faults: kill-snapshot, ")
 	table := command(t.Context(), "--table", r.dir, r.dir)
 	table.expect(t, exitPass, "| fault | times | runs | well-formed |", "| all runs | ", " | 2 | ")
 	replayed := chaosWith(t, t.Context(), "--schedule", filepath.Join(r.dir, scheduleFile), "--clients", "2")

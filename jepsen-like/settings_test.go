@@ -17,8 +17,8 @@ import (
 func TestUsage(t *testing.T) {
 	full := t.TempDir()
 	require.NoError(t, os.WriteFile(filepath.Join(full, "file"), nil, 0o600))
-	wrong := filepath.Join(full, "file")
-	paths := map[string]string{"FILE": wrong, "FULL": full, "EMPTY": t.TempDir()}
+	emptyFile := filepath.Join(full, "file")
+	paths := map[string]string{"FILE": emptyFile, "FULL": full, "EMPTY": t.TempDir()}
 	for line, wantOutput := range map[string]string{
 		"--nodes 2":                             "--nodes is 2: it must be odd",
 		"--nodes 11":                            "--nodes is 11: it must be 1 to 9",
@@ -44,7 +44,7 @@ func TestUsage(t *testing.T) {
 		"--workload-keys 2":                        "require --workload-command",
 		"--workload-command true --holders 2":      "--holders and --workload-command are mutually exclusive",
 		"--schedule /no/such/file":                 "--schedule: open",
-		"--schedule FILE":                          "--schedule " + wrong,
+		"--schedule FILE":                          "--schedule " + emptyFile,
 		"--schedule x --time 1m":                   "--schedule and --time are mutually exclusive",
 		"--out FULL":                               "is not empty",
 		"--check EMPTY":                            "is not a run directory",
@@ -75,7 +75,7 @@ func TestScheduleIsDeterministic(t *testing.T) {
 	second := command(t.Context(), "--seed", "7", "--print-schedule")
 	other := command(t.Context(), "--seed", "8", "--print-schedule")
 	if first.code != exitPass || first.stdout != second.stdout || first.stdout == other.stdout {
-		t.Errorf("exit code %d; same seed matches: %v, other seed differs: %v", first.code, first.stdout == second.stdout, first.stdout != other.stdout)
+		t.Errorf("exit code %d; same seed matches: %v, other seed differs: %v; want 0, true and true", first.code, first.stdout == second.stdout, first.stdout != other.stdout)
 	}
 	schedule, err := nemesis.Decode([]byte(first.stdout))
 	require.NoError(t, err)
@@ -98,7 +98,7 @@ func TestRerunCommand(t *testing.T) {
 		cmd := rootCommand(environment{}, &running)
 		require.NoError(t, cmd.ParseFlags(strings.Fields(line)))
 		if got := rerunCommand("leasenode-chaos", runConfig{settings: settings{seed: 3}}, commandLine{flags: cmd.Flags()}); got != want {
-			t.Errorf("%s: %s, want %s", line, got, want)
+			t.Errorf("rerunCommand(%q) = %s, want %s", line, got, want)
 		}
 	}
 }
@@ -112,7 +112,7 @@ func TestInvocation(t *testing.T) {
 		"/cache/0f/0f3a-d/jepsen-like":        "go run ./jepsen-like",
 	} {
 		if got := invocation(path); got != want {
-			t.Errorf("%s: %s, want %s", path, got, want)
+			t.Errorf("invocation(%q) = %s, want %s", path, got, want)
 		}
 	}
 }
@@ -125,7 +125,7 @@ func TestNodeBinaryIsFoundWithoutGo(t *testing.T) {
 	for node, want := range map[string]string{realNode: installed, chaosNode: self} {
 		c := runConfig{settings: settings{node: node}}
 		if _, err := c.findBinary(t.Context(), t.Output()); err != nil || c.binary != want {
-			t.Errorf("%s is %q (%v), want %q", node, c.binary, err, want)
+			t.Errorf("findBinary() for %s = %q, %v, want %q", node, c.binary, err, want)
 		}
 	}
 	t.Setenv("PATH", t.TempDir())
@@ -138,9 +138,9 @@ func TestHelpNamesEveryFault(t *testing.T) {
 		if !strings.Contains(help.stdout, string(about.Kind)) {
 			t.Errorf("--help does not name %s", about.Kind)
 		}
-		special := about.Group == nemesis.Clock || nemesis.EffectOf(about.Kind) == nemesis.Disk || about.Kind == nemesis.KillSnapshot
-		if marked := strings.Contains(help.stdout, about.Text+" *\n"); marked != (special && !about.Explicit) {
-			t.Errorf("--help marks %s: %v", about.Kind, marked)
+		needsChaosnode := about.Group == nemesis.Clock || nemesis.EffectOf(about.Kind) == nemesis.Disk || about.Kind == nemesis.KillSnapshot
+		if marked := strings.Contains(help.stdout, about.Text+" *\n"); marked != (needsChaosnode && !about.Explicit) {
+			t.Errorf("--help marks %s: %v, want the opposite", about.Kind, marked)
 		}
 	}
 }
@@ -150,17 +150,17 @@ func TestBuildIsAnnounced(t *testing.T) {
 	t.Chdir("..")
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	var seen strings.Builder
-	release, err := (&runConfig{settings: settings{node: realNode}}).findBinary(ctx, &seen)
+	var output strings.Builder
+	release, err := (&runConfig{settings: settings{node: realNode}}).findBinary(ctx, &output)
 	release()
-	if err == nil || !strings.HasPrefix(seen.String(), "leasenode-chaos: building leasenode") || strings.Count(seen.String(), "\n") != 1 {
-		t.Errorf("findBinary() printed %q, %v, want one line about the build and an error", &seen, err)
+	if err == nil || !strings.HasPrefix(output.String(), "leasenode-chaos: building leasenode") || strings.Count(output.String(), "\n") != 1 {
+		t.Errorf("findBinary() printed %q, %v, want one line about the build and an error", &output, err)
 	}
-	seen.Reset()
-	release, err = (&runConfig{settings: settings{endpoints: []string{"127.0.0.1:7201"}}}).findBinary(ctx, &seen)
+	output.Reset()
+	release, err = (&runConfig{settings: settings{endpoints: []string{"127.0.0.1:7201"}}}).findBinary(ctx, &output)
 	release()
-	if err != nil || seen.Len() > 0 {
-		t.Errorf("findBinary() with endpoints printed %q, %v, want nothing", &seen, err)
+	if err != nil || output.Len() > 0 {
+		t.Errorf("findBinary() with endpoints printed %q, %v, want nothing", &output, err)
 	}
 }
 
@@ -183,7 +183,7 @@ func TestNodeBinarySelection(t *testing.T) {
 		require.NoError(t, flags.Parse(strings.Fields(line)))
 		c, err := s.resolve(commandLine{flags: flags})
 		if got := fmt.Sprintf("%s, omitted %d", c.node, len(c.omitted)); err != nil || got != want {
-			t.Errorf("%q: %s (%v), want %s", line, got, err, want)
+			t.Errorf("resolve(%q) = %s, %v, want %s", line, got, err, want)
 		}
 	}
 }

@@ -26,7 +26,7 @@ func TestFileResourceRejectsLowerToken(t *testing.T) {
 		// A new instance each time proves that the state is in the file.
 		w, err := reporter.NewFileResource(dir).Write(reporter.Write{Holder: "a holder", Key: "k/1", Token: c.token})
 		if err != nil || w.Seq != i+1 || w.Accepted != c.accepted || w.At == 0 || w.Holder != "a holder" {
-			t.Errorf("attempt %d with %d: %+v, %v", i, c.token, w, err)
+			t.Errorf("attempt %d: Write(token %d) = %+v, %v, want Accepted = %v and the next Seq", i, c.token, w, err, c.accepted)
 		}
 	}
 }
@@ -35,9 +35,9 @@ func TestFileResourceConcurrentWriters(t *testing.T) {
 	dir := t.TempDir()
 	var mu sync.Mutex
 	var seqs []int
-	var all sync.WaitGroup
+	var writers sync.WaitGroup
 	for n := range 4 {
-		all.Go(func() {
+		writers.Go(func() {
 			resource := reporter.NewFileResource(dir)
 			for token := range uint64(25) {
 				w, err := resource.Write(reporter.Write{Holder: "h", Key: "k", Token: token + uint64(n)})
@@ -51,11 +51,11 @@ func TestFileResourceConcurrentWriters(t *testing.T) {
 			}
 		})
 	}
-	all.Wait()
+	writers.Wait()
 	slices.Sort(seqs)
 	for i, seq := range seqs {
 		if seq != i+1 {
-			t.Fatalf("decision %d has the number %d", i+1, seq)
+			t.Fatalf("decision %d has Seq %d, want consecutive numbers", i+1, seq)
 		}
 	}
 }

@@ -23,17 +23,17 @@ func TestSimultaneousTimers(t *testing.T) {
 }
 
 func TestThreadLimitIsRestoredAfterLastBubble(t *testing.T) {
-	const all = 3
-	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(all))
+	const procs = 3
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(procs))
 	var l threadLimit
 	l.limit()
 	l.limit()
 	l.restore()
 	if n := runtime.GOMAXPROCS(0); n != 1 {
-		t.Errorf("%d threads while a bubble runs", n)
+		t.Errorf("%d threads while a bubble runs, want 1", n)
 	}
 	l.restore()
-	if n := runtime.GOMAXPROCS(0); n != all {
-		t.Errorf("%d threads after the last bubble, want %d", n, all)
+	if n := runtime.GOMAXPROCS(0); n != procs {
+		t.Errorf("%d threads after the last bubble, want %d", n, procs)
 	}
 }

@@ -35,8 +35,8 @@ func TestBackupsOnFullDisks(t *testing.T) {
 	}
 	c.StartAll()
 	c.AwaitServing()
-	var now time.Duration
-	restore, err := backup.Prepare(path, backup.Options{Now: time.Now(), HoldOff: &now})
+	var noHoldOff time.Duration
+	restore, err := backup.Prepare(path, backup.Options{Now: time.Now(), HoldOff: &noHoldOff})
 	require.NoError(t, err)
 	filler := filepath.Join(small, "filler")
 	ctx, cancel := context.WithCancel(t.Context())

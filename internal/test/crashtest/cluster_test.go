@@ -142,7 +142,7 @@ func (l *load) waitFor(n int) {
 		select {
 		case <-l.granted:
 		case <-deadline:
-			l.t.Fatalf("%d grants in 90 s", have)
+			l.t.Fatalf("%d grants in 90 s, want %d", have, n)
 		}
 	}
 }

@@ -21,16 +21,16 @@ func TestDetectorReplacesFrozenLeader(t *testing.T) {
 	c.StartAll()
 	c.AwaitServing()
 	leader := c.Leader()
-	one, two := (leader+1)%3, (leader+2)%3
-	campaigns := c.count(campaignMessage)
+	follower1, follower2 := (leader+1)%3, (leader+2)%3
+	campaigns := c.countInLogs(campaignMessage)
 	c.Signal(leader, syscall.SIGSTOP)
 	began := time.Now()
 	c.Eventually("another node is the leader", func(ctx context.Context) bool {
-		status, err := c.Dial(one, two).Status(ctx)
+		status, err := c.Dial(follower1, follower2).Status(ctx)
 		return err == nil && status.Leader != "" && status.Leader != fmt.Sprintf("n%d", leader+1)
 	})
 	t.Logf("failover took %v", time.Since(began).Round(time.Millisecond))
-	c.Eventually("the detector has started the election", func(context.Context) bool { return c.count(campaignMessage) > campaigns })
+	c.Eventually("the detector has started the election", func(context.Context) bool { return c.countInLogs(campaignMessage) > campaigns })
 	c.Signal(leader, syscall.SIGCONT)
 	c.AwaitAgreement()
 }
@@ -41,17 +41,17 @@ func TestAFollowerThatRestartsChangesNothing(t *testing.T) {
 	c.StartAll()
 	c.AwaitServing()
 	leader := c.Leader()
-	one, two := (leader+1)%3, (leader+2)%3
+	follower1, follower2 := (leader+1)%3, (leader+2)%3
 	before, err := c.Dial(leader).Status(t.Context())
 	require.NoError(t, err)
 	for range 3 {
-		c.Kill(one)
-		c.Start(one)
+		c.Kill(follower1)
+		c.Start(follower1)
 		c.AwaitAgreement()
 	}
 	after, err := c.Dial(leader).Status(t.Context())
-	if err != nil || (after.Term != before.Term || after.Leader != before.Leader) && !c.timedOut(leader, two) {
-		t.Errorf("term %d under %s, then term %d under %s, %v", before.Term, before.Leader, after.Term, after.Leader, err)
+	if err != nil || (after.Term != before.Term || after.Leader != before.Leader) && !c.timedOut(leader, follower2) {
+		t.Errorf("Status() = term %d under %s, then term %d under %s, %v, want no change", before.Term, before.Leader, after.Term, after.Leader, err)
 	}
 }
 

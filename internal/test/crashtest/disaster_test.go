@@ -190,7 +190,7 @@ func (r *replicas) own(ctx context.Context, key, owner string) {
 	switch code := lease.CodeOf(err); code {
 	case "", lease.CodeHeld, lease.CodeLost, lease.CodeUnavailable, lease.CodeOutcomeUnknown, lease.CodeRestoring, lease.CodeWrongCluster:
 	default:
-		r.T.Errorf("%s: %v", key, err)
+		r.T.Errorf("acquire and release of %s = %v, want nil or a retryable error", key, err)
 	}
 }
 
@@ -214,12 +214,12 @@ func (r *replicas) ownAll(n int) {
 	r.Eventually(fmt.Sprintf("%d keys have new owners", n), func(context.Context) bool {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		renewed := 0
+		regranted := 0
 		for key, token := range r.seen {
 			if token > before[key] {
-				renewed++
+				regranted++
 			}
 		}
-		return renewed >= n
+		return regranted >= n
 	})
 }

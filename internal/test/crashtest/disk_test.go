@@ -31,11 +31,11 @@ func TestKilledAtRandomInstants(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 0))
-	most := *kills
-	if most == 0 {
-		most = testsize.Pick(60, 6)
+	killCount := *kills
+	if killCount == 0 {
+		killCount = testsize.Pick(60, 6)
 	}
-	for kill := range most {
+	for kill := range killCount {
 		l.waitFor(20 * (kill + 1))
 		target := r.IntN(3)
 		pause := time.NewTimer(time.Duration(r.IntN(50_000)) * time.Microsecond)
@@ -96,7 +96,7 @@ func TestDiskHangExitsLeader(t *testing.T) {
 	began := time.Now()
 	c.Signal(leader, syscall.SIGUSR1)
 	if code, log := c.AwaitExit(leader); code != node.ExitHung {
-		t.Errorf("unexpected exit, code %d:\n%s", code, tail(log, 1000))
+		t.Errorf("exit code = %d, want ExitHung:\n%s", code, tail(log, 1000))
 	}
 	t.Logf("the leader exited after %v", time.Since(began).Round(100*time.Millisecond))
 	c.AwaitServing()
@@ -112,7 +112,7 @@ func TestDiskWriteErrorExitsNode(t *testing.T) {
 	c, l, leader := startFaulty(t)
 	c.Signal(leader, syscall.SIGUSR2)
 	if code, log := c.AwaitExit(leader); code != node.ExitStorage {
-		t.Errorf("unexpected exit, code %d:\n%s", code, tail(log, 1000))
+		t.Errorf("exit code = %d, want ExitStorage:\n%s", code, tail(log, 1000))
 	}
 	c.AwaitServing()
 	c.Start(leader)

@@ -22,8 +22,8 @@ var failovers = flag.Int("failovers", 0, "how often TestFailover stops a leader;
 
 const campaignMessage = "a quorum has no working leader"
 
-// count returns how often text occurs in the nodes' logs, across restarts.
-func (c *cluster) count(text string) (count int) {
+// countInLogs returns how often text occurs in the nodes' logs, across restarts.
+func (c *cluster) countInLogs(text string) (count int) {
 	c.T.Helper()
 	for _, n := range c.Nodes {
 		log, err := os.ReadFile(n.Log)
@@ -34,12 +34,12 @@ func (c *cluster) count(text string) (count int) {
 }
 
 // enableMetrics gives each node a metrics address.
-func (c *cluster) enableMetrics() (https []string) {
+func (c *cluster) enableMetrics() (addrs []string) {
 	for i := range c.Nodes {
 		c.Nodes[i].MetricsAddr = c.FreeAddr()
-		https = append(https, c.Nodes[i].MetricsAddr)
+		addrs = append(addrs, c.Nodes[i].MetricsAddr)
 	}
-	return https
+	return addrs
 }
 
 // writers write continuously with default client settings, and record the time of each success.
@@ -109,7 +109,7 @@ func (w *writers) end() {
 
 // A killed leader is replaced without an election timeout. On SIGTERM, it transfers leadership.
 func TestFailover(t *testing.T) {
-	for _, how := range []struct {
+	for _, tc := range []struct {
 		name   string
 		nodes  int
 		signal syscall.Signal
@@ -118,11 +118,11 @@ func TestFailover(t *testing.T) {
 		{"5 nodes, SIGKILL", 5, syscall.SIGKILL},
 		{"3 nodes, SIGTERM", 3, syscall.SIGTERM},
 	} {
-		t.Run(how.name, func(t *testing.T) {
-			if testing.Short() && how.nodes == 5 {
+		t.Run(tc.name, func(t *testing.T) {
+			if testing.Short() && tc.nodes == 5 {
 				t.Skip("covered by the three-node case")
 			}
-			c := startCluster(t, how.nodes)
+			c := startCluster(t, tc.nodes)
 			w := c.startWriters(testsize.Pick(16, 4))
 			defer w.end()
 			n := *failovers
@@ -130,17 +130,17 @@ func TestFailover(t *testing.T) {
 				n = testsize.Pick(4, 1)
 			}
 			var gaps []time.Duration
-			initial := c.count(campaignMessage)
+			initial := c.countInLogs(campaignMessage)
 			// On an overloaded host, the election timeout may occasionally fire first.
-			unusual := func() bool { return how.signal == syscall.SIGKILL && c.count(campaignMessage)-initial < (n+1)/2 }
-			for len(gaps) < n || unusual() && len(gaps) < n+10 {
-				gaps = append(gaps, c.failover(w, how.signal))
+			tooManyTimeouts := func() bool { return tc.signal == syscall.SIGKILL && c.countInLogs(campaignMessage)-initial < (n+1)/2 }
+			for len(gaps) < n || tooManyTimeouts() && len(gaps) < n+10 {
+				gaps = append(gaps, c.failover(w, tc.signal))
 				c.AwaitAgreement()
 			}
-			report(t, how.name, gaps)
-			t.Logf("%d leaders were replaced without a timeout", c.count(campaignMessage)-initial)
-			if unusual() {
-				t.Errorf("of %d leaders that were killed only %d were replaced without a timeout", len(gaps), c.count(campaignMessage)-initial)
+			logQuantiles(t, tc.name, gaps)
+			t.Logf("%d leaders were replaced without a timeout", c.countInLogs(campaignMessage)-initial)
+			if tooManyTimeouts() {
+				t.Errorf("of %d leaders that were killed only %d were replaced without a timeout", len(gaps), c.countInLogs(campaignMessage)-initial)
 			}
 		})
 	}
@@ -163,8 +163,8 @@ func (c *cluster) failover(w *writers, signal syscall.Signal) time.Duration {
 	return gap
 }
 
-// report logs the quantiles of gaps.
-func report(t *testing.T, name string, gaps []time.Duration) {
+// logQuantiles logs the quantiles of gaps.
+func logQuantiles(t *testing.T, name string, gaps []time.Duration) {
 	t.Helper()
 	slices.Sort(gaps)
 	at := func(q float64) time.Duration {

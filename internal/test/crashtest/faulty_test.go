@@ -33,13 +33,13 @@ func serveFaulty(args []string) int {
 			_ = disk.Set(states[s]) // both states are valid
 		}
 	}()
-	parts := node.SystemDeps(hclog.New(&hclog.LoggerOptions{Name: args[0], Output: os.Stderr}))
-	parts.OpenStores = func(cfg storage.Config) (*storage.Stores, error) {
+	deps := node.SystemDeps(hclog.New(&hclog.LoggerOptions{Name: args[0], Output: os.Stderr}))
+	deps.OpenStores = func(cfg storage.Config) (*storage.Stores, error) {
 		cfg.Wake = time.Tick(10 * time.Millisecond) // the watchdog's minute takes 6 s
 		return disk.Open(cfg)
 	}
 	cfg := node.Config{ID: args[0], DataDir: args[1], PeerAddr: args[2], APIAddr: args[3], Cluster: peers, LogStore: storage.LogKind(args[5])}
-	n, err := node.Open(context.Background(), cfg, parts)
+	n, err := node.Open(context.Background(), cfg, deps)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return node.ExitCode(err)

@@ -84,8 +84,8 @@ func testFlood(t *testing.T, kind string) {
 	measured.Go(func() { t.Logf("with the flood: %s", probe(*floodTime)) })
 	peaks := map[string]int{}
 	c.sampleMemory(peaks, *floodTime*3/4)
-	newcomer := c.Dial()
-	measured.Go(func() { checkServed(t, newcomer) })
+	newClient := c.Dial()
+	measured.Go(func() { checkServed(t, newClient) })
 	c.sampleMemory(peaks, *floodTime/4)
 	measured.Wait()
 	results := stop()
@@ -223,7 +223,7 @@ func checkServed(t *testing.T, store *client.Client) {
 		break
 	}
 	if err := errors.Join(err, listErr, historyErr, watchErr); err != nil {
-		t.Errorf("a new client of the victim: %v", err)
+		t.Errorf("a request by a new client of the victim failed: %v", err)
 	}
 	t.Logf("a new client took %v", time.Since(began).Round(time.Millisecond))
 }

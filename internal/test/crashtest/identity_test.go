@@ -94,14 +94,14 @@ func TestBootstrapAcceptsNodeWipedAfterHandshake(t *testing.T) {
 	c := newCluster(t, 3)
 	c.Start(0)
 	c.Start(1)
-	awaits := func(want ...string) {
+	awaitMissingPeers := func(want ...string) {
 		t.Helper()
 		c.Eventually(fmt.Sprintf("n1 awaits %v", want), func(ctx context.Context) bool {
 			status, err := c.Dial(0).Status(ctx)
 			return err == nil && slices.Equal(status.MissingPeers, want) && len(status.Members) == 3 && status.Leader == ""
 		})
 	}
-	awaits("n3")
+	awaitMissingPeers("n3")
 	c.awaitLog(0, "the cluster is not initialized")
 	// If an attempt times out, the outcome is correctly reported as unknown, so retry.
 	c.Eventually("an acquire fails with ErrUnavailable", func(ctx context.Context) bool {
@@ -152,7 +152,7 @@ func TestClustersRejectEachOther(t *testing.T) {
 	first.awaitLog(0, "node belongs to cluster")
 	first.checkLeaderless(0)
 	if _, err := second.Dial(1, 2).Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute}); err != nil {
-		t.Errorf("the second cluster: %v", err)
+		t.Errorf("Acquire() on the second cluster = %v, want nil", err)
 	}
 }
 
@@ -164,7 +164,7 @@ func TestDataDirOfAnotherNodeIsRejected(t *testing.T) {
 	c.Nodes[1].DataDir = c.Nodes[0].DataDir
 	c.Start(1)
 	if code, log := c.AwaitExit(1); code == 0 || !strings.Contains(log, `belongs to node \"n1\"`) && !strings.Contains(log, `belongs to node "n1"`) {
-		t.Errorf("unexpected exit, code %d:\n%s", code, tail(log, 1000))
+		t.Errorf("exit code = %d, want a failure that names n1:\n%s", code, tail(log, 1000))
 	}
 }
 

@@ -31,8 +31,8 @@ func TestStartupDoesNotRetainLogInMemory(t *testing.T) {
 			c.Kill(0)
 			p := c.Start(0)
 			c.AwaitServing()
-			took := anonRSSKiB(t, p.PID()) >> 10
-			if t.Logf("anonymous RSS after startup: %d MiB", took); took > 90 {
+			rssMiB := anonRSSKiB(t, p.PID()) >> 10
+			if t.Logf("anonymous RSS after startup: %d MiB", rssMiB); rssMiB > 90 {
 				t.Error("anonymous RSS exceeds 90 MiB: the log was retained")
 			}
 		})

@@ -57,7 +57,7 @@ func (c *cluster) replaceNode(old int) {
 	operator := runbook{t: c.T, c: c}
 	operator.shell(fmt.Sprintf("leasenode member add %s --timeout 90s\nleasenode member remove %s --timeout 90s", c.Nodes[next].ID, c.Nodes[old].ID))
 	if code, output := c.AwaitExit(old); code != node.ExitRemoved {
-		c.T.Fatalf("the removed node has exit code %d: %s", code, tail(output, 2000))
+		c.T.Fatalf("exit code of the removed node = %d, want ExitRemoved: %s", code, tail(output, 2000))
 	}
 }
 

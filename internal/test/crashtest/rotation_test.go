@@ -103,7 +103,7 @@ func (c *cluster) startRenewals(n int) *renewals {
 				_, err := store.Renew(call, lease.RenewRequest{Key: key, Owner: owner, Epoch: granted.Record.Epoch, TTL: time.Hour})
 				cancel()
 				if err != nil && ctx.Err() == nil {
-					c.T.Errorf("Renew() = %v", err)
+					c.T.Errorf("Renew() = %v, want nil", err)
 					return
 				}
 				r.counts[i].Add(1)

@@ -144,7 +144,7 @@ func (b *runbook) testBackup() {
 	defer func() {
 		_ = dev.Process.Signal(syscall.SIGTERM)
 		if err := dev.Wait(); err != nil {
-			b.t.Errorf("%s: %v", blocks[0], err)
+			b.t.Errorf("command %q failed: %v", blocks[0], err)
 		}
 	}()
 	c, err := client.Dial([]string{b.scratchAPI})

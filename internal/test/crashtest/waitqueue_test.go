@@ -64,7 +64,7 @@ func (l *queueLoad) wait(ctx context.Context, client *client.Client, owner strin
 			return
 		}
 		if err != nil {
-			l.t.Errorf("%s: %v", owner, err)
+			l.t.Errorf("waiting Acquire() by %s = %v, want nil", owner, err)
 			return
 		}
 		l.recordGrant(result.Record)
@@ -107,7 +107,7 @@ func (l *queueLoad) watch(ctx context.Context, client *client.Client, watching c
 				continue
 			}
 			if want := uint64(len(l.granted)) + 1; e.Record.Epoch != want {
-				l.t.Errorf("epoch %d was granted after %d", e.Record.Epoch, want-1)
+				l.t.Errorf("epoch %d was granted after %d, want consecutive epochs", e.Record.Epoch, want-1)
 			}
 			l.granted = append(l.granted, e.Record.Owner)
 		}
@@ -153,12 +153,12 @@ func (l *queueLoad) longestGaps() (first, later gap) {
 			if granted != owner {
 				continue
 			}
-			most := &first
+			longest := &first
 			if seen {
-				most = &later
+				longest = &later
 			}
-			if n := i - last - 1; n > most.grants {
-				*most = gap{n, i, owner}
+			if n := i - last - 1; n > longest.grants {
+				*longest = gap{n, i, owner}
 			}
 			seen, last = true, i
 		}

@@ -99,7 +99,7 @@ func TestViolationsAreDetected(t *testing.T) {
 		"internal/new":            "lease",
 	} {
 		if len(violations(pkg{path: path, deps: []string{dep}})) == 0 {
-			t.Errorf("%s may import %s", path, dep)
+			t.Errorf("violations() allows %s to import %s, want a violation", path, dep)
 		}
 	}
 }

@@ -102,7 +102,7 @@ func TestTLSRejectsBadCertificatesOnEveryPort(t *testing.T) {
 				_ = conn.Close()
 			}
 			if err == nil || !strings.Contains(err.Error(), bad.want) {
-				t.Errorf("%s of %s: %v, want %s", p, all, err, bad.want)
+				t.Errorf("TLS handshake on %s of %s = %v, want %s", p, all, err, bad.want)
 			}
 		}
 	}

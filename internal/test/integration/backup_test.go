@@ -66,19 +66,19 @@ func TestBackupAndRestore(t *testing.T) {
 		t.Fatalf("Prepare() = %+v, %v, want all keys", restore, err)
 	}
 	steps := 0
-	broken := errors.New("interrupted")
-	via := interrupted{c.dial(), func() error {
+	errInterrupted := errors.New("interrupted")
+	hooked := hookedClient{c.dial(), func() error {
 		switch steps++; steps {
 		case 2:
 			l := c.leader()
 			c.Stop(l)
 			c.Start(l)
 		case 3:
-			return broken
+			return errInterrupted
 		}
 		return nil
 	}}
-	if _, err := restore.Run(c.within(time.Minute), via, func(lease.RestoreProgress) {}); !errors.Is(err, broken) {
+	if _, err := restore.Run(c.within(time.Minute), hooked, func(lease.RestoreProgress) {}); !errors.Is(err, errInterrupted) {
 		t.Fatalf("Run() = %v, want the interruption", err)
 	}
 	if _, err := c.dial().Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "new", Owner: "o", TTL: time.Second}); lease.CodeOf(err) != lease.CodeRestoring {
@@ -94,18 +94,18 @@ func TestBackupAndRestore(t *testing.T) {
 	for _, key := range []string{"key-0239", "new"} {
 		result, err := c.dial().Acquire(c.within(time.Minute), lease.AcquireRequest{Key: key, Owner: "o", TTL: time.Second})
 		if want := uint64(now.UnixMicro()) + 1; err != nil || result.Record.Epoch != want {
-			t.Errorf("%s: epoch %d, %v; want %d", key, result.Record.Epoch, err, want)
+			t.Errorf("Acquire(%q) = epoch %d, %v, want %d", key, result.Record.Epoch, err, want)
 		}
 	}
 }
 
-// interrupted is a client that runs a hook before each restore step.
-type interrupted struct {
+// hookedClient is a client that runs a hook before each restore step.
+type hookedClient struct {
 	*client.Client
 	before func() error
 }
 
-func (i interrupted) Restore(ctx context.Context, step []byte) (lease.RestoreProgress, error) {
+func (i hookedClient) Restore(ctx context.Context, step []byte) (lease.RestoreProgress, error) {
 	if err := i.before(); err != nil {
 		return lease.RestoreProgress{}, err
 	}
@@ -143,7 +143,7 @@ func TestBackupsAreLimitedToOnePerNode(t *testing.T) {
 		t.Errorf("second Backup() = %v, want ResourceExhausted", err)
 	}
 	if err := client.Backup(c.within(time.Minute), io.Discard); err != nil {
-		t.Errorf("a backup of any node: %v", err)
+		t.Errorf("Backup() from any node = %v, want nil", err)
 	}
 	_ = reader.CloseWithError(io.ErrClosedPipe)
 	if err := <-first; !errors.Is(err, io.ErrClosedPipe) {

@@ -21,16 +21,16 @@ func TestBootstrapRejectsMaxKeysMismatch(t *testing.T) {
 	c := newCluster(t, 3)
 	maxKeys := map[string]uint64{"n1": 5, "n2": 10, "n3": 20}
 	o := observe(c, maxKeys)
-	starting := make([]context.CancelFunc, 3)
-	ended := make([]chan error, 3)
+	cancelStart := make([]context.CancelFunc, 3)
+	startErrs := make([]chan error, 3)
 	start := func(i int) {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
-		starting[i], ended[i] = cancel, make(chan error, 1)
-		go func() { ended[i] <- c.TryStart(ctx, i) }()
+		cancelStart[i], startErrs[i] = cancel, make(chan error, 1)
+		go func() { startErrs[i] <- c.TryStart(ctx, i) }()
 	}
 	for i := range c.Peers {
 		start(i)
-		defer func() { starting[i]() }()
+		defer func() { cancelStart[i]() }()
 	}
 	for i, want := range []string{"--max-keys is 5 at n1 and 10 at n2|--max-keys is 5 at n1 and 20 at n3", "--max-keys is 10 at n2 and 20 at n3|--max-keys is 10 at n2 and 5 at n1", "--max-keys is 20 at n3 and 10 at n2|--max-keys is 20 at n3 and 5 at n1"} {
 		client := c.dial(i)
@@ -53,16 +53,16 @@ func TestBootstrapRejectsMaxKeysMismatch(t *testing.T) {
 	})
 	// The bootstrap succeeds once n1 and n2 restart with n3's value.
 	for _, i := range []int{0, 1} {
-		starting[i]()
-		if err := <-ended[i]; !errors.Is(err, context.Canceled) || !strings.Contains(err.Error(), "--max-keys is ") {
-			t.Errorf("%s: %v", c.Peers[i].ID, err)
+		cancelStart[i]()
+		if err := <-startErrs[i]; !errors.Is(err, context.Canceled) || !strings.Contains(err.Error(), "--max-keys is ") {
+			t.Errorf("TryStart(%s) = %v, want context.Canceled with the mismatch", c.Peers[i].ID, err)
 		}
 		maxKeys[c.Peers[i].ID] = 20
 	}
 	start(0)
 	start(1)
 	for i := range c.Peers {
-		require.NoError(t, <-ended[i])
+		require.NoError(t, <-startErrs[i])
 	}
 	c.leader()
 	o.expectMaxKeys(c, 20)

@@ -81,15 +81,15 @@ func (c *cluster) advance(ctx context.Context, d time.Duration) error {
 		*c.now = result.Now
 	}
 	*c.now = c.now.Add(d)
-	failed := make([]error, len(c.Peers))
+	errs := make([]error, len(c.Peers))
 	var wg sync.WaitGroup
 	for i := range c.Peers {
 		if n := c.Node(i); n != nil {
-			wg.Go(func() { failed[i] = n.AdvanceClock(ctx, *c.now) })
+			wg.Go(func() { errs[i] = n.AdvanceClock(ctx, *c.now) })
 		}
 	}
 	wg.Wait()
-	return errors.Join(failed...)
+	return errors.Join(errs...)
 }
 
 // dial returns a client for the given nodes, or for all if none are given.

@@ -139,7 +139,7 @@ func TestClusterIDMismatchIsRejectedOnEveryTransport(t *testing.T) {
 	_, wait := c.Acquire(own.ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Hour, Wait: 20 * time.Millisecond})
 	for name, err := range map[string]error{
 		"unary": unary, "admin": admin, "wait": wait, "call stream": own.acquire(c, "k"),
-		"watch": firstOf(own.ctx, c, lease.WatchRequest{Sync: true}), "backup": c.Backup(own.ctx, io.Discard),
+		"watch": tryWatch(own.ctx, c, lease.WatchRequest{Sync: true}), "backup": c.Backup(own.ctx, io.Discard),
 	} {
 		if got, ok := errors.AsType[*lease.WrongClusterError](err); !ok || *got != want {
 			t.Errorf("%s: got %v, want %v", name, err, &want)
@@ -173,7 +173,7 @@ func TestClusterIDMismatchIsRejectedOnEveryTransport(t *testing.T) {
 		require.NoError(t, err)
 		_ = resp.Body.Close()
 		if resp.StatusCode != test.status || resp.Header.Get(wire.ClusterHeader) != want.Actual || (resp.Header.Get(wire.IndexHeader) != "") != test.index {
-			t.Errorf("%+v: got %s with %v", test, resp.Status, resp.Header)
+			t.Errorf("%+v: GET = %s with headers %v, want status %d and cluster ID %s", test, resp.Status, resp.Header, test.status, want.Actual)
 		}
 	}
 }
@@ -204,7 +204,7 @@ func TestClientsFollowRestoresForwardOnly(t *testing.T) {
 
 	s.revert(original)
 	if err := s.get(c); lease.CodeOf(err) != lease.CodeWrongCluster {
-		t.Errorf("the replaced cluster: got %v, want WRONG_CLUSTER", err)
+		t.Errorf("Get() on the replaced cluster = %v, want WRONG_CLUSTER", err)
 	}
 }
 
@@ -230,7 +230,7 @@ func TestHolderFencesAllLeasesAfterARollback(t *testing.T) {
 	}
 	for _, l := range []*holder.Lease{kept, forgotten} {
 		if fence, ok := errors.AsType[*lease.FencedError](l.Check()); !ok || fence.Cause != lease.CauseRolledBack {
-			t.Errorf("got %v, want the cause rolled_back", l.Check())
+			t.Errorf("Check() = %v, want the cause rolled_back", l.Check())
 		}
 	}
 	awaitLog("was rolled back")
@@ -255,7 +255,7 @@ func TestRollbackOutlastsAnOutageAndEndsAtAnyEndpoint(t *testing.T) {
 	}
 	old.revert(snapshot)
 	if err := old.get(c); lease.CodeOf(err) != lease.CodeRolledBack { // the holder does not see this call
-		t.Fatalf("got %v, want ROLLED_BACK", err)
+		t.Fatalf("Get() = %v, want ROLLED_BACK", err)
 	}
 
 	old.Stop(0)
@@ -269,7 +269,7 @@ func TestRollbackOutlastsAnOutageAndEndsAtAnyEndpoint(t *testing.T) {
 	_, err = c.Status(old.ctx) // reconnects
 	require.NoError(t, err)
 	if err := old.get(c); lease.CodeOf(err) != lease.CodeRolledBack {
-		t.Fatalf("after the restart: got %v, want ROLLED_BACK", err)
+		t.Fatalf("Get() after the restart = %v, want ROLLED_BACK", err)
 	}
 	successor.restore(old.backup())
 	polltest.Eventually(t, 15*time.Second, "the client to follow while the old cluster runs", func() bool { return old.get(c) == nil })

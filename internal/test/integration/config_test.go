@@ -19,7 +19,7 @@ import (
 )
 
 func TestWildcardAddressCannotBeAdvertised(t *testing.T) {
-	valid := func(change func(*node.Config)) error {
+	validate := func(change func(*node.Config)) error {
 		cfg := node.Config{ID: "n1", DataDir: "d", PeerAddr: "10.0.0.1:7101", APIAddr: "10.0.0.1:7201", Cluster: []node.Peer{{ID: "n1", Addr: "10.0.0.1:7101"}}}
 		change(&cfg)
 		return cfg.Validate()
@@ -30,15 +30,15 @@ func TestWildcardAddressCannotBeAdvertised(t *testing.T) {
 			"api-addr":  func(c *node.Config) { c.APIAddr = host + ":7201" },
 			"cluster":   func(c *node.Config) { c.Cluster = append(c.Cluster, node.Peer{ID: "n2", Addr: host + ":1"}) },
 		} {
-			err := valid(change)
+			err := validate(change)
 			if err == nil || !strings.Contains(err.Error(), flag+`: "`+host) || !strings.Contains(err.Error(), "--peer-listen and --api-listen") {
-				t.Errorf("%s of %s: %v", flag, host, err)
+				t.Errorf("Validate() with %s on %s = %v, want a rejection that suggests the listen flags", flag, host, err)
 			}
 		}
 	}
-	err := valid(func(c *node.Config) { c.PeerListen, c.APIListen, c.MetricsAddr = "0.0.0.0:7101", "[::]:7201", ":1" })
+	err := validate(func(c *node.Config) { c.PeerListen, c.APIListen, c.MetricsAddr = "0.0.0.0:7101", "[::]:7201", ":1" })
 	if err != nil {
-		t.Errorf("wildcard listen addresses: %v", err)
+		t.Errorf("Validate() with wildcard listen addresses = %v, want nil", err)
 	}
 }
 
@@ -96,15 +96,15 @@ func TestValidateReportsAllErrors(t *testing.T) {
 		t.Fatal("Validate() accepted an invalid configuration")
 	}
 	rest := first.Error()
-	for _, fault := range []string{
+	for _, wantErr := range []string{
 		`id: the name "N1"`, `peer-addr: "p"`, `api-addr: "a"`, "data-dir: is required",
 		`peer-listen: "pl"`, `api-listen: "al"`, `metrics-addr: "h"`, "max-keys is ",
 		`cluster: "c"`, `cluster: the port of "10.0.0.2:0"`, `cluster: lists "n2" twice`, `dial: "d"`,
 		`log-store: unknown log store "paper"`, `otlp-endpoint: invalid collector URL "collector:4317"`,
 	} {
-		_, after, found := strings.Cut(rest, fault)
+		_, after, found := strings.Cut(rest, wantErr)
 		if !found {
-			t.Fatalf("%s is missing or out of order in\n%v", fault, first)
+			t.Fatalf("%s is missing or out of order in\n%v", wantErr, first)
 		}
 		rest = after
 	}
@@ -166,7 +166,7 @@ func TestOpenReportsAllConfigErrors(t *testing.T) {
 	}
 	for _, part := range []string{"id:", "data-dir:", "peer-addr:", "api-addr:", "1 to 65535"} {
 		if !strings.Contains(err.Error(), part) {
-			t.Errorf("%q is not in: %v", part, err)
+			t.Errorf("want %q in the error of Open(), got: %v", part, err)
 		}
 	}
 }

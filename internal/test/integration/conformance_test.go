@@ -76,18 +76,18 @@ func (c *cluster) compactor(store lease.Store) func(context.Context) error {
 	}
 	return func(ctx context.Context) error {
 		var fillers sync.WaitGroup
-		failed := make([]error, 50)
-		for i := range failed {
-			fillers.Go(func() { failed[i] = fill(ctx, store, fmt.Sprintf("filler/%d", i), retainedEvents/len(failed)/2+1) })
+		errs := make([]error, 50)
+		for i := range errs {
+			fillers.Go(func() { errs[i] = fill(ctx, store, fmt.Sprintf("filler/%d", i), retainedEvents/len(errs)/2+1) })
 		}
 		fillers.Wait()
 		for _, node := range nodes { // a new watch waits for its node to catch up
 			for _, err := range node.Watch(ctx, lease.WatchRequest{}) {
-				failed = append(failed, err)
+				errs = append(errs, err)
 				break
 			}
 		}
-		return errors.Join(failed...)
+		return errors.Join(errs...)
 	}
 }
 

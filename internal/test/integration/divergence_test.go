@@ -68,7 +68,7 @@ func TestDigestTieBlocksGrantsUntilQuorumResolvesIt(t *testing.T) {
 
 	c.Start(third)
 	if err := c.awaitFailure(diverged); node.ExitCode(err) != node.ExitDiverged || !strings.Contains(err.Error(), "member replace "+c.Peers[diverged].ID) {
-		t.Errorf("the diverged node stopped with: %v", err)
+		t.Errorf("the diverged node stopped with %v, want ExitDiverged and the replace command", err)
 	}
 	c.Stop(diverged)
 	c.acquire("after")
@@ -191,7 +191,7 @@ func TestUnknownEntryStopsTheNode(t *testing.T) {
 	c.acquire("k")
 	var unknown *fsm.UnknownEntryError
 	if err := c.awaitFailure(follower); !errors.As(err, &unknown) {
-		t.Errorf("the node stopped with an unexpected error: %v", err)
+		t.Errorf("the node stopped with %v, want an UnknownEntryError", err)
 	}
 	c.acquire("after")
 }
@@ -210,7 +210,7 @@ func TestDivergedNodeStopsItself(t *testing.T) {
 	}
 	var diverged *node.DivergedError
 	if err := c.awaitFailure(follower); !errors.As(err, &diverged) || diverged.Own != c.Peers[follower].ID {
-		t.Errorf("the node stopped with an unexpected error: %v", err)
+		t.Errorf("the node stopped with %v, want a DivergedError that names it", err)
 	}
 	c.acquire("after")
 	mismatches := 0.0
@@ -221,7 +221,7 @@ func TestDivergedNodeStopsItself(t *testing.T) {
 		mismatches += o.count(t, c.Peers[i].ID, "leasenode_digest_mismatches_total", c.Peers[follower].ID)
 		result, err := c.dial(i).Get(c.within(time.Minute), lease.GetRequest{Key: "k"})
 		if err != nil || result.Record.Owner != "owner" {
-			t.Errorf("%s: %v, %v", c.Peers[i].ID, result, err)
+			t.Errorf("Get() on %s = %v, %v, want the original owner", c.Peers[i].ID, result, err)
 		}
 	}
 	if mismatches == 0 {
@@ -250,11 +250,11 @@ func TestCorruptStateFileStopsNodeUntilRestart(t *testing.T) {
 		return c.Node(0).Err() != nil
 	})
 	if err := c.Node(0).Err(); node.ExitCode(err) != node.ExitStorage || !strings.Contains(err.Error(), "restart the node") {
-		t.Errorf("exit code %d: %v", node.ExitCode(err), err)
+		t.Errorf("exit code %d: %v, want ExitStorage and advice to restart", node.ExitCode(err), err)
 	}
 	c.Stop(0)
 	c.startAll()
 	if got, err := c.dial().Get(ctx, lease.GetRequest{Key: "k"}); err != nil || got.Record.Owner != owner {
-		t.Errorf("after the restart: %v, %v", got.Record, err)
+		t.Errorf("Get() after the restart = %v, %v, want owner %s", got.Record, err, owner)
 	}
 }

@@ -47,7 +47,7 @@ func TestBadInputIsRejectedByEveryNode(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	c.acquire("probe/held")
-	valid := func(change func(*leasepb.AcquireRequest)) *leasepb.AcquireRequest {
+	requestWith := func(change func(*leasepb.AcquireRequest)) *leasepb.AcquireRequest {
 		req := &leasepb.AcquireRequest{Key: []byte("bad"), Owner: []byte("o"), TtlMs: 1000}
 		change(req)
 		return req
@@ -60,37 +60,37 @@ func TestBadInputIsRejectedByEveryNode(t *testing.T) {
 		name, field string
 		req         *leasepb.AcquireRequest
 	}{
-		{"no key", "key", valid(func(r *leasepb.AcquireRequest) { r.Key = nil })},
-		{"a long key", "key", valid(func(r *leasepb.AcquireRequest) { r.Key = []byte(strings.Repeat("k", 513)) })},
-		{"a NUL in the key", "key", valid(func(r *leasepb.AcquireRequest) { r.Key = []byte("a\x00b") })},
-		{"a control character in the key", "key", valid(func(r *leasepb.AcquireRequest) { r.Key = []byte("a\u0085b") })},
-		{"invalid UTF-8 in the key", "key", valid(func(r *leasepb.AcquireRequest) { r.Key = []byte("a\xffb") })},
-		{"a blank owner", "owner", valid(func(r *leasepb.AcquireRequest) { r.Owner = []byte(" \u2003") })},
-		{"invalid UTF-8 in the owner", "owner", valid(func(r *leasepb.AcquireRequest) { r.Owner = []byte("\xc3") })},
-		{"ttl 0", "ttl", valid(func(r *leasepb.AcquireRequest) { r.TtlMs = 0 })},
-		{"ttl -1", "ttl", valid(func(r *leasepb.AcquireRequest) { r.TtlMs = -1 })},
-		{"ttl 99", "ttl", valid(func(r *leasepb.AcquireRequest) { r.TtlMs = 99 })},
-		{"ttl that wraps", "ttl", valid(func(r *leasepb.AcquireRequest) { r.TtlMs = 1<<63 - 1 })},
-		{"ttl that wraps to 1 s", "ttl", valid(func(r *leasepb.AcquireRequest) { r.TtlMs = 1<<58 + 1000 })},
-		{"10,000 attributes", "attributes", valid(func(r *leasepb.AcquireRequest) { r.Attributes = many })},
-		{"one attribute twice", "attributes", valid(func(r *leasepb.AcquireRequest) {
+		{"no key", "key", requestWith(func(r *leasepb.AcquireRequest) { r.Key = nil })},
+		{"a long key", "key", requestWith(func(r *leasepb.AcquireRequest) { r.Key = []byte(strings.Repeat("k", 513)) })},
+		{"a NUL in the key", "key", requestWith(func(r *leasepb.AcquireRequest) { r.Key = []byte("a\x00b") })},
+		{"a control character in the key", "key", requestWith(func(r *leasepb.AcquireRequest) { r.Key = []byte("a\u0085b") })},
+		{"invalid UTF-8 in the key", "key", requestWith(func(r *leasepb.AcquireRequest) { r.Key = []byte("a\xffb") })},
+		{"a blank owner", "owner", requestWith(func(r *leasepb.AcquireRequest) { r.Owner = []byte(" \u2003") })},
+		{"invalid UTF-8 in the owner", "owner", requestWith(func(r *leasepb.AcquireRequest) { r.Owner = []byte("\xc3") })},
+		{"ttl 0", "ttl", requestWith(func(r *leasepb.AcquireRequest) { r.TtlMs = 0 })},
+		{"ttl -1", "ttl", requestWith(func(r *leasepb.AcquireRequest) { r.TtlMs = -1 })},
+		{"ttl 99", "ttl", requestWith(func(r *leasepb.AcquireRequest) { r.TtlMs = 99 })},
+		{"ttl that wraps", "ttl", requestWith(func(r *leasepb.AcquireRequest) { r.TtlMs = 1<<63 - 1 })},
+		{"ttl that wraps to 1 s", "ttl", requestWith(func(r *leasepb.AcquireRequest) { r.TtlMs = 1<<58 + 1000 })},
+		{"10,000 attributes", "attributes", requestWith(func(r *leasepb.AcquireRequest) { r.Attributes = many })},
+		{"one attribute twice", "attributes", requestWith(func(r *leasepb.AcquireRequest) {
 			r.Attributes = []*leasepb.Attribute{{Name: []byte("a")}, {Name: []byte("a")}}
 		})},
-		{"a long request id", "request_id", valid(func(r *leasepb.AcquireRequest) { r.RequestId = []byte(strings.Repeat("r", 65)) })},
+		{"a long request id", "request_id", requestWith(func(r *leasepb.AcquireRequest) { r.RequestId = []byte(strings.Repeat("r", 65)) })},
 	} {
 		for i := range c.Peers {
 			client := leasepb.NewLeaseServiceClient(c.raw(i))
 			c.eventually(fmt.Sprintf("%s is rejected by %s with a leader hint", bad.name, c.Peers[i].ID), func(context.Context) bool {
 				_, err := client.Acquire(c.within(time.Minute), bad.req)
-				why, field, leader := reason(err)
-				if status.Code(err) != codes.InvalidArgument || why != string(lease.CodeInvalid) || !strings.HasPrefix(field, bad.field) {
-					t.Errorf("%s at %s: %v (reason %q, field %q, leader %v)", bad.name, c.Peers[i].ID, err, why, field, leader)
+				code, field, leader := reason(err)
+				if status.Code(err) != codes.InvalidArgument || code != string(lease.CodeInvalid) || !strings.HasPrefix(field, bad.field) {
+					t.Errorf("%s: Acquire() on %s = %v (reason %q, field %q, leader %v), want InvalidArgument for %q", bad.name, c.Peers[i].ID, err, code, field, leader, bad.field)
 				}
 				return leader.GetId() != ""
 			})
 		}
 	}
-	_, err := leasepb.NewLeaseServiceClient(c.raw(0)).Acquire(c.within(time.Minute), valid(func(r *leasepb.AcquireRequest) { r.Key = make([]byte, 5<<20) }))
+	_, err := leasepb.NewLeaseServiceClient(c.raw(0)).Acquire(c.within(time.Minute), requestWith(func(r *leasepb.AcquireRequest) { r.Key = make([]byte, 5<<20) }))
 	if status.Code(err) != codes.ResourceExhausted {
 		t.Errorf("Acquire() of 5 MiB = %v, want ResourceExhausted", err)
 	}
@@ -113,8 +113,8 @@ func TestLeaderHintIsInEveryResponse(t *testing.T) {
 			t.Errorf("Acquire() on %s = %v, %v, want a leader hint", c.Peers[i].ID, resp, err)
 		}
 		_, err = client.Acquire(c.within(time.Minute), req)
-		if why, _, named := reason(err); why != string(lease.CodeHeld) || named.GetApiAddr() != c.APIs[leader] {
-			t.Errorf("Acquire() on %s: reason %q, leader %v, error %v; want LEASE_HELD with a leader hint", c.Peers[i].ID, why, named, err)
+		if code, _, hint := reason(err); code != string(lease.CodeHeld) || hint.GetApiAddr() != c.APIs[leader] {
+			t.Errorf("Acquire() on %s: reason %q, leader %v, error %v; want LEASE_HELD with a leader hint", c.Peers[i].ID, code, hint, err)
 		}
 	}
 }
@@ -186,8 +186,8 @@ func TestDeadlineAppliesWithoutQuorum(t *testing.T) {
 	defer cancel()
 	began := time.Now()
 	_, err := leasepb.NewLeaseServiceClient(c.raw(leader)).Acquire(ctx, &leasepb.AcquireRequest{Key: []byte("k"), Owner: []byte("o"), TtlMs: 1000})
-	why, _, _ := reason(err)
-	if took := time.Since(began); took > 10*time.Second || err == nil || why != "" && why != string(lease.CodeOutcomeUnknown) && why != string(lease.CodeUnavailable) {
+	code, _, _ := reason(err)
+	if took := time.Since(began); took > 10*time.Second || err == nil || code != "" && code != string(lease.CodeOutcomeUnknown) && code != string(lease.CodeUnavailable) {
 		t.Errorf("Acquire() returned after %v with %v, want a timely, retryable error", took, err)
 	}
 	if errors.Is(err, context.Canceled) {

@@ -97,24 +97,24 @@ func (s *holderFixture) acquire(owner string, clock lease.Clock) (*holder.Lease,
 	return h.Acquire(s.cluster.within(time.Minute), s.key)
 }
 
-// holds acquires the key and checks its epoch.
-func (s *holderFixture) holds(owner string, epoch uint64) *holder.Lease {
+// mustAcquire acquires the key and checks its epoch.
+func (s *holderFixture) mustAcquire(owner string, epoch uint64) *holder.Lease {
 	s.Helper()
 	l, err := s.acquire(owner, s.clock())
 	require.NoError(s, err)
 	if l.Epoch() != epoch || l.Remaining() != holderWindow {
-		s.Errorf("%s has epoch %d for %v", owner, l.Epoch(), l.Remaining())
+		s.Errorf("Acquire() by %s = epoch %d for %v, want %d for %v", owner, l.Epoch(), l.Remaining(), epoch, holderWindow)
 	}
 	return l
 }
 
-// fenced checks why l is fenced. An empty reason means that it is held.
-func (s *holderFixture) fenced(l *holder.Lease, reason lease.FenceReason) {
+// checkFence checks why l is fenced. An empty reason means that it is held.
+func (s *holderFixture) checkFence(l *holder.Lease, reason lease.FenceReason) {
 	s.Helper()
-	s.fencedBy(l.Check(), reason)
+	s.checkFenceError(l.Check(), reason)
 }
 
-func (s *holderFixture) fencedBy(err error, reason lease.FenceReason) {
+func (s *holderFixture) checkFenceError(err error, reason lease.FenceReason) {
 	s.Helper()
 	fence, _ := errors.AsType[*lease.FencedError](err)
 	if (reason == "") != (err == nil) || (fence != nil && fence.Reason != reason) {
@@ -122,8 +122,8 @@ func (s *holderFixture) fencedBy(err error, reason lease.FenceReason) {
 	}
 }
 
-// hasCode checks the code of err. An empty code means success.
-func (s *holderFixture) hasCode(err error, code lease.Code) {
+// checkCode checks the code of err. An empty code means success.
+func (s *holderFixture) checkCode(err error, code lease.Code) {
 	s.Helper()
 	if lease.CodeOf(err) != code || (code == "") != (err == nil) {
 		s.Errorf("want the code %q, got %v", code, err)
@@ -142,19 +142,19 @@ func (s *holderFixture) checkRecord(epoch uint64, left time.Duration) lease.Reco
 }
 
 func fencesBeforeExpiry(s *holderFixture) {
-	l := s.holds("a", 1)
+	l := s.mustAcquire("a", 1)
 	s.advance(holderWindow - time.Millisecond)
-	s.fenced(l, "")
+	s.checkFence(l, "")
 	s.advance(time.Millisecond)
-	s.fenced(l, lease.ReasonExpiredLocally)
+	s.checkFence(l, lease.ReasonExpiredLocally)
 	s.checkRecord(1, holderMargin)
 }
 
 func renewalRestartsTTL(s *holderFixture) {
-	l := s.holds("a", 1)
+	l := s.mustAcquire("a", 1)
 	s.advance(3 * time.Second)
 	s.checkRecord(1, holderTTL-3*time.Second)
-	s.hasCode(l.Renew(s.Context()), "")
+	s.checkCode(l.Renew(s.Context()), "")
 	s.checkRecord(1, holderTTL)
 	if l.Remaining() != holderWindow || l.Epoch() != 1 {
 		s.Errorf("renewed lease has epoch %d for %v, want epoch 1 and a full window", l.Epoch(), l.Remaining())
@@ -162,40 +162,40 @@ func renewalRestartsTTL(s *holderFixture) {
 }
 
 func resumesAfterAnOutage(s *holderFixture) {
-	l := s.holds("a", 1)
+	l := s.mustAcquire("a", 1)
 	s.store.Partition()
 	s.advance(holderWindow - time.Millisecond)
-	s.hasCode(l.Renew(s.Context()), lease.CodeUnavailable)
-	s.fenced(l, "")
+	s.checkCode(l.Renew(s.Context()), lease.CodeUnavailable)
+	s.checkFence(l, "")
 	s.advance(time.Millisecond)
-	s.fenced(l, lease.ReasonExpiredLocally)
+	s.checkFence(l, lease.ReasonExpiredLocally)
 	s.store.Heal()
 	s.advance(holderMargin - time.Millisecond)
-	s.hasCode(l.Renew(s.Context()), "")
-	s.fenced(l, "")
+	s.checkCode(l.Renew(s.Context()), "")
+	s.checkFence(l, "")
 	s.checkRecord(1, holderTTL)
 }
 
 func lossIsPermanent(s *holderFixture) {
-	l := s.holds("a", 1)
+	l := s.mustAcquire("a", 1)
 	s.advance(holderTTL)
-	s.hasCode(l.Renew(s.Context()), lease.CodeLost)
-	s.fenced(l, lease.ReasonLost)
-	s.fencedBy(l.Renew(s.Context()), lease.ReasonLost)
+	s.checkCode(l.Renew(s.Context()), lease.CodeLost)
+	s.checkFence(l, lease.ReasonLost)
+	s.checkFenceError(l.Renew(s.Context()), lease.ReasonLost)
 	s.checkRecord(1, 0)
 }
 
 func nextOwnerHasTheNextEpoch(s *holderFixture) {
-	former := s.holds("a", 1)
+	former := s.mustAcquire("a", 1)
 	s.advance(holderTTL - time.Millisecond)
 	_, err := s.acquire("b", s.clock())
-	s.hasCode(err, lease.CodeHeld)
+	s.checkCode(err, lease.CodeHeld)
 	s.advance(time.Millisecond)
-	next := s.holds("b", 2)
-	s.fenced(former, lease.ReasonExpiredLocally)
-	s.hasCode(former.Renew(s.Context()), lease.CodeLost)
-	s.fenced(former, lease.ReasonLost)
-	s.fenced(next, "")
+	next := s.mustAcquire("b", 2)
+	s.checkFence(former, lease.ReasonExpiredLocally)
+	s.checkCode(former.Renew(s.Context()), lease.CodeLost)
+	s.checkFence(former, lease.ReasonLost)
+	s.checkFence(next, "")
 	_, err = s.acquire("c", s.clock())
 	if held, ok := errors.AsType[*lease.HeldError](err); !ok || held.Record.Owner != "b" || held.Record.Epoch != 2 {
 		s.Errorf("third Acquire() = %v, want held by b at epoch 2", err)
@@ -206,55 +206,55 @@ func frozenHolderIsRejected(s *holderFixture) {
 	frozen, err := s.acquire("a", leasetest.NewManualClock(time.Now()))
 	require.NoError(s, err)
 	s.advance(holderTTL)
-	s.holds("b", 2)
-	s.fenced(frozen, "") // which is why the resource has to check the token
-	s.hasCode(frozen.Renew(s.Context()), lease.CodeLost)
-	s.fenced(frozen, lease.ReasonLost)
+	s.mustAcquire("b", 2)
+	s.checkFence(frozen, "") // which is why the resource has to check the token
+	s.checkCode(frozen.Renew(s.Context()), lease.CodeLost)
+	s.checkFence(frozen, lease.ReasonLost)
 }
 
 func releaseHandsOver(s *holderFixture) {
-	former := s.holds("a", 1)
-	s.hasCode(former.Release(s.Context()), "")
-	s.fenced(former, lease.ReasonReleased)
-	next := s.holds("b", 2)
-	s.hasCode(former.Release(s.Context()), "")
-	s.fencedBy(former.Renew(s.Context()), lease.ReasonReleased)
-	s.fenced(next, "")
+	former := s.mustAcquire("a", 1)
+	s.checkCode(former.Release(s.Context()), "")
+	s.checkFence(former, lease.ReasonReleased)
+	next := s.mustAcquire("b", 2)
+	s.checkCode(former.Release(s.Context()), "")
+	s.checkFenceError(former.Renew(s.Context()), lease.ReasonReleased)
+	s.checkFence(next, "")
 	s.checkRecord(2, holderTTL)
 }
 
 func failedReleaseStops(s *holderFixture) {
-	former := s.holds("a", 1)
+	former := s.mustAcquire("a", 1)
 	s.store.Partition()
-	s.hasCode(former.Release(s.Context()), lease.CodeUnavailable)
-	s.fenced(former, lease.ReasonReleased)
+	s.checkCode(former.Release(s.Context()), lease.CodeUnavailable)
+	s.checkFence(former, lease.ReasonReleased)
 	s.store.Heal()
 	s.advance(holderTTL - time.Millisecond)
 	_, err := s.acquire("b", s.clock())
-	s.hasCode(err, lease.CodeHeld)
+	s.checkCode(err, lease.CodeHeld)
 	s.advance(time.Millisecond)
-	s.holds("b", 2)
+	s.mustAcquire("b", 2)
 }
 
 func lateGrantIsReleased(s *holderFixture) {
 	slow := s.clock()
 	s.store.AfterAcquire(func(lease.Result) { slow.Advance(holderWindow) })
 	_, err := s.acquire("a", slow)
-	s.hasCode(err, lease.CodeLost)
+	s.checkCode(err, lease.CodeLost)
 	s.store.AfterAcquire(nil)
 	s.checkRecord(1, 0)
-	s.holds("b", 2)
+	s.mustAcquire("b", 2)
 }
 
 func oneRequestAtATime(s *holderFixture) {
-	l := s.holds("a", 1)
+	l := s.mustAcquire("a", 1)
 	const renewals = 8
 	errs := make([]error, renewals)
 	var wg sync.WaitGroup
 	for i := range errs {
 		wg.Go(func() { errs[i] = l.Renew(s.Context()) })
 	}
-	wg.Go(func() { s.hasCode(l.Release(s.Context()), "") })
+	wg.Go(func() { s.checkCode(l.Release(s.Context()), "") })
 	wg.Wait()
 	succeeded := 0
 	for _, err := range errs {
@@ -262,7 +262,7 @@ func oneRequestAtATime(s *holderFixture) {
 			succeeded++
 			continue
 		}
-		s.fencedBy(err, lease.ReasonReleased) // it ran after the release
+		s.checkFenceError(err, lease.ReasonReleased) // it ran after the release
 	}
 	if sent := s.store.Calls(leasetest.Renew); sent != succeeded || s.store.MaxInFlight() != 1 {
 		s.Errorf("%d renewals sent, %d succeeded, %d in flight; want equal counts and 1 in flight", sent, succeeded, s.store.MaxInFlight())
@@ -271,12 +271,12 @@ func oneRequestAtATime(s *holderFixture) {
 }
 
 func onlyTheOwnerForgets(s *holderFixture) {
-	l := s.holds("a", 1)
-	s.hasCode(l.Forget(s.Context()), "")
+	l := s.mustAcquire("a", 1)
+	s.checkCode(l.Forget(s.Context()), "")
 	s.advance(holderWindow)
-	s.fencedBy(l.Forget(s.Context()), lease.ReasonExpiredLocally)
+	s.checkFenceError(l.Forget(s.Context()), lease.ReasonExpiredLocally)
 	s.advance(holderMargin)
-	if next := s.holds("b", 2); next.ForgottenAtEpoch() != 1 {
+	if next := s.mustAcquire("b", 2); next.ForgottenAtEpoch() != 1 {
 		s.Errorf("holder's ForgottenAtEpoch = %d, want 1", next.ForgottenAtEpoch())
 	}
 	if floor := s.checkRecord(2, holderTTL).ForgottenAtEpoch; floor != 1 {
@@ -292,7 +292,7 @@ func invalidConfigIsRejected(s *holderFixture) {
 		{Owner: " ", TTL: holderTTL},
 	} {
 		_, err := holder.New(s.store, config)
-		s.hasCode(err, lease.CodeInvalid)
+		s.checkCode(err, lease.CodeInvalid)
 	}
 	s.checkRecord(0, 0)
 }

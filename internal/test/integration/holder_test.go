@@ -36,10 +36,10 @@ func TestHolderIgnoresWallClockJumpsOnRealNodes(t *testing.T) {
 	}
 	c.configure = func(cfg *node.Config, deps *node.Deps) { deps.Clock = clocks[cfg.ID] }
 	c.startAll()
-	mine := &skewedClock{Clock: holder.NewClock()}
+	holderClock := &skewedClock{Clock: holder.NewClock()}
 	client := c.dial()
 	var fences atomic.Int64
-	h, err := holder.New(client, holder.Config{Owner: "r1", TTL: time.Hour, Clock: mine, OnChange: func(change holder.Change) {
+	h, err := holder.New(client, holder.Config{Owner: "r1", TTL: time.Hour, Clock: holderClock, OnChange: func(change holder.Change) {
 		if change.State == holder.StateFenced || change.State == holder.StateLost {
 			fences.Add(1)
 		}
@@ -51,17 +51,17 @@ func TestHolderIgnoresWallClockJumpsOnRealNodes(t *testing.T) {
 	for i, years := range []int64{1, -1} {
 		clocks[c.Peers[0].ID].years.Store(years)
 		clocks[c.Peers[1].ID].years.Store(-years)
-		mine.years.Store(years)
+		holderClock.years.Store(years)
 		if i == 1 {
 			c.Stop(c.leader())
 			c.leader()
 		}
 		if err := l.Renew(c.within(time.Minute)); err != nil {
-			t.Errorf("renew: %v", err)
+			t.Errorf("Renew() = %v, want nil", err)
 		}
 		result, err := client.Get(c.within(time.Minute), lease.GetRequest{Key: "k"})
 		if err != nil || result.Record.Epoch != 1 || result.Remaining < 50*time.Minute || result.Remaining > time.Hour {
-			t.Errorf("with clocks %d years off: %+v, %v", years, result, err)
+			t.Errorf("Get() with clocks %d years off = %+v, %v, want epoch 1 and 50 to 60 minutes remaining", years, result, err)
 		}
 		if left := l.Remaining(); left < 40*time.Minute || left > 48*time.Minute {
 			t.Errorf("Remaining() = %v, want 40 to 48 minutes", left)
@@ -80,7 +80,7 @@ func TestHolderIgnoresWallClockJumpsOnRealNodes(t *testing.T) {
 		t.Errorf("the key was granted after %v, before it expired", took)
 	}
 	if fences.Load() != 0 {
-		t.Errorf("fenced %d times", fences.Load())
+		t.Errorf("fenced %d times, want 0", fences.Load())
 	}
 }
 

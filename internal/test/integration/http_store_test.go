@@ -133,7 +133,7 @@ func withSentAt(a lease.Result, err error, clock lease.Clock, sentAt time.Durati
 	return a, err
 }
 
-func reading(clock lease.Clock) time.Duration {
+func monotonicNow(clock lease.Clock) time.Duration {
 	if clock == nil {
 		return 0
 	}
@@ -148,22 +148,22 @@ func (s webStore) Acquire(ctx context.Context, r lease.AcquireRequest) (lease.Re
 	if err != nil {
 		return lease.Result{}, err
 	}
-	sentAt := reading(r.Clock)
+	sentAt := monotonicNow(r.Clock)
 	a, err := s.mutate(ctx, "/v1/acquire", fields{"key": r.Key, "owner": r.Owner, "ttl_ms": ttl, "request_id": r.RequestID, "attributes": r.Attributes})
 	return withSentAt(a, err, r.Clock, sentAt)
 }
 
-func renewal(r lease.RenewRequest) (fields, error) {
+func renewFields(r lease.RenewRequest) (fields, error) {
 	ttl, err := millis(r.TTL)
 	return fields{"key": r.Key, "owner": r.Owner, "epoch": r.Epoch, "ttl_ms": ttl}, err
 }
 
 func (s webStore) Renew(ctx context.Context, r lease.RenewRequest) (lease.Result, error) {
-	f, err := renewal(r)
+	f, err := renewFields(r)
 	if err != nil {
 		return lease.Result{}, err
 	}
-	sentAt := reading(r.Clock)
+	sentAt := monotonicNow(r.Clock)
 	a, err := s.mutate(ctx, "/v1/renew", f)
 	return withSentAt(a, err, r.Clock, sentAt)
 }
@@ -210,8 +210,8 @@ func (s webStore) batch(ctx context.Context, path, name string, all []fields, ou
 func (s webStore) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]lease.Outcome, error) {
 	all, outcomes, sentAt := make([]fields, len(reqs)), make([]lease.Outcome, len(reqs)), make([]time.Duration, len(reqs))
 	for i, r := range reqs {
-		all[i], outcomes[i].Err = renewal(r)
-		sentAt[i] = reading(r.Clock)
+		all[i], outcomes[i].Err = renewFields(r)
+		sentAt[i] = monotonicNow(r.Clock)
 	}
 	outcomes, err := s.batch(ctx, "/v1/renew-batch", "renewals", all, outcomes)
 	for i := range outcomes {
@@ -220,18 +220,18 @@ func (s webStore) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]
 	return outcomes, err
 }
 
-func release(r lease.ReleaseRequest) fields {
+func releaseFields(r lease.ReleaseRequest) fields {
 	return fields{"key": r.Key, "owner": r.Owner, "epoch": r.Epoch, "to": r.To, "keep_ms": r.Keep.Milliseconds()}
 }
 
 func (s webStore) Release(ctx context.Context, r lease.ReleaseRequest) (lease.Result, error) {
-	return s.mutate(ctx, "/v1/release", release(r))
+	return s.mutate(ctx, "/v1/release", releaseFields(r))
 }
 
 func (s webStore) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) ([]lease.Outcome, error) {
 	all := make([]fields, len(reqs))
 	for i, r := range reqs {
-		all[i] = release(r)
+		all[i] = releaseFields(r)
 	}
 	return s.batch(ctx, "/v1/release-batch", "releases", all, make([]lease.Outcome, len(reqs)))
 }
@@ -244,8 +244,8 @@ func (s webStore) read(ctx context.Context, path string, query url.Values, resul
 	return s.call(ctx, wire.Reads, http.MethodGet, path+"?"+query.Encode(), "", result)
 }
 
-// page returns the common pagination parameters.
-func page(consistency lease.Consistency, size int, token string) url.Values {
+// pageQuery returns the common pagination parameters.
+func pageQuery(consistency lease.Consistency, size int, token string) url.Values {
 	return url.Values{"stale": {strconv.FormatBool(consistency == lease.Stale)}, "page_size": {strconv.Itoa(size)}, "page_token": {token}}
 }
 
@@ -256,7 +256,7 @@ func (s webStore) Get(ctx context.Context, r lease.GetRequest) (lease.Result, er
 }
 
 func (s webStore) List(ctx context.Context, r lease.ListRequest) (lease.ListPage, error) {
-	query := page(r.Consistency, r.PageSize, r.PageToken)
+	query := pageQuery(r.Consistency, r.PageSize, r.PageToken)
 	query.Set("prefix", r.Prefix)
 	query.Set("held_only", strconv.FormatBool(r.Selection == lease.HeldOnly))
 	var response struct {
@@ -274,7 +274,7 @@ func (s webStore) List(ctx context.Context, r lease.ListRequest) (lease.ListPage
 }
 
 func (s webStore) History(ctx context.Context, r lease.HistoryRequest) (lease.HistoryPage, error) {
-	query := page(r.Consistency, r.PageSize, r.PageToken)
+	query := pageQuery(r.Consistency, r.PageSize, r.PageToken)
 	query.Set("key", r.Key)
 	query.Set("prefix", r.Prefix)
 	query.Set("from_index", strconv.FormatUint(r.FromIndex, 10))

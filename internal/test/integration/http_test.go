@@ -61,7 +61,7 @@ func send(t *testing.T, url, body string) (int, object) {
 	require.NoError(t, err)
 	var o object
 	if err := json.Unmarshal(data, &o); err != nil || !strings.HasSuffix(string(data), "}\n") {
-		t.Fatalf("%s %s: %q: %v", url, body, data, err)
+		t.Fatalf("%s %s: response = %q, %v, want a JSON object and a newline", url, body, data, err)
 	}
 	return result.StatusCode, o
 }
@@ -102,12 +102,12 @@ func TestHTTPLeaseLifecycle(t *testing.T) {
 	addrs := c.APIs
 	c.startAll()
 	leader := c.leader()
-	at := func(i int, path string) string { return "http://" + addrs[(leader+i)%3] + path }
-	events := watchWeb(t, at(1, "/v1/watch?prefix=orders/&sync=true"))
+	nodeURL := func(i int, path string) string { return "http://" + addrs[(leader+i)%3] + path }
+	events := watchWeb(t, nodeURL(1, "/v1/watch?prefix=orders/&sync=true"))
 	first := <-events
 	assert.Equal(t, "true", first.text("synced"), "the listing is complete")
 
-	code, held := send(t, at(1, "/v1/acquire"), `{"key": "orders/ü", "owner": "a", "ttl_ms": 60000, "attributes": {"v": "1"}}`)
+	code, held := send(t, nodeURL(1, "/v1/acquire"), `{"key": "orders/ü", "owner": "a", "ttl_ms": 60000, "attributes": {"v": "1"}}`)
 	assert.Equal(t, http.StatusOK, code, "acquire")
 	assert.Equal(t, "1", held.text("epoch"), "epoch")
 	assert.Equal(t, "1", held.text("attributes", "v"), "attribute")
@@ -117,26 +117,26 @@ func TestHTTPLeaseLifecycle(t *testing.T) {
 		event = <-events
 	}
 	if text := event.text("events"); !strings.Contains(text, `"event":"acquired"`) || !strings.Contains(text, `"key":"orders/ü"`) {
-		t.Errorf("watch: %v", event)
+		t.Errorf("watch update = %v, want an acquired event for orders/ü", event)
 	}
-	code, rejected := send(t, at(2, "/v1/acquire"), `{"key": "orders/ü", "owner": "b", "ttl_ms": 60000}`)
+	code, rejected := send(t, nodeURL(2, "/v1/acquire"), `{"key": "orders/ü", "owner": "b", "ttl_ms": 60000}`)
 	assert.Equal(t, http.StatusConflict, code, "acquire of a held key")
 	assert.Equal(t, "LEASE_HELD", rejected.text("error", "reason"), "reason")
 	assert.Equal(t, "a", rejected.text("error", "record", "owner"), "current owner")
 
-	code, _ = send(t, at(0, "/v1/renew"), `{"key": "orders/ü", "owner": "a", "epoch": "1", "ttl_ms": 90000}`)
+	code, _ = send(t, nodeURL(0, "/v1/renew"), `{"key": "orders/ü", "owner": "a", "epoch": "1", "ttl_ms": 90000}`)
 	assert.Equal(t, http.StatusOK, code, "renew")
-	_, read := send(t, at(1, "/v1/lease?key=orders/%C3%BC"), "")
+	_, read := send(t, nodeURL(1, "/v1/lease?key=orders/%C3%BC"), "")
 	assert.Equal(t, "a", read.text("owner"), "owner")
-	code, released := send(t, at(2, "/v1/release"), `{"key": "orders/ü", "owner": "a", "epoch": "1"}`)
+	code, released := send(t, nodeURL(2, "/v1/release"), `{"key": "orders/ü", "owner": "a", "epoch": "1"}`)
 	assert.Equal(t, http.StatusOK, code, "release")
 	assert.Equal(t, "0", released.text("remaining_ms"), "remaining")
-	code, lost := send(t, at(1, "/v1/renew"), `{"key": "orders/ü", "owner": "a", "epoch": "1", "ttl_ms": 90000}`)
+	code, lost := send(t, nodeURL(1, "/v1/renew"), `{"key": "orders/ü", "owner": "a", "epoch": "1", "ttl_ms": 90000}`)
 	assert.Equal(t, http.StatusConflict, code, "renewal after release")
 	assert.Equal(t, "LEASE_LOST", lost.text("error", "reason"), "reason")
-	_, listed := send(t, at(1, "/v1/leases?prefix=orders/&held_only=true"), "")
+	_, listed := send(t, nodeURL(1, "/v1/leases?prefix=orders/&held_only=true"), "")
 	assert.Equal(t, "[]", listed.text("leases"), "leases")
-	_, status := send(t, at(1, "/v1/status"), "")
+	_, status := send(t, nodeURL(1, "/v1/status"), "")
 	assert.Equal(t, c.Peers[leader].ID, status.text("leader"), "leader")
 }
 
@@ -175,7 +175,7 @@ func watchWeb(t *testing.T, url string) <-chan object {
 			}
 			var o object
 			if err := json.Unmarshal([]byte(data), &o); err != nil {
-				t.Errorf("%q: %v", data, err)
+				t.Errorf("decoding watch update %q: %v", data, err)
 			}
 			select {
 			case messages <- o:
@@ -198,7 +198,7 @@ func TestWebUIIsServedOnTheAPIPort(t *testing.T) {
 		require.NoError(t, err)
 		_ = result.Body.Close()
 		if kind := result.Header.Get("Content-Type"); result.StatusCode != http.StatusOK || !strings.HasPrefix(kind, "text/html") {
-			t.Errorf("%s: %s, %s", addr, result.Status, kind)
+			t.Errorf("GET / on %s = %s, %s, want 200 and text/html", addr, result.Status, kind)
 		}
 	}
 }
@@ -212,8 +212,8 @@ func TestForeignHostsAreRejected(t *testing.T) {
 		cfg.APIListen, cfg.APIAddr = cfg.APIAddr, "n1:7201"
 	}
 	c.startAll()
-	machine, _ := os.Hostname()
-	for host, allowed := range map[string]bool{machine: true, "10.0.0.1:80": true, "n1:7301": true, "Leases.Example.": true, "evil.example": false, "n1.evil.example": false} {
+	hostname, _ := os.Hostname()
+	for host, allowed := range map[string]bool{hostname: true, "10.0.0.1:80": true, "n1:7301": true, "Leases.Example.": true, "evil.example": false, "n1.evil.example": false} {
 		for page, open := range map[string]bool{web + "/": false, web + "/v1/status": false, metrics + "/metrics": false, metrics + "/debug/pprof/": false, metrics + "/livez": true} {
 			request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+page, nil)
 			require.NoError(t, err)
@@ -222,7 +222,7 @@ func TestForeignHostsAreRejected(t *testing.T) {
 			require.NoError(t, err)
 			_ = response.Body.Close()
 			if (response.StatusCode == http.StatusOK) != (allowed || open) {
-				t.Errorf("%s with the host %s: %s", page, host, response.Status)
+				t.Errorf("GET %s with host %s = %s, want 200 exactly if the host is allowed (%v) or the page is open (%v)", page, host, response.Status, allowed, open)
 			}
 		}
 	}
@@ -234,14 +234,14 @@ func BenchmarkReadByHTTP(b *testing.B) {
 	c := newCluster(b, 1)
 	addrs := c.APIs
 	c.startAll()
-	for _, by := range []struct {
+	for _, protocol := range []struct {
 		name  string
 		store lease.Store
 	}{{"gRPC", c.dial()}, {"HTTP", httpStore(b, addrs[0])}} {
-		b.Run(by.name, func(b *testing.B) {
+		b.Run(protocol.name, func(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {
-				if _, err := by.store.Get(b.Context(), lease.GetRequest{Key: "orders/7", Consistency: lease.Stale}); err != nil {
+				if _, err := protocol.store.Get(b.Context(), lease.GetRequest{Key: "orders/7", Consistency: lease.Stale}); err != nil {
 					b.Fatal(err)
 				}
 			}

@@ -50,18 +50,18 @@ func TestConcurrentInitsAgreeOnOneFloor(t *testing.T) {
 	if len(accepted) != 1 {
 		t.Fatalf("%d floors were accepted, want 1", len(accepted))
 	}
-	floor, all := <-accepted, c.dial()
-	if result, err := all.Init(ctx, lease.InitRequest{EpochFloor: floor}); err != nil || !result.Existed {
+	floor, anyNode := <-accepted, c.dial()
+	if result, err := anyNode.Init(ctx, lease.InitRequest{EpochFloor: floor}); err != nil || !result.Existed {
 		t.Errorf("retried Init() = %+v, %v, want Existed", result, err)
 	}
 	for other, want := range map[uint64]lease.Code{0: lease.CodeInitRejected, lease.MaxEpochFloor + 1: lease.CodeInvalid} {
-		if _, err := all.Init(ctx, lease.InitRequest{EpochFloor: other}); lease.CodeOf(err) != want {
-			t.Errorf("floor %d: %v", other, err)
+		if _, err := anyNode.Init(ctx, lease.InitRequest{EpochFloor: other}); lease.CodeOf(err) != want {
+			t.Errorf("Init(EpochFloor: %d) = %v, want %v", other, err, want)
 		}
 	}
-	result, err := all.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Hour})
+	result, err := anyNode.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Hour})
 	if err != nil || result.Record.Epoch != floor+1 {
-		t.Errorf("with floor %d: %+v, %v", floor, result, err)
+		t.Errorf("Acquire() with floor %d = %+v, %v, want the next epoch", floor, result, err)
 	}
 }
 
@@ -76,7 +76,7 @@ func TestInitChecksAllEndpointsFirst(t *testing.T) {
 		require.NoError(t, err)
 		t.Cleanup(func() { _ = mixed.Close() })
 		if _, err := mixed.Init(ctx, lease.InitRequest{}); lease.CodeOf(err) != lease.CodeInitRejected {
-			t.Errorf("endpoints %v: %v", endpoints, err)
+			t.Errorf("Init() with endpoints %v = %v, want a rejection", endpoints, err)
 		}
 	}
 	if _, err := empty.dial().Init(ctx, lease.InitRequest{ExpectedID: "other"}); lease.CodeOf(err) != lease.CodeInitRejected {
@@ -84,7 +84,7 @@ func TestInitChecksAllEndpointsFirst(t *testing.T) {
 	}
 	planned, err := empty.dial().Init(ctx, lease.InitRequest{DryRun: true})
 	if err != nil || planned.ClusterID == "" {
-		t.Fatalf("dry run: %+v, %v", planned, err)
+		t.Fatalf("Init(DryRun) = %+v, %v, want a cluster ID", planned, err)
 	}
 	if result, err := empty.dial().Init(ctx, lease.InitRequest{ExpectedID: planned.ClusterID}); err != nil || result.Existed {
 		t.Errorf("Init() of only the empty node = %+v, %v, want a new cluster", result, err)
@@ -173,20 +173,20 @@ func TestInitForRestoreGrantsNothingAfterAnyStep(t *testing.T) {
 			c.Stop(k)
 		}
 		c.StartNodes()
-		all := c.dial()
-		if _, err := all.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "early", TTL: time.Hour}); lease.CodeOf(err) != lease.CodeRestoring {
-			t.Fatalf("acquire before step %d: %v", i, err)
+		anyNode := c.dial()
+		if _, err := anyNode.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "early", TTL: time.Hour}); lease.CodeOf(err) != lease.CodeRestoring {
+			t.Fatalf("Acquire() before step %d = %v, want CodeRestoring", i, err)
 		}
-		if _, err := all.Restore(ctx, fsm.EncodeRestoreStep(fsm.RestoreStep{ID: "awaited"})); err == nil {
+		if _, err := anyNode.Restore(ctx, fsm.EncodeRestoreStep(fsm.RestoreStep{ID: "awaited"})); err == nil {
 			t.Fatal("a restore finished without beginning")
 		}
-		if _, err := all.Restore(ctx, fsm.EncodeRestoreStep(step)); err != nil {
+		if _, err := anyNode.Restore(ctx, fsm.EncodeRestoreStep(step)); err != nil {
 			t.Fatal(err)
 		}
 	}
 	result, err := c.dial().Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Hour})
 	if err != nil || result.Record.Epoch != base+1 {
-		t.Errorf("after the restore: %+v, %v", result, err)
+		t.Errorf("Acquire() after the restore = %+v, %v, want the epoch after %d", result, err, base)
 	}
 }
 

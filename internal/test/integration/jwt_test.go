@@ -97,7 +97,7 @@ func TestJWTIsUnavailableUntilTheNodeHasKeys(t *testing.T) {
 	c := startWithIssuer(t, issuer, 1)
 	c.eventually("the failure is logged", func(context.Context) bool { return strings.Contains(c.log.String(), "HTTP status 403") })
 	if got := c.statusWithToken(c.APIs[0]+"/v1/status", issuer.Token("worker-1", time.Hour)); got != http.StatusServiceUnavailable {
-		t.Errorf("got HTTP %d, want 503", got)
+		t.Errorf("GET /v1/status = %d, want 503", got)
 	}
 }
 
@@ -158,7 +158,7 @@ func TestJWTExpiryStopsOnlyClientsThatDoNotRotate(t *testing.T) {
 		return err
 	})
 	if err := keepCalling(worker, "rotated/"); err != nil {
-		t.Errorf("call stream: %v", err)
+		t.Errorf("Acquire() with rotating tokens = %v, want nil", err)
 	}
 	assert.NoError(t, held.Release(ctx))
 }

@@ -47,7 +47,7 @@ func TestEpochSurvivesSnapshotsAndRestarts(t *testing.T) {
 		deps.Tuning.SnapshotBytes, deps.Tuning.TrailingBytes, deps.Tuning.LogRatio = 16<<10, 3<<10, 0
 	}
 	c.startAll()
-	away := (c.leader() + 1) % 3
+	lagging := (c.leader() + 1) % 3
 	client := c.dial()
 	const key = "for/ever"
 	cycle := func(from, to uint64) {
@@ -56,7 +56,7 @@ func TestEpochSurvivesSnapshotsAndRestarts(t *testing.T) {
 			ctx := c.within(time.Minute)
 			result, err := client.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: "o", TTL: time.Hour})
 			if err != nil || result.Record.Epoch != epoch {
-				t.Fatalf("want epoch %d, got %d, %v", epoch, result.Record.Epoch, err)
+				t.Fatalf("Acquire(): want epoch %d, got %d, %v", epoch, result.Record.Epoch, err)
 			}
 			if _, err := client.Forget(ctx, lease.ForgetRequest{Key: key, Owner: "o", Epoch: epoch}); err != nil {
 				t.Fatal(err)
@@ -67,11 +67,11 @@ func TestEpochSurvivesSnapshotsAndRestarts(t *testing.T) {
 		}
 	}
 	cycle(1, 2)
-	c.Stop(away)
+	c.Stop(lagging)
 	cycle(3, 41) // more than the log retains
-	c.Start(away)
+	c.Start(lagging)
 	c.eventually("the restarted node catches up", func(ctx context.Context) bool {
-		result, err := c.dial(away).Get(ctx, lease.GetRequest{Key: key, Consistency: lease.Stale})
+		result, err := c.dial(lagging).Get(ctx, lease.GetRequest{Key: key, Consistency: lease.Stale})
 		return err == nil && result.Record.Epoch == 41 && result.Record.ForgottenAtEpoch == 41
 	})
 	cycle(42, 42)

@@ -103,8 +103,8 @@ func (c *logCluster) write(kib int) {
 	written.Wait()
 }
 
-// caughtUp waits until node i reaches the leader's applied index.
-func (c *logCluster) caughtUp(i int) {
+// awaitCatchUp waits until node i reaches the leader's applied index.
+func (c *logCluster) awaitCatchUp(i int) {
 	c.t.Helper()
 	const applied = "leasenode_applied_index"
 	c.eventually("the node catches up", func(context.Context) bool { return c.gauge(i, applied) >= c.gauge(c.leader(), applied) })
@@ -118,7 +118,7 @@ func TestLogSizeIsLimited(t *testing.T) {
 	c := startLogCluster(t, 1)
 	c.write(8 << 10)
 	for i, p := range c.Peers {
-		c.caughtUp(i)
+		c.awaitCatchUp(i)
 		c.eventually(p.ID+" compacts its log", func(context.Context) bool {
 			m := c.gather(t, p.ID)
 			if m.count("leasenode_log_replay_entries") >= m.count("leasenode_log_entries") || m.count("leasenode_log_data_bytes") > 5<<20 {
@@ -156,12 +156,12 @@ func TestFollowerCatchesUpFromLogTail(t *testing.T) {
 	c := startLogCluster(t, 2)
 	c.write(1 << 10)
 	behind := (c.leader() + 1) % 3
-	c.caughtUp(behind)
+	c.awaitCatchUp(behind)
 	c.Stop(behind)
 	before := c.sent.Load()
 	c.writeToSnapshot()
 	c.Start(behind)
-	c.caughtUp(behind)
+	c.awaitCatchUp(behind)
 	if got := c.sent.Load() - before; got != 0 {
 		t.Errorf("a follower within the log tail received %d snapshots, want 0", got)
 	}
@@ -170,7 +170,7 @@ func TestFollowerCatchesUpFromLogTail(t *testing.T) {
 	c.write(5 << 10)
 	c.eventually("the leader compacts its log", func(context.Context) bool { return c.gauge(c.leader(), "leasenode_log_data_bytes") < 4<<20 })
 	c.Start(behind)
-	c.caughtUp(behind)
+	c.awaitCatchUp(behind)
 	if got := c.sent.Load() - before; got == 0 {
 		t.Error("a follower 5 MiB behind received no snapshot: the log was not compacted")
 	}

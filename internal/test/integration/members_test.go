@@ -35,11 +35,11 @@ func (c *cluster) startJoinerAt(id, api string) (added func()) {
 	c.t.Helper()
 	c.Peers = append(c.Peers, node.Peer{ID: id, Addr: c.Reserve()})
 	c.APIs = append(c.APIs, api)
-	return c.starting(len(c.Peers) - 1)
+	return c.startInBackground(len(c.Peers) - 1)
 }
 
-// starting starts node i in the background, and returns a function that waits until it serves.
-func (c *cluster) starting(i int) func() {
+// startInBackground starts node i in the background, and returns a function that waits until it serves.
+func (c *cluster) startInBackground(i int) func() {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -136,7 +136,7 @@ func TestMemberWithLostDiskIsReplaced(t *testing.T) {
 	c.acquire("before")
 	c.Stop(2)
 	require.NoError(t, os.RemoveAll(c.Config(2).DataDir))
-	replaced := c.starting(2) // with its original flags
+	replaced := c.startInBackground(2) // with its original flags
 	c.awaitPending("n3")
 	err := client.ChangeMember(c.within(time.Minute), lease.MemberChange{Action: lease.MemberAdd, ID: "n3"})
 	if _, rejected := errors.AsType[*lease.MemberError](err); !rejected || !strings.Contains(err.Error(), "leasenode member replace n3") {
@@ -212,7 +212,7 @@ func TestMemberChangesAreValidated(t *testing.T) {
 		err := client.ChangeMember(c.within(time.Minute), lease.MemberChange{Action: test.action, ID: test.id})
 		rejected, ok := errors.AsType[*lease.MemberError](err)
 		if !ok || !strings.Contains(rejected.Problem, test.want) || rejected.Change.ID != test.id {
-			t.Errorf("%s %s: %v", test.action, test.id, err)
+			t.Errorf("ChangeMember(%s, %s) = %v, want a MemberError with %q", test.action, test.id, err, test.want)
 		}
 	}
 	err := client.ChangeMember(c.within(time.Minute), lease.MemberChange{Action: lease.MemberAdd, ID: "N 4"})
@@ -276,7 +276,7 @@ func TestSettingsChangeOnlineAndPersist(t *testing.T) {
 	}
 	c.startAll()
 	if settings, err := c.dial().Settings(c.within(time.Minute)); err != nil || settings["max-keys"] != 2 || settings["max-ttl-ms"] != 3_600_000 {
-		t.Errorf("after a restart: %v, %v", settings, err)
+		t.Errorf("Settings() after a restart = %v, %v, want the changed values", settings, err)
 	}
 }
 
@@ -372,11 +372,11 @@ func TestMembersAreAllReplacedUnderLoad(t *testing.T) {
 	}
 	t.Parallel()
 	c := startCluster(t, 3)
-	var all []string
+	var newAddrs []string
 	for range 3 { // the clients need the new addresses in advance
-		all = append(all, c.Reserve())
+		newAddrs = append(newAddrs, c.Reserve())
 	}
-	clients, err := client.Dial(append(all, c.APIs...))
+	clients, err := client.Dial(append(newAddrs, c.APIs...))
 	require.NoError(t, err)
 	defer clients.Close()
 	admin := c.dial()
@@ -390,7 +390,7 @@ func TestMembersAreAllReplacedUnderLoad(t *testing.T) {
 	}
 	for i := range 3 {
 		id := fmt.Sprintf("n%d", i+4)
-		added := c.startJoinerAt(id, all[i])
+		added := c.startJoinerAt(id, newAddrs[i])
 		c.awaitPending(id)
 		c.changeMember(admin, lease.MemberAdd, id)
 		added()
@@ -409,7 +409,7 @@ func TestMembersAreAllReplacedUnderLoad(t *testing.T) {
 		worst, grants = max(worst, w.worst), grants+w.grants
 		result, err := clients.Get(c.within(time.Minute), lease.GetRequest{Key: w.key})
 		if err != nil || result.Record.Epoch != w.grants || len(w.errs) > 0 {
-			t.Errorf("%s: %d grants, and the cluster has %v, %v; %v", w.key, w.grants, result.Record, err, errors.Join(w.errs...))
+			t.Errorf("%s: after %d grants, Get() = %v, %v, want that epoch; writer errors: %v", w.key, w.grants, result.Record, err, errors.Join(w.errs...))
 		}
 	}
 	t.Logf("%d grants; slowest acquire and release: %v, including attempts at unused addresses", grants, worst)

@@ -29,7 +29,7 @@ func TestMetricsMatchDocumentation(t *testing.T) {
 	c.startAll()
 	registered := map[string]bool{}
 	for _, registry := range registries {
-		for name := range described(registry) {
+		for name := range registeredNames(registry) {
 			registered[name] = true
 		}
 	}
@@ -58,8 +58,8 @@ func TestMetricsMatchDocumentation(t *testing.T) {
 	}
 }
 
-// described returns the names of all registered metrics, including empty vectors.
-func described(registry *prometheus.Registry) map[string]bool {
+// registeredNames returns the names of all registered metrics, including empty vectors.
+func registeredNames(registry *prometheus.Registry) map[string]bool {
 	descriptions := make(chan *prometheus.Desc)
 	go func() {
 		defer close(descriptions)

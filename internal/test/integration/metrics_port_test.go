@@ -20,11 +20,11 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
-// visitor has an HTTP client's credentials: a certificate name, a token, both or neither.
-type visitor struct{ name, token string }
+// httpCredentials has an HTTP client's credentials: a certificate name, a token, both or neither.
+type httpCredentials struct{ name, token string }
 
-// visit returns the status and the body of a GET request.
-func (a authority) visit(v visitor, url string) (int, string) {
+// httpGet returns the status and the body of a GET request.
+func (a authority) httpGet(v httpCredentials, url string) (int, string) {
 	a.t.Helper()
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(read(a.t, filepath.Join(a.dir, certs.CAFile)))
@@ -58,7 +58,7 @@ func TestMetricsPortEnforcesPermissions(t *testing.T) {
 	issuer := issuertest.Start(t)
 	write(t, path, []byte(issuer.Policy+policy+fmt.Sprintf("  - identities: [prometheus]\n    permissions: [metrics]\ntokens:\n  - identity: prometheus\n    sha256: %x\n", sha256.Sum256([]byte("secret")))))
 	secured := c.configure
-	with := func(scheme, policy string) {
+	restartWith := func(scheme, policy string) {
 		c.Stop(0)
 		c.configure = func(cfg *node.Config, deps *node.Deps) {
 			secured(cfg, deps)
@@ -66,57 +66,57 @@ func TestMetricsPortEnforcesPermissions(t *testing.T) {
 		}
 		c.startAll()
 		c.eventually("the node is ready", func(context.Context) bool {
-			code, _ := a.visit(visitor{}, scheme+"://"+addr+"/readyz")
+			code, _ := a.httpGet(httpCredentials{}, scheme+"://"+addr+"/readyz")
 			return code == http.StatusOK
 		})
 	}
 	const metrics, profile = "/metrics", "/debug/pprof/goroutine"
-	expect := func(who visitor, want map[string]int) {
+	expect := func(creds httpCredentials, want map[string]int) {
 		t.Helper()
 		want["/livez"], want["/readyz"] = http.StatusOK, http.StatusOK
 		for page, code := range want {
-			if got, text := a.visit(who, "https://"+addr+page); got != code {
-				t.Errorf("%+v, %s: %d, want %d: %.200s", who, page, got, code, text)
+			if got, text := a.httpGet(creds, "https://"+addr+page); got != code {
+				t.Errorf("%+v: GET %s = %d, want %d: %.200s", creds, page, got, code, text)
 			}
 		}
 	}
 
-	with("https", path)
-	expect(visitor{}, map[string]int{metrics: http.StatusUnauthorized, profile: http.StatusUnauthorized})
-	expect(visitor{token: "other"}, map[string]int{metrics: http.StatusUnauthorized, profile: http.StatusUnauthorized})
-	expect(visitor{token: "secret"}, map[string]int{metrics: http.StatusOK, profile: http.StatusForbidden})
-	if code, _ := a.visit(visitor{token: strings.Repeat("x", 24<<10)}, "https://"+addr+"/livez"); code != http.StatusRequestHeaderFieldsTooLarge {
+	restartWith("https", path)
+	expect(httpCredentials{}, map[string]int{metrics: http.StatusUnauthorized, profile: http.StatusUnauthorized})
+	expect(httpCredentials{token: "other"}, map[string]int{metrics: http.StatusUnauthorized, profile: http.StatusUnauthorized})
+	expect(httpCredentials{token: "secret"}, map[string]int{metrics: http.StatusOK, profile: http.StatusForbidden})
+	if code, _ := a.httpGet(httpCredentials{token: strings.Repeat("x", 24<<10)}, "https://"+addr+"/livez"); code != http.StatusRequestHeaderFieldsTooLarge {
 		t.Errorf("24 KiB of headers: got status %d, want 431", code)
 	}
 	c.eventually("a JWT is accepted", func(context.Context) bool {
-		code, _ := a.visit(visitor{token: issuer.Token("prometheus", time.Hour)}, "https://"+addr+metrics)
+		code, _ := a.httpGet(httpCredentials{token: issuer.Token("prometheus", time.Hour)}, "https://"+addr+metrics)
 		return code == http.StatusOK
 	})
-	expect(visitor{token: issuer.Token("prometheus", -time.Hour)}, map[string]int{metrics: http.StatusUnauthorized})
+	expect(httpCredentials{token: issuer.Token("prometheus", -time.Hour)}, map[string]int{metrics: http.StatusUnauthorized})
 	issuer.Hangs.Store(true)
 	issuer.Rotate()
-	expect(visitor{token: issuer.Token("prometheus", time.Hour)}, map[string]int{metrics: http.StatusServiceUnavailable})
-	expect(visitor{name: "prometheus"}, map[string]int{metrics: http.StatusOK, profile: http.StatusForbidden})
-	expect(visitor{name: "reader"}, map[string]int{metrics: http.StatusForbidden, profile: http.StatusForbidden})
-	expect(visitor{name: "reader", token: "secret"}, map[string]int{metrics: http.StatusForbidden, profile: http.StatusForbidden})
-	expect(visitor{name: "operator"}, map[string]int{metrics: http.StatusForbidden, profile: http.StatusOK})
-	if _, text := a.visit(visitor{name: "reader"}, "https://"+addr+metrics); !strings.Contains(text, `"reader"`) || !strings.Contains(text, "metrics") {
+	expect(httpCredentials{token: issuer.Token("prometheus", time.Hour)}, map[string]int{metrics: http.StatusServiceUnavailable})
+	expect(httpCredentials{name: "prometheus"}, map[string]int{metrics: http.StatusOK, profile: http.StatusForbidden})
+	expect(httpCredentials{name: "reader"}, map[string]int{metrics: http.StatusForbidden, profile: http.StatusForbidden})
+	expect(httpCredentials{name: "reader", token: "secret"}, map[string]int{metrics: http.StatusForbidden, profile: http.StatusForbidden})
+	expect(httpCredentials{name: "operator"}, map[string]int{metrics: http.StatusForbidden, profile: http.StatusOK})
+	if _, text := a.httpGet(httpCredentials{name: "reader"}, "https://"+addr+metrics); !strings.Contains(text, `"reader"`) || !strings.Contains(text, "metrics") {
 		t.Errorf("rejection = %s, want the identity and the permission", text)
 	}
-	if code, text := a.visit(visitor{}, "http://"+addr+metrics); code != http.StatusBadRequest || !strings.Contains(text, "HTTPS") {
-		t.Errorf("without TLS: %d: %s", code, text)
+	if code, text := a.httpGet(httpCredentials{}, "http://"+addr+metrics); code != http.StatusBadRequest || !strings.Contains(text, "HTTPS") {
+		t.Errorf("GET without TLS = %d, %s, want 400 that mentions HTTPS", code, text)
 	}
 
-	with("https", "")
-	expect(visitor{}, map[string]int{metrics: http.StatusUnauthorized, profile: http.StatusUnauthorized})
-	expect(visitor{name: "reader"}, map[string]int{metrics: http.StatusOK, profile: http.StatusOK})
+	restartWith("https", "")
+	expect(httpCredentials{}, map[string]int{metrics: http.StatusUnauthorized, profile: http.StatusUnauthorized})
+	expect(httpCredentials{name: "reader"}, map[string]int{metrics: http.StatusOK, profile: http.StatusOK})
 
 	secured = func(*node.Config, *node.Deps) {}
 	c.options = nil
-	with("http", "")
+	restartWith("http", "")
 	for _, page := range []string{metrics, profile, "/readyz"} {
-		if code, _ := a.visit(visitor{}, "http://"+addr+page); code != http.StatusOK {
-			t.Errorf("a node without TLS, %s: %d", page, code)
+		if code, _ := a.httpGet(httpCredentials{}, "http://"+addr+page); code != http.StatusOK {
+			t.Errorf("GET %s on a node without TLS = %d, want 200", page, code)
 		}
 	}
 }

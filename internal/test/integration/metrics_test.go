@@ -51,11 +51,11 @@ func (g gathered) count(name string, values ...string) float64 {
 			for _, label := range metric.GetLabel() {
 				has[label.GetValue()] = true
 			}
-			all := true
+			matches := true
 			for _, v := range values {
-				all = all && has[v]
+				matches = matches && has[v]
 			}
-			if all {
+			if matches {
 				sum += metric.GetCounter().GetValue() + metric.GetGauge().GetValue()
 			}
 		}
@@ -97,7 +97,7 @@ func TestMetricsDoNotCountDisconnectsAsErrors(t *testing.T) {
 	require.NoError(t, err)
 	cases := map[string]struct {
 		method string
-		busy   func(c *cluster, client *client.Client, disconnect func(stop context.CancelFunc))
+		run    func(c *cluster, client *client.Client, disconnect func(stop context.CancelFunc))
 		closes bool // close the client instead of canceling the request
 	}{
 		"close after a streamed call": {"CallStreamService/Stream", disconnectAfterCall, true},
@@ -112,19 +112,19 @@ func TestMetricsDoNotCountDisconnectsAsErrors(t *testing.T) {
 			m := o.gather(t, id)
 			return m.count("leasenode_requests_total", method, "Canceled") + m.count("leasenode_requests_total", method, "OK")
 		}
-		for what, do := range cases {
+		for what, tc := range cases {
 			// Count from the disconnect: an earlier attempt may have timed out on a busy node.
 			var endedBefore, errorsBefore float64
 			client := c.dialOnly(i)
-			do.busy(c, client, func(stop context.CancelFunc) {
-				endedBefore, errorsBefore = ended(do.method), o.serverErrors(c)
-				if do.closes {
+			tc.run(c, client, func(stop context.CancelFunc) {
+				endedBefore, errorsBefore = ended(tc.method), o.serverErrors(c)
+				if tc.closes {
 					_ = client.Close()
 				} else {
 					stop()
 				}
 			})
-			c.eventually(what+" on the "+name+" is counted", func(context.Context) bool { return ended(do.method) > endedBefore })
+			c.eventually(what+" on the "+name+" is counted", func(context.Context) bool { return ended(tc.method) > endedBefore })
 			o.awaitIdle(c)
 			if n := o.serverErrors(c) - errorsBefore; n != 0 {
 				t.Errorf("%s on the %s: %v server errors, want 0:\n%s\n%s\n%s", what, name, n, o.requests("n1"), o.requests("n2"), o.requests("n3"))
@@ -236,7 +236,7 @@ func TestMetricsClassifyGracefulShutdown(t *testing.T) {
 		t.Errorf("%v watches count as unavailable, want 1:\n%s", n, o.requests(id))
 	}
 	if n := o.count(t, id, "leasenode_entries_total", "unknown"); n != 0 {
-		t.Errorf("%v entries have an unknown outcome", n)
+		t.Errorf("%v entries have an unknown outcome, want 0", n)
 	}
 	stop()
 	for range cap(ended) {
@@ -256,26 +256,26 @@ func TestMetricsReportLeaderAndMembers(t *testing.T) {
 	started.Go(func() { c.Start(0) })
 	started.Go(func() { c.Start(1) })
 	started.Go(func() { <-last; c.Start(2) })
-	is := func(i int, name string, value float64) bool {
+	metricEquals := func(i int, name string, value float64) bool {
 		o.mu.Lock()
 		began := o.registries[c.Peers[i].ID] != nil
 		o.mu.Unlock()
 		return began && strings.Contains(o.metrics(c.Peers[i].ID), name+" ") && o.count(t, c.Peers[i].ID, name) == value
 	}
 	c.eventually("n1 waits for n3", func(context.Context) bool {
-		return is(0, "leasenode_has_leader", 0) && is(0, "leasenode_members", 3)
+		return metricEquals(0, "leasenode_has_leader", 0) && metricEquals(0, "leasenode_members", 3)
 	})
 	close(last)
 	started.Wait()
 	c.acquire("k")
 	for i, p := range c.Peers {
 		c.eventually(p.ID+" serves", func(context.Context) bool {
-			return is(i, "leasenode_has_leader", 1) && is(i, "leasenode_members", 3) && is(i, "leasenode_leases_held", 1)
+			return metricEquals(i, "leasenode_has_leader", 1) && metricEquals(i, "leasenode_members", 3) && metricEquals(i, "leasenode_leases_held", 1)
 		})
 	}
 	c.Stop(1)
 	c.Stop(2)
-	c.eventually("n1 reports no leader", func(context.Context) bool { return is(0, "leasenode_has_leader", 0) })
+	c.eventually("n1 reports no leader", func(context.Context) bool { return metricEquals(0, "leasenode_has_leader", 0) })
 }
 
 // telemetry captures each node's logs and metrics.

@@ -104,9 +104,9 @@ func calls() map[string]func(context.Context, *client.Client) error {
 			return err
 		},
 		"watch": func(ctx context.Context, s *client.Client) error {
-			return firstOf(ctx, s, lease.WatchRequest{Prefix: "orders/"})
+			return tryWatch(ctx, s, lease.WatchRequest{Prefix: "orders/"})
 		},
-		"watch all": func(ctx context.Context, s *client.Client) error { return firstOf(ctx, s, lease.WatchRequest{}) },
+		"watch all": func(ctx context.Context, s *client.Client) error { return tryWatch(ctx, s, lease.WatchRequest{}) },
 		"evict": func(ctx context.Context, s *client.Client) error {
 			_, err := s.Evict(ctx, lease.EvictRequest{Key: "orders/7", Epoch: 9, Mode: lease.EvictNow})
 			return err
@@ -149,7 +149,7 @@ func firstOutcome(outcomes []lease.Outcome, err error) error {
 	return outcomes[0].Err
 }
 
-func firstOf(ctx context.Context, s *client.Client, r lease.WatchRequest) error {
+func tryWatch(ctx context.Context, s *client.Client, r lease.WatchRequest) error {
 	for _, err := range s.Watch(ctx, r) {
 		return err
 	}
@@ -200,16 +200,16 @@ func (r webCall) method() string {
 
 // This keeps the policy tests complete when a route is added.
 func TestWebCallsHaveEveryRoute(t *testing.T) {
-	var described struct{ Paths map[string]map[string]any }
-	if err := json.Unmarshal(read(t, "../../server/webpb/web.openapi.json"), &described); err != nil || len(described.Paths) == 0 {
+	var spec struct{ Paths map[string]map[string]any }
+	if err := json.Unmarshal(read(t, "../../server/webpb/web.openapi.json"), &spec); err != nil || len(spec.Paths) == 0 {
 		t.Fatalf("no routes: %v", err)
 	}
-	for path, methods := range described.Paths {
+	for path, methods := range spec.Paths {
 		for method := range methods {
 			if !slices.ContainsFunc(webCalls(), func(r webCall) bool {
 				return strings.EqualFold(r.method(), method) && strings.HasPrefix(r.path+"?", path+"?")
 			}) {
-				t.Errorf("%s %s is missing", method, path)
+				t.Errorf("%s %s is missing from webCalls", method, path)
 			}
 		}
 	}

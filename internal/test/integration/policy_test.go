@@ -103,21 +103,21 @@ func (c *policyCluster) with(files tlsfiles.Files, i int) *client.Client {
 func TestHTTPRequiresAuthentication(t *testing.T) {
 	t.Parallel()
 	c := startPolicyCluster(t)
-	stranger := c.httpStore("", 0)
-	if code, text := (webCall{path: "/openapi.json"}).send(c, stranger); code != http.StatusOK {
+	anonymous := c.httpStore("", 0)
+	if code, text := (webCall{path: "/openapi.json"}).send(c, anonymous); code != http.StatusOK {
 		t.Errorf("GET /openapi.json = %d, %s, want 200", code, text)
 	}
 	for _, r := range webCalls() {
-		if code, text := r.send(c, stranger); code != http.StatusUnauthorized {
+		if code, text := r.send(c, anonymous); code != http.StatusUnauthorized {
 			t.Errorf("%s = %d, %s, want 401", r.name, code, text)
 		}
 	}
 	c.write(fmt.Sprintf("%s\ntokens:\n  - identity: reader\n    sha256: %x\n", policy, sha256.Sum256([]byte("secret"))))
 	c.eventually("the token is known", func(ctx context.Context) bool {
-		request, err := http.NewRequestWithContext(ctx, http.MethodGet, stranger.base+"/v1/leases", nil)
+		request, err := http.NewRequestWithContext(ctx, http.MethodGet, anonymous.base+"/v1/leases", nil)
 		require.NoError(t, err)
 		request.Header.Set("Authorization", "Bearer secret")
-		result, err := stranger.client.Do(request)
+		result, err := anonymous.client.Do(request)
 		require.NoError(t, err)
 		_ = result.Body.Close()
 		return result.StatusCode == http.StatusOK && result.ProtoMajor == 2
@@ -129,7 +129,7 @@ func TestHTTPRequiresAuthentication(t *testing.T) {
 		cfg.Policy = ""
 	}
 	c.Start(0)
-	if code, text := (webCall{path: "/v1/status"}).send(c, stranger); code != http.StatusUnauthorized {
+	if code, text := (webCall{path: "/v1/status"}).send(c, anonymous); code != http.StatusUnauthorized {
 		t.Errorf("anonymous request without a policy = %d, %s, want 401", code, text)
 	}
 	if code, text := (webCall{path: "/v1/status"}).send(c, c.httpStore("reader", 0)); code != http.StatusOK {
@@ -150,7 +150,7 @@ func TestPolicyIsEnforcedForEveryRequest(t *testing.T) {
 		"eraser":   {"forget", "status", "settings"},
 		"nobody":   {},
 	}
-	for identity, may := range allowed {
+	for identity, permitted := range allowed {
 		for _, i := range []int{leader, (leader + 1) % 3} {
 			if testing.Short() && i == leader && identity != "worker-1" {
 				continue // all nodes have the same policy
@@ -158,16 +158,16 @@ func TestPolicyIsEnforcedForEveryRequest(t *testing.T) {
 			store := c.as(identity, i)
 			for _, name := range slices.Sorted(maps.Keys(calls())) {
 				err := calls()[name](c.within(time.Minute), store)
-				if rejected := lease.CodeOf(err) == lease.CodeForbidden; rejected == slices.Contains(may, name) || lease.CodeOf(err) == lease.CodeUnavailable {
-					t.Errorf("%s, %s at %s: %v", identity, name, c.Peers[i].ID, err)
+				if rejected := lease.CodeOf(err) == lease.CodeForbidden; rejected == slices.Contains(permitted, name) || lease.CodeOf(err) == lease.CodeUnavailable {
+					t.Errorf("%s, %s at %s: %v, want exactly %q allowed", identity, name, c.Peers[i].ID, err, permitted)
 				}
 			}
 			web := c.httpStore(identity, i)
 			for _, r := range webCalls() {
 				code, result := r.send(c, web)
 				rejected := code == http.StatusForbidden || strings.HasSuffix(r.path, "-batch") && strings.Contains(result, string(lease.CodeForbidden))
-				if rejected == slices.Contains(may, r.name) || code == http.StatusServiceUnavailable || code == http.StatusUnauthorized {
-					t.Errorf("%s, %s by HTTP at %s: %d, %s", identity, r.name, c.Peers[i].ID, code, result)
+				if rejected == slices.Contains(permitted, r.name) || code == http.StatusServiceUnavailable || code == http.StatusUnauthorized {
+					t.Errorf("%s, %s by HTTP at %s: %d, %s, want exactly %q allowed", identity, r.name, c.Peers[i].ID, code, result, permitted)
 				}
 			}
 		}
@@ -315,7 +315,7 @@ func TestPolicyErrorFailsStartup(t *testing.T) {
 			cfg.Policy = path
 		}
 		if _, err := c.Open(c.within(time.Minute), 0); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%q: %v", text, err)
+			t.Errorf("Open() with policy %q = %v, want %q", text, err, want)
 		}
 	}
 }
@@ -345,17 +345,17 @@ func TestTokenRotation(t *testing.T) {
 	c.eventually("all nodes have the new policy", func(context.Context) bool {
 		_, err := worker.Renew(c.within(time.Minute), renew)
 		if err != nil && lease.CodeOf(err) != lease.CodeUnauthenticated { // a node may not know the new one yet
-			t.Errorf("a renewal: %v", err)
+			t.Errorf("Renew() during rotation = %v, want nil or CodeUnauthenticated", err)
 		}
 		return !slices.ContainsFunc(c.policies(), func(hash string) bool { return hash != parsed.Hash() })
 	})
 	if _, err := worker.Renew(c.within(time.Minute), renew); err != nil {
-		t.Errorf("with the new token: %v", err)
+		t.Errorf("Renew() with the new token = %v, want nil", err)
 	}
 	for token, want := range map[string]lease.Code{"s3cret-1": lease.CodeUnauthenticated, "s3cret-2": lease.CodeForbidden} {
 		c.options = []client.Option{client.WithTLS(client.TLSFiles{CA: filepath.Join(c.authority.dir, certs.CAFile)}), client.WithToken(token)}
 		if err := calls()["list all"](c.within(time.Minute), c.dial()); lease.CodeOf(err) != want {
-			t.Errorf("with the token %s: %v", token, err)
+			t.Errorf("List() with token %s = %v, want %v", token, err, want)
 		}
 	}
 	if log := c.log.String(); strings.Contains(log, "s3cret") || !strings.Contains(log, "access denied") {

@@ -22,12 +22,12 @@ import (
 // awaitHealth waits until node i reports want, and the status agrees on whether it is ready.
 func (c *cluster) awaitHealth(i int, want client.Health) {
 	c.t.Helper()
-	own := c.Client([]int{i}, client.WithFixedEndpoints())
+	direct := c.Client([]int{i}, client.WithFixedEndpoints())
 	c.eventually(fmt.Sprintf("%s is %+v", c.Peers[i].ID, want), func(ctx context.Context) bool {
-		if got, err := own.Health(ctx); err != nil || got != want {
+		if got, err := direct.Health(ctx); err != nil || got != want {
 			return false
 		}
-		s, err := own.Status(ctx)
+		s, err := direct.Status(ctx)
 		return err == nil && s.Members[i].Healthy == want.Ready && s.Members[i].Problem == want.Problem
 	})
 }
@@ -65,7 +65,7 @@ func TestFollowerWithAFullDiskIsStalledUntilItHasSpace(t *testing.T) {
 	wantStalled := func(what string, err error) {
 		t.Helper()
 		if status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "stalled") {
-			t.Fatalf("%s: %v", what, err)
+			t.Fatalf("%s ended with %v, want Unavailable because the node is stalled", what, err)
 		}
 	}
 	c.eventually("the watch starts", func(context.Context) bool { return watch() == nil })

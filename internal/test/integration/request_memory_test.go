@@ -37,14 +37,14 @@ func TestWaiterMemoryIsLimited(t *testing.T) {
 			var rejected atomic.Int64
 			var waiting sync.WaitGroup
 			client := c.dialOnly(at)
-			count := func(err error) {
+			countRejection := func(err error) {
 				if exhausted, ok := errors.AsType[*lease.ExhaustedError](err); ok && exhausted.Limit == 768<<10*2/5 {
 					rejected.Add(1)
 				}
 			}
 			for range waiters {
 				waiting.Go(func() { // the client retries a rejection
-					_, _ = client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "other", TTL: time.Minute, Wait: time.Minute, OnAttempt: count})
+					_, _ = client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "other", TTL: time.Minute, Wait: time.Minute, OnAttempt: countRejection})
 				})
 			}
 			c.eventually("the budget is exhausted", func(context.Context) bool { return rejected.Load() > 0 && used(at) > 280<<10 })
@@ -52,7 +52,7 @@ func TestWaiterMemoryIsLimited(t *testing.T) {
 				t.Errorf("%v bytes in use, want at most 1 MiB", got)
 			}
 			if _, err := client.Renew(ctx, lease.RenewRequest{Key: "k", Owner: "first", Epoch: a.Record.Epoch, TTL: time.Minute}); err != nil {
-				t.Errorf("a renewal beside the waiters: %v", err)
+				t.Errorf("Renew() with the budget exhausted = %v, want nil", err)
 			}
 			cancel()
 			waiting.Wait()

@@ -25,28 +25,28 @@ import (
 func TestCARemovalClosesConnections(t *testing.T) {
 	t.Parallel()
 	c, revoked := newPolicyCluster(t, 3), newAuthority(t)
-	trusted, theirs := filepath.Join(c.authority.dir, certs.CAFile), filepath.Join(revoked.dir, certs.CAFile)
-	ofPeer, ofClient, kept := revoked.files("n3", "127.0.0.1"), revoked.files("reader"), read(t, trusted)
-	both := slices.Concat(kept, read(t, theirs))
+	trusted, revokedCA := filepath.Join(c.authority.dir, certs.CAFile), filepath.Join(revoked.dir, certs.CAFile)
+	revokedPeer, revokedClient, kept := revoked.files("n3", "127.0.0.1"), revoked.files("reader"), read(t, trusted)
+	both := slices.Concat(kept, read(t, revokedCA))
 	write(t, trusted, both)
-	write(t, theirs, both)
+	write(t, revokedCA, both)
 	withPolicy := c.configure
 	c.configure = func(cfg *node.Config, deps *node.Deps) {
 		withPolicy(cfg, deps)
 		if cfg.ID == "n3" {
-			cfg.PeerTLS = ofPeer
+			cfg.PeerTLS = revokedPeer
 		}
 	}
 	c.startAll()
-	reader, throughPeer, admin := c.with(ofClient, 0), c.as("reader", 2), c.dial(0, 1)
+	reader, throughPeer, admin := c.with(revokedClient, 0), c.as("reader", 2), c.dial(0, 1)
 	for _, store := range []*client.Client{reader, throughPeer} {
 		c.eventually("the client is served", func(ctx context.Context) bool { return calls()["get"](ctx, store) == nil })
 	}
-	ending, staying := c.watchByHTTP(ofClient), c.watchByHTTP(c.authority.files("reader"))
+	revokedWatch, trustedWatch := c.watchByHTTP(revokedClient), c.watchByHTTP(c.authority.files("reader"))
 
 	write(t, trusted, kept)
-	if events, err := io.ReadAll(ending); err == nil || errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("the watch of the revoked client: %v, after %q", err, events)
+	if events, err := io.ReadAll(revokedWatch); err == nil || errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("the revoked client's watch ended with %v after %q, want a closed connection", err, events)
 	}
 	for name, store := range map[string]*client.Client{"client": reader, "node": throughPeer} {
 		c.eventually("the revoked "+name+" gets no response", func(context.Context) bool {
@@ -58,7 +58,7 @@ func TestCARemovalClosesConnections(t *testing.T) {
 		return err == nil && len(status.Members) == 3 && status.Members[0].Healthy && status.Members[2].Policy == ""
 	})
 	c.Stop(0)
-	if _, err := io.ReadAll(staying); err != nil {
+	if _, err := io.ReadAll(trustedWatch); err != nil {
 		t.Errorf("the trusted client was disconnected: %v", err)
 	}
 }

@@ -14,7 +14,7 @@ import (
 
 func TestTestClockRequiresLoopback(t *testing.T) {
 	t.Parallel()
-	here := node.Config{ID: "n1", DataDir: t.TempDir(), PeerAddr: "127.0.0.1:1", APIAddr: "127.0.0.1:1", Cluster: []node.Peer{{ID: "n1", Addr: "127.0.0.1:1"}}}
+	loopback := node.Config{ID: "n1", DataDir: t.TempDir(), PeerAddr: "127.0.0.1:1", APIAddr: "127.0.0.1:1", Cluster: []node.Peer{{ID: "n1", Addr: "127.0.0.1:1"}}}
 	for flag, change := range map[string]func(*node.Config){
 		"peer-addr":   func(c *node.Config) { c.PeerAddr = "10.0.0.1:1" },
 		"api-addr":    func(c *node.Config) { c.APIAddr = "localhost.example:1" },
@@ -24,7 +24,7 @@ func TestTestClockRequiresLoopback(t *testing.T) {
 		"join":        func(c *node.Config) { c.Cluster, c.Join = nil, []string{"10.0.0.2:1"} },
 		"dial":        func(c *node.Config) { c.Dial = []node.Peer{{ID: "n2", Addr: "10.0.0.2:1"}} },
 	} {
-		cfg, deps := here, node.SystemDeps(hclog.NewNullLogger())
+		cfg, deps := loopback, node.SystemDeps(hclog.NewNullLogger())
 		change(&cfg)
 		deps.TestClock = true
 		n, err := node.Open(t.Context(), cfg, deps)

@@ -79,23 +79,23 @@ func secureCluster(t testing.TB, a authority, nodes int) *cluster {
 
 func TestTLSRequiresTrustedCertificate(t *testing.T) {
 	t.Parallel()
-	a, others := newAuthority(t), newAuthority(t)
+	a, otherCA := newAuthority(t), newAuthority(t)
 	c := secureCluster(t, a, 3)
 	c.startAll()
 	c.acquire("k")
-	foreign := others.files("client")
+	foreign := otherCA.files("client")
 	mixed := tlsfiles.Files{Cert: foreign.Cert, Key: foreign.Key, CA: filepath.Join(a.dir, certs.CAFile)}
 	for name, options := range map[string][]client.Option{
 		"no TLS":                       nil,
 		"untrusted client certificate": {client.WithTLS(client.TLSFiles(mixed))},
 		"untrusted server certificate": {client.WithTLS(client.TLSFiles(foreign))},
 	} {
-		stranger, err := nodetest.Dial(c.APIs, options...)
+		untrusted, err := nodetest.Dial(c.APIs, options...)
 		require.NoError(t, err)
-		if _, err := stranger.Get(c.within(time.Second), lease.GetRequest{Key: "k"}); !errors.Is(err, lease.ErrUnavailable) {
+		if _, err := untrusted.Get(c.within(time.Second), lease.GetRequest{Key: "k"}); !errors.Is(err, lease.ErrUnavailable) {
 			t.Errorf("%s: Get() = %v, want unavailable", name, err)
 		}
-		_ = stranger.Close()
+		_ = untrusted.Close()
 	}
 	if _, err := nodetest.Dial(c.APIs, client.WithTLS(client.TLSFiles{Cert: foreign.Cert})); lease.CodeOf(err) != lease.CodeInvalid {
 		t.Errorf("Dial() without a private key = %v, want it rejected", err)
@@ -166,10 +166,10 @@ func TestCertificatesAreReloaded(t *testing.T) {
 	a, next := newAuthority(t), newAuthority(t)
 	c := secureCluster(t, a, 1)
 	c.startAll()
-	later, err := nodetest.Dial(c.APIs, client.WithTLS(client.TLSFiles(next.files("client", "127.0.0.1"))))
+	nextClient, err := nodetest.Dial(c.APIs, client.WithTLS(client.TLSFiles(next.files("client", "127.0.0.1"))))
 	require.NoError(t, err)
-	defer later.Close()
-	if _, err := later.Get(c.within(time.Second), lease.GetRequest{Key: "k"}); !errors.Is(err, lease.ErrUnavailable) {
+	defer nextClient.Close()
+	if _, err := nextClient.Get(c.within(time.Second), lease.GetRequest{Key: "k"}); !errors.Is(err, lease.ErrUnavailable) {
 		t.Fatalf("Get() before the new CA is trusted = %v, want unavailable", err)
 	}
 	// Trust both CAs, then switch the node to a certificate from the new one.
@@ -180,7 +180,7 @@ func TestCertificatesAreReloaded(t *testing.T) {
 	write(t, key, read(t, files.Key))
 	write(t, cert, read(t, files.Cert))
 	c.eventually("a client of the next CA is served", func(ctx context.Context) bool {
-		_, err := later.Get(ctx, lease.GetRequest{Key: "k"})
+		_, err := nextClient.Get(ctx, lease.GetRequest{Key: "k"})
 		return err == nil
 	})
 	if _, err := c.dial().Get(c.within(time.Minute), lease.GetRequest{Key: "k"}); err != nil {
@@ -221,12 +221,12 @@ func TestAPIPortServesEveryProtocolWithTLS(t *testing.T) {
 		transport.TLSClientConfig.NextProtos = tc.offer
 		response, err := (&http.Client{Transport: transport}).Get(tc.scheme + "://" + c.APIs[0] + "/v1/status")
 		if err != nil {
-			t.Fatalf("%+v: %v", tc, err)
+			t.Fatalf("%+v: GET /v1/status: %v", tc, err)
 		}
 		body, _ := io.ReadAll(response.Body)
 		_ = response.Body.Close()
 		if got := response.Proto + " " + response.Status + string(body); !strings.Contains(got, tc.want) {
-			t.Errorf("%+v: got %s", tc, got)
+			t.Errorf("%+v: GET /v1/status = %s, want %q", tc, got, tc.want)
 		}
 	}
 	call := func(offer ...string) error {
@@ -239,9 +239,9 @@ func TestAPIPortServesEveryProtocolWithTLS(t *testing.T) {
 		return err
 	}
 	if err := call("grpc-exp", "h2"); err != nil {
-		t.Errorf("gRPC: %v", err)
+		t.Errorf("Status() over gRPC = %v, want nil", err)
 	}
 	if err := call("h2", "http/1.1"); err == nil || !strings.Contains(err.Error(), "h2 only") {
-		t.Errorf("gRPC that also offers HTTP/1.1: got %v, want the remedy", err)
+		t.Errorf("Status() over gRPC that also offers HTTP/1.1 = %v, want advice to offer h2 only", err)
 	}
 }

@@ -27,7 +27,7 @@ func (c *cluster) enqueue(ctx context.Context, client *client.Client, owners ...
 			onAttempt := lease.WaitObserver(func(lease.HeldError) { markQueued() })
 			_, err := client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: owner, TTL: 20 * time.Second, RequestID: "secret-of-" + owner, Wait: 5 * time.Minute, OnAttempt: onAttempt})
 			if err != nil && ctx.Err() == nil {
-				c.t.Errorf("%s: %v", owner, err)
+				c.t.Errorf("waiting Acquire() by %s = %v, want nil", owner, err)
 			}
 		}()
 		<-queued
@@ -48,7 +48,7 @@ func (c *cluster) waiters(client *client.Client, owners ...string) lease.Waiters
 		for i, w := range page.Waiters {
 			found = append(found, w.Owner)
 			if w.Position != i+1 || w.Waited < 0 {
-				c.t.Errorf("%+v at %d", w, i+1)
+				c.t.Errorf("waiter = %+v, want position %d and a non-negative wait", w, i+1)
 			}
 		}
 		return err == nil && slices.Equal(found, owners) && page.Total == len(owners)
@@ -95,7 +95,7 @@ func TestWaitersAreListedInOrder(t *testing.T) {
 		after := c.waiters(c.dialOnly(i), "a", "b", "c")
 		for at, w := range after.Waiters {
 			if w.Waited < before.Waiters[at].Waited {
-				t.Errorf("%s had waited %v, and after the change %v", w.Owner, before.Waiters[at].Waited, w.Waited)
+				t.Errorf("wait of %s = %v before the leader change and %v after, want no decrease", w.Owner, before.Waiters[at].Waited, w.Waited)
 			}
 		}
 	}
@@ -120,7 +120,7 @@ func TestWaitersAreListedWithoutRequestIDs(t *testing.T) {
 		service := leasepb.NewLeaseServiceClient(c.raw(i))
 		response, err := service.Waiters(ctx, &leasepb.WaitersRequest{Key: []byte("k")})
 		if err != nil || len(response.GetWaiters()) != 1 || response.GetLeader().GetId() == "" {
-			t.Fatalf("%s: %v, %v", c.Peers[i].ID, response, err)
+			t.Fatalf("Waiters() on %s = %v, %v, want one waiter and the leader", c.Peers[i].ID, response, err)
 		}
 		encoded, err := proto.Marshal(response)
 		if err != nil || bytes.Contains(encoded, []byte("secret")) {
@@ -132,8 +132,8 @@ func TestWaitersAreListedWithoutRequestIDs(t *testing.T) {
 			"page_size": {Key: []byte("k"), PageSize: 1001},
 		} {
 			_, err := service.Waiters(ctx, bad)
-			if why, which, _ := reason(err); why != string(lease.CodeInvalid) || which != field {
-				t.Errorf("%s of %s: %v", field, c.Peers[i].ID, err)
+			if code, gotField, _ := reason(err); code != string(lease.CodeInvalid) || gotField != field {
+				t.Errorf("Waiters() with an invalid %s on %s = %v, want CodeInvalid for that field", field, c.Peers[i].ID, err)
 			}
 		}
 	}

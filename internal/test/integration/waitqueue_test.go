@@ -62,7 +62,7 @@ func (c *cluster) drainQueue(key string) (separate []uint64) {
 		_, err := store.Release(c.within(time.Minute), lease.ReleaseRequest{Key: r.Key, Owner: r.Owner, Epoch: r.Epoch})
 		// A retried release finds the next owner. The history shows that it was applied.
 		if err != nil && lease.CodeOf(err) != lease.CodeLost {
-			t.Errorf("%s: release: %v", r.Owner, err)
+			t.Errorf("Release() by %s = %v, want nil or CodeLost", r.Owner, err)
 		}
 	}
 	var holders atomic.Int32
@@ -81,7 +81,7 @@ func (c *cluster) drainQueue(key string) (separate []uint64) {
 			result, err := store.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: owner, TTL: time.Minute, Wait: time.Minute, OnAttempt: onAttempt})
 			once.Do(enqueued.Done)
 			if err != nil {
-				t.Errorf("%s: %v", owner, err)
+				t.Errorf("waiting Acquire() by %s = %v, want nil", owner, err)
 				return
 			}
 			if holders.Add(1) > 1 {
@@ -111,11 +111,11 @@ func (c *cluster) drainQueue(key string) (separate []uint64) {
 		before = e
 	}
 	if last := before.Epoch; last != uint64(n)+1 {
-		t.Errorf("%d grants for %d waiters", last-1, n)
+		t.Errorf("%d grants for %d waiters, want one each", last-1, n)
 	}
 	for owner, times := range granted {
 		if times != 1 {
-			t.Errorf("%s was granted %d times", owner, times)
+			t.Errorf("%s was granted %d times, want once", owner, times)
 		}
 	}
 	return separate
@@ -145,7 +145,7 @@ func TestWaitersDoNotStarveAcrossLeaderChanges(t *testing.T) {
 				l, err := h.Await(ctx, "k")
 				if err != nil {
 					if ctx.Err() == nil {
-						t.Errorf("%d: %v", i, err)
+						t.Errorf("Await() by waiter %d = %v, want nil", i, err)
 					}
 					return
 				}
@@ -163,7 +163,7 @@ func TestWaitersDoNotStarveAcrossLeaderChanges(t *testing.T) {
 			}
 		})
 	}
-	all := func() int {
+	minGrants := func() int {
 		mu.Lock()
 		defer mu.Unlock()
 		least := grants[0]
@@ -177,8 +177,8 @@ func TestWaitersDoNotStarveAcrossLeaderChanges(t *testing.T) {
 		c.Stop(leader)
 		c.Start(leader)
 	}
-	after := all()
-	c.eventually("every waiter is granted again", func(context.Context) bool { return all() > after })
+	after := minGrants()
+	c.eventually("every waiter is granted again", func(context.Context) bool { return minGrants() > after })
 	cancel()
 	waiters.Wait()
 	t.Logf("turns: %v", grants)
@@ -210,8 +210,8 @@ func TestPollsAreValidatedByEveryNode(t *testing.T) {
 			{"waited without a wait", "waited", poll(func(r *leasepb.AcquireRequest) { r.WaitMs, r.WaitedMs = 0, 1 })},
 		} {
 			_, err := client.Acquire(c.within(time.Minute), bad.req)
-			if why, field, _ := reason(err); why != string(lease.CodeInvalid) || field != bad.field {
-				t.Errorf("%s at %s: %v (reason %q, field %q)", bad.name, c.Peers[i].ID, err, why, field)
+			if code, field, _ := reason(err); code != string(lease.CodeInvalid) || field != bad.field {
+				t.Errorf("%s: Acquire() on %s = %v (reason %q, field %q), want CodeInvalid for %q", bad.name, c.Peers[i].ID, err, code, field, bad.field)
 			}
 		}
 		var began time.Time
@@ -221,9 +221,9 @@ func TestPollsAreValidatedByEveryNode(t *testing.T) {
 			_, err = client.Acquire(ctx, poll(func(*leasepb.AcquireRequest) {}))
 			return status.Code(err) != codes.Unavailable && ctx.Err() == nil
 		})
-		why, _, leader := reason(err)
-		if took := time.Since(began); why != string(lease.CodeHeld) || leader.GetId() == "" || took < 50*time.Millisecond {
-			t.Errorf("at %s, after %v: %v", c.Peers[i].ID, took, err)
+		code, _, leader := reason(err)
+		if took := time.Since(began); code != string(lease.CodeHeld) || leader.GetId() == "" || took < 50*time.Millisecond {
+			t.Errorf("poll on %s returned after %v: %v, want CodeHeld and the leader after at least 50ms", c.Peers[i].ID, took, err)
 		}
 		if _, err := c.dial(i).Release(c.within(time.Minute), lease.ReleaseRequest{Key: "k", Owner: "first", Epoch: 1, To: "nobody"}); lease.CodeOf(err) != lease.CodeNotWaiting {
 			t.Errorf("Release() to an absent waiter on %s = %v, want a rejection", c.Peers[i].ID, err)
@@ -238,17 +238,17 @@ func TestWaiterLeavesQueueOnDisconnect(t *testing.T) {
 	other := c.dial()
 	_, err := other.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "first", TTL: time.Minute})
 	require.NoError(t, err)
-	gone, err := nodetest.Dial([]string{c.APIs[(c.leader()+1)%3]}, client.WithFixedEndpoints())
+	disconnected, err := nodetest.Dial([]string{c.APIs[(c.leader()+1)%3]}, client.WithFixedEndpoints())
 	require.NoError(t, err)
 	queued := make(chan struct{}, 8)
 	left := make(chan error, 1)
 	go func() {
 		onAttempt := lease.WaitObserver(func(lease.HeldError) { queued <- struct{}{} })
-		_, err := gone.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "gone", TTL: 40 * time.Second, Wait: time.Minute, OnAttempt: onAttempt})
+		_, err := disconnected.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "gone", TTL: 40 * time.Second, Wait: time.Minute, OnAttempt: onAttempt})
 		left <- err
 	}()
 	<-queued
-	_ = gone.Close()
+	_ = disconnected.Close()
 	if err := <-left; err == nil {
 		t.Error("granted to a closed client")
 	}

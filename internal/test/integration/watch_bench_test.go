@@ -28,7 +28,7 @@ func BenchmarkWatchers(b *testing.B) {
 			var latencies []time.Duration
 			ctx, stop := context.WithCancel(context.Background())
 			var watchers sync.WaitGroup
-			before, each := memory(), 0.0
+			before, bytesPerWatcher := liveMemory(), 0.0
 			if watched != "" {
 				var begun atomic.Int64
 				reader := c.dial(0)
@@ -53,7 +53,7 @@ func BenchmarkWatchers(b *testing.B) {
 					})
 				}
 				c.eventually("all watches start", func(context.Context) bool { return begun.Load() >= keys })
-				each = float64(memory()-before) / keys
+				bytesPerWatcher = float64(liveMemory()-before) / keys
 			}
 			var writing sync.WaitGroup
 			var next atomic.Int64
@@ -79,7 +79,7 @@ func BenchmarkWatchers(b *testing.B) {
 			}
 			writing.Wait()
 			b.StopTimer()
-			b.ReportMetric(each, "B/watcher")
+			b.ReportMetric(bytesPerWatcher, "B/watcher")
 			if watched == "busy" {
 				c.eventually("all events are delivered", func(context.Context) bool { return received.Load() == int64(2*b.N) })
 				mu.Lock()
@@ -97,8 +97,8 @@ func BenchmarkWatchers(b *testing.B) {
 	}
 }
 
-// memory returns the bytes of live heap and stacks.
-func memory() uint64 {
+// liveMemory returns the bytes of live heap and stacks.
+func liveMemory() uint64 {
 	runtime.GC()
 	runtime.GC()
 	var stats runtime.MemStats

@@ -82,7 +82,7 @@ func (c *cluster) runLifecycles(client *client.Client, prefix string, keys int) 
 	ctx := c.within(time.Minute)
 	check := func(_ lease.Result, err error) {
 		if err != nil {
-			c.t.Errorf("%s: %v", prefix, err)
+			c.t.Errorf("lease lifecycle under %s: %v", prefix, err)
 		}
 	}
 	for i := range keys {
@@ -118,19 +118,19 @@ func (c *cluster) checkHistory(events []lease.Event, after uint64, keys []string
 			}
 			if e.Kind == lease.Expired {
 				if !held || until != e.Record.LeaseUntil || e.At < until {
-					c.t.Errorf("%+v, but the lease was held: %v, until %d", e, held, until)
+					c.t.Errorf("expiry %+v does not match the lease (held = %v, until = %d)", e, held, until)
 				}
 				held = false
 				continue
 			}
 			if held && e.Kind == lease.Acquired {
-				c.t.Errorf("%+v before the previous lease ended", e)
+				c.t.Errorf("grant %+v before the previous lease ended", e)
 			}
 			until, held = e.Record.LeaseUntil, e.Kind != lease.Released
 			got = append(got, fmt.Sprintf("%d %v %s %d at %d", e.Index, e.Kind, e.Record.Owner, e.Record.Epoch, e.At))
 		}
 		if !slices.Equal(got, want) {
-			c.t.Errorf("%s:\n got %q\nwant %q", key, got, want)
+			c.t.Errorf("events of %s:\n got %q\nwant %q", key, got, want)
 		}
 	}
 }
@@ -143,7 +143,7 @@ func keysOf(prefix string, n int) []string {
 	return keys
 }
 
-func until(events []lease.Event, index uint64) []lease.Event {
+func eventsUpTo(events []lease.Event, index uint64) []lease.Event {
 	return slices.DeleteFunc(slices.Clone(events), func(e lease.Event) bool { return e.Index > index })
 }
 
@@ -174,12 +174,12 @@ func (c *cluster) checkListing(w *watched, final map[string]lease.Record, select
 		}
 		switch {
 		case e.Index <= w.synced.Index:
-			c.t.Errorf("%+v after the listing of %v", e, w.synced)
+			c.t.Errorf("event = %+v, want an index after the listing at %v", e, w.synced)
 		case e.Kind == lease.Acquired && e.Record.Epoch != before.Epoch+1,
 			e.Kind != lease.Acquired && e.Record.Epoch != before.Epoch,
 			e.Kind == lease.Acquired && !before.ExpiredAt(e.At),
 			e.Kind == lease.Expired && !reflect.DeepEqual(e.Record, before):
-			c.t.Errorf("%+v comes after %+v", e, before)
+			c.t.Errorf("event %+v is inconsistent with the previous record %+v", e, before)
 		}
 		state[e.Record.Key] = e.Record
 	}

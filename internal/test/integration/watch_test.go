@@ -33,37 +33,37 @@ func TestWatchIsIdenticalOnEveryNode(t *testing.T) {
 	})
 	end := c.currentPosition(client)
 	req := lease.WatchRequest{Renewals: true, After: start}
-	whole := c.mustWatchTo(c.dial(0), req, end.Index)
-	events := until(whole.events, end.Index)
+	unfiltered := c.mustWatchTo(c.dial(0), req, end.Index)
+	events := eventsUpTo(unfiltered.events, end.Index)
 	c.checkHistory(events, start.Index, append(keysOf("a", 5), keysOf("b", 5)...))
 	// A renewal is the only mutation that has another event when it is retried.
 	if n, renewals := count(events, lease.Expired), count(events, lease.Renewed); n != 10 || renewals < 10 || len(events) != 50+renewals {
-		t.Errorf("%d events, %d expiries, %d renewals", len(events), n, renewals)
+		t.Errorf("%d events, %d expiries, %d renewals, want 10 expiries, at least 10 renewals and 40 other events", len(events), n, renewals)
 	}
 	if r := events[0].Record; r.Attributes["addr"] != "h:1" || events[0].Kind != lease.Acquired {
 		t.Errorf("first event = %+v, want an acquire with attributes", events[0])
 	}
 	for node := range 3 {
-		for i, from := range whole.positions {
+		for i, from := range unfiltered.positions {
 			if i%5 != node {
 				continue
 			}
 			req.After = from
 			got := c.mustWatchTo(c.dial(node), req, end.Index)
 			want := slices.DeleteFunc(slices.Clone(events), func(e lease.Event) bool { return e.Index <= from.Index })
-			if got := until(got.events, end.Index); len(got) != len(want) || len(want) > 0 && !reflect.DeepEqual(got, want) {
+			if got := eventsUpTo(got.events, end.Index); len(got) != len(want) || len(want) > 0 && !reflect.DeepEqual(got, want) {
 				t.Errorf("node %d delivered different events after %v", node, from)
 			}
 		}
 	}
-	for _, narrow := range []lease.WatchRequest{{Key: "a/3"}, {Prefix: "b/"}, {Prefix: "a/3", Renewals: true}, {Key: "a/"}} {
-		narrow.After = start
-		got := until(c.mustWatchTo(c.dial(1), narrow, end.Index).events, end.Index)
+	for _, filtered := range []lease.WatchRequest{{Key: "a/3"}, {Prefix: "b/"}, {Prefix: "a/3", Renewals: true}, {Key: "a/"}} {
+		filtered.After = start
+		got := eventsUpTo(c.mustWatchTo(c.dial(1), filtered, end.Index).events, end.Index)
 		want := slices.DeleteFunc(slices.Clone(events), func(e lease.Event) bool {
-			return e.Kind == lease.Renewed && !narrow.Renewals || narrow.Key != "" && e.Record.Key != narrow.Key || narrow.Key == "" && e.Record.Key[:min(len(e.Record.Key), len(narrow.Prefix))] != narrow.Prefix
+			return e.Kind == lease.Renewed && !filtered.Renewals || filtered.Key != "" && e.Record.Key != filtered.Key || filtered.Key == "" && e.Record.Key[:min(len(e.Record.Key), len(filtered.Prefix))] != filtered.Prefix
 		})
 		if len(got) != len(want) || len(want) > 0 && !reflect.DeepEqual(got, want) {
-			t.Errorf("%+v: %d events, want %d", narrow, len(got), len(want))
+			t.Errorf("Watch(%+v) delivered %d events, want the %d that match", filtered, len(got), len(want))
 		}
 	}
 }
@@ -72,11 +72,11 @@ func TestWatchRejectsInvalidPositions(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	client := c.dial()
-	here := c.currentPosition(client)
+	current := c.currentPosition(client)
 	for name, after := range map[string]lease.Position{
-		"another cluster": {ClusterID: "0123456789", Index: here.Index},
-		"no cluster":      {Index: here.Index},
-		"the future":      {ClusterID: here.ClusterID, Index: here.Index + 1_000_000},
+		"another cluster": {ClusterID: "0123456789", Index: current.Index},
+		"no cluster":      {Index: current.Index},
+		"the future":      {ClusterID: current.ClusterID, Index: current.Index + 1_000_000},
 	} {
 		_, err := c.watchTo(client, lease.WatchRequest{After: after}, 1<<62)
 		invalid, ok := errors.AsType[*lease.InvalidError](err)
@@ -98,11 +98,11 @@ func TestWatchSyncReproducesState(t *testing.T) {
 	ctx, stop := context.WithCancel(c.within(time.Minute))
 	defer stop()
 	var writers, watchers sync.WaitGroup
-	calls := c.within(2 * time.Minute) // a canceled request could be applied after the final read
+	writeCtx := c.within(2 * time.Minute) // a canceled request could be applied after the final read
 	write := func(req lease.AcquireRequest) {
-		a, err := client.Acquire(calls, req)
+		a, err := client.Acquire(writeCtx, req)
 		if err == nil && rand.N(2) == 0 {
-			_, _ = client.Release(calls, lease.ReleaseRequest{Key: req.Key, Owner: req.Owner, Epoch: a.Record.Epoch})
+			_, _ = client.Release(writeCtx, lease.ReleaseRequest{Key: req.Key, Owner: req.Owner, Epoch: a.Record.Epoch})
 		}
 	}
 	keys, shards := testsize.Pick(2500, 600), testsize.Pick(50, 20) // a page has 250
@@ -228,7 +228,7 @@ func TestWatchResumesAcrossFailovers(t *testing.T) {
 	end.Store(c.currentPosition(client).Index)
 	watchers.Wait()
 	for _, w := range watches {
-		c.checkHistory(until(w.events, end.Load()), start.Index, keysOf("k", keys))
+		c.checkHistory(eventsUpTo(w.events, end.Load()), start.Index, keysOf("k", keys))
 	}
 	if len(watches[0].events) < keys {
 		t.Errorf("got %d events, want at least one per key", len(watches[0].events))
@@ -253,7 +253,7 @@ func TestWatchFromCompactedPosition(t *testing.T) {
 	}
 	w := c.mustWatchTo(client, lease.WatchRequest{After: start, Sync: true, Prefix: "k/"}, compacted.Oldest.Index)
 	if len(w.records) != keys || w.synced.Index == 0 {
-		t.Errorf("%d records at %v", len(w.records), w.synced)
+		t.Errorf("Watch(Sync) listed %d records at %v, want %d and a position", len(w.records), w.synced, keys)
 	}
 	for again := true; again; { // late expiries can compact more events
 		w, err = c.watchTo(client, lease.WatchRequest{After: compacted.Oldest}, c.currentPosition(client).Index)

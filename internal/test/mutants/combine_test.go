@@ -30,7 +30,7 @@ func main() { print(sum()) }
 		{Name: "constant", Edits: []mutants.Edit{edit("base = 10", "base = 20"), edit("print(", "print(-")}},
 	}, root, t.TempDir())
 	if err != nil || !slices.Equal(separate, []string{"constant"}) {
-		t.Fatalf("separate: %q, error: %v", separate, err)
+		t.Fatalf("Combine() separated %q, %v, want only constant", separate, err)
 	}
 	for name, want := range map[string]string{"one": "112", "two": "-211", "constant": "111"} {
 		cmd := exec.CommandContext(t.Context(), "go", "run", "-overlay", overlay, ".")

@@ -33,12 +33,12 @@ func TestDefaultSignalsAppliesToChildren(t *testing.T) {
 		parent.Env = append(os.Environ(), ignoringEnv+"=1", "IGNORED="+ignored)
 		out, err := parent.CombinedOutput()
 		if err != nil {
-			t.Fatalf("%v: %s", err, out)
+			t.Fatalf("running the parent process: %v: %s", err, out)
 		}
 		mask, found := strings.CutPrefix(strings.TrimSpace(string(out)), "SigIgn:\t")
 		signals, err := strconv.ParseUint(mask, 16, 64)
 		if !found || err != nil {
-			t.Fatalf("%q: %v", out, err)
+			t.Fatalf("parsing the SigIgn mask in %q: %v", out, err)
 		}
 		// Check only the signals that a shell or nohup ignores. Some CI runners also ignore the pthread signals.
 		for _, s := range []syscall.Signal{syscall.SIGHUP, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTERM} {

@@ -48,7 +48,7 @@ func TestEngine(t *testing.T) {
 			out, err := cmd.CombinedOutput()
 			if c.skipped == "" {
 				if cmd.ProcessState.ExitCode() != 7 {
-					t.Errorf("got %v, want the command's exit code 7\n%s", err, out)
+					t.Errorf(".ci/engine = %v, want the command's exit code 7\n%s", err, out)
 				}
 			} else if err != nil || !strings.HasPrefix(string(out), "SKIPPED: ") || !strings.Contains(string(out), c.skipped) {
 				t.Errorf("want a skip with %q, got %v\n%s", c.skipped, err, out)

@@ -23,15 +23,15 @@ var units = map[string]string{
 
 func number(text string) constant.Value { return constant.MakeFromLiteral(text, token.INT, 0) }
 
-// value evaluates a constant expression. It returns nil for unsupported syntax.
-func value(e ast.Expr) constant.Value {
+// evalConstant evaluates a constant expression. It returns nil for unsupported syntax.
+func evalConstant(e ast.Expr) constant.Value {
 	switch e := e.(type) {
 	case *ast.BasicLit:
 		return constant.MakeFromLiteral(e.Value, e.Kind, 0)
 	case *ast.SelectorExpr:
 		return number(units[e.Sel.Name])
 	case *ast.BinaryExpr:
-		x, y := value(e.X), value(e.Y)
+		x, y := evalConstant(e.X), evalConstant(e.Y)
 		if x == nil || y == nil {
 			return nil
 		}
@@ -51,7 +51,7 @@ func constantIn(t *testing.T, file, name string) (found constant.Value) {
 	require.NoError(t, err)
 	ast.Inspect(parsed, func(n ast.Node) bool {
 		if spec, ok := n.(*ast.ValueSpec); ok && len(spec.Values) == 1 && spec.Names[0].Name == name {
-			found = value(spec.Values[0])
+			found = evalConstant(spec.Values[0])
 		}
 		return true
 	})

@@ -48,7 +48,7 @@ func TestCommitSubjects(t *testing.T) {
 		cmd.Stdin = strings.NewReader(subject + "\n")
 		out, err := cmd.CombinedOutput()
 		if rejected := err != nil; rejected != (wantErr != "") || !strings.Contains(string(out), wantErr) {
-			t.Errorf("%q: %v, %s", subject, err, out)
+			t.Errorf(".ci/subjects on %q = %v, %s, want error %q", subject, err, out, wantErr)
 		}
 	}
 }
@@ -57,23 +57,23 @@ func TestCommitSubjects(t *testing.T) {
 func TestGoModRequiresOldestPossibleVersion(t *testing.T) {
 	text, err := os.ReadFile(filepath.Join(root, "go.mod"))
 	require.NoError(t, err)
-	ours := regexp.MustCompile(`(?m)^go (\S+)$`).FindSubmatch(text)
-	if ours == nil {
+	goDirective := regexp.MustCompile(`(?m)^go (\S+)$`).FindSubmatch(text)
+	if goDirective == nil {
 		t.Fatal("go.mod has no go directive")
 	}
 	cmd := exec.CommandContext(t.Context(), "go", "list", "-deps", "-f", `{{with .Module}}{{if not .Main}}{{.GoVersion}} {{.Path}}{{end}}{{end}}`, "./holder")
 	cmd.Dir = root
 	out, err := cmd.Output()
 	require.NoError(t, err)
-	newest, of := "", ""
+	newest, newestModule := "", ""
 	for line := range strings.Lines(string(out)) {
 		required, path, _ := strings.Cut(strings.TrimSpace(line), " ")
 		if required != "" && (newest == "" || version.Compare("go"+required, "go"+newest) > 0) {
-			newest, of = required, path
+			newest, newestModule = required, path
 		}
 	}
-	if newest == "" || version.Compare("go"+string(ours[1]), "go"+newest) > 0 {
-		t.Errorf("go.mod requires go %s, but its dependencies require at most %s (%s)", ours[1], newest, of)
+	if newest == "" || version.Compare("go"+string(goDirective[1]), "go"+newest) > 0 {
+		t.Errorf("go.mod requires go %s, but its dependencies require at most %s (%s)", goDirective[1], newest, newestModule)
 	}
 }
 

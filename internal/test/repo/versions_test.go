@@ -11,7 +11,7 @@ import (
 
 // TestVersionsAgree checks that every artifact has the newest version in the changelog.
 func TestVersionsAgree(t *testing.T) {
-	found := func(path, pattern string) string {
+	versionIn := func(path, pattern string) string {
 		text, err := os.ReadFile(filepath.Join(root, path))
 		require.NoError(t, err)
 		match := regexp.MustCompile(pattern).FindSubmatch(text)
@@ -20,7 +20,7 @@ func TestVersionsAgree(t *testing.T) {
 		}
 		return string(match[1])
 	}
-	newest := found("CHANGELOG.md", `(?m)^## \[(\d+\.\d+\.\d+)\]`)
+	newest := versionIn("CHANGELOG.md", `(?m)^## \[(\d+\.\d+\.\d+)\]`)
 	for _, place := range []struct{ path, pattern string }{
 		{"deploy/kubernetes/chart/Chart.yaml", `(?m)^version: (.*)$`},
 		{"deploy/kubernetes/chart/Chart.yaml", `(?m)^appVersion: (.*)$`},
@@ -32,7 +32,7 @@ func TestVersionsAgree(t *testing.T) {
 		{"clients/python/pyproject.toml", `(?m)^version = "(.*)"$`},
 		{"docs/getting-started/install.md", `cmd/leasenode@v(\S+)`},
 	} {
-		if got := found(place.path, place.pattern); got != newest {
+		if got := versionIn(place.path, place.pattern); got != newest {
 			t.Errorf("%s: %s matches version %s, want %s", place.path, place.pattern, got, newest)
 		}
 	}

@@ -156,7 +156,7 @@ func TestAdminRunPasses(t *testing.T) {
 		run := adminRun()
 		edit(&run)
 		if v := check.Run(run, check.Options{}); v.Status() != check.Pass {
-			t.Errorf("%s: %s", name, v.Summary())
+			t.Errorf("%s: want PASS, got %s", name, v.Summary())
 		}
 	}
 }
@@ -164,16 +164,16 @@ func TestAdminRunPasses(t *testing.T) {
 // In a shared cluster, a new key may start above epochs that other users retired.
 func TestSharedClusterMayHaveRetiredKeys(t *testing.T) {
 	run := adminRun()
-	of := func(key string) bool { return key != "" && key != "l" }
-	run.Ops = slices.DeleteFunc(run.Ops, func(o history.Op) bool { return of(o.Key) })
+	isOtherKey := func(key string) bool { return key != "" && key != "l" }
+	run.Ops = slices.DeleteFunc(run.Ops, func(o history.Op) bool { return isOtherKey(o.Key) })
 	run.Ops[0].ID = 1
-	run.Stored = slices.DeleteFunc(run.Stored, func(e lease.HistoryEntry) bool { return of(e.Key) })
+	run.Stored = slices.DeleteFunc(run.Stored, func(e lease.HistoryEntry) bool { return isOtherKey(e.Key) })
 	run.Records, run.LocalViews, run.Writes = run.Records[1:], nil, nil
 	watch(bothWatchers, func(all []history.Watched) []history.Watched {
-		return slices.DeleteFunc(all, func(w history.Watched) bool { return of(w.Key) })
+		return slices.DeleteFunc(all, func(w history.Watched) bool { return isOtherKey(w.Key) })
 	})(&run)
 	if v := check.Run(run, check.Options{Shared: true}); v.Status() != check.Pass {
-		t.Errorf("shared: %s", v.Summary())
+		t.Errorf("shared cluster: want PASS, got %s", v.Summary())
 	}
 	v := check.Run(run, check.Options{})
 	for _, name := range []string{"linearizable", "epochs", "history", "watch"} {
@@ -207,22 +207,22 @@ func TestAdminViolations(t *testing.T) {
 
 // adminResponseEdits returns edits of responses and local views.
 func adminResponseEdits() map[string]adminEdit {
-	const none = "not linearizable"
+	const notLinearizable = "not linearizable"
 	return map[string]adminEdit{
 		"an evicted lease is renewed": {op(3, func(o *history.Op) {
 			o.Outcome, o.Changed, o.Record, o.Now, o.Remaining = history.OK, true, evicted(rec("a", 1, 1205*ms, 0)), at(205*ms), time.Second
-		}), "linearizable", none},
-		"an eviction is not shown":   {op(3, func(o *history.Op) { o.Record.Evicted = false }), "linearizable", none},
-		"evicted at the wrong epoch": {op(2, func(o *history.Op) { o.Epoch = 2 }), "linearizable", none},
+		}), "linearizable", notLinearizable},
+		"an eviction is not shown":   {op(3, func(o *history.Op) { o.Record.Evicted = false }), "linearizable", notLinearizable},
+		"evicted at the wrong epoch": {op(2, func(o *history.Op) { o.Epoch = 2 }), "linearizable", notLinearizable},
 		"an immediate eviction is deferred": {op(5, func(o *history.Op) {
 			o.Record.LeaseUntil, o.Remaining = at(2105*ms), 800*ms
-		}), "linearizable", none},
-		"retired while held":                {op(14, func(o *history.Op) { o.Outcome, o.Changed, o.Now = history.OK, true, at(2105*ms) }), "linearizable", none},
+		}), "linearizable", notLinearizable},
+		"retired while held":                {op(14, func(o *history.Op) { o.Outcome, o.Changed, o.Now = history.OK, true, at(2105*ms) }), "linearizable", notLinearizable},
 		"retired, and still there":          {op(11, func(o *history.Op) { o.Record = rec("c", 3, 1505*ms, 3) }), "epochs", "after the key was retired"},
 		"a read misses that it was retired": {op(11, func(o *history.Op) { o.Record = rec("c", 3, 1505*ms, 3) }), "fresh-reads", "misses a retirement"},
-		"a retired key restarts at epoch 1": {op(12, func(o *history.Op) { o.Record.Epoch = 1 }), "linearizable", none},
-		"a retired key skips epochs":        {op(12, func(o *history.Op) { o.Record.Epoch = 9 }), "linearizable", none},
-		"a floor survives":                  {op(12, func(o *history.Op) { o.Record.ForgottenAtEpoch = 3 }), "linearizable", none},
+		"a retired key restarts at epoch 1": {op(12, func(o *history.Op) { o.Record.Epoch = 1 }), "linearizable", notLinearizable},
+		"a retired key skips epochs":        {op(12, func(o *history.Op) { o.Record.Epoch = 9 }), "linearizable", notLinearizable},
+		"a floor survives":                  {op(12, func(o *history.Op) { o.Record.ForgottenAtEpoch = 3 }), "linearizable", notLinearizable},
 		"a plain retire removes a floor":    {op(10, func(o *history.Op) { o.Kind = history.Retire }), "floor", "a plain retire removed"},
 		"a read misses a floor that was not retired": {
 			all(readOfTheNextGrant(), op(10, func(o *history.Op) { o.Kind, o.Return = history.Retire, 2150*ms })),

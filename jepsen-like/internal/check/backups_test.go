@@ -45,9 +45,9 @@ func TestBackups(t *testing.T) {
 		run := adminRun()
 		c.edit(&run)
 		found := check.Run(run, check.Options{}).Check("watch")
-		hasRecord := slices.ContainsFunc(found.Violations, func(v check.Violation) bool { return strings.Contains(v.Text, c.text) })
-		if c.text == "" && found.Status != check.Pass || c.text != "" && !hasRecord {
-			t.Errorf("%s: %+v, want %q", name, found, c.text)
+		hasViolation := slices.ContainsFunc(found.Violations, func(v check.Violation) bool { return strings.Contains(v.Text, c.text) })
+		if c.text == "" && found.Status != check.Pass || c.text != "" && !hasViolation {
+			t.Errorf("%s: watch check = %+v, want violation %q", name, found, c.text)
 		}
 	}
 }

@@ -30,7 +30,7 @@ func TestCorrectStorePasses(t *testing.T) {
 			t.Skip("the linearizability search timed out, which some histories always do")
 		}
 		if verdict.Status() != check.Pass {
-			t.Fatalf("%s", verdict.Summary())
+			t.Fatalf("want PASS, got %s", verdict.Summary())
 		}
 	})
 }
@@ -197,7 +197,7 @@ func TestWorkloadWithoutOperations(t *testing.T) {
 	run.Ops = nil
 	verdict := check.Run(run, check.Options{})
 	if verdict.Status() != check.Pass {
-		t.Errorf("%s", verdict.Summary())
+		t.Errorf("want PASS, got %s", verdict.Summary())
 	}
 	run.LocalViews[2].Until = 3020 * ms
 	if got := check.Run(run, check.Options{}).Check("exclusion").Status; got != check.Fail {
@@ -235,7 +235,7 @@ func TestNearMissesPass(t *testing.T) {
 				o.RetainedGrants, o.RetainedRenewals = 2, 8
 			}
 			if verdict := check.Run(run, o); verdict.Status() != check.Pass {
-				t.Errorf("%s", verdict.Summary())
+				t.Errorf("want PASS, got %s", verdict.Summary())
 			}
 		})
 	}
@@ -273,7 +273,7 @@ func TestLinearizabilityTimeoutIsUnknown(t *testing.T) {
 	run := historytest.Generate(historytest.Setup{Seed: 1, Clients: 10, Keys: []string{"k"}, Length: 60 * time.Second, Loss: 15, Attempts: 1})
 	verdict := check.Run(run, check.Options{PerKey: time.Nanosecond})
 	if c := verdict.Check("linearizable"); c.Status != check.Unknown || len(c.Notes) != 1 || !strings.Contains(c.Notes[0], `"k"`) {
-		t.Errorf("%+v, want unknown and a note about the key", c)
+		t.Errorf("linearizability check = %+v, want unknown and a note about the key", c)
 	}
 }
 

@@ -71,8 +71,8 @@ func (h *historyFile) mutations() map[string][]historyMutation {
 				h.mutateFields(all, location{line: i, kind: kind, at: -1}, content.(map[string]any))
 				continue
 			}
-			for at, one := range list {
-				h.mutateFields(all, location{line: i, kind: kind, at: at}, one.(map[string]any))
+			for at, item := range list {
+				h.mutateFields(all, location{line: i, kind: kind, at: at}, item.(map[string]any))
 			}
 		}
 	}
@@ -86,8 +86,8 @@ type location struct {
 	at   int // index in the list, or -1
 }
 
-// of returns the object at p in line l.
-func (p location) of(l map[string]any) map[string]any {
+// objectIn returns the object at p in line l.
+func (p location) objectIn(l map[string]any) map[string]any {
 	if p.at >= 0 {
 		return l[p.kind].([]any)[p.at].(map[string]any)
 	}
@@ -121,7 +121,7 @@ func (h *historyFile) mutateFields(all map[string][]historyMutation, p location,
 		current := get(content, field)
 		for how, value := range h.alternatives(p.kind, field, sort, current) {
 			if value != current {
-				add(field+" "+how, historyMutation{times: 1, mutate: func(l map[string]any) { set(p.of(l), field, value) }})
+				add(field+" "+how, historyMutation{times: 1, mutate: func(l map[string]any) { set(p.objectIn(l), field, value) }})
 			}
 		}
 	}
@@ -166,11 +166,11 @@ func set(content map[string]any, field string, value any) {
 }
 
 // alternatives returns other values for a field, keyed by a description of the change.
-func (h *historyFile) alternatives(kind, field string, of fieldKind, current any) map[string]any {
+func (h *historyFile) alternatives(kind, field string, fieldType fieldKind, current any) map[string]any {
 	values := map[string]any{}
 	number, _ := strconv.ParseInt(fmt.Sprint(current), 10, 64)
 	steps := map[string]int64{}
-	switch of {
+	switch fieldType {
 	case harnessTimeField:
 		steps = map[string]int64{"40ms earlier": -40e6, "40ms later": 40e6, "6s earlier": -6e9, "6s later": 6e9}
 	case clusterTimeField:
@@ -183,7 +183,7 @@ func (h *historyFile) alternatives(kind, field string, of fieldKind, current any
 		values["inverted"] = current != true
 	case stringField:
 		values["unknown"] = "nobody"
-		if another := h.another(kind, field, current); another != nil {
+		if another := h.otherValue(kind, field, current); another != nil {
 			values["swapped"] = another
 		}
 	case enumField:
@@ -200,23 +200,23 @@ func (h *historyFile) alternatives(kind, field string, of fieldKind, current any
 	return values
 }
 
-// another returns the first different value that the field has in the history.
-func (h *historyFile) another(kind, field string, current any) any {
+// otherValue returns the first different value that the field has in the history.
+func (h *historyFile) otherValue(kind, field string, current any) any {
 	for _, l := range h.lines {
 		content := l[kind]
 		if list, isList := content.([]any); isList {
-			for _, one := range list {
-				if value := get(one.(map[string]any), field); value != "" && value != current {
+			for _, item := range list {
+				if value := get(item.(map[string]any), field); value != "" && value != current {
 					return value
 				}
 			}
 			continue
 		}
-		one, ok := content.(map[string]any)
-		if !ok || strings.HasPrefix(field, "record.") && one["record"] == nil {
+		item, ok := content.(map[string]any)
+		if !ok || strings.HasPrefix(field, "record.") && item["record"] == nil {
 			continue
 		}
-		if value := get(one, field); value != "" && value != current {
+		if value := get(item, field); value != "" && value != current {
 			return value
 		}
 	}

@@ -43,7 +43,7 @@ func TestHistoryMutationsAreCaught(t *testing.T) {
 	for _, path := range paths {
 		h := readHistoryFile(t, path)
 		if v := h.verdict(t, nil); v.Status() != check.Pass {
-			t.Fatalf("%s, unchanged:\n%s", path, v.Summary())
+			t.Fatalf("%s without mutations: want PASS, got\n%s", path, v.Summary())
 		}
 		h.tryMutations(t, passed)
 	}
@@ -51,7 +51,7 @@ func TestHistoryMutationsAreCaught(t *testing.T) {
 	for _, name := range slices.Sorted(maps.Keys(passed)) {
 		if !slices.ContainsFunc(exceptions, func(e exception) bool { return e.covers(name) }) {
 			unexplained++
-			t.Errorf("%s: passes at %s", name, strings.Join(passed[name], ", "))
+			t.Errorf("mutation %s passes at %s, want it caught", name, strings.Join(passed[name], ", "))
 		}
 	}
 	t.Logf("%d kinds of mutations can pass, %d without an exception", len(passed), unexplained)
@@ -101,11 +101,11 @@ func spread(all []historyMutation, n int) []historyMutation {
 	if len(all) <= n {
 		return all
 	}
-	var some []historyMutation
+	var sample []historyMutation
 	for i := range n {
-		some = append(some, all[(2*i+1)*len(all)/(2*n)])
+		sample = append(sample, all[(2*i+1)*len(all)/(2*n)])
 	}
-	return some
+	return sample
 }
 
 // historyFile is a history, line by line.
@@ -122,9 +122,9 @@ func readHistoryFile(t *testing.T, path string) *historyFile {
 	require.NoError(t, err)
 	h := &historyFile{path: path, options: check.Options{Rate: 0.01, Recovery: 30 * time.Second}}
 	for raw := range bytes.Lines(data) {
-		one, err := history.Read(bytes.NewReader(raw))
+		parsed, err := history.Read(bytes.NewReader(raw))
 		require.NoError(t, err)
-		h.raw, h.lines, h.read = append(h.raw, raw), append(h.lines, decodeLine(raw)), append(h.read, one)
+		h.raw, h.lines, h.read = append(h.raw, raw), append(h.lines, decodeLine(raw)), append(h.read, parsed)
 	}
 	return h
 }
@@ -151,17 +151,17 @@ type historyMutation struct {
 // verdict checks the history with an optional mutation. A parse error counts as a failure.
 func (h *historyFile) verdict(t *testing.T, m *historyMutation) check.Verdict {
 	var run history.Run
-	for i, one := range h.read {
+	for i, parsed := range h.read {
 		if m == nil || i != m.line {
-			join(&run, one)
+			mergeInto(&run, parsed)
 			continue
 		}
 		for range m.times {
-			one, err := history.Read(bytes.NewReader(m.applyTo(h.raw[i])))
+			parsed, err := history.Read(bytes.NewReader(m.applyTo(h.raw[i])))
 			if err != nil {
 				return check.Verdict{Checks: []check.Check{{Name: "read", Status: check.Fail}}}
 			}
-			join(&run, one)
+			mergeInto(&run, parsed)
 		}
 	}
 	v := check.Run(run, h.options)
@@ -171,19 +171,19 @@ func (h *historyFile) verdict(t *testing.T, m *historyMutation) check.Verdict {
 	return v
 }
 
-// join merges a parsed line into run, as [history.Read] does.
-func join(run *history.Run, one history.Run) {
-	run.Ops, run.LocalViews, run.Writes = append(run.Ops, one.Ops...), append(run.LocalViews, one.LocalViews...), append(run.Writes, one.Writes...)
-	run.Faults, run.Events, run.Digests = append(run.Faults, one.Faults...), append(run.Events, one.Events...), append(run.Digests, one.Digests...)
-	run.Recoveries, run.Watched = append(run.Recoveries, one.Recoveries...), append(run.Watched, one.Watched...)
-	if one.Stored != nil {
-		run.Stored = one.Stored
+// mergeInto merges a parsed line into run, as [history.Read] does.
+func mergeInto(run *history.Run, parsed history.Run) {
+	run.Ops, run.LocalViews, run.Writes = append(run.Ops, parsed.Ops...), append(run.LocalViews, parsed.LocalViews...), append(run.Writes, parsed.Writes...)
+	run.Faults, run.Events, run.Digests = append(run.Faults, parsed.Faults...), append(run.Events, parsed.Events...), append(run.Digests, parsed.Digests...)
+	run.Recoveries, run.Watched = append(run.Recoveries, parsed.Recoveries...), append(run.Watched, parsed.Watched...)
+	if parsed.Stored != nil {
+		run.Stored = parsed.Stored
 	}
-	if one.Records != nil {
-		run.Records = one.Records
+	if parsed.Records != nil {
+		run.Records = parsed.Records
 	}
-	if one.Info.Name != "" {
-		run.Info = one.Info
+	if parsed.Info.Name != "" {
+		run.Info = parsed.Info
 	}
 }
 

@@ -23,7 +23,7 @@ func TestLostResponsesPass(t *testing.T) {
 			Attempts: min(1, random.IntN(6)), Operators: random.IntN(4) > 0, Guessing: true,
 		})
 		if v := check.Run(run, o); v.Status() == check.Fail {
-			t.Errorf("seed %d: %s", seed, v.Summary())
+			t.Errorf("seed %d: want no violation, got %s", seed, v.Summary())
 		}
 	}
 }
@@ -41,7 +41,7 @@ func TestLateResponsesPass(t *testing.T) {
 			}
 		}
 		if v := check.Run(run, check.Options{Skip: skip}); v.Status() != check.Pass {
-			t.Errorf("seed %d: %s", seed, v.Summary())
+			t.Errorf("seed %d: want PASS, got %s", seed, v.Summary())
 		}
 	}
 }

@@ -29,7 +29,7 @@ func TestSlow(t *testing.T) {
 			Events: append(c.events, history.NodeEvent{Node: history.Canary, What: history.CanaryFinished, At: 10}),
 		}
 		if got := check.Run(run, check.Options{}).Check("slow"); got.Status != c.want {
-			t.Errorf("%s: got %+v, want %v", name, got, c.want)
+			t.Errorf("%s: slow check = %+v, want %v", name, got, c.want)
 		}
 	}
 }

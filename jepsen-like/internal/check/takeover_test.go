@@ -12,7 +12,7 @@ func TestEmptyRunPassesNoCheck(t *testing.T) {
 	for _, required := range []bool{false, true} {
 		for _, c := range check.Run(history.Run{}, check.Options{Application: true, RequireEvidence: required}).Checks {
 			if c.Status == check.Pass || required && c.Status != check.Unknown && c.Name != "slow" || len(c.Notes) == 0 {
-				t.Errorf("evidence required: %v: %+v", required, c)
+				t.Errorf("RequireEvidence = %v: check = %+v, want a note and no pass (unknown if evidence is required)", required, c)
 			}
 		}
 	}
@@ -24,7 +24,7 @@ func TestSingleOwnerIsNoEvidence(t *testing.T) {
 	v := check.Run(run, check.Options{Application: true, RequireEvidence: true})
 	for _, name := range []string{"exclusion", "fencing", "takeover"} {
 		if c := v.Check(name); c.Status != check.Unknown {
-			t.Errorf("%+v, want unknown", c)
+			t.Errorf("check = %+v, want unknown", c)
 		}
 	}
 }
@@ -66,7 +66,7 @@ func TestTakeover(t *testing.T) {
 		}}
 		c.edit(&run)
 		if got := check.Run(run, check.Options{Application: true, RequireEvidence: true}).Check("takeover"); got.Status != c.want {
-			t.Errorf("%s: %+v, want %s", name, got, c.want)
+			t.Errorf("%s: takeover check = %+v, want %s", name, got, c.want)
 		}
 	}
 }
@@ -77,7 +77,7 @@ func TestFencingAllowsUnreportedWriteOfKilledHolder(t *testing.T) {
 	for at, want := range map[time.Duration]check.Status{ms: check.Unknown, time.Second: check.Pass} {
 		run.Events = []history.NodeEvent{{Node: "b", What: history.HolderEnded, At: at}}
 		if got := check.Run(run, check.Options{}).Check("fencing"); got.Status != want {
-			t.Errorf("killed at %v: %+v, want %s", at, got, want)
+			t.Errorf("killed at %v: fencing check = %+v, want %s", at, got, want)
 		}
 	}
 }
@@ -85,7 +85,7 @@ func TestFencingAllowsUnreportedWriteOfKilledHolder(t *testing.T) {
 func TestSlowClusterDoesNotFailApplication(t *testing.T) {
 	for application, want := range map[bool]check.Status{false: check.Fail, true: check.Unknown} {
 		if got := check.Run(goodRun(), check.Options{Application: application, Recovery: ms}).Check("liveness"); got.Status != want {
-			t.Errorf("%+v, want %s", got, want)
+			t.Errorf("liveness check = %+v, want %s", got, want)
 		}
 	}
 }

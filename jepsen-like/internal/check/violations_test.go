@@ -13,7 +13,7 @@ import (
 
 func TestValidRunPasses(t *testing.T) {
 	if v := check.Run(goodRun(), check.Options{}); v.Status() != check.Pass {
-		t.Errorf("%s", v.Summary())
+		t.Errorf("want PASS, got %s", v.Summary())
 	}
 }
 
@@ -362,7 +362,7 @@ func TestHolderGrantMayBeTrimmed(t *testing.T) {
 		run := goodRun()
 		edit(&run)
 		if v := check.Run(run, check.Options{Skip: map[string]string{"watch": "no watchers"}}); v.Status() != check.Pass {
-			t.Errorf("%s: %s", name, v.Summary())
+			t.Errorf("%s: want PASS, got %s", name, v.Summary())
 		}
 	}
 }

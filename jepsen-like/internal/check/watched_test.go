@@ -55,11 +55,11 @@ func watch(names []string, change func([]history.Watched) []history.Watched) his
 	return func(r *history.Run) {
 		var all []history.Watched
 		for _, name := range []string{"w1", "w2"} {
-			mine := slices.DeleteFunc(slices.Clone(r.Watched), func(w history.Watched) bool { return w.Watcher != name })
+			ownEntries := slices.DeleteFunc(slices.Clone(r.Watched), func(w history.Watched) bool { return w.Watcher != name })
 			if slices.Contains(names, name) {
-				mine = change(mine)
+				ownEntries = change(ownEntries)
 			}
-			all = append(all, receivedBy(name, mine)...)
+			all = append(all, receivedBy(name, ownEntries)...)
 		}
 		r.Watched = all
 	}
@@ -200,7 +200,7 @@ func TestWatchViolations(t *testing.T) {
 	differs := func(kind lease.EventKind, epoch uint64, change func(*history.Watched)) historyEdit {
 		return all(onlyWatched, watch(quietWatcher, altered(kind, epoch, change)))
 	}
-	again := func(kind lease.EventKind, epoch uint64, change func(*history.Watched)) historyEdit {
+	duplicate := func(kind lease.EventKind, epoch uint64, change func(*history.Watched)) historyEdit {
 		return watch(oneWatcher, func(all []history.Watched) []history.Watched {
 			i := eventIndex(all, kind, epoch)
 			w := all[i]
@@ -242,13 +242,13 @@ func TestWatchViolations(t *testing.T) {
 		"listed but never granted":     {all(listedLate(held, other), addFullWatcher), `has "l" at index 12`},
 
 		"an expiry before the last renewal":       {watch(bothWatchers, altered(lease.Expired, 2, func(w *history.Watched) { w.LeaseUntil = at(1604 * ms) })), "a later expiry was acknowledged"},
-		"twice":                                   {again(lease.Forgotten, 1, func(*history.Watched) {}), " twice"},
-		"a renewal twice":                         {again(lease.Renewed, 1, func(*history.Watched) {}), "which is missing from the stored history"},
-		"out of order by index":                   {again(lease.Acquired, 2, func(w *history.Watched) { w.Index = 14 }), " out of order"},
-		"out of order by clock":                   {again(lease.Acquired, 2, func(w *history.Watched) { w.Index, w.At = 16, at(604*ms) }), " out of order"},
-		"two clocks of an index":                  {again(lease.Acquired, 2, func(w *history.Watched) { w.At = at(606 * ms) }), " out of order"},
-		"expiry after a change in the same entry": {again(lease.Acquired, 3, func(w *history.Watched) { w.Event, w.Key = "expired", "l" }), "after a change in the same entry"},
-		"expiries out of order":                   {again(lease.Expired, 2, func(w *history.Watched) { w.Key, w.LeaseUntil = "l", at(1604*ms) }), "out of expiry order"},
+		"twice":                                   {duplicate(lease.Forgotten, 1, func(*history.Watched) {}), " twice"},
+		"a renewal twice":                         {duplicate(lease.Renewed, 1, func(*history.Watched) {}), "which is missing from the stored history"},
+		"out of order by index":                   {duplicate(lease.Acquired, 2, func(w *history.Watched) { w.Index = 14 }), " out of order"},
+		"out of order by clock":                   {duplicate(lease.Acquired, 2, func(w *history.Watched) { w.Index, w.At = 16, at(604*ms) }), " out of order"},
+		"two clocks of an index":                  {duplicate(lease.Acquired, 2, func(w *history.Watched) { w.At = at(606 * ms) }), " out of order"},
+		"expiry after a change in the same entry": {duplicate(lease.Acquired, 3, func(w *history.Watched) { w.Event, w.Key = "expired", "l" }), "after a change in the same entry"},
+		"expiries out of order":                   {duplicate(lease.Expired, 2, func(w *history.Watched) { w.Key, w.LeaseUntil = "l", at(1604*ms) }), "out of expiry order"},
 		"expiry in the future":                    {watch(oneWatcher, altered(lease.Expired, 2, func(w *history.Watched) { w.LeaseUntil = at(3006 * ms) })), "the expiry is in the future"},
 	} {
 		run := goodRun()

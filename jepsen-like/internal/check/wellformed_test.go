@@ -194,7 +194,7 @@ func TestLocalViewMayLastUntilExpiry(t *testing.T) {
 		run := goodRun()
 		edit(&run)
 		if v := check.Run(run, check.Options{}); v.Check("local-views").Status == check.Fail {
-			t.Errorf("%s: %s", name, v.Summary())
+			t.Errorf("%s: want no local-views violation, got %s", name, v.Summary())
 		}
 	}
 }

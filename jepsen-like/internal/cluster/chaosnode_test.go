@@ -73,7 +73,7 @@ func TestClockDriftsAndJumps(t *testing.T) {
 	began, from := time.Now(), s.now(client)
 	require.NoError(t, s.SetClock(0, faults.ClockState{Jump: 10 * time.Minute}))
 	jumped := s.now(client).Sub(from)
-	if most := 10*time.Minute + 2*time.Since(began) + time.Second; jumped < 10*time.Minute || jumped > most {
+	if limit := 10*time.Minute + 2*time.Since(began) + time.Second; jumped < 10*time.Minute || jumped > limit {
 		t.Errorf("clock jumped by %v, want about 10m", jumped)
 	}
 	if err := s.SetClock(0, faults.ClockState{Rate: -2}); err == nil {
@@ -160,11 +160,11 @@ func TestNodeRecoversFromKillDuringSnapshot(t *testing.T) {
 	for range 200 { // until the others have compacted the entries that it needs
 		s.acquire(client, rand.Text())
 	}
-	others := func(e history.NodeEvent) bool { return e.Node != s.Names()[node] && e.What == faults.SnapshotTaken }
-	before := len(slices.DeleteFunc(s.recorded(), func(e history.NodeEvent) bool { return !others(e) }))
+	isPeerSnapshot := func(e history.NodeEvent) bool { return e.Node != s.Names()[node] && e.What == faults.SnapshotTaken }
+	before := len(slices.DeleteFunc(s.recorded(), func(e history.NodeEvent) bool { return !isPeerSnapshot(e) }))
 	s.eventually("both others take snapshots", func() bool {
 		s.acquire(client, rand.Text())
-		return len(slices.DeleteFunc(s.recorded(), func(e history.NodeEvent) bool { return !others(e) })) > before+4
+		return len(slices.DeleteFunc(s.recorded(), func(e history.NodeEvent) bool { return !isPeerSnapshot(e) })) > before+4
 	})
 	s.eventually("the node is killed again", func() bool {
 		_, running := s.PID(node)

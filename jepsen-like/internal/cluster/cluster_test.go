@@ -150,8 +150,8 @@ func TestPauseAndResume(t *testing.T) {
 	}
 }
 
-// stat returns the state of a process from /proc.
-func stat(pid int) string {
+// processState returns the state of a process from /proc.
+func processState(pid int) string {
 	text, err := os.ReadFile(filepath.Join("/proc", strconv.Itoa(pid), "stat"))
 	if err != nil {
 		return ""
@@ -181,7 +181,7 @@ func TestUnsupportedFaults(t *testing.T) {
 	require.NoError(t, err)
 	const inSnapshots = 1 // a kill during a snapshot is also a disk fault
 	if got := len((cluster.Controls{Clocks: true, Pauses: true}).Possible(all)); got != len(all)-len(disks)-inSnapshots {
-		t.Errorf("%d of %d are possible without disks", got, len(all))
+		t.Errorf("Possible() without disks has %d of %d kinds, want all but the disk faults", got, len(all))
 	}
 }
 
@@ -233,7 +233,7 @@ func TestNodesExitWithHarness(t *testing.T) {
 			}
 			s := &fixture{t: t}
 			s.eventually("all nodes are gone", func() bool {
-				return !slices.ContainsFunc(pids, func(pid int) bool { state := stat(pid); return state != "" && state != "Z" })
+				return !slices.ContainsFunc(pids, func(pid int) bool { state := processState(pid); return state != "" && state != "Z" })
 			})
 		})
 	}

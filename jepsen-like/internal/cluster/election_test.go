@@ -57,7 +57,7 @@ func TestMinorFaultsCauseNoElection(t *testing.T) {
 		"a slow link of the leader": {3, func(s *fixture, leader, follower int) func() {
 			return s.link(leader, follower, faults.LinkState{Delay: 300 * time.Millisecond, Jitter: 200 * time.Millisecond})
 		}},
-		"a busy CPU": {3, func(s *fixture, _, _ int) func() { return s.busy() }},
+		"a busy CPU": {3, func(s *fixture, _, _ int) func() { return s.saturateCPUs() }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if testing.Short() && fault.nodes == 5 {
@@ -101,7 +101,7 @@ func (fault transientFault) try(t *testing.T) (elected string) {
 	leader := s.leader(-1)
 	witness := s.client(s.Direct()[leader]) // a partitioned node knows no leader
 	before := s.status(witness)
-	w := s.write(s.client(s.Direct()...))
+	w := s.startWrites(s.client(s.Direct()...))
 	end := fault.begin(s, leader, (leader+1)%fault.nodes)
 	pause(t, *faultDuration)
 	during := s.status(witness)
@@ -137,8 +137,8 @@ func (s *fixture) link(a, b int, state faults.LinkState) (end func()) {
 	return func() { set(faults.LinkState{}) }
 }
 
-// busy starts two busy processes per CPU.
-func (s *fixture) busy() (end func()) {
+// saturateCPUs starts two busy processes per CPU.
+func (s *fixture) saturateCPUs() (end func()) {
 	var all []*exec.Cmd
 	for range 2 * runtime.NumCPU() {
 		cmd := exec.Command(os.Args[0])
@@ -176,7 +176,7 @@ type writeLoad struct {
 	failed error
 }
 
-func (s *fixture) write(client *client.Client) *writeLoad {
+func (s *fixture) startWrites(client *client.Client) *writeLoad {
 	ctx, cancel := context.WithCancel(s.t.Context())
 	w := &writeLoad{cancel: cancel}
 	s.t.Cleanup(func() { _, _ = w.end() })

@@ -9,7 +9,7 @@ func TestNodesAlternateBinaries(t *testing.T) {
 	for index, binaries := range [][]string{{"old", "old", "old"}, {"old", "new", "old"}} {
 		for starts, want := range binaries {
 			if got, _ := (&member{cluster: c, index: index, starts: starts}).program(); got != want {
-				t.Errorf("node %d after %d starts: got %s, want %s", index, starts, got, want)
+				t.Errorf("node %d after %d starts: program() = %s, want %s", index, starts, got, want)
 			}
 		}
 	}

@@ -17,8 +17,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// wholeRun returns a run with every field set.
-func wholeRun() history.Run {
+// fullRun returns a run with every field set.
+func fullRun() history.Run {
 	record := lease.Record{Key: "a\"<b>", Owner: "o\u2028", Epoch: 3, LeaseUntil: 1_700_000_000_123_456_789, ForgottenAtEpoch: 2, Evicted: true, Attributes: map[string]string{"k": "v"}}
 	return history.Run{
 		Info: history.Info{Name: "chaos", Seed: 7, Nodes: []string{"n1"}, Began: time.Unix(9, 0).UTC(), Length: time.Minute, Options: map[string]string{"faults": "all"}},
@@ -61,18 +61,18 @@ func recordAll(r *history.Recorder, run history.Run) {
 }
 
 func TestRecorderRoundTrip(t *testing.T) {
-	want := wholeRun()
+	want := fullRun()
 	var file bytes.Buffer
 	recorder := history.NewRecorder(&file)
 	recordAll(recorder, want)
 	if got := recorder.Run(); !reflect.DeepEqual(got, want) {
-		t.Errorf("in memory:\n%+v\nwant\n%+v", got, want)
+		t.Errorf("Run() =\n%+v\nwant\n%+v", got, want)
 	}
 	text := file.String()
 	got, err := history.Read(&file)
 	require.NoError(t, err)
 	if !reflect.DeepEqual(got, want) {
-		t.Errorf("from the file:\n%+v\nwant\n%+v", got, want)
+		t.Errorf("Read() =\n%+v\nwant\n%+v", got, want)
 	}
 	for _, name := range []string{`"lease_until"`, `"forgotten_at_epoch"`, `"request_id"`, `"op":"release"`} {
 		if !strings.Contains(text, name) {
@@ -146,7 +146,7 @@ func TestReadCorruptFile(t *testing.T) {
 
 func TestRecorderWriteError(t *testing.T) {
 	full := errors.New("disk full")
-	recorder := history.NewRecorder(failing{full})
+	recorder := history.NewRecorder(failingWriter{full})
 	recorder.AddOp(history.Op{ID: 1})
 	if err := recorder.Err(); !errors.Is(err, full) {
 		t.Errorf("Err is %v, want %v", err, full)
@@ -156,18 +156,18 @@ func TestRecorderWriteError(t *testing.T) {
 	}
 }
 
-type failing struct{ err error }
+type failingWriter struct{ err error }
 
-func (f failing) Write([]byte) (int, error) { return 0, f.err }
+func (f failingWriter) Write([]byte) (int, error) { return 0, f.err }
 
-var _ io.Writer = failing{}
+var _ io.Writer = failingWriter{}
 
 // The checkers would silently ignore unknown values.
 func TestReadRejectsUnknownEnumValues(t *testing.T) {
 	for _, op := range []string{`"kind":"get","outcome":"OK"`, `"kind":"steal","outcome":"ok"`} {
 		text := `{"op":{"id":7,"client":"c","key":"k","call":1,"return":2,` + op + `}}`
 		if _, err := history.Read(strings.NewReader(text)); err == nil || !strings.Contains(err.Error(), "operation 7") {
-			t.Errorf("%s: %v", op, err)
+			t.Errorf("Read() with %s = %v, want an error that names operation 7", op, err)
 		}
 	}
 }

@@ -61,7 +61,7 @@ func TestStuckOperationsAreReported(t *testing.T) {
 	}
 	r := model.Check("k", ops, model.Options{})
 	if r.Status != porcupine.Illegal || len(r.Stuck) != 1 || r.Stuck[0].ID != 2 {
-		t.Fatalf("%v, stuck %v; want Illegal and operation 2", r.Status, r.Stuck)
+		t.Fatalf("Check() = %v, stuck %v; want Illegal and operation 2", r.Status, r.Stuck)
 	}
 	if want := `epoch 1 of "a", ends at 1005 ms`; !strings.Contains(r.After, want) {
 		t.Errorf("After = %s, want %s", r.After, want)
@@ -104,7 +104,7 @@ func TestIndeterminateOperations(t *testing.T) {
 			ops[i].Key, ops[i].Attempts, ops[i].Call, ops[i].Return = "k", 1, time.Duration(2*i), time.Duration(2*i+1)
 		}
 		if r := model.Check("k", ops, o); r.Status != porcupine.Ok {
-			t.Errorf("%s: %v after %s", name, r.Status, r.After)
+			t.Errorf("%s: Check() = %v after %s, want Ok", name, r.Status, r.After)
 		}
 		for i, op := range ops {
 			if op.Outcome == history.Unknown && model.Check("k", slices.Concat(ops[:i], ops[i+1:]), o).Status != porcupine.Illegal {
@@ -117,7 +117,7 @@ func TestIndeterminateOperations(t *testing.T) {
 func TestSplitSortsEachKeyByCalls(t *testing.T) {
 	keys := model.Split([]history.Op{{ID: 1, Key: "a", Call: 2}, {ID: 2, Key: "b", Call: 3}, {ID: 3, Key: "a", Call: 1}})
 	if len(keys) != 2 || len(keys["a"]) != 2 || keys["a"][0].ID != 3 || keys["b"][0].ID != 2 {
-		t.Errorf("split into %v", keys)
+		t.Errorf("Split() = %v, want operations 3 and 1 for a, and 2 for b", keys)
 	}
 }
 

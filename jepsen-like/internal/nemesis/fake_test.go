@@ -39,7 +39,7 @@ func newTarget(nodes, holders int) *target {
 	}
 }
 
-func (c *target) do(f func(), format string, args ...any) {
+func (c *target) record(f func(), format string, args ...any) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.log = append(c.log, fmt.Sprintf("%v ", time.Since(c.began))+fmt.Sprintf(format, args...))
@@ -51,15 +51,15 @@ func (c *target) Holders() int                               { return c.holders 
 func (c *target) Leader(context.Context) (node int, ok bool) { return c.leader, c.leader >= 0 }
 
 func (c *target) SetLink(from, to int, state faults.LinkState) {
-	c.do(func() { c.links[[2]int{from, to}] = state }, "link %d %d %+v", from, to, state)
+	c.record(func() { c.links[[2]int{from, to}] = state }, "link %d %d %+v", from, to, state)
 }
 
 func (c *target) SetClientLink(node int, state faults.LinkState) {
-	c.do(func() { c.clients[node] = state }, "client %d %+v", node, state)
+	c.record(func() { c.clients[node] = state }, "client %d %+v", node, state)
 }
 
 func (c *target) Kill(node int) error {
-	c.do(func() { c.down[node], c.stopped[node] = true, false }, "kill %d", node)
+	c.record(func() { c.down[node], c.stopped[node] = true, false }, "kill %d", node)
 	return c.reject
 }
 
@@ -68,48 +68,48 @@ func (c *target) Start(node int) error {
 	down := c.down[node]
 	c.mu.Unlock()
 	if down {
-		c.do(func() { c.down[node] = false }, "start %d", node)
+		c.record(func() { c.down[node] = false }, "start %d", node)
 	}
 	return nil
 }
 
 func (c *target) Terminate(node int) error {
-	c.do(func() { c.down[node] = !c.stopped[node] }, "terminate %d", node)
+	c.record(func() { c.down[node] = !c.stopped[node] }, "terminate %d", node)
 	return nil
 }
 
 func (c *target) Stop(node int) error {
-	c.do(func() { c.stopped[node] = !c.down[node] }, "stop %d", node)
+	c.record(func() { c.stopped[node] = !c.down[node] }, "stop %d", node)
 	return nil
 }
 
 func (c *target) Continue(node int) error {
-	c.do(func() { c.stopped[node] = false }, "continue %d", node)
+	c.record(func() { c.stopped[node] = false }, "continue %d", node)
 	return nil
 }
 
 func (c *target) StopHolder(h int) error {
-	c.do(func() { c.paused[h] = true }, "stop holder %d", h)
+	c.record(func() { c.paused[h] = true }, "stop holder %d", h)
 	return nil
 }
 
 func (c *target) ContinueHolder(h int) error {
-	c.do(func() { c.paused[h] = false }, "continue holder %d", h)
+	c.record(func() { c.paused[h] = false }, "continue holder %d", h)
 	return nil
 }
 
 func (c *target) SetClock(node int, clock faults.ClockState) error {
-	c.do(func() { c.clocks[node] = faults.ClockState{Rate: clock.Rate}; c.jumped += clock.Jump }, "clock %d %+v", node, clock)
+	c.record(func() { c.clocks[node] = faults.ClockState{Rate: clock.Rate}; c.jumped += clock.Jump }, "clock %d %+v", node, clock)
 	return nil
 }
 
 func (c *target) SetMember(node int, member faults.MemberState) error {
-	c.do(func() { c.members[node] = member }, "member %d %q", node, member)
+	c.record(func() { c.members[node] = member }, "member %d %q", node, member)
 	return nil
 }
 
 func (c *target) SetDisk(node int, disk faults.DiskState) error {
-	c.do(func() {
+	c.record(func() {
 		c.disks[node] = disk
 		if disk == faults.DiskFailing || disk == faults.DiskDeadly {
 			c.down[node] = true
@@ -125,12 +125,12 @@ func (c *target) checkHealed(t *testing.T) {
 	defer c.mu.Unlock()
 	for link, state := range c.links {
 		if state != (faults.LinkState{}) {
-			t.Errorf("link %v is left %+v", link, state)
+			t.Errorf("link %v = %+v, want it healed", link, state)
 		}
 	}
 	for node := range c.nodes {
 		if c.clients[node] != (faults.LinkState{}) || c.down[node] || c.stopped[node] || c.clocks[node] != (faults.ClockState{}) || c.disks[node] != "" {
-			t.Errorf("node %d is left client %+v, down %v, stopped %v, clock %+v, disk %q", node, c.clients[node], c.down[node], c.stopped[node], c.clocks[node], c.disks[node])
+			t.Errorf("node %d is not healed: client %+v, down %v, stopped %v, clock %+v, disk %q", node, c.clients[node], c.down[node], c.stopped[node], c.clocks[node], c.disks[node])
 		}
 	}
 	for h, paused := range c.paused {

@@ -13,7 +13,7 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 )
 
-func all(t *testing.T) []nemesis.Kind {
+func allKinds(t *testing.T) []nemesis.Kind {
 	t.Helper()
 	kinds, err := nemesis.Parse([]string{"all"})
 	require.NoError(t, err)
@@ -21,7 +21,7 @@ func all(t *testing.T) []nemesis.Kind {
 }
 
 func TestPlanIsDeterministic(t *testing.T) {
-	options := nemesis.Options{Seed: 7, Nodes: 3, Holders: 2, Time: 2 * time.Minute, Kinds: all(t)}
+	options := nemesis.Options{Seed: 7, Nodes: 3, Holders: 2, Time: 2 * time.Minute, Kinds: allKinds(t)}
 	plan := nemesis.Plan(options)
 	if !reflect.DeepEqual(plan, nemesis.Plan(options)) {
 		t.Error("equal options produced different plans")
@@ -35,15 +35,15 @@ func TestPlanIsDeterministic(t *testing.T) {
 func TestPlanIsValidAndRoundTrips(t *testing.T) {
 	for seed := range uint64(60) {
 		for nodes := 1; nodes <= 5; nodes++ {
-			plan := nemesis.Plan(nemesis.Options{Seed: seed, Nodes: nodes, Holders: int(seed % 3), Time: time.Duration(seed) * time.Second, Kinds: all(t)})
+			plan := nemesis.Plan(nemesis.Options{Seed: seed, Nodes: nodes, Holders: int(seed % 3), Time: time.Duration(seed) * time.Second, Kinds: allKinds(t)})
 			text, err := plan.Encode()
 			require.NoError(t, err)
-			again, err := nemesis.Decode(text)
+			decoded, err := nemesis.Decode(text)
 			if err != nil {
-				t.Fatalf("seed %d, %d nodes: %v\n%s", seed, nodes, err, text)
+				t.Fatalf("seed %d, %d nodes: Decode() = %v, want nil\n%s", seed, nodes, err, text)
 			}
-			if !reflect.DeepEqual(plan, again) {
-				t.Fatalf("seed %d: the decoded plan differs:\n%+v\n%+v", seed, plan, again)
+			if !reflect.DeepEqual(plan, decoded) {
+				t.Fatalf("seed %d: the decoded plan differs:\n%+v\n%+v", seed, plan, decoded)
 			}
 			for _, phase := range plan.Phases {
 				checkPhase(t, plan, phase)
@@ -78,7 +78,7 @@ func checkPhase(t *testing.T, plan nemesis.Schedule, phase nemesis.Phase) {
 func TestPlanHasOneClockJumpPerPhase(t *testing.T) {
 	jumps := nemesis.Plan(nemesis.Options{Seed: 1, Nodes: 3, Time: time.Minute, Kinds: []nemesis.Kind{nemesis.ClockJump}})
 	if len(jumps.Steps) != len(jumps.Phases) {
-		t.Errorf("%d jumps in %d phases", len(jumps.Steps), len(jumps.Phases))
+		t.Errorf("%d jumps in %d phases, want one per phase", len(jumps.Steps), len(jumps.Phases))
 	}
 }
 
@@ -97,29 +97,29 @@ func TestPlanDiskFaults(t *testing.T) {
 }
 
 func TestPlanCoversEveryKindInFiveMinutes(t *testing.T) {
-	plan := nemesis.Plan(nemesis.Options{Seed: 1, Nodes: 5, Holders: 2, Time: 5 * time.Minute, Kinds: all(t)})
-	if got, want := plan.Kinds(), all(t); !slices.Equal(got, want) {
+	plan := nemesis.Plan(nemesis.Options{Seed: 1, Nodes: 5, Holders: 2, Time: 5 * time.Minute, Kinds: allKinds(t)})
+	if got, want := plan.Kinds(), allKinds(t); !slices.Equal(got, want) {
 		t.Errorf("Kinds() = %v, want %v", got, want)
 	}
 	if plan := nemesis.Plan(nemesis.Options{Seed: 1, Nodes: 3, Time: time.Minute}); len(plan.Steps) != 0 || len(plan.Phases) != 4 {
-		t.Errorf("a plan without faults has %d steps and %d phases", len(plan.Steps), len(plan.Phases))
+		t.Errorf("a plan without faults has %d steps and %d phases, want 0 and 4", len(plan.Steps), len(plan.Phases))
 	}
 }
 
 func TestParseGroupsAndKinds(t *testing.T) {
-	for _, c := range []struct{ words, want, fault string }{
+	for _, c := range []struct{ words, want, wantErr string }{
 		{words: "none", want: ""},
 		{words: "ring,pause-holder", want: "ring,pause-holder"},
 		{words: "disk,kill", want: "kill,disk-full,disk-failing,disk-read-only,disk-slow,disk-hanging"},
 		{words: "clock,clock", want: "clock-fast,clock-slow,clock-jump"},
 		{words: "clock-beyond", want: "clock-beyond"},
-		{words: "fire", fault: `unknown fault "fire"`},
-		{words: "none,kill", fault: "none cannot be combined"},
+		{words: "fire", wantErr: `unknown fault "fire"`},
+		{words: "none,kill", wantErr: "none cannot be combined"},
 	} {
 		kinds, err := nemesis.Parse(strings.Split(c.words, ","))
-		if c.fault != "" {
-			if err == nil || !strings.Contains(err.Error(), c.fault) {
-				t.Errorf("%s: %v", c.words, err)
+		if c.wantErr != "" {
+			if err == nil || !strings.Contains(err.Error(), c.wantErr) {
+				t.Errorf("Parse(%q) = %v, want %q", c.words, err, c.wantErr)
 			}
 			continue
 		}
@@ -128,19 +128,19 @@ func TestParseGroupsAndKinds(t *testing.T) {
 			got = append(got, string(kind))
 		}
 		if err != nil || strings.Join(got, ",") != c.want {
-			t.Errorf("%s: %v, %v", c.words, got, err)
+			t.Errorf("Parse(%q) = %v, %v, want %s", c.words, got, err, c.want)
 		}
 	}
-	if left := nemesis.Possible(all(t), nemesis.Clock, nemesis.Disk); len(left) == 0 || slices.ContainsFunc(left, func(k nemesis.Kind) bool {
+	if left := nemesis.Possible(allKinds(t), nemesis.Clock, nemesis.Disk); len(left) == 0 || slices.ContainsFunc(left, func(k nemesis.Kind) bool {
 		return strings.HasPrefix(string(k), "clock") || strings.HasPrefix(string(k), "disk")
 	}) {
-		t.Errorf("possible without clock and disk: %v", left)
+		t.Errorf("Possible() = %v, want only kinds other than clock and disk", left)
 	}
 }
 
 func TestInvalidSchedule(t *testing.T) {
 	head := `{"seed":1,"nodes":3,"holders":1,"time":9,"phases":[{"from":0,"heal":6000000000,"until":9000000000}],"steps":[`
-	for step, fault := range map[string]string{
+	for step, wantErr := range map[string]string{
 		`{"kind":"fire","at":1,"for":1}`:                                "unknown fault",
 		`{"kind":"kill","at":1,"for":1}`:                                "a node is required",
 		`{"kind":"kill","at":1,"for":1,"nodes":[3]}`:                    "node 3 is out of range for 3",
@@ -152,15 +152,15 @@ func TestInvalidSchedule(t *testing.T) {
 		`{"kind":"kill","at":1,"for":1,"nodes":[0]}]} {"nodes":3,"a":[`: "",
 	} {
 		_, err := nemesis.Decode([]byte(head + step + "]}"))
-		if fault != "" && (err == nil || !strings.Contains(err.Error(), fault)) {
-			t.Errorf("%s: %v", step, err)
+		if wantErr != "" && (err == nil || !strings.Contains(err.Error(), wantErr)) {
+			t.Errorf("Decode() with step %s = %v, want %q", step, err, wantErr)
 		}
 	}
 }
 
 func TestSlowFaultsComeFirstAndAlone(t *testing.T) {
 	for seed := range uint64(20) {
-		plan := nemesis.Plan(nemesis.Options{Seed: seed, Nodes: 3, Time: time.Minute, Kinds: all(t)})
+		plan := nemesis.Plan(nemesis.Options{Seed: seed, Nodes: 3, Time: time.Minute, Kinds: allKinds(t)})
 		until := plan.SlowUntil()
 		if until < plan.Phases[1].From || until > plan.Phases[1].Heal {
 			t.Errorf("seed %d: only slow faults until %v, want for the first phase", seed, until)

@@ -34,7 +34,7 @@ func TestRunInjectsAndHealsEveryFault(t *testing.T) {
 		bubble.Test(t, func(t *testing.T) {
 			c := newTarget(3+int(seed%3), 2)
 			c.leader = int(seed % 3)
-			plan := nemesis.Plan(nemesis.Options{Seed: seed, Nodes: c.nodes, Holders: 2, Time: time.Minute, Kinds: all(t), Intensity: 3})
+			plan := nemesis.Plan(nemesis.Options{Seed: seed, Nodes: c.nodes, Holders: 2, Time: time.Minute, Kinds: allKinds(t), Intensity: 3})
 			var injected []history.Fault
 			healed := 0
 			now := sinceNow()
@@ -45,7 +45,7 @@ func TestRunInjectsAndHealsEveryFault(t *testing.T) {
 			})
 			c.checkHealed(t)
 			if err != nil || healed != len(plan.Phases) || len(injected) != len(plan.Steps) || now() < plan.Time || now() > plan.Time+time.Second {
-				t.Errorf("seed %d: %v; %d healed, %d of %d injected, after %v", seed, err, healed, len(injected), len(plan.Steps), now())
+				t.Errorf("seed %d: Run() = %v; %d healed, %d of %d injected, after %v; want all healed and injected in %v", seed, err, healed, len(injected), len(plan.Steps), now(), plan.Time)
 			}
 			for _, f := range injected {
 				if f.Until < f.From || len(f.Targets) == 0 {
@@ -86,7 +86,7 @@ func TestPartitionsCutExpectedLinks(t *testing.T) {
 			}})
 			slices.Sort(cut)
 			if got := strings.Join(cut, " "); err != nil || got != c.cut {
-				t.Errorf("%s: %v; cuts\n%s, want\n%s", c.kind, err, got, c.cut)
+				t.Errorf("%s: Run() = %v; cuts\n%s, want\n%s", c.kind, err, got, c.cut)
 			}
 		})
 	}
@@ -171,7 +171,7 @@ func TestLeaderIsResolvedWhenStepBegins(t *testing.T) {
 			t.Errorf("Run() = %v, faults = %+v, want targets n5 and n3", err, injected)
 		}
 		if !slices.Contains(c.log, "0s kill 4") || !slices.Contains(c.log, "2s terminate 2") || !slices.Contains(c.log, "3s start 2") {
-			t.Errorf("calls: %v", c.log)
+			t.Errorf("calls = %v, want kill 4 at 0s, terminate 2 at 2s and start 2 at 3s", c.log)
 		}
 	})
 }
@@ -195,7 +195,7 @@ func TestClockJumpIsAppliedOnce(t *testing.T) {
 			nemesis.Step{Kind: nemesis.ClockFast, At: time.Second, For: time.Second, Nodes: []int{0}, Clock: faults.ClockState{Rate: 0.1}},
 		)
 		if err := nemesis.Run(t.Context(), plan, c, nemesis.Hooks{Now: sinceNow()}); err != nil || c.jumped != time.Second {
-			t.Errorf("%v; jumped by %v", err, c.jumped)
+			t.Errorf("Run() = %v, and the clock jumped by %v, want 1s", err, c.jumped)
 		}
 	})
 }
@@ -215,7 +215,7 @@ func TestExitedNodesAreRestarted(t *testing.T) {
 		}})
 		c.checkHealed(t)
 		if err != nil || !slices.Contains(c.log, "1s start 3") || !slices.Contains(c.log, "2s start 2") || slices.Contains(c.log, "0s kill 2") {
-			t.Errorf("Run() = %v; calls: %v", err, c.log)
+			t.Errorf("Run() = %v; calls: %v, want start 3 at 1s, start 2 at 2s and no kill", err, c.log)
 		}
 	})
 }
@@ -230,7 +230,7 @@ func TestPhaseWaitsForRecovery(t *testing.T) {
 			Now: now,
 			Active: func(active []history.Fault) {
 				if busy && len(active) > 0 {
-					t.Errorf("%v while the recovery is measured", active)
+					t.Errorf("active faults during recovery = %v, want none", active)
 				}
 			},
 			Healed: func(ctx context.Context, healed time.Duration) {
@@ -264,11 +264,11 @@ func TestCancellationAndErrorsHeal(t *testing.T) {
 			measured = ctx.Err() == nil
 		}})
 		if err != nil || !measured {
-			t.Errorf("%v; the recovery was measured: %v", err, measured)
+			t.Errorf("Run() = %v, recovery measured = %v, want nil and true", err, measured)
 		}
 		c.checkHealed(t)
 		if since := time.Since(c.began); since > 2*time.Second {
-			t.Errorf("ended %v after its context", since-time.Second)
+			t.Errorf("Run() returned %v after cancellation, want at most 1s", since-time.Second)
 		}
 
 		c = newTarget(5, 1)

@@ -12,7 +12,7 @@ import (
 
 // The failure needs a kill and a pause of at least a second, so Shrink must leave two minimal steps.
 func TestShrinkKeepsRequiredSteps(t *testing.T) {
-	plan := nemesis.Plan(nemesis.Options{Seed: 3, Nodes: 5, Holders: 2, Time: 2 * time.Minute, Kinds: all(t), Intensity: 3})
+	plan := nemesis.Plan(nemesis.Options{Seed: 3, Nodes: 5, Holders: 2, Time: 2 * time.Minute, Kinds: allKinds(t), Intensity: 3})
 	attempts := 0
 	fails := func(s nemesis.Schedule) bool {
 		attempts++
@@ -27,13 +27,13 @@ func TestShrinkKeepsRequiredSteps(t *testing.T) {
 	if !fails(plan) {
 		t.Fatal("the initial plan does not fail")
 	}
-	small := nemesis.Shrink(t.Context(), plan, fails)
-	if len(small.Steps) != 2 || !fails(small) {
-		t.Errorf("Shrink() = %+v, want 2 failing steps", small.Steps)
+	shrunk := nemesis.Shrink(t.Context(), plan, fails)
+	if len(shrunk.Steps) != 2 || !fails(shrunk) {
+		t.Errorf("Shrink() = %+v, want 2 failing steps", shrunk.Steps)
 	}
-	for _, step := range small.Steps {
+	for _, step := range shrunk.Steps {
 		if step.Kind == nemesis.KillLeader && step.For >= 600*time.Millisecond || step.Kind == nemesis.PauseLeader && step.For >= 2*time.Second {
-			t.Errorf("%s still lasts %v", step.Kind, step.For)
+			t.Errorf("%s lasts %v after Shrink(), want it shortened", step.Kind, step.For)
 		}
 	}
 	if attempts > 300 {
@@ -42,21 +42,21 @@ func TestShrinkKeepsRequiredSteps(t *testing.T) {
 }
 
 func TestShrinkFindsThePhase(t *testing.T) {
-	plan := nemesis.Plan(nemesis.Options{Seed: 3, Nodes: 5, Time: 2 * time.Minute, Kinds: all(t)})
+	plan := nemesis.Plan(nemesis.Options{Seed: 3, Nodes: 5, Time: 2 * time.Minute, Kinds: allKinds(t)})
 	last := plan.Steps[len(plan.Steps)-1].Kind
-	small := nemesis.Shrink(t.Context(), plan, func(s nemesis.Schedule) bool {
+	shrunk := nemesis.Shrink(t.Context(), plan, func(s nemesis.Schedule) bool {
 		return len(s.Steps) > 0 && s.Steps[len(s.Steps)-1].Kind == last
 	})
-	if len(small.Steps) != 1 || len(small.Phases) != 1 || small.Time > 20*time.Second {
-		t.Errorf("Shrink() left %d steps in %v, want 1 step in 1 phase", len(small.Steps), small.Time)
+	if len(shrunk.Steps) != 1 || len(shrunk.Phases) != 1 || shrunk.Time > 20*time.Second {
+		t.Errorf("Shrink() left %d steps in %v, want 1 step in 1 phase", len(shrunk.Steps), shrunk.Time)
 	}
 	always := func(nemesis.Schedule) bool { return true }
-	if small := nemesis.Shrink(t.Context(), plan, always); len(small.Steps) != 0 {
-		t.Errorf("Shrink() of an unconditional failure left %d steps, want 0", len(small.Steps))
+	if shrunk := nemesis.Shrink(t.Context(), plan, always); len(shrunk.Steps) != 0 {
+		t.Errorf("Shrink() of an unconditional failure left %d steps, want 0", len(shrunk.Steps))
 	}
-	ended, cancel := context.WithCancel(t.Context())
+	canceled, cancel := context.WithCancel(t.Context())
 	cancel()
-	if small := nemesis.Shrink(ended, plan, always); len(small.Steps) != len(plan.Steps) {
+	if shrunk := nemesis.Shrink(canceled, plan, always); len(shrunk.Steps) != len(plan.Steps) {
 		t.Error("Shrink() continued after cancellation")
 	}
 }

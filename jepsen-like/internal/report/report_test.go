@@ -28,8 +28,8 @@ func reportDir(t *testing.T, name string) string {
 	return dir
 }
 
-// example returns a run with faults and events. wrap may inject a bug into the store.
-func example(length time.Duration, clients int, keys []string, wrap func(lease.Store) lease.Store) history.Run {
+// exampleRun returns a run with faults and events. wrap may inject a bug into the store.
+func exampleRun(length time.Duration, clients int, keys []string, wrap func(lease.Store) lease.Store) history.Run {
 	run := historytest.Generate(historytest.Setup{Seed: 7, Clients: clients, Keys: keys, Length: length, Loss: 8, Attempts: 1, Wrap: wrap})
 	run.Info.Name = "chaos"
 	run.Info.Options = map[string]string{"faults": "all", "nodes": "3", "time": length.String(), "out": "results"}
@@ -57,7 +57,7 @@ func keys(n int) []string {
 	return all
 }
 
-func write(t *testing.T, dir string, run history.Run, o check.Options) (check.Verdict, string) {
+func writeReport(t *testing.T, dir string, run history.Run, o check.Options) (check.Verdict, string) {
 	t.Helper()
 	verdict := check.Run(run, o)
 	require.NoError(t, report.Write(dir, run, verdict))
@@ -75,9 +75,9 @@ func visualizations(t *testing.T, dir string) []string {
 
 func TestReportOfPassingRun(t *testing.T) {
 	dir := reportDir(t, "pass")
-	verdict, page := write(t, dir, example(time.Minute, 16, keys(6), nil), check.Options{Skip: map[string]string{"watch": "no watchers"}})
+	verdict, page := writeReport(t, dir, exampleRun(time.Minute, 16, keys(6), nil), check.Options{Skip: map[string]string{"watch": "no watchers"}})
 	if verdict.Status() != check.Pass {
-		t.Fatalf("%s", verdict.Summary())
+		t.Fatalf("want PASS, got %s", verdict.Summary())
 	}
 	for _, want := range []string{">PASS</div>", "13 of 13 checks passed", "changes of owner", "tenant-3/orders", "isolate one", "kill -9"} {
 		if !strings.Contains(page, want) {
@@ -91,10 +91,10 @@ func TestReportOfPassingRun(t *testing.T) {
 
 func TestReportOfFailingRun(t *testing.T) {
 	dir := reportDir(t, "fail")
-	run := example(time.Minute, 16, keys(6), leasetest.BrokenStores()["RenewsAfterExpiry"])
-	verdict, page := write(t, dir, run, check.Options{PerKey: 5 * time.Second})
+	run := exampleRun(time.Minute, 16, keys(6), leasetest.BrokenStores()["RenewsAfterExpiry"])
+	verdict, page := writeReport(t, dir, run, check.Options{PerKey: 5 * time.Second})
 	if verdict.Status() != check.Fail {
-		t.Fatalf("%s", verdict.Summary())
+		t.Fatalf("want FAIL, got %s", verdict.Summary())
 	}
 	found := visualizations(t, dir)
 	for _, want := range []string{">FAIL</div>", `id="v1"`, `data-show="1"`, `href="porcupine-1.html"`} {
@@ -112,36 +112,36 @@ func TestReportSizeIsLimited(t *testing.T) {
 	if testing.Short() {
 		length, ops, perKey = 20*time.Second, 20_000, 100*time.Millisecond
 	}
-	run := example(length, 40, keys(20), leasetest.BrokenStores()["ForgetsForAnyone"])
+	run := exampleRun(length, 40, keys(20), leasetest.BrokenStores()["ForgetsForAnyone"])
 	for n := len(run.Ops); len(run.Ops) < ops; n++ {
 		op := run.Ops[n%1000]
 		op.ID, op.Kind, op.Outcome = n+1_000_000, history.Get, history.Unavailable
 		run.Ops = append(run.Ops, op)
 	}
-	_, page := write(t, reportDir(t, "long"), run, check.Options{PerKey: perKey})
+	_, page := writeReport(t, reportDir(t, "long"), run, check.Options{PerKey: perKey})
 	if limit := 2 << 20; len(page) > limit {
-		t.Errorf("the page has %d bytes for %d operations, at most %d is usable", len(page), len(run.Ops), limit)
+		t.Errorf("the page has %d bytes for %d operations, want at most %d", len(page), len(run.Ops), limit)
 	}
 }
 
 func TestHTMLIsEscaped(t *testing.T) {
-	const evil = `</script><img src=x onerror="boom()">'"` + "\u2028" + `{{.}}`
-	run := example(20*time.Second, 4, []string{evil}, leasetest.BrokenStores()["RenewsAfterExpiry"])
+	const injection = `</script><img src=x onerror="boom()">'"` + "\u2028" + `{{.}}`
+	run := exampleRun(20*time.Second, 4, []string{injection}, leasetest.BrokenStores()["RenewsAfterExpiry"])
 	for i := range run.Ops {
 		if run.Ops[i].Record.Owner != "" {
-			run.Ops[i].Record.Owner += evil
+			run.Ops[i].Record.Owner += injection
 		}
 		if run.Ops[i].Owner != "" {
-			run.Ops[i].Owner += evil
+			run.Ops[i].Owner += injection
 		}
 	}
-	run.Info.Name, run.Info.Options = evil, map[string]string{evil: evil}
-	run.Info.Nodes = []string{evil}
-	run.Faults[0].Kind, run.Faults[0].Detail = evil, evil
-	run.Events = append(run.Events, history.NodeEvent{Node: evil, What: evil, Detail: evil})
-	run.Recoveries = append(run.Recoveries, history.Recovery{Node: evil, Served: -1})
+	run.Info.Name, run.Info.Options = injection, map[string]string{injection: injection}
+	run.Info.Nodes = []string{injection}
+	run.Faults[0].Kind, run.Faults[0].Detail = injection, injection
+	run.Events = append(run.Events, history.NodeEvent{Node: injection, What: injection, Detail: injection})
+	run.Recoveries = append(run.Recoveries, history.Recovery{Node: injection, Served: -1})
 	dir := reportDir(t, "evil")
-	_, page := write(t, dir, run, check.Options{Skip: map[string]string{"watch": "no watchers"}})
+	_, page := writeReport(t, dir, run, check.Options{Skip: map[string]string{"watch": "no watchers"}})
 	pages := map[string]string{report.FileName: page}
 	for _, path := range visualizations(t, dir) {
 		content, err := os.ReadFile(path)
@@ -176,7 +176,7 @@ func TestProbesAreNotCounted(t *testing.T) {
 	add("probe", history.Invalid, 1) // a client of that name
 	add("c2", history.Unavailable, 1)
 	add("probe-n1", history.Unavailable, 300)
-	_, page := write(t, reportDir(t, "probes"), run, check.Options{})
+	_, page := writeReport(t, reportDir(t, "probes"), run, check.Options{})
 	for _, want := range []string{
 		"<dt>operations</dt><dd>4</dd>", "<dt>recovery probes</dt><dd>300</dd>", "<dt>keys</dt><dd>3</dd>", "<dt>clients</dt><dd>3</dd>",
 		"75.0% completed with a definite result, and 50.0% succeeded.", ">unavailable 1<",
@@ -195,7 +195,7 @@ func TestTimelineShowsOnlyWorkloadKeys(t *testing.T) {
 		op.ID, op.Kind, op.Outcome, op.Attempts, op.Return = len(run.Ops)+1, history.GetStale, history.OK, 1, 1
 		run.Ops = append(run.Ops, op)
 	}
-	_, page := write(t, reportDir(t, "lines"), run, check.Options{})
+	_, page := writeReport(t, reportDir(t, "lines"), run, check.Options{})
 	if !strings.Contains(page, `of-a-client`) || strings.Contains(page, `"name":"of-a-probe"`) {
 		t.Error("want a timeline row for the client's key and none for the probe's")
 	}
@@ -223,14 +223,14 @@ func TestReportStartsWithViolationsAndWorkloadKeys(t *testing.T) {
 }
 
 func TestReportOfEmptyRun(t *testing.T) {
-	_, page := write(t, reportDir(t, "empty"), history.Run{}, check.Options{Skip: map[string]string{"watch": "no watchers"}})
+	_, page := writeReport(t, reportDir(t, "empty"), history.Run{}, check.Options{Skip: map[string]string{"watch": "no watchers"}})
 	if !strings.Contains(page, ">INCONCLUSIVE</div>") {
 		t.Error("an empty run is not reported as INCONCLUSIVE")
 	}
 }
 
 func TestInconclusiveReasonPrecedesTheTimeline(t *testing.T) {
-	_, page := write(t, reportDir(t, "inconclusive"), history.Run{}, check.Options{RequireEvidence: true})
+	_, page := writeReport(t, reportDir(t, "inconclusive"), history.Run{}, check.Options{RequireEvidence: true})
 	if top, _, _ := strings.Cut(page, `id="timeline"`); !strings.Contains(top, "include owner in --faults") {
 		t.Error("no advice above the timeline")
 	}

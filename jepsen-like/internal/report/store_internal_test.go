@@ -22,6 +22,6 @@ func TestStoreBarsUseWatchEvents(t *testing.T) {
 	}
 	want := []bar{{From: 100, Until: 300, Epoch: 1}, {From: 500, Until: 1800, Epoch: 2}}
 	if got := storeBars(run, func(string) int { return 0 })["k"]; !slices.Equal(got, want) {
-		t.Errorf("got %+v, want %+v", got, want)
+		t.Errorf("storeBars() = %+v, want %+v", got, want)
 	}
 }

@@ -66,14 +66,14 @@ func (w *connPair) receive(c net.Conn, length time.Duration) (string, error) {
 func (w *connPair) expect(c net.Conn, text string) {
 	w.t.Helper()
 	if got, err := w.receive(c, deliveryTimeout); got != text || err != nil {
-		w.t.Errorf("got %q, %v, want %q", got, err, text)
+		w.t.Errorf("receive() = %q, %v, want %q", got, err, text)
 	}
 }
 
 func (w *connPair) expectNothing(c net.Conn) {
 	w.t.Helper()
 	if got, err := w.receive(c, time.Second); !errors.Is(err, os.ErrDeadlineExceeded) {
-		w.t.Errorf("got %q, %v, want nothing", got, err)
+		w.t.Errorf("receive() = %q, %v, want a timeout", got, err)
 	}
 }
 

@@ -96,14 +96,14 @@ func (d *disaster) rebuild() {
 	var waited <-chan error
 	for broken, done := 1, false; !done; broken++ {
 		// Each attempt gets one step further before the leader crashes and the response is lost.
-		via := &interruptingClient{Client: d.after.client, after: broken, broken: func() {
+		interrupting := &interruptingClient{Client: d.after.client, after: broken, broken: func() {
 			leader := d.after.leader()
 			_ = c.Kill(leader)
 			d.after.leader(leader)
 			_ = c.Start(leader)
 		}}
 		ctx, cancel := withTimeout(time.Minute)
-		progress, err := restore.Run(ctx, via, func(lease.RestoreProgress) {})
+		progress, err := restore.Run(ctx, interrupting, func(lease.RestoreProgress) {})
 		cancel()
 		if done = err == nil && progress.Finished; !done && !errors.Is(err, errInterrupted) {
 			d.t.Fatal(err)
@@ -125,7 +125,7 @@ func (d *disaster) rebuild() {
 	case <-time.After(10 * time.Second):
 		d.t.Error("Await() is still blocked after the hold-off")
 	}
-	d.restored(restore.Keys)
+	d.checkRestoredEvents(restore.Keys)
 }
 
 // waitFor starts a holder that waits for key during the restore.
@@ -184,8 +184,8 @@ func (d *disaster) contend() bool {
 	return true
 }
 
-// restored checks that a watcher receives one event per restored key.
-func (d *disaster) restored(keys uint64) {
+// checkRestoredEvents checks that a watcher receives one event per restored key.
+func (d *disaster) checkRestoredEvents(keys uint64) {
 	ctx, cancel := withTimeout(time.Minute)
 	defer cancel()
 	status, err := d.after.client.Status(ctx)
@@ -198,7 +198,7 @@ func (d *disaster) restored(keys uint64) {
 				restored[e.Record.Key]++
 			}
 			if e.Kind != lease.Restored && restored[e.Record.Key] > 1 {
-				d.t.Errorf("%s was restored %d times", e.Record.Key, restored[e.Record.Key])
+				d.t.Errorf("%s was restored %d times, want once", e.Record.Key, restored[e.Record.Key])
 			}
 		}
 		if len(u.Events) == 0 {

@@ -27,9 +27,9 @@ func (s *scenario) electFirstNode() {
 
 // The messages allowed between the first node and the others.
 const (
-	everything int32 = iota
-	nothing
-	heartbeatsToTheFirst
+	allowAll int32 = iota
+	allowNone
+	allowHeartbeatsToFirst
 )
 
 // A leader submits an entry just as its successor's first heartbeat arrives. The entry must not be appended
@@ -43,9 +43,9 @@ func TestHeartbeatDuringAppendKeepsEntryTerm(t *testing.T) {
 		for i, m := range c.machines {
 			m.filter = func(sent message) bool {
 				switch allowed.Load() {
-				case nothing:
+				case allowNone:
 					return i != 0 && sent.to != "n1"
-				case heartbeatsToTheFirst:
+				case allowHeartbeatsToFirst:
 					if sent.to == "n1" && sent.heartbeat {
 						heartbeats.Add(1)
 					}
@@ -64,17 +64,17 @@ func TestHeartbeatDuringAppendKeepsEntryTerm(t *testing.T) {
 		if s.leader() != 0 {
 			s.t.Fatal("the first node has lost its leadership already")
 		}
-		allowed.Store(nothing)
+		allowed.Store(allowNone)
 		s.leader(0)
 		pauses[0].armed.Store(true)
 		s.send(0, "k")
 		s.until("a timestamped entry", func() bool { return len(pauses[0].reached) > 0 })
-		allowed.Store(heartbeatsToTheFirst)
+		allowed.Store(allowHeartbeatsToFirst)
 		s.until("a heartbeat of the successor", func() bool { return heartbeats.Load() > 0 })
 		time.Sleep(20 * time.Millisecond) // short: anything that wakes the leader loop ends it
 		pauses[0].resume <- struct{}{}
 		time.Sleep(time.Second)
-		allowed.Store(everything)
+		allowed.Store(allowAll)
 		time.Sleep(5 * time.Second)
 		for _, e := range recorder.Run().Events {
 			if e.What == diverged || strings.Contains(e.Detail, exitText(12)) {

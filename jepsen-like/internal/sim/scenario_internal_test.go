@@ -112,7 +112,7 @@ func (s *scenario) leader(except ...int) int {
 			if proc == nil || slices.Contains(except, i) {
 				continue
 			}
-			if _, leads := proc.leading(); leads && s.reads(i) {
+			if _, leads := proc.leading(); leads && s.servesRead(i) {
 				found = i
 				return true
 			}
@@ -122,8 +122,8 @@ func (s *scenario) leader(except ...int) int {
 	return found
 }
 
-// reads reports whether node i serves a linearizable read.
-func (s *scenario) reads(i int) bool {
+// servesRead reports whether node i serves a linearizable read.
+func (s *scenario) servesRead(i int) bool {
 	ctx, cancel := withTimeout(200 * time.Millisecond)
 	defer cancel()
 	_, err := s.direct[i].Get(ctx, lease.GetRequest{Key: "probe"})
@@ -269,8 +269,8 @@ func (s *scenario) change(action lease.MemberAction, i int, endpoints ...string)
 	})
 }
 
-// rejected checks that a membership change is rejected with the given problem.
-func (s *scenario) rejected(action lease.MemberAction, i int, problem string) {
+// checkRejected checks that a membership change is rejected with the given problem.
+func (s *scenario) checkRejected(action lease.MemberAction, i int, problem string) {
 	s.t.Helper()
 	err := s.tryChange(action, i, apiAddr(s.leader()))
 	if rejection, ok := errors.AsType[*lease.MemberError](err); !ok || !strings.Contains(rejection.Problem, problem) {

@@ -87,9 +87,9 @@ func TestLearnerIsNotPromotedUntilCaughtUp(t *testing.T) {
 	runScenario(t, 2, func(c *Cluster) { initialMembers(1)(c); onlyHeartbeats(c, &starved) }, func(s *scenario) {
 		s.change(lease.MemberAdd, 1)
 		s.awaitJoined(1)
-		s.rejected(lease.MemberPromote, 1, "has not yet replicated the entry that added it")
+		s.checkRejected(lease.MemberPromote, 1, "has not yet replicated the entry that added it")
 		s.isolate(1)
-		s.rejected(lease.MemberPromote, 1, "does not respond")
+		s.checkRejected(lease.MemberPromote, 1, "does not respond")
 		latest := s.grants("k", 2)
 		s.heal(1)
 		starved.Store(false)
@@ -117,7 +117,7 @@ func TestLearnersConfirmNoRead(t *testing.T) {
 		leader := s.leader()
 		s.isolate((leader + 1) % 3)
 		s.isolate((leader + 2) % 3)
-		if s.reads(leader) {
+		if s.servesRead(leader) {
 			s.caught("a read without a quorum", "only learners responded")
 		}
 	})
@@ -141,7 +141,7 @@ func TestUncommittedPromotionChangesQuorum(t *testing.T) {
 		starved.Store(true)
 		for _, i := range []int{3, 4} {
 			if s.tryChange(lease.MemberPromote, i, apiAddr(leader)) == nil {
-				t.Errorf("the promotion of %s is acknowledged", nodeName(i))
+				t.Errorf("promoting %s succeeded without a quorum, want an error", nodeName(i))
 			}
 		}
 		if s.tryChange(lease.MemberDemote, 3, apiAddr(leader)) == nil {
@@ -150,7 +150,7 @@ func TestUncommittedPromotionChangesQuorum(t *testing.T) {
 		s.checkVoters("n1", "n2", "n3", "n4")
 		s.isolate((leader + 1) % 3)
 		s.isolate(3)
-		if s.reads(leader) {
+		if s.servesRead(leader) {
 			s.caught("a read without a quorum", "two of four voters responded")
 		}
 	})

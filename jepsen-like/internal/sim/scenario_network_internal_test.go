@@ -12,7 +12,7 @@ func TestHalfOpenPeerConnectionsAreClosed(t *testing.T) {
 	runScenario(t, 3, nil, func(s *scenario) {
 		s.leader()
 		for i := range s.machines {
-			s.until("each node serves", func() bool { return s.reads(i) })
+			s.until("each node serves", func() bool { return s.servesRead(i) })
 		}
 		for i := range s.machines {
 			s.bothWays(i, faults.LinkState{HalfOpen: true})
@@ -23,7 +23,7 @@ func TestHalfOpenPeerConnectionsAreClosed(t *testing.T) {
 		}
 		healed := time.Now()
 		for i := range s.machines {
-			s.until(nodeName(i)+" serves again", func() bool { return s.reads(i) })
+			s.until(nodeName(i)+" serves again", func() bool { return s.servesRead(i) })
 		}
 		if took := time.Since(healed); took > 20*time.Second {
 			s.t.Errorf("recovery took %v, want at most 20s", took)
@@ -36,14 +36,14 @@ func TestBootstrapBacksOffWhilePeerIsMissing(t *testing.T) {
 	runScenario(t, 3, nil, func(s *scenario) {
 		_ = s.Kill(2) // before its first handshake
 		time.Sleep(time.Second)
-		made := func() int {
+		connections := func() int {
 			s.network.mu.Lock()
 			defer s.network.mu.Unlock()
 			return s.network.made
 		}
-		before := made()
+		before := connections()
 		time.Sleep(10 * time.Second)
-		if n := made() - before; n > 200 {
+		if n := connections() - before; n > 200 {
 			s.t.Errorf("%d connections in 10s, want at most 200", n)
 		}
 	})

@@ -13,12 +13,12 @@ import (
 
 func TestSaturatedClusterKeepsItsOwnersAndRecovers(t *testing.T) {
 	t.Parallel()
-	tiny := func(c *Cluster) {
+	lowRenewalLimit := func(c *Cluster) {
 		for _, m := range c.machines {
 			m.limits.tuning.RenewalLoad = 2e-5
 		}
 	}
-	runScenario(t, 3, tiny, func(s *scenario) {
+	runScenario(t, 3, lowRenewalLimit, func(s *scenario) {
 		s.leader()
 		h, cleanup := s.holder(0, time.Second)
 		defer cleanup()
@@ -34,7 +34,7 @@ func TestSaturatedClusterKeepsItsOwnersAndRecovers(t *testing.T) {
 				break
 			}
 			if held = append(held, l); err != nil || len(held) > 200 {
-				s.t.Fatalf("no rejection after %d leases: %v", len(held), err)
+				s.t.Fatalf("Acquire() of lease %d = %v, want an overload rejection within 200 leases", len(held), err)
 			}
 		}
 		for _, l := range held {
@@ -44,7 +44,7 @@ func TestSaturatedClusterKeepsItsOwnersAndRecovers(t *testing.T) {
 			assert.NoError(s.t, l.Release(s.t.Context()))
 		}
 		if _, err := acquire(len(held), time.Minute); err != nil {
-			s.t.Errorf("without load: %v", err)
+			s.t.Errorf("Acquire() without load = %v, want nil", err)
 		}
 	})
 }

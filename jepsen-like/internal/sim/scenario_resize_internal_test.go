@@ -85,12 +85,12 @@ func TestRemoveTwoFailedNodesOfFive(t *testing.T) {
 	runScenario(t, 5, nil, func(s *scenario) {
 		latest := s.grants("k", 1)
 		_, _ = s.Kill(3), s.Kill(4)
-		s.rejected(lease.MemberRemove, 0, "would lose quorum")
+		s.checkRejected(lease.MemberRemove, 0, "would lose quorum")
 		s.change(lease.MemberRemove, 3)
 		s.change(lease.MemberRemove, 4)
 		_ = s.Kill(0)
 		if got := s.grants("k", 1); got != latest+1 {
-			t.Errorf("epoch %d after %d", got, latest)
+			t.Errorf("granted epoch %d after %d, want the next epoch", got, latest)
 		}
 		if !s.exitsAsRemoved(3) || !s.exitsAsRemoved(4) {
 			t.Error("a removed node is still running")
@@ -111,7 +111,7 @@ func TestRemoveMembersConcurrently(t *testing.T) {
 		}
 		operators.Wait()
 		s.checkVoters("n1", "n2", "n5")
-		s.rejected(lease.MemberRemove, 1, "would lose quorum")
+		s.checkRejected(lease.MemberRemove, 1, "would lose quorum")
 	})
 }
 
@@ -122,9 +122,9 @@ func TestAddMemberRejectsWrongAddress(t *testing.T) {
 		}
 		s.leader()
 		announce(peerAddr(0))
-		s.rejected(lease.MemberAdd, 1, "already used by member n1")
+		s.checkRejected(lease.MemberAdd, 1, "already used by member n1")
 		announce("n2:1")
-		s.rejected(lease.MemberAdd, 1, "cannot reach the node")
+		s.checkRejected(lease.MemberAdd, 1, "cannot reach the node")
 		announce(peerAddr(1))
 		s.addLearners(1)
 	})
@@ -149,7 +149,7 @@ func TestVoterElectsUnknownMember(t *testing.T) {
 				_ = s.Start(0)
 				s.leader()
 				if got := s.grants("k", 1); got != latest+1 {
-					t.Errorf("epoch %d after %d", got, latest)
+					t.Errorf("granted epoch %d after %d, want the next epoch", got, latest)
 				}
 			})
 		})

@@ -48,7 +48,7 @@ func TestIdleKeysAreRetired(t *testing.T) {
 		for i := range keys {
 			key := idleKey(i)
 			if used := i%10 == 0; used != (remaining[key] > 0) {
-				t.Errorf("%s: used again %t, and at epoch %d now", key, used, remaining[key])
+				t.Errorf("%s: recently used = %t, epoch = %d, want a record exactly if recently used", key, used, remaining[key])
 			}
 			before := k.tokens[key]
 			if k.grant(key, 1); k.tokens[key] <= before {

@@ -114,7 +114,7 @@ func (s *scenario) expectAvailable(ttl time.Duration) {
 	})
 	for _, e := range recorder.Run().Events {
 		if e.What == history.CanaryFenced || e.What == history.CanaryFailed {
-			s.t.Errorf("at %v: %s: %s", e.At, e.What, e.Detail)
+			s.t.Errorf("the canary failed at %v: %s: %s", e.At, e.What, e.Detail)
 		}
 	}
 	if n := leaderChanges(); n > 1 {
@@ -154,11 +154,11 @@ type writeStats struct{ latency, gap time.Duration }
 func (s *scenario) writeFor(c *client.Client, length time.Duration) (stats writeStats) {
 	const interval = 20 * time.Millisecond
 	var mu sync.Mutex
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	var failure error
 	last, count := time.Now(), length/interval
 	for range count {
-		all.Go(func() {
+		wg.Go(func() {
 			ctx, cancel := withTimeout(5 * time.Second)
 			defer cancel()
 			sent := time.Now()
@@ -171,7 +171,7 @@ func (s *scenario) writeFor(c *client.Client, length time.Duration) (stats write
 		})
 		time.Sleep(interval)
 	}
-	if all.Wait(); failure != nil {
+	if wg.Wait(); failure != nil {
 		s.t.Errorf("a write failed: %v", failure)
 	}
 	return stats
@@ -228,13 +228,13 @@ func TestOwnersReturnAfterAllDisksStall(t *testing.T) {
 	const stall, limit, owners = 8 * time.Second, 2 * time.Second, 4
 	runSlowScenario(t, func(s *scenario, _ int) {
 		var working atomic.Int32
-		var all sync.WaitGroup
-		defer all.Wait()
+		var wg sync.WaitGroup
+		defer wg.Wait()
 		ctx, cancel := context.WithCancel(context.Background())
 		defer cancel()
 		for i := range owners {
 			h, cleanup := s.holder(i%2, 10*time.Second)
-			all.Go(func() {
+			wg.Go(func() {
 				defer cleanup()
 				_ = h.Run(ctx, fmt.Sprint("k", i), func(ctx context.Context, _ *holder.Lease) error {
 					working.Add(1)
@@ -250,7 +250,7 @@ func TestOwnersReturnAfterAllDisksStall(t *testing.T) {
 		}
 		time.Sleep(stall + limit)
 		if n := working.Load(); n != owners {
-			s.t.Errorf("%d of %d owners work %v after the stall", n, owners, limit)
+			s.t.Errorf("%d of %d owners work %v after the stall, want all", n, owners, limit)
 		}
 	})
 }

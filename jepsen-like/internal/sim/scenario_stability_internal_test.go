@@ -26,7 +26,7 @@ func checkStable(t *testing.T, inject func(s *scenario, leader int)) {
 		before := s.term()
 		inject(s, leader)
 		if after := s.term(); after-before >= 3 {
-			s.t.Errorf("the term went from %d to %d", before, after)
+			s.t.Errorf("the term went from %d to %d, want an increase below 3", before, after)
 		}
 		if held.Err() != nil || !l.Held() {
 			s.t.Errorf("the lease was not held all the time: %v", l.Check())

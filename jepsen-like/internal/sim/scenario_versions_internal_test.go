@@ -49,7 +49,7 @@ func TestUpgradeWaitsForLearner(t *testing.T) {
 		s.restart(1, newBinary)
 		time.Sleep(5 * time.Second)
 		if version := entryVersion(t, s); version != nextVersion {
-			t.Errorf("version %d after the upgrade", version)
+			t.Errorf("entry version %d after the upgrade, want %d", version, nextVersion)
 		}
 	})
 }
@@ -68,8 +68,8 @@ func TestAddMemberRejectsOlderBinary(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		s.restart(2, func(m *nodeHost) { m.wipeLocked(); oldBinary(m) })
 		s.restart(3, oldBinary)
-		s.rejected(lease.MemberAdd, 3, "upgrade its binary")
-		s.rejected(lease.MemberReplace, 2, "upgrade its binary")
+		s.checkRejected(lease.MemberAdd, 3, "upgrade its binary")
+		s.checkRejected(lease.MemberReplace, 2, "upgrade its binary")
 		s.checkVoters("n1", "n2", "n3")
 		s.restart(2, newBinary)
 		s.change(lease.MemberReplace, 2)

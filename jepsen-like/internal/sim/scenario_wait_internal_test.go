@@ -45,7 +45,7 @@ func TestHandoffDeadlineUsesGrantedPoll(t *testing.T) {
 		s.wg.Go(func() {
 			l, err := h.Await(ctx, "k")
 			if err != nil {
-				s.t.Errorf("wait: %v", err)
+				s.t.Errorf("Await() = %v, want nil", err)
 			}
 			got <- l
 		})

@@ -142,15 +142,15 @@ func runOnce(t *testing.T, s nemesis.Schedule, suffix string) check.Verdict {
 		}
 		return v
 	}
-	t.Errorf("caught by %s\n%s%s", strings.Join(failed(v), ", "), v.Summary(), replay(s))
+	t.Errorf("caught by %s\n%s%s", strings.Join(failedChecks(v), ", "), v.Summary(), rerunCommand(s))
 	if *shrinkTime > 0 {
 		shrink(t, s, v)
 	}
 	return v
 }
 
-// replay returns the command that runs a seed again.
-func replay(s nemesis.Schedule) string {
+// rerunCommand returns the command that runs a seed again.
+func rerunCommand(s nemesis.Schedule) string {
 	return fmt.Sprintf("rerun: go test ./jepsen-like/internal/sim -run 'TestSeeds$' -seed %d -nodes %d -length %v", s.Seed, s.Nodes, s.Time)
 }
 
@@ -159,7 +159,7 @@ func simulate(t *testing.T, s nemesis.Schedule, dir string) check.Verdict {
 	o := sim.Options{Schedule: s, Dir: memdir.New(t), Log: storage.LogKind(*logStore)}
 	closeOut := func() error { return nil }
 	if dir != "" {
-		file, err := prepare(dir, s)
+		file, err := prepareRunDir(dir, s)
 		require.NoError(t, err)
 		var log bytes.Buffer
 		log.WriteString(sim.Describe(s.Seed, s.Nodes))
@@ -181,8 +181,8 @@ func simulate(t *testing.T, s nemesis.Schedule, dir string) check.Verdict {
 	return v
 }
 
-// prepare creates a run's directory, saves its schedule, and returns its history file.
-func prepare(dir string, s nemesis.Schedule) (*os.File, error) {
+// prepareRunDir creates a run's directory, saves its schedule, and returns its history file.
+func prepareRunDir(dir string, s nemesis.Schedule) (*os.File, error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, err
 	}
@@ -196,8 +196,8 @@ func prepare(dir string, s nemesis.Schedule) (*os.File, error) {
 	return os.Create(filepath.Join(dir, "history.jsonl"))
 }
 
-// failed returns the names of the failed and inconclusive checks.
-func failed(v check.Verdict) []string {
+// failedChecks returns the names of the failed and inconclusive checks.
+func failedChecks(v check.Verdict) []string {
 	var names []string
 	for _, c := range v.Checks {
 		if c.Status == check.Fail || c.Status == check.Unknown {

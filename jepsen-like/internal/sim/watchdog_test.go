@@ -62,9 +62,9 @@ func every(interval time.Duration, f func()) (stop func()) {
 	}
 }
 
-func exitHung(o sim.Options, why string) {
+func exitHung(o sim.Options, reason string) {
 	_ = pprof.Lookup("goroutine").WriteTo(os.Stderr, 2)
-	fmt.Fprintf(os.Stderr, "\nseed %d: caught by hang: %s\n%s\n", o.Schedule.Seed, why, replay(o.Schedule))
+	fmt.Fprintf(os.Stderr, "\nseed %d: caught by hang: %s\n%s\n", o.Schedule.Seed, reason, rerunCommand(o.Schedule))
 	_ = os.RemoveAll(o.Dir)
 	os.Exit(1)
 }

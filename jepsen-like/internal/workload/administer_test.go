@@ -94,7 +94,7 @@ func TestClientsSendAdminOperations(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		for _, op := range runClients(t, failingStore{lease.ErrUnavailable}, 1) {
 			if op.Kind.IsAdmin() {
-				t.Fatalf("unexpected operation %+v", op)
+				t.Fatalf("recorded %+v, want no admin operations", op)
 			}
 		}
 	})

@@ -37,14 +37,14 @@ func TestClientsSendEveryKind(t *testing.T) {
 		seen := map[string]int{}
 		for _, op := range ops {
 			if op.ID == 0 || op.Attempts != 1 || op.Return < op.Call || op.Node == "" || op.Outcome == history.Unknown {
-				t.Fatalf("unexpected operation %+v", op)
+				t.Fatalf("operation = %+v, want an ID, a node, one attempt, ordered times and a known outcome", op)
 			}
 			seen[fmt.Sprint(op.Kind, " ", op.Outcome)]++
 			if op.Kind == history.Acquire && op.Outcome == history.OK && !op.Changed {
 				seen["retried"]++
 			}
 			if op.Kind == history.Acquire && (op.RequestID == "" || op.TTL < 300*time.Millisecond || op.TTL > 5*time.Second) {
-				t.Fatalf("unexpected operation %+v", op)
+				t.Fatalf("acquire = %+v, want a request ID and a TTL of 300ms to 5s", op)
 			}
 			if op.Owner != "" && op.Owner != op.Client {
 				seen["other owner"]++
@@ -102,16 +102,16 @@ func (s *flakyStore) Acquire(ctx context.Context, req lease.AcquireRequest) (lea
 func TestUnknownAcquireIsRetried(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		ops := runClients(t, &flakyStore{Store: leasetest.NewMemory(lease.NewSystemClock())}, 2)
-		unknown, again := map[string]bool{}, 0
+		unknown, retried := map[string]bool{}, 0
 		for _, op := range ops {
 			if op.Outcome == history.Unknown {
 				unknown[op.RequestID] = true
 			} else if unknown[op.RequestID] && op.Kind == history.Acquire {
-				again++
+				retried++
 			}
 		}
-		if len(unknown) < 10 || again < 5 {
-			t.Errorf("%d unknown outcomes, %d retried", len(unknown), again)
+		if len(unknown) < 10 || retried < 5 {
+			t.Errorf("%d unknown outcomes, %d retried, want at least 10 and 5", len(unknown), retried)
 		}
 	})
 }
@@ -161,17 +161,17 @@ func TestOutcomes(t *testing.T) {
 				}
 				hasRecord := want == history.Held || want == history.Lost
 				if op.Outcome != want || op.Error == "" || hasRecord != (op.Record.Epoch == 3 && op.Remaining == time.Second) {
-					t.Fatalf("%v: %+v", c.err, op)
+					t.Fatalf("store error %v was recorded as %+v, want outcome %v", c.err, op, want)
 				}
 			}
 		})
 	}
 }
 
-// slow delays reads, and returns ErrUnavailable if they are canceled.
-type slow struct{ workload.Store }
+// slowStore delays reads, and returns ErrUnavailable if they are canceled.
+type slowStore struct{ workload.Store }
 
-func (s slow) Get(ctx context.Context, _ lease.GetRequest) (lease.Result, error) {
+func (s slowStore) Get(ctx context.Context, _ lease.GetRequest) (lease.Result, error) {
 	select {
 	case <-time.After(700 * time.Millisecond):
 		return lease.Result{}, nil
@@ -183,9 +183,9 @@ func (s slow) Get(ctx context.Context, _ lease.GetRequest) (lease.Result, error)
 // Operations in flight at the end of a run complete, so their outcomes are known.
 func TestClientsWaitForResponses(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		for _, op := range runClients(t, slow{leasetest.NewMemory(lease.NewSystemClock())}, 4) {
+		for _, op := range runClients(t, slowStore{leasetest.NewMemory(lease.NewSystemClock())}, 4) {
 			if op.Outcome == history.Unavailable {
-				t.Fatalf("unexpected operation %+v", op)
+				t.Fatalf("operation = %+v, want it to complete", op)
 			}
 		}
 	})

@@ -26,10 +26,10 @@ func runHolders(t *testing.T, store func(lease.Store) lease.Store, seed uint64) 
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	memory := leasetest.NewMemory(lease.NewSystemClock())
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for n := range 3 {
 		name := fmt.Sprintf("h%d", n+1)
-		all.Go(func() {
+		wg.Go(func() {
 			err := workload.Hold(ctx, workload.HoldOptions{
 				Seed: seed + uint64(n), Name: name, Key: "a key", TTL: time.Second, Store: store(memory),
 				Clock: lease.NewSystemClock(), Now: now, Resource: resource, Sink: ledger.Of(name),
@@ -37,7 +37,7 @@ func runHolders(t *testing.T, store func(lease.Store) lease.Store, seed uint64) 
 			assert.NoError(t, err)
 		})
 	}
-	all.Wait()
+	wg.Wait()
 	ledger.Close()
 	return recorder.Run()
 }
@@ -95,7 +95,7 @@ func TestResourceOrdersWrites(t *testing.T) {
 		var highest uint64
 		for i, w := range writes {
 			if w.Seq != i+1 || w.Accepted != (w.Token >= highest) {
-				t.Fatalf("write %d: %+v, after %d", i+1, w, highest)
+				t.Fatalf("write %d = %+v, want consecutive numbers, and acceptance exactly for tokens of at least %d", i+1, w, highest)
 			}
 			highest = max(highest, w.Token)
 		}

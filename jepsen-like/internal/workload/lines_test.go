@@ -33,7 +33,7 @@ func TestProtocolRoundTrip(t *testing.T) {
 		{Verb: "wrote", Grant: g, Seq: 10, At: 6 * ms},
 	}
 	if err != nil || !reflect.DeepEqual(lines, want) || w.Err() != nil {
-		t.Errorf("%v, %v: %+v of\n%s", err, w.Err(), lines, out.String())
+		t.Errorf("Scan() = %v, Err() = %v, lines = %+v of\n%s\nwant %+v", err, w.Err(), lines, out.String(), want)
 	}
 }
 
@@ -53,7 +53,7 @@ func TestInvalidLines(t *testing.T) {
 	} {
 		err := workload.Scan(strings.NewReader(text), func(workload.Line) {})
 		if wantErr == "" && err != nil || wantErr != "" && (err == nil || !strings.Contains(err.Error(), wantErr)) {
-			t.Errorf("%q: %v, want %q", text, err, wantErr)
+			t.Errorf("Scan(%q) = %v, want %q", text, err, wantErr)
 		}
 	}
 }
@@ -63,17 +63,17 @@ func FuzzScan(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string) {
 		_ = workload.Scan(strings.NewReader(text), func(l workload.Line) {
 			if l.Grant.Key == "" || l.Grant.Epoch == 0 || l.At < 0 || l.Span.From < 0 {
-				t.Errorf("%q gives %+v", text, l)
+				t.Errorf("Scan(%q) yielded %+v, want a key, an epoch and non-negative times", text, l)
 			}
 		})
 	})
 }
 
-// entry is a line of holder h with epoch 1 of key k.
-func entry(verb string, moments ...time.Duration) workload.Line {
-	line := workload.Line{Verb: verb, Grant: reporter.Grant{Key: "k", Epoch: 1}, At: moments[0]}
+// holderLine is a line of holder h with epoch 1 of key k.
+func holderLine(verb string, times ...time.Duration) workload.Line {
+	line := workload.Line{Verb: verb, Grant: reporter.Grant{Key: "k", Epoch: 1}, At: times[0]}
 	if verb == "held" {
-		line.Span = reporter.Span{From: moments[0], Until: moments[1]}
+		line.Span = reporter.Span{From: times[0], Until: times[1]}
 	}
 	return line
 }
@@ -83,14 +83,14 @@ func TestLedgerMergesAndTruncatesViews(t *testing.T) {
 		lines []workload.Line
 		want  []reporter.Span
 	}{
-		"merged":                  {[]workload.Line{entry("held", 1*ms, 5*ms), entry("held", 2*ms, 6*ms), entry("held", 6*ms, 7*ms)}, []reporter.Span{{From: 1 * ms, Until: 7 * ms}}},
-		"within":                  {[]workload.Line{entry("held", 1*ms, 9*ms), entry("held", 2*ms, 6*ms)}, []reporter.Span{{From: 1 * ms, Until: 9 * ms}}},
-		"apart":                   {[]workload.Line{entry("held", 1*ms, 5*ms), entry("held", 6*ms, 7*ms)}, []reporter.Span{{From: 1 * ms, Until: 5 * ms}, {From: 6 * ms, Until: 7 * ms}}},
-		"released":                {[]workload.Line{entry("held", 1*ms, 5*ms), entry("released", 3*ms)}, []reporter.Span{{From: 1 * ms, Until: 3 * ms}}},
-		"fenced, late":            {[]workload.Line{entry("held", 1*ms, 5*ms), entry("fenced", 8*ms)}, []reporter.Span{{From: 1 * ms, Until: 5 * ms}}},
-		"resumed":                 {[]workload.Line{entry("held", 1*ms, 5*ms), entry("fenced", 3*ms), entry("held", 4*ms, 9*ms)}, []reporter.Span{{From: 1 * ms, Until: 3 * ms}, {From: 4 * ms, Until: 9 * ms}}},
-		"before it began":         {[]workload.Line{entry("held", 3*ms, 5*ms), entry("released", 2*ms)}, nil},
-		"released but never held": {[]workload.Line{entry("released", 2*ms)}, nil},
+		"merged":                  {[]workload.Line{holderLine("held", 1*ms, 5*ms), holderLine("held", 2*ms, 6*ms), holderLine("held", 6*ms, 7*ms)}, []reporter.Span{{From: 1 * ms, Until: 7 * ms}}},
+		"within":                  {[]workload.Line{holderLine("held", 1*ms, 9*ms), holderLine("held", 2*ms, 6*ms)}, []reporter.Span{{From: 1 * ms, Until: 9 * ms}}},
+		"apart":                   {[]workload.Line{holderLine("held", 1*ms, 5*ms), holderLine("held", 6*ms, 7*ms)}, []reporter.Span{{From: 1 * ms, Until: 5 * ms}, {From: 6 * ms, Until: 7 * ms}}},
+		"released":                {[]workload.Line{holderLine("held", 1*ms, 5*ms), holderLine("released", 3*ms)}, []reporter.Span{{From: 1 * ms, Until: 3 * ms}}},
+		"fenced, late":            {[]workload.Line{holderLine("held", 1*ms, 5*ms), holderLine("fenced", 8*ms)}, []reporter.Span{{From: 1 * ms, Until: 5 * ms}}},
+		"resumed":                 {[]workload.Line{holderLine("held", 1*ms, 5*ms), holderLine("fenced", 3*ms), holderLine("held", 4*ms, 9*ms)}, []reporter.Span{{From: 1 * ms, Until: 3 * ms}, {From: 4 * ms, Until: 9 * ms}}},
+		"before it began":         {[]workload.Line{holderLine("held", 3*ms, 5*ms), holderLine("released", 2*ms)}, nil},
+		"released but never held": {[]workload.Line{holderLine("released", 2*ms)}, nil},
 	} {
 		recorder := history.NewRecorder(nil)
 		ledger := workload.NewLedger(1*ms, recorder)
@@ -101,12 +101,12 @@ func TestLedgerMergesAndTruncatesViews(t *testing.T) {
 		var got []reporter.Span
 		for _, b := range recorder.Run().LocalViews {
 			if b.Holder != "h" || b.Key != "k" || b.Epoch != 1 {
-				t.Errorf("%s: %+v", name, b)
+				t.Errorf("%s: local view = %+v, want holder h, key k, epoch 1", name, b)
 			}
 			got = append(got, reporter.Span{From: b.From + 1*ms, Until: b.Until + 1*ms})
 		}
 		if !reflect.DeepEqual(got, c.want) {
-			t.Errorf("%s: %v, want %v", name, got, c.want)
+			t.Errorf("%s: local views = %v, want %v", name, got, c.want)
 		}
 	}
 }
@@ -122,10 +122,10 @@ func TestLedgerAssignsMissingSequenceNumbers(t *testing.T) {
 	run := recorder.Run()
 	for i, w := range run.Writes {
 		if w.Seq != i+1 || w.At != time.Duration(i+2)*ms {
-			t.Errorf("write %d is %+v", i, w)
+			t.Errorf("write %d = %+v, want writes numbered in time order", i, w)
 		}
 	}
 	if len(run.Writes) != 3 || ledger.Grants() != 1 {
-		t.Errorf("%d writes, %d grants", len(run.Writes), ledger.Grants())
+		t.Errorf("%d writes, %d grants, want 3 and 1", len(run.Writes), ledger.Grants())
 	}
 }

@@ -24,7 +24,7 @@ func TestVictimHasTheMostContendedKeys(t *testing.T) {
 	} {
 		ledger.Of(step.holder).Held(reporter.Grant{Key: step.key, Epoch: step.epoch}, reporter.Span{})
 		if got := workload.Victim(ledger.Owners()); len(got) != step.keys || got[0].Holder != step.victim {
-			t.Errorf("%+v: got %+v", step, got)
+			t.Errorf("Victim() after %+v = %+v, want %d keys of %s", step, got, step.keys, step.victim)
 		}
 	}
 }

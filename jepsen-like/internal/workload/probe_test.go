@@ -87,7 +87,7 @@ func TestProbeStopsOnCancellation(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), end)
 		defer cancel()
 		if got := probeSlowNode(ctx, time.Hour, time.Minute); len(got) != 0 || now() != end {
-			t.Errorf("%+v after %v, want nothing after %v", got, now(), end)
+			t.Errorf("Recoveries = %+v after %v, want none after %v", got, now(), end)
 		}
 	})
 }

@@ -12,11 +12,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// counting lists nothing, and emits one event per second after the requested position. The index is
+// tickingWatcher lists nothing, and emits one event per second after the requested position. The index is
 // the second.
-type counting struct{ began time.Time }
+type tickingWatcher struct{ began time.Time }
 
-func (c counting) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq2[lease.WatchUpdate, error] {
+func (c tickingWatcher) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq2[lease.WatchUpdate, error] {
 	return func(yield func(lease.WatchUpdate, error) bool) {
 		next := req.After.Index
 		if next == 0 && !yield(lease.WatchUpdate{Reset: true, Synced: true, Position: lease.Position{ClusterID: "c", Index: 1}}, nil) {
@@ -40,35 +40,35 @@ func (c counting) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq2[l
 
 func TestWatchersRecordEachEventOnce(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		recorder, store := history.NewRecorder(nil), counting{time.Now()}
+		recorder, store := history.NewRecorder(nil), tickingWatcher{time.Now()}
 		watchers := workload.StartWatchers(workload.WatchOptions{
 			Seed: 3, Any: store, Now: sinceNow(), Sink: recorder,
 			Endpoints: []workload.WatchEndpoint{{Node: "n1", Watcher: store}, {Node: "n2", Watcher: store}},
 		})
 		time.Sleep(30 * time.Second)
 		watchers.Finish(t.Context(), 40)
-		entry, seqs, nodes := map[string]uint64{}, map[string]int{}, map[string]bool{}
+		lastIndex, seqs, nodes := map[string]uint64{}, map[string]int{}, map[string]bool{}
 		for _, w := range recorder.Run().Watched {
 			if seqs[w.Watcher]++; w.Seq != seqs[w.Watcher] {
 				t.Fatalf("%+v is out of order", w)
 			}
 			if w.Mark == history.WatchReset {
-				entry[w.Watcher] = w.Index
+				lastIndex[w.Watcher] = w.Index
 			}
 			if w.Mark == history.WatchEvent {
-				if w.Index != entry[w.Watcher]+1 {
-					t.Fatalf("%+v comes after %d", w, entry[w.Watcher])
+				if w.Index != lastIndex[w.Watcher]+1 {
+					t.Fatalf("event = %+v, want the index after %d", w, lastIndex[w.Watcher])
 				}
-				entry[w.Watcher], nodes[w.Node] = w.Index, true
+				lastIndex[w.Watcher], nodes[w.Node] = w.Index, true
 			}
 		}
-		for watcher, last := range entry {
+		for watcher, last := range lastIndex {
 			if last < 40 {
 				t.Errorf("%s reached index %d, want 40", watcher, last)
 			}
 		}
-		if len(entry) != 3 || !nodes["n1"] || !nodes["n2"] {
-			t.Errorf("watchers = %v, nodes = %v, want 3 watchers and both nodes", entry, nodes)
+		if len(lastIndex) != 3 || !nodes["n1"] || !nodes["n2"] {
+			t.Errorf("watchers = %v, nodes = %v, want 3 watchers and both nodes", lastIndex, nodes)
 		}
 	})
 }

@@ -20,7 +20,7 @@ func TestMinimums(t *testing.T) {
 		"empty":       {"", "the profile is empty"},
 	} {
 		if err := run(strings.NewReader("mode: set\n"+c.profile), io.Discard); fmt.Sprint(err) != c.want {
-			t.Errorf("%s: got %v, want %s", name, err, c.want)
+			t.Errorf("%s: run() = %v, want %s", name, err, c.want)
 		}
 	}
 }
