@@ -114,11 +114,11 @@ func (s lateGrant) Acquire(ctx context.Context, req lease.AcquireRequest) (lease
 func TestAtLeastToleratesDriftDuringALateResponse(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		store := lateGrant{w.memory, func() {
-			w.pass(59 * time.Minute)
+			w.advanceClocks(59 * time.Minute)
 			w.clock.Advance(time.Minute) // the store's clock is 1.7% faster
-			w.hold("b", w.replica())
+			w.hold("b", w.replicaClock())
 		}}
-		h := newHolder(t, store, holder.Config{Owner: "a", TTL: ttl, Clock: w.replica()})
+		h := newHolder(t, store, holder.Config{Owner: "a", TTL: ttl, Clock: w.replicaClock()})
 		_, err := h.Acquire(t.Context(), testKey, holder.WithAtLeast(time.Hour))
 		wantCode(t, "acquire of a key that b holds", err, lease.CodeLost)
 	})

@@ -36,7 +36,7 @@ func (s futureSentAtStore) Acquire(ctx context.Context, req lease.AcquireRequest
 
 func TestFutureSentAtIsIgnored(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
-		h := newHolder(t, futureSentAtStore{w.memory}, holder.Config{Owner: "r1", TTL: ttl, Margin: margin, Clock: w.replica()})
+		h := newHolder(t, futureSentAtStore{w.memory}, holder.Config{Owner: "r1", TTL: ttl, Margin: margin, Clock: w.replicaClock()})
 		assert.Equal(t, window, acquire(t, h, testKey).Remaining(), "remaining")
 	})
 }

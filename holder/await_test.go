@@ -49,7 +49,7 @@ func TestCloseCancelsPendingAcquires(t *testing.T) {
 		h.Close()
 		for range 2 {
 			if err := <-ended; err == nil || !strings.Contains(err.Error(), "closed") {
-				t.Errorf("unexpected error: %v", err)
+				t.Errorf("acquire during Close = %v, want an error that the holder is closed", err)
 			}
 		}
 	})
@@ -105,7 +105,7 @@ func TestAwaitEndsWithItsContext(t *testing.T) {
 		_, err := w.holder("r2", lease.NewSystemClock()).Await(ctx, testKey)
 		wantCode(t, "await", err, lease.CodeHeld)
 		if !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("unexpected error: %v", err)
+			t.Errorf("Await = %v, want DeadlineExceeded", err)
 		}
 	})
 }
@@ -145,7 +145,7 @@ func TestAcquireHonoursRetryAfter(t *testing.T) {
 		w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{Err: limited})
 		_, err := h.Acquire(t.Context(), testKey)
 		if took := time.Since(began); err != nil || took < time.Minute || took > 90*time.Second {
-			t.Errorf("got %v after %v", err, took)
+			t.Errorf("Acquire = %v after %v, want success after 60s to 90s", err, took)
 		}
 		w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{Err: lease.KeepUnknown(lease.ErrOutcomeUnknown, limited)})
 		w.faulty.FailAll(leasetest.Acquire, leasetest.Fault{Err: limited})

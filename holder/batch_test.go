@@ -44,13 +44,13 @@ func TestManyLeasesUseFewResources(t *testing.T) {
 			_, err := stored.Acquire(t.Context(), lease.AcquireRequest{Key: l.Key(), Owner: "r1", TTL: ttl, RequestID: l.Key()})
 			require.NoError(t, err, "acquire")
 		}
-		each := (int(after-before) - int(heapInUse()-after)) / n
-		more := runtime.NumGoroutine() - goroutines
+		bytesPerLease := (int(after-before) - int(heapInUse()-after)) / n
+		extraGoroutines := runtime.NumGoroutine() - goroutines
 		requests := h.Stats().Requests
 		time.Sleep(seconds * time.Second)
 		rate := float64(h.Stats().Requests-requests) / seconds
-		t.Logf("%d leases: %.1f requests/s, about %d bytes each, %d extra goroutines", n, rate, each, more)
-		if rate > 6 || each > 1000 || more > 0 {
+		t.Logf("%d leases: %.1f requests/s, about %d bytes each, %d extra goroutines", n, rate, bytesPerLease, extraGoroutines)
+		if rate > 6 || bytesPerLease > 1000 || extraGoroutines > 0 {
 			t.Errorf("want at most 6 requests/s, 1000 bytes per lease and no extra goroutines")
 		}
 		for _, l := range leases {
@@ -131,16 +131,16 @@ func TestRenewalsAreBatched(t *testing.T) {
 		acquireMany(t, h, n)
 		time.Sleep(3 * ttl)
 		h.Close()
-		total, most := 0, 0
+		total, largest := 0, 0
 		for _, size := range store.sizes {
-			total, most = total+size, max(most, size)
+			total, largest = total+size, max(largest, size)
 		}
-		if most > lease.MaxBatchRenew || total < 8*n || len(store.sizes) > 100 {
-			t.Errorf("%d renewals in %d batches of at most %d", total, len(store.sizes), most)
+		if largest > lease.MaxBatchRenew || total < 8*n || len(store.sizes) > 100 {
+			t.Errorf("%d renewals in %d batches of at most %d, want 8 or more per lease in at most 100 batches within MaxBatchRenew", total, len(store.sizes), largest)
 		}
 		assert.False(t, store.overlap, "concurrent requests for one lease")
 		if stats := h.Stats(); int(stats.Renewed) < total || stats.Failed != 0 {
-			t.Errorf("%+v", stats)
+			t.Errorf("Stats() = %+v, want at least %d renewals and no failures", stats, total)
 		}
 	})
 }
@@ -165,17 +165,17 @@ func TestBatchLossAffectsOnlyOneLease(t *testing.T) {
 		store.mu.Unlock()
 		time.Sleep(window + time.Second)
 		for i, l := range leases {
-			wanted := "<nil>"
+			want := "<nil>"
 			switch i {
 			case 7:
-				wanted = "lease_lost, superseded"
+				want = "lease_lost, superseded"
 			case 8:
 				if l.Held() || l.Remaining() != 0 {
 					continue // it may have been renewed outside a batch
 				}
-				wanted = "lease_expired_locally, unreachable"
+				want = "lease_expired_locally, unreachable"
 			}
-			assert.Equal(t, wanted, fence(l.Check()), l.Key())
+			assert.Equal(t, want, fence(l.Check()), l.Key())
 		}
 	})
 }

@@ -17,7 +17,7 @@ func TestClockIsBootTime(t *testing.T) {
 		before := bootTime(t)
 		reading := clock.Monotonic()
 		if after := bootTime(t); reading < before || reading > after {
-			t.Fatalf("%v is not between %v and %v", reading, before, after)
+			t.Fatalf("Monotonic() = %v, want between %v and %v", reading, before, after)
 		}
 	}
 	if d := time.Since(clock.Wall()); d < 0 || d > time.Minute {

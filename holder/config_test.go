@@ -30,7 +30,7 @@ func TestInvalidInputIsRejectedLocally(t *testing.T) {
 			"unknown renewal":      {func(c *holder.Config) { c.Renewal = holder.Manual + 1 }, "renewal"},
 			"empty attribute name": {func(c *holder.Config) { c.Attributes = map[string]string{"": "x"} }, "attributes"},
 		} {
-			config := holder.Config{Owner: "r1", TTL: ttl, Margin: margin, Clock: w.replica()}
+			config := holder.Config{Owner: "r1", TTL: ttl, Margin: margin, Clock: w.replicaClock()}
 			c.change(&config)
 			_, err := holder.New(w.faulty, config)
 			wantCode(t, name, err, lease.CodeInvalid)
@@ -38,7 +38,7 @@ func TestInvalidInputIsRejectedLocally(t *testing.T) {
 				t.Errorf("%s: %v does not name %s", name, err, c.want)
 			}
 		}
-		_, err := w.holder("r1", w.replica()).Acquire(t.Context(), "a\nb")
+		_, err := w.holder("r1", w.replicaClock()).Acquire(t.Context(), "a\nb")
 		wantCode(t, "a bad key", err, lease.CodeInvalid)
 		assert.Zero(t, w.faulty.MaxInFlight(), "requests")
 	})
@@ -47,21 +47,21 @@ func TestInvalidInputIsRejectedLocally(t *testing.T) {
 func TestConfigReportsEveryProblem(t *testing.T) {
 	_, err := holder.New(nil, holder.Config{Owner: " ", TTL: ttl, Margin: ttl})
 	if err == nil || !strings.Contains(err.Error(), "owner") || !strings.Contains(err.Error(), "margin") {
-		t.Errorf("unexpected error: %v", err)
+		t.Errorf("New = %v, want errors for both owner and margin", err)
 	}
 }
 
 func TestMarginDefaultsToFifthOfTTL(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
-		l := acquire(t, w.holder("r1", w.replica(), func(c *holder.Config) { c.Margin = 0 }), testKey)
+		l := acquire(t, w.holder("r1", w.replicaClock(), func(c *holder.Config) { c.Margin = 0 }), testKey)
 		assert.Equal(t, ttl*4/5, l.Remaining(), "remaining")
 	})
 }
 
 func TestErrorCodes(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
-		l := w.hold("r1", w.replica())
-		_, err := w.holder("r2", w.replica()).Acquire(t.Context(), testKey)
+		l := w.hold("r1", w.replicaClock())
+		_, err := w.holder("r2", w.replicaClock()).Acquire(t.Context(), testKey)
 		assert.EqualValues(t, "LEASE_HELD", lease.CodeOf(err), "held")
 		w.faulty.Partition()
 		assert.EqualValues(t, "UNAVAILABLE", lease.CodeOf(l.Renew(t.Context())), "unavailable")
@@ -78,7 +78,7 @@ func TestErrorCodes(t *testing.T) {
 
 func TestConfigDefaults(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
-		config := holder.Config{Clock: w.replica()}
+		config := holder.Config{Clock: w.replicaClock()}
 		h := newHolder(t, w.memory, config)
 		assert.Equal(t, 8*time.Second, acquire(t, h, testKey).Remaining(), "time to the deadline")
 		assert.Equal(t, 10*time.Second, w.record().Remaining, "TTL")

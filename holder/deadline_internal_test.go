@@ -38,16 +38,16 @@ func TestRenewalIntervalIsThirdOfTTL(t *testing.T) {
 
 func TestRetryDelayShrinksNearDeadline(t *testing.T) {
 	terms := timing{ttl: 10 * time.Second, margin: 2 * time.Second}
-	pause := terms.retryDelay(8 * time.Second)
+	delay := terms.retryDelay(8 * time.Second)
 	for left := 8 * time.Second; left > 0; left -= 10 * time.Millisecond {
 		next := terms.retryDelay(left)
-		if next > pause || next < minRetryDelay {
-			t.Fatalf("retryDelay(%v) = %v, want between minRetryDelay and %v", left, next, pause)
+		if next > delay || next < minRetryDelay {
+			t.Fatalf("retryDelay(%v) = %v, want between minRetryDelay and %v", left, next, delay)
 		}
-		pause = next
+		delay = next
 	}
-	if pause != minRetryDelay {
-		t.Errorf("final delay = %v, want minRetryDelay", pause)
+	if delay != minRetryDelay {
+		t.Errorf("final delay = %v, want minRetryDelay", delay)
 	}
 }
 
@@ -59,7 +59,7 @@ func TestTimeLeftForRenewal(t *testing.T) {
 		10 * time.Second: 8 * time.Second, time.Hour: 8 * time.Second,
 	} {
 		if got := terms.left(10*time.Second, now); got != want {
-			t.Errorf("at %v: %v, want %v", now, got, want)
+			t.Errorf("left at %v = %v, want %v", now, got, want)
 		}
 	}
 }

@@ -89,19 +89,19 @@ func ExampleHolder_shards() {
 	// Each replica acquires free keys, up to its share.
 	const shards, share = 16, 8
 	for _, h := range replicas {
-		var mine []*holder.Lease
-		for shard := 0; shard < shards && len(mine) < share; shard++ {
+		var owned []*holder.Lease
+		for shard := 0; shard < shards && len(owned) < share; shard++ {
 			l, err := h.Acquire(ctx, fmt.Sprintf("shards/%02d", shard))
 			switch lease.CodeOf(err) {
 			case lease.CodeHeld:
 				continue
 			case "":
-				mine = append(mine, l)
+				owned = append(owned, l)
 			default:
 				panic(err)
 			}
 		}
-		fmt.Println("from", mine[0].Key(), "to", mine[len(mine)-1].Key())
+		fmt.Println("from", owned[0].Key(), "to", owned[len(owned)-1].Key())
 	}
 	// Output:
 	// from shards/00 to shards/07

@@ -58,8 +58,8 @@ func withLiveHarness(t *testing.T, test func(t *testing.T, w *harness)) {
 	})
 }
 
-// replica returns the clock of another replica.
-func (w *harness) replica() *leasetest.ManualClock {
+// replicaClock returns the clock of another replica.
+func (w *harness) replicaClock() *leasetest.ManualClock {
 	clock := leasetest.NewManualClock(time.Now())
 	clock.Advance(5 * time.Second) // clocks have unrelated origins
 	w.clocks = append(w.clocks, clock)
@@ -69,10 +69,10 @@ func (w *harness) replica() *leasetest.ManualClock {
 // advance waits until all goroutines are blocked, and then advances every clock by d.
 func (w *harness) advance(d time.Duration) {
 	synctest.Wait()
-	w.pass(d)
+	w.advanceClocks(d)
 }
 
-func (w *harness) pass(d time.Duration) {
+func (w *harness) advanceClocks(d time.Duration) {
 	w.clock.Advance(d)
 	for _, clock := range w.clocks {
 		clock.Advance(d)

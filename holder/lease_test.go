@@ -17,7 +17,7 @@ import (
 
 func TestLeaseIsHeldUntilDeadline(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
-		l := w.hold("r1", w.replica())
+		l := w.hold("r1", w.replicaClock())
 		assert.EqualValues(t, 1, l.Epoch(), "epoch")
 		assert.Equal(t, window, l.Remaining(), "remaining")
 		w.advance(window - 1)
@@ -36,7 +36,7 @@ func TestLeaseIsHeldUntilDeadline(t *testing.T) {
 
 func TestRenewExtendsDeadlineAndKeepsEpoch(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
-		l := w.hold("r1", w.replica())
+		l := w.hold("r1", w.replicaClock())
 		w.advance(3 * time.Second)
 		require.NoError(t, l.Renew(t.Context()))
 		assert.EqualValues(t, 1, l.Epoch(), "epoch")
@@ -47,7 +47,7 @@ func TestRenewExtendsDeadlineAndKeepsEpoch(t *testing.T) {
 
 func TestOutageFencesAtDeadlineAndRenewResumes(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
-		l := w.hold("r1", w.replica())
+		l := w.hold("r1", w.replicaClock())
 		first := l.Context()
 		w.advance(5 * time.Second)
 		w.faulty.Partition()
@@ -68,7 +68,7 @@ func TestOutageFencesAtDeadlineAndRenewResumes(t *testing.T) {
 
 func TestRenewAfterExpiryLosesLeasePermanently(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
-		l := w.hold("r1", w.replica())
+		l := w.hold("r1", w.replicaClock())
 		w.faulty.Partition()
 		w.advance(ttl + 500*time.Millisecond)
 		w.faulty.Heal()
@@ -85,15 +85,15 @@ func TestRenewAfterExpiryLosesLeasePermanently(t *testing.T) {
 
 func TestTakeoverAfterExpiry(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
-		a := w.hold("r1", w.replica())
+		a := w.hold("r1", w.replicaClock())
 		w.advance(ttl + 1)
-		b := w.hold("r2", w.replica())
+		b := w.hold("r2", w.replicaClock())
 		assert.EqualValues(t, 2, b.Epoch(), "next owner's epoch")
 		assert.Equal(t, "lease_expired_locally, expired", fence(a.Check()), "former owner")
 		wantCode(t, "former owner's renewal", a.Renew(t.Context()), lease.CodeLost)
 		assert.Equal(t, "lease_lost, superseded", fence(a.Check()), "former owner")
 		require.NoError(t, b.Check(), "next owner")
-		_, err := w.holder("r3", w.replica()).Acquire(t.Context(), testKey)
+		_, err := w.holder("r3", w.replicaClock()).Acquire(t.Context(), testKey)
 		held, ok := errors.AsType[*lease.HeldError](err)
 		if !ok || held.Record.Owner != "r2" || held.Record.Epoch != 2 {
 			t.Errorf("third Acquire = %v, want held by r2 at epoch 2", err)
@@ -106,7 +106,7 @@ func TestFrozenClockMissesTakeoverUntilRenew(t *testing.T) {
 		frozen := leasetest.NewManualClock(time.Now())
 		a := w.hold("r1", frozen)
 		w.advance(ttl + 1)
-		assert.EqualValues(t, 2, w.hold("r2", w.replica()).Epoch(), "next owner's epoch")
+		assert.EqualValues(t, 2, w.hold("r2", w.replicaClock()).Epoch(), "next owner's epoch")
 		assert.True(t, a.Held(), "held on the frozen clock")
 		wantCode(t, "former owner's renewal", a.Renew(t.Context()), lease.CodeLost)
 		assert.Equal(t, "lease_lost, superseded", fence(a.Check()), "after the renewal")
@@ -115,13 +115,13 @@ func TestFrozenClockMissesTakeoverUntilRenew(t *testing.T) {
 
 func TestReleaseFencesFirstAndIsIdempotent(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
-		a := w.hold("r1", w.replica())
+		a := w.hold("r1", w.replicaClock())
 		work := a.Context()
 		require.NoError(t, a.Release(t.Context()))
 		assert.Equal(t, "lease_released, released", fence(a.Check()), "check")
 		assert.Equal(t, "lease_released, released", fence(context.Cause(work)), "context")
 		assert.Equal(t, "lease_released, released", fence(context.Cause(a.Context())), "a later context")
-		b := w.hold("r2", w.replica())
+		b := w.hold("r2", w.replicaClock())
 		assert.EqualValues(t, 2, b.Epoch(), "next owner's epoch")
 		require.NoError(t, a.Release(t.Context()), "release again")
 		assert.Equal(t, "lease_released, released", fence(a.Renew(t.Context())), "renew")
@@ -133,7 +133,7 @@ func TestReleaseFencesFirstAndIsIdempotent(t *testing.T) {
 func TestReleaseDuringOutageFencesAndCanBeRetried(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		var changes recorder
-		a := acquire(t, w.holder("r1", w.replica(), changes.states), testKey)
+		a := acquire(t, w.holder("r1", w.replicaClock(), changes.states), testKey)
 		w.faulty.Partition()
 		wantCode(t, "release", a.Release(t.Context()), lease.CodeUnavailable)
 		assert.Equal(t, "lease_released, released", fence(a.Check()), "check")
@@ -141,10 +141,10 @@ func TestReleaseDuringOutageFencesAndCanBeRetried(t *testing.T) {
 		assert.Equal(t, "lease_released, released", fence(a.Renew(t.Context())), "renew")
 		assert.Equal(t, "lease_released, released", fence(a.Forget(t.Context())), "forget")
 		assert.Zero(t, w.faulty.Calls(leasetest.Renew)+w.faulty.Calls(leasetest.Forget), "requests sent")
-		_, err := w.holder("r2", w.replica()).Acquire(t.Context(), testKey)
+		_, err := w.holder("r2", w.replicaClock()).Acquire(t.Context(), testKey)
 		wantCode(t, "next owner", err, lease.CodeHeld)
 		require.NoError(t, a.Release(t.Context()), "release again")
-		assert.EqualValues(t, 2, w.hold("r2", w.replica()).Epoch(), "next owner's epoch")
+		assert.EqualValues(t, 2, w.hold("r2", w.replicaClock()).Epoch(), "next owner's epoch")
 		calls := w.faulty.Calls(leasetest.Release)
 		require.NoError(t, a.Release(t.Context()), "release once more")
 		assert.Zero(t, w.faulty.Calls(leasetest.Release)-calls, "requests sent")
@@ -155,12 +155,12 @@ func TestReleaseDuringOutageFencesAndCanBeRetried(t *testing.T) {
 
 func TestFailedReleaseLeavesLeaseToExpire(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
-		a := w.hold("r1", w.replica())
+		a := w.hold("r1", w.replicaClock())
 		w.faulty.Partition()
 		wantCode(t, "release", a.Release(t.Context()), lease.CodeUnavailable)
 		w.faulty.Heal()
 		w.advance(ttl)
-		assert.EqualValues(t, 2, w.hold("r2", w.replica()).Epoch(), "next owner's epoch")
+		assert.EqualValues(t, 2, w.hold("r2", w.replicaClock()).Epoch(), "next owner's epoch")
 		require.NoError(t, a.Release(t.Context()), "release after a takeover")
 		assert.Equal(t, "acquire:1 acquire:2", history(t, w.memory, testKey), "history")
 	})
@@ -169,7 +169,7 @@ func TestFailedReleaseLeavesLeaseToExpire(t *testing.T) {
 func TestGrantReceivedAfterDeadlineIsReleased(t *testing.T) {
 	for _, late := range []time.Duration{window, ttl, ttl + time.Second} {
 		withHarness(t, func(t *testing.T, w *harness) {
-			slow := w.replica()
+			slow := w.replicaClock()
 			w.faulty.AfterAcquire(func(lease.Result) { slow.Advance(late) })
 			var changes recorder
 			h := w.holder("r1", slow, changes.states)
@@ -180,14 +180,14 @@ func TestGrantReceivedAfterDeadlineIsReleased(t *testing.T) {
 			assert.Equal(t, "acquire:1 release:1", history(t, w.memory, testKey), "history")
 			assert.Zero(t, h.Stats().Leases, "leases")
 			w.faulty.AfterAcquire(nil)
-			assert.EqualValues(t, 2, w.hold("r2", w.replica()).Epoch(), "next owner's epoch")
+			assert.EqualValues(t, 2, w.hold("r2", w.replicaClock()).Epoch(), "next owner's epoch")
 		})
 	}
 }
 
 func TestGrantWithTimeLeftIsKept(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
-		slow := w.replica()
+		slow := w.replicaClock()
 		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{Err: lease.ErrUnavailable}) // a renewal would change Remaining
 		w.faulty.AfterAcquire(func(lease.Result) { slow.Advance(window - 1) })
 		assert.EqualValues(t, 1, w.hold("r1", slow).Remaining(), "remaining")
@@ -196,7 +196,7 @@ func TestGrantWithTimeLeftIsKept(t *testing.T) {
 
 func TestForgetNeedsAHeldLeaseAndRaisesTheFloor(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
-		l := w.hold("r1", w.replica())
+		l := w.hold("r1", w.replicaClock())
 		assert.Zero(t, l.ForgottenAtEpoch(), "floor before")
 		require.NoError(t, l.Forget(t.Context()))
 		assert.EqualValues(t, 1, l.ForgottenAtEpoch(), "floor")
@@ -207,7 +207,7 @@ func TestForgetNeedsAHeldLeaseAndRaisesTheFloor(t *testing.T) {
 		assert.Equal(t, "lease_expired_locally, expired", fence(l.Forget(t.Context())), "a fenced holder")
 		assert.Zero(t, w.faulty.Calls(leasetest.Forget)-calls, "requests sent")
 		w.advance(margin + 1)
-		next := w.hold("r2", w.replica())
+		next := w.hold("r2", w.replicaClock())
 		assert.EqualValues(t, 2, next.Epoch(), "next owner's epoch")
 		assert.EqualValues(t, 1, next.ForgottenAtEpoch(), "next owner's floor")
 		assert.EqualValues(t, 1, w.record().Record.ForgottenAtEpoch, "floor at the store")
@@ -237,7 +237,7 @@ func TestForgetDetectsLostLease(t *testing.T) {
 
 func TestContextOfFencedLeaseIsCanceled(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
-		l := w.hold("r1", w.replica())
+		l := w.hold("r1", w.replicaClock())
 		w.advance(window)
 		assert.Equal(t, "lease_expired_locally, expired", fence(context.Cause(l.Context())), "context created after the fence")
 	})
@@ -246,7 +246,7 @@ func TestContextOfFencedLeaseIsCanceled(t *testing.T) {
 func TestLeaseKeyOwnerAndAttributes(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		attributes := map[string]string{"addr": "10.0.0.7:80"}
-		l := acquire(t, w.holder("r1", w.replica(), func(c *holder.Config) { c.Attributes = attributes }), testKey)
+		l := acquire(t, w.holder("r1", w.replicaClock(), func(c *holder.Config) { c.Attributes = attributes }), testKey)
 		assert.Equal(t, testKey+" of r1", l.Key()+" of "+l.Owner(), "key and owner")
 		assert.Equal(t, "10.0.0.7:80", w.record().Record.Attributes["addr"], "attributes at the store")
 	})
@@ -254,7 +254,7 @@ func TestLeaseKeyOwnerAndAttributes(t *testing.T) {
 
 func TestRenewIgnoresResponseForAnotherGrant(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
-		h := newHolder(t, foreignRecordStore{w.memory}, holder.Config{Owner: "r1", TTL: ttl, Margin: margin, Clock: w.replica()})
+		h := newHolder(t, foreignRecordStore{w.memory}, holder.Config{Owner: "r1", TTL: ttl, Margin: margin, Clock: w.replicaClock()})
 		l := acquire(t, h, testKey)
 		w.advance(time.Second)
 		wantCode(t, "renew", l.Renew(t.Context()), lease.CodeOutcomeUnknown)

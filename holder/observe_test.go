@@ -100,7 +100,7 @@ func TestStatsCountLeaseEvents(t *testing.T) {
 		time.Sleep(ttl)
 		got := h.Stats()
 		if got.Failed == 0 || got.Renewed == 0 || got.Requests < got.Failed+got.Renewed+3 {
-			t.Errorf("%+v", got)
+			t.Errorf("Stats() = %+v, want failures and renewals, all counted as requests", got)
 		}
 		got.Failed, got.Renewed, got.Requests = 0, 0, 0
 		assert.Equal(t, holder.Stats{Acquired: 2, Releasing: 1, Released: 1, Fenced: 2, Resumed: 1, Lost: 1}, got, "stats")

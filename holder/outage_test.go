@@ -24,8 +24,8 @@ func TestSlowRenewalIsMeasuredFromRequest(t *testing.T) {
 		for range 3 {
 			start := time.Now()
 			require.NoError(t, l.Renew(t.Context()))
-			if left, most := l.Remaining(), 4*time.Second-time.Since(start); left > most {
-				t.Fatalf("%v left %v after sending", left, time.Since(start))
+			if left, limit := l.Remaining(), 4*time.Second-time.Since(start); left > limit {
+				t.Fatalf("Remaining() = %v at %v after sending, want at most %v", left, time.Since(start), limit)
 			}
 		}
 	})
@@ -49,7 +49,7 @@ func TestRenewalsSlowerThanTTLFenceAtDeadline(t *testing.T) {
 
 func TestRenewalResponseAfterItsDeadlineDoesNotResume(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
-		clock := w.replica()
+		clock := w.replicaClock()
 		l := w.hold("r1", clock)
 		w.advance(time.Second)
 		w.faulty.FailNext(leasetest.Renew, leasetest.Fault{DelayAfter: time.Millisecond})
@@ -158,7 +158,7 @@ func TestFenceIsReportedOnceAtDeadline(t *testing.T) {
 		time.Sleep(time.Hour)
 		for _, signal := range []string{"lease_expired_locally, unreachable after 8s", "cancelled"} {
 			if strings.Count(signals.String(), signal) != 1 || len(signals.lines) != 2 {
-				t.Errorf("signals: %s", &signals)
+				t.Errorf("signals = %s, want two, with %q once", &signals, signal)
 			}
 		}
 	})
@@ -166,7 +166,7 @@ func TestFenceIsReportedOnceAtDeadline(t *testing.T) {
 
 func TestFenceNamesTheLastRejection(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
-		l := w.hold("r1", w.replica())
+		l := w.hold("r1", w.replicaClock())
 		rejection := &lease.InvalidError{Field: "ttl_ms", Problem: "is too long", Limit: "shorter"}
 		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{Err: rejection})
 		wantCode(t, "renew", l.Renew(t.Context()), lease.CodeInvalid)
@@ -207,13 +207,13 @@ func TestFenceCauses(t *testing.T) {
 		}, "lease_lost, expired"},
 		"taken over": {func(w *harness, l *holder.Lease) {
 			w.advance(ttl)
-			w.hold("r2", w.replica())
+			w.hold("r2", w.replicaClock())
 			renew(w, l)
 		}, "lease_lost, superseded"},
 		"released": {func(w *harness, l *holder.Lease) { _ = l.Release(w.t.Context()) }, "lease_released, released"},
 	} {
 		withHarness(t, func(t *testing.T, w *harness) {
-			l := w.hold("r1", w.replica())
+			l := w.hold("r1", w.replicaClock())
 			work := l.Context()
 			c.inject(w, l)
 			assert.Equal(t, c.want, fence(l.Check()), name)

@@ -64,7 +64,7 @@ func TestOutageDoesNotSynchroniseHolders(t *testing.T) {
 			before := w.faulty.Calls(leasetest.Renew)
 			time.Sleep(ttl / 20)
 			if n := w.faulty.Calls(leasetest.Renew) - before; n > holders/2 {
-				t.Errorf("%d of %d holders renew together", n, holders)
+				t.Errorf("%d of %d holders renew together, want at most half", n, holders)
 			}
 		}
 	})

@@ -20,16 +20,16 @@ import (
 var errWork = errors.New("the work failed")
 
 func TestRunReleasesWhenWorkReturns(t *testing.T) {
-	for _, wanted := range []error{nil, errWork} {
+	for _, wantErr := range []error{nil, errWork} {
 		withLiveHarness(t, func(t *testing.T, w *harness) {
 			h := w.holder("r1", lease.NewSystemClock())
 			err := h.Run(t.Context(), testKey, func(ctx context.Context, l *holder.Lease) error {
 				time.Sleep(time.Minute)
 				require.NoError(t, l.Check())
 				require.NoError(t, ctx.Err(), "context")
-				return wanted
+				return wantErr
 			})
-			assert.Equal(t, wanted, err, "result")
+			assert.Equal(t, wantErr, err, "result")
 			assert.Zero(t, w.record().Remaining, "remaining at the store")
 			assert.EqualValues(t, 1, w.record().Record.Epoch, "epoch")
 		})
@@ -198,7 +198,7 @@ func TestHardDeadlineFiresOnceAfterEviction(t *testing.T) {
 func TestHardDeadlineMovesWithTheLease(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
-		overdue := holder.WithHardDeadline(func(*holder.Lease) { t.Error("overdue") })
+		overdue := holder.WithHardDeadline(func(*holder.Lease) { t.Error("the hard deadline fired for a renewed or released lease") })
 		require.NoError(t, h.Run(t.Context(), testKey, func(context.Context, *holder.Lease) error { time.Sleep(10 * ttl); return nil }, overdue))
 		require.NoError(t, h.Run(t.Context(), testKey, func(_ context.Context, l *holder.Lease) error {
 			err := l.Release(t.Context())
@@ -213,7 +213,7 @@ func TestRunReacquiresOnlyLostLease(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		var changes recorder
 		h := w.holder("r1", lease.NewSystemClock(), changes.states)
-		var dead *holder.Lease
+		var previous *holder.Lease
 		runs := 0
 		require.NoError(t, h.Run(t.Context(), testKey, func(ctx context.Context, l *holder.Lease) error {
 			runs++
@@ -222,7 +222,7 @@ func TestRunReacquiresOnlyLostLease(t *testing.T) {
 			if runs == 4 {
 				return nil
 			}
-			dead = l
+			previous = l
 			w.faulty.Partition()
 			<-ctx.Done()
 			switch runs {
@@ -239,14 +239,14 @@ func TestRunReacquiresOnlyLostLease(t *testing.T) {
 		synctest.Wait()
 		assert.Equal(t, 4, runs, "runs")
 		assert.Equal(t, "held; fenced; held; fenced; lost; held; fenced; held; releasing; released", changes.String(), "changes")
-		assert.Equal(t, "lease_released, released", fence(dead.Renew(t.Context())), "the handle")
+		assert.Equal(t, "lease_released, released", fence(previous.Renew(t.Context())), "the handle")
 		assert.Equal(t, "acquire:1 acquire:2 release:2", strings.ReplaceAll(strings.ReplaceAll(history(t, w.memory, testKey), "renew:1 ", ""), "renew:2 ", ""), "history without renewals")
 	})
 }
 
 // The cluster clock pauses without a leader, so a lease can survive an outage of twice its TTL.
 func TestRunResumesAfterLongOutageWithPausedClock(t *testing.T) {
-	for name, begin := range map[string]func(*leasetest.Faulty){"partitioned": (*leasetest.Faulty).Partition, "hanging": (*leasetest.Faulty).Hang} {
+	for name, startOutage := range map[string]func(*leasetest.Faulty){"partitioned": (*leasetest.Faulty).Partition, "hanging": (*leasetest.Faulty).Hang} {
 		t.Run(name, func(t *testing.T) {
 			withHarness(t, func(t *testing.T, w *harness) { // the store's clock is paused
 				h := w.holder("r1", lease.NewSystemClock())
@@ -260,7 +260,7 @@ func TestRunResumesAfterLongOutageWithPausedClock(t *testing.T) {
 						}
 						return nil
 					}
-					begin(w.faulty)
+					startOutage(w.faulty)
 					<-ctx.Done()
 					time.AfterFunc(2*ttl, func() { healed = time.Now(); w.faulty.Heal() })
 					return context.Cause(ctx)
@@ -366,11 +366,11 @@ func TestRunReturnsAcquireError(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		w.hold("r0", lease.NewSystemClock())
 		h := w.holder("r1", lease.NewSystemClock())
-		never := func(context.Context, *holder.Lease) error { t.Error("the work ran without a lease"); return nil }
+		mustNotRun := func(context.Context, *holder.Lease) error { t.Error("the work ran without a lease"); return nil }
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		wantCode(t, "held by another", h.Run(ctx, testKey, never), lease.CodeHeld)
-		wantCode(t, "a bad key", h.Run(t.Context(), "", never), lease.CodeInvalid)
+		wantCode(t, "held by another", h.Run(ctx, testKey, mustNotRun), lease.CodeHeld)
+		wantCode(t, "a bad key", h.Run(t.Context(), "", mustNotRun), lease.CodeInvalid)
 	})
 }
 

@@ -35,12 +35,12 @@ func (r *resource) write(token uint64) bool {
 func TestPausedProcessIsFencedAtFirstCheck(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		var data resource
-		a := w.hold("r1", w.replica())
+		a := w.hold("r1", w.replicaClock())
 		work := a.Context()
 		assert.True(t, data.write(a.Epoch()), "the first write")
 		synctest.Wait()
-		w.pass(2 * ttl) // and no goroutine of the holder has run
-		b := w.hold("r2", w.replica())
+		w.advanceClocks(2 * ttl) // and no goroutine of the holder has run
+		b := w.hold("r2", w.replicaClock())
 		assert.True(t, data.write(b.Epoch()), "the new owner's write")
 		assert.Equal(t, "lease_expired_locally, expired", fence(a.Check()), "first check")
 		assert.Equal(t, "lease_expired_locally, expired", fence(context.Cause(work)), "context")
@@ -159,20 +159,20 @@ func TestAcquireTimeoutReportsWhetherOutcomeIsKnown(t *testing.T) {
 		_, err = h.Acquire(ctx, testKey)
 		wantCode(t, "sent once", err, lease.CodeOutcomeUnknown)
 		if !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, lease.ErrUnavailable) {
-			t.Errorf("unexpected error: %v", err)
+			t.Errorf("Acquire = %v, want DeadlineExceeded and not ErrUnavailable", err)
 		}
 	})
 }
 
 func TestHoldersWithSameOwnerExcludeEachOther(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
-		l := w.hold("r1", w.replica())
+		l := w.hold("r1", w.replicaClock())
 		for _, owner := range []string{"r1", "r1 ", "R1"} {
-			_, err := w.holder(owner, w.replica()).Acquire(t.Context(), testKey)
+			_, err := w.holder(owner, w.replicaClock()).Acquire(t.Context(), testKey)
 			wantCode(t, owner, err, lease.CodeHeld)
 		}
 		require.NoError(t, l.Release(t.Context()))
-		other := w.hold("r1", w.replica())
+		other := w.hold("r1", w.replicaClock())
 		assert.EqualValues(t, 2, other.Epoch(), "epoch")
 		require.NoError(t, l.Release(t.Context()), "former owner's second release")
 		require.NoError(t, other.Check(), "next owner")
@@ -181,7 +181,7 @@ func TestHoldersWithSameOwnerExcludeEachOther(t *testing.T) {
 
 func TestAcquireIsNotReentrant(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
-		h := w.holder("r1", w.replica())
+		h := w.holder("r1", w.replicaClock())
 		acquire(t, h, testKey)
 		_, err := h.Acquire(t.Context(), testKey)
 		wantCode(t, "acquire again", err, lease.CodeHeld)
@@ -230,10 +230,10 @@ func TestRepeatedTakeoversNeverOverlap(t *testing.T) {
 		}
 		wg.Wait()
 		cancel()
-		for i, now := range terms {
-			assert.Equal(t, uint64(i+1), now.epoch, "epoch")
-			if i > 0 && now.from < terms[i-1].to {
-				t.Errorf("epoch %d begins %v before epoch %d ends", now.epoch, terms[i-1].to-now.from, terms[i-1].epoch)
+		for i, current := range terms {
+			assert.Equal(t, uint64(i+1), current.epoch, "epoch")
+			if i > 0 && current.from < terms[i-1].to {
+				t.Errorf("epoch %d begins %v before epoch %d ends", current.epoch, terms[i-1].to-current.from, terms[i-1].epoch)
 			}
 		}
 	})
@@ -241,7 +241,7 @@ func TestRepeatedTakeoversNeverOverlap(t *testing.T) {
 
 func TestWallClockJumpHasNoEffect(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
-		clock := w.replica()
+		clock := w.replicaClock()
 		l := w.hold("r1", clock)
 		for _, years := range []int{1, -1} {
 			clock.SetWall(clock.Wall().AddDate(years, 0, 0))

@@ -51,7 +51,7 @@ func TestLeaseRequestsAreSerializedInCallOrder(t *testing.T) {
 
 func TestQueuedRenewIsNotSentAfterLoss(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
-		l := w.hold("r1", w.replica())
+		l := w.hold("r1", w.replicaClock())
 		w.advance(ttl)
 		w.faulty.FailNext(leasetest.Renew, leasetest.Fault{DelayBefore: 5 * time.Millisecond})
 		renew := func() error { return l.Renew(t.Context()) }
@@ -64,7 +64,7 @@ func TestQueuedRenewIsNotSentAfterLoss(t *testing.T) {
 
 func TestReleaseFencesWhileQueued(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
-		l := w.hold("r1", w.replica())
+		l := w.hold("r1", w.replicaClock())
 		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{DelayBefore: 5 * time.Millisecond})
 		errs := overlapping(t,
 			func() error { return l.Renew(t.Context()) },
@@ -78,7 +78,7 @@ func TestReleaseFencesWhileQueued(t *testing.T) {
 
 func TestQueuedRequestTimeoutDoesNotBlockNext(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
-		l := w.hold("r1", w.replica())
+		l := w.hold("r1", w.replicaClock())
 		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{DelayAfter: 100 * time.Millisecond})
 		short, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
 		defer cancel()
@@ -98,12 +98,12 @@ func TestQueuedRequestTimeoutDoesNotBlockNext(t *testing.T) {
 
 func TestQueuedForgetIsNotSentAfterDeadline(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
-		l := w.hold("r1", w.replica())
+		l := w.hold("r1", w.replicaClock())
 		w.faulty.FailNext(leasetest.Renew, leasetest.Fault{DelayBefore: time.Millisecond, Err: lease.ErrUnavailable})
 		errs := overlapping(t,
 			func() error { return l.Renew(t.Context()) },
 			func() error { return l.Forget(t.Context()) },
-			func() error { w.pass(window); return nil })
+			func() error { w.advanceClocks(window); return nil })
 		assert.Equal(t, "lease_expired_locally, unreachable", fence(errs[1]), "forget")
 		assert.Zero(t, w.faulty.Calls(leasetest.Forget), "requests")
 	})

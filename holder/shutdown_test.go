@@ -58,7 +58,7 @@ func TestShutdownReleasesInBatches(t *testing.T) {
 }
 
 func TestShutdownReportsUnreleasedLeases(t *testing.T) {
-	for name, begin := range map[string]func(*leasetest.Faulty){"partitioned": (*leasetest.Faulty).Partition, "hanging": (*leasetest.Faulty).Hang} {
+	for name, startOutage := range map[string]func(*leasetest.Faulty){"partitioned": (*leasetest.Faulty).Partition, "hanging": (*leasetest.Faulty).Hang} {
 		t.Run(name, func(t *testing.T) {
 			withLiveHarness(t, func(t *testing.T, w *harness) {
 				var log bytes.Buffer
@@ -66,19 +66,19 @@ func TestShutdownReportsUnreleasedLeases(t *testing.T) {
 				h := w.holder("r1", lease.NewSystemClock(), changes.states, func(c *holder.Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
 				acquireMany(t, h, 5)
 				time.Sleep(time.Second)
-				begin(w.faulty)
+				startOutage(w.faulty)
 				ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 				defer cancel()
 				start := time.Now()
 				err := h.Shutdown(ctx)
 				assert.Equal(t, 2*time.Second, time.Since(start), "took")
-				left, ok := errors.AsType[*holder.NotReleasedError](err)
-				if !ok || len(left.Leases) != 5 {
-					t.Fatalf("got %v", err)
+				unreleased, ok := errors.AsType[*holder.NotReleasedError](err)
+				if !ok || len(unreleased.Leases) != 5 {
+					t.Fatalf("Shutdown = %v, want 5 unreleased leases", err)
 				}
-				for _, l := range left.Leases {
+				for _, l := range unreleased.Leases {
 					if l.Epoch != 1 || !strings.HasPrefix(l.Key, "shard/") || lease.CodeOf(l.Err) == "" {
-						t.Errorf("%+v", l)
+						t.Errorf("unreleased lease = %+v, want a shard at epoch 1 with an error code", l)
 					}
 					assert.Equal(t, ttl-3*time.Second, l.Remaining, "remaining")
 				}
@@ -120,9 +120,9 @@ func TestShutdownRemainingIncludesUnacknowledgedRenewals(t *testing.T) {
 		w.faulty.Partition()
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
-		left, ok := errors.AsType[*holder.NotReleasedError](h.Shutdown(ctx))
-		if !ok || left.Leases[0].Remaining < w.record().Remaining {
-			t.Errorf("Shutdown = %v, want at least %v remaining", left, w.record().Remaining)
+		unreleased, ok := errors.AsType[*holder.NotReleasedError](h.Shutdown(ctx))
+		if !ok || unreleased.Leases[0].Remaining < w.record().Remaining {
+			t.Errorf("Shutdown = %v, want at least %v remaining", unreleased, w.record().Remaining)
 		}
 	})
 }
@@ -131,9 +131,9 @@ func TestShutdownRemainingIncludesUnacknowledgedRenewals(t *testing.T) {
 func TestShutdownWaitsForWork(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
-		const works = 50
-		results := make(chan error, works)
-		for i := range works {
+		const workers = 50
+		results := make(chan error, workers)
+		for i := range workers {
 			go func() {
 				results <- h.Run(t.Context(), fmt.Sprintf("run/%d", i), func(ctx context.Context, l *holder.Lease) error {
 					<-ctx.Done()
@@ -145,14 +145,14 @@ func TestShutdownWaitsForWork(t *testing.T) {
 		}
 		synctest.Wait()
 		acquireMany(t, h, 10)
-		time.AfterFunc(time.Second, func() { assert.Equal(t, works, w.heldInStore(), "held after idle leases are released") })
+		time.AfterFunc(time.Second, func() { assert.Equal(t, workers, w.heldInStore(), "held after idle leases are released") })
 		require.NoError(t, h.Shutdown(t.Context()))
-		for range works {
+		for range workers {
 			assert.Same(t, errWork, <-results, "run")
 		}
 		assert.Zero(t, w.heldInStore(), "held at the store")
-		if n := w.faulty.Calls(leasetest.BatchRelease) + w.faulty.Calls(leasetest.Release); n > 1+works {
-			t.Errorf("%d requests", n)
+		if n := w.faulty.Calls(leasetest.BatchRelease) + w.faulty.Calls(leasetest.Release); n > 1+workers {
+			t.Errorf("Shutdown sent %d release requests, want at most 1 + %d", n, workers)
 		}
 	})
 }
@@ -169,9 +169,9 @@ func TestShutdownDoesNotReleaseWhileWorkRuns(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		err := h.Shutdown(ctx)
-		left, ok := errors.AsType[*holder.NotReleasedError](err)
-		if !ok || len(left.Leases) != 1 || left.Leases[0].Key != testKey || !strings.Contains(err.Error(), "its work is still running") {
-			t.Errorf("unexpected error: %v", err)
+		unreleased, ok := errors.AsType[*holder.NotReleasedError](err)
+		if !ok || len(unreleased.Leases) != 1 || unreleased.Leases[0].Key != testKey || !strings.Contains(err.Error(), "its work is still running") {
+			t.Errorf("Shutdown = %v, want one lease unreleased because its work is running", err)
 		}
 		assert.Equal(t, "lease_released, released", fence(other.Check()), "the other")
 		assert.Equal(t, 1, w.heldInStore(), "held at the store")
@@ -198,24 +198,24 @@ func TestShutdownCancelsWaitingRun(t *testing.T) {
 
 // A grant that is in flight when Shutdown starts must be released unused.
 func TestShutdownWaitsForInFlightGrant(t *testing.T) {
-	const result, release = time.Second, time.Second // latencies
+	const responseDelay, releaseDelay = time.Second, time.Second // latencies
 	for _, c := range []struct {
-		name  string
-		time  time.Duration // Shutdown's timeout
-		fails error         // the release's error
-		takes time.Duration
-		why   string // part of the expected error, if any
+		name         string
+		time         time.Duration // Shutdown's timeout
+		releaseErr   error         // the release's error
+		wantDuration time.Duration
+		wantErr      string // part of the expected error, if any
 	}{
-		{"released", ttl, nil, result + release, ""},
-		{"release fails", ttl, lease.ErrUnavailable, result + 3*time.Second, lease.ErrUnavailable.Error()},
-		{"timeout during release", result + release/2, nil, result + release/2, "granted during shutdown"},
-		{"timeout before response", result / 2, nil, result / 2, lease.ErrOutcomeUnknown.Error()},
+		{"released", ttl, nil, responseDelay + releaseDelay, ""},
+		{"release fails", ttl, lease.ErrUnavailable, responseDelay + 3*time.Second, lease.ErrUnavailable.Error()},
+		{"timeout during release", responseDelay + releaseDelay/2, nil, responseDelay + releaseDelay/2, "granted during shutdown"},
+		{"timeout before response", responseDelay / 2, nil, responseDelay / 2, lease.ErrOutcomeUnknown.Error()},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			withLiveHarness(t, func(t *testing.T, w *harness) {
 				h := w.holder("r1", lease.NewSystemClock())
-				w.faulty.FailAll(leasetest.Release, leasetest.Fault{DelayBefore: release, Err: c.fails})
-				w.faulty.AfterAcquire(func(lease.Result) { time.Sleep(result) })
+				w.faulty.FailAll(leasetest.Release, leasetest.Fault{DelayBefore: releaseDelay, Err: c.releaseErr})
+				w.faulty.AfterAcquire(func(lease.Result) { time.Sleep(responseDelay) })
 				acquired := make(chan error, 1)
 				go func() { _, err := h.Acquire(t.Context(), testKey); acquired <- err }()
 				synctest.Wait()
@@ -223,17 +223,17 @@ func TestShutdownWaitsForInFlightGrant(t *testing.T) {
 				defer cancel()
 				start := time.Now()
 				err := h.Shutdown(ctx)
-				assert.Equal(t, c.takes, time.Since(start), "took")
-				left, notReleased := errors.AsType[*holder.NotReleasedError](err)
-				if (c.why == "") != (err == nil) || err != nil && !strings.Contains(err.Error(), c.why) {
-					t.Errorf("shut down: %v", err)
+				assert.Equal(t, c.wantDuration, time.Since(start), "took")
+				unreleased, notReleased := errors.AsType[*holder.NotReleasedError](err)
+				if (c.wantErr == "") != (err == nil) || err != nil && !strings.Contains(err.Error(), c.wantErr) {
+					t.Errorf("Shutdown = %v, want error text %q", err, c.wantErr)
 				}
-				assert.Equal(t, c.why != "" && c.time > result, notReleased, "a lease is left")
-				if notReleased && (len(left.Leases) != 1 || left.Leases[0].Epoch != 1 || left.Leases[0].Remaining != ttl-c.takes) {
+				assert.Equal(t, c.wantErr != "" && c.time > responseDelay, notReleased, "a lease is left")
+				if notReleased && (len(unreleased.Leases) != 1 || unreleased.Leases[0].Epoch != 1 || unreleased.Leases[0].Remaining != ttl-c.wantDuration) {
 					t.Errorf("wrong unreleased lease: %v", err)
 				}
 				wantCode(t, "acquire", <-acquired, lease.CodeUnavailable)
-				assert.Equal(t, c.fails == nil, w.record().Remaining == 0, "released in the store")
+				assert.Equal(t, c.releaseErr == nil, w.record().Remaining == 0, "released in the store")
 			})
 		})
 	}
@@ -286,8 +286,8 @@ func TestSecondShutdownWaitsForTheFirst(t *testing.T) {
 		acquireMany(t, h, 10)
 		w.faulty.Partition()
 		for _, err := range overlapping(t, func() error { return h.Shutdown(t.Context()) }, func() error { return h.Shutdown(t.Context()) }) {
-			if left, ok := errors.AsType[*holder.NotReleasedError](err); !ok || len(left.Leases) != 10 {
-				t.Errorf("in an outage: %v", err)
+			if unreleased, ok := errors.AsType[*holder.NotReleasedError](err); !ok || len(unreleased.Leases) != 10 {
+				t.Errorf("Shutdown in an outage = %v, want 10 unreleased leases", err)
 			}
 		}
 	})
@@ -316,8 +316,8 @@ func TestCloseReportsUnreleasedLeases(t *testing.T) {
 // The holder logs the first fence and the end of the outage.
 func TestOutageLogsAreAggregated(t *testing.T) {
 	for name, c := range map[string]struct {
-		outage time.Duration
-		over   string
+		outage  time.Duration
+		summary string
 	}{
 		"resumed": {window + margin/2, "level=INFO msg=\"no leases remain fenced\""},
 		"lost":    {2 * ttl, "level=WARN msg=\"no leases remain fenced\""},
@@ -337,9 +337,9 @@ func TestOutageLogsAreAggregated(t *testing.T) {
 				synctest.Wait()
 				stats, text := h.Stats(), log.String()
 				assert.Equal(t, uint64(leases), stats.Fenced, "fenced")
-				over := fmt.Sprintf("fenced=%d resumed=%d lost=%d abandoned=0", leases, stats.Resumed, stats.Lost)
-				if strings.Count(text, "msg=fenced") != 1 || strings.Count(text, c.over) != 1 || strings.Count(text, over) != 1 || strings.Count(text, "\n") > 5 {
-					t.Errorf("%d lines, want %q: %.2000s", strings.Count(text, "\n"), over, text)
+				summary := fmt.Sprintf("fenced=%d resumed=%d lost=%d abandoned=0", leases, stats.Resumed, stats.Lost)
+				if strings.Count(text, "msg=fenced") != 1 || strings.Count(text, c.summary) != 1 || strings.Count(text, summary) != 1 || strings.Count(text, "\n") > 5 {
+					t.Errorf("%d lines, want %q: %.2000s", strings.Count(text, "\n"), summary, text)
 				}
 			})
 		})

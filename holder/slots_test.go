@@ -43,7 +43,7 @@ func TestSimultaneousCallersFillTheSlots(t *testing.T) {
 		for range 3 {
 			wg.Go(func() {
 				if l, err := h.Acquire(t.Context(), testKey, holder.WithSlots(3)); err != nil || l.Epoch() != 1 {
-					t.Errorf("not the first grant of a slot: %v", err)
+					t.Errorf("Acquire = %v, want a slot at epoch 1", err)
 				}
 			})
 		}

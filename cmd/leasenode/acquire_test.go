@@ -83,7 +83,7 @@ func TestAcquireWaitsAfterLostGrantExpires(t *testing.T) {
 		got := i.run(args...)
 		assert.Equal(t, exitOK, got.code, "exit code")
 		if !strings.HasPrefix(got.stdout, "acquired k: epoch 2") {
-			t.Errorf("unexpected output: %s", got.stdout)
+			t.Errorf("acquire printed %q, want epoch 2", got.stdout)
 		}
 		time.Sleep(time.Second)
 		store.FailNext(leasetest.Acquire, leasetest.Fault{LoseResponse: true})
@@ -102,11 +102,11 @@ func TestUnknownOutcomeReportsRequestID(t *testing.T) {
 	require.NoError(t, json.Unmarshal([]byte(got.stdout), &failure))
 	id := failure.Error.RequestID
 	if id == "" || !strings.Contains(got.stderr, "--request-id "+id) {
-		t.Fatalf("unexpected result: %+v", got)
+		t.Fatalf("acquire = %+v, want the request ID on stdout and stderr", got)
 	}
 	again := i.run("acquire", "k", "--owner", "o", "--request-id", id)
 	if again.code != exitOK || !strings.HasPrefix(again.stdout, "acquired k: epoch 1,") || strings.Contains(again.stdout+again.stderr, id) {
-		t.Errorf("unexpected result: %+v", again)
+		t.Errorf("retried acquire = %+v, want epoch 1 without the request ID", again)
 	}
 }
 
@@ -194,7 +194,7 @@ func TestReleaseTo(t *testing.T) {
 		for _, bad := range []string{" ", strings.Repeat("o", 257)} {
 			got := i.run("release", "k", "--owner", "first", "--epoch", "1", "--owner-has-stopped", "--to", bad)
 			if got.code != exitUsage || !strings.Contains(got.stderr, "to ") || !strings.Contains(got.stderr, "256 bytes") {
-				t.Errorf("to %q: %+v", bad, got)
+				t.Errorf("release --to %q = %+v, want a usage error with the limit", bad, got)
 			}
 		}
 		waiting := map[string]chan outcome{}

@@ -71,7 +71,7 @@ func TestEmptyFlags(t *testing.T) {
 	seen := map[string]int{}
 	var visit func(cmd *cobra.Command)
 	visit = func(cmd *cobra.Command) {
-		each := func(f *pflag.Flag) {
+		checkFlag := func(f *pflag.Flag) {
 			if f.Name == "help" || f.Name == "version" || isUnused(f) || !cmd.Runnable() {
 				return
 			}
@@ -92,12 +92,12 @@ func TestEmptyFlags(t *testing.T) {
 			rejected := strings.Contains(got.stderr, "--"+f.Name+" is empty (unset variable?): ") ||
 				strings.Contains(got.stderr, `invalid argument "" for "`) && strings.Contains(got.stderr, "--"+f.Name+`" flag`)
 			if rejected == allowed {
-				t.Errorf("%v --%s=: %s", args, f.Name, got.stderr)
+				t.Errorf("%v --%s= printed %q, want an empty value allowed: %v", args, f.Name, got.stderr, allowed)
 			}
 		}
 		if cmd.Name() != "guard" && cmd.Name() != "completion" {
-			cmd.Flags().VisitAll(each)
-			cmd.InheritedFlags().VisitAll(each)
+			cmd.Flags().VisitAll(checkFlag)
+			cmd.InheritedFlags().VisitAll(checkFlag)
 		}
 		for _, sub := range cmd.Commands() {
 			visit(sub)

@@ -69,10 +69,10 @@ func TestAcquireOfHeldKeySuggestsWait(t *testing.T) {
 	i := invocation{cluster: fakeCluster{Store: store}}
 	i.run("acquire", "k", "--owner", "o", "--ttl", "2h")
 	if got := i.run("acquire", "k", "--owner", "p"); got.code != exitHeld || !strings.Contains(got.stderr, "--wait") {
-		t.Errorf("unexpected result: %+v", got)
+		t.Errorf("acquire = %+v, want exitHeld and a hint to use --wait", got)
 	}
 	if got := i.run("list", "--prefix", "x", "--held"); got.stdout != "no held keys found\n" {
-		t.Errorf("unexpected output: %s", got.stdout)
+		t.Errorf("list printed %q, want no held keys", got.stdout)
 	}
 }
 
@@ -81,7 +81,7 @@ func TestAcquireOfOwnKeySuggestsRenew(t *testing.T) {
 	i := invocation{cluster: fakeCluster{Store: store}}
 	i.run("acquire", "k", "--owner", "o")
 	if got := i.run("acquire", "k", "--owner", "o"); got.code != exitHeld || !strings.Contains(got.stderr, "leasenode renew k --owner o --epoch 1") {
-		t.Errorf("unexpected result: %+v", got)
+		t.Errorf("acquire = %+v, want exitHeld and a hint to renew", got)
 	}
 }
 

@@ -19,7 +19,7 @@ func TestAuditOutput(t *testing.T) {
 	run := func(args ...string) {
 		t.Helper()
 		if got := i.run(append([]string{"audit", "--file", path}, args...)...); got != (outcome{}) {
-			t.Fatalf("%q: %+v", args, got)
+			t.Fatalf("audit %q = %+v, want success without output", args, got)
 		}
 	}
 	i.run("acquire", "before", "--owner", "o")

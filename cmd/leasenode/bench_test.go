@@ -43,7 +43,7 @@ func TestBenchMeasuresEachOperation(t *testing.T) {
 		assert.Equal(t, benchOps[i], r.Op, "operation")
 		assert.Equal(t, uint64(50), r.Operations, r.Op)
 		if len(r.Errors) != 0 || r.OperationsPerSecond <= 0 || r.MaxMS < r.P99MS || r.P99MS < r.P50MS {
-			t.Errorf("unexpected result: %+v", r)
+			t.Errorf("bench result = %+v, want no errors, a positive rate and ordered percentiles", r)
 		}
 	}
 	for method, want := range map[leasetest.Method]int{
@@ -106,7 +106,7 @@ func TestBenchMeasuresHandoffs(t *testing.T) {
 		require.NoError(t, json.Unmarshal([]byte(got.stdout), &result))
 		assert.Equal(t, 5, result.Clients, "clients")
 		if r := result.Results[0]; r.Operations != 49 || len(r.Errors) != 0 { // the first grant is not a handoff
-			t.Errorf("unexpected result: %+v", r)
+			t.Errorf("bench result = %+v, want 49 handoffs and no errors", r)
 		}
 	})
 }

@@ -52,15 +52,15 @@ func TestCheckDevCluster(t *testing.T) {
 	got := invocation{}.run("check", "-o", "json", d.dir)
 	var result inspect.Result
 	if err := json.Unmarshal([]byte(got.stdout), &result); err != nil {
-		t.Fatalf("%v in %+v", err, got)
+		t.Fatalf("decode the output of check: %v in %+v", err, got)
 	}
 	last := result.Nodes[2].State
 	if got.code != exitOK || !result.OK || last.Keys != 1 || last.Held != 1 || len(result.Comparison.Digests) != 3 {
-		t.Errorf("unexpected result: %+v", got)
+		t.Errorf("check -o json = %+v, want success with 1 held key and 3 digests", got)
 	}
 	table := invocation{}.run("check", d.dir)
 	if table.code != exitOK || !strings.HasSuffix(table.stdout, "no problems found\n") || !strings.Contains(table.stdout, ": consistent") {
-		t.Errorf("unexpected result: %+v", table)
+		t.Errorf("check = %+v, want consistent nodes and no problems", table)
 	}
 
 	n2 := filepath.Join(d.dir, "n2")

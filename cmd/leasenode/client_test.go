@@ -78,7 +78,7 @@ func TestErrorOutputAndExitCodes(t *testing.T) {
 	faulty := leasetest.NewFaulty(store)
 	i := invocation{cluster: fakeCluster{Store: faulty, statusErr: lease.ErrUnavailable}}
 	if got := i.run("acquire", "k", "--owner", "o", "--request-id", "hush"); got.code != 0 || strings.Contains(got.stdout, "hush") {
-		t.Fatalf("acquire: %+v", got)
+		t.Fatalf("acquire = %+v, want success without the request ID", got)
 	}
 	record := `{"key":"k","owner":"o","epoch":1,"lease_until_ms":1893553455678,"remaining_ms":9000,"forgotten_at_epoch":0,"attributes":{}}`
 	clock.Advance(time.Second)
@@ -124,11 +124,11 @@ func TestErrorOutputAndExitCodes(t *testing.T) {
 		got := i.run(append(strings.Fields(c.args), "-o", "json")...)
 		assert.Equal(t, c.code, got.code, c.args+": code")
 		if !strings.HasPrefix(got.stdout, `{"error":{"reason":"`+c.reason+`","message":"`) || !strings.HasSuffix(got.stdout, `,"record":`+c.record+"}}\n") {
-			t.Errorf("%s: %s", c.args, got.stdout)
+			t.Errorf("%s printed %s, want reason %s and record %s", c.args, got.stdout, c.reason, c.record)
 		}
 		assert.Equal(t, 1, strings.Count(got.stderr, "\n"), c.args+": lines of stderr")
 		if table := i.run(strings.Fields(c.args)...); table.stdout != "" || table.stderr != got.stderr || table.code != c.code {
-			t.Errorf("%s without -o json: %+v", c.args, table)
+			t.Errorf("%s without -o json: %+v, want no stdout and the same stderr and exit code", c.args, table)
 		}
 	}
 }
@@ -205,7 +205,7 @@ func TestSuggestedCommandsKeepEndpoints(t *testing.T) {
 	i := invocation{cluster: fakeCluster{Store: store}}
 	got := i.run("acquire", "--owner", "o", "--endpoints", "h:1,h:2", "--", "-k")
 	if want := "leasenode release --owner o --epoch 1 --owner-has-stopped --endpoints h:1,h:2 -- -k\n"; !strings.HasSuffix(got.stdout, want) {
-		t.Errorf("unexpected output: %s", got.stdout)
+		t.Errorf("acquire printed %q, want suffix %q", got.stdout, want)
 	}
 }
 

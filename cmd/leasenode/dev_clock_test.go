@@ -32,17 +32,17 @@ func TestDevAdvance(t *testing.T) {
 	d.runJSON(t, &r, "acquire", "k", "--owner", "a", "--ttl", "1s")
 	assert.Equal(t, r.LeaseUntilMS-1000, d.advance(t, "0s"), "time of the grant")
 	assert.Equal(t, r.LeaseUntilMS-1, d.advance(t, "999ms"), "time after advancing")
-	held := func(when string) {
+	wantHeld := func(when string) {
 		t.Helper()
 		assert.Equal(t, exitHeld, d.client(t, "acquire", "k", "--owner", "b").code, when)
 	}
-	held("a millisecond before the end")
+	wantHeld("a millisecond before the end")
 	leader := d.leader(t)
 	d.kill(t, leader)
 	assert.Equal(t, r.LeaseUntilMS-1, d.advance(t, "--to", strconv.FormatInt(r.LeaseUntilMS-500, 10)), "advancing to a past time")
-	held("under the next leader")
+	wantHeld("under the next leader")
 	assert.Equal(t, exitOK, launch(t, "dev", "restart", leader, "--data-dir", d.dir).finish(t).code, "dev restart")
-	held("after a restart")
+	wantHeld("after a restart")
 	for range 2 {
 		assert.Equal(t, r.LeaseUntilMS, d.advance(t, "--to", strconv.FormatInt(r.LeaseUntilMS, 10)), "at the end")
 	}
@@ -60,7 +60,7 @@ func TestDevAdvance(t *testing.T) {
 		return got.code != exitUnavailable || strings.Contains(got.stderr, "retry with --to")
 	})
 	if got.code != exitUnavailable || !strings.Contains(got.stderr, "retry with --to "+end+" ") {
-		t.Errorf("without a quorum: %+v", got)
+		t.Errorf("dev advance without a quorum = %+v, want exitUnavailable and a hint with --to %s", got, end)
 	}
 	assert.Equal(t, exitOK, launch(t, "dev", "restart", "n1", "n2", "--data-dir", d.dir).finish(t).code, "dev restart")
 	assert.Equal(t, r.LeaseUntilMS, d.advance(t, "--to", end), "retry")
@@ -76,7 +76,7 @@ func TestServeHasNoTestClock(t *testing.T) {
 		`only "leasenode dev --test-clock" `: append([]string{devcluster.NodeCommand}, node...),
 	} {
 		if got := (invocation{}).run(args...); got.code != exitUsage || !strings.Contains(got.stderr, want) {
-			t.Errorf("%v: %+v", args, got)
+			t.Errorf("leasenode %v = %+v, want a usage error with %q", args, got, want)
 		}
 	}
 	a := &app{output: newChoice("table", "json")}
@@ -95,6 +95,6 @@ func TestDevAdvanceUsage(t *testing.T) {
 	}
 	got := invocation{}.run("dev", "advance", "1s", "--data-dir", t.TempDir())
 	if got.code != exitFailed || !strings.Contains(got.stderr, `no "leasenode dev" is running in`) {
-		t.Errorf("advance without dev: %+v", got)
+		t.Errorf("dev advance = %+v, want a failure because dev is not running", got)
 	}
 }

@@ -20,27 +20,27 @@ func TestDevMembers(t *testing.T) {
 	t.Parallel()
 	d := startDev(t, 3, "--tls")
 	files := devcluster.Plan{Dir: d.dir}.ClientTLS()
-	secured := func(args ...string) outcome {
+	runWithTLS := func(args ...string) outcome {
 		return d.client(t, append(args, "--tls-cert", files.Cert, "--tls-key", files.Key, "--tls-ca", files.CA)...)
 	}
 	requireOK := func(what string, got outcome) {
 		t.Helper()
 		if got.code != exitOK {
-			t.Fatalf("%s: %+v", what, got)
+			t.Fatalf("%s = %+v, want success", what, got)
 		}
 	}
 	if got := launch(t, "status", "--endpoints", d.endpoints(), "--timeout", "1s").finish(t); got.code == exitOK {
 		t.Error("a client without a certificate is served")
 	}
-	requireOK("acquire", secured("acquire", "k", "--owner", "o", "--ttl", "1h"))
+	requireOK("acquire", runWithTLS("acquire", "k", "--owner", "o", "--ttl", "1h"))
 
 	added := launch(t, "dev", "add", "--data-dir", d.dir).finish(t)
 	requireOK("dev add", added)
 	if !strings.HasPrefix(added.stdout, "started n4: process ") || !strings.Contains(added.stdout, "member add n4") {
-		t.Errorf("dev add: %+v", added)
+		t.Errorf("dev add = %+v, want n4 started and a hint to run member add", added)
 	}
-	requireOK("member add", secured("member", "add", "n4"))
-	requireOK("member remove", secured("member", "remove", "n1"))
+	requireOK("member add", runWithTLS("member", "add", "n4"))
+	requireOK("member remove", runWithTLS("member", "remove", "n1"))
 	polltest.Eventually(t, waitTimeout, "dev reports that n1 has stopped", func() bool {
 		return strings.Contains(d.stderr.String(), "n1 was removed from the cluster and has stopped")
 	})
@@ -52,9 +52,9 @@ func TestDevMembers(t *testing.T) {
 	require.NoError(t, os.RemoveAll(filepath.Join(d.dir, "n2")))
 	emptied := launch(t, "dev", "restart", "n2", "--data-dir", d.dir).finish(t)
 	if emptied.code != exitFailed || !strings.Contains(emptied.stderr, "member replace n2") {
-		t.Errorf("dev restart of a node without data: %+v", emptied)
+		t.Errorf("dev restart of a node without data: %+v, want a failure that suggests member replace", emptied)
 	}
-	requireOK("member replace", secured("member", "replace", "n2"))
+	requireOK("member replace", runWithTLS("member", "replace", "n2"))
 	d.interrupt(t)
 	assert.Equal(t, exitOK, d.finish(t).code, "exit code")
 
@@ -67,7 +67,7 @@ func TestDevMembers(t *testing.T) {
 		t.Errorf("members after the restart = %v, want [n2 n3 n4]", ids)
 	}
 	d.nodes = 4 // for the endpoints
-	requireOK("renew", secured("renew", "k", "--owner", "o", "--epoch", "1"))
+	requireOK("renew", runWithTLS("renew", "k", "--owner", "o", "--epoch", "1"))
 	d.interrupt(t)
 	assert.Equal(t, exitOK, d.finish(t).code, "exit code")
 }

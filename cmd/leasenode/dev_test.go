@@ -47,7 +47,7 @@ func TestDevLifecycle(t *testing.T) {
 
 	got := launch(t, "dev", "--data-dir", d.dir).finish(t)
 	if got.code != exitFailed || !strings.Contains(got.stderr, `another "leasenode dev" is running in `+d.dir) {
-		t.Errorf("a second dev: %+v", got)
+		t.Errorf("second dev = %+v, want a failure because one is running", got)
 	}
 
 	d.stopsCleanly(t, d.terminate)
@@ -56,7 +56,7 @@ func TestDevLifecycle(t *testing.T) {
 	for k := range d.nodes {
 		d.runJSON(t, &r, "get", "k"+strconv.Itoa(k))
 		if r.Owner != "o" || r.Epoch != 1 || r.RemainingMS == 0 {
-			t.Errorf("after the restart: %+v", r)
+			t.Errorf("get after the restart = %+v, want held by o at epoch 1", r)
 		}
 	}
 	d.stopsCleanly(t, d.interrupt)
@@ -106,7 +106,7 @@ func (d *devCluster) stopsCleanly(t *testing.T, stop func(*testing.T)) {
 	got := d.finish(t)
 	assert.Equal(t, exitOK, got.code, "exit code")
 	for _, pid := range pids {
-		if !gone(pid) {
+		if !processExited(pid) {
 			t.Errorf("process %d is left over", pid)
 		}
 	}
@@ -121,7 +121,7 @@ func (d *devCluster) stopsCleanly(t *testing.T, stop func(*testing.T)) {
 	}
 	restart := launch(t, "dev", "restart", "n1", "--data-dir", d.dir).finish(t)
 	if restart.code != exitFailed || !strings.Contains(restart.stderr, `no "leasenode dev" is running in `+d.dir) {
-		t.Errorf("dev restart: %+v", restart)
+		t.Errorf("dev restart = %+v, want a failure because dev is not running", restart)
 	}
 }
 
@@ -147,7 +147,7 @@ func TestDevNodesExitWhenDevIsKilled(t *testing.T) {
 		})
 	}
 	for _, n := range d.ready.Nodes {
-		polltest.Eventually(t, waitTimeout, n.ID+" is gone", func() bool { return gone(n.PID) })
+		polltest.Eventually(t, waitTimeout, n.ID+" is gone", func() bool { return processExited(n.PID) })
 	}
 	d.start(t)
 	d.stopsCleanly(t, d.interrupt)
@@ -175,7 +175,7 @@ func TestDevRestartsRunningNode(t *testing.T) {
 	got := launch(t, "dev", "restart", "n1", "--data-dir", d.dir).finish(t)
 	assert.Equal(t, exitOK, got.code, "exit code")
 	if d.pidOf(t, "n1") == before || strings.Contains(d.stderr.String(), "exited") {
-		t.Errorf("%s", &d.stderr)
+		t.Errorf("dev restart kept the PID or reported an exit; stderr: %s", &d.stderr)
 	}
 	got = launch(t, "dev", "advance", "1s", "--data-dir", d.dir).finish(t)
 	assert.Equal(t, exitFailed, got.code, "exit code")
@@ -232,7 +232,7 @@ func TestDevRestartWithoutQuorum(t *testing.T) {
 	assert.Equal(t, 2, strings.Count(together.stdout, "\n"), "lines")
 	assert.NotContains(t, together.stderr, "exited", "a duplicate is restarted once")
 	if !strings.HasPrefix(together.stdout, "restarted n2: process ") || !strings.Contains(together.stdout, "\nrestarted n3: process ") || !strings.Contains(together.stderr, `no node "n4": the nodes are`) {
-		t.Errorf("unexpected result: %+v", together)
+		t.Errorf("dev restart = %+v, want n2 and n3 restarted and n4 rejected", together)
 	}
 	// n1 was not waited for.
 	polltest.Eventually(t, waitTimeout, "three healthy nodes", func() bool { return strings.Count(d.client(t, "status").stdout, `"healthy":true`) == 3 })
@@ -281,18 +281,18 @@ func suggestedFlags(t *testing.T, message string) []string {
 	_, rest, _ := strings.Cut(message, "or choose other ports: ")
 	flags, after, ok := strings.Cut(rest, " (with make: make run ARGS='")
 	if !ok || after != flags+"')\n" {
-		t.Fatal(message)
+		t.Fatalf("message = %q, want suggested port flags", message)
 	}
 	return strings.Fields(flags)
 }
 
 func TestParentPipeRejectsInvalidValue(t *testing.T) {
 	if _, _, err := withParent(t.Context(), []string{parentpipe.Env + "=x"}); lease.CodeOf(err) != lease.CodeInvalid {
-		t.Error(err)
+		t.Errorf("withParent with an invalid value = %v, want INVALID", err)
 	}
 	ctx, release, err := withParent(t.Context(), nil)
 	if err != nil || ctx != t.Context() {
-		t.Errorf("without the variable: %v", err)
+		t.Errorf("withParent without the variable = %v, want nil and the same context", err)
 	}
 	release()
 }
@@ -307,7 +307,7 @@ func TestMakeRunPassesArguments(t *testing.T) {
 	const args = "--api-port 7211 --peer-port 7111"
 	out, err := exec.Command("make", "-n", "-f", makefile, "run", "ARGS="+args).CombinedOutput()
 	if err != nil || !strings.Contains(string(out), "bin/leasenode dev "+args+"\n") {
-		t.Errorf("%v: %s", err, out)
+		t.Errorf("make -n run = %v, %s, want dev with %s", err, out, args)
 	}
 }
 

@@ -110,7 +110,7 @@ func TestClientsWithUnreadOutput(t *testing.T) {
 	audit := launchWith(t, head, "audit", "--follow", "--endpoints", d.endpoints())
 	polltest.Eventually(t, waitTimeout, "audit exits", func() bool {
 		d.client(t, "acquire", rand.Text(), "--owner", "o")
-		return gone(audit.cmd.Process.Pid)
+		return processExited(audit.cmd.Process.Pid)
 	})
 	assert.Equal(t, outcome{code: 141}, audit.finish(t), "audit | head")
 }
@@ -133,14 +133,14 @@ func TestHangupReloadsCertificates(t *testing.T) {
 	require.NoError(t, errors.Join(certs.CreateCA(dir, now), certs.Issue(dir, certs.Request{Name: "n1"}, now)))
 	p := launch(t, "serve", "--id", "n1", "--data-dir", t.TempDir(), "--api-addr", portblock.Addr(port),
 		"--peer-addr", peer, "--cluster", "n1="+peer, "--peer-listen", ":"+strconv.Itoa(port+1), "--tls-cert", cert, "--tls-key", key, "--tls-ca", ca)
-	logs := func(text string, times int) {
+	awaitLog := func(text string, times int) {
 		polltest.Eventually(t, waitTimeout, "the node logs "+text, func() bool { return strings.Count(p.stderr.String(), text) >= times })
 	}
-	logs("ports=peer", 1) // the warning about authentication, after it has read the files
+	awaitLog("ports=peer", 1) // the warning about authentication, after it has read the files
 	require.NoError(t, os.Remove(ca))
 	for i := range 2 { // without a signal, it reports the change only once
 		p.signal(t, syscall.SIGHUP)
-		logs("cannot reload certificates", i+1)
+		awaitLog("cannot reload certificates", i+1)
 	}
 }
 
@@ -149,7 +149,7 @@ func TestStorageFailureStopsNode(t *testing.T) {
 		t.Skip("waits for a flush")
 	}
 	t.Parallel()
-	fail := func(t *testing.T, change func(*exec.Cmd)) string {
+	failStorage := func(t *testing.T, change func(*exec.Cmd)) string {
 		d := &devCluster{nodes: 1, api: porttest.Row(t, 2)}
 		peer := portblock.Addr(d.api + 1)
 		p := launchWith(t, change, "serve", "--id", "n1", "--data-dir", t.TempDir(), "--api-addr", d.endpoints(), "--peer-addr", peer, "--cluster", "n1="+peer)
@@ -163,8 +163,8 @@ func TestStorageFailureStopsNode(t *testing.T) {
 		}
 		return got.stderr
 	}
-	forUnreadPipes(t, func(t *testing.T, unread func(*exec.Cmd)) { fail(t, unread) })
-	if log := fail(t, func(*exec.Cmd) {}); !regexp.MustCompile(`(?m)^leasenode: .*file too large`).MatchString(log) {
+	forUnreadPipes(t, func(t *testing.T, unread func(*exec.Cmd)) { failStorage(t, unread) })
+	if log := failStorage(t, func(*exec.Cmd) {}); !regexp.MustCompile(`(?m)^leasenode: .*file too large`).MatchString(log) {
 		t.Error("the final message is missing")
 	}
 }

@@ -45,7 +45,7 @@ func TestHTTPExamples(t *testing.T) {
 				return !watches || err == nil || strings.Contains(string(got), "data:")
 			})
 			if err != nil && !watches {
-				t.Errorf("%s: %v", command, err)
+				t.Errorf("run %s: %v", command, err)
 			}
 			if got, want := volatile.ReplaceAllString(strings.TrimSpace(string(got)), "…"), volatile.ReplaceAllString(want, "…"); got != want {
 				t.Errorf("%s prints\n%s\nwant\n%s", command, got, want)
@@ -54,7 +54,7 @@ func TestHTTPExamples(t *testing.T) {
 		}
 	}
 	if ran < 7 || !strings.Contains(string(page), "$ "+address+"\n") {
-		t.Errorf("the page has %d examples, and should have the address", ran)
+		t.Errorf("ran %d examples, want at least 7 and the line %q", ran, address)
 	}
 }
 

@@ -77,7 +77,7 @@ func TestHelpNamesEnvironment(t *testing.T) {
 				named[cmd.CommandPath()] = append(named[cmd.CommandPath()], f.Name)
 			}
 			if strings.Count(f.Usage, "[$") > 1 {
-				t.Errorf("--%s of %s: %s", f.Name, cmd.CommandPath(), f.Usage)
+				t.Errorf("usage of --%s of %s = %q, want at most one environment variable", f.Name, cmd.CommandPath(), f.Usage)
 			}
 		})
 		for _, sub := range cmd.Commands() {

@@ -53,7 +53,7 @@ func TestHealth(t *testing.T) {
 		ready := nodes.run("health", "--endpoints", c.endpoints, "--ready", "-o", "json")
 		assert.Equal(t, c.alsoReady, ready.code, c.endpoints+": ready")
 		if !strings.HasPrefix(ready.stdout, `{"nodes":[{"endpoint":"`) || !strings.Contains(ready.stdout, `"problem":`+c.problems+"}") || strings.Count(ready.stdout, "\n") != 1 {
-			t.Errorf("%s: %s", c.endpoints, ready.stdout)
+			t.Errorf("health --ready at %s printed %s, want one JSON line with problem %s", c.endpoints, ready.stdout, c.problems)
 		}
 	}
 	assert.Equal(t, exitUsage, nodes.run("health", "--endpoints", "ready").code, "no endpoint")

@@ -23,7 +23,7 @@ func TestHistoryUsesLocalTimeZone(t *testing.T) {
 1      2030-01-01 22:04:05 ELSE  acquire    k    o      1
 `, i.run("history").stdout, "history")
 	if got := i.run("history", "-o", "json").stdout; !strings.Contains(got, `"wall_time":"2030-01-02T03:04:05.678Z"`) {
-		t.Errorf("unexpected output: %s", got)
+		t.Errorf("history printed %s, want wall_time in UTC", got)
 	}
 }
 
@@ -77,16 +77,16 @@ func (h pagedHistory) History(_ context.Context, req lease.HistoryRequest) (leas
 // differ, and that older entries are left out.
 func TestHistorySince(t *testing.T) {
 	now := time.Now()
-	hour := func(n int) time.Time { return now.Add(-time.Duration(n) * time.Hour) }
+	hoursAgo := func(n int) time.Time { return now.Add(-time.Duration(n) * time.Hour) }
 	for since, want := range map[string]string{
-		"2h30m":                       `"index":2,`,
-		"24h":                         `"index":1,"index":2,"index":4,`,
-		hour(7).Format(time.RFC3339):  `"index":1,"index":2,"index":4,`,
-		hour(70).Format(time.RFC3339): `"index":1,"index":2,"index":3,"index":4,`,
-		"1s":                          "",
+		"2h30m":                           `"index":2,`,
+		"24h":                             `"index":1,"index":2,"index":4,`,
+		hoursAgo(7).Format(time.RFC3339):  `"index":1,"index":2,"index":4,`,
+		hoursAgo(70).Format(time.RFC3339): `"index":1,"index":2,"index":3,"index":4,`,
+		"1s":                              "",
 	} {
 		read := 0
-		i := invocation{cluster: fakeCluster{Store: pagedHistory{walls: []time.Time{hour(6), hour(1), hour(50), hour(5)}, read: &read}}}
+		i := invocation{cluster: fakeCluster{Store: pagedHistory{walls: []time.Time{hoursAgo(6), hoursAgo(1), hoursAgo(50), hoursAgo(5)}, read: &read}}}
 		got := i.run("history", "--since", since, "-o", "json")
 		indexes := ""
 		for _, part := range strings.Split(got.stdout, "{")[2:] {
@@ -97,9 +97,9 @@ func TestHistorySince(t *testing.T) {
 		assert.Equal(t, 4, read, since+": pages")
 	}
 	read := 0
-	i := invocation{cluster: fakeCluster{Store: pagedHistory{walls: []time.Time{hour(6)}, read: &read}}}
+	i := invocation{cluster: fakeCluster{Store: pagedHistory{walls: []time.Time{hoursAgo(6)}, read: &read}}}
 	if got := i.run("history", "--since", "1h").stdout; !strings.HasPrefix(got, "no history entries since 2") || !strings.HasSuffix(got, ", as far as history goes back\n") {
-		t.Errorf("unexpected output: %s", got)
+		t.Errorf("history --since 1h printed %q, want no entries", got)
 	}
 }
 
@@ -121,7 +121,7 @@ func TestParseSince(t *testing.T) {
 	} {
 		got, err := parseSince(text, now)
 		if err != nil || !got.Equal(want) {
-			t.Errorf("%s: %v, %v, want %v", text, got, err, want)
+			t.Errorf("parseSince(%q) = %v, %v, want %v", text, got, err, want)
 		}
 	}
 	for _, bad := range []string{"yesterday", "-1h", "0s", "7d", "2030-13-01", "1700000000"} {

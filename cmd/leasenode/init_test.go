@@ -16,7 +16,7 @@ func TestInitChecksRestoreFlagsFirst(t *testing.T) {
 	} {
 		got := invocation{cluster: fakeCluster{}}.run(strings.Fields("init " + flags)...)
 		if got.code == exitOK || !strings.Contains(got.stderr, want) {
-			t.Errorf("%s: %+v", flags, got)
+			t.Errorf("init %s = %+v, want a failure with %q", flags, got, want)
 		}
 	}
 }

@@ -168,6 +168,6 @@ func TestKubernetesJoinResumesPromotion(t *testing.T) {
 func TestKubernetesJoinWaitsForSetup(t *testing.T) {
 	f := &fakeRelease{fails: "replace n-0"}
 	if err := f.setup(t).joinCluster(t.Context(), f, client.Member{ID: "n-0"}); err == nil || !strings.Contains(err.Error(), "setup Job") {
-		t.Errorf("got %v, want a reference to the setup Job", err)
+		t.Errorf("joinCluster = %v, want a reference to the setup Job", err)
 	}
 }

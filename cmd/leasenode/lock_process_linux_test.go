@@ -87,7 +87,7 @@ func (l *lockProcess) killScripts() {
 			continue // reading a FIFO would block
 		}
 		text, err := os.ReadFile(file)
-		if pid, bad := strconv.Atoi(strings.TrimSpace(string(text))); err == nil && bad == nil && pid > 1 {
+		if pid, parseErr := strconv.Atoi(strings.TrimSpace(string(text))); err == nil && parseErr == nil && pid > 1 {
 			_ = syscall.Kill(pid, syscall.SIGKILL)
 		}
 	}
@@ -138,7 +138,7 @@ func (d *devCluster) assertFree(t *testing.T, key string) {
 
 func assertExited(t *testing.T, what string, pid int) {
 	t.Helper()
-	if !gone(pid) {
+	if !processExited(pid) {
 		t.Errorf("%s (PID %d) is still running", what, pid)
 		_ = syscall.Kill(pid, syscall.SIGKILL)
 	}
@@ -216,7 +216,7 @@ func lockKilled(t *testing.T, d *devCluster) {
 	pids := l.forkedPIDs(t)
 	l.signal(t, syscall.SIGKILL)
 	for name, pid := range pids {
-		polltest.Eventually(t, waitTimeout, name+" is gone", func() bool { return gone(pid) })
+		polltest.Eventually(t, waitTimeout, name+" is gone", func() bool { return processExited(pid) })
 	}
 }
 
@@ -354,7 +354,7 @@ func lockLosesCluster(t *testing.T, d *devCluster) {
 	// The last successful renewals were sent before this.
 	down := time.Now()
 	for _, l := range []*lockProcess{graceful, stubborn, unguarded} {
-		polltest.Eventually(t, waitTimeout, l.key+" is gone", func() bool { return gone(pids[l.key]) })
+		polltest.Eventually(t, waitTimeout, l.key+" is gone", func() bool { return processExited(pids[l.key]) })
 		if took := l.lastBeat(t).Sub(down); took > ttl {
 			t.Errorf("%s has outlived its lease by %v", l.key, took-ttl)
 		}

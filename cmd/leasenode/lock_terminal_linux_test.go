@@ -22,7 +22,7 @@ func runShell(t *testing.T, script string, args ...string) string {
 	t.Helper()
 	out, err := exec.Command("sh", append([]string{"-c", script, "sh"}, args...)...).Output()
 	if err != nil {
-		t.Fatalf("%v: %v", args, err)
+		t.Fatalf("run shell script with %v: %v", args, err)
 	}
 	return string(out)
 }

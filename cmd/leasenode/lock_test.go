@@ -60,7 +60,7 @@ func TestLockRejects(t *testing.T) {
 				t.Errorf("the error is not on standard output: %s", got.stdout)
 			}
 			if named := strings.Contains(got.stdout, `"owner":"other"`); named != (c.code == exitHeld) {
-				t.Errorf("the holder in the error: %v in %s", named, got.stdout)
+				t.Errorf("error names the holder = %v in %s, want true only for a held key", named, got.stdout)
 			}
 		})
 	}
@@ -77,7 +77,7 @@ func TestLockQuietWhenHeld(t *testing.T) {
 		assert.Equal(t, outcome{exitHeld, "", ""}, i.run("lock", "taken", "--quiet", "--wait", wait, "--", "true"), wait)
 		got := i.run("lock", "taken", "--quiet", "--wait", wait, "-o", "json", "--", "true")
 		if got.code != exitHeld || got.stderr != "" || !strings.HasPrefix(got.stdout, `{"error":{"reason":"LEASE_HELD",`) || !strings.Contains(got.stdout, `"owner":"other"`) {
-			t.Errorf("%s: %+v", wait, got)
+			t.Errorf("lock --quiet --wait %s = %+v, want LEASE_HELD on stdout only", wait, got)
 		}
 	}
 	for args, want := range map[string]string{"k --quiet -- no-such-command": "cannot run", "k --quiet --ttl 1ms -- true": "ttl"} {
@@ -169,7 +169,7 @@ func TestLockReportsWhyItGaveUp(t *testing.T) {
 				_, err := awaitLock(t, &lockCall{app: a, key: "k", wait: c.wait}, fakeCluster{Store: store})
 				assert.Equal(t, c.code, exitCode(err), "exit code")
 				if message := a.message(err); !strings.Contains(message, c.message) || strings.Contains(strings.ToLower(message), "request id") {
-					t.Error(message)
+					t.Errorf("message = %q, want %q and no request ID", message, c.message)
 				}
 			})
 		})

@@ -124,15 +124,15 @@ func observeSignals(targets func(pid int) []int) func(*testing.T, wrapper) strin
 	return func(t *testing.T, w wrapper) string {
 		l := w.start(t, script)
 		pid := l.cmd.Process.Pid
-		both := func(line string, count int) {
+		awaitBoth := func(line string, count int) {
 			polltest.Eventually(t, waitTimeout, "both print "+line, func() bool {
 				return strings.Count(l.stdout.String(), line) >= count && strings.Count(l.stderr.String(), line) >= count
 			})
 		}
-		both("ready", 1)
+		awaitBoth("ready", 1)
 		mark := func(count int) { // a duplicate would arrive before the marker
 			_ = syscall.Kill(-pid, marker)
-			both(strconv.Itoa(int(marker)), count)
+			awaitBoth(strconv.Itoa(int(marker)), count)
 		}
 		mark(1)
 		for i, sig := range signals {

@@ -17,7 +17,7 @@ func TestMemberList(t *testing.T) {
 	status.Pending = []client.Member{{ID: "n5", PeerAddr: "h5:2", APIAddr: "h5:1"}}
 	got := invocation{cluster: fakeCluster{status: status}}.run("member", "list")
 	if !strings.Contains(got.stdout, "9.8.7") {
-		t.Errorf("no version in %+v", got)
+		t.Errorf("member list = %+v, want version 9.8.7", got)
 	}
 	status.Leader = "n1"
 	table := invocation{cluster: fakeCluster{status: status}}.run("status")
@@ -30,7 +30,7 @@ func TestMemberList(t *testing.T) {
 	}
 	status.Members = status.Members[1:]
 	if got := (invocation{cluster: fakeCluster{status: status}}).run("member", "list"); !strings.Contains(got.stderr, "2 voters tolerate no more failures than 1") {
-		t.Errorf("unexpected result: %+v", got)
+		t.Errorf("member list = %+v, want a warning about 2 voters", got)
 	}
 }
 
@@ -53,7 +53,7 @@ func TestLearnerMustStayCaughtUp(t *testing.T) {
 		t.Error("done = false for a caught-up learner or a voter")
 	}
 	if text := a.stderr.(*strings.Builder).String(); !strings.Contains(text, "n4 is catching up: 0 of 5000 log entries applied") {
-		t.Errorf("%q", text)
+		t.Errorf("stderr = %q, want the progress of n4", text)
 	}
 }
 
@@ -63,7 +63,7 @@ func TestMemberReplaceReportsNoOp(t *testing.T) {
 		status.Pending = pending
 		got := invocation{cluster: fakeCluster{status: status}}.run("member", "replace", "n2")
 		if reported := strings.Contains(got.stderr, "nothing was replaced: n2 is a healthy voter"); got.code != exitOK || reported != (pending == nil) {
-			t.Errorf("with %d pending: %+v", len(pending), got)
+			t.Errorf("member replace with %d pending = %+v, want success, reported as a no-op only with 0", len(pending), got)
 		}
 	}
 }

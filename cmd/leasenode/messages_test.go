@@ -25,16 +25,16 @@ import (
 // the outcome, the reason, and what to do.
 func TestMessageForUnreachableCluster(t *testing.T) {
 	addr := porttest.Addrs(t, 1)[0]
-	const why = "(connection refused); gave up: timed out after 300ms; "
-	remedy := "tried " + addr + `; see "leasenode status", and check that --endpoints lists client addresses (--api-addr), not peer addresses (--peer-addr)` + "\n"
+	const cause = "(connection refused); gave up: timed out after 300ms; "
+	hint := "tried " + addr + `; see "leasenode status", and check that --endpoints lists client addresses (--api-addr), not peer addresses (--peer-addr)` + "\n"
 	for args, want := range map[string]string{
-		"renew k --owner o --epoch 1": `renew "k" at ` + addr + ": unavailable: not applied, safe to retry " + why + remedy,
-		"acquire k --owner o":         `acquire "k" at ` + addr + ": unavailable: not applied, safe to retry " + why + remedy,
-		"get k":                       `get "k" at ` + addr + ": unavailable, retry " + why + remedy,
-		"list":                        "list of all keys at " + addr + ": unavailable, retry " + why + remedy,
-		"list --prefix p":             `list "p" at ` + addr + ": unavailable, retry " + why + remedy,
-		"history":                     "history of all keys at " + addr + ": unavailable, retry " + why + remedy,
-		"watch":                       "watch all keys at " + addr + ": unavailable, retry (connection refused); gave up: timed out starting the watch; " + remedy,
+		"renew k --owner o --epoch 1": `renew "k" at ` + addr + ": unavailable: not applied, safe to retry " + cause + hint,
+		"acquire k --owner o":         `acquire "k" at ` + addr + ": unavailable: not applied, safe to retry " + cause + hint,
+		"get k":                       `get "k" at ` + addr + ": unavailable, retry " + cause + hint,
+		"list":                        "list of all keys at " + addr + ": unavailable, retry " + cause + hint,
+		"list --prefix p":             `list "p" at ` + addr + ": unavailable, retry " + cause + hint,
+		"history":                     "history of all keys at " + addr + ": unavailable, retry " + cause + hint,
+		"watch":                       "watch all keys at " + addr + ": unavailable, retry (connection refused); gave up: timed out starting the watch; " + hint,
 	} {
 		var got outcome
 		polltest.Until(waitTimeout, func() bool { // on a busy machine the timeout can expire before the rejection
@@ -102,7 +102,7 @@ func TestHintSuggestsDevOnlyForDefaultEndpoints(t *testing.T) {
 		store.Partition()
 		got := invocation{env: c.env, cluster: fakeCluster{Store: store, statusErr: lease.ErrUnavailable}}.run(strings.Fields(c.args)...)
 		if got.code != exitUnavailable || strings.Contains(got.stderr, "leasenode dev") != c.dev || strings.Contains(got.stderr, "--peer-addr") == c.dev {
-			t.Errorf("%s %v: %+v", c.args, c.env, got)
+			t.Errorf("%s with environment %v = %+v, want exitUnavailable and a hint for dev (not --peer-addr): %v", c.args, c.env, got, c.dev)
 		}
 	}
 }

@@ -16,7 +16,7 @@ import (
 // TestOutputEscapesInvisibleCharacters checks that no command prints invisible characters, and that -o json has
 // them escaped.
 func TestOutputEscapesInvisibleCharacters(t *testing.T) {
-	tried := map[string]bool{"guard": true, "version": true, "cert": true} // these do not echo their input
+	covered := map[string]bool{"guard": true, "version": true, "cert": true} // these do not echo their input
 	// Package quote tests every character. This test covers every command.
 	for _, d := range testsize.Pick(quotetest.Deceptive(), []string{"\u202e", "\U000e0041"}) {
 		key, owner := "k"+d+"1", "o"+d+"1"
@@ -26,8 +26,8 @@ func TestOutputEscapesInvisibleCharacters(t *testing.T) {
 		status.Members[0].PeerAddr = d
 		status.Pending = []client.Member{{ID: "n4", PeerAddr: d, APIAddr: d}}
 		i := invocation{cluster: fakeCluster{Store: store, status: status, waiters: []lease.Waiter{{Position: 1, Owner: owner}}, Watcher: fakeWatch{updates: []lease.WatchUpdate{{Events: []lease.Event{event}}}, err: &lease.InvalidError{Problem: d}}}}
-		lost := []string{"--owner", "p" + d, "--epoch", "1"}
-		mine := []string{"--owner", owner, "--epoch", "1"}
+		otherOwnerFlags := []string{"--owner", "p" + d, "--epoch", "1"}
+		ownerFlags := []string{"--owner", owner, "--epoch", "1"}
 		for _, args := range [][]string{
 			{"get", key},
 			{"policy", "check", key},
@@ -36,17 +36,17 @@ func TestOutputEscapesInvisibleCharacters(t *testing.T) {
 			{"acquire", key, "--owner", "p" + d, "--wait", "1ms"},
 			{"get", key},
 			{"list"},
-			append([]string{"renew", key}, lost...),
-			append([]string{"release", key}, lost...),
-			append([]string{"release", key, "--owner-has-stopped"}, lost...),
-			append([]string{"forget", key}, lost...),
-			append([]string{"renew", key}, mine...),
-			append([]string{"forget", key}, mine...),
-			append([]string{"release", key, "--owner-has-stopped", "--to", "x" + d}, mine...),
-			append([]string{"release", key}, mine...),
+			append([]string{"renew", key}, otherOwnerFlags...),
+			append([]string{"release", key}, otherOwnerFlags...),
+			append([]string{"release", key, "--owner-has-stopped"}, otherOwnerFlags...),
+			append([]string{"forget", key}, otherOwnerFlags...),
+			append([]string{"renew", key}, ownerFlags...),
+			append([]string{"forget", key}, ownerFlags...),
+			append([]string{"release", key, "--owner-has-stopped", "--to", "x" + d}, ownerFlags...),
+			append([]string{"release", key}, ownerFlags...),
 			{"lock", key, "--owner", owner, "--wait", "0s", "--", "true"},
 			{"lock", key, "--", "no-such-" + d},
-			append([]string{"release", key, "--owner-has-stopped"}, mine...),
+			append([]string{"release", key, "--owner-has-stopped"}, ownerFlags...),
 			{"history"},
 			{"watch"},
 			{"watch", "--after", d},
@@ -75,24 +75,24 @@ func TestOutputEscapesInvisibleCharacters(t *testing.T) {
 			{"serve", "--id", d, "--data-dir", "d", "--peer-addr", d, "--api-addr", d, "--cluster", d},
 			{"dev", "restart", d, "--data-dir", t.TempDir()},
 		} {
-			tried[args[0]] = true
-			for _, more := range [][]string{{}, {"-o", "json"}} {
-				got := i.run(append(more, args...)...)
+			covered[args[0]] = true
+			for _, outputFlags := range [][]string{{}, {"-o", "json"}} {
+				got := i.run(append(outputFlags, args...)...)
 				if r := quotetest.Raw(got.stdout + got.stderr); r != "" {
 					t.Errorf("%q: %q is raw in %q", args, r, got.stdout+got.stderr)
 				}
-				if json.Valid([]byte(got.stdout)) == (len(more) == 0) && !strings.Contains(got.stdout, "}\n{") {
-					t.Errorf("%q %v: %q", args, more, got.stdout)
+				if json.Valid([]byte(got.stdout)) == (len(outputFlags) == 0) && !strings.Contains(got.stdout, "}\n{") {
+					t.Errorf("%q %v printed %q, want JSON exactly when it is requested", args, outputFlags, got.stdout)
 				}
 			}
 		}
 		var r recordJSON
 		if err := json.Unmarshal([]byte(i.run("get", key, "-o", "json").stdout), &r); err != nil || r.Key != key || r.Owner != owner || r.Attributes["a"+d] != d {
-			t.Errorf("%q: %v, %+v", key, err, r)
+			t.Errorf("get %q = %v, %+v, want the original key, owner and attributes", key, err, r)
 		}
 	}
 	for _, command := range (&app{output: newChoice("table", "json")}).rootCommand().Commands() {
-		if !tried[command.Name()] {
+		if !covered[command.Name()] {
 			t.Errorf("%s is not covered", command.Name())
 		}
 	}

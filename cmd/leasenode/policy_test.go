@@ -36,7 +36,7 @@ func TestPolicyCheck(t *testing.T) {
 		assert.NoError(t, os.WriteFile(path, []byte(c.text), 0o600), "write")
 		got := invocation{}.run(append([]string{"policy", "check", path}, strings.Fields(c.args)...)...)
 		if got.code != c.code || !strings.Contains(got.stdout+got.stderr, c.want) {
-			t.Errorf("%s: got %+v, want %d and %q", c.args, got, c.code, c.want)
+			t.Errorf("policy check %s = %+v, want exit code %d and %q", c.args, got, c.code, c.want)
 		}
 	}
 }
@@ -51,7 +51,7 @@ func TestServeRejectsIneffectiveSecuritySettings(t *testing.T) {
 	} {
 		got := invocation{env: strings.Fields(env)}.run("serve", "--id", "n1", "--data-dir", t.TempDir(), "--peer-addr", "h:1", "--api-addr", "h:2")
 		if got.code != exitUsage || !strings.Contains(got.stderr, want) {
-			t.Errorf("%s: got %+v, want %q", env, got, want)
+			t.Errorf("serve with %s = %+v, want a usage error with %q", env, got, want)
 		}
 	}
 }

@@ -126,7 +126,7 @@ func (d *devCluster) start(t *testing.T) {
 		t.Fatalf("dev reported ready before accepting control requests: %v", err)
 	}
 	if len(d.ready.Nodes) != d.nodes || d.ready.Leader == "" {
-		t.Fatalf("unexpected result: %+v", d.ready)
+		t.Fatalf("dev reported %+v, want %d nodes and a leader", d.ready, d.nodes)
 	}
 }
 
@@ -154,10 +154,10 @@ func (d *devCluster) runJSON(t *testing.T, result any, args ...string) {
 	t.Helper()
 	got := d.client(t, args...)
 	if got.code != exitOK && (args[0] != "status" || got.stderr != "") {
-		t.Fatalf("%v: %+v", args, got)
+		t.Fatalf("leasenode %v = %+v, want success", args, got)
 	}
 	if err := json.Unmarshal([]byte(got.stdout), result); err != nil {
-		t.Fatalf("%v: %v in %s", args, err, got.stdout)
+		t.Fatalf("leasenode %v: decode output: %v in %s", args, err, got.stdout)
 	}
 }
 
@@ -170,7 +170,7 @@ func (d *devCluster) pidOf(t *testing.T, id string) (pid int) {
 		if err == nil {
 			pid, err = strconv.Atoi(strings.TrimSpace(string(text)))
 		}
-		return err == nil && !gone(pid)
+		return err == nil && !processExited(pid)
 	})
 	return pid
 }
@@ -184,5 +184,5 @@ func (d *devCluster) kill(t *testing.T, id string) {
 	polltest.Eventually(t, waitTimeout, "dev reports: "+death, func() bool { return strings.Contains(d.stderr.String(), death) })
 }
 
-// gone reports whether there is no process with that PID.
-func gone(pid int) bool { return errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) }
+// processExited reports whether there is no process with that PID.
+func processExited(pid int) bool { return errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) }

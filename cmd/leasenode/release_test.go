@@ -25,7 +25,7 @@ func TestReleaseRequiresConfirmation(t *testing.T) {
 		got := i.run(append(strings.Fields(args), "-o", "json")...)
 		assert.Equal(t, exitUsage, got.code, args+": code")
 		if !strings.HasPrefix(got.stdout, `{"error":{"reason":"INVALID","message":"`) || !strings.HasSuffix(got.stdout, `,"record":null}}`+"\n") {
-			t.Errorf("%s: %s", args, got.stdout)
+			t.Errorf("%s printed %s, want an INVALID error without a record", args, got.stdout)
 		}
 		assert.Contains(t, i.run("get", "k").stdout, "held, 1m left", args+": the lease")
 	}

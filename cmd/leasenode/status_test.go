@@ -70,7 +70,7 @@ func TestStatusPrefersLeader(t *testing.T) {
 		for range 20 { // responses arrive in any order
 			got := v.run("status", "--endpoints", "h1:1,h2:1,h3:1,h4:1,h5:1", "-o", "json")
 			if got.code != exitOK || !strings.Contains(got.stdout, `"leader":"n2"`) {
-				t.Fatalf("unexpected result: %+v", got)
+				t.Fatalf("status = %+v, want success with leader n2", got)
 			}
 		}
 		if took := time.Since(start); took >= statusTimeout {
@@ -127,7 +127,7 @@ func TestStatusWithUnhealthyLeader(t *testing.T) {
 	} {
 		got := views{"h1:1": status}.run("status", "--endpoints", "h1:1")
 		if got.code != exitUnavailable || !strings.Contains(got.stdout, want) {
-			t.Errorf("no %q in %d\n%s", want, got.code, got.stdout)
+			t.Errorf("status: want exitUnavailable and %q, got exit code %d and\n%s", want, got.code, got.stdout)
 		}
 		got = views{"h1:1": status, "h2:1": clusterStatus("n3", all, all)}.run("status", "--endpoints", "h1:1,h2:1", "-o", "json")
 		if got.code != exitOK || !strings.Contains(got.stdout, `"leader":"n3"`) {

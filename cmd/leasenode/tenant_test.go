@@ -56,6 +56,6 @@ func TestTenantRejects(t *testing.T) {
 	}
 	got := invocation{stdin: strings.Repeat("k", maxTenantKeyFile+1)}.run(strings.Fields("tenant id i s --key-file -")...)
 	if got.code != exitUsage || !strings.Contains(got.stderr, "--key-file exceeds") {
-		t.Errorf("oversized key file: %+v", got)
+		t.Errorf("tenant id with an oversized key file = %+v, want a usage error", got)
 	}
 }

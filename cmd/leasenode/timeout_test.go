@@ -132,8 +132,8 @@ func TestDevRestartTimeout(t *testing.T) {
 		}
 		t.Run(what, func(t *testing.T) {
 			dir := t.TempDir()
-			point := fmt.Sprintf(`{"pid":1,"address":%q,"token":"t"}`, address)
-			require.NoError(t, os.WriteFile(filepath.Join(dir, "dev.json"), []byte(point), 0o600))
+			controlFile := fmt.Sprintf(`{"pid":1,"address":%q,"token":"t"}`, address)
+			require.NoError(t, os.WriteFile(filepath.Join(dir, "dev.json"), []byte(controlFile), 0o600))
 			ctx, cancel := context.WithTimeout(t.Context(), devcluster.RestartTimeout)
 			defer cancel()
 			got := invocation{ctx: ctx}.run("dev", "restart", "n1", "n2", "--data-dir", dir, "--timeout", "300ms")
@@ -155,7 +155,7 @@ func TestDevTimeout(t *testing.T) {
 	got := launch(t, args...).finish(t)
 	assert.Equal(t, exitUnavailable, got.code, "exit code")
 	if !strings.Contains(got.stderr, "the nodes are not healthy after 1ms; see their logs in "+dir) || strings.Contains(got.stderr, "--endpoints") {
-		t.Errorf("after %v: %s", time.Since(began), got.stderr)
+		t.Errorf("dev exited after %v with %q, want a health timeout that points to the logs, not --endpoints", time.Since(began), got.stderr)
 	}
 }
 

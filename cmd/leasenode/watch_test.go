@@ -120,25 +120,25 @@ func TestWatchExitCodes(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		ctx, interrupt := context.WithCancel(context.Background())
 		watch := fakeWatch{updates: []lease.WatchUpdate{{Position: lease.Position{ClusterID: "c", Index: 1}}}}
-		i := invocation{ctx: ctx, cluster: fakeCluster{Watcher: interrupting{watch, interrupt}}}
+		i := invocation{ctx: ctx, cluster: fakeCluster{Watcher: interruptingWatch{watch, interrupt}}}
 		got := i.run("watch", "--timeout", "1ms")
 		if got.code != exitOK || got.stderr != "" || strings.Count(got.stdout, "\n") != 1 || !strings.HasPrefix(got.stdout, "TIME ") {
-			t.Errorf("interrupted: %+v", got)
+			t.Errorf("interrupted watch = %+v, want success with only the header", got)
 		}
 		got = invocation{cluster: fakeCluster{Watcher: fakeWatch{}}}.run("watch", "--timeout", "10ms")
 		if got.code != exitUnavailable || !strings.Contains(got.stderr, "timed out starting the watch") {
-			t.Errorf("no node: %+v", got)
+			t.Errorf("watch without a node = %+v, want exitUnavailable and a timeout", got)
 		}
 	})
 }
 
-// interrupting interrupts the command after the first update.
-type interrupting struct {
+// interruptingWatch interrupts the command after the first update.
+type interruptingWatch struct {
 	fakeWatch
 	interrupt func()
 }
 
-func (w interrupting) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq2[lease.WatchUpdate, error] {
+func (w interruptingWatch) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq2[lease.WatchUpdate, error] {
 	return func(yield func(lease.WatchUpdate, error) bool) {
 		for u, err := range w.fakeWatch.Watch(ctx, req) {
 			if !yield(u, err) {
@@ -171,16 +171,16 @@ func (w pausingWatch) Watch(ctx context.Context, _ lease.WatchRequest) iter.Seq2
 }
 
 func TestWatchReportsOutage(t *testing.T) {
-	const silent = "leasenode: the cluster has not responded for 7s (tried 127.0.0.1:7201, 127.0.0.1:7202, 127.0.0.1:7203); the watch will resume automatically\n"
-	const again = "leasenode: the cluster is available again\n"
+	const outage = "leasenode: the cluster has not responded for 7s (tried 127.0.0.1:7201, 127.0.0.1:7202, 127.0.0.1:7203); the watch will resume automatically\n"
+	const recovery = "leasenode: the cluster is available again\n"
 	for _, c := range []struct {
 		watch pausingWatch
 		end   time.Duration
 		want  string
 	}{
 		{pausingWatch{10, 5 * time.Second}, 47 * time.Second, ""},
-		{pausingWatch{3, 20 * time.Second}, 42 * time.Second, silent + again + silent + again},
-		{pausingWatch{1, 0}, time.Minute, silent},
+		{pausingWatch{3, 20 * time.Second}, 42 * time.Second, outage + recovery + outage + recovery},
+		{pausingWatch{1, 0}, time.Minute, outage},
 	} {
 		bubble.Test(t, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(context.Background(), c.end)

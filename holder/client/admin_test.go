@@ -32,6 +32,6 @@ func TestBackupErrorPrefersServerResponse(t *testing.T) {
 	polltest.Eventually(t, time.Minute, "both nodes were tried", func() bool { return nodes[0].count() > 2 })
 	cancel()
 	if err := <-failed; err == nil || !strings.Contains(err.Error(), "no leader is known") {
-		t.Errorf("unexpected error: %v", err)
+		t.Errorf("Backup = %v, want the server's error that no leader is known", err)
 	}
 }

@@ -106,7 +106,7 @@ func TestWaitErrorNamesEndpointAndCause(t *testing.T) {
 			err := h.Run(ctx, testKey, func(context.Context, *holder.Lease) error { return nil })
 			wantCode(t, name, err, lease.CodeUnavailable)
 			if !strings.HasPrefix(err.Error(), "run: "+text) || !strings.Contains(err.Error(), "connection refused") || !errors.Is(err, ctx.Err()) {
-				t.Errorf("%s: %v", name, err)
+				t.Errorf("%s: Run = %v, want the endpoint, the connection error and the context's error", name, err)
 			}
 			if n := strings.Count(err.Error(), "gave up"); n != 1 {
 				t.Errorf("%s: error has %d occurrences of \"gave up\", want 1: %v", name, n, err)

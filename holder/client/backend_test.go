@@ -151,7 +151,7 @@ func (b *backend) intercept(ctx context.Context, req any, _ *grpc.UnaryServerInf
 	serve := func() (any, error) {
 		resp, err := handle(ctx, req)
 		if err != nil {
-			return nil, wire.StatusOf(err, b.known()).Err()
+			return nil, wire.StatusOf(err, b.knownLeader()).Err()
 		}
 		return resp, nil
 	}
@@ -161,13 +161,13 @@ func (b *backend) intercept(ctx context.Context, req any, _ *grpc.UnaryServerInf
 	return fault(ctx, n, serve)
 }
 
-func (b *backend) known() wire.Leader {
+func (b *backend) knownLeader() wire.Leader {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.leader
 }
 
-func (b *backend) leaderProto() *leasepb.Leader { return wire.LeaderToProto(b.known()) }
+func (b *backend) leaderProto() *leasepb.Leader { return wire.LeaderToProto(b.knownLeader()) }
 
 func (b *backend) Acquire(ctx context.Context, p *leasepb.AcquireRequest) (*leasepb.AcquireResponse, error) {
 	poll, err := wire.PollFromProto(p)
@@ -265,7 +265,7 @@ func (b *backend) History(ctx context.Context, p *leasepb.HistoryRequest) (*leas
 
 func (b *backend) Status(context.Context, *leasepb.StatusRequest) (*leasepb.StatusResponse, error) {
 	return &leasepb.StatusResponse{
-		ClusterId: "c", Leader: b.known().ID, Term: 3, NowMs: 5, DigestIndex: 8, Digests: map[string]string{b.id: "ff"},
+		ClusterId: "c", Leader: b.knownLeader().ID, Term: 3, NowMs: 5, DigestIndex: 8, Digests: map[string]string{b.id: "ff"},
 		Members: []*leasepb.Member{{Id: b.id, PeerAddr: "p:1", ApiAddr: b.addr, Role: "leader", Healthy: true, AppliedIndex: 9}},
 	}, nil
 }

@@ -32,11 +32,11 @@ func TestConformanceOverGRPC(t *testing.T) {
 // Without validation, an endpoint that lacks a port would get gRPC's default port and fail only on
 // first use.
 func TestDialValidatesEndpoints(t *testing.T) {
-	none := func(context.Context, string) (net.Conn, error) { return nil, errors.New("not now") }
+	failDial := func(context.Context, string) (net.Conn, error) { return nil, errors.New("not now") }
 	for name, c := range map[string]struct {
-		endpoints []string
-		options   []client.Option
-		bad       bool
+		endpoints   []string
+		options     []client.Option
+		wantInvalid bool
 	}{
 		"none":                         {nil, nil, true},
 		"blank":                        {[]string{""}, nil, true},
@@ -54,9 +54,9 @@ func TestDialValidatesEndpoints(t *testing.T) {
 		"a named port":                 {[]string{"foo:leasenode"}, nil, false},
 		"IPv6":                         {[]string{"[::1]:7201"}, nil, false},
 		"no host":                      {[]string{":7201"}, nil, false},
-		"dialer with a path":           {[]string{"/run/leasenode.sock"}, []client.Option{client.WithDialer(none)}, false},
-		"dialer with a blank endpoint": {[]string{""}, []client.Option{client.WithDialer(none)}, true},
-		"dialer without endpoints":     {nil, []client.Option{client.WithDialer(none)}, true},
+		"dialer with a path":           {[]string{"/run/leasenode.sock"}, []client.Option{client.WithDialer(failDial)}, false},
+		"dialer with a blank endpoint": {[]string{""}, []client.Option{client.WithDialer(failDial)}, true},
+		"dialer without endpoints":     {nil, []client.Option{client.WithDialer(failDial)}, true},
 		"port overflow":                {[]string{"foo:99999999999999999999"}, nil, true},
 	} {
 		client, err := client.Dial(c.endpoints, c.options...)
@@ -64,8 +64,8 @@ func TestDialValidatesEndpoints(t *testing.T) {
 			_ = client.Close()
 		}
 		invalid, ok := errors.AsType[*lease.InvalidError](err)
-		if c.bad && (!ok || invalid.Field != "endpoints" || !strings.Contains(err.Error(), "host:port")) || !c.bad && err != nil {
-			t.Errorf("%s: %v", name, err)
+		if c.wantInvalid && (!ok || invalid.Field != "endpoints" || !strings.Contains(err.Error(), "host:port")) || !c.wantInvalid && err != nil {
+			t.Errorf("%s: Dial = %v, want invalid endpoints: %v", name, err, c.wantInvalid)
 		}
 	}
 }
@@ -216,7 +216,7 @@ func TestStatusUsesFirstReachableNode(t *testing.T) {
 	require.NoError(t, err)
 	want := client.Member{ID: "b", PeerAddr: "p:1", APIAddr: nodes[1].addr, Role: "leader", Healthy: true, AppliedIndex: 9}
 	if s.ClusterID != "c" || s.Leader != "a" || s.Term != 3 || s.Now != lease.InstantFromMillis(5) || s.DigestIndex != 8 || s.Digests["b"] != "ff" || len(s.Members) != 1 || !reflect.DeepEqual(s.Members[0], want) {
-		t.Errorf("got %+v", s)
+		t.Errorf("Status = %+v, want the second node's status with member %+v", s, want)
 	}
 }
 
@@ -226,7 +226,7 @@ func TestOversizedRequestIsNotRetried(t *testing.T) {
 	req.Key = strings.Repeat("k", 5<<20)
 	_, err := dial(t, nodes...).Acquire(timeoutContext(t, long), req)
 	if lease.CodeOf(err) != lease.CodeExhausted || nodes[0].count() != 0 {
-		t.Errorf("got %v after %d calls", err, nodes[0].count())
+		t.Errorf("Acquire = %v after %d calls, want EXHAUSTED after 0", err, nodes[0].count())
 	}
 }
 
@@ -236,10 +236,10 @@ func TestClosedClientIsUnavailable(t *testing.T) {
 	mustAcquire(t, c, acquireK)
 	require.NoError(t, errors.Join(c.Close(), c.Close()))
 	if _, err := c.Acquire(timeoutContext(t, long), acquireK); !errors.Is(err, lease.ErrUnavailable) {
-		t.Errorf("acquire: %v", err)
+		t.Errorf("Acquire after Close = %v, want ErrUnavailable", err)
 	}
 	if _, err := c.Status(timeoutContext(t, long)); !errors.Is(err, lease.ErrUnavailable) {
-		t.Errorf("status: %v", err)
+		t.Errorf("Status after Close = %v, want ErrUnavailable", err)
 	}
 }
 
@@ -256,7 +256,7 @@ func TestCloseDuringCallLeavesOutcomeUnknown(t *testing.T) {
 	go func() { <-reached; _ = c.Close() }()
 	_, err := c.Acquire(timeoutContext(t, long), acquireK)
 	if !errors.Is(err, lease.ErrOutcomeUnknown) || errors.Is(err, lease.ErrUnavailable) {
-		t.Errorf("unexpected error: %v", err)
+		t.Errorf("Acquire = %v, want only ErrOutcomeUnknown", err)
 	}
 }
 
@@ -265,6 +265,6 @@ func TestUnrecognizedStatusIsUnavailable(t *testing.T) {
 	nodes[0].fault = func(context.Context, int, serveCall) (any, error) { return nil, status.Error(codes.Unimplemented, "") }
 	_, err := dial(t, nodes...).Get(timeoutContext(t, 200*time.Millisecond), lease.GetRequest{Key: "k"})
 	if lease.CodeOf(err) != lease.CodeUnavailable {
-		t.Errorf("unexpected error: %v", err)
+		t.Errorf("Get = %v, want UNAVAILABLE", err)
 	}
 }

@@ -78,7 +78,7 @@ func TestClientDiscoversMembers(t *testing.T) {
 				gone.Store(true)
 				servers[before].Stop()
 				if err := get(); (err == nil) != (options == nil) {
-					t.Errorf("Get after the endpoint was removed: %v", err)
+					t.Errorf("Get after the endpoint was removed: %v, want success unless endpoints are fixed", err)
 				}
 			})
 		})

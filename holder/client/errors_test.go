@@ -76,11 +76,11 @@ func TestWatchCancellationIsNotClusterFailure(t *testing.T) {
 			}
 			for _, is := range c.is {
 				if !errors.Is(err, is) {
-					t.Errorf("%s: %v is not %v", name, err, is)
+					t.Errorf("%s: error = %v, want it to wrap %v", name, err, is)
 				}
 			}
 			if lease.CodeOf(err) != "" {
-				t.Errorf("%s: %v has the code %s", name, err, lease.CodeOf(err))
+				t.Errorf("%s: CodeOf(%v) = %s, want no code", name, err, lease.CodeOf(err))
 			}
 		}
 	}
@@ -93,28 +93,28 @@ func TestTransportErrorFormat(t *testing.T) {
 	c, err := client.Dial([]string{addr}, rarelyHedge())
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = c.Close() })
-	const why = " (connection refused); gave up: context deadline exceeded"
+	const cause = " (connection refused); gave up: context deadline exceeded"
 	for text, call := range map[string]func(context.Context) error{
-		`renew "k" at ` + addr + ": unavailable: not applied, safe to retry" + why: func(ctx context.Context) error {
+		`renew "k" at ` + addr + ": unavailable: not applied, safe to retry" + cause: func(ctx context.Context) error {
 			_, err := c.Renew(ctx, lease.RenewRequest{Key: "k", Owner: "o", Epoch: 1, TTL: time.Second})
 			return err
 		},
-		`get "k" at ` + addr + ": unavailable, retry" + why: func(ctx context.Context) error {
+		`get "k" at ` + addr + ": unavailable, retry" + cause: func(ctx context.Context) error {
 			_, err := c.Get(ctx, lease.GetRequest{Key: "k"})
 			return err
 		},
-		`get "k": no response from any endpoint, last tried ` + addr + ": unavailable, retry" + why: func(ctx context.Context) error {
+		`get "k": no response from any endpoint, last tried ` + addr + ": unavailable, retry" + cause: func(ctx context.Context) error {
 			_, err := c.Get(ctx, lease.GetRequest{Key: "k", Consistency: lease.Stale})
 			return err
 		},
-		"status: no response from any endpoint, last tried " + addr + ": unavailable, retry" + why: func(ctx context.Context) error {
+		"status: no response from any endpoint, last tried " + addr + ": unavailable, retry" + cause: func(ctx context.Context) error {
 			_, err := c.Status(ctx)
 			return err
 		},
-		`watch prefix "k" at ` + addr + ": unavailable, retry" + why: func(ctx context.Context) error {
+		`watch prefix "k" at ` + addr + ": unavailable, retry" + cause: func(ctx context.Context) error {
 			return lastErrorOf(c.Watch(ctx, lease.WatchRequest{Prefix: "k"}))
 		},
-		`observe "k" at ` + addr + ": unavailable, retry" + why: func(ctx context.Context) error {
+		`observe "k" at ` + addr + ": unavailable, retry" + cause: func(ctx context.Context) error {
 			return lastErrorOf(c.Observe(ctx, "k"))
 		},
 	} {
@@ -130,9 +130,9 @@ func TestTransportErrorFormat(t *testing.T) {
 			t.Errorf("got %v, want ErrUnavailable and DeadlineExceeded", err)
 		}
 	}
-	ended, cancel := context.WithCancel(t.Context())
+	canceled, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := lastErrorOf(c.Watch(ended, lease.WatchRequest{})); err == nil || err.Error() != "watch all keys: no node responded; gave up: context canceled" || !errors.Is(err, lease.ErrUnavailable) {
-		t.Errorf("Watch with a canceled context: %v", err)
+	if err := lastErrorOf(c.Watch(canceled, lease.WatchRequest{})); err == nil || err.Error() != "watch all keys: no node responded; gave up: context canceled" || !errors.Is(err, lease.ErrUnavailable) {
+		t.Errorf("Watch with a canceled context = %v, want ErrUnavailable because no node responded", err)
 	}
 }

@@ -84,7 +84,7 @@ func TestHedgedAcquireReportsSentAtOfWinningAttempt(t *testing.T) {
 			start := clock.Monotonic()
 			a, err := c.Acquire(timeoutContext(t, 5*time.Second), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: tc.wait, Clock: clock})
 			if err != nil || a.SentAt-start != tc.sent || a.SentAt+a.Remaining > start+time.Minute || a.Record.Epoch != 1 {
-				t.Errorf("%s: began at %v, got %+v, %v", name, start, a, err)
+				t.Errorf("%s: Acquire at %v = %+v, %v, want epoch 1, sent %v later and expiring within the TTL", name, start, a, err, tc.sent)
 			}
 		})
 	}
@@ -179,7 +179,7 @@ func TestRejectedHedgeDoesNotHideAnOpenAttempt(t *testing.T) {
 			delayResponses(tc.first, nodes[0])
 			rejectWith(tc.rejection, nodes[1:]...)
 			if _, err := c.Acquire(timeoutContext(t, long), acquireK); lease.CodeOf(err) != tc.want {
-				t.Errorf("%+v: got %v", tc, err)
+				t.Errorf("%+v: Acquire = %v, want code %q", tc, err, tc.want)
 			}
 		})
 	}
@@ -194,7 +194,7 @@ func TestAdminCallsAreNotHedged(t *testing.T) {
 		delayResponses(10*time.Second, nodes...)
 		_, err := c.ChangeSettings(timeoutContext(t, long), nil)
 		if n := totalCalls(nodes) - 1; err != nil || n != 1 {
-			t.Errorf("%d attempts: %v", n, err)
+			t.Errorf("ChangeSettings made %d attempts and returned %v, want 1 and nil", n, err)
 		}
 	})
 }
@@ -224,7 +224,7 @@ func TestReconnectReachesAnotherNodeBehindLoadBalancer(t *testing.T) {
 					mustAcquire(t, c, lease.AcquireRequest{Key: key, Owner: "o", TTL: time.Minute, Wait: wait})
 				}
 				if took := time.Since(start); took > 4*time.Second || dials.Load() > 6 {
-					t.Errorf("%s, wait %v: %d connections in %v", name, wait, dials.Load(), took)
+					t.Errorf("%s, wait %v: %d connections in %v, want at most 6 in 4s", name, wait, dials.Load(), took)
 				}
 			})
 		}
@@ -281,7 +281,7 @@ func TestOwnersRecoverSoonAfterStall(t *testing.T) {
 				}
 				time.Sleep(stall + 500*time.Millisecond)
 				if n := working.Load(); n != 8 {
-					t.Errorf("stall of %v, applied %v: %d of 8 owners are back", stall, applied, n)
+					t.Errorf("stall of %v, applied %v: %d owners resumed, want 8", stall, applied, n)
 				}
 			})
 		}

@@ -55,9 +55,9 @@ func wantCode(t *testing.T, what string, err error, code lease.Code) {
 // hangOnce makes the next call to b block until it is canceled.
 func hangOnce(b *backend) {
 	b.set(func() {
-		var given atomic.Bool
+		var hung atomic.Bool
 		b.fault = func(ctx context.Context, _ int, serve serveCall) (any, error) {
-			if given.CompareAndSwap(false, true) {
+			if hung.CompareAndSwap(false, true) {
 				<-ctx.Done()
 				return nil, ctx.Err()
 			}
@@ -145,7 +145,7 @@ func TestRenewalsFailOverFromSilentNode(t *testing.T) {
 		})
 		select {
 		case <-work.Done():
-			t.Errorf("%v", context.Cause(work))
+			t.Errorf("work was canceled during the failover: %v", context.Cause(work))
 		case <-time.After(ttl * 3 / 2):
 		}
 		require.NoError(t, l.Check())
@@ -188,19 +188,19 @@ func TestRenewalsAreBatchedOverGRPC(t *testing.T) {
 		}
 		for deadline := time.Now().Add(time.Minute); h.Stats().Renewed < 300; time.Sleep(10 * time.Millisecond) {
 			if time.Now().After(deadline) {
-				t.Fatalf("%+v", h.Stats())
+				t.Fatalf("Stats() = %+v, want 300 renewals within a minute", h.Stats())
 			}
 		}
 		for _, l := range leases {
 			require.NoError(t, l.Check())
 		}
 		if stats := h.Stats(); stats.Requests > 100+stats.Renewed/5 {
-			t.Errorf("%+v", stats)
+			t.Errorf("Stats() = %+v, want at least 5 renewals per renewal request", stats)
 		}
 		require.NoError(t, leases[0].Release(timeoutContext(t, time.Minute)))
 		result, err := client.Get(timeoutContext(t, time.Minute), lease.GetRequest{Key: leases[0].Key()})
 		if err != nil || result.Remaining != 0 {
-			t.Errorf("%v, %v", result, err)
+			t.Errorf("Get after Release = %v, %v, want a free key", result, err)
 		}
 	})
 }

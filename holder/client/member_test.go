@@ -30,15 +30,15 @@ func TestAdminRetriesPreserveUnknownOutcome(t *testing.T) {
 			return err
 		},
 	}
-	notDone := wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err()
+	unavailable := wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err()
 	unknown := wire.StatusOf(lease.ErrOutcomeUnknown, wire.Leader{}).Err()
 	for name, test := range map[string]struct {
 		first, later error
 		want         lease.Code
 	}{
-		"never applied":           {notDone, notDone, lease.CodeUnavailable},
-		"response lost":           {errReset, notDone, lease.CodeOutcomeUnknown},
-		"unknown":                 {unknown, notDone, lease.CodeOutcomeUnknown},
+		"never applied":           {unavailable, unavailable, lease.CodeUnavailable},
+		"response lost":           {errReset, unavailable, lease.CodeOutcomeUnknown},
+		"unknown":                 {unknown, unavailable, lease.CodeOutcomeUnknown},
 		"unknown, then exhausted": {unknown, wire.StatusOf(&lease.ExhaustedError{}, wire.Leader{}).Err(), lease.CodeOutcomeUnknown},
 		"unknown, then applied":   {unknown, nil, ""},
 	} {
@@ -72,7 +72,7 @@ func TestClientStopsUsingRemovedNode(t *testing.T) {
 		require.NoError(t, c.ChangeMember(timeoutContext(t, long), lease.MemberChange{Action: lease.MemberRemove, ID: "a"}), "remove")
 		status, err := c.Status(timeoutContext(t, long))
 		if err != nil || status.Members[0].ID != "b" {
-			t.Errorf("got %+v, %v", status, err)
+			t.Errorf("Status = %+v, %v, want a response from b", status, err)
 		}
 	})
 }

@@ -49,6 +49,6 @@ func TestConnectionErrorNamesProxyWithoutPassword(t *testing.T) {
 	r := rpc[any]{operation: operationOf(lease.OpAcquire, "k")}
 	got := r.explain(c, "n1:7201", errors.New("403 Forbidden")).Error()
 	if !strings.Contains(got, "squid:3128") || !strings.Contains(got, "NO_PROXY") || strings.Contains(got, "secret") {
-		t.Errorf("got %q, want the proxy and NO_PROXY, and no password", got)
+		t.Errorf("explain = %q, want the proxy and NO_PROXY, and no password", got)
 	}
 }

@@ -87,7 +87,7 @@ func TestWaitForbiddenAfterLostResponseIsUnknown(t *testing.T) {
 		rejectAfterLoss(nodes[0], &lease.ForbiddenError{Identity: "o", Permission: "hold", Key: "k"})
 		_, err := c.Acquire(timeoutContext(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: time.Second})
 		if lease.CodeOf(err) != lease.CodeOutcomeUnknown {
-			t.Errorf("unexpected error: %v", err)
+			t.Errorf("Acquire = %v, want OUTCOME_UNKNOWN", err)
 		}
 	})
 }
@@ -122,7 +122,7 @@ func TestBatchItemOutcomeStaysUnknownAfterLostResponse(t *testing.T) {
 		}
 		outcomes, err := c.BatchRelease(timeoutContext(t, long), []lease.ReleaseRequest{{Key: "k", Owner: "first", Epoch: 1}})
 		if err != nil || lease.CodeOf(outcomes[0].Err) != lease.CodeOutcomeUnknown {
-			t.Errorf("got %+v, %v", outcomes, err)
+			t.Errorf("BatchRelease = %+v, %v, want an item with OUTCOME_UNKNOWN", outcomes, err)
 		}
 	})
 }

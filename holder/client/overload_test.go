@@ -41,13 +41,13 @@ func TestRejectedAcquiresBackOffTogether(t *testing.T) {
 			}
 			time.Sleep(10 * time.Second)
 			if retries := totalCalls(nodes) - keys; retries > 15 {
-				t.Errorf("%s: %d retries in 10 s", name, retries)
+				t.Errorf("%s: %d retries in 10 s, want at most 15", name, retries)
 			}
 			delayResponses(0, nodes...)
 			began := time.Now()
 			calls.Wait()
 			if took := time.Since(began); took > 4*time.Second {
-				t.Errorf("%s: recovery took %v", name, took)
+				t.Errorf("%s: recovery took %v, want at most 4s", name, took)
 			}
 		})
 	}
@@ -80,7 +80,7 @@ func TestBulkRenewalsAreRarelyRetried(t *testing.T) {
 			batch := slices.Repeat([]lease.RenewRequest{{Key: "k", Owner: "o", Epoch: 1, TTL: time.Minute, Clock: clock}}, 101)
 			_, err := c.BatchRenew(timeoutContext(t, 4*time.Second), batch)
 			if n := clock.readings.Load(); n > tc.attempts || time.Since(began) > tc.took || (err != nil) != (name == "unavailable") {
-				t.Errorf("%s: %d attempts in %v: %v", name, n, time.Since(began), err)
+				t.Errorf("%s: BatchRenew made %d attempts in %v and returned %v, want at most %d in %v and an error only if unavailable", name, n, time.Since(began), err, tc.attempts, tc.took)
 			}
 		})
 	}

@@ -21,7 +21,7 @@ func TestPinDiscardsAConcurrentFirstResponseOfAnotherCluster(t *testing.T) {
 		}
 	}
 	if got := p.current(); got != (pinState{id: "a", index: 5}) {
-		t.Errorf("the pin changed to %+v", got)
+		t.Errorf("pin = %+v, want cluster a at index 5", got)
 	}
 }
 
@@ -47,7 +47,7 @@ func TestPinNeverReturnsToAReplacedCluster(t *testing.T) {
 		sent := p.current()
 		_ = p.receive(sent, id, 0, &lease.WrongClusterError{Expected: sent.id, Actual: id, Successor: true})
 		if got := p.current(); got != (pinState{id: "b"}) {
-			t.Errorf("after a rejection by %s the pin is %+v", id, got)
+			t.Errorf("pin after a rejection by %s = %+v, want cluster b", id, got)
 		}
 	}
 }

@@ -40,7 +40,7 @@ func TestKeyQuotaEndsWaitUnlessOpenPollIsGranted(t *testing.T) {
 		began, req := time.Now(), lease.AcquireRequest{Key: "free", Owner: "o", TTL: time.Minute, Wait: time.Minute}
 		mustAcquire(t, c, req)
 		if _, err := c.Acquire(t.Context(), req); lease.CodeOf(err) != lease.CodeExhausted || time.Since(began) > time.Second {
-			t.Errorf("got %v after %v", err, time.Since(began))
+			t.Errorf("Acquire = %v after %v, want EXHAUSTED within 1s", err, time.Since(began))
 		}
 	})
 }

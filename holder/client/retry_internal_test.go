@@ -15,30 +15,30 @@ import (
 // canceled attempt.
 func TestLastErrorKeepsMostInformative(t *testing.T) {
 	fromServer := wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err()
-	rejected := errors.New("connection refused")
-	ended, end := context.WithCancel(t.Context())
-	end()
-	type try struct {
+	connErr := errors.New("connection refused")
+	canceledCtx, cancel := context.WithCancel(t.Context())
+	cancel()
+	type attempt struct {
 		ctx         context.Context
 		failed, err error
 	}
-	first, later, unreached, cut := errors.New("first response"), errors.New("later response"), errors.New("unreachable"), errors.New("canceled")
+	first, later, unreachable, canceled := errors.New("first response"), errors.New("later response"), errors.New("unreachable"), errors.New("canceled")
 	for name, c := range map[string]struct {
-		attempts []try
+		attempts []attempt
 		want     error
 	}{
-		"response, then unreachable": {[]try{{t.Context(), fromServer, first}, {t.Context(), rejected, unreached}}, first},
-		"unreachable, then response": {[]try{{t.Context(), rejected, unreached}, {t.Context(), fromServer, first}}, first},
-		"two responses":              {[]try{{t.Context(), fromServer, first}, {t.Context(), fromServer, later}}, later},
-		"unreachable, then canceled": {[]try{{t.Context(), rejected, unreached}, {ended, rejected, cut}}, unreached},
-		"only canceled":              {[]try{{ended, rejected, cut}}, cut},
+		"response, then unreachable": {[]attempt{{t.Context(), fromServer, first}, {t.Context(), connErr, unreachable}}, first},
+		"unreachable, then response": {[]attempt{{t.Context(), connErr, unreachable}, {t.Context(), fromServer, first}}, first},
+		"two responses":              {[]attempt{{t.Context(), fromServer, first}, {t.Context(), fromServer, later}}, later},
+		"unreachable, then canceled": {[]attempt{{t.Context(), connErr, unreachable}, {canceledCtx, connErr, canceled}}, unreachable},
+		"only canceled":              {[]attempt{{canceledCtx, connErr, canceled}}, canceled},
 	} {
 		var last lastError
-		for _, try := range c.attempts {
-			last.add(try.ctx, try.failed, try.err)
+		for _, attempt := range c.attempts {
+			last.add(attempt.ctx, attempt.failed, attempt.err)
 		}
 		if !errors.Is(last.err, c.want) {
-			t.Errorf("%s: %v", name, last.err)
+			t.Errorf("%s: last error = %v, want %v", name, last.err, c.want)
 		}
 	}
 }

@@ -49,7 +49,7 @@ func TestAcquireRetriesReuseRequestID(t *testing.T) {
 		req.RequestID = id
 		a := mustAcquire(t, c, req)
 		if a.Record.Epoch != 1 || a.Changed || grants(t, c) != 1 {
-			t.Errorf("%s: got %+v and %d grants", name, a, grants(t, c))
+			t.Errorf("%s: Acquire = %+v with %d grants, want a replay of one grant at epoch 1", name, a, grants(t, c))
 		}
 		ids := nodes[0].ids
 		if len(ids) != 3 || ids[0] == "" || ids[1] != ids[0] || ids[2] != ids[0] || (id != "" && ids[0] != id) {
@@ -63,7 +63,7 @@ func TestAcquireGeneratesUniqueRequestIDs(t *testing.T) {
 	c := dial(t, nodes...)
 	mustAcquire(t, c, acquireK)
 	if _, err := c.Acquire(timeoutContext(t, long), acquireK); lease.CodeOf(err) != lease.CodeHeld {
-		t.Errorf("unexpected error: %v", err)
+		t.Errorf("second Acquire = %v, want LEASE_HELD", err)
 	}
 	if ids := nodes[0].ids; len(ids[0]) < 26 || ids[0] == ids[1] {
 		t.Errorf("request IDs = %q, want two distinct random IDs", ids)
@@ -75,7 +75,7 @@ func TestAcquireUsesNewRequestIDAfterGrantExpired(t *testing.T) {
 	c := dial(t, nodes...)
 	loseResponses(nodes[0], 1, func() { clock.Advance(2 * time.Second) })
 	if a := mustAcquire(t, c, acquireK); a.Record.Epoch != 2 || !a.Changed {
-		t.Errorf("got %+v, want a second grant", a)
+		t.Errorf("Acquire = %+v, want a second grant", a)
 	}
 	if ids := nodes[0].ids; len(ids) != 3 || ids[1] != ids[0] || ids[2] == ids[0] {
 		t.Errorf("request IDs = %q, want one ID twice and then a new one", ids)
@@ -95,7 +95,7 @@ func TestAcquireRetriesLossOnlyAfterUnknownOutcome(t *testing.T) {
 	}
 	_, err := dial(t, nodes...).Acquire(timeoutContext(t, long), acquireK)
 	if lease.CodeOf(err) != lease.CodeLost || nodes[0].count() != 1 {
-		t.Errorf("got %v after %d calls", err, nodes[0].count())
+		t.Errorf("Acquire = %v after %d calls, want LEASE_LOST after 1", err, nodes[0].count())
 	}
 }
 
@@ -116,7 +116,7 @@ func TestRetryResolvesUnknownOutcome(t *testing.T) {
 	}
 	loseResponses(nodes[0], 1, noop)
 	if a, err := c.Release(timeoutContext(t, long), release); err != nil || a.Changed {
-		t.Errorf("release: %+v, %v", a, err)
+		t.Errorf("retried Release = %+v, %v, want success without a change", a, err)
 	}
 	loseResponses(nodes[0], 1, func() { clock.Advance(time.Minute) })
 	if _, err := c.Renew(timeoutContext(t, long), renew); lease.CodeOf(err) != lease.CodeLost {
@@ -256,11 +256,11 @@ func TestCanceledCallReturnsImmediately(t *testing.T) {
 	go func() { <-reached; cancel() }()
 	_, err := dial(t, nodes...).Acquire(ctx, acquireK)
 	if !errors.Is(err, lease.ErrOutcomeUnknown) || !errors.Is(err, context.Canceled) {
-		t.Errorf("sent: got %v", err)
+		t.Errorf("Acquire canceled after sending = %v, want ErrOutcomeUnknown and Canceled", err)
 	}
 	_, err = dial(t, nodes...).Acquire(ctx, acquireK)
 	if !errors.Is(err, lease.ErrUnavailable) || !errors.Is(err, context.Canceled) || errors.Is(err, lease.ErrOutcomeUnknown) {
-		t.Errorf("not sent: got %v", err)
+		t.Errorf("Acquire canceled before sending = %v, want only ErrUnavailable and Canceled", err)
 	}
 }
 
@@ -300,14 +300,14 @@ func TestBatchRenewPreservesOrder(t *testing.T) {
 		got = append(got, lease.CodeOf(o.Err))
 	}
 	if want := []lease.Code{lease.CodeInvalid, "", lease.CodeInvalid, lease.CodeLost, ""}; !slices.Equal(got, want) {
-		t.Errorf("got %q, want %q", got, want)
+		t.Errorf("BatchRenew codes = %q, want %q", got, want)
 	}
 	var ttl *lease.InvalidError
 	if !errors.As(outcomes[2].Err, &ttl) || ttl.Field != "ttl" {
-		t.Errorf("a fraction of a millisecond: %v", outcomes[2].Err)
+		t.Errorf("renewal with a fractional TTL = %v, want an InvalidError for ttl", outcomes[2].Err)
 	}
 	if _, err := c.BatchRenew(timeoutContext(t, long), make([]lease.RenewRequest, lease.MaxBatchRenew+1)); lease.CodeOf(err) != lease.CodeInvalid {
-		t.Errorf("1001 renewals: %v", err)
+		t.Errorf("oversized BatchRenew = %v, want INVALID", err)
 	}
 }
 
@@ -326,10 +326,10 @@ func TestBatchReleaseRetriesAndPreservesOrder(t *testing.T) {
 		got = append(got, lease.CodeOf(o.Err))
 	}
 	if want := []lease.Code{lease.CodeInvalid, "", lease.CodeInvalid, lease.CodeLost, ""}; !slices.Equal(got, want) {
-		t.Errorf("got %q, want %q", got, want)
+		t.Errorf("BatchRelease codes = %q, want %q", got, want)
 	}
 	if _, err := c.BatchRelease(timeoutContext(t, long), make([]lease.ReleaseRequest, lease.MaxBatchRelease+1)); lease.CodeOf(err) != lease.CodeInvalid {
-		t.Errorf("1001 releases: %v", err)
+		t.Errorf("oversized BatchRelease = %v, want INVALID", err)
 	}
 }
 
@@ -352,7 +352,7 @@ func TestMalformedResponsesAreErrors(t *testing.T) {
 	}
 	for name, want := range map[string]lease.Code{"get": lease.CodeUnavailable, "acquire": lease.CodeOutcomeUnknown, "renew 1 leases": lease.CodeOutcomeUnknown, "release 1 leases": lease.CodeOutcomeUnknown} {
 		if err := operations(c)[name](timeoutContext(t, long)); lease.CodeOf(err) != want {
-			t.Errorf("%s: got %v", name, err)
+			t.Errorf("%s = %v, want %s", name, err, want)
 		}
 	}
 }

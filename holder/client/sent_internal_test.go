@@ -25,6 +25,6 @@ func TestRenewalsOfOneClockShareAReading(t *testing.T) {
 		reqs = append(reqs, lease.RenewRequest{Clock: clock})
 	}
 	if got := readings(reqs); !slices.Equal(got, []time.Duration{11, 12, 101, 101, 0, 102}) {
-		t.Errorf("%v", got)
+		t.Errorf("readings = %v, want [11 12 101 101 0 102]", got)
 	}
 }

@@ -61,7 +61,7 @@ func TestWaitFailsOverFromUnresponsiveNode(t *testing.T) {
 				began := time.Now()
 				_, err := c.dial(t, liveStore(t)).Acquire(timeoutContext(t, c.timeout), lease.AcquireRequest{Key: "free", Owner: "o", TTL: time.Minute, Wait: c.wait})
 				if took := time.Since(began); err != nil || took > c.want {
-					t.Errorf("after %v: %v; want a grant within %v", took, err, c.want)
+					t.Errorf("Acquire took %v and returned %v, want a grant within %v", took, err, c.want)
 				}
 			})
 		})

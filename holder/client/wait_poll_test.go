@@ -20,7 +20,7 @@ func TestWaitReplacesSupersededPollPromptly(t *testing.T) {
 	node, store := liveNode(t)
 	third, polls := make(chan struct{}), pollOrder{node: node}
 	node.fault = func(_ context.Context, n int, serve serveCall) (any, error) {
-		switch polls.of(n) {
+		switch polls.rank(n) {
 		case 1:
 			return nil, wire.StatusOf(&lease.HeldError{Record: lease.Record{Key: "k", Owner: "first", Epoch: 1}, QueuePosition: 1}, wire.Leader{}).Err()
 		case 2:
@@ -38,9 +38,9 @@ type pollOrder struct {
 	later int
 }
 
-// of returns 0 if call n is a first poll, and otherwise its rank among the later polls, from 1. All
+// rank returns 0 if call n is a first poll, and otherwise its rank among the later polls, from 1. All
 // calls to the node must be acquires.
-func (o *pollOrder) of(n int) (later int) {
+func (o *pollOrder) rank(n int) (later int) {
 	o.node.set(func() {
 		if o.node.waits[n-1] > 1000 {
 			o.later++
@@ -75,7 +75,7 @@ func TestWaitSwitchesRequestIDPromptly(t *testing.T) {
 	second, third, polls := make(chan struct{}), make(chan struct{}), pollOrder{node: node}
 	var lost atomic.Bool
 	node.fault = func(ctx context.Context, n int, serve serveCall) (any, error) {
-		switch polls.of(n) {
+		switch polls.rank(n) {
 		case 0:
 			if lost.Swap(true) { // the first poll under the new id
 				break
@@ -157,7 +157,7 @@ func TestWaitIgnoresGrantForAbandonedRequestID(t *testing.T) {
 		}
 		granted, err := c.Acquire(timeoutContext(t, time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: 20 * time.Second})
 		if err != nil || granted.Record.Epoch != 3 {
-			t.Errorf("got epoch %d, %v, want epoch 3", granted.Record.Epoch, err)
+			t.Errorf("Acquire = epoch %d, %v, want epoch 3", granted.Record.Epoch, err)
 		}
 	})
 }

@@ -53,17 +53,17 @@ func TestWaitSendsOverlappingPolls(t *testing.T) {
 		nodes, c := startInBubble(t, 1, store)
 		node := nodes[0]
 		var mu sync.Mutex
-		out, least := 0, 2
+		inFlight, minInFlight := 0, 2
 		began := time.Now()
 		node.fault = func(_ context.Context, n int, serve serveCall) (any, error) {
 			mu.Lock()
-			out++
+			inFlight++
 			mu.Unlock()
 			defer func() {
 				mu.Lock()
 				defer mu.Unlock()
-				if out--; time.Since(began) < 3*time.Second {
-					least = min(least, out)
+				if inFlight--; time.Since(began) < 3*time.Second {
+					minInFlight = min(minInFlight, inFlight)
 				}
 			}()
 			return serve()
@@ -71,7 +71,7 @@ func TestWaitSendsOverlappingPolls(t *testing.T) {
 		time.AfterFunc(4*time.Second, func() { releaseFirst(t, store) })
 		result, err := c.Acquire(timeoutContext(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: 4 * time.Second, Wait: long})
 		if err != nil || result.Record.Epoch != 2 {
-			t.Fatalf("%v, %v", result, err)
+			t.Fatalf("Acquire = %v, %v, want epoch 2", result, err)
 		}
 		mu.Lock()
 		defer mu.Unlock()
@@ -85,7 +85,7 @@ func TestWaitSendsOverlappingPolls(t *testing.T) {
 				}
 			}
 		})
-		if least < 1 {
+		if minInFlight < 1 {
 			t.Error("a poll returned with no other in flight")
 		}
 	})
@@ -123,7 +123,7 @@ func TestWaitOutcomeWhenContextEnds(t *testing.T) {
 		_, err = client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long})
 		wantCode(t, "cancelled", err, lease.CodeOutcomeUnknown)
 		if !errors.Is(err, context.Canceled) {
-			t.Errorf("unexpected error: %v", err)
+			t.Errorf("Acquire = %v, want Canceled", err)
 		}
 	})
 }
@@ -140,16 +140,16 @@ func TestWaitCancellationReportsPollFailure(t *testing.T) {
 			return nil, wire.StatusOf(fmt.Errorf("no leader is known: %w", lease.ErrUnavailable), wire.Leader{}).Err()
 		}
 		ctx, cancel := context.WithCancelCause(t.Context())
-		enough, attempts := errors.New("enough"), 0
+		errStop, attempts := errors.New("enough"), 0
 		onAttempt := func(error) {
 			if attempts++; attempts == 4 {
-				cancel(enough)
+				cancel(errStop)
 			}
 		}
 		_, err := c.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long, OnAttempt: onAttempt})
 		wantCode(t, "cancelled", err, lease.CodeOutcomeUnknown)
-		if errors.Is(err, lease.ErrUnavailable) || !errors.Is(err, enough) || !strings.Contains(err.Error(), "no leader is known") {
-			t.Errorf("unexpected error: %v", err)
+		if errors.Is(err, lease.ErrUnavailable) || !errors.Is(err, errStop) || !strings.Contains(err.Error(), "no leader is known") {
+			t.Errorf("Acquire = %v, want the cause and the last poll's message, but not ErrUnavailable", err)
 		}
 	})
 }
@@ -189,7 +189,7 @@ func TestWaitSurvivesLeaderChange(t *testing.T) {
 	a.set(func() {
 		b.set(func() {
 			if b.ids[0] != a.ids[0] {
-				t.Errorf("request ids %q, then %q", a.ids, b.ids)
+				t.Errorf("request IDs = %q, then %q, want the same ID across the leader change", a.ids, b.ids)
 			}
 		})
 	})
@@ -211,7 +211,7 @@ func TestWaitEndsOnTimeDespiteHangingPoll(t *testing.T) {
 	ctx := timeoutContext(t, long)
 	_, err := dial(t, node).Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: 10 * time.Second, Wait: time.Second})
 	if lease.CodeOf(err) != lease.CodeHeld || ctx.Err() != nil {
-		t.Errorf("after %v: %v", time.Since(began), err)
+		t.Errorf("Acquire took %v and returned %v, want LEASE_HELD before the deadline", time.Since(began), err)
 	}
 }
 

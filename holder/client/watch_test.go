@@ -116,7 +116,7 @@ func TestWatchHasNoGapsOrDuplicates(t *testing.T) {
 			require.NoError(t, err)
 			got = append(got, u.Events...)
 			if n := len(got); n > 0 && u.Position.Index > 0 && u.Position.Index < got[n-1].Index {
-				t.Fatalf("position %v after %+v", u.Position, got[n-1])
+				t.Fatalf("position %v is behind the delivered event %+v", u.Position, got[n-1])
 			}
 			if u.Position.Index == log[len(log)-1].Index {
 				break
@@ -130,7 +130,7 @@ func TestWatchHasNoGapsOrDuplicates(t *testing.T) {
 
 // One node retains events that the other two have compacted.
 func TestWatchTriesAllNodesBeforeReportingCompaction(t *testing.T) {
-	gone := func(req lease.WatchRequest, send func(lease.WatchUpdate)) error {
+	compacted := func(req lease.WatchRequest, send func(lease.WatchUpdate)) error {
 		if req.Sync {
 			send(lease.WatchUpdate{Records: []lease.Record{{Key: "k", Epoch: 7}}})
 			send(lease.WatchUpdate{Synced: true, Position: positionAt(90)})
@@ -138,11 +138,11 @@ func TestWatchTriesAllNodesBeforeReportingCompaction(t *testing.T) {
 		}
 		return &lease.CompactedError{After: req.After, Oldest: positionAt(80)}
 	}
-	kept := func(_ lease.WatchRequest, send func(lease.WatchUpdate)) error {
+	retained := func(_ lease.WatchRequest, send func(lease.WatchUpdate)) error {
 		send(lease.WatchUpdate{Position: positionAt(50)})
 		return nil
 	}
-	first := func(client *client.Client, req lease.WatchRequest) (u lease.WatchUpdate, err error) {
+	firstUpdate := func(client *client.Client, req lease.WatchRequest) (u lease.WatchUpdate, err error) {
 		for u, err = range client.Watch(watchContext(t), req) {
 			if !u.Reset {
 				return u, err
@@ -150,19 +150,19 @@ func TestWatchTriesAllNodesBeforeReportingCompaction(t *testing.T) {
 		}
 		return u, err
 	}
-	_, client := startWatchNodes(t, gone, kept, gone)
+	_, client := startWatchNodes(t, compacted, retained, compacted)
 	for range 5 {
-		if u, err := first(client, lease.WatchRequest{After: positionAt(5)}); err != nil || u.Position != positionAt(50) {
-			t.Fatalf("%+v, %v", u, err)
+		if u, err := firstUpdate(client, lease.WatchRequest{After: positionAt(5)}); err != nil || u.Position != positionAt(50) {
+			t.Fatalf("Watch = %+v, %v, want position 50", u, err)
 		}
 	}
-	_, client = startWatchNodes(t, gone, gone, gone)
-	_, err := first(client, lease.WatchRequest{After: positionAt(5)})
+	_, client = startWatchNodes(t, compacted, compacted, compacted)
+	_, err := firstUpdate(client, lease.WatchRequest{After: positionAt(5)})
 	if want := (&lease.CompactedError{After: positionAt(5), Oldest: positionAt(80)}); !reflect.DeepEqual(err, error(want)) {
-		t.Errorf("unexpected error: %v", err)
+		t.Errorf("Watch = %v, want %v", err, want)
 	}
-	if u, err := first(client, lease.WatchRequest{After: positionAt(5), Sync: true}); err != nil || !u.Synced || u.Position != positionAt(90) {
-		t.Errorf("%+v, %v", u, err)
+	if u, err := firstUpdate(client, lease.WatchRequest{After: positionAt(5), Sync: true}); err != nil || !u.Synced || u.Position != positionAt(90) {
+		t.Errorf("Watch with Sync = %+v, %v, want synced at position 90", u, err)
 	}
 }
 
@@ -170,14 +170,14 @@ func TestWatchTerminalErrors(t *testing.T) {
 	nodes, client := startWatchNodes(t, func(lease.WatchRequest, func(lease.WatchUpdate)) error {
 		return &lease.InvalidError{Field: "after"}
 	})
-	last := func(ctx context.Context, req lease.WatchRequest) (err error) {
+	finalError := func(ctx context.Context, req lease.WatchRequest) (err error) {
 		for _, err = range client.Watch(ctx, req) {
 		}
 		return err
 	}
 	for _, req := range []lease.WatchRequest{{}, {Key: "\x00"}, {Key: "k", Prefix: "k"}} {
-		if err := last(watchContext(t), req); lease.CodeOf(err) != lease.CodeInvalid {
-			t.Errorf("%+v: %v", req, err)
+		if err := finalError(watchContext(t), req); lease.CodeOf(err) != lease.CodeInvalid {
+			t.Errorf("Watch(%+v) = %v, want INVALID", req, err)
 		}
 	}
 	if len(nodes[0].requests) != 1 {
@@ -187,23 +187,23 @@ func TestWatchTerminalErrors(t *testing.T) {
 	ctx, cancel := context.WithCancelCause(watchContext(t))
 	stopped := errors.New("stopped")
 	time.AfterFunc(50*time.Millisecond, func() { cancel(stopped) })
-	if err := last(ctx, lease.WatchRequest{}); !errors.Is(err, lease.ErrUnavailable) || !errors.Is(err, stopped) {
-		t.Errorf("stopped: %v", err)
+	if err := finalError(ctx, lease.WatchRequest{}); !errors.Is(err, lease.ErrUnavailable) || !errors.Is(err, stopped) {
+		t.Errorf("canceled Watch = %v, want ErrUnavailable and the cause", err)
 	}
 	time.AfterFunc(50*time.Millisecond, func() { _ = client.Close() })
-	if err := last(watchContext(t), lease.WatchRequest{}); !errors.Is(err, lease.ErrUnavailable) {
-		t.Errorf("closed: %v", err)
+	if err := finalError(watchContext(t), lease.WatchRequest{}); !errors.Is(err, lease.ErrUnavailable) {
+		t.Errorf("Watch after Close = %v, want ErrUnavailable", err)
 	}
 }
 
-// endingContext is canceled right after a given number of calls to Err.
-type endingContext struct {
+// countdownContext is canceled right after a given number of calls to Err.
+type countdownContext struct {
 	context.Context
 	end    func()
 	checks atomic.Int32 // remaining calls; unlimited unless positive
 }
 
-func (c *endingContext) Err() error {
+func (c *countdownContext) Err() error {
 	err := c.Context.Err()
 	if c.checks.Add(-1) == 0 {
 		c.end()
@@ -220,14 +220,14 @@ func TestWatchStreamClosedAtDeadlineIsNotFailure(t *testing.T) {
 	})
 	for checks := range int32(10) {
 		parent, cancel := context.WithCancelCause(watchContext(t))
-		ctx := &endingContext{Context: parent, end: func() { cancel(context.DeadlineExceeded) }}
+		ctx := &countdownContext{Context: parent, end: func() { cancel(context.DeadlineExceeded) }}
 		served := sync.OnceFunc(func() { ctx.checks.Store(checks + 1) })
 		var last error
 		for _, last = range client.Watch(ctx, lease.WatchRequest{}) {
 			served()
 		}
 		if !errors.Is(last, context.DeadlineExceeded) || errors.Is(last, lease.ErrUnavailable) {
-			t.Errorf("after %d checks: %v", checks+1, last)
+			t.Errorf("Watch canceled after %d checks = %v, want only DeadlineExceeded", checks+1, last)
 		}
 	}
 }
@@ -242,7 +242,7 @@ func TestWatchFailsOverFromSilentNode(t *testing.T) {
 	for range 2 { // a watch may start at either node
 		for u, err := range client.Watch(watchContext(t), lease.WatchRequest{}) {
 			if err != nil || u.Position != positionAt(5) {
-				t.Fatalf("%+v, %v", u, err)
+				t.Fatalf("Watch = %+v, %v, want position 5", u, err)
 			}
 			break
 		}
@@ -313,11 +313,11 @@ func TestObserveReportsEachOwnerOnce(t *testing.T) {
 	}
 	want := []string{" 0 0s", "a 1 98ms", "a 1 0s", "b 2 99ms", "c 4 99ms", "c 4 0s"}
 	if !reflect.DeepEqual(got, want) {
-		t.Errorf("got %q, want %q", got, want)
+		t.Errorf("Observe = %q, want %q", got, want)
 	}
 	for _, err := range client.Observe(watchContext(t), "") {
 		if lease.CodeOf(err) != lease.CodeInvalid {
-			t.Errorf("no key: %v", err)
+			t.Errorf("Observe with an empty key = %v, want INVALID", err)
 		}
 	}
 }
@@ -334,7 +334,7 @@ func TestRenewalsKeepTheAttributesOfTheirEpoch(t *testing.T) {
 	want := []string{"x", "x", "", ""}
 	for result, err := range c.Observe(watchContext(t), "k", client.WithRenewals()) {
 		if err != nil || result.Record.Attributes["addr"] != want[0] {
-			t.Fatalf("got %+v, %v; want the address %q", result, err, want[0])
+			t.Fatalf("Observe = %+v, %v, want the address %q", result, err, want[0])
 		}
 		if want = want[1:]; len(want) == 0 {
 			break

@@ -35,7 +35,7 @@ func TestEvictedOwnerStopsFirst(t *testing.T) {
 	}
 	fenced, ok := errors.AsType[*lease.FencedError](l.Check())
 	if !ok || fenced.Reason != lease.ReasonLost || fenced.Cause != lease.CauseEvicted {
-		t.Errorf("%v", l.Check())
+		t.Errorf("Check = %v, want a lease lost by eviction", l.Check())
 	}
 	if l.Ended() {
 		t.Error("Ended() = true before the release")
@@ -44,6 +44,6 @@ func TestEvictedOwnerStopsFirst(t *testing.T) {
 	assert.NoError(t, <-granted)
 	page, err := c.client.History(c.timeoutContext(), lease.HistoryRequest{Key: "k"})
 	if last := page.Entries[len(page.Entries)-1]; err != nil || last.Epoch != 2 || last.At >= evicted.Record.LeaseUntil {
-		t.Errorf("%+v, %v: the next owner waited for the end of the lease", last, err)
+		t.Errorf("last History entry = %+v, %v, want epoch 2 granted before the evicted lease would expire", last, err)
 	}
 }

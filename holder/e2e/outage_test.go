@@ -49,7 +49,7 @@ func TestHoldersAreFencedDuringOutageAndResume(t *testing.T) {
 	for _, l := range leases {
 		c.Eventually("the lease is resumed", func(context.Context) bool { return l.Held() })
 		if got := c.history(l.Key()); got != "r1:1" {
-			t.Errorf("history of %s: %s", l.Key(), got)
+			t.Errorf("history of %s = %s, want r1:1", l.Key(), got)
 		}
 	}
 }
@@ -109,7 +109,7 @@ func TestLeaderKillsFenceNoHolder(t *testing.T) {
 			Owner: fmt.Sprintf("r%d", i), TTL: 10 * time.Second,
 			OnChange: func(change holder.Change) {
 				if change.State == holder.StateFenced || change.State == holder.StateLost {
-					t.Errorf("%s: %v", change.Lease.Key(), change.Fence)
+					t.Errorf("%s was fenced: %v", change.Lease.Key(), change.Fence)
 				}
 			},
 		})
@@ -140,7 +140,7 @@ func TestLeaderKillsFenceNoHolder(t *testing.T) {
 	ts.check(t)
 	for _, l := range kept {
 		if err := l.Check(); err != nil || l.Epoch() != 1 {
-			t.Errorf("%s at %d: %v", l.Key(), l.Epoch(), err)
+			t.Errorf("%s at epoch %d: Check = %v, want nil at epoch 1", l.Key(), l.Epoch(), err)
 		}
 	}
 }
@@ -160,7 +160,7 @@ func contend(ctx context.Context, t *testing.T, h *holder.Holder, key string, ts
 			return nil
 		})
 		if err != nil && ctx.Err() == nil {
-			t.Errorf("%s: %v", key, err)
+			t.Errorf("Run(%s) = %v, want nil", key, err)
 		}
 	}
 }
@@ -191,7 +191,7 @@ func TestRunResumesAfterOutageLongerThanTTL(t *testing.T) {
 	runs := 0
 	err := h.Run(c.timeoutContext(), "k", func(ctx context.Context, l *holder.Lease) error {
 		if err := l.Check(); err != nil || l.Epoch() != 1 {
-			t.Errorf("run %d begins at epoch %d: %v", runs, l.Epoch(), err)
+			t.Errorf("run %d at epoch %d: Check = %v, want nil at epoch 1", runs, l.Epoch(), err)
 		}
 		if runs++; runs == 2 {
 			return nil
@@ -200,19 +200,19 @@ func TestRunResumesAfterOutageLongerThanTTL(t *testing.T) {
 		for _, node := range down {
 			c.Signal(node, syscall.SIGKILL)
 		}
-		over := time.After(ttl + time.Second)
+		outageEnd := time.After(ttl + time.Second)
 		<-ctx.Done()
-		<-over
+		<-outageEnd
 		for _, node := range down {
 			c.Restart(node)
 		}
 		return context.Cause(ctx)
 	}, holder.WithReacquire())
 	if err != nil || runs != 2 {
-		t.Errorf("%d runs, %v", runs, err)
+		t.Errorf("after %d runs, Run = %v, want nil after 2", runs, err)
 	}
 	if got := c.history("k"); got != "r1:1" {
-		t.Errorf("history: %s", got)
+		t.Errorf("history = %s, want r1:1", got)
 	}
 }
 
@@ -267,9 +267,9 @@ func TestShutdownHandsOffKeysAndReportsUnreleased(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
 	began := time.Now()
-	left, ok := errors.AsType[*holder.NotReleasedError](next.Shutdown(ctx))
-	if !ok || len(left.Leases) != waiting {
-		t.Errorf("got %v", left)
+	unreleased, ok := errors.AsType[*holder.NotReleasedError](next.Shutdown(ctx))
+	if !ok || len(unreleased.Leases) != waiting {
+		t.Errorf("Shutdown = %v, want %d unreleased leases", unreleased, waiting)
 	}
 	if took := time.Since(began); took > waitTimeout/2 {
 		t.Errorf("Shutdown took %v, want about 1s", took)

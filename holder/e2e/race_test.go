@@ -54,7 +54,7 @@ func TestConcurrentAcquiresHaveOneWinner(t *testing.T) {
 	first := startReplicas(t, c, "p", 3*time.Second)
 	winner := race(t, key, first, 1)
 	if got := c.history(key); got != winner+":1" {
-		t.Errorf("history %s", got)
+		t.Errorf("history = %s, want %s:1", got, winner)
 	}
 
 	second := startReplicas(t, c, "q", time.Minute)
@@ -69,7 +69,7 @@ func TestConcurrentAcquiresHaveOneWinner(t *testing.T) {
 	}
 	next := race(t, key, second, 2)
 	if got := c.history(key); got != winner+":1 "+next+":2" {
-		t.Errorf("history %s", got)
+		t.Errorf("history = %s, want %s:1 %s:2", got, winner, next)
 	}
 }
 

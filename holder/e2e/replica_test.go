@@ -44,9 +44,9 @@ func replica(endpoints string) {
 	fmt.Println("ready")
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
-		word, key, _ := strings.Cut(lines.Text(), " ")
+		command, key, _ := strings.Cut(lines.Text(), " ")
 		var err error
-		switch word {
+		switch command {
 		case "acquire":
 			var got *holder.Lease
 			if got, err = h.Acquire(ctx, key); err == nil {
@@ -136,10 +136,10 @@ func (p *process) line() string {
 	}
 }
 
-func (p *process) wantLine(wanted string) {
+func (p *process) wantLine(want string) {
 	p.t.Helper()
-	if got := p.line(); !strings.HasPrefix(got, wanted) {
-		p.t.Fatalf("response = %q, want %q", got, wanted)
+	if got := p.line(); !strings.HasPrefix(got, want) {
+		p.t.Fatalf("response = %q, want %q", got, want)
 	}
 }
 

@@ -151,7 +151,7 @@ func (f *fleet) post(addr string, tenant int, header http.Header) (pid int) {
 		f.unknown.Add(1)
 		return 0
 	case err != nil || received != size:
-		f.T.Errorf("tenant %d: %s, %d of %d bytes: %v", tenant, response.Status, received, size, err)
+		f.T.Errorf("POST for tenant %d = %s, %d of %d bytes, %v, want the whole body received", tenant, response.Status, received, size, err)
 		return 0
 	}
 	f.served.Add(1)
@@ -201,7 +201,7 @@ func (f *fleet) wantTakeovers(atLeast int) {
 	takeovers := len(f.grants) - routedTenants
 	f.T.Logf("%d requests served, %d with an unknown outcome, %d takeovers", f.served.Load(), f.unknown.Load(), takeovers)
 	if takeovers < atLeast {
-		f.T.Errorf("want at least %d takeovers", atLeast)
+		f.T.Errorf("want at least %d takeovers, got %d", atLeast, takeovers)
 	}
 }
 

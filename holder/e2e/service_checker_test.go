@@ -52,19 +52,19 @@ func (s *service) runEvent(e event) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	outage := longestGap(s.probes, began, ended)
-	worst, where := time.Duration(0), ""
+	worst, worstKey := time.Duration(0), ""
 	for key, samples := range s.samples {
 		spans := make([]span, len(samples))
 		for i, a := range samples {
 			spans[i] = a.span
 		}
 		if gap := longestGap(spans, began, ended); gap > worst {
-			worst, where = gap, key
+			worst, worstKey = gap, key
 		}
 	}
 	s.T.Logf("%-40s cluster unavailable for %5.1f s, longest ownership gap %5.1f s, %d of %d reacquired", e.name, outage.Seconds(), worst.Seconds(), granted, len(after))
 	if worst > outage+e.lost+grace {
-		s.T.Errorf("%s: %s had no owner for %v, but the cluster was unavailable for only %v", e.name, where, worst, outage)
+		s.T.Errorf("%s: %s had no owner for %v, but the cluster was unavailable for only %v", e.name, worstKey, worst, outage)
 	}
 	if e.kept && granted > 0 {
 		s.T.Errorf("%s: %d tenants were reacquired, want 0", e.name, granted)
@@ -113,7 +113,7 @@ func (s *service) checkExclusive() {
 		s.T.Error(w)
 	}
 	if n < 2*tenants {
-		s.T.Errorf("only %d samples", n)
+		s.T.Errorf("recorded %d samples, want at least 2 per tenant", n)
 	}
 	s.T.Logf("%d samples", n)
 }
@@ -130,11 +130,11 @@ func (s *service) checkWrites() {
 		last := uint64(0)
 		for line := range strings.Lines(string(text)) {
 			var seq, highest, token uint64
-			var word string
-			if _, err := fmt.Sscan(line, &seq, &highest, &token, &word); err != nil {
+			var verdict string
+			if _, err := fmt.Sscan(line, &seq, &highest, &token, &verdict); err != nil {
 				s.T.Fatalf("%s: %q: %v", file.Name(), line, err)
 			}
-			if word == "rejected" {
+			if verdict == "rejected" {
 				rejected++
 				continue
 			}

@@ -148,21 +148,21 @@ func (s *service) latest() map[string]sample {
 	return latest
 }
 
-// owner returns the replica with the most contended tenants.
-func (s *service) owner() *tenantProcess {
+// busiestReplica returns the replica with the most contended tenants.
+func (s *service) busiestReplica() *tenantProcess {
 	loads := map[string]int{}
 	for key, a := range s.latest() {
 		if strings.HasPrefix(key, contended) {
 			loads[a.owner]++
 		}
 	}
-	var most *tenantProcess
+	var busiest *tenantProcess
 	for _, p := range s.replicas {
-		if most == nil || loads[p.owner] > loads[most.owner] {
-			most = p
+		if busiest == nil || loads[p.owner] > loads[busiest.owner] {
+			busiest = p
 		}
 	}
-	return most
+	return busiest
 }
 
 func (s *service) sleep(d time.Duration) {
@@ -208,19 +208,19 @@ func TestTenantServiceSurvivesFaults(t *testing.T) {
 			}
 		}},
 		{"the busiest replica is killed", serviceTTL, false, func(s *service) {
-			p := s.owner()
+			p := s.busiestReplica()
 			p.signal(syscall.SIGKILL)
 			<-p.ended
 			s.startReplica(p.member)
 		}},
 		{"the busiest replica is paused", serviceTTL, false, func(s *service) {
-			p := s.owner()
+			p := s.busiestReplica()
 			p.signal(syscall.SIGSTOP)
 			s.sleep(2 * serviceTTL)
 			p.signal(syscall.SIGCONT)
 		}},
 		{"the busiest replica is restarted", 0, false, func(s *service) {
-			p := s.owner()
+			p := s.busiestReplica()
 			p.signal(syscall.SIGTERM)
 			select {
 			case <-p.ended:

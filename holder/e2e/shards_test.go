@@ -54,7 +54,7 @@ func (d *shardedService) work(ctx context.Context, l *holder.Lease) error {
 		d.T.Errorf("%s has two owners: %s and %s", l.Key(), other, l.Owner())
 	}
 	d.owners[l.Key()] = l.Owner()
-	if since, was := d.free[l.Key()]; was {
+	if since, ok := d.free[l.Key()]; ok {
 		d.gap = max(d.gap, time.Since(since))
 	}
 	d.mu.Unlock()
@@ -112,7 +112,7 @@ func TestShardsRebalanceWhenReplicaJoinsAndLeaves(t *testing.T) {
 			first = replica
 		}
 	}
-	four := d.settle(4)
+	initial := d.settle(4)
 	moved := func(before, after map[string]string) (n int) {
 		for key := range before {
 			if before[key] != after[key] {
@@ -124,16 +124,16 @@ func TestShardsRebalanceWhenReplicaJoinsAndLeaves(t *testing.T) {
 	began := time.Now()
 	d.takeGap()
 	_, stop := d.start("r5")
-	five := d.settle(5)
-	t.Logf("join: %d keys moved in %v, longest ownership gap %v", moved(four, five), time.Since(began).Round(time.Millisecond), d.takeGap())
-	if n := moved(four, five); n > 270 {
+	afterJoin := d.settle(5)
+	t.Logf("join: %d keys moved in %v, longest ownership gap %v", moved(initial, afterJoin), time.Since(began).Round(time.Millisecond), d.takeGap())
+	if n := moved(initial, afterJoin); n > 270 {
 		t.Errorf("%d of 1000 keys moved, want at most 270", n)
 	}
 	began = time.Now()
 	stop()
-	again := d.settle(4)
-	t.Logf("leave: %d keys moved in %v, longest ownership gap %v", moved(five, again), time.Since(began).Round(time.Millisecond), d.takeGap())
-	if n := moved(four, again); n != 0 {
+	afterLeave := d.settle(4)
+	t.Logf("leave: %d keys moved in %v, longest ownership gap %v", moved(afterJoin, afterLeave), time.Since(began).Round(time.Millisecond), d.takeGap())
+	if n := moved(initial, afterLeave); n != 0 {
 		t.Errorf("%d keys did not return to their original owner", n)
 	}
 	d.Eventually("the first replica reports 4 members and 250 shards", func(context.Context) bool {

@@ -93,7 +93,7 @@ func TestTakeoverDuringUpload(t *testing.T) {
 	objects, err := statestore.OpenDirectory(dir)
 	require.NoError(t, err)
 	next := c.holder(c.client, holder.Config{Owner: "next", TTL: 10 * time.Second})
-	begin := func(want string) (*holder.Lease, *statestore.State) {
+	acquireAndOpen := func(want string) (*holder.Lease, *statestore.State) {
 		t.Helper()
 		l, err := next.Await(c.timeoutContext(), stateKey)
 		require.NoError(t, err)
@@ -103,7 +103,7 @@ func TestTakeoverDuringUpload(t *testing.T) {
 		}
 		return l, state
 	}
-	l, _ := begin("acknowledged")
+	l, _ := acquireAndOpen("acknowledged")
 	old.signal(syscall.SIGCONT)
 	old.send("continue")
 	old.wantLine(string(statestore.LeaseEnded) + ": lease_") // expired_locally, or lost if the cluster was faster
@@ -112,10 +112,10 @@ func TestTakeoverDuringUpload(t *testing.T) {
 	}
 	require.NoError(t, l.Release(c.timeoutContext()))
 
-	l, state := begin("acknowledged")
+	l, state := acquireAndOpen("acknowledged")
 	require.NoError(t, errors.Join(state.Publish(c.timeoutContext(), []byte("newer")), state.GarbageCollect(c.timeoutContext()), l.Release(c.timeoutContext())))
-	begin("newer")
+	acquireAndOpen("newer")
 	if got := c.history(stateKey); got != "old:1 next:2 next:3 next:4" {
-		t.Errorf("the owners were %s", got)
+		t.Errorf("history = %s, want old:1 next:2 next:3 next:4", got)
 	}
 }

@@ -82,9 +82,9 @@ func tenantService(endpoints string) error {
 		})
 	}
 	<-ctx.Done()
-	shut, cancel := context.WithTimeout(context.WithoutCancel(ctx), waitTimeout)
+	shutdownCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), waitTimeout)
 	defer cancel()
-	errs <- h.Shutdown(shut)
+	errs <- h.Shutdown(shutdownCtx)
 	wg.Wait()
 	close(errs)
 	for err := range errs {

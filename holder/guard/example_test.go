@@ -28,10 +28,10 @@ func Example() {
 		}
 	}
 
-	first := own(ctx, store, "replica-1")
+	first := mustAcquire(ctx, store, "replica-1")
 	write(first, 100)
 	_ = first.Release(ctx) // or the lease expires during a pause or partition
-	second := own(ctx, store, "replica-2")
+	second := mustAcquire(ctx, store, "replica-2")
 	write(second, 70)
 	write(first, 120) // a delayed write
 	// Output:
@@ -40,7 +40,7 @@ func Example() {
 	// replica-1 is too late: stale fencing token for "accounts/7": epoch 1 is older than 2; the key has a new owner, stop writing
 }
 
-func own(ctx context.Context, store lease.Store, owner string) *holder.Lease {
+func mustAcquire(ctx context.Context, store lease.Store, owner string) *holder.Lease {
 	h, err := holder.New(store, holder.Config{Owner: owner, TTL: 10 * time.Second})
 	if err != nil {
 		panic(err)

@@ -27,10 +27,10 @@ func TestCheckAgainst(t *testing.T) {
 		err := guard.Token{Key: "orders/7", Epoch: c.epoch}.CheckAgainst(c.newest)
 		var stale *guard.StaleError
 		if errors.As(err, &stale) != c.stale {
-			t.Errorf("%d against %d: %v", c.epoch, c.newest, err)
+			t.Errorf("epoch %d: CheckAgainst(%d) = %v, want stale: %v", c.epoch, c.newest, err, c.stale)
 		}
 		if c.stale && *stale != (guard.StaleError{Key: "orders/7", Epoch: c.epoch, Newest: c.newest}) {
-			t.Errorf("%d against %d: %+v", c.epoch, c.newest, stale)
+			t.Errorf("epoch %d: CheckAgainst(%d) = %+v, want the key and both epochs", c.epoch, c.newest, stale)
 		}
 	}
 }
@@ -43,7 +43,7 @@ func TestStaleErrorNamesKeyAndEpochs(t *testing.T) {
 		}
 	}
 	if lease.CodeOf(err) != guard.CodeStale {
-		t.Errorf("code %q", lease.CodeOf(err))
+		t.Errorf("CodeOf = %q, want CodeStale", lease.CodeOf(err))
 	}
 }
 
@@ -59,7 +59,7 @@ func TestTokenValidate(t *testing.T) {
 		err := token.Validate()
 		invalid, rejected := errors.AsType[*lease.InvalidError](err)
 		if rejected != (field != "") || rejected && invalid.Field != field {
-			t.Errorf("%+v: %v", token, err)
+			t.Errorf("Validate(%+v) = %v, want invalid field %q", token, err, field)
 		}
 	}
 }
@@ -69,7 +69,7 @@ func TestTokenValidateFor(t *testing.T) {
 	assert.NoError(t, token.ValidateFor("orders/7"))
 	for _, err := range []error{token.ValidateFor("orders/8"), token.ValidateFor(""), guard.Token{Key: "orders/7"}.ValidateFor("orders/7")} {
 		if lease.CodeOf(err) != lease.CodeInvalid {
-			t.Error(err)
+			t.Errorf("ValidateFor = %v, want INVALID", err)
 		}
 	}
 }

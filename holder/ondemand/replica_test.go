@@ -69,7 +69,7 @@ func (s service) start(c config) *replica {
 	return r
 }
 
-func (r *replica) try(key string, timeout time.Duration) (*ondemand.Route[int], error) {
+func (r *replica) resolveWithin(key string, timeout time.Duration) (*ondemand.Route[int], error) {
 	ctx, cancel := context.WithTimeout(r.t.Context(), timeout)
 	defer cancel()
 	route, err := r.Resolve(ctx, key)
@@ -79,10 +79,10 @@ func (r *replica) try(key string, timeout time.Duration) (*ondemand.Route[int], 
 	return route, err
 }
 
-// want resolves key, and expects an address or "epoch N".
-func (r *replica) want(key, want string) *ondemand.Route[int] {
+// wantRoute resolves key, and expects an address or "epoch N".
+func (r *replica) wantRoute(key, want string) *ondemand.Route[int] {
 	r.t.Helper()
-	route, err := r.try(key, time.Minute)
+	route, err := r.resolveWithin(key, time.Minute)
 	require.NoError(r.t, err)
 	got := route.Address
 	if route.Lease != nil {
@@ -94,7 +94,7 @@ func (r *replica) want(key, want string) *ondemand.Route[int] {
 
 func (r *replica) wantCode(key string, want lease.Code) {
 	r.t.Helper()
-	_, err := r.try(key, 200*time.Millisecond)
+	_, err := r.resolveWithin(key, 200*time.Millisecond)
 	require.Equal(r.t, want, lease.CodeOf(err))
 }
 
@@ -121,13 +121,13 @@ func TestCallersShareAnAcquireThatOutlivesTheFirst(t *testing.T) {
 		var callers sync.WaitGroup
 		for range 50 {
 			callers.Go(func() {
-				if route, err := a.try("k", time.Minute); assert.NoError(s, err) && assert.NotNil(s, route.Lease) {
+				if route, err := a.resolveWithin("k", time.Minute); assert.NoError(s, err) && assert.NotNil(s, route.Lease) {
 					assert.EqualValues(s, 1, route.Lease.Epoch())
 				}
 			})
 		}
 		callers.Wait()
-		a.want("k", "epoch 1")
+		a.wantRoute("k", "epoch 1")
 		a.wantHooks("+k1")
 		require.Equal(s, 2, a.requests())
 	})
@@ -137,31 +137,31 @@ func TestRemoteOwnerIsCachedWhileItsAddressIsConfirmed(t *testing.T) {
 	withService(t, func(s service) {
 		a, b := s.start(config{Address: "a"}), s.start(config{Address: "b"})
 		for _, key := range []string{"x", "y"} {
-			a.want(key, "epoch 1").Done()
-			b.want(key, "a")
+			a.wantRoute(key, "epoch 1").Done()
+			b.wantRoute(key, "a")
 		}
 		time.Sleep(ondemand.MaxAddressAge)
-		b.want("x", "a")
-		b.want("y", "a")
+		b.wantRoute("x", "a")
+		b.wantRoute("y", "a")
 		require.Equal(s, 3, b.requests())
 		require.NoError(s, a.Drain(s.Context()))
-		b.Invalidate(b.want("x", "a"))
-		b.want("x", "epoch 2")
+		b.Invalidate(b.wantRoute("x", "a"))
+		b.wantRoute("x", "epoch 2")
 		time.Sleep(ondemand.MaxAddressAge)
-		b.want("y", "epoch 2")
+		b.wantRoute("y", "epoch 2")
 	})
 }
 
 func TestResumedLeaseKeepsItsStateAndRunsNoHook(t *testing.T) {
 	withService(t, func(s service) {
 		a := s.start(config{Address: "a"})
-		before := a.want("k", "epoch 1")
+		before := a.wantRoute("k", "epoch 1")
 		a.store.Partition()
 		<-before.Context.Done()
 		require.Equal(s, lease.CodeFenced, lease.CodeOf(context.Cause(before.Context)))
 		a.wantCode("k", lease.CodeUnavailable)
 		a.store.Heal()
-		after := a.want("k", "epoch 1")
+		after := a.wantRoute("k", "epoch 1")
 		require.Same(s, before.State, after.State)
 		require.NoError(s, after.Context.Err())
 		a.wantHooks("+k1")
@@ -174,7 +174,7 @@ func TestOnCancelSkipsRoutesThatAreDone(t *testing.T) {
 		var routes [4]*ondemand.Route[int]
 		var calls [4]int
 		for i := range routes {
-			routes[i] = a.want("k", "epoch 1")
+			routes[i] = a.wantRoute("k", "epoch 1")
 			routes[i].OnCancel(func() { calls[i]++ })
 		}
 		routes[1].OnCancel(func() { calls[1]++ })
@@ -192,7 +192,7 @@ func TestOnCancelSkipsRoutesThatAreDone(t *testing.T) {
 func TestPartitionedReplicaStopsItsKeys(t *testing.T) {
 	withService(t, func(s service) {
 		a := s.start(config{Address: "a"})
-		a.want("k", "epoch 1").Done()
+		a.wantRoute("k", "epoch 1").Done()
 		a.store.Partition()
 		time.Sleep(2 * ttl)
 		a.wantHooks("+k1 -k1(fenced)")
@@ -204,7 +204,7 @@ func TestLocalReadsTheClockAfterAPause(t *testing.T) {
 	withService(t, func(s service) {
 		clock := leasetest.NewManualClock(time.Now())
 		a := s.start(config{Address: "a", Holder: holder.Config{Clock: clock}})
-		a.want("k", "epoch 1")
+		a.wantRoute("k", "epoch 1")
 		synctest.Wait()
 		clock.Advance(ttl)
 		_, local := a.Local("k")
@@ -215,18 +215,18 @@ func TestLocalReadsTheClockAfterAPause(t *testing.T) {
 func TestLostKeyStopsBeforeItStartsAgain(t *testing.T) {
 	withService(t, func(s service) {
 		a, b := s.start(config{Address: "a"}), s.start(config{Address: "b"})
-		stuck := a.want("k", "epoch 1")
+		stuck := a.wantRoute("k", "epoch 1")
 		a.store.Partition()
 		time.Sleep(2 * ttl)
-		b.want("k", "epoch 2").Done()
+		b.wantRoute("k", "epoch 2").Done()
 		a.store.Heal()
-		a.want("k", "b")
+		a.wantRoute("k", "b")
 		require.NoError(s, b.Shutdown(s.Context()))
 		time.Sleep(ttl)
 		a.wantCode("k", lease.CodeUnavailable)
 		a.wantHooks("+k1")
 		stuck.Done()
-		a.want("k", "epoch 3")
+		a.wantRoute("k", "epoch 3")
 		a.wantHooks("-k1(fenced) +k3")
 	})
 }
@@ -235,9 +235,9 @@ func TestRestartedReplicaWaitsForItsPredecessor(t *testing.T) {
 	withService(t, func(s service) {
 		same := config{Address: "a", Holder: holder.Config{Owner: "a"}}
 		crashed, began := s.start(same), time.Now()
-		crashed.want("k", "epoch 1")
+		crashed.wantRoute("k", "epoch 1")
 		crashed.store.Partition()
-		s.start(same).want("k", "epoch 2")
+		s.start(same).wantRoute("k", "epoch 2")
 		require.True(s, time.Since(began) >= ttl)
 	})
 }
@@ -251,11 +251,11 @@ func TestFailedStartReleasesTheKey(t *testing.T) {
 		withService(t, func(s service) {
 			a := s.start(config{Address: "a", Start: hook, MaxKeys: 1})
 			for _, key := range []string{"x", "x", "y"} {
-				_, err := a.try(key, time.Minute)
+				_, err := a.resolveWithin(key, time.Minute)
 				require.Equal(s, fmt.Sprintf("resolve %q: start hook: %s", key, want), fmt.Sprint(err))
 			}
 			a.wantHooks("+x1 +y1")
-			s.start(config{Address: "b"}).want("x", "epoch 2")
+			s.start(config{Address: "b"}).wantRoute("x", "epoch 2")
 		})
 	}
 }
@@ -266,37 +266,37 @@ func TestKeyIsHeldUntilASlowStopHasPanicked(t *testing.T) {
 			time.Sleep(3 * ttl)
 			panic("bug")
 		}})
-		a.want("k", "epoch 1").Done()
+		a.wantRoute("k", "epoch 1").Done()
 		time.Sleep(2 * ttl)
-		s.start(config{Address: "b"}).want("k", "a")
-		a.want("k", "epoch 2")
+		s.start(config{Address: "b"}).wantRoute("k", "a")
+		a.wantRoute("k", "epoch 2")
 	})
 }
 
 func TestIdleTimeoutCountsFromTheLastCaller(t *testing.T) {
 	withService(t, func(s service) {
 		a := s.start(config{Address: "a", IdleTimeout: time.Minute})
-		route := a.want("k", "epoch 1")
+		route := a.wantRoute("k", "epoch 1")
 		time.Sleep(90 * time.Second)
 		route.Done()
 		time.Sleep(59 * time.Second)
 		a.wantHooks("+k1")
 		time.Sleep(time.Second)
 		a.wantHooks("-k1")
-		s.start(config{Address: "b"}).want("k", "epoch 2")
+		s.start(config{Address: "b"}).wantRoute("k", "epoch 2")
 	})
 }
 
 func TestMaxKeysDisplacesTheLongestIdleKey(t *testing.T) {
 	withService(t, func(s service) {
 		a := s.start(config{Address: "a", MaxKeys: 2})
-		s.start(config{Address: "b"}).want("remote", "epoch 1")
-		x, y := a.want("x", "epoch 1"), a.want("y", "epoch 1")
+		s.start(config{Address: "b"}).wantRoute("remote", "epoch 1")
+		x, y := a.wantRoute("x", "epoch 1"), a.wantRoute("y", "epoch 1")
 		a.wantCode("w", lease.CodeExhausted)
-		a.want("remote", "b")
+		a.wantRoute("remote", "b")
 		y.Done()
 		x.Done()
-		a.want("z", "epoch 1")
+		a.wantRoute("z", "epoch 1")
 		a.wantHooks("+x1 +y1 -y1 +z1")
 	})
 }
@@ -307,9 +307,9 @@ func TestMaxKeysDisplacesOneKeyDespiteASlowStop(t *testing.T) {
 			time.Sleep(2 * ttl)
 			return nil
 		}})
-		a.want("x", "epoch 1").Done()
-		a.want("y", "epoch 1").Done()
-		a.want("z", "epoch 1")
+		a.wantRoute("x", "epoch 1").Done()
+		a.wantRoute("y", "epoch 1").Done()
+		a.wantRoute("z", "epoch 1")
 		a.wantHooks("+x1 +y1 -x1 +z1")
 	})
 }
@@ -318,7 +318,7 @@ func TestDrainedReplicaHoldsKeysOnlyForWaitingCallers(t *testing.T) {
 	withService(t, func(s service) {
 		a := s.start(config{Address: "a"})
 		require.NoError(s, a.Drain(s.Context()))
-		route := a.want("k", "epoch 1")
+		route := a.wantRoute("k", "epoch 1")
 		a.wantHooks("+k1")
 		route.Done()
 		a.wantHooks("-k1")
@@ -328,40 +328,40 @@ func TestDrainedReplicaHoldsKeysOnlyForWaitingCallers(t *testing.T) {
 func TestShutdownWaitsForCallers(t *testing.T) {
 	withService(t, func(s service) {
 		a, b := s.start(config{Address: "a"}), s.start(config{Address: "b"})
-		busy := a.want("x", "epoch 1")
-		a.want("y", "epoch 1").Done()
+		busy := a.wantRoute("x", "epoch 1")
+		a.wantRoute("y", "epoch 1").Done()
 		result := make(chan error, 1)
 		go func() { result <- a.Shutdown(s.Context()) }()
 		a.wantHooks("+x1 +y1 -y1")
 		require.NoError(s, busy.Context.Err())
-		_, err := a.try("x", time.Second)
+		_, err := a.resolveWithin("x", time.Second)
 		require.ErrorIs(s, err, ondemand.ErrClosed)
 		time.Sleep(2 * ttl)
 		require.Same(s, ondemand.ErrDrainTimeout, context.Cause(busy.Context))
-		b.Invalidate(b.want("x", "a"))
+		b.Invalidate(b.wantRoute("x", "a"))
 		busy.Done()
 		require.NoError(s, <-result)
 		a.wantHooks("-x1")
-		b.want("x", "epoch 2")
+		b.wantRoute("x", "epoch 2")
 	})
 }
 
 func TestShutdownTimeoutFencesWithoutReleasing(t *testing.T) {
 	withService(t, func(s service) {
 		a := s.start(config{Address: "a"})
-		busy := a.want("k", "epoch 1")
+		busy := a.wantRoute("k", "epoch 1")
 		ctx, cancel := context.WithTimeout(s.Context(), time.Second)
 		defer cancel()
 		require.ErrorIs(s, a.Shutdown(ctx), context.DeadlineExceeded)
 		require.False(s, busy.Lease.Held())
-		s.start(config{Address: "b"}).want("k", "a")
+		s.start(config{Address: "b"}).wantRoute("k", "a")
 	})
 }
 
 func TestShutdownWithAnEndedContextReleases(t *testing.T) {
 	withService(t, func(s service) {
 		a := s.start(config{Address: "a"})
-		time.AfterFunc(time.Second, a.want("k", "epoch 1").Done)
+		time.AfterFunc(time.Second, a.wantRoute("k", "epoch 1").Done)
 		ctx, cancel := context.WithCancel(s.Context())
 		cancel()
 		require.NoError(s, a.Shutdown(ctx))

@@ -17,41 +17,41 @@ func names(prefix string, n int) []string {
 
 // owners returns the member assigned to each key.
 func owners(s keySet, members []string) map[string]string {
-	by := map[string]string{}
+	ownerOf := map[string]string{}
 	for k, m := range s.assign(members) {
-		by[s.keys[k]] = members[m]
+		ownerOf[s.keys[k]] = members[m]
 	}
-	return by
+	return ownerOf
 }
 
 func TestSharesDifferByAtMostOneKey(t *testing.T) {
 	for _, keys := range []int{1, 2, 19, 20, 21, 1000} {
 		for members := 1; members <= 25; members++ {
 			loads := map[string]int{}
-			by := owners(newKeySet(names("k", keys)), names("m", members))
-			for _, m := range by {
+			ownerOf := owners(newKeySet(names("k", keys)), names("m", members))
+			for _, m := range ownerOf {
 				loads[m]++
 			}
-			least, most := math.MaxInt, 0
+			minLoad, maxLoad := math.MaxInt, 0
 			for _, m := range names("m", members) {
-				least, most = min(least, loads[m]), max(most, loads[m])
+				minLoad, maxLoad = min(minLoad, loads[m]), max(maxLoad, loads[m])
 			}
-			if len(by) != keys || most-least > 1 {
-				t.Errorf("%d keys by %d members: %d to %d, %d in all", keys, members, least, most, len(by))
+			if len(ownerOf) != keys || maxLoad-minLoad > 1 {
+				t.Errorf("assign(%d keys, %d members) gave shares of %d to %d, %d in total, want all keys and a difference of at most 1", keys, members, minLoad, maxLoad, len(ownerOf))
 			}
 		}
 	}
 }
 
-// moves returns the mean number of keys that move, relative to the minimum.
-func moves(keys, members, trials int) float64 {
+// moveRatio returns the mean number of keys that move, relative to the minimum.
+func moveRatio(keys, members, trials int) float64 {
 	moved := 0
 	for trial := range trials {
 		s := newKeySet(names(fmt.Sprintf("tenants/%d/", trial), keys))
-		many := names(fmt.Sprintf("replica-%d-", trial), members)
-		gone := trial % members
-		few := slices.Delete(slices.Clone(many), gone, gone+1)
-		before, after := owners(s, many), owners(s, few)
+		allMembers := names(fmt.Sprintf("replica-%d-", trial), members)
+		removed := trial % members
+		remaining := slices.Delete(slices.Clone(allMembers), removed, removed+1)
+		before, after := owners(s, allMembers), owners(s, remaining)
 		for key := range before {
 			if before[key] != after[key] {
 				moved++
@@ -64,7 +64,7 @@ func moves(keys, members, trials int) float64 {
 // Joining and leaving are symmetric, so only leaving is measured.
 func TestMembershipChangeMovesFewKeys(t *testing.T) {
 	for _, c := range []struct{ keys, members, trials int }{{20, 3, 200}, {20, 4, 200}, {100, 5, 50}, {1000, 10, 20}, {10000, 30, 3}} {
-		ratio := moves(c.keys, c.members, c.trials)
+		ratio := moveRatio(c.keys, c.members, c.trials)
 		t.Logf("%d keys, one of %d members: %.2f times 1/%d of the keys move", c.keys, c.members, ratio, c.members)
 		if ratio > 1.35 {
 			t.Errorf("%d keys, one of %d members: moves are %.2f times the minimum, want at most 1.35", c.keys, c.members, ratio)

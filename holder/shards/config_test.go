@@ -45,7 +45,7 @@ func TestNewRejectsInvalidConfig(t *testing.T) {
 		c.change(&config)
 		_, err = shards.New(nil, config)
 		if lease.CodeOf(err) != lease.CodeInvalid || !strings.Contains(err.Error(), c.want) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: New = %v, want INVALID with %q", name, err, c.want)
 		}
 	}
 }

@@ -23,10 +23,10 @@ func TestDeadReplicaIsReplacedWithinTTL(t *testing.T) {
 		time.Sleep(settled)
 		dead.store.Hang()
 		time.Sleep(ttl + time.Second)
-		s.want("r2:10 r3:10")
+		s.wantLoads("r2:10 r3:10")
 		dead.store.Heal()
 		time.Sleep(settled)
-		s.want("r1:6 r2:7 r3:7")
+		s.wantLoads("r1:6 r2:7 r3:7")
 	})
 }
 
@@ -39,12 +39,12 @@ func TestKeysAreReacquiredAfterLongOutage(t *testing.T) {
 			r.store.Partition()
 		}
 		time.Sleep(2 * ttl)
-		s.want("")
+		s.wantLoads("")
 		for _, r := range all {
 			r.store.Heal()
 		}
 		time.Sleep(ttl)
-		s.want("r1:6 r2:7 r3:7")
+		s.wantLoads("r1:6 r2:7 r3:7")
 	})
 }
 
@@ -75,29 +75,29 @@ func TestLeasesResumeAfterOutage(t *testing.T) {
 		time.Sleep(settled)
 		r.store.Partition()
 		time.Sleep(ttl / 2)
-		s.want("")
+		s.wantLoads("")
 		r.store.Heal()
 		time.Sleep(settled)
-		s.want("r1:20")
+		s.wantLoads("r1:20")
 		for _, shard := range r.Status().Shards {
 			if shard.Epoch != 1 || shard.State != shards.Working {
-				t.Errorf("%+v", shard)
+				t.Errorf("shard = %+v, want working at epoch 1", shard)
 			}
 		}
 	})
 }
 
 func TestRunReturnsInAnOutage(t *testing.T) {
-	for name, begin := range map[string]func(*store){"unavailable": func(s *store) { s.Partition() }, "hangs": func(s *store) { s.Hang() }} {
+	for name, startOutage := range map[string]func(*store){"unavailable": func(s *store) { s.Partition() }, "hangs": func(s *store) { s.Hang() }} {
 		t.Run(name, func(t *testing.T) {
 			withService(t, func(t *testing.T, s *service) {
 				r := s.start("r1")
 				time.Sleep(settled)
-				begin(r.store)
+				startOutage(r.store)
 				before := time.Now()
-				left, ok := errors.AsType[*holder.NotReleasedError](r.stop())
-				if took := time.Since(before); took > 4*time.Second || !ok || len(left.Leases) != 21 {
-					t.Errorf("after %v: %v", took, left)
+				unreleased, ok := errors.AsType[*holder.NotReleasedError](r.stop())
+				if took := time.Since(before); took > 4*time.Second || !ok || len(unreleased.Leases) != 21 {
+					t.Errorf("stop took %v and returned %v, want 21 unreleased leases within 4s", took, unreleased)
 				}
 				r.store.Heal()
 			})
@@ -120,7 +120,7 @@ func TestManyKeysNeedFewRequests(t *testing.T) {
 		time.Sleep(time.Minute)
 		calls = first.store.Calls(leasetest.BatchRenew) + first.store.Calls(leasetest.Renew) - calls
 		if calls > 200 {
-			t.Errorf("%d requests a minute to renew %d leases", calls, keys)
+			t.Errorf("%d requests a minute to renew %d leases, want at most 200", calls, keys)
 		}
 		assert.NoError(t, first.stop())
 		if n := first.store.Calls(leasetest.Release) + first.store.Calls(leasetest.BatchRelease); n > 10 {
@@ -153,13 +153,13 @@ func TestBlockedLoggerDoesNotDelayMovesOrFencing(t *testing.T) {
 	withService(t, func(t *testing.T, s *service) {
 		blocked := s.start("r1", func(c *shards.Config) { c.Holder.Logger = slog.New(logtest.Blocked(t.Context())) })
 		time.Sleep(settled)
-		s.want("r1:20")
+		s.wantLoads("r1:20")
 		s.start("r2")
 		time.Sleep(settled)
-		s.want("r1:10 r2:10")
+		s.wantLoads("r1:10 r2:10")
 		blocked.store.Partition()
 		time.Sleep(ttl + settled)
-		s.want("r2:20")
+		s.wantLoads("r2:20")
 		blocked.store.Heal()
 		time.Sleep(ttl)
 		assert.NoError(t, blocked.stop())

@@ -37,7 +37,7 @@ func TestMembersTrackLiveLeases(t *testing.T) {
 		{event(lease.Evicted, "f", 1000), true, "map[]"},
 	} {
 		if changes := m.apply(step.update); changes != step.changes || fmt.Sprint(m.live) != step.live {
-			t.Errorf("step %d: %v, %v; want %v, %v", i, changes, m.live, step.changes, step.live)
+			t.Errorf("step %d: apply = %v with members %v, want %v with %v", i, changes, m.live, step.changes, step.live)
 		}
 	}
 }

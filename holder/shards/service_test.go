@@ -190,7 +190,7 @@ func (s *service) loads() string {
 	return strings.Join(words, " ")
 }
 
-func (s *service) want(loads string) {
+func (s *service) wantLoads(loads string) {
 	s.t.Helper()
 	synctest.Wait()
 	if got := s.loads(); got != loads {

@@ -39,7 +39,7 @@ func TestKeyMovesOnlyAfterWorkStops(t *testing.T) {
 		time.Sleep(settled)
 		s.start("r2")
 		time.Sleep(settled)
-		s.want("r1:20")
+		s.wantLoads("r1:20")
 		moving := 0
 		for _, shard := range first.Status().Shards {
 			if shard.State == shards.Moving {
@@ -50,9 +50,9 @@ func TestKeyMovesOnlyAfterWorkStops(t *testing.T) {
 			t.Errorf("%d keys are moving, want 4", moving)
 		}
 		time.Sleep(3 * ttl)
-		s.want("r1:16 r2:4")
+		s.wantLoads("r1:16 r2:4")
 		time.Sleep(6*ttl + settled)
-		s.want("r1:10 r2:10")
+		s.wantLoads("r1:10 r2:10")
 		stopping.Store(true)
 	})
 }
@@ -69,21 +69,21 @@ func TestWorkRestartsAfterAbortedMove(t *testing.T) {
 		time.Sleep(settled)
 		second := s.start("r2")
 		time.Sleep(settled)
-		s.want("r1:10")
+		s.wantLoads("r1:10")
 		_ = second.stop()
 		time.Sleep(3*ttl + settled)
-		s.want("r1:20")
+		s.wantLoads("r1:20")
 	})
 }
 
 func TestKeyAwaitingMoveIsReleasedWhenWorkReturns(t *testing.T) {
 	withService(t, func(t *testing.T, s *service) {
-		returns := make(chan struct{})
+		finish := make(chan struct{})
 		first := s.start("r1", func(c *shards.Config) {
 			c.MaxMoves = 1
 			c.Work = func(ctx context.Context, l *holder.Lease) error {
 				select {
-				case <-returns:
+				case <-finish:
 				case <-ctx.Done():
 					time.Sleep(time.Minute)
 				}
@@ -93,12 +93,12 @@ func TestKeyAwaitingMoveIsReleasedWhenWorkReturns(t *testing.T) {
 		time.Sleep(settled)
 		s.start("r2")
 		time.Sleep(settled)
-		if to := first.Status().Shards; len(to) != 20 || !slices.ContainsFunc(to, func(s shards.Shard) bool { return s.State == shards.Working && s.To == "r2" }) {
-			t.Errorf("status: %+v", to)
+		if got := first.Status().Shards; len(got) != 20 || !slices.ContainsFunc(got, func(s shards.Shard) bool { return s.State == shards.Working && s.To == "r2" }) {
+			t.Errorf("Status().Shards = %+v, want 20, with one working and assigned to r2", got)
 		}
-		close(returns)
+		close(finish)
 		time.Sleep(settled)
-		s.want("r2:9")
+		s.wantLoads("r2:9")
 		if n := len(first.Status().Shards); n != 11 {
 			t.Errorf("r1 has %d shards, want 11", n)
 		}
@@ -130,7 +130,7 @@ func TestWorkRestartsWithBackoff(t *testing.T) {
 		}
 		got := r.Status().Shards
 		if len(got) != 1 || got[0].State != shards.BackingOff || !errors.Is(got[0].Err, failed) {
-			t.Errorf("status: %+v", got)
+			t.Errorf("Status().Shards = %+v, want one backing off with the work's error", got)
 		}
 	})
 }

@@ -25,32 +25,32 @@ func TestDirectoryInterruptedPutIsAtomic(t *testing.T) {
 	if err := dir.PutIfAbsent(t.Context(), name, object); err != nil || !slices.Equal(taken, steps) {
 		t.Fatalf("steps = %q, %v, want a sync before and after the link", taken, err)
 	}
-	for _, last := range steps {
-		t.Run("before "+last, func(t *testing.T) {
+	for _, crashStep := range steps {
+		t.Run("before "+crashStep, func(t *testing.T) {
 			dir := openDirectory(t, t.TempDir())
 			crash := errors.New("crash")
 			dir.step = func(step string) error {
-				if step == last {
+				if step == crashStep {
 					return crash
 				}
 				return nil
 			}
 			want := ErrUnavailable
-			if last == "sync the directories" {
+			if crashStep == "sync the directories" {
 				want = ErrOutcomeUnknown
 			}
 			if err := dir.PutIfAbsent(t.Context(), name, object); !errors.Is(err, want) || !errors.Is(err, crash) {
-				t.Errorf("got %v, want %v", err, want)
+				t.Errorf("PutIfAbsent = %v, want %v", err, want)
 			}
-			again := openDirectory(t, dir.dir)
-			got, err := again.Get(t.Context(), name)
+			reopened := openDirectory(t, dir.dir)
+			got, err := reopened.Get(t.Context(), name)
 			if want == ErrUnavailable && !errors.Is(err, ErrNotFound) || want == ErrOutcomeUnknown && !bytes.Equal(got, object) {
-				t.Errorf("got %d bytes, %v", len(got), err)
+				t.Errorf("Get = %d bytes, %v, want the whole object if it was linked, otherwise ErrNotFound", len(got), err)
 			}
-			if err := again.PutIfAbsent(t.Context(), name, object); (err == nil) != (want == ErrUnavailable) {
-				t.Errorf("put again: %v", err)
+			if err := reopened.PutIfAbsent(t.Context(), name, object); (err == nil) != (want == ErrUnavailable) {
+				t.Errorf("second PutIfAbsent = %v, want success only if the first was not linked", err)
 			}
-			if names, err := again.List(t.Context(), ""); err != nil || !slices.Equal(names, []string{name}) {
+			if names, err := reopened.List(t.Context(), ""); err != nil || !slices.Equal(names, []string{name}) {
 				t.Errorf("List = %q, %v, want only the object", names, err)
 			}
 		})
@@ -117,7 +117,7 @@ func TestDirectoryPutRacesWithDelete(t *testing.T) {
 func TestDirectoryLinkFailure(t *testing.T) {
 	dir := openDirectory(t, t.TempDir())
 	if err := dir.PutIfAbsent(t.Context(), strings.Repeat("a", 300), nil); !errors.Is(err, ErrOutcomeUnknown) {
-		t.Errorf("a name that is too long for the file system: %v", err)
+		t.Errorf("PutIfAbsent with an overlong name = %v, want ErrOutcomeUnknown", err)
 	}
 	dir.step = func(step string) error {
 		if step == "sync the file" {
@@ -126,7 +126,7 @@ func TestDirectoryLinkFailure(t *testing.T) {
 		return nil
 	}
 	if err := dir.PutIfAbsent(t.Context(), "a/b", nil); !errors.Is(err, ErrUnavailable) {
-		t.Errorf("the store is gone: %v", err)
+		t.Errorf("PutIfAbsent in a removed directory = %v, want ErrUnavailable", err)
 	}
 	if _, err := os.Stat(dir.dir); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("the directory was recreated: %v", err)
@@ -141,7 +141,7 @@ func TestDirectoryIsUnavailableAfterRemoval(t *testing.T) {
 	_, list := dir.List(t.Context(), "a/")
 	for call, err := range map[string]error{"get": get, "list": list, "delete": dir.DeletePrefix(t.Context(), "a/"), "put": dir.PutIfAbsent(t.Context(), "a/b", nil)} {
 		if !errors.Is(err, ErrUnavailable) {
-			t.Errorf("%s: %v", call, err)
+			t.Errorf("%s = %v, want ErrUnavailable", call, err)
 		}
 	}
 }
@@ -152,7 +152,7 @@ func TestOpenDirectoryRequiresExistingDirectory(t *testing.T) {
 	require.NoError(t, os.WriteFile(file, nil, 0o600))
 	for _, path := range []string{filepath.Join(dir, "missing"), file} {
 		if _, err := OpenDirectory(path); err == nil || !strings.Contains(err.Error(), path) {
-			t.Errorf("%s: %v", path, err)
+			t.Errorf("OpenDirectory(%s) = %v, want an error that names the path", path, err)
 		}
 	}
 }
@@ -166,7 +166,7 @@ func TestDirectoryRejectsUnsafeNames(t *testing.T) {
 			t.Errorf("PutIfAbsent(%q) succeeded", name)
 		}
 		if _, err := dir.Get(t.Context(), name); err == nil || errors.Is(err, ErrNotFound) {
-			t.Errorf("get %q: %v", name, err)
+			t.Errorf("Get(%q) = %v, want the name rejected", name, err)
 		}
 	}
 	if _, err := dir.List(t.Context(), "../"); err == nil {

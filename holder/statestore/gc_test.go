@@ -78,7 +78,7 @@ func TestGarbageCollectPartialFailure(t *testing.T) {
 					s, _, err := statestore.Open(t.Context(), store, l)
 					require.NoError(t, err)
 					if err := s.GarbageCollect(t.Context()); (err == nil) != (deletions == 4) || err != nil && !errors.Is(err, statestore.ErrUnavailable) {
-						t.Errorf("GarbageCollect: %v", err)
+						t.Errorf("GarbageCollect = %v with a fault after %d deletions, want ErrUnavailable before 4, otherwise nil", err, deletions)
 					}
 					w.release(l)
 					w.collect(w.open(w.acquire("r3"), "d"), "2/3 3/0")

@@ -44,7 +44,7 @@ func TestRandomInterleavingsUnderOneLease(t *testing.T) {
 			acked, rejected, unknown = acked+len(r.acked), rejected+len(r.rejected), unknown+r.unknown
 		})
 		if t.Failed() {
-			t.Fatalf("seed %d", seed)
+			t.Fatalf("failed with seed %d", seed)
 		}
 	}
 	if acked == 0 || rejected == 0 || unknown == 0 {
@@ -88,7 +88,7 @@ func (r *interleaving) run(l *holder.Lease, name string) {
 func (r *interleaving) open(l *holder.Lease) (*statestore.State, string) {
 	state, checkpoint, err := statestore.Open(r.t.Context(), r.store, l)
 	if errors.As(err, new(*statestore.CorruptError)) || errors.As(err, new(*statestore.SupersededError)) {
-		r.t.Errorf("open: %v", err)
+		r.t.Errorf("Open = %v, want neither CorruptError nor SupersededError", err)
 	}
 	if err != nil {
 		return nil, ""

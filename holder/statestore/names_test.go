@@ -29,7 +29,7 @@ func TestObjectNames(t *testing.T) {
 	}
 	r := ref{math.MaxUint64, 2, 7}
 	if got := r.String(); got != "18446744073709551615/00000000000000000002/00000000000000000007" {
-		t.Error(got)
+		t.Errorf("ref.String() = %s, want three numbers padded to 20 digits", got)
 	}
 }
 
@@ -37,12 +37,12 @@ func TestKeyDirIsUnique(t *testing.T) {
 	keys := rapid.OneOf(rapid.StringMatching(`[a-c_./2f]{1,12}`), rapid.StringN(1, -1, lease.MaxKeyBytes))
 	rapid.Check(t, func(t *rapid.T) {
 		a, b := keys.Draw(t, "a"), keys.Draw(t, "b")
-		one, other := keyDir(a), keyDir(b)
-		if (a == b) != (one == other) {
-			t.Errorf("keyDir(%q) = %s, and keyDir(%q) = %s", a, one, b, other)
+		dirA, dirB := keyDir(a), keyDir(b)
+		if (a == b) != (dirA == dirB) {
+			t.Errorf("keyDir(%q) = %s, and keyDir(%q) = %s", a, dirA, b, dirB)
 		}
-		if _, err := (&Directory{}).path(one); err != nil || len(one) > 200 {
-			t.Errorf("%s, of %d bytes: %v", one, len(one), err)
+		if _, err := (&Directory{}).path(dirA); err != nil || len(dirA) > 200 {
+			t.Errorf("path(%s) of %d bytes = %v, want a valid name of at most 200 bytes", dirA, len(dirA), err)
 		}
 	})
 }
@@ -52,7 +52,7 @@ func TestRefRoundTripAndOrder(t *testing.T) {
 		a := ref{rapid.Uint64Min(1).Draw(t, "epoch"), rapid.Uint64().Draw(t, "generation"), rapid.Uint64().Draw(t, "number")}
 		b := ref{rapid.Uint64Min(1).Draw(t, "epoch"), rapid.Uint64().Draw(t, "generation"), rapid.Uint64().Draw(t, "number")}
 		if got, ok := parseRef(a.String()); !ok || got != a {
-			t.Errorf("parseRef(%s) = %v", a, got)
+			t.Errorf("parseRef(%s) = %v, want the same ref", a, got)
 		}
 		if a.before(b) != (a.String() < b.String()) {
 			t.Errorf("%s and %s do not sort numerically", a, b)
@@ -72,10 +72,10 @@ func TestObjectFormat(t *testing.T) {
 	const want = `{"leasenode_state":1,"key":"orders/7","owner":"r1","attempt":"X-1","from":"00000000000000000001/00000000000000000001/00000000000000000002","bytes":9,"sha256":"99b6542cfb69cc694a262655c51967190379170ba3a92a00febaf3c324a5c004"}` + "\nthe\nstate"
 	object, err := encode(h, []byte("the\nstate"))
 	if err != nil || string(object) != want {
-		t.Errorf("%s\n%v", object, err)
+		t.Errorf("encode = %s, %v, want %s", object, err, want)
 	}
 	if got, checkpoint, err := decode([]byte(want)); err != nil || got.From != h.From || string(checkpoint) != "the\nstate" {
-		t.Errorf("%+v, %q, %v", got, checkpoint, err)
+		t.Errorf("decode = %+v, %q, %v, want the encoded header and checkpoint", got, checkpoint, err)
 	}
 }
 
@@ -87,7 +87,7 @@ func FuzzDecode(f *testing.F) {
 	f.Fuzz(func(t *testing.T, object []byte) {
 		h, checkpoint, err := decode(object)
 		if err == nil && h.Bytes != len(checkpoint) {
-			t.Errorf("%+v with %d bytes", h, len(checkpoint))
+			t.Errorf("decode = %+v with %d bytes, want the length in the header", h, len(checkpoint))
 		}
 	})
 }

@@ -65,7 +65,7 @@ func TestOpenFailsIfLeaseEnds(t *testing.T) {
 		l := w.acquire("r")
 		w.objects.SlowPuts(openings, func(context.Context) { w.release(l) })
 		if s, _, err := statestore.Open(t.Context(), w.objects, l); lease.CodeOf(err) != lease.CodeFenced || s != nil {
-			t.Errorf("got %v, %v", s, err)
+			t.Errorf("Open = %v, %v, want nil, FENCED", s, err)
 		}
 	})
 }
@@ -109,7 +109,7 @@ func TestOpenWithStoreFaults(t *testing.T) {
 				l = w.acquire("next")
 				test.fault(w.objects)
 				if _, checkpoint, err := statestore.Open(t.Context(), w.objects, l); !errors.Is(err, test.want) || (err == nil) != (string(checkpoint) == "a") {
-					t.Errorf("got %q, %v, want %v", checkpoint, err, test.want)
+					t.Errorf("Open = %q, %v, want %v", checkpoint, err, test.want)
 				}
 				w.objects.Heal()
 				w.publish(w.open(l, "a"), "b")
@@ -204,7 +204,7 @@ func TestOpenRejectsStateOfAnotherCluster(t *testing.T) {
 		_, _, err := statestore.Open(t.Context(), w.objects, other.acquire("r"))
 		superseded, ok := errors.AsType[*statestore.SupersededError](err)
 		if !ok || superseded.Epoch != 1 || superseded.Newer != 3 || lease.CodeOf(err) != "" {
-			t.Errorf("unexpected error: %v", err)
+			t.Errorf("Open = %v, want epoch 1 superseded by 3, without an error code", err)
 		}
 	})
 }
@@ -217,7 +217,7 @@ func TestNewerFormatIsNotCorrupt(t *testing.T) {
 		require.NoError(t, w.memory.PutIfAbsent(t.Context(), name, []byte(`{"leasenode_state":2}`+"\n")))
 		_, checkpoint, err := statestore.Open(t.Context(), w.objects, w.acquire("r2"))
 		if _, corrupt := errors.AsType[*statestore.CorruptError](err); corrupt || !errors.Is(err, errors.ErrUnsupported) || checkpoint != nil {
-			t.Errorf("got %q, %v, want ErrUnsupported", checkpoint, err)
+			t.Errorf("Open = %q, %v, want ErrUnsupported", checkpoint, err)
 		}
 	})
 }

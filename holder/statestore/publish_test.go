@@ -50,7 +50,7 @@ func TestPublishRequiresLease(t *testing.T) {
 		err := s.Publish(t.Context(), []byte("b"))
 		wantOutcome(t, err, statestore.NotPublished, nil)
 		if fenced, ok := errors.AsType[*lease.FencedError](err); !ok || fenced.Reason != lease.ReasonReleased {
-			t.Errorf("unexpected error: %v", err)
+			t.Errorf("Publish = %v, want a FencedError with ReasonReleased", err)
 		}
 		if got := w.names(); got != "1/0 1/1" {
 			t.Errorf("objects = %s, want 1/0 1/1", got)
@@ -211,22 +211,22 @@ func TestReopenInvalidatesOlderState(t *testing.T) {
 		first := w.open(l, "-")
 		w.publish(first, "a")
 		second := w.open(l, "a")
-		rejected := func(checkpoint string) {
+		wantConflict := func(checkpoint string) {
 			t.Helper()
 			err := first.Publish(t.Context(), []byte(checkpoint))
 			wantOutcome(t, err, statestore.NotPublished, nil)
 			if !errors.As(err, new(*statestore.ConflictError)) {
-				t.Errorf("unexpected error: %v", err)
+				t.Errorf("older State's Publish = %v, want a ConflictError", err)
 			}
 		}
-		rejected("b")
+		wantConflict("b")
 		w.publish(second, "c")
 		w.collect(second, "1.2/0 1.2/1")
-		rejected("d")
+		wantConflict("d")
 		third := w.open(l, "c")
 		w.publish(third, "e")
 		w.collect(third, "1.3/0 1.3/1")
-		rejected("f")
+		wantConflict("f")
 		w.release(l)
 		w.open(w.acquire("next"), "e")
 	})
@@ -247,7 +247,7 @@ func TestOlderStateConflictsAfterGarbageCollect(t *testing.T) {
 		w.publish(second, "b")
 		w.collect(second, "1.2/0 1.2/1")
 		if err := first.Publish(t.Context(), []byte("c")); !errors.As(err, new(*statestore.ConflictError)) {
-			t.Errorf("unexpected error: %v", err)
+			t.Errorf("older State's Publish = %v, want a ConflictError", err)
 		}
 		w.release(l)
 		w.open(w.acquire("next"), "b")

@@ -49,21 +49,21 @@ func TestRandomRuns(t *testing.T) {
 			total.add(r.counts)
 		})
 		if t.Failed() {
-			t.Fatalf("seed %d", seed)
+			t.Fatalf("failed with seed %d", seed)
 		}
 	}
 	t.Logf("%+v", total)
-	if n >= 200 && (total.again == 0 || total.published == 0 || total.rejected == 0 || total.ended == 0 || total.unknown == 0 || total.collected == 0) {
+	if n >= 200 && (total.reopened == 0 || total.published == 0 || total.rejected == 0 || total.ended == 0 || total.unknown == 0 || total.collected == 0) {
 		t.Errorf("an outcome never occurred: %+v", total)
 	}
 }
 
 // counts tallies outcomes.
-type counts struct{ opened, again, published, rejected, ended, unknown, collected int }
+type counts struct{ opened, reopened, published, rejected, ended, unknown, collected int }
 
 func (c *counts) add(o counts) {
 	c.opened += o.opened
-	c.again += o.again
+	c.reopened += o.reopened
 	c.published += o.published
 	c.rejected += o.rejected
 	c.ended += o.ended
@@ -77,26 +77,26 @@ type randomRun struct {
 	slowClocks bool
 	late       sync.WaitGroup // abandoned calls that are still in flight
 
-	mu       sync.Mutex
-	rng      *rand.Rand
-	made     []uint64          // the epoch of each change
-	acked    map[string]uint64 // acknowledged changes, with their epochs
-	rejected map[string]bool   // changes reported as not published
-	last     []string          // the checkpoint that the latest owner restored
-	at       uint64            // that owner's epoch
-	counts   counts
+	mu           sync.Mutex
+	rng          *rand.Rand
+	changeEpochs []uint64          // the epoch of each change
+	acked        map[string]uint64 // acknowledged changes, with their epochs
+	rejected     map[string]bool   // changes reported as not published
+	last         []string          // the checkpoint that the latest owner restored
+	at           uint64            // that owner's epoch
+	counts       counts
 }
 
 // chance returns true with probability 1/n.
-func (r *randomRun) chance(n int) bool { return r.upTo(n) == 0 }
+func (r *randomRun) chance(n int) bool { return r.intN(n) == 0 }
 
-func (r *randomRun) upTo(n int) int {
+func (r *randomRun) intN(n int) int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.rng.IntN(n)
 }
 
-func (r *randomRun) pause(most time.Duration) { time.Sleep(time.Duration(r.upTo(int(most)))) }
+func (r *randomRun) sleepUpTo(limit time.Duration) { time.Sleep(time.Duration(r.intN(int(limit)))) }
 
 func (r *randomRun) run() {
 	leases := newLeases()
@@ -105,30 +105,30 @@ func (r *randomRun) run() {
 	defer cancel()
 	var replicas sync.WaitGroup
 	for i := range 3 {
-		mine := leasetest.NewFaulty(leases)
+		faulty := leasetest.NewFaulty(leases)
 		config := holder.Config{Owner: fmt.Sprintf("r%d", i), TTL: ttl, Margin: ttl / 2, Clock: lease.NewSystemClock()}
 		if r.slowClocks {
 			config.Clock = slowClock{config.Clock}
 		}
-		h, err := holder.New(mine, config)
+		h, err := holder.New(faulty, config)
 		require.NoError(r.t, err)
 		defer h.Close()
 		replicas.Go(func() {
-			var earlier *statestore.State
+			var previous *statestore.State
 			for ctx.Err() == nil {
 				_ = h.Run(ctx, testKey, func(_ context.Context, l *holder.Lease) (err error) {
-					earlier, err = r.own(ctx, objects, l, earlier)
+					previous, err = r.runOwner(ctx, objects, l, previous)
 					return err
 				}, holder.WithReacquire())
-				r.pause(time.Second)
+				r.sleepUpTo(time.Second)
 			}
 		})
 		replicas.Go(func() {
 			for ctx.Err() == nil {
-				r.pause(time.Minute)
-				mine.Partition()
-				r.pause(2 * ttl)
-				mine.Heal()
+				r.sleepUpTo(time.Minute)
+				faulty.Partition()
+				r.sleepUpTo(2 * ttl)
+				faulty.Heal()
 			}
 		})
 	}
@@ -141,22 +141,22 @@ type slowClock struct{ lease.Clock }
 
 func (c slowClock) Monotonic() time.Duration { return c.Clock.Monotonic() / 3 }
 
-// own is the owner's work. It ignores the lease's context and relies on the State's errors. It
+// runOwner is the owner's work. It ignores the lease's context and relies on the State's errors. It
 // returns the State, so that a later run can try to publish with it.
-func (r *randomRun) own(ctx context.Context, objects statestore.ObjectStore, l *holder.Lease, earlier *statestore.State) (*statestore.State, error) {
+func (r *randomRun) runOwner(ctx context.Context, objects statestore.ObjectStore, l *holder.Lease, previous *statestore.State) (*statestore.State, error) {
 	state, checkpoint, err := statestore.Open(ctx, objects, l)
 	if errors.As(err, new(*statestore.CorruptError)) {
-		r.t.Errorf("epoch %d: %v", l.Epoch(), err)
+		r.t.Errorf("Open at epoch %d = %v, want no CorruptError", l.Epoch(), err)
 	}
 	if err != nil {
-		return earlier, err
+		return previous, err
 	}
 	changes := strings.Fields(string(checkpoint))
-	r.began(l.Epoch(), changes)
-	if earlier != nil {
+	r.checkRestored(l.Epoch(), changes)
+	if previous != nil {
 		r.late.Go(func() {
-			r.pause(10 * time.Second)
-			if earlier.Publish(ctx, []byte("of an earlier run")) == nil {
+			r.sleepUpTo(10 * time.Second)
+			if previous.Publish(ctx, []byte("of an earlier run")) == nil {
 				r.t.Errorf("epoch %d: an earlier State has published", l.Epoch())
 			}
 		})
@@ -166,7 +166,7 @@ func (r *randomRun) own(ctx context.Context, objects statestore.ObjectStore, l *
 
 func (r *randomRun) publish(ctx context.Context, l *holder.Lease, state *statestore.State, changes []string) error {
 	for !r.chance(15) && ctx.Err() == nil {
-		r.pause(2 * time.Second)
+		r.sleepUpTo(2 * time.Second)
 		if r.chance(3) {
 			if state.GarbageCollect(ctx) == nil {
 				r.count(&r.counts.collected)
@@ -191,23 +191,23 @@ func (r *randomRun) publish(ctx context.Context, l *holder.Lease, state *statest
 func (r *randomRun) newChange(epoch uint64) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.made = append(r.made, epoch)
-	return fmt.Sprint(len(r.made) - 1)
+	r.changeEpochs = append(r.changeEpochs, epoch)
+	return fmt.Sprint(len(r.changeEpochs) - 1)
 }
 
-func (r *randomRun) count(what *int) {
+func (r *randomRun) count(counter *int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	*what++
+	*counter++
 }
 
-// began checks the checkpoint that an owner restored.
-func (r *randomRun) began(epoch uint64, changes []string) {
+// checkRestored checks the checkpoint that an owner restored.
+func (r *randomRun) checkRestored(epoch uint64, changes []string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.counts.opened++
 	if epoch == r.at {
-		r.counts.again++
+		r.counts.reopened++
 	}
 	if epoch >= r.at {
 		if len(changes) < len(r.last) || !slices.Equal(changes[:len(r.last)], r.last) {
@@ -215,7 +215,7 @@ func (r *randomRun) began(epoch uint64, changes []string) {
 			return
 		}
 		for _, change := range changes[len(r.last):] {
-			if n, err := strconv.Atoi(change); err != nil || r.made[n] < r.at {
+			if n, err := strconv.Atoi(change); err != nil || r.changeEpochs[n] < r.at {
 				r.t.Errorf("epoch %d did not restore the older change %s, but epoch %d did", r.at, change, epoch)
 			}
 		}
@@ -271,8 +271,8 @@ type chaoticStore struct {
 
 // change applies a mutation now, later or never.
 func (s *chaoticStore) change(ctx context.Context, call func(context.Context) error) error {
-	s.r.pause(3 * time.Second)
-	switch s.r.upTo(10) {
+	s.r.sleepUpTo(3 * time.Second)
+	switch s.r.intN(10) {
 	case 0:
 		return statestore.ErrUnavailable
 	case 1:
@@ -280,13 +280,13 @@ func (s *chaoticStore) change(ctx context.Context, call func(context.Context) er
 		return statestore.ErrOutcomeUnknown
 	case 2:
 		s.r.late.Go(func() {
-			s.r.pause(time.Minute)
+			s.r.sleepUpTo(time.Minute)
 			_ = call(context.WithoutCancel(ctx))
 		})
 		return statestore.ErrOutcomeUnknown
 	}
 	err := call(ctx)
-	s.r.pause(time.Second)
+	s.r.sleepUpTo(time.Second)
 	return err
 }
 
@@ -300,12 +300,12 @@ func (s *chaoticStore) DeletePrefix(ctx context.Context, prefix string) error {
 }
 
 func (s *chaoticStore) Get(ctx context.Context, name string) ([]byte, error) {
-	s.r.pause(time.Second)
+	s.r.sleepUpTo(time.Second)
 	return s.ObjectStore.Get(ctx, name)
 }
 
 func (s *chaoticStore) List(ctx context.Context, prefix string) ([]string, error) {
 	names, err := s.ObjectStore.List(ctx, prefix)
-	s.r.pause(3 * time.Second)
+	s.r.sleepUpTo(3 * time.Second)
 	return names, err
 }

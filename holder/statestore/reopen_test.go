@@ -82,7 +82,7 @@ func TestCheckpointCollectedByNextOwnerIsNotReportedAsCorrupt(t *testing.T) {
 			w.collect(next, "2/0 2/1")
 		}}
 		if _, _, err := statestore.Open(t.Context(), store, old); lease.CodeOf(err) != lease.CodeLost {
-			t.Errorf("unexpected error: %v", err)
+			t.Errorf("former owner's Open = %v, want LEASE_LOST", err)
 		}
 	})
 }
@@ -96,7 +96,7 @@ func TestForeignObjectIsNotMistakenForOwnUpload(t *testing.T) {
 			other.open(other.acquire("r"), "-")
 		})
 		if _, _, err := statestore.Open(t.Context(), w.objects, w.acquire("r")); !errors.As(err, new(*statestore.SupersededError)) {
-			t.Errorf("unexpected error: %v", err)
+			t.Errorf("Open = %v, want a SupersededError", err)
 		}
 	})
 }

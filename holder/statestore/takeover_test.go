@@ -65,7 +65,7 @@ func TestUploadOutlastsTheLease(t *testing.T) {
 		err := s.Publish(t.Context(), []byte("a"))
 		wantOutcome(t, err, statestore.LeaseEnded, nil)
 		if fenced, ok := errors.AsType[*lease.FencedError](err); !ok || fenced.Reason != lease.ReasonExpiredLocally {
-			t.Errorf("unexpected error: %v", err)
+			t.Errorf("Publish = %v, want a FencedError with ReasonExpiredLocally", err)
 		}
 		w.objects.SlowPuts(nil, nil)
 		leases.Heal()
@@ -99,7 +99,7 @@ func TestPublishDuringShutdown(t *testing.T) {
 					return s.Publish(last, []byte("last"))
 				})
 				if failed, ok := errors.AsType[*statestore.PublishError](err); ok {
-					t.Error(failed)
+					t.Errorf("Publish during shutdown = %v, want nil", failed)
 				}
 				assert.NoError(t, <-stopped)
 				w.open(w.acquire("next"), "last")

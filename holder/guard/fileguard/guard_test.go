@@ -99,14 +99,14 @@ func TestWritesAreSerializedPerKey(t *testing.T) {
 	err := one.Do(t.Context(), guard.Token{Key: "a", Epoch: 1}, func(ctx context.Context) error {
 		for _, g := range []*fileguard.Guard{one, two} {
 			if err := g.Do(ctx, guard.Token{Key: "b", Epoch: 1}, noop); err != nil {
-				t.Errorf("another key: %v", err)
+				t.Errorf("Do on another key = %v, want nil", err)
 			}
 			ctx, cancel := context.WithTimeout(ctx, 10*time.Millisecond)
 			defer cancel()
 			ran := false
 			err := g.Do(ctx, guard.Token{Key: "a", Epoch: 1}, func(context.Context) error { ran = true; return nil })
 			if !errors.Is(err, context.DeadlineExceeded) || ran {
-				t.Errorf("the same key: %v, ran %v", err, ran)
+				t.Errorf("Do on the same key = %v, ran %v, want DeadlineExceeded without running", err, ran)
 			}
 		}
 		return nil
@@ -129,7 +129,7 @@ func TestBusyOwnerDoesNotStarveNewerOwner(t *testing.T) {
 				break
 			}
 			if time.Now().After(deadline) {
-				t.Fatalf("the next write of the older owner: %v", err)
+				t.Fatalf("older owner's next Do = %v, want a StaleError", err)
 			}
 		}
 		select {
@@ -161,7 +161,7 @@ func TestCorruptTokenBlocksWrites(t *testing.T) {
 		require.NoError(t, open(t, dir).Do(t.Context(), guard.Token{Key: "a", Epoch: 3}, noop))
 		files, err := filepath.Glob(filepath.Join(dir, "*.token"))
 		if err != nil || len(files) != 1 {
-			t.Fatal(files, err)
+			t.Fatalf("token files = %q, %v, want 1", files, err)
 		}
 		require.NoError(t, os.WriteFile(files[0], []byte(text), 0o600))
 		err = open(t, dir).Do(t.Context(), guard.Token{Key: "a", Epoch: 4}, func(context.Context) error {
@@ -169,7 +169,7 @@ func TestCorruptTokenBlocksWrites(t *testing.T) {
 			return nil
 		})
 		if err == nil || !strings.Contains(err.Error(), files[0]) || lease.CodeOf(err) != "" {
-			t.Errorf("%q: %v", text, err)
+			t.Errorf("Do with token file %q = %v, want an error without a code that names the file", text, err)
 		}
 	}
 }
@@ -178,23 +178,23 @@ func TestCorruptTokenBlocksWrites(t *testing.T) {
 // killed before syncing.
 func TestNewGuardRewritesToken(t *testing.T) {
 	dir := t.TempDir()
-	written := func(g *fileguard.Guard) os.FileInfo {
+	writeAndStat := func(g *fileguard.Guard) os.FileInfo {
 		t.Helper()
 		require.NoError(t, g.Do(t.Context(), guard.Token{Key: "a", Epoch: 3}, noop))
 		files, err := filepath.Glob(filepath.Join(dir, "*.token"))
 		if err != nil || len(files) != 1 {
-			t.Fatal(files, err)
+			t.Fatalf("token files = %q, %v, want 1", files, err)
 		}
 		info, err := os.Stat(files[0])
 		require.NoError(t, err)
 		return info
 	}
 	first, second := open(t, dir), open(t, dir)
-	before := written(first)
-	if !os.SameFile(before, written(first)) {
+	before := writeAndStat(first)
+	if !os.SameFile(before, writeAndStat(first)) {
 		t.Error("a synced token was rewritten")
 	}
-	if os.SameFile(before, written(second)) {
+	if os.SameFile(before, writeAndStat(second)) {
 		t.Error("another Guard's token was not rewritten")
 	}
 }
@@ -219,7 +219,7 @@ func BenchmarkWrite(b *testing.B) {
 		}
 		return file.Sync()
 	}
-	took := func(run func() error) time.Duration {
+	measure := func(run func() error) time.Duration {
 		began := time.Now()
 		if err := run(); err != nil {
 			b.Fatal(err)
@@ -228,8 +228,8 @@ func BenchmarkWrite(b *testing.B) {
 	}
 	var plain, guarded []time.Duration
 	for b.Loop() {
-		plain = append(plain, took(func() error { return write(b.Context()) }))
-		guarded = append(guarded, took(func() error {
+		plain = append(plain, measure(func() error { return write(b.Context()) }))
+		guarded = append(guarded, measure(func() error {
 			return g.Do(b.Context(), guard.Token{Key: "orders/7", Epoch: 12}, write)
 		}))
 	}

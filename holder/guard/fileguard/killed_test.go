@@ -52,13 +52,13 @@ func TestKilledWriterReleasesLockAndKeepsToken(t *testing.T) {
 	}
 	require.NoError(t, err)
 	if line, err := bufio.NewReader(output).ReadString('\n'); line != "writing\n" {
-		t.Fatal(line, err)
+		t.Fatalf("writer printed %q, %v, want writing", line, err)
 	}
 	g := open(t, dir)
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 	defer cancel()
 	if err := g.Do(ctx, guard.Token{Key: "a", Epoch: 6}, noop); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("while another process writes: %v", err)
+		t.Errorf("Do while another process writes = %v, want DeadlineExceeded", err)
 	}
 	require.NoError(t, writer.Process.Kill())
 	_ = writer.Wait()
@@ -66,6 +66,6 @@ func TestKilledWriterReleasesLockAndKeepsToken(t *testing.T) {
 		t.Errorf("Do with an older token = %v, want a stale token error", err)
 	}
 	if err := g.Do(t.Context(), guard.Token{Key: "a", Epoch: 6}, noop); err != nil {
-		t.Errorf("after the writer was killed: %v", err)
+		t.Errorf("Do after the writer was killed = %v, want nil", err)
 	}
 }

@@ -158,7 +158,7 @@ func TestCallWithoutValidTokenIsRejected(t *testing.T) {
 		_, err := i.call(ctx, putMethod, map[string]any{"key": "orders/7", "value": "after"})
 		value, _ := d.values.Load("orders/7")
 		if status.Code(err) != c.code || c.want != "" && !strings.Contains(err.Error(), c.want) || (value == "after") != (c.code == codes.OK) {
-			t.Errorf("%q: %v, value %v", c.metadata, err, value)
+			t.Errorf("Put with %q = %v, value %v, want %v with %q and a write only on success", c.metadata, err, value, c.code, c.want)
 		}
 	}
 }
@@ -171,15 +171,15 @@ func TestWithTokenReplacesTokenAndKeepsMetadata(t *testing.T) {
 		md, _ := metadata.FromOutgoingContext(ctx)
 		got, err := grpcguard.TokenOf(metadata.NewIncomingContext(t.Context(), md))
 		if got != want || err != nil || len(md.Get("other")) != 1 {
-			t.Errorf("%+v, %v, %v", got, err, md)
+			t.Errorf("TokenOf = %+v, %v with metadata %v, want %+v and the other metadata intact", got, err, md, want)
 		}
 	}
 }
 
-// failing is a guard that cannot check tokens.
-type failing struct{}
+// failingGuard is a guard that cannot check tokens.
+type failingGuard struct{}
 
-func (failing) Do(context.Context, guard.Token, func(context.Context) error) error {
+func (failingGuard) Do(context.Context, guard.Token, func(context.Context) error) error {
 	return errors.New("open /secret: permission denied")
 }
 
@@ -187,23 +187,23 @@ func (failing) Do(context.Context, guard.Token, func(context.Context) error) err
 func TestFailingGuardIsLogged(t *testing.T) {
 	var log strings.Builder
 	d := &data{}
-	i, err := newInstance(d, grpcguard.Server{Guard: failing{}, KeyOf: keyOf, Logger: slog.New(slog.NewTextHandler(&log, nil))})
+	i, err := newInstance(d, grpcguard.Server{Guard: failingGuard{}, KeyOf: keyOf, Logger: slog.New(slog.NewTextHandler(&log, nil))})
 	require.NoError(t, err)
 	err = i.Write(t.Context(), guardtest.Write{Token: guard.Token{Key: "a", Epoch: 1}, Value: "after"})
 	if _, written := d.values.Load("a"); written || status.Code(err) != codes.Unavailable || strings.Contains(err.Error(), "secret") {
-		t.Errorf("written %v: %v", written, err)
+		t.Errorf("Write: written = %v, error = %v, want no write and Unavailable without the cause", written, err)
 	}
 	assert.NoError(t, i.Close())
 	if !strings.Contains(log.String(), "secret") {
-		t.Errorf("log: %s", &log)
+		t.Errorf("log = %s, want the cause", &log)
 	}
 }
 
 // A client must not mistake other errors for a stale token.
 func TestErrorOfPreservesOtherErrors(t *testing.T) {
-	own := status.Error(codes.FailedPrecondition, "the account is closed")
-	if err := grpcguard.ErrorOf(own); !errors.Is(err, own) {
-		t.Error(err)
+	appErr := status.Error(codes.FailedPrecondition, "the account is closed")
+	if err := grpcguard.ErrorOf(appErr); !errors.Is(err, appErr) {
+		t.Errorf("ErrorOf = %v, want %v", err, appErr)
 	}
 	assert.NoError(t, grpcguard.ErrorOf(nil))
 }

@@ -14,23 +14,23 @@ import (
 // BrokenSubjects returns new subjects, by name, whose guards each violate one rule.
 func BrokenSubjects() map[string]Subject {
 	return map[string]Subject{
-		"ChecksNothing":           ruled(checksNothing),           // accepts every write
-		"ChecksWithoutLock":       wrapped(checksWithoutLock),     // another write comes between the check and the write
-		"ChecksBeforeItWaits":     checksBeforeItWaits(),          // a newer write comes while it waits for the lock
-		"SharesKeys":              wrapped(sharesKeys),            // treats keys as case-insensitive
-		"ForgetsAtRestart":        forgetsAtRestart(),             // each process begins without a token
-		"ComparesAsText":          ruled(comparesAsText),          // "9" is newer than "10"
-		"ComparesAsFloats":        ruled(comparesAsFloats),        // loses precision on large epochs
-		"AdmitsOlderAfterEqual":   ruled(admitsOlderAfterEqual),   // an equal token clears the stored epoch
-		"RemembersWhatItRejected": ruled(remembersWhatItRejected), // stores a rejected token
-		"RejectsEqual":            ruled(rejectsEqual),            // allows only one write per epoch
-		"TakesAnyToken":           takesAnyToken(),                // stores invalid epochs
-		"RestoresWithoutTokens":   restoresWithoutTokens(),        // backups omit the tokens
+		"ChecksNothing":           subjectWithRule(checksNothing),           // accepts every write
+		"ChecksWithoutLock":       subjectWithDo(checksWithoutLock),         // another write comes between the check and the write
+		"ChecksBeforeItWaits":     checksBeforeItWaits(),                    // a newer write comes while it waits for the lock
+		"SharesKeys":              subjectWithDo(sharesKeys),                // treats keys as case-insensitive
+		"ForgetsAtRestart":        forgetsAtRestart(),                       // each process begins without a token
+		"ComparesAsText":          subjectWithRule(comparesAsText),          // "9" is newer than "10"
+		"ComparesAsFloats":        subjectWithRule(comparesAsFloats),        // loses precision on large epochs
+		"AdmitsOlderAfterEqual":   subjectWithRule(admitsOlderAfterEqual),   // an equal token clears the stored epoch
+		"RemembersWhatItRejected": subjectWithRule(remembersWhatItRejected), // stores a rejected token
+		"RejectsEqual":            subjectWithRule(rejectsEqual),            // allows only one write per epoch
+		"TakesAnyToken":           takesAnyToken(),                          // stores invalid epochs
+		"RestoresWithoutTokens":   restoresWithoutTokens(),                  // backups omit the tokens
 	}
 }
 
-// wrapped returns a subject whose processes share a Memory, which do misuses.
-func wrapped(do func(context.Context, *Memory, guard.Token, func(context.Context) error) error) Subject {
+// subjectWithDo returns a subject whose processes share a Memory, which do misuses.
+func subjectWithDo(do func(context.Context, *Memory, guard.Token, func(context.Context) error) error) Subject {
 	m := NewMemory()
 	return ForGuard(func(context.Context) (guard.Guard, error) {
 		return guardFunc(func(ctx context.Context, token guard.Token, write func(context.Context) error) error {
@@ -45,8 +45,8 @@ func (f guardFunc) Do(ctx context.Context, token guard.Token, write func(context
 	return f(ctx, token, write)
 }
 
-// ruled returns a subject whose processes share a Memory with another rule.
-func ruled(admit func(guard.Token, uint64) (uint64, error)) Subject {
+// subjectWithRule returns a subject whose processes share a Memory with another rule.
+func subjectWithRule(admit func(guard.Token, uint64) (uint64, error)) Subject {
 	m := NewMemory()
 	m.admit = admit
 	return ForGuard(func(context.Context) (guard.Guard, error) { return m, nil })

@@ -122,10 +122,10 @@ func TestConformance(t *testing.T) {
 }
 
 func TestRequestWithoutValidTokenIsRejected(t *testing.T) {
-	right := http.Header{}
-	httpguard.SetToken(right, guard.Token{Key: "orders/7", Epoch: 3})
-	with := func(name string, values ...string) http.Header {
-		h := maps.Clone(right)
+	validHeader := http.Header{}
+	httpguard.SetToken(validHeader, guard.Token{Key: "orders/7", Epoch: 3})
+	withHeader := func(name string, values ...string) http.Header {
+		h := maps.Clone(validHeader)
 		h[name] = values
 		return h
 	}
@@ -136,16 +136,16 @@ func TestRequestWithoutValidTokenIsRejected(t *testing.T) {
 		code   int
 		want   string
 	}{
-		{with(httpguard.KeyHeader), 400, httpguard.KeyHeader},
-		{with(httpguard.KeyHeader, "orders/7", "orders/7"), 400, httpguard.KeyHeader},
-		{with(httpguard.KeyHeader, "orders/8"), 400, `"orders/7"`},
-		{with(httpguard.KeyHeader, "%"), 400, httpguard.KeyHeader},
-		{with(httpguard.EpochHeader), 400, httpguard.EpochHeader},
-		{with(httpguard.EpochHeader, "-1"), 400, httpguard.EpochHeader},
-		{with(httpguard.EpochHeader, "0"), 400, "epoch"},
-		{with(httpguard.EpochHeader, "9223372036854775808"), 400, "epoch"},
-		{right, 200, ""},
-		{with(httpguard.EpochHeader, "2"), 412, "new owner"},
+		{withHeader(httpguard.KeyHeader), 400, httpguard.KeyHeader},
+		{withHeader(httpguard.KeyHeader, "orders/7", "orders/7"), 400, httpguard.KeyHeader},
+		{withHeader(httpguard.KeyHeader, "orders/8"), 400, `"orders/7"`},
+		{withHeader(httpguard.KeyHeader, "%"), 400, httpguard.KeyHeader},
+		{withHeader(httpguard.EpochHeader), 400, httpguard.EpochHeader},
+		{withHeader(httpguard.EpochHeader, "-1"), 400, httpguard.EpochHeader},
+		{withHeader(httpguard.EpochHeader, "0"), 400, "epoch"},
+		{withHeader(httpguard.EpochHeader, "9223372036854775808"), 400, "epoch"},
+		{validHeader, 200, ""},
+		{withHeader(httpguard.EpochHeader, "2"), 412, "new owner"},
 	} {
 		d.values.Store("orders/7", "before")
 		r := httptest.NewRequest(http.MethodPut, "/?key=orders%2F7", strings.NewReader("after"))
@@ -154,7 +154,7 @@ func TestRequestWithoutValidTokenIsRejected(t *testing.T) {
 		handler.ServeHTTP(w, r)
 		value, _ := d.values.Load("orders/7")
 		if w.Code != c.code || !strings.Contains(w.Body.String(), c.want) || (value == "after") != (c.code == 200) {
-			t.Errorf("%v: %d %s, value %v", c.header, w.Code, w.Body, value)
+			t.Errorf("PUT with %v = %d %s, value %v, want %d with %q and a write only on success", c.header, w.Code, w.Body, value, c.code, c.want)
 		}
 	}
 }
@@ -192,10 +192,10 @@ func FuzzTokenOf(f *testing.F) {
 	})
 }
 
-// failing is a guard that cannot check tokens.
-type failing struct{}
+// failingGuard is a guard that cannot check tokens.
+type failingGuard struct{}
 
-func (failing) Do(context.Context, guard.Token, func(context.Context) error) error {
+func (failingGuard) Do(context.Context, guard.Token, func(context.Context) error) error {
 	return errors.New("open /secret: permission denied")
 }
 
@@ -203,16 +203,16 @@ func (failing) Do(context.Context, guard.Token, func(context.Context) error) err
 func TestFailingGuardIsLogged(t *testing.T) {
 	var log strings.Builder
 	d := &data{}
-	handler := httpguard.Handler{Guard: failing{}, KeyOf: keyOf, Next: d, Logger: slog.New(slog.NewTextHandler(&log, nil))}
+	handler := httpguard.Handler{Guard: failingGuard{}, KeyOf: keyOf, Next: d, Logger: slog.New(slog.NewTextHandler(&log, nil))}
 	r := httptest.NewRequest(http.MethodPut, "/?key=a", strings.NewReader("after"))
 	httpguard.SetToken(r.Header, guard.Token{Key: "a", Epoch: 1})
 	w := httptest.NewRecorder()
 	handler.ServeHTTP(w, r)
 	if _, written := d.values.Load("a"); written || w.Code != http.StatusServiceUnavailable || strings.Contains(w.Body.String(), "secret") {
-		t.Errorf("written %v: %d %s", written, w.Code, w.Body)
+		t.Errorf("PUT: written = %v, response = %d %s, want no write and 503 without the cause", written, w.Code, w.Body)
 	}
 	if !strings.Contains(log.String(), "secret") {
-		t.Errorf("log: %s", &log)
+		t.Errorf("log = %s, want the cause", &log)
 	}
 }
 
@@ -221,11 +221,11 @@ func TestErrorOfReportsOnlyStaleTokens(t *testing.T) {
 	httpguard.WriteError(w, &guard.StaleError{Key: "a b", Epoch: 3, Newest: 5})
 	var stale *guard.StaleError
 	if !errors.As(httpguard.ErrorOf(w.Result()), &stale) || *stale != (guard.StaleError{Key: "a b", Epoch: 3, Newest: 5}) {
-		t.Errorf("%+v", stale)
+		t.Errorf("ErrorOf = %+v, want the StaleError that was written", stale)
 	}
 	for _, code := range []int{http.StatusOK, http.StatusPreconditionFailed, http.StatusServiceUnavailable} {
 		if err := httpguard.ErrorOf(&http.Response{StatusCode: code}); err != nil {
-			t.Errorf("%d: %v", code, err)
+			t.Errorf("ErrorOf(status %d) = %v, want nil", code, err)
 		}
 	}
 }

@@ -30,18 +30,18 @@ func token(epoch uint64) guard.Token { return guard.Token{Key: "orders/7", Epoch
 func TestClaimStopsOlderWriters(t *testing.T) {
 	ctx, g := t.Context(), objectguard.New(guardtest.NewBucket())
 	if body, err := g.Claim(ctx, "7", token(1)); body != nil || err != nil {
-		t.Fatalf("%q, %v", body, err)
+		t.Fatalf("first Claim = %q, %v, want nil, nil", body, err)
 	}
 	require.NoError(t, g.Write(ctx, "7", token(1), []byte("a\nb")))
 	if body, err := g.Claim(ctx, "7", token(2)); string(body) != "a\nb" || err != nil {
-		t.Fatalf("%q, %v", body, err)
+		t.Fatalf("second Claim = %q, %v, want the body written at epoch 1", body, err)
 	}
 	if err := g.Write(ctx, "7", token(1), nil); lease.CodeOf(err) != guard.CodeStale {
-		t.Error(err)
+		t.Errorf("Write at epoch 1 = %v, want a StaleError", err)
 	}
-	body, by, err := g.Read(ctx, "7")
-	if string(body) != "a\nb" || by != token(2) || err != nil {
-		t.Errorf("%q by %v, %v", body, by, err)
+	body, writer, err := g.Read(ctx, "7")
+	if string(body) != "a\nb" || writer != token(2) || err != nil {
+		t.Errorf("Read = %q by %v, %v, want the original body at epoch 2", body, writer, err)
 	}
 }
 
@@ -56,8 +56,8 @@ func TestForeignObjectsAreNotOverwritten(t *testing.T) {
 		if err := g.Write(ctx, name, token(9), nil); err == nil {
 			t.Errorf("%q was overwritten", body)
 		}
-		if left, err := bucket.Get(ctx, name); string(left.Body) != body || err != nil {
-			t.Errorf("object %q changed to %q, %v", body, left.Body, err)
+		if stored, err := bucket.Get(ctx, name); string(stored.Body) != body || err != nil {
+			t.Errorf("object %q changed to %q, %v", body, stored.Body, err)
 		}
 	}
 }
@@ -66,10 +66,10 @@ func TestUpdateWritesNothingIfCallbackFails(t *testing.T) {
 	ctx, g := t.Context(), objectguard.New(guardtest.NewBucket())
 	rejected := errors.New("rejected")
 	if _, err := g.Update(ctx, "7", token(1), func([]byte) ([]byte, error) { return nil, rejected }); !errors.Is(err, rejected) {
-		t.Error(err)
+		t.Errorf("Update = %v, want the callback's error", err)
 	}
 	if _, _, err := g.Read(ctx, "7"); !errors.Is(err, fs.ErrNotExist) {
-		t.Error(err)
+		t.Errorf("Read = %v, want ErrNotExist", err)
 	}
 }
 
@@ -81,32 +81,34 @@ func FuzzRead(f *testing.F) {
 		ctx, bucket := t.Context(), guardtest.NewBucket()
 		require.NoError(t, bucket.Put(ctx, "7", objectguard.Object{Body: object}))
 		g := objectguard.New(bucket)
-		body, by, err := g.Read(ctx, "7")
+		body, writer, err := g.Read(ctx, "7")
 		if err != nil {
 			return
 		}
-		require.NoError(t, g.Write(ctx, "7", by, body))
-		if again, byAgain, err := g.Read(ctx, "7"); !bytes.Equal(again, body) || byAgain != by || err != nil {
-			t.Errorf("round trip of %q by %v = %q by %v, %v", body, by, again, byAgain, err)
+		require.NoError(t, g.Write(ctx, "7", writer, body))
+		if reread, rereadWriter, err := g.Read(ctx, "7"); !bytes.Equal(reread, body) || rereadWriter != writer || err != nil {
+			t.Errorf("round trip of %q by %v = %q by %v, %v", body, writer, reread, rereadWriter, err)
 		}
 	})
 }
 
-// busy is a bucket in which every put conflicts.
-type busy struct{ *guardtest.Bucket }
+// conflictingBucket is a bucket in which every put conflicts.
+type conflictingBucket struct{ *guardtest.Bucket }
 
-func (busy) Put(context.Context, string, objectguard.Object) error { return objectguard.ErrChanged }
+func (conflictingBucket) Put(context.Context, string, objectguard.Object) error {
+	return objectguard.ErrChanged
+}
 
 func TestContentionEndsWithTheContext(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	calls := 0
-	_, err := objectguard.New(busy{guardtest.NewBucket()}).Update(ctx, "7", token(1), func([]byte) ([]byte, error) {
+	_, err := objectguard.New(conflictingBucket{guardtest.NewBucket()}).Update(ctx, "7", token(1), func([]byte) ([]byte, error) {
 		if calls++; calls == 3 {
 			cancel()
 		}
 		return nil, nil
 	})
 	if !errors.Is(err, context.Canceled) || calls != 3 {
-		t.Errorf("%v after %d calls", err, calls)
+		t.Errorf("Update = %v after %d calls, want Canceled after 3", err, calls)
 	}
 }

@@ -19,7 +19,7 @@ func TestInvalidTokenDoesNotReachTheDatabase(t *testing.T) {
 	for _, d := range []sqlguard.Dialect{sqlguard.PostgreSQL, sqlguard.MySQL, sqlguard.SQLite} {
 		err := d.Check(t.Context(), nil, guard.Token{Key: "orders/7", Epoch: lease.MaxEpoch + 1})
 		if _, invalid := errors.AsType[*lease.InvalidError](err); !invalid {
-			t.Errorf("dialect %d: %v", d, err)
+			t.Errorf("dialect %d: Check = %v, want an InvalidError", d, err)
 		}
 	}
 }

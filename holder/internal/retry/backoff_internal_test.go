@@ -11,13 +11,13 @@ func TestCallBackoffGrowsSlowly(t *testing.T) {
 	for n := 0; callBackoff().ceiling(n) < MaxDelay; n++ {
 		delay := callBackoff().ceiling(n)
 		if elapsed > 3*time.Second || delay > InitialDelay+elapsed/4 {
-			t.Fatalf("a delay of %v after %v", delay, elapsed)
+			t.Fatalf("delay = %v after %v, want at most InitialDelay plus a quarter of that, and MaxDelay within 3s", delay, elapsed)
 		}
 		elapsed += delay
 	}
 	for n := range 1000 {
 		if got := callBackoff().ceiling(n); got <= 0 || got > MaxDelay {
-			t.Errorf("before attempt %d: %v", n+2, got)
+			t.Errorf("delay before attempt %d = %v, want positive and at most MaxDelay", n+2, got)
 		}
 	}
 }

@@ -19,7 +19,7 @@ func TestLimitsOfSingleKeysAreNotPaced(t *testing.T) {
 			}
 			all.Wait()
 			if took := time.Since(began); took > 2*time.Second {
-				t.Errorf("%v: the last retry came after %v", limit, took)
+				t.Errorf("Wait(%v) took %v, want at most 2s", limit, took)
 			}
 		}
 	})

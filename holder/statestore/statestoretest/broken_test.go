@@ -75,7 +75,7 @@ func checksThenPuts(s statestore.ObjectStore) statestore.ObjectStore {
 // putsInParts completes an object only after a reader has seen its first half.
 func putsInParts(s statestore.ObjectStore) statestore.ObjectStore {
 	seen := make(chan struct{})
-	see := sync.OnceFunc(func() { close(seen) })
+	markSeen := sync.OnceFunc(func() { close(seen) })
 	return override{ObjectStore: s, put: func(ctx context.Context, name string, object []byte) error {
 		if err := s.PutIfAbsent(ctx, name, object[:len(object)/2]); err != nil {
 			return err
@@ -85,7 +85,7 @@ func putsInParts(s statestore.ObjectStore) statestore.ObjectStore {
 	}, get: func(ctx context.Context, name string) ([]byte, error) {
 		object, err := s.Get(ctx, name)
 		if err == nil {
-			see()
+			markSeen()
 		}
 		return object, err
 	}}
@@ -111,8 +111,8 @@ func keepsSlices(s statestore.ObjectStore) statestore.ObjectStore {
 		return err
 	}, get: func(ctx context.Context, name string) ([]byte, error) {
 		object, err := s.Get(ctx, name)
-		if mine, ok := kept.Load(name); ok && err == nil {
-			return mine.([]byte), nil
+		if original, ok := kept.Load(name); ok && err == nil {
+			return original.([]byte), nil
 		}
 		return object, err
 	}}
@@ -171,14 +171,14 @@ func deletesOnce(s statestore.ObjectStore) statestore.ObjectStore {
 func keepsTombstones(s statestore.ObjectStore) statestore.ObjectStore {
 	var taken sync.Map
 	return override{ObjectStore: s, put: func(ctx context.Context, name string, object []byte) error {
-		if _, was := taken.LoadOrStore(name, true); was {
+		if _, exists := taken.LoadOrStore(name, true); exists {
 			return statestore.ErrExists
 		}
 		return s.PutIfAbsent(ctx, name, object)
 	}}
 }
 
-func same(s statestore.ObjectStore) statestore.ObjectStore { return s }
+func identity(s statestore.ObjectStore) statestore.ObjectStore { return s }
 
 const pageSize = 30
 
@@ -210,7 +210,7 @@ func TestBrokenStoresAreCaught(t *testing.T) {
 		"hides not found":       {hidesNotFound, nil, "a missing object returns ErrNotFound"},
 		"keeps slices":          {keepsSlices, nil, "slices belong to the caller"},
 		"trims space":           {trimsSpace, nil, "get returns the bytes that were put"},
-		"forgets at a restart":  {same, statestoretest.NewMemory(), "an object survives reopening the store"},
+		"forgets at a restart":  {identity, statestoretest.NewMemory(), "an object survives reopening the store"},
 		"lists one page":        {listsOnePage, nil, "list returns all pages"},
 		"lists late":            {listsLate, nil, "list reflects puts and deletes immediately"},
 		"lists directories":     {listsDirectories, nil, "list returns exactly the names with the prefix"},

@@ -10,7 +10,7 @@ import (
 	"github.com/leasenode/leasenode/holder/statestore/statestoretest"
 )
 
-func conform(t *testing.T, s statestoretest.Subject) {
+func runConformance(t *testing.T, s statestoretest.Subject) {
 	t.Helper()
 	for _, check := range statestoretest.Checks() {
 		t.Run(check.Name, func(t *testing.T) {
@@ -24,16 +24,16 @@ func conform(t *testing.T, s statestoretest.Subject) {
 
 func TestMemoryConformance(t *testing.T) {
 	memory := statestoretest.NewMemory()
-	conform(t, statestoretest.Subject{Store: memory, Reopen: func() (statestore.ObjectStore, error) { return memory, nil }, PageSize: 1000})
+	runConformance(t, statestoretest.Subject{Store: memory, Reopen: func() (statestore.ObjectStore, error) { return memory, nil }, PageSize: 1000})
 }
 
 func TestDirectoryConformance(t *testing.T) {
 	dir := t.TempDir()
 	store, err := statestore.OpenDirectory(dir)
 	require.NoError(t, err)
-	conform(t, statestoretest.Subject{Store: store, Reopen: func() (statestore.ObjectStore, error) { return statestore.OpenDirectory(dir) }})
+	runConformance(t, statestoretest.Subject{Store: store, Reopen: func() (statestore.ObjectStore, error) { return statestore.OpenDirectory(dir) }})
 }
 
 func TestFaultyConformance(t *testing.T) {
-	conform(t, statestoretest.Subject{Store: statestoretest.NewFaulty(statestoretest.NewMemory())})
+	runConformance(t, statestoretest.Subject{Store: statestoretest.NewFaulty(statestoretest.NewMemory())})
 }

@@ -17,16 +17,16 @@ import (
 func TestFaultyPartitionFailsAllCalls(t *testing.T) {
 	ctx := t.Context()
 	f := statestoretest.NewFaulty(statestoretest.NewMemory())
-	all := func() map[string]error {
+	callAll := func() map[string]error {
 		_, get := f.Get(ctx, "a/1")
 		_, list := f.List(ctx, "a/")
 		return map[string]error{"put": f.PutIfAbsent(ctx, "a/1", nil), "get": get, "list": list, "delete": f.DeletePrefix(ctx, "b/")}
 	}
 	f.FailNextPut(regexp.MustCompile(`^a/`))
 	f.Partition()
-	for call, err := range all() {
+	for call, err := range callAll() {
 		if !errors.Is(err, statestore.ErrUnavailable) {
-			t.Errorf("%s: %v", call, err)
+			t.Errorf("%s = %v, want ErrUnavailable", call, err)
 		}
 	}
 	f.Heal()
@@ -34,7 +34,7 @@ func TestFaultyPartitionFailsAllCalls(t *testing.T) {
 		t.Errorf("the partition consumed FailNextPut: %v", err)
 	}
 	assert.NoError(t, f.PutIfAbsent(ctx, "a/1", nil))
-	for call, err := range all() {
+	for call, err := range callAll() {
 		if call != "put" && err != nil {
 			t.Errorf("%s after the outage: %v", call, err)
 		}
@@ -52,7 +52,7 @@ func TestFaultyAppliesPutFaultsInOrder(t *testing.T) {
 		f.FailNextPut(pattern)
 		f.SlowPuts(pattern, statestoretest.Delay(time.Second))
 		if err := f.PutIfAbsent(ctx, "b/1", nil); err != nil {
-			t.Errorf("another name: %v", err)
+			t.Errorf("put of an unmatched name = %v, want nil", err)
 		}
 		for i, want := range []error{statestore.ErrUnavailable, statestore.ErrExists, statestore.ErrOutcomeUnknown, statestore.ErrExists} {
 			began := time.Now()
@@ -60,10 +60,10 @@ func TestFaultyAppliesPutFaultsInOrder(t *testing.T) {
 				t.Errorf("put %d: got %v, want %v", i, err, want)
 			}
 			if took := time.Since(began); took != time.Second {
-				t.Errorf("put %d took %v", i, took)
+				t.Errorf("put %d took %v, want 1s", i, took)
 			}
 			if _, err := f.Get(ctx, "a/1"); (err == nil) != (i >= 2) {
-				t.Errorf("after put %d: %v", i, err)
+				t.Errorf("Get after put %d = %v, want success only from put 2 on", i, err)
 			}
 		}
 		short, cancel := context.WithTimeout(ctx, time.Millisecond)
@@ -87,7 +87,7 @@ func TestFaultyAppliesListAndDeleteFaultsOnce(t *testing.T) {
 	})
 	for range 2 {
 		if names, err := f.List(ctx, "a/"); err != nil || len(names) != 1 {
-			t.Errorf("%q, %v", names, err)
+			t.Errorf("List = %q, %v, want 1 name", names, err)
 		}
 	}
 	f.FailNextDelete()
@@ -100,7 +100,7 @@ func TestFaultyAppliesListAndDeleteFaultsOnce(t *testing.T) {
 			t.Errorf("delete %d: got %v, want %v", i, err, want.err)
 		}
 		if names, err := f.List(ctx, "a/"); err != nil || len(names) != want.left {
-			t.Errorf("after delete %d: %q, %v", i, names, err)
+			t.Errorf("List after delete %d = %q, %v, want %d names", i, names, err, want.left)
 		}
 	}
 }

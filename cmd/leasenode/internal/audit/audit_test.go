@@ -91,22 +91,22 @@ func (f *fixture) lines() (lines []string) {
 			AfterIndex uint64 `json:"after_index"`
 		}
 		if err := json.Unmarshal(line, &l); err != nil {
-			f.t.Fatalf("%s: %v", line, err)
+			f.t.Fatalf("decode audit line %s: %v", line, err)
 		}
-		short := fmt.Sprintf("%d %s%s", l.Index, l.Op, l.Event)
+		summary := fmt.Sprintf("%d %s%s", l.Index, l.Op, l.Event)
 		if l.Key != "" {
-			short += fmt.Sprintf(" %s %d", l.Key, l.Epoch)
+			summary += fmt.Sprintf(" %s %d", l.Key, l.Epoch)
 		}
 		if l.AfterIndex > 0 {
-			short += fmt.Sprintf(" after %d", l.AfterIndex)
+			summary += fmt.Sprintf(" after %d", l.AfterIndex)
 		}
 		if l.Recovered {
-			short += " recovered"
+			summary += " recovered"
 		}
 		if l.Position != "" {
-			short += " ."
+			summary += " ."
 		}
-		lines = append(lines, short)
+		lines = append(lines, summary)
 	}
 	return lines
 }
@@ -229,7 +229,7 @@ func TestFollowRecordsGap(t *testing.T) {
 // during each request for history, until it has 80.
 type busySource struct {
 	*fixture
-	kept, grants uint64
+	retained, grants uint64
 }
 
 func (s *busySource) grantNext() {
@@ -245,7 +245,7 @@ func (s *busySource) History(ctx context.Context, req lease.HistoryRequest) (lea
 }
 
 func (s *busySource) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq2[lease.WatchUpdate, error] {
-	oldest := lease.Position{ClusterID: req.After.ClusterID, Index: 3*s.grants - s.kept}
+	oldest := lease.Position{ClusterID: req.After.ClusterID, Index: 3*s.grants - s.retained}
 	if req.After == (lease.Position{}) || req.After.Index >= oldest.Index {
 		return s.store.Watch(ctx, req)
 	}
@@ -257,8 +257,8 @@ func (s *busySource) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq
 // In a busy cluster, the oldest event is compacted by the time the gap before it is filled.
 func TestFollowCatchesUpWithBusyCluster(t *testing.T) {
 	for _, test := range []struct {
-		kept uint64
-		gaps []string
+		retained uint64
+		gaps     []string
 	}{
 		{60, []string{"30 gap", "39 gap after 30"}},
 		{3, []string{"87 gap", "93 gap after 87"}}, // no gap ends in the future
@@ -266,28 +266,28 @@ func TestFollowCatchesUpWithBusyCluster(t *testing.T) {
 		bubble.Test(t, func(t *testing.T) {
 			f := newFixture(t)
 			f.follow(nil, func() {})
-			busy := &busySource{fixture: f, kept: test.kept}
+			busy := &busySource{fixture: f, retained: test.retained}
 			for range 30 {
 				busy.grantNext()
 			}
 			f.follow(func(c *audit.Config) { c.Source = busy }, func() {})
-			with := func(word string) []string {
+			linesWith := func(word string) []string {
 				return slices.DeleteFunc(f.lines(), func(line string) bool { return !strings.Contains(line, word) })
 			}
-			if gaps, releases := with("gap"), len(with("release")); !slices.Equal(gaps, test.gaps) || releases != int(busy.grants) {
+			if gaps, releases := linesWith("gap"), len(linesWith("release")); !slices.Equal(gaps, test.gaps) || releases != int(busy.grants) {
 				t.Errorf("got %d of %d releases and gaps %q, want all releases and %q", releases, busy.grants, gaps, test.gaps)
 			}
 		})
 	}
 }
 
-// stopper calls stop when a recovered operation is written.
-type stopper struct {
+// stoppingWriter calls stop when a recovered operation is written.
+type stoppingWriter struct {
 	io.Writer
 	stop func()
 }
 
-func (s stopper) Write(p []byte) (int, error) {
+func (s stoppingWriter) Write(p []byte) (int, error) {
 	if bytes.Contains(p, []byte("recovered")) {
 		s.stop()
 	}
@@ -307,7 +307,7 @@ func TestFollowResumesPartiallyFilledGap(t *testing.T) {
 			f.follow(func(c *audit.Config) {
 				ctx, cancel := context.WithCancel(t.Context())
 				t.Cleanup(cancel)
-				c.Source, c.Log = stallingSource{c.Source, ctx}, stopper{c.Log, cancel}
+				c.Source, c.Log = stallingSource{c.Source, ctx}, stoppingWriter{c.Log, cancel}
 			}, func() {})
 		}
 		seen := map[string]bool{}

@@ -83,10 +83,10 @@ func TestControlFilePrecedesNodes(t *testing.T) {
 	// A file in place of the node's directory makes its start fail.
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "n1"), nil, 0o600))
 	if err := Run(t.Context(), cfg); err == nil || !strings.Contains(err.Error(), "create the directory of n1") {
-		t.Errorf("Run returned %v", err)
+		t.Errorf("Run = %v, want a failure to create the directory of n1", err)
 	}
 	if _, err := os.Stat(control); !os.IsNotExist(err) {
-		t.Errorf("control file after a failed start: %v", err)
+		t.Errorf("Stat(control file) after a failed start = %v, want ErrNotExist", err)
 	}
 }
 

@@ -32,11 +32,11 @@ func TestSuggestedPorts(t *testing.T) {
 	text, _, _ := strings.Cut(rest, " (with make: ")
 	flags := strings.Fields(text)
 	if len(flags) != 4 || flags[0] != "--api-port" || flags[2] != "--peer-port" || flags[1] == flags[3] {
-		t.Error(err)
+		t.Errorf("checkPorts = %v, want distinct suggestions for --api-port and --peer-port", err)
 	}
 	require.NoError(t, os.WriteFile(filepath.Join(plan.Dir, layoutFile), []byte("{}"), 0o600))
 	if err := plan.checkPorts(t.Context()); !strings.Contains(err.Error(), "--data-dir "+quote.ShellWord(plan.Dir+"-2")) {
-		t.Error(err)
+		t.Errorf("checkPorts of a bootstrapped cluster = %v, want another --data-dir suggested", err)
 	}
 }
 
@@ -44,6 +44,6 @@ func TestLayoutWithTooManyNodes(t *testing.T) {
 	dir := t.TempDir()
 	require.NoError(t, os.WriteFile(filepath.Join(dir, layoutFile), []byte(`{"nodes":11}`), 0o600))
 	if _, err := NodeDirs(dir); err == nil || !strings.Contains(err.Error(), "it lists 11 nodes") {
-		t.Errorf("got %v, want an error with the node count", err)
+		t.Errorf("NodeDirs = %v, want an error with the node count", err)
 	}
 }

@@ -84,7 +84,7 @@ func TestDeadlineEvents(t *testing.T) {
 		d := &deadline{grace: 100 * ms}
 		event(d)
 		if got, _ := d.next(start); got != doKill {
-			t.Errorf("%s before the start: %v", name, got)
+			t.Errorf("%s before the start: action = %v, want doKill", name, got)
 		}
 	}
 }
@@ -102,11 +102,11 @@ func TestDeadlineIsNeverLate(t *testing.T) {
 			do, delay := d.next(now)
 			switch {
 			case end > 0 && now >= end+d.grace && do != doKill:
-				t.Fatalf("%v at %v, %v after the end", do, now, now-end)
+				t.Fatalf("action = %v at %v, %v after the deadline, want doKill", do, now, now-end)
 			case (do == doKill || do == doFence) && now < end:
-				t.Fatalf("%v at %v, %v before the end", do, now, end-now)
+				t.Fatalf("action = %v at %v, %v before the deadline, want neither doKill nor doFence", do, now, end-now)
 			case delay < 0 || delay > maxDelay || (end > now && delay > end-now):
-				t.Fatalf("delay of %v at %v, with the end at %v", delay, now, end)
+				t.Fatalf("delay = %v at %v, want 0 to maxDelay and not past the deadline %v", delay, now, end)
 			case do == doPoll:
 				polledAt, polling = now, true
 			}
