@@ -92,17 +92,15 @@ func FuzzRead(f *testing.F) {
 	})
 }
 
-// conflictingBucket is a bucket in which every put conflicts.
-type conflictingBucket struct{ *guardtest.Bucket }
+// busy is a bucket in which every put conflicts.
+type busy struct{ *guardtest.Bucket }
 
-func (conflictingBucket) Put(context.Context, string, objectguard.Object) error {
-	return objectguard.ErrChanged
-}
+func (busy) Put(context.Context, string, objectguard.Object) error { return objectguard.ErrChanged }
 
 func TestContentionEndsWithTheContext(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	calls := 0
-	_, err := objectguard.New(conflictingBucket{guardtest.NewBucket()}).Update(ctx, "7", token(1), func([]byte) ([]byte, error) {
+	_, err := objectguard.New(busy{guardtest.NewBucket()}).Update(ctx, "7", token(1), func([]byte) ([]byte, error) {
 		if calls++; calls == 3 {
 			cancel()
 		}
