@@ -7,9 +7,13 @@ export GOFLAGS := $(strip $(filter-out -trimpath,$(shell $(GO) env GOFLAGS)) -tr
 # .ci/install puts its tools here.
 export PATH := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/leasenode/tools/bin:$(PATH)
 
-# The directory of every Go module. Select some with MODULES="bench tools".
-MODULES = $(sort $(patsubst ./%,%,$(patsubst %/go.mod,%,$(shell find . \
+# The directory of every Go module.
+ALL_MODULES = $(sort $(patsubst ./%,%,$(patsubst %/go.mod,%,$(shell find . \
 	\( -name '.?*' -o -name bin -o -name dist -o -name node_modules -o -name testdata \) -prune -o -name go.mod -print))))
+# These compile etcd, Prometheus or controller-runtime, which takes minutes. They are tested by
+# "make nightly", or when you select them, as in MODULES="bench tools".
+NIGHTLY_MODULES = bench deploy/prometheus/rulestest examples/recipes
+MODULES = $(filter-out $(NIGHTLY_MODULES),$(ALL_MODULES))
 PUBLISHED_MODULES = . holder/statestore/bucket
 
 # $(call in-each,DIRECTORIES,COMMAND) runs the command in each directory, and fails if any run failed.
@@ -199,8 +203,9 @@ verify-style: ## check commit subjects, formatting and the GitHub workflows; nee
 	actionlint .github/workflows/*.yml
 
 .PHONY: verify-modules
-verify-modules: ## vet every module and check that its go.mod is tidy
-	@$(call in-each,$(MODULES),$(GO) mod tidy -diff && $(GO) vet ./...)
+verify-modules: ## check that every go.mod is tidy, and vet the modules
+	@$(call in-each,$(ALL_MODULES),$(GO) mod tidy -diff)
+	@$(call in-each,$(MODULES),$(GO) vet ./...)
 
 # staticcheck analyzes every dependency, which takes minutes for Helm or Prometheus. "make nightly"
 # lints all modules.
@@ -257,8 +262,8 @@ spec-timing: ## prove with Z3 that a holder stops before the next grant
 
 .PHONY: nightly
 nightly: ## run everything that takes too long for CI; takes hours
-	$(MAKE) --keep-going STRICT= GOFLAGS="$(GOFLAGS) -count=1" LINT_MODULES="$(MODULES)" \
-		lint typescript test-long test-modules test-kubernetes simulate simulate-coverage fuzz chaos-all test-reproducible
+	$(MAKE) --keep-going STRICT= GOFLAGS="$(GOFLAGS) -count=1" MODULES="$(ALL_MODULES)" LINT_MODULES="$(ALL_MODULES)" \
+		verify-modules lint typescript test-long test-modules test-kubernetes simulate simulate-coverage fuzz chaos-all test-reproducible
 
 # Without the race detector, these tests explore more cases in the same time.
 .PHONY: test-long
