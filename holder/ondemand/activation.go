@@ -6,8 +6,6 @@ import (
 	"context"
 	"fmt"
 	"runtime/debug"
-	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -21,7 +19,7 @@ type activation[T any] struct {
 	replica *Replica[T]
 	lease   *holder.Lease
 	state   T
-	period  atomic.Pointer[period[T]]
+	period  atomic.Pointer[period]
 
 	admitting     context.Context // until the key must stop
 	stopAdmitting context.CancelFunc
@@ -35,50 +33,14 @@ type activation[T any] struct {
 }
 
 // period is the time from a grant or resumption to the next fence.
-type period[T any] struct {
+type period struct {
 	ctx    context.Context
 	cancel context.CancelCauseFunc
-
-	mu     sync.Mutex  // held during callbacks, so that remove waits for them
-	routes []*Route[T] // those with a callback; routes[i].index is i
-	ended  bool
 }
 
 func (a *activation[T]) beginPeriod() {
-	p := &period[T]{}
-	p.ctx, p.cancel = context.WithCancelCause(a.lease.Context())
-	context.AfterFunc(p.ctx, p.end)
-	a.period.Store(p)
-}
-
-func (p *period[T]) add(r *Route[T], f func()) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	switch earlier := r.onCancel; {
-	case p.ended:
-		f()
-	case earlier != nil:
-		r.onCancel = func() { earlier(); f() }
-	default:
-		r.onCancel, r.index, p.routes = f, len(p.routes), append(p.routes, r)
-	}
-}
-
-func (p *period[T]) remove(r *Route[T]) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	last := len(p.routes) - 1
-	p.routes[last].index, p.routes[r.index] = r.index, p.routes[last]
-	p.routes = slices.Delete(p.routes, last, last+1)
-}
-
-func (p *period[T]) end() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.ended = true
-	for _, r := range p.routes {
-		r.onCancel()
-	}
+	ctx, cancel := context.WithCancelCause(a.lease.Context())
+	a.period.Store(&period{ctx, cancel})
 }
 
 // start runs the start hook, and releases the lease if it fails.
@@ -127,13 +89,12 @@ func (a *activation[T]) enterLocked() bool {
 
 // route returns the route of a caller that has entered. If the lease is not held, the caller leaves.
 func (a *activation[T]) route() (*Route[T], error) {
-	p := a.period.Load()
-	ctx := p.ctx
+	ctx := a.period.Load().ctx
 	if !a.lease.Held() || ctx.Err() != nil {
 		a.leave()
 		return nil, fmt.Errorf("%w: %v", errPending, context.Cause(ctx))
 	}
-	return &Route[T]{Lease: a.lease, State: &a.state, Context: ctx, local: a, period: p}, nil
+	return &Route[T]{Lease: a.lease, State: &a.state, Context: ctx, local: a}, nil
 }
 
 func (a *activation[T]) leave() {

@@ -89,31 +89,13 @@ type Route[T any] struct {
 	epoch uint64
 	local *activation[T]
 	done  sync.Once
-
-	period   *period[T] // of Context
-	index    int        // in period.routes
-	onCancel func()
-}
-
-// OnCancel calls f when the Context of a local route ends, at once if it has ended, and never after
-// [Route.Done] has returned. It is a cheaper [context.AfterFunc] for middleware. Do not call it
-// during or after Done. f must not block or call Done: the callbacks of one key run sequentially.
-func (r *Route[T]) OnCancel(f func()) {
-	if r.local != nil {
-		r.period.add(r, f)
-	}
 }
 
 // Done ends the use of a local key, which is not stopped or released before. It has no effect on a
 // remote route, or if it was called before.
 func (r *Route[T]) Done() {
 	if r.local != nil {
-		r.done.Do(func() {
-			if r.onCancel != nil {
-				r.period.remove(r)
-			}
-			r.local.leave()
-		})
+		r.done.Do(r.local.leave)
 	}
 }
 

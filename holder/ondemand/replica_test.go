@@ -168,27 +168,6 @@ func TestResumedLeaseKeepsItsStateAndRunsNoHook(t *testing.T) {
 	})
 }
 
-func TestOnCancelSkipsRoutesThatAreDone(t *testing.T) {
-	withService(t, func(s service) {
-		a := s.start(config{Address: "a"})
-		var routes [4]*ondemand.Route[int]
-		var calls [4]int
-		for i := range routes {
-			routes[i] = a.wantRoute("k", "epoch 1")
-			routes[i].OnCancel(func() { calls[i]++ })
-		}
-		routes[1].OnCancel(func() { calls[1]++ })
-		routes[0].Done()
-		routes[3].Done()
-		a.store.Partition()
-		<-routes[2].Context.Done()
-		synctest.Wait()
-		routes[2].OnCancel(func() { calls[2]++ })
-		assert.Equal(s, [4]int{0, 2, 2, 0}, calls)
-		a.store.Heal()
-	})
-}
-
 func TestPartitionedReplicaStopsItsKeys(t *testing.T) {
 	withService(t, func(s service) {
 		a := s.start(config{Address: "a"})

@@ -28,6 +28,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -141,7 +142,13 @@ func (rt *Router[T]) serveLocal(w http.ResponseWriter, r *http.Request, route *o
 	local := &localRequest[T]{router: rt, route: route, response: responseWriter{ResponseWriter: w}}
 	local.Context, local.cancel = context.WithCancelCause(r.Context())
 	defer local.cancel(nil)
-	route.OnCancel(local.interrupt)
+	local.interrupted.Add(1)
+	stop := context.AfterFunc(route.Context, local.interrupt)
+	defer func() {
+		if !stop() {
+			local.interrupted.Wait() // w is invalid once the handler has returned
+		}
+	}()
 	next.ServeHTTP(&local.response, r.WithContext(local))
 	if local.response.started {
 		return
@@ -154,10 +161,11 @@ func (rt *Router[T]) serveLocal(w http.ResponseWriter, r *http.Request, route *o
 // localRequest is the context and the state of a request that is served locally, in one allocation.
 type localRequest[T any] struct {
 	context.Context
-	cancel   context.CancelCauseFunc
-	router   *Router[T]
-	route    *ondemand.Route[T]
-	response responseWriter
+	cancel      context.CancelCauseFunc
+	router      *Router[T]
+	route       *ondemand.Route[T]
+	response    responseWriter
+	interrupted sync.WaitGroup
 }
 
 func (l *localRequest[T]) Value(key any) any {
@@ -170,6 +178,7 @@ func (l *localRequest[T]) Value(key any) any {
 // interrupt runs when the route ends. Cancellation alone does not unblock reads and writes, so a
 // stalled client could keep the key from stopping.
 func (l *localRequest[T]) interrupt() {
+	defer l.interrupted.Done()
 	conn, deadline := http.NewResponseController(l.response.ResponseWriter), time.Now().Add(responseGrace)
 	_ = conn.SetReadDeadline(deadline) // without support, only the server's timeouts apply
 	_ = conn.SetWriteDeadline(deadline)
