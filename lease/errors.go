@@ -15,6 +15,7 @@ type Code string
 const (
 	CodeHeld            Code = "LEASE_HELD"
 	CodeLost            Code = "LEASE_LOST"
+	CodeSessionLost     Code = "SESSION_LOST"
 	CodeFenced          Code = "FENCED"
 	CodeUnavailable     Code = "UNAVAILABLE"
 	CodeOutcomeUnknown  Code = "OUTCOME_UNKNOWN"

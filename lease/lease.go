@@ -41,6 +41,9 @@ type Record struct {
 	// another [Instant] of the same cluster. Owners must derive their deadline from
 	// [Result.Remaining] instead.
 	LeaseUntil Instant
+	// Session is the session to which the latest lease is attached, or 0. Renewals of the session
+	// extend LeaseUntil without an event or a history entry for the key.
+	Session SessionID
 	// ForgottenAtEpoch is the forgotten floor: application state written at or below this epoch
 	// counts as erased. It never decreases and never exceeds Epoch. See [Store.Forget].
 	ForgottenAtEpoch uint64
@@ -79,6 +82,9 @@ const (
 	OpRetire Op = 6
 	// OpRestore restores a key from a backup. It appears only in histories.
 	OpRestore Op = 7
+	// OpOpenSession and OpRenewSession apply to a [Session], and have no key.
+	OpOpenSession  Op = 8
+	OpRenewSession Op = 9
 )
 
 // String returns the name used in histories, the CLI and metrics.
@@ -98,13 +104,17 @@ func (op Op) String() string {
 		return "retire"
 	case OpRestore:
 		return "restore"
+	case OpOpenSession:
+		return "open_session"
+	case OpRenewSession:
+		return "renew_session"
 	default:
 		return fmt.Sprintf("op(%d)", uint8(op))
 	}
 }
 
-// Mutation is an operation on one record, in the form in which it is validated, forwarded and
-// logged. Unused fields are zero. It is for implementations of [Store]; applications use the
+// Mutation is an operation on one record or session, in the form in which it is validated,
+// forwarded and logged. Unused fields are zero. It is for implementations of [Store]; applications use the
 // request types.
 type Mutation struct {
 	Op    Op
@@ -112,7 +122,7 @@ type Mutation struct {
 	Owner string
 	// Epoch identifies the lease to renew, release, forget or evict.
 	Epoch uint64
-	// TTL is the duration requested by an acquire or renew.
+	// TTL is the duration requested by an acquire or renew, or for a new session.
 	TTL time.Duration
 	// Keep is the delay of a release; see [ReleaseRequest.Keep].
 	Keep time.Duration
@@ -127,6 +137,14 @@ type Mutation struct {
 	Mode Mode
 	// By names the operator of an evict or retire, for the history.
 	By string
+	// Session is the session to renew, or that of a [RenewRequest] or [ReleaseRequest].
+	Session SessionID
+	// Acknowledged is [RenewSessionRequest.Acknowledged].
+	Acknowledged uint64
+	// Identity is the caller of a mutation that opens or names a session, and SessionQuota limits its
+	// unexpired sessions; 0 for no limit. The leader sets both, and clients cannot send them.
+	Identity     string
+	SessionQuota uint64
 }
 
 // Mode is a variant of [OpEvict] or [OpRetire].
@@ -180,6 +198,8 @@ type HistoryEntry struct {
 	Key   string
 	Owner string
 	Epoch uint64
+	// Session is the session to which a renewal attached the lease, or 0.
+	Session SessionID
 	// By names the operator of an evict or retire, if known.
 	By string
 	// At is the cluster clock at the time of the mutation. It is not comparable with Wall.

@@ -1,6 +1,7 @@
 package lease
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -44,6 +45,14 @@ const MaxEpoch = 1<<63 - 1
 
 // Validate returns an [*InvalidError] for the first invalid field, or nil.
 func (m Mutation) Validate() error {
+	switch {
+	case m.Session > MaxEpoch || m.Session == 0 && m.Op == OpRenewSession:
+		return &InvalidError{Field: "session", Problem: fmt.Sprintf("%d is out of range", m.Session), Limit: fmt.Sprintf("1 to %d", int64(MaxEpoch))}
+	case m.Op == OpOpenSession:
+		return cmp.Or(validateOwner("owner", m.Owner), validateTTL(m.TTL))
+	case m.Op == OpRenewSession:
+		return validateOwner("owner", m.Owner)
+	}
 	if err := ValidateKey(m.Key); err != nil {
 		return err
 	}
@@ -72,7 +81,7 @@ func (m Mutation) Validate() error {
 	case OpForget:
 		return ValidateEpoch(m.Epoch)
 	default:
-		return &InvalidError{Field: "op", Problem: fmt.Sprintf("%d is unknown", m.Op), Limit: "acquire, renew, release, forget, evict or retire"}
+		return &InvalidError{Field: "op", Problem: fmt.Sprintf("%d is unknown", m.Op), Limit: "acquire, renew, release, forget, evict, retire, open_session or renew_session"}
 	}
 }
 

@@ -13,6 +13,7 @@ const (
 	QuotaRate           Quota = "requests_per_second"
 	QuotaWaiters        Quota = "waiters"
 	QuotaWatches        Quota = "watches"
+	QuotaSessions       Quota = "sessions"
 	QuotaKeys           Quota = "keys"
 	QuotaAttributeBytes Quota = "attribute_bytes"
 )

@@ -40,6 +40,14 @@ type Store interface {
 	// A non-nil error applies to the whole call.
 	BatchRenew(ctx context.Context, reqs []RenewRequest) ([]Outcome, error)
 
+	// OpenSession opens a [Session] without leases. After an unknown outcome, open another: an unused
+	// session expires after its TTL.
+	OpenSession(ctx context.Context, req OpenSessionRequest) (SessionResult, error)
+
+	// RenewSession extends a session and its attached leases to the session's TTL from now, or returns
+	// a [*SessionLostError]. Renewals may overlap, and are safe to retry.
+	RenewSession(ctx context.Context, req RenewSessionRequest) (SessionResult, error)
+
 	// Release ends the lease immediately and grants the key to the first waiter, if any. Releasing
 	// one's own ended lease succeeds and changes nothing. It returns a [*LostError] if the key has
 	// a different epoch or owner. See [ReleaseRequest.Keep] for a delayed release.
@@ -72,7 +80,9 @@ type Store interface {
 // Outcome is the result of one operation in a batch. Exactly one field is set.
 type Outcome struct {
 	Result Result
-	Err    error
+	// Session replaces Result for a [Mutation] that opens or renews a session.
+	Session *SessionResult
+	Err     error
 }
 
 // AcquireRequest is the argument of [Store.Acquire].
@@ -116,6 +126,9 @@ type RenewRequest struct {
 	Owner string
 	Epoch uint64
 	TTL   time.Duration
+	// Session, if set, also attaches the lease to that session, provided that it is unexpired and the
+	// caller's own. The renewal succeeds either way: check [Record.Session] in the result.
+	Session SessionID
 	// Clock and OnAttempt work as in [AcquireRequest]. In a batch, each attempt is reported to
 	// every request.
 	Clock     Clock
@@ -124,7 +137,7 @@ type RenewRequest struct {
 
 // Mutation returns r as a mutation.
 func (r RenewRequest) Mutation() Mutation {
-	return Mutation{Op: OpRenew, Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, TTL: r.TTL}
+	return Mutation{Op: OpRenew, Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, TTL: r.TTL, Session: r.Session}
 }
 
 // ReleaseRequest is the argument of [Store.Release].
@@ -141,6 +154,8 @@ type ReleaseRequest struct {
 	// a [*LostError], another delayed release changes nothing, and a release without Keep frees the
 	// key. On the wire, Keep is rounded up to milliseconds. It cannot be combined with To.
 	Keep time.Duration
+	// Session, if set, is the caller's session, which then omits the key from [SessionResult.Detached].
+	Session SessionID
 }
 
 // Validate returns an [*InvalidError] for the first invalid field, or nil.
@@ -164,7 +179,7 @@ func (r ReleaseRequest) ValidateInBatch() error {
 
 // Mutation returns r as a mutation.
 func (r ReleaseRequest) Mutation() Mutation {
-	return Mutation{Op: OpRelease, Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, Keep: r.Keep}
+	return Mutation{Op: OpRelease, Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, Keep: r.Keep, Session: r.Session}
 }
 
 // ForgetRequest is the argument of [Store.Forget], which marks all application state written for

@@ -1,0 +1,149 @@
+package lease
+
+import (
+	"fmt"
+	"time"
+)
+
+// SessionID identifies a session. It is between 1 and [MaxEpoch], or 0 for none. A cluster never
+// reuses an ID, even after a restore. It is not a credential: every read shows it.
+type SessionID uint64
+
+// A session retains at most MaxDetachedKeys unacknowledged keys, with MaxDetachedBytes in total; see
+// [SessionResult.Detached].
+const (
+	MaxDetachedKeys  = 1000
+	MaxDetachedBytes = 32 << 10
+)
+
+// Session keeps any number of leases alive with one renewal. Package holder manages sessions
+// automatically; use them directly only to implement a holder.
+//
+// Every lease starts standalone. A renewal with [RenewRequest.Session] attaches it, so a session never
+// keeps a grant that its holder did not receive. An attached lease lasts until the session expires,
+// but at least as long as its own grant and renewals promised.
+//
+// A release, an eviction, a forget, or a move to another session detaches the lease, which the
+// session then no longer extends. [Store.RenewSession] reports such keys until the holder
+// acknowledges them.
+type Session struct {
+	ID    SessionID
+	Owner string
+	// Identity is the authenticated client that opened the session, and the only one that can use
+	// it. It is empty if the cluster has no access policy.
+	Identity string
+	// TTL is how long the session lasts after each renewal.
+	TTL time.Duration
+	// Until is when the session expires on the cluster clock. It never decreases, and an expired
+	// session never resumes.
+	Until Instant
+	// Leases is the number of attached leases.
+	Leases uint64
+}
+
+// OpenSessionRequest is the argument of [Store.OpenSession].
+type OpenSessionRequest struct {
+	Owner string
+	TTL   time.Duration
+	// Clock and OnAttempt work as in [AcquireRequest].
+	Clock     Clock
+	OnAttempt func(error)
+}
+
+// Mutation returns r as a mutation.
+func (r OpenSessionRequest) Mutation() Mutation {
+	return Mutation{Op: OpOpenSession, Owner: r.Owner, TTL: r.TTL}
+}
+
+// RenewSessionRequest is the argument of [Store.RenewSession].
+type RenewSessionRequest struct {
+	Session SessionID
+	Owner   string
+	// Acknowledged is the highest [SessionResult.Detachments] that the holder has processed.
+	Acknowledged uint64
+	// Releases are applied before the renewal, so that the session does not keep leases whose own
+	// release has failed. The limits are those of [Store.BatchRelease]. If the call succeeds, none of
+	// them is attached any longer.
+	Releases []ReleaseRequest
+	// Clock and OnAttempt work as in [AcquireRequest].
+	Clock     Clock
+	OnAttempt func(error)
+}
+
+// Mutation returns the renewal as a mutation, without the releases.
+func (r RenewSessionRequest) Mutation() Mutation {
+	return Mutation{Op: OpRenewSession, Session: r.Session, Owner: r.Owner, Acknowledged: r.Acknowledged}
+}
+
+// Validate returns an [*InvalidError] for the first invalid field, or nil.
+func (r RenewSessionRequest) Validate() error {
+	if len(r.Releases) > MaxBatchRelease {
+		return &InvalidError{Field: "releases", Problem: fmt.Sprintf("has %d elements", len(r.Releases)), Limit: fmt.Sprintf("at most %d", MaxBatchRelease)}
+	}
+	for _, release := range r.Releases {
+		if err := release.ValidateInBatch(); err != nil {
+			return err
+		}
+	}
+	return r.Mutation().Validate()
+}
+
+// SessionResult is the result of opening or renewing a session.
+type SessionResult struct {
+	Session Session
+	// Now, Remaining and SentAt work as in [Result]. Remaining applies to the attached leases, except
+	// those in Detached.
+	Now       Instant
+	Remaining time.Duration
+	SentAt    time.Duration
+	// Detachments counts the keys that were ever added to Detached.
+	Detachments uint64
+	// Detached lists the keys of the latest unacknowledged detachments, oldest first. Use
+	// [SessionResult.DetachedSince] to read it. Do not modify the slice.
+	Detached []string
+}
+
+// DetachedSince returns the keys that were detached after the first processed detachments. If
+// complete is false, the session has not retained them all, and every lease counts as detached.
+//
+// The holder must not apply this or any later result to a detached lease. It renews the lease with
+// [RenewRequest.Session], which either attaches it again or reports why it is lost.
+func (r SessionResult) DetachedSince(processed uint64) (keys []string, complete bool) {
+	n := r.Detachments - min(processed, r.Detachments)
+	if n > uint64(len(r.Detached)) {
+		return nil, false
+	}
+	return r.Detached[len(r.Detached)-int(n):], true
+}
+
+// SessionsRequest requests a page of the unexpired sessions, in ID order.
+type SessionsRequest struct {
+	// After is the Next of the previous page, or 0 for the first.
+	After       SessionID
+	Consistency Consistency
+	// PageSize is at most [MaxPageSize]. Zero means [DefaultPageSize].
+	PageSize int
+}
+
+// SessionsPage is a page of sessions.
+type SessionsPage struct {
+	Sessions []Session
+	// Now is the cluster clock of the whole page.
+	Now Instant
+	// Next is 0 on the last page.
+	Next SessionID
+}
+
+// SessionLostError rejects the renewal of a session that has expired, belongs to another owner or
+// identity, or has a key that the caller may no longer hold. Its leases last until their deadlines:
+// open a new session and attach them to it.
+type SessionLostError struct {
+	Session SessionID
+}
+
+func (e *SessionLostError) Error() string {
+	return fmt.Sprintf("session %d has expired, belongs to another client, or has a key that is no longer permitted: open a new session", e.Session)
+}
+
+// Code returns [CodeSessionLost].
+func (e *SessionLostError) Code() Code { return CodeSessionLost }
