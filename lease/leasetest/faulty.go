@@ -20,6 +20,8 @@ const (
 	Acquire      Method = "Acquire"
 	Renew        Method = "Renew"
 	BatchRenew   Method = "BatchRenew"
+	OpenSession  Method = "OpenSession"
+	RenewSession Method = "RenewSession"
 	Release      Method = "Release"
 	BatchRelease Method = "BatchRelease"
 	Forget       Method = "Forget"
@@ -44,6 +46,9 @@ type Fault struct {
 
 // Faulty wraps a [lease.Store] and injects network faults. It is safe for concurrent use. Create
 // one with [NewFaulty].
+//
+// A holder renews most leases through its session, so a fault for [Renew] or [BatchRenew] also
+// applies to [RenewSession], unless that has a fault of its own.
 //
 // Delays respect the context, and use package time instead of the inner store's clock.
 type Faulty struct {
@@ -139,11 +144,20 @@ func (f *Faulty) begin(method Method) Fault {
 	f.calls[method]++
 	f.inFlight++
 	f.peak = max(f.peak, f.inFlight)
-	if queue := f.next[method]; len(queue) > 0 {
-		f.next[method] = queue[1:]
-		return queue[0]
+	sources := []Method{method}
+	if method == RenewSession {
+		sources = append(sources, BatchRenew, Renew)
 	}
-	return f.standing[method]
+	for _, source := range sources {
+		if queue := f.next[source]; len(queue) > 0 {
+			f.next[source] = queue[1:]
+			return queue[0]
+		}
+		if fault := f.standing[source]; fault != (Fault{}) {
+			return fault
+		}
+	}
+	return Fault{}
 }
 
 func (f *Faulty) end() {
@@ -252,6 +266,16 @@ func (f *Faulty) Renew(ctx context.Context, req lease.RenewRequest) (lease.Resul
 // BatchRenew implements [lease.Store].
 func (f *Faulty) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]lease.Outcome, error) {
 	return inject(ctx, f, BatchRenew, func(ctx context.Context) ([]lease.Outcome, error) { return f.inner.BatchRenew(ctx, reqs) })
+}
+
+// OpenSession implements [lease.Store].
+func (f *Faulty) OpenSession(ctx context.Context, req lease.OpenSessionRequest) (lease.SessionResult, error) {
+	return inject(ctx, f, OpenSession, func(ctx context.Context) (lease.SessionResult, error) { return f.inner.OpenSession(ctx, req) })
+}
+
+// RenewSession implements [lease.Store].
+func (f *Faulty) RenewSession(ctx context.Context, req lease.RenewSessionRequest) (lease.SessionResult, error) {
+	return inject(ctx, f, RenewSession, func(ctx context.Context) (lease.SessionResult, error) { return f.inner.RenewSession(ctx, req) })
 }
 
 // Release implements [lease.Store].

@@ -57,16 +57,17 @@ func (t keyHistory) isKnownRequest(owner, requestID string) bool {
 }
 
 // logLocked adds a granted operation to the history of all keys.
-func (m *Memory) logLocked(s step, epoch uint64, mutation lease.Mutation) logged {
+func (m *Memory) logLocked(s step, after lease.Record, mutation lease.Mutation) logged {
 	m.entries++
 	e := logged{number: m.entries, requestID: mutation.RequestID, HistoryEntry: lease.HistoryEntry{
-		Index: m.index,
-		Op:    mutation.Op,
-		Key:   mutation.Key,
-		Owner: mutation.Owner,
-		Epoch: epoch,
-		At:    s.now,
-		Wall:  s.wall,
+		Index:   m.index,
+		Op:      mutation.Op,
+		Key:     mutation.Key,
+		Owner:   mutation.Owner,
+		Epoch:   after.Epoch,
+		Session: after.Session,
+		At:      s.now,
+		Wall:    s.wall,
 	}}
 	m.log = append(m.log, e)
 	if len(m.log) > maxLogged {

@@ -34,6 +34,7 @@ type Memory struct {
 	waitQueues map[string][]*waiter // by key, in arrival order
 	log        []logged             // of all keys, at most maxLogged
 	events     events
+	sessions   sessions
 }
 
 // keyState is the stored state of one key.
@@ -48,7 +49,10 @@ type keyState struct {
 // clock's time of day and follows its monotonic reading.
 func NewMemory(clock lease.Clock) *Memory {
 	start := lease.Instant(clock.Wall().UnixNano())
-	return &Memory{clock: clock, origin: start.Add(-clock.Monotonic()), cluster: "memory-" + unique(), keys: map[string]*keyState{}, waitQueues: map[string][]*waiter{}}
+	return &Memory{
+		clock: clock, origin: start.Add(-clock.Monotonic()), cluster: "memory-" + unique(),
+		keys: map[string]*keyState{}, waitQueues: map[string][]*waiter{}, sessions: sessions{byID: map[lease.SessionID]*session{}},
+	}
 }
 
 // Acquire implements [lease.Store].
@@ -169,8 +173,13 @@ func (m *Memory) decideLocked(s step, mutation lease.Mutation) lease.Outcome {
 	if err != nil {
 		return lease.Outcome{Err: err}
 	}
+	if mutation.Op == lease.OpRenew {
+		changed = m.sessions.attach(&after.record, mutation, s.now) || changed
+	} else if changed {
+		m.sessions.detach(&after.record, mutation)
+	}
 	if changed || mutation.Op == lease.OpRenew { // the history includes no-op renewals
-		after.history = before.history.with(m.logLocked(s, after.record.Epoch, mutation))
+		after.history = before.history.with(m.logLocked(s, after.record, mutation))
 		m.keys[mutation.Key] = &after
 		m.events.changed(s, m.index, mutation.Op, before.record, after.record)
 	}

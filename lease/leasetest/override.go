@@ -14,6 +14,8 @@ type Override struct {
 	OnAcquire      func(context.Context, lease.AcquireRequest) (lease.Result, error)
 	OnRenew        func(context.Context, lease.RenewRequest) (lease.Result, error)
 	OnBatchRenew   func(context.Context, []lease.RenewRequest) ([]lease.Outcome, error)
+	OnOpenSession  func(context.Context, lease.OpenSessionRequest) (lease.SessionResult, error)
+	OnRenewSession func(context.Context, lease.RenewSessionRequest) (lease.SessionResult, error)
 	OnRelease      func(context.Context, lease.ReleaseRequest) (lease.Result, error)
 	OnBatchRelease func(context.Context, []lease.ReleaseRequest) ([]lease.Outcome, error)
 	OnForget       func(context.Context, lease.ForgetRequest) (lease.Result, error)
@@ -45,6 +47,16 @@ func (s Override) Renew(ctx context.Context, req lease.RenewRequest) (lease.Resu
 // BatchRenew calls OnBatchRenew.
 func (s Override) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]lease.Outcome, error) {
 	return call(ctx, reqs, s.OnBatchRenew, s.Store.BatchRenew)
+}
+
+// OpenSession calls OnOpenSession.
+func (s Override) OpenSession(ctx context.Context, req lease.OpenSessionRequest) (lease.SessionResult, error) {
+	return call(ctx, req, s.OnOpenSession, s.Store.OpenSession)
+}
+
+// RenewSession calls OnRenewSession.
+func (s Override) RenewSession(ctx context.Context, req lease.RenewSessionRequest) (lease.SessionResult, error) {
+	return call(ctx, req, s.OnRenewSession, s.Store.RenewSession)
 }
 
 // Release calls OnRelease.

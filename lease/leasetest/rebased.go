@@ -91,17 +91,30 @@ func (s rebased) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]l
 	return s.outcomes(s.store.BatchRenew(ctx, reqs))
 }
 
+func (s rebased) OpenSession(ctx context.Context, req lease.OpenSessionRequest) (lease.SessionResult, error) {
+	return s.store.OpenSession(ctx, req)
+}
+
+func (s rebased) RenewSession(ctx context.Context, req lease.RenewSessionRequest) (lease.SessionResult, error) {
+	req.Releases = s.releases(req.Releases)
+	return s.store.RenewSession(ctx, req)
+}
+
 func (s rebased) Release(ctx context.Context, req lease.ReleaseRequest) (lease.Result, error) {
 	req.Epoch = s.toStore(req.Epoch)
 	return s.outcome(s.store.Release(ctx, req))
 }
 
 func (s rebased) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) ([]lease.Outcome, error) {
+	return s.outcomes(s.store.BatchRelease(ctx, s.releases(reqs)))
+}
+
+func (s rebased) releases(reqs []lease.ReleaseRequest) []lease.ReleaseRequest {
 	reqs = slices.Clone(reqs)
 	for i := range reqs {
 		reqs[i].Epoch = s.toStore(reqs[i].Epoch)
 	}
-	return s.outcomes(s.store.BatchRelease(ctx, reqs))
+	return reqs
 }
 
 func (s rebased) Forget(ctx context.Context, req lease.ForgetRequest) (lease.Result, error) {

@@ -1,0 +1,126 @@
+package leasetest
+
+import (
+	"context"
+	"maps"
+	"slices"
+
+	"github.com/leasenode/leasenode/lease"
+)
+
+// session is the stored state of a session.
+type session struct {
+	lease.Session
+	detachments   uint64
+	detached      []string // unacknowledged, oldest first
+	detachedBytes int
+}
+
+// report appends key to the detached keys, and drops the oldest ones beyond the limits.
+func (s *session) report(key string) {
+	s.detachments++
+	s.detached, s.detachedBytes = append(s.detached, key), s.detachedBytes+len(key)
+	for len(s.detached) > lease.MaxDetachedKeys || s.detachedBytes > lease.MaxDetachedBytes {
+		s.dropOldest()
+	}
+}
+
+func (s *session) acknowledge(detachments uint64) {
+	for len(s.detached) > 0 && s.detachments-uint64(len(s.detached)) < detachments {
+		s.dropOldest()
+	}
+}
+
+func (s *session) dropOldest() {
+	s.detached, s.detachedBytes = s.detached[1:], s.detachedBytes-len(s.detached[0])
+}
+
+func (s *session) renew(now lease.Instant) lease.SessionResult {
+	s.Until = now.Add(s.TTL)
+	return lease.SessionResult{Session: s.Session, Now: now, Remaining: s.TTL, Detachments: s.detachments, Detached: append([]string(nil), s.detached...)}
+}
+
+// sessions is the session table of a [Memory], guarded by its mutex.
+type sessions struct {
+	last lease.SessionID
+	byID map[lease.SessionID]*session
+}
+
+func (t *sessions) open(req lease.OpenSessionRequest, now lease.Instant) lease.SessionResult {
+	maps.DeleteFunc(t.byID, func(_ lease.SessionID, s *session) bool { return s.Until <= now })
+	t.last++
+	s := &session{Session: lease.Session{ID: t.last, Owner: req.Owner, TTL: req.TTL}}
+	t.byID[s.ID] = s
+	return s.renew(now)
+}
+
+// live returns the session if it is unexpired and belongs to owner, and otherwise nil.
+func (t *sessions) live(id lease.SessionID, owner string, now lease.Instant) *session {
+	if s := t.byID[id]; s != nil && s.Owner == owner && now < s.Until {
+		return s
+	}
+	return nil
+}
+
+// attach attaches r to the session of a successful renewal, and reports whether that changed r.
+func (t *sessions) attach(r *lease.Record, renewal lease.Mutation, now lease.Instant) bool {
+	s := t.live(renewal.Session, renewal.Owner, now)
+	if s == nil || r.Session == s.ID {
+		return false
+	}
+	t.detach(r, renewal)
+	s.Leases++
+	r.Session, r.LeaseUntil = s.ID, max(r.LeaseUntil, s.Until)
+	return true
+}
+
+// detach removes r from its session, if any, because cause has changed it.
+func (t *sessions) detach(r *lease.Record, cause lease.Mutation) {
+	if s := t.byID[r.Session]; s != nil {
+		s.Leases--
+		if cause.Session != s.ID {
+			s.report(r.Key)
+		}
+	}
+	r.Session = 0
+}
+
+// OpenSession implements [lease.Store]. Sessions have no identity and no quota.
+func (m *Memory) OpenSession(ctx context.Context, req lease.OpenSessionRequest) (lease.SessionResult, error) {
+	if err := req.Mutation().Validate(); err != nil {
+		return lease.SessionResult{}, err
+	}
+	if err := contextError(ctx); err != nil {
+		return lease.SessionResult{}, err
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.sessions.open(req, m.nowLocked()), nil
+}
+
+// RenewSession implements [lease.Store]. Unlike in a cluster, its cost grows with the number of
+// unexpired leases.
+func (m *Memory) RenewSession(ctx context.Context, req lease.RenewSessionRequest) (lease.SessionResult, error) {
+	if err := req.Validate(); err != nil {
+		return lease.SessionResult{}, err
+	}
+	if _, err := m.BatchRelease(ctx, req.Releases); err != nil {
+		return lease.SessionResult{}, err
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	now := m.tickLocked()
+	s := m.sessions.live(req.Session, req.Owner, now)
+	if s == nil {
+		return lease.SessionResult{}, &lease.SessionLostError{Session: req.Session}
+	}
+	s.acknowledge(req.Acknowledged)
+	result := s.renew(now)
+	for i, e := range m.events.expiries {
+		if r := &m.keys[e.key].record; r.Session == s.ID && r.LeaseUntil < s.Until {
+			r.LeaseUntil, m.events.expiries[i].at = s.Until, s.Until
+		}
+	}
+	slices.SortFunc(m.events.expiries, expiry.compare)
+	return result, nil
+}
