@@ -56,7 +56,7 @@ func (a *authorizer) unary(ctx context.Context, request any, info *grpc.UnarySer
 			return nil, err
 		}
 		allowed, rejected := filterAllowed(ctx, a, client, r.GetRenewals())
-		return handle(rejected.attachTo(ctx), &leasepb.BatchRenewRequest{Renewals: allowed, Compact: r.GetCompact() && len(rejected) == 0})
+		return handle(rejected.attachTo(ctx), &leasepb.BatchRenewRequest{Renewals: allowed})
 	case *leasepb.BatchReleaseRequest:
 		if err := cmp.Or(checkReleases(r), a.check(client, access.Requirement{})); err != nil {
 			return nil, err

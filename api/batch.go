@@ -16,11 +16,6 @@ func (s *leaseServer) BatchRenew(ctx context.Context, req *leasepb.BatchRenewReq
 	if err != nil {
 		return nil, err
 	}
-	if response.GetRenewed() != nil {
-		if conn := connOf(ctx); conn != nil {
-			conn.pacer.NoteRenewed(req.GetRenewals())
-		}
-	}
 	recordBatch(ctx, s, req.GetRenewals(), response.GetResults())
 	response.Results = rejectionsOf(ctx).insertInto(response.GetResults())
 	return response, nil
@@ -42,15 +37,8 @@ func (s *leaseServer) routeBatchRenew(ctx context.Context, req *leasepb.BatchRen
 			if err != nil {
 				return nil, err
 			}
-			response := &leasepb.BatchRenewResponse{Leader: s.batchLeader(outcomes)}
-			if req.GetCompact() && len(outcomes) == n {
-				response.Renewed = wire.RenewedToProto(outcomes)
-			}
-			if response.Renewed == nil {
-				b.setOutcomes(outcomes)
-				response.Results = b.results
-			}
-			return response, nil
+			b.setOutcomes(outcomes)
+			return &leasepb.BatchRenewResponse{Results: b.results, Leader: s.batchLeader(outcomes)}, nil
 		},
 	})
 }

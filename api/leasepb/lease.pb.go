@@ -10,6 +10,8 @@
 //
 // - LEASE_HELD (FAILED_PRECONDITION): the key is held. Has a Rejection detail.
 // - LEASE_LOST (ABORTED): the epoch has ended. Has a Rejection detail.
+// - SESSION_LOST (ABORTED): the session has expired, belongs to another client,
+//   or has a key that the caller may no longer hold. Metadata: session.
 // - UNAVAILABLE (UNAVAILABLE): the request was not applied. It is safe to
 //   retry.
 // - OUTCOME_UNKNOWN (UNAVAILABLE): the request may have been applied. Retry
@@ -90,11 +92,13 @@ type Method int32
 const (
 	Method_METHOD_UNSPECIFIED Method = 0
 	// wait_ms must be 0.
-	Method_METHOD_ACQUIRE Method = 1
-	Method_METHOD_RENEW   Method = 2
-	Method_METHOD_RELEASE Method = 3
-	Method_METHOD_FORGET  Method = 4
-	Method_METHOD_GET     Method = 5
+	Method_METHOD_ACQUIRE       Method = 1
+	Method_METHOD_RENEW         Method = 2
+	Method_METHOD_RELEASE       Method = 3
+	Method_METHOD_FORGET        Method = 4
+	Method_METHOD_GET           Method = 5
+	Method_METHOD_OPEN_SESSION  Method = 6
+	Method_METHOD_RENEW_SESSION Method = 7
 )
 
 // Enum value maps for Method.
@@ -106,14 +110,18 @@ var (
 		3: "METHOD_RELEASE",
 		4: "METHOD_FORGET",
 		5: "METHOD_GET",
+		6: "METHOD_OPEN_SESSION",
+		7: "METHOD_RENEW_SESSION",
 	}
 	Method_value = map[string]int32{
-		"METHOD_UNSPECIFIED": 0,
-		"METHOD_ACQUIRE":     1,
-		"METHOD_RENEW":       2,
-		"METHOD_RELEASE":     3,
-		"METHOD_FORGET":      4,
-		"METHOD_GET":         5,
+		"METHOD_UNSPECIFIED":   0,
+		"METHOD_ACQUIRE":       1,
+		"METHOD_RENEW":         2,
+		"METHOD_RELEASE":       3,
+		"METHOD_FORGET":        4,
+		"METHOD_GET":           5,
+		"METHOD_OPEN_SESSION":  6,
+		"METHOD_RENEW_SESSION": 7,
 	}
 )
 
@@ -609,7 +617,10 @@ type Record struct {
 	// omitted from the result and the event of a renewal.
 	Attributes []*Attribute `protobuf:"bytes,6,rep,name=attributes,proto3" json:"attributes,omitempty"`
 	// The latest lease was evicted and cannot be renewed.
-	Evicted       bool `protobuf:"varint,7,opt,name=evicted,proto3" json:"evicted,omitempty"`
+	Evicted bool `protobuf:"varint,7,opt,name=evicted,proto3" json:"evicted,omitempty"`
+	// The session to which the latest lease is attached; 0 for none. Its renewals
+	// extend lease_until_ms without an event.
+	Session       uint64 `protobuf:"varint,8,opt,name=session,proto3" json:"session,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -691,6 +702,13 @@ func (x *Record) GetEvicted() bool {
 		return x.Evicted
 	}
 	return false
+}
+
+func (x *Record) GetSession() uint64 {
+	if x != nil {
+		return x.Session
+	}
+	return 0
 }
 
 // Result is the result of an operation on one key.
@@ -1054,7 +1072,10 @@ type RenewRequest struct {
 	// 1 to 2^63 - 1.
 	Epoch uint64 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// 100 to 86400000.
-	TtlMs         int64 `protobuf:"varint,4,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	TtlMs int64 `protobuf:"varint,4,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	// Also attaches the lease to this session, if it is unexpired and the caller's
+	// own. The renewal succeeds either way: check the session in the result.
+	Session       uint64 `protobuf:"varint,5,opt,name=session,proto3" json:"session,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1117,6 +1138,13 @@ func (x *RenewRequest) GetTtlMs() int64 {
 	return 0
 }
 
+func (x *RenewRequest) GetSession() uint64 {
+	if x != nil {
+		return x.Session
+	}
+	return 0
+}
+
 type RenewResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Result        *Result                `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"`
@@ -1172,9 +1200,7 @@ func (x *RenewResponse) GetLeader() *Leader {
 type BatchRenewRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// At most 1000.
-	Renewals []*RenewRequest `protobuf:"bytes,1,rep,name=renewals,proto3" json:"renewals,omitempty"`
-	// The client accepts a response with renewed instead of results, which is cheaper for both sides.
-	Compact       bool `protobuf:"varint,2,opt,name=compact,proto3" json:"compact,omitempty"`
+	Renewals      []*RenewRequest `protobuf:"bytes,1,rep,name=renewals,proto3" json:"renewals,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1216,20 +1242,11 @@ func (x *BatchRenewRequest) GetRenewals() []*RenewRequest {
 	return nil
 }
 
-func (x *BatchRenewRequest) GetCompact() bool {
-	if x != nil {
-		return x.Compact
-	}
-	return false
-}
-
 type BatchRenewResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// One for each renewal, in order, unless renewed is set.
-	Results []*MutationResult `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
-	Leader  *Leader           `protobuf:"bytes,2,opt,name=leader,proto3" json:"leader,omitempty"`
-	// Set only if the request has compact, and every renewal succeeded.
-	Renewed       *RenewedBatch `protobuf:"bytes,3,opt,name=renewed,proto3" json:"renewed,omitempty"`
+	// One for each renewal, in order.
+	Results       []*MutationResult `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
+	Leader        *Leader           `protobuf:"bytes,2,opt,name=leader,proto3" json:"leader,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1278,91 +1295,6 @@ func (x *BatchRenewResponse) GetLeader() *Leader {
 	return nil
 }
 
-func (x *BatchRenewResponse) GetRenewed() *RenewedBatch {
-	if x != nil {
-		return x.Renewed
-	}
-	return nil
-}
-
-// RenewedBatch has the fields of Result and Record that are not in the request. Each has one
-// element for each renewal, in order.
-type RenewedBatch struct {
-	state            protoimpl.MessageState `protogen:"open.v1"`
-	LeaseUntilMs     []int64                `protobuf:"varint,1,rep,packed,name=lease_until_ms,json=leaseUntilMs,proto3" json:"lease_until_ms,omitempty"`
-	ForgottenAtEpoch []uint64               `protobuf:"varint,2,rep,packed,name=forgotten_at_epoch,json=forgottenAtEpoch,proto3" json:"forgotten_at_epoch,omitempty"`
-	NowMs            []int64                `protobuf:"varint,3,rep,packed,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
-	RemainingMs      []int64                `protobuf:"varint,4,rep,packed,name=remaining_ms,json=remainingMs,proto3" json:"remaining_ms,omitempty"`
-	Changed          []bool                 `protobuf:"varint,5,rep,packed,name=changed,proto3" json:"changed,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
-}
-
-func (x *RenewedBatch) Reset() {
-	*x = RenewedBatch{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[15]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RenewedBatch) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RenewedBatch) ProtoMessage() {}
-
-func (x *RenewedBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[15]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RenewedBatch.ProtoReflect.Descriptor instead.
-func (*RenewedBatch) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{15}
-}
-
-func (x *RenewedBatch) GetLeaseUntilMs() []int64 {
-	if x != nil {
-		return x.LeaseUntilMs
-	}
-	return nil
-}
-
-func (x *RenewedBatch) GetForgottenAtEpoch() []uint64 {
-	if x != nil {
-		return x.ForgottenAtEpoch
-	}
-	return nil
-}
-
-func (x *RenewedBatch) GetNowMs() []int64 {
-	if x != nil {
-		return x.NowMs
-	}
-	return nil
-}
-
-func (x *RenewedBatch) GetRemainingMs() []int64 {
-	if x != nil {
-		return x.RemainingMs
-	}
-	return nil
-}
-
-func (x *RenewedBatch) GetChanged() []bool {
-	if x != nil {
-		return x.Changed
-	}
-	return nil
-}
-
 // MutationResult is the outcome of one operation in a batch.
 type MutationResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1377,7 +1309,7 @@ type MutationResult struct {
 
 func (x *MutationResult) Reset() {
 	*x = MutationResult{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[16]
+	mi := &file_api_leasepb_lease_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1389,7 +1321,7 @@ func (x *MutationResult) String() string {
 func (*MutationResult) ProtoMessage() {}
 
 func (x *MutationResult) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[16]
+	mi := &file_api_leasepb_lease_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1402,7 +1334,7 @@ func (x *MutationResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MutationResult.ProtoReflect.Descriptor instead.
 func (*MutationResult) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{16}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *MutationResult) GetOutcome() isMutationResult_Outcome {
@@ -1462,7 +1394,7 @@ type Failure struct {
 
 func (x *Failure) Reset() {
 	*x = Failure{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[17]
+	mi := &file_api_leasepb_lease_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1474,7 +1406,7 @@ func (x *Failure) String() string {
 func (*Failure) ProtoMessage() {}
 
 func (x *Failure) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[17]
+	mi := &file_api_leasepb_lease_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1487,7 +1419,7 @@ func (x *Failure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failure.ProtoReflect.Descriptor instead.
 func (*Failure) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{17}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Failure) GetReason() string {
@@ -1530,14 +1462,16 @@ type ReleaseRequest struct {
 	// Keeps the key taken for this long, or until the lease expires if that is
 	// sooner: 0 to 86400000. The lease cannot be renewed or used meanwhile. A
 	// retry does not restart the delay. Not allowed with "to".
-	KeepMs        int64 `protobuf:"varint,5,opt,name=keep_ms,json=keepMs,proto3" json:"keep_ms,omitempty"`
+	KeepMs int64 `protobuf:"varint,5,opt,name=keep_ms,json=keepMs,proto3" json:"keep_ms,omitempty"`
+	// The caller's session, which then does not report the key as detached.
+	Session       uint64 `protobuf:"varint,6,opt,name=session,proto3" json:"session,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReleaseRequest) Reset() {
 	*x = ReleaseRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[18]
+	mi := &file_api_leasepb_lease_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1549,7 +1483,7 @@ func (x *ReleaseRequest) String() string {
 func (*ReleaseRequest) ProtoMessage() {}
 
 func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[18]
+	mi := &file_api_leasepb_lease_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1562,7 +1496,7 @@ func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{18}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ReleaseRequest) GetKey() []byte {
@@ -1600,6 +1534,13 @@ func (x *ReleaseRequest) GetKeepMs() int64 {
 	return 0
 }
 
+func (x *ReleaseRequest) GetSession() uint64 {
+	if x != nil {
+		return x.Session
+	}
+	return 0
+}
+
 type ReleaseResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Result        *Result                `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"`
@@ -1610,7 +1551,7 @@ type ReleaseResponse struct {
 
 func (x *ReleaseResponse) Reset() {
 	*x = ReleaseResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[19]
+	mi := &file_api_leasepb_lease_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1622,7 +1563,7 @@ func (x *ReleaseResponse) String() string {
 func (*ReleaseResponse) ProtoMessage() {}
 
 func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[19]
+	mi := &file_api_leasepb_lease_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1635,7 +1576,7 @@ func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{19}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ReleaseResponse) GetResult() *Result {
@@ -1662,7 +1603,7 @@ type BatchReleaseRequest struct {
 
 func (x *BatchReleaseRequest) Reset() {
 	*x = BatchReleaseRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[20]
+	mi := &file_api_leasepb_lease_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1674,7 +1615,7 @@ func (x *BatchReleaseRequest) String() string {
 func (*BatchReleaseRequest) ProtoMessage() {}
 
 func (x *BatchReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[20]
+	mi := &file_api_leasepb_lease_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1687,7 +1628,7 @@ func (x *BatchReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchReleaseRequest.ProtoReflect.Descriptor instead.
 func (*BatchReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{20}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *BatchReleaseRequest) GetReleases() []*ReleaseRequest {
@@ -1708,7 +1649,7 @@ type BatchReleaseResponse struct {
 
 func (x *BatchReleaseResponse) Reset() {
 	*x = BatchReleaseResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[21]
+	mi := &file_api_leasepb_lease_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1720,7 +1661,7 @@ func (x *BatchReleaseResponse) String() string {
 func (*BatchReleaseResponse) ProtoMessage() {}
 
 func (x *BatchReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[21]
+	mi := &file_api_leasepb_lease_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1733,7 +1674,7 @@ func (x *BatchReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchReleaseResponse.ProtoReflect.Descriptor instead.
 func (*BatchReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{21}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *BatchReleaseResponse) GetResults() []*MutationResult {
@@ -1744,6 +1685,444 @@ func (x *BatchReleaseResponse) GetResults() []*MutationResult {
 }
 
 func (x *BatchReleaseResponse) GetLeader() *Leader {
+	if x != nil {
+		return x.Leader
+	}
+	return nil
+}
+
+type OpenSessionRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Owner []byte                 `protobuf:"bytes,1,opt,name=owner,proto3" json:"owner,omitempty"`
+	// 100 to 86400000.
+	TtlMs         int64 `protobuf:"varint,2,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OpenSessionRequest) Reset() {
+	*x = OpenSessionRequest{}
+	mi := &file_api_leasepb_lease_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OpenSessionRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OpenSessionRequest) ProtoMessage() {}
+
+func (x *OpenSessionRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_api_leasepb_lease_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OpenSessionRequest.ProtoReflect.Descriptor instead.
+func (*OpenSessionRequest) Descriptor() ([]byte, []int) {
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *OpenSessionRequest) GetOwner() []byte {
+	if x != nil {
+		return x.Owner
+	}
+	return nil
+}
+
+func (x *OpenSessionRequest) GetTtlMs() int64 {
+	if x != nil {
+		return x.TtlMs
+	}
+	return 0
+}
+
+type RenewSessionRequest struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Session uint64                 `protobuf:"varint,1,opt,name=session,proto3" json:"session,omitempty"`
+	Owner   []byte                 `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
+	// The highest value of detachments that the holder has processed.
+	Acknowledged uint64 `protobuf:"varint,3,opt,name=acknowledged,proto3" json:"acknowledged,omitempty"`
+	// Applied before the renewal: at most 1000, without to. If the call succeeds,
+	// none of these leases is attached any longer.
+	Releases      []*ReleaseRequest `protobuf:"bytes,4,rep,name=releases,proto3" json:"releases,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RenewSessionRequest) Reset() {
+	*x = RenewSessionRequest{}
+	mi := &file_api_leasepb_lease_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RenewSessionRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RenewSessionRequest) ProtoMessage() {}
+
+func (x *RenewSessionRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_api_leasepb_lease_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RenewSessionRequest.ProtoReflect.Descriptor instead.
+func (*RenewSessionRequest) Descriptor() ([]byte, []int) {
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *RenewSessionRequest) GetSession() uint64 {
+	if x != nil {
+		return x.Session
+	}
+	return 0
+}
+
+func (x *RenewSessionRequest) GetOwner() []byte {
+	if x != nil {
+		return x.Owner
+	}
+	return nil
+}
+
+func (x *RenewSessionRequest) GetAcknowledged() uint64 {
+	if x != nil {
+		return x.Acknowledged
+	}
+	return 0
+}
+
+func (x *RenewSessionRequest) GetReleases() []*ReleaseRequest {
+	if x != nil {
+		return x.Releases
+	}
+	return nil
+}
+
+// Session keeps its attached leases alive.
+type Session struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Never reused, even after a restore. It is not a credential.
+	Id    uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Owner []byte `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
+	// The client that opened the session, and the only one that can use it. Empty
+	// without a policy.
+	Identity []byte `protobuf:"bytes,3,opt,name=identity,proto3" json:"identity,omitempty"`
+	// How long the session lasts after each renewal.
+	TtlMs int64 `protobuf:"varint,4,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	// The expiry on the cluster clock. An expired session never resumes.
+	UntilMs int64 `protobuf:"varint,5,opt,name=until_ms,json=untilMs,proto3" json:"until_ms,omitempty"`
+	// The number of attached leases.
+	Leases        uint64 `protobuf:"varint,6,opt,name=leases,proto3" json:"leases,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Session) Reset() {
+	*x = Session{}
+	mi := &file_api_leasepb_lease_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Session) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Session) ProtoMessage() {}
+
+func (x *Session) ProtoReflect() protoreflect.Message {
+	mi := &file_api_leasepb_lease_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Session.ProtoReflect.Descriptor instead.
+func (*Session) Descriptor() ([]byte, []int) {
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *Session) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *Session) GetOwner() []byte {
+	if x != nil {
+		return x.Owner
+	}
+	return nil
+}
+
+func (x *Session) GetIdentity() []byte {
+	if x != nil {
+		return x.Identity
+	}
+	return nil
+}
+
+func (x *Session) GetTtlMs() int64 {
+	if x != nil {
+		return x.TtlMs
+	}
+	return 0
+}
+
+func (x *Session) GetUntilMs() int64 {
+	if x != nil {
+		return x.UntilMs
+	}
+	return 0
+}
+
+func (x *Session) GetLeases() uint64 {
+	if x != nil {
+		return x.Leases
+	}
+	return 0
+}
+
+type SessionResponse struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Session *Session               `protobuf:"bytes,1,opt,name=session,proto3" json:"session,omitempty"`
+	// The cluster clock at the time of the operation.
+	NowMs int64 `protobuf:"varint,2,opt,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
+	// The time left on the attached leases, except detached ones, rounded down.
+	// Count it from before the request was sent.
+	RemainingMs int64 `protobuf:"varint,3,opt,name=remaining_ms,json=remainingMs,proto3" json:"remaining_ms,omitempty"`
+	// The number of keys that were ever added to detached.
+	Detachments uint64 `protobuf:"varint,4,opt,name=detachments,proto3" json:"detachments,omitempty"`
+	// The latest unacknowledged keys that were released, evicted, forgotten or
+	// moved to another session, oldest first: at most 1000 and 32 KiB. If more
+	// are unprocessed, every lease counts as detached. Do not apply this or any
+	// later response to a detached lease until a new renewal has attached it.
+	Detached      [][]byte `protobuf:"bytes,5,rep,name=detached,proto3" json:"detached,omitempty"`
+	Leader        *Leader  `protobuf:"bytes,6,opt,name=leader,proto3" json:"leader,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SessionResponse) Reset() {
+	*x = SessionResponse{}
+	mi := &file_api_leasepb_lease_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SessionResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SessionResponse) ProtoMessage() {}
+
+func (x *SessionResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_api_leasepb_lease_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SessionResponse.ProtoReflect.Descriptor instead.
+func (*SessionResponse) Descriptor() ([]byte, []int) {
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *SessionResponse) GetSession() *Session {
+	if x != nil {
+		return x.Session
+	}
+	return nil
+}
+
+func (x *SessionResponse) GetNowMs() int64 {
+	if x != nil {
+		return x.NowMs
+	}
+	return 0
+}
+
+func (x *SessionResponse) GetRemainingMs() int64 {
+	if x != nil {
+		return x.RemainingMs
+	}
+	return 0
+}
+
+func (x *SessionResponse) GetDetachments() uint64 {
+	if x != nil {
+		return x.Detachments
+	}
+	return 0
+}
+
+func (x *SessionResponse) GetDetached() [][]byte {
+	if x != nil {
+		return x.Detached
+	}
+	return nil
+}
+
+func (x *SessionResponse) GetLeader() *Leader {
+	if x != nil {
+		return x.Leader
+	}
+	return nil
+}
+
+type SessionsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The next of the previous page, or 0 for the first page.
+	After       uint64      `protobuf:"varint,1,opt,name=after,proto3" json:"after,omitempty"`
+	Consistency Consistency `protobuf:"varint,2,opt,name=consistency,proto3,enum=leasenode.v1.Consistency" json:"consistency,omitempty"`
+	// 1 to 1000; 0 for 100.
+	PageSize      int32 `protobuf:"varint,3,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SessionsRequest) Reset() {
+	*x = SessionsRequest{}
+	mi := &file_api_leasepb_lease_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SessionsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SessionsRequest) ProtoMessage() {}
+
+func (x *SessionsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_api_leasepb_lease_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SessionsRequest.ProtoReflect.Descriptor instead.
+func (*SessionsRequest) Descriptor() ([]byte, []int) {
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *SessionsRequest) GetAfter() uint64 {
+	if x != nil {
+		return x.After
+	}
+	return 0
+}
+
+func (x *SessionsRequest) GetConsistency() Consistency {
+	if x != nil {
+		return x.Consistency
+	}
+	return Consistency_CONSISTENCY_LINEARIZABLE
+}
+
+func (x *SessionsRequest) GetPageSize() int32 {
+	if x != nil {
+		return x.PageSize
+	}
+	return 0
+}
+
+type SessionsResponse struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Sessions []*Session             `protobuf:"bytes,1,rep,name=sessions,proto3" json:"sessions,omitempty"`
+	NowMs    int64                  `protobuf:"varint,2,opt,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
+	// 0 on the last page.
+	Next          uint64  `protobuf:"varint,3,opt,name=next,proto3" json:"next,omitempty"`
+	Leader        *Leader `protobuf:"bytes,4,opt,name=leader,proto3" json:"leader,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SessionsResponse) Reset() {
+	*x = SessionsResponse{}
+	mi := &file_api_leasepb_lease_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SessionsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SessionsResponse) ProtoMessage() {}
+
+func (x *SessionsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_api_leasepb_lease_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SessionsResponse.ProtoReflect.Descriptor instead.
+func (*SessionsResponse) Descriptor() ([]byte, []int) {
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *SessionsResponse) GetSessions() []*Session {
+	if x != nil {
+		return x.Sessions
+	}
+	return nil
+}
+
+func (x *SessionsResponse) GetNowMs() int64 {
+	if x != nil {
+		return x.NowMs
+	}
+	return 0
+}
+
+func (x *SessionsResponse) GetNext() uint64 {
+	if x != nil {
+		return x.Next
+	}
+	return 0
+}
+
+func (x *SessionsResponse) GetLeader() *Leader {
 	if x != nil {
 		return x.Leader
 	}
@@ -1761,7 +2140,7 @@ type ForgetRequest struct {
 
 func (x *ForgetRequest) Reset() {
 	*x = ForgetRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[22]
+	mi := &file_api_leasepb_lease_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1773,7 +2152,7 @@ func (x *ForgetRequest) String() string {
 func (*ForgetRequest) ProtoMessage() {}
 
 func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[22]
+	mi := &file_api_leasepb_lease_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1786,7 +2165,7 @@ func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetRequest.ProtoReflect.Descriptor instead.
 func (*ForgetRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{22}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ForgetRequest) GetKey() []byte {
@@ -1820,7 +2199,7 @@ type ForgetResponse struct {
 
 func (x *ForgetResponse) Reset() {
 	*x = ForgetResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[23]
+	mi := &file_api_leasepb_lease_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1832,7 +2211,7 @@ func (x *ForgetResponse) String() string {
 func (*ForgetResponse) ProtoMessage() {}
 
 func (x *ForgetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[23]
+	mi := &file_api_leasepb_lease_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1845,7 +2224,7 @@ func (x *ForgetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetResponse.ProtoReflect.Descriptor instead.
 func (*ForgetResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{23}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ForgetResponse) GetResult() *Result {
@@ -1878,7 +2257,7 @@ type EvictRequest struct {
 
 func (x *EvictRequest) Reset() {
 	*x = EvictRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[24]
+	mi := &file_api_leasepb_lease_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1890,7 +2269,7 @@ func (x *EvictRequest) String() string {
 func (*EvictRequest) ProtoMessage() {}
 
 func (x *EvictRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[24]
+	mi := &file_api_leasepb_lease_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1903,7 +2282,7 @@ func (x *EvictRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvictRequest.ProtoReflect.Descriptor instead.
 func (*EvictRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{24}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *EvictRequest) GetKey() []byte {
@@ -1944,7 +2323,7 @@ type EvictResponse struct {
 
 func (x *EvictResponse) Reset() {
 	*x = EvictResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[25]
+	mi := &file_api_leasepb_lease_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1956,7 +2335,7 @@ func (x *EvictResponse) String() string {
 func (*EvictResponse) ProtoMessage() {}
 
 func (x *EvictResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[25]
+	mi := &file_api_leasepb_lease_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1969,7 +2348,7 @@ func (x *EvictResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvictResponse.ProtoReflect.Descriptor instead.
 func (*EvictResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{25}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *EvictResponse) GetResult() *Result {
@@ -2001,7 +2380,7 @@ type RetireRequest struct {
 
 func (x *RetireRequest) Reset() {
 	*x = RetireRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[26]
+	mi := &file_api_leasepb_lease_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2013,7 +2392,7 @@ func (x *RetireRequest) String() string {
 func (*RetireRequest) ProtoMessage() {}
 
 func (x *RetireRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[26]
+	mi := &file_api_leasepb_lease_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2026,7 +2405,7 @@ func (x *RetireRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireRequest.ProtoReflect.Descriptor instead.
 func (*RetireRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{26}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RetireRequest) GetKeys() [][]byte {
@@ -2062,7 +2441,7 @@ type RetireResponse struct {
 
 func (x *RetireResponse) Reset() {
 	*x = RetireResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[27]
+	mi := &file_api_leasepb_lease_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2074,7 +2453,7 @@ func (x *RetireResponse) String() string {
 func (*RetireResponse) ProtoMessage() {}
 
 func (x *RetireResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[27]
+	mi := &file_api_leasepb_lease_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2087,7 +2466,7 @@ func (x *RetireResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireResponse.ProtoReflect.Descriptor instead.
 func (*RetireResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{27}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RetireResponse) GetResults() []*MutationResult {
@@ -2114,7 +2493,7 @@ type GetRequest struct {
 
 func (x *GetRequest) Reset() {
 	*x = GetRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[28]
+	mi := &file_api_leasepb_lease_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2126,7 +2505,7 @@ func (x *GetRequest) String() string {
 func (*GetRequest) ProtoMessage() {}
 
 func (x *GetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[28]
+	mi := &file_api_leasepb_lease_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2139,7 +2518,7 @@ func (x *GetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRequest.ProtoReflect.Descriptor instead.
 func (*GetRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{28}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *GetRequest) GetKey() []byte {
@@ -2166,7 +2545,7 @@ type GetResponse struct {
 
 func (x *GetResponse) Reset() {
 	*x = GetResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[29]
+	mi := &file_api_leasepb_lease_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2178,7 +2557,7 @@ func (x *GetResponse) String() string {
 func (*GetResponse) ProtoMessage() {}
 
 func (x *GetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[29]
+	mi := &file_api_leasepb_lease_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2191,7 +2570,7 @@ func (x *GetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetResponse.ProtoReflect.Descriptor instead.
 func (*GetResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{29}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *GetResponse) GetResult() *Result {
@@ -2225,7 +2604,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[30]
+	mi := &file_api_leasepb_lease_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2237,7 +2616,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[30]
+	mi := &file_api_leasepb_lease_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2250,7 +2629,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{30}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ListRequest) GetPrefix() []byte {
@@ -2301,7 +2680,7 @@ type ListResponse struct {
 
 func (x *ListResponse) Reset() {
 	*x = ListResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[31]
+	mi := &file_api_leasepb_lease_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2313,7 +2692,7 @@ func (x *ListResponse) String() string {
 func (*ListResponse) ProtoMessage() {}
 
 func (x *ListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[31]
+	mi := &file_api_leasepb_lease_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2326,7 +2705,7 @@ func (x *ListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResponse.ProtoReflect.Descriptor instead.
 func (*ListResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{31}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ListResponse) GetLeases() []*ListResponse_Lease {
@@ -2376,7 +2755,7 @@ type HistoryRequest struct {
 
 func (x *HistoryRequest) Reset() {
 	*x = HistoryRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[32]
+	mi := &file_api_leasepb_lease_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2388,7 +2767,7 @@ func (x *HistoryRequest) String() string {
 func (*HistoryRequest) ProtoMessage() {}
 
 func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[32]
+	mi := &file_api_leasepb_lease_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2401,7 +2780,7 @@ func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryRequest.ProtoReflect.Descriptor instead.
 func (*HistoryRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{32}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *HistoryRequest) GetKey() []byte {
@@ -2458,7 +2837,7 @@ type HistoryResponse struct {
 
 func (x *HistoryResponse) Reset() {
 	*x = HistoryResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[33]
+	mi := &file_api_leasepb_lease_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2470,7 +2849,7 @@ func (x *HistoryResponse) String() string {
 func (*HistoryResponse) ProtoMessage() {}
 
 func (x *HistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[33]
+	mi := &file_api_leasepb_lease_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2483,7 +2862,7 @@ func (x *HistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryResponse.ProtoReflect.Descriptor instead.
 func (*HistoryResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{33}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *HistoryResponse) GetEntries() []*HistoryEntry {
@@ -2523,14 +2902,16 @@ type HistoryEntry struct {
 	// The leader's wall-clock time in Unix milliseconds, for display only.
 	WallTimeMs int64 `protobuf:"varint,7,opt,name=wall_time_ms,json=wallTimeMs,proto3" json:"wall_time_ms,omitempty"`
 	// Who evicted the lease or retired the key; empty if unknown.
-	By            []byte `protobuf:"bytes,8,opt,name=by,proto3" json:"by,omitempty"`
+	By []byte `protobuf:"bytes,8,opt,name=by,proto3" json:"by,omitempty"`
+	// The session to which a renewal attached the lease; 0 for none.
+	Session       uint64 `protobuf:"varint,9,opt,name=session,proto3" json:"session,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HistoryEntry) Reset() {
 	*x = HistoryEntry{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[34]
+	mi := &file_api_leasepb_lease_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2542,7 +2923,7 @@ func (x *HistoryEntry) String() string {
 func (*HistoryEntry) ProtoMessage() {}
 
 func (x *HistoryEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[34]
+	mi := &file_api_leasepb_lease_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2555,7 +2936,7 @@ func (x *HistoryEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryEntry.ProtoReflect.Descriptor instead.
 func (*HistoryEntry) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{34}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *HistoryEntry) GetIndex() uint64 {
@@ -2614,6 +2995,13 @@ func (x *HistoryEntry) GetBy() []byte {
 	return nil
 }
 
+func (x *HistoryEntry) GetSession() uint64 {
+	if x != nil {
+		return x.Session
+	}
+	return 0
+}
+
 type WaitersRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -2628,7 +3016,7 @@ type WaitersRequest struct {
 
 func (x *WaitersRequest) Reset() {
 	*x = WaitersRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[35]
+	mi := &file_api_leasepb_lease_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2640,7 +3028,7 @@ func (x *WaitersRequest) String() string {
 func (*WaitersRequest) ProtoMessage() {}
 
 func (x *WaitersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[35]
+	mi := &file_api_leasepb_lease_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2653,7 +3041,7 @@ func (x *WaitersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitersRequest.ProtoReflect.Descriptor instead.
 func (*WaitersRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{35}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *WaitersRequest) GetKey() []byte {
@@ -2689,7 +3077,7 @@ type WaitersResponse struct {
 
 func (x *WaitersResponse) Reset() {
 	*x = WaitersResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[36]
+	mi := &file_api_leasepb_lease_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2701,7 +3089,7 @@ func (x *WaitersResponse) String() string {
 func (*WaitersResponse) ProtoMessage() {}
 
 func (x *WaitersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[36]
+	mi := &file_api_leasepb_lease_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2714,7 +3102,7 @@ func (x *WaitersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitersResponse.ProtoReflect.Descriptor instead.
 func (*WaitersResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{36}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *WaitersResponse) GetWaiters() []*Waiter {
@@ -2755,7 +3143,7 @@ type Waiter struct {
 
 func (x *Waiter) Reset() {
 	*x = Waiter{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[37]
+	mi := &file_api_leasepb_lease_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2767,7 +3155,7 @@ func (x *Waiter) String() string {
 func (*Waiter) ProtoMessage() {}
 
 func (x *Waiter) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[37]
+	mi := &file_api_leasepb_lease_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2780,7 +3168,7 @@ func (x *Waiter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Waiter.ProtoReflect.Descriptor instead.
 func (*Waiter) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{37}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Waiter) GetPosition() int32 {
@@ -2817,7 +3205,7 @@ type WatchRequest struct {
 	Key []byte `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// At most 512 bytes, compared bytewise. Empty for all keys.
 	Prefix []byte `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
-	// Also report renewals.
+	// Also report renewals of single leases. Those of sessions have no events.
 	Renewals bool `protobuf:"varint,3,opt,name=renewals,proto3" json:"renewals,omitempty"`
 	// Resume after this position. Fails with INVALID if it is from another
 	// cluster or in the future, and with COMPACTED if the events after it are no
@@ -2834,7 +3222,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[38]
+	mi := &file_api_leasepb_lease_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2846,7 +3234,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[38]
+	mi := &file_api_leasepb_lease_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2859,7 +3247,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{38}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *WatchRequest) GetKey() []byte {
@@ -2916,7 +3304,7 @@ type Position struct {
 
 func (x *Position) Reset() {
 	*x = Position{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[39]
+	mi := &file_api_leasepb_lease_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2928,7 +3316,7 @@ func (x *Position) String() string {
 func (*Position) ProtoMessage() {}
 
 func (x *Position) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[39]
+	mi := &file_api_leasepb_lease_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2941,7 +3329,7 @@ func (x *Position) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Position.ProtoReflect.Descriptor instead.
 func (*Position) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{39}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Position) GetClusterId() []byte {
@@ -2979,7 +3367,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[40]
+	mi := &file_api_leasepb_lease_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2991,7 +3379,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[40]
+	mi := &file_api_leasepb_lease_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3004,7 +3392,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{40}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *WatchResponse) GetEvents() []*WatchEvent {
@@ -3074,7 +3462,7 @@ type WatchEvent struct {
 
 func (x *WatchEvent) Reset() {
 	*x = WatchEvent{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[41]
+	mi := &file_api_leasepb_lease_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3086,7 +3474,7 @@ func (x *WatchEvent) String() string {
 func (*WatchEvent) ProtoMessage() {}
 
 func (x *WatchEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[41]
+	mi := &file_api_leasepb_lease_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3099,7 +3487,7 @@ func (x *WatchEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchEvent.ProtoReflect.Descriptor instead.
 func (*WatchEvent) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{41}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *WatchEvent) GetEvent() string {
@@ -3152,7 +3540,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[42]
+	mi := &file_api_leasepb_lease_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3164,7 +3552,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[42]
+	mi := &file_api_leasepb_lease_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3177,7 +3565,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{42}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{47}
 }
 
 type StatusResponse struct {
@@ -3228,7 +3616,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[43]
+	mi := &file_api_leasepb_lease_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3240,7 +3628,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[43]
+	mi := &file_api_leasepb_lease_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3253,7 +3641,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{43}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *StatusResponse) GetClusterId() string {
@@ -3401,7 +3789,7 @@ type PendingNode struct {
 
 func (x *PendingNode) Reset() {
 	*x = PendingNode{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[44]
+	mi := &file_api_leasepb_lease_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3413,7 +3801,7 @@ func (x *PendingNode) String() string {
 func (*PendingNode) ProtoMessage() {}
 
 func (x *PendingNode) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[44]
+	mi := &file_api_leasepb_lease_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3426,7 +3814,7 @@ func (x *PendingNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingNode.ProtoReflect.Descriptor instead.
 func (*PendingNode) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{44}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *PendingNode) GetId() string {
@@ -3461,7 +3849,7 @@ type ChangeMemberRequest struct {
 
 func (x *ChangeMemberRequest) Reset() {
 	*x = ChangeMemberRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[45]
+	mi := &file_api_leasepb_lease_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3473,7 +3861,7 @@ func (x *ChangeMemberRequest) String() string {
 func (*ChangeMemberRequest) ProtoMessage() {}
 
 func (x *ChangeMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[45]
+	mi := &file_api_leasepb_lease_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3486,7 +3874,7 @@ func (x *ChangeMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMemberRequest.ProtoReflect.Descriptor instead.
 func (*ChangeMemberRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{45}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ChangeMemberRequest) GetAction() MemberAction {
@@ -3512,7 +3900,7 @@ type ChangeMemberResponse struct {
 
 func (x *ChangeMemberResponse) Reset() {
 	*x = ChangeMemberResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[46]
+	mi := &file_api_leasepb_lease_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3524,7 +3912,7 @@ func (x *ChangeMemberResponse) String() string {
 func (*ChangeMemberResponse) ProtoMessage() {}
 
 func (x *ChangeMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[46]
+	mi := &file_api_leasepb_lease_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3537,7 +3925,7 @@ func (x *ChangeMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMemberResponse.ProtoReflect.Descriptor instead.
 func (*ChangeMemberResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{46}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ChangeMemberResponse) GetLeader() *Leader {
@@ -3564,7 +3952,7 @@ type InitRequest struct {
 
 func (x *InitRequest) Reset() {
 	*x = InitRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[47]
+	mi := &file_api_leasepb_lease_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3576,7 +3964,7 @@ func (x *InitRequest) String() string {
 func (*InitRequest) ProtoMessage() {}
 
 func (x *InitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[47]
+	mi := &file_api_leasepb_lease_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3589,7 +3977,7 @@ func (x *InitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitRequest.ProtoReflect.Descriptor instead.
 func (*InitRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{47}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *InitRequest) GetEpochFloor() uint64 {
@@ -3632,7 +4020,7 @@ type InitResponse struct {
 
 func (x *InitResponse) Reset() {
 	*x = InitResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[48]
+	mi := &file_api_leasepb_lease_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3644,7 +4032,7 @@ func (x *InitResponse) String() string {
 func (*InitResponse) ProtoMessage() {}
 
 func (x *InitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[48]
+	mi := &file_api_leasepb_lease_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3657,7 +4045,7 @@ func (x *InitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitResponse.ProtoReflect.Descriptor instead.
 func (*InitResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{48}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *InitResponse) GetId() string {
@@ -3682,7 +4070,7 @@ type GetSettingsRequest struct {
 
 func (x *GetSettingsRequest) Reset() {
 	*x = GetSettingsRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[49]
+	mi := &file_api_leasepb_lease_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3694,7 +4082,7 @@ func (x *GetSettingsRequest) String() string {
 func (*GetSettingsRequest) ProtoMessage() {}
 
 func (x *GetSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[49]
+	mi := &file_api_leasepb_lease_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3707,13 +4095,13 @@ func (x *GetSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSettingsRequest.ProtoReflect.Descriptor instead.
 func (*GetSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{49}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{54}
 }
 
 type ChangeSettingsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// By name: max-keys, history-grants, history-renewals, history-operations, max-ttl-ms,
-	// retire-after-ms.
+	// retire-after-ms, max-sessions.
 	Settings      map[string]uint64 `protobuf:"bytes,1,rep,name=settings,proto3" json:"settings,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3721,7 +4109,7 @@ type ChangeSettingsRequest struct {
 
 func (x *ChangeSettingsRequest) Reset() {
 	*x = ChangeSettingsRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[50]
+	mi := &file_api_leasepb_lease_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3733,7 +4121,7 @@ func (x *ChangeSettingsRequest) String() string {
 func (*ChangeSettingsRequest) ProtoMessage() {}
 
 func (x *ChangeSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[50]
+	mi := &file_api_leasepb_lease_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3746,7 +4134,7 @@ func (x *ChangeSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeSettingsRequest.ProtoReflect.Descriptor instead.
 func (*ChangeSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{50}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ChangeSettingsRequest) GetSettings() map[string]uint64 {
@@ -3767,7 +4155,7 @@ type SettingsResponse struct {
 
 func (x *SettingsResponse) Reset() {
 	*x = SettingsResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[51]
+	mi := &file_api_leasepb_lease_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3779,7 +4167,7 @@ func (x *SettingsResponse) String() string {
 func (*SettingsResponse) ProtoMessage() {}
 
 func (x *SettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[51]
+	mi := &file_api_leasepb_lease_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3792,7 +4180,7 @@ func (x *SettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingsResponse.ProtoReflect.Descriptor instead.
 func (*SettingsResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{51}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *SettingsResponse) GetSettings() map[string]uint64 {
@@ -3817,7 +4205,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[52]
+	mi := &file_api_leasepb_lease_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3829,7 +4217,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[52]
+	mi := &file_api_leasepb_lease_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3842,7 +4230,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{52}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{57}
 }
 
 type BackupResponse struct {
@@ -3855,7 +4243,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[53]
+	mi := &file_api_leasepb_lease_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3867,7 +4255,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[53]
+	mi := &file_api_leasepb_lease_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3880,7 +4268,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{53}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *BackupResponse) GetData() []byte {
@@ -3900,7 +4288,7 @@ type RestoreRequest struct {
 
 func (x *RestoreRequest) Reset() {
 	*x = RestoreRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[54]
+	mi := &file_api_leasepb_lease_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3912,7 +4300,7 @@ func (x *RestoreRequest) String() string {
 func (*RestoreRequest) ProtoMessage() {}
 
 func (x *RestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[54]
+	mi := &file_api_leasepb_lease_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3925,7 +4313,7 @@ func (x *RestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreRequest.ProtoReflect.Descriptor instead.
 func (*RestoreRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{54}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *RestoreRequest) GetStep() []byte {
@@ -3953,7 +4341,7 @@ type RestoreResponse struct {
 
 func (x *RestoreResponse) Reset() {
 	*x = RestoreResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[55]
+	mi := &file_api_leasepb_lease_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3965,7 +4353,7 @@ func (x *RestoreResponse) String() string {
 func (*RestoreResponse) ProtoMessage() {}
 
 func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[55]
+	mi := &file_api_leasepb_lease_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3978,7 +4366,7 @@ func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreResponse.ProtoReflect.Descriptor instead.
 func (*RestoreResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{55}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *RestoreResponse) GetLastKey() []byte {
@@ -4051,7 +4439,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[56]
+	mi := &file_api_leasepb_lease_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4063,7 +4451,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[56]
+	mi := &file_api_leasepb_lease_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4076,7 +4464,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{56}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Member) GetId() string {
@@ -4161,7 +4549,7 @@ type RejectionsRequest struct {
 
 func (x *RejectionsRequest) Reset() {
 	*x = RejectionsRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[57]
+	mi := &file_api_leasepb_lease_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4173,7 +4561,7 @@ func (x *RejectionsRequest) String() string {
 func (*RejectionsRequest) ProtoMessage() {}
 
 func (x *RejectionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[57]
+	mi := &file_api_leasepb_lease_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4186,7 +4574,7 @@ func (x *RejectionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RejectionsRequest.ProtoReflect.Descriptor instead.
 func (*RejectionsRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{57}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *RejectionsRequest) GetPrefix() []byte {
@@ -4214,7 +4602,7 @@ type RejectionsResponse struct {
 
 func (x *RejectionsResponse) Reset() {
 	*x = RejectionsResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[58]
+	mi := &file_api_leasepb_lease_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4226,7 +4614,7 @@ func (x *RejectionsResponse) String() string {
 func (*RejectionsResponse) ProtoMessage() {}
 
 func (x *RejectionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[58]
+	mi := &file_api_leasepb_lease_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4239,7 +4627,7 @@ func (x *RejectionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RejectionsResponse.ProtoReflect.Descriptor instead.
 func (*RejectionsResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{58}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *RejectionsResponse) GetRejections() []*RejectedCall {
@@ -4260,13 +4648,14 @@ func (x *RejectionsResponse) GetMissing() []string {
 // owner and reason.
 type RejectedCall struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// "acquire", "renew", "release" or "forget".
+	// "acquire", "renew", "release", "forget", or, without a key, "open_session"
+	// or "renew_session".
 	Op  string `protobuf:"bytes,1,opt,name=op,proto3" json:"op,omitempty"`
 	Key []byte `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
 	// The owner in the request.
 	Owner []byte `protobuf:"bytes,3,opt,name=owner,proto3" json:"owner,omitempty"`
-	// LEASE_HELD (not for a call that waits), LEASE_LOST, NOT_WAITING, RESTORING, FORBIDDEN, or
-	// INVALID (not for an invalid key or owner).
+	// LEASE_HELD (not for a call that waits), LEASE_LOST, SESSION_LOST, NOT_WAITING, RESTORING,
+	// FORBIDDEN, or INVALID (not for an invalid key or owner).
 	Reason string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
 	// The number of calls.
 	Count int64 `protobuf:"varint,5,opt,name=count,proto3" json:"count,omitempty"`
@@ -4280,7 +4669,7 @@ type RejectedCall struct {
 
 func (x *RejectedCall) Reset() {
 	*x = RejectedCall{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[59]
+	mi := &file_api_leasepb_lease_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4292,7 +4681,7 @@ func (x *RejectedCall) String() string {
 func (*RejectedCall) ProtoMessage() {}
 
 func (x *RejectedCall) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[59]
+	mi := &file_api_leasepb_lease_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4305,7 +4694,7 @@ func (x *RejectedCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RejectedCall.ProtoReflect.Descriptor instead.
 func (*RejectedCall) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{59}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RejectedCall) GetOp() string {
@@ -4368,7 +4757,7 @@ type ListResponse_Lease struct {
 
 func (x *ListResponse_Lease) Reset() {
 	*x = ListResponse_Lease{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[61]
+	mi := &file_api_leasepb_lease_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4380,7 +4769,7 @@ func (x *ListResponse_Lease) String() string {
 func (*ListResponse_Lease) ProtoMessage() {}
 
 func (x *ListResponse_Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[61]
+	mi := &file_api_leasepb_lease_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4393,7 +4782,7 @@ func (x *ListResponse_Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResponse_Lease.ProtoReflect.Descriptor instead.
 func (*ListResponse_Lease) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{31, 0}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{36, 0}
 }
 
 func (x *ListResponse_Lease) GetRecord() *Record {
@@ -4439,7 +4828,7 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"cluster_id\x182 \x01(\tR\tclusterId\"5\n" +
 	"\tAttribute\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value\"\xed\x01\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value\"\x87\x02\n" +
 	"\x06Record\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\fR\x05owner\x12\x14\n" +
@@ -4449,7 +4838,8 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\n" +
 	"attributes\x18\x06 \x03(\v2\x17.leasenode.v1.AttributeR\n" +
 	"attributes\x12\x18\n" +
-	"\aevicted\x18\a \x01(\bR\aevicted\"\x8a\x01\n" +
+	"\aevicted\x18\a \x01(\bR\aevicted\x12\x18\n" +
+	"\asession\x18\b \x01(\x04R\asession\"\x8a\x01\n" +
 	"\x06Result\x12,\n" +
 	"\x06record\x18\x01 \x01(\v2\x14.leasenode.v1.RecordR\x06record\x12\x15\n" +
 	"\x06now_ms\x18\x02 \x01(\x03R\x05nowMs\x12!\n" +
@@ -4476,28 +4866,21 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\twaited_ms\x18\a \x01(\x03R\bwaitedMs\"m\n" +
 	"\x0fAcquireResponse\x12,\n" +
 	"\x06result\x18\x01 \x01(\v2\x14.leasenode.v1.ResultR\x06result\x12,\n" +
-	"\x06leader\x18\x02 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"c\n" +
+	"\x06leader\x18\x02 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"}\n" +
 	"\fRenewRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\fR\x05owner\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x15\n" +
-	"\x06ttl_ms\x18\x04 \x01(\x03R\x05ttlMs\"k\n" +
+	"\x06ttl_ms\x18\x04 \x01(\x03R\x05ttlMs\x12\x18\n" +
+	"\asession\x18\x05 \x01(\x04R\asession\"k\n" +
 	"\rRenewResponse\x12,\n" +
 	"\x06result\x18\x01 \x01(\v2\x14.leasenode.v1.ResultR\x06result\x12,\n" +
-	"\x06leader\x18\x02 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"e\n" +
+	"\x06leader\x18\x02 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"K\n" +
 	"\x11BatchRenewRequest\x126\n" +
-	"\brenewals\x18\x01 \x03(\v2\x1a.leasenode.v1.RenewRequestR\brenewals\x12\x18\n" +
-	"\acompact\x18\x02 \x01(\bR\acompact\"\xb0\x01\n" +
+	"\brenewals\x18\x01 \x03(\v2\x1a.leasenode.v1.RenewRequestR\brenewals\"z\n" +
 	"\x12BatchRenewResponse\x126\n" +
 	"\aresults\x18\x01 \x03(\v2\x1c.leasenode.v1.MutationResultR\aresults\x12,\n" +
-	"\x06leader\x18\x02 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\x124\n" +
-	"\arenewed\x18\x03 \x01(\v2\x1a.leasenode.v1.RenewedBatchR\arenewed\"\xb6\x01\n" +
-	"\fRenewedBatch\x12$\n" +
-	"\x0elease_until_ms\x18\x01 \x03(\x03R\fleaseUntilMs\x12,\n" +
-	"\x12forgotten_at_epoch\x18\x02 \x03(\x04R\x10forgottenAtEpoch\x12\x15\n" +
-	"\x06now_ms\x18\x03 \x03(\x03R\x05nowMs\x12!\n" +
-	"\fremaining_ms\x18\x04 \x03(\x03R\vremainingMs\x12\x18\n" +
-	"\achanged\x18\x05 \x03(\bR\achanged\"~\n" +
+	"\x06leader\x18\x02 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"~\n" +
 	"\x0eMutationResult\x12.\n" +
 	"\x06result\x18\x01 \x01(\v2\x14.leasenode.v1.ResultH\x00R\x06result\x121\n" +
 	"\afailure\x18\x02 \x01(\v2\x15.leasenode.v1.FailureH\x00R\afailureB\t\n" +
@@ -4509,13 +4892,14 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\bmetadata\x18\x04 \x03(\v2#.leasenode.v1.Failure.MetadataEntryR\bmetadata\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"w\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x91\x01\n" +
 	"\x0eReleaseRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\fR\x05owner\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x0e\n" +
 	"\x02to\x18\x04 \x01(\fR\x02to\x12\x17\n" +
-	"\akeep_ms\x18\x05 \x01(\x03R\x06keepMs\"m\n" +
+	"\akeep_ms\x18\x05 \x01(\x03R\x06keepMs\x12\x18\n" +
+	"\asession\x18\x06 \x01(\x04R\asession\"m\n" +
 	"\x0fReleaseResponse\x12,\n" +
 	"\x06result\x18\x01 \x01(\v2\x14.leasenode.v1.ResultR\x06result\x12,\n" +
 	"\x06leader\x18\x02 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"O\n" +
@@ -4523,7 +4907,38 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\breleases\x18\x01 \x03(\v2\x1c.leasenode.v1.ReleaseRequestR\breleases\"|\n" +
 	"\x14BatchReleaseResponse\x126\n" +
 	"\aresults\x18\x01 \x03(\v2\x1c.leasenode.v1.MutationResultR\aresults\x12,\n" +
-	"\x06leader\x18\x02 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"M\n" +
+	"\x06leader\x18\x02 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"A\n" +
+	"\x12OpenSessionRequest\x12\x14\n" +
+	"\x05owner\x18\x01 \x01(\fR\x05owner\x12\x15\n" +
+	"\x06ttl_ms\x18\x02 \x01(\x03R\x05ttlMs\"\xa3\x01\n" +
+	"\x13RenewSessionRequest\x12\x18\n" +
+	"\asession\x18\x01 \x01(\x04R\asession\x12\x14\n" +
+	"\x05owner\x18\x02 \x01(\fR\x05owner\x12\"\n" +
+	"\facknowledged\x18\x03 \x01(\x04R\facknowledged\x128\n" +
+	"\breleases\x18\x04 \x03(\v2\x1c.leasenode.v1.ReleaseRequestR\breleases\"\x95\x01\n" +
+	"\aSession\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
+	"\x05owner\x18\x02 \x01(\fR\x05owner\x12\x1a\n" +
+	"\bidentity\x18\x03 \x01(\fR\bidentity\x12\x15\n" +
+	"\x06ttl_ms\x18\x04 \x01(\x03R\x05ttlMs\x12\x19\n" +
+	"\buntil_ms\x18\x05 \x01(\x03R\auntilMs\x12\x16\n" +
+	"\x06leases\x18\x06 \x01(\x04R\x06leases\"\xe8\x01\n" +
+	"\x0fSessionResponse\x12/\n" +
+	"\asession\x18\x01 \x01(\v2\x15.leasenode.v1.SessionR\asession\x12\x15\n" +
+	"\x06now_ms\x18\x02 \x01(\x03R\x05nowMs\x12!\n" +
+	"\fremaining_ms\x18\x03 \x01(\x03R\vremainingMs\x12 \n" +
+	"\vdetachments\x18\x04 \x01(\x04R\vdetachments\x12\x1a\n" +
+	"\bdetached\x18\x05 \x03(\fR\bdetached\x12,\n" +
+	"\x06leader\x18\x06 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"\x81\x01\n" +
+	"\x0fSessionsRequest\x12\x14\n" +
+	"\x05after\x18\x01 \x01(\x04R\x05after\x12;\n" +
+	"\vconsistency\x18\x02 \x01(\x0e2\x19.leasenode.v1.ConsistencyR\vconsistency\x12\x1b\n" +
+	"\tpage_size\x18\x03 \x01(\x05R\bpageSize\"\x9e\x01\n" +
+	"\x10SessionsResponse\x121\n" +
+	"\bsessions\x18\x01 \x03(\v2\x15.leasenode.v1.SessionR\bsessions\x12\x15\n" +
+	"\x06now_ms\x18\x02 \x01(\x03R\x05nowMs\x12\x12\n" +
+	"\x04next\x18\x03 \x01(\x04R\x04next\x12,\n" +
+	"\x06leader\x18\x04 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"M\n" +
 	"\rForgetRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\fR\x05owner\x12\x14\n" +
@@ -4581,7 +4996,7 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\x0fHistoryResponse\x124\n" +
 	"\aentries\x18\x01 \x03(\v2\x1a.leasenode.v1.HistoryEntryR\aentries\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x12,\n" +
-	"\x06leader\x18\x03 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"\xb9\x01\n" +
+	"\x06leader\x18\x03 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"\xd3\x01\n" +
 	"\fHistoryEntry\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x0e\n" +
 	"\x02op\x18\x02 \x01(\tR\x02op\x12\x10\n" +
@@ -4591,7 +5006,8 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\x05at_ms\x18\x06 \x01(\x03R\x04atMs\x12 \n" +
 	"\fwall_time_ms\x18\a \x01(\x03R\n" +
 	"wallTimeMs\x12\x0e\n" +
-	"\x02by\x18\b \x01(\fR\x02by\"S\n" +
+	"\x02by\x18\b \x01(\fR\x02by\x12\x18\n" +
+	"\asession\x18\t \x01(\x04R\asession\"S\n" +
 	"\x0eWaitersRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x12\n" +
 	"\x04skip\x18\x02 \x01(\x05R\x04skip\x12\x1b\n" +
@@ -4733,7 +5149,7 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\x05count\x18\x05 \x01(\x03R\x05count\x12\x12\n" +
 	"\x04node\x18\x06 \x01(\tR\x04node\x12 \n" +
 	"\fwall_time_ms\x18\a \x01(\x03R\n" +
-	"wallTimeMs*}\n" +
+	"wallTimeMs*\xb0\x01\n" +
 	"\x06Method\x12\x16\n" +
 	"\x12METHOD_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eMETHOD_ACQUIRE\x10\x01\x12\x10\n" +
@@ -4741,7 +5157,9 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\x0eMETHOD_RELEASE\x10\x03\x12\x11\n" +
 	"\rMETHOD_FORGET\x10\x04\x12\x0e\n" +
 	"\n" +
-	"METHOD_GET\x10\x05*B\n" +
+	"METHOD_GET\x10\x05\x12\x17\n" +
+	"\x13METHOD_OPEN_SESSION\x10\x06\x12\x18\n" +
+	"\x14METHOD_RENEW_SESSION\x10\a*B\n" +
 	"\vConsistency\x12\x1c\n" +
 	"\x18CONSISTENCY_LINEARIZABLE\x10\x00\x12\x15\n" +
 	"\x11CONSISTENCY_STALE\x10\x01*\xca\x01\n" +
@@ -4752,12 +5170,14 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\x14MEMBER_ACTION_DEMOTE\x10\x03\x12\x18\n" +
 	"\x14MEMBER_ACTION_REMOVE\x10\x04\x12\x19\n" +
 	"\x15MEMBER_ACTION_REPLACE\x10\x05\x12\x1a\n" +
-	"\x16MEMBER_ACTION_TRANSFER\x10\x062\xa3\a\n" +
+	"\x16MEMBER_ACTION_TRANSFER\x10\x062\x90\t\n" +
 	"\fLeaseService\x12F\n" +
 	"\aAcquire\x12\x1c.leasenode.v1.AcquireRequest\x1a\x1d.leasenode.v1.AcquireResponse\x12@\n" +
 	"\x05Renew\x12\x1a.leasenode.v1.RenewRequest\x1a\x1b.leasenode.v1.RenewResponse\x12O\n" +
 	"\n" +
-	"BatchRenew\x12\x1f.leasenode.v1.BatchRenewRequest\x1a .leasenode.v1.BatchRenewResponse\x12F\n" +
+	"BatchRenew\x12\x1f.leasenode.v1.BatchRenewRequest\x1a .leasenode.v1.BatchRenewResponse\x12N\n" +
+	"\vOpenSession\x12 .leasenode.v1.OpenSessionRequest\x1a\x1d.leasenode.v1.SessionResponse\x12P\n" +
+	"\fRenewSession\x12!.leasenode.v1.RenewSessionRequest\x1a\x1d.leasenode.v1.SessionResponse\x12F\n" +
 	"\aRelease\x12\x1c.leasenode.v1.ReleaseRequest\x1a\x1d.leasenode.v1.ReleaseResponse\x12U\n" +
 	"\fBatchRelease\x12!.leasenode.v1.BatchReleaseRequest\x1a\".leasenode.v1.BatchReleaseResponse\x12C\n" +
 	"\x06Forget\x12\x1b.leasenode.v1.ForgetRequest\x1a\x1c.leasenode.v1.ForgetResponse\x12@\n" +
@@ -4766,7 +5186,8 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\x03Get\x12\x18.leasenode.v1.GetRequest\x1a\x19.leasenode.v1.GetResponse\x12=\n" +
 	"\x04List\x12\x19.leasenode.v1.ListRequest\x1a\x1a.leasenode.v1.ListResponse\x12F\n" +
 	"\aHistory\x12\x1c.leasenode.v1.HistoryRequest\x1a\x1d.leasenode.v1.HistoryResponse\x12F\n" +
-	"\aWaiters\x12\x1c.leasenode.v1.WaitersRequest\x1a\x1d.leasenode.v1.WaitersResponse\x12B\n" +
+	"\aWaiters\x12\x1c.leasenode.v1.WaitersRequest\x1a\x1d.leasenode.v1.WaitersResponse\x12I\n" +
+	"\bSessions\x12\x1d.leasenode.v1.SessionsRequest\x1a\x1e.leasenode.v1.SessionsResponse\x12B\n" +
 	"\x05Watch\x12\x1a.leasenode.v1.WatchRequest\x1a\x1b.leasenode.v1.WatchResponse0\x012\xf3\x04\n" +
 	"\x0eClusterService\x12C\n" +
 	"\x06Status\x12\x1b.leasenode.v1.StatusRequest\x1a\x1c.leasenode.v1.StatusResponse\x12O\n" +
@@ -4794,7 +5215,7 @@ func file_api_leasepb_lease_proto_rawDescGZIP() []byte {
 }
 
 var file_api_leasepb_lease_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_api_leasepb_lease_proto_msgTypes = make([]protoimpl.MessageInfo, 65)
+var file_api_leasepb_lease_proto_msgTypes = make([]protoimpl.MessageInfo, 70)
 var file_api_leasepb_lease_proto_goTypes = []any{
 	(Method)(0),                   // 0: leasenode.v1.Method
 	(Consistency)(0),              // 1: leasenode.v1.Consistency
@@ -4814,56 +5235,61 @@ var file_api_leasepb_lease_proto_goTypes = []any{
 	(*RenewResponse)(nil),         // 15: leasenode.v1.RenewResponse
 	(*BatchRenewRequest)(nil),     // 16: leasenode.v1.BatchRenewRequest
 	(*BatchRenewResponse)(nil),    // 17: leasenode.v1.BatchRenewResponse
-	(*RenewedBatch)(nil),          // 18: leasenode.v1.RenewedBatch
-	(*MutationResult)(nil),        // 19: leasenode.v1.MutationResult
-	(*Failure)(nil),               // 20: leasenode.v1.Failure
-	(*ReleaseRequest)(nil),        // 21: leasenode.v1.ReleaseRequest
-	(*ReleaseResponse)(nil),       // 22: leasenode.v1.ReleaseResponse
-	(*BatchReleaseRequest)(nil),   // 23: leasenode.v1.BatchReleaseRequest
-	(*BatchReleaseResponse)(nil),  // 24: leasenode.v1.BatchReleaseResponse
-	(*ForgetRequest)(nil),         // 25: leasenode.v1.ForgetRequest
-	(*ForgetResponse)(nil),        // 26: leasenode.v1.ForgetResponse
-	(*EvictRequest)(nil),          // 27: leasenode.v1.EvictRequest
-	(*EvictResponse)(nil),         // 28: leasenode.v1.EvictResponse
-	(*RetireRequest)(nil),         // 29: leasenode.v1.RetireRequest
-	(*RetireResponse)(nil),        // 30: leasenode.v1.RetireResponse
-	(*GetRequest)(nil),            // 31: leasenode.v1.GetRequest
-	(*GetResponse)(nil),           // 32: leasenode.v1.GetResponse
-	(*ListRequest)(nil),           // 33: leasenode.v1.ListRequest
-	(*ListResponse)(nil),          // 34: leasenode.v1.ListResponse
-	(*HistoryRequest)(nil),        // 35: leasenode.v1.HistoryRequest
-	(*HistoryResponse)(nil),       // 36: leasenode.v1.HistoryResponse
-	(*HistoryEntry)(nil),          // 37: leasenode.v1.HistoryEntry
-	(*WaitersRequest)(nil),        // 38: leasenode.v1.WaitersRequest
-	(*WaitersResponse)(nil),       // 39: leasenode.v1.WaitersResponse
-	(*Waiter)(nil),                // 40: leasenode.v1.Waiter
-	(*WatchRequest)(nil),          // 41: leasenode.v1.WatchRequest
-	(*Position)(nil),              // 42: leasenode.v1.Position
-	(*WatchResponse)(nil),         // 43: leasenode.v1.WatchResponse
-	(*WatchEvent)(nil),            // 44: leasenode.v1.WatchEvent
-	(*StatusRequest)(nil),         // 45: leasenode.v1.StatusRequest
-	(*StatusResponse)(nil),        // 46: leasenode.v1.StatusResponse
-	(*PendingNode)(nil),           // 47: leasenode.v1.PendingNode
-	(*ChangeMemberRequest)(nil),   // 48: leasenode.v1.ChangeMemberRequest
-	(*ChangeMemberResponse)(nil),  // 49: leasenode.v1.ChangeMemberResponse
-	(*InitRequest)(nil),           // 50: leasenode.v1.InitRequest
-	(*InitResponse)(nil),          // 51: leasenode.v1.InitResponse
-	(*GetSettingsRequest)(nil),    // 52: leasenode.v1.GetSettingsRequest
-	(*ChangeSettingsRequest)(nil), // 53: leasenode.v1.ChangeSettingsRequest
-	(*SettingsResponse)(nil),      // 54: leasenode.v1.SettingsResponse
-	(*BackupRequest)(nil),         // 55: leasenode.v1.BackupRequest
-	(*BackupResponse)(nil),        // 56: leasenode.v1.BackupResponse
-	(*RestoreRequest)(nil),        // 57: leasenode.v1.RestoreRequest
-	(*RestoreResponse)(nil),       // 58: leasenode.v1.RestoreResponse
-	(*Member)(nil),                // 59: leasenode.v1.Member
-	(*RejectionsRequest)(nil),     // 60: leasenode.v1.RejectionsRequest
-	(*RejectionsResponse)(nil),    // 61: leasenode.v1.RejectionsResponse
-	(*RejectedCall)(nil),          // 62: leasenode.v1.RejectedCall
-	nil,                           // 63: leasenode.v1.Failure.MetadataEntry
-	(*ListResponse_Lease)(nil),    // 64: leasenode.v1.ListResponse.Lease
-	nil,                           // 65: leasenode.v1.StatusResponse.DigestsEntry
-	nil,                           // 66: leasenode.v1.ChangeSettingsRequest.SettingsEntry
-	nil,                           // 67: leasenode.v1.SettingsResponse.SettingsEntry
+	(*MutationResult)(nil),        // 18: leasenode.v1.MutationResult
+	(*Failure)(nil),               // 19: leasenode.v1.Failure
+	(*ReleaseRequest)(nil),        // 20: leasenode.v1.ReleaseRequest
+	(*ReleaseResponse)(nil),       // 21: leasenode.v1.ReleaseResponse
+	(*BatchReleaseRequest)(nil),   // 22: leasenode.v1.BatchReleaseRequest
+	(*BatchReleaseResponse)(nil),  // 23: leasenode.v1.BatchReleaseResponse
+	(*OpenSessionRequest)(nil),    // 24: leasenode.v1.OpenSessionRequest
+	(*RenewSessionRequest)(nil),   // 25: leasenode.v1.RenewSessionRequest
+	(*Session)(nil),               // 26: leasenode.v1.Session
+	(*SessionResponse)(nil),       // 27: leasenode.v1.SessionResponse
+	(*SessionsRequest)(nil),       // 28: leasenode.v1.SessionsRequest
+	(*SessionsResponse)(nil),      // 29: leasenode.v1.SessionsResponse
+	(*ForgetRequest)(nil),         // 30: leasenode.v1.ForgetRequest
+	(*ForgetResponse)(nil),        // 31: leasenode.v1.ForgetResponse
+	(*EvictRequest)(nil),          // 32: leasenode.v1.EvictRequest
+	(*EvictResponse)(nil),         // 33: leasenode.v1.EvictResponse
+	(*RetireRequest)(nil),         // 34: leasenode.v1.RetireRequest
+	(*RetireResponse)(nil),        // 35: leasenode.v1.RetireResponse
+	(*GetRequest)(nil),            // 36: leasenode.v1.GetRequest
+	(*GetResponse)(nil),           // 37: leasenode.v1.GetResponse
+	(*ListRequest)(nil),           // 38: leasenode.v1.ListRequest
+	(*ListResponse)(nil),          // 39: leasenode.v1.ListResponse
+	(*HistoryRequest)(nil),        // 40: leasenode.v1.HistoryRequest
+	(*HistoryResponse)(nil),       // 41: leasenode.v1.HistoryResponse
+	(*HistoryEntry)(nil),          // 42: leasenode.v1.HistoryEntry
+	(*WaitersRequest)(nil),        // 43: leasenode.v1.WaitersRequest
+	(*WaitersResponse)(nil),       // 44: leasenode.v1.WaitersResponse
+	(*Waiter)(nil),                // 45: leasenode.v1.Waiter
+	(*WatchRequest)(nil),          // 46: leasenode.v1.WatchRequest
+	(*Position)(nil),              // 47: leasenode.v1.Position
+	(*WatchResponse)(nil),         // 48: leasenode.v1.WatchResponse
+	(*WatchEvent)(nil),            // 49: leasenode.v1.WatchEvent
+	(*StatusRequest)(nil),         // 50: leasenode.v1.StatusRequest
+	(*StatusResponse)(nil),        // 51: leasenode.v1.StatusResponse
+	(*PendingNode)(nil),           // 52: leasenode.v1.PendingNode
+	(*ChangeMemberRequest)(nil),   // 53: leasenode.v1.ChangeMemberRequest
+	(*ChangeMemberResponse)(nil),  // 54: leasenode.v1.ChangeMemberResponse
+	(*InitRequest)(nil),           // 55: leasenode.v1.InitRequest
+	(*InitResponse)(nil),          // 56: leasenode.v1.InitResponse
+	(*GetSettingsRequest)(nil),    // 57: leasenode.v1.GetSettingsRequest
+	(*ChangeSettingsRequest)(nil), // 58: leasenode.v1.ChangeSettingsRequest
+	(*SettingsResponse)(nil),      // 59: leasenode.v1.SettingsResponse
+	(*BackupRequest)(nil),         // 60: leasenode.v1.BackupRequest
+	(*BackupResponse)(nil),        // 61: leasenode.v1.BackupResponse
+	(*RestoreRequest)(nil),        // 62: leasenode.v1.RestoreRequest
+	(*RestoreResponse)(nil),       // 63: leasenode.v1.RestoreResponse
+	(*Member)(nil),                // 64: leasenode.v1.Member
+	(*RejectionsRequest)(nil),     // 65: leasenode.v1.RejectionsRequest
+	(*RejectionsResponse)(nil),    // 66: leasenode.v1.RejectionsResponse
+	(*RejectedCall)(nil),          // 67: leasenode.v1.RejectedCall
+	nil,                           // 68: leasenode.v1.Failure.MetadataEntry
+	(*ListResponse_Lease)(nil),    // 69: leasenode.v1.ListResponse.Lease
+	nil,                           // 70: leasenode.v1.StatusResponse.DigestsEntry
+	nil,                           // 71: leasenode.v1.ChangeSettingsRequest.SettingsEntry
+	nil,                           // 72: leasenode.v1.SettingsResponse.SettingsEntry
 }
 var file_api_leasepb_lease_proto_depIdxs = []int32{
 	4,  // 0: leasenode.v1.CallBatch.calls:type_name -> leasenode.v1.Call
@@ -4878,101 +5304,112 @@ var file_api_leasepb_lease_proto_depIdxs = []int32{
 	9,  // 9: leasenode.v1.RenewResponse.result:type_name -> leasenode.v1.Result
 	10, // 10: leasenode.v1.RenewResponse.leader:type_name -> leasenode.v1.Leader
 	14, // 11: leasenode.v1.BatchRenewRequest.renewals:type_name -> leasenode.v1.RenewRequest
-	19, // 12: leasenode.v1.BatchRenewResponse.results:type_name -> leasenode.v1.MutationResult
+	18, // 12: leasenode.v1.BatchRenewResponse.results:type_name -> leasenode.v1.MutationResult
 	10, // 13: leasenode.v1.BatchRenewResponse.leader:type_name -> leasenode.v1.Leader
-	18, // 14: leasenode.v1.BatchRenewResponse.renewed:type_name -> leasenode.v1.RenewedBatch
-	9,  // 15: leasenode.v1.MutationResult.result:type_name -> leasenode.v1.Result
-	20, // 16: leasenode.v1.MutationResult.failure:type_name -> leasenode.v1.Failure
-	11, // 17: leasenode.v1.Failure.rejection:type_name -> leasenode.v1.Rejection
-	63, // 18: leasenode.v1.Failure.metadata:type_name -> leasenode.v1.Failure.MetadataEntry
-	9,  // 19: leasenode.v1.ReleaseResponse.result:type_name -> leasenode.v1.Result
-	10, // 20: leasenode.v1.ReleaseResponse.leader:type_name -> leasenode.v1.Leader
-	21, // 21: leasenode.v1.BatchReleaseRequest.releases:type_name -> leasenode.v1.ReleaseRequest
-	19, // 22: leasenode.v1.BatchReleaseResponse.results:type_name -> leasenode.v1.MutationResult
-	10, // 23: leasenode.v1.BatchReleaseResponse.leader:type_name -> leasenode.v1.Leader
-	9,  // 24: leasenode.v1.ForgetResponse.result:type_name -> leasenode.v1.Result
-	10, // 25: leasenode.v1.ForgetResponse.leader:type_name -> leasenode.v1.Leader
-	9,  // 26: leasenode.v1.EvictResponse.result:type_name -> leasenode.v1.Result
-	10, // 27: leasenode.v1.EvictResponse.leader:type_name -> leasenode.v1.Leader
-	19, // 28: leasenode.v1.RetireResponse.results:type_name -> leasenode.v1.MutationResult
-	10, // 29: leasenode.v1.RetireResponse.leader:type_name -> leasenode.v1.Leader
-	1,  // 30: leasenode.v1.GetRequest.consistency:type_name -> leasenode.v1.Consistency
-	9,  // 31: leasenode.v1.GetResponse.result:type_name -> leasenode.v1.Result
-	10, // 32: leasenode.v1.GetResponse.leader:type_name -> leasenode.v1.Leader
-	1,  // 33: leasenode.v1.ListRequest.consistency:type_name -> leasenode.v1.Consistency
-	64, // 34: leasenode.v1.ListResponse.leases:type_name -> leasenode.v1.ListResponse.Lease
-	10, // 35: leasenode.v1.ListResponse.leader:type_name -> leasenode.v1.Leader
-	1,  // 36: leasenode.v1.HistoryRequest.consistency:type_name -> leasenode.v1.Consistency
-	37, // 37: leasenode.v1.HistoryResponse.entries:type_name -> leasenode.v1.HistoryEntry
-	10, // 38: leasenode.v1.HistoryResponse.leader:type_name -> leasenode.v1.Leader
-	40, // 39: leasenode.v1.WaitersResponse.waiters:type_name -> leasenode.v1.Waiter
-	10, // 40: leasenode.v1.WaitersResponse.leader:type_name -> leasenode.v1.Leader
-	42, // 41: leasenode.v1.WatchRequest.after:type_name -> leasenode.v1.Position
-	44, // 42: leasenode.v1.WatchResponse.events:type_name -> leasenode.v1.WatchEvent
-	8,  // 43: leasenode.v1.WatchResponse.records:type_name -> leasenode.v1.Record
-	42, // 44: leasenode.v1.WatchResponse.position:type_name -> leasenode.v1.Position
-	10, // 45: leasenode.v1.WatchResponse.leader:type_name -> leasenode.v1.Leader
-	8,  // 46: leasenode.v1.WatchEvent.record:type_name -> leasenode.v1.Record
-	59, // 47: leasenode.v1.StatusResponse.members:type_name -> leasenode.v1.Member
-	65, // 48: leasenode.v1.StatusResponse.digests:type_name -> leasenode.v1.StatusResponse.DigestsEntry
-	47, // 49: leasenode.v1.StatusResponse.pending:type_name -> leasenode.v1.PendingNode
-	2,  // 50: leasenode.v1.ChangeMemberRequest.action:type_name -> leasenode.v1.MemberAction
-	10, // 51: leasenode.v1.ChangeMemberResponse.leader:type_name -> leasenode.v1.Leader
-	66, // 52: leasenode.v1.ChangeSettingsRequest.settings:type_name -> leasenode.v1.ChangeSettingsRequest.SettingsEntry
-	67, // 53: leasenode.v1.SettingsResponse.settings:type_name -> leasenode.v1.SettingsResponse.SettingsEntry
-	10, // 54: leasenode.v1.SettingsResponse.leader:type_name -> leasenode.v1.Leader
-	10, // 55: leasenode.v1.RestoreResponse.leader:type_name -> leasenode.v1.Leader
-	62, // 56: leasenode.v1.RejectionsResponse.rejections:type_name -> leasenode.v1.RejectedCall
-	8,  // 57: leasenode.v1.ListResponse.Lease.record:type_name -> leasenode.v1.Record
-	12, // 58: leasenode.v1.LeaseService.Acquire:input_type -> leasenode.v1.AcquireRequest
-	14, // 59: leasenode.v1.LeaseService.Renew:input_type -> leasenode.v1.RenewRequest
-	16, // 60: leasenode.v1.LeaseService.BatchRenew:input_type -> leasenode.v1.BatchRenewRequest
-	21, // 61: leasenode.v1.LeaseService.Release:input_type -> leasenode.v1.ReleaseRequest
-	23, // 62: leasenode.v1.LeaseService.BatchRelease:input_type -> leasenode.v1.BatchReleaseRequest
-	25, // 63: leasenode.v1.LeaseService.Forget:input_type -> leasenode.v1.ForgetRequest
-	27, // 64: leasenode.v1.LeaseService.Evict:input_type -> leasenode.v1.EvictRequest
-	29, // 65: leasenode.v1.LeaseService.Retire:input_type -> leasenode.v1.RetireRequest
-	31, // 66: leasenode.v1.LeaseService.Get:input_type -> leasenode.v1.GetRequest
-	33, // 67: leasenode.v1.LeaseService.List:input_type -> leasenode.v1.ListRequest
-	35, // 68: leasenode.v1.LeaseService.History:input_type -> leasenode.v1.HistoryRequest
-	38, // 69: leasenode.v1.LeaseService.Waiters:input_type -> leasenode.v1.WaitersRequest
-	41, // 70: leasenode.v1.LeaseService.Watch:input_type -> leasenode.v1.WatchRequest
-	45, // 71: leasenode.v1.ClusterService.Status:input_type -> leasenode.v1.StatusRequest
-	60, // 72: leasenode.v1.ClusterService.Rejections:input_type -> leasenode.v1.RejectionsRequest
-	50, // 73: leasenode.v1.ClusterService.Init:input_type -> leasenode.v1.InitRequest
-	48, // 74: leasenode.v1.ClusterService.ChangeMember:input_type -> leasenode.v1.ChangeMemberRequest
-	52, // 75: leasenode.v1.ClusterService.GetSettings:input_type -> leasenode.v1.GetSettingsRequest
-	53, // 76: leasenode.v1.ClusterService.ChangeSettings:input_type -> leasenode.v1.ChangeSettingsRequest
-	55, // 77: leasenode.v1.ClusterService.Backup:input_type -> leasenode.v1.BackupRequest
-	57, // 78: leasenode.v1.ClusterService.Restore:input_type -> leasenode.v1.RestoreRequest
-	3,  // 79: leasenode.v1.CallStreamService.Stream:input_type -> leasenode.v1.CallBatch
-	13, // 80: leasenode.v1.LeaseService.Acquire:output_type -> leasenode.v1.AcquireResponse
-	15, // 81: leasenode.v1.LeaseService.Renew:output_type -> leasenode.v1.RenewResponse
-	17, // 82: leasenode.v1.LeaseService.BatchRenew:output_type -> leasenode.v1.BatchRenewResponse
-	22, // 83: leasenode.v1.LeaseService.Release:output_type -> leasenode.v1.ReleaseResponse
-	24, // 84: leasenode.v1.LeaseService.BatchRelease:output_type -> leasenode.v1.BatchReleaseResponse
-	26, // 85: leasenode.v1.LeaseService.Forget:output_type -> leasenode.v1.ForgetResponse
-	28, // 86: leasenode.v1.LeaseService.Evict:output_type -> leasenode.v1.EvictResponse
-	30, // 87: leasenode.v1.LeaseService.Retire:output_type -> leasenode.v1.RetireResponse
-	32, // 88: leasenode.v1.LeaseService.Get:output_type -> leasenode.v1.GetResponse
-	34, // 89: leasenode.v1.LeaseService.List:output_type -> leasenode.v1.ListResponse
-	36, // 90: leasenode.v1.LeaseService.History:output_type -> leasenode.v1.HistoryResponse
-	39, // 91: leasenode.v1.LeaseService.Waiters:output_type -> leasenode.v1.WaitersResponse
-	43, // 92: leasenode.v1.LeaseService.Watch:output_type -> leasenode.v1.WatchResponse
-	46, // 93: leasenode.v1.ClusterService.Status:output_type -> leasenode.v1.StatusResponse
-	61, // 94: leasenode.v1.ClusterService.Rejections:output_type -> leasenode.v1.RejectionsResponse
-	51, // 95: leasenode.v1.ClusterService.Init:output_type -> leasenode.v1.InitResponse
-	49, // 96: leasenode.v1.ClusterService.ChangeMember:output_type -> leasenode.v1.ChangeMemberResponse
-	54, // 97: leasenode.v1.ClusterService.GetSettings:output_type -> leasenode.v1.SettingsResponse
-	54, // 98: leasenode.v1.ClusterService.ChangeSettings:output_type -> leasenode.v1.SettingsResponse
-	56, // 99: leasenode.v1.ClusterService.Backup:output_type -> leasenode.v1.BackupResponse
-	58, // 100: leasenode.v1.ClusterService.Restore:output_type -> leasenode.v1.RestoreResponse
-	5,  // 101: leasenode.v1.CallStreamService.Stream:output_type -> leasenode.v1.ReplyBatch
-	80, // [80:102] is the sub-list for method output_type
-	58, // [58:80] is the sub-list for method input_type
-	58, // [58:58] is the sub-list for extension type_name
-	58, // [58:58] is the sub-list for extension extendee
-	0,  // [0:58] is the sub-list for field type_name
+	9,  // 14: leasenode.v1.MutationResult.result:type_name -> leasenode.v1.Result
+	19, // 15: leasenode.v1.MutationResult.failure:type_name -> leasenode.v1.Failure
+	11, // 16: leasenode.v1.Failure.rejection:type_name -> leasenode.v1.Rejection
+	68, // 17: leasenode.v1.Failure.metadata:type_name -> leasenode.v1.Failure.MetadataEntry
+	9,  // 18: leasenode.v1.ReleaseResponse.result:type_name -> leasenode.v1.Result
+	10, // 19: leasenode.v1.ReleaseResponse.leader:type_name -> leasenode.v1.Leader
+	20, // 20: leasenode.v1.BatchReleaseRequest.releases:type_name -> leasenode.v1.ReleaseRequest
+	18, // 21: leasenode.v1.BatchReleaseResponse.results:type_name -> leasenode.v1.MutationResult
+	10, // 22: leasenode.v1.BatchReleaseResponse.leader:type_name -> leasenode.v1.Leader
+	20, // 23: leasenode.v1.RenewSessionRequest.releases:type_name -> leasenode.v1.ReleaseRequest
+	26, // 24: leasenode.v1.SessionResponse.session:type_name -> leasenode.v1.Session
+	10, // 25: leasenode.v1.SessionResponse.leader:type_name -> leasenode.v1.Leader
+	1,  // 26: leasenode.v1.SessionsRequest.consistency:type_name -> leasenode.v1.Consistency
+	26, // 27: leasenode.v1.SessionsResponse.sessions:type_name -> leasenode.v1.Session
+	10, // 28: leasenode.v1.SessionsResponse.leader:type_name -> leasenode.v1.Leader
+	9,  // 29: leasenode.v1.ForgetResponse.result:type_name -> leasenode.v1.Result
+	10, // 30: leasenode.v1.ForgetResponse.leader:type_name -> leasenode.v1.Leader
+	9,  // 31: leasenode.v1.EvictResponse.result:type_name -> leasenode.v1.Result
+	10, // 32: leasenode.v1.EvictResponse.leader:type_name -> leasenode.v1.Leader
+	18, // 33: leasenode.v1.RetireResponse.results:type_name -> leasenode.v1.MutationResult
+	10, // 34: leasenode.v1.RetireResponse.leader:type_name -> leasenode.v1.Leader
+	1,  // 35: leasenode.v1.GetRequest.consistency:type_name -> leasenode.v1.Consistency
+	9,  // 36: leasenode.v1.GetResponse.result:type_name -> leasenode.v1.Result
+	10, // 37: leasenode.v1.GetResponse.leader:type_name -> leasenode.v1.Leader
+	1,  // 38: leasenode.v1.ListRequest.consistency:type_name -> leasenode.v1.Consistency
+	69, // 39: leasenode.v1.ListResponse.leases:type_name -> leasenode.v1.ListResponse.Lease
+	10, // 40: leasenode.v1.ListResponse.leader:type_name -> leasenode.v1.Leader
+	1,  // 41: leasenode.v1.HistoryRequest.consistency:type_name -> leasenode.v1.Consistency
+	42, // 42: leasenode.v1.HistoryResponse.entries:type_name -> leasenode.v1.HistoryEntry
+	10, // 43: leasenode.v1.HistoryResponse.leader:type_name -> leasenode.v1.Leader
+	45, // 44: leasenode.v1.WaitersResponse.waiters:type_name -> leasenode.v1.Waiter
+	10, // 45: leasenode.v1.WaitersResponse.leader:type_name -> leasenode.v1.Leader
+	47, // 46: leasenode.v1.WatchRequest.after:type_name -> leasenode.v1.Position
+	49, // 47: leasenode.v1.WatchResponse.events:type_name -> leasenode.v1.WatchEvent
+	8,  // 48: leasenode.v1.WatchResponse.records:type_name -> leasenode.v1.Record
+	47, // 49: leasenode.v1.WatchResponse.position:type_name -> leasenode.v1.Position
+	10, // 50: leasenode.v1.WatchResponse.leader:type_name -> leasenode.v1.Leader
+	8,  // 51: leasenode.v1.WatchEvent.record:type_name -> leasenode.v1.Record
+	64, // 52: leasenode.v1.StatusResponse.members:type_name -> leasenode.v1.Member
+	70, // 53: leasenode.v1.StatusResponse.digests:type_name -> leasenode.v1.StatusResponse.DigestsEntry
+	52, // 54: leasenode.v1.StatusResponse.pending:type_name -> leasenode.v1.PendingNode
+	2,  // 55: leasenode.v1.ChangeMemberRequest.action:type_name -> leasenode.v1.MemberAction
+	10, // 56: leasenode.v1.ChangeMemberResponse.leader:type_name -> leasenode.v1.Leader
+	71, // 57: leasenode.v1.ChangeSettingsRequest.settings:type_name -> leasenode.v1.ChangeSettingsRequest.SettingsEntry
+	72, // 58: leasenode.v1.SettingsResponse.settings:type_name -> leasenode.v1.SettingsResponse.SettingsEntry
+	10, // 59: leasenode.v1.SettingsResponse.leader:type_name -> leasenode.v1.Leader
+	10, // 60: leasenode.v1.RestoreResponse.leader:type_name -> leasenode.v1.Leader
+	67, // 61: leasenode.v1.RejectionsResponse.rejections:type_name -> leasenode.v1.RejectedCall
+	8,  // 62: leasenode.v1.ListResponse.Lease.record:type_name -> leasenode.v1.Record
+	12, // 63: leasenode.v1.LeaseService.Acquire:input_type -> leasenode.v1.AcquireRequest
+	14, // 64: leasenode.v1.LeaseService.Renew:input_type -> leasenode.v1.RenewRequest
+	16, // 65: leasenode.v1.LeaseService.BatchRenew:input_type -> leasenode.v1.BatchRenewRequest
+	24, // 66: leasenode.v1.LeaseService.OpenSession:input_type -> leasenode.v1.OpenSessionRequest
+	25, // 67: leasenode.v1.LeaseService.RenewSession:input_type -> leasenode.v1.RenewSessionRequest
+	20, // 68: leasenode.v1.LeaseService.Release:input_type -> leasenode.v1.ReleaseRequest
+	22, // 69: leasenode.v1.LeaseService.BatchRelease:input_type -> leasenode.v1.BatchReleaseRequest
+	30, // 70: leasenode.v1.LeaseService.Forget:input_type -> leasenode.v1.ForgetRequest
+	32, // 71: leasenode.v1.LeaseService.Evict:input_type -> leasenode.v1.EvictRequest
+	34, // 72: leasenode.v1.LeaseService.Retire:input_type -> leasenode.v1.RetireRequest
+	36, // 73: leasenode.v1.LeaseService.Get:input_type -> leasenode.v1.GetRequest
+	38, // 74: leasenode.v1.LeaseService.List:input_type -> leasenode.v1.ListRequest
+	40, // 75: leasenode.v1.LeaseService.History:input_type -> leasenode.v1.HistoryRequest
+	43, // 76: leasenode.v1.LeaseService.Waiters:input_type -> leasenode.v1.WaitersRequest
+	28, // 77: leasenode.v1.LeaseService.Sessions:input_type -> leasenode.v1.SessionsRequest
+	46, // 78: leasenode.v1.LeaseService.Watch:input_type -> leasenode.v1.WatchRequest
+	50, // 79: leasenode.v1.ClusterService.Status:input_type -> leasenode.v1.StatusRequest
+	65, // 80: leasenode.v1.ClusterService.Rejections:input_type -> leasenode.v1.RejectionsRequest
+	55, // 81: leasenode.v1.ClusterService.Init:input_type -> leasenode.v1.InitRequest
+	53, // 82: leasenode.v1.ClusterService.ChangeMember:input_type -> leasenode.v1.ChangeMemberRequest
+	57, // 83: leasenode.v1.ClusterService.GetSettings:input_type -> leasenode.v1.GetSettingsRequest
+	58, // 84: leasenode.v1.ClusterService.ChangeSettings:input_type -> leasenode.v1.ChangeSettingsRequest
+	60, // 85: leasenode.v1.ClusterService.Backup:input_type -> leasenode.v1.BackupRequest
+	62, // 86: leasenode.v1.ClusterService.Restore:input_type -> leasenode.v1.RestoreRequest
+	3,  // 87: leasenode.v1.CallStreamService.Stream:input_type -> leasenode.v1.CallBatch
+	13, // 88: leasenode.v1.LeaseService.Acquire:output_type -> leasenode.v1.AcquireResponse
+	15, // 89: leasenode.v1.LeaseService.Renew:output_type -> leasenode.v1.RenewResponse
+	17, // 90: leasenode.v1.LeaseService.BatchRenew:output_type -> leasenode.v1.BatchRenewResponse
+	27, // 91: leasenode.v1.LeaseService.OpenSession:output_type -> leasenode.v1.SessionResponse
+	27, // 92: leasenode.v1.LeaseService.RenewSession:output_type -> leasenode.v1.SessionResponse
+	21, // 93: leasenode.v1.LeaseService.Release:output_type -> leasenode.v1.ReleaseResponse
+	23, // 94: leasenode.v1.LeaseService.BatchRelease:output_type -> leasenode.v1.BatchReleaseResponse
+	31, // 95: leasenode.v1.LeaseService.Forget:output_type -> leasenode.v1.ForgetResponse
+	33, // 96: leasenode.v1.LeaseService.Evict:output_type -> leasenode.v1.EvictResponse
+	35, // 97: leasenode.v1.LeaseService.Retire:output_type -> leasenode.v1.RetireResponse
+	37, // 98: leasenode.v1.LeaseService.Get:output_type -> leasenode.v1.GetResponse
+	39, // 99: leasenode.v1.LeaseService.List:output_type -> leasenode.v1.ListResponse
+	41, // 100: leasenode.v1.LeaseService.History:output_type -> leasenode.v1.HistoryResponse
+	44, // 101: leasenode.v1.LeaseService.Waiters:output_type -> leasenode.v1.WaitersResponse
+	29, // 102: leasenode.v1.LeaseService.Sessions:output_type -> leasenode.v1.SessionsResponse
+	48, // 103: leasenode.v1.LeaseService.Watch:output_type -> leasenode.v1.WatchResponse
+	51, // 104: leasenode.v1.ClusterService.Status:output_type -> leasenode.v1.StatusResponse
+	66, // 105: leasenode.v1.ClusterService.Rejections:output_type -> leasenode.v1.RejectionsResponse
+	56, // 106: leasenode.v1.ClusterService.Init:output_type -> leasenode.v1.InitResponse
+	54, // 107: leasenode.v1.ClusterService.ChangeMember:output_type -> leasenode.v1.ChangeMemberResponse
+	59, // 108: leasenode.v1.ClusterService.GetSettings:output_type -> leasenode.v1.SettingsResponse
+	59, // 109: leasenode.v1.ClusterService.ChangeSettings:output_type -> leasenode.v1.SettingsResponse
+	61, // 110: leasenode.v1.ClusterService.Backup:output_type -> leasenode.v1.BackupResponse
+	63, // 111: leasenode.v1.ClusterService.Restore:output_type -> leasenode.v1.RestoreResponse
+	5,  // 112: leasenode.v1.CallStreamService.Stream:output_type -> leasenode.v1.ReplyBatch
+	88, // [88:113] is the sub-list for method output_type
+	63, // [63:88] is the sub-list for method input_type
+	63, // [63:63] is the sub-list for extension type_name
+	63, // [63:63] is the sub-list for extension extendee
+	0,  // [0:63] is the sub-list for field type_name
 }
 
 func init() { file_api_leasepb_lease_proto_init() }
@@ -4980,7 +5417,7 @@ func file_api_leasepb_lease_proto_init() {
 	if File_api_leasepb_lease_proto != nil {
 		return
 	}
-	file_api_leasepb_lease_proto_msgTypes[16].OneofWrappers = []any{
+	file_api_leasepb_lease_proto_msgTypes[15].OneofWrappers = []any{
 		(*MutationResult_Result)(nil),
 		(*MutationResult_Failure)(nil),
 	}
@@ -4990,7 +5427,7 @@ func file_api_leasepb_lease_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_api_leasepb_lease_proto_rawDesc), len(file_api_leasepb_lease_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   65,
+			NumMessages:   70,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

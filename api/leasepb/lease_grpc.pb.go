@@ -10,6 +10,8 @@
 //
 // - LEASE_HELD (FAILED_PRECONDITION): the key is held. Has a Rejection detail.
 // - LEASE_LOST (ABORTED): the epoch has ended. Has a Rejection detail.
+// - SESSION_LOST (ABORTED): the session has expired, belongs to another client,
+//   or has a key that the caller may no longer hold. Metadata: session.
 // - UNAVAILABLE (UNAVAILABLE): the request was not applied. It is safe to
 //   retry.
 // - OUTCOME_UNKNOWN (UNAVAILABLE): the request may have been applied. Retry
@@ -85,6 +87,8 @@ const (
 	LeaseService_Acquire_FullMethodName      = "/leasenode.v1.LeaseService/Acquire"
 	LeaseService_Renew_FullMethodName        = "/leasenode.v1.LeaseService/Renew"
 	LeaseService_BatchRenew_FullMethodName   = "/leasenode.v1.LeaseService/BatchRenew"
+	LeaseService_OpenSession_FullMethodName  = "/leasenode.v1.LeaseService/OpenSession"
+	LeaseService_RenewSession_FullMethodName = "/leasenode.v1.LeaseService/RenewSession"
 	LeaseService_Release_FullMethodName      = "/leasenode.v1.LeaseService/Release"
 	LeaseService_BatchRelease_FullMethodName = "/leasenode.v1.LeaseService/BatchRelease"
 	LeaseService_Forget_FullMethodName       = "/leasenode.v1.LeaseService/Forget"
@@ -94,6 +98,7 @@ const (
 	LeaseService_List_FullMethodName         = "/leasenode.v1.LeaseService/List"
 	LeaseService_History_FullMethodName      = "/leasenode.v1.LeaseService/History"
 	LeaseService_Waiters_FullMethodName      = "/leasenode.v1.LeaseService/Waiters"
+	LeaseService_Sessions_FullMethodName     = "/leasenode.v1.LeaseService/Sessions"
 	LeaseService_Watch_FullMethodName        = "/leasenode.v1.LeaseService/Watch"
 )
 
@@ -136,6 +141,15 @@ type LeaseServiceClient interface {
 	// applied or all outcomes are unknown. Otherwise each renewal has its own
 	// result.
 	BatchRenew(ctx context.Context, in *BatchRenewRequest, opts ...grpc.CallOption) (*BatchRenewResponse, error)
+	// OpenSession opens a session, which keeps any number of leases alive with
+	// one renewal. RenewRequest.session attaches a lease to it. After an unknown
+	// outcome, open another: an unused session expires after its TTL.
+	OpenSession(ctx context.Context, in *OpenSessionRequest, opts ...grpc.CallOption) (*SessionResponse, error)
+	// RenewSession extends a session and its attached leases to the session's TTL
+	// from now, without events or history entries. It is safe to retry. After
+	// SESSION_LOST, the leases last until their deadlines: attach them to a new
+	// session.
+	RenewSession(ctx context.Context, in *RenewSessionRequest, opts ...grpc.CallOption) (*SessionResponse, error)
 	// Release ends the lease immediately, and the first waiter receives the key
 	// at the same instant. Releasing a lease that has already ended succeeds with
 	// changed set to false. It fails with LEASE_LOST if the key has another epoch
@@ -188,6 +202,9 @@ type LeaseServiceClient interface {
 	// empty until the waiters poll again, within a few seconds. Request IDs are
 	// omitted, because anyone who knows one could take the grant.
 	Waiters(ctx context.Context, in *WaitersRequest, opts ...grpc.CallOption) (*WaitersResponse, error)
+	// Sessions returns a page of the unexpired sessions in ID order. It requires
+	// the read permission on all keys.
+	Sessions(ctx context.Context, in *SessionsRequest, opts ...grpc.CallOption) (*SessionsResponse, error)
 	// Watch streams the events of a key or prefix in log order, without gaps or
 	// duplicates, until the client cancels it. Any node serves it from its local
 	// state. The first message is sent when the watch is established. After that
@@ -233,6 +250,26 @@ func (c *leaseServiceClient) BatchRenew(ctx context.Context, in *BatchRenewReque
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(BatchRenewResponse)
 	err := c.cc.Invoke(ctx, LeaseService_BatchRenew_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *leaseServiceClient) OpenSession(ctx context.Context, in *OpenSessionRequest, opts ...grpc.CallOption) (*SessionResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SessionResponse)
+	err := c.cc.Invoke(ctx, LeaseService_OpenSession_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *leaseServiceClient) RenewSession(ctx context.Context, in *RenewSessionRequest, opts ...grpc.CallOption) (*SessionResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SessionResponse)
+	err := c.cc.Invoke(ctx, LeaseService_RenewSession_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -329,6 +366,16 @@ func (c *leaseServiceClient) Waiters(ctx context.Context, in *WaitersRequest, op
 	return out, nil
 }
 
+func (c *leaseServiceClient) Sessions(ctx context.Context, in *SessionsRequest, opts ...grpc.CallOption) (*SessionsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SessionsResponse)
+	err := c.cc.Invoke(ctx, LeaseService_Sessions_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *leaseServiceClient) Watch(ctx context.Context, in *WatchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	stream, err := c.cc.NewStream(ctx, &LeaseService_ServiceDesc.Streams[0], LeaseService_Watch_FullMethodName, cOpts...)
@@ -387,6 +434,15 @@ type LeaseServiceServer interface {
 	// applied or all outcomes are unknown. Otherwise each renewal has its own
 	// result.
 	BatchRenew(context.Context, *BatchRenewRequest) (*BatchRenewResponse, error)
+	// OpenSession opens a session, which keeps any number of leases alive with
+	// one renewal. RenewRequest.session attaches a lease to it. After an unknown
+	// outcome, open another: an unused session expires after its TTL.
+	OpenSession(context.Context, *OpenSessionRequest) (*SessionResponse, error)
+	// RenewSession extends a session and its attached leases to the session's TTL
+	// from now, without events or history entries. It is safe to retry. After
+	// SESSION_LOST, the leases last until their deadlines: attach them to a new
+	// session.
+	RenewSession(context.Context, *RenewSessionRequest) (*SessionResponse, error)
 	// Release ends the lease immediately, and the first waiter receives the key
 	// at the same instant. Releasing a lease that has already ended succeeds with
 	// changed set to false. It fails with LEASE_LOST if the key has another epoch
@@ -439,6 +495,9 @@ type LeaseServiceServer interface {
 	// empty until the waiters poll again, within a few seconds. Request IDs are
 	// omitted, because anyone who knows one could take the grant.
 	Waiters(context.Context, *WaitersRequest) (*WaitersResponse, error)
+	// Sessions returns a page of the unexpired sessions in ID order. It requires
+	// the read permission on all keys.
+	Sessions(context.Context, *SessionsRequest) (*SessionsResponse, error)
 	// Watch streams the events of a key or prefix in log order, without gaps or
 	// duplicates, until the client cancels it. Any node serves it from its local
 	// state. The first message is sent when the watch is established. After that
@@ -469,6 +528,12 @@ func (UnimplementedLeaseServiceServer) Renew(context.Context, *RenewRequest) (*R
 func (UnimplementedLeaseServiceServer) BatchRenew(context.Context, *BatchRenewRequest) (*BatchRenewResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method BatchRenew not implemented")
 }
+func (UnimplementedLeaseServiceServer) OpenSession(context.Context, *OpenSessionRequest) (*SessionResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method OpenSession not implemented")
+}
+func (UnimplementedLeaseServiceServer) RenewSession(context.Context, *RenewSessionRequest) (*SessionResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RenewSession not implemented")
+}
 func (UnimplementedLeaseServiceServer) Release(context.Context, *ReleaseRequest) (*ReleaseResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Release not implemented")
 }
@@ -495,6 +560,9 @@ func (UnimplementedLeaseServiceServer) History(context.Context, *HistoryRequest)
 }
 func (UnimplementedLeaseServiceServer) Waiters(context.Context, *WaitersRequest) (*WaitersResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Waiters not implemented")
+}
+func (UnimplementedLeaseServiceServer) Sessions(context.Context, *SessionsRequest) (*SessionsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Sessions not implemented")
 }
 func (UnimplementedLeaseServiceServer) Watch(*WatchRequest, grpc.ServerStreamingServer[WatchResponse]) error {
 	return status.Error(codes.Unimplemented, "method Watch not implemented")
@@ -570,6 +638,42 @@ func _LeaseService_BatchRenew_Handler(srv interface{}, ctx context.Context, dec 
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(LeaseServiceServer).BatchRenew(ctx, req.(*BatchRenewRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _LeaseService_OpenSession_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(OpenSessionRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LeaseServiceServer).OpenSession(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: LeaseService_OpenSession_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LeaseServiceServer).OpenSession(ctx, req.(*OpenSessionRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _LeaseService_RenewSession_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RenewSessionRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LeaseServiceServer).RenewSession(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: LeaseService_RenewSession_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LeaseServiceServer).RenewSession(ctx, req.(*RenewSessionRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -736,6 +840,24 @@ func _LeaseService_Waiters_Handler(srv interface{}, ctx context.Context, dec fun
 	return interceptor(ctx, in, info, handler)
 }
 
+func _LeaseService_Sessions_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SessionsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LeaseServiceServer).Sessions(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: LeaseService_Sessions_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LeaseServiceServer).Sessions(ctx, req.(*SessionsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _LeaseService_Watch_Handler(srv interface{}, stream grpc.ServerStream) error {
 	m := new(WatchRequest)
 	if err := stream.RecvMsg(m); err != nil {
@@ -765,6 +887,14 @@ var LeaseService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "BatchRenew",
 			Handler:    _LeaseService_BatchRenew_Handler,
+		},
+		{
+			MethodName: "OpenSession",
+			Handler:    _LeaseService_OpenSession_Handler,
+		},
+		{
+			MethodName: "RenewSession",
+			Handler:    _LeaseService_RenewSession_Handler,
 		},
 		{
 			MethodName: "Release",
@@ -801,6 +931,10 @@ var LeaseService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Waiters",
 			Handler:    _LeaseService_Waiters_Handler,
+		},
+		{
+			MethodName: "Sessions",
+			Handler:    _LeaseService_Sessions_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

@@ -32,9 +32,7 @@ func (c *Client) Retire(ctx context.Context, req lease.RetireRequest) ([]lease.O
 	return mutateBatch(ctx, c, &rpc[*leasepb.RetireResponse]{
 		operation: wire.BatchOperation{Name: "retire", Leases: len(req.Keys)},
 		do:        method(service.Retire, p),
-	}, func(p *leasepb.RetireResponse) ([]lease.Outcome, error) {
-		return wire.OutcomesFromProto(p, len(req.Keys))
-	})
+	}, len(req.Keys))
 }
 
 // Backup writes a backup of the cluster to w, in the format that "leasenode backup restore" reads.

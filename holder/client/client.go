@@ -183,7 +183,7 @@ func (c *Client) Forget(ctx context.Context, req lease.ForgetRequest) (lease.Res
 // BatchRenew implements [lease.Store]. It retries only if the whole call fails; the caller handles
 // failures of individual renewals.
 func (c *Client) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]lease.Outcome, error) {
-	p := &leasepb.BatchRenewRequest{Renewals: make([]*leasepb.RenewRequest, len(reqs)), Compact: true}
+	p := &leasepb.BatchRenewRequest{Renewals: make([]*leasepb.RenewRequest, len(reqs))}
 	invalid := make([]error, len(reqs))
 	for i, req := range reqs {
 		p.Renewals[i], invalid[i] = wire.RenewToProto(req)
@@ -205,9 +205,7 @@ func (c *Client) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]l
 				}
 			}
 		},
-	}, func(p *leasepb.BatchRenewResponse) ([]lease.Outcome, error) {
-		return wire.RenewalsFromProto(p, reqs)
-	}, reqs...)
+	}, len(reqs), reqs...)
 	if err != nil {
 		return nil, err
 	}
@@ -228,9 +226,7 @@ func (c *Client) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) 
 	return mutateBatch(ctx, c, &rpc[*leasepb.BatchReleaseResponse]{
 		operation: wire.BatchOperation{Name: "release", Leases: len(reqs)},
 		do:        method(service.BatchRelease, p),
-	}, func(p *leasepb.BatchReleaseResponse) ([]lease.Outcome, error) {
-		return wire.OutcomesFromProto(p, len(reqs))
-	})
+	}, len(reqs))
 }
 
 // Get implements [lease.Store].

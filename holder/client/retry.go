@@ -128,14 +128,17 @@ func mutate[R interface {
 	return result, nil
 }
 
-// mutateBatch sends a batch of mutations and returns their outcomes. For renewals, it sets
+// mutateBatch sends a batch of n mutations and returns their outcomes. For renewals, it sets
 // [lease.Result.SentAt] from each request's clock.
-func mutateBatch[R leaderHinter](ctx context.Context, c *Client, r *rpc[R], decode func(R) ([]lease.Outcome, error), renewals ...lease.RenewRequest) ([]lease.Outcome, error) {
+func mutateBatch[R interface {
+	leaderHinter
+	GetResults() []*leasepb.MutationResult
+}](ctx context.Context, c *Client, r *rpc[R], n int, renewals ...lease.RenewRequest) ([]lease.Outcome, error) {
 	resp, sent, err := callTimed(ctx, c, r, func() []time.Duration { return readings(renewals) })
 	if err != nil {
 		return nil, err
 	}
-	outcomes, err := decode(resp)
+	outcomes, err := wire.OutcomesFromProto(resp, n)
 	for i := range outcomes {
 		if o := &outcomes[i]; o.Err != nil {
 			o.Err = lease.KeepUnknown(r.unknown, o.Err)

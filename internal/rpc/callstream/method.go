@@ -20,6 +20,10 @@ func methodOf(name string, request any) (leasepb.Method, proto.Message, bool) {
 		return leasepb.Method_METHOD_ACQUIRE, m, ok && r.GetWaitMs() == 0
 	case leasepb.LeaseService_Renew_FullMethodName:
 		return leasepb.Method_METHOD_RENEW, m, true
+	case leasepb.LeaseService_OpenSession_FullMethodName:
+		return leasepb.Method_METHOD_OPEN_SESSION, m, true
+	case leasepb.LeaseService_RenewSession_FullMethodName:
+		return leasepb.Method_METHOD_RENEW_SESSION, m, true
 	case leasepb.LeaseService_Release_FullMethodName:
 		return leasepb.Method_METHOD_RELEASE, m, true
 	case leasepb.LeaseService_Forget_FullMethodName:

@@ -39,6 +39,7 @@ const (
 	retryName      = "retry_after_ms"
 	keyName        = "key"
 	ownerName      = "owner"
+	sessionName    = "session"
 	clusterName    = "cluster_id"
 	indexName      = "index"
 	actionName     = "action"
@@ -69,6 +70,7 @@ func FailureToProto(err error) *leasepb.Failure {
 	var (
 		held      *lease.HeldError
 		lost      *lease.LostError
+		session   *lease.SessionLostError
 		invalid   *lease.InvalidError
 		exhausted *lease.ExhaustedError
 		waits     *lease.NotWaitingError
@@ -92,6 +94,9 @@ func FailureToProto(err error) *leasepb.Failure {
 	case errors.As(err, &lost):
 		f.Reason = string(lease.CodeLost)
 		f.Rejection = rejection{record: lost.Record, remaining: lost.Remaining}.toProto()
+	case errors.As(err, &session):
+		f.Reason = string(lease.CodeSessionLost)
+		f.Metadata = map[string]string{sessionName: strconv.FormatUint(uint64(session.Session), 10)}
 	case errors.As(err, &invalid):
 		f.Reason = string(lease.CodeInvalid)
 		f.Metadata = map[string]string{fieldName: printable(invalid.Field), problemName: printable(invalid.Problem), limitName: printable(invalid.Limit)}
@@ -163,6 +168,10 @@ func FailureFromProto(f *leasepb.Failure, effect Effect) error {
 	case lease.CodeLost:
 		if r, err := rejectionFromProto(f.GetRejection()); err == nil {
 			return &lease.LostError{Record: r.record, Remaining: r.remaining}
+		}
+	case lease.CodeSessionLost:
+		if id, err := strconv.ParseUint(f.GetMetadata()[sessionName], 10, 64); err == nil {
+			return &lease.SessionLostError{Session: lease.SessionID(id)}
 		}
 	case lease.CodeInvalid:
 		m := f.GetMetadata()

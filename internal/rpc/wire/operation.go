@@ -20,3 +20,15 @@ type BatchOperation struct {
 }
 
 func (o BatchOperation) String() string { return fmt.Sprintf("%s %d leases", o.Name, o.Leases) }
+
+// SessionOperation names a call for sessions, which has no key.
+type SessionOperation string
+
+// The calls for sessions.
+const (
+	OpenSession  SessionOperation = "open session"
+	RenewSession SessionOperation = "renew session"
+	ListSessions SessionOperation = "list sessions"
+)
+
+func (o SessionOperation) String() string { return string(o) }

@@ -48,7 +48,7 @@ func HistoryPageToProto(page lease.HistoryPage) *leasepb.HistoryResponse {
 	for _, e := range page.Entries {
 		p.Entries = append(p.Entries, &leasepb.HistoryEntry{
 			Index: e.Index, Op: e.Op.String(), Key: []byte(e.Key), Owner: []byte(e.Owner), Epoch: e.Epoch,
-			AtMs: e.At.Millis(), WallTimeMs: e.Wall.UnixMilli(), By: []byte(e.By),
+			AtMs: e.At.Millis(), WallTimeMs: e.Wall.UnixMilli(), By: []byte(e.By), Session: uint64(e.Session),
 		})
 	}
 	return p
@@ -65,7 +65,7 @@ func HistoryPageFromProto(p *leasepb.HistoryResponse) (lease.HistoryPage, error)
 		}
 		page.Entries = append(page.Entries, lease.HistoryEntry{
 			Index: e.GetIndex(), Op: opFromProto(e.GetOp()), Key: string(e.GetKey()), Owner: string(e.GetOwner()), Epoch: e.GetEpoch(), By: string(e.GetBy()),
-			At: at, Wall: time.UnixMilli(e.GetWallTimeMs()).UTC(),
+			At: at, Wall: time.UnixMilli(e.GetWallTimeMs()).UTC(), Session: lease.SessionID(e.GetSession()),
 		})
 	}
 	return page, nil

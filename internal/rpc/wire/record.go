@@ -22,6 +22,7 @@ func RecordToProto(r lease.Record) *leasepb.Record {
 		ForgottenAtEpoch: r.ForgottenAtEpoch,
 		Attributes:       attributesToProto(r.Attributes),
 		Evicted:          r.Evicted,
+		Session:          uint64(r.Session),
 	}
 }
 
@@ -47,6 +48,7 @@ func RecordFromProto(p *leasepb.Record) (lease.Record, error) {
 		ForgottenAtEpoch: p.GetForgottenAtEpoch(),
 		Attributes:       attributes,
 		Evicted:          p.GetEvicted(),
+		Session:          lease.SessionID(p.GetSession()),
 	}, nil
 }
 

@@ -100,12 +100,12 @@ func RenewToProto(r lease.RenewRequest) (*leasepb.RenewRequest, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &leasepb.RenewRequest{Key: []byte(r.Key), Owner: []byte(r.Owner), Epoch: r.Epoch, TtlMs: ttl}, nil
+	return &leasepb.RenewRequest{Key: []byte(r.Key), Owner: []byte(r.Owner), Epoch: r.Epoch, TtlMs: ttl, Session: uint64(r.Session)}, nil
 }
 
 // RenewFromProto converts p, or returns an [*lease.InvalidError].
 func RenewFromProto(p *leasepb.RenewRequest) (lease.Mutation, error) {
-	m := lease.Mutation{Op: lease.OpRenew, Key: string(p.GetKey()), Owner: string(p.GetOwner()), Epoch: p.GetEpoch()}
+	m := lease.Mutation{Op: lease.OpRenew, Key: string(p.GetKey()), Owner: string(p.GetOwner()), Epoch: p.GetEpoch(), Session: lease.SessionID(p.GetSession())}
 	var err error
 	if m.TTL, err = lease.TTLFromMillis(p.GetTtlMs()); err != nil {
 		return lease.Mutation{}, err
@@ -115,7 +115,7 @@ func RenewFromProto(p *leasepb.RenewRequest) (lease.Mutation, error) {
 
 // ReleaseToProto converts r.
 func ReleaseToProto(r lease.ReleaseRequest) *leasepb.ReleaseRequest {
-	p := &leasepb.ReleaseRequest{Key: []byte(r.Key), Owner: []byte(r.Owner), Epoch: r.Epoch, KeepMs: r.Keep.Milliseconds()}
+	p := &leasepb.ReleaseRequest{Key: []byte(r.Key), Owner: []byte(r.Owner), Epoch: r.Epoch, KeepMs: r.Keep.Milliseconds(), Session: uint64(r.Session)}
 	if r.Keep%time.Millisecond > 0 {
 		p.KeepMs++
 	}
@@ -143,6 +143,7 @@ func releaseFromProto(p *leasepb.ReleaseRequest) lease.ReleaseRequest {
 	keepMs := min(max(p.GetKeepMs(), -1), lease.MaxTTL.Milliseconds()+1) // an overflow could make it valid
 	return lease.ReleaseRequest{
 		Key: string(p.GetKey()), Owner: string(p.GetOwner()), Epoch: p.GetEpoch(), To: string(p.GetTo()), Keep: time.Duration(keepMs) * time.Millisecond,
+		Session: lease.SessionID(p.GetSession()),
 	}
 }
 

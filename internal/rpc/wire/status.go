@@ -55,7 +55,7 @@ func grpcCode(err error, reason lease.Code) codes.Code {
 	switch reason {
 	case lease.CodeHeld, lease.CodeNotWaiting, lease.CodeMemberRejected, lease.CodeKeyInUse, lease.CodeRestoring, lease.CodeRestoreRejected, lease.CodeInitRejected, lease.CodeNotSupported, lease.CodeWrongCluster:
 		return codes.FailedPrecondition
-	case lease.CodeLost, lease.CodeWatchTooSlow:
+	case lease.CodeLost, lease.CodeSessionLost, lease.CodeWatchTooSlow:
 		return codes.Aborted
 	case lease.CodeCompacted:
 		return codes.OutOfRange

@@ -28,14 +28,14 @@ func attributesToWeb(list []*leasepb.Attribute) map[string]string {
 
 func leaseToWeb(r *leasepb.Record, remainingMS int64) *webpb.Lease {
 	return &webpb.Lease{
-		Key: string(r.GetKey()), Owner: string(r.GetOwner()), Epoch: r.GetEpoch(), LeaseUntilMs: float64(r.GetLeaseUntilMs()),
+		Key: string(r.GetKey()), Owner: string(r.GetOwner()), Epoch: r.GetEpoch(), LeaseUntilMs: float64(r.GetLeaseUntilMs()), Session: r.GetSession(),
 		RemainingMs: durationToWeb(remainingMS), ForgottenAtEpoch: r.GetForgottenAtEpoch(), Evicted: r.GetEvicted(), Attributes: attributesToWeb(r.GetAttributes()),
 	}
 }
 
 func recordToWeb(r *leasepb.Record) *webpb.Record {
 	return &webpb.Record{
-		Key: string(r.GetKey()), Owner: string(r.GetOwner()), Epoch: r.GetEpoch(), LeaseUntilMs: float64(r.GetLeaseUntilMs()),
+		Key: string(r.GetKey()), Owner: string(r.GetOwner()), Epoch: r.GetEpoch(), LeaseUntilMs: float64(r.GetLeaseUntilMs()), Session: r.GetSession(),
 		ForgottenAtEpoch: r.GetForgottenAtEpoch(), Evicted: r.GetEvicted(), Attributes: attributesToWeb(r.GetAttributes()),
 	}
 }
@@ -64,7 +64,7 @@ func resultToWeb(response keyResponse, err error) (*webpb.Result, error) {
 	l := leaseToWeb(a.GetRecord(), a.GetRemainingMs())
 	return &webpb.Result{
 		Key: l.Key, Owner: l.Owner, Epoch: l.Epoch, LeaseUntilMs: l.LeaseUntilMs, RemainingMs: l.RemainingMs,
-		ForgottenAtEpoch: l.ForgottenAtEpoch, Evicted: l.Evicted, Attributes: l.Attributes,
+		ForgottenAtEpoch: l.ForgottenAtEpoch, Evicted: l.Evicted, Attributes: l.Attributes, Session: l.Session,
 		NowMs: float64(a.GetNowMs()), Changed: a.GetChanged(), Leader: leaderToWeb(response.GetLeader()),
 	}, nil
 }

@@ -30,7 +30,7 @@ func (s *webService) Renew(ctx context.Context, r *webpb.RenewRequest) (*webpb.R
 }
 
 func renewal(r *webpb.RenewRequest) *leasepb.RenewRequest {
-	return &leasepb.RenewRequest{Key: []byte(r.GetKey()), Owner: []byte(r.GetOwner()), Epoch: r.GetEpoch(), TtlMs: int64(r.GetTtlMs())}
+	return &leasepb.RenewRequest{Key: []byte(r.GetKey()), Owner: []byte(r.GetOwner()), Epoch: r.GetEpoch(), TtlMs: int64(r.GetTtlMs()), Session: r.GetSession()}
 }
 
 func (s *webService) BatchRenew(ctx context.Context, r *webpb.BatchRenewRequest) (*webpb.BatchResponse, error) {
@@ -46,7 +46,7 @@ func (s *webService) Release(ctx context.Context, r *webpb.ReleaseRequest) (*web
 }
 
 func release(r *webpb.ReleaseRequest) *leasepb.ReleaseRequest {
-	return &leasepb.ReleaseRequest{Key: []byte(r.GetKey()), Owner: []byte(r.GetOwner()), Epoch: r.GetEpoch(), To: []byte(r.GetTo()), KeepMs: int64(r.GetKeepMs())}
+	return &leasepb.ReleaseRequest{Key: []byte(r.GetKey()), Owner: []byte(r.GetOwner()), Epoch: r.GetEpoch(), To: []byte(r.GetTo()), KeepMs: int64(r.GetKeepMs()), Session: r.GetSession()}
 }
 
 func (s *webService) BatchRelease(ctx context.Context, r *webpb.BatchReleaseRequest) (*webpb.BatchResponse, error) {
@@ -103,7 +103,7 @@ func (s *webService) History(ctx context.Context, r *webpb.HistoryRequest) (*web
 	for _, e := range page.GetEntries() {
 		response.Entries = append(response.Entries, &webpb.HistoryEntry{
 			Index: e.GetIndex(), Op: e.GetOp(), Key: string(e.GetKey()), Owner: string(e.GetOwner()), Epoch: e.GetEpoch(),
-			AtMs: float64(e.GetAtMs()), WallTime: wallTime(e.GetWallTimeMs()), By: string(e.GetBy()),
+			AtMs: float64(e.GetAtMs()), WallTime: wallTime(e.GetWallTimeMs()), By: string(e.GetBy()), Session: e.GetSession(),
 		})
 	}
 	return response, nil
