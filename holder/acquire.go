@@ -233,7 +233,8 @@ func (h *Holder) addHeld(l *Lease, p renewalAck) error {
 	h.counts.acquired.Add(1)
 	h.noteChange(l)
 	l.watchDeadlineLocked()
-	l.renewByLocked(p.sent + h.timing.maxInterval())
+	l.scheduleLocked()
+	h.renewBy(p.sent+h.timing.maxInterval(), l)
 	return nil
 }
 

@@ -54,9 +54,9 @@ type Stats struct {
 	// several. Releasing minus Released is the number of unconfirmed releases.
 	Acquired, Fenced, Resumed, Lost, Releasing, Released, Closed uint64
 	// Renewed counts successful renewals. Failed counts retryable renewal failures, and acquire
-	// attempts that no node served.
+	// attempts that no node served. A renewal of the session counts once, however many leases it extends.
 	Renewed, Failed uint64
-	// Requests counts calls to the store. One call can renew up to 1,000 leases.
+	// Requests counts calls to the store.
 	Requests uint64
 }
 
@@ -67,7 +67,7 @@ type counts struct {
 // Stats returns the current counters.
 func (h *Holder) Stats() Stats {
 	h.mu.Lock()
-	leases := len(h.leases)
+	leases := h.leases.size
 	h.mu.Unlock()
 	c := &h.counts
 	return Stats{

@@ -85,5 +85,7 @@ func (t timing) retryDelay(left time.Duration) time.Duration {
 	return max(min(left/8, maxRetryDelay), min(minRetryDelay, t.window()/32))
 }
 
-// bulkRetryDelay is the minimum delay after a failed bulk request.
-func (t timing) bulkRetryDelay() time.Duration { return min(t.interval()/8, maxRetryDelay) }
+// retryAt returns when to retry a renewal that has failed at now.
+func (t timing) retryAt(end, now time.Duration) time.Duration {
+	return now + t.retryDelay(t.left(end, now))
+}

@@ -6,13 +6,28 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/lease"
 )
 
 // The transitions between the states of a lease. Only awaitHeld blocks.
 
-func (l *Lease) deadlineLocked() time.Duration { return l.holder.timing.deadline(l.end) }
+// expiryLocked returns the earliest time at which the lease can expire. It never decreases.
+func (l *Lease) expiryLocked() time.Duration {
+	if l.attached {
+		return max(l.end, l.session.end())
+	}
+	return l.end
+}
+
+func (l *Lease) deadlineLocked() time.Duration { return l.holder.timing.deadline(l.expiryLocked()) }
+
+// progressLocked returns the state of the renewals on which the lease depends.
+func (l *Lease) progressLocked() progress {
+	if l.attached {
+		return l.session.progress()
+	}
+	return l.renewals
+}
 
 // checkLocked reads the clock, fences the lease if its deadline has passed, and returns why it
 // is not held, or nil.
@@ -22,27 +37,27 @@ func (l *Lease) checkLocked() *lease.FencedError { return l.checkAtLocked(l.hold
 // Its nil does not prove that the lease is still held.
 func (l *Lease) checkAtLocked(now time.Duration) *lease.FencedError {
 	if l.fence == nil && now >= l.deadlineLocked() {
-		cause := lease.CauseExpired
+		if l.attached {
+			l.session.fenced.Store(true)
+		}
+		cause, renewals := lease.CauseExpired, l.progressLocked()
 		switch {
-		case l.rejection != nil:
+		case renewals.rejection != nil:
 			cause = lease.CauseRejected
-		case l.started > l.succeeded || l.queued || l.requests.busy:
+		case renewals.unconfirmed() || l.queued || l.requests.busy:
 			cause = lease.CauseUnreachable
 		}
-		l.fenceLocked(lease.ReasonExpiredLocally, cause)
+		l.fenceLocked(lease.ReasonExpiredLocally, cause, renewals.rejection)
 	}
 	return l.fence
 }
 
 // fenceLocked records that the lease is not held, and cancels its context.
-func (l *Lease) fenceLocked(reason lease.FenceReason, cause lease.FenceCause) {
+func (l *Lease) fenceLocked(reason lease.FenceReason, cause lease.FenceCause, rejection error) {
 	if l.fence == nil && (reason == lease.ReasonExpiredLocally || reason == lease.ReasonLost) {
 		l.holder.recorder.observeFence(cause)
 	}
-	l.fence = &lease.FencedError{Reason: reason, Cause: cause, Key: l.key, Epoch: l.epoch}
-	if cause == lease.CauseRejected {
-		l.fence.Rejection = l.rejection
-	}
+	l.fence = &lease.FencedError{Reason: reason, Cause: cause, Key: l.key, Epoch: l.epoch, Rejection: rejection}
 	if l.cancel != nil {
 		l.cancel(l.fence)
 	}
@@ -80,7 +95,7 @@ func (l *Lease) awaitable() (*lease.FencedError, chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	fence := l.checkLocked()
-	if fence == nil || fence.Reason != lease.ReasonExpiredLocally || l.rejection != nil {
+	if fence == nil || fence.Reason != lease.ReasonExpiredLocally || l.progressLocked().rejection != nil {
 		return fence, nil
 	}
 	return fence, l.nextChangeLocked()
@@ -100,7 +115,14 @@ func (l *Lease) endLocked(reason lease.FenceReason, cause lease.FenceCause) bool
 	if fence := l.checkLocked(); fence != nil && fence.Reason != lease.ReasonExpiredLocally {
 		return false
 	}
-	l.fenceLocked(reason, cause)
+	// The store has detached a lost lease, and a closed holder lets its session expire. Their work may
+	// still be running, so they must not be released.
+	if l.session != nil && reason == lease.ReasonReleased {
+		l.session.giveUp(l)
+	}
+	l.fenceLocked(reason, cause, nil)
+	l.detachLocked()
+	l.scheduleLocked()
 	l.trackLocked() // first, so that Shutdown always finds it
 	l.holder.remove(l)
 	return true
@@ -110,6 +132,9 @@ func (l *Lease) endLocked(reason lease.FenceReason, cause lease.FenceCause) bool
 func (l *Lease) noteEndedLocked() {
 	if !l.ended {
 		l.ended = true
+		if l.session != nil {
+			l.session.noteReleased(l)
+		}
 		l.trackLocked()
 		l.changedLocked()
 		l.holder.noteChange(l)
@@ -118,40 +143,39 @@ func (l *Lease) noteEndedLocked() {
 
 // renewedLocked handles a successful renewal. It checks the deadline first, so that any gap in
 // ownership is reported.
-func (l *Lease) renewedLocked(number uint64, p renewalAck, returned time.Duration) {
-	l.checkAtLocked(returned)
-	l.succeeded = max(l.succeeded, number)
-	l.rejection = nil
-	l.end = max(l.end, p.end())
-	if l.fence != nil && l.fence.Reason == lease.ReasonExpiredLocally && l.holder.clock.Monotonic() < l.deadlineLocked() {
+func (l *Lease) renewedLocked(r renewal, call callTimes, result lease.Result) {
+	h, ack := l.holder, l.holder.ackOf(call, result)
+	l.checkAtLocked(call.returned)
+	l.end = max(l.end, ack.end())
+	l.attachLocked(r, result.Record.Session)
+	if l.renewals.succeed(r.number) && r.number > l.detachedAt {
+		h.renewBy(ack.sent+h.timing.maxInterval(), l)
+	}
+	l.resumeLocked()
+}
+
+// resumeLocked lifts the fence of a lease whose deadline is in the future again.
+func (l *Lease) resumeLocked() {
+	switch {
+	case l.fence == nil || l.fence.Reason != lease.ReasonExpiredLocally:
+	case l.holder.clock.Monotonic() < l.deadlineLocked():
 		l.fence = nil
 		l.watchDeadlineLocked()
 		l.changedLocked()
 		l.holder.counts.resumed.Add(1)
 		l.holder.noteChange(l)
-	}
-	if number == l.started {
-		l.renewByLocked(p.sent + l.holder.timing.maxInterval())
+	case l.attached:
+		l.session.fenced.Store(true)
 	}
 }
 
 // failedLocked handles a renewal that failed with err. The lease may still be valid.
 func (l *Lease) failedLocked(number uint64, err error) {
-	if number < l.succeeded {
-		return
+	if h := l.holder; l.renewals.fail(number, err) {
+		h.renewBy(h.timing.retryAt(l.end, h.clock.Monotonic()), l)
 	}
-	l.rejection = nil
-	if !retry.Unserved(err) && lease.CodeOf(err) != "" {
-		l.rejection = err
+	if l.renewals.rejection != nil {
 		l.changedLocked()
-	}
-	if number == l.started {
-		now, t := l.holder.clock.Monotonic(), l.holder.timing
-		delay := t.retryDelay(t.left(l.end, now))
-		if l.inBulk {
-			delay = max(delay, t.bulkRetryDelay())
-		}
-		l.renewByLocked(now + delay)
 	}
 }
 
@@ -176,8 +200,10 @@ func (l *Lease) lostLocked(rejection *lease.LostError) {
 	l.endLocked(lease.ReasonLost, cause)
 }
 
-// fenceRolledBack ends all leases. None is released: the cluster may have granted the same epoch again.
+// fenceRolledBack drops the session and ends all leases. None is released: the cluster may have granted
+// the same epoch again.
 func (h *Holder) fenceRolledBack() {
+	h.session.Store(nil)
 	h.mu.Lock()
 	leases := h.remainingLocked()
 	h.mu.Unlock()
@@ -197,7 +223,7 @@ func (h *Holder) fenceRolledBack() {
 func asLost(err error) (*lease.LostError, bool) { return errors.AsType[*lease.LostError](err) }
 
 // applyRenewal handles the outcome of a renewal, and returns its error.
-func (l *Lease) applyRenewal(number uint64, call callTimes, outcome lease.Outcome) error {
+func (l *Lease) applyRenewal(r renewal, call callTimes, outcome lease.Outcome) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	result, err := outcome.Result, outcome.Err
@@ -209,17 +235,14 @@ func (l *Lease) applyRenewal(number uint64, call callTimes, outcome lease.Outcom
 	case err == nil:
 		l.holder.counts.renewed.Add(1)
 		l.floor = max(l.floor, result.Record.ForgottenAtEpoch) // raised by an operator, or by a Forget whose response was lost
-		l.renewedLocked(number, l.holder.ackOf(call, result), call.returned)
+		l.renewedLocked(r, call, result)
 	case isLost:
 		l.lostLocked(lost)
 	default:
 		if l.holder.lifetime.Err() == nil { // Close cancels renewals, and none is retried
 			l.holder.counts.failed.Add(1)
 		}
-		l.failedLocked(number, err)
-	}
-	if number == l.started {
-		l.inBulk = false
+		l.failedLocked(r.number, err)
 	}
 	return err
 }

@@ -13,9 +13,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Holder acquires leases for this process, renews them in batches in the background, and fences
-// them at their deadlines. One holder is enough for any number of keys. It is safe for concurrent
-// use.
+// Holder acquires leases for this process, renews them in the background, and fences them at their
+// deadlines. One holder is enough for any number of keys: the first automatic renewal attaches a lease
+// to the holder's [lease.Session], and one request then renews them all. It is safe for concurrent use.
 //
 // A holder uses one goroutine, plus one for [Config.OnChange], one while log records are queued,
 // and one per request in flight. An idle lease needs none.
@@ -37,9 +37,13 @@ type Holder struct {
 	rejections   warnLimiter
 	waiting      waitQueues
 
+	session        atomic.Pointer[session] // nil if there is none
+	opening        sync.Mutex              // held while a session is being opened
+	openRejections warnLimiter
+
 	changes        *changeQueue
 	wake           chan struct{}   // signaled when the next scheduled event moves earlier
-	bulkRequests   chan struct{}   // semaphore for open bulk requests
+	batches        chan struct{}   // semaphore for open renewals of standalone leases
 	stop           chan struct{}   // closed by Close
 	open           context.Context // until Shutdown or Close: for acquires and work functions
 	cancelOpen     context.CancelFunc
@@ -50,7 +54,7 @@ type Holder struct {
 	wg             sync.WaitGroup // renewLoop, its requests, and cleanups
 
 	mu         sync.Mutex
-	leases     map[*Lease]struct{} // those that have not ended locally
+	leases     leaseSet // those that have not ended locally
 	unreleased unreleased
 	schedule   schedule
 	closing    bool // since Shutdown or Close
@@ -81,8 +85,8 @@ func New(store lease.Store, config Config) (*Holder, error) {
 	h := &Holder{
 		store: store, config: config, timing: timing{ttl: config.TTL, margin: config.Margin},
 		clock: config.Clock, log: logqueue.New(config.Logger), changes: startChangeQueue(config.OnChange),
-		wake: make(chan struct{}, 1), stop: make(chan struct{}), leases: map[*Lease]struct{}{},
-		bulkRequests: make(chan struct{}, maxBulkRequests), pacer: retry.NewPacer(),
+		wake: make(chan struct{}, 1), stop: make(chan struct{}), leases: leaseSet{byKey: map[string]*Lease{}},
+		batches: make(chan struct{}, maxBatches), pacer: retry.NewPacer(),
 		working: map[*Lease]struct{}{}, returned: make(chan struct{}), late: map[*Lease]error{},
 		cleanups: map[string]*cleanup{}, unreleased: unreleased{expiry: map[*Lease]time.Duration{}},
 	}
@@ -115,10 +119,7 @@ func (h *Holder) Close() {
 // close is Close without flushing the log. It waits for cleanups until ctx ends.
 func (h *Holder) close(ctx context.Context) {
 	h.mu.Lock()
-	var held []*Lease
-	for l := range h.leases {
-		held = append(held, l)
-	}
+	held := h.leases.all()
 	first := !h.closed
 	h.closing, h.closed = true, true
 	clear(h.unreleased.expiry)

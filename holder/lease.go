@@ -31,35 +31,42 @@ type Lease struct {
 
 	mu       sync.Mutex
 	requests sequencer
-	// end is the earliest time at which the lease can expire. It never decreases.
+	// end is the earliest time at which the lease can expire without its session. It never decreases.
 	end time.Duration
 	// keepUntil is when the minimum of [WithAtLeast] has certainly passed, or 0.
 	keepUntil time.Duration
 	// fence says why the lease is not held. It is nil while it is. Invariant: once its reason is
 	// not [lease.ReasonExpiredLocally], it does not change.
-	fence *lease.FencedError
+	fence    *lease.FencedError
+	floor    uint64
+	renewals progress
+	// session is the latest session that a renewal has named, or nil. Only renewals with a number above
+	// detachedAt can prove that the lease is attached to it.
+	session    *session
+	detachedAt uint64
+	attached   bool
 	// ended says that there is nothing to release: the store no longer has the lease, or must keep it.
 	// Invariant: fence is then set, permanently.
 	ended bool
-	// started and succeeded are the numbers of the latest renewal and the latest successful one.
-	// Renewals overlap, and end in any order.
-	started, succeeded uint64
-	// rejection is the error of the latest renewal, if the store rejected it without ending the lease.
-	rejection error
+	// releaseSent says that the calls that were queued before the release have returned.
+	releaseSent bool
 	// quiet demotes the lease's log records to debug level. counted is set while the change log
 	// counts it as fenced.
 	quiet, counted bool
-	floor          uint64
-	// queued says that an automatic renewal waits to be sent. inBulk says that the latest renewal is
-	// in an open bulk request.
-	queued, inBulk bool
+	// queued says that an automatic renewal waits to be sent.
+	queued bool
 	// renewal is the configured mode, except while [Holder.Run] waits for the lease to resume.
 	renewal Renewal
 	ctx     context.Context // created lazily by Context
 	cancel  context.CancelCauseFunc
 	changed chan struct{} // closed when fence changes; nil if nobody waits for that
 
-	deadlineTimer, extraTimer leaseTimer // of the holder's schedule, under its mutex
+	// These belong to the holder's set of leases and its schedule, under its mutex.
+	sameKey            *Lease
+	deadlineTimer      leaseTimer
+	due                time.Duration // of the next renewal, unless a round comes first
+	standalone, listed bool          // whether it belongs in schedule.standalone, and is there
+
 	// reported is set once a change of the lease is passed to OnChange, and unreported if none ever
 	// will be. The change queue's mutex guards both.
 	reported, unreported bool
@@ -202,8 +209,8 @@ func (l *Lease) Forget(ctx context.Context) error {
 //
 // It returns nil once the lease has ended at the store, even if it had already expired. If the
 // store is unreachable until ctx ends or the lease runs out, it returns [lease.ErrUnavailable] or
-// [lease.ErrOutcomeUnknown]. You can then retry, or let the lease expire; time without a leader
-// delays expiry.
+// [lease.ErrOutcomeUnknown]. You can then retry, or leave it: the key is free within two TTLs,
+// excluding time without a leader.
 //
 // ctx limits only the wait: if it ends, the holder completes the release in the background. If it
 // has already ended, as it often has in a deferred call, Release waits for up to a second.
@@ -236,6 +243,9 @@ func (l *Lease) release(ctx context.Context) error {
 		return err
 	}
 	defer l.finishRequest()
+	l.mu.Lock()
+	l.releaseSent = true
+	l.mu.Unlock()
 	if l.Ended() {
 		return nil
 	}

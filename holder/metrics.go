@@ -2,7 +2,6 @@ package holder
 
 import (
 	"maps"
-	"slices"
 	"sync"
 	"time"
 
@@ -19,7 +18,7 @@ type Metrics struct {
 	// that is lost while fenced does not count again.
 	Fences map[lease.FenceCause]uint64
 	// RenewalLatency has the duration of each renewal request, including retries and failures.
-	// A batch is one request.
+	// A batch, or a renewal of the session, is one request.
 	RenewalLatency Histogram
 }
 
@@ -43,13 +42,6 @@ func (h *Holder) Metrics() Metrics {
 	}
 	m.Fences, m.RenewalLatency = h.recorder.snapshot()
 	return m
-}
-
-// liveLeases returns the leases that have not ended.
-func (h *Holder) liveLeases() []*Lease {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return slices.Collect(maps.Keys(h.leases))
 }
 
 // recorder accumulates the cumulative part of [Metrics]. It is safe for concurrent use.

@@ -54,8 +54,12 @@ func (e *NotReleasedError) Unwrap() []error {
 func (l *Lease) notReleased(err error) NotReleased {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	remaining := max(0, l.end-l.holder.clock.Monotonic())
-	if l.started > l.succeeded || l.requests.busy {
+	end, unconfirmed := l.end, l.renewals.unconfirmed() || l.requests.busy
+	if s := l.session; s != nil {
+		end, unconfirmed = max(end, s.end()), unconfirmed || s.progress().unconfirmed()
+	}
+	remaining := max(0, end-l.holder.clock.Monotonic())
+	if unconfirmed {
 		remaining = l.holder.timing.ttl
 	}
 	return NotReleased{Key: l.key, Epoch: l.epoch, Remaining: remaining, Err: err}

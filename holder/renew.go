@@ -16,9 +16,9 @@ import (
 // sleeps, and the holder's clock does not.
 const maxSleep = time.Second
 
-// maxBulkRequests limits the open bulk requests of a holder, and so its share of a node's memory
-// for calls: about 8 MiB with short keys.
-const maxBulkRequests = 32
+// maxBatches limits the open requests that renew standalone leases, and so a holder's share of a
+// node's memory for calls: about 8 MiB with short keys.
+const maxBatches = 32
 
 // renewLoop fences leases at their deadlines, and starts the renewals that are due.
 func (h *Holder) renewLoop() {
@@ -32,20 +32,34 @@ func (h *Holder) renewLoop() {
 		case <-timer.C:
 		}
 		now := h.clock.Monotonic()
-		for l := h.takeDeadline(now); l != nil; l = h.takeDeadline(now) {
-			l.checkDeadline(now)
+		h.checkDeadlines(now)
+		due := h.takeDue(now)
+		if due.open {
+			h.wg.Go(h.openSession)
 		}
-		if due := h.takeDue(now); len(due) > 0 {
-			h.wg.Go(func() { h.renewAll(due) })
+		if due.session != nil {
+			h.wg.Go(due.session.renew)
+		}
+		if len(due.leases) > 0 {
+			h.wg.Go(func() { h.renewAll(due.leases) })
 		}
 		timer.Reset(min(maxSleep, max(0, h.arm()-h.clock.Monotonic())))
 	}
 }
 
-// checkDeadline fences the lease if its deadline has passed, and otherwise schedules the next check.
-func (l *Lease) checkDeadline(now time.Duration) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+func (h *Holder) checkDeadlines(now time.Duration) {
+	if s := h.session.Load(); s != nil {
+		s.checkDeadline(now)
+	}
+	for l := h.takeDeadline(now); l != nil; l = h.takeDeadline(now) {
+		l.mu.Lock()
+		l.checkDeadlineLocked(now)
+		l.mu.Unlock()
+	}
+}
+
+// checkDeadlineLocked fences the lease if its deadline has passed, and otherwise schedules the next check.
+func (l *Lease) checkDeadlineLocked(now time.Duration) {
 	if l.checkAtLocked(now) == nil {
 		l.watchDeadlineLocked()
 	}
@@ -53,22 +67,50 @@ func (l *Lease) checkDeadline(now time.Duration) {
 
 // renewal is a started renewal of a lease.
 type renewal struct {
-	lease  *Lease
-	number uint64
+	lease   *Lease
+	number  uint64
+	session lease.SessionID // to attach it to, or 0
 }
+
+// progress tracks the renewals of a lease or a session. They overlap, and end in any order.
+type progress struct {
+	// started and succeeded are the numbers of the latest renewal and the latest successful one.
+	started, succeeded uint64
+	// rejection is the error of the latest renewal, if the store rejected it without ending the lease.
+	rejection error
+}
+
+func (p *progress) start() uint64 {
+	p.started++
+	return p.started
+}
+
+// succeed records a success, and reports whether that renewal is the latest.
+func (p *progress) succeed(number uint64) bool {
+	p.succeeded, p.rejection = max(p.succeeded, number), nil
+	return number == p.started
+}
+
+// fail records a failure, and reports whether that renewal is the latest.
+func (p *progress) fail(number uint64, err error) bool {
+	if number > p.succeeded {
+		if p.rejection = err; isRetryable(err) {
+			p.rejection = nil
+		}
+	}
+	return number == p.started
+}
+
+func (p progress) unconfirmed() bool { return p.started > p.succeeded }
 
 // renewAll renews leases in as few requests as possible. It does not wait for their earlier
 // renewals: the store accepts them in any order.
 func (h *Holder) renewAll(leases []*Lease) {
 	queue := slices.DeleteFunc(leases, func(l *Lease) bool { return !l.queueRenewal() })
 	for batch := range slices.Chunk(queue, lease.MaxBatchRenew) {
-		if !retry.Bulk(len(batch)) {
-			h.wg.Go(func() { h.renewBatch(batch) })
-			continue
-		}
-		h.bulkRequests <- struct{}{} // Close cancels the open ones
+		h.batches <- struct{}{} // Close cancels the open ones
 		h.wg.Go(func() {
-			defer func() { <-h.bulkRequests }()
+			defer func() { <-h.batches }()
 			h.renewBatch(batch)
 		})
 	}
@@ -79,12 +121,11 @@ func (l *Lease) automaticLocked() bool {
 	return l.renewal != Manual && (l.fence == nil || l.fence.Reason == lease.ReasonExpiredLocally)
 }
 
-// queueRenewal reports whether the caller must renew the lease. Bulk renewals of a
-// fenced lease do not overlap, or all of them would reach the cluster at the end of an outage.
+// queueRenewal reports whether the caller must renew the lease.
 func (l *Lease) queueRenewal() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.queued || !l.automaticLocked() || l.fence != nil && l.inBulk {
+	if l.queued || !l.automaticLocked() {
 		return false
 	}
 	l.queued = true
@@ -96,24 +137,27 @@ func (h *Holder) startQueued(batch []*Lease) []renewal {
 	started, now := make([]renewal, 0, len(batch)), h.clock.Monotonic()
 	for _, l := range batch {
 		l.mu.Lock()
-		if l.queued = false; l.automaticLocked() {
-			started = append(started, l.startRenewalLocked(now, len(batch)))
+		if l.queued = false; l.automaticLocked() && !l.attached {
+			started = append(started, l.startRenewalLocked(now))
 		}
 		l.mu.Unlock()
 	}
 	return started
 }
 
-// startRenewalLocked numbers a renewal and schedules the next in case this one is slow. Bulk
-// requests wait for the next round instead, to avoid doubling the load on a busy leader.
-func (l *Lease) startRenewalLocked(now time.Duration, batchSize int) renewal {
-	l.started++
-	if l.inBulk = retry.Bulk(batchSize); l.inBulk {
-		l.renewByLocked(never)
-	} else {
-		l.renewByLocked(now + l.holder.timing.overlap())
+// startRenewalLocked numbers a renewal and schedules the next in case this one is slow. The renewal
+// names the holder's session unless that has probably expired.
+func (l *Lease) startRenewalLocked(now time.Duration) renewal {
+	h, r := l.holder, renewal{lease: l}
+	if s := h.session.Load(); s != nil && now < s.end() && l.automaticLocked() {
+		if l.session != s {
+			l.detachLocked()
+		}
+		l.session, r.session = s, s.id
 	}
-	return renewal{lease: l, number: l.started}
+	r.number = l.renewals.start()
+	h.renewBy(now+h.timing.overlap(), l)
+	return r
 }
 
 // setRenewal changes the renewal mode. Automatic renewals start immediately.
@@ -122,7 +166,8 @@ func (l *Lease) setRenewal(r Renewal) {
 	defer l.mu.Unlock()
 	if l.renewal != r {
 		l.renewal = r
-		l.renewByLocked(l.holder.clock.Monotonic())
+		l.scheduleLocked()
+		l.holder.renewBy(l.holder.clock.Monotonic(), l)
 	}
 }
 
@@ -138,13 +183,21 @@ func (h *Holder) renewBatch(queued []*Lease) {
 			failures = append(failures, err)
 		}
 	}
-	if len(failures) > 0 && h.lifetime.Err() == nil {
-		level := slog.LevelDebug // outages are logged separately
-		if !retry.Unserved(failures[0]) && h.rejections.allow(rejectionWarnInterval) {
-			level = slog.LevelWarn
-		}
-		h.log.Log(context.Background(), level, "renewals failed; retrying", "failed", len(failures), "total", len(batch), "error", failures[0])
+	if len(failures) > 0 {
+		h.logFailure(&h.rejections, "renewals failed; retrying", failures[0], "failed", len(failures), "total", len(batch))
 	}
+}
+
+// logFailure logs the failure of a background request, unless Close has canceled it.
+func (h *Holder) logFailure(warnings *warnLimiter, message string, err error, about ...any) {
+	if h.lifetime.Err() != nil {
+		return
+	}
+	level := slog.LevelDebug // outages are logged separately
+	if !retry.Unserved(err) && warnings.allow(rejectionWarnInterval) {
+		level = slog.LevelWarn
+	}
+	h.log.Log(context.Background(), level, message, append(about, "error", err)...)
 }
 
 // renew sends batch in one request, and returns an error or nil for each renewal.
@@ -153,7 +206,7 @@ func (h *Holder) renew(ctx context.Context, batch []renewal) []error {
 	defer cancel()
 	reqs := make([]lease.RenewRequest, len(batch))
 	for i, r := range batch {
-		reqs[i] = lease.RenewRequest{Key: r.lease.key, Owner: h.config.Owner, Epoch: r.lease.epoch, TTL: h.timing.ttl, Clock: h.clock}
+		reqs[i] = lease.RenewRequest{Key: r.lease.key, Owner: h.config.Owner, Epoch: r.lease.epoch, TTL: h.timing.ttl, Session: r.session, Clock: h.clock}
 	}
 	t := h.newAttemptObserver(nil)
 	reqs[0].OnAttempt = t.onAttempt
@@ -164,7 +217,7 @@ func (h *Holder) renew(ctx context.Context, batch []renewal) []error {
 	h.recorder.observeRenewal(call.returned - began)
 	errs := make([]error, len(batch))
 	for i, r := range batch {
-		errs[i] = r.lease.applyRenewal(r.number, call, outcomes[i])
+		errs[i] = r.lease.applyRenewal(r, call, outcomes[i])
 	}
 	return errs
 }
@@ -201,7 +254,7 @@ func (h *Holder) withRequestTimeout(ctx context.Context) (context.Context, conte
 // renewOne renews l. The caller has started the request.
 func (h *Holder) renewOne(ctx context.Context, l *Lease) error {
 	l.mu.Lock()
-	r := l.startRenewalLocked(h.clock.Monotonic(), 1)
+	r := l.startRenewalLocked(h.clock.Monotonic())
 	l.mu.Unlock()
 	return h.renew(ctx, []renewal{r})[0]
 }
@@ -219,11 +272,12 @@ func (h *Holder) forgetOne(ctx context.Context, l *Lease) error {
 	switch {
 	case err == nil:
 		l.floor = max(l.floor, result.Record.ForgottenAtEpoch)
-		return nil
+		l.detachLocked() // as the store has, so that the next round renews it
 	case isLost:
 		l.lostLocked(lost)
 	case errors.Is(err, lease.ErrOutcomeUnknown):
-		l.renewByLocked(h.clock.Monotonic()) // the renewal's result reveals the floor
+		l.detachLocked()
+		h.renewBy(h.clock.Monotonic(), l) // the renewal's result reveals the floor
 	}
 	return err
 }

@@ -247,5 +247,5 @@ func (l *Lease) untilHardDeadline() (time.Duration, <-chan struct{}) {
 	case l.ended:
 		return never, nil
 	}
-	return l.holder.timing.hardDeadline(l.end) - l.holder.clock.Monotonic(), l.nextChangeLocked()
+	return l.holder.timing.hardDeadline(l.expiryLocked()) - l.holder.clock.Monotonic(), l.nextChangeLocked()
 }

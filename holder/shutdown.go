@@ -117,7 +117,7 @@ func (h *Holder) stopAccepting() {
 func (h *Holder) endIdle() (returned <-chan struct{}) {
 	var idle []*Lease
 	h.mu.Lock()
-	for l := range h.leases {
+	for _, l := range h.leases.all() {
 		if _, working := h.working[l]; !working {
 			idle = append(idle, l)
 		}
@@ -156,7 +156,7 @@ func (h *Holder) noteReturnLocked() {
 
 // remainingLocked returns the leases that the store may still have.
 func (h *Holder) remainingLocked() []*Lease {
-	return slices.AppendSeq(slices.Collect(maps.Keys(h.leases)), maps.Keys(h.unreleased.expiry))
+	return slices.AppendSeq(h.leases.all(), maps.Keys(h.unreleased.expiry))
 }
 
 // endQuietly ends l, logging only at debug level. It returns false if l had already ended.
