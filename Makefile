@@ -252,7 +252,7 @@ spec: spec-timing ## check the specification in docs/spec; needs z3, spin and gc
 # Z3 prints two lines for each check: the expected result with a name, then the actual result.
 .PHONY: spec-timing
 spec-timing: ## prove with Z3 that a holder stops before the next grant
-	@out=$$(z3 -T:120 docs/spec/timing.smt2) || { echo "$$out"; exit 1; }; echo "$$out" | awk -F : ' \
+	@out=$$(z3 -T:120 docs/spec/timing.smt2 && z3 -T:120 docs/spec/session.smt2) || { echo "$$out"; exit 1; }; echo "$$out" | awk -F : ' \
 		NR % 2 { want = $$1; check = $$0; next } \
 		$$0 == want { print "ok   " check; next } \
 		{ print "FAIL " check ": got " $$0; failed = 1 } \

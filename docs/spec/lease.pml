@@ -157,7 +157,7 @@ init {
 #else
   /* Read at run time, so that the verifier is compiled once. */
   c_code {
-    now.config = atoi(getenv("CONFIG")); now.maxEpoch = atoi(getenv("MAX_EPOCH"));
+    now.config = atoi(getenv("CONFIG")); now.maxEpoch = atoi(getenv("BOUND"));
     now.disabled = atoi(getenv("DISABLED")); now.goal = atoi(getenv("GOAL"));
   };
 #endif
