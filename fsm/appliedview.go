@@ -1,10 +1,14 @@
 package fsm
 
 import (
+	"cmp"
 	"slices"
 	"sync"
 
+	"github.com/tidwall/btree"
+
 	"github.com/leasenode/leasenode/internal/state/query"
+	"github.com/leasenode/leasenode/lease"
 )
 
 // appliedView exposes applied entries that are not yet in the state file, and serves reads that
@@ -16,11 +20,16 @@ type appliedView struct {
 	history digestHistory // changed in place
 	// values are the changed records of the open write buffer, nil for removed ones.
 	values map[string][]byte
+	// rows are its changes to the sessions bucket.
+	rows *btree.BTreeG[row]
 }
 
-// publish makes records and m visible. It calls update, which changes the renewal buffer, under the
-// lock.
-func (v *appliedView) publish(m meta, changed []*bufferedRecord, update func()) {
+func newAppliedView(m meta) *appliedView {
+	return &appliedView{meta: m, values: map[string][]byte{}, rows: newRows()}
+}
+
+// publish makes records, rows and m visible.
+func (v *appliedView) publish(m meta, changed []*bufferedRecord, rows []row) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if m.index > v.meta.index {
@@ -30,15 +39,17 @@ func (v *appliedView) publish(m meta, changed []*bufferedRecord, update func()) 
 	for _, r := range changed {
 		v.values[r.key] = r.value
 	}
-	update()
+	for _, r := range rows {
+		v.rows.Set(r)
+	}
 }
 
-// committed drops the values, since the state file has them. It calls use, which may swap the
+// committed drops the changes, since the state file has them. It calls use, which may swap the
 // state file, under the lock.
 func (v *appliedView) committed(use func()) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.values = make(map[string][]byte, len(v.values))
+	v.values, v.rows = make(map[string][]byte, len(v.values)), newRows()
 	use()
 }
 
@@ -46,7 +57,7 @@ func (v *appliedView) committed(use func()) {
 func (v *appliedView) replace(m meta, use func()) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.meta, v.history, v.values = m, digestHistory{m.digest()}, map[string][]byte{}
+	v.meta, v.history, v.values, v.rows = m, digestHistory{m.digest()}, map[string][]byte{}, newRows()
 	use()
 }
 
@@ -63,46 +74,49 @@ func (v *appliedView) digests() []query.Digest {
 	return slices.Clone(v.history)
 }
 
-// lookUp calls found with the value of each key, or nil if the key has no record. All values come
-// from one consistent state, whose meta it returns. A value is valid only during the call.
-func (f *FSM) lookUp(keys []string, found func(i int, value []byte) error) (_ meta, err error) {
+// lookup is a consistent view of the sessions and of some records.
+type lookup struct {
+	sessionReader
+	meta meta
+	// values has the requested records that are in the write buffer.
+	values map[string][]byte
+}
+
+// lookUp calls view with all applied entries. Unlike [FSM.read] it does not flush the write buffer, so
+// view can read only the records of keys.
+func (f *FSM) lookUp(keys []string, view func(lookup) error) (err error) {
 	defer func() { f.stopIfCorrupt(err) }()
 	f.applied.mu.RLock()
 	s, err := f.use()
 	if err != nil {
 		f.applied.mu.RUnlock()
-		return meta{}, err
+		return err
 	}
 	defer f.endUse(s)
-	m, values, buffered := f.applied.meta, make([][]byte, len(keys)), make([]bool, len(keys))
-	partial, missing := make([]*stored, len(keys)), 0
-	for i, key := range keys {
-		partial[i] = s.renewals.get(key)
-		if values[i], buffered[i] = f.applied.values[key]; !buffered[i] {
-			missing++
+	l := lookup{sessionReader: sessionReader{buffered: f.applied.rows.Copy()}, meta: f.applied.meta, values: map[string][]byte{}}
+	for _, key := range keys {
+		if value, ok := f.applied.values[key]; ok {
+			l.values[key] = value
 		}
 	}
-	var tx *storeTx
-	if missing > 0 {
-		// Begin under the lock, so that the transaction sees every record that is not buffered.
-		tx, err = s.store.begin()
-	}
+	// Begin under the lock, so that the transaction sees everything that is not buffered.
+	l.file, err = s.store.begin()
 	f.applied.mu.RUnlock()
 	if err != nil {
-		return meta{}, err
+		return err
 	}
-	if tx != nil {
-		defer tx.close()
-	}
-	for i, key := range keys {
-		if !buffered[i] {
-			if values[i], err = tx.get(recordsBucket, key); err != nil {
-				return meta{}, err
-			}
+	defer l.file.close()
+	err = view(l)
+	return cmp.Or(l.file.err, err)
+}
+
+// record returns the record of a requested key.
+func (l *lookup) record(key string) (_ lease.Record, err error) {
+	value, ok := l.values[key]
+	if !ok {
+		if value, err = l.file.get(recordsBucket, key); err != nil {
+			return lease.Record{}, err
 		}
-		if err := found(i, overlayValue(values[i], partial[i])); err != nil {
-			return meta{}, err
-		}
 	}
-	return m, nil
+	return l.readable(key, value)
 }

@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"errors"
 	"fmt"
 	"time"
 
@@ -12,14 +11,20 @@ import (
 // This file implements the lease rules. They are a pure function of the previous state, the entry
 // and its log position: no clock, randomness, map order or logging, and no I/O except state reads.
 
-// records are the records that an entry is applied to.
+// records are the records and sessions that an entry is applied to.
 type records interface {
 	// record returns the stored record of key, or nil if it was never granted.
 	record(key string) (*stored, error)
-	// partial returns the partial record of key if there is one, which is enough for a renewal.
-	partial(key string) *stored
 	// countKeys returns the number of records whose key has prefix.
 	countKeys(prefix string) int
+	// session returns the session with that ID, or the zero session.
+	session(id lease.SessionID) (session, error)
+	// sessionEnd returns the expiry of a session that a record names, or 0 for ID 0.
+	sessionEnd(id lease.SessionID) (lease.Instant, error)
+	// dueSessions returns the unexpired sessions that expire when the clock advances to now.
+	dueSessions(now lease.Instant) []lease.SessionID
+	// countSessions returns the number of unexpired sessions of identity.
+	countSessions(identity string) int
 }
 
 // Opened is the response to an opening entry.
@@ -39,17 +44,22 @@ type effects struct {
 	wall uint64
 	// changes are the granted operations, in order.
 	changes []change
+	// sessions are the changed sessions after the entry. An expired one without leases is removed.
+	sessions []session
+	// expired are the sessions that have leases and expire with this entry.
+	expired []lease.SessionID
 	// response is returned to the proposer.
 	response any
 }
 
 // change is one granted operation. before is nil for a new key, and after is nil for a retired one.
-// For a renewal, after is partial and before may be.
+// Both include the time of their sessions.
 type change struct {
 	op            lease.Op
 	position      query.OpPosition
 	before, after *stored
 	retired       *operation // set only for a retire
+	inSession     bool       // after is attached to an unexpired session
 }
 
 func (c change) key() string {
@@ -92,42 +102,40 @@ func applyEntry(base records, m meta, e entry) (effects, error) {
 	}
 	m.now = max(m.now, e.stamp.Reading)
 	b := newBatchState(base, m, e)
+	err := b.expireSessions()
+	if err != nil {
+		return effects{}, err
+	}
 	if e.kind == kindRestore {
-		response, err := b.restore(e.restore)
-		return effects{meta: b.meta, wall: b.wall, changes: b.changes, response: response}, err
+		b.response, err = b.restore(e.restore)
+		return b.effects, err
 	}
 	outcomes := make([]lease.Outcome, len(e.mutations))
 	for i, mutation := range e.mutations {
-		var err error
 		if outcomes[i], err = b.mutate(mutation, uint32(i)); err != nil {
 			return effects{}, err
 		}
 	}
-	return effects{meta: b.meta, wall: b.wall, changes: b.changes, response: outcomes}, nil
+	b.response = outcomes
+	return b.effects, nil
 }
 
 // batchState is the state while a batch is applied: later mutations see the changes of earlier
 // ones.
 type batchState struct {
-	base    records
-	meta    meta
-	wall    uint64
-	latest  map[string]*stored // records changed by this batch, nil for removed ones; never iterated
-	renewed map[string]*stored // partial records that overlay latest and base; never iterated
-	changes []change
-	counts  prefixCounts
+	effects
+	base   records
+	counts prefixCounts
+	// The maps are never iterated.
+	latest    map[string]*stored      // records changed by this batch, nil for removed ones
+	sessionAt map[lease.SessionID]int // positions in sessions
+	opened    map[string]int          // by identity: the sessions that were opened, less those that expired
 }
 
 func newBatchState(base records, m meta, e entry) *batchState {
-	renewals := 0
-	for i := range e.mutations {
-		if e.mutations[i].Op == lease.OpRenew {
-			renewals++
-		}
-	}
 	return &batchState{
-		base: base, meta: m, wall: wallNanos(e.stamp.Wall), changes: make([]change, 0, len(e.mutations)),
-		latest: make(map[string]*stored, len(e.mutations)-renewals), renewed: make(map[string]*stored, renewals),
+		effects: effects{meta: m, wall: wallNanos(e.stamp.Wall), changes: make([]change, 0, len(e.mutations))},
+		base:    base, latest: make(map[string]*stored, len(e.mutations)), sessionAt: map[lease.SessionID]int{}, opened: map[string]int{},
 	}
 }
 
@@ -136,7 +144,13 @@ func (b *batchState) mutate(m lease.Mutation, ordinal uint32) (lease.Outcome, er
 	if err := m.Validate(); err != nil {
 		return lease.Outcome{Err: err}, nil
 	}
-	current, err := b.recordFor(m)
+	switch m.Op {
+	case lease.OpOpenSession:
+		return b.openSession(m)
+	case lease.OpRenewSession:
+		return b.renewSession(m)
+	}
+	current, err := b.record(m.Key)
 	if err != nil {
 		return lease.Outcome{}, err
 	}
@@ -152,13 +166,7 @@ func (b *batchState) mutate(m lease.Mutation, ordinal uint32) (lease.Outcome, er
 	case lease.OpAcquire:
 		return s.acquire()
 	case lease.OpRenew:
-		outcome, err := s.renew()
-		if lost, ok := errors.AsType[*lease.LostError](outcome.Err); ok && current.isPartial() {
-			if current, err = b.record(m.Key); err == nil {
-				lost.Record = current.record // with the attributes
-			}
-		}
-		return outcome, err
+		return s.renew()
 	case lease.OpRelease:
 		return s.release()
 	default:
@@ -166,7 +174,7 @@ func (b *batchState) mutate(m lease.Mutation, ordinal uint32) (lease.Outcome, er
 	}
 }
 
-// record returns the full record of key, or nil.
+// record returns the record of key, extended by its session, or nil.
 func (b *batchState) record(key string) (*stored, error) {
 	s, ok := b.latest[key]
 	if !ok {
@@ -175,21 +183,13 @@ func (b *batchState) record(key string) (*stored, error) {
 			return nil, err
 		}
 	}
-	return overlay(s, b.renewed[key])
-}
-
-// recordFor returns the record to which m applies. For a renewal it can be partial.
-func (b *batchState) recordFor(m lease.Mutation) (*stored, error) {
-	if m.Op == lease.OpRenew {
-		s := b.renewed[m.Key]
-		if _, changed := b.latest[m.Key]; s == nil && !changed {
-			s = b.base.partial(m.Key)
-		}
-		if s != nil {
-			return s, nil
-		}
+	if s == nil || s.record.Session == 0 {
+		return s, nil
 	}
-	return b.record(m.Key)
+	until, err := b.sessionEnd(s.record.Session)
+	extended := *s
+	extended.record.LeaseUntil = max(s.record.LeaseUntil, until)
+	return &extended, err
 }
 
 // step is the application of one valid mutation to the current record of its key.
@@ -220,7 +220,7 @@ func (s step) acquire() (lease.Outcome, error) {
 	remaining, restoring := s.batch.meta.restoring()
 	switch {
 	case m.TTL > s.batch.meta.settings.TTLLimit():
-		return s.ttlTooLong(), nil
+		return s.batch.ttlTooLong(m.TTL), nil
 	case !over:
 		return lease.Outcome{Err: &lease.HeldError{Record: s.record, Remaining: s.record.RemainingAt(now)}}, nil
 	case restoring:
@@ -246,14 +246,17 @@ func (s step) renew() (lease.Outcome, error) {
 	ttl := s.mutation.TTL // also caps the remaining time in the result
 	// A lease keeps its TTL when the limit is lowered. Capping it would fence the holder, whose
 	// renewal interval and safety margin can both exceed the new limit.
-	if ttl > s.batch.meta.settings.TTLLimit() && ttl > s.before.ttl() {
-		return s.ttlTooLong(), nil
+	if ttl > s.batch.meta.settings.TTLLimit() && ttl > s.before.ttl {
+		return s.batch.ttlTooLong(ttl), nil
 	}
 	end := s.batch.meta.now.Add(ttl)
 	longer := end > s.record.LeaseUntil
 	s.record.LeaseUntil = max(s.record.LeaseUntil, end)
+	if err := s.attach(); err != nil {
+		return lease.Outcome{}, err
+	}
 	outcome, err := s.changed(ttl)
-	outcome.Result.Changed = longer
+	outcome.Result.Changed, outcome.Result.Record.Attributes = longer, nil
 	return outcome, err
 }
 
@@ -294,11 +297,11 @@ func (s step) lost() lease.Outcome {
 	return lease.Outcome{Err: &lease.LostError{Record: s.record, Remaining: s.record.RemainingAt(s.batch.meta.now)}}
 }
 
-func (s step) ttlTooLong() lease.Outcome {
+func (b *batchState) ttlTooLong(ttl time.Duration) lease.Outcome {
 	return lease.Outcome{Err: &lease.InvalidError{
 		Field:   "ttl_ms",
-		Problem: fmt.Sprintf("is %d", s.mutation.TTL.Milliseconds()),
-		Limit:   fmt.Sprintf("at most %d in this cluster (leasenode settings)", s.batch.meta.settings.MaxTTL),
+		Problem: fmt.Sprintf("is %d", ttl.Milliseconds()),
+		Limit:   fmt.Sprintf("at most %d in this cluster (leasenode settings)", b.meta.settings.MaxTTL),
 	}}
 }
 
@@ -308,13 +311,21 @@ func (s step) unchanged(remaining time.Duration) lease.Outcome {
 }
 
 // changed adds the operation to the record's history, writes the record and returns the outcome.
+// Every change other than a renewal detaches the lease.
 func (s step) changed(remaining time.Duration) (lease.Outcome, error) {
 	o := s.batch.operation(s.mutation.Op, s.ordinal, s.record)
 	o.by, o.requestID = s.mutation.By, s.mutation.RequestID
 	var after *stored
 	if o.op == lease.OpRenew {
-		after = s.before.renewed(s.record, o.moment, s.batch.meta.settings)
+		r := renewal{moment: o.moment}
+		if s.record.Session == s.mutation.Session {
+			r.session = s.record.Session
+		}
+		after = s.before.renewed(s.record, r, s.batch.meta.settings)
 	} else {
+		if err := s.detach(); err != nil {
+			return lease.Outcome{}, err
+		}
 		after = s.before.extended(s.record, o, s.batch.meta.settings)
 	}
 	if err := s.batch.write(s.before, change{op: o.op, position: o.position, after: after}); err != nil {

@@ -2,12 +2,14 @@ package fsm
 
 import (
 	"bufio"
+	"cmp"
 	"compress/flate"
 	"compress/gzip"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 
 	"github.com/leasenode/leasenode/internal/state/query"
@@ -23,7 +25,7 @@ import (
 
 const (
 	backupMagic   = "LEASEBAK"
-	backupVersion = 2
+	backupVersion = 3
 	frameInfo     = 0
 )
 
@@ -76,11 +78,15 @@ type Backup struct {
 	Now lease.Instant
 	// Keys is the number of records, and Held the number of unexpired leases.
 	Keys, Held uint64
+	// Sessions is the number of unexpired sessions, and LastSession the highest ID so far. A restore
+	// keeps no session.
+	Sessions    uint64
+	LastSession lease.SessionID
 	// HighestEpoch is the highest epoch of any record, or 0. BaseEpoch is the epoch above which new
 	// keys started.
 	HighestEpoch, BaseEpoch uint64
 	// LongestTTL is the longest TTL that holders may still use: the longest ever granted, capped
-	// at the max-ttl-ms setting, or that of a held lease if it is longer.
+	// at the max-ttl-ms setting, or that of a held lease or unexpired session if it is longer.
 	LongestTTL time.Duration
 	// HoldOff is what remained of the hold-off, if the cluster was itself restored from a backup.
 	HoldOff  time.Duration
@@ -136,6 +142,8 @@ type backupLoader struct {
 	backup Backup
 	now    lease.Instant
 	each   func(lease.Record) error
+	// live and tombstones are ordered by ID. Sessions precede the records.
+	live, tombstones []sessionExpiry
 }
 
 func (l *backupLoader) read(r *frameReader) error {
@@ -159,6 +167,7 @@ func (l *backupLoader) read(r *frameReader) error {
 	b := &l.backup
 	b.Digest, b.Now, b.Keys, b.BaseEpoch, b.Settings = m.digest(), m.now, m.keys, m.base, m.settings
 	b.LongestTTL = max(b.LongestTTL, min(m.longestTTL, m.settings.TTLLimit()))
+	b.Sessions, b.LastSession = m.sessions, m.lastSession
 	b.HoldOff, _ = m.restoring()
 	b.Predecessors = m.restore.predecessors
 	return nil
@@ -175,23 +184,38 @@ func (l *backupLoader) meta(m meta) error {
 
 // put implements loader.
 func (l *backupLoader) put(kind byte, key, value []byte) error {
-	if kind != frameRecord {
+	switch {
+	case kind == frameRecord:
+		return l.record(string(key), string(value))
+	case kind != frameSession || key[0] == rowAttachment:
 		return nil
 	}
-	record := lease.Record{Key: string(key)}
-	if err := decodeReadable(&record, string(value)); err != nil {
+	s, err := decodeSession(row{string(key), value})
+	if s.expiredAt(l.now) {
+		l.tombstones = append(l.tombstones, sessionExpiry{s.ID, s.Until})
+	} else {
+		l.live = append(l.live, sessionExpiry{s.ID, s.Until})
+		l.backup.LongestTTL = max(l.backup.LongestTTL, s.TTL)
+	}
+	return err
+}
+
+func (l *backupLoader) record(key, value string) error {
+	s, err := decodeRecord(key, value)
+	if err != nil {
 		return err
 	}
-	b := &l.backup
+	record, b := s.record, &l.backup
+	for _, sessions := range [][]sessionExpiry{l.live, l.tombstones} {
+		if i, ok := slices.BinarySearchFunc(sessions, record.Session, func(e sessionExpiry, id lease.SessionID) int { return cmp.Compare(e.id, id) }); ok {
+			record.LeaseUntil = max(record.LeaseUntil, sessions[i].until)
+		}
+	}
 	b.HighestEpoch = max(b.HighestEpoch, record.Epoch)
 	if !record.ExpiredAt(l.now) {
 		b.Held++
 		// The whole TTL counts, not the time left: the lease can be renewed after the backup.
-		held, err := decodeRecord(record.Key, string(value))
-		if err != nil {
-			return err
-		}
-		b.LongestTTL = max(b.LongestTTL, held.ttl())
+		b.LongestTTL = max(b.LongestTTL, s.ttl)
 	}
 	return l.each(record)
 }

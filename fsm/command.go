@@ -19,17 +19,20 @@ import (
 //	batch     = reading term wall count mutation...                                 kind 2
 //	changes   = count ( number setting )...                  ascending by number    kind 3
 //	restore   = reading term wall step                       of a [RestoreStep]     kind 4
-//	mutation  = [ quota | keep ] op key
+//	mutation  = [ quota | [ session ] [ keep ] ] op key
 //	                   ( owner ( ttl request-id attributes | epoch ttl | epoch )
 //	                             acquire                     renew       release, forget
 //	                   | epoch mode by | mode by )
 //	                     evict           retire
+//	          | op owner identity ( ttl session-quota | id acknowledged )
+//	                                open_session        renew_session
+//	session   = 0x82 id identity                            before a renew or release only; id is not 0
 //	quota     = 0x80 prefix keys attribute-bytes            before an acquire only
 //	keep      = 0x81 ttl                                    before a release only; not 0
 //	attributes = count ( name value )...                    ascending by name
 //
 // version, kind, op and mode are a byte each; ttl is a zigzag varint of nanoseconds; key, owner,
-// request-id, name, value, prefix and by are bytes with their length before them; the rest are
+// identity, request-id, name, value, prefix and by are bytes with their length before them; the rest are
 // uvarints; reading and wall are nanoseconds. An opening has all settings of its entry version,
 // in the order of [Settings]; changes have their numbers, from 0.
 
@@ -44,7 +47,7 @@ const MinEntryVersion = setting.MinEntryVersion
 // higher than every version.
 func OperationVersion(op lease.Op) uint64 {
 	switch op {
-	case lease.OpAcquire, lease.OpRenew, lease.OpRelease, lease.OpForget, lease.OpEvict, lease.OpRetire:
+	case lease.OpAcquire, lease.OpRenew, lease.OpRelease, lease.OpForget, lease.OpEvict, lease.OpRetire, lease.OpOpenSession, lease.OpRenewSession:
 		return MinEntryVersion
 	default:
 		return math.MaxUint64
@@ -68,8 +71,9 @@ const (
 
 // Markers begin the optional parts of a mutation. No operation has these numbers.
 const (
-	quotaMarker = 0x80
-	keepMarker  = 0x81
+	quotaMarker   = 0x80
+	keepMarker    = 0x81
+	sessionMarker = 0x82
 )
 
 // maxInstant is low enough that adding the longest TTL never overflows. maxWall is in the year
@@ -184,16 +188,31 @@ func appendStamp(b []byte, s Stamp) []byte {
 // use. It panics if the operation is unknown: such an entry would stop every node. The limits
 // of m are checked when the entry is applied.
 func EncodeMutation(m lease.Mutation) []byte {
-	b := make([]byte, 0, 32+len(m.Key)+len(m.Owner)+len(m.RequestID))
+	b := make([]byte, 0, 32+len(m.Key)+len(m.Owner)+len(m.RequestID)+len(m.Identity))
 	if q := m.Quota; q != nil && m.Op == lease.OpAcquire {
 		b = appendText(append(b, quotaMarker), q.Prefix)
 		b = binary.AppendUvarint(b, q.Keys)
 		b = binary.AppendUvarint(b, q.AttributeBytes)
 	}
+	if m.Session != 0 && (m.Op == lease.OpRenew || m.Op == lease.OpRelease) {
+		b = appendText(binary.AppendUvarint(append(b, sessionMarker), uint64(m.Session)), m.Identity)
+	}
 	if m.Keep != 0 && m.Op == lease.OpRelease {
 		b = binary.AppendVarint(append(b, keepMarker), int64(m.Keep))
 	}
-	b = append(b, byte(m.Op))
+	return appendOperation(append(b, byte(m.Op)), m)
+}
+
+// appendOperation appends the fields that follow the op.
+func appendOperation(b []byte, m lease.Mutation) []byte {
+	switch m.Op {
+	case lease.OpOpenSession:
+		b = appendText(appendText(b, m.Owner), m.Identity)
+		return binary.AppendUvarint(binary.AppendVarint(b, int64(m.TTL)), m.SessionQuota)
+	case lease.OpRenewSession:
+		b = appendText(appendText(b, m.Owner), m.Identity)
+		return binary.AppendUvarint(binary.AppendUvarint(b, uint64(m.Session)), m.Acknowledged)
+	}
 	b = appendText(b, m.Key)
 	switch m.Op {
 	case lease.OpEvict:

@@ -134,8 +134,14 @@ func (r *reader) batch(e *entry, version uint64) error {
 	return nil
 }
 
-func (r *reader) mutation(m *lease.Mutation, version uint64) error {
-	m.Op = lease.Op(r.byte())
+// op reads the optional parts of a mutation, and its operation.
+func (r *reader) op(m *lease.Mutation) {
+	if m.Op = lease.Op(r.byte()); m.Op == sessionMarker {
+		m.Session, m.Identity = lease.SessionID(r.uvarint()), r.text()
+		if m.Op = lease.Op(r.byte()); m.Session == 0 || m.Op != lease.OpRenew && m.Op != lease.OpRelease && m.Op != keepMarker {
+			r.fail("session of 0, or on an operation other than renew and release")
+		}
+	}
 	switch m.Op {
 	case quotaMarker:
 		m.Quota = &lease.PrefixQuota{Prefix: r.text(), Keys: r.uvarint(), AttributeBytes: r.uvarint()}
@@ -148,8 +154,19 @@ func (r *reader) mutation(m *lease.Mutation, version uint64) error {
 			r.fail("keep of 0, or on an operation other than release")
 		}
 	}
-	if r.err == nil && OperationVersion(m.Op) > version {
+}
+
+func (r *reader) mutation(m *lease.Mutation, version uint64) error {
+	if r.op(m); r.err == nil && OperationVersion(m.Op) > version {
 		return &UnknownEntryError{Field: "operation", Number: uint64(m.Op)}
+	}
+	switch m.Op {
+	case lease.OpOpenSession:
+		m.Owner, m.Identity, m.TTL, m.SessionQuota = r.text(), r.text(), time.Duration(r.varint()), r.uvarint()
+		return nil
+	case lease.OpRenewSession:
+		m.Owner, m.Identity, m.Session, m.Acknowledged = r.text(), r.text(), lease.SessionID(r.uvarint()), r.uvarint()
+		return nil
 	}
 	m.Key = r.text()
 	if m.Op >= lease.OpEvict {

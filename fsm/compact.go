@@ -94,9 +94,9 @@ func (f *FSM) beginCompaction(size int64) (*compaction, error) {
 // rebuild fills the new file, and reports whether it has become the state file. It has not, without
 // an error, if the FSM has restored a snapshot or was closed meanwhile.
 func (f *FSM) rebuild(ctx context.Context, c *compaction) (swapped bool, err error) {
-	c.meta, err = f.load(c.file.store, func(into loader) (m meta, err error) {
+	c.meta, err = f.load(c.file, func(into loader) (m meta, err error) {
 		err = f.scan(func(tx *readTx) error {
-			m, tx.pace = tx.meta, func() {} // it has to outrun the backlog
+			m = tx.meta
 			return scanState(tx, into, func(byte, []byte) error { return context.Cause(ctx) })
 		})
 		return m, err
@@ -149,7 +149,7 @@ func (f *FSM) replay(c *compaction, entries []*raft.Log) error {
 	// The backlog began before the state was copied.
 	entries = entriesAfter(entries, c.meta.index)
 	for len(entries) > 0 {
-		b, err := f.newWriteBuffer(c.file, &appliedView{meta: c.meta, values: map[string][]byte{}})
+		b, err := f.newWriteBuffer(c.file, newAppliedView(c.meta))
 		if err != nil {
 			return err
 		}

@@ -5,16 +5,12 @@ import (
 	"encoding/binary"
 	"slices"
 
-	"github.com/cespare/xxhash/v2"
-
 	"github.com/leasenode/leasenode/internal/state/query"
-	"github.com/leasenode/leasenode/lease"
 )
 
-// The digest of the state contains an additive multiset hash of all records, in four words of 64
-// bits, each modulo 2^64. A record contributes the SHA-256 of its grant section, and to the first word
-// an XXH64 for the end of its lease and for each renewal. So a renewal updates the sum in constant
-// time, and the order of the records does not matter.
+// The digest of the state contains an additive multiset hash of all records and sessions: the sum of
+// their SHA-256 hashes, in four words of 64 bits, each modulo 2^64. So a change updates the sum in
+// constant time, and the order of the records does not matter.
 //
 // The construction is AdHash (Bellare and Micciancio, "A New Paradigm for Collision-Free
 // Hashing: Incrementality at Reduced Cost", EUROCRYPT 1997), applied to multisets as in
@@ -50,62 +46,24 @@ func (s *hashSum) subtract(m hashSum) {
 	}
 }
 
-// grantHash returns the SHA-256 of the key's length as a uvarint, the key, and the grant section of
-// value. It reuses the memory of buffer, which may be nil, and returns it for the next call.
-func grantHash(buffer []byte, key string, value []byte) (hashSum, []byte) {
-	buffer = append(appendText(buffer[:0], key), grantSection(value)...)
-	sum := sha256.Sum256(buffer)
-	var s hashSum
+// valueHash returns the SHA-256 of the key's length as a uvarint, the key, and the value. It is zero
+// if value is nil.
+func valueHash(key string, value []byte) (s hashSum) {
+	if value == nil {
+		return s
+	}
+	sum := sha256.Sum256(append(appendText(make([]byte, 0, 512), key), value...))
 	for i := range s {
 		s[i] = binary.BigEndian.Uint64(sum[8*i:])
 	}
-	return s, buffer
-}
-
-// addRecord adds all parts of r, whose encoding is value. It uses buffer as grantHash does.
-func (s *hashSum) addRecord(buffer []byte, r *stored, value []byte) []byte {
-	hash, buffer := grantHash(buffer, r.record.Key, value)
-	s.add(hash)
-	s.updateRenewals(change{after: r})
-	return buffer
-}
-
-// updateRenewals accounts for what c changes outside the grant section.
-func (s *hashSum) updateRenewals(c change) {
-	key := xxhash.Sum64String(c.key())
-	var removed, added []moment
-	if c.before != nil {
-		removed = c.before.renewals
-		s[0] -= moment{at: c.before.record.LeaseUntil}.hash(key)
-	}
-	if c.after != nil {
-		added = c.after.renewals
-		s[0] += moment{at: c.after.record.LeaseUntil}.hash(key)
-	}
-	if c.op == lease.OpRenew { // all others are in both
-		removed, added = removed[:len(removed)+1-len(added)], added[len(added)-1:]
-	}
-	for _, m := range removed {
-		s[0] -= m.hash(key)
-	}
-	for _, m := range added {
-		s[0] += m.hash(key)
-	}
-}
-
-func (m moment) hash(key uint64) uint64 {
-	var b [5 * 8]byte
-	for i, word := range [...]uint64{key, m.position.Index, uint64(m.position.Ordinal), uint64(m.at), m.wall} {
-		binary.LittleEndian.PutUint64(b[8*i:], word)
-	}
-	return xxhash.Sum64(b[:])
+	return s
 }
 
 // digest returns the digest of the state that m belongs to. It covers neither the term, which
-// is the log's, nor the index of operations, which follows from the records.
+// is the log's, nor the indexes of operations and attachments, which follow from the records.
 func (m meta) digest() query.Digest {
-	b := m.appendRecovery(append(make([]byte, 0, 256), "leasenode state 2\n"...))
-	words := []uint64{m.index, uint64(m.now), uint64(m.latestEnd), m.keys}
+	b := m.appendRecovery(append(make([]byte, 0, 256), "leasenode state 3\n"...))
+	words := []uint64{m.index, uint64(m.now), uint64(m.latestEnd), m.keys, m.sessions, uint64(m.lastSession)}
 	for _, f := range m.settings.Fields() {
 		if f.Since <= m.settings.EntryVersion {
 			words = append(words, *f.Value)

@@ -29,9 +29,12 @@
 // # Layout
 //
 // A stored record contains the lease, the request ID of its grant and the key's recent history.
-// Renewals do not rewrite it: they collect in a write-back cache (renewalbuffer.go) that readers
-// overlay on the state file. The history of all keys is an index in log order.
+// The history of all keys is an index in log order.
 //
-// Start at apply.go for client operations and admin.go for administrative ones. command.go,
-// record.go, snapshot.go and backup.go define the persistent formats.
+// An attached record names its session, and readers extend it to the session's expiry. So neither the
+// renewal nor the expiry of a session touches a record. An expired session remains as a tombstone
+// until no record names it.
+//
+// Start at apply.go and session_apply.go for client operations, and admin.go for administrative ones.
+// command.go, record.go, session.go, snapshot.go and backup.go define the persistent formats.
 package fsm

@@ -55,21 +55,16 @@ func ReencodeRecord(key, value string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return encodeValue(s, appendGrant(nil, s)), nil
+	return appendRecord(nil, s), nil
 }
 
 // StoredValue returns the value of key's record.
 func (f *FSM) StoredValue(key string) (value []byte, err error) {
 	err = f.read(func(tx *readTx) error {
-		value, err = tx.value(key)
+		value, err = tx.file.get(recordsBucket, key)
 		return err
 	})
 	return value, err
-}
-
-// BufferedRenewals returns the number of partial records and their size.
-func (f *FSM) BufferedRenewals() (leases, bytes int) {
-	return len(f.file.renewals.slots), f.file.renewals.bytes
 }
 
 // BreakStateFile makes all later writes to the state file fail.
@@ -107,13 +102,13 @@ func (f *FSM) Plant(record lease.Record, grantedAt uint64) error {
 	m := f.applied.latest()
 	s := &stored{record: record}
 	s.history = []operation{{op: lease.OpAcquire, moment: moment{position: query.OpPosition{Index: grantedAt}}, epoch: record.Epoch, owner: record.Owner}}
-	value := encodeValue(s, appendGrant(nil, s))
-	m.sum.addRecord(nil, s, value)
+	value := appendRecord(nil, s)
+	m.sum.add(valueHash(record.Key, value))
 	m.keys++
 	if err := f.Overwrite(Records, record.Key, value); err != nil {
 		return err
 	}
-	f.applied.publish(m, nil, func() {})
+	f.applied.publish(m, nil, nil)
 	return nil
 }
 
@@ -149,8 +144,6 @@ func (f *FSM) Overwrite(bucket int, key string, value []byte) error {
 	if err := f.change(f.flushLocked); err != nil {
 		return err
 	}
-	// Buffered renewals would hide a part of the value.
-	f.applied.publish(f.applied.latest(), nil, func() { f.file.renewals.remove(key) })
 	var batch storeBatch
 	batch[bucket] = []keyValue{{[]byte(key), value}}
 	return f.file.store.write(batch, randomFill)
@@ -163,7 +156,7 @@ func AlterRecord(key string, value []byte, alter func(*lease.Record)) ([]byte, e
 		return nil, err
 	}
 	alter(&s.record)
-	return encodeValue(s, appendGrant(nil, s)), nil
+	return appendRecord(nil, s), nil
 }
 
 // Extent is a range of bytes in the state file.

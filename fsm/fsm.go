@@ -71,9 +71,7 @@ type FSM struct {
 	fileMu sync.RWMutex
 	file   *stateFile
 
-	applied appliedView
-	// renewed counts the applied renewals.
-	renewed atomic.Uint64
+	applied *appliedView
 
 	// prepareMu guards prepared, the scratch space of PrepareEntry.
 	prepareMu sync.Mutex
@@ -112,7 +110,7 @@ func Open(config Config) (*FSM, error) {
 	if f.file, err = f.createFile(); err != nil {
 		return nil, err
 	}
-	f.applied.values = map[string][]byte{}
+	f.applied = newAppliedView(meta{})
 	f.eventLog = eventlog.Open(eventLogState{f}, config.EventLog)
 	return f, nil
 }
@@ -183,8 +181,7 @@ func (f *FSM) Apply(log *raft.Log) any { return f.ApplyBatch([]*raft.Log{log})[0
 // entries are applied normally. If the state file fails, every entry in the call gets the error.
 // After [FSM.Close] the response is [ErrClosed].
 //
-// Changes go to the write buffer, which is flushed when full and before a scan. Renewals go to the
-// renewal buffer instead.
+// Changes go to the write buffer, which is flushed when full and before a scan.
 func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 	var responses []any
 	err := f.change(func() (err error) {
@@ -255,7 +252,6 @@ func (f *FSM) applyBatch(logs []*raft.Log) ([]any, error) {
 			break
 		}
 		responses, events = append(responses, response), append(events, applied)
-		f.renewed.Add(countRenewals(applied.Changes))
 	}
 	f.eventLog.Add(events)
 	if b.failed {
@@ -270,15 +266,6 @@ func (f *FSM) applyBatch(logs []*raft.Log) ([]any, error) {
 		}
 	}
 	return responses, stop
-}
-
-func countRenewals(changes []eventlog.RecordChange) (n uint64) {
-	for _, c := range changes {
-		if c.Op == lease.OpRenew {
-			n++
-		}
-	}
-	return n
 }
 
 // entriesAfter returns entries without the leading ones up to index.
@@ -300,7 +287,7 @@ func (f *FSM) openBuffer() (*writeBuffer, error) {
 		return nil, err
 	}
 	defer f.endUse(s)
-	f.buffer, err = f.newWriteBuffer(s, &f.applied)
+	f.buffer, err = f.newWriteBuffer(s, f.applied)
 	return f.buffer, err
 }
 
@@ -331,8 +318,8 @@ func (f *FSM) endUse(s *stateFile) {
 	}
 }
 
-// Clock returns the cluster clock and the latest lease_until ever set, as of the last applied
-// entry. It is cheap.
+// Clock returns the cluster clock and the latest expiry of any lease or session, as of the last
+// applied entry. It is cheap.
 func (f *FSM) Clock() (now, latestEnd lease.Instant) {
 	m := f.applied.latest()
 	return m.now, m.latestEnd

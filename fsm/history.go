@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"slices"
-	"time"
 
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
@@ -19,7 +18,7 @@ func (s *stored) extended(record lease.Record, o operation, settings Settings) *
 	if o.op != lease.OpAcquire {
 		return next
 	}
-	next.requestID = o.requestID
+	next.requestID, next.ttl = o.requestID, record.LeaseUntil.Sub(o.at)
 	for countGrants(next.history) > settings.HistoryGrants {
 		next.history = next.history[slices.IndexFunc(next.history[1:], operation.grants)+1:]
 	}
@@ -29,24 +28,16 @@ func (s *stored) extended(record lease.Record, o operation, settings Settings) *
 	return next
 }
 
-// renewed returns the partial record after a renewal of s, in amortized constant time. Beyond
-// HistoryRenewals it drops the oldest renewal. The result can share the array of s, which is safe
-// because no version of a record has two successors.
-func (s *stored) renewed(record lease.Record, at moment, settings Settings) *stored {
-	if !s.isPartial() {
-		// The strings would keep a whole value or log entry alive.
-		text := record.Key + record.Owner
-		record.Key, record.Owner, record.Attributes = text[:len(record.Key)], text[len(record.Key):], nil
-	}
-	kept := s.renewals[max(0, len(s.renewals)+1-int(settings.HistoryRenewals)):]
-	if len(kept) == cap(kept) {
-		kept = append(make([]moment, 0, renewalsCapacity(len(kept)+1)), kept...)
-	}
-	return &stored{record: record, renewals: append(kept, at)}
+// renewed returns record with the history of s and r. Beyond HistoryRenewals it drops the oldest
+// renewals. The result can share the array of s, which is safe because no version of a record has two
+// successors.
+func (s *stored) renewed(record lease.Record, r renewal, settings Settings) *stored {
+	next := *s
+	next.record, next.ttl = record, record.LeaseUntil.Sub(r.at)
+	next.renewals = append(next.renewals, r)
+	next.renewals = next.renewals[max(0, len(next.renewals)-int(settings.HistoryRenewals)):]
+	return &next
 }
-
-// renewalsCapacity returns the size of the array for n renewals.
-func renewalsCapacity(n int) int { return n + n/4 }
 
 // operations yields the history merged with the renewals, in log order.
 func (s *stored) operations(yield func(operation) bool) {
@@ -56,7 +47,7 @@ func (s *stored) operations(yield func(operation) bool) {
 			return
 		}
 		for len(renewals) > 0 && (i == len(s.history)-1 || renewals[0].position.Before(s.history[i+1].position)) {
-			if !yield(operation{op: lease.OpRenew, moment: renewals[0], epoch: o.epoch, owner: o.owner}) {
+			if !yield(operation{op: lease.OpRenew, moment: renewals[0].moment, session: renewals[0].session, epoch: o.epoch, owner: o.owner}) {
 				return
 			}
 			renewals = renewals[1:]
@@ -83,8 +74,7 @@ func (s *stored) latest() (last operation) {
 	return last
 }
 
-// underwent reports whether the latest lease was released or evicted, depending on op. That is never
-// so for a partial record, because no renewal follows either.
+// underwent reports whether the latest lease was released or evicted, depending on op.
 func (s *stored) underwent(op lease.Op) bool {
 	return slices.ContainsFunc(s.history, func(o operation) bool { return o.op == op && o.epoch == s.record.Epoch })
 }
@@ -99,21 +89,6 @@ func (s *stored) isKnownRequest(owner, requestID string) bool {
 	return false
 }
 
-// ttl returns the TTL of a held lease: the time that it had left after its latest acquire or
-// renewal, which the history always keeps.
-func (s *stored) ttl() time.Duration {
-	var extended lease.Instant
-	if n := len(s.renewals); n > 0 {
-		extended = s.renewals[n-1].at
-	}
-	for _, o := range s.history {
-		if o.grants() {
-			extended = max(extended, o.at)
-		}
-	}
-	return s.record.LeaseUntil.Sub(extended)
-}
-
 // at returns the operation at position, if the history still has it.
 func (s *stored) at(position query.OpPosition) (operation, bool) {
 	for o := range s.operations {
@@ -126,7 +101,7 @@ func (s *stored) at(position query.OpPosition) (operation, bool) {
 
 // entryOf returns o as a history entry of key.
 func (o operation) entryOf(key string) lease.HistoryEntry {
-	return lease.HistoryEntry{Index: o.position.Index, Op: o.op, Key: key, Owner: o.owner, Epoch: o.epoch, By: o.by, At: o.at, Wall: wallTime(o.wall)}
+	return lease.HistoryEntry{Index: o.position.Index, Op: o.op, Key: key, Owner: o.owner, Epoch: o.epoch, Session: o.session, By: o.by, At: o.at, Wall: wallTime(o.wall)}
 }
 
 // countGrants returns the number of epochs that history has.

@@ -11,12 +11,9 @@ import (
 // The simulation draws tiny ones to reach rare paths.
 type Limits struct {
 	// BufferRecords and BufferBytes are the sizes at which the write buffer is flushed. Higher
-	// values save little, and delay the next entry for longer. BufferRecords also limits its entries,
-	// and the index entries that it trims.
+	// values save little, and delay the next entry for longer. BufferRecords also limits the index entries
+	// that it adds and trims, and in proportion its sessions.
 	BufferRecords, BufferBytes int
-	// RenewalBytes limits the memory of the renewal buffer, about 600 bytes for each live lease.
-	// Renewals of leases that do not fit rewrite their records, at several times the cost.
-	RenewalBytes int
 	// MmapBytes is the initial address space of a state file. Growing it waits for all readers.
 	MmapBytes int
 	// LoadBytes is the size of the transactions that fill a new state file.
@@ -38,7 +35,7 @@ type Limits struct {
 // DefaultLimits returns the limits of a production node.
 func DefaultLimits() Limits {
 	return Limits{
-		BufferRecords: 1024, BufferBytes: 8 << 20, RenewalBytes: 256 << 20, MmapBytes: defaultMmapBytes(), LoadBytes: 4 << 20,
+		BufferRecords: 1024, BufferBytes: 8 << 20, MmapBytes: defaultMmapBytes(), LoadBytes: 4 << 20,
 		CompactBytes: 16 << 20, CompactRatio: 4, BacklogBytes: 64 << 20, SwapBytes: 64 << 10,
 		HistoryExamined: 4096, TrimEntries: 1000,
 	}

@@ -11,30 +11,34 @@ import (
 
 // The format of the meta value, in the state file and in snapshots:
 //
-//	meta    = version index term opened now latest-end keys settings references references sum
-//	          base longest-ttl restore
+//	meta    = version index term opened now latest-end keys sessions last-session settings
+//	          references references sum base longest-ttl restore
 //	restore = id last keys hold-off finished held-until [predecessors]
 //
 // version, opened and finished (0 or 1) are a byte, sum is four big-endian words, id, last and
 // predecessors are bytes with their length before them, and everything else is a uvarint. There are settings only
 // if opened is 1.
 
-const metaVersion = 2
+const metaVersion = 3
 
-// meta is the whole state except for the records and the indexes of operations.
+// meta is the whole state except for the records, the sessions and the indexes of operations.
 type meta struct {
 	index, term uint64 // of the last entry applied
 	// opened is set by the first opening entry. Until then the state has no clock or settings.
 	opened bool
 	// now is the cluster clock. Invariant: it never decreases.
 	now lease.Instant
-	// latestEnd is the latest lease_until ever set. Invariant: it never decreases.
+	// latestEnd is the latest expiry that a lease or session ever had. Invariant: it never decreases.
 	latestEnd lease.Instant
 	keys      uint64
 	settings  Settings
+	// sessions is the number of unexpired sessions.
+	sessions uint64
+	// lastSession is the highest session ID so far. Invariant: it never decreases.
+	lastSession lease.SessionID
 	// references are the numbers of operations in the two indexes.
 	references [2]uint64
-	// sum is the multiset hash of all records.
+	// sum is the multiset hash of all records and sessions.
 	sum hashSum
 	// base is the epoch above which new keys start. No retired key had a higher one. Invariant: it
 	// never decreases.
@@ -52,6 +56,8 @@ func appendMeta(b []byte, m meta) []byte {
 	b = binary.AppendUvarint(b, uint64(m.now))
 	b = binary.AppendUvarint(b, uint64(m.latestEnd))
 	b = binary.AppendUvarint(b, m.keys)
+	b = binary.AppendUvarint(b, m.sessions)
+	b = binary.AppendUvarint(b, uint64(m.lastSession))
 	if m.opened {
 		b = appendSettings(b, m.settings)
 	}
@@ -88,7 +94,7 @@ func decodeMeta(value string) (meta, *decodeError) {
 	m := meta{index: r.uvarint(), term: r.uvarint(), opened: r.bool()}
 	m.now = lease.Instant(r.atMost(maxInstant, "cluster clock"))
 	m.latestEnd = lease.Instant(r.atMost(math.MaxInt64, "latest expiry"))
-	m.keys = r.uvarint()
+	m.keys, m.sessions, m.lastSession = r.uvarint(), r.uvarint(), r.sessionID()
 	if m.opened {
 		m.settings = r.settings()
 	}

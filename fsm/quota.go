@@ -48,7 +48,7 @@ func (b *batchState) countKeys(prefix string) int {
 // countKeys implements [records]. It scans a prefix once for each state file.
 func (b *writeBuffer) countKeys(prefix string) int {
 	return b.counts.get(prefix, func() (n int) {
-		for key := range b.tx.from(recordsBucket, prefix) {
+		for key := range b.file.from(recordsBucket, prefix) {
 			if !bytes.HasPrefix(key, []byte(prefix)) {
 				break
 			}

@@ -5,23 +5,10 @@ import (
 	"iter"
 )
 
-// readTx is a consistent view of the state after one log entry. Records must be read through its
-// methods, since the state file lacks the buffered renewals.
+// readTx is a consistent view of the state after one log entry.
 type readTx struct {
-	file     *storeTx
-	renewals renewalView
-	meta     meta
-	// pace is called between the frames of a scan.
-	pace func()
-}
-
-// value returns the encoded record of key, or nil.
-func (tx *readTx) value(key string) ([]byte, error) {
-	value, err := tx.file.get(recordsBucket, key)
-	if err != nil {
-		return nil, err
-	}
-	return overlayValue(value, tx.renewals.get(key)), nil
+	sessionReader
+	meta meta
 }
 
 // records yields the keys from start on, in order, with their encoded records, which are valid for
@@ -29,7 +16,7 @@ func (tx *readTx) value(key string) ([]byte, error) {
 func (tx *readTx) records(start string) iter.Seq2[string, []byte] {
 	return func(yield func(string, []byte) bool) {
 		for k, value := range tx.file.from(recordsBucket, start) {
-			if key := string(k); !yield(key, overlayValue(value, tx.renewals.get(key))) {
+			if !yield(string(k), value) {
 				return
 			}
 		}
@@ -55,7 +42,7 @@ func (f *FSM) read(view func(tx *readTx) error) (err error) {
 		}
 		if s, failed = f.use(); failed == nil {
 			tx.file, failed = s.store.begin()
-			tx.renewals, tx.meta = s.renewals.view(), f.applied.latest()
+			tx.buffered, tx.meta = newRows(), f.applied.latest()
 		}
 		return nil
 	})

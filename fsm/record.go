@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"math"
+	"time"
 
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
@@ -11,17 +12,19 @@ import (
 
 // The permanent format of a record's value, stored under its key:
 //
-//	value      = lease-until grant-length grant count moment...        one moment for each renewal
-//	grant      = state epoch floor owner request-id attributes history
+//	value      = lease-until session state epoch floor owner request-id attributes ttl history renewals
 //	history    = grants operations operation...
 //	operation  = op moment [ by ] [ owner request-id ]                 all but renewals
+//	renewals   = count ( moment session )...
 //	moment     = index-delta ordinal at-delta wall-delta
 //
-// A renewal changes nothing in the grant section.
+// An attached lease ends at lease-until or with its session, whichever is later.
 //
 // state and op are a byte, wall-delta is a zigzag varint, the texts and attributes are as in log
 // entries, everything else is a uvarint. Deltas are relative to the previous moment of a list,
-// the first ones to 0. A grant is an acquire, or the restore from a backup with which a history can
+// those of the first operation to 0, and those of the first renewal to the first operation.
+//
+// A grant is an acquire, or the restore from a backup with which a history can
 // begin. Each grant has its owner and request ID, except for the last one, which is the record's
 // own. An evict has by. Epochs are not written: the last grant has the record's epoch, and each
 // earlier one has one less.
@@ -40,22 +43,34 @@ const (
 
 // stored is the stored record of a key that was granted at least once. It is immutable: a
 // change creates another.
-//
-// The result of a renewal is a partial record: it has no attributes, requestID or history. See
-// [renewalBuffer].
 type stored struct {
 	record lease.Record
 	// requestID is that of the current grant; empty for none.
 	requestID string
+	// ttl is the time that the lease had left after its latest acquire or renewal.
+	ttl time.Duration
 	// history has the retained operations of the key other than renewals, in log order. Invariants:
 	// it begins with a grant; the last grant is the current one; each grant has the next epoch;
 	// the operations after a grant have its epoch; a restore comes first.
 	history []operation
 	// renewals are the retained renewals, in log order. Invariant: all are later than history[0].
-	renewals []moment
+	renewals []renewal
 }
 
-func (s *stored) isPartial() bool { return s != nil && s.history == nil }
+// session returns the session of s, which may be nil.
+func (s *stored) session() lease.SessionID {
+	if s == nil {
+		return 0
+	}
+	return s.record.Session
+}
+
+// renewal is a renewal in the history of a key.
+type renewal struct {
+	moment
+	// session is the session to which it attached the lease, or 0.
+	session lease.SessionID
+}
 
 // moment records when an operation was applied.
 type moment struct {
@@ -77,38 +92,12 @@ type operation struct {
 	requestID string
 	// by is the actor of an evict or retire.
 	by string
+	// session is set only for a renewal.
+	session lease.SessionID
 }
 
 // grants reports whether o starts an epoch.
 func (o operation) grants() bool { return o.op == lease.OpAcquire || o.op == lease.OpRestore }
-
-// encodeValue returns the value with an encoded grant section, and the end and the renewals of s.
-func encodeValue(s *stored, grant []byte) []byte {
-	const typicalMomentBytes = 16
-	return appendValue(make([]byte, 0, len(grant)+(2+len(s.renewals))*typicalMomentBytes), s, grant)
-}
-
-func appendValue(b []byte, s *stored, grant []byte) []byte {
-	b = binary.AppendUvarint(b, uint64(s.record.LeaseUntil))
-	b = append(binary.AppendUvarint(b, uint64(len(grant))), grant...)
-	b = binary.AppendUvarint(b, uint64(len(s.renewals)))
-	var before moment
-	for _, m := range s.renewals {
-		b, before = appendMoment(b, before, m), m
-	}
-	return b
-}
-
-// grantSection returns that part of a value, or nil if the value is corrupt.
-func grantSection(value []byte) []byte {
-	r := &reader{in: string(value[:min(len(value), 2*binary.MaxVarintLen64)])}
-	r.uvarint()
-	n := r.uvarint()
-	if r.err != nil || n > uint64(len(value)-r.off) {
-		return nil
-	}
-	return value[r.off:][:n]
-}
 
 func appendMoment(b []byte, before, m moment) []byte {
 	b = binary.AppendUvarint(b, m.position.Index-before.position.Index)
@@ -117,19 +106,27 @@ func appendMoment(b []byte, before, m moment) []byte {
 	return binary.AppendVarint(b, int64(m.wall)-int64(before.wall))
 }
 
-// appendGrant appends the grant section of s.
-func appendGrant(b []byte, s *stored) []byte {
+func appendRecord(b []byte, s *stored) []byte {
 	state := byte(recordPlain)
 	if s.record.Evicted {
 		state = recordEvicted
 	}
+	b = binary.AppendUvarint(b, uint64(s.record.LeaseUntil))
+	b = binary.AppendUvarint(b, uint64(s.record.Session))
 	b = append(b, state)
 	b = binary.AppendUvarint(b, s.record.Epoch)
 	b = binary.AppendUvarint(b, s.record.ForgottenAtEpoch)
 	b = appendText(b, s.record.Owner)
 	b = appendText(b, s.requestID)
 	b = appendAttributes(b, s.record.Attributes)
-	return appendHistory(b, s.history)
+	b = binary.AppendUvarint(b, uint64(s.ttl))
+	b = appendHistory(b, s.history)
+	b = binary.AppendUvarint(b, uint64(len(s.renewals)))
+	before := s.history[0].moment
+	for _, r := range s.renewals {
+		b, before = binary.AppendUvarint(appendMoment(b, before, r.moment), uint64(r.session)), r.moment
+	}
+	return b
 }
 
 func appendHistory(b []byte, history []operation) []byte {
@@ -153,18 +150,17 @@ func appendHistory(b []byte, history []operation) []byte {
 	return b
 }
 
-// decodeRecord is the inverse of encodeValue. It returns a [*CorruptStateError] for anything
+// decodeRecord is the inverse of appendRecord. It returns a [*CorruptStateError] for anything
 // else. The result shares the memory of value.
 func decodeRecord(key, value string) (*stored, error) {
 	r := &reader{in: value}
 	s := &stored{record: lease.Record{Key: key}}
-	grantEnd := r.numbers(&s.record)
+	r.numbers(&s.record)
 	s.requestID = r.ownerAndAttributes(&s.record)
-	s.history = r.history(s)
-	if r.off != grantEnd {
-		r.fail("grant section length mismatch")
+	s.ttl = time.Duration(r.atMost(uint64(lease.MaxTTL), "TTL"))
+	if s.history = r.history(s); r.err == nil {
+		s.renewals = r.renewals(s.history[0].moment)
 	}
-	s.renewals = r.renewals()
 	if r.err == nil && !s.inOrder() {
 		r.fail("renewal out of order")
 	}
@@ -201,11 +197,10 @@ func decodeNumbers(key string, value []byte) (lease.Record, error) {
 	return record, nil
 }
 
-// numbers reads a value up to the owner, and returns the offset at which the grant section ends.
-func (r *reader) numbers(record *lease.Record) (grantEnd int) {
+// numbers reads a value up to the owner.
+func (r *reader) numbers(record *lease.Record) {
 	record.LeaseUntil = lease.Instant(r.atMost(math.MaxInt64, "lease expiry"))
-	grantEnd = int(r.atMost(maxFrameBytes, "grant section length"))
-	grantEnd += r.off
+	record.Session = r.sessionID()
 	state := r.byte()
 	if r.err == nil && state != recordPlain && state != recordEvicted {
 		r.fail(fmt.Sprintf("unknown record state %d", state))
@@ -216,7 +211,6 @@ func (r *reader) numbers(record *lease.Record) (grantEnd int) {
 	if record.Epoch == 0 {
 		r.fail("record has epoch 0")
 	}
-	return grantEnd
 }
 
 // ownerAndAttributes reads the part after numbers, and returns the request ID.
@@ -272,12 +266,15 @@ func (r *reader) operation(before operation) operation {
 	return o
 }
 
-func (r *reader) renewals() []moment {
-	renewals := make([]moment, r.count(minMomentBytes, "renewal count"))
-	var before moment
+func (r *reader) sessionID() lease.SessionID {
+	return lease.SessionID(r.atMost(lease.MaxEpoch, "session"))
+}
+
+func (r *reader) renewals(before moment) []renewal {
+	renewals := make([]renewal, r.count(minMomentBytes, "renewal count"))
 	for i := range renewals {
-		renewals[i] = r.moment(before)
-		before = renewals[i]
+		renewals[i] = renewal{moment: r.moment(before), session: r.sessionID()}
+		before = renewals[i].moment
 	}
 	return renewals
 }

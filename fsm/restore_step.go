@@ -53,7 +53,7 @@ type RestoreStep struct {
 // RestoreBegin describes the backup, and how it is restored.
 type RestoreBegin struct {
 	// BaseEpoch is the epoch above which all keys continue, including keys missing from the backup.
-	// It must exceed every epoch ever granted and be at most [MaxBase].
+	// It must exceed every epoch and session ID ever granted and be at most [MaxBase].
 	BaseEpoch uint64
 	// LongestTTL, Keys and Settings are those of the backup.
 	LongestTTL time.Duration

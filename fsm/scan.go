@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/binary"
 	"fmt"
-	"time"
 )
 
 // CheckIntegrity reads the whole state file, and recomputes the digest and the counts from the stored
@@ -26,35 +25,11 @@ func (f *FSM) scan(view func(tx *readTx) error) error {
 	if err := f.failure(); err != nil {
 		return err
 	}
-	return f.read(func(tx *readTx) error {
-		tx.pace = f.newPacer()
-		return view(tx)
-	})
-}
-
-// newPacer returns a function that slows a scan down in proportion to the rate of renewals. All nodes
-// scan at about the same time, and renewals have deadlines. Other writes do not count, because they
-// grow the state file for as long as the scan lasts.
-func (f *FSM) newPacer() func() {
-	const (
-		slice = 5 * time.Millisecond
-		// The scan pauses for one slice per renewalsPerPause a second, and for at most maxPauses.
-		renewalsPerPause, maxPauses = 3000, 12
-	)
-	began, before := time.Now(), f.renewed.Load()
-	due := slice
-	return func() {
-		if elapsed := time.Since(began); elapsed >= due {
-			rate := float64(f.renewed.Load()-before) / elapsed.Seconds()
-			time.Sleep(slice * time.Duration(min(rate/renewalsPerPause, maxPauses)))
-			due = time.Since(began) + slice
-		}
-	}
+	return f.read(view)
 }
 
 // scanState turns the state of tx into the frames of a snapshot. Each frame passes the checks of a
 // snapshot's reader before into and emit receive it, so whatever is written can be read back.
-// It must be the last use of tx.
 func scanState(tx *readTx, into loader, emit func(kind byte, payload []byte) error) error {
 	c := &checker{into: into, corrupt: func(format string, args ...any) error {
 		return &CorruptStateError{Where: "state file", Problem: fmt.Sprintf(format, args...)}
@@ -66,22 +41,18 @@ func scanState(tx *readTx, into loader, emit func(kind byte, payload []byte) err
 		if err := c.take(kind, payload); err != nil {
 			return err
 		}
-		tx.pace()
 		return emit(kind, payload)
 	}
 	if err := frame(frameMeta, appendMeta(nil, tx.meta)); err != nil {
 		return err
 	}
 	var counts, payload []byte
-	renewals := tx.renewals.pack()
-	for _, kind := range []byte{frameRecord, frameLifecycle, frameRenewals} {
+	for kind := byte(frameSession); kind < frameEnd; kind++ {
 		for key, value := range tx.file.from(bucketOf(kind), "") {
-			if kind == frameRecord {
-				payload = append(binary.AppendUvarint(payload[:0], uint64(len(key))), key...)
-				payload = renewals.appendValue(payload, key, value)
-			} else { // the keys have a fixed length
-				payload = append(append(payload[:0], key...), value...)
+			if payload = payload[:0]; kind <= frameRecord { // the other keys have a fixed length
+				payload = binary.AppendUvarint(payload, uint64(len(key)))
 			}
+			payload = append(append(payload, key...), value...)
 			if err := frame(kind, payload); err != nil {
 				return err
 			}

@@ -23,22 +23,24 @@ import (
 // everything before it. Nothing follows it. Frames are in the order of their kinds:
 //
 //	1 meta       the meta value; the first frame
-//	2 record     key, after its length, and the record's value; ascending by key
-//	3 lifecycle  log index as 8 bytes, and the references; ascending
-//	4 renewals   the same
-//	5 end        the numbers of frames of kinds 2, 3 and 4, as uvarints
+//	2 session    key, after its length, and value of a row of the sessions bucket; ascending by key
+//	3 record     key, after its length, and the record's value; ascending by key
+//	4 lifecycle  log index as 8 bytes, and the references; ascending
+//	5 renewals   the same
+//	6 end        the numbers of frames of kinds 2 to 5, as uvarints
 
 const (
 	snapshotMagic   = "LEASENOD"
-	snapshotVersion = 2
+	snapshotVersion = 3
 )
 
 const (
 	frameMeta      = 1
-	frameRecord    = 2
-	frameLifecycle = 3
-	frameRenewals  = 4
-	frameEnd       = 5
+	frameSession   = 2
+	frameRecord    = 3
+	frameLifecycle = 4
+	frameRenewals  = 5
+	frameEnd       = 6
 )
 
 // maxFrameBytes is the maximum size of a payload, about 38 MiB. The largest one is the index value
@@ -118,6 +120,8 @@ func (w *frameWriter) state(tx *readTx) error {
 // bucketOf returns the bucket that stores frames of the given kind.
 func bucketOf(kind byte) int {
 	switch kind {
+	case frameSession:
+		return sessionsBucket
 	case frameLifecycle:
 		return lifecycle
 	case frameRenewals:
@@ -147,7 +151,7 @@ func (w *frameWriter) write(b []byte) {
 }
 
 func (w *frameWriter) frame(kind byte, payload []byte) {
-	w.write(binary.AppendUvarint([]byte{kind}, uint64(len(payload))))
+	w.write(binary.AppendUvarint(append(w.out.AvailableBuffer(), kind), uint64(len(payload))))
 	w.write(payload)
 }
 

@@ -191,12 +191,12 @@ type checker struct {
 	into    loader
 	meta    meta
 
-	kind   byte   // of the previous frame
-	key    []byte // of the previous frame of the same kind
-	counts [frameEnd]uint64
-	refs   [2]uint64
-	sum    hashSum
-	buffer []byte
+	kind     byte   // of the previous frame
+	key      []byte // of the previous frame of the same kind
+	counts   [frameEnd]uint64
+	refs     [2]uint64
+	sum      hashSum
+	sessions sessionChecker
 }
 
 func (c *checker) take(kind byte, payload []byte) error {
@@ -214,6 +214,8 @@ func (c *checker) take(kind byte, payload []byte) error {
 			return c.into.meta(m)
 		}
 		return c.inFrame(f)
+	case frameSession:
+		return c.session(payload)
 	case frameRecord:
 		return c.record(payload)
 	case frameEnd:
@@ -244,6 +246,19 @@ func (c *checker) accept(key, value []byte) error {
 	return c.into.put(c.kind, key, value)
 }
 
+func (c *checker) session(payload []byte) error {
+	r := &reader{in: string(payload)}
+	key := r.text()
+	if r.err != nil {
+		return c.inFrame(r.err)
+	}
+	value := payload[r.off:]
+	if err := c.sessions.row(&c.meta, row{key, value}, &c.sum); err != nil {
+		return c.corrupt("preceding session: %v", err)
+	}
+	return c.accept(payload[r.off-len(key):r.off], value)
+}
+
 func (c *checker) record(payload []byte) error {
 	r := &reader{in: string(payload)}
 	key := r.text()
@@ -258,7 +273,8 @@ func (c *checker) record(payload []byte) error {
 		return c.corrupt("preceding record: %v", err)
 	}
 	value := payload[r.off:]
-	c.buffer = c.sum.addRecord(c.buffer, s, value)
+	c.sum.add(valueHash(key, value))
+	c.sessions.record(s.record)
 	return c.accept(payload[r.off-len(key):r.off], value)
 }
 
@@ -278,6 +294,8 @@ func (m meta) checkRecord(s *stored) error {
 		return &InvariantError{Key: s.record.Key, Problem: "lease expires after the latest recorded expiry"}
 	case latest.position.Index > m.index || latest.at > m.now:
 		return &InvariantError{Key: s.record.Key, Problem: "history is ahead of the applied index or the cluster clock"}
+	case s.record.Session != 0 && latest.op != lease.OpRenew:
+		return &InvariantError{Key: s.record.Key, Problem: fmt.Sprintf("lease is attached after %v", latest.op)}
 	case len(s.renewals) > MaxHistoryPerKey: // the settings may have been higher
 		return &InvariantError{Key: s.record.Key, Problem: "history exceeds the length limit"}
 	}
@@ -302,7 +320,7 @@ func (c *checker) references(payload []byte) error {
 
 func (c *checker) end(payload []byte) error {
 	r := &reader{in: string(payload)}
-	for _, kind := range []byte{frameRecord, frameLifecycle, frameRenewals} {
+	for kind := frameSession; kind < frameEnd; kind++ {
 		if n := r.uvarint(); n != c.counts[kind] {
 			r.fail(fmt.Sprintf("expected %d frames of kind %d, found %d", n, kind, c.counts[kind]))
 		}
@@ -312,6 +330,9 @@ func (c *checker) end(payload []byte) error {
 	}
 	if c.counts[frameRecord] != c.meta.keys || c.refs != c.meta.references || c.sum != c.meta.sum {
 		return c.corrupt("the records and operations do not match the stored digest and counts")
+	}
+	if err := c.sessions.end(&c.meta); err != nil {
+		return c.corrupt("%v", err)
 	}
 	return nil
 }

@@ -33,7 +33,7 @@ func (f *FSM) restore(source io.Reader) error {
 	if err != nil {
 		return fmt.Errorf("restoring a snapshot: %w", err)
 	}
-	m, err := f.load(next.store, func(into loader) (meta, error) { return readSnapshot(source, into) })
+	m, err := f.load(next, func(into loader) (meta, error) { return readSnapshot(source, into) })
 	if err == nil && m.settings.EntryVersion > f.latest {
 		err = &UnknownEntryError{Field: "version", Number: m.settings.EntryVersion, Latest: f.latest}
 		f.onFailure(err) // a retry cannot succeed
@@ -58,9 +58,9 @@ func (f *FSM) restore(source io.Reader) error {
 	return nil
 }
 
-// load fills an empty store with what read passes to its loader.
-func (f *FSM) load(s *store, read func(loader) (meta, error)) (meta, error) {
-	b := &builder{store: s, limit: f.limits.LoadBytes}
+// load fills an empty file with what read passes to its loader.
+func (f *FSM) load(s *stateFile, read func(loader) (meta, error)) (meta, error) {
+	b := &builder{file: s, limit: f.limits.LoadBytes}
 	m, err := read(b)
 	if err != nil {
 		return meta{}, err
@@ -70,14 +70,14 @@ func (f *FSM) load(s *store, read func(loader) (meta, error)) (meta, error) {
 
 // builder fills a state file in key order, in transactions of limited size, which bounds its memory.
 type builder struct {
-	store *store
+	file  *stateFile
 	limit int // bytes per transaction
 	batch storeBatch
 	bytes int // in batch
 }
 
 func (b *builder) commit() error {
-	if err := b.store.write(b.batch, loadFill); err != nil {
+	if err := b.file.store.write(b.batch, loadFill); err != nil {
 		return fmt.Errorf("writing the new state file: %w", err)
 	}
 	b.batch, b.bytes = storeBatch{}, 0
@@ -89,6 +89,13 @@ func (b *builder) meta(meta) error { return nil }
 
 // put implements loader.
 func (b *builder) put(kind byte, key, value []byte) error {
+	if kind == frameSession && key[0] == rowLive {
+		s, err := decodeSession(row{string(key), value})
+		if err != nil {
+			return err
+		}
+		b.file.sessions.add(s)
+	}
 	to := &b.batch[bucketOf(kind)]
 	*to = append(*to, keyValue{slices.Clone(key), slices.Clone(value)})
 	if b.bytes += len(key) + len(value); b.bytes >= b.limit {

@@ -14,10 +14,12 @@ import (
 
 // The buckets of the state file. Two are indexes of operations, by big-endian log index: renewals, and
 // all others. They are separate, so that renewals do not evict grants. The third has the records, by key.
+// For the fourth, see session.go. There cannot be more: see [pageTracker.addRoot].
 const (
 	lifecycle = iota
 	renewals
 	recordsBucket
+	sessionsBucket
 	bucketCount
 )
 
@@ -30,10 +32,9 @@ type stateFile struct {
 	store *store
 	path  string
 	users atomic.Int64
-	// counts include the changes in the write buffer.
-	counts prefixCounts
-	// renewals is changed under both FSM.writeMu and appliedView.mu once the file is in use.
-	renewals renewalBuffer
+	// counts and sessions include the changes in the write buffer.
+	counts   prefixCounts
+	sessions *sessionIndex
 }
 
 // createStateFile creates the empty state file number n in dir, with one user.
@@ -43,7 +44,7 @@ func createStateFile(dir string, n int, limits Limits) (*stateFile, error) {
 	if err != nil {
 		return nil, fmt.Errorf("creating the state file %s: %w", path, err)
 	}
-	s := &stateFile{store: store, path: path, renewals: newRenewalBuffer()}
+	s := &stateFile{store: store, path: path, sessions: newSessionIndex()}
 	s.users.Store(1)
 	return s, nil
 }

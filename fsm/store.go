@@ -7,7 +7,6 @@ import (
 	"iter"
 	"os"
 	"runtime/debug"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -136,7 +135,7 @@ func (b storeBatch) commit(tx *bbolt.Tx, recordFill float64) (err error) {
 	for bucket, writes := range b {
 		to := tx.Bucket([]byte{byte(bucket)})
 		to.FillPercent = appendFill
-		if bucket == recordsBucket {
+		if bucket >= recordsBucket {
 			to.FillPercent = recordFill
 		}
 		for _, w := range writes {
@@ -183,8 +182,8 @@ type storeTx struct {
 	store *store
 	pin   *bbolt.Tx // keeps bbolt from reusing the pages
 	root  *pageRef
-	// lookups is the cursor of get, which reuses its memory.
-	lookups cursor
+	// lookups are the cursors of get, which reuses their memory and their last pages.
+	lookups [bucketCount]cursor
 	// err is the first [*CorruptStateError]. It ends all cursors early, so the owner of the
 	// transaction must check it before using a result.
 	err error
@@ -208,7 +207,9 @@ func (s *store) tryBegin() (*storeTx, error) {
 	}
 	latest := s.latest.Load()
 	tx := &storeTx{store: s, pin: pin, root: latest.root}
-	tx.lookups = cursor{tx: tx, reader: s.newReader()}
+	for bucket := range tx.lookups {
+		tx.lookups[bucket] = cursor{tx: tx, reader: s.newReader()}
+	}
 	if err := checkTxID(pin, latest.txID); err != nil {
 		tx.close()
 		return nil, err
@@ -221,15 +222,15 @@ func (tx *storeTx) close() {
 	_ = tx.pin.Rollback() // fails only if already closed
 }
 
-// get returns a copy of the value of key, or nil.
+// get returns the value of key, or nil. It is valid until the next call for that bucket.
 func (tx *storeTx) get(bucket int, key string) ([]byte, error) {
-	c := &tx.lookups
+	c := &tx.lookups[bucket]
 	c.path = c.path[:0]
 	if !c.descend(tx.root.children[bucket], []byte(key)) {
 		return nil, tx.err
 	}
 	_, value := c.next()
-	return slices.Clone(value), tx.err
+	return value, tx.err
 }
 
 // seek returns a cursor before the first key that is not below start.

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"math"
 
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
@@ -17,6 +16,8 @@ type Stats struct {
 	Now lease.Instant
 	// Keys is the number of records, and Held the number of leases unexpired at Now.
 	Keys, Held uint64
+	// Sessions is the number of unexpired sessions.
+	Sessions uint64
 	// HighestEpoch is the highest epoch of all keys, 0 if there are none.
 	HighestEpoch uint64
 	// BaseEpoch is the epoch above which new keys start.
@@ -34,7 +35,7 @@ func (f *FSM) Verify() (Stats, error) {
 	err := f.read(func(tx *readTx) error {
 		m := tx.meta
 		v := &verifier{tx: tx, meta: m}
-		v.stats = Stats{Digest: m.digest(), Now: m.now, BaseEpoch: m.base}
+		v.stats = Stats{Digest: m.digest(), Now: m.now, Sessions: m.sessions, BaseEpoch: m.base}
 		if err := v.verify(); err != nil {
 			return fmt.Errorf("verifying the state of log index %d: %w", m.index, err)
 		}
@@ -46,14 +47,19 @@ func (f *FSM) Verify() (Stats, error) {
 
 // verifier recomputes the incremental values of meta.
 type verifier struct {
-	tx     *readTx
-	meta   meta
-	stats  Stats
-	sum    hashSum
-	buffer []byte
+	tx       *readTx
+	meta     meta
+	stats    Stats
+	sum      hashSum
+	sessions sessionChecker
 }
 
 func (v *verifier) verify() error {
+	for r := range v.tx.rows("", 0) {
+		if err := v.sessions.row(&v.meta, r, &v.sum); err != nil {
+			return err
+		}
+	}
 	for key, value := range v.tx.records("") {
 		if err := v.record(key, value); err != nil {
 			return err
@@ -70,7 +76,7 @@ func (v *verifier) verify() error {
 	case v.sum != v.meta.sum:
 		return &InvariantError{Problem: "the records do not match the digest"}
 	}
-	return nil
+	return v.sessions.end(&v.meta)
 }
 
 func (v *verifier) record(key string, value []byte) error {
@@ -87,12 +93,16 @@ func (v *verifier) record(key string, value []byte) error {
 	if problem := s.contradiction(); problem != "" {
 		return &InvariantError{Key: s.record.Key, Problem: problem}
 	}
+	if err := v.tx.extend(&s.record); err != nil {
+		return err
+	}
 	v.stats.Keys++
 	v.stats.HighestEpoch = max(v.stats.HighestEpoch, s.record.Epoch)
 	if !s.record.ExpiredAt(v.meta.now) {
 		v.stats.Held++
 	}
-	v.buffer = v.sum.addRecord(v.buffer, s, value)
+	v.sum.add(valueHash(key, value))
+	v.sessions.record(s.record)
 	return nil
 }
 
@@ -100,15 +110,9 @@ func (v *verifier) record(key string, value []byte) error {
 // does not repeat the checks of decodeRecord.
 func (s *stored) contradiction() string {
 	r, latest := s.record, s.latest()
-	var extended lease.Instant // when the last grant or renewal set the end of the lease
-	for o := range s.operations {
-		switch o.op {
-		case lease.OpAcquire, lease.OpRenew, lease.OpRestore:
-			extended = o.at
-		case lease.OpForget:
-			if r.ForgottenAtEpoch < o.epoch {
-				return fmt.Sprintf("forgotten floor is %d, but epoch %d was forgotten", r.ForgottenAtEpoch, o.epoch)
-			}
+	for _, o := range s.history {
+		if o.op == lease.OpForget && r.ForgottenAtEpoch < o.epoch {
+			return fmt.Sprintf("forgotten floor is %d, but epoch %d was forgotten", r.ForgottenAtEpoch, o.epoch)
 		}
 	}
 	ended := latest.op == lease.OpRelease && r.LeaseUntil <= latest.at || latest.op == lease.OpRestore
@@ -120,8 +124,8 @@ func (s *stored) contradiction() string {
 		return fmt.Sprintf("%v was at %d, but the lease expires at %d", latest.op, latest.at, r.LeaseUntil)
 	case !ended && r.LeaseUntil <= latest.at:
 		return fmt.Sprintf("lease expires at %d, before the %v granted at %d", r.LeaseUntil, latest.op, latest.at)
-	case int64(extended) <= math.MaxInt64-int64(lease.MaxTTL) && r.LeaseUntil > extended.Add(lease.MaxTTL):
-		return fmt.Sprintf("lease expires at %d, more than the maximum TTL after %d", r.LeaseUntil, extended)
+	case r.LeaseUntil.Sub(latest.at) > lease.MaxTTL:
+		return fmt.Sprintf("lease expires at %d, more than the maximum TTL after %d", r.LeaseUntil, latest.at)
 	}
 	return ""
 }

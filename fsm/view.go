@@ -12,13 +12,11 @@ import (
 // [*CorruptStateError].
 func (f *FSM) Get(key string) (query.View, error) {
 	view := query.View{Record: lease.Record{Key: key}}
-	m, err := f.lookUp([]string{key}, func(_ int, value []byte) error {
-		if value == nil {
-			return nil
-		}
-		return decodeReadable(&view.Record, string(value))
+	err := f.lookUp([]string{key}, func(l lookup) (err error) {
+		view.Now, view.Index = l.meta.now, l.meta.index
+		view.Record, err = l.record(key)
+		return err
 	})
-	view.Now, view.Index = m.now, m.index
 	return view, err
 }
 
@@ -38,7 +36,7 @@ func fillList(v *query.ListView, tx *readTx, q query.List) error {
 		if !strings.HasPrefix(key, q.Prefix) {
 			break
 		}
-		record, size, err := selected(key, value, q.Selection, v.Now)
+		record, size, err := tx.selected(key, value, q.Selection)
 		if err != nil {
 			return err
 		}
@@ -54,15 +52,15 @@ func fillList(v *query.ListView, tx *readTx, q query.List) error {
 }
 
 // selected decodes a record. The size is 0 if the selection excludes it.
-func selected(key string, value []byte, selection lease.Selection, now lease.Instant) (lease.Record, int, error) {
+func (tx *readTx) selected(key string, value []byte, selection lease.Selection) (lease.Record, int, error) {
 	if selection == lease.HeldOnly {
 		// Most keys may be free, so decode only the expiry first.
-		if record, err := decodeNumbers(key, value); err != nil || record.ExpiredAt(now) {
+		if record, err := tx.numbers(key, value); err != nil || record.ExpiredAt(tx.meta.now) {
 			return lease.Record{}, 0, err
 		}
 	}
-	record := lease.Record{Key: key}
-	if err := decodeReadable(&record, string(value)); err != nil {
+	record, err := tx.readable(key, value)
+	if err != nil {
 		return lease.Record{}, 0, err
 	}
 	size := len(record.Key) + len(record.Owner)
@@ -109,7 +107,7 @@ func (f *FSM) Idle(q query.Idle) (query.IdleView, error) {
 				return nil
 			}
 			view.Examined++
-			record, err := decodeNumbers(key, value)
+			record, err := tx.numbers(key, value)
 			if err != nil {
 				return err
 			}
@@ -130,7 +128,7 @@ var _ eventlog.State = eventLogState{}
 
 // Leases implements [eventlog.State]. It holds a read transaction, and no more than one
 // record at a time.
-func (s eventLogState) Leases(yield func(key string, end lease.Instant)) (index uint64, now lease.Instant, err error) {
+func (s eventLogState) Leases(yield func(eventlog.RecordChange)) (index uint64, now lease.Instant, err error) {
 	err = s.fsm.read(func(tx *readTx) error {
 		index, now = tx.meta.index, tx.meta.now
 		for key, value := range tx.records("") {
@@ -138,8 +136,12 @@ func (s eventLogState) Leases(yield func(key string, end lease.Instant)) (index 
 			if err != nil {
 				return err
 			}
-			if !record.ExpiredAt(now) {
-				yield(record.Key, record.LeaseUntil)
+			until, err := tx.sessionEnd(record.Session)
+			if err != nil {
+				return err
+			}
+			if until > now || !record.ExpiredAt(now) {
+				yield(eventlog.RecordChange{After: &record, InSession: until > now})
 			}
 		}
 		return nil
@@ -150,12 +152,17 @@ func (s eventLogState) Leases(yield func(key string, end lease.Instant)) (index 
 // Records implements [eventlog.State].
 func (s eventLogState) Records(keys []string) (records []lease.Record, index uint64, err error) {
 	records = make([]lease.Record, len(keys))
-	m, err := s.fsm.lookUp(keys, func(i int, value []byte) error {
-		records[i].Key = keys[i]
-		if value == nil {
-			return nil
+	err = s.fsm.lookUp(keys, func(l lookup) (err error) {
+		index = l.meta.index
+		for i := 0; i < len(keys) && err == nil; i++ {
+			records[i], err = l.record(keys[i])
 		}
-		return decodeReadable(&records[i], string(value))
+		return err
 	})
-	return records, m.index, err
+	return records, index, err
+}
+
+// Attached implements [eventlog.State].
+func (s eventLogState) Attached(session lease.SessionID, after string, limit int) ([]string, error) {
+	return s.fsm.attached(session, keyAfter(after), limit)
 }

@@ -34,7 +34,7 @@ type historyPage struct {
 }
 
 func find(tx *readTx, key string) (*stored, error) {
-	value, err := tx.value(key)
+	value, err := tx.file.get(recordsBucket, key)
 	if value == nil {
 		return nil, err
 	}

@@ -7,7 +7,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file enforces the record invariants, independently of the rules in apply.go.
+// This file enforces the invariants of records and sessions, independently of the rules.
 
 // operation returns an operation of this entry for a history.
 func (b *batchState) operation(op lease.Op, ordinal uint32, r lease.Record) operation {
@@ -22,6 +22,9 @@ func (b *batchState) write(before *stored, c change) error {
 	if err := b.meta.checkChange(c); err != nil {
 		return err
 	}
+	if err := b.writeAttachment(&c); err != nil {
+		return err
+	}
 	if before == nil {
 		b.meta.keys++
 	}
@@ -30,12 +33,7 @@ func (b *batchState) write(before *stored, c change) error {
 	} else {
 		b.meta.latestEnd = max(b.meta.latestEnd, c.after.record.LeaseUntil)
 	}
-	if c.after.isPartial() {
-		b.renewed[c.key()] = c.after
-	} else {
-		b.latest[c.key()] = c.after
-		delete(b.renewed, c.key())
-	}
+	b.latest[c.key()] = c.after
 	b.counts.update(c)
 	b.changes = append(b.changes, c)
 	return nil
@@ -83,4 +81,72 @@ func (m meta) checkRemoval(c change) error {
 		return &InvariantError{Key: c.before.record.Key, Problem: "record would be removed without a valid retire"}
 	}
 	return nil
+}
+
+// writeAttachment checks c against the sessions that it involves, counts their leases, and sets
+// c.inSession.
+func (b *batchState) writeAttachment(c *change) error {
+	from, to := c.before.session(), c.after.session()
+	if from != 0 && from != to {
+		s, err := b.session(from)
+		if err != nil {
+			return err
+		}
+		if s.Leases == 0 || !s.expiredAt(b.meta.now) && (c.after == nil || c.after.record.Epoch != c.before.record.Epoch) {
+			return s.broken("would lose key %q on %v", c.key(), c.op)
+		}
+		s.Leases--
+		b.putSession(s)
+	}
+	if to == 0 {
+		return nil
+	}
+	s, err := b.session(to)
+	if err != nil {
+		return err
+	}
+	c.inSession = !s.expiredAt(b.meta.now)
+	if c.op != lease.OpRenew || c.after.record.Evicted || c.after.record.Owner != s.Owner || from != to && !c.inSession {
+		return s.broken("would have key %q after %v", c.key(), c.op)
+	}
+	if from != to {
+		s.Leases++
+		b.putSession(s)
+	}
+	return nil
+}
+
+// writeSession is the only function with which the rules change a session. It rejects forbidden
+// changes with an [*InvariantError]. before is zero for a new session.
+func (b *batchState) writeSession(before, after session) error {
+	extended := before.Session
+	extended.Until = after.Until
+	switch {
+	case before.ID == 0 && (after.ID <= b.meta.lastSession || uint64(after.ID) <= b.meta.base):
+		return after.broken("would reuse an ID")
+	case before.ID == 0:
+		b.meta.lastSession = after.ID
+	case after.Session != extended || after.detachments < before.detachments:
+		return after.broken("would change more than its expiry, or lose detachments")
+	case after.Until < before.Until:
+		return after.broken("would expire earlier")
+	case after.Until > before.Until && before.Until <= b.meta.now:
+		return after.broken("would resume")
+	}
+	b.meta.latestEnd = max(b.meta.latestEnd, after.Until)
+	b.putSession(after)
+	return nil
+}
+
+func (b *batchState) putSession(s session) {
+	if i, ok := b.sessionAt[s.ID]; ok {
+		b.sessions[i] = s
+		return
+	}
+	b.sessionAt[s.ID] = len(b.sessions)
+	b.sessions = append(b.sessions, s)
+}
+
+func (s session) broken(format string, args ...any) error {
+	return &InvariantError{Problem: fmt.Sprintf("session %d ", s.ID) + fmt.Sprintf(format, args...)}
 }

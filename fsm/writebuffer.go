@@ -17,12 +17,13 @@ import (
 // transaction, because a transaction costs far more than a record. Each record is written once, in
 // key order. Invariant: it contains only whole log entries.
 type writeBuffer struct {
+	// sessionReader has the state file, which lacks the changes of this buffer, and the rows of view.
+	sessionReader
+	*sessionIndex
 	// latest is the highest supported version of entries.
-	latest uint64
-	limits Limits
-	store  *store
-	// tx reads the state file, which lacks the changes of this buffer.
-	tx      *storeTx
+	latest  uint64
+	limits  Limits
+	store   *store
 	indexes [2]indexBuffer
 	counts  *prefixCounts
 	loaded  map[string]*bufferedRecord
@@ -31,15 +32,13 @@ type writeBuffer struct {
 	bytes int
 	// removedBytes is the size of the records that were removed.
 	removedBytes int64
-	// entries is the number of applied entries, each of which can add to the indexes.
-	entries int
-	// changed are the records that were set since the last call of publish.
-	changed    []*bufferedRecord
-	meta       meta
-	scratch    []byte
-	references []reference      // scratch
-	mutations  []lease.Mutation // scratch
-	renewals   *renewalBuffer
+	// changed and changedRows were set since the last call of publish.
+	changedRows []row
+	changed     []*bufferedRecord
+	meta        meta
+	scratch     []byte
+	references  []reference      // scratch
+	mutations   []lease.Mutation // scratch
 	// view is where applied entries become visible.
 	view *appliedView
 	// failed is set after a partially applied entry or a failed commit. The buffer must not be
@@ -52,10 +51,8 @@ type bufferedRecord struct {
 	key     string
 	current *stored // nil if there is none
 	// value is the encoded record as meta's sum counts it; nil if it is not part of the sum.
-	// It is immutable. hash is that of its grant section, if hashed.
+	// It is immutable.
 	value   []byte
-	hash    hashSum
-	hashed  bool
 	inFile  bool // the state file has a record of key
 	dirty   bool // differs from the state file
 	changed bool // is in writeBuffer.changed
@@ -75,15 +72,21 @@ func (f *FSM) newWriteBuffer(s *stateFile, view *appliedView) (*writeBuffer, err
 		return nil, err
 	}
 	return &writeBuffer{
-		latest: f.latest, limits: f.limits, store: s.store, tx: tx, counts: &s.counts, renewals: &s.renewals, view: view,
+		latest: f.latest, limits: f.limits, store: s.store, counts: &s.counts, view: view,
+		sessionReader: sessionReader{file: tx, buffered: view.rows}, sessionIndex: s.sessions,
 		loaded: map[string]*bufferedRecord{}, meta: view.latest(),
 	}, nil
 }
 
+// rowsPerRecord is about how many rows of the sessions bucket cost as much to flush as one record. They
+// are small and adjacent.
+const rowsPerRecord = 8
+
 // full reports whether the buffer has to be flushed.
 func (b *writeBuffer) full() bool {
 	trimmed := len(b.indexes[lifecycle].removed) + len(b.indexes[renewals].removed)
-	return max(len(b.loaded), b.entries, trimmed) >= b.limits.BufferRecords || b.bytes >= b.limits.BufferBytes
+	added := len(b.indexes[lifecycle].added) + len(b.indexes[renewals].added)
+	return max(len(b.loaded), b.buffered.Len()/rowsPerRecord, added, trimmed) >= b.limits.BufferRecords || b.bytes >= b.limits.BufferBytes
 }
 
 // record implements [records].
@@ -92,15 +95,7 @@ func (b *writeBuffer) record(key string) (*stored, error) {
 	if err != nil {
 		return nil, err
 	}
-	return overlay(r.current, b.partial(key))
-}
-
-// partial implements [records].
-func (b *writeBuffer) partial(key string) *stored {
-	if slot, ok := b.renewals.find(key); ok {
-		return b.renewals.current.at(slot)
-	}
-	return nil
+	return r.current, nil
 }
 
 // set replaces a loaded record by s, or removes it if s is nil.
@@ -116,11 +111,11 @@ func (b *writeBuffer) load(key string) (*bufferedRecord, error) {
 	if r, ok := b.loaded[key]; ok {
 		return r, nil
 	}
-	value, err := b.tx.get(recordsBucket, key)
+	value, err := b.file.get(recordsBucket, key)
 	if err != nil {
 		return nil, err
 	}
-	r := &bufferedRecord{key: key, value: value, inFile: value != nil}
+	r := &bufferedRecord{key: key, value: slices.Clone(value), inFile: value != nil}
 	if r.value != nil {
 		if r.current, err = decodeRecord(key, string(r.value)); err != nil {
 			return nil, err
@@ -145,7 +140,7 @@ func (b *writeBuffer) nextMeta(index, term uint64) (meta, error) {
 // the buffer is unchanged, unless it has failed.
 func (b *writeBuffer) apply(log *raft.Log) (response any, events eventlog.AppliedEntry, err error) {
 	e, err := b.effectsOf(log)
-	if err = cmp.Or(b.tx.err, err); err != nil {
+	if err = cmp.Or(b.file.err, err); err != nil {
 		return nil, events, err
 	}
 	if events, err = b.applyEffects(e, len(log.Data)); err != nil {
@@ -171,18 +166,10 @@ func (b *writeBuffer) effectsOf(log *raft.Log) (effects, error) {
 // applyEffects adds the effects of an entry of size bytes. It fails only if the state file does.
 func (b *writeBuffer) applyEffects(e effects, size int) (eventlog.AppliedEntry, error) {
 	entry := eventEntry(e, size)
-	if err := b.evictRenewals(e.changes); err != nil {
-		return entry, err
-	}
 	b.meta = e.meta
 	b.bytes += size
-	b.entries++
 	for i, c := range e.changes {
-		b.meta.sum.updateRenewals(c)
 		entry.Changes[i] = c.event()
-		if c.op == lease.OpRenew {
-			continue
-		}
 		r, err := b.load(c.key())
 		if err != nil {
 			return entry, err
@@ -191,19 +178,75 @@ func (b *writeBuffer) applyEffects(e effects, size int) (eventlog.AppliedEntry, 
 		// The event's texts share the memory of the log entry and of the previous value.
 		entry.Bytes += len(r.value)
 		b.set(r, c.after)
+		b.indexAttachment(c)
+	}
+	for _, s := range e.sessions {
+		if err := b.setSession(s); err != nil {
+			return entry, err
+		}
 	}
 	for which := range b.indexes {
 		if err := b.indexOperations(which, e.changes); err != nil {
 			return entry, err
 		}
 	}
-	b.publish(e.changes)
+	b.publish()
 	return entry, nil
+}
+
+// indexAttachment moves the key of c between sessions.
+func (b *writeBuffer) indexAttachment(c change) {
+	from, to := c.before.session(), c.after.session()
+	if from != to && from != 0 {
+		b.changedRows = append(b.changedRows, row{key: rowKey(rowAttachment, from, c.key())})
+	}
+	if from != to && to != 0 {
+		b.changedRows = append(b.changedRows, row{rowKey(rowAttachment, to, c.key()), []byte{}})
+	}
+}
+
+// setSession stores s, or removes it if it is expired and has no leases. It must be called at most once
+// for each session and entry.
+func (b *writeBuffer) setSession(s session) error {
+	old, err := b.find(s.ID)
+	if err != nil {
+		return err
+	}
+	next := row{key: rowKey(rowLive, s.ID, "")}
+	live := !s.expiredAt(b.meta.now)
+	if !live {
+		next.key = rowKey(rowTombstone, s.ID, "")
+	}
+	if old.value != nil {
+		before, err := decodeSession(old)
+		if err != nil {
+			return err
+		}
+		b.sessionIndex.remove(before)
+		b.meta.sum.subtract(valueHash(old.key, old.value))
+		if old.key != next.key {
+			b.changedRows = append(b.changedRows, row{key: old.key})
+		}
+	}
+	if live {
+		b.sessionIndex.add(s)
+	}
+	if live || s.Leases > 0 {
+		b.scratch = appendSession(b.scratch[:0], s)
+		next.value = slices.Clone(b.scratch)
+	}
+	b.meta.sum.add(valueHash(next.key, next.value))
+	b.changedRows, b.bytes = append(b.changedRows, next), b.bytes+len(next.value)
+	return nil
 }
 
 // eventEntry returns e for the event log, with zero changes to be filled in.
 func eventEntry(e effects, size int) eventlog.AppliedEntry {
-	entry := eventlog.AppliedEntry{Index: e.meta.index, Now: e.meta.now, Wall: e.wall, Bytes: size + len(e.changes)*int(unsafe.Sizeof(eventlog.RecordChange{})+unsafe.Sizeof(stored{}))}
+	const changeBytes = int(unsafe.Sizeof(eventlog.RecordChange{}) + 2*unsafe.Sizeof(lease.Record{}))
+	entry := eventlog.AppliedEntry{
+		Index: e.meta.index, Now: e.meta.now, Wall: e.wall, ExpiredSessions: e.expired,
+		Bytes: size + len(e.changes)*changeBytes + 8*len(e.expired),
+	}
 	if len(e.changes) > 0 {
 		entry.Changes = make([]eventlog.RecordChange, len(e.changes))
 	}
@@ -212,11 +255,8 @@ func eventEntry(e effects, size int) eventlog.AppliedEntry {
 
 // event returns c for the event log. A retired key has its last record on both sides.
 func (c change) event() eventlog.RecordChange {
-	if c.op == lease.OpRenew {
-		return eventlog.RecordChange{Op: c.op, After: &c.after.record}
-	}
 	// Copies, which keep no history alive.
-	e := eventlog.RecordChange{Op: c.op}
+	e := eventlog.RecordChange{Op: c.op, InSession: c.inSession}
 	if c.before != nil {
 		e.Before = new(c.before.record)
 	}
@@ -224,7 +264,11 @@ func (c change) event() eventlog.RecordChange {
 		e.After, e.By = e.Before, c.retired.by
 		return e
 	}
-	e.After, e.By = new(c.after.record), c.after.history[len(c.after.history)-1].by
+	if e.After = new(c.after.record); c.op == lease.OpRenew {
+		e.After.Attributes = nil
+	} else {
+		e.By = c.after.history[len(c.after.history)-1].by
+	}
 	return e
 }
 
@@ -265,47 +309,40 @@ func (b *writeBuffer) indexOperations(which int, changes []change) error {
 func (b *writeBuffer) removeOldest(which int) (key, value []byte, err error) {
 	index := &b.indexes[which]
 	if index.oldest == nil {
-		index.oldest = b.tx.seek(which, nil)
+		index.oldest = b.file.seek(which, nil)
 	}
 	if key, value = index.oldest.next(); key != nil {
 		index.removed = append(index.removed, keyValue{key: slices.Clone(key)})
 	} else if len(index.added) > 0 {
 		key, value, index.added = index.added[0].key, index.added[0].value, index.added[1:]
 	}
-	return key, value, b.tx.err
+	return key, value, b.file.err
 }
 
 // publish encodes the records that were set and adds them to meta's sum. It then makes them visible,
-// atomically with meta and with what changes do to the renewal buffer.
-func (b *writeBuffer) publish(changes []change) {
+// atomically with meta and the changed rows.
+func (b *writeBuffer) publish() {
 	for _, r := range b.changed {
-		if r.value != nil {
-			if !r.hashed {
-				r.hash, b.scratch = grantHash(b.scratch, r.key, r.value)
-			}
-			b.meta.sum.subtract(r.hash)
-		}
+		b.meta.sum.subtract(valueHash(r.key, r.value))
 		b.bytes -= len(r.value)
 		r.changed = false
 		if r.current == nil { // retired
 			b.removedBytes += int64(len(r.key) + len(r.value))
-			r.value, r.hashed = nil, false
+			r.value = nil
 			continue
 		}
-		b.scratch = appendGrant(b.scratch[:0], r.current)
-		r.value = encodeValue(r.current, b.scratch)
+		b.scratch = appendRecord(b.scratch[:0], r.current)
+		r.value = slices.Clone(b.scratch)
 		b.bytes += len(r.value)
-		r.hash, b.scratch = grantHash(b.scratch, r.key, r.value)
-		r.hashed = true
-		b.meta.sum.add(r.hash)
+		b.meta.sum.add(valueHash(r.key, r.value))
 	}
-	b.view.publish(b.meta, b.changed, func() { b.renewals.update(changes) })
-	b.changed = b.changed[:0]
+	b.view.publish(b.meta, b.changed, b.changedRows)
+	b.changed, b.changedRows = b.changed[:0], b.changedRows[:0]
 }
 
 // commit ends the read transaction and writes all changes.
 func (b *writeBuffer) commit() error {
-	b.tx.close()
+	b.file.close()
 	records := make([]keyValue, 0, len(b.loaded))
 	for _, r := range b.loaded {
 		if r.dirty {
@@ -314,6 +351,9 @@ func (b *writeBuffer) commit() error {
 	}
 	slices.SortFunc(records, func(a, b keyValue) int { return bytes.Compare(a.key, b.key) })
 	batch := storeBatch{recordsBucket: records}
+	for r := range b.buffered.Scan {
+		batch[sessionsBucket] = append(batch[sessionsBucket], keyValue{[]byte(r.key), r.value})
+	}
 	for which, index := range b.indexes {
 		batch[which] = slices.Concat(index.removed, index.added)
 	}
@@ -324,4 +364,4 @@ func (b *writeBuffer) commit() error {
 }
 
 // rollback ends the transaction without writing. After a commit it does nothing.
-func (b *writeBuffer) rollback() { b.tx.close() }
+func (b *writeBuffer) rollback() { b.file.close() }

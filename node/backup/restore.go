@@ -86,7 +86,7 @@ func plan(b fsm.Backup, o Options) (*fsm.RestoreBegin, error) {
 	if least := max(b.LongestTTL, b.HoldOff); begin.HoldOff != 0 && begin.HoldOff < least || begin.HoldOff > fsm.MaxHoldOff {
 		return nil, &lease.InvalidError{Field: "--hold-off", Problem: fmt.Sprintf("is %v", begin.HoldOff), Limit: fmt.Sprintf("%v (so that the backup's leases expire) to %v", least, fsm.MaxHoldOff)}
 	}
-	highest := max(b.BaseEpoch, b.HighestEpoch)
+	highest := max(b.BaseEpoch, b.HighestEpoch, uint64(b.LastSession)) // session IDs continue above the base epoch too
 	// Half of the epochs are left for later restores.
 	switch maxJump := fsm.MaxBase/2 - min(highest, fsm.MaxBase/2); {
 	case o.Jump > maxJump:

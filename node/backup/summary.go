@@ -19,6 +19,8 @@ type Summary struct {
 	// Keys is the number of keys, and Held the number of unexpired leases.
 	Keys uint64 `json:"keys"`
 	Held uint64 `json:"held"`
+	// Sessions is the number of unexpired sessions. They are not restored.
+	Sessions uint64 `json:"sessions"`
 	// HighestEpoch is the highest epoch of any key. BaseEpoch is the epoch above which new keys
 	// started.
 	HighestEpoch uint64 `json:"highest_epoch"`
@@ -31,7 +33,7 @@ type Summary struct {
 func summarize(b fsm.Backup) Summary {
 	return Summary{
 		ClusterID: b.ClusterID, Node: b.Node, Created: b.Created, Index: b.Digest.Index, Digest: hex.EncodeToString(b.Digest.Sum[:]),
-		Keys: b.Keys, Held: b.Held, HighestEpoch: b.HighestEpoch, BaseEpoch: b.BaseEpoch,
+		Keys: b.Keys, Held: b.Held, Sessions: b.Sessions, HighestEpoch: b.HighestEpoch, BaseEpoch: b.BaseEpoch,
 		LongestTTLMS: b.LongestTTL.Milliseconds(), Settings: b.Settings.ByName(),
 	}
 }

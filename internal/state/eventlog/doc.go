@@ -11,7 +11,8 @@
 // Applying an entry never blocks: it only appends to a queue, which a separate goroutine drains. A
 // watcher is a cursor into shared ring buffers and has no queue of its own. If it falls too far
 // behind it gets [query.ErrTooSlow]. Memory is limited except for the expiry index, which takes
-// about 100 bytes plus the key for each unexpired lease.
+// about 50 bytes plus the key for each standalone lease. The leases of a session are read from the
+// state when it expires.
 //
 // # Limitations
 //

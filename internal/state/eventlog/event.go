@@ -12,9 +12,10 @@ import (
 // event is a retained event. Its strings are stored in its group, so it has no pointers for the
 // garbage collector to scan.
 type event struct {
-	until lease.Instant
-	epoch uint64
-	floor uint64
+	until   lease.Instant
+	epoch   uint64
+	floor   uint64
+	session lease.SessionID
 	// offset and length locate the event's text: the key, the owner, the actor, and the
 	// uvarint-length-prefixed attribute names and values, sorted by name.
 	offset, length uint32
@@ -43,7 +44,7 @@ func (b *groupBuilder) add(kind lease.EventKind, order uint32, c RecordChange) i
 		}
 	}
 	e := event{
-		kind: kind, evicted: r.Evicted, order: order, until: r.LeaseUntil, epoch: r.Epoch, floor: r.ForgottenAtEpoch,
+		kind: kind, evicted: r.Evicted, order: order, until: r.LeaseUntil, epoch: r.Epoch, floor: r.ForgottenAtEpoch, session: r.Session,
 		offset: uint32(offset), length: uint32(len(b.text) - offset), key: uint16(len(r.Key)), owner: uint16(len(r.Owner)), by: uint16(len(c.By)),
 	}
 	b.events = append(b.events, e)
@@ -75,7 +76,7 @@ func (e *event) record(g *group) lease.Record {
 	text := strings.Clone(g.text[e.offset:][:e.length])
 	r := lease.Record{
 		Key: text[:e.key], Owner: text[e.key:][:e.owner],
-		Epoch: e.epoch, LeaseUntil: e.until, ForgottenAtEpoch: e.floor, Evicted: e.evicted,
+		Epoch: e.epoch, LeaseUntil: e.until, Session: e.session, ForgottenAtEpoch: e.floor, Evicted: e.evicted,
 	}
 	rest := text[int(e.key)+int(e.owner)+int(e.by):]
 	for rest != "" {

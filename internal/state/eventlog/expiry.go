@@ -1,7 +1,6 @@
 package eventlog
 
 import (
-	"slices"
 	"strings"
 
 	"github.com/tidwall/btree"
@@ -9,87 +8,52 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// expiryIndex orders unexpired leases by expiry time. Leases renewed together expire together, so
-// it sorts only distinct times, and a renewal compares no keys. It is not safe for concurrent use.
+// expiryIndex orders the unexpired leases by end and key. The leases of an unexpired session are only
+// counted. It is not safe for concurrent use.
 type expiryIndex struct {
-	leases map[string]*expiry
-	ends   btree.Map[lease.Instant, *cohort]
-	// expected followed the lease that was set last. Holders renew in the same order each time, so
-	// it usually saves a lookup and its cache misses. It is nil or in leases.
-	expected *expiry
-}
-
-// cohort is a linked list of the leases that end at the same instant. It is never empty.
-type cohort struct {
-	at   lease.Instant
-	last *expiry
+	ends *btree.BTreeG[expiry]
+	held int
 }
 
 type expiry struct {
-	key            string // a copy: it keeps no log entry alive
-	cohort         *cohort
-	previous, next *expiry
+	at  lease.Instant
+	key string // a copy: it keeps no log entry alive
 }
 
-func newExpiryIndex() *expiryIndex { return &expiryIndex{leases: map[string]*expiry{}} }
-
-// set sets the end of the lease of key.
-func (x *expiryIndex) set(key string, at lease.Instant) {
-	e := x.expected
-	if e == nil || e.key != key {
-		e = x.leases[key]
-	}
-	if e == nil {
-		e = &expiry{key: strings.Clone(key)}
-		x.leases[e.key] = e
-	} else {
-		x.leave(e)
-	}
-	c, ok := x.ends.Get(at)
-	if ok {
-		c.last.next = e
-	} else {
-		c = &cohort{at: at}
-		x.ends.Set(at, c)
-	}
-	e.cohort, e.previous, e.next, c.last = c, c.last, nil, e
+func newExpiryIndex() *expiryIndex {
+	less := func(a, b expiry) bool { return a.at < b.at || a.at == b.at && a.key < b.key }
+	return &expiryIndex{ends: btree.NewBTreeGOptions(less, btree.Options{NoLocks: true})}
 }
 
-// leave removes e from its cohort.
-func (x *expiryIndex) leave(e *expiry) {
-	x.expected = e.next
-	if e.previous != nil {
-		e.previous.next = e.next
-	}
-	if e.next != nil {
-		e.next.previous = e.previous
-	} else if e.cohort.last = e.previous; e.previous == nil {
-		x.ends.Delete(e.cohort.at)
+// schedule adds the end of a lease that is already counted. It is idempotent.
+func (x *expiryIndex) schedule(r *lease.Record) {
+	x.ends.Set(expiry{r.LeaseUntil, strings.Clone(r.Key)})
+}
+
+// add adds the unexpired lease c.After.
+func (x *expiryIndex) add(c RecordChange) {
+	if x.held++; !c.InSession {
+		x.schedule(c.After)
 	}
 }
 
 // update applies a record change to the index.
-func (x *expiryIndex) update(after lease.Record, now lease.Instant) {
-	if !after.ExpiredAt(now) {
-		x.set(after.Key, after.LeaseUntil)
-	} else if e := x.leases[after.Key]; e != nil {
-		x.leave(e)
-		delete(x.leases, e.key)
+func (x *expiryIndex) update(c RecordChange, now lease.Instant) {
+	if c.Before != nil && !c.Before.ExpiredAt(now) {
+		x.held--
+		x.ends.Delete(expiry{c.Before.LeaseUntil, c.Before.Key})
+	}
+	if !c.After.ExpiredAt(now) {
+		x.add(c)
 	}
 }
 
-// popExpired removes the leases that have expired at now, and returns their keys, ordered by end and
-// key.
-func (x *expiryIndex) popExpired(now lease.Instant) (keys []string) {
-	for at, c, ok := x.ends.Min(); ok && at <= now; at, c, ok = x.ends.Min() {
+// popExpired removes up to limit leases that have expired at now, and returns their keys in order.
+func (x *expiryIndex) popExpired(now lease.Instant, limit int) (keys []string) {
+	for e, ok := x.ends.Min(); ok && e.at <= now && len(keys) < limit; e, ok = x.ends.Min() {
 		x.ends.PopMin()
-		x.expected = nil
-		first := len(keys)
-		for e := c.last; e != nil; e = e.previous {
-			keys = append(keys, e.key)
-			delete(x.leases, e.key)
-		}
-		slices.Sort(keys[first:])
+		keys = append(keys, e.key)
 	}
+	x.held -= len(keys)
 	return keys
 }

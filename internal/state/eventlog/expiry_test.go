@@ -20,12 +20,15 @@ func BenchmarkExpiryIndex(b *testing.B) {
 		return lease.Instant(time.Duration(i*7919%leases+round*leases) * time.Microsecond)
 	}
 	for i := range leases {
-		x.set(key(i), until(i, 1))
+		x.schedule(&lease.Record{Key: key(i), LeaseUntil: until(i, 1)})
 	}
 	each := float64(heap()-before) / leases
 	for i := 0; b.Loop(); i++ {
 		k, round := key(i%leases), i/leases+1
-		x.update(lease.Record{Key: k, Epoch: 1, LeaseUntil: until(i%leases, round+1)}, 0)
+		x.update(RecordChange{
+			Before: &lease.Record{Key: k, Epoch: 1, LeaseUntil: until(i%leases, round)},
+			After:  &lease.Record{Key: k, Epoch: 1, LeaseUntil: until(i%leases, round+1)},
+		}, 0)
 	}
 	b.ReportMetric(each, "B/lease")
 	runtime.KeepAlive(x)

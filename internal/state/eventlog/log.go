@@ -14,10 +14,12 @@ import (
 // State gives read access to the state machine. Each method is safe for concurrent use and reads a
 // consistent view as of the returned index.
 type State interface {
-	// Leases calls yield with the key and the end of every unexpired lease.
-	Leases(yield func(key string, end lease.Instant)) (index uint64, now lease.Instant, err error)
+	// Leases calls yield for every unexpired lease. It sets InSession, and the key and end of After.
+	Leases(yield func(RecordChange)) (index uint64, now lease.Instant, err error)
 	// Records returns the records of keys, in order. A missing record has epoch 0.
 	Records(keys []string) (records []lease.Record, index uint64, err error)
+	// Attached returns up to limit keys of a session that follow after, in order.
+	Attached(session lease.SessionID, after string, limit int) ([]string, error)
 }
 
 // Limits sets the memory limits and batch sizes of a [Log]. Zero fields take their defaults.
@@ -231,7 +233,7 @@ func (l *Log) processNext() (processed bool, err error) {
 func (l *Log) resync() error {
 	l.queue.revalidate()
 	l.expiries, l.builders = newExpiryIndex(), [2]groupBuilder{}
-	index, now, err := l.state.Leases(l.expiries.set)
+	index, now, err := l.state.Leases(l.expiries.add)
 	if err != nil {
 		return err
 	}
@@ -242,7 +244,7 @@ func (l *Log) resync() error {
 	for class := range l.rings {
 		l.rings[class].clear(index)
 	}
-	l.held = len(l.expiries.leases)
+	l.held = l.expiries.held
 	l.head, l.tail, l.resynced = query.Head{Index: index, Now: now}, endOf(index), endOf(index)
 	l.notifyHeadLocked()
 	return nil

@@ -1,8 +1,6 @@
 package eventlog
 
 import (
-	"slices"
-
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -10,7 +8,14 @@ import (
 // process generates the events of e: first the expiries, then the changes.
 func (l *Log) process(e AppliedEntry) error {
 	p := entryProcessor{log: l, entry: e}
-	for expired := range slices.Chunk(l.expiries.popExpired(e.Now), l.limits.GroupEvents) {
+	if err := p.scheduleExpiredSessions(); err != nil {
+		return err
+	}
+	for {
+		expired := l.expiries.popExpired(e.Now, l.limits.GroupEvents)
+		if len(expired) == 0 {
+			break
+		}
 		records, err := p.recordsBefore(expired)
 		if err != nil {
 			return err
@@ -21,7 +26,7 @@ func (l *Log) process(e AppliedEntry) error {
 	}
 	for i := range e.Changes {
 		c := &e.Changes[i]
-		l.expiries.update(*c.After, e.Now)
+		l.expiries.update(*c, e.Now)
 		p.add(lease.EventKindOf(c.Op), *c)
 	}
 	p.finish()
@@ -39,6 +44,39 @@ type entryProcessor struct {
 	// entry up to beforeIndex has changed.
 	before      map[string]lease.Record
 	beforeIndex uint64
+}
+
+// scheduleExpiredSessions adds the leases of the sessions that expire with the entry to the expiry
+// index. Most are due at once, but a lease's own renewal can outlast its session.
+func (p *entryProcessor) scheduleExpiredSessions() error {
+	l, expired := p.log, map[lease.SessionID]bool{}
+	for _, id := range p.entry.ExpiredSessions {
+		expired[id] = true
+		for after := ""; ; {
+			keys, err := l.state.Attached(id, after, l.limits.GroupEvents)
+			if err != nil {
+				return err
+			}
+			records, err := p.recordsBefore(keys) // even without keys, to update p.before
+			if err != nil {
+				return err
+			}
+			for i := range records {
+				l.expiries.schedule(&records[i])
+			}
+			if len(keys) < l.limits.GroupEvents {
+				break
+			}
+			after = keys[len(keys)-1]
+		}
+	}
+	// An expired session gains no keys, but the state lacks those that have left it since.
+	for _, r := range p.before {
+		if expired[r.Session] {
+			l.expiries.schedule(&r)
+		}
+	}
+	return nil
 }
 
 // add adds an event for c.After.
@@ -69,7 +107,7 @@ func (p *entryProcessor) finish() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	p.publishLocked()
-	l.held = len(l.expiries.leases)
+	l.held = l.expiries.held
 	l.head, l.tail = query.Head{Index: p.entry.Index, Now: p.entry.Now}, endOf(p.entry.Index)
 	l.subscriptions.wakePartial()
 	l.notifyHeadLocked()

@@ -17,7 +17,9 @@ import (
 // noState has no leases.
 type noState struct{}
 
-func (noState) Leases(func(string, lease.Instant)) (uint64, lease.Instant, error) { return 0, 0, nil }
+func (noState) Leases(func(eventlog.RecordChange)) (uint64, lease.Instant, error) { return 0, 0, nil }
+
+func (noState) Attached(lease.SessionID, string, int) ([]string, error) { return nil, nil }
 
 func (noState) Records(keys []string) ([]lease.Record, uint64, error) {
 	return make([]lease.Record, len(keys)), 0, nil

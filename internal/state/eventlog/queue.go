@@ -16,6 +16,8 @@ type AppliedEntry struct {
 	// Wall is the wall clock of its proposer, in nanoseconds since 1970. Invariant: it is
 	// set if the entry can have events.
 	Wall uint64
+	// ExpiredSessions are the sessions with leases that expire at Now, before the changes.
+	ExpiredSessions []lease.SessionID
 	// Changes are the granted operations, in order.
 	Changes []RecordChange
 	// Bytes is the approximate memory that the entry keeps alive.
@@ -25,9 +27,10 @@ type AppliedEntry struct {
 // RecordChange is one granted operation.
 type RecordChange struct {
 	Op lease.Op
-	// Before is nil for a new key and for a renewal, neither of which follows an expiry. After has
-	// no attributes for a renewal. Both are read only.
+	// Before is nil for a new key. After has no attributes for a renewal. Both are read only.
 	Before, After *lease.Record
+	// InSession is set if After is attached to an unexpired session.
+	InSession bool
 	// By is who evicted the owner or retired the key; empty for other operations, or if it is
 	// not known.
 	By string

@@ -39,6 +39,8 @@ type Values struct {
 	// RetireAfter is how long a key must be idle before the leader retires it, in milliseconds; 0
 	// means only near MaxKeys or a quota. Otherwise it is at least [MinIdle].
 	RetireAfter uint64 `json:"retire_after_ms,omitzero"`
+	// MaxSessions is the maximum number of unexpired sessions. At the limit, opening one is rejected.
+	MaxSessions uint64 `json:"max_sessions"`
 }
 
 // Field describes one field of Values.
@@ -60,6 +62,7 @@ func (s *Values) Fields() []Field {
 		{"max-ttl-ms", &s.MaxTTL, uint64(lease.MinTTL.Milliseconds()), uint64(lease.MaxTTL.Milliseconds()), MinEntryVersion},
 		{EntryVersionName, &s.EntryVersion, MinEntryVersion, math.MaxUint8, MinEntryVersion},
 		{retireAfterName, &s.RetireAfter, 0, uint64(maxRetireAfter.Milliseconds()), MinEntryVersion},
+		{"max-sessions", &s.MaxSessions, 1, MaxCount, MinEntryVersion},
 	}
 }
 

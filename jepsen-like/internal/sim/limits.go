@@ -78,7 +78,6 @@ func drawStateLimits(random *rand.Rand) fsm.Limits {
 	l := fsm.DefaultLimits()
 	lower(random, &l.BufferRecords, 1, 4)
 	lower(random, &l.BufferBytes, 1<<10)
-	lower(random, &l.RenewalBytes, 1, 1<<10)
 	lower(random, &l.MmapBytes, 32<<10)
 	lower(random, &l.LoadBytes, 1<<10, 8<<10)
 	lower(random, &l.CompactBytes, 1, 100, 1<<10)

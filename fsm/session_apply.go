@@ -1,0 +1,120 @@
+package fsm
+
+import (
+	"slices"
+
+	"github.com/leasenode/leasenode/lease"
+)
+
+// This file implements the session rules. Like those in apply.go, they are pure.
+
+// session returns the session with that ID, or the zero session.
+func (b *batchState) session(id lease.SessionID) (session, error) {
+	if i, ok := b.sessionAt[id]; ok {
+		return b.sessions[i], nil
+	}
+	return b.base.session(id)
+}
+
+// sessionEnd returns the expiry of a session that a record names.
+func (b *batchState) sessionEnd(id lease.SessionID) (lease.Instant, error) {
+	if i, ok := b.sessionAt[id]; ok {
+		return b.sessions[i].Until, nil
+	}
+	return b.base.sessionEnd(id)
+}
+
+// expireSessions turns the sessions that the clock has passed into tombstones. It does not touch
+// their leases.
+func (b *batchState) expireSessions() error {
+	for _, id := range b.base.dueSessions(b.meta.now) {
+		before, err := b.session(id)
+		if err != nil {
+			return err
+		}
+		after := before
+		after.acknowledge(after.detachments)
+		if err := b.writeSession(before, after); err != nil {
+			return err
+		}
+		b.meta.sessions--
+		b.opened[after.Identity]--
+		if after.Leases > 0 {
+			b.expired = append(b.expired, id)
+		}
+	}
+	return nil
+}
+
+func (b *batchState) openSession(m lease.Mutation) (lease.Outcome, error) {
+	remaining, restoring := b.meta.restoring()
+	switch {
+	case m.TTL > b.meta.settings.TTLLimit():
+		return b.ttlTooLong(m.TTL), nil
+	case restoring: // the base epoch may not cover the IDs of the previous cluster yet
+		return lease.Outcome{Err: &lease.RestoringError{Remaining: remaining}}, nil
+	case m.SessionQuota > 0 && uint64(b.base.countSessions(m.Identity)+b.opened[m.Identity]) >= m.SessionQuota:
+		return lease.Outcome{Err: &lease.ExhaustedError{Quota: lease.QuotaSessions, Resource: "sessions", Limit: m.SessionQuota}}, nil
+	case b.meta.sessions >= b.meta.settings.MaxSessions:
+		return lease.Outcome{Err: &lease.ExhaustedError{Resource: "sessions", Limit: b.meta.settings.MaxSessions}}, nil
+	}
+	id := max(b.meta.lastSession, lease.SessionID(b.meta.base)) + 1
+	s := session{Session: lease.Session{ID: id, Owner: m.Owner, Identity: m.Identity, TTL: m.TTL, Until: b.meta.now.Add(m.TTL)}}
+	b.meta.sessions++
+	b.opened[m.Identity]++
+	b.meta.longestTTL = max(b.meta.longestTTL, m.TTL)
+	return s.outcome(b.meta.now), b.writeSession(session{}, s)
+}
+
+func (b *batchState) renewSession(m lease.Mutation) (lease.Outcome, error) {
+	before, err := b.session(m.Session)
+	if err != nil {
+		return lease.Outcome{}, err
+	}
+	if !before.usableBy(m, b.meta.now) {
+		return lease.Outcome{Err: &lease.SessionLostError{Session: m.Session}}, nil
+	}
+	after := before
+	after.Until = b.meta.now.Add(after.TTL)
+	after.acknowledge(m.Acknowledged)
+	return after.outcome(b.meta.now), b.writeSession(before, after)
+}
+
+func (s session) outcome(now lease.Instant) lease.Outcome {
+	return lease.Outcome{Session: &lease.SessionResult{
+		Session: s.Session, Now: now, Remaining: s.Until.Sub(now), Detachments: s.detachments, Detached: slices.Clip(s.detached),
+	}}
+}
+
+// attach attaches the lease to the session of a renewal, if the caller may use that session.
+func (s *step) attach() error {
+	if s.mutation.Session == 0 || s.mutation.Session == s.record.Session {
+		return nil
+	}
+	to, err := s.batch.session(s.mutation.Session)
+	if err != nil || !to.usableBy(s.mutation, s.batch.meta.now) {
+		return err
+	}
+	if err := s.detach(); err != nil {
+		return err
+	}
+	s.record.Session, s.record.LeaseUntil = to.ID, max(s.record.LeaseUntil, to.Until)
+	return nil
+}
+
+// detach makes the lease standalone. It keeps the time that the session has promised, which the
+// record already includes. The session reports the key, unless its holder is releasing it.
+func (s *step) detach() error {
+	if s.record.Session == 0 {
+		return nil
+	}
+	from, err := s.batch.session(s.record.Session)
+	s.record.Session = 0
+	m, now := s.mutation, s.batch.meta.now
+	if err != nil || from.expiredAt(now) || m.Op == lease.OpRelease && m.Session == from.ID && from.usableBy(m, now) {
+		return err
+	}
+	after := from
+	after.report(m.Key)
+	return s.batch.writeSession(from, after)
+}

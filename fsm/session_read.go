@@ -1,0 +1,182 @@
+package fsm
+
+import (
+	"cmp"
+	"encoding/binary"
+	"fmt"
+	"iter"
+	"strings"
+
+	"github.com/tidwall/btree"
+
+	"github.com/leasenode/leasenode/lease"
+)
+
+// row is a row of the sessions bucket. A nil value means that it does not exist.
+type row struct {
+	key   string
+	value []byte
+}
+
+// newRows returns an empty set of rows, which is safe for concurrent use.
+func newRows() *btree.BTreeG[row] {
+	return btree.NewBTreeGOptions(func(a, b row) bool { return a.key < b.key }, btree.Options{Degree: 16})
+}
+
+// sessionReader reads the sessions bucket, overlaid with the rows of the write buffer.
+type sessionReader struct {
+	file     *storeTx
+	buffered *btree.BTreeG[row]
+}
+
+// find returns the row of a session or its tombstone. The value is valid until the next call.
+func (r sessionReader) find(id lease.SessionID) (found row, err error) {
+	for kind := byte(rowLive); kind <= rowTombstone && found.value == nil && err == nil; kind++ {
+		found.key = rowKey(kind, id, "")
+		if buffered, ok := r.buffered.Get(found); ok {
+			found = buffered
+		} else {
+			found.value, err = r.file.get(sessionsBucket, found.key)
+		}
+	}
+	return found, err
+}
+
+// session implements [records].
+func (r sessionReader) session(id lease.SessionID) (session, error) {
+	found, err := r.find(id)
+	if found.value == nil {
+		return session{}, err
+	}
+	return decodeSession(found)
+}
+
+// sessionEnd implements [records].
+func (r sessionReader) sessionEnd(id lease.SessionID) (lease.Instant, error) {
+	if id == 0 {
+		return 0, nil
+	}
+	found, err := r.find(id)
+	until, n := binary.Uvarint(found.value)
+	if err == nil && n <= 0 {
+		err = &CorruptStateError{Where: fmt.Sprintf("session %d", id), Problem: "it has a lease, but is missing"}
+	}
+	return lease.Instant(until), err
+}
+
+// extend adds the time of its session to a stored record.
+func (r sessionReader) extend(record *lease.Record) error {
+	until, err := r.sessionEnd(record.Session)
+	record.LeaseUntil = max(record.LeaseUntil, until)
+	return err
+}
+
+// readable decodes a record as clients see it. If value is nil, it has only the key.
+func (r sessionReader) readable(key string, value []byte) (lease.Record, error) {
+	record := lease.Record{Key: key}
+	if value == nil {
+		return record, nil
+	}
+	err := decodeReadable(&record, string(value))
+	if err == nil {
+		err = r.extend(&record)
+	}
+	return record, err
+}
+
+// numbers is like readable, but omits the owner and the attributes.
+func (r sessionReader) numbers(key string, value []byte) (lease.Record, error) {
+	record, err := decodeNumbers(key, value)
+	if err == nil {
+		err = r.extend(&record)
+	}
+	return record, err
+}
+
+// rows yields the rows in key order, from start on, while they share its first prefixBytes. A value is
+// valid for one iteration.
+func (r sessionReader) rows(start string, prefixBytes int) iter.Seq[row] {
+	return func(yield func(row) bool) {
+		emit := func(next row) bool {
+			return strings.HasPrefix(next.key, start[:prefixBytes]) && (next.value == nil || yield(next))
+		}
+		buffered := r.buffered.Iter()
+		defer buffered.Release()
+		more := buffered.Seek(row{key: start})
+		for key, value := range r.file.from(sessionsBucket, start) {
+			next := row{string(key), value}
+			for ; more && buffered.Item().key <= next.key; more = buffered.Next() {
+				if item := buffered.Item(); item.key == next.key {
+					next = item
+				} else if !emit(item) {
+					return
+				}
+			}
+			if !emit(next) {
+				return
+			}
+		}
+		for more && emit(buffered.Item()) {
+			more = buffered.Next()
+		}
+	}
+}
+
+// attached returns up to limit keys that are attached to a session, in order, starting at from.
+func (f *FSM) attached(id lease.SessionID, from string, limit int) (keys []string, err error) {
+	err = f.lookUp(nil, func(l lookup) error {
+		for r := range l.rows(rowKey(rowAttachment, id, from), rowPrefixBytes) {
+			if keys = append(keys, r.key[rowPrefixBytes:]); len(keys) == limit {
+				break
+			}
+		}
+		return nil
+	})
+	return keys, err
+}
+
+// NextAttached returns the first key not below from that is attached to a session, or false if there is
+// none. It costs one seek, and writes nothing. Errors: [ErrClosed], [*CorruptStateError].
+func (f *FSM) NextAttached(session lease.SessionID, from string) (key string, ok bool, err error) {
+	keys, err := f.attached(session, from, 1)
+	if err != nil || len(keys) == 0 {
+		return "", false, err
+	}
+	return keys[0], true, nil
+}
+
+// Sessions returns a page of the sessions that are unexpired as of the last applied entry. It does not
+// validate req, and ignores its consistency. Errors: [ErrClosed], [*CorruptStateError].
+func (f *FSM) Sessions(req lease.SessionsRequest) (page lease.SessionsPage, err error) {
+	size := cmp.Or(req.PageSize, lease.DefaultPageSize)
+	err = f.lookUp(nil, func(l lookup) error {
+		page.Now = l.meta.now
+		for r := range l.rows(keyAfter(rowKey(rowLive, req.After, "")), 1) {
+			if len(page.Sessions) == size {
+				page.Next = page.Sessions[size-1].ID
+				break
+			}
+			s, err := decodeSession(r)
+			if err != nil {
+				return err
+			}
+			page.Sessions = append(page.Sessions, s.Session)
+		}
+		return nil
+	})
+	return page, err
+}
+
+// LiveSessions returns the number of unexpired sessions as of the last applied entry. It is cheap.
+func (f *FSM) LiveSessions() int { return int(f.applied.latest().sessions) }
+
+// Session returns a session that is unexpired as of the last applied entry. It reports false if there
+// is none, or if the FSM cannot be read. It costs one lookup.
+func (f *FSM) Session(id lease.SessionID) (s lease.Session, ok bool) {
+	err := f.lookUp(nil, func(l lookup) error {
+		found, err := l.session(id)
+		s, ok = found.Session, !found.expiredAt(l.meta.now)
+		return err
+	})
+	return s, ok && err == nil
+}
