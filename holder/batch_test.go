@@ -27,7 +27,7 @@ func acquireMany(t *testing.T, h *holder.Holder, n int) []*holder.Lease {
 	return leases
 }
 
-// 10,000 leases need a few requests per second, little memory and no goroutine per lease.
+// 10,000 leases need few requests, little memory and no goroutine per lease.
 func TestManyLeasesUseFewResources(t *testing.T) {
 	const seconds = 30
 	n := 10_000
@@ -50,8 +50,8 @@ func TestManyLeasesUseFewResources(t *testing.T) {
 		time.Sleep(seconds * time.Second)
 		rate := float64(h.Stats().Requests-requests) / seconds
 		t.Logf("%d leases: %.1f requests/s, about %d bytes each, %d extra goroutines", n, rate, bytesPerLease, extraGoroutines)
-		if rate > 6 || bytesPerLease > 1000 || extraGoroutines > 0 {
-			t.Errorf("want at most 6 requests/s, 1000 bytes per lease and no extra goroutines")
+		if rate > 1 || bytesPerLease > 1000 || extraGoroutines > 0 {
+			t.Errorf("want at most 1 request/s, 1000 bytes per lease and no extra goroutines")
 		}
 		for _, l := range leases {
 			require.NoError(t, l.Check())
@@ -123,8 +123,9 @@ func (r *batchRecorder) BatchRenew(ctx context.Context, reqs []lease.RenewReques
 	return outcomes, err
 }
 
-func TestRenewalsAreBatched(t *testing.T) {
+func TestRenewalsAreBatchedWithoutASession(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
+		w.faulty.FailAll(leasetest.OpenSession, leasetest.Fault{Err: &lease.ExhaustedError{}})
 		store := &batchRecorder{Store: w.faulty, perKey: map[string]int{}}
 		h := newHolder(t, store, holder.Config{Owner: "r1", TTL: ttl, Clock: lease.NewSystemClock()})
 		n := testsize.Pick(2500, lease.MaxBatchRenew+100)

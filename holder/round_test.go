@@ -61,34 +61,13 @@ func TestOutageDoesNotSynchroniseHolders(t *testing.T) {
 		w.faulty.Heal()
 		time.Sleep(time.Second)
 		for range 10 {
-			before := w.faulty.Calls(leasetest.Renew)
+			before := w.faulty.Calls(leasetest.RenewSession)
 			time.Sleep(ttl / 20)
-			if n := w.faulty.Calls(leasetest.Renew) - before; n > holders/2 {
+			if n := w.faulty.Calls(leasetest.RenewSession) - before; n > holders/2 {
 				t.Errorf("%d of %d holders renew together, want at most half", n, holders)
 			}
 		}
 	})
-}
-
-func TestBulkRenewalsDoNotAmplifyAnOverload(t *testing.T) {
-	for name, c := range map[string]struct {
-		fault            leasetest.Fault
-		requests, fenced uint64
-	}{
-		"slow":     {leasetest.Fault{DelayAfter: ttl * 43 / 100}, 10, 0},
-		"silent":   {leasetest.Fault{DelayBefore: time.Hour}, 5, 101},
-		"rejected": {leasetest.Fault{Err: &lease.ExhaustedError{}}, 50, 101},
-	} {
-		t.Run(name, func(t *testing.T) {
-			withLiveHarness(t, func(t *testing.T, w *harness) {
-				h := w.holder("r1", lease.NewSystemClock())
-				acquireMany(t, h, 101)
-				w.faulty.FailAll(leasetest.BatchRenew, c.fault)
-				wantRequests(t, h, 3*ttl, c.requests)
-				assert.Equal(t, c.fenced, h.Stats().Fenced, "fenced")
-			})
-		})
-	}
 }
 
 // pausedStore grants and renews everything, like a cluster whose clock is paused.
@@ -113,10 +92,12 @@ func TestLargeHolderLimitsItsRequestsAndResumes(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		const n = 40 * lease.MaxBatchRenew
 		w.faulty = leasetest.NewFaulty(pausedStore{})
+		w.faulty.FailAll(leasetest.OpenSession, leasetest.Fault{Err: &lease.ExhaustedError{}})
 		h := w.holder("r1", lease.NewSystemClock())
 		acquireMany(t, h, n)
 		w.faulty.FailAll(leasetest.BatchRenew, leasetest.Fault{DelayBefore: time.Hour})
-		wantRequests(t, h, ttl, 32)
+		time.Sleep(ttl)
+		assert.Equal(t, 32, w.faulty.Calls(leasetest.BatchRenew), "requests")
 		assert.EqualValues(t, n, h.Stats().Fenced, "fenced")
 		time.Sleep(ttl / 2)
 		w.faulty.FailAll(leasetest.BatchRenew, leasetest.Fault{})

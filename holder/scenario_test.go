@@ -106,7 +106,7 @@ func TestLeaseIsRenewedIndefinitely(t *testing.T) {
 		require.NoError(t, l.Check())
 		require.NoError(t, work.Err(), "context")
 		assert.EqualValues(t, 1, w.record().Record.Epoch, "epoch")
-		if n := w.faulty.Calls(leasetest.Renew); n < 950 || n > 1250 {
+		if n := w.faulty.Calls(leasetest.RenewSession); n < 950 || n > 1250 {
 			t.Errorf("got %d renewals in an hour, want about three per TTL", n)
 		}
 	})

@@ -1,0 +1,522 @@
+package holder_test
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/lease/leasetest"
+)
+
+// gate stops one request on its way to the store, and again on its way back.
+type gate struct{ sent, applied, delivered chan struct{} }
+
+// apply lets the store handle the request.
+func (g *gate) apply() *gate {
+	close(g.applied)
+	synctest.Wait()
+	return g
+}
+
+// deliver lets the holder handle the response.
+func (g *gate) deliver() {
+	close(g.delivered)
+	synctest.Wait()
+}
+
+type gateSlot struct{ atomic.Pointer[gate] }
+
+// next waits for the next request and stops it.
+func (s *gateSlot) next() *gate {
+	g := &gate{make(chan struct{}), make(chan struct{}), make(chan struct{})}
+	s.Store(g)
+	<-g.sent
+	synctest.Wait()
+	return g
+}
+
+// gatedStore lets a test reorder renewals. A stopped request outlives its timeout, as in a network.
+type gatedStore struct {
+	lease.Store
+	sessions       lease.Store // serves RenewSession
+	done           <-chan struct{}
+	renew, session gateSlot
+}
+
+func (s *gatedStore) pass(ctx context.Context, slot *gateSlot, call func(context.Context)) {
+	g := slot.Swap(nil)
+	if g == nil {
+		call(ctx)
+		return
+	}
+	await := func(step chan struct{}) {
+		select {
+		case <-step:
+		case <-s.done:
+		}
+	}
+	close(g.sent)
+	await(g.applied)
+	call(context.WithoutCancel(ctx))
+	await(g.delivered)
+}
+
+func (s *gatedStore) Renew(ctx context.Context, req lease.RenewRequest) (result lease.Result, err error) {
+	req.Clock = nil // the time counts from before the gate
+	s.pass(ctx, &s.renew, func(ctx context.Context) { result, err = s.Store.Renew(ctx, req) })
+	return result, err
+}
+
+func (s *gatedStore) RenewSession(ctx context.Context, req lease.RenewSessionRequest) (result lease.SessionResult, err error) {
+	req.Clock = nil
+	s.pass(ctx, &s.session, func(ctx context.Context) { result, err = s.sessions.RenewSession(ctx, req) })
+	return result, err
+}
+
+// jumpingClock follows the bubble's time, and can jump ahead without firing timers, as in a pause.
+type jumpingClock struct {
+	lease.Clock
+	ahead atomic.Int64
+}
+
+func (c *jumpingClock) Monotonic() time.Duration {
+	return c.Clock.Monotonic() + time.Duration(c.ahead.Load())
+}
+
+// sessionTest is a holder whose session is kept alive by the lease other.
+type sessionTest struct {
+	*harness
+	sessions *leasetest.Faulty // for RenewSession, so that faults of other renewals spare it
+	h        *holder.Holder
+	gates    *gatedStore
+	local    *jumpingClock
+	other    *holder.Lease
+}
+
+func withSession(t *testing.T, test func(t *testing.T, s *sessionTest)) {
+	t.Helper()
+	withLiveHarness(t, func(t *testing.T, w *harness) {
+		s := &sessionTest{harness: w, sessions: leasetest.NewFaulty(w.memory), local: &jumpingClock{Clock: lease.NewSystemClock()}}
+		s.gates = &gatedStore{Store: w.faulty, sessions: s.sessions, done: t.Context().Done()}
+		s.h = newHolder(t, s.gates, holder.Config{Owner: "r1", TTL: ttl, Margin: margin, Clock: s.local})
+		s.other = s.attach("other")
+		test(t, s)
+	})
+}
+
+// attach returns a lease that only the session keeps alive.
+func (s *sessionTest) attach(key string, options ...holder.AcquireOption) *holder.Lease {
+	s.t.Helper()
+	l, err := s.h.Acquire(s.t.Context(), key, options...)
+	require.NoError(s.t, err)
+	time.Sleep(2 * ttl)
+	require.NotZero(s.t, s.stored(l).Record.Session, "session")
+	return l
+}
+
+func (s *sessionTest) stored(l *holder.Lease) lease.Result {
+	s.t.Helper()
+	result, err := s.memory.Get(s.t.Context(), lease.GetRequest{Key: l.Key()})
+	require.NoError(s.t, err)
+	return result
+}
+
+// evict makes l run out after at most keep, without telling the holder.
+func (s *sessionTest) evict(l *holder.Lease, keep time.Duration) {
+	s.t.Helper()
+	_, err := s.memory.Release(s.t.Context(), lease.ReleaseRequest{Key: l.Key(), Owner: l.Owner(), Epoch: l.Epoch(), Keep: keep})
+	require.NoError(s.t, err)
+}
+
+func (s *sessionTest) fail(method leasetest.Method) {
+	s.faulty.FailAll(method, leasetest.Fault{Err: lease.ErrUnavailable})
+}
+
+// wantRunsOut checks that l stays within its time at the store, and that the other lease is unaffected.
+func (s *sessionTest) wantRunsOut(l *holder.Lease) {
+	s.t.Helper()
+	for range 20 {
+		require.LessOrEqual(s.t, l.Remaining(), max(0, s.stored(l).Remaining-margin+time.Millisecond), "remaining")
+		require.NoError(s.t, s.other.Check(), "the other lease")
+		time.Sleep(ttl / 10)
+	}
+	assert.Zero(s.t, s.stored(l).Remaining, "remaining at the store after two TTLs")
+}
+
+func TestSessionRenewsAllLeasesInOneRequest(t *testing.T) {
+	withSession(t, func(t *testing.T, s *sessionTest) {
+		acquireMany(t, s.h, lease.MaxBatchRenew+100)
+		time.Sleep(ttl)
+		wantRequests(t, s.h, 3*ttl, 10)
+		assert.Equal(t, 2, s.faulty.Calls(leasetest.BatchRenew), "batches")
+		assert.Equal(t, 1, s.faulty.Calls(leasetest.OpenSession), "sessions")
+		assert.Zero(t, s.h.Stats().Fenced, "fenced")
+	})
+}
+
+func TestSessionIsNotOpenedForShortOrManualLeases(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
+		h, renewed := w.holder("r1", lease.NewSystemClock()), acquire(t, w.holder("r2", lease.NewSystemClock(), manual), "manual")
+		for range 20 {
+			l := acquire(t, h, testKey)
+			time.Sleep(ttl / 10)
+			require.NoError(t, l.Release(t.Context()))
+			require.NoError(t, renewed.Renew(t.Context()))
+		}
+		assert.Zero(t, w.faulty.Calls(leasetest.OpenSession))
+	})
+}
+
+func TestSessionIsOptional(t *testing.T) {
+	for _, fault := range []leasetest.Fault{{Err: &lease.ExhaustedError{Quota: lease.QuotaSessions}}, {DelayBefore: time.Hour}, {LoseResponse: true}} {
+		withLiveHarness(t, func(t *testing.T, w *harness) {
+			w.faulty.FailAll(leasetest.OpenSession, fault)
+			held := w.hold("r1", lease.NewSystemClock()).Context()
+			time.Sleep(3 * ttl)
+			assert.LessOrEqual(t, w.faulty.Calls(leasetest.OpenSession), 10, "at most one attempt per round")
+			w.faulty.FailAll(leasetest.OpenSession, leasetest.Fault{})
+			time.Sleep(2 * ttl)
+			assert.NotZero(t, w.record().Record.Session, "session")
+			require.NoError(t, context.Cause(held))
+		})
+	}
+}
+
+func TestSessionWithoutLeasesExpires(t *testing.T) {
+	withSession(t, func(t *testing.T, s *sessionTest) {
+		first := s.stored(s.other).Record.Session
+		require.NoError(t, s.other.Release(t.Context()))
+		l := s.attach(testKey)
+		assert.Equal(t, first, s.stored(l).Record.Session, "reused at once")
+		require.NoError(t, l.Release(t.Context()))
+		wantRequests(t, s.h, 2*ttl, 0)
+		l = acquire(t, s.h, testKey)
+		time.Sleep(ttl * 4 / 10)
+		assert.Greater(t, s.stored(l).Record.Session, first, "session after the first round")
+	})
+}
+
+func TestSessionReportsEvictionWithinARound(t *testing.T) {
+	withSession(t, func(t *testing.T, s *sessionTest) {
+		l := s.attach(testKey)
+		s.evict(l, lease.MaxTTL)
+		s.gates.session.next().apply().deliver()
+		assert.Contains(t, fence(l.Check()), "lease_lost")
+		s.gates.session.next().apply().deliver()
+		assert.NotZero(t, s.stored(l).Remaining, "the key was freed while its work may be running")
+		s.wantRunsOut(l)
+	})
+}
+
+// The renewals of the lease itself fail, so only the session's results can tell the holder.
+func TestSessionNeverExtendsADetachedLease(t *testing.T) {
+	for name, schedule := range map[string]func(s *sessionTest, evict func()){
+		"in order": func(_ *sessionTest, evict func()) { evict() },
+		"report is lost": func(s *sessionTest, evict func()) {
+			evict()
+			s.gates.session.next().apply()
+		},
+		"report arrives after its repetition": func(s *sessionTest, evict func()) {
+			evict()
+			first := s.gates.session.next().apply()
+			s.gates.session.next().apply().deliver()
+			first.deliver()
+		},
+		"earlier result arrives after the report": func(s *sessionTest, evict func()) {
+			first := s.gates.session.next().apply()
+			evict()
+			s.gates.session.next().apply().deliver()
+			first.deliver()
+		},
+		"earlier request arrives after the acknowledgment": func(s *sessionTest, evict func()) {
+			first := s.gates.session.next()
+			evict()
+			time.Sleep(ttl / 2)
+			first.apply().deliver()
+		},
+		"result arrives after the session is lost": func(s *sessionTest, evict func()) {
+			evict()
+			first := s.gates.session.next().apply()
+			s.sessions.FailNext(leasetest.RenewSession, leasetest.Fault{Err: &lease.SessionLostError{}})
+			s.faulty.FailAll(leasetest.BatchRenew, leasetest.Fault{DelayAfter: time.Second})
+			s.gates.session.next().apply().deliver()
+			first.deliver()
+			s.faulty.FailAll(leasetest.Renew, leasetest.Fault{})
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withSession(t, func(_ *testing.T, s *sessionTest) {
+				l := s.attach(testKey)
+				s.fail(leasetest.Renew)
+				schedule(s, func() { s.evict(l, lease.MaxTTL) })
+				s.wantRunsOut(l)
+			})
+		})
+	}
+}
+
+func TestSessionIgnoresAttachmentOvertakenByDetachment(t *testing.T) {
+	withSession(t, func(t *testing.T, s *sessionTest) {
+		l := acquire(t, s.h, testKey)
+		attach := s.gates.renew.next().apply()
+		s.fail(leasetest.Renew)
+		s.evict(l, lease.MaxTTL)
+		s.gates.session.next().apply().deliver()
+		attach.deliver()
+		s.wantRunsOut(l)
+	})
+}
+
+func TestSessionDetachesAllLeasesAfterAnIncompleteReport(t *testing.T) {
+	withSession(t, func(t *testing.T, s *sessionTest) {
+		leases := acquireMany(t, s.h, lease.MaxDetachedKeys+1)
+		time.Sleep(ttl)
+		for _, l := range leases {
+			s.evict(l, lease.MaxTTL)
+		}
+		s.wantRunsOut(leases[0])
+		assert.Equal(t, 1, s.h.Stats().Leases, "leases")
+		wantRequests(t, s.h, 3*ttl, 10)
+	})
+}
+
+func TestSessionDetachesEveryLeaseOfAKey(t *testing.T) {
+	withSession(t, func(t *testing.T, s *sessionTest) {
+		old := s.attach(testKey)
+		s.evict(old, 0)
+		l := s.attach(testKey)
+		assert.Equal(t, "lease_lost, superseded", fence(old.Check()))
+		require.NoError(t, l.Check())
+		s.evict(l, lease.MaxTTL)
+		s.wantRunsOut(l)
+	})
+}
+
+func TestSessionAttachesAgainAfterForget(t *testing.T) {
+	withSession(t, func(t *testing.T, s *sessionTest) {
+		l := s.attach(testKey)
+		_, err := s.memory.Forget(t.Context(), lease.ForgetRequest{Key: testKey, Owner: "r1", Epoch: 1})
+		require.NoError(t, err)
+		require.NoError(t, s.other.Forget(t.Context()))
+		time.Sleep(ttl * 4 / 10)
+		assert.EqualValues(t, 1, l.ForgottenAtEpoch(), "floor")
+		wantRequests(t, s.h, 3*ttl, 10)
+		assert.Zero(t, s.h.Stats().Fenced, "fenced")
+	})
+}
+
+func TestSessionLossFencesNothing(t *testing.T) {
+	withSession(t, func(t *testing.T, s *sessionTest) {
+		first := s.stored(s.other).Record.Session
+		s.sessions.FailAll(leasetest.RenewSession, leasetest.Fault{Err: &lease.SessionLostError{}})
+		wantRequests(t, s.h, 3*ttl, 40)
+		s.sessions.FailAll(leasetest.RenewSession, leasetest.Fault{})
+		time.Sleep(ttl)
+		wantRequests(t, s.h, 3*ttl, 10)
+		assert.Greater(t, s.stored(s.other).Record.Session, first, "session")
+		assert.Zero(t, s.h.Stats().Fenced, "fenced")
+	})
+}
+
+func TestSessionSurvivesALateAttachmentToItsPredecessor(t *testing.T) {
+	withSession(t, func(t *testing.T, s *sessionTest) {
+		l, first := acquire(t, s.h, testKey), s.stored(s.other).Record.Session
+		late := s.gates.renew.next()
+		s.sessions.FailNext(leasetest.RenewSession, leasetest.Fault{Err: &lease.SessionLostError{}})
+		time.Sleep(window)
+		require.Greater(t, s.stored(l).Record.Session, first)
+		late.apply().deliver()
+		require.Equal(t, first, s.stored(l).Record.Session)
+		time.Sleep(2 * ttl)
+		assert.NotZero(t, s.stored(l).Remaining, "remaining at the store")
+		assert.Zero(t, s.h.Stats().Fenced, "fenced")
+	})
+}
+
+func TestSessionLossRevealsARevokedKey(t *testing.T) {
+	withSession(t, func(t *testing.T, s *sessionTest) {
+		s.sessions.FailNext(leasetest.RenewSession, leasetest.Fault{Err: &lease.SessionLostError{}})
+		s.faulty.FailAll(leasetest.Renew, leasetest.Fault{Err: &lease.ForbiddenError{}})
+		time.Sleep(ttl)
+		assert.Equal(t, "lease_expired_locally, rejected", fence(s.other.Check()))
+		assert.Zero(t, s.stored(s.other).Remaining, "remaining at the store")
+	})
+}
+
+func TestSessionIsDroppedAfterARollback(t *testing.T) {
+	withSession(t, func(t *testing.T, s *sessionTest) {
+		first := s.stored(s.other).Record.Session
+		s.sessions.FailNext(leasetest.RenewSession, leasetest.Fault{Err: &lease.RolledBackError{}})
+		s.gates.session.next().apply().deliver()
+		assert.Equal(t, fmt.Sprint("lease_lost, ", lease.CauseRolledBack), fence(s.other.Check()))
+		assert.NotEqual(t, first, s.stored(s.attach(testKey)).Record.Session)
+	})
+}
+
+func TestSessionFencesAtItsDeadlineAndResumes(t *testing.T) {
+	for cause, err := range map[string]error{"unreachable": lease.ErrUnavailable, "rejected": &lease.ForbiddenError{}} {
+		withSession(t, func(t *testing.T, s *sessionTest) {
+			for range 2 {
+				s.sessions.FailAll(leasetest.RenewSession, leasetest.Fault{Err: err})
+				held, deadline := s.other.Context(), time.Now().Add(s.other.Remaining())
+				<-held.Done()
+				assert.Zero(t, time.Since(deadline), "delay of the fence")
+				assert.Equal(t, "lease_expired_locally, "+cause, fence(context.Cause(held)))
+				s.sessions.FailAll(leasetest.RenewSession, leasetest.Fault{})
+				time.Sleep(margin / 2)
+				require.NoError(t, s.other.Check())
+			}
+			assert.Equal(t, 1, s.faulty.Calls(leasetest.Renew), "renewals of the lease")
+		})
+	}
+}
+
+func TestSessionRejectionEndsAwaitHeld(t *testing.T) {
+	withSession(t, func(t *testing.T, s *sessionTest) {
+		s.sessions.FailAll(leasetest.RenewSession, leasetest.Fault{Err: lease.ErrUnavailable})
+		<-s.other.Context().Done()
+		s.sessions.FailAll(leasetest.RenewSession, leasetest.Fault{Err: &lease.ForbiddenError{}})
+		ctx, cancel := context.WithTimeout(t.Context(), margin)
+		defer cancel()
+		wantCode(t, "await", s.other.AwaitHeld(ctx), lease.CodeFenced)
+		require.NoError(t, ctx.Err())
+	})
+}
+
+func TestSessionReportsAGapThatNobodySaw(t *testing.T) {
+	withSession(t, func(t *testing.T, s *sessionTest) {
+		held := s.other.Context()
+		renewal := s.gates.session.next().apply()
+		s.local.ahead.Add(int64(s.other.Remaining()))
+		renewal.deliver()
+		require.NoError(t, s.other.Check())
+		assert.Equal(t, "lease_expired_locally, unreachable", fence(context.Cause(held)))
+		assert.EqualValues(t, 1, s.h.Stats().Resumed, "resumed")
+	})
+}
+
+func TestSessionMovesTheHardDeadline(t *testing.T) {
+	withSession(t, func(t *testing.T, s *sessionTest) {
+		overdue := make(chan time.Time, 1)
+		err := s.h.Run(t.Context(), testKey, func(_ context.Context, l *holder.Lease) error {
+			time.Sleep(3 * ttl)
+			s.evict(l, lease.MaxTTL)
+			s.fail(leasetest.Renew)
+			want := time.Now().Add(l.Remaining() + margin/2)
+			assert.Equal(t, want, <-overdue)
+			return nil
+		}, holder.WithHardDeadline(func(*holder.Lease) { overdue <- time.Now() }))
+		wantCode(t, "run", err, lease.CodeFenced)
+	})
+}
+
+func TestSessionFreesAKeyWhoseReleaseFailed(t *testing.T) {
+	for name, giveUp := range map[string]func(t *testing.T, s *sessionTest) *holder.Lease{
+		"release": func(t *testing.T, s *sessionTest) *holder.Lease {
+			l := s.attach(testKey)
+			require.Error(t, l.Release(t.Context()))
+			s.sessions.FailNext(leasetest.RenewSession, leasetest.Fault{Err: lease.ErrUnavailable})
+			return l
+		},
+		"during a renewal": func(t *testing.T, s *sessionTest) *holder.Lease {
+			l := s.attach(testKey)
+			renewal := s.gates.session.next().apply()
+			require.Error(t, l.Release(t.Context()))
+			renewal.deliver()
+			return l
+		},
+		"before the attachment": func(t *testing.T, s *sessionTest) *holder.Lease {
+			l := acquire(t, s.h, testKey)
+			attach := s.gates.renew.next()
+			require.Error(t, l.Release(t.Context()))
+			attach.apply()
+			return l
+		},
+		"run in a slot": func(t *testing.T, s *sessionTest) (ran *holder.Lease) {
+			require.NoError(t, s.h.Run(t.Context(), testKey, func(_ context.Context, l *holder.Lease) error {
+				ran = l
+				time.Sleep(2 * ttl)
+				return nil
+			}, holder.WithSlots(2)))
+			return ran
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withSession(t, func(t *testing.T, s *sessionTest) {
+				s.fail(leasetest.Release)
+				s.wantRunsOut(giveUp(t, s))
+			})
+		})
+	}
+}
+
+func TestSessionDoesNotKeepACanceledAcquire(t *testing.T) {
+	withSession(t, func(t *testing.T, s *sessionTest) {
+		s.faulty.FailNext(leasetest.Acquire, leasetest.Fault{DelayAfter: time.Hour})
+		s.fail(leasetest.Acquire)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		_, err := s.h.Acquire(ctx, testKey)
+		wantCode(t, "acquire", err, lease.CodeOutcomeUnknown)
+		require.NotZero(t, s.record().Remaining)
+		time.Sleep(ttl)
+		assert.Zero(t, s.record().Remaining)
+	})
+}
+
+func TestSessionReleaseKeepsTheMinimum(t *testing.T) {
+	withSession(t, func(t *testing.T, s *sessionTest) {
+		l := s.attach(testKey, holder.WithAtLeast(5*ttl))
+		s.fail(leasetest.Release)
+		require.Error(t, l.Release(t.Context()))
+		time.Sleep(3*ttl - time.Second)
+		assert.NotZero(t, s.stored(l).Remaining, "before the minimum")
+		time.Sleep(2 * time.Second)
+		assert.Zero(t, s.stored(l).Remaining, "after the minimum")
+	})
+}
+
+func TestSessionReleaseWaitsForQueuedCalls(t *testing.T) {
+	withSession(t, func(t *testing.T, s *sessionTest) {
+		l := s.attach(testKey)
+		s.faulty.FailNext(leasetest.Forget, leasetest.Fault{DelayBefore: ttl * 4 / 10})
+		forgotten := make(chan error, 1)
+		go func() { forgotten <- l.Forget(t.Context()) }()
+		synctest.Wait()
+		require.NoError(t, l.Release(t.Context()))
+		require.NoError(t, <-forgotten)
+	})
+}
+
+// Hung work keeps the session alive during Shutdown, and its key must run out afterwards.
+func TestSessionDuringShutdownKeepsOnlyRunningWork(t *testing.T) {
+	withSession(t, func(t *testing.T, s *sessionTest) {
+		idle := acquireMany(t, s.h, lease.MaxBatchRelease+100)
+		go func() {
+			_ = s.h.Run(t.Context(), testKey, func(context.Context, *holder.Lease) error {
+				<-t.Context().Done()
+				return nil
+			})
+		}()
+		time.Sleep(2 * ttl)
+		s.fail(leasetest.BatchRelease)
+		s.gates.session.next().apply().deliver()
+		ctx, cancel := context.WithTimeout(t.Context(), ttl*4/10) // one round
+		defer cancel()
+		require.Error(t, s.h.Shutdown(ctx))
+		for _, l := range idle {
+			require.Zero(t, s.stored(l).Remaining, l.Key())
+		}
+		assert.Greater(t, s.record().Remaining, window, "the key of the work")
+		time.Sleep(ttl)
+		assert.Zero(t, s.record().Remaining, "the key of the work after a TTL")
+	})
+}
