@@ -196,7 +196,9 @@ func (s *session) failed(number uint64, err error) {
 
 // lost replaces s. The next session is first renewed in the next round, which paces repeated losses.
 func (s *session) lost() {
-	if h := s.holder; h.session.CompareAndSwap(s, nil) {
+	h := s.holder
+	h.renewSessionBy(s, never)
+	if h.session.CompareAndSwap(s, nil) {
 		h.log.Info("session lost; renewing its leases individually", "session", s.id)
 		h.wg.Go(h.openSession)
 		s.detach(h.liveLeases())

@@ -12,7 +12,8 @@ import (
 type ObserveOption func(*observation)
 
 // WithRenewals makes [Client.Observe] also yield a value for each renewal and forget. Remaining is
-// then relative to the last renewal.
+// then relative to the last renewal. Renewals of a [lease.Session], which holders use for automatic
+// renewal, yield nothing.
 func WithRenewals() ObserveOption { return func(o *observation) { o.renewals = true } }
 
 // Observe follows the ownership of key. It yields the current state, then a value whenever the key

@@ -31,8 +31,8 @@ func NewCollector(h *holder.Holder) prometheus.Collector {
 		deadline: desc("time_to_deadline_seconds", "Time until the earliest deadline of a held lease."),
 		latency:  desc("renewal_duration_seconds", "Duration of renewal requests, including retries and failures."),
 		fences:   desc("fences_total", "Times that a held lease reached its deadline or was lost.", "cause"),
-		renewed:  desc("renewals_total", "Successful lease renewals."),
-		failed:   desc("failures_total", "Failed lease renewals, and acquire attempts that no node served."),
+		renewed:  desc("renewals_total", "Successful renewals of a lease or of the session."),
+		failed:   desc("failures_total", "Failed renewals, and acquire attempts that no node served."),
 		lost:     desc("leases_lost_total", "Leases that were lost permanently."),
 	}
 }

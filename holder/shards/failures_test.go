@@ -116,9 +116,12 @@ func TestManyKeysNeedFewRequests(t *testing.T) {
 		if n := first.store.MaxInFlight(); n > 64+10 {
 			t.Errorf("got %d concurrent requests, want at most 74", n)
 		}
-		calls := first.store.Calls(leasetest.BatchRenew) + first.store.Calls(leasetest.Renew)
+		renewals := func() int {
+			return first.store.Calls(leasetest.RenewSession) + first.store.Calls(leasetest.BatchRenew) + first.store.Calls(leasetest.Renew)
+		}
+		calls := renewals()
 		time.Sleep(time.Minute)
-		calls = first.store.Calls(leasetest.BatchRenew) + first.store.Calls(leasetest.Renew) - calls
+		calls = renewals() - calls
 		if calls > 200 {
 			t.Errorf("%d requests a minute to renew %d leases, want at most 200", calls, keys)
 		}

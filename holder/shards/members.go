@@ -46,7 +46,7 @@ func (m *members) applyListing(u lease.WatchUpdate) {
 	}
 	m.live = map[string]string{}
 	for name, r := range m.listed {
-		if r.LeaseUntil > u.Now { // else it ended during the listing, and no event follows
+		if r.Session != 0 || !r.ExpiredAt(u.Now) { // else it ended during the listing, and no event follows
 			m.live[name] = r.Attributes[keysAttribute]
 		}
 	}
