@@ -34,6 +34,12 @@ func BrokenStores() map[string]func(lease.Store) lease.Store {
 		"DropsFloor":          dropsFloor,                  // the next grant resets ForgottenAtEpoch
 		"ForgetsForAnyone":    forgetsForAnyone,            // a stale holder erases what its successor writes
 
+		// Sessions.
+		"FeignsAttachment":     renews(feignsAttachment),            // reports a session that does not extend the lease
+		"ResumesSession":       renewsSession(resumesSession),       // renews an expired session, or that of another owner
+		"HidesDetached":        renewsSession(hidesDetached),        // a holder keeps counting on a detached lease
+		"SkipsSessionReleases": renewsSession(skipsSessionReleases), // a session keeps the leases that were given up
+
 		// Batches and reads.
 		"ReversesBatch":   reversesBatch,   // the outcomes of a batch are in the wrong order
 		"ReversesHistory": reversesHistory, // history is in the wrong order

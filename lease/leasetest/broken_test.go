@@ -23,7 +23,7 @@ type brokenCase struct {
 func brokenStores(t *testing.T) map[string]brokenCase {
 	t.Helper()
 	cases := map[string]brokenCase{}
-	for _, part := range []map[string]brokenCase{brokenGrants(), brokenHolding(), brokenWaiting()} {
+	for _, part := range []map[string]brokenCase{brokenGrants(), brokenHolding(), brokenSessions(), brokenWaiting()} {
 		maps.Copy(cases, part)
 	}
 	wraps := leasetest.BrokenStores()
@@ -122,6 +122,28 @@ func brokenHolding() map[string]brokenCase {
 		"ListsExpired": {
 			mustFail: []string{"a held-only list omits expired and released leases"},
 			mustPass: []string{"list filters by byte prefix and sorts in byte order"},
+		},
+	}
+}
+
+func brokenSessions() map[string]brokenCase {
+	const extends = "a session extends its attached leases and no others"
+	return map[string]brokenCase{
+		"FeignsAttachment": {
+			mustFail: []string{extends, "an attached lease keeps its own later expiry"},
+			mustPass: []string{"a renewal never shortens a lease"},
+		},
+		"ResumesSession": {
+			mustFail: []string{"an expired session never resumes", "only its owner can use a session"},
+			mustPass: []string{extends},
+		},
+		"HidesDetached": {
+			mustFail: []string{"a session reports detached keys until they are acknowledged", "a session drops its oldest detached keys at the limit"},
+			mustPass: []string{extends},
+		},
+		"SkipsSessionReleases": {
+			mustFail: []string{"a session renewal applies its releases first"},
+			mustPass: []string{extends},
 		},
 	}
 }

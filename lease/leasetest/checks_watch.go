@@ -16,6 +16,7 @@ func eventChecks() []Check {
 		{"a watch filters by key or byte prefix", watchesByBytes},
 		{"an unreleased lease produces one event when it expires", expiresOnce},
 		{"a delayed release is followed by an expiry", expiresAfterTheDelay},
+		{"each lease of an expired session produces one event", sessionExpiresEachKey},
 	}
 }
 

@@ -105,7 +105,7 @@ const maxAttempts = 3
 // because they share the subject's clock.
 func Checks() []Check {
 	return slices.Concat(exclusionChecks(), epochChecks(), renewChecks(), releaseChecks(), forgetChecks(),
-		retryChecks(), attributeChecks(), batchChecks(), readChecks(), historyChecks(), limitChecks(), waitChecks())
+		retryChecks(), attributeChecks(), batchChecks(), readChecks(), historyChecks(), limitChecks(), waitChecks(), sessionChecks())
 }
 
 // Run runs all [Checks] against s and returns the failures in order. Partially run checks do not

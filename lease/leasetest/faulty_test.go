@@ -272,3 +272,16 @@ func TestFaultyMaxInFlight(t *testing.T) {
 		}
 	})
 }
+
+func TestFaultyAppliesRenewalFaultsToSessions(t *testing.T) {
+	for _, method := range []leasetest.Method{leasetest.Renew, leasetest.BatchRenew, leasetest.RenewSession} {
+		faulty := newFaulty()
+		faulty.FailNext(method, leasetest.Fault{LoseResponse: true})
+		faulty.FailAll(method, leasetest.Fault{Err: lease.ErrUnavailable})
+		for _, want := range []error{lease.ErrOutcomeUnknown, lease.ErrUnavailable} {
+			if _, err := faulty.RenewSession(t.Context(), lease.RenewSessionRequest{Session: 1, Owner: "o"}); !errors.Is(err, want) {
+				t.Errorf("RenewSession() with a fault for %s = %v, want %v", method, err, want)
+			}
+		}
+	}
+}

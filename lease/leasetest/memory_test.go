@@ -66,6 +66,8 @@ func callAll(ctx context.Context, s lease.Store) map[leasetest.Method]error {
 	_, errs[leasetest.Acquire] = s.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Second})
 	_, errs[leasetest.Renew] = s.Renew(ctx, lease.RenewRequest{Key: "k", Owner: "o", Epoch: 1, TTL: time.Second})
 	_, errs[leasetest.BatchRenew] = s.BatchRenew(ctx, []lease.RenewRequest{{Key: "k", Owner: "o", Epoch: 1, TTL: time.Second}})
+	_, errs[leasetest.OpenSession] = s.OpenSession(ctx, lease.OpenSessionRequest{Owner: "o", TTL: time.Second})
+	_, errs[leasetest.RenewSession] = s.RenewSession(ctx, lease.RenewSessionRequest{Session: 1, Owner: "o"})
 	_, errs[leasetest.Forget] = s.Forget(ctx, lease.ForgetRequest{Key: "k", Owner: "o", Epoch: 1})
 	_, errs[leasetest.Release] = s.Release(ctx, lease.ReleaseRequest{Key: "k", Owner: "o", Epoch: 1})
 	_, errs[leasetest.BatchRelease] = s.BatchRelease(ctx, []lease.ReleaseRequest{{Key: "k", Owner: "o", Epoch: 1}})

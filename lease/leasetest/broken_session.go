@@ -1,0 +1,43 @@
+package leasetest
+
+import (
+	"context"
+
+	"github.com/leasenode/leasenode/lease"
+)
+
+func renewsSession(renew func(context.Context, lease.Store, lease.RenewSessionRequest) (lease.SessionResult, error)) func(lease.Store) lease.Store {
+	return func(s lease.Store) lease.Store {
+		return Override{Store: s, OnRenewSession: func(ctx context.Context, req lease.RenewSessionRequest) (lease.SessionResult, error) {
+			return renew(ctx, s, req)
+		}}
+	}
+}
+
+func feignsAttachment(ctx context.Context, s lease.Store, req lease.RenewRequest) (lease.Result, error) {
+	session := req.Session
+	req.Session = 0
+	result, err := s.Renew(ctx, req)
+	result.Record.Session = session
+	return result, err
+}
+
+func resumesSession(ctx context.Context, s lease.Store, req lease.RenewSessionRequest) (lease.SessionResult, error) {
+	result, err := s.RenewSession(ctx, req)
+	if lease.CodeOf(err) == lease.CodeSessionLost {
+		result, err = s.OpenSession(ctx, lease.OpenSessionRequest{Owner: req.Owner, TTL: ttl})
+		result.Session.ID = req.Session
+	}
+	return result, err
+}
+
+func hidesDetached(ctx context.Context, s lease.Store, req lease.RenewSessionRequest) (lease.SessionResult, error) {
+	result, err := s.RenewSession(ctx, req)
+	result.Detachments, result.Detached = 0, nil
+	return result, err
+}
+
+func skipsSessionReleases(ctx context.Context, s lease.Store, req lease.RenewSessionRequest) (lease.SessionResult, error) {
+	req.Releases = nil
+	return s.RenewSession(ctx, req)
+}

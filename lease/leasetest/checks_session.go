@@ -1,0 +1,203 @@
+package leasetest
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/leasenode/leasenode/lease"
+)
+
+func sessionChecks() []Check {
+	return []Check{
+		{"a session extends its attached leases and no others", sessionExtendsAttached},
+		{"an attached lease keeps its own later expiry", attachedKeepsOwnExpiry},
+		{"an expired session never resumes", sessionNeverResumes},
+		{"only its owner can use a session", sessionBelongsToOwner},
+		{"a session reports detached keys until they are acknowledged", sessionReportsDetached},
+		{"a session drops its oldest detached keys at the limit", sessionBoundsDetached},
+		{"a session renewal applies its releases first", sessionAppliesReleases},
+	}
+}
+
+// checkedSession sends requests for one session.
+type checkedSession struct {
+	t *checkRun
+	lease.RenewSessionRequest
+}
+
+// openSession opens a session with c's owner and TTL.
+func (c claimant) openSession() checkedSession {
+	t := c.t
+	result, err := do(t, fmt.Sprintf("open a session for %q", c.owner), func() (lease.SessionResult, error) {
+		return t.subject.Store.OpenSession(t.ctx, lease.OpenSessionRequest{Owner: c.owner, TTL: c.ttl})
+	})
+	t.done(lease.Result{}, err)
+	equal(t, "remaining", t.near(result.Remaining, c.ttl), c.ttl)
+	equal(t, "a session ID", result.Session.ID != 0, true)
+	return checkedSession{t, lease.RenewSessionRequest{Session: result.Session.ID, Owner: c.owner}}
+}
+
+func (s checkedSession) renew() (lease.SessionResult, error) {
+	s.t.renewedTwice = s.t.subject.Retries // a duplicate may arrive after the clock has advanced
+	return do(s.t, fmt.Sprintf("renew session %d by %q", s.Session, s.Owner), func() (lease.SessionResult, error) {
+		return s.t.subject.Store.RenewSession(s.t.ctx, s.RenewSessionRequest)
+	})
+}
+
+// renewed renews the session and expects this number of attached leases.
+func (s checkedSession) renewed(leases uint64) lease.SessionResult {
+	result, err := s.renew()
+	s.t.done(lease.Result{}, err)
+	equal(s.t, "remaining", s.t.near(result.Remaining, ttl), ttl)
+	equal(s.t, "attached leases", result.Session.Leases, leases)
+	return result
+}
+
+// lost expects a renewal to be rejected.
+func (s checkedSession) lost() {
+	if _, err := s.renew(); lease.CodeOf(err) != lease.CodeSessionLost {
+		s.t.failf("want SessionLostError, got %w", orSuccess(err))
+	}
+}
+
+// attach renews c's first lease with the session, and returns the lease's session.
+func (s checkedSession) attach(c claimant) lease.SessionID {
+	req := c.renewal(1)
+	req.Session = s.Session
+	return s.t.done(do(s.t, c.step("attach", 1), func() (lease.Result, error) { return s.t.subject.Store.Renew(s.t.ctx, req) })).Record.Session
+}
+
+// hold acquires a new key and attaches it.
+func (s checkedSession) hold(name string) claimant {
+	c := s.t.claimant(s.Owner).of(s.t.key(name))
+	equal(s.t, "session of a new lease", s.t.done(c.acquire()).Record.Session, 0)
+	equal(s.t, "session", s.attach(c), s.Session)
+	return c
+}
+
+func sessionExtendsAttached(t *checkRun) {
+	standalone := t.claimant("a")
+	s := standalone.openSession()
+	attached := s.hold("attached")
+	standalone.granted(1)
+	s.renewed(1)
+	history := attached.history()
+	if equal(t, "number of entries", len(history), 2); t.err == nil {
+		equal(t, "session in the history", history[1].Session, s.Session)
+	}
+	equal(t, "session after a plain renewal", t.done(attached.renew(1)).Record.Session, s.Session)
+	for range 2 {
+		t.advance(ttl - time.Millisecond)
+		s.renewed(1)
+	}
+	t.wantState(attached.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
+	t.wantState(standalone.read(), expectedRecord{owner: "a", epoch: 1})
+	t.advance(ttl - time.Millisecond)
+	b := t.claimant("b").of(attached.key)
+	equal(t, "remaining", t.held(b.acquire()).Remaining, time.Millisecond)
+	t.advance(time.Millisecond)
+	equal(t, "session of the next lease", b.granted(2).Record.Session, 0)
+}
+
+func attachedKeepsOwnExpiry(t *checkRun) {
+	a := t.claimant("a")
+	s := a.openSession()
+	a.forTTL(2 * ttl).granted(1)
+	equal(t, "session", s.attach(a), s.Session)
+	s.renewed(1)
+	t.advance(ttl)
+	t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
+}
+
+func sessionNeverResumes(t *checkRun) {
+	a := t.claimant("a")
+	s := a.openSession()
+	attached := s.hold("attached")
+	t.advance(ttl)
+	s.lost()
+	t.lost(attached.renew(1))
+	equal(t, "a new session ID", a.openSession().Session > s.Session, true)
+	a.granted(1)
+	equal(t, "session", s.attach(a), 0)
+	s.lost()
+}
+
+func sessionBelongsToOwner(t *checkRun) {
+	s, b := t.claimant("a").openSession(), t.claimant("b")
+	b.granted(1)
+	equal(t, "session", s.attach(b), 0)
+	s.renewed(0)
+	s.Owner = "b"
+	s.lost()
+}
+
+func sessionReportsDetached(t *checkRun) {
+	s, other := t.claimant("a").openSession(), t.claimant("a").openSession()
+	kept, released, delayed, forgotten, moved := s.hold("kept"), s.hold("released"), s.hold("delayed"), s.hold("forgotten"), s.hold("moved")
+	t.done(released.release(1))
+	t.done(delayed.releaseAfter(1, lease.MaxTTL))
+	t.done(forgotten.forget(1))
+	equal(t, "session", other.attach(moved), other.Session)
+	keys := []string{released.key, delayed.key, forgotten.key, moved.key}
+	for _, s.Acknowledged = range []uint64{0, 0, 1, 4} {
+		result := s.renewed(1)
+		equal(t, "detachments", result.Detachments, 4)
+		t.sequence("detached keys", result.Detached, keys[s.Acknowledged:])
+	}
+	t.advance(time.Second)
+	s.renewed(1)
+	for _, c := range []claimant{delayed, forgotten, moved} {
+		equal(t, "remaining after a detachment", c.read().Remaining, ttl-time.Second)
+	}
+	t.wantState(t.done(kept.forget(1)), expectedRecord{owner: "a", epoch: 1, left: ttl, floor: 1}) // what the session promised
+}
+
+func sessionBoundsDetached(t *checkRun) {
+	const retained = lease.MaxDetachedBytes / lease.MaxKeyBytes
+	s := t.claimant("a").openSession()
+	var keys []string
+	for i := range retained + 1 {
+		c := s.hold(fmt.Sprintf("%03d", i) + strings.Repeat("x", lease.MaxKeyBytes-len(t.keys)-3))
+		t.done(c.release(1))
+		keys = append(keys, c.key)
+		if t.liveClock() {
+			s.renewed(0)
+		}
+	}
+	result := s.renewed(0)
+	equal(t, "detachments", result.Detachments, retained+1)
+	t.sequence("detached keys", result.Detached, keys[1:])
+}
+
+func sessionAppliesReleases(t *checkRun) {
+	s := t.claimant("a").openSession()
+	released, delayed, kept := s.hold("released"), s.hold("delayed"), s.hold("kept")
+	s.Releases = []lease.ReleaseRequest{kept.releaseRequest(2), {Key: released.key, Owner: "a", Epoch: 1, Session: s.Session}}
+	equal(t, "detachments", s.renewed(2).Detachments, 0)
+	t.wantState(released.read(), expectedRecord{owner: "a", epoch: 1})
+	t.advance(time.Second)
+	s.Releases = append(s.Releases, lease.ReleaseRequest{Key: delayed.key, Owner: "a", Epoch: 1, Keep: lease.MaxTTL, Session: s.Session})
+	s.renewed(1)
+	t.wantState(delayed.read(), expectedRecord{owner: "a", epoch: 1, left: ttl - time.Second})
+	t.wantState(kept.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
+}
+
+func sessionExpiresEachKey(t *checkRun) {
+	w := t.watch(t.all())
+	w.initialPosition()
+	s := t.claimant("a").openSession()
+	s.hold("k1")
+	s.hold("k2")
+	released := s.hold("k3")
+	t.advance(ttl / 2)
+	s.renewed(3)
+	t.advance(ttl / 2)
+	t.done(released.release(1))
+	t.advance(ttl / 2)
+	t.markEnd(released.key)
+	t.sequence("events", t.describeEvents(w.events()), []string{
+		"acquired k1 a 1 @0", "renewed k1 a 1 @0", "acquired k2 a 1 @0", "renewed k2 a 1 @0", "acquired k3 a 1 @0", "renewed k3 a 1 @0",
+		"released k3 a 1 @10000", "expired k1 a 1 @15000", "expired k2 a 1 @15000",
+	})
+}
