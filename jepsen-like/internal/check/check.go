@@ -189,6 +189,7 @@ func Run(run history.Run, o Options) Verdict {
 		{"durability", "The final records reflect every acknowledged change.", "records", durability},
 		{"digests", "Nodes that have applied the same entries have the same state.", "digests", digests},
 		{"watch", "Watchers receive every change and expiry exactly once, in order.", "events", watched},
+		{"sessions", "A session has one owner, and extends no detached lease. Once it expires, so do all its leases.", "events", sessions},
 		{"clock", "The cluster clock is monotonic and no faster than real time. No lease expires early.", "readings", clock},
 		{"liveness", "Every node serves requests after faults heal.", "recoveries", timing(liveness)},
 		{"slow", "While disks and links are only slow, no owner is fenced, no node exits, writes succeed, and elections are few.", "faults", timing(slow)},

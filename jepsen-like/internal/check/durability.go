@@ -93,7 +93,7 @@ func compareFinalEvents(s *subject, records map[string]lease.Record, f *checkRes
 		for _, key := range slices.Sorted(maps.Keys(last)) {
 			r := records[key]
 			r.LeaseUntil = lease.InstantFromMillis(r.LeaseUntil.Millis())
-			if slices.ContainsFunc(states[key], func(seen lease.Record) bool { return sameRecord(seen, r) }) ||
+			if slices.ContainsFunc(states[key], func(seen lease.Record) bool { return matchesEvent(r, seen) }) ||
 				r.Key == "" && slices.ContainsFunc(s.grants[key].retires, indeterminate) ||
 				r.Key != "" && segment.mayBecome(r, last[key], p) && s.mayEvict(r, last[key]) && (!s.fullyRecorded(key) || s.mayHaveProduced(r)) {
 				continue
@@ -141,8 +141,4 @@ func (s *subject) mayHaveProduced(r lease.Record) bool {
 	return slices.ContainsFunc(s.ops[r.Key], func(op history.Op) bool {
 		return indeterminate(op) && (op.Owner == r.Owner || op.Kind.IsAdmin()) && (op.Kind == history.Acquire || op.Epoch == r.Epoch)
 	})
-}
-
-func sameRecord(a, b lease.Record) bool {
-	return a.Key == b.Key && a.Owner == b.Owner && a.Epoch == b.Epoch && a.LeaseUntil == b.LeaseUntil && a.ForgottenAtEpoch == b.ForgottenAtEpoch && a.Evicted == b.Evicted
 }

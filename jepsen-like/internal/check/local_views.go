@@ -58,8 +58,18 @@ type watchedGrant struct {
 	over time.Duration
 	// last is the time of the last acquire or renewal, and until is the resulting expiry.
 	last, until lease.Instant
-	// whole is set if one watcher received all of the grant's events.
+	// whole is set if one watcher received all of the grant's events, and no session may still extend it.
 	whole bool
+}
+
+// extendBySession accounts for the session's renewals between a lease's own renewal and its next
+// event. An event that shortens the lease hides their effect, which is at most one TTL.
+func (l *watchedGrant) extendBySession(renewal, next history.Watched) {
+	until := next.LeaseUntil
+	if next.Event == lease.Released.String() || next.Event == lease.Evicted.String() && until <= next.At {
+		until = next.At.Add(renewal.LeaseUntil.Sub(renewal.At))
+	}
+	l.until = max(l.until, until)
 }
 
 func watchedGrants(s *subject, p pace) map[grantID]*watchedGrant {
@@ -77,12 +87,20 @@ func watchedGrants(s *subject, p pace) map[grantID]*watchedGrant {
 		}
 	}
 	for _, segment := range gatherSegments(s, &checkResult{}) {
-		begun := map[grantID]bool{} // grants that this watcher saw from the start
+		begun := map[grantID]bool{}               // grants that this watcher saw from the start
+		attached := map[grantID]history.Watched{} // the last renewal of each attached lease
 		for _, w := range segment.events {
-			l := of(w)
+			l, g := of(w), grantID{w.Key, w.Epoch}
+			if renewal, ok := attached[g]; ok {
+				l.extendBySession(renewal, w)
+				delete(attached, g)
+			}
+			if w.Session != 0 && w.Event == lease.Renewed.String() {
+				attached[g] = w
+			}
 			switch w.Event {
 			case lease.Acquired.String():
-				begun[grantID{w.Key, w.Epoch}] = true
+				begun[g] = true
 				if before := all[grantID{w.Key, w.Epoch - 1}]; before != nil {
 					ends(before, w)
 				}
@@ -91,14 +109,14 @@ func watchedGrants(s *subject, p pace) map[grantID]*watchedGrant {
 					continue // the expiry is unchanged
 				}
 				ends(l, w)
-				l.whole = l.whole || segment.renewals && begun[grantID{w.Key, w.Epoch}]
+				l.whole = l.whole || segment.renewals && begun[g]
 				continue
 			case lease.Retired.String():
 				ends(l, w)
 				continue
 			case lease.Released.String(), lease.Expired.String():
 				ends(l, w)
-				l.whole = l.whole || segment.renewals && begun[grantID{w.Key, w.Epoch}]
+				l.whole = l.whole || segment.renewals && begun[g]
 				continue
 			case lease.Forgotten.String():
 				continue // the expiry is unchanged
@@ -108,7 +126,7 @@ func watchedGrants(s *subject, p pace) map[grantID]*watchedGrant {
 			}
 		}
 		for g := range begun {
-			all[g].whole = all[g].whole || segment.renewals && segment.until >= p.lastIndex
+			all[g].whole = all[g].whole || segment.renewals && segment.until >= p.lastIndex && attached[g].Session == 0
 		}
 	}
 	return all

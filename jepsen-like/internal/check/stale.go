@@ -112,5 +112,5 @@ func watchedStates(s *subject) grantStates {
 func (g grantStates) lacks(r lease.Record) bool {
 	states := g[grantID{r.Key, r.Epoch}]
 	r.LeaseUntil = lease.InstantFromMillis(r.LeaseUntil.Millis())
-	return len(states) > 0 && !slices.ContainsFunc(states, func(seen lease.Record) bool { return sameRecord(seen, r) })
+	return len(states) > 0 && !slices.ContainsFunc(states, func(seen lease.Record) bool { return matchesEvent(r, seen) })
 }

@@ -140,7 +140,7 @@ func (s *segment) within(from, until uint64, renewals bool) (events []history.Wa
 
 func sameEvent(a, b history.Watched) bool {
 	return a.Event == b.Event && a.Key == b.Key && a.Owner == b.Owner && a.Epoch == b.Epoch && a.LeaseUntil == b.LeaseUntil &&
-		a.Floor == b.Floor && a.Evicted == b.Evicted && a.Index == b.Index && a.At == b.At
+		a.Session == b.Session && a.Floor == b.Floor && a.Evicted == b.Evicted && a.Index == b.Index && a.At == b.At
 }
 
 // watchViolation returns a violation at the event w.

@@ -18,7 +18,7 @@ func (s *segment) listings(others []*segment, f *checkResult) {
 		for _, key := range slices.Sorted(maps.Keys(had)) {
 			if w, listed := has[key]; !listed {
 				f.violation(watchViolation(had[key], "the listing of %s lacks %q at index %d, but %s had received %s", s.watcher, key, s.from, o.watcher, eventText(had[key])))
-			} else if !sameRecord(recordOf(w), recordOf(had[key])) {
+			} else if !matchesEvent(recordOf(w), recordOf(had[key])) {
 				f.violation(watchViolation(w, "the listing of %s has %q at index %d as epoch %d of %q until %d ms, floor %d, but %s had received %s, floor %d", s.watcher, key, s.from,
 					w.Epoch, w.Owner, w.LeaseUntil.Millis(), w.Floor, o.watcher, eventText(had[key]), had[key].Floor))
 			}
@@ -67,6 +67,7 @@ func (s *segment) retiredAt(index uint64) map[string]uint64 {
 // recordOf returns the record in w, rounded to milliseconds.
 func recordOf(w history.Watched) lease.Record {
 	return lease.Record{
-		Key: w.Key, Owner: w.Owner, Epoch: w.Epoch, LeaseUntil: lease.InstantFromMillis(w.LeaseUntil.Millis()), ForgottenAtEpoch: w.Floor, Evicted: w.Evicted,
+		Key: w.Key, Owner: w.Owner, Epoch: w.Epoch, LeaseUntil: lease.InstantFromMillis(w.LeaseUntil.Millis()), Session: w.Session,
+		ForgottenAtEpoch: w.Floor, Evicted: w.Evicted,
 	}
 }

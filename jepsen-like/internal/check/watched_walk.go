@@ -107,8 +107,8 @@ func overdue(until lease.Instant, w history.Watched) bool {
 }
 
 // due reports leases whose expiry event should have preceded w, or the end of the segment. A
-// watcher without renewals does not know expiry times; [agree] covers it. due returns the earliest
-// expiry of the other held leases.
+// watcher without renewals does not know expiry times; [agree] covers it, and [sessions] covers
+// attached leases. due returns the earliest expiry of the other held leases.
 func (s *segment) due(keys map[string]*watchedKey, w history.Watched, f *checkResult) lease.Instant {
 	earliest := lease.Instant(math.MaxInt64)
 	if !s.renewals {
@@ -117,7 +117,7 @@ func (s *segment) due(keys map[string]*watchedKey, w history.Watched, f *checkRe
 	var late []string
 	for key, k := range keys {
 		switch {
-		case k.status != isHeld:
+		case k.status != isHeld || k.record.Session != 0:
 		case overdue(k.record.LeaseUntil, w):
 			late = append(late, key)
 		default:
@@ -134,10 +134,13 @@ func (s *segment) due(keys map[string]*watchedKey, w history.Watched, f *checkRe
 	return earliest
 }
 
+// knowsExpiry reports whether the lease cannot have been extended since the watcher's last entry.
+func (k *watchedKey) knowsExpiry(renewals bool) bool { return renewals && k.record.Session == 0 }
+
 // applyEvent returns why w cannot be the key's next event, or "".
 func (k *watchedKey) applyEvent(w history.Watched, renewals bool) string {
 	kind, known := lease.ParseEventKind(w.Event)
-	is := k.record
+	is, exact := k.record, k.knowsExpiry(renewals)
 	switch {
 	case !known:
 		return "the event kind is unknown"
@@ -167,13 +170,13 @@ func (k *watchedKey) applyEvent(w history.Watched, renewals bool) string {
 	case kind == lease.Renewed && is.Evicted:
 		return "its owner was evicted"
 	case kind == lease.Evicted:
-		return k.evicted(w, renewals)
+		return k.evicted(w, exact)
 	case kind == lease.Renewed && w.LeaseUntil.Millis() < is.LeaseUntil.Millis():
 		return fmt.Sprintf("it was held until %d ms", is.LeaseUntil.Millis())
-	case kind == lease.Released && (w.LeaseUntil.Millis() < w.At.Millis() || renewals && w.LeaseUntil.Millis() > is.LeaseUntil.Millis()):
+	case kind == lease.Released && (w.LeaseUntil.Millis() < w.At.Millis() || exact && w.LeaseUntil.Millis() > is.LeaseUntil.Millis()):
 		return "the expiry is not between the release and the previous expiry"
 	case kind == lease.Expired:
-		return k.expired(w, renewals)
+		return k.expired(w, exact)
 	default:
 		return ""
 	}
@@ -195,25 +198,25 @@ func (k *watchedKey) acquired(w history.Watched) string {
 }
 
 // evicted validates a graceful or immediate eviction event.
-func (k *watchedKey) evicted(w history.Watched, renewals bool) string {
+func (k *watchedKey) evicted(w history.Watched, exact bool) string {
 	immediate := w.LeaseUntil.Millis() == w.At.Millis()
 	switch {
 	case !w.Evicted:
 		return "the record is not marked as evicted"
 	case !immediate && k.record.Evicted:
 		return "it was evicted already"
-	case !immediate && renewals && w.LeaseUntil != k.record.LeaseUntil:
+	case !immediate && (w.LeaseUntil < k.record.LeaseUntil || exact && w.LeaseUntil != k.record.LeaseUntil):
 		return fmt.Sprintf("it was held until %d ms", k.record.LeaseUntil.Millis())
 	default:
 		return ""
 	}
 }
 
-func (k *watchedKey) expired(w history.Watched, renewals bool) string {
+func (k *watchedKey) expired(w history.Watched, exact bool) string {
 	switch {
 	case w.At.Millis() < w.LeaseUntil.Millis():
 		return "the expiry is in the future"
-	case w.LeaseUntil < k.record.LeaseUntil, renewals && w.LeaseUntil != k.record.LeaseUntil:
+	case w.LeaseUntil < k.record.LeaseUntil, exact && w.LeaseUntil != k.record.LeaseUntil:
 		return fmt.Sprintf("it was held until %d ms", k.record.LeaseUntil.Millis())
 	default:
 		return ""
@@ -222,7 +225,7 @@ func (k *watchedKey) expired(w history.Watched, renewals bool) string {
 
 // become updates the key's state from w.
 func (k *watchedKey) become(w history.Watched, renewals bool) {
-	before := k.record.LeaseUntil
+	before, exact := k.record.LeaseUntil, k.knowsExpiry(renewals)
 	k.record = w
 	switch w.Event {
 	case lease.Acquired.String():
@@ -230,7 +233,7 @@ func (k *watchedKey) become(w history.Watched, renewals bool) {
 	case lease.Released.String():
 		switch {
 		case w.LeaseUntil > w.At: // delayed
-		case w.LeaseUntil == before: // possibly delayed, expiring within this millisecond
+		case w.LeaseUntil == before || !exact: // possibly delayed, expiring within this millisecond
 			k.status = unclear
 		default:
 			k.status, k.how = ended, "released"
@@ -238,7 +241,7 @@ func (k *watchedKey) become(w history.Watched, renewals bool) {
 	case lease.Evicted.String():
 		switch {
 		case w.LeaseUntil > w.At: // graceful
-		case w.LeaseUntil == before || !renewals: // possibly graceful, expiring within this millisecond
+		case w.LeaseUntil == before || !exact: // possibly graceful, expiring within this millisecond
 			k.status = unclear
 		default:
 			k.status, k.how = ended, "ended by an eviction"

@@ -16,20 +16,22 @@ type recordJSON struct {
 	Owner            string            `json:"owner,omitempty"`
 	Epoch            uint64            `json:"epoch"`
 	LeaseUntil       lease.Instant     `json:"lease_until"`
+	Session          lease.SessionID   `json:"session,omitempty"`
 	ForgottenAtEpoch uint64            `json:"forgotten_at_epoch,omitempty"`
 	Evicted          bool              `json:"evicted,omitempty"`
 	Attributes       map[string]string `json:"attributes,omitempty"`
 }
 
 type entryJSON struct {
-	Index uint64        `json:"index"`
-	Op    string        `json:"op"`
-	Key   string        `json:"key"`
-	Owner string        `json:"owner"`
-	Epoch uint64        `json:"epoch"`
-	By    string        `json:"by,omitempty"`
-	At    lease.Instant `json:"at"`
-	Wall  time.Time     `json:"wall,omitzero"`
+	Index   uint64          `json:"index"`
+	Op      string          `json:"op"`
+	Key     string          `json:"key"`
+	Owner   string          `json:"owner"`
+	Epoch   uint64          `json:"epoch"`
+	Session lease.SessionID `json:"session,omitempty"`
+	By      string          `json:"by,omitempty"`
+	At      lease.Instant   `json:"at"`
+	Wall    time.Time       `json:"wall,omitzero"`
 }
 
 // plainOp is an Op without its methods; opJSON's record shadows its own.
@@ -73,7 +75,7 @@ func (op *Op) UnmarshalJSON(data []byte) error {
 func entriesToJSON(entries []lease.HistoryEntry) []entryJSON {
 	shapes := make([]entryJSON, len(entries))
 	for i, e := range entries {
-		shapes[i] = entryJSON{Index: e.Index, Op: e.Op.String(), Key: e.Key, Owner: e.Owner, Epoch: e.Epoch, By: e.By, At: e.At, Wall: e.Wall}
+		shapes[i] = entryJSON{Index: e.Index, Op: e.Op.String(), Key: e.Key, Owner: e.Owner, Epoch: e.Epoch, Session: e.Session, By: e.By, At: e.At, Wall: e.Wall}
 	}
 	return shapes
 }
@@ -85,7 +87,7 @@ func entriesFromJSON(shapes []entryJSON) ([]lease.HistoryEntry, error) {
 		if !known {
 			return nil, fmt.Errorf("stored history entry %d: unknown op %q", i, s.Op)
 		}
-		entries[i] = lease.HistoryEntry{Index: s.Index, Op: op, Key: s.Key, Owner: s.Owner, Epoch: s.Epoch, By: s.By, At: s.At, Wall: s.Wall}
+		entries[i] = lease.HistoryEntry{Index: s.Index, Op: op, Key: s.Key, Owner: s.Owner, Epoch: s.Epoch, Session: s.Session, By: s.By, At: s.At, Wall: s.Wall}
 	}
 	return entries, nil
 }

@@ -41,17 +41,23 @@ type Watched struct {
 	Renewals bool `json:"renewals,omitempty"`
 
 	// Event is the result of [lease.EventKind.String].
-	Event      string        `json:"event,omitempty"`
-	Key        string        `json:"key,omitempty"`
-	Owner      string        `json:"owner,omitempty"`
-	Epoch      uint64        `json:"epoch,omitempty"`
-	LeaseUntil lease.Instant `json:"lease_until,omitempty"`
-	Floor      uint64        `json:"forgotten_at_epoch,omitempty"`
-	Evicted    bool          `json:"evicted,omitempty"`
-	Index      uint64        `json:"index,omitempty"`
-	At         lease.Instant `json:"at,omitempty"` // of the cluster clock
-	Error      string        `json:"error,omitempty"`
+	Event      string          `json:"event,omitempty"`
+	Key        string          `json:"key,omitempty"`
+	Owner      string          `json:"owner,omitempty"`
+	Epoch      uint64          `json:"epoch,omitempty"`
+	LeaseUntil lease.Instant   `json:"lease_until,omitempty"`
+	Session    lease.SessionID `json:"session,omitempty"`
+	Floor      uint64          `json:"forgotten_at_epoch,omitempty"`
+	Evicted    bool            `json:"evicted,omitempty"`
+	Index      uint64          `json:"index,omitempty"`
+	At         lease.Instant   `json:"at,omitempty"` // of the cluster clock
+	Error      string          `json:"error,omitempty"`
 
 	// When is the harness time of receipt.
 	When time.Duration `json:"when"`
+}
+
+// WatchedRecord returns an entry with the fields of r.
+func WatchedRecord(mark Mark, r lease.Record) Watched {
+	return Watched{Mark: mark, Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, LeaseUntil: r.LeaseUntil, Session: r.Session, Floor: r.ForgottenAtEpoch, Evicted: r.Evicted}
 }

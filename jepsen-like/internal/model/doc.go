@@ -9,7 +9,8 @@
 // An operation with an unknown outcome is indeterminate: it takes effect at any time after its
 // call, or never. A retried operation can take effect several times.
 //
-// The model ignores operations that definitely failed, stale reads and attributes.
+// The model ignores operations that definitely failed, stale reads and attributes. Recorded
+// operations name no session, so it rejects an attached lease.
 //
 // The search is exponential in the worst case, so it has a timeout, and is pruned with evidence
 // from the whole history: the owner of each epoch, the times of acknowledged mutations, and

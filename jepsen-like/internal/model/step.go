@@ -55,7 +55,7 @@ func (r *rules) step(s state, in *input) (state, bool) {
 
 // shows reports whether r is the record, except for the end of the lease.
 func (s state) shows(r lease.Record) bool {
-	return s.epoch == r.Epoch && s.floor == r.ForgottenAtEpoch && s.owner == r.Owner && s.evicted == r.Evicted
+	return s.epoch == r.Epoch && s.floor == r.ForgottenAtEpoch && s.owner == r.Owner && s.evicted == r.Evicted && r.Session == 0
 }
 
 func (r *rules) completed(s state, in *input) (state, bool) {

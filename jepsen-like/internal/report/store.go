@@ -10,7 +10,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// storeBars returns each key's grants according to responses, watch events and the stored history.
+// storeBars returns each key's grants according to responses, watch events and the final state.
 // A bar ends at the latest observed expiry, the release or the next grant.
 func storeBars(run history.Run, owner func(string) int) map[string][]bar {
 	clock := clockOf(run.Ops)
@@ -35,6 +35,11 @@ func storeBars(run history.Run, owner func(string) int) map[string][]bar {
 	for _, w := range run.Watched {
 		if w.Mark == history.WatchEvent {
 			of(w.Key, w.Epoch).addEvent(w)
+		}
+	}
+	for _, r := range run.Records {
+		if t := keys[r.Key][r.Epoch]; t != nil { // a session extends a lease without an event
+			t.until = max(t.until, r.LeaseUntil)
 		}
 	}
 	bars := map[string][]bar{}

@@ -87,9 +87,7 @@ func (r *runner) recordBackup(name string, requested time.Duration, b fsm.Backup
 		{Mark: history.WatchSaved, Index: b.Digest.Index, At: lease.InstantFromMillis(b.Now.Millis())},
 	}
 	for _, record := range records {
-		lines = append(lines, history.Watched{
-			Mark: history.WatchListed, Key: record.Key, Owner: record.Owner, Epoch: record.Epoch, LeaseUntil: record.LeaseUntil, Floor: record.ForgottenAtEpoch, Evicted: record.Evicted,
-		})
+		lines = append(lines, history.WatchedRecord(history.WatchListed, record))
 	}
 	for i, line := range lines {
 		line.Watcher, line.Seq, line.Node = name, i+1, b.Node

@@ -36,6 +36,11 @@ func Check(run history.Run) check.Verdict {
 		{"snapshot-loop", snapshotLoop, "A follower makes progress after it has installed a snapshot."},
 		{"catch-up", stuck, "Once faults stop, every node applies all committed entries in time."},
 		{"state", wrongState, "The records and the history of every node equal those of the model."},
+		{"session-rules", wrongSession, "A session extends exactly its attached leases, and never resumes."},
+		{"detached", silentDetach, "A session reports each key that it no longer extends, unless its holder released it."},
+		{"given-up", keptKey, "A holder never extends a lease that it did not receive or has given up."},
+		{"session-identity", wrongIdentity, "Only the identity that opened a session can renew it."},
+		{"session-quota", overQuota, "No identity exceeds its quota of sessions."},
 		{"pages", wrongPage, "Paged reads return what was requested, in order."},
 		{"idle", wrongIdle, "The leader retires exactly the idle keys."},
 		{"restart", failedRestart, "Every node restarts from its files."},
@@ -92,6 +97,12 @@ const (
 	wrongIdle     = "wrong idle keys"
 	failedRestart = "restart failed"
 	failedBackup  = "backup failed"
+
+	wrongSession  = "wrong session"
+	silentDetach  = "detachment not reported"
+	keptKey       = "session kept a key"
+	wrongIdentity = "wrong identity"
+	overQuota     = "session quota exceeded"
 
 	quorumCommitted = "quorum committed"
 	quorumStalled   = "quorum stalled"

@@ -54,6 +54,8 @@ type Cluster struct {
 	evidence evidence
 	machines []*nodeHost
 	holders  []*replica
+	// sessionPolicy is set before any node starts.
+	sessionPolicy
 	// operator is nil if the membership is fixed.
 	operator   *workload.Operator
 	wg         sync.WaitGroup

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"fmt"
 	"strconv"
 	"sync"
 
@@ -40,4 +41,12 @@ func (e *evidence) options() map[string]string {
 func examined(run history.Run, event string) int {
 	n, _ := strconv.Atoi(run.Info.Options[evidencePrefix+event]) // 0 if absent
 	return n
+}
+
+// expect counts evidence for an event of [Check], and records the event unless ok.
+func (c *Cluster) expect(event string, ok bool, format string, args ...any) {
+	c.evidence.add(event)
+	if !ok {
+		c.options.Recorder.AddEvent(history.NodeEvent{What: event, At: c.Now(), Detail: fmt.Sprintf(format, args...)})
+	}
 }

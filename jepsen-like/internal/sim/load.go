@@ -40,11 +40,15 @@ func (r *runner) startLoad() (stop func() error) {
 	for i := range failures {
 		all.Go(func() { failures[i] = r.hold(ctx, i, ledger, resource) })
 	}
+	var sessionsFailure error
+	if r.profile.has(featureSessions) {
+		all.Go(func() { sessionsFailure = r.holdMany(ctx, ledger, resource) })
+	}
 	return func() error {
 		cancel()
 		all.Wait()
 		ledger.Close()
-		return errors.Join(failures...)
+		return errors.Join(append(failures, sessionsFailure)...)
 	}
 }
 
@@ -84,6 +88,31 @@ func (r *runner) hold(ctx context.Context, i int, ledger *workload.Ledger, resou
 	}, run)
 }
 
+// holdMany runs two holders that contend for several keys each, and evicts single keys.
+func (r *runner) holdMany(ctx context.Context, ledger *workload.Ledger, resource workload.Resource) error {
+	var keys []string
+	for i := range sessionKeys {
+		keys = append(keys, fmt.Sprintf("s/k%d", i+1))
+	}
+	var all sync.WaitGroup
+	failures := make([]error, min(2, r.cluster.Holders()))
+	for i := range failures {
+		name := fmt.Sprintf("s%d", i+1)
+		o := workload.HoldOptions{
+			Seed: r.seed + uint64(i)<<32, Name: name, TTL: oneOf(newRandom(r.seed, name), time.Second, 2500*time.Millisecond),
+			Resource: resource, Sink: ledger.Of(name),
+		}
+		all.Go(func() {
+			failures[i] = r.cluster.holders[i].hold(ctx, o, func(ctx context.Context, o workload.HoldOptions) error {
+				return workload.HoldMany(ctx, o, keys, func(err error) { r.passes(keptKey, err) })
+			})
+		})
+	}
+	workload.Administer(ctx, workload.AdministerOptions{Seed: ^r.seed, Name: "admin2", Keys: keys, Endpoints: r.endpoints, Now: r.cluster.Now, Sink: r.recorder})
+	all.Wait()
+	return errors.Join(failures...)
+}
+
 func (r *runner) churn(ctx context.Context) {
 	workload.Churn(ctx, workload.ChurnOptions{
 		Seed: r.seed, Prefix: churnPrefix + strings.Repeat("x", r.profile.keyPadding), Endpoints: r.endpoints, Now: r.cluster.Now, Sink: r.recorder,
@@ -121,6 +150,7 @@ func (r *runner) varySettings(ctx context.Context) {
 			"history-operations": oneOf(random, 1, 10, 100, standard.HistoryOperations, standard.HistoryOperations),
 			"max-ttl-ms":         oneOf(random, 3000, standard.MaxTTL), // holders stay below both
 			"max-keys":           standard.MaxKeys,
+			"max-sessions":       oneOf(random, 2, standard.MaxSessions, standard.MaxSessions),
 		}
 		if random.IntN(3) == 0 {
 			changes[oneOf(random, "max-keys", "max-ttl-ms", "retire-after-ms", "unknown")] = 5 // valid only for the first

@@ -20,10 +20,11 @@ import (
 // log once, and never restarts, restores a snapshot, compacts its file or trims its history. It shares
 // the rules with the nodes. Package check tests those, by comparing it with what clients saw.
 type model struct {
-	cluster *Cluster
-	state   *fsm.FSM
-	applied logPosition
-	digests map[query.Digest]bool
+	cluster  *Cluster
+	state    *fsm.FSM
+	sessions *sessionModel
+	applied  logPosition
+	digests  map[query.Digest]bool
 	// trimmed is set once history-operations was lowered. Nodes then lack the oldest history.
 	trimmed bool
 }
@@ -35,7 +36,7 @@ func openModel(c *Cluster) (*model, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open the model: %w", err)
 	}
-	return &model{cluster: c, state: state, digests: map[query.Digest]bool{}}, nil
+	return &model{cluster: c, state: state, sessions: newSessionModel(c), digests: map[query.Digest]bool{}}, nil
 }
 
 // advance applies everything that is committed, and reports the nodes that had another state on the
@@ -53,7 +54,9 @@ func (m *model) advance(ctx context.Context) error {
 		if e.Type != raft.LogCommand && e.Type != raft.LogConfiguration {
 			continue
 		}
-		m.state.ApplyBatch([]*raft.Log{e})
+		if outcomes, ok := m.state.ApplyBatch([]*raft.Log{e})[0].([]lease.Outcome); ok {
+			m.sessions.apply(outcomes)
+		}
 		if digests := m.state.Digests(); len(digests) > 0 {
 			m.digests[digests[len(digests)-1]] = true
 		}

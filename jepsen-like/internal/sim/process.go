@@ -182,7 +182,7 @@ func (proc *process) deps() node.Deps {
 		},
 		Wrap: func(consensus api.Consensus, state api.State) (api.Consensus, api.State) {
 			proc.backend.Store(&api.Backend{Consensus: consensus, State: state})
-			return quotaConsensus{consensus, drawProfile(c.seed).keyQuota}, state
+			return &policyConsensus{Consensus: consensus, cluster: c, keys: drawProfile(c.seed).keyQuota}, state
 		},
 		Yield:  func() { proc.mayPause(pauseCompaction) },
 		Tuning: m.tuning, StateLimits: m.state, EventLog: m.events, APILimits: m.api, Watch: m.watch,

@@ -24,6 +24,7 @@ const (
 	featureIdle       feature = "idle-retire"
 	featureQueue      feature = "queue"
 	featureReads      feature = "paged-reads"
+	featureSessions   feature = "many-keys"
 	featureSettings   feature = "settings"
 	featureUpgrade    feature = "upgrade"
 )
@@ -45,6 +46,7 @@ type profile struct {
 	clients int
 	// keyQuota limits the keys of featureChurn, unless it is 0.
 	keyQuota uint64
+	sessions sessionPolicy
 }
 
 func drawProfile(seed uint64) profile {
@@ -56,9 +58,11 @@ func drawProfile(seed uint64) profile {
 		historyGrants: oneOf(random, 1, 3, 16), historyRenewals: oneOf(random, 1, 2, 8),
 		keyPadding: oneOf(random, 0, maxKeyPadding), clients: oneOf(random, 2, 3, 5),
 		keyQuota: oneOf[uint64](random, 0, 0, 10, 25),
+		sessions: sessionPolicy{sessionQuota: oneOf[uint64](random, 0, 1, 2), impostors: oneOf(random, false, true)},
 	}
+	p.features = append(p.features, subset(random, 0.6, featureSessions)...)
 	if isSlowSeed(seed) {
-		p.failpoints, p.keyQuota = nil, 0
+		p.failpoints, p.keyQuota, p.sessions = nil, 0, sessionPolicy{}
 		p.features = slices.DeleteFunc(p.features, func(f feature) bool { return f == featureSettings })
 	}
 	return p

@@ -3,6 +3,7 @@ package sim
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"path/filepath"
 	"slices"
@@ -51,7 +52,23 @@ func (r *runner) restoreBackup() (err error) {
 		m.version, m.tuning.VersionDelay = r.cluster.machines[0].version, time.Millisecond
 	}
 	next.cluster.StartAll()
-	return next.restore(restore, saved.records)
+	if err := next.restore(restore, saved.records); err != nil || len(saved.records) == 0 {
+		return err
+	}
+	return next.openSessionAfter(r.model.sessions.last)
+}
+
+// openSessionAfter opens a session, which must get an ID above last.
+func (r *runner) openSessionAfter(last lease.SessionID) error {
+	var opened lease.SessionResult
+	err := eventually(func(ctx context.Context) (err error) {
+		opened, err = r.client.OpenSession(ctx, lease.OpenSessionRequest{Owner: "successor", TTL: time.Second})
+		return err
+	})
+	if err == nil && opened.Session.ID <= last {
+		return fmt.Errorf("session %d was opened after session %d", opened.Session.ID, last)
+	}
+	return err
 }
 
 // restore restores a backup with those records, often with a crash of all nodes between two steps.
@@ -82,7 +99,7 @@ func (r *runner) restore(restore *backup.Restore, saved []lease.Record) error {
 	}
 	want := slices.Clone(saved)
 	for i := range min(len(want), len(restored.records)) {
-		want[i].Epoch, want[i].LeaseUntil, want[i].Evicted = progress.BaseEpoch, restored.records[i].LeaseUntil, false
+		want[i].Epoch, want[i].LeaseUntil, want[i].Evicted, want[i].Session = progress.BaseEpoch, restored.records[i].LeaseUntil, false, 0
 	}
 	if err := firstDifference(restored.records, want); err != nil || len(saved) == 0 {
 		return err

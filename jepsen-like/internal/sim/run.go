@@ -34,10 +34,11 @@ type Options struct {
 }
 
 const (
-	holders    = 4
-	holderKeys = 2
-	clientKeys = 3
-	restTime   = 120 * time.Millisecond
+	holders     = 4
+	holderKeys  = 2
+	sessionKeys = 5
+	clientKeys  = 3
+	restTime    = 120 * time.Millisecond
 	// rotate keeps the history of each key short enough to be checked.
 	rotate = 10 * time.Second
 	// recovery is the time within which nodes must serve after faults heal.
@@ -140,6 +141,7 @@ func (r *runner) close() (err error) {
 func (r *runner) run(s nemesis.Schedule) error {
 	c := r.cluster
 	c.operator = workload.NewOperator(r.client, r.nodes())
+	c.sessionPolicy = r.profile.sessions
 	c.StartAll()
 	if err := r.changeSettings(map[string]uint64{"history-grants": uint64(r.profile.historyGrants), "history-renewals": uint64(r.profile.historyRenewals)}); err != nil {
 		return fmt.Errorf("new cluster is unavailable: %w", err)
@@ -176,10 +178,7 @@ func (r *runner) run(s nemesis.Schedule) error {
 
 // passes records err, unless it is nil, as an event for [Check].
 func (r *runner) passes(event string, err error) bool {
-	r.cluster.evidence.add(event)
-	if err != nil {
-		r.recorder.AddEvent(history.NodeEvent{What: event, At: r.cluster.Now(), Detail: err.Error()})
-	}
+	r.cluster.expect(event, err == nil, "%v", err)
 	return err == nil
 }
 

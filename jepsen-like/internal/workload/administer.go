@@ -1,6 +1,7 @@
 package workload
 
 import (
+	"cmp"
 	"context"
 	"math/rand/v2"
 	"time"
@@ -12,6 +13,8 @@ import (
 // AdministerOptions configures [Administer].
 type AdministerOptions struct {
 	Seed uint64
+	// Name distinguishes concurrent administrators. The default is "admin".
+	Name string
 	// Keys are those that holders contend for.
 	Keys []string
 	// Endpoints lists the nodes to call. Their stores must implement [Admin].
@@ -39,7 +42,7 @@ func Administer(ctx context.Context, o AdministerOptions) {
 		if err != nil || result.Record.Epoch == 0 {
 			continue
 		}
-		op := history.Op{Client: "admin", Key: key, Kind: []history.Kind{history.Retire, history.RetireWithFloor}[chance]}
+		op := history.Op{Client: cmp.Or(o.Name, "admin"), Key: key, Kind: []history.Kind{history.Retire, history.RetireWithFloor}[chance]}
 		if result.Remaining > 0 {
 			op.Kind, op.Epoch = []history.Kind{history.Evict, history.EvictNow}[chance], result.Record.Epoch
 		}

@@ -1,9 +1,10 @@
 // Package workload generates load during a chaos or simulation run, and records the results. It
-// uses only the client API and checks nothing.
+// uses only the client API.
 //
 //   - [Clients] sends random operations through [Direct] connections. They depend on the seed and,
 //     for epochs and retries, on previous responses.
-//   - [Hold] and [Elect] hold leases with package holder, and write to a fenced [Resource].
+//   - [Hold], [HoldMany] and [Elect] hold leases with package holder, and write to a fenced
+//     [Resource].
 //   - [Administer] evicts holders and retires their keys.
 //   - [StartWatchers] records watch events.
 //   - [Probe] measures recovery times.

@@ -114,7 +114,7 @@ func (c *candidate) contend(ctx context.Context) error {
 
 // work is a [holder.Work]. Sometimes it ignores its context.
 func (c *candidate) work(ctx context.Context, l *holder.Lease) error {
-	s := &session{
+	s := &tenure{
 		HoldOptions: c.HoldOptions, lease: l, grant: reporter.Grant{Key: l.Key(), Epoch: l.Epoch()},
 		length: around(c.random, 2*time.Second), write: around(c.random, c.TTL/3),
 		forgets: c.random.IntN(5) == 0, renews: c.renewal == holder.Manual || c.random.IntN(5) == 0,

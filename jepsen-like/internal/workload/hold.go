@@ -51,7 +51,7 @@ const (
 func Hold(ctx context.Context, o HoldOptions) error {
 	random := rand.New(rand.NewPCG(o.Seed, 0x686f6c6465720000))
 	for ctx.Err() == nil {
-		s := &session{
+		s := &tenure{
 			HoldOptions: o,
 			length:      200*time.Millisecond + time.Duration(random.IntN(2800))*time.Millisecond,
 			write:       20*time.Millisecond + time.Duration(random.IntN(150))*time.Millisecond,
@@ -68,8 +68,8 @@ func Hold(ctx context.Context, o HoldOptions) error {
 	return nil
 }
 
-// session is one cycle of waiting for, holding and giving up a lease.
-type session struct {
+// tenure is one cycle of waiting for, holding and giving up a lease.
+type tenure struct {
 	HoldOptions
 	length  time.Duration // to hold
 	write   time.Duration // between writes
@@ -85,7 +85,7 @@ type session struct {
 	sure   time.Duration // when the lease was last seen valid
 }
 
-func (s *session) run(ctx context.Context) error {
+func (s *tenure) run(ctx context.Context) error {
 	h, err := holder.New(s.Store, holder.Config{Owner: s.Name, TTL: s.TTL, Clock: s.Clock})
 	if err != nil {
 		return err
@@ -109,7 +109,7 @@ func (s *session) run(ctx context.Context) error {
 }
 
 // work samples and writes for s.length, or until the lease is lost.
-func (s *session) work(ctx context.Context) error {
+func (s *tenure) work(ctx context.Context) error {
 	until, nextWrite := s.Now()+s.length, s.Now()
 	for s.sample() && s.Now() < until && ctx.Err() == nil {
 		if s.held && s.Now() >= nextWrite {
@@ -132,7 +132,7 @@ func (s *session) work(ctx context.Context) error {
 
 // sample reports the current local view, and returns false once the lease is permanently lost. The
 // view is conservative: it starts after the call to Remaining, and its end is counted from before.
-func (s *session) sample() bool {
+func (s *tenure) sample() bool {
 	before := s.Now()
 	remaining := s.lease.Remaining()
 	after := s.Now()
@@ -156,14 +156,14 @@ func (s *session) sample() bool {
 	return expired
 }
 
-func (s *session) writeNow() error {
+func (s *tenure) writeNow() error {
 	if s.lease.Check() != nil {
 		return nil
 	}
 	return s.writeTo()
 }
 
-func (s *session) writeTo() error {
+func (s *tenure) writeTo() error {
 	w, err := s.Resource.Write(reporter.Write{Holder: s.Name, Key: s.grant.Key, Token: s.grant.Epoch})
 	if errors.Is(err, reporter.ErrBusy) {
 		return nil
@@ -175,8 +175,8 @@ func (s *session) writeTo() error {
 	return nil
 }
 
-// leave ends the session with a release, a shutdown, or a simulated crash.
-func (s *session) leave() {
+// leave ends the tenure with a release, a shutdown, or a simulated crash.
+func (s *tenure) leave() {
 	at := s.Now()
 	if s.end >= 7 {
 		s.Sink.Fenced(s.grant, at)
@@ -194,7 +194,7 @@ func (s *session) leave() {
 
 // writeLate sometimes writes after the lease has ended, as a paused process would. The resource
 // must reject the write if it has seen a newer token.
-func (s *session) writeLate(ctx context.Context) error {
+func (s *tenure) writeLate(ctx context.Context) error {
 	if s.end%3 != 0 || !sleep(ctx, s.late) {
 		return nil
 	}

@@ -185,14 +185,12 @@ func (w *watcher) recordUpdate(u lease.WatchUpdate) {
 		w.reach(lease.Position{})
 	}
 	for _, r := range u.Records {
-		w.open = append(w.open, history.Watched{Mark: history.WatchListed, Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, LeaseUntil: r.LeaseUntil, Floor: r.ForgottenAtEpoch, Evicted: r.Evicted})
+		w.open = append(w.open, history.WatchedRecord(history.WatchListed, r))
 	}
 	for _, e := range u.Events {
-		r := e.Record
-		w.open = append(w.open, history.Watched{
-			Mark: history.WatchEvent, Event: e.Kind.String(), Key: r.Key, Owner: r.Owner, Epoch: r.Epoch,
-			LeaseUntil: r.LeaseUntil, Floor: r.ForgottenAtEpoch, Evicted: r.Evicted, Index: e.Index, At: e.At,
-		})
+		entry := history.WatchedRecord(history.WatchEvent, e.Record)
+		entry.Event, entry.Index, entry.At = e.Kind.String(), e.Index, e.At
+		w.open = append(w.open, entry)
 	}
 	if u.Position == (lease.Position{}) {
 		return

@@ -1,0 +1,92 @@
+package sim
+
+import (
+	"slices"
+
+	"github.com/leasenode/leasenode/lease"
+)
+
+// sessionModel checks the outcomes of the committed log against the rules of sessions. It shares no
+// code with the state machine, and extends each attached lease eagerly.
+type sessionModel struct {
+	cluster  *Cluster
+	last     lease.SessionID
+	results  map[lease.SessionID]lease.SessionResult // the latest of each
+	attached map[string]lease.Record
+	// unreported holds the detached keys that the next renewal must report.
+	unreported map[lease.SessionID][]string
+}
+
+func newSessionModel(c *Cluster) *sessionModel {
+	return &sessionModel{
+		cluster: c, results: map[lease.SessionID]lease.SessionResult{}, attached: map[string]lease.Record{}, unreported: map[lease.SessionID][]string{},
+	}
+}
+
+func (m *sessionModel) apply(outcomes []lease.Outcome) {
+	for _, o := range outcomes {
+		switch {
+		case o.Err != nil:
+		case o.Session == nil:
+			m.changed(o.Result)
+		case o.Session.Session.ID > m.last:
+			m.opened(*o.Session)
+		default:
+			m.renewed(*o.Session)
+		}
+	}
+}
+
+func (m *sessionModel) opened(r lease.SessionResult) {
+	m.last, m.results[r.Session.ID] = r.Session.ID, r
+	var live uint64
+	for _, other := range m.results {
+		if other.Session.Identity == r.Session.Identity && r.Now < other.Session.Until {
+			live++
+		}
+	}
+	if quota := m.cluster.sessionQuota; quota > 0 {
+		m.cluster.expect(overQuota, live <= quota, "%+v is one of %d sessions with a quota of %d", r.Session, live, quota)
+	}
+}
+
+func (m *sessionModel) renewed(r lease.SessionResult) {
+	id := r.Session.ID
+	before := m.results[id]
+	want := before.Session
+	want.Until, want.Leases = r.Now.Add(want.TTL), 0
+	for key, record := range m.attached {
+		if record.Session == id {
+			want.Leases++
+			record.LeaseUntil = max(record.LeaseUntil, want.Until)
+			m.attached[key] = record
+		}
+	}
+	m.cluster.expect(wrongSession, r.Now < before.Session.Until, "%+v was resumed or reused at %d", before.Session, r.Now)
+	m.cluster.expect(wrongSession, r.Session == want && r.Remaining <= want.TTL, "got %+v, want %+v", r, want)
+	detached, complete := r.DetachedSince(before.Detachments)
+	for _, key := range m.unreported[id] {
+		m.cluster.expect(silentDetach, !complete || slices.Contains(detached, key), "%+v does not report %q", r, key)
+	}
+	m.results[id], m.unreported[id] = r, nil
+}
+
+// changed applies the result of a mutation of a key.
+func (m *sessionModel) changed(result lease.Result) {
+	r, now := result.Record, result.Now
+	before := m.attached[r.Key]
+	if m.attached[r.Key] = r; r.Session == 0 {
+		delete(m.attached, r.Key)
+	} else if s := m.results[r.Session].Session; r.Session != before.Session {
+		m.cluster.expect(wrongSession, s.Owner == r.Owner && now < s.Until && s.Until <= r.LeaseUntil, "%+v was attached to %+v at %d", r, s, now)
+	}
+	mayBeRelease := r.Epoch == before.Epoch && r.Session == 0 && !r.Evicted && r.ForgottenAtEpoch == before.ForgottenAtEpoch
+	if before.ExpiredAt(now) || mayBeRelease {
+		return
+	}
+	kept := r.Epoch == before.Epoch && (r.LeaseUntil >= before.LeaseUntil || r.Evicted && r.LeaseUntil == now)
+	m.cluster.expect(wrongSession, kept, "%+v became %+v at %d", before, r, now)
+	if r.Session != before.Session || r.Evicted {
+		m.unreported[before.Session] = append(m.unreported[before.Session], r.Key)
+	}
+}
