@@ -200,4 +200,6 @@ func sessionExpiresEachKey(t *checkRun) {
 		"acquired k1 a 1 @0", "renewed k1 a 1 @0", "acquired k2 a 1 @0", "renewed k2 a 1 @0", "acquired k3 a 1 @0", "renewed k3 a 1 @0",
 		"released k3 a 1 @10000", "expired k1 a 1 @15000", "expired k2 a 1 @15000",
 	})
+	listed := t.watch(lease.WatchRequest{Prefix: t.keys, Sync: true}).listing()
+	equal(t, "session of an expired lease in a listing", listed.records[t.key("k1")].Session, 0)
 }

@@ -99,7 +99,7 @@ func TestFaultyFailNextAppliesOnce(t *testing.T) {
 	first, second := errors.New("first"), errors.New("second")
 	for _, method := range []leasetest.Method{
 		leasetest.Acquire, leasetest.Renew, leasetest.BatchRenew, leasetest.Release, leasetest.BatchRelease,
-		leasetest.Forget, leasetest.Get, leasetest.List, leasetest.History,
+		leasetest.OpenSession, leasetest.RenewSession, leasetest.Forget, leasetest.Get, leasetest.List, leasetest.History,
 	} {
 		faulty.FailNext(method, leasetest.Fault{Err: first})
 		faulty.FailNext(method, leasetest.Fault{Err: second})
@@ -138,7 +138,10 @@ func TestFaultyFailAllLastsUntilReplaced(t *testing.T) {
 
 func TestFaultyLosesResponseAfterApplying(t *testing.T) {
 	faulty := newFaulty()
-	for _, method := range []leasetest.Method{leasetest.Acquire, leasetest.Renew, leasetest.BatchRenew, leasetest.Forget, leasetest.Release, leasetest.BatchRelease} {
+	for _, method := range []leasetest.Method{
+		leasetest.Acquire, leasetest.Renew, leasetest.BatchRenew, leasetest.OpenSession, leasetest.RenewSession,
+		leasetest.Forget, leasetest.Release, leasetest.BatchRelease,
+	} {
 		faulty.FailNext(method, leasetest.Fault{LoseResponse: true})
 	}
 	for _, method := range []leasetest.Method{leasetest.Get, leasetest.List, leasetest.History} {

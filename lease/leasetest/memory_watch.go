@@ -169,6 +169,9 @@ func (m *Memory) listingLocked(req lease.WatchRequest, now lease.Instant) []leas
 	var records []lease.Record
 	for _, key := range slices.Sorted(maps.Keys(m.keys)) {
 		r := resultAt(m.keys[key].record, now).Record
+		if r.ExpiredAt(now) {
+			r.Session = 0 // a listed lease with a session is held
+		}
 		if watches(req, key) && (req.Selection == lease.AllRecords || !r.ExpiredAt(now)) {
 			records = append(records, r)
 		}
