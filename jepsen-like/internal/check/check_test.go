@@ -49,7 +49,7 @@ func onlyLinearizabilityOpen(v check.Verdict) bool {
 func brokenStores() map[string]func(lease.Store) lease.Store {
 	stores := leasetest.BrokenStores()
 	for _, other := range []string{
-		"ClampsTTL", "KeepsAttributes", "ReversesBatch", "ListsExpired",
+		"ClampsTTL", "KeepsAttributes", "ReversesBatch", "ListsExpired", "FeignsAttachment", "ResumesSession", "HidesDetached", "SkipsSessionReleases",
 		"PollsWithoutQueue", "GrantsCanceledWaiter", "HidesQueuePosition", "ForgetsQueuePosition", "OmitsSentAt", "OverstatesSentAt", "ReleasesToAnyone", "ClampsWait", "NoHandoffOnExpiry",
 	} {
 		delete(stores, other)

@@ -18,9 +18,6 @@ func sessions(s *subject, f *checkResult) {
 		}
 		v := sessionView{checkResult: f, owners: owners, attached: map[string]history.Watched{}, ended: map[lease.SessionID]lease.Instant{}}
 		for _, w := range slices.Concat(segment.listed, segment.events) {
-			if w.Mark == history.WatchListed && w.LeaseUntil.Millis() <= segment.began.Millis() {
-				w.Session = 0 // its expiry may precede the listing
-			}
 			v.apply(w)
 		}
 		for _, key := range slices.Sorted(maps.Keys(v.attached)) {

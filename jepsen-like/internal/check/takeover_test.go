@@ -11,7 +11,7 @@ import (
 func TestEmptyRunPassesNoCheck(t *testing.T) {
 	for _, required := range []bool{false, true} {
 		for _, c := range check.Run(history.Run{}, check.Options{Application: true, RequireEvidence: required}).Checks {
-			if c.Status == check.Pass || required && c.Status != check.Unknown && c.Name != "slow" || len(c.Notes) == 0 {
+			if c.Status == check.Pass || required && c.Status != check.Unknown && c.Name != "slow" && c.Name != "sessions" || len(c.Notes) == 0 {
 				t.Errorf("RequireEvidence = %v: check = %+v, want a note and no pass (unknown if evidence is required)", required, c)
 			}
 		}

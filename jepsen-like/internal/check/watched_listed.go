@@ -18,7 +18,7 @@ func (s *segment) listings(others []*segment, f *checkResult) {
 		for _, key := range slices.Sorted(maps.Keys(had)) {
 			if w, listed := has[key]; !listed {
 				f.violation(watchViolation(had[key], "the listing of %s lacks %q at index %d, but %s had received %s", s.watcher, key, s.from, o.watcher, eventText(had[key])))
-			} else if !matchesEvent(recordOf(w), recordOf(had[key])) {
+			} else if !matchesListed(w, had[key]) {
 				f.violation(watchViolation(w, "the listing of %s has %q at index %d as epoch %d of %q until %d ms, floor %d, but %s had received %s, floor %d", s.watcher, key, s.from,
 					w.Epoch, w.Owner, w.LeaseUntil.Millis(), w.Floor, o.watcher, eventText(had[key]), had[key].Floor))
 			}
@@ -29,6 +29,13 @@ func (s *segment) listings(others []*segment, f *checkResult) {
 			}
 		}
 	}
+}
+
+// matchesListed reports whether a listed record agrees with another watcher's entry. Of two
+// listings, either may have read an attached lease first.
+func matchesListed(listed, other history.Watched) bool {
+	a, b := recordOf(listed), recordOf(other)
+	return matchesEvent(a, b) || other.Mark == history.WatchListed && matchesEvent(b, a)
 }
 
 // stateAt returns the last entry for each key up to index.

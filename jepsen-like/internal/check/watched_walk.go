@@ -67,6 +67,7 @@ func (s *segment) walk(of *subject, f *checkResult) {
 func listedKey(w history.Watched, now lease.Instant) *watchedKey {
 	k := &watchedKey{record: w, how: "listed as ended"}
 	switch { // the wire has whole milliseconds
+	case w.Session != 0: // held, although its page may predate a renewal of the session
 	case w.LeaseUntil.Millis() == now.Millis():
 		k.status = unclear
 	case w.LeaseUntil < now:
