@@ -49,8 +49,20 @@ func (a *authorizer) unary(ctx context.Context, request any, info *grpc.UnarySer
 	if a == nil || request == nil || !strings.HasPrefix(info.FullMethod, ourServices) {
 		return handle(ctx, request)
 	}
-	client := clientOf(ctx)
+	if acquire, ok := request.(*leasepb.AcquireRequest); ok && acquire.GetWaitMs() > 0 {
+		return a.whileAllowed(ctx, clientOf(ctx), holding(acquire), func(ctx context.Context) (any, error) { return handle(ctx, request) })
+	}
+	client := a.control.Policy().Resolve(clientOf(ctx))
+	identity := a.control.Policy().Identity(client)
+	if identity != "" && identity != flow.Of(ctx) { // a reload has reassigned the token of an open call stream
+		ctx = flow.With(ctx, identity)
+	}
 	switch r := request.(type) {
+	case *leasepb.RenewSessionRequest:
+		if err := a.checkSessionRenewal(client, r); err != nil {
+			return nil, err
+		}
+		return handle(ctx, r)
 	case *leasepb.BatchRenewRequest:
 		if err := cmp.Or(checkRenewals(r), a.check(client, access.Requirement{})); err != nil {
 			return nil, err
@@ -64,11 +76,8 @@ func (a *authorizer) unary(ctx context.Context, request any, info *grpc.UnarySer
 		allowed, rejected := filterAllowed(ctx, a, client, r.GetReleases())
 		return handle(rejected.attachTo(ctx), &leasepb.BatchReleaseRequest{Releases: allowed})
 	}
-	a.nameActor(client, request)
+	nameActor([]byte(identity), request)
 	need := requirementOf(request)
-	if acquire, ok := request.(*leasepb.AcquireRequest); ok && acquire.GetWaitMs() > 0 {
-		return a.whileAllowed(ctx, client, need, func(ctx context.Context) (any, error) { return handle(ctx, request) })
-	}
 	if retire, ok := request.(*leasepb.RetireRequest); ok && len(retire.GetKeys()) > 0 {
 		if err := a.checkKeys(client, need, retire.GetKeys()); err != nil {
 			return nil, err
@@ -79,7 +88,6 @@ func (a *authorizer) unary(ctx context.Context, request any, info *grpc.UnarySer
 	if need.Permission != access.Admin && need.Permission != access.Evict {
 		return handle(ctx, request)
 	}
-	identity := a.control.Policy().Identity(client)
 	response, err := handle(withForwardedIdentity(ctx, identity), request)
 	logChange(a.log, auditedCall{identity, info.FullMethod, request, err})
 	return response, err
@@ -104,14 +112,27 @@ func (a *authorizer) whileAllowed(ctx context.Context, client access.Credentials
 }
 
 // nameActor sets the request's "by" field to the client's identity.
-func (a *authorizer) nameActor(client access.Credentials, request any) {
-	identity := []byte(a.control.Policy().Identity(client))
+func nameActor(identity []byte, request any) {
 	switch r := request.(type) {
 	case *leasepb.EvictRequest:
 		r.By = identity
 	case *leasepb.RetireRequest:
 		r.By = identity
 	}
+}
+
+// checkSessionRenewal checks what r names; see [leaseServer.checkAttached] for the session's keys. A
+// denied release must end the session: a delayed renewal could still attach that lease.
+func (a *authorizer) checkSessionRenewal(client access.Credentials, r *leasepb.RenewSessionRequest) error {
+	if err := a.check(client, requirementOf(r)); err != nil {
+		return err
+	}
+	for _, release := range r.GetReleases() {
+		if a.check(client, holding(release)) != nil {
+			return &lease.SessionLostError{Session: lease.SessionID(r.GetSession())}
+		}
+	}
+	return nil
 }
 
 // checkKeys returns an error unless client meets n for every key.
@@ -150,6 +171,12 @@ func requirementOf(request any) access.Requirement {
 		return holding(r)
 	case *leasepb.ReleaseRequest:
 		return holding(r)
+	case *leasepb.OpenSessionRequest:
+		return access.Requirement{Permission: access.Hold, AnyKey: true, Owner: string(r.GetOwner())}
+	case *leasepb.RenewSessionRequest:
+		return access.Requirement{Permission: access.Hold, AnyKey: true, Owner: string(r.GetOwner())}
+	case *leasepb.SessionsRequest:
+		return access.Requirement{Permission: access.Read, Prefix: true}
 	case *leasepb.ForgetRequest:
 		return access.Requirement{Permission: access.Forget, Key: string(r.GetKey()), Owner: string(r.GetOwner()), Epoch: r.GetEpoch()}
 	case *leasepb.GetRequest:

@@ -12,9 +12,9 @@ import (
 type rejections map[int]*leasepb.MutationResult
 
 // filterAllowed splits a batch into allowed and denied requests. A denied request must not fail the
-// others, because a holder renews all its leases in one batch.
+// others, because a holder renews unrelated leases in one batch.
 func filterAllowed[R holdingRequest](ctx context.Context, a *authorizer, client access.Credentials, requests []R) (allowed []R, rejected rejections) {
-	client, rejected = a.control.Policy().Resolve(client), rejections{}
+	rejected = rejections{}
 	for i, r := range requests {
 		if err := a.check(client, holding(r)); err != nil {
 			a.recent.record(ctx, r, lease.CodeOf(err))

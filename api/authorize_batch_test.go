@@ -34,7 +34,7 @@ func TestBatchPartlyForbiddenHasAllResults(t *testing.T) {
 	ctx, n := startWithPolicy(t)
 	client := leasepb.NewLeaseServiceClient(n.public)
 	for _, size := range []int{1, 2, 100} {
-		renew, release := &leasepb.BatchRenewRequest{Compact: true}, &leasepb.BatchReleaseRequest{}
+		renew, release := &leasepb.BatchRenewRequest{}, &leasepb.BatchReleaseRequest{}
 		for i := range size {
 			r := renewal(fmt.Sprint("orders/", i))
 			if i == 0 {
@@ -49,18 +49,6 @@ func TestBatchPartlyForbiddenHasAllResults(t *testing.T) {
 			if len(results) != size || results[0].GetFailure().GetReason() != string(lease.CodeForbidden) {
 				t.Errorf("batch of %d: got %d results (errors %v, %v), want one per request and the first FORBIDDEN", size, len(results), renewErr, releaseErr)
 			}
-		}
-	}
-}
-
-func TestBatchIsCompactOnlyIfAllSucceed(t *testing.T) {
-	ctx, n := startWithPolicy(t)
-	req := &leasepb.BatchRenewRequest{Compact: true, Renewals: []*leasepb.RenewRequest{renewal("orders/1"), renewal("orders/2")}}
-	for ttl, compact := range map[int64]int{1000: 2, 1: 0} {
-		req.Renewals[0].TtlMs = ttl
-		resp, err := leasepb.NewLeaseServiceClient(n.public).BatchRenew(ctx, req)
-		if err != nil || len(resp.GetRenewed().GetRemainingMs()) != compact || len(resp.GetResults()) != 2-compact {
-			t.Errorf("BatchRenew(TTL %d) = %v, %v, want %d of 2 results compact", ttl, resp, err, compact)
 		}
 	}
 }

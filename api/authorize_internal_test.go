@@ -25,6 +25,7 @@ func TestOversizedBatchIsNotDecoded(t *testing.T) {
 		for _, r := range []struct{ sent, received any }{
 			{&leasepb.BatchRenewRequest{Renewals: make([]*leasepb.RenewRequest, n)}, &leasepb.BatchRenewRequest{}},
 			{&leasepb.BatchReleaseRequest{Releases: make([]*leasepb.ReleaseRequest, n)}, &leasepb.BatchReleaseRequest{}},
+			{&leasepb.RenewSessionRequest{Releases: make([]*leasepb.ReleaseRequest, n)}, &leasepb.RenewSessionRequest{}},
 		} {
 			data, err := c.Marshal(r.sent)
 			require.NoError(t, err)

@@ -109,6 +109,11 @@ type State interface {
 	Get(key string) (query.View, error)
 	List(q query.List) (query.ListView, error)
 	History(q query.History) (query.HistoryView, error)
+	// Session reports false for an unknown session. It may return one that has expired.
+	Session(id lease.SessionID) (lease.Session, bool)
+	Sessions(req lease.SessionsRequest) (lease.SessionsPage, error)
+	// NextAttached returns the first key of a session that is not less than from.
+	NextAttached(session lease.SessionID, from string) (key string, ok bool, err error)
 	// Clock returns the cluster clock and the latest expiry of any lease so far.
 	Clock() (now, latestEnd lease.Instant)
 	AppliedIndex() uint64

@@ -31,11 +31,13 @@ func newCallStreamServer(service *leaseServer, intercept grpc.UnaryServerInterce
 	s := &callStreamServer{service: service, methods: map[leasepb.Method]grpc.MethodHandler{}, intercept: intercept, codec: newCodec()}
 	s.Server = callstream.NewServer(callstream.Config{Handle: s.handle, MaxCalls: maxCalls, UnreadOf: unreadOf, Queue: s.queue, ClusterID: clusterGuard{service.node}.id})
 	names := map[string]leasepb.Method{
-		leasepb.LeaseService_Acquire_FullMethodName: leasepb.Method_METHOD_ACQUIRE,
-		leasepb.LeaseService_Renew_FullMethodName:   leasepb.Method_METHOD_RENEW,
-		leasepb.LeaseService_Release_FullMethodName: leasepb.Method_METHOD_RELEASE,
-		leasepb.LeaseService_Forget_FullMethodName:  leasepb.Method_METHOD_FORGET,
-		leasepb.LeaseService_Get_FullMethodName:     leasepb.Method_METHOD_GET,
+		leasepb.LeaseService_Acquire_FullMethodName:      leasepb.Method_METHOD_ACQUIRE,
+		leasepb.LeaseService_Renew_FullMethodName:        leasepb.Method_METHOD_RENEW,
+		leasepb.LeaseService_Release_FullMethodName:      leasepb.Method_METHOD_RELEASE,
+		leasepb.LeaseService_Forget_FullMethodName:       leasepb.Method_METHOD_FORGET,
+		leasepb.LeaseService_Get_FullMethodName:          leasepb.Method_METHOD_GET,
+		leasepb.LeaseService_OpenSession_FullMethodName:  leasepb.Method_METHOD_OPEN_SESSION,
+		leasepb.LeaseService_RenewSession_FullMethodName: leasepb.Method_METHOD_RENEW_SESSION,
 	}
 	desc := service.node.enveloped(&leasepb.LeaseService_ServiceDesc)
 	for _, m := range desc.Methods {

@@ -116,6 +116,8 @@ func repeatedFieldOf(request any) (repeatedField, bool) {
 		return repeatedField{"renewals", 1, lease.MaxBatchRenew}, true
 	case *leasepb.BatchReleaseRequest:
 		return repeatedField{"releases", 1, lease.MaxBatchRelease}, true
+	case *leasepb.RenewSessionRequest:
+		return repeatedField{"releases", 4, lease.MaxBatchRelease}, true
 	case *leasepb.RetireRequest:
 		return repeatedField{"keys", 1, lease.MaxBatchRetire}, true
 	case *leasepb.CallBatch:

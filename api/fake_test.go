@@ -84,6 +84,9 @@ func (f *fakeNode) Propose(ctx context.Context, ms []lease.Mutation) ([]lease.Ou
 	outcomes := make([]lease.Outcome, len(ms))
 	for i, m := range ms {
 		outcomes[i].Result = lease.Result{Record: lease.Record{Key: m.Key, Owner: m.Owner, Epoch: max(m.Epoch, 1), LeaseUntil: now.Add(m.TTL), Attributes: m.Attributes}, Now: now, Remaining: m.TTL, Changed: true}
+		if m.Op == lease.OpOpenSession || m.Op == lease.OpRenewSession {
+			outcomes[i] = lease.Outcome{Session: &lease.SessionResult{Session: lease.Session{ID: 1, Identity: m.Identity}}}
+		}
 	}
 	return outcomes, nil
 }
@@ -221,6 +224,14 @@ func (f *fakeNode) History(q query.History) (query.HistoryView, error) {
 	}
 	return view, nil
 }
+
+func (f *fakeNode) Session(lease.SessionID) (lease.Session, bool) { return lease.Session{}, false }
+
+func (f *fakeNode) Sessions(lease.SessionsRequest) (lease.SessionsPage, error) {
+	return lease.SessionsPage{}, nil
+}
+
+func (f *fakeNode) NextAttached(lease.SessionID, string) (string, bool, error) { return "", false, nil }
 
 func (f *fakeNode) Clock() (now, latestEnd lease.Instant) {
 	f.mu.Lock()

@@ -150,7 +150,8 @@ func (g *Gateway) AdmitBody(r *http.Request, response http.Header) (reserve func
 	if ctx, err = n.authenticate(callOf(ctx).context(ctx)); err != nil {
 		return nil, nil, rejectUndecoded(ctx, g.intercept.call, unreadMethod, err)
 	}
-	memory := n.Calls.NewReservation(ctx, strings.HasPrefix(r.URL.Path, "/v1/renew") || strings.HasPrefix(r.URL.Path, "/v1/release"))
+	renewal := strings.HasPrefix(r.URL.Path, "/v1/renew") || strings.HasPrefix(r.URL.Path, "/v1/release") || r.URL.Path == "/v1/open-session"
+	memory := n.Calls.NewReservation(ctx, renewal)
 	return memory.Add, memory.Release, nil
 }
 

@@ -88,8 +88,8 @@ func (s *leaseServer) propose(ctx context.Context, m lease.Mutation) (*leasepb.R
 }
 
 func (s *leaseServer) releaseTo(ctx context.Context, m lease.Mutation, to string) (*leasepb.Result, error) {
-	return single(s.metered(ctx, []lease.Mutation{m}, func(ctx context.Context, _ []lease.Mutation) ([]lease.Outcome, error) {
-		result, err := s.node.Backend().ReleaseTo(ctx, m, to)
+	return single(s.metered(ctx, []lease.Mutation{m}, func(ctx context.Context, identified []lease.Mutation) ([]lease.Outcome, error) {
+		result, err := s.node.Backend().ReleaseTo(ctx, identified[0], to)
 		return []lease.Outcome{{Result: result}}, err
 	}))
 }

@@ -20,7 +20,7 @@ const (
 	// maxRecordBytes is the maximum size of a record's strings, and recordOverhead that of its
 	// other fields. pageOverhead covers the remaining fields of a page.
 	maxRecordBytes = lease.MaxKeyBytes + lease.MaxOwnerBytes + lease.MaxAttributeBytes
-	recordOverhead = 56
+	recordOverhead = 66
 	pageOverhead   = 1 << 10
 )
 

@@ -11,7 +11,6 @@ import (
 	"github.com/leasenode/leasenode/internal/base/flow"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/server/access"
-	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -44,7 +43,8 @@ func (g quotaGuard) unary(ctx context.Context, request any, _ *grpc.UnaryServerI
 }
 
 func countsAgainstRate(request any) bool {
-	if _, ok := request.(*leasepb.AcquireRequest); ok {
+	switch request.(type) {
+	case *leasepb.AcquireRequest, *leasepb.OpenSessionRequest:
 		return true
 	}
 	permission := requirementOf(request).Permission
@@ -54,12 +54,15 @@ func countsAgainstRate(request any) bool {
 // proposer proposes mutations, and returns an outcome for each.
 type proposer func(context.Context, []lease.Mutation) ([]lease.Outcome, error)
 
-// metered proposes mutations of one kind. Those that [quotaGuard.unary] skips are free while they
+// metered proposes mutations as the caller. Those that [quotaGuard.unary] skips are free while they
 // succeed. Failures put the caller in debt, during which it pays for each mutation that names no
 // lease. Callers without failures thus cost no lookups, and a valid lease is never rejected.
 func (s *leaseServer) metered(ctx context.Context, mutations []lease.Mutation, propose proposer) ([]lease.Outcome, error) {
+	if err := identify(ctx, mutations); err != nil {
+		return nil, err
+	}
 	identity := flow.Of(ctx)
-	if op := mutations[0].Op; s.node.Access == nil || op == lease.OpAcquire || op == lease.OpForget {
+	if op := mutations[0].Op; s.node.Access == nil || op == lease.OpAcquire || op == lease.OpForget || op == lease.OpOpenSession {
 		return propose(ctx, mutations)
 	}
 	counted := func(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
@@ -84,7 +87,7 @@ func countFailures(mutations []lease.Mutation, outcomes []lease.Outcome, err err
 		if err == nil {
 			o = outcomes[i]
 		}
-		if o.Err == nil && (o.Result.Changed || m.Op == lease.OpRenew) {
+		if o.Err == nil && (o.Result.Changed || m.Op == lease.OpRenew || m.Op == lease.OpRenewSession) {
 			continue
 		}
 		if code := lease.CodeOf(o.Err); code != lease.CodeUnavailable && code != lease.CodeExhausted {
@@ -100,7 +103,7 @@ func (s *leaseServer) proposePaid(ctx context.Context, mutations []lease.Mutatio
 	outcomes := make([]lease.Outcome, len(mutations))
 	var admitted []lease.Mutation
 	for i, m := range mutations {
-		if view, err := backend.Get(m.Key); err == nil && !canSucceed(m, view) {
+		if !canSucceed(m, backend) {
 			outcomes[i].Err = s.quotas.limiter.Request(identity)
 			s.quotas.limiter.Observe(identity, outcomes[i].Err)
 		}
@@ -124,9 +127,17 @@ func (s *leaseServer) proposePaid(ctx context.Context, mutations []lease.Mutatio
 	return outcomes, nil
 }
 
-// canSucceed reports whether m names a lease that has not ended or, for a retire, a record.
-func canSucceed(m lease.Mutation, view query.View) bool {
+// canSucceed reports whether m names a lease or session that has not ended or, for a retire, a record.
+func canSucceed(m lease.Mutation, state State) bool {
+	if m.Op == lease.OpRenewSession {
+		now, _ := state.Clock()
+		s, ok := state.Session(m.Session)
+		return ok && s.Until > now && s.Owner == m.Owner && s.Identity == m.Identity
+	}
+	view, err := state.Get(m.Key)
 	switch r := view.Record; {
+	case err != nil:
+		return true
 	case m.Op == lease.OpRetire:
 		return r.Epoch != 0
 	case r.ExpiredAt(view.Now) || r.Epoch != m.Epoch:

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
@@ -15,10 +16,11 @@ import (
 // further leases of a page expire meanwhile.
 const maxTicks = 2
 
-// readResult is a snapshot of records, and the instant for their remaining times.
+// readResult is a snapshot of records or unexpired sessions, and the instant for their remaining times.
 type readResult struct {
-	records []lease.Record
-	asOf    lease.Instant
+	records  []lease.Record
+	sessions []lease.Session
+	asOf     lease.Instant
 }
 
 // read calls find with the requested consistency. find uses the log's clock.
@@ -56,14 +58,14 @@ func (s *leaseServer) read(ctx context.Context, consistency lease.Consistency, f
 	}
 }
 
-// consistentAt reports whether reading and the log's clock agree on which leases have expired.
+// consistentAt reports whether reading and the log's clock agree on what has expired.
 func (r readResult) consistentAt(reading lease.Instant) bool {
 	for _, record := range r.records {
 		if record.ExpiredAt(reading) && !record.ExpiredAt(r.asOf) {
 			return false
 		}
 	}
-	return true
+	return !slices.ContainsFunc(r.sessions, func(s lease.Session) bool { return s.Until <= reading })
 }
 
 func (r readResult) results() []lease.Result {

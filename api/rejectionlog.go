@@ -94,7 +94,7 @@ func (l *RejectionLog) evictLocked() {
 // rejectedCallOf returns false for a failure that is not recorded.
 func rejectedCallOf(request any, reason lease.Code) (rejectedCall, bool) {
 	switch reason {
-	case lease.CodeHeld, lease.CodeLost, lease.CodeNotWaiting, lease.CodeRestoring, lease.CodeForbidden, lease.CodeInvalid:
+	case lease.CodeHeld, lease.CodeLost, lease.CodeSessionLost, lease.CodeNotWaiting, lease.CodeRestoring, lease.CodeForbidden, lease.CodeInvalid:
 	default: // unauthenticated clients can cause these, and must not write to the log
 		return rejectedCall{}, false
 	}
@@ -111,10 +111,17 @@ func rejectedCallOf(request any, reason lease.Code) (rejectedCall, bool) {
 		call.op = lease.OpRelease
 	case *leasepb.ForgetRequest:
 		call.op = lease.OpForget
+	case *leasepb.OpenSessionRequest:
+		call.op, call.owner = lease.OpOpenSession, string(r.GetOwner())
+	case *leasepb.RenewSessionRequest:
+		call.op, call.owner = lease.OpRenewSession, string(r.GetOwner())
 	default:
 		return rejectedCall{}, false
 	}
-	r := request.(holdingRequest)
+	r, hasKey := request.(holdingRequest)
+	if !hasKey {
+		return call, lease.RenewSessionRequest{Session: 1, Owner: call.owner}.Validate() == nil
+	}
 	call.key, call.owner = string(r.GetKey()), string(r.GetOwner())
 	// Validation guarantees that key and owner are short and printable. A release has no other
 	// fields to validate.

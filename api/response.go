@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/leasenode/leasenode/api/internal/admission"
+	"github.com/leasenode/leasenode/api/leasepb"
 )
 
 const (
@@ -34,7 +35,8 @@ func countResponses(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handl
 // response. Otherwise a client that does not read could pin 5 MiB for each of a thousand batches.
 func reserveResponse(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
 	n, conn := admission.BatchSize(req), connOf(ctx)
-	if n == 0 || conn == nil {
+	_, session := req.(*leasepb.RenewSessionRequest) // its releases have no results
+	if n == 0 || session || conn == nil {
 		return handle(ctx, req)
 	}
 	release, err := conn.responses.Reserve(ctx, n*(maxRecordBytes+recordOverhead))

@@ -117,7 +117,7 @@ func annotate(operation fmt.Stringer, effect wire.Effect, err error) error {
 		return fmt.Errorf("%s: the cluster clock may not have advanced: %w", operation, lease.ErrUnavailable)
 	}
 	switch lease.CodeOf(err) {
-	case lease.CodeHeld, lease.CodeLost, lease.CodeInvalid, lease.CodeExhausted, lease.CodeNotWaiting, lease.CodeMemberRejected,
+	case lease.CodeHeld, lease.CodeLost, lease.CodeSessionLost, lease.CodeInvalid, lease.CodeExhausted, lease.CodeNotWaiting, lease.CodeMemberRejected,
 		lease.CodeKeyInUse, lease.CodeRestoring, lease.CodeRestoreRejected, lease.CodeInitRejected, lease.CodeNotSupported:
 		return err
 	case lease.CodeUnavailable, lease.CodeOutcomeUnknown:

@@ -30,7 +30,7 @@ type Session struct {
 	ID    SessionID
 	Owner string
 	// Identity is the authenticated client that opened the session, and the only one that can use
-	// it. It is empty if the cluster has no access policy.
+	// it. It is empty if the client is not authenticated.
 	Identity string
 	// TTL is how long the session lasts after each renewal.
 	TTL time.Duration

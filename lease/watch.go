@@ -36,7 +36,7 @@ type WatchRequest struct {
 	Key string
 	// Prefix is matched bytewise: "a" matches "a", "a/" and "ab". Empty matches all keys.
 	Prefix string
-	// Renewals includes [Renewed] events, which are frequent.
+	// Renewals includes [Renewed] events, which are frequent. Renewals of sessions have no events.
 	Renewals bool
 	// After resumes the watch after this position. The zero value starts from now.
 	After Position
@@ -90,6 +90,9 @@ type WatchUpdate struct {
 	Reset bool
 	// Records is part of a listing. If a key appears more than once, the last record wins. A record
 	// with epoch 0 means that the key was retired during the listing.
+	//
+	// A listed record with a Session is held until an event ends it, even if its LeaseUntil has
+	// passed. Expired leases are listed without a Session.
 	Records []Record
 	// Synced marks the end of a listing, which then reflects the state at Position and Now.
 	Synced bool

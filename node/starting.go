@@ -114,6 +114,16 @@ func (s starting) History(query.History) (query.HistoryView, error) {
 	return query.HistoryView{}, s.unavailable()
 }
 
+func (s starting) Session(lease.SessionID) (lease.Session, bool) { return lease.Session{}, false }
+
+func (s starting) Sessions(lease.SessionsRequest) (lease.SessionsPage, error) {
+	return lease.SessionsPage{}, s.unavailable()
+}
+
+func (s starting) NextAttached(lease.SessionID, string) (string, bool, error) {
+	return "", false, s.unavailable()
+}
+
 func (s starting) Clock() (now, latestEnd lease.Instant) { return 0, 0 }
 func (s starting) AppliedIndex() uint64                  { return 0 }
 func (s starting) RestoredFrom(string) bool              { return false }

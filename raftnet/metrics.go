@@ -122,6 +122,11 @@ func (m *Metrics) registerGauges(n *Node) {
 		settings, _ := n.cfg.FSM.Settings()
 		return float64(settings.MaxKeys)
 	})
+	gauge("leasenode_sessions", "Unexpired sessions as of the last applied entry.", func() float64 { return float64(n.cfg.FSM.LiveSessions()) })
+	gauge("leasenode_max_sessions", "Maximum number of sessions, from the max-sessions setting. 0 until this node has applied the cluster's first entry.", func() float64 {
+		settings, _ := n.cfg.FSM.Settings()
+		return float64(settings.MaxSessions)
+	})
 	gauge("leasenode_restoring", "1 while acquires are rejected because a restore is unfinished or its hold-off is running, else 0.", func() float64 {
 		if _, restoring := n.cfg.FSM.Restoring(); restoring {
 			return 1

@@ -1822,7 +1822,7 @@ type Session struct {
 	Id    uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	Owner []byte `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
 	// The client that opened the session, and the only one that can use it. Empty
-	// without a policy.
+	// if it is not authenticated.
 	Identity []byte `protobuf:"bytes,3,opt,name=identity,proto3" json:"identity,omitempty"`
 	// How long the session lasts after each renewal.
 	TtlMs int64 `protobuf:"varint,4,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
@@ -3352,6 +3352,8 @@ type WatchResponse struct {
 	Events []*WatchEvent `protobuf:"bytes,1,rep,name=events,proto3" json:"events,omitempty"`
 	// Part of the listing. If a key appears more than once, the last record wins.
 	// A record with epoch 0 removes a key that was retired during the listing.
+	// A record with a session is held until an event ends it, even if its
+	// lease_until_ms has passed. Expired leases are listed without a session.
 	Records []*Record `protobuf:"bytes,2,rep,name=records,proto3" json:"records,omitempty"`
 	// The listing is complete: it is the state at position.
 	Synced bool `protobuf:"varint,3,opt,name=synced,proto3" json:"synced,omitempty"`

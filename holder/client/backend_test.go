@@ -184,14 +184,14 @@ func (b *backend) Renew(ctx context.Context, p *leasepb.RenewRequest) (*leasepb.
 	if err != nil {
 		return nil, err
 	}
-	a, err := b.store.Renew(ctx, lease.RenewRequest{Key: m.Key, Owner: m.Owner, Epoch: m.Epoch, TTL: m.TTL})
+	a, err := b.store.Renew(ctx, lease.RenewRequest{Key: m.Key, Session: m.Session, Owner: m.Owner, Epoch: m.Epoch, TTL: m.TTL})
 	return &leasepb.RenewResponse{Result: wire.MutationResultToProto(a), Leader: b.leaderProto()}, err
 }
 
 func (b *backend) BatchRenew(ctx context.Context, p *leasepb.BatchRenewRequest) (*leasepb.BatchRenewResponse, error) {
 	reqs := make([]lease.RenewRequest, len(p.GetRenewals()))
 	for i, r := range p.GetRenewals() {
-		reqs[i] = lease.RenewRequest{Key: string(r.GetKey()), Owner: string(r.GetOwner()), Epoch: r.GetEpoch(), TTL: time.Duration(r.GetTtlMs()) * time.Millisecond}
+		reqs[i] = lease.RenewRequest{Session: lease.SessionID(r.GetSession()), Key: string(r.GetKey()), Owner: string(r.GetOwner()), Epoch: r.GetEpoch(), TTL: time.Duration(r.GetTtlMs()) * time.Millisecond}
 	}
 	outcomes, err := b.store.BatchRenew(ctx, reqs)
 	return &leasepb.BatchRenewResponse{Leader: b.leaderProto(), Results: results(outcomes)}, err
@@ -200,7 +200,7 @@ func (b *backend) BatchRenew(ctx context.Context, p *leasepb.BatchRenewRequest) 
 func (b *backend) BatchRelease(ctx context.Context, p *leasepb.BatchReleaseRequest) (*leasepb.BatchReleaseResponse, error) {
 	reqs := make([]lease.ReleaseRequest, len(p.GetReleases()))
 	for i, r := range p.GetReleases() {
-		reqs[i] = lease.ReleaseRequest{Key: string(r.GetKey()), Owner: string(r.GetOwner()), Epoch: r.GetEpoch(), To: string(r.GetTo()), Keep: time.Duration(r.GetKeepMs()) * time.Millisecond}
+		reqs[i] = lease.ReleaseRequest{Session: lease.SessionID(r.GetSession()), Key: string(r.GetKey()), Owner: string(r.GetOwner()), Epoch: r.GetEpoch(), To: string(r.GetTo()), Keep: time.Duration(r.GetKeepMs()) * time.Millisecond}
 	}
 	outcomes, err := b.store.BatchRelease(ctx, reqs)
 	return &leasepb.BatchReleaseResponse{Leader: b.leaderProto(), Results: results(outcomes)}, err
@@ -223,7 +223,7 @@ func (b *backend) Release(ctx context.Context, p *leasepb.ReleaseRequest) (*leas
 	if err != nil {
 		return nil, err
 	}
-	a, err := b.store.Release(ctx, lease.ReleaseRequest{Key: m.Key, Owner: m.Owner, Epoch: m.Epoch, To: string(p.GetTo()), Keep: m.Keep})
+	a, err := b.store.Release(ctx, lease.ReleaseRequest{Key: m.Key, Session: m.Session, Owner: m.Owner, Epoch: m.Epoch, To: string(p.GetTo()), Keep: m.Keep})
 	return &leasepb.ReleaseResponse{Result: wire.MutationResultToProto(a), Leader: b.leaderProto()}, err
 }
 
@@ -320,4 +320,26 @@ func grants(t *testing.T, c *client.Client) int {
 		}
 	}
 	return n
+}
+
+func (b *backend) OpenSession(ctx context.Context, p *leasepb.OpenSessionRequest) (*leasepb.SessionResponse, error) {
+	m, err := wire.OpenSessionFromProto(p)
+	if err != nil {
+		return nil, err
+	}
+	return b.sessionResponse(b.store.OpenSession(ctx, lease.OpenSessionRequest{Owner: m.Owner, TTL: m.TTL}))
+}
+
+func (b *backend) RenewSession(ctx context.Context, p *leasepb.RenewSessionRequest) (*leasepb.SessionResponse, error) {
+	r, err := wire.RenewSessionFromProto(p)
+	if err != nil {
+		return nil, err
+	}
+	return b.sessionResponse(b.store.RenewSession(ctx, r))
+}
+
+func (b *backend) sessionResponse(r lease.SessionResult, err error) (*leasepb.SessionResponse, error) {
+	response := wire.SessionResultToProto(r)
+	response.Leader = b.leaderProto()
+	return response, err
 }

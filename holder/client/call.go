@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -18,8 +19,6 @@ import (
 const (
 	// maxOpenAttempts limits the concurrent attempts of one call.
 	maxOpenAttempts = 8
-	// bulkBackoffOffset makes the backoff of a bulk call start at 77 ms.
-	bulkBackoffOffset = 15
 	// silenceInterval is how often an attempt without a response is reported.
 	silenceInterval = 2 * time.Second
 )
@@ -64,10 +63,7 @@ type exchange[R any] struct {
 func call[R any](ctx context.Context, c *conns, r *rpc[R]) (resp R, err error) {
 	attempts, cancel := context.WithCancel(ctx)
 	defer cancel()
-	x := &exchange[R]{rpc: *r, route: route{targets: r.targets, follows: r.bulk, began: time.Now()}, conns: c, cancel: cancel, results: make(chan attemptResult[R], 1)}
-	if r.bulk {
-		x.failures = bulkBackoffOffset
-	}
+	x := &exchange[R]{rpc: *r, route: route{targets: r.targets, policy: cmp.Or(r.hedges, &c.hedges), began: time.Now()}, conns: c, cancel: cancel, results: make(chan attemptResult[R], 1)}
 	first, err := c.begin(&x.route)
 	if err != nil {
 		return resp, retry.GiveUp(ctx, err, r.unknown)
@@ -130,10 +126,13 @@ func (x *exchange[R]) send(ctx context.Context, a *attempt) attemptResult[R] {
 }
 
 func (x *exchange[R]) hedgeDelay(ctx context.Context) time.Duration {
-	if x.toLeader() {
-		return x.conns.hedges.delay(ctx, max(minHedgeDelay, x.conns.hedgeDelay))
+	floor := minHedgeDelay
+	if !x.toLeader() {
+		floor = slowHedgeDelay
+	} else if x.hedges != nil {
+		floor = batchHedgeDelay
 	}
-	return x.conns.hedges.delay(ctx, max(slowHedgeDelay, x.conns.hedgeDelay))
+	return x.policy.delay(ctx, max(floor, x.conns.hedgeDelay))
 }
 
 // advance starts a retry or a hedge, if one is possible.

@@ -9,7 +9,6 @@ import (
 	"net"
 
 	"github.com/leasenode/leasenode/api/leasepb"
-	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/internal/base/logqueue"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
@@ -191,13 +190,10 @@ func (c *Client) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]l
 			p.Renewals[i] = &leasepb.RenewRequest{}
 		}
 	}
-	if retry.Bulk(len(reqs)) {
-		defer c.startCanary(ctx, p.Renewals[0])()
-	}
 	outcomes, err := mutateBatch(ctx, c, &rpc[*leasepb.BatchRenewResponse]{
 		operation: wire.BatchOperation{Name: "renew", Leases: len(reqs)},
 		do:        method(service.BatchRenew, p),
-		bulk:      retry.Bulk(len(reqs)),
+		hedges:    &c.conns.batchHedges,
 		onAttempt: func(err error) {
 			for _, req := range reqs {
 				if req.OnAttempt != nil {

@@ -42,10 +42,12 @@ type conns struct {
 	token        tokenSource                      // nil without one
 	traceparent  func(ctx context.Context) string // nil if nothing is traced
 	pin          pin
-	hedges       hedgePolicy
-	pacer        *retry.Pacer  // for waits
-	hedgeDelay   time.Duration // see WithHedgeDelay
-	failFast     atomic.Bool   // see WithFailFast
+	// Each kind of call has its own latency, and cannot spend the hedge budget of another.
+	hedges, batchHedges, sessionHedges hedgePolicy
+
+	pacer      *retry.Pacer  // for waits
+	hedgeDelay time.Duration // see WithHedgeDelay
+	failFast   atomic.Bool   // see WithFailFast
 
 	mu           sync.Mutex
 	open         map[string]*link       // the current link of each address
@@ -54,7 +56,6 @@ type conns struct {
 	leader       string                 // the leader's address as last reported, or ""
 	nextEndpoint int                    // the endpoint to try while no leader is known
 	backoffs     map[string]addressBackoff
-	lastServed   *attempt // of the calls to the leader; may be nil
 	closed       bool
 	// known lists the endpoints and the discovered member addresses, and is nil before discovery.
 	// It is copy-on-write. members maps IDs to addresses.

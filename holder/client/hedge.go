@@ -5,10 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder/internal/retry"
-	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/lease"
 )
 
 const (
@@ -17,6 +14,9 @@ const (
 	minHedgeDelay   = 100 * time.Millisecond
 	firstHedgeDelay = 250 * time.Millisecond
 	maxHedgeDelay   = 5 * time.Second
+	// batchHedgeDelay is the minimum for batches of renewals, and for sessions, whose renewals the
+	// leader collects for up to 250 ms.
+	batchHedgeDelay = 500 * time.Millisecond
 	// slowHedgeDelay is the minimum for polls and for calls that any node can serve, whose latency
 	// is unrelated to that of lease operations.
 	slowHedgeDelay = time.Second
@@ -31,7 +31,8 @@ const (
 // WithHedgeDelay sets the minimum time that a call waits for a response before it sends a hedged
 // attempt. The delay is capped at a third of the call's remaining time. A longer delay causes fewer
 // duplicate requests, but reacts more slowly to an unresponsive node. It does not delay retries of
-// failed attempts. Values below the default of 100 ms have no effect.
+// failed attempts. Values below the default have no effect. It is 100 ms, or 500 ms for sessions and
+// batches of renewals.
 func WithHedgeDelay(d time.Duration) Option { return func(c *conns) { c.hedgeDelay = d } }
 
 // hedgePolicy decides when a client sends a further attempt while one is open. It is safe for
@@ -77,23 +78,4 @@ func (p *hedgePolicy) spend() bool {
 	}
 	p.spent++
 	return true
-}
-
-// startCanary resends one renewal of an overdue bulk call. Hedging the canary instead of the batch
-// shows cheaply whether another node would do better. If the leader is merely busy, none does.
-func (c *Client) startCanary(ctx context.Context, p *leasepb.RenewRequest) (stop func()) {
-	ctx, cancel := context.WithCancel(ctx)
-	var wg sync.WaitGroup
-	wg.Go(func() {
-		for retry.Sleep(ctx, c.conns.hedges.delay(ctx, firstHedgeDelay)) {
-			_, _ = call(ctx, c.conns, &rpc[*leasepb.RenewResponse]{
-				operation: operationOf(lease.OpRenew, string(p.GetKey())), effect: wire.Mutates, quiet: true,
-				do: method(service.Renew, p),
-			})
-		}
-	})
-	return func() {
-		cancel()
-		wg.Wait()
-	}
 }

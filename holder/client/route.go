@@ -33,8 +33,7 @@ type route struct {
 	tried    []string      // addresses, the most recent last
 	retrying bool          // the next attempt replaces one that failed
 	delay    time.Duration // the current hedge delay
-	// follows says that the call has no hedge budget: it is hedged only after other calls have moved.
-	follows bool
+	policy   *hedgePolicy
 }
 
 func (r *route) toLeader() bool { return r.targets == nil }
@@ -56,7 +55,7 @@ func (c *conns) begin(r *route) (*attempt, error) {
 		}
 		// Leaving a silent node adds no load to those that work.
 		hedge := !r.retrying && slices.ContainsFunc(r.open, func(a *attempt) bool { return !a.link.silent })
-		if hedge && !c.mayHedgeLocked(r) {
+		if hedge && !r.policy.spend() {
 			break
 		}
 		if redial {
@@ -72,16 +71,6 @@ func (c *conns) begin(r *route) (*attempt, error) {
 		return a, nil
 	}
 	return nil, nil
-}
-
-// mayHedgeLocked reports whether r, which has open attempts, may add another.
-func (c *conns) mayHedgeLocked(r *route) bool {
-	if !r.follows {
-		return c.hedges.spend()
-	}
-	return c.lastServed != nil && !slices.ContainsFunc(r.open, func(a *attempt) bool {
-		return a.link == c.lastServed.link || a.began.After(c.lastServed.began)
-	})
 }
 
 // candidates returns the addresses for the next attempt of r, the best first: the leader, and then
@@ -178,7 +167,7 @@ func (c *conns) noteServed(r *route, a *attempt, leader wire.Leader) {
 		c.mu.Unlock()
 		return
 	}
-	l.suspected, l.silent, c.lastServed = time.Time{}, false, a
+	l.suspected, l.silent = time.Time{}, false
 	for _, other := range r.open {
 		if other.began.Before(a.began) && !other.link.suspected.IsZero() {
 			other.link.silent = true
@@ -186,6 +175,6 @@ func (c *conns) noteServed(r *route, a *attempt, leader wire.Leader) {
 		}
 	}
 	c.mu.Unlock()
-	c.hedges.observe(time.Since(a.began))
+	r.policy.observe(time.Since(a.began))
 	c.noteResponse(l.addr, leader)
 }

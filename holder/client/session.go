@@ -32,6 +32,7 @@ func (c *Client) RenewSession(ctx context.Context, req lease.RenewSessionRequest
 
 // mutateSession is [mutate] for a session.
 func (c *Client) mutateSession(ctx context.Context, r *rpc[*leasepb.SessionResponse], clock lease.Clock) (lease.SessionResult, error) {
+	r.hedges = &c.conns.sessionHedges
 	resp, sent, err := callTimed(ctx, c, r, func() time.Duration { return reading(clock) })
 	if err != nil {
 		return lease.SessionResult{}, err

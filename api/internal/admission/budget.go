@@ -81,6 +81,7 @@ func CallBytes(size, elements int) int {
 func IsRenewal(method string) bool {
 	switch method {
 	case leasepb.LeaseService_Renew_FullMethodName, leasepb.LeaseService_BatchRenew_FullMethodName,
+		leasepb.LeaseService_OpenSession_FullMethodName, leasepb.LeaseService_RenewSession_FullMethodName,
 		leasepb.LeaseService_Release_FullMethodName, leasepb.LeaseService_BatchRelease_FullMethodName:
 		return true
 	}

@@ -44,9 +44,9 @@ const (
 // FlowLimiters limits the concurrency of each flow on one port, so that no flow delays the others.
 type FlowLimiters struct {
 	calls, renewals *limiter
-	// batches are for batches of renewals. A single renewal does not wait behind them: clients take
-	// its delay for a failed node, and send their batches again through another one.
-	batches *limiter
+	// sessions are for renewals of sessions. All leases of a holder depend on one, so it must not
+	// wait behind batches or releases.
+	sessions *limiter
 	// polls are for waiting acquires until they are parked.
 	polls *limiter
 	// pages are for CPU-heavy work: building pages of listings, histories and watches.
@@ -68,7 +68,7 @@ func NewFlowLimiters() *FlowLimiters {
 		calls: each(clientCalls), polls: each(clientCalls), reads: each(processors),
 		pages: each(processors), listings: each(clientListings), handshakes: each(processors),
 		renewals: newLimiter(clientCalls, clientWaiting, 0),
-		batches:  newLimiter(clientCalls, clientWaiting, 0),
+		sessions: newLimiter(clientCalls, clientWaiting, 0),
 	}
 }
 
@@ -78,7 +78,7 @@ func (c *FlowLimiters) Register(registry prometheus.Registerer) error {
 		Name: "leasenode_throttled_calls",
 		Help: "Calls queued on this node because their client has reached its concurrency limit.",
 	}, func() float64 {
-		return float64(c.calls.allWaiting() + c.polls.allWaiting() + c.renewals.allWaiting() + c.batches.allWaiting() + c.pages.allWaiting() + c.listings.allWaiting())
+		return float64(c.calls.allWaiting() + c.polls.allWaiting() + c.renewals.allWaiting() + c.sessions.allWaiting() + c.pages.allWaiting() + c.listings.allWaiting())
 	}))
 	if err != nil {
 		return fmt.Errorf("register throttling metric: %w", err)
@@ -144,8 +144,8 @@ func weightOf(req any) int {
 }
 
 func (c *FlowLimiters) kindOf(method string, req any) *limiter {
-	if _, ok := req.(*leasepb.BatchRenewRequest); ok {
-		return c.batches
+	if _, ok := req.(*leasepb.RenewSessionRequest); ok {
+		return c.sessions
 	}
 	if IsRenewal(method) {
 		return c.renewals
@@ -187,6 +187,8 @@ func BatchSize(req any) int {
 	case *leasepb.BatchRenewRequest:
 		n, limit = len(r.GetRenewals()), lease.MaxBatchRenew
 	case *leasepb.BatchReleaseRequest:
+		n, limit = len(r.GetReleases()), lease.MaxBatchRelease
+	case *leasepb.RenewSessionRequest:
 		n, limit = len(r.GetReleases()), lease.MaxBatchRelease
 	case *leasepb.RetireRequest:
 		n, limit = len(r.GetKeys()), lease.MaxBatchRetire

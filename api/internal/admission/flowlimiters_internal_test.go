@@ -61,7 +61,7 @@ func TestFlowLimitersLimitEachKind(t *testing.T) {
 		batch := &leasepb.BatchRenewRequest{Renewals: make([]*leasepb.RenewRequest, 1000)}
 		for _, client := range []string{"a", "b"} {
 			require.Equal(t, 7, admitted(10, client, leasepb.LeaseService_BatchRenew_FullMethodName, batch))
-			require.Equal(t, 1000, admitted(1001, client, leasepb.LeaseService_Renew_FullMethodName, &leasepb.RenewRequest{}))
+			require.Equal(t, 1000, admitted(1001, client, leasepb.LeaseService_RenewSession_FullMethodName, &leasepb.RenewSessionRequest{}))
 			require.Equal(t, 32, admitted(33, client, leasepb.LeaseService_List_FullMethodName, &leasepb.ListRequest{}))
 			require.Equal(t, max(1, runtime.GOMAXPROCS(0)/2), pageSlots(t, c, client))
 		}

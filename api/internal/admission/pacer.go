@@ -7,8 +7,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc/peer"
-
-	"github.com/leasenode/leasenode/api/leasepb"
 )
 
 const (
@@ -18,8 +16,6 @@ const (
 	throttledBytes = 1 << 10
 	// pacedBytes is how much a flow reads before it yields.
 	pacedBytes = 4 << 10
-	// maxCredit covers a few full batches of renewals.
-	maxCredit = 128 << 10
 )
 
 // Pacer limits how fast a client connection is read. It is safe for concurrent use, and its zero
@@ -27,8 +23,6 @@ const (
 type Pacer struct {
 	// rejections counts the calls rejected for overload since the last read.
 	rejections atomic.Int64
-	// credit is how many bytes may be read without yielding.
-	credit atomic.Int64
 }
 
 // PacedInfo is the AuthInfo of a gRPC connection that has a [Pacer].
@@ -59,28 +53,10 @@ func (p *Pacer) Read(conn Conn, limiters *FlowLimiters, b []byte) (int, error) {
 		b = b[:min(len(b), throttledBytes)]
 	}
 	n, err := conn.Read(b[:min(len(b), pacedBytes)])
-	if n > throttledBytes && !p.spendCredit(n) {
+	if n > throttledBytes {
 		limiters.yield(conn.Client())
 	}
 	return n, err
-}
-
-func (p *Pacer) spendCredit(n int) bool {
-	return p.credit.Load() >= int64(n) && p.credit.Add(-int64(n)) >= 0
-}
-
-// NoteRenewed lets the next round of a successful batch be read without yielding. It starts only one
-// call, and on a busy node, a yield for each part of it added seconds.
-func (p *Pacer) NoteRenewed(renewals []*leasepb.RenewRequest) {
-	if p.credit.Load() >= maxCredit {
-		return
-	}
-	const overhead = 20 // of a renewal on the wire
-	size := 0
-	for _, r := range renewals {
-		size += len(r.GetKey()) + len(r.GetOwner()) + overhead
-	}
-	p.credit.Add(int64(min(size, maxCredit)))
 }
 
 // noteRejection records that a call was rejected for overload. p is nil on the peer port.

@@ -14,7 +14,7 @@ const (
 	// maxRecordBytes is the maximum size of a record's strings, and recordOverhead that of its
 	// other fields.
 	maxRecordBytes = lease.MaxKeyBytes + lease.MaxOwnerBytes + lease.MaxAttributeBytes
-	recordOverhead = 56
+	recordOverhead = 66
 )
 
 // listing is a listing that is being sent.
@@ -106,7 +106,7 @@ func (l *listing) read(ctx context.Context, r *reservation) (lease.WatchUpdate, 
 	u := lease.WatchUpdate{Synced: end.synced}
 	for _, record := range view.Records {
 		if w.request.Key == "" || record.Key == w.request.Key {
-			u.Records = append(u.Records, record)
+			u.Records = append(u.Records, listed(record, view.Now))
 		}
 	}
 	if l.changes != nil {
@@ -171,7 +171,7 @@ func (l *listing) sendEvents(ctx context.Context, r *reservation, events []lease
 func (l *listing) changedRecords(events []lease.Event, bytes int, page *pageEnd) (records []lease.Record, rest []lease.Event, err error) {
 	for i, e := range events {
 		switch {
-		case page.last && e.Index > page.index || e.Kind == lease.Expired:
+		case page.last && e.Index > page.index:
 			continue
 		case !page.last && e.Record.Key > l.query.After: // a later page has it
 			continue
@@ -194,9 +194,18 @@ func (l *listing) changedRecords(events []lease.Event, bytes int, page *pageEnd)
 		if bytes -= recordBytes(e.Record); bytes < 0 {
 			return records, events[i:], nil
 		}
-		records = append(records, e.Record)
+		records = append(records, listed(e.Record, e.At))
 	}
 	return records, nil, nil
+}
+
+// listed returns r without its session if it has expired. Sessions extend leases without events, so
+// the client cannot tell that from LeaseUntil at the end of a listing.
+func listed(r lease.Record, now lease.Instant) lease.Record {
+	if r.ExpiredAt(now) {
+		r.Session = 0
+	}
+	return r
 }
 
 func recordBytes(r lease.Record) int {

@@ -52,10 +52,6 @@ func callBackoff() Backoff {
 	return Backoff{Initial: InitialDelay, Max: MaxDelay, Multiplier: 1.2, Jitter: 0.5}
 }
 
-// Bulk reports whether a request for that many leases is so expensive that duplicates and quick
-// retries could overload a cluster.
-func Bulk(leases int) bool { return leases > 100 }
-
 // TimeLeft returns the time until the deadline of ctx: 0 after it, and the maximum without one.
 func TimeLeft(ctx context.Context) time.Duration {
 	if deadline, ok := ctx.Deadline(); ok {

@@ -11,7 +11,7 @@ import (
 
 // goldens returns all messages in testdata.
 func goldens() []golden {
-	return slices.Concat(goldenMutations(), goldenAdmin(), goldenReads(), goldenResponses(), goldenWatches(), goldenStatuses(), goldenFailures())
+	return slices.Concat(goldenMutations(), goldenAdmin(), goldenSessions(), goldenReads(), goldenResponses(), goldenWatches(), goldenStatuses(), goldenFailures())
 }
 
 // must unwraps a conversion in a table of golden messages.
@@ -40,12 +40,35 @@ func goldenMutations() []golden {
 		message("acquire, bare", must(wire.AcquireToProto(lease.AcquireRequest{Key: "k", Owner: "o", TTL: lease.MinTTL})), wire.PollFromProto, lease.Poll{Mutation: lease.Mutation{Op: lease.OpAcquire, Key: "k", Owner: "o", TTL: lease.MinTTL}}),
 		message("renew", must(wire.RenewToProto(renew)), wire.RenewFromProto, renew.Mutation()),
 		fieldsOnly("renew, many", &leasepb.BatchRenewRequest{Renewals: []*leasepb.RenewRequest{must(wire.RenewToProto(renew)), must(wire.RenewToProto(renew))}}),
-		fieldsOnly("renew, compact", &leasepb.BatchRenewRequest{Compact: true}),
 		message("release", wire.ReleaseToProto(release), readRelease, release),
 		message("release to a waiter", wire.ReleaseToProto(releaseTo), readRelease, releaseTo),
 		message("delayed release", wire.ReleaseToProto(delayed), readRelease, delayed),
 		fieldsOnly("release, many", &leasepb.BatchReleaseRequest{Releases: []*leasepb.ReleaseRequest{wire.ReleaseToProto(release), wire.ReleaseToProto(release)}}),
 		message("forget", wire.ForgetToProto(forget), wire.ForgetFromProto, forget.Mutation()),
+	}
+}
+
+func goldenSessions() []golden {
+	open := lease.OpenSessionRequest{Owner: "o", TTL: time.Minute}
+	attach := lease.RenewRequest{Key: "k", Owner: "o", Epoch: 1, TTL: time.Minute, Session: 300}
+	renew := lease.RenewSessionRequest{Session: 300, Owner: "o", Acknowledged: 7, Releases: []lease.ReleaseRequest{{Key: "k", Owner: "o", Epoch: 1, Session: 300}}}
+	list := lease.SessionsRequest{After: 299, Consistency: lease.Stale, PageSize: 7}
+	session := lease.Session{ID: 300, Owner: "o", Identity: "worker", TTL: time.Minute, Until: goldenRecord.LeaseUntil, Leases: 2}
+	result := lease.SessionResult{Session: session, Now: goldenResult.Now, Remaining: time.Second, Detachments: 9, Detached: []string{"k", "j"}}
+	page := lease.SessionsPage{Sessions: []lease.Session{session}, Now: goldenResult.Now, Next: 300}
+	renewed, listed := wire.SessionResultToProto(result), wire.SessionsPageToProto(page)
+	renewed.Leader, listed.Leader = wire.LeaderToProto(leader), wire.LeaderToProto(leader)
+	record := lease.Record{Key: "k", Session: 300}
+	history := lease.HistoryPage{Entries: []lease.HistoryEntry{{Op: lease.OpRenew, Session: 300, Wall: time.UnixMilli(1).UTC()}}}
+	return []golden{
+		message("open session", must(wire.OpenSessionToProto(open)), wire.OpenSessionFromProto, open.Mutation()),
+		message("attach", must(wire.RenewToProto(attach)), wire.RenewFromProto, attach.Mutation()),
+		message("renew session", wire.RenewSessionToProto(renew), wire.RenewSessionFromProto, renew),
+		message("list sessions", must(wire.SessionsToProto(list)), wire.SessionsFromProto, list),
+		message("session result", renewed, wire.SessionResultFromProto, result),
+		message("page of sessions", listed, wire.SessionsPageFromProto, page),
+		message("attached record", wire.RecordToProto(record), wire.RecordFromProto, record),
+		message("history with a session", wire.HistoryPageToProto(history), wire.HistoryPageFromProto, history),
 	}
 }
 

@@ -57,7 +57,6 @@ func goldenResponses() []golden {
 		message("renewed, many", &leasepb.BatchRenewResponse{Results: results, Leader: by}, func(p *leasepb.BatchRenewResponse) ([]lease.Outcome, error) {
 			return wire.OutcomesFromProto(p, len(outcomes))
 		}, outcomes),
-		fieldsOnly("renewed, compact", &leasepb.BatchRenewResponse{Renewed: wire.RenewedToProto([]lease.Outcome{{Result: goldenResult}})}),
 		message("released", &leasepb.ReleaseResponse{Result: mutated, Leader: by}, resultOf[*leasepb.ReleaseResponse], fromLeader{goldenResult, leader}),
 		message("released, many", &leasepb.BatchReleaseResponse{Results: results, Leader: by}, func(p *leasepb.BatchReleaseResponse) ([]lease.Outcome, error) {
 			return wire.OutcomesFromProto(p, len(outcomes))
@@ -149,6 +148,7 @@ func goldenFailures() []golden {
 		failure("held", &lease.HeldError{Record: goldenRecord, Remaining: 1500 * time.Millisecond}),
 		failure("held, with a queue position", &lease.HeldError{Record: goldenRecord, Remaining: 1500 * time.Millisecond, QueuePosition: 17}),
 		failure("lost", &lease.LostError{Record: goldenRecord, Remaining: 1500 * time.Millisecond}),
+		failure("session lost", &lease.SessionLostError{Session: 300}),
 		failure("invalid", &lease.InvalidError{Field: "to", Problem: "is \"p\"", Limit: "an owner who waits"}),
 		failure("exhausted", &lease.ExhaustedError{Resource: "keys", Limit: 1 << 40, Key: "k"}),
 		plain("an unknown client", lease.ErrUnauthenticated),

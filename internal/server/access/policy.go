@@ -80,6 +80,8 @@ type Requirement struct {
 	// Key is the key of the call, or a key prefix if Prefix is set.
 	Key    string
 	Prefix bool
+	// AnyKey replaces Key: the permission for some key is enough.
+	AnyKey bool
 	// Owner is the owner that the call names; empty if it names none.
 	Owner string
 	// Epoch is the epoch that the call names, for the log; 0 if it names none. No rule depends on it.
@@ -177,7 +179,7 @@ func (r rule) grants(identity string, n Requirement) bool {
 	if !slices.Contains(r.permissions, n.Permission) || !r.names(identity) {
 		return false
 	}
-	if !n.Permission.needsKeys() {
+	if n.AnyKey || !n.Permission.needsKeys() {
 		return true
 	}
 	return slices.ContainsFunc(r.keys, func(p pattern) bool {

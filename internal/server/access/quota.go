@@ -13,8 +13,8 @@ import (
 // IdentityQuota has the limits of one identity. A limit of 0 is no limit.
 type IdentityQuota struct {
 	// RequestsPerSecond and Burst are the refill rate and the size of a token bucket.
-	RequestsPerSecond, Burst int
-	Waiters, Watches         int
+	RequestsPerSecond, Burst   int
+	Waiters, Watches, Sessions int
 }
 
 // IdentityQuota takes each limit from the most specific pattern that matches identity and sets it.
@@ -24,6 +24,7 @@ func (p *Policy) IdentityQuota(identity string) IdentityQuota {
 		if e.pattern.matches(identity) {
 			q.RequestsPerSecond, q.Burst = cmp.Or(q.RequestsPerSecond, e.RequestsPerSecond), cmp.Or(q.Burst, e.Burst)
 			q.Waiters, q.Watches = cmp.Or(q.Waiters, e.Waiters), cmp.Or(q.Watches, e.Watches)
+			q.Sessions = cmp.Or(q.Sessions, e.Sessions)
 		}
 	}
 	return q
@@ -75,6 +76,7 @@ type quotaEntry struct {
 	Burst             *int      `yaml:"burst"`
 	Waiters           *int      `yaml:"waiters"`
 	Watches           *int      `yaml:"watches"`
+	Sessions          *int      `yaml:"sessions"`
 	Prefix            string    `yaml:"prefix"`
 	Keys              *int      `yaml:"keys"`
 	AttributeBytes    *int      `yaml:"attribute_bytes"`
@@ -92,17 +94,17 @@ func parseQuotas(entries []quotaEntry) (quotas, error) {
 }
 
 func (q *quotas) add(e quotaEntry) error {
-	for _, limit := range []*int{e.RequestsPerSecond, e.Burst, e.Waiters, e.Watches, e.Keys, e.AttributeBytes} {
+	for _, limit := range []*int{e.RequestsPerSecond, e.Burst, e.Waiters, e.Watches, e.Sessions, e.Keys, e.AttributeBytes} {
 		if limit != nil && *limit < 1 {
 			return fmt.Errorf("the quota has a limit of %d: it must be at least 1", *limit)
 		}
 	}
-	perIdentity, perPrefix := cmp.Or(e.RequestsPerSecond, e.Waiters, e.Watches) != nil, cmp.Or(e.Keys, e.AttributeBytes) != nil
+	perIdentity, perPrefix := cmp.Or(e.RequestsPerSecond, e.Waiters, e.Watches, e.Sessions) != nil, cmp.Or(e.Keys, e.AttributeBytes) != nil
 	switch {
 	case e.Burst != nil && e.RequestsPerSecond == nil:
 		return errors.New("the quota has a burst without requests_per_second")
 	case perIdentity == perPrefix || perIdentity != (len(e.Identities) > 0) || perPrefix != (e.Prefix != ""):
-		return errors.New("a quota has either identities with requests_per_second, waiters or watches, or a prefix with keys or attribute_bytes")
+		return errors.New("a quota has either identities with requests_per_second, waiters, watches or sessions, or a prefix with keys or attribute_bytes")
 	case perPrefix:
 		return q.addPrefix(e)
 	default:
@@ -120,7 +122,7 @@ func (q *quotas) addIdentities(e quotaEntry) error {
 		}
 		q.identities = append(q.identities, patternQuota{p, IdentityQuota{
 			RequestsPerSecond: orZero(e.RequestsPerSecond), Burst: orZero(cmp.Or(e.Burst, e.RequestsPerSecond)),
-			Waiters: orZero(e.Waiters), Watches: orZero(e.Watches),
+			Waiters: orZero(e.Waiters), Watches: orZero(e.Watches), Sessions: orZero(e.Sessions),
 		}})
 	}
 	return nil

@@ -98,7 +98,7 @@ func emptyFields(path string, value any) (paths []string) {
 // Every field of the leasepb requests and responses must survive conversion.
 func TestConversionCoversAllFields(t *testing.T) {
 	batch := func(name, request string) string { return fmt.Sprintf(`{"%s": [%s]}`, name, request) }
-	const renewal, release = `{"key": "k", "owner": "o", "epoch": "1", "ttl_ms": 1}`, `{"key": "k", "owner": "o", "epoch": "1", "to": "t", "keep_ms": 1}`
+	const renewal, release = `{"key": "k", "owner": "o", "epoch": "1", "ttl_ms": 1, "session": "1"}`, `{"key": "k", "owner": "o", "epoch": "1", "to": "t", "keep_ms": 1, "session": "1"}`
 	for _, c := range []struct {
 		path, body string
 		response   proto.Message
@@ -108,6 +108,9 @@ func TestConversionCoversAllFields(t *testing.T) {
 		{"/v1/renew-batch", batch("renewals", renewal), &leasepb.BatchRenewResponse{}},
 		{"/v1/release", release, &leasepb.ReleaseResponse{}},
 		{"/v1/release-batch", batch("releases", release), &leasepb.BatchReleaseResponse{}},
+		{"/v1/open-session", `{"owner": "o", "ttl_ms": 1}`, &leasepb.SessionResponse{}},
+		{"/v1/renew-session", `{"session": "1", "owner": "o", "acknowledged": "1", "releases": [` + release + `]}`, &leasepb.SessionResponse{}},
+		{"/v1/sessions?after=1&stale=true&page_size=1", "", &leasepb.SessionsResponse{}},
 		{"/v1/forget", `{"key": "k", "owner": "o", "epoch": "1"}`, &leasepb.ForgetResponse{}},
 		{"/v1/evict", `{"key": "k", "epoch": "1", "now": true, "by": "b"}`, &leasepb.EvictResponse{}},
 		{"/v1/retire", `{"keys": ["k"], "with_floor": true, "by": "b"}`, &leasepb.RetireResponse{}},
@@ -136,9 +139,6 @@ func TestConversionCoversAllFields(t *testing.T) {
 		request := calls.called[0]
 		filled := proto.Clone(request)
 		fill(filled.ProtoReflect())
-		if r, ok := filled.(*leasepb.BatchRenewRequest); ok {
-			r.Compact = false // an encoding for gRPC only
-		}
 		if !proto.Equal(request, filled) {
 			t.Errorf("%s: request = %v, want all fields set as in %v", c.path, request, filled)
 		}

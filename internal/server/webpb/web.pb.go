@@ -985,7 +985,7 @@ type Session struct {
 	Session uint64 `protobuf:"varint,1,opt,name=session,proto3" json:"session,omitempty"`
 	Owner   string `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
 	// The client that opened the session, and the only one that can use it. Empty
-	// without a policy.
+	// if it is not authenticated.
 	Identity string `protobuf:"bytes,3,opt,name=identity,proto3" json:"identity,omitempty"`
 	// How long the session lasts after each renewal.
 	TtlMs int32 `protobuf:"varint,4,opt,name=ttl_ms,proto3" json:"ttl_ms,omitempty"`
@@ -2456,6 +2456,8 @@ type WatchMessage struct {
 	Reset_ bool `protobuf:"varint,1,opt,name=reset,proto3" json:"reset,omitempty"`
 	// Part of the listing. If a key appears more than once, the last record wins.
 	// A record with epoch 0 removes a key that was retired during the listing.
+	// A record with a session is held until an event ends it, even if its
+	// lease_until_ms has passed. Expired leases are listed without a session.
 	Records []*Record `protobuf:"bytes,2,rep,name=records,proto3" json:"records,omitempty"`
 	// The listing is complete.
 	Synced bool `protobuf:"varint,3,opt,name=synced,proto3" json:"synced,omitempty"`
@@ -2465,7 +2467,7 @@ type WatchMessage struct {
 	// of the same log entry follow.
 	Position string `protobuf:"bytes,5,opt,name=position,proto3" json:"position,omitempty"`
 	// The cluster clock at position, or 0 without one. The time left on a lease
-	// is lease_until_ms - now_ms.
+	// without a session is lease_until_ms - now_ms.
 	NowMs         float64 `protobuf:"fixed64,6,opt,name=now_ms,proto3" json:"now_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

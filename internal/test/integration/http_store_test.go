@@ -40,6 +40,7 @@ type webLease struct {
 	Key              string            `json:"key"`
 	Owner            string            `json:"owner"`
 	Epoch            uint64            `json:"epoch,string"`
+	Session          lease.SessionID   `json:"session,string"`
 	LeaseUntilMS     int64             `json:"lease_until_ms"`
 	RemainingMS      int64             `json:"remaining_ms"`
 	ForgottenAtEpoch uint64            `json:"forgotten_at_epoch,string"`
@@ -50,7 +51,7 @@ type webLease struct {
 }
 
 func (l webLease) record() lease.Record {
-	r := lease.Record{Key: l.Key, Owner: l.Owner, Epoch: l.Epoch, LeaseUntil: lease.InstantFromMillis(l.LeaseUntilMS), ForgottenAtEpoch: l.ForgottenAtEpoch, Evicted: l.Evicted}
+	r := lease.Record{Key: l.Key, Owner: l.Owner, Epoch: l.Epoch, LeaseUntil: lease.InstantFromMillis(l.LeaseUntilMS), ForgottenAtEpoch: l.ForgottenAtEpoch, Evicted: l.Evicted, Session: l.Session}
 	if len(l.Attributes) > 0 {
 		r.Attributes = l.Attributes
 	}
@@ -155,7 +156,7 @@ func (s webStore) Acquire(ctx context.Context, r lease.AcquireRequest) (lease.Re
 
 func renewFields(r lease.RenewRequest) (fields, error) {
 	ttl, err := millis(r.TTL)
-	return fields{"key": r.Key, "owner": r.Owner, "epoch": r.Epoch, "ttl_ms": ttl}, err
+	return fields{"key": r.Key, "owner": r.Owner, "epoch": r.Epoch, "ttl_ms": ttl, "session": uint64(r.Session)}, err
 }
 
 func (s webStore) Renew(ctx context.Context, r lease.RenewRequest) (lease.Result, error) {
@@ -221,7 +222,7 @@ func (s webStore) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]
 }
 
 func releaseFields(r lease.ReleaseRequest) fields {
-	return fields{"key": r.Key, "owner": r.Owner, "epoch": r.Epoch, "to": r.To, "keep_ms": r.Keep.Milliseconds()}
+	return fields{"key": r.Key, "owner": r.Owner, "epoch": r.Epoch, "to": r.To, "keep_ms": r.Keep.Milliseconds(), "session": uint64(r.Session)}
 }
 
 func (s webStore) Release(ctx context.Context, r lease.ReleaseRequest) (lease.Result, error) {
@@ -234,6 +235,45 @@ func (s webStore) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest)
 		all[i] = releaseFields(r)
 	}
 	return s.batch(ctx, "/v1/release-batch", "releases", all, make([]lease.Outcome, len(reqs)))
+}
+
+func (s webStore) OpenSession(ctx context.Context, r lease.OpenSessionRequest) (lease.SessionResult, error) {
+	ttl, err := millis(r.TTL)
+	if err != nil {
+		return lease.SessionResult{}, err
+	}
+	return s.mutateSession(ctx, "/v1/open-session", fields{"owner": r.Owner, "ttl_ms": ttl}, r.Clock)
+}
+
+func (s webStore) RenewSession(ctx context.Context, r lease.RenewSessionRequest) (lease.SessionResult, error) {
+	var releases []fields
+	for _, release := range r.Releases {
+		releases = append(releases, releaseFields(release))
+	}
+	return s.mutateSession(ctx, "/v1/renew-session", fields{"session": uint64(r.Session), "owner": r.Owner, "acknowledged": r.Acknowledged, "releases": releases}, r.Clock)
+}
+
+func (s webStore) mutateSession(ctx context.Context, path string, f fields, clock lease.Clock) (lease.SessionResult, error) {
+	var r struct {
+		Session     lease.SessionID `json:"session,string"`
+		Owner       string          `json:"owner"`
+		Identity    string          `json:"identity"`
+		TTLMS       int64           `json:"ttl_ms"`
+		UntilMS     int64           `json:"until_ms"`
+		Leases      uint64          `json:"leases,string"`
+		NowMS       int64           `json:"now_ms"`
+		RemainingMS int64           `json:"remaining_ms"`
+		Detachments uint64          `json:"detachments,string"`
+		Detached    []string        `json:"detached"`
+	}
+	sentAt := monotonicNow(clock)
+	if err := s.call(ctx, wire.Mutates, http.MethodPost, path, f.json(), &r); err != nil {
+		return lease.SessionResult{}, err
+	}
+	return lease.SessionResult{
+		Session: lease.Session{ID: r.Session, Owner: r.Owner, Identity: r.Identity, TTL: time.Duration(r.TTLMS) * time.Millisecond, Until: lease.InstantFromMillis(r.UntilMS), Leases: r.Leases},
+		Now:     lease.InstantFromMillis(r.NowMS), Remaining: time.Duration(r.RemainingMS) * time.Millisecond, SentAt: sentAt, Detachments: r.Detachments, Detached: r.Detached,
+	}, nil
 }
 
 func (s webStore) Forget(ctx context.Context, r lease.ForgetRequest) (lease.Result, error) {
@@ -280,14 +320,15 @@ func (s webStore) History(ctx context.Context, r lease.HistoryRequest) (lease.Hi
 	query.Set("from_index", strconv.FormatUint(r.FromIndex, 10))
 	var response struct {
 		Entries []struct {
-			Index    uint64    `json:"index,string"`
-			Op       string    `json:"op"`
-			Key      string    `json:"key"`
-			Owner    string    `json:"owner"`
-			Epoch    uint64    `json:"epoch,string"`
-			AtMS     int64     `json:"at_ms"`
-			WallTime time.Time `json:"wall_time"`
-			By       string    `json:"by"`
+			Index    uint64          `json:"index,string"`
+			Op       string          `json:"op"`
+			Key      string          `json:"key"`
+			Owner    string          `json:"owner"`
+			Epoch    uint64          `json:"epoch,string"`
+			Session  lease.SessionID `json:"session,string"`
+			AtMS     int64           `json:"at_ms"`
+			WallTime time.Time       `json:"wall_time"`
+			By       string          `json:"by"`
 		} `json:"entries"`
 		NextPageToken string `json:"next_page_token"`
 	}
@@ -296,7 +337,7 @@ func (s webStore) History(ctx context.Context, r lease.HistoryRequest) (lease.Hi
 	result := lease.HistoryPage{NextPageToken: response.NextPageToken}
 	for _, e := range response.Entries {
 		op := slices.IndexFunc(ops, func(op lease.Op) bool { return op.String() == e.Op })
-		result.Entries = append(result.Entries, lease.HistoryEntry{Index: e.Index, Op: ops[op], Key: e.Key, Owner: e.Owner, Epoch: e.Epoch, By: e.By, At: lease.InstantFromMillis(e.AtMS), Wall: e.WallTime})
+		result.Entries = append(result.Entries, lease.HistoryEntry{Index: e.Index, Op: ops[op], Key: e.Key, Owner: e.Owner, Epoch: e.Epoch, Session: e.Session, By: e.By, At: lease.InstantFromMillis(e.AtMS), Wall: e.WallTime})
 	}
 	return result, err
 }

@@ -1,0 +1,162 @@
+package api
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/base/flow"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// maxIdentityBytes limits the identity of a session, which is replicated.
+const maxIdentityBytes = 1 << 10
+
+// callerOf returns the identity of a call, or "" if it is anonymous. The flow is set by the node
+// that authenticated the client.
+func callerOf(ctx context.Context) string {
+	if name := flow.Of(ctx); flow.IsIdentity(name) {
+		return name
+	}
+	return ""
+}
+
+// identify adds the caller's identity to the mutations that open or name a session.
+func identify(ctx context.Context, mutations []lease.Mutation) error {
+	identity := callerOf(ctx)
+	for i := range mutations {
+		if m := &mutations[i]; m.Session != 0 || m.Op == lease.OpOpenSession {
+			if len(identity) > maxIdentityBytes {
+				return &lease.InvalidError{Field: "identity", Problem: fmt.Sprintf("has %d bytes", len(identity)), Limit: fmt.Sprintf("at most %d bytes to use a session", maxIdentityBytes)}
+			}
+			m.Identity = identity
+		}
+	}
+	return nil
+}
+
+// OpenSession implements leasepb.LeaseServiceServer.
+func (s *leaseServer) OpenSession(ctx context.Context, req *leasepb.OpenSessionRequest) (*leasepb.SessionResponse, error) {
+	m, err := wire.OpenSessionFromProto(req)
+	if err != nil {
+		return nil, err
+	}
+	return route(ctx, s, routedCall[*leasepb.OpenSessionRequest, *leasepb.SessionResponse]{
+		operation: wire.OpenSession, effect: wire.Mutates, request: req, remote: leasepb.LeaseServiceClient.OpenSession,
+		local: func(ctx context.Context) (*leasepb.SessionResponse, error) {
+			m.SessionQuota = uint64(s.node.identityQuota(callerOf(ctx)).Sessions)
+			outcomes, err := s.proposeAll(ctx, []lease.Mutation{m})
+			if err != nil {
+				return nil, err
+			}
+			return s.sessionResponse(outcomes[0])
+		},
+	})
+}
+
+// RenewSession implements leasepb.LeaseServiceServer.
+func (s *leaseServer) RenewSession(ctx context.Context, req *leasepb.RenewSessionRequest) (*leasepb.SessionResponse, error) {
+	r, err := wire.RenewSessionFromProto(req)
+	if err != nil {
+		return nil, err
+	}
+	return route(ctx, s, routedCall[*leasepb.RenewSessionRequest, *leasepb.SessionResponse]{
+		operation: wire.RenewSession, effect: wire.Mutates, request: req, remote: leasepb.LeaseServiceClient.RenewSession,
+		local: func(ctx context.Context) (*leasepb.SessionResponse, error) { return s.renewSession(ctx, r) },
+	})
+}
+
+// renewSession proposes the releases of r, followed by the renewal.
+func (s *leaseServer) renewSession(ctx context.Context, r lease.RenewSessionRequest) (*leasepb.SessionResponse, error) {
+	if err := s.checkAttached(ctx, r); err != nil {
+		return nil, err
+	}
+	n := len(r.Releases)
+	mutations := make([]lease.Mutation, 0, n+1)
+	for _, release := range r.Releases {
+		mutations = append(mutations, release.Mutation())
+	}
+	outcomes, err := s.proposeAll(ctx, append(mutations, r.Mutation()))
+	if err != nil {
+		return nil, err
+	}
+	if isLost(outcomes[n].Err) {
+		return nil, &lease.SessionLostError{Session: r.Session}
+	}
+	for _, o := range outcomes {
+		if n > 0 && o.Err != nil && !isLost(o.Err) { // the others may have been applied
+			return nil, fmt.Errorf("%w: a part failed: %v", lease.ErrOutcomeUnknown, o.Err)
+		}
+	}
+	return s.sessionResponse(outcomes[n])
+}
+
+// isLost reports whether a mutation failed because the caller has no such lease or session. That is
+// also the only reason for which [leaseServer.metered] applies the rate quota.
+func isLost(err error) bool {
+	if exhausted, ok := errors.AsType[*lease.ExhaustedError](err); ok {
+		return exhausted.Quota == lease.QuotaRate
+	}
+	return lease.CodeOf(err) == lease.CodeLost || lease.CodeOf(err) == lease.CodeSessionLost
+}
+
+// checkAttached returns a [*lease.SessionLostError] unless the caller may hold every key of the
+// session. The leader checks, because another node may not know them all.
+func (s *leaseServer) checkAttached(ctx context.Context, r lease.RenewSessionRequest) error {
+	backend, identity := s.node.Backend(), callerOf(ctx)
+	if s.node.Access == nil || identity == "" { // only a node without a policy forwards anonymous calls
+		return nil
+	}
+	if !backend.IsLeader() { // its state is incomplete until it has opened its term
+		if err := backend.ConfirmLeadership(ctx); err != nil {
+			return err
+		}
+	}
+	allowed, err := s.node.Access.Policy().Holdable(identity, r.Owner).ContainsAll(func(from string) (string, bool, error) {
+		return backend.NextAttached(r.Session, from)
+	})
+	switch {
+	case err != nil:
+		return fmt.Errorf("%w (%w)", lease.ErrUnavailable, err)
+	case !allowed:
+		return &lease.SessionLostError{Session: r.Session}
+	}
+	return nil
+}
+
+func (s *leaseServer) sessionResponse(o lease.Outcome) (*leasepb.SessionResponse, error) {
+	if o.Err != nil {
+		return nil, o.Err
+	}
+	response := wire.SessionResultToProto(*o.Session)
+	response.Leader = s.confirmedLeader()
+	return response, nil
+}
+
+// Sessions implements leasepb.LeaseServiceServer.
+func (s *leaseServer) Sessions(ctx context.Context, req *leasepb.SessionsRequest) (*leasepb.SessionsResponse, error) {
+	r, err := wire.SessionsFromProto(req)
+	if err != nil {
+		return nil, err
+	}
+	var page lease.SessionsPage
+	find := func() (result readResult, err error) {
+		page, err = s.node.Backend().Sessions(r)
+		return readResult{sessions: page.Sessions, asOf: page.Now}, err
+	}
+	return route(ctx, s, routedCall[*leasepb.SessionsRequest, *leasepb.SessionsResponse]{
+		operation: wire.ListSessions, consistency: r.Consistency, request: req, remote: leasepb.LeaseServiceClient.Sessions,
+		local: func(ctx context.Context) (*leasepb.SessionsResponse, error) {
+			result, err := s.read(ctx, r.Consistency, find)
+			if err != nil {
+				return nil, err
+			}
+			page.Now = result.asOf
+			response := wire.SessionsPageToProto(page)
+			response.Leader = s.readLeader(r.Consistency)
+			return response, nil
+		},
+	})
+}

@@ -1,0 +1,78 @@
+package api_test
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/leasenode/leasenode/api"
+	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/internal/server/access"
+	"github.com/leasenode/leasenode/lease"
+)
+
+func TestRenewSessionSucceedsOnlyWithItsReleases(t *testing.T) {
+	ctx, n := startWithPolicy(t)
+	req := wire.RenewSessionToProto(lease.RenewSessionRequest{Session: 1, Owner: "o", Releases: []lease.ReleaseRequest{{Key: "orders/1", Owner: "o", Epoch: 1}}})
+	for _, c := range []struct {
+		release, renewal error
+		want             lease.Code
+	}{
+		{nil, nil, ""},
+		{&lease.LostError{}, nil, ""},
+		{lease.ErrUnavailable, nil, lease.CodeOutcomeUnknown},
+		{lease.ErrOutcomeUnknown, nil, lease.CodeOutcomeUnknown},
+		{nil, lease.ErrUnavailable, lease.CodeOutcomeUnknown},
+		{lease.ErrUnavailable, lease.ErrUnavailable, lease.CodeUnavailable},
+		{nil, &lease.SessionLostError{}, lease.CodeSessionLost},
+	} {
+		n.locked(func() {
+			n.propose = func(context.Context, []lease.Mutation) ([]lease.Outcome, error) {
+				return []lease.Outcome{{Err: c.release}, {Session: &lease.SessionResult{}, Err: c.renewal}}, nil
+			}
+		})
+		_, err := leasepb.NewLeaseServiceClient(n.public).RenewSession(ctx, req)
+		require.Equal(t, c.want, lease.CodeOf(wire.FromCall(err, wire.Mutates)), "release: %v, renewal: %v", c.release, c.renewal)
+	}
+}
+
+func TestSessionIdentityComesFromCurrentCredentials(t *testing.T) {
+	policyFor := func(identity string) *access.Policy {
+		policy, err := access.Parse(fmt.Appendf(nil, `
+tokens: [{identity: %s, sha256: %x}]
+rules: [{identities: ["*"], permissions: [hold], keys: ["*"]}]`, identity, sha256.Sum256([]byte("secret"))))
+		require.NoError(t, err)
+		return policy
+	}
+	control := access.NewControl(policyFor("first"))
+	n := startWith(t, "n1", func(f *fakeNode, node *api.Config) { f.leads, node.Access = true, control })
+	ctx := metadata.AppendToOutgoingContext(testContext(t), "authorization", "Bearer secret", "leasenode-flow-bin", "forged")
+	client, req := leasepb.NewLeaseServiceClient(n.public), &leasepb.RenewSessionRequest{Session: 1, Owner: []byte("o")}
+	encoded, err := proto.Marshal(req)
+	require.NoError(t, err)
+	stream, err := leasepb.NewCallStreamServiceClient(n.public).Stream(ctx)
+	require.NoError(t, err)
+	for _, identity := range []string{"first", "second"} {
+		control.Replace(policyFor(identity))
+		response, err := client.RenewSession(ctx, req)
+		require.NoError(t, err)
+		require.Equal(t, identity, string(response.GetSession().GetIdentity()))
+
+		call := &leasepb.Call{Method: leasepb.Method_METHOD_RENEW_SESSION, Request: encoded, Flow: []byte("forged")}
+		require.NoError(t, stream.Send(&leasepb.CallBatch{Calls: []*leasepb.Call{call}}))
+		replies, err := stream.Recv()
+		require.NoError(t, err)
+		require.NoError(t, proto.Unmarshal(replies.GetReplies()[0].GetResponse(), response))
+		require.Equal(t, identity, string(response.GetSession().GetIdentity()), "on a call stream")
+	}
+	control.Replace(policyFor(strings.Repeat("x", 1025)))
+	_, err = client.RenewSession(ctx, req)
+	wantCode(t, err, wire.Mutates, lease.CodeInvalid)
+}

@@ -1,0 +1,35 @@
+package access_test
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/internal/server/access"
+)
+
+func TestKeySetSkipsPermittedPrefixes(t *testing.T) {
+	policy, err := access.Parse([]byte(`
+rules:
+  - {identities: [worker], permissions: [hold], keys: ["a/b/*", "a/*", c]}
+  - {identities: [worker], permissions: [hold], keys: [d], owner: other}
+  - {identities: [worker], permissions: [read], keys: [e]}
+  - {identities: [other], permissions: [hold], keys: [f]}`))
+	require.NoError(t, err)
+	for _, denied := range []string{"", "a", "a0", "c!", "d", "e", "f"} {
+		keys, seeks := strings.Fields("a/b/1 a/b/2 a/c a/d a/\U0010FFFF c "+denied), 0
+		slices.Sort(keys)
+		got, err := policy.Holdable("worker", "o").ContainsAll(func(from string) (string, bool, error) {
+			seeks++
+			if i, _ := slices.BinarySearch(keys, from); i < len(keys) {
+				return keys[i], true, nil
+			}
+			return "", false, nil
+		})
+		require.NoError(t, err)
+		require.Equal(t, denied == "", got, "keys %q", keys)
+		require.LessOrEqual(t, seeks, 4)
+	}
+}

@@ -1,0 +1,138 @@
+package integration_test
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/lease/leasetest"
+)
+
+// openWorkerSession opens a session of worker-1, and returns the request that renews it.
+func openWorkerSession(c *policyCluster, store lease.Store) lease.RenewSessionRequest {
+	c.t.Helper()
+	opened, err := store.OpenSession(c.within(time.Minute), lease.OpenSessionRequest{Owner: "worker-1", TTL: time.Hour})
+	require.NoError(c.t, err)
+	return lease.RenewSessionRequest{Session: opened.Session.ID, Owner: "worker-1"}
+}
+
+func TestSessionBelongsToOneIdentityThroughEveryNode(t *testing.T) {
+	t.Parallel()
+	c := startPolicyCluster(t)
+	worker, ctx, req := c.as("worker-1", 0), c.within(2*time.Minute), orderRequest(1)
+	_, err := worker.Acquire(ctx, req)
+	require.NoError(t, err)
+	session := openWorkerSession(c, worker)
+	attach := lease.RenewRequest{Key: req.Key, Owner: req.Owner, Epoch: 1, TTL: req.TTL, Session: session.Session}
+	for _, caller := range []struct {
+		identity string
+		attached lease.SessionID
+		code     lease.Code
+	}{{"client", 0, lease.CodeSessionLost}, {"worker-1", session.Session, ""}} {
+		for i := range 3 {
+			for _, store := range []lease.Store{c.as(caller.identity, i), c.httpStore(caller.identity, i)} {
+				c.eventually("only worker-1 can use the session", func(ctx context.Context) bool { // HTTP is not retried
+					renewed, renewErr := store.Renew(ctx, attach)
+					_, err := store.RenewSession(ctx, session)
+					return renewErr == nil && renewed.Record.Session == caller.attached && lease.CodeOf(err) == caller.code
+				})
+			}
+		}
+	}
+	page, err := c.as("reader", (c.leader()+1)%3).Sessions(ctx, lease.SessionsRequest{After: session.Session - 1, PageSize: 1})
+	require.NoError(t, err)
+	require.Len(t, page.Sessions, 1)
+	require.Equal(t, "worker-1", page.Sessions[0].Identity)
+	require.EqualValues(t, 1, page.Sessions[0].Leases)
+	_, rejections := webCall{path: "/v1/rejections"}.send(c, c.httpStore("reader", 0))
+	require.Contains(t, rejections, `"op":"renew_session","key":"","owner":"worker-1","reason":"SESSION_LOST"`)
+
+	session.Releases = []lease.ReleaseRequest{{Key: "jobs/1", Owner: "worker-1", Epoch: 1}}
+	_, err = worker.RenewSession(ctx, session)
+	require.Equal(t, lease.CodeSessionLost, lease.CodeOf(err), "with a forbidden release")
+}
+
+func TestRevocationEndsOneLeaseOfSession(t *testing.T) {
+	t.Parallel()
+	c := startPolicyCluster(t)
+	ctx, reader, clock := c.within(2*time.Minute), c.as("reader", 0), leasetest.NewManualClock(time.Now())
+	h, err := holder.New(c.as("worker-1", (c.leader()+1)%3), holder.Config{Owner: "worker-1", TTL: time.Hour, Clock: clock})
+	require.NoError(t, err)
+	defer h.Close()
+	for i := range 3 {
+		_, err := h.Acquire(ctx, orderRequest(i).Key)
+		require.NoError(t, err)
+	}
+	var records []lease.Record
+	await := func(what string, holds func() bool) {
+		t.Helper()
+		c.eventually(what, func(ctx context.Context) bool {
+			clock.Advance(time.Minute) // only for the holder, so no lease expires
+			page, err := reader.List(ctx, lease.ListRequest{})
+			records = nil
+			for _, r := range page.Results {
+				records = append(records, r.Record)
+			}
+			return err == nil && holds()
+		})
+	}
+	await("all leases are attached", func() bool { return !slices.ContainsFunc(records, func(r lease.Record) bool { return r.Session == 0 }) })
+	c.write(strings.Replace(policy, `["orders/*"]`, `[orders/0, "orders/2*"]`, 1))
+	await("only the permitted leases are extended, by a new session", func() bool {
+		kept, revoked := records[0], records[1]
+		return kept.Session > revoked.Session && kept.Session == records[2].Session && kept.LeaseUntil > revoked.LeaseUntil.Add(time.Second)
+	})
+	_, err = c.as("worker-1", 0).RenewSession(ctx, lease.RenewSessionRequest{Session: records[1].Session, Owner: "worker-1"})
+	require.Equal(t, lease.CodeSessionLost, lease.CodeOf(err))
+}
+
+func TestSessionQuotaIsClusterWide(t *testing.T) {
+	t.Parallel()
+	c, awaitMetric := startWithQuota(t, "{identities: [worker-1], sessions: 2}")
+	for i := range 3 {
+		worker := c.as("worker-1", i)
+		c.eventually("the quota is reached", func(ctx context.Context) bool {
+			_, err := worker.OpenSession(ctx, lease.OpenSessionRequest{Owner: "worker-1", TTL: time.Hour})
+			return lease.CodeOf(err) == lease.CodeExhausted
+		})
+	}
+	page, err := c.as("reader", 0).Sessions(c.within(time.Minute), lease.SessionsRequest{})
+	require.NoError(t, err)
+	require.Len(t, page.Sessions, 2)
+	awaitMetric("leasenode_sessions 2")
+	awaitMetric(`leasenode_quota_rejections_total{identity="worker-1",quota="sessions"}`)
+	openWorkerSession(c, c.as("client", 0))
+}
+
+func TestRateQuotaSparesSessionRenewals(t *testing.T) {
+	t.Parallel()
+	c, awaitMetric := startWithQuota(t, "{identities: [worker-1], requests_per_second: 1, burst: 10}")
+	worker, ctx := c.as("worker-1", (c.leader()+1)%3), c.within(2*time.Minute)
+	var session lease.RenewSessionRequest
+	c.eventually("a session opens", func(ctx context.Context) bool {
+		opened, err := worker.OpenSession(ctx, lease.OpenSessionRequest{Owner: "worker-1", TTL: time.Hour})
+		session = lease.RenewSessionRequest{Session: opened.Session.ID, Owner: "worker-1"}
+		return err == nil
+	})
+	for i := range lease.MaxBatchRelease { // they all fail, and do not fit on a call stream
+		session.Releases = append(session.Releases, lease.ReleaseRequest{Key: orderRequest(i).Key, Owner: "worker-1", Epoch: 1})
+	}
+	for range 3 {
+		_, err := worker.RenewSession(ctx, session)
+		require.NoError(t, err)
+	}
+	awaitMetric(`leasenode_quota_rejections_total{identity="worker-1",quota="` + string(lease.QuotaRate))
+	session.Session += 1000
+	_, err := worker.RenewSession(ctx, session)
+	require.Equal(t, lease.CodeSessionLost, lease.CodeOf(err))
+	c.eventually("opening is limited", func(ctx context.Context) bool {
+		_, err := worker.OpenSession(ctx, lease.OpenSessionRequest{Owner: "worker-1", TTL: time.Hour})
+		return lease.RetryAfter(err) > 0
+	})
+}
