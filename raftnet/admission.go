@@ -10,8 +10,10 @@ import (
 )
 
 const (
-	// takeoverTime is how long after a lease expires its successor does not count as new load.
-	takeoverTime = 10 * time.Second
+	// For takeoverTime after a lease ends, its successor adds no load. It is rejected only from
+	// shedSaturation on, when the cluster has more leases than it can renew and must lose some.
+	takeoverTime   = 10 * time.Second
+	shedSaturation = 3
 	// The retries of rejected callers are scheduled retrySpacing apart, within these limits.
 	retrySpacing                 = 500 * time.Microsecond
 	minRetryAfter, maxRetryAfter = time.Second, 30 * time.Second
@@ -30,7 +32,8 @@ type admission struct {
 // The acquire of a held key adds none, so the retry of a granted acquire gets its grant. A rejection
 // says nothing about an earlier attempt that is still in flight: see [lease.KeepUnknown].
 func (a *admission) admit(ctx context.Context, key string) error {
-	if a.load.saturationFor(flow.Of(ctx)) < 1 {
+	saturation := a.load.saturationFor(flow.Of(ctx))
+	if saturation < 1 {
 		return nil
 	}
 	now, isLeader := a.Reading()
@@ -39,7 +42,7 @@ func (a *admission) admit(ctx context.Context, key string) error {
 	}
 	view, err := a.cfg.FSM.Get(key)
 	r := view.Record
-	takeover := r.Epoch > 0 && now.Sub(r.LeaseUntil) < takeoverTime && !a.load.fallsBehind()
+	takeover := r.Epoch > 0 && now.Sub(r.LeaseUntil) < takeoverTime && saturation < shedSaturation
 	if adds := err == nil && r.ExpiredAt(now) && !takeover; !adds {
 		return nil
 	}

@@ -6,8 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/require"
-
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
@@ -24,7 +22,9 @@ func recordEntry(l *renewalLoad, fill float64, lanes ...laneName) {
 	var items []*item
 	for _, name := range lanes {
 		c := callOf(name, 1, 1)
-		c.arrived = time.Now()
+		if c.arrived = time.Now(); name.priority == priorityRenewal {
+			c.ttl = time.Second
+		}
 		items = append(items, &c.items[0])
 	}
 	time.Sleep(50 * time.Millisecond)
@@ -33,16 +33,16 @@ func recordEntry(l *renewalLoad, fill float64, lanes ...laneName) {
 
 func TestAdmissionAttributesLoadToFlows(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		flood := laneName{priorityRenewal, "flood"}
+		flood := laneName{priority: priorityRenewal, flow: "flood"}
 		if l := loadOf(flood); l.saturationFor("flood") < 1 || l.saturationFor("other") >= 1 {
 			t.Errorf("saturation = %.2f for the flood, %.2f for others; want >= 1 and < 1", l.saturationFor("flood"), l.saturationFor("other"))
 		}
-		if s := loadOf(flood, laneName{priorityNormal, "acquires"}).saturation(); s >= 1 {
+		if s := loadOf(flood, laneName{priority: priorityNormal, flow: "acquires"}).saturation(); s >= 1 {
 			t.Errorf("saturation with entries filled by acquires = %.2f, want < 1", s)
 		}
 		var fleet []laneName
 		for i := range 20 {
-			fleet = append(fleet, laneName{priorityRenewal, fmt.Sprint(i)})
+			fleet = append(fleet, laneName{priority: priorityRenewal, flow: fmt.Sprint(i)})
 		}
 		l := loadOf(fleet...)
 		if s := l.saturationFor("newcomer"); s < 1 {
@@ -90,8 +90,8 @@ func TestAbandonedRenewalsDoNotPileUpInAStall(t *testing.T) {
 
 func TestFlowDoesNotInheritPeakOfAnother(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		l := loadOf(laneName{priorityRenewal, "flood"})
-		other := laneName{priorityRenewal, "other"}
+		l := loadOf(laneName{priority: priorityRenewal, flow: "flood"})
+		other := laneName{priority: priorityRenewal, flow: "other"}
 		for range 200 {
 			recordEntry(l, 0.2, other)
 			if s := l.saturationFor("other"); s >= 1 {
@@ -111,7 +111,7 @@ func TestAcquiresThatDelayRenewalsCloseAdmission(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		l := newRenewalLoad(DefaultLimits().RenewalLoad)
 		for range 100 {
-			renewal, acquire := callOf(laneName{priorityRenewal, "owner"}, 1, 1), callOf(laneName{priorityNormal, "surge"}, 2, 1)
+			renewal, acquire := callOf(laneName{priority: priorityRenewal, flow: "owner"}, 1, 1), callOf(laneName{priority: priorityNormal, flow: "surge"}, 2, 1)
 			renewal.arrived, renewal.ttl = time.Now().Add(-time.Second), 10*time.Second
 			time.Sleep(50 * time.Millisecond)
 			l.record([]*item{&renewal.items[0], &acquire.items[0], &acquire.items[1]}, 1, 50*time.Millisecond)
@@ -122,24 +122,11 @@ func TestAcquiresThatDelayRenewalsCloseAdmission(t *testing.T) {
 	})
 }
 
-func TestBusyLeaderPacksFewAcquires(t *testing.T) {
-	for saturation, want := range map[float64]int{0: 1000, throttleSaturation: minNormalItems} {
-		q := newProposalQueue(1 << 20)
-		q.maxNormal = entryCost{}.normalLimit(saturation)
-		for _, p := range []priority{priorityNormal, priorityRenewal} {
-			require.NoError(t, q.add(callOf(laneName{priority: p}, 1000, 1)))
-		}
-		if got := len(q.takeBatch(1<<20)) - 1000; got != want {
-			t.Errorf("at saturation %v, an entry has %d acquires besides the renewals, want %d", saturation, got, want)
-		}
-	}
-}
-
 func TestOneLateEntryDoesNotCloseAdmission(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		l := newRenewalLoad(DefaultLimits().RenewalLoad)
 		for i, want := range []bool{false, true} {
-			renewal := callOf(laneName{priorityRenewal, "owner"}, 1, 1)
+			renewal := callOf(laneName{priority: priorityRenewal, flow: "owner"}, 1, 1)
 			renewal.arrived, renewal.ttl = time.Now(), 10*time.Second
 			time.Sleep(3 * time.Second) // the process is paused
 			l.record([]*item{&renewal.items[0]}, 0, time.Millisecond)

@@ -16,7 +16,9 @@ type call struct {
 	outcomes []lease.Outcome
 	priority priority
 	term     uint64 // the only term in which the items may be proposed; 0 for any
-	// arrived is when renewals reached this node, and ttl the TTL of the first.
+	session  bool   // it opens or renews a session
+	// arrived is when the call reached this node. ttl is set for the renewals that recur as long as
+	// leases are held; see [renewalLoad].
 	arrived time.Time
 	ttl     time.Duration
 	// lingerUntil is how long the items may wait to share an entry with others before they get
@@ -56,6 +58,15 @@ func newCall(ctx context.Context, bodies [][]byte) *call {
 	}
 	c.left.Store(int64(len(bodies)))
 	return c
+}
+
+// latency returns how long a call has taken, apart from lingering, if its commit ends now.
+func (c *call) latency(now time.Time, commit time.Duration) time.Duration {
+	total := now.Sub(c.arrived)
+	if c.lingerUntil.IsZero() {
+		return total
+	}
+	return min(total, max(now.Sub(c.lingerUntil), commit))
 }
 
 // finish sets the outcome of the item. It is called once, by the goroutine that packed or

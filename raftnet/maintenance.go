@@ -7,12 +7,10 @@ import (
 )
 
 const (
-	// maintenanceRest is the minimum ratio of the pause after an integrity check to its duration.
-	// It limits the cost to 1% of one CPU.
-	maintenanceRest = 100
-	// maxMaintenancePause limits that pause: the process may have been suspended during the check.
-	maxMaintenancePause = 2 * time.Hour
-	// compactionBackoff is the number of integrity checks before a failed compaction is retried.
+	// Integrity checks are one maintenance interval apart for each checkBytes of the state file, so
+	// their average cost does not grow with it, up to maxCheckIntervals.
+	checkBytes, maxCheckIntervals = 8 << 20, 120
+	// compactionBackoff is the number of intervals before a failed compaction is retried.
 	compactionBackoff = 5
 	// diskPoll is how often a compaction checks whether the disk is full.
 	diskPoll = 20 * time.Millisecond
@@ -24,7 +22,8 @@ type maintainer struct{ *replica }
 // run checks the integrity of the state file, and compacts it when that is due.
 func (m *maintainer) run() {
 	snapshot := m.raft.SnapshotIndex()
-	for pause, skip := m.cfg.Tuning.MaintenanceInterval, 0; ; {
+	pause := m.cfg.Tuning.MaintenanceInterval
+	for unchecked, skip := int64(0), 0; ; {
 		select {
 		case <-m.ctx.Done():
 			return
@@ -32,14 +31,14 @@ func (m *maintainer) run() {
 		}
 		// A snapshot makes the same checks.
 		if newest := m.raft.SnapshotIndex(); newest != snapshot || m.raft.Snapshotting() {
-			snapshot = newest
-		} else {
+			snapshot, unchecked = newest, 0
+		} else if unchecked++; unchecked >= min(m.cfg.FSM.Bytes()/checkBytes, maxCheckIntervals) {
 			began := time.Now()
 			if err := m.cfg.FSM.CheckIntegrity(m.ctx); err != nil {
 				return // the node is stopping, or the state machine has reported its failure
 			}
 			m.cfg.Metrics.integrityChecks.Observe(time.Since(began).Seconds())
-			pause = min(max(m.cfg.Tuning.MaintenanceInterval, maintenanceRest*time.Since(began)), maxMaintenancePause)
+			unchecked = 0
 		}
 		if skip = max(0, skip-1); skip > 0 || m.cfg.Abstain() {
 			continue

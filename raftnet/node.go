@@ -8,6 +8,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet/internal/raftcompat"
 )
@@ -65,14 +66,14 @@ func newNode(cfg Config) *Node {
 	r.ctx, n.stop = context.WithCancel(context.Background())
 	queue, load := newProposalQueue(cfg.Tuning.QueueBytes), newRenewalLoad(cfg.Tuning.RenewalLoad)
 	n.waits = newWaitQueues(r.ctx, queue, cfg.Metrics)
-	n.waits.now, n.waits.clusterNow = cfg.Clock.Monotonic, r.Reading
+	n.waits.now, n.waits.clusterNow, n.waits.current = cfg.Clock.Monotonic, r.Reading, cfg.FSM.Get
 	n.admission = &admission{replica: r, load: load, waits: n.waits}
 	n.proposer = newProposer(r, queue, n.waits, load, &n.monitor.timings)
 	n.reads = &readIndex{replica: r, wake: make(chan struct{}, 1)}
 	changing := make(chan struct{}, 1)
 	n.transfers = &leaderTransfer{replica: r, monitor: n.monitor, proposer: n.proposer, changing: changing}
 	n.membership = &membership{replica: r, transfers: n.transfers, tick: n.proposer.tick, roundTimeout: n.monitor.roundTimeout, changing: changing}
-	n.retirer = &retirer{replica: r, propose: n.Propose, clockAdvanced: make(chan struct{}, 1), keys: map[string]int{}}
+	n.retirer = &retirer{replica: r, propose: n.Propose, clockAdvanced: make(chan struct{}, 1), keys: map[string]int{}, credit: map[query.Idle]int{}}
 	return n
 }
 

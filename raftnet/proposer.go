@@ -216,7 +216,7 @@ func (p *proposer) nextItems() []*item {
 	if len(items) == 0 {
 		items = p.waits.takeBatch(p.cfg.Tuning.BatchBytes)
 		if p.waits.needPlan(items) {
-			items = p.waits.plan(items, p.cfg.FSM.Get)
+			items = p.waits.plan(items)
 		}
 	} else { // they can fill many entries
 		items = p.queue.renewalsBefore(items, p.cfg.Tuning.BatchBytes/2)

@@ -32,6 +32,8 @@ const (
 	// In its turn, a flow adds turnCost to an entry. An item costs its size plus itemCost.
 	turnCost = 4 << 10
 	itemCost = 256
+	// maxLingering items are worth an entry. Their calls hold concurrency slots while they wait.
+	maxLingering = 128
 )
 
 // proposalQueue holds the items waiting to be packed. They are ordered by priority, then by deficit
@@ -48,8 +50,6 @@ type proposalQueue struct {
 	count, bytes int
 	closed       bool
 	maxItems     int // of an entry; see [entryCost.itemLimit]
-	// maxNormal limits the items of priorityNormal among them.
-	maxNormal int
 	// urgent counts the items that do not linger. lingerUntil is the earliest deadline of the
 	// others. A dropped item's deadline still counts, so that its replacement waits no longer.
 	urgent      int
@@ -59,6 +59,8 @@ type proposalQueue struct {
 type laneName struct {
 	priority priority
 	flow     string
+	// session gives sessions a lane of their own, so that they do not wait while many leases are attached.
+	session bool
 }
 
 // lane holds the items of one flow with one priority.
@@ -70,13 +72,13 @@ type lane struct {
 }
 
 func newProposalQueue(maxBytes int) *proposalQueue {
-	return &proposalQueue{maxBytes: maxBytes, maxItems: maxEntryItems, maxNormal: maxEntryItems, added: make(chan struct{}, 1), lanes: map[laneName]*lane{}}
+	return &proposalQueue{maxBytes: maxBytes, maxItems: maxEntryItems, added: make(chan struct{}, 1), lanes: map[laneName]*lane{}}
 }
 
 // add queues all items of c, or none. A lane may use no more than is free, so the largest is
 // rejected first and always leaves space for others.
 func (q *proposalQueue) add(c *call) error {
-	name, size := laneName{c.priority, flow.Of(c.ctx)}, 0
+	name, size := laneName{c.priority, flow.Of(c.ctx), c.session}, 0
 	for i := range c.items {
 		size += len(c.items[i].body)
 	}
@@ -138,9 +140,8 @@ func (q *proposalQueue) takeBatch(maxBytes int) []*item {
 		return b.items
 	}
 	q.fillLocked(&b, priorityRenewal)
-	b.maxItems, b.maxBytes = min(q.maxItems, len(b.items)+q.maxNormal), maxBytes
+	b.maxItems, b.maxBytes = q.maxItems, maxBytes
 	drained := q.fillLocked(&b, priorityNormal)
-	b.maxItems = q.maxItems
 	if q.fillLocked(&b, priorityRenewal) && drained {
 		q.fillLocked(&b, priorityLast)
 	}
@@ -225,8 +226,8 @@ func (q *proposalQueue) failAll(err error) {
 func (q *proposalQueue) lingerLeft() (left time.Duration, queued bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.urgent > 0 || q.count == 0 {
-		return 0, q.urgent > 0
+	if q.urgent > 0 || q.count == 0 || q.count >= maxLingering {
+		return 0, q.count > 0
 	}
 	return time.Until(q.lingerUntil), true
 }

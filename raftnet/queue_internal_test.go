@@ -37,7 +37,7 @@ func TestFloodDelaysOtherFlowsByOneEntryAtMost(t *testing.T) {
 	for _, flood := range []priority{priorityNormal, priorityRenewal} {
 		for _, victim := range []priority{priorityNormal, priorityRenewal} {
 			for _, size := range []int{20, 4000} {
-				if got := nextEntry(t, callOf(laneName{flood, "a"}, 8000, size), callOf(laneName{victim, "b"}, 200, 40)); got[1] != 200 {
+				if got := nextEntry(t, callOf(laneName{priority: flood, flow: "a"}, 8000, size), callOf(laneName{priority: victim, flow: "b"}, 200, 40)); got[1] != 200 {
 					t.Errorf("priority %d behind priority %d of %d bytes: items per call = %v, want 200 of the second", victim, flood, size, got)
 				}
 			}
@@ -46,8 +46,8 @@ func TestFloodDelaysOtherFlowsByOneEntryAtMost(t *testing.T) {
 }
 
 func TestPriorities(t *testing.T) {
-	many := func(p priority) *call { return callOf(laneName{p, "a"}, 5000, 20) }
-	if got := nextEntry(t, many(priorityNormal), many(priorityRenewal), callOf(laneName{priorityLast, ""}, 1, 0)); !slices.Equal(got, []int{256, 3840, 0}) {
+	many := func(p priority) *call { return callOf(laneName{priority: p, flow: "a"}, 5000, 20) }
+	if got := nextEntry(t, many(priorityNormal), many(priorityRenewal), callOf(laneName{priority: priorityLast, flow: ""}, 1, 0)); !slices.Equal(got, []int{256, 3840, 0}) {
 		t.Errorf("items by priority (normal, renewal, last) = %v, want [256 3840 0]", got)
 	}
 	if got := nextEntry(t, many(priorityFirst), many(priorityNormal), many(priorityRenewal)); got[1]+got[2] != 0 {
@@ -100,9 +100,9 @@ func TestUndeliveredGrantIsReleasedBeforeLaterAcquires(t *testing.T) {
 	qs := newWaitQueues(t.Context(), newProposalQueue(1<<20), nil)
 	w := &waiter{grant: &lease.Record{Key: "k", Owner: "o", Epoch: 1}}
 	w.queue = &waitQueue{key: "k", waiters: map[attemptName]*waiter{{}: w}}
-	_ = qs.queue.add(callOf(laneName{priorityNormal, "a"}, 1, 20)) // its flow has the next turn
+	_ = qs.queue.add(callOf(laneName{priority: priorityNormal, flow: "a"}, 1, 20)) // its flow has the next turn
 	qs.forgetIfDone(w)
-	later := callOf(laneName{priorityNormal, "a"}, 1, 20)
+	later := callOf(laneName{priority: priorityNormal, flow: "a"}, 1, 20)
 	_ = qs.queue.add(later)
 	if items := qs.queue.takeBatch(fsm.MaxEntryBytes); len(items) != 3 || items[2].call != later {
 		t.Error("the acquire has overtaken the release")
@@ -112,7 +112,7 @@ func TestUndeliveredGrantIsReleasedBeforeLaterAcquires(t *testing.T) {
 // An acquire that was queued before its waiter existed can still follow it in the log.
 func TestOvertakenAcquireKeepsItsWaitersGrant(t *testing.T) {
 	qs := newWaitQueues(t.Context(), newProposalQueue(1<<20), nil)
-	plain := callOf(laneName{priorityNormal, "a"}, 1, 20)
+	plain := callOf(laneName{priority: priorityNormal, flow: "a"}, 1, 20)
 	plain.items[0].mutation = &lease.Mutation{Op: lease.OpAcquire, Key: "k", Owner: "o", RequestID: "r"}
 	_ = qs.queue.add(plain)
 	w := &waiter{name: attemptName{"o", "r"}, grant: &lease.Record{Key: "k", Owner: "o", Epoch: 1}}
@@ -138,7 +138,7 @@ func TestEntriesShrinkWhenTheyAreSlowToApply(t *testing.T) {
 		p.timings.applies.record(cost.apply)
 		p.timings.writes.record(cost.write)
 		p.adaptEntries(cost.items)
-		require.NoError(t, p.queue.add(callOf(laneName{priorityRenewal, "a"}, 5000, 20)))
+		require.NoError(t, p.queue.add(callOf(laneName{priority: priorityRenewal, flow: "a"}, 5000, 20)))
 		if got := len(p.queue.takeBatch(fsm.MaxEntryBytes)); got != want {
 			t.Errorf("after %+v: %d items, want %d", cost, got, want)
 		}
@@ -157,12 +157,12 @@ func TestWaiterIsForgottenWhenItsGrantOvertakesItsQueuedItem(t *testing.T) {
 		if _, err := qs.join(ctx, lease.Poll{Mutation: m, Wait: time.Second}); err != nil {
 			t.Fatal(err)
 		}
-		_ = qs.queue.add(callOf(laneName{priorityNormal, "a"}, 2*maxEntryItems, 20))
+		_ = qs.queue.add(callOf(laneName{priority: priorityNormal, flow: "a"}, 2*maxEntryItems, 20))
 	}
-	release := callOf(laneName{priorityNormal, "b"}, 1, 20)
+	release := callOf(laneName{priority: priorityNormal, flow: "b"}, 1, 20)
 	release.items[0].mutation = &lease.Mutation{Op: lease.OpRelease, Key: "k"}
 	_ = qs.enqueue(release)
-	for _, it := range qs.plan(qs.takeBatch(fsm.MaxEntryBytes), nil) {
+	for _, it := range qs.plan(qs.takeBatch(fsm.MaxEntryBytes)) {
 		if it.cause == causeRelease {
 			it.finish(lease.Outcome{})
 		} else {
@@ -178,7 +178,7 @@ func TestWaiterIsForgottenWhenItsGrantOvertakesItsQueuedItem(t *testing.T) {
 
 func TestRenewalsOvertakeTheAcquiresOfWaiters(t *testing.T) {
 	p := &proposer{replica: &replica{cfg: Config{Tuning: DefaultTuning()}}, queue: newProposalQueue(1 << 20)}
-	waiters, renewal := callOf(laneName{}, 1000, 4000), callOf(laneName{priorityRenewal, "b"}, 1, 40)
+	waiters, renewal := callOf(laneName{}, 1000, 4000), callOf(laneName{priority: priorityRenewal, flow: "b"}, 1, 40)
 	for i := range waiters.items {
 		p.carryOver = append(p.carryOver, &waiters.items[i])
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/leasenode/leasenode/fsm"
@@ -17,7 +18,8 @@ import (
 // leader ([lease.ErrUnavailable]), it is saturated or its queue is full ([*lease.ExhaustedError]),
 // or a member does not support them ([*lease.NotSupportedError]).
 //
-// Renewals have priority, and the callers' flows (see [flow.With]) are served round-robin.
+// Renewals and session operations have priority, including the releases that precede the latter.
+// The callers' flows (see [flow.With]) are served round-robin.
 //
 // When ctx is done, mutations that are not yet in an entry are dropped. Other unfinished mutations
 // get [lease.ErrOutcomeUnknown].
@@ -37,16 +39,54 @@ func (n *Node) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease
 		bodies[i] = fsm.EncodeMutation(m)
 	}
 	c := newCall(ctx, bodies)
-	c.priority = priorityRenewal
 	for i := range mutations {
-		if c.items[i].mutation = &mutations[i]; mutations[i].Op != lease.OpRenew {
-			c.priority = priorityNormal
-		}
+		c.items[i].mutation = &mutations[i]
 	}
 	if len(mutations) > 0 {
-		c.arrived, c.ttl = flow.Arrival(ctx), mutations[0].TTL
+		n.classify(c, mutations)
 	}
 	return n.proposer.propose(ctx, c)
+}
+
+// classify sets how a call is scheduled and measured.
+func (n *Node) classify(c *call, mutations []lease.Mutation) {
+	c.arrived = flow.Arrival(c.ctx)
+	last := mutations[len(mutations)-1]
+	follows := func(op lease.Op) bool {
+		return !slices.ContainsFunc(mutations[:len(mutations)-1], func(m lease.Mutation) bool { return m.Op != op })
+	}
+	switch {
+	case last.Op == lease.OpRenew && follows(lease.OpRenew):
+		c.priority = priorityRenewal
+		if last.Session == 0 { // a lease is attached only once, so that is part of the cost of its acquire
+			c.ttl = last.TTL
+		}
+	case (last.Op == lease.OpOpenSession || last.Op == lease.OpRenewSession) && follows(lease.OpRelease):
+		c.priority, c.session = priorityRenewal, true
+		s, known := n.cfg.FSM.Session(last.Session)
+		c.ttl = s.TTL
+		if known && len(mutations) == 1 && n.onSchedule(s) {
+			c.lingerUntil = c.arrived.Add(min(s.TTL/sessionLingerShare, maxSessionLinger))
+		}
+	}
+}
+
+// A session's renewal waits up to 1/sessionLingerShare of its TTL to share an entry, which costs far
+// more than the renewal. Clients hedge it only after twice maxSessionLinger.
+const (
+	sessionLingerShare = 40
+	maxSessionLinger   = 250 * time.Millisecond
+)
+
+// onSchedule reports whether a renewal of s that arrives now has time to spare. An early one may be the
+// retry of a lost response. After an election, the holder has less time left than the cluster clock shows.
+func (n *Node) onSchedule(s lease.Session) bool {
+	l := n.current()
+	if l == nil || s.Until.Sub(l.base) <= s.TTL {
+		return false
+	}
+	age := s.TTL - s.Until.Sub(l.reading(n.cfg.Clock.Monotonic()))
+	return age > s.TTL/8 && age < s.TTL/2
 }
 
 // ReleaseTo commits a release, and grants the key to the owner named by to in the same entry,

@@ -20,6 +20,8 @@ const (
 	maxSweepInterval = time.Hour
 	// retirePause is the delay between pages, which limits CPU usage.
 	retirePause = 20 * time.Millisecond
+	// scanCredit is how many keys a scan may examine per round, on average, for each free key.
+	scanCredit = 100
 )
 
 // retirer chooses the keys that a leader retires: those that have been free for retire-after-ms and,
@@ -35,6 +37,8 @@ type retirer struct {
 	// keys is the last known number of keys by prefix. The state machine counts a prefix only from
 	// the first new key after a restart or compaction, which must already find room.
 	keys map[string]int
+	// credit is the number of keys that each postponed scan may examine so far.
+	credit map[query.Idle]int
 }
 
 func (r *retirer) run() {
@@ -48,6 +52,7 @@ func (r *retirer) run() {
 		}
 		if _, restoring := r.cfg.FSM.Restoring(); restoring || !r.IsLeader() {
 			clear(r.keys)
+			clear(r.credit)
 		} else if err := r.round(); err != nil && r.ctx.Err() == nil {
 			r.cfg.Logger.Warn("failed to retire idle keys; will retry", "error", err)
 		}
@@ -60,8 +65,9 @@ func (r *retirer) round() error {
 	if !ok {
 		return nil
 	}
-	if now := cfg.Clock.Monotonic(); settings.RetireAfter > 0 && now >= r.nextSweep {
-		if err := r.retire(query.Idle{For: settings.RetireIdle()}, func(query.IdleKey) bool { return true }); err != nil {
+	sweep := query.Idle{For: settings.RetireIdle()}
+	if now := cfg.Clock.Monotonic(); settings.RetireAfter > 0 && now >= r.nextSweep && r.affords(sweep, int(cfg.FSM.Keys())) {
+		if err := r.retire(sweep, func(query.IdleKey) bool { return true }); err != nil {
 			return err
 		}
 		r.nextSweep = now + min(settings.RetireIdle()/10, maxSweepInterval)
@@ -78,14 +84,25 @@ func (r *retirer) round() error {
 	return r.makeRoom("", settings.MaxKeys)
 }
 
+// affords reports whether q may scan that many keys in this round. Scans become rarer when nearly all
+// keys are held, so that their cost follows the number of free keys.
+func (r *retirer) affords(q query.Idle, keys int) bool {
+	free := int(r.cfg.FSM.Keys()) - r.cfg.FSM.EventLog().Held()
+	if r.credit[q] += scanCredit * max(1, free); r.credit[q] < keys {
+		return false
+	}
+	delete(r.credit, q)
+	return true
+}
+
 // makeRoom retires the keys under prefix that have been free longest, if they are near the limit. It
 // scans twice, so that it keeps only 8 bytes for each key in memory.
 func (r *retirer) makeRoom(prefix string, limit uint64) error {
 	nearLimit := func(keys int) bool { return float64(keys) > retireAbove*float64(limit) }
-	if keys, known := r.keys[prefix]; known && !nearLimit(keys) {
+	q := query.Idle{Prefix: prefix, For: fsm.MinIdle}
+	if keys, known := r.keys[prefix]; known && (!nearLimit(keys) || !r.affords(q, keys)) {
 		return nil
 	}
-	q := query.Idle{Prefix: prefix, For: fsm.MinIdle}
 	var keys int
 	var ends []lease.Instant
 	err := r.scan(q, func(page query.IdleView) error {

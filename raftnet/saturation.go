@@ -28,13 +28,10 @@ const (
 	// maxLate is the highest weight of late renewals. It exceeds 1, so that admission closes
 	// well within loadWindow.
 	maxLate = 2
-	// A renewal is overdue by the same rule with these values.
-	overdueShare = 5
-	minOverdue   = 200 * time.Millisecond
 )
 
-// renewalLoad measures the share of the leader's capacity that renewals use: the time spent on each
-// entry, weighted by how full of renewals it was, or by how late they were if that is more.
+// renewalLoad measures the share of the leader's capacity that recurring renewals use: the time spent
+// on each entry, weighted by how full of renewals it was, or by how late they were if that is more.
 //
 // Time alone would not do, because a slow disk is always busy with nearly empty entries. Lateness alone
 // rises only when no headroom is left, but it reveals bottlenecks ahead of the proposal queue.
@@ -50,7 +47,6 @@ type renewalLoad struct {
 	// so that it cannot saturate the cluster for the others.
 	peak, sharedPeak float64
 	heaviest         string
-	overdue          float64 // the average share of time spent on overdue renewals
 }
 
 func newRenewalLoad(limit float64) *renewalLoad {
@@ -61,7 +57,7 @@ func newRenewalLoad(limit float64) *renewalLoad {
 func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) {
 	renewals, cost := map[*call]int{}, 0
 	for _, it := range items {
-		if it.call.priority == priorityRenewal {
+		if it.call.ttl > 0 {
 			renewals[it.call]++
 			cost++
 		} else {
@@ -74,7 +70,7 @@ func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) 
 	l.updateLocked(now)
 	var busy time.Duration
 	for c := range renewals {
-		busy = max(busy, now.Sub(c.arrived))
+		busy = max(busy, c.latency(now, commit))
 	}
 	share := 1 - decay(min(busy, now.Sub(l.applied), maxEntryTime), loadWindow)
 	weight := share / float64(cost)
@@ -86,18 +82,15 @@ func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) 
 	l.applied = now
 	var latest float64
 	for c, count := range renewals {
-		delay := now.Sub(c.arrived) - normalCommits*commit
+		delay := c.latency(now, commit) - normalCommits*commit
 		late := min(lateLimit, float64(delay)/float64(max(c.ttl/lateShare, minLate)))
 		l.flows[flow.Of(c.ctx)] += weight * float64(count) * max(min(1, fill), late)
-		if delay >= max(c.ttl/overdueShare, minOverdue) {
-			l.overdue += weight * float64(count)
-		}
 		latest = max(latest, late)
 	}
 	// Other mutations are load as far as renewals are late. Otherwise a surge of acquires would
 	// dilute the very signal that must stop it.
 	for _, it := range items {
-		if latest > 0 && it.call.priority != priorityRenewal {
+		if latest > 0 && it.call.ttl == 0 {
 			l.flows[flow.Of(it.call.ctx)] += weight * otherCost * latest
 		}
 	}
@@ -113,7 +106,6 @@ func (l *renewalLoad) updateLocked(now time.Time) {
 	var total, most float64
 	var heaviest string
 	kept := decay(elapsed, loadWindow)
-	l.overdue *= kept
 	for name, load := range l.flows {
 		if total += load; load > most {
 			most, heaviest = load, name
@@ -153,13 +145,4 @@ func (l *renewalLoad) saturationFor(name string) float64 {
 		return l.peak / l.limit
 	}
 	return l.sharedPeak / l.limit
-}
-
-// fallsBehind reports whether most renewals are overdue. The cluster then has more leases than it can
-// renew, and must lose some. The load does not show that: it exceeds the limit during a mere snapshot.
-func (l *renewalLoad) fallsBehind() bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.updateLocked(time.Now())
-	return l.overdue > 0.5
 }

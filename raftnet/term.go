@@ -82,17 +82,25 @@ func (n *Node) openTerm() error {
 	return nil
 }
 
-// tickLoop commits the leader's clock while leases run. Under load, a tick shares its entry.
+// tickLoop commits the leader's clock while leases or sessions run, unless another entry has done so
+// within a tick.
 func (n *Node) tickLoop() {
-	ticker := time.NewTicker(n.cfg.Tuning.Tick)
-	defer ticker.Stop()
+	timer := time.NewTimer(n.cfg.Tuning.Tick)
+	defer timer.Stop()
 	for {
 		select {
 		case <-n.ctx.Done():
 			return
-		case <-ticker.C:
+		case <-timer.C:
 		}
-		if now, latestEnd := n.cfg.FSM.Clock(); n.IsLeader() && now < latestEnd {
+		timer.Reset(n.cfg.Tuning.Tick)
+		now, latestEnd := n.cfg.FSM.Clock()
+		reading, isLeader := n.Reading()
+		switch lag := reading.Sub(now); {
+		case !isLeader || now >= latestEnd:
+		case lag < n.cfg.Tuning.Tick && !n.cfg.TestClock:
+			timer.Reset(n.cfg.Tuning.Tick - lag)
+		default:
 			ctx, cancel := context.WithTimeout(n.ctx, n.cfg.Tuning.Tick)
 			if err := n.Tick(ctx); err != nil {
 				n.cfg.Logger.Debug("tick", "error", err)

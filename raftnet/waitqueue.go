@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/base/flow"
+	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -54,6 +55,8 @@ type waitQueues struct {
 	// now and clusterNow read the monotonic and the cluster clock.
 	now        func() time.Duration
 	clusterNow func() (lease.Instant, bool)
+	// current returns the state of a key on this node.
+	current func(key string) (query.View, error)
 }
 
 // waitQueue holds the waiters for one key.

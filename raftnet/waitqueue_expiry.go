@@ -47,6 +47,17 @@ func (qs *waitQueues) updateRecord(number uint64, m *lease.Mutation, outcome lea
 	qs.schedule(q)
 }
 
+// refresh updates the end of an attached lease, which its session extends without an outcome for the key.
+func (qs *waitQueues) refresh(q *waitQueue) {
+	if q.record.Session == 0 {
+		return
+	}
+	if view, err := qs.current(q.key); err == nil && view.Record.Epoch == q.record.Epoch {
+		q.record.LeaseUntil = view.Record.LeaseUntil
+		qs.schedule(q)
+	}
+}
+
 // schedule sets when the first waiter is tried: at the end of the lease, unless it is being
 // tried already.
 func (qs *waitQueues) schedule(q *waitQueue) {
@@ -67,6 +78,10 @@ func (qs *waitQueues) schedule(q *waitQueue) {
 // waitRecheck is the longest time between two checks of the deadlines while there are waiters:
 // the cluster clock also runs while the machine is suspended, but timers may not.
 const waitRecheck = 100 * time.Millisecond
+
+// wakeBatch limits the keys that wakeDue handles at a time. All keys of a session are due at once, and
+// the proposer needs the lock.
+const wakeBatch = 256
 
 // run tries the first waiter of a key when its lease expires, and removes waiters that have
 // stopped polling.
@@ -100,13 +115,16 @@ func (qs *waitQueues) wakeDue() time.Duration {
 	if !isLeader || len(qs.keys) == 0 {
 		return 0
 	}
-	for {
+	for range wakeBatch {
 		q, deadline, ok := qs.deadlines.First()
 		if !ok {
 			return waitRecheck
 		}
 		if deadline > now {
 			return deadline.Sub(now)
+		}
+		if qs.refresh(q); q.deadline > now {
+			continue
 		}
 		q.waking = true
 		ctx := qs.nodeCtx
@@ -121,6 +139,8 @@ func (qs *waitQueues) wakeDue() time.Duration {
 		}
 		qs.schedule(q)
 	}
+	wakeup.Signal(qs.wake)
+	return waitRecheck
 }
 
 // deadlineHeap is a heap of wait queues by deadline.

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -68,8 +67,7 @@ func (qs *waitQueues) needPlan(items []*item) bool {
 
 // plan returns packed items with the acquires of waiters added. The first waiter of a key is
 // tried directly after each release of the key, and before the first acquire by another caller.
-// current returns the state of a key on this node.
-func (qs *waitQueues) plan(items []*item, current func(key string) (query.View, error)) []*item {
+func (qs *waitQueues) plan(items []*item) []*item {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
 	planned := make([]*item, 0, len(items)+8)
@@ -117,7 +115,7 @@ func (qs *waitQueues) plan(items []*item, current func(key string) (query.View, 
 			}
 			planned = append(planned, it)
 		case m.Op == lease.OpRelease && it.to != "":
-			if !isLatestGrant(m, current) { // only the owner can name the next one
+			if !qs.isLatestGrant(m) { // only the owner can name the next one
 				planned = append(planned, it)
 				if q != nil {
 					try(q, q.head(""), causeRelease)
@@ -146,8 +144,8 @@ func (qs *waitQueues) plan(items []*item, current func(key string) (query.View, 
 
 // isLatestGrant reports whether m matches the owner and epoch of the current lease in the local
 // state. Otherwise m is a retry or is late, and the log decides its outcome.
-func isLatestGrant(m *lease.Mutation, current func(key string) (query.View, error)) bool {
-	view, err := current(m.Key)
+func (qs *waitQueues) isLatestGrant(m *lease.Mutation) bool {
+	view, err := qs.current(m.Key)
 	return err != nil || view.Record.Owner == m.Owner && view.Record.Epoch == m.Epoch && !view.Record.ExpiredAt(view.Now)
 }
 

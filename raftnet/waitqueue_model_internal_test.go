@@ -94,6 +94,7 @@ func newQueueSim(t rapid.TB, clients int) *queueSim {
 	w.queues.metrics = quietMetrics()
 	w.queues.now = func() time.Duration { return w.now }
 	w.queues.clusterNow = func() (lease.Instant, bool) { return w.reading(), true }
+	w.queues.current = func(string) (query.View, error) { return query.View{Record: w.state.record, Now: w.reading()}, nil }
 	w.queues.open(1)
 	for i := range clients {
 		w.clients = append(w.clients, &simClient{name: string(rune('a' + i))})
@@ -183,9 +184,7 @@ func (w *queueSim) release(c *simClient, to string) {
 func (w *queueSim) appendEntry() {
 	items := w.queues.takeBatch(fsm.MaxEntryBytes)
 	if w.queues.needPlan(items) {
-		items = w.queues.plan(items, func(string) (query.View, error) {
-			return query.View{Record: w.state.record, Now: w.reading()}, nil
-		})
+		items = w.queues.plan(items)
 	}
 	for _, it := range items {
 		if it.cause != "" && it.poll.ctx.Err() != nil {

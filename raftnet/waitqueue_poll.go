@@ -167,6 +167,7 @@ func (qs *waitQueues) heldOutcome(w *waiter) lease.Outcome {
 	if q == nil || q.record.Epoch == 0 {
 		return lease.Outcome{Err: fmt.Errorf("wait expired before the acquire was attempted: %w", lease.ErrUnavailable)}
 	}
+	qs.refresh(q)
 	held := &lease.HeldError{Record: q.record}
 	if now, ok := qs.clusterNow(); ok {
 		held.Remaining = q.record.RemainingAt(now)
