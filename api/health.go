@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/rpc/peerpb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
@@ -75,14 +76,12 @@ func (h *Health) Close() {
 }
 
 func (h *Health) checkLoop() {
-	ticker := time.NewTicker(healthInterval)
-	defer ticker.Stop()
 	for {
 		h.leaders.observe()
 		h.check()
 		select {
 		case <-h.node.LeaderChanged:
-		case <-ticker.C:
+		case <-wakeup.Next(healthInterval):
 		case <-h.ctx.Done():
 			return
 		}

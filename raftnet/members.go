@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -58,8 +59,6 @@ type membership struct {
 // run stores each committed configuration in the directory. While this node is the
 // leader, it also updates the addresses of members and the entry version.
 func (ms *membership) run() {
-	ticker := time.NewTicker(directoryInterval)
-	defer ticker.Stop()
 	stored := uint64(0)
 	var version versionSince
 	for {
@@ -67,7 +66,7 @@ func (ms *membership) run() {
 		case <-ms.ctx.Done():
 			return
 		case <-ms.raft.Committed.Changed():
-		case <-ticker.C:
+		case <-wakeup.Next(directoryInterval):
 		}
 		if index, configuration := ms.raft.Committed.Get(); index > stored {
 			if err := ms.cfg.Members.SetConfiguration(index, configuration); err != nil {

@@ -207,15 +207,13 @@ func (r *replica) waitFutures() {
 
 // pollUntil returns true as soon as condition holds, and false if ctx is done first.
 func (r *replica) pollUntil(ctx context.Context, interval time.Duration, condition func() bool) bool {
-	ticker := time.NewTicker(interval)
-	defer ticker.Stop()
 	for !condition() {
 		select {
 		case <-ctx.Done():
 			return false
 		case <-r.ctx.Done():
 			return false
-		case <-ticker.C:
+		case <-wakeup.Next(interval):
 		}
 	}
 	return true

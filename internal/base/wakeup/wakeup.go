@@ -1,5 +1,7 @@
-// Package wakeup wakes a goroutine that waits on a channel. It imports nothing.
+// Package wakeup wakes a goroutine that waits on a channel. It imports only the standard library.
 package wakeup
+
+import "time"
 
 // Signal wakes the receiver of c, which must have capacity one. It never blocks; pending signals
 // are coalesced.
@@ -8,4 +10,16 @@ func Signal(c chan<- struct{}) {
 	case c <- struct{}{}:
 	default:
 	}
+}
+
+// Next returns the channel that a periodic loop waits on; see [Delay].
+func Next(interval time.Duration) <-chan time.Time { return time.After(Delay(time.Now(), interval)) }
+
+// Delay returns the time from now to the next multiple of interval. Waking an idle process costs far
+// more than a typical poll, so periodic loops share their wake-ups.
+//
+// The wall clock sets only the phase: the delay is always 0.1 to 1.1 intervals. The minimum keeps a loop
+// that woke slightly early from running twice.
+func Delay(now time.Time, interval time.Duration) time.Duration {
+	return now.Add(interval / 10).Truncate(interval).Add(interval).Sub(now)
 }

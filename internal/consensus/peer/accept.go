@@ -41,6 +41,12 @@ func (p *Port) serveConn(conn net.Conn) {
 	if err == nil {
 		handshake, err = p.respond(conn)
 	}
+	for err == nil && handshake.Purpose == PurposeProbe {
+		_ = conn.SetDeadline(time.Now().Add(contactInterval + p.handshakeTimeout()))
+		if _, err := p.respond(conn); err != nil { // the caller dials again when it has news
+			break
+		}
+	}
 	p.untrack(plain)
 	id := p.membership().ServerID(handshake.ID, handshake.Incarnation)
 	if listener := p.listeners[handshake.Purpose]; err == nil && listener != nil && listener.deliver(id, conn) {

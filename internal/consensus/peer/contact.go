@@ -2,8 +2,11 @@ package peer
 
 import (
 	"context"
+	"net"
 	"sync"
 	"time"
+
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 // contactInterval is how often a node stores its progress and reports it to the members. A rollback
@@ -16,7 +19,7 @@ const contactInterval = time.Second
 // Until the port is closed, it then contacts members in the background to report this start, a new
 // address or new progress.
 func (p *Port) Contact(ctx context.Context) error {
-	c := &contacts{port: p, reported: map[string]uint64{}, busy: map[string]bool{}}
+	c := &contacts{port: p, reported: map[string]uint64{}, busy: map[string]bool{}, conns: map[string]net.Conn{}}
 	c.contactAll(ctx)
 	c.wg.Wait()
 	p.wg.Go(c.loop)
@@ -43,15 +46,22 @@ type contacts struct {
 	reported map[string]uint64
 	// busy holds the raft IDs and addresses with an exchange in progress.
 	busy map[string]bool
+	// conns holds the connections of the latest round, by raft ID.
+	conns map[string]net.Conn
 }
 
 func (c *contacts) loop() {
 	p := c.port
-	defer c.wg.Wait()
+	defer func() {
+		c.wg.Wait()
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.closeIdleLocked()
+	}()
 	for p.ctx.Err() == nil {
 		select {
 		case <-p.ctx.Done(): // persist the members' latest reports
-		case <-time.After(contactInterval):
+		case <-wakeup.Next(contactInterval):
 		}
 		if err := p.cfg.Identity.checkpoint(p.applied()); err != nil {
 			p.warnOnce(p.cfg.PeerAddr, "failed to persist progress for rollback detection: "+err.Error())
@@ -86,6 +96,17 @@ func (c *contacts) contactAll(ctx context.Context) {
 			}
 		}
 	}
+	c.closeIdleLocked()
+}
+
+// closeIdleLocked closes the connections that no exchange is about to use.
+func (c *contacts) closeIdleLocked() {
+	for id, conn := range c.conns {
+		if !c.busy[id] {
+			_ = conn.Close()
+			delete(c.conns, id)
+		}
+	}
 }
 
 func (c *contacts) startLocked(target string, exchange func()) {
@@ -104,15 +125,28 @@ func (c *contacts) startLocked(target string, exchange func()) {
 func (c *contacts) contact(ctx context.Context, id string, progress uint64) {
 	ctx, cancel := context.WithTimeout(ctx, c.port.handshakeTimeout())
 	defer cancel()
-	conn, err := c.port.Dial(ctx, id, PurposeProbe)
-	if err == nil {
-		_ = conn.Close()
-	}
+	conn, err := c.probe(ctx, id)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.reported[id] = progress; err != nil {
+	if c.reported[id], c.conns[id] = progress, conn; err != nil {
 		delete(c.reported, id)
+		delete(c.conns, id)
 	}
+}
+
+// probe exchanges handshakes with a member, on the previous connection if that still works.
+func (c *contacts) probe(ctx context.Context, id string) (net.Conn, error) {
+	c.mu.Lock()
+	p, conn := c.port, c.conns[id]
+	c.mu.Unlock()
+	if conn != nil {
+		response, err := p.exchange(ctx, conn, p.newHandshake(PurposeProbe))
+		if err == nil && p.authenticateAs(id, response) == nil && response.Rejection == "" {
+			return conn, nil
+		}
+		_ = conn.Close()
+	}
+	return p.Dial(ctx, id, PurposeProbe)
 }
 
 // otherAddrs returns the configured addresses at which member id may be, besides its known one.

@@ -24,7 +24,7 @@ const (
 	// PurposeIdentify ends after the handshake, which shows the identity of the node at an
 	// address.
 	PurposeIdentify Purpose = "identify"
-	// PurposeProbe ends after the handshake, with which members report their progress.
+	// PurposeProbe carries only further handshakes, with which members report their progress.
 	PurposeProbe Purpose = "probe"
 	// PurposeJoin is a handshake-only connection that requests membership.
 	PurposeJoin Purpose = "join"

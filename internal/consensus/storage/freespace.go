@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 // freeSpace rejects writes that need more space while the disk is nearly full, so that neither
@@ -127,15 +129,13 @@ func (s *freeSpace) freeBytes() float64 {
 // monitorLoop checks the disk even when the node is idle. It logs transitions between full and not
 // full, and creates or deletes the ballast file.
 func (s *freeSpace) monitorLoop(stop <-chan struct{}) {
-	ticker := time.NewTicker(checkInterval)
-	defer ticker.Stop()
 	logged := ""
 	for {
 		logged = s.monitor(logged)
 		select {
 		case <-stop:
 			return
-		case <-ticker.C:
+		case <-wakeup.Next(checkInterval):
 		}
 	}
 }

@@ -9,6 +9,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 // Config is the configuration of a node's storage. Dir, Logger, Registry, OnFailure, OnHang and
@@ -47,7 +49,7 @@ type Config struct {
 	// Reserve is the free space in bytes that writes to the log need, unless twice the largest
 	// batch of entries is more. 0 means 64 MiB.
 	Reserve uint64
-	// Wake wakes the watchdog, every 100 ms. If it is nil, a ticker does.
+	// Wake wakes the watchdog, every 100 ms. If it is nil, a timer does.
 	Wake <-chan time.Time
 	// Wrap, if set, returns a replacement for the real backend, to inject faults.
 	Wrap func(Backend) Backend
@@ -119,13 +121,11 @@ func Open(cfg Config) (*Stores, error) {
 // checkFilesLoop notices every second if another process has deleted what a restart needs. The log
 // cannot be replaced, so that is a failure. A snapshot can: see [Stores.SnapshotBytes].
 func (s *Stores) checkFilesLoop() {
-	ticker := time.NewTicker(time.Second)
-	defer ticker.Stop()
 	for {
 		select {
 		case <-s.stop:
 			return
-		case <-ticker.C:
+		case <-wakeup.Next(time.Second):
 		}
 		if err := s.checkLog(); err != nil {
 			_ = s.failStop.trip(opStat, err)

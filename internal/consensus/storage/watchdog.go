@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 // The watchdog counts wake-ups instead of reading a clock, so that a stopped process or a suspended
@@ -59,18 +61,17 @@ func (w *watchdog) begin(op string) (end func()) {
 }
 
 // watchLoop checks the calls at each wake-up until stop is closed or the disk hangs. If wake is
-// nil, it uses a ticker.
+// nil, it uses a timer.
 func (w *watchdog) watchLoop(wake <-chan time.Time, stop <-chan struct{}) {
-	if wake == nil {
-		ticker := time.NewTicker(wakeInterval)
-		defer ticker.Stop()
-		wake = ticker.C
-	}
 	for {
+		next := wake
+		if next == nil {
+			next = wakeup.Next(wakeInterval)
+		}
 		select {
 		case <-stop:
 			return
-		case <-wake:
+		case <-next:
 		}
 		if hang := w.check(); hang != nil {
 			w.fire(hang)

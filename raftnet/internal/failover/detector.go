@@ -214,7 +214,14 @@ func (d *Detector) pingLocked(now time.Time) time.Time {
 	if d.verdict.leaderless() && now.Sub(d.verdict.leaderlessAt) < pollBurst {
 		round = pollInterval
 	}
+	next, slack := now.Add(round), time.Duration(0)
+	if !d.verdict.leaderless() { // aligned rounds can be slightly less than an interval apart
+		next, slack = now.Add(wakeup.Delay(now, round)), round/2
+	}
 	for _, l := range d.links {
+		if left := d.thresholdLocked(l) - l.silence(); left > 0 && left < next.Sub(now) {
+			next = now.Add(left)
+		}
 		interval := idleInterval
 		switch {
 		case d.verdict.leaderless() && l.failures == 0:
@@ -222,7 +229,7 @@ func (d *Detector) pingLocked(now time.Time) time.Time {
 		case d.verdict.leaderless() || l.id == d.verdict.leader:
 			interval = pingInterval
 		}
-		if now.Sub(l.dueAt) < interval {
+		if now.Sub(l.dueAt) < interval-slack {
 			continue
 		}
 		if l.dueAt = now; l.waitingSince.IsZero() {
@@ -230,7 +237,7 @@ func (d *Detector) pingLocked(now time.Time) time.Time {
 		}
 		wakeup.Signal(l.due)
 	}
-	return now.Add(round)
+	return next
 }
 
 // actLoop runs the operations that may block on raft or the disk.

@@ -89,6 +89,7 @@ func New(ctx context.Context, cfg Config) (*Node, error) {
 	// the address guard is the last to see a response.
 	n.Acks = newAckTracker(newBackoffLimiter(n))
 	var transport Transport = &appendLimiter{Transport: n.Acks, maxBytes: cfg.Limits.AppendBytes}
+	transport = &idleFilter{Transport: transport, repeatAfter: cfg.Raft.ElectionTimeout / repeatsPerTimeout}
 	transport = voteRequester{transport, cfg.Abstain}
 	transport = noFastPaths{transport}
 	n.filter = newRPCFilter(transport)
