@@ -2,6 +2,7 @@ package raftnet
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strconv"
 	"testing"
@@ -186,4 +187,25 @@ func TestRenewalsOvertakeTheAcquiresOfWaiters(t *testing.T) {
 	if items := p.nextItems(); items[0].call != renewal || items[1] != &waiters.items[0] || len(items)+len(p.carryOver) != 1001 {
 		t.Errorf("nextItems() returned %d items and carried over %d, want 1001 in total with the renewal first", len(items), len(p.carryOver))
 	}
+}
+
+func TestSessionRenewalOvertakesItsFlowsBacklog(t *testing.T) {
+	backlog, session := callOf(laneName{priority: priorityRenewal}, 2*maxEntryItems, 1), callOf(laneName{priority: priorityRenewal}, 1, 1)
+	session.session = true
+	require.Equal(t, 1, nextEntry(t, backlog, session)[1])
+}
+
+func TestDueWaitersAreWokenInBatches(t *testing.T) {
+	qs := newWaitQueues(t.Context(), newProposalQueue(1<<20), nil)
+	qs.clusterNow = func() (lease.Instant, bool) { return 1, true }
+	for i := range wakeBatch + 1 {
+		q := &waitQueue{key: fmt.Sprint(i)}
+		qs.keys[q.key] = q
+		qs.fixDeadline(q)
+	}
+	qs.wakeDue()
+	require.Equal(t, wakeBatch, qs.queue.length())
+	require.Len(t, qs.wake, 1, "the next batch must follow immediately")
+	qs.wakeDue()
+	require.Equal(t, wakeBatch+1, qs.queue.length())
 }

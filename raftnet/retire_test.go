@@ -190,3 +190,19 @@ func TestWaitersAndOperators(t *testing.T) {
 		}
 	})
 }
+
+// With one free key in 3,000, a scan takes the credit of 30 rounds.
+func TestRetirementRarelyScansHeldKeys(t *testing.T) {
+	withKeyLimit(t, 3000, func(t *testing.T, l *member, order func(int, time.Duration) lease.Mutation) {
+		orders := []lease.Mutation{order(0, time.Second)}
+		for id := 1; id < 3000; id++ {
+			orders = append(orders, order(id, time.Hour))
+		}
+		_, err := l.Propose(t.Context(), orders)
+		require.NoError(t, err)
+		time.Sleep(fsm.MinIdle + 20*time.Second)
+		require.Empty(t, l.retiredOrders(t, 1))
+		time.Sleep(2 * time.Minute)
+		require.Len(t, l.retiredOrders(t, 1), 1)
+	})
+}

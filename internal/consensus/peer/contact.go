@@ -5,8 +5,6 @@ import (
 	"net"
 	"sync"
 	"time"
-
-	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 // contactInterval is how often a node stores its progress and reports it to the members. A rollback
@@ -61,7 +59,7 @@ func (c *contacts) loop() {
 	for p.ctx.Err() == nil {
 		select {
 		case <-p.ctx.Done(): // persist the members' latest reports
-		case <-wakeup.Next(contactInterval):
+		case <-time.After(contactInterval):
 		}
 		if err := p.cfg.Identity.checkpoint(p.applied()); err != nil {
 			p.warnOnce(p.cfg.PeerAddr, "failed to persist progress for rollback detection: "+err.Error())

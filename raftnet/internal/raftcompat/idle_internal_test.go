@@ -1,0 +1,44 @@
+package raftcompat
+
+import (
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/internal/test/bubble"
+)
+
+func TestIdleFilterDropsOnlyRepeats(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		filter := &idleFilter{repeatAfter: time.Second}
+		request, response := raft.AppendEntriesRequest{Term: 1, PrevLogEntry: 5}, raft.AppendEntriesResponse{Term: 1}
+		// sent returns how many of two equal requests reach the network.
+		sent := func(id raft.ServerID) int {
+			network := &heldTransport{arrived: make(chan struct{}, 2), release: make(chan raft.AppendEntriesResponse, 2)}
+			filter.Transport = network
+			for range 2 {
+				network.release <- response
+				var got raft.AppendEntriesResponse
+				require.NoError(t, filter.AppendEntries(id, "", &request, &got))
+				require.Equal(t, response, got)
+			}
+			return len(network.arrived)
+		}
+		require.Equal(t, 2, sent("a"), "rejected")
+		response.Success = true
+		require.Equal(t, 1, sent("a"), "accepted")
+		require.Equal(t, 1, sent("b"), "another peer")
+		for name, field := range map[string]*uint64{"term": &request.Term, "last index": &request.PrevLogEntry, "commit index": &request.LeaderCommitIndex} {
+			*field++
+			require.Equal(t, 1, sent("a"), "new "+name)
+		}
+		time.Sleep(time.Second)
+		require.Equal(t, 1, sent("a"), "after repeatAfter")
+		request.Entries = []*raft.Log{{}}
+		require.Equal(t, 2, sent("a"), "entries")
+		request = raft.AppendEntriesRequest{Term: 2}
+		require.Equal(t, 2, sent("a"), "heartbeat")
+	})
+}
