@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -94,6 +95,7 @@ func TestTickFollowsAWriteWithinItsInterval(t *testing.T) {
 		l.mustDo(t, acquire("k", "o", time.Hour))
 		written, _ := l.fsm.Clock()
 		time.Sleep(raftnet.DefaultTuning().Tick)
+		synctest.Wait()
 		if now, _ := l.fsm.Clock(); now <= written {
 			t.Errorf("the cluster clock is still at %v one interval after a write, want it to advance", now)
 		}

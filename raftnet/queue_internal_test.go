@@ -58,7 +58,7 @@ func TestPriorities(t *testing.T) {
 
 func TestFloodLeavesSpaceInQueue(t *testing.T) {
 	q := newProposalQueue(1 << 20)
-	for _, name := range []laneName{{priorityNormal, "a"}, {priorityRenewal, "a"}, {priorityNormal, "b"}} {
+	for _, name := range []laneName{{priority: priorityNormal, flow: "a"}, {priority: priorityRenewal, flow: "a"}, {priority: priorityNormal, flow: "b"}} {
 		added := 0
 		for lease.CodeOf(q.add(callOf(name, 1, 1000))) != lease.CodeExhausted {
 			added++
