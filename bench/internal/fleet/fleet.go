@@ -28,6 +28,7 @@ type claim struct {
 
 // fleet is the load: owners that together try to hold the offered number of keys.
 type fleet struct {
+	prefix        string
 	owners        []owner
 	offered, held atomic.Int64
 	// fences counts the times that a key stopped being held; rejections, the acquires that were
@@ -80,9 +81,12 @@ func (f *fleet) next() (c claim, ok bool) {
 		return c, false
 	}
 	f.issued++
-	// The odd factor scatters the keys of an owner over the key space, without collisions.
-	return claim{f.owners[int(f.issued)%len(f.owners)], fmt.Sprintf("tenant/%08x", uint32(f.issued)*2654435761)}, true
+	return claim{f.owners[int(f.issued)%len(f.owners)], f.key(f.issued)}, true
 }
+
+// key returns key number n, from 1. The odd factor scatters the keys of an owner over the key space,
+// without collisions.
+func (f *fleet) key(n int64) string { return fmt.Sprintf("%s%08x", f.prefix, uint32(n)*2654435761) }
 
 func (f *fleet) requeue(c claim) {
 	f.mu.Lock()

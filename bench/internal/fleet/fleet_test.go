@@ -50,14 +50,14 @@ func TestTargets(t *testing.T) {
 		"0.500 | ≤ 0.5 | met":      {base, of(small, etcdPerKey, using(2*time.Second, 0))},
 		"≤ 0.5 | not measured":     {base},
 		"2 | ≤ 1.3 | **missed":     {base, of(padded, leasenode, using(2*time.Second, 0))},
-		"3 | ≤ 2 | **missed":       {of(small, leasenode, using(0, 3e6))},
-		"351 | ≤ 350 | **missed":   {of(large, leasenode, sample{memory: proc.Memory{Peak: 351 * mib}})},
-		"1 | ≤ 0 | **missed":       {of(endurance, leasenode, sample{fences: 1})},
+		"3 | ≤ 0.5 | **missed":     {of(large, leasenode, using(0, 3e6))},
+		"151 | ≤ 150 | **missed":   {of(large, leasenode, sample{memory: proc.Memory{Peak: 151 * mib}})},
+		"1 | ≤ 0 | **missed":       {of(million, leasenode, sample{fences: 1})},
 		"0 | ≥ 1 | **missed":       {of(overload, leasenode, sample{})},
 		"1.200 | ≤ 1.1 | **missed": {of(overload, leasenode, sample{memory: proc.Memory{Resident: 120}})},
-		"window | ≤ 0 | **missed":  {{scenario: scenario{name: endurance}, system: leasenode, err: errNoSnapshot}},
+		"leases | ≤ 0 | **missed":  {{scenario: scenario{name: million}, system: leasenode, err: errCollapsed}},
 	} {
-		text, evaluated := targetTable(all)
+		text, evaluated := targetTable(all, 10*time.Second)
 		if err := evaluated.Check(); !strings.Contains(text, want) || (err != nil) != strings.Contains(want, "missed") {
 			t.Errorf("want %q, got %v and\n%s%s", want, err, text, measurements(all))
 		}
@@ -93,13 +93,13 @@ func TestTrials(t *testing.T) {
 	}
 	for line, want := range map[string]struct {
 		held, fences int64
-		err          error
 	}{
-		"--scenarios 10k-4kb --systems etcd-per-key":            {held: 10},
+		"--scenarios 10k --systems etcd-per-key":                {held: 10},
 		"--scenarios outage --systems etcd-per-holder --ttl 5s": {held: 100, fences: 100},
 		"--scenarios outage --systems leasenode --ttl 5s":       {held: 100, fences: 100},
-		// The snapshot is checked last, and so few leases cause none.
-		"--scenarios 200k": {held: 200, err: errNoSnapshot},
+		"--scenarios 1m":          {held: 1000},
+		"--scenarios dead-holder": {held: 100},
+		"--scenarios 5k-holders":  {held: 5},
 	} {
 		t.Run(line, func(t *testing.T) {
 			t.Parallel()
@@ -109,8 +109,8 @@ func TestTrials(t *testing.T) {
 				t.Fatal(err)
 			}
 			r := measureAll(t.Context(), c)[0]
-			if !errors.Is(r.err, want.err) {
-				t.Fatalf("got %v, want %v", r.err, want.err)
+			if r.err != nil {
+				t.Fatal(r.err)
 			}
 			if s := r.samples.summary(); s.held != want.held || s.fences < want.fences || s.memory.Anonymous == 0 {
 				t.Errorf("got %+v, want %+v", s, want)

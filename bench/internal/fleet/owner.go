@@ -17,36 +17,44 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-func (t *trial) newOwner(name string) (owner, error) {
+func (t *trial) newOwner(f *fleet, name string) (owner, error) {
 	padding := strings.Repeat("x", t.scenario.attributeBytes)
 	if t.system != leasenode {
 		c, err := t.cluster.Target().Etcd()
 		if err != nil {
 			return nil, err
 		}
-		return &etcdOwner{client: c, fleet: &t.fleet, writers: t.writers, ttl: t.ttl, value: name + padding, perHolder: t.system == etcdPerHolder}, nil
+		return &etcdOwner{client: c, fleet: f, writers: t.writers, ttl: t.ttl, value: name + padding, perHolder: t.system == etcdPerHolder}, nil
 	}
 	c, err := t.cluster.Target().Leasenode(client.WithLogger(slog.New(slog.DiscardHandler)))
 	if err != nil {
 		return nil, err
 	}
-	o := &leasenodeOwner{Client: c, fleet: &t.fleet, held: map[*holder.Lease]bool{}}
-	config := holder.Config{Owner: name, TTL: t.ttl, OnChange: o.onChange, Logger: slog.New(slog.DiscardHandler)}
+	o := &leasenodeOwner{Client: c, fleet: f, scenario: t.scenario, held: map[*holder.Lease]bool{}, holders: map[string]*holder.Holder{}}
+	o.config = holder.Config{Owner: name, TTL: t.ttl, OnChange: o.onChange, Logger: slog.New(slog.DiscardHandler)}
 	if padding != "" {
-		config.Attributes = map[string]string{"padding": padding}
-	}
-	if o.holder, err = holder.New(o, config); err != nil {
-		return nil, errors.Join(err, c.Close())
+		o.config.Attributes = map[string]string{"padding": padding}
 	}
 	return o, nil
 }
 
-// leasenodeOwner is also the store of its holder, to see the rejections that the holder retries.
+// leasenodeOwner is also the store of its holders, to see the rejections that they retry.
 type leasenodeOwner struct {
 	*client.Client
-	fleet  *fleet
-	holder *holder.Holder
-	held   map[*holder.Lease]bool // used only by onChange
+	fleet    *fleet
+	scenario scenario
+	config   holder.Config
+
+	mu      sync.Mutex
+	holders map[string]*holder.Holder // by key, or one under ""
+	held    map[*holder.Lease]bool
+}
+
+func (o *leasenodeOwner) OpenSession(ctx context.Context, req lease.OpenSessionRequest) (lease.SessionResult, error) {
+	if o.scenario.noSessions {
+		return lease.SessionResult{}, &lease.ExhaustedError{Quota: lease.QuotaSessions, Resource: "sessions"}
+	}
+	return o.Client.OpenSession(ctx, req)
 }
 
 func (o *leasenodeOwner) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
@@ -58,11 +66,32 @@ func (o *leasenodeOwner) Acquire(ctx context.Context, req lease.AcquireRequest) 
 }
 
 func (o *leasenodeOwner) acquire(ctx context.Context, key string) error {
-	_, err := o.holder.Acquire(ctx, key)
+	h, err := o.holderOf(key)
+	if err == nil {
+		_, err = h.Acquire(ctx, key)
+	}
 	return err
 }
 
+func (o *leasenodeOwner) holderOf(key string) (*holder.Holder, error) {
+	if !o.scenario.holderPerKey {
+		key = ""
+	}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.holders[key] == nil {
+		h, err := holder.New(o, o.config)
+		if err != nil {
+			return nil, err
+		}
+		o.holders[key] = h
+	}
+	return o.holders[key], nil
+}
+
 func (o *leasenodeOwner) onChange(c holder.Change) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
 	switch held := c.Fence == nil; {
 	case held && !o.held[c.Lease]:
 		o.held[c.Lease] = true
@@ -77,7 +106,9 @@ func (o *leasenodeOwner) onChange(c holder.Change) {
 }
 
 func (o *leasenodeOwner) Close() error {
-	o.holder.Close()
+	for _, h := range o.holders { // no acquire is in progress
+		h.Close()
+	}
 	return o.Client.Close()
 }
 

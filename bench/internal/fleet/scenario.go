@@ -5,8 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strings"
+	"sync"
 	"syscall"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/leasenode/leasenode/bench/internal/sut"
 	"github.com/leasenode/leasenode/lease"
@@ -14,23 +18,27 @@ import (
 
 // The scenarios.
 const (
-	small     = "10k"
-	padded    = "10k-4kb"
-	large     = "100k"
-	endurance = "200k"
-	overload  = "overload"
-	outage    = "outage"
+	small       = "10k"
+	padded      = "10k-4kb"
+	large       = "100k"
+	million     = "1m"
+	deadHolder  = "dead-holder"
+	manyHolders = "5k-holders"
+	standalone  = "standalone"
+	overload    = "overload"
+	outage      = "outage"
 )
 
 const (
 	warmUp = 5 * time.Second
+	// disturbance is the minimum length of [trial.disturb].
+	disturbance = 3 * time.Minute
 	// etcdWindow can be short: keepalives write nothing, so there are no snapshots to average over.
 	etcdWindow = 15 * time.Second
 )
 
 var (
 	errCollapsed  = errors.New("collapsed: the fences exceed a tenth of the held leases")
-	errNoSnapshot = errors.New("no snapshot in the window")
 	errNoCapacity = errors.New("acquires were not persistently rejected")
 )
 
@@ -39,21 +47,29 @@ type scenario struct {
 	systems                []string
 	leases, attributeBytes int
 	window                 time.Duration
-	// prepare runs before the measured window, and observe during it.
-	prepare func(*trial, context.Context) error
-	observe func(*trial, context.Context, time.Duration) error
+	// holderPerKey gives each key its own holder, and so its own session. The holders share the clients.
+	holderPerKey bool
+	// noSessions makes the holders renew each lease, as they do beyond their session quota.
+	noSessions bool
+	// prepare runs before the measured window, observe during it, and finish, if set, after it.
+	prepare, finish func(*trial, context.Context) error
+	observe         func(*trial, context.Context, time.Duration) error
 }
 
 func scenarios() []scenario {
-	all := []string{leasenode, etcdPerKey, etcdPerHolder}
-	fill, hold := (*trial).fill, (*trial).hold
+	alone, both := []string{leasenode}, []string{leasenode, etcdPerHolder}
+	fill, exceed, hold := (*trial).fill, (*trial).exceedCapacity, (*trial).hold
+	const short, long = 30 * time.Second, time.Minute
 	return []scenario{
-		{small, all, 10_000, 0, 30 * time.Second, fill, hold},
-		{padded, all, 10_000, 4000, 30 * time.Second, fill, hold},
-		{large, all, 100_000, 0, time.Minute, fill, hold},
-		{endurance, []string{leasenode}, 200_000, 0, 3 * time.Minute, fill, (*trial).disturb},
-		{overload, []string{leasenode}, 5_000_000, 0, time.Minute, (*trial).exceedCapacity, hold},
-		{outage, []string{leasenode, etcdPerHolder}, 100_000, 0, 10 * time.Second, fill, (*trial).suspendQuorum},
+		{name: small, systems: append(both, etcdPerKey), leases: 10_000, window: short, prepare: fill, observe: hold},
+		{name: padded, systems: alone, leases: 10_000, attributeBytes: 4000, window: short, prepare: fill, observe: hold},
+		{name: large, systems: both, leases: 100_000, window: long, prepare: fill, observe: hold},
+		{name: million, systems: alone, leases: 1_000_000, window: long, prepare: fill, observe: hold, finish: (*trial).disturb},
+		{name: deadHolder, systems: alone, leases: 100_000, window: 10 * time.Second, prepare: fill, observe: (*trial).killHolder},
+		{name: manyHolders, systems: alone, leases: 5000, holderPerKey: true, window: short, prepare: fill, observe: hold},
+		{name: standalone, systems: alone, leases: 30_000, noSessions: true, window: short, prepare: fill, observe: hold},
+		{name: overload, systems: alone, leases: 1_000_000, holderPerKey: true, window: long, prepare: exceed, observe: hold},
+		{name: outage, systems: both, leases: 100_000, window: 10 * time.Second, prepare: fill, observe: (*trial).suspendQuorum},
 	}
 }
 
@@ -106,21 +122,19 @@ func (t *trial) exceedCapacity(ctx context.Context) error {
 	return errNoCapacity
 }
 
-// disturb lists all leases, kills the leader and restarts it. The other nodes must have taken a
-// snapshot by the end.
-func (t *trial) disturb(ctx context.Context, window time.Duration) error {
-	began := time.Now()
-	ctx, cancel := context.WithTimeout(ctx, window+time.Minute)
+// disturb forces a snapshot, lists all leases, kills the leader and restarts it.
+func (t *trial) disturb(ctx context.Context) error {
+	began, window := time.Now(), t.scaled(disturbance)
+	ctx, cancel := context.WithTimeout(ctx, 2*disturbance)
 	defer cancel()
-	if err := t.hold(ctx, window/4); err != nil {
+	if err := t.snapshot(ctx); err != nil {
 		return err
 	}
-	if err := t.list(ctx); err != nil {
+	listing := time.Now()
+	if err := t.checkLive(ctx, t.fleet.prefix, t.fleet.offered.Load()); err != nil {
 		return err
 	}
-	if err := t.hold(ctx, window*2/3-time.Since(began)); err != nil {
-		return err
-	}
+	t.note("listed all in %.1f s", time.Since(listing).Seconds())
 	killed, err := t.killLeader(ctx)
 	if err != nil {
 		return err
@@ -132,52 +146,107 @@ func (t *trial) disturb(ctx context.Context, window time.Duration) error {
 	if err := t.cluster.Restart(killed); err != nil {
 		return err
 	}
-	if err := t.hold(ctx, window-time.Since(began)); err != nil {
-		return err
+	err = t.hold(ctx, max(t.ttl, window-time.Since(began)))
+	t.note("disturbed for %.0f s after the window", time.Since(began).Seconds())
+	return err
+}
+
+// snapshot fills the log with large acquires of one key until every node has taken a snapshot.
+// Session renewals alone would take hours.
+func (t *trial) snapshot(ctx context.Context) error {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	began := time.Now()
+	req := lease.AcquireRequest{Key: "filler", Owner: "filler", TTL: t.ttl, Attributes: map[string]string{"padding": strings.Repeat("x", 4000)}}
+	for range 32 {
+		wg.Go(func() {
+			for ctx.Err() == nil {
+				_, err := t.admin.Acquire(ctx, req) // LEASE_HELD is a log entry too
+				sut.Sleep(ctx, lease.RetryAfter(err))
+			}
+		})
 	}
+	var size float64
 	for i, url := range t.cluster.Metrics() {
-		if i == killed {
-			continue
+		if !await(ctx, disturbance, func() bool {
+			values, _ := sut.Scrape(ctx, url)
+			size = values["leasenode_snapshot_bytes"]
+			return size > 0 && values["leasenode_snapshot_age_seconds"] < time.Since(began).Seconds()
+		}) {
+			return fmt.Errorf("n%d took no snapshot", i+1)
 		}
-		values, err := sut.Scrape(ctx, url)
-		if err != nil {
-			return err
-		}
-		if age := values["leasenode_snapshot_age_seconds"]; values["leasenode_snapshot_bytes"] == 0 || age > time.Since(began).Seconds() {
-			return fmt.Errorf("n%d: %w", i+1, errNoSnapshot)
-		}
-		t.note("n%d took a snapshot of %.1f MiB", i+1, values["leasenode_snapshot_bytes"]/mib)
 	}
+	t.note("every node took a snapshot of %.1f MiB", size/mib)
 	return nil
 }
 
-func (t *trial) list(ctx context.Context) error {
-	c, err := t.cluster.Target().Leasenode()
-	if err != nil {
-		return err
-	}
-	defer func() { _ = c.Close() }()
-	began, live := time.Now(), map[string]bool{}
-	for req := (lease.ListRequest{PageSize: lease.MaxPageSize}); ; {
-		page, err := c.List(ctx, req)
+// checkLive lists the keys under prefix, and returns an error unless want of them are held.
+func (t *trial) checkLive(ctx context.Context, prefix string, want int64) error {
+	var live int64
+	for req := (lease.ListRequest{Prefix: prefix, Selection: lease.HeldOnly, PageSize: lease.MaxPageSize}); ; {
+		page, err := t.admin.List(ctx, req)
 		if err != nil {
 			return err
 		}
-		for _, a := range page.Results {
-			if a.Remaining > 0 {
-				live[a.Record.Key] = true
-			}
-		}
+		live += int64(len(page.Results))
 		if req.PageToken = page.NextPageToken; req.PageToken == "" {
 			break
 		}
 	}
-	want := t.fleet.offered.Load()
-	if int64(len(live)) != want {
-		return fmt.Errorf("the list has %d live leases of %d", len(live), want)
+	if live != want {
+		return fmt.Errorf("%s has %d live leases, want %d", prefix, live, want)
 	}
-	t.note("listed all %s in %.1f s", count(want), time.Since(began).Seconds())
 	return nil
+}
+
+// killHolder adds one holder with as many keys as all others, and stops it without a release. Its keys
+// are available once waiters have been granted a sample of them, and a list shows the rest as free.
+func (t *trial) killHolder(ctx context.Context, afterward time.Duration) error {
+	victim := &fleet{prefix: "victim/"}
+	victim.offered.Store(t.fleet.offered.Load())
+	killed, err := t.fillAndStop(ctx, victim)
+	if err != nil {
+		return err
+	}
+	sample := min(100, victim.offered.Load())
+	var waiters errgroup.Group
+	for i := range sample {
+		waiters.Go(func() error {
+			key := victim.key((i + 1) * victim.offered.Load() / sample)
+			_, err := t.admin.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: "successor", TTL: time.Minute, Wait: 3 * t.ttl})
+			return err
+		})
+	}
+	if err := waiters.Wait(); err != nil {
+		return err
+	}
+	if err := t.checkLive(ctx, victim.prefix, sample); err != nil {
+		return err
+	}
+	t.recovery = time.Since(killed)
+	t.note("the %s keys of another holder were available %.1f s after it stopped", count(victim.offered.Load()), t.recovery.Seconds())
+	return t.hold(ctx, afterward)
+}
+
+// fillAndStop has one holder acquire the keys of f, keep them for a TTL, and stop.
+func (t *trial) fillAndStop(ctx context.Context, f *fleet) (stopped time.Time, err error) {
+	o, err := t.newOwner(f, "victim")
+	if err != nil {
+		return stopped, err
+	}
+	defer func() { _ = o.Close() }()
+	f.owners = []owner{o}
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	wg.Go(func() { f.run(ctx, t.callers) })
+	if !await(ctx, t.fillTimeout, f.full) || await(ctx, t.ttl, func() bool { return f.fences.Load() > 0 }) {
+		return stopped, fmt.Errorf("one holder held %d of %d leases, with %d fences", f.held.Load(), f.offered.Load(), f.fences.Load())
+	}
+	return time.Now(), nil
 }
 
 // killLeader returns the node that it killed, once another one leads.
@@ -227,7 +296,7 @@ func (t *trial) suspendQuorum(ctx context.Context, stable time.Duration) error {
 	for resumed := time.Now(); time.Since(resumed) < limit && await(ctx, limit-time.Since(resumed), t.fleet.full); {
 		took, fences := time.Since(resumed), t.fleet.fences.Load()
 		if !await(ctx, stable, func() bool { return t.fleet.fences.Load() > fences }) {
-			t.recovery = took.Seconds() / t.ttl.Seconds()
+			t.recovery = took
 			t.note("all held again %.1f s later", took.Seconds())
 			return ctx.Err()
 		}

@@ -18,6 +18,8 @@ are, it covers the attempt. The other figures cover the whole trial. Writes and 
 the highest node. Anonymous and file-backed memory peak separately, and are sampled every second;
 saturation, every 5 s. A fence is a key that stops being held: with etcd, when the KeepAlive channel
 of its lease closes. etcd's keepalives are not durable. The outage suspends the leader and a follower.
+In 5k-holders and overload, each key has its own holder and session, and the holders share the clients.
+In standalone, the holders are denied sessions, so they renew each lease.
 
 `
 
@@ -28,7 +30,7 @@ func header() string {
 
 // report renders the results. The error lists the trials that could not start.
 func (c *Suite) report(all results) (_ *report.Report, err error) {
-	text, evaluated := targetTable(all)
+	text, evaluated := targetTable(all, c.ttl)
 	out := &report.Report{Body: text + measurements(all), Targets: evaluated, Intro: fmt.Sprintf(
 		"# Keeping many leases alive\n\nThree nodes share one machine with %d holders, which use a TTL of %v.\n"+
 			"Up to %d acquires are in progress or waiting to retry.", c.holders, c.ttl, c.callers)}

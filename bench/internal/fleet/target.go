@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math"
 	"strings"
+	"time"
 
 	"github.com/leasenode/leasenode/bench/internal/report"
 )
@@ -27,7 +28,7 @@ type target struct {
 	min, max       float64
 }
 
-func targets(all results) []target {
+func targets(all results, ttl time.Duration) []target {
 	cpuRatio := func(reference *result) func(*result) float64 {
 		return func(r *result) float64 {
 			if reference == nil || reference.err != nil {
@@ -40,27 +41,34 @@ func targets(all results) []target {
 	memory := func(r *result) float64 { return float64(r.samples.summary().memory.Peak) / mib }
 	fences := func(r *result) float64 { return float64(r.samples.summary().fences) }
 	rejections := func(r *result) float64 { return float64(r.window.summary().rejections - r.window[0].rejections) }
+	recovery := func(r *result) float64 { return r.recovery.Seconds() }
 	growth := func(r *result) float64 {
 		half := len(r.window) / 2
 		return float64(r.window[half:].summary().memory.Resident) / float64(r.window[:half].summary().memory.Resident)
 	}
 	return []target{
 		{small, "CPU, relative to etcd with a lease per key", cpuRatio(all.find(small, etcdPerKey)), 0, 0.5},
-		{small, "MB/s written per node", written, 0, 2},
 		{padded, "CPU, relative to leases without attributes", cpuRatio(all.find(small, leasenode)), 0, 1.3},
-		{large, "peak RSS per node, MiB", memory, 0, 350},
-		{endurance, "fences through a snapshot, a full list and a killed leader", fences, 0, 0},
+		{large, "CPU, relative to etcd with a lease per holder", cpuRatio(all.find(large, etcdPerHolder)), 0, 1},
+		{large, "MB/s written per node", written, 0, 0.5},
+		{large, "peak RSS per node, MiB", memory, 0, 150},
+		{million, "CPU, relative to 100,000 leases", cpuRatio(all.find(large, leasenode)), 0, 1.5},
+		{million, "peak RSS per node, MiB", memory, 0, 600},
+		{million, "fences through a snapshot, a full list and a killed leader", fences, 0, 0},
+		{deadHolder, "seconds until its keys are available", recovery, 0, ttl.Seconds() + 2},
+		{deadHolder, "fences of other holders", fences, 0, 0},
+		{manyHolders, "fences", fences, 0, 0},
 		{overload, "acquires rejected with twice the capacity offered", rejections, 1, math.Inf(1)},
 		{overload, "fences", fences, 0, 0},
 		{overload, "peak RSS in the second half of the window, relative to the first", growth, 0, 1.1},
-		{outage, "TTLs until all leases are held again", func(r *result) float64 { return r.recovery }, 0, 2},
+		{outage, "seconds until all leases are held again", recovery, 0, 2 * ttl.Seconds()},
 	}
 }
 
 // targetTable evaluates the targets of the scenarios that were run.
-func targetTable(all results) (text string, evaluated report.Targets) {
+func targetTable(all results, ttl time.Duration) (text string, evaluated report.Targets) {
 	text = "## Targets\n\n" + report.Header("scenario", "figure", "measured", "target", "result")
-	for _, t := range targets(all) {
+	for _, t := range targets(all, ttl) {
 		r := all.find(t.scenario, leasenode)
 		if r == nil {
 			continue

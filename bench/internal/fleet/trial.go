@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/bench/internal/sut"
+	"github.com/leasenode/leasenode/holder/client"
 )
 
 // result is the outcome of a trial.
@@ -22,8 +23,9 @@ type result struct {
 	notes []string
 	// samples cover the whole trial; window is the measured part of them.
 	samples, window series
-	// recovery is the time from the end of an outage until all leases were held, in TTLs.
-	recovery float64
+	// recovery is the time from the end of an outage until all leases were held, or from the death of a
+	// holder until its keys were available.
+	recovery time.Duration
 }
 
 // trial runs one scenario on one system.
@@ -31,6 +33,7 @@ type trial struct {
 	*Suite
 	result
 	cluster *sut.Cluster
+	admin   *client.Client // nil with etcd
 	fleet   fleet
 	monitor *monitor
 	// writers limits the concurrent writes to etcd.
@@ -65,8 +68,15 @@ func (t *trial) run(ctx context.Context) error {
 	}
 	defer func() { _ = t.cluster.Close() }()
 	t.version = t.cluster.Name() + " " + strings.TrimPrefix(t.cluster.Version(), "leasenode ")
+	if t.system == leasenode {
+		if t.admin, err = t.cluster.Target().Leasenode(); err != nil {
+			return err
+		}
+		defer func() { _ = t.admin.Close() }()
+	}
+	t.fleet.prefix = "tenant/"
 	for i := range t.holders {
-		o, err := t.newOwner(fmt.Sprint("o", i))
+		o, err := t.newOwner(&t.fleet, fmt.Sprint("o", i))
 		if err != nil {
 			return err
 		}
@@ -83,7 +93,11 @@ func (t *trial) run(ctx context.Context) error {
 	wg.Go(func() { t.fleet.run(ctx, t.callers) })
 	wg.Go(func() { t.monitor.sampleLoop(ctx) })
 	wg.Go(func() { t.monitor.progressLoop(ctx, t.Progress, t.name()) })
-	return errors.Join(t.measure(ctx), t.cluster.Exited())
+	if err = t.measure(ctx); err == nil && t.scenario.finish != nil {
+		err = t.scenario.finish(t, ctx)
+		t.samples = t.monitor.sample()
+	}
+	return errors.Join(err, t.cluster.Exited())
 }
 
 // measure runs the scenario. If the leases cannot be acquired, the window is that attempt.
