@@ -5,9 +5,6 @@ const maxBatch = 1000;
 const maxNameBytes = 900_000;
 const utf8 = new TextEncoder();
 
-/** Reports whether a request with `size` renewals is a bulk request: see docs/reference/retries.md. */
-export function isBulk(size: number): boolean { return size > 100; }
-
 /** Splits leases into batches that each fit into a request. */
 export function* batches<T extends LeaseName>(leases: Iterable<T>): Generator<T[]> {
   let batch: T[] = [];

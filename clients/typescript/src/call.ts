@@ -1,6 +1,6 @@
 import { HeldError, InvalidError, LeaseError, LostError, OutcomeUnknownError, UnavailableError, WrongClusterError, isUnserved } from './errors.js';
 import { Limit, settled } from './limit.js';
-import { backoff, minAttemptMs } from './retry.js';
+import { backoff, lingerHedgeMs, minAttemptMs } from './retry.js';
 import { noResponseError, type Request, type Transport } from './transport.js';
 
 const maxOpenAttempts = 8;
@@ -97,7 +97,7 @@ class Call<T> {
     throw this.#rejection ? keepUnknown(this.#request, this.#rejection) : finalError(this.#request, this.#limit, this.#error!);
   }
 
-  get #hedgeDelay(): number { return this.#transport.hedges.delay(this.#limit.leftMs); }
+  get #hedgeDelay(): number { return this.#transport.hedges.delay(this.#limit.leftMs, this.#request.lingers ? lingerHedgeMs : undefined); }
 
   /** The most informative error of the attempts that were not served. */
   get #error(): LeaseError | undefined {
@@ -182,7 +182,9 @@ class Call<T> {
   }
 
   #measure(attempt: Attempt): void {
-    this.#transport.hedges.observe(performance.now() - attempt.began);
+    if (!this.#request.lingers) {
+      this.#transport.hedges.observe(performance.now() - attempt.began);
+    }
     for (const other of this.#open.keys()) {
       if (other.began < attempt.began) {
         this.#transport.endpoints.overtaken(other.node, attempt.node);

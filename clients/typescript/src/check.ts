@@ -52,14 +52,14 @@ export function checkClusterId(id: unknown): string {
   return id;
 }
 
-const maxEpoch = 2n ** 63n - 1n;
+const maxBigint = 2n ** 63n - 1n;
 
-/** Returns an epoch in wire format. Numbers are rejected because they lose precision above 2^53. */
-export function checkEpoch(epoch: unknown): string {
-  if (typeof epoch !== 'bigint' || epoch < 1n || epoch > maxEpoch) {
-    throw new InvalidError('epoch', `is ${show(epoch)}`, `a bigint from 1n to ${maxEpoch}n`);
+/** Returns an epoch, an ID or a counter in wire format. Numbers are rejected because they lose precision above 2^53. */
+export function checkBigint(field: string, value: unknown, min: bigint): string {
+  if (typeof value !== 'bigint' || value < min || value > maxBigint) {
+    throw new InvalidError(field, `is ${show(value)}`, `a bigint from ${min}n to ${maxBigint}n`);
   }
-  return String(epoch);
+  return String(value);
 }
 
 /** Returns a whole number of milliseconds. */

@@ -1,6 +1,5 @@
-import { isBulk } from './batch.js';
 import { call, keepUnknown, pacedCall } from './call.js';
-import { checkAttributes, checkEpoch, checkKey, checkMs, checkNames, checkOwner, checkTTL, checkText, checkTimeout, maxTTLMs } from './check.js';
+import { checkAttributes, checkBigint, checkKey, checkMs, checkNames, checkOwner, checkTTL, checkText, checkTimeout, maxTTLMs } from './check.js';
 import type { Clock } from './clock.js';
 import * as convert from './convert.js';
 import { HeldError, InvalidError, LeaseError, UnavailableError } from './errors.js';
@@ -9,7 +8,9 @@ import { Limit } from './limit.js';
 import { newTransport, withEnvironment, type ClientOptions } from './options.js';
 import { LocalQueue, Semaphore } from './queue.js';
 import type { Request, Transport } from './transport.js';
-import type { CallOptions, HistoryEntry, LeaseName, LeaseRecord, Page, Result, Waiter, WatchMessage, WatchOptions } from './types.js';
+import type {
+  CallOptions, HistoryEntry, LeaseName, LeaseRecord, Page, ReleaseRequest, RenewRequest, Result, SessionRecord, SessionResult, Waiter, WatchMessage, WatchOptions,
+} from './types.js';
 import { Wait, pollFields } from './wait.js';
 import type { Warnings } from './warnings.js';
 import { watch } from './watch.js';
@@ -57,8 +58,20 @@ export interface RenewBatchOptions extends CallOptions {
   onDelay?: (error: LeaseError) => void;
 }
 
+/** Options of {@link Client.renewSession}. */
+export interface RenewSessionOptions extends RenewBatchOptions {
+  session: bigint;
+  owner: string;
+  /** The highest {@link SessionResult.detachments} that you have processed. Default: 0n. */
+  acknowledged?: bigint;
+  /** Up to 1000 releases to apply first, so that the session does not keep leases whose own release has failed. */
+  releases?: readonly ReleaseRequest[];
+}
+
 /** Each open call needs a connection, and nodes limit the connections of a host. */
 const maxOpenCalls = 64;
+/** A larger batch is a bulk request: see docs/reference/retries.md. */
+const maxHedgedRenewals = 100;
 const callOptions = ['signal', 'timeoutMs'] as const;
 const leaseName = ['key', 'owner', 'epoch'] as const;
 
@@ -138,46 +151,72 @@ export class Client {
   }
 
   /** Extends a lease to at least `ttlMs` from now. */
-  renew(options: LeaseName & { ttlMs: number } & CallOptions): Promise<Result> {
+  renew(options: RenewRequest & CallOptions): Promise<Result> {
     return this.#checked(() => {
-      checkNames(options, [...leaseName, 'ttlMs', ...callOptions]);
+      checkNames(options, [...leaseName, 'ttlMs', 'session', ...callOptions]);
       return this.#call({ ...this.#mutation('renew', renewal(options)), read: convert.result }, options);
     });
   }
 
   /** Renews up to 1000 leases in one request. Returns a result or an error for each, in order. */
-  renewBatch(renewals: readonly (LeaseName & { ttlMs: number })[], options: RenewBatchOptions = {}): Promise<(Result | LeaseError)[]> {
+  renewBatch(renewals: readonly RenewRequest[], options: RenewBatchOptions = {}): Promise<(Result | LeaseError)[]> {
     return this.#checked(() => {
       checkNames(options, [...callOptions, 'onDelay']);
       const all = checkBatch('renewals', renewals).map((one) => {
-        checkNames(one, [...leaseName, 'ttlMs']);
+        checkNames(one, [...leaseName, 'ttlMs', 'session']);
         return renewal(one);
       });
-      return this.#batch('renew', { body: { renewals: all }, probe: isBulk(all.length) ? { renewals: all.slice(0, 1) } : undefined }, all.length, options);
+      return this.#batch('renew', { body: { renewals: all }, probe: all.length > maxHedgedRenewals ? { renewals: all.slice(0, 1) } : undefined }, all.length, options);
+    });
+  }
+
+  /**
+   * Opens a session without leases; a Holder does that automatically. After an unknown outcome, open another:
+   * an unused session expires after its TTL.
+   */
+  openSession(options: { owner: string; ttlMs: number } & CallOptions): Promise<SessionResult> {
+    return this.#checked(() => {
+      checkNames(options, ['owner', 'ttlMs', ...callOptions]);
+      const body = { owner: checkOwner(options.owner), ttl_ms: checkTTL(options.ttlMs) };
+      return this.#call({ operation: 'open session', path: '/v1/open-session', body, mutates: true, read: convert.sessionResult }, options);
+    });
+  }
+
+  /**
+   * Extends a session and its attached leases to the session's TTL from now. Throws "SESSION_LOST" if the session
+   * has expired, is not the caller's, or has a key that the caller may no longer hold.
+   */
+  renewSession(options: RenewSessionOptions): Promise<SessionResult> {
+    return this.#checked(() => {
+      checkNames(options, ['session', 'owner', 'acknowledged', 'releases', 'onDelay', ...callOptions]);
+      const { session, acknowledged = 0n, releases = [], onDelay } = options;
+      const body = {
+        session: checkBigint('session', session, 1n), owner: checkOwner(options.owner), acknowledged: checkBigint('acknowledged', acknowledged, 0n),
+        releases: releases?.length === 0 ? [] : releaseList(releases),
+      };
+      return this.#call({
+        operation: `renew session ${session}`, path: '/v1/renew-session', body, mutates: true, lingers: true, onDelay, read: convert.sessionResult,
+      }, options);
     });
   }
 
   /**
    * Releases a lease. Only the owner should call this, after it has stopped working. With `to`, the key is
-   * handed off to that waiter; if it is not waiting, the call fails and the lease is unchanged. With `keepMs`,
-   * the lease ends after that time, or at its expiry if that is earlier.
+   * handed off to that waiter; if it is not waiting, the call fails and the lease is unchanged.
    */
-  release(options: LeaseName & { to?: string; keepMs?: number } & CallOptions): Promise<Result> {
+  release(options: ReleaseRequest & { to?: string } & CallOptions): Promise<Result> {
     return this.#checked(() => {
-      checkNames(options, [...leaseName, 'to', 'keepMs', ...callOptions]);
+      checkNames(options, [...leaseName, 'to', 'keepMs', 'session', ...callOptions]);
       const to = options.to === undefined ? {} : { to: checkOwner(options.to) };
       return this.#call({ ...this.#mutation('release', { ...release(options), ...to }), read: convert.result }, options);
     });
   }
 
   /** Releases up to 1000 leases in one request. */
-  releaseBatch(releases: readonly (LeaseName & { keepMs?: number })[], options: CallOptions = {}): Promise<(Result | LeaseError)[]> {
+  releaseBatch(releases: readonly ReleaseRequest[], options: CallOptions = {}): Promise<(Result | LeaseError)[]> {
     return this.#checked(() => {
       checkNames(options, callOptions);
-      const all = checkBatch('releases', releases).map((one) => {
-        checkNames(one, [...leaseName, 'keepMs']);
-        return release(one);
-      });
+      const all = releaseList(releases);
       return this.#batch('release', { body: { releases: all } }, all.length, options);
     });
   }
@@ -204,6 +243,14 @@ export class Client {
       checkNames(options, ['prefix', 'heldOnly', 'pageSize', 'pageToken', ...callOptions]);
       const query = { prefix: options.prefix, held_only: options.heldOnly, page_size: options.pageSize, page_token: options.pageToken };
       return this.#read('list', '/v1/leases', query, options, convert.leases);
+    });
+  }
+
+  /** Returns one page of the unexpired sessions, in ID order. It needs permission to read all keys. */
+  sessions(options: Omit<ListOptions, 'prefix' | 'heldOnly'> = {}): Promise<Page<SessionRecord>> {
+    return this.#checked(() => {
+      checkNames(options, ['pageSize', 'pageToken', ...callOptions]);
+      return this.#read('sessions', '/v1/sessions', { page_size: options.pageSize, after: options.pageToken || undefined }, options, convert.sessions);
     });
   }
 
@@ -282,15 +329,26 @@ export class Client {
 }
 
 function name(lease: LeaseName): { key: string; owner: string; epoch: string } {
-  return { key: checkKey(lease.key), owner: checkOwner(lease.owner), epoch: checkEpoch(lease.epoch) };
+  return { key: checkKey(lease.key), owner: checkOwner(lease.owner), epoch: checkBigint('epoch', lease.epoch, 1n) };
 }
 
-function renewal(lease: LeaseName & { ttlMs: number }): Record<string, unknown> {
-  return { ...name(lease), ttl_ms: checkTTL(lease.ttlMs) };
+function renewal(lease: RenewRequest): Record<string, unknown> {
+  return { ...name(lease), ttl_ms: checkTTL(lease.ttlMs), session: sessionOf(lease) };
 }
 
-function release({ keepMs = 0, ...lease }: LeaseName & { keepMs?: number }): Record<string, unknown> {
-  return { ...name(lease), keep_ms: checkMs('keepMs', keepMs, 0, maxTTLMs) || undefined };
+function release({ keepMs = 0, ...lease }: ReleaseRequest): Record<string, unknown> {
+  return { ...name(lease), keep_ms: checkMs('keepMs', keepMs, 0, maxTTLMs) || undefined, session: sessionOf(lease) };
+}
+
+function releaseList(releases: readonly ReleaseRequest[]): Record<string, unknown>[] {
+  return checkBatch('releases', releases).map((one) => {
+    checkNames(one, [...leaseName, 'keepMs', 'session']);
+    return release(one);
+  });
+}
+
+function sessionOf({ session }: { session?: bigint }): string | undefined {
+  return session === undefined ? undefined : checkBigint('session', session, 0n);
 }
 
 function checkBatch<T>(field: string, items: readonly T[]): readonly T[] {

@@ -3,7 +3,7 @@
 
 import { HeldError, InvalidError, LeaseError, LostError, OutcomeUnknownError, UnavailableError, WrongClusterError } from './errors.js';
 import { serializable } from './json.js';
-import type { Result, HistoryEntry, LeaseRecord, Page, Waiter, WatchEvent, WatchMessage, WatchRecord } from './types.js';
+import type { Result, HistoryEntry, LeaseRecord, Page, SessionRecord, SessionResult, Waiter, WatchEvent, WatchMessage, WatchRecord } from './types.js';
 
 /** A JSON object with type-checked accessors. */
 export class Fields {
@@ -37,12 +37,15 @@ export class Fields {
     return BigInt(digits);
   }
 
-  list<T>(name: string, convert: (item: Fields) => T): T[] {
+  list<T>(name: string, convert: (item: Fields) => T): T[] { return this.#items(name).map((item) => convert(new Fields(item))); }
+  textList(name: string): string[] { return this.#items(name).map((item) => new Fields({ [name]: item }).text(name)); }
+
+  #items(name: string): unknown[] {
     const items = this.#object[name];
     if (!Array.isArray(items)) {
       throw new TypeError(`invalid response: missing list ${name}`);
     }
-    return items.map((item) => convert(new Fields(item)));
+    return items;
   }
 
   texts(name: string): Record<string, string> {
@@ -56,7 +59,7 @@ export class Fields {
 function watchRecord(f: Fields): WatchRecord {
   return serializable({
     key: f.text('key'), owner: f.text('owner'), epoch: f.bigint('epoch'), leaseUntilMs: f.number('lease_until_ms'),
-    forgottenAtEpoch: f.bigint('forgotten_at_epoch'), evicted: f.flag('evicted'), attributes: f.texts('attributes'),
+    session: f.bigint('session'), forgottenAtEpoch: f.bigint('forgotten_at_epoch'), evicted: f.flag('evicted'), attributes: f.texts('attributes'),
   });
 }
 
@@ -83,10 +86,27 @@ export function leases(f: Fields): Page<LeaseRecord> {
   return { items: f.list('leases', leaseRecord), nextPageToken: f.text('next_page_token') };
 }
 
+function sessionRecord(f: Fields): SessionRecord {
+  return serializable({
+    session: f.bigint('session'), owner: f.text('owner'), identity: f.text('identity'), ttlMs: f.number('ttl_ms'),
+    untilMs: f.number('until_ms'), leases: f.bigint('leases'),
+  });
+}
+
+export function sessionResult(f: Fields, sentAt: number): SessionResult {
+  return serializable({
+    ...sessionRecord(f), remainingMs: f.number('remaining_ms'), detachments: f.bigint('detachments'), detached: f.textList('detached'), sentAt,
+  });
+}
+
+export function sessions(f: Fields): Page<SessionRecord> {
+  return { items: f.list('sessions', sessionRecord), nextPageToken: String(f.bigint('next') || '') };
+}
+
 export function history(f: Fields): Page<HistoryEntry> {
   const entry = (e: Fields): HistoryEntry => serializable({
     index: e.bigint('index'), op: e.text('op'), key: e.text('key'), owner: e.text('owner'), epoch: e.bigint('epoch'),
-    atMs: e.number('at_ms'), wallTime: e.text('wall_time'), by: e.text('by'),
+    session: e.bigint('session'), atMs: e.number('at_ms'), wallTime: e.text('wall_time'), by: e.text('by'),
   });
   return { items: f.list('entries', entry), nextPageToken: f.text('next_page_token') };
 }

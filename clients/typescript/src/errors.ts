@@ -3,7 +3,7 @@ import type { LeaseRecord } from './types.js';
 
 /** A stable error code. */
 export type Reason =
-  | 'LEASE_HELD' | 'LEASE_LOST' | 'FENCED' | 'UNAVAILABLE' | 'OUTCOME_UNKNOWN' | 'INVALID'
+  | 'LEASE_HELD' | 'LEASE_LOST' | 'SESSION_LOST' | 'FENCED' | 'UNAVAILABLE' | 'OUTCOME_UNKNOWN' | 'INVALID'
   | 'EXHAUSTED' | 'NOT_WAITING' | 'RESTORING' | 'NOT_SUPPORTED' | 'UNAUTHENTICATED' | 'FORBIDDEN'
   | 'COMPACTED' | 'WATCH_TOO_SLOW' | 'WRONG_CLUSTER' | 'ROLLED_BACK' | 'TENANT_ID_INVALID';
 

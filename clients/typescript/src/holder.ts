@@ -1,15 +1,15 @@
 import { checkAttributes, checkKey, checkMs, checkNames, checkOwner, checkTTL, checkTimeout, maxTTLMs } from './check.js';
 import { Client } from './client.js';
 import { FencedError, HeldError, InvalidError, LostError, RolledBackError, UnavailableError, isUnserved, type LeaseError } from './errors.js';
+import { Grant, type GrantHost } from './grant.js';
 import { randomHex } from './hex.js';
 import type { Lease } from './lease.js';
 import { Limit, settled, sleep } from './limit.js';
 import { Nesting } from './nesting.js';
 import { builtin, nodeProcess } from './node.js';
 import { Releaser } from './releaser.js';
+import { Renewer } from './renewer.js';
 import { backoff } from './retry.js';
-import { Schedule } from './schedule.js';
-import { Session, renewAll, type SessionHost } from './session.js';
 import { Timing } from './timing.js';
 import type { CallOptions } from './types.js';
 
@@ -90,8 +90,8 @@ export class Holder {
   readonly owner: string;
   readonly #client: Client;
   readonly #options: HolderOptions;
-  readonly #host: SessionHost;
-  readonly #schedule: Schedule;
+  readonly #host: GrantHost;
+  readonly #renewer: Renewer;
   readonly #releaser: Releaser;
   readonly #nesting = new Nesting();
   /** The active work of `run`, by lease. */
@@ -121,17 +121,17 @@ export class Holder {
     this.#client = client;
     this.#options = { ...options, attributes: checkAttributes(options.attributes ?? {}) };
     const timing = new Timing(ttlMs, marginMs);
-    this.#schedule = new Schedule(client.clock, timing, (batch) => this.#renew(batch));
     this.#releaser = new Releaser(client, timing, this.#closing.signal);
     this.#host = {
-      client, timing, manual: renewal === 'manual',
-      wake: (session) => this.#schedule.wake(session),
-      release: (session) => this.#releaser.release(session),
-      stopped: (session) => {
-        this.#schedule.remove(session);
-        this.#releaser.add(session);
+      client, owner: this.owner, timing, manual: renewal === 'manual',
+      update: (grant) => this.#renewer.update(grant),
+      release: (grant) => this.#releaser.release(grant),
+      stopped: (grant) => {
+        this.#renewer.remove(grant);
+        this.#releaser.add(grant);
       },
     };
+    this.#renewer = new Renewer(this.#host, (error, failed) => this.#report(error, failed));
   }
 
   /**
@@ -231,14 +231,14 @@ export class Holder {
   close(): void {
     this.#stopping.abort(new UnavailableError('the holder is closed'));
     this.#closing.abort(new UnavailableError('the holder is closed'));
-    for (const session of this.#schedule.sessions) {
-      session.stop('holder_closed', 'closed');
+    for (const grant of this.#renewer.grants) {
+      grant.stop('holder_closed', 'closed');
     }
   }
 
   async #drain(limit: Limit): Promise<Lease[]> {
     this.#stopping.abort(new UnavailableError('the holder is shutting down'));
-    const leases = (): Session[] => [...this.#schedule.sessions, ...this.#releaser.stopped];
+    const leases = (): Grant[] => [...this.#renewer.grants, ...this.#releaser.stopped];
     if (!this.#closing.signal.aborted) {
       // Never release a key whose work is still running.
       const idle = leases().filter((lease) => !this.#runs.has(lease));
@@ -255,7 +255,7 @@ export class Holder {
   }
 
   /** Waits for a key. After an error of a `retried` class, it waits again for the rest of the time. */
-  async #waitFor(key: string, options: WaitForOptions, retried: (typeof LostError | typeof RolledBackError)[]): Promise<Session> {
+  async #waitFor(key: string, options: WaitForOptions, retried: (typeof LostError | typeof RolledBackError)[]): Promise<Grant> {
     let waitMs = checkTimeout('waitMs', options.waitMs ?? (options.atLeastMs ? 0 : Infinity));
     if (waitMs === Infinity && options.waitMs === undefined) {
       this.#nesting.check(key);
@@ -276,13 +276,13 @@ export class Holder {
     }
   }
 
-  #acquire(key: string, options: CallOptions & WaitForOptions): Promise<Session> {
+  #acquire(key: string, options: CallOptions & WaitForOptions): Promise<Grant> {
     const acquire = this.#open(key, options).finally(() => this.#acquires.delete(acquire));
     this.#acquires.add(acquire);
     return acquire;
   }
 
-  async #open(key: string, options: CallOptions & WaitForOptions): Promise<Session> {
+  async #open(key: string, options: CallOptions & WaitForOptions): Promise<Grant> {
     const limit = new Limit(Infinity, options.signal, this.#stopping.signal);
     try {
       const cleanup = this.#releaser.abandoned(key);
@@ -297,25 +297,21 @@ export class Holder {
       const granted = await this.#client.acquire({
         ...options, ...request, retryExhausted: true, signal: limit.signal, onAbandoned: (repeat) => this.#releaser.abandon(request, repeat),
       });
-      const session = new Session(this.#host, granted);
-      if (session.held && !limit.signal.aborted) {
-        session.keepFor(options.atLeastMs ?? 0);
-        this.#schedule.add(session, granted.sentAt);
-        return session;
+      const grant = new Grant(this.#host, granted);
+      if (grant.held && !limit.signal.aborted) {
+        grant.keepFor(options.atLeastMs ?? 0);
+        this.#renewer.add(grant);
+        return grant;
       }
-      await session.dispose();
+      await grant.dispose();
       throw limit.signal.aborted ? canceled(key, limit.signal) : new LostError(`${JSON.stringify(key)} was granted too late to be used, and was released`, granted);
     } finally {
       limit.end();
     }
   }
 
-  #renew(batch: Session[]): Promise<unknown> {
-    return renewAll(this.#host, batch, { signal: this.#closing.signal }, (error, failed) => this.#report(error, failed));
-  }
-
-  #report(error: LeaseError, failed: Session[]): void {
-    const leases = failed.filter((session) => this.#schedule.sessions.has(session));
+  #report(error: LeaseError, failed: Grant[]): void {
+    const leases = failed.filter((grant) => this.#renewer.grants.has(grant));
     if (leases.length > 0) {
       if (!isUnserved(error)) { // outages have their own warning
         this.#client.warnings.renewalRejected(leases[0]!.key, error);
@@ -340,7 +336,7 @@ function canceled(key: string, signal: AbortSignal): UnavailableError {
 }
 
 /** Runs `work`, with `resume` again whenever the lease is resumed, and releases the lease. */
-async function hold<T>(lease: Session, work: Work<T>, { stop, resume }: { stop: AbortSignal; resume: boolean }): Promise<{ value: T } | FencedError> {
+async function hold<T>(lease: Grant, work: Work<T>, { stop, resume }: { stop: AbortSignal; resume: boolean }): Promise<{ value: T } | FencedError> {
   try {
     if (stop.aborted) {
       lease.keepFor(0);

@@ -3,7 +3,7 @@
  *
  * @module
  */
-export { Client, type AcquireOptions, type ListOptions, type RenewBatchOptions } from './client.js';
+export { Client, type AcquireOptions, type ListOptions, type RenewBatchOptions, type RenewSessionOptions } from './client.js';
 export { Holder, type HolderOptions, type HoldOptions, type RunOptions, type ScheduledOptions, type WaitForOptions, type Work } from './holder.js';
 export type { ClientOptions } from './options.js';
 export type { TLSOptions } from './credentials.js';
@@ -18,5 +18,6 @@ export {
   type FenceCause, type FenceReason, type Reason,
 } from './errors.js';
 export type {
-  CallOptions, HistoryEntry, LeaseName, LeaseRecord, Page, Result, Waiter, WatchEvent, WatchMessage, WatchOptions, WatchRecord,
+  CallOptions, HistoryEntry, LeaseName, LeaseRecord, Page, ReleaseRequest, RenewRequest, Result, SessionRecord, SessionResult,
+  Waiter, WatchEvent, WatchMessage, WatchOptions, WatchRecord,
 } from './types.js';

@@ -1,27 +1,27 @@
 import { batches } from './batch.js';
 import type { AcquireOptions, Client } from './client.js';
 import { HeldError, LeaseError, LostError, OutcomeUnknownError } from './errors.js';
+import type { Grant } from './grant.js';
 import { Limit, settled, sleep } from './limit.js';
 import { backoff, requestedDelay } from './retry.js';
-import type { Session } from './session.js';
 import { releaseGraceMs, type Timing } from './timing.js';
 import type { CallOptions, Result } from './types.js';
 
 /** Releaser frees the keys that a holder has given up, whether or not a caller still waits for that. */
 export class Releaser {
   /** Leases that are fenced permanently but may still block their keys, oldest first. */
-  readonly #stopped = new Set<Session>();
-  readonly #releases = new Map<Session, Promise<void>>();
+  readonly #stopped = new Set<Grant>();
+  readonly #releases = new Map<Grant, Promise<void>>();
   readonly #abandoned = new Map<string, Promise<unknown>>(); // by key
 
   /** `closed` cancels the requests in progress. */
   constructor(readonly client: Client, readonly timing: Timing, readonly closed: AbortSignal) {}
 
-  get stopped(): Session[] { return [...this.#stopped].filter((session) => this.#mayBlock(session)); }
+  get stopped(): Grant[] { return [...this.#stopped].filter((grant) => this.#mayBlock(grant)); }
 
   /** Remembers a lease for the shutdown. Its work may still be running. */
-  add(session: Session): void {
-    this.#stopped.add(session);
+  add(grant: Grant): void {
+    this.#stopped.add(grant);
     for (const oldest of this.#stopped) {
       if (this.#mayBlock(oldest)) {
         break;
@@ -31,13 +31,13 @@ export class Releaser {
   }
 
   /** Releases a lease, unless that is in progress. */
-  release(session: Session): Promise<void> {
-    return this.#releases.get(session) ?? this.#start([session]);
+  release(grant: Grant): Promise<void> {
+    return this.#releases.get(grant) ?? this.#start([grant]);
   }
 
   /** Starts to release leases in batches. */
-  releaseAll(sessions: Session[]): void {
-    for (const batch of batches(sessions.filter((session) => !this.#releases.has(session)))) {
+  releaseAll(grants: Grant[]): void {
+    for (const batch of batches(grants.filter((grant) => !this.#releases.has(grant)))) {
       void this.#start(batch);
     }
   }
@@ -70,22 +70,22 @@ export class Releaser {
   idle(): Promise<unknown> { return Promise.allSettled([...this.#releases.values(), ...this.#abandoned.values()]); }
 
   /** A renewal without a response may have extended the lease. */
-  #mayBlock(session: Session): boolean { return !session.ended && session.expiresInMs > -this.timing.ttlMs; }
+  #mayBlock(grant: Grant): boolean { return !grant.ended && grant.expiresInMs > -this.timing.ttlMs; }
 
-  #start(batch: Session[]): Promise<void> {
-    const done = this.#retry(Math.max(...batch.map((session) => session.expiresInMs)), (options) => this.#send(batch, options)).finally(() => {
-      batch.forEach((session) => this.#releases.delete(session));
-      batch.filter((session) => session.ended).forEach((session) => this.#stopped.delete(session));
+  #start(batch: Grant[]): Promise<void> {
+    const done = this.#retry(Math.max(...batch.map((grant) => grant.expiresInMs)), (options) => this.#send(batch, options)).finally(() => {
+      batch.forEach((grant) => this.#releases.delete(grant));
+      batch.filter((grant) => grant.ended).forEach((grant) => this.#stopped.delete(grant));
     });
     done.catch((error: LeaseError) => this.client.warnings.notReleased(batch[0]!.key, error));
-    batch.forEach((session) => this.#releases.set(session, done));
+    batch.forEach((grant) => this.#releases.set(grant, done));
     return done;
   }
 
-  async #send(batch: Session[], options: CallOptions): Promise<void> {
-    await settled(Promise.all(batch.map((session) => session.idle())), options.signal);
-    const open = batch.filter((session) => !session.ended);
-    const requests = open.map(({ name, keepMs }) => ({ ...name, keepMs }));
+  async #send(batch: Grant[], options: CallOptions): Promise<void> {
+    await settled(Promise.all(batch.map((grant) => grant.idle())), options.signal);
+    const open = batch.filter((grant) => !grant.ended);
+    const requests = open.map((grant) => grant.releaseRequest);
     const outcomes = requests.length > 1
       ? await this.client.releaseBatch(requests, options)
       : await Promise.all(requests.map((request) => this.client.release({ ...request, ...options }).catch((error: LeaseError) => error)));

@@ -4,6 +4,8 @@
 export const minAttemptMs = 50;
 /** The minimum hedge delay of polls. */
 export const pollHedgeMs = 1000;
+/** The minimum hedge delay of session renewals, which wait for up to half of it to share a log entry. */
+export const lingerHedgeMs = 500;
 const minHedgeMs = 100;
 /** Applies before the first response, and leaves time to connect. */
 const firstHedgeMs = 250;
@@ -46,9 +48,9 @@ export class HedgePolicy {
   }
 
   /** Returns after how long an attempt is overdue. It leaves most of `leftMs` for further attempts. */
-  delay(leftMs = Infinity): number {
+  delay(leftMs = Infinity, minMs = minHedgeMs): number {
     const usual = this.#measured ? this.#latency + 4 * this.#deviation : firstHedgeMs;
-    return Math.min(Math.max(usual, minHedgeMs), maxHedgeMs, Math.max(minAttemptMs, leftMs / 3));
+    return Math.min(Math.max(usual, minMs), maxHedgeMs, Math.max(minAttemptMs, leftMs / 3));
   }
 
   /** Takes a token for a hedge, and reports whether there was one. */

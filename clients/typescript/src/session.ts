@@ -1,354 +1,142 @@
-import { isBulk } from './batch.js';
+import { batches } from './batch.js';
 import type { Client } from './client.js';
-import { checkNames, checkTimeout, maxTTLMs } from './check.js';
-import { FencedError, isUnserved, LeaseError, LostError, OutcomeUnknownError, UnavailableError, type FenceCause, type FenceReason } from './errors.js';
-import { jsonFields } from './json.js';
-import type { Lease } from './lease.js';
-import { Limit, onAbort, settled } from './limit.js';
-import { releaseGraceMs, type Timing } from './timing.js';
-import type { Result, CallOptions, LeaseName } from './types.js';
-
-/** How much faster than the cluster clock the holder's clock may run. */
-const maxDrift = 0.01;
+import { LeaseError } from './errors.js';
+import type { Grant, GrantSession, Report } from './grant.js';
+import { Renewals } from './renewals.js';
+import type { Timing } from './timing.js';
+import type { SessionResult } from './types.js';
 
 /** A session's view of its holder. */
 export interface SessionHost {
   readonly client: Client;
   readonly timing: Timing;
-  /** Only `renew` renews the leases. */
-  readonly manual: boolean;
-  /** `wakeAt` of the session has changed. */
-  wake(session: Session): void;
-  /** The lease is fenced permanently. */
-  stopped(session: Session): void;
-  /** Releases a stopped lease in the background, and returns the outcome. */
-  release(session: Session): Promise<void>;
+  readonly report: Report;
+  /** A renewal has ended. The `detached` leases need their own now. */
+  changed(detached: Grant[]): void;
 }
 
-/** Session implements {@link Lease}. */
-export class Session implements Lease {
-  readonly key: string;
-  readonly owner: string;
-  readonly epoch: bigint;
+/** Session extends all attached leases with one renewal. While renewals succeed in time, it visits no lease. */
+export class Session implements GrantSession {
+  readonly id: bigint;
+  readonly renewals: Renewals;
   readonly #host: SessionHost;
-  /** The earliest time at which the cluster may expire the lease. It never decreases. */
+  readonly #owner: string;
+  readonly #clusterId: string;
+  /** The leases that are or may be attached, by key. A fenced lease can share its key with a later grant. */
+  readonly #members = new Map<string, Grant[]>();
+  /** Former members, which each renewal would extend unless it released them. */
+  readonly #givenUp = new Set<Grant>();
   #end: number;
-  /** The end of the grant, which `atLeastMs` can put after `#end`. */
-  readonly #grantEnd: number;
-  /** Why the lease is not held. Once it is final, it does not change. */
-  #fence: FencedError | undefined;
-  /** The cluster does not have the lease any more, so there is nothing to release. */
-  #ended = false;
-  /** The error of the latest renewal, if it failed. */
-  #failure: LeaseError | undefined;
-  readonly #rolledBack: AbortSignal;
-  readonly #unsubscribe: () => void;
-  #floor: bigint;
-  #renewBy: number;
-  /** The latest renewal is in an open bulk request. */
-  #inBulk = false;
-  /** A release leaves the key taken until this time. */
-  #keepUntil = -Infinity;
-  /** Wakes the caller of `resumed`. */
-  #changed: (() => void) | undefined;
-  #controller: AbortController | undefined;
-  /** Serializes explicit calls. Automatic renewals neither wait for them nor delay them. */
-  #last: Promise<void> = Promise.resolve();
-  /** The numbers of the latest renewal, and of the latest that succeeded. */
-  #started = 0;
-  #succeeded = 0;
+  /** The number of detachments processed. Invariant: it includes those of every result that has raised `#end`. */
+  #processed = 0n;
+  #lost = false;
 
-  constructor(host: SessionHost, granted: Result) {
+  constructor(host: SessionHost, opened: SessionResult) {
+    this.id = opened.session;
+    this.renewals = new Renewals(host.timing, opened.sentAt);
     this.#host = host;
-    this.key = granted.key;
-    this.owner = granted.owner;
-    this.epoch = granted.epoch;
-    this.#floor = granted.forgottenAtEpoch;
-    this.#end = this.#endOf(granted);
-    this.#grantEnd = granted.sentAt + granted.remainingMs;
-    this.#renewBy = granted.sentAt + host.timing.maxInterval;
-    this.#rolledBack = host.client.rolledBack;
-    this.#unsubscribe = onAbort(this.#rolledBack, () => this.fence());
+    this.#owner = opened.owner;
+    this.#clusterId = host.client.clusterId;
+    this.#end = host.timing.end(opened);
   }
 
-  get forgottenAtEpoch(): bigint { return this.#floor; }
-  get held(): boolean { return this.fence() === undefined; }
-  get remainingMs(): number { return this.held ? Math.max(0, Math.floor(this.#deadline - this.#now())) : 0; }
+  get end(): number { return this.#end; }
+  get deadline(): number { return this.#host.timing.deadline(this.#end); }
+  get empty(): boolean { return this.#members.size === 0; }
+  get members(): Grant[] { return [...this.#members.values()].flat(); }
 
-  check(): void {
-    const fence = this.fence();
-    if (fence) {
-      throw fence;
+  /** Whether more leases can be attached. */
+  get usable(): boolean { return !this.#gone && this.#host.client.clock() < this.#end; }
+
+  /** Whether to replace the session. One that seems expired may still resume its leases. */
+  get over(): boolean { return this.empty ? !this.usable : this.#gone; }
+
+  add(grant: Grant): void { this.#members.set(grant.key, [...this.#others(grant), grant]); }
+
+  giveUp(grant: Grant): void {
+    const others = this.#others(grant);
+    if (others.length > 0) {
+      this.#members.set(grant.key, others);
+    } else {
+      this.#members.delete(grant.key);
     }
+    this.#givenUp.add(grant);
   }
 
-  get signal(): AbortSignal {
-    const fence = this.fence();
-    if (!this.#controller || (!fence && this.#controller.signal.aborted)) {
-      this.#controller = new AbortController();
-      if (fence) {
-        this.#controller.abort(fence);
+  /** Renews the session, and again at once if its releases did not fit into the request. */
+  async renew(signal: AbortSignal): Promise<void> {
+    const { client, timing } = this.#host;
+    const number = this.renewals.start(client.clock());
+    const [carried = [], more] = batches(this.#unreleased());
+    for (const grant of carried) { // the others go next, even if this response is lost
+      this.#givenUp.delete(grant);
+      this.#givenUp.add(grant);
+    }
+    const outcome = await client.renewSession({
+      session: this.id, owner: this.#owner, acknowledged: this.#processed, releases: carried.map((grant) => grant.releaseRequest),
+      timeoutMs: Math.ceil(timing.window), signal, onDelay: (error) => this.#note(number, error),
+    }).catch((error: LeaseError) => error);
+    this.#lost ||= outcome instanceof LeaseError && outcome.reason === 'SESSION_LOST';
+    if (this.#gone) {
+      this.#host.changed([]);
+    } else if (outcome instanceof LeaseError) {
+      this.renewals.failed(number, { end: this.#end, now: client.clock() });
+      this.#host.changed([]);
+      this.#note(number, outcome);
+    } else {
+      carried.forEach((grant) => this.#givenUp.delete(grant));
+      this.#host.changed(this.#renewed(number, outcome));
+      if (more && !signal.aborted) {
+        await this.renew(signal);
       }
     }
-    return this.#controller.signal;
   }
 
-  async renew(options: CallOptions = {}): Promise<void> {
-    checkNames(options, ['signal', 'timeoutMs']);
-    this.#checkFinal();
-    await this.#serialize(async () => {
-      this.#checkEnded();
-      const [error] = await renewAll(this.#host, [this], options);
-      if (error) {
-        throw error;
+  get #gone(): boolean {
+    const { clusterId, rolledBack } = this.#host.client;
+    return this.#lost || rolledBack.aborted || clusterId !== this.#clusterId;
+  }
+
+  #others(grant: Grant): Grant[] { return this.#members.get(grant.key)?.filter((other) => other !== grant) ?? []; }
+
+  *#unreleased(): Generator<Grant> {
+    for (const grant of this.#givenUp) {
+      if (!grant.renewable) {
+        this.#givenUp.delete(grant);
+      } else if (grant.releasable) {
+        yield grant;
       }
-      if (this.#fence?.fenceReason === 'lease_lost') { // the response came too late
-        throw this.#fence;
-      }
-    }, options.signal);
-  }
-
-  async forget(options: CallOptions = {}): Promise<void> {
-    checkNames(options, ['signal', 'timeoutMs']);
-    this.check();
-    await this.#serialize(async () => {
-      if (this.#now() >= this.#deadline) {
-        this.check();
-      }
-      this.#checkEnded();
-      const result = await this.#host.client.forget({ ...this.name, timeoutMs: Math.ceil(this.#host.timing.window), ...options });
-      this.#raiseFloor(result);
-    }, options.signal);
-  }
-
-  async release(options: CallOptions = {}): Promise<void> {
-    checkNames(options, ['signal', 'timeoutMs']);
-    const limit = new Limit(checkTimeout('timeoutMs', options.timeoutMs ?? Infinity), options.signal);
-    this.stop('lease_released', 'released');
-    const released = this.#host.release(this);
-    const done = await settled(released, limit.signal);
-    limit.end();
-    if (!done && !this.#ended) {
-      throw new OutcomeUnknownError(`release ${JSON.stringify(this.key)}: not confirmed yet; it continues in the background`, limit.signal.reason);
-    }
-    await released;
-  }
-
-  [Symbol.asyncDispose](): Promise<void> { return this.dispose(); }
-
-  toJSON(): Record<string, unknown> {
-    const { forgottenAtEpoch, held, remainingMs } = this;
-    return jsonFields({ ...this.name, forgottenAtEpoch, held, remainingMs, fenceReason: this.#fence?.fenceReason, fenceCause: this.#fence?.fenceCause });
-  }
-
-  // For the holder.
-
-  /** Releases the lease after its work. The holder warns of a failure. */
-  dispose(): Promise<void> { return this.release({ timeoutMs: releaseGraceMs }).catch(() => {}); }
-
-  get name(): LeaseName { return { key: this.key, owner: this.owner, epoch: this.epoch }; }
-  get renewal(): LeaseName & { ttlMs: number } { return { ...this.name, ttlMs: this.#host.timing.ttlMs }; }
-
-  /** Whether there is nothing left to release. */
-  get ended(): boolean { return this.#ended; }
-
-  /** The time of the next renewal or deadline. */
-  get wakeAt(): number {
-    return Math.min(this.#host.manual ? this.#end : this.#renewBy, this.#fence ? Infinity : this.#deadline);
-  }
-
-  /** The latest time for the next renewal. A round usually comes first. */
-  get renewBy(): number { return this.#host.manual ? Infinity : this.#renewBy; }
-
-  /** Bulk renewals of a fenced lease do not overlap, or all would reach the cluster at the end of an outage. */
-  get joinsRound(): boolean { return !this.#host.manual && !(this.#fence && this.#inBulk); }
-
-  /** The rest of the minimum duration of the grant. */
-  get keepMs(): number { return Math.min(maxTTLMs, Math.max(0, Math.ceil(this.#keepUntil - this.#now()))); }
-
-  /** The time until the cluster may expire the lease; negative afterward. */
-  get expiresInMs(): number { return Math.max(this.#end, this.#grantEnd) - this.#now(); }
-
-  keepFor(ms: number): void { this.#keepUntil = this.#now() + ms * (1 + maxDrift); }
-
-  /** Resolves to true once the lease is held, and to false if it ends, its renewal is rejected, or `signal` is aborted. */
-  async resumed(signal: AbortSignal): Promise<boolean> {
-    while (!this.#host.manual && this.fence()?.fenceReason === 'lease_expired_locally' && !this.#rejected && !signal.aborted) {
-      await settled(new Promise<void>((resolve) => { this.#changed = resolve; }), signal);
-    }
-    return this.held && !signal.aborted;
-  }
-
-  /** Reads the clock, fences the lease after a rollback or its deadline, and returns why it is not held. */
-  fence(): FencedError | undefined {
-    if (this.#rolledBack.aborted) {
-      this.#ended = true; // a release could end another grant of the same epoch
-      this.#finish('lease_lost', 'rolled_back', this.#rolledBack.reason);
-    } else if (!this.#fence && this.#now() >= this.#deadline) {
-      const pending = this.#started > this.#succeeded;
-      this.#setFence('lease_expired_locally', this.#rejected ? 'rejected' : pending ? 'unreachable' : 'expired', this.#failure);
-    }
-    if (this.#host.manual && this.#fence && this.#now() >= this.#end) { // no renewal will come to find that out
-      this.#finish('lease_lost', 'expired', this.#failure);
-    }
-    return this.#fence;
-  }
-
-  /** Fences the lease permanently. */
-  stop(reason: FenceReason, why: FenceCause): void {
-    this.fence();
-    this.#finish(reason, why);
-  }
-
-  /** Resolves when all earlier calls have completed. */
-  idle(): Promise<void> { return this.#last; }
-
-  /** Handles the outcome of a release. */
-  released(outcome: Result | LeaseError): void { this.#ended ||= !(outcome instanceof LeaseError) || outcome instanceof LostError; }
-
-  /** Records that a renewal waits to be sent. */
-  queueRenewal(): void { this.#renewBy = Infinity; }
-
-  /** Returns the number of a new renewal, and schedules the next in case this one is slow. */
-  startRenewal(batchSize: number): number {
-    this.#inBulk = isBulk(batchSize);
-    this.#renewBy = this.#inBulk ? Infinity : this.#now() + this.#host.timing.overlap;
-    return ++this.#started;
-  }
-
-  /** Records why a renewal has not succeeded, unless a later one has. Reports whether it did. */
-  noteFailure(number: number, error: LeaseError): boolean {
-    if (number > this.#succeeded) {
-      this.#failure = error;
-      this.#changed?.();
-    }
-    return number > this.#succeeded;
-  }
-
-  /** Handles the outcome of a renewal, in any order. Returns its error. */
-  renewed(number: number, outcome: Result | LeaseError): LeaseError | undefined {
-    // Check the deadline first, so that listeners see any gap in ownership.
-    this.fence();
-    if (outcome instanceof LostError) {
-      this.#lost(outcome);
-      return outcome;
-    }
-    const { timing } = this.#host;
-    if (outcome instanceof LeaseError || outcome.epoch !== this.epoch || outcome.owner !== this.owner) {
-      if (number === this.#started) {
-        this.#renewBy = this.#now() + Math.max(timing.retryDelay(timing.left(this.#end, this.#now())), this.#inBulk ? timing.bulkRetryDelay : 0);
-        this.#inBulk = false;
-      }
-      return outcome instanceof LeaseError ? outcome : new OutcomeUnknownError(`renew ${JSON.stringify(this.key)}: the response is for a different grant`);
-    }
-    this.#failure = undefined;
-    this.#raiseFloor(outcome);
-    this.#end = Math.max(this.#end, this.#endOf(outcome));
-    this.#succeeded = Math.max(this.#succeeded, number);
-    if (number === this.#started) {
-      this.#renewBy = outcome.sentAt + timing.maxInterval;
-      this.#inBulk = false;
-    }
-    if (this.#fence?.fenceReason === 'lease_expired_locally' && this.#now() < this.#deadline) {
-      this.#fence = undefined; // the epoch has not changed, so nobody else was the owner
-      this.#changed?.();
-    }
-    return undefined;
-  }
-
-  get #rejected(): boolean { return this.#failure !== undefined && !isUnserved(this.#failure); }
-  get #deadline(): number { return this.#host.timing.deadline(this.#end); }
-  #now(): number { return this.#host.client.clock(); }
-
-  /** Counts from when the successful attempt was sent, for at most the requested TTL. */
-  #endOf(result: Result): number { return result.sentAt + Math.min(result.remainingMs, this.#host.timing.ttlMs); }
-
-  #raiseFloor({ forgottenAtEpoch }: Result): void {
-    if (forgottenAtEpoch > this.#floor) { // responses arrive in any order
-      this.#floor = forgottenAtEpoch;
     }
   }
 
-  /** Sets a final fence, unless there is one. */
-  #finish(reason: FenceReason, why: FenceCause, cause?: unknown): void {
-    if (!this.#fence || this.#fence.fenceReason === 'lease_expired_locally') {
-      this.#unsubscribe();
-      this.#setFence(reason, why, cause);
-      this.#host.stopped(this);
+  /** Applies a result, and returns the leases that it does not extend. */
+  #renewed(number: number, result: SessionResult): Grant[] {
+    // A blocked event loop delays the timer. Listeners must still see the gap in ownership.
+    const overdue = this.#host.client.clock() >= this.deadline ? this.members : [];
+    overdue.forEach((grant) => grant.fence());
+    const detached = this.#takeDetached(result);
+    detached.forEach((grant) => grant.detach());
+    this.#end = Math.max(this.#end, this.#host.timing.end(result));
+    this.renewals.succeeded(number, result.sentAt);
+    overdue.forEach((grant) => grant.review());
+    return detached;
+  }
+
+  /** Returns the members that are newly detached, or all if the cluster has not retained their keys. */
+  #takeDetached({ detachments, detached }: SessionResult): Grant[] {
+    const count = Number(detachments - this.#processed);
+    if (count <= 0) {
+      return [];
+    }
+    this.#processed = detachments;
+    return count > detached.length ? this.members : detached.slice(-count).flatMap((key) => this.#members.get(key) ?? []);
+  }
+
+  #note(number: number, error: LeaseError): void {
+    if (!this.#gone && this.renewals.note(number, error)) {
+      const attached = this.members.filter((grant) => grant.attached);
+      attached.forEach((grant) => grant.review());
+      this.#host.report(error, attached);
     }
   }
-
-  #setFence(reason: FenceReason, why: FenceCause, cause: unknown): void {
-    this.#fence = new FencedError(this.key, this.epoch, reason, why, cause);
-    if (reason === 'lease_expired_locally' || reason === 'lease_lost') {
-      this.#host.client.warnings.fenced(this.#fence);
-    }
-    this.#changed?.();
-    this.#controller?.abort(this.#fence);
-  }
-
-  #lost({ record }: LostError): void {
-    // An evicted lease blocks the key until it expires or is released.
-    this.#ended ||= !(record.evicted && record.epoch === this.epoch && record.remainingMs > 0);
-    this.stop('lease_lost', record.epoch !== this.epoch ? 'superseded' : record.evicted ? 'evicted' : 'expired');
-  }
-
-  #checkFinal(): void {
-    const fence = this.fence();
-    if (fence && fence.fenceReason !== 'lease_expired_locally') {
-      throw fence;
-    }
-  }
-
-  #checkEnded(): void {
-    if (this.#ended) {
-      throw this.#fence!;
-    }
-  }
-
-  /** Sends a request after all earlier calls have completed. */
-  async #serialize(send: () => Promise<void>, signal: AbortSignal | undefined): Promise<void> {
-    const turn = this.#last;
-    let end!: () => void;
-    this.#last = new Promise((resolve) => { end = resolve; });
-    try {
-      if (!(await settled(turn, signal))) {
-        throw new UnavailableError(`${JSON.stringify(this.key)}: request not sent: an earlier request is still pending`, signal?.reason);
-      }
-      await send();
-    } catch (error) {
-      if (error instanceof LostError) {
-        this.#lost(error);
-      }
-      throw error;
-    } finally {
-      void turn.then(end);
-    }
-  }
-}
-
-/**
- * Renews leases in one request, and returns the error of each, if any. `report` receives errors and
- * delays, unless the lease is lost or a later renewal has succeeded.
- */
-export async function renewAll(
-  host: SessionHost, sessions: Session[], options: CallOptions, report?: (error: LeaseError, sessions: Session[]) => void,
-): Promise<(LeaseError | undefined)[]> {
-  const numbers = sessions.map((session) => session.startRenewal(sessions.length));
-  const note = (errors: (LeaseError | undefined)[]): void => {
-    const failed = new Map<LeaseError, Session[]>();
-    errors.forEach((error, i) => {
-      if (error && !(error instanceof LostError) && sessions[i]!.noteFailure(numbers[i]!, error)) {
-        failed.set(error, failed.get(error) ?? []).get(error)!.push(sessions[i]!);
-      }
-    });
-    failed.forEach((some, error) => report?.(error, some));
-  };
-  const outcomes = await host.client.renewBatch(sessions.map((session) => session.renewal), {
-    timeoutMs: Math.ceil(host.timing.window), ...options, onDelay: (error) => note(sessions.map(() => error)),
-  }).catch((error: LeaseError) => sessions.map(() => error));
-  const errors = sessions.map((session, i) => session.renewed(numbers[i]!, outcomes[i]!));
-  sessions.forEach((session) => host.wake(session));
-  note(errors);
-  return errors;
 }

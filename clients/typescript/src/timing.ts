@@ -7,6 +7,9 @@ export const releaseGraceMs = 3000;
 export class Timing {
   constructor(readonly ttlMs: number, readonly marginMs: number) {}
 
+  /** When a lease or session may end. It counts from when the successful attempt was sent, for at most the TTL. */
+  end(result: { sentAt: number; remainingMs: number }): number { return result.sentAt + Math.min(result.remainingMs, this.ttlMs); }
+
   /** When the holder of a lease that may end at `end` has to stop. */
   deadline(end: number): number { return end - this.marginMs; }
 
@@ -32,9 +35,6 @@ export class Timing {
 
   /** The interval with the most jitter. */
   get maxInterval(): number { return this.interval + this.interval / 10; }
-
-  /** The minimum delay after a failed bulk request. */
-  get bulkRetryDelay(): number { return Math.min(this.interval / 8, 1000); }
 
   /** The delay after a failed renewal. Unlike a backoff, it shrinks as the deadline approaches. */
   retryDelay(left: number): number { return Math.max(Math.min(left / 8, 1000), Math.min(20, this.window / 32)); }

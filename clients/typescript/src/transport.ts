@@ -21,6 +21,8 @@ export interface Request<T> {
   body?: Record<string, unknown>;
   /** Whether a missing response makes the outcome unknown. */
   mutates: boolean;
+  /** The leader may delay the request on purpose, so its latency says nothing about the node. */
+  lingers?: boolean;
   /** A small body to hedge instead of a bulk request. */
   probe?: Record<string, unknown> | undefined;
   /** Removes the connection from the pool afterwards. */

@@ -10,6 +10,8 @@ export interface LeaseRecord {
   remainingMs: number;
   /** The expiry on the cluster clock. Do not compare it with a local clock. */
   leaseUntilMs: number;
+  /** The session to which the lease is attached; 0n for none. It extends the lease without events or history entries. */
+  session: bigint;
   /** State written at or below this epoch counts as erased; 0n for none. */
   forgottenAtEpoch: bigint;
   /** The owner was evicted and cannot renew the lease. */
@@ -44,6 +46,51 @@ export interface LeaseName {
   epoch: bigint;
 }
 
+/** A renewal of a lease. */
+export interface RenewRequest extends LeaseName {
+  ttlMs: number;
+  /**
+   * Also attaches the lease to this session, if it is unexpired and the caller's own. The renewal succeeds
+   * either way: check `session` in the result.
+   */
+  session?: bigint;
+}
+
+/** A release of a lease. */
+export interface ReleaseRequest extends LeaseName {
+  /** The lease ends after this time, or at its expiry if that is earlier. Default: 0. */
+  keepMs?: number;
+  /** The caller's session, which then does not report the key as detached. */
+  session?: bigint;
+}
+
+/** A session, which extends all attached leases with one renewal. */
+export interface SessionRecord {
+  /** The ID. It is never reused, and is not secret. */
+  session: bigint;
+  owner: string;
+  /** The only client that can use the session; empty without an access policy. */
+  identity: string;
+  ttlMs: number;
+  /** The expiry on the cluster clock. An expired session never resumes. */
+  untilMs: number;
+  /** The number of attached leases. */
+  leases: bigint;
+}
+
+/** The result of opening or renewing a session. */
+export interface SessionResult extends SessionRecord, Pick<Result, 'sentAt'> {
+  /** The time left on the session and the leases that are still attached. */
+  remainingMs: number;
+  /** The number of keys that were ever added to `detached`. */
+  detachments: bigint;
+  /**
+   * The keys of the latest unacknowledged detachments, oldest first. If it has fewer than you have yet to process,
+   * every lease counts as detached. Apply neither this result nor a later one to such a lease until you attach it again.
+   */
+  detached: string[];
+}
+
 /** A page of a listing. */
 export interface Page<T> {
   items: T[];
@@ -60,6 +107,8 @@ export interface HistoryEntry {
   key: string;
   owner: string;
   epoch: bigint;
+  /** The session to which a renewal attached the lease; 0n for none. */
+  session: bigint;
   /** The cluster clock at which it was decided. */
   atMs: number;
   /** The leader's wall clock time, for display only. */
@@ -78,7 +127,7 @@ export interface Waiter {
   absent: boolean;
 }
 
-/** A record in a watch. The time left on its lease is `leaseUntilMs - nowMs`. */
+/** A record in a watch. A lease with a session is held until an event ends it. Any other has `leaseUntilMs - nowMs` left. */
 export type WatchRecord = Omit<LeaseRecord, 'remainingMs'>;
 
 /** A change to a key. */

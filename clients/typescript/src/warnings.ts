@@ -48,6 +48,10 @@ export class Warnings {
     this.#limited('renewal', leaseRepeatMs, `cannot renew ${JSON.stringify(key)}; retrying: ${error.message}`);
   }
 
+  noSession(error: LeaseError): void {
+    this.#limited('session', maxRepeatMs, `cannot open a session; renewing each lease separately: ${error.message}`);
+  }
+
   notReleased(key: string, error: LeaseError): void {
     this.#limited('release', leaseRepeatMs, `${JSON.stringify(key)} may stay taken until it expires: ${error.message}`);
   }

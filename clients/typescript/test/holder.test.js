@@ -439,3 +439,60 @@ test('node-cron recipe of the README runs a job on one host', async () => {
   })));
   assert.equal(hosts.filter(({ stdout }) => /^sent$/m.test(stdout)).length, 1);
 });
+
+test('client opens, renews and lists sessions', async () => {
+  const { client } = replica('r1');
+  const { session } = await client.openSession({ owner: 'raw', ttlMs: ttl });
+  const second = await client.openSession({ owner: 'raw', ttlMs: ttl });
+  const [a, b] = ['raw/a', 'raw/b'].map((key) => ({ key, owner: 'raw', epoch: 1n, session }));
+  for (const lease of [a, b]) {
+    await client.acquire({ key: lease.key, owner: 'raw', ttlMs: ttl });
+    assert.equal((await client.renew({ ...lease, ttlMs: ttl })).session, session);
+  }
+  assert.equal((await client.history({ key: a.key })).items[1].session, session);
+  const listed = new Map();
+  let pageToken = '';
+  do {
+    const page = await client.sessions({ pageSize: 1, pageToken });
+    page.items.forEach((item) => listed.set(item.session, item.leases));
+    pageToken = page.nextPageToken;
+  } while (pageToken);
+  assert.deepEqual([listed.get(session), listed.get(second.session)], [2n, 0n]);
+  await cluster.command('evict', a.key, '--epoch', '1');
+  const renewed = await client.renewSession({ session, owner: 'raw', releases: [b] });
+  assert.deepEqual([renewed.detachments, renewed.detached, renewed.leases], [1n, [a.key], 0n]);
+  assert.deepEqual((await client.renewSession({ session, owner: 'raw', acknowledged: 1n })).detached, []);
+  await assert.rejects(client.renewSession({ session, owner: 'other' }), { reason: 'SESSION_LOST' });
+});
+
+test('session keeps its leases, except one that is evicted and those whose release fails', async () => {
+  const clock = new ManualClock();
+  const { holder, client } = replica('r1', { ttl, clock });
+  const leases = await Promise.all([0, 0, 0, 10 * ttl].map((atLeastMs, i) => holder.acquire(`session/${i}`, { atLeastMs })));
+  const [kept, evicted, released, job] = leases;
+  const records = async () => (await client.list({ prefix: 'session/' })).items;
+  const nextRound = async () => {
+    clock.ms += 0.37 * ttl;
+    await eventually('the lease is extended', () => kept.remainingMs > 0.7 * ttl);
+  };
+  await eventually('the leases are attached', () => nextRound().then(() => leases.every((lease) => lease.attached)));
+  const [before] = await records();
+  client.release = () => Promise.reject(new UnavailableError('dropped by the test'));
+  await Promise.all([released, job].map((lease) => assert.rejects(lease.release(), UnavailableError)));
+  await cluster.command('evict', evicted.key, '--epoch', '1');
+  await nextRound();
+  await eventually('the eviction is reported', () => fenceOf(evicted) === 'lease_lost, evicted');
+  const now = await records();
+  assert.deepEqual(now.map(({ session, remainingMs }) => [session, remainingMs > 0]), [[before.session, true], [0n, true], [0n, false], [0n, true]]);
+  assert.ok(now[0].leaseUntilMs > before.leaseUntilMs && now[3].remainingMs > ttl);
+});
+
+test('lease that outlasts its session resumes in a new one', async () => {
+  const { holder, client, network } = replica('outlasts', { ttl: 1500 });
+  const lease = await holder.waitFor('outlasts', { atLeastMs: ttl, waitMs: Infinity });
+  const first = await eventually('the lease is attached', async () => (await client.get(lease.key)).session);
+  network.down = true;
+  await eventually('the session has expired', async () => (await cluster.client().sessions()).items.every(({ owner }) => owner !== 'outlasts'));
+  network.down = false;
+  await eventually('the lease has moved', async () => (await client.get(lease.key)).session > first && lease.held);
+});

@@ -100,7 +100,7 @@ function scripted(...responses) {
 }
 
 const granted = (id, index) => Response.json(
-  { key: 'k', owner: 'o', epoch: '1', lease_until_ms: 0, forgotten_at_epoch: '0', evicted: false, attributes: {}, remaining_ms: 60_000, changed: true },
+  { key: 'k', owner: 'o', epoch: '1', lease_until_ms: 0, session: '0', forgotten_at_epoch: '0', evicted: false, attributes: {}, remaining_ms: 60_000, changed: true },
   { headers: { 'leasenode-cluster-id': id, 'leasenode-index': index } },
 );
 const rejected = (expected, actual, successor) => Response.json(

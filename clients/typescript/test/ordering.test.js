@@ -9,7 +9,7 @@ import { Client, FencedError, Holder, UnavailableError } from 'leasenode';
 const nodes = ['http://127.0.0.1:7201'];
 const never = () => new Promise(() => {});
 const record = (epoch) => ({
-  key: 'k', owner: 'o', epoch, lease_until_ms: 0, forgotten_at_epoch: '0', evicted: false, attributes: {}, remaining_ms: 60_000, changed: true,
+  key: 'k', owner: 'o', epoch, lease_until_ms: 0, session: '0', forgotten_at_epoch: '0', evicted: false, attributes: {}, remaining_ms: 60_000, changed: true,
 });
 
 test('wait ignores a grant for a request ID that it has abandoned', async () => {

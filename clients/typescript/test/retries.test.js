@@ -2,47 +2,14 @@
 
 import assert from 'node:assert/strict';
 import test from 'node:test';
-import { Client, Holder } from 'leasenode';
-import { Schedule } from '../dist/schedule.js';
+import { Holder } from 'leasenode';
+import { simulate } from './simulate.js';
 
 const request = { key: 'k', owner: 'o', ttlMs: 10_000 };
-const record = { key: 'k', owner: 'o', epoch: '1', lease_until_ms: 0, forgotten_at_epoch: '0', evicted: false, attributes: {}, remaining_ms: 10_000, changed: true };
+const record = { key: 'k', owner: 'o', epoch: '1', lease_until_ms: 0, session: '0', forgotten_at_epoch: '0', evicted: false, attributes: {}, remaining_ms: 10_000, changed: true };
 const failure = (reason) => ({ error: { reason, message: reason, metadata: {}, record, queue_position: 0 } });
 const never = () => new Promise(() => {});
 const after = (ms, body = { ...record, results: [{ lease: record, changed: true }] }) => new Promise((resolve) => { setTimeout(() => resolve(body), ms); });
-
-/** Returns a client of three nodes. `respond` gets each attempt with its number, and returns the body. */
-function simulate(t, respond, options) {
-  let now = 0;
-  t.mock.timers.enable({ apis: ['setTimeout', 'setInterval'] });
-  performance.now = () => now;
-  t.after(() => { delete performance.now; });
-  let seed = 123_456_789; // the same jitter in every run
-  t.mock.method(Math, 'random', () => (seed = (seed * 48_271) % 0x7fff_ffff) / 0x7fff_ffff);
-  const attempts = [];
-  const warnings = [];
-  const client = new Client(['http://a', 'http://b', 'http://c'], {
-    ...options,
-    clock: () => now,
-    onWarning: (message) => warnings.push(message),
-    fetch: async (url, { signal, body }) => {
-      const attempt = { node: new URL(url).host, at: now, signal, ...JSON.parse(body) };
-      const response = await respond(attempts.push(attempt) - 1, attempt);
-      return { ok: !response.error, headers: new Headers(), text: async () => JSON.stringify(response) };
-    },
-  });
-  /** Advances time until `promise` settles. */
-  const run = async (promise) => {
-    let done = false;
-    promise.catch(() => {}).then(() => { done = true; });
-    for (await new Promise(setImmediate); !done; await new Promise(setImmediate)) {
-      assert.ok((now += 10) < 120_000, 'it never settles');
-      t.mock.timers.tick(10);
-    }
-    return promise;
-  };
-  return { client, attempts, warnings, run };
-}
 
 test('slow attempt stays open, and the lease counts from its own send time', async (t) => {
   const { client, attempts, run } = simulate(t, (n) => (n === 0 ? after(9000) : never()));
@@ -113,6 +80,7 @@ test('late rejection does not hide the grant of a newer poll', async (t) => {
 
 test('overlapping renewals keep a lease at a latency of half the TTL', async (t) => {
   const { client, run } = simulate(t, (n, { at }) => after(n === 0 ? 10 : Math.min(5000, 3000 + at / 10)));
+  client.openSession = never;
   const holder = new Holder(client, { owner: 'o', ttlMs: 10_000 });
   const { signal } = await run(holder.acquire('k'));
   await run(after(60_000));
@@ -122,6 +90,7 @@ test('overlapping renewals keep a lease at a latency of half the TTL', async (t)
 
 test('stuck renewal is reported before the fence, and does not delay the release', async (t) => {
   const { client, run } = simulate(t, (_, { renewals }) => (renewals ? never() : record));
+  client.openSession = never;
   const errors = [];
   const holder = new Holder(client, { owner: 'o', ttlMs: 10_000, onRenewalError: (error) => errors.push(error) });
   const lease = await run(holder.acquire('k'));
@@ -171,19 +140,6 @@ for (const method of ['acquire', 'waitFor']) {
   });
 }
 
-test('slow bulk request is overlapped only by rounds, and not after the fence', async (t) => {
-  const { client, warnings, run } = simulate(t, () => record);
-  const batches = [];
-  client.renewBatch = (batch) => { batches.push(batch.length); return never(); };
-  const holder = new Holder(client, { owner: 'o', ttlMs: 10_000 });
-  await run(Promise.all(Array.from({ length: 101 }, () => holder.acquire('k'))));
-  await run(after(15_000));
-  assert.deepEqual(batches, [101, 101]);
-  assert.equal(warnings.length, 1);
-  assert.match(warnings[0], /"k" is no longer held/);
-  holder.close();
-});
-
 for (const [state, copies] of [['busy', 1], ['silent', 2]]) {
   test(`bulk request to a ${state} node is sent ${copies} time(s)`, async (t) => {
     const { client, attempts, run } = simulate(t, (_, { node, renewals }) => (state === 'silent' && node === attempts[0].node
@@ -194,23 +150,17 @@ for (const [state, copies] of [['busy', 1], ['silent', 2]]) {
   });
 }
 
-test('batches fit into 1 MiB, and at most 32 are open', async (t) => {
-  const { client, run } = simulate(t, never);
-  const open = [];
-  const schedule = new Schedule(client.clock, { interval: 100 }, (batch) => new Promise((resolve) => { open.push({ batch, resolve }); }));
-  const session = { key: 'k'.repeat(8000), owner: 'o', wakeAt: Infinity, joinsRound: true, fence() {}, queueRenewal() {} };
-  for (let i = 0; i < 4000; i++) schedule.add({ ...session }, 0);
-  await run(after(120));
-  assert.equal(open.length, 32);
-  assert.ok(JSON.stringify(open[0].batch).length < 2 ** 20);
-  open[0].resolve();
-  await run(after(10));
-  assert.equal(open.length, 33);
+test('session renewal that lingers is not hedged, and does not delay other hedges', async (t) => {
+  const { client, attempts, run } = simulate(t, (n) => (n === 0 ? after(450, failure('SESSION_LOST')) : n === 1 ? never() : record));
+  await assert.rejects(run(client.renewSession({ session: 1n, owner: 'o' })), { reason: 'SESSION_LOST' });
+  assert.equal(attempts.length, 1);
+  assert.equal((await run(client.get('k'))).sentAt, 450 + 250);
 });
 
 test('rejected renewal warns, and successful ones only raise the forgotten floor', async (t) => {
   const result = (n) => (n === 1 ? failure('FORBIDDEN') : { lease: { ...record, forgotten_at_epoch: n === 2 ? '1' : '0' }, changed: true });
   const { client, warnings, run } = simulate(t, (n) => ({ ...record, results: [result(n)] }));
+  client.openSession = never;
   const holder = new Holder(client, { owner: 'o', ttlMs: 10_000 });
   const lease = await run(holder.acquire('k'));
   await run(after(12_000));

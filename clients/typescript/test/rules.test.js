@@ -45,6 +45,14 @@ test('epochs must be bigints within range', async () => {
   assert.deepEqual(sent, []);
 });
 
+test('session IDs and counters must be bigints within range', async () => {
+  await invalid(() => client.renew({ ...lease, ttlMs: 1000, session: 1 }), 'session');
+  await invalid(() => client.renewSession({ session: 0n, owner: 'o' }), 'session');
+  await invalid(() => client.renewSession({ session: 1n, owner: 'o', acknowledged: -1n }), 'acknowledged');
+  await invalid(() => client.renewSession({ session: 1n, owner: 'o', releases: [{ ...lease, to: 'p' }] }), 'to');
+  assert.deepEqual(sent, []);
+});
+
 test('keys, owners and durations outside their limits are rejected', async () => {
   for (const key of ['', 'a\nb', '\ud800', 'é'.repeat(257), 7, undefined, new Uint8Array([1])]) {
     await invalid(() => client.get(key), 'key');

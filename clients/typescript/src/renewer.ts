@@ -1,0 +1,173 @@
+import { batches } from './batch.js';
+import { isUnserved, type LeaseError } from './errors.js';
+import { renewAll, type Grant, type GrantHost, type Report } from './grant.js';
+import { Session } from './session.js';
+
+/** Timers stop while a machine sleeps, so the clock is read at least this often. */
+const maxSleepMs = 1000;
+/** Each open request needs a connection, and nodes limit the connections of a host. */
+const maxOpenBatches = 32;
+
+/**
+ * Renewer fences a holder's leases at their deadlines and renews them in rounds: see docs/reference/retries.md.
+ * A round renews the session, and attaches the standalone leases to it.
+ */
+export class Renewer {
+  readonly #grants = new Set<Grant>();
+  /** The leases that are not known to be attached. */
+  readonly #standalone = new Set<Grant>();
+  /** The standalone leases whose renewal is yet to be sent. */
+  readonly #due = new Set<Grant>();
+  #openBatches = 0;
+  #session: Session | undefined;
+  /** The earliest time to open a session; Infinity while that is in progress. */
+  #mayOpenAt = -Infinity;
+  /** The time of the next round. It does not depend on responses, so an outage does not synchronize holders. */
+  #round = Infinity;
+  #requests = new AbortController();
+  #timer: ReturnType<typeof setTimeout> | undefined;
+  #wakesAt = Infinity;
+
+  constructor(readonly host: GrantHost, readonly report: Report) {}
+
+  get grants(): ReadonlySet<Grant> { return this.#grants; }
+
+  /** Adds a lease. The first starts the rounds. */
+  add(grant: Grant): void {
+    if (this.#grants.size === 0 && !this.host.manual) {
+      this.#planRound(grant.sentAt);
+    }
+    this.#grants.add(grant);
+    this.#standalone.add(grant);
+    this.#wake(Math.min(this.#round, this.#opensAt, this.#nextFor(grant)));
+  }
+
+  remove(grant: Grant): void {
+    this.#standalone.delete(grant);
+    this.#due.delete(grant);
+    if (this.#grants.delete(grant) && this.#grants.size === 0) { // let the process exit
+      clearTimeout(this.#timer);
+      this.#wakesAt = Infinity;
+      this.#requests.abort('the holder has no leases');
+      this.#requests = new AbortController();
+    }
+  }
+
+  /** Follows the end of a lease's own renewal. */
+  update(grant: Grant): void {
+    if (grant.attached) {
+      this.#standalone.delete(grant);
+      this.#due.delete(grant);
+    }
+    if (this.#grants.has(grant)) {
+      this.#wake(this.#nextFor(grant));
+    }
+  }
+
+  #now(): number { return this.host.client.clock(); }
+  #planRound(from: number): void { this.#round = from + this.host.timing.interval * (0.9 + Math.random() / 5); }
+  #nextFor(grant: Grant): number { return Math.min(grant.fenceAt, this.#due.has(grant) ? Infinity : grant.dueAt); }
+
+  /** A session is ready for the first round, but a short lock needs none. */
+  get #opensAt(): number {
+    const [oldest] = this.#session || this.host.manual ? [] : this.#grants;
+    return oldest ? Math.max(this.#mayOpenAt, oldest.sentAt + this.host.timing.interval / 2) : Infinity;
+  }
+
+  /** Sets the timer to `at`, unless it fires earlier. */
+  #wake(at: number): void {
+    if (this.#grants.size > 0 && at < this.#wakesAt) {
+      clearTimeout(this.#timer);
+      this.#wakesAt = at;
+      this.#timer = setTimeout(() => this.#tick(), Math.ceil(Math.min(maxSleepMs, Math.max(0, at - this.#now()))));
+    }
+  }
+
+  /** Does everything that is due, and sets the timer. */
+  #tick(): void {
+    if (this.#session?.over) {
+      const { members } = this.#session;
+      this.#session = undefined;
+      members.forEach((grant) => grant.detach());
+      this.#renewSoon(members);
+    }
+    // No attached lease has an earlier deadline than the session.
+    const deadline = this.#session?.deadline ?? Infinity;
+    const overdue = this.#now() >= deadline;
+    const watched = overdue ? this.#grants : this.#standalone;
+    watched.forEach((grant) => grant.fence());
+    this.#renew(this.#now());
+    let next = Math.min(this.#round, this.#opensAt, this.#activeSession?.renewals.dueAt ?? Infinity, overdue ? Infinity : deadline);
+    watched.forEach((grant) => { next = Math.min(next, this.#nextFor(grant)); });
+    this.#wakesAt = Infinity;
+    this.#wake(next);
+  }
+
+  /** A session without leases is left to expire. */
+  get #activeSession(): Session | undefined { return this.#session?.empty ? undefined : this.#session; }
+
+  #renew(now: number): void {
+    if (now >= this.#opensAt) {
+      void this.#open(now);
+    }
+    const round = now >= this.#round;
+    const waiting = [...this.#standalone].filter((grant) => !this.#due.has(grant));
+    if (round) {
+      this.#planRound(now);
+      this.#renewSoon(waiting);
+    } else if (waiting.some(({ dueAt }) => dueAt <= now)) {
+      // An extra renewal shares its request with those that are due soon after it.
+      const soon = Math.min(now + this.host.timing.interval / 8, this.#round);
+      this.#renewSoon(waiting.filter(({ dueAt }) => dueAt < soon));
+    }
+    this.#sendBatches();
+    const session = this.#activeSession;
+    if (session && (round || now >= session.renewals.dueAt)) {
+      void session.renew(this.#requests.signal);
+    }
+  }
+
+  #renewSoon(grants: Grant[]): void {
+    for (const grant of grants) {
+      this.#standalone.add(grant);
+      this.#due.add(grant);
+    }
+  }
+
+  #sendBatches(): void {
+    for (const batch of batches(this.#due)) {
+      if (this.#openBatches === maxOpenBatches) {
+        return;
+      }
+      this.#openBatches++;
+      batch.forEach((grant) => this.#due.delete(grant));
+      const session = this.#session?.usable ? this.#session : undefined;
+      void renewAll(this.host, batch, { signal: this.#requests.signal, session, report: this.report }).finally(() => {
+        this.#openBatches--;
+        if (this.#due.size > 0) {
+          this.#wake(this.#now());
+        }
+      });
+    }
+  }
+
+  /** Until this succeeds, leases are renewed standalone. */
+  async #open(now: number): Promise<void> {
+    const { client, timing, owner } = this.host;
+    const changed = (detached: Grant[]): void => {
+      this.#renewSoon(detached);
+      this.#tick();
+    };
+    this.#mayOpenAt = Infinity;
+    try {
+      const opened = await client.openSession({ owner, ttlMs: timing.ttlMs, timeoutMs: Math.ceil(timing.window), signal: this.#requests.signal });
+      this.#session = new Session({ client, timing, report: this.report, changed }, opened);
+    } catch (error) {
+      if (!isUnserved(error)) {
+        client.warnings.noSession(error as LeaseError);
+      }
+    }
+    this.#mayOpenAt = now + timing.interval;
+    this.#wake(this.#opensAt);
+  }
+}

@@ -1,0 +1,350 @@
+// The holder's session, with lost and reordered responses in simulated time. These tests need no cluster.
+
+import assert from 'node:assert/strict';
+import test from 'node:test';
+import { Holder, LeaseError, LostError, UnavailableError } from 'leasenode';
+import { Grant } from '../dist/grant.js';
+import { simulate } from './simulate.js';
+
+const ttlMs = 10_000;
+const windowMs = 8000;
+const flush = () => new Promise(setImmediate);
+const unavailable = new UnavailableError('down');
+const sessionLost = new LeaseError('SESSION_LOST', 'lost');
+const evicted = new LostError('evicted', { epoch: 1n, evicted: true, remainingMs: 1 });
+const detachedA = { detachments: 1n, detached: ['a'] };
+const keysOf = (items) => items.map(({ key }) => key);
+
+/** Script has a holder whose calls succeed at once, unless the test intercepts their method. */
+class Script {
+  /** By method: a function that receives each call, and may respond to it. */
+  on = {};
+  #calls = [];
+
+  constructor(t, options) {
+    Object.assign(this, simulate(t, assert.fail));
+    let sessions = 0n;
+    const results = {
+      acquire: (request, fields) => ({ ...request, epoch: 1n, ...fields }),
+      release: (_, fields) => fields,
+      forget: (_, fields) => fields,
+      renewBatch: (batch, fields) => batch.map((one) => ({ ...one, session: one.session ?? 0n, ...fields })),
+      openSession: ({ owner }, fields) => ({ session: ++sessions, owner, ...fields }),
+      renewSession: (_, fields) => ({ detachments: 0n, detached: [], ...fields }),
+    };
+    for (const [method, result] of Object.entries(results)) {
+      this.client[method] = (request) => new Promise((resolve, reject) => {
+        const sentAt = performance.now();
+        const succeed = (fields) => flush(resolve(result(request, { sentAt, remainingMs: ttlMs, forgottenAtEpoch: 0n, ...fields })));
+        const call = { method, request, sentAt, succeed, fail: (error) => flush(reject(error)) };
+        this.#calls.push(call);
+        (this.on[method] ?? (() => succeed()))(call);
+      });
+    }
+    this.holder = new Holder(this.client, { owner: 'o', ttlMs, ...options });
+    t.after(() => this.holder.close());
+  }
+
+  calls(method) { return this.#calls.filter((call) => call.method === method); }
+  sleep(ms) { return this.run(new Promise((resolve) => { setTimeout(resolve, ms); })); }
+  hang(method) { this.on[method] = () => {}; }
+  fail(method, error) { this.on[method] = (call) => call.fail(error); }
+
+  /** Returns the next call of a method. It and later ones get no response. */
+  next(method) { return this.run(new Promise((resolve) => { this.on[method] = resolve; })); }
+
+  acquire(...keys) { return this.run(Promise.all(keys.map((key) => this.holder.acquire(key)))); }
+
+  /** Returns leases that only the session has extended in the latest round. */
+  async attach(...keys) {
+    const leases = await this.acquire(...keys);
+    await this.sleep(7500);
+    return leases;
+  }
+
+  /** Lets the next renewal of the session succeed, and returns it. */
+  async renewal(fields) {
+    const call = await this.next('renewSession');
+    await call.succeed(fields);
+    return call;
+  }
+}
+
+function assertCountsFrom(lease, call) {
+  assert.equal(lease.remainingMs, Math.max(0, call.sentAt + windowMs - performance.now()));
+}
+
+test('holder at rest sends one request per interval, and visits no lease', async (t) => {
+  const s = new Script(t);
+  const signals = (await s.attach('a', 'b')).map(({ signal }) => signal);
+  const fence = t.mock.method(Grant.prototype, 'fence');
+  await s.sleep(27_500);
+  assert.deepEqual(['openSession', 'renewBatch', 'renewSession'].map((method) => s.calls(method).length), [1, 1, 10]);
+  assert.equal(fence.mock.callCount(), 0);
+  assert.ok(signals.every(({ aborted }) => !aborted));
+});
+
+test('short locks open no session, even if they overlap', async (t) => {
+  const s = new Script(t);
+  for (let i = 0, previous; i < 10; i++) {
+    const [lease] = await s.acquire(`k${i}`);
+    await previous?.release();
+    previous = lease;
+    await s.sleep(1000);
+  }
+  assert.deepEqual(s.calls('openSession'), []);
+});
+
+test('quota on sessions ends no lease, and opening is retried once per round', async (t) => {
+  const s = new Script(t);
+  s.fail('openSession', new LeaseError('EXHAUSTED', 'quota'));
+  const [{ signal }] = await s.acquire('a');
+  await s.sleep(20_000);
+  assert.deepEqual([signal.aborted, s.calls('openSession').length, s.warnings.length], [false, 6, 1]);
+  s.on = {};
+  await s.renewal();
+});
+
+test('session keeps a lease at a latency of half the TTL', async (t) => {
+  const s = new Script(t);
+  const [{ signal }] = await s.attach('a');
+  s.on.renewSession = (call) => setTimeout(call.succeed, Math.min(5000, 2000 + call.sentAt / 10));
+  await s.sleep(60_000);
+  assert.equal(signal.reason, undefined);
+});
+
+test('renewal that did not attach a lease leaves it standalone', async (t) => {
+  const s = new Script(t);
+  const [a] = await s.acquire('a');
+  const attach = await s.next('renewBatch');
+  await attach.succeed({ session: 0n });
+  await s.renewal();
+  assertCountsFrom(a, attach);
+});
+
+test('detached lease keeps only its earlier time, and the others are extended', async (t) => {
+  const s = new Script(t);
+  const [a, b] = await s.attach('a', 'b');
+  const before = await s.renewal();
+  s.hang('renewBatch');
+  const report = await s.renewal(detachedA);
+  const check = s.calls('renewBatch').at(-1);
+  assert.deepEqual([keysOf(check.request), check.sentAt], [['a'], report.sentAt]);
+  const later = await s.renewal({ detachments: 1n });
+  assert.equal(later.request.acknowledged, 1n);
+  assertCountsFrom(a, before);
+  assertCountsFrom(b, later);
+  await check.fail(evicted);
+  assert.throws(() => a.check(), { fenceCause: 'evicted' });
+  assert.deepEqual((await s.renewal()).request.releases, [], 'its work may still be running');
+});
+
+test('attachment that arrives after its detachment does not count', async (t) => {
+  const s = new Script(t);
+  const [a] = await s.acquire('a');
+  const attach = await s.next('renewBatch');
+  await s.renewal(detachedA);
+  await attach.succeed();
+  assertCountsFrom(a, attach);
+  await s.calls('renewBatch').at(-1).succeed();
+  assertCountsFrom(a, await s.renewal(detachedA));
+});
+
+test('reordered results neither shorten a lease nor repeat a detachment', async (t) => {
+  const s = new Script(t);
+  const [, b] = await s.attach('a', 'b', 'c');
+  const older = await s.next('renewSession');
+  const newer = await s.renewal(detachedA);
+  await older.succeed();
+  assertCountsFrom(b, newer);
+  await s.renewal({ detachments: 2n, detached: ['a', 'c'] });
+  assert.deepEqual(s.calls('renewBatch').slice(1).map(({ request }) => keysOf(request)), [['a'], ['c']]);
+});
+
+test('incomplete list detaches every lease', async (t) => {
+  const s = new Script(t);
+  const leases = await s.attach('a', 'b');
+  const before = await s.renewal();
+  s.hang('renewBatch');
+  await s.renewal({ detachments: 2n, detached: ['a'] });
+  leases.forEach((lease) => assertCountsFrom(lease, before));
+});
+
+test('detachment reaches every grant of its key', async (t) => {
+  const s = new Script(t);
+  const leases = await s.attach('a', 'a', 'a');
+  await leases.pop().release();
+  const before = await s.renewal();
+  s.hang('renewBatch');
+  await s.renewal(detachedA);
+  leases.forEach((lease) => assertCountsFrom(lease, before));
+});
+
+for (const [name, end] of Object.entries({
+  'lost session': (_, call) => call.fail(sessionLost),
+  'session of a replaced cluster': (s, call) => {
+    Object.defineProperty(s.client, 'clusterId', { value: 'restored' });
+    return call.succeed();
+  },
+})) {
+  test(`${name} is replaced, and its late results are ignored`, async (t) => {
+    const s = new Script(t);
+    const [a] = await s.attach('a');
+    await s.renewal(detachedA);
+    const before = await s.renewal(detachedA);
+    const [b] = await s.acquire('b');
+    s.hang('renewBatch');
+    const late = await s.next('renewSession');
+    const attach = s.calls('renewBatch').at(-1);
+    await end(s, await s.next('renewSession'));
+    assert.deepEqual(keysOf(s.calls('renewBatch').at(-1).request), ['a', 'b']);
+    await late.succeed();
+    await attach.succeed();
+    const { request } = await s.renewal();
+    assert.deepEqual([request.session, request.acknowledged], [2n, 0n]);
+    assertCountsFrom(a, before);
+    assertCountsFrom(b, attach);
+    s.on = {};
+    await s.sleep(2 * ttlMs);
+    assert.ok(a.held && b.held);
+  });
+}
+
+test('sessions that are lost repeatedly cause neither a fence nor a hot loop', async (t) => {
+  const s = new Script(t);
+  s.fail('renewSession', sessionLost);
+  const [{ signal }] = await s.acquire('a');
+  await s.sleep(30_000);
+  assert.ok(!signal.aborted && s.calls('openSession').length <= 10 && s.calls('renewBatch').length <= 20);
+});
+
+for (const [error, fenceCause] of [[unavailable, 'unreachable'], [new LeaseError('FORBIDDEN', 'no'), 'rejected']]) {
+  test(`session that gets ${error.reason} fences each lease at its deadline, and can resume it`, async (t) => {
+    const reports = [];
+    const s = new Script(t, { onRenewalError: (reported, leases) => reports.push([reported, keysOf(leases)]) });
+    const [a, b] = await s.attach('a', 'b');
+    const { sentAt } = await s.renewal();
+    const fencedAfter = [];
+    [a, b].forEach(({ signal }) => signal.addEventListener('abort', () => fencedAfter.push(performance.now() - sentAt)));
+    s.fail('renewSession', error);
+    await s.sleep(500);
+    await b.renew();
+    await s.sleep(windowMs);
+    assert.deepEqual(fencedAfter, [windowMs, windowMs + 500]);
+    assert.throws(() => a.check(), { fenceCause, cause: error });
+    assert.deepEqual(reports[0], [error, ['a', 'b']]);
+    await s.renewal();
+    assert.ok(a.held && b.held);
+  });
+}
+
+test('run with reacquire restarts its work when the session resumes', async (t) => {
+  const s = new Script(t);
+  let runs = 0;
+  s.hang('renewSession');
+  const work = (signal) => runs++ || new Promise((resolve) => { signal.addEventListener('abort', resolve); });
+  const done = s.holder.run('a', work, { reacquire: true });
+  await s.sleep(12_000);
+  await s.renewal();
+  await s.run(done);
+  assert.deepEqual([runs, s.calls('acquire').length], [2, 1]);
+});
+
+test('gap behind a blocked event loop is reported, although the response precedes the timer', async (t) => {
+  const s = new Script(t);
+  const [a] = await s.attach('a');
+  const { signal } = a;
+  const call = await s.next('renewSession');
+  s.block(a.remainingMs);
+  await call.succeed();
+  assert.deepEqual([signal.aborted, a.held], [true, true]);
+});
+
+test('failed release is carried until a renewal with it succeeds', async (t) => {
+  const s = new Script(t);
+  const [a, b] = await s.attach('a', 'b', 'c');
+  const earlier = await s.next('renewSession');
+  await b.release();
+  assert.equal(s.calls('release')[0].request.session, 1n);
+  s.fail('release', new LeaseError('FORBIDDEN', 'no'));
+  await assert.rejects(a.release());
+  await earlier.succeed();
+  await (await s.next('renewSession')).fail(unavailable);
+  assert.deepEqual((await s.renewal()).request.releases, [{ key: 'a', owner: 'o', epoch: 1n, keepMs: 0, session: 1n }]);
+  assert.deepEqual((await s.renewal()).request.releases, []);
+});
+
+test('release is carried with the rest of atLeastMs, even if the attachment is unconfirmed', async (t) => {
+  const s = new Script(t);
+  const a = await s.holder.acquire('a', { atLeastMs: 100_000 });
+  await s.acquire('b');
+  await s.next('renewBatch');
+  s.fail('release', unavailable);
+  await assert.rejects(a.release());
+  const { request, sentAt } = await s.renewal();
+  assert.deepEqual(request.releases.map(({ keepMs }) => keepMs), [101_000 - sentAt]);
+});
+
+test('carried release waits for a forget, until the lease ends', async (t) => {
+  const s = new Script(t);
+  const [a] = await s.attach('a', 'b');
+  s.hang('forget');
+  s.hang('release');
+  void a.forget();
+  void a.release();
+  const carried = () => s.calls('renewSession').flatMap(({ request }) => keysOf(request.releases));
+  await s.sleep(ttlMs / 2);
+  assert.deepEqual(carried(), []);
+  await s.sleep(ttlMs);
+  assert.deepEqual(carried(), ['a']);
+});
+
+test('releases that do not fit take turns, and follow a success at once', async (t) => {
+  const s = new Script(t);
+  const [, ...leases] = await s.attach(...Array.from({ length: 1002 }, (_, i) => `k${i}`));
+  s.fail('release', unavailable);
+  await Promise.allSettled(leases.map((lease) => lease.release()));
+  await s.next('renewSession');
+  assert.equal((await s.renewal()).request.releases[0].key, 'k1001');
+  assert.deepEqual(keysOf(s.calls('renewSession').at(-1).request.releases), ['k1000']);
+});
+
+test('session without leases is reused with its releases, or else left to expire', async (t) => {
+  const s = new Script(t);
+  const [a] = await s.attach('a');
+  s.fail('release', unavailable);
+  await assert.rejects(a.release());
+  const [b] = await s.acquire('b');
+  assert.deepEqual(keysOf((await s.renewal()).request.releases), ['a']);
+  await assert.rejects(b.release());
+  const renewals = s.calls('renewSession').length;
+  await s.sleep(ttlMs);
+  assert.equal(s.calls('renewSession').length, renewals);
+  await s.acquire('c');
+  assert.equal((await s.next('renewBatch')).request[0].session, 2n);
+});
+
+for (const method of ['openSession', 'renewSession']) {
+  test(`last release cancels ${method}, and leaves no timer`, async (t) => {
+    const s = new Script(t);
+    const [a] = await s.acquire('a');
+    const call = await s.next(method);
+    await a.release();
+    assert.ok(call.request.signal.aborted);
+    await call.fail(unavailable);
+    const clock = t.mock.method(s.client, 'clock');
+    await s.sleep(ttlMs);
+    assert.equal(clock.mock.callCount(), 0);
+  });
+}
+
+test('batches fit into 1 MiB, at most 32 are open, and they do not delay the session', async (t) => {
+  const s = new Script(t);
+  await s.acquire(...Array.from({ length: 330 }, (_, i) => String(i).padEnd(85_000)));
+  const first = await s.next('renewBatch');
+  assert.deepEqual([s.calls('renewBatch').length, s.calls('renewSession').length], [32, 1]);
+  assert.ok(keysOf(first.request).join().length < 2 ** 20);
+  await first.succeed();
+  await s.sleep(10);
+  assert.equal(s.calls('renewBatch').length, 33);
+});
