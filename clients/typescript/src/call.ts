@@ -6,8 +6,6 @@ import { noResponseError, type Request, type Transport } from './transport.js';
 const maxOpenAttempts = 8;
 /** The maximum interval between reports of a delayed call. */
 const maxReportMs = 2000;
-/** Bulk requests skip the shortest backoffs and start at 77 ms. */
-const bulkBackoffSteps = 15;
 
 /**
  * Sends a request until a node serves it or `limit` ends. It retries attempts that fail, and hedges
@@ -70,8 +68,7 @@ class Call<T> {
   #latest: LeaseError | undefined;
   /** A node's definite error. Once it is set, no attempt starts. */
   #rejection: LeaseError | undefined;
-  #success: { value: T; node: string } | undefined;
-  #probing: Promise<void> | undefined;
+  #success: { value: T } | undefined;
 
   constructor(transport: Transport, request: Request<T>, limit: Limit) {
     this.#transport = transport;
@@ -81,13 +78,12 @@ class Call<T> {
     this.#attempts = new Limit(Infinity, limit.signal, this.#finished.signal);
   }
 
-  async run(first = this.#transport.endpoints.current): Promise<T> {
+  async run(): Promise<T> {
     const reports = setInterval(() => this.#report(), this.#reportMs);
-    this.#start(first);
+    this.#start(this.#transport.endpoints.current);
     this.#schedule(this.#hedgeDelay);
     await settled(new Promise(() => {}), this.#attempts.signal);
     await Promise.all(this.#open.values()); // canceled attempts can make the outcome unknown
-    await this.#probing;
     clearInterval(reports);
     clearTimeout(this.#timer);
     this.#attempts.end();
@@ -115,11 +111,6 @@ class Call<T> {
   /** Starts a retry or a hedge, if one is possible. */
   #advance(): void {
     const delay = this.#hedgeDelay;
-    if (this.#request.probe && this.#open.size > 0) {
-      this.#probing ??= this.#probe(this.#request.probe).finally(() => { this.#probing = undefined; });
-      this.#schedule(delay);
-      return;
-    }
     for (const { node, began } of this.#open.keys()) {
       if (!this.#retrying || performance.now() - began >= delay) {
         this.#transport.endpoints.overdue(node);
@@ -131,19 +122,6 @@ class Call<T> {
       this.#start(node);
     }
     this.#schedule(delay);
-  }
-
-  /** Sends a small request after an overdue bulk request. The bulk request follows only if another endpoint serves it. */
-  async #probe(body: Record<string, unknown>): Promise<void> {
-    const open = (): string[] => [...this.#open.keys()].map(({ node }) => node);
-    const { operation, path, mutates } = this.#request;
-    const request: Request<void> = { operation, path, mutates, body, read: () => {} };
-    const probe = new Call(this.#transport, request, this.#attempts);
-    const node = await probe.run(open().at(-1)).then(() => probe.#success!.node, () => undefined);
-    this.#request.unknown ??= node ? noResponseError(this.#request, node, 'only the first item was served') : request.unknown;
-    if (node && !open().includes(node) && this.#open.size < maxOpenAttempts && !this.#rejection && !this.#attempts.signal.aborted) {
-      this.#start(node);
-    }
   }
 
   /** Returns the endpoint for another attempt, and charges the budget if that is a hedge. */
@@ -198,7 +176,7 @@ class Call<T> {
     if (this.#success && this.#request.mutates) { // it may have applied items of a batch that the winner did not
       this.#request.unknown ??= noResponseError(this.#request, attempt.node, 'the response was discarded');
     }
-    this.#success ??= { value, node: attempt.node };
+    this.#success ??= { value };
     this.#finish();
   }
 
@@ -243,7 +221,7 @@ class Call<T> {
       this.#finish();
     } else if (!this.#rejection && spareMs > 0) {
       this.#retrying = true;
-      this.#schedule(Math.min(spareMs, backoff(this.#failures++ + (this.#request.probe ? bulkBackoffSteps : 0))));
+      this.#schedule(Math.min(spareMs, backoff(this.#failures++)));
     } else if (this.#open.size === 0) {
       this.#finish();
     }

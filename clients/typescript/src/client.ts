@@ -70,8 +70,6 @@ export interface RenewSessionOptions extends RenewBatchOptions {
 
 /** Each open call needs a connection, and nodes limit the connections of a host. */
 const maxOpenCalls = 64;
-/** A larger batch is a bulk request: see docs/reference/retries.md. */
-const maxHedgedRenewals = 100;
 const callOptions = ['signal', 'timeoutMs'] as const;
 const leaseName = ['key', 'owner', 'epoch'] as const;
 
@@ -166,7 +164,7 @@ export class Client {
         checkNames(one, [...leaseName, 'ttlMs', 'session']);
         return renewal(one);
       });
-      return this.#batch('renew', { body: { renewals: all }, probe: all.length > maxHedgedRenewals ? { renewals: all.slice(0, 1) } : undefined }, all.length, options);
+      return this.#batch('renew', { renewals: all }, all.length, options);
     });
   }
 
@@ -217,7 +215,7 @@ export class Client {
     return this.#checked(() => {
       checkNames(options, callOptions);
       const all = releaseList(releases);
-      return this.#batch('release', { body: { releases: all } }, all.length, options);
+      return this.#batch('release', { releases: all }, all.length, options);
     });
   }
 
@@ -300,9 +298,9 @@ export class Client {
     return { operation: `${operation} ${JSON.stringify(body['key'])}`, path: `/v1/${operation}`, body, mutates: true };
   }
 
-  async #batch(operation: string, bodies: Pick<Request<never>, 'body' | 'probe'>, size: number, options: RenewBatchOptions): Promise<(Result | LeaseError)[]> {
+  async #batch(operation: string, body: Record<string, unknown>, size: number, options: RenewBatchOptions): Promise<(Result | LeaseError)[]> {
     const request: Request<(Result | LeaseError)[]> = {
-      operation: `${operation} ${size} leases`, path: `/v1/${operation}-batch`, ...bodies, mutates: true,
+      operation: `${operation} ${size} leases`, path: `/v1/${operation}-batch`, body, mutates: true,
       onDelay: options.onDelay,
       read: (fields, sentAt) => convert.outcomes(fields, sentAt, size),
     };

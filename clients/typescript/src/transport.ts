@@ -23,8 +23,6 @@ export interface Request<T> {
   mutates: boolean;
   /** The leader may delay the request on purpose, so its latency says nothing about the node. */
   lingers?: boolean;
-  /** A small body to hedge instead of a bulk request. */
-  probe?: Record<string, unknown> | undefined;
   /** Removes the connection from the pool afterwards. */
   closeConnection?: boolean;
   /** Called at least every 2 s until a node has served the call. */

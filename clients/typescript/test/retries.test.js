@@ -140,16 +140,6 @@ for (const method of ['acquire', 'waitFor']) {
   });
 }
 
-for (const [state, copies] of [['busy', 1], ['silent', 2]]) {
-  test(`bulk request to a ${state} node is sent ${copies} time(s)`, async (t) => {
-    const { client, attempts, run } = simulate(t, (_, { node, renewals }) => (state === 'silent' && node === attempts[0].node
-      ? never()
-      : after(10 * renewals.length, { results: renewals.map(() => ({ lease: record, changed: true })) })));
-    await run(client.renewBatch(Array(200).fill({ ...request, epoch: 1n })));
-    assert.equal(attempts.filter(({ renewals }) => renewals.length > 1).length, copies);
-  });
-}
-
 test('session renewal that lingers is not hedged, and does not delay other hedges', async (t) => {
   const { client, attempts, run } = simulate(t, (n) => (n === 0 ? after(450, failure('SESSION_LOST')) : n === 1 ? never() : record));
   await assert.rejects(run(client.renewSession({ session: 1n, owner: 'o' })), { reason: 'SESSION_LOST' });

@@ -238,6 +238,16 @@ for (const [error, fenceCause] of [[unavailable, 'unreachable'], [new LeaseError
   });
 }
 
+test('session that gets no response aborts the signals exactly at its deadline', async (t) => {
+  const s = new Script(t);
+  const [{ signal }] = await s.attach('a');
+  await s.renewal();
+  await s.sleep(windowMs - 10);
+  assert.equal(signal.aborted, false);
+  await s.sleep(10);
+  assert.equal(signal.aborted, true);
+});
+
 test('run with reacquire restarts its work when the session resumes', async (t) => {
   const s = new Script(t);
   let runs = 0;
