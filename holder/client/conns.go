@@ -46,6 +46,7 @@ type conns struct {
 	hedges, batchHedges, sessionHedges hedgePolicy
 
 	pacer      *retry.Pacer  // for waits
+	waits      atomic.Int64  // waiting acquires in progress
 	hedgeDelay time.Duration // see WithHedgeDelay
 	failFast   atomic.Bool   // see WithFailFast
 

@@ -25,6 +25,8 @@ const (
 	firstPollWait = 250 * time.Millisecond
 	// minPoll is the shortest poll that is worth sending. With less time left, the wait is over.
 	minPoll = 5 * time.Millisecond
+	// backoffPerWait is what each wait of a client contributes to the maximum backoff of all.
+	backoffPerWait = 5 * time.Millisecond
 )
 
 // wait is one Acquire that waits for its key: polls with one request ID, each sent before the
@@ -72,7 +74,9 @@ func (c *Client) wait(ctx context.Context, a acquireCall) (lease.Result, error) 
 	if w.clock == nil {
 		w.clock = c.conns.clock
 	}
+	c.conns.waits.Add(1)
 	result, err := w.poll(ctx)
+	c.conns.waits.Add(-1)
 	switch {
 	case errors.Is(err, errWaitTimedOut):
 		w.req.Wait, w.req.Waited, w.req.Clock = 0, 0, w.clock
@@ -180,10 +184,17 @@ func (w *wait) scheduleNext(ctx context.Context, next *time.Timer, r pollResult)
 		})
 	case w.failures > 0:
 		w.starting = true
-		next.Reset(retry.Doubling(retry.InitialDelay, retry.MaxDelay).Delay(w.failures))
+		next.Reset(w.backoff())
 	case time.Since(r.began) < r.length/2:
 		next.Reset(secondPollAfter)
 	}
+}
+
+// backoff returns the delay after a failed poll. With many waits, it grows to the length of a poll,
+// or a failing cluster would get ten times the polls of a healthy one.
+func (w *wait) backoff() time.Duration {
+	shared := min(time.Duration(w.client.conns.waits.Load())*backoffPerWait, lease.MaxPollFor(w.req.TTL), time.Until(w.end))
+	return retry.Doubling(retry.InitialDelay, max(retry.MaxDelay, shared)).Delay(w.failures)
 }
 
 // timedOut returns the error of a wait that is over.

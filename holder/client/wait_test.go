@@ -269,3 +269,29 @@ func TestWaitMeasuresRemainingOnClientClock(t *testing.T) {
 		})
 	}
 }
+
+func TestWaitBackoffGrowsWithTheNumberOfWaits(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		const waits = 300
+		nodes, c := startInBubble(t, 1, liveStore(t))
+		node := nodes[0]
+		node.fault = func(context.Context, int, serveCall) (any, error) {
+			return nil, wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err()
+		}
+		var wg sync.WaitGroup
+		for i := range waits {
+			wg.Go(func() {
+				_, err := c.Acquire(t.Context(), lease.AcquireRequest{Key: fmt.Sprint(i), Owner: "o", TTL: 10 * time.Second, Wait: time.Minute})
+				assert.NoError(t, err)
+			})
+		}
+		time.Sleep(2 * time.Second)
+		before := node.count()
+		time.Sleep(2 * time.Second)
+		assert.LessOrEqual(t, node.count()-before, 3*waits, "polls in 2s")
+		node.set(func() { node.fault = nil })
+		healed := time.Now()
+		wg.Wait()
+		assert.Less(t, time.Since(healed), 2*time.Second, "time to recover")
+	})
+}

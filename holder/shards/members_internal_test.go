@@ -41,3 +41,16 @@ func TestMembersTrackLiveLeases(t *testing.T) {
 		}
 	}
 }
+
+// A session extends a lease without an event, so an early page can show an expiry that has passed.
+func TestMembersIncludeListedLeaseOfASession(t *testing.T) {
+	m := members{prefix: "members/"}
+	m.apply(lease.WatchUpdate{Reset: true, Records: []lease.Record{
+		{Key: "members/attached", Epoch: 1, LeaseUntil: 1, Session: 1},
+		{Key: "members/expired", Epoch: 1, LeaseUntil: 1},
+	}})
+	m.apply(lease.WatchUpdate{Synced: true, Now: 2})
+	if _, live := m.live["attached"]; !live || len(m.live) != 1 {
+		t.Errorf("got members %v, want only attached", m.live)
+	}
+}
