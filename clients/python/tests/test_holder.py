@@ -10,18 +10,25 @@ import leasenode
 from support import TTL, URL, WAIT_TIMEOUT, Case, Exchange, Reply, eventually, rejection
 
 FORK = """
-import gc, os, sys, leasenode
+import gc, os, sys, time, leasenode
+leasenode._grant.Timing.interval = 0.2
+def session_of(client, key):
+    while not (session := client.get(key).session):
+        time.sleep(0.01)
+    return session
 def main(url, key):
     with leasenode.Client([url], timeout=60) as client, leasenode.Holder(client, ttl=600) as holder:
         with holder.lock(key) as lease:
-            parent = holder.owner
+            parent, session = holder.owner, session_of(client, key)
             if os.fork() == 0:
                 assert not lease.held and lease.remaining == 0 and lease.wait()
                 lease.release()
                 assert client.cluster_id and holder.owner != parent
-                return holder.acquire(key + "/own").release()
+                with holder.lock(key + "/own") as own:
+                    assert session_of(client, own.key) != session
+                return
             assert os.wait()[1] == 0
-            assert lease.held and client.get(key).remaining > 0
+            assert lease.held and client.get(key).session == session
 main(*sys.argv[1:])
 gc.collect()
 """

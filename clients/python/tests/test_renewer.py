@@ -4,18 +4,20 @@ import unittest
 from unittest import mock
 
 from leasenode import Record
+from leasenode._call import Call
 from leasenode._clock import now
 from leasenode._grant import Grant, Timing
 from leasenode._identity import Pin
 from leasenode._lease import Lease, Term
 from leasenode._renewer import Renewer, batches
-from leasenode._transport import Response
+from leasenode._retry import Endpoints, Hedges
+from leasenode._transport import Request, Response
 
 RUNTIME = mock.Mock(forked=False, closed=False)
 
 
 def response(key="key"):
-    return Response([Record(key, "owner", 1, 600, 0, False, {})], now(), Pin("A"))
+    return Response([Record(key, "owner", 1, 600, 0, False, {}, 0)], now(), Pin("A"))
 
 
 def grant(key="key", timing=Timing(ttl=600, margin=120)):
@@ -27,15 +29,27 @@ class RenewerTest(unittest.TestCase):
         timing, began = Timing(ttl=0.15, margin=0.03), now()
 
         async def main():
-            renewer = Renewer(mock.Mock(), timing, mock.Mock())
+            renewer = Renewer(mock.Mock(), "owner", timing, mock.Mock())
             renewer.add(grant(timing=timing))
             await asyncio.sleep(50 * timing.interval)
             await renewer.close()
 
-        with mock.patch("leasenode._renewer.Call") as call:
+        with mock.patch("leasenode._renewer.Call") as call, mock.patch.object(Renewer, "_open_session"):
             call.return_value.run = lambda: asyncio.sleep(1.5 * timing.interval, response())
             asyncio.run(main())
         self.assertLess(call.call_count, 3 * (now() - began) / timing.interval)
+
+    def test_lingering_request_is_not_hedged_or_measured(self):
+        transport, clock = mock.Mock(endpoints=Endpoints(["a", "b"], print), hedges=Hedges()), [0]
+
+        async def send(*_):
+            clock[0] = 0.3
+            return await asyncio.sleep(0.3, response())
+
+        transport.send = mock.Mock(side_effect=send)
+        with mock.patch("leasenode._call.now", lambda: clock[0]):
+            asyncio.run(Call(transport, Request("renew-session", lingers=True), 60).run())
+        self.assertEqual((transport.send.call_count, transport.hedges.delay), (1, Hedges().delay))
 
     def test_batches_fit_in_a_request(self):
         self.assertEqual([len(batch) for batch in batches([grant()] * 1001)], [1000, 1])
@@ -46,7 +60,7 @@ class RenewerTest(unittest.TestCase):
         granted = grant()
         lease = Lease(mock.Mock(runtime=RUNTIME), mock.Mock(), granted)
         term = Term(lease)
-        with mock.patch.object(granted, "deadline", now()):
+        with mock.patch.object(granted, "own_deadline", now()):
             self.assertFalse(lease.held)
         self.assertIsNotNone(term.fence())
         self.assertIsNone(Term(lease).fence())

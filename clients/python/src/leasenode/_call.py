@@ -12,6 +12,7 @@ from ._transport import Request, Response, Transport
 
 MAX_OPEN_ATTEMPTS = 8
 MIN_ATTEMPT = 0.05
+MIN_LINGERING_HEDGE_DELAY = 0.5
 
 Task = asyncio.Task[Response | LeaseError]
 
@@ -80,7 +81,8 @@ class Call:
 
     def _advance(self) -> None:
         left = self._end - now()
-        delay = max(MIN_ATTEMPT, min(self._transport.hedges.delay, left / 3))
+        floor = MIN_LINGERING_HEDGE_DELAY if self._request.lingers else 0
+        delay = max(MIN_ATTEMPT, min(max(floor, self._transport.hedges.delay), left / 3))
         self._next = now() + delay
         for attempt in self._open.values():
             if now() - attempt.began >= delay:
@@ -89,9 +91,8 @@ class Call:
         if len(self._open) >= MAX_OPEN_ATTEMPTS or (self._tried and left < MIN_ATTEMPT):
             return
         if url := self._route():
-            probe = self._request.probe if self._open else None
             self._retrying, self._tried[url] = False, now()
-            self._open[asyncio.create_task(self._send(url, probe))] = Attempt(url, now())
+            self._open[asyncio.create_task(self._transport.send(url, self._request))] = Attempt(url, now())
 
     def _route(self) -> str | None:
         """Returns the endpoint for another attempt, and charges the budget if that is a hedge."""
@@ -105,13 +106,9 @@ class Call:
                 return url if free or self._transport.hedges.spend() else None
         return None
 
-    async def _send(self, url: str, probe: Request | None) -> Response | LeaseError:
-        if probe and isinstance(outcome := await self._transport.send(url, probe), LeaseError):
-            return outcome
-        return await self._transport.send(url, self._request)
-
     def _measure(self, winner: Attempt) -> None:
-        self._transport.hedges.observe(now() - winner.began)
+        if not self._request.lingers:
+            self._transport.hedges.observe(now() - winner.began)
         self._endpoints.silent |= {a.url for a in self._open.values() if a.began < winner.began} - {winner.url}
 
     def _failed(self, attempt: Attempt, error: LeaseError) -> None:

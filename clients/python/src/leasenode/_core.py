@@ -133,7 +133,9 @@ class Core:
             await self._changed.wait()
 
     def _renewer(self, timing: Timing) -> Renewer:
-        return self._renewers.get(timing) or self._renewers.setdefault(timing, Renewer(self._transport, timing, self._lost))
+        if not (renewer := self._renewers.get(timing)):
+            renewer = self._renewers[timing] = Renewer(self._transport, self.fields["owner"], timing, self._lost)
+        return renewer
 
     def _queue(self, key: str) -> KeyQueue:
         return self._transport.queues.setdefault(key, KeyQueue())

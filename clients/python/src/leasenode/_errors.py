@@ -68,4 +68,4 @@ def is_conclusive(error: LeaseError) -> bool:
     """Reports whether error also settles the outcome of earlier attempts."""
     if error.reason == "INVALID":
         return error.metadata.get("field") != "ttl_ms"  # that limit is a setting
-    return error.reason in ("LEASE_HELD", "LEASE_LOST", "RESTORING", "ROLLED_BACK")
+    return error.reason in ("LEASE_HELD", "LEASE_LOST", "SESSION_LOST", "RESTORING", "ROLLED_BACK")

@@ -1,9 +1,10 @@
+import math
 from dataclasses import dataclass
 
 from ._clock import now
 from ._errors import FencedError, require
 from ._host import Flag
-from ._records import JSON, Record
+from ._records import JSON
 from ._runtime import Runtime
 from ._transport import Response
 
@@ -35,8 +36,8 @@ class Timing:
     def interval(self) -> float:
         return min(self.ttl / 3, self.window / 2)
 
-    def deadline(self, sent: float, record: Record) -> float:
-        return sent + min(record.remaining, self.ttl) - self.margin
+    def deadline(self, sent: float, remaining: float) -> float:
+        return sent + min(remaining, self.ttl) - self.margin
 
 
 class Stop(Flag):
@@ -49,17 +50,32 @@ class Stop(Flag):
         self.set()
 
 
-class Grant:
-    """The state of a lease. Any thread may call fence and end; only the client's loop changes the rest."""
+class Renewable:
+    """A lease or a session."""
+
+    def __init__(self, sent: float, deadline: float) -> None:
+        self.own_deadline = deadline
+        self.renewal_began = sent  # of the newest renewal; only its outcome schedules another
+        self.retry_at: float | None = None  # set while that renewal is open or has failed
+        self.rejected = False  # the cluster rejected it, but did not report a loss
+
+    def renewed(self, sent: float) -> None:
+        self.rejected = False
+        if sent >= self.renewal_began:
+            self.retry_at = None
+
+
+class Grant(Renewable):
+    """The state of a lease. Any thread may use deadline, fence and end; only the client's loop changes the rest."""
 
     def __init__(self, runtime: Runtime, response: Response, timing: Timing, at_least: float) -> None:
+        super().__init__(response.sent, timing.deadline(response.sent, response.record.remaining))
         self.record = response.record
-        self.deadline = timing.deadline(response.sent, self.record)
+        self.session: Renewable | None = None  # set while the lease is known to be attached
+        self.session_id = 0  # the latest that a renewal has named
+        self.endings: list[Grant] = []  # shared with the renewer, which does not poll attached leases
         self.keep_until = now() + at_least * CLOCK_DRIFT  # a release takes effect no earlier
-        self.renewal_began = response.sent  # of the newest renewal; only its outcome schedules another
-        self.retry_at: float | None = None  # set while that renewal is open or has failed
         self.expiry: FencedError | None = None  # the latest missed deadline that any thread has seen
-        self.rejected = False  # the cluster rejected the latest renewal without ending the lease
         self.settled = False  # there is nothing left to release
         self.stop = Stop()  # replaced when the lease resumes
         self.pin = response.pin
@@ -70,9 +86,35 @@ class Grant:
     def name(self) -> JSON:
         return {"key": self.record.key, "owner": self.record.owner, "epoch": str(self.record.epoch)}
 
+    @property
+    def released(self) -> bool:
+        return self._ended is not None and self._ended[0] == RELEASED
+
+    @property
+    def deadline(self) -> float:
+        session = self.session
+        shared = session.own_deadline if session else -math.inf
+        # Meanwhile, the loop may have detached the lease and extended the session.
+        return max(shared, self.own_deadline) if self.session is session else self.own_deadline
+
+    def extend(self, deadline: float) -> None:
+        if fence := self.fence():
+            self.signal()  # the timer may be late
+            if fence.fence_reason == EXPIRED and now() < deadline:
+                self.stop = Stop()
+        self.own_deadline = max(self.own_deadline, deadline)
+
+    def detach(self) -> None:
+        """Keeps the time that the session has granted so far, and makes a renewal due."""
+        self.own_deadline = self.deadline
+        self.session = None
+        self.retry_at = self.renewal_began = now()
+
     def end(self, reason: str, detail: str) -> None:
         """Fences the lease permanently."""
-        self._ended = self._ended or (reason, detail)
+        if not self._ended:
+            self._ended = reason, detail
+            self.endings += [self]  # not a call, around which a signal handler could run
 
     def signal(self) -> None:
         self.stop.signal(self.fence())

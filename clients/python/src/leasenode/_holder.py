@@ -22,7 +22,7 @@ T = TypeVar("T")
 
 
 class Holder:
-    """Owns keys and renews them in batches. Use it from any thread, greenlet, event loop or forked child.
+    """Owns keys and renews them together. Use it from any thread, greenlet, event loop or forked child.
 
     client defaults to Client(). owner names the process, by default as HOST:PID:RANDOM. ttl, from
     0.1 s to 24 h, is how long its keys stay taken if it dies. A lease is fenced margin seconds before

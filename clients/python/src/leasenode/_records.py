@@ -19,6 +19,16 @@ class Record:
     evicted: bool
     attributes: Mapping[str, str]
     """Empty in renewal events."""
+    session: int
+    """The session to which the lease is attached, or 0. Its renewals extend the lease without an event."""
+
+
+@dataclass(frozen=True)
+class SessionResult:
+    id: int
+    remaining: float
+    detachments: int  # since the session was opened
+    detached: list[str]  # the keys of the latest ones, oldest first
 
 
 @dataclass(frozen=True)
@@ -47,5 +57,9 @@ def parse_record(data: JSON, now_ms: int | None = None) -> Record:
     remaining_ms = data["remaining_ms"] if now_ms is None else data["lease_until_ms"] - now_ms
     return Record(
         data["key"], data["owner"], int(data["epoch"]), max(0, remaining_ms) / 1000,
-        int(data["forgotten_at_epoch"]), data["evicted"], data["attributes"],
+        int(data["forgotten_at_epoch"]), data["evicted"], data["attributes"], int(data["session"]),
     )
+
+
+def parse_session(data: JSON) -> SessionResult:
+    return SessionResult(int(data["session"]), data["remaining_ms"] / 1000, int(data["detachments"]), list(data["detached"]))

@@ -1,29 +1,29 @@
-"""Batched renewal and release; see "Renewals" in docs/reference/retries.md."""
+"""Renewal and release; see "Renewals" in docs/reference/retries.md."""
 
 import asyncio
 import contextlib
 import json
 import math
 import random
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Coroutine, Iterable, Iterator
+from typing import Any
 
 from ._call import Call
 from ._clock import MAX_SLEEP, now
 from ._errors import UNSERVED, LeaseError, parse_error
-from ._grant import CLOSED, EXPIRED, LOST, MAX_TTL, Grant, Stop, Timing
-from ._records import JSON, Record, parse_record
+from ._grant import CLOSED, EXPIRED, LOST, MAX_TTL, Grant, Renewable, Timing
+from ._records import JSON, Record, parse_record, parse_session
 from ._retry import Throttle, backoff
 from ._runtime import cancel_all
-from ._transport import Request, Results, Transport
+from ._session import Session
+from ._transport import Request, Response, Results, Transport
 
 MAX_BATCH = 1000
-MAX_BATCH_BYTES = 900_000  # leaves room for ttl_ms or keep_ms within a request of 1 MiB
-BULK = 100
-MAX_OPEN_BULK = 32
+MAX_BATCH_BYTES = 900_000  # leaves room for the other fields within a request of 1 MiB
 WARNING_INTERVAL = 10.0
 
 
-def batches(grants: list[Grant]) -> Iterator[list[Grant]]:
+def batches(grants: Iterable[Grant]) -> Iterator[list[Grant]]:
     batch: list[Grant] = []
     total = 0
     for grant in grants:
@@ -46,14 +46,17 @@ def batch_parser(size: int) -> Callable[[JSON], Results]:
     return parse
 
 
+def release_item(grant: Grant) -> JSON:
+    keep = max(0, min(MAX_TTL, grant.keep_until - now()))
+    return grant.name | {"session": str(grant.session_id), "keep_ms": math.ceil(keep * 1000)}
+
+
 async def release(transport: Transport, grants: list[Grant], timeout: float) -> None:
     """Releases fenced leases. Retries overload rejections, and raises the first other failure."""
     end = now() + timeout
 
     async def send(batch: list[Grant]) -> LeaseError | None:
-        at = now()
-        items = [g.name | ({"keep_ms": math.ceil(min(MAX_TTL, g.keep_until - at) * 1000)} if g.keep_until > at else {}) for g in batch]
-        request = Request("release-batch", {"releases": items}, parse=batch_parser(len(batch)))
+        request = Request("release-batch", {"releases": [*map(release_item, batch)]}, parse=batch_parser(len(batch)))
         error = None
         for grant, result in zip(batch, (await Call(transport, request, end - now()).run()).results):
             if isinstance(result, Record) or result.reason == "LEASE_LOST":
@@ -74,78 +77,118 @@ async def release(transport: Transport, grants: list[Grant], timeout: float) -> 
 
 
 class Renewer:
-    """Keeps a holder's leases of one TTL, and signals their fences. It runs on the client's loop."""
+    """Keeps a holder's leases of one TTL, and signals their fences. It runs on the client's loop.
 
-    def __init__(self, transport: Transport, timing: Timing, on_lost: Callable[[Grant], None]) -> None:
-        self.grants: set[Grant] = set()
-        self._transport, self._timing, self._on_lost = transport, timing, on_lost
+    Once the leases are attached to the session, its work does not depend on their number.
+    """
+
+    def __init__(self, transport: Transport, owner: str, timing: Timing, on_lost: Callable[[Grant], None]) -> None:
+        self._transport, self._owner, self._timing, self._on_lost = transport, owner, timing, on_lost
+        self._grants: dict[Grant, float] = {}  # when each was added, oldest first
+        self._standalone: set[Grant] = set()  # not known to be attached
+        self._endings: list[Grant] = []
+        self._session: Session | None = None
+        self._open_after = -math.inf
         self._task: asyncio.Task[None] | None = None
         self._requests: set[asyncio.Task[None]] = set()
-        self._bulk = asyncio.Semaphore(MAX_OPEN_BULK)
         self._round = self._wake_at = math.inf
         self._wake = asyncio.Event()
         self._scanned = asyncio.Event()
         self._warn_failed = Throttle(transport.runtime.warn, WARNING_INTERVAL)
         self._warn_fenced = Throttle(transport.runtime.warn, WARNING_INTERVAL)
+        self._warn_standalone = Throttle(transport.runtime.warn, 600)
 
     def add(self, grant: Grant) -> None:
-        if not self.grants:
+        if not self._grants:
             self._schedule_round()
-        self.grants.add(grant)
+        self._grants[grant], grant.endings = now(), self._endings
+        self._standalone.add(grant)
         self._task = self._task or asyncio.create_task(self._renew_loop())
-        if min(self._round, self._due(grant)) < self._wake_at:
+        if min(self._due(grant), self._open_due()) < self._wake_at:
             self._wake.set()
 
     async def resumed(self, grant: Grant) -> bool:
         """Waits until a fenced lease is held again, has ended, or its renewal is rejected."""
-        while grant in self.grants and grant.fence():
-            if grant.rejected:
+        while grant in self._grants and grant.fence():
+            if (grant.session or grant).rejected:
                 return False
             await self._scanned.wait()
-        return grant in self.grants
+        return grant in self._grants
 
     async def close(self) -> None:
         self._drop_all()
         await cancel_all([self._task] if self._task else [])
 
     def drop(self, grant: Grant) -> None:
-        self.grants.discard(grant)
+        self._grants.pop(grant, None)
+        self._standalone.discard(grant)
+        if self._session:
+            self._session.remove(grant)
         grant.signal()
         self._scanned.set()
         self._scanned.clear()
 
     def _drop_all(self) -> None:
-        for grant in list(self.grants):
+        self._drop_session()
+        for grant in list(self._grants):
             grant.end(CLOSED, "the holder is closed")
             self.drop(grant)
+        self._endings.clear()
+
+    def _drop_session(self) -> None:
+        for grant in self._session.members if self._session else ():
+            grant.detach()
+            self._standalone.add(grant)
+        self._session = None
 
     def _schedule_round(self) -> None:
         self._round = now() + self._timing.interval * random.uniform(0.9, 1.1)
 
-    def _due(self, grant: Grant) -> float:
-        """Returns when the lease needs an extra renewal, unless a round comes first."""
-        return grant.retry_at or grant.deadline - self._timing.window + 1.1 * self._timing.interval
+    def _due(self, item: Renewable) -> float:
+        return min(self._round, item.retry_at or item.own_deadline - self._timing.window + 1.1 * self._timing.interval)
+
+    def _open_due(self) -> float:
+        """Returns when to open a session: ahead of the first round, but not for short locks."""
+        if self._session or not self._grants:
+            return math.inf
+        return max(self._open_after, next(iter(self._grants.values())) + self._timing.interval / 2)
 
     async def _renew_loop(self) -> None:
         self._transport.identity.on_rollback.add(self._wake.set)
         try:
-            while self.grants:
+            while self._grants or self._session:
                 self._wake.clear()
-                self._signal_fences()
-                self._send_due()
+                if self._session and self._is_obsolete(self._session):
+                    self._drop_session()
+                next_fence = self._signal_fences()
+                self._wake_at = min(now() + MAX_SLEEP, next_fence, self._send_due())
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(self._wake_at - now()):
                         await self._wake.wait()
         finally:
             self._transport.identity.on_rollback.discard(self._wake.set)
-            self._task = None
+            self._task, self._open_after = None, -math.inf
             self._drop_all()
             await cancel_all(self._requests)
 
-    def _signal_fences(self) -> None:
+    def _is_obsolete(self, session: Session) -> bool:
+        if session.pin.rollback or session.pin is not self._transport.identity.pin:
+            return True
+        return self._transport.runtime.closed or (session.lapsed and not session.members)
+
+    def _signal_fences(self) -> float:
+        """Returns the next deadline."""
+        if self._session and now() < self._session.own_deadline:
+            grants, deadline = set(self._standalone), self._session.own_deadline
+        else:
+            grants, deadline = set(self._grants), math.inf
+        while self._endings:
+            if (ended := self._endings.pop()) in self._grants:
+                grants.add(ended)
         lost = []
-        for grant in list(self.grants):
+        for grant in grants:
             if not (fence := grant.fence()):
+                deadline = min(deadline, grant.deadline)
                 continue
             if fence.fence_reason == LOST:
                 lost.append(fence)
@@ -159,65 +202,95 @@ class Renewer:
             self._transport.runtime.warn(f"lost {len(lost)} lease(s): {lost[0]}")
         self._scanned.set()
         self._scanned.clear()
+        return deadline
 
-    def _send_due(self) -> None:
-        at = now()
-        due = [grant for grant in self.grants if at >= min(self._round, self._due(grant))]
+    def _send_due(self) -> float:
+        """Returns when the next request is due."""
+        at, session = now(), self._session
+        if at >= self._open_due():
+            self._open_after = math.inf
+            self._start(self._open_session(at), [], at)
+        due = [grant for grant in self._standalone if at >= self._due(grant)]
+        if target := session if session and not session.lapsed else None:
+            for grant in due:
+                target.enroll(grant)
+        if session and session.members and at >= self._due(session):
+            session.given_up = {grant for grant in session.given_up if not grant.settled}
+            for releases in [*batches(session.given_up)] or [[]]:
+                self._start(self._renew_session(session, releases, at), [session], at)
+        for batch in batches(due):
+            self._start(self._renew(batch, target, at), batch, at)
         if at >= self._round:
             self._schedule_round()
-        for batch in batches(due):
-            for grant in batch:
-                grant.renewal_began = at
-                grant.retry_at = math.inf if len(batch) > BULK else at + 0.55 * self._timing.interval
-            task = asyncio.create_task(self._renew(batch, at))
-            self._requests.add(task)
-            task.add_done_callback(self._requests.discard)
-        deadlines = (grant.deadline for grant in self.grants if not grant.stop.done)
-        self._wake_at = min(at + MAX_SLEEP, self._round, *map(self._due, self.grants), *deadlines)
+        session_due = self._due(session) if session and session.members else self._round
+        return min(self._open_due(), session_due, *map(self._due, self._standalone))
 
-    def _request(self, batch: list[Grant]) -> Request:
-        body = {"renewals": [grant.name | {"ttl_ms": round(self._timing.ttl * 1000)} for grant in batch]}
-        probe = self._request(batch[:1]) if len(batch) > BULK else None
-        return Request("renew-batch", body, parse=batch_parser(len(batch)), probe=probe)
+    def _start(self, request: Coroutine[Any, Any, None], items: Iterable[Renewable], at: float) -> None:
+        for item in items:
+            item.renewal_began, item.retry_at = at, at + 0.55 * self._timing.interval
+        task = asyncio.create_task(request)
+        self._requests.add(task)
+        task.add_done_callback(self._requests.discard)
 
-    async def _renew(self, batch: list[Grant], began: float) -> None:
-        call = Call(self._transport, self._request(batch), self._timing.window)
+    async def _call(self, request: Request) -> Response:
         try:
-            async with contextlib.AsyncExitStack() as slot:
-                if len(batch) > BULK:
-                    await slot.enter_async_context(self._bulk)
-                response = await call.run()
+            return await Call(self._transport, request, self._timing.window).run()
+        finally:
+            self._wake.set()  # the loop runs after the caller has handled the outcome
+
+    async def _open_session(self, began: float) -> None:
+        body = {"owner": self._owner, "ttl_ms": round(self._timing.ttl * 1000)}
+        try:
+            self._session = Session(await self._call(Request("open-session", body, parse=parse_session)), self._timing)
         except LeaseError as error:
-            self._failed(batch, error, began)
+            if error.reason not in UNSERVED:
+                self._warn_standalone(f"cannot open a session, so each lease is renewed separately: {error}")
+        self._open_after = began + self._timing.interval
+
+    async def _renew_session(self, session: Session, releases: list[Grant], began: float) -> None:
+        body: JSON = {"session": str(session.id), "owner": self._owner, "acknowledged": str(session.processed)}
+        body["releases"] = [*map(release_item, releases)]
+        try:
+            response = await self._call(Request("renew-session", body, parse=parse_session, lingers=True))
+        except LeaseError as error:
+            if session is self._session and error.reason == "SESSION_LOST":
+                self._drop_session()
+            elif session is self._session and session.members:
+                self._failed(session, next(iter(session.members)), error, began)
         else:
-            for grant, result in zip(batch, response.results):
-                if isinstance(result, Record):
-                    self._extend(grant, result, response.sent)
-                elif result.reason == "LEASE_LOST":
+            if session is self._session:
+                session.given_up.difference_update(releases)
+                self._standalone.update(session.apply(response))
+
+    async def _renew(self, batch: list[Grant], session: Session | None, began: float) -> None:
+        session_id, processed = (session.id, session.processed) if session else (0, 0)
+        fields = {"ttl_ms": round(self._timing.ttl * 1000), "session": str(session_id)}
+        request = Request("renew-batch", {"renewals": [grant.name | fields for grant in batch]}, parse=batch_parser(len(batch)))
+        try:
+            response = await self._call(request)
+        except LeaseError as error:
+            for grant in batch:
+                self._failed(grant, grant, error, began)
+            return
+        for grant, result in zip(batch, response.results):
+            own = grant.record
+            if isinstance(result, LeaseError):
+                if result.reason == "LEASE_LOST":
                     grant.end(LOST, str(result))
                 else:
-                    self._failed([grant], result, began)
-        self._wake.set()
+                    self._failed(grant, grant, result, began)
+            elif (result.key, result.owner, result.epoch) == (own.key, own.owner, own.epoch):
+                grant.extend(self._timing.deadline(response.sent, result.remaining))
+                grant.renewed(response.sent)
+                if session and session is self._session and result.session == session.id and session.attach(grant, processed):
+                    self._standalone.discard(grant)
 
-    def _extend(self, grant: Grant, record: Record, sent: float) -> None:
-        own = grant.record
-        if (record.key, record.owner, record.epoch) != (own.key, own.owner, own.epoch):
+    def _failed(self, item: Renewable, affected: Grant, error: LeaseError, began: float) -> None:
+        if affected not in self._grants or not item.retry_at:
             return
-        deadline = max(grant.deadline, self._timing.deadline(sent, record))
-        if fence := grant.fence():
-            grant.signal()  # the timer may be late
-            if fence.fence_reason == EXPIRED and now() < deadline:
-                grant.stop = Stop()
-        grant.deadline, grant.rejected = deadline, False
-        if sent >= grant.renewal_began:
-            grant.retry_at = None
-
-    def _failed(self, batch: list[Grant], error: LeaseError, began: float) -> None:
-        delay = max(0.02, min(1, self._timing.interval / 8))
-        # Aligned to a grid, so that leases that fail together are retried together.
-        retry_at = math.ceil((now() + max(delay, error.retry_after)) / delay) * delay
-        for grant in batch:
-            if grant in self.grants and grant.retry_at:
-                if began == grant.renewal_began:
-                    grant.retry_at, grant.rejected = retry_at, error.reason not in UNSERVED
-                self._warn_failed(f"cannot renew {grant.record.key!r}: {error}")
+        if began == item.renewal_began:
+            delay = max(0.02, min(1, self._timing.interval / 8))
+            # Aligned to a grid, so that leases that fail together are retried together.
+            item.retry_at = math.ceil((now() + max(delay, error.retry_after)) / delay) * delay
+            item.rejected = error.reason not in UNSERVED
+        self._warn_failed(f"cannot renew {affected.record.key!r}: {error}")

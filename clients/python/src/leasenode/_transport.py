@@ -14,7 +14,7 @@ from ._credentials import TLS, Token
 from ._errors import UNSERVED, LeaseError, is_conclusive, parse_error
 from ._identity import CLUSTER_ID, Identity, Pin
 from ._key_queue import KeyQueue
-from ._records import JSON, Record, parse_record
+from ._records import JSON, Record, SessionResult, parse_record
 from ._retry import Endpoints, Hedges, Throttle
 from ._runtime import Runtime
 
@@ -37,8 +37,8 @@ class Request:
     body: JSON | None = None  # only mutations have one
     query: dict[str, str] = field(default_factory=dict)
     headers: dict[str, str] = field(default_factory=dict)
-    parse: Callable[[JSON], Results] = parse_single
-    probe: "Request | None" = None  # a small request that must succeed before a hedge is sent
+    parse: Callable[[JSON], Results | SessionResult] = parse_single
+    lingers: bool = False  # the leader may delay it to share a log entry
     sent: bool = False  # an attempt got past the token function
     unknown: bool = False  # an attempt may have been applied
 
@@ -54,9 +54,19 @@ class Request:
 
 @dataclass
 class Response:
-    results: Results
+    parsed: Results | SessionResult
     sent: float
     pin: Pin
+
+    @property
+    def session(self) -> SessionResult:
+        assert isinstance(self.parsed, SessionResult)
+        return self.parsed
+
+    @property
+    def results(self) -> Results:
+        assert isinstance(self.parsed, list)
+        return self.parsed
 
     @property
     def record(self) -> Record:

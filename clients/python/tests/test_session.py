@@ -1,0 +1,278 @@
+"""Orderings of session responses. The tests control the clock, and respond to each request."""
+
+import asyncio
+import unittest
+from unittest import mock
+
+from leasenode import LeaseError, Record
+from leasenode._grant import LOST, RELEASED, Grant, Timing
+from leasenode._identity import Identity, Pin
+from leasenode._records import SessionResult
+from leasenode._renewer import Renewer
+from leasenode._transport import Response
+
+TTL, WINDOW, INTERVAL = 600, 480, 200
+TIMING = Timing(ttl=TTL, margin=TTL - WINDOW)
+OPEN, SESSION, BATCH = "open-session", "renew-session", "renew-batch"
+
+
+def record(key, session=0):
+    return Record(key, "me", 1, TTL, 0, False, {}, session)
+
+
+async def settle():
+    for _ in range(10):
+        await asyncio.sleep(0)
+
+
+class Pending:
+    """Replaces a Call."""
+
+    def __init__(self, test, request):
+        self.path, self.body, self.sent, self._pin = request.path, request.body, test.now, test.identity.pin
+        self._outcome = asyncio.Future()
+        test.pending.append(self)
+
+    def run(self):
+        return self._outcome
+
+    def named(self):
+        return sorted((item["key"], int(item["session"])) for item in self.body["renewals" if self.path == BATCH else "releases"])
+
+    async def respond(self, parsed):
+        self._outcome.set_result(Response(parsed, self.sent, self._pin))
+        await settle()
+
+    async def succeed(self, *detached, detachments=0, session=7):
+        if self.path == BATCH:
+            await self.respond([record(item["key"], int(item["session"])) for item in self.body["renewals"]])
+        else:
+            await self.respond(SessionResult(session, TTL, detachments or len(detached), list(detached)))
+
+    async def fail(self, reason):
+        self._outcome.set_exception(LeaseError(reason, "injected"))
+        await settle()
+
+
+class SessionTest(unittest.IsolatedAsyncioTestCase):
+    """Begins with a and b attached to session 7, which has extended them once."""
+
+    async def asyncSetUp(self):
+        self.now, self.pending, self.identity = 1000, [], Identity("A")
+        self.enterContext(mock.patch("time.clock_gettime", lambda _: self.now))
+        self.enterContext(mock.patch("random.uniform", lambda *_: 1))
+        self.enterContext(mock.patch("leasenode._renewer.Call", lambda _, request, __: Pending(self, request)))
+        self.runtime = mock.Mock(forked=False, closed=False)
+        self.renewer = Renewer(mock.Mock(runtime=self.runtime, identity=self.identity), "me", TIMING, mock.Mock())
+        self.addAsyncCleanup(self.renewer.close)
+        self.a, self.b = self.add("a"), self.add("b")
+        await self.serve(after=INTERVAL / 2 - 1)
+        await self.serve(OPEN, after=1)
+        await self.serve(SESSION, BATCH, after=INTERVAL / 2)
+        await self.serve(SESSION)
+        self.deadline = self.now + WINDOW
+
+    def add(self, key, at_least=0):
+        grant = Grant(self.runtime, Response([record(key)], self.now, self.identity.pin), TIMING, at_least)
+        self.renewer.add(grant)
+        return grant
+
+    async def expect(self, *paths, after=INTERVAL):
+        """Advances the clock, and returns all new requests."""
+        if after:
+            self.now += after
+            self.renewer._wake.set()
+        await settle()
+        requests, self.pending = self.pending, []
+        self.assertEqual(tuple(request.path for request in requests), paths)
+        return requests[0] if len(requests) == 1 else requests
+
+    async def serve(self, *paths, after=INTERVAL):
+        requests = await self.expect(*paths, after=after)
+        for request in [requests] if len(paths) == 1 else requests:
+            await request.succeed()
+        return requests
+
+    async def test_rounds_do_not_visit_attached_leases(self):
+        with mock.patch.object(Grant, "fence") as fence:
+            for _ in range(5):
+                await self.serve(SESSION)
+        fence.assert_not_called()
+        self.assertEqual(self.a.deadline, self.now + WINDOW)
+
+    async def test_overlapping_renewals_count_from_the_latest_send(self):
+        first, second = await self.expect(SESSION), await self.expect(SESSION, after=0.6 * INTERVAL)
+        self.now += 10
+        await second.succeed()
+        await first.succeed()
+        self.assertEqual(self.a.deadline, second.sent + WINDOW)
+
+    async def test_eviction_ends_only_its_lease(self):
+        await (await self.expect(SESSION)).succeed("a")
+        self.assertEqual((self.a.deadline, self.b.deadline), (self.deadline, self.now + WINDOW))
+        await (await self.expect(BATCH, after=0)).respond([LeaseError("LEASE_LOST", "evicted")])
+        self.assertEqual((self.a.stop.fence.fence_reason, self.b.stop.done), (LOST, False))
+        renewal = await self.expect(SESSION)
+        self.assertEqual((renewal.body["acknowledged"], renewal.named()), ("1", []))  # its work may still run
+
+    async def test_detachment_is_processed_once(self):
+        first, second = await self.expect(SESSION), await self.expect(SESSION)
+        await first.succeed("a")
+        await self.serve(BATCH, after=0)
+        await second.succeed("a", "b")
+        self.assertEqual((await self.serve(BATCH, after=0)).named(), [("b", 7)])
+        await self.serve(SESSION)
+
+    async def test_older_response_does_not_undo_a_detachment(self):
+        first, second = await self.expect(SESSION), await self.expect(SESSION)
+        await second.succeed("a")
+        await self.expect(BATCH, after=0)
+        await first.succeed()
+        renewal, _ = await self.expect(SESSION, BATCH)
+        await renewal.succeed(detachments=1)
+        self.assertEqual((renewal.body["acknowledged"], self.a.deadline), ("1", self.deadline))
+
+    async def test_attachment_that_arrives_after_its_detachment_is_ignored(self):
+        c = self.add("c")
+        _, attachment = await self.expect(SESSION, BATCH)
+        renewal, _ = await self.expect(SESSION, BATCH)
+        await renewal.succeed("c")
+        await attachment.succeed()
+        self.assertEqual(c.deadline, attachment.sent + WINDOW)
+
+    async def test_incomplete_list_detaches_every_lease(self):
+        c = self.add("c")
+        renewal, attachment = await self.expect(SESSION, BATCH)
+        await renewal.succeed("other", detachments=2)
+        await attachment.succeed()
+        self.assertEqual((self.a.deadline, self.b.deadline, c.session), (self.deadline, self.deadline, None))
+        self.assertEqual(len((await self.expect(BATCH, after=0)).named()), 3)
+
+    async def test_detachment_applies_to_every_grant_of_its_key(self):
+        self.add("a")
+        renewal, attachment = await self.expect(SESSION, BATCH)
+        await attachment.succeed()
+        await renewal.succeed("a")
+        self.assertEqual(self.a.deadline, self.deadline)
+
+    async def test_detachment_while_another_thread_reads_the_deadline(self):
+        def preempted(_):
+            self.a.session = None
+            return self.deadline + INTERVAL
+
+        self.a.session = type("Session", (), {"own_deadline": property(preempted)})()
+        self.assertLessEqual(self.a.deadline, self.deadline)
+
+    async def test_plain_renewal_does_not_attach(self):
+        c = self.add("c")
+        _, attachment = await self.expect(SESSION, BATCH)
+        await attachment.respond([record("c")])
+        renewal, _ = await self.expect(SESSION, BATCH)
+        await renewal.succeed()
+        self.assertEqual(c.deadline, attachment.sent + WINDOW)
+
+    async def test_lost_session_is_replaced_and_its_responses_are_ignored(self):
+        c = self.add("c")
+        late, attachment = await self.expect(SESSION, BATCH)
+        late_loss, _ = await self.expect(SESSION, BATCH, after=120)
+        loss, _ = await self.expect(SESSION, BATCH, after=80)
+        await loss.fail("SESSION_LOST")
+        opening, batch = await self.expect(OPEN, BATCH, after=0)
+        await opening.succeed(session=8)
+        await attachment.succeed()
+        self.assertEqual((self.a.deadline, c.session), (self.deadline, None))
+        await batch.succeed()
+        _, batch = await self.serve(SESSION, BATCH)
+        self.assertEqual(batch.named(), [("a", 8), ("b", 8), ("c", 8)])
+        await late.succeed("a")
+        await late_loss.fail("SESSION_LOST")
+        await self.serve(SESSION)
+        self.assertFalse(self.a.stop.done)
+
+    async def test_quota_ends_no_lease(self):
+        await (await self.expect(SESSION)).fail("SESSION_LOST")
+        for after in 0, INTERVAL, INTERVAL, INTERVAL:
+            opening, batch = await self.expect(OPEN, BATCH, after=after)
+            await opening.fail("EXHAUSTED")
+            await batch.succeed()
+        self.assertFalse(self.a.stop.done)
+        self.runtime.warn.assert_called()
+
+    async def test_fenced_lease_resumes_unless_it_was_detached(self):
+        renewal = await self.expect(SESSION, after=WINDOW)
+        self.assertTrue(self.a.stop.done and self.b.stop.done)
+        await renewal.succeed("a")
+        self.assertTrue(self.a.fence() and self.a.stop.done)
+        self.assertFalse(self.b.fence() or self.b.stop.done)
+
+    async def test_rejection_applies_to_attached_leases(self):
+        await (await self.expect(SESSION, after=WINDOW)).fail("FORBIDDEN")
+        self.assertFalse(await asyncio.wait_for(self.renewer.resumed(self.a), 60))
+        await self.serve(SESSION, after=2)
+        self.assertTrue(await self.renewer.resumed(self.a))
+
+    async def test_lapsed_session_gets_no_new_lease(self):
+        self.add("c")
+        _, batch = await self.expect(SESSION, BATCH, after=TTL)
+        self.assertEqual(batch.named(), [("c", 0)])
+
+    async def test_renewals_carry_a_release_until_one_succeeds(self):
+        self.a.end(RELEASED, "and the caller was interrupted")
+        failed = await self.expect(SESSION)
+        await failed.fail("OUTCOME_UNKNOWN")
+        renewals = failed, await self.serve(SESSION), await self.serve(SESSION)
+        self.assertEqual([renewal.named() for renewal in renewals], [[("a", 7)], [("a", 7)], []])
+
+    async def test_renewal_confirms_only_the_releases_that_it_carried(self):
+        earlier = await self.expect(SESSION)
+        self.a.end(RELEASED, "")
+        self.renewer.drop(self.a)
+        await earlier.succeed()
+        self.assertEqual((await self.expect(SESSION)).named(), [("a", 7)])
+
+    async def test_confirmed_release_is_not_repeated(self):
+        self.a.end(RELEASED, "")
+        self.a.settled = True
+        self.assertEqual((await self.expect(SESSION)).named(), [])
+
+    async def test_release_during_an_attachment_is_carried_with_its_minimum(self):
+        c = self.add("c", at_least=1000)
+        _, attachment = await self.expect(SESSION, BATCH)
+        c.end(RELEASED, "")
+        self.renewer.drop(c)
+        await attachment.succeed()
+        self.assertEqual((await self.expect(SESSION)).body["releases"], [c.name | {"session": "7", "keep_ms": 610_000}])
+
+    async def test_releases_that_do_not_fit_are_sent_at_once(self):
+        grants = [self.add(str(i)) for i in range(1001)]
+        await self.serve(SESSION, BATCH, BATCH)
+        for grant in grants:
+            grant.end(RELEASED, "")
+        self.assertEqual([len(renewal.named()) for renewal in await self.expect(SESSION, SESSION)], [1000, 1])
+
+    async def test_idle_session_is_reused_with_its_releases_until_it_expires(self):
+        for grant in self.a, self.b:
+            grant.end(RELEASED, "")
+        await self.expect()
+        c = self.add("c")
+        renewal, _ = await self.serve(SESSION, BATCH)
+        self.assertEqual(renewal.named(), [("a", 7), ("b", 7)])
+        c.end(RELEASED, "")
+        await self.expect()
+        await self.expect(after=TTL)
+        self.add("d")
+        await self.expect(OPEN, BATCH)
+
+    async def test_rollback_ends_attached_leases(self):
+        self.assertRaises(LeaseError, self.identity.verify, {"Leasenode-Index": "1"}, self.identity.pin, 2)
+        await self.expect(after=0)
+        self.assertEqual(self.a.stop.fence.fence_reason, LOST)
+
+    async def test_restore_drops_the_session(self):
+        self.identity.pin = Pin("B")
+        await self.expect(OPEN, BATCH, after=1)
+
+    async def test_closed_client_stops_renewing(self):
+        self.runtime.closed = True
+        await self.expect()
+        self.assertTrue(self.a.stop.done)
