@@ -57,6 +57,8 @@ type driverConfig struct {
 	// Relays maps node addresses to those that the Go driver dials instead. A relay cannot replace
 	// the leader's address in gRPC errors, which are encoded.
 	Relays map[string]string `json:"relays,omitempty"`
+	// FailReleases makes the Go driver use a releaseFailer.
+	FailReleases bool `json:"fail_releases,omitempty"`
 
 	endpoints, env []string
 }
@@ -132,13 +134,18 @@ func (d *driver) send(request driverRequest) {
 	require.NoError(d.t, d.requests.Encode(request))
 }
 
-// expect returns the next event, and fails unless it has the name.
-func (d *driver) expect(name string) (event driverEvent) {
+func (d *driver) next() (event driverEvent) {
 	d.t.Helper()
 	require.NoError(d.t, d.stdout.SetReadDeadline(time.Now().Add(clustertest.Timeout)))
-	if err := d.events.Decode(&event); err != nil || event.Event != name {
-		d.t.Fatalf("got event %+v (error %v), want %s", event, err, name)
-	}
+	require.NoError(d.t, d.events.Decode(&event), "next event")
+	return event
+}
+
+// expect returns the next event, and fails unless it has the name.
+func (d *driver) expect(name string) driverEvent {
+	d.t.Helper()
+	event := d.next()
+	require.Equal(d.t, name, event.Event, "event %+v", event)
 	return event
 }
 
@@ -183,7 +190,11 @@ func TestGoDriver(t *testing.T) {
 		client.WithTLS(client.TLSFiles{CA: os.Getenv("LEASENODE_TLS_CA"), Cert: os.Getenv("LEASENODE_TLS_CERT"), Key: os.Getenv("LEASENODE_TLS_KEY")}))
 	require.NoError(t, err)
 	defer c.Close()
-	h, err := holder.New(c, holder.Config{TTL: time.Duration(config.TTLMs) * time.Millisecond})
+	var store lease.Store = c
+	if config.FailReleases {
+		store = releaseFailer{c}
+	}
+	h, err := holder.New(store, holder.Config{TTL: time.Duration(config.TTLMs) * time.Millisecond})
 	require.NoError(t, err)
 	defer h.Close()
 	var running sync.WaitGroup

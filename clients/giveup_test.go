@@ -119,12 +119,19 @@ func scenarioEvictionAndShutdown(t *testing.T, l language) {
 	require.Zero(t, remaining(t, c, scenarioKey), "remaining time")
 }
 
-// evict evicts the lease of scenarioKey, after extending it so that it does not expire.
-func evict(t *testing.T, c *client.Client) {
+// extend renews the lease of scenarioKey, so that it does not expire.
+func extend(t *testing.T, c *client.Client) lease.Record {
 	t.Helper()
 	r := read(t, c, scenarioKey).Record
 	_, err := c.Renew(t.Context(), lease.RenewRequest{Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, TTL: time.Hour})
 	require.NoError(t, err)
-	_, err = c.Evict(t.Context(), lease.EvictRequest{Key: r.Key, Epoch: r.Epoch, Mode: lease.EvictAtEnd})
+	return r
+}
+
+// evict extends and evicts the lease of scenarioKey.
+func evict(t *testing.T, c *client.Client) {
+	t.Helper()
+	r := extend(t, c)
+	_, err := c.Evict(t.Context(), lease.EvictRequest{Key: r.Key, Epoch: r.Epoch, Mode: lease.EvictAtEnd})
 	require.NoError(t, err)
 }

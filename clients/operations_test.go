@@ -36,10 +36,15 @@ func (d *driver) wantWorking() {
 // wantRenewing is like wantWorking, but first waits for a renewal of scenarioKey.
 func (d *driver) wantRenewing(cluster *clustertest.Cluster) {
 	d.t.Helper()
-	c := cluster.Dial()
-	before := read(d.t, c, scenarioKey).Record.LeaseUntil
-	cluster.Eventually("the lease is renewed", func(context.Context) bool { return read(d.t, c, scenarioKey).Record.LeaseUntil > before })
+	awaitRenewal(cluster)
 	d.wantWorking()
+}
+
+func awaitRenewal(cluster *clustertest.Cluster) {
+	t, c := cluster.T, cluster.Dial()
+	t.Helper()
+	before := read(t, c, scenarioKey).Record.LeaseUntil
+	cluster.Eventually("the lease is renewed", func(context.Context) bool { return read(t, c, scenarioKey).Record.LeaseUntil > before })
 }
 
 func changeMember(cluster *clustertest.Cluster, action lease.MemberAction, node int) {
@@ -124,12 +129,15 @@ func secureCluster(t *testing.T, dir string, flags ...string) (*clustertest.Clus
 	return cluster, files
 }
 
+func tlsEnv(files client.TLSFiles) []string {
+	return []string{"LEASENODE_TLS_CA=" + files.CA, "LEASENODE_TLS_CERT=" + files.Cert, "LEASENODE_TLS_KEY=" + files.Key}
+}
+
 // Rotating the CA includes renewing every certificate.
 func scenarioCARotation(t *testing.T, l language) {
 	dir, next := newAuthority(t), newAuthority(t)
 	cluster, files := secureCluster(t, dir)
-	env := []string{"LEASENODE_TLS_CA=" + files.CA, "LEASENODE_TLS_CERT=" + files.Cert, "LEASENODE_TLS_KEY=" + files.Key}
-	d := l.start(t, driverConfig{TTLMs: procedureTTLMs, env: env}, cluster)
+	d := l.start(t, driverConfig{TTLMs: procedureTTLMs, env: tlsEnv(files)}, cluster)
 	d.do(driverRequest{Op: "run", Key: scenarioKey}, "started")
 	install := func(name string, sources ...string) {
 		var content []byte

@@ -52,7 +52,10 @@ func TestScenarios(t *testing.T) {
 		{"membership", scenarioMembership, false},
 		{"CA rotation", scenarioCARotation, false},
 		{"token rotation", scenarioTokenRotation, false},
-		{"rounds", scenarioRounds, false},
+		{"session at rest", scenarioAtRest, false},
+		{"session with a failed release", scenarioFailedRelease, false},
+		{"session lost by expiry", scenarioExpiredSession, false},
+		{"session lost by revocation", scenarioRevokedKey, false},
 		{"frozen holder", scenarioFrozenHolder, false},
 		{"eviction", scenarioEviction, false},
 		{"outage", scenarioOutage, false},
@@ -171,7 +174,7 @@ func scenarioDefaults(t *testing.T, l language) {
 		t.Errorf("got %v until the fence after %v, want %v in total", left, took, ttl-margin)
 	}
 	record := read(t, c, scenarioKey).Record
-	if entries := history(t, c, scenarioKey); !slices.ContainsFunc(entries, func(e lease.HistoryEntry) bool { return e.At.Add(ttl) == record.LeaseUntil }) {
+	if entries := history(t, c, scenarioKey); record.Session == 0 && !slices.ContainsFunc(entries, func(e lease.HistoryEntry) bool { return e.At.Add(ttl) == record.LeaseUntil }) {
 		t.Errorf("got expiry %d after %+v, want a TTL of %v", record.LeaseUntil, entries, ttl)
 	}
 	host, err := os.Hostname()
@@ -199,26 +202,6 @@ func scenarioLocalWaiters(t *testing.T, l language) {
 	}
 }
 
-func scenarioRounds(t *testing.T, l language) {
-	const keys = 20
-	cluster := scenarioCluster(t, 1)
-	c, d := cluster.Dial(), l.start(t, driverConfig{TTLMs: scenarioTTLMs}, cluster)
-	for i := range keys {
-		d.do(driverRequest{Op: "acquire", Key: strconv.Itoa(i)}, "acquired")
-		time.Sleep(100 * time.Millisecond) // separate timers would be far apart
-	}
-	cluster.Eventually("one log entry renews all keys", func(ctx context.Context) bool {
-		page, err := c.History(ctx, lease.HistoryRequest{PageSize: lease.MaxPageSize})
-		renewals := map[uint64]int{}
-		for _, entry := range page.Entries {
-			if renewals[entry.Index]++; renewals[entry.Index] == keys {
-				return err == nil && entry.Op == lease.OpRenew
-			}
-		}
-		return false
-	})
-}
-
 func scenarioFrozenHolder(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
 	config, run := driverConfig{TTLMs: scenarioTTLMs}, driverRequest{Op: "run", Key: scenarioKey}
@@ -233,21 +216,11 @@ func scenarioFrozenHolder(t *testing.T, l language) {
 	require.Equal(t, uint64(3), first.expect("started").Epoch, "epoch after reacquiring")
 }
 
-// The holder releases an evicted lease once the work has stopped.
-func scenarioEviction(t *testing.T, l language) {
-	cluster := scenarioCluster(t, 1)
-	c, d := cluster.Dial(), l.start(t, driverConfig{TTLMs: scenarioTTLMs}, cluster)
-	d.do(driverRequest{Op: "run", Key: scenarioKey}, "started")
-	evict(t, c)
-	d.expect("stopped")
-	require.Equal(t, uint64(2), d.expect("started").Epoch, "epoch after reacquiring")
-}
-
 // The cluster clock stops during an outage, so the lease is resumed.
 func scenarioOutage(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
 	d := l.start(t, driverConfig{TTLMs: scenarioTTLMs}, cluster)
-	d.do(driverRequest{Op: "run", Key: scenarioKey}, "started")
+	d.runAttached(cluster, scenarioKey)
 	cluster.KillAll()
 	d.expect("stopped")
 	cluster.Eventually("a warning names the endpoint", func(context.Context) bool {
@@ -293,7 +266,7 @@ func scenarioRollback(t *testing.T, l language) {
 		require.NoError(t, err)
 	}
 	d := l.start(t, driverConfig{TTLMs: scenarioTTLMs}, old, other)
-	d.do(driverRequest{Op: "run", Key: scenarioKey}, "started")
+	d.runAttached(old, scenarioKey)
 
 	other.StartAll()
 	other.AwaitServing()
@@ -334,6 +307,7 @@ func scenarioRestoreInPlace(t *testing.T, l language) {
 		holders = append(holders, l.start(t, driverConfig{TTLMs: scenarioTTLMs, env: env}, cluster))
 		holders[i].do(driverRequest{Op: "run", Key: strconv.Itoa(i)}, "started")
 	}
+	awaitAttached(cluster, 0, "0")
 
 	cluster.KillAll()
 	cluster.Nodes[0].DataDir = t.TempDir()
