@@ -20,7 +20,8 @@ class Record:
     attributes: Mapping[str, str]
     """Empty in renewal events."""
     session: int
-    """The session to which the lease is attached, or 0. Its renewals extend the lease without an event."""
+    """The session to which the lease is attached, or 0. Its renewals extend the lease without an event,
+    so a lease that a watch lists with a session is held until an event ends it, regardless of remaining."""
 
 
 @dataclass(frozen=True)
