@@ -109,7 +109,7 @@ type State interface {
 	Get(key string) (query.View, error)
 	List(q query.List) (query.ListView, error)
 	History(q query.History) (query.HistoryView, error)
-	// Session reports false for an unknown session. It may return one that has expired.
+	// Session reports false for an unknown or expired session.
 	Session(id lease.SessionID) (lease.Session, bool)
 	Sessions(req lease.SessionsRequest) (lease.SessionsPage, error)
 	// NextAttached returns the first key of a session that is not less than from.

@@ -130,9 +130,8 @@ func (s *leaseServer) proposePaid(ctx context.Context, mutations []lease.Mutatio
 // canSucceed reports whether m names a lease or session that has not ended or, for a retire, a record.
 func canSucceed(m lease.Mutation, state State) bool {
 	if m.Op == lease.OpRenewSession {
-		now, _ := state.Clock()
 		s, ok := state.Session(m.Session)
-		return ok && s.Until > now && s.Owner == m.Owner && s.Identity == m.Identity
+		return ok && s.Owner == m.Owner && s.Identity == m.Identity
 	}
 	view, err := state.Get(m.Key)
 	switch r := view.Record; {
