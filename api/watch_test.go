@@ -32,7 +32,7 @@ import (
 // eventLogState exposes a fake node's records to its event log.
 type eventLogState struct{ *fakeNode }
 
-func (s eventLogState) Leases(func(string, lease.Instant)) (uint64, lease.Instant, error) {
+func (s eventLogState) Leases(func(eventlog.RecordChange)) (uint64, lease.Instant, error) {
 	now, _ := s.Clock()
 	return s.AppliedIndex(), now, nil
 }
@@ -45,6 +45,8 @@ func (s eventLogState) Records(keys []string) ([]lease.Record, uint64, error) {
 	}
 	return records, s.AppliedIndex(), nil
 }
+
+func (eventLogState) Attached(lease.SessionID, string, int) ([]string, error) { return nil, nil }
 
 // startWatched runs a leader with an event log.
 func startWatched(t *testing.T, limits eventlog.Limits, options watch.Options) *testNode {
@@ -358,6 +360,30 @@ func TestWatchListingCompletesRenewedRecords(t *testing.T) {
 			t.Fatalf("key %s at %v: epoch %d until %v with %d attributes, want epoch %d until %v with 1", want.Key, u.Position, r.Epoch, r.LeaseUntil, len(r.Attributes), want.Epoch, want.LeaseUntil)
 		}
 	}
+}
+
+func TestWatchListingHasSessionsOnlyOfHeldLeases(t *testing.T) {
+	n := startWatched(t, eventlog.Limits{}, watch.Options{ListRecords: 2})
+	changes := []eventlog.RecordChange{grantChange("early", nil), grantChange("held", nil), grantChange("late", nil)}
+	for i, c := range changes {
+		c.After.Session = lease.SessionID(i + 1)
+	}
+	changes[1].InSession = true // the sessions of the others have expired
+	n.applyEntry(changes...)
+	n.locked(func() {
+		n.afterList = func() {
+			n.locked(func() { n.now = at(2_000_000_000) })
+			n.applyEntry()
+		}
+	})
+	stream, got := n.watch(t, &leasepb.WatchRequest{Sync: true}), map[string]lease.SessionID{}
+	for u := (lease.WatchUpdate{}); !u.Synced; {
+		u = recvUpdate(t, stream)
+		for _, r := range u.Records {
+			got[r.Key] = r.Session
+		}
+	}
+	require.Equal(t, map[string]lease.SessionID{"early": 0, "held": 2, "late": 0}, got)
 }
 
 func TestWatchRejectsInvalidRequests(t *testing.T) {

@@ -178,7 +178,7 @@ func TestSlowRenewalIsNotAbandoned(t *testing.T) {
 	}
 }
 
-func TestRenewalsAreBatchedOverGRPC(t *testing.T) {
+func TestHolderUsesSessionOverGRPC(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		_, client := startInBubble(t, 1, leasetest.NewMemory(lease.NewSystemClock()), rarelyHedge())
 		h := newHolder(t, client, holder.Config{Owner: "r1", TTL: 3 * time.Second, Clock: lease.NewSystemClock()})
@@ -186,16 +186,12 @@ func TestRenewalsAreBatchedOverGRPC(t *testing.T) {
 		for i := range 100 {
 			leases = append(leases, acquire(t, h, fmt.Sprint("k", i)))
 		}
-		for deadline := time.Now().Add(time.Minute); h.Stats().Renewed < 300; time.Sleep(10 * time.Millisecond) {
-			if time.Now().After(deadline) {
-				t.Fatalf("Stats() = %+v, want 300 renewals within a minute", h.Stats())
-			}
-		}
+		time.Sleep(10 * time.Second)
 		for _, l := range leases {
 			require.NoError(t, l.Check())
 		}
-		if stats := h.Stats(); stats.Requests > 100+stats.Renewed/5 {
-			t.Errorf("Stats() = %+v, want at least 5 renewals per renewal request", stats)
+		if stats := h.Stats(); stats.Renewed > 115 || stats.Requests > 115 {
+			t.Errorf("Stats() = %+v, want one batch, and then one renewal per second", stats)
 		}
 		require.NoError(t, leases[0].Release(timeoutContext(t, time.Minute)))
 		result, err := client.Get(timeoutContext(t, time.Minute), lease.GetRequest{Key: leases[0].Key()})

@@ -171,7 +171,7 @@ func (l *listing) sendEvents(ctx context.Context, r *reservation, events []lease
 func (l *listing) changedRecords(events []lease.Event, bytes int, page *pageEnd) (records []lease.Record, rest []lease.Event, err error) {
 	for i, e := range events {
 		switch {
-		case page.last && e.Index > page.index:
+		case page.last && e.Index > page.index || e.Kind == lease.Expired && e.Record.Session == 0:
 			continue
 		case !page.last && e.Record.Key > l.query.After: // a later page has it
 			continue

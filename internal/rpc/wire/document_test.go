@@ -30,7 +30,7 @@ func TestReasonsAreDocumented(t *testing.T) {
 		}
 	}
 	for _, err := range []error{
-		lease.ErrUnavailable, lease.ErrOutcomeUnknown, lease.ErrUnauthenticated,
+		lease.ErrUnavailable, lease.ErrOutcomeUnknown, lease.ErrUnauthenticated, &lease.SessionLostError{},
 		&lease.HeldError{}, &lease.LostError{}, &lease.InvalidError{}, &lease.ExhaustedError{Key: "k"}, &lease.NotWaitingError{},
 		&lease.CompactedError{}, &lease.WatchTooSlowError{}, &lease.MemberError{}, &lease.ForbiddenError{}, &lease.InUseError{},
 		&lease.RestoringError{}, &lease.RestoreError{}, &lease.InitError{}, &lease.NotSupportedError{}, &lease.WrongClusterError{},
