@@ -60,17 +60,15 @@ func (t keyHistory) isKnownRequest(owner, requestID string) bool {
 func (m *Memory) logLocked(s step, after lease.Record, mutation lease.Mutation) logged {
 	m.entries++
 	e := logged{number: m.entries, requestID: mutation.RequestID, HistoryEntry: lease.HistoryEntry{
-		Index: m.index,
-		Op:    mutation.Op,
-		Key:   mutation.Key,
-		Owner: mutation.Owner,
-		Epoch: after.Epoch,
-		At:    s.now,
-		Wall:  s.wall,
+		Index:   m.index,
+		Op:      mutation.Op,
+		Key:     mutation.Key,
+		Owner:   mutation.Owner,
+		Epoch:   after.Epoch,
+		Session: after.Session,
+		At:      s.now,
+		Wall:    s.wall,
 	}}
-	if after.Session == mutation.Session {
-		e.Session = after.Session
-	}
 	m.log = append(m.log, e)
 	if len(m.log) > maxLogged {
 		m.log = m.log[len(m.log)-maxLogged:]

@@ -174,7 +174,7 @@ func (m *Memory) decideLocked(s step, mutation lease.Mutation) lease.Outcome {
 		return lease.Outcome{Err: err}
 	}
 	if mutation.Op == lease.OpRenew {
-		m.sessions.attach(&after.record, mutation, s.now)
+		changed = m.sessions.attach(&after.record, mutation, s.now) || changed
 	} else if changed {
 		m.sessions.detach(&after.record, mutation)
 	}

@@ -62,15 +62,16 @@ func (t *sessions) live(id lease.SessionID, owner string, now lease.Instant) *se
 	return nil
 }
 
-// attach attaches r to the session of a successful renewal, if its owner can use that session.
-func (t *sessions) attach(r *lease.Record, renewal lease.Mutation, now lease.Instant) {
+// attach attaches r to the session of a successful renewal, and reports whether that changed r.
+func (t *sessions) attach(r *lease.Record, renewal lease.Mutation, now lease.Instant) bool {
 	s := t.live(renewal.Session, renewal.Owner, now)
 	if s == nil || r.Session == s.ID {
-		return
+		return false
 	}
 	t.detach(r, renewal)
 	s.Leases++
 	r.Session, r.LeaseUntil = s.ID, max(r.LeaseUntil, s.Until)
+	return true
 }
 
 // detach removes r from its session, if any, because cause has changed it.
