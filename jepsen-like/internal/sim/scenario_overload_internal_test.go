@@ -20,9 +20,15 @@ func TestSaturatedClusterKeepsItsOwnersAndRecovers(t *testing.T) {
 	}
 	runScenario(t, 3, lowRenewalLimit, func(s *scenario) {
 		s.leader()
-		h, cleanup := s.holder(0, time.Second)
-		defer cleanup()
+		var cleanups []func()
+		defer func() {
+			for _, cleanup := range cleanups {
+				cleanup()
+			}
+		}()
 		acquire := func(key int, timeout time.Duration) (*holder.Lease, error) {
+			h, cleanup := s.holder(0, time.Second) // the load follows the number of holders
+			cleanups = append(cleanups, cleanup)
 			ctx, cancel := withTimeout(timeout)
 			defer cancel()
 			return h.Acquire(ctx, fmt.Sprint("k", key))

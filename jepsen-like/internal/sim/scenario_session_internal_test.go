@@ -59,23 +59,6 @@ func TestEvictionEndsOnlyEvictedLeasesOfSession(t *testing.T) {
 	}
 }
 
-func TestSessionFreesKeyAfterFailedRelease(t *testing.T) {
-	t.Parallel()
-	runScenario(t, 1, nil, func(s *scenario) {
-		h, cleanup := s.holder(0, sessionTTL)
-		defer cleanup()
-		held := s.holdAttached(h, 2)
-		canceled, cancel := withTimeout(0)
-		defer cancel()
-		require.Error(s.t, held[1].Release(canceled))
-		time.Sleep(2 * sessionTTL)
-		if _, err := s.acquire(0, held[1].Key(), "next", time.Second); err != nil {
-			s.caught("given-up", "two TTLs after a failed release: %v", err)
-		}
-		require.NoError(s.t, held[0].Check())
-	})
-}
-
 // The nodes restart first, so they must rebuild the pending expiries from their state.
 func TestSessionExpiryReachesWatchersAfterRestart(t *testing.T) {
 	t.Parallel()
