@@ -256,7 +256,8 @@ func (s step) renew() (lease.Outcome, error) {
 		return lease.Outcome{}, err
 	}
 	outcome, err := s.changed(ttl)
-	outcome.Result.Changed, outcome.Result.Record.Attributes = longer, nil
+	outcome.Result.Changed = longer || s.record.Session != s.before.session()
+	outcome.Result.Record.Attributes = nil
 	return outcome, err
 }
 
@@ -317,11 +318,7 @@ func (s step) changed(remaining time.Duration) (lease.Outcome, error) {
 	o.by, o.requestID = s.mutation.By, s.mutation.RequestID
 	var after *stored
 	if o.op == lease.OpRenew {
-		r := renewal{moment: o.moment}
-		if s.record.Session == s.mutation.Session {
-			r.session = s.record.Session
-		}
-		after = s.before.renewed(s.record, r, s.batch.meta.settings)
+		after = s.before.renewed(s.record, o.moment, s.batch.meta.settings)
 	} else {
 		if err := s.detach(); err != nil {
 			return lease.Outcome{}, err

@@ -46,7 +46,7 @@ func (f *FSM) WriteBackup(w io.Writer, info BackupInfo) error {
 		return fmt.Errorf("encoding the backup header: %w", err)
 	}
 	return f.scan(func(tx *readTx) error {
-		if r := tx.meta.restore; r.id != "" && !r.finished {
+		if tx.meta.restore.unfinished() {
 			return &lease.RestoringError{}
 		}
 		return writeBackup(w, tx, header)

@@ -95,8 +95,8 @@ func TestBackupCorruptionIsRejected(t *testing.T) {
 		content[i] ^= 4
 	}
 	content[len("LEASEBAK")]++
-	if unknown, ok := errors.AsType[*fsm.UnknownSnapshotError](read(pack(content))); !ok || unknown.Version != 3 {
-		t.Errorf("ReadBackup(newer version) = %v, want an UnknownSnapshotError for version 3", unknown)
+	if unknown, ok := errors.AsType[*fsm.UnknownSnapshotError](read(pack(content))); !ok || unknown.Version != 4 {
+		t.Errorf("ReadBackup(newer version) = %v, want an UnknownSnapshotError for version 4", unknown)
 	}
 	reject("a snapshot", pack(populated(t).snapshot()))
 	reject("never opened", newMachine(t).backup())

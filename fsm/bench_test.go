@@ -52,6 +52,57 @@ func BenchmarkApply(b *testing.B) {
 	}
 }
 
+// BenchmarkLoadSessions loads leases as 100 holders do: acquires in small entries, and later one entry
+// per holder that attaches them. Set the number of leases with -benchtime, as in 1000000x.
+func BenchmarkLoadSessions(b *testing.B) {
+	const holders, perRound, owner = 100, 200, "host-1/worker-1"
+	for name, stride := range map[string]uint32{"ordered": 1, "scattered": 2654435761} {
+		b.Run(name, func(b *testing.B) {
+			key := func(holder, i int) string { return fmt.Sprintf("tenant/%08x", uint32(i*holders+holder)*stride) }
+			m := openMachine(b, fsm.Settings{})
+			m.do(mutationsFor(holders, func(int) lease.Mutation { return openSession(owner, time.Hour) })...)
+			for first := 0; first < b.N/holders; first += perRound {
+				n := min(perRound, b.N/holders-first)
+				for i := range n {
+					m.since += time.Millisecond
+					m.do(mutationsFor(holders, func(h int) lease.Mutation { return acquire(key(h, first+i), owner, "request-0123456789", time.Hour) })...)
+				}
+				for h := range holders {
+					m.do(mutationsFor(n, func(i int) lease.Mutation {
+						return inSession(lease.SessionID(h+1), renew(key(h, first+i), owner, 1, time.Hour))
+					})...)
+				}
+			}
+			await(b, m, m.index)
+			b.ReportMetric(float64(liveHeap())/(1<<20), "heap-MiB")
+			b.ReportMetric(float64(m.Bytes())/(1<<20), "file-MiB")
+		})
+	}
+}
+
+func BenchmarkSession(b *testing.B) {
+	m := openMachine(b, fsm.Settings{})
+	id := m.fillSession(100_000, benchKey)
+	b.Run("renew", func(b *testing.B) {
+		for b.Loop() {
+			m.since += time.Millisecond
+			m.do(renewSession(id, "x", 0))
+		}
+	})
+	b.Run("next-attached", func(b *testing.B) {
+		for b.Loop() {
+			if _, ok, err := m.NextAttached(id, ""); !ok {
+				b.Fatal(err)
+			}
+		}
+	})
+	b.Run("snapshot", func(b *testing.B) {
+		for b.Loop() {
+			b.SetBytes(int64(len(m.snapshot())))
+		}
+	})
+}
+
 func mutationsFor(n int, mutationAt func(i int) lease.Mutation) []lease.Mutation {
 	mutations := make([]lease.Mutation, n)
 	for i := range mutations {

@@ -24,6 +24,7 @@ func entries() map[string][]byte {
 	return map[string][]byte{
 		"entry-opening":         fsm.EncodeOpening(fsm.Opening{Wall: startTime, Settings: fsm.Settings{RetireAfter: 100_000_000}}),
 		"entry-changes":         fsm.EncodeChanges(map[string]uint64{"max-keys": 300, "max-ttl-ms": 60_000, "retire-after-ms": 100_000_000}),
+		"entry-sessions":        batch(testStamp, sessionMutations()...),
 		"entry-tick":            batch(testStamp),
 		"entry-acquire":         batch(testStamp, full),
 		"entry-quota":           batch(testStamp, acquireWithin("a/k", lease.PrefixQuota{Prefix: "a/", Keys: 300, AttributeBytes: 5})),
@@ -39,6 +40,15 @@ func entries() map[string][]byte {
 	}
 }
 
+func sessionMutations() []lease.Mutation {
+	return []lease.Mutation{
+		{Op: lease.OpOpenSession, Owner: "x", Identity: "app", TTL: time.Second, SessionQuota: 5},
+		{Op: lease.OpRenewSession, Owner: "x", Identity: "app", Session: 300, Acknowledged: 2},
+		{Op: lease.OpRenew, Key: "k", Owner: "x", Epoch: 1, Identity: "app", Session: 300, TTL: time.Second},
+		{Op: lease.OpRelease, Key: "k", Owner: "x", Epoch: 1, Identity: "app", Session: 300, Keep: time.Second},
+	}
+}
+
 func TestEntryEncodingIsStable(t *testing.T) {
 	for name, data := range entries() {
 		golden(t, name, data)
@@ -50,7 +60,7 @@ func TestEntryEncodingIsStable(t *testing.T) {
 }
 
 func TestEntryRoundTrip(t *testing.T) {
-	opening := fsm.Opening{Wall: startTime, Settings: fsm.Settings{MaxKeys: 1, HistoryGrants: 2, HistoryRenewals: 3, HistoryOperations: 4, MaxTTL: 500, EntryVersion: 3, RetireAfter: 3_600_000}}
+	opening := fsm.Opening{Wall: startTime, Settings: fsm.Settings{MaxKeys: 1, MaxSessions: 5, HistoryGrants: 2, HistoryRenewals: 3, HistoryOperations: 4, MaxTTL: 500, EntryVersion: 3, RetireAfter: 3_600_000}}
 	if got, err := fsm.DecodeOpening(fsm.EncodeOpening(opening)); err != nil || got != opening {
 		t.Errorf("DecodeOpening() = %v, %v; want %v", got, err, opening)
 	}
@@ -64,6 +74,7 @@ func TestEntryRoundTrip(t *testing.T) {
 		t.Errorf("DecodeBatch() = %v, %v, %v; want %v, %v", stamp, got, err, testStamp, mutations)
 	}
 	mutations = []lease.Mutation{evict("k", 7, lease.EvictNow, "ops"), retire("k", lease.RetireWithFloor, "é"), evict("", 0, 99, "")}
+	mutations = append(mutations, sessionMutations()...)
 	if _, got, err := fsm.DecodeBatch(batch(testStamp, mutations...)); err != nil || !reflect.DeepEqual(got, mutations) {
 		t.Errorf("DecodeBatch() = %v, %v; want %v", got, err, mutations)
 	}

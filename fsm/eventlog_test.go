@@ -47,6 +47,12 @@ func (m *eventModel) apply(index uint64, stamp fsm.Stamp, ops []lease.Mutation, 
 		m.events = append(m.events, lease.Event{Kind: lease.Expired, Record: r, Index: index, At: m.now, Wall: stamp.Wall})
 	}
 	for i, o := range outcomes {
+		for key, r := range m.live {
+			if o.Session != nil && r.Session == o.Session.Session.ID {
+				r.LeaseUntil = max(r.LeaseUntil, o.Session.Session.Until)
+				m.live[key] = r
+			}
+		}
 		if o.Err != nil || !o.Result.Changed && ops[i].Op != lease.OpRenew {
 			continue
 		}
@@ -130,13 +136,16 @@ func drawFilter(t *rapid.T) query.KeyFilter {
 	return s
 }
 
-// The test watches one log on two machines, one of them restored from a snapshot. Watchers start at
+// The test watches one log on three machines, one of them restored from a snapshot. Watchers start at
 // different indexes; some read continuously and others only at the end.
 func TestEventsMatchModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		logs, batches := drawLog(rt)
 		one, model := newMachine(t), &eventModel{now: instant(0), live: map[string]lease.Record{}}
 		snapshotAt := rapid.IntRange(1, len(logs)).Draw(rt, "snapshot after")
+		// The event log of this machine sees only the final state.
+		late := newMachineWith(t, fsm.Config{EventLog: eventlog.Limits{GroupEvents: 1}})
+		late.ApplyBatch(logs)
 		var other *machine
 		machines := []*machine{one}
 		readers := map[*machine][]*eventReader{}
@@ -168,8 +177,12 @@ func TestEventsMatchModel(t *testing.T) {
 				}
 			}
 		}
+		machines = append(machines, late)
+		await(rt, late, late.AppliedIndex())
+		join(late, 0)
 		for _, m := range machines {
 			await(rt, m, m.AppliedIndex())
+			require.Len(rt, model.live, m.EventLog().Held())
 			after := rapid.Uint64Range(readers[m][0].after, m.AppliedIndex()).Draw(rt, "after")
 			join(m, after)
 			for _, r := range readers[m] {

@@ -136,6 +136,7 @@ func (f *FSM) Operations() uint64 { return f.applied.latest().references[lifecyc
 // Buckets of the state file, for Overwrite.
 const (
 	Records   = recordsBucket
+	Sessions  = sessionsBucket
 	Lifecycle = lifecycle
 )
 
@@ -189,3 +190,6 @@ func (f *FSM) Trimmed() int {
 	}
 	return len(f.buffer.indexes[lifecycle].removed)
 }
+
+// Commits returns the number of transactions that have written the state file.
+func (f *FSM) Commits() int { return f.file.store.latest.Load().txID }

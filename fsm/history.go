@@ -28,13 +28,13 @@ func (s *stored) extended(record lease.Record, o operation, settings Settings) *
 	return next
 }
 
-// renewed returns record with the history of s and r. Beyond HistoryRenewals it drops the oldest
-// renewals. The result can share the array of s, which is safe because no version of a record has two
-// successors.
-func (s *stored) renewed(record lease.Record, r renewal, settings Settings) *stored {
+// renewed returns record with the history of s and a renewal at m. Beyond HistoryRenewals it drops the
+// oldest renewals. The result can share the array of s, which is safe because no version of a record
+// has two successors.
+func (s *stored) renewed(record lease.Record, m moment, settings Settings) *stored {
 	next := *s
-	next.record, next.ttl = record, record.LeaseUntil.Sub(r.at)
-	next.renewals = append(next.renewals, r)
+	next.record, next.ttl = record, record.LeaseUntil.Sub(m.at)
+	next.renewals = append(next.renewals, renewal{m, record.Session})
 	next.renewals = next.renewals[max(0, len(next.renewals)-int(settings.HistoryRenewals)):]
 	return &next
 }

@@ -16,13 +16,16 @@ import (
 )
 
 // modelSettings has small limits, so that the property tests reach them.
-var modelSettings = fsm.Settings{MaxKeys: 3, HistoryGrants: 2, HistoryRenewals: 2, HistoryOperations: 6}
+var modelSettings = fsm.Settings{MaxKeys: 3, MaxSessions: 3, HistoryGrants: 2, HistoryRenewals: 2, HistoryOperations: 6}
 
 // model is a second, minimal implementation of the rules.
 type model struct {
 	now  lease.Instant
 	base uint64 // no retired key had a higher epoch
 	keys map[string]*modelKey
+
+	sessions    []*modelSession
+	lastSession lease.SessionID
 }
 
 type modelKey struct {
@@ -49,6 +52,7 @@ func (w *model) decide(m lease.Mutation) (verdict string, remaining time.Duratio
 	case m.Op == lease.OpEvict && (!held || k.Evicted && m.Mode == lease.EvictAtEnd):
 		return "found", left
 	case m.Op == lease.OpEvict:
+		w.detach(k, m)
 		k.Evicted = true
 		if m.Mode == lease.EvictNow {
 			k.LeaseUntil = w.now
@@ -61,6 +65,7 @@ func (w *model) decide(m lease.Mutation) (verdict string, remaining time.Duratio
 	case m.Op == lease.OpRetire && (m.Mode == lease.RetireIdle && w.now.Sub(k.LeaseUntil) < time.Minute || m.Mode != lease.RetireWithFloor && k.ForgottenAtEpoch > 0):
 		return "in use", 0
 	case m.Op == lease.OpRetire:
+		w.detach(k, m)
 		w.base = max(w.base, k.Epoch)
 		delete(w.keys, m.Key)
 		return "done", 0
@@ -73,19 +78,27 @@ func (w *model) decide(m lease.Mutation) (verdict string, remaining time.Duratio
 	case m.Op == lease.OpAcquire && k.Epoch == 0 && len(w.keys) == int(modelSettings.MaxKeys):
 		return "exhausted", 0
 	case m.Op == lease.OpAcquire:
+		w.detach(k, m)
 		k.attempts = append(k.attempts, attempt)
 		k.Record = lease.Record{Key: m.Key, Owner: m.Owner, Epoch: k.first + uint64(len(k.attempts)), LeaseUntil: w.now.Add(m.TTL), ForgottenAtEpoch: k.ForgottenAtEpoch}
 		w.keys[m.Key] = k
 		return "done", m.TTL
 	case !isOwner || m.Op != lease.OpRelease && !held || m.Op == lease.OpRenew && k.Evicted:
 		return "lost", left
+	case m.Op == lease.OpRenew && w.usable(m) != nil && k.Session != m.Session:
+		w.detach(k, m)
+		w.usable(m).Leases++
+		k.Session, k.LeaseUntil = m.Session, max(k.LeaseUntil, w.now.Add(m.TTL), w.usable(m).Until)
+		return "done", m.TTL
 	case m.Op == lease.OpRenew && w.now.Add(m.TTL) > k.LeaseUntil:
 		k.LeaseUntil = w.now.Add(m.TTL)
 		return "done", m.TTL
 	case m.Op == lease.OpRelease && held:
+		w.detach(k, m)
 		k.LeaseUntil = w.now
 		return "done", 0
 	case m.Op == lease.OpForget && k.ForgottenAtEpoch < k.Epoch:
+		w.detach(k, m)
 		k.ForgottenAtEpoch = k.Epoch
 		return "done", left
 	case m.Op == lease.OpRenew:
@@ -119,14 +132,25 @@ func verdictOf(o lease.Outcome) (string, time.Duration) {
 
 func drawMutation(t *rapid.T) lease.Mutation {
 	m := lease.Mutation{
-		Op:    lease.Op(rapid.IntRange(1, 6).Draw(t, "op")),
+		Op: rapid.SampledFrom([]lease.Op{
+			lease.OpRenew, lease.OpAcquire, lease.OpOpenSession, lease.OpRenewSession, lease.OpRenew,
+			lease.OpRelease, lease.OpForget, lease.OpEvict, lease.OpRetire,
+		}).Draw(t, "op"),
 		Key:   rapid.SampledFrom([]string{"a", "a/", "b", "c"}).Draw(t, "key"),
 		Owner: rapid.SampledFrom([]string{"x", "x", "y"}).Draw(t, "owner"),
+	}
+	m.Identity = rapid.SampledFrom([]string{"i", "i", "i", ""}).Draw(t, "identity")
+	if m.Op == lease.OpRenew || m.Op == lease.OpRelease || m.Op == lease.OpRenewSession {
+		m.Session = rapid.SampledFrom([]lease.SessionID{1, 2, 0, 3}).Draw(t, "session")
 	}
 	if m.Op >= lease.OpEvict {
 		m.By = rapid.SampledFrom([]string{"", "ops"}).Draw(t, "by")
 	}
 	switch m.Op {
+	case lease.OpOpenSession:
+		m.SessionQuota = rapid.Uint64Range(0, 2).Draw(t, "quota")
+	case lease.OpRenewSession:
+		m.Acknowledged = rapid.Uint64Range(0, 3).Draw(t, "acknowledged")
 	case lease.OpEvict:
 		m.Epoch = rapid.Uint64Range(0, 4).Draw(t, "epoch")
 		m.Mode, m.Owner = rapid.SampledFrom([]lease.Mode{lease.EvictAtEnd, lease.EvictNow}).Draw(t, "mode"), ""
@@ -140,8 +164,8 @@ func drawMutation(t *rapid.T) lease.Mutation {
 	} else {
 		m.Epoch = rapid.Uint64Range(0, 4).Draw(t, "epoch")
 	}
-	if m.Op <= lease.OpRenew {
-		m.TTL = rapid.SampledFrom([]time.Duration{99, 100, 500, 1000}).Draw(t, "ttl") * time.Millisecond
+	if m.Op <= lease.OpRenew || m.Op == lease.OpOpenSession {
+		m.TTL = rapid.SampledFrom([]time.Duration{500, 1000, 100, 99}).Draw(t, "ttl") * time.Millisecond
 	}
 	return m
 }
@@ -152,6 +176,7 @@ func drawLog(t *rapid.T) ([]*raft.Log, map[uint64][]lease.Mutation) {
 	var logs []*raft.Log
 	batches := map[uint64][]lease.Mutation{}
 	index, term, since := uint64(0), uint64(0), time.Duration(0)
+	w := &model{keys: map[string]*modelKey{}}
 	add := func(kind raft.LogType, data []byte) {
 		index++
 		if kind == raft.LogCommand {
@@ -159,8 +184,8 @@ func drawLog(t *rapid.T) ([]*raft.Log, map[uint64][]lease.Mutation) {
 		}
 		logs = append(logs, &raft.Log{Index: index, Term: term, Type: kind, Data: data})
 	}
-	for range rapid.IntRange(1, 40).Draw(t, "entries") {
-		entryKind := rapid.IntRange(0, 19).Draw(t, "kind")
+	for range rapid.IntRange(8, 40).Draw(t, "entries") {
+		entryKind := 19 - rapid.IntRange(0, 19).Draw(t, "kind") // rapid favors low numbers
 		if entryKind == 0 || term == 0 {
 			term++
 			add(raft.LogCommand, fsm.EncodeOpening(fsm.Opening{Wall: startTime.Add(time.Duration(index) * time.Hour), Settings: modelSettings}))
@@ -180,6 +205,10 @@ func drawLog(t *rapid.T) ([]*raft.Log, map[uint64][]lease.Mutation) {
 		if entryKind == 3 {
 			stamp.Term--
 		} else {
+			w.now = max(w.now, stamp.Reading)
+			for i := range mutations {
+				w.aim(t, &mutations[i])
+			}
 			batches[index+1] = mutations
 		}
 		add(raft.LogCommand, batch(stamp, mutations...))
@@ -190,7 +219,9 @@ func drawLog(t *rapid.T) ([]*raft.Log, map[uint64][]lease.Mutation) {
 func TestApplyMatchesModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		logs, batches := drawLog(rt)
-		m := newMachine(t)
+		limits := fsm.DefaultLimits()
+		limits.BufferRecords, limits.CompactBytes, limits.CompactRatio = rapid.IntRange(1, 20).Draw(rt, "buffer"), 1, 1<<30
+		m := newMachineWith(t, fsm.Config{Limits: limits})
 		w := &model{now: instant(0), keys: map[string]*modelKey{}}
 		for _, log := range logs {
 			response := m.Apply(log)
@@ -200,6 +231,8 @@ func TestApplyMatchesModel(t *testing.T) {
 				require.NoError(rt, err)
 				w.now = max(w.now, stamp.Reading)
 				compareWithModel(rt, w, mutations, response.([]lease.Outcome))
+				checkSessions(rt, m, w)
+				require.NoError(rt, m.Compact(t.Context()))
 			} else if log.Type == raft.LogCommand {
 				if _, ok := response.([]lease.Outcome); ok {
 					rt.Fatalf("Apply(entry %d) = %v, want no outcomes for an opening or a stale batch", log.Index, response)
@@ -207,12 +240,18 @@ func TestApplyMatchesModel(t *testing.T) {
 			}
 		}
 		checkHistories(rt, m, w)
+		_, err := m.Verify()
+		require.NoError(rt, err)
 		require.NoError(rt, m.Close())
 	})
 }
 
 func compareWithModel(t *rapid.T, w *model, mutations []lease.Mutation, outcomes []lease.Outcome) {
 	for i, mutation := range mutations {
+		if mutation.Op >= lease.OpOpenSession {
+			require.Equal(t, w.decideSession(mutation), outcomes[i].Session, "%+v", mutation)
+			continue
+		}
 		want, wantRemaining := w.decide(mutation)
 		got, remaining := verdictOf(outcomes[i])
 		if got != want || remaining != wantRemaining {

@@ -68,7 +68,7 @@ func (s *stored) session() lease.SessionID {
 // renewal is a renewal in the history of a key.
 type renewal struct {
 	moment
-	// session is the session to which it attached the lease, or 0.
+	// session is that of the lease after it, or 0.
 	session lease.SessionID
 }
 

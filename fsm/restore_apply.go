@@ -27,6 +27,8 @@ type restoreState struct {
 	predecessors Predecessors
 }
 
+func (r restoreState) unfinished() bool { return r.id != "" && !r.finished }
+
 // restoring reports whether a restore blocks acquires, and the remaining hold-off, which is 0 while
 // the restore is unfinished.
 func (m meta) restoring() (time.Duration, bool) {
@@ -61,7 +63,7 @@ func (b *batchState) restore(s RestoreStep) (any, error) {
 	case s.Begin == nil:
 		return reject("this restore has not started in this cluster; rerun the command")
 	case m.restore.id == awaitedRestore: // nothing was granted
-	case m.restore.id != "" && !m.restore.finished:
+	case m.restore.unfinished():
 		return reject("another restore is in progress: resume it with the same file and flags, or initialize a new cluster")
 	case m.restore.id != "":
 		return reject("the cluster was already restored from a different file or with different flags: restore into a new cluster")

@@ -81,6 +81,8 @@ func (s *scenario) run(words []string) {
 		s.since = since
 	case "acquire", "renew", "release", "forget":
 		s.waiting = append(s.waiting, s.parse(words))
+	case "open_session", "renew_session":
+		s.waiting = append(s.waiting, s.parse(slices.Insert(words, 1, "")))
 	case "evict", "retire":
 		s.waiting = append(s.waiting, s.parseAdmin(words))
 	case "set":
@@ -100,6 +102,8 @@ func (s *scenario) run(words []string) {
 			by := ""
 			if e.By != "" {
 				by = " by " + e.By
+			} else if e.Session != 0 {
+				by = fmt.Sprintf(" in session %d", e.Session)
 			}
 			s.printf("%d %v %s of %s epoch %d at %v%s", e.Index, e.Op, e.Key, e.Owner, e.Epoch, sinceStart(e.At), by)
 		}
@@ -136,9 +140,10 @@ func (s *scenario) list(words []string) {
 	}
 }
 
-// parse reads: op key owner [epoch=N] [ttl=D] [id=I] [name:value].
+// parse reads: op key owner [epoch=N] [ttl=D] [id=I] [keep=D] [session=N] [as=IDENTITY] [ack=N]
+// [quota=N] [name:value].
 func (s *scenario) parse(words []string) lease.Mutation {
-	ops := []lease.Op{lease.OpAcquire, lease.OpRenew, lease.OpRelease, lease.OpForget}
+	ops := []lease.Op{lease.OpAcquire, lease.OpRenew, lease.OpRelease, lease.OpForget, lease.OpOpenSession, lease.OpRenewSession}
 	m := lease.Mutation{Key: strings.Trim(words[1], `"`), Owner: strings.Trim(words[2], `"`), TTL: time.Second}
 	m.Op = ops[slices.IndexFunc(ops, func(op lease.Op) bool { return op.String() == words[0] })]
 	var err error
@@ -149,6 +154,16 @@ func (s *scenario) parse(words []string) lease.Mutation {
 			m.Epoch, err = strconv.ParseUint(value, 10, 64)
 		case "ttl":
 			m.TTL, err = time.ParseDuration(value)
+		case "keep":
+			m.Keep, err = time.ParseDuration(value)
+		case "session":
+			_, err = fmt.Sscan(value, &m.Session)
+		case "as":
+			m.Identity = value
+		case "ack":
+			m.Acknowledged, err = strconv.ParseUint(value, 10, 64)
+		case "quota":
+			m.SessionQuota, err = strconv.ParseUint(value, 10, 64)
 		case "id":
 			m.RequestID = value
 		default:
@@ -195,6 +210,9 @@ func describe(o lease.Outcome) string {
 		return fmt.Sprintf("lost: %s, %v left", recordText(lost.Record), lost.Remaining)
 	case o.Err != nil:
 		return o.Err.Error()
+	case o.Session != nil:
+		r := o.Session
+		return fmt.Sprintf("session %d until %v, %d attached, %d detached %v", r.Session.ID, sinceStart(r.Session.Until), r.Session.Leases, r.Detachments, r.Detached)
 	}
 	done := "done"
 	if !o.Result.Changed {
@@ -208,6 +226,9 @@ func recordText(r lease.Record) string {
 		return fmt.Sprintf("%s never granted", r.Key)
 	}
 	text := fmt.Sprintf("%s of %s epoch %d until %v", r.Key, r.Owner, r.Epoch, sinceStart(r.LeaseUntil))
+	if r.Session != 0 {
+		text += fmt.Sprintf(" in session %d", r.Session)
+	}
 	if r.Evicted {
 		text += " evicted"
 	}

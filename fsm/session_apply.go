@@ -47,12 +47,11 @@ func (b *batchState) expireSessions() error {
 }
 
 func (b *batchState) openSession(m lease.Mutation) (lease.Outcome, error) {
-	remaining, restoring := b.meta.restoring()
 	switch {
 	case m.TTL > b.meta.settings.TTLLimit():
 		return b.ttlTooLong(m.TTL), nil
-	case restoring: // the base epoch may not cover the IDs of the previous cluster yet
-		return lease.Outcome{Err: &lease.RestoringError{Remaining: remaining}}, nil
+	case b.meta.restore.unfinished(): // the base epoch may not cover the IDs of the previous cluster yet
+		return lease.Outcome{Err: &lease.RestoringError{}}, nil
 	case m.SessionQuota > 0 && uint64(b.base.countSessions(m.Identity)+b.opened[m.Identity]) >= m.SessionQuota:
 		return lease.Outcome{Err: &lease.ExhaustedError{Quota: lease.QuotaSessions, Resource: "sessions", Limit: m.SessionQuota}}, nil
 	case b.meta.sessions >= b.meta.settings.MaxSessions:

@@ -100,7 +100,7 @@ type RestoringError struct {
 
 func (e *RestoringError) Error() string {
 	if e.Key == "" {
-		return "no backup was saved: the cluster has an unfinished restore; rerun the restore to complete it"
+		return "the cluster has an unfinished restore, so it cannot save a backup or open a session; rerun the restore to complete it"
 	}
 	if e.Remaining == 0 {
 		return fmt.Sprintf("%q was not granted: the cluster is being restored from a backup; retry when that is done", e.Key)

@@ -177,6 +177,7 @@ func (a *app) showBackup(s backup.Summary, heading string) error {
 			{"saved", fmt.Sprintf("%s by node %s", s.Created.In(a.zone).Format(time.DateTime+" MST"), quote.Cell(s.Node))},
 			{"state", fmt.Sprintf("log index %d, digest %s", s.Index, shortDigest(s.Digest))},
 			{"keys", fmt.Sprintf("%d, %d held", s.Keys, s.Held)},
+			{"sessions", fmt.Sprint(s.Sessions)},
 			{"epochs", fmt.Sprintf("highest %d, base %d", s.HighestEpoch, s.BaseEpoch)},
 			{"longest ttl", roundedDuration(time.Duration(s.LongestTTLMS) * time.Millisecond)},
 		})

@@ -23,6 +23,7 @@ func (a *app) settingsCommand() *cobra.Command {
 
   max-keys            maximum number of keys; above 75% of it, the keys that
                       have been free longest are retired
+  max-sessions        maximum number of unexpired sessions
   max-ttl-ms          maximum TTL
   history-grants      grants, and their request IDs, retained per key
   history-renewals    renewals retained per key

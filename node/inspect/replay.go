@@ -204,7 +204,7 @@ func (r *replay) finish(ctx context.Context) error {
 	}
 	r.node.State = &StateReport{
 		SnapshotIndex: r.snapshot, AppliedIndex: r.upTo, Complete: r.node.log != nil && !r.stopped,
-		Keys: stats.Keys, Held: stats.Held, HighestEpoch: stats.HighestEpoch, BaseEpoch: stats.BaseEpoch, NowMS: stats.Now.Millis(),
+		Keys: stats.Keys, Held: stats.Held, Sessions: stats.Sessions, HighestEpoch: stats.HighestEpoch, BaseEpoch: stats.BaseEpoch, NowMS: stats.Now.Millis(),
 		DigestIndex: stats.Digest.Index, Digest: digestText(stats.Digest),
 	}
 	return nil

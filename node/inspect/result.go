@@ -107,6 +107,7 @@ type StateReport struct {
 	Complete     bool   `json:"complete"`
 	Keys         uint64 `json:"keys"`
 	Held         uint64 `json:"held"`
+	Sessions     uint64 `json:"sessions"`
 	HighestEpoch uint64 `json:"highest_epoch"`
 	// BaseEpoch is the epoch above which new keys start.
 	BaseEpoch   uint64 `json:"base_epoch"`

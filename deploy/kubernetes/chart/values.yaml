@@ -17,7 +17,7 @@ fullnameOverride: ""
 clusterDomain: cluster.local
 
 # Maximum number of keys when the cluster is initialized. Later: leasenode settings set max-keys=N.
-maxKeys: 1000000
+maxKeys: 2000000
 # A new cluster starts all epochs above this number. Quote it, because Helm rounds large numbers.
 # See docs/operations/deployment.md. Keep it set: backup.restoreEmpty checks it.
 epochFloor: "0"

@@ -299,7 +299,7 @@ spec:
             - --api-listen=:7201
             - --metrics-addr=:7301
             - --cluster=leasenode-0=leasenode-0.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7101,leasenode-1=leasenode-1.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7101,leasenode-2=leasenode-2.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7101
-            - --max-keys=1000000
+            - --max-keys=2000000
             - --log-format=json
           image: ghcr.io/leasenode/leasenode:0.1.0
           imagePullPolicy: IfNotPresent

@@ -111,7 +111,7 @@ func TestGoldenBackupsRestore(t *testing.T) {
 		}
 		for i, r := range want.Records {
 			// A restore expires every lease and raises its epoch to the base epoch.
-			r.Epoch, r.LeaseUntil, r.Evicted = base, got.Records[i].LeaseUntil, false
+			r.Epoch, r.LeaseUntil, r.Evicted, r.Session = base, got.Records[i].LeaseUntil, false, 0
 			equalJSON(t, got.Records[i], r)
 			next, err := store.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: r.Key, Owner: "other", TTL: time.Minute})
 			if err != nil || next.Record.Epoch != base+1 {
@@ -186,6 +186,16 @@ func (c *cluster) mutateAll(prefix string, maxKeys uint64) {
 	require.NoError(c.t, err)
 	applied(store.Evict(ctx, lease.EvictRequest{Key: prefix + "evicted", Epoch: evicted.Record.Epoch, Mode: lease.EvictAtEnd, By: "admin"}))
 	applied(store.Renew(ctx, lease.RenewRequest{Key: prefix + "held", Owner: "o", Epoch: first, TTL: 23 * time.Hour}))
+	opened, err := store.OpenSession(ctx, lease.OpenSessionRequest{Owner: "o", TTL: 24 * time.Hour})
+	require.NoError(c.t, err)
+	renewal := lease.RenewSessionRequest{Session: opened.Session.ID, Owner: "o"}
+	for _, key := range []string{prefix + "attached", prefix + "attached-released"} {
+		epoch := applied(store.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: "o", TTL: time.Hour})).Record.Epoch
+		applied(store.Renew(ctx, lease.RenewRequest{Key: key, Owner: "o", Epoch: epoch, TTL: time.Hour, Session: renewal.Session}))
+		renewal.Releases = []lease.ReleaseRequest{{Key: key, Owner: "o", Epoch: epoch, Session: renewal.Session}}
+	}
+	_, err = store.RenewSession(ctx, renewal)
+	require.NoError(c.t, err)
 }
 
 // fillUntilSnapshot grows the log until the node has taken a snapshot.

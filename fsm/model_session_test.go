@@ -1,0 +1,114 @@
+package fsm_test
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/stretchr/testify/require"
+	"pgregory.net/rapid"
+
+	"github.com/leasenode/leasenode/lease"
+)
+
+// modelSession is never removed, and its renewal rewrites each of its leases.
+type modelSession struct {
+	lease.Session
+	detached     []string
+	acknowledged int
+}
+
+// usable returns the session that m names, if its caller may use it.
+func (w *model) usable(m lease.Mutation) *modelSession {
+	for _, s := range w.sessions {
+		if s.ID == m.Session && s.Until > w.now && s.Owner == m.Owner && s.Identity == m.Identity {
+			return s
+		}
+	}
+	return nil
+}
+
+func (w *model) live() (sessions []lease.Session) {
+	for _, s := range w.sessions {
+		if s.Until > w.now {
+			sessions = append(sessions, s.Session)
+		}
+	}
+	return sessions
+}
+
+func (w *model) attached(id lease.SessionID) (keys []string) {
+	for _, key := range slices.Sorted(maps.Keys(w.keys)) {
+		if w.keys[key].Session == id {
+			keys = append(keys, key)
+		}
+	}
+	return keys
+}
+
+// decideSession opens or renews a session. It returns nil for a rejection.
+func (w *model) decideSession(m lease.Mutation) *lease.SessionResult {
+	s := w.usable(m)
+	own := slices.DeleteFunc(w.live(), func(s lease.Session) bool { return s.Identity != m.Identity })
+	if m.Op == lease.OpOpenSession && m.Validate() == nil && len(w.live()) < int(modelSettings.MaxSessions) && (m.SessionQuota == 0 || len(own) < int(m.SessionQuota)) {
+		w.lastSession = max(w.lastSession, lease.SessionID(w.base)) + 1
+		s = &modelSession{Session: lease.Session{ID: w.lastSession, Owner: m.Owner, Identity: m.Identity, TTL: m.TTL}}
+		w.sessions = append(w.sessions, s)
+	}
+	if s == nil {
+		return nil
+	}
+	s.Until, s.acknowledged = w.now.Add(s.TTL), max(s.acknowledged, min(int(m.Acknowledged), len(s.detached)))
+	for _, key := range w.attached(s.ID) {
+		w.keys[key].LeaseUntil = max(w.keys[key].LeaseUntil, s.Until)
+	}
+	return &lease.SessionResult{Session: s.Session, Now: w.now, Remaining: s.TTL, Detachments: uint64(len(s.detached)), Detached: append([]string(nil), s.detached[s.acknowledged:]...)}
+}
+
+func (w *model) detach(k *modelKey, m lease.Mutation) {
+	for _, s := range w.sessions {
+		if s.ID != k.Session {
+			continue
+		}
+		if s.Leases--; s != w.usable(m) {
+			s.detached = append(s.detached, k.Key)
+		}
+	}
+	k.Session = 0
+}
+
+// aim applies m to w, usually after changing it to name a current lease and session. Few random
+// mutations would succeed otherwise.
+func (w *model) aim(t *rapid.T, m *lease.Mutation) {
+	if rapid.IntRange(0, 4).Draw(t, "aim") < 4 {
+		if live := w.live(); len(live) > 0 && m.Session != 0 {
+			m.Session = live[int(m.Session)%len(live)].ID
+		}
+		if keys := slices.Sorted(maps.Keys(w.keys)); len(keys) > 0 && m.Op > lease.OpAcquire && m.Op <= lease.OpEvict {
+			m.Key = rapid.SampledFrom(keys).Draw(t, "granted key")
+			m.Epoch = w.keys[m.Key].Epoch
+		}
+	}
+	if m.Op >= lease.OpOpenSession {
+		w.decideSession(*m)
+	} else {
+		w.decide(*m)
+	}
+}
+
+func checkSessions(t *rapid.T, m *machine, w *model) {
+	var listed []lease.Session
+	for req := (lease.SessionsRequest{PageSize: 2}); ; {
+		page, err := m.Sessions(req)
+		require.NoError(t, err)
+		if listed, req.After = append(listed, page.Sessions...), page.Next; page.Next == 0 {
+			break
+		}
+	}
+	require.Equal(t, w.live(), listed)
+	require.Len(t, listed, m.LiveSessions())
+	for _, s := range w.sessions {
+		require.Equal(t, w.attached(s.ID), m.attachedKeys(s.ID))
+		got, ok := m.Session(s.ID)
+		require.Equal(t, s.Until > w.now, ok && got == s.Session)
+	}
+}

@@ -1,0 +1,209 @@
+package fsm_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/state/eventlog"
+	"github.com/leasenode/leasenode/internal/state/query"
+	"github.com/leasenode/leasenode/internal/test/testsize"
+	"github.com/leasenode/leasenode/lease"
+)
+
+func openSession(owner string, ttl time.Duration) lease.Mutation {
+	return lease.OpenSessionRequest{Owner: owner, TTL: ttl}.Mutation()
+}
+
+func renewSession(id lease.SessionID, owner string, acknowledged uint64) lease.Mutation {
+	return lease.RenewSessionRequest{Session: id, Owner: owner, Acknowledged: acknowledged}.Mutation()
+}
+
+func inSession(id lease.SessionID, m lease.Mutation) lease.Mutation {
+	m.Session = id
+	return m
+}
+
+func (m *machine) mustApplySession(mutation lease.Mutation) *lease.SessionResult {
+	m.t.Helper()
+	outcome := m.do(mutation)[0]
+	require.NoError(m.t, outcome.Err)
+	return outcome.Session
+}
+
+// fillSession opens a session of x for a minute, with n new leases that have a second of their own.
+func (m *machine) fillSession(n int, key func(int) string) lease.SessionID {
+	const perEntry = 500
+	id := m.mustApplySession(openSession("x", time.Minute)).Session.ID
+	for first := 0; first < n; first += perEntry {
+		size := min(perEntry, n-first)
+		m.do(mutationsFor(size, func(i int) lease.Mutation { return acquire(key(first+i), "x", "", time.Second) })...)
+		m.do(mutationsFor(size, func(i int) lease.Mutation { return inSession(id, renew(key(first+i), "x", 1, time.Second)) })...)
+		await(m.t, m, m.index)
+	}
+	return id
+}
+
+// withSessions returns a machine with the tombstone 1, and session 2 with a lease and a detached key.
+func withSessions(t testing.TB) *machine {
+	m := openMachine(t, fsm.Settings{})
+	m.fillSession(1, func(int) string { return "expired" })
+	m.since = 30 * time.Second
+	m.fillSession(2, func(i int) string { return fmt.Sprint("k", i) })
+	m.do(renewSession(1, "x", 0), release("k1", "x", 1))
+	m.since = 80 * time.Second
+	m.do(renewSession(2, "x", 0))
+	m.since = 100 * time.Second
+	m.do()
+	return m
+}
+
+func TestSessionEncodingIsStable(t *testing.T) {
+	golden(t, "snapshot-sessions", withSessions(t).snapshot())
+}
+
+func TestSessionDropsOldestDetachedKeys(t *testing.T) {
+	for keyBytes, kept := range map[int]int{8: lease.MaxDetachedKeys, 256: lease.MaxDetachedBytes / 256} {
+		m, n := openMachine(t, fsm.Settings{}), kept+5
+		key := func(i int) string { return fmt.Sprintf("%0*d", keyBytes, i) }
+		id := m.fillSession(n, key)
+		m.do(mutationsFor(n-1, func(i int) lease.Mutation { return evict(key(i), 1, lease.EvictNow, "") })...)
+		m = m.restored()
+		m.mustApply(release(key(n-1), "x", 1))
+		result := m.mustApplySession(renewSession(id, "x", 2))
+		require.EqualValues(t, n, result.Detachments)
+		require.Len(t, result.Detached, kept)
+		require.Equal(t, key(5), result.Detached[0])
+	}
+}
+
+func TestSessionRenewalsAndLookupsWriteNothing(t *testing.T) {
+	m := openMachine(t, fsm.Settings{})
+	id := m.fillSession(10, benchKey)
+	m.snapshot()
+	commits := m.Commits()
+	for range 2 * fsm.DefaultLimits().BufferRecords {
+		m.since += time.Second
+		m.mustApplySession(renewSession(id, "x", 0))
+	}
+	require.Len(t, m.attachedKeys(id), 10)
+	require.Equal(t, instant(m.since+time.Minute), m.get(benchKey(0)).Record.LeaseUntil)
+	require.Zero(t, m.Uncommitted())
+	require.Equal(t, commits, m.Commits())
+	_, latestEnd := m.Clock()
+	require.Equal(t, instant(m.since+time.Minute), latestEnd)
+}
+
+func (m *machine) attachedKeys(id lease.SessionID) (keys []string) {
+	for from := ""; ; {
+		key, ok, err := m.NextAttached(id, from)
+		require.NoError(m.t, err)
+		if !ok {
+			return keys
+		}
+		keys, from = append(keys, key), key+"\x00"
+	}
+}
+
+// Some keys leave the session before the event log looks for them.
+func TestSessionExpiryReportsEveryKey(t *testing.T) {
+	m, n := openMachine(t, fsm.Settings{}), testsize.Pick(100_000, 3000)
+	id := m.fillSession(n, benchKey)
+	m.since = time.Second
+	m.mustApplySession(renewSession(id, "x", 0))
+	m.snapshot()
+	w, commits := watchEvents(t, m, query.KeyFilter{}, m.index), m.Commits()
+	m.since = time.Hour
+	m.ApplyBatch([]*raft.Log{
+		m.entry(batch(m.stamp(), acquire(benchKey(n-1), "y", "", time.Minute))),
+		m.entry(batch(m.stamp(), retire(benchKey(n/2), lease.RetireFree, ""))),
+	})
+	require.Equal(t, []int{2, commits}, []int{m.Uncommitted(), m.Commits()}, "the expiry must write no record")
+	require.NoError(t, w.readTo(m.index))
+	require.Len(t, w.events, n+2)
+	for i, e := range w.events[:n] {
+		if r := e.Record; e.Kind != lease.Expired || r.Key != benchKey(i) || r.Session != id || r.LeaseUntil != instant(61*time.Second) {
+			t.Fatalf("event %d = %+v, want an expiry with the session, in key order", i, e)
+		}
+	}
+	require.Equal(t, 1, m.EventLog().Held())
+}
+
+func TestAttachedLeasesAndTombstonesStayOnDisk(t *testing.T) {
+	const n = 10_000
+	key := func(i int) string { return benchKey(i) + strings.Repeat("k", 20) }
+	for name, fill := range map[string]func(*machine){
+		"attached": func(m *machine) { m.fillSession(n, key) },
+		"tombstones": func(m *machine) {
+			for i := range n {
+				m.since += time.Second
+				m.do(openSession("x", time.Second), acquire(key(i), "x", "", time.Second), inSession(lease.SessionID(i+1), renew(key(i), "x", 1, time.Second)))
+				await(m.t, m, m.index)
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			m := newMachineWith(t, fsm.Config{EventLog: eventlog.Limits{Events: 1, GroupEvents: 10}})
+			m.log(fsm.EncodeOpening(fsm.Opening{Wall: startTime}))
+			before := liveHeap()
+			fill(m)
+			require.NoError(t, m.CheckIntegrity(t.Context()))
+			require.Less(t, (int(liveHeap())-int(before))/n, len(key(0)), "bytes of heap per lease")
+		})
+	}
+}
+
+
+func TestBackupIncludesSessions(t *testing.T) {
+	m := withSessions(t)
+	m.mustApplySession(openSession("y", time.Hour))
+	m.log(fsm.EncodeChanges(map[string]uint64{"max-ttl-ms": 1000}))
+	b, records := readBackup(t, m.backup())
+	view, err := m.List(listAll)
+	require.NoError(t, err)
+	require.Equal(t, view.Records, records)
+	require.Equal(t, []uint64{1, 2, 3}, []uint64{b.Held, b.Sessions, uint64(b.LastSession)})
+	require.Equal(t, time.Hour, b.LongestTTL)
+}
+
+func TestSessionTimeDoesNotCountAsTTL(t *testing.T) {
+	m := withSessions(t)
+	m.mustApply(forget("k0", "x", 1))
+	b, _ := readBackup(t, m.backup())
+	require.Equal(t, time.Minute, b.LongestTTL)
+}
+
+func TestRestoreNeverReusesSessionIDs(t *testing.T) {
+	apply := func(m *machine, s fsm.RestoreStep) any {
+		return m.log(fsm.EncodeRestore(m.stamp(), fsm.EncodeRestoreStep(s)))
+	}
+	m, steps := newMachine(t), restoreSteps()
+	m.log(fsm.EncodeOpening(fsm.Opening{Wall: startTime, AwaitRestore: true}))
+	for _, step := range steps {
+		require.IsType(t, &lease.RestoringError{}, m.do(openSession("x", time.Second))[0].Err)
+		require.IsType(t, lease.RestoreProgress{}, apply(m, step))
+	}
+	require.EqualValues(t, steps[0].Begin.BaseEpoch+1, m.mustApplySession(openSession("x", time.Second)).Session.ID)
+
+	used := openMachine(t, fsm.Settings{})
+	used.mustApplySession(openSession("x", time.Second))
+	require.IsType(t, &lease.RestoreError{}, apply(used, steps[0]))
+}
+
+func TestSessionCorruptionIsDetected(t *testing.T) {
+	const id = "\x00\x00\x00\x00\x00\x00\x00"
+	for key, value := range map[string][]byte{
+		"\x01" + id + "\x02": nil, "\x02" + id + "\x01": nil, "\x03" + id + "\x02k0": nil,
+		"\x03" + id + "\x02k1": {}, "\x01" + id + "\x01": {1}, "\x09": {},
+	} {
+		m := withSessions(t)
+		require.NoError(t, m.Overwrite(fsm.Sessions, key, value))
+		require.IsType(t, &fsm.CorruptStateError{}, m.CheckIntegrity(t.Context()), "%q", key)
+		checkVerifyFails(t, withSessions(t), fsm.Sessions, key, value, "session")
+	}
+}

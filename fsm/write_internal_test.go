@@ -1,0 +1,36 @@
+package fsm
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/lease"
+)
+
+func TestSessionInvariants(t *testing.T) {
+	at := func(id lease.SessionID, until lease.Instant) session {
+		return session{Session: lease.Session{ID: id, Owner: "x", Until: until, Leases: 1}}
+	}
+	record := func(owner string, epoch uint64, id lease.SessionID) *stored {
+		return &stored{record: lease.Record{Key: "k", Owner: owner, Epoch: epoch, Session: id}}
+	}
+	expired, live, stolen := at(1, 10), at(2, 20), at(2, 20)
+	stolen.Identity = "thief"
+	b := newBatchState(nil, meta{now: 10, lastSession: 2, base: 1}, entry{})
+	b.putSession(expired)
+	b.putSession(live)
+	for name, err := range map[string]error{
+		"reuse an ID":          b.writeSession(session{}, live),
+		"resume":               b.writeSession(expired, at(1, 20)),
+		"shorten":              b.writeSession(live, at(2, 19)),
+		"change the identity":  b.writeSession(live, stolen),
+		"grant":                b.write(record("x", 1, 2), change{op: lease.OpAcquire, after: record("y", 2, 0)}),
+		"retire":               b.write(record("x", 1, 2), change{op: lease.OpRetire}),
+		"keep after a release": b.write(record("x", 1, 2), change{op: lease.OpRelease, after: record("x", 1, 2)}),
+		"attach when expired":  b.write(record("x", 1, 0), change{op: lease.OpRenew, after: record("x", 1, 1)}),
+		"attach another owner": b.write(record("y", 1, 0), change{op: lease.OpRenew, after: record("y", 1, 2)}),
+	} {
+		require.ErrorContains(t, err, "invariant violated: session", name)
+	}
+}
