@@ -108,7 +108,7 @@ func TestEntryWithUnknownFieldIsRejected(t *testing.T) {
 	for name, data := range map[string][]byte{
 		"version":   changed(0, fsm.EntryVersion+1),
 		"kind":      changed(1, 5),
-		"setting":   {3, 3, 1, 7, 0},
+		"setting":   {3, 3, 1, 99, 0},
 		"operation": changed(op, 7),
 	} {
 		_, err := fsm.Reencode(data)
@@ -161,7 +161,7 @@ func TestCorruptEntriesAreRejected(t *testing.T) {
 
 func TestEncodePanicsOnInvalidEntry(t *testing.T) {
 	for name, encode := range map[string]func(){
-		"operation": func() { fsm.EncodeMutation(lease.Mutation{Op: 9}) },
+		"operation": func() { fsm.EncodeMutation(lease.Mutation{Op: 99}) },
 		"reading":   func() { batch(fsm.Stamp{Reading: -1}) },
 		"length":    func() { fsm.EncodeBatch(testStamp, [][]byte{make([]byte, fsm.MaxEntryBytes+1)}) },
 		"settings":  func() { fsm.EncodeOpening(fsm.Opening{Settings: fsm.Settings{HistoryGrants: 1 << 20}}) },

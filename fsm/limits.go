@@ -16,6 +16,9 @@ type Limits struct {
 	BufferRecords, BufferBytes int
 	// MmapBytes is the initial address space of a state file. Growing it waits for all readers.
 	MmapBytes int
+	// ResidentBytes is how much of the state file stays mapped between commits, on Linux. Only commits
+	// read the mapping, and each further page that they read costs a minor fault.
+	ResidentBytes int
 	// LoadBytes is the size of the transactions that fill a new state file.
 	LoadBytes int
 	// The state file is compacted once CompactBytes of records have been removed from it, unless
@@ -35,7 +38,7 @@ type Limits struct {
 // DefaultLimits returns the limits of a production node.
 func DefaultLimits() Limits {
 	return Limits{
-		BufferRecords: 1024, BufferBytes: 8 << 20, MmapBytes: defaultMmapBytes(), LoadBytes: 4 << 20,
+		BufferRecords: 1024, BufferBytes: 8 << 20, MmapBytes: defaultMmapBytes(), ResidentBytes: 128 << 20, LoadBytes: 1 << 20,
 		CompactBytes: 16 << 20, CompactRatio: 4, BacklogBytes: 64 << 20, SwapBytes: 64 << 10,
 		HistoryExamined: 4096, TrimEntries: 1000,
 	}

@@ -57,13 +57,13 @@ func TestCorruptRecordsAreRejected(t *testing.T) {
 	m := populated(t)
 	value, err := m.StoredValue("k")
 	require.NoError(t, err)
-	// A record at epoch 2 with one grant. Byte 9 is the grant count: 1 is valid, 2 is not.
-	other := []byte{0, 14, 1, 2, 0, 1, 'x', 0, 0, 2, 1, 1, 1, 0, 0, 0, 0}
+	// A record at epoch 2 with one grant. Byte 10 is the grant count: 1 is valid, 2 is not.
+	other := []byte{0, 0, 1, 2, 0, 1, 'x', 0, 0, 0, 2, 1, 1, 1, 0, 0, 0, 0}
 	broken := [][]byte{append(bytes.Clone(value), 0), other}
-	other[9] = 1
+	other[10] = 1
 	_, err = fsm.ReencodeRecord("k", string(other))
 	require.NoError(t, err)
-	other[9] = 2
+	other[10] = 2
 	for n := range value {
 		broken = append(broken, value[:n])
 	}
@@ -83,14 +83,13 @@ func TestRecordRejectsMisorderedRenewals(t *testing.T) {
 	}{
 		"between":                   {3, 15, false},
 		"last":                      {5, 20, false},
-		"before the grant":          {1, 10, true},
 		"position of the grant":     {2, 10, true},
 		"position of the forget":    {4, 20, true},
-		"earlier than the previous": {3, 9, true},
+		"earlier than the previous": {5, 19, true},
 		"later than the next":       {3, 21, true},
 	} {
 		// An acquire at index 2 and time 10, a forget at index 4 and time 20, and the renewal.
-		value := []byte{99, 19, 1, 1, 1, 1, 'x', 0, 0, 1, 2, byte(lease.OpAcquire), 2, 0, 10, 0, byte(lease.OpForget), 2, 0, 10, 0, 1, c.index, 0, c.at, 0}
+		value := []byte{99, 0, 1, 1, 1, 1, 'x', 0, 0, 0, 1, 2, byte(lease.OpAcquire), 2, 0, 10, 0, byte(lease.OpForget), 2, 0, 10, 0, 1, c.index - 2, 0, c.at - 10, 0, 0}
 		_, err := fsm.ReencodeRecord("k", string(value))
 		if _, corrupt := errors.AsType[*fsm.CorruptStateError](err); corrupt != c.corrupt {
 			t.Errorf("ReencodeRecord(%s) = %v, want corrupt = %v", name, err, c.corrupt)

@@ -25,7 +25,7 @@ func restoreSteps() []fsm.RestoreStep {
 	return []fsm.RestoreStep{
 		{ID: "r", Begin: &fsm.RestoreBegin{
 			BaseEpoch: 1000, LongestTTL: time.Minute, Keys: 2, HoldOff: time.Minute,
-			Settings: fsm.Settings{MaxKeys: 1, HistoryGrants: 2, HistoryRenewals: 3, HistoryOperations: 4, MaxTTL: 86_400_000, EntryVersion: 3},
+			Settings: fsm.Settings{MaxKeys: 1, MaxSessions: 5, HistoryGrants: 2, HistoryRenewals: 3, HistoryOperations: 4, MaxTTL: 86_400_000, EntryVersion: 3},
 		}},
 		{ID: "r", Records: []lease.Record{
 			{Key: "a", Owner: "x", Epoch: 300, ForgottenAtEpoch: 7, Attributes: map[string]string{"addr": "h:1"}},

@@ -158,7 +158,6 @@ func TestAttachedLeasesAndTombstonesStayOnDisk(t *testing.T) {
 	}
 }
 
-
 func TestBackupIncludesSessions(t *testing.T) {
 	m := withSessions(t)
 	m.mustApplySession(openSession("y", time.Hour))

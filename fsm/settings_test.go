@@ -49,7 +49,7 @@ func TestSettingsChange(t *testing.T) {
 	}
 	change := func(changes map[string]uint64) any { return m.log(fsm.EncodeChanges(changes)) }
 	got, ok := change(map[string]uint64{"max-keys": 2, "history-grants": 1, "history-operations": 1, "max-ttl-ms": 60_000}).(fsm.Settings)
-	if want := (fsm.Settings{MaxKeys: 2, HistoryGrants: 1, HistoryRenewals: 8, HistoryOperations: 1, MaxTTL: 60_000, EntryVersion: fsm.MinEntryVersion}); !ok || got != want {
+	if want := (fsm.Settings{MaxKeys: 2, MaxSessions: 100_000, HistoryGrants: 1, HistoryRenewals: 8, HistoryOperations: 1, MaxTTL: 60_000, EntryVersion: fsm.MinEntryVersion}); !ok || got != want {
 		t.Fatalf("settings = %+v, want the changes applied", got)
 	}
 	// Lower limits prevent growth, but remove nothing.

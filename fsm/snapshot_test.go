@@ -100,7 +100,7 @@ func TestSnapshotRecordsAreCheckedAgainstDigest(t *testing.T) {
 	good := populated(t).snapshot()
 	at, records := 9, 0
 	for _, frame := range frames(t, good) {
-		if frame[0] == 2 {
+		if frame[0] == 3 {
 			records++
 			for i := range frame {
 				for bit := range 8 {
@@ -123,8 +123,8 @@ func TestSnapshotRejectsNewerVersion(t *testing.T) {
 	data := populated(t).snapshot()
 	data[8]++
 	var unknown *fsm.UnknownSnapshotError
-	if err := newMachine(t).restore(fixChecksum(data)); !errors.As(err, &unknown) || unknown.Version != 3 {
-		t.Errorf("Restore() = %v, want an UnknownSnapshotError for version 3", err)
+	if err := newMachine(t).restore(fixChecksum(data)); !errors.As(err, &unknown) || unknown.Version != 4 {
+		t.Errorf("Restore() = %v, want an UnknownSnapshotError for version 4", err)
 	}
 }
 
@@ -294,8 +294,8 @@ func TestSnapshotRejectsInvalidFrameSequences(t *testing.T) {
 	}
 	require.NoError(t, fsm.CheckSnapshot(bytes.NewReader(join(all...))))
 	last := len(all) - 1
-	if !bytes.Equal(all[last], []byte{5, 3, 2, 3, 2}) {
-		t.Fatalf("end frame = %x, want 0503020302", all[last])
+	if !bytes.Equal(all[last], []byte{6, 4, 0, 2, 3, 2}) {
+		t.Fatalf("end frame = %x, want 060400020302", all[last])
 	}
 	moreKeys := bytes.Clone(all[0])
 	moreKeys[2+4+9+9]++ // skip the kind, the length, four 1-byte varints and two 9-byte varints
@@ -308,11 +308,11 @@ func TestSnapshotRejectsInvalidFrameSequences(t *testing.T) {
 		"missing operation":               join(slices.Delete(slices.Clone(all), 3, 4)...),
 		"no end":                          join(all[:last]...),
 		"end twice":                       join(append(slices.Clone(all), all[last])...),
-		"unknown frame kind":              join(slices.Insert(slices.Clone(all), last, []byte{6, 0})...),
-		"oversized frame":                 join(slices.Insert(slices.Clone(all), last, []byte{4, 0xff, 0xff, 0xff, 0x7f})...),
-		"missing operation, adjusted end": join(slices.Concat(all[:3], all[4:last], [][]byte{{5, 3, 2, 2, 2}})...),
+		"unknown frame kind":              join(slices.Insert(slices.Clone(all), last, []byte{7, 0})...),
+		"oversized frame":                 join(slices.Insert(slices.Clone(all), last, []byte{5, 0xff, 0xff, 0xff, 0x7f})...),
+		"missing operation, adjusted end": join(slices.Concat(all[:3], all[4:last], [][]byte{{6, 4, 0, 2, 2, 2}})...),
 		"wrong key count":                 join(slices.Insert(slices.Clone(all[1:]), 0, moreKeys)...),
-		"an empty operation":              join(slices.Insert(slices.Clone(all), last, []byte{4, 0})...),
+		"an empty operation":              join(slices.Insert(slices.Clone(all), last, []byte{5, 0})...),
 	} {
 		var corrupt *fsm.CorruptSnapshotError
 		if err := fsm.CheckSnapshot(bytes.NewReader(data)); !errors.As(err, &corrupt) {

@@ -40,7 +40,7 @@ type stateFile struct {
 // createStateFile creates the empty state file number n in dir, with one user.
 func createStateFile(dir string, n int, limits Limits) (*stateFile, error) {
 	path := filepath.Join(dir, "state-"+strconv.Itoa(n)+".db")
-	store, err := createStore(path, limits.MmapBytes)
+	store, err := createStore(path, limits)
 	if err != nil {
 		return nil, fmt.Errorf("creating the state file %s: %w", path, err)
 	}

@@ -21,10 +21,11 @@ import (
 // the pages itself (pagetree.go). A verified page proves both which keys exist and which do not.
 // bbolt writes the pages, and does not reuse those that a reader needs.
 type store struct {
-	db       *bbolt.DB
-	file     *os.File
-	pageSize int
-	latest   atomic.Pointer[storeVersion]
+	db            *bbolt.DB
+	file          *os.File
+	pageSize      int
+	residentPages int
+	latest        atomic.Pointer[storeVersion]
 
 	// writeMu guards tracker. It is held until latest describes a commit.
 	writeMu sync.Mutex
@@ -44,20 +45,21 @@ type keyValue struct{ key, value []byte }
 type storeBatch [bucketCount][]keyValue
 
 // createStore creates a file with empty buckets.
-func createStore(path string, mmapBytes int) (*store, error) {
+func createStore(path string, limits Limits) (*store, error) {
 	db, err := bbolt.Open(path, 0o600, &bbolt.Options{
 		Timeout:         time.Second,
 		NoSync:          true,
 		NoGrowSync:      true,
 		NoFreelistSync:  true,
 		FreelistType:    bbolt.FreelistMapType,
-		InitialMmapSize: mmapBytes,
+		InitialMmapSize: limits.MmapBytes,
 		NoStatistics:    true,
 	})
 	if err != nil {
 		return nil, err
 	}
 	s := &store{db: db, pageSize: db.Info().PageSize}
+	s.residentPages = limits.ResidentBytes / s.pageSize
 	if s.file, err = os.Open(path); err != nil {
 		return nil, errors.Join(err, db.Close(), os.Remove(path))
 	}
@@ -170,6 +172,9 @@ func (s *store) publish(old *pageRef) error {
 		}
 		if err := t.removeReplaced(old); err != nil {
 			return err
+		}
+		if excess := len(t.live) - s.residentPages; excess > 0 {
+			dropPages(s.db.Info().Data+uintptr(s.residentPages*s.pageSize), uintptr(excess*s.pageSize))
 		}
 		t.buffer = nil // it can be as large as the largest value
 		s.latest.Store(&storeVersion{txID: t.txID, root: root})

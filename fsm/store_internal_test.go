@@ -15,7 +15,7 @@ import (
 )
 
 func newTestStore(t *testing.T) *store {
-	s, err := createStore(filepath.Join(t.TempDir(), "store"), 256<<20)
+	s, err := createStore(filepath.Join(t.TempDir(), "store"), Limits{MmapBytes: 256 << 20})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, s.remove()) })
 	return s

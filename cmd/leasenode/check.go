@@ -189,7 +189,7 @@ func stateText(s *inspect.StateReport) string {
 	if s.SnapshotIndex > 0 {
 		of = fmt.Sprintf("from the snapshot up to %d and the log after it", s.SnapshotIndex)
 	}
-	text := fmt.Sprintf("%d keys, %d held, highest epoch %d, base epoch %d; digest %s at index %d; %s, up to entry %d", s.Keys, s.Held, s.HighestEpoch, s.BaseEpoch, shortDigest(s.Digest), s.DigestIndex, of, s.AppliedIndex)
+	text := fmt.Sprintf("%d keys, %d held, %d sessions, highest epoch %d, base epoch %d; digest %s at index %d; %s, up to entry %d", s.Keys, s.Held, s.Sessions, s.HighestEpoch, s.BaseEpoch, shortDigest(s.Digest), s.DigestIndex, of, s.AppliedIndex)
 	if !s.Complete {
 		return text + ", INCOMPLETE"
 	}

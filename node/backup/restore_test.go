@@ -72,3 +72,19 @@ func TestRestoreInheritsHoldOff(t *testing.T) {
 		data = c.save(fsm.BackupInfo{ClusterID: "c", Created: o.Now})
 	}
 }
+
+func TestRestoreJumpsAboveSessionIDs(t *testing.T) {
+	const jump = 1 << 60 // ahead of the clock
+	c, path := newCluster(t), filepath.Join(t.TempDir(), "backup")
+	open := fsm.EncodeMutation(lease.OpenSessionRequest{Owner: "x", TTL: time.Hour}.Mutation())
+	c.apply(fsm.EncodeBatch(fsm.Stamp{Term: 1}, [][]byte{open, open}))
+	s, err := backup.Save(path, writeBytes(c.save(fsm.BackupInfo{ClusterID: "c", Created: startTime})))
+	require.NoError(t, err)
+	require.EqualValues(t, 2, s.Sessions)
+	r, err := backup.Prepare(path, backup.Options{Now: startTime, Jump: jump})
+	require.NoError(t, err)
+	progress, err := r.Run(t.Context(), newCluster(t), func(lease.RestoreProgress) {})
+	require.NoError(t, err)
+	require.Equal(t, uint64(jump+2), progress.BaseEpoch)
+	require.Equal(t, time.Hour, progress.HoldOff)
+}

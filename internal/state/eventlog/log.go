@@ -25,7 +25,7 @@ type State interface {
 // Limits sets the memory limits and batch sizes of a [Log]. Zero fields take their defaults.
 type Limits struct {
 	// Events and Bytes limit the retained renewals, and separately all other events. Default:
-	// 250,000 and 32 MiB.
+	// 250,000 and 32 MiB. Renewals never get more than [maxRenewalBytes].
 	Events, Bytes int
 	// QueueBytes limits the applied entries that are not processed yet. Beyond it the log
 	// drops all events and resynchronizes with the state. Default: 64 MiB.
@@ -59,6 +59,10 @@ const (
 	lifecycle = 0
 	renewals  = 1
 )
+
+// maxRenewalBytes is small because few watchers ask for renewals, while attaching leases to sessions
+// fills their ring.
+const maxRenewalBytes = 4 << 20
 
 // Log keeps the events of applied log entries. [Log.Add] and [Log.Reset] are for the
 // goroutine that applies entries; all other methods are safe for concurrent use.
@@ -97,9 +101,8 @@ type Log struct {
 func Open(state State, limits Limits) *Log {
 	limits = limits.withDefaults()
 	l := &Log{state: state, limits: limits, queue: newQueue(limits.QueueBytes), expiries: newExpiryIndex(), subscriptions: newSubscriptionIndex()}
-	for class := range l.rings {
-		l.rings[class] = ring{maxEvents: limits.Events, maxBytes: limits.Bytes}
-	}
+	l.rings[lifecycle] = ring{maxEvents: limits.Events, maxBytes: limits.Bytes}
+	l.rings[renewals] = ring{maxEvents: limits.Events, maxBytes: min(limits.Bytes, maxRenewalBytes)}
 	l.ctx, l.cancel = context.WithCancel(context.Background())
 	l.wg.Go(l.processLoop)
 	return l

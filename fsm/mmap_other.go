@@ -1,0 +1,5 @@
+//go:build !linux
+
+package fsm
+
+func dropPages(_, _ uintptr) {}
