@@ -20,8 +20,8 @@ func (a *app) auditCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "audit",
 		Short: "Write an audit log to a file or pipe",
-		Long: `Write one JSON line per successful operation, in log order, for all keys or those with
---prefix. Without --follow, exit after catching up.
+		Long: `Write one JSON line per successful operation or expiry, in log order, for all keys or
+those with --prefix. Without --follow, exit after catching up.
 
 A new audit log starts at the current position; see "leasenode history" for older
 operations. An existing --file resumes after its last line, without gaps or duplicates.
@@ -38,7 +38,7 @@ the affected range, followed by the operations still in the history, marked "rec
 	flags.BoolVar(&o.follow, "follow", false, "keep streaming new operations")
 	flags.StringVar(&o.file, "file", "", "file or named pipe to append to (default: standard output)")
 	flags.StringVar(&o.after, "after", "", "resume after this position")
-	flags.BoolVar(&o.renewals, "renewals", true, "include renewals")
+	flags.BoolVar(&o.renewals, "renewals", true, "include renewals, except those of sessions")
 	cmd.RunE = a.action(func(ctx context.Context, _ []string) error {
 		if err := lease.ValidatePrefix(o.prefix); err != nil {
 			return err

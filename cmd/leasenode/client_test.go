@@ -169,8 +169,8 @@ last owner  "the owner"
 epoch       1
 forgotten   up to epoch 1
 `, i.run("get", "k").stdout, "get after the end")
-	assert.Equal(t, `KEY  STATE  OWNER        EPOCH  FORGOTTEN  ATTRIBUTES
-k    free   "the owner"  1      1
+	assert.Equal(t, `KEY  STATE  OWNER        EPOCH  SESSION  FORGOTTEN  ATTRIBUTES
+k    free   "the owner"  1      -        1
 `, i.run("list").stdout, "list")
 	assert.Equal(t, `cluster  c1
 leader   unknown: the queried node knows no leader, but 2 of 3 nodes do; query one of those

@@ -27,6 +27,8 @@ type clusterClient interface {
 	Health(ctx context.Context) (client.Health, error)
 	// Waiters returns a page of the wait queue of a key.
 	Waiters(ctx context.Context, req lease.WaitersRequest) (lease.WaitersPage, error)
+	// Sessions returns a page of the unexpired sessions.
+	Sessions(ctx context.Context, req lease.SessionsRequest) (lease.SessionsPage, error)
 	// Init creates the cluster, unless it exists.
 	Init(ctx context.Context, req lease.InitRequest) (lease.InitResult, error)
 	// ChangeMember applies one membership change.

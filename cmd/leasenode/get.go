@@ -77,6 +77,9 @@ func printRecord(w io.Writer, result lease.Result) {
 	if result.Remaining == 0 {
 		rows[2][0] = "last owner"
 	}
+	if r.Session != 0 {
+		rows = append(rows, []string{"session", sessionText(r.Session)})
+	}
 	if r.ForgottenAtEpoch > 0 {
 		rows = append(rows, []string{"forgotten", fmt.Sprintf("up to epoch %d", r.ForgottenAtEpoch)})
 	}

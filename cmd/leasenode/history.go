@@ -22,7 +22,8 @@ func (a *app) historyCommand() *cobra.Command {
 		Use:   "history [KEY]",
 		Short: "Show past lease operations",
 		Long: `Show successful operations on one key, a prefix or all keys, oldest first. History is
-limited: old renewals are dropped first, then old grants.
+limited: old renewals are dropped first, then old grants. A renewal with a SESSION
+attached the lease to it. The session's own renewals are not recorded.
 
 Entries are ordered by log index. To see only new ones, pass the last INDEX plus 1 to
 --from-index. TIME is the leader's wall clock, and may be out of order across leaders.
@@ -64,21 +65,22 @@ type historyJSON struct {
 }
 
 type entryJSON struct {
-	Index    uint64 `json:"index"`
-	Op       string `json:"op"`
-	Key      string `json:"key"`
-	Owner    string `json:"owner"`
-	Epoch    uint64 `json:"epoch"`
-	By       string `json:"by,omitempty"`
-	AtMS     int64  `json:"at_ms"`
-	WallTime string `json:"wall_time"`
+	Index    uint64          `json:"index"`
+	Op       string          `json:"op"`
+	Key      string          `json:"key"`
+	Owner    string          `json:"owner"`
+	Epoch    uint64          `json:"epoch"`
+	Session  lease.SessionID `json:"session,omitempty"`
+	By       string          `json:"by,omitempty"`
+	AtMS     int64           `json:"at_ms"`
+	WallTime string          `json:"wall_time"`
 }
 
 const wallTimeLayout = "2006-01-02T15:04:05.000Z07:00"
 
 func entryOf(e lease.HistoryEntry) entryJSON {
 	return entryJSON{
-		Index: e.Index, Op: e.Op.String(), Key: e.Key, Owner: e.Owner, Epoch: e.Epoch, By: e.By,
+		Index: e.Index, Op: e.Op.String(), Key: e.Key, Owner: e.Owner, Epoch: e.Epoch, Session: e.Session, By: e.By,
 		AtMS: e.At.Millis(), WallTime: e.Wall.UTC().Format(wallTimeLayout),
 	}
 }
@@ -110,7 +112,7 @@ func parseSince(text string, now time.Time) (time.Time, error) {
 // history prints the entries of req that are not older than from.
 func (a *app) history(ctx context.Context, req lease.HistoryRequest, from time.Time) error {
 	result := historyJSON{Entries: []entryJSON{}}
-	rows := [][]string{{"INDEX", "TIME", "OPERATION", "KEY", "OWNER", "EPOCH"}}
+	rows := [][]string{{"INDEX", "TIME", "OPERATION", "KEY", "OWNER", "EPOCH", "SESSION"}}
 	err := a.pages(ctx, func(ctx context.Context, c clusterClient) (more bool, err error) {
 		page, err := c.History(ctx, req)
 		for _, e := range page.Entries {
@@ -120,7 +122,7 @@ func (a *app) history(ctx context.Context, req lease.HistoryRequest, from time.T
 			result.Entries = append(result.Entries, entryOf(e))
 			rows = append(rows, []string{
 				strconv.FormatUint(e.Index, 10), e.Wall.In(a.zone).Format(time.DateTime + " MST"),
-				e.Op.String(), quote.Cell(e.Key), quote.Cell(e.Owner), strconv.FormatUint(e.Epoch, 10),
+				e.Op.String(), quote.Cell(e.Key), quote.Cell(e.Owner), strconv.FormatUint(e.Epoch, 10), sessionText(e.Session),
 			})
 			if e.By != "" {
 				rows[len(rows)-1][2] += " by " + quote.Cell(e.By)

@@ -19,8 +19,8 @@ func TestHistoryUsesLocalTimeZone(t *testing.T) {
 	store, _ := pausedStore()
 	i := invocation{cluster: fakeCluster{Store: store}, zone: time.FixedZone("ELSE", -5*3600)}
 	i.run("acquire", "k", "--owner", "o")
-	assert.Equal(t, `INDEX  TIME                      OPERATION  KEY  OWNER  EPOCH
-1      2030-01-01 22:04:05 ELSE  acquire    k    o      1
+	assert.Equal(t, `INDEX  TIME                      OPERATION  KEY  OWNER  EPOCH  SESSION
+1      2030-01-01 22:04:05 ELSE  acquire    k    o      1      -
 `, i.run("history").stdout, "history")
 	if got := i.run("history", "-o", "json").stdout; !strings.Contains(got, `"wall_time":"2030-01-02T03:04:05.678Z"`) {
 		t.Errorf("history printed %s, want wall_time in UTC", got)

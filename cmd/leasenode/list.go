@@ -25,6 +25,7 @@ func (a *app) listCommand() *cobra.Command {
 		Long: `List all keys, or those with --prefix, in byte order. The prefix "a" matches "a", "a/1" and
 "ab". Free keys are listed until they are retired.
 
+SESSION is the session that renews the lease; see "leasenode sessions".
 FORGOTTEN is the epoch up to which the key's state is erased; see "leasenode forget".`,
 		Example: `  leasenode list
   leasenode list --prefix orders/ --held
@@ -90,7 +91,7 @@ func (a *app) list(ctx context.Context, keys keySelection, limit int) error {
 		return err
 	}
 	result := listJSON{Leases: []recordJSON{}}
-	rows := [][]string{{"KEY", "STATE", "OWNER", "EPOCH", "FORGOTTEN", "ATTRIBUTES"}}
+	rows := [][]string{{"KEY", "STATE", "OWNER", "EPOCH", "SESSION", "FORGOTTEN", "ATTRIBUTES"}}
 	err := a.withCluster(func(c clusterClient) error {
 		for page, err := range a.listPages(ctx, c, keys) {
 			if err != nil {
@@ -135,7 +136,7 @@ func listRow(result lease.Result) []string {
 	if r.ForgottenAtEpoch > 0 {
 		forgotten = strconv.FormatUint(r.ForgottenAtEpoch, 10)
 	}
-	return []string{quote.Cell(r.Key), state(result), quote.Cell(r.Owner), strconv.FormatUint(r.Epoch, 10), forgotten, attributesText(r.Attributes)}
+	return []string{quote.Cell(r.Key), state(result), quote.Cell(r.Owner), strconv.FormatUint(r.Epoch, 10), sessionText(r.Session), forgotten, attributesText(r.Attributes)}
 }
 
 // pages calls fetch until there are no more pages. --timeout applies to each call.

@@ -37,6 +37,7 @@ type fakeCluster struct {
 	statusErr error
 	health    client.Health
 	waiters   []lease.Waiter
+	sessions  map[lease.SessionID]lease.SessionsPage // by After
 }
 
 func (f fakeCluster) Status(context.Context) (client.Status, error) { return f.status, f.statusErr }
@@ -68,6 +69,10 @@ func (f fakeCluster) Init(context.Context, lease.InitRequest) (lease.InitResult,
 }
 
 func (f fakeCluster) ChangeMember(context.Context, lease.MemberChange) error { return nil }
+
+func (f fakeCluster) Sessions(_ context.Context, req lease.SessionsRequest) (lease.SessionsPage, error) {
+	return f.sessions[req.After], nil
+}
 
 // Waiters returns pages of two.
 func (f fakeCluster) Waiters(_ context.Context, req lease.WaitersRequest) (lease.WaitersPage, error) {

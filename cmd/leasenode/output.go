@@ -19,6 +19,7 @@ type recordJSON struct {
 	Key              string            `json:"key"`
 	Owner            string            `json:"owner"`
 	Epoch            uint64            `json:"epoch"`
+	Session          lease.SessionID   `json:"session,omitempty"`
 	LeaseUntilMS     int64             `json:"lease_until_ms"`
 	RemainingMS      int64             `json:"remaining_ms"`
 	ForgottenAtEpoch uint64            `json:"forgotten_at_epoch"`
@@ -35,6 +36,7 @@ func recordOf(r lease.Record, remaining time.Duration) recordJSON {
 		Key:              r.Key,
 		Owner:            r.Owner,
 		Epoch:            r.Epoch,
+		Session:          r.Session,
 		LeaseUntilMS:     r.LeaseUntil.Millis(),
 		RemainingMS:      remaining.Milliseconds(),
 		ForgottenAtEpoch: r.ForgottenAtEpoch,

@@ -54,6 +54,7 @@ func TestOutputEscapesInvisibleCharacters(t *testing.T) {
 			{"tenant", "key", "acme", d},
 			{"tenant", "path", "acme", knownTenant, "--root", d},
 			{"waiters", key},
+			{"sessions"},
 			{"init"},
 			{"kubernetes", "setup", d, "--replicas", d},
 			{"status"},

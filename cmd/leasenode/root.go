@@ -122,7 +122,7 @@ Exit codes: 0 success, 1 failure, 2 usage error or invalid argument, 3 key is he
 	root.Version = buildVersion().text()
 	root.SetVersionTemplate("{{.Version}}\n")
 	addGroup(root, "Lease", a.acquireCommand(), a.renewCommand(), a.releaseCommand(), a.forgetCommand(), a.lockCommand(), a.evictCommand(), a.retireCommand())
-	addGroup(root, "Query", a.getCommand(), a.listCommand(), a.historyCommand(), a.waitersCommand(), a.watchCommand(), a.auditCommand())
+	addGroup(root, "Query", a.getCommand(), a.listCommand(), a.sessionsCommand(), a.historyCommand(), a.waitersCommand(), a.watchCommand(), a.auditCommand())
 	addGroup(root, "Cluster", a.devCommand(), a.serveCommand(), a.initCommand(), a.memberCommand(), a.settingsCommand(), a.backupCommand())
 	addGroup(root, "Diagnostic", a.statusCommand(), a.healthCommand(), a.checkCommand(), a.benchCommand())
 	root.AddCommand(a.certCommand(), a.policyCommand(), a.tenantCommand(), a.versionCommand(), a.guardCommand(), a.kubernetesCommand(), a.devNodeCommand())

@@ -64,7 +64,7 @@ func timedCommands() []string {
 	return []string{
 		"acquire k --owner o", "acquire k --owner o --wait 300ms",
 		"renew k --owner o --epoch 1", "forget k --owner o --epoch 1", "release k --owner o --epoch 1 --owner-has-stopped",
-		"get k", "get k --stale", "waiters k", "list", "list --held --stale", "history", "history k --stale",
+		"get k", "get k --stale", "waiters k", "sessions", "list", "list --held --stale", "history", "history k --stale",
 		"member list", "member add n4", "member add n4 --learner", "member replace n3", "member remove n3", "member promote n3", "member demote n3", "member transfer n3", "member transfer",
 		"evict k --epoch 1", "evict --owner o", "retire k", "retire --prefix k", "backup save " + os.DevNull, "backup save -",
 		"init", "settings get", "settings set max-keys=5",

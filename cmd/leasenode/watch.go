@@ -26,7 +26,7 @@ func (a *app) watchCommand() *cobra.Command {
 		Short: "Stream lease events",
 		Long: `Print each acquire, release, forget and expiry in log order, for all keys or those with
 --prefix, until interrupted. TIME is the leader's wall clock in your time zone, and LEFT is
-the remaining TTL at that time.
+the remaining TTL at that time. A SESSION extends its leases without further events.
 
 If a node fails, the watch resumes on another. Nodes retain only recent events: if some
 were missed, the watch fails or, with --sync, lists the held keys again.
@@ -38,7 +38,7 @@ With -o json, each line is an object. Pass its "position" to --after to resume o
 		Args: noArguments,
 	}
 	flags := cmd.Flags()
-	flags.BoolVar(&req.Renewals, "renewals", false, "include renewals")
+	flags.BoolVar(&req.Renewals, "renewals", false, "include renewals, except those of sessions")
 	flags.BoolVar(&req.Sync, "sync", false, "list the held keys first")
 	flags.StringVar(&req.Prefix, "prefix", "", "watch only keys with this prefix")
 	flags.StringVar(&key, "key", "", "watch a single key")
@@ -153,7 +153,7 @@ func (l watchListing) lines(u lease.WatchUpdate) iter.Seq[watchLine] {
 		}
 		if u.Synced {
 			for _, key := range slices.Sorted(maps.Keys(l)) {
-				if r := l[key]; !r.ExpiredAt(u.Now) && !yield(watchLine{kind: kindHeld, record: r, left: r.LeaseUntil.Sub(u.Now)}) {
+				if r := l[key]; (r.Session != 0 || !r.ExpiredAt(u.Now)) && !yield(watchLine{kind: kindHeld, record: r, left: max(0, r.LeaseUntil.Sub(u.Now))}) {
 					return
 				}
 			}
@@ -180,6 +180,7 @@ type eventJSON struct {
 	Key              string            `json:"key"`
 	Owner            string            `json:"owner"`
 	Epoch            uint64            `json:"epoch"`
+	Session          lease.SessionID   `json:"session,omitempty"`
 	AtMS             int64             `json:"at_ms"`
 	LeaseUntilMS     int64             `json:"lease_until_ms"`
 	ForgottenAtEpoch uint64            `json:"forgotten_at_epoch"`
@@ -211,7 +212,7 @@ func (l watchLine) json() any {
 		wall = l.wall.UTC().Format(wallTimeLayout)
 	}
 	return eventJSON{
-		Index: l.index, Event: l.kind, Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, AtMS: l.at.Millis(),
+		Index: l.index, Event: l.kind, Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, Session: r.Session, AtMS: l.at.Millis(),
 		LeaseUntilMS: r.LeaseUntilMS, ForgottenAtEpoch: r.ForgottenAtEpoch, Attributes: r.Attributes, RemainingMS: r.RemainingMS, WallTime: wall, By: l.by, Position: position,
 	}
 }
@@ -233,7 +234,7 @@ func (a *app) printWatchLine(l watchLine) error {
 // row returns the table row of an event or a held key, with the time in a zone.
 func (l watchLine) row(zone *time.Location) watchRow {
 	r := l.record
-	row := watchRow{"-", "-", l.kind, quote.Cell(r.Key), quote.Cell(r.Owner), strconv.FormatUint(r.Epoch, 10), "-", attributesText(r.Attributes)}
+	row := watchRow{"-", "-", l.kind, quote.Cell(r.Key), quote.Cell(r.Owner), strconv.FormatUint(r.Epoch, 10), sessionText(r.Session), "-", attributesText(r.Attributes)}
 	if !l.wall.IsZero() {
 		row[0] = l.wall.In(zone).Format(time.DateTime)
 	}
@@ -241,14 +242,14 @@ func (l watchLine) row(zone *time.Location) watchRow {
 		row[1] = strconv.FormatUint(l.index, 10)
 	}
 	if l.left > 0 {
-		row[6] = roundedDuration(l.left)
+		row[7] = roundedDuration(l.left)
 	}
 	return row
 }
 
-// watchRow is a row of the table: time, index, event, key, owner, epoch, remaining time of
-// the lease, attributes.
-type watchRow [8]string
+// watchRow is a row of the table: time, index, event, key, owner, epoch, session, remaining time
+// of the lease, attributes.
+type watchRow [9]string
 
 // printWatchHeader prints the table header.
 func (a *app) printWatchHeader() error {
@@ -256,13 +257,13 @@ func (a *app) printWatchHeader() error {
 		return nil
 	}
 	return a.show(nil, func(w io.Writer) {
-		writeWatchRow(w, watchRow{"TIME", "INDEX", "EVENT", "KEY", "OWNER", "EPOCH", "LEFT", "ATTRIBUTES"})
+		writeWatchRow(w, watchRow{"TIME", "INDEX", "EVENT", "KEY", "OWNER", "EPOCH", "SESSION", "LEFT", "ATTRIBUTES"})
 	})
 }
 
 // writeWatchRow writes a row with fixed column widths, since later rows are unknown. A wider
 // cell shifts the rest of its row.
 func writeWatchRow(w io.Writer, r watchRow) {
-	row := fmt.Sprintf("%-19s  %-7s  %-9s  %-20s  %-16s  %-5s  %-6s  %s", r[0], r[1], r[2], r[3], r[4], r[5], r[6], r[7])
+	row := fmt.Sprintf("%-19s  %-7s  %-9s  %-20s  %-16s  %-5s  %-7s  %-6s  %s", r[0], r[1], r[2], r[3], r[4], r[5], r[6], r[7], r[8])
 	fmt.Fprintln(w, strings.TrimRight(row, " "))
 }

@@ -76,15 +76,15 @@ func TestWatchOutput(t *testing.T) {
 `, got.stdout, "watch")
 	assert.Equal(t, exitFailed, got.code, "exit code")
 	got = i.run("watch")
-	assert.Equal(t, `TIME                 INDEX    EVENT      KEY                   OWNER             EPOCH  LEFT    ATTRIBUTES
+	assert.Equal(t, `TIME                 INDEX    EVENT      KEY                   OWNER             EPOCH  SESSION  LEFT    ATTRIBUTES
 held now:
--                    -        held       k                     o                 2      2ms
+-                    -        held       k                     o                 2      -        2ms
 end of the list; changes follow:
-2030-01-01 22:04:05  11       expired    k                     "an owner"        3      2ms     a=b
-2030-01-01 22:04:05  11       acquired   k                     "an owner"        3      2ms     a=b
-2030-01-01 22:04:05  12       renewed    k                     "an owner"        3      2ms     a=b
-2030-01-01 22:04:05  13       forgotten  k                     "an owner"        3      2ms     a=b
-2030-01-01 22:04:05  14       released   k                     "an owner"        3      2ms     a=b
+2030-01-01 22:04:05  11       expired    k                     "an owner"        3      -        2ms     a=b
+2030-01-01 22:04:05  11       acquired   k                     "an owner"        3      -        2ms     a=b
+2030-01-01 22:04:05  12       renewed    k                     "an owner"        3      -        2ms     a=b
+2030-01-01 22:04:05  13       forgotten  k                     "an owner"        3      -        2ms     a=b
+2030-01-01 22:04:05  14       released   k                     "an owner"        3      -        2ms     a=b
 `, got.stdout, "watch")
 }
 
@@ -94,7 +94,7 @@ func TestWatchEventWithoutWallTime(t *testing.T) {
 	e := lease.Event{Kind: lease.Expired, Index: 1, At: lease.InstantFromMillis(9), Record: lease.Record{Key: "k", Owner: "o", Epoch: 1, LeaseUntil: lease.InstantFromMillis(7)}}
 	i := invocation{cluster: fakeCluster{Watcher: fakeWatch{updates: []lease.WatchUpdate{{Events: []lease.Event{e}}}, err: lease.ErrUnavailable}}}
 	got := i.run("watch").stdout
-	assert.Contains(t, got, "\n-                    1        expired    k                     o                 1      -\n")
+	assert.Contains(t, got, "\n-                    1        expired    k                     o                 1      -        -\n")
 	got = i.run("watch", "-o", "json").stdout
 	assert.NotContains(t, got, "wall_time")
 	assert.Contains(t, got, `"remaining_ms":0`)

@@ -404,3 +404,26 @@ func TestFollowErrors(t *testing.T) {
 		}
 	})
 }
+
+func TestFollowLogsExpiryOfAttachedLease(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		f, ctx, clock := newFixture(t), t.Context(), leasetest.NewManualClock(time.Unix(1_900_000_000, 0))
+		f.store = leasetest.NewMemory(clock)
+		var last lease.SessionResult
+		f.follow(nil, func() {
+			_, acquired := f.store.Acquire(ctx, lease.AcquireRequest{Key: "a", Owner: "o", TTL: time.Minute})
+			_, opened := f.store.OpenSession(ctx, lease.OpenSessionRequest{Owner: "o", TTL: time.Minute})
+			_, err := f.store.Renew(ctx, lease.RenewRequest{Key: "a", Owner: "o", Epoch: 1, TTL: time.Minute, Session: 1})
+			require.NoError(t, errors.Join(acquired, opened, err))
+			clock.Advance(time.Second)
+			last, err = f.store.RenewSession(ctx, lease.RenewSessionRequest{Session: 1, Owner: "o"})
+			require.NoError(t, err)
+			clock.Advance(time.Hour)
+			f.grant("b", 1)
+		})
+		text, err := os.ReadFile(f.path)
+		require.NoError(t, err)
+		assert.Regexp(t, `"op":"renew","key":"a".*"session":1,`, string(text))
+		assert.Regexp(t, fmt.Sprintf(`"op":"expire","key":"a".*"lease_until_ms":%d,`, last.Session.Until.Millis()), string(text))
+	})
+}

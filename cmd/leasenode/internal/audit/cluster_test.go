@@ -70,6 +70,9 @@ func TestAuditLogMatchesClusterHistory(t *testing.T) {
 		var o audit.Operation
 		var m audit.Mark
 		require.NoError(t, json.Unmarshal(line, &o))
+		if o.Op == audit.OpExpire { // the history has none
+			continue
+		}
 		if o.Op != "" {
 			got = append(got, fmt.Sprintf("%d %s %s %s %d @%d", o.Index, o.Op, o.Key, o.Owner, o.Epoch, o.AtMS))
 		} else if err := json.Unmarshal(line, &m); err == nil && m.Event != audit.EventProgress {

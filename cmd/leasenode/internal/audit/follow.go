@@ -1,4 +1,4 @@
-// Package audit writes the audit log: one JSON line for each operation that a cluster grants.
+// Package audit writes the audit log: one JSON line for each granted operation and expiry.
 //
 // [Follow] watches the cluster, resuming after the last position written. A line with a position
 // marks everything up to it as written, so interruptions cause neither omissions nor duplicates. If
@@ -100,8 +100,8 @@ func (f *follower) watch(ctx context.Context) error {
 			return err
 		}
 		for _, e := range u.Events {
-			if o, ok := fromEvent(e); ok && !f.beyond(e.Index) {
-				f.operations = append(f.operations, o)
+			if !f.beyond(e.Index) {
+				f.operations = append(f.operations, fromEvent(e))
 			}
 		}
 		if u.Position == (lease.Position{}) {

@@ -9,15 +9,16 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Operation is the line of a granted operation.
+// Operation is the line of a granted operation or an expiry.
 type Operation struct {
-	Index uint64 `json:"index"`
-	Op    string `json:"op"`
-	Key   string `json:"key"`
-	Owner string `json:"owner"`
-	Epoch uint64 `json:"epoch"`
-	By    string `json:"by,omitempty"`
-	AtMS  int64  `json:"at_ms"`
+	Index   uint64          `json:"index"`
+	Op      string          `json:"op"`
+	Key     string          `json:"key"`
+	Owner   string          `json:"owner"`
+	Epoch   uint64          `json:"epoch"`
+	Session lease.SessionID `json:"session,omitempty"`
+	By      string          `json:"by,omitempty"`
+	AtMS    int64           `json:"at_ms"`
 	// LeaseUntilMS is the lease's expiry after the operation. Recovered lines omit it.
 	LeaseUntilMS int64  `json:"lease_until_ms,omitempty"`
 	WallTime     string `json:"wall_time,omitempty"`
@@ -65,23 +66,30 @@ func wallTime(t time.Time) string {
 	return t.UTC().Format(wallTimeLayout)
 }
 
-// fromEvent converts e to an operation. ok is false for an expiry, which is not an operation.
-func fromEvent(e lease.Event) (o Operation, ok bool) {
+// OpExpire is the [Operation.Op] of an expiry. No earlier line tells when a lease expires, because
+// a session extends it without events.
+const OpExpire = "expire"
+
+func fromEvent(e lease.Event) Operation {
+	r := e.Record
+	o := Operation{
+		Index: e.Index, Op: e.Kind.String(), Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, Session: r.Session, By: e.By,
+		AtMS: e.At.Millis(), LeaseUntilMS: r.LeaseUntil.Millis(), WallTime: wallTime(e.Wall),
+	}
+	if e.Kind == lease.Expired {
+		o.Op = OpExpire
+	}
 	for op := lease.OpAcquire; op <= lease.OpRestore; op++ {
 		if lease.EventKindOf(op) == e.Kind {
-			r := e.Record
-			return Operation{
-				Index: e.Index, Op: op.String(), Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, By: e.By,
-				AtMS: e.At.Millis(), LeaseUntilMS: r.LeaseUntil.Millis(), WallTime: wallTime(e.Wall),
-			}, true
+			o.Op = op.String()
 		}
 	}
-	return Operation{}, false
+	return o
 }
 
 func fromHistory(e lease.HistoryEntry) Operation {
 	return Operation{
-		Index: e.Index, Op: e.Op.String(), Key: e.Key, Owner: e.Owner, Epoch: e.Epoch, By: e.By,
+		Index: e.Index, Op: e.Op.String(), Key: e.Key, Owner: e.Owner, Epoch: e.Epoch, Session: e.Session, By: e.By,
 		AtMS: e.At.Millis(), WallTime: wallTime(e.Wall), Recovered: true,
 	}
 }

@@ -1,0 +1,87 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strconv"
+
+	"github.com/spf13/cobra"
+
+	"github.com/leasenode/leasenode/internal/base/quote"
+	"github.com/leasenode/leasenode/lease"
+)
+
+func (a *app) sessionsCommand() *cobra.Command {
+	var how readFlags
+	cmd := &cobra.Command{
+		Use:   "sessions",
+		Short: "List the sessions of holders",
+		Long: `List the unexpired sessions, oldest first. A holder renews one session instead of each of
+its leases. A lease joins the session at its first automatic renewal.
+
+To see a holder's keys, run "leasenode list --owner". To revoke them, run
+"leasenode evict --owner". With an access policy, IDENTITY is the client that opened the
+session, and this command needs the read permission on all keys.`,
+		Example: `  leasenode sessions
+  leasenode sessions -o json | jq '.sessions[] | select(.owner == "worker-1")'`,
+		Args: noArguments,
+	}
+	how.define(cmd)
+	cmd.RunE = a.action(func(ctx context.Context, _ []string) error {
+		return a.sessions(ctx, lease.SessionsRequest{PageSize: lease.MaxPageSize, Consistency: how.consistency()})
+	})
+	return cmd
+}
+
+type sessionsJSON struct {
+	Sessions []sessionJSON `json:"sessions"`
+}
+
+type sessionJSON struct {
+	Session     lease.SessionID `json:"session"`
+	Owner       string          `json:"owner"`
+	Identity    string          `json:"identity,omitempty"`
+	Leases      uint64          `json:"leases"`
+	TTLMS       int64           `json:"ttl_ms"`
+	UntilMS     int64           `json:"until_ms"`
+	RemainingMS int64           `json:"remaining_ms"`
+}
+
+func (a *app) sessions(ctx context.Context, req lease.SessionsRequest) error {
+	result := sessionsJSON{Sessions: []sessionJSON{}}
+	rows := [][]string{{"SESSION", "OWNER", "LEASES", "TTL", "LEFT", "IDENTITY"}}
+	err := a.pages(ctx, func(ctx context.Context, c clusterClient) (more bool, err error) {
+		page, err := c.Sessions(ctx, req)
+		for _, s := range page.Sessions {
+			left, identity := max(0, s.Until.Sub(page.Now)), "-"
+			if s.Identity != "" {
+				identity = quote.Cell(s.Identity)
+			}
+			result.Sessions = append(result.Sessions, sessionJSON{
+				Session: s.ID, Owner: s.Owner, Identity: s.Identity, Leases: s.Leases,
+				TTLMS: s.TTL.Milliseconds(), UntilMS: s.Until.Millis(), RemainingMS: left.Milliseconds(),
+			})
+			rows = append(rows, []string{sessionText(s.ID), quote.Cell(s.Owner), strconv.FormatUint(s.Leases, 10), roundedDuration(s.TTL), roundedDuration(left), identity})
+		}
+		req.After = page.Next
+		return req.After != 0, err
+	})
+	if err != nil {
+		return err
+	}
+	return a.show(result, func(w io.Writer) {
+		if len(result.Sessions) == 0 {
+			fmt.Fprintln(w, "no sessions")
+			return
+		}
+		columns(w, rows)
+	})
+}
+
+func sessionText(id lease.SessionID) string {
+	if id == 0 {
+		return "-"
+	}
+	return strconv.FormatUint(uint64(id), 10)
+}
