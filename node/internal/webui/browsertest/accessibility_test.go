@@ -21,7 +21,7 @@ func TestAccessibility(t *testing.T) {
 	c.acquire(lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Hour, Attributes: map[string]string{"zone": "a"}})
 	released := c.acquire(lease.AcquireRequest{Key: "orders/8", Owner: "worker-1", TTL: time.Hour})
 	c.release(released)
-	c.acquire(lease.AcquireRequest{Key: "orders/8", Owner: "worker-2", TTL: time.Hour})
+	attach(t, c.c, c.acquire(lease.AcquireRequest{Key: "orders/8", Owner: "worker-2", TTL: time.Hour}), time.Hour)
 	c.reject(lease.AcquireRequest{Key: "orders/7", Owner: "worker-3", TTL: time.Hour})
 	c.waits("orders/7", "worker-2", time.Hour)
 	for _, s := range []screen{desktop(), phone().dark()} {
@@ -35,6 +35,7 @@ func TestAccessibility(t *testing.T) {
 			{"#/leases?key=orders%2F7", "Wait queue"},
 			{"#/activity", "handed off"},
 			{"#/rejections", "worker-3"},
+			{"#/sessions", "1 session"},
 			{"#/cluster", "Settings"},
 		} {
 			p.goTo(view.address)

@@ -21,7 +21,8 @@ func TestScreenshots(t *testing.T) {
 	for _, owner := range []string{"ctl-03", "ctl-01", "ctl-02"} {
 		c.release(c.acquire(lease.AcquireRequest{Key: "leader/reports", Owner: owner, TTL: time.Minute}))
 	}
-	c.acquire(lease.AcquireRequest{Key: "leader/reports", Owner: "ctl-01", TTL: 10 * time.Minute, Attributes: map[string]string{"addr": "10.4.3.10:8443", "version": "2.14.1"}})
+	held := c.acquire(lease.AcquireRequest{Key: "leader/reports", Owner: "ctl-01", TTL: 10 * time.Minute, Attributes: map[string]string{"addr": "10.4.3.10:8443", "version": "2.14.1"}})
+	attach(t, c.c, held, 10*time.Minute)
 	c.waits("leader/reports", "ctl-02", time.Minute)
 	c.waits("leader/reports", "ctl-03", time.Minute)
 	for _, key := range []string{"cron/close-books", "tenants/yellowstone-parks", "leader/reports", "leader/reports"} {
@@ -43,6 +44,7 @@ func showAll(p *page, suffix string) {
 		{"activity", "#/activity", "handed off"},
 		{"events", "#/activity?events=all", "granted"},
 		{"rejections", "#/rejections", "ctl-04"},
+		{"sessions", "#/sessions", "ctl-01"},
 		{"cluster", "#/cluster", "n3"},
 	} {
 		p.goTo(view.address)

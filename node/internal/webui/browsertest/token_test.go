@@ -60,9 +60,11 @@ func TestPageRespectsTokenPermissions(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = holder.Close() })
-	if _, err := holder.Acquire(t.Context(), lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Hour}); err != nil {
+	granted, err := holder.Acquire(t.Context(), lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Hour})
+	if err != nil {
 		t.Fatal(err)
 	}
+	attach(t, holder, granted.Record, time.Hour)
 
 	p := open(t, "https://"+addr+"/", desktop())
 	p.click("#trouble button", "Enter token…")
@@ -75,8 +77,12 @@ func TestPageRespectsTokenPermissions(t *testing.T) {
 	p.awaitText(".by-key", "worker-1")
 	p.click("#views a", "Rejections")
 	p.awaitText(".count", "under orders/")
+	p.click("#views a", "Sessions")
+	p.awaitText(".count", "Cannot list sessions")
 	p.click("#views a", "Leases")
+	p.awaitText(".by-key .left", "held")
 	p.click(".by-key .key", "7")
+	p.awaitText(".now", "left")
 	p.click("#details button", "Evict…")
 	p.click("dialog button", "Evict")
 	p.awaitText("dialog .problem", "dashboard")

@@ -94,7 +94,7 @@ export class Details {
     this.#now.className = `now${isHeld ? ' held' : ''}${clock.isStale ? ' stale' : ''}`;
     let [who, how] = ['Free', row === undefined ? 'Never acquired, or retired.' : `Last held by ${row.owner}.`];
     if (!isListed) [who, how] = ['…', interruption ? interruption.message : 'Loading…'];
-    else if (isHeld) [who, how] = [row.owner, `${clock.isStale ? `held the lease${age}, with` : 'holds the lease, with'} ${duration(left)} left${row.evicted ? '; evicted, so it cannot renew' : ''}.`];
+    else if (isHeld) [who, how] = [row.owner, `${clock.isStale ? `held the lease${age}` : 'holds the lease'}${left === null ? '' : `, with ${duration(left)} left`}${row.evicted ? '; evicted, so it cannot renew' : ''}.`];
     else if (clock.isStale) how = `As of${age}.`;
     replaceIfChanged(this.#now, `${who}\n${how}`, () => [h('strong', {}, who), h('span', {}, how)]);
     const canEvict = isHeld && !row.evicted && !clock.isStale;
@@ -102,7 +102,7 @@ export class Details {
   }
 
   #showFacts(row) {
-    const facts = row === undefined ? [] : [['Epoch', row.epoch], ...Object.entries(row.attributes)];
+    const facts = row === undefined ? [] : [['Epoch', row.epoch], ...(row.session === '0' ? [] : [['Session', row.session]]), ...Object.entries(row.attributes)];
     replaceIfChanged(this.#facts, JSON.stringify(facts), () => facts.map(([name, value]) => [h('dt', {}, name), h('dd', {}, value)]));
   }
 

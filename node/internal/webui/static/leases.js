@@ -1,6 +1,7 @@
 // The local copy of the leases, and its age.
 import { get } from './api.js';
 import { Rows } from './rows.js';
+import { Sessions } from './sessions.js';
 import { Watch } from './watch.js';
 
 /** The age at which data is stale. A watch sends a message at least every 5 seconds. */
@@ -55,16 +56,20 @@ export class Leases {
   /** Why the watch is interrupted: an error or null. undefined while it works. */
   interruption = undefined;
   position = '';
+  sessions;
   #rows = new Rows();
   #next = null; // a listing that is to replace rows
   #changed = null; // while pages are read: the keys that had an event
   #prefix;
+  #key;
   #watch;
   #handlers;
 
   constructor({ prefix = '', key = '', withFree }, handlers) {
     this.#handlers = handlers;
     this.#prefix = prefix;
+    this.#key = key;
+    this.sessions = new Sessions(key);
     this.withFree = withFree;
     this.#watch = new Watch({ prefix, key, sync: true, renewals: true, held_only: !withFree }, {
       onMessage: (message, isCurrent) => this.#take(message, isCurrent),
@@ -76,7 +81,10 @@ export class Leases {
 
   get(key) { return this.#rows.get(key); }
 
-  restart() { this.#watch.restart(); }
+  restart() {
+    this.sessions = new Sessions(this.#key);
+    this.#watch.restart();
+  }
 
   close() {
     this.#changed = null;
@@ -145,7 +153,7 @@ export class Leases {
     }
     if (message.synced) {
       for (const row of rows.inOrder()) { // no event follows for what ended meanwhile
-        if (row.until <= message.now_ms) row.endedAt ??= -Infinity;
+        if (row.session === '0' && row.until <= message.now_ms) row.endedAt ??= -Infinity;
       }
       this.#finishListing();
     }
@@ -177,7 +185,7 @@ export class Leases {
     const isOver = event === 'expired' || (event !== undefined && record.lease_until_ms <= atMs);
     rows.set(record.key, {
       owner: record.owner, epoch: record.epoch, until: record.lease_until_ms,
-      evicted: record.evicted,
+      evicted: record.evicted, session: record.session, seenAt: performance.now(),
       attributes: old?.epoch === record.epoch && Object.keys(record.attributes).length === 0 ? old.attributes : record.attributes, // a renewal has none
       ttl: event === 'acquired' || event === 'renewed' ? record.lease_until_ms - atMs : old?.ttl ?? 0,
       endedAt: isOver ? performance.now() : undefined,
@@ -198,11 +206,18 @@ export class Leases {
     });
   }
 
+  /** The session that renews a lease, if it is known. Without renewals, row.session may be outdated. */
+  sessionOf(row) {
+    return row.session === '0' || row.endedAt !== undefined || !this.hasRenewals ? undefined : this.sessions.get(row.session);
+  }
+
   /** The time left on a lease in milliseconds; null if unknown. */
   left(row) {
     if (row.endedAt !== undefined) return 0;
     if (!this.hasRenewals && !row.evicted) return null; // it may have been renewed
     if (this.clock.age === Infinity) return null; // the clock arrives with the end of the listing
-    return Math.max(row.until - this.clock.now(), 0);
+    const session = this.sessionOf(row);
+    if (row.session !== '0' && session === undefined && this.sessions.polledAt < row.seenAt) return null; // else it has expired
+    return Math.max(Math.max(row.until, session?.until ?? 0) - this.clock.now(), 0);
   }
 }

@@ -3,15 +3,16 @@ import { h, setText } from './dom.js';
 import { count, counted, duration } from './format.js';
 import { MAX_LEASES } from './leases.js';
 import { adjust, go, route } from './route.js';
+import { SOON } from './sessions.js';
 import { Table } from './table.js';
-
-/** With this fraction of the TTL left, a renewal is overdue: holders renew after a third. */
-const SOON = 1 / 2;
 
 /** With this much time left, a lease not seen to renew is expiring, regardless of its TTL. */
 const SOON_MS = 3000;
 
 function isSoon(leases, row) {
+  const session = leases.sessionOf(row);
+  // As of the poll, because the session may have been renewed since.
+  if (session !== undefined) return Math.max(row.until, session.until) - session.atMs < session.ttl * SOON;
   const left = leases.left(row);
   return row.endedAt === undefined && left !== null && (row.evicted || left < Math.max(row.ttl * SOON, row.isRenewed ? 0 : SOON_MS));
 }
@@ -50,20 +51,22 @@ const leftCell = (leases) => ({
   make: (cell) => cell.append(bar(), h('span', {})),
   fill(cell, row) {
     const left = leases().left(row);
-    const renewing = row.isRenewed && row.endedAt === undefined && !isSoon(leases(), row);
+    const session = leases().sessionOf(row);
+    const ttl = session?.ttl ?? row.ttl;
+    const renewing = (row.session === '0' ? row.isRenewed : session !== undefined) && row.endedAt === undefined && !isSoon(leases(), row);
     // A listing has no TTL, so the bar then starts from the time left when it was first drawn.
-    row.longest = Math.max(row.longest ?? 1, row.ttl, left);
+    row.longest = Math.max(row.longest ?? 1, ttl, left);
     cell.firstChild.hidden = left === null;
     setBar(cell.firstChild, renewing ? 1 : Math.max(left, 0) / row.longest);
     let text = left === null ? 'held' : duration(left);
-    if (renewing) text = `renewing, TTL ${duration(row.ttl)}`;
+    if (renewing) text = `renewing, TTL ${duration(ttl)}`;
     if (row.endedAt !== undefined) text = 'free';
     else if (row.evicted) text = `evicted, ${text}`;
     setText(cell.lastChild, text);
   },
 });
 
-const textCell = (read) => ({ fill: (cell, row) => setText(cell, read(row)) });
+export const textCell = (read) => ({ fill: (cell, row) => setText(cell, read(row)) });
 
 const attributesText = (attributes) => Object.entries(attributes).map(([name, value]) => `${name}=${value}`).join('  ');
 
@@ -162,7 +165,7 @@ export class LeasesView {
     if (show === 'soon') rows = rows.filter((row) => isSoon(leases, row));
     this.#showCount(rows, leases);
     if (by in groupings) rows = grouped(rows, groupings[by], leases, prefix);
-    else if (show === 'soon') rows.sort((a, b) => a.until - b.until);
+    else if (show === 'soon') rows.sort((a, b) => leases.left(a) - leases.left(b));
     this.#explain(rows, leases);
     this.#table.show(rows, key);
   }

@@ -1,0 +1,56 @@
+// The sessions view: one row for each holder.
+import { h, setText } from './dom.js';
+import { count, counted, duration } from './format.js';
+import { findField, nameCell, textCell } from './leasesview.js';
+import { go, route } from './route.js';
+import { SOON } from './sessions.js';
+import { Table } from './table.js';
+
+const left = (session) => session.until - session.atMs;
+
+const isSoon = (session) => left(session) < session.ttl * SOON;
+
+/** The view. sessions() returns the current Sessions. */
+export class SessionsView {
+  element;
+  #sessions;
+  #find = findField('Find a session, owner or identity');
+  #count = h('p', { class: 'count' });
+  #empty = h('div', { class: 'empty', hidden: true }, h('p', {}));
+  #table = new Table({
+    label: 'Sessions', kind: 'by-session', open: (row) => go({ view: 'leases', find: `owner:${row.owner}` }),
+    mark: (row) => (isSoon(row) ? 'soon' : ''),
+    columns: [
+      { name: 'key', title: 'Session', ...textCell((row) => row.id) },
+      { name: 'owner', title: 'Owner', ...nameCell((row) => row.owner) },
+      { name: 'number', title: 'Leases', ...textCell((row) => count(row.leases)) },
+      { name: 'left', title: 'Time left', ...textCell((row) => (isSoon(row) ? duration(left(row)) : `renewing, TTL ${duration(row.ttl)}`)) },
+      { name: 'identity', title: 'Identity', ...textCell((row) => row.identity || '–') },
+    ],
+  });
+
+  constructor(sessions) {
+    this.#sessions = sessions;
+    this.element = h('section', { class: 'view', 'aria-label': 'Sessions' },
+      h('div', { class: 'tools' }, this.#find, this.#count), h('div', { class: 'holder' }, this.#table.element, this.#empty));
+  }
+
+  focus() { this.#find.focus(); this.#find.select(); }
+
+  close() { this.#table.close(); }
+
+  tick() { this.update(); }
+
+  update() {
+    const { find } = route();
+    if (this.#find.value !== find) this.#find.value = find;
+    const sessions = this.#sessions();
+    const rows = sessions.all().filter((row) => find === '' || `${row.id}\n${row.owner}\n${row.identity}`.toLowerCase().includes(find.toLowerCase()));
+    const isLoaded = sessions.polledAt > -Infinity;
+    if (sessions.error !== null) setText(this.#count, `Cannot list sessions: ${sessions.error.message}`);
+    else setText(this.#count, isLoaded ? counted(rows.length, 'session') : 'Loading…');
+    setText(this.#empty.firstChild, find === '' ? 'No sessions. A holder opens one to renew its leases automatically.' : 'No matching sessions.');
+    this.#empty.hidden = rows.length > 0 || !isLoaded;
+    this.#table.show(rows, null);
+  }
+}
