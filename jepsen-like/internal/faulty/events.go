@@ -46,7 +46,7 @@ func (o *otherEvents) EventLog() api.EventLog {
 	if err != nil {
 		return nil
 	}
-	records := &lastRecords{latest: map[string]lease.Record{}}
+	records := &lastRecords{latest: map[string]lease.Record{}, due: map[lease.SessionID][]string{}}
 	o.log = eventlog.Open(records, eventlog.Limits{})
 	go o.copyFrom(right, watcher, records) // until the real log is closed
 	return o.log
@@ -68,16 +68,20 @@ func (o *otherEvents) copyFrom(right api.EventLog, from query.Watcher, records *
 			if n := len(entries); n == 0 || entries[n-1].Index != e.Index {
 				entries = append(entries, eventlog.AppliedEntry{Index: e.Index, Now: e.At})
 			}
+			last := &entries[len(entries)-1]
 			if e.Kind == lease.Expired { // the copy generates its own expiry events
+				if e.Record.Session != 0 {
+					last.ExpiredSessions = append(last.ExpiredSessions, e.Record.Session)
+					records.addEvent(e)
+				}
 				continue
 			}
 			times := 1
 			if changes++; changes%changeEvery == 0 {
 				times = o.times
 			}
-			last := &entries[len(entries)-1]
 			for range times {
-				last.Changes = append(last.Changes, eventlog.RecordChange{Op: opOf(e.Kind), Before: new(records.of(e.Record.Key)), After: &e.Record})
+				last.Changes = append(last.Changes, eventlog.RecordChange{Op: opOf(e.Kind), Before: new(records.of(e.Record.Key)), After: &e.Record, InSession: e.Record.Session != 0})
 				records.addEvent(e)
 			}
 		}
@@ -107,12 +111,13 @@ type lastRecords struct {
 	mu     sync.Mutex
 	latest map[string]lease.Record
 	index  uint64
+	due    map[lease.SessionID][]string // expired keys that Attached has not returned yet
 }
 
 var _ eventlog.State = (*lastRecords)(nil)
 
 // Leases implements [eventlog.State]: there are none to begin with.
-func (r *lastRecords) Leases(func(string, lease.Instant)) (index uint64, now lease.Instant, err error) {
+func (r *lastRecords) Leases(func(eventlog.RecordChange)) (index uint64, now lease.Instant, err error) {
 	return 0, 0, nil
 }
 
@@ -127,6 +132,17 @@ func (r *lastRecords) Records(keys []string) ([]lease.Record, uint64, error) {
 	return records, r.index, nil
 }
 
+// Attached implements [eventlog.State]. Events do not show the renewals of a session, so it returns only
+// the keys that the real log has expired.
+func (r *lastRecords) Attached(session lease.SessionID, _ string, limit int) ([]string, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	keys := r.due[session]
+	n := min(limit, len(keys))
+	r.due[session] = keys[n:]
+	return keys[:n], nil
+}
+
 func (r *lastRecords) of(key string) lease.Record {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -137,6 +153,9 @@ func (r *lastRecords) addEvent(e lease.Event) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.latest[e.Record.Key] = e.Record
+	if e.Kind == lease.Expired {
+		r.due[e.Record.Session] = append(r.due[e.Record.Session], e.Record.Key)
+	}
 }
 
 func (r *lastRecords) at(index uint64) {
