@@ -33,7 +33,7 @@ func TestLeasesShareRounds(t *testing.T) {
 			wantCode(t, "renew", l.Renew(t.Context()), lease.CodeUnavailable)
 			time.Sleep(ttl / 7)
 		}
-		wantRequests(t, h, 3*ttl, 10)
+		wantRequests(t, h, 3*ttl, 11) // ten rounds, and the attachment of the last lease
 		assert.Zero(t, h.Stats().Fenced, "fenced")
 	})
 }
