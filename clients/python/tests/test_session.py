@@ -250,6 +250,15 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
             grant.end(RELEASED, "")
         self.assertEqual([len(renewal.named()) for renewal in await self.expect(SESSION, SESSION)], [1000, 1])
 
+    async def test_open_batches_are_bounded_and_do_not_delay_the_session(self):
+        self.enterContext(mock.patch.multiple("leasenode._renewer", MAX_BATCH=1, MAX_OPEN_BATCHES=1))
+        self.add("c")
+        self.add("d")
+        _, first = await self.expect(SESSION, BATCH)
+        await self.serve(SESSION)
+        await first.respond([record(first.named()[0][0])])
+        self.assertNotEqual((await self.expect(BATCH, after=0)).named(), first.named())
+
     async def test_idle_session_is_reused_with_its_releases_until_it_expires(self):
         for grant in self.a, self.b:
             grant.end(RELEASED, "")

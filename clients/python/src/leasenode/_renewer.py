@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import itertools
 import json
 import math
 import random
@@ -20,6 +21,7 @@ from ._transport import Request, Response, Results, Transport
 
 MAX_BATCH = 1000
 MAX_BATCH_BYTES = 900_000  # leaves room for the other fields within a request of 1 MiB
+MAX_OPEN_BATCHES = 32
 WARNING_INTERVAL = 10.0
 
 
@@ -91,6 +93,7 @@ class Renewer:
         self._open_after = -math.inf
         self._task: asyncio.Task[None] | None = None
         self._requests: set[asyncio.Task[None]] = set()
+        self._batches: set[asyncio.Task[None]] = set()
         self._round = self._wake_at = math.inf
         self._wake = asyncio.Event()
         self._scanned = asyncio.Event()
@@ -210,27 +213,31 @@ class Renewer:
         if at >= self._open_due():
             self._open_after = math.inf
             self._start(self._open_session(at), [], at)
-        due = [grant for grant in self._standalone if at >= self._due(grant)]
+        self._batches = {task for task in self._batches if not task.done()}
+        waiting = sorted((grant for grant in self._standalone if at >= self._due(grant)), key=lambda grant: grant.renewal_began)
+        due = list(itertools.islice(batches(waiting), MAX_OPEN_BATCHES - len(self._batches)))
         if target := session if session and not session.lapsed else None:
-            for grant in due:
+            for grant in itertools.chain(*due):
                 target.enroll(grant)
         if session and session.members and at >= self._due(session):
             session.given_up = {grant for grant in session.given_up if not grant.settled}
             for releases in [*batches(session.given_up)] or [[]]:
                 self._start(self._renew_session(session, releases, at), [session], at)
-        for batch in batches(due):
-            self._start(self._renew(batch, target, at), batch, at)
+        for batch in due:
+            self._batches.add(self._start(self._renew(batch, target, at), batch, at))
         if at >= self._round:
             self._schedule_round()
         session_due = self._due(session) if session and session.members else self._round
-        return min(self._open_due(), session_due, *map(self._due, self._standalone))
+        sendable = self._standalone if len(self._batches) < MAX_OPEN_BATCHES else ()
+        return min(self._open_due(), session_due, *map(self._due, sendable))
 
-    def _start(self, request: Coroutine[Any, Any, None], items: Iterable[Renewable], at: float) -> None:
+    def _start(self, request: Coroutine[Any, Any, None], items: Iterable[Renewable], at: float) -> asyncio.Task[None]:
         for item in items:
             item.renewal_began, item.retry_at = at, at + 0.55 * self._timing.interval
         task = asyncio.create_task(request)
         self._requests.add(task)
         task.add_done_callback(self._requests.discard)
+        return task
 
     async def _call(self, request: Request) -> Response:
         try:
