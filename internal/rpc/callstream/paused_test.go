@@ -112,7 +112,7 @@ func TestCallRacesWithIdleClose(t *testing.T) {
 				})
 			}
 			calling.Wait()
-			time.Sleep(4 * time.Second) // the idle check runs every 2 s
+			time.Sleep(10 * time.Second) // the idle check runs every 5 s
 		}
 		time.Sleep(10 * time.Second)
 		synctest.Wait()
@@ -227,10 +227,26 @@ func TestStreamIsCanceledIfServerIgnoresClose(t *testing.T) {
 			if _, err := renew(t.Context(), conn, "k"); err != nil {
 				t.Fatal(err)
 			}
-			time.Sleep(20 * time.Second)
+			time.Sleep(30 * time.Second)
 		}
 		if c := s.counts(); c.streams != 3 || c.ended != 3 {
 			t.Errorf("server counted %+v, want 3 streams, all ended", c)
+		}
+	})
+}
+
+func TestIdleStreamIsClosed(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		s := &fakeServer{stream: replyToAll}
+		_, conn := runInBubble(t, s)
+		for _, pause := range []int{0, 4, 4, 4, 4, 11} {
+			time.Sleep(time.Duration(pause) * time.Second)
+			if _, err := renew(t.Context(), conn, "k"); err != nil {
+				t.Error(err)
+			}
+		}
+		if c := s.counts(); c.streams != 2 || c.ended != 1 || c.calls != 6 || c.unary != 0 {
+			t.Errorf("server counted %+v, want 6 calls, and a new stream only after the long pause", c)
 		}
 	})
 }

@@ -25,8 +25,9 @@ const (
 	// MaxBatchCalls limits the calls in one message, including cancellations.
 	MaxBatchCalls = 1000
 	// idleTime is how long a stream without calls is kept. A client that calls rarely should not
-	// cost the server a stream with its goroutines.
-	idleTime = 2 * time.Second
+	// cost the server a stream with its goroutines, but a session with a TTL of up to 15 s should not
+	// cost it a new stream for each renewal.
+	idleTime = 5 * time.Second
 	// endTime is how long the client waits for the server to end a closed stream.
 	endTime = 10 * time.Second
 )

@@ -138,19 +138,3 @@ func TestCloseWaitsForGoroutines(t *testing.T) {
 		callers.Wait()
 	}
 }
-
-// An idle client closes its stream, without losing concurrent calls.
-func TestIdleStreamIsClosed(t *testing.T) {
-	s := &fakeServer{stream: replyToAll}
-	conn := startServer(t, s)
-	if _, err := renew(t.Context(), conn, "k"); err != nil {
-		t.Fatal(err)
-	}
-	eventually(t, s, "the end", func(c counts) bool { return c.ended == 1 })
-	if _, err := renew(t.Context(), conn, "k"); err != nil {
-		t.Error(err)
-	}
-	if c := s.counts(); c.streams != 2 || c.calls != 2 || c.unary != 0 {
-		t.Errorf("server counted %+v, want 2 calls on 2 streams and no unary calls", c)
-	}
-}
