@@ -42,7 +42,7 @@ type renewalLoad struct {
 
 	mu               sync.Mutex
 	flows            map[string]float64 // the average load of each flow
-	applied, updated time.Time          // of the latest entry, and of the peaks
+	applied, updated time.Time          // of the latest renewal, and of the peaks
 	// peak is that of all flows. In sharedPeak, the heaviest flow counts as at most half of the limit,
 	// so that it cannot saturate the cluster for the others.
 	peak, sharedPeak float64
@@ -63,6 +63,9 @@ func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) 
 		} else {
 			cost += otherCost
 		}
+	}
+	if len(renewals) == 0 { // if it delayed any, its time counts with their entry
+		return
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()

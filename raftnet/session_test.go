@@ -101,6 +101,7 @@ func TestLateSessionsSaturateButAttachingDoesNot(t *testing.T) {
 			for range 5 {
 				ctx := flow.WithArrival(t.Context())
 				time.Sleep(time.Second)
+				require.NoError(t, l.Tick(ctx)) // another entry must not hide the delay
 				_, err := l.Propose(ctx, []lease.Mutation{m})
 				require.NoError(t, err)
 			}
