@@ -16,14 +16,14 @@ import (
 
 // HoldMany is like [Hold], but contends for all keys with one holder, whose session outlives each
 // lease. Some of its acquires are canceled and some of its releases fail. It ends with a simulated
-// crash, and then starts again.
+// crash, tries to renew the expired session, and starts again.
 //
 // After giving up a key, it waits for the next renewal of the session and reads the key. It calls
 // givenUp, possibly concurrently, with an error if the session still has the lease, or else with nil.
 func HoldMany(ctx context.Context, o HoldOptions, keys []string, givenUp func(error)) error {
 	random := rand.New(rand.NewPCG(o.Seed, 0x6d616e79))
 	failures := make([]error, len(keys))
-	for errors.Join(failures...) == nil && sleep(ctx, around(random, o.TTL/2)) {
+	for errors.Join(failures...) == nil && ctx.Err() == nil {
 		store := &lossyStore{Store: o.Store, random: rand.New(rand.NewPCG(random.Uint64(), 0))}
 		h, err := holder.New(store, holder.Config{Owner: o.Name, TTL: o.TTL, Clock: o.Clock, Logger: slog.New(slog.DiscardHandler)})
 		if err != nil {
@@ -36,10 +36,15 @@ func HoldMany(ctx context.Context, o HoldOptions, keys []string, givenUp func(er
 			k := &sessionKey{HoldOptions: o, holder: h, store: store, givenUp: givenUp, random: rand.New(rand.NewPCG(random.Uint64(), 0))}
 			all.Go(func() { failures[i] = k.loop(open) })
 		}
-		sleep(ctx, around(random, 10*o.TTL))
+		sleep(ctx, around(random, 5*o.TTL))
 		h.Close()
 		stop()
 		all.Wait()
+		late, cancel := context.WithTimeout(ctx, 2*o.TTL)
+		if session := store.renewedAfter(time.Time{}); session != 0 && sleep(late, o.TTL) {
+			_, _ = o.Store.RenewSession(late, lease.RenewSessionRequest{Session: session, Owner: o.Name}) // the log shows the result
+		}
+		cancel()
 	}
 	return errors.Join(failures...)
 }
