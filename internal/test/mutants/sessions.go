@@ -1,0 +1,100 @@
+package mutants
+
+// sessionStates are mutants of the cluster's side of sessions.
+func sessionStates() []Mutant {
+	const stored, apply, write = "fsm/session.go", "fsm/session_apply.go", "fsm/write.go"
+	return []Mutant{
+		{
+			Name: "session-resumes", Rule: "an expired session never resumes",
+			Edits: []Edit{
+				{apply, "if !before.usableBy(m, b.meta.now) {", "if !before.usableBy(m, 0) {"},
+				{write, "case after.Until > before.Until && before.Until <= b.meta.now:", "case false:"},
+			},
+			Test: Seeds, Check: "session-rules",
+		},
+		{
+			Name: "session-id-reused-after-restore", Rule: "a restored cluster reuses no session ID",
+			Edits: []Edit{
+				{apply, "max(b.meta.lastSession, lease.SessionID(b.meta.base)) + 1", "b.meta.lastSession + 1"},
+				{write, " || uint64(after.ID) <= b.meta.base", ""},
+			},
+			Package: "./fsm", Test: "TestRestoreNeverReusesSessionIDs",
+		},
+		{
+			Name: "session-hides-eviction", Rule: "a session reports an evicted key",
+			Edits: []Edit{{apply, "after.report(m.Key)", "if m.Op != lease.OpEvict {\nafter.report(m.Key)\n}"}},
+			Test:  Seeds, Check: "detached",
+		},
+		{
+			Name: "session-attaches-grant", Rule: "a session never has a grant that its holder may not have received",
+			Edits: []Edit{
+				{"fsm/apply.go", "after = s.before.extended(", "if o.op == lease.OpAcquire {\n" +
+					"s.mutation.Session, s.mutation.Identity = s.batch.meta.lastSession, s.mutation.Owner\n_ = s.attach()\n}\nafter = s.before.extended("},
+				{write, "c.op != lease.OpRenew || c.after.record.Evicted", "c.after.record.Evicted"},
+			},
+			Test: Seeds, Check: "sessions",
+		},
+		{
+			Name: "session-ignores-identity", Rule: "only the identity that opened a session can use it",
+			Edits: []Edit{{stored, " && s.Identity == m.Identity", ""}},
+			Test:  Seeds, Check: "session-identity",
+		},
+		{
+			Name: "session-keeps-revoked-key", Rule: "revoking the permission for an attached key ends its lease",
+			Edits:   []Edit{{"api/session.go", "case !allowed:", "case !allowed && false:"}},
+			Package: "./internal/test/integration", Test: "TestRevocationEndsOneLeaseOfSession",
+		},
+		{
+			Name: "session-ignores-quota", Rule: "sessions count toward the quota of their identity",
+			Edits: []Edit{{apply, "case m.SessionQuota > 0 &&", "case false &&"}},
+			Test:  Seeds, Check: "session-quota",
+		},
+		{
+			Name: "session-expiry-writes-keys", Rule: "the cost of applying a session's expiry does not depend on its keys",
+			Edits: []Edit{{
+				apply, "b.expired = append(b.expired, id)", "b.expired = append(b.expired, id)\n" +
+					"for r := range b.base.(*writeBuffer).rows(rowKey(rowAttachment, id, \"\"), rowPrefixBytes) {\n" +
+					"old, _ := b.record(r.key[rowPrefixBytes:])\ndetached := *old\ndetached.record.Session = 0\n" +
+					"_ = b.write(old, change{op: lease.OpRenew, after: &detached})\n}",
+			}},
+			Package: "./fsm", Test: "TestSessionExpiryReportsEveryKey",
+		},
+		{
+			Name: "session-expires-silently", Rule: "each key of an expired session has an event",
+			Edits: []Edit{{apply, "b.expired = append(b.expired, id)", ""}},
+			Test:  "TestSessionExpiryReachesWatchersAfterRestart",
+		},
+	}
+}
+
+// sessionHolders are mutants of the holder's side of sessions.
+func sessionHolders() []Mutant {
+	const file, eviction = "holder/session.go", "TestEvictionEndsOnlyEvictedLeasesOfSession"
+	return []Mutant{
+		{
+			Name: "session-extends-detached-lease", Rule: "a session's renewal does not extend the deadline of a detached lease",
+			Edits: []Edit{{file, "s.detach(h.leasesOf(keys))", "_ = keys"}},
+			Test:  eviction,
+		},
+		{
+			Name: "session-ignores-overflow", Rule: "an incomplete list of detached keys detaches every lease",
+			Edits: []Edit{{file, "} else {\n\t\ts.detach(h.liveLeases())", "} else {\n\t\ts.detach(h.leasesOf(result.Detached))"}},
+			Test:  eviction,
+		},
+		{
+			Name: "session-eviction-ends-others", Rule: "evicting one key does not disturb the others",
+			Edits: []Edit{{file, "s.detach(h.leasesOf(keys))", "if len(keys) > 0 {\nreturn\n}"}},
+			Test:  eviction, Check: "a disturbed lease",
+		},
+		{
+			Name: "session-trusts-late-attachment", Rule: "a response that a detachment has overtaken does not attach the lease",
+			Edits:   []Edit{{file, " && r.number > l.detachedAt", ""}},
+			Package: "./holder", Test: "TestSessionIgnoresAttachmentOvertakenByDetachment",
+		},
+		{
+			Name: "session-keeps-given-up-key", Rule: "a session's renewal releases the leases whose release has failed",
+			Edits: []Edit{{file, "s.givenUp[l] = struct{}{}", ""}},
+			Test:  Seeds, Check: "given-up",
+		},
+	}
+}
