@@ -130,11 +130,11 @@ func finishBoltDeletion(scan *boltScan) error {
 					return fmt.Errorf("delete entry %d: %w", i, err)
 				}
 			}
-			value, err := scan.coder.encode(headIndex, seal{transaction: uint64(tx.ID()), metadata: scan.metadata.encode()}.encode())
+			value, err := scan.coder.encode(metadataIndex, seal{transaction: uint64(tx.ID()), metadata: scan.metadata.encode()}.encode())
 			if err != nil {
 				return err
 			}
-			return logs.Put(entryKey(headIndex), value)
+			return logs.Put(entryKey(metadataIndex), value)
 		})
 		return errors.Join(err, db.Close())
 	})
@@ -167,10 +167,13 @@ func (m *boltBackend) Write(c LogChange) error {
 		return err
 	}
 	logs := make([]*raft.Log, 0, 1+len(c.Put))
-	logs = append(logs, boltLog(headIndex, seal{m.transaction + 1, pending, c.Metadata}.encode()))
 	for _, e := range c.Put {
+		if e.Index == metadataIndex {
+			return fmt.Errorf("index %d is reserved for the metadata record", e.Index)
+		}
 		logs = append(logs, boltLog(e.Index, e.Value))
 	}
+	logs = append(logs, boltLog(metadataIndex, seal{m.transaction + 1, pending, c.Metadata}.encode()))
 	if err := m.store.StoreLogs(logs); err != nil {
 		return fmt.Errorf("write the metadata record and %d entries: %w", len(c.Put), err)
 	}
@@ -186,7 +189,7 @@ func (m *boltBackend) Write(c LogChange) error {
 }
 
 func (m *boltBackend) Read(index uint64) ([]byte, error) {
-	if index == headIndex {
+	if index == metadataIndex {
 		return nil, nil
 	}
 	var log raft.Log

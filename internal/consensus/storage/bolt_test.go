@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"maps"
+	"math"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -375,4 +376,51 @@ func TestBoltReportsUndecodableValueAsCorrupt(t *testing.T) {
 	if corrupt, ok := errors.AsType[*storage.CorruptError](err); !ok || corrupt.Index != 5 {
 		t.Errorf("GetLog(5) = %v, want a CorruptError at index 5", err)
 	}
+}
+
+func TestBoltAppendDoesNotRewriteOldEntries(t *testing.T) {
+	for name, size := range map[string]int{"small": 20, "large": 512 << 10} {
+		t.Run(name, func(t *testing.T) {
+			var backend storage.Backend
+			cfg := config(t, memdir.New(t))
+			cfg.Wrap = func(m storage.Backend) storage.Backend {
+				backend = m
+				return m
+			}
+			s := open(t, cfg)
+			old := entries(1, 600, 1)
+			for _, log := range old[:3] {
+				log.Data = make([]byte, size)
+			}
+			require.NoError(t, s.Logs.StoreLogs(old))
+			before := storage.PageBytesWritten(backend)
+			for _, log := range entries(601, 700, 1) {
+				require.NoError(t, s.Logs.StoreLog(log))
+			}
+			pages := (storage.PageBytesWritten(backend) - before) / int64(pageSize)
+			t.Logf("100 appends wrote %d pages", pages)
+			// Each writes the bucket list, a branch and a leaf. A few also split the leaf.
+			require.InDelta(t, 300, pages, 20)
+		})
+	}
+}
+
+func TestBoltReportsMissingMetadata(t *testing.T) {
+	o := newOriginal(t)
+	db, err := bbolt.Open(filepath.Join(o.dir, storage.LogFile), 0o600, &bbolt.Options{NoFreelistSync: true})
+	require.NoError(t, err)
+	require.NoError(t, db.Update(func(tx *bbolt.Tx) error {
+		return tx.Bucket([]byte("logs")).Delete(binary.BigEndian.AppendUint64(nil, math.MaxUint64))
+	}))
+	require.NoError(t, db.Close())
+	require.ErrorContains(t, inspect(t, o.dir).Log, "record is missing")
+}
+
+func TestBoltRejectsEntryAtMetadataIndex(t *testing.T) {
+	cfg := config(t, memdir.New(t))
+	cfg.OnFailure = func(error) {}
+	s := open(t, cfg)
+	_, err := takeSnapshot(s, math.MaxUint64-1, 1, 10)
+	require.NoError(t, err)
+	require.ErrorContains(t, s.Logs.StoreLog(entry(math.MaxUint64, 1)), "reserved")
 }

@@ -6,18 +6,19 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"math"
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
 	"github.com/hashicorp/raft"
 )
 
 // raft-boltdb stores a raft.Log in msgpack under its index. Its Data is the encoded entry with
-// all fields of raft's entry, or, under headIndex, the seal with the metadata record. All other
+// all fields of raft's entry, or, under metadataIndex, the seal with the metadata record. All other
 // fields are zero except for the index, so an entry always has the same encoding.
 
-// headIndex is the index of the metadata record. No entry of raft has this index, and it is the
-// first key, so the metadata record is known before the entries are read.
-const headIndex = 0
+// metadataIndex is the index of the metadata record. bbolt rewrites a whole leaf to change one
+// value, so the record is the last key: its leaf is the one that an append rewrites anyway.
+const metadataIndex uint64 = math.MaxUint64
 
 // boltLog returns the raft.Log that stores data at index.
 func boltLog(index uint64, data []byte) *raft.Log { return &raft.Log{Index: index, Data: data} }

@@ -51,7 +51,11 @@ func (s *boltScan) scan(f *os.File) error {
 		return err
 	}
 	s.pages = p
-	if err := p.walk(s.visit); err != nil {
+	// The entries are verified against the metadata record, so it is read first.
+	if err := p.walk(lastKey, s.visit); err != nil {
+		return err
+	}
+	if err := p.walk(allKeys, s.visit); err != nil {
 		return err
 	}
 	return s.finish()
@@ -87,11 +91,13 @@ func (s *boltScan) visit(bucket string, key, value []byte) error {
 	index := binary.BigEndian.Uint64(key)
 	data, err := s.coder.decode(index, value)
 	switch {
-	case index == headIndex && err != nil:
+	case index == metadataIndex && s.metadata != nil:
+		return nil // verified by the first walk
+	case index == metadataIndex && err != nil:
 		return s.corrupt("metadata record", err.Error())
 	case err != nil:
 		return s.corruptEntry(index, err.Error())
-	case index == headIndex:
+	case index == metadataIndex:
 		return s.begin(data)
 	case s.seal.pending.has(index):
 		return s.addPending(index, data)

@@ -26,9 +26,9 @@
 //   - Each write also has the metadata record: the vote and the term, the first and the last
 //     index of the log, the checksum of the last entry, the index of the newest snapshot, and
 //     the number of the transaction. That number is known in advance, since raft-boltdb makes
-//     one transaction for each call. The metadata record is a raft.Log at index 0, in the same
-//     StoreLogs as the entries. So the checksums verify all entries, from the last to the
-//     first.
+//     one transaction for each call. The metadata record is a raft.Log at the highest possible
+//     index, in the same StoreLogs as the entries. So the checksums verify all entries, from the
+//     last to the first.
 //   - A deletion is a second transaction, with two more fsyncs. The metadata record before it has
 //     the range of the deleted entries, so they are no longer part of the log, even if a crash
 //     comes before the deletion. The next start then deletes them.

@@ -4,6 +4,7 @@ import (
 	"errors"
 
 	"github.com/hashicorp/raft"
+	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 )
 
 // LeftoverOf returns the entries that a change deletes and does not replace.
@@ -38,4 +39,10 @@ type undecodableStore struct{ boltStore }
 
 func (s *undecodableStore) GetLog(uint64, *raft.Log) error {
 	return errors.New("msgpack decode error")
+}
+
+// PageBytesWritten returns the size of all data pages that a raft.db wrote since it was opened.
+func PageBytesWritten(m Backend) int64 {
+	stats := m.(*boltBackend).store.(*raftboltdb.BoltStore).Stats()
+	return stats.TxStats.GetPageAlloc()
 }

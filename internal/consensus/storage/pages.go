@@ -9,7 +9,7 @@ import (
 	"io"
 )
 
-// pages reads a bbolt file without bbolt. It reads each used page once, and checks each number
+// pages reads a bbolt file without bbolt. A walk reads no page twice, and checks each number
 // before it uses it. bbolt can safely open a file that passes.
 //
 // A bbolt file consists of pages of one size; numbers have the machine's byte order. A page
@@ -26,9 +26,9 @@ type pages struct {
 	// unchanged means that the newest transaction was empty: any change moves the root to
 	// another page.
 	unchanged bool
-	// buckets are the names of the buckets that were read.
+	// buckets are the names of the buckets that the latest walk read.
 	buckets []string
-	// seen are the pages that were read.
+	// seen are the pages that the latest walk read.
 	seen []bool
 }
 
@@ -83,7 +83,6 @@ func openPages(r io.ReaderAt, path string, size int64) (*pages, error) {
 		return nil, p.corrupt(fmt.Sprintf("offset %d", size), fmt.Sprintf("unexpected end of file, expected %d pages of %d bytes", p.meta.end, p.meta.pageSize))
 	}
 	p.unchanged = first.root == second.root && first.end == second.end
-	p.seen = make([]bool, p.meta.end)
 	return p, nil
 }
 
@@ -130,8 +129,25 @@ func (p *pages) read(b []byte, offset uint64) error {
 	return nil
 }
 
-// walk calls do for all keys of all buckets.
-func (p *pages) walk(do visit) error {
+// selection is the part of a tree that is read.
+type selection int
+
+const (
+	allKeys selection = iota
+	lastKey
+)
+
+// start returns the first selected element of a page with count elements.
+func (s selection) start(count int) int {
+	if s == lastKey {
+		return max(count-1, 0)
+	}
+	return 0
+}
+
+// walk calls do for the selected keys of each bucket.
+func (p *pages) walk(keys selection, do visit) error {
+	p.buckets, p.seen = nil, make([]bool, p.meta.end)
 	return p.tree(span{page: p.meta.root}, func(e leafElement) error {
 		if e.flags != elementBucket || len(e.value) < bucketHeader {
 			return p.corruptPage(e.page, "not a valid bucket")
@@ -144,13 +160,13 @@ func (p *pages) walk(do visit) error {
 			return do(string(e.key), inner.key, inner.value)
 		}
 		if root := binary.NativeEndian.Uint64(e.value); root != 0 {
-			return p.tree(span{page: root}, each)
+			return p.tree(span{page: root, keys: keys}, each)
 		}
 		inline := boltPage{id: e.page, b: e.value[bucketHeader:]}
 		if len(inline.b) < pageHeader || inline.number() != 0 || inline.flags() != flagLeaf {
 			return p.corruptPage(e.page, "invalid bucket %q", e.key)
 		}
-		return p.leaf(span{page: e.page}, inline, each)
+		return p.leaf(span{page: e.page, keys: keys}, inline, each)
 	})
 }
 
@@ -160,6 +176,7 @@ type span struct {
 	page      uint64
 	low, high []byte
 	depth     int
+	keys      selection
 }
 
 func (s span) has(key []byte) bool {
@@ -247,10 +264,10 @@ func (p *pages) branch(at span, g boltPage, do func(leafElement) error) error {
 		if i > 0 {
 			children[i-1].high = key
 		}
-		children = append(children, span{page: binary.NativeEndian.Uint64(element[8:]), low: key, high: at.high, depth: at.depth + 1})
+		children = append(children, span{page: binary.NativeEndian.Uint64(element[8:]), low: key, high: at.high, depth: at.depth + 1, keys: at.keys})
 		last = key
 	}
-	for _, child := range children {
+	for _, child := range children[at.keys.start(len(children)):] {
 		if err := p.tree(child, do); err != nil {
 			return err
 		}
@@ -260,7 +277,7 @@ func (p *pages) branch(at span, g boltPage, do func(leafElement) error) error {
 
 func (p *pages) leaf(at span, g boltPage, do func(leafElement) error) error {
 	var last []byte
-	for i := range g.count() {
+	for i := at.keys.start(g.count()); i < g.count(); i++ {
 		position := uint64(pageHeader + i*elementBytes)
 		element, ok := g.cut(position, elementBytes)
 		e := leafElement{page: g.id}
