@@ -3,6 +3,8 @@ package holder
 import (
 	"math"
 	"time"
+
+	"github.com/leasenode/leasenode/lease"
 )
 
 // renewalAck is what a successful attempt proves: the lease does not expire before sent + remaining
@@ -51,9 +53,15 @@ func (t timing) interval() time.Duration { return min(t.ttl/3, t.window()/2) }
 // maxInterval is the interval with the most jitter.
 func (t timing) maxInterval() time.Duration { return t.interval() + t.interval()/10 }
 
-// overlap is the time from a renewal that has no response yet to the next. Waiting for the response
+// pace grows with the size of a request, to a whole interval for a full batch. It spaces repetitions,
+// which would otherwise amplify an overload.
+func (t timing) pace(size int) time.Duration {
+	return t.maxInterval() * time.Duration(size) / lease.MaxBatchRenew
+}
+
+// overlap is the time from size renewals that have no response yet to the next. Waiting for it
 // would limit the tolerable latency to half of the window.
-func (t timing) overlap() time.Duration { return (t.maxInterval() + 1) / 2 }
+func (t timing) overlap(size int) time.Duration { return max((t.maxInterval()+1)/2, t.pace(size)) }
 
 // left returns the time available at now to save a lease. That is the time to its deadline, or
 // after that to its expiry, since a renewal can still resume it. After expiry nothing is urgent, so
@@ -85,7 +93,7 @@ func (t timing) retryDelay(left time.Duration) time.Duration {
 	return max(min(left/8, maxRetryDelay), min(minRetryDelay, t.window()/32))
 }
 
-// retryAt returns when to retry a renewal that has failed at now.
-func (t timing) retryAt(end, now time.Duration) time.Duration {
-	return now + t.retryDelay(t.left(end, now))
+// retryAt returns when to retry a request of size renewals that has failed at now.
+func (t timing) retryAt(end, now time.Duration, size int) time.Duration {
+	return now + t.retryDelay(max(t.left(end, now), t.pace(size)))
 }

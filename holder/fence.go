@@ -170,9 +170,9 @@ func (l *Lease) resumeLocked() {
 }
 
 // failedLocked handles a renewal that failed with err. The lease may still be valid.
-func (l *Lease) failedLocked(number uint64, err error) {
-	if h := l.holder; l.renewals.fail(number, err) {
-		h.renewBy(h.timing.retryAt(l.end, h.clock.Monotonic()), l)
+func (l *Lease) failedLocked(r renewal, err error) {
+	if h := l.holder; l.renewals.fail(r.number, err) {
+		h.renewBy(h.timing.retryAt(l.end, h.clock.Monotonic(), r.size), l)
 	}
 	if l.renewals.rejection != nil {
 		l.changedLocked()
@@ -242,7 +242,7 @@ func (l *Lease) applyRenewal(r renewal, call callTimes, outcome lease.Outcome) e
 		if l.holder.lifetime.Err() == nil { // Close cancels renewals, and none is retried
 			l.holder.counts.failed.Add(1)
 		}
-		l.failedLocked(r.number, err)
+		l.failedLocked(r, err)
 	}
 	return err
 }

@@ -70,6 +70,7 @@ type renewal struct {
 	lease   *Lease
 	number  uint64
 	session lease.SessionID // to attach it to, or 0
+	size    int             // of its batch
 }
 
 // progress tracks the renewals of a lease or a session. They overlap, and end in any order.
@@ -138,7 +139,7 @@ func (h *Holder) startQueued(batch []*Lease) []renewal {
 	for _, l := range batch {
 		l.mu.Lock()
 		if l.queued = false; l.automaticLocked() && !l.attached {
-			started = append(started, l.startRenewalLocked(now))
+			started = append(started, l.startRenewalLocked(now, len(batch)))
 		}
 		l.mu.Unlock()
 	}
@@ -147,8 +148,8 @@ func (h *Holder) startQueued(batch []*Lease) []renewal {
 
 // startRenewalLocked numbers a renewal and schedules the next in case this one is slow. The renewal
 // names the holder's session unless that has probably expired.
-func (l *Lease) startRenewalLocked(now time.Duration) renewal {
-	h, r := l.holder, renewal{lease: l}
+func (l *Lease) startRenewalLocked(now time.Duration, size int) renewal {
+	h, r := l.holder, renewal{lease: l, size: size}
 	if s := h.session.Load(); s != nil && now < s.end() && l.automaticLocked() {
 		if l.session != s {
 			l.detachLocked()
@@ -156,7 +157,7 @@ func (l *Lease) startRenewalLocked(now time.Duration) renewal {
 		l.session, r.session = s, s.id
 	}
 	r.number = l.renewals.start()
-	h.renewBy(now+h.timing.overlap(), l)
+	h.renewBy(now+h.timing.overlap(size), l)
 	return r
 }
 
@@ -254,7 +255,7 @@ func (h *Holder) withRequestTimeout(ctx context.Context) (context.Context, conte
 // renewOne renews l. The caller has started the request.
 func (h *Holder) renewOne(ctx context.Context, l *Lease) error {
 	l.mu.Lock()
-	r := l.startRenewalLocked(h.clock.Monotonic())
+	r := l.startRenewalLocked(h.clock.Monotonic(), 1)
 	l.mu.Unlock()
 	return h.renew(ctx, []renewal{r})[0]
 }
@@ -272,7 +273,7 @@ func (h *Holder) forgetOne(ctx context.Context, l *Lease) error {
 	switch {
 	case err == nil:
 		l.floor = max(l.floor, result.Record.ForgottenAtEpoch)
-		l.detachLocked() // as the store has, so that the next round renews it
+		l.detachLocked() // as the store has
 	case isLost:
 		l.lostLocked(lost)
 	case errors.Is(err, lease.ErrOutcomeUnknown):

@@ -70,6 +70,28 @@ func TestOutageDoesNotSynchroniseHolders(t *testing.T) {
 	})
 }
 
+func TestFullBatchesDoNotAmplifyAnOverload(t *testing.T) {
+	for name, c := range map[string]struct {
+		fault           leasetest.Fault
+		batches, fenced int
+	}{
+		"slow":     {leasetest.Fault{DelayAfter: ttl / 4}, 1, 0},
+		"silent":   {leasetest.Fault{DelayBefore: time.Hour}, 10, lease.MaxBatchRenew},
+		"rejected": {leasetest.Fault{Err: &lease.ExhaustedError{}}, 50, lease.MaxBatchRenew},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withLiveHarness(t, func(t *testing.T, w *harness) {
+				h := w.holder("r1", lease.NewSystemClock())
+				acquireMany(t, h, lease.MaxBatchRenew)
+				w.faulty.FailAll(leasetest.BatchRenew, c.fault)
+				time.Sleep(3 * ttl)
+				assert.LessOrEqual(t, w.faulty.Calls(leasetest.BatchRenew), c.batches, "batches")
+				assert.EqualValues(t, c.fenced, h.Stats().Fenced, "fenced")
+			})
+		})
+	}
+}
+
 // pausedStore grants and renews everything, like a cluster whose clock is paused.
 type pausedStore struct{ lease.Store }
 

@@ -142,7 +142,7 @@ func (s *session) startRenewal(now time.Duration) (number uint64, givenUp []*Lea
 			break
 		}
 	}
-	s.holder.renewSessionBy(s, now+s.holder.timing.overlap())
+	s.holder.renewSessionBy(s, now+s.holder.timing.overlap(1))
 	return s.renewals.start(), givenUp
 }
 
@@ -183,7 +183,7 @@ func (s *session) failed(number uint64, err error) {
 	s.mu.Lock()
 	before := s.renewals.rejection
 	if s.renewals.fail(number, err) {
-		h.renewSessionBy(s, h.timing.retryAt(s.end(), h.clock.Monotonic()))
+		h.renewSessionBy(s, h.timing.retryAt(s.end(), h.clock.Monotonic(), 1))
 	}
 	rejected := before == nil && s.renewals.rejection != nil
 	s.mu.Unlock()
@@ -246,6 +246,8 @@ func (l *Lease) detachLocked() {
 	l.end, l.renewals.rejection = l.expiryLocked(), l.progressLocked().rejection
 	l.attached = false
 	l.scheduleLocked()
+	h := l.holder
+	h.renewBy(l.end-h.timing.ttl+h.timing.maxInterval(), l) // it may have missed the latest round
 	if l.fence == nil {
 		l.watchDeadlineLocked()
 	}

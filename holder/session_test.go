@@ -313,6 +313,18 @@ func TestSessionAttachesAgainAfterForget(t *testing.T) {
 	})
 }
 
+// After a forget, the lease takes no time from the session's renewal that is in flight.
+func TestForgetDuringASessionRenewalDoesNotSkipARound(t *testing.T) {
+	withSession(t, func(t *testing.T, s *sessionTest) {
+		s.faulty.FailAll(leasetest.Renew, leasetest.Fault{DelayAfter: ttl / 4})
+		renewal := s.gates.session.next().apply()
+		require.NoError(t, s.other.Forget(t.Context()))
+		renewal.deliver()
+		time.Sleep(2 * ttl)
+		assert.Zero(t, s.h.Stats().Fenced, "fenced")
+	})
+}
+
 func TestSessionLossFencesNothing(t *testing.T) {
 	withSession(t, func(t *testing.T, s *sessionTest) {
 		first := s.stored(s.other).Record.Session

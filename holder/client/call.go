@@ -64,6 +64,7 @@ func call[R any](ctx context.Context, c *conns, r *rpc[R]) (resp R, err error) {
 	attempts, cancel := context.WithCancel(ctx)
 	defer cancel()
 	x := &exchange[R]{rpc: *r, route: route{targets: r.targets, policy: cmp.Or(r.hedges, &c.hedges), began: time.Now()}, conns: c, cancel: cancel, results: make(chan attemptResult[R], 1)}
+	x.tokens, x.failures = float64(1+r.weight), 2*r.weight
 	first, err := c.begin(&x.route)
 	if err != nil {
 		return resp, retry.GiveUp(ctx, err, r.unknown)

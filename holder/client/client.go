@@ -194,6 +194,7 @@ func (c *Client) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]l
 		operation: wire.BatchOperation{Name: "renew", Leases: len(reqs)},
 		do:        method(service.BatchRenew, p),
 		hedges:    &c.conns.batchHedges,
+		weight:    len(reqs) / renewalsPerWeight,
 		onAttempt: func(err error) {
 			for _, req := range reqs {
 				if req.OnAttempt != nil {

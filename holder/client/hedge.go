@@ -26,6 +26,10 @@ const (
 	hedgeBurst      = 10
 	hedgesPerCall   = 0.1
 	hedgesPerSecond = 1
+
+	// renewalsPerWeight gives a full batch a weight of 8: one hedge takes most of the budget, and its
+	// backoff starts at 92 ms.
+	renewalsPerWeight = 125
 )
 
 // WithHedgeDelay sets the minimum time that a call waits for a response before it sends a hedged
@@ -67,15 +71,15 @@ func (p *hedgePolicy) delay(ctx context.Context, floor time.Duration) time.Durat
 	return min(max(delay, floor), max(retry.MinAttempt, retry.TimeLeft(ctx)/3))
 }
 
-// spend takes a token for a hedge, and reports whether there was one.
-func (p *hedgePolicy) spend() bool {
+// spend takes tokens for a hedge, and reports whether there were enough.
+func (p *hedgePolicy) spend(tokens float64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()
 	p.spent, p.refilled = max(0, p.spent-now.Sub(p.refilled).Seconds()*hedgesPerSecond), now
-	if p.spent+1 > hedgeBurst {
+	if p.spent+tokens > hedgeBurst {
 		return false
 	}
-	p.spent++
+	p.spent += tokens
 	return true
 }

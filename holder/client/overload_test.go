@@ -3,7 +3,9 @@ package client_test
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -70,4 +72,37 @@ func TestRenewSessionHasItsOwnHedgeDelayAndBudget(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, 500*time.Millisecond, renewed.SentAt-began, "send time of the hedge")
 	})
+}
+
+// countingClock counts its readings. A client makes one for each attempt of a batch.
+type countingClock struct {
+	lease.Clock
+	readings atomic.Int64
+}
+
+func (c *countingClock) Monotonic() time.Duration {
+	c.readings.Add(1)
+	return c.Clock.Monotonic()
+}
+
+func TestFullBatchIsRarelyRepeated(t *testing.T) {
+	for name, tc := range map[string]struct {
+		fault    func([]*backend)
+		attempts int64
+		took     time.Duration
+	}{
+		"busy":        {func(n []*backend) { delayResponses(3*time.Second, n...) }, 2, 3 * time.Second},
+		"frozen":      {func(n []*backend) { delayResponses(time.Hour, n[0]) }, 2, 500 * time.Millisecond},
+		"unavailable": {func(n []*backend) { rejectWith(lease.ErrUnavailable, n...) }, 23, 4 * time.Second},
+	} {
+		withWarmClient(t, func(t *testing.T, nodes []*backend, c *client.Client) {
+			tc.fault(nodes)
+			clock, began := &countingClock{Clock: lease.NewSystemClock()}, time.Now()
+			batch := slices.Repeat([]lease.RenewRequest{{Key: "k", Owner: "o", Epoch: 1, TTL: time.Minute, Clock: clock}}, lease.MaxBatchRenew)
+			_, err := c.BatchRenew(timeoutContext(t, 4*time.Second), batch)
+			if n := clock.readings.Load(); n > tc.attempts || time.Since(began) > tc.took || (err != nil) != (name == "unavailable") {
+				t.Errorf("%s: BatchRenew made %d attempts in %v and returned %v, want at most %d in %v and an error only if unavailable", name, n, time.Since(began), err, tc.attempts, tc.took)
+			}
+		})
+	}
 }

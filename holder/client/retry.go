@@ -41,6 +41,9 @@ type rpc[R any] struct {
 	onAttempt func(error)
 	// hedges replaces the default policy, for calls that take longer than others. May be nil.
 	hedges *hedgePolicy
+	// weight makes a large call repeat less: each unit adds a token to the cost of a hedge, and skips
+	// two steps of the backoff.
+	weight int
 	// quiet keeps the call out of the outage log.
 	quiet bool
 	// unknown is the error of the latest attempt whose outcome is unknown. May be nil.
@@ -98,7 +101,7 @@ func (t timed[R, T]) GetLeader() *leasepb.Leader { return t.resp.GetLeader() }
 func callTimed[R leaderHinter, T any](ctx context.Context, c *Client, r *rpc[R], now func() T) (R, T, error) {
 	r.effect = wire.Mutates
 	outer := rpc[timed[R, T]]{
-		operation: r.operation, effect: r.effect, onAttempt: r.onAttempt, hedges: r.hedges, unknown: r.unknown,
+		operation: r.operation, effect: r.effect, onAttempt: r.onAttempt, hedges: r.hedges, weight: r.weight, unknown: r.unknown,
 		do: func(ctx context.Context, conn grpc.ClientConnInterface) (timed[R, T], error) {
 			sent := now()
 			resp, err := r.do(ctx, conn)

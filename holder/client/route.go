@@ -34,6 +34,7 @@ type route struct {
 	retrying bool          // the next attempt replaces one that failed
 	delay    time.Duration // the current hedge delay
 	policy   *hedgePolicy
+	tokens   float64 // the cost of a hedge
 }
 
 func (r *route) toLeader() bool { return r.targets == nil }
@@ -55,7 +56,7 @@ func (c *conns) begin(r *route) (*attempt, error) {
 		}
 		// Leaving a silent node adds no load to those that work.
 		hedge := !r.retrying && slices.ContainsFunc(r.open, func(a *attempt) bool { return !a.link.silent })
-		if hedge && !r.policy.spend() {
+		if hedge && !r.policy.spend(r.tokens) {
 			break
 		}
 		if redial {
