@@ -3,7 +3,7 @@ import json
 import unittest
 from unittest import mock
 
-from leasenode import Record
+from leasenode import LeaseError, Record
 from leasenode._call import Call
 from leasenode._clock import now
 from leasenode._grant import Grant, Timing
@@ -50,6 +50,20 @@ class RenewerTest(unittest.TestCase):
         with mock.patch("leasenode._call.now", lambda: clock[0]):
             asyncio.run(Call(transport, Request("renew-session", lingers=True), 60).run())
         self.assertEqual((transport.send.call_count, transport.hedges.delay), (1, Hedges().delay))
+
+    def test_full_batch_is_hedged_once_and_leaves_a_token(self):
+        clock = [0]
+        self.enterContext(mock.patch("time.clock_gettime", lambda _: clock[0]))
+        transport = mock.Mock(endpoints=Endpoints(["a", "b", "c"], mock.Mock()), hedges=Hedges())
+        transport.send = mock.Mock(side_effect=lambda *_: asyncio.Event().wait())
+
+        async def completed(_, until):
+            clock[0] = until
+            return await asyncio.sleep(0, [])
+
+        with mock.patch("leasenode._call.completed", completed), self.assertRaises(LeaseError):
+            asyncio.run(Call(transport, Request("renew-batch", {"renewals": [{}] * 1000}), 4).run())
+        self.assertEqual((transport.send.call_count, transport.hedges.spend(1)), (2, True))
 
     def test_batches_fit_in_a_request(self):
         self.assertEqual([len(batch) for batch in batches([grant()] * 1001)], [1000, 1])

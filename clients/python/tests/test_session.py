@@ -243,12 +243,23 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         await attachment.succeed()
         self.assertEqual((await self.expect(SESSION)).body["releases"], [c.name | {"session": "7", "keep_ms": 610_000}])
 
-    async def test_releases_that_do_not_fit_are_sent_at_once(self):
+    async def test_releases_that_do_not_fit_take_turns_and_follow_a_success_at_once(self):
         grants = [self.add(str(i)) for i in range(1001)]
         await self.serve(SESSION, BATCH, BATCH)
         for grant in grants:
             grant.end(RELEASED, "")
-        self.assertEqual([len(renewal.named()) for renewal in await self.expect(SESSION, SESSION)], [1000, 1])
+        unanswered, served = await self.expect(SESSION), await self.serve(SESSION)
+        self.assertEqual(len({*unanswered.named(), *served.named()}), 1001)
+        self.assertEqual(len((await self.serve(SESSION, after=0)).named()), 1)
+        await self.expect(after=0)
+
+    async def test_full_batch_is_not_repeated_before_the_next_round(self):
+        for i in range(1000):
+            self.add(str(i))
+        renewal, _ = await self.expect(SESSION, BATCH)
+        await renewal.succeed()
+        await self.expect(after=INTERVAL - 1)
+        await self.expect(SESSION, BATCH, after=1)
 
     async def test_open_batches_are_bounded_and_do_not_delay_the_session(self):
         self.enterContext(mock.patch.multiple("leasenode._renewer", MAX_BATCH=1, MAX_OPEN_BATCHES=1))

@@ -1,6 +1,6 @@
 import type { LeaseName } from './types.js';
 
-const maxBatch = 1000;
+export const maxBatch = 1000;
 /** Leaves room for the other fields within a request of 1 MiB. */
 const maxNameBytes = 900_000;
 const utf8 = new TextEncoder();

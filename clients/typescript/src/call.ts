@@ -93,6 +93,12 @@ class Call<T> {
     throw this.#rejection ? keepUnknown(this.#request, this.#rejection) : finalError(this.#request, this.#limit, this.#error!);
   }
 
+  /** Makes a large batch repeat less: each unit adds a token to a hedge, and skips two steps of the backoff. */
+  get #weight(): number {
+    const renewals = this.#request.body?.['renewals'];
+    return Array.isArray(renewals) ? Math.floor(renewals.length / 125) : 0;
+  }
+
   get #hedgeDelay(): number { return this.#transport.hedges.delay(this.#limit.leftMs, this.#request.lingers ? lingerHedgeMs : undefined); }
 
   /** The most informative error of the attempts that were not served. */
@@ -138,7 +144,7 @@ class Call<T> {
     const next = nodes.find((node) => !open.includes(node) || performance.now() - this.#tried.get(node)! >= redialMs);
     // Leaving a silent node adds no load to those that work.
     const free = this.#retrying || open.every((node) => node !== next && endpoints.isSilent(node));
-    return next && (free || hedges.spend()) ? next : undefined;
+    return next && (free || hedges.spend(1 + this.#weight)) ? next : undefined;
   }
 
   #start(node: string): void {
@@ -221,7 +227,7 @@ class Call<T> {
       this.#finish();
     } else if (!this.#rejection && spareMs > 0) {
       this.#retrying = true;
-      this.#schedule(Math.min(spareMs, backoff(this.#failures++)));
+      this.#schedule(Math.min(spareMs, backoff(this.#failures++ + 2 * this.#weight)));
     } else if (this.#open.size === 0) {
       this.#finish();
     }

@@ -356,7 +356,7 @@ export async function renewAll(
   host: GrantHost, grants: Grant[], { session, report, ...options }: CallOptions & { session?: GrantSession; report?: Report },
 ): Promise<(LeaseError | undefined)[]> {
   const now = host.client.clock();
-  const numbers = grants.map((grant) => grant.renewals.start(now));
+  const numbers = grants.map((grant) => grant.renewals.start(now, grants.length));
   const note = (errors: (LeaseError | undefined)[]): void => {
     const failed = new Map<LeaseError, Grant[]>();
     errors.forEach((error, i) => {

@@ -1,3 +1,4 @@
+import { maxBatch } from './batch.js';
 import { isUnserved, type FenceCause, type LeaseError } from './errors.js';
 import type { Timing } from './timing.js';
 
@@ -6,6 +7,8 @@ export class Renewals {
   #started = 0;
   #succeeded = 0;
   #dueAt: number;
+  /** Spaces repetitions by the size of the latest request: a whole interval for a full batch. */
+  #pace = 0;
   #failure: LeaseError | undefined;
 
   /** `sentAt` is the send time of the request that created the session or lease. */
@@ -27,9 +30,10 @@ export class Renewals {
     return this.#started > this.#succeeded ? 'unreachable' : 'expired';
   }
 
-  /** Returns the number of a new renewal, and plans the next in case this one is slow. */
-  start(now: number): number {
-    this.#dueAt = now + this.timing.overlap;
+  /** Returns the number of a new renewal in a batch of `size`, and plans the next in case this one is slow. */
+  start(now: number, size = 1): number {
+    this.#pace = this.timing.maxInterval * size / maxBatch;
+    this.#dueAt = now + Math.max(this.timing.overlap, this.#pace);
     return ++this.#started;
   }
 
@@ -44,7 +48,7 @@ export class Renewals {
   /** Plans the retry of a renewal that failed to extend `end`. */
   failed(number: number, { end, now }: { end: number; now: number }): void {
     if (number === this.#started) {
-      this.#dueAt = now + this.timing.retryDelay(this.timing.left(end, now));
+      this.#dueAt = now + this.timing.retryDelay(Math.max(this.timing.left(end, now), this.#pace));
     }
   }
 

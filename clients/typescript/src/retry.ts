@@ -53,15 +53,15 @@ export class HedgePolicy {
     return Math.min(Math.max(usual, minMs), maxHedgeMs, Math.max(minAttemptMs, leftMs / 3));
   }
 
-  /** Takes a token for a hedge, and reports whether there was one. */
-  spend(): boolean {
+  /** Takes tokens for a hedge, and reports whether there were enough. */
+  spend(tokens = 1): boolean {
     const now = performance.now();
     this.#spent = Math.max(0, this.#spent - ((now - this.#refilledAt) / 1000) * hedgesPerSecond);
     this.#refilledAt = now;
-    if (this.#spent + 1 > hedgeBurst) {
+    if (this.#spent + tokens > hedgeBurst) {
       return false;
     }
-    this.#spent++;
+    this.#spent += tokens;
     return true;
   }
 }

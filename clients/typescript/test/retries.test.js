@@ -140,6 +140,14 @@ for (const method of ['acquire', 'waitFor']) {
   });
 }
 
+for (const [state, respond, limit] of [['silent', never, 2], ['unavailable', () => failure('UNAVAILABLE'), 23]]) {
+  test(`full batch is rarely repeated while the cluster is ${state}`, async (t) => {
+    const { client, attempts, run } = simulate(t, respond);
+    await assert.rejects(run(client.renewBatch(Array(1000).fill({ ...request, epoch: 1n }), { timeoutMs: 4000 })));
+    assert.ok(attempts.length >= 2 && attempts.length <= limit, `${attempts.length} attempts`);
+  });
+}
+
 test('session renewal that lingers is not hedged, and does not delay other hedges', async (t) => {
   const { client, attempts, run } = simulate(t, (n) => (n === 0 ? after(450, failure('SESSION_LOST')) : n === 1 ? never() : record));
   await assert.rejects(run(client.renewSession({ session: 1n, owner: 'o' })), { reason: 'SESSION_LOST' });

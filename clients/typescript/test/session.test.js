@@ -358,3 +358,16 @@ test('batches fit into 1 MiB, at most 32 are open, and they do not delay the ses
   await s.sleep(10);
   assert.equal(s.calls('renewBatch').length, 33);
 });
+
+for (const [state, respond, limit] of [
+  ['slow', (call) => setTimeout(call.succeed, 2500), 1],
+  ['rejected', (call) => call.fail(new LeaseError('EXHAUSTED', 'busy')), 20],
+]) {
+  test(`full batch that is ${state} does not amplify an overload`, async (t) => {
+    const s = new Script(t);
+    await s.acquire(...Array.from({ length: 1000 }, (_, i) => `k${i}`));
+    s.on.renewBatch = respond;
+    await s.sleep(ttlMs);
+    assert.ok(s.calls('renewBatch').length <= limit, `${s.calls('renewBatch').length} batches`);
+  });
+}

@@ -53,7 +53,7 @@ class Call:
         self._open: dict[Task, Attempt] = {}
         self._tried: dict[str, float] = {}
         self._foreign: set[str] = set()
-        self._failures = 0
+        self._failures = 2 * request.weight
         self._retrying = True  # the next attempt is not a hedge
         self._latest = request.unanswered(self._endpoints.order[0], "no response")
         self._rejection: LeaseError | None = None  # once set, no attempt starts
@@ -103,7 +103,7 @@ class Call:
             # A second attempt at an endpoint takes another connection, which may reach another node.
             if url not in busy or now() - self._tried[url] >= redial:
                 free = self._retrying or busy <= silent - {url}
-                return url if free or self._transport.hedges.spend() else None
+                return url if free or self._transport.hedges.spend(1 + self._request.weight) else None
         return None
 
     def _measure(self, winner: Attempt) -> None:

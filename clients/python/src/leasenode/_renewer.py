@@ -6,7 +6,7 @@ import itertools
 import json
 import math
 import random
-from collections.abc import Callable, Coroutine, Iterable, Iterator
+from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator
 from typing import Any
 
 from ._call import Call
@@ -220,9 +220,7 @@ class Renewer:
             for grant in itertools.chain(*due):
                 target.enroll(grant)
         if session and session.members and at >= self._due(session):
-            session.given_up = {grant for grant in session.given_up if not grant.settled}
-            for releases in [*batches(session.given_up)] or [[]]:
-                self._start(self._renew_session(session, releases, at), [session], at)
+            self._start(self._renew_session(session, at), [session], at)
         for batch in due:
             self._batches.add(self._start(self._renew(batch, target, at), batch, at))
         if at >= self._round:
@@ -231,9 +229,10 @@ class Renewer:
         sendable = self._standalone if len(self._batches) < MAX_OPEN_BATCHES else ()
         return min(self._open_due(), session_due, *map(self._due, sendable))
 
-    def _start(self, request: Coroutine[Any, Any, None], items: Iterable[Renewable], at: float) -> asyncio.Task[None]:
+    def _start(self, request: Coroutine[Any, Any, None], items: Collection[Renewable], at: float) -> asyncio.Task[None]:
+        overlap = 1.1 * self._timing.interval * max(0.5, len(items) / MAX_BATCH)  # a full batch waits for the round
         for item in items:
-            item.renewal_began, item.retry_at = at, at + 0.55 * self._timing.interval
+            item.renewal_began, item.retry_at = at, at + overlap
         task = asyncio.create_task(request)
         self._requests.add(task)
         task.add_done_callback(self._requests.discard)
@@ -254,7 +253,11 @@ class Renewer:
                 self._warn_standalone(f"cannot open a session, so each lease is renewed separately: {error}")
         self._open_after = began + self._timing.interval
 
-    async def _renew_session(self, session: Session, releases: list[Grant], began: float) -> None:
+    async def _renew_session(self, session: Session, began: float) -> None:
+        pending = [grant for grant in session.given_up if not grant.settled]
+        releases: list[Grant] = next(batches(pending), [])
+        rest = pending[len(releases) :]
+        session.given_up = dict.fromkeys(rest + releases)  # the rest go next, even if this response is lost
         body: JSON = {"session": str(session.id), "owner": self._owner, "acknowledged": str(session.processed)}
         body["releases"] = [*map(release_item, releases)]
         try:
@@ -266,8 +269,11 @@ class Renewer:
                 self._failed(session, next(iter(session.members)), error, began)
         else:
             if session is self._session:
-                session.given_up.difference_update(releases)
+                for grant in releases:
+                    session.given_up.pop(grant, None)
                 self._standalone.update(session.apply(response))
+                if rest:
+                    session.retry_at = now()
 
     async def _renew(self, batch: list[Grant], session: Session | None, began: float) -> None:
         session_id, processed = (session.id, session.processed) if session else (0, 0)

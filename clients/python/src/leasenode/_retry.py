@@ -33,11 +33,11 @@ class Hedges:
         self._latency += (latency - self._latency) / 8
         self._tokens += 0.1
 
-    def spend(self) -> bool:
+    def spend(self, tokens: int) -> bool:
         self._tokens, self._refilled = min(10, self._tokens + now() - self._refilled), now()
-        if self._tokens < 1:
+        if self._tokens < tokens:
             return False
-        self._tokens -= 1
+        self._tokens -= tokens
         return True
 
 

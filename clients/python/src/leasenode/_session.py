@@ -12,7 +12,7 @@ class Session(Renewable):
         self.processed = 0  # detachments
         # The leases that are or may be attached, with the value of processed after their latest detachment.
         self.members: dict[Grant, int] = {}
-        self.given_up: set[Grant] = set()  # former members; each renewal carries their releases
+        self.given_up: dict[Grant, None] = {}  # former members; renewals carry their releases, in this order
         self._timing = timing
 
     @property
@@ -35,7 +35,7 @@ class Session(Renewable):
 
     def remove(self, grant: Grant) -> None:
         if self.members.pop(grant, None) is not None and grant.released:
-            self.given_up.add(grant)
+            self.given_up[grant] = None
 
     def apply(self, renewal: Response) -> list[Grant]:
         """Detaches and returns the leases that the renewal did not extend, and only then extends the others."""

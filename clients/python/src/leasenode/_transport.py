@@ -42,6 +42,11 @@ class Request:
     sent: bool = False  # an attempt got past the token function
     unknown: bool = False  # an attempt may have been applied
 
+    @property
+    def weight(self) -> int:
+        """Makes a large batch repeat less: each unit adds a token to a hedge, and skips two steps of the backoff."""
+        return len((self.body or {}).get("renewals", ())) // 125
+
     def unanswered(self, url: str, problem: str) -> LeaseError:
         return LeaseError("OUTCOME_UNKNOWN" if self.body else "UNAVAILABLE", f"{self.path} at {url}: {problem}")
 
