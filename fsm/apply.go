@@ -244,9 +244,7 @@ func (s step) renew() (lease.Outcome, error) {
 		return s.lost(), nil
 	}
 	ttl := s.mutation.TTL // also caps the remaining time in the result
-	// A lease keeps its TTL when the limit is lowered. Capping it would fence the holder, whose
-	// renewal interval and safety margin can both exceed the new limit.
-	if ttl > s.batch.meta.settings.TTLLimit() && ttl > s.before.ttl {
+	if !s.allowsTTL(ttl) {
 		return s.batch.ttlTooLong(ttl), nil
 	}
 	end := s.batch.meta.now.Add(ttl)
@@ -259,6 +257,12 @@ func (s step) renew() (lease.Outcome, error) {
 	outcome.Result.Changed = longer || s.record.Session != s.before.session()
 	outcome.Result.Record.Attributes = nil
 	return outcome, err
+}
+
+// allowsTTL reports whether the lease may be renewed for ttl. It keeps its TTL when the limit is lowered.
+// Capping it would fence the holder, whose renewal interval and safety margin can both exceed the new limit.
+func (s step) allowsTTL(ttl time.Duration) bool {
+	return ttl <= s.batch.meta.settings.TTLLimit() || ttl <= s.before.ttl
 }
 
 func (s step) release() (lease.Outcome, error) {

@@ -69,8 +69,8 @@ func (b *batchState) restore(s RestoreStep) (any, error) {
 		return reject("the cluster was already restored from a different file or with different flags: restore into a new cluster")
 	case m.keys > 0 || m.base > 0:
 		return reject("the cluster has granted leases or has an epoch floor, so a restore could reuse epochs: restore into a new cluster (leasenode init --restore)")
-	case m.lastSession > 0:
-		return reject("the cluster has opened sessions, whose IDs the backup's cluster may have used: restore into a new cluster (leasenode init --restore)")
+	case m.sessions > 0:
+		return reject("the cluster has open sessions, whose IDs the backup's cluster may have used: retry when they have expired (leasenode sessions), or restore into a new cluster (leasenode init --restore)")
 	}
 	switch {
 	case s.Begin != nil && !own:

@@ -85,13 +85,13 @@ func (s session) outcome(now lease.Instant) lease.Outcome {
 	}}
 }
 
-// attach attaches the lease to the session of a renewal, if the caller may use that session.
+// attach attaches the lease to the session of a renewal, if the caller may use that session and its TTL.
 func (s *step) attach() error {
 	if s.mutation.Session == 0 || s.mutation.Session == s.record.Session {
 		return nil
 	}
 	to, err := s.batch.session(s.mutation.Session)
-	if err != nil || !to.usableBy(s.mutation, s.batch.meta.now) {
+	if err != nil || !to.usableBy(s.mutation, s.batch.meta.now) || !s.allowsTTL(to.TTL) {
 		return err
 	}
 	if err := s.detach(); err != nil {

@@ -192,6 +192,26 @@ func TestRestoreNeverReusesSessionIDs(t *testing.T) {
 	used := openMachine(t, fsm.Settings{})
 	used.mustApplySession(openSession("x", time.Second))
 	require.IsType(t, &lease.RestoreError{}, apply(used, steps[0]))
+	used.since = time.Second
+	for _, step := range steps {
+		require.IsType(t, lease.RestoreProgress{}, apply(used, step), "an expired session must not block a restore")
+	}
+	require.IsType(t, &lease.SessionLostError{}, used.do(renewSession(1, "x", 0))[0].Err)
+	require.EqualValues(t, steps[0].Begin.BaseEpoch+1, used.mustApplySession(openSession("x", time.Second)).Session.ID)
+}
+
+func TestAttachingObeysLoweredMaxTTL(t *testing.T) {
+	m := openMachine(t, fsm.Settings{})
+	id := m.mustApplySession(openSession("x", time.Hour)).Session.ID
+	m.mustApply(acquire("old", "x", "", time.Hour))
+	m.log(fsm.EncodeChanges(map[string]uint64{"max-ttl-ms": 1000}))
+	m.mustApply(acquire("new", "x", "", time.Second))
+	r := m.mustApply(inSession(id, renew("new", "x", 1, time.Second))).Record
+	require.Zero(t, r.Session)
+	require.Equal(t, instant(time.Second), r.LeaseUntil)
+
+	m.since = time.Minute
+	require.Equal(t, id, m.mustApply(inSession(id, renew("old", "x", 1, time.Hour))).Record.Session, "a lease keeps its TTL")
 }
 
 func TestSessionCorruptionIsDetected(t *testing.T) {
