@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"os"
+	"path/filepath"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -206,5 +207,28 @@ func TestCompactionStopsAtReserveOfDisk(t *testing.T) {
 		leader.abstains.Store(false)
 		time.Sleep(10 * raftnet.DefaultLimits().MaintenanceInterval)
 		wantFile("state-3.db")
+	})
+}
+
+func TestIntegrityChecksArePacedByFileSize(t *testing.T) {
+	const interval, intervals = 10 * time.Millisecond, 120
+	bubble.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		state, err := fsm.Open(fsm.Config{Dir: dir})
+		require.NoError(t, err)
+		defer state.Close()
+		c := openClusterWith(t, 1, func(cfg *raftnet.Config) { cfg.FSM, cfg.Tuning.MaintenanceInterval = state, interval })
+		defer c.close()
+		leader := c.leader()
+		checks := func() uint64 {
+			synctest.Wait()
+			return leader.metric(t, "leasenode_integrity_check_seconds", "").GetHistogram().GetSampleCount()
+		}
+		for _, step := range []struct{ mib, want int64 }{{1, intervals}, {32, intervals / 4}, {1024, 1}} {
+			require.NoError(t, os.Truncate(filepath.Join(dir, "state-1.db"), step.mib<<20))
+			before := checks()
+			time.Sleep(intervals * interval)
+			require.EqualValues(t, step.want, checks()-before, "checks of %d MiB", step.mib)
+		}
 	})
 }
