@@ -219,7 +219,7 @@ func (p *proposer) nextItems() []*item {
 			items = p.waits.plan(items)
 		}
 	} else { // they can fill many entries
-		items = p.queue.renewalsBefore(items, p.cfg.Tuning.BatchBytes/2)
+		items = p.waits.replan(p.queue.renewalsBefore(items, p.cfg.Tuning.BatchBytes/2))
 	}
 	p.carryOver = nil
 	size := 0

@@ -178,7 +178,7 @@ func TestWaiterIsForgottenWhenItsGrantOvertakesItsQueuedItem(t *testing.T) {
 }
 
 func TestRenewalsOvertakeTheAcquiresOfWaiters(t *testing.T) {
-	p := &proposer{replica: &replica{cfg: Config{Tuning: DefaultTuning()}}, queue: newProposalQueue(1 << 20)}
+	p := &proposer{replica: &replica{cfg: Config{Tuning: DefaultTuning()}}, queue: newProposalQueue(1 << 20), waits: &waitQueues{}}
 	waiters, renewal := callOf(laneName{}, 1000, 4000), callOf(laneName{priority: priorityRenewal, flow: "b"}, 1, 40)
 	for i := range waiters.items {
 		p.carryOver = append(p.carryOver, &waiters.items[i])
@@ -208,4 +208,23 @@ func TestDueWaitersAreWokenInBatches(t *testing.T) {
 	require.Len(t, qs.wake, 1, "the next batch must follow immediately")
 	qs.wakeDue()
 	require.Equal(t, wakeBatch+1, qs.queue.length())
+}
+
+func TestReleaseThatOvertakesCarryOverServesFirstWaiter(t *testing.T) {
+	w := newQueueSim(t, 2)
+	first, other := w.clients[0], w.clients[1]
+	w.deliver(w.send(first))
+	w.propose(w.acquire(other), "")
+	p := &proposer{replica: &replica{}, queue: w.queue, waits: w.queues}
+	p.cfg.Tuning.BatchBytes = 1 << 20
+	p.carryOver = p.nextItems()[1:] // the entry ends after the attempt of the waiter
+
+	release := callOf(laneName{priority: priorityRenewal}, 1, 1)
+	release.items[0].mutation = &lease.Mutation{Op: lease.OpRelease, Key: "k", Owner: "holder"}
+	require.NoError(t, w.queues.enqueue(release))
+	var owners []string
+	for _, it := range p.nextItems() {
+		owners = append(owners, it.mutation.Owner)
+	}
+	require.Equal(t, []string{"holder", first.name, other.name}, owners)
 }

@@ -142,6 +142,28 @@ func (qs *waitQueues) plan(items []*item) []*item {
 	return planned
 }
 
+// replan keeps the first waiter ahead of the planned acquires that the releases of a session have
+// overtaken. Unlike plan, it adds nothing for other releases, so that the planned items drain.
+func (qs *waitQueues) replan(items []*item) []*item {
+	qs.mu.Lock()
+	defer qs.mu.Unlock()
+	planned, released := make([]*item, 0, len(items)), map[string]bool{}
+	for _, it := range items {
+		switch m := it.mutation; {
+		case m == nil || qs.keys[m.Key] == nil:
+		case m.Op == lease.OpRelease:
+			released[m.Key] = true
+		case m.Op == lease.OpAcquire && released[m.Key]:
+			delete(released, m.Key)
+			if p := qs.keys[m.Key].head(""); p != nil && it.cause == "" && (it.poll == nil || it.poll.waiter != p.waiter) {
+				planned = append(planned, qs.newAttempt(p, causeRelease))
+			}
+		}
+		planned = append(planned, it)
+	}
+	return planned
+}
+
 // isLatestGrant reports whether m matches the owner and epoch of the current lease in the local
 // state. Otherwise m is a retry or is late, and the log decides its outcome.
 func (qs *waitQueues) isLatestGrant(m *lease.Mutation) bool {
