@@ -572,6 +572,25 @@ tests:
               summary: 'Cluster c has used 85% of max-keys: at 100%, new keys are rejected'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodekeys
 
+  - name: nearly all sessions are used
+    interval: 1m
+    input_series:
+      - series: 'leasenode_sessions{job="leasenode",cluster="c",instance="n1"}'
+        values: '79x20 85x20'
+      - series: 'leasenode_max_sessions{job="leasenode",cluster="c",instance="n1"}'
+        values: '100x40'
+    alert_rule_test:
+      - eval_time: 18m
+        alertname: LeasenodeSessions
+        exp_alerts: []
+      - eval_time: 35m
+        alertname: LeasenodeSessions
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: c}
+            exp_annotations:
+              summary: 'Cluster c has used 85% of max-sessions: at 100%, new holders renew each lease separately'
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodesessions
+
   - name: a long queue at the leader
     interval: 1m
     input_series:

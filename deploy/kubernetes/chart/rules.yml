@@ -256,6 +256,14 @@ groups:
           summary: 'Cluster {{ $labels.cluster }} has used {{ $value | humanizePercentage }} of max-keys: at 100%, new keys are rejected'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodekeys
 
+      - alert: LeasenodeSessions
+        expr: max by (cluster) (leasenode_sessions) / (max by (cluster) (leasenode_max_sessions) > 0) > 0.8
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Cluster {{ $labels.cluster }} has used {{ $value | humanizePercentage }} of max-sessions: at 100%, new holders renew each lease separately'
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodesessions
+
       # The default --calls-mib fits about 24,000 waiters.
       - alert: LeasenodeWaiters
         expr: leasenode_waiters > 10000
