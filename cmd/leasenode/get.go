@@ -77,8 +77,8 @@ func printRecord(w io.Writer, result lease.Result) {
 	if result.Remaining == 0 {
 		rows[2][0] = "last owner"
 	}
-	if r.Session != 0 {
-		rows = append(rows, []string{"session", sessionText(r.Session)})
+	if id := heldSession(result); id != 0 {
+		rows = append(rows, []string{"session", sessionText(id)})
 	}
 	if r.ForgottenAtEpoch > 0 {
 		rows = append(rows, []string{"forgotten", fmt.Sprintf("up to epoch %d", r.ForgottenAtEpoch)})

@@ -22,8 +22,8 @@ func (a *app) historyCommand() *cobra.Command {
 		Use:   "history [KEY]",
 		Short: "Show past lease operations",
 		Long: `Show successful operations on one key, a prefix or all keys, oldest first. History is
-limited: old renewals are dropped first, then old grants. A renewal with a SESSION
-attached the lease to it. The session's own renewals are not recorded.
+limited: old renewals are dropped first, then old grants. SESSION is the session that
+extends the lease from then on. Its renewals are not recorded.
 
 Entries are ordered by log index. To see only new ones, pass the last INDEX plus 1 to
 --from-index. TIME is the leader's wall clock, and may be out of order across leaders.

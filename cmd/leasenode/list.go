@@ -136,7 +136,7 @@ func listRow(result lease.Result) []string {
 	if r.ForgottenAtEpoch > 0 {
 		forgotten = strconv.FormatUint(r.ForgottenAtEpoch, 10)
 	}
-	return []string{quote.Cell(r.Key), state(result), quote.Cell(r.Owner), strconv.FormatUint(r.Epoch, 10), sessionText(r.Session), forgotten, attributesText(r.Attributes)}
+	return []string{quote.Cell(r.Key), state(result), quote.Cell(r.Owner), strconv.FormatUint(r.Epoch, 10), sessionText(heldSession(result)), forgotten, attributesText(r.Attributes)}
 }
 
 // pages calls fetch until there are no more pages. --timeout applies to each call.

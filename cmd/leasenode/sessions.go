@@ -79,6 +79,14 @@ func (a *app) sessions(ctx context.Context, req lease.SessionsRequest) error {
 	})
 }
 
+// heldSession returns the session of a lease, or 0 if the key is free: its record may still name one.
+func heldSession(result lease.Result) lease.SessionID {
+	if result.Remaining == 0 {
+		return 0
+	}
+	return result.Record.Session
+}
+
 func sessionText(id lease.SessionID) string {
 	if id == 0 {
 		return "-"

@@ -27,7 +27,7 @@ func TestSessionsListsEveryPage(t *testing.T) {
 }
 
 func TestQueriesShowTheSessionOfALease(t *testing.T) {
-	store, _ := pausedStore()
+	store, clock := pausedStore()
 	_, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute})
 	require.NoError(t, err)
 	for range 2 { // so that the ID differs from the epoch
@@ -48,4 +48,8 @@ func TestQueriesShowTheSessionOfALease(t *testing.T) {
 		assert.Regexp(t, want, i.run(args...).stdout)
 		assert.Contains(t, i.run(append(args, "-o", "json")...).stdout, `"session":2,`)
 	}
+
+	clock.Advance(time.Minute)
+	assert.Regexp(t, `free +o +1 +- +-`, i.run("list").stdout)
+	assert.Regexp(t, `epoch +1\n$`, i.run("get", "k").stdout)
 }

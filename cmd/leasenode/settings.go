@@ -36,7 +36,7 @@ Settings in milliseconds also accept durations, such as max-ttl-ms=1h.
 
 Lowering a limit does not remove existing data. A held lease keeps its TTL when max-ttl-ms
 is lowered, but new and waiting acquires above the limit are rejected.`,
-		Example: "  leasenode settings get\n  leasenode settings set max-keys=2000000",
+		Example: "  leasenode settings get\n  leasenode settings set max-keys=5000000",
 		Args:    noArguments,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
@@ -52,7 +52,7 @@ is lowered, but new and waiting acquires above the limit are rejected.`,
 			})
 		}),
 	}, &cobra.Command{
-		Use: "set NAME=VALUE...", Short: "Change settings", Example: "  leasenode settings set max-keys=2000000 max-ttl-ms=1h",
+		Use: "set NAME=VALUE...", Short: "Change settings", Example: "  leasenode settings set max-keys=5000000 max-ttl-ms=1h",
 		Args: arguments{what: "NAME=VALUE", min: 1}.check,
 		RunE: a.action(func(ctx context.Context, args []string) error {
 			changes, err := parseSettings(args)
