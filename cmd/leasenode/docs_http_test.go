@@ -16,7 +16,7 @@ import (
 )
 
 // volatile matches what varies between runs: times, IDs and the leader.
-var volatile = regexp.MustCompile(`"(lease_until_ms|remaining_ms|now_ms)":[0-9]+|"leader":\{[^}]*\}|[0-9a-f]{32}:[0-9]+|for another [0-9.]+s`)
+var volatile = regexp.MustCompile(`"(lease_until_ms|until_ms|remaining_ms|now_ms)":[0-9]+|"leader":\{[^}]*\}|[0-9a-f]{32}:[0-9]+|for another [0-9.]+s`)
 
 // TestHTTPExamples runs the commands in docs/reference/http-api.md in order, and compares their
 // output with the page.
