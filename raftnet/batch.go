@@ -17,10 +17,11 @@ type call struct {
 	priority priority
 	term     uint64 // the only term in which the items may be proposed; 0 for any
 	session  bool   // it opens or renews a session
-	// arrived is when the call reached this node. ttl is set for the renewals that recur as long as
-	// leases are held; see [renewalLoad].
+	// arrived is when the call reached this node. ttl is set for renewals, and recurs for those that
+	// repeat as long as leases are held, unlike an attachment; see [renewalLoad].
 	arrived time.Time
 	ttl     time.Duration
+	recurs  bool
 	// lingerUntil is how long the items may wait to share an entry with others before they get
 	// their own. The zero time means no waiting.
 	lingerUntil time.Time

@@ -9,6 +9,8 @@ const (
 	// An entry should be applied within applyTarget, or on a slow disk within applyWrites log writes.
 	applyTarget = 20 * time.Millisecond
 	applyWrites = 4
+	// At throttleSaturation, the non-renewal items per entry fall to minNormalItems; see normalLimit.
+	throttleSaturation, minNormalItems = 0.5, 32
 )
 
 // entryCost describes the latest applied entry.
@@ -32,6 +34,14 @@ func (c entryCost) capacity() int {
 	return int(max(minEntryItems, min(fit, maxEntryItems)))
 }
 
+// normalLimit returns how many items of priorityNormal the next entry may have. The renewals of a new
+// lease arrive seconds later, so acquires must slow down before the cluster is saturated.
+// A slow disk leaves time for more.
+func (c entryCost) normalLimit(saturation float64) int {
+	least := minNormalItems * int(max(1, c.write/applyTarget))
+	return max(least, int(maxEntryItems*(1-saturation/throttleSaturation)))
+}
+
 // fill returns the share of its capacity that the entry used.
 func (c entryCost) fill() float64 { return float64(c.items) / float64(c.capacity()) }
 
@@ -40,8 +50,9 @@ func (p *proposer) adaptEntries(items int) entryCost {
 	cost := entryCost{items: items}
 	cost.apply, _ = p.timings.applies.last()
 	cost.write, _ = p.timings.writes.last()
+	normal := cost.normalLimit(p.load.saturation())
 	p.queue.mu.Lock()
 	defer p.queue.mu.Unlock()
-	p.queue.maxItems = cost.itemLimit()
+	p.queue.maxItems, p.queue.maxNormal = cost.itemLimit(), normal
 	return cost
 }

@@ -50,6 +50,8 @@ type proposalQueue struct {
 	count, bytes int
 	closed       bool
 	maxItems     int // of an entry; see [entryCost.itemLimit]
+	// maxNormal limits the items of priorityNormal among them.
+	maxNormal int
 	// urgent counts the items that do not linger. lingerUntil is the earliest deadline of the
 	// others. A dropped item's deadline still counts, so that its replacement waits no longer.
 	urgent      int
@@ -72,7 +74,7 @@ type lane struct {
 }
 
 func newProposalQueue(maxBytes int) *proposalQueue {
-	return &proposalQueue{maxBytes: maxBytes, maxItems: maxEntryItems, added: make(chan struct{}, 1), lanes: map[laneName]*lane{}}
+	return &proposalQueue{maxBytes: maxBytes, maxItems: maxEntryItems, maxNormal: maxEntryItems, added: make(chan struct{}, 1), lanes: map[laneName]*lane{}}
 }
 
 // add queues all items of c, or none. A lane may use no more than is free, so the largest is
@@ -140,8 +142,9 @@ func (q *proposalQueue) takeBatch(maxBytes int) []*item {
 		return b.items
 	}
 	q.fillLocked(&b, priorityRenewal)
-	b.maxItems, b.maxBytes = q.maxItems, maxBytes
+	b.maxItems, b.maxBytes = min(q.maxItems, len(b.items)+q.maxNormal), maxBytes
 	drained := q.fillLocked(&b, priorityNormal)
+	b.maxItems = q.maxItems
 	if q.fillLocked(&b, priorityRenewal) && drained {
 		q.fillLocked(&b, priorityLast)
 	}

@@ -57,14 +57,12 @@ func (n *Node) classify(c *call, mutations []lease.Mutation) {
 	}
 	switch {
 	case last.Op == lease.OpRenew && follows(lease.OpRenew):
-		c.priority = priorityRenewal
-		if last.Session == 0 { // a lease is attached only once, so that is part of the cost of its acquire
-			c.ttl = last.TTL
-		}
+		_, attaches := n.cfg.FSM.Session(last.Session)
+		c.priority, c.ttl, c.recurs = priorityRenewal, last.TTL, !attaches
 	case (last.Op == lease.OpOpenSession || last.Op == lease.OpRenewSession) && follows(lease.OpRelease):
 		c.priority, c.session = priorityRenewal, true
 		s, known := n.cfg.FSM.Session(last.Session)
-		c.ttl = s.TTL
+		c.ttl, c.recurs = max(s.TTL, last.TTL), true
 		if known && len(mutations) == 1 && n.onSchedule(s) {
 			c.lingerUntil = c.arrived.Add(min(s.TTL/sessionLingerShare, maxSessionLinger))
 		}
@@ -72,10 +70,10 @@ func (n *Node) classify(c *call, mutations []lease.Mutation) {
 }
 
 // A session's renewal waits up to 1/sessionLingerShare of its TTL to share an entry, which costs far
-// more than the renewal. Clients hedge it only after twice maxSessionLinger.
+// more than the renewal. Clients hedge it only after 500 ms.
 const (
-	sessionLingerShare = 40
-	maxSessionLinger   = 250 * time.Millisecond
+	sessionLingerShare = 25
+	maxSessionLinger   = 400 * time.Millisecond
 )
 
 // onSchedule reports whether a renewal of s that arrives now has time to spare. An early one may be the

@@ -87,7 +87,11 @@ func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) 
 	for c, count := range renewals {
 		delay := c.latency(now, commit) - normalCommits*commit
 		late := min(lateLimit, float64(delay)/float64(max(c.ttl/lateShare, minLate)))
-		l.flows[flow.Of(c.ctx)] += weight * float64(count) * max(min(1, fill), late)
+		load := max(0, late)
+		if c.recurs {
+			load = max(load, min(1, fill))
+		}
+		l.flows[flow.Of(c.ctx)] += weight * float64(count) * load
 		latest = max(latest, late)
 	}
 	// Other mutations are load as far as renewals are late. Otherwise a surge of acquires would

@@ -15,7 +15,7 @@ const (
 	firstHedgeDelay = 250 * time.Millisecond
 	maxHedgeDelay   = 5 * time.Second
 	// batchHedgeDelay is the minimum for batches of renewals, and for sessions, whose renewals the
-	// leader collects for up to 250 ms.
+	// leader collects for up to 400 ms.
 	batchHedgeDelay = 500 * time.Millisecond
 	// slowHedgeDelay is the minimum for polls and for calls that any node can serve, whose latency
 	// is unrelated to that of lease operations.
