@@ -67,8 +67,8 @@ func scenarios() []scenario {
 		{name: million, systems: alone, leases: 1_000_000, window: long, prepare: fill, observe: hold, finish: (*trial).disturb},
 		{name: deadHolder, systems: alone, leases: 100_000, window: 10 * time.Second, prepare: fill, observe: (*trial).killHolder},
 		{name: manyHolders, systems: alone, leases: 5000, holderPerKey: true, window: short, prepare: fill, observe: hold},
-		{name: standalone, systems: alone, leases: 30_000, noSessions: true, window: short, prepare: fill, observe: hold},
-		{name: overload, systems: alone, leases: 1_000_000, holderPerKey: true, window: long, prepare: exceed, observe: hold},
+		{name: standalone, systems: alone, leases: 15_000, noSessions: true, window: short, prepare: fill, observe: hold},
+		{name: overload, systems: alone, leases: 1_000_000, noSessions: true, window: long, prepare: exceed, observe: hold},
 		{name: outage, systems: both, leases: 100_000, window: 10 * time.Second, prepare: fill, observe: (*trial).suspendQuorum},
 	}
 }

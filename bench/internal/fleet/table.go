@@ -18,8 +18,8 @@ are, it covers the attempt. The other figures cover the whole trial. Writes and 
 the highest node. Anonymous and file-backed memory peak separately, and are sampled every second;
 saturation, every 5 s. A fence is a key that stops being held: with etcd, when the KeepAlive channel
 of its lease closes. etcd's keepalives are not durable. The outage suspends the leader and a follower.
-In 5k-holders and overload, each key has its own holder and session, and the holders share the clients.
-In standalone, the holders are denied sessions, so they renew each lease.
+In 5k-holders, each key has its own holder and session, and the holders share the clients.
+In standalone and overload, the holders are denied sessions, so they renew each lease.
 
 `
 
@@ -75,6 +75,7 @@ func (r result) row() string {
 		return report.Line(r.scenario.name, r.system, "", "", "", "", "", "", "", "", "", strings.Join(notes, "; "))
 	}
 	w, s := r.window.summary(), r.samples.summary()
+	notes = append(notes, fmt.Sprintf("RSS at the end of the window %d MiB", r.restingMemory()/mib))
 	if w.saturation >= 0 {
 		notes = append(notes, "peak saturation in the window "+formatSaturation(w.saturation))
 	}
@@ -83,6 +84,9 @@ func (r result) row() string {
 		fmt.Sprintf("%d (%d, %d)", s.memory.Peak/mib, s.memory.Anonymous/mib, s.memory.File/mib),
 		count(s.fences), count(s.rejections), formatSaturation(s.saturation), strings.Join(notes, "; "))
 }
+
+// restingMemory returns the resident bytes at the end of the window. The peak is that of loading.
+func (r result) restingMemory() int64 { return r.window[len(r.window)-1].memory.Resident }
 
 func count(n int64) string { return report.Count(int(n)) }
 

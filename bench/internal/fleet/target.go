@@ -51,6 +51,7 @@ func targets(all results, ttl time.Duration) []target {
 		{padded, "CPU, relative to leases without attributes", cpuRatio(all.find(small, leasenode)), 0, 1.3},
 		{large, "CPU, relative to etcd with a lease per holder", cpuRatio(all.find(large, etcdPerHolder)), 0, 1},
 		{large, "MB/s written per node", written, 0, 0.5},
+		{large, "RSS per node at rest, MiB", func(r *result) float64 { return float64(r.restingMemory()) / mib }, 0, 150},
 		{large, "peak RSS per node, MiB", memory, 0, 150},
 		{million, "CPU, relative to 100,000 leases", cpuRatio(all.find(large, leasenode)), 0, 1.5},
 		{million, "peak RSS per node, MiB", memory, 0, 600},
