@@ -26,6 +26,9 @@ const (
 	defaultTimeout = 30 * time.Second
 	// minPingInterval is how often a client may ping. leasenode clients do it every 10 s.
 	minPingInterval = 5 * time.Second
+	// The flow-control windows are static, because sizing them costs a ping for each session renewal.
+	// gRPC extends a stream's window to the message that is being read.
+	streamWindow, connWindow = 64 << 10, 4 << 20
 	// pingTimeout is how long a client may take to acknowledge a ping or data. It allows for a round
 	// trip of 3 s with a retransmission.
 	pingTimeout = 10 * time.Second
@@ -176,6 +179,8 @@ func newServer(n Config, intercept interceptors, streams uint32, options ...grpc
 		grpc.StreamInterceptor(intercept.stream),
 		grpc.ForceServerCodecV2(newCodec()),
 		grpc.MaxConcurrentStreams(streams),
+		grpc.StaticStreamWindowSize(streamWindow),
+		grpc.StaticConnWindowSize(connWindow),
 		grpc.MaxRecvMsgSize(maxReadBytes),
 		grpc.MaxHeaderListSize(maxHeaderBytes),
 		grpc.MaxSendMsgSize(wire.MaxResponseBytes),

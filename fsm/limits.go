@@ -38,7 +38,7 @@ type Limits struct {
 // DefaultLimits returns the limits of a production node.
 func DefaultLimits() Limits {
 	return Limits{
-		BufferRecords: 1024, BufferBytes: 8 << 20, MmapBytes: defaultMmapBytes(), ResidentBytes: 128 << 20, LoadBytes: 1 << 20,
+		BufferRecords: 1024, BufferBytes: 8 << 20, MmapBytes: defaultMmapBytes(), ResidentBytes: 16 << 20, LoadBytes: 1 << 20,
 		CompactBytes: 16 << 20, CompactRatio: 4, BacklogBytes: 64 << 20, SwapBytes: 64 << 10,
 		HistoryExamined: 4096, TrimEntries: 1000,
 	}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/api"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 // defaultMonitorInterval is the default of [Deps.MonitorInterval].
@@ -14,15 +15,13 @@ const defaultMonitorInterval = time.Second
 // to each voter per round serves both the stall check and the digest check.
 func (n *Node) monitorLoop(self api.Config, metrics *metrics) {
 	interval := cmp.Or(n.deps.MonitorInterval, defaultMonitorInterval)
-	ticker := time.NewTicker(interval)
-	defer ticker.Stop()
 	digests := digestChecker{own: self.ID, logger: n.deps.Logger}
 	problem := ""
 	for {
 		select {
 		case <-n.ctx.Done():
 			return
-		case <-ticker.C:
+		case <-wakeup.Next(interval):
 		}
 		var compared []api.Member
 		var voters []string

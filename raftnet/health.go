@@ -79,7 +79,7 @@ func (m *monitor) roundTimeout(ids ...raft.ServerID) time.Duration {
 	return min(time.Second+3*slowest, 2*m.cfg.Tuning.ElectionTimeout)
 }
 
-const mainLoopInterval = 250 * time.Millisecond
+const mainLoopInterval = 200 * time.Millisecond
 
 // watchMainLoop measures how long raft's main loop takes to process a request.
 func (m *monitor) watchMainLoop() {

@@ -49,7 +49,7 @@ type freeSpace struct {
 }
 
 const (
-	checkInterval   = 250 * time.Millisecond
+	checkInterval   = 200 * time.Millisecond
 	defaultReserve  = 64 << 20
 	copiesOfAChange = 2
 )

@@ -15,6 +15,10 @@ import (
 // base64 in a trailer.
 const maxHeaderBytes = 64 << 10
 
+// streamWindow is the flow-control window of a stream. It is static because gRPC sizes a dynamic one
+// with pings, which double the packets of a connection that only renews a session.
+const streamWindow = 1 << 20
+
 // DialOptions returns the options that every connection to a leasenode server needs, with or
 // without call streams. They:
 //
@@ -30,6 +34,8 @@ func DialOptions() []grpc.DialOption {
 		grpc.WithChainUnaryInterceptor(markUnsent, exchangeClusterID, sendFlow),
 		grpc.WithMaxHeaderListSize(maxHeaderBytes),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(wire.MaxResponseBytes)),
+		grpc.WithStaticStreamWindowSize(streamWindow),
+		grpc.WithStaticConnWindowSize(wire.MaxResponseBytes),
 		grpc.WithDisableRetry(),
 		grpc.WithDisableServiceConfig(),
 	}

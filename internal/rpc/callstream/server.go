@@ -166,11 +166,12 @@ func (c *serverCalls) newJob(ctx context.Context, call *leasepb.Call, arrived ti
 	return j
 }
 
-// workLoop handles j and further calls, until the stream ends or enough workers are idle.
+// workLoop handles j and further calls, until the stream ends or enough workers are idle. Their number
+// follows the calls in progress, because session renewals keep a stream open long after a burst.
 func (c *serverCalls) workLoop(ctx context.Context, j job) {
 	for {
 		c.do(j)
-		if c.idle.Add(1) > maxIdleWorkers {
+		if c.idle.Add(1) > int64(min(maxIdleWorkers, 1+len(c.replies.slots))) {
 			c.idle.Add(-1)
 			return
 		}

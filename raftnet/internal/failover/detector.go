@@ -63,10 +63,11 @@ type Config struct {
 }
 
 const (
-	// The leader is pinged every pingInterval, and so is every member while there is none. Otherwise
-	// members are pinged every idleInterval.
-	pingInterval = 50 * time.Millisecond
-	idleInterval = 200 * time.Millisecond
+	// The leader is pinged every leaderInterval, and other members every idleInterval. While there is no
+	// leader, all are pinged every pingInterval.
+	leaderInterval = 100 * time.Millisecond
+	pingInterval   = 50 * time.Millisecond
+	idleInterval   = 200 * time.Millisecond
 	// The other nodes notice a failure at about the same time. So a node that has just become
 	// leaderless polls them every pollInterval, for pollBurst.
 	pollInterval = 2 * time.Millisecond
@@ -216,7 +217,7 @@ func (d *Detector) pingLocked(now time.Time) time.Time {
 	}
 	next, slack := now.Add(round), time.Duration(0)
 	if !d.verdict.leaderless() { // aligned rounds can be slightly less than an interval apart
-		next, slack = now.Add(wakeup.Delay(now, round)), round/2
+		next, slack = now.Add(wakeup.Delay(now, leaderInterval)), leaderInterval/2
 	}
 	for _, l := range d.links {
 		if left := d.thresholdLocked(l) - l.silence(); left > 0 && left < next.Sub(now) {
@@ -226,8 +227,10 @@ func (d *Detector) pingLocked(now time.Time) time.Time {
 		switch {
 		case d.verdict.leaderless() && l.failures == 0:
 			interval = round
-		case d.verdict.leaderless() || l.id == d.verdict.leader:
+		case d.verdict.leaderless():
 			interval = pingInterval
+		case l.id == d.verdict.leader:
+			interval = leaderInterval
 		}
 		if now.Sub(l.dueAt) < interval-slack {
 			continue
