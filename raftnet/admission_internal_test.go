@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
@@ -23,7 +25,7 @@ func recordEntry(l *renewalLoad, fill float64, lanes ...laneName) {
 	for _, name := range lanes {
 		c := callOf(name, 1, 1)
 		if c.arrived = time.Now(); name.priority == priorityRenewal {
-			c.ttl = time.Second
+			c.ttl, c.recurs = time.Second, true
 		}
 		items = append(items, &c.items[0])
 	}
@@ -135,5 +137,29 @@ func TestOneLateEntryDoesNotCloseAdmission(t *testing.T) {
 				t.Errorf("saturation after %d late entries = %.2f, want saturated = %t", i+1, s, want)
 			}
 		}
+	})
+}
+
+func TestAcquiresSlowDownBeforeSaturation(t *testing.T) {
+	for saturation, want := range map[float64]int{0: 1000, 0.5: minNormalItems} {
+		q := newProposalQueue(1 << 20)
+		q.maxNormal = entryCost{}.normalLimit(saturation)
+		for range 1000 {
+			require.NoError(t, q.add(callOf(laneName{priority: priorityNormal}, 1, 1)))
+		}
+		require.Len(t, q.takeBatch(1<<20), want, "saturation %v", saturation)
+	}
+}
+
+func TestPunctualAttachmentsAreNotLoad(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		l := newRenewalLoad(DefaultLimits().RenewalLoad)
+		for range 200 {
+			c := callOf(laneName{priority: priorityRenewal}, 1, 1)
+			c.arrived, c.ttl = time.Now(), time.Second
+			time.Sleep(50 * time.Millisecond)
+			l.record([]*item{&c.items[0]}, 1, 50*time.Millisecond)
+		}
+		require.Zero(t, l.saturation())
 	})
 }

@@ -45,7 +45,7 @@ func TestSessionRenewalsShareEntries(t *testing.T) {
 			})
 		}
 		all.Wait()
-		require.EqualValues(t, 12, l.fsm.AppliedIndex()-before, "entries, including ticks")
+		require.EqualValues(t, 8, l.fsm.AppliedIndex()-before, "entries, including ticks")
 		require.Zero(t, l.saturation(t), "saturation")
 	})
 }
@@ -62,7 +62,7 @@ func TestSessionRenewalLingersOnlyOnSchedule(t *testing.T) {
 			require.NoError(t, outcomes[len(releases)].Err)
 			return time.Since(began)
 		}
-		require.Equal(t, 250*time.Millisecond, latency(sessionTTL/3), "on schedule")
+		require.Equal(t, 400*time.Millisecond, latency(sessionTTL/3), "on schedule")
 		require.Zero(t, latency(time.Second/2), "retry")
 		require.Zero(t, latency(2*sessionTTL/3), "near expiry")
 		require.Zero(t, latency(sessionTTL/3, release("holder", 1)), "with a release")
@@ -94,10 +94,13 @@ func TestWaiterFollowsSession(t *testing.T) {
 	})
 }
 
-func TestLateSessionsSaturateButAttachingDoesNot(t *testing.T) {
-	withIdleCluster(t, 1, func(t *testing.T, _ *cluster, l *member, _ []*member) {
-		renewal := l.openSession(t)
-		sendLate := func(m lease.Mutation) {
+func TestLateSessionsAndAttachmentsSaturate(t *testing.T) {
+	for _, attaching := range []bool{false, true} {
+		withIdleCluster(t, 1, func(t *testing.T, _ *cluster, l *member, _ []*member) {
+			m := l.openSession(t)
+			if attaching {
+				m = attach(m.Session)
+			}
 			for range 5 {
 				ctx := flow.WithArrival(t.Context())
 				time.Sleep(time.Second)
@@ -105,11 +108,8 @@ func TestLateSessionsSaturateButAttachingDoesNot(t *testing.T) {
 				_, err := l.Propose(ctx, []lease.Mutation{m})
 				require.NoError(t, err)
 			}
-		}
-		sendLate(attach(renewal.Session))
-		require.Zero(t, l.saturation(t))
-		sendLate(renewal)
-		l.wantRejected(t, "new")
-		l.openSession(t)
-	})
+			l.wantRejected(t, "new")
+			l.openSession(t)
+		})
+	}
 }
