@@ -26,7 +26,7 @@ epochFloor: "0"
 extraArgs: []
 
 storage:
-  # A million keys with full histories take 10 GB.
+  # A million keys take about 4 GB, or 15 GB with full histories; see docs/operations/sizing.md.
   size: 10Gi
   # Empty selects the default StorageClass. Its fsync latency should be a few milliseconds.
   className: ""
