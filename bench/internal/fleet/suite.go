@@ -78,7 +78,7 @@ func (c *Suite) Flags(flags *flag.FlagSet) {
 	flags.IntVar(&c.callers, "callers", 1000, "the limit on concurrent acquires, including those that wait to retry")
 	flags.IntVar(&c.etcdWriters, "etcd-writers", 32, "the limit on concurrent writes to etcd, whose keepalives wait for them")
 	flags.DurationVar(&c.ttl, "ttl", 10*time.Second, "the TTL, in whole seconds")
-	flags.DurationVar(&c.fillTimeout, "fill-timeout", 10*time.Minute, "the time limit for acquiring the leases or finding the capacity; a quarter of it for etcd")
+	flags.DurationVar(&c.fillTimeout, "fill-timeout", 15*time.Minute, "the time limit for acquiring the leases or finding the capacity; a quarter of it for etcd")
 	flags.Float64Var(&c.leaseScale, "lease-scale", 1, "multiply the numbers of leases by this")
 	flags.Float64Var(&c.timeScale, "time-scale", 1, "multiply the warm-up and the measured windows by this; the outage always lasts 1.5 TTLs")
 	flags.StringVar(&c.profiles, "profiles", "", "save CPU and heap profiles of leasenode and the load in this directory")
