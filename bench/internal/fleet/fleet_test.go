@@ -48,7 +48,7 @@ func TestTargets(t *testing.T) {
 	base := of(small, leasenode, using(time.Second, 2e6))
 	for want, all := range map[string]results{
 		"0.500 | ≤ 0.5 | met":      {base, of(small, etcdPerKey, using(2*time.Second, 0))},
-		"≤ 0.5 | not measured":     {base},
+		"≤ 0.5 | not measured":     {base, of(manyHolders, leasenode, sample{})},
 		"2 | ≤ 1.3 | **missed":     {base, of(padded, leasenode, using(2*time.Second, 0))},
 		"3 | ≤ 0.5 | **missed":     {of(large, leasenode, using(0, 3e6))},
 		"151 | ≤ 150 | **missed":   {of(large, leasenode, sample{memory: proc.Memory{Peak: 151 * mib}})},
