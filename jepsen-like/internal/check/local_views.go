@@ -116,7 +116,8 @@ func watchedGrants(s *subject, p pace) map[grantID]*watchedGrant {
 				continue
 			case lease.Released.String(), lease.Expired.String():
 				ends(l, w)
-				l.whole = l.whole || segment.renewals && begun[g]
+				delayed := w.LeaseUntil > w.At // an eviction or another release can still follow
+				l.whole = l.whole || segment.renewals && begun[g] && !delayed
 				continue
 			case lease.Forgotten.String():
 				continue // the expiry is unchanged

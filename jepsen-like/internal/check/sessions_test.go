@@ -87,3 +87,17 @@ func TestSessionViolations(t *testing.T) {
 		assert.Contains(t, fmt.Sprint(checkSessionRun(c.edit).Check(c.check).Violations), c.text)
 	}
 }
+
+func TestWatchThatEndsAfterDelayedReleaseMayMissEviction(t *testing.T) {
+	v := checkSessionRun(func(r *history.Run) {
+		released := r.Watched[8]
+		released.Event, released.Evicted = lease.Released.String(), false
+		r.Watched = append(r.Watched[:8], released, history.Watched{Mark: history.WatchReached, Index: 3000, At: at(3000 * ms)})
+		r.Stored = []lease.HistoryEntry{{Index: 3500, Op: lease.OpEvict, Key: "e", Owner: "a", Epoch: 1, At: at(3500 * ms)}}
+		r.Ops = []history.Op{{
+			Kind: history.Evict, Key: "e", Epoch: 1, Call: 3500 * ms, Return: 3501 * ms, Outcome: history.OK, Now: at(3500 * ms),
+			Record: lease.Record{Key: "e", Owner: "a", Epoch: 1, LeaseUntil: released.LeaseUntil, Evicted: true},
+		}}
+	})
+	assert.NotContains(t, v.Summary(), "no watcher received")
+}
