@@ -17,15 +17,17 @@ import (
 
 // fullLog is a log that rejects entries while it is full.
 type fullLog struct {
-	raft.LogStore
+	raftnet.LogStore
 	full atomic.Bool
 }
 
-func (l *fullLog) StoreLogs(logs []*raft.Log) error {
+func (l *fullLog) StoreLogs(logs []*raft.Log) error { return l.Append(logs, func() {}) }
+
+func (l *fullLog) Append(logs []*raft.Log, accepted func()) error {
 	if l.full.Load() {
 		return syscall.ENOSPC
 	}
-	return l.LogStore.StoreLogs(logs)
+	return l.LogStore.Append(logs, accepted)
 }
 
 // As in a rolling upgrade: one follower returns, and the other stops. The outages differ,

@@ -157,6 +157,11 @@ func (s *slowLog) StoreLogs(logs []*raft.Log) error {
 	return s.LogStore.StoreLogs(logs)
 }
 
+func (s *slowLog) Append(logs []*raft.Log, accepted func()) error {
+	accepted()
+	return s.StoreLogs(logs)
+}
+
 func (s *slowLog) StoreLog(log *raft.Log) error { return s.StoreLogs([]*raft.Log{log}) }
 
 // hang makes writes wait until the returned function is called.

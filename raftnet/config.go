@@ -63,9 +63,12 @@ type Config struct {
 // simulation supplies its own.
 type Transport = raftcompat.Transport
 
+// LogStore is raft's log, with a method that lets a leader replicate entries while it writes them.
+type LogStore = raftcompat.LogStore
+
 // Stores are raft's durable stores.
 type Stores struct {
-	Logs      raft.LogStore
+	Logs      LogStore
 	Stable    raft.StableStore
 	Snapshots raft.SnapshotStore
 	// SnapshotBytes returns the size of the newest snapshot, or 0 if there is none. It is nil if

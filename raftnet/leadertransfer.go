@@ -141,7 +141,7 @@ func (t *leaderTransfer) healthierVoters(previous map[string]advantage) map[stri
 	writes := t.monitor.writes.recent()
 	current := map[string]advantage{}
 	for id, p := range t.monitor.detector.Peers() {
-		// When all disks become slow, the leader writes first. Its fastest write errs on the side of staying.
+		// When all disks become slow, the leader knows first. Its fastest write errs on the side of staying.
 		if !clearlyHealthier(p, writes.Min()) {
 			continue
 		}

@@ -114,7 +114,7 @@ func (n *Node) Close() error {
 		n.stop()
 		n.wg.Wait()
 		n.waitFutures()
-		err = n.raft.Shutdown().Error()
+		err = n.raft.Close()
 		n.cfg.Metrics.unregisterGauges()
 	})
 	return err

@@ -13,7 +13,6 @@ import (
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
-	"github.com/leasenode/leasenode/raftnet/internal/failover"
 )
 
 // inFlightEntries is how many entries can be in flight at once. An entry costs each node as
@@ -143,16 +142,11 @@ func (p *proposer) mayPipeline() bool {
 	case inFlightEntries:
 		return false
 	}
-	switch took, ended := p.timings.writes.last(); {
-	case ended.Before(p.proposedAt): // raft could not take it yet, and the batch can still grow
-		return false
-	case took >= failover.SlowWrite:
-		// raft commits nothing while its main loop writes. So a slow write must begin together with
-		// the followers' write of the previous entry: any later, and it would delay that entry.
-		return ended.After(p.proposedAt) && time.Since(ended) < took/8
-	default:
-		return len(p.carryOver) > 0 || p.queue.length() >= p.lastBatchSize
+	_, writing := p.timings.writes.running()
+	if _, ended := p.timings.writes.last(); writing || ended.Before(p.proposedAt) {
+		return false // it would wait for the previous write, and the batch can still grow
 	}
+	return len(p.carryOver) > 0 || p.queue.length() >= p.lastBatchSize
 }
 
 // wakeAfterWrite lets run check whether it can pipeline an entry.

@@ -148,8 +148,8 @@ func TestSilenceThresholdFollowsRoundTripTime(t *testing.T) {
 	})
 }
 
-// A mutation waits for at most one write, and is then written by the leader and by a follower.
-func TestMutationTakesAtMostThreeSlowWrites(t *testing.T) {
+// A mutation waits for at most one write, and is then written by the leader and the followers at once.
+func TestMutationTakesAtMostTwoSlowWrites(t *testing.T) {
 	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
 		const write = time.Second
 		c.setRoundTrip(2*time.Millisecond, c.members...)
@@ -161,8 +161,8 @@ func TestMutationTakesAtMostThreeSlowWrites(t *testing.T) {
 			time.Sleep(time.Duration(random.ExpFloat64() * float64(write) / 2))
 			calls.Go(func() {
 				began := time.Now()
-				if _, err := l.do(acquire(fmt.Sprint(i), "o", time.Hour)); err != nil || time.Since(began) > write*13/4 {
-					t.Errorf("acquire %d = %v after %v, want nil within 3.25 disk writes", i, err, time.Since(began))
+				if _, err := l.do(acquire(fmt.Sprint(i), "o", time.Hour)); err != nil || time.Since(began) > write*9/4 {
+					t.Errorf("acquire %d = %v after %v, want nil within 2.25 disk writes", i, err, time.Since(began))
 				}
 			})
 		}

@@ -65,11 +65,11 @@ func (s *stopwatch) recent() failover.Window {
 
 // timedStores wraps raft's stores, and times the writes that consensus waits for.
 type timedStores struct {
-	raft.LogStore
+	LogStore
 	raft.StableStore
 	writes  *stopwatch
 	written func() // called after each write
-	// writing is a semaphore of one, because a probe of the disk runs beside raft's main loop.
+	// writing is a semaphore of one, because a probe of the disk runs beside raft's writes.
 	writing chan struct{}
 }
 
@@ -89,18 +89,16 @@ func (s timedStores) StoreLogs(logs []*raft.Log) error {
 	return s.timed(func() error { return s.LogStore.StoreLogs(logs) })
 }
 
+func (s timedStores) Append(logs []*raft.Log, accepted func()) error {
+	return s.timed(func() error { return s.LogStore.Append(logs, accepted) })
+}
+
 func (s timedStores) Set(key, value []byte) error {
 	return s.timed(func() error { return s.StableStore.Set(key, value) })
 }
 
 func (s timedStores) SetUint64(key []byte, value uint64) error {
 	return s.timed(func() error { return s.StableStore.SetUint64(key, value) })
-}
-
-// IsMonotonic implements raft.MonotonicLogStore.
-func (s timedStores) IsMonotonic() bool {
-	store, ok := s.LogStore.(raft.MonotonicLogStore)
-	return ok && store.IsMonotonic()
 }
 
 // timedFSM times the batches of the state machine.

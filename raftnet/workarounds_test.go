@@ -62,7 +62,7 @@ func TestInterruptedBootstrapIsCompleted(t *testing.T) {
 	require.NoError(t, identity.Join(peer.InitialMembership(members), fsm.DefaultSettings()))
 	store := raft.NewInmemStore()
 	require.NoError(t, store.SetUint64([]byte("CurrentTerm"), 1)) // the first of raft's two writes
-	require.NoError(t, raftnet.InitLog(identity, raftnet.Stores{Logs: store, Stable: store, Snapshots: raft.NewInmemSnapshotStore()}))
+	require.NoError(t, raftnet.InitLog(identity, raftnet.Stores{Logs: &slowLog{LogStore: store}, Stable: store, Snapshots: raft.NewInmemSnapshotStore()}))
 	var first raft.Log
 	require.NoError(t, store.GetLog(1, &first))
 	if first.Term != 1 || first.Type != raft.LogConfiguration || !bytes.Equal(first.Data, votersOf("n0")) {

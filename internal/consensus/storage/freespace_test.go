@@ -37,6 +37,7 @@ func testFullDiskRejectsOnlyGrowth(t *testing.T) {
 		time.Sleep(250 * time.Millisecond)
 		for operation, err := range map[string]error{
 			"StoreLogs": s.Logs.StoreLogs(entries(10, 12, 1)),
+			"Append":    s.Logs.Append(entries(10, 12, 1), func() { t.Error("Append accepted entries on a full disk") }),
 			"cutting":   s.Logs.DeleteRange(9, 9),
 			"Create":    func() error { _, err := takeSnapshot(s, 9, 1, 8); return err }(),
 		} {
@@ -61,7 +62,9 @@ func testFullDiskRejectsOnlyGrowth(t *testing.T) {
 		}
 		free.Store(2 * reserve)
 		time.Sleep(250 * time.Millisecond)
-		require.NoError(t, s.Logs.StoreLogs(entries(10, 12, 1)))
+		var lastWhenAccepted uint64
+		require.NoError(t, s.Logs.Append(entries(10, 12, 1), func() { lastWhenAccepted, _ = s.Logs.LastIndex() }))
+		require.EqualValues(t, 9, lastWhenAccepted, "Append must accept entries before it writes them")
 		if s.Full() {
 			t.Error("Full() = true at twice the reserve, want false")
 		}

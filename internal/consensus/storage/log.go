@@ -6,6 +6,14 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// LogStore is a raft.LogStore that tells when it has accepted a write.
+type LogStore interface {
+	raft.LogStore
+	// Append is StoreLogs, but calls accepted before it writes. After that, it cannot return a
+	// [*FullError]. accepted must not block or write to the stores.
+	Append(logs []*raft.Log, accepted func()) error
+}
+
 // logStore is raft's log. Each entry is verified when it is read. The log is always one range
 // without a gap: an append or a deletion that would leave one trips the fail-stop, since it
 // shows a bug in raft's use of the log.
@@ -49,7 +57,10 @@ func (l *logStore) StoreLog(log *raft.Log) error { return l.StoreLogs([]*raft.Lo
 // StoreLogs appends entries, all or none, and returns when they are durable. While the disk is
 // full, it returns a [*FullError] with nothing changed, except for a leader's configuration entry.
 // Any other error has tripped the fail-stop.
-func (l *logStore) StoreLogs(logs []*raft.Log) error {
+func (l *logStore) StoreLogs(logs []*raft.Log) error { return l.Append(logs, func() {}) }
+
+// Append implements [LogStore].
+func (l *logStore) Append(logs []*raft.Log, accepted func()) error {
 	if len(logs) == 0 {
 		return nil
 	}
@@ -70,6 +81,7 @@ func (l *logStore) StoreLogs(logs []*raft.Log) error {
 			return err
 		}
 	}
+	accepted()
 	if err := j.write(c, next); err != nil {
 		return err
 	}

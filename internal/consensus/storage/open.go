@@ -75,7 +75,7 @@ func (c Config) validate() error {
 // Stores holds the open stores of a node. All of them are safe for concurrent use.
 type Stores struct {
 	// Logs, Stable and Snapshots are for raft.
-	Logs      raft.LogStore
+	Logs      LogStore
 	Stable    raft.StableStore
 	Snapshots raft.SnapshotStore
 

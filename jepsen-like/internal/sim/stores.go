@@ -28,7 +28,7 @@ func (proc *process) openStores(cfg storage.Config) (*storage.Stores, error) {
 // These wrappers serialize and delay raft's writes, and add failpoints.
 type (
 	logs struct {
-		raft.LogStore
+		storage.LogStore
 		snapshots raft.SnapshotStore
 		proc      *process
 	}
@@ -49,7 +49,9 @@ type (
 
 func (s *logs) StoreLog(log *raft.Log) error { return s.StoreLogs([]*raft.Log{log}) }
 
-func (s *logs) StoreLogs(entries []*raft.Log) error {
+func (s *logs) StoreLogs(entries []*raft.Log) error { return s.Append(entries, func() {}) }
+
+func (s *logs) Append(entries []*raft.Log, accepted func()) error {
 	if m := s.proc.machine; s.proc.ctx.Err() == nil { // ignore a zombie's writes
 		m.cluster.evidence.add(diverged)
 		if wrong := m.cluster.oracle.note(entries, s.termAt); wrong != "" {
@@ -62,7 +64,7 @@ func (s *logs) StoreLogs(entries []*raft.Log) error {
 		point = fullAtConfiguration
 	}
 	s.proc.mayFill(point)
-	return s.proc.drive.use(func() error { return s.LogStore.StoreLogs(entries) })
+	return s.proc.drive.use(func() error { return s.LogStore.Append(entries, accepted) })
 }
 
 // termAt returns the term of the node's entry at index, or 0 if it has none.

@@ -16,9 +16,9 @@ const (
 	pollGrace = 20 * time.Millisecond
 	// electionSteps is the maximum number of sequential writes, or round trips, in an election.
 	electionSteps = 5
-	// SlowWrite is the log write latency from which a disk counts as slow. Such a node is a worse
+	// slowWrite is the log write latency from which a disk counts as slow. Such a node is a worse
 	// candidate, and as a leader the timing of its writes matters more than the cost of an entry.
-	SlowWrite = 50 * time.Millisecond
+	slowWrite = 50 * time.Millisecond
 )
 
 // tally is the result of a poll. It counts voters, including this node.
@@ -63,7 +63,7 @@ func (d *Detector) tallyLocked(s Status) tally {
 }
 
 // diskRank is higher for a slower disk. It is coarse, so that all healthy disks are equal.
-func diskRank(p Progress) int { return bits.Len64(uint64(p.WriteLatency / SlowWrite)) }
+func diskRank(p Progress) int { return bits.Len64(uint64(p.WriteLatency / slowWrite)) }
 
 // mayCampaignLocked reports whether a quorum would vote for this node, and better candidates have had
 // their turn.

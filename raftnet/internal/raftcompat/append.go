@@ -23,7 +23,7 @@ func (n *Node) rewriteAppend(r raft.AppendEntriesRequest) *raft.AppendEntriesReq
 
 	// raft rejects a request whose previous entry is only in a snapshot, and the leader then sends
 	// the same snapshot forever (RW17). Applied entries are committed, so they match those of any leader
-	// whose term raft accepts.
+	// whose term raft accepts. That holds for a pending write too, which ends before the term changes.
 	applied := n.AppliedIndex()
 	first, err := n.Log.FirstIndex()
 	if compacted := err == nil && (first == 0 || r.PrevLogEntry < first); compacted && r.PrevLogEntry <= applied {

@@ -56,12 +56,6 @@ func sizeOfEntry(entry *raft.Log) uint64 {
 	return uint64(len(entry.Data)+len(entry.Extensions)) + entryOverhead
 }
 
-// IsMonotonic implements raft.MonotonicLogStore.
-func (l *BoundedLog) IsMonotonic() bool {
-	store, ok := l.LogStore.(raft.MonotonicLogStore)
-	return ok && store.IsMonotonic()
-}
-
 // GetLog implements raft.LogStore.
 func (l *BoundedLog) GetLog(index uint64, entry *raft.Log) error {
 	l.mu.RLock()

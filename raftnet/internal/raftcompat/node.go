@@ -26,7 +26,7 @@ type Transport interface {
 type Config struct {
 	Raft      *raft.Config
 	FSM       raft.BatchingFSM
-	Logs      raft.LogStore
+	Logs      LogStore
 	Stable    raft.StableStore
 	Snapshots raft.SnapshotStore
 	Transport Transport
@@ -51,6 +51,9 @@ type Limits struct {
 }
 
 // Node is a raft instance with all wrappers installed. It is safe for concurrent use.
+//
+// LastIndex, CommitIndex and AppliedIndex can include entries that a leader is still writing, and that a
+// crash would lose. Only the state machine's index shows that an entry is committed.
 type Node struct {
 	*raft.Raft
 	Acks      *AckTracker
@@ -60,6 +63,7 @@ type Node struct {
 	cfg       Config
 	ctx       context.Context
 	filter    *rpcFilter
+	stores    *overlappedStores
 	snapshots *snapshotStore
 	// snapshotting is a semaphore; see lockSnapshots.
 	snapshotting chan struct{}
@@ -69,38 +73,51 @@ type Node struct {
 	delivered atomic.Uint64
 }
 
-// New starts raft. To stop it, cancel ctx, wait for pending futures, and call Shutdown, which closes the
+// New starts raft. To stop it, cancel ctx, wait for pending futures, and call Close, which closes the
 // transport. New also closes the transport if it fails.
 func New(ctx context.Context, cfg Config) (*Node, error) {
 	n := &Node{
 		cfg: cfg, ctx: ctx, Committed: newCommittedConfiguration(),
 		snapshotting: make(chan struct{}, 1), started: make(chan struct{}),
 	}
+	n.stores = &overlappedStores{LogStore: cfg.Logs, StableStore: cfg.Stable, isLeader: n.isLeader}
 	var err error
-	if n.Log, err = newBoundedLog(cfg.Logs, cfg.Limits); err != nil {
+	if n.Log, err = newBoundedLog(n.stores, cfg.Limits); err != nil {
 		return nil, errors.Join(fmt.Errorf("read the log: %w", err), cfg.Transport.Close())
 	}
 	log := &configurationLog{BoundedLog: n.Log}
 	n.snapshots = &snapshotStore{SnapshotStore: cfg.Snapshots, log: n.Log, committed: n.Committed}
-	machine := configurationFSM{cfg.FSM, n.Committed, &n.delivered}
+	machine := &durableFSM{BatchingFSM: configurationFSM{cfg.FSM, n.Committed, &n.delivered}, stores: n.stores}
 
 	cfg.Transport.SetTermFunc(n.activeTerm)
-	// From the network up to raft. Requests are truncated before the tracker counts their entries, and
-	// the address guard is the last to see a response.
+	// From the network up to raft. Requests are truncated before the tracker counts their entries, the
+	// idle filter sees the commit index that is sent, and the address guard is the last to see a response.
 	n.Acks = newAckTracker(newBackoffLimiter(n))
 	var transport Transport = &appendLimiter{Transport: n.Acks, maxBytes: cfg.Limits.AppendBytes}
 	transport = &idleFilter{Transport: transport, repeatAfter: cfg.Raft.ElectionTimeout / repeatsPerTimeout}
+	transport = commitLimiter{transport, n.stores}
 	transport = voteRequester{transport, cfg.Abstain}
 	transport = noFastPaths{transport}
 	n.filter = newRPCFilter(transport)
 	transport = addressGuard{n.filter, log}
 
-	if n.Raft, err = raft.NewRaft(cfg.Raft, machine, log, cfg.Stable, n.snapshots, transport); err != nil {
+	if n.Raft, err = raft.NewRaft(cfg.Raft, machine, log, n.stores, n.snapshots, transport); err != nil {
 		return nil, errors.Join(fmt.Errorf("start raft: %w", err), transport.Close())
 	}
 	close(n.started)
 	n.filter.start(n.rewriteRequest, n.receiveSnapshot)
 	return n, nil
+}
+
+// Close shuts raft down, and returns when the stores are no longer in use.
+func (n *Node) Close() error {
+	defer n.stores.writers.Wait()
+	return n.Shutdown().Error()
+}
+
+func (n *Node) isLeader() bool {
+	<-n.started
+	return n.State() == raft.Leader
 }
 
 func (n *Node) activeTerm() uint64 {

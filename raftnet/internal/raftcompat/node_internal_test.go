@@ -5,11 +5,8 @@ import (
 	"io"
 	"testing"
 	"testing/synctest"
-	"time"
 
-	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
-	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
@@ -36,17 +33,8 @@ func twoVoters() raft.Configuration {
 // withNode runs a test on a follower in term 1 whose only peer is unreachable.
 func withNode(t *testing.T, test func(*testing.T, *Node)) {
 	bubble.Test(t, func(t *testing.T) {
-		conf, store, snapshots := raft.DefaultConfig(), raft.NewInmemStore(), raft.NewInmemSnapshotStore()
-		conf.LocalID, conf.Logger = "a", hclog.NewNullLogger()
 		_, transport := raft.NewInmemTransport("a")
-		require.NoError(t, raft.BootstrapCluster(conf, store, store, snapshots, transport, twoVoters()))
-		n, err := New(t.Context(), Config{
-			Raft: conf, FSM: &nopFSM{}, Logs: store, Stable: store, Snapshots: snapshots, Transport: plainTransport{transport}, Logger: conf.Logger,
-			Abstain: neverAbstain, Recovered: func(raft.ServerID, time.Time) bool { return true }, OnFailure: func(err error) { t.Error(err) },
-		})
-		require.NoError(t, err)
-		t.Cleanup(func() { _ = n.Shutdown().Error() })
-		test(t, n)
+		test(t, startGatedNode(t, transport, twoVoters()).Node)
 	})
 }
 

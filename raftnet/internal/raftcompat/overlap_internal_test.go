@@ -1,0 +1,181 @@
+package raftcompat
+
+import (
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/internal/test/bubble"
+)
+
+// gatedStore holds each accepted Append until it receives the result. Other writes do not wait.
+type gatedStore struct {
+	*raft.InmemStore
+	result chan error
+	full   atomic.Bool
+}
+
+func newGatedStore() *gatedStore {
+	return &gatedStore{InmemStore: raft.NewInmemStore(), result: make(chan error)}
+}
+
+func (s *gatedStore) Append(entries []*raft.Log, accepted func()) error {
+	if s.full.Load() {
+		return syscall.ENOSPC
+	}
+	accepted()
+	if err := <-s.result; err != nil {
+		return err
+	}
+	return s.StoreLogs(entries)
+}
+
+type gatedNode struct {
+	*Node
+	disk *gatedStore
+}
+
+func (n gatedNode) durable() uint64 {
+	last, _ := n.disk.LastIndex()
+	return last
+}
+
+// commandIndex follows the bootstrap configuration and the leader's no-op.
+const commandIndex = 3
+
+// settle lets simulated time pass until followers have been sent the commit index.
+func settle() {
+	time.Sleep(2 * raft.DefaultConfig().CommitTimeout)
+	synctest.Wait()
+}
+
+// withLeader runs a test on two nodes without log caches, the second as a voter and as a learner.
+func withLeader(t *testing.T, test func(t *testing.T, leader, follower gatedNode)) {
+	for _, suffrage := range []raft.ServerSuffrage{raft.Voter, raft.Nonvoter} {
+		t.Run(suffrage.String(), func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
+				members := twoVoters()
+				members.Servers[1].Suffrage = suffrage
+				_, a := raft.NewInmemTransport("a")
+				_, b := raft.NewInmemTransport("b")
+				a.Connect("b", b)
+				b.Connect("a", a)
+				leader, follower := startGatedNode(t, a, members), startGatedNode(t, b, members)
+				leader.Campaign(func() bool { return true })
+				settle()
+				test(t, leader, follower)
+			})
+		})
+	}
+}
+
+func startGatedNode(t *testing.T, transport *raft.InmemTransport, members raft.Configuration) gatedNode {
+	conf, store, snapshots := raft.DefaultConfig(), newGatedStore(), raft.NewInmemSnapshotStore()
+	conf.LocalID, conf.Logger, conf.ElectionTimeout = raft.ServerID(transport.LocalAddr()), hclog.NewNullLogger(), time.Minute
+	require.NoError(t, raft.BootstrapCluster(conf, store, store, snapshots, transport, members))
+	n, err := New(t.Context(), Config{
+		Raft: conf, FSM: &nopFSM{}, Logs: store, Stable: store, Snapshots: snapshots, Transport: plainTransport{transport}, Logger: conf.Logger,
+		Abstain: neverAbstain, Recovered: func(raft.ServerID, time.Time) bool { return true }, OnFailure: func(err error) { t.Error(err) },
+	})
+	require.NoError(t, err)
+	t.Cleanup(func() {
+		close(store.result)
+		_ = n.Close()
+	})
+	return gatedNode{n, store}
+}
+
+func requireNotApplied(t *testing.T, nodes ...gatedNode) {
+	t.Helper()
+	settle()
+	for _, n := range nodes {
+		require.Less(t, n.delivered.Load(), uint64(commandIndex), "applied index of %v", n.Node)
+	}
+}
+
+func TestOverlappedWriteIsReplicatedButNotApplied(t *testing.T) {
+	withLeader(t, func(t *testing.T, leader, follower gatedNode) {
+		future := leader.Apply(nil, 0)
+		requireNotApplied(t, leader, follower)
+		require.EqualValues(t, commandIndex, follower.durable())
+		require.EqualValues(t, commandIndex, leader.CommitIndex(), "raft counts the pending copy")
+
+		leader.disk.result <- nil
+		require.NoError(t, future.Error())
+		settle()
+		require.EqualValues(t, commandIndex, leader.delivered.Load())
+		require.EqualValues(t, commandIndex, follower.delivered.Load())
+	})
+}
+
+func TestOverlappedWriteThatFailsIsNeverApplied(t *testing.T) {
+	withLeader(t, func(t *testing.T, leader, follower gatedNode) {
+		leader.Apply(nil, 0)
+		settle()
+		leader.disk.result <- syscall.EIO
+		requireNotApplied(t, leader, follower)
+		require.ErrorContains(t, leader.Snapshot().Error(), syscall.EIO.Error())
+	})
+}
+
+func TestOverlappedWriteIsRejectedByFullDisk(t *testing.T) {
+	withLeader(t, func(t *testing.T, leader, follower gatedNode) {
+		leader.disk.full.Store(true)
+		require.ErrorIs(t, leader.Apply(nil, 0).Error(), syscall.ENOSPC)
+		settle()
+		require.Equal(t, raft.Follower, leader.State())
+		require.EqualValues(t, commandIndex-1, follower.durable())
+
+		leader.disk.full.Store(false)
+		leader.Campaign(func() bool { return true })
+		settle()
+		future := leader.Apply(nil, 0)
+		leader.disk.result <- nil
+		require.NoError(t, future.Error())
+		require.Equal(t, future.Index(), leader.delivered.Load())
+	})
+}
+
+func TestOverlappedWriteExcludesOtherEntryTypes(t *testing.T) {
+	withLeader(t, func(t *testing.T, leader, _ gatedNode) {
+		leader.DemoteVoter("b", 0, 0)
+		leader.Barrier(0)
+		settle()
+		require.EqualValues(t, commandIndex+1, leader.durable())
+	})
+}
+
+func TestOverlappedWriteIsAwaited(t *testing.T) {
+	for name, operation := range map[string]func(gatedNode) error{
+		"entries":  func(n gatedNode) error { return n.stores.StoreLog(&raft.Log{Index: commandIndex + 1}) },
+		"deletion": func(n gatedNode) error { return n.Log.DeleteRange(1, 1) },
+		"vote":     func(n gatedNode) error { return n.stores.Set([]byte("LastVoteCand"), []byte("b")) },
+		// The next leader finds the pending entry already there, and would count it as stored.
+		"acknowledgment": func(n gatedNode) error {
+			return n.filter.call(raft.RPC{Command: &raft.AppendEntriesRequest{
+				RPCHeader: localHeader(), Term: n.CurrentTerm() + 1, PrevLogEntry: commandIndex, PrevLogTerm: n.CurrentTerm(),
+			}}).Error
+		},
+		"close": gatedNode.Close,
+	} {
+		t.Run(name, func(t *testing.T) {
+			withLeader(t, func(t *testing.T, leader, follower gatedNode) {
+				follower.filter.halt() // so that, with two voters, the state machine waits for nothing
+				leader.Apply(nil, 0)
+				time.Sleep(2 * raft.DefaultConfig().LeaderLeaseTimeout) // and the leader steps down within its term
+				done := make(chan error, 1)
+				go func() { done <- operation(leader) }()
+				time.Sleep(time.Second)
+				require.Empty(t, done, "the operation ended before the write")
+				leader.disk.result <- nil
+				require.NoError(t, <-done)
+			})
+		})
+	}
+}
