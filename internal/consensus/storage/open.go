@@ -3,6 +3,7 @@ package storage
 import (
 	"errors"
 	"io"
+	"path/filepath"
 	"sync"
 	"time"
 
@@ -174,7 +175,13 @@ func (s *Stores) openSnapshots(cfg Config) error {
 	if err := CheckGap(cfg.Dir, e); err != nil {
 		return err
 	}
-	// The process may have crashed between finishing the snapshot and storing its index.
+	if e.Snapshot <= e.SnapshotIndex {
+		return nil
+	}
+	// The process crashed before it stored the snapshot's index, and perhaps before it synced the checksum.
+	if err := writeSum(filepath.Join(s.snapshots.dir, usable[0].ID)); err != nil {
+		return s.snapshots.check(err)
+	}
 	return s.store.setSnapshotIndex(e.Snapshot)
 }
 

@@ -138,12 +138,13 @@ func sumMeta(name string, raw []byte) string {
 }
 
 // writeSum writes metaSumFile, which completes a snapshot.
+// It does not truncate the file, so repeating it is safe at a crash.
 func writeSum(dir string) error {
 	raw, err := readBounded(filepath.Join(dir, metaFile))
 	if err != nil {
 		return err
 	}
-	f, err := os.OpenFile(filepath.Join(dir, metaSumFile), os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
+	f, err := os.OpenFile(filepath.Join(dir, metaSumFile), os.O_CREATE|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
 	}

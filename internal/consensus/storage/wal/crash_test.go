@@ -3,6 +3,7 @@ package wal_test
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -142,4 +143,39 @@ func (w written) checkCrash(img image, recoveryCrashes *crashes) error {
 		err = fmt.Errorf("after recovery: got %d of %d records, corruption: %v", again.last, len(w), again.view.Corruption)
 	}
 	return err
+}
+
+// A process that dies before a sync leaves its writes in the page cache. Its successor reads them, and
+// acknowledges them without writing again.
+func TestOpenMakesRecoveredRecordsDurable(t *testing.T) {
+	const firstSegment = "00000001.seg"
+	for name, unsync := range map[string]func(disk *memFS, before []byte){
+		"killed before the sync": func(disk *memFS, before []byte) { disk.names[firstSegment].durable = before },
+		"failed sync": func(disk *memFS, before []byte) {
+			disk.names[firstSegment].durable, disk.names[firstSegment].flushable = before, slices.Clone(before)
+		},
+		"killed before the directory sync": func(disk *memFS, _ []byte) { delete(disk.durable, firstSegment) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
+				disk := newMemFS()
+				l, w := create(t, disk)
+				synctest.Wait()
+				before := disk.copied().names[firstSegment].written
+				w, _ = w.add(t, l, 9000)
+				disk = disk.copied()
+				require.NoError(t, l.Close())
+				unsync(disk, before)
+
+				l, err := w.open(disk)
+				require.NoError(t, err)
+				synctest.Wait()
+				afterPowerLoss := disk.crash(rand.New(rand.NewPCG(1, 1)))
+				require.NoError(t, l.Close())
+				l, err = w.open(afterPowerLoss)
+				require.NoError(t, err)
+				require.NoError(t, l.Close())
+			})
+		})
+	}
 }

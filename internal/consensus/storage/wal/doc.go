@@ -26,7 +26,8 @@
 // After a crash of the process or the machine, the record that was being written can have any
 // subset of its blocks. So an incomplete record counts as never written if nothing comes after
 // it and its number is above that of the marker. Its blocks are zeroed before they are used
-// again. This assumes that a sector is written atomically.
+// again. This assumes that a sector is written atomically. A complete record is durable when [Open]
+// returns, even if it was never acknowledged.
 //
 // # Limitations
 //

@@ -91,14 +91,17 @@ func Create(files FS, payload []byte) error {
 }
 
 // Open opens a scanned log for writing. It takes ownership of v, which must not be used
-// afterwards. It zeroes an incomplete record that a crash has left. If the log is corrupt, it
-// closes v and returns the [*CorruptError].
+// afterwards. It zeroes an incomplete record that a crash has left, and makes the others durable.
+// If the log is corrupt, it closes v and returns the [*CorruptError].
 func Open(v *ScannedLog) (*Log, error) {
 	if v.Corruption != nil {
 		return nil, errors.Join(v.Corruption, v.Close())
 	}
 	if err := v.repair(); err != nil {
 		return nil, errors.Join(err, v.Close())
+	}
+	if err := v.persist(); err != nil {
+		return nil, errors.Join(fmt.Errorf("sync the recovered log: %w", err), v.Close())
 	}
 	l := &Log{
 		files: v.files, markFile: v.markFile, id: v.mark.id, block: v.end.block, lastRecord: v.lastRecord,
@@ -116,11 +119,7 @@ func Open(v *ScannedLog) (*Log, error) {
 func (v *ScannedLog) repair() error {
 	if v.torn != nil {
 		g := v.segments[v.torn.at.segment]
-		_, err := g.file.WriteAt(make([]byte, int64(v.torn.parts)*blockBytes), int64(v.torn.at.block)*blockBytes)
-		if err == nil {
-			err = g.file.Sync()
-		}
-		if err != nil {
+		if _, err := g.file.WriteAt(make([]byte, int64(v.torn.parts)*blockBytes), int64(v.torn.at.block)*blockBytes); err != nil {
 			return fmt.Errorf("remove an unfinished record: %w", err)
 		}
 	}
@@ -136,6 +135,28 @@ func (v *ScannedLog) repair() error {
 		}
 	}
 	return nil
+}
+
+// persist makes the log durable as it was scanned and repaired. The last writes of a process that
+// crashed may be only in the page cache.
+func (v *ScannedLog) persist() error {
+	if v.lastRecord.number > v.mark.newest.number {
+		// If the record's sync failed, Linux considers its pages clean until they are written again.
+		file, raw := v.segments[v.end.segment].file, make([]byte, int64(v.lastParts)*blockBytes)
+		at := int64(v.end.block-v.lastParts) * blockBytes
+		if _, err := file.ReadAt(raw, at); err != nil {
+			return err
+		}
+		if _, err := file.WriteAt(raw, at); err != nil {
+			return err
+		}
+	}
+	for _, g := range v.segments[v.end.segment:] {
+		if err := g.file.Sync(); err != nil {
+			return err
+		}
+	}
+	return v.files.Sync()
 }
 
 // fail records err if it is the first failure, and returns the first failure.

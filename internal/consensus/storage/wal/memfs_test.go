@@ -36,6 +36,9 @@ type memFile struct {
 	owner            *memFS
 	written, durable []byte
 	closed           bool
+	// flushable, if set, is written without the data of a failed sync, which Linux keeps readable but
+	// never writes again.
+	flushable []byte
 }
 
 func newMemFS() *memFS {
@@ -227,6 +230,9 @@ func (f *memFile) WriteAt(b []byte, at int64) (int, error) {
 		}
 		f.written = append(f.written, make([]byte, more)...)
 	}
+	if f.flushable != nil {
+		copy(f.flushable[at:], b)
+	}
 	return copy(f.written[at:], b), nil
 }
 
@@ -235,6 +241,7 @@ func (f *memFile) Sync() error {
 	defer f.owner.mu.Unlock()
 	if err == nil {
 		f.durable = slices.Clone(f.written)
+		copy(f.durable, f.flushable)
 	}
 	return err
 }

@@ -55,9 +55,11 @@ type ScannedLog struct {
 	mark     durableMarker
 	// segments are the segments with a valid first block, ascending.
 	segments []*segment
-	// end is the location for the next record. lastRecord is the last complete one.
+	// end is the location for the next record. lastRecord is the last complete one, and occupies the
+	// lastParts blocks before end.
 	end        blockPosition
 	lastRecord link
+	lastParts  uint32
 	// torn is the incomplete record at the end, or nil if there is none.
 	torn *tornRecord
 }
