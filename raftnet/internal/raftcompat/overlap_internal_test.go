@@ -1,6 +1,7 @@
 package raftcompat
 
 import (
+	"errors"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -30,10 +31,7 @@ func (s *gatedStore) Append(entries []*raft.Log, accepted func()) error {
 		return syscall.ENOSPC
 	}
 	accepted()
-	if err := <-s.result; err != nil {
-		return err
-	}
-	return s.StoreLogs(entries)
+	return errors.Join(<-s.result, s.StoreLogs(entries)) // entries can be readable after a failed sync
 }
 
 type gatedNode struct {
