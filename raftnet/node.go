@@ -62,6 +62,7 @@ func Open(cfg Config) (*Node, error) {
 // newNode connects the components, and starts none of them.
 func newNode(cfg Config) *Node {
 	r := &replica{cfg: cfg, started: make(chan struct{}), reopenTerm: make(chan struct{}, 1)}
+	r.cfg.Clock = newRunningClock(cfg.Clock, cfg.Tuning.Tick)
 	n := &Node{replica: r, monitor: newMonitor(r)}
 	r.ctx, n.stop = context.WithCancel(context.Background())
 	queue, load := newProposalQueue(cfg.Tuning.QueueBytes), newRenewalLoad(cfg.Tuning.RenewalLoad)

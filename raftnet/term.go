@@ -83,7 +83,7 @@ func (n *Node) openTerm() error {
 }
 
 // tickLoop commits the leader's clock while leases or sessions run, unless another entry has done so
-// within a tick.
+// within a tick. It must read that clock every tick: see [runningClock].
 func (n *Node) tickLoop() {
 	timer := time.NewTimer(n.cfg.Tuning.Tick)
 	defer timer.Stop()

@@ -76,7 +76,7 @@ func (qs *waitQueues) schedule(q *waitQueue) {
 }
 
 // waitRecheck is the longest time between two checks of the deadlines while there are waiters:
-// the cluster clock also runs while the machine is suspended, but timers may not.
+// timers do not follow the cluster clock exactly.
 const waitRecheck = 100 * time.Millisecond
 
 // wakeBatch limits the keys that wakeDue handles at a time. All keys of a session are due at once, and
