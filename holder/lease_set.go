@@ -1,5 +1,10 @@
 package holder
 
+import (
+	"slices"
+	"strings"
+)
+
 // leaseSet is a set of leases, indexed by key. A key has several if it is granted again before the
 // holder learns that the earlier lease has ended. The holder's mutex guards it.
 type leaseSet struct {
@@ -36,6 +41,11 @@ func appendLinked(leases []*Lease, first *Lease) []*Lease {
 		leases = append(leases, l)
 	}
 	return leases
+}
+
+// sortByKey orders leases so that each batch of them rewrites few pages of the store.
+func sortByKey(leases []*Lease) {
+	slices.SortFunc(leases, func(a, b *Lease) int { return strings.Compare(a.key, b.key) })
 }
 
 // liveLeases returns the leases that have not ended locally.

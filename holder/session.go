@@ -208,6 +208,7 @@ func (s *session) lost() {
 // detach stops extending leases and renews them now, which attaches each again or tells why it is
 // lost.
 func (s *session) detach(leases []*Lease) {
+	sortByKey(leases)
 	s.visit(leases, (*Lease).detachLocked)
 	s.holder.renewBy(s.holder.clock.Monotonic(), leases...)
 }

@@ -3,6 +3,8 @@ package holder_test
 import (
 	"context"
 	"fmt"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -335,6 +337,32 @@ func TestSessionLossFencesNothing(t *testing.T) {
 		wantRequests(t, s.h, 3*ttl, 10)
 		assert.Greater(t, s.stored(s.other).Record.Session, first, "session")
 		assert.Zero(t, s.h.Stats().Fenced, "fenced")
+	})
+}
+
+// orderedStore counts the renewals in batches that are sorted by key.
+type orderedStore struct {
+	lease.Store
+	sorted atomic.Int64
+}
+
+func (s *orderedStore) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]lease.Outcome, error) {
+	if slices.IsSortedFunc(reqs, func(a, b lease.RenewRequest) int { return strings.Compare(a.Key, b.Key) }) {
+		s.sorted.Add(int64(len(reqs)))
+	}
+	return s.Store.BatchRenew(ctx, reqs)
+}
+
+func TestSessionLossRenewsInKeyOrder(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
+		const keys = 100
+		store := &orderedStore{Store: w.faulty}
+		acquireMany(t, newHolder(t, store, holder.Config{Owner: "r1", TTL: ttl, Margin: margin, Clock: lease.NewSystemClock()}), keys)
+		time.Sleep(ttl)
+		store.sorted.Store(0)
+		w.faulty.FailNext(leasetest.RenewSession, leasetest.Fault{Err: &lease.SessionLostError{}})
+		time.Sleep(ttl)
+		assert.GreaterOrEqual(t, store.sorted.Load(), int64(keys))
 	})
 }
 

@@ -223,6 +223,7 @@ func (h *Holder) releaseAll(ctx context.Context, leases []*Lease) map[*Lease]err
 	ctx, cancel := context.WithTimeout(ctx, longest)
 	defer cancel()
 	left := map[*Lease]error{}
+	sortByKey(leases)
 	for batch := range slices.Chunk(leases, lease.MaxBatchRelease) {
 		maps.Copy(left, h.releaseBatch(ctx, batch))
 	}

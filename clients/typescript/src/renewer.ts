@@ -89,7 +89,7 @@ export class Renewer {
       const { members } = this.#session;
       this.#session = undefined;
       members.forEach((grant) => grant.detach());
-      this.#renewSoon(members);
+      this.#renewDetached(members);
     }
     // No attached lease has an earlier deadline than the session.
     const deadline = this.#session?.deadline ?? Infinity;
@@ -127,6 +127,11 @@ export class Renewer {
     }
   }
 
+  /** Queues the leases in key order, so that each batch rewrites few pages of the store. */
+  #renewDetached(grants: Grant[]): void {
+    this.#renewSoon(grants.sort((a, b) => Number(a.key > b.key) - Number(a.key < b.key)));
+  }
+
   #renewSoon(grants: Grant[]): void {
     for (const grant of grants) {
       this.#standalone.add(grant);
@@ -155,7 +160,7 @@ export class Renewer {
   async #open(now: number): Promise<void> {
     const { client, timing, owner } = this.host;
     const changed = (detached: Grant[]): void => {
-      this.#renewSoon(detached);
+      this.#renewDetached(detached);
       this.#tick();
     };
     this.#mayOpenAt = Infinity;

@@ -16,7 +16,7 @@ from ._grant import CLOSED, EXPIRED, LOST, MAX_TTL, Grant, Renewable, Timing
 from ._records import JSON, Record, parse_record, parse_session
 from ._retry import Throttle, backoff
 from ._runtime import cancel_all
-from ._session import Session
+from ._session import Session, by_key
 from ._transport import Request, Response, Results, Transport
 
 MAX_BATCH = 1000
@@ -139,7 +139,7 @@ class Renewer:
         self._endings.clear()
 
     def _drop_session(self) -> None:
-        for grant in self._session.members if self._session else ():
+        for grant in by_key(self._session.members) if self._session else ():
             grant.detach()
             self._standalone.add(grant)
         self._session = None

@@ -1,8 +1,15 @@
 """The holder's view of a session. It does no I/O, and only the client's loop changes it."""
 
+from collections.abc import Iterable
+
 from ._clock import now
 from ._grant import Grant, Renewable, Timing
 from ._transport import Response
+
+
+def by_key(grants: Iterable[Grant]) -> list[Grant]:
+    """Leases are renewed in the order of their detachment. In key order, each batch rewrites few pages of the store."""
+    return sorted(grants, key=lambda grant: grant.record.key)
 
 
 class Session(Renewable):
@@ -42,7 +49,7 @@ class Session(Renewable):
         result, detached = renewal.session, []
         if (new := result.detachments - self.processed) > 0:
             self.processed, keys = result.detachments, set(result.detached[-new:])
-            detached = [grant for grant in self.members if new > len(result.detached) or grant.record.key in keys]
+            detached = by_key(grant for grant in self.members if new > len(result.detached) or grant.record.key in keys)
         for grant in detached:
             self.members[grant] = self.processed
             grant.detach()
