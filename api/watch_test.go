@@ -172,6 +172,9 @@ func TestWatchSplitsLargeEntryWithOnePosition(t *testing.T) {
 	for messages := 1; ; messages++ {
 		u := recvUpdate(t, stream)
 		events = append(events, u.Events...)
+		if len(u.Events) > 0 {
+			require.Equal(t, u.Events[0].At, u.Now, "clock of a part of the entry")
+		}
 		if u.Position == (lease.Position{}) || (u.Position == position(0) && len(u.Events) == 0) {
 			continue // a progress message from before the entry
 		}
@@ -293,6 +296,7 @@ func TestWatchListingIsConsistent(t *testing.T) {
 		for _, r := range u.Records {
 			records[r.Key] = r
 		}
+		require.Equal(t, at(1_000_000), u.Now, "clock of a part of the listing")
 		if len(u.Events) > 0 || !u.Synced && u.Position != (lease.Position{}) {
 			t.Fatalf("update within the listing: %+v, want no events, and no position until synced", u)
 		}

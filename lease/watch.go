@@ -102,8 +102,9 @@ type WatchUpdate struct {
 	// Position is where a new watch can resume after this update. It is zero during a listing, and
 	// while more events of the same log entry are pending.
 	Position Position
-	// Now is the cluster clock at Position. LeaseUntil minus Now is a lease's remaining time at
-	// that point, but the update may be arbitrarily old. Use it for display only.
+	// Now is the cluster clock at Position, or else as of the last record or event. LeaseUntil minus Now
+	// is a lease's remaining time at that point, but the update may be arbitrarily old. Use it for
+	// display only.
 	Now Instant
 }
 

@@ -220,7 +220,7 @@ func (w *watch) read(ctx context.Context, addr string, wait time.Duration, yield
 		begun = true
 		u.Events = w.undelivered(u.Events, &again)
 		if u.Position.Index < w.delivered.index { // of a node that lags
-			u.Position, u.Now = lease.Position{}, 0
+			u.Position = lease.Position{}
 		}
 		if u.Position != (lease.Position{}) {
 			w.last = u.Position

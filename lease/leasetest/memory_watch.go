@@ -178,7 +178,7 @@ func (m *Memory) listingLocked(req lease.WatchRequest, now lease.Instant) []leas
 	}
 	var updates []lease.WatchUpdate
 	for part := range slices.Chunk(records, recordsPerUpdate) {
-		updates = append(updates, lease.WatchUpdate{Records: part})
+		updates = append(updates, lease.WatchUpdate{Records: part, Now: now})
 	}
 	updates = append(updates, lease.WatchUpdate{Synced: true, Position: m.position(m.index), Now: now})
 	updates[0].Reset = true

@@ -103,7 +103,7 @@ func (l *listing) read(ctx context.Context, r *reservation) (lease.WatchUpdate, 
 	end := pageEnd{index: view.Index, now: view.Now, last: w.request.Key != "" || !view.More}
 	end.synced = end.last && l.changes == nil
 	l.query.After = view.Next
-	u := lease.WatchUpdate{Synced: end.synced}
+	u := lease.WatchUpdate{Synced: end.synced, Now: view.Now}
 	for _, record := range view.Records {
 		if w.request.Key == "" || record.Key == w.request.Key {
 			u.Records = append(u.Records, listed(record, view.Now))
@@ -117,7 +117,7 @@ func (l *listing) read(ctx context.Context, r *reservation) (lease.WatchUpdate, 
 		return u, end, err
 	}
 	if end.synced {
-		u.Position, u.Now = w.position(view.Index), view.Now
+		u.Position = w.position(view.Index)
 		return u, end, nil
 	}
 	all := w.selection
@@ -156,9 +156,9 @@ func (l *listing) sendEvents(ctx context.Context, r *reservation, events []lease
 				return err
 			}
 		}
-		var records []lease.Record
-		if records, events, err = l.changedRecords(events, r.eventBytes(), page); len(records) > 0 {
-			err = l.watch.sendListed(ctx, r, lease.WatchUpdate{Records: records})
+		var u lease.WatchUpdate
+		if u, events, err = l.changedRecords(events, r.eventBytes(), page); len(u.Records) > 0 {
+			err = l.watch.sendListed(ctx, r, u)
 		} else {
 			r.cancel()
 		}
@@ -168,7 +168,7 @@ func (l *listing) sendEvents(ctx context.Context, r *reservation, events []lease
 }
 
 // changedRecords converts events to complete records, up to a size, and returns the remaining events.
-func (l *listing) changedRecords(events []lease.Event, bytes int, page *pageEnd) (records []lease.Record, rest []lease.Event, err error) {
+func (l *listing) changedRecords(events []lease.Event, bytes int, page *pageEnd) (u lease.WatchUpdate, rest []lease.Event, err error) {
 	for i, e := range events {
 		switch {
 		case page.last && e.Index > page.index || e.Kind == lease.Expired && e.Record.Session == 0:
@@ -180,7 +180,7 @@ func (l *listing) changedRecords(events []lease.Event, bytes int, page *pageEnd)
 		case e.Kind == lease.Renewed:
 			current, err := l.watch.node.Backend().Get(e.Record.Key)
 			if err != nil {
-				return nil, nil, fmt.Errorf("%w: %w", err, lease.ErrUnavailable)
+				return lease.WatchUpdate{}, nil, fmt.Errorf("%w: %w", err, lease.ErrUnavailable)
 			}
 			if current.Record.Epoch != e.Record.Epoch {
 				// The attributes are gone with the lease, so the listing must reach its replacement.
@@ -192,11 +192,11 @@ func (l *listing) changedRecords(events []lease.Event, bytes int, page *pageEnd)
 			e.Record.Attributes = current.Record.Attributes
 		}
 		if bytes -= recordBytes(e.Record); bytes < 0 {
-			return records, events[i:], nil
+			return u, events[i:], nil
 		}
-		records = append(records, listed(e.Record, e.At))
+		u.Records, u.Now = append(u.Records, listed(e.Record, e.At)), e.At
 	}
-	return records, nil, nil
+	return u, nil, nil
 }
 
 // listed returns r without its session if it has expired. Sessions extend leases without events, so

@@ -220,7 +220,7 @@ func (w *watch) sendBatch(ctx context.Context, r *reservation, batch query.Batch
 	events, sent := len(batch.Events), w.sent
 	u := lease.WatchUpdate{Events: batch.Events}
 	if batch.More {
-		w.partial = batch.Events[events-1].Index
+		w.partial, u.Now = batch.Events[events-1].Index, batch.Events[events-1].At
 	} else {
 		w.partial, u.Position, u.Now = 0, w.position(batch.Index), batch.Now
 		sent = u.Position

@@ -153,7 +153,7 @@ export interface WatchMessage {
   events: WatchEvent[];
   /** Pass it as `after` to resume the watch. Empty if the watch cannot resume here. */
   position: string;
-  /** The cluster clock at the position. */
+  /** The cluster clock at the position, or else as of the last record or event. */
   nowMs: number;
 }
 
