@@ -121,6 +121,8 @@ type State interface {
 	RestoredFrom(clusterID string) bool
 	// Keys returns the number of keys that have a record.
 	Keys() uint64
+	// LiveSessions returns the number of unexpired sessions.
+	LiveSessions() int
 	// Settings returns the cluster settings by name.
 	Settings() map[string]uint64
 	// MaxKeys returns the key limit, or 0 if it is not known yet.

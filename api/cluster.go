@@ -116,6 +116,7 @@ func (s *clusterServer) Status(ctx context.Context, _ *leasepb.StatusRequest) (*
 		Mismatches:   s.node.Backend().Mismatches(),
 		Keys:         s.node.Backend().Keys(),
 		MaxKeys:      maxKeys,
+		Sessions:     uint64(s.node.Backend().LiveSessions()),
 
 		EntryVersion: s.node.Backend().Settings()[entryVersionSetting],
 		TestClock:    s.node.TestClock,

@@ -241,6 +241,8 @@ func (f *fakeNode) Clock() (now, latestEnd lease.Instant) {
 
 func (f *fakeNode) Keys() uint64 { return 3 }
 
+func (f *fakeNode) LiveSessions() int { return 0 }
+
 func (f *fakeNode) MaxKeys() uint64 { return 10_000_000 }
 
 func (f *fakeNode) Restoring() (time.Duration, bool) { return 0, false }

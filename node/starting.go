@@ -129,6 +129,7 @@ func (s starting) AppliedIndex() uint64                  { return 0 }
 func (s starting) RestoredFrom(string) bool              { return false }
 func (s starting) Keys() uint64                          { return 0 }
 func (s starting) Restoring() (time.Duration, bool)      { return 0, false }
+func (s starting) LiveSessions() int                     { return 0 }
 func (s starting) MaxKeys() uint64                       { return 0 }
 func (s starting) Digests() []query.Digest               { return nil }
 func (s starting) EventLog() api.EventLog                { return nil }

@@ -3360,7 +3360,7 @@ type WatchResponse struct {
 	// Where to resume. Unset until the listing is complete, and while more events
 	// of the same log entry follow.
 	Position *Position `protobuf:"bytes,4,opt,name=position,proto3" json:"position,omitempty"`
-	// The cluster clock at position.
+	// The cluster clock at position, or else as of the last record or event.
 	NowMs         int64   `protobuf:"varint,5,opt,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
 	Leader        *Leader `protobuf:"bytes,6,opt,name=leader,proto3" json:"leader,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -3611,7 +3611,9 @@ type StatusResponse struct {
 	// The shortest TTL that a nearby holder keeps at that latency; 0 if unknown.
 	SafeTtlMs int64 `protobuf:"varint,16,opt,name=safe_ttl_ms,json=safeTtlMs,proto3" json:"safe_ttl_ms,omitempty"`
 	// Descriptions of slow disks and links.
-	Slow          []string `protobuf:"bytes,17,rep,name=slow,proto3" json:"slow,omitempty"`
+	Slow []string `protobuf:"bytes,17,rep,name=slow,proto3" json:"slow,omitempty"`
+	// The number of unexpired sessions on this node.
+	Sessions      uint64 `protobuf:"varint,18,opt,name=sessions,proto3" json:"sessions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3777,6 +3779,13 @@ func (x *StatusResponse) GetSlow() []string {
 		return x.Slow
 	}
 	return nil
+}
+
+func (x *StatusResponse) GetSessions() uint64 {
+	if x != nil {
+		return x.Sessions
+	}
+	return 0
 }
 
 // PendingNode is a node that has requested to join and is not a member yet.
@@ -5050,7 +5059,7 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\fwall_time_ms\x18\x05 \x01(\x03R\n" +
 	"wallTimeMs\x12\x0e\n" +
 	"\x02by\x18\x06 \x01(\fR\x02by\"\x0f\n" +
-	"\rStatusRequest\"\xd1\x05\n" +
+	"\rStatusRequest\"\xed\x05\n" +
 	"\x0eStatusResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x16\n" +
@@ -5075,7 +5084,8 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\vhold_off_ms\x18= \x01(\x03R\tholdOffMs\x12*\n" +
 	"\x11commit_latency_ms\x18\x0f \x01(\x03R\x0fcommitLatencyMs\x12\x1e\n" +
 	"\vsafe_ttl_ms\x18\x10 \x01(\x03R\tsafeTtlMs\x12\x12\n" +
-	"\x04slow\x18\x11 \x03(\tR\x04slow\x1a:\n" +
+	"\x04slow\x18\x11 \x03(\tR\x04slow\x12\x1a\n" +
+	"\bsessions\x18\x12 \x01(\x04R\bsessions\x1a:\n" +
 	"\fDigestsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"U\n" +

@@ -37,7 +37,7 @@ func TestJSONOutput(t *testing.T) {
 			`{"id":"n1","peer_addr":"h:1","api_addr":"h:2","role":"follower","healthy":true,"applied_index":12},` +
 			`{"id":"n2","peer_addr":"h:3","api_addr":"h:4","role":"follower","healthy":true,"applied_index":11},` +
 			`{"id":"n3","peer_addr":"h:5","api_addr":"","role":"follower","healthy":false,"applied_index":0}],` +
-			`"digest_index":11,"digests":{"n1":"aa","n2":"aa"},"now_ms":5,"keys":3,"max_keys":20}`},
+			`"digest_index":11,"digests":{"n1":"aa","n2":"aa"},"now_ms":5,"keys":3,"max_keys":20,"sessions":2}`},
 	}
 	for _, step := range steps {
 		got := i.run(append(strings.Fields(step.args), "-o", "json")...)
@@ -57,7 +57,7 @@ func TestJSONOutput(t *testing.T) {
 
 func twoOfThree() client.Status {
 	return client.Status{
-		ClusterID: "c1", Term: 7, DigestIndex: 11, Now: lease.InstantFromMillis(5), Keys: 3, MaxKeys: 20,
+		ClusterID: "c1", Term: 7, DigestIndex: 11, Now: lease.InstantFromMillis(5), Keys: 3, MaxKeys: 20, Sessions: 2,
 		Digests: map[string]string{"n1": "aa", "n2": "aa"},
 		Members: []client.Member{
 			{ID: "n1", PeerAddr: "h:1", APIAddr: "h:2", Role: "follower", Healthy: true, AppliedIndex: 12},
@@ -70,7 +70,7 @@ func twoOfThree() client.Status {
 // The status of a node without data has empty lists instead of null.
 func TestStatusOfEmptyNode(t *testing.T) {
 	got := invocation{cluster: fakeCluster{}}.run("status", "-o", "json")
-	assert.Equal(t, `{"cluster_id":"","leader":"","term":0,"members":[],"digest_index":0,"digests":{},"now_ms":0,"keys":0,"max_keys":null}`+"\n", got.stdout, "status")
+	assert.Equal(t, `{"cluster_id":"","leader":"","term":0,"members":[],"digest_index":0,"digests":{},"now_ms":0,"keys":0,"max_keys":null,"sessions":0}`+"\n", got.stdout, "status")
 }
 
 func TestErrorOutputAndExitCodes(t *testing.T) {
@@ -172,11 +172,12 @@ forgotten   up to epoch 1
 	assert.Equal(t, `KEY  STATE  OWNER        EPOCH  SESSION  FORGOTTEN  ATTRIBUTES
 k    free   "the owner"  1      -        1
 `, i.run("list").stdout, "list")
-	assert.Equal(t, `cluster  c1
-leader   unknown: the queried node knows no leader, but 2 of 3 nodes do; query one of those
-term     7
-state    2 of 3 nodes compared at index 11: consistent
-keys     3 of at most 20
+	assert.Equal(t, `cluster   c1
+leader    unknown: the queried node knows no leader, but 2 of 3 nodes do; query one of those
+term      7
+state     2 of 3 nodes compared at index 11: consistent
+keys      3 of at most 20
+sessions  2
 
 NODE  ROLE      HEALTHY  APPLIED  DIGEST  CLIENT ADDRESS  PEER ADDRESS
 n1    follower  yes      12       aa      h:2             h:1

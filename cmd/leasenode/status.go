@@ -64,7 +64,8 @@ type statusJSON struct {
 	NowMS       int64             `json:"now_ms"`
 	Keys        uint64            `json:"keys"`
 	// MaxKeys is null until the node knows it.
-	MaxKeys *uint64 `json:"max_keys"`
+	MaxKeys  *uint64 `json:"max_keys"`
+	Sessions uint64  `json:"sessions"`
 	// EntryVersion is omitted until the node knows it.
 	EntryVersion uint64 `json:"entry_version,omitempty"`
 	TestClock    bool   `json:"test_clock,omitempty"`
@@ -99,7 +100,7 @@ func statusOf(s client.Status) statusJSON {
 	result := statusJSON{
 		ClusterID: s.ClusterID, Leader: s.Leader, Term: s.Term, Members: []memberJSON{},
 		DigestIndex: s.DigestIndex, Digests: map[string]string{}, NowMS: s.Now.Millis(), MissingPeers: s.MissingPeers,
-		Mismatches: s.Mismatches, Keys: s.Keys, EntryVersion: s.EntryVersion, TestClock: s.TestClock,
+		Mismatches: s.Mismatches, Keys: s.Keys, Sessions: s.Sessions, EntryVersion: s.EntryVersion, TestClock: s.TestClock,
 		Restoring: s.Restoring, HoldOffMS: s.HoldOff.Milliseconds(),
 		CommitLatencyMS: s.CommitLatency.Milliseconds(), SafeTTLMS: s.SafeTTL.Milliseconds(), Slow: s.Slow,
 	}
@@ -127,6 +128,7 @@ func printStatus(w io.Writer, v view) {
 		{"term", strconv.FormatUint(s.Term, 10)},
 		{"state", digestsText(s)},
 		{"keys", keysText(s)},
+		{"sessions", strconv.FormatUint(s.Sessions, 10)},
 	}
 	if s.EntryVersion > 0 {
 		about = append(about, []string{"version", versionsText(s)})

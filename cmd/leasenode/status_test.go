@@ -119,11 +119,11 @@ func TestStatusWithUnhealthyLeader(t *testing.T) {
 	elected, gone := clusterStatus("n2", all, []string{"n1", "n3"}), clusterStatus("n2", []string{"n1", "n3"}, []string{"n1", "n3"})
 	alone := clusterStatus("n2", []string{"n1"}, []string{"n1"})
 	for want, status := range map[string]client.Status{
-		"leader   n2 (not serving): an election is in progress": elected,
-		"n2    follower  not serving  7 ":                       elected,
-		"leader   n2 (not responding)":                          gone,
-		"n2    -         down ":                                 gone,
-		"leader   none: 1 of 3 nodes reachable":                 alone,
+		"leader    n2 (not serving): an election is in progress": elected,
+		"n2    follower  not serving  7 ":                        elected,
+		"leader    n2 (not responding)":                          gone,
+		"n2    -         down ":                                  gone,
+		"leader    none: 1 of 3 nodes reachable":                 alone,
 	} {
 		got := views{"h1:1": status}.run("status", "--endpoints", "h1:1")
 		if got.code != exitUnavailable || !strings.Contains(got.stdout, want) {
@@ -161,7 +161,7 @@ func TestStatusShowsLatencyAndProblems(t *testing.T) {
 	status.Members[2].Problem = "disk full: details"
 	got := views{"h1:1": status}.run("status", "--endpoints", "h1:1").stdout + views{"h1:1": status}.run("status", "--endpoints", "h1:1", "-o", "json").stdout
 	for _, want := range []string{
-		"latency  a commit takes 1s; renewals need a TTL of at least 6.3s, and more to survive a failover\nslow     disk of n2\nproblem  n3: disk full: details\n",
+		"latency   a commit takes 1s; renewals need a TTL of at least 6.3s, and more to survive a failover\nslow      disk of n2\nproblem   n3: disk full: details\n",
 		"n3    follower  disk full  7 ",
 		`"commit_latency_ms":1000,"safe_ttl_ms":6300,"slow":["disk of n2"]`,
 		`"problem":"disk full: details"`,

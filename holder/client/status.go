@@ -33,6 +33,8 @@ type Status struct {
 	Mismatches []string
 	// Keys is the number of keys that have a record. MaxKeys is the limit, or 0 if not yet known.
 	Keys, MaxKeys uint64
+	// Sessions is the number of unexpired sessions.
+	Sessions uint64
 	// EntryVersion is the log entry version that the cluster writes, or 0 if not yet known. A
 	// binary that does not support it cannot join.
 	EntryVersion uint64
@@ -96,7 +98,7 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 	status := Status{
 		ClusterID: p.GetClusterId(), Leader: p.GetLeader(), Term: p.GetTerm(),
 		DigestIndex: p.GetDigestIndex(), Digests: p.GetDigests(), Now: lease.InstantFromMillis(p.GetNowMs()), MissingPeers: p.GetMissingPeers(),
-		Mismatches: p.GetMismatches(), Keys: p.GetKeys(), MaxKeys: p.GetMaxKeys(), EntryVersion: p.GetEntryVersion(),
+		Mismatches: p.GetMismatches(), Keys: p.GetKeys(), MaxKeys: p.GetMaxKeys(), Sessions: p.GetSessions(), EntryVersion: p.GetEntryVersion(),
 		TestClock: p.GetTestClock(), Slow: p.GetSlow(),
 		CommitLatency: time.Duration(p.GetCommitLatencyMs()) * time.Millisecond, SafeTTL: time.Duration(p.GetSafeTtlMs()) * time.Millisecond,
 		Restoring: p.GetRestoring(), HoldOff: time.Duration(p.GetHoldOffMs()) * time.Millisecond,

@@ -17,7 +17,7 @@ func (s *webService) Status(ctx context.Context, _ *webpb.StatusRequest) (*webpb
 	response := &webpb.StatusResponse{
 		ClusterId: status.GetClusterId(), Leader: status.GetLeader(), Term: status.GetTerm(), DigestIndex: status.GetDigestIndex(), Digests: status.GetDigests(),
 		NowMs: float64(status.GetNowMs()), Keys: float64(status.GetKeys()), MaxKeys: float64(status.GetMaxKeys()), MissingPeers: status.GetMissingPeers(), Mismatches: status.GetMismatches(),
-		EntryVersion: status.GetEntryVersion(), TestClock: status.GetTestClock(),
+		Sessions: float64(status.GetSessions()), EntryVersion: status.GetEntryVersion(), TestClock: status.GetTestClock(),
 		Restoring: status.GetRestoring(), HoldOffMs: float64(status.GetHoldOffMs()),
 		CommitLatencyMs: float64(status.GetCommitLatencyMs()), SafeTtlMs: float64(status.GetSafeTtlMs()), Slow: status.GetSlow(),
 	}

@@ -2466,8 +2466,8 @@ type WatchMessage struct {
 	// Where to resume. Unset until the listing is complete, and while more events
 	// of the same log entry follow.
 	Position string `protobuf:"bytes,5,opt,name=position,proto3" json:"position,omitempty"`
-	// The cluster clock at position, or 0 without one. The time left on a lease
-	// without a session is lease_until_ms - now_ms.
+	// The cluster clock at position, or else as of the last record or event.
+	// The time left on a lease without a session is lease_until_ms - now_ms.
 	NowMs         float64 `protobuf:"fixed64,6,opt,name=now_ms,proto3" json:"now_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2822,7 +2822,9 @@ type StatusResponse struct {
 	// The shortest TTL that a nearby holder keeps at that latency; 0 if unknown.
 	SafeTtlMs float64 `protobuf:"fixed64,16,opt,name=safe_ttl_ms,proto3" json:"safe_ttl_ms,omitempty"`
 	// Descriptions of slow disks and links.
-	Slow          []string `protobuf:"bytes,17,rep,name=slow,proto3" json:"slow,omitempty"`
+	Slow []string `protobuf:"bytes,17,rep,name=slow,proto3" json:"slow,omitempty"`
+	// The number of unexpired sessions on this node.
+	Sessions      float64 `protobuf:"fixed64,18,opt,name=sessions,proto3" json:"sessions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2988,6 +2990,13 @@ func (x *StatusResponse) GetSlow() []string {
 		return x.Slow
 	}
 	return nil
+}
+
+func (x *StatusResponse) GetSessions() float64 {
+	if x != nil {
+		return x.Sessions
+	}
+	return 0
 }
 
 type Member struct {
@@ -3981,7 +3990,7 @@ const file_internal_server_webpb_web_proto_rawDesc = "" +
 	"\x05at_ms\x18\x04 \x01(\x01R\x05at_ms\x12\x1c\n" +
 	"\twall_time\x18\x05 \x01(\tR\twall_time\x12\x0e\n" +
 	"\x02by\x18\x06 \x01(\tR\x02by\"\x0f\n" +
-	"\rStatusRequest\"\xea\x05\n" +
+	"\rStatusRequest\"\x86\x06\n" +
 	"\x0eStatusResponse\x12\x1e\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\n" +
@@ -4008,7 +4017,8 @@ const file_internal_server_webpb_web_proto_rawDesc = "" +
 	"\vhold_off_ms\x18= \x01(\x01R\vhold_off_ms\x12,\n" +
 	"\x11commit_latency_ms\x18\x0f \x01(\x01R\x11commit_latency_ms\x12 \n" +
 	"\vsafe_ttl_ms\x18\x10 \x01(\x01R\vsafe_ttl_ms\x12\x12\n" +
-	"\x04slow\x18\x11 \x03(\tR\x04slow\x1a:\n" +
+	"\x04slow\x18\x11 \x03(\tR\x04slow\x12\x1a\n" +
+	"\bsessions\x18\x12 \x01(\x01R\bsessions\x1a:\n" +
 	"\fDigestsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9c\x02\n" +

@@ -106,6 +106,11 @@ func TestSessionQuotaIsClusterWide(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, page.Sessions, 2)
 	awaitMetric("leasenode_sessions 2")
+	reader := c.as("reader", 0)
+	c.eventually("the status counts the sessions", func(ctx context.Context) bool {
+		status, err := reader.Status(ctx)
+		return err == nil && status.Sessions == 2
+	})
 	awaitMetric(`leasenode_quota_rejections_total{identity="worker-1",quota="sessions"}`)
 	openWorkerSession(c, c.as("client", 0))
 }
