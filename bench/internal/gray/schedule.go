@@ -68,6 +68,11 @@ func measureAll(ctx context.Context, c *Suite) []*row {
 			continue
 		}
 		for _, j := range round {
+			if j.trial.Fault.Kind == leaderKilled { // its frequent writes need the CPUs
+				running.Wait()
+				s.run(ctx, j, func() error { return nil })
+				continue
+			}
 			slots <- struct{}{}
 			running.Go(func() {
 				s.run(ctx, j, func() error { return nil })
