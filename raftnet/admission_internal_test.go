@@ -13,7 +13,7 @@ import (
 
 // loadOf returns the load after 10 s of full entries, each with one item of each lane.
 func loadOf(lanes ...laneName) *renewalLoad {
-	l := newRenewalLoad(DefaultLimits().RenewalLoad)
+	l := newRenewalLoad(DefaultLimits())
 	for range 200 {
 		recordEntry(l, 1, lanes...)
 	}
@@ -111,7 +111,7 @@ func TestFlowDoesNotInheritPeakOfAnother(t *testing.T) {
 
 func TestAcquiresThatDelayRenewalsCloseAdmission(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		l := newRenewalLoad(DefaultLimits().RenewalLoad)
+		l := newRenewalLoad(DefaultLimits())
 		for range 100 {
 			renewal, acquire := callOf(laneName{priority: priorityRenewal, flow: "owner"}, 1, 1), callOf(laneName{priority: priorityNormal, flow: "surge"}, 2, 1)
 			renewal.arrived, renewal.ttl = time.Now().Add(-time.Second), 10*time.Second
@@ -126,7 +126,7 @@ func TestAcquiresThatDelayRenewalsCloseAdmission(t *testing.T) {
 
 func TestOneLateEntryDoesNotCloseAdmission(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		l := newRenewalLoad(DefaultLimits().RenewalLoad)
+		l := newRenewalLoad(DefaultLimits())
 		for i, want := range []bool{false, true} {
 			renewal := callOf(laneName{priority: priorityRenewal, flow: "owner"}, 1, 1)
 			renewal.arrived, renewal.ttl = time.Now(), 10*time.Second
@@ -153,7 +153,7 @@ func TestAcquiresSlowDownBeforeSaturation(t *testing.T) {
 
 func TestPunctualAttachmentsAreNotLoad(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		l := newRenewalLoad(DefaultLimits().RenewalLoad)
+		l := newRenewalLoad(DefaultLimits())
 		for range 200 {
 			c := callOf(laneName{priority: priorityRenewal}, 1, 1)
 			c.arrived, c.ttl = time.Now(), time.Second

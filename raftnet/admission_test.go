@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasenode/leasenode/internal/base/flow"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/raftnet"
 )
 
 func (m *member) saturation(t *testing.T) float64 {
@@ -24,6 +25,7 @@ type renewals struct {
 
 // sendUntil sends batches until done returns true, or for 8 s.
 func (r renewals) sendUntil(l *member, done func() bool) {
+	_, _ = l.do(acquire("r", "o", time.Hour)) // held since an earlier call, if any
 	batch := slices.Repeat([]lease.Mutation{{Op: lease.OpRenew, Key: "r", Owner: "o", Epoch: 1, TTL: time.Second}}, r.size)
 	var all sync.WaitGroup
 	defer all.Wait()
@@ -114,4 +116,25 @@ func TestSlownessSaturatesOnlyUnderLoad(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestSessionSurgeClosesAdmissionBeforeItsRenewals(t *testing.T) {
+	withIdleCluster(t, 1, func(t *testing.T, _ *cluster, l *member, _ []*member) {
+		open := lease.OpenSessionRequest{Owner: "holder", TTL: sessionTTL}.Mutation()
+		var all sync.WaitGroup
+		for range 3 * raftnet.DefaultLimits().SessionRate / 2 {
+			all.Go(func() { _, _ = l.do(open) })
+		}
+		all.Wait()
+		time.Sleep(time.Second)
+		l.wantRejected(t, "new")
+	})
+}
+
+func TestRenewalsOfLostLeasesDoNotCloseAdmission(t *testing.T) {
+	withIdleCluster(t, 1, func(t *testing.T, _ *cluster, l *member, _ []*member) {
+		l.mustDo(t, acquire("r", "successor", time.Hour))
+		renewals{size: 1, delay: 300 * time.Millisecond}.sendUntil(l, func() bool { return false })
+		l.mustDo(t, acquire("new", "o", time.Hour))
+	})
 }

@@ -16,7 +16,8 @@ type call struct {
 	outcomes []lease.Outcome
 	priority priority
 	term     uint64 // the only term in which the items may be proposed; 0 for any
-	session  bool   // it opens or renews a session
+	// sessionCost is positive if it opens or renews a session: the load that it stands for, in renewals.
+	sessionCost int
 	// arrived is when the call reached this node. ttl is set for renewals, and recurs for those that
 	// repeat as long as leases are held, unlike an attachment; see [renewalLoad].
 	arrived time.Time
@@ -35,6 +36,7 @@ type item struct {
 	body    []byte
 	state   atomic.Int32
 	outcome *lease.Outcome // in call.outcomes; set before state is finished
+	lost    bool           // the outcome is that its lease or session has ended
 
 	mutation *lease.Mutation // what body encodes
 	to       string          // the owner that a release names as the next; empty for the first waiter
@@ -76,6 +78,10 @@ func (it *item) finish(outcome lease.Outcome) {
 	if it.poll != nil {
 		it.poll.queues.setOutcome(it, outcome)
 		return
+	}
+	if outcome.Err != nil {
+		code := lease.CodeOf(outcome.Err)
+		it.lost = code == lease.CodeLost || code == lease.CodeSessionLost
 	}
 	*it.outcome = outcome
 	it.state.Store(finished)

@@ -2,6 +2,7 @@ package raftnet
 
 import (
 	"context"
+	"runtime"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -143,6 +144,9 @@ type Limits struct {
 	// RenewalLoad is the share of the leader's capacity that renewals may use before it rejects new
 	// leases. The rest is headroom for snapshots and failovers.
 	RenewalLoad float64
+	// SessionRate is the number of session renewals per second whose request handling alone amounts to
+	// RenewalLoad.
+	SessionRate int
 	// PromotionLag is how many entries a learner may lag behind the leader when it is promoted.
 	PromotionLag uint64
 	// MaintenanceInterval is the shortest interval at which a node checks and compacts its state
@@ -161,6 +165,7 @@ func DefaultLimits() Limits {
 		AppendEntries: 64, AppendBytes: 4 << 20, CacheEntries: 256, CacheBytes: 8 << 20, LogRatio: 1,
 		BatchBytes: fsm.MaxEntryBytes, QueueBytes: 64 << 20, RenewalLoad: 0.55, PromotionLag: 1000,
 		MaintenanceInterval: time.Minute, RetireInterval: 5 * time.Second, RetireKeys: 4096, RetireExamined: 32768,
+		SessionRate: sessionRatePerCPU * min(runtime.GOMAXPROCS(0), maxSessionCPUs),
 	}
 }
 

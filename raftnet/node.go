@@ -65,7 +65,7 @@ func newNode(cfg Config) *Node {
 	r.cfg.Clock = newRunningClock(cfg.Clock, cfg.Tuning.Tick)
 	n := &Node{replica: r, monitor: newMonitor(r)}
 	r.ctx, n.stop = context.WithCancel(context.Background())
-	queue, load := newProposalQueue(cfg.Tuning.QueueBytes), newRenewalLoad(cfg.Tuning.RenewalLoad)
+	queue, load := newProposalQueue(cfg.Tuning.QueueBytes), newRenewalLoad(cfg.Tuning.Limits)
 	n.waits = newWaitQueues(r.ctx, queue, cfg.Metrics)
 	n.waits.now, n.waits.clusterNow, n.waits.current = cfg.Clock.Monotonic, r.Reading, cfg.FSM.Get
 	n.admission = &admission{replica: r, load: load, waits: n.waits}

@@ -80,7 +80,7 @@ func newProposalQueue(maxBytes int) *proposalQueue {
 // add queues all items of c, or none. A lane may use no more than is free, so the largest is
 // rejected first and always leaves space for others.
 func (q *proposalQueue) add(c *call) error {
-	name, size := laneName{c.priority, flow.Of(c.ctx), c.session}, 0
+	name, size := laneName{c.priority, flow.Of(c.ctx), c.sessionCost > 0}, 0
 	for i := range c.items {
 		size += len(c.items[i].body)
 	}

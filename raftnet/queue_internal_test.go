@@ -135,7 +135,7 @@ func TestEntriesShrinkWhenTheyAreSlowToApply(t *testing.T) {
 		{items: 1000, apply: time.Second}:               minEntryItems,
 		{items: 4000, apply: 200 * ms, write: 100 * ms}: maxEntryItems,
 	} {
-		p := &proposer{timings: &timings{}, load: newRenewalLoad(1), queue: newProposalQueue(1 << 20)}
+		p := &proposer{timings: &timings{}, load: newRenewalLoad(DefaultLimits()), queue: newProposalQueue(1 << 20)}
 		p.timings.applies.record(cost.apply)
 		p.timings.writes.record(cost.write)
 		p.adaptEntries(cost.items)
@@ -191,7 +191,7 @@ func TestRenewalsOvertakeTheAcquiresOfWaiters(t *testing.T) {
 
 func TestSessionRenewalOvertakesItsFlowsBacklog(t *testing.T) {
 	backlog, session := callOf(laneName{priority: priorityRenewal}, 2*maxEntryItems, 1), callOf(laneName{priority: priorityRenewal}, 1, 1)
-	session.session = true
+	session.sessionCost = 1
 	require.Equal(t, 1, nextEntry(t, backlog, session)[1])
 }
 

@@ -57,12 +57,16 @@ func (n *Node) classify(c *call, mutations []lease.Mutation) {
 	}
 	switch {
 	case last.Op == lease.OpRenew && follows(lease.OpRenew):
-		_, attaches := n.cfg.FSM.Session(last.Session)
+		var attaches bool
+		if last.Session != 0 {
+			_, attaches = n.cfg.FSM.Session(last.Session)
+		}
 		c.priority, c.ttl, c.recurs = priorityRenewal, last.TTL, !attaches
-	case (last.Op == lease.OpOpenSession || last.Op == lease.OpRenewSession) && follows(lease.OpRelease):
-		c.priority, c.session = priorityRenewal, true
+	case last.Op == lease.OpOpenSession && len(mutations) == 1:
+		c.priority, c.sessionCost, c.ttl, c.recurs = priorityRenewal, openCost, last.TTL, true
+	case last.Op == lease.OpRenewSession && follows(lease.OpRelease):
 		s, known := n.cfg.FSM.Session(last.Session)
-		c.ttl, c.recurs = max(s.TTL, last.TTL), true
+		c.priority, c.sessionCost, c.ttl, c.recurs = priorityRenewal, 1, s.TTL, true
 		if known && len(mutations) == 1 && n.onSchedule(s) {
 			c.lingerUntil = c.arrived.Add(min(s.TTL/sessionLingerShare, maxSessionLinger))
 		}

@@ -28,6 +28,12 @@ const (
 	// maxLate is the highest weight of late renewals. It exceeds 1, so that admission closes
 	// well within loadWindow.
 	maxLate = 2
+	// sessionRatePerCPU and maxSessionCPUs give the default [Limits].SessionRate. A renewal takes about
+	// 180 µs of a 2 GHz core, retries can double that, and not all of the work is parallel.
+	sessionRatePerCPU, maxSessionCPUs = 1500, 16
+	// openCost is the load of opening a session, in renewals. It includes the attachment that follows,
+	// because admission must close before the first renewals of new holders arrive.
+	openCost = 2
 )
 
 // renewalLoad measures the share of the leader's capacity that recurring renewals use: the time spent
@@ -36,9 +42,13 @@ const (
 // Time alone would not do, because a slow disk is always busy with nearly empty entries. Lateness alone
 // rises only when no headroom is left, but it reveals bottlenecks ahead of the proposal queue.
 //
+// Sessions add a fixed load per call. Their cost lies in request handling, where it slows the commits
+// too, so their entries look neither full nor late.
+//
 // It is safe for concurrent use.
 type renewalLoad struct {
-	limit float64 // [Limits].RenewalLoad
+	limit      float64 // [Limits].RenewalLoad
+	perSession float64 // what one session renewal adds to the average
 
 	mu               sync.Mutex
 	flows            map[string]float64 // the average load of each flow
@@ -49,19 +59,23 @@ type renewalLoad struct {
 	heaviest         string
 }
 
-func newRenewalLoad(limit float64) *renewalLoad {
-	return &renewalLoad{limit: limit, flows: map[string]float64{}}
+func newRenewalLoad(limits Limits) *renewalLoad {
+	return &renewalLoad{
+		limit: limits.RenewalLoad, flows: map[string]float64{},
+		perSession: limits.RenewalLoad / (float64(limits.SessionRate) * loadWindow.Seconds()),
+	}
 }
 
 // record adds an entry that was just applied. fill is [entryCost.fill], and commit the commit latency.
 func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) {
 	renewals, cost := map[*call]int{}, 0
 	for _, it := range items {
-		if it.call.ttl > 0 {
+		switch {
+		case it.call.ttl == 0:
+			cost += otherCost
+		case !it.lost: // otherwise it does not recur
 			renewals[it.call]++
 			cost++
-		} else {
-			cost += otherCost
 		}
 	}
 	if len(renewals) == 0 { // if it delayed any, its time counts with their entry
@@ -91,7 +105,7 @@ func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) 
 		if c.recurs {
 			load = max(load, min(1, fill))
 		}
-		l.flows[flow.Of(c.ctx)] += weight * float64(count) * load
+		l.flows[flow.Of(c.ctx)] += weight*float64(count)*load + l.perSession*float64(c.sessionCost)
 		latest = max(latest, late)
 	}
 	// Other mutations are load as far as renewals are late. Otherwise a surge of acquires would
