@@ -54,13 +54,14 @@ func (h *Holder) wakeByLocked(at time.Duration) {
 }
 
 // planRoundLocked schedules the round that follows a renewal or grant at from. A session is opened
-// halfway there, so that the round need not wait for it, and a short lock needs none.
+// an eighth of the way there: a short lock needs none, and the leader learns of a surge of new holders
+// in time to stop it.
 func (h *Holder) planRoundLocked(from time.Duration) {
 	s := &h.schedule
 	s.round = from + spread(h.timing.interval())
 	s.open, s.sessionDue, s.leasesDue = never, never, never
 	if h.config.Renewal == Automatic && h.session.Load() == nil {
-		s.open = from + h.timing.interval()/2
+		s.open = from + h.timing.interval()/8
 	}
 	h.wakeByLocked(min(s.round, s.open))
 }

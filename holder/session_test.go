@@ -167,13 +167,21 @@ func TestSessionRenewsAllLeasesInOneRequest(t *testing.T) {
 func TestSessionIsNotOpenedForShortOrManualLeases(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h, renewed := w.holder("r1", lease.NewSystemClock()), acquire(t, w.holder("r2", lease.NewSystemClock(), manual), "manual")
-		for range 20 {
+		for range 50 {
 			l := acquire(t, h, testKey)
-			time.Sleep(ttl / 10)
+			time.Sleep(ttl / 25)
 			require.NoError(t, l.Release(t.Context()))
 			require.NoError(t, renewed.Renew(t.Context()))
 		}
 		assert.Zero(t, w.faulty.Calls(leasetest.OpenSession))
+	})
+}
+
+func TestSessionIsOpenedLongBeforeFirstRenewal(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
+		w.hold("r1", lease.NewSystemClock())
+		time.Sleep(ttl / 20)
+		assert.Equal(t, 1, w.faulty.Calls(leasetest.OpenSession), "admission control relies on the early notice")
 	})
 }
 

@@ -66,9 +66,9 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         self.renewer = Renewer(mock.Mock(runtime=self.runtime, identity=self.identity), "me", TIMING, mock.Mock())
         self.addAsyncCleanup(self.renewer.close)
         self.a, self.b = self.add("a"), self.add("b")
-        await self.serve(after=INTERVAL / 2 - 1)
+        await self.serve(after=INTERVAL / 8 - 1)
         await self.serve(OPEN, after=1)
-        await self.serve(SESSION, BATCH, after=INTERVAL / 2)
+        await self.serve(SESSION, BATCH, after=INTERVAL * 7 / 8)
         await self.serve(SESSION)
         self.deadline = self.now + WINDOW
 

@@ -71,7 +71,7 @@ export class Renewer {
   /** A session is ready for the first round, but a short lock needs none. */
   get #opensAt(): number {
     const [oldest] = this.#session || this.host.manual ? [] : this.#grants;
-    return oldest ? Math.max(this.#mayOpenAt, oldest.sentAt + this.host.timing.interval / 2) : Infinity;
+    return oldest ? Math.max(this.#mayOpenAt, oldest.sentAt + this.host.timing.interval / 8) : Infinity;
   }
 
   /** Sets the timer to `at`, unless it fires earlier. */

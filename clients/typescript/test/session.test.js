@@ -86,11 +86,11 @@ test('holder at rest sends one request per interval, and visits no lease', async
 
 test('short locks open no session, even if they overlap', async (t) => {
   const s = new Script(t);
-  for (let i = 0, previous; i < 10; i++) {
+  for (let i = 0, previous; i < 25; i++) {
     const [lease] = await s.acquire(`k${i}`);
     await previous?.release();
     previous = lease;
-    await s.sleep(1000);
+    await s.sleep(400);
   }
   assert.deepEqual(s.calls('openSession'), []);
 });

@@ -154,7 +154,7 @@ class Renewer:
         """Returns when to open a session: ahead of the first round, but not for short locks."""
         if self._session or not self._grants:
             return math.inf
-        return max(self._open_after, next(iter(self._grants.values())) + self._timing.interval / 2)
+        return max(self._open_after, next(iter(self._grants.values())) + self._timing.interval / 8)
 
     async def _renew_loop(self) -> None:
         self._transport.identity.on_rollback.add(self._wake.set)
