@@ -26,6 +26,7 @@ const (
 	manyHolders = "5k-holders"
 	standalone  = "standalone"
 	overload    = "overload"
+	surge       = "surge"
 	outage      = "outage"
 )
 
@@ -69,6 +70,7 @@ func scenarios() []scenario {
 		{name: manyHolders, systems: alone, leases: 5000, holderPerKey: true, window: short, prepare: fill, observe: hold},
 		{name: standalone, systems: alone, leases: 15_000, noSessions: true, window: short, prepare: fill, observe: hold},
 		{name: overload, systems: alone, leases: 1_000_000, noSessions: true, window: long, prepare: exceed, observe: hold},
+		{name: surge, systems: alone, leases: 100_000, holderPerKey: true, window: long, prepare: (*trial).awaitRejection, observe: hold},
 		{name: outage, systems: both, leases: 100_000, window: 10 * time.Second, prepare: fill, observe: (*trial).suspendQuorum},
 	}
 }
@@ -120,6 +122,18 @@ func (t *trial) exceedCapacity(ctx context.Context) error {
 		}
 	}
 	return errNoCapacity
+}
+
+// awaitRejection waits until the first acquire is rejected.
+func (t *trial) awaitRejection(ctx context.Context) error {
+	await(ctx, t.fillTimeout, func() bool { return t.fleet.rejections.Load() > 0 || t.fleet.collapsed() || t.fleet.full() })
+	if t.fleet.collapsed() {
+		return errCollapsed
+	}
+	if t.fleet.rejections.Load() == 0 {
+		return errNoCapacity
+	}
+	return nil
 }
 
 // disturb forces a snapshot, lists all leases, kills the leader and restarts it.

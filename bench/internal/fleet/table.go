@@ -18,7 +18,7 @@ are, it covers the attempt. The other figures cover the whole trial. Writes and 
 the highest node. Anonymous and file-backed memory peak separately, and are sampled every second;
 saturation, every 5 s. A fence is a key that stops being held: with etcd, when the KeepAlive channel
 of its lease closes. etcd's keepalives are not durable. The outage suspends the leader and a follower.
-In 5k-holders, each key has its own holder and session, and the holders share the clients.
+In 5k-holders and surge, each key has its own holder and session, and the holders share the clients.
 In standalone and overload, the holders are denied sessions, so they renew each lease.
 
 `

@@ -62,6 +62,7 @@ func targets(all results, ttl time.Duration) []target {
 		{overload, "acquires rejected with twice the capacity offered", rejections, 1, math.Inf(1)},
 		{overload, "fences", fences, 0, 0},
 		{overload, "peak RSS in the second half of the window, relative to the first", growth, 0, 1.1},
+		{surge, "fences while new holders arrive without limit", fences, 0, 0},
 		{outage, "seconds until all leases are held again", recovery, 0, 2 * ttl.Seconds()},
 	}
 }
