@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -148,12 +149,12 @@ func (cn *connection) setTarget(target *net.TCPConn) bool {
 
 // readLoop queues data from conn with its arrival time. Jitter never reorders chunks.
 func (cn *connection) readLoop(conn *net.TCPConn, link *Link, out chan<- chunk) {
+	buffer := make([]byte, chunkBytes)
 	for {
-		buffer := make([]byte, chunkBytes)
 		n, err := conn.Read(buffer)
 		state, _ := link.current()
 		due := time.Now().Add(delay(state))
-		if n > 0 && !cn.put(out, chunk{buffer[:n], due}) {
+		if n > 0 && !cn.put(out, chunk{slices.Clone(buffer[:n]), due}) {
 			return
 		}
 		switch {
@@ -240,6 +241,10 @@ func (cn *connection) await(link *Link, c chunk) bool {
 		blocked := state.Blocks(len(c.bytes))
 		if wait <= 0 && !blocked {
 			return true
+		}
+		if p := cn.proxy; p.cfg.Sleep != nil && !blocked && p.ctx.Err() == nil {
+			p.cfg.Sleep(p.ctx, wait)
+			continue
 		}
 		var due <-chan time.Time
 		if !blocked {

@@ -12,7 +12,7 @@ import (
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
-// Config configures a [Proxy]. All fields are required.
+// Config configures a [Proxy]. All fields but Sleep are required.
 type Config struct {
 	// Listen is the proxy's host:port. Avoid ephemeral ports, because the listener is closed and
 	// reopened.
@@ -21,6 +21,9 @@ type Config struct {
 	Target string
 	// Upstream is the link from the client to the target, and Downstream is the reverse.
 	Upstream, Downstream *Link
+	// Sleep replaces Go's timers for delays that need a resolution below a millisecond. It must return
+	// when its context is done. A change of the link does not interrupt it.
+	Sleep func(context.Context, time.Duration)
 }
 
 const (
