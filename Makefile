@@ -340,7 +340,8 @@ bench-flood: test-binaries ## measure renewal latency with and without each requ
 # $(call run-bench,SUITE) builds and runs the bench command. ARGS=--help lists its options.
 run-bench = cd bench && $(GO) build -o ../bin/bench . && ../bin/bench $(1) --leasenode ../bin/leasenode
 
-# ARGS=--quick takes two minutes instead of ten.
+# Takes under 13 minutes, or 3 with ARGS=--quick. The rows with added delays need Linux 5.19 and
+# seccomp; ARGS="--only load,memory,failover" skips them.
 .PHONY: bench-peers
 bench-peers: build ## compare with etcd and ZooKeeper; writes bench/RESULTS.md
 	$(call run-bench,peers) --out RESULTS.md $(ARGS)

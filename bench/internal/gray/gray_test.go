@@ -4,13 +4,9 @@ import (
 	"errors"
 	"flag"
 	"io"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/leasenode/leasenode/bench/internal/report"
 	"github.com/leasenode/leasenode/bench/internal/suite"
@@ -91,31 +87,5 @@ func TestTargets(t *testing.T) {
 func TestFailedTrialFailsRun(t *testing.T) {
 	if _, err := new(Suite).report([]*row{{fault: fault{Kind: healthy}, system: etcd, err: io.EOF}}); !errors.Is(err, io.EOF) {
 		t.Errorf("report() = %v, want the trial's error", err)
-	}
-}
-
-func TestDiskDelaysSyncs(t *testing.T) {
-	host := startThread()
-	defer host.close()
-	d, err := openDisk(host)
-	if err != nil {
-		t.Skip(err)
-	}
-	defer d.close()
-	file, err := os.Create(filepath.Join(t.TempDir(), "log"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer func() { _ = file.Close() }()
-	const delay = 100 * ms
-	start := time.Now()
-	d.stall(start.Add(delay))
-	if err := host.do(file.Sync); err != nil || time.Since(start) < delay {
-		t.Errorf("stalled fsync: %v after %v", err, time.Since(start))
-	}
-	start = time.Now()
-	d.setDelay(delay)
-	if err := host.do(func() error { return unix.Fdatasync(int(file.Fd())) }); err != nil || time.Since(start) < delay {
-		t.Errorf("slow fdatasync: %v after %v", err, time.Since(start))
 	}
 }

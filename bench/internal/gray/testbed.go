@@ -9,8 +9,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/leasenode/leasenode/bench/internal/slow"
 	"github.com/leasenode/leasenode/bench/internal/sut"
-	"github.com/leasenode/leasenode/internal/base/proccluster"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/internal/chaos/proxy"
 )
@@ -29,8 +29,8 @@ func nodeIP(node int) string { return fmt.Sprint("10.77.0.", node+1) }
 type testbed struct {
 	fault   fault
 	hosts   []sut.Host
-	threads []*thread
-	disks   []*disk
+	threads []*slow.Thread
+	disks   []*slow.Disk
 	proxies []*proxy.Proxy
 	link    *proxy.Link
 }
@@ -61,9 +61,9 @@ func ip(format string, args ...any) error {
 }
 
 // plugIn moves t to a new network namespace, and connects that to the bridge.
-func plugIn(t *thread, node int) error {
+func plugIn(t *slow.Thread, node int) error {
 	var id int
-	if err := t.do(func() error {
+	if err := t.Do(func() error {
 		id = unix.Gettid()
 		return unix.Unshare(unix.CLONE_NEWNET)
 	}); err != nil {
@@ -72,32 +72,26 @@ func plugIn(t *thread, node int) error {
 	if err := ip("link add v%d type veth peer name eth0 netns %d; link set v%[1]d master br0 up", node, id); err != nil {
 		return err
 	}
-	return t.do(func() error { return ip("link set lo up; addr add %s/24 dev eth0; link set eth0 up", nodeIP(node)) })
+	return t.Do(func() error { return ip("link set lo up; addr add %s/24 dev eth0; link set eth0 up", nodeIP(node)) })
 }
 
 func (b *testbed) addHost(node int) (err error) {
-	t := startThread()
+	t := slow.StartThread()
 	b.threads = append(b.threads, t)
 	if err := plugIn(t, node); err != nil {
 		return err
 	}
 	h := sut.Host{ClientListen: nodeIP(node) + ":7201", PeerListen: nodeIP(node) + ":7101"}
 	h.ClientAddr, h.PeerAddr = h.ClientListen, h.PeerListen
-	h.Start = func(c proccluster.Command) (p *proccluster.Process, err error) {
-		err = t.do(func() (err error) {
-			p, err = proccluster.Start(c)
-			return err
-		})
-		return p, err
-	}
+	h.Start = t.Start
 	switch {
 	case b.fault.Kind == clientRTT:
 		h.ClientAddr, err = b.addProxy(h.ClientListen)
 	case b.fault.Kind == peerRTT:
 		h.PeerAddr, err = b.addProxy(h.PeerListen)
 	case b.fault.spec().disk:
-		var d *disk
-		if d, err = openDisk(t); err == nil {
+		var d *slow.Disk
+		if d, err = slow.OpenDisk(t); err == nil {
 			b.disks = append(b.disks, d)
 		}
 	}
@@ -121,13 +115,13 @@ func (b *testbed) inject(cluster *sut.Cluster, leader int) error {
 		b.link.Set(faults.LinkState{Delay: delay / 2})
 	case fsyncAll:
 		for _, d := range b.disks {
-			d.setDelay(delay)
+			d.SetDelay(delay)
 		}
 	case fsyncLeader:
-		b.disks[leader].setDelay(delay)
+		b.disks[leader].SetDelay(delay)
 	case stallAll:
 		for _, d := range b.disks {
-			d.stall(time.Now().Add(delay))
+			d.Stall(time.Now().Add(delay))
 		}
 	case leaderOff:
 		return errors.Join(ip("link set v%d nomaster", leader), cluster.Kill(leader))
@@ -149,13 +143,13 @@ func (b *testbed) drop(from int, to ...int) error {
 	for _, node := range to {
 		fmt.Fprintf(&script, "neigh replace %s lladdr 02:00:00:00:00:01 dev eth0 nud permanent;", nodeIP(node))
 	}
-	return b.threads[from].do(func() error { return ip("%s", script.String()) })
+	return b.threads[from].Do(func() error { return ip("%s", script.String()) })
 }
 
 func (b *testbed) removeDelays() {
 	b.link.Set(faults.LinkState{})
 	for _, d := range b.disks {
-		d.setDelay(0)
+		d.SetDelay(0)
 	}
 }
 
@@ -164,9 +158,9 @@ func (b *testbed) close() {
 		p.Close()
 	}
 	for _, d := range b.disks {
-		d.close()
+		d.Close()
 	}
 	for _, t := range b.threads {
-		t.close()
+		t.Close()
 	}
 }

@@ -12,9 +12,9 @@ import (
 
 	"github.com/leasenode/leasenode/bench/internal/client"
 	"github.com/leasenode/leasenode/bench/internal/measure"
-	"github.com/leasenode/leasenode/bench/internal/plan"
 	"github.com/leasenode/leasenode/bench/internal/proc"
 	"github.com/leasenode/leasenode/bench/internal/report"
+	"github.com/leasenode/leasenode/bench/internal/slow"
 	"github.com/leasenode/leasenode/bench/internal/suite"
 	"github.com/leasenode/leasenode/bench/internal/sut"
 	"github.com/leasenode/leasenode/bench/internal/workloads"
@@ -29,7 +29,6 @@ type benchmark struct {
 	// clusters numbers the cluster directories.
 	clusters int
 	versions map[string]string
-	plan     plan.Plan
 	results  workloads.Results
 }
 
@@ -39,29 +38,63 @@ func (c *Suite) Run(ctx context.Context, o suite.Options) (*report.Report, error
 	b := &benchmark{config: c, began: time.Now(), versions: map[string]string{}}
 	limited, cancel := context.WithTimeoutCause(ctx, c.total, errTimeLimit)
 	defer cancel()
-	syncTimes, err := proc.SyncTimes(c.Dir, 200)
+	timings, err := b.probe(limited)
 	if err != nil {
 		return nil, err
 	}
+	// Failover is last because it can use whatever time is left.
 	for _, phase := range []struct {
 		name string
 		run  func(context.Context) error
-	}{{phaseLoad, b.load}, {phaseFailover, b.failover}, {phaseMemory, b.memory}, {phaseTLS, b.tls}} {
-		if !slices.Contains(strings.Split(c.only, ","), phase.name) {
+	}{{phaseLoad, b.load}, {phaseDisk, b.disk}, {phaseNetwork, b.network}, {phaseTLS, b.tls}, {phaseMemory, b.memory}, {phaseFailover, b.failover}} {
+		if !slices.Contains(c.only, phase.name) {
 			continue
 		}
-		if err := phase.run(limited); err != nil && limited.Err() == nil {
-			return nil, err
-		}
-		if ctx.Err() != nil {
+		switch err := phase.run(limited); {
+		case ctx.Err() != nil:
 			return nil, ctx.Err()
+		case err != nil && len(b.results.Goals) == 0:
+			return nil, err
+		case err != nil:
+			b.results.Faults = append(b.results.Faults, fmt.Sprintf("%s phase: %v", phase.name, errors.Join(context.Cause(limited), err)))
 		}
+	}
+	if len(b.results.Goals) == 0 {
+		return nil, fmt.Errorf("--cells: no workload matches %q", c.cells)
+	}
+	for _, fault := range b.results.Faults {
+		err = errors.Join(err, errors.New(fault))
 	}
 	document := report.Document{
-		Facts: b.facts(syncTimes),
+		Facts: append(timings, b.facts()...),
 		Goals: b.results.Goals, Costs: b.results.Costs, Faults: b.results.Faults,
 	}
-	return document.Report(), nil
+	return document.Report(), err
+}
+
+// probe measures the disk, and the delays if a phase needs them. It fails if they cannot be added.
+func (b *benchmark) probe(ctx context.Context) ([]report.Fact, error) {
+	syncs, err := proc.SyncTimes(b.config.Dir, 200)
+	if err != nil {
+		return nil, err
+	}
+	facts := []report.Fact{timing("fdatasync of 4 KiB", syncs)}
+	if !slices.Contains(b.config.only, phaseDisk) && !slices.Contains(b.config.only, phaseNetwork) {
+		return facts, nil
+	}
+	delayed, err := slow.Probe(ctx, b.config.Dir, slow.Delays{Sync: syncDelay, RoundTrip: roundTripDelay})
+	if err != nil {
+		return nil, fmt.Errorf("%w; to skip the rows with added delays, use --only %s,%s,%s", err, phaseLoad, phaseMemory, phaseFailover)
+	}
+	return append(facts,
+		timing(fmt.Sprintf("fdatasync with %v added", syncDelay), delayed.Syncs),
+		timing(fmt.Sprintf("round trip with %v added", roundTripDelay), delayed.RoundTrips),
+	), nil
+}
+
+func timing(name string, times []time.Duration) report.Fact {
+	return report.Fact{Name: name, Text: fmt.Sprintf("p50 %v, p99 %v before the run",
+		measure.Quantile(times, 0.5).Round(time.Microsecond), measure.Quantile(times, 0.99).Round(time.Microsecond))}
 }
 
 // progress prints a line with the elapsed time.
@@ -71,16 +104,32 @@ func (b *benchmark) progress(line string) {
 
 // load puts load on all systems.
 func (b *benchmark) load(ctx context.Context) error {
-	return b.putLoad(ctx, everySystem, workloads.NewLoad)
+	return b.putLoad(ctx, setup{systems: everySystem}, workloads.NewLoad)
+}
+
+// disk puts load on all systems with slow syncs.
+func (b *benchmark) disk(ctx context.Context) error {
+	return b.putDelayedLoad(ctx, slow.Delays{Sync: syncDelay})
+}
+
+// network puts load on all systems with slow syncs and links.
+func (b *benchmark) network(ctx context.Context) error {
+	return b.putDelayedLoad(ctx, slow.Delays{Sync: syncDelay, RoundTrip: roundTripDelay})
+}
+
+func (b *benchmark) putDelayedLoad(ctx context.Context, delays slow.Delays) error {
+	return b.putLoad(ctx, setup{everySystem, delays}, func(clusters workloads.Clusters, progress workloads.Progress) *workloads.Load {
+		return workloads.NewDelayedLoad(clusters, delays, progress)
+	})
 }
 
 // tls puts load on etcd and leasenode, with TLS and without.
 func (b *benchmark) tls(ctx context.Context) error {
-	return b.putLoad(ctx, withTLS, workloads.NewTLSLoad)
+	return b.putLoad(ctx, setup{systems: withTLS}, workloads.NewTLSLoad)
 }
 
-func (b *benchmark) putLoad(ctx context.Context, f systemSet, newLoad func(workloads.Clusters, workloads.Progress) *workloads.Load) (err error) {
-	clusters, stop, err := b.start(ctx, f)
+func (b *benchmark) putLoad(ctx context.Context, s setup, newLoad func(workloads.Clusters, workloads.Progress) *workloads.Load) (err error) {
+	clusters, stop, err := b.start(ctx, s)
 	defer func() { err = errors.Join(err, stop()) }()
 	if err != nil {
 		return err
@@ -88,37 +137,21 @@ func (b *benchmark) putLoad(ctx context.Context, f systemSet, newLoad func(workl
 	load := newLoad(clusters, b.progress)
 	defer func() { err = errors.Join(err, load.Close()) }()
 	load.Keep(func(name string) bool { return strings.Contains(name, b.config.cells) })
-	if b.plan, err = plan.New(b.config.total, load.Measurements()); err != nil {
-		return err
-	}
-	b.progress(fmt.Sprintf("%d rounds of %v, each after a warm-up of %v", b.plan.Rounds, b.plan.Window, b.plan.Warm))
-	b.results.Add(load.Run(ctx, b.plan))
+	b.results.Add(load.Run(ctx, b.config.plan))
 	return nil
-}
-
-// planned returns the plan, even if the load phase was skipped.
-func (b *benchmark) planned() (plan.Plan, error) {
-	if b.plan.Total != 0 {
-		return b.plan, nil
-	}
-	return plan.New(b.config.total, 1)
 }
 
 // failover kills leaders of fresh clusters.
 func (b *benchmark) failover(ctx context.Context) (err error) {
-	p, err := b.planned()
-	if err != nil {
-		return err
-	}
-	clusters, stop, err := b.start(ctx, mainSystems)
+	p := b.config.plan
+	clusters, stop, err := b.start(ctx, setup{systems: mainSystems})
 	defer func() { err = errors.Join(err, stop()) }()
 	if err != nil {
-		b.results.Add(workloads.Failover(ctx, nil, workloads.KillPlan{}, b.progress))
 		return err
 	}
 	kills := workloads.KillPlan{Max: p.MaxKills, Until: b.began.Add(p.KillsUntil)}
 	if b.config.kills > 0 {
-		kills = workloads.KillPlan{Max: b.config.kills, Until: b.began.Add(p.Total)}
+		kills.Max = b.config.kills
 	}
 	b.progress("failover")
 	b.results.Add(workloads.Failover(ctx, workloads.Targets(clusters), kills, b.progress))
@@ -127,21 +160,25 @@ func (b *benchmark) failover(ctx context.Context) (err error) {
 
 // memory fills fresh clusters.
 func (b *benchmark) memory(ctx context.Context) (err error) {
-	p, err := b.planned()
-	if err != nil {
-		return err
-	}
+	p := b.config.plan
 	m := workloads.MemoryPlan{Leases: p.Leases, Settle: p.Settle}
 	if b.config.leases > 0 {
 		m.Leases = b.config.leases
 	}
-	clusters, stop, err := b.start(ctx, mainSystems)
+	clusters, stop, err := b.start(ctx, setup{systems: mainSystems})
 	defer func() { err = errors.Join(err, stop()) }()
-	if err == nil {
-		b.progress("memory")
+	if err != nil {
+		return err
 	}
+	b.progress("memory")
 	b.results.Add(workloads.Memory(ctx, workloads.Fills(clusters), m, b.progress))
-	return err
+	return nil
+}
+
+// setup describes the clusters of a phase.
+type setup struct {
+	systems systemSet
+	delays  slow.Delays
 }
 
 // systemSet selects the systems to start.
@@ -154,9 +191,9 @@ const (
 )
 
 // start starts new clusters. Call the returned function to stop them, even after an error.
-func (b *benchmark) start(ctx context.Context, f systemSet) (workloads.Clusters, func() error, error) {
+func (b *benchmark) start(ctx context.Context, s setup) (workloads.Clusters, func() error, error) {
 	b.clusters++
-	home := sut.Home{Dir: fmt.Sprintf("%s/%d", b.config.Dir, b.clusters)}
+	home := sut.Home{Dir: fmt.Sprintf("%s/%d", b.config.Dir, b.clusters), Delays: s.delays}
 	var clusters workloads.Clusters
 	var started []*sut.Cluster
 	stop := func() (err error) {
@@ -180,10 +217,10 @@ func (b *benchmark) start(ctx context.Context, f systemSet) (workloads.Clusters,
 	}{
 		{"etcd", &clusters.Etcd, true, func() (*sut.Cluster, error) { return sut.StartEtcd(ctx, home) }},
 		{"leasenode", &clusters.Leasenode, true, func() (*sut.Cluster, error) { return b.startLeasenode(ctx, home, "bolt") }},
-		{"leasenode, wal", &clusters.LeasenodeWAL, f == everySystem, func() (*sut.Cluster, error) { return b.startLeasenode(ctx, home, "wal") }},
-		{"etcd, TLS", &clusters.EtcdTLS, f == withTLS, func() (*sut.Cluster, error) { return sut.StartEtcd(ctx, secured) }},
-		{"leasenode, TLS", &clusters.LeasenodeTLS, f == withTLS, func() (*sut.Cluster, error) { return b.startLeasenode(ctx, secured, "bolt") }},
-		{"ZooKeeper", &clusters.ZooKeeper, f == everySystem, func() (*sut.Cluster, error) { return sut.StartZooKeeper(ctx, home) }},
+		{"leasenode, wal", &clusters.LeasenodeWAL, s.systems == everySystem, func() (*sut.Cluster, error) { return b.startLeasenode(ctx, home, "wal") }},
+		{"etcd, TLS", &clusters.EtcdTLS, s.systems == withTLS, func() (*sut.Cluster, error) { return sut.StartEtcd(ctx, secured) }},
+		{"leasenode, TLS", &clusters.LeasenodeTLS, s.systems == withTLS, func() (*sut.Cluster, error) { return b.startLeasenode(ctx, secured, "bolt") }},
+		{"ZooKeeper", &clusters.ZooKeeper, s.systems == everySystem, func() (*sut.Cluster, error) { return sut.StartZooKeeper(ctx, home) }},
 	} {
 		if !system.enabled {
 			continue
@@ -210,11 +247,7 @@ func (b *benchmark) startLeasenode(ctx context.Context, home sut.Home, logStore 
 }
 
 // facts describes the run and its environment.
-func (b *benchmark) facts(syncTimes []time.Duration) []report.Fact {
-	facts := []report.Fact{
-		{Name: "fdatasync of 4 KiB", Text: fmt.Sprintf("p50 %v, p99 %v before the run",
-			measure.Quantile(syncTimes, 0.5).Round(time.Microsecond), measure.Quantile(syncTimes, 0.99).Round(time.Microsecond))},
-	}
+func (b *benchmark) facts() (facts []report.Fact) {
 	for _, system := range []string{"leasenode", "etcd", "ZooKeeper"} {
 		if version := b.versions[system]; version != "" {
 			facts = append(facts, report.Fact{Name: system, Text: version})
@@ -226,9 +259,6 @@ func (b *benchmark) facts(syncTimes []time.Duration) []report.Fact {
 		report.Fact{Name: "clients", Text: fmt.Sprintf(
 			"callers share up to %d etcd clients (connected to every member) or leasenode clients (using the leader), or up to %d ZooKeeper sessions (spread over the members, the first on the leader); waiters share up to 64 clients", client.Connections, client.MaxSessions)},
 	)
-	if b.plan.Total != 0 {
-		facts = append(facts, report.Fact{Name: "measurements", Text: fmt.Sprintf(
-			"%d interleaved rounds of %v after %v of warm-up", b.plan.Rounds, b.plan.Window, b.plan.Warm)})
-	}
-	return facts
+	p := b.config.plan
+	return append(facts, report.Fact{Name: "measurements", Text: fmt.Sprintf("%d interleaved rounds of %v after %v of warm-up", p.Rounds, p.Window, p.Warm)})
 }

@@ -12,6 +12,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -24,12 +25,13 @@ type Suite struct {
 	suite.Options
 	quick bool
 	total time.Duration
+	plan  plan.Plan
 	// leases is the number of leases in the memory phase; 0 uses the plan's.
 	leases int
 	// kills limits the leader kills per system; 0 uses the plan's limit.
 	kills int
-	// only lists the phases to run, separated by commas.
-	only string
+	// only lists the phases to run.
+	only []string
 	// cells selects workloads by a substring of their name.
 	cells string
 }
@@ -37,24 +39,42 @@ type Suite struct {
 // The phases of a run.
 const (
 	phaseLoad     = "load"
+	phaseDisk     = "disk"
+	phaseNetwork  = "network"
 	phaseFailover = "failover"
 	phaseMemory   = "memory"
 	// phaseTLS uses the time budget of phaseLoad, so it runs alone.
 	phaseTLS = "tls"
 )
 
+func defaultPhases() []string {
+	return []string{phaseLoad, phaseDisk, phaseNetwork, phaseMemory, phaseFailover}
+}
+
+// The added delays resemble a cloud disk, and the network between availability zones.
+const (
+	syncDelay      = 2 * time.Millisecond
+	roundTripDelay = time.Millisecond
+)
+
 // Flags implements [suite.Suite].
 func (c *Suite) Flags(flags *flag.FlagSet) {
 	flags.BoolVar(&c.quick, "quick", false, fmt.Sprintf("run for %v instead of %v, with less precision and fewer leases", plan.Quick, plan.Full))
-	flags.DurationVar(&c.total, "time", 0, "time limit for the run")
+	flags.DurationVar(&c.total, "time", 0, "time limit, which also scales the rounds; a run of fewer phases ends sooner")
 	flags.IntVar(&c.leases, "leases", 0, "number of leases in the memory phase (default depends on --time)")
 	flags.IntVar(&c.kills, "kills", 0, "maximum leader kills per system (default depends on --time)")
-	flags.StringVar(&c.only, "only", "load,failover,memory", "phases to run: a comma-separated list of load, failover and memory, or tls alone")
+	c.only = defaultPhases()
+	usage := fmt.Sprintf("`phases` to run: tls alone, or some of %s (the default); disk adds %v to each sync, and network also %v to round trips between nodes",
+		strings.Join(c.only, ","), syncDelay, roundTripDelay)
+	flags.Func("only", usage, func(text string) error {
+		c.only = strings.Split(text, ",")
+		return nil
+	})
 	flags.StringVar(&c.cells, "cells", "", "run only workloads whose name contains this text, such as 'acquire, 128'")
 }
 
 // Validate implements [suite.Suite].
-func (c *Suite) Validate() error {
+func (c *Suite) Validate() (err error) {
 	if c.quick && c.total != 0 {
 		return errors.New("--quick and --time are mutually exclusive")
 	}
@@ -64,9 +84,12 @@ func (c *Suite) Validate() error {
 			c.total = plan.Quick
 		}
 	}
-	for phase := range strings.SplitSeq(c.only, ",") {
-		if phase != phaseLoad && phase != phaseFailover && phase != phaseMemory && c.only != phaseTLS {
-			return fmt.Errorf("--only: invalid phase %q: use a list of %s, %s and %s, or %s alone", phase, phaseLoad, phaseFailover, phaseMemory, phaseTLS)
+	if c.plan, err = plan.New(c.total); err != nil {
+		return fmt.Errorf("--time: %w", err)
+	}
+	for _, phase := range c.only {
+		if !slices.Contains(defaultPhases(), phase) && !slices.Equal(c.only, []string{phaseTLS}) {
+			return fmt.Errorf("--only: invalid phase %q: use some of %s, or %s alone", phase, strings.Join(defaultPhases(), ","), phaseTLS)
 		}
 	}
 	if c.leases < 0 || c.kills < 0 {

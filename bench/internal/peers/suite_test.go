@@ -2,6 +2,7 @@ package peers
 
 import (
 	"flag"
+	"reflect"
 	"strings"
 	"testing"
 	"time"
@@ -11,16 +12,17 @@ import (
 )
 
 func TestFlags(t *testing.T) {
-	const all = "load,failover,memory"
+	all := defaultPhases()
 	for line, want := range map[string]Suite{
 		"":                                 {total: plan.Full, only: all},
-		"--only tls":                       {total: plan.Full, only: "tls"},
+		"--only tls":                       {total: plan.Full, only: []string{"tls"}},
 		"--quick":                          {total: plan.Quick, quick: true, only: all},
 		"--time 30m --leases 1000000":      {total: 30 * time.Minute, leases: 1_000_000, only: all},
-		"--only failover,memory --kills 3": {total: plan.Full, kills: 3, only: "failover,memory"},
+		"--only failover,memory --kills 3": {total: plan.Full, kills: 3, only: []string{"failover", "memory"}},
 	} {
+		want.plan, _ = plan.New(want.total)
 		var got Suite
-		if err := suite.Parse(&got, &flag.FlagSet{}, strings.Fields(line)); err != nil || got != want {
+		if err := suite.Parse(&got, &flag.FlagSet{}, strings.Fields(line)); err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("Parse(%q) = %+v, %v, want %+v", line, got, err, want)
 		}
 	}

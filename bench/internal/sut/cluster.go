@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/bench/internal/client"
+	"github.com/leasenode/leasenode/bench/internal/slow"
 	"github.com/leasenode/leasenode/internal/base/portblock"
 	"github.com/leasenode/leasenode/internal/base/proccluster"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
@@ -41,7 +42,9 @@ type Cluster struct {
 	metrics       []string       // URLs; leasenode only
 	tls           tlsfiles.Files // of members and clients; empty without TLS
 	commands      []proccluster.Command
-	hosts         []Host // nil on the loopback interface
+	hosts         []Host         // nil on the loopback interface
+	injector      *slow.Injector // nil without delays
+	closeInjector sync.Once
 	ports         *portblock.Block
 	// probe returns the role of the member at a client address, or an error if it is not serving.
 	probe func(ctx context.Context, addr string) (role, error)
@@ -99,6 +102,9 @@ func (c *Cluster) startMember(member int) (*proccluster.Process, error) {
 	if c.hosts != nil {
 		return c.hosts[member].Start(c.commands[member])
 	}
+	if c.injector != nil {
+		return c.injector.Start(c.commands[member])
+	}
 	return proccluster.Start(c.commands[member])
 }
 
@@ -118,6 +124,14 @@ func (c *Cluster) Pids() []int {
 		pids = append(pids, p.PID())
 	}
 	return pids
+}
+
+// DelayedSyncs returns the syncs of all members that [Home.Delays] has delayed.
+func (c *Cluster) DelayedSyncs() slow.Syncs {
+	if c.injector == nil {
+		return slow.Syncs{}
+	}
+	return c.injector.Delayed()
 }
 
 // Leader returns the index of the leader.
@@ -200,6 +214,9 @@ func (c *Cluster) Exited() error { return c.current().Exited() }
 // Close kills all members and returns when they are gone.
 func (c *Cluster) Close() error {
 	err := c.current().Kill()
+	if c.injector != nil {
+		c.closeInjector.Do(c.injector.Close)
+	}
 	_ = c.ports.Close() // an error changes nothing: the cluster is gone
 	return err
 }

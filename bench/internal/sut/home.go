@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/leasenode/leasenode/bench/internal/slow"
 	"github.com/leasenode/leasenode/internal/base/certs"
 	"github.com/leasenode/leasenode/internal/base/portblock"
 	"github.com/leasenode/leasenode/internal/base/proccluster"
@@ -20,7 +21,9 @@ type Home struct {
 	// Hosts has one host for each member of etcd or leasenode. If it is nil, the members run on
 	// the loopback interface.
 	Hosts []Host
-	tls   tlsfiles.Files
+	// Delays apply to members on the loopback interface.
+	Delays slow.Delays
+	tls    tlsfiles.Files
 }
 
 // Host is the environment of one member, such as a network namespace.
@@ -68,10 +71,26 @@ func (h Home) newCluster(system string) (*Cluster, []member, error) {
 	}
 	c := &Cluster{name: system, ports: ports, tls: h.tls, hosts: h.Hosts}
 	places, err := h.members(system, ports)
+	if err == nil && h.Delays != (slow.Delays{}) {
+		err = c.inject(h.Delays, places)
+	}
 	if err != nil {
 		return nil, nil, errors.Join(fmt.Errorf("create %s cluster: %w", system, err), c.Close())
 	}
 	return c, places, nil
+}
+
+// inject sets up the delays. To add a round trip, it changes the members' advertised peer addresses.
+func (c *Cluster) inject(delays slow.Delays, places []member) (err error) {
+	if c.injector, err = slow.Open(delays); err != nil || delays.RoundTrip == 0 {
+		return err
+	}
+	addrs, err := c.ports.Addrs(len(places))
+	for i, addr := range addrs {
+		places[i].peer = addr
+		err = errors.Join(err, c.injector.Forward(slow.Route{Listen: addr, Target: places[i].peerListen}))
+	}
+	return err
 }
 
 func (h Home) members(system string, ports *portblock.Block) ([]member, error) {

@@ -72,6 +72,9 @@ func writeEnsemble(m member, id int, places []member) error {
 		if err != nil {
 			return err
 		}
+		if other == m { // a member listens on the address in its own entry
+			other.peer = m.peerListen
+		}
 		fmt.Fprintf(&config, "server.%d=%s:%s\n", i+1, other.peer, election)
 	}
 	const logging = "log4j.rootLogger=WARN, out\nlog4j.appender.out=org.apache.log4j.ConsoleAppender\n" +

@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasenode/leasenode/bench/internal/measure"
 	"github.com/leasenode/leasenode/bench/internal/report"
+	"github.com/leasenode/leasenode/bench/internal/slow"
 	"github.com/leasenode/leasenode/bench/internal/sut"
 )
 
@@ -61,12 +62,11 @@ type workload struct {
 	work    string
 	clients int
 	end     measure.End
-	// warmWindows is the extra warm-up, in windows, to reach a steady state such as a full wait
-	// queue.
-	warmWindows int
-	systems     []system
-	rows        []rowPlan
-	costs       []rowPlan
+	// delays are those that the clusters were started with.
+	delays  slow.Delays
+	systems []system
+	rows    []rowPlan
+	costs   []rowPlan
 }
 
 func (w workload) name() string { return w.work + ", " + clientCount(w.clients) }
@@ -105,4 +105,6 @@ type rowPlan struct {
 	// from maps columns to systems.
 	from  map[report.System]systemName
 	goals []report.Goal
+	// walGoals are additional goals for the wal log store.
+	walGoals []report.Goal
 }

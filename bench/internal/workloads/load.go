@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"time"
 
 	"github.com/leasenode/leasenode/bench/internal/measure"
 	"github.com/leasenode/leasenode/bench/internal/plan"
@@ -47,15 +46,12 @@ type Load struct {
 // NewLoad returns the standard workloads. Call Close before stopping the clusters.
 func NewLoad(clusters Clusters, progress Progress) *Load {
 	opened := &closers{}
-	warming := acquireWorkload(&sessions{clusters: clusters, callers: warmUpCallers, opened: opened})
+	warming := acquireWorkload(&sessions{clusters: clusters, callers: manyCallers, opened: opened})
 	return &Load{clusters: clusters, warming: warming, workloads: table(clusters, opened), opened: opened, progress: progress}
 }
 
 // Close ends all sessions.
 func (l *Load) Close() error { return l.opened.close() }
-
-// Measurements returns the number of measurements per round.
-func (l *Load) Measurements() int { return measurements(l.workloads) }
 
 // Keep filters the workloads by name. A release workload needs the acquire workload with the same
 // number of clients.
@@ -66,7 +62,9 @@ func (l *Load) Keep(kept func(name string) bool) {
 // Run measures all workloads. If ctx is done, it marks the remaining ones as timed out.
 func (l *Load) Run(ctx context.Context, p plan.Plan) Results {
 	var found Results
-	l.warmUp(ctx, p)
+	if len(l.workloads) > 0 {
+		l.warmUp(ctx, p)
+	}
 	for _, w := range l.workloads {
 		l.progress(w.name())
 		o := outcome{workload: w, samples: map[systemName][]sample{}, notes: map[systemName]string{}}
@@ -76,20 +74,22 @@ func (l *Load) Run(ctx context.Context, p plan.Plan) Results {
 	return found
 }
 
-// warmUpCallers is how many callers warm a system up.
-const warmUpCallers = 128
-
 // warmUp acquires keys on every system. It ignores errors, which the measurements will report.
 func (l *Load) warmUp(ctx context.Context, p plan.Plan) {
 	w := l.warming
 	w.systems = installed(l.clusters, w.systems)
 	l.progress("warm up")
-	p.Warm, p.Window = 0, p.WarmUp/time.Duration(len(w.systems))
 	for _, by := range w.systems {
+		once := plan.Plan{Window: p.WarmUp}
+		if by.name == zooKeeper {
+			once.Window = p.JVMWarmUp
+		}
 		if calls, err := by.prepare(ctx); err == nil {
-			_, _ = l.measure(ctx, p, w, by, calls(1))
+			_, _ = l.measure(ctx, once, w, by, calls(1))
 		}
 	}
+	// This deletes ZooKeeper's nodes, so that its longer warm-up does not enlarge its snapshots.
+	_ = l.opened.close()
 }
 
 // outcome collects the samples of a workload.
@@ -162,7 +162,7 @@ func (l *Load) measure(ctx context.Context, p plan.Plan, w workload, by system, 
 		return sample{}, err
 	}
 	m := &meter{cluster: cluster, leader: leader}
-	load := measure.Load{Clients: w.clients, Warm: p.Warm + time.Duration(w.warmWindows)*p.Window, Window: p.Window, Units: by.units, End: w.end, AtEdge: m.read}
+	load := measure.Load{Clients: w.clients, Warm: p.Warm, Window: p.Window, Units: by.units, End: w.end, AtEdge: m.read}
 	if by.clients > 0 {
 		load.Clients = by.clients
 	}
@@ -175,6 +175,9 @@ func (l *Load) measure(ctx context.Context, p plan.Plan, w workload, by system, 
 	}
 	s := sample{Result: result}
 	m.addTo(&s)
+	if m.err == nil && w.delays.Sync > 0 {
+		return s, s.checkSyncs(load.Clients)
+	}
 	return s, m.err
 }
 

@@ -5,6 +5,7 @@ import (
 
 	"github.com/leasenode/leasenode/bench/internal/measure"
 	"github.com/leasenode/leasenode/bench/internal/proc"
+	"github.com/leasenode/leasenode/bench/internal/slow"
 	"github.com/leasenode/leasenode/bench/internal/sut"
 )
 
@@ -15,6 +16,8 @@ type sample struct {
 	// process's CPU time.
 	leader, follower proc.Usage
 	generator        time.Duration
+	// syncs are the delayed syncs of all members.
+	syncs slow.Syncs
 }
 
 func rate(s sample) float64 { return s.Rate() }
@@ -47,6 +50,8 @@ func sum(samples []sample) sample {
 		total.Units += s.Units
 		total.leader, total.follower = total.leader.Plus(s.leader), total.follower.Plus(s.follower)
 		total.generator += s.generator
+		total.syncs.Count += s.syncs.Count
+		total.syncs.Held += s.syncs.Held
 	}
 	return total
 }
@@ -63,11 +68,12 @@ type meter struct {
 type reading struct {
 	members   []proc.Usage
 	generator time.Duration
+	syncs     slow.Syncs
 }
 
 // read takes a reading. Only the first error is recorded.
 func (m *meter) read() {
-	var r reading
+	r := reading{syncs: m.cluster.DelayedSyncs()}
 	var err error
 	if r.generator, err = proc.OwnCPU(); err != nil {
 		m.fail(err)
@@ -95,6 +101,7 @@ func (m *meter) addTo(s *sample) {
 	}
 	before, after := m.readings[0], m.readings[1]
 	s.generator = after.generator - before.generator
+	s.syncs = slow.Syncs{Count: after.syncs.Count - before.syncs.Count, Held: after.syncs.Held - before.syncs.Held}
 	var others proc.Usage
 	for i, usage := range after.members {
 		used := usage.Minus(before.members[i])

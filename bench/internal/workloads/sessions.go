@@ -49,6 +49,7 @@ func (c *closers) close() error {
 	for _, one := range c.all {
 		err = errors.Join(err, one.Close())
 	}
+	c.all = nil
 	return err
 }
 

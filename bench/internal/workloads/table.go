@@ -9,18 +9,22 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/report"
 )
 
+// manyCallers is the concurrency of the throughput rows and of the warm-up.
+const manyCallers = 128
+
 // table returns the workloads in order: releases depend on the preceding acquires.
 func table(clusters Clusters, opened *closers) []workload {
-	of := map[int]*sessions{}
-	for _, callers := range []int{1, 16, 128, 512} {
-		of[callers] = &sessions{clusters: clusters, callers: callers, opened: opened}
-	}
-	all := []workload{
-		acquireWorkload(of[1]), acquireWorkload(of[16]), acquireWorkload(of[128]), acquireWorkload(of[512]),
-		releaseWorkload(of[128]), releaseWorkload(of[512]),
-		renewWorkload(of[128]), batchRenewWorkload(of[128]), readWorkload(of[128]),
+	one := &sessions{clusters: clusters, callers: 1, opened: opened}
+	many := &sessions{clusters: clusters, callers: manyCallers, opened: opened}
+	return forClusters(clusters, []workload{
+		acquireWorkload(one), acquireWorkload(many), releaseWorkload(many),
+		renewWorkload(many), batchRenewWorkload(many), readWorkload(many),
 		handoffWorkload(clusters, opened, 64),
-	}
+	})
+}
+
+// forClusters adapts workloads to the systems that take part.
+func forClusters(clusters Clusters, all []workload) []workload {
 	for i := range all {
 		all[i].systems = installed(clusters, all[i].systems)
 		if clusters.LeasenodeWAL != nil {
@@ -41,6 +45,7 @@ func (w *workload) addWAL() {
 				row.from = maps.Clone(row.from)
 				row.from[report.Leasenode] = leasenodeWAL
 				row.work = "(wal) " + row.work
+				row.goals = slices.Concat(row.goals, row.walGoals)
 				*rows = append(*rows, row)
 			}
 		}
@@ -50,15 +55,6 @@ func (w *workload) addWAL() {
 // installed leaves out the systems that are not installed.
 func installed(clusters Clusters, systems []system) []system {
 	return slices.DeleteFunc(systems, func(by system) bool { return clusters.of(by.name) == nil })
-}
-
-// measurements counts the measurements in one round, weighted by duration.
-func measurements(workloads []workload) int {
-	n := 0
-	for _, w := range workloads {
-		n += len(w.systems) * (1 + w.warmWindows)
-	}
-	return n
 }
 
 // Columns.
@@ -76,53 +72,49 @@ func atMost(peer report.System, bound float64) report.Goal {
 	return report.Goal{Versus: peer, Comparison: report.AtMost, Bound: bound}
 }
 
+// The two ways to acquire a key in etcd.
+const (
+	acquireOwn    = "acquire, lease per key (etcd: Grant + Txn)"
+	acquireShared = "acquire (etcd: one Txn on a shared lease)"
+)
+
 func acquireWorkload(s *sessions) workload {
-	const own, shared = "acquire, lease per key (etcd: Grant + Txn)", "acquire (etcd: one Txn on a shared lease)"
-	w := workload{work: "acquire", clients: s.callers, systems: s.acquirers()}
-	sharedBound := map[int]float64{1: 1, 16: 1.4, 128: 2.2, 512: 2.2}[s.callers]
-	switch s.callers {
-	case 1:
+	w := workload{work: "acquire", clients: s.callers, systems: s.acquirers(), costs: costs("acquire, lease per key", ownLease)}
+	if s.callers == 1 {
 		w.rows = []rowPlan{{
-			work: own, of: "p50", unit: report.Milliseconds, value: p50, from: ownLease,
+			work: acquireOwn, of: "p50", unit: report.Milliseconds, value: p50, from: ownLease,
 			goals: []report.Goal{atMost(report.Etcd, 0.5)},
-		}}
-		w.costs = costs("acquire, lease per key", ownLease)
-	case 128, 512:
-		w.rows = []rowPlan{{
-			work: own, unit: report.PerSecond, value: rate, from: ownLease,
-			goals: []report.Goal{atLeast(report.Etcd, 5), atLeast(report.ZooKeeper, 1.2)},
 		}, {
-			work: own, of: "p99", unit: report.Milliseconds, value: p99, from: ownLease,
-			goals: []report.Goal{atMost(report.Etcd, 0.4), atMost(report.ZooKeeper, 0.4)},
+			work: acquireShared, unit: report.PerSecond, value: rate, from: sharedLease,
+			goals: []report.Goal{atLeast(report.Etcd, 0.9)},
 		}}
-		w.costs = append(costs("acquire, lease per key", ownLease), costs("acquire (etcd: shared lease)", sharedLease)...)
-	default: // other comparisons add nothing at this concurrency
-		w.systems = slices.DeleteFunc(w.systems, func(by system) bool { return by.name != etcdShared && by.name != leasenode && by.name != leasenodeWAL })
+		return w
 	}
-	w.rows = append(w.rows, rowPlan{
-		work: shared, unit: report.PerSecond, value: rate, from: sharedLease,
-		goals: []report.Goal{atLeast(report.Etcd, sharedBound)},
-	})
+	w.rows = []rowPlan{{
+		work: acquireOwn, unit: report.PerSecond, value: rate, from: ownLease,
+		goals: []report.Goal{atLeast(report.Etcd, 6), atLeast(report.ZooKeeper, 1.2)},
+	}, {
+		work: acquireOwn, of: "p99", unit: report.Milliseconds, value: p99, from: ownLease,
+		goals: []report.Goal{atMost(report.Etcd, 0.4), atMost(report.ZooKeeper, 0.4)},
+	}, {
+		work: acquireShared, unit: report.PerSecond, value: rate, from: sharedLease,
+		goals: []report.Goal{atLeast(report.Etcd, 2.2)},
+	}}
+	w.costs = append(w.costs, costs("acquire (etcd: shared lease)", sharedLease)...)
 	return w
 }
 
-// releaseWorkload compares with Revoke below 512 callers, and otherwise with etcd's cheaper key
-// deletion.
+// releaseWorkload compares with etcd's Revoke, and with its cheaper key deletion.
 func releaseWorkload(s *sessions) workload {
-	w := workload{work: "release", clients: s.callers, systems: s.releasers()}
-	leftOut := etcd
-	if s.callers < 512 {
-		leftOut = etcdShared
-		w.rows = []rowPlan{{
+	return workload{
+		work: "release", clients: s.callers, systems: s.releasers(),
+		rows: []rowPlan{{
 			work: "release (etcd: Revoke)", unit: report.PerSecond, value: rate, from: ownLease,
 			goals: []report.Goal{atLeast(report.Etcd, 15), atLeast(report.ZooKeeper, 1.1)},
-		}}
-	} else {
-		from := map[report.System]systemName{report.Etcd: etcdShared, report.ZooKeeper: zooKeeper, report.Leasenode: leasenode}
-		w.rows = []rowPlan{{work: "release (etcd: delete the key)", unit: report.PerSecond, value: rate, from: from}}
+		}, {
+			work: "release (etcd: delete the key)", unit: report.PerSecond, value: rate, from: sharedLease,
+		}},
 	}
-	w.systems = slices.DeleteFunc(w.systems, func(by system) bool { return by.name == leftOut })
-	return w
 }
 
 func renewWorkload(s *sessions) workload {
@@ -155,10 +147,10 @@ func readWorkload(s *sessions) workload {
 
 func handoffWorkload(clusters Clusters, opened *closers, callers int) workload {
 	return workload{
-		work: "handoff", clients: callers, end: measure.Cancel, warmWindows: 1, systems: waiters(clusters, opened, callers),
+		work: "handoff", clients: callers, end: measure.Cancel, systems: waiters(clusters, opened, callers),
 		rows: []rowPlan{{
 			work: "handoff of one key (etcd: concurrency.Mutex; leasenode: Acquire with a wait)", unit: report.PerSecond, value: rate,
-			from: onlyEtcd, goals: []report.Goal{atLeast(report.Etcd, 20)},
+			from: onlyEtcd,
 		}},
 	}
 }

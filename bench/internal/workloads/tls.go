@@ -8,8 +8,8 @@ const tlsShareMin = 0.85
 // NewTLSLoad is [NewLoad] for the cost of TLS: etcd and leasenode acquire with it and without it.
 func NewTLSLoad(clusters Clusters, progress Progress) *Load {
 	l := &Load{clusters: clusters, opened: &closers{}, progress: progress}
-	l.warming = l.tlsWorkload(warmUpCallers)
-	l.workloads = []workload{l.tlsWorkload(1), l.tlsWorkload(128), l.tlsWorkload(512)}
+	l.warming = l.tlsWorkload(manyCallers)
+	l.workloads = []workload{l.tlsWorkload(1), l.tlsWorkload(manyCallers)}
 	return l
 }
 

@@ -2,6 +2,7 @@ package workloads_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"strings"
@@ -13,6 +14,7 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/etcdmember"
 	"github.com/leasenode/leasenode/bench/internal/plan"
 	"github.com/leasenode/leasenode/bench/internal/report"
+	"github.com/leasenode/leasenode/bench/internal/slow"
 	"github.com/leasenode/leasenode/bench/internal/sut"
 	"github.com/leasenode/leasenode/bench/internal/workloads"
 	"github.com/leasenode/leasenode/internal/test/memdir"
@@ -69,10 +71,8 @@ func TestPhasesProduceFigures(t *testing.T) {
 				t.Error(err)
 			}
 		}()
-		// On a busy machine, 512 clients may complete no call in such a short window.
-		load.Keep(func(name string) bool { return !strings.Contains(name, "512") })
 		// Without a Warm period, in which the releases could use up all leases.
-		found := load.Run(t.Context(), plan.Plan{Rounds: 1, WarmUp: 200 * time.Millisecond, Window: 500 * time.Millisecond})
+		found := load.Run(t.Context(), plan.Plan{Rounds: 1, WarmUp: 50 * time.Millisecond, Window: 500 * time.Millisecond})
 		checkResults(t, found)
 		if len(found.Costs) == 0 {
 			t.Error("Costs is empty")
@@ -95,6 +95,34 @@ func TestPhasesProduceFigures(t *testing.T) {
 	})
 }
 
+func TestDelaysApplyToEverySystem(t *testing.T) {
+	// The delays are far above the usual latency, so that a missing one shows.
+	delays := slow.Delays{Sync: 10 * time.Millisecond, RoundTrip: 40 * time.Millisecond}
+	home := sut.Home{Dir: memdir.New(t), Delays: delays}
+	clusters := start(t, home)
+	var err error
+	if clusters.ZooKeeper, err = sut.StartZooKeeper(t.Context(), home); err == nil {
+		t.Cleanup(func() { closeCluster(t, clusters.ZooKeeper) })
+	} else if !errors.Is(err, sut.ErrNotInstalled) {
+		t.Fatal(err)
+	}
+	load := workloads.NewDelayedLoad(clusters, delays, func(line string) { t.Log(line) })
+	load.Keep(func(name string) bool { return strings.HasSuffix(name, "1 client") })
+	found := load.Run(t.Context(), plan.Plan{Rounds: 1, Window: 500 * time.Millisecond})
+	if err := load.Close(); err != nil {
+		t.Error(err)
+	}
+	checkResults(t, found)
+	least := float64((delays.Sync + delays.RoundTrip).Milliseconds())
+	for _, row := range found.Goals {
+		for system := range row.Figures {
+			if got := row.Figure(system); got < least {
+				t.Errorf("%s, %s: %v ms, want at least %v", row.Work, system, got, least)
+			}
+		}
+	}
+}
+
 // checkCostOfTLS starts clusters with TLS and checks that they are compared with those without.
 func checkCostOfTLS(t *testing.T, clusters workloads.Clusters) {
 	home, err := sut.Home{Dir: memdir.New(t)}.WithTLS()
@@ -105,7 +133,7 @@ func checkCostOfTLS(t *testing.T, clusters workloads.Clusters) {
 	clusters.EtcdTLS, clusters.LeasenodeTLS = secured.Etcd, secured.Leasenode
 	load := workloads.NewTLSLoad(clusters, func(line string) { t.Log(line) })
 	load.Keep(func(name string) bool { return name == "acquire, 1 client" })
-	found := load.Run(t.Context(), plan.Plan{Rounds: 1, WarmUp: 200 * time.Millisecond, Window: 500 * time.Millisecond})
+	found := load.Run(t.Context(), plan.Plan{Rounds: 1, WarmUp: 50 * time.Millisecond, Window: 500 * time.Millisecond})
 	if err := load.Close(); err != nil {
 		t.Error(err)
 	}
