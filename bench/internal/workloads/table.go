@@ -12,14 +12,15 @@ import (
 // manyCallers is the concurrency of the throughput rows and of the warm-up.
 const manyCallers = 128
 
-// table returns the workloads in order: releases depend on the preceding acquires.
+// table returns the workloads in order: releases depend on the preceding acquires. Renewals are last
+// because they saturate leasenode, which then rejects acquires for a while.
 func table(clusters Clusters, opened *closers) []workload {
 	one := &sessions{clusters: clusters, callers: 1, opened: opened}
 	many := &sessions{clusters: clusters, callers: manyCallers, opened: opened}
 	return forClusters(clusters, []workload{
 		acquireWorkload(one), acquireWorkload(many), releaseWorkload(many),
-		renewWorkload(many), batchRenewWorkload(many), readWorkload(many),
-		handoffWorkload(clusters, opened, 64),
+		readWorkload(many), handoffWorkload(clusters, opened, 64),
+		renewWorkload(many), batchRenewWorkload(many),
 	})
 }
 
