@@ -239,6 +239,9 @@ func appendOperation(b []byte, m lease.Mutation) []byte {
 
 func appendAttributes(b []byte, attributes map[string]string) []byte {
 	b = binary.AppendUvarint(b, uint64(len(attributes)))
+	if len(attributes) == 0 { // sorting would allocate
+		return b
+	}
 	for _, name := range slices.Sorted(maps.Keys(attributes)) {
 		b = appendText(b, name)
 		b = appendText(b, attributes[name])

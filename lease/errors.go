@@ -282,8 +282,11 @@ func (e *ForbiddenError) Code() Code { return CodeForbidden }
 
 // CodeOf returns the code of err, found anywhere in its chain, or "" if it has none.
 func CodeOf(err error) Code {
-	var coded interface{ Code() Code }
-	if errors.As(err, &coded) {
+	type codedError interface {
+		error
+		Code() Code
+	}
+	if coded, ok := errors.AsType[codedError](err); ok {
 		return coded.Code()
 	}
 	return ""

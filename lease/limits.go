@@ -184,6 +184,9 @@ func TTLFromMillis(ms int64) (time.Duration, error) {
 }
 
 func validateAttributes(attributes map[string]string) error {
+	if len(attributes) == 0 { // sorting would allocate
+		return nil
+	}
 	if len(attributes) > MaxAttributes {
 		return &InvalidError{Field: "attributes", Problem: fmt.Sprintf("has %d pairs", len(attributes)), Limit: fmt.Sprintf("at most %d pairs", MaxAttributes)}
 	}
