@@ -14,15 +14,32 @@ import (
 )
 
 // chainUnary returns one interceptor that runs all of them, the first outermost. It skips nil ones.
+// They share one handler, which saves a closure per stage, so none may pass it to another goroutine.
 func chainUnary(all ...grpc.UnaryServerInterceptor) grpc.UnaryServerInterceptor {
 	all = slices.DeleteFunc(all, func(i grpc.UnaryServerInterceptor) bool { return i == nil })
 	return func(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
-		for _, intercept := range slices.Backward(all) {
-			next := handle
-			handle = func(ctx context.Context, req any) (any, error) { return intercept(ctx, req, info, next) }
-		}
-		return handle(ctx, req)
+		c := &chainedCall{rest: all, info: info, handle: handle}
+		c.next = c.advance
+		return c.advance(ctx, req)
 	}
+}
+
+// chainedCall is a call's position in a chain of interceptors.
+type chainedCall struct {
+	rest   []grpc.UnaryServerInterceptor
+	info   *grpc.UnaryServerInfo
+	handle grpc.UnaryHandler
+	next   grpc.UnaryHandler // advance, bound once
+}
+
+func (c *chainedCall) advance(ctx context.Context, req any) (any, error) {
+	rest := c.rest
+	if len(rest) == 0 {
+		return c.handle(ctx, req)
+	}
+	c.rest = rest[1:]
+	defer func() { c.rest = rest }() // a retry must not skip a stage
+	return rest[0](ctx, req, c.info, c.next)
 }
 
 // chainStream is [chainUnary] for streams.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"path"
 	"strings"
 	"time"
 
@@ -59,10 +58,7 @@ func (m *metrics) observe(method, code string, req any, took time.Duration) {
 
 // methodName returns LeaseService/Get for /leasenode.v1.LeaseService/Get. Methods of different
 // services can have the same name.
-func methodName(full string) string {
-	service, method := path.Split(full)
-	return strings.TrimPrefix(path.Ext(path.Base(service)), ".") + "/" + method
-}
+func methodName(full string) string { return full[strings.LastIndexByte(full, '.')+1:] }
 
 // codeOf returns the code label of a call. A failure after the client canceled counts as Canceled,
 // not as unavailability. A call that exceeded its deadline retains its code, because the node was
