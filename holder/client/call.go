@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -48,6 +49,8 @@ type exchange[R any] struct {
 	conns   *conns
 	cancel  context.CancelFunc // ends all attempts
 	results chan attemptResult[R]
+	// takeover joins the goroutine that continues a call whose first attempt is slow.
+	takeover sync.WaitGroup
 
 	failures int
 	last     lastError
@@ -70,9 +73,9 @@ func call[R any](ctx context.Context, c *conns, r *rpc[R]) (resp R, err error) {
 		return resp, retry.GiveUp(ctx, err, r.unknown)
 	}
 	// The first attempt runs on the caller's goroutine. Only if it is slow does another take over.
-	done := make(chan struct{})
+	x.takeover.Add(1)
 	slow := time.AfterFunc(x.hedgeDelay(ctx), func() {
-		defer close(done)
+		defer x.takeover.Done()
 		x.run(attempts, x.advance(attempts))
 	})
 	result := x.send(attempts, first)
@@ -80,7 +83,7 @@ func call[R any](ctx context.Context, c *conns, r *rpc[R]) (resp R, err error) {
 		x.run(attempts, x.receive(attempts, result))
 	} else {
 		x.results <- result
-		<-done
+		x.takeover.Wait()
 	}
 	r.unknown = x.unknown
 	switch {
