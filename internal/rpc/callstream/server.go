@@ -63,7 +63,7 @@ func (s *Server) Stream(stream grpc.BidiStreamingServer[leasepb.CallBatch, lease
 	var sending sync.WaitGroup
 	sending.Go(func() { calls.replies.sendLoop(ctx, stream) })
 	defer sending.Wait()
-	defer calls.workers.Wait()
+	defer calls.stopWorkers()
 	defer cancel()
 	for {
 		message, err := stream.Recv()
@@ -145,7 +145,7 @@ func (c *serverCalls) receive(ctx context.Context, call *leasepb.Call, arrived t
 	select {
 	case c.work <- j:
 	default:
-		c.workers.Go(func() { c.workLoop(ctx, j) })
+		c.workers.Go(func() { c.workLoop(j) })
 	}
 }
 
@@ -168,20 +168,22 @@ func (c *serverCalls) newJob(ctx context.Context, call *leasepb.Call, arrived ti
 
 // workLoop handles j and further calls, until the stream ends or enough workers are idle. Their number
 // follows the calls in progress, because session renewals keep a stream open long after a burst.
-func (c *serverCalls) workLoop(ctx context.Context, j job) {
-	for {
+func (c *serverCalls) workLoop(j job) {
+	for open := true; open; {
 		c.do(j)
 		if c.idle.Add(1) > int64(min(maxIdleWorkers, 1+len(c.replies.slots))) {
 			c.idle.Add(-1)
 			return
 		}
-		select {
-		case j = <-c.work:
-			c.idle.Add(-1)
-		case <-ctx.Done():
-			return
-		}
+		j, open = <-c.work
+		c.idle.Add(-1)
 	}
+}
+
+// stopWorkers waits for the calls in progress. No call may be received afterwards.
+func (c *serverCalls) stopWorkers() {
+	close(c.work)
+	c.workers.Wait()
 }
 
 // growStack grows the stack to the 16 KiB that a call needs while there are few frames to copy.

@@ -30,7 +30,7 @@ func newTestCalls(t *testing.T) (*serverCalls, context.Context) {
 			return nil, status.Error(codes.Aborted, "\xff")
 		}
 	}, MaxCalls: 100, UnreadOf: func(context.Context) Unread { return nil }}).newCalls(ctx)
-	t.Cleanup(func() { cancel(); c.workers.Wait() })
+	t.Cleanup(func() { cancel(); c.stopWorkers() })
 	return c, ctx
 }
 
@@ -69,6 +69,34 @@ func TestIDIsReusableAfterReply(t *testing.T) {
 		synctest.Wait()
 		if n := c.idle.Load(); len(c.cancels) != 0 || len(c.replies.slots) != 0 || n > 3 {
 			t.Errorf("leaked %d cancel functions and %d slots; %d workers are idle", len(c.cancels), len(c.replies.slots), n)
+		}
+	})
+}
+
+// A stream that only renews a session does not keep the workers of an earlier burst.
+func TestIdleWorkersExitAfterBurst(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		const burst = 50
+		c, ctx := newTestCalls(t)
+		for id := range uint64(burst) {
+			c.receive(ctx, &leasepb.Call{Id: id, Method: leasepb.Method_METHOD_FORGET, TimeoutMs: 1}, time.Now())
+		}
+		time.Sleep(time.Millisecond)
+		synctest.Wait()
+		for range burst {
+			nextReply(c)
+		}
+		if n := c.idle.Load(); n != burst {
+			t.Errorf("%d workers are idle directly after the burst, want %d", n, burst)
+		}
+		for id := range uint64(burst) {
+			time.Sleep(time.Second)
+			c.receive(ctx, &leasepb.Call{Id: id, Method: leasepb.Method_METHOD_RENEW}, time.Now())
+			synctest.Wait()
+			nextReply(c)
+		}
+		if n := c.idle.Load(); n > 2 {
+			t.Errorf("%d workers are idle after single calls, want at most 2", n)
 		}
 	})
 }
