@@ -12,7 +12,9 @@ import (
 // counted. It is not safe for concurrent use.
 type expiryIndex struct {
 	ends *btree.BTreeG[expiry]
-	held int
+	// latest is the position of the latest insertion. Leases with one TTL end in the order of their grants.
+	latest btree.PathHint
+	held   int
 }
 
 type expiry struct {
@@ -27,7 +29,7 @@ func newExpiryIndex() *expiryIndex {
 
 // schedule adds the end of a lease that is already counted. It is idempotent.
 func (x *expiryIndex) schedule(r *lease.Record) {
-	x.ends.Set(expiry{r.LeaseUntil, strings.Clone(r.Key)})
+	x.ends.SetHint(expiry{r.LeaseUntil, strings.Clone(r.Key)}, &x.latest)
 }
 
 // add adds the unexpired lease c.After.
