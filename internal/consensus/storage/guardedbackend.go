@@ -57,12 +57,13 @@ func (g *guardedBackend) Read(index uint64) (value []byte, err error) {
 	return value, err
 }
 
-// reserveSpace allocates the disk space for c, if the backend can do that. It returns false, with
-// nothing changed, if there is not enough.
-func (g *guardedBackend) reserveSpace(c LogChange) (bool, error) {
+// reserveSpace allocates the disk space for c with the metadata record next, if the backend can do that.
+// It returns false, with nothing changed, if there is not enough.
+func (g *guardedBackend) reserveSpace(c LogChange, next *metadata) (bool, error) {
 	if g.preallocate == nil {
 		return true, nil
 	}
+	c.Metadata = next.encode()
 	enough := true
 	err := g.call(opPreallocate, func() error {
 		err := g.preallocate(c)

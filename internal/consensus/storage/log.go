@@ -101,8 +101,7 @@ func (l *logStore) admit(c LogChange, next *metadata) error {
 	if err := l.space.admit(size); err != nil {
 		return err
 	}
-	c.Metadata = next.encode()
-	enough, err := l.guard.reserveSpace(c)
+	enough, err := l.guard.reserveSpace(c, next)
 	if err == nil && !enough {
 		err = l.space.exhausted()
 	}

@@ -35,7 +35,7 @@ const (
 )
 
 func (h *metadata) encode() []byte {
-	b := []byte{metadataFormat}
+	b := append(make([]byte, 0, 256), metadataFormat) // enough for a term and a vote
 	b = binary.BigEndian.AppendUint64(b, h.first)
 	b = binary.BigEndian.AppendUint64(b, h.last)
 	b = binary.BigEndian.AppendUint32(b, h.before)
