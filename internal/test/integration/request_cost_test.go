@@ -1,0 +1,99 @@
+package integration_test
+
+import (
+	"bytes"
+	"context"
+	"math"
+	"net"
+	"runtime"
+	"runtime/debug"
+	"slices"
+	"strconv"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"golang.org/x/net/http2"
+
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// The count covers the whole process, a client and three nodes, so the test must not be parallel.
+// Background work and small batches only add to it, so the best round counts.
+func TestAcquireAllocationsAreBounded(t *testing.T) {
+	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
+		t.Skip("the race detector changes escape analysis and drops pooled objects")
+	}
+	// A round fills the state machine's write buffer twice.
+	const rounds, callers, callsEach, limit = 5, 512, 4, 135.0
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // the size of batches depends on it
+	c := startCluster(t, 3)
+	cl, ctx := c.dialOnly(c.leader()), c.within(5*time.Minute)
+	best := math.Inf(1)
+	for round := range rounds {
+		var before, after runtime.MemStats
+		var wg sync.WaitGroup
+		runtime.ReadMemStats(&before)
+		for caller := range callers {
+			wg.Go(func() {
+				for i := range callsEach {
+					key := strconv.Itoa((round*callers+caller)*callsEach + i)
+					_, err := cl.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: "owner", TTL: time.Minute})
+					assert.NoError(t, err)
+				}
+			})
+		}
+		wg.Wait()
+		runtime.ReadMemStats(&after)
+		best = min(best, float64(after.Mallocs-before.Mallocs)/(callers*callsEach))
+	}
+	t.Logf("%.1f allocations per acquire", best)
+	require.LessOrEqual(t, best, limit, "allocations per acquire; find new ones with -memprofile and -memprofilerate 1")
+}
+
+// recordingConn records what a client receives.
+type recordingConn struct {
+	net.Conn
+	mu       sync.Mutex
+	received bytes.Buffer
+}
+
+func (c *recordingConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.received.Write(b[:n])
+	return n, err
+}
+
+// With a dynamic flow-control window, the client would receive the node's pings, or the
+// acknowledgments of its own. Unlike keepalives, they have a payload.
+func TestCallsCauseNoWindowPings(t *testing.T) {
+	t.Parallel()
+	const calls = 5
+	c := startCluster(t, 1)
+	raw, err := net.Dial("tcp", c.APIs[0])
+	require.NoError(t, err)
+	conn := &recordingConn{Conn: raw}
+	cl := c.Client(nil, client.WithFixedEndpoints(), client.WithDialer(func(context.Context, string) (net.Conn, error) { return conn, nil }))
+	for range calls {
+		_, err := cl.Get(c.within(time.Minute), lease.GetRequest{Key: "k"})
+		require.NoError(t, err)
+	}
+	conn.mu.Lock()
+	defer conn.mu.Unlock()
+	frames := http2.NewFramer(nil, &conn.received)
+	for replies := 0; replies < calls; {
+		frame, err := frames.ReadFrame()
+		require.NoError(t, err)
+		switch f := frame.(type) {
+		case *http2.DataFrame:
+			replies++
+		case *http2.PingFrame:
+			require.Zero(t, f.Data, "payload of %v", f)
+		}
+	}
+}
