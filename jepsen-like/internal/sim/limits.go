@@ -85,6 +85,7 @@ func drawStateLimits(random *rand.Rand) fsm.Limits {
 	lower(random, &l.HistoryExamined, 16, 100)
 	lower(random, &l.BacklogBytes, 4<<10)
 	lower(random, &l.SwapBytes, 1, 1<<10)
+	lower(random, &l.ResidentBytes, 16<<10)
 	return l
 }
 
