@@ -33,6 +33,11 @@ func Check(run history.Run) check.Verdict {
 		{"exits", exited, "A node exits only because of an injected fault."},
 		{"logs", diverged, "No two nodes write different entries under one index and term."},
 		{"committed", uncommitted, "Every state of a node results from the committed entries."},
+		{"durable-apply", earlyApply, "A leader applies a replicated entry only after it has synced it."},
+		{"durable-commit", earlyCommit, "A leader sends no commit index beyond what it has synced."},
+		{"durable-ack", earlyAck, "A follower acknowledges only entries that it has synced."},
+		{"lost-write", appliedLost, "A leader that loses a replicated entry has not applied it."},
+		{"step-down", earlyTerm, "A leader that steps down during a write finishes it before it enters a later term."},
 		{"snapshot-loop", snapshotLoop, "A follower makes progress after it has installed a snapshot."},
 		{"catch-up", stuck, "Once faults stop, every node applies all committed entries in time."},
 		{"state", wrongState, "The records and the history of every node equal those of the model."},
@@ -97,6 +102,12 @@ const (
 	wrongIdle     = "wrong idle keys"
 	failedRestart = "restart failed"
 	failedBackup  = "backup failed"
+
+	earlyApply  = "applied before sync"
+	earlyCommit = "committed before sync"
+	earlyAck    = "acknowledged before sync"
+	appliedLost = "applied a lost entry"
+	earlyTerm   = "term changed before sync"
 
 	wrongSession  = "wrong session"
 	silentDetach  = "detachment not reported"

@@ -12,9 +12,10 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/consensus/peer"
+	"github.com/hashicorp/raft"
 
 	"github.com/leasenode/leasenode/internal/chaos/faults"
+	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
 
@@ -22,6 +23,15 @@ import (
 type driveBackend struct {
 	storage.Backend
 	proc *process
+	// appending describes the current write if it is an append. The drive's turn guards it.
+	appending logAppend
+}
+
+// logAppend is a write of entries that the store has accepted.
+type logAppend struct {
+	entries []*raft.Log
+	// delayed is set if a failpoint has given the followers time to store the entries first.
+	delayed bool
 }
 
 // errInjected marks the storage errors that the simulation causes.
@@ -29,14 +39,23 @@ var errInjected = errors.New("injected fault")
 
 func (m *driveBackend) Write(c storage.LogChange) error {
 	m.proc.drive.hang()
-	point := writeENOSPC
-	if c.Delete != (storage.Range{}) {
-		point = deleteENOSPC
+	powerLoss, failure := powerLossInWrite, writeENOSPC
+	switch {
+	case m.appending.delayed:
+		powerLoss, failure = powerLossAfterSend, failAfterSend
+	case c.Delete != (storage.Range{}):
+		failure = deleteENOSPC
 	}
-	if _, fires := m.proc.fires(point); fires {
+	m.proc.mayLosePower(powerLoss)
+	if _, fires := m.proc.fires(failure); fires {
 		return fmt.Errorf("%w: %w", errInjected, syscall.ENOSPC)
 	}
-	return m.proc.drive.commit(func() error { return m.Backend.Write(c) })
+	return m.proc.drive.commit(func() error {
+		if !m.proc.drive.hasEnded() {
+			m.proc.machine.synced.addEntries(m.appending.entries)
+		}
+		return m.Backend.Write(c)
+	})
 }
 
 // drive is the disk of one process of a node.
@@ -93,15 +112,29 @@ func (d *drive) end() {
 	d.ended = true
 }
 
+// hasEnded reports whether the process has exited, so that the next one will not see a write.
+func (d *drive) hasEnded() bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.ended
+}
+
 // use runs write with a simulated delay before and after it, so a crash can leave an unacknowledged
 // write either durable or lost. Writers queue on a channel here, because waiting for the storage's
 // own mutex would stop simulated time.
 func (d *drive) use(write func() error) error {
+	return d.useWithDelay(func(delay time.Duration) error {
+		time.Sleep(delay)
+		return write()
+	})
+}
+
+// useWithDelay is like use, but leaves the first delay to write.
+func (d *drive) useWithDelay(write func(delay time.Duration) error) error {
 	d.turn <- struct{}{}
 	defer func() { <-d.turn }()
 	before, after := d.times()
-	time.Sleep(before)
-	err := write()
+	err := write(before)
 	time.Sleep(after)
 	return err
 }

@@ -46,7 +46,7 @@ func examined(run history.Run, event string) int {
 // expect counts evidence for an event of [Check], and records the event unless ok.
 func (c *Cluster) expect(event string, ok bool, format string, args ...any) {
 	c.evidence.add(event)
-	if !ok {
+	if !ok && c.options.Recorder != nil {
 		c.options.Recorder.AddEvent(history.NodeEvent{What: event, At: c.Now(), Detail: fmt.Sprintf(format, args...)})
 	}
 }

@@ -39,6 +39,15 @@ const (
 	crashAfterSnapshot   failpoint = "crash-after-snapshot"
 	crashAfterTruncation failpoint = "crash-after-truncation"
 	crashAfterVote       failpoint = "crash-after-vote"
+	// Just before a write is synced, the node and a random subset of the others crash and restart.
+	powerLossInWrite failpoint = "power-loss-in-write"
+	// A leader's write takes longer than replication.
+	delayLeaderWrite failpoint = "delay-leader-write"
+	// During such a write, a follower that has stored the entries campaigns.
+	deposeAfterSend failpoint = "depose-after-send"
+	// Such a write ends in a power loss, or fails.
+	powerLossAfterSend failpoint = "power-loss-after-send"
+	failAfterSend      failpoint = "fail-after-send"
 )
 
 // drawFailpoints enables a random subset. The rarer an operation, the more likely it fails.
@@ -54,6 +63,16 @@ func drawFailpoints(random *rand.Rand) map[failpoint]float64 {
 	}
 	enabled[oneOf(random, crashAfterSnapshot, crashAfterTruncation, crashAfterVote)] = oneOf(random, 0, 0, 0.1, 0.4)
 	return enabled
+}
+
+// drawSyncFailpoints returns the failpoints that aim at unsynced writes. Half of the seeds have none,
+// since frequent elections hide the faults that need a long term.
+func drawSyncFailpoints(random *rand.Rand) map[failpoint]float64 {
+	return oneOf(random, nil, map[failpoint]float64{
+		powerLossInWrite: oneOf(random, 0, 0.001),
+		delayLeaderWrite: 0.03, deposeAfterSend: oneOf(random, 0.3, 0.6),
+		powerLossAfterSend: oneOf(random, 0.05, 0.2), failAfterSend: oneOf(random, 0, 0.05),
+	})
 }
 
 // maxFailpointTime limits how long a pause or a full disk lasts.
@@ -83,6 +102,13 @@ func (i *injector) draw(f failpoint) (time.Duration, bool) {
 	return upTo(i.random, oneOf(i.random, maxFailpointTime/100, maxFailpointTime)), true
 }
 
+// choose returns a random subset of nodes.
+func (i *injector) choose(nodes []*nodeHost) []*nodeHost {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	return subset(i.random, i.random.Float64(), nodes...)
+}
+
 // fires reports whether f hits the current operation of proc and for how long, and records that.
 func (proc *process) fires(f failpoint) (time.Duration, bool) {
 	c := proc.machine.cluster
@@ -107,6 +133,38 @@ func (proc *process) mayCrash(f failpoint) {
 		proc.machine.kill(proc, "killed", string(f))
 		proc.machine.start()
 	}
+}
+
+// mayLosePower kills and restarts the node and a random subset of the others if f fires.
+func (proc *process) mayLosePower(f failpoint) {
+	if _, fires := proc.fires(f); !fires {
+		return
+	}
+	c := proc.machine.cluster
+	var killed []*nodeHost
+	for _, m := range append(c.injector.choose(c.machines), proc.machine) {
+		if victim := m.running(); victim != nil {
+			m.kill(victim, "killed", string(f))
+			killed = append(killed, m)
+		}
+	}
+	for _, m := range killed {
+		m.start()
+	}
+}
+
+// electionTime is enough for an election on healthy disks and links.
+const electionTime = 20 * maxWrite
+
+// leaderWriteDelay returns how much longer a leader's next write takes, usually 0. It may set deposing.
+func (proc *process) leaderWriteDelay() time.Duration {
+	length, fires := proc.fires(delayLeaderWrite)
+	if !fires {
+		return 0
+	}
+	_, deposing := proc.fires(deposeAfterSend)
+	proc.deposing.Store(deposing)
+	return electionTime + length/30
 }
 
 // freeSpaceCached is how long the storage relies on its last check of the free space.

@@ -44,6 +44,7 @@ type nodeHost struct {
 	starts   int
 	process  *process // the running process, nil if none
 	dir      string
+	synced   syncHistory
 }
 
 // nextVersion is a synthetic entry version with the format of the current one.
@@ -61,6 +62,7 @@ type process struct {
 	terminate chan struct{} // simulated SIGTERM
 	wake      chan time.Time
 	waking    atomic.Bool
+	deposing  atomic.Bool                 // see deposeAfterSend
 	leads     atomic.Pointer[func() bool] // set once its storage is open
 	backend   atomic.Pointer[api.Backend] // set once raft runs
 	registry  *prometheus.Registry
@@ -260,10 +262,15 @@ func (m *nodeHost) applyDiskLocked() {
 	}
 }
 
+// elected reports whether proc considers itself the leader.
+func (proc *process) elected() bool {
+	leads := proc.leads.Load()
+	return leads != nil && (*leads)()
+}
+
 // leading reports whether proc considers itself the leader, and its term.
 func (proc *process) leading() (term float64, leads bool) {
-	elected := proc.leads.Load()
-	if elected == nil || !(*elected)() {
+	if !proc.elected() {
 		return 0, false
 	}
 	return proc.term(), true

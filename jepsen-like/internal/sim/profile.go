@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"crypto/sha256"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"time"
@@ -61,6 +62,7 @@ func drawProfile(seed uint64) profile {
 		sessions: sessionPolicy{sessionQuota: oneOf[uint64](random, 0, 1, 2), impostors: oneOf(random, false, true)},
 	}
 	p.features = append(p.features, subset(random, 0.6, featureSessions)...)
+	maps.Copy(p.failpoints, drawSyncFailpoints(random))
 	if isSlowSeed(seed) {
 		p.failpoints, p.keyQuota, p.sessions = nil, 0, sessionPolicy{}
 		p.features = slices.DeleteFunc(p.features, func(f feature) bool { return f == featureSettings })

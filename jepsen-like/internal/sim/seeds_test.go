@@ -136,6 +136,8 @@ func runOnce(t *testing.T, s nemesis.Schedule, suffix string) check.Verdict {
 	}
 	v := simulate(t, s, dir)
 	t.Logf("progress: %d windows", v.Check("progress").Examined)
+	t.Logf("leader writes that a follower finished first: %d synced, %d lost, %d across a step-down",
+		v.Check("durable-apply").Examined, v.Check("lost-write").Examined, v.Check("step-down").Examined)
 	if v.Status() == check.Pass {
 		if dir != "" {
 			_ = os.RemoveAll(dir)

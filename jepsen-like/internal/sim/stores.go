@@ -14,12 +14,16 @@ import (
 func (proc *process) openStores(cfg storage.Config) (*storage.Stores, error) {
 	proc.leads.Store(&cfg.IsLeader)
 	cfg.Free, cfg.Reserve, cfg.Wake = proc.drive.free, reserve, proc.wake
-	cfg.Wrap = func(m storage.Backend) storage.Backend { return &driveBackend{m, proc} }
+	backend := &driveBackend{proc: proc}
+	cfg.Wrap = func(inner storage.Backend) storage.Backend {
+		backend.Backend = inner
+		return backend
+	}
 	stores, err := storage.Open(cfg)
 	if err != nil {
 		return nil, err
 	}
-	stores.Logs = &logs{stores.Logs, stores.Snapshots, proc}
+	stores.Logs = &logs{stores.Logs, backend, stores.Snapshots, proc}
 	stores.Stable = &stable{stores.Stable, proc}
 	stores.Snapshots = &snapshots{stores.Snapshots, proc}
 	return stores, nil
@@ -29,6 +33,7 @@ func (proc *process) openStores(cfg storage.Config) (*storage.Stores, error) {
 type (
 	logs struct {
 		storage.LogStore
+		backend   *driveBackend
 		snapshots raft.SnapshotStore
 		proc      *process
 	}
@@ -43,7 +48,8 @@ type (
 	// sink never sleeps in Write: its caller has a read transaction, for which apply may wait on a mutex.
 	sink struct {
 		raft.SnapshotSink
-		proc *process
+		index uint64
+		proc  *process
 	}
 )
 
@@ -64,7 +70,27 @@ func (s *logs) Append(entries []*raft.Log, accepted func()) error {
 		point = fullAtConfiguration
 	}
 	s.proc.mayFill(point)
-	return s.proc.drive.use(func() error { return s.LogStore.Append(entries, accepted) })
+	return s.proc.drive.useWithDelay(func(delay time.Duration) error { return s.write(entries, accepted, delay) })
+}
+
+// write delays an append after the store has accepted it, which is when a leader sends the entries.
+func (s *logs) write(entries []*raft.Log, accepted func(), delay time.Duration) error {
+	var leads bool
+	err := s.LogStore.Append(entries, func() {
+		var extra time.Duration
+		if leads = s.proc.elected(); leads {
+			extra = s.proc.leaderWriteDelay()
+		}
+		accepted()
+		time.Sleep(delay + extra)
+		s.proc.deposing.Store(false)
+		s.backend.appending = logAppend{entries: entries, delayed: extra > 0}
+	})
+	s.backend.appending = logAppend{}
+	if leads {
+		s.proc.checkLeaderWrite(logPosition{entries[0].Index, entries[0].Term})
+	}
+	return err
 }
 
 // termAt returns the term of the node's entry at index, or 0 if it has none.
@@ -117,13 +143,18 @@ func (s *snapshots) Create(version raft.SnapshotVersion, index, term uint64, con
 		return nil, err
 	}
 	s.proc.mayFill(fullInSnapshot)
-	return &sink{inner, s.proc}, nil
+	return &sink{inner, index, s.proc}, nil
 }
 
 func (s *sink) Close() error {
 	s.proc.mayPause(pauseSnapshot)
 	defer s.proc.mayCrash(crashAfterSnapshot)
-	return s.proc.drive.use(s.SnapshotSink.Close)
+	return s.proc.drive.use(func() error {
+		if !s.proc.drive.hasEnded() {
+			s.proc.machine.synced.addSnapshot(s.index)
+		}
+		return s.SnapshotSink.Close()
+	})
 }
 
 // The watchdog of a node wakes up ten times a second. Here it does so only while its

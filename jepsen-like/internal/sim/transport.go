@@ -5,11 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/hashicorp/raft"
 
+	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/raftnet"
 )
 
@@ -61,13 +63,29 @@ func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 	if err := t.pass(message{to: id, heartbeat: heartbeat}); err != nil {
 		return err
 	}
+	t.proc.checkCommitIndex(args)
 	if err := t.Transport.AppendEntries(id, target, args, resp); err != nil {
 		return err
+	}
+	if resp.Success {
+		t.proc.machine.cluster.checkAcknowledgment(id, args)
+		t.mayDepose(id, target, args)
 	}
 	if resp.Success && len(args.Entries) > 0 && t.endInstallation(id) {
 		return t.mayLose(loseResponseAfterSnapshot)
 	}
 	return t.mayLose(loseAppendResponse)
+}
+
+// mayDepose implements deposeAfterSend for a follower that has accepted a request.
+func (t *transport) mayDepose(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest) {
+	m := t.proc.machine
+	if !t.proc.deposing.Load() || args.PrevLogEntry+uint64(len(args.Entries)) <= m.synced.lastIndex() {
+		return
+	}
+	if slices.Contains(m.knownVoters(), peer.NodeName(string(id))) && t.proc.deposing.Swap(false) {
+		_ = t.TimeoutNow(id, target, &raft.TimeoutNowRequest{RPCHeader: args.RPCHeader}, &raft.TimeoutNowResponse{}) // it may be lost
+	}
 }
 
 func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
