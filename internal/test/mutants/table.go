@@ -8,7 +8,7 @@ const spec, replay = "./docs/spec", "TestReplay"
 // Table returns all mutants.
 func Table() []Mutant {
 	return slices.Concat(rules(), operators(), leaders(), identities(), members(), versions(), holders(), states(), waits(), failovers(), rarePaths(),
-		sessionStates(), sessionHolders())
+		sessionStates(), sessionHolders(), overlappedWrites())
 }
 
 // rules are mutants of the state machine.

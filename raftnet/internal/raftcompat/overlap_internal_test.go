@@ -142,8 +142,8 @@ func TestOverlappedWriteIsRejectedByFullDisk(t *testing.T) {
 
 func TestOverlappedWriteExcludesOtherEntryTypes(t *testing.T) {
 	withLeader(t, func(t *testing.T, leader, _ gatedNode) {
-		leader.DemoteVoter("b", 0, 0)
-		leader.Barrier(0)
+		leader.DemoteVoter("b", 0, time.Second)
+		leader.Barrier(time.Second)
 		settle()
 		require.EqualValues(t, commandIndex+1, leader.durable())
 	})

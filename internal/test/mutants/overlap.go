@@ -1,0 +1,72 @@
+package mutants
+
+// overlappedWrites are mutants of the rules that let a leader replicate entries while it writes them.
+//
+// The real stores also serialize their writes, and stop the node before a failed one returns. That hides
+// some of the mutants from the simulation, so tests with a store that does neither catch those.
+func overlappedWrites() []Mutant {
+	const (
+		pkg  = "./raftnet/internal/raftcompat"
+		file = "raftnet/internal/raftcompat/overlap.go"
+	)
+	overtakes := func(name, call string) Mutant {
+		return Mutant{
+			Name: name + "-overtakes-write", Rule: "a " + name + " is written after the pending entries",
+			Edits:   []Edit{{file, "s.afterPending(func() error { return " + call + " })", call}},
+			Package: pkg, Test: "TestOverlappedWriteIsAwaited",
+		}
+	}
+	return []Mutant{
+		{
+			Name: "follower-overlaps-write", Rule: "a follower acknowledges entries only when they are durable",
+			Edits: []Edit{{file, "s.isLeader() && onlyCommands(entries)", "onlyCommands(entries)"}},
+			Test:  Seeds, Check: "durable-ack",
+		},
+		{
+			Name: "configuration-overlaps-write", Rule: "only commands are written in the background",
+			Edits:   []Edit{{file, "s.isLeader() && onlyCommands(entries)", "s.isLeader()"}},
+			Package: pkg, Test: "TestOverlappedWriteExcludesOtherEntryTypes",
+		},
+		{
+			Name: "append-overtakes-write", Rule: "at most one write is pending",
+			Edits:   []Edit{{file, "s.afterPending(func() error {\n", "func(write func() error) error { return write() }(func() error {\n"}},
+			Package: pkg, Test: "TestOverlappedWriteIsAwaited",
+		},
+		overtakes("term", "s.StableStore.SetUint64(key, value)"),
+		overtakes("vote", "s.StableStore.Set(key, value)"),
+		overtakes("deletion", "s.LogStore.DeleteRange(low, high)"),
+		{
+			Name: "apply-overtakes-write", Rule: "a leader applies entries only when they are durable",
+			Edits: []Edit{{file, "f.stores.awaitDurable(entries[len(entries)-1].Index)", "f.stores.awaitDurable(0)"}},
+			Test:  Seeds, Check: "lost-write",
+		},
+		{
+			Name: "commit-overtakes-write", Rule: "the commit index that a leader sends excludes its pending entries",
+			Edits: []Edit{{file, "args.LeaderCommitIndex = w.first() - 1", ""}},
+			Test:  Seeds, Check: "durable-commit",
+		},
+		{
+			Name: "commit-after-failed-write", Rule: "a failed write stays pending",
+			Edits:   []Edit{{file, "if w.err == nil {", "if true {"}},
+			Package: pkg, Test: "TestOverlappedWriteThatFailsIsNeverApplied",
+		},
+		{
+			Name: "apply-after-failed-write", Rule: "the entries of a failed write are not applied",
+			Edits:   []Edit{{file, "return make([]any, len(entries))", ""}},
+			Package: pkg, Test: "TestOverlappedWriteThatFailsIsNeverApplied",
+		},
+		{
+			Name: "snapshot-after-failed-write", Rule: "no snapshot covers entries that were skipped",
+			Edits:   []Edit{{file, "if f.err != nil {", "if false {"}},
+			Package: pkg, Test: "TestOverlappedWriteThatFailsIsNeverApplied",
+		},
+		{
+			Name: "full-disk-accepts-write", Rule: "a full disk rejects entries before they are sent",
+			Edits: []Edit{
+				{"internal/consensus/storage/log.go", "\taccepted()\n", ""},
+				{"internal/consensus/storage/log.go", "c, next, err := l.appendLocked(logs)", "accepted()\n\tc, next, err := l.appendLocked(logs)"},
+			},
+			Package: "./internal/consensus/storage", Test: "TestFullDiskRejectsOnlyGrowth",
+		},
+	}
+}
