@@ -163,3 +163,24 @@ func TestPunctualAttachmentsAreNotLoad(t *testing.T) {
 		require.Zero(t, l.saturation())
 	})
 }
+
+func TestRenewalsOfLostLeasesAreChargedOnlyToTheirFlow(t *testing.T) {
+	for _, delay := range []time.Duration{50 * time.Millisecond, time.Second} {
+		bubble.Test(t, func(t *testing.T) {
+			l := newRenewalLoad(DefaultLimits())
+			for range 200 {
+				live, lost := callOf(laneName{priority: priorityRenewal, flow: "owner"}, 1, 1), callOf(laneName{priority: priorityRenewal, flow: "flood"}, 99, 1)
+				time.Sleep(50 * time.Millisecond)
+				live.arrived, live.recurs, live.ttl, lost.ttl = time.Now().Add(-delay), true, 10*time.Second, 10*time.Second
+				items := []*item{&live.items[0]}
+				for i := range lost.items {
+					lost.items[i].lost = true
+					items = append(items, &lost.items[i])
+				}
+				l.record(items, 1, 50*time.Millisecond)
+			}
+			require.Less(t, l.saturationFor("owner"), 1.0, "delay %v", delay)
+			require.Equal(t, delay == time.Second, l.saturationFor("flood") >= 1, "delay %v", delay)
+		})
+	}
+}

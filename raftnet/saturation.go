@@ -73,7 +73,9 @@ func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) 
 		switch {
 		case it.call.ttl == 0:
 			cost += otherCost
-		case !it.lost: // otherwise it does not recur
+		case it.lost: // it does not recur
+			cost++
+		default:
 			renewals[it.call]++
 			cost++
 		}
@@ -111,8 +113,12 @@ func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) 
 	// Other mutations are load as far as renewals are late. Otherwise a surge of acquires would
 	// dilute the very signal that must stop it.
 	for _, it := range items {
-		if latest > 0 && it.call.ttl == 0 {
+		switch {
+		case latest == 0:
+		case it.call.ttl == 0:
 			l.flows[flow.Of(it.call.ctx)] += weight * otherCost * latest
+		case it.lost:
+			l.flows[flow.Of(it.call.ctx)] += weight * latest
 		}
 	}
 }
