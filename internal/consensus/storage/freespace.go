@@ -169,9 +169,10 @@ func (s *freeSpace) monitor(logged string) string {
 func (s *freeSpace) monitorBallast(left, needed uint64, full bool) {
 	switch {
 	case left < ballastBytes/2:
-		released, err := s.ballast.release()
-		if released || err != nil {
-			s.logger.Warn("disk full: deleting the ballast file so that votes can be written", "dir", s.dir, "error", err)
+		if released, err := s.ballast.release(); err != nil {
+			s.logger.Warn("failed to delete the ballast file", "dir", s.dir, "error", err)
+		} else if released {
+			s.logger.Warn("disk full: deleting the ballast file so that votes can be written", "dir", s.dir)
 		}
 	case !full && left > needed+slack(needed)+ballastBytes:
 		if err := s.ballast.create(); err != nil {
