@@ -145,7 +145,7 @@ type Limits struct {
 	// leases. The rest is headroom for snapshots and failovers.
 	RenewalLoad float64
 	// SessionRate is the number of session renewals per second whose request handling alone amounts to
-	// RenewalLoad.
+	// RenewalLoad. It must be positive.
 	SessionRate int
 	// PromotionLag is how many entries a learner may lag behind the leader when it is promoted.
 	PromotionLag uint64

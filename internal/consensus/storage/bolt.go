@@ -53,6 +53,11 @@ func openBolt(path string) (*opened, error) {
 	if err != nil {
 		return nil, err
 	}
+	// After a process crash, the newest meta page may be only in the page cache. The next transaction
+	// would overwrite pages that the meta page on disk still uses.
+	if err := syncFile(path); err != nil {
+		return nil, openFailed(path, err)
+	}
 	newest := scan.pages.meta.transaction
 	if !scan.complete() {
 		if err := finishBoltDeletion(scan); err != nil {
@@ -112,6 +117,14 @@ func newBoltBackend(path string) (*boltBackend, error) {
 		return nil, errors.Join(err, m.store.Close())
 	}
 	return m, nil
+}
+
+func syncFile(path string) error {
+	f, err := os.OpenFile(path, os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Sync(), f.Close())
 }
 
 // finishBoltDeletion completes an interrupted deletion and writes the metadata record, in one
