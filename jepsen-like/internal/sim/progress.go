@@ -32,6 +32,8 @@ type progressChecker struct {
 	// longest is the longest window so far. It extends the bound, because after a stall the failure
 	// detector tolerates one of twice the length.
 	longest time.Duration
+	// examined is set once a window has ended with a commit.
+	examined bool
 }
 
 func newProgressChecker(r *runner) *progressChecker {
@@ -43,6 +45,14 @@ func newProgressChecker(r *runner) *progressChecker {
 		p.share = 0
 	}
 	return p
+}
+
+// armFailpoints enables the seed's failpoints. A link seed must examine a window first, since they can
+// stop a majority for the rest of its faults.
+func (p *progressChecker) armFailpoints() {
+	if r := p.runner; p.examined || !isLinkSeed(r.seed) {
+		r.cluster.injector.arm(r.profile.failpoints)
+	}
 }
 
 // hold may examine one window. The faults must not change until it returns.
@@ -60,12 +70,13 @@ func (p *progressChecker) hold() {
 	}
 	bound += 2 * p.longest
 	c.injector.arm(nil)
-	defer c.injector.arm(r.profile.failpoints)
+	defer p.armFailpoints()
 	began := c.Now()
 	committed := c.commitsWithin(bound)
 	took := c.Now() - began
 	p.longest = max(p.longest, took)
 	if committed {
+		p.examined = true
 		r.recorder.AddEvent(history.NodeEvent{What: quorumCommitted, At: c.Now(), Detail: fmt.Sprintf("after %v, with a bound of %v", took, bound)})
 	} else if quorum := c.connectedQuorum(); quorum != nil && took >= bound {
 		r.passes(quorumStalled, fmt.Errorf("%v are healthy and connected, but no new entry was committed in %v", quorum, bound))
