@@ -29,6 +29,10 @@ func TestCandidateThatCanOnlyPingYields(t *testing.T) {
 	var muted atomic.Bool
 	mute := func(c *Cluster) { c.machines[0].filter = func(message) bool { return !muted.Load() } }
 	runScenario(t, 5, mute, func(s *scenario) {
+		// Without latency, the others would campaign in the pause between two of n1's attempts.
+		for i := range s.machines {
+			s.bothWays(i, faults.LinkState{Delay: 5 * time.Millisecond})
+		}
 		s.lead(4)
 		muted.Store(true)
 		_ = s.Kill(4)
