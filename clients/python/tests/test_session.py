@@ -189,6 +189,14 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         await self.serve(SESSION)
         self.assertFalse(self.a.stop.done)
 
+    async def test_session_loss_renews_in_key_order(self):
+        for key in "edc":
+            self.add(key)
+        await self.serve(SESSION, BATCH)
+        await (await self.expect(SESSION)).fail("SESSION_LOST")
+        _, batch = await self.expect(OPEN, BATCH, after=0)
+        self.assertEqual([item["key"] for item in batch.body["renewals"]], list("abcde"))
+
     async def test_quota_ends_no_lease(self):
         await (await self.expect(SESSION)).fail("SESSION_LOST")
         for after in 0, INTERVAL, INTERVAL, INTERVAL:

@@ -105,6 +105,13 @@ test('quota on sessions ends no lease, and opening is retried once per round', a
   await s.renewal();
 });
 
+test('session loss renews in key order', async (t) => {
+  const s = new Script(t);
+  await s.attach('c', 'a', 'b');
+  s.fail('renewSession', sessionLost);
+  assert.deepEqual(keysOf((await s.next('renewBatch')).request), ['a', 'b', 'c']);
+});
+
 test('session keeps a lease at a latency of half the TTL', async (t) => {
   const s = new Script(t);
   const [{ signal }] = await s.attach('a');

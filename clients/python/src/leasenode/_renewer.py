@@ -214,7 +214,8 @@ class Renewer:
             self._open_after = math.inf
             self._start(self._open_session(at), [], at)
         self._batches = {task for task in self._batches if not task.done()}
-        waiting = sorted((grant for grant in self._standalone if at >= self._due(grant)), key=lambda grant: grant.renewal_began)
+        waiting = [grant for grant in self._standalone if at >= self._due(grant)]
+        waiting.sort(key=lambda grant: (grant.renewal_began, grant.record.key))
         due = list(itertools.islice(batches(waiting), MAX_OPEN_BATCHES - len(self._batches)))
         if target := session if session and not session.lapsed else None:
             for grant in itertools.chain(*due):
