@@ -1,6 +1,7 @@
 """Orderings of session responses. The tests control the clock, and respond to each request."""
 
 import asyncio
+import itertools
 import unittest
 from unittest import mock
 
@@ -192,8 +193,10 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
     async def test_session_loss_renews_in_key_order(self):
         for key in "edc":
             self.add(key)
-        await self.serve(SESSION, BATCH)
-        await (await self.expect(SESSION)).fail("SESSION_LOST")
+            await self.serve(SESSION, BATCH)
+        renewal, ticks = await self.expect(SESSION), itertools.count()
+        self.enterContext(mock.patch("time.clock_gettime", lambda _: self.now + next(ticks) / 1e6))
+        await renewal.fail("SESSION_LOST")
         _, batch = await self.expect(OPEN, BATCH, after=0)
         self.assertEqual([item["key"] for item in batch.body["renewals"]], list("abcde"))
 

@@ -104,11 +104,11 @@ class Grant(Renewable):
                 self.stop = Stop()
         self.own_deadline = max(self.own_deadline, deadline)
 
-    def detach(self) -> None:
-        """Keeps the time that the session has granted so far, and makes a renewal due."""
+    def detach(self, at: float) -> None:
+        """Keeps the time that the session has granted so far, and makes a renewal due at that time."""
         self.own_deadline = self.deadline
         self.session = None
-        self.retry_at = self.renewal_began = now()
+        self.retry_at = self.renewal_began = at
 
     def end(self, reason: str, detail: str) -> None:
         """Fences the lease permanently."""

@@ -16,7 +16,7 @@ from ._grant import CLOSED, EXPIRED, LOST, MAX_TTL, Grant, Renewable, Timing
 from ._records import JSON, Record, parse_record, parse_session
 from ._retry import Throttle, backoff
 from ._runtime import cancel_all
-from ._session import Session, by_key
+from ._session import Session
 from ._transport import Request, Response, Results, Transport
 
 MAX_BATCH = 1000
@@ -139,8 +139,9 @@ class Renewer:
         self._endings.clear()
 
     def _drop_session(self) -> None:
-        for grant in by_key(self._session.members) if self._session else ():
-            grant.detach()
+        at = now()
+        for grant in self._session.members if self._session else ():
+            grant.detach(at)
             self._standalone.add(grant)
         self._session = None
 
@@ -215,6 +216,7 @@ class Renewer:
             self._start(self._open_session(at), [], at)
         self._batches = {task for task in self._batches if not task.done()}
         waiting = [grant for grant in self._standalone if at >= self._due(grant)]
+        # Leases that became due together go in key order, so that each batch rewrites few pages of the store.
         waiting.sort(key=lambda grant: (grant.renewal_began, grant.record.key))
         due = list(itertools.islice(batches(waiting), MAX_OPEN_BATCHES - len(self._batches)))
         if target := session if session and not session.lapsed else None:

@@ -1,15 +1,8 @@
 """The holder's view of a session. It does no I/O, and only the client's loop changes it."""
 
-from collections.abc import Iterable
-
 from ._clock import now
 from ._grant import Grant, Renewable, Timing
 from ._transport import Response
-
-
-def by_key(grants: Iterable[Grant]) -> list[Grant]:
-    """Leases are renewed in the order of their detachment. In key order, each batch rewrites few pages of the store."""
-    return sorted(grants, key=lambda grant: grant.record.key)
 
 
 class Session(Renewable):
@@ -49,10 +42,11 @@ class Session(Renewable):
         result, detached = renewal.session, []
         if (new := result.detachments - self.processed) > 0:
             self.processed, keys = result.detachments, set(result.detached[-new:])
-            detached = by_key(grant for grant in self.members if new > len(result.detached) or grant.record.key in keys)
+            detached = [grant for grant in self.members if new > len(result.detached) or grant.record.key in keys]
+        at = now()
         for grant in detached:
             self.members[grant] = self.processed
-            grant.detach()
+            grant.detach(at)
         deadline = max(self.own_deadline, self._timing.deadline(renewal.sent, result.remaining))
         if now() >= self.own_deadline:  # some may be fenced
             for grant in self.members:
