@@ -24,8 +24,8 @@ type appliedView struct {
 	rows *btree.BTreeG[row]
 }
 
-func newAppliedView(m meta) *appliedView {
-	return &appliedView{meta: m, values: map[string][]byte{}, rows: newRows()}
+func newAppliedView() *appliedView {
+	return &appliedView{values: map[string][]byte{}, rows: newRows()}
 }
 
 // publish makes records, rows and m visible.
@@ -44,13 +44,11 @@ func (v *appliedView) publish(m meta, changed []*bufferedRecord, rows []row) {
 	}
 }
 
-// committed drops the changes, since the state file has them. It calls use, which may swap the
-// state file, under the lock.
-func (v *appliedView) committed(use func()) {
+// committed drops the changes, since the state file has them.
+func (v *appliedView) committed() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.values, v.rows = make(map[string][]byte, len(v.values)), newRows()
-	use()
 }
 
 // replace resets the view to m. It calls use, which swaps the state file, under the lock.

@@ -36,9 +36,6 @@ type Config struct {
 	EventLog eventlog.Limits
 	// Limits are the thresholds; the zero value means [DefaultLimits].
 	Limits Limits
-	// Yield, if set, is called between the steps of a compaction, with no lock or transaction held.
-	// The simulation pauses there, since computing takes no simulated time.
-	Yield func()
 }
 
 // FSM is the replicated state machine. It implements [raft.BatchingFSM]. Only raft calls
@@ -49,7 +46,6 @@ type FSM struct {
 	logger    hclog.Logger
 	onFailure func(error)
 	limits    Limits
-	yield     func()
 	latest    uint64 // highest supported version of entries
 
 	// writeMu is held while the state is changed.
@@ -58,10 +54,6 @@ type FSM struct {
 	// buffer has applied changes that are not in the state file yet; nil if there are none.
 	// Guarded by writeMu.
 	buffer *writeBuffer
-	// removedBytes is the size of the records that were removed from the state file since it was
-	// created. backlog is that of the compaction in progress, or nil. Guarded by writeMu.
-	removedBytes int64
-	backlog      *backlog
 	// restoredIndex is the index of the last entry in the restored snapshot. Guarded by writeMu.
 	restoredIndex uint64
 	// failed is the error that stopped the FSM permanently.
@@ -85,10 +77,7 @@ var _ raft.BatchingFSM = (*FSM)(nil)
 // Open deletes leftover state files and returns an empty FSM at index 0. The caller must close it.
 func Open(config Config) (*FSM, error) {
 	f := &FSM{dir: config.Dir, logger: config.Logger, onFailure: config.OnFailure, latest: cmp.Or(config.EntryVersion, EntryVersion)}
-	f.limits, f.yield = cmp.Or(config.Limits, DefaultLimits()), config.Yield
-	if f.yield == nil {
-		f.yield = func() {}
-	}
+	f.limits = cmp.Or(config.Limits, DefaultLimits())
 	if f.logger == nil {
 		f.logger = hclog.NewNullLogger()
 	}
@@ -110,7 +99,7 @@ func Open(config Config) (*FSM, error) {
 	if f.file, err = f.createFile(); err != nil {
 		return nil, err
 	}
-	f.applied = newAppliedView(meta{})
+	f.applied = newAppliedView()
 	f.eventLog = eventlog.Open(eventLogState{f}, config.EventLog)
 	return f, nil
 }
@@ -141,10 +130,9 @@ func (f *FSM) swap(next *stateFile) *stateFile {
 	return old
 }
 
-// release drops the write buffer and the backlog, and ends the FSM's use of old, the previous state
-// file or nil. The caller holds writeMu.
+// release drops the write buffer, and ends the FSM's use of old, the previous state file or nil.
+// The caller holds writeMu.
 func (f *FSM) release(old *stateFile) error {
-	f.backlog = nil
 	if f.buffer != nil {
 		f.buffer.rollback()
 		f.buffer = nil
@@ -257,9 +245,6 @@ func (f *FSM) applyBatch(logs []*raft.Log) ([]any, error) {
 	if b.failed {
 		return nil, stop
 	}
-	if f.backlog != nil {
-		f.backlog.add(fresh)
-	}
 	if b.full() {
 		if err := f.flushLocked(); err != nil {
 			return nil, err
@@ -287,7 +272,7 @@ func (f *FSM) openBuffer() (*writeBuffer, error) {
 		return nil, err
 	}
 	defer f.endUse(s)
-	f.buffer, err = f.newWriteBuffer(s, f.applied)
+	f.buffer, err = f.newWriteBuffer(s)
 	return f.buffer, err
 }
 
@@ -304,9 +289,8 @@ func (f *FSM) flushLocked() error {
 		b.failed = true
 		return err
 	}
-	f.removedBytes += b.removedBytes
 	f.buffer = nil
-	f.applied.committed(func() {})
+	f.applied.committed()
 	return nil
 }
 

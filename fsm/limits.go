@@ -21,12 +21,6 @@ type Limits struct {
 	ResidentBytes int
 	// LoadBytes is the size of the transactions that fill a new state file.
 	LoadBytes int
-	// The state file is compacted once CompactBytes of records have been removed from it, unless
-	// it is more than CompactRatio times as large as those records.
-	CompactBytes, CompactRatio int64
-	// BacklogBytes limits the entries that may be applied during a compaction; beyond it the
-	// compaction fails. SwapBytes limits those that it replays while new entries wait.
-	BacklogBytes, SwapBytes int
 	// HistoryExamined limits the operations that one page of the history of all keys examines.
 	// With many renewals, most of them are no longer in the history of their key.
 	HistoryExamined int
@@ -39,7 +33,6 @@ type Limits struct {
 func DefaultLimits() Limits {
 	return Limits{
 		BufferRecords: 1024, BufferBytes: 8 << 20, MmapBytes: defaultMmapBytes(), ResidentBytes: 16 << 20, LoadBytes: 1 << 20,
-		CompactBytes: 16 << 20, CompactRatio: 4, BacklogBytes: 64 << 20, SwapBytes: 64 << 10,
 		HistoryExamined: 4096, TrimEntries: 1000,
 	}
 }

@@ -220,7 +220,7 @@ func TestApplyMatchesModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		logs, batches := drawLog(rt)
 		limits := fsm.DefaultLimits()
-		limits.BufferRecords, limits.CompactBytes, limits.CompactRatio = rapid.IntRange(1, 20).Draw(rt, "buffer"), 1, 1<<30
+		limits.BufferRecords = rapid.IntRange(1, 20).Draw(rt, "buffer")
 		m := newMachineWith(t, fsm.Config{Limits: limits})
 		w := &model{now: instant(0), keys: map[string]*modelKey{}}
 		for _, log := range logs {
@@ -232,7 +232,6 @@ func TestApplyMatchesModel(t *testing.T) {
 				w.now = max(w.now, stamp.Reading)
 				compareWithModel(rt, w, mutations, response.([]lease.Outcome))
 				checkSessions(rt, m, w)
-				require.NoError(rt, m.Compact(t.Context()))
 			} else if log.Type == raft.LogCommand {
 				if _, ok := response.([]lease.Outcome); ok {
 					rt.Fatalf("Apply(entry %d) = %v, want no outcomes for an opening or a stale batch", log.Index, response)

@@ -20,8 +20,6 @@ func acquireWithin(key string, q lease.PrefixQuota) lease.Mutation {
 
 // The quotas differ between entries, as they do under leaders with different policies.
 func TestKeyQuotaIsExact(t *testing.T) {
-	limits := fsm.DefaultLimits()
-	limits.CompactBytes, limits.CompactRatio = 1, 1<<40
 	mutation := rapid.Custom(func(t *rapid.T) lease.Mutation {
 		key := rapid.StringMatching("[ab]{2,3}").Draw(t, "key")
 		if rapid.Bool().Draw(t, "retire") {
@@ -31,7 +29,7 @@ func TestKeyQuotaIsExact(t *testing.T) {
 	})
 	outer := t
 	rapid.Check(t, func(t *rapid.T) {
-		m, keys := newMachineWith(outer, fsm.Config{Limits: limits}), map[string]bool{}
+		m, keys := newMachine(outer), map[string]bool{}
 		defer m.Close()
 		m.log(fsm.EncodeOpening(fsm.Opening{Wall: startTime}))
 		for range 10 {
@@ -52,16 +50,12 @@ func TestKeyQuotaIsExact(t *testing.T) {
 					t.Fatalf("QuotaKeys() = %d for %q, want the number of such keys in %v", n, prefix, keys)
 				}
 			}
-			var err error
 			switch rapid.IntRange(0, 7).Draw(t, "event") {
 			case 1:
 				m.snapshot() // flushes the write buffer
 			case 2:
-				err = m.restore(m.snapshot())
-			case 3:
-				err = m.Compact(t.Context())
+				require.NoError(t, m.restore(m.snapshot()))
 			}
-			require.NoError(t, err)
 		}
 	})
 }

@@ -10,10 +10,10 @@ import (
 // records. It uses constant memory, and entries are applied meanwhile. On a mismatch it stops the FSM
 // and returns a [*CorruptStateError]. Other errors: [ErrClosed], and that of ctx.
 //
-// Snapshots, backups and compactions make the same checks.
+// Snapshots and backups make the same checks.
 func (f *FSM) CheckIntegrity(ctx context.Context) error {
 	return f.scan(func(tx *readTx) error {
-		return scanState(tx, discard{}, func(byte, []byte) error { return ctx.Err() })
+		return scanState(tx, func(byte, []byte) error { return ctx.Err() })
 	})
 }
 
@@ -29,9 +29,9 @@ func (f *FSM) scan(view func(tx *readTx) error) error {
 }
 
 // scanState turns the state of tx into the frames of a snapshot. Each frame passes the checks of a
-// snapshot's reader before into and emit receive it, so whatever is written can be read back.
-func scanState(tx *readTx, into loader, emit func(kind byte, payload []byte) error) error {
-	c := &checker{into: into, corrupt: func(format string, args ...any) error {
+// snapshot's reader before emit receives it, so whatever is written can be read back.
+func scanState(tx *readTx, emit func(kind byte, payload []byte) error) error {
+	c := &checker{into: discard{}, corrupt: func(format string, args ...any) error {
 		return &CorruptStateError{Where: "state file", Problem: fmt.Sprintf(format, args...)}
 	}}
 	frame := func(kind byte, payload []byte) error {

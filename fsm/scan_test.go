@@ -25,9 +25,8 @@ func TestScanStopsNodeOnCorruption(t *testing.T) {
 		},
 	}
 	scans := map[string]func(*machine) error{
-		"check":      func(m *machine) error { return m.CheckIntegrity(t.Context()) },
-		"compaction": func(m *machine) error { return m.Compact(t.Context()) },
-		"backup":     func(m *machine) error { return m.WriteBackup(io.Discard, fsm.BackupInfo{}) },
+		"check":  func(m *machine) error { return m.CheckIntegrity(t.Context()) },
+		"backup": func(m *machine) error { return m.WriteBackup(io.Discard, fsm.BackupInfo{}) },
 		"snapshot": func(m *machine) error {
 			var to sink
 			err := m.persist(&to)
@@ -40,7 +39,9 @@ func TestScanStopsNodeOnCorruption(t *testing.T) {
 	for fault, corrupt := range faults {
 		for name, scan := range scans {
 			t.Run(fault+"/"+name, func(t *testing.T) {
-				m := compactable(t, nil, func(*machine) {})
+				m := openMachine(t, fsm.Settings{})
+				m.mustApply(acquire("k", "x", "", time.Hour))
+				m.mustApply(acquire("other", "x", "", time.Hour))
 				require.NoError(t, errors.Join(m.CheckIntegrity(t.Context()), corrupt(m)))
 				err := scan(m)
 				if _, ok := errors.AsType[*fsm.CorruptStateError](err); !ok {

@@ -107,7 +107,7 @@ func (w *frameWriter) header(magic string, version uint64) {
 
 // state writes the frames of the state of tx, and the checksum.
 func (w *frameWriter) state(tx *readTx) error {
-	err := scanState(tx, discard{}, func(kind byte, payload []byte) error {
+	err := scanState(tx, func(kind byte, payload []byte) error {
 		w.frame(kind, payload)
 		return w.err
 	})

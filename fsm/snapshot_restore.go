@@ -33,7 +33,7 @@ func (f *FSM) restore(source io.Reader) error {
 	if err != nil {
 		return fmt.Errorf("restoring a snapshot: %w", err)
 	}
-	m, err := f.load(next, func(into loader) (meta, error) { return readSnapshot(source, into) })
+	m, err := f.load(next, source)
 	if err == nil && m.settings.EntryVersion > f.latest {
 		err = &UnknownEntryError{Field: "version", Number: m.settings.EntryVersion, Latest: f.latest}
 		f.onFailure(err) // a retry cannot succeed
@@ -49,7 +49,7 @@ func (f *FSM) restore(source io.Reader) error {
 	}
 	var old *stateFile
 	f.applied.replace(m, func() { old = f.swap(next) })
-	f.removedBytes, f.restoredIndex = 0, m.index
+	f.restoredIndex = m.index
 	if err := f.release(old); err != nil {
 		f.logger.Warn("cannot delete an old state file", "error", err)
 	}
@@ -58,10 +58,10 @@ func (f *FSM) restore(source io.Reader) error {
 	return nil
 }
 
-// load fills an empty file with what read passes to its loader.
-func (f *FSM) load(s *stateFile, read func(loader) (meta, error)) (meta, error) {
+// load fills an empty file from a snapshot.
+func (f *FSM) load(s *stateFile, snapshot io.Reader) (meta, error) {
 	b := &builder{file: s, limit: f.limits.LoadBytes}
-	m, err := read(b)
+	m, err := readSnapshot(snapshot, b)
 	if err != nil {
 		return meta{}, err
 	}

@@ -205,12 +205,15 @@ func TestSnapshotWriteErrorCancelsSink(t *testing.T) {
 
 // raft may call Persist only after many more entries are applied, and the state file is remapped.
 func TestApplyDoesNotWaitForAPendingSnapshot(t *testing.T) {
-	m := compactable(t, func(l *fsm.Limits) { l.MmapBytes, l.BufferRecords = 1, 1 }, nil)
+	limits := fsm.DefaultLimits()
+	limits.MmapBytes, limits.BufferRecords = 1, 1
+	m := newMachineWith(t, fsm.Config{Limits: limits})
+	m.log(fsm.EncodeOpening(fsm.Opening{Wall: startTime, Settings: fsm.Settings{HistoryOperations: 100}}))
 	s, err := m.Snapshot()
 	require.NoError(t, err)
 	var later []*raft.Log
 	for i := range 500 {
-		later = append(later, m.entry(batch(m.stamp(), acquire(longKey("new", i), "x", "", time.Second))))
+		later = append(later, m.entry(batch(m.stamp(), acquire(fmt.Sprintf("%0200d", i), "x", "", time.Second))))
 	}
 	m.ApplyBatch(later[:490])
 	var to sink

@@ -30,8 +30,6 @@ type writeBuffer struct {
 	// bytes is the approximate memory that the loaded records keep alive: their texts share
 	// the memory of the entries.
 	bytes int
-	// removedBytes is the size of the records that were removed.
-	removedBytes int64
 	// changed and changedRows were set since the last call of publish.
 	changedRows []row
 	changed     []*bufferedRecord
@@ -65,16 +63,16 @@ type indexBuffer struct {
 	oldest *cursor
 }
 
-// newWriteBuffer returns an empty buffer for s, whose state is that of view.
-func (f *FSM) newWriteBuffer(s *stateFile, view *appliedView) (*writeBuffer, error) {
+// newWriteBuffer returns an empty buffer for s, the current state file.
+func (f *FSM) newWriteBuffer(s *stateFile) (*writeBuffer, error) {
 	tx, err := s.store.begin()
 	if err != nil {
 		return nil, err
 	}
 	return &writeBuffer{
-		latest: f.latest, limits: f.limits, store: s.store, counts: &s.counts, view: view,
-		sessionReader: sessionReader{file: tx, buffered: view.rows}, sessionIndex: s.sessions,
-		loaded: map[string]*bufferedRecord{}, meta: view.latest(),
+		latest: f.latest, limits: f.limits, store: s.store, counts: &s.counts, view: f.applied,
+		sessionReader: sessionReader{file: tx, buffered: f.applied.rows}, sessionIndex: s.sessions,
+		loaded: map[string]*bufferedRecord{}, meta: f.applied.latest(),
 	}, nil
 }
 
@@ -327,7 +325,6 @@ func (b *writeBuffer) publish() {
 		b.bytes -= len(r.value)
 		r.changed = false
 		if r.current == nil { // retired
-			b.removedBytes += int64(len(r.key) + len(r.value))
 			r.value = nil
 			continue
 		}

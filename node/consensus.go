@@ -26,7 +26,7 @@ func (n *Node) openState(context.Context) (err error) {
 	}
 	n.state, err = fsm.Open(fsm.Config{
 		Dir: filepath.Join(n.cfg.DataDir, "state"), Logger: n.deps.Logger.Named("state"), OnFailure: n.stateFailed, EntryVersion: n.deps.EntryVersion, EventLog: n.deps.EventLog,
-		Limits: n.deps.StateLimits, Yield: n.deps.Yield,
+		Limits: n.deps.StateLimits,
 	})
 	return err
 }

@@ -66,9 +66,8 @@ type Deps struct {
 	EntryVersion uint64
 	// EventLog limits the events retained for watchers. Zero fields take their defaults.
 	EventLog eventlog.Limits
-	// StateLimits and Yield are Limits and Yield of [fsm.Config].
+	// StateLimits are the Limits of [fsm.Config].
 	StateLimits fsm.Limits
-	Yield       func()
 	// APILimits and Watch are Limits and Watch of [api.Config].
 	APILimits api.Limits
 	Watch     api.WatchOptions

@@ -149,8 +149,7 @@ type Limits struct {
 	SessionRate int
 	// PromotionLag is how many entries a learner may lag behind the leader when it is promoted.
 	PromotionLag uint64
-	// MaintenanceInterval is the shortest interval at which a node checks and compacts its state
-	// file.
+	// MaintenanceInterval is the shortest interval at which a node checks its state file.
 	MaintenanceInterval time.Duration
 	// RetireInterval is how often a leader checks whether it has to retire keys.
 	RetireInterval time.Duration

@@ -3,7 +3,6 @@ package raftnet_test
 import (
 	"errors"
 	"fmt"
-	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -174,39 +173,6 @@ func TestMemberChangeAtDeposedLeaderCanBeRetried(t *testing.T) {
 			t.Errorf("ChangeMember() = %v, want ErrUnavailable", err)
 		}
 		c.leader(leader)
-	})
-}
-
-func TestCompactionStopsAtReserveOfDisk(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
-		dir, limits := t.TempDir(), fsm.DefaultLimits()
-		limits.CompactBytes, limits.CompactRatio = 1, math.MaxInt64
-		copied, resume := make(chan struct{}), make(chan struct{})
-		state, err := fsm.Open(fsm.Config{Dir: dir, Limits: limits, Yield: sync.OnceFunc(func() { close(copied); <-resume })})
-		require.NoError(t, err)
-		defer state.Close()
-		c := openClusterWith(t, 1, func(cfg *raftnet.Config) { cfg.FSM = state })
-		defer c.close()
-		leader := c.leader()
-		for _, m := range append([]lease.Mutation{acquire("k", "o", lease.MinTTL)}, lease.RetireRequest{Keys: []string{"k"}, Mode: lease.RetireFree}.Mutations()...) {
-			_, err := leader.do(m)
-			require.NoError(t, err)
-			time.Sleep(time.Second)
-		}
-		<-copied
-		leader.abstains.Store(true)
-		time.Sleep(time.Second)
-		close(resume)
-		wantFile := func(name string) {
-			synctest.Wait()
-			if files, _ := os.ReadDir(dir); len(files) != 1 || files[0].Name() != name {
-				t.Errorf("state files = %v, want only %s", files, name)
-			}
-		}
-		wantFile("state-1.db")
-		leader.abstains.Store(false)
-		time.Sleep(10 * raftnet.DefaultLimits().MaintenanceInterval)
-		wantFile("state-3.db")
 	})
 }
 

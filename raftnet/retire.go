@@ -35,7 +35,7 @@ type retirer struct {
 	// nextSweep is when retire-after-ms is applied next.
 	nextSweep time.Duration
 	// keys is the last known number of keys by prefix. The state machine counts a prefix only from
-	// the first new key after a restart or compaction, which must already find room.
+	// the first new key after a restart or snapshot restore, which must already find room.
 	keys map[string]int
 	// credit is the number of keys that each postponed scan may examine so far.
 	credit map[query.Idle]int

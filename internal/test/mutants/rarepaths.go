@@ -1,16 +1,9 @@
 package mutants
 
-// rarePaths are mutants of compaction, replication and snapshots. Each restores a former bug, which
+// rarePaths are mutants of replication and snapshots. Each restores a former bug, which
 // random seeds reach only with tiny limits or with failpoints.
 func rarePaths() []Mutant {
 	return []Mutant{
-		{
-			Name: "compaction-loses-writes", Rule: "a compacted state file has the entries that were applied during the copy",
-			Edits: []Edit{
-				{"fsm/compact.go", "f.replay(c, c.backlog.entries)", "func() error { c.meta = f.applied.latest(); return nil }()"},
-			},
-			Test: Seeds, Check: "exits",
-		},
 		{
 			Name: "commit-beyond-the-request", Rule: "a follower commits only entries that a request has matched, and a full disk is no log mismatch",
 			Edits: []Edit{

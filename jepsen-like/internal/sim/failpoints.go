@@ -32,9 +32,8 @@ const (
 	// A snapshot transfer stops halfway: for a while, or forever with the connection left open.
 	pauseTransfer failpoint = "pause-transfer"
 	stallTransfer failpoint = "stall-transfer"
-	// A background job pauses between two steps.
-	pauseCompaction failpoint = "pause-compaction"
-	pauseSnapshot   failpoint = "pause-snapshot"
+	// A snapshot pauses between two steps.
+	pauseSnapshot failpoint = "pause-snapshot"
 	// The node crashes between two writes that belong together, and restarts immediately.
 	crashAfterSnapshot   failpoint = "crash-after-snapshot"
 	crashAfterTruncation failpoint = "crash-after-truncation"
@@ -56,7 +55,7 @@ func drawFailpoints(random *rand.Rand) map[failpoint]float64 {
 		fullAtAppend: 0.001, fullAtConfiguration: 0.2, fullAtTruncation: 0.7, fullAtLogCompaction: 0.05, fullAtVote: 0.05,
 		fullAtSnapshot: 0.05, fullInSnapshot: 0.05, writeENOSPC: 0.0005, deleteENOSPC: 0.03,
 		loseAppendResponse: 0.02, loseSnapshotResponse: 0.3, loseResponseAfterSnapshot: 0.7, loseVoteResponse: 0.2,
-		pauseTransfer: 0.3, stallTransfer: 0.4, pauseCompaction: 0.8, pauseSnapshot: 0.2,
+		pauseTransfer: 0.3, stallTransfer: 0.4, pauseSnapshot: 0.2,
 	}
 	for _, disabled := range subset(random, 0.6, slices.Sorted(maps.Keys(enabled))...) {
 		delete(enabled, disabled)

@@ -80,11 +80,7 @@ func drawStateLimits(random *rand.Rand) fsm.Limits {
 	lower(random, &l.BufferBytes, 1<<10)
 	lower(random, &l.MmapBytes, 32<<10)
 	lower(random, &l.LoadBytes, 1<<10, 8<<10)
-	lower(random, &l.CompactBytes, 1, 100, 1<<10)
-	l.CompactRatio = 1 << 30 // the states are much smaller than an empty file
 	lower(random, &l.HistoryExamined, 16, 100)
-	lower(random, &l.BacklogBytes, 4<<10)
-	lower(random, &l.SwapBytes, 1, 1<<10)
 	lower(random, &l.ResidentBytes, 16<<10)
 	return l
 }

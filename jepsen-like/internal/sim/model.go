@@ -17,7 +17,7 @@ import (
 )
 
 // model is the state that every node must have: that of a state machine which applies the committed
-// log once, and never restarts, restores a snapshot, compacts its file or trims its history. It shares
+// log once, and never restarts, restores a snapshot or trims its history. It shares
 // the rules with the nodes. Package check tests those, by comparing it with what clients saw.
 type model struct {
 	cluster  *Cluster

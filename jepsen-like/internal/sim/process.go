@@ -186,7 +186,6 @@ func (proc *process) deps() node.Deps {
 			proc.backend.Store(&api.Backend{Consensus: consensus, State: state})
 			return &policyConsensus{Consensus: consensus, cluster: c, keys: drawProfile(c.seed).keyQuota}, state
 		},
-		Yield:  func() { proc.mayPause(pauseCompaction) },
 		Tuning: m.tuning, StateLimits: m.state, EventLog: m.events, APILimits: m.api, Watch: m.watch,
 		Registry: proc.registry,
 

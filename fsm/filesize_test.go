@@ -1,0 +1,61 @@
+package fsm_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// fillLarge acquires keys with 4 kB of attributes each, about 20 MiB in total, and returns them.
+func fillLarge(m *machine, prefix string) []string {
+	m.t.Helper()
+	var keys []string
+	for i := range 50 {
+		var mutations []lease.Mutation
+		for j := range 100 {
+			a := acquire(fmt.Sprintf("%s%04d", prefix, 100*i+j), "x", "", time.Second)
+			a.Attributes = map[string]string{"padding": strings.Repeat("p", 4000)}
+			mutations, keys = append(mutations, a), append(keys, a.Key)
+		}
+		for _, o := range m.do(mutations...) {
+			if o.Err != nil {
+				m.t.Fatal(o.Err)
+			}
+		}
+	}
+	return keys
+}
+
+func retireAll(m *machine, keys []string) {
+	m.t.Helper()
+	mutations := make([]lease.Mutation, len(keys))
+	for i, key := range keys {
+		mutations[i] = retire(key, lease.RetireFree, "")
+	}
+	for _, o := range m.do(mutations...) {
+		if o.Err != nil || !o.Result.Changed {
+			m.t.Fatal(o)
+		}
+	}
+}
+
+func TestStateFileReclaimsSpaceOfRetiredKeys(t *testing.T) {
+	m := openMachine(t, fsm.Settings{})
+	churn := func(prefix string) int64 {
+		keys := fillLarge(m, prefix)
+		m.since += time.Minute
+		retireAll(m, keys)
+		m.snapshot() // flushes the write buffer
+		return m.Bytes()
+	}
+	first := churn("a")
+	churn("b")
+	assert.Less(t, churn("c"), 3*first/2, "size after new keys have replaced retired ones")
+	assert.Less(t, m.restored().Bytes(), first/10, "size after a rebuild from a snapshot")
+}
