@@ -18,9 +18,6 @@ const nodePackage = "./cmd/leasenode"
 // build on w.
 func (c *runConfig) findBinary(ctx context.Context, w io.Writer) (release func(), err error) {
 	release = func() {}
-	if len(c.endpoints) > 0 {
-		return release, nil
-	}
 	if c.oldBinary != "" {
 		if c.oldBinary, err = existing(c.oldBinary); err != nil {
 			return release, usagef("--old-binary: %v", err)

@@ -15,13 +15,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/jepsen-like/internal/check"
-	"github.com/leasenode/leasenode/jepsen-like/internal/cluster"
 	"github.com/leasenode/leasenode/jepsen-like/internal/faulty"
 )
 
@@ -36,8 +34,6 @@ func TestLeasenodePasses(t *testing.T) {
 	}
 	rechecked := command(t.Context(), "--check", r.dir)
 	rechecked.expect(t, exitPass, "PASS", "--seed 11", "omitted faults: kill-snapshot, ")
-	table := command(t.Context(), "--table", r.dir, r.dir)
-	table.expect(t, exitPass, "| fault | times | runs | well-formed |", "| all runs | ", " | 2 | ")
 	replayed := chaosWith(t, t.Context(), "--schedule", filepath.Join(r.dir, scheduleFile), "--clients", "2")
 	replayed.expect(t, exitPass, "PASS", "--seed 11")
 	checkSameContent(t, filepath.Join(r.dir, scheduleFile), filepath.Join(replayed.dir, scheduleFile))
@@ -148,27 +144,6 @@ func TestExcessiveClockDriftIsCaught(t *testing.T) {
 	skipIfShort(t)
 	t.Parallel()
 	chaosWith(t, t.Context(), "--faults", "clock-beyond", "--time", "9s", "--seed", "2").expect(t, exitFail, "  fail     clock")
-}
-
-func TestExistingCluster(t *testing.T) {
-	t.Parallel()
-	c, err := cluster.Open(t.Context(), cluster.Config{
-		Dir: filepath.Join(clusterDir(t), "nodes"), Nodes: 3, Program: cluster.Leasenode, Binary: binaries.Leasenode(t),
-	})
-	require.NoError(t, err)
-	defer func() {
-		assert.NoError(t, c.Close())
-	}()
-	endpoints := strings.Join(c.Direct(), ",")
-	for range 2 { // the second run finds existing keys
-		chaosWith(t, t.Context(), "--endpoints", endpoints, "--time", testsize.Pick("3s", "2s"), "--seed", "1").
-			expect(t, exitPass, "PASS", "cluster at "+endpoints, "0 faults")
-	}
-	chaosWith(t, t.Context(), "--endpoints", endpoints, "--workload-command", "env LEASENODE_KEY=tenants/acme "+binaries.Example(t)).
-		expect(t, exitUsage, `"tenants/acme"`, "must start with $LEASENODE_KEY")
-	if _, running := c.PID(0); !running {
-		t.Error("the harness stopped a node of an existing cluster")
-	}
 }
 
 func TestInterruptedRun(t *testing.T) {

@@ -25,7 +25,6 @@ const (
 	optionWorkload = "workload"
 	optionRecovery = "recovery"
 	optionOmitted  = "omitted faults"
-	optionRunning  = "endpoints" // of an existing cluster
 )
 
 // maxDrift is the highest clock drift that the supported faults cause.
@@ -43,7 +42,6 @@ func optionsFor(run history.Run) check.Options {
 	if bound, err := time.ParseDuration(run.Info.Options[optionRecovery]); err == nil {
 		o.Recovery = bound
 	}
-	o.Shared = run.Info.Options[optionRunning] != ""
 	skip := func(reason string, checks ...string) {
 		for _, name := range checks {
 			o.Skip[name] = reason
@@ -156,14 +154,4 @@ func printSummary(w io.Writer, s summary) {
 	if s.rerun != "" {
 		fmt.Fprintf(w, "rerun:  %s\n", s.rerun)
 	}
-}
-
-// failsLike reports whether some check failed in both.
-func failsLike(a, b check.Verdict) bool {
-	for _, c := range a.Checks {
-		if c.Status == check.Fail && b.Check(c.Name).Status == check.Fail {
-			return true
-		}
-	}
-	return false
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"math"
-	"strings"
 	"time"
 
 	"github.com/leasenode/leasenode/holder/client"
@@ -86,7 +85,7 @@ func (t *chaosRun) read(ctx context.Context, endpoints []string) (last uint64, e
 		return 0, err
 	}
 	defer client.Close()
-	records, stored, err := readSettled(ctx, client, t.scope())
+	records, stored, err := readSettled(ctx, client)
 	if err != nil {
 		return 0, err
 	}
@@ -103,17 +102,17 @@ type stateReader interface {
 
 // readSettled returns records and a history that belong together. The requests of stopped holders
 // can still be in flight, so it reads until the history is the same before and after the records.
-func readSettled(ctx context.Context, r stateReader, prefix string) ([]lease.Record, []lease.HistoryEntry, error) {
-	before, err := readHistory(ctx, r, prefix)
+func readSettled(ctx context.Context, r stateReader) ([]lease.Record, []lease.HistoryEntry, error) {
+	before, err := readHistory(ctx, r)
 	if err != nil {
 		return nil, nil, err
 	}
 	for {
-		records, err := readRecords(ctx, r, prefix)
+		records, err := readRecords(ctx, r)
 		if err != nil {
 			return nil, nil, err
 		}
-		after, err := readHistory(ctx, r, prefix)
+		after, err := readHistory(ctx, r)
 		if err != nil || lastIndex(after) == lastIndex(before) {
 			return records, after, err
 		}
@@ -121,9 +120,9 @@ func readSettled(ctx context.Context, r stateReader, prefix string) ([]lease.Rec
 	}
 }
 
-func readRecords(ctx context.Context, r stateReader, prefix string) (records []lease.Record, _ error) {
+func readRecords(ctx context.Context, r stateReader) (records []lease.Record, _ error) {
 	for token := ""; ; {
-		page, err := r.List(ctx, lease.ListRequest{Prefix: prefix, PageSize: lease.MaxPageSize, PageToken: token})
+		page, err := r.List(ctx, lease.ListRequest{PageSize: lease.MaxPageSize, PageToken: token})
 		if err != nil {
 			return nil, err
 		}
@@ -136,17 +135,13 @@ func readRecords(ctx context.Context, r stateReader, prefix string) (records []l
 	}
 }
 
-func readHistory(ctx context.Context, r stateReader, prefix string) (stored []lease.HistoryEntry, _ error) {
+func readHistory(ctx context.Context, r stateReader) (stored []lease.HistoryEntry, _ error) {
 	for token := ""; ; { // all keys: per-key history omits retirements
 		page, err := r.History(ctx, lease.HistoryRequest{PageSize: lease.MaxPageSize, PageToken: token})
 		if err != nil {
 			return nil, err
 		}
-		for _, e := range page.Entries {
-			if strings.HasPrefix(e.Key, prefix) {
-				stored = append(stored, e)
-			}
-		}
+		stored = append(stored, page.Entries...)
 		if token = page.NextPageToken; token == "" {
 			return stored, nil
 		}

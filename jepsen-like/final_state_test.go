@@ -23,7 +23,7 @@ func (g *lateGrants) History(context.Context, lease.HistoryRequest) (lease.Histo
 }
 
 func TestFinalStateIncludesRequestsInFlight(t *testing.T) {
-	records, stored, err := readSettled(t.Context(), &lateGrants{}, "")
+	records, stored, err := readSettled(t.Context(), &lateGrants{})
 	if err != nil || len(records) != 2 || len(stored) != 2 {
 		t.Errorf("readSettled() = %d records and %d history entries (%v), want 2 of each", len(records), len(stored), err)
 	}

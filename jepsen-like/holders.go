@@ -29,7 +29,7 @@ type holderSpec struct {
 	env  []string // added to the harness's environment
 	log  string   // the file for its standard error
 
-	partition func() (heal func()) // see route
+	partition func() (heal func()) // disconnects it from the cluster
 }
 
 // holderSet manages the holder processes. It implements the holder methods of [faults.Target].

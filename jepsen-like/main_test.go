@@ -77,10 +77,7 @@ func chaosIn(t *testing.T, ctx context.Context, dir string, args ...string) comm
 	t.Helper()
 	clusterSlots <- struct{}{}
 	defer func() { <-clusterSlots }()
-	args = append(args, "--out", dir)
-	if !strings.Contains(strings.Join(args, " "), "--endpoints") {
-		args = append(args, "--leasenode", binaries.Leasenode(t), "--chaosnode", binaries.Chaosnode(t))
-	}
+	args = append(args, "--out", dir, "--leasenode", binaries.Leasenode(t), "--chaosnode", binaries.Chaosnode(t))
 	r := command(ctx, args...)
 	r.dir = dir
 	return r

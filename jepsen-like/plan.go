@@ -4,17 +4,20 @@ import (
 	"os"
 	"slices"
 
+	"github.com/spf13/pflag"
+
+	"github.com/leasenode/leasenode/jepsen-like/internal/cluster"
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 )
 
 // plan generates or reads the schedule, and selects the node binary.
-func (c *runConfig) plan(cl commandLine) error {
+func (c *runConfig) plan(flags *pflag.FlagSet) error {
 	kinds, err := nemesis.Parse(c.faults)
 	if err != nil {
 		return usagef("--faults: %v", err)
 	}
 	if c.settings.schedule != "" {
-		return c.read(cl)
+		return c.read(flags)
 	}
 	if len(c.workloadArgs) == 0 && slices.Contains(c.faults, "all") {
 		kinds = nemesis.Possible(kinds, nemesis.Owner)
@@ -43,13 +46,11 @@ func (c *runConfig) chooseNode(kinds []nemesis.Kind) {
 }
 
 // unsupported returns the faults that cannot be injected into an unmodified leasenode.
-func (c *runConfig) unsupported(kinds []nemesis.Kind) []nemesis.Kind {
+func unsupported(kinds []nemesis.Kind) []nemesis.Kind {
 	return slices.DeleteFunc(slices.Clone(kinds), func(kind nemesis.Kind) bool {
 		switch nemesis.EffectOf(kind) {
-		case nemesis.Clock:
+		case nemesis.Clock, nemesis.Disk:
 			return false
-		case nemesis.Disk:
-			return c.mount && kind == nemesis.DiskIsFull
 		default:
 			return kind != nemesis.KillSnapshot
 		}
@@ -62,7 +63,7 @@ func (c *runConfig) requiredKinds(kinds []nemesis.Kind) []nemesis.Kind {
 	if slices.Contains(c.faults, "all") {
 		return nil
 	}
-	return slices.DeleteFunc(c.unsupported(kinds), func(kind nemesis.Kind) bool {
+	return slices.DeleteFunc(unsupported(kinds), func(kind nemesis.Kind) bool {
 		group := string(nemesis.GroupOf(kind))
 		return group == string(nemesis.Process) && slices.Contains(c.faults, group) && !slices.Contains(c.faults, string(kind))
 	})
@@ -71,7 +72,10 @@ func (c *runConfig) requiredKinds(kinds []nemesis.Kind) []nemesis.Kind {
 // possible drops the optional faults that the node binary does not support. It fails for a required
 // one.
 func (c *runConfig) possible(kinds []nemesis.Kind) ([]nemesis.Kind, error) {
-	cannot := c.unsupported(kinds)
+	if !cluster.CanPause && len(nemesis.Possible(kinds, nemesis.Pause)) < len(kinds) {
+		return nil, usagef("this platform cannot pause processes: select other faults with --faults")
+	}
+	cannot := unsupported(kinds)
 	if c.node == chaosNode || len(cannot) == 0 {
 		return kinds, nil
 	}
@@ -83,9 +87,9 @@ func (c *runConfig) possible(kinds []nemesis.Kind) ([]nemesis.Kind, error) {
 }
 
 // read loads --schedule, which also sets the node count and the duration.
-func (c *runConfig) read(cl commandLine) error {
+func (c *runConfig) read(flags *pflag.FlagSet) error {
 	for _, flag := range []string{"faults", "time", "intensity"} {
-		if cl.flag(flag) {
+		if flags.Changed(flag) {
 			return usagef("--schedule and --%s are mutually exclusive", flag)
 		}
 	}
@@ -96,14 +100,14 @@ func (c *runConfig) read(cl commandLine) error {
 	if c.schedule, err = nemesis.Decode(data); err != nil {
 		return usagef("--schedule %s: %v", c.settings.schedule, err)
 	}
-	if cl.flag("nodes") && c.nodes != c.schedule.Nodes {
+	if flags.Changed("nodes") && c.nodes != c.schedule.Nodes {
 		return usagef("--nodes is %d, but the schedule requires %d", c.nodes, c.schedule.Nodes)
 	}
 	if c.holders < c.schedule.Holders {
 		return usagef("the run has %d holders, but the schedule requires %d", c.holders, c.schedule.Holders)
 	}
 	c.nodes, c.time = c.schedule.Nodes, c.schedule.Time
-	if !cl.flag("seed") {
+	if !flags.Changed("seed") {
 		c.seed = c.schedule.Seed
 	}
 	c.faults = nil

@@ -73,10 +73,10 @@ report.html. The same seed produces the same schedule of faults and operations.
 
 --faults takes a comma-separated list of these groups and faults:
 ` + faultHelp() + `
-Faults marked * require chaosnode, a built-in node with an injectable clock and disk
-(disk-full also works on leasenode with --mount). The harness uses chaosnode if you name
-such a fault, or the group clock, disk or slow, or pass --node chaosnode. Otherwise it runs
-leasenode, and omits these faults from "all" and "process".
+Faults marked * require chaosnode, a built-in node with an injectable clock and disk.
+The harness uses chaosnode if you name such a fault, or the group clock, disk or slow, or
+pass --node chaosnode. Otherwise it runs leasenode, and omits these faults from "all" and
+"process".
 
 Owner faults apply to --workload-command. Each runs once, after the other faults.
 
@@ -87,14 +87,13 @@ inconclusive check.`,
   leasenode-chaos --node chaosnode                    # include clock and disk faults
   leasenode-chaos --schedule /tmp/run/schedule.json   # replay a fault schedule
   leasenode-chaos --check /tmp/run                    # check a saved run
-  leasenode-chaos --workload-command './app --serve'  # test your own workload
-  leasenode-chaos --endpoints 10.0.0.1:7201,10.0.0.2:7201,10.0.0.3:7201`,
-		Args:          func(_ *cobra.Command, args []string) error { return nil },
+  leasenode-chaos --workload-command './app --serve'  # test your own workload`,
+		Args:          cobra.NoArgs,
 		SilenceErrors: true,
 		SilenceUsage:  true,
-		RunE: func(cmd *cobra.Command, args []string) error {
+		RunE: func(cmd *cobra.Command, _ []string) error {
 			*running = true
-			return s.do(cmd.Context(), p, commandLine{cmd.Flags(), args})
+			return s.do(cmd.Context(), p, cmd.Flags())
 		},
 	}
 	s.define(cmd.Flags())
@@ -102,14 +101,6 @@ inconclusive check.`,
 	cmd.CompletionOptions.DisableDefaultCmd = true
 	return cmd
 }
-
-// commandLine holds the parsed flags and arguments.
-type commandLine struct {
-	flags *pflag.FlagSet
-	args  []string
-}
-
-func (cl commandLine) flag(name string) bool { return cl.flags.Changed(name) }
 
 // invocation returns the shell command that starts the program at path again.
 func invocation(path string) string {
@@ -122,9 +113,9 @@ func invocation(path string) string {
 }
 
 // rerunCommand returns the command line that repeats a run.
-func rerunCommand(program string, c runConfig, cl commandLine) string {
+func rerunCommand(program string, c runConfig, flags *pflag.FlagSet) string {
 	words := []string{program}
-	cl.flags.Visit(func(f *pflag.Flag) {
+	flags.Visit(func(f *pflag.Flag) {
 		if f.Name == "out" || f.Name == "seed" {
 			return
 		}
@@ -149,24 +140,16 @@ func quoted(word string) string {
 	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
 }
 
-// do starts a run or processes saved runs, depending on the flags.
-func (s *settings) do(ctx context.Context, p environment, cl commandLine) error {
-	if len(cl.args) > 0 && !s.table {
-		return usagef("unexpected argument %q: only --table takes arguments", strings.Join(cl.args, " "))
-	}
-	switch {
-	case s.table && len(cl.args) == 0:
-		return usagef("--table requires run directories, for example --table /tmp/run1 /tmp/run2")
-	case s.table:
-		return printTable(p.stdout, cl.args)
-	case s.checkDir != "":
+// do starts a run or checks a saved one, depending on the flags.
+func (s *settings) do(ctx context.Context, p environment, flags *pflag.FlagSet) error {
+	if s.checkDir != "" {
 		return checkDir(p.stdout, s.checkDir)
 	}
-	c, err := s.resolve(cl)
+	c, err := s.resolve(flags)
 	if err != nil {
 		return err
 	}
-	c.rerun = rerunCommand(p.program, c, cl)
+	c.rerun = rerunCommand(p.program, c, flags)
 	if s.printSchedule {
 		text, err := c.schedule.Encode()
 		if err != nil {

@@ -2,14 +2,12 @@ package main
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -23,12 +21,14 @@ import (
 // holderKeys is how many keys the holders of a run contend for.
 const holderKeys = 3
 
+// keyPrefix starts the keys that the harness chooses.
+const keyPrefix = "chaos/"
+
 // chaosRun is one execution of a runConfig.
 type chaosRun struct {
 	runConfig
-	out    io.Writer // for the progress
-	dir    string
-	prefix string // of the keys that the harness chooses
+	out io.Writer // for the progress
+	dir string
 
 	now         func() time.Duration
 	counters    *countingRecorder
@@ -49,35 +49,24 @@ type result struct {
 	loaded      bool // the workload has started
 }
 
-// runOnce runs c in dir. An error is a harness failure, not a violation.
-func runOnce(ctx context.Context, out io.Writer, c runConfig, dir string) (result, error) {
-	file, err := os.Create(filepath.Join(dir, historyFile))
+// runOnce runs c. An error is a harness failure, not a violation.
+func runOnce(ctx context.Context, out io.Writer, c runConfig) (result, error) {
+	file, err := os.Create(filepath.Join(c.out, historyFile))
 	if err != nil {
 		return result{}, err
 	}
 	origin := reporter.Now()
 	recorder := history.NewRecorder(file)
 	t := &chaosRun{
-		runConfig: c, out: out, dir: dir, prefix: fmt.Sprintf("chaos/%d-%s/", c.seed, rand.Text()[:8]),
+		runConfig: c, out: out, dir: c.out,
 		now: func() time.Duration { return reporter.Now() - origin }, counters: newCountingRecorder(recorder),
 		ledger: workload.NewLedger(origin, recorder),
 	}
-	ctx, abort := context.WithCancelCause(ctx)
-	defer abort(nil)
-	t.ps = &holderSet{now: t.now, sink: recorder, take: func(holder string, line workload.Line) {
-		if !strings.HasPrefix(line.Grant.Key, t.scope()) {
-			abort(usagef("%s reported key %q: with --endpoints, keys must start with $LEASENODE_KEY", holder, line.Grant.Key))
-			return
-		}
-		t.ledger.Take(holder, line)
-	}}
+	t.ps = &holderSet{now: t.now, sink: recorder, take: t.ledger.Take}
 	began := time.Now()
 	err = errors.Join(t.saveSchedule(), t.run(ctx))
 	recorder.SetInfo(t.info(began))
 	err = errors.Join(err, recorder.Err(), file.Close())
-	if usage, ok := errors.AsType[*usageError](context.Cause(ctx)); ok {
-		return result{}, usage
-	}
 	return result{run: recorder.Run(), warnings: t.warnings, interrupted: t.interrupted, loaded: t.loaded}, err
 }
 
@@ -92,9 +81,6 @@ func (t *chaosRun) info(began time.Time) history.Info {
 	}
 	if len(t.omitted) > 0 {
 		info.Options[optionOmitted] = omittedText(t.omitted)
-	}
-	if len(t.runConfig.endpoints) > 0 {
-		info.Options[optionRunning] = strings.Join(t.runConfig.endpoints, ",")
 	}
 	if t.workloadCommand != "" {
 		info.Options[optionWorkload] = t.workloadCommand
@@ -132,7 +118,7 @@ func (t *chaosRun) runOn(ctx context.Context, sys system) error {
 	if err := t.await(ctx); err != nil {
 		return err
 	}
-	closeWatched, err := t.startWatchers(sys.endpoints())
+	closeWatched, err := t.startWatchers(sys.Endpoints())
 	if err != nil {
 		return err
 	}
@@ -150,10 +136,10 @@ func (t *chaosRun) runOn(ctx context.Context, sys system) error {
 	failed = errors.Join(failed, t.ps.stop())
 	t.ledger.Close()
 	if t.broken == "" { // a broken node may never report a digest
-		t.recordFinalDigests(ctx, sys.endpoints())
+		t.recordFinalDigests(ctx, sys.Endpoints())
 	}
 	// An interrupted run is still checked.
-	t.recordFinalState(context.WithoutCancel(ctx), sys.endpoints())
+	t.recordFinalState(context.WithoutCancel(ctx), sys.Endpoints())
 	return failed
 }
 
@@ -165,7 +151,7 @@ func (t *chaosRun) dialNodes(sys system) (closeAll func(), err error) {
 			_ = store.Close()
 		}
 	}
-	for i, addr := range sys.endpoints() {
+	for i, addr := range sys.Endpoints() {
 		store, err := workload.NewDirect(addr, nil)
 		if err != nil {
 			closeAll()
@@ -193,7 +179,7 @@ func (t *chaosRun) await(ctx context.Context) error {
 	var served []history.Recovery
 	sink := &probeSink{countingRecorder: t.counters, add: func(r history.Recovery) { served = append(served, r) }}
 	workload.Probe(ctx, workload.ProbeOptions{
-		Endpoints: t.direct, Prefix: t.prefix + "start/", Now: t.now, Healed: t.now(), Timeout: timeout, Sink: sink,
+		Endpoints: t.direct, Prefix: keyPrefix + "start/", Now: t.now, Healed: t.now(), Timeout: timeout, Sink: sink,
 	})
 	if ctx.Err() != nil {
 		return fmt.Errorf("interrupted before the cluster was ready: %w", context.Cause(ctx))
@@ -229,7 +215,7 @@ func (t *chaosRun) underLoad(ctx context.Context, sys system) error {
 	defer stop()
 	all.Go(func() {
 		workload.Clients(load, workload.ClientOptions{
-			Seed: t.seed, Clients: t.clients, Keys: t.keys, Prefix: t.prefix, Endpoints: t.direct, Now: t.now,
+			Seed: t.seed, Clients: t.clients, Keys: t.keys, Prefix: keyPrefix, Endpoints: t.direct, Now: t.now,
 			Pause: t.pause, Rotate: 20 * time.Second, Sink: t.counters,
 		})
 	})
@@ -240,12 +226,12 @@ func (t *chaosRun) underLoad(ctx context.Context, sys system) error {
 	}
 	all.Go(func() {
 		workload.Canary(load, workload.CanaryOptions{
-			Dial:   func() (*client.Client, error) { return client.Dial(sys.endpoints()) },
-			Prefix: t.prefix + "canary/", TTL: workload.CanaryTTL, Length: t.schedule.SlowUntil(), Now: t.now, Sink: t.counters,
+			Dial:   func() (*client.Client, error) { return client.Dial(sys.Endpoints()) },
+			Prefix: keyPrefix + "canary/", TTL: workload.CanaryTTL, Length: t.schedule.SlowUntil(), Now: t.now, Sink: t.counters,
 		})
 	})
-	all.Go(func() { t.watchDigests(load, sys.endpoints()) })
-	all.Go(func() { sys.administer(load) })
+	all.Go(func() { t.watchDigests(load, sys.Endpoints()) })
+	all.Go(func() { sys.operator.Run(load) })
 	all.Go(func() {
 		progress{out: t.out, length: t.now() + t.schedule.Time, now: t.now, counters: t.counters, ledger: t.ledger}.loop(load)
 	})
@@ -276,7 +262,7 @@ func (t *chaosRun) hasEvidence() bool {
 // measure records each node's recovery time after a phase.
 func (t *chaosRun) measure(ctx context.Context, healed time.Duration) {
 	workload.Probe(ctx, workload.ProbeOptions{
-		Endpoints: t.direct, Prefix: fmt.Sprintf("%sprobe/%d/", t.prefix, healed), Now: t.now,
+		Endpoints: t.direct, Prefix: fmt.Sprintf("%sprobe/%d/", keyPrefix, healed), Now: t.now,
 		Healed: healed, Timeout: t.recovery, Sink: t.counters,
 	})
 }

@@ -3,7 +3,6 @@ package main
 import (
 	"errors"
 	"fmt"
-	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -30,22 +29,18 @@ type settings struct {
 	workloadKeys      int
 	workloadInstances int
 
-	endpoints []string
 	node      string
 	logStore  string
 	leasenode string
 	chaosnode string
 	oldBinary string
-	mount     bool
 	broken    string
 	schedule  string
-	shrink    time.Duration
 	recovery  time.Duration
 	pause     time.Duration
 
 	printSchedule bool
 	checkDir      string
-	table         bool
 }
 
 // Values of --node.
@@ -82,20 +77,16 @@ func (s *settings) define(flags *pflag.FlagSet) {
 	flags.StringVar(&s.workloadCommand, "workload-command", "", "command to run instead of the built-in holders, split on spaces; see https://github.com/leasenode/leasenode/blob/main/docs/guides/chaos-testing.md")
 	flags.IntVar(&s.workloadKeys, "workload-keys", 1, "number of values of LEASENODE_KEY; the workload may choose other keys")
 	flags.IntVar(&s.workloadInstances, "workload-instances", 3, "instances of --workload-command per key")
-	flags.StringSliceVar(&s.endpoints, "endpoints", nil, "client addresses of an existing cluster to check without injecting faults")
 	flags.StringVar(&s.node, "node", "", "node binary: leasenode or chaosnode (default: leasenode, unless --faults or --broken requires chaosnode)")
 	flags.StringVar(&s.logStore, "log-store", mixedLogs, "log store: bolt, wal, or mixed to alternate between nodes")
 	flags.StringVar(&s.leasenode, "leasenode", "", "path to the leasenode binary (default: the one next to this program; otherwise built from source in a clone, or found in PATH)")
 	flags.StringVar(&s.chaosnode, "chaosnode", "", "path to the leasenode-chaos binary that runs chaosnodes (default: this program)")
 	flags.StringVar(&s.oldBinary, "old-binary", "", "path to an older node binary, to test upgrades: all nodes bootstrap with it, and all but n1 switch versions at each restart")
-	flags.BoolVar(&s.mount, "mount", false, "store each node's data on a small tmpfs, to enable disk-full for leasenode (Linux; requires root)")
 	flags.StringVar(&s.broken, "broken", "", "inject a bug into the nodes, to test the checkers: "+strings.Join(brokenNames(), ", "))
 	flags.StringVar(&s.schedule, "schedule", "", "replay the faults in this schedule.json")
-	flags.DurationVar(&s.shrink, "shrink", 0, "after a failure, search this long for a smaller failing schedule")
 	flags.DurationVar(&s.recovery, "recovery", 20*time.Second, "time within which every node must serve requests after faults heal")
 	flags.BoolVar(&s.printSchedule, "print-schedule", false, "print the fault schedule and exit")
 	flags.StringVar(&s.checkDir, "check", "", "check the saved run in this directory")
-	flags.BoolVar(&s.table, "table", false, "print a table of faults and checks for the run directories given as arguments")
 }
 
 // runConfig is the validated configuration of a run.
@@ -109,7 +100,7 @@ type runConfig struct {
 }
 
 // resolve validates the settings and applies defaults.
-func (s settings) resolve(cl commandLine) (runConfig, error) {
+func (s settings) resolve(flags *pflag.FlagSet) (runConfig, error) {
 	c := runConfig{settings: s, workloadArgs: strings.Fields(s.workloadCommand)}
 	if c.seed == 0 {
 		c.seed = uint64(time.Now().UnixNano() % 1_000_000)
@@ -117,10 +108,10 @@ func (s settings) resolve(cl commandLine) (runConfig, error) {
 	if len(c.workloadArgs) > 0 {
 		c.holders = c.workloadKeys * c.workloadInstances
 	}
-	if err := c.validate(cl); err != nil {
+	if err := c.validate(flags); err != nil {
 		return c, err
 	}
-	if err := c.plan(cl); err != nil {
+	if err := c.plan(flags); err != nil {
 		return c, err
 	}
 	if len(c.schedule.Takeovers) > 0 && len(c.workloadArgs) == 0 {
@@ -134,7 +125,7 @@ func (s settings) resolve(cl commandLine) (runConfig, error) {
 	return c, err
 }
 
-func (c *runConfig) validate(cl commandLine) error {
+func (c *runConfig) validate(flags *pflag.FlagSet) error {
 	if err := c.validateNumbers(); err != nil {
 		return err
 	}
@@ -149,8 +140,6 @@ func (c *runConfig) validate(cl commandLine) error {
 		return usagef("--intensity is %v: it must be more than 0 and at most 20", c.intensity)
 	case c.recovery < time.Second:
 		return usagef("--recovery is %v: it must be at least 1s", c.recovery)
-	case c.shrink < 0:
-		return usagef("--shrink is %v: it cannot be negative", c.shrink)
 	case !slices.Contains([]string{"", realNode, chaosNode}, c.node):
 		return usagef("--node is %q: it must be leasenode or chaosnode", c.node)
 	case !slices.Contains([]string{boltLogs, walLogs, mixedLogs}, c.logStore):
@@ -159,12 +148,12 @@ func (c *runConfig) validate(cl commandLine) error {
 		return usagef("--broken is %q: it must be one of %s", c.broken, strings.Join(brokenNames(), ", "))
 	case c.broken != "" && c.node == realNode:
 		return usagef("--broken requires --node chaosnode")
-	case len(c.workloadArgs) > 0 && cl.flag("holders"):
+	case len(c.workloadArgs) > 0 && flags.Changed("holders"):
 		return usagef("--holders and --workload-command are mutually exclusive")
-	case len(c.workloadArgs) == 0 && (cl.flag("workload-keys") || cl.flag("workload-instances")):
+	case len(c.workloadArgs) == 0 && (flags.Changed("workload-keys") || flags.Changed("workload-instances")):
 		return usagef("--workload-keys and --workload-instances require --workload-command")
 	}
-	return c.validateAttached(cl)
+	return nil
 }
 
 // validateNumbers checks the ranges of the integer flags.
@@ -185,31 +174,6 @@ func (c *runConfig) validateNumbers() error {
 			return usagef("--%s is %d: it must be %d to %d", bound.name, bound.value, bound.lower, bound.upper)
 		}
 	}
-	return nil
-}
-
-// validateAttached validates --endpoints and rejects flags that conflict with it.
-func (c *runConfig) validateAttached(cl commandLine) error {
-	if !cl.flag("endpoints") {
-		return nil
-	}
-	for _, flag := range []string{"nodes", "node", "log-store", "leasenode", "chaosnode", "old-binary", "mount", "broken", "schedule", "shrink"} {
-		if cl.flag(flag) {
-			return usagef("--endpoints and --%s are mutually exclusive", flag)
-		}
-	}
-	if cl.flag("faults") && !slices.Equal(c.faults, []string{"none"}) {
-		return usagef("--endpoints and --faults are mutually exclusive: cannot inject faults into an existing cluster")
-	}
-	for _, endpoint := range c.endpoints {
-		if host, port, err := net.SplitHostPort(endpoint); err != nil || host == "" || port == "" {
-			return usagef("--endpoints: invalid address %q: want host:port, for example 127.0.0.1:7201", endpoint)
-		}
-	}
-	if len(c.endpoints) == 0 {
-		return usagef("--endpoints is empty")
-	}
-	c.faults, c.nodes = []string{"none"}, len(c.endpoints)
 	return nil
 }
 
@@ -248,7 +212,7 @@ func faultHelp() string {
 		note := ""
 		if about.Explicit {
 			note = " (only if named)"
-		} else if len((&runConfig{}).unsupported([]nemesis.Kind{about.Kind})) > 0 {
+		} else if len(unsupported([]nemesis.Kind{about.Kind})) > 0 {
 			note = " *"
 		}
 		fmt.Fprintf(&text, "    %-15s %s%s\n", about.Kind, about.Text, note)

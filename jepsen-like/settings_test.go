@@ -31,15 +31,11 @@ func TestUsage(t *testing.T) {
 		"--keys 0":                              "--keys is 0",
 		"--pause 0s":                            "--pause is 0s",
 		"--recovery 0s":                         "--recovery is 0s",
-		"--shrink -1s":                          "--shrink is -1s",
 		"--node other":                          `--node is "other"`,
 		"--broken everything":                   `--broken is "everything": it must be one of stale-reads`,
 		"--broken stale-reads --node leasenode": "--broken requires --node chaosnode",
 		"--faults clock --node leasenode":       "require chaosnode",
 		"--faults kill-snapshot --node leasenode":  "[kill-snapshot] require chaosnode",
-		"--endpoints nowhere":                      `--endpoints: invalid address "nowhere"`,
-		"--endpoints a:1 --nodes 3":                "--endpoints and --nodes are mutually exclusive",
-		"--endpoints a:1 --faults kill":            "--endpoints and --faults are mutually exclusive",
 		"--faults kill-owner":                      "require --workload-command",
 		"--workload-keys 2":                        "require --workload-command",
 		"--workload-command true --holders 2":      "--holders and --workload-command are mutually exclusive",
@@ -48,9 +44,7 @@ func TestUsage(t *testing.T) {
 		"--schedule x --time 1m":                   "--schedule and --time are mutually exclusive",
 		"--out FULL":                               "is not empty",
 		"--check EMPTY":                            "is not a run directory",
-		"--table":                                  "--table requires run directories",
-		"--table EMPTY":                            "is not a run directory",
-		"run":                                      `unexpected argument "run"`,
+		"run":                                      `unknown command "run"`,
 		"--colour red":                             "unknown flag: --colour",
 		"--old-binary /no/such/binary --time 1s":   "--old-binary: stat",
 		"--leasenode /no/such/binary --time 1s":    "--leasenode: stat",
@@ -60,7 +54,7 @@ func TestUsage(t *testing.T) {
 		if last := len(args) - 1; paths[args[last]] != "" { // the path may contain spaces
 			args[last] = paths[args[last]]
 		}
-		if !strings.Contains(line, "--out") && !strings.Contains(line, "--check") && !strings.Contains(line, "--table") {
+		if !strings.Contains(line, "--out") && !strings.Contains(line, "--check") {
 			args = append(args, "--out", filepath.Join(t.TempDir(), "run"))
 		}
 		r := command(t.Context(), args...)
@@ -88,16 +82,16 @@ func TestScheduleIsDeterministic(t *testing.T) {
 
 func TestRerunCommand(t *testing.T) {
 	for line, want := range map[string]string{
-		"--nodes 5 --seed 3 --out /tmp/x":        "leasenode-chaos --nodes 5 --seed 3",
-		"--mount=false --workload-command true":  "leasenode-chaos --mount=false --workload-command true --seed 3",
-		"--faults kill,pause --seed 3":           "leasenode-chaos --faults kill,pause --seed 3",
-		"--workload-command it's --seed 3":       `leasenode-chaos --workload-command 'it'\''s' --seed 3`,
-		"--print-schedule --seed 3 --time 1m10s": "leasenode-chaos --print-schedule --time 1m10s --seed 3",
+		"--nodes 5 --seed 3 --out /tmp/x":                "leasenode-chaos --nodes 5 --seed 3",
+		"--print-schedule=false --workload-command true": "leasenode-chaos --print-schedule=false --workload-command true --seed 3",
+		"--faults kill,pause --seed 3":                   "leasenode-chaos --faults kill,pause --seed 3",
+		"--workload-command it's --seed 3":               `leasenode-chaos --workload-command 'it'\''s' --seed 3`,
+		"--print-schedule --seed 3 --time 1m10s":         "leasenode-chaos --print-schedule --time 1m10s --seed 3",
 	} {
 		running := false
 		cmd := rootCommand(environment{}, &running)
 		require.NoError(t, cmd.ParseFlags(strings.Fields(line)))
-		if got := rerunCommand("leasenode-chaos", runConfig{settings: settings{seed: 3}}, commandLine{flags: cmd.Flags()}); got != want {
+		if got := rerunCommand("leasenode-chaos", runConfig{settings: settings{seed: 3}}, cmd.Flags()); got != want {
 			t.Errorf("rerunCommand(%q) = %s, want %s", line, got, want)
 		}
 	}
@@ -156,12 +150,6 @@ func TestBuildIsAnnounced(t *testing.T) {
 	if err == nil || !strings.HasPrefix(output.String(), "leasenode-chaos: building leasenode") || strings.Count(output.String(), "\n") != 1 {
 		t.Errorf("findBinary() printed %q, %v, want one line about the build and an error", &output, err)
 	}
-	output.Reset()
-	release, err = (&runConfig{settings: settings{endpoints: []string{"127.0.0.1:7201"}}}).findBinary(ctx, &output)
-	release()
-	if err != nil || output.Len() > 0 {
-		t.Errorf("findBinary() with endpoints printed %q, %v, want nothing", &output, err)
-	}
 }
 
 func TestNodeBinarySelection(t *testing.T) {
@@ -174,14 +162,13 @@ func TestNodeBinarySelection(t *testing.T) {
 		"--faults kill-snapshot":            "chaosnode, omitted 0",
 		"--faults process,kill-snapshot":    "chaosnode, omitted 0",
 		"--faults kill,disk":                "chaosnode, omitted 0",
-		"--mount":                           "leasenode, omitted 10",
 		"--broken stale-reads":              "chaosnode, omitted 0",
 	} {
 		s := settings{}
 		flags := pflag.NewFlagSet("", pflag.ContinueOnError)
 		s.define(flags)
 		require.NoError(t, flags.Parse(strings.Fields(line)))
-		c, err := s.resolve(commandLine{flags: flags})
+		c, err := s.resolve(flags)
 		if got := fmt.Sprintf("%s, omitted %d", c.node, len(c.omitted)); err != nil || got != want {
 			t.Errorf("resolve(%q) = %s, %v, want %s", line, got, err, want)
 		}

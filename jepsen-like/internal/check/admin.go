@@ -55,31 +55,22 @@ func (g *grants) addRetirements(s *subject, key string) {
 }
 
 // basesOf returns the possible base epochs for a key without a record, sorted: those at which any
-// key was retired. In a shared cluster, any epoch is possible.
-func basesOf(run history.Run, o Options) []uint64 {
+// key was retired.
+func basesOf(run history.Run) []uint64 {
 	bases := map[uint64]bool{0: true}
 	for _, op := range run.Ops {
 		if op.Kind.Op() == lease.OpRetire && changed(op) {
 			bases[op.Record.Epoch] = true
-		}
-		if o.Shared && op.Record.Epoch > 0 {
-			bases[op.Record.Epoch-1] = true
 		}
 	}
 	for _, e := range run.Stored {
 		if e.Op == lease.OpRetire {
 			bases[e.Epoch] = true
 		}
-		if o.Shared && e.Epoch > 0 {
-			bases[e.Epoch-1] = true
-		}
 	}
 	for _, w := range run.Watched {
 		if w.Event == lease.Retired.String() {
 			bases[w.Epoch] = true
-		}
-		if o.Shared && w.Epoch > 0 {
-			bases[w.Epoch-1] = true
 		}
 	}
 	return slices.Sorted(maps.Keys(bases))

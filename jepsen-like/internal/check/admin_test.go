@@ -161,28 +161,6 @@ func TestAdminRunPasses(t *testing.T) {
 	}
 }
 
-// In a shared cluster, a new key may start above epochs that other users retired.
-func TestSharedClusterMayHaveRetiredKeys(t *testing.T) {
-	run := adminRun()
-	isOtherKey := func(key string) bool { return key != "" && key != "l" }
-	run.Ops = slices.DeleteFunc(run.Ops, func(o history.Op) bool { return isOtherKey(o.Key) })
-	run.Ops[0].ID = 1
-	run.Stored = slices.DeleteFunc(run.Stored, func(e lease.HistoryEntry) bool { return isOtherKey(e.Key) })
-	run.Records, run.LocalViews, run.Writes = run.Records[1:], nil, nil
-	watch(bothWatchers, func(all []history.Watched) []history.Watched {
-		return slices.DeleteFunc(all, func(w history.Watched) bool { return isOtherKey(w.Key) })
-	})(&run)
-	if v := check.Run(run, check.Options{Shared: true}); v.Status() != check.Pass {
-		t.Errorf("shared cluster: want PASS, got %s", v.Summary())
-	}
-	v := check.Run(run, check.Options{})
-	for _, name := range []string{"linearizable", "epochs", "history", "watch"} {
-		if v.Check(name).Status != check.Fail {
-			t.Errorf("%s = %s in an unshared cluster, want fail", name, v.Check(name).Status)
-		}
-	}
-}
-
 // adminEdit is an invalid edit of adminRun, with the expected violation.
 type adminEdit struct {
 	edit        historyEdit

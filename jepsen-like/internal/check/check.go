@@ -26,8 +26,6 @@ type Options struct {
 	// Recovery is the time within which every node must serve after faults heal. If it is 0, any
 	// recovery time passes.
 	Recovery time.Duration
-	// Shared means that other clients use the cluster and may retire their own keys.
-	Shared bool
 	// Application means that the holders are a user's workload, which must stop when a lease ends.
 	Application bool
 	// RequireEvidence makes a check that examined nothing [Unknown] instead of [Skipped]. Leave it
@@ -64,7 +62,7 @@ type subject struct {
 }
 
 func newSubject(run history.Run, o Options) *subject {
-	s := &subject{run: run, options: o.withDefaults(), ops: model.Split(run.Ops), grants: map[string]*grants{}, bases: basesOf(run, o)}
+	s := &subject{run: run, options: o.withDefaults(), ops: model.Split(run.Ops), grants: map[string]*grants{}, bases: basesOf(run)}
 	s.stored = map[string][]lease.HistoryEntry{}
 	for _, e := range run.Stored {
 		s.stored[e.Key] = append(s.stored[e.Key], e)

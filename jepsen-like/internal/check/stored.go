@@ -203,7 +203,7 @@ func (s *subject) beginnings(f *checkResult) {
 			continue
 		}
 		whole := grants[e.Key] < s.options.RetainedGrants // otherwise its first grant may be trimmed
-		if e.Op == lease.OpAcquire && !has[e.Key] && whole && !s.options.Shared && e.Epoch != base+1 {
+		if e.Op == lease.OpAcquire && !has[e.Key] && whole && e.Epoch != base+1 {
 			f.violation(Violation{Key: e.Key, From: s.run.Info.Length, Until: s.run.Info.Length, Text: fmt.Sprintf(
 				"a key without a record was granted epoch %d where the highest retired epoch was %d: %s", e.Epoch, base, entryText(e))})
 		}

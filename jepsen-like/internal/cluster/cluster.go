@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -14,7 +13,6 @@ import (
 	"github.com/leasenode/leasenode/internal/base/portblock"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
-	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 )
 
@@ -47,9 +45,6 @@ type Config struct {
 	LogStores []string
 	// Flags are added to the command line of each node.
 	Flags []string
-	// Mount puts each data directory on a small tmpfs that can be filled. It has an effect only on
-	// Linux, as root. Close unmounts it.
-	Mount bool
 	// OnEvent, if set, receives node events. Calls are serialized, and must not call the cluster.
 	OnEvent func(history.NodeEvent)
 	// Now is the harness's clock; nil for the time since Open.
@@ -151,9 +146,6 @@ func (c *Cluster) prepare() error {
 		if err := os.MkdirAll(m.dir, 0o755); err != nil {
 			return err
 		}
-		if c.cfg.Mount {
-			m.mounted = mount(m.dir) == nil // Controls reflects a failure
-		}
 		c.members = append(c.members, m)
 	}
 	return nil
@@ -237,50 +229,4 @@ func (c *Cluster) recordEvent(m *member, what, detail string) {
 	c.eventMu.Lock()
 	defer c.eventMu.Unlock()
 	c.cfg.OnEvent(history.NodeEvent{Node: m.id, What: what, At: c.cfg.Now(), Detail: detail})
-}
-
-// Controls lists the supported faults, besides link faults and kills.
-type Controls struct {
-	Clocks bool
-	Disks  []faults.DiskState
-	// Pauses is set if processes can be paused.
-	Pauses bool
-}
-
-// Controls returns which faults are possible.
-func (c *Cluster) Controls() Controls {
-	if c.cfg.Program == Chaosnode {
-		return Controls{Clocks: true, Pauses: canPause, Disks: []faults.DiskState{
-			faults.DiskHealthy, faults.DiskFull, faults.DiskFailing, faults.DiskReadOnly, faults.DiskSlow,
-			faults.DiskHanging, faults.DiskDeadly,
-		}}
-	}
-	controls := Controls{Pauses: canPause, Disks: []faults.DiskState{faults.DiskHealthy}}
-	if !slices.ContainsFunc(c.members, func(m *member) bool { return !m.mounted }) {
-		controls.Disks = append(controls.Disks, faults.DiskFull)
-	}
-	return controls
-}
-
-// Possible returns the supported subset of kinds.
-func (c Controls) Possible(kinds []nemesis.Kind) []nemesis.Kind {
-	disks := map[nemesis.Kind]faults.DiskState{
-		nemesis.DiskIsFull: faults.DiskFull, nemesis.DiskFails: faults.DiskFailing,
-		nemesis.DiskIsReadOnly: faults.DiskReadOnly, nemesis.DiskIsSlow: faults.DiskSlow,
-		nemesis.DiskIsHanging: faults.DiskHanging, nemesis.KillSnapshot: faults.DiskDeadly,
-		nemesis.SlowDisks: faults.DiskSlow, nemesis.StalledDisks: faults.DiskHanging,
-	}
-	return slices.DeleteFunc(slices.Clone(kinds), func(kind nemesis.Kind) bool {
-		if disk, needed := disks[kind]; needed {
-			return !slices.Contains(c.Disks, disk)
-		}
-		switch nemesis.GroupOf(kind) {
-		case nemesis.Clock:
-			return !c.Clocks
-		case nemesis.Pause:
-			return !c.Pauses
-		default:
-			return false
-		}
-	})
 }

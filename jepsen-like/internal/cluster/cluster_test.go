@@ -21,7 +21,6 @@ import (
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/jepsen-like/internal/cluster"
-	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -170,39 +169,6 @@ func TestUnsupportedFaults(t *testing.T) {
 		t.Error("SetDisk(DiskFailing) succeeded without chaosnode")
 	}
 	require.NoError(t, s.SetDisk(0, faults.DiskHealthy))
-	all, err := nemesis.Parse([]string{"all"})
-	require.NoError(t, err)
-	for _, kind := range s.Controls().Possible(all) {
-		if group := nemesis.EffectOf(kind); group == nemesis.Clock || group == nemesis.Disk {
-			t.Errorf("Possible() includes %s, which needs chaosnode", kind)
-		}
-	}
-	disks, err := nemesis.Parse([]string{"disk", "slow-disks", "stalled-disks"})
-	require.NoError(t, err)
-	const inSnapshots = 1 // a kill during a snapshot is also a disk fault
-	if got := len((cluster.Controls{Clocks: true, Pauses: true}).Possible(all)); got != len(all)-len(disks)-inSnapshots {
-		t.Errorf("Possible() without disks has %d of %d kinds, want all but the disk faults", got, len(all))
-	}
-}
-
-// Without chaosnode, DiskFull fills a small tmpfs.
-func TestDiskFullCausesFailover(t *testing.T) {
-	t.Parallel()
-	s := start(t, func(_ *testing.T, c *cluster.Config) { c.Mount = true })
-	if !slices.Contains(s.Controls().Disks, faults.DiskFull) {
-		t.Skip("this user cannot mount")
-	}
-	leader := s.leader(-1)
-	client := s.client(s.Endpoints()...)
-	require.NoError(t, s.SetDisk(leader, faults.DiskFull))
-	s.eventually("a node with free space is the leader", func() bool {
-		_, err := client.Acquire(s.ctx(), lease.AcquireRequest{Key: "a", Owner: "owner", TTL: 100 * time.Millisecond})
-		node, ok := s.Leader(t.Context())
-		return err == nil && ok && node != leader
-	})
-	require.NoError(t, s.SetDisk(leader, faults.DiskHealthy))
-	s.ready()
-	assert.Equal(t, []string{"started"}, s.eventKinds(leader))
 }
 
 // No node survives a killed harness, even if it is paused.

@@ -4,10 +4,8 @@
 // address. Nodes are named n1, n2 and so on. In the cluster's directory, n1 is that node's data
 // directory, and n1.log is its log across restarts.
 //
-// Nodes run either an unmodified leasenode or chaosnode, which also supports clock and disk faults;
-// see [Cluster.Controls].
+// Nodes run either an unmodified leasenode or chaosnode, which also supports clock and disk faults.
 //
 // No node outlives [Cluster.Close] or the harness. Where the operating system does not enforce
-// that, nodes exit when they detect that the harness is gone, unless they are paused. If the
-// harness is killed, tmpfs mounts remain.
+// that, nodes exit when they detect that the harness is gone, unless they are paused.
 package cluster

@@ -3,9 +3,7 @@ package cluster
 import (
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
-	"path/filepath"
 	"slices"
 	"sync"
 	"time"
@@ -23,7 +21,6 @@ type member struct {
 	api      string // where it listens for clients
 	dir, log string
 	args     []string
-	mounted  bool
 
 	// clock and disk are the current faults. Only the Target methods access them.
 	clock faults.ClockState
@@ -203,55 +200,21 @@ func (m *member) setDisk(state faults.DiskState) error {
 			return p.sendCommand(control.Command{Disk: &state})
 		}
 		return nil
-	case state == faults.DiskHealthy && !m.mounted:
+	case state == faults.DiskHealthy:
 		return nil
-	case m.mounted && (state == faults.DiskHealthy || state == faults.DiskFull):
-		return m.fill(state)
 	default:
 		return fmt.Errorf("disk state %q requires chaosnode", state)
 	}
 }
 
-// fillPause is the delay per MiB while filling a disk. A node checks its free space four times a
-// second, and exits if the disk fills completely between two checks.
-const fillPause = 10 * time.Millisecond
-
-// fill fills or frees the node's tmpfs.
-func (m *member) fill(state faults.DiskState) error {
-	filler := filepath.Join(m.dir, "filler")
-	if state == faults.DiskHealthy {
-		if err := os.Remove(filler); !errors.Is(err, fs.ErrNotExist) {
-			return err
-		}
-		return nil
-	}
-	f, err := os.Create(filler)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	for zeros := make([]byte, 1<<20); ; time.Sleep(fillPause) {
-		if _, err := f.Write(zeros); err != nil {
-			if noSpace(err) {
-				return nil
-			}
-			return err
-		}
-	}
-}
-
-// close kills the node and unmounts its disk.
-func (m *member) close() error {
-	var errs []error
+// close kills the node and waits for it.
+func (m *member) close() (err error) {
 	if p := m.running(); p != nil {
-		errs = append(errs, p.kill())
+		err = p.kill()
 	}
 	if last := m.latest(); last != nil {
 		<-last.exited
 		last.wg.Wait()
 	}
-	if m.mounted {
-		errs = append(errs, unmount(m.dir))
-	}
-	return errors.Join(errs...)
+	return err
 }

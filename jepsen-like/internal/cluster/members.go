@@ -58,7 +58,7 @@ func (m *member) wipeIfRemoved() error {
 	return m.wipe()
 }
 
-// wipe empties a stopped node's directory, which may be a mount point.
+// wipe empties a stopped node's directory.
 func (m *member) wipe() error {
 	files, err := os.ReadDir(m.dir)
 	if err != nil {

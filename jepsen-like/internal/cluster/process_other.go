@@ -4,12 +4,11 @@ package cluster
 
 import "errors"
 
-const canPause = false
+// CanPause reports whether this platform can pause processes.
+const CanPause = false
 
 // Stop is not supported on this platform.
 func (p PID) Stop() error { return errors.ErrUnsupported }
 
 // Continue is not supported on this platform.
 func (p PID) Continue() error { return errors.ErrUnsupported }
-
-func noSpace(error) bool { return false }

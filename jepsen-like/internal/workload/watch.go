@@ -27,8 +27,6 @@ type WatchEndpoint struct {
 // WatchOptions configures [StartWatchers].
 type WatchOptions struct {
 	Seed uint64
-	// Prefix selects the keys to watch.
-	Prefix string
 	// Any fails over between nodes. Each of Endpoints is pinned to one node.
 	Any       lease.Watcher
 	Endpoints []WatchEndpoint
@@ -165,7 +163,7 @@ func (w *watcher) watchOnce(ctx context.Context, at WatchEndpoint) {
 
 // follow records one watch, resuming from the last position.
 func (w *watcher) follow(ctx context.Context, store lease.Watcher) {
-	req := lease.WatchRequest{Prefix: w.Prefix, Renewals: w.renewals, After: w.last, Sync: true}
+	req := lease.WatchRequest{Renewals: w.renewals, After: w.last, Sync: true}
 	for update, err := range store.Watch(ctx, req) {
 		if invalid, ok := errors.AsType[*lease.InvalidError](err); ok {
 			w.add(history.Watched{Mark: history.WatchRejected, Index: w.last.Index, Error: invalid.Error()})
