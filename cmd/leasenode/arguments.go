@@ -12,7 +12,7 @@ import (
 // arguments describes a command's positional arguments, using the names from its help.
 type arguments struct {
 	what     string // name of one argument: "KEY"
-	min, max int    // number of arguments; a max of 0 is no limit
+	min, max int    // number of arguments; max is 1, or 0 for no limit
 }
 
 func oneKey(cmd *cobra.Command, args []string) error {
@@ -37,24 +37,14 @@ func noArguments(cmd *cobra.Command, args []string) error {
 func (a arguments) check(cmd *cobra.Command, args []string) error {
 	switch {
 	case len(args) < a.min:
-		return fmt.Errorf("%q requires %s %s", cmd.CommandPath(), a.article(), a.what)
+		return fmt.Errorf("%q requires a %s", cmd.CommandPath(), a.what)
 	case slices.Contains(args, ""):
 		return fmt.Errorf("%q got an empty %s (unset variable?): %s", cmd.CommandPath(), a.what, a.emptyAdvice())
-	case a.max > 1 && len(args) > a.max:
-		return fmt.Errorf("%q takes %d arguments, but got %d", cmd.CommandPath(), a.max, len(args))
 	case a.max == 1 && len(args) > a.max:
 		return fmt.Errorf("%q takes one %s, but got %d", cmd.CommandPath(), a.what, len(args))
 	default:
 		return nil
 	}
-}
-
-// article returns the indefinite article of a.what.
-func (a arguments) article() string {
-	if strings.ContainsAny(a.what[:1], "AEIO") {
-		return "an"
-	}
-	return "a"
 }
 
 // emptyAdvice says what to do about an empty argument.

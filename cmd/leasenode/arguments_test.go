@@ -18,7 +18,6 @@ import (
 func TestUsageErrorMessages(t *testing.T) {
 	for args, want := range map[string]string{
 		"get":                           `"leasenode get" requires a KEY (see "leasenode get --help")`,
-		"tenant key a b c":              `"leasenode tenant key" takes 2 arguments, but got 3 (see "leasenode tenant key --help")`,
 		"member remov":                  `unknown command "remov" for "leasenode member"; did you mean "remove"? (see "leasenode member --help")`,
 		"renew a b --owner o --epoch 1": `"leasenode renew" takes one KEY, but got 2 (see "leasenode renew --help")`,
 		"list a b":                      `"leasenode list" takes no arguments, but got "a"; did you mean "--prefix a"? (see "leasenode list --help")`,
@@ -31,7 +30,6 @@ func TestUsageErrorMessages(t *testing.T) {
 		"list --json":                   `unknown flag: --json; use "-o json" (see "leasenode list --help")`,
 		"acquire k --wait":              `flag needs an argument: --wait; give a duration, such as --wait 30s (see "leasenode acquire --help")`,
 		"settings set max-ttl=1h":       `unknown setting "max-ttl"; did you mean "max-ttl-ms"? (see "leasenode settings set --help")`,
-		"bench --waiters 5":             `--waiters requires --op handoff (see "leasenode bench --help")`,
 		"evict k":                       `missing required --epoch (see "leasenode evict --help")`,
 		"evict k --owner o":             `specify either KEY and --epoch, or --owner and optionally --prefix (see "leasenode evict --help")`,
 		"evict --prefix p":              `specify either KEY and --epoch, or --owner and optionally --prefix (see "leasenode evict --help")`,
@@ -123,6 +121,6 @@ func TestCompletionOfNodesAndOperations(t *testing.T) {
 	assert.Equal(t, "n1\nn2\nn3\n"+plain, invocation{}.run("__complete", "dev", "restart", "--data-dir", dir, "").stdout, "nodes")
 	assert.Equal(t, "n1\nn2\nn3\n"+plain, invocation{env: []string{"LEASENODE_DATA_DIR=" + dir}}.run("__complete", "dev", "restart", "").stdout, "nodes of the environment")
 	assert.Equal(t, "n1\nn3\n"+plain, invocation{}.run("__complete", "dev", "restart", "--data-dir", dir, "n2", "").stdout, "other nodes")
-	assert.Equal(t, "acquire\nrenew\nrelease\nget\nhandoff\n"+noSpace, invocation{}.run("__complete", "bench", "--op", "").stdout, "operations")
-	assert.Equal(t, "get,acquire\nget,renew\nget,release\nget,handoff\n"+noSpace, invocation{}.run("__complete", "bench", "--op", "get,re").stdout, "more operations")
+	assert.Equal(t, "acquire\nrenew\nrelease\nget\n"+noSpace, invocation{}.run("__complete", "bench", "--op", "").stdout, "operations")
+	assert.Equal(t, "get,acquire\nget,renew\nget,release\n"+noSpace, invocation{}.run("__complete", "bench", "--op", "get,re").stdout, "more operations")
 }

@@ -26,19 +26,16 @@ one client, and each has one request in flight.
   acquire     acquires new keys
   renew, get  use --keys keys that are acquired in advance
   release     releases each such key once, and stops when none is left
-  handoff     passes one key among --waiters owners, timing release to next grant
 
 If the cluster does not respond for --timeout, the command prints partial results and
 exits with code 5. Each run has a unique prefix; clean up with "leasenode retire --prefix".`,
 		Example: `  leasenode bench --op acquire,renew --clients 64 --duration 10s
-  leasenode bench --op handoff --waiters 1000
   leasenode bench --op get --stale --count 100000 -o json`,
 		Args: noArguments,
 	}
 	flags := cmd.Flags()
-	flags.StringSliceVar(&plan.ops, "op", benchOps[:4], "operations to measure: acquire, renew, release, get, handoff")
+	flags.StringSliceVar(&plan.ops, "op", benchOps, "operations to measure: acquire, renew, release, get")
 	flags.IntVar(&plan.clients, "clients", 32, "number of concurrent callers")
-	flags.IntVar(&plan.waiters, "waiters", 64, "number of waiters for handoff")
 	flags.DurationVar(&plan.duration, "duration", 5*time.Second, "how long to measure each operation")
 	flags.IntVar(&plan.count, "count", 0, "requests per operation, instead of --duration")
 	flags.IntVar(&plan.keys, "keys", 1000, "keys to acquire in advance; release uses at least --count")
@@ -48,10 +45,8 @@ exits with code 5. Each run has a unique prefix; clean up with "leasenode retire
 		if cmd.Flags().Changed("duration") && cmd.Flags().Changed("count") {
 			return usagef("--duration and --count are mutually exclusive")
 		}
-		for _, only := range []struct{ flag, op string }{{"stale", "get"}, {"waiters", "handoff"}} {
-			if flags.Changed(only.flag) && !slices.Contains(plan.ops, only.op) {
-				return usagef("--%s requires --op %s", only.flag, only.op)
-			}
+		if flags.Changed("stale") && !slices.Contains(plan.ops, "get") {
+			return usagef("--stale requires --op get")
 		}
 		plan.timeout = a.timeout
 		if stale {
@@ -65,8 +60,8 @@ exits with code 5. Each run has a unique prefix; clean up with "leasenode retire
 	return cmd
 }
 
-// benchOps are the operations. By default, all but the last are measured.
-var benchOps = []string{"acquire", "renew", "release", "get", "handoff"}
+// benchOps are the values of --op.
+var benchOps = []string{"acquire", "renew", "release", "get"}
 
 // completeOps completes the last operation of a list.
 func completeOps(_ *cobra.Command, _ []string, typed string) ([]string, cobra.ShellCompDirective) {
@@ -87,7 +82,6 @@ type benchPlan struct {
 	duration    time.Duration
 	count       int // 0 for no limit
 	keys        int
-	waiters     int
 	ttl         time.Duration
 	consistency lease.Consistency
 	timeout     time.Duration // per request
@@ -104,8 +98,6 @@ func (p *benchPlan) validate() error {
 	switch {
 	case p.clients < 1 || p.clients > maxBenchClients:
 		return usagef("invalid --clients %d: must be 1 to %d", p.clients, maxBenchClients)
-	case p.waiters < 1 || p.waiters > lease.MaxWaitersPerKey:
-		return usagef("invalid --waiters %d: must be 1 to %d", p.waiters, lease.MaxWaitersPerKey)
 	case p.keys < 1 || p.keys > maxBenchKeys:
 		return usagef("invalid --keys %d: must be 1 to %d", p.keys, maxBenchKeys)
 	case p.count < 0:
@@ -149,9 +141,6 @@ func (a *app) bench(ctx context.Context, plan benchPlan) error {
 		}
 		b := newBench(c, plan)
 		result := benchJSON{Prefix: b.prefix, Clients: plan.clients, Results: []benchResultJSON{}}
-		if len(plan.ops) == 1 && plan.ops[0] == "handoff" {
-			result.Clients = plan.waiters
-		}
 		var failure error
 		for _, op := range plan.ops {
 			a.notice("measuring %s ...", op)

@@ -34,9 +34,6 @@ func (b *bench) measure(ctx context.Context, op string) (*measurement, error) {
 		limit.request = func(ctx context.Context, _ int) error { _, err := b.acquire(ctx); return err }
 		return limit.run(ctx), nil
 	}
-	if op == "handoff" {
-		return b.handoffs(ctx), nil
-	}
 	keys := b.plan.keys
 	if op == "release" {
 		keys = max(keys, b.plan.count)

@@ -96,17 +96,3 @@ func TestBenchInterrupted(t *testing.T) {
 		assert.Equal(t, "0", row[len(row)-1], "errors")
 	})
 }
-
-func TestBenchMeasuresHandoffs(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
-		store := leasetest.NewMemory(lease.NewSystemClock())
-		got := invocation{cluster: fakeCluster{Store: store}}.run("bench", "--op", "handoff", "--count", "50", "--waiters", "5", "-o", "json")
-		assert.Equal(t, exitOK, got.code, "exit code")
-		var result benchJSON
-		require.NoError(t, json.Unmarshal([]byte(got.stdout), &result))
-		assert.Equal(t, 5, result.Clients, "clients")
-		if r := result.Results[0]; r.Operations != 49 || len(r.Errors) != 0 { // the first grant is not a handoff
-			t.Errorf("bench result = %+v, want 49 handoffs and no errors", r)
-		}
-	})
-}

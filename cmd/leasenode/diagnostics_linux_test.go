@@ -1,7 +1,6 @@
 package main
 
 import (
-	"crypto/rand"
 	"errors"
 	"os"
 	"os/exec"
@@ -99,20 +98,12 @@ func TestClientsWithUnreadOutput(t *testing.T) {
 	t.Parallel()
 	d := startDev(t, 1)
 	forUnreadPipes(t, func(t *testing.T, unread func(*exec.Cmd)) {
-		audit := launchWith(t, unread, "audit", "--endpoints", d.endpoints(), "--file", filepath.Join(t.TempDir(), "audit.log"))
 		lock := launchWith(t, unread, "lock", t.Name(), "--endpoints", d.endpoints(), "--", "sh", "-c", "exit 7")
-		assert.Equal(t, exitOK, audit.finish(t).code, "audit")
 		assert.Equal(t, 7, lock.finish(t).code, "lock")
 		d.assertFree(t, t.Name())
 	})
 	head := func(cmd *exec.Cmd) { cmd.Stdout = brokenPipe(t) }
 	assert.Equal(t, outcome{code: -1}, launchWith(t, head, "status", "--endpoints", d.endpoints()).finish(t), "status | head")
-	audit := launchWith(t, head, "audit", "--follow", "--endpoints", d.endpoints())
-	polltest.Eventually(t, waitTimeout, "audit exits", func() bool {
-		d.client(t, "acquire", rand.Text(), "--owner", "o")
-		return processExited(audit.cmd.Process.Pid)
-	})
-	assert.Equal(t, outcome{code: 141}, audit.finish(t), "audit | head")
 }
 
 func TestLostLogLinesAreCounted(t *testing.T) {

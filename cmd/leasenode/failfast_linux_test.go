@@ -33,7 +33,7 @@ func TestCommandsFailFastBeforeInit(t *testing.T) {
 	node := launch(t, "serve", "--id", "n1", "--data-dir", t.TempDir(), "--api-addr", addrs[0], "--peer-addr", addrs[1], "--cluster", "n1="+addrs[1])
 	assert.Equal(t, exitOK, runDialing(t.Context(), "health --endpoints "+addrs[0]+" --timeout "+waitTimeout.String()).code, "health")
 	both := " --endpoints " + addrs[2] + "," + addrs[0]
-	for _, line := range []string{"acquire k --owner o", "get k", "list --stale", "settings get", "audit", "backup save -"} {
+	for _, line := range []string{"acquire k --owner o", "get k", "list --stale", "settings get", "backup save -"} {
 		assertFailsFast(t, line+both, "the cluster is not initialized")
 	}
 	lock := launch(t, "lock", "k", "--endpoints", addrs[0], "--", "true")
@@ -58,7 +58,7 @@ func assertFailsFast(t *testing.T, line, cause string) {
 
 func TestWaitingCommandsRetryWithoutCluster(t *testing.T) {
 	refused := porttest.Addrs(t, 1)[0]
-	for _, line := range []string{"init", "watch", "audit --follow", "acquire k --owner o --wait 1m", "get k --timeout 1m"} {
+	for _, line := range []string{"init", "watch", "acquire k --owner o --wait 1m", "get k --timeout 1m"} {
 		ctx, cancel := context.WithCancel(t.Context())
 		time.AfterFunc(100*time.Millisecond, cancel)
 		if got := runDialing(ctx, "--endpoints "+refused+" "+line); ctx.Err() == nil {

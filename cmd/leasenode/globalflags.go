@@ -25,7 +25,7 @@ func usesGlobalFlag(cmd *cobra.Command, flag string) bool {
 	case under("dev"):
 		return flag == "timeout"
 	default:
-		return !under("backup inspect", "cert", "check", "guard", "policy", "tenant", "version")
+		return !under("backup inspect", "cert", "check", "guard", "policy", "version")
 	}
 }
 

@@ -68,10 +68,10 @@ func timedCommands() []string {
 		"member list", "member add n4", "member add n4 --learner", "member replace n3", "member remove n3", "member promote n3", "member demote n3", "member transfer n3", "member transfer",
 		"evict k --epoch 1", "evict --owner o", "retire k", "retire --prefix k", "backup save " + os.DevNull, "backup save -",
 		"init", "settings get", "settings set max-keys=5",
-		"status", "watch", "watch --key k", "watch --sync", "audit", "audit --follow", "audit --prefix k --after c:1",
+		"status", "watch", "watch --key k", "watch --sync",
 		"lock k -- true", "lock k --wait 0s -- true", "lock k --wait 200ms -- true",
 		"bench", "bench --op renew", "bench --op release", "bench --op get --stale", "bench --op acquire --count 1000000 --clients 2",
-		"bench --op handoff", "bench --op handoff --count 10", "bench --op handoff --duration 100ms", "bench --duration 100ms",
+		"bench --duration 100ms",
 	}
 }
 
@@ -87,7 +87,7 @@ func TestTimeout(t *testing.T) {
 		case "dev": // below
 		case "health": // see TestHealthTimeout
 		case "serve", "dev-node": // run until they are stopped
-		case "guard", "check", "cert", "policy", "tenant", "version": // send no requests
+		case "guard", "check", "cert", "policy", "version": // send no requests
 		case "kubernetes": // retries until it succeeds
 		default:
 			if !known {

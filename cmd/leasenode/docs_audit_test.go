@@ -1,0 +1,57 @@
+package main
+
+import (
+	"encoding/json"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/internal/test/polltest"
+)
+
+// The script is that of docs/operations/audit-log.md.
+func TestAuditScriptResumesAfterCrash(t *testing.T) {
+	t.Parallel()
+	_, script, _ := strings.Cut(readText(t, "../../docs/operations/audit-log.md"), "```sh\n")
+	script, _, _ = strings.Cut(script, "```")
+	d, dir := startDev(t, 1), t.TempDir()
+	start := func() *program {
+		return launchWith(t, func(cmd *exec.Cmd) {
+			cmd.Env = append(cmd.Env, "LEASENODE_ENDPOINTS="+d.endpoints(), "PATH="+filepath.Dir(cmd.Path)+":"+os.Getenv("PATH"))
+			cmd.Path, cmd.Args, cmd.Dir = "/bin/sh", []string{"sh", "-ec", script}, dir
+		})
+	}
+	var granted []string
+	grant := func() string {
+		key := strconv.Itoa(len(granted))
+		d.runJSON(t, new(any), "acquire", key, "--owner", "o", "--ttl", "1h", "--attr", "position=decoy")
+		granted = append(granted, key)
+		return key
+	}
+	logged := func() (keys []string) {
+		text, _ := os.ReadFile(filepath.Join(dir, "audit.jsonl")) // may not exist yet
+		for line := range strings.Lines(string(text)) {
+			var event eventJSON
+			require.NoError(t, json.Unmarshal([]byte(line), &event))
+			keys = append(keys, event.Key)
+		}
+		return keys
+	}
+
+	first := start()
+	polltest.Eventually(t, waitTimeout, "the log starts", func() bool { grant(); return len(logged()) > 0 })
+	first.signal(t, syscall.SIGKILL)
+	first.finish(t)
+	missed := grant()
+	start()
+	polltest.Eventually(t, waitTimeout, "the log catches up", func() bool { return slices.Contains(logged(), missed) })
+	assert.Equal(t, granted[slices.Index(granted, logged()[0]):], logged())
+}
