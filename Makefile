@@ -88,7 +88,7 @@ test-clients: test-binaries $(TYPESCRIPT) ## test the TypeScript and Python clie
 
 # The race detector would only slow these packages down: they process files or histories, or test
 # other programs. The simulation runs the checker's concurrent search under the detector.
-PLAIN_PACKAGES = ./clients ./deploy/containertest ./docs/spec ./node/inspect \
+PLAIN_PACKAGES = ./clients ./deploy/containertest ./docs/spec ./internal/admin/inspect \
 	$(addprefix ./internal/test/,importrules mutants proctest repo) \
 	$(addprefix ./jepsen-like/internal/,check model report sim/coverage)
 RACE_PACKAGES = $(filter-out $(shell $(GO) list $(PLAIN_PACKAGES)),$(shell $(GO) list $(SLOW_PACKAGES) ./...))

@@ -11,10 +11,10 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/leasenode/leasenode/internal/admin/backup"
+	"github.com/leasenode/leasenode/internal/admin/inspect"
 	"github.com/leasenode/leasenode/internal/base/quote"
 	"github.com/leasenode/leasenode/lease"
-	"github.com/leasenode/leasenode/node/backup"
-	"github.com/leasenode/leasenode/node/inspect"
 )
 
 func (a *app) backupCommand() *cobra.Command {

@@ -22,8 +22,8 @@ import (
 
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/kube"
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/admin/backup"
 	"github.com/leasenode/leasenode/lease"
-	"github.com/leasenode/leasenode/node/backup"
 )
 
 // fakeRelease is an API server, and nodes whose volumes yield the cluster ID "new". It logs changes.

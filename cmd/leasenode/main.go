@@ -16,7 +16,7 @@
 // separate packages:
 //
 //	serve  node
-//	check  node/inspect
+//	check  internal/admin/inspect
 //	dev    cmd/leasenode/internal/devcluster
 //	lock   cmd/leasenode/internal/lockrun
 package main

@@ -39,7 +39,7 @@ func main() {
 }
 
 func isPublic(p *packages.Package) bool {
-	unstable := []string{module + "/api", module + "/fsm", module + "/raftnet", module + "/node", module + "/node/backup", module + "/node/inspect"}
+	unstable := []string{module + "/api", module + "/fsm", module + "/raftnet", module + "/node"}
 	return p.Name != "main" && len(p.GoFiles) > 0 &&
 		!strings.Contains(p.PkgPath+"/", "/internal/") && !slices.Contains(unstable, p.PkgPath)
 }

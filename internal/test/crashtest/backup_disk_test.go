@@ -16,8 +16,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/admin/backup"
 	"github.com/leasenode/leasenode/lease"
-	"github.com/leasenode/leasenode/node/backup"
 )
 
 // A restore fails when the disks fill up, and resumes once space is freed. Saving a backup to a full disk

@@ -15,7 +15,7 @@ func public() []string {
 		"holder/statestore", "holder/statestore/statestoretest",
 		"holder/guard", "holder/guard/fileguard", "holder/guard/grpcguard", "holder/guard/guardtest",
 		"holder/guard/httpguard", "holder/guard/objectguard", "holder/guard/sqlguard",
-		"api", "fsm", "raftnet", "node", "node/backup", "node/inspect", // documented as unstable
+		"api", "fsm", "raftnet", "node", // documented as unstable
 	}
 }
 
@@ -38,6 +38,7 @@ func layers() []string {
 		"api/internal/...",
 		"api",
 		"node/...",
+		"internal/admin/...",
 		"cmd/leasenode/internal/...",
 		"cmd/leasenode",
 		"deploy/...",
@@ -49,10 +50,11 @@ func layers() []string {
 	}
 }
 
-// isShared reports whether path is in the top-level internal directory, and is not test support.
-// Such a package needs users in two directories, and must not depend on [serverLayers].
+// isShared reports whether path is in the top-level internal directory, and is neither test support
+// nor an administrative tool. Such a package needs users in two directories, and must not
+// depend on [serverLayers].
 func isShared(path string) bool {
-	return strings.HasPrefix(path, "internal/") && !strings.HasPrefix(path, "internal/test/")
+	return strings.HasPrefix(path, "internal/") && !strings.HasPrefix(path, "internal/test/") && !strings.HasPrefix(path, "internal/admin/")
 }
 
 // serverLayers returns the directories of the server. The generated protocol, api/leasepb, is exempt.

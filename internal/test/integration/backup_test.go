@@ -20,8 +20,8 @@ import (
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/admin/backup"
 	"github.com/leasenode/leasenode/lease"
-	"github.com/leasenode/leasenode/node/backup"
 )
 
 // A backup from any node has all acknowledged writes. The restore survives a leader change and an

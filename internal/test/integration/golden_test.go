@@ -20,10 +20,10 @@ import (
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/admin/backup"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node"
-	"github.com/leasenode/leasenode/node/backup"
 )
 
 // golden has one directory per release. For each log store it holds a stopped node's data directory

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/api"
+	"github.com/leasenode/leasenode/internal/admin/inspect"
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 	"github.com/leasenode/leasenode/lease"
-	"github.com/leasenode/leasenode/node/inspect"
 )
 
 // pollInterval is the time between two attempts of [eventually].

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/admin/backup"
 	"github.com/leasenode/leasenode/lease"
-	"github.com/leasenode/leasenode/node/backup"
 )
 
 // restoreBackup saves a backup of any node, kills the cluster, and restores the backup into a new one.

@@ -1,9 +1,6 @@
 // Package inspect verifies the data directories of stopped nodes. It implements "leasenode check",
 // except for flags and output.
 //
-// Use it to diagnose corruption or divergence from Go. Its API is unstable and may change in any
-// release.
-//
 // [Dirs] reads each directory's identity, log, vote and snapshots, rebuilds the state as the node
 // would at startup, and verifies every record. It compares multiple directories at their latest
 // common log entry. It never modifies a directory: files that need write access are copied first.

@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
-	"github.com/leasenode/leasenode/node/backup"
+	"github.com/leasenode/leasenode/internal/admin/backup"
 )
 
 // fileNames returns the names of the files in dir.

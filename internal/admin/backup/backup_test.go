@@ -15,8 +15,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/admin/backup"
 	"github.com/leasenode/leasenode/lease"
-	"github.com/leasenode/leasenode/node/backup"
 )
 
 // startTime is when the test cluster was bootstrapped.
