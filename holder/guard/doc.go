@@ -11,12 +11,10 @@
 // The check and the write must be atomic. How to achieve that depends on the resource:
 //
 //   - sqlguard: PostgreSQL, MySQL and SQLite, with one statement in the write's transaction.
-//   - objectguard: object stores with conditional writes, such as S3.
-//   - fileguard: files and other resources local to one machine. It implements [Guard].
-//   - httpguard and grpcguard: services whose clients send the token.
+//   - httpguard: services whose clients send the token.
 //
-// For other resources, implement [Guard] or apply the rule directly, and test the result with
-// package guardtest. docs/guides/fencing.md has an example of each.
+// For an object store or a shared directory, use package statestore. For any other resource, apply
+// the rule directly, as the package example does. See also docs/guides/fencing.md.
 //
 // # Limitations
 //

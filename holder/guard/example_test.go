@@ -3,41 +3,72 @@ package guard_test
 import (
 	"context"
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/guard"
-	"github.com/leasenode/leasenode/holder/guard/guardtest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// A guard rejects a delayed write from a former owner. This one is in memory; fileguard, sqlguard
-// and objectguard store tokens with the data.
+// storage stands in for a device or service that knows nothing about leases.
+type storage struct {
+	epoch uint64
+	data  string
+}
+
+func (s *storage) loadEpoch() (uint64, error) { return s.epoch, nil }
+
+func (s *storage) save(epoch uint64, data string) error {
+	s.epoch, s.data = epoch, data
+	return nil
+}
+
+// resource is the only writer of its storage.
+type resource struct {
+	key     string // the key that protects it
+	mu      sync.Mutex
+	storage storage
+}
+
+func (r *resource) write(token guard.Token, data string) error {
+	if err := token.ValidateFor(r.key); err != nil {
+		return err
+	}
+	r.mu.Lock() // until the write completes
+	defer r.mu.Unlock()
+	newest, err := r.storage.loadEpoch() // 0 if there is none
+	if err != nil {
+		return err
+	}
+	if err := token.CheckAgainst(newest); err != nil {
+		return err
+	}
+	return r.storage.save(token.Epoch, data) // atomic and durable
+}
+
+// A resource rejects a delayed write from a former owner.
 func Example() {
 	ctx := context.Background()
 	store := leasetest.NewMemory(lease.NewSystemClock()) // in production, use client.Dial
-	resource := guardtest.NewMemory()
-	write := func(l *holder.Lease, balance int) {
-		err := resource.Do(ctx, guard.TokenOf(l), func(context.Context) error {
-			fmt.Println(l.Owner(), "writes", balance)
-			return nil
-		})
-		if err != nil {
+	account := &resource{key: "accounts/7"}
+	write := func(l *holder.Lease, balance string) {
+		if err := account.write(guard.TokenOf(l), balance); err != nil {
 			fmt.Println(l.Owner(), "is too late:", err)
 		}
 	}
 
 	first := mustAcquire(ctx, store, "replica-1")
-	write(first, 100)
+	write(first, "100")
 	_ = first.Release(ctx) // or the lease expires during a pause or partition
 	second := mustAcquire(ctx, store, "replica-2")
-	write(second, 70)
-	write(first, 120) // a delayed write
+	write(second, "70")
+	write(first, "120") // a delayed write
+	fmt.Println("balance:", account.storage.data)
 	// Output:
-	// replica-1 writes 100
-	// replica-2 writes 70
 	// replica-1 is too late: stale fencing token for "accounts/7": epoch 1 is older than 2; the key has a new owner, stop writing
+	// balance: 70
 }
 
 func mustAcquire(ctx context.Context, store lease.Store, owner string) *holder.Lease {

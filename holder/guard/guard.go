@@ -1,7 +1,6 @@
 package guard
 
 import (
-	"context"
 	"fmt"
 
 	"github.com/leasenode/leasenode/holder"
@@ -50,22 +49,6 @@ func (t Token) CheckAgainst(newest uint64) error {
 		return &StaleError{Key: t.Key, Epoch: t.Epoch, Newest: newest}
 	}
 	return nil
-}
-
-// Guard runs writes to a resource after checking their fencing tokens. Implementations must be safe
-// for concurrent use.
-type Guard interface {
-	// Do runs write and returns its result, provided that token is at least as new as every token
-	// previously admitted for its key, by any Guard of the same resource in any process.
-	//
-	// The token is durable before write starts, and may fence older tokens from the start of the
-	// call. Callers with newer tokens wait until write returns. Callers with equal tokens may also
-	// wait, so write must not call Do for the same key. Different keys do not block each other.
-	//
-	// Without running write, Do returns a [*StaleError] if a newer token was seen, a
-	// [*lease.InvalidError] for an invalid token, the cause of ctx if it ends while waiting, or
-	// another error if the token cannot be checked or stored.
-	Do(ctx context.Context, token Token, write func(context.Context) error) error
 }
 
 // CodeStale is the code of a [StaleError].

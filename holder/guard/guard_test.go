@@ -2,10 +2,13 @@ package guard_test
 
 import (
 	"errors"
+	"os"
+	"regexp"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder/guard"
 	"github.com/leasenode/leasenode/lease"
@@ -72,4 +75,14 @@ func TestTokenValidateFor(t *testing.T) {
 			t.Errorf("ValidateFor = %v, want INVALID", err)
 		}
 	}
+}
+
+func TestFencingGuideMatchesExample(t *testing.T) {
+	example, err := os.ReadFile("example_test.go")
+	require.NoError(t, err)
+	guide, err := os.ReadFile("../../docs/guides/fencing.md")
+	require.NoError(t, err)
+	method := regexp.MustCompile(`(?ms)^func \(r \*resource\) write.*?^}$`)
+	require.NotEmpty(t, method.Find(example))
+	assert.Equal(t, string(method.Find(example)), string(method.Find(guide)))
 }

@@ -6,25 +6,34 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"strings"
+	"sync"
 
 	"github.com/leasenode/leasenode/holder/guard"
-	"github.com/leasenode/leasenode/holder/guard/guardtest"
 	"github.com/leasenode/leasenode/holder/guard/httpguard"
 )
 
-// The service maps each request to a key, and clients send their tokens. In production, use a
-// durable guard such as fileguard, and send guard.TokenOf(l).
-func ExampleHandler() {
-	service := httptest.NewServer(httpguard.Handler{
-		Guard: guardtest.NewMemory(),
-		KeyOf: func(r *http.Request) string {
-			if r.Method == http.MethodGet {
-				return ""
-			}
-			return "accounts" + r.URL.Path
-		},
-		Next: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "saved") }),
-	})
+// The service maps each request to a key, and clients send their tokens. In production, store the
+// epochs with the data, as sqlguard does, and send guard.TokenOf(l).
+func Example() {
+	var mu sync.Mutex
+	newest := map[string]uint64{}
+	service := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		mu.Lock() // until the write completes
+		defer mu.Unlock()
+		token, err := httpguard.TokenOf(r.Header)
+		if err == nil {
+			err = token.ValidateFor("accounts" + r.URL.Path)
+		}
+		if err == nil {
+			err = token.CheckAgainst(newest[token.Key])
+		}
+		if err != nil {
+			httpguard.WriteError(w, err)
+			return
+		}
+		newest[token.Key] = token.Epoch
+		_, _ = io.WriteString(w, "saved")
+	}))
 	defer service.Close()
 
 	put := func(token guard.Token) {

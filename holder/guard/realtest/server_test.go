@@ -76,7 +76,7 @@ func (s server) command(ctx context.Context, path string, args ...string) (*exec
 	cmd := exec.CommandContext(ctx, path, args...)
 	var output bytes.Buffer
 	cmd.Dir, cmd.Stdout, cmd.Stderr = s.dir, &output, &output
-	cmd.Env = append(os.Environ(), "HOME="+s.dir, "TMPDIR="+s.dir, "AWS_ACCESS_KEY_ID=test", "AWS_SECRET_ACCESS_KEY=test")
+	cmd.Env = append(os.Environ(), "HOME="+s.dir, "TMPDIR="+s.dir)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: s.as, Pdeathsig: syscall.SIGKILL}
 	return cmd, &output
 }

@@ -3,13 +3,14 @@ package realtest_test
 import (
 	"context"
 	"database/sql"
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"github.com/leasenode/leasenode/holder/guard"
-	"github.com/leasenode/leasenode/holder/guard/guardtest"
+	"github.com/leasenode/leasenode/holder/guard/internal/guardtest"
 	"github.com/leasenode/leasenode/holder/guard/sqlguard"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -93,8 +94,9 @@ func TestCheckInAnotherTransactionIsCaught(t *testing.T) {
 		Wait: time.Minute, // never reached: the newer write does not block
 	}
 	failures := guardtest.Run(t.Context(), subject)
-	if len(failures) < 2 {
-		t.Errorf("%v", failures)
+	const want = "a slow write by an older owner does not overwrite a newer write"
+	if !slices.ContainsFunc(failures, func(f guardtest.Failure) bool { return f.Check == want }) {
+		t.Errorf("check %q passed, want a failure", want)
 	}
 	for _, failure := range failures {
 		t.Logf("caught: %s: %v", failure.Check, failure.Err)

@@ -98,17 +98,3 @@ func SyncDir(dir string) error {
 	}
 	return errors.Join(f.Sync(), f.Close())
 }
-
-// MkdirAll creates dir and any missing parents, and makes their directory entries durable.
-func MkdirAll(dir string, perm os.FileMode) error {
-	parent := filepath.Dir(filepath.Clean(dir))
-	if _, err := os.Stat(parent); errors.Is(err, os.ErrNotExist) && parent != dir {
-		if err := MkdirAll(parent, perm); err != nil {
-			return err
-		}
-	}
-	if err := os.Mkdir(dir, perm); err != nil && !errors.Is(err, os.ErrExist) {
-		return err
-	}
-	return SyncDir(parent)
-}

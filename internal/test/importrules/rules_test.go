@@ -13,8 +13,7 @@ func public() []string {
 		"lease", "lease/leasetest", "lease/tenant", "api/leasepb", "testcluster", "jepsen-like/reporter",
 		"holder", "holder/client", "holder/holdermetrics", "holder/shards", "holder/ondemand", "holder/ondemand/httproute",
 		"holder/statestore", "holder/statestore/statestoretest",
-		"holder/guard", "holder/guard/fileguard", "holder/guard/grpcguard", "holder/guard/guardtest",
-		"holder/guard/httpguard", "holder/guard/objectguard", "holder/guard/sqlguard",
+		"holder/guard", "holder/guard/httpguard", "holder/guard/sqlguard",
 		"api", "fsm", "raftnet", "node", // documented as unstable
 	}
 }

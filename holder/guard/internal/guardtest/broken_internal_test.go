@@ -3,7 +3,6 @@ package guardtest
 import (
 	"context"
 	"errors"
-	"maps"
 	"strconv"
 	"strings"
 	"sync"
@@ -25,17 +24,16 @@ func BrokenSubjects() map[string]Subject {
 		"RemembersWhatItRejected": subjectWithRule(remembersWhatItRejected), // stores a rejected token
 		"RejectsEqual":            subjectWithRule(rejectsEqual),            // allows only one write per epoch
 		"TakesAnyToken":           takesAnyToken(),                          // stores invalid epochs
-		"RestoresWithoutTokens":   restoresWithoutTokens(),                  // backups omit the tokens
 	}
 }
 
 // subjectWithDo returns a subject whose processes share a Memory, which do misuses.
 func subjectWithDo(do func(context.Context, *Memory, guard.Token, func(context.Context) error) error) Subject {
 	m := NewMemory()
-	return ForGuard(func(context.Context) (guard.Guard, error) {
+	return ForGuard(func() Guard {
 		return guardFunc(func(ctx context.Context, token guard.Token, write func(context.Context) error) error {
 			return do(ctx, m, token, write)
-		}), nil
+		})
 	})
 }
 
@@ -49,7 +47,7 @@ func (f guardFunc) Do(ctx context.Context, token guard.Token, write func(context
 func subjectWithRule(admit func(guard.Token, uint64) (uint64, error)) Subject {
 	m := NewMemory()
 	m.admit = admit
-	return ForGuard(func(context.Context) (guard.Guard, error) { return m, nil })
+	return ForGuard(func() Guard { return m })
 }
 
 func checksWithoutLock(ctx context.Context, m *Memory, token guard.Token, write func(context.Context) error) error {
@@ -64,7 +62,7 @@ func checksBeforeItWaits() Subject {
 	lock.admit = checksNothing
 	var mu sync.Mutex
 	newest := map[string]uint64{}
-	return ForGuard(func(context.Context) (guard.Guard, error) {
+	return ForGuard(func() Guard {
 		return guardFunc(func(ctx context.Context, token guard.Token, write func(context.Context) error) error {
 			mu.Lock()
 			err := errors.Join(token.Validate(), token.CheckAgainst(newest[token.Key]))
@@ -78,7 +76,7 @@ func checksBeforeItWaits() Subject {
 				mu.Unlock()
 				return write(ctx)
 			})
-		}), nil
+		})
 	})
 }
 
@@ -93,20 +91,7 @@ func sharesKeys(ctx context.Context, m *Memory, token guard.Token, write func(co
 }
 
 func forgetsAtRestart() Subject {
-	return ForGuard(func(context.Context) (guard.Guard, error) { return NewMemory(), nil })
-}
-
-func restoresWithoutTokens() Subject {
-	m := NewMemory()
-	s, all := guardedValues(func(context.Context) (guard.Guard, error) { return m, nil })
-	s.Backup = func(context.Context) (func(context.Context) error, error) {
-		saved := maps.Clone(all.byKey)
-		return func(context.Context) error {
-			all.byKey, m = saved, NewMemory()
-			return nil
-		}, nil
-	}
-	return s
+	return ForGuard(func() Guard { return NewMemory() })
 }
 
 func checksNothing(token guard.Token, _ uint64) (uint64, error) { return token.Epoch, nil }
@@ -149,5 +134,5 @@ func rejectsEqual(token guard.Token, newest uint64) (uint64, error) {
 func takesAnyToken() Subject {
 	m := NewMemory()
 	m.validate = func(guard.Token) error { return nil }
-	return ForGuard(func(context.Context) (guard.Guard, error) { return m, nil })
+	return ForGuard(func() Guard { return m })
 }

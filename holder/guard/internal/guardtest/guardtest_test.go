@@ -1,18 +1,16 @@
 package guardtest_test
 
 import (
-	"context"
 	"slices"
 	"testing"
 	"time"
 
-	"github.com/leasenode/leasenode/holder/guard"
-	"github.com/leasenode/leasenode/holder/guard/guardtest"
+	"github.com/leasenode/leasenode/holder/guard/internal/guardtest"
 )
 
 func TestMemoryConformance(t *testing.T) {
 	m := guardtest.NewMemory()
-	subject := guardtest.ForGuard(func(context.Context) (guard.Guard, error) { return m, nil })
+	subject := guardtest.ForGuard(func() guardtest.Guard { return m })
 	for _, failure := range guardtest.Run(t.Context(), subject) {
 		t.Errorf("%s: %v", failure.Check, failure.Err)
 	}
@@ -30,16 +28,14 @@ func TestBrokenGuardsAreCaught(t *testing.T) {
 		invalid    = "an invalid token is rejected and not stored"
 		restart    = "the newest token survives a process restart"
 		processes  = "the newest token is known to every process"
-		backup     = "a restored resource has the token of its data"
 		slow       = "a slow write by an older owner does not overwrite a newer write"
-		repetition = "a slow write of the same value does not restore the older token"
 		waiting    = "a blocked write is rejected if a newer one overtakes it"
 		race       = "the newest of many concurrent writers wins"
 	)
 	cases := map[string]struct{ fail, pass []string }{
 		"ChecksNothing":           {[]string{older, afterEqual}, []string{invalid}},
-		"ChecksWithoutLock":       {[]string{slow, repetition}, []string{older, afterEqual, restart}},
-		"ChecksBeforeItWaits":     {[]string{waiting}, []string{older, afterEqual, slow, repetition}},
+		"ChecksWithoutLock":       {[]string{slow}, []string{older, afterEqual, restart}},
+		"ChecksBeforeItWaits":     {[]string{waiting}, []string{older, afterEqual, slow}},
 		"SharesKeys":              {[]string{keys}, []string{older, slow, race}},
 		"ForgetsAtRestart":        {[]string{restart, processes, race}, []string{older, afterEqual, numbers}},
 		"ComparesAsText":          {[]string{numbers, restored}, []string{older, afterEqual, slow}},
@@ -48,7 +44,6 @@ func TestBrokenGuardsAreCaught(t *testing.T) {
 		"RemembersWhatItRejected": {[]string{rejected}, []string{slow, numbers}},
 		"RejectsEqual":            {[]string{afterEqual, rejected}, []string{older, numbers}},
 		"TakesAnyToken":           {[]string{invalid}, []string{older, slow, numbers}},
-		"RestoresWithoutTokens":   {[]string{backup}, []string{older, restart, slow}},
 	}
 	var caught []string
 	for name, subject := range guardtest.BrokenSubjects() {

@@ -17,9 +17,6 @@ type Subject struct {
 	// It must exceed the write latency, or races can go undetected. Larger values slow the suite
 	// down. Default: 100 ms.
 	Wait time.Duration
-	// Backup saves the resource, including its tokens, and returns a function that restores it
-	// while no handle is open. If Backup is nil, restores are not checked.
-	Backup func(context.Context) (restore func(context.Context) error, err error)
 }
 
 // Resource is one process's handle to a guarded resource. It must be safe for concurrent use.
@@ -37,8 +34,7 @@ type Resource interface {
 type Write struct {
 	Token guard.Token
 	Value string
-	// BeforeWrite must be called between the token check and the write, or before both if they are
-	// atomic, and again on each retry. It may block.
+	// BeforeWrite must be called between the token check and the write. It may block.
 	BeforeWrite func()
 }
 

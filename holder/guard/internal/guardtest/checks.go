@@ -51,7 +51,7 @@ func rejectedDoesNotCount(t *checkRun) {
 	p.accepted(t.token("", 5), "b")
 }
 
-// keysAreIndependent uses keys that databases and file systems often conflate.
+// keysAreIndependent uses keys that databases and URLs often conflate.
 func keysAreIndependent(t *checkRun) {
 	p := t.open()
 	names := []string{"Orders/7", "orders/7", "orders/7 ", "orders-7", "orders/7/", "orders%2F7", "órders/7", "o\u0301rders/7", "orders/77"}
@@ -105,7 +105,6 @@ func memoryChecks() []Check {
 	return []Check{
 		{"the newest token survives a process restart", newestOutlivesProcess},
 		{"the newest token is known to every process", newestIsShared},
-		{"a restored resource has the token of its data", restoredResourceHasItsToken},
 	}
 }
 
@@ -131,36 +130,4 @@ func newestIsShared(t *checkRun) {
 	first.accepted(t.token("", 7), "c")
 	second.rejected(t.token("", 6), 7)
 	second.accepted(t.token("", 7), "d")
-}
-
-func restoredResourceHasItsToken(t *checkRun) {
-	if t.subject.Backup == nil {
-		return
-	}
-	p := t.open()
-	p.accepted(t.token("", 5), "a")
-	t.close()
-	if !t.step("back up") {
-		return
-	}
-	restore, err := t.subject.Backup(t.ctx)
-	if err != nil {
-		t.failf("back up: %w", err)
-		return
-	}
-	p = t.open()
-	p.accepted(t.token("", 7), "b")
-	t.close()
-	if !t.step("restore") {
-		return
-	}
-	if err := restore(t.ctx); err != nil {
-		t.failf("restore: %w", err)
-		return
-	}
-	p = t.open()
-	p.has(t.token("", 5).Key, "a")
-	p.stale(t.token("", 4)) // a guard may remember more than was saved
-	p.accepted(t.token("", 7), "c")
-	p.rejected(t.token("", 5), 7)
 }

@@ -5,12 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"maps"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
-	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
@@ -18,14 +16,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder/guard"
-	"github.com/leasenode/leasenode/holder/guard/fileguard"
-	"github.com/leasenode/leasenode/holder/guard/guardtest"
 	"github.com/leasenode/leasenode/holder/guard/httpguard"
+	"github.com/leasenode/leasenode/holder/guard/internal/guardtest"
 	"github.com/leasenode/leasenode/lease"
 )
 
 // data is the state that all instances of the service share.
 type data struct {
+	guard       *guardtest.Memory
 	values      sync.Map // by key
 	beforeWrite sync.Map // hooks, by request ID
 }
@@ -37,31 +35,34 @@ func (d *data) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.WriteString(w, value.(string))
 		return
 	}
+	token, err := httpguard.TokenOf(r.Header)
+	if err == nil {
+		err = token.ValidateFor(key)
+	}
+	if err == nil {
+		err = d.guard.Do(r.Context(), token, func(context.Context) error { return d.put(key, r) })
+	}
+	if err != nil {
+		httpguard.WriteError(w, err)
+	}
+}
+
+func (d *data) put(key string, r *http.Request) error {
 	value, err := io.ReadAll(r.Body)
 	if err != nil {
-		return
+		return err
 	}
 	if beforeWrite, ok := d.beforeWrite.Load(r.Header.Get("Between")); ok {
 		beforeWrite.(func())()
 	}
 	d.values.Store(key, string(value))
-}
-
-func keyOf(r *http.Request) string {
-	if r.Method == http.MethodGet {
-		return ""
-	}
-	return r.URL.Query().Get("key")
+	return nil
 }
 
 // instance is an instance of the service, and a client of it.
 type instance struct {
 	*httptest.Server
 	data *data
-}
-
-func newInstance(d *data, g guard.Guard) instance {
-	return instance{httptest.NewServer(httpguard.Handler{Guard: g, KeyOf: keyOf, Next: d}), d}
 }
 
 func (i instance) Write(ctx context.Context, w guardtest.Write) error {
@@ -111,10 +112,9 @@ func (i instance) Close() error {
 }
 
 func TestConformance(t *testing.T) {
-	d, dir := &data{}, filepath.Join(t.TempDir(), "guard")
+	d := &data{guard: guardtest.NewMemory()}
 	subject := guardtest.Subject{Open: func(context.Context) (guardtest.Resource, error) {
-		g, err := fileguard.Open(dir)
-		return newInstance(d, g), err
+		return instance{httptest.NewServer(d), d}, nil
 	}}
 	for _, failure := range guardtest.Run(t.Context(), subject) {
 		t.Errorf("%s: %v", failure.Check, failure.Err)
@@ -129,8 +129,7 @@ func TestRequestWithoutValidTokenIsRejected(t *testing.T) {
 		h[name] = values
 		return h
 	}
-	d, g := &data{}, guardtest.NewMemory()
-	handler := httpguard.Handler{Guard: g, KeyOf: keyOf, Next: d}
+	d := &data{guard: guardtest.NewMemory()}
 	for _, c := range []struct {
 		header http.Header
 		code   int
@@ -151,7 +150,7 @@ func TestRequestWithoutValidTokenIsRejected(t *testing.T) {
 		r := httptest.NewRequest(http.MethodPut, "/?key=orders%2F7", strings.NewReader("after"))
 		r.Header = c.header
 		w := httptest.NewRecorder()
-		handler.ServeHTTP(w, r)
+		d.ServeHTTP(w, r)
 		value, _ := d.values.Load("orders/7")
 		if w.Code != c.code || !strings.Contains(w.Body.String(), c.want) || (value == "after") != (c.code == 200) {
 			t.Errorf("PUT with %v = %d %s, value %v, want %d with %q and a write only on success", c.header, w.Code, w.Body, value, c.code, c.want)
@@ -192,28 +191,11 @@ func FuzzTokenOf(f *testing.F) {
 	})
 }
 
-// failingGuard is a guard that cannot check tokens.
-type failingGuard struct{}
-
-func (failingGuard) Do(context.Context, guard.Token, func(context.Context) error) error {
-	return errors.New("open /secret: permission denied")
-}
-
-// The cause is logged, but not sent to the client.
-func TestFailingGuardIsLogged(t *testing.T) {
-	var log strings.Builder
-	d := &data{}
-	handler := httpguard.Handler{Guard: failingGuard{}, KeyOf: keyOf, Next: d, Logger: slog.New(slog.NewTextHandler(&log, nil))}
-	r := httptest.NewRequest(http.MethodPut, "/?key=a", strings.NewReader("after"))
-	httpguard.SetToken(r.Header, guard.Token{Key: "a", Epoch: 1})
+func TestWriteErrorHidesInternalErrors(t *testing.T) {
 	w := httptest.NewRecorder()
-	handler.ServeHTTP(w, r)
-	if _, written := d.values.Load("a"); written || w.Code != http.StatusServiceUnavailable || strings.Contains(w.Body.String(), "secret") {
-		t.Errorf("PUT: written = %v, response = %d %s, want no write and 503 without the cause", written, w.Code, w.Body)
-	}
-	if !strings.Contains(log.String(), "secret") {
-		t.Errorf("log = %s, want the cause", &log)
-	}
+	httpguard.WriteError(w, errors.New("open /secret: permission denied"))
+	require.Equal(t, http.StatusServiceUnavailable, w.Code)
+	require.NotContains(t, w.Body.String(), "secret")
 }
 
 func TestErrorOfReportsOnlyStaleTokens(t *testing.T) {

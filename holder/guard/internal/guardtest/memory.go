@@ -8,8 +8,7 @@ import (
 	"github.com/leasenode/leasenode/holder/guard"
 )
 
-// Memory is an in-memory [guard.Guard], and the reference implementation. It is safe for concurrent
-// use. Create one with [NewMemory].
+// Memory is an in-memory guard. It is safe for concurrent use. Create one with [NewMemory].
 type Memory struct {
 	// Tests replace validate and admit. admit returns the epoch to store, even on error.
 	validate func(guard.Token) error
@@ -18,8 +17,6 @@ type Memory struct {
 	mu   sync.Mutex
 	keys map[string]*memoryKey
 }
-
-var _ guard.Guard = (*Memory)(nil)
 
 // memoryKey is the state of one key. The semaphore lock guards newest.
 type memoryKey struct {
@@ -39,7 +36,7 @@ func admit(token guard.Token, newest uint64) (uint64, error) {
 	return token.Epoch, nil
 }
 
-// Do implements [guard.Guard]. It serializes the writes to each key.
+// Do runs write unless token is invalid or stale. It serializes the writes to each key.
 func (m *Memory) Do(ctx context.Context, token guard.Token, write func(context.Context) error) error {
 	if err := m.validate(token); err != nil {
 		return err

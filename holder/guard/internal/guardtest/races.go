@@ -13,38 +13,25 @@ import (
 func raceChecks() []Check {
 	return []Check{
 		{"a slow write by an older owner does not overwrite a newer write", slowWriteIsOvertaken},
-		{"a slow write of the same value does not restore the older token", slowRepetitionIsOvertaken},
 		{"a blocked write is rejected if a newer one overtakes it", waitingWriteIsCheckedAgain},
 		{"the newest of many concurrent writers wins", newestWins},
 	}
 }
 
+// slowWriteIsOvertaken starts a write at epoch 6 after one at epoch 5 has passed its token check.
+// Either the newer write must wait, or the older one must fail.
 func slowWriteIsOvertaken(t *checkRun) {
 	older, newer := t.open(), t.open()
 	older.accepted(t.token("", 5), "before")
-	t.overtake(older, newer, "older", "newer")
-}
-
-// slowRepetitionIsOvertaken targets stores whose versions are content hashes. They see no change
-// unless the content includes the token.
-func slowRepetitionIsOvertaken(t *checkRun) {
-	older, newer := t.open(), t.open()
-	older.accepted(t.token("", 5), "same")
-	t.overtake(older, newer, "same", "same")
-}
-
-// overtake starts a write at epoch 6 after one at epoch 5 has passed its token check. Either the
-// newer write must wait, or the older one must fail.
-func (t *checkRun) overtake(older, newer *process, olderValue, newerValue string) {
-	if !t.step("%s starts writing %q at epoch 5 while %s writes %q at epoch 6", older.name, olderValue, newer.name, newerValue) {
+	if !t.step("%s starts writing at epoch 5 while %s writes at epoch 6", older.name, newer.name) {
 		return
 	}
 	result := make(chan error, 1)
 	var once sync.Once
 	overtaken := false
-	olderErr := older.write(t.ctx, t.token("", 5), olderValue, func() {
+	olderErr := older.write(t.ctx, t.token("", 5), "older", func() {
 		once.Do(func() {
-			go func() { result <- newer.write(t.ctx, t.token("", 6), newerValue, nothing) }()
+			go func() { result <- newer.write(t.ctx, t.token("", 6), "newer", nothing) }()
 			timer := time.NewTimer(t.subject.Wait)
 			defer timer.Stop()
 			select {
@@ -64,11 +51,11 @@ func (t *checkRun) overtake(older, newer *process, olderValue, newerValue string
 	case overtaken && olderErr == nil:
 		t.failf("the write at epoch 5 succeeded after the one at epoch 6")
 	case newerErr == nil:
-		newer.has(t.token("", 6).Key, newerValue)
+		newer.has(t.token("", 6).Key, "newer")
 	case isStale(newerErr):
 		t.failf("the newer write: %w", newerErr)
 	}
-	newer.accepted(t.token("", 6), newerValue)
+	newer.accepted(t.token("", 6), "newer")
 	older.rejected(t.token("", 5), 6)
 }
 

@@ -96,28 +96,23 @@ func (p *process) accepted(token guard.Token, value string) {
 	p.has(token.Key, value)
 }
 
-// rejected is like stale, and also expects the error to report newest.
+// rejected expects a write to have no effect and fail with a [*guard.StaleError] that reports
+// newest.
 func (p *process) rejected(token guard.Token, newest uint64) {
-	stale := p.stale(token)
-	if want := (guard.StaleError{Key: token.Key, Epoch: token.Epoch, Newest: newest}); p.err == nil && stale != want {
-		p.failf("want error %+v, got %+v", want, stale)
-	}
-}
-
-// stale expects a write to have no effect and fail with a [*guard.StaleError], which it returns.
-func (p *process) stale(token guard.Token) guard.StaleError {
 	before := p.value(token.Key)
 	if !p.step("%s writes at epoch %d", p.name, token.Epoch) {
-		return guard.StaleError{}
+		return
 	}
 	err := p.write(p.ctx, token, "rejected", nothing)
 	stale, ok := errors.AsType[*guard.StaleError](err)
 	if !ok {
 		p.failf("want *guard.StaleError, got %w", outcome(err))
-		return guard.StaleError{}
+		return
 	}
 	p.has(token.Key, before)
-	return *stale
+	if want := (guard.StaleError{Key: token.Key, Epoch: token.Epoch, Newest: newest}); *stale != want {
+		p.failf("want error %+v, got %+v", want, *stale)
+	}
 }
 
 // invalid expects a write with an invalid token to be rejected and have no effect.
