@@ -24,9 +24,6 @@ type checkRun struct {
 	cleanups []func() // cancel open waits and watches
 	// retried means that a retry by the store's client explains every failure.
 	retried bool
-	// began is the start time. partial means that steps were skipped for lack of Subject.Advance.
-	began   time.Time
-	partial bool
 	// polled means that late polls may explain a failure.
 	polled bool
 	// renewedTwice means that a retried renewal, which appears twice in the history, may explain a
@@ -58,16 +55,13 @@ func (t *checkRun) needsTimelyPolls() { t.polled = t.subject.Retries }
 type renewal struct {
 	key   string
 	epoch uint64
-	at    int64 // cluster clock in milliseconds; 0 with a live clock
+	at    int64 // cluster clock in milliseconds
 }
 
 // noteRenewals detects duplicates among the renewals that the store reports.
 func (t *checkRun) noteRenewals(reported []renewal) {
 	seen := map[renewal]bool{}
 	for _, r := range reported {
-		if t.liveClock() {
-			r.at = 0 // differs between attempts
-		}
 		t.renewedTwice = t.renewedTwice || t.subject.Retries && seen[r]
 		seen[r] = true
 	}
@@ -83,15 +77,11 @@ func (t *checkRun) retryableFailf(format string, args ...any) {
 
 // subtest runs steps in a separate run, so that their failure does not stop other subtests.
 func (t *checkRun) subtest(name string, run func(*checkRun)) {
-	p := &checkRun{ctx: t.ctx, subject: t.subject, keys: t.keys + unique() + "/", began: t.began}
+	p := &checkRun{ctx: t.ctx, subject: t.subject, keys: t.keys + unique() + "/"}
 	run(p)
 	p.end()
 	t.renewedTwice = t.renewedTwice || p.renewedTwice
-	t.partial = t.partial || p.partial
-	if p.err != nil && !p.stopped() {
-		if t.stopped() {
-			t.err = nil // a failure takes precedence
-		}
+	if p.err != nil {
 		t.retried = p.retried && (t.retried || t.err == nil)
 		t.err = errors.Join(t.err, fmt.Errorf("%s: %w", name, p.err))
 	}
@@ -107,34 +97,8 @@ func (t *checkRun) end() {
 // key returns a key of this run.
 func (t *checkRun) key(name string) string { return t.keys + name }
 
-// liveClock reports whether the store's clock runs in real time.
-func (t *checkRun) liveClock() bool { return t.subject.Advance == nil }
-
-// late reports whether the check took so long that its leases may have expired.
-func (t *checkRun) late() bool { return t.liveClock() && time.Since(t.began) > ttl/2 }
-
-// stopped reports whether the run ended early only because it needs Subject.Advance.
-func (t *checkRun) stopped() bool { return t.err == ErrNeedsClock } //nolint:errorlint // not what wraps it
-
-// near returns want if the real time elapsed during the check explains why got is smaller.
-// Otherwise it returns got.
-func (t *checkRun) near(got, want time.Duration) time.Duration {
-	if t.liveClock() && got > 0 && got <= want && want-got <= time.Since(t.began)+time.Millisecond {
-		return want
-	}
-	return got
-}
-
-// requireManualClock stops the run if the store has a live clock.
-func (t *checkRun) requireManualClock() {
-	if t.liveClock() && t.err == nil {
-		t.partial, t.err = true, ErrNeedsClock
-	}
-}
-
-// advance moves the store's clock, or stops the run if it cannot.
+// advance moves the store's clock.
 func (t *checkRun) advance(d time.Duration) {
-	t.requireManualClock()
 	_, err := do(t, fmt.Sprintf("advance %v", d), func() (struct{}, error) { return struct{}{}, t.subject.Advance(t.ctx, d) })
 	if err != nil {
 		t.failf("advance: %w", err)
@@ -255,10 +219,10 @@ type expectedRecord struct {
 func (t *checkRun) wantState(result lease.Result, want expectedRecord) {
 	r := result.Record
 	left := max(0, time.Duration(r.LeaseUntil.Millis()-result.Now.Millis())*time.Millisecond)
-	got := expectedRecord{r.Owner, r.Epoch, t.near(left, want.left), r.ForgottenAtEpoch}
+	got := expectedRecord{r.Owner, r.Epoch, left, r.ForgottenAtEpoch}
 	if got.left > want.left && got == (expectedRecord{want.owner, want.epoch, got.left, want.floor}) {
 		t.retryableFailf("want state %v, got %v", want, got) // a duplicate of a renewal may have arrived late
 	}
 	equal(t, "state", got, want)
-	equal(t, "remaining", t.near(result.Remaining, want.left), want.left)
+	equal(t, "remaining", result.Remaining, want.left)
 }

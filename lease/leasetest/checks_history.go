@@ -204,7 +204,7 @@ func historyFromIndex(t *checkRun) {
 func historyPages(t *checkRun) {
 	a := t.claimant("a")
 	var want []string
-	for epoch := uint64(1); epoch <= uint64(min(6, t.subject.Retention.Grants)); epoch++ {
+	for epoch := uint64(1); epoch <= 6; epoch++ {
 		a.granted(epoch)
 		t.done(a.release(epoch))
 		want = append(want, fmt.Sprintf("acquire k a %d @0", epoch), fmt.Sprintf("release k a %d @0", epoch))
@@ -217,7 +217,7 @@ func historyPages(t *checkRun) {
 
 func keptGrants(t *checkRun) {
 	a := t.claimant("a")
-	kept, dropped := t.subject.Retention.Grants, 3
+	kept, dropped := RetainedGrants, 3
 	var want []string
 	for epoch := 1; epoch <= kept+dropped; epoch++ {
 		a.granted(uint64(epoch))
@@ -234,7 +234,7 @@ func keptGrants(t *checkRun) {
 
 func keptRenewals(t *checkRun) {
 	a := t.claimant("a")
-	kept, grants := t.subject.Retention.Renewals, t.subject.Retention.Grants
+	kept, grants := RetainedRenewals, RetainedGrants
 	var want []string
 	now := 0
 	for epoch := 1; epoch <= grants; epoch++ {

@@ -34,9 +34,6 @@ func renewalNeverShortens(t *checkRun) {
 	a := t.claimant("a").forTTL(time.Minute)
 	end := a.granted(1).Record.LeaseUntil.Millis()
 	for _, length := range []time.Duration{lease.MinTTL, ttl, time.Minute} {
-		if length == time.Minute {
-			t.requireManualClock()
-		}
 		renewed := t.done(a.forTTL(length).renew(1))
 		equal(t, "expiry (ms)", renewed.Record.LeaseUntil.Millis(), end)
 		equal(t, "changed", renewed.Changed, false)

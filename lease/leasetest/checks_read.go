@@ -2,7 +2,6 @@ package leasetest
 
 import (
 	"fmt"
-	"regexp"
 	"slices"
 
 	"github.com/leasenode/leasenode/lease"
@@ -79,23 +78,8 @@ func (t *checkRun) list(req lease.ListRequest) []string {
 	}
 }
 
-// timeSuffix matches the timestamp of a formatted event or entry.
-var timeSuffix = regexp.MustCompile(` @\d+$`)
-
-// withoutClock strips the timestamps.
-func withoutClock(words []string) []string {
-	words = slices.Clone(words)
-	for i, word := range words {
-		words[i] = timeSuffix.ReplaceAllString(word, "")
-	}
-	return words
-}
-
-// sequence expects got to equal want. With a live clock, it ignores timestamps.
+// sequence expects got to equal want.
 func (t *checkRun) sequence(what string, got, want []string) {
-	if t.liveClock() {
-		got, want = withoutClock(got), withoutClock(want)
-	}
 	if !slices.Equal(got, want) {
 		t.failf("want %s %q, got %q", what, want, got)
 	}

@@ -28,7 +28,7 @@ func retryWhileHeld(t *checkRun) {
 	again := func(left time.Duration) {
 		repeated := t.done(a.acquire())
 		equal(t, "changed", repeated.Changed, false)
-		equal(t, "remaining", t.near(repeated.Remaining, min(left, ttl)), min(left, ttl))
+		equal(t, "remaining", repeated.Remaining, min(left, ttl))
 		repeated.Remaining = left
 		t.wantState(repeated, expectedRecord{owner: "a", epoch: 1, left: left})
 		t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1, left: left})
@@ -88,7 +88,7 @@ func retryAfterOthers(t *checkRun) {
 func retryIsRemembered(t *checkRun) {
 	a, b := t.claimant("a").withRequestID("one"), t.claimant("b")
 	a.granted(1)
-	for epoch := uint64(2); epoch <= uint64(t.subject.Retention.Grants); epoch++ {
+	for epoch := uint64(2); epoch <= RetainedGrants; epoch++ {
 		t.advance(ttl)
 		t.lost(a.acquire())
 		b.withRequestID(fmt.Sprint("b", epoch)).granted(epoch)

@@ -33,7 +33,7 @@ func (c claimant) openSession() checkedSession {
 		return t.subject.Store.OpenSession(t.ctx, lease.OpenSessionRequest{Owner: c.owner, TTL: c.ttl})
 	})
 	t.done(lease.Result{}, err)
-	equal(t, "remaining", t.near(result.Remaining, c.ttl), c.ttl)
+	equal(t, "remaining", result.Remaining, c.ttl)
 	equal(t, "a session ID", result.Session.ID != 0, true)
 	return checkedSession{t, lease.RenewSessionRequest{Session: result.Session.ID, Owner: c.owner}}
 }
@@ -49,7 +49,7 @@ func (s checkedSession) renew() (lease.SessionResult, error) {
 func (s checkedSession) renewed(leases uint64) lease.SessionResult {
 	result, err := s.renew()
 	s.t.done(lease.Result{}, err)
-	equal(s.t, "remaining", s.t.near(result.Remaining, ttl), ttl)
+	equal(s.t, "remaining", result.Remaining, ttl)
 	equal(s.t, "attached leases", result.Session.Leases, leases)
 	return result
 }
@@ -161,9 +161,6 @@ func sessionBoundsDetached(t *checkRun) {
 		c := s.hold(fmt.Sprintf("%03d", i) + strings.Repeat("x", lease.MaxKeyBytes-len(t.keys)-3))
 		t.done(c.release(1))
 		keys = append(keys, c.key)
-		if t.liveClock() {
-			s.renewed(0)
-		}
 	}
 	result := s.renewed(0)
 	equal(t, "detachments", result.Detachments, retained+1)

@@ -13,40 +13,25 @@ import (
 
 // Subject describes a store under test.
 type Subject struct {
-	// Store may be local or remote, and need not be empty (see BaseEpoch). It may round timestamps
-	// to milliseconds and generate missing request IDs.
+	// Store may be local or remote, and need not be empty. It may round timestamps to milliseconds
+	// and generate missing request IDs. New keys must start at epoch 1, so it must not have retired
+	// a key or been restored from a backup. Its history must retain [RetainedGrants] and
+	// [RetainedRenewals] per key.
 	Store lease.Store
 	// Advance moves the cluster clock by exactly d, a positive whole number of milliseconds.
 	// Requests sent after it returns must see the new time. The clock must not move between calls.
-	//
-	// If Advance is nil, the clock is assumed to run in real time. Time comparisons then allow for
-	// the duration of the check, and checks that need to advance the clock stop with
-	// [ErrNeedsClock].
+	// It is required.
 	Advance func(ctx context.Context, d time.Duration) error
-	// Prefix is prepended to the keys that checks use. At most 64 bytes. Default: "conformance/".
-	Prefix string
-	// BaseEpoch is one less than the first epoch of a new key. It is 0 unless the store has retired
-	// keys or was restored from a backup.
-	BaseEpoch uint64
 	// Retries declares that Store retries slow or failed calls, as a network client does. A retried
 	// mutation can report no change, a retried handoff can report a lost lease, and a renewal can
 	// be applied twice, even after its call has returned. A check that may have failed for such a
 	// reason runs up to three times.
 	Retries bool
-	// Retention is the store's history retention per key. The zero value means [RetainedGrants] and
-	// [RetainedRenewals].
-	Retention Retention
 	// Watcher watches the same store. [WatchChecks] require it.
 	Watcher lease.Watcher
 	// Compact discards the retained watch events on all nodes. If it is nil, compaction is not
 	// checked.
 	Compact func(context.Context) error
-}
-
-// Retention describes how much history a store retains per key.
-type Retention struct {
-	Grants   int // the latest grants, with their releases and forgets; at least 2
-	Renewals int // the latest renewals of those grants; at least 1
 }
 
 // Check verifies one rule of [lease.Store] or [lease.Watcher].
@@ -63,37 +48,20 @@ type Failure struct {
 	Err error
 }
 
-// ErrNeedsClock means that a check passed up to a step that requires [Subject.Advance].
-var ErrNeedsClock = errors.New("the rest of the check requires a controllable clock")
-
-// Run runs the check against s and returns nil if it passes, or an unwrapped [ErrNeedsClock] if it
-// could run only partially. It creates random keys under [Subject.Prefix] and does not remove them.
-// An unavailable store or a canceled ctx fails the check.
+// Run runs the check against s and returns nil if it passes. It creates random keys under
+// "conformance/" and does not remove them. An unavailable store or a canceled ctx fails the check.
 func (c Check) Run(ctx context.Context, s Subject) error {
-	if s.Retention == (Retention{}) {
-		s.Retention = Retention{Grants: RetainedGrants, Renewals: RetainedRenewals}
-	}
-	if s.Prefix == "" {
-		s.Prefix = "conformance/"
-	}
-	if s.BaseEpoch > 0 {
-		based := rebased{store: s.Store, watcher: s.Watcher, base: s.BaseEpoch}
-		s.Store = based
-		if s.Watcher != nil {
-			s.Watcher = based
-		}
+	if s.Advance == nil {
+		return errors.New("the check requires Subject.Advance")
 	}
 	var t *checkRun
 	for range maxAttempts {
-		t = &checkRun{ctx: ctx, subject: s, keys: s.Prefix + unique() + "/", began: time.Now()}
+		t = &checkRun{ctx: ctx, subject: s, keys: "conformance/" + unique() + "/"}
 		c.run(t)
 		t.end()
-		if t.err == nil || t.stopped() || !t.retried && !t.polled && !t.renewedTwice && !t.late() {
+		if t.err == nil || !t.retried && !t.polled && !t.renewedTwice {
 			break
 		}
-	}
-	if t.err == nil && t.partial {
-		return ErrNeedsClock
 	}
 	return t.err
 }
@@ -108,14 +76,13 @@ func Checks() []Check {
 		retryChecks(), attributeChecks(), batchChecks(), readChecks(), historyChecks(), limitChecks(), waitChecks(), sessionChecks())
 }
 
-// Run runs all [Checks] against s and returns the failures in order. Partially run checks do not
-// count as failures; use [Check.Run] to identify them.
+// Run runs all [Checks] against s and returns the failures in order.
 func Run(ctx context.Context, s Subject) []Failure { return run(ctx, s, Checks()) }
 
 func run(ctx context.Context, s Subject, checks []Check) []Failure {
 	var failures []Failure
 	for _, check := range checks {
-		if err := check.Run(ctx, s); err != nil && !errors.Is(err, ErrNeedsClock) {
+		if err := check.Run(ctx, s); err != nil {
 			failures = append(failures, Failure{Check: check.Name, Err: err})
 		}
 	}

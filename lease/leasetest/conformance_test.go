@@ -158,6 +158,13 @@ func checkAllCaught(t *testing.T, caught map[string]bool, checks []leasetest.Che
 	}
 }
 
+func TestRunFailsWithoutAdvance(t *testing.T) {
+	s := leasetest.Subject{Store: leasetest.NewMemory(newClock())}
+	if failures := leasetest.Run(t.Context(), s); len(failures) != len(leasetest.Checks()) {
+		t.Errorf("%d checks failed, want %d", len(failures), len(leasetest.Checks()))
+	}
+}
+
 func TestRunFailsWithCanceledContext(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()

@@ -10,7 +10,6 @@
 // To test a store, describe it with a [Subject] and call [Run] and [RunWatch]. The suite does not
 // test durability, consensus or performance.
 //
-// The package imports only package lease and the standard library, and not package testing, so a
-// program can also check a live store. Checks create their own keys and do not remove them.
-// Without control of the clock, about half of them stop early with [ErrNeedsClock].
+// The package imports only package lease and the standard library, and not package testing. Checks
+// create their own keys and do not remove them.
 package leasetest

@@ -8,8 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/require"
-
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
 	"github.com/leasenode/leasenode/lease"
@@ -38,7 +36,7 @@ func TestConformance(t *testing.T) {
 			cluster.configure = func(_ *node.Config, deps *node.Deps) { deps.EventLog = eventlog.Limits{Events: retainedEvents} }
 			cluster.startAll()
 			store := c.dial(cluster)
-			subject := leasetest.Subject{BaseEpoch: retireOne(cluster, store), Store: store, Retries: true, Watcher: store, Advance: cluster.advance, Compact: cluster.compactor(store)}
+			subject := leasetest.Subject{Store: store, Retries: true, Watcher: store, Advance: cluster.advance, Compact: cluster.compactor(store)}
 			for name, run := range map[string]func(context.Context, leasetest.Subject) []leasetest.Failure{"as a store": leasetest.Run, "as a watcher": leasetest.RunWatch} {
 				t.Run(name, func(t *testing.T) {
 					if testing.Short() && name == "as a watcher" {
@@ -51,18 +49,6 @@ func TestConformance(t *testing.T) {
 			}
 		})
 	}
-}
-
-// retireOne retires a key, and returns the resulting base epoch for new keys.
-func retireOne(c *cluster, store *client.Client) uint64 {
-	c.t.Helper()
-	const grants = 3
-	require.NoError(c.t, fill(c.within(time.Minute), store, "retired", grants))
-	outcomes, err := store.Retire(c.within(time.Minute), lease.RetireRequest{Keys: []string{"retired"}, Mode: lease.RetireFree})
-	if err != nil || outcomes[0].Err != nil {
-		c.t.Fatal(err, outcomes)
-	}
-	return grants
 }
 
 // retainedEvents is the size of the event log, which no single check fills.
