@@ -35,7 +35,6 @@ type Suite struct {
 	holders, callers, etcdWriters int
 	ttl, fillTimeout              time.Duration
 	leaseScale, timeScale         float64
-	profiles                      string
 }
 
 func (c *Suite) scaled(d time.Duration) time.Duration { return time.Duration(float64(d) * c.timeScale) }
@@ -81,7 +80,6 @@ func (c *Suite) Flags(flags *flag.FlagSet) {
 	flags.DurationVar(&c.fillTimeout, "fill-timeout", 15*time.Minute, "the time limit for acquiring the leases or finding the capacity; a quarter of it for etcd")
 	flags.Float64Var(&c.leaseScale, "lease-scale", 1, "multiply the numbers of leases by this")
 	flags.Float64Var(&c.timeScale, "time-scale", 1, "multiply the warm-up and the measured windows by this; the outage always lasts 1.5 TTLs")
-	flags.StringVar(&c.profiles, "profiles", "", "save CPU and heap profiles of leasenode and the load in this directory")
 }
 
 // Validate implements [suite.Suite].

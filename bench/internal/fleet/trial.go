@@ -115,15 +115,6 @@ func (t *trial) measure(ctx context.Context) error {
 		window = min(window, etcdWindow)
 	}
 	window = t.scaled(window)
-	if t.profiles != "" && t.system == leasenode {
-		var wg sync.WaitGroup
-		defer wg.Wait()
-		wg.Go(func() {
-			if err := t.profile(ctx, window); err != nil {
-				fmt.Fprintln(t.Progress, "some profiles are missing:", err)
-			}
-		})
-	}
 	first = len(t.monitor.sample()) - 1
 	return t.scenario.observe(t, ctx, window)
 }
