@@ -199,6 +199,9 @@ func TestEvictAndRetire(t *testing.T) {
 	if err != nil || len(page.Entries) != 1 || page.Entries[0].Op != lease.OpRetire || page.Entries[0].By != "ops" {
 		t.Errorf("History() = %+v, %v, want only the retirement", page, err)
 	}
+	granted, err := follower.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute})
+	require.NoError(t, err)
+	require.EqualValues(t, 2, granted.Record.Epoch, "a retired epoch is not reused")
 }
 
 func renewOnce(c *cluster, client *client.Client) error {
