@@ -21,7 +21,7 @@ func TestPlanAllowsTimeForEachPhase(t *testing.T) {
 		}
 		load := time.Duration(measurements*p.Rounds) * (p.Warm + p.Window)
 		if load > total*3/5 || load < total/4 {
-			t.Errorf("%v: load takes %v, want 25% to 60% of the total", total, load)
+			t.Errorf("%v: load takes %v, want 25%% to 60%% of the total", total, load)
 		}
 		if p.KillsUntil <= load || p.KillsUntil >= total {
 			t.Errorf("%v: leaders are killed until %v, load takes %v", total, p.KillsUntil, load)
