@@ -1,123 +1,53 @@
 package httpguard_test
 
 import (
-	"context"
 	"errors"
-	"fmt"
-	"io"
 	"maps"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
 	"strings"
-	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder/guard"
 	"github.com/leasenode/leasenode/holder/guard/httpguard"
-	"github.com/leasenode/leasenode/holder/guard/internal/guardtest"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// data is the state that all instances of the service share.
-type data struct {
-	guard       *guardtest.Memory
-	values      sync.Map // by key
-	beforeWrite sync.Map // hooks, by request ID
+// resource is a service with one value, which belongs to the key in the query.
+type resource struct {
+	newest uint64
+	value  string
 }
 
-func (d *data) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	key := r.URL.Query().Get("key")
-	if r.Method == http.MethodGet {
-		value, _ := d.values.LoadOrStore(key, "")
-		_, _ = io.WriteString(w, value.(string))
-		return
-	}
+func (d *resource) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	token, err := httpguard.TokenOf(r.Header)
 	if err == nil {
-		err = token.ValidateFor(key)
+		err = token.ValidateFor(r.FormValue("key"))
 	}
 	if err == nil {
-		err = d.guard.Do(r.Context(), token, func(context.Context) error { return d.put(key, r) })
+		err = token.CheckAgainst(d.newest)
 	}
 	if err != nil {
 		httpguard.WriteError(w, err)
+		return
 	}
+	d.newest, d.value = token.Epoch, r.FormValue("value")
 }
 
-func (d *data) put(key string, r *http.Request) error {
-	value, err := io.ReadAll(r.Body)
-	if err != nil {
-		return err
-	}
-	if beforeWrite, ok := d.beforeWrite.Load(r.Header.Get("Between")); ok {
-		beforeWrite.(func())()
-	}
-	d.values.Store(key, string(value))
-	return nil
-}
-
-// instance is an instance of the service, and a client of it.
-type instance struct {
-	*httptest.Server
-	data *data
-}
-
-func (i instance) Write(ctx context.Context, w guardtest.Write) error {
-	if err := w.Token.Validate(); err != nil {
-		return err
-	}
-	id := fmt.Sprintf("%p", &w)
-	i.data.beforeWrite.Store(id, w.BeforeWrite)
-	defer i.data.beforeWrite.Delete(id)
-	r, err := http.NewRequestWithContext(ctx, http.MethodPut, i.URL+"?key="+url.QueryEscape(w.Token.Key), strings.NewReader(w.Value))
-	if err != nil {
-		return err
-	}
-	r.Header.Set("Between", id)
-	httpguard.SetToken(r.Header, w.Token)
-	_, err = i.do(r)
-	return err
-}
-
-func (i instance) Read(ctx context.Context, key string) (string, error) {
-	r, err := http.NewRequestWithContext(ctx, http.MethodGet, i.URL+"?key="+url.QueryEscape(key), nil)
-	if err != nil {
-		return "", err
-	}
-	return i.do(r)
-}
-
-func (i instance) do(r *http.Request) (string, error) {
-	response, err := i.Client().Do(r)
-	if err != nil {
-		return "", err
-	}
-	defer response.Body.Close()
-	if err := httpguard.ErrorOf(response); err != nil {
-		return "", err
-	}
-	body, err := io.ReadAll(response.Body)
-	if err == nil && response.StatusCode != http.StatusOK {
-		err = fmt.Errorf("%s: %s", response.Status, body)
-	}
-	return string(body), err
-}
-
-func (i instance) Close() error {
-	i.Server.Close()
-	return nil
-}
-
-func TestConformance(t *testing.T) {
-	d := &data{guard: guardtest.NewMemory()}
-	subject := guardtest.Subject{Open: func(context.Context) (guardtest.Resource, error) {
-		return instance{httptest.NewServer(d), d}, nil
-	}}
-	for _, failure := range guardtest.Run(t.Context(), subject) {
-		t.Errorf("%s: %v", failure.Check, failure.Err)
+func TestStaleErrorReachesTheClient(t *testing.T) {
+	server := httptest.NewServer(&resource{newest: lease.MaxEpoch})
+	defer server.Close()
+	for _, key := range []string{"orders/7 ", "orders%2F7", "órders/7", strings.Repeat("o", lease.MaxKeyBytes)} {
+		r, err := http.NewRequestWithContext(t.Context(), http.MethodPut, server.URL+"?key="+url.QueryEscape(key), nil)
+		require.NoError(t, err)
+		httpguard.SetToken(r.Header, guard.Token{Key: key, Epoch: lease.MaxEpoch - 1})
+		response, err := server.Client().Do(r)
+		require.NoError(t, err)
+		require.Equal(t, &guard.StaleError{Key: key, Epoch: lease.MaxEpoch - 1, Newest: lease.MaxEpoch}, httpguard.ErrorOf(response))
+		require.NoError(t, response.Body.Close())
 	}
 }
 
@@ -129,7 +59,7 @@ func TestRequestWithoutValidTokenIsRejected(t *testing.T) {
 		h[name] = values
 		return h
 	}
-	d := &data{guard: guardtest.NewMemory()}
+	d := &resource{}
 	for _, c := range []struct {
 		header http.Header
 		code   int
@@ -146,14 +76,13 @@ func TestRequestWithoutValidTokenIsRejected(t *testing.T) {
 		{validHeader, 200, ""},
 		{withHeader(httpguard.EpochHeader, "2"), 412, "new owner"},
 	} {
-		d.values.Store("orders/7", "before")
-		r := httptest.NewRequest(http.MethodPut, "/?key=orders%2F7", strings.NewReader("after"))
+		d.value = "before"
+		r := httptest.NewRequest(http.MethodPut, "/?key=orders%2F7&value=after", nil)
 		r.Header = c.header
 		w := httptest.NewRecorder()
 		d.ServeHTTP(w, r)
-		value, _ := d.values.Load("orders/7")
-		if w.Code != c.code || !strings.Contains(w.Body.String(), c.want) || (value == "after") != (c.code == 200) {
-			t.Errorf("PUT with %v = %d %s, value %v, want %d with %q and a write only on success", c.header, w.Code, w.Body, value, c.code, c.want)
+		if w.Code != c.code || !strings.Contains(w.Body.String(), c.want) || (d.value == "after") != (c.code == 200) {
+			t.Errorf("PUT with %v = %d %s, value %v, want %d with %q and a write only on success", c.header, w.Code, w.Body, d.value, c.code, c.want)
 		}
 	}
 }

@@ -1,16 +1,24 @@
 package realtest_test
 
 import (
+	"cmp"
 	"context"
+	"crypto/rand"
 	"database/sql"
-	"slices"
+	"errors"
+	"math"
+	"strconv"
+	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/jackc/pgx/v5"
 
 	"github.com/leasenode/leasenode/holder/guard"
-	"github.com/leasenode/leasenode/holder/guard/internal/guardtest"
 	"github.com/leasenode/leasenode/holder/guard/sqlguard"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -22,85 +30,151 @@ type table struct {
 	level sql.IsolationLevel
 }
 
-func (d table) Write(ctx context.Context, w guardtest.Write) error {
+// write sets the value of the token's key. It calls checked between the token check and the write.
+func (d table) write(ctx context.Context, token guard.Token, value string, checked func()) error {
 	tx, err := d.db.BeginTx(ctx, &sql.TxOptions{Isolation: d.level})
 	if err != nil {
 		return err
 	}
 	defer func() { _ = tx.Rollback() }()
-	if err := d.dialect.Check(ctx, tx, w.Token); err != nil {
+	if err := d.dialect.Check(ctx, tx, token); err != nil {
 		return err
 	}
-	w.BeforeWrite()
-	if _, err := tx.ExecContext(ctx, d.put, w.Token.Key, w.Value); err != nil {
+	checked()
+	if _, err := tx.ExecContext(ctx, d.put, token.Key, value); err != nil {
 		return err
 	}
 	return tx.Commit()
 }
 
-func (d table) Read(ctx context.Context, key string) (string, error) { return d.read(ctx, d.db, key) }
-
-func (d table) Close() error { return d.db.Close() }
-
-// TestDatabases runs the conformance suite on each database at each isolation level.
+// TestDatabases tests the guard on each database at each isolation level.
 func TestDatabases(t *testing.T) {
 	for name, start := range databases() {
 		t.Run(name, func(t *testing.T) {
 			d := start(t)
 			for _, level := range d.levels {
 				t.Run(level.String(), func(t *testing.T) {
-					subject := guardtest.Subject{Open: func(context.Context) (guardtest.Resource, error) {
-						db, err := d.open()
-						return table{d, db, level}, err
-					}}
-					for _, failure := range guardtest.Run(t.Context(), subject) {
-						t.Errorf("%s: %v", failure.Check, failure.Err)
-					}
-					testReadAfterCheckIsFinal(t, table{d, d.connect(t), level})
+					a, b := table{d, d.connect(t), level}, table{d, d.connect(t), level}
+					testOlderTokenIsRejected(t, a, b)
+					testSimilarKeysAreIndependent(t, a)
+					testInvalidTokenIsRejected(t, a)
+					testSlowWriteIsNotOvertaken(t, a, b)
+					testNewestConcurrentWriterWins(t, a, b)
+					testReadAfterCheckIsFinal(t, a)
 				})
 			}
 		})
 	}
 }
 
-// splitTxTable checks the token and writes in separate transactions.
-type splitTxTable struct{ table }
-
-func (d splitTxTable) Write(ctx context.Context, w guardtest.Write) error {
-	tx, err := d.db.BeginTx(ctx, &sql.TxOptions{Isolation: d.level})
-	if err != nil {
-		return err
-	}
-	defer func() { _ = tx.Rollback() }()
-	if err := d.dialect.Check(ctx, tx, w.Token); err != nil {
-		return err
-	}
-	if err := tx.Commit(); err != nil {
-		return err
-	}
-	w.BeforeWrite()
-	_, err = d.db.ExecContext(ctx, d.put, w.Token.Key, w.Value)
-	return err
+// stamp writes the epoch as the value of key.
+func (d table) stamp(t *testing.T, key string, epoch uint64) error {
+	return d.write(t.Context(), guard.Token{Key: key, Epoch: epoch}, strconv.FormatUint(epoch, 10), func() {})
 }
 
-// The suite must catch this mistake on a real database, even with serializable isolation.
-func TestCheckInAnotherTransactionIsCaught(t *testing.T) {
-	d := postgreSQL(t)
-	subject := guardtest.Subject{
-		Open: func(context.Context) (guardtest.Resource, error) {
-			db, err := d.open()
-			return splitTxTable{table{d, db, sql.LevelSerializable}}, err
-		},
-		Wait: time.Minute, // never reached: the newer write does not block
+// stamped returns the epoch of the last write to key, or 0.
+func (d table) stamped(t *testing.T, key string) uint64 {
+	t.Helper()
+	value, err := d.read(t.Context(), d.db, key)
+	require.NoError(t, err)
+	epoch, err := strconv.ParseUint(cmp.Or(value, "0"), 10, 64)
+	require.NoError(t, err)
+	return epoch
+}
+
+// requireNewest checks that key was last written at epoch, and rejects the two epochs before it. The
+// second rejection shows that the first stored nothing.
+func (d table) requireNewest(t *testing.T, key string, epoch uint64) {
+	t.Helper()
+	for _, older := range []uint64{epoch - 2, epoch - 1} {
+		var stale *guard.StaleError
+		require.ErrorAs(t, d.stamp(t, key, older), &stale)
+		require.Equal(t, guard.StaleError{Key: key, Epoch: older, Newest: epoch}, *stale)
 	}
-	failures := guardtest.Run(t.Context(), subject)
-	const want = "a slow write by an older owner does not overwrite a newer write"
-	if !slices.ContainsFunc(failures, func(f guardtest.Failure) bool { return f.Check == want }) {
-		t.Errorf("check %q passed, want a failure", want)
+	require.Equal(t, epoch, d.stamped(t, key))
+}
+
+// The epochs include a repeated one, that of a restored cluster, and some that compare wrongly as
+// text or as float64.
+func testOlderTokenIsRejected(t *testing.T, a, b table) {
+	key := rand.Text()
+	for _, epoch := range []uint64{5, 5, 9, 10, 100, 1_800_000_000_000_001, 1<<53 + 1, lease.MaxEpoch} {
+		require.NoError(t, a.stamp(t, key, epoch))
+		b.requireNewest(t, key, epoch)
+		a, b = b, a
 	}
-	for _, failure := range failures {
-		t.Logf("caught: %s: %v", failure.Check, failure.Err)
+}
+
+// Databases often conflate these keys.
+func testSimilarKeysAreIndependent(t *testing.T, d table) {
+	prefix := rand.Text()
+	longest := strings.Repeat("o", lease.MaxKeyBytes-len(prefix))
+	names := []string{"Orders/7", "orders/7", "orders/7 ", "orders-7", "orders/7/", "órders/7", "o\u0301rders/7", "orders/77", longest, longest[1:]}
+	for i, name := range names {
+		require.NoError(t, d.stamp(t, prefix+name, uint64(100-i)))
 	}
+	for i, name := range names {
+		d.requireNewest(t, prefix+name, uint64(100-i))
+	}
+}
+
+func testInvalidTokenIsRejected(t *testing.T, d table) {
+	key := rand.Text()
+	require.NoError(t, d.stamp(t, key, 5))
+	for _, token := range []guard.Token{{Key: key}, {Key: key, Epoch: lease.MaxEpoch + 1}, {Key: key, Epoch: math.MaxUint64}, {Epoch: 9}} {
+		require.ErrorAs(t, d.stamp(t, token.Key, token.Epoch), new(*lease.InvalidError))
+	}
+	d.requireNewest(t, key, 5)
+}
+
+// An older and a newer owner arrive while a write at epoch 5 has passed its check. The older token is
+// valid on arrival, but may be stale by the time it gets the lock. Strict isolation can abort either.
+func testSlowWriteIsNotOvertaken(t *testing.T, slow, others table) {
+	const overtakeTime = 50 * time.Millisecond // enough for a write that does not wait
+	for round := range 4 {
+		key, results := rand.Text(), map[uint64]chan error{5: make(chan error, 1), 6: make(chan error, 1)}
+		if round >= 2 {
+			require.NoError(t, slow.stamp(t, key, 5))
+		}
+		err := slow.write(t.Context(), guard.Token{Key: key, Epoch: 5}, "5", func() {
+			for i := range 2 {
+				epoch := uint64(5 + (round+i)%2)
+				go func() { results[epoch] <- others.stamp(t, key, epoch) }()
+				time.Sleep(overtakeTime)
+			}
+		})
+		require.NoError(t, err, "the write that has the lock")
+		<-results[5]
+		if err := <-results[6]; err != nil {
+			require.NotErrorAs(t, err, new(*guard.StaleError))
+			require.NoError(t, others.stamp(t, key, 6))
+		}
+		slow.requireNewest(t, key, 6)
+	}
+}
+
+func testNewestConcurrentWriterWins(t *testing.T, a, b table) {
+	const owners, writes = 6, 4
+	key := rand.Text()
+	var finished atomic.Int32
+	for epoch := uint64(1); epoch <= owners; epoch++ {
+		go func() {
+			defer finished.Add(1)
+			for range writes {
+				if stale, ok := errors.AsType[*guard.StaleError]([]table{a, b}[epoch%2].stamp(t, key, epoch)); ok {
+					assert.Greater(t, stale.Newest, epoch, "a current token was rejected")
+				}
+			}
+		}()
+	}
+	for latest, last := uint64(0), false; !last; {
+		last = finished.Load() == owners
+		epoch := a.stamped(t, key)
+		assert.GreaterOrEqual(t, epoch, latest, "an older write replaced a newer one")
+		latest = epoch
+	}
+	require.NoError(t, a.stamp(t, key, owners))
+	b.requireNewest(t, key, owners)
 }
 
 // The statement also works with the native pgx API.
@@ -138,15 +212,12 @@ func testReadAfterCheckIsFinal(t *testing.T, d table) {
 		err   error
 	}
 	newer := make(chan result, 1)
-	err := d.Write(t.Context(), guardtest.Write{
-		Token: guard.Token{Key: key, Epoch: 1}, Value: "of the older owner",
-		BeforeWrite: func() {
-			go func() {
-				value, err := d.readFirst(t.Context(), guard.Token{Key: key, Epoch: 2})
-				newer <- result{value, err}
-			}()
-			time.Sleep(100 * time.Millisecond) // let it block; the test also holds if it starts later
-		},
+	err := d.write(t.Context(), guard.Token{Key: key, Epoch: 1}, "of the older owner", func() {
+		go func() {
+			value, err := d.readFirst(t.Context(), guard.Token{Key: key, Epoch: 2})
+			newer <- result{value, err}
+		}()
+		time.Sleep(100 * time.Millisecond) // let it block; the test also holds if it starts later
 	})
 	if err != nil {
 		t.Fatal(err)
