@@ -29,8 +29,6 @@ type authorizer struct {
 	log     hclog.Logger
 	// rejections rate-limits the log messages about denied calls.
 	rejections *rate.Sometimes
-	// recent records the denied requests of batches, which no handler sees.
-	recent *RejectionLog
 }
 
 // newAuthorizer returns nil if the node has no policy.
@@ -38,7 +36,7 @@ func newAuthorizer(n Config) *authorizer {
 	if n.Access == nil {
 		return nil
 	}
-	return &authorizer{control: n.Access, recent: n.Rejections, log: n.Logger.Named("audit"), rejections: &rate.Sometimes{First: 10, Interval: time.Second}}
+	return &authorizer{control: n.Access, log: n.Logger.Named("audit"), rejections: &rate.Sometimes{First: 10, Interval: time.Second}}
 }
 
 // unary is an interceptor.
@@ -67,13 +65,13 @@ func (a *authorizer) unary(ctx context.Context, request any, info *grpc.UnarySer
 		if err := cmp.Or(checkRenewals(r), a.check(client, access.Requirement{})); err != nil {
 			return nil, err
 		}
-		allowed, rejected := filterAllowed(ctx, a, client, r.GetRenewals())
+		allowed, rejected := filterAllowed(a, client, r.GetRenewals())
 		return handle(rejected.attachTo(ctx), &leasepb.BatchRenewRequest{Renewals: allowed})
 	case *leasepb.BatchReleaseRequest:
 		if err := cmp.Or(checkReleases(r), a.check(client, access.Requirement{})); err != nil {
 			return nil, err
 		}
-		allowed, rejected := filterAllowed(ctx, a, client, r.GetReleases())
+		allowed, rejected := filterAllowed(a, client, r.GetReleases())
 		return handle(rejected.attachTo(ctx), &leasepb.BatchReleaseRequest{Releases: allowed})
 	}
 	nameActor([]byte(identity), request)
@@ -187,8 +185,6 @@ func requirementOf(request any) access.Requirement {
 		if len(r.GetKey()) > 0 {
 			return access.Requirement{Permission: access.Read, Key: string(r.GetKey())}
 		}
-		return access.Requirement{Permission: access.Read, Key: string(r.GetPrefix()), Prefix: true}
-	case *leasepb.RejectionsRequest:
 		return access.Requirement{Permission: access.Read, Key: string(r.GetPrefix()), Prefix: true}
 	case *leasepb.ListRequest:
 		return access.Requirement{Permission: access.Read, Key: string(r.GetPrefix()), Prefix: true}

@@ -5,7 +5,6 @@ import (
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/server/access"
-	"github.com/leasenode/leasenode/lease"
 )
 
 // rejections holds the results of the denied requests of a batch, by index.
@@ -13,11 +12,10 @@ type rejections map[int]*leasepb.MutationResult
 
 // filterAllowed splits a batch into allowed and denied requests. A denied request must not fail the
 // others, because a holder renews unrelated leases in one batch.
-func filterAllowed[R holdingRequest](ctx context.Context, a *authorizer, client access.Credentials, requests []R) (allowed []R, rejected rejections) {
+func filterAllowed[R holdingRequest](a *authorizer, client access.Credentials, requests []R) (allowed []R, rejected rejections) {
 	rejected = rejections{}
 	for i, r := range requests {
 		if err := a.check(client, holding(r)); err != nil {
-			a.recent.record(ctx, r, lease.CodeOf(err))
 			rejected[i] = failed(err)
 		} else {
 			allowed = append(allowed, r)

@@ -173,8 +173,6 @@ type Config struct {
 	Logger  hclog.Logger
 	// Calls limits the memory for the calls of both servers.
 	Calls *CallBudget
-	// Rejections records the calls that the API port rejected. Both servers read it.
-	Rejections *RejectionLog
 	// Credentials secure the connections of clients; nil for connections without TLS.
 	Credentials credentials.TransportCredentials
 	// Access authorizes clients; nil allows everything.

@@ -16,7 +16,6 @@ func (s *leaseServer) BatchRenew(ctx context.Context, req *leasepb.BatchRenewReq
 	if err != nil {
 		return nil, err
 	}
-	recordBatch(ctx, s, req.GetRenewals(), response.GetResults())
 	response.Results = rejectionsOf(ctx).insertInto(response.GetResults())
 	return response, nil
 }
@@ -50,7 +49,6 @@ func (s *leaseServer) BatchRelease(ctx context.Context, req *leasepb.BatchReleas
 	if err != nil {
 		return nil, err
 	}
-	recordBatch(ctx, s, req.GetReleases(), response.GetResults())
 	response.Results = rejectionsOf(ctx).insertInto(response.GetResults())
 	return response, nil
 }

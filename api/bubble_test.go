@@ -29,7 +29,7 @@ func startInBubble(t *testing.T, limits eventlog.Limits, options watch.Options, 
 	f := &fakeNode{id: "n1", now: lease.InstantFromMillis(1_000_000), reading: lease.InstantFromMillis(1_000_000), leads: true, leader: api.Leader{ID: "n1", APIAddr: "n1:7201"}, peers: map[string]grpc.ClientConnInterface{}}
 	f.eventLog = eventlog.Open(eventLogState{f}, limits)
 	change(f)
-	node := api.Config{ID: f.id, APIAddr: "n1:7201", Backend: f.backend, Peers: f, Logger: hclog.NewNullLogger(), Rejections: api.NewRejectionLog(), Calls: api.NewCallBudget(cmp.Or(f.callBudget, 1<<30)), Watch: options, ResponseBudget: f.responseBudget}
+	node := api.Config{ID: f.id, APIAddr: "n1:7201", Backend: f.backend, Peers: f, Logger: hclog.NewNullLogger(), Calls: api.NewCallBudget(cmp.Or(f.callBudget, 1<<30)), Watch: options, ResponseBudget: f.responseBudget}
 	node.Access = f.access
 	n := &bubbleNode{node: node, testNode: &testNode{fakeNode: f, registry: prometheus.NewRegistry()}, t: t, listener: bufconn.Listen(256 << 10)}
 	server, err := api.NewPublicServer(node, api.NewHealth(node), n.registry)

@@ -301,7 +301,7 @@ func startWith(t *testing.T, id string, change func(*fakeNode, *api.Config)) *te
 	t.Helper()
 	f := &fakeNode{id: id, applied: 42, now: lease.InstantFromMillis(1_000_000), reading: lease.InstantFromMillis(1_000_000), peers: map[string]grpc.ClientConnInterface{}}
 	f.members = []api.Member{{ID: "n1", PeerAddr: "p1:1", Role: api.RoleVoter}, {ID: "n2", PeerAddr: "p2:1", Role: api.RoleVoter}, {ID: "n3", PeerAddr: "p3:1", Role: api.RoleLearner}}
-	node := api.Config{ID: id, APIAddr: id + ":7201", Backend: f.backend, Peers: f, Logger: hclog.NewNullLogger(), Rejections: api.NewRejectionLog(), Calls: api.NewCallBudget(1 << 30)}
+	node := api.Config{ID: id, APIAddr: id + ":7201", Backend: f.backend, Peers: f, Logger: hclog.NewNullLogger(), Calls: api.NewCallBudget(1 << 30)}
 	// A slow link to a non-member raises the timeout of peer queries from half a second to over eight.
 	node.Condition = func() api.Condition {
 		return api.Condition{RoundTrips: map[string]time.Duration{"distant": 4 * time.Second}}

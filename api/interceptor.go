@@ -10,7 +10,6 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/lease"
 )
 
 // chainUnary returns one interceptor that runs all of them, the first outermost. It skips nil ones.
@@ -87,11 +86,10 @@ func defaultDeadline(ctx context.Context, req any, _ *grpc.UnaryServerInfo, hand
 	return handle(ctx, req)
 }
 
-// observer updates metrics, records rejections and logs failures.
+// observer updates metrics and logs failures.
 type observer struct {
-	logger     hclog.Logger
-	metrics    *metrics
-	rejections *RejectionLog
+	logger  hclog.Logger
+	metrics *metrics
 	// isStopping reports whether this node is shutting down.
 	isStopping func() bool
 }
@@ -102,9 +100,6 @@ func (o observer) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo
 	took := time.Since(began)
 	code := o.codeOf(ctx, began, err)
 	o.metrics.observe(info.FullMethod, code, req, took)
-	if err != nil {
-		o.rejections.record(ctx, req, lease.Code(code))
-	}
 	if err != nil && o.logger.IsDebug() {
 		o.logger.Debug("request failed", "method", info.FullMethod, "took", took, "error", err)
 	}

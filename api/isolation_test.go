@@ -3,7 +3,6 @@ package api_test
 import (
 	"context"
 	"crypto/tls"
-	"fmt"
 	"net"
 	"strings"
 	"testing"
@@ -45,25 +44,6 @@ func TestWatchesAreLimitedPerFlow(t *testing.T) {
 		synctest.Wait()
 		if _, err := open(flooder); err != nil {
 			t.Errorf("Watch after another has ended: %v", err)
-		}
-	})
-}
-
-func TestRejectionsSurviveFloodFromOtherFlow(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
-		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(*fakeNode) {})
-		rejectMutations(n.testNode)
-		flooder, _ := n.client()
-		other, conn := n.client()
-		_, _ = other.Renew(t.Context(), renewal("other"))
-		batch := &leasepb.BatchRenewRequest{}
-		for i := range lease.MaxBatchRenew {
-			batch.Renewals = append(batch.Renewals, renewal(fmt.Sprint(i)))
-		}
-		require.NoError(t, errOf(flooder.BatchRenew(t.Context(), batch)))
-		got, err := leasepb.NewClusterServiceClient(conn).Rejections(t.Context(), &leasepb.RejectionsRequest{Prefix: []byte("other")})
-		if err != nil || len(got.GetRejections()) != 1 {
-			t.Errorf("Rejections = %v, %v, want 1 entry", got, err)
 		}
 	})
 }

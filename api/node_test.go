@@ -197,7 +197,7 @@ func requestCount(t *testing.T, n *testNode, method, code string) float64 {
 func TestLogsOmitUserDataAboveDebug(t *testing.T) {
 	var log bytes.Buffer
 	f := &fakeNode{id: "n1", leads: true}
-	node := api.Config{ID: "n1", Backend: f.backend, Peers: f, Logger: hclog.New(&hclog.LoggerOptions{Output: &log, Level: hclog.Info}), Rejections: api.NewRejectionLog(), Calls: api.NewCallBudget(1 << 30)}
+	node := api.Config{ID: "n1", Backend: f.backend, Peers: f, Logger: hclog.New(&hclog.LoggerOptions{Output: &log, Level: hclog.Info}), Calls: api.NewCallBudget(1 << 30)}
 	server, err := api.NewPublicServer(node, api.NewHealth(node), prometheus.NewRegistry())
 	require.NoError(t, err)
 	conn := f.serve(t, server.Server)

@@ -84,7 +84,7 @@ func NewPublicServer(n Config, h *Health, registry prometheus.Registerer) (*Publ
 		return nil, err
 	}
 	clients := connCredentials{n.credentials(), budget, responses, limiters, n.Logger, &rate.Sometimes{First: 10, Interval: 10 * time.Second}, n.Access != nil}
-	intercept := publicInterceptors(n, observer{logger: n.Logger, metrics: m, rejections: n.Rejections, isStopping: h.isClosing}, quotas, limiters, a)
+	intercept := publicInterceptors(n, observer{logger: n.Logger, metrics: m, isStopping: h.isClosing}, quotas, limiters, a)
 	server := newServer(n, intercept, maxStreams, grpc.Creds(clients))
 	service := &leaseServer{node: n, mode: forwarding, authorizer: a, quotas: quotas, limiters: limiters, watches: watches, leaders: h.leaders}
 	n.register(server, &leasepb.LeaseService_ServiceDesc, service)

@@ -19,7 +19,7 @@ func (n *Node) serve(context.Context) error {
 	n.stalls.applied = n.appliedIndex
 	self := api.Config{
 		ID: n.cfg.ID, APIAddr: n.cfg.APIAddr, Version: n.cfg.Version, TestClock: n.deps.TestClock, Backend: func() api.Backend { return *n.backend.Load() },
-		Peers: n.peers, Logger: n.deps.Logger.Named("api"), Rejections: api.NewRejectionLog(), Calls: api.NewCallBudget(n.cfg.callBytes()),
+		Peers: n.peers, Logger: n.deps.Logger.Named("api"), Calls: api.NewCallBudget(n.cfg.callBytes()),
 		Credentials: insecure.NewCredentials(), Trace: n.tracer.Interceptor(), LeaderChanged: n.leaderChanged, Condition: n.condition, Stalled: n.stalls.stalled,
 		Limits: n.deps.APILimits, Watch: n.deps.Watch, Unauthenticated: n.unauthenticatedPorts(),
 	}

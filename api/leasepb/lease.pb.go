@@ -4548,215 +4548,6 @@ func (x *Member) GetUnauthenticated() []string {
 	return nil
 }
 
-type RejectionsRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Empty for all keys.
-	Prefix []byte `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
-	// 1 to 1000; 0 for 100.
-	PageSize      int32 `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RejectionsRequest) Reset() {
-	*x = RejectionsRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[62]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RejectionsRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RejectionsRequest) ProtoMessage() {}
-
-func (x *RejectionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[62]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RejectionsRequest.ProtoReflect.Descriptor instead.
-func (*RejectionsRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{62}
-}
-
-func (x *RejectionsRequest) GetPrefix() []byte {
-	if x != nil {
-		return x.Prefix
-	}
-	return nil
-}
-
-func (x *RejectionsRequest) GetPageSize() int32 {
-	if x != nil {
-		return x.PageSize
-	}
-	return 0
-}
-
-type RejectionsResponse struct {
-	state      protoimpl.MessageState `protogen:"open.v1"`
-	Rejections []*RejectedCall        `protobuf:"bytes,1,rep,name=rejections,proto3" json:"rejections,omitempty"`
-	// The members that did not respond, whose rejections are not included.
-	Missing       []string `protobuf:"bytes,2,rep,name=missing,proto3" json:"missing,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RejectionsResponse) Reset() {
-	*x = RejectionsResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[63]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RejectionsResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RejectionsResponse) ProtoMessage() {}
-
-func (x *RejectionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[63]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RejectionsResponse.ProtoReflect.Descriptor instead.
-func (*RejectionsResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{63}
-}
-
-func (x *RejectionsResponse) GetRejections() []*RejectedCall {
-	if x != nil {
-		return x.Rejections
-	}
-	return nil
-}
-
-func (x *RejectionsResponse) GetMissing() []string {
-	if x != nil {
-		return x.Missing
-	}
-	return nil
-}
-
-// RejectedCall aggregates the calls to one node with the same operation, key,
-// owner and reason.
-type RejectedCall struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// "acquire", "renew", "release", "forget", or, without a key, "open_session"
-	// or "renew_session".
-	Op  string `protobuf:"bytes,1,opt,name=op,proto3" json:"op,omitempty"`
-	Key []byte `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
-	// The owner in the request.
-	Owner []byte `protobuf:"bytes,3,opt,name=owner,proto3" json:"owner,omitempty"`
-	// LEASE_HELD (not for a call that waits), LEASE_LOST, SESSION_LOST, NOT_WAITING, RESTORING,
-	// FORBIDDEN, or INVALID (not for an invalid key or owner).
-	Reason string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
-	// The number of calls.
-	Count int64 `protobuf:"varint,5,opt,name=count,proto3" json:"count,omitempty"`
-	// The node that received them.
-	Node string `protobuf:"bytes,6,opt,name=node,proto3" json:"node,omitempty"`
-	// That node's wall-clock time of the latest call, in Unix milliseconds.
-	WallTimeMs    int64 `protobuf:"varint,7,opt,name=wall_time_ms,json=wallTimeMs,proto3" json:"wall_time_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RejectedCall) Reset() {
-	*x = RejectedCall{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[64]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RejectedCall) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RejectedCall) ProtoMessage() {}
-
-func (x *RejectedCall) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[64]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RejectedCall.ProtoReflect.Descriptor instead.
-func (*RejectedCall) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{64}
-}
-
-func (x *RejectedCall) GetOp() string {
-	if x != nil {
-		return x.Op
-	}
-	return ""
-}
-
-func (x *RejectedCall) GetKey() []byte {
-	if x != nil {
-		return x.Key
-	}
-	return nil
-}
-
-func (x *RejectedCall) GetOwner() []byte {
-	if x != nil {
-		return x.Owner
-	}
-	return nil
-}
-
-func (x *RejectedCall) GetReason() string {
-	if x != nil {
-		return x.Reason
-	}
-	return ""
-}
-
-func (x *RejectedCall) GetCount() int64 {
-	if x != nil {
-		return x.Count
-	}
-	return 0
-}
-
-func (x *RejectedCall) GetNode() string {
-	if x != nil {
-		return x.Node
-	}
-	return ""
-}
-
-func (x *RejectedCall) GetWallTimeMs() int64 {
-	if x != nil {
-		return x.WallTimeMs
-	}
-	return 0
-}
-
 // A listed key: its record, and remaining_ms as in a read.
 type ListResponse_Lease struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -4768,7 +4559,7 @@ type ListResponse_Lease struct {
 
 func (x *ListResponse_Lease) Reset() {
 	*x = ListResponse_Lease{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[66]
+	mi := &file_api_leasepb_lease_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4780,7 +4571,7 @@ func (x *ListResponse_Lease) String() string {
 func (*ListResponse_Lease) ProtoMessage() {}
 
 func (x *ListResponse_Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[66]
+	mi := &file_api_leasepb_lease_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5144,24 +4935,7 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\aversion\x18\b \x01(\tR\aversion\x12\x18\n" +
 	"\aproblem\x18\n" +
 	" \x01(\tR\aproblem\x12(\n" +
-	"\x0funauthenticated\x18\v \x03(\tR\x0funauthenticated\"H\n" +
-	"\x11RejectionsRequest\x12\x16\n" +
-	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x12\x1b\n" +
-	"\tpage_size\x18\x02 \x01(\x05R\bpageSize\"j\n" +
-	"\x12RejectionsResponse\x12:\n" +
-	"\n" +
-	"rejections\x18\x01 \x03(\v2\x1a.leasenode.v1.RejectedCallR\n" +
-	"rejections\x12\x18\n" +
-	"\amissing\x18\x02 \x03(\tR\amissing\"\xaa\x01\n" +
-	"\fRejectedCall\x12\x0e\n" +
-	"\x02op\x18\x01 \x01(\tR\x02op\x12\x10\n" +
-	"\x03key\x18\x02 \x01(\fR\x03key\x12\x14\n" +
-	"\x05owner\x18\x03 \x01(\fR\x05owner\x12\x16\n" +
-	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x14\n" +
-	"\x05count\x18\x05 \x01(\x03R\x05count\x12\x12\n" +
-	"\x04node\x18\x06 \x01(\tR\x04node\x12 \n" +
-	"\fwall_time_ms\x18\a \x01(\x03R\n" +
-	"wallTimeMs*\xb0\x01\n" +
+	"\x0funauthenticated\x18\v \x03(\tR\x0funauthenticated*\xb0\x01\n" +
 	"\x06Method\x12\x16\n" +
 	"\x12METHOD_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eMETHOD_ACQUIRE\x10\x01\x12\x10\n" +
@@ -5200,11 +4974,9 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\aHistory\x12\x1c.leasenode.v1.HistoryRequest\x1a\x1d.leasenode.v1.HistoryResponse\x12F\n" +
 	"\aWaiters\x12\x1c.leasenode.v1.WaitersRequest\x1a\x1d.leasenode.v1.WaitersResponse\x12I\n" +
 	"\bSessions\x12\x1d.leasenode.v1.SessionsRequest\x1a\x1e.leasenode.v1.SessionsResponse\x12B\n" +
-	"\x05Watch\x12\x1a.leasenode.v1.WatchRequest\x1a\x1b.leasenode.v1.WatchResponse0\x012\xf3\x04\n" +
+	"\x05Watch\x12\x1a.leasenode.v1.WatchRequest\x1a\x1b.leasenode.v1.WatchResponse0\x012\xa2\x04\n" +
 	"\x0eClusterService\x12C\n" +
-	"\x06Status\x12\x1b.leasenode.v1.StatusRequest\x1a\x1c.leasenode.v1.StatusResponse\x12O\n" +
-	"\n" +
-	"Rejections\x12\x1f.leasenode.v1.RejectionsRequest\x1a .leasenode.v1.RejectionsResponse\x12=\n" +
+	"\x06Status\x12\x1b.leasenode.v1.StatusRequest\x1a\x1c.leasenode.v1.StatusResponse\x12=\n" +
 	"\x04Init\x12\x19.leasenode.v1.InitRequest\x1a\x1a.leasenode.v1.InitResponse\x12U\n" +
 	"\fChangeMember\x12!.leasenode.v1.ChangeMemberRequest\x1a\".leasenode.v1.ChangeMemberResponse\x12O\n" +
 	"\vGetSettings\x12 .leasenode.v1.GetSettingsRequest\x1a\x1e.leasenode.v1.SettingsResponse\x12U\n" +
@@ -5227,7 +4999,7 @@ func file_api_leasepb_lease_proto_rawDescGZIP() []byte {
 }
 
 var file_api_leasepb_lease_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_api_leasepb_lease_proto_msgTypes = make([]protoimpl.MessageInfo, 70)
+var file_api_leasepb_lease_proto_msgTypes = make([]protoimpl.MessageInfo, 67)
 var file_api_leasepb_lease_proto_goTypes = []any{
 	(Method)(0),                   // 0: leasenode.v1.Method
 	(Consistency)(0),              // 1: leasenode.v1.Consistency
@@ -5294,14 +5066,11 @@ var file_api_leasepb_lease_proto_goTypes = []any{
 	(*RestoreRequest)(nil),        // 62: leasenode.v1.RestoreRequest
 	(*RestoreResponse)(nil),       // 63: leasenode.v1.RestoreResponse
 	(*Member)(nil),                // 64: leasenode.v1.Member
-	(*RejectionsRequest)(nil),     // 65: leasenode.v1.RejectionsRequest
-	(*RejectionsResponse)(nil),    // 66: leasenode.v1.RejectionsResponse
-	(*RejectedCall)(nil),          // 67: leasenode.v1.RejectedCall
-	nil,                           // 68: leasenode.v1.Failure.MetadataEntry
-	(*ListResponse_Lease)(nil),    // 69: leasenode.v1.ListResponse.Lease
-	nil,                           // 70: leasenode.v1.StatusResponse.DigestsEntry
-	nil,                           // 71: leasenode.v1.ChangeSettingsRequest.SettingsEntry
-	nil,                           // 72: leasenode.v1.SettingsResponse.SettingsEntry
+	nil,                           // 65: leasenode.v1.Failure.MetadataEntry
+	(*ListResponse_Lease)(nil),    // 66: leasenode.v1.ListResponse.Lease
+	nil,                           // 67: leasenode.v1.StatusResponse.DigestsEntry
+	nil,                           // 68: leasenode.v1.ChangeSettingsRequest.SettingsEntry
+	nil,                           // 69: leasenode.v1.SettingsResponse.SettingsEntry
 }
 var file_api_leasepb_lease_proto_depIdxs = []int32{
 	4,  // 0: leasenode.v1.CallBatch.calls:type_name -> leasenode.v1.Call
@@ -5321,7 +5090,7 @@ var file_api_leasepb_lease_proto_depIdxs = []int32{
 	9,  // 14: leasenode.v1.MutationResult.result:type_name -> leasenode.v1.Result
 	19, // 15: leasenode.v1.MutationResult.failure:type_name -> leasenode.v1.Failure
 	11, // 16: leasenode.v1.Failure.rejection:type_name -> leasenode.v1.Rejection
-	68, // 17: leasenode.v1.Failure.metadata:type_name -> leasenode.v1.Failure.MetadataEntry
+	65, // 17: leasenode.v1.Failure.metadata:type_name -> leasenode.v1.Failure.MetadataEntry
 	9,  // 18: leasenode.v1.ReleaseResponse.result:type_name -> leasenode.v1.Result
 	10, // 19: leasenode.v1.ReleaseResponse.leader:type_name -> leasenode.v1.Leader
 	20, // 20: leasenode.v1.BatchReleaseRequest.releases:type_name -> leasenode.v1.ReleaseRequest
@@ -5343,7 +5112,7 @@ var file_api_leasepb_lease_proto_depIdxs = []int32{
 	9,  // 36: leasenode.v1.GetResponse.result:type_name -> leasenode.v1.Result
 	10, // 37: leasenode.v1.GetResponse.leader:type_name -> leasenode.v1.Leader
 	1,  // 38: leasenode.v1.ListRequest.consistency:type_name -> leasenode.v1.Consistency
-	69, // 39: leasenode.v1.ListResponse.leases:type_name -> leasenode.v1.ListResponse.Lease
+	66, // 39: leasenode.v1.ListResponse.leases:type_name -> leasenode.v1.ListResponse.Lease
 	10, // 40: leasenode.v1.ListResponse.leader:type_name -> leasenode.v1.Leader
 	1,  // 41: leasenode.v1.HistoryRequest.consistency:type_name -> leasenode.v1.Consistency
 	42, // 42: leasenode.v1.HistoryResponse.entries:type_name -> leasenode.v1.HistoryEntry
@@ -5357,71 +5126,68 @@ var file_api_leasepb_lease_proto_depIdxs = []int32{
 	10, // 50: leasenode.v1.WatchResponse.leader:type_name -> leasenode.v1.Leader
 	8,  // 51: leasenode.v1.WatchEvent.record:type_name -> leasenode.v1.Record
 	64, // 52: leasenode.v1.StatusResponse.members:type_name -> leasenode.v1.Member
-	70, // 53: leasenode.v1.StatusResponse.digests:type_name -> leasenode.v1.StatusResponse.DigestsEntry
+	67, // 53: leasenode.v1.StatusResponse.digests:type_name -> leasenode.v1.StatusResponse.DigestsEntry
 	52, // 54: leasenode.v1.StatusResponse.pending:type_name -> leasenode.v1.PendingNode
 	2,  // 55: leasenode.v1.ChangeMemberRequest.action:type_name -> leasenode.v1.MemberAction
 	10, // 56: leasenode.v1.ChangeMemberResponse.leader:type_name -> leasenode.v1.Leader
-	71, // 57: leasenode.v1.ChangeSettingsRequest.settings:type_name -> leasenode.v1.ChangeSettingsRequest.SettingsEntry
-	72, // 58: leasenode.v1.SettingsResponse.settings:type_name -> leasenode.v1.SettingsResponse.SettingsEntry
+	68, // 57: leasenode.v1.ChangeSettingsRequest.settings:type_name -> leasenode.v1.ChangeSettingsRequest.SettingsEntry
+	69, // 58: leasenode.v1.SettingsResponse.settings:type_name -> leasenode.v1.SettingsResponse.SettingsEntry
 	10, // 59: leasenode.v1.SettingsResponse.leader:type_name -> leasenode.v1.Leader
 	10, // 60: leasenode.v1.RestoreResponse.leader:type_name -> leasenode.v1.Leader
-	67, // 61: leasenode.v1.RejectionsResponse.rejections:type_name -> leasenode.v1.RejectedCall
-	8,  // 62: leasenode.v1.ListResponse.Lease.record:type_name -> leasenode.v1.Record
-	12, // 63: leasenode.v1.LeaseService.Acquire:input_type -> leasenode.v1.AcquireRequest
-	14, // 64: leasenode.v1.LeaseService.Renew:input_type -> leasenode.v1.RenewRequest
-	16, // 65: leasenode.v1.LeaseService.BatchRenew:input_type -> leasenode.v1.BatchRenewRequest
-	24, // 66: leasenode.v1.LeaseService.OpenSession:input_type -> leasenode.v1.OpenSessionRequest
-	25, // 67: leasenode.v1.LeaseService.RenewSession:input_type -> leasenode.v1.RenewSessionRequest
-	20, // 68: leasenode.v1.LeaseService.Release:input_type -> leasenode.v1.ReleaseRequest
-	22, // 69: leasenode.v1.LeaseService.BatchRelease:input_type -> leasenode.v1.BatchReleaseRequest
-	30, // 70: leasenode.v1.LeaseService.Forget:input_type -> leasenode.v1.ForgetRequest
-	32, // 71: leasenode.v1.LeaseService.Evict:input_type -> leasenode.v1.EvictRequest
-	34, // 72: leasenode.v1.LeaseService.Retire:input_type -> leasenode.v1.RetireRequest
-	36, // 73: leasenode.v1.LeaseService.Get:input_type -> leasenode.v1.GetRequest
-	38, // 74: leasenode.v1.LeaseService.List:input_type -> leasenode.v1.ListRequest
-	40, // 75: leasenode.v1.LeaseService.History:input_type -> leasenode.v1.HistoryRequest
-	43, // 76: leasenode.v1.LeaseService.Waiters:input_type -> leasenode.v1.WaitersRequest
-	28, // 77: leasenode.v1.LeaseService.Sessions:input_type -> leasenode.v1.SessionsRequest
-	46, // 78: leasenode.v1.LeaseService.Watch:input_type -> leasenode.v1.WatchRequest
-	50, // 79: leasenode.v1.ClusterService.Status:input_type -> leasenode.v1.StatusRequest
-	65, // 80: leasenode.v1.ClusterService.Rejections:input_type -> leasenode.v1.RejectionsRequest
-	55, // 81: leasenode.v1.ClusterService.Init:input_type -> leasenode.v1.InitRequest
-	53, // 82: leasenode.v1.ClusterService.ChangeMember:input_type -> leasenode.v1.ChangeMemberRequest
-	57, // 83: leasenode.v1.ClusterService.GetSettings:input_type -> leasenode.v1.GetSettingsRequest
-	58, // 84: leasenode.v1.ClusterService.ChangeSettings:input_type -> leasenode.v1.ChangeSettingsRequest
-	60, // 85: leasenode.v1.ClusterService.Backup:input_type -> leasenode.v1.BackupRequest
-	62, // 86: leasenode.v1.ClusterService.Restore:input_type -> leasenode.v1.RestoreRequest
-	3,  // 87: leasenode.v1.CallStreamService.Stream:input_type -> leasenode.v1.CallBatch
-	13, // 88: leasenode.v1.LeaseService.Acquire:output_type -> leasenode.v1.AcquireResponse
-	15, // 89: leasenode.v1.LeaseService.Renew:output_type -> leasenode.v1.RenewResponse
-	17, // 90: leasenode.v1.LeaseService.BatchRenew:output_type -> leasenode.v1.BatchRenewResponse
-	27, // 91: leasenode.v1.LeaseService.OpenSession:output_type -> leasenode.v1.SessionResponse
-	27, // 92: leasenode.v1.LeaseService.RenewSession:output_type -> leasenode.v1.SessionResponse
-	21, // 93: leasenode.v1.LeaseService.Release:output_type -> leasenode.v1.ReleaseResponse
-	23, // 94: leasenode.v1.LeaseService.BatchRelease:output_type -> leasenode.v1.BatchReleaseResponse
-	31, // 95: leasenode.v1.LeaseService.Forget:output_type -> leasenode.v1.ForgetResponse
-	33, // 96: leasenode.v1.LeaseService.Evict:output_type -> leasenode.v1.EvictResponse
-	35, // 97: leasenode.v1.LeaseService.Retire:output_type -> leasenode.v1.RetireResponse
-	37, // 98: leasenode.v1.LeaseService.Get:output_type -> leasenode.v1.GetResponse
-	39, // 99: leasenode.v1.LeaseService.List:output_type -> leasenode.v1.ListResponse
-	41, // 100: leasenode.v1.LeaseService.History:output_type -> leasenode.v1.HistoryResponse
-	44, // 101: leasenode.v1.LeaseService.Waiters:output_type -> leasenode.v1.WaitersResponse
-	29, // 102: leasenode.v1.LeaseService.Sessions:output_type -> leasenode.v1.SessionsResponse
-	48, // 103: leasenode.v1.LeaseService.Watch:output_type -> leasenode.v1.WatchResponse
-	51, // 104: leasenode.v1.ClusterService.Status:output_type -> leasenode.v1.StatusResponse
-	66, // 105: leasenode.v1.ClusterService.Rejections:output_type -> leasenode.v1.RejectionsResponse
-	56, // 106: leasenode.v1.ClusterService.Init:output_type -> leasenode.v1.InitResponse
-	54, // 107: leasenode.v1.ClusterService.ChangeMember:output_type -> leasenode.v1.ChangeMemberResponse
-	59, // 108: leasenode.v1.ClusterService.GetSettings:output_type -> leasenode.v1.SettingsResponse
-	59, // 109: leasenode.v1.ClusterService.ChangeSettings:output_type -> leasenode.v1.SettingsResponse
-	61, // 110: leasenode.v1.ClusterService.Backup:output_type -> leasenode.v1.BackupResponse
-	63, // 111: leasenode.v1.ClusterService.Restore:output_type -> leasenode.v1.RestoreResponse
-	5,  // 112: leasenode.v1.CallStreamService.Stream:output_type -> leasenode.v1.ReplyBatch
-	88, // [88:113] is the sub-list for method output_type
-	63, // [63:88] is the sub-list for method input_type
-	63, // [63:63] is the sub-list for extension type_name
-	63, // [63:63] is the sub-list for extension extendee
-	0,  // [0:63] is the sub-list for field type_name
+	8,  // 61: leasenode.v1.ListResponse.Lease.record:type_name -> leasenode.v1.Record
+	12, // 62: leasenode.v1.LeaseService.Acquire:input_type -> leasenode.v1.AcquireRequest
+	14, // 63: leasenode.v1.LeaseService.Renew:input_type -> leasenode.v1.RenewRequest
+	16, // 64: leasenode.v1.LeaseService.BatchRenew:input_type -> leasenode.v1.BatchRenewRequest
+	24, // 65: leasenode.v1.LeaseService.OpenSession:input_type -> leasenode.v1.OpenSessionRequest
+	25, // 66: leasenode.v1.LeaseService.RenewSession:input_type -> leasenode.v1.RenewSessionRequest
+	20, // 67: leasenode.v1.LeaseService.Release:input_type -> leasenode.v1.ReleaseRequest
+	22, // 68: leasenode.v1.LeaseService.BatchRelease:input_type -> leasenode.v1.BatchReleaseRequest
+	30, // 69: leasenode.v1.LeaseService.Forget:input_type -> leasenode.v1.ForgetRequest
+	32, // 70: leasenode.v1.LeaseService.Evict:input_type -> leasenode.v1.EvictRequest
+	34, // 71: leasenode.v1.LeaseService.Retire:input_type -> leasenode.v1.RetireRequest
+	36, // 72: leasenode.v1.LeaseService.Get:input_type -> leasenode.v1.GetRequest
+	38, // 73: leasenode.v1.LeaseService.List:input_type -> leasenode.v1.ListRequest
+	40, // 74: leasenode.v1.LeaseService.History:input_type -> leasenode.v1.HistoryRequest
+	43, // 75: leasenode.v1.LeaseService.Waiters:input_type -> leasenode.v1.WaitersRequest
+	28, // 76: leasenode.v1.LeaseService.Sessions:input_type -> leasenode.v1.SessionsRequest
+	46, // 77: leasenode.v1.LeaseService.Watch:input_type -> leasenode.v1.WatchRequest
+	50, // 78: leasenode.v1.ClusterService.Status:input_type -> leasenode.v1.StatusRequest
+	55, // 79: leasenode.v1.ClusterService.Init:input_type -> leasenode.v1.InitRequest
+	53, // 80: leasenode.v1.ClusterService.ChangeMember:input_type -> leasenode.v1.ChangeMemberRequest
+	57, // 81: leasenode.v1.ClusterService.GetSettings:input_type -> leasenode.v1.GetSettingsRequest
+	58, // 82: leasenode.v1.ClusterService.ChangeSettings:input_type -> leasenode.v1.ChangeSettingsRequest
+	60, // 83: leasenode.v1.ClusterService.Backup:input_type -> leasenode.v1.BackupRequest
+	62, // 84: leasenode.v1.ClusterService.Restore:input_type -> leasenode.v1.RestoreRequest
+	3,  // 85: leasenode.v1.CallStreamService.Stream:input_type -> leasenode.v1.CallBatch
+	13, // 86: leasenode.v1.LeaseService.Acquire:output_type -> leasenode.v1.AcquireResponse
+	15, // 87: leasenode.v1.LeaseService.Renew:output_type -> leasenode.v1.RenewResponse
+	17, // 88: leasenode.v1.LeaseService.BatchRenew:output_type -> leasenode.v1.BatchRenewResponse
+	27, // 89: leasenode.v1.LeaseService.OpenSession:output_type -> leasenode.v1.SessionResponse
+	27, // 90: leasenode.v1.LeaseService.RenewSession:output_type -> leasenode.v1.SessionResponse
+	21, // 91: leasenode.v1.LeaseService.Release:output_type -> leasenode.v1.ReleaseResponse
+	23, // 92: leasenode.v1.LeaseService.BatchRelease:output_type -> leasenode.v1.BatchReleaseResponse
+	31, // 93: leasenode.v1.LeaseService.Forget:output_type -> leasenode.v1.ForgetResponse
+	33, // 94: leasenode.v1.LeaseService.Evict:output_type -> leasenode.v1.EvictResponse
+	35, // 95: leasenode.v1.LeaseService.Retire:output_type -> leasenode.v1.RetireResponse
+	37, // 96: leasenode.v1.LeaseService.Get:output_type -> leasenode.v1.GetResponse
+	39, // 97: leasenode.v1.LeaseService.List:output_type -> leasenode.v1.ListResponse
+	41, // 98: leasenode.v1.LeaseService.History:output_type -> leasenode.v1.HistoryResponse
+	44, // 99: leasenode.v1.LeaseService.Waiters:output_type -> leasenode.v1.WaitersResponse
+	29, // 100: leasenode.v1.LeaseService.Sessions:output_type -> leasenode.v1.SessionsResponse
+	48, // 101: leasenode.v1.LeaseService.Watch:output_type -> leasenode.v1.WatchResponse
+	51, // 102: leasenode.v1.ClusterService.Status:output_type -> leasenode.v1.StatusResponse
+	56, // 103: leasenode.v1.ClusterService.Init:output_type -> leasenode.v1.InitResponse
+	54, // 104: leasenode.v1.ClusterService.ChangeMember:output_type -> leasenode.v1.ChangeMemberResponse
+	59, // 105: leasenode.v1.ClusterService.GetSettings:output_type -> leasenode.v1.SettingsResponse
+	59, // 106: leasenode.v1.ClusterService.ChangeSettings:output_type -> leasenode.v1.SettingsResponse
+	61, // 107: leasenode.v1.ClusterService.Backup:output_type -> leasenode.v1.BackupResponse
+	63, // 108: leasenode.v1.ClusterService.Restore:output_type -> leasenode.v1.RestoreResponse
+	5,  // 109: leasenode.v1.CallStreamService.Stream:output_type -> leasenode.v1.ReplyBatch
+	86, // [86:110] is the sub-list for method output_type
+	62, // [62:86] is the sub-list for method input_type
+	62, // [62:62] is the sub-list for extension type_name
+	62, // [62:62] is the sub-list for extension extendee
+	0,  // [0:62] is the sub-list for field type_name
 }
 
 func init() { file_api_leasepb_lease_proto_init() }
@@ -5439,7 +5205,7 @@ func file_api_leasepb_lease_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_api_leasepb_lease_proto_rawDesc), len(file_api_leasepb_lease_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   70,
+			NumMessages:   67,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -949,7 +949,6 @@ var LeaseService_ServiceDesc = grpc.ServiceDesc{
 
 const (
 	ClusterService_Status_FullMethodName         = "/leasenode.v1.ClusterService/Status"
-	ClusterService_Rejections_FullMethodName     = "/leasenode.v1.ClusterService/Rejections"
 	ClusterService_Init_FullMethodName           = "/leasenode.v1.ClusterService/Init"
 	ClusterService_ChangeMember_FullMethodName   = "/leasenode.v1.ClusterService/ChangeMember"
 	ClusterService_GetSettings_FullMethodName    = "/leasenode.v1.ClusterService/GetSettings"
@@ -966,11 +965,6 @@ const (
 type ClusterServiceClient interface {
 	// Status returns this node's view of the cluster. It works without a leader.
 	Status(ctx context.Context, in *StatusRequest, opts ...grpc.CallOption) (*StatusResponse, error)
-	// Rejections lists recently rejected acquires, renewals, releases and
-	// forgets, newest first. Each node retains the latest 1000 of its own clients
-	// in memory, and this node collects them from all members. It works without a
-	// leader, and requires the read permission on the prefix.
-	Rejections(ctx context.Context, in *RejectionsRequest, opts ...grpc.CallOption) (*RejectionsResponse, error)
 	// Init bootstraps a cluster from the nodes in this node's --cluster list. It
 	// fails with UNAVAILABLE until all of them are running with empty data
 	// directories. It is safe to retry. It fails with INIT_REJECTED if the node
@@ -1009,16 +1003,6 @@ func (c *clusterServiceClient) Status(ctx context.Context, in *StatusRequest, op
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(StatusResponse)
 	err := c.cc.Invoke(ctx, ClusterService_Status_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *clusterServiceClient) Rejections(ctx context.Context, in *RejectionsRequest, opts ...grpc.CallOption) (*RejectionsResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(RejectionsResponse)
-	err := c.cc.Invoke(ctx, ClusterService_Rejections_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -1102,11 +1086,6 @@ func (c *clusterServiceClient) Restore(ctx context.Context, in *RestoreRequest, 
 type ClusterServiceServer interface {
 	// Status returns this node's view of the cluster. It works without a leader.
 	Status(context.Context, *StatusRequest) (*StatusResponse, error)
-	// Rejections lists recently rejected acquires, renewals, releases and
-	// forgets, newest first. Each node retains the latest 1000 of its own clients
-	// in memory, and this node collects them from all members. It works without a
-	// leader, and requires the read permission on the prefix.
-	Rejections(context.Context, *RejectionsRequest) (*RejectionsResponse, error)
 	// Init bootstraps a cluster from the nodes in this node's --cluster list. It
 	// fails with UNAVAILABLE until all of them are running with empty data
 	// directories. It is safe to retry. It fails with INIT_REJECTED if the node
@@ -1143,9 +1122,6 @@ type UnimplementedClusterServiceServer struct{}
 
 func (UnimplementedClusterServiceServer) Status(context.Context, *StatusRequest) (*StatusResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Status not implemented")
-}
-func (UnimplementedClusterServiceServer) Rejections(context.Context, *RejectionsRequest) (*RejectionsResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method Rejections not implemented")
 }
 func (UnimplementedClusterServiceServer) Init(context.Context, *InitRequest) (*InitResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Init not implemented")
@@ -1200,24 +1176,6 @@ func _ClusterService_Status_Handler(srv interface{}, ctx context.Context, dec fu
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(ClusterServiceServer).Status(ctx, req.(*StatusRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _ClusterService_Rejections_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(RejectionsRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(ClusterServiceServer).Rejections(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: ClusterService_Rejections_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(ClusterServiceServer).Rejections(ctx, req.(*RejectionsRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1333,10 +1291,6 @@ var ClusterService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Status",
 			Handler:    _ClusterService_Status_Handler,
-		},
-		{
-			MethodName: "Rejections",
-			Handler:    _ClusterService_Rejections_Handler,
 		},
 		{
 			MethodName: "Init",

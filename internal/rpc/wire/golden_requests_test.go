@@ -115,7 +115,6 @@ func goldenReads() []golden {
 		message("watch a prefix with a listing", wire.WatchToProto(many), wire.WatchFromProto, many),
 		message("watch all", wire.WatchToProto(lease.WatchRequest{}), wire.WatchFromProto, lease.WatchRequest{}),
 		message("waiters", must(wire.WaitersToProto(waiters)), wire.WaitersFromProto, waiters),
-		fieldsOnly("rejections", &leasepb.RejectionsRequest{Prefix: []byte("p"), PageSize: 7}),
 		fieldsOnly("status", &leasepb.StatusRequest{}),
 		fieldsOnly("init", &leasepb.InitRequest{EpochFloor: 1 << 40, DryRun: true, ExpectedId: "c1"}),
 		fieldsOnly("init for a restore", &leasepb.InitRequest{AwaitRestore: true}),

@@ -125,11 +125,8 @@ func goldenStatuses() []golden {
 	slow := fieldsOnly("the status of a slow cluster", &leasepb.StatusResponse{
 		CommitLatencyMs: 1000, SafeTtlMs: 6300, Slow: []string{"disk of n2"}, Members: []*leasepb.Member{{Id: "n1", Problem: "disk full"}},
 	})
-	rejected := fieldsOnly("what was refused", &leasepb.RejectionsResponse{Missing: []string{"n3"}, Rejections: []*leasepb.RejectedCall{
-		{Op: "renew", Key: []byte("k"), Owner: []byte("o"), Reason: "LEASE_LOST", Count: 3, Node: "n1", WallTimeMs: 1_764_000_000_123},
-	}})
 	sessions := fieldsOnly("the status with sessions", &leasepb.StatusResponse{Sessions: 2})
-	return []golden{sessions, rejected, bootstrapping, joining, changed, settings, withPolicy, exposed, versions, stopped, restored, slow, fieldsOnly("the status", &leasepb.StatusResponse{
+	return []golden{sessions, bootstrapping, joining, changed, settings, withPolicy, exposed, versions, stopped, restored, slow, fieldsOnly("the status", &leasepb.StatusResponse{
 		ClusterId: "0123456789abcdef", Leader: "n2", Term: 7, DigestIndex: 1 << 40, Digests: map[string]string{"n2": "00ff"}, NowMs: 1_764_000_000_123, MissingPeers: []string{"n3"},
 		Members: []*leasepb.Member{{Id: "n2", PeerAddr: "127.0.0.1:7302", ApiAddr: "127.0.0.1:7202", Role: "leader", Healthy: true, AppliedIndex: 1 << 40}},
 	})}

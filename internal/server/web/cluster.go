@@ -34,21 +34,6 @@ func (s *webService) Status(ctx context.Context, _ *webpb.StatusRequest) (*webpb
 	return response, nil
 }
 
-func (s *webService) Rejections(ctx context.Context, r *webpb.RejectionsRequest) (*webpb.RejectionsResponse, error) {
-	page, err := s.cluster.Rejections(ctx, &leasepb.RejectionsRequest{Prefix: []byte(r.GetPrefix()), PageSize: r.GetPageSize()})
-	if err != nil {
-		return nil, err
-	}
-	response := &webpb.RejectionsResponse{Missing: page.GetMissing()}
-	for _, c := range page.GetRejections() {
-		response.Rejections = append(response.Rejections, &webpb.RejectedCall{
-			Op: c.GetOp(), Key: string(c.GetKey()), Owner: string(c.GetOwner()), Reason: c.GetReason(),
-			Count: float64(c.GetCount()), Node: c.GetNode(), WallTime: wallTime(c.GetWallTimeMs()),
-		})
-	}
-	return response, nil
-}
-
 func (s *webService) GetSettings(ctx context.Context, _ *webpb.GetSettingsRequest) (*webpb.SettingsResponse, error) {
 	return settingsToWeb(s.cluster.GetSettings(ctx, &leasepb.GetSettingsRequest{}))
 }

@@ -118,7 +118,6 @@ func TestConversionCoversAllFields(t *testing.T) {
 		{"/v1/leases?prefix=p&held_only=true&stale=true&page_size=1&page_token=t", "", &leasepb.ListResponse{}},
 		{"/v1/history?key=k&stale=true&page_size=1&page_token=t&prefix=p&from_index=7", "", &leasepb.HistoryResponse{}},
 		{"/v1/waiters?key=k&skip=1&page_size=1", "", &leasepb.WaitersResponse{}},
-		{"/v1/rejections?prefix=p&page_size=1", "", &leasepb.RejectionsResponse{}},
 		{"/v1/status", "", &leasepb.StatusResponse{}},
 		{"/v1/settings", "", &leasepb.SettingsResponse{}},
 		{"/v1/settings", `{"settings": {"max-keys": "1"}}`, &leasepb.SettingsResponse{}},

@@ -3544,215 +3544,6 @@ func (x *ChangeMemberResponse) GetLeader() *Leader {
 	return nil
 }
 
-type RejectionsRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Empty for all keys.
-	Prefix string `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
-	// 1 to 1000; 0 for 100.
-	PageSize      int32 `protobuf:"varint,2,opt,name=page_size,proto3" json:"page_size,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RejectionsRequest) Reset() {
-	*x = RejectionsRequest{}
-	mi := &file_internal_server_webpb_web_proto_msgTypes[45]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RejectionsRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RejectionsRequest) ProtoMessage() {}
-
-func (x *RejectionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_server_webpb_web_proto_msgTypes[45]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RejectionsRequest.ProtoReflect.Descriptor instead.
-func (*RejectionsRequest) Descriptor() ([]byte, []int) {
-	return file_internal_server_webpb_web_proto_rawDescGZIP(), []int{45}
-}
-
-func (x *RejectionsRequest) GetPrefix() string {
-	if x != nil {
-		return x.Prefix
-	}
-	return ""
-}
-
-func (x *RejectionsRequest) GetPageSize() int32 {
-	if x != nil {
-		return x.PageSize
-	}
-	return 0
-}
-
-type RejectionsResponse struct {
-	state      protoimpl.MessageState `protogen:"open.v1"`
-	Rejections []*RejectedCall        `protobuf:"bytes,1,rep,name=rejections,proto3" json:"rejections,omitempty"`
-	// The members that did not respond, whose rejections are not included.
-	Missing       []string `protobuf:"bytes,2,rep,name=missing,proto3" json:"missing,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RejectionsResponse) Reset() {
-	*x = RejectionsResponse{}
-	mi := &file_internal_server_webpb_web_proto_msgTypes[46]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RejectionsResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RejectionsResponse) ProtoMessage() {}
-
-func (x *RejectionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_server_webpb_web_proto_msgTypes[46]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RejectionsResponse.ProtoReflect.Descriptor instead.
-func (*RejectionsResponse) Descriptor() ([]byte, []int) {
-	return file_internal_server_webpb_web_proto_rawDescGZIP(), []int{46}
-}
-
-func (x *RejectionsResponse) GetRejections() []*RejectedCall {
-	if x != nil {
-		return x.Rejections
-	}
-	return nil
-}
-
-func (x *RejectionsResponse) GetMissing() []string {
-	if x != nil {
-		return x.Missing
-	}
-	return nil
-}
-
-// RejectedCall aggregates the calls to one node with the same operation, key,
-// owner and reason.
-type RejectedCall struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// "acquire", "renew", "release", "forget", or, without a key, "open_session"
-	// or "renew_session".
-	Op  string `protobuf:"bytes,1,opt,name=op,proto3" json:"op,omitempty"`
-	Key string `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
-	// The owner in the request.
-	Owner string `protobuf:"bytes,3,opt,name=owner,proto3" json:"owner,omitempty"`
-	// LEASE_HELD (not for a call that waits), LEASE_LOST, SESSION_LOST, NOT_WAITING, RESTORING,
-	// FORBIDDEN, or INVALID (not for an invalid key or owner).
-	Reason string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
-	// The number of calls.
-	Count float64 `protobuf:"fixed64,5,opt,name=count,proto3" json:"count,omitempty"`
-	// The node that received them.
-	Node string `protobuf:"bytes,6,opt,name=node,proto3" json:"node,omitempty"`
-	// That node's wall-clock time of the latest call, in RFC 3339 format.
-	WallTime      string `protobuf:"bytes,7,opt,name=wall_time,proto3" json:"wall_time,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RejectedCall) Reset() {
-	*x = RejectedCall{}
-	mi := &file_internal_server_webpb_web_proto_msgTypes[47]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RejectedCall) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RejectedCall) ProtoMessage() {}
-
-func (x *RejectedCall) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_server_webpb_web_proto_msgTypes[47]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RejectedCall.ProtoReflect.Descriptor instead.
-func (*RejectedCall) Descriptor() ([]byte, []int) {
-	return file_internal_server_webpb_web_proto_rawDescGZIP(), []int{47}
-}
-
-func (x *RejectedCall) GetOp() string {
-	if x != nil {
-		return x.Op
-	}
-	return ""
-}
-
-func (x *RejectedCall) GetKey() string {
-	if x != nil {
-		return x.Key
-	}
-	return ""
-}
-
-func (x *RejectedCall) GetOwner() string {
-	if x != nil {
-		return x.Owner
-	}
-	return ""
-}
-
-func (x *RejectedCall) GetReason() string {
-	if x != nil {
-		return x.Reason
-	}
-	return ""
-}
-
-func (x *RejectedCall) GetCount() float64 {
-	if x != nil {
-		return x.Count
-	}
-	return 0
-}
-
-func (x *RejectedCall) GetNode() string {
-	if x != nil {
-		return x.Node
-	}
-	return ""
-}
-
-func (x *RejectedCall) GetWallTime() string {
-	if x != nil {
-		return x.WallTime
-	}
-	return ""
-}
-
 var File_internal_server_webpb_web_proto protoreflect.FileDescriptor
 
 const file_internal_server_webpb_web_proto_rawDesc = "" +
@@ -4062,23 +3853,7 @@ const file_internal_server_webpb_web_proto_rawDesc = "" +
 	"\x06action\x18\x01 \x01(\tB\x03\xe0A\x02R\x06action\x12\x13\n" +
 	"\x02id\x18\x02 \x01(\tB\x03\xe0A\x02R\x02id\"H\n" +
 	"\x14ChangeMemberResponse\x120\n" +
-	"\x06leader\x18\x01 \x01(\v2\x18.leasenode.web.v1.LeaderR\x06leader\"I\n" +
-	"\x11RejectionsRequest\x12\x16\n" +
-	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x1c\n" +
-	"\tpage_size\x18\x02 \x01(\x05R\tpage_size\"n\n" +
-	"\x12RejectionsResponse\x12>\n" +
-	"\n" +
-	"rejections\x18\x01 \x03(\v2\x1e.leasenode.web.v1.RejectedCallR\n" +
-	"rejections\x12\x18\n" +
-	"\amissing\x18\x02 \x03(\tR\amissing\"\xa6\x01\n" +
-	"\fRejectedCall\x12\x0e\n" +
-	"\x02op\x18\x01 \x01(\tR\x02op\x12\x10\n" +
-	"\x03key\x18\x02 \x01(\tR\x03key\x12\x14\n" +
-	"\x05owner\x18\x03 \x01(\tR\x05owner\x12\x16\n" +
-	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x14\n" +
-	"\x05count\x18\x05 \x01(\x01R\x05count\x12\x12\n" +
-	"\x04node\x18\x06 \x01(\tR\x04node\x12\x1c\n" +
-	"\twall_time\x18\a \x01(\tR\twall_time2\xf4\x11\n" +
+	"\x06leader\x18\x01 \x01(\v2\x18.leasenode.web.v1.LeaderR\x06leader2\x83\x11\n" +
 	"\n" +
 	"WebService\x12]\n" +
 	"\aAcquire\x12 .leasenode.web.v1.AcquireRequest\x1a\x18.leasenode.web.v1.Result\"\x16\x82\xd3\xe4\x93\x02\x10:\x01*\"\v/v1/acquire\x12W\n" +
@@ -4103,9 +3878,7 @@ const file_internal_server_webpb_web_proto_rawDesc = "" +
 	"\bSessions\x12!.leasenode.web.v1.SessionsRequest\x1a\".leasenode.web.v1.SessionsResponse\"\x14\x82\xd3\xe4\x93\x02\x0e\x12\f/v1/sessions\x12\\\n" +
 	"\x05Watch\x12\x1e.leasenode.web.v1.WatchRequest\x1a\x1e.leasenode.web.v1.WatchMessage\"\x11\x82\xd3\xe4\x93\x02\v\x12\t/v1/watch0\x01\x12_\n" +
 	"\x06Status\x12\x1f.leasenode.web.v1.StatusRequest\x1a .leasenode.web.v1.StatusResponse\"\x12\x82\xd3\xe4\x93\x02\f\x12\n" +
-	"/v1/status\x12o\n" +
-	"\n" +
-	"Rejections\x12#.leasenode.web.v1.RejectionsRequest\x1a$.leasenode.web.v1.RejectionsResponse\"\x16\x82\xd3\xe4\x93\x02\x10\x12\x0e/v1/rejections\x12m\n" +
+	"/v1/status\x12m\n" +
 	"\vGetSettings\x12$.leasenode.web.v1.GetSettingsRequest\x1a\".leasenode.web.v1.SettingsResponse\"\x14\x82\xd3\xe4\x93\x02\x0e\x12\f/v1/settings\x12v\n" +
 	"\x0eChangeSettings\x12'.leasenode.web.v1.ChangeSettingsRequest\x1a\".leasenode.web.v1.SettingsResponse\"\x17\x82\xd3\xe4\x93\x02\x11:\x01*\"\f/v1/settings\x12Z\n" +
 	"\x04Init\x12\x1d.leasenode.web.v1.InitRequest\x1a\x1e.leasenode.web.v1.InitResponse\"\x13\x82\xd3\xe4\x93\x02\r:\x01*\"\b/v1/init\x12u\n" +
@@ -4123,7 +3896,7 @@ func file_internal_server_webpb_web_proto_rawDescGZIP() []byte {
 	return file_internal_server_webpb_web_proto_rawDescData
 }
 
-var file_internal_server_webpb_web_proto_msgTypes = make([]protoimpl.MessageInfo, 56)
+var file_internal_server_webpb_web_proto_msgTypes = make([]protoimpl.MessageInfo, 53)
 var file_internal_server_webpb_web_proto_goTypes = []any{
 	(*Lease)(nil),                 // 0: leasenode.web.v1.Lease
 	(*Leader)(nil),                // 1: leasenode.web.v1.Leader
@@ -4170,27 +3943,24 @@ var file_internal_server_webpb_web_proto_goTypes = []any{
 	(*SettingsResponse)(nil),      // 42: leasenode.web.v1.SettingsResponse
 	(*ChangeMemberRequest)(nil),   // 43: leasenode.web.v1.ChangeMemberRequest
 	(*ChangeMemberResponse)(nil),  // 44: leasenode.web.v1.ChangeMemberResponse
-	(*RejectionsRequest)(nil),     // 45: leasenode.web.v1.RejectionsRequest
-	(*RejectionsResponse)(nil),    // 46: leasenode.web.v1.RejectionsResponse
-	(*RejectedCall)(nil),          // 47: leasenode.web.v1.RejectedCall
-	nil,                           // 48: leasenode.web.v1.Lease.AttributesEntry
-	nil,                           // 49: leasenode.web.v1.Result.AttributesEntry
-	nil,                           // 50: leasenode.web.v1.Failure.MetadataEntry
-	nil,                           // 51: leasenode.web.v1.AcquireRequest.AttributesEntry
-	nil,                           // 52: leasenode.web.v1.Record.AttributesEntry
-	nil,                           // 53: leasenode.web.v1.StatusResponse.DigestsEntry
-	nil,                           // 54: leasenode.web.v1.ChangeSettingsRequest.SettingsEntry
-	nil,                           // 55: leasenode.web.v1.SettingsResponse.SettingsEntry
+	nil,                           // 45: leasenode.web.v1.Lease.AttributesEntry
+	nil,                           // 46: leasenode.web.v1.Result.AttributesEntry
+	nil,                           // 47: leasenode.web.v1.Failure.MetadataEntry
+	nil,                           // 48: leasenode.web.v1.AcquireRequest.AttributesEntry
+	nil,                           // 49: leasenode.web.v1.Record.AttributesEntry
+	nil,                           // 50: leasenode.web.v1.StatusResponse.DigestsEntry
+	nil,                           // 51: leasenode.web.v1.ChangeSettingsRequest.SettingsEntry
+	nil,                           // 52: leasenode.web.v1.SettingsResponse.SettingsEntry
 }
 var file_internal_server_webpb_web_proto_depIdxs = []int32{
-	48, // 0: leasenode.web.v1.Lease.attributes:type_name -> leasenode.web.v1.Lease.AttributesEntry
-	49, // 1: leasenode.web.v1.Result.attributes:type_name -> leasenode.web.v1.Result.AttributesEntry
+	45, // 0: leasenode.web.v1.Lease.attributes:type_name -> leasenode.web.v1.Lease.AttributesEntry
+	46, // 1: leasenode.web.v1.Result.attributes:type_name -> leasenode.web.v1.Result.AttributesEntry
 	1,  // 2: leasenode.web.v1.Result.leader:type_name -> leasenode.web.v1.Leader
 	0,  // 3: leasenode.web.v1.Failure.record:type_name -> leasenode.web.v1.Lease
-	50, // 4: leasenode.web.v1.Failure.metadata:type_name -> leasenode.web.v1.Failure.MetadataEntry
+	47, // 4: leasenode.web.v1.Failure.metadata:type_name -> leasenode.web.v1.Failure.MetadataEntry
 	3,  // 5: leasenode.web.v1.ErrorResponse.error:type_name -> leasenode.web.v1.Failure
 	1,  // 6: leasenode.web.v1.ErrorResponse.leader:type_name -> leasenode.web.v1.Leader
-	51, // 7: leasenode.web.v1.AcquireRequest.attributes:type_name -> leasenode.web.v1.AcquireRequest.AttributesEntry
+	48, // 7: leasenode.web.v1.AcquireRequest.attributes:type_name -> leasenode.web.v1.AcquireRequest.AttributesEntry
 	6,  // 8: leasenode.web.v1.BatchRenewRequest.renewals:type_name -> leasenode.web.v1.RenewRequest
 	8,  // 9: leasenode.web.v1.BatchReleaseRequest.releases:type_name -> leasenode.web.v1.ReleaseRequest
 	8,  // 10: leasenode.web.v1.RenewSessionRequest.releases:type_name -> leasenode.web.v1.ReleaseRequest
@@ -4209,65 +3979,62 @@ var file_internal_server_webpb_web_proto_depIdxs = []int32{
 	1,  // 23: leasenode.web.v1.WaitersResponse.leader:type_name -> leasenode.web.v1.Leader
 	32, // 24: leasenode.web.v1.WatchMessage.records:type_name -> leasenode.web.v1.Record
 	33, // 25: leasenode.web.v1.WatchMessage.events:type_name -> leasenode.web.v1.WatchEvent
-	52, // 26: leasenode.web.v1.Record.attributes:type_name -> leasenode.web.v1.Record.AttributesEntry
+	49, // 26: leasenode.web.v1.Record.attributes:type_name -> leasenode.web.v1.Record.AttributesEntry
 	32, // 27: leasenode.web.v1.WatchEvent.record:type_name -> leasenode.web.v1.Record
 	36, // 28: leasenode.web.v1.StatusResponse.members:type_name -> leasenode.web.v1.Member
-	53, // 29: leasenode.web.v1.StatusResponse.digests:type_name -> leasenode.web.v1.StatusResponse.DigestsEntry
+	50, // 29: leasenode.web.v1.StatusResponse.digests:type_name -> leasenode.web.v1.StatusResponse.DigestsEntry
 	37, // 30: leasenode.web.v1.StatusResponse.pending:type_name -> leasenode.web.v1.PendingNode
-	54, // 31: leasenode.web.v1.ChangeSettingsRequest.settings:type_name -> leasenode.web.v1.ChangeSettingsRequest.SettingsEntry
-	55, // 32: leasenode.web.v1.SettingsResponse.settings:type_name -> leasenode.web.v1.SettingsResponse.SettingsEntry
+	51, // 31: leasenode.web.v1.ChangeSettingsRequest.settings:type_name -> leasenode.web.v1.ChangeSettingsRequest.SettingsEntry
+	52, // 32: leasenode.web.v1.SettingsResponse.settings:type_name -> leasenode.web.v1.SettingsResponse.SettingsEntry
 	1,  // 33: leasenode.web.v1.SettingsResponse.leader:type_name -> leasenode.web.v1.Leader
 	1,  // 34: leasenode.web.v1.ChangeMemberResponse.leader:type_name -> leasenode.web.v1.Leader
-	47, // 35: leasenode.web.v1.RejectionsResponse.rejections:type_name -> leasenode.web.v1.RejectedCall
-	5,  // 36: leasenode.web.v1.WebService.Acquire:input_type -> leasenode.web.v1.AcquireRequest
-	6,  // 37: leasenode.web.v1.WebService.Renew:input_type -> leasenode.web.v1.RenewRequest
-	7,  // 38: leasenode.web.v1.WebService.BatchRenew:input_type -> leasenode.web.v1.BatchRenewRequest
-	10, // 39: leasenode.web.v1.WebService.OpenSession:input_type -> leasenode.web.v1.OpenSessionRequest
-	11, // 40: leasenode.web.v1.WebService.RenewSession:input_type -> leasenode.web.v1.RenewSessionRequest
-	8,  // 41: leasenode.web.v1.WebService.Release:input_type -> leasenode.web.v1.ReleaseRequest
-	9,  // 42: leasenode.web.v1.WebService.BatchRelease:input_type -> leasenode.web.v1.BatchReleaseRequest
-	16, // 43: leasenode.web.v1.WebService.Forget:input_type -> leasenode.web.v1.ForgetRequest
-	17, // 44: leasenode.web.v1.WebService.Evict:input_type -> leasenode.web.v1.EvictRequest
-	18, // 45: leasenode.web.v1.WebService.Retire:input_type -> leasenode.web.v1.RetireRequest
-	21, // 46: leasenode.web.v1.WebService.GetLease:input_type -> leasenode.web.v1.GetLeaseRequest
-	22, // 47: leasenode.web.v1.WebService.ListLeases:input_type -> leasenode.web.v1.ListLeasesRequest
-	24, // 48: leasenode.web.v1.WebService.History:input_type -> leasenode.web.v1.HistoryRequest
-	27, // 49: leasenode.web.v1.WebService.Waiters:input_type -> leasenode.web.v1.WaitersRequest
-	14, // 50: leasenode.web.v1.WebService.Sessions:input_type -> leasenode.web.v1.SessionsRequest
-	30, // 51: leasenode.web.v1.WebService.Watch:input_type -> leasenode.web.v1.WatchRequest
-	34, // 52: leasenode.web.v1.WebService.Status:input_type -> leasenode.web.v1.StatusRequest
-	45, // 53: leasenode.web.v1.WebService.Rejections:input_type -> leasenode.web.v1.RejectionsRequest
-	40, // 54: leasenode.web.v1.WebService.GetSettings:input_type -> leasenode.web.v1.GetSettingsRequest
-	41, // 55: leasenode.web.v1.WebService.ChangeSettings:input_type -> leasenode.web.v1.ChangeSettingsRequest
-	38, // 56: leasenode.web.v1.WebService.Init:input_type -> leasenode.web.v1.InitRequest
-	43, // 57: leasenode.web.v1.WebService.ChangeMember:input_type -> leasenode.web.v1.ChangeMemberRequest
-	2,  // 58: leasenode.web.v1.WebService.Acquire:output_type -> leasenode.web.v1.Result
-	2,  // 59: leasenode.web.v1.WebService.Renew:output_type -> leasenode.web.v1.Result
-	19, // 60: leasenode.web.v1.WebService.BatchRenew:output_type -> leasenode.web.v1.BatchResponse
-	13, // 61: leasenode.web.v1.WebService.OpenSession:output_type -> leasenode.web.v1.SessionResponse
-	13, // 62: leasenode.web.v1.WebService.RenewSession:output_type -> leasenode.web.v1.SessionResponse
-	2,  // 63: leasenode.web.v1.WebService.Release:output_type -> leasenode.web.v1.Result
-	19, // 64: leasenode.web.v1.WebService.BatchRelease:output_type -> leasenode.web.v1.BatchResponse
-	2,  // 65: leasenode.web.v1.WebService.Forget:output_type -> leasenode.web.v1.Result
-	2,  // 66: leasenode.web.v1.WebService.Evict:output_type -> leasenode.web.v1.Result
-	19, // 67: leasenode.web.v1.WebService.Retire:output_type -> leasenode.web.v1.BatchResponse
-	2,  // 68: leasenode.web.v1.WebService.GetLease:output_type -> leasenode.web.v1.Result
-	23, // 69: leasenode.web.v1.WebService.ListLeases:output_type -> leasenode.web.v1.ListLeasesResponse
-	25, // 70: leasenode.web.v1.WebService.History:output_type -> leasenode.web.v1.HistoryResponse
-	28, // 71: leasenode.web.v1.WebService.Waiters:output_type -> leasenode.web.v1.WaitersResponse
-	15, // 72: leasenode.web.v1.WebService.Sessions:output_type -> leasenode.web.v1.SessionsResponse
-	31, // 73: leasenode.web.v1.WebService.Watch:output_type -> leasenode.web.v1.WatchMessage
-	35, // 74: leasenode.web.v1.WebService.Status:output_type -> leasenode.web.v1.StatusResponse
-	46, // 75: leasenode.web.v1.WebService.Rejections:output_type -> leasenode.web.v1.RejectionsResponse
-	42, // 76: leasenode.web.v1.WebService.GetSettings:output_type -> leasenode.web.v1.SettingsResponse
-	42, // 77: leasenode.web.v1.WebService.ChangeSettings:output_type -> leasenode.web.v1.SettingsResponse
-	39, // 78: leasenode.web.v1.WebService.Init:output_type -> leasenode.web.v1.InitResponse
-	44, // 79: leasenode.web.v1.WebService.ChangeMember:output_type -> leasenode.web.v1.ChangeMemberResponse
-	58, // [58:80] is the sub-list for method output_type
-	36, // [36:58] is the sub-list for method input_type
-	36, // [36:36] is the sub-list for extension type_name
-	36, // [36:36] is the sub-list for extension extendee
-	0,  // [0:36] is the sub-list for field type_name
+	5,  // 35: leasenode.web.v1.WebService.Acquire:input_type -> leasenode.web.v1.AcquireRequest
+	6,  // 36: leasenode.web.v1.WebService.Renew:input_type -> leasenode.web.v1.RenewRequest
+	7,  // 37: leasenode.web.v1.WebService.BatchRenew:input_type -> leasenode.web.v1.BatchRenewRequest
+	10, // 38: leasenode.web.v1.WebService.OpenSession:input_type -> leasenode.web.v1.OpenSessionRequest
+	11, // 39: leasenode.web.v1.WebService.RenewSession:input_type -> leasenode.web.v1.RenewSessionRequest
+	8,  // 40: leasenode.web.v1.WebService.Release:input_type -> leasenode.web.v1.ReleaseRequest
+	9,  // 41: leasenode.web.v1.WebService.BatchRelease:input_type -> leasenode.web.v1.BatchReleaseRequest
+	16, // 42: leasenode.web.v1.WebService.Forget:input_type -> leasenode.web.v1.ForgetRequest
+	17, // 43: leasenode.web.v1.WebService.Evict:input_type -> leasenode.web.v1.EvictRequest
+	18, // 44: leasenode.web.v1.WebService.Retire:input_type -> leasenode.web.v1.RetireRequest
+	21, // 45: leasenode.web.v1.WebService.GetLease:input_type -> leasenode.web.v1.GetLeaseRequest
+	22, // 46: leasenode.web.v1.WebService.ListLeases:input_type -> leasenode.web.v1.ListLeasesRequest
+	24, // 47: leasenode.web.v1.WebService.History:input_type -> leasenode.web.v1.HistoryRequest
+	27, // 48: leasenode.web.v1.WebService.Waiters:input_type -> leasenode.web.v1.WaitersRequest
+	14, // 49: leasenode.web.v1.WebService.Sessions:input_type -> leasenode.web.v1.SessionsRequest
+	30, // 50: leasenode.web.v1.WebService.Watch:input_type -> leasenode.web.v1.WatchRequest
+	34, // 51: leasenode.web.v1.WebService.Status:input_type -> leasenode.web.v1.StatusRequest
+	40, // 52: leasenode.web.v1.WebService.GetSettings:input_type -> leasenode.web.v1.GetSettingsRequest
+	41, // 53: leasenode.web.v1.WebService.ChangeSettings:input_type -> leasenode.web.v1.ChangeSettingsRequest
+	38, // 54: leasenode.web.v1.WebService.Init:input_type -> leasenode.web.v1.InitRequest
+	43, // 55: leasenode.web.v1.WebService.ChangeMember:input_type -> leasenode.web.v1.ChangeMemberRequest
+	2,  // 56: leasenode.web.v1.WebService.Acquire:output_type -> leasenode.web.v1.Result
+	2,  // 57: leasenode.web.v1.WebService.Renew:output_type -> leasenode.web.v1.Result
+	19, // 58: leasenode.web.v1.WebService.BatchRenew:output_type -> leasenode.web.v1.BatchResponse
+	13, // 59: leasenode.web.v1.WebService.OpenSession:output_type -> leasenode.web.v1.SessionResponse
+	13, // 60: leasenode.web.v1.WebService.RenewSession:output_type -> leasenode.web.v1.SessionResponse
+	2,  // 61: leasenode.web.v1.WebService.Release:output_type -> leasenode.web.v1.Result
+	19, // 62: leasenode.web.v1.WebService.BatchRelease:output_type -> leasenode.web.v1.BatchResponse
+	2,  // 63: leasenode.web.v1.WebService.Forget:output_type -> leasenode.web.v1.Result
+	2,  // 64: leasenode.web.v1.WebService.Evict:output_type -> leasenode.web.v1.Result
+	19, // 65: leasenode.web.v1.WebService.Retire:output_type -> leasenode.web.v1.BatchResponse
+	2,  // 66: leasenode.web.v1.WebService.GetLease:output_type -> leasenode.web.v1.Result
+	23, // 67: leasenode.web.v1.WebService.ListLeases:output_type -> leasenode.web.v1.ListLeasesResponse
+	25, // 68: leasenode.web.v1.WebService.History:output_type -> leasenode.web.v1.HistoryResponse
+	28, // 69: leasenode.web.v1.WebService.Waiters:output_type -> leasenode.web.v1.WaitersResponse
+	15, // 70: leasenode.web.v1.WebService.Sessions:output_type -> leasenode.web.v1.SessionsResponse
+	31, // 71: leasenode.web.v1.WebService.Watch:output_type -> leasenode.web.v1.WatchMessage
+	35, // 72: leasenode.web.v1.WebService.Status:output_type -> leasenode.web.v1.StatusResponse
+	42, // 73: leasenode.web.v1.WebService.GetSettings:output_type -> leasenode.web.v1.SettingsResponse
+	42, // 74: leasenode.web.v1.WebService.ChangeSettings:output_type -> leasenode.web.v1.SettingsResponse
+	39, // 75: leasenode.web.v1.WebService.Init:output_type -> leasenode.web.v1.InitResponse
+	44, // 76: leasenode.web.v1.WebService.ChangeMember:output_type -> leasenode.web.v1.ChangeMemberResponse
+	56, // [56:77] is the sub-list for method output_type
+	35, // [35:56] is the sub-list for method input_type
+	35, // [35:35] is the sub-list for extension type_name
+	35, // [35:35] is the sub-list for extension extendee
+	0,  // [0:35] is the sub-list for field type_name
 }
 
 func init() { file_internal_server_webpb_web_proto_init() }
@@ -4285,7 +4052,7 @@ func file_internal_server_webpb_web_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_server_webpb_web_proto_rawDesc), len(file_internal_server_webpb_web_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   56,
+			NumMessages:   53,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -48,7 +48,6 @@ const (
 	WebService_Sessions_FullMethodName       = "/leasenode.web.v1.WebService/Sessions"
 	WebService_Watch_FullMethodName          = "/leasenode.web.v1.WebService/Watch"
 	WebService_Status_FullMethodName         = "/leasenode.web.v1.WebService/Status"
-	WebService_Rejections_FullMethodName     = "/leasenode.web.v1.WebService/Rejections"
 	WebService_GetSettings_FullMethodName    = "/leasenode.web.v1.WebService/GetSettings"
 	WebService_ChangeSettings_FullMethodName = "/leasenode.web.v1.WebService/ChangeSettings"
 	WebService_Init_FullMethodName           = "/leasenode.web.v1.WebService/Init"
@@ -129,12 +128,6 @@ type WebServiceClient interface {
 	Watch(ctx context.Context, in *WatchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchMessage], error)
 	// Returns this node's view of the cluster. Works without a leader.
 	Status(ctx context.Context, in *StatusRequest, opts ...grpc.CallOption) (*StatusResponse, error)
-	// Lists recently rejected calls, newest first.
-	//
-	// Each node retains the latest 1000 of its own clients in memory, and this
-	// node collects them from all members. Works without a leader, and requires
-	// the read permission on the prefix.
-	Rejections(ctx context.Context, in *RejectionsRequest, opts ...grpc.CallOption) (*RejectionsResponse, error)
 	// Reads the settings of the cluster.
 	GetSettings(ctx context.Context, in *GetSettingsRequest, opts ...grpc.CallOption) (*SettingsResponse, error)
 	// Changes settings of the cluster.
@@ -333,16 +326,6 @@ func (c *webServiceClient) Status(ctx context.Context, in *StatusRequest, opts .
 	return out, nil
 }
 
-func (c *webServiceClient) Rejections(ctx context.Context, in *RejectionsRequest, opts ...grpc.CallOption) (*RejectionsResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(RejectionsResponse)
-	err := c.cc.Invoke(ctx, WebService_Rejections_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
 func (c *webServiceClient) GetSettings(ctx context.Context, in *GetSettingsRequest, opts ...grpc.CallOption) (*SettingsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(SettingsResponse)
@@ -457,12 +440,6 @@ type WebServiceServer interface {
 	Watch(*WatchRequest, grpc.ServerStreamingServer[WatchMessage]) error
 	// Returns this node's view of the cluster. Works without a leader.
 	Status(context.Context, *StatusRequest) (*StatusResponse, error)
-	// Lists recently rejected calls, newest first.
-	//
-	// Each node retains the latest 1000 of its own clients in memory, and this
-	// node collects them from all members. Works without a leader, and requires
-	// the read permission on the prefix.
-	Rejections(context.Context, *RejectionsRequest) (*RejectionsResponse, error)
 	// Reads the settings of the cluster.
 	GetSettings(context.Context, *GetSettingsRequest) (*SettingsResponse, error)
 	// Changes settings of the cluster.
@@ -532,9 +509,6 @@ func (UnimplementedWebServiceServer) Watch(*WatchRequest, grpc.ServerStreamingSe
 }
 func (UnimplementedWebServiceServer) Status(context.Context, *StatusRequest) (*StatusResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Status not implemented")
-}
-func (UnimplementedWebServiceServer) Rejections(context.Context, *RejectionsRequest) (*RejectionsResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method Rejections not implemented")
 }
 func (UnimplementedWebServiceServer) GetSettings(context.Context, *GetSettingsRequest) (*SettingsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetSettings not implemented")
@@ -868,24 +842,6 @@ func _WebService_Status_Handler(srv interface{}, ctx context.Context, dec func(i
 	return interceptor(ctx, in, info, handler)
 }
 
-func _WebService_Rejections_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(RejectionsRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(WebServiceServer).Rejections(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: WebService_Rejections_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(WebServiceServer).Rejections(ctx, req.(*RejectionsRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
 func _WebService_GetSettings_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(GetSettingsRequest)
 	if err := dec(in); err != nil {
@@ -1028,10 +984,6 @@ var WebService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Status",
 			Handler:    _WebService_Status_Handler,
-		},
-		{
-			MethodName: "Rejections",
-			Handler:    _WebService_Rejections_Handler,
 		},
 		{
 			MethodName: "GetSettings",

@@ -182,8 +182,6 @@ func webCalls() []webCall {
 		{"get stale elsewhere", "/v1/lease?key=jobs/7&stale=true", ""},
 		{"list", "/v1/leases?prefix=orders/", ""},
 		{"list all", "/v1/leases", ""},
-		{"list", "/v1/rejections?prefix=orders/", ""},
-		{"list all", "/v1/rejections", ""},
 		{"waiters", "/v1/waiters?key=orders/7", ""},
 		{"watch", "/v1/watch?prefix=orders/", ""},
 		{"watch all", "/v1/watch", ""},

@@ -50,8 +50,6 @@ func TestSessionBelongsToOneIdentityThroughEveryNode(t *testing.T) {
 	require.Len(t, page.Sessions, 1)
 	require.Equal(t, "worker-1", page.Sessions[0].Identity)
 	require.EqualValues(t, 1, page.Sessions[0].Leases)
-	_, rejections := webCall{path: "/v1/rejections"}.send(c, c.httpStore("reader", 0))
-	require.Contains(t, rejections, `"op":"renew_session","key":"","owner":"worker-1","reason":"SESSION_LOST"`)
 
 	session.Releases = []lease.ReleaseRequest{{Key: "jobs/1", Owner: "worker-1", Epoch: 1}}
 	_, err = worker.RenewSession(ctx, session)

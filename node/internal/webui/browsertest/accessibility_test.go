@@ -22,7 +22,6 @@ func TestAccessibility(t *testing.T) {
 	released := c.acquire(lease.AcquireRequest{Key: "orders/8", Owner: "worker-1", TTL: time.Hour})
 	c.release(released)
 	attach(t, c.c, c.acquire(lease.AcquireRequest{Key: "orders/8", Owner: "worker-2", TTL: time.Hour}), time.Hour)
-	c.reject(lease.AcquireRequest{Key: "orders/7", Owner: "worker-3", TTL: time.Hour})
 	c.waits("orders/7", "worker-2", time.Hour)
 	for _, s := range []screen{desktop(), phone().dark()} {
 		p := open(t, c.urls[0], s)
@@ -34,7 +33,6 @@ func TestAccessibility(t *testing.T) {
 			{"#/leases?find=nothing", "No matching leases"},
 			{"#/leases?key=orders%2F7", "Wait queue"},
 			{"#/activity", "handed off"},
-			{"#/rejections", "worker-3"},
 			{"#/sessions", "1 session"},
 			{"#/cluster", "Settings"},
 		} {

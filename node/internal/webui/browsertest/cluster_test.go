@@ -64,14 +64,6 @@ func (c cluster) acquire(r lease.AcquireRequest) lease.Record {
 	return result.Record
 }
 
-// reject causes a rejection by acquiring a held key.
-func (c cluster) reject(r lease.AcquireRequest) {
-	c.T.Helper()
-	if _, err := c.c.Acquire(c.T.Context(), r); lease.CodeOf(err) != lease.CodeHeld {
-		c.T.Fatalf("Acquire() by %s of %s = %v, want a rejection", r.Owner, r.Key, err)
-	}
-}
-
 // release ends a lease.
 func (c cluster) release(r lease.Record) {
 	c.T.Helper()

@@ -91,41 +91,20 @@ func TestPageMarksStaleData(t *testing.T) {
 	p.await("the warning is gone", "document.querySelector('#trouble').innerText === '' && !document.body.classList.contains('stale')")
 }
 
-// A follower's page shows the leader's rejections, and links to their keys.
-func TestPageShowsRejections(t *testing.T) {
-	c := start(t)
-	c.acquire(lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Hour})
-	node := c.follower()
-	p := open(t, c.urls[node], desktop())
-	p.awaitText(".by-key", "worker-1")
-	p.press("4")
-	p.awaitText(".empty", "No recent rejections")
-	c.reject(lease.AcquireRequest{Key: "orders/7", Owner: "worker-2", TTL: time.Hour})
-	p.awaitText(".by-rejection", "acquire: lease held")
-	p.click(".by-rejection .owner", "worker-2")
-	p.awaitText(".now.held", "worker-1")
-	other := (node + 1) % len(c.Nodes)
-	c.Kill(other)
-	p.awaitText(".count", "no response from "+c.Nodes[other].ID)
-}
-
-func TestFindFiltersActivityAndRejections(t *testing.T) {
+func TestFindFiltersActivity(t *testing.T) {
 	c := start(t)
 	for _, key := range []string{"orders/7", "mail/1"} {
 		c.acquire(lease.AcquireRequest{Key: key, Owner: "worker-1", TTL: time.Hour})
-		c.reject(lease.AcquireRequest{Key: key, Owner: "worker-2", TTL: time.Hour})
 	}
 	p := open(t, c.urls[0]+"#/cluster", phone())
 	p.awaitText("#summary", "3 of 3 nodes")
 	p.await("the cluster ID is shown", `/Cluster ID\s+[0-9a-f]{32}/.test(document.body.innerText)`)
-	for view, table := range map[string]string{"#/activity?events=all": ".by-event", "#/rejections": ".by-rejection"} {
-		p.goTo(view)
-		p.awaitText(table, "mail/1")
-		p.press("/")
-		p.press("orders")
-		p.await("mail/1 is gone", "!document.querySelector('main').innerText.includes('mail/1')")
-		p.awaitText(table, "orders/7")
-	}
+	p.goTo("#/activity?events=all")
+	p.awaitText(".by-event", "mail/1")
+	p.press("/")
+	p.press("orders")
+	p.await("mail/1 is gone", "!document.querySelector('main').innerText.includes('mail/1')")
+	p.awaitText(".by-event", "orders/7")
 }
 
 func TestPageEvictsAndTransfersLeadership(t *testing.T) {
@@ -169,7 +148,6 @@ func TestPageEscapesClientInput(t *testing.T) {
 	c.release(c.acquire(r))
 	r.Owner = "p" + attack
 	c.acquire(r)
-	c.reject(r)
 	c.waits(r.Key, "w"+attack, time.Hour)
 	p := open(t, c.urls[0], desktop())
 	p.awaitText(".by-key .key", attack)
@@ -182,7 +160,7 @@ func TestPageEscapesClientInput(t *testing.T) {
 	p.click("#details button", "Evict…")
 	p.awaitText("dialog", "p"+attack)
 	p.click("dialog button", "Cancel")
-	for _, view := range []string{"#/rejections", "#/activity?events=all", "#/leases?by=owners", "#/leases?by=prefixes", "#/leases?find=%3Cimg%20src=x%20onerror=window.attacked=1%3E"} {
+	for _, view := range []string{"#/activity?events=all", "#/leases?by=owners", "#/leases?by=prefixes", "#/leases?find=%3Cimg%20src=x%20onerror=window.attacked=1%3E"} {
 		p.goTo(view)
 		p.awaitText("main", "<img")
 	}

@@ -25,9 +25,6 @@ func TestScreenshots(t *testing.T) {
 	attach(t, c.c, held, 10*time.Minute)
 	c.waits("leader/reports", "ctl-02", time.Minute)
 	c.waits("leader/reports", "ctl-03", time.Minute)
-	for _, key := range []string{"cron/close-books", "tenants/yellowstone-parks", "leader/reports", "leader/reports"} {
-		c.reject(lease.AcquireRequest{Key: key, Owner: "ctl-04", TTL: time.Minute})
-	}
 	url := c.urls[c.follower()]
 	for _, s := range []screen{desktop(), phone(), desktop().dark(), phone().dark()} {
 		t.Run(s.name+"-"+s.scheme, func(t *testing.T) { showAll(open(t, url, s), s.name+"-"+s.scheme+".png") })
@@ -43,7 +40,6 @@ func showAll(p *page, suffix string) {
 		{"details", "#/leases?key=leader%2Freports", "ctl-03"},
 		{"activity", "#/activity", "handed off"},
 		{"events", "#/activity?events=all", "granted"},
-		{"rejections", "#/rejections", "ctl-04"},
 		{"sessions", "#/sessions", "ctl-01"},
 		{"cluster", "#/cluster", "n3"},
 	} {

@@ -75,8 +75,6 @@ func TestPageRespectsTokenPermissions(t *testing.T) {
 	p.awaitText(".by-key", "worker-1")
 	p.do("reload", chromedp.Reload())
 	p.awaitText(".by-key", "worker-1")
-	p.click("#views a", "Rejections")
-	p.awaitText(".count", "under orders/")
 	p.click("#views a", "Sessions")
 	p.awaitText(".count", "Cannot list sessions")
 	p.click("#views a", "Leases")

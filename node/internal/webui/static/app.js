@@ -7,7 +7,6 @@ import { h, replaceIfChanged, setText } from './dom.js';
 import { counted, duration } from './format.js';
 import { ClusterClock, Leases } from './leases.js';
 import { LeasesView } from './leasesview.js';
-import { RejectionsView } from './rejections.js';
 import { go, route } from './route.js';
 import { SessionsView } from './sessionsview.js';
 import { Details } from './details.js';
@@ -84,7 +83,6 @@ class App {
     const views = {
       leases: () => new LeasesView(() => this.#leases),
       activity: () => new ActivityView(() => this.#events),
-      rejections: () => new RejectionsView(),
       sessions: () => new SessionsView(() => this.#leases.sessions),
       cluster: () => new ClusterView({ status: () => this.#status, age: () => this.#statusClock.age, refresh: () => this.#readStatus() }),
     };
@@ -257,7 +255,7 @@ class App {
     if (event.ctrlKey || event.metaKey || event.altKey || document.querySelector('dialog[open]') !== null) return;
     if (event.key === 'Escape' && this.#details !== null) return this.#closeDetails();
     if (event.target instanceof HTMLInputElement && event.target.type !== 'radio') return;
-    const views = { 1: 'leases', 2: 'activity', 3: 'cluster', 4: 'rejections', 5: 'sessions' };
+    const views = { 1: 'leases', 2: 'activity', 3: 'cluster', 4: 'sessions' };
     if (event.key === '/') {
       if (route().view === 'cluster') go({ view: 'leases' });
       this.#follow();
