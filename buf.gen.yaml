@@ -10,10 +10,6 @@ plugins:
   - local: [go, -C, tools, tool, protoc-gen-go-grpc]
     out: .
     opt: paths=source_relative
-  - local: [go, -C, tools, tool, protoc-gen-grpc-gateway]
+  - local: [go, -C, tools, run, ./gateway]
     out: .
-    opt: paths=source_relative
-  - local: [go, -C, tools, run, ./openapi]
-    out: .
-    opt: disable_default_errors=true
     strategy: all

@@ -9,38 +9,37 @@ import (
 )
 
 // Evict implements leasepb.LeaseServiceServer.
-func (s *leaseServer) Evict(ctx context.Context, req *leasepb.EvictRequest) (*leasepb.EvictResponse, error) {
+func (s *leaseServer) Evict(ctx context.Context, req *leasepb.EvictRequest) (*leasepb.Result, error) {
 	m, err := wire.EvictFromProto(req)
 	if err != nil {
 		return nil, err
 	}
-	return route(ctx, s, routedCall[*leasepb.EvictRequest, *leasepb.EvictResponse]{
+	return route(ctx, s, routedCall[*leasepb.EvictRequest, *leasepb.Result]{
 		operation: operationOf(m), effect: wire.Mutates, request: req, remote: leasepb.LeaseServiceClient.Evict,
-		local: func(ctx context.Context) (*leasepb.EvictResponse, error) {
-			a, err := s.propose(ctx, m)
-			return &leasepb.EvictResponse{Result: a, Leader: s.confirmedLeader()}, err
+		local: func(ctx context.Context) (*leasepb.Result, error) {
+			return s.propose(ctx, m)
 		},
 	})
 }
 
 // Retire implements leasepb.LeaseServiceServer.
-func (s *leaseServer) Retire(ctx context.Context, req *leasepb.RetireRequest) (*leasepb.RetireResponse, error) {
+func (s *leaseServer) Retire(ctx context.Context, req *leasepb.RetireRequest) (*leasepb.BatchResponse, error) {
 	if err := checkBatch("keys", len(req.GetKeys()), lease.MaxBatchRetire); err != nil {
 		return nil, err
 	}
 	b := newBatch(req.GetKeys(), wire.RetireFromProto(req))
 	if len(b.valid) == 0 {
-		return &leasepb.RetireResponse{Results: b.results, Leader: s.leader()}, nil
+		return &leasepb.BatchResponse{Results: b.results, Leader: s.leader()}, nil
 	}
-	return route(ctx, s, routedCall[*leasepb.RetireRequest, *leasepb.RetireResponse]{
+	return route(ctx, s, routedCall[*leasepb.RetireRequest, *leasepb.BatchResponse]{
 		operation: wire.BatchOperation{Name: "retire", Leases: len(b.results)}, effect: wire.Mutates, request: req, remote: leasepb.LeaseServiceClient.Retire,
-		local: func(ctx context.Context) (*leasepb.RetireResponse, error) {
+		local: func(ctx context.Context) (*leasepb.BatchResponse, error) {
 			outcomes, err := s.proposeAll(ctx, b.valid)
 			if err != nil {
 				return nil, err
 			}
 			b.setOutcomes(outcomes)
-			return &leasepb.RetireResponse{Results: b.results, Leader: s.batchLeader(outcomes)}, nil
+			return &leasepb.BatchResponse{Results: b.results, Leader: s.batchLeader(outcomes)}, nil
 		},
 	})
 }

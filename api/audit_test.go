@@ -50,7 +50,7 @@ func TestDenialLogNamesIdentityAndRequest(t *testing.T) {
 		n.Access, n.Logger = access.NewControl(policy), hclog.New(&hclog.LoggerOptions{Output: log})
 	})
 	ctx := metadata.AppendToOutgoingContext(testContext(t), "authorization", "Bearer secret")
-	_, err = leasepb.NewLeaseServiceClient(n.public).Renew(ctx, &leasepb.RenewRequest{Key: []byte("orders/1"), Owner: []byte("o"), Epoch: 7, TtlMs: 1000})
+	_, err = leasepb.NewLeaseServiceClient(n.public).Renew(ctx, &leasepb.RenewRequest{Key: "orders/1", Owner: "o", Epoch: 7, TtlMs: 1000})
 	for _, want := range []string{"bob", "hold", "orders/1", "epoch=7"} {
 		if !strings.Contains(log.String(), want) {
 			t.Errorf("the log of %v lacks %q:\n%s", err, want, log)

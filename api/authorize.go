@@ -74,7 +74,7 @@ func (a *authorizer) unary(ctx context.Context, request any, info *grpc.UnarySer
 		allowed, rejected := filterAllowed(a, client, r.GetReleases())
 		return handle(rejected.attachTo(ctx), &leasepb.BatchReleaseRequest{Releases: allowed})
 	}
-	nameActor([]byte(identity), request)
+	nameActor(identity, request)
 	need := requirementOf(request)
 	if retire, ok := request.(*leasepb.RetireRequest); ok && len(retire.GetKeys()) > 0 {
 		if err := a.checkKeys(client, need, retire.GetKeys()); err != nil {
@@ -110,7 +110,7 @@ func (a *authorizer) whileAllowed(ctx context.Context, client access.Credentials
 }
 
 // nameActor sets the request's "by" field to the client's identity.
-func nameActor(identity []byte, request any) {
+func nameActor(identity string, request any) {
 	switch r := request.(type) {
 	case *leasepb.EvictRequest:
 		r.By = identity
@@ -134,9 +134,9 @@ func (a *authorizer) checkSessionRenewal(client access.Credentials, r *leasepb.R
 }
 
 // checkKeys returns an error unless client meets n for every key.
-func (a *authorizer) checkKeys(client access.Credentials, n access.Requirement, keys [][]byte) error {
+func (a *authorizer) checkKeys(client access.Credentials, n access.Requirement, keys []string) error {
 	for _, key := range keys {
-		n.Key = string(key)
+		n.Key = key
 		if err := a.check(client, n); err != nil {
 			return err
 		}
@@ -170,26 +170,26 @@ func requirementOf(request any) access.Requirement {
 	case *leasepb.ReleaseRequest:
 		return holding(r)
 	case *leasepb.OpenSessionRequest:
-		return access.Requirement{Permission: access.Hold, AnyKey: true, Owner: string(r.GetOwner())}
+		return access.Requirement{Permission: access.Hold, AnyKey: true, Owner: r.GetOwner()}
 	case *leasepb.RenewSessionRequest:
-		return access.Requirement{Permission: access.Hold, AnyKey: true, Owner: string(r.GetOwner())}
+		return access.Requirement{Permission: access.Hold, AnyKey: true, Owner: r.GetOwner()}
 	case *leasepb.SessionsRequest:
 		return access.Requirement{Permission: access.Read, Prefix: true}
 	case *leasepb.ForgetRequest:
-		return access.Requirement{Permission: access.Forget, Key: string(r.GetKey()), Owner: string(r.GetOwner()), Epoch: r.GetEpoch()}
+		return access.Requirement{Permission: access.Forget, Key: r.GetKey(), Owner: r.GetOwner(), Epoch: r.GetEpoch()}
 	case *leasepb.GetRequest:
-		return access.Requirement{Permission: access.Read, Key: string(r.GetKey())}
+		return access.Requirement{Permission: access.Read, Key: r.GetKey()}
 	case *leasepb.WaitersRequest:
-		return access.Requirement{Permission: access.Read, Key: string(r.GetKey())}
+		return access.Requirement{Permission: access.Read, Key: r.GetKey()}
 	case *leasepb.HistoryRequest:
 		if len(r.GetKey()) > 0 {
-			return access.Requirement{Permission: access.Read, Key: string(r.GetKey())}
+			return access.Requirement{Permission: access.Read, Key: r.GetKey()}
 		}
-		return access.Requirement{Permission: access.Read, Key: string(r.GetPrefix()), Prefix: true}
+		return access.Requirement{Permission: access.Read, Key: r.GetPrefix(), Prefix: true}
 	case *leasepb.ListRequest:
-		return access.Requirement{Permission: access.Read, Key: string(r.GetPrefix()), Prefix: true}
+		return access.Requirement{Permission: access.Read, Key: r.GetPrefix(), Prefix: true}
 	case *leasepb.EvictRequest:
-		return access.Requirement{Permission: access.Evict, Key: string(r.GetKey()), Epoch: r.GetEpoch()}
+		return access.Requirement{Permission: access.Evict, Key: r.GetKey(), Epoch: r.GetEpoch()}
 	case *leasepb.RetireRequest:
 		return access.Requirement{Permission: access.Evict}
 	case *leasepb.StatusRequest, *leasepb.GetSettingsRequest:
@@ -201,12 +201,12 @@ func requirementOf(request any) access.Requirement {
 
 // holdingRequest is a request that names a key and an owner.
 type holdingRequest interface {
-	GetKey() []byte
-	GetOwner() []byte
+	GetKey() string
+	GetOwner() string
 }
 
 func holding(r holdingRequest) access.Requirement {
-	n := access.Requirement{Permission: access.Hold, Key: string(r.GetKey()), Owner: string(r.GetOwner())}
+	n := access.Requirement{Permission: access.Hold, Key: r.GetKey(), Owner: r.GetOwner()}
 	if granted, ok := r.(interface{ GetEpoch() uint64 }); ok {
 		n.Epoch = granted.GetEpoch()
 	}

@@ -8,7 +8,7 @@ import (
 )
 
 // rejections holds the results of the denied requests of a batch, by index.
-type rejections map[int]*leasepb.MutationResult
+type rejections map[int]*leasepb.BatchResult
 
 // filterAllowed splits a batch into allowed and denied requests. A denied request must not fail the
 // others, because a holder renews unrelated leases in one batch.
@@ -42,11 +42,11 @@ func rejectionsOf(ctx context.Context) rejections {
 }
 
 // insertInto returns results with the rejections at their positions.
-func (r rejections) insertInto(results []*leasepb.MutationResult) []*leasepb.MutationResult {
+func (r rejections) insertInto(results []*leasepb.BatchResult) []*leasepb.BatchResult {
 	if len(r) == 0 {
 		return results
 	}
-	var all []*leasepb.MutationResult
+	var all []*leasepb.BatchResult
 	for i := range len(results) + len(r) {
 		if rejection, ok := r[i]; ok {
 			all = append(all, rejection)

@@ -45,8 +45,8 @@ func TestBatchPartlyForbiddenHasAllResults(t *testing.T) {
 		}
 		renewed, renewErr := client.BatchRenew(ctx, renew)
 		released, releaseErr := client.BatchRelease(ctx, release)
-		for _, results := range [][]*leasepb.MutationResult{renewed.GetResults(), released.GetResults()} {
-			if len(results) != size || results[0].GetFailure().GetReason() != string(lease.CodeForbidden) {
+		for _, results := range [][]*leasepb.BatchResult{renewed.GetResults(), released.GetResults()} {
+			if len(results) != size || results[0].GetError().GetReason() != string(lease.CodeForbidden) {
 				t.Errorf("batch of %d: got %d results (errors %v, %v), want one per request and the first FORBIDDEN", size, len(results), renewErr, releaseErr)
 			}
 		}

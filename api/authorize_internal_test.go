@@ -47,7 +47,7 @@ func TestOversizedBatchIsRejectedAsAWhole(t *testing.T) {
 	a := newAuthorizer(Config{Access: access.NewControl(policy), Logger: hclog.NewNullLogger()})
 	handle := func(context.Context, any) (any, error) {
 		t.Error("a batch that is too large was handled")
-		return &leasepb.BatchRenewResponse{}, nil
+		return &leasepb.BatchResponse{}, nil
 	}
 	info := &grpc.UnaryServerInfo{FullMethod: ourServices + "v1.LeaseService/Batch"}
 	for _, request := range []any{

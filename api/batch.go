@@ -11,7 +11,7 @@ import (
 
 // BatchRenew implements leasepb.LeaseServiceServer. It proposes all valid renewals together;
 // only the invalid ones fail.
-func (s *leaseServer) BatchRenew(ctx context.Context, req *leasepb.BatchRenewRequest) (*leasepb.BatchRenewResponse, error) {
+func (s *leaseServer) BatchRenew(ctx context.Context, req *leasepb.BatchRenewRequest) (*leasepb.BatchResponse, error) {
 	response, err := s.routeBatchRenew(ctx, req)
 	if err != nil {
 		return nil, err
@@ -20,31 +20,31 @@ func (s *leaseServer) BatchRenew(ctx context.Context, req *leasepb.BatchRenewReq
 	return response, nil
 }
 
-func (s *leaseServer) routeBatchRenew(ctx context.Context, req *leasepb.BatchRenewRequest) (*leasepb.BatchRenewResponse, error) {
+func (s *leaseServer) routeBatchRenew(ctx context.Context, req *leasepb.BatchRenewRequest) (*leasepb.BatchResponse, error) {
 	if err := checkRenewals(req); err != nil {
 		return nil, err
 	}
 	n := len(req.GetRenewals())
 	b := newBatch(req.GetRenewals(), wire.RenewFromProto)
 	if len(b.valid) == 0 {
-		return &leasepb.BatchRenewResponse{Results: b.results, Leader: s.leader()}, nil
+		return &leasepb.BatchResponse{Results: b.results, Leader: s.leader()}, nil
 	}
-	return route(ctx, s, routedCall[*leasepb.BatchRenewRequest, *leasepb.BatchRenewResponse]{
+	return route(ctx, s, routedCall[*leasepb.BatchRenewRequest, *leasepb.BatchResponse]{
 		operation: wire.BatchOperation{Name: "renew", Leases: n}, effect: wire.Mutates, request: req, remote: leasepb.LeaseServiceClient.BatchRenew,
-		local: func(ctx context.Context) (*leasepb.BatchRenewResponse, error) {
+		local: func(ctx context.Context) (*leasepb.BatchResponse, error) {
 			outcomes, err := s.proposeAll(ctx, b.valid)
 			if err != nil {
 				return nil, err
 			}
 			b.setOutcomes(outcomes)
-			return &leasepb.BatchRenewResponse{Results: b.results, Leader: s.batchLeader(outcomes)}, nil
+			return &leasepb.BatchResponse{Results: b.results, Leader: s.batchLeader(outcomes)}, nil
 		},
 	})
 }
 
 // BatchRelease implements leasepb.LeaseServiceServer. It proposes all valid releases together;
 // only the invalid ones fail.
-func (s *leaseServer) BatchRelease(ctx context.Context, req *leasepb.BatchReleaseRequest) (*leasepb.BatchReleaseResponse, error) {
+func (s *leaseServer) BatchRelease(ctx context.Context, req *leasepb.BatchReleaseRequest) (*leasepb.BatchResponse, error) {
 	response, err := s.routeBatchRelease(ctx, req)
 	if err != nil {
 		return nil, err
@@ -53,24 +53,24 @@ func (s *leaseServer) BatchRelease(ctx context.Context, req *leasepb.BatchReleas
 	return response, nil
 }
 
-func (s *leaseServer) routeBatchRelease(ctx context.Context, req *leasepb.BatchReleaseRequest) (*leasepb.BatchReleaseResponse, error) {
+func (s *leaseServer) routeBatchRelease(ctx context.Context, req *leasepb.BatchReleaseRequest) (*leasepb.BatchResponse, error) {
 	if err := checkReleases(req); err != nil {
 		return nil, err
 	}
 	n := len(req.GetReleases())
 	b := newBatch(req.GetReleases(), wire.BatchedReleaseFromProto)
 	if len(b.valid) == 0 {
-		return &leasepb.BatchReleaseResponse{Results: b.results, Leader: s.leader()}, nil
+		return &leasepb.BatchResponse{Results: b.results, Leader: s.leader()}, nil
 	}
-	return route(ctx, s, routedCall[*leasepb.BatchReleaseRequest, *leasepb.BatchReleaseResponse]{
+	return route(ctx, s, routedCall[*leasepb.BatchReleaseRequest, *leasepb.BatchResponse]{
 		operation: wire.BatchOperation{Name: "release", Leases: n}, effect: wire.Mutates, request: req, remote: leasepb.LeaseServiceClient.BatchRelease,
-		local: func(ctx context.Context) (*leasepb.BatchReleaseResponse, error) {
+		local: func(ctx context.Context) (*leasepb.BatchResponse, error) {
 			outcomes, err := s.proposeAll(ctx, b.valid)
 			if err != nil {
 				return nil, err
 			}
 			b.setOutcomes(outcomes)
-			return &leasepb.BatchReleaseResponse{Results: b.results, Leader: s.batchLeader(outcomes)}, nil
+			return &leasepb.BatchResponse{Results: b.results, Leader: s.batchLeader(outcomes)}, nil
 		},
 	})
 }
@@ -94,7 +94,7 @@ func checkBatch(field string, n, limit int) error {
 
 // batch has the results of a batch in the order of its requests.
 type batch struct {
-	results []*leasepb.MutationResult
+	results []*leasepb.BatchResult
 	// valid has the valid requests, positions the indexes of their results.
 	valid     []lease.Mutation
 	positions []int
@@ -103,7 +103,7 @@ type batch struct {
 // newBatch converts each request of a batch with read.
 func newBatch[P any](requests []P, read func(P) (lease.Mutation, error)) *batch {
 	n := len(requests)
-	b := &batch{results: make([]*leasepb.MutationResult, n), valid: make([]lease.Mutation, 0, n), positions: make([]int, 0, n)}
+	b := &batch{results: make([]*leasepb.BatchResult, n), valid: make([]lease.Mutation, 0, n), positions: make([]int, 0, n)}
 	for i, r := range requests {
 		m, err := read(r)
 		if err != nil {
@@ -123,10 +123,10 @@ func (b *batch) setOutcomes(outcomes []lease.Outcome) {
 			b.results[b.positions[i]] = failed(annotate(operationOf(b.valid[i]), wire.Mutates, o.Err))
 			continue
 		}
-		b.results[b.positions[i]] = &leasepb.MutationResult{Outcome: &leasepb.MutationResult_Result{Result: wire.MutationResultToProto(o.Result)}}
+		b.results[b.positions[i]] = wire.BatchResultToProto(o.Result)
 	}
 }
 
-func failed(err error) *leasepb.MutationResult {
-	return &leasepb.MutationResult{Outcome: &leasepb.MutationResult_Failure{Failure: wire.FailureToProto(err)}}
+func failed(err error) *leasepb.BatchResult {
+	return &leasepb.BatchResult{Result: &leasepb.BatchResult_Error{Error: wire.FailureToProto(err)}}
 }

@@ -75,7 +75,7 @@ func TestCallBudgetCountsQueuedRequests(t *testing.T) {
 
 // paddedAcquire returns a valid request with an unknown field of that size.
 func paddedAcquire(size int) *leasepb.AcquireRequest {
-	r := &leasepb.AcquireRequest{Key: []byte("k"), Owner: []byte("o"), TtlMs: 10_000}
+	r := &leasepb.AcquireRequest{Key: "k", Owner: "o", TtlMs: 10_000}
 	r.ProtoReflect().SetUnknown(protowire.AppendBytes(protowire.AppendTag(nil, 1000, protowire.BytesType), make([]byte, size)))
 	return r
 }

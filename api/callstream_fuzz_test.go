@@ -16,7 +16,7 @@ import (
 // FuzzCallBatch checks that each call of any decodable batch gets exactly one reply, and that the
 // stream stays open.
 func FuzzCallBatch(f *testing.F) {
-	key := []byte("k")
+	key := "k"
 	request, _ := proto.Marshal(&leasepb.RenewRequest{Key: key, Owner: key, Epoch: 1, TtlMs: 1000})
 	for _, seed := range []*leasepb.CallBatch{
 		{},

@@ -70,7 +70,7 @@ func sameFailure(a, b error) bool {
 
 // eachMethod returns a call for each method that call streams support, and an invalid one.
 func eachMethod() map[string]func(context.Context, leasepb.LeaseServiceClient) (proto.Message, error) {
-	key := []byte("k")
+	key := "k"
 	return map[string]func(context.Context, leasepb.LeaseServiceClient) (proto.Message, error){
 		"acquire": func(ctx context.Context, c leasepb.LeaseServiceClient) (proto.Message, error) {
 			return c.Acquire(ctx, &leasepb.AcquireRequest{Key: key, Owner: key, TtlMs: 1000})
@@ -131,7 +131,7 @@ func encoded(t *testing.T, m proto.Message) []byte {
 }
 
 func encodedRenewal(t *testing.T) []byte {
-	return encoded(t, &leasepb.RenewRequest{Key: []byte("k"), Owner: []byte("o"), Epoch: 1, TtlMs: 1000})
+	return encoded(t, &leasepb.RenewRequest{Key: "k", Owner: "o", Epoch: 1, TtlMs: 1000})
 }
 
 func TestCallStreamSurvivesInvalidCall(t *testing.T) {
@@ -140,8 +140,8 @@ func TestCallStreamSurvivesInvalidCall(t *testing.T) {
 	wantReplyInvalid(t, exchange(t, stream, &leasepb.Call{Id: 1, Method: leasepb.Method_METHOD_RENEW, Request: []byte{0xff}}), "request")
 	wantReplyInvalid(t, exchange(t, stream, &leasepb.Call{Id: 2, Method: 99}), "method")
 	wantReplyInvalid(t, exchange(t, stream, &leasepb.Call{Id: 3}), "method")
-	wantReplyInvalid(t, exchange(t, stream, &leasepb.Call{Id: 5, Method: leasepb.Method_METHOD_RENEW, Request: encoded(t, &leasepb.RenewRequest{Owner: make([]byte, 16<<10)})}), "request")
-	wait := encoded(t, &leasepb.AcquireRequest{Key: []byte("k"), Owner: []byte("o"), TtlMs: 1000, RequestId: []byte("r"), WaitMs: 100})
+	wantReplyInvalid(t, exchange(t, stream, &leasepb.Call{Id: 5, Method: leasepb.Method_METHOD_RENEW, Request: encoded(t, &leasepb.RenewRequest{Owner: strings.Repeat("k", 16<<10)})}), "request")
+	wait := encoded(t, &leasepb.AcquireRequest{Key: "k", Owner: "o", TtlMs: 1000, RequestId: "r", WaitMs: 100})
 	wantReplyInvalid(t, exchange(t, stream, &leasepb.Call{Id: 6, Method: leasepb.Method_METHOD_ACQUIRE, Request: wait}), "wait")
 	if n := requestCount(t, n, "LeaseService/Acquire", "INVALID"); n != 1 {
 		t.Errorf("rejections were counted %v times, want 1", n)
@@ -257,7 +257,7 @@ func TestCallStreamCountsUnreadReplies(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
 			f.records = []lease.Record{{Key: "k", Owner: "o", Epoch: 1, Attributes: map[string]string{"a": strings.Repeat("x", value)}}}
 		})
-		request, err := proto.Marshal(&leasepb.GetRequest{Key: []byte("k")})
+		request, err := proto.Marshal(&leasepb.GetRequest{Key: "k"})
 		require.NoError(t, err)
 		settle := func() {
 			time.Sleep(time.Second) // the connection may be throttled

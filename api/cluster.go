@@ -111,20 +111,20 @@ func (s *clusterServer) Status(ctx context.Context, _ *leasepb.StatusRequest) (*
 		ClusterId:    s.node.Backend().ClusterID(),
 		Leader:       s.node.Backend().Leader().ID,
 		Term:         s.node.Backend().Term(),
-		NowMs:        now.Millis(),
+		NowMs:        float64(now.Millis()),
 		MissingPeers: s.node.Backend().MissingPeers(),
 		Mismatches:   s.node.Backend().Mismatches(),
-		Keys:         s.node.Backend().Keys(),
-		MaxKeys:      maxKeys,
-		Sessions:     uint64(s.node.Backend().LiveSessions()),
+		Keys:         float64(s.node.Backend().Keys()),
+		MaxKeys:      float64(maxKeys),
+		Sessions:     float64(s.node.Backend().LiveSessions()),
 
 		EntryVersion: s.node.Backend().Settings()[entryVersionSetting],
 		TestClock:    s.node.TestClock,
 		Restoring:    restoring,
-		HoldOffMs:    (holdOff + time.Millisecond - 1).Milliseconds(), // rounded up: 0 means unfinished
+		HoldOffMs:    float64((holdOff + time.Millisecond - 1).Milliseconds()), // rounded up: 0 means unfinished
 
-		CommitLatencyMs: (condition.CommitLatency + time.Millisecond - 1).Milliseconds(),
-		SafeTtlMs:       condition.safeTTL().Milliseconds(),
+		CommitLatencyMs: float64((condition.CommitLatency + time.Millisecond - 1).Milliseconds()),
+		SafeTtlMs:       float64(condition.safeTTL().Milliseconds()),
 		Slow:            describeSlow(states),
 	}
 	current := upToDate(states)

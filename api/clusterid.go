@@ -83,7 +83,7 @@ func (s *leaseServer) confirmedLeader() *leasepb.Leader {
 	backend := s.node.Backend()
 	leader, index := s.leader(), backend.AppliedIndex()
 	if leader != nil && backend.IsLeader() { // a deposed leader may have applied more than its successor
-		leader.AppliedIndex = index
+		leader.AppliedIndex = &index
 	}
 	return leader
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"unicode/utf8"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/encoding"
@@ -13,6 +14,7 @@ import (
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/leasenode/leasenode/api/internal/admission"
 	"github.com/leasenode/leasenode/api/internal/sendbudget"
@@ -93,7 +95,39 @@ func (c codec) decode(data mem.BufferSlice, e *envelope) error {
 		return err
 	}
 	if err := c.CodecV2.Unmarshal(data, e.request); err != nil {
-		return &lease.InvalidError{Field: "request", Problem: fmt.Sprintf("cannot be decoded (%v)", err), Limit: "a message of leasenode.v1, with valid UTF-8 in every string"}
+		if m, ok := e.request.(protoreflect.ProtoMessage); ok {
+			if err := checkUTF8(data.Materialize(), m.ProtoReflect().Descriptor()); err != nil {
+				return err
+			}
+		}
+		return &lease.InvalidError{Field: "request", Problem: fmt.Sprintf("cannot be decoded (%v)", err), Limit: "a message of leasenode.v1"}
+	}
+	return nil
+}
+
+// checkUTF8 returns an error for the first string of an encoded message that is not valid UTF-8.
+// Unlike the error of protobuf, it names the field.
+func checkUTF8(data []byte, message protoreflect.MessageDescriptor) *lease.InvalidError {
+	for len(data) > 0 {
+		number, kind, size := protowire.ConsumeField(data)
+		if size < 0 {
+			break
+		}
+		_, _, tagSize := protowire.ConsumeTag(data)
+		value, _ := protowire.ConsumeBytes(data[tagSize:size])
+		data = data[size:]
+		switch field := message.Fields().ByNumber(number); {
+		case field == nil || kind != protowire.BytesType:
+		case field.Kind() == protoreflect.StringKind && !utf8.Valid(value):
+			return &lease.InvalidError{Field: string(field.Name()), Problem: fmt.Sprintf("is %.80q", value), Limit: "valid UTF-8"}
+		case field.Message() != nil:
+			if err := checkUTF8(value, field.Message()); err != nil {
+				if field.IsMap() {
+					err.Field = string(field.Name())
+				}
+				return err
+			}
+		}
 	}
 	return nil
 }

@@ -395,7 +395,7 @@ func testContext(t *testing.T) context.Context {
 func at(ms int64) lease.Instant { return lease.InstantFromMillis(ms) }
 
 func renewal(key string) *leasepb.RenewRequest {
-	return &leasepb.RenewRequest{Key: []byte(key), Owner: []byte("o"), Epoch: 1, TtlMs: 1000}
+	return &leasepb.RenewRequest{Key: key, Owner: "o", Epoch: 1, TtlMs: 1000}
 }
 
 // wantCode checks the lease error code of a failed call.

@@ -99,7 +99,7 @@ func acquireCall(ctx context.Context, c leasepb.LeaseServiceClient) error {
 }
 
 func pollCall(ctx context.Context, c leasepb.LeaseServiceClient) error {
-	return errOf(c.Acquire(ctx, &leasepb.AcquireRequest{Key: []byte("k"), Owner: []byte("o"), TtlMs: 10_000, RequestId: []byte("r"), WaitMs: 100, WaitedMs: 600_000}))
+	return errOf(c.Acquire(ctx, &leasepb.AcquireRequest{Key: "k", Owner: "o", TtlMs: 10_000, RequestId: "r", WaitMs: 100, WaitedMs: 600_000}))
 }
 
 func renewCall(ctx context.Context, c leasepb.LeaseServiceClient) error {
@@ -186,7 +186,7 @@ func TestWatchStartWaitsForCallSlot(t *testing.T) {
 		n.start("noisy", 1000, acquireCall)
 		for _, identity := range []string{"noisy", "quiet"} {
 			n.start(identity, 1, func(ctx context.Context, c leasepb.LeaseServiceClient) error {
-				return errOf(c.Watch(ctx, &leasepb.WatchRequest{Key: []byte("k")}))
+				return errOf(c.Watch(ctx, &leasepb.WatchRequest{Key: "k"}))
 			})
 			require.Equal(t, 1, int(gauge(t, n.testNode, "leasenode_throttled_calls")), "after a watch by %s", identity)
 		}

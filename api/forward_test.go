@@ -43,7 +43,7 @@ func TestForwardAllMethods(t *testing.T) {
 
 // callsByMethod returns one call for each method.
 func callsByMethod() map[string]func(context.Context, leasepb.LeaseServiceClient) (proto.Message, error) {
-	k, o := []byte("k"), []byte("o")
+	k, o := "k", "o"
 	type client = leasepb.LeaseServiceClient
 	return map[string]func(context.Context, client) (proto.Message, error){
 		"Acquire": func(ctx context.Context, c client) (proto.Message, error) {
@@ -89,7 +89,7 @@ func TestForwardPreservesRejection(t *testing.T) {
 			return []lease.Outcome{{Err: held}}, nil
 		}
 	})
-	_, err := follower.leases.Acquire(testContext(t), &leasepb.AcquireRequest{Key: []byte("k"), Owner: []byte("o"), TtlMs: 1000})
+	_, err := follower.leases.Acquire(testContext(t), &leasepb.AcquireRequest{Key: "k", Owner: "o", TtlMs: 1000})
 	var got *lease.HeldError
 	if !errors.As(wire.FromCall(err, wire.Mutates), &got) || got.Error() != held.Error() || got.Record.Attributes["at"] != "h:1" {
 		t.Errorf("got %v, want %v", err, held)
@@ -245,7 +245,7 @@ func TestForwardedReadMovesToNewLeader(t *testing.T) {
 		<-reached
 		follower.locked(func() { follower.leads, follower.leader = true, api.Leader{ID: "n2"} })
 	}()
-	got, err := follower.leases.Get(testContext(t), &leasepb.GetRequest{Key: []byte("k")})
+	got, err := follower.leases.Get(testContext(t), &leasepb.GetRequest{Key: "k"})
 	if err != nil || got.GetLeader().GetId() != "n2" {
 		t.Errorf("Get = %v, %v, want a response from n2", got, err)
 	}
@@ -266,7 +266,7 @@ func TestForwardFailureWithoutReasonIsConservative(t *testing.T) {
 	})
 	_, err := n.leases.Renew(testContext(t), renewal("k"))
 	wantCode(t, err, wire.Mutates, lease.CodeOutcomeUnknown)
-	_, err = n.leases.Get(testContext(t), &leasepb.GetRequest{Key: []byte("k")})
+	_, err = n.leases.Get(testContext(t), &leasepb.GetRequest{Key: "k"})
 	wantCode(t, err, wire.Reads, lease.CodeUnavailable)
 	n.locked(func() {
 		n.propose = func(context.Context, []lease.Mutation) ([]lease.Outcome, error) { return nil, nil }
@@ -303,11 +303,11 @@ func TestBatchRenewHasResultPerRenewal(t *testing.T) {
 		require.NoError(t, err)
 		var got []string
 		for _, r := range resp.GetResults() {
-			if f := r.GetFailure(); f != nil {
+			if f := r.GetError(); f != nil {
 				got = append(got, string(lease.CodeOf(wire.FailureFromProto(f, wire.Mutates))))
 				continue
 			}
-			got = append(got, string(r.GetResult().GetRecord().GetKey()))
+			got = append(got, r.GetLease().GetKey())
 		}
 		if want := "[a INVALID LEASE_LOST OUTCOME_UNKNOWN UNAVAILABLE b]"; fmt.Sprint(got) != want {
 			t.Errorf("got %v, want %s", got, want)
@@ -350,10 +350,10 @@ func TestBatchReleaseHasResultPerRelease(t *testing.T) {
 		}
 	})
 	release := func(key string) *leasepb.ReleaseRequest {
-		return &leasepb.ReleaseRequest{Key: []byte(key), Owner: []byte("o"), Epoch: 1}
+		return &leasepb.ReleaseRequest{Key: key, Owner: "o", Epoch: 1}
 	}
 	noEpoch, withSuccessor := release("a"), release("a")
-	noEpoch.Epoch, withSuccessor.To = 0, []byte("b")
+	noEpoch.Epoch, withSuccessor.To = 0, "b"
 	for _, client := range []leasepb.LeaseServiceClient{leader.leases, follower.leases} {
 		resp, err := client.BatchRelease(testContext(t), &leasepb.BatchReleaseRequest{Releases: []*leasepb.ReleaseRequest{release("a"), noEpoch, release("unknown"), withSuccessor, release("b")}})
 		require.NoError(t, err)

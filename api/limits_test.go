@@ -20,12 +20,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-func pairs(n int, name, value string) []*leasepb.Attribute {
-	var list []*leasepb.Attribute
+func pairs(n int, name, value string) map[string]string {
+	attributes := map[string]string{}
 	for i := range n {
-		list = append(list, &leasepb.Attribute{Name: fmt.Append(nil, name, i), Value: []byte(value)})
+		attributes[fmt.Sprint(name, i)] = value
 	}
-	return list
+	return attributes
 }
 
 // acquires has requests on both sides of every limit. field is empty for valid ones.
@@ -34,33 +34,29 @@ var acquires = map[string]struct {
 	edit  func(*leasepb.AcquireRequest)
 }{
 	"plain":                {"", func(*leasepb.AcquireRequest) {}},
-	"key of 512 bytes":     {"", func(r *leasepb.AcquireRequest) { r.Key = []byte(strings.Repeat("k", 512)) }},
-	"key of 513 bytes":     {"key", func(r *leasepb.AcquireRequest) { r.Key = []byte(strings.Repeat("k", 513)) }},
-	"no key":               {"key", func(r *leasepb.AcquireRequest) { r.Key = nil }},
-	"NUL":                  {"key", func(r *leasepb.AcquireRequest) { r.Key = []byte("a\x00b") }},
-	"control character":    {"key", func(r *leasepb.AcquireRequest) { r.Key = []byte("a\u0085b") }},
-	"key is not UTF-8":     {"key", func(r *leasepb.AcquireRequest) { r.Key = []byte("a\xffb") }},
-	"owner of 256 bytes":   {"", func(r *leasepb.AcquireRequest) { r.Owner = []byte(strings.Repeat("o", 256)) }},
-	"owner of 257 bytes":   {"owner", func(r *leasepb.AcquireRequest) { r.Owner = []byte(strings.Repeat("o", 257)) }},
-	"no owner":             {"owner", func(r *leasepb.AcquireRequest) { r.Owner = nil }},
-	"blank owner":          {"owner", func(r *leasepb.AcquireRequest) { r.Owner = []byte(" \u2003 ") }},
-	"owner is not UTF-8":   {"owner", func(r *leasepb.AcquireRequest) { r.Owner = []byte("\xc3") }},
+	"key of 512 bytes":     {"", func(r *leasepb.AcquireRequest) { r.Key = strings.Repeat("k", 512) }},
+	"key of 513 bytes":     {"key", func(r *leasepb.AcquireRequest) { r.Key = strings.Repeat("k", 513) }},
+	"no key":               {"key", func(r *leasepb.AcquireRequest) { r.Key = "" }},
+	"NUL":                  {"key", func(r *leasepb.AcquireRequest) { r.Key = "a\x00b" }},
+	"control character":    {"key", func(r *leasepb.AcquireRequest) { r.Key = "a\u0085b" }},
+	"owner of 256 bytes":   {"", func(r *leasepb.AcquireRequest) { r.Owner = strings.Repeat("o", 256) }},
+	"owner of 257 bytes":   {"owner", func(r *leasepb.AcquireRequest) { r.Owner = strings.Repeat("o", 257) }},
+	"no owner":             {"owner", func(r *leasepb.AcquireRequest) { r.Owner = "" }},
+	"blank owner":          {"owner", func(r *leasepb.AcquireRequest) { r.Owner = " \u2003 " }},
 	"ttl 100":              {"", func(r *leasepb.AcquireRequest) { r.TtlMs = 100 }},
 	"ttl 99":               {"ttl", func(r *leasepb.AcquireRequest) { r.TtlMs = 99 }},
 	"ttl 0":                {"ttl", func(r *leasepb.AcquireRequest) { r.TtlMs = 0 }},
 	"ttl negative":         {"ttl", func(r *leasepb.AcquireRequest) { r.TtlMs = -1 }},
 	"ttl 24 h":             {"", func(r *leasepb.AcquireRequest) { r.TtlMs = 86400000 }},
 	"ttl 24 h and more":    {"ttl", func(r *leasepb.AcquireRequest) { r.TtlMs = 86400001 }},
-	"ttl largest":          {"ttl", func(r *leasepb.AcquireRequest) { r.TtlMs = math.MaxInt64 }},
-	"ttl wraps to 1 s":     {"ttl", func(r *leasepb.AcquireRequest) { r.TtlMs = math.MaxInt64/500_000 + 1 }},
-	"request id of 64":     {"", func(r *leasepb.AcquireRequest) { r.RequestId = []byte(strings.Repeat("r", 64)) }},
-	"request id of 65":     {"request_id", func(r *leasepb.AcquireRequest) { r.RequestId = []byte(strings.Repeat("r", 65)) }},
+	"ttl largest":          {"ttl", func(r *leasepb.AcquireRequest) { r.TtlMs = math.MaxInt32 }},
+	"request id of 64":     {"", func(r *leasepb.AcquireRequest) { r.RequestId = strings.Repeat("r", 64) }},
+	"request id of 65":     {"request_id", func(r *leasepb.AcquireRequest) { r.RequestId = strings.Repeat("r", 65) }},
 	"32 attributes":        {"", func(r *leasepb.AcquireRequest) { r.Attributes = pairs(32, "n", "v") }},
 	"33 attributes":        {"attributes", func(r *leasepb.AcquireRequest) { r.Attributes = pairs(33, "n", "v") }},
 	"10,000 attributes":    {"attributes", func(r *leasepb.AcquireRequest) { r.Attributes = pairs(10_000, "n", "v") }},
 	"4096 attribute bytes": {"", func(r *leasepb.AcquireRequest) { r.Attributes = pairs(1, "n", strings.Repeat("v", 4094)) }},
 	"4097 attribute bytes": {"attributes", func(r *leasepb.AcquireRequest) { r.Attributes = pairs(1, "n", strings.Repeat("v", 4095)) }},
-	"attribute twice":      {"attributes", func(r *leasepb.AcquireRequest) { r.Attributes = append(pairs(1, "n", "v"), pairs(1, "n", "v")...) }},
 }
 
 func TestAcquireLimits(t *testing.T) {
@@ -68,7 +64,7 @@ func TestAcquireLimits(t *testing.T) {
 	leaderless := start(t, "n9") // validation needs no leader
 	for name, c := range acquires {
 		t.Run(name, func(t *testing.T) {
-			req := &leasepb.AcquireRequest{Key: []byte("k"), Owner: []byte("o"), TtlMs: 1000}
+			req := &leasepb.AcquireRequest{Key: "k", Owner: "o", TtlMs: 1000}
 			c.edit(req)
 			before := len(leader.proposed)
 			_, err := leader.leases.Acquire(testContext(t), req)
@@ -91,7 +87,7 @@ func TestAcquireLimits(t *testing.T) {
 func TestRequestLimits(t *testing.T) {
 	n := startLeader(t)
 	ctx := testContext(t)
-	key := []byte("k")
+	key := "k"
 	for name, c := range map[string]struct {
 		field string
 		call  func() error
@@ -107,13 +103,13 @@ func TestRequestLimits(t *testing.T) {
 		}},
 		"release epoch 0": {"epoch", func() error { return errOf(n.leases.Release(ctx, &leasepb.ReleaseRequest{Key: key, Owner: key})) }},
 		"release to a blank": {"to", func() error {
-			return errOf(n.leases.Release(ctx, &leasepb.ReleaseRequest{Key: key, Owner: key, Epoch: 1, To: []byte(" ")}))
+			return errOf(n.leases.Release(ctx, &leasepb.ReleaseRequest{Key: key, Owner: key, Epoch: 1, To: " "}))
 		}},
 		"release to 257 bytes": {"to", func() error {
-			return errOf(n.leases.Release(ctx, &leasepb.ReleaseRequest{Key: key, Owner: key, Epoch: 1, To: []byte(strings.Repeat("o", 257))}))
+			return errOf(n.leases.Release(ctx, &leasepb.ReleaseRequest{Key: key, Owner: key, Epoch: 1, To: strings.Repeat("o", 257)}))
 		}},
 		"forget blank owner": {"owner", func() error {
-			return errOf(n.leases.Forget(ctx, &leasepb.ForgetRequest{Key: key, Owner: []byte("\t"), Epoch: 1}))
+			return errOf(n.leases.Forget(ctx, &leasepb.ForgetRequest{Key: key, Owner: "\t", Epoch: 1}))
 		}},
 		"1000 renewals": {"", func() error {
 			return errOf(n.leases.BatchRenew(ctx, &leasepb.BatchRenewRequest{Renewals: manyRenewals(1000)}))
@@ -128,14 +124,13 @@ func TestRequestLimits(t *testing.T) {
 			return errOf(n.leases.BatchRelease(ctx, &leasepb.BatchReleaseRequest{Releases: manyReleases(1001)}))
 		}},
 		"get no key":         {"key", func() error { return errOf(n.leases.Get(ctx, &leasepb.GetRequest{})) }},
-		"get consistency":    {"consistency", func() error { return errOf(n.leases.Get(ctx, &leasepb.GetRequest{Key: key, Consistency: 2})) }},
-		"list prefix of 512": {"", func() error { return errOf(n.leases.List(ctx, &leasepb.ListRequest{Prefix: make([]byte, 512)})) }},
-		"list prefix of 513": {"prefix", func() error { return errOf(n.leases.List(ctx, &leasepb.ListRequest{Prefix: make([]byte, 513)})) }},
+		"list prefix of 512": {"", func() error { return errOf(n.leases.List(ctx, &leasepb.ListRequest{Prefix: strings.Repeat("k", 512)})) }},
+		"list prefix of 513": {"prefix", func() error { return errOf(n.leases.List(ctx, &leasepb.ListRequest{Prefix: strings.Repeat("k", 513)})) }},
 		"list 1000":          {"", func() error { return errOf(n.leases.List(ctx, &leasepb.ListRequest{PageSize: 1000})) }},
 		"list 1001":          {"page_size", func() error { return errOf(n.leases.List(ctx, &leasepb.ListRequest{PageSize: 1001})) }},
 		"list -1":            {"page_size", func() error { return errOf(n.leases.List(ctx, &leasepb.ListRequest{PageSize: -1})) }},
 		"list token":         {"page_token", func() error { return errOf(n.leases.List(ctx, &leasepb.ListRequest{PageToken: "garbage"})) }},
-		"history key":        {"key", func() error { return errOf(n.leases.History(ctx, &leasepb.HistoryRequest{Key: []byte("\x00")})) }},
+		"history key":        {"key", func() error { return errOf(n.leases.History(ctx, &leasepb.HistoryRequest{Key: "\x00"})) }},
 		"history token":      {"page_token", func() error { return errOf(n.leases.History(ctx, &leasepb.HistoryRequest{PageToken: "AQ"})) }},
 		"history oversized token": {"page_token", func() error {
 			return errOf(n.leases.History(ctx, &leasepb.HistoryRequest{PageToken: strings.Repeat("A", 1<<19)}))
@@ -165,7 +160,7 @@ func manyRenewals(n int) []*leasepb.RenewRequest {
 func manyReleases(n int) []*leasepb.ReleaseRequest {
 	releases := make([]*leasepb.ReleaseRequest, n)
 	for i := range releases {
-		releases[i] = &leasepb.ReleaseRequest{Key: []byte("k"), Owner: []byte("o"), Epoch: 1}
+		releases[i] = &leasepb.ReleaseRequest{Key: "k", Owner: "o", Epoch: 1}
 	}
 	return releases
 }
@@ -181,7 +176,7 @@ func wantInvalid(t *testing.T, err error, field string) {
 func TestOversizedRequestIsRejectedWithReason(t *testing.T) {
 	n := startLeader(t)
 	for _, size := range []int{wire.MaxRequestBytes - 4, wire.MaxRequestBytes - 3, 3 * wire.MaxRequestBytes / 2} {
-		raw, err := proto.Marshal(&leasepb.GetRequest{Key: make([]byte, size)})
+		raw, err := proto.Marshal(&leasepb.GetRequest{Key: strings.Repeat("k", size)})
 		require.NoError(t, err)
 		var result []byte
 		err = n.public.Invoke(testContext(t), leasepb.LeaseService_Get_FullMethodName, raw, &result, grpc.ForceCodec(rawCodec{}))
@@ -208,16 +203,32 @@ var _ encoding.Codec = rawCodec{}
 func TestMalformedRequestIsInvalid(t *testing.T) {
 	n := startLeader(t)
 	for name, raw := range map[string][]byte{
-		"page token that is no UTF-8": {0x2a, 1, 0xff}, // page token is not UTF-8
-		"truncated field":             {0x0a, 0x7f},
-		"noise":                       []byte("\xff\xff\xff\xff"),
+		"truncated field": {0x0a, 0x7f},
+		"noise":           []byte("\xff\xff\xff\xff"),
 	} {
 		var result []byte
 		err := n.public.Invoke(testContext(t), leasepb.LeaseService_List_FullMethodName, raw, &result, grpc.ForceCodec(rawCodec{}))
 		t.Run(name, func(t *testing.T) { wantInvalid(t, err, "request") })
 	}
-	if got := requestCount(t, n, "LeaseService/List", "INVALID"); got != 3 {
-		t.Errorf("counted %v requests, want 3", got)
+	if got := requestCount(t, n, "LeaseService/List", "INVALID"); got != 2 {
+		t.Errorf("counted %v requests, want 2", got)
+	}
+}
+
+func TestInvalidUTF8NamesTheField(t *testing.T) {
+	n := startLeader(t)
+	for field, c := range map[string]struct {
+		method  string
+		request proto.Message
+	}{
+		"key":        {leasepb.LeaseService_BatchRenew_FullMethodName, &leasepb.BatchRenewRequest{Renewals: []*leasepb.RenewRequest{renewal("k"), renewal("???")}}},
+		"owner":      {leasepb.LeaseService_Acquire_FullMethodName, &leasepb.AcquireRequest{Key: "k", Owner: "???"}},
+		"attributes": {leasepb.LeaseService_Acquire_FullMethodName, &leasepb.AcquireRequest{Attributes: map[string]string{"???": "v"}}},
+		"prefix":     {leasepb.LeaseService_List_FullMethodName, &leasepb.ListRequest{Prefix: "???"}},
+		"page_token": {leasepb.LeaseService_List_FullMethodName, &leasepb.ListRequest{PageToken: "???"}},
+	} {
+		raw := []byte(strings.Replace(string(encoded(t, c.request)), "???", "a\xffb", 1))
+		wantInvalid(t, n.public.Invoke(testContext(t), c.method, raw, new([]byte), grpc.ForceCodec(rawCodec{})), field)
 	}
 }
 

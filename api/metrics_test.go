@@ -64,7 +64,7 @@ func testMetricsSeparateCancellationFromTimeout(t *testing.T) {
 			}{
 				"LeaseService/Renew": {"OUTCOME_UNKNOWN", func(ctx context.Context) error { _, err := client.Renew(ctx, renewal("k")); return err }},
 				"LeaseService/Get": {"UNAVAILABLE", func(ctx context.Context) error {
-					_, err := client.Get(ctx, &leasepb.GetRequest{Key: []byte("k")})
+					_, err := client.Get(ctx, &leasepb.GetRequest{Key: "k"})
 					return err
 				}},
 			} {

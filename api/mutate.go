@@ -11,70 +11,64 @@ import (
 )
 
 // Acquire implements leasepb.LeaseServiceServer.
-func (s *leaseServer) Acquire(ctx context.Context, req *leasepb.AcquireRequest) (*leasepb.AcquireResponse, error) {
+func (s *leaseServer) Acquire(ctx context.Context, req *leasepb.AcquireRequest) (*leasepb.Result, error) {
 	poll, err := wire.PollFromProto(req)
 	if err != nil {
 		return nil, err
 	}
-	return route(ctx, s, routedCall[*leasepb.AcquireRequest, *leasepb.AcquireResponse]{
+	return route(ctx, s, routedCall[*leasepb.AcquireRequest, *leasepb.Result]{
 		operation: operationOf(poll.Mutation), effect: wire.Mutates, request: req, remote: leasepb.LeaseServiceClient.Acquire,
-		local: func(ctx context.Context) (*leasepb.AcquireResponse, error) {
+		local: func(ctx context.Context) (*leasepb.Result, error) {
 			poll := s.node.withQuotas(ctx, poll)
 			if poll.Wait > 0 {
-				a, err := mutated(s.node.Backend().Wait(ctx, poll))
-				return &leasepb.AcquireResponse{Result: a, Leader: s.confirmedLeader()}, err
+				return s.mutated(s.node.Backend().Wait(ctx, poll))
 			}
-			a, err := s.propose(ctx, poll.Mutation)
-			return &leasepb.AcquireResponse{Result: a, Leader: s.confirmedLeader()}, err
+			return s.propose(ctx, poll.Mutation)
 		},
 	})
 }
 
 // Renew implements leasepb.LeaseServiceServer.
-func (s *leaseServer) Renew(ctx context.Context, req *leasepb.RenewRequest) (*leasepb.RenewResponse, error) {
+func (s *leaseServer) Renew(ctx context.Context, req *leasepb.RenewRequest) (*leasepb.Result, error) {
 	m, err := wire.RenewFromProto(req)
 	if err != nil {
 		return nil, err
 	}
-	return route(ctx, s, routedCall[*leasepb.RenewRequest, *leasepb.RenewResponse]{
+	return route(ctx, s, routedCall[*leasepb.RenewRequest, *leasepb.Result]{
 		operation: operationOf(m), effect: wire.Mutates, request: req, remote: leasepb.LeaseServiceClient.Renew,
-		local: func(ctx context.Context) (*leasepb.RenewResponse, error) {
-			a, err := s.propose(ctx, m)
-			return &leasepb.RenewResponse{Result: a, Leader: s.confirmedLeader()}, err
+		local: func(ctx context.Context) (*leasepb.Result, error) {
+			return s.propose(ctx, m)
 		},
 	})
 }
 
 // Release implements leasepb.LeaseServiceServer.
-func (s *leaseServer) Release(ctx context.Context, req *leasepb.ReleaseRequest) (*leasepb.ReleaseResponse, error) {
+func (s *leaseServer) Release(ctx context.Context, req *leasepb.ReleaseRequest) (*leasepb.Result, error) {
 	m, err := wire.ReleaseFromProto(req)
 	if err != nil {
 		return nil, err
 	}
-	return route(ctx, s, routedCall[*leasepb.ReleaseRequest, *leasepb.ReleaseResponse]{
+	return route(ctx, s, routedCall[*leasepb.ReleaseRequest, *leasepb.Result]{
 		operation: operationOf(m), effect: wire.Mutates, request: req, remote: leasepb.LeaseServiceClient.Release,
-		local: func(ctx context.Context) (*leasepb.ReleaseResponse, error) {
-			if to := string(req.GetTo()); to != "" {
-				a, err := s.releaseTo(ctx, m, to)
-				return &leasepb.ReleaseResponse{Result: a, Leader: s.confirmedLeader()}, err
+		local: func(ctx context.Context) (*leasepb.Result, error) {
+			if to := req.GetTo(); to != "" {
+				return s.releaseTo(ctx, m, to)
 			}
-			a, err := s.propose(ctx, m)
-			return &leasepb.ReleaseResponse{Result: a, Leader: s.confirmedLeader()}, err
+			return s.propose(ctx, m)
 		},
 	})
 }
 
 // Forget implements leasepb.LeaseServiceServer.
-func (s *leaseServer) Forget(ctx context.Context, req *leasepb.ForgetRequest) (*leasepb.ForgetResponse, error) {
+func (s *leaseServer) Forget(ctx context.Context, req *leasepb.ForgetRequest) (*leasepb.Result, error) {
 	m, err := wire.ForgetFromProto(req)
 	if err != nil {
 		return nil, err
 	}
-	return route(ctx, s, routedCall[*leasepb.ForgetRequest, *leasepb.ForgetResponse]{
+	return route(ctx, s, routedCall[*leasepb.ForgetRequest, *leasepb.Result]{
 		operation: operationOf(m), effect: wire.Mutates, request: req, remote: leasepb.LeaseServiceClient.Forget,
-		local: func(ctx context.Context) (*leasepb.ForgetResponse, error) {
-			a, err := s.propose(ctx, m)
-			return &leasepb.ForgetResponse{Result: a, Leader: s.confirmedLeader()}, err
+		local: func(ctx context.Context) (*leasepb.Result, error) {
+			return s.propose(ctx, m)
 		},
 	})
 }
@@ -84,30 +78,32 @@ func (s *leaseServer) leader() *leasepb.Leader {
 }
 
 func (s *leaseServer) propose(ctx context.Context, m lease.Mutation) (*leasepb.Result, error) {
-	return single(s.proposeAll(ctx, []lease.Mutation{m}))
+	return s.single(s.proposeAll(ctx, []lease.Mutation{m}))
 }
 
 func (s *leaseServer) releaseTo(ctx context.Context, m lease.Mutation, to string) (*leasepb.Result, error) {
-	return single(s.metered(ctx, []lease.Mutation{m}, func(ctx context.Context, identified []lease.Mutation) ([]lease.Outcome, error) {
+	return s.single(s.metered(ctx, []lease.Mutation{m}, func(ctx context.Context, identified []lease.Mutation) ([]lease.Outcome, error) {
 		result, err := s.node.Backend().ReleaseTo(ctx, identified[0], to)
 		return []lease.Outcome{{Result: result}}, err
 	}))
 }
 
 // single converts the outcome of a proposal of one mutation.
-func single(outcomes []lease.Outcome, err error) (*leasepb.Result, error) {
+func (s *leaseServer) single(outcomes []lease.Outcome, err error) (*leasepb.Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	return mutated(outcomes[0].Result, outcomes[0].Err)
+	return s.mutated(outcomes[0].Result, outcomes[0].Err)
 }
 
 // mutated converts the result of a mutation.
-func mutated(a lease.Result, err error) (*leasepb.Result, error) {
+func (s *leaseServer) mutated(a lease.Result, err error) (*leasepb.Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	return wire.MutationResultToProto(a), nil
+	response := wire.MutationResultToProto(a)
+	response.Leader = s.confirmedLeader()
+	return response, nil
 }
 
 // proposeAll proposes at least one mutation, within the caller's quota.

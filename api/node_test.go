@@ -149,7 +149,7 @@ func TestDefaultDeadlineIsApplied(t *testing.T) {
 			return nil
 		}
 	})
-	require.NoError(t, errOf(n.leases.Get(context.Background(), &leasepb.GetRequest{Key: []byte("k")})))
+	require.NoError(t, errOf(n.leases.Get(context.Background(), &leasepb.GetRequest{Key: "k"})))
 	if d := <-left; d <= 0 || d > 30*time.Second {
 		t.Errorf("handler deadline is in %v, want the default timeout", d)
 	}
@@ -202,7 +202,7 @@ func TestLogsOmitUserDataAboveDebug(t *testing.T) {
 	require.NoError(t, err)
 	conn := f.serve(t, server.Server)
 	f.confirm = func(context.Context) error { return lease.ErrUnavailable }
-	_, _ = leasepb.NewLeaseServiceClient(conn).Get(testContext(t), &leasepb.GetRequest{Key: []byte("secret")})
+	_, _ = leasepb.NewLeaseServiceClient(conn).Get(testContext(t), &leasepb.GetRequest{Key: "secret"})
 	server.Stop()
 	if log.Len() != 0 {
 		t.Errorf("logged %q, want nothing", log.String())

@@ -79,7 +79,7 @@ func TestPagesReleaseTheirBudget(t *testing.T) {
 			if _, err := client.History(testContext(t), &leasepb.HistoryRequest{}); err != nil {
 				t.Error(err)
 			}
-			if _, err := client.Waiters(testContext(t), &leasepb.WaitersRequest{Key: []byte("k")}); err != nil {
+			if _, err := client.Waiters(testContext(t), &leasepb.WaitersRequest{Key: "k"}); err != nil {
 				t.Error(err)
 			}
 			if _, err := client.List(testContext(t), &leasepb.ListRequest{PageSize: 5000}); err == nil {

@@ -31,7 +31,7 @@ func (g quotaGuard) unary(ctx context.Context, request any, _ *grpc.UnaryServerI
 	}
 	defer func() { g.limiter.Observe(identity, wire.FromCall(err, wire.Reads)) }()
 	if r, ok := request.(*leasepb.AcquireRequest); ok && r.GetWaitMs() > 0 {
-		done, err := g.limiter.Poll(admission.Waiter{Identity: identity, Key: string(r.GetKey()), Owner: string(r.GetOwner()), RequestID: string(r.GetRequestId())})
+		done, err := g.limiter.Poll(admission.Waiter{Identity: identity, Key: r.GetKey(), Owner: r.GetOwner(), RequestID: r.GetRequestId()})
 		if err != nil {
 			return nil, err
 		}

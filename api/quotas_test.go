@@ -29,7 +29,7 @@ func TestQuotaDebt(t *testing.T) {
 				ctx := metadata.AppendToOutgoingContext(t.Context(), "authorization", "Bearer bob")
 				wantProposed := func(want int, key string, epoch uint64) {
 					t.Helper()
-					releases := slices.Repeat([]*leasepb.ReleaseRequest{{Key: []byte(key), Owner: []byte("o"), Epoch: epoch}}, 10)
+					releases := slices.Repeat([]*leasepb.ReleaseRequest{{Key: key, Owner: "o", Epoch: epoch}}, 10)
 					_, err := client.BatchRelease(ctx, &leasepb.BatchReleaseRequest{Releases: releases})
 					n.locked(func() {
 						if len(n.proposed) != want {
@@ -43,7 +43,7 @@ func TestQuotaDebt(t *testing.T) {
 				wantProposed(0, "ended", 1)
 				wantProposed(0, "held", 2)
 				wantProposed(10, "held", 1)
-				_, err := client.Release(ctx, &leasepb.ReleaseRequest{Key: []byte("held"), Owner: []byte("other"), Epoch: 1, To: []byte("next")})
+				_, err := client.Release(ctx, &leasepb.ReleaseRequest{Key: "held", Owner: "other", Epoch: 1, To: "next"})
 				wantCode(t, err, wire.Mutates, lease.CodeExhausted)
 
 				n.locked(func() { n.confirm = func(context.Context) error { return lease.ErrUnavailable } })

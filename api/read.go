@@ -77,7 +77,7 @@ func (r readResult) results() []lease.Result {
 }
 
 // Get implements leasepb.LeaseServiceServer.
-func (s *leaseServer) Get(ctx context.Context, req *leasepb.GetRequest) (*leasepb.GetResponse, error) {
+func (s *leaseServer) Get(ctx context.Context, req *leasepb.GetRequest) (*leasepb.Result, error) {
 	r, err := wire.GetFromProto(req)
 	if err != nil {
 		return nil, err
@@ -86,14 +86,16 @@ func (s *leaseServer) Get(ctx context.Context, req *leasepb.GetRequest) (*leasep
 		view, err := s.node.Backend().Get(r.Key)
 		return readResult{records: []lease.Record{view.Record}, asOf: view.Now}, err
 	}
-	return route(ctx, s, routedCall[*leasepb.GetRequest, *leasepb.GetResponse]{
+	return route(ctx, s, routedCall[*leasepb.GetRequest, *leasepb.Result]{
 		operation: wire.OperationName{Name: "get", Key: r.Key}, consistency: r.Consistency, request: req, remote: leasepb.LeaseServiceClient.Get,
-		local: func(ctx context.Context) (*leasepb.GetResponse, error) {
+		local: func(ctx context.Context) (*leasepb.Result, error) {
 			result, err := s.read(ctx, r.Consistency, find)
 			if err != nil {
 				return nil, err
 			}
-			return &leasepb.GetResponse{Result: wire.ReadResultToProto(result.results()[0]), Leader: s.readLeader(r.Consistency)}, nil
+			response := wire.ReadResultToProto(result.results()[0])
+			response.Leader = s.readLeader(r.Consistency)
+			return response, nil
 		},
 	})
 }

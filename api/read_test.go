@@ -14,13 +14,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-const stale = leasepb.Consistency_CONSISTENCY_STALE
-
-func get(t *testing.T, n *testNode, consistency leasepb.Consistency) *leasepb.Result {
+func get(t *testing.T, n *testNode, consistency lease.Consistency) *leasepb.Result {
 	t.Helper()
-	resp, err := n.leases.Get(testContext(t), &leasepb.GetRequest{Key: []byte("k"), Consistency: consistency})
+	resp, err := n.leases.Get(testContext(t), &leasepb.GetRequest{Key: "k", Stale: consistency == lease.Stale})
 	require.NoError(t, err)
-	return resp.GetResult()
+	return resp
 }
 
 func TestReadUsesLeaderClockForRemainingTime(t *testing.T) {
@@ -28,7 +26,7 @@ func TestReadUsesLeaderClockForRemainingTime(t *testing.T) {
 	for _, c := range []struct {
 		name             string
 		until, now, read lease.Instant
-		remaining        int64
+		remaining        int32
 		ticks            int
 	}{
 		{"held", at(1_000_500), at(1_000_000), at(1_000_200), 300, 0},
@@ -51,7 +49,7 @@ func TestReadUsesLeaderClockForRemainingTime(t *testing.T) {
 func TestReadOfUnknownKeyIsFree(t *testing.T) {
 	n := startLeader(t)
 	a := get(t, n, 0)
-	if string(a.GetRecord().GetKey()) != "k" || a.GetRecord().GetEpoch() != 0 || a.GetRemainingMs() != 0 || n.ticks != 0 {
+	if a.GetKey() != "k" || a.GetEpoch() != 0 || a.GetRemainingMs() != 0 || n.ticks != 0 {
 		t.Errorf("Get = %v after %d ticks, want a free key and no ticks", a, n.ticks)
 	}
 }
@@ -86,7 +84,7 @@ func TestReadWithoutConfirmationIsUnavailable(t *testing.T) {
 			n.reading = at(1_000_500)
 			injectFault(n.fakeNode)
 		})
-		_, err := n.leases.Get(testContext(t), &leasepb.GetRequest{Key: []byte("k")})
+		_, err := n.leases.Get(testContext(t), &leasepb.GetRequest{Key: "k"})
 		t.Run(name, func(t *testing.T) { wantCode(t, err, wire.Mutates, lease.CodeUnavailable) })
 	}
 }
@@ -98,14 +96,14 @@ func TestStaleReadNeedsNoLeader(t *testing.T) {
 		n.records = []lease.Record{{Key: "k", Owner: "o", Epoch: 1, LeaseUntil: at(1_000_500)}}
 		n.entries = []lease.HistoryEntry{{Index: 1, Op: lease.OpAcquire, Key: "k", Owner: "o", Epoch: 1}}
 	})
-	if a := get(t, n, stale); a.GetRemainingMs() != 500 || a.GetRecord().GetEpoch() != 1 {
+	if a := get(t, n, lease.Stale); a.GetRemainingMs() != 500 || a.GetEpoch() != 1 {
 		t.Errorf("stale Get = %v, want epoch 1 with 500 ms remaining", a)
 	}
-	list, err := n.leases.List(testContext(t), &leasepb.ListRequest{Consistency: stale})
+	list, err := n.leases.List(testContext(t), &leasepb.ListRequest{Stale: true})
 	if err != nil || len(list.GetLeases()) != 1 || list.GetNowMs() != 1_000_000 {
 		t.Errorf("stale List = %v, %v, want 1 lease at 1000000", list, err)
 	}
-	history, err := n.leases.History(testContext(t), &leasepb.HistoryRequest{Consistency: stale})
+	history, err := n.leases.History(testContext(t), &leasepb.HistoryRequest{Stale: true})
 	if err != nil || len(history.GetEntries()) != 1 {
 		t.Errorf("stale History = %v, %v, want 1 entry", history, err)
 	}
@@ -120,13 +118,13 @@ func TestListPageIsConsistent(t *testing.T) {
 		}
 		n.records = append(n.records, lease.Record{Key: "b", Owner: "o", Epoch: 1, LeaseUntil: at(1_009_000)})
 	})
-	req := &leasepb.ListRequest{Prefix: []byte("a"), HeldOnly: true, PageSize: 3}
+	req := &leasepb.ListRequest{Prefix: "a", HeldOnly: true, PageSize: 3}
 	var seen []string
 	for {
 		resp, err := n.leases.List(testContext(t), req)
 		require.NoError(t, err)
 		for _, l := range resp.GetLeases() {
-			seen = append(seen, fmt.Sprintf("%s:%d", l.GetRecord().GetKey(), l.GetRemainingMs()))
+			seen = append(seen, fmt.Sprintf("%s:%d", l.GetKey(), l.GetRemainingMs()))
 		}
 		if req.PageToken = resp.GetNextPageToken(); req.PageToken == "" {
 			break
@@ -154,7 +152,7 @@ func TestListCompletesDuringContinuousExpiry(t *testing.T) {
 		t.Fatalf("List = %v after %d ticks, want success after 2", err, n.ticks)
 	}
 	for i, l := range resp.GetLeases() {
-		if want := max(0, 1_000_000+int64(i)-resp.GetNowMs()); l.GetRemainingMs() != want {
+		if want := max(0, 1_000_000+int32(i)-int32(resp.GetNowMs())); l.GetRemainingMs() != want {
 			t.Errorf("listed %v, want %d ms remaining at %d", l, want, resp.GetNowMs())
 		}
 	}
@@ -167,7 +165,7 @@ func TestHistoryPagination(t *testing.T) {
 			n.entries = append(n.entries, lease.HistoryEntry{Index: uint64(i + 1), Op: lease.OpRenew, Key: "k", Owner: "o", Epoch: 1})
 		}
 	})
-	req := &leasepb.HistoryRequest{Key: []byte("k"), PageSize: 3}
+	req := &leasepb.HistoryRequest{Key: "k", PageSize: 3}
 	var seen []uint64
 	for {
 		resp, err := n.leases.History(testContext(t), req)
@@ -190,34 +188,34 @@ func TestPageTokenIsBoundToRequest(t *testing.T) {
 		n.records = []lease.Record{{Key: "a1", Epoch: 1}, {Key: "a2", Epoch: 1}}
 		n.entries = []lease.HistoryEntry{{Index: 1, Key: "a1"}, {Index: 2, Key: "a1"}}
 	})
-	list, err := n.leases.List(testContext(t), &leasepb.ListRequest{Prefix: []byte("a"), PageSize: 1})
+	list, err := n.leases.List(testContext(t), &leasepb.ListRequest{Prefix: "a", PageSize: 1})
 	if err != nil || list.GetNextPageToken() == "" {
 		t.Fatalf("List = %v, %v, want a page token", list, err)
 	}
-	history, err := n.leases.History(testContext(t), &leasepb.HistoryRequest{Key: []byte("a1"), PageSize: 1})
+	history, err := n.leases.History(testContext(t), &leasepb.HistoryRequest{Key: "a1", PageSize: 1})
 	if err != nil || history.GetNextPageToken() == "" {
 		t.Fatalf("History = %v, %v, want a page token", history, err)
 	}
 	token := list.GetNextPageToken()
 	for name, req := range map[string]*leasepb.ListRequest{
-		"other prefix":     {Prefix: []byte("b"), PageToken: token},
-		"other selection":  {Prefix: []byte("a"), HeldOnly: true, PageToken: token},
-		"history token":    {Prefix: []byte("a1"), PageToken: history.GetNextPageToken()},
-		"cut":              {Prefix: []byte("a"), PageToken: token[:len(token)-2]},
-		"lengthened":       {Prefix: []byte("a"), PageToken: token + "AA"},
-		"another version":  {Prefix: []byte("a"), PageToken: "Ag" + token[2:]},
-		"with a line feed": {Prefix: []byte("a"), PageToken: token[:4] + "\n" + token[4:]},
-		"not base64":       {Prefix: []byte("a"), PageToken: "ö"},
+		"other prefix":     {Prefix: "b", PageToken: token},
+		"other selection":  {Prefix: "a", HeldOnly: true, PageToken: token},
+		"history token":    {Prefix: "a1", PageToken: history.GetNextPageToken()},
+		"cut":              {Prefix: "a", PageToken: token[:len(token)-2]},
+		"lengthened":       {Prefix: "a", PageToken: token + "AA"},
+		"another version":  {Prefix: "a", PageToken: "Ag" + token[2:]},
+		"with a line feed": {Prefix: "a", PageToken: token[:4] + "\n" + token[4:]},
+		"not base64":       {Prefix: "a", PageToken: "ö"},
 	} {
 		_, err := n.leases.List(testContext(t), req)
 		t.Run(name, func(t *testing.T) { wantInvalid(t, err, "page_token") })
 	}
 	for name, req := range map[string]*leasepb.HistoryRequest{
-		"other key":  {Key: []byte("a2"), PageToken: history.GetNextPageToken()},
-		"prefix":     {Prefix: []byte("a1"), PageToken: history.GetNextPageToken()},
-		"an index":   {Key: []byte("a1"), FromIndex: 1, PageToken: history.GetNextPageToken()},
+		"other key":  {Key: "a2", PageToken: history.GetNextPageToken()},
+		"prefix":     {Prefix: "a1", PageToken: history.GetNextPageToken()},
+		"an index":   {Key: "a1", FromIndex: 1, PageToken: history.GetNextPageToken()},
 		"all keys":   {PageToken: history.GetNextPageToken()},
-		"list token": {Key: []byte("a"), PageToken: token},
+		"list token": {Key: "a", PageToken: token},
 	} {
 		_, err := n.leases.History(testContext(t), req)
 		t.Run(name, func(t *testing.T) { wantInvalid(t, err, "page_token") })

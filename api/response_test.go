@@ -193,7 +193,7 @@ func TestBatchWaitsOnlyForItsOwnClient(t *testing.T) {
 			t.Errorf("another client waited for %v: %v", time.Since(began), err)
 		}
 		time.Sleep(time.Second)
-		require.NoError(t, streams[0].RecvMsg(&leasepb.BatchRenewResponse{}))
+		require.NoError(t, streams[0].RecvMsg(&leasepb.BatchResponse{}))
 		if got := proposed(); got != 4*lease.MaxBatchRenew {
 			t.Errorf("%d renewals were proposed, want the third batch to proceed after a read", got)
 		}
@@ -292,7 +292,7 @@ func TestBatchesWaitForResponseCapacity(t *testing.T) {
 // Many clients leave 4 KiB responses unread. The slowest are disconnected, and no other client is
 // rejected.
 func TestUnreadSmallResponsesStayWithinTheBudget(t *testing.T) {
-	get := &leasepb.GetRequest{Key: []byte("k")}
+	get := &leasepb.GetRequest{Key: "k"}
 	encoded, err := proto.Marshal(get)
 	require.NoError(t, err)
 	const calls = 400 // per connection

@@ -54,7 +54,7 @@ rules: [{identities: ["*"], permissions: [hold], keys: ["*"]}]`, identity, sha25
 	control := access.NewControl(policyFor("first"))
 	n := startWith(t, "n1", func(f *fakeNode, node *api.Config) { f.leads, node.Access = true, control })
 	ctx := metadata.AppendToOutgoingContext(testContext(t), "authorization", "Bearer secret", "leasenode-flow-bin", "forged")
-	client, req := leasepb.NewLeaseServiceClient(n.public), &leasepb.RenewSessionRequest{Session: 1, Owner: []byte("o")}
+	client, req := leasepb.NewLeaseServiceClient(n.public), &leasepb.RenewSessionRequest{Session: 1, Owner: "o"}
 	encoded, err := proto.Marshal(req)
 	require.NoError(t, err)
 	stream, err := leasepb.NewCallStreamServiceClient(n.public).Stream(ctx)
@@ -63,14 +63,14 @@ rules: [{identities: ["*"], permissions: [hold], keys: ["*"]}]`, identity, sha25
 		control.Replace(policyFor(identity))
 		response, err := client.RenewSession(ctx, req)
 		require.NoError(t, err)
-		require.Equal(t, identity, string(response.GetSession().GetIdentity()))
+		require.Equal(t, identity, response.GetIdentity())
 
 		call := &leasepb.Call{Method: leasepb.Method_METHOD_RENEW_SESSION, Request: encoded, Flow: []byte("forged")}
 		require.NoError(t, stream.Send(&leasepb.CallBatch{Calls: []*leasepb.Call{call}}))
 		replies, err := stream.Recv()
 		require.NoError(t, err)
 		require.NoError(t, proto.Unmarshal(replies.GetReplies()[0].GetResponse(), response))
-		require.Equal(t, identity, string(response.GetSession().GetIdentity()), "on a call stream")
+		require.Equal(t, identity, response.GetIdentity(), "on a call stream")
 	}
 	control.Replace(policyFor(strings.Repeat("x", 1025)))
 	_, err = client.RenewSession(ctx, req)

@@ -26,12 +26,12 @@ func TestWaitsAreForwarded(t *testing.T) {
 		}
 	})
 	for _, n := range []*testNode{leader, follower} {
-		_, err := n.leases.Acquire(testContext(t), &leasepb.AcquireRequest{Key: []byte("k"), Owner: []byte("o"), TtlMs: 4000, RequestId: []byte("r"), WaitMs: 900, WaitedMs: 100})
+		_, err := n.leases.Acquire(testContext(t), &leasepb.AcquireRequest{Key: "k", Owner: "o", TtlMs: 4000, RequestId: "r", WaitMs: 900, WaitedMs: 100})
 		held, ok := wire.FromCall(err, wire.Mutates).(*lease.HeldError)
 		if !ok || held.QueuePosition != 7 || held.Record.Owner != "first" {
 			t.Errorf("Acquire at %s = %v, want held by first with queue position 7", n.id, err)
 		}
-		if _, err := n.leases.Release(testContext(t), &leasepb.ReleaseRequest{Key: []byte("k"), Owner: []byte("o"), Epoch: 3, To: []byte("next")}); err != nil {
+		if _, err := n.leases.Release(testContext(t), &leasepb.ReleaseRequest{Key: "k", Owner: "o", Epoch: 3, To: "next"}); err != nil {
 			t.Errorf("Release at %s: %v", n.id, err)
 		}
 	}
@@ -46,7 +46,7 @@ func TestWaitsAreForwarded(t *testing.T) {
 		leader.releaseTo = func(context.Context, lease.Mutation, string) (lease.Result, error) { return lease.Result{}, &rejection }
 	})
 	for _, n := range []*testNode{leader, follower} {
-		_, err := n.leases.Release(testContext(t), &leasepb.ReleaseRequest{Key: []byte("k"), Owner: []byte("o"), Epoch: 3, To: []byte("next")})
+		_, err := n.leases.Release(testContext(t), &leasepb.ReleaseRequest{Key: "k", Owner: "o", Epoch: 3, To: "next"})
 		if got, ok := wire.FromCall(err, wire.Mutates).(*lease.NotWaitingError); !ok || *got != rejection {
 			t.Errorf("Release at %s = %v, want %+v", n.id, err, rejection)
 		}

@@ -186,11 +186,11 @@ func TestWatchBudgetIsLimitedPerConnection(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{SendBudget: budget}, func(*fakeNode) {})
 		client, _ := n.client()
 		for range 20 {
-			n.startWatch(client, &leasepb.WatchRequest{Prefix: []byte("k/")})
+			n.startWatch(client, &leasepb.WatchRequest{Prefix: "k/"})
 		}
-		sameConn, _ := n.startWatch(client, &leasepb.WatchRequest{Prefix: []byte("k/")})
+		sameConn, _ := n.startWatch(client, &leasepb.WatchRequest{Prefix: "k/"})
 		other, _ := n.client()
-		otherConn, _ := n.startWatch(other, &leasepb.WatchRequest{Prefix: []byte("k/")})
+		otherConn, _ := n.startWatch(other, &leasepb.WatchRequest{Prefix: "k/"})
 		recvUpdate(t, sameConn)
 		recvUpdate(t, otherConn)
 		synctest.Wait()
@@ -220,9 +220,9 @@ func TestWatchSmallMessagesBypassLargeOnes(t *testing.T) {
 		var small []grpc.ServerStreamingClient[leasepb.WatchResponse]
 		for range 20 {
 			client, _ := n.client()
-			n.startWatch(client, &leasepb.WatchRequest{Prefix: []byte("k/")})
+			n.startWatch(client, &leasepb.WatchRequest{Prefix: "k/"})
 			client, _ = n.client()
-			stream, _ := n.startWatch(client, &leasepb.WatchRequest{Key: []byte("small")})
+			stream, _ := n.startWatch(client, &leasepb.WatchRequest{Key: "small"})
 			recvUpdate(t, stream)
 			small = append(small, stream)
 		}

@@ -89,14 +89,14 @@ func TestWatchResumedWithoutLeaderSendsNothing(t *testing.T) {
 		n.locked(func() { n.leads, n.leader = false, api.Leader{} })
 		client, _ := n.client()
 		began := time.Now()
-		stream, _ := n.startWatch(client, &leasepb.WatchRequest{After: wire.PositionToProto(position(1))})
+		stream, _ := n.startWatch(client, &leasepb.WatchRequest{After: position(1).String()})
 		if m, err := stream.Recv(); err == nil || !errors.Is(wire.FromCall(err, wire.Reads), lease.ErrUnavailable) {
 			t.Errorf("Recv = %v, %v, want ErrUnavailable", m, err)
 		}
 		if took := time.Since(began); took < 4*time.Second || took > 8*time.Second {
 			t.Errorf("watch ended after %v, want 4s to 8s", took)
 		}
-		late, _ := n.startWatch(client, &leasepb.WatchRequest{After: wire.PositionToProto(position(1))})
+		late, _ := n.startWatch(client, &leasepb.WatchRequest{After: position(1).String()})
 		n.locked(func() { n.leads, n.leader = true, api.Leader{ID: "n1"} })
 		if u := recvUpdate(t, late); u.Position != position(1) {
 			t.Errorf("update with a leader: %+v, want position 1", u)
@@ -168,7 +168,7 @@ func TestWatchSendsPositionBeforeEvents(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(*fakeNode) {})
 		n.applyEntry(grantChange("before", nil))
 		synctest.Wait()
-		// Building the first message calls Leader.
+		// A watch that began with an ordinary progress message would call Leader before it.
 		n.locked(func() {
 			n.onLeader = func() {
 				n.applyEntry(changes...)
@@ -184,11 +184,12 @@ func TestWatchSendsPositionBeforeEvents(t *testing.T) {
 		if first.Position != position(1) || len(first.Events) > 0 || time.Since(began) > 0 {
 			t.Fatalf("the first message is at %v and has %d events, after %v, want only position 1, immediately", first.Position, len(first.Events), time.Since(began))
 		}
+		n.Leader() // applies the entry
 		if part := recvUpdate(t, stream); part.Position != (lease.Position{}) || len(part.Events) == 0 || len(part.Events) == events {
 			t.Fatalf("the second message is at %v and has %d events, want part of the entry and no position", part.Position, len(part.Events))
 		}
 		cancel()
-		resumed, _ := n.startWatch(client, &leasepb.WatchRequest{After: wire.PositionToProto(first.Position)})
+		resumed, _ := n.startWatch(client, &leasepb.WatchRequest{After: first.Position.String()})
 		for seen := 0; ; {
 			u := recvUpdate(t, resumed)
 			for _, e := range u.Events {

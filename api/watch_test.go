@@ -117,8 +117,8 @@ func drain(stream grpc.ServerStreamingClient[leasepb.WatchResponse]) (last lease
 		if err != nil {
 			return last, wire.FromCall(err, wire.Reads)
 		}
-		if m.GetPosition() != nil {
-			last = wire.PositionFromProto(m.GetPosition())
+		if m.GetPosition() != "" {
+			last, _ = lease.ParsePosition(m.GetPosition())
 		}
 	}
 }
@@ -154,7 +154,7 @@ func testWatchSendsPositionAtStartAndWhenIdle(t *testing.T) {
 	if _, err := drain(n.watch(t, &leasepb.WatchRequest{})); !errors.Is(err, lease.ErrUnavailable) {
 		t.Errorf("new watch without a leader: %v, want ErrUnavailable", err)
 	}
-	if got := n.watch(t, &leasepb.WatchRequest{After: wire.PositionToProto(position(1))}); len(recvUpdate(t, got).Events) != 1 {
+	if got := n.watch(t, &leasepb.WatchRequest{After: position(1).String()}); len(recvUpdate(t, got).Events) != 1 {
 		t.Error("retained events were not served without a leader")
 	}
 }
@@ -288,7 +288,7 @@ func TestWatchListingIsConsistent(t *testing.T) {
 			n.applyEntry(changes...)
 		}
 	})
-	stream := n.watch(t, &leasepb.WatchRequest{Prefix: []byte("k/"), Sync: true})
+	stream := n.watch(t, &leasepb.WatchRequest{Prefix: "k/", Sync: true})
 	records := map[string]lease.Record{}
 	var u lease.WatchUpdate
 	for !u.Synced {
@@ -401,21 +401,21 @@ func TestWatchRejectsInvalidRequests(t *testing.T) {
 		code lease.Code
 		grpc codes.Code
 	}{
-		"another cluster":    {&leasepb.WatchRequest{After: &leasepb.Position{ClusterId: []byte("c-2"), Index: 30}}, lease.CodeInvalid, codes.InvalidArgument},
-		"the future":         {&leasepb.WatchRequest{After: &leasepb.Position{ClusterId: []byte("c-1"), Index: 31}}, lease.CodeInvalid, codes.InvalidArgument},
-		"an empty position":  {&leasepb.WatchRequest{After: &leasepb.Position{}}, lease.CodeInvalid, codes.InvalidArgument},
-		"position with sync": {&leasepb.WatchRequest{After: &leasepb.Position{ClusterId: []byte("c-1"), Index: 30}, Sync: true}, lease.CodeInvalid, codes.InvalidArgument},
-		"a key and a prefix": {&leasepb.WatchRequest{Key: []byte("k"), Prefix: []byte("k")}, lease.CodeInvalid, codes.InvalidArgument},
-		"a bad key":          {&leasepb.WatchRequest{Key: []byte("\xff")}, lease.CodeInvalid, codes.InvalidArgument},
-		"a long prefix":      {&leasepb.WatchRequest{Prefix: make([]byte, 513)}, lease.CodeInvalid, codes.InvalidArgument},
-		"the past":           {&leasepb.WatchRequest{After: &leasepb.Position{ClusterId: []byte("c-1"), Index: 19}}, lease.CodeCompacted, codes.OutOfRange},
+		"another cluster":    {&leasepb.WatchRequest{After: "c-2:30"}, lease.CodeInvalid, codes.InvalidArgument},
+		"the future":         {&leasepb.WatchRequest{After: "c-1:31"}, lease.CodeInvalid, codes.InvalidArgument},
+		"an empty position":  {&leasepb.WatchRequest{After: ":0"}, lease.CodeInvalid, codes.InvalidArgument},
+		"position with sync": {&leasepb.WatchRequest{After: "c-1:30", Sync: true}, lease.CodeInvalid, codes.InvalidArgument},
+		"a key and a prefix": {&leasepb.WatchRequest{Key: "k", Prefix: "k"}, lease.CodeInvalid, codes.InvalidArgument},
+		"a bad key":          {&leasepb.WatchRequest{Key: "\x00"}, lease.CodeInvalid, codes.InvalidArgument},
+		"a long prefix":      {&leasepb.WatchRequest{Prefix: strings.Repeat("k", 513)}, lease.CodeInvalid, codes.InvalidArgument},
+		"the past":           {&leasepb.WatchRequest{After: "c-1:19"}, lease.CodeCompacted, codes.OutOfRange},
 	} {
 		_, err := n.watch(t, c.req).Recv()
 		if wantCode(t, err, wire.Reads, c.code); status.Code(err) != c.grpc {
 			t.Errorf("%s: Watch = %v, want %v", name, err, c.grpc)
 		}
 	}
-	if got := recvUpdate(t, n.watch(t, &leasepb.WatchRequest{After: wire.PositionToProto(position(20))})); len(got.Events) != 10 {
+	if got := recvUpdate(t, n.watch(t, &leasepb.WatchRequest{After: position(20).String()})); len(got.Events) != 10 {
 		t.Errorf("Watch after the oldest position = %+v, want 10 events", got)
 	}
 	if got := requestCount(t, n, "LeaseService/Watch", "COMPACTED"); got != 1 {
@@ -467,7 +467,7 @@ func TestWatchWithDeposedLeaderIsRetryable(t *testing.T) {
 	})
 	t.Cleanup(follower.eventLog.Close)
 	for _, n := range []*testNode{deposed, follower} {
-		_, err := n.watch(t, &leasepb.WatchRequest{After: wire.PositionToProto(position(7))}).Recv()
+		_, err := n.watch(t, &leasepb.WatchRequest{After: position(7).String()}).Recv()
 		wantCode(t, err, wire.Reads, lease.CodeUnavailable)
 	}
 }

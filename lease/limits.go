@@ -125,11 +125,13 @@ func (m Mutation) validateAcquire() error {
 // control characters.
 func ValidateKey(key string) error { return validateText("key", key, MaxKeyBytes) }
 
-// ValidatePrefix checks that prefix has at most [MaxKeyBytes] bytes. A prefix may be empty, and may
-// end in the middle of a UTF-8 sequence.
+// ValidatePrefix checks that prefix is valid UTF-8 of at most [MaxKeyBytes] bytes. It may be empty.
 func ValidatePrefix(prefix string) error {
 	if len(prefix) > MaxKeyBytes {
 		return tooLong("prefix", len(prefix), MaxKeyBytes)
+	}
+	if !utf8.ValidString(prefix) {
+		return &InvalidError{Field: "prefix", Problem: fmt.Sprintf("is %.80q", prefix), Limit: "valid UTF-8"}
 	}
 	return nil
 }

@@ -212,12 +212,13 @@ func TestValidateKeyAndPrefix(t *testing.T) {
 	assert.NoError(t, lease.ValidateKey(strings.Repeat("k", 512)))
 	wantInvalid(t, lease.ValidateKey(strings.Repeat("k", 513)), "key", "512")
 	wantInvalid(t, lease.ValidateKey(""), "key", "1 to 512")
-	for _, good := range []string{"", "a", "\xc3", strings.Repeat("k", 512)} {
+	for _, good := range []string{"", "a", "é", strings.Repeat("k", 512)} {
 		if err := lease.ValidatePrefix(good); err != nil {
 			t.Errorf("ValidatePrefix(%.10q) = %v, want nil", good, err)
 		}
 	}
 	wantInvalid(t, lease.ValidatePrefix(strings.Repeat("k", 513)), "prefix", "512")
+	wantInvalid(t, lease.ValidatePrefix("\xc3"), "prefix", "UTF-8")
 }
 
 func TestPageSize(t *testing.T) {

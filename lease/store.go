@@ -223,7 +223,7 @@ const (
 
 // ListRequest is the argument of [Store.List].
 type ListRequest struct {
-	// Prefix is matched bytewise: "a" matches "a", "a/" and "ab". Empty matches all keys.
+	// Prefix is UTF-8, matched bytewise: "a" matches "a", "a/" and "ab". Empty matches all keys.
 	Prefix      string
 	Selection   Selection
 	Consistency Consistency
@@ -246,7 +246,7 @@ type ListPage struct {
 type HistoryRequest struct {
 	// Key selects a single key. If it is empty, Prefix applies.
 	Key string
-	// Prefix is matched bytewise. Empty matches all keys.
+	// Prefix is UTF-8, matched bytewise. Empty matches all keys.
 	Prefix string
 	// FromIndex skips entries with a lower index. To resume reading, pass the last index plus 1.
 	FromIndex   uint64

@@ -34,7 +34,7 @@ type Watcher interface {
 type WatchRequest struct {
 	// Key selects a single key. If it is empty, Prefix applies.
 	Key string
-	// Prefix is matched bytewise: "a" matches "a", "a/" and "ab". Empty matches all keys.
+	// Prefix is UTF-8, matched bytewise: "a" matches "a", "a/" and "ab". Empty matches all keys.
 	Prefix string
 	// Renewals includes [Renewed] events, which are frequent. Renewals of sessions have no events.
 	Renewals bool

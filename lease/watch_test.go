@@ -39,7 +39,7 @@ func TestEventKindRoundTrip(t *testing.T) {
 }
 
 func TestWatchRequestValidate(t *testing.T) {
-	for _, r := range []lease.WatchRequest{{}, {Key: "k"}, {Prefix: "p\xff"}} {
+	for _, r := range []lease.WatchRequest{{}, {Key: "k"}, {Prefix: "p"}} {
 		if err := r.Validate(); err != nil {
 			t.Errorf("Validate(%+v) = %v, want nil", r, err)
 		}

@@ -1,4 +1,11 @@
-// The gRPC API of leasenode. This file is its reference.
+// The gRPC and HTTP APIs of leasenode. This file is their reference. For the
+// HTTP paths, see docs/reference/http-api.md or a node's /openapi.json.
+//
+// Numbers. Milliseconds and counts are int32 or double, so that they are JSON
+// numbers. A double is always a whole number. Epochs, terms, log indexes,
+// settings, and the IDs and counters of sessions are uint64. In JSON they are
+// decimal strings, because they can exceed the integer precision of JavaScript.
+// Requests may use either form, but values of 2^53 or more must be strings.
 //
 // Time. Durations and instants are whole milliseconds. Instants are readings of
 // the cluster clock, which is not wall-clock time: compare them only with other
@@ -50,7 +57,8 @@
 //
 // Treat a mutation that fails without such an ErrorInfo (connection reset,
 // deadline, cancellation) as OUTCOME_UNKNOWN. Every error except WRONG_CLUSTER
-// also has a Leader detail if the leader is known.
+// also has a Leader detail if the leader is known. Over HTTP, an error is an
+// ErrorResponse.
 //
 // Forwarding. Any node accepts writes and linearizable reads. A node that is
 // not the leader forwards them, over at most one hop.
@@ -152,125 +160,6 @@ func (Method) EnumDescriptor() ([]byte, []int) {
 	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{0}
 }
 
-// Consistency selects the freshness of a read.
-type Consistency int32
-
-const (
-	// Sees everything that was acknowledged before the read began.
-	Consistency_CONSISTENCY_LINEARIZABLE Consistency = 0
-	// Read the node's local state, which may be arbitrarily stale.
-	Consistency_CONSISTENCY_STALE Consistency = 1
-)
-
-// Enum value maps for Consistency.
-var (
-	Consistency_name = map[int32]string{
-		0: "CONSISTENCY_LINEARIZABLE",
-		1: "CONSISTENCY_STALE",
-	}
-	Consistency_value = map[string]int32{
-		"CONSISTENCY_LINEARIZABLE": 0,
-		"CONSISTENCY_STALE":        1,
-	}
-)
-
-func (x Consistency) Enum() *Consistency {
-	p := new(Consistency)
-	*p = x
-	return p
-}
-
-func (x Consistency) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (Consistency) Descriptor() protoreflect.EnumDescriptor {
-	return file_api_leasepb_lease_proto_enumTypes[1].Descriptor()
-}
-
-func (Consistency) Type() protoreflect.EnumType {
-	return &file_api_leasepb_lease_proto_enumTypes[1]
-}
-
-func (x Consistency) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
-}
-
-// Deprecated: Use Consistency.Descriptor instead.
-func (Consistency) EnumDescriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{1}
-}
-
-// MemberAction is a kind of membership change.
-type MemberAction int32
-
-const (
-	MemberAction_MEMBER_ACTION_UNSPECIFIED MemberAction = 0
-	// Adds a pending node as a learner, which replicates the log but does not
-	// vote.
-	MemberAction_MEMBER_ACTION_ADD MemberAction = 1
-	// Promotes a learner that has caught up to a voter.
-	MemberAction_MEMBER_ACTION_PROMOTE MemberAction = 2
-	// Demotes a voter to a learner.
-	MemberAction_MEMBER_ACTION_DEMOTE MemberAction = 3
-	// Removes a member. Its data directory cannot be reused.
-	MemberAction_MEMBER_ACTION_REMOVE MemberAction = 4
-	// Removes an unreachable member, and adds the pending node with the same ID
-	// as a learner.
-	MemberAction_MEMBER_ACTION_REPLACE MemberAction = 5
-	// Transfers leadership to a voter.
-	MemberAction_MEMBER_ACTION_TRANSFER MemberAction = 6
-)
-
-// Enum value maps for MemberAction.
-var (
-	MemberAction_name = map[int32]string{
-		0: "MEMBER_ACTION_UNSPECIFIED",
-		1: "MEMBER_ACTION_ADD",
-		2: "MEMBER_ACTION_PROMOTE",
-		3: "MEMBER_ACTION_DEMOTE",
-		4: "MEMBER_ACTION_REMOVE",
-		5: "MEMBER_ACTION_REPLACE",
-		6: "MEMBER_ACTION_TRANSFER",
-	}
-	MemberAction_value = map[string]int32{
-		"MEMBER_ACTION_UNSPECIFIED": 0,
-		"MEMBER_ACTION_ADD":         1,
-		"MEMBER_ACTION_PROMOTE":     2,
-		"MEMBER_ACTION_DEMOTE":      3,
-		"MEMBER_ACTION_REMOVE":      4,
-		"MEMBER_ACTION_REPLACE":     5,
-		"MEMBER_ACTION_TRANSFER":    6,
-	}
-)
-
-func (x MemberAction) Enum() *MemberAction {
-	p := new(MemberAction)
-	*p = x
-	return p
-}
-
-func (x MemberAction) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (MemberAction) Descriptor() protoreflect.EnumDescriptor {
-	return file_api_leasepb_lease_proto_enumTypes[2].Descriptor()
-}
-
-func (MemberAction) Type() protoreflect.EnumType {
-	return &file_api_leasepb_lease_proto_enumTypes[2]
-}
-
-func (x MemberAction) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
-}
-
-// Deprecated: Use MemberAction.Descriptor instead.
-func (MemberAction) EnumDescriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{2}
-}
-
 // CallBatch is 1 to 1000 calls, at most 1 MiB.
 type CallBatch struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -323,7 +212,7 @@ type Call struct {
 	Id     uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	Method Method `protobuf:"varint,2,opt,name=method,proto3,enum=leasenode.v1.Method" json:"method,omitempty"`
 	// The timeout of the call; 0 for the default.
-	TimeoutMs int64 `protobuf:"varint,3,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
+	TimeoutMs int64 `protobuf:"varint,3,opt,name=timeout_ms,proto3" json:"timeout_ms,omitempty"`
 	// The encoded request of the method, at most 16 KiB.
 	Request []byte `protobuf:"bytes,4,opt,name=request,proto3" json:"request,omitempty"`
 	// Cancels the call with this id. There may still be a reply. Nothing else is set.
@@ -334,7 +223,7 @@ type Call struct {
 	// The identity or address of the client for which a node forwards the call. Ignored on the API port.
 	Flow []byte `protobuf:"bytes,7,opt,name=flow,proto3" json:"flow,omitempty"`
 	// The request header "leasenode-cluster-id" of this call.
-	ClusterId     []byte `protobuf:"bytes,50,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	ClusterId     []byte `protobuf:"bytes,50,opt,name=cluster_id,proto3" json:"cluster_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -479,7 +368,7 @@ type Reply struct {
 	// An encoded google.rpc.Status, set instead of response if the call failed.
 	Status []byte `protobuf:"bytes,3,opt,name=status,proto3" json:"status,omitempty"`
 	// The response header "leasenode-cluster-id" of this call.
-	ClusterId     string `protobuf:"bytes,50,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	ClusterId     string `protobuf:"bytes,50,opt,name=cluster_id,proto3" json:"cluster_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -542,32 +431,53 @@ func (x *Reply) GetClusterId() string {
 	return ""
 }
 
-// Attribute is metadata that an owner publishes, such as its address or
-// version. A lease has at most 32, with unique non-empty names and 4096 bytes
-// of names and values in total. Both must be valid UTF-8 without control
-// characters.
-type Attribute struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Value         []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
+// Lease is the state of a key.
+type Lease struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the resource: 1 to 512 bytes without control characters.
+	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// The owner of the latest lease: 1 to 256 bytes without control characters,
+	// not only white space. Compared bytewise.
+	Owner string `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
+	// The fencing token, which increases with each grant and is never reused. 0
+	// if the key was never granted or is retired.
+	Epoch uint64 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// The expiry on the cluster clock. It is not wall-clock time: do not compare
+	// it with a client's clock.
+	LeaseUntilMs float64 `protobuf:"fixed64,4,opt,name=lease_until_ms,proto3" json:"lease_until_ms,omitempty"`
+	// The time left on the lease. Count it from before the request was sent. For
+	// a mutation it is rounded down and never exceeds the requested TTL. For a
+	// read or a rejection it is rounded up, so 0 means free.
+	RemainingMs int32 `protobuf:"varint,5,opt,name=remaining_ms,proto3" json:"remaining_ms,omitempty"`
+	// State written at or below this epoch counts as erased; 0 for none.
+	ForgottenAtEpoch uint64 `protobuf:"varint,6,opt,name=forgotten_at_epoch,proto3" json:"forgotten_at_epoch,omitempty"`
+	// The latest lease was evicted and cannot be renewed.
+	Evicted bool `protobuf:"varint,7,opt,name=evicted,proto3" json:"evicted,omitempty"`
+	// Metadata published by the owner, such as its address: at most 32 pairs and
+	// 4096 bytes, with non-empty names and no control characters. Attributes do
+	// not change within an epoch, so the result of a renewal omits them.
+	Attributes map[string]string `protobuf:"bytes,8,rep,name=attributes,proto3" json:"attributes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The session to which the latest lease is attached; 0 for none. Its renewals
+	// extend lease_until_ms without an event.
+	Session       uint64 `protobuf:"varint,9,opt,name=session,proto3" json:"session,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Attribute) Reset() {
-	*x = Attribute{}
+func (x *Lease) Reset() {
+	*x = Lease{}
 	mi := &file_api_leasepb_lease_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Attribute) String() string {
+func (x *Lease) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Attribute) ProtoMessage() {}
+func (*Lease) ProtoMessage() {}
 
-func (x *Attribute) ProtoReflect() protoreflect.Message {
+func (x *Lease) ProtoReflect() protoreflect.Message {
 	mi := &file_api_leasepb_lease_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -579,47 +489,93 @@ func (x *Attribute) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Attribute.ProtoReflect.Descriptor instead.
-func (*Attribute) Descriptor() ([]byte, []int) {
+// Deprecated: Use Lease.ProtoReflect.Descriptor instead.
+func (*Lease) Descriptor() ([]byte, []int) {
 	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{4}
 }
 
-func (x *Attribute) GetName() []byte {
+func (x *Lease) GetKey() string {
 	if x != nil {
-		return x.Name
+		return x.Key
+	}
+	return ""
+}
+
+func (x *Lease) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
+}
+
+func (x *Lease) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *Lease) GetLeaseUntilMs() float64 {
+	if x != nil {
+		return x.LeaseUntilMs
+	}
+	return 0
+}
+
+func (x *Lease) GetRemainingMs() int32 {
+	if x != nil {
+		return x.RemainingMs
+	}
+	return 0
+}
+
+func (x *Lease) GetForgottenAtEpoch() uint64 {
+	if x != nil {
+		return x.ForgottenAtEpoch
+	}
+	return 0
+}
+
+func (x *Lease) GetEvicted() bool {
+	if x != nil {
+		return x.Evicted
+	}
+	return false
+}
+
+func (x *Lease) GetAttributes() map[string]string {
+	if x != nil {
+		return x.Attributes
 	}
 	return nil
 }
 
-func (x *Attribute) GetValue() []byte {
+func (x *Lease) GetSession() uint64 {
 	if x != nil {
-		return x.Value
+		return x.Session
 	}
-	return nil
+	return 0
 }
 
-// Record is the stored state of a key.
+// Record has the fields of a Lease that do not depend on when it is read.
 type Record struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// 1 to 512 bytes of valid UTF-8 without control characters.
-	Key []byte `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	// 1 to 256 bytes of valid UTF-8 without control characters, not only white
-	// space. Compared bytewise.
-	Owner []byte `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
-	// The fencing token. It increases with each grant and is never reused. 0 if
-	// the key was never granted or is retired.
+	// As in Lease.
+	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// As in Lease.
+	Owner string `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
+	// As in Lease.
 	Epoch uint64 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// The expiry of the lease on the cluster clock.
-	LeaseUntilMs int64 `protobuf:"varint,4,opt,name=lease_until_ms,json=leaseUntilMs,proto3" json:"lease_until_ms,omitempty"`
-	// The forgotten floor; 0 if there is none.
-	ForgottenAtEpoch uint64 `protobuf:"varint,5,opt,name=forgotten_at_epoch,json=forgottenAtEpoch,proto3" json:"forgotten_at_epoch,omitempty"`
-	// Sorted by name. Attributes do not change within an epoch, so they are
-	// omitted from the result and the event of a renewal.
-	Attributes []*Attribute `protobuf:"bytes,6,rep,name=attributes,proto3" json:"attributes,omitempty"`
-	// The latest lease was evicted and cannot be renewed.
-	Evicted bool `protobuf:"varint,7,opt,name=evicted,proto3" json:"evicted,omitempty"`
-	// The session to which the latest lease is attached; 0 for none. Its renewals
-	// extend lease_until_ms without an event.
+	// As in Lease.
+	LeaseUntilMs float64 `protobuf:"fixed64,4,opt,name=lease_until_ms,proto3" json:"lease_until_ms,omitempty"`
+	// As in Lease.
+	ForgottenAtEpoch uint64 `protobuf:"varint,5,opt,name=forgotten_at_epoch,proto3" json:"forgotten_at_epoch,omitempty"`
+	// As in Lease.
+	Evicted bool `protobuf:"varint,6,opt,name=evicted,proto3" json:"evicted,omitempty"`
+	// As in Lease. Empty in a "renewed" event, and in a record that a listing repeats after a renewal:
+	// keep those of the same epoch.
+	Attributes map[string]string `protobuf:"bytes,7,rep,name=attributes,proto3" json:"attributes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// As in Lease.
 	Session       uint64 `protobuf:"varint,8,opt,name=session,proto3" json:"session,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -655,18 +611,18 @@ func (*Record) Descriptor() ([]byte, []int) {
 	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{5}
 }
 
-func (x *Record) GetKey() []byte {
+func (x *Record) GetKey() string {
 	if x != nil {
 		return x.Key
 	}
-	return nil
+	return ""
 }
 
-func (x *Record) GetOwner() []byte {
+func (x *Record) GetOwner() string {
 	if x != nil {
 		return x.Owner
 	}
-	return nil
+	return ""
 }
 
 func (x *Record) GetEpoch() uint64 {
@@ -676,7 +632,7 @@ func (x *Record) GetEpoch() uint64 {
 	return 0
 }
 
-func (x *Record) GetLeaseUntilMs() int64 {
+func (x *Record) GetLeaseUntilMs() float64 {
 	if x != nil {
 		return x.LeaseUntilMs
 	}
@@ -690,18 +646,18 @@ func (x *Record) GetForgottenAtEpoch() uint64 {
 	return 0
 }
 
-func (x *Record) GetAttributes() []*Attribute {
-	if x != nil {
-		return x.Attributes
-	}
-	return nil
-}
-
 func (x *Record) GetEvicted() bool {
 	if x != nil {
 		return x.Evicted
 	}
 	return false
+}
+
+func (x *Record) GetAttributes() map[string]string {
+	if x != nil {
+		return x.Attributes
+	}
+	return nil
 }
 
 func (x *Record) GetSession() uint64 {
@@ -711,18 +667,33 @@ func (x *Record) GetSession() uint64 {
 	return 0
 }
 
-// Result is the result of an operation on one key.
+// Result is the result of an operation on one key. It extends Lease.
 type Result struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Record *Record                `protobuf:"bytes,1,opt,name=record,proto3" json:"record,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in Lease.
+	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// As in Lease.
+	Owner string `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
+	// As in Lease.
+	Epoch uint64 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// As in Lease.
+	LeaseUntilMs float64 `protobuf:"fixed64,4,opt,name=lease_until_ms,proto3" json:"lease_until_ms,omitempty"`
+	// As in Lease.
+	RemainingMs int32 `protobuf:"varint,5,opt,name=remaining_ms,proto3" json:"remaining_ms,omitempty"`
+	// As in Lease.
+	ForgottenAtEpoch uint64 `protobuf:"varint,6,opt,name=forgotten_at_epoch,proto3" json:"forgotten_at_epoch,omitempty"`
+	// As in Lease.
+	Evicted bool `protobuf:"varint,7,opt,name=evicted,proto3" json:"evicted,omitempty"`
+	// As in Lease.
+	Attributes map[string]string `protobuf:"bytes,8,rep,name=attributes,proto3" json:"attributes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// The cluster clock at the time of the operation.
-	NowMs int64 `protobuf:"varint,2,opt,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
-	// The time left on the lease at now_ms. For a mutation it is rounded down and
-	// never exceeds the requested TTL. For a read it is rounded up, so 0 means
-	// free.
-	RemainingMs int64 `protobuf:"varint,3,opt,name=remaining_ms,json=remainingMs,proto3" json:"remaining_ms,omitempty"`
+	NowMs float64 `protobuf:"fixed64,9,opt,name=now_ms,proto3" json:"now_ms,omitempty"`
 	// False if the operation changed nothing, for example on a retry.
-	Changed       bool `protobuf:"varint,4,opt,name=changed,proto3" json:"changed,omitempty"`
+	Changed bool `protobuf:"varint,10,opt,name=changed,proto3" json:"changed,omitempty"`
+	// Unset if none is known.
+	Leader *Leader `protobuf:"bytes,11,opt,name=leader,proto3" json:"leader,omitempty"`
+	// As in Lease.
+	Session       uint64 `protobuf:"varint,12,opt,name=session,proto3" json:"session,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -757,23 +728,65 @@ func (*Result) Descriptor() ([]byte, []int) {
 	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{6}
 }
 
-func (x *Result) GetRecord() *Record {
+func (x *Result) GetKey() string {
 	if x != nil {
-		return x.Record
+		return x.Key
 	}
-	return nil
+	return ""
 }
 
-func (x *Result) GetNowMs() int64 {
+func (x *Result) GetOwner() string {
 	if x != nil {
-		return x.NowMs
+		return x.Owner
+	}
+	return ""
+}
+
+func (x *Result) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
 	}
 	return 0
 }
 
-func (x *Result) GetRemainingMs() int64 {
+func (x *Result) GetLeaseUntilMs() float64 {
+	if x != nil {
+		return x.LeaseUntilMs
+	}
+	return 0
+}
+
+func (x *Result) GetRemainingMs() int32 {
 	if x != nil {
 		return x.RemainingMs
+	}
+	return 0
+}
+
+func (x *Result) GetForgottenAtEpoch() uint64 {
+	if x != nil {
+		return x.ForgottenAtEpoch
+	}
+	return 0
+}
+
+func (x *Result) GetEvicted() bool {
+	if x != nil {
+		return x.Evicted
+	}
+	return false
+}
+
+func (x *Result) GetAttributes() map[string]string {
+	if x != nil {
+		return x.Attributes
+	}
+	return nil
+}
+
+func (x *Result) GetNowMs() float64 {
+	if x != nil {
+		return x.NowMs
 	}
 	return 0
 }
@@ -785,15 +798,30 @@ func (x *Result) GetChanged() bool {
 	return false
 }
 
+func (x *Result) GetLeader() *Leader {
+	if x != nil {
+		return x.Leader
+	}
+	return nil
+}
+
+func (x *Result) GetSession() uint64 {
+	if x != nil {
+		return x.Session
+	}
+	return 0
+}
+
 // Leader identifies the current leader.
 type Leader struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Id      string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	ApiAddr string                 `protobuf:"bytes,2,opt,name=api_addr,json=apiAddr,proto3" json:"api_addr,omitempty"`
-	// The leader's applied log index, if a quorum confirmed this response; otherwise 0. If
-	// it is below one that the client received from this cluster before it sent the
-	// request, the cluster was rolled back.
-	AppliedIndex  uint64 `protobuf:"varint,50,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
+	ApiAddr string                 `protobuf:"bytes,2,opt,name=api_addr,proto3" json:"api_addr,omitempty"`
+	// gRPC only; HTTP has the header Leasenode-Index. The leader's applied log
+	// index, if a quorum confirmed this response. If it is below one that the
+	// client received from this cluster before it sent the request, the cluster
+	// was rolled back.
+	AppliedIndex  *uint64 `protobuf:"varint,3,opt,name=applied_index,proto3,oneof" json:"applied_index,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -843,8 +871,8 @@ func (x *Leader) GetApiAddr() string {
 }
 
 func (x *Leader) GetAppliedIndex() uint64 {
-	if x != nil {
-		return x.AppliedIndex
+	if x != nil && x.AppliedIndex != nil {
+		return *x.AppliedIndex
 	}
 	return 0
 }
@@ -852,12 +880,10 @@ func (x *Leader) GetAppliedIndex() uint64 {
 // Rejection is the detail of LEASE_HELD and LEASE_LOST: the conflicting record.
 type Rejection struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
-	Record *Record                `protobuf:"bytes,1,opt,name=record,proto3" json:"record,omitempty"`
-	// The maximum time left on that lease, rounded up; 0 if the key is free.
-	RemainingMs int64 `protobuf:"varint,2,opt,name=remaining_ms,json=remainingMs,proto3" json:"remaining_ms,omitempty"`
+	Record *Lease                 `protobuf:"bytes,1,opt,name=record,proto3" json:"record,omitempty"`
 	// For LEASE_HELD with wait_ms, the position in the wait queue, starting at 1.
 	// Otherwise 0.
-	QueuePosition int64 `protobuf:"varint,3,opt,name=queue_position,json=queuePosition,proto3" json:"queue_position,omitempty"`
+	QueuePosition int32 `protobuf:"varint,2,opt,name=queue_position,proto3" json:"queue_position,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -892,21 +918,14 @@ func (*Rejection) Descriptor() ([]byte, []int) {
 	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{8}
 }
 
-func (x *Rejection) GetRecord() *Record {
+func (x *Rejection) GetRecord() *Lease {
 	if x != nil {
 		return x.Record
 	}
 	return nil
 }
 
-func (x *Rejection) GetRemainingMs() int64 {
-	if x != nil {
-		return x.RemainingMs
-	}
-	return 0
-}
-
-func (x *Rejection) GetQueuePosition() int64 {
+func (x *Rejection) GetQueuePosition() int32 {
 	if x != nil {
 		return x.QueuePosition
 	}
@@ -915,21 +934,21 @@ func (x *Rejection) GetQueuePosition() int64 {
 
 type AcquireRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	Owner []byte                 `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
+	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Owner string                 `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
 	// 100 to 86400000.
-	TtlMs int64 `protobuf:"varint,3,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	TtlMs int32 `protobuf:"varint,3,opt,name=ttl_ms,proto3" json:"ttl_ms,omitempty"`
 	// The idempotency key: 1 to 64 bytes that are hard to guess. Use the same
 	// value for retries. Without it, each call is a separate acquire.
-	RequestId  []byte       `protobuf:"bytes,4,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	Attributes []*Attribute `protobuf:"bytes,5,rep,name=attributes,proto3" json:"attributes,omitempty"`
+	RequestId  string            `protobuf:"bytes,4,opt,name=request_id,proto3" json:"request_id,omitempty"`
+	Attributes map[string]string `protobuf:"bytes,5,rep,name=attributes,proto3" json:"attributes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// How long this poll may wait in the queue: at most a quarter of ttl_ms and
 	// at most 10000, or 0 not to wait. Requires request_id. The limit is 10000
 	// waiters per key and 100000 in total; more fail with EXHAUSTED.
-	WaitMs int64 `protobuf:"varint,6,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`
+	WaitMs int32 `protobuf:"varint,6,opt,name=wait_ms,proto3" json:"wait_ms,omitempty"`
 	// How long the acquire waited before this poll: 0 to 600000. A new leader
 	// uses it to rebuild the queue order.
-	WaitedMs      int64 `protobuf:"varint,7,opt,name=waited_ms,json=waitedMs,proto3" json:"waited_ms,omitempty"`
+	WaitedMs      int32 `protobuf:"varint,7,opt,name=waited_ms,proto3" json:"waited_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -964,115 +983,63 @@ func (*AcquireRequest) Descriptor() ([]byte, []int) {
 	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{9}
 }
 
-func (x *AcquireRequest) GetKey() []byte {
+func (x *AcquireRequest) GetKey() string {
 	if x != nil {
 		return x.Key
 	}
-	return nil
+	return ""
 }
 
-func (x *AcquireRequest) GetOwner() []byte {
+func (x *AcquireRequest) GetOwner() string {
 	if x != nil {
 		return x.Owner
 	}
-	return nil
+	return ""
 }
 
-func (x *AcquireRequest) GetTtlMs() int64 {
+func (x *AcquireRequest) GetTtlMs() int32 {
 	if x != nil {
 		return x.TtlMs
 	}
 	return 0
 }
 
-func (x *AcquireRequest) GetRequestId() []byte {
+func (x *AcquireRequest) GetRequestId() string {
 	if x != nil {
 		return x.RequestId
 	}
-	return nil
+	return ""
 }
 
-func (x *AcquireRequest) GetAttributes() []*Attribute {
+func (x *AcquireRequest) GetAttributes() map[string]string {
 	if x != nil {
 		return x.Attributes
 	}
 	return nil
 }
 
-func (x *AcquireRequest) GetWaitMs() int64 {
+func (x *AcquireRequest) GetWaitMs() int32 {
 	if x != nil {
 		return x.WaitMs
 	}
 	return 0
 }
 
-func (x *AcquireRequest) GetWaitedMs() int64 {
+func (x *AcquireRequest) GetWaitedMs() int32 {
 	if x != nil {
 		return x.WaitedMs
 	}
 	return 0
 }
 
-type AcquireResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Result        *Result                `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"`
-	Leader        *Leader                `protobuf:"bytes,2,opt,name=leader,proto3" json:"leader,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *AcquireResponse) Reset() {
-	*x = AcquireResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[10]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *AcquireResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*AcquireResponse) ProtoMessage() {}
-
-func (x *AcquireResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[10]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use AcquireResponse.ProtoReflect.Descriptor instead.
-func (*AcquireResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{10}
-}
-
-func (x *AcquireResponse) GetResult() *Result {
-	if x != nil {
-		return x.Result
-	}
-	return nil
-}
-
-func (x *AcquireResponse) GetLeader() *Leader {
-	if x != nil {
-		return x.Leader
-	}
-	return nil
-}
-
 type RenewRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	Owner []byte                 `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
+	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Owner string                 `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
 	// 1 to 2^63 - 1.
 	Epoch uint64 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// 100 to 86400000.
-	TtlMs int64 `protobuf:"varint,4,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	TtlMs int32 `protobuf:"varint,4,opt,name=ttl_ms,proto3" json:"ttl_ms,omitempty"`
 	// Also attaches the lease to this session, if it is unexpired and the caller's
 	// own. The renewal succeeds either way: check the session in the result.
 	Session       uint64 `protobuf:"varint,5,opt,name=session,proto3" json:"session,omitempty"`
@@ -1082,7 +1049,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[11]
+	mi := &file_api_leasepb_lease_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1094,7 +1061,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[11]
+	mi := &file_api_leasepb_lease_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1107,21 +1074,21 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{11}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{10}
 }
 
-func (x *RenewRequest) GetKey() []byte {
+func (x *RenewRequest) GetKey() string {
 	if x != nil {
 		return x.Key
 	}
-	return nil
+	return ""
 }
 
-func (x *RenewRequest) GetOwner() []byte {
+func (x *RenewRequest) GetOwner() string {
 	if x != nil {
 		return x.Owner
 	}
-	return nil
+	return ""
 }
 
 func (x *RenewRequest) GetEpoch() uint64 {
@@ -1131,7 +1098,7 @@ func (x *RenewRequest) GetEpoch() uint64 {
 	return 0
 }
 
-func (x *RenewRequest) GetTtlMs() int64 {
+func (x *RenewRequest) GetTtlMs() int32 {
 	if x != nil {
 		return x.TtlMs
 	}
@@ -1145,58 +1112,6 @@ func (x *RenewRequest) GetSession() uint64 {
 	return 0
 }
 
-type RenewResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Result        *Result                `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"`
-	Leader        *Leader                `protobuf:"bytes,2,opt,name=leader,proto3" json:"leader,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RenewResponse) Reset() {
-	*x = RenewResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[12]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RenewResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RenewResponse) ProtoMessage() {}
-
-func (x *RenewResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[12]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RenewResponse.ProtoReflect.Descriptor instead.
-func (*RenewResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{12}
-}
-
-func (x *RenewResponse) GetResult() *Result {
-	if x != nil {
-		return x.Result
-	}
-	return nil
-}
-
-func (x *RenewResponse) GetLeader() *Leader {
-	if x != nil {
-		return x.Leader
-	}
-	return nil
-}
-
 type BatchRenewRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// At most 1000.
@@ -1207,7 +1122,7 @@ type BatchRenewRequest struct {
 
 func (x *BatchRenewRequest) Reset() {
 	*x = BatchRenewRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[13]
+	mi := &file_api_leasepb_lease_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1219,7 +1134,7 @@ func (x *BatchRenewRequest) String() string {
 func (*BatchRenewRequest) ProtoMessage() {}
 
 func (x *BatchRenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[13]
+	mi := &file_api_leasepb_lease_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1232,7 +1147,7 @@ func (x *BatchRenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchRenewRequest.ProtoReflect.Descriptor instead.
 func (*BatchRenewRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{13}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *BatchRenewRequest) GetRenewals() []*RenewRequest {
@@ -1242,30 +1157,32 @@ func (x *BatchRenewRequest) GetRenewals() []*RenewRequest {
 	return nil
 }
 
-type BatchRenewResponse struct {
+// BatchResponse is the response to a batch.
+type BatchResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// One for each renewal, in order.
-	Results       []*MutationResult `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
-	Leader        *Leader           `protobuf:"bytes,2,opt,name=leader,proto3" json:"leader,omitempty"`
+	// One for each request, in order.
+	Results []*BatchResult `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
+	// Unset if none is known.
+	Leader        *Leader `protobuf:"bytes,2,opt,name=leader,proto3" json:"leader,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *BatchRenewResponse) Reset() {
-	*x = BatchRenewResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[14]
+func (x *BatchResponse) Reset() {
+	*x = BatchResponse{}
+	mi := &file_api_leasepb_lease_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *BatchRenewResponse) String() string {
+func (x *BatchResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*BatchRenewResponse) ProtoMessage() {}
+func (*BatchResponse) ProtoMessage() {}
 
-func (x *BatchRenewResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[14]
+func (x *BatchResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_api_leasepb_lease_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1276,52 +1193,56 @@ func (x *BatchRenewResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use BatchRenewResponse.ProtoReflect.Descriptor instead.
-func (*BatchRenewResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{14}
+// Deprecated: Use BatchResponse.ProtoReflect.Descriptor instead.
+func (*BatchResponse) Descriptor() ([]byte, []int) {
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{12}
 }
 
-func (x *BatchRenewResponse) GetResults() []*MutationResult {
+func (x *BatchResponse) GetResults() []*BatchResult {
 	if x != nil {
 		return x.Results
 	}
 	return nil
 }
 
-func (x *BatchRenewResponse) GetLeader() *Leader {
+func (x *BatchResponse) GetLeader() *Leader {
 	if x != nil {
 		return x.Leader
 	}
 	return nil
 }
 
-// MutationResult is the outcome of one operation in a batch.
-type MutationResult struct {
+// BatchResult has either a lease or an error.
+type BatchResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Types that are valid to be assigned to Outcome:
+	// Types that are valid to be assigned to Result:
 	//
-	//	*MutationResult_Result
-	//	*MutationResult_Failure
-	Outcome       isMutationResult_Outcome `protobuf_oneof:"outcome"`
+	//	*BatchResult_Lease
+	//	*BatchResult_Error
+	Result isBatchResult_Result `protobuf_oneof:"result"`
+	// False if the operation changed nothing, for example on a retry.
+	Changed bool `protobuf:"varint,3,opt,name=changed,proto3" json:"changed,omitempty"`
+	// The cluster clock at the time of the operation; 0 with an error.
+	NowMs         float64 `protobuf:"fixed64,4,opt,name=now_ms,proto3" json:"now_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *MutationResult) Reset() {
-	*x = MutationResult{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[15]
+func (x *BatchResult) Reset() {
+	*x = BatchResult{}
+	mi := &file_api_leasepb_lease_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *MutationResult) String() string {
+func (x *BatchResult) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*MutationResult) ProtoMessage() {}
+func (*BatchResult) ProtoMessage() {}
 
-func (x *MutationResult) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[15]
+func (x *BatchResult) ProtoReflect() protoreflect.Message {
+	mi := &file_api_leasepb_lease_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1332,69 +1253,90 @@ func (x *MutationResult) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use MutationResult.ProtoReflect.Descriptor instead.
-func (*MutationResult) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{15}
+// Deprecated: Use BatchResult.ProtoReflect.Descriptor instead.
+func (*BatchResult) Descriptor() ([]byte, []int) {
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{13}
 }
 
-func (x *MutationResult) GetOutcome() isMutationResult_Outcome {
+func (x *BatchResult) GetResult() isBatchResult_Result {
 	if x != nil {
-		return x.Outcome
+		return x.Result
 	}
 	return nil
 }
 
-func (x *MutationResult) GetResult() *Result {
+func (x *BatchResult) GetLease() *Lease {
 	if x != nil {
-		if x, ok := x.Outcome.(*MutationResult_Result); ok {
-			return x.Result
+		if x, ok := x.Result.(*BatchResult_Lease); ok {
+			return x.Lease
 		}
 	}
 	return nil
 }
 
-func (x *MutationResult) GetFailure() *Failure {
+func (x *BatchResult) GetError() *Failure {
 	if x != nil {
-		if x, ok := x.Outcome.(*MutationResult_Failure); ok {
-			return x.Failure
+		if x, ok := x.Result.(*BatchResult_Error); ok {
+			return x.Error
 		}
 	}
 	return nil
 }
 
-type isMutationResult_Outcome interface {
-	isMutationResult_Outcome()
+func (x *BatchResult) GetChanged() bool {
+	if x != nil {
+		return x.Changed
+	}
+	return false
 }
 
-type MutationResult_Result struct {
-	Result *Result `protobuf:"bytes,1,opt,name=result,proto3,oneof"`
+func (x *BatchResult) GetNowMs() float64 {
+	if x != nil {
+		return x.NowMs
+	}
+	return 0
 }
 
-type MutationResult_Failure struct {
-	Failure *Failure `protobuf:"bytes,2,opt,name=failure,proto3,oneof"`
+type isBatchResult_Result interface {
+	isBatchResult_Result()
 }
 
-func (*MutationResult_Result) isMutationResult_Outcome() {}
+type BatchResult_Lease struct {
+	Lease *Lease `protobuf:"bytes,1,opt,name=lease,proto3,oneof"`
+}
 
-func (*MutationResult_Failure) isMutationResult_Outcome() {}
+type BatchResult_Error struct {
+	Error *Failure `protobuf:"bytes,2,opt,name=error,proto3,oneof"`
+}
 
-// Failure is the error of one operation in a batch, equivalent to a Status.
+func (*BatchResult_Lease) isBatchResult_Result() {}
+
+func (*BatchResult_Error) isBatchResult_Result() {}
+
+// Failure is the error of an HTTP request, or of one operation in a batch.
+// Match on reason, not on message.
 type Failure struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// As in ErrorInfo.
-	Reason  string `protobuf:"bytes,1,opt,name=reason,proto3" json:"reason,omitempty"`
+	// For example LEASE_HELD, LEASE_LOST, INVALID, UNAVAILABLE (not applied; safe
+	// to retry) or OUTCOME_UNKNOWN (may have been applied).
+	Reason string `protobuf:"bytes,1,opt,name=reason,proto3" json:"reason,omitempty"`
+	// A human-readable description.
 	Message string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
-	// With LEASE_LOST.
-	Rejection *Rejection `protobuf:"bytes,3,opt,name=rejection,proto3" json:"rejection,omitempty"`
-	// As in ErrorInfo.
-	Metadata      map[string]string `protobuf:"bytes,4,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// For LEASE_HELD and LEASE_LOST, the conflicting lease.
+	Record *Lease `protobuf:"bytes,3,opt,name=record,proto3" json:"record,omitempty"`
+	// Details that depend on the reason. For example, INVALID has field, problem
+	// and limit.
+	Metadata map[string]string `protobuf:"bytes,4,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// For LEASE_HELD with wait_ms, the position in the wait queue, starting at 1.
+	// Otherwise 0.
+	QueuePosition int32 `protobuf:"varint,5,opt,name=queue_position,proto3" json:"queue_position,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Failure) Reset() {
 	*x = Failure{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[16]
+	mi := &file_api_leasepb_lease_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1406,7 +1348,7 @@ func (x *Failure) String() string {
 func (*Failure) ProtoMessage() {}
 
 func (x *Failure) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[16]
+	mi := &file_api_leasepb_lease_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1419,7 +1361,7 @@ func (x *Failure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failure.ProtoReflect.Descriptor instead.
 func (*Failure) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{16}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Failure) GetReason() string {
@@ -1436,9 +1378,9 @@ func (x *Failure) GetMessage() string {
 	return ""
 }
 
-func (x *Failure) GetRejection() *Rejection {
+func (x *Failure) GetRecord() *Lease {
 	if x != nil {
-		return x.Rejection
+		return x.Record
 	}
 	return nil
 }
@@ -1450,19 +1392,80 @@ func (x *Failure) GetMetadata() map[string]string {
 	return nil
 }
 
+func (x *Failure) GetQueuePosition() int32 {
+	if x != nil {
+		return x.QueuePosition
+	}
+	return 0
+}
+
+// ErrorResponse is the body of every HTTP response with a status of 400 or above.
+type ErrorResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Error *Failure               `protobuf:"bytes,1,opt,name=error,proto3" json:"error,omitempty"`
+	// Unset if none is known.
+	Leader        *Leader `protobuf:"bytes,2,opt,name=leader,proto3" json:"leader,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ErrorResponse) Reset() {
+	*x = ErrorResponse{}
+	mi := &file_api_leasepb_lease_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ErrorResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ErrorResponse) ProtoMessage() {}
+
+func (x *ErrorResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_api_leasepb_lease_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ErrorResponse.ProtoReflect.Descriptor instead.
+func (*ErrorResponse) Descriptor() ([]byte, []int) {
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *ErrorResponse) GetError() *Failure {
+	if x != nil {
+		return x.Error
+	}
+	return nil
+}
+
+func (x *ErrorResponse) GetLeader() *Leader {
+	if x != nil {
+		return x.Leader
+	}
+	return nil
+}
+
 type ReleaseRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	Owner []byte                 `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
+	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Owner string                 `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
 	Epoch uint64                 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// Hands the key to this owner, regardless of its queue position. If that
 	// owner has no open poll, the call fails with NOT_WAITING and releases
 	// nothing. Empty for the first waiter. Not allowed in a batch.
-	To []byte `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
+	To string `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
 	// Keeps the key taken for this long, or until the lease expires if that is
 	// sooner: 0 to 86400000. The lease cannot be renewed or used meanwhile. A
 	// retry does not restart the delay. Not allowed with "to".
-	KeepMs int64 `protobuf:"varint,5,opt,name=keep_ms,json=keepMs,proto3" json:"keep_ms,omitempty"`
+	KeepMs int32 `protobuf:"varint,5,opt,name=keep_ms,proto3" json:"keep_ms,omitempty"`
 	// The caller's session, which then does not report the key as detached.
 	Session       uint64 `protobuf:"varint,6,opt,name=session,proto3" json:"session,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1471,7 +1474,7 @@ type ReleaseRequest struct {
 
 func (x *ReleaseRequest) Reset() {
 	*x = ReleaseRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[17]
+	mi := &file_api_leasepb_lease_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1483,7 +1486,7 @@ func (x *ReleaseRequest) String() string {
 func (*ReleaseRequest) ProtoMessage() {}
 
 func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[17]
+	mi := &file_api_leasepb_lease_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1496,21 +1499,21 @@ func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{17}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{16}
 }
 
-func (x *ReleaseRequest) GetKey() []byte {
+func (x *ReleaseRequest) GetKey() string {
 	if x != nil {
 		return x.Key
 	}
-	return nil
+	return ""
 }
 
-func (x *ReleaseRequest) GetOwner() []byte {
+func (x *ReleaseRequest) GetOwner() string {
 	if x != nil {
 		return x.Owner
 	}
-	return nil
+	return ""
 }
 
 func (x *ReleaseRequest) GetEpoch() uint64 {
@@ -1520,14 +1523,14 @@ func (x *ReleaseRequest) GetEpoch() uint64 {
 	return 0
 }
 
-func (x *ReleaseRequest) GetTo() []byte {
+func (x *ReleaseRequest) GetTo() string {
 	if x != nil {
 		return x.To
 	}
-	return nil
+	return ""
 }
 
-func (x *ReleaseRequest) GetKeepMs() int64 {
+func (x *ReleaseRequest) GetKeepMs() int32 {
 	if x != nil {
 		return x.KeepMs
 	}
@@ -1541,58 +1544,6 @@ func (x *ReleaseRequest) GetSession() uint64 {
 	return 0
 }
 
-type ReleaseResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Result        *Result                `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"`
-	Leader        *Leader                `protobuf:"bytes,2,opt,name=leader,proto3" json:"leader,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ReleaseResponse) Reset() {
-	*x = ReleaseResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[18]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ReleaseResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ReleaseResponse) ProtoMessage() {}
-
-func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[18]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ReleaseResponse.ProtoReflect.Descriptor instead.
-func (*ReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{18}
-}
-
-func (x *ReleaseResponse) GetResult() *Result {
-	if x != nil {
-		return x.Result
-	}
-	return nil
-}
-
-func (x *ReleaseResponse) GetLeader() *Leader {
-	if x != nil {
-		return x.Leader
-	}
-	return nil
-}
-
 type BatchReleaseRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// At most 1000, without to.
@@ -1603,7 +1554,7 @@ type BatchReleaseRequest struct {
 
 func (x *BatchReleaseRequest) Reset() {
 	*x = BatchReleaseRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[19]
+	mi := &file_api_leasepb_lease_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1615,7 +1566,7 @@ func (x *BatchReleaseRequest) String() string {
 func (*BatchReleaseRequest) ProtoMessage() {}
 
 func (x *BatchReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[19]
+	mi := &file_api_leasepb_lease_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1628,7 +1579,7 @@ func (x *BatchReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchReleaseRequest.ProtoReflect.Descriptor instead.
 func (*BatchReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{19}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *BatchReleaseRequest) GetReleases() []*ReleaseRequest {
@@ -1638,71 +1589,18 @@ func (x *BatchReleaseRequest) GetReleases() []*ReleaseRequest {
 	return nil
 }
 
-type BatchReleaseResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// One for each release, in order.
-	Results       []*MutationResult `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
-	Leader        *Leader           `protobuf:"bytes,2,opt,name=leader,proto3" json:"leader,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *BatchReleaseResponse) Reset() {
-	*x = BatchReleaseResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[20]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *BatchReleaseResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*BatchReleaseResponse) ProtoMessage() {}
-
-func (x *BatchReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[20]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use BatchReleaseResponse.ProtoReflect.Descriptor instead.
-func (*BatchReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{20}
-}
-
-func (x *BatchReleaseResponse) GetResults() []*MutationResult {
-	if x != nil {
-		return x.Results
-	}
-	return nil
-}
-
-func (x *BatchReleaseResponse) GetLeader() *Leader {
-	if x != nil {
-		return x.Leader
-	}
-	return nil
-}
-
 type OpenSessionRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Owner []byte                 `protobuf:"bytes,1,opt,name=owner,proto3" json:"owner,omitempty"`
+	Owner string                 `protobuf:"bytes,1,opt,name=owner,proto3" json:"owner,omitempty"`
 	// 100 to 86400000.
-	TtlMs         int64 `protobuf:"varint,2,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	TtlMs         int32 `protobuf:"varint,2,opt,name=ttl_ms,proto3" json:"ttl_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *OpenSessionRequest) Reset() {
 	*x = OpenSessionRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[21]
+	mi := &file_api_leasepb_lease_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1714,7 +1612,7 @@ func (x *OpenSessionRequest) String() string {
 func (*OpenSessionRequest) ProtoMessage() {}
 
 func (x *OpenSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[21]
+	mi := &file_api_leasepb_lease_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1727,17 +1625,17 @@ func (x *OpenSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenSessionRequest.ProtoReflect.Descriptor instead.
 func (*OpenSessionRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{21}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{18}
 }
 
-func (x *OpenSessionRequest) GetOwner() []byte {
+func (x *OpenSessionRequest) GetOwner() string {
 	if x != nil {
 		return x.Owner
 	}
-	return nil
+	return ""
 }
 
-func (x *OpenSessionRequest) GetTtlMs() int64 {
+func (x *OpenSessionRequest) GetTtlMs() int32 {
 	if x != nil {
 		return x.TtlMs
 	}
@@ -1747,7 +1645,7 @@ func (x *OpenSessionRequest) GetTtlMs() int64 {
 type RenewSessionRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Session uint64                 `protobuf:"varint,1,opt,name=session,proto3" json:"session,omitempty"`
-	Owner   []byte                 `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
+	Owner   string                 `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
 	// The highest value of detachments that the holder has processed.
 	Acknowledged uint64 `protobuf:"varint,3,opt,name=acknowledged,proto3" json:"acknowledged,omitempty"`
 	// Applied before the renewal: at most 1000, without to. If the call succeeds,
@@ -1759,7 +1657,7 @@ type RenewSessionRequest struct {
 
 func (x *RenewSessionRequest) Reset() {
 	*x = RenewSessionRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[22]
+	mi := &file_api_leasepb_lease_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1771,7 +1669,7 @@ func (x *RenewSessionRequest) String() string {
 func (*RenewSessionRequest) ProtoMessage() {}
 
 func (x *RenewSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[22]
+	mi := &file_api_leasepb_lease_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1784,7 +1682,7 @@ func (x *RenewSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewSessionRequest.ProtoReflect.Descriptor instead.
 func (*RenewSessionRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{22}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *RenewSessionRequest) GetSession() uint64 {
@@ -1794,11 +1692,11 @@ func (x *RenewSessionRequest) GetSession() uint64 {
 	return 0
 }
 
-func (x *RenewSessionRequest) GetOwner() []byte {
+func (x *RenewSessionRequest) GetOwner() string {
 	if x != nil {
 		return x.Owner
 	}
-	return nil
+	return ""
 }
 
 func (x *RenewSessionRequest) GetAcknowledged() uint64 {
@@ -1819,15 +1717,15 @@ func (x *RenewSessionRequest) GetReleases() []*ReleaseRequest {
 type Session struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Never reused, even after a restore. It is not a credential.
-	Id    uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	Owner []byte `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
+	Session uint64 `protobuf:"varint,1,opt,name=session,proto3" json:"session,omitempty"`
+	Owner   string `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
 	// The client that opened the session, and the only one that can use it. Empty
 	// if it is not authenticated.
-	Identity []byte `protobuf:"bytes,3,opt,name=identity,proto3" json:"identity,omitempty"`
+	Identity string `protobuf:"bytes,3,opt,name=identity,proto3" json:"identity,omitempty"`
 	// How long the session lasts after each renewal.
-	TtlMs int64 `protobuf:"varint,4,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	TtlMs int32 `protobuf:"varint,4,opt,name=ttl_ms,proto3" json:"ttl_ms,omitempty"`
 	// The expiry on the cluster clock. An expired session never resumes.
-	UntilMs int64 `protobuf:"varint,5,opt,name=until_ms,json=untilMs,proto3" json:"until_ms,omitempty"`
+	UntilMs float64 `protobuf:"fixed64,5,opt,name=until_ms,proto3" json:"until_ms,omitempty"`
 	// The number of attached leases.
 	Leases        uint64 `protobuf:"varint,6,opt,name=leases,proto3" json:"leases,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1836,7 +1734,7 @@ type Session struct {
 
 func (x *Session) Reset() {
 	*x = Session{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[23]
+	mi := &file_api_leasepb_lease_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1848,7 +1746,7 @@ func (x *Session) String() string {
 func (*Session) ProtoMessage() {}
 
 func (x *Session) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[23]
+	mi := &file_api_leasepb_lease_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1861,38 +1759,38 @@ func (x *Session) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Session.ProtoReflect.Descriptor instead.
 func (*Session) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{23}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{20}
 }
 
-func (x *Session) GetId() uint64 {
+func (x *Session) GetSession() uint64 {
 	if x != nil {
-		return x.Id
+		return x.Session
 	}
 	return 0
 }
 
-func (x *Session) GetOwner() []byte {
+func (x *Session) GetOwner() string {
 	if x != nil {
 		return x.Owner
 	}
-	return nil
+	return ""
 }
 
-func (x *Session) GetIdentity() []byte {
+func (x *Session) GetIdentity() string {
 	if x != nil {
 		return x.Identity
 	}
-	return nil
+	return ""
 }
 
-func (x *Session) GetTtlMs() int64 {
+func (x *Session) GetTtlMs() int32 {
 	if x != nil {
 		return x.TtlMs
 	}
 	return 0
 }
 
-func (x *Session) GetUntilMs() int64 {
+func (x *Session) GetUntilMs() float64 {
 	if x != nil {
 		return x.UntilMs
 	}
@@ -1907,28 +1805,40 @@ func (x *Session) GetLeases() uint64 {
 }
 
 type SessionResponse struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Session *Session               `protobuf:"bytes,1,opt,name=session,proto3" json:"session,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in Session.
+	Session uint64 `protobuf:"varint,1,opt,name=session,proto3" json:"session,omitempty"`
+	// As in Session.
+	Owner string `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
+	// As in Session.
+	Identity string `protobuf:"bytes,3,opt,name=identity,proto3" json:"identity,omitempty"`
+	// As in Session.
+	TtlMs int32 `protobuf:"varint,4,opt,name=ttl_ms,proto3" json:"ttl_ms,omitempty"`
+	// As in Session.
+	UntilMs float64 `protobuf:"fixed64,5,opt,name=until_ms,proto3" json:"until_ms,omitempty"`
+	// As in Session.
+	Leases uint64 `protobuf:"varint,6,opt,name=leases,proto3" json:"leases,omitempty"`
 	// The cluster clock at the time of the operation.
-	NowMs int64 `protobuf:"varint,2,opt,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
+	NowMs float64 `protobuf:"fixed64,7,opt,name=now_ms,proto3" json:"now_ms,omitempty"`
 	// The time left on the attached leases, except detached ones, rounded down.
 	// Count it from before the request was sent.
-	RemainingMs int64 `protobuf:"varint,3,opt,name=remaining_ms,json=remainingMs,proto3" json:"remaining_ms,omitempty"`
+	RemainingMs int32 `protobuf:"varint,8,opt,name=remaining_ms,proto3" json:"remaining_ms,omitempty"`
 	// The number of keys that were ever added to detached.
-	Detachments uint64 `protobuf:"varint,4,opt,name=detachments,proto3" json:"detachments,omitempty"`
+	Detachments uint64 `protobuf:"varint,9,opt,name=detachments,proto3" json:"detachments,omitempty"`
 	// The latest unacknowledged keys that were released, evicted, forgotten or
 	// moved to another session, oldest first: at most 1000 and 32 KiB. If more
 	// are unprocessed, every lease counts as detached. Do not apply this or any
 	// later response to a detached lease until a new renewal has attached it.
-	Detached      [][]byte `protobuf:"bytes,5,rep,name=detached,proto3" json:"detached,omitempty"`
-	Leader        *Leader  `protobuf:"bytes,6,opt,name=leader,proto3" json:"leader,omitempty"`
+	Detached []string `protobuf:"bytes,10,rep,name=detached,proto3" json:"detached,omitempty"`
+	// Unset if none is known.
+	Leader        *Leader `protobuf:"bytes,11,opt,name=leader,proto3" json:"leader,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SessionResponse) Reset() {
 	*x = SessionResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[24]
+	mi := &file_api_leasepb_lease_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1940,7 +1850,7 @@ func (x *SessionResponse) String() string {
 func (*SessionResponse) ProtoMessage() {}
 
 func (x *SessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[24]
+	mi := &file_api_leasepb_lease_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1953,24 +1863,59 @@ func (x *SessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionResponse.ProtoReflect.Descriptor instead.
 func (*SessionResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{24}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{21}
 }
 
-func (x *SessionResponse) GetSession() *Session {
+func (x *SessionResponse) GetSession() uint64 {
 	if x != nil {
 		return x.Session
 	}
-	return nil
+	return 0
 }
 
-func (x *SessionResponse) GetNowMs() int64 {
+func (x *SessionResponse) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
+}
+
+func (x *SessionResponse) GetIdentity() string {
+	if x != nil {
+		return x.Identity
+	}
+	return ""
+}
+
+func (x *SessionResponse) GetTtlMs() int32 {
+	if x != nil {
+		return x.TtlMs
+	}
+	return 0
+}
+
+func (x *SessionResponse) GetUntilMs() float64 {
+	if x != nil {
+		return x.UntilMs
+	}
+	return 0
+}
+
+func (x *SessionResponse) GetLeases() uint64 {
+	if x != nil {
+		return x.Leases
+	}
+	return 0
+}
+
+func (x *SessionResponse) GetNowMs() float64 {
 	if x != nil {
 		return x.NowMs
 	}
 	return 0
 }
 
-func (x *SessionResponse) GetRemainingMs() int64 {
+func (x *SessionResponse) GetRemainingMs() int32 {
 	if x != nil {
 		return x.RemainingMs
 	}
@@ -1984,7 +1929,7 @@ func (x *SessionResponse) GetDetachments() uint64 {
 	return 0
 }
 
-func (x *SessionResponse) GetDetached() [][]byte {
+func (x *SessionResponse) GetDetached() []string {
 	if x != nil {
 		return x.Detached
 	}
@@ -2001,17 +1946,18 @@ func (x *SessionResponse) GetLeader() *Leader {
 type SessionsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The next of the previous page, or 0 for the first page.
-	After       uint64      `protobuf:"varint,1,opt,name=after,proto3" json:"after,omitempty"`
-	Consistency Consistency `protobuf:"varint,2,opt,name=consistency,proto3,enum=leasenode.v1.Consistency" json:"consistency,omitempty"`
+	After uint64 `protobuf:"varint,1,opt,name=after,proto3" json:"after,omitempty"`
+	// As in GetRequest.
+	Stale bool `protobuf:"varint,2,opt,name=stale,proto3" json:"stale,omitempty"`
 	// 1 to 1000; 0 for 100.
-	PageSize      int32 `protobuf:"varint,3,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
+	PageSize      int32 `protobuf:"varint,3,opt,name=page_size,proto3" json:"page_size,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SessionsRequest) Reset() {
 	*x = SessionsRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[25]
+	mi := &file_api_leasepb_lease_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2023,7 +1969,7 @@ func (x *SessionsRequest) String() string {
 func (*SessionsRequest) ProtoMessage() {}
 
 func (x *SessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[25]
+	mi := &file_api_leasepb_lease_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2036,7 +1982,7 @@ func (x *SessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionsRequest.ProtoReflect.Descriptor instead.
 func (*SessionsRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{25}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *SessionsRequest) GetAfter() uint64 {
@@ -2046,11 +1992,11 @@ func (x *SessionsRequest) GetAfter() uint64 {
 	return 0
 }
 
-func (x *SessionsRequest) GetConsistency() Consistency {
+func (x *SessionsRequest) GetStale() bool {
 	if x != nil {
-		return x.Consistency
+		return x.Stale
 	}
-	return Consistency_CONSISTENCY_LINEARIZABLE
+	return false
 }
 
 func (x *SessionsRequest) GetPageSize() int32 {
@@ -2063,7 +2009,7 @@ func (x *SessionsRequest) GetPageSize() int32 {
 type SessionsResponse struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Sessions []*Session             `protobuf:"bytes,1,rep,name=sessions,proto3" json:"sessions,omitempty"`
-	NowMs    int64                  `protobuf:"varint,2,opt,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
+	NowMs    float64                `protobuf:"fixed64,2,opt,name=now_ms,proto3" json:"now_ms,omitempty"`
 	// 0 on the last page.
 	Next          uint64  `protobuf:"varint,3,opt,name=next,proto3" json:"next,omitempty"`
 	Leader        *Leader `protobuf:"bytes,4,opt,name=leader,proto3" json:"leader,omitempty"`
@@ -2073,7 +2019,7 @@ type SessionsResponse struct {
 
 func (x *SessionsResponse) Reset() {
 	*x = SessionsResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[26]
+	mi := &file_api_leasepb_lease_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2085,7 +2031,7 @@ func (x *SessionsResponse) String() string {
 func (*SessionsResponse) ProtoMessage() {}
 
 func (x *SessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[26]
+	mi := &file_api_leasepb_lease_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2098,7 +2044,7 @@ func (x *SessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionsResponse.ProtoReflect.Descriptor instead.
 func (*SessionsResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{26}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SessionsResponse) GetSessions() []*Session {
@@ -2108,7 +2054,7 @@ func (x *SessionsResponse) GetSessions() []*Session {
 	return nil
 }
 
-func (x *SessionsResponse) GetNowMs() int64 {
+func (x *SessionsResponse) GetNowMs() float64 {
 	if x != nil {
 		return x.NowMs
 	}
@@ -2131,8 +2077,8 @@ func (x *SessionsResponse) GetLeader() *Leader {
 
 type ForgetRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	Owner         []byte                 `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
+	Key           string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Owner         string                 `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
 	Epoch         uint64                 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2140,7 +2086,7 @@ type ForgetRequest struct {
 
 func (x *ForgetRequest) Reset() {
 	*x = ForgetRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[27]
+	mi := &file_api_leasepb_lease_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2152,7 +2098,7 @@ func (x *ForgetRequest) String() string {
 func (*ForgetRequest) ProtoMessage() {}
 
 func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[27]
+	mi := &file_api_leasepb_lease_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2165,21 +2111,21 @@ func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetRequest.ProtoReflect.Descriptor instead.
 func (*ForgetRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{27}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{24}
 }
 
-func (x *ForgetRequest) GetKey() []byte {
+func (x *ForgetRequest) GetKey() string {
 	if x != nil {
 		return x.Key
 	}
-	return nil
+	return ""
 }
 
-func (x *ForgetRequest) GetOwner() []byte {
+func (x *ForgetRequest) GetOwner() string {
 	if x != nil {
 		return x.Owner
 	}
-	return nil
+	return ""
 }
 
 func (x *ForgetRequest) GetEpoch() uint64 {
@@ -2189,75 +2135,23 @@ func (x *ForgetRequest) GetEpoch() uint64 {
 	return 0
 }
 
-type ForgetResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Result        *Result                `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"`
-	Leader        *Leader                `protobuf:"bytes,2,opt,name=leader,proto3" json:"leader,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ForgetResponse) Reset() {
-	*x = ForgetResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[28]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ForgetResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ForgetResponse) ProtoMessage() {}
-
-func (x *ForgetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[28]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ForgetResponse.ProtoReflect.Descriptor instead.
-func (*ForgetResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{28}
-}
-
-func (x *ForgetResponse) GetResult() *Result {
-	if x != nil {
-		return x.Result
-	}
-	return nil
-}
-
-func (x *ForgetResponse) GetLeader() *Leader {
-	if x != nil {
-		return x.Leader
-	}
-	return nil
-}
-
 type EvictRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// The epoch of the lease to evict.
 	Epoch uint64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// End the lease immediately.
 	Now bool `protobuf:"varint,3,opt,name=now,proto3" json:"now,omitempty"`
 	// The actor to record in the history: at most 256 bytes. A node with a policy
 	// overwrites it with the client's identity.
-	By            []byte `protobuf:"bytes,4,opt,name=by,proto3" json:"by,omitempty"`
+	By            string `protobuf:"bytes,4,opt,name=by,proto3" json:"by,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *EvictRequest) Reset() {
 	*x = EvictRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[29]
+	mi := &file_api_leasepb_lease_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2269,7 +2163,7 @@ func (x *EvictRequest) String() string {
 func (*EvictRequest) ProtoMessage() {}
 
 func (x *EvictRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[29]
+	mi := &file_api_leasepb_lease_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2282,14 +2176,14 @@ func (x *EvictRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvictRequest.ProtoReflect.Descriptor instead.
 func (*EvictRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{29}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{25}
 }
 
-func (x *EvictRequest) GetKey() []byte {
+func (x *EvictRequest) GetKey() string {
 	if x != nil {
 		return x.Key
 	}
-	return nil
+	return ""
 }
 
 func (x *EvictRequest) GetEpoch() uint64 {
@@ -2306,81 +2200,29 @@ func (x *EvictRequest) GetNow() bool {
 	return false
 }
 
-func (x *EvictRequest) GetBy() []byte {
+func (x *EvictRequest) GetBy() string {
 	if x != nil {
 		return x.By
 	}
-	return nil
-}
-
-type EvictResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Result        *Result                `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"`
-	Leader        *Leader                `protobuf:"bytes,2,opt,name=leader,proto3" json:"leader,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *EvictResponse) Reset() {
-	*x = EvictResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[30]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *EvictResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*EvictResponse) ProtoMessage() {}
-
-func (x *EvictResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[30]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use EvictResponse.ProtoReflect.Descriptor instead.
-func (*EvictResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{30}
-}
-
-func (x *EvictResponse) GetResult() *Result {
-	if x != nil {
-		return x.Result
-	}
-	return nil
-}
-
-func (x *EvictResponse) GetLeader() *Leader {
-	if x != nil {
-		return x.Leader
-	}
-	return nil
+	return ""
 }
 
 type RetireRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// At most 1000.
-	Keys [][]byte `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
+	Keys []string `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
 	// Also retire keys with a forgotten floor. State that was declared erased
 	// becomes valid again.
-	WithFloor bool `protobuf:"varint,2,opt,name=with_floor,json=withFloor,proto3" json:"with_floor,omitempty"`
+	WithFloor bool `protobuf:"varint,2,opt,name=with_floor,proto3" json:"with_floor,omitempty"`
 	// As in EvictRequest.
-	By            []byte `protobuf:"bytes,3,opt,name=by,proto3" json:"by,omitempty"`
+	By            string `protobuf:"bytes,3,opt,name=by,proto3" json:"by,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RetireRequest) Reset() {
 	*x = RetireRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[31]
+	mi := &file_api_leasepb_lease_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2392,7 +2234,7 @@ func (x *RetireRequest) String() string {
 func (*RetireRequest) ProtoMessage() {}
 
 func (x *RetireRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[31]
+	mi := &file_api_leasepb_lease_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2405,10 +2247,10 @@ func (x *RetireRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireRequest.ProtoReflect.Descriptor instead.
 func (*RetireRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{31}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{26}
 }
 
-func (x *RetireRequest) GetKeys() [][]byte {
+func (x *RetireRequest) GetKeys() []string {
 	if x != nil {
 		return x.Keys
 	}
@@ -2422,78 +2264,26 @@ func (x *RetireRequest) GetWithFloor() bool {
 	return false
 }
 
-func (x *RetireRequest) GetBy() []byte {
+func (x *RetireRequest) GetBy() string {
 	if x != nil {
 		return x.By
 	}
-	return nil
-}
-
-type RetireResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// One for each key, in order, with the deleted record. changed is false if
-	// there was none.
-	Results       []*MutationResult `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
-	Leader        *Leader           `protobuf:"bytes,2,opt,name=leader,proto3" json:"leader,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RetireResponse) Reset() {
-	*x = RetireResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[32]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RetireResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RetireResponse) ProtoMessage() {}
-
-func (x *RetireResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[32]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RetireResponse.ProtoReflect.Descriptor instead.
-func (*RetireResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{32}
-}
-
-func (x *RetireResponse) GetResults() []*MutationResult {
-	if x != nil {
-		return x.Results
-	}
-	return nil
-}
-
-func (x *RetireResponse) GetLeader() *Leader {
-	if x != nil {
-		return x.Leader
-	}
-	return nil
+	return ""
 }
 
 type GetRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	Consistency   Consistency            `protobuf:"varint,2,opt,name=consistency,proto3,enum=leasenode.v1.Consistency" json:"consistency,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// Read the node's local state, which may be arbitrarily stale. By default, a
+	// read sees everything that was acknowledged before it began.
+	Stale         bool `protobuf:"varint,2,opt,name=stale,proto3" json:"stale,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GetRequest) Reset() {
 	*x = GetRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[33]
+	mi := &file_api_leasepb_lease_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2505,7 +2295,7 @@ func (x *GetRequest) String() string {
 func (*GetRequest) ProtoMessage() {}
 
 func (x *GetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[33]
+	mi := &file_api_leasepb_lease_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2518,93 +2308,42 @@ func (x *GetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRequest.ProtoReflect.Descriptor instead.
 func (*GetRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{33}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{27}
 }
 
-func (x *GetRequest) GetKey() []byte {
+func (x *GetRequest) GetKey() string {
 	if x != nil {
 		return x.Key
 	}
-	return nil
+	return ""
 }
 
-func (x *GetRequest) GetConsistency() Consistency {
+func (x *GetRequest) GetStale() bool {
 	if x != nil {
-		return x.Consistency
+		return x.Stale
 	}
-	return Consistency_CONSISTENCY_LINEARIZABLE
-}
-
-type GetResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Result        *Result                `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"`
-	Leader        *Leader                `protobuf:"bytes,2,opt,name=leader,proto3" json:"leader,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetResponse) Reset() {
-	*x = GetResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[34]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetResponse) ProtoMessage() {}
-
-func (x *GetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[34]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetResponse.ProtoReflect.Descriptor instead.
-func (*GetResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{34}
-}
-
-func (x *GetResponse) GetResult() *Result {
-	if x != nil {
-		return x.Result
-	}
-	return nil
-}
-
-func (x *GetResponse) GetLeader() *Leader {
-	if x != nil {
-		return x.Leader
-	}
-	return nil
+	return false
 }
 
 type ListRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// At most 512 bytes, compared bytewise. Empty for all keys.
-	Prefix []byte `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	Prefix string `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	// Return only keys with an unexpired lease.
-	HeldOnly    bool        `protobuf:"varint,2,opt,name=held_only,json=heldOnly,proto3" json:"held_only,omitempty"`
-	Consistency Consistency `protobuf:"varint,3,opt,name=consistency,proto3,enum=leasenode.v1.Consistency" json:"consistency,omitempty"`
+	HeldOnly bool `protobuf:"varint,2,opt,name=held_only,proto3" json:"held_only,omitempty"`
+	// As in GetRequest.
+	Stale bool `protobuf:"varint,3,opt,name=stale,proto3" json:"stale,omitempty"`
 	// 1 to 1000; 0 for 100. A page also ends early at 2 MiB.
-	PageSize int32 `protobuf:"varint,4,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
+	PageSize int32 `protobuf:"varint,4,opt,name=page_size,proto3" json:"page_size,omitempty"`
 	// The next_page_token of the previous page, or empty for the first page.
-	PageToken     string `protobuf:"bytes,5,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	PageToken     string `protobuf:"bytes,5,opt,name=page_token,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[35]
+	mi := &file_api_leasepb_lease_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2616,7 +2355,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[35]
+	mi := &file_api_leasepb_lease_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2629,14 +2368,14 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{35}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{28}
 }
 
-func (x *ListRequest) GetPrefix() []byte {
+func (x *ListRequest) GetPrefix() string {
 	if x != nil {
 		return x.Prefix
 	}
-	return nil
+	return ""
 }
 
 func (x *ListRequest) GetHeldOnly() bool {
@@ -2646,11 +2385,11 @@ func (x *ListRequest) GetHeldOnly() bool {
 	return false
 }
 
-func (x *ListRequest) GetConsistency() Consistency {
+func (x *ListRequest) GetStale() bool {
 	if x != nil {
-		return x.Consistency
+		return x.Stale
 	}
-	return Consistency_CONSISTENCY_LINEARIZABLE
+	return false
 }
 
 func (x *ListRequest) GetPageSize() int32 {
@@ -2669,10 +2408,11 @@ func (x *ListRequest) GetPageToken() string {
 
 type ListResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
-	Leases []*ListResponse_Lease  `protobuf:"bytes,1,rep,name=leases,proto3" json:"leases,omitempty"`
-	NowMs  int64                  `protobuf:"varint,2,opt,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
+	Leases []*Lease               `protobuf:"bytes,1,rep,name=leases,proto3" json:"leases,omitempty"`
+	NowMs  float64                `protobuf:"fixed64,2,opt,name=now_ms,proto3" json:"now_ms,omitempty"`
 	// Empty on the last page.
-	NextPageToken string  `protobuf:"bytes,3,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	NextPageToken string `protobuf:"bytes,3,opt,name=next_page_token,proto3" json:"next_page_token,omitempty"`
+	// Unset if none is known.
 	Leader        *Leader `protobuf:"bytes,4,opt,name=leader,proto3" json:"leader,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2680,7 +2420,7 @@ type ListResponse struct {
 
 func (x *ListResponse) Reset() {
 	*x = ListResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[36]
+	mi := &file_api_leasepb_lease_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2692,7 +2432,7 @@ func (x *ListResponse) String() string {
 func (*ListResponse) ProtoMessage() {}
 
 func (x *ListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[36]
+	mi := &file_api_leasepb_lease_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2705,17 +2445,17 @@ func (x *ListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResponse.ProtoReflect.Descriptor instead.
 func (*ListResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{36}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{29}
 }
 
-func (x *ListResponse) GetLeases() []*ListResponse_Lease {
+func (x *ListResponse) GetLeases() []*Lease {
 	if x != nil {
 		return x.Leases
 	}
 	return nil
 }
 
-func (x *ListResponse) GetNowMs() int64 {
+func (x *ListResponse) GetNowMs() float64 {
 	if x != nil {
 		return x.NowMs
 	}
@@ -2739,23 +2479,24 @@ func (x *ListResponse) GetLeader() *Leader {
 type HistoryRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Empty for all keys.
-	Key         []byte      `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	Consistency Consistency `protobuf:"varint,2,opt,name=consistency,proto3,enum=leasenode.v1.Consistency" json:"consistency,omitempty"`
+	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// As in GetRequest.
+	Stale bool `protobuf:"varint,2,opt,name=stale,proto3" json:"stale,omitempty"`
 	// 1 to 1000; 0 for 100.
-	PageSize int32 `protobuf:"varint,3,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
+	PageSize int32 `protobuf:"varint,3,opt,name=page_size,proto3" json:"page_size,omitempty"`
 	// The next_page_token of the previous page, or empty for the first page.
-	PageToken string `protobuf:"bytes,4,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	PageToken string `protobuf:"bytes,4,opt,name=page_token,proto3" json:"page_token,omitempty"`
 	// If key is empty, return only entries for keys with this prefix.
-	Prefix []byte `protobuf:"bytes,5,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	Prefix string `protobuf:"bytes,5,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	// Return only entries at or after this log index; 0 for all retained entries.
-	FromIndex     uint64 `protobuf:"varint,6,opt,name=from_index,json=fromIndex,proto3" json:"from_index,omitempty"`
+	FromIndex     uint64 `protobuf:"varint,6,opt,name=from_index,proto3" json:"from_index,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HistoryRequest) Reset() {
 	*x = HistoryRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[37]
+	mi := &file_api_leasepb_lease_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2767,7 +2508,7 @@ func (x *HistoryRequest) String() string {
 func (*HistoryRequest) ProtoMessage() {}
 
 func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[37]
+	mi := &file_api_leasepb_lease_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2780,21 +2521,21 @@ func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryRequest.ProtoReflect.Descriptor instead.
 func (*HistoryRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{37}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{30}
 }
 
-func (x *HistoryRequest) GetKey() []byte {
+func (x *HistoryRequest) GetKey() string {
 	if x != nil {
 		return x.Key
 	}
-	return nil
+	return ""
 }
 
-func (x *HistoryRequest) GetConsistency() Consistency {
+func (x *HistoryRequest) GetStale() bool {
 	if x != nil {
-		return x.Consistency
+		return x.Stale
 	}
-	return Consistency_CONSISTENCY_LINEARIZABLE
+	return false
 }
 
 func (x *HistoryRequest) GetPageSize() int32 {
@@ -2811,11 +2552,11 @@ func (x *HistoryRequest) GetPageToken() string {
 	return ""
 }
 
-func (x *HistoryRequest) GetPrefix() []byte {
+func (x *HistoryRequest) GetPrefix() string {
 	if x != nil {
 		return x.Prefix
 	}
-	return nil
+	return ""
 }
 
 func (x *HistoryRequest) GetFromIndex() uint64 {
@@ -2829,7 +2570,7 @@ type HistoryResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Entries []*HistoryEntry        `protobuf:"bytes,1,rep,name=entries,proto3" json:"entries,omitempty"`
 	// Empty on the last page.
-	NextPageToken string  `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	NextPageToken string  `protobuf:"bytes,2,opt,name=next_page_token,proto3" json:"next_page_token,omitempty"`
 	Leader        *Leader `protobuf:"bytes,3,opt,name=leader,proto3" json:"leader,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2837,7 +2578,7 @@ type HistoryResponse struct {
 
 func (x *HistoryResponse) Reset() {
 	*x = HistoryResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[38]
+	mi := &file_api_leasepb_lease_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2849,7 +2590,7 @@ func (x *HistoryResponse) String() string {
 func (*HistoryResponse) ProtoMessage() {}
 
 func (x *HistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[38]
+	mi := &file_api_leasepb_lease_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2862,7 +2603,7 @@ func (x *HistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryResponse.ProtoReflect.Descriptor instead.
 func (*HistoryResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{38}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *HistoryResponse) GetEntries() []*HistoryEntry {
@@ -2894,15 +2635,16 @@ type HistoryEntry struct {
 	Index uint64 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
 	// "acquire", "renew", "release", "forget", "evict", "retire" or "restore".
 	Op    string `protobuf:"bytes,2,opt,name=op,proto3" json:"op,omitempty"`
-	Key   []byte `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
-	Owner []byte `protobuf:"bytes,4,opt,name=owner,proto3" json:"owner,omitempty"`
+	Key   string `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
+	Owner string `protobuf:"bytes,4,opt,name=owner,proto3" json:"owner,omitempty"`
 	Epoch uint64 `protobuf:"varint,5,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// The cluster clock at the time of the operation.
-	AtMs int64 `protobuf:"varint,6,opt,name=at_ms,json=atMs,proto3" json:"at_ms,omitempty"`
-	// The leader's wall-clock time in Unix milliseconds, for display only.
-	WallTimeMs int64 `protobuf:"varint,7,opt,name=wall_time_ms,json=wallTimeMs,proto3" json:"wall_time_ms,omitempty"`
+	AtMs float64 `protobuf:"fixed64,6,opt,name=at_ms,proto3" json:"at_ms,omitempty"`
+	// The leader's wall-clock time for display only, such as
+	// "2026-12-24T17:00:00.000Z"; empty if unknown.
+	WallTime string `protobuf:"bytes,7,opt,name=wall_time,proto3" json:"wall_time,omitempty"`
 	// Who evicted the lease or retired the key; empty if unknown.
-	By []byte `protobuf:"bytes,8,opt,name=by,proto3" json:"by,omitempty"`
+	By string `protobuf:"bytes,8,opt,name=by,proto3" json:"by,omitempty"`
 	// The session to which a renewal attached the lease; 0 for none.
 	Session       uint64 `protobuf:"varint,9,opt,name=session,proto3" json:"session,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2911,7 +2653,7 @@ type HistoryEntry struct {
 
 func (x *HistoryEntry) Reset() {
 	*x = HistoryEntry{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[39]
+	mi := &file_api_leasepb_lease_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2923,7 +2665,7 @@ func (x *HistoryEntry) String() string {
 func (*HistoryEntry) ProtoMessage() {}
 
 func (x *HistoryEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[39]
+	mi := &file_api_leasepb_lease_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2936,7 +2678,7 @@ func (x *HistoryEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryEntry.ProtoReflect.Descriptor instead.
 func (*HistoryEntry) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{39}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *HistoryEntry) GetIndex() uint64 {
@@ -2953,18 +2695,18 @@ func (x *HistoryEntry) GetOp() string {
 	return ""
 }
 
-func (x *HistoryEntry) GetKey() []byte {
+func (x *HistoryEntry) GetKey() string {
 	if x != nil {
 		return x.Key
 	}
-	return nil
+	return ""
 }
 
-func (x *HistoryEntry) GetOwner() []byte {
+func (x *HistoryEntry) GetOwner() string {
 	if x != nil {
 		return x.Owner
 	}
-	return nil
+	return ""
 }
 
 func (x *HistoryEntry) GetEpoch() uint64 {
@@ -2974,25 +2716,25 @@ func (x *HistoryEntry) GetEpoch() uint64 {
 	return 0
 }
 
-func (x *HistoryEntry) GetAtMs() int64 {
+func (x *HistoryEntry) GetAtMs() float64 {
 	if x != nil {
 		return x.AtMs
 	}
 	return 0
 }
 
-func (x *HistoryEntry) GetWallTimeMs() int64 {
+func (x *HistoryEntry) GetWallTime() string {
 	if x != nil {
-		return x.WallTimeMs
+		return x.WallTime
 	}
-	return 0
+	return ""
 }
 
-func (x *HistoryEntry) GetBy() []byte {
+func (x *HistoryEntry) GetBy() string {
 	if x != nil {
 		return x.By
 	}
-	return nil
+	return ""
 }
 
 func (x *HistoryEntry) GetSession() uint64 {
@@ -3004,19 +2746,19 @@ func (x *HistoryEntry) GetSession() uint64 {
 
 type WaitersRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// The number of waiters to skip, for paging: 0 to 10000. The queue may change
 	// between pages.
 	Skip int32 `protobuf:"varint,2,opt,name=skip,proto3" json:"skip,omitempty"`
 	// 1 to 1000; 0 for 100.
-	PageSize      int32 `protobuf:"varint,3,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
+	PageSize      int32 `protobuf:"varint,3,opt,name=page_size,proto3" json:"page_size,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *WaitersRequest) Reset() {
 	*x = WaitersRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[40]
+	mi := &file_api_leasepb_lease_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3028,7 +2770,7 @@ func (x *WaitersRequest) String() string {
 func (*WaitersRequest) ProtoMessage() {}
 
 func (x *WaitersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[40]
+	mi := &file_api_leasepb_lease_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3041,14 +2783,14 @@ func (x *WaitersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitersRequest.ProtoReflect.Descriptor instead.
 func (*WaitersRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{40}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{33}
 }
 
-func (x *WaitersRequest) GetKey() []byte {
+func (x *WaitersRequest) GetKey() string {
 	if x != nil {
 		return x.Key
 	}
-	return nil
+	return ""
 }
 
 func (x *WaitersRequest) GetSkip() int32 {
@@ -3077,7 +2819,7 @@ type WaitersResponse struct {
 
 func (x *WaitersResponse) Reset() {
 	*x = WaitersResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[41]
+	mi := &file_api_leasepb_lease_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3089,7 +2831,7 @@ func (x *WaitersResponse) String() string {
 func (*WaitersResponse) ProtoMessage() {}
 
 func (x *WaitersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[41]
+	mi := &file_api_leasepb_lease_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3102,7 +2844,7 @@ func (x *WaitersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitersResponse.ProtoReflect.Descriptor instead.
 func (*WaitersResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{41}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *WaitersResponse) GetWaiters() []*Waiter {
@@ -3131,9 +2873,9 @@ type Waiter struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The position in the queue, starting at 1.
 	Position int32  `protobuf:"varint,1,opt,name=position,proto3" json:"position,omitempty"`
-	Owner    []byte `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
+	Owner    string `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
 	// The time waited, including the time that it reports for previous leaders.
-	WaitedMs int64 `protobuf:"varint,3,opt,name=waited_ms,json=waitedMs,proto3" json:"waited_ms,omitempty"`
+	WaitedMs int32 `protobuf:"varint,3,opt,name=waited_ms,proto3" json:"waited_ms,omitempty"`
 	// The waiter has no open poll: it is between polls or gone. It retains its
 	// position briefly, but is skipped if the key becomes free.
 	Absent        bool `protobuf:"varint,4,opt,name=absent,proto3" json:"absent,omitempty"`
@@ -3143,7 +2885,7 @@ type Waiter struct {
 
 func (x *Waiter) Reset() {
 	*x = Waiter{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[42]
+	mi := &file_api_leasepb_lease_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3155,7 +2897,7 @@ func (x *Waiter) String() string {
 func (*Waiter) ProtoMessage() {}
 
 func (x *Waiter) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[42]
+	mi := &file_api_leasepb_lease_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3168,7 +2910,7 @@ func (x *Waiter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Waiter.ProtoReflect.Descriptor instead.
 func (*Waiter) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{42}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Waiter) GetPosition() int32 {
@@ -3178,14 +2920,14 @@ func (x *Waiter) GetPosition() int32 {
 	return 0
 }
 
-func (x *Waiter) GetOwner() []byte {
+func (x *Waiter) GetOwner() string {
 	if x != nil {
 		return x.Owner
 	}
-	return nil
+	return ""
 }
 
-func (x *Waiter) GetWaitedMs() int64 {
+func (x *Waiter) GetWaitedMs() int32 {
 	if x != nil {
 		return x.WaitedMs
 	}
@@ -3202,27 +2944,30 @@ func (x *Waiter) GetAbsent() bool {
 type WatchRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The key to watch; empty to watch prefix.
-	Key []byte `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// At most 512 bytes, compared bytewise. Empty for all keys.
-	Prefix []byte `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	Prefix string `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	// Also report renewals of single leases. Those of sessions have no events.
 	Renewals bool `protobuf:"varint,3,opt,name=renewals,proto3" json:"renewals,omitempty"`
 	// Resume after this position. Fails with INVALID if it is from another
 	// cluster or in the future, and with COMPACTED if the events after it are no
 	// longer retained. If unset, the watch starts after everything that was
-	// acknowledged before the call.
-	After *Position `protobuf:"bytes,4,opt,name=after,proto3" json:"after,omitempty"`
-	// Start with a listing of the current state. Mutually exclusive with after.
+	// acknowledged before the call. Over HTTP, the Last-Event-ID header takes
+	// precedence.
+	After string `protobuf:"bytes,4,opt,name=after,proto3" json:"after,omitempty"`
+	// Start with a listing of the current state. Over gRPC, it is mutually
+	// exclusive with after. Over HTTP, a watch with both starts with a listing
+	// only if the position is compacted.
 	Sync bool `protobuf:"varint,5,opt,name=sync,proto3" json:"sync,omitempty"`
 	// Omit free keys from the listing.
-	HeldOnly      bool `protobuf:"varint,6,opt,name=held_only,json=heldOnly,proto3" json:"held_only,omitempty"`
+	HeldOnly      bool `protobuf:"varint,6,opt,name=held_only,proto3" json:"held_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[43]
+	mi := &file_api_leasepb_lease_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3234,7 +2979,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[43]
+	mi := &file_api_leasepb_lease_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3247,21 +2992,21 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{43}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{36}
 }
 
-func (x *WatchRequest) GetKey() []byte {
+func (x *WatchRequest) GetKey() string {
 	if x != nil {
 		return x.Key
 	}
-	return nil
+	return ""
 }
 
-func (x *WatchRequest) GetPrefix() []byte {
+func (x *WatchRequest) GetPrefix() string {
 	if x != nil {
 		return x.Prefix
 	}
-	return nil
+	return ""
 }
 
 func (x *WatchRequest) GetRenewals() bool {
@@ -3271,11 +3016,11 @@ func (x *WatchRequest) GetRenewals() bool {
 	return false
 }
 
-func (x *WatchRequest) GetAfter() *Position {
+func (x *WatchRequest) GetAfter() string {
 	if x != nil {
 		return x.After
 	}
-	return nil
+	return ""
 }
 
 func (x *WatchRequest) GetSync() bool {
@@ -3292,64 +3037,11 @@ func (x *WatchRequest) GetHeldOnly() bool {
 	return false
 }
 
-// Position marks all events up to a log index as seen. It is valid for any
-// watch on any node of the same cluster.
-type Position struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId     []byte                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Index         uint64                 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Position) Reset() {
-	*x = Position{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[44]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Position) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Position) ProtoMessage() {}
-
-func (x *Position) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[44]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Position.ProtoReflect.Descriptor instead.
-func (*Position) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{44}
-}
-
-func (x *Position) GetClusterId() []byte {
-	if x != nil {
-		return x.ClusterId
-	}
-	return nil
-}
-
-func (x *Position) GetIndex() uint64 {
-	if x != nil {
-		return x.Index
-	}
-	return 0
-}
-
 type WatchResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// In log order. The events of one log entry share a message if they fit.
-	Events []*WatchEvent `protobuf:"bytes,1,rep,name=events,proto3" json:"events,omitempty"`
+	// A listing starts: discard all previously received state. Set only over
+	// HTTP, where a resumed watch can start over.
+	Reset_ bool `protobuf:"varint,1,opt,name=reset,proto3" json:"reset,omitempty"`
 	// Part of the listing. If a key appears more than once, the last record wins.
 	// A record with epoch 0 removes a key that was retired during the listing.
 	// A record with a session is held until an event ends it, even if its
@@ -3357,19 +3049,21 @@ type WatchResponse struct {
 	Records []*Record `protobuf:"bytes,2,rep,name=records,proto3" json:"records,omitempty"`
 	// The listing is complete: it is the state at position.
 	Synced bool `protobuf:"varint,3,opt,name=synced,proto3" json:"synced,omitempty"`
-	// Where to resume. Unset until the listing is complete, and while more events
-	// of the same log entry follow.
-	Position *Position `protobuf:"bytes,4,opt,name=position,proto3" json:"position,omitempty"`
+	// In log order. The events of one log entry share a message if they fit.
+	Events []*WatchEvent `protobuf:"bytes,4,rep,name=events,proto3" json:"events,omitempty"`
+	// Where to resume, in any watch on any node of this cluster. Empty until the
+	// listing is complete, and while more events of the same log entry follow.
+	Position string `protobuf:"bytes,5,opt,name=position,proto3" json:"position,omitempty"`
 	// The cluster clock at position, or else as of the last record or event.
-	NowMs         int64   `protobuf:"varint,5,opt,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
-	Leader        *Leader `protobuf:"bytes,6,opt,name=leader,proto3" json:"leader,omitempty"`
+	// The time left on a lease without a session is lease_until_ms - now_ms.
+	NowMs         float64 `protobuf:"fixed64,6,opt,name=now_ms,proto3" json:"now_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[45]
+	mi := &file_api_leasepb_lease_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3381,7 +3075,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[45]
+	mi := &file_api_leasepb_lease_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3394,14 +3088,14 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{45}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{37}
 }
 
-func (x *WatchResponse) GetEvents() []*WatchEvent {
+func (x *WatchResponse) GetReset_() bool {
 	if x != nil {
-		return x.Events
+		return x.Reset_
 	}
-	return nil
+	return false
 }
 
 func (x *WatchResponse) GetRecords() []*Record {
@@ -3418,25 +3112,25 @@ func (x *WatchResponse) GetSynced() bool {
 	return false
 }
 
-func (x *WatchResponse) GetPosition() *Position {
+func (x *WatchResponse) GetEvents() []*WatchEvent {
 	if x != nil {
-		return x.Position
+		return x.Events
 	}
 	return nil
 }
 
-func (x *WatchResponse) GetNowMs() int64 {
+func (x *WatchResponse) GetPosition() string {
+	if x != nil {
+		return x.Position
+	}
+	return ""
+}
+
+func (x *WatchResponse) GetNowMs() float64 {
 	if x != nil {
 		return x.NowMs
 	}
 	return 0
-}
-
-func (x *WatchResponse) GetLeader() *Leader {
-	if x != nil {
-		return x.Leader
-	}
-	return nil
 }
 
 // WatchEvent is a change to a key.
@@ -3453,18 +3147,19 @@ type WatchEvent struct {
 	// key. A released lease does not expire.
 	Index uint64 `protobuf:"varint,3,opt,name=index,proto3" json:"index,omitempty"`
 	// The cluster clock of that entry.
-	AtMs int64 `protobuf:"varint,4,opt,name=at_ms,json=atMs,proto3" json:"at_ms,omitempty"`
-	// The leader's wall-clock time in Unix milliseconds, for display only.
-	WallTimeMs int64 `protobuf:"varint,5,opt,name=wall_time_ms,json=wallTimeMs,proto3" json:"wall_time_ms,omitempty"`
+	AtMs float64 `protobuf:"fixed64,4,opt,name=at_ms,proto3" json:"at_ms,omitempty"`
+	// The leader's wall-clock time for display only, such as
+	// "2026-12-24T17:00:00.000Z"; empty if unknown.
+	WallTime string `protobuf:"bytes,5,opt,name=wall_time,proto3" json:"wall_time,omitempty"`
 	// Who evicted the lease or retired the key; empty if unknown.
-	By            []byte `protobuf:"bytes,6,opt,name=by,proto3" json:"by,omitempty"`
+	By            string `protobuf:"bytes,6,opt,name=by,proto3" json:"by,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *WatchEvent) Reset() {
 	*x = WatchEvent{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[46]
+	mi := &file_api_leasepb_lease_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3476,7 +3171,7 @@ func (x *WatchEvent) String() string {
 func (*WatchEvent) ProtoMessage() {}
 
 func (x *WatchEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[46]
+	mi := &file_api_leasepb_lease_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3489,7 +3184,7 @@ func (x *WatchEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchEvent.ProtoReflect.Descriptor instead.
 func (*WatchEvent) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{46}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *WatchEvent) GetEvent() string {
@@ -3513,25 +3208,25 @@ func (x *WatchEvent) GetIndex() uint64 {
 	return 0
 }
 
-func (x *WatchEvent) GetAtMs() int64 {
+func (x *WatchEvent) GetAtMs() float64 {
 	if x != nil {
 		return x.AtMs
 	}
 	return 0
 }
 
-func (x *WatchEvent) GetWallTimeMs() int64 {
+func (x *WatchEvent) GetWallTime() string {
 	if x != nil {
-		return x.WallTimeMs
+		return x.WallTime
 	}
-	return 0
+	return ""
 }
 
-func (x *WatchEvent) GetBy() []byte {
+func (x *WatchEvent) GetBy() string {
 	if x != nil {
 		return x.By
 	}
-	return nil
+	return ""
 }
 
 type StatusRequest struct {
@@ -3542,7 +3237,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[47]
+	mi := &file_api_leasepb_lease_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3554,7 +3249,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[47]
+	mi := &file_api_leasepb_lease_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3567,60 +3262,60 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{47}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{39}
 }
 
 type StatusResponse struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,proto3" json:"cluster_id,omitempty"`
 	// Empty if this node has no leader.
 	Leader  string    `protobuf:"bytes,2,opt,name=leader,proto3" json:"leader,omitempty"`
 	Term    uint64    `protobuf:"varint,3,opt,name=term,proto3" json:"term,omitempty"`
 	Members []*Member `protobuf:"bytes,4,rep,name=members,proto3" json:"members,omitempty"`
 	// The highest log index for which all healthy members retain a state digest;
 	// 0 if there is none.
-	DigestIndex uint64 `protobuf:"varint,5,opt,name=digest_index,json=digestIndex,proto3" json:"digest_index,omitempty"`
+	DigestIndex uint64 `protobuf:"varint,5,opt,name=digest_index,proto3" json:"digest_index,omitempty"`
 	// The hex digest at digest_index, by member. A difference means that states
 	// have diverged.
 	Digests map[string]string `protobuf:"bytes,6,rep,name=digests,proto3" json:"digests,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// The cluster clock on this node.
-	NowMs int64 `protobuf:"varint,7,opt,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
-	// During bootstrap, the initial members that have not responded yet.
-	MissingPeers []string `protobuf:"bytes,8,rep,name=missing_peers,json=missingPeers,proto3" json:"missing_peers,omitempty"`
-	// During bootstrap, descriptions of the configuration differences between
-	// this node and other initial members. They prevent the bootstrap.
-	Mismatches []string `protobuf:"bytes,9,rep,name=mismatches,proto3" json:"mismatches,omitempty"`
+	NowMs float64 `protobuf:"fixed64,7,opt,name=now_ms,proto3" json:"now_ms,omitempty"`
 	// The number of keys with a record on this node. max_keys is the limit, or 0
 	// if not known yet.
-	Keys    uint64 `protobuf:"varint,10,opt,name=keys,proto3" json:"keys,omitempty"`
-	MaxKeys uint64 `protobuf:"varint,11,opt,name=max_keys,json=maxKeys,proto3" json:"max_keys,omitempty"`
+	Keys    float64 `protobuf:"fixed64,8,opt,name=keys,proto3" json:"keys,omitempty"`
+	MaxKeys float64 `protobuf:"fixed64,9,opt,name=max_keys,proto3" json:"max_keys,omitempty"`
+	// During bootstrap, the initial members that have not responded yet.
+	MissingPeers []string `protobuf:"bytes,10,rep,name=missing_peers,proto3" json:"missing_peers,omitempty"`
+	// During bootstrap, descriptions of the configuration differences between
+	// this node and other initial members. They prevent the bootstrap.
+	Mismatches []string `protobuf:"bytes,11,rep,name=mismatches,proto3" json:"mismatches,omitempty"`
 	// Nodes that sent this node a join request in the last few seconds.
 	Pending []*PendingNode `protobuf:"bytes,12,rep,name=pending,proto3" json:"pending,omitempty"`
 	// The log entry version that the cluster writes; 0 if not known yet. A binary
 	// that does not support it cannot join.
-	EntryVersion uint64 `protobuf:"varint,13,opt,name=entry_version,json=entryVersion,proto3" json:"entry_version,omitempty"`
+	EntryVersion uint64 `protobuf:"varint,13,opt,name=entry_version,proto3" json:"entry_version,omitempty"`
 	// The cluster clock advances only on request ("leasenode dev --test-clock"),
 	// so leases provide no mutual exclusion.
-	TestClock bool `protobuf:"varint,14,opt,name=test_clock,json=testClock,proto3" json:"test_clock,omitempty"`
+	TestClock bool `protobuf:"varint,14,opt,name=test_clock,proto3" json:"test_clock,omitempty"`
 	// Acquires are rejected with RESTORING: a restore is unfinished, or its hold-off is running.
 	Restoring bool `protobuf:"varint,60,opt,name=restoring,proto3" json:"restoring,omitempty"`
 	// The time left of the hold-off at now_ms; 0 while the restore is unfinished.
-	HoldOffMs int64 `protobuf:"varint,61,opt,name=hold_off_ms,json=holdOffMs,proto3" json:"hold_off_ms,omitempty"`
+	HoldOffMs float64 `protobuf:"fixed64,61,opt,name=hold_off_ms,proto3" json:"hold_off_ms,omitempty"`
 	// The leader's typical recent time from proposing an entry to applying it, rounded up; 0 if unknown.
-	CommitLatencyMs int64 `protobuf:"varint,15,opt,name=commit_latency_ms,json=commitLatencyMs,proto3" json:"commit_latency_ms,omitempty"`
+	CommitLatencyMs float64 `protobuf:"fixed64,15,opt,name=commit_latency_ms,proto3" json:"commit_latency_ms,omitempty"`
 	// The shortest TTL that a nearby holder keeps at that latency; 0 if unknown.
-	SafeTtlMs int64 `protobuf:"varint,16,opt,name=safe_ttl_ms,json=safeTtlMs,proto3" json:"safe_ttl_ms,omitempty"`
+	SafeTtlMs float64 `protobuf:"fixed64,16,opt,name=safe_ttl_ms,proto3" json:"safe_ttl_ms,omitempty"`
 	// Descriptions of slow disks and links.
 	Slow []string `protobuf:"bytes,17,rep,name=slow,proto3" json:"slow,omitempty"`
 	// The number of unexpired sessions on this node.
-	Sessions      uint64 `protobuf:"varint,18,opt,name=sessions,proto3" json:"sessions,omitempty"`
+	Sessions      float64 `protobuf:"fixed64,18,opt,name=sessions,proto3" json:"sessions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[48]
+	mi := &file_api_leasepb_lease_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3632,7 +3327,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[48]
+	mi := &file_api_leasepb_lease_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3645,7 +3340,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{48}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *StatusResponse) GetClusterId() string {
@@ -3690,9 +3385,23 @@ func (x *StatusResponse) GetDigests() map[string]string {
 	return nil
 }
 
-func (x *StatusResponse) GetNowMs() int64 {
+func (x *StatusResponse) GetNowMs() float64 {
 	if x != nil {
 		return x.NowMs
+	}
+	return 0
+}
+
+func (x *StatusResponse) GetKeys() float64 {
+	if x != nil {
+		return x.Keys
+	}
+	return 0
+}
+
+func (x *StatusResponse) GetMaxKeys() float64 {
+	if x != nil {
+		return x.MaxKeys
 	}
 	return 0
 }
@@ -3709,20 +3418,6 @@ func (x *StatusResponse) GetMismatches() []string {
 		return x.Mismatches
 	}
 	return nil
-}
-
-func (x *StatusResponse) GetKeys() uint64 {
-	if x != nil {
-		return x.Keys
-	}
-	return 0
-}
-
-func (x *StatusResponse) GetMaxKeys() uint64 {
-	if x != nil {
-		return x.MaxKeys
-	}
-	return 0
 }
 
 func (x *StatusResponse) GetPending() []*PendingNode {
@@ -3753,21 +3448,21 @@ func (x *StatusResponse) GetRestoring() bool {
 	return false
 }
 
-func (x *StatusResponse) GetHoldOffMs() int64 {
+func (x *StatusResponse) GetHoldOffMs() float64 {
 	if x != nil {
 		return x.HoldOffMs
 	}
 	return 0
 }
 
-func (x *StatusResponse) GetCommitLatencyMs() int64 {
+func (x *StatusResponse) GetCommitLatencyMs() float64 {
 	if x != nil {
 		return x.CommitLatencyMs
 	}
 	return 0
 }
 
-func (x *StatusResponse) GetSafeTtlMs() int64 {
+func (x *StatusResponse) GetSafeTtlMs() float64 {
 	if x != nil {
 		return x.SafeTtlMs
 	}
@@ -3781,7 +3476,7 @@ func (x *StatusResponse) GetSlow() []string {
 	return nil
 }
 
-func (x *StatusResponse) GetSessions() uint64 {
+func (x *StatusResponse) GetSessions() float64 {
 	if x != nil {
 		return x.Sessions
 	}
@@ -3792,15 +3487,15 @@ func (x *StatusResponse) GetSessions() uint64 {
 type PendingNode struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	PeerAddr      string                 `protobuf:"bytes,2,opt,name=peer_addr,json=peerAddr,proto3" json:"peer_addr,omitempty"`
-	ApiAddr       string                 `protobuf:"bytes,3,opt,name=api_addr,json=apiAddr,proto3" json:"api_addr,omitempty"`
+	PeerAddr      string                 `protobuf:"bytes,2,opt,name=peer_addr,proto3" json:"peer_addr,omitempty"`
+	ApiAddr       string                 `protobuf:"bytes,3,opt,name=api_addr,proto3" json:"api_addr,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PendingNode) Reset() {
 	*x = PendingNode{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[49]
+	mi := &file_api_leasepb_lease_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3812,7 +3507,7 @@ func (x *PendingNode) String() string {
 func (*PendingNode) ProtoMessage() {}
 
 func (x *PendingNode) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[49]
+	mi := &file_api_leasepb_lease_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3825,7 +3520,7 @@ func (x *PendingNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingNode.ProtoReflect.Descriptor instead.
 func (*PendingNode) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{49}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *PendingNode) GetId() string {
@@ -3850,8 +3545,9 @@ func (x *PendingNode) GetApiAddr() string {
 }
 
 type ChangeMemberRequest struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Action MemberAction           `protobuf:"varint,1,opt,name=action,proto3,enum=leasenode.v1.MemberAction" json:"action,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// "add", "promote", "demote", "remove", "replace" or "transfer".
+	Action string `protobuf:"bytes,1,opt,name=action,proto3" json:"action,omitempty"`
 	// The node ID: 1 to 64 characters from a-z, 0-9 and -.
 	Id            string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -3860,7 +3556,7 @@ type ChangeMemberRequest struct {
 
 func (x *ChangeMemberRequest) Reset() {
 	*x = ChangeMemberRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[50]
+	mi := &file_api_leasepb_lease_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3872,7 +3568,7 @@ func (x *ChangeMemberRequest) String() string {
 func (*ChangeMemberRequest) ProtoMessage() {}
 
 func (x *ChangeMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[50]
+	mi := &file_api_leasepb_lease_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3885,14 +3581,14 @@ func (x *ChangeMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMemberRequest.ProtoReflect.Descriptor instead.
 func (*ChangeMemberRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{50}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{42}
 }
 
-func (x *ChangeMemberRequest) GetAction() MemberAction {
+func (x *ChangeMemberRequest) GetAction() string {
 	if x != nil {
 		return x.Action
 	}
-	return MemberAction_MEMBER_ACTION_UNSPECIFIED
+	return ""
 }
 
 func (x *ChangeMemberRequest) GetId() string {
@@ -3911,7 +3607,7 @@ type ChangeMemberResponse struct {
 
 func (x *ChangeMemberResponse) Reset() {
 	*x = ChangeMemberResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[51]
+	mi := &file_api_leasepb_lease_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3923,7 +3619,7 @@ func (x *ChangeMemberResponse) String() string {
 func (*ChangeMemberResponse) ProtoMessage() {}
 
 func (x *ChangeMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[51]
+	mi := &file_api_leasepb_lease_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3936,7 +3632,7 @@ func (x *ChangeMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMemberResponse.ProtoReflect.Descriptor instead.
 func (*ChangeMemberResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{51}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ChangeMemberResponse) GetLeader() *Leader {
@@ -3949,21 +3645,21 @@ func (x *ChangeMemberResponse) GetLeader() *Leader {
 type InitRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Every epoch of the new cluster is greater than this: at most 2^60.
-	EpochFloor uint64 `protobuf:"varint,1,opt,name=epoch_floor,json=epochFloor,proto3" json:"epoch_floor,omitempty"`
+	EpochFloor uint64 `protobuf:"varint,1,opt,name=epoch_floor,proto3" json:"epoch_floor,omitempty"`
 	// Change nothing, and report the ID that the cluster has or would have.
-	DryRun bool `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	DryRun bool `protobuf:"varint,2,opt,name=dry_run,proto3" json:"dry_run,omitempty"`
 	// The ID from a dry run; optional. It depends on the data directories, so a delayed or retried
 	// request cannot initialize other directories.
-	ExpectedId string `protobuf:"bytes,3,opt,name=expected_id,json=expectedId,proto3" json:"expected_id,omitempty"`
+	ExpectedId string `protobuf:"bytes,3,opt,name=expected_id,proto3" json:"expected_id,omitempty"`
 	// Reject acquires until a backup has been restored and its hold-off has ended. epoch_floor must be 0.
-	AwaitRestore  bool `protobuf:"varint,4,opt,name=await_restore,json=awaitRestore,proto3" json:"await_restore,omitempty"`
+	AwaitRestore  bool `protobuf:"varint,4,opt,name=await_restore,proto3" json:"await_restore,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *InitRequest) Reset() {
 	*x = InitRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[52]
+	mi := &file_api_leasepb_lease_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3975,7 +3671,7 @@ func (x *InitRequest) String() string {
 func (*InitRequest) ProtoMessage() {}
 
 func (x *InitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[52]
+	mi := &file_api_leasepb_lease_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3988,7 +3684,7 @@ func (x *InitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitRequest.ProtoReflect.Descriptor instead.
 func (*InitRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{52}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *InitRequest) GetEpochFloor() uint64 {
@@ -4031,7 +3727,7 @@ type InitResponse struct {
 
 func (x *InitResponse) Reset() {
 	*x = InitResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[53]
+	mi := &file_api_leasepb_lease_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4043,7 +3739,7 @@ func (x *InitResponse) String() string {
 func (*InitResponse) ProtoMessage() {}
 
 func (x *InitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[53]
+	mi := &file_api_leasepb_lease_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4056,7 +3752,7 @@ func (x *InitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitResponse.ProtoReflect.Descriptor instead.
 func (*InitResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{53}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *InitResponse) GetId() string {
@@ -4081,7 +3777,7 @@ type GetSettingsRequest struct {
 
 func (x *GetSettingsRequest) Reset() {
 	*x = GetSettingsRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[54]
+	mi := &file_api_leasepb_lease_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4093,7 +3789,7 @@ func (x *GetSettingsRequest) String() string {
 func (*GetSettingsRequest) ProtoMessage() {}
 
 func (x *GetSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[54]
+	mi := &file_api_leasepb_lease_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4106,7 +3802,7 @@ func (x *GetSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSettingsRequest.ProtoReflect.Descriptor instead.
 func (*GetSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{54}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{46}
 }
 
 type ChangeSettingsRequest struct {
@@ -4120,7 +3816,7 @@ type ChangeSettingsRequest struct {
 
 func (x *ChangeSettingsRequest) Reset() {
 	*x = ChangeSettingsRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[55]
+	mi := &file_api_leasepb_lease_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4132,7 +3828,7 @@ func (x *ChangeSettingsRequest) String() string {
 func (*ChangeSettingsRequest) ProtoMessage() {}
 
 func (x *ChangeSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[55]
+	mi := &file_api_leasepb_lease_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4145,7 +3841,7 @@ func (x *ChangeSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeSettingsRequest.ProtoReflect.Descriptor instead.
 func (*ChangeSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{55}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ChangeSettingsRequest) GetSettings() map[string]uint64 {
@@ -4166,7 +3862,7 @@ type SettingsResponse struct {
 
 func (x *SettingsResponse) Reset() {
 	*x = SettingsResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[56]
+	mi := &file_api_leasepb_lease_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4178,7 +3874,7 @@ func (x *SettingsResponse) String() string {
 func (*SettingsResponse) ProtoMessage() {}
 
 func (x *SettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[56]
+	mi := &file_api_leasepb_lease_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4191,7 +3887,7 @@ func (x *SettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingsResponse.ProtoReflect.Descriptor instead.
 func (*SettingsResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{56}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *SettingsResponse) GetSettings() map[string]uint64 {
@@ -4216,7 +3912,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[57]
+	mi := &file_api_leasepb_lease_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4228,7 +3924,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[57]
+	mi := &file_api_leasepb_lease_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4241,7 +3937,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{57}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{49}
 }
 
 type BackupResponse struct {
@@ -4254,7 +3950,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[58]
+	mi := &file_api_leasepb_lease_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4266,7 +3962,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[58]
+	mi := &file_api_leasepb_lease_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4279,7 +3975,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{58}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *BackupResponse) GetData() []byte {
@@ -4299,7 +3995,7 @@ type RestoreRequest struct {
 
 func (x *RestoreRequest) Reset() {
 	*x = RestoreRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[59]
+	mi := &file_api_leasepb_lease_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4311,7 +4007,7 @@ func (x *RestoreRequest) String() string {
 func (*RestoreRequest) ProtoMessage() {}
 
 func (x *RestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[59]
+	mi := &file_api_leasepb_lease_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4324,7 +4020,7 @@ func (x *RestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreRequest.ProtoReflect.Descriptor instead.
 func (*RestoreRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{59}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RestoreRequest) GetStep() []byte {
@@ -4337,22 +4033,22 @@ func (x *RestoreRequest) GetStep() []byte {
 type RestoreResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The key restored last. The next step begins after it.
-	LastKey []byte `protobuf:"bytes,1,opt,name=last_key,json=lastKey,proto3" json:"last_key,omitempty"`
+	LastKey string `protobuf:"bytes,1,opt,name=last_key,proto3" json:"last_key,omitempty"`
 	// The number of keys restored so far.
 	Keys uint64 `protobuf:"varint,2,opt,name=keys,proto3" json:"keys,omitempty"`
 	// The restore is complete. No leases are granted for another hold_off_ms.
 	Finished  bool    `protobuf:"varint,3,opt,name=finished,proto3" json:"finished,omitempty"`
-	HoldOffMs int64   `protobuf:"varint,4,opt,name=hold_off_ms,json=holdOffMs,proto3" json:"hold_off_ms,omitempty"`
+	HoldOffMs int64   `protobuf:"varint,4,opt,name=hold_off_ms,proto3" json:"hold_off_ms,omitempty"`
 	Leader    *Leader `protobuf:"bytes,5,opt,name=leader,proto3" json:"leader,omitempty"`
 	// The epoch after which all keys continue.
-	BaseEpoch     uint64 `protobuf:"varint,6,opt,name=base_epoch,json=baseEpoch,proto3" json:"base_epoch,omitempty"`
+	BaseEpoch     uint64 `protobuf:"varint,6,opt,name=base_epoch,proto3" json:"base_epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RestoreResponse) Reset() {
 	*x = RestoreResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[60]
+	mi := &file_api_leasepb_lease_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4364,7 +4060,7 @@ func (x *RestoreResponse) String() string {
 func (*RestoreResponse) ProtoMessage() {}
 
 func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[60]
+	mi := &file_api_leasepb_lease_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4377,14 +4073,14 @@ func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreResponse.ProtoReflect.Descriptor instead.
 func (*RestoreResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{60}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{52}
 }
 
-func (x *RestoreResponse) GetLastKey() []byte {
+func (x *RestoreResponse) GetLastKey() string {
 	if x != nil {
 		return x.LastKey
 	}
-	return nil
+	return ""
 }
 
 func (x *RestoreResponse) GetKeys() uint64 {
@@ -4425,15 +4121,15 @@ func (x *RestoreResponse) GetBaseEpoch() uint64 {
 type Member struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Id       string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	PeerAddr string                 `protobuf:"bytes,2,opt,name=peer_addr,json=peerAddr,proto3" json:"peer_addr,omitempty"`
+	PeerAddr string                 `protobuf:"bytes,2,opt,name=peer_addr,proto3" json:"peer_addr,omitempty"`
 	// Empty if the member is unreachable.
-	ApiAddr string `protobuf:"bytes,3,opt,name=api_addr,json=apiAddr,proto3" json:"api_addr,omitempty"`
+	ApiAddr string `protobuf:"bytes,3,opt,name=api_addr,proto3" json:"api_addr,omitempty"`
 	// "leader", "follower" or "learner".
 	Role string `protobuf:"bytes,4,opt,name=role,proto3" json:"role,omitempty"`
 	// The member is reachable, can serve, and has applied all committed entries
 	// except those that may be in transit.
 	Healthy      bool   `protobuf:"varint,5,opt,name=healthy,proto3" json:"healthy,omitempty"`
-	AppliedIndex uint64 `protobuf:"varint,6,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
+	AppliedIndex uint64 `protobuf:"varint,6,opt,name=applied_index,proto3" json:"applied_index,omitempty"`
 	// The first 12 hex digits of the SHA-256 of its policy; empty without one.
 	Policy string `protobuf:"bytes,7,opt,name=policy,proto3" json:"policy,omitempty"`
 	// The version of its binary; empty if the member is unreachable.
@@ -4450,7 +4146,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[61]
+	mi := &file_api_leasepb_lease_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4462,7 +4158,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[61]
+	mi := &file_api_leasepb_lease_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4475,7 +4171,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{61}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Member) GetId() string {
@@ -4548,354 +4244,320 @@ func (x *Member) GetUnauthenticated() []string {
 	return nil
 }
 
-// A listed key: its record, and remaining_ms as in a read.
-type ListResponse_Lease struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Record        *Record                `protobuf:"bytes,1,opt,name=record,proto3" json:"record,omitempty"`
-	RemainingMs   int64                  `protobuf:"varint,2,opt,name=remaining_ms,json=remainingMs,proto3" json:"remaining_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListResponse_Lease) Reset() {
-	*x = ListResponse_Lease{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[63]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListResponse_Lease) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListResponse_Lease) ProtoMessage() {}
-
-func (x *ListResponse_Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[63]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListResponse_Lease.ProtoReflect.Descriptor instead.
-func (*ListResponse_Lease) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{36, 0}
-}
-
-func (x *ListResponse_Lease) GetRecord() *Record {
-	if x != nil {
-		return x.Record
-	}
-	return nil
-}
-
-func (x *ListResponse_Lease) GetRemainingMs() int64 {
-	if x != nil {
-		return x.RemainingMs
-	}
-	return 0
-}
-
 var File_api_leasepb_lease_proto protoreflect.FileDescriptor
 
 const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\n" +
 	"\x17api/leasepb/lease.proto\x12\fleasenode.v1\"5\n" +
 	"\tCallBatch\x12(\n" +
-	"\x05calls\x18\x01 \x03(\v2\x12.leasenode.v1.CallR\x05calls\"\xea\x01\n" +
+	"\x05calls\x18\x01 \x03(\v2\x12.leasenode.v1.CallR\x05calls\"\xec\x01\n" +
 	"\x04Call\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12,\n" +
-	"\x06method\x18\x02 \x01(\x0e2\x14.leasenode.v1.MethodR\x06method\x12\x1d\n" +
+	"\x06method\x18\x02 \x01(\x0e2\x14.leasenode.v1.MethodR\x06method\x12\x1e\n" +
 	"\n" +
-	"timeout_ms\x18\x03 \x01(\x03R\ttimeoutMs\x12\x18\n" +
+	"timeout_ms\x18\x03 \x01(\x03R\n" +
+	"timeout_ms\x12\x18\n" +
 	"\arequest\x18\x04 \x01(\fR\arequest\x12\x16\n" +
 	"\x06cancel\x18\x05 \x01(\bR\x06cancel\x12 \n" +
 	"\vtraceparent\x18\x06 \x01(\fR\vtraceparent\x12\x12\n" +
-	"\x04flow\x18\a \x01(\fR\x04flow\x12\x1d\n" +
+	"\x04flow\x18\a \x01(\fR\x04flow\x12\x1e\n" +
 	"\n" +
-	"cluster_id\x182 \x01(\fR\tclusterId\";\n" +
+	"cluster_id\x182 \x01(\fR\n" +
+	"cluster_id\";\n" +
 	"\n" +
 	"ReplyBatch\x12-\n" +
-	"\areplies\x18\x01 \x03(\v2\x13.leasenode.v1.ReplyR\areplies\"j\n" +
+	"\areplies\x18\x01 \x03(\v2\x13.leasenode.v1.ReplyR\areplies\"k\n" +
 	"\x05Reply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1a\n" +
 	"\bresponse\x18\x02 \x01(\fR\bresponse\x12\x16\n" +
-	"\x06status\x18\x03 \x01(\fR\x06status\x12\x1d\n" +
+	"\x06status\x18\x03 \x01(\fR\x06status\x12\x1e\n" +
 	"\n" +
-	"cluster_id\x182 \x01(\tR\tclusterId\"5\n" +
-	"\tAttribute\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\fR\x04name\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value\"\x87\x02\n" +
-	"\x06Record\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
-	"\x05owner\x18\x02 \x01(\fR\x05owner\x12\x14\n" +
-	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12$\n" +
-	"\x0elease_until_ms\x18\x04 \x01(\x03R\fleaseUntilMs\x12,\n" +
-	"\x12forgotten_at_epoch\x18\x05 \x01(\x04R\x10forgottenAtEpoch\x127\n" +
+	"cluster_id\x182 \x01(\tR\n" +
+	"cluster_id\"\xf9\x02\n" +
+	"\x05Lease\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x14\n" +
+	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12&\n" +
+	"\x0elease_until_ms\x18\x04 \x01(\x01R\x0elease_until_ms\x12\"\n" +
+	"\fremaining_ms\x18\x05 \x01(\x05R\fremaining_ms\x12.\n" +
+	"\x12forgotten_at_epoch\x18\x06 \x01(\x04R\x12forgotten_at_epoch\x12\x18\n" +
+	"\aevicted\x18\a \x01(\bR\aevicted\x12C\n" +
 	"\n" +
-	"attributes\x18\x06 \x03(\v2\x17.leasenode.v1.AttributeR\n" +
+	"attributes\x18\b \x03(\v2#.leasenode.v1.Lease.AttributesEntryR\n" +
 	"attributes\x12\x18\n" +
-	"\aevicted\x18\a \x01(\bR\aevicted\x12\x18\n" +
-	"\asession\x18\b \x01(\x04R\asession\"\x8a\x01\n" +
-	"\x06Result\x12,\n" +
-	"\x06record\x18\x01 \x01(\v2\x14.leasenode.v1.RecordR\x06record\x12\x15\n" +
-	"\x06now_ms\x18\x02 \x01(\x03R\x05nowMs\x12!\n" +
-	"\fremaining_ms\x18\x03 \x01(\x03R\vremainingMs\x12\x18\n" +
-	"\achanged\x18\x04 \x01(\bR\achanged\"X\n" +
+	"\asession\x18\t \x01(\x04R\asession\x1a=\n" +
+	"\x0fAttributesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd7\x02\n" +
+	"\x06Record\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x14\n" +
+	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12&\n" +
+	"\x0elease_until_ms\x18\x04 \x01(\x01R\x0elease_until_ms\x12.\n" +
+	"\x12forgotten_at_epoch\x18\x05 \x01(\x04R\x12forgotten_at_epoch\x12\x18\n" +
+	"\aevicted\x18\x06 \x01(\bR\aevicted\x12D\n" +
+	"\n" +
+	"attributes\x18\a \x03(\v2$.leasenode.v1.Record.AttributesEntryR\n" +
+	"attributes\x12\x18\n" +
+	"\asession\x18\b \x01(\x04R\asession\x1a=\n" +
+	"\x0fAttributesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xdb\x03\n" +
+	"\x06Result\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x14\n" +
+	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12&\n" +
+	"\x0elease_until_ms\x18\x04 \x01(\x01R\x0elease_until_ms\x12\"\n" +
+	"\fremaining_ms\x18\x05 \x01(\x05R\fremaining_ms\x12.\n" +
+	"\x12forgotten_at_epoch\x18\x06 \x01(\x04R\x12forgotten_at_epoch\x12\x18\n" +
+	"\aevicted\x18\a \x01(\bR\aevicted\x12D\n" +
+	"\n" +
+	"attributes\x18\b \x03(\v2$.leasenode.v1.Result.AttributesEntryR\n" +
+	"attributes\x12\x16\n" +
+	"\x06now_ms\x18\t \x01(\x01R\x06now_ms\x12\x18\n" +
+	"\achanged\x18\n" +
+	" \x01(\bR\achanged\x12,\n" +
+	"\x06leader\x18\v \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\x12\x18\n" +
+	"\asession\x18\f \x01(\x04R\asession\x1a=\n" +
+	"\x0fAttributesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"q\n" +
 	"\x06Leader\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\x12\x19\n" +
-	"\bapi_addr\x18\x02 \x01(\tR\aapiAddr\x12#\n" +
-	"\rapplied_index\x182 \x01(\x04R\fappliedIndex\"\x83\x01\n" +
-	"\tRejection\x12,\n" +
-	"\x06record\x18\x01 \x01(\v2\x14.leasenode.v1.RecordR\x06record\x12!\n" +
-	"\fremaining_ms\x18\x02 \x01(\x03R\vremainingMs\x12%\n" +
-	"\x0equeue_position\x18\x03 \x01(\x03R\rqueuePosition\"\xdd\x01\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
+	"\bapi_addr\x18\x02 \x01(\tR\bapi_addr\x12)\n" +
+	"\rapplied_index\x18\x03 \x01(\x04H\x00R\rapplied_index\x88\x01\x01B\x10\n" +
+	"\x0e_applied_index\"`\n" +
+	"\tRejection\x12+\n" +
+	"\x06record\x18\x01 \x01(\v2\x13.leasenode.v1.LeaseR\x06record\x12&\n" +
+	"\x0equeue_position\x18\x02 \x01(\x05R\x0equeue_position\"\xb5\x02\n" +
 	"\x0eAcquireRequest\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
-	"\x05owner\x18\x02 \x01(\fR\x05owner\x12\x15\n" +
-	"\x06ttl_ms\x18\x03 \x01(\x03R\x05ttlMs\x12\x1d\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x16\n" +
+	"\x06ttl_ms\x18\x03 \x01(\x05R\x06ttl_ms\x12\x1e\n" +
 	"\n" +
-	"request_id\x18\x04 \x01(\fR\trequestId\x127\n" +
+	"request_id\x18\x04 \x01(\tR\n" +
+	"request_id\x12L\n" +
 	"\n" +
-	"attributes\x18\x05 \x03(\v2\x17.leasenode.v1.AttributeR\n" +
-	"attributes\x12\x17\n" +
-	"\await_ms\x18\x06 \x01(\x03R\x06waitMs\x12\x1b\n" +
-	"\twaited_ms\x18\a \x01(\x03R\bwaitedMs\"m\n" +
-	"\x0fAcquireResponse\x12,\n" +
-	"\x06result\x18\x01 \x01(\v2\x14.leasenode.v1.ResultR\x06result\x12,\n" +
-	"\x06leader\x18\x02 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"}\n" +
+	"attributes\x18\x05 \x03(\v2,.leasenode.v1.AcquireRequest.AttributesEntryR\n" +
+	"attributes\x12\x18\n" +
+	"\await_ms\x18\x06 \x01(\x05R\await_ms\x12\x1c\n" +
+	"\twaited_ms\x18\a \x01(\x05R\twaited_ms\x1a=\n" +
+	"\x0fAttributesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"~\n" +
 	"\fRenewRequest\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
-	"\x05owner\x18\x02 \x01(\fR\x05owner\x12\x14\n" +
-	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x15\n" +
-	"\x06ttl_ms\x18\x04 \x01(\x03R\x05ttlMs\x12\x18\n" +
-	"\asession\x18\x05 \x01(\x04R\asession\"k\n" +
-	"\rRenewResponse\x12,\n" +
-	"\x06result\x18\x01 \x01(\v2\x14.leasenode.v1.ResultR\x06result\x12,\n" +
-	"\x06leader\x18\x02 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"K\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x14\n" +
+	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x16\n" +
+	"\x06ttl_ms\x18\x04 \x01(\x05R\x06ttl_ms\x12\x18\n" +
+	"\asession\x18\x05 \x01(\x04R\asession\"K\n" +
 	"\x11BatchRenewRequest\x126\n" +
-	"\brenewals\x18\x01 \x03(\v2\x1a.leasenode.v1.RenewRequestR\brenewals\"z\n" +
-	"\x12BatchRenewResponse\x126\n" +
-	"\aresults\x18\x01 \x03(\v2\x1c.leasenode.v1.MutationResultR\aresults\x12,\n" +
-	"\x06leader\x18\x02 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"~\n" +
-	"\x0eMutationResult\x12.\n" +
-	"\x06result\x18\x01 \x01(\v2\x14.leasenode.v1.ResultH\x00R\x06result\x121\n" +
-	"\afailure\x18\x02 \x01(\v2\x15.leasenode.v1.FailureH\x00R\afailureB\t\n" +
-	"\aoutcome\"\xf0\x01\n" +
+	"\brenewals\x18\x01 \x03(\v2\x1a.leasenode.v1.RenewRequestR\brenewals\"r\n" +
+	"\rBatchResponse\x123\n" +
+	"\aresults\x18\x01 \x03(\v2\x19.leasenode.v1.BatchResultR\aresults\x12,\n" +
+	"\x06leader\x18\x02 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"\xa5\x01\n" +
+	"\vBatchResult\x12+\n" +
+	"\x05lease\x18\x01 \x01(\v2\x13.leasenode.v1.LeaseH\x00R\x05lease\x12-\n" +
+	"\x05error\x18\x02 \x01(\v2\x15.leasenode.v1.FailureH\x00R\x05error\x12\x18\n" +
+	"\achanged\x18\x03 \x01(\bR\achanged\x12\x16\n" +
+	"\x06now_ms\x18\x04 \x01(\x01R\x06now_msB\b\n" +
+	"\x06result\"\x8e\x02\n" +
 	"\aFailure\x12\x16\n" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x18\n" +
-	"\amessage\x18\x02 \x01(\tR\amessage\x125\n" +
-	"\trejection\x18\x03 \x01(\v2\x17.leasenode.v1.RejectionR\trejection\x12?\n" +
-	"\bmetadata\x18\x04 \x03(\v2#.leasenode.v1.Failure.MetadataEntryR\bmetadata\x1a;\n" +
+	"\amessage\x18\x02 \x01(\tR\amessage\x12+\n" +
+	"\x06record\x18\x03 \x01(\v2\x13.leasenode.v1.LeaseR\x06record\x12?\n" +
+	"\bmetadata\x18\x04 \x03(\v2#.leasenode.v1.Failure.MetadataEntryR\bmetadata\x12&\n" +
+	"\x0equeue_position\x18\x05 \x01(\x05R\x0equeue_position\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x91\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"j\n" +
+	"\rErrorResponse\x12+\n" +
+	"\x05error\x18\x01 \x01(\v2\x15.leasenode.v1.FailureR\x05error\x12,\n" +
+	"\x06leader\x18\x02 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"\x92\x01\n" +
 	"\x0eReleaseRequest\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
-	"\x05owner\x18\x02 \x01(\fR\x05owner\x12\x14\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x0e\n" +
-	"\x02to\x18\x04 \x01(\fR\x02to\x12\x17\n" +
-	"\akeep_ms\x18\x05 \x01(\x03R\x06keepMs\x12\x18\n" +
-	"\asession\x18\x06 \x01(\x04R\asession\"m\n" +
-	"\x0fReleaseResponse\x12,\n" +
-	"\x06result\x18\x01 \x01(\v2\x14.leasenode.v1.ResultR\x06result\x12,\n" +
-	"\x06leader\x18\x02 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"O\n" +
+	"\x02to\x18\x04 \x01(\tR\x02to\x12\x18\n" +
+	"\akeep_ms\x18\x05 \x01(\x05R\akeep_ms\x12\x18\n" +
+	"\asession\x18\x06 \x01(\x04R\asession\"O\n" +
 	"\x13BatchReleaseRequest\x128\n" +
-	"\breleases\x18\x01 \x03(\v2\x1c.leasenode.v1.ReleaseRequestR\breleases\"|\n" +
-	"\x14BatchReleaseResponse\x126\n" +
-	"\aresults\x18\x01 \x03(\v2\x1c.leasenode.v1.MutationResultR\aresults\x12,\n" +
-	"\x06leader\x18\x02 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"A\n" +
+	"\breleases\x18\x01 \x03(\v2\x1c.leasenode.v1.ReleaseRequestR\breleases\"B\n" +
 	"\x12OpenSessionRequest\x12\x14\n" +
-	"\x05owner\x18\x01 \x01(\fR\x05owner\x12\x15\n" +
-	"\x06ttl_ms\x18\x02 \x01(\x03R\x05ttlMs\"\xa3\x01\n" +
+	"\x05owner\x18\x01 \x01(\tR\x05owner\x12\x16\n" +
+	"\x06ttl_ms\x18\x02 \x01(\x05R\x06ttl_ms\"\xa3\x01\n" +
 	"\x13RenewSessionRequest\x12\x18\n" +
 	"\asession\x18\x01 \x01(\x04R\asession\x12\x14\n" +
-	"\x05owner\x18\x02 \x01(\fR\x05owner\x12\"\n" +
+	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\"\n" +
 	"\facknowledged\x18\x03 \x01(\x04R\facknowledged\x128\n" +
-	"\breleases\x18\x04 \x03(\v2\x1c.leasenode.v1.ReleaseRequestR\breleases\"\x95\x01\n" +
-	"\aSession\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
-	"\x05owner\x18\x02 \x01(\fR\x05owner\x12\x1a\n" +
-	"\bidentity\x18\x03 \x01(\fR\bidentity\x12\x15\n" +
-	"\x06ttl_ms\x18\x04 \x01(\x03R\x05ttlMs\x12\x19\n" +
-	"\buntil_ms\x18\x05 \x01(\x03R\auntilMs\x12\x16\n" +
-	"\x06leases\x18\x06 \x01(\x04R\x06leases\"\xe8\x01\n" +
-	"\x0fSessionResponse\x12/\n" +
-	"\asession\x18\x01 \x01(\v2\x15.leasenode.v1.SessionR\asession\x12\x15\n" +
-	"\x06now_ms\x18\x02 \x01(\x03R\x05nowMs\x12!\n" +
-	"\fremaining_ms\x18\x03 \x01(\x03R\vremainingMs\x12 \n" +
-	"\vdetachments\x18\x04 \x01(\x04R\vdetachments\x12\x1a\n" +
-	"\bdetached\x18\x05 \x03(\fR\bdetached\x12,\n" +
-	"\x06leader\x18\x06 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"\x81\x01\n" +
+	"\breleases\x18\x04 \x03(\v2\x1c.leasenode.v1.ReleaseRequestR\breleases\"\xa1\x01\n" +
+	"\aSession\x12\x18\n" +
+	"\asession\x18\x01 \x01(\x04R\asession\x12\x14\n" +
+	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x1a\n" +
+	"\bidentity\x18\x03 \x01(\tR\bidentity\x12\x16\n" +
+	"\x06ttl_ms\x18\x04 \x01(\x05R\x06ttl_ms\x12\x1a\n" +
+	"\buntil_ms\x18\x05 \x01(\x01R\buntil_ms\x12\x16\n" +
+	"\x06leases\x18\x06 \x01(\x04R\x06leases\"\xd1\x02\n" +
+	"\x0fSessionResponse\x12\x18\n" +
+	"\asession\x18\x01 \x01(\x04R\asession\x12\x14\n" +
+	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x1a\n" +
+	"\bidentity\x18\x03 \x01(\tR\bidentity\x12\x16\n" +
+	"\x06ttl_ms\x18\x04 \x01(\x05R\x06ttl_ms\x12\x1a\n" +
+	"\buntil_ms\x18\x05 \x01(\x01R\buntil_ms\x12\x16\n" +
+	"\x06leases\x18\x06 \x01(\x04R\x06leases\x12\x16\n" +
+	"\x06now_ms\x18\a \x01(\x01R\x06now_ms\x12\"\n" +
+	"\fremaining_ms\x18\b \x01(\x05R\fremaining_ms\x12 \n" +
+	"\vdetachments\x18\t \x01(\x04R\vdetachments\x12\x1a\n" +
+	"\bdetached\x18\n" +
+	" \x03(\tR\bdetached\x12,\n" +
+	"\x06leader\x18\v \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"[\n" +
 	"\x0fSessionsRequest\x12\x14\n" +
-	"\x05after\x18\x01 \x01(\x04R\x05after\x12;\n" +
-	"\vconsistency\x18\x02 \x01(\x0e2\x19.leasenode.v1.ConsistencyR\vconsistency\x12\x1b\n" +
-	"\tpage_size\x18\x03 \x01(\x05R\bpageSize\"\x9e\x01\n" +
+	"\x05after\x18\x01 \x01(\x04R\x05after\x12\x14\n" +
+	"\x05stale\x18\x02 \x01(\bR\x05stale\x12\x1c\n" +
+	"\tpage_size\x18\x03 \x01(\x05R\tpage_size\"\x9f\x01\n" +
 	"\x10SessionsResponse\x121\n" +
-	"\bsessions\x18\x01 \x03(\v2\x15.leasenode.v1.SessionR\bsessions\x12\x15\n" +
-	"\x06now_ms\x18\x02 \x01(\x03R\x05nowMs\x12\x12\n" +
+	"\bsessions\x18\x01 \x03(\v2\x15.leasenode.v1.SessionR\bsessions\x12\x16\n" +
+	"\x06now_ms\x18\x02 \x01(\x01R\x06now_ms\x12\x12\n" +
 	"\x04next\x18\x03 \x01(\x04R\x04next\x12,\n" +
 	"\x06leader\x18\x04 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"M\n" +
 	"\rForgetRequest\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
-	"\x05owner\x18\x02 \x01(\fR\x05owner\x12\x14\n" +
-	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\"l\n" +
-	"\x0eForgetResponse\x12,\n" +
-	"\x06result\x18\x01 \x01(\v2\x14.leasenode.v1.ResultR\x06result\x12,\n" +
-	"\x06leader\x18\x02 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"X\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x14\n" +
+	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\"X\n" +
 	"\fEvictRequest\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x10\n" +
 	"\x03now\x18\x03 \x01(\bR\x03now\x12\x0e\n" +
-	"\x02by\x18\x04 \x01(\fR\x02by\"k\n" +
-	"\rEvictResponse\x12,\n" +
-	"\x06result\x18\x01 \x01(\v2\x14.leasenode.v1.ResultR\x06result\x12,\n" +
-	"\x06leader\x18\x02 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"R\n" +
+	"\x02by\x18\x04 \x01(\tR\x02by\"S\n" +
 	"\rRetireRequest\x12\x12\n" +
-	"\x04keys\x18\x01 \x03(\fR\x04keys\x12\x1d\n" +
+	"\x04keys\x18\x01 \x03(\tR\x04keys\x12\x1e\n" +
 	"\n" +
-	"with_floor\x18\x02 \x01(\bR\twithFloor\x12\x0e\n" +
-	"\x02by\x18\x03 \x01(\fR\x02by\"v\n" +
-	"\x0eRetireResponse\x126\n" +
-	"\aresults\x18\x01 \x03(\v2\x1c.leasenode.v1.MutationResultR\aresults\x12,\n" +
-	"\x06leader\x18\x02 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"[\n" +
+	"with_floor\x18\x02 \x01(\bR\n" +
+	"with_floor\x12\x0e\n" +
+	"\x02by\x18\x03 \x01(\tR\x02by\"4\n" +
 	"\n" +
 	"GetRequest\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\fR\x03key\x12;\n" +
-	"\vconsistency\x18\x02 \x01(\x0e2\x19.leasenode.v1.ConsistencyR\vconsistency\"i\n" +
-	"\vGetResponse\x12,\n" +
-	"\x06result\x18\x01 \x01(\v2\x14.leasenode.v1.ResultR\x06result\x12,\n" +
-	"\x06leader\x18\x02 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"\xbb\x01\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05stale\x18\x02 \x01(\bR\x05stale\"\x97\x01\n" +
 	"\vListRequest\x12\x16\n" +
-	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x12\x1b\n" +
-	"\theld_only\x18\x02 \x01(\bR\bheldOnly\x12;\n" +
-	"\vconsistency\x18\x03 \x01(\x0e2\x19.leasenode.v1.ConsistencyR\vconsistency\x12\x1b\n" +
-	"\tpage_size\x18\x04 \x01(\x05R\bpageSize\x12\x1d\n" +
+	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x1c\n" +
+	"\theld_only\x18\x02 \x01(\bR\theld_only\x12\x14\n" +
+	"\x05stale\x18\x03 \x01(\bR\x05stale\x12\x1c\n" +
+	"\tpage_size\x18\x04 \x01(\x05R\tpage_size\x12\x1e\n" +
 	"\n" +
-	"page_token\x18\x05 \x01(\tR\tpageToken\"\x8f\x02\n" +
-	"\fListResponse\x128\n" +
-	"\x06leases\x18\x01 \x03(\v2 .leasenode.v1.ListResponse.LeaseR\x06leases\x12\x15\n" +
-	"\x06now_ms\x18\x02 \x01(\x03R\x05nowMs\x12&\n" +
-	"\x0fnext_page_token\x18\x03 \x01(\tR\rnextPageToken\x12,\n" +
-	"\x06leader\x18\x04 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\x1aX\n" +
-	"\x05Lease\x12,\n" +
-	"\x06record\x18\x01 \x01(\v2\x14.leasenode.v1.RecordR\x06record\x12!\n" +
-	"\fremaining_ms\x18\x02 \x01(\x03R\vremainingMs\"\xd2\x01\n" +
+	"page_token\x18\x05 \x01(\tR\n" +
+	"page_token\"\xab\x01\n" +
+	"\fListResponse\x12+\n" +
+	"\x06leases\x18\x01 \x03(\v2\x13.leasenode.v1.LeaseR\x06leases\x12\x16\n" +
+	"\x06now_ms\x18\x02 \x01(\x01R\x06now_ms\x12(\n" +
+	"\x0fnext_page_token\x18\x03 \x01(\tR\x0fnext_page_token\x12,\n" +
+	"\x06leader\x18\x04 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"\xae\x01\n" +
 	"\x0eHistoryRequest\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\fR\x03key\x12;\n" +
-	"\vconsistency\x18\x02 \x01(\x0e2\x19.leasenode.v1.ConsistencyR\vconsistency\x12\x1b\n" +
-	"\tpage_size\x18\x03 \x01(\x05R\bpageSize\x12\x1d\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05stale\x18\x02 \x01(\bR\x05stale\x12\x1c\n" +
+	"\tpage_size\x18\x03 \x01(\x05R\tpage_size\x12\x1e\n" +
 	"\n" +
-	"page_token\x18\x04 \x01(\tR\tpageToken\x12\x16\n" +
-	"\x06prefix\x18\x05 \x01(\fR\x06prefix\x12\x1d\n" +
+	"page_token\x18\x04 \x01(\tR\n" +
+	"page_token\x12\x16\n" +
+	"\x06prefix\x18\x05 \x01(\tR\x06prefix\x12\x1e\n" +
 	"\n" +
-	"from_index\x18\x06 \x01(\x04R\tfromIndex\"\x9d\x01\n" +
+	"from_index\x18\x06 \x01(\x04R\n" +
+	"from_index\"\x9f\x01\n" +
 	"\x0fHistoryResponse\x124\n" +
-	"\aentries\x18\x01 \x03(\v2\x1a.leasenode.v1.HistoryEntryR\aentries\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x12,\n" +
-	"\x06leader\x18\x03 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"\xd3\x01\n" +
+	"\aentries\x18\x01 \x03(\v2\x1a.leasenode.v1.HistoryEntryR\aentries\x12(\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\x0fnext_page_token\x12,\n" +
+	"\x06leader\x18\x03 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"\xd0\x01\n" +
 	"\fHistoryEntry\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x0e\n" +
 	"\x02op\x18\x02 \x01(\tR\x02op\x12\x10\n" +
-	"\x03key\x18\x03 \x01(\fR\x03key\x12\x14\n" +
-	"\x05owner\x18\x04 \x01(\fR\x05owner\x12\x14\n" +
-	"\x05epoch\x18\x05 \x01(\x04R\x05epoch\x12\x13\n" +
-	"\x05at_ms\x18\x06 \x01(\x03R\x04atMs\x12 \n" +
-	"\fwall_time_ms\x18\a \x01(\x03R\n" +
-	"wallTimeMs\x12\x0e\n" +
-	"\x02by\x18\b \x01(\fR\x02by\x12\x18\n" +
-	"\asession\x18\t \x01(\x04R\asession\"S\n" +
+	"\x03key\x18\x03 \x01(\tR\x03key\x12\x14\n" +
+	"\x05owner\x18\x04 \x01(\tR\x05owner\x12\x14\n" +
+	"\x05epoch\x18\x05 \x01(\x04R\x05epoch\x12\x14\n" +
+	"\x05at_ms\x18\x06 \x01(\x01R\x05at_ms\x12\x1c\n" +
+	"\twall_time\x18\a \x01(\tR\twall_time\x12\x0e\n" +
+	"\x02by\x18\b \x01(\tR\x02by\x12\x18\n" +
+	"\asession\x18\t \x01(\x04R\asession\"T\n" +
 	"\x0eWaitersRequest\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\fR\x03key\x12\x12\n" +
-	"\x04skip\x18\x02 \x01(\x05R\x04skip\x12\x1b\n" +
-	"\tpage_size\x18\x03 \x01(\x05R\bpageSize\"\x85\x01\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x12\n" +
+	"\x04skip\x18\x02 \x01(\x05R\x04skip\x12\x1c\n" +
+	"\tpage_size\x18\x03 \x01(\x05R\tpage_size\"\x85\x01\n" +
 	"\x0fWaitersResponse\x12.\n" +
 	"\awaiters\x18\x01 \x03(\v2\x14.leasenode.v1.WaiterR\awaiters\x12\x14\n" +
 	"\x05total\x18\x02 \x01(\x05R\x05total\x12,\n" +
-	"\x06leader\x18\x03 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"o\n" +
+	"\x06leader\x18\x03 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"p\n" +
 	"\x06Waiter\x12\x1a\n" +
 	"\bposition\x18\x01 \x01(\x05R\bposition\x12\x14\n" +
-	"\x05owner\x18\x02 \x01(\fR\x05owner\x12\x1b\n" +
-	"\twaited_ms\x18\x03 \x01(\x03R\bwaitedMs\x12\x16\n" +
-	"\x06absent\x18\x04 \x01(\bR\x06absent\"\xb3\x01\n" +
+	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x1c\n" +
+	"\twaited_ms\x18\x03 \x01(\x05R\twaited_ms\x12\x16\n" +
+	"\x06absent\x18\x04 \x01(\bR\x06absent\"\x9c\x01\n" +
 	"\fWatchRequest\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\fR\x03key\x12\x16\n" +
-	"\x06prefix\x18\x02 \x01(\fR\x06prefix\x12\x1a\n" +
-	"\brenewals\x18\x03 \x01(\bR\brenewals\x12,\n" +
-	"\x05after\x18\x04 \x01(\v2\x16.leasenode.v1.PositionR\x05after\x12\x12\n" +
-	"\x04sync\x18\x05 \x01(\bR\x04sync\x12\x1b\n" +
-	"\theld_only\x18\x06 \x01(\bR\bheldOnly\"?\n" +
-	"\bPosition\x12\x1d\n" +
-	"\n" +
-	"cluster_id\x18\x01 \x01(\fR\tclusterId\x12\x14\n" +
-	"\x05index\x18\x02 \x01(\x04R\x05index\"\x82\x02\n" +
-	"\rWatchResponse\x120\n" +
-	"\x06events\x18\x01 \x03(\v2\x18.leasenode.v1.WatchEventR\x06events\x12.\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x16\n" +
+	"\x06prefix\x18\x02 \x01(\tR\x06prefix\x12\x1a\n" +
+	"\brenewals\x18\x03 \x01(\bR\brenewals\x12\x14\n" +
+	"\x05after\x18\x04 \x01(\tR\x05after\x12\x12\n" +
+	"\x04sync\x18\x05 \x01(\bR\x04sync\x12\x1c\n" +
+	"\theld_only\x18\x06 \x01(\bR\theld_only\"\xd3\x01\n" +
+	"\rWatchResponse\x12\x14\n" +
+	"\x05reset\x18\x01 \x01(\bR\x05reset\x12.\n" +
 	"\arecords\x18\x02 \x03(\v2\x14.leasenode.v1.RecordR\arecords\x12\x16\n" +
-	"\x06synced\x18\x03 \x01(\bR\x06synced\x122\n" +
-	"\bposition\x18\x04 \x01(\v2\x16.leasenode.v1.PositionR\bposition\x12\x15\n" +
-	"\x06now_ms\x18\x05 \x01(\x03R\x05nowMs\x12,\n" +
-	"\x06leader\x18\x06 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"\xad\x01\n" +
+	"\x06synced\x18\x03 \x01(\bR\x06synced\x120\n" +
+	"\x06events\x18\x04 \x03(\v2\x18.leasenode.v1.WatchEventR\x06events\x12\x1a\n" +
+	"\bposition\x18\x05 \x01(\tR\bposition\x12\x16\n" +
+	"\x06now_ms\x18\x06 \x01(\x01R\x06now_ms\"\xaa\x01\n" +
 	"\n" +
 	"WatchEvent\x12\x14\n" +
 	"\x05event\x18\x01 \x01(\tR\x05event\x12,\n" +
 	"\x06record\x18\x02 \x01(\v2\x14.leasenode.v1.RecordR\x06record\x12\x14\n" +
-	"\x05index\x18\x03 \x01(\x04R\x05index\x12\x13\n" +
-	"\x05at_ms\x18\x04 \x01(\x03R\x04atMs\x12 \n" +
-	"\fwall_time_ms\x18\x05 \x01(\x03R\n" +
-	"wallTimeMs\x12\x0e\n" +
-	"\x02by\x18\x06 \x01(\fR\x02by\"\x0f\n" +
-	"\rStatusRequest\"\xed\x05\n" +
-	"\x0eStatusResponse\x12\x1d\n" +
+	"\x05index\x18\x03 \x01(\x04R\x05index\x12\x14\n" +
+	"\x05at_ms\x18\x04 \x01(\x01R\x05at_ms\x12\x1c\n" +
+	"\twall_time\x18\x05 \x01(\tR\twall_time\x12\x0e\n" +
+	"\x02by\x18\x06 \x01(\tR\x02by\"\x0f\n" +
+	"\rStatusRequest\"\xfa\x05\n" +
+	"\x0eStatusResponse\x12\x1e\n" +
 	"\n" +
-	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x16\n" +
+	"cluster_id\x18\x01 \x01(\tR\n" +
+	"cluster_id\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\tR\x06leader\x12\x12\n" +
 	"\x04term\x18\x03 \x01(\x04R\x04term\x12.\n" +
-	"\amembers\x18\x04 \x03(\v2\x14.leasenode.v1.MemberR\amembers\x12!\n" +
-	"\fdigest_index\x18\x05 \x01(\x04R\vdigestIndex\x12C\n" +
-	"\adigests\x18\x06 \x03(\v2).leasenode.v1.StatusResponse.DigestsEntryR\adigests\x12\x15\n" +
-	"\x06now_ms\x18\a \x01(\x03R\x05nowMs\x12#\n" +
-	"\rmissing_peers\x18\b \x03(\tR\fmissingPeers\x12\x1e\n" +
+	"\amembers\x18\x04 \x03(\v2\x14.leasenode.v1.MemberR\amembers\x12\"\n" +
+	"\fdigest_index\x18\x05 \x01(\x04R\fdigest_index\x12C\n" +
+	"\adigests\x18\x06 \x03(\v2).leasenode.v1.StatusResponse.DigestsEntryR\adigests\x12\x16\n" +
+	"\x06now_ms\x18\a \x01(\x01R\x06now_ms\x12\x12\n" +
+	"\x04keys\x18\b \x01(\x01R\x04keys\x12\x1a\n" +
+	"\bmax_keys\x18\t \x01(\x01R\bmax_keys\x12$\n" +
+	"\rmissing_peers\x18\n" +
+	" \x03(\tR\rmissing_peers\x12\x1e\n" +
 	"\n" +
-	"mismatches\x18\t \x03(\tR\n" +
-	"mismatches\x12\x12\n" +
-	"\x04keys\x18\n" +
-	" \x01(\x04R\x04keys\x12\x19\n" +
-	"\bmax_keys\x18\v \x01(\x04R\amaxKeys\x123\n" +
-	"\apending\x18\f \x03(\v2\x19.leasenode.v1.PendingNodeR\apending\x12#\n" +
-	"\rentry_version\x18\r \x01(\x04R\fentryVersion\x12\x1d\n" +
+	"mismatches\x18\v \x03(\tR\n" +
+	"mismatches\x123\n" +
+	"\apending\x18\f \x03(\v2\x19.leasenode.v1.PendingNodeR\apending\x12$\n" +
+	"\rentry_version\x18\r \x01(\x04R\rentry_version\x12\x1e\n" +
 	"\n" +
-	"test_clock\x18\x0e \x01(\bR\ttestClock\x12\x1c\n" +
-	"\trestoring\x18< \x01(\bR\trestoring\x12\x1e\n" +
-	"\vhold_off_ms\x18= \x01(\x03R\tholdOffMs\x12*\n" +
-	"\x11commit_latency_ms\x18\x0f \x01(\x03R\x0fcommitLatencyMs\x12\x1e\n" +
-	"\vsafe_ttl_ms\x18\x10 \x01(\x03R\tsafeTtlMs\x12\x12\n" +
+	"test_clock\x18\x0e \x01(\bR\n" +
+	"test_clock\x12\x1c\n" +
+	"\trestoring\x18< \x01(\bR\trestoring\x12 \n" +
+	"\vhold_off_ms\x18= \x01(\x01R\vhold_off_ms\x12,\n" +
+	"\x11commit_latency_ms\x18\x0f \x01(\x01R\x11commit_latency_ms\x12 \n" +
+	"\vsafe_ttl_ms\x18\x10 \x01(\x01R\vsafe_ttl_ms\x12\x12\n" +
 	"\x04slow\x18\x11 \x03(\tR\x04slow\x12\x1a\n" +
-	"\bsessions\x18\x12 \x01(\x04R\bsessions\x1a:\n" +
+	"\bsessions\x18\x12 \x01(\x01R\bsessions\x1a:\n" +
 	"\fDigestsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"U\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"W\n" +
 	"\vPendingNode\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1b\n" +
-	"\tpeer_addr\x18\x02 \x01(\tR\bpeerAddr\x12\x19\n" +
-	"\bapi_addr\x18\x03 \x01(\tR\aapiAddr\"Y\n" +
-	"\x13ChangeMemberRequest\x122\n" +
-	"\x06action\x18\x01 \x01(\x0e2\x1a.leasenode.v1.MemberActionR\x06action\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1c\n" +
+	"\tpeer_addr\x18\x02 \x01(\tR\tpeer_addr\x12\x1a\n" +
+	"\bapi_addr\x18\x03 \x01(\tR\bapi_addr\"=\n" +
+	"\x13ChangeMemberRequest\x12\x16\n" +
+	"\x06action\x18\x01 \x01(\tR\x06action\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\"D\n" +
 	"\x14ChangeMemberResponse\x12,\n" +
-	"\x06leader\x18\x01 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"\x8d\x01\n" +
-	"\vInitRequest\x12\x1f\n" +
-	"\vepoch_floor\x18\x01 \x01(\x04R\n" +
-	"epochFloor\x12\x17\n" +
-	"\adry_run\x18\x02 \x01(\bR\x06dryRun\x12\x1f\n" +
-	"\vexpected_id\x18\x03 \x01(\tR\n" +
-	"expectedId\x12#\n" +
-	"\rawait_restore\x18\x04 \x01(\bR\fawaitRestore\"8\n" +
+	"\x06leader\x18\x01 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"\x91\x01\n" +
+	"\vInitRequest\x12 \n" +
+	"\vepoch_floor\x18\x01 \x01(\x04R\vepoch_floor\x12\x18\n" +
+	"\adry_run\x18\x02 \x01(\bR\adry_run\x12 \n" +
+	"\vexpected_id\x18\x03 \x01(\tR\vexpected_id\x12$\n" +
+	"\rawait_restore\x18\x04 \x01(\bR\rawait_restore\"8\n" +
 	"\fInitResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\aexisted\x18\x02 \x01(\bR\aexisted\"\x14\n" +
@@ -4915,22 +4577,23 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\x0eBackupResponse\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\"$\n" +
 	"\x0eRestoreRequest\x12\x12\n" +
-	"\x04step\x18\x01 \x01(\fR\x04step\"\xc9\x01\n" +
-	"\x0fRestoreResponse\x12\x19\n" +
-	"\blast_key\x18\x01 \x01(\fR\alastKey\x12\x12\n" +
+	"\x04step\x18\x01 \x01(\fR\x04step\"\xcd\x01\n" +
+	"\x0fRestoreResponse\x12\x1a\n" +
+	"\blast_key\x18\x01 \x01(\tR\blast_key\x12\x12\n" +
 	"\x04keys\x18\x02 \x01(\x04R\x04keys\x12\x1a\n" +
-	"\bfinished\x18\x03 \x01(\bR\bfinished\x12\x1e\n" +
-	"\vhold_off_ms\x18\x04 \x01(\x03R\tholdOffMs\x12,\n" +
-	"\x06leader\x18\x05 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\x12\x1d\n" +
+	"\bfinished\x18\x03 \x01(\bR\bfinished\x12 \n" +
+	"\vhold_off_ms\x18\x04 \x01(\x03R\vhold_off_ms\x12,\n" +
+	"\x06leader\x18\x05 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\x12\x1e\n" +
 	"\n" +
-	"base_epoch\x18\x06 \x01(\x04R\tbaseEpoch\"\x99\x02\n" +
+	"base_epoch\x18\x06 \x01(\x04R\n" +
+	"base_epoch\"\x9c\x02\n" +
 	"\x06Member\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1b\n" +
-	"\tpeer_addr\x18\x02 \x01(\tR\bpeerAddr\x12\x19\n" +
-	"\bapi_addr\x18\x03 \x01(\tR\aapiAddr\x12\x12\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1c\n" +
+	"\tpeer_addr\x18\x02 \x01(\tR\tpeer_addr\x12\x1a\n" +
+	"\bapi_addr\x18\x03 \x01(\tR\bapi_addr\x12\x12\n" +
 	"\x04role\x18\x04 \x01(\tR\x04role\x12\x18\n" +
-	"\ahealthy\x18\x05 \x01(\bR\ahealthy\x12#\n" +
-	"\rapplied_index\x18\x06 \x01(\x04R\fappliedIndex\x12\x16\n" +
+	"\ahealthy\x18\x05 \x01(\bR\ahealthy\x12$\n" +
+	"\rapplied_index\x18\x06 \x01(\x04R\rapplied_index\x12\x16\n" +
 	"\x06policy\x18\a \x01(\tR\x06policy\x12\x18\n" +
 	"\aversion\x18\b \x01(\tR\aversion\x12\x18\n" +
 	"\aproblem\x18\n" +
@@ -4945,31 +4608,20 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\n" +
 	"METHOD_GET\x10\x05\x12\x17\n" +
 	"\x13METHOD_OPEN_SESSION\x10\x06\x12\x18\n" +
-	"\x14METHOD_RENEW_SESSION\x10\a*B\n" +
-	"\vConsistency\x12\x1c\n" +
-	"\x18CONSISTENCY_LINEARIZABLE\x10\x00\x12\x15\n" +
-	"\x11CONSISTENCY_STALE\x10\x01*\xca\x01\n" +
-	"\fMemberAction\x12\x1d\n" +
-	"\x19MEMBER_ACTION_UNSPECIFIED\x10\x00\x12\x15\n" +
-	"\x11MEMBER_ACTION_ADD\x10\x01\x12\x19\n" +
-	"\x15MEMBER_ACTION_PROMOTE\x10\x02\x12\x18\n" +
-	"\x14MEMBER_ACTION_DEMOTE\x10\x03\x12\x18\n" +
-	"\x14MEMBER_ACTION_REMOVE\x10\x04\x12\x19\n" +
-	"\x15MEMBER_ACTION_REPLACE\x10\x05\x12\x1a\n" +
-	"\x16MEMBER_ACTION_TRANSFER\x10\x062\x90\t\n" +
-	"\fLeaseService\x12F\n" +
-	"\aAcquire\x12\x1c.leasenode.v1.AcquireRequest\x1a\x1d.leasenode.v1.AcquireResponse\x12@\n" +
-	"\x05Renew\x12\x1a.leasenode.v1.RenewRequest\x1a\x1b.leasenode.v1.RenewResponse\x12O\n" +
+	"\x14METHOD_RENEW_SESSION\x10\a2\xd6\b\n" +
+	"\fLeaseService\x12=\n" +
+	"\aAcquire\x12\x1c.leasenode.v1.AcquireRequest\x1a\x14.leasenode.v1.Result\x129\n" +
+	"\x05Renew\x12\x1a.leasenode.v1.RenewRequest\x1a\x14.leasenode.v1.Result\x12J\n" +
 	"\n" +
-	"BatchRenew\x12\x1f.leasenode.v1.BatchRenewRequest\x1a .leasenode.v1.BatchRenewResponse\x12N\n" +
+	"BatchRenew\x12\x1f.leasenode.v1.BatchRenewRequest\x1a\x1b.leasenode.v1.BatchResponse\x12N\n" +
 	"\vOpenSession\x12 .leasenode.v1.OpenSessionRequest\x1a\x1d.leasenode.v1.SessionResponse\x12P\n" +
-	"\fRenewSession\x12!.leasenode.v1.RenewSessionRequest\x1a\x1d.leasenode.v1.SessionResponse\x12F\n" +
-	"\aRelease\x12\x1c.leasenode.v1.ReleaseRequest\x1a\x1d.leasenode.v1.ReleaseResponse\x12U\n" +
-	"\fBatchRelease\x12!.leasenode.v1.BatchReleaseRequest\x1a\".leasenode.v1.BatchReleaseResponse\x12C\n" +
-	"\x06Forget\x12\x1b.leasenode.v1.ForgetRequest\x1a\x1c.leasenode.v1.ForgetResponse\x12@\n" +
-	"\x05Evict\x12\x1a.leasenode.v1.EvictRequest\x1a\x1b.leasenode.v1.EvictResponse\x12C\n" +
-	"\x06Retire\x12\x1b.leasenode.v1.RetireRequest\x1a\x1c.leasenode.v1.RetireResponse\x12:\n" +
-	"\x03Get\x12\x18.leasenode.v1.GetRequest\x1a\x19.leasenode.v1.GetResponse\x12=\n" +
+	"\fRenewSession\x12!.leasenode.v1.RenewSessionRequest\x1a\x1d.leasenode.v1.SessionResponse\x12=\n" +
+	"\aRelease\x12\x1c.leasenode.v1.ReleaseRequest\x1a\x14.leasenode.v1.Result\x12N\n" +
+	"\fBatchRelease\x12!.leasenode.v1.BatchReleaseRequest\x1a\x1b.leasenode.v1.BatchResponse\x12;\n" +
+	"\x06Forget\x12\x1b.leasenode.v1.ForgetRequest\x1a\x14.leasenode.v1.Result\x129\n" +
+	"\x05Evict\x12\x1a.leasenode.v1.EvictRequest\x1a\x14.leasenode.v1.Result\x12B\n" +
+	"\x06Retire\x12\x1b.leasenode.v1.RetireRequest\x1a\x1b.leasenode.v1.BatchResponse\x125\n" +
+	"\x03Get\x12\x18.leasenode.v1.GetRequest\x1a\x14.leasenode.v1.Result\x12=\n" +
 	"\x04List\x12\x19.leasenode.v1.ListRequest\x1a\x1a.leasenode.v1.ListResponse\x12F\n" +
 	"\aHistory\x12\x1c.leasenode.v1.HistoryRequest\x1a\x1d.leasenode.v1.HistoryResponse\x12F\n" +
 	"\aWaiters\x12\x1c.leasenode.v1.WaitersRequest\x1a\x1d.leasenode.v1.WaitersResponse\x12I\n" +
@@ -4998,196 +4650,167 @@ func file_api_leasepb_lease_proto_rawDescGZIP() []byte {
 	return file_api_leasepb_lease_proto_rawDescData
 }
 
-var file_api_leasepb_lease_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_api_leasepb_lease_proto_msgTypes = make([]protoimpl.MessageInfo, 67)
+var file_api_leasepb_lease_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_api_leasepb_lease_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
 var file_api_leasepb_lease_proto_goTypes = []any{
 	(Method)(0),                   // 0: leasenode.v1.Method
-	(Consistency)(0),              // 1: leasenode.v1.Consistency
-	(MemberAction)(0),             // 2: leasenode.v1.MemberAction
-	(*CallBatch)(nil),             // 3: leasenode.v1.CallBatch
-	(*Call)(nil),                  // 4: leasenode.v1.Call
-	(*ReplyBatch)(nil),            // 5: leasenode.v1.ReplyBatch
-	(*Reply)(nil),                 // 6: leasenode.v1.Reply
-	(*Attribute)(nil),             // 7: leasenode.v1.Attribute
-	(*Record)(nil),                // 8: leasenode.v1.Record
-	(*Result)(nil),                // 9: leasenode.v1.Result
-	(*Leader)(nil),                // 10: leasenode.v1.Leader
-	(*Rejection)(nil),             // 11: leasenode.v1.Rejection
-	(*AcquireRequest)(nil),        // 12: leasenode.v1.AcquireRequest
-	(*AcquireResponse)(nil),       // 13: leasenode.v1.AcquireResponse
-	(*RenewRequest)(nil),          // 14: leasenode.v1.RenewRequest
-	(*RenewResponse)(nil),         // 15: leasenode.v1.RenewResponse
-	(*BatchRenewRequest)(nil),     // 16: leasenode.v1.BatchRenewRequest
-	(*BatchRenewResponse)(nil),    // 17: leasenode.v1.BatchRenewResponse
-	(*MutationResult)(nil),        // 18: leasenode.v1.MutationResult
-	(*Failure)(nil),               // 19: leasenode.v1.Failure
-	(*ReleaseRequest)(nil),        // 20: leasenode.v1.ReleaseRequest
-	(*ReleaseResponse)(nil),       // 21: leasenode.v1.ReleaseResponse
-	(*BatchReleaseRequest)(nil),   // 22: leasenode.v1.BatchReleaseRequest
-	(*BatchReleaseResponse)(nil),  // 23: leasenode.v1.BatchReleaseResponse
-	(*OpenSessionRequest)(nil),    // 24: leasenode.v1.OpenSessionRequest
-	(*RenewSessionRequest)(nil),   // 25: leasenode.v1.RenewSessionRequest
-	(*Session)(nil),               // 26: leasenode.v1.Session
-	(*SessionResponse)(nil),       // 27: leasenode.v1.SessionResponse
-	(*SessionsRequest)(nil),       // 28: leasenode.v1.SessionsRequest
-	(*SessionsResponse)(nil),      // 29: leasenode.v1.SessionsResponse
-	(*ForgetRequest)(nil),         // 30: leasenode.v1.ForgetRequest
-	(*ForgetResponse)(nil),        // 31: leasenode.v1.ForgetResponse
-	(*EvictRequest)(nil),          // 32: leasenode.v1.EvictRequest
-	(*EvictResponse)(nil),         // 33: leasenode.v1.EvictResponse
-	(*RetireRequest)(nil),         // 34: leasenode.v1.RetireRequest
-	(*RetireResponse)(nil),        // 35: leasenode.v1.RetireResponse
-	(*GetRequest)(nil),            // 36: leasenode.v1.GetRequest
-	(*GetResponse)(nil),           // 37: leasenode.v1.GetResponse
-	(*ListRequest)(nil),           // 38: leasenode.v1.ListRequest
-	(*ListResponse)(nil),          // 39: leasenode.v1.ListResponse
-	(*HistoryRequest)(nil),        // 40: leasenode.v1.HistoryRequest
-	(*HistoryResponse)(nil),       // 41: leasenode.v1.HistoryResponse
-	(*HistoryEntry)(nil),          // 42: leasenode.v1.HistoryEntry
-	(*WaitersRequest)(nil),        // 43: leasenode.v1.WaitersRequest
-	(*WaitersResponse)(nil),       // 44: leasenode.v1.WaitersResponse
-	(*Waiter)(nil),                // 45: leasenode.v1.Waiter
-	(*WatchRequest)(nil),          // 46: leasenode.v1.WatchRequest
-	(*Position)(nil),              // 47: leasenode.v1.Position
-	(*WatchResponse)(nil),         // 48: leasenode.v1.WatchResponse
-	(*WatchEvent)(nil),            // 49: leasenode.v1.WatchEvent
-	(*StatusRequest)(nil),         // 50: leasenode.v1.StatusRequest
-	(*StatusResponse)(nil),        // 51: leasenode.v1.StatusResponse
-	(*PendingNode)(nil),           // 52: leasenode.v1.PendingNode
-	(*ChangeMemberRequest)(nil),   // 53: leasenode.v1.ChangeMemberRequest
-	(*ChangeMemberResponse)(nil),  // 54: leasenode.v1.ChangeMemberResponse
-	(*InitRequest)(nil),           // 55: leasenode.v1.InitRequest
-	(*InitResponse)(nil),          // 56: leasenode.v1.InitResponse
-	(*GetSettingsRequest)(nil),    // 57: leasenode.v1.GetSettingsRequest
-	(*ChangeSettingsRequest)(nil), // 58: leasenode.v1.ChangeSettingsRequest
-	(*SettingsResponse)(nil),      // 59: leasenode.v1.SettingsResponse
-	(*BackupRequest)(nil),         // 60: leasenode.v1.BackupRequest
-	(*BackupResponse)(nil),        // 61: leasenode.v1.BackupResponse
-	(*RestoreRequest)(nil),        // 62: leasenode.v1.RestoreRequest
-	(*RestoreResponse)(nil),       // 63: leasenode.v1.RestoreResponse
-	(*Member)(nil),                // 64: leasenode.v1.Member
-	nil,                           // 65: leasenode.v1.Failure.MetadataEntry
-	(*ListResponse_Lease)(nil),    // 66: leasenode.v1.ListResponse.Lease
-	nil,                           // 67: leasenode.v1.StatusResponse.DigestsEntry
-	nil,                           // 68: leasenode.v1.ChangeSettingsRequest.SettingsEntry
-	nil,                           // 69: leasenode.v1.SettingsResponse.SettingsEntry
+	(*CallBatch)(nil),             // 1: leasenode.v1.CallBatch
+	(*Call)(nil),                  // 2: leasenode.v1.Call
+	(*ReplyBatch)(nil),            // 3: leasenode.v1.ReplyBatch
+	(*Reply)(nil),                 // 4: leasenode.v1.Reply
+	(*Lease)(nil),                 // 5: leasenode.v1.Lease
+	(*Record)(nil),                // 6: leasenode.v1.Record
+	(*Result)(nil),                // 7: leasenode.v1.Result
+	(*Leader)(nil),                // 8: leasenode.v1.Leader
+	(*Rejection)(nil),             // 9: leasenode.v1.Rejection
+	(*AcquireRequest)(nil),        // 10: leasenode.v1.AcquireRequest
+	(*RenewRequest)(nil),          // 11: leasenode.v1.RenewRequest
+	(*BatchRenewRequest)(nil),     // 12: leasenode.v1.BatchRenewRequest
+	(*BatchResponse)(nil),         // 13: leasenode.v1.BatchResponse
+	(*BatchResult)(nil),           // 14: leasenode.v1.BatchResult
+	(*Failure)(nil),               // 15: leasenode.v1.Failure
+	(*ErrorResponse)(nil),         // 16: leasenode.v1.ErrorResponse
+	(*ReleaseRequest)(nil),        // 17: leasenode.v1.ReleaseRequest
+	(*BatchReleaseRequest)(nil),   // 18: leasenode.v1.BatchReleaseRequest
+	(*OpenSessionRequest)(nil),    // 19: leasenode.v1.OpenSessionRequest
+	(*RenewSessionRequest)(nil),   // 20: leasenode.v1.RenewSessionRequest
+	(*Session)(nil),               // 21: leasenode.v1.Session
+	(*SessionResponse)(nil),       // 22: leasenode.v1.SessionResponse
+	(*SessionsRequest)(nil),       // 23: leasenode.v1.SessionsRequest
+	(*SessionsResponse)(nil),      // 24: leasenode.v1.SessionsResponse
+	(*ForgetRequest)(nil),         // 25: leasenode.v1.ForgetRequest
+	(*EvictRequest)(nil),          // 26: leasenode.v1.EvictRequest
+	(*RetireRequest)(nil),         // 27: leasenode.v1.RetireRequest
+	(*GetRequest)(nil),            // 28: leasenode.v1.GetRequest
+	(*ListRequest)(nil),           // 29: leasenode.v1.ListRequest
+	(*ListResponse)(nil),          // 30: leasenode.v1.ListResponse
+	(*HistoryRequest)(nil),        // 31: leasenode.v1.HistoryRequest
+	(*HistoryResponse)(nil),       // 32: leasenode.v1.HistoryResponse
+	(*HistoryEntry)(nil),          // 33: leasenode.v1.HistoryEntry
+	(*WaitersRequest)(nil),        // 34: leasenode.v1.WaitersRequest
+	(*WaitersResponse)(nil),       // 35: leasenode.v1.WaitersResponse
+	(*Waiter)(nil),                // 36: leasenode.v1.Waiter
+	(*WatchRequest)(nil),          // 37: leasenode.v1.WatchRequest
+	(*WatchResponse)(nil),         // 38: leasenode.v1.WatchResponse
+	(*WatchEvent)(nil),            // 39: leasenode.v1.WatchEvent
+	(*StatusRequest)(nil),         // 40: leasenode.v1.StatusRequest
+	(*StatusResponse)(nil),        // 41: leasenode.v1.StatusResponse
+	(*PendingNode)(nil),           // 42: leasenode.v1.PendingNode
+	(*ChangeMemberRequest)(nil),   // 43: leasenode.v1.ChangeMemberRequest
+	(*ChangeMemberResponse)(nil),  // 44: leasenode.v1.ChangeMemberResponse
+	(*InitRequest)(nil),           // 45: leasenode.v1.InitRequest
+	(*InitResponse)(nil),          // 46: leasenode.v1.InitResponse
+	(*GetSettingsRequest)(nil),    // 47: leasenode.v1.GetSettingsRequest
+	(*ChangeSettingsRequest)(nil), // 48: leasenode.v1.ChangeSettingsRequest
+	(*SettingsResponse)(nil),      // 49: leasenode.v1.SettingsResponse
+	(*BackupRequest)(nil),         // 50: leasenode.v1.BackupRequest
+	(*BackupResponse)(nil),        // 51: leasenode.v1.BackupResponse
+	(*RestoreRequest)(nil),        // 52: leasenode.v1.RestoreRequest
+	(*RestoreResponse)(nil),       // 53: leasenode.v1.RestoreResponse
+	(*Member)(nil),                // 54: leasenode.v1.Member
+	nil,                           // 55: leasenode.v1.Lease.AttributesEntry
+	nil,                           // 56: leasenode.v1.Record.AttributesEntry
+	nil,                           // 57: leasenode.v1.Result.AttributesEntry
+	nil,                           // 58: leasenode.v1.AcquireRequest.AttributesEntry
+	nil,                           // 59: leasenode.v1.Failure.MetadataEntry
+	nil,                           // 60: leasenode.v1.StatusResponse.DigestsEntry
+	nil,                           // 61: leasenode.v1.ChangeSettingsRequest.SettingsEntry
+	nil,                           // 62: leasenode.v1.SettingsResponse.SettingsEntry
 }
 var file_api_leasepb_lease_proto_depIdxs = []int32{
-	4,  // 0: leasenode.v1.CallBatch.calls:type_name -> leasenode.v1.Call
+	2,  // 0: leasenode.v1.CallBatch.calls:type_name -> leasenode.v1.Call
 	0,  // 1: leasenode.v1.Call.method:type_name -> leasenode.v1.Method
-	6,  // 2: leasenode.v1.ReplyBatch.replies:type_name -> leasenode.v1.Reply
-	7,  // 3: leasenode.v1.Record.attributes:type_name -> leasenode.v1.Attribute
-	8,  // 4: leasenode.v1.Result.record:type_name -> leasenode.v1.Record
-	8,  // 5: leasenode.v1.Rejection.record:type_name -> leasenode.v1.Record
-	7,  // 6: leasenode.v1.AcquireRequest.attributes:type_name -> leasenode.v1.Attribute
-	9,  // 7: leasenode.v1.AcquireResponse.result:type_name -> leasenode.v1.Result
-	10, // 8: leasenode.v1.AcquireResponse.leader:type_name -> leasenode.v1.Leader
-	9,  // 9: leasenode.v1.RenewResponse.result:type_name -> leasenode.v1.Result
-	10, // 10: leasenode.v1.RenewResponse.leader:type_name -> leasenode.v1.Leader
-	14, // 11: leasenode.v1.BatchRenewRequest.renewals:type_name -> leasenode.v1.RenewRequest
-	18, // 12: leasenode.v1.BatchRenewResponse.results:type_name -> leasenode.v1.MutationResult
-	10, // 13: leasenode.v1.BatchRenewResponse.leader:type_name -> leasenode.v1.Leader
-	9,  // 14: leasenode.v1.MutationResult.result:type_name -> leasenode.v1.Result
-	19, // 15: leasenode.v1.MutationResult.failure:type_name -> leasenode.v1.Failure
-	11, // 16: leasenode.v1.Failure.rejection:type_name -> leasenode.v1.Rejection
-	65, // 17: leasenode.v1.Failure.metadata:type_name -> leasenode.v1.Failure.MetadataEntry
-	9,  // 18: leasenode.v1.ReleaseResponse.result:type_name -> leasenode.v1.Result
-	10, // 19: leasenode.v1.ReleaseResponse.leader:type_name -> leasenode.v1.Leader
-	20, // 20: leasenode.v1.BatchReleaseRequest.releases:type_name -> leasenode.v1.ReleaseRequest
-	18, // 21: leasenode.v1.BatchReleaseResponse.results:type_name -> leasenode.v1.MutationResult
-	10, // 22: leasenode.v1.BatchReleaseResponse.leader:type_name -> leasenode.v1.Leader
-	20, // 23: leasenode.v1.RenewSessionRequest.releases:type_name -> leasenode.v1.ReleaseRequest
-	26, // 24: leasenode.v1.SessionResponse.session:type_name -> leasenode.v1.Session
-	10, // 25: leasenode.v1.SessionResponse.leader:type_name -> leasenode.v1.Leader
-	1,  // 26: leasenode.v1.SessionsRequest.consistency:type_name -> leasenode.v1.Consistency
-	26, // 27: leasenode.v1.SessionsResponse.sessions:type_name -> leasenode.v1.Session
-	10, // 28: leasenode.v1.SessionsResponse.leader:type_name -> leasenode.v1.Leader
-	9,  // 29: leasenode.v1.ForgetResponse.result:type_name -> leasenode.v1.Result
-	10, // 30: leasenode.v1.ForgetResponse.leader:type_name -> leasenode.v1.Leader
-	9,  // 31: leasenode.v1.EvictResponse.result:type_name -> leasenode.v1.Result
-	10, // 32: leasenode.v1.EvictResponse.leader:type_name -> leasenode.v1.Leader
-	18, // 33: leasenode.v1.RetireResponse.results:type_name -> leasenode.v1.MutationResult
-	10, // 34: leasenode.v1.RetireResponse.leader:type_name -> leasenode.v1.Leader
-	1,  // 35: leasenode.v1.GetRequest.consistency:type_name -> leasenode.v1.Consistency
-	9,  // 36: leasenode.v1.GetResponse.result:type_name -> leasenode.v1.Result
-	10, // 37: leasenode.v1.GetResponse.leader:type_name -> leasenode.v1.Leader
-	1,  // 38: leasenode.v1.ListRequest.consistency:type_name -> leasenode.v1.Consistency
-	66, // 39: leasenode.v1.ListResponse.leases:type_name -> leasenode.v1.ListResponse.Lease
-	10, // 40: leasenode.v1.ListResponse.leader:type_name -> leasenode.v1.Leader
-	1,  // 41: leasenode.v1.HistoryRequest.consistency:type_name -> leasenode.v1.Consistency
-	42, // 42: leasenode.v1.HistoryResponse.entries:type_name -> leasenode.v1.HistoryEntry
-	10, // 43: leasenode.v1.HistoryResponse.leader:type_name -> leasenode.v1.Leader
-	45, // 44: leasenode.v1.WaitersResponse.waiters:type_name -> leasenode.v1.Waiter
-	10, // 45: leasenode.v1.WaitersResponse.leader:type_name -> leasenode.v1.Leader
-	47, // 46: leasenode.v1.WatchRequest.after:type_name -> leasenode.v1.Position
-	49, // 47: leasenode.v1.WatchResponse.events:type_name -> leasenode.v1.WatchEvent
-	8,  // 48: leasenode.v1.WatchResponse.records:type_name -> leasenode.v1.Record
-	47, // 49: leasenode.v1.WatchResponse.position:type_name -> leasenode.v1.Position
-	10, // 50: leasenode.v1.WatchResponse.leader:type_name -> leasenode.v1.Leader
-	8,  // 51: leasenode.v1.WatchEvent.record:type_name -> leasenode.v1.Record
-	64, // 52: leasenode.v1.StatusResponse.members:type_name -> leasenode.v1.Member
-	67, // 53: leasenode.v1.StatusResponse.digests:type_name -> leasenode.v1.StatusResponse.DigestsEntry
-	52, // 54: leasenode.v1.StatusResponse.pending:type_name -> leasenode.v1.PendingNode
-	2,  // 55: leasenode.v1.ChangeMemberRequest.action:type_name -> leasenode.v1.MemberAction
-	10, // 56: leasenode.v1.ChangeMemberResponse.leader:type_name -> leasenode.v1.Leader
-	68, // 57: leasenode.v1.ChangeSettingsRequest.settings:type_name -> leasenode.v1.ChangeSettingsRequest.SettingsEntry
-	69, // 58: leasenode.v1.SettingsResponse.settings:type_name -> leasenode.v1.SettingsResponse.SettingsEntry
-	10, // 59: leasenode.v1.SettingsResponse.leader:type_name -> leasenode.v1.Leader
-	10, // 60: leasenode.v1.RestoreResponse.leader:type_name -> leasenode.v1.Leader
-	8,  // 61: leasenode.v1.ListResponse.Lease.record:type_name -> leasenode.v1.Record
-	12, // 62: leasenode.v1.LeaseService.Acquire:input_type -> leasenode.v1.AcquireRequest
-	14, // 63: leasenode.v1.LeaseService.Renew:input_type -> leasenode.v1.RenewRequest
-	16, // 64: leasenode.v1.LeaseService.BatchRenew:input_type -> leasenode.v1.BatchRenewRequest
-	24, // 65: leasenode.v1.LeaseService.OpenSession:input_type -> leasenode.v1.OpenSessionRequest
-	25, // 66: leasenode.v1.LeaseService.RenewSession:input_type -> leasenode.v1.RenewSessionRequest
-	20, // 67: leasenode.v1.LeaseService.Release:input_type -> leasenode.v1.ReleaseRequest
-	22, // 68: leasenode.v1.LeaseService.BatchRelease:input_type -> leasenode.v1.BatchReleaseRequest
-	30, // 69: leasenode.v1.LeaseService.Forget:input_type -> leasenode.v1.ForgetRequest
-	32, // 70: leasenode.v1.LeaseService.Evict:input_type -> leasenode.v1.EvictRequest
-	34, // 71: leasenode.v1.LeaseService.Retire:input_type -> leasenode.v1.RetireRequest
-	36, // 72: leasenode.v1.LeaseService.Get:input_type -> leasenode.v1.GetRequest
-	38, // 73: leasenode.v1.LeaseService.List:input_type -> leasenode.v1.ListRequest
-	40, // 74: leasenode.v1.LeaseService.History:input_type -> leasenode.v1.HistoryRequest
-	43, // 75: leasenode.v1.LeaseService.Waiters:input_type -> leasenode.v1.WaitersRequest
-	28, // 76: leasenode.v1.LeaseService.Sessions:input_type -> leasenode.v1.SessionsRequest
-	46, // 77: leasenode.v1.LeaseService.Watch:input_type -> leasenode.v1.WatchRequest
-	50, // 78: leasenode.v1.ClusterService.Status:input_type -> leasenode.v1.StatusRequest
-	55, // 79: leasenode.v1.ClusterService.Init:input_type -> leasenode.v1.InitRequest
-	53, // 80: leasenode.v1.ClusterService.ChangeMember:input_type -> leasenode.v1.ChangeMemberRequest
-	57, // 81: leasenode.v1.ClusterService.GetSettings:input_type -> leasenode.v1.GetSettingsRequest
-	58, // 82: leasenode.v1.ClusterService.ChangeSettings:input_type -> leasenode.v1.ChangeSettingsRequest
-	60, // 83: leasenode.v1.ClusterService.Backup:input_type -> leasenode.v1.BackupRequest
-	62, // 84: leasenode.v1.ClusterService.Restore:input_type -> leasenode.v1.RestoreRequest
-	3,  // 85: leasenode.v1.CallStreamService.Stream:input_type -> leasenode.v1.CallBatch
-	13, // 86: leasenode.v1.LeaseService.Acquire:output_type -> leasenode.v1.AcquireResponse
-	15, // 87: leasenode.v1.LeaseService.Renew:output_type -> leasenode.v1.RenewResponse
-	17, // 88: leasenode.v1.LeaseService.BatchRenew:output_type -> leasenode.v1.BatchRenewResponse
-	27, // 89: leasenode.v1.LeaseService.OpenSession:output_type -> leasenode.v1.SessionResponse
-	27, // 90: leasenode.v1.LeaseService.RenewSession:output_type -> leasenode.v1.SessionResponse
-	21, // 91: leasenode.v1.LeaseService.Release:output_type -> leasenode.v1.ReleaseResponse
-	23, // 92: leasenode.v1.LeaseService.BatchRelease:output_type -> leasenode.v1.BatchReleaseResponse
-	31, // 93: leasenode.v1.LeaseService.Forget:output_type -> leasenode.v1.ForgetResponse
-	33, // 94: leasenode.v1.LeaseService.Evict:output_type -> leasenode.v1.EvictResponse
-	35, // 95: leasenode.v1.LeaseService.Retire:output_type -> leasenode.v1.RetireResponse
-	37, // 96: leasenode.v1.LeaseService.Get:output_type -> leasenode.v1.GetResponse
-	39, // 97: leasenode.v1.LeaseService.List:output_type -> leasenode.v1.ListResponse
-	41, // 98: leasenode.v1.LeaseService.History:output_type -> leasenode.v1.HistoryResponse
-	44, // 99: leasenode.v1.LeaseService.Waiters:output_type -> leasenode.v1.WaitersResponse
-	29, // 100: leasenode.v1.LeaseService.Sessions:output_type -> leasenode.v1.SessionsResponse
-	48, // 101: leasenode.v1.LeaseService.Watch:output_type -> leasenode.v1.WatchResponse
-	51, // 102: leasenode.v1.ClusterService.Status:output_type -> leasenode.v1.StatusResponse
-	56, // 103: leasenode.v1.ClusterService.Init:output_type -> leasenode.v1.InitResponse
-	54, // 104: leasenode.v1.ClusterService.ChangeMember:output_type -> leasenode.v1.ChangeMemberResponse
-	59, // 105: leasenode.v1.ClusterService.GetSettings:output_type -> leasenode.v1.SettingsResponse
-	59, // 106: leasenode.v1.ClusterService.ChangeSettings:output_type -> leasenode.v1.SettingsResponse
-	61, // 107: leasenode.v1.ClusterService.Backup:output_type -> leasenode.v1.BackupResponse
-	63, // 108: leasenode.v1.ClusterService.Restore:output_type -> leasenode.v1.RestoreResponse
-	5,  // 109: leasenode.v1.CallStreamService.Stream:output_type -> leasenode.v1.ReplyBatch
-	86, // [86:110] is the sub-list for method output_type
-	62, // [62:86] is the sub-list for method input_type
-	62, // [62:62] is the sub-list for extension type_name
-	62, // [62:62] is the sub-list for extension extendee
-	0,  // [0:62] is the sub-list for field type_name
+	4,  // 2: leasenode.v1.ReplyBatch.replies:type_name -> leasenode.v1.Reply
+	55, // 3: leasenode.v1.Lease.attributes:type_name -> leasenode.v1.Lease.AttributesEntry
+	56, // 4: leasenode.v1.Record.attributes:type_name -> leasenode.v1.Record.AttributesEntry
+	57, // 5: leasenode.v1.Result.attributes:type_name -> leasenode.v1.Result.AttributesEntry
+	8,  // 6: leasenode.v1.Result.leader:type_name -> leasenode.v1.Leader
+	5,  // 7: leasenode.v1.Rejection.record:type_name -> leasenode.v1.Lease
+	58, // 8: leasenode.v1.AcquireRequest.attributes:type_name -> leasenode.v1.AcquireRequest.AttributesEntry
+	11, // 9: leasenode.v1.BatchRenewRequest.renewals:type_name -> leasenode.v1.RenewRequest
+	14, // 10: leasenode.v1.BatchResponse.results:type_name -> leasenode.v1.BatchResult
+	8,  // 11: leasenode.v1.BatchResponse.leader:type_name -> leasenode.v1.Leader
+	5,  // 12: leasenode.v1.BatchResult.lease:type_name -> leasenode.v1.Lease
+	15, // 13: leasenode.v1.BatchResult.error:type_name -> leasenode.v1.Failure
+	5,  // 14: leasenode.v1.Failure.record:type_name -> leasenode.v1.Lease
+	59, // 15: leasenode.v1.Failure.metadata:type_name -> leasenode.v1.Failure.MetadataEntry
+	15, // 16: leasenode.v1.ErrorResponse.error:type_name -> leasenode.v1.Failure
+	8,  // 17: leasenode.v1.ErrorResponse.leader:type_name -> leasenode.v1.Leader
+	17, // 18: leasenode.v1.BatchReleaseRequest.releases:type_name -> leasenode.v1.ReleaseRequest
+	17, // 19: leasenode.v1.RenewSessionRequest.releases:type_name -> leasenode.v1.ReleaseRequest
+	8,  // 20: leasenode.v1.SessionResponse.leader:type_name -> leasenode.v1.Leader
+	21, // 21: leasenode.v1.SessionsResponse.sessions:type_name -> leasenode.v1.Session
+	8,  // 22: leasenode.v1.SessionsResponse.leader:type_name -> leasenode.v1.Leader
+	5,  // 23: leasenode.v1.ListResponse.leases:type_name -> leasenode.v1.Lease
+	8,  // 24: leasenode.v1.ListResponse.leader:type_name -> leasenode.v1.Leader
+	33, // 25: leasenode.v1.HistoryResponse.entries:type_name -> leasenode.v1.HistoryEntry
+	8,  // 26: leasenode.v1.HistoryResponse.leader:type_name -> leasenode.v1.Leader
+	36, // 27: leasenode.v1.WaitersResponse.waiters:type_name -> leasenode.v1.Waiter
+	8,  // 28: leasenode.v1.WaitersResponse.leader:type_name -> leasenode.v1.Leader
+	6,  // 29: leasenode.v1.WatchResponse.records:type_name -> leasenode.v1.Record
+	39, // 30: leasenode.v1.WatchResponse.events:type_name -> leasenode.v1.WatchEvent
+	6,  // 31: leasenode.v1.WatchEvent.record:type_name -> leasenode.v1.Record
+	54, // 32: leasenode.v1.StatusResponse.members:type_name -> leasenode.v1.Member
+	60, // 33: leasenode.v1.StatusResponse.digests:type_name -> leasenode.v1.StatusResponse.DigestsEntry
+	42, // 34: leasenode.v1.StatusResponse.pending:type_name -> leasenode.v1.PendingNode
+	8,  // 35: leasenode.v1.ChangeMemberResponse.leader:type_name -> leasenode.v1.Leader
+	61, // 36: leasenode.v1.ChangeSettingsRequest.settings:type_name -> leasenode.v1.ChangeSettingsRequest.SettingsEntry
+	62, // 37: leasenode.v1.SettingsResponse.settings:type_name -> leasenode.v1.SettingsResponse.SettingsEntry
+	8,  // 38: leasenode.v1.SettingsResponse.leader:type_name -> leasenode.v1.Leader
+	8,  // 39: leasenode.v1.RestoreResponse.leader:type_name -> leasenode.v1.Leader
+	10, // 40: leasenode.v1.LeaseService.Acquire:input_type -> leasenode.v1.AcquireRequest
+	11, // 41: leasenode.v1.LeaseService.Renew:input_type -> leasenode.v1.RenewRequest
+	12, // 42: leasenode.v1.LeaseService.BatchRenew:input_type -> leasenode.v1.BatchRenewRequest
+	19, // 43: leasenode.v1.LeaseService.OpenSession:input_type -> leasenode.v1.OpenSessionRequest
+	20, // 44: leasenode.v1.LeaseService.RenewSession:input_type -> leasenode.v1.RenewSessionRequest
+	17, // 45: leasenode.v1.LeaseService.Release:input_type -> leasenode.v1.ReleaseRequest
+	18, // 46: leasenode.v1.LeaseService.BatchRelease:input_type -> leasenode.v1.BatchReleaseRequest
+	25, // 47: leasenode.v1.LeaseService.Forget:input_type -> leasenode.v1.ForgetRequest
+	26, // 48: leasenode.v1.LeaseService.Evict:input_type -> leasenode.v1.EvictRequest
+	27, // 49: leasenode.v1.LeaseService.Retire:input_type -> leasenode.v1.RetireRequest
+	28, // 50: leasenode.v1.LeaseService.Get:input_type -> leasenode.v1.GetRequest
+	29, // 51: leasenode.v1.LeaseService.List:input_type -> leasenode.v1.ListRequest
+	31, // 52: leasenode.v1.LeaseService.History:input_type -> leasenode.v1.HistoryRequest
+	34, // 53: leasenode.v1.LeaseService.Waiters:input_type -> leasenode.v1.WaitersRequest
+	23, // 54: leasenode.v1.LeaseService.Sessions:input_type -> leasenode.v1.SessionsRequest
+	37, // 55: leasenode.v1.LeaseService.Watch:input_type -> leasenode.v1.WatchRequest
+	40, // 56: leasenode.v1.ClusterService.Status:input_type -> leasenode.v1.StatusRequest
+	45, // 57: leasenode.v1.ClusterService.Init:input_type -> leasenode.v1.InitRequest
+	43, // 58: leasenode.v1.ClusterService.ChangeMember:input_type -> leasenode.v1.ChangeMemberRequest
+	47, // 59: leasenode.v1.ClusterService.GetSettings:input_type -> leasenode.v1.GetSettingsRequest
+	48, // 60: leasenode.v1.ClusterService.ChangeSettings:input_type -> leasenode.v1.ChangeSettingsRequest
+	50, // 61: leasenode.v1.ClusterService.Backup:input_type -> leasenode.v1.BackupRequest
+	52, // 62: leasenode.v1.ClusterService.Restore:input_type -> leasenode.v1.RestoreRequest
+	1,  // 63: leasenode.v1.CallStreamService.Stream:input_type -> leasenode.v1.CallBatch
+	7,  // 64: leasenode.v1.LeaseService.Acquire:output_type -> leasenode.v1.Result
+	7,  // 65: leasenode.v1.LeaseService.Renew:output_type -> leasenode.v1.Result
+	13, // 66: leasenode.v1.LeaseService.BatchRenew:output_type -> leasenode.v1.BatchResponse
+	22, // 67: leasenode.v1.LeaseService.OpenSession:output_type -> leasenode.v1.SessionResponse
+	22, // 68: leasenode.v1.LeaseService.RenewSession:output_type -> leasenode.v1.SessionResponse
+	7,  // 69: leasenode.v1.LeaseService.Release:output_type -> leasenode.v1.Result
+	13, // 70: leasenode.v1.LeaseService.BatchRelease:output_type -> leasenode.v1.BatchResponse
+	7,  // 71: leasenode.v1.LeaseService.Forget:output_type -> leasenode.v1.Result
+	7,  // 72: leasenode.v1.LeaseService.Evict:output_type -> leasenode.v1.Result
+	13, // 73: leasenode.v1.LeaseService.Retire:output_type -> leasenode.v1.BatchResponse
+	7,  // 74: leasenode.v1.LeaseService.Get:output_type -> leasenode.v1.Result
+	30, // 75: leasenode.v1.LeaseService.List:output_type -> leasenode.v1.ListResponse
+	32, // 76: leasenode.v1.LeaseService.History:output_type -> leasenode.v1.HistoryResponse
+	35, // 77: leasenode.v1.LeaseService.Waiters:output_type -> leasenode.v1.WaitersResponse
+	24, // 78: leasenode.v1.LeaseService.Sessions:output_type -> leasenode.v1.SessionsResponse
+	38, // 79: leasenode.v1.LeaseService.Watch:output_type -> leasenode.v1.WatchResponse
+	41, // 80: leasenode.v1.ClusterService.Status:output_type -> leasenode.v1.StatusResponse
+	46, // 81: leasenode.v1.ClusterService.Init:output_type -> leasenode.v1.InitResponse
+	44, // 82: leasenode.v1.ClusterService.ChangeMember:output_type -> leasenode.v1.ChangeMemberResponse
+	49, // 83: leasenode.v1.ClusterService.GetSettings:output_type -> leasenode.v1.SettingsResponse
+	49, // 84: leasenode.v1.ClusterService.ChangeSettings:output_type -> leasenode.v1.SettingsResponse
+	51, // 85: leasenode.v1.ClusterService.Backup:output_type -> leasenode.v1.BackupResponse
+	53, // 86: leasenode.v1.ClusterService.Restore:output_type -> leasenode.v1.RestoreResponse
+	3,  // 87: leasenode.v1.CallStreamService.Stream:output_type -> leasenode.v1.ReplyBatch
+	64, // [64:88] is the sub-list for method output_type
+	40, // [40:64] is the sub-list for method input_type
+	40, // [40:40] is the sub-list for extension type_name
+	40, // [40:40] is the sub-list for extension extendee
+	0,  // [0:40] is the sub-list for field type_name
 }
 
 func init() { file_api_leasepb_lease_proto_init() }
@@ -5195,17 +4818,18 @@ func file_api_leasepb_lease_proto_init() {
 	if File_api_leasepb_lease_proto != nil {
 		return
 	}
-	file_api_leasepb_lease_proto_msgTypes[15].OneofWrappers = []any{
-		(*MutationResult_Result)(nil),
-		(*MutationResult_Failure)(nil),
+	file_api_leasepb_lease_proto_msgTypes[7].OneofWrappers = []any{}
+	file_api_leasepb_lease_proto_msgTypes[13].OneofWrappers = []any{
+		(*BatchResult_Lease)(nil),
+		(*BatchResult_Error)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_api_leasepb_lease_proto_rawDesc), len(file_api_leasepb_lease_proto_rawDesc)),
-			NumEnums:      3,
-			NumMessages:   67,
+			NumEnums:      1,
+			NumMessages:   62,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -1,4 +1,11 @@
-// The gRPC API of leasenode. This file is its reference.
+// The gRPC and HTTP APIs of leasenode. This file is their reference. For the
+// HTTP paths, see docs/reference/http-api.md or a node's /openapi.json.
+//
+// Numbers. Milliseconds and counts are int32 or double, so that they are JSON
+// numbers. A double is always a whole number. Epochs, terms, log indexes,
+// settings, and the IDs and counters of sessions are uint64. In JSON they are
+// decimal strings, because they can exceed the integer precision of JavaScript.
+// Requests may use either form, but values of 2^53 or more must be strings.
 //
 // Time. Durations and instants are whole milliseconds. Instants are readings of
 // the cluster clock, which is not wall-clock time: compare them only with other
@@ -50,7 +57,8 @@
 //
 // Treat a mutation that fails without such an ErrorInfo (connection reset,
 // deadline, cancellation) as OUTCOME_UNKNOWN. Every error except WRONG_CLUSTER
-// also has a Leader detail if the leader is known.
+// also has a Leader detail if the leader is known. Over HTTP, an error is an
+// ErrorResponse.
 //
 // Forwarding. Any node accepts writes and linearizable reads. A node that is
 // not the leader forwards them, over at most one hop.
@@ -133,14 +141,14 @@ type LeaseServiceClient interface {
 	//     with UNAVAILABLE. Send the next one, with waited_ms, to the new leader.
 	//
 	// A call without wait_ms never overtakes a waiter.
-	Acquire(ctx context.Context, in *AcquireRequest, opts ...grpc.CallOption) (*AcquireResponse, error)
+	Acquire(ctx context.Context, in *AcquireRequest, opts ...grpc.CallOption) (*Result, error)
 	// Renew extends the lease to ttl_ms from now. It never shortens a lease. It
 	// fails with LEASE_LOST unless owner and epoch match an unexpired lease.
-	Renew(ctx context.Context, in *RenewRequest, opts ...grpc.CallOption) (*RenewResponse, error)
+	Renew(ctx context.Context, in *RenewRequest, opts ...grpc.CallOption) (*Result, error)
 	// BatchRenew renews several leases. The call fails only if no renewal was
 	// applied or all outcomes are unknown. Otherwise each renewal has its own
 	// result.
-	BatchRenew(ctx context.Context, in *BatchRenewRequest, opts ...grpc.CallOption) (*BatchRenewResponse, error)
+	BatchRenew(ctx context.Context, in *BatchRenewRequest, opts ...grpc.CallOption) (*BatchResponse, error)
 	// OpenSession opens a session, which keeps any number of leases alive with
 	// one renewal. RenewRequest.session attaches a lease to it. After an unknown
 	// outcome, open another: an unused session expires after its TTL.
@@ -159,17 +167,17 @@ type LeaseServiceClient interface {
 	// and epoch are not credentials: every read shows them. Releasing the lease
 	// of an active owner results in two owners, because that owner is not
 	// notified.
-	Release(ctx context.Context, in *ReleaseRequest, opts ...grpc.CallOption) (*ReleaseResponse, error)
+	Release(ctx context.Context, in *ReleaseRequest, opts ...grpc.CallOption) (*Result, error)
 	// BatchRelease releases several leases, for example at shutdown. The call
 	// fails only if no release was applied or all outcomes are unknown. Otherwise
 	// each release has its own result. It does not support handoffs. It is safe
 	// to retry.
-	BatchRelease(ctx context.Context, in *BatchReleaseRequest, opts ...grpc.CallOption) (*BatchReleaseResponse, error)
+	BatchRelease(ctx context.Context, in *BatchReleaseRequest, opts ...grpc.CallOption) (*BatchResponse, error)
 	// Forget sets the key's forgotten floor to the epoch. State written at or
 	// below that epoch counts as erased, including state written later. It cannot
 	// be undone. It fails with LEASE_LOST unless owner and epoch match an
 	// unexpired lease.
-	Forget(ctx context.Context, in *ForgetRequest, opts ...grpc.CallOption) (*ForgetResponse, error)
+	Forget(ctx context.Context, in *ForgetRequest, opts ...grpc.CallOption) (*Result, error)
 	// Evict lets an operator revoke a lease. It fails with LEASE_LOST if the
 	// latest lease has another epoch.
 	//
@@ -177,18 +185,19 @@ type LeaseServiceClient interface {
 	// lease expires, which preserves mutual exclusion. With now, the lease ends
 	// immediately. The owner finds out only at its next call, so until then only
 	// fencing by epoch protects shared resources.
-	Evict(ctx context.Context, in *EvictRequest, opts ...grpc.CallOption) (*EvictResponse, error)
+	Evict(ctx context.Context, in *EvictRequest, opts ...grpc.CallOption) (*Result, error)
 	// Retire deletes the records and histories of unused keys. The next grant of
 	// a retired key has a higher epoch than all previous ones. Each key has its
 	// own result: LEASE_HELD if it is held, and KEY_IN_USE if it has waiters, or
 	// has a forgotten floor and with_floor is not set. Retiring a key without a
-	// record succeeds.
+	// record succeeds with changed set to false. Otherwise the result has the
+	// deleted record.
 	//
 	// Request IDs are deleted with the record, so a retry of an old acquire is
 	// granted again.
-	Retire(ctx context.Context, in *RetireRequest, opts ...grpc.CallOption) (*RetireResponse, error)
+	Retire(ctx context.Context, in *RetireRequest, opts ...grpc.CallOption) (*BatchResponse, error)
 	// Get reads a key. For a key without a record it succeeds with epoch 0.
-	Get(ctx context.Context, in *GetRequest, opts ...grpc.CallOption) (*GetResponse, error)
+	Get(ctx context.Context, in *GetRequest, opts ...grpc.CallOption) (*Result, error)
 	// List returns a page of keys in byte order. Each page is a consistent
 	// snapshot, but a sequence of pages is not.
 	List(ctx context.Context, in *ListRequest, opts ...grpc.CallOption) (*ListResponse, error)
@@ -215,6 +224,9 @@ type LeaseServiceClient interface {
 	// buffer for 30 seconds. Resume on another node. WATCH_TOO_SLOW means that
 	// unread events were discarded, or that a message was not read for 30
 	// seconds. Resume after the last position.
+	//
+	// Over HTTP, each message is a server-sent event whose id is its position, so
+	// an EventSource can resume on any node.
 	Watch(ctx context.Context, in *WatchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchResponse], error)
 }
 
@@ -226,9 +238,9 @@ func NewLeaseServiceClient(cc grpc.ClientConnInterface) LeaseServiceClient {
 	return &leaseServiceClient{cc}
 }
 
-func (c *leaseServiceClient) Acquire(ctx context.Context, in *AcquireRequest, opts ...grpc.CallOption) (*AcquireResponse, error) {
+func (c *leaseServiceClient) Acquire(ctx context.Context, in *AcquireRequest, opts ...grpc.CallOption) (*Result, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(AcquireResponse)
+	out := new(Result)
 	err := c.cc.Invoke(ctx, LeaseService_Acquire_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
@@ -236,9 +248,9 @@ func (c *leaseServiceClient) Acquire(ctx context.Context, in *AcquireRequest, op
 	return out, nil
 }
 
-func (c *leaseServiceClient) Renew(ctx context.Context, in *RenewRequest, opts ...grpc.CallOption) (*RenewResponse, error) {
+func (c *leaseServiceClient) Renew(ctx context.Context, in *RenewRequest, opts ...grpc.CallOption) (*Result, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(RenewResponse)
+	out := new(Result)
 	err := c.cc.Invoke(ctx, LeaseService_Renew_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
@@ -246,9 +258,9 @@ func (c *leaseServiceClient) Renew(ctx context.Context, in *RenewRequest, opts .
 	return out, nil
 }
 
-func (c *leaseServiceClient) BatchRenew(ctx context.Context, in *BatchRenewRequest, opts ...grpc.CallOption) (*BatchRenewResponse, error) {
+func (c *leaseServiceClient) BatchRenew(ctx context.Context, in *BatchRenewRequest, opts ...grpc.CallOption) (*BatchResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(BatchRenewResponse)
+	out := new(BatchResponse)
 	err := c.cc.Invoke(ctx, LeaseService_BatchRenew_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
@@ -276,9 +288,9 @@ func (c *leaseServiceClient) RenewSession(ctx context.Context, in *RenewSessionR
 	return out, nil
 }
 
-func (c *leaseServiceClient) Release(ctx context.Context, in *ReleaseRequest, opts ...grpc.CallOption) (*ReleaseResponse, error) {
+func (c *leaseServiceClient) Release(ctx context.Context, in *ReleaseRequest, opts ...grpc.CallOption) (*Result, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(ReleaseResponse)
+	out := new(Result)
 	err := c.cc.Invoke(ctx, LeaseService_Release_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
@@ -286,9 +298,9 @@ func (c *leaseServiceClient) Release(ctx context.Context, in *ReleaseRequest, op
 	return out, nil
 }
 
-func (c *leaseServiceClient) BatchRelease(ctx context.Context, in *BatchReleaseRequest, opts ...grpc.CallOption) (*BatchReleaseResponse, error) {
+func (c *leaseServiceClient) BatchRelease(ctx context.Context, in *BatchReleaseRequest, opts ...grpc.CallOption) (*BatchResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(BatchReleaseResponse)
+	out := new(BatchResponse)
 	err := c.cc.Invoke(ctx, LeaseService_BatchRelease_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
@@ -296,9 +308,9 @@ func (c *leaseServiceClient) BatchRelease(ctx context.Context, in *BatchReleaseR
 	return out, nil
 }
 
-func (c *leaseServiceClient) Forget(ctx context.Context, in *ForgetRequest, opts ...grpc.CallOption) (*ForgetResponse, error) {
+func (c *leaseServiceClient) Forget(ctx context.Context, in *ForgetRequest, opts ...grpc.CallOption) (*Result, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(ForgetResponse)
+	out := new(Result)
 	err := c.cc.Invoke(ctx, LeaseService_Forget_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
@@ -306,9 +318,9 @@ func (c *leaseServiceClient) Forget(ctx context.Context, in *ForgetRequest, opts
 	return out, nil
 }
 
-func (c *leaseServiceClient) Evict(ctx context.Context, in *EvictRequest, opts ...grpc.CallOption) (*EvictResponse, error) {
+func (c *leaseServiceClient) Evict(ctx context.Context, in *EvictRequest, opts ...grpc.CallOption) (*Result, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(EvictResponse)
+	out := new(Result)
 	err := c.cc.Invoke(ctx, LeaseService_Evict_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
@@ -316,9 +328,9 @@ func (c *leaseServiceClient) Evict(ctx context.Context, in *EvictRequest, opts .
 	return out, nil
 }
 
-func (c *leaseServiceClient) Retire(ctx context.Context, in *RetireRequest, opts ...grpc.CallOption) (*RetireResponse, error) {
+func (c *leaseServiceClient) Retire(ctx context.Context, in *RetireRequest, opts ...grpc.CallOption) (*BatchResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(RetireResponse)
+	out := new(BatchResponse)
 	err := c.cc.Invoke(ctx, LeaseService_Retire_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
@@ -326,9 +338,9 @@ func (c *leaseServiceClient) Retire(ctx context.Context, in *RetireRequest, opts
 	return out, nil
 }
 
-func (c *leaseServiceClient) Get(ctx context.Context, in *GetRequest, opts ...grpc.CallOption) (*GetResponse, error) {
+func (c *leaseServiceClient) Get(ctx context.Context, in *GetRequest, opts ...grpc.CallOption) (*Result, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(GetResponse)
+	out := new(Result)
 	err := c.cc.Invoke(ctx, LeaseService_Get_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
@@ -426,14 +438,14 @@ type LeaseServiceServer interface {
 	//     with UNAVAILABLE. Send the next one, with waited_ms, to the new leader.
 	//
 	// A call without wait_ms never overtakes a waiter.
-	Acquire(context.Context, *AcquireRequest) (*AcquireResponse, error)
+	Acquire(context.Context, *AcquireRequest) (*Result, error)
 	// Renew extends the lease to ttl_ms from now. It never shortens a lease. It
 	// fails with LEASE_LOST unless owner and epoch match an unexpired lease.
-	Renew(context.Context, *RenewRequest) (*RenewResponse, error)
+	Renew(context.Context, *RenewRequest) (*Result, error)
 	// BatchRenew renews several leases. The call fails only if no renewal was
 	// applied or all outcomes are unknown. Otherwise each renewal has its own
 	// result.
-	BatchRenew(context.Context, *BatchRenewRequest) (*BatchRenewResponse, error)
+	BatchRenew(context.Context, *BatchRenewRequest) (*BatchResponse, error)
 	// OpenSession opens a session, which keeps any number of leases alive with
 	// one renewal. RenewRequest.session attaches a lease to it. After an unknown
 	// outcome, open another: an unused session expires after its TTL.
@@ -452,17 +464,17 @@ type LeaseServiceServer interface {
 	// and epoch are not credentials: every read shows them. Releasing the lease
 	// of an active owner results in two owners, because that owner is not
 	// notified.
-	Release(context.Context, *ReleaseRequest) (*ReleaseResponse, error)
+	Release(context.Context, *ReleaseRequest) (*Result, error)
 	// BatchRelease releases several leases, for example at shutdown. The call
 	// fails only if no release was applied or all outcomes are unknown. Otherwise
 	// each release has its own result. It does not support handoffs. It is safe
 	// to retry.
-	BatchRelease(context.Context, *BatchReleaseRequest) (*BatchReleaseResponse, error)
+	BatchRelease(context.Context, *BatchReleaseRequest) (*BatchResponse, error)
 	// Forget sets the key's forgotten floor to the epoch. State written at or
 	// below that epoch counts as erased, including state written later. It cannot
 	// be undone. It fails with LEASE_LOST unless owner and epoch match an
 	// unexpired lease.
-	Forget(context.Context, *ForgetRequest) (*ForgetResponse, error)
+	Forget(context.Context, *ForgetRequest) (*Result, error)
 	// Evict lets an operator revoke a lease. It fails with LEASE_LOST if the
 	// latest lease has another epoch.
 	//
@@ -470,18 +482,19 @@ type LeaseServiceServer interface {
 	// lease expires, which preserves mutual exclusion. With now, the lease ends
 	// immediately. The owner finds out only at its next call, so until then only
 	// fencing by epoch protects shared resources.
-	Evict(context.Context, *EvictRequest) (*EvictResponse, error)
+	Evict(context.Context, *EvictRequest) (*Result, error)
 	// Retire deletes the records and histories of unused keys. The next grant of
 	// a retired key has a higher epoch than all previous ones. Each key has its
 	// own result: LEASE_HELD if it is held, and KEY_IN_USE if it has waiters, or
 	// has a forgotten floor and with_floor is not set. Retiring a key without a
-	// record succeeds.
+	// record succeeds with changed set to false. Otherwise the result has the
+	// deleted record.
 	//
 	// Request IDs are deleted with the record, so a retry of an old acquire is
 	// granted again.
-	Retire(context.Context, *RetireRequest) (*RetireResponse, error)
+	Retire(context.Context, *RetireRequest) (*BatchResponse, error)
 	// Get reads a key. For a key without a record it succeeds with epoch 0.
-	Get(context.Context, *GetRequest) (*GetResponse, error)
+	Get(context.Context, *GetRequest) (*Result, error)
 	// List returns a page of keys in byte order. Each page is a consistent
 	// snapshot, but a sequence of pages is not.
 	List(context.Context, *ListRequest) (*ListResponse, error)
@@ -508,6 +521,9 @@ type LeaseServiceServer interface {
 	// buffer for 30 seconds. Resume on another node. WATCH_TOO_SLOW means that
 	// unread events were discarded, or that a message was not read for 30
 	// seconds. Resume after the last position.
+	//
+	// Over HTTP, each message is a server-sent event whose id is its position, so
+	// an EventSource can resume on any node.
 	Watch(*WatchRequest, grpc.ServerStreamingServer[WatchResponse]) error
 	mustEmbedUnimplementedLeaseServiceServer()
 }
@@ -519,13 +535,13 @@ type LeaseServiceServer interface {
 // pointer dereference when methods are called.
 type UnimplementedLeaseServiceServer struct{}
 
-func (UnimplementedLeaseServiceServer) Acquire(context.Context, *AcquireRequest) (*AcquireResponse, error) {
+func (UnimplementedLeaseServiceServer) Acquire(context.Context, *AcquireRequest) (*Result, error) {
 	return nil, status.Error(codes.Unimplemented, "method Acquire not implemented")
 }
-func (UnimplementedLeaseServiceServer) Renew(context.Context, *RenewRequest) (*RenewResponse, error) {
+func (UnimplementedLeaseServiceServer) Renew(context.Context, *RenewRequest) (*Result, error) {
 	return nil, status.Error(codes.Unimplemented, "method Renew not implemented")
 }
-func (UnimplementedLeaseServiceServer) BatchRenew(context.Context, *BatchRenewRequest) (*BatchRenewResponse, error) {
+func (UnimplementedLeaseServiceServer) BatchRenew(context.Context, *BatchRenewRequest) (*BatchResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method BatchRenew not implemented")
 }
 func (UnimplementedLeaseServiceServer) OpenSession(context.Context, *OpenSessionRequest) (*SessionResponse, error) {
@@ -534,22 +550,22 @@ func (UnimplementedLeaseServiceServer) OpenSession(context.Context, *OpenSession
 func (UnimplementedLeaseServiceServer) RenewSession(context.Context, *RenewSessionRequest) (*SessionResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RenewSession not implemented")
 }
-func (UnimplementedLeaseServiceServer) Release(context.Context, *ReleaseRequest) (*ReleaseResponse, error) {
+func (UnimplementedLeaseServiceServer) Release(context.Context, *ReleaseRequest) (*Result, error) {
 	return nil, status.Error(codes.Unimplemented, "method Release not implemented")
 }
-func (UnimplementedLeaseServiceServer) BatchRelease(context.Context, *BatchReleaseRequest) (*BatchReleaseResponse, error) {
+func (UnimplementedLeaseServiceServer) BatchRelease(context.Context, *BatchReleaseRequest) (*BatchResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method BatchRelease not implemented")
 }
-func (UnimplementedLeaseServiceServer) Forget(context.Context, *ForgetRequest) (*ForgetResponse, error) {
+func (UnimplementedLeaseServiceServer) Forget(context.Context, *ForgetRequest) (*Result, error) {
 	return nil, status.Error(codes.Unimplemented, "method Forget not implemented")
 }
-func (UnimplementedLeaseServiceServer) Evict(context.Context, *EvictRequest) (*EvictResponse, error) {
+func (UnimplementedLeaseServiceServer) Evict(context.Context, *EvictRequest) (*Result, error) {
 	return nil, status.Error(codes.Unimplemented, "method Evict not implemented")
 }
-func (UnimplementedLeaseServiceServer) Retire(context.Context, *RetireRequest) (*RetireResponse, error) {
+func (UnimplementedLeaseServiceServer) Retire(context.Context, *RetireRequest) (*BatchResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Retire not implemented")
 }
-func (UnimplementedLeaseServiceServer) Get(context.Context, *GetRequest) (*GetResponse, error) {
+func (UnimplementedLeaseServiceServer) Get(context.Context, *GetRequest) (*Result, error) {
 	return nil, status.Error(codes.Unimplemented, "method Get not implemented")
 }
 func (UnimplementedLeaseServiceServer) List(context.Context, *ListRequest) (*ListResponse, error) {

@@ -66,7 +66,7 @@ func TestHTTPRequestsAreDocumented(t *testing.T) {
 		return string(text)
 	}
 	var described struct{ Paths map[string]any }
-	if err := json.Unmarshal([]byte(read("internal", "server", "webpb", "web.openapi.json")), &described); err != nil || len(described.Paths) == 0 {
+	if err := json.Unmarshal([]byte(read("internal", "server", "web", "lease.openapi.json")), &described); err != nil || len(described.Paths) == 0 {
 		t.Fatal(err)
 	}
 	page := read("docs", "reference", "http-api.md")

@@ -20,11 +20,11 @@ type tracedServer struct {
 	parents chan string
 }
 
-func (s tracedServer) Get(ctx context.Context, _ *leasepb.GetRequest) (*leasepb.GetResponse, error) {
+func (s tracedServer) Get(ctx context.Context, _ *leasepb.GetRequest) (*leasepb.Result, error) {
 	for _, parent := range metadata.ValueFromIncomingContext(ctx, "traceparent") {
 		s.parents <- parent
 	}
-	return &leasepb.GetResponse{}, nil
+	return &leasepb.Result{}, nil
 }
 
 func TestTraceparentIsPropagated(t *testing.T) {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"unicode/utf8"
 
 	"google.golang.org/grpc"
 
@@ -18,7 +19,10 @@ import (
 // [lease.Store], it returns a [*lease.LostError] if the key's latest lease has a different epoch.
 func (c *Client) Evict(ctx context.Context, req lease.EvictRequest) (lease.Result, error) {
 	p := wire.EvictToProto(req)
-	return mutate(ctx, c, &rpc[*leasepb.EvictResponse]{
+	if _, err := wire.EvictFromProto(p); err != nil {
+		return lease.Result{}, err
+	}
+	return mutate(ctx, c, &rpc[*leasepb.Result]{
 		operation: operationOf(lease.OpEvict, req.Key),
 		do:        method(service.Evict, p),
 	}, nil)
@@ -29,10 +33,19 @@ func (c *Client) Evict(ctx context.Context, req lease.EvictRequest) (lease.Resul
 // with a [*lease.HeldError] or a [*lease.InUseError]. It is safe to retry.
 func (c *Client) Retire(ctx context.Context, req lease.RetireRequest) ([]lease.Outcome, error) {
 	p := wire.RetireToProto(req)
-	return mutateBatch(ctx, c, &rpc[*leasepb.RetireResponse]{
+	validate, invalid := wire.RetireFromProto(p), make([]error, len(req.Keys))
+	for i, key := range req.Keys {
+		if _, invalid[i] = validate(key); invalid[i] != nil {
+			p.Keys[i] = ""
+		}
+	}
+	if !utf8.ValidString(req.By) { // every key is invalid
+		p.By = ""
+	}
+	return mutateBatch(ctx, c, &rpc[*leasepb.BatchResponse]{
 		operation: wire.BatchOperation{Name: "retire", Leases: len(req.Keys)},
 		do:        method(service.Retire, p),
-	}, len(req.Keys))
+	}, invalid)
 }
 
 // Backup writes a backup of the cluster to w, in the format that "leasenode backup restore" reads.

@@ -143,8 +143,8 @@ func (b *backend) intercept(ctx context.Context, req any, _ *grpc.UnaryServerInf
 	b.mu.Lock()
 	b.calls++
 	if r, ok := req.(*leasepb.AcquireRequest); ok {
-		b.ids = append(b.ids, string(r.GetRequestId()))
-		b.waits = append(b.waits, r.GetWaitMs())
+		b.ids = append(b.ids, r.GetRequestId())
+		b.waits = append(b.waits, int64(r.GetWaitMs()))
 	}
 	n, fault := b.calls, b.fault
 	b.mu.Unlock()
@@ -169,80 +169,85 @@ func (b *backend) knownLeader() wire.Leader {
 
 func (b *backend) leaderProto() *leasepb.Leader { return wire.LeaderToProto(b.knownLeader()) }
 
-func (b *backend) Acquire(ctx context.Context, p *leasepb.AcquireRequest) (*leasepb.AcquireResponse, error) {
+func (b *backend) withLeader(r *leasepb.Result) *leasepb.Result {
+	r.Leader = b.leaderProto()
+	return r
+}
+
+func (b *backend) Acquire(ctx context.Context, p *leasepb.AcquireRequest) (*leasepb.Result, error) {
 	poll, err := wire.PollFromProto(p)
 	if err != nil {
 		return nil, err
 	}
 	m := poll.Mutation
 	a, err := b.store.Acquire(ctx, lease.AcquireRequest{Key: m.Key, Owner: m.Owner, TTL: m.TTL, RequestID: m.RequestID, Attributes: m.Attributes, Wait: poll.Wait})
-	return &leasepb.AcquireResponse{Result: wire.MutationResultToProto(a), Leader: b.leaderProto()}, err
+	return b.withLeader(wire.MutationResultToProto(a)), err
 }
 
-func (b *backend) Renew(ctx context.Context, p *leasepb.RenewRequest) (*leasepb.RenewResponse, error) {
+func (b *backend) Renew(ctx context.Context, p *leasepb.RenewRequest) (*leasepb.Result, error) {
 	m, err := wire.RenewFromProto(p)
 	if err != nil {
 		return nil, err
 	}
 	a, err := b.store.Renew(ctx, lease.RenewRequest{Key: m.Key, Session: m.Session, Owner: m.Owner, Epoch: m.Epoch, TTL: m.TTL})
-	return &leasepb.RenewResponse{Result: wire.MutationResultToProto(a), Leader: b.leaderProto()}, err
+	return b.withLeader(wire.MutationResultToProto(a)), err
 }
 
-func (b *backend) BatchRenew(ctx context.Context, p *leasepb.BatchRenewRequest) (*leasepb.BatchRenewResponse, error) {
+func (b *backend) BatchRenew(ctx context.Context, p *leasepb.BatchRenewRequest) (*leasepb.BatchResponse, error) {
 	reqs := make([]lease.RenewRequest, len(p.GetRenewals()))
 	for i, r := range p.GetRenewals() {
-		reqs[i] = lease.RenewRequest{Session: lease.SessionID(r.GetSession()), Key: string(r.GetKey()), Owner: string(r.GetOwner()), Epoch: r.GetEpoch(), TTL: time.Duration(r.GetTtlMs()) * time.Millisecond}
+		reqs[i] = lease.RenewRequest{Session: lease.SessionID(r.GetSession()), Key: r.GetKey(), Owner: r.GetOwner(), Epoch: r.GetEpoch(), TTL: time.Duration(r.GetTtlMs()) * time.Millisecond}
 	}
 	outcomes, err := b.store.BatchRenew(ctx, reqs)
-	return &leasepb.BatchRenewResponse{Leader: b.leaderProto(), Results: results(outcomes)}, err
+	return &leasepb.BatchResponse{Leader: b.leaderProto(), Results: results(outcomes)}, err
 }
 
-func (b *backend) BatchRelease(ctx context.Context, p *leasepb.BatchReleaseRequest) (*leasepb.BatchReleaseResponse, error) {
+func (b *backend) BatchRelease(ctx context.Context, p *leasepb.BatchReleaseRequest) (*leasepb.BatchResponse, error) {
 	reqs := make([]lease.ReleaseRequest, len(p.GetReleases()))
 	for i, r := range p.GetReleases() {
-		reqs[i] = lease.ReleaseRequest{Session: lease.SessionID(r.GetSession()), Key: string(r.GetKey()), Owner: string(r.GetOwner()), Epoch: r.GetEpoch(), To: string(r.GetTo()), Keep: time.Duration(r.GetKeepMs()) * time.Millisecond}
+		reqs[i] = lease.ReleaseRequest{Session: lease.SessionID(r.GetSession()), Key: r.GetKey(), Owner: r.GetOwner(), Epoch: r.GetEpoch(), To: r.GetTo(), Keep: time.Duration(r.GetKeepMs()) * time.Millisecond}
 	}
 	outcomes, err := b.store.BatchRelease(ctx, reqs)
-	return &leasepb.BatchReleaseResponse{Leader: b.leaderProto(), Results: results(outcomes)}, err
+	return &leasepb.BatchResponse{Leader: b.leaderProto(), Results: results(outcomes)}, err
 }
 
-func results(outcomes []lease.Outcome) []*leasepb.MutationResult {
-	var all []*leasepb.MutationResult
+func results(outcomes []lease.Outcome) []*leasepb.BatchResult {
+	var all []*leasepb.BatchResult
 	for _, o := range outcomes {
-		result := &leasepb.MutationResult{Outcome: &leasepb.MutationResult_Result{Result: wire.MutationResultToProto(o.Result)}}
+		result := wire.BatchResultToProto(o.Result)
 		if o.Err != nil {
-			result.Outcome = &leasepb.MutationResult_Failure{Failure: wire.FailureToProto(o.Err)}
+			result.Result = &leasepb.BatchResult_Error{Error: wire.FailureToProto(o.Err)}
 		}
 		all = append(all, result)
 	}
 	return all
 }
 
-func (b *backend) Release(ctx context.Context, p *leasepb.ReleaseRequest) (*leasepb.ReleaseResponse, error) {
+func (b *backend) Release(ctx context.Context, p *leasepb.ReleaseRequest) (*leasepb.Result, error) {
 	m, err := wire.ReleaseFromProto(p)
 	if err != nil {
 		return nil, err
 	}
-	a, err := b.store.Release(ctx, lease.ReleaseRequest{Key: m.Key, Session: m.Session, Owner: m.Owner, Epoch: m.Epoch, To: string(p.GetTo()), Keep: m.Keep})
-	return &leasepb.ReleaseResponse{Result: wire.MutationResultToProto(a), Leader: b.leaderProto()}, err
+	a, err := b.store.Release(ctx, lease.ReleaseRequest{Key: m.Key, Session: m.Session, Owner: m.Owner, Epoch: m.Epoch, To: p.GetTo(), Keep: m.Keep})
+	return b.withLeader(wire.MutationResultToProto(a)), err
 }
 
-func (b *backend) Forget(ctx context.Context, p *leasepb.ForgetRequest) (*leasepb.ForgetResponse, error) {
+func (b *backend) Forget(ctx context.Context, p *leasepb.ForgetRequest) (*leasepb.Result, error) {
 	m, err := wire.ForgetFromProto(p)
 	if err != nil {
 		return nil, err
 	}
 	a, err := b.store.Forget(ctx, lease.ForgetRequest{Key: m.Key, Owner: m.Owner, Epoch: m.Epoch})
-	return &leasepb.ForgetResponse{Result: wire.MutationResultToProto(a), Leader: b.leaderProto()}, err
+	return b.withLeader(wire.MutationResultToProto(a)), err
 }
 
-func (b *backend) Get(ctx context.Context, p *leasepb.GetRequest) (*leasepb.GetResponse, error) {
+func (b *backend) Get(ctx context.Context, p *leasepb.GetRequest) (*leasepb.Result, error) {
 	r, err := wire.GetFromProto(p)
 	if err != nil {
 		return nil, err
 	}
 	a, err := b.store.Get(ctx, r)
-	return &leasepb.GetResponse{Result: wire.ReadResultToProto(a), Leader: b.leaderProto()}, err
+	return b.withLeader(wire.ReadResultToProto(a)), err
 }
 
 func (b *backend) List(ctx context.Context, p *leasepb.ListRequest) (*leasepb.ListResponse, error) {

@@ -135,7 +135,7 @@ func (c *Client) acquire(ctx context.Context, a acquireCall) (lease.Result, erro
 	if err != nil {
 		return lease.Result{}, err
 	}
-	r := &rpc[*leasepb.AcquireResponse]{
+	r := &rpc[*leasepb.Result]{
 		operation: operationOf(lease.OpAcquire, req.Key), onAttempt: req.OnAttempt, unknown: a.unknown,
 		do: method(service.Acquire, p),
 	}
@@ -145,7 +145,7 @@ func (c *Client) acquire(ctx context.Context, a acquireCall) (lease.Result, erro
 		if lease.CodeOf(err) != lease.CodeLost || !a.ownRequestID || a.unknown == nil && errors.Is(before, r.unknown) {
 			return result, err
 		}
-		p.RequestId, a.unknown = []byte(rand.Text()), nil
+		p.RequestId, a.unknown = rand.Text(), nil
 	}
 }
 
@@ -155,7 +155,7 @@ func (c *Client) Renew(ctx context.Context, req lease.RenewRequest) (lease.Resul
 	if err != nil {
 		return lease.Result{}, err
 	}
-	return mutate(ctx, c, &rpc[*leasepb.RenewResponse]{
+	return mutate(ctx, c, &rpc[*leasepb.Result]{
 		operation: operationOf(lease.OpRenew, req.Key), onAttempt: req.OnAttempt,
 		do: method(service.Renew, p),
 	}, req.Clock)
@@ -163,8 +163,11 @@ func (c *Client) Renew(ctx context.Context, req lease.RenewRequest) (lease.Resul
 
 // Release implements [lease.Store].
 func (c *Client) Release(ctx context.Context, req lease.ReleaseRequest) (lease.Result, error) {
+	if err := req.Validate(); err != nil {
+		return lease.Result{}, err
+	}
 	p := wire.ReleaseToProto(req)
-	return mutate(ctx, c, &rpc[*leasepb.ReleaseResponse]{
+	return mutate(ctx, c, &rpc[*leasepb.Result]{
 		operation: operationOf(lease.OpRelease, req.Key),
 		do:        method(service.Release, p),
 	}, nil)
@@ -172,8 +175,11 @@ func (c *Client) Release(ctx context.Context, req lease.ReleaseRequest) (lease.R
 
 // Forget implements [lease.Store].
 func (c *Client) Forget(ctx context.Context, req lease.ForgetRequest) (lease.Result, error) {
+	if err := req.Mutation().Validate(); err != nil {
+		return lease.Result{}, err
+	}
 	p := wire.ForgetToProto(req)
-	return mutate(ctx, c, &rpc[*leasepb.ForgetResponse]{
+	return mutate(ctx, c, &rpc[*leasepb.Result]{
 		operation: operationOf(lease.OpForget, req.Key),
 		do:        method(service.Forget, p),
 	}, nil)
@@ -186,11 +192,11 @@ func (c *Client) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]l
 	invalid := make([]error, len(reqs))
 	for i, req := range reqs {
 		p.Renewals[i], invalid[i] = wire.RenewToProto(req)
-		if invalid[i] != nil { // a placeholder keeps the indexes aligned
+		if invalid[i] != nil {
 			p.Renewals[i] = &leasepb.RenewRequest{}
 		}
 	}
-	outcomes, err := mutateBatch(ctx, c, &rpc[*leasepb.BatchRenewResponse]{
+	return mutateBatch(ctx, c, &rpc[*leasepb.BatchResponse]{
 		operation: wire.BatchOperation{Name: "renew", Leases: len(reqs)},
 		do:        method(service.BatchRenew, p),
 		hedges:    &c.conns.batchHedges,
@@ -202,34 +208,32 @@ func (c *Client) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]l
 				}
 			}
 		},
-	}, len(reqs), reqs...)
-	if err != nil {
-		return nil, err
-	}
-	for i, err := range invalid {
-		if err != nil {
-			outcomes[i] = lease.Outcome{Err: err}
-		}
-	}
-	return outcomes, nil
+	}, invalid, reqs...)
 }
 
 // BatchRelease implements [lease.Store]. It is retried like BatchRenew.
 func (c *Client) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) ([]lease.Outcome, error) {
 	p := &leasepb.BatchReleaseRequest{Releases: make([]*leasepb.ReleaseRequest, len(reqs))}
+	invalid := make([]error, len(reqs))
 	for i, req := range reqs {
 		p.Releases[i] = wire.ReleaseToProto(req)
+		if invalid[i] = req.ValidateInBatch(); invalid[i] != nil {
+			p.Releases[i] = &leasepb.ReleaseRequest{}
+		}
 	}
-	return mutateBatch(ctx, c, &rpc[*leasepb.BatchReleaseResponse]{
+	return mutateBatch(ctx, c, &rpc[*leasepb.BatchResponse]{
 		operation: wire.BatchOperation{Name: "release", Leases: len(reqs)},
 		do:        method(service.BatchRelease, p),
-	}, len(reqs))
+	}, invalid)
 }
 
 // Get implements [lease.Store].
 func (c *Client) Get(ctx context.Context, req lease.GetRequest) (lease.Result, error) {
+	if err := lease.ValidateKey(req.Key); err != nil {
+		return lease.Result{}, err
+	}
 	p := wire.GetToProto(req)
-	r := &rpc[*leasepb.GetResponse]{
+	r := &rpc[*leasepb.Result]{
 		operation: wire.OperationName{Name: "get", Key: req.Key},
 		do:        method(service.Get, p),
 	}
@@ -237,7 +241,7 @@ func (c *Client) Get(ctx context.Context, req lease.GetRequest) (lease.Result, e
 	if err != nil {
 		return lease.Result{}, err
 	}
-	result, err := wire.ResultFromProto(resp.GetResult())
+	result, err := wire.ResultFromProto(resp)
 	return result, r.malformed(err)
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -222,11 +223,10 @@ func TestStatusUsesFirstReachableNode(t *testing.T) {
 
 func TestOversizedRequestIsNotRetried(t *testing.T) {
 	nodes, _ := startCluster(t, 1)
-	req := acquireK
-	req.Key = strings.Repeat("k", 5<<20)
-	_, err := dial(t, nodes...).Acquire(timeoutContext(t, long), req)
+	release := lease.ReleaseRequest{Key: strings.Repeat("k", lease.MaxKeyBytes), Owner: "o", Epoch: 1}
+	_, err := dial(t, nodes...).BatchRelease(timeoutContext(t, long), slices.Repeat([]lease.ReleaseRequest{release}, 10_000))
 	if lease.CodeOf(err) != lease.CodeExhausted || nodes[0].count() != 0 {
-		t.Errorf("Acquire = %v after %d calls, want EXHAUSTED after 0", err, nodes[0].count())
+		t.Errorf("BatchRelease = %v after %d calls, want EXHAUSTED after 0", err, nodes[0].count())
 	}
 }
 

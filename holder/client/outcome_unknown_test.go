@@ -118,7 +118,7 @@ func TestBatchItemOutcomeStaysUnknownAfterLostResponse(t *testing.T) {
 			if n == 1 {
 				return nil, errReset
 			}
-			return &leasepb.BatchReleaseResponse{Results: results([]lease.Outcome{{Err: lease.ErrUnavailable}})}, nil
+			return &leasepb.BatchResponse{Results: results([]lease.Outcome{{Err: lease.ErrUnavailable}})}, nil
 		}
 		outcomes, err := c.BatchRelease(timeoutContext(t, long), []lease.ReleaseRequest{{Key: "k", Owner: "first", Epoch: 1}})
 		if err != nil || lease.CodeOf(outcomes[0].Err) != lease.CodeOutcomeUnknown {

@@ -25,7 +25,7 @@ type pollResult struct {
 	length time.Duration
 	began  time.Time
 	sentAt time.Duration
-	resp   *leasepb.AcquireResponse
+	resp   *leasepb.Result
 	failed error
 	// unserved is the error of a poll that no node served, unless it was canceled.
 	unserved error

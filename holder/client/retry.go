@@ -114,16 +114,12 @@ func callTimed[R leaderHinter, T any](ctx context.Context, c *Client, r *rpc[R],
 }
 
 // mutate makes the call r, a mutation. clock measures [lease.Result.SentAt], and may be nil.
-func mutate[R interface {
-	leaderHinter
-	GetResult() *leasepb.Result
-}](ctx context.Context, c *Client, r *rpc[R], clock lease.Clock,
-) (lease.Result, error) {
+func mutate(ctx context.Context, c *Client, r *rpc[*leasepb.Result], clock lease.Clock) (lease.Result, error) {
 	resp, sent, err := callTimed(ctx, c, r, func() time.Duration { return reading(clock) })
 	if err != nil {
 		return lease.Result{}, err
 	}
-	result, err := wire.ResultFromProto(resp.GetResult())
+	result, err := wire.ResultFromProto(resp)
 	if err != nil {
 		return lease.Result{}, r.malformed(err)
 	}
@@ -131,19 +127,19 @@ func mutate[R interface {
 	return result, nil
 }
 
-// mutateBatch sends a batch of n mutations and returns their outcomes. For renewals, it sets
-// [lease.Result.SentAt] from each request's clock.
-func mutateBatch[R interface {
-	leaderHinter
-	GetResults() []*leasepb.MutationResult
-}](ctx context.Context, c *Client, r *rpc[R], n int, renewals ...lease.RenewRequest) ([]lease.Outcome, error) {
+// mutateBatch sends a batch and returns its outcomes. invalid has the validation error of each
+// mutation, or nil. Protobuf may be unable to encode an invalid one, so the batch has an empty
+// placeholder for it. For renewals, mutateBatch sets [lease.Result.SentAt] from each request's clock.
+func mutateBatch(ctx context.Context, c *Client, r *rpc[*leasepb.BatchResponse], invalid []error, renewals ...lease.RenewRequest) ([]lease.Outcome, error) {
 	resp, sent, err := callTimed(ctx, c, r, func() []time.Duration { return readings(renewals) })
 	if err != nil {
 		return nil, err
 	}
-	outcomes, err := wire.OutcomesFromProto(resp, n)
+	outcomes, err := wire.OutcomesFromProto(resp, len(invalid))
 	for i := range outcomes {
-		if o := &outcomes[i]; o.Err != nil {
+		if o := &outcomes[i]; invalid[i] != nil {
+			*o = lease.Outcome{Err: invalid[i]}
+		} else if o.Err != nil {
 			o.Err = lease.KeepUnknown(r.unknown, o.Err)
 		} else if len(sent) > 0 {
 			o.Result.SentAt = sent[i]

@@ -339,14 +339,14 @@ func TestMalformedResponsesAreErrors(t *testing.T) {
 	nodes[0].fault = func(_ context.Context, _ int, serve serveCall) (any, error) {
 		resp, err := serve()
 		switch r := resp.(type) {
-		case *leasepb.GetResponse:
-			r.Result = nil
-		case *leasepb.AcquireResponse:
-			r.Result.RemainingMs = -1
-		case *leasepb.BatchRenewResponse:
+		case *leasepb.Result:
+			if r.GetChanged() {
+				r.Reset()
+			} else {
+				r.RemainingMs = -1
+			}
+		case *leasepb.BatchResponse:
 			r.Results = nil
-		case *leasepb.BatchReleaseResponse:
-			r.Results = r.Results[:0]
 		}
 		return resp, err
 	}
@@ -355,4 +355,29 @@ func TestMalformedResponsesAreErrors(t *testing.T) {
 			t.Errorf("%s = %v, want %s", name, err, want)
 		}
 	}
+}
+
+// Protobuf cannot encode invalid UTF-8. That must not look like an outage, or fail a whole batch.
+func TestInvalidUTF8IsNotSent(t *testing.T) {
+	nodes, _ := startCluster(t, 1)
+	c, ctx := dial(t, nodes...), timeoutContext(t, long)
+	wantInvalid := func(err error, field string) {
+		t.Helper()
+		var invalid *lease.InvalidError
+		require.ErrorAs(t, err, &invalid)
+		require.Equal(t, field, invalid.Field)
+	}
+	_, err := c.List(ctx, lease.ListRequest{Prefix: "\xc3"})
+	wantInvalid(err, "prefix")
+	_, err = c.Evict(ctx, lease.EvictRequest{Key: "k", Epoch: 1, By: "\xff"})
+	wantInvalid(err, "by")
+	_, err = c.RenewSession(ctx, lease.RenewSessionRequest{Session: 1, Owner: "\xff"})
+	wantInvalid(err, "owner")
+
+	granted, err := c.Acquire(ctx, lease.AcquireRequest{Key: "valid", Owner: "o", TTL: time.Hour})
+	require.NoError(t, err)
+	outcomes, err := c.BatchRelease(ctx, []lease.ReleaseRequest{{Key: "k", Owner: "\xff", Epoch: 1}, {Key: "valid", Owner: "o", Epoch: granted.Record.Epoch}})
+	require.NoError(t, err)
+	wantInvalid(outcomes[0].Err, "owner")
+	require.NoError(t, outcomes[1].Err)
 }

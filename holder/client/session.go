@@ -24,6 +24,9 @@ func (c *Client) OpenSession(ctx context.Context, req lease.OpenSessionRequest) 
 
 // RenewSession implements [lease.Store].
 func (c *Client) RenewSession(ctx context.Context, req lease.RenewSessionRequest) (lease.SessionResult, error) {
+	if err := req.Validate(); err != nil {
+		return lease.SessionResult{}, err
+	}
 	return c.mutateSession(ctx, &rpc[*leasepb.SessionResponse]{
 		operation: wire.RenewSession, onAttempt: req.OnAttempt,
 		do: method(service.RenewSession, wire.RenewSessionToProto(req)),

@@ -97,8 +97,8 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 	}
 	status := Status{
 		ClusterID: p.GetClusterId(), Leader: p.GetLeader(), Term: p.GetTerm(),
-		DigestIndex: p.GetDigestIndex(), Digests: p.GetDigests(), Now: lease.InstantFromMillis(p.GetNowMs()), MissingPeers: p.GetMissingPeers(),
-		Mismatches: p.GetMismatches(), Keys: p.GetKeys(), MaxKeys: p.GetMaxKeys(), Sessions: p.GetSessions(), EntryVersion: p.GetEntryVersion(),
+		DigestIndex: p.GetDigestIndex(), Digests: p.GetDigests(), Now: lease.InstantFromMillis(int64(p.GetNowMs())), MissingPeers: p.GetMissingPeers(),
+		Mismatches: p.GetMismatches(), Keys: uint64(p.GetKeys()), MaxKeys: uint64(p.GetMaxKeys()), Sessions: uint64(p.GetSessions()), EntryVersion: p.GetEntryVersion(),
 		TestClock: p.GetTestClock(), Slow: p.GetSlow(),
 		CommitLatency: time.Duration(p.GetCommitLatencyMs()) * time.Millisecond, SafeTTL: time.Duration(p.GetSafeTtlMs()) * time.Millisecond,
 		Restoring: p.GetRestoring(), HoldOff: time.Duration(p.GetHoldOffMs()) * time.Millisecond,

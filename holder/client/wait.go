@@ -60,8 +60,8 @@ type wait struct {
 }
 
 // rpc describes the polls for errors.
-func (w *wait) rpc() *rpc[*leasepb.AcquireResponse] {
-	return &rpc[*leasepb.AcquireResponse]{operation: operationOf(lease.OpAcquire, w.req.Key), effect: wire.Mutates}
+func (w *wait) rpc() *rpc[*leasepb.Result] {
+	return &rpc[*leasepb.Result]{operation: operationOf(lease.OpAcquire, w.req.Key), effect: wire.Mutates}
 }
 
 // wait implements Acquire with a Wait. If the wait times out with the owner unknown, it makes a
@@ -241,7 +241,7 @@ func (w *wait) handleResult(ctx context.Context, r pollResult) (result lease.Res
 	if r.failed == nil {
 		w.noteAdmitted()
 		conns.noteResponse(r.conn.addr, wire.LeaderFromProto(r.resp.GetLeader()))
-		result, err = wire.ResultFromProto(r.resp.GetResult())
+		result, err = wire.ResultFromProto(r.resp)
 		if err != nil {
 			return result, a.malformed(err), true
 		}

@@ -94,15 +94,13 @@ func listByBytes(t *checkRun) {
 		t.claimant("o").of(t.key(name)).granted(1)
 	}
 	for prefix, want := range map[string][]string{
-		"":         inOrder,
-		"a":        {"a", "a b", "a/", "a/b", "ab"},
-		"a/":       {"a/", "a/b"},
-		"ab":       {"ab"},
-		"abc":      nil,
-		"b":        nil,
-		"\xc3":     {"è", "é"},
-		"\xc3\xa9": {"é"},
-		"\xf0\x9f": {"😀"},
+		"":    inOrder,
+		"a":   {"a", "a b", "a/", "a/b", "ab"},
+		"a/":  {"a/", "a/b"},
+		"ab":  {"ab"},
+		"abc": nil,
+		"b":   nil,
+		"é":   {"é"},
 	} {
 		t.sequence(fmt.Sprintf("listing of %q", prefix), t.list(lease.ListRequest{Prefix: t.key(prefix)}), want)
 	}

@@ -108,7 +108,7 @@ func watchesByBytes(t *checkRun) {
 		{lease.WatchRequest{Prefix: t.keys}, names},
 		{lease.WatchRequest{Prefix: t.key("a")}, []string{"ab", "a/b", "a/", "a"}},
 		{lease.WatchRequest{Prefix: t.key("a/")}, []string{"a/b", "a/"}},
-		{lease.WatchRequest{Prefix: t.key(e[:1])}, []string{"è", "é"}},
+		{lease.WatchRequest{Prefix: t.key(e)}, []string{"é"}},
 		{lease.WatchRequest{Key: t.key("a")}, []string{"a"}},
 		{lease.WatchRequest{Key: t.key("a/")}, []string{"a/"}},
 		{lease.WatchRequest{Prefix: t.key("c")}, nil},

@@ -151,13 +151,14 @@ func watchLimits(t *checkRun) {
 	}{
 		{"key", lease.WatchRequest{Key: t.key("\x00")}},
 		{"key", lease.WatchRequest{Key: "\xff"}},
+		{"prefix", lease.WatchRequest{Prefix: "\xff"}},
 		{"key", lease.WatchRequest{Key: strings.Repeat("k", lease.MaxKeyBytes+1)}},
 		{"prefix", lease.WatchRequest{Prefix: strings.Repeat("p", lease.MaxKeyBytes+1)}},
 		{"prefix", lease.WatchRequest{Key: t.key("k"), Prefix: t.keys}},
 	} {
 		t.subtest(fmt.Sprintf("%.60q", c.req.Key+c.req.Prefix), func(t *checkRun) { t.invalid(c.field, t.watch(c.req).wantError()) })
 	}
-	for _, req := range []lease.WatchRequest{{Key: strings.Repeat("k", lease.MaxKeyBytes)}, {Prefix: strings.Repeat("p", lease.MaxKeyBytes)}, {Prefix: "\xff"}} {
+	for _, req := range []lease.WatchRequest{{Key: strings.Repeat("k", lease.MaxKeyBytes)}, {Prefix: strings.Repeat("p", lease.MaxKeyBytes)}} {
 		t.watch(req).initialPosition()
 	}
 }

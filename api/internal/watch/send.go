@@ -10,7 +10,7 @@ import (
 
 const (
 	// envelopeBytes is the largest size of a message without its records and events: the
-	// position and the leader.
+	// position and the clock.
 	envelopeBytes = 1 << 10
 	// readerBytes is how much must be written to prove that a client is reading. The default stream
 	// window is 64 KiB.

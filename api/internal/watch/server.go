@@ -12,7 +12,6 @@ import (
 
 	"github.com/leasenode/leasenode/api/internal/sendbudget"
 	"github.com/leasenode/leasenode/api/leasepb"
-	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -59,8 +58,6 @@ func (o Options) WithDefaults() Options {
 // and do not wait.
 type Backend interface {
 	ClusterID() string
-	// Leader returns the leader as this node knows it, possibly itself.
-	Leader() wire.Leader
 	Get(key string) (query.View, error)
 	List(q query.List) (query.ListView, error)
 	// EventLog returns the events of the node's state; nil if there is none yet.

@@ -104,7 +104,7 @@ func (w *watch) sendStart(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return w.sendBatch(ctx, r, query.Batch{Index: w.start.Index, Now: w.start.Now}, withLeader)
+	return w.sendBatch(ctx, r, query.Batch{Index: w.start.Index, Now: w.start.Now})
 }
 
 // follow sends what watcher reads. last is when the last message was sent; zero if none was.
@@ -167,7 +167,7 @@ func (w *watch) sendNext(ctx context.Context, watcher query.Watcher, due bool) (
 		return sentNothing, err
 	}
 	if len(batch.Events) > 0 {
-		return sentEvents, w.sendBatch(ctx, r, batch, leaderField(due))
+		return sentEvents, w.sendBatch(ctx, r, batch)
 	}
 	if completes := !batch.More && batch.Index >= w.partial; !completes || w.partial == 0 && !due {
 		return sentNothing, nil
@@ -175,7 +175,7 @@ func (w *watch) sendNext(ctx context.Context, watcher query.Watcher, due bool) (
 	if r, err = w.reserve(ctx, sendbudget.SmallBytes, sendbudget.SmallBytes); err != nil {
 		return sentNothing, err
 	}
-	return sentProgress, w.sendBatch(ctx, r, batch, leaderField(due))
+	return sentProgress, w.sendBatch(ctx, r, batch)
 }
 
 // next reads the next events of watcher, with a reservation for their message; nil without
@@ -209,14 +209,9 @@ func (w *watch) next(ctx context.Context, watcher query.Watcher) (*reservation, 
 	}
 }
 
-// leaderField says whether a message names the leader.
-type leaderField bool
-
-const withLeader leaderField = true
-
 // sendBatch sends batch with the reservation r. It does not refer to batch while it waits for
 // the client.
-func (w *watch) sendBatch(ctx context.Context, r *reservation, batch query.Batch, leader leaderField) error {
+func (w *watch) sendBatch(ctx context.Context, r *reservation, batch query.Batch) error {
 	events, sent := len(batch.Events), w.sent
 	u := lease.WatchUpdate{Events: batch.Events}
 	if batch.More {
@@ -225,11 +220,7 @@ func (w *watch) sendBatch(ctx context.Context, r *reservation, batch query.Batch
 		w.partial, u.Position, u.Now = 0, w.position(batch.Index), batch.Now
 		sent = u.Position
 	}
-	m := wire.UpdateToProto(u)
-	if leader == withLeader {
-		m.Leader = wire.LeaderToProto(w.node.Backend().Leader())
-	}
-	data, err := sendbudget.Encode(m)
+	data, err := sendbudget.Encode(wire.UpdateToProto(u))
 	if err != nil {
 		r.cancel()
 		return err

@@ -52,7 +52,7 @@ func TestQueuedCallsAreBatched(t *testing.T) {
 	const n = 400
 	for range n {
 		callers.Go(func() {
-			request := &leasepb.RenewRequest{Key: []byte("k"), Owner: make([]byte, 4000)}
+			request := &leasepb.RenewRequest{Key: "k", Owner: strings.Repeat("k", 4000)}
 			if _, err := leasepb.NewLeaseServiceClient(conn).Renew(t.Context(), request); err != nil {
 				t.Error(err)
 			}
@@ -217,7 +217,7 @@ func TestIneligibleCallsAreUnary(t *testing.T) {
 			return err
 		},
 		"a large request": func() error {
-			_, err := client.Renew(t.Context(), &leasepb.RenewRequest{Owner: make([]byte, 17<<10)})
+			_, err := client.Renew(t.Context(), &leasepb.RenewRequest{Owner: strings.Repeat("k", 17<<10)})
 			return err
 		},
 		"another method": func() error { _, err := client.List(t.Context(), &leasepb.ListRequest{}); return err },
@@ -226,7 +226,7 @@ func TestIneligibleCallsAreUnary(t *testing.T) {
 			return err
 		},
 		"an option alone": func() error {
-			return conn.Invoke(t.Context(), leasepb.LeaseService_Renew_FullMethodName, &leasepb.RenewRequest{}, &leasepb.RenewResponse{}, grpc.WaitForReady(true))
+			return conn.Invoke(t.Context(), leasepb.LeaseService_Renew_FullMethodName, &leasepb.RenewRequest{}, &leasepb.Result{}, grpc.WaitForReady(true))
 		},
 	} {
 		before := s.counts()

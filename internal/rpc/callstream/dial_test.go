@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"strings"
 	"testing"
 	"time"
 
@@ -58,11 +59,11 @@ func TestOversizedRequestIsNotSent(t *testing.T) {
 	closed := listen(t)
 	_ = closed.Close()
 	client := dialWith(t, closed.Addr().String(), callstream.DialOptions()...)
-	_, failed := client.Renew(t.Context(), &leasepb.RenewRequest{Key: make([]byte, wire.MaxRequestBytes-4)})
+	_, failed := client.Renew(t.Context(), &leasepb.RenewRequest{Key: strings.Repeat("k", wire.MaxRequestBytes-4)})
 	if err := wire.FromCall(failed, wire.Mutates); !errors.Is(err, lease.ErrUnavailable) {
 		t.Errorf("Renew at the size limit = %v, want ErrUnavailable", err)
 	}
-	_, failed = client.Renew(t.Context(), &leasepb.RenewRequest{Key: make([]byte, wire.MaxRequestBytes-3)})
+	_, failed = client.Renew(t.Context(), &leasepb.RenewRequest{Key: strings.Repeat("k", wire.MaxRequestBytes-3)})
 	var exhausted *lease.ExhaustedError
 	if err := wire.FromCall(failed, wire.Mutates); !errors.As(err, &exhausted) || exhausted.Limit != wire.MaxRequestBytes {
 		t.Errorf("Renew over the size limit = %v, want an ExhaustedError with the limit", err)
@@ -84,7 +85,7 @@ type hangingServer struct {
 	got chan struct{}
 }
 
-func (h hangingServer) Renew(ctx context.Context, _ *leasepb.RenewRequest) (*leasepb.RenewResponse, error) {
+func (h hangingServer) Renew(ctx context.Context, _ *leasepb.RenewRequest) (*leasepb.Result, error) {
 	close(h.got)
 	<-ctx.Done()
 	return nil, ctx.Err()

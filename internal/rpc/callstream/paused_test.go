@@ -170,7 +170,7 @@ func callUntilTimeout(t *testing.T, conn grpc.ClientConnInterface) (notApplied, 
 	for n := range 400 {
 		calling.Go(func() {
 			key := fmt.Sprintf("<%d>", n)
-			_, err := leasepb.NewLeaseServiceClient(conn).Renew(ctx, &leasepb.RenewRequest{Key: []byte(key), Owner: make([]byte, 4000)})
+			_, err := leasepb.NewLeaseServiceClient(conn).Renew(ctx, &leasepb.RenewRequest{Key: key, Owner: strings.Repeat("k", 4000)})
 			mu.Lock()
 			defer mu.Unlock()
 			switch err = wire.FromCall(err, wire.Mutates); {

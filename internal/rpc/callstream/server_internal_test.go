@@ -22,7 +22,7 @@ func newTestCalls(t *testing.T) (*serverCalls, context.Context) {
 	c := NewServer(Config{ClusterID: func() string { return "" }, Handle: func(ctx context.Context, call *leasepb.Call) (proto.Message, error) {
 		switch call.GetMethod() {
 		case leasepb.Method_METHOD_RENEW:
-			return &leasepb.RenewResponse{Result: &leasepb.Result{NowMs: 1}}, nil
+			return &leasepb.Result{NowMs: 1}, nil
 		case leasepb.Method_METHOD_FORGET:
 			<-ctx.Done()
 			return nil, ctx.Err()

@@ -45,14 +45,14 @@ func (s *fakeServer) Stream(stream bidi) error {
 }
 
 // Renew handles the unary call.
-func (s *fakeServer) Renew(context.Context, *leasepb.RenewRequest) (*leasepb.RenewResponse, error) {
+func (s *fakeServer) Renew(context.Context, *leasepb.RenewRequest) (*leasepb.Result, error) {
 	s.locked(func() { s.unary++ })
-	return &leasepb.RenewResponse{Result: &leasepb.Result{NowMs: 1}}, nil
+	return &leasepb.Result{NowMs: 1}, nil
 }
 
-func (s *fakeServer) Acquire(context.Context, *leasepb.AcquireRequest) (*leasepb.AcquireResponse, error) {
+func (s *fakeServer) Acquire(context.Context, *leasepb.AcquireRequest) (*leasepb.Result, error) {
 	s.locked(func() { s.unary++ })
-	return &leasepb.AcquireResponse{}, nil
+	return &leasepb.Result{}, nil
 }
 
 func (s *fakeServer) List(context.Context, *leasepb.ListRequest) (*leasepb.ListResponse, error) {
@@ -108,7 +108,7 @@ func replyTo(call *leasepb.Call) *leasepb.Reply {
 	if err := proto.Unmarshal(call.GetRequest(), &request); err != nil {
 		panic(err)
 	}
-	response, err := proto.Marshal(&leasepb.RenewResponse{Result: &leasepb.Result{Record: &leasepb.Record{Key: request.GetKey()}}})
+	response, err := proto.Marshal(&leasepb.Result{Key: request.GetKey()})
 	if err != nil {
 		panic(err)
 	}
@@ -176,8 +176,8 @@ func dial(t *testing.T, addr string) *callstream.Conn {
 }
 
 func renew(ctx context.Context, conn grpc.ClientConnInterface, key string) (string, error) {
-	response, err := leasepb.NewLeaseServiceClient(conn).Renew(ctx, &leasepb.RenewRequest{Key: []byte(key)})
-	return string(response.GetResult().GetRecord().GetKey()), err
+	response, err := leasepb.NewLeaseServiceClient(conn).Renew(ctx, &leasepb.RenewRequest{Key: key})
+	return response.GetKey(), err
 }
 
 // eventually waits until the counts of s satisfy wanted.

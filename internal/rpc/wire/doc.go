@@ -9,6 +9,11 @@
 // reads and rejections it is rounded up, so that 0 means free. Both sides reject out-of-range
 // numbers.
 //
+// # Strings
+//
+// Protobuf cannot encode invalid UTF-8, so a client must validate a request before it sends it. The
+// conversions that return an error do that.
+//
 // # Errors
 //
 // [StatusOf] converts an error to a status whose ErrorInfo reason is the error's code. [FromCall]

@@ -90,10 +90,10 @@ func FailureToProto(err error) *leasepb.Failure {
 		f.Reason = string(lease.CodeOutcomeUnknown)
 	case errors.As(err, &held):
 		f.Reason = string(lease.CodeHeld)
-		f.Rejection = rejection{record: held.Record, remaining: held.Remaining, queuePosition: held.QueuePosition}.toProto()
+		f.Record, f.QueuePosition = leaseToProto(held.Record, millisUp(held.Remaining)), int32(held.QueuePosition)
 	case errors.As(err, &lost):
 		f.Reason = string(lease.CodeLost)
-		f.Rejection = rejection{record: lost.Record, remaining: lost.Remaining}.toProto()
+		f.Record = leaseToProto(lost.Record, millisUp(lost.Remaining))
 	case errors.As(err, &session):
 		f.Reason = string(lease.CodeSessionLost)
 		f.Metadata = map[string]string{sessionName: strconv.FormatUint(uint64(session.Session), 10)}
@@ -162,12 +162,14 @@ func FailureToProto(err error) *leasepb.Failure {
 func FailureFromProto(f *leasepb.Failure, effect Effect) error {
 	switch lease.Code(f.GetReason()) {
 	case lease.CodeHeld:
-		if r, err := rejectionFromProto(f.GetRejection()); err == nil {
-			return &lease.HeldError{Record: r.record, Remaining: r.remaining, QueuePosition: r.queuePosition}
+		if record, remaining, err := leaseFromProto(f.GetRecord()); err == nil {
+			// The position is only displayed, so clamp it instead of failing.
+			queuePosition := int(min(max(f.GetQueuePosition(), 0), lease.MaxWaitersPerKey))
+			return &lease.HeldError{Record: record, Remaining: remaining, QueuePosition: queuePosition}
 		}
 	case lease.CodeLost:
-		if r, err := rejectionFromProto(f.GetRejection()); err == nil {
-			return &lease.LostError{Record: r.record, Remaining: r.remaining}
+		if record, remaining, err := leaseFromProto(f.GetRecord()); err == nil {
+			return &lease.LostError{Record: record, Remaining: remaining}
 		}
 	case lease.CodeSessionLost:
 		if id, err := strconv.ParseUint(f.GetMetadata()[sessionName], 10, 64); err == nil {

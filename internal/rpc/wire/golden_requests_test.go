@@ -32,7 +32,7 @@ func goldenMutations() []golden {
 	forget := lease.ForgetRequest{Key: "k", Owner: "o", Epoch: 1}
 	readRelease := func(p *leasepb.ReleaseRequest) (lease.ReleaseRequest, error) {
 		m, err := wire.ReleaseFromProto(p)
-		return lease.ReleaseRequest{Key: m.Key, Owner: m.Owner, Epoch: m.Epoch, To: string(p.GetTo()), Keep: m.Keep}, err
+		return lease.ReleaseRequest{Key: m.Key, Owner: m.Owner, Epoch: m.Epoch, To: p.GetTo(), Keep: m.Keep}, err
 	}
 	return []golden{
 		message("acquire", must(wire.AcquireToProto(lease.AcquireRequest{Key: acquire.Key, Owner: acquire.Owner, TTL: acquire.TTL, RequestID: acquire.RequestID, Attributes: acquire.Attributes})), wire.PollFromProto, lease.Poll{Mutation: acquire}),
@@ -67,7 +67,7 @@ func goldenSessions() []golden {
 		message("list sessions", must(wire.SessionsToProto(list)), wire.SessionsFromProto, list),
 		message("session result", renewed, wire.SessionResultFromProto, result),
 		message("page of sessions", listed, wire.SessionsPageFromProto, page),
-		message("attached record", wire.RecordToProto(record), wire.RecordFromProto, record),
+		message("attached record", wire.RecordToProto(record), func(p *leasepb.Record) (lease.Record, error) { return wire.RecordFromProto(p) }, record),
 		message("history with a session", wire.HistoryPageToProto(history), wire.HistoryPageFromProto, history),
 	}
 }
@@ -85,9 +85,9 @@ func goldenAdmin() []golden {
 	return []golden{
 		message("evict now", wire.EvictToProto(evict), wire.EvictFromProto, evict.Mutation()),
 		message("evict", wire.EvictToProto(late), wire.EvictFromProto, late.Mutation()),
-		fieldsOnly("evicted", &leasepb.EvictResponse{Result: wire.MutationResultToProto(lease.Result{Record: lease.Record{Key: "k", Epoch: 3, Evicted: true}}), Leader: leader}),
+		fieldsOnly("evicted", wire.MutationResultToProto(lease.Result{Record: lease.Record{Key: "k", Epoch: 3, Evicted: true}})),
 		message("retire", wire.RetireToProto(retire), readRetire, retire.Mutations()[1]),
-		fieldsOnly("retired", &leasepb.RetireResponse{Results: []*leasepb.MutationResult{{Outcome: &leasepb.MutationResult_Failure{Failure: wire.FailureToProto(&lease.InUseError{Key: "k"})}}}, Leader: leader}),
+		fieldsOnly("retired", &leasepb.BatchResponse{Results: []*leasepb.BatchResult{{Result: &leasepb.BatchResult_Error{Error: wire.FailureToProto(&lease.InUseError{Key: "k"})}}}, Leader: leader}),
 		fieldsOnly("save a backup", &leasepb.BackupRequest{}),
 		fieldsOnly("a part of a backup", &leasepb.BackupResponse{Data: []byte("part")}),
 		fieldsOnly("a step of a restore", &leasepb.RestoreRequest{Step: []byte("step")}),
@@ -98,13 +98,13 @@ func goldenAdmin() []golden {
 
 func goldenReads() []golden {
 	get := lease.GetRequest{Key: "k", Consistency: lease.Stale}
-	list := lease.ListRequest{Prefix: "orgs/\xc3", Selection: lease.HeldOnly, Consistency: lease.Stale, PageSize: 7, PageToken: "token"}
+	list := lease.ListRequest{Prefix: "orgs/é", Selection: lease.HeldOnly, Consistency: lease.Stale, PageSize: 7, PageToken: "token"}
 	history := lease.HistoryRequest{Key: "k", Consistency: lease.Stale, PageSize: 7, PageToken: "token"}
-	prefixed := lease.HistoryRequest{Prefix: "orgs/\xc3", FromIndex: 1 << 40, PageSize: 7}
+	prefixed := lease.HistoryRequest{Prefix: "orgs/é", FromIndex: 1 << 40, PageSize: 7}
 	change := lease.MemberChange{Action: lease.MemberReplace, ID: "n3"}
 	waiters := lease.WaitersRequest{Key: "k", Skip: 1000, PageSize: 7}
 	one := lease.WatchRequest{Key: "k", After: lease.Position{ClusterID: "0123456789abcdef", Index: 1 << 40}}
-	many := lease.WatchRequest{Prefix: "orgs/\xc3", Renewals: true, Sync: true, Selection: lease.HeldOnly}
+	many := lease.WatchRequest{Prefix: "orgs/é", Renewals: true, Sync: true, Selection: lease.HeldOnly}
 	return []golden{
 		message("get", wire.GetToProto(get), wire.GetFromProto, get),
 		message("get, linearizable", wire.GetToProto(lease.GetRequest{Key: "k"}), wire.GetFromProto, lease.GetRequest{Key: "k"}),
@@ -129,7 +129,7 @@ func goldenReads() []golden {
 		fieldsOnly("call with a cluster ID", &leasepb.Call{Id: 1, ClusterId: []byte("c1")}),
 		fieldsOnly("forwarded call with a flow", &leasepb.Call{Id: 1, Flow: []byte("a")}),
 		fieldsOnly("reply with a cluster ID", &leasepb.Reply{Id: 1, ClusterId: "c1"}),
-		fieldsOnly("leader with an applied index", &leasepb.Leader{Id: "n1", AppliedIndex: 7}),
+		fieldsOnly("leader with an applied index", &leasepb.Leader{Id: "n1", AppliedIndex: new(uint64(7))}),
 		fieldsOnly("a call that is traced", &leasepb.CallBatch{Calls: []*leasepb.Call{
 			{Id: 1, Method: leasepb.Method_METHOD_GET, Request: []byte("request"), Traceparent: []byte("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01")},
 		}}),

@@ -14,7 +14,7 @@ import (
 
 var (
 	goldenRecord = lease.Record{
-		Key: "orgs/é", Owner: "host-1", Epoch: 300, LeaseUntil: lease.InstantFromMillis(1_764_000_090_123), ForgottenAtEpoch: 299,
+		Key: "orgs/é", Owner: "host-1", Epoch: 300, LeaseUntil: lease.InstantFromMillis(1_764_000_090_123), ForgottenAtEpoch: 299, Evicted: true, Session: 5,
 		Attributes: map[string]string{"addr": "10.0.0.1:80", "version": "1.2"},
 	}
 	goldenResult   = lease.Result{Record: goldenRecord, Now: lease.InstantFromMillis(1_764_000_000_123), Remaining: 90 * time.Second, Changed: true}
@@ -22,15 +22,16 @@ var (
 )
 
 func goldenResponses() []golden {
-	mutated, read := wire.MutationResultToProto(goldenResult), wire.ReadResultToProto(goldenResult)
+	mutated := wire.MutationResultToProto(goldenResult)
 	by := wire.LeaderToProto(leader)
+	mutated.Leader = by
 	lost := &lease.LostError{Record: goldenRecord, Remaining: 1500 * time.Millisecond}
 	outcomes := []lease.Outcome{{Result: goldenResult}, {Err: lost}, {Err: &lease.InvalidError{Field: "ttl", Problem: "is 1", Limit: "more"}}}
-	results := []*leasepb.MutationResult{{Outcome: &leasepb.MutationResult_Result{Result: mutated}}}
+	results := []*leasepb.BatchResult{wire.BatchResultToProto(goldenResult)}
 	for _, o := range outcomes[1:] {
 		failure := wire.FailureToProto(o.Err)
 		failure.Message = "for people"
-		results = append(results, &leasepb.MutationResult{Outcome: &leasepb.MutationResult_Failure{Failure: failure}})
+		results = append(results, &leasepb.BatchResult{Result: &leasepb.BatchResult_Error{Error: failure}})
 	}
 	readResult := goldenResult
 	readResult.Changed = false
@@ -52,17 +53,11 @@ func goldenResponses() []golden {
 	waitersProto.Leader = by
 	return []golden{
 		message("the history of operators", wire.HistoryPageToProto(admins), wire.HistoryPageFromProto, admins),
-		message("acquired", &leasepb.AcquireResponse{Result: mutated, Leader: by}, resultOf[*leasepb.AcquireResponse], fromLeader{goldenResult, leader}),
-		message("renewed", &leasepb.RenewResponse{Result: mutated, Leader: by}, resultOf[*leasepb.RenewResponse], fromLeader{goldenResult, leader}),
-		message("renewed, many", &leasepb.BatchRenewResponse{Results: results, Leader: by}, func(p *leasepb.BatchRenewResponse) ([]lease.Outcome, error) {
+		message("acquired", mutated, resultOf, fromLeader{goldenResult, leader}),
+		message("renewed, many", &leasepb.BatchResponse{Results: results, Leader: by}, func(p *leasepb.BatchResponse) ([]lease.Outcome, error) {
 			return wire.OutcomesFromProto(p, len(outcomes))
 		}, outcomes),
-		message("released", &leasepb.ReleaseResponse{Result: mutated, Leader: by}, resultOf[*leasepb.ReleaseResponse], fromLeader{goldenResult, leader}),
-		message("released, many", &leasepb.BatchReleaseResponse{Results: results, Leader: by}, func(p *leasepb.BatchReleaseResponse) ([]lease.Outcome, error) {
-			return wire.OutcomesFromProto(p, len(outcomes))
-		}, outcomes),
-		message("forgotten", &leasepb.ForgetResponse{Result: mutated, Leader: by}, resultOf[*leasepb.ForgetResponse], fromLeader{goldenResult, leader}),
-		message("got", &leasepb.GetResponse{Result: read, Leader: by}, resultOf[*leasepb.GetResponse], fromLeader{goldenResult, leader}),
+		fieldsOnly("an HTTP error", &leasepb.ErrorResponse{Error: &leasepb.Failure{Reason: "LEASE_HELD", QueuePosition: 2}, Leader: by}),
 		message("listed", listed, wire.ListPageFromProto, list),
 		message("who waits", waitersProto, wire.WaitersPageFromProto, waiters),
 		message("told", historyProto, wire.HistoryPageFromProto, history),
@@ -75,12 +70,8 @@ type fromLeader struct {
 	leader wire.Leader
 }
 
-func resultOf[M interface {
-	GetResult() *leasepb.Result
-	GetLeader() *leasepb.Leader
-}](m M,
-) (fromLeader, error) {
-	result, err := wire.ResultFromProto(m.GetResult())
+func resultOf(m *leasepb.Result) (fromLeader, error) {
+	result, err := wire.ResultFromProto(m)
 	return fromLeader{result, wire.LeaderFromProto(m.GetLeader())}, err
 }
 
@@ -98,7 +89,7 @@ func goldenWatches() []golden {
 	synced := lease.WatchUpdate{Synced: true, Position: goldenPosition, Now: goldenResult.Now}
 	mark := lease.WatchUpdate{Position: goldenPosition, Now: goldenResult.Now}
 	marked := wire.UpdateToProto(mark)
-	marked.Leader = wire.LeaderToProto(leader)
+	marked.Reset_ = true
 	return []golden{
 		message("events", wire.UpdateToProto(events), wire.UpdateFromProto, events),
 		message("an event with the time of day", wire.UpdateToProto(timed), wire.UpdateFromProto, timed),

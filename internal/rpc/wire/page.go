@@ -2,7 +2,6 @@ package wire
 
 import (
 	"fmt"
-	"time"
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/lease"
@@ -11,10 +10,10 @@ import (
 // ListPageToProto converts page. The remaining time of each lease is rounded up, as in every
 // read.
 func ListPageToProto(page lease.ListPage) *leasepb.ListResponse {
-	p := &leasepb.ListResponse{NowMs: page.Now.Millis(), NextPageToken: page.NextPageToken}
-	p.Leases = make([]*leasepb.ListResponse_Lease, 0, len(page.Results))
+	p := &leasepb.ListResponse{NowMs: float64(page.Now.Millis()), NextPageToken: page.NextPageToken}
+	p.Leases = make([]*leasepb.Lease, 0, len(page.Results))
 	for _, a := range page.Results {
-		p.Leases = append(p.Leases, &leasepb.ListResponse_Lease{Record: RecordToProto(a.Record), RemainingMs: millisUp(a.Remaining)})
+		p.Leases = append(p.Leases, leaseToProto(a.Record, millisUp(a.Remaining)))
 	}
 	return p
 }
@@ -28,11 +27,7 @@ func ListPageFromProto(p *leasepb.ListResponse) (lease.ListPage, error) {
 	}
 	page := lease.ListPage{Now: now, NextPageToken: p.GetNextPageToken()}
 	for _, l := range p.GetLeases() {
-		record, err := RecordFromProto(l.GetRecord())
-		if err != nil {
-			return lease.ListPage{}, fmt.Errorf("malformed page: %w", err)
-		}
-		remaining, err := remainingFromProto(l.GetRemainingMs())
+		record, remaining, err := leaseFromProto(l)
 		if err != nil {
 			return lease.ListPage{}, fmt.Errorf("malformed page: %w", err)
 		}
@@ -47,8 +42,8 @@ func HistoryPageToProto(page lease.HistoryPage) *leasepb.HistoryResponse {
 	p.Entries = make([]*leasepb.HistoryEntry, 0, len(page.Entries))
 	for _, e := range page.Entries {
 		p.Entries = append(p.Entries, &leasepb.HistoryEntry{
-			Index: e.Index, Op: e.Op.String(), Key: []byte(e.Key), Owner: []byte(e.Owner), Epoch: e.Epoch,
-			AtMs: e.At.Millis(), WallTimeMs: e.Wall.UnixMilli(), By: []byte(e.By), Session: uint64(e.Session),
+			Index: e.Index, Op: e.Op.String(), Key: e.Key, Owner: e.Owner, Epoch: e.Epoch,
+			AtMs: float64(e.At.Millis()), WallTime: wallToProto(e.Wall), By: e.By, Session: uint64(e.Session),
 		})
 	}
 	return p
@@ -64,8 +59,8 @@ func HistoryPageFromProto(p *leasepb.HistoryResponse) (lease.HistoryPage, error)
 			return lease.HistoryPage{}, fmt.Errorf("malformed page: %w", err)
 		}
 		page.Entries = append(page.Entries, lease.HistoryEntry{
-			Index: e.GetIndex(), Op: opFromProto(e.GetOp()), Key: string(e.GetKey()), Owner: string(e.GetOwner()), Epoch: e.GetEpoch(), By: string(e.GetBy()),
-			At: at, Wall: time.UnixMilli(e.GetWallTimeMs()).UTC(), Session: lease.SessionID(e.GetSession()),
+			Index: e.GetIndex(), Op: opFromProto(e.GetOp()), Key: e.GetKey(), Owner: e.GetOwner(), Epoch: e.GetEpoch(), By: e.GetBy(),
+			At: at, Wall: wallFromProto(e.GetWallTime()), Session: lease.SessionID(e.GetSession()),
 		})
 	}
 	return page, nil

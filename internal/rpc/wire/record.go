@@ -1,93 +1,91 @@
 package wire
 
 import (
+	"cmp"
 	"fmt"
-	"maps"
 	"math"
-	"slices"
 	"time"
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// RecordToProto converts r. The attributes are sorted by name, and the end of the lease is
+// RecordToProto converts r. The result shares the attributes of r, and the end of the lease is
 // rounded down to milliseconds.
 func RecordToProto(r lease.Record) *leasepb.Record {
 	return &leasepb.Record{
-		Key:              []byte(r.Key),
-		Owner:            []byte(r.Owner),
+		Key:              r.Key,
+		Owner:            r.Owner,
 		Epoch:            r.Epoch,
-		LeaseUntilMs:     r.LeaseUntil.Millis(),
+		LeaseUntilMs:     float64(r.LeaseUntil.Millis()),
 		ForgottenAtEpoch: r.ForgottenAtEpoch,
-		Attributes:       attributesToProto(r.Attributes),
+		Attributes:       r.Attributes,
 		Evicted:          r.Evicted,
 		Session:          uint64(r.Session),
 	}
 }
 
+func leaseToProto(r lease.Record, remainingMs int64) *leasepb.Lease {
+	return &leasepb.Lease{
+		Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, LeaseUntilMs: float64(r.LeaseUntil.Millis()), RemainingMs: clampMillis(remainingMs),
+		ForgottenAtEpoch: r.ForgottenAtEpoch, Attributes: r.Attributes, Evicted: r.Evicted, Session: uint64(r.Session),
+	}
+}
+
+// recordMessage is a Record, Lease or Result.
+type recordMessage interface {
+	GetKey() string
+	GetOwner() string
+	GetEpoch() uint64
+	GetLeaseUntilMs() float64
+	GetForgottenAtEpoch() uint64
+	GetAttributes() map[string]string
+	GetEvicted() bool
+	GetSession() uint64
+}
+
+// leaseMessage is a Lease or Result.
+type leaseMessage interface {
+	recordMessage
+	GetRemainingMs() int32
+}
+
+func leaseFromProto(p leaseMessage) (lease.Record, time.Duration, error) {
+	record, recordErr := RecordFromProto(p)
+	remaining, remainingErr := remainingFromProto(int64(p.GetRemainingMs()))
+	return record, remaining, cmp.Or(recordErr, remainingErr)
+}
+
 // RecordFromProto is the inverse of [RecordToProto]. A missing record, or an instant outside
 // the range of the cluster clock, is an error.
-func RecordFromProto(p *leasepb.Record) (lease.Record, error) {
-	if p == nil {
+func RecordFromProto(p recordMessage) (lease.Record, error) {
+	if p.GetKey() == "" {
 		return lease.Record{}, fmt.Errorf("the record is missing")
 	}
 	until, err := instantFromProto("lease_until_ms", p.GetLeaseUntilMs())
 	if err != nil {
 		return lease.Record{}, err
 	}
-	attributes, err := attributesFromProto(p.GetAttributes())
-	if err != nil {
-		return lease.Record{}, err
-	}
 	return lease.Record{
-		Key:              string(p.GetKey()),
-		Owner:            string(p.GetOwner()),
+		Key:              p.GetKey(),
+		Owner:            p.GetOwner(),
 		Epoch:            p.GetEpoch(),
 		LeaseUntil:       until,
 		ForgottenAtEpoch: p.GetForgottenAtEpoch(),
-		Attributes:       attributes,
+		Attributes:       p.GetAttributes(),
 		Evicted:          p.GetEvicted(),
 		Session:          lease.SessionID(p.GetSession()),
 	}, nil
 }
 
-func attributesToProto(attributes map[string]string) []*leasepb.Attribute {
-	if len(attributes) == 0 {
-		return nil
-	}
-	list := make([]*leasepb.Attribute, 0, len(attributes))
-	for _, name := range slices.Sorted(maps.Keys(attributes)) {
-		list = append(list, &leasepb.Attribute{Name: []byte(name), Value: []byte(attributes[name])})
-	}
-	return list
-}
-
-// attributesFromProto returns an [*lease.InvalidError] for duplicate names: a map would
-// silently drop one of the two.
-func attributesFromProto(list []*leasepb.Attribute) (map[string]string, error) {
-	if len(list) == 0 {
-		return nil, nil
-	}
-	attributes := make(map[string]string, min(len(list), lease.MaxAttributes))
-	for _, a := range list {
-		name := string(a.GetName())
-		if _, twice := attributes[name]; twice {
-			return nil, &lease.InvalidError{Field: "attributes", Problem: fmt.Sprintf("has the name %.80q twice", name), Limit: "pairs of distinct names"}
-		}
-		attributes[name] = string(a.GetValue())
-	}
-	return attributes, nil
-}
-
 // maxMillis is the largest number of milliseconds that fits in nanoseconds.
 const maxMillis = math.MaxInt64 / int64(time.Millisecond)
 
-func instantFromProto(field string, ms int64) (lease.Instant, error) {
-	if ms > maxMillis || ms < -maxMillis {
-		return 0, fmt.Errorf("%s %d is outside the range of the cluster clock", field, ms)
+func instantFromProto(field string, ms float64) (lease.Instant, error) {
+	if math.IsNaN(ms) || math.Abs(ms) > float64(maxMillis) {
+		return 0, fmt.Errorf("%s %v is outside the range of the cluster clock", field, ms)
 	}
-	return lease.InstantFromMillis(ms), nil
+	return lease.InstantFromMillis(int64(ms)), nil
 }
 
 func remainingFromProto(ms int64) (time.Duration, error) {
@@ -105,4 +103,21 @@ func millisUp(d time.Duration) int64 {
 		ms++
 	}
 	return ms
+}
+
+// clampMillis narrows a duration. A valid one always fits, and an invalid one stays invalid.
+func clampMillis(ms int64) int32 { return int32(min(max(ms, math.MinInt32), math.MaxInt32)) }
+
+// wallToProto formats a wall-clock time, or returns "" if it is unknown.
+func wallToProto(wall time.Time) string {
+	if wall.IsZero() || wall.UnixMilli() == 0 {
+		return ""
+	}
+	return wall.UTC().Format("2006-01-02T15:04:05.000Z07:00")
+}
+
+// wallFromProto returns the zero time if text is empty or malformed, because it is only displayed.
+func wallFromProto(text string) time.Time {
+	wall, _ := time.Parse(time.RFC3339, text)
+	return wall.UTC()
 }

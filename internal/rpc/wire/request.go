@@ -24,31 +24,19 @@ func ErrRequestTooLarge() error {
 	return &lease.ExhaustedError{Resource: "bytes in a request", Limit: MaxRequestBytes}
 }
 
-// AcquireToProto converts r. It rejects a TTL that is not a whole number of milliseconds; the
-// server validates the rest.
+// AcquireToProto converts r, or returns an [*lease.InvalidError].
 func AcquireToProto(r lease.AcquireRequest) (*leasepb.AcquireRequest, error) {
-	ttl, err := ttlToProto(r.Mutation())
-	if err != nil {
+	if err := r.Mutation().Validate(); err != nil {
 		return nil, err
 	}
-	p := &leasepb.AcquireRequest{Key: []byte(r.Key), Owner: []byte(r.Owner), TtlMs: ttl, Attributes: attributesToProto(r.Attributes)}
-	if r.RequestID != "" {
-		p.RequestId = []byte(r.RequestID)
-	}
-	return p, nil
+	return &leasepb.AcquireRequest{Key: r.Key, Owner: r.Owner, TtlMs: int32(r.TTL.Milliseconds()), Attributes: r.Attributes, RequestId: r.RequestID}, nil
 }
 
 // AcquireFromProto converts p, or returns an [*lease.InvalidError].
 func AcquireFromProto(p *leasepb.AcquireRequest) (lease.Mutation, error) {
-	m := lease.Mutation{Op: lease.OpAcquire, Key: string(p.GetKey()), Owner: string(p.GetOwner()), RequestID: string(p.GetRequestId())}
+	m := lease.Mutation{Op: lease.OpAcquire, Key: p.GetKey(), Owner: p.GetOwner(), RequestID: p.GetRequestId(), Attributes: p.GetAttributes()}
 	var err error
-	if m.TTL, err = lease.TTLFromMillis(p.GetTtlMs()); err != nil {
-		return lease.Mutation{}, err
-	}
-	if n := len(p.GetAttributes()); n > lease.MaxAttributes {
-		return lease.Mutation{}, &lease.InvalidError{Field: "attributes", Problem: fmt.Sprintf("has %d pairs", n), Limit: fmt.Sprintf("at most %d pairs", lease.MaxAttributes)}
-	}
-	if m.Attributes, err = attributesFromProto(p.GetAttributes()); err != nil {
+	if m.TTL, err = lease.TTLFromMillis(int64(p.GetTtlMs())); err != nil {
 		return lease.Mutation{}, err
 	}
 	return m, m.Validate()
@@ -62,7 +50,7 @@ func PollToProto(p lease.Poll) (*leasepb.AcquireRequest, error) {
 	if err != nil {
 		return nil, err
 	}
-	req.WaitMs, req.WaitedMs = p.Wait.Milliseconds(), p.Waited.Milliseconds()
+	req.WaitMs, req.WaitedMs = clampMillis(p.Wait.Milliseconds()), clampMillis(p.Waited.Milliseconds())
 	return req, nil
 }
 
@@ -85,10 +73,10 @@ func PollFromProto(p *leasepb.AcquireRequest) (lease.Poll, error) {
 	return poll, poll.Validate()
 }
 
-// waitFromMillis rejects a duration that could overflow. [lease.Poll.Validate] checks the other
+// waitFromMillis rejects a duration that is out of range. [lease.Poll.Validate] checks the other
 // limits.
-func waitFromMillis(field string, ms int64) (time.Duration, error) {
-	if ms < 0 || ms > lease.MaxWait.Milliseconds() {
+func waitFromMillis(field string, ms int32) (time.Duration, error) {
+	if ms < 0 || int64(ms) > lease.MaxWait.Milliseconds() {
 		return 0, &lease.InvalidError{Field: field, Problem: fmt.Sprintf("%d ms is out of range", ms), Limit: fmt.Sprintf("0 to %d", lease.MaxWait.Milliseconds())}
 	}
 	return time.Duration(ms) * time.Millisecond, nil
@@ -96,18 +84,17 @@ func waitFromMillis(field string, ms int64) (time.Duration, error) {
 
 // RenewToProto converts r, as [AcquireToProto] does.
 func RenewToProto(r lease.RenewRequest) (*leasepb.RenewRequest, error) {
-	ttl, err := ttlToProto(r.Mutation())
-	if err != nil {
+	if err := r.Mutation().Validate(); err != nil {
 		return nil, err
 	}
-	return &leasepb.RenewRequest{Key: []byte(r.Key), Owner: []byte(r.Owner), Epoch: r.Epoch, TtlMs: ttl, Session: uint64(r.Session)}, nil
+	return &leasepb.RenewRequest{Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, TtlMs: int32(r.TTL.Milliseconds()), Session: uint64(r.Session)}, nil
 }
 
 // RenewFromProto converts p, or returns an [*lease.InvalidError].
 func RenewFromProto(p *leasepb.RenewRequest) (lease.Mutation, error) {
-	m := lease.Mutation{Op: lease.OpRenew, Key: string(p.GetKey()), Owner: string(p.GetOwner()), Epoch: p.GetEpoch(), Session: lease.SessionID(p.GetSession())}
+	m := lease.Mutation{Op: lease.OpRenew, Key: p.GetKey(), Owner: p.GetOwner(), Epoch: p.GetEpoch(), Session: lease.SessionID(p.GetSession())}
 	var err error
-	if m.TTL, err = lease.TTLFromMillis(p.GetTtlMs()); err != nil {
+	if m.TTL, err = lease.TTLFromMillis(int64(p.GetTtlMs())); err != nil {
 		return lease.Mutation{}, err
 	}
 	return m, m.Validate()
@@ -115,14 +102,7 @@ func RenewFromProto(p *leasepb.RenewRequest) (lease.Mutation, error) {
 
 // ReleaseToProto converts r.
 func ReleaseToProto(r lease.ReleaseRequest) *leasepb.ReleaseRequest {
-	p := &leasepb.ReleaseRequest{Key: []byte(r.Key), Owner: []byte(r.Owner), Epoch: r.Epoch, KeepMs: r.Keep.Milliseconds(), Session: uint64(r.Session)}
-	if r.Keep%time.Millisecond > 0 {
-		p.KeepMs++
-	}
-	if r.To != "" {
-		p.To = []byte(r.To)
-	}
-	return p
+	return &leasepb.ReleaseRequest{Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, To: r.To, KeepMs: clampMillis(millisUp(r.Keep)), Session: uint64(r.Session)}
 }
 
 // ReleaseFromProto converts p, or returns an [*lease.InvalidError]. It also validates the handoff
@@ -140,28 +120,19 @@ func BatchedReleaseFromProto(p *leasepb.ReleaseRequest) (lease.Mutation, error) 
 }
 
 func releaseFromProto(p *leasepb.ReleaseRequest) lease.ReleaseRequest {
-	keepMs := min(max(p.GetKeepMs(), -1), lease.MaxTTL.Milliseconds()+1) // an overflow could make it valid
 	return lease.ReleaseRequest{
-		Key: string(p.GetKey()), Owner: string(p.GetOwner()), Epoch: p.GetEpoch(), To: string(p.GetTo()), Keep: time.Duration(keepMs) * time.Millisecond,
+		Key: p.GetKey(), Owner: p.GetOwner(), Epoch: p.GetEpoch(), To: p.GetTo(), Keep: time.Duration(p.GetKeepMs()) * time.Millisecond,
 		Session: lease.SessionID(p.GetSession()),
 	}
 }
 
 // ForgetToProto converts r.
 func ForgetToProto(r lease.ForgetRequest) *leasepb.ForgetRequest {
-	return &leasepb.ForgetRequest{Key: []byte(r.Key), Owner: []byte(r.Owner), Epoch: r.Epoch}
+	return &leasepb.ForgetRequest{Key: r.Key, Owner: r.Owner, Epoch: r.Epoch}
 }
 
 // ForgetFromProto converts p, or returns an [*lease.InvalidError].
 func ForgetFromProto(p *leasepb.ForgetRequest) (lease.Mutation, error) {
-	m := lease.Mutation{Op: lease.OpForget, Key: string(p.GetKey()), Owner: string(p.GetOwner()), Epoch: p.GetEpoch()}
+	m := lease.Mutation{Op: lease.OpForget, Key: p.GetKey(), Owner: p.GetOwner(), Epoch: p.GetEpoch()}
 	return m, m.Validate()
-}
-
-// ttlToProto returns a validation error for a fraction of a millisecond instead of rounding it.
-func ttlToProto(m lease.Mutation) (int64, error) {
-	if m.TTL%time.Millisecond != 0 {
-		return 0, m.Validate()
-	}
-	return m.TTL.Milliseconds(), nil
 }

@@ -1,8 +1,8 @@
 package wire
 
 import (
+	"cmp"
 	"fmt"
-	"time"
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/lease"
@@ -30,54 +30,39 @@ func LeaderFromProto(p *leasepb.Leader) Leader {
 // MutationResultToProto converts the result of a mutation. It rounds the remaining time down,
 // because a holder relies on it.
 func MutationResultToProto(a lease.Result) *leasepb.Result {
-	return &leasepb.Result{Record: RecordToProto(a.Record), NowMs: a.Now.Millis(), RemainingMs: millisDown(a.Remaining), Changed: a.Changed}
+	return resultToProto(a, millisDown(a.Remaining))
 }
 
 // ReadResultToProto converts the result of a read. It rounds the remaining time up, so that 0 means
 // free.
 func ReadResultToProto(a lease.Result) *leasepb.Result {
-	return &leasepb.Result{Record: RecordToProto(a.Record), NowMs: a.Now.Millis(), RemainingMs: millisUp(a.Remaining), Changed: a.Changed}
+	return resultToProto(a, millisUp(a.Remaining))
+}
+
+func resultToProto(a lease.Result, remainingMs int64) *leasepb.Result {
+	r := a.Record
+	return &leasepb.Result{
+		Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, LeaseUntilMs: float64(r.LeaseUntil.Millis()), RemainingMs: clampMillis(remainingMs),
+		ForgottenAtEpoch: r.ForgottenAtEpoch, Attributes: r.Attributes, Evicted: r.Evicted, Session: uint64(r.Session),
+		NowMs: float64(a.Now.Millis()), Changed: a.Changed,
+	}
 }
 
 // ResultFromProto is the inverse of [MutationResultToProto] and [ReadResultToProto]. A missing
 // record or an out-of-range number is an error without a code.
-func ResultFromProto(p *leasepb.Result) (lease.Result, error) {
-	record, err := RecordFromProto(p.GetRecord())
-	if err != nil {
-		return lease.Result{}, fmt.Errorf("malformed result: %w", err)
-	}
-	now, err := instantFromProto("now_ms", p.GetNowMs())
-	if err != nil {
-		return lease.Result{}, fmt.Errorf("malformed result: %w", err)
-	}
-	remaining, err := remainingFromProto(p.GetRemainingMs())
-	if err != nil {
+func ResultFromProto(p *leasepb.Result) (lease.Result, error) { return resultFromProto(p, p) }
+
+// resultMessage is a Result or BatchResult.
+type resultMessage interface {
+	GetNowMs() float64
+	GetChanged() bool
+}
+
+func resultFromProto(l leaseMessage, p resultMessage) (lease.Result, error) {
+	record, remaining, leaseErr := leaseFromProto(l)
+	now, nowErr := instantFromProto("now_ms", p.GetNowMs())
+	if err := cmp.Or(leaseErr, nowErr); err != nil {
 		return lease.Result{}, fmt.Errorf("malformed result: %w", err)
 	}
 	return lease.Result{Record: record, Now: now, Remaining: remaining, Changed: p.GetChanged()}, nil
-}
-
-// rejection has the data of a HeldError or a LostError.
-type rejection struct {
-	record        lease.Record
-	remaining     time.Duration
-	queuePosition int // of a HeldError
-}
-
-func (r rejection) toProto() *leasepb.Rejection {
-	return &leasepb.Rejection{Record: RecordToProto(r.record), RemainingMs: millisUp(r.remaining), QueuePosition: int64(r.queuePosition)}
-}
-
-func rejectionFromProto(p *leasepb.Rejection) (rejection, error) {
-	record, err := RecordFromProto(p.GetRecord())
-	if err != nil {
-		return rejection{}, fmt.Errorf("malformed rejection: %w", err)
-	}
-	remaining, err := remainingFromProto(p.GetRemainingMs())
-	if err != nil {
-		return rejection{}, fmt.Errorf("malformed rejection: %w", err)
-	}
-	// The position is only displayed, so clamp it instead of failing.
-	queuePosition := int(min(max(p.GetQueuePosition(), 0), lease.MaxWaitersPerKey))
-	return rejection{record: record, remaining: remaining, queuePosition: queuePosition}, nil
 }

@@ -10,23 +10,22 @@ import (
 
 // OpenSessionToProto converts r, as [AcquireToProto] does.
 func OpenSessionToProto(r lease.OpenSessionRequest) (*leasepb.OpenSessionRequest, error) {
-	ttl, err := ttlToProto(r.Mutation())
-	if err != nil {
+	if err := r.Mutation().Validate(); err != nil {
 		return nil, err
 	}
-	return &leasepb.OpenSessionRequest{Owner: []byte(r.Owner), TtlMs: ttl}, nil
+	return &leasepb.OpenSessionRequest{Owner: r.Owner, TtlMs: int32(r.TTL.Milliseconds())}, nil
 }
 
 // OpenSessionFromProto converts p, or returns an [*lease.InvalidError].
 func OpenSessionFromProto(p *leasepb.OpenSessionRequest) (lease.Mutation, error) {
-	ttl, err := lease.TTLFromMillis(p.GetTtlMs())
-	m := lease.OpenSessionRequest{Owner: string(p.GetOwner()), TTL: ttl}.Mutation()
+	ttl, err := lease.TTLFromMillis(int64(p.GetTtlMs()))
+	m := lease.OpenSessionRequest{Owner: p.GetOwner(), TTL: ttl}.Mutation()
 	return m, cmp.Or(err, m.Validate())
 }
 
 // RenewSessionToProto converts r.
 func RenewSessionToProto(r lease.RenewSessionRequest) *leasepb.RenewSessionRequest {
-	p := &leasepb.RenewSessionRequest{Session: uint64(r.Session), Owner: []byte(r.Owner), Acknowledged: r.Acknowledged}
+	p := &leasepb.RenewSessionRequest{Session: uint64(r.Session), Owner: r.Owner, Acknowledged: r.Acknowledged}
 	for _, release := range r.Releases {
 		p.Releases = append(p.Releases, ReleaseToProto(release))
 	}
@@ -35,7 +34,7 @@ func RenewSessionToProto(r lease.RenewSessionRequest) *leasepb.RenewSessionReque
 
 // RenewSessionFromProto converts p, or returns an [*lease.InvalidError].
 func RenewSessionFromProto(p *leasepb.RenewSessionRequest) (lease.RenewSessionRequest, error) {
-	r := lease.RenewSessionRequest{Session: lease.SessionID(p.GetSession()), Owner: string(p.GetOwner()), Acknowledged: p.GetAcknowledged()}
+	r := lease.RenewSessionRequest{Session: lease.SessionID(p.GetSession()), Owner: p.GetOwner(), Acknowledged: p.GetAcknowledged()}
 	for _, release := range p.GetReleases() {
 		r.Releases = append(r.Releases, releaseFromProto(release))
 	}
@@ -44,27 +43,25 @@ func RenewSessionFromProto(p *leasepb.RenewSessionRequest) (lease.RenewSessionRe
 
 // SessionResultToProto converts r. It rounds like [MutationResultToProto].
 func SessionResultToProto(r lease.SessionResult) *leasepb.SessionResponse {
-	p := &leasepb.SessionResponse{Session: sessionToProto(r.Session), NowMs: r.Now.Millis(), RemainingMs: millisDown(r.Remaining), Detachments: r.Detachments}
-	for _, key := range r.Detached {
-		p.Detached = append(p.Detached, []byte(key))
+	s := sessionToProto(r.Session)
+	return &leasepb.SessionResponse{
+		Session: s.Session, Owner: s.Owner, Identity: s.Identity, TtlMs: s.TtlMs, UntilMs: s.UntilMs, Leases: s.Leases,
+		NowMs: float64(r.Now.Millis()), RemainingMs: clampMillis(millisDown(r.Remaining)), Detachments: r.Detachments, Detached: r.Detached,
 	}
-	return p
 }
 
 // SessionResultFromProto is the inverse of [SessionResultToProto]. A malformed result is an error
 // without a code.
 func SessionResultFromProto(p *leasepb.SessionResponse) (lease.SessionResult, error) {
-	session, sessionErr := sessionFromProto(p.GetSession())
+	session, sessionErr := sessionFromProto(&leasepb.Session{
+		Session: p.GetSession(), Owner: p.GetOwner(), Identity: p.GetIdentity(), TtlMs: p.GetTtlMs(), UntilMs: p.GetUntilMs(), Leases: p.GetLeases(),
+	})
 	now, nowErr := instantFromProto("now_ms", p.GetNowMs())
-	remaining, remainingErr := remainingFromProto(p.GetRemainingMs())
+	remaining, remainingErr := remainingFromProto(int64(p.GetRemainingMs()))
 	if err := cmp.Or(sessionErr, nowErr, remainingErr); err != nil {
 		return lease.SessionResult{}, fmt.Errorf("malformed result: %w", err)
 	}
-	r := lease.SessionResult{Session: session, Now: now, Remaining: remaining, Detachments: p.GetDetachments()}
-	for _, key := range p.GetDetached() {
-		r.Detached = append(r.Detached, string(key))
-	}
-	return r, nil
+	return lease.SessionResult{Session: session, Now: now, Remaining: remaining, Detachments: p.GetDetachments(), Detached: p.GetDetached()}, nil
 }
 
 // SessionsToProto converts r, as [ListToProto] does.
@@ -72,19 +69,18 @@ func SessionsToProto(r lease.SessionsRequest) (*leasepb.SessionsRequest, error) 
 	if _, err := lease.PageSize(r.PageSize); err != nil {
 		return nil, err
 	}
-	return &leasepb.SessionsRequest{After: uint64(r.After), Consistency: consistencyToProto(r.Consistency), PageSize: int32(r.PageSize)}, nil
+	return &leasepb.SessionsRequest{After: uint64(r.After), Stale: r.Consistency == lease.Stale, PageSize: int32(r.PageSize)}, nil
 }
 
 // SessionsFromProto is the inverse of [SessionsToProto], as [ListFromProto] is.
 func SessionsFromProto(p *leasepb.SessionsRequest) (lease.SessionsRequest, error) {
-	consistency, consistencyErr := consistencyFromProto(p.GetConsistency())
-	size, sizeErr := lease.PageSize(int(p.GetPageSize()))
-	return lease.SessionsRequest{After: lease.SessionID(p.GetAfter()), Consistency: consistency, PageSize: size}, cmp.Or(consistencyErr, sizeErr)
+	size, err := lease.PageSize(int(p.GetPageSize()))
+	return lease.SessionsRequest{After: lease.SessionID(p.GetAfter()), Consistency: consistencyOf(p), PageSize: size}, err
 }
 
 // SessionsPageToProto converts page.
 func SessionsPageToProto(page lease.SessionsPage) *leasepb.SessionsResponse {
-	p := &leasepb.SessionsResponse{NowMs: page.Now.Millis(), Next: uint64(page.Next)}
+	p := &leasepb.SessionsResponse{NowMs: float64(page.Now.Millis()), Next: uint64(page.Next)}
 	for _, s := range page.Sessions {
 		p.Sessions = append(p.Sessions, sessionToProto(s))
 	}
@@ -111,17 +107,17 @@ func SessionsPageFromProto(p *leasepb.SessionsResponse) (lease.SessionsPage, err
 
 func sessionToProto(s lease.Session) *leasepb.Session {
 	return &leasepb.Session{
-		Id: uint64(s.ID), Owner: []byte(s.Owner), Identity: []byte(s.Identity), TtlMs: s.TTL.Milliseconds(), UntilMs: s.Until.Millis(), Leases: s.Leases,
+		Session: uint64(s.ID), Owner: s.Owner, Identity: s.Identity, TtlMs: clampMillis(s.TTL.Milliseconds()), UntilMs: float64(s.Until.Millis()), Leases: s.Leases,
 	}
 }
 
 func sessionFromProto(p *leasepb.Session) (lease.Session, error) {
-	ttl, err := lease.TTLFromMillis(p.GetTtlMs())
-	if err != nil || p.GetId() == 0 {
-		return lease.Session{}, fmt.Errorf("session %d with ttl_ms %d is out of range", p.GetId(), p.GetTtlMs())
+	ttl, err := lease.TTLFromMillis(int64(p.GetTtlMs()))
+	if err != nil || p.GetSession() == 0 {
+		return lease.Session{}, fmt.Errorf("session %d with ttl_ms %d is out of range", p.GetSession(), p.GetTtlMs())
 	}
 	until, err := instantFromProto("until_ms", p.GetUntilMs())
 	return lease.Session{
-		ID: lease.SessionID(p.GetId()), Owner: string(p.GetOwner()), Identity: string(p.GetIdentity()), TTL: ttl, Until: until, Leases: p.GetLeases(),
+		ID: lease.SessionID(p.GetSession()), Owner: p.GetOwner(), Identity: p.GetIdentity(), TTL: ttl, Until: until, Leases: p.GetLeases(),
 	}, err
 }

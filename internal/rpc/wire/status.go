@@ -37,8 +37,8 @@ func StatusOf(err error, leader Leader) *status.Status {
 	if delay := RetryAfter(f.GetMetadata()); delay > 0 {
 		details = append(details, &errdetails.RetryInfo{RetryDelay: durationpb.New(delay)})
 	}
-	if f.GetRejection() != nil {
-		details = append(details, f.GetRejection())
+	if f.GetRecord() != nil {
+		details = append(details, &leasepb.Rejection{Record: f.GetRecord(), QueuePosition: f.GetQueuePosition()})
 	}
 	if l := LeaderToProto(leader); l != nil {
 		details = append(details, l)
@@ -98,7 +98,8 @@ func FromCall(err error, effect Effect) error {
 	st := status.Convert(err)
 	if info := infoOf(st); info != nil {
 		f := &leasepb.Failure{Reason: info.GetReason(), Message: st.Message(), Metadata: info.GetMetadata()}
-		f.Rejection, _ = detailOf[*leasepb.Rejection](st)
+		rejection, _ := detailOf[*leasepb.Rejection](st)
+		f.Record, f.QueuePosition = rejection.GetRecord(), rejection.GetQueuePosition()
 		return FailureFromProto(f, effect)
 	}
 	is := effect.unexplained()

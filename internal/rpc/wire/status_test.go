@@ -124,7 +124,7 @@ func TestStatusWithoutReasonIsConservative(t *testing.T) {
 			t.Errorf("FromCall(%v, Reads) = %v, want ErrUnavailable", failed, got)
 		}
 	}
-	for _, f := range []*leasepb.Failure{nil, {}, {Reason: "OF_A_NEWER_SERVER"}, {Reason: "LEASE_HELD"}, {Reason: "LEASE_LOST"}, {Reason: "EXHAUSTED"}, {Reason: "LEASE_LOST", Rejection: &leasepb.Rejection{Record: &leasepb.Record{}, RemainingMs: -1}}} {
+	for _, f := range []*leasepb.Failure{nil, {}, {Reason: "OF_A_NEWER_SERVER"}, {Reason: "LEASE_HELD"}, {Reason: "LEASE_LOST"}, {Reason: "EXHAUSTED"}, {Reason: "LEASE_LOST", Record: &leasepb.Lease{Key: "k", RemainingMs: -1}}} {
 		if got := wire.FailureFromProto(f, wire.Mutates); !errors.Is(got, lease.ErrOutcomeUnknown) {
 			t.Errorf("FailureFromProto(%v) = %v, want ErrOutcomeUnknown", f, got)
 		}

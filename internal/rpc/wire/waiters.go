@@ -12,12 +12,12 @@ func WaitersToProto(r lease.WaitersRequest) (*leasepb.WaitersRequest, error) {
 	if err := r.Validate(); err != nil {
 		return nil, err
 	}
-	return &leasepb.WaitersRequest{Key: []byte(r.Key), Skip: int32(r.Skip), PageSize: int32(r.PageSize)}, nil
+	return &leasepb.WaitersRequest{Key: r.Key, Skip: int32(r.Skip), PageSize: int32(r.PageSize)}, nil
 }
 
 // WaitersFromProto is the inverse of [WaitersToProto], with the default for a page size of 0.
 func WaitersFromProto(p *leasepb.WaitersRequest) (lease.WaitersRequest, error) {
-	r := lease.WaitersRequest{Key: string(p.GetKey()), Skip: int(p.GetSkip()), PageSize: int(p.GetPageSize())}
+	r := lease.WaitersRequest{Key: p.GetKey(), Skip: int(p.GetSkip()), PageSize: int(p.GetPageSize())}
 	if err := r.Validate(); err != nil {
 		return lease.WaitersRequest{}, err
 	}
@@ -30,7 +30,7 @@ func WaitersPageToProto(page lease.WaitersPage) *leasepb.WaitersResponse {
 	p := &leasepb.WaitersResponse{Total: int32(page.Total)}
 	for _, w := range page.Waiters {
 		p.Waiters = append(p.Waiters, &leasepb.Waiter{
-			Position: int32(w.Position), Owner: []byte(w.Owner), WaitedMs: w.Waited.Milliseconds(), Absent: w.Absent,
+			Position: int32(w.Position), Owner: w.Owner, WaitedMs: clampMillis(w.Waited.Milliseconds()), Absent: w.Absent,
 		})
 	}
 	return p
@@ -41,11 +41,11 @@ func WaitersPageToProto(page lease.WaitersPage) *leasepb.WaitersResponse {
 func WaitersPageFromProto(p *leasepb.WaitersResponse) (lease.WaitersPage, error) {
 	page := lease.WaitersPage{Total: int(p.GetTotal())}
 	for _, w := range p.GetWaiters() {
-		waited, err := remainingFromProto(w.GetWaitedMs())
+		waited, err := remainingFromProto(int64(w.GetWaitedMs()))
 		if err != nil {
 			return lease.WaitersPage{}, fmt.Errorf("malformed page: %w", err)
 		}
-		page.Waiters = append(page.Waiters, lease.Waiter{Position: int(w.GetPosition()), Owner: string(w.GetOwner()), Waited: waited, Absent: w.GetAbsent()})
+		page.Waiters = append(page.Waiters, lease.Waiter{Position: int(w.GetPosition()), Owner: w.GetOwner(), Waited: waited, Absent: w.GetAbsent()})
 	}
 	return page, nil
 }

@@ -17,7 +17,7 @@ func TestWatchMessagesRoundTrip(t *testing.T) {
 		if rapid.Bool().Draw(t, "one key") {
 			req.Key = rapid.StringMatching(`[a-z/]{1,9}`).Draw(t, "key")
 		} else {
-			req.Prefix = string(rapid.SliceOfN(rapid.Byte(), 0, 9).Draw(t, "prefix"))
+			req.Prefix = rapid.StringN(0, 9, -1).Draw(t, "prefix")
 		}
 		if req.Sync = rapid.Bool().Draw(t, "sync"); !req.Sync {
 			req.After = positions().Draw(t, "after")
@@ -51,15 +51,15 @@ func TestWatchUpdateRejectsInvalidFields(t *testing.T) {
 	for name, p := range map[string]*leasepb.WatchResponse{
 		"clock overflow":          {NowMs: 1<<63 - 1},
 		"an event without record": {Events: []*leasepb.WatchEvent{{Event: "acquired"}}},
-		"event time overflow":     {Events: []*leasepb.WatchEvent{{Event: "acquired", Record: &leasepb.Record{}, AtMs: 1<<63 - 1}}},
-		"expiry overflow":         {Records: []*leasepb.Record{{LeaseUntilMs: 1<<63 - 1}}},
-		"invalid attributes":      {Records: []*leasepb.Record{{Attributes: []*leasepb.Attribute{{}, {}}}}},
+		"event time overflow":     {Events: []*leasepb.WatchEvent{{Event: "acquired", Record: &leasepb.Record{Key: "k"}, AtMs: 1<<63 - 1}}},
+		"expiry overflow":         {Records: []*leasepb.Record{{Key: "k", LeaseUntilMs: 1<<63 - 1}}},
+		"invalid position":        {Position: "c"},
 	} {
 		if _, err := wire.UpdateFromProto(p); err == nil {
 			t.Errorf("%s: UpdateFromProto succeeded, want an error", name)
 		}
 	}
-	u, err := wire.UpdateFromProto(&leasepb.WatchResponse{Events: []*leasepb.WatchEvent{{Event: "of a newer server", Record: &leasepb.Record{}}}})
+	u, err := wire.UpdateFromProto(&leasepb.WatchResponse{Events: []*leasepb.WatchEvent{{Event: "of a newer server", Record: &leasepb.Record{Key: "k"}}}})
 	if err != nil || len(u.Events) != 1 || u.Events[0].Kind != 0 {
 		t.Errorf("UpdateFromProto(unknown event) = %+v, %v, want 1 event of kind 0", u, err)
 	}

@@ -52,7 +52,7 @@ func TestRecordsResultsAndPagesRoundTrip(t *testing.T) {
 
 		history := lease.HistoryPage{NextPageToken: page.NextPageToken, Entries: []lease.HistoryEntry{{
 			Index: rapid.Uint64().Draw(t, "index"), Op: lease.Op(rapid.IntRange(1, 4).Draw(t, "op")), Key: a.Record.Key, Owner: a.Record.Owner,
-			Epoch: a.Record.Epoch, At: a.Now, Wall: time.UnixMilli(rapid.Int64Range(0, 1<<42).Draw(t, "wall")).UTC(),
+			Epoch: a.Record.Epoch, At: a.Now, Wall: time.UnixMilli(rapid.Int64Range(1, 1<<42).Draw(t, "wall")).UTC(),
 		}}}
 		gotHistory, err := wire.HistoryPageFromProto(roundTrip(t, wire.HistoryPageToProto(history)))
 		require.NoError(t, err)
@@ -100,7 +100,7 @@ func TestReadRequestsRoundTrip(t *testing.T) {
 		require.Equal(t, get, gotGet)
 
 		size := rapid.IntRange(1, lease.MaxPageSize).Draw(t, "size")
-		list := lease.ListRequest{Prefix: string(rapid.SliceOfN(rapid.Byte(), 0, 9).Draw(t, "prefix")), Selection: lease.Selection(rapid.IntRange(0, 1).Draw(t, "selection")), Consistency: consistency, PageSize: size, PageToken: "t"}
+		list := lease.ListRequest{Prefix: rapid.StringN(0, 9, -1).Draw(t, "prefix"), Selection: lease.Selection(rapid.IntRange(0, 1).Draw(t, "selection")), Consistency: consistency, PageSize: size, PageToken: "t"}
 		lp, err := wire.ListToProto(list)
 		require.NoError(t, err)
 		gotList, err := wire.ListFromProto(roundTrip(t, lp))
@@ -119,7 +119,7 @@ func TestReadRequestsRoundTrip(t *testing.T) {
 func TestRemainingIsRoundedDownForAHolderAndUpForAReader(t *testing.T) {
 	for _, c := range []struct {
 		remaining time.Duration
-		down, up  int64
+		down, up  int32
 	}{
 		{0, 0, 0}, {1, 0, 1}, {time.Millisecond - 1, 0, 1}, {time.Millisecond, 1, 1}, {time.Millisecond + 1, 1, 2}, {lease.MaxTTL, 86400000, 86400000},
 	} {
@@ -130,7 +130,7 @@ func TestRemainingIsRoundedDownForAHolderAndUpForAReader(t *testing.T) {
 		if got := wire.ReadResultToProto(a).GetRemainingMs(); got != c.up {
 			t.Errorf("read: %v is %d ms, want %d", c.remaining, got, c.up)
 		}
-		if got := wire.FailureToProto(&lease.HeldError{Remaining: c.remaining}).GetRejection().GetRemainingMs(); got != c.up {
+		if got := wire.FailureToProto(&lease.HeldError{Remaining: c.remaining}).GetRecord().GetRemainingMs(); got != c.up {
 			t.Errorf("rejection: %v is %d ms, want %d", c.remaining, got, c.up)
 		}
 		if got := wire.ListPageToProto(lease.ListPage{Results: []lease.Result{a}}).GetLeases()[0].GetRemainingMs(); got != c.up {
@@ -140,13 +140,13 @@ func TestRemainingIsRoundedDownForAHolderAndUpForAReader(t *testing.T) {
 }
 
 func TestOverflowIsRejected(t *testing.T) {
-	for _, ttl := range []int64{math.MinInt64, -1, 0, 99, 86400001, math.MaxInt64, math.MaxInt64/1_000_000 + 1, 18446744073710} {
-		_, err := wire.AcquireFromProto(&leasepb.AcquireRequest{Key: []byte("k"), Owner: []byte("o"), TtlMs: ttl})
+	for _, ttl := range []int32{math.MinInt32, -1, 0, 99, 86400001, math.MaxInt32} {
+		_, err := wire.AcquireFromProto(&leasepb.AcquireRequest{Key: "k", Owner: "o", TtlMs: ttl})
 		wantInvalid(t, err, "ttl")
-		_, err = wire.RenewFromProto(&leasepb.RenewRequest{Key: []byte("k"), Owner: []byte("o"), Epoch: 1, TtlMs: ttl})
+		_, err = wire.RenewFromProto(&leasepb.RenewRequest{Key: "k", Owner: "o", Epoch: 1, TtlMs: ttl})
 		wantInvalid(t, err, "ttl")
 	}
-	for _, ttl := range []time.Duration{1, time.Second + 1, -1, 1500 * time.Microsecond} {
+	for _, ttl := range []time.Duration{1, time.Second + 1, -1, 1500 * time.Microsecond, (1<<32 + 1000) * time.Millisecond} {
 		_, err := wire.AcquireToProto(lease.AcquireRequest{Key: "k", Owner: "o", TTL: ttl})
 		wantInvalid(t, err, "ttl")
 		_, err = wire.RenewToProto(lease.RenewRequest{Key: "k", Owner: "o", Epoch: 1, TTL: ttl})
@@ -156,29 +156,18 @@ func TestOverflowIsRejected(t *testing.T) {
 	wantInvalid(t, err, "page_size")
 	_, err = wire.HistoryToProto(lease.HistoryRequest{PageToken: "\xff"})
 	wantInvalid(t, err, "page_token")
-	_, err = wire.GetFromProto(&leasepb.GetRequest{Key: []byte("k"), Consistency: 7})
-	wantInvalid(t, err, "consistency")
 	for _, p := range []*leasepb.Result{
 		nil,
 		{},
-		{Record: &leasepb.Record{LeaseUntilMs: math.MaxInt64}},
-		{Record: &leasepb.Record{}, NowMs: math.MinInt64},
-		{Record: &leasepb.Record{}, RemainingMs: -1},
-		{Record: &leasepb.Record{}, RemainingMs: math.MaxInt64},
+		{Key: "k", LeaseUntilMs: math.MaxInt64},
+		{Key: "k", NowMs: math.MinInt64},
+		{Key: "k", RemainingMs: -1},
+		{Key: "k", NowMs: math.NaN()},
 	} {
 		if a, err := wire.ResultFromProto(p); err == nil {
 			t.Errorf("ResultFromProto(%v) = %v, want an error", p, a)
 		}
 	}
-}
-
-func TestInvalidAttributesAreRejected(t *testing.T) {
-	p := &leasepb.AcquireRequest{Key: []byte("k"), Owner: []byte("o"), TtlMs: 1000, Attributes: []*leasepb.Attribute{{Name: []byte("a"), Value: []byte("1")}, {Name: []byte("a"), Value: []byte("2")}}}
-	_, err := wire.AcquireFromProto(p)
-	wantInvalid(t, err, "attributes")
-	p.Attributes = make([]*leasepb.Attribute, 10_000)
-	_, err = wire.AcquireFromProto(p)
-	wantInvalid(t, err, "attributes")
 }
 
 func TestUnknownOperationsAreAccepted(t *testing.T) {
@@ -212,7 +201,7 @@ func FuzzResultFromProto(f *testing.F) {
 }
 
 func FuzzAcquireFromProto(f *testing.F) {
-	seed, _ := proto.Marshal(&leasepb.AcquireRequest{Key: []byte("k"), Owner: []byte("o"), TtlMs: 1000})
+	seed, _ := proto.Marshal(&leasepb.AcquireRequest{Key: "k", Owner: "o", TtlMs: 1000})
 	f.Add(seed)
 	f.Fuzz(func(t *testing.T, data []byte) {
 		var p leasepb.AcquireRequest

@@ -1,5 +1,5 @@
 // Package web serves a node's HTTP API: JSON for requests and server-sent events for watches. See
-// internal/server/webpb/web.proto and docs/reference/http-api.md.
+// api/leasepb/lease.proto and docs/reference/http-api.md.
 //
 // Each request becomes a leasepb call through [Calls], with the same permissions, limits and
 // budgets as over gRPC. This package handles only what is specific to HTTP:
@@ -10,5 +10,6 @@
 //   - It encodes errors as JSON with the reasons of leasepb (failure.go).
 //   - It allows browser calls only from the node's own origin and configured origins (origin.go).
 //
-// Start reading at [New].
+// tools/gateway has the routes, and generates lease.pb.gw.go and lease.openapi.json. Start reading
+// at [New].
 package web

@@ -9,7 +9,6 @@ import (
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/internal/server/webpb"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -39,7 +38,7 @@ func statusOf(reason lease.Code) int {
 }
 
 // failureOf converts err to the error response for r.
-func failureOf(r *http.Request, err error) *webpb.ErrorResponse {
+func failureOf(r *http.Request, err error) *leasepb.ErrorResponse {
 	effect := wire.Mutates
 	if r.Method == http.MethodGet {
 		effect = wire.Reads
@@ -49,16 +48,7 @@ func failureOf(r *http.Request, err error) *webpb.ErrorResponse {
 		err = b.rejection
 	}
 	f := wire.FailureToProto(wire.FromCall(err, effect))
-	return &webpb.ErrorResponse{Error: failureToWeb(f), Leader: leaderToWeb(wire.LeaderToProto(leader))}
-}
-
-func failureToWeb(f *leasepb.Failure) *webpb.Failure {
-	failure := &webpb.Failure{Reason: f.GetReason(), Message: f.GetMessage(), Metadata: f.GetMetadata()}
-	if rejection := f.GetRejection(); rejection != nil {
-		failure.Record = leaseToWeb(rejection.GetRecord(), rejection.GetRemainingMs())
-		failure.QueuePosition = int32(rejection.GetQueuePosition())
-	}
-	return failure
+	return &leasepb.ErrorResponse{Error: f, Leader: wire.LeaderToProto(leader)}
 }
 
 // writeFailure responds with err.
@@ -83,7 +73,7 @@ func writeNoRoute(w http.ResponseWriter, r *http.Request, code int) {
 	writeResponse(w, code, failureOf(r, invalid))
 }
 
-func writeResponse(w http.ResponseWriter, code int, response *webpb.ErrorResponse) {
+func writeResponse(w http.ResponseWriter, code int, response *leasepb.ErrorResponse) {
 	data, err := jsonCodec{}.Marshal(response)
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)

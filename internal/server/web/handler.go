@@ -2,6 +2,7 @@ package web
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -13,9 +14,9 @@ import (
 	"github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 
 	"github.com/leasenode/leasenode/api/leasepb"
-	"github.com/leasenode/leasenode/internal/server/webpb"
 )
 
 // Calls executes client calls on a node.
@@ -96,16 +97,20 @@ func New(c Config) (*Handler, error) {
 		runtime.WithDisableHTTPMethodOverride(), runtime.WithDisablePathLengthFallback(),
 		runtime.WithWriteContentLength(),
 	)
-	if err := webpb.RegisterWebServiceHandlerServer(context.Background(), gateway, newService(c.Calls)); err != nil {
+	queries, err := newQueries()
+	if err := errors.Join(err,
+		RegisterLeaseServiceHandlerClient(context.Background(), gateway, leasepb.NewLeaseServiceClient(gatewayConn{c.Calls})),
+		RegisterClusterServiceHandlerClient(context.Background(), gateway, leasepb.NewClusterServiceClient(gatewayConn{c.Calls})),
+	); err != nil {
 		return nil, fmt.Errorf("serve HTTP: %w", err)
 	}
-	h := &Handler{calls: c.Calls, queries: newQueries(), gateway: gateway, requests: newRequests()}
+	h := &Handler{calls: c.Calls, queries: queries, gateway: gateway, requests: newRequests()}
 	mux := http.NewServeMux()
 	mux.HandleFunc("/v1/", h.call)
 	mux.HandleFunc("GET /v1/watch", h.watch)
 	mux.HandleFunc("GET /openapi.json", func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
-		_, _ = io.WriteString(w, webpb.OpenAPI())
+		_, _ = io.WriteString(w, openAPI)
 	})
 	if c.Page != nil {
 		mux.Handle("/", c.Page)
@@ -128,6 +133,19 @@ func (h *Handler) call(w http.ResponseWriter, r *http.Request) {
 	r.Header.Del("Grpc-Timeout")           // a client times out by closing its connection
 	r.Header.Set("Content-Type", jsonType) // curl -d sends a form type
 	h.gateway.ServeHTTP(quietWriter{w}, r.WithContext(ctx))
+}
+
+// gatewayConn is the connection of the generated gateway.
+type gatewayConn struct{ grpc.ClientConnInterface }
+
+// Invoke implements [grpc.ClientConnInterface]. It drops the metadata that the gateway adds, or a
+// follower would forward the client's token to the leader.
+func (c gatewayConn) Invoke(ctx context.Context, method string, request, response any, _ ...grpc.CallOption) error {
+	err := c.ClientConnInterface.Invoke(metadata.NewOutgoingContext(ctx, nil), method, request, response)
+	if r, ok := response.(interface{ GetLeader() *leasepb.Leader }); ok && r.GetLeader() != nil {
+		r.GetLeader().AppliedIndex = nil // HTTP has it in a header
+	}
+	return err
 }
 
 // quietWriter hides client disconnects from the gateway, which would log them as errors.

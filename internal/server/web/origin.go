@@ -6,8 +6,8 @@ import (
 	"net/url"
 	"slices"
 
+	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/internal/server/webpb"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -60,5 +60,5 @@ func (o *origins) guard(next http.Handler) http.Handler {
 }
 
 func writeForbidden(w http.ResponseWriter, message string, metadata map[string]string) {
-	writeResponse(w, http.StatusForbidden, &webpb.ErrorResponse{Error: &webpb.Failure{Reason: string(lease.CodeForbidden), Message: message, Metadata: metadata}})
+	writeResponse(w, http.StatusForbidden, &leasepb.ErrorResponse{Error: &leasepb.Failure{Reason: string(lease.CodeForbidden), Message: message, Metadata: metadata}})
 }

@@ -1,34 +1,41 @@
 package web
 
 import (
+	"cmp"
+	"encoding/json"
 	"fmt"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
 
-	"google.golang.org/genproto/googleapis/api/annotations"
-	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/reflect/protoreflect"
-
-	"github.com/leasenode/leasenode/internal/server/webpb"
 	"github.com/leasenode/leasenode/lease"
 )
 
 // queries holds the valid query parameters by method and path. The gateway would silently ignore a
 // misspelled one.
-type queries map[string]protoreflect.FieldDescriptors
+type queries map[string][]parameter
 
-func newQueries() queries {
+// parameter is a query parameter in the OpenAPI document.
+type parameter struct {
+	Name   string
+	Schema struct{ Type, Format string }
+}
+
+func newQueries() (queries, error) {
+	var document struct {
+		Paths map[string]map[string]struct{ Parameters []parameter }
+	}
+	if err := json.Unmarshal([]byte(openAPI), &document); err != nil {
+		return nil, fmt.Errorf("decode the OpenAPI document: %w", err)
+	}
 	q := queries{}
-	methods := webpb.File_internal_server_webpb_web_proto.Services().Get(0).Methods()
-	for i := range methods.Len() {
-		m := methods.Get(i)
-		rule := proto.GetExtension(m.Options(), annotations.E_Http).(*annotations.HttpRule)
-		if path := rule.GetGet(); path != "" {
-			q["GET "+path] = m.Input().Fields()
+	for path, operations := range document.Paths {
+		if get, ok := operations["get"]; ok {
+			q["GET "+path] = get.Parameters
 		}
 	}
-	return q
+	return q, nil
 }
 
 // check returns an [*lease.InvalidError] if a query parameter is unknown, duplicated or of the
@@ -38,37 +45,37 @@ func (q queries) check(r *http.Request) error {
 	if err != nil {
 		return &lease.InvalidError{Field: "URL", Problem: fmt.Sprintf("has a query that cannot be decoded (%v)", err), Limit: "percent-encoded"}
 	}
-	fields, takes := q[r.Method+" "+r.URL.Path]
+	parameters, takes := q[r.Method+" "+r.URL.Path]
 	for name, values := range query {
 		if !takes {
 			return &lease.InvalidError{Field: name, Problem: "is in the URL", Limit: "in the body, which is a JSON object"}
 		}
-		field := fields.ByName(protoreflect.Name(name))
-		if field == nil {
+		i := slices.IndexFunc(parameters, func(p parameter) bool { return p.Name == name })
+		if i < 0 {
 			return &lease.InvalidError{Field: name, Problem: "is unknown", Limit: "a parameter listed in /openapi.json for this request"}
 		}
 		if len(values) > 1 {
 			return &lease.InvalidError{Field: name, Problem: fmt.Sprintf("is given %d times", len(values)), Limit: "given once"}
 		}
-		if limit := limitOf(field.Kind(), values[0]); limit != "" {
+		if limit := limitOf(parameters[i], values[0]); limit != "" {
 			return &lease.InvalidError{Field: name, Problem: fmt.Sprintf("is %.80q", values[0]), Limit: limit}
 		}
 	}
 	return nil
 }
 
-// limitOf describes the valid values of kind, or returns "" if value is valid.
-func limitOf(kind protoreflect.Kind, value string) string {
-	switch kind {
-	case protoreflect.BoolKind:
+// limitOf describes the valid values of p, or returns "" if value is valid.
+func limitOf(p parameter, value string) string {
+	switch cmp.Or(p.Schema.Format, p.Schema.Type) {
+	case "boolean":
 		if value != "true" && value != "false" {
 			return "true or false"
 		}
-	case protoreflect.Uint64Kind:
+	case "uint64":
 		if _, err := strconv.ParseUint(value, 10, 64); err != nil {
 			return "a non-negative integer"
 		}
-	case protoreflect.Int32Kind:
+	case "int32":
 		if _, err := strconv.ParseInt(value, 10, 32); err != nil {
 			return "an integer"
 		}

@@ -113,7 +113,7 @@ func TestSlowClientsTimeOut(t *testing.T) {
 		bubble.Test(t, func(t *testing.T) {
 			page := &leasepb.ListResponse{}
 			for range 100 {
-				page.Leases = append(page.Leases, &leasepb.ListResponse_Lease{Record: &leasepb.Record{Key: []byte(strings.Repeat("k", 500))}})
+				page.Leases = append(page.Leases, &leasepb.Lease{Key: strings.Repeat("k", 500)})
 			}
 			calls := &fakeCalls{response: page}
 			client := dial(t, newHandler(t, calls))

@@ -12,7 +12,6 @@ import (
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/internal/server/webpb"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -62,20 +61,20 @@ func (h *Handler) watchRequest(r *http.Request) (watchRequest, error) {
 	if err := h.queries.check(r); err != nil {
 		return watchRequest{}, err
 	}
-	q := &webpb.WatchRequest{}
+	q := &leasepb.WatchRequest{}
 	if err := runtime.PopulateQueryParameters(q, r.URL.Query(), utilities.NewDoubleArray(nil)); err != nil {
 		return watchRequest{}, &lease.InvalidError{Field: "URL", Problem: fmt.Sprintf("cannot be parsed (%v)", err), Limit: "as described in /openapi.json"}
 	}
-	req := watchRequest{automatic: r.Header.Get("Last-Event-ID") != "", fresh: &leasepb.WatchRequest{Key: []byte(q.GetKey()), Prefix: []byte(q.GetPrefix()), Renewals: q.GetRenewals(), Sync: q.GetSync(), HeldOnly: q.GetHeldOnly()}}
+	req := watchRequest{automatic: r.Header.Get("Last-Event-ID") != "", fresh: q}
 	last := cmp.Or(r.Header.Get("Last-Event-ID"), q.GetAfter())
+	q.After = ""
 	if last == "" {
 		return req, nil
 	}
-	after, err := lease.ParsePosition(last)
-	if err != nil {
+	if _, err := lease.ParsePosition(last); err != nil {
 		return watchRequest{}, err
 	}
-	req.resume = &leasepb.WatchRequest{Key: []byte(q.GetKey()), Prefix: []byte(q.GetPrefix()), Renewals: q.GetRenewals(), After: wire.PositionToProto(after)}
+	req.resume = &leasepb.WatchRequest{Key: q.GetKey(), Prefix: q.GetPrefix(), Renewals: q.GetRenewals(), After: last}
 	return req, nil
 }
 
@@ -88,8 +87,7 @@ type eventStream struct {
 }
 
 // send writes and flushes a message.
-func (s *eventStream) send(m *leasepb.WatchResponse) error {
-	message := watchToWeb(m)
+func (s *eventStream) send(message *leasepb.WatchResponse) error {
 	message.Reset_, s.reset = s.reset, false
 	var id string
 	switch {
@@ -130,20 +128,4 @@ func (s *eventStream) write(fields string, data proto.Message) error {
 		return err
 	}
 	return s.writer.control.Flush()
-}
-
-func watchToWeb(m *leasepb.WatchResponse) *webpb.WatchMessage {
-	message := &webpb.WatchMessage{Synced: m.GetSynced(), NowMs: float64(m.GetNowMs())}
-	if position := wire.PositionFromProto(m.GetPosition()); position != (lease.Position{}) {
-		message.Position = position.String()
-	}
-	for _, r := range m.GetRecords() {
-		message.Records = append(message.Records, recordToWeb(r))
-	}
-	for _, e := range m.GetEvents() {
-		message.Events = append(message.Events, &webpb.WatchEvent{
-			Event: e.GetEvent(), Record: recordToWeb(e.GetRecord()), Index: e.GetIndex(), AtMs: float64(e.GetAtMs()), WallTime: wallTime(e.GetWallTimeMs()), By: string(e.GetBy()),
-		})
-	}
-	return message
 }

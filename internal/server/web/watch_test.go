@@ -15,9 +15,9 @@ import (
 // A reconnecting EventSource sends only its last event ID, and stops retrying after any status but
 // 200.
 func TestWatchResumes(t *testing.T) {
-	position := &leasepb.Position{ClusterId: []byte("c"), Index: 9}
+	position := "c:9"
 	listing := func(send func(*leasepb.WatchResponse) error) error {
-		for _, m := range []*leasepb.WatchResponse{{Records: []*leasepb.Record{{Key: []byte("k")}}}, {Synced: true, Position: position}} {
+		for _, m := range []*leasepb.WatchResponse{{Records: []*leasepb.Record{{Key: "k"}}}, {Synced: true, Position: position}} {
 			if err := send(m); err != nil {
 				return err
 			}
@@ -45,7 +45,7 @@ func TestWatchResumes(t *testing.T) {
 	} {
 		calls := &fakeCalls{watch: func(_ context.Context, r *leasepb.WatchRequest, send func(*leasepb.WatchResponse) error) error {
 			switch {
-			case r.GetAfter() == nil:
+			case r.GetAfter() == "":
 				return listing(send)
 			case r.GetSync():
 				t.Errorf("%s: request has both a position and sync", name)

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/leasenode/leasenode/api/leasepb"
@@ -32,7 +33,8 @@ type fakeCalls struct {
 
 	mu       sync.Mutex
 	called   []proto.Message
-	inFlight int // calls in flight
+	outgoing metadata.MD // of the latest call
+	inFlight int         // calls in flight
 }
 
 func (f *fakeCalls) Begin(r *http.Request, _ http.Header) (context.Context, func()) {
@@ -50,9 +52,10 @@ func (*fakeCalls) AdmitBody(*http.Request, http.Header) (func(int) error, func()
 	return func(int) error { return nil }, func() {}, nil
 }
 
-func (f *fakeCalls) Invoke(_ context.Context, _ string, request, response any, _ ...grpc.CallOption) error {
+func (f *fakeCalls) Invoke(ctx context.Context, _ string, request, response any, _ ...grpc.CallOption) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	f.outgoing, _ = metadata.FromOutgoingContext(ctx)
 	f.called = append(f.called, request.(proto.Message))
 	if f.err != nil {
 		return wire.StatusOf(f.err, wire.Leader{ID: "n1", APIAddr: "n1:7201"}).Err()
@@ -159,7 +162,7 @@ func TestRequestDecodingIsStrict(t *testing.T) {
 	if _, f := serve(handler, "/v1/renew", `{"key": "a\"1234567890123456789", "epoch": "9223372036854775807", "ttl_ms": "1000"}`); f.Error.Reason != "" {
 		t.Errorf("valid request: %+v, want no error", f)
 	}
-	if r := calls.called[0].(*leasepb.RenewRequest); r.GetEpoch() != 1<<63-1 || r.GetTtlMs() != 1000 || string(r.GetKey()) != `a"1234567890123456789` {
+	if r := calls.called[0].(*leasepb.RenewRequest); r.GetEpoch() != 1<<63-1 || r.GetTtlMs() != 1000 || r.GetKey() != `a"1234567890123456789` {
 		t.Errorf("decoded request = %v, want the key, epoch and TTL as sent", r)
 	}
 }
@@ -204,7 +207,7 @@ func TestFailures(t *testing.T) {
 
 func TestOrigins(t *testing.T) {
 	const trusted = "https://leases.example.org"
-	handler := newHandler(t, &fakeCalls{response: &leasepb.ReleaseResponse{}}, trusted)
+	handler := newHandler(t, &fakeCalls{response: &leasepb.Result{}}, trusted)
 	header := func(name, value string) func(*http.Request) {
 		return func(r *http.Request) { r.Header.Set(name, value) }
 	}
@@ -245,5 +248,18 @@ func TestOrigins(t *testing.T) {
 		if _, err := web.New(web.Config{Calls: &fakeCalls{}, Origins: []string{origin}}); err == nil || !strings.Contains(err.Error(), origin) {
 			t.Errorf("New(origin %q) = %v, want an error that names it", origin, err)
 		}
+	}
+}
+
+func TestGatewayKeepsHTTPAndGRPCApart(t *testing.T) {
+	calls := &fakeCalls{response: &leasepb.Result{Leader: &leasepb.Leader{Id: "n1", AppliedIndex: new(uint64(7))}}}
+	handler := newHandler(t, calls)
+	w, _ := serve(handler, "/v1/lease?key=k", "", func(r *http.Request) { r.Header.Set("Authorization", "Bearer secret") })
+	require.Contains(t, w.Body.String(), `"leader":{"id":"n1","api_addr":""}`)
+	require.Empty(t, calls.outgoing, "a follower would forward these headers")
+
+	for _, path := range []string{"/v1/backup", "/v1/restore", leasepb.ClusterService_Restore_FullMethodName} {
+		w, _ := serve(handler, path, "{}")
+		require.Equal(t, http.StatusNotFound, w.Code, path)
 	}
 }

@@ -49,14 +49,14 @@ type floodSpec struct {
 type flooder struct {
 	floodSpec
 	tls        *tls.Config
-	attributes []*leasepb.Attribute
+	attributes map[string]string
 	batch      *leasepb.BatchRenewRequest
 }
 
 // runFlood floods until its input ends. It prints a line when it starts, and then the gRPC code
 // of each result. The exit of the process ends its goroutines.
 func runFlood(spec string) int {
-	f := &flooder{attributes: []*leasepb.Attribute{{Name: []byte("a"), Value: []byte(strings.Repeat("x", 4000))}}}
+	f := &flooder{attributes: map[string]string{"a": strings.Repeat("x", 4000)}}
 	if err := f.start(spec); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
@@ -139,7 +139,7 @@ func (f *flooder) dial(addr string) (*grpc.ClientConn, error) {
 	return conn, nil
 }
 
-func floodKey(i int) []byte { return fmt.Append(nil, "flooder/", i) }
+func floodKey(i int) string { return fmt.Sprint("flooder/", i) }
 
 // acquireKeys gives the flood leases to renew and wait for, and large pages to read.
 // Unlike the flood, it uses a client that retries, so it survives an election.
@@ -156,13 +156,12 @@ func (f *flooder) acquireKeys(workers int) error {
 	defer store.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	attributes := map[string]string{string(f.attributes[0].GetName()): string(f.attributes[0].GetValue())}
 	errs := make([]error, workers)
 	var done sync.WaitGroup
 	for i := range workers {
 		done.Go(func() {
 			for key := i; key < floodKeys && errs[i] == nil; key += workers {
-				_, errs[i] = store.Acquire(ctx, lease.AcquireRequest{Key: string(floodKey(key)), Owner: "holder", TTL: time.Hour, Attributes: attributes})
+				_, errs[i] = store.Acquire(ctx, lease.AcquireRequest{Key: string(floodKey(key)), Owner: "holder", TTL: time.Hour, Attributes: f.attributes})
 			}
 		})
 	}
@@ -172,20 +171,20 @@ func (f *flooder) acquireKeys(workers int) error {
 
 // floodRenewal is for a lease that is held only if key is below floodKeys.
 func floodRenewal(key int) *leasepb.RenewRequest {
-	return &leasepb.RenewRequest{Key: floodKey(key), Owner: []byte("holder"), Epoch: 1, TtlMs: time.Hour.Milliseconds()}
+	return &leasepb.RenewRequest{Key: floodKey(key), Owner: "holder", Epoch: 1, TtlMs: int32(time.Hour.Milliseconds())}
 }
 
 // call makes one call. The index of the caller on its connection selects the variant.
 func (f *flooder) call(stub leasepb.LeaseServiceClient, caller int) (err error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	id, prefix, consistency := fmt.Append(nil, rand.Int64()), []byte("flooder/"), leasepb.Consistency(caller%2)
+	id, prefix, stale := fmt.Sprint(rand.Int64()), "flooder/", caller%2 == 1
 	acquire := &leasepb.AcquireRequest{Key: floodKey(rand.Int()), Owner: id, RequestId: id, TtlMs: 1000, Attributes: f.attributes}
 	switch f.Kind {
 	case "acquire":
 		_, err = stub.Acquire(ctx, acquire)
 	case "wait": // for free and held keys, with and without the claim to have waited
-		acquire.WaitMs, acquire.WaitedMs = lease.MaxPoll.Milliseconds(), int64(caller%2)*lease.MaxWait.Milliseconds()
+		acquire.WaitMs, acquire.WaitedMs = int32(lease.MaxPoll.Milliseconds()), int32(caller%2)*int32(lease.MaxWait.Milliseconds())
 		acquire.TtlMs = lease.PollsPerTTL * acquire.WaitMs
 		if caller%4 < 2 {
 			acquire.Key = floodKey(rand.N(floodKeys))
@@ -196,9 +195,9 @@ func (f *flooder) call(stub leasepb.LeaseServiceClient, caller int) (err error) 
 	case "batch":
 		_, err = stub.BatchRenew(ctx, f.batch)
 	case "list":
-		_, err = stub.List(ctx, &leasepb.ListRequest{Prefix: prefix, PageSize: lease.MaxPageSize, Consistency: consistency})
+		_, err = stub.List(ctx, &leasepb.ListRequest{Prefix: prefix, PageSize: lease.MaxPageSize, Stale: stale})
 	case "history":
-		_, err = stub.History(ctx, &leasepb.HistoryRequest{Prefix: prefix, PageSize: lease.MaxPageSize, Consistency: consistency})
+		_, err = stub.History(ctx, &leasepb.HistoryRequest{Prefix: prefix, PageSize: lease.MaxPageSize, Stale: stale})
 	case "watch":
 		if caller == 0 { // events for the others
 			_, err = stub.Acquire(ctx, acquire)
@@ -211,7 +210,7 @@ func (f *flooder) call(stub leasepb.LeaseServiceClient, caller int) (err error) 
 
 // watch watches with or without a listing. Some callers never read.
 func (f *flooder) watch(ctx context.Context, stub leasepb.LeaseServiceClient, caller int) error {
-	stream, err := stub.Watch(ctx, &leasepb.WatchRequest{Prefix: []byte("flooder/"), Sync: caller%2 == 0})
+	stream, err := stub.Watch(ctx, &leasepb.WatchRequest{Prefix: "flooder/", Sync: caller%2 == 0})
 	if err == nil && caller%5 == 0 {
 		<-stream.Context().Done()
 	}

@@ -48,35 +48,29 @@ func TestBadInputIsRejectedByEveryNode(t *testing.T) {
 	c := startCluster(t, 3)
 	c.acquire("probe/held")
 	requestWith := func(change func(*leasepb.AcquireRequest)) *leasepb.AcquireRequest {
-		req := &leasepb.AcquireRequest{Key: []byte("bad"), Owner: []byte("o"), TtlMs: 1000}
+		req := &leasepb.AcquireRequest{Key: "bad", Owner: "o", TtlMs: 1000}
 		change(req)
 		return req
 	}
-	many := make([]*leasepb.Attribute, 10_000)
-	for i := range many {
-		many[i] = &leasepb.Attribute{Name: fmt.Append(nil, "a", i), Value: []byte("v")}
+	many := map[string]string{}
+	for i := range 10_000 {
+		many[fmt.Sprint("a", i)] = "v"
 	}
 	for _, bad := range []struct {
 		name, field string
 		req         *leasepb.AcquireRequest
 	}{
-		{"no key", "key", requestWith(func(r *leasepb.AcquireRequest) { r.Key = nil })},
-		{"a long key", "key", requestWith(func(r *leasepb.AcquireRequest) { r.Key = []byte(strings.Repeat("k", 513)) })},
-		{"a NUL in the key", "key", requestWith(func(r *leasepb.AcquireRequest) { r.Key = []byte("a\x00b") })},
-		{"a control character in the key", "key", requestWith(func(r *leasepb.AcquireRequest) { r.Key = []byte("a\u0085b") })},
-		{"invalid UTF-8 in the key", "key", requestWith(func(r *leasepb.AcquireRequest) { r.Key = []byte("a\xffb") })},
-		{"a blank owner", "owner", requestWith(func(r *leasepb.AcquireRequest) { r.Owner = []byte(" \u2003") })},
-		{"invalid UTF-8 in the owner", "owner", requestWith(func(r *leasepb.AcquireRequest) { r.Owner = []byte("\xc3") })},
+		{"no key", "key", requestWith(func(r *leasepb.AcquireRequest) { r.Key = "" })},
+		{"a long key", "key", requestWith(func(r *leasepb.AcquireRequest) { r.Key = strings.Repeat("k", 513) })},
+		{"a NUL in the key", "key", requestWith(func(r *leasepb.AcquireRequest) { r.Key = "a\x00b" })},
+		{"a control character in the key", "key", requestWith(func(r *leasepb.AcquireRequest) { r.Key = "a\u0085b" })},
+		{"a blank owner", "owner", requestWith(func(r *leasepb.AcquireRequest) { r.Owner = " \u2003" })},
 		{"ttl 0", "ttl", requestWith(func(r *leasepb.AcquireRequest) { r.TtlMs = 0 })},
 		{"ttl -1", "ttl", requestWith(func(r *leasepb.AcquireRequest) { r.TtlMs = -1 })},
 		{"ttl 99", "ttl", requestWith(func(r *leasepb.AcquireRequest) { r.TtlMs = 99 })},
-		{"ttl that wraps", "ttl", requestWith(func(r *leasepb.AcquireRequest) { r.TtlMs = 1<<63 - 1 })},
-		{"ttl that wraps to 1 s", "ttl", requestWith(func(r *leasepb.AcquireRequest) { r.TtlMs = 1<<58 + 1000 })},
+		{"the largest ttl", "ttl", requestWith(func(r *leasepb.AcquireRequest) { r.TtlMs = 1<<31 - 1 })},
 		{"10,000 attributes", "attributes", requestWith(func(r *leasepb.AcquireRequest) { r.Attributes = many })},
-		{"one attribute twice", "attributes", requestWith(func(r *leasepb.AcquireRequest) {
-			r.Attributes = []*leasepb.Attribute{{Name: []byte("a")}, {Name: []byte("a")}}
-		})},
-		{"a long request id", "request_id", requestWith(func(r *leasepb.AcquireRequest) { r.RequestId = []byte(strings.Repeat("r", 65)) })},
+		{"a long request id", "request_id", requestWith(func(r *leasepb.AcquireRequest) { r.RequestId = strings.Repeat("r", 65) })},
 	} {
 		for i := range c.Peers {
 			client := leasepb.NewLeaseServiceClient(c.raw(i))
@@ -90,7 +84,7 @@ func TestBadInputIsRejectedByEveryNode(t *testing.T) {
 			})
 		}
 	}
-	_, err := leasepb.NewLeaseServiceClient(c.raw(0)).Acquire(c.within(time.Minute), requestWith(func(r *leasepb.AcquireRequest) { r.Key = make([]byte, 5<<20) }))
+	_, err := leasepb.NewLeaseServiceClient(c.raw(0)).Acquire(c.within(time.Minute), requestWith(func(r *leasepb.AcquireRequest) { r.Key = strings.Repeat("k", 5<<20) }))
 	if status.Code(err) != codes.ResourceExhausted {
 		t.Errorf("Acquire() of 5 MiB = %v, want ResourceExhausted", err)
 	}
@@ -107,7 +101,7 @@ func TestLeaderHintIsInEveryResponse(t *testing.T) {
 	leader := c.leader()
 	for i := range c.Peers {
 		client := leasepb.NewLeaseServiceClient(c.raw(i))
-		req := &leasepb.AcquireRequest{Key: fmt.Append(nil, "k", i), Owner: []byte("o"), TtlMs: 60_000}
+		req := &leasepb.AcquireRequest{Key: fmt.Sprint("k", i), Owner: "o", TtlMs: 60_000}
 		resp, err := client.Acquire(c.within(time.Minute), req)
 		if err != nil || resp.GetLeader().GetId() != c.Peers[leader].ID || resp.GetLeader().GetApiAddr() != c.APIs[leader] {
 			t.Errorf("Acquire() on %s = %v, %v, want a leader hint", c.Peers[i].ID, resp, err)
@@ -185,7 +179,7 @@ func TestDeadlineAppliesWithoutQuorum(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
 	began := time.Now()
-	_, err := leasepb.NewLeaseServiceClient(c.raw(leader)).Acquire(ctx, &leasepb.AcquireRequest{Key: []byte("k"), Owner: []byte("o"), TtlMs: 1000})
+	_, err := leasepb.NewLeaseServiceClient(c.raw(leader)).Acquire(ctx, &leasepb.AcquireRequest{Key: "k", Owner: "o", TtlMs: 1000})
 	code, _, _ := reason(err)
 	if took := time.Since(began); took > 10*time.Second || err == nil || code != "" && code != string(lease.CodeOutcomeUnknown) && code != string(lease.CodeUnavailable) {
 		t.Errorf("Acquire() returned after %v with %v, want a timely, retryable error", took, err)

@@ -77,7 +77,7 @@ func (f webFailure) err(effect wire.Effect) error {
 	}
 	failure := &leasepb.Failure{Reason: f.Reason, Message: f.Message, Metadata: f.Metadata}
 	if f.Record != nil {
-		failure.Rejection = &leasepb.Rejection{Record: wire.RecordToProto(f.Record.record()), RemainingMs: f.Record.RemainingMS, QueuePosition: f.Position}
+		failure.Record, failure.QueuePosition = wire.BatchResultToProto(f.Record.result()).GetLease(), int32(f.Position)
 	}
 	return wire.FailureFromProto(failure, effect)
 }

@@ -204,7 +204,7 @@ func (r webCall) method() string {
 // This keeps the policy tests complete when a route is added.
 func TestWebCallsHaveEveryRoute(t *testing.T) {
 	var spec struct{ Paths map[string]map[string]any }
-	if err := json.Unmarshal(read(t, "../../server/webpb/web.openapi.json"), &spec); err != nil || len(spec.Paths) == 0 {
+	if err := json.Unmarshal(read(t, "../../server/web/lease.openapi.json"), &spec); err != nil || len(spec.Paths) == 0 {
 		t.Fatalf("no routes: %v", err)
 	}
 	for path, methods := range spec.Paths {

@@ -53,7 +53,7 @@ func TestFollowerWithAFullDiskIsStalledUntilItHasSpace(t *testing.T) {
 
 	leases := leasepb.NewLeaseServiceClient(c.raw(follower))
 	var stream leasepb.LeaseService_WatchClient
-	var position *leasepb.Position
+	var position string
 	watch := func() (err error) {
 		if stream, err = leases.Watch(c.within(time.Minute), &leasepb.WatchRequest{After: position}); err != nil {
 			return err

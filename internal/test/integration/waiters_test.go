@@ -118,7 +118,7 @@ func TestWaitersAreListedWithoutRequestIDs(t *testing.T) {
 	c.enqueue(ctx, client, "a")
 	for i := range c.Peers {
 		service := leasepb.NewLeaseServiceClient(c.raw(i))
-		response, err := service.Waiters(ctx, &leasepb.WaitersRequest{Key: []byte("k")})
+		response, err := service.Waiters(ctx, &leasepb.WaitersRequest{Key: "k"})
 		if err != nil || len(response.GetWaiters()) != 1 || response.GetLeader().GetId() == "" {
 			t.Fatalf("Waiters() on %s = %v, %v, want one waiter and the leader", c.Peers[i].ID, response, err)
 		}
@@ -128,8 +128,8 @@ func TestWaitersAreListedWithoutRequestIDs(t *testing.T) {
 		}
 		for field, bad := range map[string]*leasepb.WaitersRequest{
 			"key":       {},
-			"skip":      {Key: []byte("k"), Skip: -1},
-			"page_size": {Key: []byte("k"), PageSize: 1001},
+			"skip":      {Key: "k", Skip: -1},
+			"page_size": {Key: "k", PageSize: 1001},
 		} {
 			_, err := service.Waiters(ctx, bad)
 			if code, gotField, _ := reason(err); code != string(lease.CodeInvalid) || gotField != field {

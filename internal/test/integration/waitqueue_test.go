@@ -191,7 +191,7 @@ func TestPollsAreValidatedByEveryNode(t *testing.T) {
 	_, err := c.dial().Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "first", TTL: time.Hour})
 	require.NoError(t, err)
 	poll := func(change func(*leasepb.AcquireRequest)) *leasepb.AcquireRequest {
-		req := &leasepb.AcquireRequest{Key: []byte("k"), Owner: []byte("o"), TtlMs: 4000, RequestId: []byte("r"), WaitMs: 50}
+		req := &leasepb.AcquireRequest{Key: "k", Owner: "o", TtlMs: 4000, RequestId: "r", WaitMs: 50}
 		change(req)
 		return req
 	}
@@ -204,8 +204,8 @@ func TestPollsAreValidatedByEveryNode(t *testing.T) {
 			{"a long poll", "wait", poll(func(r *leasepb.AcquireRequest) { r.WaitMs = 1001 })},
 			{"a poll of more than 10 s", "wait", poll(func(r *leasepb.AcquireRequest) { r.TtlMs, r.WaitMs = 60_000, 10_001 })},
 			{"a negative poll", "wait", poll(func(r *leasepb.AcquireRequest) { r.WaitMs = -1 })},
-			{"a poll that wraps", "wait", poll(func(r *leasepb.AcquireRequest) { r.WaitMs = 1<<58 + 50 })},
-			{"no request id", "request_id", poll(func(r *leasepb.AcquireRequest) { r.RequestId = nil })},
+			{"the longest poll", "wait", poll(func(r *leasepb.AcquireRequest) { r.WaitMs = 1<<31 - 1 })},
+			{"no request id", "request_id", poll(func(r *leasepb.AcquireRequest) { r.RequestId = "" })},
 			{"waited too long", "waited", poll(func(r *leasepb.AcquireRequest) { r.WaitedMs = 600_001 })},
 			{"waited without a wait", "waited", poll(func(r *leasepb.AcquireRequest) { r.WaitMs, r.WaitedMs = 0, 1 })},
 		} {

@@ -70,14 +70,14 @@ func TestHandoffDeadlineUsesGrantedPoll(t *testing.T) {
 // A poll is canceled while its grant is in flight. If a retry with the same request ID receives that grant,
 // the leader must not release it.
 func TestCanceledGrantIsKeptForRetriedPoll(t *testing.T) {
-	grantTwice(t, func(ctx context.Context, c leasepb.LeaseServiceClient, p lease.Poll) (*leasepb.AcquireResponse, error) {
+	grantTwice(t, func(ctx context.Context, c leasepb.LeaseServiceClient, p lease.Poll) (*leasepb.Result, error) {
 		return c.Acquire(ctx, pollToProto(p))
 	})
 }
 
 // The same applies if the retry does not wait.
 func TestCanceledGrantIsKeptForRetriedAcquire(t *testing.T) {
-	grantTwice(t, func(ctx context.Context, c leasepb.LeaseServiceClient, p lease.Poll) (*leasepb.AcquireResponse, error) {
+	grantTwice(t, func(ctx context.Context, c leasepb.LeaseServiceClient, p lease.Poll) (*leasepb.Result, error) {
 		p.Wait = 0
 		return c.Acquire(ctx, pollToProto(p))
 	})
@@ -102,7 +102,7 @@ func (s *scenario) service(i int) (c leasepb.LeaseServiceClient, cleanup func())
 
 // grantTwice cancels a poll while its grant is uncommitted, and calls retry before the commit. No other owner
 // may acquire the key within the time that the retry returns.
-func grantTwice(t *testing.T, retry func(context.Context, leasepb.LeaseServiceClient, lease.Poll) (*leasepb.AcquireResponse, error)) {
+func grantTwice(t *testing.T, retry func(context.Context, leasepb.LeaseServiceClient, lease.Poll) (*leasepb.Result, error)) {
 	runScenario(t, 3, nil, func(s *scenario) {
 		leader := s.leader()
 		client, cleanup := s.service(leader)
@@ -127,7 +127,7 @@ func grantTwice(t *testing.T, retry func(context.Context, leasepb.LeaseServiceCl
 		defer cancel()
 		resp, err := retry(ctx, client, poll)
 		require.NoError(s.t, err)
-		result, err := apiwire.ResultFromProto(resp.GetResult())
+		result, err := apiwire.ResultFromProto(resp)
 		if err != nil || result.Record.Epoch != before.Record.Epoch+1 {
 			s.t.Fatalf("retry = %+v, %v, want the next epoch", result, err)
 		}

@@ -107,11 +107,11 @@ func (d *Direct) Get(ctx context.Context, req lease.GetRequest) (lease.Result, e
 }
 
 // outcome converts a gRPC response or error.
-func outcome(resp interface{ GetResult() *leasepb.Result }, err error, effect wire.Effect) (lease.Result, error) {
+func outcome(resp *leasepb.Result, err error, effect wire.Effect) (lease.Result, error) {
 	if err != nil {
 		return lease.Result{}, wire.FromCall(err, effect)
 	}
-	result, err := wire.ResultFromProto(resp.GetResult())
+	result, err := wire.ResultFromProto(resp)
 	if err != nil && effect == wire.Mutates {
 		return lease.Result{}, fmt.Errorf("%w: %w", lease.ErrOutcomeUnknown, err)
 	}

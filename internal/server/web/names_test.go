@@ -1,15 +1,15 @@
-package webpb_test
+package web_test
 
 import (
 	"testing"
 
-	"github.com/leasenode/leasenode/internal/server/webpb"
+	"github.com/leasenode/leasenode/api/leasepb"
 )
 
 // The server writes snake_case names, while the OpenAPI document uses json_name, which defaults
 // to camelCase.
 func TestJSONNamesMatchFieldNames(t *testing.T) {
-	messages := webpb.File_internal_server_webpb_web_proto.Messages()
+	messages := leasepb.File_api_leasepb_lease_proto.Messages()
 	for i := range messages.Len() {
 		fields := messages.Get(i).Fields()
 		for j := range fields.Len() {

@@ -1,9 +1,0 @@
-package webpb
-
-import _ "embed"
-
-//go:embed web.openapi.json
-var openAPI string
-
-// OpenAPI returns the generated OpenAPI document of [WebServiceServer].
-func OpenAPI() string { return openAPI }

@@ -1,0 +1,136 @@
+// Command gateway is a buf plugin that generates the HTTP gateway and its OpenAPI document from
+// lease.proto. It adds the [routes], authentication and error responses as options, and then runs
+// the plugins of grpc-gateway. Setting the options here keeps lease.proto free of imports, and
+// their packages out of clients.
+package main
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+
+	"github.com/grpc-ecosystem/grpc-gateway/v2/protoc-gen-openapiv3/options"
+	"google.golang.org/genproto/googleapis/api/annotations"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/descriptorpb"
+	"google.golang.org/protobuf/types/pluginpb"
+)
+
+const (
+	source = "api/leasepb/lease.proto"
+	// output is the path of the generated files, without an extension.
+	output = "internal/server/web/lease"
+	// schemaPrefix is removed from message names, which are unique without it.
+	schemaPrefix = "leasenode.v1."
+	// errorMessage is the body of every error response.
+	errorMessage = schemaPrefix + "ErrorResponse"
+)
+
+func main() {
+	if err := run(); err != nil {
+		fmt.Fprintln(os.Stderr, "openapi:", err)
+		os.Exit(1)
+	}
+}
+
+func run() error {
+	in, err := io.ReadAll(os.Stdin)
+	if err != nil {
+		return err
+	}
+	request := &pluginpb.CodeGeneratorRequest{}
+	if err := proto.Unmarshal(in, request); err != nil {
+		return err
+	}
+	request.FileToGenerate = []string{source}
+	for _, file := range request.GetProtoFile() {
+		if file.GetName() == source {
+			annotate(file)
+		}
+	}
+	request.Parameter = new("standalone=true,omit_package_doc=true")
+	code, err := generate("protoc-gen-grpc-gateway", request)
+	if err != nil {
+		return err
+	}
+	request.Parameter = new("disable_default_errors=true")
+	document, err := generate("protoc-gen-openapiv3", request)
+	if err != nil {
+		return err
+	}
+	if document, err = finishDocument(document); err != nil {
+		return fmt.Errorf("OpenAPI document: %w", err)
+	}
+	out, err := proto.Marshal(&pluginpb.CodeGeneratorResponse{
+		SupportedFeatures: new(uint64(pluginpb.CodeGeneratorResponse_FEATURE_PROTO3_OPTIONAL)),
+		File: []*pluginpb.CodeGeneratorResponse_File{
+			{Name: new(output + ".pb.gw.go"), Content: new(strings.Replace(code, "package leasepb", "package web", 1))},
+			{Name: new(output + ".openapi.json"), Content: &document},
+		},
+	})
+	if err != nil {
+		return err
+	}
+	_, err = os.Stdout.Write(out)
+	return err
+}
+
+// generate runs a plugin, and returns the content of its only file.
+func generate(plugin string, request *pluginpb.CodeGeneratorRequest) (string, error) {
+	in, err := proto.Marshal(request)
+	if err != nil {
+		return "", err
+	}
+	cmd := exec.Command("go", "tool", plugin)
+	cmd.Stdin, cmd.Stderr = bytes.NewReader(in), os.Stderr
+	out, err := cmd.Output()
+	response := &pluginpb.CodeGeneratorResponse{}
+	if err := cmp.Or(err, proto.Unmarshal(out, response)); err != nil {
+		return "", fmt.Errorf("%s: %w", plugin, err)
+	}
+	if n := len(response.GetFile()); n != 1 {
+		return "", fmt.Errorf("%s generated %d files: %s", plugin, n, response.GetError())
+	}
+	return response.GetFile()[0].GetContent(), nil
+}
+
+// annotate adds the HTTP and OpenAPI options to file.
+func annotate(file *descriptorpb.FileDescriptorProto) {
+	for _, service := range file.GetService() {
+		for _, method := range service.GetMethod() {
+			r, ok := routes()[method.GetName()]
+			if !ok {
+				continue
+			}
+			rule := &annotations.HttpRule{Pattern: &annotations.HttpRule_Get{Get: r.get}}
+			if r.post != "" {
+				rule = &annotations.HttpRule{Pattern: &annotations.HttpRule_Post{Post: r.post}, Body: "*"}
+			}
+			method.Options = cmp.Or(method.GetOptions(), &descriptorpb.MethodOptions{})
+			proto.SetExtension(method.GetOptions(), annotations.E_Http, rule)
+			proto.SetExtension(method.GetOptions(), options.E_Openapiv3Operation, &options.Operation{
+				OperationId: strings.ToLower(method.GetName()[:1]) + method.GetName()[1:],
+				Responses:   map[string]*options.Response{"default": {Description: "The request failed, or its outcome is unknown: see the reason.", Messages: []string{errorMessage}}},
+			})
+			markRequired(file, method.GetInputType(), r.required)
+		}
+	}
+	proto.SetExtension(file.GetOptions(), options.E_Openapiv3Document, document())
+}
+
+// markRequired marks the named fields of a message as required.
+func markRequired(file *descriptorpb.FileDescriptorProto, typeName string, names []string) {
+	for _, message := range file.GetMessageType() {
+		for _, field := range message.GetField() {
+			if "."+schemaPrefix+message.GetName() == typeName && slices.Contains(names, field.GetName()) {
+				field.Options = cmp.Or(field.GetOptions(), &descriptorpb.FieldOptions{})
+				proto.SetExtension(field.GetOptions(), annotations.E_FieldBehavior, []annotations.FieldBehavior{annotations.FieldBehavior_REQUIRED})
+			}
+		}
+	}
+}

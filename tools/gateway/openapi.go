@@ -1,0 +1,70 @@
+package main
+
+import (
+	"encoding/json"
+	"fmt"
+	"strings"
+
+	"github.com/grpc-ecosystem/grpc-gateway/v2/protoc-gen-openapiv3/options"
+)
+
+func document() *options.Document {
+	schemes := map[string]*options.SecurityScheme{
+		"certificate": {Type: options.SecurityScheme_TYPE_MUTUAL_TLS, Description: "A client certificate, if the nodes use TLS."},
+		"token":       {Type: options.SecurityScheme_TYPE_HTTP, Scheme: "bearer", Description: "A token that the access policy accepts."},
+	}
+	requirement := func(schemes ...string) *options.SecurityRequirement {
+		r := &options.SecurityRequirement{Schemes: map[string]*options.SecurityRequirement_Scopes{}}
+		for _, name := range schemes {
+			r.Schemes[name] = &options.SecurityRequirement_Scopes{}
+		}
+		return r
+	}
+	return &options.Document{
+		Info: &options.Info{
+			Title: "leasenode", Version: "1",
+			Description: "Leases with fencing tokens: exactly one owner for each key. Any node serves any request.",
+			License:     &options.License{Name: "Apache-2.0", Source: &options.License_Identifier{Identifier: "Apache-2.0"}},
+		},
+		Components: &options.Components{SecuritySchemes: schemes},
+		Security:   []*options.SecurityRequirement{requirement(), requirement("certificate"), requirement("token")},
+	}
+}
+
+// finishDocument adapts the output of protoc-gen-openapiv3 to what the server sends.
+func finishDocument(document string) (string, error) {
+	var d map[string]any
+	if err := json.Unmarshal([]byte(strings.ReplaceAll(document, schemaPrefix, "")), &d); err != nil {
+		return "", err
+	}
+	if err := useEvents(d); err != nil {
+		return "", err
+	}
+	// Package web removes this field, because HTTP has it in a header.
+	leader := d["components"].(map[string]any)["schemas"].(map[string]any)["Leader"].(map[string]any)
+	delete(leader["properties"].(map[string]any), "applied_index")
+	text, err := json.MarshalIndent(d, "", "  ")
+	return string(text) + "\n", err
+}
+
+// useEvents replaces the JSON streams in the document d with server-sent events.
+func useEvents(d map[string]any) error {
+	for path, item := range d["paths"].(map[string]any) {
+		for _, operation := range item.(map[string]any) {
+			response := operation.(map[string]any)["responses"].(map[string]any)["200"].(map[string]any)
+			content := response["content"].(map[string]any)
+			schema := content["application/json"].(map[string]any)["schema"].(map[string]any)
+			title, _ := schema["title"].(string)
+			message, streams := strings.CutPrefix(title, "Stream result of ")
+			if !streams {
+				continue
+			}
+			if path != "/v1/watch" {
+				return fmt.Errorf("unexpected streaming endpoint %s", path)
+			}
+			response["description"] = "Server-sent events, each with a " + message + " as its data. A \"failure\" event carries an ErrorResponse and ends the stream."
+			response["content"] = map[string]any{"text/event-stream": map[string]any{"schema": map[string]any{"$ref": "#/components/schemas/" + message}}}
+		}
+	}
+	return nil
+}
