@@ -105,7 +105,8 @@ func millisUp(d time.Duration) int64 {
 	return ms
 }
 
-// clampMillis narrows a duration. A valid one always fits, and an invalid one stays invalid.
+// clampMillis narrows a TTL or a wait. A valid one always fits, and an invalid one stays invalid.
+// It is not for hold-offs, which can exceed the 24 days of an int32.
 func clampMillis(ms int64) int32 { return int32(min(max(ms, math.MinInt32), math.MaxInt32)) }
 
 // wallToProto formats a wall-clock time, or returns "" if it is unknown.

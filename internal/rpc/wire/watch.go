@@ -7,7 +7,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// WatchToProto converts r. The server checks it.
+// WatchToProto converts r, which the caller has validated.
 func WatchToProto(r lease.WatchRequest) *leasepb.WatchRequest {
 	return &leasepb.WatchRequest{
 		Key: r.Key, Prefix: r.Prefix, Renewals: r.Renewals,
