@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
+	"strings"
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
@@ -52,6 +53,7 @@ func (o *origins) guard(next http.Handler) http.Handler {
 			}
 		}
 		if o.changes.Check(r) != nil {
+			origin = strings.ToValidUTF8(origin, "\uFFFD") // or the response cannot be encoded
 			writeForbidden(w, fmt.Sprintf("cross-origin writes from %.200q are not allowed: to allow them, start the nodes with --web-origin %.200s", origin, origin), map[string]string{"origin": origin})
 			return
 		}

@@ -223,6 +223,7 @@ func TestOrigins(t *testing.T) {
 		"same origin":                     {[]func(*http.Request){header("Sec-Fetch-Site", "same-origin"), header("Origin", "https://example.com")}, http.StatusOK, ""},
 		"cross origin":                    {[]func(*http.Request){header("Sec-Fetch-Site", "cross-site"), header("Origin", "https://evil.example")}, http.StatusForbidden, ""},
 		"cross origin, old browser":       {[]func(*http.Request){header("Origin", "https://evil.example")}, http.StatusForbidden, ""},
+		"origin is not UTF-8":             {[]func(*http.Request){header("Origin", "https://\xff")}, http.StatusForbidden, ""},
 		"null origin":                     {[]func(*http.Request){header("Sec-Fetch-Site", "cross-site"), header("Origin", "null")}, http.StatusForbidden, ""},
 		"trusted origin":                  {[]func(*http.Request){header("Sec-Fetch-Site", "cross-site"), header("Origin", trusted)}, http.StatusOK, trusted},
 		"DNS rebinding":                   {[]func(*http.Request){host("evil.example:7201"), header("Sec-Fetch-Site", "same-origin")}, http.StatusForbidden, ""},
