@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"unicode/utf8"
 
 	"google.golang.org/grpc"
 
@@ -33,14 +32,9 @@ func (c *Client) Evict(ctx context.Context, req lease.EvictRequest) (lease.Resul
 // with a [*lease.HeldError] or a [*lease.InUseError]. It is safe to retry.
 func (c *Client) Retire(ctx context.Context, req lease.RetireRequest) ([]lease.Outcome, error) {
 	p := wire.RetireToProto(req)
-	validate, invalid := wire.RetireFromProto(p), make([]error, len(req.Keys))
+	invalid := make([]error, len(req.Keys))
 	for i, key := range req.Keys {
-		if _, invalid[i] = validate(key); invalid[i] != nil {
-			p.Keys[i] = ""
-		}
-	}
-	if !utf8.ValidString(req.By) { // every key is invalid
-		p.By = ""
+		invalid[i] = lease.ValidateKey(key)
 	}
 	return mutateBatch(ctx, c, &rpc[*leasepb.BatchResponse]{
 		operation: wire.BatchOperation{Name: "retire", Leases: len(req.Keys)},

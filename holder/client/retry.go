@@ -128,7 +128,7 @@ func mutate(ctx context.Context, c *Client, r *rpc[*leasepb.Result], clock lease
 }
 
 // mutateBatch sends a batch and returns its outcomes. invalid has the validation error of each
-// mutation, or nil. Protobuf may be unable to encode an invalid one, so the batch has an empty
+// mutation, or nil. Protobuf may be unable to encode an invalid one, so the batch has an invalid
 // placeholder for it. For renewals, mutateBatch sets [lease.Result.SentAt] from each request's clock.
 func mutateBatch(ctx context.Context, c *Client, r *rpc[*leasepb.BatchResponse], invalid []error, renewals ...lease.RenewRequest) ([]lease.Outcome, error) {
 	resp, sent, err := callTimed(ctx, c, r, func() []time.Duration { return readings(renewals) })

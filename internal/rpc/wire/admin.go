@@ -1,7 +1,7 @@
 package wire
 
 import (
-	"slices"
+	"strings"
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/lease"
@@ -22,9 +22,14 @@ func EvictFromProto(p *leasepb.EvictRequest) (lease.Mutation, error) {
 	return m, m.Validate()
 }
 
-// RetireToProto converts r.
+// RetireToProto converts r. It replaces invalid UTF-8 with NUL, which the server also rejects. An
+// invalid key must keep its prefix, because one forbidden key fails the whole request.
 func RetireToProto(r lease.RetireRequest) *leasepb.RetireRequest {
-	return &leasepb.RetireRequest{Keys: slices.Clone(r.Keys), WithFloor: r.Mode == lease.RetireWithFloor, By: r.By}
+	p := &leasepb.RetireRequest{WithFloor: r.Mode == lease.RetireWithFloor, By: strings.ToValidUTF8(r.By, "\x00")}
+	for _, key := range r.Keys {
+		p.Keys = append(p.Keys, strings.ToValidUTF8(key, "\x00"))
+	}
+	return p
 }
 
 // RetireFromProto returns a function that builds and validates the mutation for one key of p.

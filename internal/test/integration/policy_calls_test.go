@@ -116,7 +116,8 @@ func calls() map[string]func(context.Context, *client.Client) error {
 			return err
 		},
 		"retire": func(ctx context.Context, s *client.Client) error {
-			_, err := s.Retire(ctx, lease.RetireRequest{Keys: []string{"orders/8", "orders/9"}, Mode: lease.RetireFree})
+			// Invalid keys under a permitted prefix must not make the call forbidden.
+			_, err := s.Retire(ctx, lease.RetireRequest{Keys: []string{"orders/8", "orders/9", "orders/\n", "orders/\xff"}, Mode: lease.RetireFree})
 			return err
 		},
 		"retire also elsewhere": func(ctx context.Context, s *client.Client) error {
