@@ -17,6 +17,7 @@ import (
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/test/bubble"
+	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet"
 )
@@ -61,10 +62,11 @@ func TestLeaderWithFullDiskStoresConfiguration(t *testing.T) {
 		leader := c.leader()
 		c.fill(leader)
 		others := c.others(leader)
-		err := raftnet.Raft(leader.Node).RemoveServer(others[0].id, 0, 0).Error()
-		if err != nil || !slices.Equal(leader.Members(), others[1].Members()) {
-			t.Errorf("RemoveServer(): leader has %v, follower %v, error %v; want the same members", leader.Members(), others[1].Members(), err)
-		}
+		require.NoError(t, raftnet.Raft(leader.Node).RemoveServer(others[0].id, 0, 0).Error())
+		// raft replicates the entry before it switches quorums, so the removed node may have committed it.
+		polltest.Eventually(t, time.Second, "the follower has the leader's members", func() bool {
+			return slices.Equal(leader.Members(), others[1].Members())
+		})
 	})
 }
 
