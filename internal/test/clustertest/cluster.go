@@ -3,6 +3,7 @@
 package clustertest
 
 import (
+	"cmp"
 	"context"
 	"path/filepath"
 	"slices"
@@ -253,11 +254,12 @@ func (c *Cluster) Leader() int {
 	return leader
 }
 
-// AwaitAgreement waits until all nodes are healthy and have reported a digest at the same log
-// index. Different digests fail the test.
+// AwaitAgreement waits until all nodes have applied every entry that any of them had applied before
+// the call, and have reported a digest at the same log index. Different digests fail the test.
 func (c *Cluster) AwaitAgreement() {
 	c.T.Helper()
 	client := c.Dial()
+	var target uint64 // the highest applied index in the first complete status
 	c.Eventually("all nodes have the same state", func(ctx context.Context) bool {
 		status, err := client.Status(ctx)
 		if err != nil || len(status.Digests) != len(c.Nodes) {
@@ -270,7 +272,14 @@ func (c *Cluster) AwaitAgreement() {
 		if len(digests) > 1 {
 			c.T.Fatalf("nodes diverged at index %d: %v", status.DigestIndex, status.Digests)
 		}
-		return true
+		var applied []uint64
+		for _, m := range status.Members {
+			if _, ok := status.Digests[m.ID]; ok {
+				applied = append(applied, m.AppliedIndex)
+			}
+		}
+		target = cmp.Or(target, slices.Max(applied))
+		return slices.Min(applied) >= target
 	})
 }
 

@@ -58,6 +58,7 @@ func startCluster(t *testing.T, n int) *cluster {
 	c := newCluster(t, n)
 	c.StartAll()
 	c.AwaitServing()
+	c.AwaitAgreement() // a quorum can serve before the last node has stored its membership
 	return c
 }
 

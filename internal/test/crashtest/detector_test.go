@@ -22,6 +22,7 @@ func TestDetectorReplacesFrozenLeader(t *testing.T) {
 	c.AwaitServing()
 	leader := c.Leader()
 	follower1, follower2 := (leader+1)%3, (leader+2)%3
+	c.AwaitAgreement() // a follower monitors only a leader that it knows
 	campaigns := c.countInLogs(campaignMessage)
 	c.Signal(leader, syscall.SIGSTOP)
 	began := time.Now()

@@ -120,10 +120,10 @@ func TestBootstrapAcceptsNodeWipedAfterHandshake(t *testing.T) {
 	c.Start(2)
 	c.Init()
 	c.AwaitServing()
+	c.AwaitAgreement()
 	if status, err := c.Dial(0).Status(t.Context()); err != nil || len(status.MissingPeers) != 0 {
 		t.Errorf("Status() after bootstrap = %+v, %v, want no missing peers", status, err)
 	}
-	c.AwaitAgreement()
 }
 
 // Clusters with overlapping addresses reject each other, before and after bootstrap.
@@ -192,6 +192,7 @@ func TestClonedNodeIsRejected(t *testing.T) {
 	l := c.startLoad("before", 4)
 	l.waitFor(50)
 	acked := l.end()
+	c.AwaitAgreement()
 	second := newCluster(t, 1)
 	second.Nodes[0].DataDir = c.copyOf(2)
 	second.Peers = strings.Replace(c.Peers, "n3="+c.Nodes[2].PeerAddr, "n3="+second.Nodes[0].PeerAddr, 1)

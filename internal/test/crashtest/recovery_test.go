@@ -112,7 +112,9 @@ func recoverCorruptState(c *cluster, b *runbook) {
 	c.Start(n3)
 	ready := b.take(docCorruption, 1)[0]
 	c.Eventually(ready, func(context.Context) bool { return b.command(ready).Run() == nil })
-	b.shell("leasenode get k --stale --endpoints " + c.Nodes[n3].APIAddr + " | grep owner-of-k")
+	c.Eventually("n3 has the record again", func(context.Context) bool { // a ready node can still lag
+		return b.command("leasenode get k --stale --endpoints "+c.Nodes[n3].APIAddr+" | grep owner-of-k").Run() == nil
+	})
 }
 
 func recoverDivergedNode(c *cluster, b *runbook) {

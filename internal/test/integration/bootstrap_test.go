@@ -77,9 +77,9 @@ func (o *telemetry) expectMaxKeys(c *cluster, want uint64) {
 			status, err := client.Status(ctx)
 			return err == nil && status.MaxKeys == want && len(status.Mismatches) == 0
 		})
-		if line := fmt.Sprintf("leasenode_max_keys %d\n", want); !strings.Contains(o.metrics(p.ID), line) {
-			c.t.Errorf("the metrics of %s lack %q", p.ID, line)
-		}
+		c.eventually("metrics of "+p.ID, func(context.Context) bool {
+			return strings.Contains(o.metrics(p.ID), fmt.Sprintf("leasenode_max_keys %d\n", want))
+		})
 		if log := o.logs[p.ID].String(); !strings.Contains(log, fmt.Sprintf("max_keys=%d\n", want)) {
 			c.t.Errorf("%s did not log max_keys:\n%s", p.ID, log)
 		}

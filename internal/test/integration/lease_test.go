@@ -90,6 +90,7 @@ func TestAcquireRequiresQuorum(t *testing.T) {
 	if _, err := client.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Hour}); err != nil {
 		t.Fatal(err)
 	}
+	c.catchUp() // for the stale read, whichever node remains
 	leader := c.leader()
 	for i := range c.Peers {
 		if i != leader {

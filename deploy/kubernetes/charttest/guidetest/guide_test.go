@@ -192,16 +192,12 @@ func (t terminal) startOver() {
 	t.await("No resources found", "kubectl get pods,pvc,jobs")
 }
 
-// expectVoters requires n members, all of them voters with a ready pod.
+// expectVoters waits for n members, all of them voters with a ready pod.
 func (t terminal) expectVoters(n int) {
 	t.Helper()
 	t.sh(rollout)
-	out := t.sh(cli + "member list")
-	members := regexp.MustCompile(`(?m)^leasenode-\d .*`).FindAllString(out, -1)
-	voters := regexp.MustCompile(` (leader|follower) `).FindAllString(strings.Join(members, "\n"), -1)
-	if len(members) != n || len(voters) != n {
-		t.Fatalf("want %d voters:\n%s", n, out)
-	}
+	const count = `awk '/^leasenode-[0-9] / { m++; if (/ (leader|follower) /) v++ } END { print m " members, " v " voters" }'`
+	t.await(fmt.Sprintf("%d members, %[1]d voters", n), cli+"member list | "+count) // the node may be a lagging follower
 }
 
 func (t terminal) expectNoInitialization() {

@@ -43,6 +43,7 @@ func start(t *testing.T) cluster {
 	}
 	c.StartAll()
 	c.AwaitServing()
+	c.AwaitAgreement() // the tests also open the pages of followers
 	c.c = c.Dial()
 	return c
 }
