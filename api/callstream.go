@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/proto"
@@ -24,11 +25,13 @@ type callStreamServer struct {
 	methods   map[leasepb.Method]grpc.MethodHandler
 	intercept grpc.UnaryServerInterceptor
 	codec     codec
+	throttled prometheus.Gauge // counts the streams that wait for a slot
 }
 
 // newCallStreamServer returns a server for streams with at most maxCalls calls in progress.
-func newCallStreamServer(service *leaseServer, intercept grpc.UnaryServerInterceptor, maxCalls int) *callStreamServer {
+func newCallStreamServer(service *leaseServer, intercept grpc.UnaryServerInterceptor, maxCalls int, throttled *prometheus.GaugeVec) *callStreamServer {
 	s := &callStreamServer{service: service, methods: map[leasepb.Method]grpc.MethodHandler{}, intercept: intercept, codec: newCodec()}
+	s.throttled = throttled.WithLabelValues("call_stream")
 	s.Server = callstream.NewServer(callstream.Config{Handle: s.handle, MaxCalls: maxCalls, UnreadOf: unreadOf, Queue: s.queue, ClusterID: clusterGuard{service.node}.id})
 	names := map[string]leasepb.Method{
 		leasepb.LeaseService_Acquire_FullMethodName:      leasepb.Method_METHOD_ACQUIRE,
@@ -85,11 +88,16 @@ func (s *callStreamServer) queue(ctx context.Context, bytes int) (done func(), e
 	if connOf(ctx) == nil {
 		return func() {}, nil
 	}
-	if done, err = s.service.node.Calls.Reserve(ctx, bytes); err != nil {
+	release, err := s.service.node.Calls.Reserve(ctx, bytes)
+	if err != nil {
 		// EXHAUSTED would claim that the calls in progress were not done, so err is not wrapped.
 		return nil, fmt.Errorf("%w: call stream closed: %v", lease.ErrOutcomeUnknown, err)
 	}
-	return done, nil
+	s.throttled.Inc()
+	return func() {
+		s.throttled.Dec()
+		release()
+	}, nil
 }
 
 // handle is the [callstream.Handler].

@@ -42,7 +42,7 @@ func TestAnonymousConnIsNotReadDuringABlockedWrite(t *testing.T) {
 
 func TestHandshakesAreLimitedPerAddress(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		c := connCredentials{limiters: admission.NewFlowLimiters(), logger: hclog.NewNullLogger(), mismatches: &rate.Sometimes{}}
+		c := connCredentials{limiters: admission.NewFlowLimiters(admission.NewThrottledCalls()), logger: hclog.NewNullLogger(), mismatches: &rate.Sometimes{}}
 		pipe, _ := net.Pipe()
 		var computing atomic.Int32
 		for range runtime.GOMAXPROCS(0) + 1 {

@@ -111,6 +111,7 @@ func TestFloodDelaysOnlyItsOwnFlow(t *testing.T) {
 		if got := n.start("noisy", 600, acquireCall) + n.start("noisy", 600, acquireCall); got != 1000 {
 			t.Errorf("two replicas have %d calls in progress, want 1000", got)
 		}
+		require.Equal(t, map[string]int{"calls": 200}, n.throttled())
 		if n.start("quiet", 300, acquireCall) != 300 {
 			t.Error("another identity has to wait")
 		}
@@ -130,6 +131,7 @@ func TestPollHoldsSlotUntilParked(t *testing.T) {
 		if got := len(n.begun); got != 1001 {
 			t.Errorf("%d polls have begun after one was parked, want 1001", got)
 		}
+		require.Equal(t, map[string]int{"polls": 9}, n.throttled())
 		if n.start("noisy", 1, renewCall) != 1 {
 			t.Error("a renewal waits for polls")
 		}
@@ -188,7 +190,24 @@ func TestWatchStartWaitsForCallSlot(t *testing.T) {
 			n.start(identity, 1, func(ctx context.Context, c leasepb.LeaseServiceClient) error {
 				return errOf(c.Watch(ctx, &leasepb.WatchRequest{Key: "k"}))
 			})
-			require.Equal(t, 1, int(gauge(t, n.testNode, "leasenode_throttled_calls")), "after a watch by %s", identity)
+			require.Equal(t, map[string]int{"calls": 1}, n.throttled(), "after a watch by %s", identity)
 		}
 	})
+}
+
+// throttled returns the limits for which calls are waiting, with the number of calls.
+func (n *bubbleNode) throttled() map[string]int {
+	n.t.Helper()
+	synctest.Wait()
+	families, err := n.registry.Gather()
+	require.NoError(n.t, err)
+	waiting := map[string]int{}
+	for _, family := range families {
+		for _, m := range family.GetMetric() {
+			if calls := int(m.GetGauge().GetValue()); family.GetName() == "leasenode_throttled_calls" && calls != 0 {
+				waiting[m.GetLabel()[0].GetValue()] = calls
+			}
+		}
+	}
+	return waiting
 }

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/leasenode/leasenode/api/internal/admission"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
@@ -18,8 +19,9 @@ import (
 
 // metrics has the metrics of client calls to this node, including those that it forwards.
 type metrics struct {
-	requests *prometheus.CounterVec
-	seconds  *prometheus.HistogramVec
+	requests  *prometheus.CounterVec
+	seconds   *prometheus.HistogramVec
+	throttled *prometheus.GaugeVec
 }
 
 func newMetrics(registry prometheus.Registerer) (*metrics, error) {
@@ -33,8 +35,9 @@ func newMetrics(registry prometheus.Registerer) (*metrics, error) {
 			Help:    "Latency of client calls to this node, excluding waiting acquires and calls canceled by the client.",
 			Buckets: prometheus.ExponentialBuckets(0.00025, 2, 17), // to 16 s
 		}, []string{"method"}),
+		throttled: admission.NewThrottledCalls(),
 	}
-	for _, c := range []prometheus.Collector{m.requests, m.seconds} {
+	for _, c := range []prometheus.Collector{m.requests, m.seconds, m.throttled} {
 		if err := registry.Register(c); err != nil {
 			return nil, fmt.Errorf("register request metrics: %w", err)
 		}

@@ -83,11 +83,13 @@ func TestCallStreamDropsCallsThatExpireInQueue(t *testing.T) {
 			require.NoError(t, stream.Send(&leasepb.CallBatch{Calls: slices.Repeat([]*leasepb.Call{call}, count)}))
 			synctest.Wait()
 		}
+		require.Equal(t, map[string]int{"call_stream": 1}, n.throttled())
 		for replies := 0; replies < 1010; {
 			batch, err := stream.Recv()
 			require.NoError(t, err)
 			replies += len(batch.GetReplies())
 		}
+		require.Empty(t, n.throttled())
 		if len(n.proposed) != 1000 {
 			t.Errorf("%d calls were proposed, want those that had a slot in time", len(n.proposed))
 		}

@@ -46,6 +46,7 @@ func TestUnreadPagesStayWithinTheBudget(t *testing.T) {
 		if pages := built.Load(); used > budget || used < budget/2 || pages > budget/(4000*records) {
 			t.Errorf("%d pages were built and %.0f of %d bytes are pending, want half to all of the budget used", pages, used, budget)
 		}
+		require.Positive(t, n.throttled()["send_budget"])
 		client, _ := n.client()
 		began := time.Now()
 		for range 10 {

@@ -187,6 +187,7 @@ func TestBatchWaitsOnlyForItsOwnClient(t *testing.T) {
 		if got := proposed(); got != 2*lease.MaxBatchRenew {
 			t.Errorf("%d renewals were proposed, want the third batch to wait", got)
 		}
+		require.Equal(t, map[string]int{"response_budget": 1}, n.throttled())
 		other, _ := n.client()
 		began := time.Now()
 		if _, err := other.BatchRelease(testContext(t), &leasepb.BatchReleaseRequest{Releases: manyReleases(lease.MaxBatchRelease)}); err != nil || time.Since(began) > 0 {
@@ -197,6 +198,7 @@ func TestBatchWaitsOnlyForItsOwnClient(t *testing.T) {
 		if got := proposed(); got != 4*lease.MaxBatchRenew {
 			t.Errorf("%d renewals were proposed, want the third batch to proceed after a read", got)
 		}
+		require.Empty(t, n.throttled())
 		for _, wait := range []time.Duration{2 * time.Second, 0} {
 			began := time.Now()
 			_, err := leasepb.NewLeaseServiceClient(conn).BatchRenew(testContext(t), large)

@@ -48,8 +48,9 @@ const (
 type PublicServer struct {
 	*grpc.Server
 	// Gateway calls the same services for HTTP clients, in process.
-	Gateway *Gateway
-	quotas  quotaGuard
+	Gateway   *Gateway
+	quotas    quotaGuard
+	throttled *prometheus.GaugeVec
 }
 
 // NewPublicServer returns the server of the API port: LeaseService, CallStreamService,
@@ -60,25 +61,26 @@ func NewPublicServer(n Config, h *Health, registry prometheus.Registerer) (*Publ
 	if err != nil {
 		return nil, err
 	}
-	budget, err := sendbudget.New(n.Watch.WithDefaults().SendBudget, n.Logger, registry)
+	budget, err := sendbudget.New(sendbudget.Config{
+		Bytes: n.Watch.WithDefaults().SendBudget, Logger: n.Logger, Throttled: m.throttled.WithLabelValues("send_budget"),
+	}, registry)
 	if err != nil {
 		return nil, err
 	}
-	responses, err := sendbudget.NewResponseBudget(cmp.Or(n.ResponseBudget, defaultResponseBudget), n.Logger, registry)
+	responses, err := sendbudget.NewResponseBudget(sendbudget.Config{
+		Bytes: cmp.Or(n.ResponseBudget, defaultResponseBudget), Logger: n.Logger, Throttled: m.throttled.WithLabelValues("response_budget"),
+	}, registry)
 	if err != nil {
 		return nil, err
 	}
-	watches, err := watch.NewServer(n.watched(), n.Watch, registry)
+	watches, err := watch.NewServer(n.watched(m.throttled.WithLabelValues("watch_encoding")), n.Watch, registry)
 	if err != nil {
 		return nil, err
 	}
 	if err := n.Calls.Register(registry); err != nil {
 		return nil, err
 	}
-	a, limiters := newAuthorizer(n), admission.NewFlowLimiters()
-	if err := limiters.Register(registry); err != nil {
-		return nil, err
-	}
+	a, limiters := newAuthorizer(n), admission.NewFlowLimiters(m.throttled)
 	quotas, err := newQuotaGuard(n, registry)
 	if err != nil {
 		return nil, err
@@ -88,23 +90,23 @@ func NewPublicServer(n Config, h *Health, registry prometheus.Registerer) (*Publ
 	server := newServer(n, intercept, maxStreams, grpc.Creds(clients))
 	service := &leaseServer{node: n, mode: forwarding, authorizer: a, quotas: quotas, limiters: limiters, watches: watches, leaders: h.leaders}
 	n.register(server, &leasepb.LeaseService_ServiceDesc, service)
-	n.register(server, &leasepb.CallStreamService_ServiceDesc, newCallStreamServer(service, intercept.call, maxStreams))
+	n.register(server, &leasepb.CallStreamService_ServiceDesc, newCallStreamServer(service, intercept.call, maxStreams, m.throttled))
 	cluster := &clusterServer{node: n, authorizer: a}
 	n.register(server, &leasepb.ClusterService_ServiceDesc, cluster)
 	server.RegisterService(wrapMethods(&healthpb.Health_ServiceDesc, limitHealthCheck), healthServer{h.server, h.NotReady})
 	reflection.Register(server)
-	return &PublicServer{Server: server, Gateway: newGateway(clients, intercept, service, cluster), quotas: quotas}, nil
+	return &PublicServer{Server: server, Gateway: newGateway(clients, intercept, service, cluster), quotas: quotas, throttled: m.throttled}, nil
 }
 
 // NewPeerServer returns the server of the peer port: PeerService, and the services for forwarded
-// calls, which it never forwards again. It has no metrics, because the node that receives a call
-// from a client counts it. It shares the quotas of public.
+// calls, which it never forwards again. It counts no requests, because the node that receives a call
+// from a client does. It shares the quotas of public, and its gauge of throttled calls.
 func NewPeerServer(n Config, public *PublicServer) *grpc.Server {
-	intercept := peerInterceptors(n)
+	intercept := peerInterceptors(n, admission.NewFlowLimiters(public.throttled))
 	server := newServer(n, intercept, maxPeerCalls)
 	service := &leaseServer{node: n, mode: localOnly, quotas: public.quotas}
 	n.register(server, &leasepb.LeaseService_ServiceDesc, service)
-	n.register(server, &leasepb.CallStreamService_ServiceDesc, newCallStreamServer(service, intercept.call, maxPeerCalls))
+	n.register(server, &leasepb.CallStreamService_ServiceDesc, newCallStreamServer(service, intercept.call, maxPeerCalls, public.throttled))
 	n.register(server, &leasepb.ClusterService_ServiceDesc, &clusterServer{node: n, mode: localOnly})
 	n.register(server, &peerpb.PeerService_ServiceDesc, &peerServer{node: n})
 	return server
@@ -152,9 +154,8 @@ func publicInterceptors(n Config, observe observer, quotas quotaGuard, limiters 
 
 // peerInterceptors is [publicInterceptors] for the peer port. The forwarding node has already counted
 // and authorized a call, and peers are trusted to read their responses.
-func peerInterceptors(n Config) interceptors {
+func peerInterceptors(n Config, limiters *admission.FlowLimiters) interceptors {
 	errs, cluster, audit := errorGuard{node: n}, clusterGuard{node: n}, forwardedAudit{n.Logger.Named("audit")}
-	limiters := admission.NewFlowLimiters()
 	call := chainUnary(
 		n.Trace,                 // first, so that the span includes queuing
 		errs.status,             // converts the errors of all later stages

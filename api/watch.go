@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
@@ -52,8 +53,8 @@ func (s *leaseServer) Watch(req *leasepb.WatchRequest, stream grpc.ServerStreami
 }
 
 // watched adapts n for package watch.
-func (n Config) watched() watch.Config {
-	return watch.Config{ID: n.ID, Backend: func() watch.Backend { return n.Backend() }, Serving: n.Serving, Stalled: n.isStalled, LeaderIndex: n.leaderIndex}
+func (n Config) watched(throttled prometheus.Gauge) watch.Config {
+	return watch.Config{ID: n.ID, Backend: func() watch.Backend { return n.Backend() }, Serving: n.Serving, Stalled: n.isStalled, LeaderIndex: n.leaderIndex, Throttled: throttled}
 }
 
 // leaderIndex returns the leader's applied index, after it has confirmed its leadership.

@@ -2,7 +2,6 @@ package admission
 
 import (
 	"context"
-	"fmt"
 	"runtime"
 	"sync"
 	"time"
@@ -60,30 +59,32 @@ type FlowLimiters struct {
 	reads *limiter
 }
 
-// NewFlowLimiters returns idle limiters, which are safe for concurrent use.
-func NewFlowLimiters() *FlowLimiters {
-	each := func(slots int) *limiter { return newLimiter(slots, clientWaiting, busyRetryAfter) }
+// NewFlowLimiters returns idle limiters, which are safe for concurrent use. They count their queued
+// calls in throttled, which is from [NewThrottledCalls].
+func NewFlowLimiters(throttled *prometheus.GaugeVec) *FlowLimiters {
+	limit := func(name string, slots int, retryAfter time.Duration) *limiter {
+		return newLimiter(slots, clientWaiting, retryAfter, throttled.WithLabelValues(name))
+	}
 	processors := max(1, runtime.GOMAXPROCS(0)/2)
 	return &FlowLimiters{
-		calls: each(clientCalls), polls: each(clientCalls), reads: each(processors),
-		pages: each(processors), listings: each(clientListings), handshakes: each(processors),
-		renewals: newLimiter(clientCalls, clientWaiting, 0),
-		sessions: newLimiter(clientCalls, clientWaiting, 0),
+		calls:      limit("calls", clientCalls, busyRetryAfter),
+		renewals:   limit("renewals", clientCalls, 0),
+		sessions:   limit("sessions", clientCalls, 0),
+		polls:      limit("polls", clientCalls, busyRetryAfter),
+		pages:      limit("pages", processors, busyRetryAfter),
+		listings:   limit("listings", clientListings, busyRetryAfter),
+		handshakes: limit("handshakes", processors, busyRetryAfter),
+		reads:      limit("reads", processors, busyRetryAfter),
 	}
 }
 
-// Register registers the gauge of waiting calls.
-func (c *FlowLimiters) Register(registry prometheus.Registerer) error {
-	err := registry.Register(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+// NewThrottledCalls returns the unregistered gauge of the calls that wait, by the name of the limit.
+// All limits of a node's API share it.
+func NewThrottledCalls() *prometheus.GaugeVec {
+	return prometheus.NewGaugeVec(prometheus.GaugeOpts{
 		Name: "leasenode_throttled_calls",
-		Help: "Calls queued on this node because their client has reached its concurrency limit.",
-	}, func() float64 {
-		return float64(c.calls.allWaiting() + c.polls.allWaiting() + c.renewals.allWaiting() + c.sessions.allWaiting() + c.pages.allWaiting() + c.listings.allWaiting())
-	}))
-	if err != nil {
-		return fmt.Errorf("register throttling metric: %w", err)
-	}
-	return nil
+		Help: "Calls that are waiting for an overload limit on this node, including calls forwarded to it.",
+	}, []string{"limit"})
 }
 
 // floods reports whether a client sends far more calls than it is served.

@@ -20,7 +20,7 @@ const allSlots = 1 << 20
 
 func TestPagesOfFloodingClientAreDelayed(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		c := NewFlowLimiters()
+		c := NewFlowLimiters(NewThrottledCalls())
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		for range clientListings + throttledWaiting {
@@ -42,7 +42,7 @@ func TestPagesOfFloodingClientAreDelayed(t *testing.T) {
 
 func TestFlowLimitersLimitEachKind(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		c := NewFlowLimiters()
+		c := NewFlowLimiters(NewThrottledCalls())
 		// admitted starts n calls that block until the test ends, and counts those that reach the handler.
 		admitted := func(n int, client, method string, request any) int {
 			running := make(chan struct{}, n)

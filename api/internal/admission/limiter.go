@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/semaphore"
 
 	"github.com/leasenode/leasenode/lease"
@@ -15,7 +16,8 @@ import (
 type limiter struct {
 	slots      int
 	maxWaiting int
-	retryAfter time.Duration // for requests beyond maxWaiting
+	retryAfter time.Duration    // for requests beyond maxWaiting
+	throttled  prometheus.Gauge // counts the queued requests of all flows
 
 	mu    sync.Mutex
 	flows map[string]*flowSlots // those with requests
@@ -26,8 +28,8 @@ type flowSlots struct {
 	requests, waiting int // requests includes waiting
 }
 
-func newLimiter(slots, maxWaiting int, retryAfter time.Duration) *limiter {
-	return &limiter{slots: slots, maxWaiting: maxWaiting, retryAfter: retryAfter, flows: map[string]*flowSlots{}}
+func newLimiter(slots, maxWaiting int, retryAfter time.Duration, throttled prometheus.Gauge) *limiter {
+	return &limiter{slots: slots, maxWaiting: maxWaiting, retryAfter: retryAfter, throttled: throttled, flows: map[string]*flowSlots{}}
 }
 
 // acquire waits for weight slots of the named flow, or for all of them if there are fewer. The
@@ -40,7 +42,9 @@ func (l *limiter) acquire(ctx context.Context, name string, weight int) (done fu
 		return nil, err
 	}
 	if queued {
+		l.throttled.Inc()
 		err := f.slots.Acquire(ctx, n)
+		l.throttled.Dec()
 		l.mu.Lock()
 		f.waiting--
 		l.mu.Unlock()
@@ -89,14 +93,4 @@ func (l *limiter) waiting(name string) int {
 		return f.waiting
 	}
 	return 0
-}
-
-// allWaiting returns the total length of all queues.
-func (l *limiter) allWaiting() (n int) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for _, f := range l.flows {
-		n += f.waiting
-	}
-	return n
 }

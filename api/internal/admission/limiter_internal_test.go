@@ -33,7 +33,7 @@ func mustAcquire(t *testing.T, lim *limiter, client string, weight int) (done fu
 
 func TestLimiterQueuesPerFlow(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		lim := newLimiter(slots, waiting, 0)
+		lim := newLimiter(slots, waiting, 0, NewThrottledCalls().WithLabelValues("test"))
 		var busy []func()
 		for range slots {
 			busy = append(busy, mustAcquire(t, lim, "flood", 1))
@@ -67,7 +67,7 @@ func TestLimiterQueuesPerFlow(t *testing.T) {
 
 func TestLimiterAdmitsOversizedRequestInOrder(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		lim := newLimiter(slots, waiting, 0)
+		lim := newLimiter(slots, waiting, 0, NewThrottledCalls().WithLabelValues("test"))
 		small := mustAcquire(t, lim, "c", 1)
 		var served []string
 		for _, w := range []struct {
@@ -97,7 +97,7 @@ func TestLimiterAdmitsOversizedRequestInOrder(t *testing.T) {
 
 func TestLimiterCancellationFreesSlot(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		lim := newLimiter(slots, waiting, 0)
+		lim := newLimiter(slots, waiting, 0, NewThrottledCalls().WithLabelValues("test"))
 		busy := mustAcquire(t, lim, "c", slots)
 		cause := errors.New("gone")
 		ctx, cancel := context.WithCancelCause(t.Context())

@@ -17,7 +17,7 @@ func (endlessConn) Read(b []byte) (int, error) { return len(b), nil }
 
 func TestPacerYieldsAfterLargeRead(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		limiters := NewFlowLimiters()
+		limiters := NewFlowLimiters(NewThrottledCalls())
 		release, err := limiters.reads.acquire(t.Context(), "client", allSlots) // blocks a yield
 		require.NoError(t, err)
 		read := make(chan int, 1)

@@ -26,11 +26,21 @@ const (
 	clientShare = 2
 )
 
+// Config configures a [Budget] or a [ResponseBudget]. All fields are required.
+type Config struct {
+	// Bytes is the size of the budget.
+	Bytes  int
+	Logger hclog.Logger
+	// Throttled counts the calls that wait for a reservation.
+	Throttled prometheus.Gauge
+}
+
 // Budget limits the bytes of messages that clients have not read. It, its connections and its
 // reservations are safe for concurrent use.
 type Budget struct {
 	bytes     int
 	logger    hclog.Logger
+	throttled prometheus.Gauge
 	evictions prometheus.Counter
 
 	mu   sync.Mutex
@@ -46,9 +56,9 @@ type Budget struct {
 	evictor chan struct{}
 }
 
-// New returns a budget of that many bytes. It registers its metrics with registry.
-func New(bytes int, logger hclog.Logger, registry prometheus.Registerer) (*Budget, error) {
-	b := &Budget{bytes: bytes, logger: logger, clients: map[string]int{}, active: map[*Conn]struct{}{}, evictor: make(chan struct{}, 1)}
+// New returns an unused budget. It registers its metrics with registry.
+func New(cfg Config, registry prometheus.Registerer) (*Budget, error) {
+	b := &Budget{bytes: cfg.Bytes, logger: cfg.Logger, throttled: cfg.Throttled, clients: map[string]int{}, active: map[*Conn]struct{}{}, evictor: make(chan struct{}, 1)}
 	b.evictions = prometheus.NewCounter(prometheus.CounterOpts{
 		Name: "leasenode_slow_watch_connections_closed_total",
 		Help: "Client connections closed because their watches or pages were not read while others waited for the send budget.",
@@ -132,6 +142,8 @@ func (c *Conn) Reserve(ctx context.Context, r Request) (*Reservation, error) {
 // await returns the reservation for w, or nil if ctx ends before. One of the waiters evicts
 // slow connections meanwhile.
 func (b *Budget) await(ctx context.Context, w *pendingRequest) *Reservation {
+	b.throttled.Inc()
+	defer b.throttled.Dec()
 	evictor := b.evictor
 	var tick <-chan time.Time
 	for {

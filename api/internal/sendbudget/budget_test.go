@@ -9,7 +9,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 
@@ -38,7 +37,7 @@ func conns(t *testing.T, n int) []*sendbudget.Conn {
 // connsOf returns a connection for each client. They share a new budget.
 func connsOf(t *testing.T, clients ...string) []*sendbudget.Conn {
 	t.Helper()
-	budget, err := sendbudget.New(budgetBytes, hclog.NewNullLogger(), prometheus.NewRegistry())
+	budget, err := sendbudget.New(testConfig(), prometheus.NewRegistry())
 	require.NoError(t, err)
 	conns := make([]*sendbudget.Conn, len(clients))
 	for i, client := range clients {

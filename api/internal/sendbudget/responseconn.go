@@ -106,6 +106,8 @@ func (b *ResponseBudget) awaitDone(ctx context.Context, w *capacityWaiter, stuck
 		return nil
 	default:
 	}
+	b.throttled.Inc()
+	defer b.throttled.Dec()
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {

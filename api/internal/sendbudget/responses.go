@@ -25,6 +25,7 @@ const maxExcess = 2
 type ResponseBudget struct {
 	bytes     int
 	logger    hclog.Logger
+	throttled prometheus.Gauge
 	evictions prometheus.Counter
 
 	mu       sync.Mutex
@@ -36,9 +37,9 @@ type ResponseBudget struct {
 	searched time.Time
 }
 
-// NewResponseBudget returns a budget of that many bytes. It registers its metrics with registry.
-func NewResponseBudget(bytes int, logger hclog.Logger, registry prometheus.Registerer) (*ResponseBudget, error) {
-	b := &ResponseBudget{bytes: bytes, logger: logger, unreadConns: map[*ResponseConn]struct{}{}, building: capacity{limit: bytes}}
+// NewResponseBudget returns an unused budget. It registers its metrics with registry.
+func NewResponseBudget(cfg Config, registry prometheus.Registerer) (*ResponseBudget, error) {
+	b := &ResponseBudget{bytes: cfg.Bytes, logger: cfg.Logger, throttled: cfg.Throttled, unreadConns: map[*ResponseConn]struct{}{}, building: capacity{limit: cfg.Bytes}}
 	b.evictions = prometheus.NewCounter(prometheus.CounterOpts{
 		Name: "leasenode_unread_connections_closed_total",
 		Help: "Client connections closed for not reading responses while the response budget was exceeded.",

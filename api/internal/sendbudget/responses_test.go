@@ -17,7 +17,7 @@ import (
 // gRPC can drop a response without freeing its buffer if the client cancels the call.
 func TestDroppedResponseStopsCounting(t *testing.T) {
 	registry := prometheus.NewRegistry()
-	budget, err := sendbudget.NewResponseBudget(budgetBytes, hclog.NewNullLogger(), registry)
+	budget, err := sendbudget.NewResponseBudget(testConfig(), registry)
 	require.NoError(t, err)
 	local, remote := net.Pipe()
 	conn := budget.Wrap(local)
@@ -46,4 +46,8 @@ func unreadBytes(t *testing.T, registry *prometheus.Registry) float64 {
 	}
 	t.Fatal("the metric is missing")
 	return 0
+}
+
+func testConfig() sendbudget.Config {
+	return sendbudget.Config{Bytes: budgetBytes, Logger: hclog.NewNullLogger(), Throttled: prometheus.NewGauge(prometheus.GaugeOpts{Name: "throttled"})}
 }

@@ -63,6 +63,8 @@ func (w *watch) reserve(ctx context.Context, minBytes, maxBytes int) (*reservati
 		granted.Release()
 		return nil, err
 	}
+	w.node.Throttled.Inc()
+	defer w.node.Throttled.Dec()
 	select {
 	case w.server.encoding <- struct{}{}:
 		return &reservation{Reservation: granted, bytes: granted.Bytes(), done: func() { <-w.server.encoding; done() }}, nil

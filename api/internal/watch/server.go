@@ -87,6 +87,8 @@ type Config struct {
 	// the call. Leadership must be confirmed, because a deposed leader's index would cause valid
 	// positions to be rejected. On timeout it returns [lease.ErrUnavailable].
 	LeaderIndex func(ctx context.Context) (uint64, error)
+	// Throttled counts the watches that wait because too many messages are being built.
+	Throttled prometheus.Gauge
 }
 
 // maxEncoding limits the messages built concurrently. Building one takes about ten times its size
