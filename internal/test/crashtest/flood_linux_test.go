@@ -38,26 +38,33 @@ var (
 const (
 	victimHolders, victimLeases = 10, 200
 	victimTTL                   = 3 * time.Second
-	callsMiB                    = 128
 	floodPolicy                 = `rules:
   - {identities: [client], permissions: [hold, read], keys: ["victim/*", probe]}
   - {identities: [client], permissions: [admin, metrics], keys: ["*"]}
   - {identities: [flooder], permissions: [hold, read], keys: ["flooder/*"]}
 `
-	// memoryMiB is the sum in docs/reference/limits.md: calls, watchers and the log, unread responses, batches.
-	memoryMiB = callsMiB + 200 + 128 + 3*64
 	// rss is the resident memory of a node without mapped files.
 	rss = "rss"
 )
 
+// flood is a kind of request that the flooder sends to nodes with that --calls-mib.
+type flood struct {
+	kind     string
+	callsMiB int
+	duration time.Duration
+}
+
+// memoryMiB returns the sum in docs/reference/limits.md: calls, watchers and the log, unread responses, batches.
+func (f flood) memoryMiB() int { return f.callsMiB + 200 + 128 + 3*64 }
+
 // memoryLimits returns the limits of docs/reference/limits.md in MiB, by gauge.
-func memoryLimits() map[string]int {
+func (f flood) memoryLimits() map[string]int {
 	return map[string]int{
-		"leasenode_call_bytes":               callsMiB,
+		"leasenode_call_bytes":               f.callsMiB,
 		"leasenode_proposal_queue_bytes":     64,
 		"leasenode_watch_send_pending_bytes": 64,
 		"leasenode_unread_response_bytes":    128,
-		rss:                                  memoryMiB,
+		rss:                                  f.memoryMiB(),
 	}
 }
 
@@ -68,33 +75,36 @@ func TestFloodFencesNoOtherIdentity(t *testing.T) {
 		t.Skip("a flood starves other tests: make test-flood runs it alone")
 	}
 	for _, kind := range []string{"acquire", "wait", "renew", "batch", "list", "history", "watch", "connect"} {
-		t.Run(kind, func(t *testing.T) { testFlood(t, kind) })
+		t.Run(kind, func(t *testing.T) { testFlood(t, flood{kind, 128, *floodTime}) })
 	}
+	// The default budget admits so many waiting acquires that only read pacing and the limit on polls
+	// protect the victim. They take several seconds to build up.
+	t.Run("backlog", func(t *testing.T) { testFlood(t, flood{"wait", 1024, max(*floodTime, 10*time.Second)}) })
 }
 
-func testFlood(t *testing.T, kind string) {
-	c := startSharedCluster(t)
+func testFlood(t *testing.T, f flood) {
+	c := startSharedCluster(t, f)
 	holders, probe := c.holdLeases(), c.latencyProbe()
 	if *baselineTime > 0 {
 		t.Logf("without the flood: %s", probe(*baselineTime))
 	}
-	stop := c.startFlood(kind)
+	stop := c.startFlood()
 	var measured sync.WaitGroup
 	defer measured.Wait()
-	measured.Go(func() { t.Logf("with the flood: %s", probe(*floodTime)) })
+	measured.Go(func() { t.Logf("with the flood: %s", probe(f.duration)) })
 	peaks := map[string]int{}
-	c.sampleMemory(peaks, *floodTime*3/4)
+	c.sampleMemory(peaks, f.duration*3/4)
 	newClient := c.Dial()
 	measured.Go(func() { checkServed(t, newClient) })
-	c.sampleMemory(peaks, *floodTime/4)
+	c.sampleMemory(peaks, f.duration/4)
 	measured.Wait()
 	results := stop()
 	t.Logf("the flooder's results: %v; peak MiB: %v", results, peaks)
 	// A node may serve a flood so slowly that no response is complete yet.
-	if len(results) == 0 && peaks["leasenode_call_bytes"] < callsMiB/16 || results["InvalidArgument"]+results["Unauthenticated"]+results["PermissionDenied"] > 0 {
+	if len(results) == 0 && peaks["leasenode_call_bytes"] < f.callsMiB/16 || results["InvalidArgument"]+results["Unauthenticated"]+results["PermissionDenied"] > 0 {
 		t.Error("the flood did not reach the handlers")
 	}
-	for name, limit := range memoryLimits() {
+	for name, limit := range f.memoryLimits() {
 		if peaks[name] > limit {
 			t.Errorf("%s reached %d MiB, limit %d MiB", name, peaks[name], limit)
 		}
@@ -109,32 +119,33 @@ func testFlood(t *testing.T, kind string) {
 // sharedCluster has TLS and floodPolicy. Its Dial returns clients of the victim.
 type sharedCluster struct {
 	*cluster
+	flood   flood
 	certDir string
 	http    *http.Client
 }
 
-func startSharedCluster(t *testing.T) sharedCluster {
+func startSharedCluster(t *testing.T, f flood) sharedCluster {
 	t.Helper()
 	c := newCluster(t, 3)
 	c.enableMetrics()
-	t.Setenv("GOMEMLIMIT", fmt.Sprint(memoryMiB*9/10, "MiB")) // as in a container with that limit
+	t.Setenv("GOMEMLIMIT", fmt.Sprint(f.memoryMiB()*9/10, "MiB")) // as in a container with that limit
 	a := c.newAuthority()
 	config, err := tlsConfig(a.dir, "client")
 	require.NoError(t, errors.Join(err, certs.Issue(a.dir, certs.Request{Name: "flooder"}, time.Now()), os.WriteFile(a.path("policy.yaml"), []byte(floodPolicy), 0o600)))
 	c.Options = a.options()
 	c.Flags = func(node int) []string {
-		return append(a.flags(c.Nodes[node].ID), "--policy", a.path("policy.yaml"), "--calls-mib", fmt.Sprint(callsMiB), "--client-connections", fmt.Sprint(addressConns))
+		return append(a.flags(c.Nodes[node].ID), "--policy", a.path("policy.yaml"), "--calls-mib", fmt.Sprint(f.callsMiB), "--client-connections", fmt.Sprint(addressConns))
 	}
 	c.StartAll()
 	c.AwaitServing()
-	return sharedCluster{c, a.dir, &http.Client{Transport: &http.Transport{TLSClientConfig: config, DisableCompression: true}, Timeout: time.Minute}}
+	return sharedCluster{c, f, a.dir, &http.Client{Transport: &http.Transport{TLSClientConfig: config, DisableCompression: true}, Timeout: time.Minute}}
 }
 
 // startFlood returns when the flood begins. stop returns the flooder's results by gRPC code.
-func (c sharedCluster) startFlood(kind string) (stop func() map[string]int) {
+func (c sharedCluster) startFlood() (stop func() map[string]int) {
 	c.T.Helper()
 	cmd := exec.Command(os.Args[0])
-	spec, err := json.Marshal(floodSpec{Kind: kind, CertDir: c.certDir, Nodes: c.Nodes})
+	spec, err := json.Marshal(floodSpec{Kind: c.flood.kind, CertDir: c.certDir, Nodes: c.Nodes})
 	out, outErr := os.Create(filepath.Join(c.T.TempDir(), "results"))
 	// One processor: the flooder competes with the nodes for this machine.
 	cmd.Env, cmd.Stdout, cmd.Stderr = append(os.Environ(), "GOMAXPROCS=1", "GOMEMLIMIT=off", floodEnv+"="+string(spec)), out, os.Stderr
@@ -235,7 +246,7 @@ func (c sharedCluster) sampleMemory(peaks map[string]int, d time.Duration) {
 		for i, n := range c.Nodes {
 			values := c.scrape(n.MetricsAddr)
 			values[rss] = float64(anonRSSKiB(c.T, c.Run(i).PID()) << 10)
-			for name := range memoryLimits() {
+			for name := range c.flood.memoryLimits() {
 				value, ok := values[name]
 				if !ok {
 					c.T.Fatalf("%s has no metric %s", n.ID, name)
