@@ -6,7 +6,6 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/codes"
@@ -66,7 +65,7 @@ func TestCallBudgetCountsQueuedRequests(t *testing.T) {
 			t.Errorf("Recv over budget = %v, want an unknown outcome", err)
 		}
 		cancel()
-		time.Sleep(time.Second) // the connection is throttled
+		synctest.Wait()
 		if used := gauge(t, n.testNode, metric); used != 0 {
 			t.Errorf("%.0f bytes are still counted, want 0", used)
 		}
@@ -97,20 +96,4 @@ func TestCallBudgetRejectsLargestFlowFirst(t *testing.T) {
 			}
 		})
 	}
-}
-
-func TestConnectionIsThrottledOnlyAfterRejections(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
-		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) { f.callBudget = 128 << 10 })
-		for size, want := range map[int]bool{1: false, 50 << 10: true} {
-			client, _ := n.client()
-			began := time.Now()
-			for range 10 {
-				_, _ = client.Acquire(t.Context(), paddedAcquire(size))
-			}
-			if took := time.Since(began); (took > 0) != want {
-				t.Errorf("requests of %d bytes took %v, want throttled = %v", size, took, want)
-			}
-		}
-	})
 }

@@ -259,10 +259,6 @@ func TestCallStreamCountsUnreadReplies(t *testing.T) {
 		})
 		request, err := proto.Marshal(&leasepb.GetRequest{Key: "k"})
 		require.NoError(t, err)
-		settle := func() {
-			time.Sleep(time.Second) // the connection may be throttled
-			synctest.Wait()
-		}
 		for _, reads := range []bool{true, false} {
 			_, conn := n.client()
 			n.public = conn
@@ -270,7 +266,7 @@ func TestCallStreamCountsUnreadReplies(t *testing.T) {
 			for id := range calls {
 				require.NoError(t, stream.Send(&leasepb.CallBatch{Calls: []*leasepb.Call{{Id: uint64(id + 1), Method: leasepb.Method_METHOD_GET, Request: request}}}))
 			}
-			settle()
+			synctest.Wait()
 			if used := gauge(t, n.testNode, unreadBytes); used < calls*value/2 || used > calls*value*2 {
 				t.Errorf("%d replies of %d bytes count as %.0f bytes, want their size within a factor of 2", calls, value, used)
 			}
@@ -282,7 +278,7 @@ func TestCallStreamCountsUnreadReplies(t *testing.T) {
 			if !reads {
 				_ = conn.Close()
 			}
-			settle()
+			synctest.Wait()
 			if used := gauge(t, n.testNode, unreadBytes); used != 0 {
 				t.Errorf("client reads: %v: %.0f bytes are still counted, want 0", reads, used)
 			}

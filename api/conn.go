@@ -29,11 +29,10 @@ type clientConn struct {
 	anonymous     *anonymousConn
 	clientStreams atomic.Int32
 	limiters      *admission.FlowLimiters
-	pacer         admission.Pacer
 }
 
 // Read implements [net.Conn].
-func (c *clientConn) Read(b []byte) (int, error) { return c.pacer.Read(c.Conn, c.limiters, b) }
+func (c *clientConn) Read(b []byte) (int, error) { return c.limiters.PacedRead(c.Conn, b) }
 
 // isEvicted reports whether a budget closed the connection. c may be nil.
 func (c *clientConn) isEvicted() bool { return c != nil && (c.Evicted() || c.responses.Evicted()) }
@@ -55,11 +54,6 @@ type connInfo struct {
 	credentials.AuthInfo
 	conn *clientConn
 }
-
-var _ admission.PacedInfo = connInfo{}
-
-// Pacer implements [admission.PacedInfo].
-func (i connInfo) Pacer() *admission.Pacer { return &i.conn.pacer }
 
 // ServerHandshake implements [credentials.TransportCredentials].
 func (c connCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {

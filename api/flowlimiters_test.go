@@ -182,19 +182,6 @@ func TestLargeAcquiresTakeMoreSlots(t *testing.T) {
 	})
 }
 
-func TestWatchStartWaitsForCallSlot(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
-		n := startTenants(t, 0)
-		n.start("noisy", 1000, acquireCall)
-		for _, identity := range []string{"noisy", "quiet"} {
-			n.start(identity, 1, func(ctx context.Context, c leasepb.LeaseServiceClient) error {
-				return errOf(c.Watch(ctx, &leasepb.WatchRequest{Key: "k"}))
-			})
-			require.Equal(t, map[string]int{"calls": 1}, n.throttled(), "after a watch by %s", identity)
-		}
-	})
-}
-
 // throttled returns the limits for which calls are waiting, with the number of calls.
 func (n *bubbleNode) throttled() map[string]int {
 	n.t.Helper()

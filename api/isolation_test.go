@@ -40,7 +40,6 @@ func TestWatchesAreLimitedPerFlow(t *testing.T) {
 			t.Errorf("Watch from another flow: %v", err)
 		}
 		closeFirst()
-		time.Sleep(time.Second) // the connection is throttled
 		synctest.Wait()
 		if _, err := open(flooder); err != nil {
 			t.Errorf("Watch after another has ended: %v", err)

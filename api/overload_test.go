@@ -64,7 +64,6 @@ func TestCallBudgetRejectsAcquireWithRetryDelay(t *testing.T) {
 				t.Errorf("Acquire = %v, want a rejection with a retry delay", err)
 			}
 		}
-		time.Sleep(time.Second) // the connection is throttled
 	})
 }
 

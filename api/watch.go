@@ -40,11 +40,6 @@ func (s *leaseServer) Watch(req *leasepb.WatchRequest, stream grpc.ServerStreami
 		return err
 	}
 	defer release()
-	begun, err := s.limiters.AcquireWatch(stream.Context())
-	if err != nil {
-		return err
-	}
-	defer begun()
 	return s.authorizer.watch(r, stream, func(stream grpc.ServerStreamingServer[leasepb.WatchResponse]) error {
 		return s.watches.Watch(r, stream, watch.Caller{Conn: conn.Conn, AcquireSlot: func(ctx context.Context) (func(), error) {
 			return s.limiters.AcquirePage(ctx, flow.Of(stream.Context()))

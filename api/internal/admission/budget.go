@@ -103,7 +103,6 @@ func (b *CallBudget) Reserve(ctx context.Context, bytes int) (release func(), er
 type Reservation struct {
 	share *budgetShare
 	flow  string
-	pacer *Pacer
 	bytes int64
 }
 
@@ -113,7 +112,7 @@ func (b *CallBudget) NewReservation(ctx context.Context, renewal bool) *Reservat
 	if renewal {
 		share = &b.renewals
 	}
-	return &Reservation{share: share, flow: flow.Of(ctx), pacer: pacerOf(ctx)}
+	return &Reservation{share: share, flow: flow.Of(ctx)}
 }
 
 // Add grows the reservation. It fails exactly if reserving the total at once would.
@@ -125,7 +124,6 @@ func (r *Reservation) Add(bytes int) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.flows[r.flow]-r.bytes > flowFactor*(s.limit-s.used-n) {
-		r.pacer.noteRejection()
 		return &lease.ExhaustedError{Resource: "bytes for calls of this kind, shared between the clients of this node", Limit: uint64(s.limit), RetryAfter: s.retryAfter}
 	}
 	s.used += n
@@ -185,7 +183,6 @@ func (b *CallBudget) ReserveWatch(ctx context.Context, size int) (release func()
 // checkHalf rejects a call of the named kind if its flow uses more than half of its maximum.
 func (b *CallBudget) checkHalf(ctx context.Context, kind string) error {
 	if limit := b.others.limit * flowFactor / (flowFactor + 1) / 2; b.others.usedBy(flow.Of(ctx)) > limit {
-		pacerOf(ctx).noteRejection()
 		return &lease.ExhaustedError{Resource: "bytes for " + kind + " of one client at this node", Limit: uint64(limit), RetryAfter: busyRetryAfter}
 	}
 	return nil

@@ -1,7 +1,7 @@
 // Package admission decides whether and when a node starts a client's call. Each limit applies per
 // flow (see package flow), so that one client cannot delay the others. In the order of a call:
 //
-//   - [Pacer] limits how fast a connection is read.
+//   - [FlowLimiters.PacedRead] limits how fast a connection is read.
 //   - [CallBudget] limits the memory of the calls in progress.
 //   - [Quotas] enforces the request rate and the number of watches that the policy allows.
 //   - [FlowLimiters] limits concurrency.

@@ -23,21 +23,12 @@ const (
 	clientListings = 32
 	// clientWaiting is how many more calls may be queued, if the [CallBudget] allows.
 	clientWaiting = 32_000
-	// throttledWaiting is the number of waiting calls from which a flow counts as flooding.
-	throttledWaiting = 100
-	// throttledTime is the longest delay for a flooding flow.
-	throttledTime = 100 * time.Millisecond
-	// throttledPageFactor is the delay after a flooding flow's page, as a multiple of the time that
-	// the page took. throttledTime caps it.
-	throttledPageFactor = 9
 	// renewalsPerCall is how many requests of a batch count as one call. A flow has 7 full batches in
 	// progress, whose results can take 5 MiB each. Nothing else limits those of forwarded batches.
 	renewalsPerCall = 8
 	// acquireBytesPerCall is how many bytes of an acquire count as one call. Large acquires would
 	// otherwise fill every log entry, and a renewal waits for the entries in flight.
 	acquireBytesPerCall = 128
-	// queueTime is how long a new watch counts as a call. After that it costs next to nothing.
-	queueTime = 20 * time.Millisecond
 )
 
 // FlowLimiters limits the concurrency of each flow on one port, so that no flow delays the others.
@@ -55,7 +46,7 @@ type FlowLimiters struct {
 	listings *limiter
 	// handshakes are for new connections, whose client is known by its address only.
 	handshakes *limiter
-	// reads are for [FlowLimiters.yield].
+	// reads are for [FlowLimiters.PacedRead].
 	reads *limiter
 }
 
@@ -87,30 +78,9 @@ func NewThrottledCalls() *prometheus.GaugeVec {
 	}, []string{"limit"})
 }
 
-// floods reports whether a client sends far more calls than it is served.
-func (c *FlowLimiters) floods(client string) bool {
-	return c.calls.waiting(client)+c.listings.waiting(client) >= throttledWaiting
-}
-
-// AcquirePage waits for a slot to build a page. A flooding client's slot is released after a delay,
-// because its pages would otherwise occupy half of the CPUs.
+// AcquirePage waits for a slot to build a page.
 func (c *FlowLimiters) AcquirePage(ctx context.Context, client string) (done func(), err error) {
-	done, err = c.pages.acquire(ctx, client, 1)
-	if err != nil || !c.floods(client) {
-		return done, err
-	}
-	began, end := time.Now(), done
-	return func() { time.AfterFunc(min(throttledPageFactor*time.Since(began), throttledTime), end) }, nil
-}
-
-// yield lets runnable goroutines go before a connection of the flow starts more calls. gRPC starts a
-// goroutine for each call that it reads, and the Go scheduler knows no flows: without this, a burst on
-// many connections puts thousands of them ahead of raft and other flows. An idle node does not wait.
-func (c *FlowLimiters) yield(name string) {
-	if done, err := c.reads.acquire(context.Background(), name, 1); err == nil {
-		defer done()
-	}
-	runtime.Gosched()
+	return c.pages.acquire(ctx, client, 1)
 }
 
 // Unary is an interceptor that applies the concurrency limit of the call's flow.
@@ -125,7 +95,6 @@ func (c *FlowLimiters) Unary(ctx context.Context, req any, info *grpc.UnaryServe
 	}
 	done, err := kind.acquire(ctx, name, weightOf(req))
 	if err != nil {
-		pacerOf(ctx).noteRejection()
 		return nil, err
 	}
 	if kind == c.polls {
@@ -165,20 +134,6 @@ func (c *FlowLimiters) kindOf(method string, req any) *limiter {
 // AcquireHandshake waits for a slot to compute a step of a TLS handshake.
 func (c *FlowLimiters) AcquireHandshake(ctx context.Context, address string) (done func(), err error) {
 	return c.handshakes.acquire(ctx, address, 1)
-}
-
-// AcquireWatch counts a new watch as a call, for queueTime or until done is called.
-func (c *FlowLimiters) AcquireWatch(ctx context.Context) (done func(), err error) {
-	release, err := c.calls.acquire(ctx, flow.Of(ctx), 1)
-	if err != nil {
-		return nil, err
-	}
-	timer := time.AfterFunc(queueTime, release)
-	return func() {
-		if timer.Stop() {
-			release()
-		}
-	}, nil
 }
 
 // BatchSize returns the number of requests in a batch, or 0 if req is not a batch or is too large.

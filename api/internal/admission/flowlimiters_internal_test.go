@@ -15,31 +15,6 @@ import (
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
-// allSlots is a weight that fills any limiter.
-const allSlots = 1 << 20
-
-func TestPagesOfFloodingClientAreDelayed(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
-		c := NewFlowLimiters(NewThrottledCalls())
-		ctx, cancel := context.WithCancel(t.Context())
-		defer cancel()
-		for range clientListings + throttledWaiting {
-			go func() { _, _ = c.listings.acquire(ctx, "flooding", 1) }()
-		}
-		synctest.Wait()
-		for client, want := range map[string]time.Duration{"flooding": 9 * time.Millisecond, "other": 0} {
-			done, err := c.AcquirePage(ctx, client)
-			require.NoError(t, err)
-			time.Sleep(time.Millisecond)
-			done()
-			began := time.Now()
-			if _, err := c.pages.acquire(ctx, client, allSlots); err != nil || time.Since(began) != want {
-				t.Errorf("%s: delay after a page of 1 ms = %v, want %v: %v", client, time.Since(began), want, err)
-			}
-		}
-	})
-}
-
 func TestFlowLimitersLimitEachKind(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := NewFlowLimiters(NewThrottledCalls())

@@ -84,13 +84,3 @@ func (l *limiter) leave(name string, f *flowSlots) {
 		delete(l.flows, name)
 	}
 }
-
-// waiting returns the queue length of the named flow.
-func (l *limiter) waiting(name string) int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if f := l.flows[name]; f != nil {
-		return f.waiting
-	}
-	return 0
-}

@@ -50,7 +50,7 @@ func TestLimiterQueuesPerFlow(t *testing.T) {
 			}()
 			synctest.Wait()
 		}
-		if n := lim.waiting("flood"); n != waiting || len(served) > 0 {
+		if n := lim.flows["flood"].waiting; n != waiting || len(served) > 0 {
 			t.Errorf("%d queued and %d admitted, want all queued", n, len(served))
 		}
 		if _, err := lim.acquire(t.Context(), "flood", 1); lease.CodeOf(err) != lease.CodeExhausted {

@@ -1,12 +1,12 @@
 package admission
 
 import (
+	"runtime"
+	"sync"
+	"sync/atomic"
 	"testing"
-	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 // endlessConn fills every read.
@@ -15,19 +15,27 @@ type endlessConn struct{}
 func (endlessConn) Client() string             { return "client" }
 func (endlessConn) Read(b []byte) (int, error) { return len(b), nil }
 
-func TestPacerYieldsAfterLargeRead(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
-		limiters := NewFlowLimiters(NewThrottledCalls())
-		release, err := limiters.reads.acquire(t.Context(), "client", allSlots) // blocks a yield
-		require.NoError(t, err)
-		read := make(chan int, 1)
-		go func() {
-			n, _ := new(Pacer).Read(endlessConn{}, limiters, make([]byte, 32<<10))
-			read <- n
-		}()
-		synctest.Wait()
-		require.Empty(t, read, "the read did not yield")
-		release()
-		require.Equal(t, pacedBytes, <-read)
-	})
+// Like gRPC, each connection starts a goroutine for each call that it reads. raft and the renewals of
+// other flows would wait behind those that are runnable.
+func TestPacedReadKeepsRunQueueShort(t *testing.T) {
+	const conns, connBytes, callBytes = 16, 64 << 10, 64
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
+	limiters := NewFlowLimiters(NewThrottledCalls())
+	var runnable, ahead atomic.Int64
+	var all sync.WaitGroup
+	for range conns {
+		all.Go(func() {
+			for unread := make([]byte, connBytes); len(unread) > 0; {
+				n, _ := limiters.PacedRead(endlessConn{}, unread)
+				unread = unread[n:]
+				for range n / callBytes {
+					ahead.Add(runnable.Add(1))
+					all.Go(func() { runnable.Add(-1) })
+				}
+			}
+		})
+	}
+	all.Wait()
+	mean := ahead.Load() / (conns * connBytes / callBytes)
+	require.Less(t, int(mean), 4*pacedBytes/callBytes, "mean length of the run queue")
 }
