@@ -57,3 +57,17 @@ func TestDenialLogNamesIdentityAndRequest(t *testing.T) {
 		}
 	}
 }
+
+func TestFailureLogNamesKeyAndOwner(t *testing.T) {
+	log := &logtest.Buffer{}
+	n := startWith(t, "n1", func(_ *fakeNode, n *api.Config) {
+		n.Logger = hclog.New(&hclog.LoggerOptions{Output: log, Level: hclog.Debug})
+	})
+	client := leasepb.NewLeaseServiceClient(n.public)
+	require.Error(t, errOf(client.Acquire(testContext(t), &leasepb.AcquireRequest{Key: "orders/1", Owner: "bob", TtlMs: 1})))
+	require.Contains(t, log.String(), `request failed: key="orders/1" owner="bob"`)
+
+	long := strings.Repeat("x", 1000)
+	require.Error(t, errOf(client.Acquire(testContext(t), &leasepb.AcquireRequest{Key: long, Owner: long, TtlMs: 1000})))
+	require.NotContains(t, log.String(), long)
+}

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/lease"
 )
 
 // chainUnary returns one interceptor that runs all of them, the first outermost. It skips nil ones.
@@ -101,9 +102,21 @@ func (o observer) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo
 	code := o.codeOf(ctx, began, err)
 	o.metrics.observe(info.FullMethod, code, req, took)
 	if err != nil && o.logger.IsDebug() {
-		o.logger.Debug("request failed", "method", info.FullMethod, "took", took, "error", err)
+		o.logger.Debug("request failed", append(requestFields(req), "method", info.FullMethod, "took", took, "error", err)...)
 	}
 	return response, err
+}
+
+// requestFields returns the key and owner of req as log fields. They may be invalid, so it quotes
+// them and omits oversized ones.
+func requestFields(req any) (fields []any) {
+	if r, ok := req.(interface{ GetKey() string }); ok && len(r.GetKey()) <= lease.MaxKeyBytes {
+		fields = append(fields, "key", hclog.Quote(r.GetKey()))
+	}
+	if r, ok := req.(interface{ GetOwner() string }); ok && len(r.GetOwner()) <= lease.MaxOwnerBytes {
+		fields = append(fields, "owner", hclog.Quote(r.GetOwner()))
+	}
+	return fields
 }
 
 // stream counts leasenode's streams when they end. Their duration is up to the client, so it is not
