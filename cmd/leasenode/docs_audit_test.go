@@ -36,9 +36,14 @@ func TestAuditScriptResumesAfterCrash(t *testing.T) {
 		granted = append(granted, key)
 		return key
 	}
+	const partial = `{"index":`
+	path := filepath.Join(dir, "audit.jsonl")
 	logged := func() (keys []string) {
-		text, _ := os.ReadFile(filepath.Join(dir, "audit.jsonl")) // may not exist yet
+		text, _ := os.ReadFile(path) // may not exist yet
 		for line := range strings.Lines(string(text)) {
+			if strings.TrimSpace(line) == partial {
+				continue
+			}
 			var event eventJSON
 			require.NoError(t, json.Unmarshal([]byte(line), &event))
 			keys = append(keys, event.Key)
@@ -50,6 +55,7 @@ func TestAuditScriptResumesAfterCrash(t *testing.T) {
 	polltest.Eventually(t, waitTimeout, "the log starts", func() bool { grant(); return len(logged()) > 0 })
 	first.signal(t, syscall.SIGKILL)
 	first.finish(t)
+	require.NoError(t, os.WriteFile(path, []byte(readText(t, path)+partial), 0o600))
 	missed := grant()
 	start()
 	polltest.Eventually(t, waitTimeout, "the log catches up", func() bool { return slices.Contains(logged(), missed) })
