@@ -153,7 +153,7 @@ func TestListCompletesDuringContinuousExpiry(t *testing.T) {
 	}
 	for i, l := range resp.GetLeases() {
 		if want := max(0, 1_000_000+int32(i)-int32(resp.GetNowMs())); l.GetRemainingMs() != want {
-			t.Errorf("listed %v, want %d ms remaining at %d", l, want, resp.GetNowMs())
+			t.Errorf("listed %v, want %d ms remaining at %.0f", l, want, resp.GetNowMs())
 		}
 	}
 }
