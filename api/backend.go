@@ -112,6 +112,8 @@ type State interface {
 	// Session reports false for an unknown or expired session.
 	Session(id lease.SessionID) (lease.Session, bool)
 	Sessions(req lease.SessionsRequest) (lease.SessionsPage, error)
+	// Detached returns the page of detached keys for the outcome of a renewal, which lacks it.
+	Detached(renewal lease.SessionResult) ([]string, error)
 	// NextAttached returns the first key of a session that is not less than from.
 	NextAttached(session lease.SessionID, from string) (key string, ok bool, err error)
 	// Clock returns the cluster clock and the latest expiry of any lease so far.

@@ -231,6 +231,8 @@ func (f *fakeNode) Sessions(lease.SessionsRequest) (lease.SessionsPage, error) {
 	return lease.SessionsPage{}, nil
 }
 
+func (f *fakeNode) Detached(lease.SessionResult) ([]string, error) { return nil, nil }
+
 func (f *fakeNode) NextAttached(lease.SessionID, string) (string, bool, error) { return "", false, nil }
 
 func (f *fakeNode) Clock() (now, latestEnd lease.Instant) {

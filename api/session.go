@@ -130,7 +130,14 @@ func (s *leaseServer) sessionResponse(o lease.Outcome) (*leasepb.SessionResponse
 	if o.Err != nil {
 		return nil, o.Err
 	}
-	response := wire.SessionResultToProto(*o.Session)
+	result := *o.Session
+	if result.Acknowledged < result.Detachments {
+		var err error
+		if result.Detached, err = s.node.Backend().Detached(result); err != nil {
+			return nil, fmt.Errorf("%w: reading the detached keys: %v", lease.ErrOutcomeUnknown, err)
+		}
+	}
+	response := wire.SessionResultToProto(result)
 	response.Leader = s.confirmedLeader()
 	return response, nil
 }

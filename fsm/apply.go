@@ -25,6 +25,10 @@ type records interface {
 	dueSessions(now lease.Instant) []lease.SessionID
 	// countSessions returns the number of unexpired sessions of identity.
 	countSessions(identity string) int
+	// backlog returns the number of unacknowledged detachments in the sessions of identity.
+	backlog(identity string) int64
+	// nextUntrimmed returns the first session above after that has rows of acknowledged detachments, or 0.
+	nextUntrimmed(after lease.SessionID) lease.SessionID
 }
 
 // Opened is the response to an opening entry.
@@ -44,8 +48,10 @@ type effects struct {
 	wall uint64
 	// changes are the granted operations, in order.
 	changes []change
-	// sessions are the changed sessions after the entry. An expired one without leases is removed.
+	// sessions are the changed sessions after the entry. An expired one that nothing references is removed.
 	sessions []session
+	// detached are the rows of the new detachments.
+	detached []row
 	// expired are the sessions that have leases and expire with this entry.
 	expired []lease.SessionID
 	// response is returned to the proposer.
@@ -102,6 +108,9 @@ func applyEntry(base records, m meta, e entry) (effects, error) {
 	}
 	m.now = max(m.now, e.stamp.Reading)
 	b := newBatchState(base, m, e)
+	if err := b.trimDetachments(trimmedPerEntry + uint64(len(e.mutations))); err != nil {
+		return effects{}, err
+	}
 	err := b.expireSessions()
 	if err != nil {
 		return effects{}, err
@@ -130,12 +139,14 @@ type batchState struct {
 	latest    map[string]*stored      // records changed by this batch, nil for removed ones
 	sessionAt map[lease.SessionID]int // positions in sessions
 	opened    map[string]int          // by identity: the sessions that were opened, less those that expired
+	backlogs  map[string]int64        // by identity: the change in unacknowledged detachments
 }
 
 func newBatchState(base records, m meta, e entry) *batchState {
 	return &batchState{
 		effects: effects{meta: m, wall: wallNanos(e.stamp.Wall), changes: make([]change, 0, len(e.mutations))},
-		base:    base, latest: make(map[string]*stored, len(e.mutations)), sessionAt: map[lease.SessionID]int{}, opened: map[string]int{},
+		base:    base, latest: make(map[string]*stored, len(e.mutations)), sessionAt: map[lease.SessionID]int{},
+		opened: map[string]int{}, backlogs: map[string]int64{},
 	}
 }
 
@@ -169,6 +180,8 @@ func (b *batchState) mutate(m lease.Mutation, ordinal uint32) (lease.Outcome, er
 		return s.renew()
 	case lease.OpRelease:
 		return s.release()
+	case lease.OpDetach:
+		return s.detachOnly()
 	default:
 		return s.forget()
 	}

@@ -187,7 +187,7 @@ func (l *backupLoader) put(kind byte, key, value []byte) error {
 	switch {
 	case kind == frameRecord:
 		return l.record(string(key), string(value))
-	case kind != frameSession || key[0] == rowAttachment:
+	case kind != frameSession || key[0] > rowTombstone:
 		return nil
 	}
 	s, err := decodeSession(row{string(key), value})

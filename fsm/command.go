@@ -19,14 +19,14 @@ import (
 //	batch     = reading term wall count mutation...                                 kind 2
 //	changes   = count ( number setting )...                  ascending by number    kind 3
 //	restore   = reading term wall step                       of a [RestoreStep]     kind 4
-//	mutation  = [ quota | [ session ] [ keep ] ] op key
+//	mutation  = [ quota | session | keep ] op key
 //	                   ( owner ( ttl request-id attributes | epoch ttl | epoch )
 //	                             acquire                     renew       release, forget
 //	                   | epoch mode by | mode by )
 //	                     evict           retire
-//	          | op owner identity ( ttl session-quota | id acknowledged )
-//	                                open_session        renew_session
-//	session   = 0x82 id identity                            before a renew or release only; id is not 0
+//	          | op owner identity ( ttl session-quota | id acknowledged | id key )
+//	                                open_session        renew_session     detach
+//	session   = 0x82 id identity                            before a renew only; id is not 0
 //	quota     = 0x80 prefix keys attribute-bytes            before an acquire only
 //	keep      = 0x81 ttl                                    before a release only; not 0
 //	attributes = count ( name value )...                    ascending by name
@@ -47,7 +47,8 @@ const MinEntryVersion = setting.MinEntryVersion
 // higher than every version.
 func OperationVersion(op lease.Op) uint64 {
 	switch op {
-	case lease.OpAcquire, lease.OpRenew, lease.OpRelease, lease.OpForget, lease.OpEvict, lease.OpRetire, lease.OpOpenSession, lease.OpRenewSession:
+	case lease.OpAcquire, lease.OpRenew, lease.OpRelease, lease.OpForget, lease.OpEvict, lease.OpRetire,
+		lease.OpOpenSession, lease.OpRenewSession, lease.OpDetach:
 		return MinEntryVersion
 	default:
 		return math.MaxUint64
@@ -194,7 +195,7 @@ func EncodeMutation(m lease.Mutation) []byte {
 		b = binary.AppendUvarint(b, q.Keys)
 		b = binary.AppendUvarint(b, q.AttributeBytes)
 	}
-	if m.Session != 0 && (m.Op == lease.OpRenew || m.Op == lease.OpRelease) {
+	if m.Session != 0 && m.Op == lease.OpRenew {
 		b = appendText(binary.AppendUvarint(append(b, sessionMarker), uint64(m.Session)), m.Identity)
 	}
 	if m.Keep != 0 && m.Op == lease.OpRelease {
@@ -212,6 +213,9 @@ func appendOperation(b []byte, m lease.Mutation) []byte {
 	case lease.OpRenewSession:
 		b = appendText(appendText(b, m.Owner), m.Identity)
 		return binary.AppendUvarint(binary.AppendUvarint(b, uint64(m.Session)), m.Acknowledged)
+	case lease.OpDetach:
+		b = appendText(appendText(b, m.Owner), m.Identity)
+		return appendText(binary.AppendUvarint(b, uint64(m.Session)), m.Key)
 	}
 	b = appendText(b, m.Key)
 	switch m.Op {

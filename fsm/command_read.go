@@ -136,13 +136,12 @@ func (r *reader) batch(e *entry, version uint64) error {
 
 // op reads the optional parts of a mutation, and its operation.
 func (r *reader) op(m *lease.Mutation) {
-	if m.Op = lease.Op(r.byte()); m.Op == sessionMarker {
+	switch m.Op = lease.Op(r.byte()); m.Op {
+	case sessionMarker:
 		m.Session, m.Identity = lease.SessionID(r.uvarint()), r.text()
-		if m.Op = lease.Op(r.byte()); m.Session == 0 || m.Op != lease.OpRenew && m.Op != lease.OpRelease && m.Op != keepMarker {
-			r.fail("session of 0, or on an operation other than renew and release")
+		if m.Op = lease.Op(r.byte()); m.Session == 0 || m.Op != lease.OpRenew {
+			r.fail("session of 0, or on an operation other than renew")
 		}
-	}
-	switch m.Op {
 	case quotaMarker:
 		m.Quota = &lease.PrefixQuota{Prefix: r.text(), Keys: r.uvarint(), AttributeBytes: r.uvarint()}
 		if m.Op = lease.Op(r.byte()); m.Op != lease.OpAcquire {
@@ -166,6 +165,9 @@ func (r *reader) mutation(m *lease.Mutation, version uint64) error {
 		return nil
 	case lease.OpRenewSession:
 		m.Owner, m.Identity, m.Session, m.Acknowledged = r.text(), r.text(), lease.SessionID(r.uvarint()), r.uvarint()
+		return nil
+	case lease.OpDetach:
+		m.Owner, m.Identity, m.Session, m.Key = r.text(), r.text(), lease.SessionID(r.uvarint()), r.text()
 		return nil
 	}
 	m.Key = r.text()

@@ -45,7 +45,7 @@ func sessionMutations() []lease.Mutation {
 		{Op: lease.OpOpenSession, Owner: "x", Identity: "app", TTL: time.Second, SessionQuota: 5},
 		{Op: lease.OpRenewSession, Owner: "x", Identity: "app", Session: 300, Acknowledged: 2},
 		{Op: lease.OpRenew, Key: "k", Owner: "x", Epoch: 1, Identity: "app", Session: 300, TTL: time.Second},
-		{Op: lease.OpRelease, Key: "k", Owner: "x", Epoch: 1, Identity: "app", Session: 300, Keep: time.Second},
+		{Op: lease.OpDetach, Key: "k", Owner: "x", Identity: "app", Session: 300},
 	}
 }
 

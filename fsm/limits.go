@@ -4,6 +4,8 @@ import (
 	"math"
 	"runtime"
 	"strconv"
+
+	"github.com/leasenode/leasenode/lease"
 )
 
 // Limits are the sizes and counts at which the state machine switches to another code path. All
@@ -24,6 +26,8 @@ type Limits struct {
 	// HistoryExamined limits the operations that one page of the history of all keys examines.
 	// With many renewals, most of them are no longer in the history of their key.
 	HistoryExamined int
+	// DetachedKeys limits a page of detached keys. It is at most [lease.MaxDetachedKeys].
+	DetachedKeys int
 	// TrimEntries limits the index entries that are removed for each added one, so that lowering
 	// [Settings].HistoryOperations does not stall the cluster. It must be the same on all nodes.
 	TrimEntries int
@@ -33,7 +37,7 @@ type Limits struct {
 func DefaultLimits() Limits {
 	return Limits{
 		BufferRecords: 1024, BufferBytes: 8 << 20, MmapBytes: defaultMmapBytes(), ResidentBytes: 16 << 20, LoadBytes: 1 << 20,
-		HistoryExamined: 4096, TrimEntries: 1000,
+		HistoryExamined: 4096, DetachedKeys: lease.MaxDetachedKeys, TrimEntries: 1000,
 	}
 }
 

@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 	"fmt"
 	"math"
-	"strings"
 	"time"
 
 	"github.com/leasenode/leasenode/lease"
@@ -14,25 +13,32 @@ import (
 //
 //	key       value
 //	1 id      session     an unexpired session
-//	2 id      session     a tombstone: an expired session that still determines the end of a lease
+//	2 id      session     a tombstone: an expired session that still has a lease or a detachment
 //	3 id key              an attachment, for each record that names the session
+//	4 id n    key         detachment number n, for trimmed < n <= detachments
 //
-//	session = until ttl leases owner identity detachments count key...
+//	session = until ttl leases owner identity detachments acknowledged trimmed
 //
-// 1 to 3 are a byte, and id is 8 bytes, big-endian. The value is encoded like a log entry.
+// 1 to 4 are a byte, and id and n are 8 bytes, big-endian. A session is encoded like a log entry.
 const (
 	rowLive       = 1
 	rowTombstone  = 2
 	rowAttachment = 3
+	rowDetachment = 4
 
 	rowPrefixBytes = 1 + 8
 )
 
-// rowKey returns the key of a row. Only an attachment has a key of a lease.
+// rowKey returns the key of a row. key is empty for a session or a tombstone.
 func rowKey(kind byte, id lease.SessionID, key string) string {
 	prefix := [rowPrefixBytes]byte{kind}
 	binary.BigEndian.PutUint64(prefix[1:], uint64(id))
 	return string(prefix[:]) + key
+}
+
+// detachmentKey returns the key of the row of detachment number n.
+func detachmentKey(id lease.SessionID, n uint64) string {
+	return rowKey(rowDetachment, id, string(binary.BigEndian.AppendUint64(nil, n)))
 }
 
 // rowSession returns the ID in the key of a row.
@@ -43,10 +49,10 @@ func rowSession(key string) lease.SessionID {
 // session is a stored session. The zero value is one that does not exist, and counts as expired.
 type session struct {
 	lease.Session
-	// detachments and detached are as in [lease.SessionResult]. A tombstone has no detached keys.
-	detachments   uint64
-	detached      []string
-	detachedBytes int
+	// detachments and acknowledged are as in [lease.SessionResult], and the rows of the first trimmed
+	// detachments are deleted. Invariant: trimmed <= acknowledged <= detachments, and none decreases.
+	// A tombstone has acknowledged them all.
+	detachments, acknowledged, trimmed uint64
 }
 
 func (s session) expiredAt(now lease.Instant) bool { return s.Until <= now }
@@ -56,38 +62,19 @@ func (s session) usableBy(m lease.Mutation, now lease.Instant) bool {
 	return !s.expiredAt(now) && s.Owner == m.Owner && s.Identity == m.Identity
 }
 
-// report adds key to the detached keys, and drops the oldest ones beyond the limits.
-func (s *session) report(key string) {
-	s.detachments++
-	s.detached, s.detachedBytes = append(s.detached, key), s.detachedBytes+len(key)
-	for len(s.detached) > lease.MaxDetachedKeys || s.detachedBytes > lease.MaxDetachedBytes {
-		s.dropOldest()
-	}
-}
+// backlog returns the number of unacknowledged detachments.
+func (s session) backlog() int64 { return int64(s.detachments - s.acknowledged) }
 
-// acknowledge drops the keys of the first n detachments.
-func (s *session) acknowledge(n uint64) {
-	for uint64(len(s.detached)) > s.detachments-min(n, s.detachments) {
-		s.dropOldest()
-	}
-}
-
-func (s *session) dropOldest() {
-	s.detachedBytes -= len(s.detached[0])
-	if s.detached = s.detached[1:]; len(s.detached) == 0 {
-		s.detached = nil
-	}
-}
+// referenced reports whether a record or the row of a detachment names s.
+func (s session) referenced() bool { return s.Leases > 0 || s.trimmed < s.detachments }
 
 func appendSession(b []byte, s session) []byte {
 	for _, n := range []uint64{uint64(s.Until), uint64(s.TTL), s.Leases} {
 		b = binary.AppendUvarint(b, n)
 	}
 	b = appendText(appendText(b, s.Owner), s.Identity)
-	b = binary.AppendUvarint(b, s.detachments)
-	b = binary.AppendUvarint(b, uint64(len(s.detached)))
-	for _, key := range s.detached {
-		b = appendText(b, key)
+	for _, n := range []uint64{s.detachments, s.acknowledged, s.trimmed} {
+		b = binary.AppendUvarint(b, n)
 	}
 	return b
 }
@@ -98,13 +85,11 @@ func decodeSession(r row) (session, error) {
 	s := session{Session: lease.Session{
 		ID: rowSession(r.key), Until: lease.Instant(in.atMost(math.MaxInt64, "session expiry")),
 		TTL: time.Duration(in.atMost(uint64(lease.MaxTTL), "TTL")), Leases: in.uvarint(),
-		Owner: strings.Clone(in.text()), Identity: strings.Clone(in.text()), // they outlive the detached keys
+		Owner: in.text(), Identity: in.text(),
 	}}
 	s.detachments = in.uvarint()
-	for range in.atMost(min(s.detachments, lease.MaxDetachedKeys), "detached key count") {
-		key := in.text()
-		s.detached, s.detachedBytes = append(s.detached, key), s.detachedBytes+len(key)
-	}
+	s.acknowledged = in.atMost(s.detachments, "acknowledged detachments")
+	s.trimmed = in.atMost(s.acknowledged, "trimmed detachments")
 	if f := in.end(); f != nil {
 		return session{}, &CorruptStateError{Where: fmt.Sprintf("session %d", s.ID), Offset: f.offset, Problem: f.problem}
 	}

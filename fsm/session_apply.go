@@ -1,10 +1,6 @@
 package fsm
 
-import (
-	"slices"
-
-	"github.com/leasenode/leasenode/lease"
-)
+import "github.com/leasenode/leasenode/lease"
 
 // This file implements the session rules. Like those in apply.go, they are pure.
 
@@ -33,7 +29,7 @@ func (b *batchState) expireSessions() error {
 			return err
 		}
 		after := before
-		after.acknowledge(after.detachments)
+		after.acknowledged = after.detachments
 		if err := b.writeSession(before, after); err != nil {
 			return err
 		}
@@ -41,6 +37,28 @@ func (b *batchState) expireSessions() error {
 		b.opened[after.Identity]--
 		if after.Leases > 0 {
 			b.expired = append(b.expired, id)
+		}
+	}
+	return nil
+}
+
+// trimmedPerEntry is how many more rows of detachments an entry can delete than it can add. It is part
+// of the entry version.
+const trimmedPerEntry = 1024
+
+// trimDetachments deletes the rows of up to limit detachments that were acknowledged before this entry.
+// That spreads the cost of a large acknowledgement, or of an expiry, over many entries.
+func (b *batchState) trimDetachments(limit uint64) error {
+	for id := b.base.nextUntrimmed(0); id != 0 && limit > 0; id = b.base.nextUntrimmed(id) {
+		before, err := b.session(id)
+		if err != nil {
+			return err
+		}
+		after := before
+		after.trimmed = min(before.acknowledged, before.trimmed+limit)
+		limit -= after.trimmed - before.trimmed
+		if err := b.writeSession(before, after); err != nil {
+			return err
 		}
 	}
 	return nil
@@ -75,14 +93,23 @@ func (b *batchState) renewSession(m lease.Mutation) (lease.Outcome, error) {
 	}
 	after := before
 	after.Until = b.meta.now.Add(after.TTL)
-	after.acknowledge(m.Acknowledged)
+	after.acknowledged = max(before.acknowledged, min(m.Acknowledged, before.detachments))
 	return after.outcome(b.meta.now), b.writeSession(before, after)
 }
 
+// outcome omits the page of detached keys, which only the leader reads; see [FSM.Detached].
 func (s session) outcome(now lease.Instant) lease.Outcome {
 	return lease.Outcome{Session: &lease.SessionResult{
-		Session: s.Session, Now: now, Remaining: s.Until.Sub(now), Detachments: s.detachments, Detached: slices.Clip(s.detached),
+		Session: s.Session, Now: now, Remaining: s.Until.Sub(now), Detachments: s.detachments, Acknowledged: s.acknowledged,
 	}}
+}
+
+// backlogged reports whether s takes no more leases, which limits the rows of a client that never
+// acknowledges. The sessions of an identity share a capacity of max-keys detachments. Each may use as
+// much as remains free, so one of them leaves half for the others.
+func (b *batchState) backlogged(s session) bool {
+	free := int64(b.meta.settings.MaxKeys) - b.base.backlog(s.Identity) - b.backlogs[s.Identity]
+	return s.backlog() >= free
 }
 
 // attach attaches the lease to the session of a renewal, if the caller may use that session and its TTL.
@@ -91,7 +118,7 @@ func (s *step) attach() error {
 		return nil
 	}
 	to, err := s.batch.session(s.mutation.Session)
-	if err != nil || !to.usableBy(s.mutation, s.batch.meta.now) || !s.allowsTTL(to.TTL) {
+	if err != nil || !to.usableBy(s.mutation, s.batch.meta.now) || !s.allowsTTL(to.TTL) || s.batch.backlogged(to) {
 		return err
 	}
 	if err := s.detach(); err != nil {
@@ -102,18 +129,41 @@ func (s *step) attach() error {
 }
 
 // detach makes the lease standalone. It keeps the time that the session has promised, which the
-// record already includes. The session reports the key, unless its holder is releasing it.
+// record already includes. The session reports the key, whoever the caller is: no field of a request
+// proves that it comes from the holder.
 func (s *step) detach() error {
 	if s.record.Session == 0 {
 		return nil
 	}
 	from, err := s.batch.session(s.record.Session)
 	s.record.Session = 0
-	m, now := s.mutation, s.batch.meta.now
-	if err != nil || from.expiredAt(now) || m.Op == lease.OpRelease && m.Session == from.ID && from.usableBy(m, now) {
+	if err != nil || from.expiredAt(s.batch.meta.now) {
 		return err
 	}
 	after := from
-	after.report(m.Key)
+	after.detachments++
+	s.batch.detached = append(s.batch.detached, row{detachmentKey(from.ID, after.detachments), []byte(s.record.Key)})
 	return s.batch.writeSession(from, after)
+}
+
+// detachOnly applies [lease.OpDetach]. It does nothing unless the lease is attached to the named session.
+func (s step) detachOnly() (lease.Outcome, error) {
+	m, now := s.mutation, s.batch.meta.now
+	from, err := s.batch.session(m.Session)
+	if err != nil {
+		return lease.Outcome{}, err
+	}
+	if !from.usableBy(m, now) {
+		return lease.Outcome{Err: &lease.SessionLostError{Session: m.Session}}, nil
+	}
+	if s.record.Session != from.ID {
+		return s.unchanged(s.record.RemainingAt(now)), nil
+	}
+	if err := s.detach(); err != nil {
+		return lease.Outcome{}, err
+	}
+	after := *s.before
+	after.record = s.record
+	result := lease.Result{Record: s.record, Now: now, Remaining: s.record.RemainingAt(now), Changed: true}
+	return lease.Outcome{Result: result}, s.batch.write(s.before, change{op: m.Op, after: &after})
 }

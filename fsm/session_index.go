@@ -8,11 +8,20 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// sessionIndex indexes the unexpired sessions of a state file and its write buffer. It is all that
-// sessions keep in memory, so max-sessions bounds that. Only the writer of the file uses it.
+// sessionIndex indexes the sessions of a state file and its write buffer. It is all that sessions keep
+// in memory. Only the writer of the file uses it.
 type sessionIndex struct {
+	// byExpiry and byIdentity have the unexpired sessions, so max-sessions bounds them.
 	byExpiry   *btree.BTreeG[sessionExpiry]
-	byIdentity map[string]int
+	byIdentity map[string]sessionUsage
+	// untrimmed has the sessions and tombstones with rows of acknowledged detachments.
+	untrimmed btree.Set[lease.SessionID]
+}
+
+// sessionUsage is the total of the unexpired sessions of an identity.
+type sessionUsage struct {
+	sessions int
+	backlog  int64
 }
 
 type sessionExpiry struct {
@@ -22,20 +31,31 @@ type sessionExpiry struct {
 
 func newSessionIndex() *sessionIndex {
 	less := func(a, b sessionExpiry) bool { return a.until < b.until || a.until == b.until && a.id < b.id }
-	return &sessionIndex{byExpiry: btree.NewBTreeGOptions(less, btree.Options{NoLocks: true}), byIdentity: map[string]int{}}
+	return &sessionIndex{byExpiry: btree.NewBTreeGOptions(less, btree.Options{NoLocks: true}), byIdentity: map[string]sessionUsage{}}
 }
 
-func (x *sessionIndex) add(s session) {
+// add indexes s, whose row has that kind.
+func (x *sessionIndex) add(kind byte, s session) {
+	if s.trimmed < s.acknowledged {
+		x.untrimmed.Insert(s.ID)
+	}
+	if kind != rowLive {
+		return
+	}
 	x.byExpiry.Set(sessionExpiry{s.ID, s.Until})
-	x.byIdentity[strings.Clone(s.Identity)]++ // it may share the memory of a log entry
+	used := x.byIdentity[s.Identity]
+	x.byIdentity[strings.Clone(s.Identity)] = sessionUsage{used.sessions + 1, used.backlog + s.backlog()} // it may share the memory of a log entry
 }
 
 // remove does nothing if s is not in the index.
 func (x *sessionIndex) remove(s session) {
+	x.untrimmed.Delete(s.ID)
 	if _, ok := x.byExpiry.Delete(sessionExpiry{s.ID, s.Until}); !ok {
 		return
 	}
-	if x.byIdentity[s.Identity]--; x.byIdentity[s.Identity] == 0 {
+	if used := x.byIdentity[s.Identity]; used.sessions > 1 {
+		x.byIdentity[s.Identity] = sessionUsage{used.sessions - 1, used.backlog - s.backlog()}
+	} else {
 		delete(x.byIdentity, s.Identity)
 	}
 }
@@ -52,4 +72,16 @@ func (x *sessionIndex) dueSessions(now lease.Instant) (ids []lease.SessionID) {
 }
 
 // countSessions implements [records].
-func (x *sessionIndex) countSessions(identity string) int { return x.byIdentity[identity] }
+func (x *sessionIndex) countSessions(identity string) int { return x.byIdentity[identity].sessions }
+
+// backlog implements [records].
+func (x *sessionIndex) backlog(identity string) int64 { return x.byIdentity[identity].backlog }
+
+// nextUntrimmed implements [records].
+func (x *sessionIndex) nextUntrimmed(after lease.SessionID) (next lease.SessionID) {
+	x.untrimmed.Ascend(after+1, func(id lease.SessionID) bool {
+		next = id
+		return false
+	})
+	return next
+}

@@ -122,6 +122,42 @@ func (r sessionReader) rows(start string, prefixBytes int) iter.Seq[row] {
 	}
 }
 
+// detachmentRange selects the detachments with after < number <= last.
+type detachmentRange struct{ after, last uint64 }
+
+// detachments yields the rows of a range in order, and stops at the first that is missing.
+func (r sessionReader) detachments(id lease.SessionID, span detachmentRange) iter.Seq[row] {
+	return func(yield func(row) bool) {
+		n := span.after + 1
+		if n > span.last {
+			return
+		}
+		for next := range r.rows(detachmentKey(id, n), rowPrefixBytes) {
+			if next.key != detachmentKey(id, n) || !yield(next) || n == span.last {
+				return
+			}
+			n++
+		}
+	}
+}
+
+// Detached returns the page of detached keys for the outcome of an applied renewal. The page may be
+// empty if a later entry has acknowledged its first key or expired the session.
+// Errors: [ErrClosed], [*CorruptStateError].
+func (f *FSM) Detached(renewal lease.SessionResult) (keys []string, err error) {
+	err = f.lookUp(nil, func(l lookup) error {
+		bytes := 0
+		for r := range l.detachments(renewal.Session.ID, detachmentRange{after: renewal.Acknowledged, last: renewal.Detachments}) {
+			if bytes += len(r.value); bytes > lease.MaxDetachedBytes || len(keys) == f.limits.DetachedKeys {
+				break
+			}
+			keys = append(keys, string(r.value))
+		}
+		return nil
+	})
+	return keys, err
+}
+
 // attached returns up to limit keys that are attached to a session, in order, starting at from.
 func (f *FSM) attached(id lease.SessionID, from string, limit int) (keys []string, err error) {
 	err = f.lookUp(nil, func(l lookup) error {

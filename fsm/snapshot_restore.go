@@ -89,12 +89,12 @@ func (b *builder) meta(meta) error { return nil }
 
 // put implements loader.
 func (b *builder) put(kind byte, key, value []byte) error {
-	if kind == frameSession && key[0] == rowLive {
+	if kind == frameSession && key[0] <= rowTombstone {
 		s, err := decodeSession(row{string(key), value})
 		if err != nil {
 			return err
 		}
-		b.file.sessions.add(s)
+		b.file.sessions.add(key[0], s)
 	}
 	to := &b.batch[bucketOf(kind)]
 	*to = append(*to, keyValue{slices.Clone(key), slices.Clone(value)})

@@ -126,7 +126,7 @@ func (b *batchState) writeSession(before, after session) error {
 		return after.broken("would reuse an ID")
 	case before.ID == 0:
 		b.meta.lastSession = after.ID
-	case after.Session != extended || after.detachments < before.detachments:
+	case after.Session != extended || after.detachments < before.detachments || after.acknowledged < before.acknowledged || after.trimmed > after.acknowledged:
 		return after.broken("would change more than its expiry, or lose detachments")
 	case after.Until < before.Until:
 		return after.broken("would expire earlier")
@@ -134,6 +134,7 @@ func (b *batchState) writeSession(before, after session) error {
 		return after.broken("would resume")
 	}
 	b.meta.latestEnd = max(b.meta.latestEnd, after.Until)
+	b.backlogs[after.Identity] += after.backlog() - before.backlog()
 	b.putSession(after)
 	return nil
 }

@@ -178,6 +178,10 @@ func (b *writeBuffer) applyEffects(e effects, size int) (eventlog.AppliedEntry, 
 		b.set(r, c.after)
 		b.indexAttachment(c)
 	}
+	for _, r := range e.detached {
+		b.meta.sum.add(valueHash(r.key, r.value))
+		b.changedRows, b.bytes = append(b.changedRows, r), b.bytes+len(r.value)
+	}
 	for _, s := range e.sessions {
 		if err := b.setSession(s); err != nil {
 			return entry, err
@@ -203,7 +207,7 @@ func (b *writeBuffer) indexAttachment(c change) {
 	}
 }
 
-// setSession stores s, or removes it if it is expired and has no leases. It must be called at most once
+// setSession stores s, or removes it if it is expired and unreferenced. It must be called at most once
 // for each session and entry.
 func (b *writeBuffer) setSession(s session) error {
 	old, err := b.find(s.ID)
@@ -220,22 +224,37 @@ func (b *writeBuffer) setSession(s session) error {
 		if err != nil {
 			return err
 		}
+		if err := b.deleteDetachments(before, s.trimmed); err != nil {
+			return err
+		}
 		b.sessionIndex.remove(before)
 		b.meta.sum.subtract(valueHash(old.key, old.value))
 		if old.key != next.key {
 			b.changedRows = append(b.changedRows, row{key: old.key})
 		}
 	}
-	if live {
-		b.sessionIndex.add(s)
-	}
-	if live || s.Leases > 0 {
+	if live || s.referenced() {
+		b.sessionIndex.add(next.key[0], s)
 		b.scratch = appendSession(b.scratch[:0], s)
 		next.value = slices.Clone(b.scratch)
 	}
 	b.meta.sum.add(valueHash(next.key, next.value))
 	b.changedRows, b.bytes = append(b.changedRows, next), b.bytes+len(next.value)
 	return nil
+}
+
+// deleteDetachments deletes the remaining rows of the detachments of s, up to number last.
+func (b *writeBuffer) deleteDetachments(s session, last uint64) error {
+	deleted := s.trimmed
+	for r := range b.detachments(s.ID, detachmentRange{after: s.trimmed, last: last}) {
+		b.meta.sum.subtract(valueHash(r.key, r.value))
+		b.changedRows = append(b.changedRows, row{key: r.key})
+		deleted++
+	}
+	if b.file.err == nil && deleted != last {
+		return &CorruptStateError{Where: fmt.Sprintf("session %d", s.ID), Problem: fmt.Sprintf("detachment %d is missing", deleted+1)}
+	}
+	return b.file.err
 }
 
 // eventEntry returns e for the event log, with zero changes to be filled in.
@@ -275,7 +294,7 @@ func (c change) event() eventlog.RecordChange {
 func (b *writeBuffer) indexOperations(which int, changes []change) error {
 	references := b.references[:0]
 	for _, c := range changes {
-		if (c.op == lease.OpRenew) == (which == renewals) {
+		if c.op != lease.OpDetach && (c.op == lease.OpRenew) == (which == renewals) {
 			references = append(references, reference{ordinal: c.position.Ordinal, key: c.key(), retired: c.retired})
 		}
 	}

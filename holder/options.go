@@ -87,9 +87,6 @@ func (l *Lease) releaseRequest() lease.ReleaseRequest {
 	req := lease.ReleaseRequest{Key: l.key, Owner: l.Owner(), Epoch: l.epoch}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.session != nil {
-		req.Session = l.session.id
-	}
 	if l.keepUntil != 0 {
 		req.Keep = min(max(l.keepUntil-l.holder.clock.Monotonic(), 0), lease.MaxTTL)
 	}

@@ -157,7 +157,7 @@ func (s *session) renewed(number uint64, call callTimes, result lease.SessionRes
 	if call.returned >= s.deadline() { // report the gap in ownership before the new end hides it
 		s.visit(h.liveLeases(), func(l *Lease) { l.checkAtLocked(call.returned) })
 	}
-	if keys, complete := result.DetachedSince(s.processed.Load()); complete {
+	if keys, ok := result.DetachedSince(s.processed.Load()); ok && result.Acknowledged+uint64(len(result.Detached)) == result.Detachments {
 		s.detach(h.leasesOf(keys))
 	} else {
 		s.detach(h.liveLeases())

@@ -85,6 +85,9 @@ const (
 	// OpOpenSession and OpRenewSession apply to a [Session], and have no key.
 	OpOpenSession  Op = 8
 	OpRenewSession Op = 9
+	// OpDetach detaches a lease from the caller's session. The leader proposes it for a key that is no
+	// longer permitted. It appears in no history and has no event.
+	OpDetach Op = 10
 )
 
 // String returns the name used in histories, the CLI and metrics.
@@ -108,6 +111,8 @@ func (op Op) String() string {
 		return "open_session"
 	case OpRenewSession:
 		return "renew_session"
+	case OpDetach:
+		return "detach"
 	default:
 		return fmt.Sprintf("op(%d)", uint8(op))
 	}
@@ -137,7 +142,7 @@ type Mutation struct {
 	Mode Mode
 	// By names the operator of an evict or retire, for the history.
 	By string
-	// Session is the session to renew, or that of a [RenewRequest] or [ReleaseRequest].
+	// Session is the session to renew or to detach from, or that of a [RenewRequest].
 	Session SessionID
 	// Acknowledged is [RenewSessionRequest.Acknowledged].
 	Acknowledged uint64

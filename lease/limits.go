@@ -46,7 +46,7 @@ const MaxEpoch = 1<<63 - 1
 // Validate returns an [*InvalidError] for the first invalid field, or nil.
 func (m Mutation) Validate() error {
 	switch {
-	case m.Session > MaxEpoch || m.Session == 0 && m.Op == OpRenewSession:
+	case m.Session > MaxEpoch || m.Session == 0 && (m.Op == OpRenewSession || m.Op == OpDetach):
 		return &InvalidError{Field: "session", Problem: fmt.Sprintf("%d is out of range", m.Session), Limit: fmt.Sprintf("1 to %d", int64(MaxEpoch))}
 	case m.Op == OpOpenSession:
 		return cmp.Or(validateOwner("owner", m.Owner), validateTTL(m.TTL))
@@ -78,10 +78,12 @@ func (m Mutation) Validate() error {
 			return &InvalidError{Field: "keep", Problem: "is out of range", Limit: "0 to 24h"}
 		}
 		return ValidateEpoch(m.Epoch)
+	case OpDetach:
+		return nil
 	case OpForget:
 		return ValidateEpoch(m.Epoch)
 	default:
-		return &InvalidError{Field: "op", Problem: fmt.Sprintf("%d is unknown", m.Op), Limit: "acquire, renew, release, forget, evict, retire, open_session or renew_session"}
+		return &InvalidError{Field: "op", Problem: fmt.Sprintf("%d is unknown", m.Op), Limit: "acquire, renew, release, forget, evict, retire, open_session, renew_session or detach"}
 	}
 }
 

@@ -9,11 +9,11 @@ import (
 // reuses an ID, even after a restore. It is not a credential: every read shows it.
 type SessionID uint64
 
-// A session retains at most MaxDetachedKeys unacknowledged keys, with MaxDetachedBytes in total; see
-// [SessionResult.Detached].
+// One page of [SessionResult.Detached] has at most MaxDetachedKeys keys, with MaxDetachedBytes in
+// total. A store may return smaller pages.
 const (
-	MaxDetachedKeys  = 1000
-	MaxDetachedBytes = 32 << 10
+	MaxDetachedKeys  = 10_000
+	MaxDetachedBytes = 512 << 10
 )
 
 // Session keeps any number of leases alive with one renewal. Package holder manages sessions
@@ -23,9 +23,9 @@ const (
 // keeps a grant that its holder did not receive. An attached lease lasts until the session expires,
 // but at least as long as its own grant and renewals promised.
 //
-// A release, an eviction, a forget, or a move to another session detaches the lease, which the
-// session then no longer extends. [Store.RenewSession] reports such keys until the holder
-// acknowledges them.
+// A release by any caller, an eviction, a forget, a move to another session, or the loss of the
+// permission to hold the key detaches the lease, which the session then no longer extends. The session
+// numbers its detachments from 1, and [Store.RenewSession] reports each until it is acknowledged.
 type Session struct {
 	ID    SessionID
 	Owner string
@@ -59,7 +59,7 @@ func (r OpenSessionRequest) Mutation() Mutation {
 type RenewSessionRequest struct {
 	Session SessionID
 	Owner   string
-	// Acknowledged is the highest [SessionResult.Detachments] that the holder has processed.
+	// Acknowledged is the number of detachments that the holder has processed. The session drops them.
 	Acknowledged uint64
 	// Releases are applied before the renewal, so that the session does not keep leases whose own
 	// release has failed. The limits are those of [Store.BatchRelease]. If the call succeeds, none of
@@ -91,29 +91,32 @@ func (r RenewSessionRequest) Validate() error {
 // SessionResult is the result of opening or renewing a session.
 type SessionResult struct {
 	Session Session
-	// Now, Remaining and SentAt work as in [Result]. Remaining applies to the attached leases, except
-	// those in Detached.
+	// Now, Remaining and SentAt work as in [Result]. Remaining applies to the attached leases only
+	// once the holder has processed as many detachments as Detachments.
 	Now       Instant
 	Remaining time.Duration
 	SentAt    time.Duration
-	// Detachments counts the keys that were ever added to Detached.
+	// Detachments is the number of detachments before this renewal, including those by its releases.
 	Detachments uint64
-	// Detached lists the keys of the latest unacknowledged detachments, oldest first. Use
-	// [SessionResult.DetachedSince] to read it. Do not modify the slice.
+	// Acknowledged is the number of detachments that precede Detached.
+	Acknowledged uint64
+	// Detached is one page of keys: those of detachments Acknowledged+1, Acknowledged+2 and so on. It
+	// may end before Detachments: acknowledge it to get the next. Use [SessionResult.DetachedSince] to
+	// read it. Do not modify the slice.
 	Detached []string
 }
 
-// DetachedSince returns the keys that were detached after the first processed detachments. If
-// complete is false, the session has not retained them all, and every lease counts as detached.
+// DetachedSince returns the keys of the page that follow the first processed detachments. If ok is
+// false, another caller has acknowledged detachments that the holder never saw, and the holder must
+// treat the session as lost.
 //
 // The holder must not apply this or any later result to a detached lease. It renews the lease with
 // [RenewRequest.Session], which either attaches it again or reports why it is lost.
-func (r SessionResult) DetachedSince(processed uint64) (keys []string, complete bool) {
-	n := r.Detachments - min(processed, r.Detachments)
-	if n > uint64(len(r.Detached)) {
+func (r SessionResult) DetachedSince(processed uint64) (keys []string, ok bool) {
+	if r.Acknowledged > processed {
 		return nil, false
 	}
-	return r.Detached[len(r.Detached)-int(n):], true
+	return r.Detached[min(processed-r.Acknowledged, uint64(len(r.Detached))):], true
 }
 
 // SessionsRequest requests a page of the unexpired sessions, in ID order.
@@ -134,15 +137,14 @@ type SessionsPage struct {
 	Next SessionID
 }
 
-// SessionLostError rejects the renewal of a session that has expired, belongs to another owner or
-// identity, or has a key that the caller may no longer hold. Its leases last until their deadlines:
-// open a new session and attach them to it.
+// SessionLostError rejects the renewal of a session that has expired, or belongs to another owner or
+// identity. Its leases last until their deadlines: open a new session and attach them to it.
 type SessionLostError struct {
 	Session SessionID
 }
 
 func (e *SessionLostError) Error() string {
-	return fmt.Sprintf("session %d has expired, belongs to another client, or has a key that is no longer permitted: open a new session", e.Session)
+	return fmt.Sprintf("session %d has expired or belongs to another client: open a new session", e.Session)
 }
 
 // Code returns [CodeSessionLost].

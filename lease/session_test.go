@@ -11,11 +11,11 @@ import (
 )
 
 func TestDetachedSince(t *testing.T) {
-	result := lease.SessionResult{Detachments: 4, Detached: []string{"c", "d"}}
+	result := lease.SessionResult{Detachments: 6, Acknowledged: 2, Detached: []string{"c", "d"}}
 	for processed, want := range [][]string{0: nil, 1: nil, 2: {"c", "d"}, 3: {"d"}, 4: {}, 5: {}} {
-		keys, complete := result.DetachedSince(uint64(processed))
+		keys, ok := result.DetachedSince(uint64(processed))
 		assert.Equal(t, want, keys, "after %d", processed)
-		assert.Equal(t, want != nil, complete, "after %d", processed)
+		assert.Equal(t, want != nil, ok, "after %d", processed)
 	}
 }
 
@@ -36,7 +36,7 @@ func TestSessionRequestsAreValidated(t *testing.T) {
 		{"to", renewal(1, lease.ReleaseRequest{Key: "k", Owner: "o", Epoch: 1, To: "p"})},
 		{"owner", lease.RenewSessionRequest{Session: 1}},
 		{"session", lease.RenewSessionRequest{Owner: "o"}},
-		{"session", lease.ReleaseRequest{Key: "k", Owner: "o", Epoch: 1, Session: lease.MaxEpoch + 1}},
+		{"session", lease.RenewSessionRequest{Owner: "o", Session: lease.MaxEpoch + 1}},
 	} {
 		var invalid *lease.InvalidError
 		if err := c.request.Validate(); c.field == "" {

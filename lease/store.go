@@ -126,8 +126,9 @@ type RenewRequest struct {
 	Owner string
 	Epoch uint64
 	TTL   time.Duration
-	// Session, if set, also attaches the lease to that session, provided that it is unexpired and the
-	// caller's own. The renewal succeeds either way: check [Record.Session] in the result.
+	// Session, if set, also attaches the lease to that session, provided that it is unexpired, is the
+	// caller's own, and does not have too many unacknowledged detachments. The renewal succeeds either
+	// way: check [Record.Session] in the result.
 	Session SessionID
 	// Clock and OnAttempt work as in [AcquireRequest]. In a batch, each attempt is reported to
 	// every request.
@@ -154,8 +155,6 @@ type ReleaseRequest struct {
 	// a [*LostError], another delayed release changes nothing, and a release without Keep frees the
 	// key. On the wire, Keep is rounded up to milliseconds. It cannot be combined with To.
 	Keep time.Duration
-	// Session, if set, is the caller's session, which then omits the key from [SessionResult.Detached].
-	Session SessionID
 }
 
 // Validate returns an [*InvalidError] for the first invalid field, or nil.
@@ -179,7 +178,7 @@ func (r ReleaseRequest) ValidateInBatch() error {
 
 // Mutation returns r as a mutation.
 func (r ReleaseRequest) Mutation() Mutation {
-	return Mutation{Op: OpRelease, Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, Keep: r.Keep, Session: r.Session}
+	return Mutation{Op: OpRelease, Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, Keep: r.Keep}
 }
 
 // ForgetRequest is the argument of [Store.Forget], which marks all application state written for

@@ -120,6 +120,8 @@ func (s starting) Sessions(lease.SessionsRequest) (lease.SessionsPage, error) {
 	return lease.SessionsPage{}, s.unavailable()
 }
 
+func (s starting) Detached(lease.SessionResult) ([]string, error) { return nil, s.unavailable() }
+
 func (s starting) NextAttached(lease.SessionID, string) (string, bool, error) {
 	return "", false, s.unavailable()
 }

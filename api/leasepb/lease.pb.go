@@ -17,8 +17,8 @@
 //
 // - LEASE_HELD (FAILED_PRECONDITION): the key is held. Has a Rejection detail.
 // - LEASE_LOST (ABORTED): the epoch has ended. Has a Rejection detail.
-// - SESSION_LOST (ABORTED): the session has expired, belongs to another client,
-//   or has a key that the caller may no longer hold. Metadata: session.
+// - SESSION_LOST (ABORTED): the session has expired or belongs to another
+//   client. Metadata: session.
 // - UNAVAILABLE (UNAVAILABLE): the request was not applied. It is safe to
 //   retry.
 // - OUTCOME_UNKNOWN (UNAVAILABLE): the request may have been applied. Retry
@@ -1040,8 +1040,9 @@ type RenewRequest struct {
 	Epoch uint64 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// 100 to 86400000.
 	TtlMs int32 `protobuf:"varint,4,opt,name=ttl_ms,proto3" json:"ttl_ms,omitempty"`
-	// Also attaches the lease to this session, if it is unexpired and the caller's
-	// own. The renewal succeeds either way: check the session in the result.
+	// Also attaches the lease to this session, if it is unexpired, is the caller's
+	// own, and does not have too many unacknowledged detachments.
+	// The renewal succeeds either way: check the session in the result.
 	Session       uint64 `protobuf:"varint,5,opt,name=session,proto3" json:"session,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1465,9 +1466,7 @@ type ReleaseRequest struct {
 	// Keeps the key taken for this long, or until the lease expires if that is
 	// sooner: 0 to 86400000. The lease cannot be renewed or used meanwhile. A
 	// retry does not restart the delay. Not allowed with "to".
-	KeepMs int32 `protobuf:"varint,5,opt,name=keep_ms,proto3" json:"keep_ms,omitempty"`
-	// The caller's session, which then does not report the key as detached.
-	Session       uint64 `protobuf:"varint,6,opt,name=session,proto3" json:"session,omitempty"`
+	KeepMs        int32 `protobuf:"varint,5,opt,name=keep_ms,proto3" json:"keep_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1533,13 +1532,6 @@ func (x *ReleaseRequest) GetTo() string {
 func (x *ReleaseRequest) GetKeepMs() int32 {
 	if x != nil {
 		return x.KeepMs
-	}
-	return 0
-}
-
-func (x *ReleaseRequest) GetSession() uint64 {
-	if x != nil {
-		return x.Session
 	}
 	return 0
 }
@@ -1646,7 +1638,8 @@ type RenewSessionRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Session uint64                 `protobuf:"varint,1,opt,name=session,proto3" json:"session,omitempty"`
 	Owner   string                 `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
-	// The highest value of detachments that the holder has processed.
+	// The number of detachments that the holder has processed. The session drops
+	// them.
 	Acknowledged uint64 `protobuf:"varint,3,opt,name=acknowledged,proto3" json:"acknowledged,omitempty"`
 	// Applied before the renewal: at most 1000, without to. If the call succeeds,
 	// none of these leases is attached any longer.
@@ -1820,15 +1813,20 @@ type SessionResponse struct {
 	Leases uint64 `protobuf:"varint,6,opt,name=leases,proto3" json:"leases,omitempty"`
 	// The cluster clock at the time of the operation.
 	NowMs float64 `protobuf:"fixed64,7,opt,name=now_ms,proto3" json:"now_ms,omitempty"`
-	// The time left on the attached leases, except detached ones, rounded down.
-	// Count it from before the request was sent.
+	// The time left on the attached leases, rounded down. Count it from before
+	// the request was sent, and apply it only once you have processed as many
+	// detachments as "detachments".
 	RemainingMs int32 `protobuf:"varint,8,opt,name=remaining_ms,proto3" json:"remaining_ms,omitempty"`
-	// The number of keys that were ever added to detached.
+	// How many times a lease has left the session, up to and including the
+	// releases of this request: by a release, an eviction, a forget, a move to
+	// another session, or because its key is no longer permitted.
 	Detachments uint64 `protobuf:"varint,9,opt,name=detachments,proto3" json:"detachments,omitempty"`
-	// The latest unacknowledged keys that were released, evicted, forgotten or
-	// moved to another session, oldest first: at most 1000 and 32 KiB. If more
-	// are unprocessed, every lease counts as detached. Do not apply this or any
-	// later response to a detached lease until a new renewal has attached it.
+	// The number of detachments that precede "detached". If you have processed
+	// fewer, another caller has acknowledged them: treat the session as lost.
+	Acknowledged uint64 `protobuf:"varint,12,opt,name=acknowledged,proto3" json:"acknowledged,omitempty"`
+	// One page of the keys of the unacknowledged detachments, oldest first: at
+	// most 10000 and 512 KiB. Acknowledge it to get the next. Do not apply this or
+	// any later response to a detached lease until a new renewal has attached it.
 	Detached []string `protobuf:"bytes,10,rep,name=detached,proto3" json:"detached,omitempty"`
 	// Unset if none is known.
 	Leader        *Leader `protobuf:"bytes,11,opt,name=leader,proto3" json:"leader,omitempty"`
@@ -1925,6 +1923,13 @@ func (x *SessionResponse) GetRemainingMs() int32 {
 func (x *SessionResponse) GetDetachments() uint64 {
 	if x != nil {
 		return x.Detachments
+	}
+	return 0
+}
+
+func (x *SessionResponse) GetAcknowledged() uint64 {
+	if x != nil {
+		return x.Acknowledged
 	}
 	return 0
 }
@@ -4373,14 +4378,13 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"j\n" +
 	"\rErrorResponse\x12+\n" +
 	"\x05error\x18\x01 \x01(\v2\x15.leasenode.v1.FailureR\x05error\x12,\n" +
-	"\x06leader\x18\x02 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"\x92\x01\n" +
+	"\x06leader\x18\x02 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"x\n" +
 	"\x0eReleaseRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x0e\n" +
 	"\x02to\x18\x04 \x01(\tR\x02to\x12\x18\n" +
-	"\akeep_ms\x18\x05 \x01(\x05R\akeep_ms\x12\x18\n" +
-	"\asession\x18\x06 \x01(\x04R\asession\"O\n" +
+	"\akeep_ms\x18\x05 \x01(\x05R\akeep_ms\"O\n" +
 	"\x13BatchReleaseRequest\x128\n" +
 	"\breleases\x18\x01 \x03(\v2\x1c.leasenode.v1.ReleaseRequestR\breleases\"B\n" +
 	"\x12OpenSessionRequest\x12\x14\n" +
@@ -4397,7 +4401,7 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\bidentity\x18\x03 \x01(\tR\bidentity\x12\x16\n" +
 	"\x06ttl_ms\x18\x04 \x01(\x05R\x06ttl_ms\x12\x1a\n" +
 	"\buntil_ms\x18\x05 \x01(\x01R\buntil_ms\x12\x16\n" +
-	"\x06leases\x18\x06 \x01(\x04R\x06leases\"\xd1\x02\n" +
+	"\x06leases\x18\x06 \x01(\x04R\x06leases\"\xf5\x02\n" +
 	"\x0fSessionResponse\x12\x18\n" +
 	"\asession\x18\x01 \x01(\x04R\asession\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x1a\n" +
@@ -4407,7 +4411,8 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\x06leases\x18\x06 \x01(\x04R\x06leases\x12\x16\n" +
 	"\x06now_ms\x18\a \x01(\x01R\x06now_ms\x12\"\n" +
 	"\fremaining_ms\x18\b \x01(\x05R\fremaining_ms\x12 \n" +
-	"\vdetachments\x18\t \x01(\x04R\vdetachments\x12\x1a\n" +
+	"\vdetachments\x18\t \x01(\x04R\vdetachments\x12\"\n" +
+	"\facknowledged\x18\f \x01(\x04R\facknowledged\x12\x1a\n" +
 	"\bdetached\x18\n" +
 	" \x03(\tR\bdetached\x12,\n" +
 	"\x06leader\x18\v \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"[\n" +

@@ -17,8 +17,8 @@
 //
 // - LEASE_HELD (FAILED_PRECONDITION): the key is held. Has a Rejection detail.
 // - LEASE_LOST (ABORTED): the epoch has ended. Has a Rejection detail.
-// - SESSION_LOST (ABORTED): the session has expired, belongs to another client,
-//   or has a key that the caller may no longer hold. Metadata: session.
+// - SESSION_LOST (ABORTED): the session has expired or belongs to another
+//   client. Metadata: session.
 // - UNAVAILABLE (UNAVAILABLE): the request was not applied. It is safe to
 //   retry.
 // - OUTCOME_UNKNOWN (UNAVAILABLE): the request may have been applied. Retry

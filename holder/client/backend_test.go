@@ -205,7 +205,7 @@ func (b *backend) BatchRenew(ctx context.Context, p *leasepb.BatchRenewRequest) 
 func (b *backend) BatchRelease(ctx context.Context, p *leasepb.BatchReleaseRequest) (*leasepb.BatchResponse, error) {
 	reqs := make([]lease.ReleaseRequest, len(p.GetReleases()))
 	for i, r := range p.GetReleases() {
-		reqs[i] = lease.ReleaseRequest{Session: lease.SessionID(r.GetSession()), Key: r.GetKey(), Owner: r.GetOwner(), Epoch: r.GetEpoch(), To: r.GetTo(), Keep: time.Duration(r.GetKeepMs()) * time.Millisecond}
+		reqs[i] = lease.ReleaseRequest{Key: r.GetKey(), Owner: r.GetOwner(), Epoch: r.GetEpoch(), To: r.GetTo(), Keep: time.Duration(r.GetKeepMs()) * time.Millisecond}
 	}
 	outcomes, err := b.store.BatchRelease(ctx, reqs)
 	return &leasepb.BatchResponse{Leader: b.leaderProto(), Results: results(outcomes)}, err
@@ -228,7 +228,7 @@ func (b *backend) Release(ctx context.Context, p *leasepb.ReleaseRequest) (*leas
 	if err != nil {
 		return nil, err
 	}
-	a, err := b.store.Release(ctx, lease.ReleaseRequest{Key: m.Key, Session: m.Session, Owner: m.Owner, Epoch: m.Epoch, To: p.GetTo(), Keep: m.Keep})
+	a, err := b.store.Release(ctx, lease.ReleaseRequest{Key: m.Key, Owner: m.Owner, Epoch: m.Epoch, To: p.GetTo(), Keep: m.Keep})
 	return b.withLeader(wire.MutationResultToProto(a)), err
 }
 

@@ -38,6 +38,8 @@ func BrokenStores() map[string]func(lease.Store) lease.Store {
 		"FeignsAttachment":     renews(feignsAttachment),            // reports a session that does not extend the lease
 		"ResumesSession":       renewsSession(resumesSession),       // renews an expired session, or that of another owner
 		"HidesDetached":        renewsSession(hidesDetached),        // a holder keeps counting on a detached lease
+		"EndsAtFirstPage":      renewsSession(endsAtFirstPage),      // counts only the detachments that fit in the page
+		"EchoesAcknowledged":   renewsSession(echoesAcknowledged),   // another caller can hide a detachment from the holder
 		"SkipsSessionReleases": renewsSession(skipsSessionReleases), // a session keeps the leases that were given up
 
 		// Batches and reads.

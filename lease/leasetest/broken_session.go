@@ -37,6 +37,18 @@ func hidesDetached(ctx context.Context, s lease.Store, req lease.RenewSessionReq
 	return result, err
 }
 
+func endsAtFirstPage(ctx context.Context, s lease.Store, req lease.RenewSessionRequest) (lease.SessionResult, error) {
+	result, err := s.RenewSession(ctx, req)
+	result.Detachments = result.Acknowledged + uint64(len(result.Detached))
+	return result, err
+}
+
+func echoesAcknowledged(ctx context.Context, s lease.Store, req lease.RenewSessionRequest) (lease.SessionResult, error) {
+	result, err := s.RenewSession(ctx, req)
+	result.Acknowledged = min(result.Acknowledged, req.Acknowledged)
+	return result, err
+}
+
 func skipsSessionReleases(ctx context.Context, s lease.Store, req lease.RenewSessionRequest) (lease.SessionResult, error) {
 	req.Releases = nil
 	return s.RenewSession(ctx, req)

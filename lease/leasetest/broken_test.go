@@ -138,7 +138,15 @@ func brokenSessions() map[string]brokenCase {
 			mustPass: []string{extends},
 		},
 		"HidesDetached": {
-			mustFail: []string{"a session reports detached keys until they are acknowledged", "a session drops its oldest detached keys at the limit"},
+			mustFail: []string{"a session reports detached keys until they are acknowledged", "a session reports any number of detachments in pages"},
+			mustPass: []string{extends},
+		},
+		"EndsAtFirstPage": {
+			mustFail: []string{"a session reports any number of detachments in pages"},
+			mustPass: []string{extends},
+		},
+		"EchoesAcknowledged": {
+			mustFail: []string{"a session shows what another caller has acknowledged"},
 			mustPass: []string{extends},
 		},
 		"SkipsSessionReleases": {

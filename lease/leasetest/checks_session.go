@@ -2,6 +2,7 @@ package leasetest
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -15,7 +16,8 @@ func sessionChecks() []Check {
 		{"an expired session never resumes", sessionNeverResumes},
 		{"only its owner can use a session", sessionBelongsToOwner},
 		{"a session reports detached keys until they are acknowledged", sessionReportsDetached},
-		{"a session drops its oldest detached keys at the limit", sessionBoundsDetached},
+		{"a session reports any number of detachments in pages", sessionPagesDetached},
+		{"a session shows what another caller has acknowledged", sessionShowsAcknowledged},
 		{"a session renewal applies its releases first", sessionAppliesReleases},
 	}
 }
@@ -143,7 +145,9 @@ func sessionReportsDetached(t *checkRun) {
 	for _, s.Acknowledged = range []uint64{0, 0, 1, 4} {
 		result := s.renewed(1)
 		equal(t, "detachments", result.Detachments, 4)
-		t.sequence("detached keys", result.Detached, keys[s.Acknowledged:])
+		equal(t, "acknowledged", result.Acknowledged, s.Acknowledged)
+		want := keys[s.Acknowledged:]
+		t.sequence("detached keys", result.Detached, want[:min(len(want), max(1, len(result.Detached)))]) // a page may be short
 	}
 	t.advance(time.Second)
 	s.renewed(1)
@@ -153,28 +157,49 @@ func sessionReportsDetached(t *checkRun) {
 	t.wantState(t.done(kept.forget(1)), expectedRecord{owner: "a", epoch: 1, left: ttl, floor: 1}) // what the session promised
 }
 
-func sessionBoundsDetached(t *checkRun) {
-	const retained = lease.MaxDetachedBytes / lease.MaxKeyBytes
-	s := t.claimant("a").openSession()
-	var keys []string
-	for i := range retained + 1 {
-		c := s.hold(fmt.Sprintf("%03d", i) + strings.Repeat("x", lease.MaxKeyBytes-len(t.keys)-3))
-		t.done(c.release(1))
-		keys = append(keys, c.key)
+func sessionPagesDetached(t *checkRun) {
+	const fullPage, movesPerBatch = lease.MaxDetachedBytes / lease.MaxKeyBytes, 100
+	s, other := t.claimant("a").openSession(), t.claimant("a").openSession()
+	c := s.hold(strings.Repeat("x", lease.MaxKeyBytes-len(t.keys)))
+	away, back := c.renewal(1), c.renewal(1)
+	away.Session, back.Session = other.Session, s.Session
+	for range fullPage/movesPerBatch + 1 {
+		_, err := do(t, "move a lease between two sessions", func() ([]lease.Outcome, error) {
+			return t.subject.Store.BatchRenew(t.ctx, slices.Repeat([]lease.RenewRequest{away, back}, movesPerBatch))
+		})
+		t.done(lease.Result{}, err)
 	}
-	result := s.renewed(0)
-	equal(t, "detachments", result.Detachments, retained+1)
-	t.sequence("detached keys", result.Detached, keys[1:])
+	t.done(c.release(1))
+	total := s.renewed(0).Detachments // a retried batch adds to it
+	equal(t, "more detachments than fit in a page", total > fullPage, true)
+	for t.err == nil && s.Acknowledged < total {
+		result := s.renewed(0)
+		equal(t, "detachments", result.Detachments, total)
+		equal(t, "acknowledged", result.Acknowledged, s.Acknowledged)
+		equal(t, "a page within the limit", len(result.Detached) <= fullPage, true)
+		t.sequence("distinct detached keys", slices.Compact(slices.Clone(result.Detached)), []string{c.key})
+		s.Acknowledged += uint64(len(result.Detached))
+	}
+	equal(t, "reported detachments", s.Acknowledged, total)
+}
+
+func sessionShowsAcknowledged(t *checkRun) {
+	s := t.claimant("a").openSession()
+	t.done(s.hold("released").release(1))
+	other := s
+	other.Acknowledged = 100
+	equal(t, "acknowledged beyond the detachments", other.renewed(0).Acknowledged, 1)
+	equal(t, "acknowledged", s.renewed(0).Acknowledged, 1)
 }
 
 func sessionAppliesReleases(t *checkRun) {
 	s := t.claimant("a").openSession()
 	released, delayed, kept := s.hold("released"), s.hold("delayed"), s.hold("kept")
-	s.Releases = []lease.ReleaseRequest{kept.releaseRequest(2), {Key: released.key, Owner: "a", Epoch: 1, Session: s.Session}}
-	equal(t, "detachments", s.renewed(2).Detachments, 0)
+	s.Releases = []lease.ReleaseRequest{kept.releaseRequest(2), {Key: released.key, Owner: "a", Epoch: 1}}
+	equal(t, "detachments", s.renewed(2).Detachments, 1)
 	t.wantState(released.read(), expectedRecord{owner: "a", epoch: 1})
 	t.advance(time.Second)
-	s.Releases = append(s.Releases, lease.ReleaseRequest{Key: delayed.key, Owner: "a", Epoch: 1, Keep: lease.MaxTTL, Session: s.Session})
+	s.Releases = append(s.Releases, lease.ReleaseRequest{Key: delayed.key, Owner: "a", Epoch: 1, Keep: lease.MaxTTL})
 	s.renewed(1)
 	t.wantState(delayed.read(), expectedRecord{owner: "a", epoch: 1, left: ttl - time.Second})
 	t.wantState(kept.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})

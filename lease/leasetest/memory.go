@@ -176,7 +176,7 @@ func (m *Memory) decideLocked(s step, mutation lease.Mutation) lease.Outcome {
 	if mutation.Op == lease.OpRenew {
 		changed = m.sessions.attach(&after.record, mutation, s.now) || changed
 	} else if changed {
-		m.sessions.detach(&after.record, mutation)
+		m.sessions.detach(&after.record)
 	}
 	if changed || mutation.Op == lease.OpRenew { // the history includes no-op renewals
 		after.history = before.history.with(m.logLocked(s, after.record, mutation))

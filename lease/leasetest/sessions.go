@@ -11,33 +11,34 @@ import (
 // session is the stored state of a session.
 type session struct {
 	lease.Session
-	detachments   uint64
-	detached      []string // unacknowledged, oldest first
-	detachedBytes int
-}
-
-// report appends key to the detached keys, and drops the oldest ones beyond the limits.
-func (s *session) report(key string) {
-	s.detachments++
-	s.detached, s.detachedBytes = append(s.detached, key), s.detachedBytes+len(key)
-	for len(s.detached) > lease.MaxDetachedKeys || s.detachedBytes > lease.MaxDetachedBytes {
-		s.dropOldest()
-	}
+	acknowledged uint64
+	detached     []string // unacknowledged, oldest first
 }
 
 func (s *session) acknowledge(detachments uint64) {
-	for len(s.detached) > 0 && s.detachments-uint64(len(s.detached)) < detachments {
-		s.dropOldest()
+	for len(s.detached) > 0 && s.acknowledged < detachments {
+		s.acknowledged, s.detached = s.acknowledged+1, s.detached[1:]
 	}
 }
 
-func (s *session) dropOldest() {
-	s.detached, s.detachedBytes = s.detached[1:], s.detachedBytes-len(s.detached[0])
+// page returns the oldest detached keys that fit in a result.
+func (s *session) page() (keys []string) {
+	bytes := 0
+	for _, key := range s.detached {
+		if bytes += len(key); bytes > lease.MaxDetachedBytes || len(keys) == lease.MaxDetachedKeys {
+			break
+		}
+		keys = append(keys, key)
+	}
+	return keys
 }
 
 func (s *session) renew(now lease.Instant) lease.SessionResult {
 	s.Until = now.Add(s.TTL)
-	return lease.SessionResult{Session: s.Session, Now: now, Remaining: s.TTL, Detachments: s.detachments, Detached: append([]string(nil), s.detached...)}
+	return lease.SessionResult{
+		Session: s.Session, Now: now, Remaining: s.TTL,
+		Detachments: s.acknowledged + uint64(len(s.detached)), Acknowledged: s.acknowledged, Detached: s.page(),
+	}
 }
 
 // sessions is the session table of a [Memory], guarded by its mutex.
@@ -68,19 +69,17 @@ func (t *sessions) attach(r *lease.Record, renewal lease.Mutation, now lease.Ins
 	if s == nil || r.Session == s.ID {
 		return false
 	}
-	t.detach(r, renewal)
+	t.detach(r)
 	s.Leases++
 	r.Session, r.LeaseUntil = s.ID, max(r.LeaseUntil, s.Until)
 	return true
 }
 
-// detach removes r from its session, if any, because cause has changed it.
-func (t *sessions) detach(r *lease.Record, cause lease.Mutation) {
+// detach removes r from its session, if any.
+func (t *sessions) detach(r *lease.Record) {
 	if s := t.byID[r.Session]; s != nil {
 		s.Leases--
-		if cause.Session != s.ID {
-			s.report(r.Key)
-		}
+		s.detached = append(s.detached, r.Key)
 	}
 	r.Session = 0
 }

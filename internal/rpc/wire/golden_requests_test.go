@@ -51,7 +51,7 @@ func goldenMutations() []golden {
 func goldenSessions() []golden {
 	open := lease.OpenSessionRequest{Owner: "o", TTL: time.Minute}
 	attach := lease.RenewRequest{Key: "k", Owner: "o", Epoch: 1, TTL: time.Minute, Session: 300}
-	renew := lease.RenewSessionRequest{Session: 300, Owner: "o", Acknowledged: 7, Releases: []lease.ReleaseRequest{{Key: "k", Owner: "o", Epoch: 1, Session: 300}}}
+	renew := lease.RenewSessionRequest{Session: 300, Owner: "o", Acknowledged: 7, Releases: []lease.ReleaseRequest{{Key: "k", Owner: "o", Epoch: 1}}}
 	list := lease.SessionsRequest{After: 299, Consistency: lease.Stale, PageSize: 7}
 	session := lease.Session{ID: 300, Owner: "o", Identity: "worker", TTL: time.Minute, Until: goldenRecord.LeaseUntil, Leases: 2}
 	result := lease.SessionResult{Session: session, Now: goldenResult.Now, Remaining: time.Second, Detachments: 9, Detached: []string{"k", "j"}}

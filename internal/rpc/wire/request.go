@@ -102,7 +102,7 @@ func RenewFromProto(p *leasepb.RenewRequest) (lease.Mutation, error) {
 
 // ReleaseToProto converts r.
 func ReleaseToProto(r lease.ReleaseRequest) *leasepb.ReleaseRequest {
-	return &leasepb.ReleaseRequest{Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, To: r.To, KeepMs: clampMillis(millisUp(r.Keep)), Session: uint64(r.Session)}
+	return &leasepb.ReleaseRequest{Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, To: r.To, KeepMs: clampMillis(millisUp(r.Keep))}
 }
 
 // ReleaseFromProto converts p, or returns an [*lease.InvalidError]. It also validates the handoff
@@ -122,7 +122,6 @@ func BatchedReleaseFromProto(p *leasepb.ReleaseRequest) (lease.Mutation, error) 
 func releaseFromProto(p *leasepb.ReleaseRequest) lease.ReleaseRequest {
 	return lease.ReleaseRequest{
 		Key: p.GetKey(), Owner: p.GetOwner(), Epoch: p.GetEpoch(), To: p.GetTo(), Keep: time.Duration(p.GetKeepMs()) * time.Millisecond,
-		Session: lease.SessionID(p.GetSession()),
 	}
 }
 

@@ -46,7 +46,8 @@ func SessionResultToProto(r lease.SessionResult) *leasepb.SessionResponse {
 	s := sessionToProto(r.Session)
 	return &leasepb.SessionResponse{
 		Session: s.Session, Owner: s.Owner, Identity: s.Identity, TtlMs: s.TtlMs, UntilMs: s.UntilMs, Leases: s.Leases,
-		NowMs: float64(r.Now.Millis()), RemainingMs: clampMillis(millisDown(r.Remaining)), Detachments: r.Detachments, Detached: r.Detached,
+		NowMs: float64(r.Now.Millis()), RemainingMs: clampMillis(millisDown(r.Remaining)),
+		Detachments: r.Detachments, Acknowledged: r.Acknowledged, Detached: r.Detached,
 	}
 }
 
@@ -61,7 +62,10 @@ func SessionResultFromProto(p *leasepb.SessionResponse) (lease.SessionResult, er
 	if err := cmp.Or(sessionErr, nowErr, remainingErr); err != nil {
 		return lease.SessionResult{}, fmt.Errorf("malformed result: %w", err)
 	}
-	return lease.SessionResult{Session: session, Now: now, Remaining: remaining, Detachments: p.GetDetachments(), Detached: p.GetDetached()}, nil
+	return lease.SessionResult{
+		Session: session, Now: now, Remaining: remaining,
+		Detachments: p.GetDetachments(), Acknowledged: p.GetAcknowledged(), Detached: p.GetDetached(),
+	}, nil
 }
 
 // SessionsToProto converts r, as [ListToProto] does.

@@ -27,7 +27,9 @@ func (l *Log) process(e AppliedEntry) error {
 	for i := range e.Changes {
 		c := &e.Changes[i]
 		l.expiries.update(*c, e.Now)
-		p.add(lease.EventKindOf(c.Op), *c)
+		if c.Op != lease.OpDetach {
+			p.add(lease.EventKindOf(c.Op), *c)
+		}
 	}
 	p.finish()
 	return nil

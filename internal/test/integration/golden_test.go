@@ -192,7 +192,7 @@ func (c *cluster) mutateAll(prefix string, maxKeys uint64) {
 	for _, key := range []string{prefix + "attached", prefix + "attached-released"} {
 		epoch := applied(store.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: "o", TTL: time.Hour})).Record.Epoch
 		applied(store.Renew(ctx, lease.RenewRequest{Key: key, Owner: "o", Epoch: epoch, TTL: time.Hour, Session: renewal.Session}))
-		renewal.Releases = []lease.ReleaseRequest{{Key: key, Owner: "o", Epoch: epoch, Session: renewal.Session}}
+		renewal.Releases = []lease.ReleaseRequest{{Key: key, Owner: "o", Epoch: epoch}}
 	}
 	_, err = store.RenewSession(ctx, renewal)
 	require.NoError(c.t, err)

@@ -82,6 +82,7 @@ func drawStateLimits(random *rand.Rand) fsm.Limits {
 	lower(random, &l.LoadBytes, 1<<10, 8<<10)
 	lower(random, &l.HistoryExamined, 16, 100)
 	lower(random, &l.ResidentBytes, 16<<10)
+	lower(random, &l.DetachedKeys, 1, 3)
 	return l
 }
 
