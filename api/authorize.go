@@ -56,11 +56,6 @@ func (a *authorizer) unary(ctx context.Context, request any, info *grpc.UnarySer
 		ctx = flow.With(ctx, identity)
 	}
 	switch r := request.(type) {
-	case *leasepb.RenewSessionRequest:
-		if err := a.checkSessionRenewal(client, r); err != nil {
-			return nil, err
-		}
-		return handle(ctx, r)
 	case *leasepb.BatchRenewRequest:
 		if err := cmp.Or(checkRenewals(r), a.check(client, access.Requirement{})); err != nil {
 			return nil, err
@@ -119,20 +114,6 @@ func nameActor(identity string, request any) {
 	}
 }
 
-// checkSessionRenewal checks what r names; see [leaseServer.checkAttached] for the session's keys. A
-// denied release must end the session: a delayed renewal could still attach that lease.
-func (a *authorizer) checkSessionRenewal(client access.Credentials, r *leasepb.RenewSessionRequest) error {
-	if err := a.check(client, requirementOf(r)); err != nil {
-		return err
-	}
-	for _, release := range r.GetReleases() {
-		if a.check(client, holding(release)) != nil {
-			return &lease.SessionLostError{Session: lease.SessionID(r.GetSession())}
-		}
-	}
-	return nil
-}
-
 // checkKeys returns an error unless client meets n for every key.
 func (a *authorizer) checkKeys(client access.Credentials, n access.Requirement, keys []string) error {
 	for _, key := range keys {
@@ -171,7 +152,7 @@ func requirementOf(request any) access.Requirement {
 		return holding(r)
 	case *leasepb.OpenSessionRequest:
 		return access.Requirement{Permission: access.Hold, AnyKey: true, Owner: r.GetOwner()}
-	case *leasepb.RenewSessionRequest:
+	case *leasepb.RenewSessionRequest: // the leader checks its keys; see [leaseServer.applyPolicy]
 		return access.Requirement{Permission: access.Hold, AnyKey: true, Owner: r.GetOwner()}
 	case *leasepb.SessionsRequest:
 		return access.Requirement{Permission: access.Read, Prefix: true}

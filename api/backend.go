@@ -114,6 +114,8 @@ type State interface {
 	Sessions(req lease.SessionsRequest) (lease.SessionsPage, error)
 	// Detached returns the page of detached keys for the outcome of a renewal, which lacks it.
 	Detached(renewal lease.SessionResult) ([]string, error)
+	// Unacknowledged returns how many detachments a session would retain after that acknowledgement.
+	Unacknowledged(session lease.SessionID, acknowledged uint64) uint64
 	// NextAttached returns the first key of a session that is not less than from.
 	NextAttached(session lease.SessionID, from string) (key string, ok bool, err error)
 	// Clock returns the cluster clock and the latest expiry of any lease so far.

@@ -233,6 +233,16 @@ func (f *fakeNode) Sessions(lease.SessionsRequest) (lease.SessionsPage, error) {
 
 func (f *fakeNode) Detached(lease.SessionResult) ([]string, error) { return nil, nil }
 
+// backloggedSession is the only session with detachments.
+const backloggedSession = 99
+
+func (f *fakeNode) Unacknowledged(id lease.SessionID, _ uint64) uint64 {
+	if id == backloggedSession {
+		return lease.MaxDetachedKeys
+	}
+	return 0
+}
+
 func (f *fakeNode) NextAttached(lease.SessionID, string) (string, bool, error) { return "", false, nil }
 
 func (f *fakeNode) Clock() (now, latestEnd lease.Instant) {

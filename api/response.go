@@ -8,6 +8,8 @@ import (
 
 	"github.com/leasenode/leasenode/api/internal/admission"
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/base/flow"
+	"github.com/leasenode/leasenode/lease"
 )
 
 const (
@@ -17,6 +19,11 @@ const (
 	// minCountedBytes is the smallest response that counts against the budget. The overhead of a
 	// call is larger, and a connection has at most 1,000 calls.
 	minCountedBytes = 1 << 10
+	// maxUnreservedDetachments is the largest page of detached keys that needs no reservation, so that
+	// an ordinary renewal of a session never waits for one.
+	maxUnreservedDetachments = 64
+	// detachedKeyOverhead covers the encoding of a key, and its string header.
+	detachedKeyOverhead = 20
 )
 
 // countResponses is an interceptor that counts a response as unread until gRPC has written it to
@@ -31,18 +38,32 @@ func countResponses(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handl
 	return conn.responses.Message(m)
 }
 
-// reserveResponse is an interceptor that delays a batch until the connection has capacity for its
-// response. Otherwise a client that does not read could pin 5 MiB for each of a thousand batches.
-func reserveResponse(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
-	n, conn := admission.BatchSize(req), connOf(ctx)
-	_, session := req.(*leasepb.RenewSessionRequest) // its releases have no results
-	if n == 0 || session || conn == nil {
+// reserveResponse is an interceptor that delays a batch, or a renewal of a session with many
+// detachments, until the connection has capacity for its response. Otherwise a client that does not read
+// could pin 5 MiB for each of a thousand batches.
+func (n Config) reserveResponse(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+	bytes, conn, queueCtx := admission.BatchSize(req)*(maxRecordBytes+recordOverhead), connOf(ctx), ctx
+	if r, ok := req.(*leasepb.RenewSessionRequest); ok { // its releases have no results
+		// With a flow of its own, a page overtakes the renewals of the keys in the previous one.
+		bytes, queueCtx = n.detachedBytes(r), flow.With(ctx, flow.Of(ctx)+"\x00sessions")
+	}
+	if bytes == 0 || conn == nil {
 		return handle(ctx, req)
 	}
-	release, err := conn.responses.Reserve(ctx, n*(maxRecordBytes+recordOverhead))
+	release, err := conn.responses.Reserve(queueCtx, bytes)
 	if err != nil {
 		return nil, err
 	}
 	defer release()
 	return handle(ctx, req)
+}
+
+// detachedBytes returns how much to reserve for the page in the response to r. This node may not know
+// the latest detachments yet, in which case the page counts only once it is unread.
+func (n Config) detachedBytes(r *leasepb.RenewSessionRequest) int {
+	keys := int(min(n.Backend().Unacknowledged(lease.SessionID(r.GetSession()), r.GetAcknowledged()), lease.MaxDetachedKeys))
+	if keys <= maxUnreservedDetachments {
+		return 0
+	}
+	return min(keys*lease.MaxKeyBytes, lease.MaxDetachedBytes) + keys*detachedKeyOverhead
 }

@@ -133,7 +133,7 @@ func publicInterceptors(n Config, observe observer, quotas quotaGuard, limiters 
 		limiters.Unary,          // queues; also limits the work of denying calls
 		authorize.unary,         // after queuing, so that the current policy applies
 		defaultDeadline,         // limits the next stage and the handler
-		reserveResponse,         // last, so that queued calls hold no response capacity
+		n.reserveResponse,       // last, so that queued calls hold no response capacity
 	)
 	return interceptors{
 		call: call,

@@ -1,9 +1,11 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/base/flow"
@@ -70,7 +72,7 @@ func (s *leaseServer) RenewSession(ctx context.Context, req *leasepb.RenewSessio
 
 // renewSession proposes the releases of r, followed by the renewal.
 func (s *leaseServer) renewSession(ctx context.Context, r lease.RenewSessionRequest) (*leasepb.SessionResponse, error) {
-	if err := s.checkAttached(ctx, r); err != nil {
+	if err := s.applyPolicy(ctx, &r); err != nil {
 		return nil, err
 	}
 	n := len(r.Releases)
@@ -102,9 +104,10 @@ func isLost(err error) bool {
 	return lease.CodeOf(err) == lease.CodeLost || lease.CodeOf(err) == lease.CodeSessionLost
 }
 
-// checkAttached returns a [*lease.SessionLostError] unless the caller may hold every key of the
-// session. The leader checks, because another node may not know them all.
-func (s *leaseServer) checkAttached(ctx context.Context, r lease.RenewSessionRequest) error {
+// applyPolicy detaches the keys of the session that the caller may no longer hold, and removes the
+// releases of such keys from r. The leader does both, because another node may not know all keys, and
+// with another policy could drop the release of a key that stays attached.
+func (s *leaseServer) applyPolicy(ctx context.Context, r *lease.RenewSessionRequest) error {
 	backend, identity := s.node.Backend(), callerOf(ctx)
 	if s.node.Access == nil || identity == "" { // only a node without a policy forwards anonymous calls
 		return nil
@@ -114,16 +117,46 @@ func (s *leaseServer) checkAttached(ctx context.Context, r lease.RenewSessionReq
 			return err
 		}
 	}
-	allowed, err := s.node.Access.Policy().Holdable(identity, r.Owner).ContainsAll(func(from string) (string, bool, error) {
-		return backend.NextAttached(r.Session, from)
+	policy := s.node.Access.Policy()
+	r.Releases = slices.DeleteFunc(slices.Clone(r.Releases), func(release lease.ReleaseRequest) bool {
+		return !policy.Holdable(identity, release.Owner).Contains(release.Key)
 	})
-	switch {
-	case err != nil:
-		return fmt.Errorf("%w (%w)", lease.ErrUnavailable, err)
-	case !allowed:
-		return &lease.SessionLostError{Session: r.Session}
+	renewal := r.Mutation()
+	renewal.Identity = identity
+	if !canSucceed(renewal, backend) { // the caller's permissions say nothing about another client's keys
+		return nil
 	}
-	return nil
+	for {
+		forbidden, err := policy.Holdable(identity, r.Owner).Outside(detachBatch, func(from string) (string, bool, error) {
+			return backend.NextAttached(r.Session, from)
+		})
+		if err != nil {
+			return fmt.Errorf("%w (%w)", lease.ErrUnavailable, err)
+		}
+		if len(forbidden) == 0 {
+			return nil
+		}
+		if err := s.detach(ctx, renewal, forbidden); err != nil {
+			return err
+		}
+	}
+}
+
+// detachBatch is how many forbidden keys are proposed at a time. A renewal that times out leaves only
+// the rest to its retry.
+const detachBatch = 4000
+
+// detach detaches keys from the session of renewal. It does not count against the caller's quota.
+func (s *leaseServer) detach(ctx context.Context, renewal lease.Mutation, keys []string) error {
+	mutations := make([]lease.Mutation, len(keys))
+	for i, key := range keys {
+		mutations[i] = lease.Mutation{Op: lease.OpDetach, Key: key, Owner: renewal.Owner, Session: renewal.Session, Identity: renewal.Identity}
+	}
+	outcomes, err := s.replicate(ctx, mutations)
+	for _, o := range outcomes {
+		err = cmp.Or(err, o.Err)
+	}
+	return err
 }
 
 func (s *leaseServer) sessionResponse(o lease.Outcome) (*leasepb.SessionResponse, error) {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/metadata"
@@ -75,4 +76,31 @@ rules: [{identities: ["*"], permissions: [hold], keys: ["*"]}]`, identity, sha25
 	control.Replace(policyFor(strings.Repeat("x", 1025)))
 	_, err = client.RenewSession(ctx, req)
 	wantCode(t, err, wire.Mutates, lease.CodeInvalid)
+}
+
+func TestRenewSessionReservesOnlyLargePages(t *testing.T) {
+	proposed := make(chan struct{}, 2)
+	n := startWith(t, "n1", func(f *fakeNode, node *api.Config) {
+		f.leads, node.ResponseBudget = true, 2*lease.MaxDetachedBytes // one page with its overhead
+		f.propose = func(ctx context.Context, ms []lease.Mutation) ([]lease.Outcome, error) {
+			if ms[0].Session == backloggedSession {
+				proposed <- struct{}{}
+				<-ctx.Done()
+			}
+			return []lease.Outcome{{Session: &lease.SessionResult{}}}, nil
+		}
+	})
+	client, large := leasepb.NewLeaseServiceClient(n.public), &leasepb.RenewSessionRequest{Session: backloggedSession, Owner: "o"}
+	encoded, err := proto.Marshal(large)
+	require.NoError(t, err)
+	stream, err := leasepb.NewCallStreamServiceClient(n.public).Stream(testContext(t))
+	require.NoError(t, err)
+	require.NoError(t, stream.Send(&leasepb.CallBatch{Calls: []*leasepb.Call{{Method: leasepb.Method_METHOD_RENEW_SESSION, Request: encoded}}}))
+	<-proposed
+
+	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+	defer cancel()
+	require.Error(t, errOf(client.RenewSession(ctx, large)))
+	require.Empty(t, proposed, "the second page must wait for the first")
+	require.NoError(t, errOf(client.RenewSession(testContext(t), &leasepb.RenewSessionRequest{Session: 1, Owner: "o"})))
 }

@@ -390,6 +390,29 @@ func TestWatchListingHasSessionsOnlyOfHeldLeases(t *testing.T) {
 	require.Equal(t, map[string]lease.SessionID{"early": 0, "held": 2, "late": 0}, got)
 }
 
+func TestWatchListingEndsLeaseThatIsDetachedMeanwhile(t *testing.T) {
+	n := startWatched(t, eventlog.Limits{}, watch.Options{ListRecords: 1})
+	attached := grantChange("a", nil)
+	detached := eventlog.RecordChange{Op: lease.OpDetach, Before: attached.After, After: new(*attached.After)}
+	attached.After.Session, attached.InSession = 1, true
+	n.applyEntry(attached, grantChange("b", nil))
+	n.locked(func() {
+		n.afterList = func() {
+			n.applyEntry(detached)
+			n.locked(func() { n.now, n.afterList = at(2_000_000_000), nil })
+			n.applyEntry()
+		}
+	})
+	stream, got := n.watch(t, &leasepb.WatchRequest{Sync: true}), map[string]lease.SessionID{}
+	for u := (lease.WatchUpdate{}); !u.Synced; {
+		u = recvUpdate(t, stream)
+		for _, r := range u.Records {
+			got[r.Key] = r.Session
+		}
+	}
+	require.Equal(t, map[string]lease.SessionID{"a": 0, "b": 0}, got)
+}
+
 func TestWatchRejectsInvalidRequests(t *testing.T) {
 	n := startWatched(t, eventlog.Limits{Events: 10}, watch.Options{})
 	for i := range 30 {

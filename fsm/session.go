@@ -62,6 +62,9 @@ func (s session) usableBy(m lease.Mutation, now lease.Instant) bool {
 	return !s.expiredAt(now) && s.Owner == m.Owner && s.Identity == m.Identity
 }
 
+// acknowledge marks the first n detachments as acknowledged, as far as they exist.
+func (s *session) acknowledge(n uint64) { s.acknowledged = max(s.acknowledged, min(n, s.detachments)) }
+
 // backlog returns the number of unacknowledged detachments.
 func (s session) backlog() int64 { return int64(s.detachments - s.acknowledged) }
 

@@ -29,7 +29,7 @@ func (b *batchState) expireSessions() error {
 			return err
 		}
 		after := before
-		after.acknowledged = after.detachments
+		after.acknowledge(after.detachments)
 		if err := b.writeSession(before, after); err != nil {
 			return err
 		}
@@ -93,7 +93,7 @@ func (b *batchState) renewSession(m lease.Mutation) (lease.Outcome, error) {
 	}
 	after := before
 	after.Until = b.meta.now.Add(after.TTL)
-	after.acknowledged = max(before.acknowledged, min(m.Acknowledged, before.detachments))
+	after.acknowledge(m.Acknowledged)
 	return after.outcome(b.meta.now), b.writeSession(before, after)
 }
 

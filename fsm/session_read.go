@@ -158,6 +158,18 @@ func (f *FSM) Detached(renewal lease.SessionResult) (keys []string, err error) {
 	return keys, err
 }
 
+// Unacknowledged returns how many detachments a session would retain after that acknowledgement, or 0
+// if the FSM cannot be read. It costs one lookup.
+func (f *FSM) Unacknowledged(id lease.SessionID, acknowledged uint64) (n uint64) {
+	_ = f.lookUp(nil, func(l lookup) error {
+		s, err := l.session(id)
+		s.acknowledge(acknowledged)
+		n = uint64(s.backlog())
+		return err
+	})
+	return n
+}
+
 // attached returns up to limit keys that are attached to a session, in order, starting at from.
 func (f *FSM) attached(id lease.SessionID, from string, limit int) (keys []string, err error) {
 	err = f.lookUp(nil, func(l lookup) error {

@@ -122,6 +122,8 @@ func (s starting) Sessions(lease.SessionsRequest) (lease.SessionsPage, error) {
 
 func (s starting) Detached(lease.SessionResult) ([]string, error) { return nil, s.unavailable() }
 
+func (s starting) Unacknowledged(lease.SessionID, uint64) uint64 { return 0 }
+
 func (s starting) NextAttached(lease.SessionID, string) (string, bool, error) {
 	return "", false, s.unavailable()
 }

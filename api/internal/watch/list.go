@@ -168,10 +168,11 @@ func (l *listing) sendEvents(ctx context.Context, r *reservation, events []lease
 }
 
 // changedRecords converts events to complete records, up to a size, and returns the remaining events.
+// That includes every expiry: a lease that was listed with a session can be detached without an event.
 func (l *listing) changedRecords(events []lease.Event, bytes int, page *pageEnd) (u lease.WatchUpdate, rest []lease.Event, err error) {
 	for i, e := range events {
 		switch {
-		case page.last && e.Index > page.index || e.Kind == lease.Expired && e.Record.Session == 0:
+		case page.last && e.Index > page.index:
 			continue
 		case !page.last && e.Record.Key > l.query.After: // a later page has it
 			continue

@@ -19,20 +19,30 @@ func (p *Policy) Holdable(identity, owner string) KeySet {
 	return s
 }
 
-// ContainsAll reports whether s contains every key of an ordered collection. seek returns the first
-// key that is not less than from. It is called at most once for each pattern, plus once.
-func (s KeySet) ContainsAll(seek func(from string) (key string, ok bool, err error)) (bool, error) {
-	for from := ""; ; {
+// Contains reports whether key is in s.
+func (s KeySet) Contains(key string) bool { return s.match(key) >= 0 }
+
+// match returns the index of the first pattern that matches key, or -1.
+func (s KeySet) match(key string) int {
+	return slices.IndexFunc(s.patterns, func(p pattern) bool { return p.matches(key) })
+}
+
+// Outside returns the first keys of an ordered collection that s does not contain, up to limit. seek
+// returns the first key that is not less than from. It is called at most once for each pattern and each
+// result, plus once.
+func (s KeySet) Outside(limit int, seek func(from string) (key string, ok bool, err error)) (keys []string, err error) {
+	for from := ""; len(keys) < limit; {
 		key, ok, err := seek(from)
 		if err != nil || !ok {
-			return err == nil, err
+			return keys, err
 		}
-		i := slices.IndexFunc(s.patterns, func(p pattern) bool { return p.matches(key) })
-		if i < 0 {
-			return false, nil
+		if i := s.match(key); i >= 0 {
+			from = s.patterns[i].end()
+		} else {
+			keys, from = append(keys, key), key+"\x00"
 		}
-		from = s.patterns[i].end()
 	}
+	return keys, nil
 }
 
 // end returns a string between the last key that p matches and the next key.

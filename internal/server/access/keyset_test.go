@@ -18,10 +18,10 @@ rules:
   - {identities: [worker], permissions: [read], keys: [e]}
   - {identities: [other], permissions: [hold], keys: [f]}`))
 	require.NoError(t, err)
-	for _, denied := range []string{"", "a", "a0", "c!", "d", "e", "f"} {
+	for _, denied := range []string{"", "a", "a0", "c!", "d", "e", "f", "a d e"} {
 		keys, seeks := strings.Fields("a/b/1 a/b/2 a/c a/d a/\U0010FFFF c "+denied), 0
 		slices.Sort(keys)
-		got, err := policy.Holdable("worker", "o").ContainsAll(func(from string) (string, bool, error) {
+		got, err := policy.Holdable("worker", "o").Outside(2, func(from string) (string, bool, error) {
 			seeks++
 			if i, _ := slices.BinarySearch(keys, from); i < len(keys) {
 				return keys[i], true, nil
@@ -29,7 +29,8 @@ rules:
 			return "", false, nil
 		})
 		require.NoError(t, err)
-		require.Equal(t, denied == "", got, "keys %q", keys)
-		require.LessOrEqual(t, seeks, 4)
+		want := strings.Fields(denied)
+		require.ElementsMatch(t, want[:min(2, len(want))], got, "keys %q", keys)
+		require.LessOrEqual(t, seeks, 4+len(got))
 	}
 }
