@@ -61,15 +61,24 @@ func (w *model) decideSession(m lease.Mutation) *lease.SessionResult {
 	for _, key := range w.attached(s.ID) {
 		w.keys[key].LeaseUntil = max(w.keys[key].LeaseUntil, s.Until)
 	}
-	return &lease.SessionResult{Session: s.Session, Now: w.now, Remaining: s.TTL, Detachments: uint64(len(s.detached)), Detached: append([]string(nil), s.detached[s.acknowledged:]...)}
+	return &lease.SessionResult{Session: s.Session, Now: w.now, Remaining: s.TTL, Detachments: uint64(len(s.detached)), Acknowledged: uint64(s.acknowledged)}
 }
 
-func (w *model) detach(k *modelKey, m lease.Mutation) {
-	for _, s := range w.sessions {
-		if s.ID != k.Session {
-			continue
+// hasCapacity reports whether s has few enough unacknowledged detachments to take a lease.
+func (w *model) hasCapacity(s *modelSession) bool {
+	used := len(s.detached[s.acknowledged:])
+	for _, other := range w.sessions {
+		if other.Until > w.now && other.Identity == s.Identity {
+			used += len(other.detached[other.acknowledged:])
 		}
-		if s.Leases--; s != w.usable(m) {
+	}
+	return used < int(modelSettings.MaxKeys)
+}
+
+func (w *model) detach(k *modelKey) {
+	for _, s := range w.sessions {
+		if s.ID == k.Session {
+			s.Leases--
 			s.detached = append(s.detached, k.Key)
 		}
 	}
@@ -83,12 +92,12 @@ func (w *model) aim(t *rapid.T, m *lease.Mutation) {
 		if live := w.live(); len(live) > 0 && m.Session != 0 {
 			m.Session = live[int(m.Session)%len(live)].ID
 		}
-		if keys := slices.Sorted(maps.Keys(w.keys)); len(keys) > 0 && m.Op > lease.OpAcquire && m.Op <= lease.OpEvict {
+		if keys := slices.Sorted(maps.Keys(w.keys)); len(keys) > 0 && m.Op > lease.OpAcquire && (m.Op <= lease.OpEvict || m.Op == lease.OpDetach) {
 			m.Key = rapid.SampledFrom(keys).Draw(t, "granted key")
 			m.Epoch = w.keys[m.Key].Epoch
 		}
 	}
-	if m.Op >= lease.OpOpenSession {
+	if m.Op == lease.OpOpenSession || m.Op == lease.OpRenewSession {
 		w.decideSession(*m)
 	} else {
 		w.decide(*m)
@@ -110,5 +119,10 @@ func checkSessions(t *rapid.T, m *machine, w *model) {
 		require.Equal(t, w.attached(s.ID), m.attachedKeys(s.ID))
 		got, ok := m.Session(s.ID)
 		require.Equal(t, s.Until > w.now, ok && got == s.Session)
+		if ok {
+			page := m.page(&lease.SessionResult{Session: got, Acknowledged: uint64(s.acknowledged), Detachments: uint64(len(s.detached))})
+			require.Equal(t, append([]string(nil), s.detached[s.acknowledged:]...), page)
+			require.EqualValues(t, len(page), m.Unacknowledged(s.ID, 0))
+		}
 	}
 }

@@ -47,12 +47,19 @@ func (w *model) decide(m lease.Mutation) (verdict string, remaining time.Duratio
 	left := max(0, k.LeaseUntil.Sub(w.now))
 	attempt := [2]string{m.Owner, m.RequestID}
 	switch {
+	case m.Op == lease.OpDetach && w.usable(m) == nil:
+		return "session lost", 0
+	case m.Op == lease.OpDetach && k.Session != m.Session:
+		return "found", left
+	case m.Op == lease.OpDetach:
+		w.detach(k)
+		return "done", left
 	case m.Op == lease.OpEvict && (k.Epoch == 0 || k.Epoch != m.Epoch):
 		return "lost", left
 	case m.Op == lease.OpEvict && (!held || k.Evicted && m.Mode == lease.EvictAtEnd):
 		return "found", left
 	case m.Op == lease.OpEvict:
-		w.detach(k, m)
+		w.detach(k)
 		k.Evicted = true
 		if m.Mode == lease.EvictNow {
 			k.LeaseUntil = w.now
@@ -65,7 +72,7 @@ func (w *model) decide(m lease.Mutation) (verdict string, remaining time.Duratio
 	case m.Op == lease.OpRetire && (m.Mode == lease.RetireIdle && w.now.Sub(k.LeaseUntil) < time.Minute || m.Mode != lease.RetireWithFloor && k.ForgottenAtEpoch > 0):
 		return "in use", 0
 	case m.Op == lease.OpRetire:
-		w.detach(k, m)
+		w.detach(k)
 		w.base = max(w.base, k.Epoch)
 		delete(w.keys, m.Key)
 		return "done", 0
@@ -78,15 +85,15 @@ func (w *model) decide(m lease.Mutation) (verdict string, remaining time.Duratio
 	case m.Op == lease.OpAcquire && k.Epoch == 0 && len(w.keys) == int(modelSettings.MaxKeys):
 		return "exhausted", 0
 	case m.Op == lease.OpAcquire:
-		w.detach(k, m)
+		w.detach(k)
 		k.attempts = append(k.attempts, attempt)
 		k.Record = lease.Record{Key: m.Key, Owner: m.Owner, Epoch: k.first + uint64(len(k.attempts)), LeaseUntil: w.now.Add(m.TTL), ForgottenAtEpoch: k.ForgottenAtEpoch}
 		w.keys[m.Key] = k
 		return "done", m.TTL
 	case !isOwner || m.Op != lease.OpRelease && !held || m.Op == lease.OpRenew && k.Evicted:
 		return "lost", left
-	case m.Op == lease.OpRenew && w.usable(m) != nil && k.Session != m.Session:
-		w.detach(k, m)
+	case m.Op == lease.OpRenew && w.usable(m) != nil && k.Session != m.Session && w.hasCapacity(w.usable(m)):
+		w.detach(k)
 		w.usable(m).Leases++
 		k.Session, k.LeaseUntil = m.Session, max(k.LeaseUntil, w.now.Add(m.TTL), w.usable(m).Until)
 		return "done", m.TTL
@@ -94,11 +101,11 @@ func (w *model) decide(m lease.Mutation) (verdict string, remaining time.Duratio
 		k.LeaseUntil = w.now.Add(m.TTL)
 		return "done", m.TTL
 	case m.Op == lease.OpRelease && held:
-		w.detach(k, m)
+		w.detach(k)
 		k.LeaseUntil = w.now
 		return "done", 0
 	case m.Op == lease.OpForget && k.ForgottenAtEpoch < k.Epoch:
-		w.detach(k, m)
+		w.detach(k)
 		k.ForgottenAtEpoch = k.Epoch
 		return "done", left
 	case m.Op == lease.OpRenew:
@@ -119,6 +126,8 @@ func verdictOf(o lease.Outcome) (string, time.Duration) {
 		return "held", err.Remaining
 	case *lease.LostError:
 		return "lost", err.Remaining
+	case *lease.SessionLostError:
+		return "session lost", 0
 	case *lease.ExhaustedError:
 		return "exhausted", 0
 	case *lease.InUseError:
@@ -134,13 +143,13 @@ func drawMutation(t *rapid.T) lease.Mutation {
 	m := lease.Mutation{
 		Op: rapid.SampledFrom([]lease.Op{
 			lease.OpRenew, lease.OpAcquire, lease.OpOpenSession, lease.OpRenewSession, lease.OpRenew,
-			lease.OpRelease, lease.OpForget, lease.OpEvict, lease.OpRetire,
+			lease.OpRelease, lease.OpForget, lease.OpEvict, lease.OpRetire, lease.OpDetach,
 		}).Draw(t, "op"),
 		Key:   rapid.SampledFrom([]string{"a", "a/", "b", "c"}).Draw(t, "key"),
 		Owner: rapid.SampledFrom([]string{"x", "x", "y"}).Draw(t, "owner"),
 	}
 	m.Identity = rapid.SampledFrom([]string{"i", "i", "i", ""}).Draw(t, "identity")
-	if m.Op == lease.OpRenew || m.Op == lease.OpRelease || m.Op == lease.OpRenewSession {
+	if m.Op == lease.OpRenew || m.Op == lease.OpDetach || m.Op == lease.OpRenewSession {
 		m.Session = rapid.SampledFrom([]lease.SessionID{1, 2, 0, 3}).Draw(t, "session")
 	}
 	if m.Op >= lease.OpEvict {
@@ -247,7 +256,7 @@ func TestApplyMatchesModel(t *testing.T) {
 
 func compareWithModel(t *rapid.T, w *model, mutations []lease.Mutation, outcomes []lease.Outcome) {
 	for i, mutation := range mutations {
-		if mutation.Op >= lease.OpOpenSession {
+		if mutation.Op == lease.OpOpenSession || mutation.Op == lease.OpRenewSession {
 			require.Equal(t, w.decideSession(mutation), outcomes[i].Session, "%+v", mutation)
 			continue
 		}
@@ -259,7 +268,7 @@ func compareWithModel(t *rapid.T, w *model, mutations []lease.Mutation, outcomes
 		if outcomes[i].Err != nil {
 			continue
 		}
-		if mutation.Op == lease.OpRetire {
+		if w.keys[mutation.Key] == nil { // retired, or never granted
 			continue
 		}
 		if a := outcomes[i].Result; !reflect.DeepEqual(a.Record, w.keys[mutation.Key].Record) || a.Now != w.now {

@@ -67,6 +67,9 @@ func (s *scenario) flush() {
 		return
 	}
 	for _, outcome := range s.do(s.waiting...) {
+		if outcome.Session != nil {
+			outcome.Session.Detached = s.page(outcome.Session)
+		}
 		s.printf("%s", describe(outcome))
 	}
 	s.waiting = nil
@@ -79,7 +82,7 @@ func (s *scenario) run(words []string) {
 		since, err := time.ParseDuration(argument)
 		require.NoError(s.t, err)
 		s.since = since
-	case "acquire", "renew", "release", "forget":
+	case "acquire", "renew", "release", "forget", "detach":
 		s.waiting = append(s.waiting, s.parse(words))
 	case "open_session", "renew_session":
 		s.waiting = append(s.waiting, s.parse(slices.Insert(words, 1, "")))
@@ -143,7 +146,7 @@ func (s *scenario) list(words []string) {
 // parse reads: op key owner [epoch=N] [ttl=D] [id=I] [keep=D] [session=N] [as=IDENTITY] [ack=N]
 // [quota=N] [name:value].
 func (s *scenario) parse(words []string) lease.Mutation {
-	ops := []lease.Op{lease.OpAcquire, lease.OpRenew, lease.OpRelease, lease.OpForget, lease.OpOpenSession, lease.OpRenewSession}
+	ops := []lease.Op{lease.OpAcquire, lease.OpRenew, lease.OpRelease, lease.OpForget, lease.OpOpenSession, lease.OpRenewSession, lease.OpDetach}
 	m := lease.Mutation{Key: strings.Trim(words[1], `"`), Owner: strings.Trim(words[2], `"`), TTL: time.Second}
 	m.Op = ops[slices.IndexFunc(ops, func(op lease.Op) bool { return op.String() == words[0] })]
 	var err error

@@ -2,6 +2,7 @@ package fsm_test
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -67,19 +68,72 @@ func TestSessionEncodingIsStable(t *testing.T) {
 	golden(t, "snapshot-sessions", withSessions(t).snapshot())
 }
 
-func TestSessionDropsOldestDetachedKeys(t *testing.T) {
-	for keyBytes, kept := range map[int]int{8: lease.MaxDetachedKeys, 256: lease.MaxDetachedBytes / 256} {
-		m, n := openMachine(t, fsm.Settings{}), kept+5
-		key := func(i int) string { return fmt.Sprintf("%0*d", keyBytes, i) }
-		id := m.fillSession(n, key)
-		m.do(mutationsFor(n-1, func(i int) lease.Mutation { return evict(key(i), 1, lease.EvictNow, "") })...)
-		m = m.restored()
-		m.mustApply(release(key(n-1), "x", 1))
-		result := m.mustApplySession(renewSession(id, "x", 2))
-		require.EqualValues(t, n, result.Detachments)
-		require.Len(t, result.Detached, kept)
-		require.Equal(t, key(5), result.Detached[0])
+func (m *machine) page(renewal *lease.SessionResult) []string {
+	keys, err := m.Detached(*renewal)
+	require.NoError(m.t, err)
+	return keys
+}
+
+// fillBacklog opens a session of x with n detachments.
+func (m *machine) fillBacklog(n int, key func(int) string) lease.SessionID {
+	id := m.fillSession(n, key)
+	for evictions := range slices.Chunk(mutationsFor(n, func(i int) lease.Mutation { return evict(key(i), 1, lease.EvictNow, "") }), 500) {
+		m.do(evictions...)
 	}
+	return id
+}
+
+func TestSessionPagesDetachedKeys(t *testing.T) {
+	for keyBytes, full := range map[int]int{8: lease.MaxDetachedKeys, 512: lease.MaxDetachedBytes / 512} {
+		m := openMachine(t, fsm.Settings{})
+		key := func(i int) string { return fmt.Sprintf("%0*d", keyBytes, i) }
+		id := m.fillBacklog(full+2, key)
+		m = m.restored()
+		first := m.mustApplySession(renewSession(id, "x", 0))
+		require.EqualValues(t, full+2, first.Detachments)
+		require.Len(t, m.page(first), full)
+		second := m.mustApplySession(renewSession(id, "x", uint64(full)))
+		m.do()
+		require.Equal(t, []string{key(full), key(full + 1)}, m.page(second))
+		require.Empty(t, m.page(first), "an overtaken renewal must not get later keys under its own numbers")
+	}
+}
+
+func TestSessionDeletesDetachmentsOverSeveralEntries(t *testing.T) {
+	const n = 2500
+	for name, since := range map[string]time.Duration{"acknowledged": 0, "expired": time.Hour} {
+		t.Run(name, func(t *testing.T) {
+			m := openMachine(t, fsm.Settings{})
+			id := m.fillBacklog(n, benchKey)
+			m.since = since
+			m.do(renewSession(id, "x", n))
+			for _, deleted := range []int{1024, 2048, n} {
+				restored := m.restored()
+				m.do()
+				restored.do()
+				require.Equal(t, m.lastDigest(), restored.lastDigest())
+				rest := &lease.SessionResult{Session: lease.Session{ID: id}, Acknowledged: uint64(deleted), Detachments: n}
+				require.Len(t, m.page(rest), n-deleted)
+				rest.Acknowledged--
+				require.Empty(t, m.page(rest))
+				require.NoError(t, m.CheckIntegrity(t.Context()))
+				readBackup(t, m.backup())
+			}
+		})
+	}
+}
+
+func TestSessionDetachHasOnlyAnExpiryEvent(t *testing.T) {
+	m := openMachine(t, fsm.Settings{})
+	id := m.fillSession(1, benchKey)
+	w := watchEvents(t, m, query.KeyFilter{}, m.index)
+	m.since = time.Second
+	m.do(lease.Mutation{Op: lease.OpDetach, Key: benchKey(0), Owner: "x", Session: id}, renewSession(id, "x", 0))
+	m.since = time.Minute
+	m.do()
+	require.NoError(t, w.readTo(m.index))
+	require.Len(t, w.events, 1)
+	require.Equal(t, lease.Expired, w.events[0].Kind)
 }
 
 func TestSessionRenewalsAndLookupsWriteNothing(t *testing.T) {
@@ -219,6 +273,7 @@ func TestSessionCorruptionIsDetected(t *testing.T) {
 	for key, value := range map[string][]byte{
 		"\x01" + id + "\x02": nil, "\x02" + id + "\x01": nil, "\x03" + id + "\x02k0": nil,
 		"\x03" + id + "\x02k1": {}, "\x01" + id + "\x01": {1}, "\x09": {},
+		"\x04" + id + "\x02" + id + "\x01": nil, "\x04" + id + "\x02" + id + "\x02": []byte("k0"),
 	} {
 		m := withSessions(t)
 		require.NoError(t, m.Overwrite(fsm.Sessions, key, value))

@@ -74,7 +74,7 @@ func (v *verifier) verify() error {
 	case v.stats.Keys != v.meta.keys:
 		return &InvariantError{Problem: fmt.Sprintf("there are %d records, but the count is %d", v.stats.Keys, v.meta.keys)}
 	case v.sum != v.meta.sum:
-		return &InvariantError{Problem: "the records do not match the digest"}
+		return &InvariantError{Problem: "the records and sessions do not match the digest"}
 	}
 	return v.sessions.end(&v.meta)
 }

@@ -54,7 +54,7 @@ func goldenSessions() []golden {
 	renew := lease.RenewSessionRequest{Session: 300, Owner: "o", Acknowledged: 7, Releases: []lease.ReleaseRequest{{Key: "k", Owner: "o", Epoch: 1}}}
 	list := lease.SessionsRequest{After: 299, Consistency: lease.Stale, PageSize: 7}
 	session := lease.Session{ID: 300, Owner: "o", Identity: "worker", TTL: time.Minute, Until: goldenRecord.LeaseUntil, Leases: 2}
-	result := lease.SessionResult{Session: session, Now: goldenResult.Now, Remaining: time.Second, Detachments: 9, Detached: []string{"k", "j"}}
+	result := lease.SessionResult{Session: session, Now: goldenResult.Now, Remaining: time.Second, Detachments: 9, Acknowledged: 6, Detached: []string{"k", "j"}}
 	page := lease.SessionsPage{Sessions: []lease.Session{session}, Now: goldenResult.Now, Next: 300}
 	renewed, listed := wire.SessionResultToProto(result), wire.SessionsPageToProto(page)
 	renewed.Leader, listed.Leader = wire.LeaderToProto(leader), wire.LeaderToProto(leader)
