@@ -3,6 +3,7 @@ package mutants
 // sessionStates are mutants of the cluster's side of sessions.
 func sessionStates() []Mutant {
 	const stored, apply, write = "fsm/session.go", "fsm/session_apply.go", "fsm/write.go"
+	const reports = "err != nil || from.expiredAt(s.batch.meta.now)"
 	return []Mutant{
 		{
 			Name: "session-resumes", Rule: "an expired session never resumes",
@@ -22,8 +23,33 @@ func sessionStates() []Mutant {
 		},
 		{
 			Name: "session-hides-eviction", Rule: "a session reports an evicted key",
-			Edits: []Edit{{apply, "after.report(m.Key)", "if m.Op != lease.OpEvict {\nafter.report(m.Key)\n}"}},
+			Edits: []Edit{{apply, reports, reports + " || s.mutation.Op == lease.OpEvict"}},
 			Test:  Seeds, Check: "detached",
+		},
+		{
+			Name: "session-hides-release", Rule: "a session reports a released key, whoever has released it",
+			Edits: []Edit{{apply, reports, reports + " || s.mutation.Op == lease.OpRelease"}},
+			Test:  Seeds, Check: "detached",
+		},
+		{
+			Name: "session-page-skips-keys", Rule: "a page of detached keys begins directly after the acknowledged ones",
+			Edits:   []Edit{{"fsm/session_read.go", "next.key != detachmentKey(id, n) || ", ""}},
+			Package: "./fsm", Test: "TestSessionPagesDetachedKeys",
+		},
+		{
+			Name: "session-backlog-unlimited", Rule: "a client that never acknowledges cannot grow the state without limit",
+			Edits:   []Edit{{apply, " || s.batch.backlogged(to)", ""}},
+			Package: "./fsm", Test: "TestScenarios",
+		},
+		{
+			Name: "session-detached-by-other-identity", Rule: "only the identity of a session causes its forbidden keys to be detached",
+			Edits:   []Edit{{apply, "if !from.usableBy(m, now) {", "if from.expiredAt(now) {"}},
+			Package: "./fsm", Test: "TestScenarios",
+		},
+		{
+			Name: "session-releases-forbidden-key", Rule: "a session's renewal releases only keys that the caller may hold",
+			Edits:   []Edit{{"api/session.go", "return !policy.Holdable(", "return false && !policy.Holdable("}},
+			Package: "./internal/test/integration", Test: "TestRevocationDetachesEveryForbiddenKey",
 		},
 		{
 			Name: "session-attaches-grant", Rule: "a session never has a grant that its holder may not have received",
@@ -41,7 +67,7 @@ func sessionStates() []Mutant {
 		},
 		{
 			Name: "session-keeps-revoked-key", Rule: "revoking the permission for an attached key ends its lease",
-			Edits:   []Edit{{"api/session.go", "case !allowed:", "case !allowed && false:"}},
+			Edits:   []Edit{{"api/session.go", "if len(forbidden) == 0 {", "if true {"}},
 			Package: "./internal/test/integration", Test: "TestRevocationEndsOneLeaseOfSession",
 		},
 		{

@@ -55,6 +55,14 @@ func (m *model) advance(ctx context.Context) error {
 			continue
 		}
 		if outcomes, ok := m.state.ApplyBatch([]*raft.Log{e})[0].([]lease.Outcome); ok {
+			for _, o := range outcomes {
+				if o.Session == nil {
+					continue
+				}
+				if o.Session.Detached, err = m.state.Detached(*o.Session); err != nil {
+					return err
+				}
+			}
 			m.sessions.apply(outcomes)
 		}
 		if digests := m.state.Digests(); len(digests) > 0 {

@@ -3,12 +3,12 @@ package sim
 import (
 	"context"
 	"fmt"
-	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/lease"
@@ -16,14 +16,14 @@ import (
 
 const sessionTTL = 6 * time.Second
 
-// holdAttached acquires n keys of the maximum length, and waits until they are attached.
+// holdAttached acquires n keys, and waits until they are attached.
 func (s *scenario) holdAttached(h *holder.Holder, n int) (held []*holder.Lease) {
 	s.t.Helper()
 	ctx, cancel := withTimeout(time.Minute)
 	defer cancel()
 	leader := s.direct[s.leader()]
 	for i := range n {
-		l, err := h.Acquire(ctx, fmt.Sprintf("%03d", i)+strings.Repeat("x", lease.MaxKeyBytes-3))
+		l, err := h.Acquire(ctx, fmt.Sprintf("%03d", i))
 		require.NoError(s.t, err)
 		held = append(held, l)
 	}
@@ -35,11 +35,19 @@ func (s *scenario) holdAttached(h *holder.Holder, n int) (held []*holder.Lease) 
 	return held
 }
 
-// The larger case evicts more keys between two renewals than the session can report.
+// smallPages makes every node report two detached keys at a time.
+func smallPages(c *Cluster) {
+	for _, m := range c.machines {
+		m.limits.state = fsm.DefaultLimits()
+		m.limits.state.DetachedKeys = 2
+	}
+}
+
+// The larger case evicts many pages of keys between two renewals.
 func TestEvictionEndsOnlyEvictedLeasesOfSession(t *testing.T) {
 	t.Parallel()
-	for _, evicted := range []int{1, lease.MaxDetachedBytes/lease.MaxKeyBytes + 2} {
-		runScenario(t, 1, nil, func(s *scenario) {
+	for _, evicted := range []int{1, 25} {
+		runScenario(t, 1, smallPages, func(s *scenario) {
 			h, cleanup := s.holder(0, sessionTTL)
 			defer cleanup()
 			held := s.holdAttached(h, 1+evicted)
@@ -50,10 +58,45 @@ func TestEvictionEndsOnlyEvictedLeasesOfSession(t *testing.T) {
 				require.NoError(s.t, err)
 			}
 			s.fromHolder(0, faults.LinkState{})
-			s.checkHandoff(held[1].Key(), held[1], sessionTTL)
+			s.checkHandoff(held[evicted].Key(), held[evicted], sessionTTL)
 			time.Sleep(2 * sessionTTL)
 			if kept.Err() != nil {
 				s.caught("a disturbed lease", "after %d evictions of other keys: %v", evicted, context.Cause(kept))
+			}
+		})
+	}
+}
+
+// Another process with the holder's identity releases its leases, and acknowledges none, some or all
+// of the detachments. The holder must stop by the deadline that it had.
+func TestReleaseByAnotherProcessEndsLeasesOfSession(t *testing.T) {
+	t.Parallel()
+	for _, acknowledged := range []uint64{0, 3, 5} {
+		runScenario(t, 1, smallPages, func(s *scenario) {
+			h, cleanup := s.holder(0, sessionTTL)
+			defer cleanup()
+			held := s.holdAttached(h, 6)
+			kept, node := held[0].Context(), s.machines[0].backend()
+			page, err := node.Sessions(lease.SessionsRequest{})
+			require.NoError(s.t, err)
+			session := page.Sessions[0]
+			var mutations []lease.Mutation
+			for _, l := range held[1:] {
+				mutations = append(mutations, lease.ReleaseRequest{Key: l.Key(), Owner: l.Owner(), Epoch: l.Epoch()}.Mutation())
+			}
+			outcomes, err := node.Propose(s.t.Context(), append(mutations, lease.Mutation{
+				Op: lease.OpRenewSession, Session: session.ID, Owner: session.Owner, Identity: session.Identity, Acknowledged: acknowledged,
+			}))
+			require.NoError(s.t, err)
+			require.NoError(s.t, outcomes[len(mutations)].Err)
+			time.Sleep(sessionTTL)
+			for _, l := range held[1:] {
+				if l.Held() {
+					s.caught("exclusion", "%s is held one TTL after its release, with %d acknowledged", l.Key(), acknowledged)
+				}
+			}
+			if kept.Err() != nil {
+				s.caught("a disturbed lease", "after releases of other keys: %v", context.Cause(kept))
 			}
 		})
 	}

@@ -13,13 +13,13 @@ type sessionModel struct {
 	last     lease.SessionID
 	results  map[lease.SessionID]lease.SessionResult // the latest of each
 	attached map[string]lease.Record
-	// unreported holds the detached keys that the next renewal must report.
-	unreported map[lease.SessionID][]string
+	// detached has the keys of all detachments of each session, in order.
+	detached map[lease.SessionID][]string
 }
 
 func newSessionModel(c *Cluster) *sessionModel {
 	return &sessionModel{
-		cluster: c, results: map[lease.SessionID]lease.SessionResult{}, attached: map[string]lease.Record{}, unreported: map[lease.SessionID][]string{},
+		cluster: c, results: map[lease.SessionID]lease.SessionResult{}, attached: map[string]lease.Record{}, detached: map[lease.SessionID][]string{},
 	}
 }
 
@@ -64,11 +64,15 @@ func (m *sessionModel) renewed(r lease.SessionResult) {
 	}
 	m.cluster.expect(wrongSession, r.Now < before.Session.Until, "%+v was resumed or reused at %d", before.Session, r.Now)
 	m.cluster.expect(wrongSession, r.Session == want && r.Remaining <= want.TTL, "got %+v, want %+v", r, want)
-	detached, complete := r.DetachedSince(before.Detachments)
-	for _, key := range m.unreported[id] {
-		m.cluster.expect(silentDetach, !complete || slices.Contains(detached, key), "%+v does not report %q", r, key)
+	all := m.detached[id]
+	total := uint64(len(all))
+	m.cluster.expect(wrongSession, before.Acknowledged <= r.Acknowledged && r.Acknowledged <= r.Detachments, "%+v follows %+v", r, before)
+	if total > 0 || r.Detachments > 0 {
+		pending := all[min(r.Acknowledged, total):]
+		page := pending[:min(len(pending), max(1, len(r.Detached)))]
+		m.cluster.expect(silentDetach, r.Detachments == total && slices.Equal(r.Detached, page), "%+v does not report %q", r, pending)
 	}
-	m.results[id], m.unreported[id] = r, nil
+	m.results[id] = r
 }
 
 // changed applies the result of a mutation of a key.
@@ -80,13 +84,13 @@ func (m *sessionModel) changed(result lease.Result) {
 	} else if s := m.results[r.Session].Session; r.Session != before.Session {
 		m.cluster.expect(wrongSession, s.Owner == r.Owner && now < s.Until && s.Until <= r.LeaseUntil, "%+v was attached to %+v at %d", r, s, now)
 	}
+	if before.Session != 0 && (r.Session != before.Session || r.Evicted) {
+		m.detached[before.Session] = append(m.detached[before.Session], r.Key)
+	}
 	mayBeRelease := r.Epoch == before.Epoch && r.Session == 0 && !r.Evicted && r.ForgottenAtEpoch == before.ForgottenAtEpoch
 	if before.ExpiredAt(now) || mayBeRelease {
 		return
 	}
 	kept := r.Epoch == before.Epoch && (r.LeaseUntil >= before.LeaseUntil || r.Evicted && r.LeaseUntil == now)
 	m.cluster.expect(wrongSession, kept, "%+v became %+v at %d", before, r, now)
-	if r.Session != before.Session || r.Evicted {
-		m.unreported[before.Session] = append(m.unreported[before.Session], r.Key)
-	}
 }
