@@ -222,7 +222,7 @@ func (s webStore) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]
 }
 
 func releaseFields(r lease.ReleaseRequest) fields {
-	return fields{"key": r.Key, "owner": r.Owner, "epoch": r.Epoch, "to": r.To, "keep_ms": r.Keep.Milliseconds(), "session": uint64(r.Session)}
+	return fields{"key": r.Key, "owner": r.Owner, "epoch": r.Epoch, "to": r.To, "keep_ms": r.Keep.Milliseconds()}
 }
 
 func (s webStore) Release(ctx context.Context, r lease.ReleaseRequest) (lease.Result, error) {
@@ -255,16 +255,17 @@ func (s webStore) RenewSession(ctx context.Context, r lease.RenewSessionRequest)
 
 func (s webStore) mutateSession(ctx context.Context, path string, f fields, clock lease.Clock) (lease.SessionResult, error) {
 	var r struct {
-		Session     lease.SessionID `json:"session,string"`
-		Owner       string          `json:"owner"`
-		Identity    string          `json:"identity"`
-		TTLMS       int64           `json:"ttl_ms"`
-		UntilMS     int64           `json:"until_ms"`
-		Leases      uint64          `json:"leases,string"`
-		NowMS       int64           `json:"now_ms"`
-		RemainingMS int64           `json:"remaining_ms"`
-		Detachments uint64          `json:"detachments,string"`
-		Detached    []string        `json:"detached"`
+		Session      lease.SessionID `json:"session,string"`
+		Owner        string          `json:"owner"`
+		Identity     string          `json:"identity"`
+		TTLMS        int64           `json:"ttl_ms"`
+		UntilMS      int64           `json:"until_ms"`
+		Leases       uint64          `json:"leases,string"`
+		NowMS        int64           `json:"now_ms"`
+		RemainingMS  int64           `json:"remaining_ms"`
+		Detachments  uint64          `json:"detachments,string"`
+		Acknowledged uint64          `json:"acknowledged,string"`
+		Detached     []string        `json:"detached"`
 	}
 	sentAt := monotonicNow(clock)
 	if err := s.call(ctx, wire.Mutates, http.MethodPost, path, f.json(), &r); err != nil {
@@ -272,7 +273,8 @@ func (s webStore) mutateSession(ctx context.Context, path string, f fields, cloc
 	}
 	return lease.SessionResult{
 		Session: lease.Session{ID: r.Session, Owner: r.Owner, Identity: r.Identity, TTL: time.Duration(r.TTLMS) * time.Millisecond, Until: lease.InstantFromMillis(r.UntilMS), Leases: r.Leases},
-		Now:     lease.InstantFromMillis(r.NowMS), Remaining: time.Duration(r.RemainingMS) * time.Millisecond, SentAt: sentAt, Detachments: r.Detachments, Detached: r.Detached,
+		Now:     lease.InstantFromMillis(r.NowMS), Remaining: time.Duration(r.RemainingMS) * time.Millisecond, SentAt: sentAt,
+		Detachments: r.Detachments, Acknowledged: r.Acknowledged, Detached: r.Detached,
 	}, nil
 }
 

@@ -2,12 +2,14 @@ package integration_test
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/lease"
@@ -50,10 +52,80 @@ func TestSessionBelongsToOneIdentityThroughEveryNode(t *testing.T) {
 	require.Len(t, page.Sessions, 1)
 	require.Equal(t, "worker-1", page.Sessions[0].Identity)
 	require.EqualValues(t, 1, page.Sessions[0].Leases)
+}
 
-	session.Releases = []lease.ReleaseRequest{{Key: "jobs/1", Owner: "worker-1", Epoch: 1}}
-	_, err = worker.RenewSession(ctx, session)
-	require.Equal(t, lease.CodeSessionLost, lease.CodeOf(err), "with a forbidden release")
+func TestRevocationDetachesEveryForbiddenKey(t *testing.T) {
+	t.Parallel()
+	const n = 4100 // more than the leader detaches at a time
+	c := startPolicyCluster(t)
+	worker, reader, ctx := c.as("worker-1", (c.leader()+1)%3), c.as("reader", 0), c.within(2*time.Minute)
+	session := openWorkerSession(c, worker)
+	var keys []string
+	var attaching errgroup.Group
+	attaching.SetLimit(200)
+	for i := range n {
+		key := orderRequest(i).Key
+		keys = append(keys, key)
+		attaching.Go(func() error {
+			_, acquireErr := worker.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: "worker-1", TTL: time.Hour})
+			_, err := worker.Renew(ctx, lease.RenewRequest{Key: key, Owner: "worker-1", Epoch: 1, TTL: time.Hour, Session: session.Session})
+			return errors.Join(acquireErr, err)
+		})
+	}
+	require.NoError(t, attaching.Wait())
+	c.write(strings.Replace(policy, `["orders/*"]`, `[orders/0]`, 1) + "  - {identities: [eraser], permissions: [hold], keys: [other]}\n")
+	for i := range 3 {
+		direct := c.httpStore("worker-1", i)
+		c.eventually("the node has the new policy", func(ctx context.Context) bool {
+			_, err := direct.Acquire(ctx, orderRequest(1))
+			return lease.CodeOf(err) == lease.CodeForbidden
+		})
+	}
+	last := slices.Max(keys)
+	_, err := c.as("eraser", 0).RenewSession(ctx, session)
+	require.Equal(t, lease.CodeSessionLost, lease.CodeOf(err))
+	before, err := reader.Get(ctx, lease.GetRequest{Key: last})
+	require.NoError(t, err)
+	require.Equal(t, session.Session, before.Record.Session, "another identity must detach nothing")
+
+	session.Releases = []lease.ReleaseRequest{{Key: last, Owner: "worker-1", Epoch: 1}}
+	result, err := worker.RenewSession(ctx, session)
+	require.NoError(t, err)
+	require.EqualValues(t, 1, result.Session.Leases)
+	require.Equal(t, slices.Sorted(slices.Values(keys[1:])), slices.Sorted(slices.Values(result.Detached)))
+	after, err := reader.Get(ctx, lease.GetRequest{Key: last})
+	require.NoError(t, err)
+	require.Equal(t, before.Record.LeaseUntil, after.Record.LeaseUntil, "a forbidden key is neither extended nor released")
+}
+
+// The other process uses only what a read shows.
+func TestSessionHolderLearnsOfReleaseByAnotherProcess(t *testing.T) {
+	t.Parallel()
+	c := startPolicyCluster(t)
+	for i, name := range []string{"reported", "acknowledged by the other process"} {
+		ctx, other, clock := c.within(2*time.Minute), c.as("client", 0), leasetest.NewManualClock(time.Now())
+		h, err := holder.New(c.as("client", 1), holder.Config{Owner: "o", TTL: time.Hour, Clock: clock})
+		require.NoError(t, err)
+		defer h.Close()
+		l, err := h.Acquire(ctx, orderRequest(i).Key)
+		require.NoError(t, err)
+		var r lease.Record
+		c.eventually("the lease is attached", func(ctx context.Context) bool {
+			clock.Advance(time.Minute) // only for the holder, so no lease expires
+			result, err := other.Get(ctx, lease.GetRequest{Key: l.Key()})
+			r = result.Record
+			return err == nil && r.Session != 0
+		})
+		_, err = other.RenewSession(ctx, lease.RenewSessionRequest{
+			Session: r.Session, Owner: r.Owner, Acknowledged: uint64(i), Releases: []lease.ReleaseRequest{{Key: r.Key, Owner: r.Owner, Epoch: r.Epoch}},
+		})
+		require.NoError(t, err)
+		c.eventually("the lease is lost after a release that is "+name, func(context.Context) bool {
+			clock.Advance(time.Minute)
+			fenced, ok := errors.AsType[*lease.FencedError](l.Check())
+			return ok && fenced.Reason == lease.ReasonLost
+		})
+	}
 }
 
 func TestRevocationEndsOneLeaseOfSession(t *testing.T) {
@@ -82,12 +154,10 @@ func TestRevocationEndsOneLeaseOfSession(t *testing.T) {
 	}
 	await("all leases are attached", func() bool { return !slices.ContainsFunc(records, func(r lease.Record) bool { return r.Session == 0 }) })
 	c.write(strings.Replace(policy, `["orders/*"]`, `[orders/0, "orders/2*"]`, 1))
-	await("only the permitted leases are extended, by a new session", func() bool {
+	await("only the permitted leases are extended", func() bool {
 		kept, revoked := records[0], records[1]
-		return kept.Session > revoked.Session && kept.Session == records[2].Session && kept.LeaseUntil > revoked.LeaseUntil.Add(time.Second)
+		return revoked.Session == 0 && kept.Session != 0 && kept.Session == records[2].Session && kept.LeaseUntil > revoked.LeaseUntil.Add(time.Second)
 	})
-	_, err = c.as("worker-1", 0).RenewSession(ctx, lease.RenewSessionRequest{Session: records[1].Session, Owner: "worker-1"})
-	require.Equal(t, lease.CodeSessionLost, lease.CodeOf(err))
 }
 
 func TestSessionQuotaIsClusterWide(t *testing.T) {
