@@ -50,7 +50,7 @@ func (h *Holder) startCleanup(key string, cause error, limit time.Duration, free
 		ctx, cancel := context.WithTimeout(h.cleaning, limit)
 		defer cancel()
 		unbind := context.AfterFunc(h.open, func() {
-			retry.Sleep(ctx, h.timing.ttl)
+			retry.Sleep(ctx, h.config.TTL)
 			cancel()
 		})
 		defer unbind()
@@ -124,7 +124,7 @@ func (q *acquisition) abandon(unknown error) {
 // canceled wait only if it has not sent the response yet. The request ID reveals the other grants.
 func (q *acquisition) repeat(ctx context.Context) (lease.Result, error) {
 	h, req := q.holder, q.req
-	req.TTL, req.OnAttempt = h.timing.ttl, nil // a free key is granted anew, and needs no minimum
+	req.TTL, req.OnAttempt = h.config.TTL, nil // a free key is granted anew, and needs no minimum
 	if req.Wait > 0 {
 		req.Wait, req.Waited = finalWait, min(time.Since(q.since), lease.MaxWait)
 	}
@@ -141,7 +141,7 @@ func (q *acquisition) repeat(ctx context.Context) (lease.Result, error) {
 // retryTransient repeats call, with a timeout of a TTL, until its result is final or ctx ends.
 func (h *Holder) retryTransient(ctx context.Context, call func(context.Context) error) error {
 	for n := 0; ; n++ {
-		bounded, cancel := context.WithTimeout(ctx, h.timing.ttl)
+		bounded, cancel := context.WithTimeout(ctx, h.config.TTL)
 		err := call(bounded)
 		cancel()
 		delay := lease.RetryAfter(err)

@@ -8,6 +8,7 @@ import (
 	mathrand "math/rand/v2"
 	"time"
 
+	"github.com/leasenode/leasenode/holder/internal/core"
 	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -88,7 +89,7 @@ func (h *Holder) newAcquisition(key string, mode acquireMode, o acquireOptions) 
 		notify = lease.WaitObserver(o.notify)
 	}
 	return &acquisition{holder: h, accept: h.addHeld, mode: mode, notify: notify, since: time.Now(), req: lease.AcquireRequest{
-		Key: key, Owner: h.config.Owner, TTL: max(h.timing.ttl, o.atLeast), Attributes: h.config.Attributes,
+		Key: key, Owner: h.config.Owner, TTL: max(h.config.TTL, o.atLeast), Attributes: h.config.Attributes,
 		RequestID: rand.Text(), Clock: h.clock,
 	}}
 }
@@ -126,7 +127,7 @@ type acquisition struct {
 	holder *Holder
 	mode   acquireMode
 	// accept turns a grant into a held lease. If it fails, the grant is released.
-	accept func(*Lease, renewalAck) error
+	accept func(*Lease, grant) error
 	// notify is the wait observer, or nil.
 	notify func(error)
 	// req is the request of the next call. The key is granted once for each request ID.
@@ -158,12 +159,12 @@ func (q *acquisition) attempt(ctx context.Context) (*Lease, error) {
 	if q.mode == waitIfHeld {
 		q.req.Wait, q.req.Waited = h.maxWait(), min(time.Since(q.since), lease.MaxWait)
 	}
-	t := h.newAttemptObserver(&h.counts.failed)
+	t := h.newAttemptObserver(&h.calls.failed)
 	q.req.OnAttempt = func(err error) {
 		t.onAttempt(err)
 		q.onWaiting(err)
 	}
-	bounded, cancel := context.WithTimeout(ctx, h.timing.ttl+q.req.Wait)
+	bounded, cancel := context.WithTimeout(ctx, h.config.TTL+q.req.Wait)
 	began := h.clock.Monotonic()
 	result, err := h.store.Acquire(bounded, q.req)
 	cancel()
@@ -179,69 +180,56 @@ func (q *acquisition) attempt(ctx context.Context) (*Lease, error) {
 	if q.req.Wait > 0 && result.SentAt == 0 {
 		h.untimed.Store(true)
 	}
-	returned := h.clock.Monotonic()
-	ack := h.ackOf(callTimes{began, returned}, result)
-	// The length of a poll follows the requested TTL, so with WithAtLeast it can exceed the holder's.
-	ack.remaining = min(h.timing.countable(min(result.Remaining, q.req.TTL)), returned-ack.sent+h.timing.ttl)
-	return q.granted(ctx, result.Record, ack)
+	return q.granted(ctx, grant{core.Acquire{Began: began, TTL: q.req.TTL}, result})
+}
+
+// grant is a successful acquire.
+type grant struct {
+	call   core.Acquire
+	result lease.Result
 }
 
 // maxWait returns how long one call may wait.
 func (h *Holder) maxWait() time.Duration {
 	if h.untimed.Load() {
-		return lease.MaxPollFor(h.timing.ttl)
+		return lease.MaxPollFor(h.config.TTL)
 	}
 	return lease.MaxWait
 }
 
-func (h *Holder) newLease(r lease.Record) *Lease {
-	return &Lease{holder: h, key: r.Key, epoch: r.Epoch, floor: r.ForgottenAtEpoch, renewal: h.config.Renewal}
-}
-
 // granted returns the lease that the store has granted, or releases it if it is not accepted.
-func (q *acquisition) granted(ctx context.Context, r lease.Record, a renewalAck) (*Lease, error) {
-	l := q.holder.newLease(r)
-	err := q.accept(l, a)
+func (q *acquisition) granted(ctx context.Context, g grant) (*Lease, error) {
+	l := q.holder.newLease(g.result.Record)
+	err := q.accept(l, g)
 	if err == nil {
 		return l, nil
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), min(releaseGrace, q.holder.timing.ttl))
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), min(releaseGrace, q.holder.config.TTL))
 	defer cancel()
 	q.holder.releaseLate(ctx, l)
-	return nil, fmt.Errorf("acquire %q: %w", l.key, err)
+	return nil, fmt.Errorf("acquire %q: %w", l.Key(), err)
 }
 
 // errTooLate means that a lease was granted too late to be used.
 var errTooLate = errors.New("the grant arrived too late to be used and was released")
 
 // addHeld adds l, which the store has granted, to the leases that are held.
-func (h *Holder) addHeld(l *Lease, p renewalAck) error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.end = p.end()
-	if h.clock.Monotonic() >= l.deadlineLocked() {
-		record := lease.Record{Key: l.key, Owner: l.Owner(), Epoch: l.epoch, ForgottenAtEpoch: l.floor}
-		return fmt.Errorf("%w: %w", errTooLate, &lease.LostError{Record: record})
-	}
-	h.mu.Lock()
-	if h.closing {
-		h.mu.Unlock()
-		return fmt.Errorf("%w: %w", errClosed, lease.ErrUnavailable)
-	}
-	h.addLocked(l, p.sent)
-	h.mu.Unlock()
-	h.counts.acquired.Add(1)
-	h.noteChange(l)
-	l.watchDeadlineLocked()
-	l.scheduleLocked()
-	h.renewBy(p.sent+h.timing.maxInterval(), l)
-	return nil
+func (h *Holder) addHeld(l *Lease, g grant) (err error) {
+	h.step(func(c *core.Core) {
+		if h.closing {
+			err = fmt.Errorf("%w: %w", errClosed, lease.ErrUnavailable)
+		} else if !c.Grant(&l.state, g.call, g.result) {
+			record := lease.Record{Key: l.Key(), Owner: l.Owner(), Epoch: l.Epoch(), ForgottenAtEpoch: g.result.Record.ForgottenAtEpoch}
+			err = fmt.Errorf("%w: %w", errTooLate, &lease.LostError{Record: record})
+		}
+	})
+	return err
 }
 
 // retryAfter handles the error of a call. It returns nil when it is time for the next call, and
 // otherwise the error that ends the acquisition.
 func (q *acquisition) retryAfter(ctx context.Context, err error) error {
-	_, lost := asLost(err)
+	_, lost := errors.AsType[*lease.LostError](err)
 	held, rejected := errors.AsType[*lease.HeldError](err)
 	restoring, isRestoring := errors.AsType[*lease.RestoringError](err)
 	switch {
@@ -308,5 +296,5 @@ func (q *acquisition) waitAgain(ctx context.Context, remaining time.Duration) bo
 
 // pollDelay returns the delay before retrying a key that is held for at most remaining.
 func (h *Holder) pollDelay(remaining time.Duration) time.Duration {
-	return spread(min(remaining, h.timing.ttl/4)) + mathrand.N(minRetryDelay)
+	return core.Spread(min(remaining, h.config.TTL/4), mathrand.Int64N) + mathrand.N(core.MinRetryDelay)
 }

@@ -4,26 +4,11 @@ import (
 	"context"
 	"errors"
 	"sync/atomic"
-	"time"
 
+	"github.com/leasenode/leasenode/holder/internal/core"
 	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/lease"
 )
-
-// callTimes are the readings of the clock before and after a call of the store.
-type callTimes struct{ began, returned time.Duration }
-
-// ackOf returns what result proves. The lease counts from when the successful attempt was sent.
-//
-// If the store omits that time or reports one in the future, the lease counts from the start of the
-// call. The holder may then stop early, but never late.
-func (h *Holder) ackOf(call callTimes, result lease.Result) renewalAck {
-	sent := call.began
-	if result.SentAt != 0 && result.SentAt <= call.returned {
-		sent = result.SentAt
-	}
-	return renewalAck{sent: sent, remaining: min(result.Remaining, h.timing.ttl)}
-}
 
 // attemptObserver counts the attempts of one store call and reports them to the outage log.
 type attemptObserver struct {
@@ -35,7 +20,7 @@ type attemptObserver struct {
 
 // newAttemptObserver returns the observer of a new call. failures may be nil.
 func (h *Holder) newAttemptObserver(failures *atomic.Uint64) *attemptObserver {
-	h.counts.requests.Add(1)
+	h.calls.requests.Add(1)
 	return &attemptObserver{holder: h, failures: failures}
 }
 
@@ -48,7 +33,7 @@ func (t *attemptObserver) onAttempt(err error) {
 // finished observes the end of the call. The caller must hold no mutex.
 func (t *attemptObserver) finished(err error) {
 	if lease.CodeOf(err) == lease.CodeRolledBack {
-		t.holder.fenceRolledBack()
+		t.holder.step((*core.Core).RolledBack)
 	}
 	if !t.reported || !retry.Unserved(err) { // otherwise onAttempt has counted it
 		t.count(err)

@@ -3,6 +3,7 @@ package holder
 import (
 	"sync/atomic"
 
+	"github.com/leasenode/leasenode/holder/internal/core"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -29,21 +30,12 @@ type Change struct {
 	Fence *lease.FencedError
 }
 
-func (l *Lease) stateLocked() State {
-	switch {
-	case l.fence == nil:
-		return StateHeld
-	case l.fence.Reason == lease.ReasonLost:
-		return StateLost
-	case l.fence.Reason == lease.ReasonExpiredLocally:
-		return StateFenced
-	case l.ended:
-		return StateReleased
-	case l.fence.Reason == lease.ReasonClosed:
-		return StateClosed
-	default:
-		return StateReleasing
-	}
+// stateOf returns the state of a lease in phase p, or "" before its grant.
+func stateOf(p core.Phase) State {
+	return [...]State{
+		core.Held: StateHeld, core.Fenced: StateFenced, core.Evicted: StateLost, core.Lost: StateLost,
+		core.Releasing: StateReleasing, core.Released: StateReleased, core.Closed: StateClosed,
+	}[p]
 }
 
 // Stats holds a holder's counters since [New].
@@ -60,19 +52,15 @@ type Stats struct {
 	Requests uint64
 }
 
-type counts struct {
-	acquired, fenced, resumed, lost, releasing, released, closed, renewed, failed, requests atomic.Uint64
-}
+// callCounts has the counters of [Stats] that are about calls to the store.
+type callCounts struct{ renewed, failed, requests atomic.Uint64 }
 
 // Stats returns the current counters.
-func (h *Holder) Stats() Stats {
-	h.mu.Lock()
-	leases := h.leases.size
-	h.mu.Unlock()
-	c := &h.counts
-	return Stats{
-		Leases: leases, Acquired: c.acquired.Load(), Fenced: c.fenced.Load(), Resumed: c.resumed.Load(),
-		Lost: c.lost.Load(), Releasing: c.releasing.Load(),
-		Released: c.released.Load(), Closed: c.closed.Load(), Renewed: c.renewed.Load(), Failed: c.failed.Load(), Requests: c.requests.Load(),
-	}
+func (h *Holder) Stats() (s Stats) {
+	h.step(func(c *core.Core) {
+		s = h.recorder.changes
+		s.Leases = c.Active()
+	})
+	s.Renewed, s.Failed, s.Requests = h.calls.renewed.Load(), h.calls.failed.Load(), h.calls.requests.Load()
+	return s
 }

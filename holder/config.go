@@ -10,6 +10,7 @@ import (
 	"os"
 	"time"
 
+	"github.com/leasenode/leasenode/holder/internal/core"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -113,3 +114,5 @@ func (c Config) withDefaults() Config {
 	}
 	return c
 }
+
+func (c Config) timing() core.Timing { return core.Timing{TTL: c.TTL, Margin: c.Margin} }

@@ -8,8 +8,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/leasenode/leasenode/holder/internal/core"
 	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/internal/base/logqueue"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -20,31 +22,26 @@ import (
 // A holder uses one goroutine, plus one for [Config.OnChange], one while log records are queued,
 // and one per request in flight. An idle lease needs none.
 type Holder struct {
-	store     lease.Store
-	config    Config
-	timing    timing
-	clock     lease.Clock
-	log       logqueue.Logger
-	changeLog changeLog
-	counts    counts
+	store  lease.Store
+	config Config
+	clock  lease.Clock
+	log    logqueue.Logger
+	calls  callCounts
 	// untimed is set if the store does not report SentAt. Leases then count from the start of the
 	// call, so waits must be short.
 	untimed atomic.Bool
 	// availability logs whether the store serves the calls of this holder.
-	availability retry.Availability
-	pacer        *retry.Pacer
-	recorder     recorder
-	rejections   warnLimiter
-	waiting      waitQueues
-
-	session        atomic.Pointer[session] // nil if there is none
-	opening        sync.Mutex              // held while a session is being opened
+	availability   retry.Availability
+	pacer          *retry.Pacer
+	rejections     warnLimiter
 	openRejections warnLimiter
+	waiting        waitQueues
+
+	// sessionDeadline is the published [core.Core.SessionDeadline]; see [Lease.deadline].
+	sessionDeadline atomic.Int64
 
 	changes        *changeQueue
-	wake           chan struct{}   // signaled when the next scheduled event moves earlier
-	batches        chan struct{}   // semaphore for open renewals of standalone leases
-	stop           chan struct{}   // closed by Close
+	wake           chan struct{}   // signaled when the core has work before armed
 	open           context.Context // until Shutdown or Close: for acquires and work functions
 	cancelOpen     context.CancelFunc
 	lifetime       context.Context // until Close: for renewals
@@ -53,13 +50,15 @@ type Holder struct {
 	cancelCleaning context.CancelFunc
 	wg             sync.WaitGroup // renewLoop, its requests, and cleanups
 
-	mu         sync.Mutex
-	leases     leaseSet // those that have not ended locally
-	unreleased unreleased
-	schedule   schedule
-	closing    bool // since Shutdown or Close
-	closed     bool
-	shutdown   *shutdown // nil before Shutdown
+	// mu guards the fields below, and the mutable fields of all leases. Use [Holder.step] to access the core.
+	mu        sync.Mutex
+	core      *core.Core
+	armed     time.Duration // when renewLoop next wakes
+	changeLog changeLog
+	recorder  recorder
+	closing   bool // since Shutdown or Close
+	closed    bool
+	shutdown  *shutdown // nil before Shutdown
 	// working holds the leases whose work function is running. returned is closed and replaced when
 	// a work function, an acquire or a cleanup returns.
 	working  map[*Lease]struct{}
@@ -83,12 +82,10 @@ func New(store lease.Store, config Config) (*Holder, error) {
 	}
 	config = config.withDefaults()
 	h := &Holder{
-		store: store, config: config, timing: timing{ttl: config.TTL, margin: config.Margin},
-		clock: config.Clock, log: logqueue.New(config.Logger), changes: startChangeQueue(config.OnChange),
-		wake: make(chan struct{}, 1), stop: make(chan struct{}), leases: leaseSet{byKey: map[string]*Lease{}},
-		batches: make(chan struct{}, maxBatches), pacer: retry.NewPacer(),
-		working: map[*Lease]struct{}{}, returned: make(chan struct{}), late: map[*Lease]error{},
-		cleanups: map[string]*cleanup{}, unreleased: unreleased{expiry: map[*Lease]time.Duration{}},
+		store: store, config: config, clock: config.Clock, log: logqueue.New(config.Logger),
+		core:    core.New(core.Config{Owner: config.Owner, Timing: config.timing(), Manual: config.Renewal == Manual, Seed: mathrand.Uint64()}),
+		changes: startChangeQueue(config.OnChange), wake: make(chan struct{}, 1), pacer: retry.NewPacer(),
+		working: map[*Lease]struct{}{}, returned: make(chan struct{}), late: map[*Lease]error{}, cleanups: map[string]*cleanup{},
 	}
 	h.availability.Log = h.log
 	h.changeLog.log = h.log
@@ -118,26 +115,15 @@ func (h *Holder) Close() {
 
 // close is Close without flushing the log. It waits for cleanups until ctx ends.
 func (h *Holder) close(ctx context.Context) {
-	h.mu.Lock()
-	held := h.leases.all()
-	first := !h.closed
-	h.closing, h.closed = true, true
-	clear(h.unreleased.expiry)
-	h.mu.Unlock()
-	ended := 0
-	for _, l := range held {
-		if l.endQuietly(lease.ReasonClosed, lease.CauseClosed) {
-			ended++
+	h.step(func(c *core.Core) {
+		h.closing, h.closed, h.changeLog.closing = true, true, true
+		if n := c.Active(); n > 0 {
+			h.log.Warn("closed without releasing leases; they will expire", "leases", n)
 		}
-	}
-	if ended > 0 {
-		h.log.Warn("closed without releasing leases; they will expire", "leases", ended)
-	}
-	if first {
-		close(h.stop)
-		h.cancelOpen()
-		h.cancelLifetime()
-	}
+		c.Close()
+	})
+	h.cancelOpen()
+	h.cancelLifetime()
 	h.finishCleanups(ctx)
 	h.wg.Wait()
 	h.changes.close()
@@ -156,26 +142,37 @@ func (h *Holder) whileOpen(ctx context.Context) (context.Context, context.Cancel
 	}
 }
 
-// noteChange records a change of l in the log, the counts and the queue of the callback. The
-// caller holds the mutex of l.
-func (h *Holder) noteChange(l *Lease) {
-	state := l.stateLocked()
-	switch state {
-	case StateFenced:
-		h.counts.fenced.Add(1)
-	case StateLost:
-		h.counts.lost.Add(1)
-	case StateReleasing:
-		h.counts.releasing.Add(1)
-	case StateReleased:
-		h.counts.released.Add(1)
-	case StateClosed:
-		h.counts.closed.Add(1)
+// step advances the core to the present, calls input with h.mu held, and publishes the result. input
+// must not block.
+func (h *Holder) step(input func(*core.Core)) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.core.Advance(h.clock.Monotonic())
+	h.publishLocked()
+	input(h.core)
+	h.publishLocked()
+	if h.core.Next() < h.armed {
+		wakeup.Signal(h.wake)
 	}
-	h.changeLog.logChange(l, state)
-	h.changes.add(Change{Lease: l, State: state, Fence: l.fence})
 }
 
-// spread adds up to 10% of jitter to d in either direction, so that holders that started together
-// drift apart.
-func spread(d time.Duration) time.Duration { return d - d/10 + mathrand.N(d/10*2+1) }
+// publishLocked passes the core's updates to the leases, the log, the metrics and the callback.
+func (h *Holder) publishLocked() {
+	updates := h.core.TakeUpdates()
+	// A detached lease must not see the session's new deadline.
+	for _, u := range updates {
+		leaseOf(u.Lease).view.Store(new(h.core.View(u.Lease)))
+	}
+	h.sessionDeadline.Store(int64(h.core.SessionDeadline()))
+	for _, u := range updates {
+		leaseOf(u.Lease).notifyLocked(u.Fence)
+	}
+	for _, u := range updates { // last, because logging many changes is slow
+		from, change := stateOf(u.From), Change{Lease: leaseOf(u.Lease), State: stateOf(u.To), Fence: u.Fence}
+		if from != change.State {
+			h.recorder.observeChange(from, change)
+			h.changeLog.logChange(from, change)
+			h.changes.add(change)
+		}
+	}
+}

@@ -2,10 +2,10 @@ package holder
 
 import (
 	"context"
-	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/leasenode/leasenode/holder/internal/core"
 	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -22,65 +22,41 @@ import (
 // the same epoch, and no other owner has held the key in between. Once the store reports that the
 // lease has ended, it is permanently lost, and you must acquire the key again.
 type Lease struct {
-	holder *Holder
-	key    string
-	epoch  uint64
-	slot   int
-
+	holder     *Holder
+	slot       int
 	generation atomic.Uint64
+	// view is the latest result of the core, for readers that take no lock.
+	view atomic.Pointer[core.View]
 
-	mu       sync.Mutex
+	// The holder's mutex guards these, except for the key and epoch, which are immutable.
+	state    core.Lease
 	requests sequencer
-	// end is the earliest time at which the lease can expire without its session. It never decreases.
-	end time.Duration
-	// keepUntil is when the minimum of [WithAtLeast] has certainly passed, or 0.
-	keepUntil time.Duration
-	// fence says why the lease is not held. It is nil while it is. Invariant: once its reason is
-	// not [lease.ReasonExpiredLocally], it does not change.
-	fence    *lease.FencedError
-	floor    uint64
-	renewals progress
-	// session is the latest session that a renewal has named, or nil. Only renewals with a number above
-	// detachedAt can prove that the lease is attached to it.
-	session    *session
-	detachedAt uint64
-	attached   bool
-	// ended says that there is nothing to release: the store no longer has the lease, or must keep it.
-	// Invariant: fence is then set, permanently.
-	ended bool
-	// releaseSent says that the calls that were queued before the release have returned.
-	releaseSent bool
-	// quiet demotes the lease's log records to debug level. counted is set while the change log
-	// counts it as fenced.
-	quiet, counted bool
-	// queued says that an automatic renewal waits to be sent.
-	queued bool
-	// renewal is the configured mode, except while [Holder.Run] waits for the lease to resume.
-	renewal Renewal
-	ctx     context.Context // created lazily by Context
-	cancel  context.CancelCauseFunc
-	changed chan struct{} // closed when fence changes; nil if nobody waits for that
-
-	// These belong to the holder's set of leases and its schedule, under its mutex.
-	sameKey            *Lease
-	deadlineTimer      leaseTimer
-	due                time.Duration // of the next renewal, unless a round comes first
-	standalone, listed bool          // whether it belongs in schedule.standalone, and is there
+	ctx      context.Context // created lazily by Context
+	cancel   context.CancelCauseFunc
+	updated  chan struct{} // closed at the next update; nil if nobody waits for that
 
 	// reported is set once a change of the lease is passed to OnChange, and unreported if none ever
 	// will be. The change queue's mutex guards both.
 	reported, unreported bool
 }
 
+func (h *Holder) newLease(r lease.Record) *Lease {
+	l := &Lease{holder: h}
+	l.state = core.Lease{Key: r.Key, Epoch: r.Epoch, Handle: l}
+	return l
+}
+
+func leaseOf(state *core.Lease) *Lease { return state.Handle.(*Lease) }
+
 // Key returns the key.
-func (l *Lease) Key() string { return l.key }
+func (l *Lease) Key() string { return l.state.Key }
 
 // Owner returns the owner.
 func (l *Lease) Owner() string { return l.holder.config.Owner }
 
 // Epoch returns the fencing token. Pass it with every write, and have the resource reject tokens
 // lower than the highest it has seen; package guard implements this.
-func (l *Lease) Epoch() uint64 { return l.epoch }
+func (l *Lease) Epoch() uint64 { return l.state.Epoch }
 
 // NextGeneration increments the generation of the lease and returns it. Generations order the
 // successive users of one lease within this process, as epochs order owners. Each Open of package
@@ -92,11 +68,7 @@ func (l *Lease) Generation() uint64 { return l.generation.Load() }
 
 // ForgottenAtEpoch returns the forgotten floor: state written for the key at or below this epoch
 // counts as erased. It is updated by renewals and by [Lease.Forget].
-func (l *Lease) ForgottenAtEpoch() uint64 {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.floor
-}
+func (l *Lease) ForgottenAtEpoch() uint64 { return l.view.Load().Floor }
 
 // Check returns nil if the lease is held, or a [*lease.FencedError] that explains why not. Call it
 // before each action that must be exclusive.
@@ -105,12 +77,35 @@ func (l *Lease) ForgottenAtEpoch() uint64 {
 // was paused past the deadline. It cannot protect against a pause between the check and the action;
 // use [Lease.Epoch] for that.
 func (l *Lease) Check() error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if fence := l.checkLocked(); fence != nil {
+	if _, fence := l.check(); fence != nil {
 		return fence
 	}
 	return nil
+}
+
+// check returns the time until the deadline, or why the lease is not held. It takes no lock while the
+// lease is held. Otherwise the core decides, so that the context is canceled before the caller continues.
+func (l *Lease) check() (left time.Duration, fence *lease.FencedError) {
+	for fence == nil {
+		if deadline, held := l.deadline(); held {
+			if left = deadline - l.holder.clock.Monotonic(); left > 0 {
+				return left, nil
+			}
+		}
+		l.holder.step(func(c *core.Core) { fence = c.View(&l.state).Fence })
+	}
+	return 0, fence
+}
+
+// deadline returns the published deadline. It reports false if the lease is not held, or was updated
+// meanwhile: the session's deadline may then be from after its detachment.
+func (l *Lease) deadline() (time.Duration, bool) {
+	view := l.view.Load()
+	deadline := view.Deadline
+	if view.Attached {
+		deadline = max(deadline, time.Duration(l.holder.sessionDeadline.Load()))
+	}
+	return deadline, view.Fence == nil && view == l.view.Load()
 }
 
 // Held reports whether the lease is held: whether [Lease.Check] would return nil.
@@ -119,12 +114,8 @@ func (l *Lease) Held() bool { return l.Check() == nil }
 // Remaining returns the time until the current deadline, with the margin already subtracted, or 0
 // if the lease is not held. Use the value immediately, for example as a timeout.
 func (l *Lease) Remaining() time.Duration {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.checkLocked() != nil {
-		return 0
-	}
-	return max(0, l.deadlineLocked()-l.holder.clock.Monotonic())
+	left, _ := l.check()
+	return left
 }
 
 // Context returns a context that is canceled when the lease is no longer held. Its [context.Cause]
@@ -133,17 +124,37 @@ func (l *Lease) Remaining() time.Duration {
 //
 // Cancellation relies on a timer, and can be up to a second late after the machine was suspended.
 // Call [Lease.Check] as well before exclusive actions.
-func (l *Lease) Context() context.Context {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	fence := l.checkLocked()
-	if l.ctx == nil || (fence == nil && l.ctx.Err() != nil) {
-		l.ctx, l.cancel = context.WithCancelCause(context.Background())
-		if fence != nil {
-			l.cancel(fence)
+func (l *Lease) Context() (ctx context.Context) {
+	l.holder.step(func(c *core.Core) {
+		fence := c.View(&l.state).Fence
+		if l.ctx == nil || (fence == nil && l.ctx.Err() != nil) {
+			l.ctx, l.cancel = context.WithCancelCause(context.Background())
+			if fence != nil {
+				l.cancel(fence)
+			}
 		}
+		ctx = l.ctx
+	})
+	return ctx
+}
+
+// notifyLocked announces an update. fence is nil if the lease is held.
+func (l *Lease) notifyLocked(fence *lease.FencedError) {
+	if fence != nil && l.cancel != nil {
+		l.cancel(fence)
 	}
-	return l.ctx
+	if l.updated != nil {
+		close(l.updated)
+		l.updated = nil
+	}
+}
+
+// nextUpdateLocked returns a channel that is closed at the next update.
+func (l *Lease) nextUpdateLocked() <-chan struct{} {
+	if l.updated == nil {
+		l.updated = make(chan struct{})
+	}
+	return l.updated
 }
 
 // AwaitHeld waits for a fenced lease to resume, and returns nil once it is held. It returns a
@@ -155,6 +166,25 @@ func (l *Lease) AwaitHeld(ctx context.Context) error {
 	return nil
 }
 
+func (l *Lease) awaitHeld(ctx context.Context) (fence *lease.FencedError) {
+	for {
+		var updated <-chan struct{}
+		l.holder.step(func(c *core.Core) {
+			if fence = c.View(&l.state).Fence; l.state.Phase() == core.Fenced && l.state.Rejection() == nil {
+				updated = l.nextUpdateLocked()
+			}
+		})
+		if updated == nil {
+			return fence
+		}
+		select {
+		case <-updated:
+		case <-ctx.Done():
+			return fence
+		}
+	}
+}
+
 // Renew renews the lease now. It is needed only with [Manual] renewal. It waits for previous calls
 // on this lease, then calls the store once, with a timeout of TTL minus margin. After a transient
 // failure, the lease remains held until its deadline, and you can call Renew again.
@@ -163,21 +193,15 @@ func (l *Lease) AwaitHeld(ctx context.Context) error {
 // if it has ended at the store, and [lease.ErrUnavailable] or [lease.ErrOutcomeUnknown] during an
 // outage.
 func (l *Lease) Renew(ctx context.Context) error {
-	l.mu.Lock()
-	if fence := l.checkLocked(); fence != nil && fence.Reason != lease.ReasonExpiredLocally {
-		l.mu.Unlock()
-		return fence
-	}
-	turn := l.requests.enqueueLocked()
-	l.mu.Unlock()
-	if err := l.awaitTurn(ctx, lease.OpRenew, turn); err != nil {
+	h := l.holder
+	return l.call(ctx, lease.OpRenew, func() (err error) {
+		var r core.Renewal
+		h.step(func(c *core.Core) { r = c.Renew(&l.state) })
+		outcome := h.renew(ctx, []core.Renewal{r})[0]
+		h.step(func(c *core.Core) { err = c.Renewed(r, outcome) })
+		h.countRenewal(err)
 		return err
-	}
-	defer l.finishRequest()
-	if fence := l.lostFence(); fence != nil {
-		return fence
-	}
-	return l.holder.renewOne(ctx, l)
+	})
 }
 
 // Forget raises the key's forgotten floor to this lease's epoch, so that later owners treat all
@@ -186,21 +210,39 @@ func (l *Lease) Renew(ctx context.Context) error {
 // It returns a [*lease.FencedError] if the lease is not held, and otherwise the errors of Renew. If
 // the outcome is unknown, retry or call Renew before you write anything else for the key.
 func (l *Lease) Forget(ctx context.Context) error {
-	l.mu.Lock()
-	if fence := l.checkLocked(); fence != nil {
-		l.mu.Unlock()
-		return fence
-	}
-	turn := l.requests.enqueueLocked()
-	l.mu.Unlock()
-	if err := l.awaitTurn(ctx, lease.OpForget, turn); err != nil {
+	h := l.holder
+	return l.call(ctx, lease.OpForget, func() error {
+		ctx, cancel := h.withRequestTimeout(ctx)
+		defer cancel()
+		t := h.newAttemptObserver(nil)
+		result, err := h.store.Forget(ctx, lease.ForgetRequest{Key: l.Key(), Owner: l.Owner(), Epoch: l.Epoch()})
+		t.finished(err)
+		h.step(func(c *core.Core) { c.Forgotten(&l.state, lease.Outcome{Result: result, Err: err}) })
+		return err
+	})
+}
+
+// call runs send after the earlier calls on l, if the core allows op both now and then.
+func (l *Lease) call(ctx context.Context, op lease.Op, send func() error) (err error) {
+	var turn chan struct{}
+	l.holder.step(func(c *core.Core) {
+		if err = c.BeginCall(&l.state, op); err == nil {
+			turn = l.requests.enqueueLocked()
+		}
+	})
+	if err != nil {
 		return err
 	}
-	defer l.finishRequest()
-	if fence := l.expiredFence(); fence != nil {
-		return fence
+	defer l.holder.step(func(c *core.Core) { c.EndCall(&l.state) })
+	if err := l.awaitTurn(ctx, op, turn); err != nil {
+		return err
 	}
-	return l.holder.forgetOne(ctx, l)
+	defer l.endTurn()
+	l.holder.step(func(c *core.Core) { err = c.CheckCall(&l.state, op) })
+	if err != nil {
+		return err
+	}
+	return send()
 }
 
 // Release ends the lease locally, then releases it at the store so that the next owner need not
@@ -221,9 +263,9 @@ func (l *Lease) Release(ctx context.Context) error {
 	defer cancel()
 	err := l.release(ctx)
 	if err != nil && (ctx.Err() != nil || retry.TimeLeft(ctx) < retry.MinAttempt) {
-		l.holder.startCleanup(l.key, err, l.holder.timing.ttl, func(ctx context.Context) {
+		l.holder.startCleanup(l.Key(), err, l.holder.config.TTL, func(ctx context.Context) {
 			if err := l.release(ctx); err != nil {
-				l.holder.log.Debug("cannot complete a canceled release", "key", l.key, "epoch", l.epoch, "error", err)
+				l.holder.log.Debug("cannot complete a canceled release", "key", l.Key(), "epoch", l.Epoch(), "error", err)
 			}
 		})
 	}
@@ -232,62 +274,38 @@ func (l *Lease) Release(ctx context.Context) error {
 
 // release is Release for as long as ctx lasts.
 func (l *Lease) release(ctx context.Context) error {
-	l.mu.Lock()
-	l.endLocked(lease.ReasonReleased, lease.CauseReleased)
-	turn := l.requests.enqueueLocked()
-	bound := l.holder.timing.release(l.end, l.holder.clock.Monotonic())
-	l.mu.Unlock()
-	ctx, cancel := context.WithTimeout(ctx, bound)
+	var timeout time.Duration
+	var turn chan struct{}
+	l.holder.step(func(c *core.Core) { timeout, turn = c.GiveUp(&l.state), l.requests.enqueueLocked() })
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	if err := l.awaitTurn(ctx, lease.OpRelease, turn); err != nil {
 		return err
 	}
-	defer l.finishRequest()
-	l.mu.Lock()
-	l.releaseSent = true
-	l.mu.Unlock()
+	defer l.endTurn()
 	if l.Ended() {
 		return nil
 	}
-	if err := l.holder.releaseOne(ctx, l); !l.noteReleased(err) {
-		return err
-	}
-	return nil
+	return l.sendRelease(ctx)
 }
 
-func (l *Lease) finishRequest() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.requests.finishLocked()
+// sendRelease calls the store once, and returns nil if the lease has ended there.
+func (l *Lease) sendRelease(ctx context.Context) error {
+	h := l.holder
+	var req lease.ReleaseRequest
+	h.step(func(c *core.Core) { req = c.Release(&l.state) })
+	t := h.newAttemptObserver(nil)
+	_, err := h.store.Release(ctx, req)
+	t.finished(err)
+	h.step(func(c *core.Core) { err = c.Released(&l.state, err) })
+	return err
 }
 
 // Ended reports whether there is nothing left to release: the lease is known to have ended at the
 // store, or will end after the minimum of [WithAtLeast]. An evicted lease can be lost without
 // having ended. Release it once the work has stopped, so that the next owner need not wait.
 func (l *Lease) Ended() bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.ended
-}
-
-// lostFence returns the fence if the lease has ended at the store. It returns nil after a merely
-// local release, so that calls queued before it are still sent.
-func (l *Lease) lostFence() error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.ended {
-		return l.fence
-	}
-	return nil
-}
-
-// expiredFence is lostFence, and also returns the fence of a lease past its deadline.
-func (l *Lease) expiredFence() error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	fence := l.checkLocked()
-	if fence != nil && (l.ended || l.holder.clock.Monotonic() >= l.deadlineLocked()) {
-		return fence
-	}
-	return nil
+	l.holder.mu.Lock()
+	defer l.holder.mu.Unlock()
+	return l.state.Phase().Ended()
 }

@@ -2,9 +2,9 @@ package holder
 
 import (
 	"maps"
-	"sync"
 	"time"
 
+	"github.com/leasenode/leasenode/holder/internal/core"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -33,20 +33,24 @@ type Histogram struct {
 // Metrics returns a snapshot. Unlike [Holder.Stats], it takes time linear in the number of leases.
 func (h *Holder) Metrics() Metrics {
 	var m Metrics
-	for _, l := range h.liveLeases() {
-		if left := l.Remaining(); left > 0 {
+	var leases []*core.Lease
+	h.step(func(c *core.Core) {
+		leases = c.Leases()
+		m.Fences, m.RenewalLatency = h.recorder.snapshot()
+	})
+	for _, l := range leases {
+		if left := leaseOf(l).Remaining(); left > 0 {
 			if m.Held++; m.Held == 1 || left < m.MinRemaining {
 				m.MinRemaining = left
 			}
 		}
 	}
-	m.Fences, m.RenewalLatency = h.recorder.snapshot()
 	return m
 }
 
-// recorder accumulates the cumulative part of [Metrics]. It is safe for concurrent use.
+// recorder accumulates the cumulative part of [Metrics]. The holder's mutex guards it.
 type recorder struct {
-	mu      sync.Mutex
+	changes Stats // only the counters of grants and state transitions
 	fences  map[lease.FenceCause]uint64
 	count   uint64
 	sum     time.Duration
@@ -55,9 +59,31 @@ type recorder struct {
 
 func bucketBound(i int) time.Duration { return time.Millisecond << i }
 
+func (r *recorder) observeChange(from State, to Change) {
+	switch to.State {
+	case StateHeld:
+		if from == StateFenced {
+			r.changes.Resumed++
+		} else {
+			r.changes.Acquired++
+		}
+	case StateFenced:
+		r.changes.Fenced++
+	case StateLost:
+		r.changes.Lost++
+	case StateReleasing:
+		r.changes.Releasing++
+	case StateReleased:
+		r.changes.Released++
+	case StateClosed:
+		r.changes.Closed++
+	}
+	if from == StateHeld && (to.State == StateFenced || to.State == StateLost) {
+		r.observeFence(to.Fence.Cause)
+	}
+}
+
 func (r *recorder) observeFence(cause lease.FenceCause) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
 	if r.fences == nil {
 		r.fences = map[lease.FenceCause]uint64{}
 	}
@@ -65,8 +91,6 @@ func (r *recorder) observeFence(cause lease.FenceCause) {
 }
 
 func (r *recorder) observeRenewal(latency time.Duration) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
 	r.count++
 	r.sum += latency
 	for i := range r.buckets {
@@ -77,8 +101,6 @@ func (r *recorder) observeRenewal(latency time.Duration) {
 }
 
 func (r *recorder) snapshot() (map[lease.FenceCause]uint64, Histogram) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
 	latency := Histogram{Count: r.count, Sum: r.sum, Buckets: map[time.Duration]uint64{}}
 	for i, n := range r.buckets {
 		latency.Buckets[bucketBound(i)] = n

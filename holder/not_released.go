@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"time"
+
+	"github.com/leasenode/leasenode/holder/internal/core"
 )
 
 // NotReleasedError lists the leases that [Holder.Shutdown] could not release.
@@ -49,18 +51,9 @@ func (e *NotReleasedError) Unwrap() []error {
 	return errs
 }
 
-// notReleased describes l, whose release failed with err. An unacknowledged renewal may have
-// extended it by a full TTL.
+// notReleased describes l, whose release failed with err.
 func (l *Lease) notReleased(err error) NotReleased {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	end, unconfirmed := l.end, l.renewals.unconfirmed() || l.requests.busy
-	if s := l.session; s != nil {
-		end, unconfirmed = max(end, s.end()), unconfirmed || s.progress().unconfirmed()
-	}
-	remaining := max(0, end-l.holder.clock.Monotonic())
-	if unconfirmed {
-		remaining = l.holder.timing.ttl
-	}
-	return NotReleased{Key: l.key, Epoch: l.epoch, Remaining: remaining, Err: err}
+	n := NotReleased{Key: l.Key(), Epoch: l.Epoch(), Err: err}
+	l.holder.step(func(c *core.Core) { n.Remaining = c.ExpiresWithin(&l.state) })
+	return n
 }

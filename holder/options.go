@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/leasenode/leasenode/holder/internal/core"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -75,20 +76,7 @@ func (o acquireOptions) validate(key string, mode acquireMode) error {
 // keepFor delays a release at the store for d, plus 1% for clock drift. It is called when the
 // application gets the lease, so that a grant that nobody has used is released as usual.
 func (l *Lease) keepFor(d time.Duration) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
 	if d > 0 {
-		l.keepUntil = l.holder.clock.Monotonic() + d + d/100
+		l.holder.step(func(c *core.Core) { c.KeepFor(&l.state, d) })
 	}
-}
-
-// releaseRequest returns the request that releases l once the minimum of [WithAtLeast] has passed.
-func (l *Lease) releaseRequest() lease.ReleaseRequest {
-	req := lease.ReleaseRequest{Key: l.key, Owner: l.Owner(), Epoch: l.epoch}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.keepUntil != 0 {
-		req.Keep = min(max(l.keepUntil-l.holder.clock.Monotonic(), 0), lease.MaxTTL)
-	}
-	return req
 }

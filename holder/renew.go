@@ -2,12 +2,12 @@ package holder
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
 	"time"
 
+	"github.com/leasenode/leasenode/holder/internal/core"
 	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -16,177 +16,96 @@ import (
 // sleeps, and the holder's clock does not.
 const maxSleep = time.Second
 
-// maxBatches limits the open requests that renew standalone leases, and so a holder's share of a
-// node's memory for calls: about 8 MiB with short keys.
-const maxBatches = 32
-
-// renewLoop fences leases at their deadlines, and starts the renewals that are due.
+// renewLoop wakes the core at deadlines, and sends the requests that are due.
 func (h *Holder) renewLoop() {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
 		select {
-		case <-h.stop:
+		case <-h.lifetime.Done():
 			return
 		case <-h.wake:
 		case <-timer.C:
 		}
-		now := h.clock.Monotonic()
-		h.checkDeadlines(now)
-		due := h.takeDue(now)
-		if due.open {
-			h.wg.Go(h.openSession)
-		}
-		if due.session != nil {
-			h.wg.Go(due.session.renew)
-		}
-		if len(due.leases) > 0 {
-			h.wg.Go(func() { h.renewAll(due.leases) })
-		}
-		timer.Reset(min(maxSleep, max(0, h.arm()-h.clock.Monotonic())))
-	}
-}
-
-func (h *Holder) checkDeadlines(now time.Duration) {
-	if s := h.session.Load(); s != nil {
-		s.checkDeadline(now)
-	}
-	for l := h.takeDeadline(now); l != nil; l = h.takeDeadline(now) {
-		l.mu.Lock()
-		l.checkDeadlineLocked(now)
-		l.mu.Unlock()
-	}
-}
-
-// checkDeadlineLocked fences the lease if its deadline has passed, and otherwise schedules the next check.
-func (l *Lease) checkDeadlineLocked(now time.Duration) {
-	if l.checkAtLocked(now) == nil {
-		l.watchDeadlineLocked()
-	}
-}
-
-// renewal is a started renewal of a lease.
-type renewal struct {
-	lease   *Lease
-	number  uint64
-	session lease.SessionID // to attach it to, or 0
-	size    int             // of its batch
-}
-
-// progress tracks the renewals of a lease or a session. They overlap, and end in any order.
-type progress struct {
-	// started and succeeded are the numbers of the latest renewal and the latest successful one.
-	started, succeeded uint64
-	// rejection is the error of the latest renewal, if the store rejected it without ending the lease.
-	rejection error
-}
-
-func (p *progress) start() uint64 {
-	p.started++
-	return p.started
-}
-
-// succeed records a success, and reports whether that renewal is the latest.
-func (p *progress) succeed(number uint64) bool {
-	p.succeeded, p.rejection = max(p.succeeded, number), nil
-	return number == p.started
-}
-
-// fail records a failure, and reports whether that renewal is the latest.
-func (p *progress) fail(number uint64, err error) bool {
-	if number > p.succeeded {
-		if p.rejection = err; isRetryable(err) {
-			p.rejection = nil
-		}
-	}
-	return number == p.started
-}
-
-func (p progress) unconfirmed() bool { return p.started > p.succeeded }
-
-// renewAll renews leases in as few requests as possible. It does not wait for their earlier
-// renewals: the store accepts them in any order.
-func (h *Holder) renewAll(leases []*Lease) {
-	queue := slices.DeleteFunc(leases, func(l *Lease) bool { return !l.queueRenewal() })
-	for batch := range slices.Chunk(queue, lease.MaxBatchRenew) {
-		h.batches <- struct{}{} // Close cancels the open ones
-		h.wg.Go(func() {
-			defer func() { <-h.batches }()
-			h.renewBatch(batch)
+		var due core.Requests
+		h.step(func(c *core.Core) {
+			due = c.TakeRequests()
+			h.armed = c.Next()
+			timer.Reset(min(maxSleep, h.armed-h.clock.Monotonic()))
 		})
-	}
-}
-
-// automaticLocked reports whether the holder renews the lease.
-func (l *Lease) automaticLocked() bool {
-	return l.renewal != Manual && (l.fence == nil || l.fence.Reason == lease.ReasonExpiredLocally)
-}
-
-// queueRenewal reports whether the caller must renew the lease.
-func (l *Lease) queueRenewal() bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.queued || !l.automaticLocked() {
-		return false
-	}
-	l.queued = true
-	return true
-}
-
-// startQueued starts the renewals of batch, and drops those that are no longer needed.
-func (h *Holder) startQueued(batch []*Lease) []renewal {
-	started, now := make([]renewal, 0, len(batch)), h.clock.Monotonic()
-	for _, l := range batch {
-		l.mu.Lock()
-		if l.queued = false; l.automaticLocked() && !l.attached {
-			started = append(started, l.startRenewalLocked(now, len(batch)))
+		if due.Open != nil {
+			h.wg.Go(func() { h.openSession(due.Open) })
 		}
-		l.mu.Unlock()
-	}
-	return started
-}
-
-// startRenewalLocked numbers a renewal and schedules the next in case this one is slow. The renewal
-// names the holder's session unless that has probably expired.
-func (l *Lease) startRenewalLocked(now time.Duration, size int) renewal {
-	h, r := l.holder, renewal{lease: l, size: size}
-	if s := h.session.Load(); s != nil && now < s.end() && l.automaticLocked() {
-		if l.session != s {
-			l.detachLocked()
+		if due.Session != nil {
+			h.wg.Go(func() { h.renewSession(due.Session) })
 		}
-		l.session, r.session = s, s.id
-	}
-	r.number = l.renewals.start()
-	h.renewBy(now+h.timing.overlap(size), l)
-	return r
-}
-
-// setRenewal changes the renewal mode. Automatic renewals start immediately.
-func (l *Lease) setRenewal(r Renewal) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.renewal != r {
-		l.renewal = r
-		l.scheduleLocked()
-		l.holder.renewBy(l.holder.clock.Monotonic(), l)
+		for _, batch := range due.Batches {
+			h.wg.Go(func() { h.renewBatch(batch) })
+		}
 	}
 }
 
-// renewBatch renews the queued leases in one request.
-func (h *Holder) renewBatch(queued []*Lease) {
-	batch := h.startQueued(queued)
-	if len(batch) == 0 {
-		return
+func (h *Holder) openSession(o *core.Opening) {
+	ctx, cancel := h.withRequestTimeout(h.lifetime)
+	defer cancel()
+	req, t := o.Request, h.newAttemptObserver(nil)
+	req.Clock, req.OnAttempt = h.clock, t.onAttempt
+	result, err := h.store.OpenSession(ctx, req)
+	t.finished(err)
+	h.step(func(c *core.Core) { c.Opened(o, result, err) })
+	if err != nil {
+		h.logFailure(&h.openRejections, "cannot open a session; renewing leases individually", err)
 	}
-	var failures []error
-	for _, err := range h.renew(h.lifetime, batch) {
-		if _, lost := asLost(err); err != nil && !lost {
+}
+
+func (h *Holder) renewSession(r *core.SessionRenewal) {
+	ctx, cancel := h.withRequestTimeout(h.lifetime)
+	defer cancel()
+	req, t, began := r.Request, h.newAttemptObserver(nil), h.clock.Monotonic()
+	req.Clock, req.OnAttempt = h.clock, t.onAttempt
+	result, err := h.store.RenewSession(ctx, req)
+	t.finished(err)
+	h.observeRenewal(began)
+	h.step(func(c *core.Core) { err = c.SessionRenewed(r, result, err) })
+	if lease.CodeOf(err) == lease.CodeSessionLost {
+		h.log.Info("session lost; renewing its leases individually", "session", req.Session, "error", err)
+	} else if h.countRenewal(err) {
+		h.logFailure(&h.rejections, "renewals failed; retrying", err, "session", req.Session)
+	}
+}
+
+func (h *Holder) renewBatch(batch []core.Renewal) {
+	outcomes := h.renew(h.lifetime, batch)
+	var errs, failures []error
+	h.step(func(c *core.Core) { errs = c.BatchRenewed(batch, outcomes) })
+	for _, err := range errs {
+		if h.countRenewal(err) {
 			failures = append(failures, err)
 		}
 	}
 	if len(failures) > 0 {
 		h.logFailure(&h.rejections, "renewals failed; retrying", failures[0], "failed", len(failures), "total", len(batch))
 	}
+}
+
+// countRenewal counts the outcome of a renewal, and reports whether it is a failure that needs a retry.
+func (h *Holder) countRenewal(err error) bool {
+	switch {
+	case err == nil:
+		h.calls.renewed.Add(1)
+	case lease.CodeOf(err) != lease.CodeLost && h.lifetime.Err() == nil: // Close cancels renewals
+		h.calls.failed.Add(1)
+		return true
+	}
+	return false
+}
+
+// observeRenewal records the latency of a request that has just returned.
+func (h *Holder) observeRenewal(began time.Duration) {
+	latency := h.clock.Monotonic() - began
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.recorder.observeRenewal(latency)
 }
 
 // logFailure logs the failure of a background request, unless Close has canceled it.
@@ -201,26 +120,22 @@ func (h *Holder) logFailure(warnings *warnLimiter, message string, err error, ab
 	h.log.Log(context.Background(), level, message, append(about, "error", err)...)
 }
 
-// renew sends batch in one request, and returns an error or nil for each renewal.
-func (h *Holder) renew(ctx context.Context, batch []renewal) []error {
+// renew sends batch in one request, and returns an outcome for each renewal.
+func (h *Holder) renew(ctx context.Context, batch []core.Renewal) []lease.Outcome {
 	ctx, cancel := h.withRequestTimeout(ctx)
 	defer cancel()
 	reqs := make([]lease.RenewRequest, len(batch))
 	for i, r := range batch {
-		reqs[i] = lease.RenewRequest{Key: r.lease.key, Owner: h.config.Owner, Epoch: r.lease.epoch, TTL: h.timing.ttl, Session: r.session, Clock: h.clock}
+		reqs[i] = h.core.Request(r)
+		reqs[i].Clock = h.clock
 	}
 	t := h.newAttemptObserver(nil)
 	reqs[0].OnAttempt = t.onAttempt
 	began := h.clock.Monotonic()
 	outcomes := h.sendRenewals(ctx, reqs)
 	t.finished(outcomes[0].Err)
-	call := callTimes{began, h.clock.Monotonic()}
-	h.recorder.observeRenewal(call.returned - began)
-	errs := make([]error, len(batch))
-	for i, r := range batch {
-		errs[i] = r.lease.applyRenewal(r, call, outcomes[i])
-	}
-	return errs
+	h.observeRenewal(began)
+	return outcomes
 }
 
 // sendRenewals calls Renew for one request and BatchRenew for several. It returns one outcome
@@ -249,44 +164,5 @@ func eachOutcome(n int, outcomes []lease.Outcome, err error) []lease.Outcome {
 // withRequestTimeout limits ctx to the time in which a successful renewal can extend or resume a
 // lease.
 func (h *Holder) withRequestTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
-	return context.WithTimeout(ctx, h.timing.window())
-}
-
-// renewOne renews l. The caller has started the request.
-func (h *Holder) renewOne(ctx context.Context, l *Lease) error {
-	l.mu.Lock()
-	r := l.startRenewalLocked(h.clock.Monotonic(), 1)
-	l.mu.Unlock()
-	return h.renew(ctx, []renewal{r})[0]
-}
-
-// forgetOne raises the forgotten floor of l. The caller has started the request.
-func (h *Holder) forgetOne(ctx context.Context, l *Lease) error {
-	ctx, cancel := h.withRequestTimeout(ctx)
-	defer cancel()
-	t := h.newAttemptObserver(nil)
-	result, err := h.store.Forget(ctx, lease.ForgetRequest{Key: l.key, Owner: l.Owner(), Epoch: l.epoch})
-	t.finished(err)
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	lost, isLost := asLost(err)
-	switch {
-	case err == nil:
-		l.floor = max(l.floor, result.Record.ForgottenAtEpoch)
-		l.detachLocked() // as the store has
-	case isLost:
-		l.lostLocked(lost)
-	case errors.Is(err, lease.ErrOutcomeUnknown):
-		l.detachLocked()
-		h.renewBy(h.clock.Monotonic(), l) // the renewal's result reveals the floor
-	}
-	return err
-}
-
-// releaseOne releases l at the store. The caller has started the request.
-func (h *Holder) releaseOne(ctx context.Context, l *Lease) error {
-	t := h.newAttemptObserver(nil)
-	_, err := h.store.Release(ctx, l.releaseRequest())
-	t.finished(err)
-	return err
+	return context.WithTimeout(ctx, h.config.timing().Window())
 }

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/leasenode/leasenode/holder/internal/core"
 	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -96,7 +97,7 @@ func (h *Holder) Run(ctx context.Context, key string, work Work, options ...RunO
 			}
 			return fmt.Errorf("run: %w", errors.Join(fence, err))
 		}
-		h.log.Info("lease lost; reacquiring", "key", key, "lost_epoch", l.epoch, "error", err)
+		h.log.Info("lease lost; reacquiring", "key", key, "lost_epoch", l.Epoch(), "error", err)
 	}
 }
 
@@ -106,7 +107,7 @@ func (r runner) stoppedWaiting(ctx context.Context, key string, err error) error
 	if ctx.Err() == nil || !errors.Is(err, lease.ErrOutcomeUnknown) {
 		return err
 	}
-	stopped := &stoppedError{key: key, cause: context.Cause(ctx), ttl: max(r.holder.timing.ttl, r.acquire.atLeast), err: err}
+	stopped := &stoppedError{key: key, cause: context.Cause(ctx), ttl: max(r.holder.config.TTL, r.acquire.atLeast), err: err}
 	if late, ok := errors.AsType[*retry.LastAttemptError](err); ok {
 		stopped.latest = late.Latest
 	}
@@ -141,16 +142,16 @@ func (r runner) runUntilLost(ctx context.Context, l *Lease, work Work) (*lease.F
 		if fence == nil || !r.reacquire {
 			return fence, err
 		}
-		l.setRenewal(Automatic) // no work is running to renew it
+		r.holder.step(func(c *core.Core) { c.BeginRescue(&l.state) }) // no work is running to renew it
 		ended := l.awaitHeld(ctx)
-		l.setRenewal(r.holder.config.Renewal)
+		r.holder.step(func(c *core.Core) { c.EndRescue(&l.state) })
 		if ended != nil {
 			return ended, err
 		}
 		if ctx.Err() != nil {
 			return fence, err
 		}
-		r.holder.log.Info("lease resumed; restarting work", "key", l.key, "epoch", l.epoch, "error", err)
+		r.holder.log.Info("lease resumed; restarting work", "key", l.Key(), "epoch", l.Epoch(), "error", err)
 	}
 }
 
@@ -185,7 +186,7 @@ func (r runner) release(ctx context.Context, l *Lease) {
 	defer cancel()
 	if err := l.Release(ctx); err != nil {
 		left := l.notReleased(err)
-		r.holder.log.Warn("cannot release the lease; it will expire", "key", l.key, "epoch", l.epoch, "within", left.Remaining, "error", err)
+		r.holder.log.Warn("cannot release the lease; it will expire", "key", l.Key(), "epoch", l.Epoch(), "within", left.Remaining, "error", err)
 	}
 }
 
@@ -219,7 +220,9 @@ func (r runner) watchHardDeadline(l *Lease) (stop func()) {
 
 func (r runner) hardDeadlineLoop(l *Lease, done chan struct{}) {
 	for {
-		left, changed := l.untilHardDeadline()
+		var left time.Duration
+		var changed <-chan struct{}
+		r.holder.step(func(c *core.Core) { left, changed = c.UntilHardDeadline(&l.state), l.nextUpdateLocked() })
 		if left <= 0 {
 			r.onHardDeadline(l)
 			return
@@ -234,18 +237,4 @@ func (r runner) hardDeadlineLoop(l *Lease, done chan struct{}) {
 		case <-timer.C:
 		}
 	}
-}
-
-// untilHardDeadline returns the time until the hard deadline, or never if the work has released l.
-// The channel is closed when the state of l changes.
-func (l *Lease) untilHardDeadline() (time.Duration, <-chan struct{}) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	switch {
-	case l.ended && l.fence.Reason == lease.ReasonLost:
-		return 0, nil
-	case l.ended:
-		return never, nil
-	}
-	return l.holder.timing.hardDeadline(l.expiryLocked()) - l.holder.clock.Monotonic(), l.nextChangeLocked()
 }

@@ -9,7 +9,7 @@ import (
 )
 
 // sequencer makes the owner's calls on a lease sequential, in the order in which they were made.
-// Automatic renewals bypass it. The caller of its methods holds the lease's mutex.
+// Automatic renewals bypass it. The caller of its methods holds the holder's mutex.
 type sequencer struct {
 	busy    bool
 	waiting []chan struct{} // each is closed when its request may be sent
@@ -56,10 +56,17 @@ func (l *Lease) awaitTurn(ctx context.Context, op lease.Op, turn chan struct{}) 
 		return nil
 	case <-ctx.Done():
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
+	l.holder.mu.Lock()
+	defer l.holder.mu.Unlock()
 	if !l.requests.cancelLocked(turn) {
 		l.requests.finishLocked()
 	}
-	return fmt.Errorf("%v %q: %w: %w", op, l.key, lease.ErrUnavailable, context.Cause(ctx))
+	return fmt.Errorf("%v %q: %w: %w", op, l.Key(), lease.ErrUnavailable, context.Cause(ctx))
+}
+
+// endTurn ends the request that awaitTurn has admitted.
+func (l *Lease) endTurn() {
+	l.holder.mu.Lock()
+	defer l.holder.mu.Unlock()
+	l.requests.finishLocked()
 }

@@ -6,8 +6,10 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
+	"github.com/leasenode/leasenode/holder/internal/core"
 	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -64,9 +66,9 @@ func (h *Holder) shutdownOnce(ctx context.Context) error {
 	left := map[*Lease]error{} // the leases that were not released, and why
 	released := 0
 	for {
-		returned := h.endIdle()
-		if idle := h.takeUnreleased(); len(idle) > 0 {
-			failed := h.releaseAll(ctx, idle)
+		idle, timeout, returned := h.endIdle(left)
+		if len(idle) > 0 {
+			failed := h.releaseAll(ctx, idle, timeout)
 			released += len(idle) - len(failed)
 			maps.Copy(left, failed)
 			continue
@@ -75,7 +77,7 @@ func (h *Holder) shutdownOnce(ctx context.Context) error {
 			break
 		}
 	}
-	maps.Copy(left, h.stillHeld(ctx))
+	h.addStillHeld(ctx, left)
 	pending := h.pendingAcquiresError(ctx)
 	h.close(ctx)
 	defer h.log.Flush()
@@ -107,43 +109,27 @@ func endCause(ctx context.Context) error {
 // stopAccepting rejects new leases, and cancels all acquires and work functions.
 func (h *Holder) stopAccepting() {
 	h.mu.Lock()
-	h.closing = true
+	h.closing, h.changeLog.closing = true, true
 	h.mu.Unlock()
 	h.cancelOpen()
 }
 
-// endIdle ends the leases without running work. If work functions, acquires or cleanups are in
-// progress, it returns a channel that is closed when one of them returns.
-func (h *Holder) endIdle() (returned <-chan struct{}) {
-	var idle []*Lease
-	h.mu.Lock()
-	for _, l := range h.leases.all() {
-		if _, working := h.working[l]; !working {
-			idle = append(idle, l)
+// endIdle ends the leases without running work. It returns those that need a release and are not in
+// failed, and how long to try. If work functions, acquires or cleanups are in progress, it also returns
+// a channel that is closed when one of them returns.
+func (h *Holder) endIdle(failed map[*Lease]error) (idle []*Lease, timeout time.Duration, returned <-chan struct{}) {
+	h.step(func(c *core.Core) {
+		for _, state := range c.Leases() {
+			l := leaseOf(state)
+			if _, working := h.working[l]; !working && failed[l] == nil {
+				idle, timeout = append(idle, l), max(timeout, c.GiveUp(state))
+			}
 		}
-	}
-	if len(h.working)+h.acquiring+len(h.cleanups) > 0 {
-		returned = h.returned
-	}
-	h.mu.Unlock()
-	for _, l := range idle {
-		l.endQuietly(lease.ReasonReleased, lease.CauseReleased)
-	}
-	return returned
-}
-
-// takeUnreleased removes and returns the unreleased leases without running work.
-func (h *Holder) takeUnreleased() (idle []*Lease) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.unreleased.prune(h.clock.Monotonic())
-	for l := range h.unreleased.expiry {
-		if _, working := h.working[l]; !working {
-			idle = append(idle, l)
-			delete(h.unreleased.expiry, l)
+		if len(h.working)+h.acquiring+len(h.cleanups) > 0 {
+			returned = h.returned
 		}
-	}
-	return idle
+	})
+	return idle, timeout, returned
 }
 
 // noteReturnLocked wakes Shutdown and Close.
@@ -154,43 +140,31 @@ func (h *Holder) noteReturnLocked() {
 	}
 }
 
-// remainingLocked returns the leases that the store may still have.
-func (h *Holder) remainingLocked() []*Lease {
-	return slices.AppendSeq(h.leases.all(), maps.Keys(h.unreleased.expiry))
-}
-
-// endQuietly ends l, logging only at debug level. It returns false if l had already ended.
-func (l *Lease) endQuietly(reason lease.FenceReason, cause lease.FenceCause) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.quiet = true // the caller logs a summary
-	return l.endLocked(reason, cause)
-}
-
 // awaitReturn waits for returned. It returns false if ctx ends or the holder is closed first.
 func (h *Holder) awaitReturn(ctx context.Context, returned <-chan struct{}) bool {
 	select {
 	case <-returned:
 		return true
-	case <-h.stop:
+	case <-h.lifetime.Done():
 	case <-ctx.Done():
 	}
 	return false
 }
 
-// stillHeld returns the unreleased leases with the reason: running work, a late grant, or the end
-// of ctx.
-func (h *Holder) stillHeld(ctx context.Context) map[*Lease]error {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	left := maps.Clone(h.late)
-	for _, l := range h.remainingLocked() {
-		left[l] = fmt.Errorf("%w: %w", lease.ErrUnavailable, endCause(ctx))
-		if _, working := h.working[l]; working {
-			left[l] = errWorking
+// addStillHeld adds the other unreleased leases to left, with the reason: running work, a late grant,
+// or the end of ctx.
+func (h *Holder) addStillHeld(ctx context.Context, left map[*Lease]error) {
+	h.step(func(c *core.Core) {
+		maps.Copy(left, h.late)
+		for _, state := range c.Leases() {
+			l := leaseOf(state)
+			if _, working := h.working[l]; working {
+				left[l] = errWorking
+			} else if left[l] == nil {
+				left[l] = fmt.Errorf("%w: %w", lease.ErrUnavailable, endCause(ctx))
+			}
 		}
-	}
-	return left
+	})
 }
 
 // startWork registers work under l. If it returns false, the holder is closing and the work must
@@ -215,15 +189,12 @@ func (h *Holder) endWork(l *Lease) bool {
 }
 
 // releaseAll releases leases that have ended locally, and returns the failures.
-func (h *Holder) releaseAll(ctx context.Context, leases []*Lease) map[*Lease]error {
-	var longest time.Duration
-	for _, l := range leases {
-		longest = max(longest, l.releaseTime())
-	}
-	ctx, cancel := context.WithTimeout(ctx, longest)
+func (h *Holder) releaseAll(ctx context.Context, leases []*Lease, timeout time.Duration) map[*Lease]error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	left := map[*Lease]error{}
-	sortByKey(leases)
+	// In key order, each batch rewrites few pages of the store.
+	slices.SortFunc(leases, func(a, b *Lease) int { return strings.Compare(a.Key(), b.Key()) })
 	for batch := range slices.Chunk(leases, lease.MaxBatchRelease) {
 		maps.Copy(left, h.releaseBatch(ctx, batch))
 	}
@@ -240,11 +211,11 @@ func (h *Holder) releaseBatch(ctx context.Context, batch []*Lease) map[*Lease]er
 		for i, l := range batch {
 			err := outcomes[i].Err
 			delete(left, l)
-			if l.noteReleased(err) {
+			if err == nil {
 				continue
 			}
 			left[l] = err
-			if isRetryable(err) {
+			if retry.Possible(err) {
 				again = append(again, l)
 			}
 		}
@@ -255,38 +226,24 @@ func (h *Holder) releaseBatch(ctx context.Context, batch []*Lease) map[*Lease]er
 	}
 }
 
-// isRetryable reports whether a retry after err can succeed.
-func isRetryable(err error) bool { return retry.Unserved(err) || lease.CodeOf(err) == "" }
-
-// sendReleases returns an outcome for each lease of batch.
+// sendReleases returns an outcome for each lease of batch, without an error if it has ended.
 func (h *Holder) sendReleases(ctx context.Context, batch []*Lease) []lease.Outcome {
 	reqs := make([]lease.ReleaseRequest, len(batch))
-	for i, l := range batch {
-		reqs[i] = l.releaseRequest()
-	}
+	h.step(func(c *core.Core) {
+		for i, l := range batch {
+			reqs[i] = c.Release(&l.state)
+		}
+	})
 	t := h.newAttemptObserver(nil)
 	outcomes, err := h.store.BatchRelease(ctx, reqs)
 	t.finished(err)
-	return eachOutcome(len(reqs), outcomes, err)
-}
-
-// noteReleased records the result of a release, and reports whether the store certainly no
-// longer has l.
-func (l *Lease) noteReleased(err error) bool {
-	if _, lost := asLost(err); err != nil && !lost {
-		return false
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.noteEndedLocked()
-	return true
-}
-
-// releaseTime returns how long to try to release l.
-func (l *Lease) releaseTime() time.Duration {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.holder.timing.release(l.end, l.holder.clock.Monotonic())
+	outcomes = eachOutcome(len(reqs), outcomes, err)
+	h.step(func(c *core.Core) {
+		for i, l := range batch {
+			outcomes[i].Err = c.Released(&l.state, outcomes[i].Err)
+		}
+	})
+	return outcomes
 }
 
 // errClosed is the error of calls after Shutdown or Close.

@@ -36,13 +36,10 @@ func (h *Holder) releaseLate(ctx context.Context, l *Lease) bool {
 		}
 	}
 	note(errReleasing)
-	failed := h.retryTransient(ctx, func(ctx context.Context) error { return h.releaseOne(ctx, l) })
-	if _, lost := asLost(failed); lost {
-		failed = nil
-	}
+	failed := h.retryTransient(ctx, l.sendRelease)
 	note(failed)
 	if failed != nil {
-		h.log.Warn("cannot release a lease that was granted too late; it will expire", "key", l.key, "epoch", l.epoch, "error", failed)
+		h.log.Warn("cannot release a lease that was granted too late; it will expire", "key", l.Key(), "epoch", l.Epoch(), "error", failed)
 	}
 	return failed == nil
 }

@@ -64,7 +64,7 @@ func (h *Holder) acquireSlot(ctx context.Context, key string, mode acquireMode, 
 		outcome := lease.ErrUnavailable
 		grace, cancel := withGrace(ctx, releaseGrace)
 		if err := l.Release(grace); err != nil {
-			h.log.Warn("cannot release a slot that was fenced before use; it will expire", "key", l.key, "epoch", l.epoch, "error", err)
+			h.log.Warn("cannot release a slot that was fenced before use; it will expire", "key", l.Key(), "epoch", l.Epoch(), "error", err)
 			outcome = lease.ErrOutcomeUnknown
 		}
 		cancel()
@@ -78,7 +78,7 @@ func (h *Holder) raceForSlot(ctx context.Context, key string, mode acquireMode, 
 	r := &slotRace{holder: h}
 	for slot := range *o.slots {
 		q := h.newAcquisition(slotKey(key, slot), failIfHeld, o)
-		q.accept = func(l *Lease, ack renewalAck) error { return r.accept(l, slot, ack) }
+		q.accept = func(l *Lease, g grant) error { return r.accept(l, slot, g) }
 		r.slots = append(r.slots, q)
 	}
 	err := r.tryEach(ctx)
@@ -95,14 +95,14 @@ func (h *Holder) raceForSlot(ctx context.Context, key string, mode acquireMode, 
 }
 
 // accept holds the first usable grant, and rejects the others.
-func (r *slotRace) accept(l *Lease, slot int, ack renewalAck) error {
+func (r *slotRace) accept(l *Lease, slot int, g grant) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.won != nil {
 		return errSurplus
 	}
 	l.slot = slot
-	err := r.holder.addHeld(l, ack)
+	err := r.holder.addHeld(l, g)
 	if err == nil {
 		r.won = l
 	}

@@ -15,6 +15,9 @@ func Unserved(err error) bool {
 	return code == lease.CodeUnavailable || code == lease.CodeOutcomeUnknown || code == lease.CodeWrongCluster || code == lease.CodeRolledBack
 }
 
+// Possible reports whether a retry after err can succeed.
+func Possible(err error) bool { return Unserved(err) || lease.CodeOf(err) == "" }
+
 // AttemptError is the error of an attempt at a node.
 type AttemptError struct {
 	Addr string

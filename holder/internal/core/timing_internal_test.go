@@ -1,6 +1,7 @@
-package holder
+package core
 
 import (
+	"math/rand/v2"
 	"testing"
 	"time"
 
@@ -17,8 +18,8 @@ func TestDeadlineIsSentAtPlusRemainingMinusMargin(t *testing.T) {
 		{sent: 5 * time.Second, remaining: time.Second, margin: 2 * time.Second, deadline: 4 * time.Second, hard: 5 * time.Second, end: 6 * time.Second},
 		{sent: 1, remaining: 0, margin: 2, deadline: -1, hard: 0, end: 1},
 	} {
-		terms := timing{ttl: 10 * time.Second, margin: c.margin}
-		end := renewalAck{sent: c.sent, remaining: c.remaining}.end()
+		terms := Timing{TTL: 10 * time.Second, Margin: c.margin}
+		end := terms.end(c.sent, c.remaining)
 		if end != c.end || terms.deadline(end) != c.deadline || terms.hardDeadline(end) != c.hard {
 			t.Errorf("%+v: got end %v, deadline %v, hard deadline %v", c, end, terms.deadline(end), terms.hardDeadline(end))
 		}
@@ -27,32 +28,32 @@ func TestDeadlineIsSentAtPlusRemainingMinusMargin(t *testing.T) {
 
 func TestRenewalIntervalIsThirdOfTTL(t *testing.T) {
 	for _, ttl := range []time.Duration{100 * time.Millisecond, 10 * time.Second, 24 * time.Hour} {
-		if got := (timing{ttl: ttl, margin: ttl / 5}).interval(); got != ttl/3 {
+		if got := (Timing{TTL: ttl, Margin: ttl / 5}).interval(); got != ttl/3 {
 			t.Errorf("TTL %v: interval() = %v, want a third", ttl, got)
 		}
 	}
-	if got := (timing{ttl: 10 * time.Second, margin: 8 * time.Second}).interval(); got != time.Second {
+	if got := (Timing{TTL: 10 * time.Second, Margin: 8 * time.Second}).interval(); got != time.Second {
 		t.Errorf("interval() with a 2s window = %v, want 1s", got)
 	}
 }
 
 func TestRetryDelayShrinksNearDeadline(t *testing.T) {
-	terms := timing{ttl: 10 * time.Second, margin: 2 * time.Second}
+	terms := Timing{TTL: 10 * time.Second, Margin: 2 * time.Second}
 	delay := terms.retryDelay(8 * time.Second)
 	for left := 8 * time.Second; left > 0; left -= 10 * time.Millisecond {
 		next := terms.retryDelay(left)
-		if next > delay || next < minRetryDelay {
-			t.Fatalf("retryDelay(%v) = %v, want between minRetryDelay and %v", left, next, delay)
+		if next > delay || next < MinRetryDelay {
+			t.Fatalf("retryDelay(%v) = %v, want between MinRetryDelay and %v", left, next, delay)
 		}
 		delay = next
 	}
-	if delay != minRetryDelay {
-		t.Errorf("final delay = %v, want minRetryDelay", delay)
+	if delay != MinRetryDelay {
+		t.Errorf("final delay = %v, want MinRetryDelay", delay)
 	}
 }
 
 func TestTimeLeftForRenewal(t *testing.T) {
-	terms := timing{ttl: 10 * time.Second, margin: 2 * time.Second}
+	terms := Timing{TTL: 10 * time.Second, Margin: 2 * time.Second}
 	for now, want := range map[time.Duration]time.Duration{
 		0: 8 * time.Second, 7 * time.Second: time.Second, 8*time.Second - 1: 1,
 		8 * time.Second: 2 * time.Second, 9 * time.Second: time.Second,
@@ -67,8 +68,19 @@ func TestTimeLeftForRenewal(t *testing.T) {
 func TestSpreadIsWithinTenPercent(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		d := time.Duration(rapid.Int64Range(0, int64(24*time.Hour)).Draw(t, "d"))
-		if got := spread(d); got < d-d/10 || got > d+d/10 {
-			t.Fatalf("spread(%v) = %v, want within 10%%", d, got)
+		if got := Spread(d, rand.Int64N); got < d-d/10 || got > d+d/10 {
+			t.Fatalf("Spread(%v) = %v, want within 10%%", d, got)
 		}
 	})
+}
+
+func TestMarginGrowsWithAGrantBeyondTheTTL(t *testing.T) {
+	terms := Timing{TTL: 10 * time.Second, Margin: 2 * time.Second}
+	for remaining, want := range map[time.Duration]time.Duration{
+		5 * time.Second: 3 * time.Second, 10 * time.Second: 8 * time.Second, 20 * time.Hour: 16 * time.Hour,
+	} {
+		if got := terms.deadline(terms.countable(remaining)); got != want {
+			t.Errorf("deadline with %v remaining: got %v, want %v", remaining, got, want)
+		}
+	}
 }

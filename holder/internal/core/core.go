@@ -1,0 +1,122 @@
+// Package core decides everything that a holder's safety depends on: the deadline of each lease,
+// whether the session extends it, when it is fenced, and what to send next. It has no locks,
+// goroutines or I/O, and reads no clock. Package holder is the shell that runs it.
+//
+// For each event, the shell:
+//
+//  1. passes a reading of its clock to [Core.Advance], which fences the leases that are past their
+//     deadline. No input can therefore hide a gap in ownership;
+//  2. reports the event: a grant, a response, or a call by the user;
+//  3. publishes [Core.TakeUpdates], and only then [Core.SessionDeadline].
+//
+// At [Core.Next], it also sends [Core.TakeRequests]. Responses may arrive in any order, but each
+// request must get exactly one, if only an error.
+//
+// lease.go corresponds to docs/spec/holder.pml, and session.go to the holder in session.pml. Comments
+// name the rules of those models in parentheses. schedule.go affects only availability. The design
+// follows etcd-io/raft.
+package core
+
+import (
+	"math/rand/v2"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/base/timerheap"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// Config configures a [Core].
+type Config struct {
+	Owner string
+	Timing
+	// Manual leaves renewals to the user, and opens no session.
+	Manual bool
+	// Seed determines the jitter of renewals.
+	Seed uint64
+}
+
+// Core is the state of a holder. Neither it nor its leases are safe for concurrent use. All times
+// are readings of the holder's monotonic clock.
+type Core struct {
+	config Config
+	random *rand.Rand
+	now    time.Duration
+
+	// leases has the active leases, and for one more TTL those that may need a release.
+	leases leaseSet
+	active int
+	// checks says when to look at a lease again. Invariant: each held lease is in it, at or before its
+	// deadline, unless that is the session's.
+	checks   timerheap.Heap[time.Duration, *Lease]
+	session  *session // nil if there is none
+	schedule schedule
+	updates  []Update
+}
+
+// New returns a core without leases.
+func New(config Config) *Core {
+	return &Core{config: config, random: rand.New(rand.NewPCG(config.Seed, 0)), leases: leaseSet{}}
+}
+
+// Update says that the phase, [Core.View] or [Lease.Rejection] of a lease may have changed.
+type Update struct {
+	Lease    *Lease
+	From, To Phase
+	Fence    *lease.FencedError // in phase To
+}
+
+// TakeUpdates returns the updates since the last call, in order.
+func (c *Core) TakeUpdates() []Update {
+	updates := c.updates
+	c.updates = nil
+	return updates
+}
+
+// touch reports an update of l within its phase.
+func (c *Core) touch(l *Lease) { c.enter(l, l.phase) }
+
+// Advance sets the time of the inputs that follow, and fences the leases whose deadline has passed.
+func (c *Core) Advance(now time.Duration) {
+	c.now = now
+	c.checkSession()
+	for l, at, ok := c.checks.First(); ok && at <= now; l, at, ok = c.checks.First() {
+		if l.phase.Active() {
+			c.check(l)
+		} else {
+			c.remove(l) // it has expired
+		}
+	}
+}
+
+// Active returns the number of leases that are held or fenced.
+func (c *Core) Active() int { return c.active }
+
+// Leases returns, in no particular order, the active leases and those that may need a release.
+func (c *Core) Leases() []*Lease { return c.leases.all() }
+
+// Close ends all leases and leaves them to expire, since their work may still be running.
+func (c *Core) Close() {
+	for _, l := range c.Leases() {
+		c.finish(l, Closed, lease.CauseClosed)
+		c.remove(l)
+	}
+}
+
+// RolledBack ends all leases and the session, because the cluster has lost state. None is released:
+// the cluster may have granted the same epoch again.
+func (c *Core) RolledBack() {
+	for _, l := range c.Leases() {
+		c.finish(l, Lost, lease.CauseRolledBack)
+		if l.phase == Evicted {
+			c.enter(l, Lost)
+		}
+		c.remove(l)
+	}
+	c.session = nil
+}
+
+// remove stops tracking l, which is not active. It is idempotent.
+func (c *Core) remove(l *Lease) {
+	c.leases.remove(l)
+	c.checks.Remove(&l.checkTimer)
+}

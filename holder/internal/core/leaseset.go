@@ -1,0 +1,34 @@
+package core
+
+// leaseSet is a set of leases, indexed by key. A key has several, linked through Lease.sameKey, if it
+// is granted again before the holder learns that the earlier lease has ended.
+type leaseSet map[string]*Lease
+
+func (s leaseSet) add(l *Lease) { l.sameKey, s[l.Key] = s[l.Key], l }
+
+func (s leaseSet) remove(l *Lease) {
+	leases := s.of(l.Key)
+	delete(s, l.Key)
+	for _, other := range leases {
+		if other.sameKey = nil; other != l {
+			s.add(other)
+		}
+	}
+}
+
+func (s leaseSet) of(key string) []*Lease { return appendLinked(nil, s[key]) }
+
+func (s leaseSet) all() []*Lease {
+	leases := make([]*Lease, 0, len(s))
+	for _, l := range s {
+		leases = appendLinked(leases, l)
+	}
+	return leases
+}
+
+func appendLinked(leases []*Lease, first *Lease) []*Lease {
+	for l := first; l != nil; l = l.sameKey {
+		leases = append(leases, l)
+	}
+	return leases
+}

@@ -1,0 +1,225 @@
+package core
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/leasenode/leasenode/lease"
+)
+
+// session is the holder's side of a [lease.Session]. Attached leases read its end, so a renewal
+// visits them only after a missed deadline.
+type session struct {
+	id lease.SessionID
+	// end is the earliest time at which the session can expire. It never decreases. Invariant: it
+	// includes only renewals whose earlier detachments have all been processed.
+	end time.Duration
+	// lapsed says that the deadline of end has passed, and the attached leases were checked.
+	lapsed bool
+	// processed counts the detachments that have been applied to the leases.
+	processed uint64
+	// deferred is the oldest renewal that waits for further pages of detachments, or nil. Without it,
+	// a steady stream of detachments could keep every renewal from counting.
+	deferred *extension
+	renewals progress
+	// givenUp has the leases that were released locally and may still be attached, oldest first.
+	givenUp []*Lease
+}
+
+// extension is what a renewal of the session proves for the leases that it had not detached.
+type extension struct {
+	end         time.Duration
+	detachments uint64
+}
+
+// SessionDeadline returns the deadline of attached leases, or 0 if there is no session.
+func (c *Core) SessionDeadline() time.Duration {
+	if c.session == nil {
+		return 0
+	}
+	return c.config.deadline(c.session.end)
+}
+
+// checkSession fences or resumes the attached leases if the session has crossed its deadline.
+func (c *Core) checkSession() {
+	if s := c.session; s != nil && s.lapsed != (c.now >= c.SessionDeadline()) {
+		s.lapsed = !s.lapsed
+		c.eachAttached(c.check)
+		if c.active == 0 {
+			c.dropSession()
+		}
+	}
+}
+
+func (c *Core) eachAttached(f func(*Lease)) {
+	for _, l := range c.Leases() {
+		if l.upkeep == attached {
+			f(l)
+		}
+	}
+}
+
+// Opening is a request in flight to open a session.
+type Opening struct {
+	Request lease.OpenSessionRequest
+	began   time.Duration
+}
+
+// Opened handles the outcome of o. After an error, leases are renewed standalone.
+func (c *Core) Opened(o *Opening, result lease.SessionResult, err error) {
+	c.schedule.opening = false
+	if err == nil {
+		c.session = &session{id: result.Session.ID, end: c.config.end(c.sentAt(o.began, result.SentAt), result.Remaining)}
+		c.checkSession()
+	}
+}
+
+// nameSession returns the session that a renewal of l names, or 0 if it has probably expired.
+func (c *Core) nameSession(l *Lease) lease.SessionID {
+	if c.session == nil || c.now >= c.session.end || l.upkeep == unmanaged {
+		return 0
+	}
+	l.session = c.session
+	return l.session.id
+}
+
+// attach handles the success of r, after which the store had the lease in session id. That must be the
+// session that r named (CheckRecordSession), and no detachment may have overtaken the response
+// (InvalidateAttach). Dropping a session counts as one, so it is also the current session.
+func (c *Core) attach(r Renewal, id lease.SessionID) {
+	if l := r.lease; r.session != 0 && id == r.session && r.number > l.detachedAt && l.upkeep != unmanaged {
+		c.setUpkeep(l, attached)
+	}
+}
+
+// detach takes no more time from the session for l, and renews it at due. That attaches it again or
+// reveals why it is lost. A renewal in flight may have been applied before the detachment.
+func (c *Core) detach(l *Lease, due time.Duration) {
+	l.detachedAt = l.renewals.started
+	if l.upkeep == attached {
+		c.setUpkeep(l, scheduled)
+		c.check(l)
+		c.touch(l)
+	}
+	c.renewBy(l, due)
+}
+
+// dropSession detaches all leases (DropDetachesAll), and leaves the session to expire.
+func (c *Core) dropSession() {
+	for _, l := range c.Leases() {
+		c.detach(l, c.now)
+	}
+	c.session.givenUp = nil // its former leases still refer to it
+	c.session, c.schedule.sessionDue = nil, Never
+}
+
+// carryRelease makes the session's renewals release l until that is confirmed (CarryReleases). Any
+// renewal that named the session may have attached l (PendingOnceSent).
+func (c *Core) carryRelease(l *Lease) {
+	if s := c.session; s != nil && l.session == s {
+		s.givenUp = append(s.givenUp, l)
+	}
+}
+
+// SessionRenewal is a renewal of the session that is in flight.
+type SessionRenewal struct {
+	Request lease.RenewSessionRequest
+	session *session
+	carried []*Lease // those of Request.Releases
+	number  uint64
+	began   time.Duration
+}
+
+// startSessionRenewal numbers a renewal, and schedules the next in case this one is slow.
+func (c *Core) startSessionRenewal() *SessionRenewal {
+	s := c.session
+	r := &SessionRenewal{session: s, number: s.renewals.start(), began: c.now}
+	r.Request = lease.RenewSessionRequest{Session: s.id, Owner: c.config.Owner, Acknowledged: s.processed}
+	s.givenUp = slices.DeleteFunc(s.givenUp, func(l *Lease) bool { return l.phase.Ended() || l.session != s })
+	for _, l := range s.givenUp {
+		// Until the deadline, a release must not overtake the calls that were queued before it.
+		if len(r.carried) < lease.MaxBatchRelease && (l.calls == 0 || c.pastDeadline(l)) {
+			r.carried, r.Request.Releases = append(r.carried, l), append(r.Request.Releases, c.Release(l))
+		}
+	}
+	c.schedule.sessionDue = c.now + c.config.overlap(1)
+	return r
+}
+
+// SessionRenewed handles the outcome of r, and returns its error. After a [*lease.SessionLostError],
+// the session is replaced.
+func (c *Core) SessionRenewed(r *SessionRenewal, result lease.SessionResult, err error) error {
+	s := c.session
+	if s != r.session { // IgnoreOldSession
+		return err
+	}
+	keys, contiguous := result.DetachedSince(s.processed)
+	switch {
+	case err != nil:
+	case result.Session.ID != s.id:
+		err = fmt.Errorf("response is for another session: %w", lease.ErrOutcomeUnknown)
+	case !contiguous: // DropOnGap
+		err = fmt.Errorf("another client has acknowledged its detachments: %w", &lease.SessionLostError{Session: s.id})
+	}
+	if err != nil {
+		c.sessionFailed(r, err)
+		return err
+	}
+	for _, l := range r.carried { // ConfirmOnlyCarried
+		l.ownEnd, l.session = max(l.ownEnd, s.end), nil
+	}
+	sent := c.sentAt(r.began, result.SentAt)
+	c.process(keys) // DetachBeforeTime
+	s.extend(extension{c.config.end(sent, result.Remaining), result.Detachments})
+	c.checkSession()
+
+	switch latest := s.renewals.finish(r.number, nil); {
+	case s.deferred != nil && len(keys) > 0, len(r.carried) == lease.MaxBatchRelease && latest:
+		c.schedule.sessionDue = c.now // for the next page, or more releases
+	case s.deferred != nil:
+		c.schedule.sessionDue = min(c.schedule.sessionDue, c.config.retryAt(s.end, c.now, 1))
+	case latest:
+		c.schedule.sessionDue = sent + c.config.maxInterval()
+	}
+	return nil
+}
+
+// process applies the next detachments. They name no epoch, so they apply to every lease of a key.
+func (c *Core) process(keys []string) {
+	for _, key := range keys {
+		for _, l := range c.leases.of(key) {
+			if l.session == c.session {
+				c.detach(l, c.now)
+			}
+		}
+	}
+	c.session.processed += uint64(len(keys))
+}
+
+// extend counts a renewal once every earlier detachment is processed (AwaitAllPages, AwaitDeferredPages).
+func (s *session) extend(e extension) {
+	if s.deferred != nil && s.deferred.detachments <= s.processed {
+		s.end, s.deferred = max(s.end, s.deferred.end), nil
+	}
+	if e.detachments <= s.processed {
+		s.end = max(s.end, e.end)
+	} else if s.deferred == nil {
+		s.deferred = &e
+	}
+}
+
+func (c *Core) sessionFailed(r *SessionRenewal, err error) {
+	if lease.CodeOf(err) == lease.CodeSessionLost {
+		c.dropSession()
+		c.schedule.open = c.now // the new session is first renewed in the next round, which paces repeated losses
+		return
+	}
+	s, before := c.session, c.session.renewals.rejection
+	if s.renewals.finish(r.number, err) {
+		c.schedule.sessionDue = c.config.retryAt(s.end, c.now, 1)
+	}
+	if s.lapsed && before == nil && s.renewals.rejection != nil {
+		c.eachAttached(c.touch) // the user may be waiting for them to resume
+	}
+}
