@@ -320,7 +320,7 @@ simulate: ## simulate clusters under faults; SEEDS=1000 FIRST=1 NODES=0 TIME=20s
 simulate-coverage: SEEDS = 200
 simulate-coverage: ## check the simulation's code coverage; SEEDS=200 FIRST=1
 	mkdir -p bin
-	$(GO) test ./jepsen-like/internal/sim -run 'TestSeeds$$' -timeout 0 -coverpkg ./fsm/...,./raftnet/...,./internal/state/...,./internal/consensus/...,./holder,./holder/client -coverprofile bin/simulate.cover -first $(FIRST) -seeds $(SEEDS)
+	$(GO) test ./jepsen-like/internal/sim -run 'TestSeeds$$' -timeout 0 -coverpkg ./fsm/...,./raftnet/...,./internal/state/...,./internal/consensus/...,./holder,./holder/internal/core,./holder/client -coverprofile bin/simulate.cover -first $(FIRST) -seeds $(SEEDS)
 	$(GO) run ./jepsen-like/internal/sim/coverage < bin/simulate.cover
 
 .PHONY: mutants

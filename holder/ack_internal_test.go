@@ -15,9 +15,9 @@ import (
 
 func TestTimingProofUsesTheMarginsOfTheCode(t *testing.T) {
 	c := Config{TTL: 10 * time.Second}.withDefaults()
-	state, l := core.New(core.Config{Timing: core.Timing{TTL: c.TTL, Margin: c.Margin}}), &core.Lease{}
+	state, l := core.New(core.Config{Timing: c.timing()}), &core.Lease{}
 	require.True(t, state.Grant(l, core.Acquire{TTL: c.TTL}, lease.Result{Remaining: c.TTL}))
-	margin, hard := c.TTL-state.View(l).Deadline, c.TTL-state.UntilHardDeadline(l)
+	margin, hard := c.TTL-state.View(l).Deadline, c.TTL-c.timing().UntilHardDeadline(core.Held, state.View(l).Deadline)
 	divisor := c.TTL.Seconds() / margin.Seconds()
 	for _, want := range []struct{ path, text string }{
 		{"../docs/spec/timing.smt2", fmt.Sprintf("(define-fun default-margin () Real (/ 1.0 %v.0))", divisor)},

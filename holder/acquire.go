@@ -216,9 +216,11 @@ var errTooLate = errors.New("the grant arrived too late to be used and was relea
 // addHeld adds l, which the store has granted, to the leases that are held.
 func (h *Holder) addHeld(l *Lease, g grant) (err error) {
 	h.step(func(c *core.Core) {
-		if h.closing {
+		switch {
+		case c.Grant(&l.state, g.call, g.result):
+		case c.Draining():
 			err = fmt.Errorf("%w: %w", errClosed, lease.ErrUnavailable)
-		} else if !c.Grant(&l.state, g.call, g.result) {
+		default:
 			record := lease.Record{Key: l.Key(), Owner: l.Owner(), Epoch: l.Epoch(), ForgottenAtEpoch: g.result.Record.ForgottenAtEpoch}
 			err = fmt.Errorf("%w: %w", errTooLate, &lease.LostError{Record: record})
 		}

@@ -6,7 +6,12 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/internal/base/logqueue"
+	"github.com/leasenode/leasenode/lease"
 )
+
+// maxBurstRecords limits the records below warning level for leases that change at the same instant.
+// Building more would keep the holder's mutex for long, and the log queue would soon drop them.
+const maxBurstRecords = 2 * lease.MaxBatchRenew
 
 // changeLog logs lease state changes. When many leases are fenced together, as in an outage, it
 // logs the first and a final summary, and the rest at debug level. The holder's mutex guards it.
@@ -15,6 +20,7 @@ type changeLog struct {
 	losses warnLimiter
 	// closing demotes the leases that Shutdown and Close end to debug level. They log a summary.
 	closing bool
+	budget  int // what is left of maxBurstRecords
 
 	fenced int // leases that are fenced now and can resume
 	began  time.Time
@@ -36,7 +42,7 @@ func (f *changeLog) logChange(from State, c Change) {
 	case c.State == StateReleasing || f.closing && c.State != StateLost:
 		level = slog.LevelDebug
 	}
-	if !f.log.Enabled(context.Background(), level) {
+	if f.budget--; f.budget < 0 && level < slog.LevelWarn || !f.log.Enabled(context.Background(), level) {
 		return
 	}
 	about := []any{"key", c.Lease.Key(), "epoch", c.Lease.Epoch()}

@@ -50,13 +50,12 @@ type Holder struct {
 	cancelCleaning context.CancelFunc
 	wg             sync.WaitGroup // renewLoop, its requests, and cleanups
 
-	// mu guards the fields below, and the mutable fields of all leases. Use [Holder.step] to access the core.
+	// mu guards the fields below, and the mutable fields of all leases. Use [Holder.step] to change the core.
 	mu        sync.Mutex
 	core      *core.Core
 	armed     time.Duration // when renewLoop next wakes
 	changeLog changeLog
 	recorder  recorder
-	closing   bool // since Shutdown or Close
 	closed    bool
 	shutdown  *shutdown // nil before Shutdown
 	// working holds the leases whose work function is running. returned is closed and replaced when
@@ -116,7 +115,7 @@ func (h *Holder) Close() {
 // close is Close without flushing the log. It waits for cleanups until ctx ends.
 func (h *Holder) close(ctx context.Context) {
 	h.step(func(c *core.Core) {
-		h.closing, h.closed, h.changeLog.closing = true, true, true
+		h.closed = true
 		if n := c.Active(); n > 0 {
 			h.log.Warn("closed without releasing leases; they will expire", "leases", n)
 		}
@@ -167,6 +166,7 @@ func (h *Holder) publishLocked() {
 	for _, u := range updates {
 		leaseOf(u.Lease).notifyLocked(u.Fence)
 	}
+	h.changeLog.budget, h.changeLog.closing = maxBurstRecords, h.core.Draining()
 	for _, u := range updates { // last, because logging many changes is slow
 		from, change := stateOf(u.From), Change{Lease: leaseOf(u.Lease), State: stateOf(u.To), Fence: u.Fence}
 		if from != change.State {

@@ -27,13 +27,14 @@ type Lease struct {
 	generation atomic.Uint64
 	// view is the latest result of the core, for readers that take no lock.
 	view atomic.Pointer[core.View]
+	// updated is closed after the next update of view. It is nil if nobody waits for that.
+	updated atomic.Pointer[chan struct{}]
 
 	// The holder's mutex guards these, except for the key and epoch, which are immutable.
 	state    core.Lease
 	requests sequencer
 	ctx      context.Context // created lazily by Context
 	cancel   context.CancelCauseFunc
-	updated  chan struct{} // closed at the next update; nil if nobody waits for that
 
 	// reported is set once a change of the lease is passed to OnChange, and unreported if none ever
 	// will be. The change queue's mutex guards both.
@@ -86,26 +87,27 @@ func (l *Lease) Check() error {
 // check returns the time until the deadline, or why the lease is not held. It takes no lock while the
 // lease is held. Otherwise the core decides, so that the context is canceled before the caller continues.
 func (l *Lease) check() (left time.Duration, fence *lease.FencedError) {
-	for fence == nil {
-		if deadline, held := l.deadline(); held {
-			if left = deadline - l.holder.clock.Monotonic(); left > 0 {
-				return left, nil
-			}
+	if view, deadline := l.deadline(); view.Fence == nil {
+		if left = deadline - l.holder.clock.Monotonic(); left > 0 {
+			return left, nil
 		}
-		l.holder.step(func(c *core.Core) { fence = c.View(&l.state).Fence })
 	}
-	return 0, fence
+	l.holder.step(func(c *core.Core) { left, fence = c.Remaining(&l.state) })
+	return left, fence
 }
 
-// deadline returns the published deadline. It reports false if the lease is not held, or was updated
-// meanwhile: the session's deadline may then be from after its detachment.
-func (l *Lease) deadline() (time.Duration, bool) {
-	view := l.view.Load()
-	deadline := view.Deadline
-	if view.Attached {
-		deadline = max(deadline, time.Duration(l.holder.sessionDeadline.Load()))
+// deadline returns the published view and deadline.
+func (l *Lease) deadline() (*core.View, time.Duration) {
+	for {
+		view := l.view.Load()
+		if !view.Attached {
+			return view, view.Deadline
+		}
+		session := time.Duration(l.holder.sessionDeadline.Load())
+		if view == l.view.Load() { // otherwise that deadline may be from after a detachment
+			return view, max(view.Deadline, session)
+		}
 	}
-	return deadline, view.Fence == nil && view == l.view.Load()
 }
 
 // Held reports whether the lease is held: whether [Lease.Check] would return nil.
@@ -143,18 +145,19 @@ func (l *Lease) notifyLocked(fence *lease.FencedError) {
 	if fence != nil && l.cancel != nil {
 		l.cancel(fence)
 	}
-	if l.updated != nil {
-		close(l.updated)
-		l.updated = nil
+	if updated := l.updated.Swap(nil); updated != nil {
+		close(*updated)
 	}
 }
 
-// nextUpdateLocked returns a channel that is closed at the next update.
-func (l *Lease) nextUpdateLocked() <-chan struct{} {
-	if l.updated == nil {
-		l.updated = make(chan struct{})
+// nextUpdate returns a channel that is closed at the next update. Call it before reading the state.
+func (l *Lease) nextUpdate() <-chan struct{} {
+	for {
+		if updated := l.updated.Load(); updated != nil {
+			return *updated
+		}
+		l.updated.CompareAndSwap(nil, new(make(chan struct{})))
 	}
-	return l.updated
 }
 
 // AwaitHeld waits for a fenced lease to resume, and returns nil once it is held. It returns a
@@ -170,8 +173,9 @@ func (l *Lease) awaitHeld(ctx context.Context) (fence *lease.FencedError) {
 	for {
 		var updated <-chan struct{}
 		l.holder.step(func(c *core.Core) {
-			if fence = c.View(&l.state).Fence; l.state.Phase() == core.Fenced && l.state.Rejection() == nil {
-				updated = l.nextUpdateLocked()
+			view := c.View(&l.state)
+			if fence = view.Fence; view.Phase == core.Fenced && l.state.Rejection() == nil {
+				updated = l.nextUpdate()
 			}
 		})
 		if updated == nil {
@@ -304,8 +308,4 @@ func (l *Lease) sendRelease(ctx context.Context) error {
 // Ended reports whether there is nothing left to release: the lease is known to have ended at the
 // store, or will end after the minimum of [WithAtLeast]. An evicted lease can be lost without
 // having ended. Release it once the work has stopped, so that the next owner need not wait.
-func (l *Lease) Ended() bool {
-	l.holder.mu.Lock()
-	defer l.holder.mu.Unlock()
-	return l.state.Phase().Ended()
-}
+func (l *Lease) Ended() bool { return l.view.Load().Phase.Ended() }

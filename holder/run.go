@@ -218,11 +218,12 @@ func (r runner) watchHardDeadline(l *Lease) (stop func()) {
 	}
 }
 
+// hardDeadlineLoop takes no lock, so fencing many other leases cannot delay it.
 func (r runner) hardDeadlineLoop(l *Lease, done chan struct{}) {
 	for {
-		var left time.Duration
-		var changed <-chan struct{}
-		r.holder.step(func(c *core.Core) { left, changed = c.UntilHardDeadline(&l.state), l.nextUpdateLocked() })
+		changed := l.nextUpdate()
+		view, deadline := l.deadline()
+		left := r.holder.config.timing().UntilHardDeadline(view.Phase, deadline-r.holder.clock.Monotonic())
 		if left <= 0 {
 			r.onHardDeadline(l)
 			return

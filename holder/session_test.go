@@ -285,14 +285,16 @@ func TestSessionIgnoresAttachmentOvertakenByDetachment(t *testing.T) {
 	})
 }
 
-func TestSessionDetachesAllLeasesAfterAnIncompleteReport(t *testing.T) {
+func TestSessionDetachesOnlyTheLeasesInItsPages(t *testing.T) {
 	withSession(t, func(t *testing.T, s *sessionTest) {
 		leases := acquireMany(t, s.h, lease.MaxDetachedKeys+1)
 		time.Sleep(ttl)
 		for _, l := range leases {
 			s.evict(l, lease.MaxTTL)
 		}
-		s.wantRunsOut(leases[0])
+		renewals := history(t, s.memory, s.other.Key())
+		s.wantRunsOut(leases[len(leases)-1])
+		assert.Equal(t, renewals, history(t, s.memory, s.other.Key()), "the other lease")
 		assert.Equal(t, 1, s.h.Stats().Leases, "leases")
 		wantRequests(t, s.h, 3*ttl, 10)
 	})

@@ -108,9 +108,7 @@ func endCause(ctx context.Context) error {
 
 // stopAccepting rejects new leases, and cancels all acquires and work functions.
 func (h *Holder) stopAccepting() {
-	h.mu.Lock()
-	h.closing, h.changeLog.closing = true, true
-	h.mu.Unlock()
+	h.step((*core.Core).Drain)
 	h.cancelOpen()
 }
 
@@ -134,7 +132,7 @@ func (h *Holder) endIdle(failed map[*Lease]error) (idle []*Lease, timeout time.D
 
 // noteReturnLocked wakes Shutdown and Close.
 func (h *Holder) noteReturnLocked() {
-	if h.closing {
+	if h.core.Draining() {
 		close(h.returned)
 		h.returned = make(chan struct{})
 	}
@@ -172,7 +170,7 @@ func (h *Holder) addStillHeld(ctx context.Context, left map[*Lease]error) {
 func (h *Holder) startWork(l *Lease) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.closing {
+	if h.core.Draining() {
 		return false
 	}
 	h.working[l] = struct{}{}
@@ -185,7 +183,7 @@ func (h *Holder) endWork(l *Lease) bool {
 	defer h.mu.Unlock()
 	delete(h.working, l)
 	h.noteReturnLocked()
-	return !h.closing || h.closed
+	return !h.core.Draining() || h.closed
 }
 
 // releaseAll releases leases that have ended locally, and returns the failures.

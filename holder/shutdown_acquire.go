@@ -31,7 +31,7 @@ func (h *Holder) releaseLate(ctx context.Context, l *Lease) bool {
 	note := func(failed error) {
 		h.mu.Lock()
 		defer h.mu.Unlock()
-		if delete(h.late, l); failed != nil && h.closing && !h.closed {
+		if delete(h.late, l); failed != nil && h.core.Draining() && !h.closed {
 			h.late[l] = failed
 		}
 	}
@@ -48,7 +48,7 @@ func (h *Holder) releaseLate(ctx context.Context, l *Lease) bool {
 func (h *Holder) noteUnresolved() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.closing {
+	if h.core.Draining() {
 		h.unresolved++
 	}
 }

@@ -114,7 +114,7 @@
     (<= (- (remaining i) (elapsed i))
         (ite (= (grant i) replaced) 0.0 (greater 0.0 (- (until i) (clock i)))))))))
 
-; holder/deadline.go: the longest that a holder acts after the send, on its own clock, for a response
+; holder/internal/core/timing.go: the longest that a holder acts after the send, on its own clock, for a response
 ; with remaining r, a TTL of t and a margin of f * t. share is 1 for the deadline.
 (define-fun countable ((r Real) (t Real) (f Real)) Real (- r (* f (greater 0.0 (- r t)))))
 (define-fun acts-for ((r Real) (t Real) (f Real) (share Real)) Real (- (countable r t f) (* share f t)))

@@ -38,9 +38,10 @@ type Config struct {
 // Core is the state of a holder. Neither it nor its leases are safe for concurrent use. All times
 // are readings of the holder's monotonic clock.
 type Core struct {
-	config Config
-	random *rand.Rand
-	now    time.Duration
+	config   Config
+	random   *rand.Rand
+	now      time.Duration
+	draining bool
 
 	// leases has the active leases, and for one more TTL those that may need a release.
 	leases leaseSet
@@ -94,8 +95,15 @@ func (c *Core) Active() int { return c.active }
 // Leases returns, in no particular order, the active leases and those that may need a release.
 func (c *Core) Leases() []*Lease { return c.leases.all() }
 
+// Drain rejects all further grants.
+func (c *Core) Drain() { c.draining = true }
+
+// Draining reports whether [Core.Drain] or [Core.Close] was called.
+func (c *Core) Draining() bool { return c.draining }
+
 // Close ends all leases and leaves them to expire, since their work may still be running.
 func (c *Core) Close() {
+	c.Drain()
 	for _, l := range c.Leases() {
 		c.finish(l, Closed, lease.CauseClosed)
 		c.remove(l)

@@ -74,9 +74,6 @@ type Lease struct {
 	checkTimer, dueTimer timerheap.Timer[time.Duration, *Lease]
 }
 
-// Phase returns the current phase.
-func (l *Lease) Phase() Phase { return l.phase }
-
 // Rejection returns the error with which the store rejects the renewals that l depends on, or nil.
 func (l *Lease) Rejection() error { return l.progress().rejection }
 
@@ -97,6 +94,7 @@ func (l *Lease) end() time.Duration {
 
 // View is what the user needs to know of a lease between two updates.
 type View struct {
+	Phase Phase
 	// Fence says why the lease is not held. If it is nil, the lease is held until Deadline or, if it is
 	// Attached, until [Core.SessionDeadline] if that is later.
 	Fence    *lease.FencedError
@@ -108,23 +106,19 @@ type View struct {
 
 // View returns the current view of l.
 func (c *Core) View(l *Lease) View {
-	return View{Fence: l.fence, Deadline: c.config.deadline(l.ownEnd), Attached: l.upkeep == attached, Floor: l.floor}
+	return View{Phase: l.phase, Fence: l.fence, Deadline: c.config.deadline(l.ownEnd), Attached: l.upkeep == attached, Floor: l.floor}
+}
+
+// Remaining returns the time until the deadline of l, or 0 and why it is not held.
+func (c *Core) Remaining(l *Lease) (time.Duration, *lease.FencedError) {
+	if l.fence != nil {
+		return 0, l.fence
+	}
+	return c.config.deadline(l.end()) - c.now, nil
 }
 
 // pastDeadline reports whether the time that the store has promised for l, less the margin, is over.
 func (c *Core) pastDeadline(l *Lease) bool { return c.now >= c.config.deadline(l.end()) }
-
-// UntilHardDeadline returns the time until work under l must be ended by force.
-func (c *Core) UntilHardDeadline(l *Lease) time.Duration {
-	switch l.phase {
-	case Lost:
-		return 0
-	case Released:
-		return Never
-	default:
-		return c.config.hardDeadline(l.end()) - c.now
-	}
-}
 
 // Acquire describes the call that has returned a grant.
 type Acquire struct {
@@ -132,14 +126,14 @@ type Acquire struct {
 	TTL   time.Duration // as requested
 }
 
-// Grant starts to hold l. If it returns false, the grant has arrived too late, and the caller must
-// release it.
+// Grant starts to hold l. If it returns false, the grant has arrived after its deadline or after
+// [Core.Drain], and the caller must release it.
 func (c *Core) Grant(l *Lease, call Acquire, result lease.Result) bool {
 	sent := c.sentAt(call.Began, result.SentAt)
 	// A longer grant must not delay fencing. The length of a poll follows the requested TTL, so the
 	// limit counts from now.
 	l.ownEnd = min(sent+c.config.countable(min(result.Remaining, call.TTL)), c.now+c.config.TTL)
-	if c.pastDeadline(l) {
+	if c.pastDeadline(l) || c.draining {
 		return false
 	}
 	if c.active++; c.active == 1 {

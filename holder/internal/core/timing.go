@@ -27,10 +27,19 @@ func (t Timing) countable(remaining time.Duration) time.Duration {
 // deadline is when the holder of a lease with that end must stop (Margin).
 func (t Timing) deadline(end time.Duration) time.Duration { return end - t.Margin }
 
-// hardDeadline is when work that has not stopped at the deadline must be ended by force: halfway
-// through the margin. The other half covers the act itself and the difference of the clocks'
-// rates.
-func (t Timing) hardDeadline(end time.Duration) time.Duration { return end - t.Margin/2 }
+// UntilHardDeadline returns the time until work that has not stopped must be ended by force: when its
+// lease is lost, or halfway through the margin. The other half covers the act itself and the difference
+// of the clocks' rates. untilDeadline may be negative.
+func (t Timing) UntilHardDeadline(p Phase, untilDeadline time.Duration) time.Duration {
+	switch p {
+	case Lost:
+		return 0
+	case Released:
+		return Never
+	default:
+		return untilDeadline + t.Margin/2
+	}
+}
 
 // Window is how long a new lease can be used.
 func (t Timing) Window() time.Duration { return t.TTL - t.Margin }

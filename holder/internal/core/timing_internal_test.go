@@ -20,8 +20,8 @@ func TestDeadlineIsSentAtPlusRemainingMinusMargin(t *testing.T) {
 	} {
 		terms := Timing{TTL: 10 * time.Second, Margin: c.margin}
 		end := terms.end(c.sent, c.remaining)
-		if end != c.end || terms.deadline(end) != c.deadline || terms.hardDeadline(end) != c.hard {
-			t.Errorf("%+v: got end %v, deadline %v, hard deadline %v", c, end, terms.deadline(end), terms.hardDeadline(end))
+		if end != c.end || terms.deadline(end) != c.deadline || terms.UntilHardDeadline(Held, c.deadline) != c.hard {
+			t.Errorf("%+v: got end %v, deadline %v, hard deadline %v", c, end, terms.deadline(end), terms.UntilHardDeadline(Held, c.deadline))
 		}
 	}
 }

@@ -92,35 +92,3 @@ func sessionStates() []Mutant {
 		},
 	}
 }
-
-// sessionHolders are mutants of the holder's side of sessions.
-func sessionHolders() []Mutant {
-	const file, eviction = "holder/session.go", "TestEvictionEndsOnlyEvictedLeasesOfSession"
-	return []Mutant{
-		{
-			Name: "session-extends-detached-lease", Rule: "a session's renewal does not extend the deadline of a detached lease",
-			Edits: []Edit{{file, "s.detach(h.leasesOf(keys))", "_ = keys"}},
-			Test:  eviction,
-		},
-		{
-			Name: "session-ignores-overflow", Rule: "an incomplete list of detached keys detaches every lease",
-			Edits: []Edit{{file, "} else {\n\t\ts.detach(h.liveLeases())", "} else {\n\t\ts.detach(h.leasesOf(result.Detached))"}},
-			Test:  eviction,
-		},
-		{
-			Name: "session-eviction-ends-others", Rule: "evicting one key does not disturb the others",
-			Edits: []Edit{{file, "s.detach(h.leasesOf(keys))", "if len(keys) > 0 {\nreturn\n}"}},
-			Test:  eviction, Check: "a disturbed lease",
-		},
-		{
-			Name: "session-trusts-late-attachment", Rule: "a response that a detachment has overtaken does not attach the lease",
-			Edits:   []Edit{{file, " && r.number > l.detachedAt", ""}},
-			Package: "./holder", Test: "TestSessionIgnoresAttachmentOvertakenByDetachment",
-		},
-		{
-			Name: "session-keeps-given-up-key", Rule: "a session's renewal releases the leases whose release has failed",
-			Edits: []Edit{{file, "s.givenUp[l] = struct{}{}", ""}},
-			Test:  Seeds, Check: "given-up",
-		},
-	}
-}

@@ -8,7 +8,7 @@ const spec, replay = "./docs/spec", "TestReplay"
 // Table returns all mutants.
 func Table() []Mutant {
 	return slices.Concat(rules(), operators(), leaders(), identities(), members(), versions(), holders(), states(), waits(), failovers(), rarePaths(),
-		sessionStates(), sessionHolders(), overlappedWrites())
+		sessionStates(), holderCore(), overlappedWrites())
 }
 
 // rules are mutants of the state machine.
@@ -145,12 +145,12 @@ func holders() []Mutant {
 	return []Mutant{
 		{
 			Name: "counted-from-the-receipt", Rule: "a holder measures a lease from the request, not the response",
-			Edits: []Edit{{"holder/attempts.go", "sent = result.SentAt", "sent = h.clock.Monotonic()"}},
+			Edits: []Edit{{"holder/internal/core/lease.go", "return reported", "return c.now"}},
 			Test:  "TestAcquireDeadlineIgnoresResponseDelay",
 		},
 		{
 			Name: "counted-without-what-remains", Rule: "a holder uses the result's remaining time, not the requested TTL",
-			Edits:   []Edit{{"holder/acquire.go", "min(result.Remaining, q.req.TTL)", "q.req.TTL"}},
+			Edits:   []Edit{{"holder/internal/core/lease.go", "min(result.Remaining, call.TTL)", "call.TTL"}},
 			Package: spec, Test: replay,
 		},
 	}

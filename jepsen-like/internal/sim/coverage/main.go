@@ -26,7 +26,7 @@ const (
 
 // minimum returns the coverage that a package or a file needs.
 func minimum(name string) int {
-	gated := []string{"fsm", "raftnet", "raftnet/internal/raftcompat", "holder"}
+	gated := []string{"fsm", "raftnet", "raftnet/internal/raftcompat", "holder", "holder/internal/core"}
 	switch {
 	case slices.Contains(gated, name):
 		return minPackage

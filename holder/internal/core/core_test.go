@@ -1,0 +1,346 @@
+package core_test
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/holder/internal/core"
+	"github.com/leasenode/leasenode/internal/test/testsize"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// world is a core, its shell, a network and a cluster, without a goroutine.
+type world struct {
+	cluster
+	t      *testing.T
+	seed   uint64
+	random *rand.Rand
+	core   *core.Core
+	leases []*held
+	calls  []*call // without a response yet
+	sent   []*call // any of them can reach the cluster again
+	// faulty lets the cluster decline attachments, and misdirect responses.
+	faulty bool
+	trace  []string
+	seen   map[string]int // witnesses
+}
+
+// held is the shell's state of a lease.
+type held struct {
+	core.Lease
+	grant    *grant
+	view     core.View // as published
+	deadline time.Duration
+	stopped  bool // it must never be held again
+}
+
+// call is a request. apply runs it at the cluster, and returns a function that delivers the response.
+type call struct {
+	name    string
+	apply   func() (deliver func())
+	fail    func(error)
+	deliver func() // nil until it is applied
+}
+
+func newWorld(t *testing.T, seed uint64) *world {
+	w := &world{t: t, seed: seed, random: rand.New(rand.NewPCG(seed, 1)), seen: map[string]int{}}
+	w.core = core.New(core.Config{Owner: owner, Timing: core.Timing{TTL: ttl, Margin: margin}, Seed: seed})
+	w.pause(time.Hour)
+	return w
+}
+
+func (w *world) require(ok bool, property string, l *held) {
+	if !ok {
+		w.t.Fatalf("seed %d violates %s for %s at epoch %d:\n%s", w.seed, property, l.Key, l.Epoch, strings.Join(w.trace, "\n"))
+	}
+}
+
+// step runs an event, publishes the updates as the shell does, and checks the properties.
+func (w *world) step(name string, event func()) {
+	w.trace = append(w.trace, w.now.String()+" "+name)
+	event()
+	for _, u := range w.core.TakeUpdates() {
+		u.Lease.Handle.(*held).view = w.core.View(u.Lease)
+		if u.From == core.Fenced && u.To == core.Held {
+			w.seen["resumption"]++
+		}
+	}
+	for _, l := range w.leases {
+		if l.stopped {
+			w.require(l.view.Fence != nil && !l.view.Phase.Active(), "EndIsFinal", l)
+			continue
+		}
+		deadline := l.view.Deadline
+		if l.view.Attached {
+			deadline = max(deadline, w.core.SessionDeadline())
+		}
+		w.require(deadline+margin <= max(l.grant.end(), l.grant.grace), "DeadlineIsCovered", l)
+		w.require(deadline >= l.deadline && l.view.Phase.Active(), "Undisturbed", l)
+		w.require((l.view.Fence == nil) == (w.now < deadline), "HeldUntilDeadline", l)
+		w.require(w.now >= deadline || w.core.Next() <= deadline, "WakesAtDeadline", l)
+		l.deadline = deadline
+	}
+}
+
+func (w *world) pause(d time.Duration) {
+	w.now += d
+	w.step("advance", func() { w.core.Advance(w.now) })
+}
+
+func (w *world) sometimes() bool { return w.faulty && w.random.IntN(10) == 0 }
+
+// sentAt returns the send time that a store reports: the right one, none, or nonsense.
+func (w *world) sentAt(began time.Duration) time.Duration {
+	return []time.Duration{began, 0, core.Never / 2}[w.random.IntN(3)]
+}
+
+func (w *world) start(c *call) {
+	w.calls, w.sent = append(w.calls, c), append(w.sent, c)
+	w.trace = append(w.trace, "  send "+c.name)
+}
+
+func (w *world) acquire(key string) {
+	began := w.now
+	w.start(&call{name: "acquire " + key, fail: func(error) {}, apply: func() func() {
+		remaining := ttl
+		if w.sometimes() { // as for a retry
+			remaining /= 2
+		}
+		g := w.cluster.acquire(key, remaining)
+		if g == nil {
+			return func() {}
+		}
+		l, result := &held{grant: g}, w.result(g)
+		l.Lease, result.SentAt = core.Lease{Key: key, Epoch: g.epoch, Handle: l}, w.sentAt(began)
+		return func() {
+			if w.core.Grant(&l.Lease, core.Acquire{Began: began, TTL: ttl}, result) {
+				w.leases = append(w.leases, l)
+			}
+		}
+	}})
+}
+
+// send starts the requests that are due.
+func (w *world) send() {
+	due := w.core.TakeRequests()
+	if w.core.Next() <= w.now {
+		w.t.Fatalf("seed %d: the shell would spin", w.seed)
+	}
+	if o := due.Open; o != nil {
+		w.start(&call{name: "open", fail: func(err error) { w.core.Opened(o, lease.SessionResult{}, err) }, apply: func() func() {
+			result := w.open()
+			return func() { w.core.Opened(o, result, nil) }
+		}})
+	}
+	if due.Session != nil {
+		w.sendSession(due.Session)
+	}
+	for _, batch := range due.Batches {
+		w.sendBatch(batch)
+	}
+}
+
+func (w *world) sendSession(r *core.SessionRenewal) {
+	began := w.now
+	w.seen["carried release"] += len(r.Request.Releases)
+	fail := func(err error) { _ = w.core.SessionRenewed(r, lease.SessionResult{}, err) }
+	w.start(&call{name: fmt.Sprintf("#%d renew session %d", len(w.sent), r.Request.Session), fail: fail, apply: func() func() {
+		if w.sometimes() {
+			return func() { _ = w.core.SessionRenewed(r, lease.SessionResult{Remaining: ttl}, nil) }
+		}
+		result, err := w.renewSession(r.Request)
+		if result.SentAt = w.sentAt(began); result.Detachments > result.Acknowledged+1 {
+			w.seen["several pages"]++
+		}
+		return func() {
+			if w.core.SessionRenewed(r, result, err) != nil && err == nil {
+				w.seen["gap"]++
+			}
+		}
+	}})
+}
+
+func (w *world) sendBatch(batch []core.Renewal) {
+	began, name := w.now, fmt.Sprintf("#%d renew", len(w.sent))
+	for _, r := range batch {
+		name += " " + w.core.Request(r).Key
+	}
+	fail := func(err error) { w.core.BatchRenewed(batch, slices.Repeat([]lease.Outcome{{Err: err}}, len(batch))) }
+	w.start(&call{name: name, fail: fail, apply: func() func() {
+		outcomes, lost := make([]lease.Outcome, len(batch)), map[uint64]bool{}
+		for i, r := range batch {
+			req := w.core.Request(r)
+			if w.sometimes() {
+				req.Session = 0
+			}
+			if outcomes[i].Result.Remaining = ttl; !w.sometimes() {
+				outcomes[i] = w.renew(req)
+			}
+			outcomes[i].Result.SentAt, lost[req.Epoch] = w.sentAt(began), outcomes[i].Err != nil
+		}
+		return func() {
+			w.core.BatchRenewed(batch, outcomes)
+			for _, l := range w.leases {
+				l.stopped = l.stopped || lost[l.Epoch]
+			}
+		}
+	}})
+}
+
+// progress applies call i, or delivers its response.
+func (w *world) progress(i int) {
+	if c := w.calls[i]; c.deliver == nil {
+		w.step("apply "+c.name, func() { c.deliver = c.apply() })
+	} else {
+		w.calls = slices.Delete(w.calls, i, i+1)
+		w.step("deliver "+c.name, c.deliver)
+	}
+}
+
+// flush completes all calls.
+func (w *world) flush() {
+	for len(w.calls) > 0 {
+		w.progress(0)
+	}
+}
+
+// run lets d pass without faults, and wakes the core only when it asks.
+func (w *world) run(d time.Duration) {
+	for end := w.now + d; w.now < end; {
+		w.step("wake", w.send)
+		w.flush()
+		w.pause(max(time.Millisecond, min(w.core.Next(), end)-w.now))
+	}
+}
+
+// randomEvent does anything that a user, the network or another client can do.
+func (w *world) randomEvent() {
+	switch n := w.random.IntN(100); {
+	case n < 45 && len(w.calls) > 0:
+		w.progress(max(w.random.IntN(len(w.calls)), w.random.IntN(len(w.calls)))) // old calls linger
+	case n < 48 && len(w.calls) > 0:
+		i := w.random.IntN(len(w.calls))
+		c, err := w.calls[i], []error{lease.ErrOutcomeUnknown, &lease.ForbiddenError{}, &lease.SessionLostError{}}[w.random.IntN(3)]
+		w.calls = slices.Delete(w.calls, i, i+1)
+		w.step(fmt.Sprintf("fail %s: %s", c.name, lease.CodeOf(err)), func() { c.fail(err) })
+	case n < 65:
+		w.step("wake", w.send)
+	case n < 82:
+		w.pause(time.Duration(w.random.IntN(8)) * ttl / 40)
+	case n < 83:
+		w.pause(time.Duration(w.random.IntN(12)) * ttl / 10)
+	case n < 86:
+		c := w.sent[w.random.IntN(len(w.sent))]
+		w.step("duplicate "+c.name, func() { c.apply() })
+	case n < 92:
+		w.acquire(strconv.Itoa(w.random.IntN(4)))
+	default:
+		w.disturb(w.leases[len(w.leases)-1-w.random.IntN(min(4, len(w.leases)))])
+	}
+}
+
+func (w *world) disturb(l *held) {
+	g := l.grant
+	switch n := w.random.IntN(10); {
+	case n < 2: // its own release is lost
+		w.step("give up "+l.Key, func() { w.core.GiveUp(&l.Lease); l.stopped = true })
+	case n < 5:
+		keep := time.Duration(w.random.IntN(3)) * ttl / 2
+		w.step(fmt.Sprint("another client releases ", l.Key, " after ", keep), func() { g.grace = max(g.grace, g.end()); w.release(g, keep) })
+	case n < 6 && g.session != nil:
+		w.step("another client acknowledges", func() { g.session.acknowledged = uint64(len(g.session.detached)) })
+	default:
+		w.step("detach "+l.Key, g.detach)
+	}
+}
+
+// attach starts with n attached leases.
+func (w *world) attach(n int) {
+	for i := range n {
+		w.acquire(strconv.Itoa(i))
+	}
+	w.run(ttl)
+}
+
+// The properties are in step. After the faults, the holder must also recover.
+func TestCoreMatchesModel(t *testing.T) {
+	seen := map[string]int{}
+	for seed := range uint64(testsize.Pick(20_000, 3000)) {
+		w := newWorld(t, seed)
+		w.attach(3)
+		w.seen, w.faulty = seen, true
+		for range w.random.IntN(300) {
+			w.randomEvent()
+		}
+		w.faulty = false
+		w.run(3 * ttl)
+		for _, l := range w.leases {
+			if l.stopped {
+				w.require(l.grant.end() <= w.now, "NoOrphans", l)
+			} else {
+				w.require(l.view.Fence == nil && l.view.Attached, "Recovers", l)
+				seen["survivor"]++
+			}
+		}
+		require.Len(t, w.core.Leases(), w.core.Active(), "seed %d retains ended leases", seed)
+	}
+	for _, witness := range []string{"resumption", "carried release", "several pages", "gap", "survivor"} {
+		assert.Positive(t, seen[witness], witness)
+	}
+}
+
+// Every response reports more detachments than the holder has processed.
+func TestSessionIsExtendedDuringAStreamOfDetachments(t *testing.T) {
+	w := newWorld(t, 1)
+	w.attach(1)
+	l, s := w.leases[0], w.sessions[0]
+	for range 300 {
+		for uint64(len(s.detached)) < s.acknowledged+20 {
+			s.detached = append(s.detached, "another key")
+		}
+		w.step("wake", w.send)
+		w.pause(ttl / 100)
+		w.flush()
+		w.require(l.view.Fence == nil && l.view.Attached, "Undisturbed", l)
+	}
+}
+
+func TestSessionIgnoresTheLossOfItsPredecessor(t *testing.T) {
+	w := newWorld(t, 1)
+	w.attach(1)
+	for len(w.calls) < 2 {
+		w.pause(ttl / 100)
+		w.step("wake", w.send)
+	}
+	renewals := w.calls
+	w.calls = nil
+	for _, c := range renewals {
+		w.step("lose", func() { c.fail(&lease.SessionLostError{}) })
+		w.run(ttl)
+	}
+	assert.Len(t, w.sessions, 2)
+}
+
+func TestCoreIsPure(t *testing.T) {
+	impure := regexp.MustCompile(`"(sync|context|os|io|net|log)\b|\btime\.(Now|Since|Until|Sleep|After|New|Tick)|\.Monotonic\(|\tgo |\bchan\b`)
+	files, _ := filepath.Glob("*.go")
+	require.NotEmpty(t, files)
+	for _, name := range files {
+		source, err := os.ReadFile(name)
+		require.NoError(t, err)
+		if !strings.HasSuffix(name, "_test.go") {
+			assert.Empty(t, string(impure.Find(source)), name)
+		}
+	}
+}

@@ -1,0 +1,114 @@
+package core_test
+
+import (
+	"time"
+
+	"github.com/leasenode/leasenode/lease"
+)
+
+const (
+	ttl    = 10 * time.Second
+	margin = 2 * time.Second
+	owner  = "holder"
+)
+
+// cluster is the cluster of docs/spec/session.pml, with pages of one key. It shares the holder's clock.
+type cluster struct {
+	now      time.Duration
+	grants   []*grant   // by epoch, from 1
+	sessions []*session // by ID, from 1
+}
+
+type grant struct {
+	key     string
+	epoch   uint64
+	own     time.Duration
+	session *session
+	ended   bool          // evicted or released
+	grace   time.Duration // the end that it had when somebody else released it
+}
+
+type session struct {
+	id           lease.SessionID
+	until        time.Duration
+	detached     []string
+	acknowledged uint64
+}
+
+func (g *grant) end() time.Duration {
+	if g.session != nil {
+		return max(g.own, g.session.until)
+	}
+	return g.own
+}
+
+func (g *grant) detach() {
+	if s := g.session; s != nil {
+		g.own, g.session, s.detached = g.end(), nil, append(s.detached, g.key)
+	}
+}
+
+func (c *cluster) live(g *grant) bool { return !g.ended && g.end() > c.now }
+
+func (c *cluster) result(g *grant) lease.Result {
+	r := lease.Result{Record: lease.Record{Key: g.key, Owner: owner, Epoch: g.epoch, Evicted: g.ended}, Remaining: max(0, g.end()-c.now)}
+	if g.session != nil {
+		r.Record.Session = g.session.id
+	}
+	return r
+}
+
+// acquire returns nil if key is held.
+func (c *cluster) acquire(key string, remaining time.Duration) *grant {
+	for _, g := range c.grants {
+		if g.key == key && g.end() > c.now {
+			return nil
+		}
+	}
+	g := &grant{key: key, epoch: uint64(len(c.grants) + 1), own: c.now + remaining}
+	c.grants = append(c.grants, g)
+	return g
+}
+
+func (c *cluster) renew(req lease.RenewRequest) lease.Outcome {
+	g := c.grants[req.Epoch-1]
+	if r := c.result(g); !c.live(g) {
+		return lease.Outcome{Err: &lease.LostError{Record: r.Record, Remaining: r.Remaining}}
+	}
+	g.own = max(g.own, c.now+req.TTL)
+	if req.Session != 0 {
+		if s := c.sessions[req.Session-1]; s != g.session && s.until > c.now {
+			g.detach()
+			g.session = s
+		}
+	}
+	return lease.Outcome{Result: c.result(g)}
+}
+
+// release with a keep of a TTL is an eviction.
+func (c *cluster) release(g *grant, keep time.Duration) {
+	g.detach()
+	g.own, g.ended = min(g.own, c.now+keep), true
+}
+
+func (c *cluster) open() lease.SessionResult {
+	s := &session{id: lease.SessionID(len(c.sessions) + 1), until: c.now + ttl}
+	c.sessions = append(c.sessions, s)
+	return lease.SessionResult{Session: lease.Session{ID: s.id}, Remaining: ttl}
+}
+
+func (c *cluster) renewSession(req lease.RenewSessionRequest) (lease.SessionResult, error) {
+	for _, r := range req.Releases {
+		c.release(c.grants[r.Epoch-1], r.Keep)
+	}
+	s := c.sessions[req.Session-1]
+	if s.until <= c.now {
+		return lease.SessionResult{}, &lease.SessionLostError{Session: s.id}
+	}
+	total := uint64(len(s.detached))
+	s.until, s.acknowledged = c.now+ttl, min(max(s.acknowledged, req.Acknowledged), total)
+	return lease.SessionResult{
+		Session: lease.Session{ID: s.id}, Remaining: ttl,
+		Detachments: total, Acknowledged: s.acknowledged, Detached: s.detached[s.acknowledged:min(s.acknowledged+1, total)],
+	}, nil
+}
