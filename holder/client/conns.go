@@ -57,6 +57,7 @@ type conns struct {
 	leader       string                 // the leader's address as last reported, or ""
 	nextEndpoint int                    // the endpoint to try while no leader is known
 	backoffs     map[string]addressBackoff
+	responded    map[string]time.Time // when each address last served a call to the leader
 	closed       bool
 	// known lists the endpoints and the discovered member addresses, and is nil before discovery.
 	// It is copy-on-write. members maps IDs to addresses.
@@ -90,6 +91,7 @@ var errClientClosed = fmt.Errorf("the client is closed: %w", lease.ErrUnavailabl
 
 func newConns(endpoints []string, options []Option) (*conns, error) {
 	c := &conns{pacer: retry.NewPacer(), endpoints: endpoints, open: map[string]*link{}, links: map[*link]struct{}{}, long: map[string][]*longConn{}, backoffs: map[string]addressBackoff{}}
+	c.responded = map[string]time.Time{}
 	c.lifetime, c.end = context.WithCancel(context.Background())
 	c.availability.Log = logqueue.New(nil)
 	c.clock = clock.New()
@@ -220,9 +222,17 @@ func (c *conns) noteResponse(from string, leader wire.Leader) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.backoffs, from)
+	c.responded[from] = time.Now()
 	if c.fixed || !c.useAsLeaderLocked(leader.APIAddr) {
 		c.leader = from // it serves: stay with it
 	}
+}
+
+// silentSince reports whether addr has not responded since t, while the address for new calls has.
+func (c *conns) silentSince(addr string, t time.Time) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.responded[addr].Before(t) && c.responded[c.pickLocked()].After(t)
 }
 
 // noteFailure records that a node did not serve a call, and follows its leader hint, if any. A node

@@ -83,3 +83,10 @@ func (p *hedgePolicy) spend(tokens float64) bool {
 	p.spent += tokens
 	return true
 }
+
+// refund returns the token of an attempt that turned out not to be a duplicate.
+func (p *hedgePolicy) refund() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.spent = max(0, p.spent-1)
+}

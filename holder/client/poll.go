@@ -29,8 +29,13 @@ type pollResult struct {
 	failed error
 	// unserved is the error of a poll that no node served, unless it was canceled.
 	unserved error
-	// late marks the second result of a poll that was reported as overdue.
-	late bool
+	// overdue marks the report of a poll that is still open, and late the result that follows it.
+	overdue, late bool
+}
+
+// repeatsFailure reports whether r only ends a poll that has already failed by being overdue.
+func (r pollResult) repeatsFailure() bool {
+	return r.late && retry.Unserved(wire.FromCall(r.failed, wire.Mutates))
 }
 
 // connect waits for the connection of r, and reports whether to send the poll. If connecting is slow,
@@ -52,7 +57,7 @@ func (w *wait) connect(ctx context.Context, r pollResult) bool {
 // next goes elsewhere, but it stays open: it may carry the grant.
 func (w *wait) runPoll(ctx context.Context, r pollResult, p *leasepb.AcquireRequest, timeout time.Duration) {
 	c, overdue, reported := w.client.conns, r, make(chan struct{})
-	overdue.failed = errOverdue
+	overdue.failed, overdue.overdue = errOverdue, true
 	slow := time.AfterFunc(r.length+c.hedges.delay(ctx, slowHedgeDelay), func() {
 		defer close(reported)
 		w.deliver(ctx, overdue)
@@ -63,18 +68,17 @@ func (w *wait) runPoll(ctx context.Context, r pollResult, p *leasepb.AcquireRequ
 	r.resp, r.failed = leasepb.NewLeaseServiceClient(c.pinned(r.conn)).Acquire(open, p)
 	if r.late = !slow.Stop(); r.late {
 		<-reported
-		if retry.Unserved(wire.FromCall(r.failed, wire.Mutates)) {
-			return
+		if !r.repeatsFailure() {
+			c.reinstate(r.conn)
+			c.hedges.observe(time.Since(r.began) - r.length)
 		}
-		c.reinstate(r.conn)
-		c.hedges.observe(time.Since(r.began) - r.length)
 	}
 	w.deliver(ctx, r)
 }
 
 // deliver passes r to the wait, unless that has ended.
 func (w *wait) deliver(ctx context.Context, r pollResult) {
-	if c := w.client.conns; c.noteAttempt(ctx, r.conn.addr, r.failed) {
+	if c := w.client.conns; !r.repeatsFailure() && c.noteAttempt(ctx, r.conn.addr, r.failed) {
 		err := w.rpc().explain(c, r.conn.addr, r.failed)
 		r.unserved = err
 		w.unserved.Store(&err)

@@ -25,6 +25,8 @@ const (
 	firstPollWait = 250 * time.Millisecond
 	// minPoll is the shortest poll that is worth sending. With less time left, the wait is over.
 	minPoll = 5 * time.Millisecond
+	// budgetInterval is how often a wait that lacks a hedge token checks again.
+	budgetInterval = 250 * time.Millisecond
 	// backoffPerWait is what each wait of a client contributes to the maximum backoff of all.
 	backoffPerWait = 5 * time.Millisecond
 )
@@ -41,6 +43,7 @@ type wait struct {
 
 	results chan pollResult
 	polls   sync.WaitGroup
+	budget  pollBudget
 
 	sent     int    // the number of the latest poll
 	sentTo   string // its address
@@ -71,6 +74,7 @@ func (c *Client) wait(ctx context.Context, a acquireCall) (lease.Result, error) 
 		return lease.Result{}, err
 	}
 	w := &wait{acquireCall: a, client: c, clock: a.req.Clock, results: make(chan pollResult), attempt: 1, starting: true}
+	w.budget = pollBudget{conns: c.conns, open: map[int]pollResult{}}
 	if w.clock == nil {
 		w.clock = c.conns.clock
 	}
@@ -124,6 +128,10 @@ func (w *wait) pollLoop(ctx, pollCtx context.Context) (lease.Result, error) {
 				}
 				continue
 			}
+			if !w.budget.allow() {
+				next.Reset(budgetInterval)
+				continue
+			}
 			if err := w.sendPoll(pollCtx, length); err != nil {
 				w.noteOpenPolls()
 				return lease.Result{}, retry.GiveUp(ctx, err, w.unknown)
@@ -134,6 +142,10 @@ func (w *wait) pollLoop(ctx, pollCtx context.Context) (lease.Result, error) {
 			}
 			next.Reset(delay)
 		case r := <-w.results:
+			w.budget.noteResult(r)
+			if r.repeatsFailure() {
+				continue
+			}
 			if !r.late {
 				w.inFlight--
 			}
@@ -185,6 +197,8 @@ func (w *wait) scheduleNext(ctx context.Context, next *time.Timer, r pollResult)
 	case w.failures > 0:
 		w.starting = true
 		next.Reset(w.backoff())
+	case w.budget.denied:
+		next.Reset(0)
 	case time.Since(r.began) < r.length/2:
 		next.Reset(secondPollAfter)
 	}
@@ -224,6 +238,7 @@ func (w *wait) sendPoll(lifetime context.Context, length time.Duration) error {
 	}
 	w.inFlight++
 	r := pollResult{number: w.sent, conn: conn, length: length, began: time.Now()}
+	w.budget.open[r.number] = r
 	timeout := length + min(max(m.TTL, minPollTimeout), maxPollTimeout)
 	w.polls.Go(func() {
 		defer w.client.conns.releaseLongConn(conn)

@@ -1,0 +1,121 @@
+package client_test
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/internal/test/bubble"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// manyWaits is far more than the hedge budget.
+const manyWaits = 100
+
+// waitForFreeKeys makes manyWaits concurrent waits, and returns how long they took.
+func waitForFreeKeys(t *testing.T, c *client.Client) time.Duration {
+	began := time.Now()
+	var waits sync.WaitGroup
+	for i := range manyWaits {
+		waits.Go(func() {
+			_, err := c.Acquire(t.Context(), lease.AcquireRequest{Key: fmt.Sprint(i), Owner: "o", TTL: time.Minute, Wait: time.Minute})
+			assert.NoError(t, err)
+		})
+	}
+	waits.Wait()
+	return time.Since(began)
+}
+
+func TestWaitsDoNotMultiplyABacklog(t *testing.T) {
+	for _, size := range []int{1, 3} {
+		bubble.Test(t, func(t *testing.T) {
+			nodes, c := startInBubble(t, size, liveStore(t))
+			leader := make(chan struct{}, 1)
+			for _, node := range nodes {
+				node.fault = func(ctx context.Context, _ int, serve serveCall) (any, error) {
+					leader <- struct{}{}
+					defer func() { <-leader }()
+					retry.Sleep(ctx, 100*time.Millisecond)
+					return serve()
+				}
+			}
+			waitForFreeKeys(t, c)
+			assert.LessOrEqual(t, totalCalls(nodes), manyWaits+30, "polls at %d nodes", size)
+		})
+	}
+}
+
+// freezeLeader makes the first node stop responding, and the second succeed it.
+func freezeLeader(nodes []*backend) {
+	delayResponses(time.Hour, nodes[0])
+	next := nodes[1]
+	next.set(func() { next.leader = wire.Leader{ID: next.id, APIAddr: next.addr} })
+}
+
+func TestWaitsFailOverWithAnEmptyBudget(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		nodes, c := startInBubble(t, 2, liveStore(t))
+		freezeLeader(nodes)
+		assert.Less(t, waitForFreeKeys(t, c), 3*time.Second, "frozen")
+		assert.Less(t, waitForFreeKeys(t, dialPastUnreachable(t, liveStore(t))), 3*time.Second, "unreachable")
+		assert.Less(t, waitForFreeKeys(t, dialPastSilent(t, liveStore(t))), 6*time.Second, "silent, but still named as the leader")
+	})
+}
+
+func TestWaitsStayQueuedWithAnEmptyBudget(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		nodes, c := startInBubble(t, 2, liveStore(t))
+		var queued atomic.Int32
+		for _, node := range nodes {
+			node.fault = func(ctx context.Context, _ int, serve serveCall) (any, error) {
+				queued.Add(1)
+				resp, err := serve()
+				queued.Add(-1)
+				retry.Sleep(ctx, 50*time.Millisecond)
+				return resp, err
+			}
+		}
+		ctx, cancel := context.WithCancel(t.Context())
+		var waits sync.WaitGroup
+		defer waits.Wait()
+		defer cancel()
+		for i := range manyWaits {
+			waits.Go(func() {
+				_, _ = c.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: fmt.Sprint(i), TTL: 10 * time.Second, Wait: time.Minute})
+			})
+		}
+		wantQueued := func(when string) {
+			for range 150 {
+				time.Sleep(40 * time.Millisecond)
+				require.GreaterOrEqual(t, int(queued.Load()), manyWaits, "queued polls %s", when)
+			}
+		}
+		time.Sleep(300 * time.Millisecond)
+		wantQueued("after the first poll")
+		freezeLeader(nodes)
+		time.Sleep(7 * time.Second)
+		wantQueued("after the node froze")
+	})
+}
+
+func TestWaitsThatAreQueuedReturnTheirTokens(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		_, c := startInBubble(t, 1, liveStore(t))
+		for i := range manyWaits {
+			ctx, cancel := context.WithCancel(t.Context())
+			began := time.Now()
+			_, _ = c.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: time.Minute, OnAttempt: func(error) { cancel() }})
+			cancel()
+			require.Less(t, time.Since(began), 50*time.Millisecond, "time until wait %d learned the owner", i)
+		}
+	})
+}
