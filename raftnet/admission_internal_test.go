@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/bubble"
+	"github.com/leasenode/leasenode/lease"
 )
 
 // loadOf returns the load after 10 s of full entries, each with one item of each lane.
@@ -25,7 +26,7 @@ func recordEntry(l *renewalLoad, fill float64, lanes ...laneName) {
 	for _, name := range lanes {
 		c := callOf(name, 1, 1)
 		if c.arrived = time.Now(); name.priority == priorityRenewal {
-			c.ttl, c.recurs = time.Second, true
+			c.ttl, c.items[0].load = time.Second, loadRecurring
 		}
 		items = append(items, &c.items[0])
 	}
@@ -51,8 +52,8 @@ func TestAdmissionAttributesLoadToFlows(t *testing.T) {
 			t.Errorf("saturation for a new flow among many = %.2f, want >= 1", s)
 		}
 		time.Sleep(time.Minute)
-		if s := l.saturation(); s > 0.1 || len(l.flows) > 0 {
-			t.Errorf("saturation after an idle minute = %.2f with %d flows, want <= 0.1 and no flows", s, len(l.flows))
+		if s := l.saturation(); s > 0.1 || len(l.recurring.flows) > 0 {
+			t.Errorf("saturation after an idle minute = %.2f with %d flows, want <= 0.1 and no flows", s, len(l.recurring.flows))
 		}
 	})
 }
@@ -115,6 +116,7 @@ func TestAcquiresThatDelayRenewalsCloseAdmission(t *testing.T) {
 		for range 100 {
 			renewal, acquire := callOf(laneName{priority: priorityRenewal, flow: "owner"}, 1, 1), callOf(laneName{priority: priorityNormal, flow: "surge"}, 2, 1)
 			renewal.arrived, renewal.ttl = time.Now().Add(-time.Second), 10*time.Second
+			renewal.items[0].load, acquire.items[0].load, acquire.items[1].load = loadRecurring, loadAcquire, loadAcquire
 			time.Sleep(50 * time.Millisecond)
 			l.record([]*item{&renewal.items[0], &acquire.items[0], &acquire.items[1]}, 1, 50*time.Millisecond)
 		}
@@ -129,7 +131,7 @@ func TestOneLateEntryDoesNotCloseAdmission(t *testing.T) {
 		l := newRenewalLoad(DefaultLimits())
 		for i, want := range []bool{false, true} {
 			renewal := callOf(laneName{priority: priorityRenewal, flow: "owner"}, 1, 1)
-			renewal.arrived, renewal.ttl = time.Now(), 10*time.Second
+			renewal.arrived, renewal.ttl, renewal.items[0].load = time.Now(), 10*time.Second, loadRecurring
 			time.Sleep(3 * time.Second) // the process is paused
 			l.record([]*item{&renewal.items[0]}, 0, time.Millisecond)
 			time.Sleep(loadInterval)
@@ -156,7 +158,7 @@ func TestPunctualAttachmentsAreNotLoad(t *testing.T) {
 		l := newRenewalLoad(DefaultLimits())
 		for range 200 {
 			c := callOf(laneName{priority: priorityRenewal}, 1, 1)
-			c.arrived, c.ttl = time.Now(), time.Second
+			c.arrived, c.ttl, c.items[0].load = time.Now(), time.Second, loadAttachment
 			time.Sleep(50 * time.Millisecond)
 			l.record([]*item{&c.items[0]}, 1, 50*time.Millisecond)
 		}
@@ -164,23 +166,27 @@ func TestPunctualAttachmentsAreNotLoad(t *testing.T) {
 	})
 }
 
-func TestRenewalsOfLostLeasesAreChargedOnlyToTheirFlow(t *testing.T) {
-	for _, delay := range []time.Duration{50 * time.Millisecond, time.Second} {
-		bubble.Test(t, func(t *testing.T) {
-			l := newRenewalLoad(DefaultLimits())
-			for range 200 {
-				live, lost := callOf(laneName{priority: priorityRenewal, flow: "owner"}, 1, 1), callOf(laneName{priority: priorityRenewal, flow: "flood"}, 99, 1)
-				time.Sleep(50 * time.Millisecond)
-				live.arrived, live.recurs, live.ttl, lost.ttl = time.Now().Add(-delay), true, 10*time.Second, 10*time.Second
-				items := []*item{&live.items[0]}
-				for i := range lost.items {
-					lost.items[i].lost = true
-					items = append(items, &lost.items[i])
-				}
-				l.record(items, 1, 50*time.Millisecond)
-			}
-			require.Less(t, l.saturationFor("owner"), 1.0, "delay %v", delay)
-			require.Equal(t, delay == time.Second, l.saturationFor("flood") >= 1, "delay %v", delay)
-		})
+func TestLoadKindFollowsTheOutcome(t *testing.T) {
+	renew, session := lease.Mutation{Op: lease.OpRenew, Session: 1}, lease.Mutation{Op: lease.OpRenewSession, Session: 1, Acknowledged: 2}
+	attached := lease.Outcome{Result: lease.Result{Record: lease.Record{Session: 1}}}
+	pageOf := func(detachments uint64) lease.Outcome {
+		return lease.Outcome{Session: &lease.SessionResult{Detachments: detachments, Detached: []string{"k"}}}
+	}
+	for name, tc := range map[string]struct {
+		mutation lease.Mutation
+		outcome  lease.Outcome
+		want     loadKind
+	}{
+		"acquire":      {lease.Mutation{Op: lease.OpAcquire}, lease.Outcome{}, loadAcquire},
+		"eviction":     {lease.Mutation{Op: lease.OpEvict}, lease.Outcome{}, loadNone},
+		"standalone":   {lease.Mutation{Op: lease.OpRenew}, lease.Outcome{}, loadRecurring},
+		"attached":     {renew, attached, loadAttachment},
+		"not attached": {renew, lease.Outcome{}, loadRecurring},
+		"lost lease":   {renew, lease.Outcome{Err: &lease.LostError{}}, loadNone},
+		"lost session": {session, lease.Outcome{Err: &lease.SessionLostError{}}, loadNone},
+		"more pages":   {session, pageOf(4), loadNone},
+		"last page":    {session, pageOf(3), loadRecurring},
+	} {
+		require.Equal(t, tc.want, loadKindOf(&tc.mutation, tc.outcome), name)
 	}
 }

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/base/flow"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet"
@@ -135,6 +137,42 @@ func TestRenewalsOfLostLeasesDoNotCloseAdmission(t *testing.T) {
 	withIdleCluster(t, 1, func(t *testing.T, _ *cluster, l *member, _ []*member) {
 		l.mustDo(t, acquire("r", "successor", time.Hour))
 		renewals{size: 1, delay: 300 * time.Millisecond}.sendUntil(l, func() bool { return false })
+		l.mustDo(t, acquire("new", "o", time.Hour))
+	})
+}
+
+// proposeLate proposes mutations five times, each a second after they arrived.
+func (m *member) proposeLate(t *testing.T, mutations ...lease.Mutation) {
+	t.Helper()
+	for range 5 {
+		ctx := flow.WithArrival(t.Context())
+		time.Sleep(time.Second)
+		require.NoError(t, m.Tick(ctx)) // another entry must not hide the delay
+		_, err := m.Propose(ctx, mutations)
+		require.NoError(t, err)
+	}
+}
+
+func TestAdmissionStaysClosedOnlyIfRenewalsFailToAttach(t *testing.T) {
+	for sessionOwner, closed := range map[string]bool{"holder": false, "other": true} {
+		withIdleCluster(t, 1, func(t *testing.T, _ *cluster, l *member, _ []*member) {
+			opened, err := l.Propose(t.Context(), []lease.Mutation{lease.OpenSessionRequest{Owner: sessionOwner, TTL: time.Minute}.Mutation()})
+			require.NoError(t, err)
+			l.mustDo(t, acquire("k", "holder", sessionTTL))
+			l.proposeLate(t, attach(opened[0].Session.Session.ID))
+			l.wantRejected(t, "new")
+			time.Sleep(3 * time.Second)
+			require.Equal(t, closed, l.saturation(t) >= 1, "saturated with a session of %q", sessionOwner)
+		})
+	}
+}
+
+func TestAdmissionIgnoresLostLeasesBesideALateRenewal(t *testing.T) {
+	withIdleCluster(t, 1, func(t *testing.T, _ *cluster, l *member, _ []*member) {
+		l.mustDo(t, acquire("k", "holder", sessionTTL))
+		l.mustDo(t, acquire("lost", "successor", time.Hour))
+		lost := lease.Mutation{Op: lease.OpRenew, Key: "lost", Owner: "holder", Epoch: 1, TTL: sessionTTL}
+		l.proposeLate(t, append(slices.Repeat([]lease.Mutation{lost}, 99), attach(0))...)
 		l.mustDo(t, acquire("new", "o", time.Hour))
 	})
 }

@@ -18,11 +18,9 @@ type call struct {
 	term     uint64 // the only term in which the items may be proposed; 0 for any
 	// sessionCost is positive if it opens or renews a session: the load that it stands for, in renewals.
 	sessionCost int
-	// arrived is when the call reached this node. ttl is set for renewals, and recurs for those that
-	// repeat as long as leases are held, unlike an attachment; see [renewalLoad].
+	// arrived is when the call reached this node. ttl is set for renewals; see [renewalLoad].
 	arrived time.Time
 	ttl     time.Duration
-	recurs  bool
 	// lingerUntil is how long the items may wait to share an entry with others before they get
 	// their own. The zero time means no waiting.
 	lingerUntil time.Time
@@ -36,7 +34,7 @@ type item struct {
 	body    []byte
 	state   atomic.Int32
 	outcome *lease.Outcome // in call.outcomes; set before state is finished
-	lost    bool           // the outcome is that its lease or session has ended
+	load    loadKind       // set with the outcome
 
 	mutation *lease.Mutation // what body encodes
 	to       string          // the owner that a release names as the next; empty for the first waiter
@@ -75,13 +73,10 @@ func (c *call) latency(now time.Time, commit time.Duration) time.Duration {
 // finish sets the outcome of the item. It is called once, by the goroutine that packed or
 // dropped the item.
 func (it *item) finish(outcome lease.Outcome) {
+	it.load = loadKindOf(it.mutation, outcome)
 	if it.poll != nil {
 		it.poll.queues.setOutcome(it, outcome)
 		return
-	}
-	if outcome.Err != nil {
-		code := lease.CodeOf(outcome.Err)
-		it.lost = code == lease.CodeLost || code == lease.CodeSessionLost
 	}
 	*it.outcome = outcome
 	it.state.Store(finished)

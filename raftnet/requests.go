@@ -57,16 +57,12 @@ func (n *Node) classify(c *call, mutations []lease.Mutation) {
 	}
 	switch {
 	case last.Op == lease.OpRenew && follows(lease.OpRenew):
-		var attaches bool
-		if last.Session != 0 {
-			_, attaches = n.cfg.FSM.Session(last.Session)
-		}
-		c.priority, c.ttl, c.recurs = priorityRenewal, last.TTL, !attaches
+		c.priority, c.ttl = priorityRenewal, last.TTL
 	case last.Op == lease.OpOpenSession && len(mutations) == 1:
-		c.priority, c.sessionCost, c.ttl, c.recurs = priorityRenewal, openCost, last.TTL, true
+		c.priority, c.sessionCost, c.ttl = priorityRenewal, openCost, last.TTL
 	case last.Op == lease.OpRenewSession && follows(lease.OpRelease):
 		s, known := n.cfg.FSM.Session(last.Session)
-		c.priority, c.sessionCost, c.ttl, c.recurs = priorityRenewal, 1, s.TTL, true
+		c.priority, c.sessionCost, c.ttl = priorityRenewal, 1, s.TTL
 		if known && len(mutations) == 1 && n.onSchedule(s) {
 			c.lingerUntil = c.arrived.Add(min(s.TTL/sessionLingerShare, maxSessionLinger))
 		}

@@ -6,12 +6,13 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/internal/base/flow"
+	"github.com/leasenode/leasenode/lease"
 )
 
 const (
 	// loadWindow is the time constant of the average load.
 	loadWindow = 2 * time.Second
-	// peakWindow is the time constant with which a peak of that average fades. A lease that is
+	// peakWindow is the time constant with which a peak of recurring load fades. A lease that is
 	// admitted in a dip stays, so without it the load would ratchet up.
 	peakWindow = 20 * time.Second
 	// loadInterval is the shortest time between two updates of the peaks.
@@ -36,7 +37,43 @@ const (
 	openCost = 2
 )
 
-// renewalLoad measures the share of the leader's capacity that recurring renewals use: the time spent
+// loadKind is what an applied item says about future load.
+type loadKind uint8
+
+const (
+	// loadNone is work that ends whether or not leases are admitted: a release, an eviction, the
+	// renewal of something lost, or a session renewal that the next page of detachments will follow.
+	loadNone loadKind = iota
+	// loadAcquire may add a lease.
+	loadAcquire
+	// loadAttachment is a renewal after which a session extends the lease.
+	loadAttachment
+	// loadRecurring repeats as long as its session or standalone lease is held.
+	loadRecurring
+)
+
+// loadKindOf classifies m, which may be nil. Only the outcome shows whether a renewal has attached.
+func loadKindOf(m *lease.Mutation, outcome lease.Outcome) loadKind {
+	if outcome.Err != nil {
+		if code := lease.CodeOf(outcome.Err); code == lease.CodeLost || code == lease.CodeSessionLost {
+			return loadNone
+		}
+	}
+	switch s := outcome.Session; {
+	case m == nil, s != nil && m.Acknowledged+uint64(len(s.Detached)) < s.Detachments:
+		return loadNone
+	case m.Op == lease.OpAcquire:
+		return loadAcquire
+	case m.Op == lease.OpRenew && m.Session != 0 && outcome.Result.Record.Session == m.Session:
+		return loadAttachment
+	case m.Op == lease.OpRenew, m.Op == lease.OpOpenSession, m.Op == lease.OpRenewSession:
+		return loadRecurring
+	default:
+		return loadNone
+	}
+}
+
+// renewalLoad measures the share of the leader's capacity that renewals use: the time spent
 // on each entry, weighted by how full of renewals it was, or by how late they were if that is more.
 //
 // Time alone would not do, because a slow disk is always busy with nearly empty entries. Lateness alone
@@ -45,14 +82,24 @@ const (
 // Sessions add a fixed load per call. Their cost lies in request handling, where it slows the commits
 // too, so their entries look neither full nor late.
 //
+// Late attachments close admission, because each new lease needs one. They do not recur, so they
+// do not keep it closed.
+//
 // It is safe for concurrent use.
 type renewalLoad struct {
 	limit      float64 // [Limits].RenewalLoad
 	perSession float64 // what one session renewal adds to the average
 
 	mu               sync.Mutex
-	flows            map[string]float64 // the average load of each flow
-	applied, updated time.Time          // of the latest renewal, and of the peaks
+	applied, updated time.Time // of the latest renewal, and of the peaks
+	// The peaks of current fade with loadWindow. Those of recurring, which is a part of it, fade with peakWindow.
+	current, recurring flowLoads
+}
+
+// flowLoads is a load by flow, with its peaks.
+type flowLoads struct {
+	window time.Duration      // the time constant with which the peaks fade
+	flows  map[string]float64 // the average load of each flow
 	// peak is that of all flows. In sharedPeak, the heaviest flow counts as at most half of the limit,
 	// so that it cannot saturate the cluster for the others.
 	peak, sharedPeak float64
@@ -61,22 +108,28 @@ type renewalLoad struct {
 
 func newRenewalLoad(limits Limits) *renewalLoad {
 	return &renewalLoad{
-		limit: limits.RenewalLoad, flows: map[string]float64{},
+		limit:      limits.RenewalLoad,
+		current:    flowLoads{window: loadWindow, flows: map[string]float64{}},
+		recurring:  flowLoads{window: peakWindow, flows: map[string]float64{}},
 		perSession: limits.RenewalLoad / (float64(limits.SessionRate) * loadWindow.Seconds()),
 	}
 }
 
 // record adds an entry that was just applied. fill is [entryCost.fill], and commit the commit latency.
 func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) {
-	renewals, cost := map[*call]int{}, 0
+	type group struct {
+		*call
+		kind loadKind
+	}
+	renewals, cost := map[group]int{}, 0
 	for _, it := range items {
 		switch {
 		case it.call.ttl == 0:
 			cost += otherCost
-		case it.lost: // it does not recur
+		case it.load == loadNone:
 			cost++
 		default:
-			renewals[it.call]++
+			renewals[group{it.call, it.load}]++
 			cost++
 		}
 	}
@@ -94,34 +147,36 @@ func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) 
 	share := 1 - decay(min(busy, now.Sub(l.applied), maxEntryTime), loadWindow)
 	weight := share / float64(cost)
 	lateLimit := float64(maxLate)
-	if l.peak < l.limit/2 {
+	if l.peakLocked() < l.limit/2 {
 		// Under light load, a late entry counts no more than a full one that took maxEntryTime.
 		lateLimit = min(maxLate, (1-decay(maxEntryTime, loadWindow))/share)
 	}
 	l.applied = now
-	var latest float64
+	var latest, latestRecurring float64
 	for c, count := range renewals {
 		delay := c.latency(now, commit) - normalCommits*commit
 		late := min(lateLimit, float64(delay)/float64(max(c.ttl/lateShare, minLate)))
-		load := max(0, late)
-		if c.recurs {
-			load = max(load, min(1, fill))
+		name, load := flow.Of(c.ctx), weight*float64(count)*max(0, late)
+		if c.kind == loadRecurring {
+			load = max(load, weight*float64(count)*min(1, fill)) + l.perSession*float64(c.sessionCost)
+			l.recurring.flows[name] += load
+			latestRecurring = max(latestRecurring, late)
 		}
-		l.flows[flow.Of(c.ctx)] += weight*float64(count)*load + l.perSession*float64(c.sessionCost)
+		l.current.flows[name] += load
 		latest = max(latest, late)
 	}
-	// Other mutations are load as far as renewals are late. Otherwise a surge of acquires would
-	// dilute the very signal that must stop it.
+	// Acquires are load as far as renewals are late. Otherwise a surge of them would dilute the very
+	// signal that must stop it.
 	for _, it := range items {
-		switch {
-		case latest == 0:
-		case it.call.ttl == 0:
-			l.flows[flow.Of(it.call.ctx)] += weight * otherCost * latest
-		case it.lost:
-			l.flows[flow.Of(it.call.ctx)] += weight * latest
+		if latest > 0 && it.load == loadAcquire {
+			name := flow.Of(it.call.ctx)
+			l.current.flows[name] += weight * otherCost * latest
+			l.recurring.flows[name] += weight * otherCost * latestRecurring
 		}
 	}
 }
+
+func (l *renewalLoad) peakLocked() float64 { return max(l.current.peak, l.recurring.peak) }
 
 // updateLocked ages the averages and the peaks.
 func (l *renewalLoad) updateLocked(now time.Time) {
@@ -130,6 +185,12 @@ func (l *renewalLoad) updateLocked(now time.Time) {
 		return
 	}
 	l.updated = now
+	l.current.age(elapsed, l.limit)
+	l.recurring.age(elapsed, l.limit)
+}
+
+// age raises the peaks to the averages, and lets both fade. limit is [Limits].RenewalLoad.
+func (l *flowLoads) age(elapsed time.Duration, limit float64) {
 	var total, most float64
 	var heaviest string
 	kept := decay(elapsed, loadWindow)
@@ -143,12 +204,20 @@ func (l *renewalLoad) updateLocked(now time.Time) {
 		}
 	}
 	// A peak outlasts its cause. It must not pass to a light flow that is merely the heaviest one left.
-	if total >= l.peak || most >= l.limit {
+	if total >= l.peak || most >= limit {
 		l.heaviest = heaviest
 	}
-	kept = decay(elapsed, peakWindow)
+	kept = decay(elapsed, l.window)
 	l.peak = kept * max(l.peak, total)
-	l.sharedPeak = kept * max(l.sharedPeak, total-most+min(most, l.limit/2))
+	l.sharedPeak = kept * max(l.sharedPeak, total-most+min(most, limit/2))
+}
+
+// peakFor returns the peak that applies to a flow.
+func (l *flowLoads) peakFor(name string) float64 {
+	if name == l.heaviest {
+		return l.peak
+	}
+	return l.sharedPeak
 }
 
 func decay(elapsed, window time.Duration) float64 {
@@ -160,7 +229,7 @@ func (l *renewalLoad) saturation() float64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.updateLocked(time.Now())
-	return l.peak / l.limit
+	return l.peakLocked() / l.limit
 }
 
 // saturationFor returns the saturation that applies to the acquires of a flow.
@@ -168,8 +237,5 @@ func (l *renewalLoad) saturationFor(name string) float64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.updateLocked(time.Now())
-	if name == l.heaviest {
-		return l.peak / l.limit
-	}
-	return l.sharedPeak / l.limit
+	return max(l.current.peakFor(name), l.recurring.peakFor(name)) / l.limit
 }

@@ -9,7 +9,6 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/internal/base/flow"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -102,13 +101,7 @@ func TestLateSessionsAndAttachmentsSaturate(t *testing.T) {
 				l.mustDo(t, acquire("k", "holder", sessionTTL))
 				m = attach(m.Session)
 			}
-			for range 5 {
-				ctx := flow.WithArrival(t.Context())
-				time.Sleep(time.Second)
-				require.NoError(t, l.Tick(ctx)) // another entry must not hide the delay
-				_, err := l.Propose(ctx, []lease.Mutation{m})
-				require.NoError(t, err)
-			}
+			l.proposeLate(t, m)
 			l.wantRejected(t, "new")
 			l.openSession(t)
 		})
