@@ -167,11 +167,8 @@ func TestPunctualAttachmentsAreNotLoad(t *testing.T) {
 }
 
 func TestLoadKindFollowsTheOutcome(t *testing.T) {
-	renew, session := lease.Mutation{Op: lease.OpRenew, Session: 1}, lease.Mutation{Op: lease.OpRenewSession, Session: 1, Acknowledged: 2}
+	renew, session := lease.Mutation{Op: lease.OpRenew, Session: 1}, lease.Mutation{Op: lease.OpRenewSession, Session: 1}
 	attached := lease.Outcome{Result: lease.Result{Record: lease.Record{Session: 1}}}
-	pageOf := func(detachments uint64) lease.Outcome {
-		return lease.Outcome{Session: &lease.SessionResult{Detachments: detachments, Detached: []string{"k"}}}
-	}
 	for name, tc := range map[string]struct {
 		mutation lease.Mutation
 		outcome  lease.Outcome
@@ -184,8 +181,7 @@ func TestLoadKindFollowsTheOutcome(t *testing.T) {
 		"not attached": {renew, lease.Outcome{}, loadRecurring},
 		"lost lease":   {renew, lease.Outcome{Err: &lease.LostError{}}, loadNone},
 		"lost session": {session, lease.Outcome{Err: &lease.SessionLostError{}}, loadNone},
-		"more pages":   {session, pageOf(4), loadNone},
-		"last page":    {session, pageOf(3), loadRecurring},
+		"session":      {session, lease.Outcome{Session: &lease.SessionResult{Detachments: 1}}, loadRecurring},
 	} {
 		require.Equal(t, tc.want, loadKindOf(&tc.mutation, tc.outcome), name)
 	}

@@ -41,8 +41,8 @@ const (
 type loadKind uint8
 
 const (
-	// loadNone is work that ends whether or not leases are admitted: a release, an eviction, the
-	// renewal of something lost, or a session renewal that the next page of detachments will follow.
+	// loadNone is work that ends whether or not leases are admitted: a release, an eviction, or the
+	// renewal of something lost.
 	loadNone loadKind = iota
 	// loadAcquire may add a lease.
 	loadAcquire
@@ -59,8 +59,8 @@ func loadKindOf(m *lease.Mutation, outcome lease.Outcome) loadKind {
 			return loadNone
 		}
 	}
-	switch s := outcome.Session; {
-	case m == nil, s != nil && m.Acknowledged+uint64(len(s.Detached)) < s.Detachments:
+	switch {
+	case m == nil:
 		return loadNone
 	case m.Op == lease.OpAcquire:
 		return loadAcquire
