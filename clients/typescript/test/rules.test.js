@@ -9,9 +9,9 @@ import { join } from 'node:path';
 import test from 'node:test';
 import { Worker } from 'node:worker_threads';
 import { Client, FencedError, HeldError, Holder, InvalidError, LeaseError, LostError, OutcomeUnknownError, UnavailableError } from 'leasenode';
-import { systemClock, withUptime, withWallClock } from '../dist/clock.js';
-import { Limit } from '../dist/limit.js';
-import { Timing } from '../dist/timing.js';
+import { systemClock, withUptime, withWallClock } from '../dist/cjs/clock.js';
+import { Limit } from '../dist/cjs/limit.js';
+import { Timing } from '../dist/cjs/timing.js';
 import { eventually } from './cluster.js';
 
 const sent = [];

@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import test from 'node:test';
 import { Holder, LeaseError, LostError, UnavailableError } from 'leasenode';
-import { Grant } from '../dist/grant.js';
+import { Grant } from '../dist/cjs/grant.js';
 import { simulate } from './simulate.js';
 
 const ttlMs = 10_000;
