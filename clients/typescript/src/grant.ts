@@ -124,7 +124,7 @@ export class Grant implements Lease {
       if (error) {
         throw error;
       }
-      if (this.#fence?.fenceReason === 'lease_lost') { // the response came too late
+      if (this.#fence?.fenceReason === 'lease_lost') { // another request has found that out meanwhile
         throw this.#fence;
       }
     }, options.signal);
@@ -186,7 +186,7 @@ export class Grant implements Lease {
   get releasable(): boolean { return this.#openCalls === 0 || this.#now() >= this.#end; }
 
   /** When `fence` must be called next. */
-  get fenceAt(): number { return Math.min(this.#host.manual ? this.#end : Infinity, this.#fence ? Infinity : this.#deadline); }
+  get fenceAt(): number { return this.#fence ? Infinity : this.#deadline; }
 
   /** The latest time for the next automatic renewal of the lease itself. */
   get dueAt(): number { return this.#host.manual || this.attached ? Infinity : this.renewals.dueAt; }
@@ -211,9 +211,6 @@ export class Grant implements Lease {
       this.#finish('lease_lost', 'rolled_back', this.#rolledBack.reason);
     } else if (!this.#fence && this.#now() >= this.#deadline) {
       this.#setFence('lease_expired_locally', this.#keptBy.fenceCause, this.#keptBy.failure);
-    }
-    if (this.#host.manual && this.#fence && this.#now() >= this.#end) { // no renewal will come to find that out
-      this.#finish('lease_lost', 'expired', this.renewals.failure);
     }
     return this.#fence;
   }

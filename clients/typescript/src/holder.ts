@@ -25,7 +25,7 @@ export interface HolderOptions {
   ttlMs?: number | undefined;
   /**
    * With "manual", a lease is tied to the progress of its work, which must call `lease.renew()` at least every
-   * third of the TTL. Otherwise it is fenced at its deadline, and lost after its TTL. Default: "automatic".
+   * third of the TTL. Otherwise it is fenced at its deadline, and the key is free after the TTL. Default: "automatic".
    */
   renewal?: 'automatic' | 'manual';
   /** How long before its expiry a lease is fenced. Default: a fifth of the TTL. */

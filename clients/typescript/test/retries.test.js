@@ -226,7 +226,7 @@ test('release outlasts its caller, an outage and an overload, and shutdown waits
 });
 
 test('manual lease lasts only while it is renewed', async (t) => {
-  const { client, attempts, run } = simulate(t, () => after(10));
+  const { client, attempts, run } = simulate(t, (n) => (n < 3 ? after(10) : { results: [failure('LEASE_LOST')] }));
   const lease = await run(new Holder(client, { renewal: 'manual' }).acquire('k'));
   const { signal } = lease;
   await run(after(7000).then(() => lease.renew()).then(() => after(7000)));
@@ -236,8 +236,10 @@ test('manual lease lasts only while it is renewed', async (t) => {
   await run(lease.renew());
   lease.check();
   await run(after(11_000));
+  assert.throws(() => lease.check(), { fenceReason: 'lease_expired_locally' }, 'only the cluster can report a loss');
+  await assert.rejects(run(lease.renew()), { reason: 'LEASE_LOST' });
   await assert.rejects(lease.renew(), { fenceReason: 'lease_lost' });
-  assert.equal(attempts.length, 3);
+  assert.equal(attempts.length, 4);
 });
 
 test('idle client discovers members, and uses them only when all endpoints fail', async (t) => {
@@ -270,12 +272,13 @@ test('canceled wait displaces its poll, which a proxy may keep open', async (t) 
   assert.ok(last.waited_ms >= poll.waited_ms);
 });
 
-test('manual renewal fails if the lease is lost before its response', async (t) => {
+test('manual renewal resumes a lease whose local end precedes the response', async (t) => {
   const { client, run } = simulate(t, (n) => after(n === 1 ? 4000 : n === 0 ? 10 : 5000));
   const holder = new Holder(client, { owner: 'o', renewal: 'manual' });
   const lease = await run(holder.acquire('k'));
   await run(after(7000));
-  await assert.rejects(run(lease.renew()), { fenceReason: 'lease_lost' });
+  await run(lease.renew());
+  lease.check();
   holder.close();
 });
 
