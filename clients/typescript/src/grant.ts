@@ -5,7 +5,7 @@ import { jsonFields } from './json.js';
 import type { Lease } from './lease.js';
 import { Limit, onAbort, settled } from './limit.js';
 import { Renewals } from './renewals.js';
-import { releaseGraceMs, type Timing } from './timing.js';
+import { maxSleepMs, releaseGraceMs, type Timing } from './timing.js';
 import type { Result, CallOptions, LeaseName, ReleaseRequest, RenewRequest } from './types.js';
 
 /** How much faster than the cluster clock the holder's clock may run. */
@@ -18,6 +18,7 @@ export interface GrantHost {
   readonly timing: Timing;
   /** Only `renew` renews the leases. */
   readonly manual: boolean;
+  readonly onHardDeadline: ((lease: Lease) => void) | undefined;
   /** A renewal of the lease has ended. */
   update(grant: Grant): void;
   /** The lease is fenced permanently. */
@@ -72,7 +73,7 @@ export class Grant implements Lease {
   #floor: bigint;
   /** A release leaves the key taken until this time. */
   #keepUntil = -Infinity;
-  /** Wakes the caller of `resumed`. */
+  /** Wakes `watchHardDeadline` while work runs, and `resumed` between its runs. */
   #changed: (() => void) | undefined;
   #controller: AbortController | undefined;
   /** Serializes explicit calls. Automatic renewals neither wait for them nor delay them. */
@@ -204,6 +205,34 @@ export class Grant implements Lease {
     return this.held && !signal.aborted;
   }
 
+  /** Calls the holder's `onHardDeadline` once it is due, unless the returned function was called before. */
+  watchHardDeadline(): () => void {
+    const { onHardDeadline } = this.#host;
+    if (!onHardDeadline) {
+      return () => {};
+    }
+    let timer: ReturnType<typeof setTimeout> | undefined;
+    const stop = (): void => {
+      clearTimeout(timer);
+      this.#changed = undefined;
+    };
+    const schedule = (): void => {
+      clearTimeout(timer);
+      timer = setTimeout(check, Math.max(0, Math.min(maxSleepMs, this.#hardDeadline - this.#now())));
+    };
+    const check = (): void => {
+      if (this.#now() < this.#hardDeadline) {
+        schedule();
+      } else {
+        stop();
+        onHardDeadline(this);
+      }
+    };
+    this.#changed = schedule;
+    schedule();
+    return stop;
+  }
+
   /** Reads the clock, fences the lease after a rollback or its deadline, and returns why it is not held. */
   fence(): FencedError | undefined {
     if (this.#rolledBack.aborted) {
@@ -278,6 +307,14 @@ export class Grant implements Lease {
   get #keptBy(): Renewals { return (this.#session ?? this).renewals; }
   get #deadline(): number { return this.#host.timing.deadline(this.#end); }
   #now(): number { return this.#host.client.clock(); }
+
+  /** It has passed if the key may have another owner, and never comes if the work has released the lease. */
+  get #hardDeadline(): number {
+    if (this.#ended) {
+      return this.#fence?.fenceReason === 'lease_lost' ? -Infinity : Infinity;
+    }
+    return this.#host.timing.hardDeadline(this.#end);
+  }
 
   #raiseFloor({ forgottenAtEpoch }: Result): void {
     if (forgottenAtEpoch > this.#floor) { // responses arrive in any order

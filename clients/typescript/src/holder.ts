@@ -34,6 +34,12 @@ export interface HolderOptions {
   attributes?: Record<string, string>;
   /** Called when a renewal has failed, and at least every 2 s while no node serves it. Renewals continue until the leases end. */
   onRenewalError?: (error: LeaseError, leases: Lease[]) => void;
+  /**
+   * Called if work of `run` or `scheduled` is still running half a margin after its lease's deadline, or when the
+   * cluster has ended the lease. It is the last chance to stop the work by force, for example with `process.exit`.
+   * It is called at most once per run of the work, and is late if the event loop is blocked.
+   */
+  onHardDeadline?: (lease: Lease) => void;
 }
 
 /** Options of every call that acquires a key. */
@@ -108,7 +114,7 @@ export class Holder {
     if (typeof client?.acquire !== 'function') {
       throw new InvalidError('client', 'is not a Client', 'the first argument, as in new Holder(new Client(), options)');
     }
-    checkNames(options, ['owner', 'ttlMs', 'marginMs', 'renewal', 'attributes', 'onRenewalError']);
+    checkNames(options, ['owner', 'ttlMs', 'marginMs', 'renewal', 'attributes', 'onRenewalError', 'onHardDeadline']);
     this.owner = checkOwner(options.owner ?? defaultOwner());
     const ttlMs = checkTTL(options.ttlMs ?? 10_000);
     const { marginMs = ttlMs / 5, renewal = 'automatic' } = options;
@@ -123,7 +129,7 @@ export class Holder {
     const timing = new Timing(ttlMs, marginMs);
     this.#releaser = new Releaser(client, timing, this.#closing.signal);
     this.#host = {
-      client, owner: this.owner, timing, manual: renewal === 'manual',
+      client, owner: this.owner, timing, manual: renewal === 'manual', onHardDeadline: options.onHardDeadline,
       update: (grant) => this.#renewer.update(grant),
       release: (grant) => this.#releaser.release(grant),
       stopped: (grant) => {
@@ -354,10 +360,12 @@ async function hold<T>(lease: Grant, work: Work<T>, { stop, resume }: { stop: Ab
 }
 
 /** Returns the fence instead of throwing it, because `work` may throw that of another lease. */
-async function workOnce<T>(lease: Lease, work: Work<T>, stop: AbortSignal): Promise<{ value: T } | FencedError> {
+async function workOnce<T>(lease: Grant, work: Work<T>, stop: AbortSignal): Promise<{ value: T } | FencedError> {
   const held = lease.signal;
   const limit = new Limit(Infinity, held, stop);
+  const unwatch = lease.watchHardDeadline();
   const [outcome] = await Promise.allSettled([(async () => work(limit.signal, lease))()]);
+  unwatch();
   limit.end();
   void lease.held; // aborts the signal if its timer is late
   const fence = held.reason as FencedError | undefined;

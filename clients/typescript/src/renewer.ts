@@ -2,9 +2,8 @@ import { batches } from './batch.js';
 import { isUnserved, type LeaseError } from './errors.js';
 import { renewAll, type Grant, type GrantHost, type Report } from './grant.js';
 import { Session } from './session.js';
+import { maxSleepMs } from './timing.js';
 
-/** Timers stop while a machine sleeps, so the clock is read at least this often. */
-const maxSleepMs = 1000;
 /** Each open request needs a connection, and nodes limit the connections of a host. */
 const maxOpenBatches = 32;
 

@@ -2,6 +2,8 @@
 
 /** How long a caller whose work has ended waits for the release. */
 export const releaseGraceMs = 3000;
+/** Timers stop while a machine sleeps, so the clock is read at least this often. */
+export const maxSleepMs = 1000;
 
 /** Timing has the durations of a holder's leases. Invariant: 0 < marginMs < ttlMs. */
 export class Timing {
@@ -12,6 +14,9 @@ export class Timing {
 
   /** When the holder of a lease that may end at `end` has to stop. */
   deadline(end: number): number { return end - this.marginMs; }
+
+  /** When work that has not stopped at the deadline must be ended by force. */
+  hardDeadline(end: number): number { return end - this.marginMs / 2; }
 
   /** How long a renewal lets the holder work, and so the timeout of its request. */
   get window(): number { return this.ttlMs - this.marginMs; }

@@ -299,3 +299,24 @@ for (const method of ['acquire', 'waitFor']) {
     holder.close();
   });
 }
+
+const renewAndHang = (_, lease) => after(1000).then(() => lease.renew()).then(never, never);
+const lost = (fields) => ({ error: { ...failure('LEASE_LOST').error, record: { ...record, ...fields } } });
+
+for (const [name, work, renewal, seconds] of [
+  ['hangs', never, undefined, [9]],
+  ['renews and then hangs', renewAndHang, { lease: record, changed: true }, [10]],
+  ['is evicted', renewAndHang, lost({ evicted: true }), [9]],
+  ['is superseded', renewAndHang, lost({ epoch: '2' }), [1]],
+  ['stops within half of the margin', () => after(8900), undefined, []],
+  ['has released its lease', (_, lease) => lease.release().then(never), undefined, []],
+]) {
+  test(`hard deadline of work that ${name}`, async (t) => {
+    const { client, run } = simulate(t, () => ({ ...record, results: [renewal] }));
+    const calls = [];
+    const holder = new Holder(client, { renewal: 'manual', onHardDeadline: () => calls.push(Math.floor(performance.now() / 100) / 10) });
+    holder.run('k', work).catch(() => {});
+    await run(after(15_000));
+    assert.deepEqual(calls, seconds);
+  });
+}
