@@ -1,6 +1,7 @@
 """Orderings of session responses. The tests control the clock, and respond to each request."""
 
 import asyncio
+import dataclasses
 import itertools
 import unittest
 from unittest import mock
@@ -163,6 +164,14 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
 
         self.a.session = type("Session", (), {"own_deadline": property(preempted)})()
         self.assertLessEqual(self.a.deadline, self.deadline)
+
+    async def test_renewal_only_raises_the_forgotten_epoch(self):
+        await (await self.expect(SESSION)).succeed("a")
+        older = await self.expect(BATCH, after=0)
+        _, newer = await self.expect(SESSION, BATCH)
+        await newer.respond([dataclasses.replace(record("a"), forgotten_at_epoch=1)])
+        await older.succeed()
+        self.assertEqual(self.a.forgotten_at_epoch, 1)
 
     async def test_plain_renewal_does_not_attach(self):
         c = self.add("c")

@@ -29,6 +29,7 @@ class Options:
     wait: float
     at_least: float
     timing: Timing
+    on_hard_deadline: Callable[[Any], object] | None  # takes the Lease
 
     def __post_init__(self) -> None:
         require(isinstance(self.key, str) and 0 < len(self.key.encode()) <= 512, "key", "a string of 1 to 512 bytes")
@@ -91,6 +92,9 @@ class Core:
         self._changed.set()
         if releasing and claim.delivered:
             await asyncio.wait([releasing], timeout=RELEASE_TIMEOUT)
+
+    async def renew(self, grant: Grant, timing: Timing) -> None:
+        await self._renewer(timing).renew(grant)
 
     async def release(self, grant: Grant) -> None:
         """Releases a lease, or raises. After a timeout, the release continues in the background."""

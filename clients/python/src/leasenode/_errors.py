@@ -35,6 +35,14 @@ class HeldError(LeaseError):
         self.record = record
 
 
+class EvictedError(LeaseError):
+    """A LEASE_LOST for a key whose evicted lease, of the given epoch, has not ended yet."""
+
+    def __init__(self, message: str, metadata: Mapping[str, str], epoch: int) -> None:
+        super().__init__("LEASE_LOST", message, metadata)
+        self.epoch = epoch
+
+
 class FencedError(LeaseError):
     """This process does not hold the lease.
 
@@ -61,6 +69,9 @@ def require(valid: object, field: str, limit: str) -> None:
 def parse_error(data: JSON) -> LeaseError:
     if data["reason"] == "LEASE_HELD":
         return HeldError(data["message"], parse_record(data["record"]))
+    if data["reason"] == "LEASE_LOST" and data.get("record"):
+        if (record := parse_record(data["record"])).evicted and record.remaining:
+            return EvictedError(data["message"], data["metadata"], record.epoch)
     return LeaseError(data["reason"], data["message"], data["metadata"])
 
 

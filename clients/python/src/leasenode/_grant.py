@@ -2,7 +2,7 @@ import math
 from dataclasses import dataclass
 
 from ._clock import now
-from ._errors import FencedError, require
+from ._errors import EvictedError, FencedError, LeaseError, require
 from ._host import Flag
 from ._records import JSON
 from ._runtime import Runtime
@@ -23,6 +23,7 @@ class Timing:
 
     ttl: float
     margin: float
+    manual: bool = False  # only the application renews
 
     def __post_init__(self) -> None:
         require(0.1 <= self.ttl <= MAX_TTL, "ttl", f"from 0.1 to {MAX_TTL:.0f} seconds")
@@ -71,12 +72,14 @@ class Grant(Renewable):
     def __init__(self, runtime: Runtime, response: Response, timing: Timing, at_least: float) -> None:
         super().__init__(response.sent, timing.deadline(response.sent, response.record.remaining))
         self.record = response.record
+        self.forgotten_at_epoch = self.record.forgotten_at_epoch
         self.session: Renewable | None = None  # set while the lease is known to be attached
         self.session_id = 0  # the latest that a renewal has named
         self.endings: list[Grant] = []  # shared with the renewer, which does not poll attached leases
         self.keep_until = now() + at_least * CLOCK_DRIFT  # a release takes effect no earlier
         self.expiry: FencedError | None = None  # the latest missed deadline that any thread has seen
         self.settled = False  # there is nothing left to release
+        self.vacated = False  # the cluster has ended the lease, so the key may have another owner
         self.stop = Stop()  # replaced when the lease resumes
         self.pin = response.pin
         self._runtime = runtime
@@ -115,6 +118,10 @@ class Grant(Renewable):
         if not self._ended:
             self._ended = reason, detail
             self.endings += [self]  # not a call, around which a signal handler could run
+
+    def lose(self, rejection: LeaseError) -> None:
+        self.vacated |= not (isinstance(rejection, EvictedError) and rejection.epoch == self.record.epoch)
+        self.end(LOST, str(rejection))
 
     def signal(self) -> None:
         self.stop.signal(self.fence())

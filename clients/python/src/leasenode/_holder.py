@@ -1,12 +1,13 @@
 import contextlib
 import functools
+import inspect
 import math
 import os
 import secrets
 import socket
 import sys
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Self, TypeVar
+from typing import Literal, Self, TypeVar
 
 from ._client import Client
 from ._core import Claim, Core, Options
@@ -28,14 +29,27 @@ class Holder:
     0.1 s to 24 h, is how long its keys stay taken if it dies. A lease is fenced margin seconds before
     it ends, by default a fifth of the ttl. Others can read attributes. Leaving `with` or `async with`
     calls shutdown.
+
+    With renewal="manual", work must call Lease.renew at least every third of the ttl, so work that
+    hangs loses its key.
+
+    on_hard_deadline is called if a block or work is still running half a margin after its lease's
+    deadline, or when the cluster has ended the lease. It is the last chance to stop the work by force,
+    for example with os._exit. It runs on a new OS thread, at most once per block or run of the work,
+    and not after the client is closed.
     """
 
     def __init__(
         self, client: Client | None = None, *, owner: str | None = None, ttl: float = 10.0,
         margin: float | None = None, attributes: Mapping[str, str] | None = None,
+        renewal: Literal["automatic", "manual"] = "automatic", on_hard_deadline: Callable[[Lease], object] | None = None,
     ) -> None:
         require(client is None or isinstance(client, Client), "client", "a Client")
         require(owner is None or (owner.strip() and len(owner.encode()) <= 256), "owner", "1 to 256 bytes and not blank")
+        require(renewal in ("automatic", "manual"), "renewal", '"automatic" or "manual"')
+        blocking = callable(on_hard_deadline) and not inspect.iscoroutinefunction(on_hard_deadline)
+        require(on_hard_deadline is None or blocking, "on_hard_deadline", "a function that is not async")
+        self._manual, self._on_hard_deadline = renewal == "manual", on_hard_deadline
         self._attributes = dict(attributes or {})
         require(all(isinstance(s, str) for pair in self._attributes.items() for s in pair), "attributes", "strings")
         self._client, self._owner, self._margin = client or Client(), owner, margin
@@ -174,9 +188,10 @@ class Holder:
         return Core(self._client._transport, {"owner": owner, "attributes": self._attributes}, self._client._timeout)
 
     def _timing(self, ttl: float) -> Timing:
-        return Timing(ttl=ttl, margin=ttl / 5 if self._margin is None else self._margin)
+        return Timing(ttl=ttl, margin=ttl / 5 if self._margin is None else self._margin, manual=self._manual)
 
     def _options(self, key: str, *, wait: float | None, at_least: float, ttl: float | None) -> Options:
         if wait is None:
             wait = 0 if at_least else math.inf
-        return Options(key=key, wait=wait, at_least=at_least, timing=self._default_timing if ttl is None else self._timing(ttl))
+        timing = self._default_timing if ttl is None else self._timing(ttl)
+        return Options(key=key, wait=wait, at_least=at_least, timing=timing, on_hard_deadline=self._on_hard_deadline)

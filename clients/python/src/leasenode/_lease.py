@@ -11,11 +11,12 @@ from typing import Any, Self
 from ._clock import MAX_SLEEP, now
 from ._core import Claim, Core
 from ._errors import ClosedError, FencedError, require
-from ._grant import RELEASED, Grant
+from ._grant import EXPIRED, RELEASED, Grant
+from ._hard_deadline import HardDeadline
 
 
 class Lease:
-    """A granted key, renewed in the background until it is released or lost. Safe for concurrent use.
+    """A granted key, by default renewed in the background until it is released or lost. Safe for concurrent use.
 
     A lease that misses its deadline is held again, at the same epoch, if a later renewal succeeds.
     In `with` or `async with`, it behaves like a block of Holder.lock.
@@ -38,8 +39,8 @@ class Lease:
 
     @property
     def forgotten_at_epoch(self) -> int:
-        """State written at this epoch or a lower one counts as erased."""
-        return self._grant.record.forgotten_at_epoch
+        """State written at this epoch or a lower one counts as erased. Renewals refresh it."""
+        return self._grant.forgotten_at_epoch
 
     @property
     def held(self) -> bool:
@@ -64,6 +65,20 @@ class Lease:
                 return False
             stop.wait(min(MAX_SLEEP, self.remaining, end - now()))
         return True
+
+    def renew(self) -> None:
+        """Renews the lease now, as manual renewal requires. It tries for up to the ttl minus the margin.
+
+        Raises a LeaseError with the reason LEASE_LOST if the cluster has ended the lease, and FencedError
+        if it is already known to have ended. After any other error, the lease keeps its deadline.
+        """
+        self._check_renewable()
+        self._core.runtime.call(partial(self._core.renew, self._grant, self._claim.options.timing))
+
+    async def renew_async(self) -> None:
+        """See renew."""
+        self._check_renewable()
+        await self._core.runtime.call_async(partial(self._core.renew, self._grant, self._claim.options.timing))
 
     def release(self) -> None:
         """Fences the lease immediately and releases the key. Call it after the work has stopped.
@@ -96,6 +111,10 @@ class Lease:
 
     async def __aexit__(self, *error: Any) -> None:
         await self._block_async.__aexit__(*error)
+
+    def _check_renewable(self) -> None:
+        if (fence := self._grant.fence()) and fence.fence_reason != EXPIRED:
+            raise fence
 
     def _caller(self) -> "Caller":
         """Admits one block: the end of a second would release the key under the first."""
@@ -164,7 +183,7 @@ class Term:
     """One run of application code under a lease."""
 
     def __init__(self, lease: Lease) -> None:
-        self._grant = lease._grant
+        self._lease, self._grant = lease, lease._grant
         self._runtime, self._nesting = lease._core.runtime, lease._core.nesting
         self._expiry, self._stop = self._grant.expiry, self._grant.stop
 
@@ -183,9 +202,15 @@ class Term:
         self._check()
         if fence := self._grant.fence():  # released before the block began
             raise fence
-        with self._nesting.scope(self._grant, frame):
+        with self._nesting.scope(self._grant, frame), self._hard_deadline():
             yield
         self._check()
+
+    def _hard_deadline(self) -> contextlib.AbstractContextManager[None]:
+        options = self._lease._claim.options
+        if not options.on_hard_deadline:
+            return contextlib.nullcontext()
+        return HardDeadline(self._grant, options.timing, partial(options.on_hard_deadline, self._lease)).watching(self._runtime)
 
     def _check(self) -> None:
         if fence := self.fence():

@@ -107,16 +107,26 @@ class Renewer:
         self._grants[grant], grant.endings = now(), self._endings
         self._standalone.add(grant)
         self._task = self._task or asyncio.create_task(self._renew_loop())
-        if min(self._due(grant), self._open_due()) < self._wake_at:
+        if (grant.deadline if self._timing.manual else min(self._due(grant), self._open_due())) < self._wake_at:
             self._wake.set()
 
     async def resumed(self, grant: Grant) -> bool:
-        """Waits until a fenced lease is held again, has ended, or its renewal is rejected."""
+        """Waits until a fenced lease is held again, has ended, or no renewal will resume it."""
         while grant in self._grants and grant.fence():
-            if (grant.session or grant).rejected:
+            if self._timing.manual or (grant.session or grant).rejected:
                 return False
             await self._scanned.wait()
         return grant in self._grants
+
+    async def renew(self, grant: Grant) -> None:
+        """Renews a lease for the application, or raises."""
+        request = self._batch_request([grant], 0)
+        response = await Call(self._transport, request, self._timing.window).run()
+        error = self._apply(grant, response.results[0], response.sent)
+        if error or grant.deadline < self._wake_at:
+            self._wake.set()
+        if error:
+            raise request.outcome(error)
 
     async def close(self) -> None:
         self._drop_all()
@@ -210,6 +220,8 @@ class Renewer:
 
     def _send_due(self) -> float:
         """Returns when the next request is due."""
+        if self._timing.manual:
+            return math.inf
         at, session = now(), self._session
         if at >= self._open_due():
             self._open_after = math.inf
@@ -280,26 +292,37 @@ class Renewer:
 
     async def _renew(self, batch: list[Grant], session: Session | None, began: float) -> None:
         session_id, processed = (session.id, session.processed) if session else (0, 0)
-        fields = {"ttl_ms": round(self._timing.ttl * 1000), "session": str(session_id)}
-        request = Request("renew-batch", {"renewals": [grant.name | fields for grant in batch]}, parse=batch_parser(len(batch)))
         try:
-            response = await self._call(request)
+            response = await self._call(self._batch_request(batch, session_id))
         except LeaseError as error:
             for grant in batch:
                 self._failed(grant, grant, error, began)
             return
         for grant, result in zip(batch, response.results):
-            own = grant.record
-            if isinstance(result, LeaseError):
-                if result.reason == "LEASE_LOST":
-                    grant.end(LOST, str(result))
-                else:
-                    self._failed(grant, grant, result, began)
-            elif (result.key, result.owner, result.epoch) == (own.key, own.owner, own.epoch):
-                grant.extend(self._timing.deadline(response.sent, result.remaining))
-                grant.renewed(response.sent)
-                if session and session is self._session and result.session == session.id and session.attach(grant, processed):
+            if failure := self._apply(grant, result, response.sent):
+                if failure.reason != "LEASE_LOST":
+                    self._failed(grant, grant, failure, began)
+            elif session and session is self._session and isinstance(result, Record) and result.session == session.id:
+                if session.attach(grant, processed):
                     self._standalone.discard(grant)
+
+    def _batch_request(self, batch: list[Grant], session_id: int) -> Request:
+        fields = {"ttl_ms": round(self._timing.ttl * 1000), "session": str(session_id)}
+        return Request("renew-batch", {"renewals": [grant.name | fields for grant in batch]}, parse=batch_parser(len(batch)))
+
+    def _apply(self, grant: Grant, result: Record | LeaseError, sent: float) -> LeaseError | None:
+        """Handles the result of a lease's own renewal, and returns its error."""
+        own = grant.record
+        if isinstance(result, LeaseError):
+            if result.reason == "LEASE_LOST":
+                grant.lose(result)
+            return result
+        if (result.key, result.owner, result.epoch) != (own.key, own.owner, own.epoch):
+            return LeaseError("OUTCOME_UNKNOWN", "the response is for a different grant")
+        grant.extend(self._timing.deadline(sent, result.remaining))
+        grant.renewed(sent)
+        grant.forgotten_at_epoch = max(grant.forgotten_at_epoch, result.forgotten_at_epoch)
+        return None
 
     def _failed(self, item: Renewable, affected: Grant, error: LeaseError, began: float) -> None:
         if affected not in self._grants or not item.retry_at:
