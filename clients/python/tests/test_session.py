@@ -39,17 +39,21 @@ class Pending:
         return self._outcome
 
     def named(self):
-        return sorted((item["key"], int(item["session"])) for item in self.body["renewals" if self.path == BATCH else "releases"])
+        return sorted((item["key"], int(item["session"])) for item in self.body["renewals"])
+
+    def released(self):
+        return sorted(item["key"] for item in self.body["releases"])
 
     async def respond(self, parsed):
         self._outcome.set_result(Response(parsed, self.sent, self._pin))
         await settle()
 
-    async def succeed(self, *detached, detachments=0, session=7):
+    async def succeed(self, *detached, detachments=0, acknowledged=0, session=7):
         if self.path == BATCH:
             await self.respond([record(item["key"], int(item["session"])) for item in self.body["renewals"]])
         else:
-            await self.respond(SessionResult(session, TTL, detachments or len(detached), list(detached)))
+            acknowledged = acknowledged or int(self.body.get("acknowledged", 0))
+            await self.respond(SessionResult(session, TTL, detachments or acknowledged + len(detached), acknowledged, list(detached)))
 
     async def fail(self, reason):
         self._outcome.set_exception(LeaseError(reason, "injected"))
@@ -115,7 +119,7 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         await (await self.expect(BATCH, after=0)).respond([LeaseError("LEASE_LOST", "evicted")])
         self.assertEqual((self.a.stop.fence.fence_reason, self.b.stop.done), (LOST, False))
         renewal = await self.expect(SESSION)
-        self.assertEqual((renewal.body["acknowledged"], renewal.named()), ("1", []))  # its work may still run
+        self.assertEqual((renewal.body["acknowledged"], renewal.released()), ("1", []))  # its work may still run
 
     async def test_detachment_is_processed_once(self):
         first, second = await self.expect(SESSION), await self.expect(SESSION)
@@ -142,13 +146,34 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         await attachment.succeed()
         self.assertEqual(c.deadline, attachment.sent + WINDOW)
 
-    async def test_incomplete_list_detaches_every_lease(self):
-        c = self.add("c")
-        renewal, attachment = await self.expect(SESSION, BATCH)
-        await renewal.succeed("other", detachments=2)
-        await attachment.succeed()
-        self.assertEqual((self.a.deadline, self.b.deadline, c.session), (self.deadline, self.deadline, None))
-        self.assertEqual(len((await self.expect(BATCH, after=0)).named()), 3)
+    async def test_pages_extend_no_lease_until_the_last(self):
+        await (await self.expect(SESSION)).succeed("x", detachments=3)
+        await (await self.expect(SESSION, after=0)).succeed("y", detachments=3)
+        last = await self.expect(SESSION, after=0)
+        self.assertEqual((last.body["acknowledged"], self.b.deadline), ("2", self.deadline))
+        await last.succeed("a")
+        self.assertEqual((self.a.deadline, self.b.deadline), (self.deadline, last.sent + WINDOW))
+        self.assertEqual((await self.expect(BATCH, after=0)).named(), [("a", 7)])
+
+    async def test_steady_stream_of_detachments_does_not_starve_the_session(self):
+        renewal = await self.expect(SESSION)
+        for processed in range(100):
+            self.now += 10
+            await renewal.succeed("x", detachments=processed + 3)
+            self.assertFalse(self.a.stop.done)
+            self.assertLessEqual(self.a.deadline, renewal.sent - 20 + WINDOW)
+            renewal, self.pending = self.pending[0], []
+
+    async def test_page_without_progress_is_retried_after_a_delay(self):
+        await (await self.expect(SESSION)).succeed(detachments=1)
+        await self.expect(after=0)
+        await self.expect(SESSION, after=TIMING.retry_delay)
+        self.assertEqual(self.a.deadline, self.deadline)
+
+    async def test_foreign_acknowledgement_loses_the_session(self):
+        await (await self.expect(SESSION)).succeed(acknowledged=1)
+        _, batch = await self.expect(OPEN, BATCH, after=0)
+        self.assertEqual((batch.named(), self.a.deadline), ([("a", 0), ("b", 0)], self.deadline))
 
     async def test_detachment_applies_to_every_grant_of_its_key(self):
         self.add("a")
@@ -241,19 +266,19 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         failed = await self.expect(SESSION)
         await failed.fail("OUTCOME_UNKNOWN")
         renewals = failed, await self.serve(SESSION), await self.serve(SESSION)
-        self.assertEqual([renewal.named() for renewal in renewals], [[("a", 7)], [("a", 7)], []])
+        self.assertEqual([renewal.released() for renewal in renewals], [["a"], ["a"], []])
 
     async def test_renewal_confirms_only_the_releases_that_it_carried(self):
         earlier = await self.expect(SESSION)
         self.a.end(RELEASED, "")
         self.renewer.drop(self.a)
         await earlier.succeed()
-        self.assertEqual((await self.expect(SESSION)).named(), [("a", 7)])
+        self.assertEqual((await self.expect(SESSION)).released(), ["a"])
 
     async def test_confirmed_release_is_not_repeated(self):
         self.a.end(RELEASED, "")
         self.a.settled = True
-        self.assertEqual((await self.expect(SESSION)).named(), [])
+        self.assertEqual((await self.expect(SESSION)).released(), [])
 
     async def test_release_during_an_attachment_is_carried_with_its_minimum(self):
         c = self.add("c", at_least=1000)
@@ -261,7 +286,7 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         c.end(RELEASED, "")
         self.renewer.drop(c)
         await attachment.succeed()
-        self.assertEqual((await self.expect(SESSION)).body["releases"], [c.name | {"session": "7", "keep_ms": 610_000}])
+        self.assertEqual((await self.expect(SESSION)).body["releases"], [c.name | {"keep_ms": 610_000}])
 
     async def test_releases_that_do_not_fit_take_turns_and_follow_a_success_at_once(self):
         grants = [self.add(str(i)) for i in range(1001)]
@@ -269,8 +294,8 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         for grant in grants:
             grant.end(RELEASED, "")
         unanswered, served = await self.expect(SESSION), await self.serve(SESSION)
-        self.assertEqual(len({*unanswered.named(), *served.named()}), 1001)
-        self.assertEqual(len((await self.serve(SESSION, after=0)).named()), 1)
+        self.assertEqual(len({*unanswered.released(), *served.released()}), 1001)
+        self.assertEqual(len((await self.serve(SESSION, after=0)).released()), 1)
         await self.expect(after=0)
 
     async def test_full_batch_is_not_repeated_before_the_next_round(self):
@@ -296,7 +321,7 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         await self.expect()
         c = self.add("c")
         renewal, _ = await self.serve(SESSION, BATCH)
-        self.assertEqual(renewal.named(), [("a", 7), ("b", 7)])
+        self.assertEqual(renewal.released(), ["a", "b"])
         c.end(RELEASED, "")
         await self.expect()
         await self.expect(after=TTL)

@@ -62,7 +62,7 @@ export interface RenewBatchOptions extends CallOptions {
 export interface RenewSessionOptions extends RenewBatchOptions {
   session: bigint;
   owner: string;
-  /** The highest {@link SessionResult.detachments} that you have processed. Default: 0n. */
+  /** The number of detachments that you have processed. Default: 0n. */
   acknowledged?: bigint;
   /** Up to 1000 releases to apply first, so that the session does not keep leases whose own release has failed. */
   releases?: readonly ReleaseRequest[];
@@ -204,7 +204,7 @@ export class Client {
    */
   release(options: ReleaseRequest & { to?: string } & CallOptions): Promise<Result> {
     return this.#checked(() => {
-      checkNames(options, [...leaseName, 'to', 'keepMs', 'session', ...callOptions]);
+      checkNames(options, [...leaseName, 'to', 'keepMs', ...callOptions]);
       const to = options.to === undefined ? {} : { to: checkOwner(options.to) };
       return this.#call({ ...this.#mutation('release', { ...release(options), ...to }), read: convert.result }, options);
     });
@@ -335,12 +335,12 @@ function renewal(lease: RenewRequest): Record<string, unknown> {
 }
 
 function release({ keepMs = 0, ...lease }: ReleaseRequest): Record<string, unknown> {
-  return { ...name(lease), keep_ms: checkMs('keepMs', keepMs, 0, maxTTLMs) || undefined, session: sessionOf(lease) };
+  return { ...name(lease), keep_ms: checkMs('keepMs', keepMs, 0, maxTTLMs) || undefined };
 }
 
 function releaseList(releases: readonly ReleaseRequest[]): Record<string, unknown>[] {
   return checkBatch('releases', releases).map((one) => {
-    checkNames(one, [...leaseName, 'keepMs', 'session']);
+    checkNames(one, [...leaseName, 'keepMs']);
     return release(one);
   });
 }

@@ -95,7 +95,8 @@ function sessionRecord(f: Fields): SessionRecord {
 
 export function sessionResult(f: Fields, sentAt: number): SessionResult {
   return serializable({
-    ...sessionRecord(f), remainingMs: f.number('remaining_ms'), detachments: f.bigint('detachments'), detached: f.textList('detached'), sentAt,
+    ...sessionRecord(f), remainingMs: f.number('remaining_ms'), sentAt,
+    detachments: f.bigint('detachments'), acknowledged: f.bigint('acknowledged'), detached: f.textList('detached'),
   });
 }
 

@@ -174,7 +174,7 @@ export class Grant implements Lease {
 
   /** It keeps the key for the rest of the minimum duration of the grant. */
   get releaseRequest(): ReleaseRequest {
-    return { ...this.name, keepMs: Math.min(maxTTLMs, Math.max(0, Math.ceil(this.#keepUntil - this.#now()))), session: this.#named?.id };
+    return { ...this.name, keepMs: Math.min(maxTTLMs, Math.max(0, Math.ceil(this.#keepUntil - this.#now()))) };
   }
 
   /** Whether there is nothing left to release. */

@@ -128,7 +128,8 @@ export class Renewer {
 
   /** Queues the leases in key order, so that each batch rewrites few pages of the store. */
   #renewDetached(grants: Grant[]): void {
-    this.#renewSoon(grants.sort((a, b) => Number(a.key > b.key) - Number(a.key < b.key)));
+    const live = grants.filter((grant) => this.#grants.has(grant)); // an abort listener may have released some
+    this.#renewSoon(live.sort((a, b) => Number(a.key > b.key) - Number(a.key < b.key)));
   }
 
   #renewSoon(grants: Grant[]): void {

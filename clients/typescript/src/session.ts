@@ -29,6 +29,8 @@ export class Session implements GrantSession {
   #end: number;
   /** The number of detachments processed. Invariant: it includes those of every result that has raised `#end`. */
   #processed = 0n;
+  /** An end that applies once that many detachments are processed. The oldest is retained, so that new ones cannot postpone it. */
+  #deferred: { detachments: bigint; end: number } | undefined;
   #lost = false;
 
   constructor(host: SessionHost, opened: SessionResult) {
@@ -63,7 +65,7 @@ export class Session implements GrantSession {
     this.#givenUp.add(grant);
   }
 
-  /** Renews the session, and again at once if its releases did not fit into the request. */
+  /** Renews the session, and again at once if its releases or detachments did not fit. */
   async renew(signal: AbortSignal): Promise<void> {
     const { client, timing } = this.#host;
     const number = this.renewals.start(client.clock());
@@ -76,7 +78,8 @@ export class Session implements GrantSession {
       session: this.id, owner: this.#owner, acknowledged: this.#processed, releases: carried.map((grant) => grant.releaseRequest),
       timeoutMs: Math.ceil(timing.window), signal, onDelay: (error) => this.#note(number, error),
     }).catch((error: LeaseError) => error);
-    this.#lost ||= outcome instanceof LeaseError && outcome.reason === 'SESSION_LOST';
+    // If another process has acknowledged detachments, any lease may be detached.
+    this.#lost ||= outcome instanceof LeaseError ? outcome.reason === 'SESSION_LOST' : outcome.acknowledged > this.#processed;
     if (this.#gone) {
       this.#host.changed([]);
     } else if (outcome instanceof LeaseError) {
@@ -85,10 +88,14 @@ export class Session implements GrantSession {
       this.#note(number, outcome);
     } else {
       carried.forEach((grant) => this.#givenUp.delete(grant));
-      this.#host.changed(this.#renewed(number, outcome));
-      if (more && !signal.aborted) {
-        await this.renew(signal);
+      const processed = this.#processed;
+      const detached = this.#renewed(number, outcome);
+      if (!signal.aborted && (more || (this.#deferred && this.#processed > processed))) {
+        void this.renew(signal);
+      } else if (this.#deferred) {
+        this.renewals.failed(number, { end: this.#end, now: client.clock() });
       }
+      this.#host.changed(detached);
     }
   }
 
@@ -109,27 +116,32 @@ export class Session implements GrantSession {
     }
   }
 
-  /** Applies a result, and returns the leases that it does not extend. */
+  /** Detaches and returns the leases that are new in the page, and only then extends the others: see docs/spec/session.pml. */
   #renewed(number: number, result: SessionResult): Grant[] {
-    // A blocked event loop delays the timer. Listeners must still see the gap in ownership.
-    const overdue = this.#host.client.clock() >= this.deadline ? this.members : [];
-    overdue.forEach((grant) => grant.fence());
-    const detached = this.#takeDetached(result);
+    const keys = result.detached.slice(Number(this.#processed - result.acknowledged));
+    const detached = keys.flatMap((key) => this.#members.get(key) ?? []);
     detached.forEach((grant) => grant.detach());
-    this.#end = Math.max(this.#end, this.#host.timing.end(result));
+    this.#processed += BigInt(keys.length);
+    if (this.#deferred && this.#deferred.detachments <= this.#processed) {
+      this.#extend(this.#deferred.end);
+      this.#deferred = undefined;
+    }
+    const end = this.#host.timing.end(result);
+    if (result.detachments <= this.#processed) {
+      this.#extend(end);
+    } else {
+      this.#deferred ??= { detachments: result.detachments, end };
+    }
     this.renewals.succeeded(number, result.sentAt);
-    overdue.forEach((grant) => grant.review());
     return detached;
   }
 
-  /** Returns the members that are newly detached, or all if the cluster has not retained their keys. */
-  #takeDetached({ detachments, detached }: SessionResult): Grant[] {
-    const count = Number(detachments - this.#processed);
-    if (count <= 0) {
-      return [];
-    }
-    this.#processed = detachments;
-    return count > detached.length ? this.members : detached.slice(-count).flatMap((key) => this.#members.get(key) ?? []);
+  #extend(end: number): void {
+    // A blocked event loop delays the timer. Listeners must still see the gap in ownership.
+    const overdue = this.#host.client.clock() >= this.deadline ? this.members : [];
+    overdue.forEach((grant) => grant.fence());
+    this.#end = Math.max(this.#end, end);
+    overdue.forEach((grant) => grant.review());
   }
 
   #note(number: number, error: LeaseError): void {

@@ -60,8 +60,6 @@ export interface RenewRequest extends LeaseName {
 export interface ReleaseRequest extends LeaseName {
   /** The lease ends after this time, or at its expiry if that is earlier. Default: 0. */
   keepMs?: number;
-  /** The caller's session, which then does not report the key as detached. */
-  session?: bigint;
 }
 
 /** A session, which extends all attached leases with one renewal. */
@@ -82,11 +80,13 @@ export interface SessionRecord {
 export interface SessionResult extends SessionRecord, Pick<Result, 'sentAt'> {
   /** The time left on the session and the leases that are still attached. */
   remainingMs: number;
-  /** The number of keys that were ever added to `detached`. */
+  /** The number of detachments since the session was opened. Apply `remainingMs` only once you have processed as many. */
   detachments: bigint;
+  /** The number of detachments that precede `detached`. If you have processed fewer, treat the session as lost. */
+  acknowledged: bigint;
   /**
-   * The keys of the latest unacknowledged detachments, oldest first. If it has fewer than you have yet to process,
-   * every lease counts as detached. Apply neither this result nor a later one to such a lease until you attach it again.
+   * The keys of the next detachments, oldest first. If they end before `detachments`, acknowledge them to get more.
+   * The session does not extend such a lease until you attach it again.
    */
   detached: string[];
 }

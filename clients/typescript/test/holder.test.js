@@ -444,10 +444,10 @@ test('client opens, renews and lists sessions', async () => {
   const { client } = replica('r1');
   const { session } = await client.openSession({ owner: 'raw', ttlMs: ttl });
   const second = await client.openSession({ owner: 'raw', ttlMs: ttl });
-  const [a, b] = ['raw/a', 'raw/b'].map((key) => ({ key, owner: 'raw', epoch: 1n, session }));
+  const [a, b] = ['raw/a', 'raw/b'].map((key) => ({ key, owner: 'raw', epoch: 1n }));
   for (const lease of [a, b]) {
     await client.acquire({ key: lease.key, owner: 'raw', ttlMs: ttl });
-    assert.equal((await client.renew({ ...lease, ttlMs: ttl })).session, session);
+    assert.equal((await client.renew({ ...lease, ttlMs: ttl, session })).session, session);
   }
   assert.equal((await client.history({ key: a.key })).items[1].session, session);
   const listed = new Map();
@@ -460,8 +460,9 @@ test('client opens, renews and lists sessions', async () => {
   assert.deepEqual([listed.get(session), listed.get(second.session)], [2n, 0n]);
   await cluster.command('evict', a.key, '--epoch', '1');
   const renewed = await client.renewSession({ session, owner: 'raw', releases: [b] });
-  assert.deepEqual([renewed.detachments, renewed.detached, renewed.leases], [1n, [a.key], 0n]);
-  assert.deepEqual((await client.renewSession({ session, owner: 'raw', acknowledged: 1n })).detached, []);
+  assert.deepEqual([renewed.detachments, renewed.detached, renewed.leases], [2n, [a.key, b.key], 0n]);
+  const rest = await client.renewSession({ session, owner: 'raw', acknowledged: 1n });
+  assert.deepEqual([rest.acknowledged, rest.detached], [1n, [b.key]]);
   await assert.rejects(client.renewSession({ session, owner: 'other' }), { reason: 'SESSION_LOST' });
 });
 

@@ -12,7 +12,7 @@ const flush = () => new Promise(setImmediate);
 const unavailable = new UnavailableError('down');
 const sessionLost = new LeaseError('SESSION_LOST', 'lost');
 const evicted = new LostError('evicted', { epoch: 1n, evicted: true, remainingMs: 1 });
-const detachedA = { detachments: 1n, detached: ['a'] };
+const detachedA = { detachments: 1n, acknowledged: 0n, detached: ['a'] };
 const keysOf = (items) => items.map(({ key }) => key);
 
 /** Script has a holder whose calls succeed at once, unless the test intercepts their method. */
@@ -30,7 +30,7 @@ class Script {
       forget: (_, fields) => fields,
       renewBatch: (batch, fields) => batch.map((one) => ({ ...one, session: one.session ?? 0n, ...fields })),
       openSession: ({ owner }, fields) => ({ session: ++sessions, owner, ...fields }),
-      renewSession: (_, fields) => ({ detachments: 0n, detached: [], ...fields }),
+      renewSession: ({ acknowledged }, fields) => ({ detachments: acknowledged, acknowledged, detached: [], ...fields }),
     };
     for (const [method, result] of Object.entries(results)) {
       this.client[method] = (request) => new Promise((resolve, reject) => {
@@ -164,17 +164,43 @@ test('reordered results neither shorten a lease nor repeat a detachment', async 
   const newer = await s.renewal(detachedA);
   await older.succeed();
   assertCountsFrom(b, newer);
-  await s.renewal({ detachments: 2n, detached: ['a', 'c'] });
+  await s.renewal({ detachments: 2n, acknowledged: 0n, detached: ['a', 'c'] });
   assert.deepEqual(s.calls('renewBatch').slice(1).map(({ request }) => keysOf(request)), [['a'], ['c']]);
 });
 
-test('incomplete list detaches every lease', async (t) => {
+test('pages extend no lease until the last', async (t) => {
   const s = new Script(t);
-  const leases = await s.attach('a', 'b');
+  const [a, b] = await s.attach('a', 'b');
   const before = await s.renewal();
   s.hang('renewBatch');
-  await s.renewal({ detachments: 2n, detached: ['a'] });
-  leases.forEach((lease) => assertCountsFrom(lease, before));
+  const first = await s.renewal({ detachments: 3n, detached: ['x'] });
+  await s.calls('renewSession').at(-1).succeed({ detachments: 3n, detached: ['y'] });
+  assertCountsFrom(b, before);
+  const last = s.calls('renewSession').at(-1);
+  assert.deepEqual([last.request.acknowledged, last.sentAt], [2n, first.sentAt]);
+  await last.succeed({ detachments: 3n, detached: ['a'] });
+  assertCountsFrom(a, before);
+  assertCountsFrom(b, last);
+  assert.equal(s.calls('renewSession').at(-1), last);
+  assert.deepEqual(keysOf(s.calls('renewBatch').at(-1).request), ['a']);
+});
+
+test('steady stream of detachments does not starve the session', async (t) => {
+  const s = new Script(t);
+  const [a] = await s.attach('a');
+  const { signal } = a;
+  s.on.renewSession = (call) => setTimeout(call.succeed, 100, { detachments: call.request.acknowledged + 3n, detached: ['x'] });
+  await s.sleep(3 * ttlMs);
+  assert.equal(signal.reason, undefined);
+  assert.ok(a.remainingMs <= windowMs - 300, 'an extension waits for three pages');
+});
+
+test('page without progress is retried after a delay', async (t) => {
+  const s = new Script(t);
+  await s.attach('a');
+  const stuck = await s.renewal({ detachments: 1n });
+  assert.equal(s.calls('renewSession').at(-1), stuck);
+  assert.ok((await s.next('renewSession')).sentAt <= stuck.sentAt + 1000);
 });
 
 test('detachment reaches every grant of its key', async (t) => {
@@ -189,6 +215,7 @@ test('detachment reaches every grant of its key', async (t) => {
 
 for (const [name, end] of Object.entries({
   'lost session': (_, call) => call.fail(sessionLost),
+  'session with a foreign acknowledgement': (_, call) => call.succeed({ detachments: 2n, acknowledged: 2n }),
   'session of a replaced cluster': (s, call) => {
     Object.defineProperty(s.client, 'clusterId', { value: 'restored' });
     return call.succeed();
@@ -282,12 +309,11 @@ test('failed release is carried until a renewal with it succeeds', async (t) => 
   const [a, b] = await s.attach('a', 'b', 'c');
   const earlier = await s.next('renewSession');
   await b.release();
-  assert.equal(s.calls('release')[0].request.session, 1n);
   s.fail('release', new LeaseError('FORBIDDEN', 'no'));
   await assert.rejects(a.release());
   await earlier.succeed();
   await (await s.next('renewSession')).fail(unavailable);
-  assert.deepEqual((await s.renewal()).request.releases, [{ key: 'a', owner: 'o', epoch: 1n, keepMs: 0, session: 1n }]);
+  assert.deepEqual((await s.renewal()).request.releases, [{ key: 'a', owner: 'o', epoch: 1n, keepMs: 0 }]);
   assert.deepEqual((await s.renewal()).request.releases, []);
 });
 

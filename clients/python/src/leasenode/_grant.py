@@ -37,6 +37,10 @@ class Timing:
     def interval(self) -> float:
         return min(self.ttl / 3, self.window / 2)
 
+    @property
+    def retry_delay(self) -> float:
+        return max(0.02, min(1, self.interval / 8))
+
     def deadline(self, sent: float, remaining: float) -> float:
         return sent + min(remaining, self.ttl) - self.margin
 
@@ -74,7 +78,8 @@ class Grant(Renewable):
         self.record = response.record
         self.forgotten_at_epoch = self.record.forgotten_at_epoch
         self.session: Renewable | None = None  # set while the lease is known to be attached
-        self.session_id = 0  # the latest that a renewal has named
+        self.renewals = 0  # the number of the latest automatic renewal
+        self.detached_after = 0  # renewals up to this number may predate a detachment, so they prove no attachment
         self.endings: list[Grant] = []  # shared with the renewer, which does not poll attached leases
         self.keep_until = now() + at_least * CLOCK_DRIFT  # a release takes effect no earlier
         self.expiry: FencedError | None = None  # the latest missed deadline that any thread has seen
@@ -110,7 +115,7 @@ class Grant(Renewable):
     def detach(self, at: float) -> None:
         """Keeps the time that the session has granted so far, and makes a renewal due at that time."""
         self.own_deadline = self.deadline
-        self.session = None
+        self.session, self.detached_after = None, self.renewals
         self.retry_at = self.renewal_began = at
 
     def end(self, reason: str, detail: str) -> None:

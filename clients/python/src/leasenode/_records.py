@@ -29,7 +29,8 @@ class SessionResult:
     id: int
     remaining: float
     detachments: int  # since the session was opened
-    detached: list[str]  # the keys of the latest ones, oldest first
+    acknowledged: int  # the number of those that precede the page
+    detached: list[str]  # a page of keys, oldest first; it may end before the latest detachment
 
 
 @dataclass(frozen=True)
@@ -63,4 +64,6 @@ def parse_record(data: JSON, now_ms: int | None = None) -> Record:
 
 
 def parse_session(data: JSON) -> SessionResult:
-    return SessionResult(int(data["session"]), data["remaining_ms"] / 1000, int(data["detachments"]), list(data["detached"]))
+    return SessionResult(
+        int(data["session"]), data["remaining_ms"] / 1000, int(data["detachments"]), int(data["acknowledged"]), list(data["detached"]),
+    )

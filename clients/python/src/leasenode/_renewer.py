@@ -50,7 +50,7 @@ def batch_parser(size: int) -> Callable[[JSON], Results]:
 
 def release_item(grant: Grant) -> JSON:
     keep = max(0, min(MAX_TTL, grant.keep_until - now()))
-    return grant.name | {"session": str(grant.session_id), "keep_ms": math.ceil(keep * 1000)}
+    return grant.name | {"keep_ms": math.ceil(keep * 1000)}
 
 
 async def release(transport: Transport, grants: list[Grant], timeout: float) -> None:
@@ -150,7 +150,7 @@ class Renewer:
 
     def _drop_session(self) -> None:
         at = now()
-        for grant in self._session.members if self._session else ():
+        for grant in self._session.grants() if self._session else ():
             grant.detach(at)
             self._standalone.add(grant)
         self._session = None
@@ -281,29 +281,42 @@ class Renewer:
             if session is self._session and error.reason == "SESSION_LOST":
                 self._drop_session()
             elif session is self._session and session.members:
-                self._failed(session, next(iter(session.members)), error, began)
+                self._failed(session, next(session.grants()), error, began)
         else:
             if session is self._session:
                 for grant in releases:
                     session.given_up.pop(grant, None)
-                self._standalone.update(session.apply(response))
+                self._session_renewed(session, response, began)
                 if rest:
                     session.retry_at = now()
 
+    def _session_renewed(self, session: Session, response: Response, began: float) -> None:
+        processed = session.processed
+        if response.session.acknowledged > processed:  # by another process, so any lease may be detached
+            return self._drop_session()
+        self._standalone.update(session.apply(response))
+        if session.deferred and session.processed > processed:
+            at = now()
+            self._start(self._renew_session(session, at), [session], at)  # without waiting for a scan
+        elif session.deferred and began == session.renewal_began:
+            session.retry_at = now() + self._timing.retry_delay
+
     async def _renew(self, batch: list[Grant], session: Session | None, began: float) -> None:
-        session_id, processed = (session.id, session.processed) if session else (0, 0)
+        for grant in batch:
+            grant.renewals += 1
+        numbers = [grant.renewals for grant in batch]
         try:
-            response = await self._call(self._batch_request(batch, session_id))
+            response = await self._call(self._batch_request(batch, session.id if session else 0))
         except LeaseError as error:
             for grant in batch:
                 self._failed(grant, grant, error, began)
             return
-        for grant, result in zip(batch, response.results):
+        for grant, number, result in zip(batch, numbers, response.results):
             if failure := self._apply(grant, result, response.sent):
                 if failure.reason != "LEASE_LOST":
                     self._failed(grant, grant, failure, began)
             elif session and session is self._session and isinstance(result, Record) and result.session == session.id:
-                if session.attach(grant, processed):
+                if session.attach(grant, number):
                     self._standalone.discard(grant)
 
     def _batch_request(self, batch: list[Grant], session_id: int) -> Request:
@@ -328,7 +341,7 @@ class Renewer:
         if affected not in self._grants or not item.retry_at:
             return
         if began == item.renewal_began:
-            delay = max(0.02, min(1, self._timing.interval / 8))
+            delay = self._timing.retry_delay
             # Aligned to a grid, so that leases that fail together are retried together.
             item.retry_at = math.ceil((now() + max(delay, error.retry_after)) / delay) * delay
             item.rejected = error.reason not in UNSERVED
