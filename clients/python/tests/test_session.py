@@ -164,6 +164,12 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
             self.assertLessEqual(self.a.deadline, renewal.sent - 20 + WINDOW)
             renewal, self.pending = self.pending[0], []
 
+    async def test_page_does_not_check_the_leases_that_await_their_renewal(self):
+        renewal = await self.expect(SESSION)
+        with mock.patch.object(Grant, "fence") as fence:
+            await renewal.succeed("a", "b", detachments=3)
+        fence.assert_not_called()
+
     async def test_page_without_progress_is_retried_after_a_delay(self):
         await (await self.expect(SESSION)).succeed(detachments=1)
         await self.expect(after=0)

@@ -92,9 +92,14 @@ export class Renewer {
     }
     // No attached lease has an earlier deadline than the session.
     const deadline = this.#session?.deadline ?? Infinity;
-    const overdue = this.#now() >= deadline;
+    const now = this.#now(); // shared by all leases, because each reading is a system call
+    const overdue = now >= deadline;
     const watched = overdue ? this.#grants : this.#standalone;
-    watched.forEach((grant) => grant.fence());
+    for (const grant of watched) {
+      if (now >= grant.fenceAt) {
+        grant.fence();
+      }
+    }
     this.#renew(this.#now());
     let next = Math.min(this.#round, this.#opensAt, this.#activeSession?.renewals.dueAt ?? Infinity, overdue ? Infinity : deadline);
     watched.forEach((grant) => { next = Math.min(next, this.#nextFor(grant)); });
@@ -149,9 +154,7 @@ export class Renewer {
       const session = this.#session?.usable ? this.#session : undefined;
       void renewAll(this.host, batch, { signal: this.#requests.signal, session, report: this.report }).finally(() => {
         this.#openBatches--;
-        if (this.#due.size > 0) {
-          this.#wake(this.#now());
-        }
+        this.#sendBatches();
       });
     }
   }

@@ -195,6 +195,17 @@ test('steady stream of detachments does not starve the session', async (t) => {
   assert.ok(a.remainingMs <= windowMs - 300, 'an extension waits for three pages');
 });
 
+test('page does not read the clock for each lease that awaits its renewal', async (t) => {
+  const s = new Script(t);
+  const keys = Array.from({ length: 1000 }, (_, i) => `k${i}`);
+  await s.attach(...keys);
+  s.hang('renewBatch');
+  const first = await s.next('renewSession');
+  const clock = t.mock.method(s.client, 'clock');
+  await first.succeed({ detachments: 2000n, detached: keys });
+  assert.ok(clock.mock.callCount() < 20, `${clock.mock.callCount()} readings`);
+});
+
 test('page without progress is retried after a delay', async (t) => {
   const s = new Script(t);
   await s.attach('a');

@@ -23,6 +23,8 @@ MAX_BATCH = 1000
 MAX_BATCH_BYTES = 900_000  # leaves room for the other fields within a request of 1 MiB
 MAX_OPEN_BATCHES = 32
 WARNING_INTERVAL = 10.0
+SLOW_SCAN = 0.01
+MAX_SCAN_SHARE = 0.2  # of the loop's time
 
 
 def batches(grants: Iterable[Grant]) -> Iterator[list[Grant]]:
@@ -88,6 +90,7 @@ class Renewer:
         self._transport, self._owner, self._timing, self._on_lost = transport, owner, timing, on_lost
         self._grants: dict[Grant, float] = {}  # when each was added, oldest first
         self._standalone: set[Grant] = set()  # not known to be attached
+        self._queued: dict[Grant, None] = {}  # standalone leases whose renewal is due and yet to be sent, in order
         self._endings: list[Grant] = []
         self._session: Session | None = None
         self._open_after = -math.inf
@@ -135,6 +138,7 @@ class Renewer:
     def drop(self, grant: Grant) -> None:
         self._grants.pop(grant, None)
         self._standalone.discard(grant)
+        self._queued.pop(grant, None)
         if self._session:
             self._session.remove(grant)
         grant.signal()
@@ -172,10 +176,13 @@ class Renewer:
         try:
             while self._grants or self._session:
                 self._wake.clear()
+                began = now()
                 if self._session and self._is_obsolete(self._session):
                     self._drop_session()
                 next_fence = self._signal_fences()
                 self._wake_at = min(now() + MAX_SLEEP, next_fence, self._send_due())
+                if (took := now() - began) > SLOW_SCAN:  # one scan per response would starve the session's renewals
+                    await asyncio.sleep(min(began + took / MAX_SCAN_SHARE, self._wake_at) - now())
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(self._wake_at - now()):
                         await self._wake.wait()
@@ -192,8 +199,10 @@ class Renewer:
 
     def _signal_fences(self) -> float:
         """Returns the next deadline."""
-        if self._session and now() < self._session.own_deadline:
-            grants, deadline = set(self._standalone), self._session.own_deadline
+        at = now()
+        if self._session and at < self._session.own_deadline:
+            grants = {grant for grant in self._standalone if at >= grant.own_deadline or grant.pin.rollback}
+            deadline = min([self._session.own_deadline, *(g.own_deadline for g in self._standalone if at < g.own_deadline)])
         else:
             grants, deadline = set(self._grants), math.inf
         while self._endings:
@@ -227,10 +236,13 @@ class Renewer:
             self._open_after = math.inf
             self._start(self._open_session(at), [], at)
         self._batches = {task for task in self._batches if not task.done()}
-        waiting = [grant for grant in self._standalone if at >= self._due(grant)]
+        waiting = [grant for grant in self._standalone.difference(self._queued) if at >= self._due(grant)]
         # Leases that became due together go in key order, so that each batch rewrites few pages of the store.
         waiting.sort(key=lambda grant: (grant.renewal_began, grant.record.key))
-        due = list(itertools.islice(batches(waiting), MAX_OPEN_BATCHES - len(self._batches)))
+        self._queued.update(dict.fromkeys(waiting))
+        due = list(itertools.islice(batches(self._queued), MAX_OPEN_BATCHES - len(self._batches)))
+        for grant in itertools.chain(*due):
+            del self._queued[grant]
         if target := session if session and not session.lapsed else None:
             for grant in itertools.chain(*due):
                 target.enroll(grant)
@@ -318,6 +330,7 @@ class Renewer:
             elif session and session is self._session and isinstance(result, Record) and result.session == session.id:
                 if session.attach(grant, number):
                     self._standalone.discard(grant)
+                    self._queued.pop(grant, None)
 
     def _batch_request(self, batch: list[Grant], session_id: int) -> Request:
         fields = {"ttl_ms": round(self._timing.ttl * 1000), "session": str(session_id)}
