@@ -22,6 +22,7 @@ export class Endpoints {
   /** After this time without success, an endpoint is tried on another connection. */
   readonly redialMs: number;
   readonly #suspects = new Map<string, Suspicion>();
+  readonly #servedAt = new Map<string, number>();
   /** The preferred endpoint first, and the one that failed most recently last. */
   #order: string[];
   /** The URLs of the discovered members, by ID. */
@@ -54,6 +55,7 @@ export class Endpoints {
   }
 
   served(node: string): void {
+    this.#servedAt.set(node, performance.now());
     this.#suspects.delete(node);
     this.#onTrial.delete(node);
     this.#drop([...this.#onTrial]);
@@ -79,6 +81,7 @@ export class Endpoints {
     for (const node of nodes) {
       this.#order = this.#order.filter((other) => other !== node);
       this.#suspects.delete(node);
+      this.#servedAt.delete(node);
       this.#onTrial.delete(node);
     }
   }
@@ -93,6 +96,11 @@ export class Endpoints {
   }
 
   isSilent(node: string): boolean { return this.#suspects.get(node)?.silent ?? false; }
+
+  /** Reports whether `node` has served nothing since `time`, while the current endpoint has. */
+  isSilentSince(node: string, time: number): boolean {
+    return (this.#servedAt.get(node) ?? -Infinity) < time && (this.#servedAt.get(this.current) ?? -Infinity) > time;
+  }
 
   /** Reports whether `node` has failed for so long that its pooled connections should be closed. */
   isStale(node: string): boolean {

@@ -64,4 +64,7 @@ export class HedgePolicy {
     this.#spent += tokens;
     return true;
   }
+
+  /** Returns the token of an attempt that turned out not to be a duplicate. */
+  refund(): void { this.#spent = Math.max(0, this.#spent - 1); }
 }

@@ -1,3 +1,4 @@
+import { PollBudget } from './budget.js';
 import { keepUnknown } from './call.js';
 import { HeldError, LeaseError, LostError, OutcomeUnknownError, UnavailableError, isUnserved } from './errors.js';
 import { Limit, onAbort } from './limit.js';
@@ -16,6 +17,8 @@ const minPollMs = 5;
 const minPollTimeoutMs = 2000;
 const maxPollTimeoutMs = 30_000;
 const maxWaitedMs = 600_000;
+/** How often a wait that lacks a hedge token checks again. */
+const budgetIntervalMs = 250;
 
 /** Returns the fields that make an acquire a poll. It displaces the polls that have waited less. */
 export function pollFields(ms: number, waitBegan: number): Record<string, number> {
@@ -50,10 +53,13 @@ export class Wait {
   readonly #transport: Transport;
   readonly #request: Request<Result>;
   readonly #options: WaitOptions;
+  readonly #budget: PollBudget;
   readonly #polls = new AbortController();
   #timer: ReturnType<typeof setTimeout> | undefined;
   #settle: { resolve: (granted: Result | undefined) => void; reject: (error: unknown) => void } | undefined;
   #sent = 0;
+  /** The next poll is the first, or follows a failure. */
+  #starting = true;
   /** The endpoint of the newest poll. */
   #sentTo = '';
   /** The newest poll with an unknown outcome. Older ones say nothing about it. */
@@ -74,6 +80,7 @@ export class Wait {
     this.#transport = transport;
     this.#request = request;
     this.#options = options;
+    this.#budget = new PollBudget(transport);
   }
 
   /**
@@ -107,15 +114,20 @@ export class Wait {
     this.#timer = setTimeout(() => this.#next(), ms);
   }
 
-  /** Sends the next poll, if there is time for one. */
+  /** Sends the next poll, if there is time and budget for one. */
   #next(): void {
-    const ms = Math.floor(Math.min(this.#sent === 0 ? firstPollMs : maxPollMs, this.#options.ttlMs / 4, this.#leftMs));
+    const ms = Math.floor(Math.min(this.#starting ? firstPollMs : maxPollMs, this.#options.ttlMs / 4, this.#leftMs));
     if (ms <= 0 || (this.#sent > 0 && ms < minPollMs)) {
       this.#endIfOver();
       return;
     }
+    if (!this.#budget.allow()) {
+      this.#schedule(Math.min(budgetIntervalMs, this.#leftMs));
+      return;
+    }
     void this.#poll(++this.#sent, ms);
-    this.#schedule(this.#sent === 1 ? Math.min(secondPollMs, (ms * 3) / 4) : (ms * 3) / 4);
+    this.#schedule(this.#starting ? Math.min(secondPollMs, (ms * 3) / 4) : (ms * 3) / 4);
+    this.#starting = false;
   }
 
   async #poll(number: number, ms: number): Promise<void> {
@@ -126,12 +138,17 @@ export class Wait {
     const { hedges } = this.#transport;
     const deliver = (outcome: Result | LeaseError): void => this.#receive(outcome, { number, node, early: performance.now() - began < ms / 2 });
     // An overdue poll counts as failed, so that the next goes elsewhere. It stays open: it may carry the grant.
-    const overdue = setTimeout(() => deliver(noResponseError(request, node, 'no response yet')), ms + Math.max(pollHedgeMs, hedges.delay()));
+    const overdue = setTimeout(() => {
+      this.#budget.overdue(number);
+      deliver(noResponseError(request, node, 'no response yet'));
+    }, ms + Math.max(pollHedgeMs, hedges.delay()));
+    this.#budget.sent(number, { node, endsAt: began + ms });
     this.#inFlight.add(number);
     this.#sentTo = node;
     const outcome = await this.#transport.send(node, request, limit.signal).catch((error: LeaseError) => error);
     clearTimeout(overdue);
     limit.end();
+    this.#budget.ended(number, { held: outcome instanceof HeldError });
     if (this.#inFlight.has(number)) {
       deliver(outcome);
     } else if (!isUnserved(outcome)) {
@@ -204,7 +221,10 @@ export class Wait {
     if (error.retryAfterMs > 0) {
       void this.#pace(error);
     } else if (this.#failures > 0) {
+      this.#starting = true;
       this.#schedule(backoff(this.#failures - 1));
+    } else if (this.#budget.denied) {
+      this.#schedule(0);
     } else if (poll.early) {
       this.#schedule(secondPollMs);
     }

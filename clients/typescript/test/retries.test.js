@@ -3,6 +3,7 @@
 import assert from 'node:assert/strict';
 import test from 'node:test';
 import { Holder } from 'leasenode';
+import { HedgePolicy } from '../dist/cjs/retry.js';
 import { simulate } from './simulate.js';
 
 const request = { key: 'k', owner: 'o', ttlMs: 10_000 };
@@ -71,6 +72,31 @@ test('wait leaves a silent node although its newest poll is not overdue', async 
   const { client, attempts, run } = simulate(t, (_, { node }) => (node === attempts[0].node ? never() : record));
   const { sentAt } = await run(client.acquire({ ...request, ttlMs: 60_000, waitMs: Infinity }));
   assert.ok(sentAt < 1500, `${sentAt} ms`);
+});
+
+const waitForMany = (client, waitMs) => Array.from({ length: 100 }, (_, i) => client.acquire({ ...request, key: `k${i}`, waitMs }));
+
+test('burst of waits on a slow cluster stays within the hedge budget', async (t) => {
+  const { client, attempts, run } = simulate(t, () => after(7000));
+  await run(Promise.all(waitForMany(client, Infinity)));
+  assert.ok(attempts.length <= 100 + 10 + 7, `${attempts.length} attempts`);
+});
+
+test('queued waits overlap their polls with an empty budget', async (t) => {
+  const { client, attempts, run } = simulate(t, (_, { wait_ms: ms }) => after(ms, failure('LEASE_HELD')));
+  t.mock.method(HedgePolicy.prototype, 'spend', () => false);
+  await run(Promise.allSettled(waitForMany(client, 10_000)));
+  const [, ...polls] = attempts.filter(({ key }) => key === 'k99');
+  assert.ok(polls[0].at <= 260);
+  for (let i = 1; i < 5; i++) {
+    assert.ok(polls[i].at < polls[i - 1].at + polls[i - 1].wait_ms, `gap before poll ${i}`);
+  }
+});
+
+test('one token moves all waits off a silent node', async (t) => {
+  const { client, attempts, run } = simulate(t, (_, { node }) => (node === attempts[0].node ? never() : after(10)));
+  const granted = await run(Promise.all(waitForMany(client, Infinity)));
+  assert.ok(granted.every(({ sentAt }) => sentAt < 5000));
 });
 
 test('late rejection does not hide the grant of a newer poll', async (t) => {

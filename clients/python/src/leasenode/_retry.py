@@ -40,6 +40,10 @@ class Hedges:
         self._tokens -= tokens
         return True
 
+    def refund(self) -> None:
+        """Returns the token of an attempt that turned out not to be a duplicate."""
+        self._tokens += 1
+
 
 class Throttle:
     """Limits a warning to one per interval."""
@@ -62,6 +66,7 @@ class Endpoints:
         self._given = self.order.copy()
         self.silent: set[str] = set()  # overtaken by a later attempt elsewhere
         self._failing_since: dict[str, float] = {}
+        self._served_at: dict[str, float] = {}
         self._warn = warn
         self._warn_of = {reason: Throttle(warn, 600) for reason in ("WRONG_CLUSTER", "ROLLED_BACK")}
         self._outage_began = self._last_failure = self._next_warning = -math.inf
@@ -80,7 +85,12 @@ class Endpoints:
         """Reports whether to drop pooled connections: a new one may reach another node."""
         return now() - self._failing_since.get(url, math.inf) >= self.redial
 
+    def is_silent_since(self, url: str, at: float) -> bool:
+        """Reports whether url has served nothing since that time, while the preferred endpoint has."""
+        return self._served_at.get(url, -math.inf) < at < self._served_at.get(self.order[0], -math.inf)
+
     def served(self, url: str) -> None:
+        self._served_at[url] = now()
         self.order.sort(key=lambda other: other != url)
         self.silent.discard(url)
         self._failing_since.pop(url, None)

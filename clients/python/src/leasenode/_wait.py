@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+from collections.abc import Collection
 from dataclasses import dataclass
 
 from ._call import Task, abandon, completed
@@ -14,6 +15,7 @@ MIN_POLL = 0.01
 FIRST_POLL = 0.25
 MAX_POLL = 10.0
 MAX_WAITED = 600.0
+BUDGET_INTERVAL = 0.25  # how often a wait that lacks a hedge token checks again
 
 
 def poll_request(request: Request, length: float, began: float) -> Request:
@@ -24,7 +26,40 @@ def poll_request(request: Request, length: float, began: float) -> Request:
 @dataclass
 class Poll:
     url: str
-    overdue: float
+    began: float
+    length: float
+    overdue: float  # infinite once it has been reported
+
+    @property
+    def late(self) -> bool:
+        return self.overdue == math.inf
+
+
+class PollBudget:
+    """Charges the extra polls of one wait to the client's hedge budget; see docs/reference/retries.md."""
+
+    def __init__(self, transport: Transport) -> None:
+        self._endpoints, self._hedges = transport.endpoints, transport.hedges
+        self._newest = -math.inf  # when the newest poll began that has ended or is overdue
+        self._queued = False  # that poll reported on time that the key is held
+        self._paid = False  # the latest poll took a token
+        self.denied = False  # a poll is due, but had no token
+
+    def allow(self, open_polls: Collection[Poll]) -> bool:
+        """Reports whether the wait may send a poll now, and takes a token if that is a hedge."""
+        silent = {p.url for p in open_polls if p.late and self._endpoints.is_silent_since(p.url, p.began + p.length)}
+        hedge = not self._queued and any(poll.url not in silent for poll in open_polls)
+        self.denied = hedge and not self._hedges.spend(1)
+        if not self.denied:
+            self._paid = hedge
+        return not self.denied
+
+    def note(self, poll: Poll, error: LeaseError) -> None:
+        if poll.began >= self._newest:
+            self._newest, self._queued = poll.began, error.reason == "LEASE_HELD" and not poll.late
+            if self._queued and self._paid:  # the wait needs that poll to stay in the queue
+                self._paid = False
+                self._hedges.refund()
 
 
 class Wait:
@@ -37,7 +72,8 @@ class Wait:
         self._next = now()
         self._url = ""  # of the newest poll
         self._failures = 0
-        self._queued = False
+        self._starting = True  # the next poll is the first, or follows a failure
+        self._budget = PollBudget(transport)
 
     async def run(self, *, began: float, end: float) -> Response | None:
         """Returns the grant, or None at the end: a plain acquire must then settle the outcome."""
@@ -48,10 +84,12 @@ class Wait:
                 if left < MIN_POLL and overdue == math.inf:
                     return None
                 if left >= MIN_POLL and now() >= self._next:
-                    self._start(min(left, self._longest, MAX_POLL if self._queued else FIRST_POLL), began)
+                    self._start(min(left, self._longest, FIRST_POLL if self._starting else MAX_POLL), began)
                 wake = overdue if left < MIN_POLL else min(overdue, self._next, end)
                 for task in await completed(self._polls, wake):
                     poll, outcome = self._polls.pop(task), task.result()
+                    if poll.late and (isinstance(outcome, Response) or outcome.reason not in UNSERVED):
+                        self._transport.hedges.observe(now() - poll.began - poll.length)
                     if isinstance(outcome, Response):
                         return outcome
                     self._failed(poll, outcome)
@@ -61,12 +99,15 @@ class Wait:
             abandon(self._polls)
 
     def _start(self, length: float, began: float) -> None:
+        if not self._budget.allow(self._polls.values()):
+            self._next = now() + BUDGET_INTERVAL
+            return
         request = poll_request(self._request, length, began)
         self._url = self._transport.endpoints.order[0]
         task = asyncio.create_task(self._send(self._url, request, length + min(30, max(2, 4 * self._longest))))
-        self._polls[task] = Poll(self._url, now() + length + max(1, self._transport.hedges.delay))
+        self._polls[task] = Poll(self._url, now(), length, now() + length + max(1, self._transport.hedges.delay))
         self._next = now() + length * 0.75
-        self._queued = self._request.sent = True
+        self._starting, self._request.sent = False, True
 
     async def _send(self, url: str, request: Request, timeout: float) -> Response | LeaseError:
         try:
@@ -85,15 +126,18 @@ class Wait:
 
     def _failed(self, poll: Poll, error: LeaseError) -> None:
         self._request.unknown |= error.reason == "OUTCOME_UNKNOWN"
+        self._budget.note(poll, error)
         over_quota = "quota" in error.metadata and not error.retry_after
         if error.reason == "LEASE_HELD":
             self._failures = 0
-            if not self._polls:
+            if self._budget.denied:
+                self._next = now()
+            elif not self._polls:
                 self._next = min(self._next, now() + MIN_POLL)
         elif over_quota or error.reason not in UNSERVED | {"RESTORING", "ROLLED_BACK", "EXHAUSTED"}:
             self._request.unknown |= bool(self._polls)
             raise self._request.outcome(error)
-        elif poll.url == self._url and poll.overdue != math.inf:
+        elif poll.url == self._url and not poll.late:
             self._next = now() + backoff(self._failures, error)
             self._failures += 1
-            self._queued = False
+            self._starting = True
