@@ -67,6 +67,38 @@ func scenarioEviction(t *testing.T, l language) {
 	d.wantRenewing(cluster)
 }
 
+// The holder stops the work on a key that another process has released, and its other work continues.
+func scenarioForeignRelease(t *testing.T, l language) {
+	cluster := scenarioCluster(t, 1)
+	c, d := cluster.Dial(), l.start(t, driverConfig{TTLMs: scenarioTTLMs}, cluster)
+	session := d.runAttached(cluster, scenarioKey, otherKey)
+	r := read(t, c, scenarioKey).Record
+	_, err := c.Release(t.Context(), lease.ReleaseRequest{Key: r.Key, Owner: r.Owner, Epoch: r.Epoch})
+	require.NoError(t, err)
+	require.Equal(t, scenarioKey, d.expect("stopped").Key, "key")
+	require.Equal(t, uint64(2), d.expect("started").Epoch, "epoch after reacquiring")
+	require.Equal(t, session, awaitAttached(cluster, 0, scenarioKey, otherKey), "session")
+	d.wantRenewing(cluster)
+}
+
+// Another process cannot hide its release by acknowledging the detachment.
+func scenarioForeignAcknowledgement(t *testing.T, l language) {
+	cluster := scenarioCluster(t, 1)
+	c, d := cluster.Dial(), l.start(t, driverConfig{TTLMs: scenarioTTLMs}, cluster)
+	session := d.runAttached(cluster, scenarioKey, otherKey)
+	r := read(t, c, scenarioKey).Record
+	require.NoError(t, d.process.Signal(syscall.SIGSTOP))
+	_, err := c.Release(t.Context(), lease.ReleaseRequest{Key: r.Key, Owner: r.Owner, Epoch: r.Epoch})
+	require.NoError(t, err)
+	_, err = c.RenewSession(t.Context(), lease.RenewSessionRequest{Session: session, Owner: r.Owner, Acknowledged: 1})
+	require.NoError(t, err)
+	require.NoError(t, d.process.Signal(syscall.SIGCONT))
+	require.Equal(t, scenarioKey, d.expect("stopped").Key, "key")
+	require.Equal(t, uint64(2), d.expect("started").Epoch, "epoch after reacquiring")
+	awaitAttached(cluster, 0, scenarioKey, otherKey)
+	d.wantRenewing(cluster)
+}
+
 // releaseFailer fails the releases of the Go driver, which a relay cannot find in gRPC traffic.
 type releaseFailer struct{ *client.Client }
 
@@ -114,7 +146,7 @@ func scenarioExpiredSession(t *testing.T, l language) {
 	awaitAttached(cluster, session, scenarioKey, otherKey)
 }
 
-// Revoking one key ends the session. The other key moves to a new one without a fence.
+// Revoking one key detaches it. The other key stays in the session, without a fence.
 func scenarioRevokedKey(t *testing.T, l language) {
 	dir := newAuthority(t)
 	policy := filepath.Join(dir, "policy.yaml")
@@ -130,6 +162,6 @@ func scenarioRevokedKey(t *testing.T, l language) {
 	session := awaitAttached(cluster, 0, scenarioKey, otherKey)
 	permit("jobs/*")
 	awaitFree(cluster, otherKey)
-	awaitAttached(cluster, session, scenarioKey)
+	require.Equal(t, session, awaitAttached(cluster, 0, scenarioKey), "session")
 	d.do(driverRequest{Op: "job", Key: "jobs/probe"}, "finished") // and no work has stopped
 }
