@@ -90,7 +90,7 @@ func (v *verifier) record(key string, value []byte) error {
 		}
 		return err
 	}
-	if problem := s.contradiction(); problem != "" {
+	if problem := s.contradiction(v.meta.now); problem != "" {
 		return &InvariantError{Key: s.record.Key, Problem: problem}
 	}
 	if err := v.tx.extend(&s.record); err != nil {
@@ -108,7 +108,7 @@ func (v *verifier) record(key string, value []byte) error {
 
 // contradiction returns the first contradiction between the history and the record, or "". It
 // does not repeat the checks of decodeRecord.
-func (s *stored) contradiction() string {
+func (s *stored) contradiction(now lease.Instant) string {
 	r, latest := s.record, s.latest()
 	for _, o := range s.history {
 		if o.op == lease.OpForget && r.ForgottenAtEpoch < o.epoch {
@@ -116,6 +116,10 @@ func (s *stored) contradiction() string {
 		}
 	}
 	ended := latest.op == lease.OpRelease && r.LeaseUntil <= latest.at || latest.op == lease.OpRestore
+	extended := latest.at
+	if latest.session != 0 && r.Session == 0 { // lease.OpDetach stores the session's time, and is not in the history
+		extended = now
+	}
 	switch {
 	case r.Evicted != s.underwent(lease.OpEvict):
 		return fmt.Sprintf("evicted is %v, which contradicts the history", r.Evicted)
@@ -124,8 +128,8 @@ func (s *stored) contradiction() string {
 		return fmt.Sprintf("%v was at %d, but the lease expires at %d", latest.op, latest.at, r.LeaseUntil)
 	case !ended && r.LeaseUntil <= latest.at:
 		return fmt.Sprintf("lease expires at %d, before the %v granted at %d", r.LeaseUntil, latest.op, latest.at)
-	case r.LeaseUntil.Sub(latest.at) > lease.MaxTTL:
-		return fmt.Sprintf("lease expires at %d, more than the maximum TTL after %d", r.LeaseUntil, latest.at)
+	case r.LeaseUntil.Sub(extended) > lease.MaxTTL:
+		return fmt.Sprintf("lease expires at %d, more than the maximum TTL after %d", r.LeaseUntil, extended)
 	}
 	return ""
 }

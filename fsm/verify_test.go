@@ -57,6 +57,18 @@ func TestVerifyAcceptsReachableStates(t *testing.T) {
 	}
 }
 
+func TestVerifyAcceptsLeaseDetachedLongAfterItsRenewal(t *testing.T) {
+	m := openMachine(t, fsm.Settings{})
+	id := m.fillSession(1, func(int) string { return "k" })
+	for m.since <= lease.MaxTTL {
+		m.since += 59 * time.Second
+		m.mustApplySession(renewSession(id, "x", 0))
+	}
+	m.mustApply(lease.Mutation{Op: lease.OpDetach, Key: "k", Owner: "x", Session: id})
+	_, err := m.Verify()
+	require.NoError(t, err)
+}
+
 func TestVerifyDetectsCorruption(t *testing.T) {
 	for _, c := range []struct {
 		name  string
