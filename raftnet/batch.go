@@ -16,7 +16,7 @@ type call struct {
 	outcomes []lease.Outcome
 	priority priority
 	term     uint64 // the only term in which the items may be proposed; 0 for any
-	// sessionCost is positive if it opens or renews a session: the load that it stands for, in renewals.
+	// sessionCost is positive if it is an operation on a session: the load that it stands for, in renewals.
 	sessionCost int
 	// arrived is when the call reached this node. ttl is set for renewals; see [renewalLoad].
 	arrived time.Time

@@ -195,6 +195,15 @@ func TestSessionRenewalOvertakesItsFlowsBacklog(t *testing.T) {
 	require.Equal(t, 1, nextEntry(t, backlog, session)[1])
 }
 
+func TestDetachmentsOvertakeTheirFlowsBacklog(t *testing.T) {
+	const keys = 1000
+	for _, p := range []priority{priorityNormal, priorityRenewal} {
+		backlog, detachments := callOf(laneName{priority: p}, 2*maxEntryItems, 1), callOf(laneName{}, keys, 1)
+		new(Node).classify(detachments, slices.Repeat([]lease.Mutation{{Op: lease.OpDetach}}, keys))
+		require.Equal(t, keys, nextEntry(t, backlog, detachments)[1], "behind a backlog of priority %d", p)
+	}
+}
+
 func TestDueWaitersAreWokenInBatches(t *testing.T) {
 	qs := newWaitQueues(t.Context(), newProposalQueue(1<<20), nil)
 	qs.clusterNow = func() (lease.Instant, bool) { return 1, true }

@@ -60,6 +60,8 @@ func (n *Node) classify(c *call, mutations []lease.Mutation) {
 		c.priority, c.ttl = priorityRenewal, last.TTL
 	case last.Op == lease.OpOpenSession && len(mutations) == 1:
 		c.priority, c.sessionCost, c.ttl = priorityRenewal, openCost, last.TTL
+	case last.Op == lease.OpDetach && follows(lease.OpDetach): // a renewal of the session waits for them
+		c.priority, c.sessionCost = priorityRenewal, 1
 	case last.Op == lease.OpRenewSession && follows(lease.OpRelease):
 		s, known := n.cfg.FSM.Session(last.Session)
 		c.priority, c.sessionCost, c.ttl = priorityRenewal, 1, s.TTL
