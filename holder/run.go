@@ -33,9 +33,9 @@ func (o runOption) apply(r *runner) { o(r) }
 func WithReacquire() RunOption { return runOption(func(r *runner) { r.reacquire = true }) }
 
 // WithHardDeadline calls overdue if the work is still running half a margin after the lease's
-// deadline, or when the lease is lost. This is the last chance to stop the work by force, for
-// example by exiting the process. The hard deadline precedes the next grant if clock rates differ
-// by less than half of margin / TTL.
+// deadline, or when the store has ended the lease. An evicted lease keeps its deadline. This is the
+// last chance to stop the work by force, for example by exiting the process. The hard deadline
+// precedes the next grant if clock rates differ by less than half of margin / TTL.
 //
 // overdue is called at most once per run of the work, on its own goroutine, and [Holder.Run] waits
 // for it.
