@@ -121,6 +121,13 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         renewal = await self.expect(SESSION)
         self.assertEqual((renewal.body["acknowledged"], renewal.released()), ("1", []))  # its work may still run
 
+    async def test_lost_lease_gets_no_more_time_from_the_session(self):
+        renewal = asyncio.create_task(self.renewer.renew(self.a))
+        await (await self.expect(BATCH, after=0)).respond([LeaseError("LEASE_LOST", "evicted")])
+        self.assertEqual(renewal.exception().reason, "LEASE_LOST")
+        await (await self.expect(SESSION)).succeed("a")
+        self.assertEqual(self.a.deadline, self.deadline)  # which determines the hard deadline
+
     async def test_detachment_is_processed_once(self):
         first, second = await self.expect(SESSION), await self.expect(SESSION)
         await first.succeed("a")

@@ -53,6 +53,7 @@ class Session(Renewable):
     def remove(self, grant: Grant) -> None:
         if grant in (grants := self.members.get(grant.record.key, [])):
             grants.remove(grant)
+            grant.detach(now())  # no later detachment would reach it
             if not grants:
                 del self.members[grant.record.key]
             if grant.released:
