@@ -2,7 +2,6 @@ package core
 
 import (
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/leasenode/leasenode/lease"
@@ -23,7 +22,7 @@ type session struct {
 	// a steady stream of detachments could keep every renewal from counting.
 	deferred *extension
 	renewals progress
-	// givenUp has the leases that were released locally and may still be attached, oldest first.
+	// givenUp is a queue of the leases that were released locally and may still be attached.
 	givenUp []*Lease
 }
 
@@ -136,15 +135,30 @@ func (c *Core) startSessionRenewal() *SessionRenewal {
 	s := c.session
 	r := &SessionRenewal{session: s, number: s.renewals.start(), began: c.now}
 	r.Request = lease.RenewSessionRequest{Session: s.id, Owner: c.config.Owner, Acknowledged: s.processed}
-	s.givenUp = slices.DeleteFunc(s.givenUp, func(l *Lease) bool { return l.phase.Ended() || l.session != s })
-	for _, l := range s.givenUp {
-		// Until the deadline, a release must not overtake the calls that were queued before it.
-		if len(r.carried) < lease.MaxBatchRelease && (l.calls == 0 || c.pastDeadline(l)) {
-			r.carried, r.Request.Releases = append(r.carried, l), append(r.Request.Releases, c.Release(l))
-		}
+	r.carried = c.nextReleases(s)
+	for _, l := range r.carried {
+		r.Request.Releases = append(r.Request.Releases, c.Release(l))
 	}
 	c.schedule.sessionDue = c.now + c.config.overlap(1)
 	return r
+}
+
+// nextReleases returns the leases that a renewal of s releases, and moves them to the back of givenUp.
+// It stops at a full batch, or releasing many leases would take quadratic time.
+func (c *Core) nextReleases(s *session) (batch []*Lease) {
+	for n := len(s.givenUp); n > 0 && len(batch) < lease.MaxBatchRelease; n-- {
+		l := s.givenUp[0]
+		s.givenUp[0], s.givenUp = nil, s.givenUp[1:]
+		unconfirmed := !l.phase.Ended() && l.session == s
+		if unconfirmed {
+			s.givenUp = append(s.givenUp, l)
+		}
+		// Until the deadline, a release must not overtake the calls that were queued before it.
+		if unconfirmed && (l.calls == 0 || c.pastDeadline(l)) {
+			batch = append(batch, l)
+		}
+	}
+	return batch
 }
 
 // SessionRenewed handles the outcome of r, and returns its error. After a [*lease.SessionLostError],

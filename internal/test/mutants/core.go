@@ -65,7 +65,7 @@ func holderCore() []Mutant {
 			Name: "core-keeps-dropped-session", Rule: "DropDetachesAll",
 			Edits: []Edit{{session, "range c.Leases() {\n\t\tc.detach(l, c.now)", "range c.Leases() {\n_ = l"}},
 		},
-		{Name: "core-keeps-given-up-key", Rule: "CarryReleases", Edits: []Edit{{session, "s.givenUp = append(s.givenUp, l)", ""}}},
+		{Name: "core-keeps-given-up-key", Rule: "CarryReleases", Edits: []Edit{{session, "s != nil && l.session == s {", "s != nil && false {"}}},
 		{
 			Name: "core-carries-only-attached", Rule: "PendingOnceSent",
 			Edits: []Edit{{session, "s != nil && l.session == s {", "s != nil && l.upkeep == attached {"}},
