@@ -6,13 +6,19 @@ type leaseSet map[string]*Lease
 
 func (s leaseSet) add(l *Lease) { l.sameKey, s[l.Key] = s[l.Key], l }
 
+// remove takes constant time if leases are removed in the order of all.
 func (s leaseSet) remove(l *Lease) {
-	leases := s.of(l.Key)
-	delete(s, l.Key)
-	for _, other := range leases {
-		if other.sameKey = nil; other != l {
-			s.add(other)
+	first := s[l.Key]
+	for link := &first; *link != nil; link = &(*link).sameKey {
+		if *link == l {
+			*link, l.sameKey = l.sameKey, nil
+			break
 		}
+	}
+	if first == nil {
+		delete(s, l.Key)
+	} else {
+		s[l.Key] = first
 	}
 }
 
