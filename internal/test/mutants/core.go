@@ -70,7 +70,7 @@ func holderCore() []Mutant {
 			Name: "core-carries-only-attached", Rule: "PendingOnceSent",
 			Edits: []Edit{{session, "s != nil && l.session == s {", "s != nil && l.upkeep == attached {"}},
 		},
-		{Name: "core-confirms-all-releases", Rule: "ConfirmOnlyCarried", Edits: []Edit{{session, "range r.carried {", "range s.givenUp {"}}},
+		{Name: "core-confirms-all-releases", Rule: "ConfirmOnlyCarried", Edits: []Edit{{session, "r.carried { //", "s.givenUp { //"}}},
 		{
 			Name: "core-uses-old-session", Rule: "IgnoreOldSession",
 			Edits: []Edit{{session, "if s != r.session {", "if s == nil {"}},
