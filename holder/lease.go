@@ -125,6 +125,7 @@ func (l *Lease) Remaining() time.Duration {
 // returns a new one.
 //
 // Cancellation relies on a timer, and can be up to a second late after the machine was suspended.
+// It can be seconds late if a million leases are fenced together.
 // Call [Lease.Check] as well before exclusive actions.
 func (l *Lease) Context() (ctx context.Context) {
 	l.holder.step(func(c *core.Core) {
