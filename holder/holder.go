@@ -82,10 +82,12 @@ func New(store lease.Store, config Config) (*Holder, error) {
 	config = config.withDefaults()
 	h := &Holder{
 		store: store, config: config, clock: config.Clock, log: logqueue.New(config.Logger),
-		core:    core.New(core.Config{Owner: config.Owner, Timing: config.timing(), Manual: config.Renewal == Manual, Seed: mathrand.Uint64()}),
 		changes: startChangeQueue(config.OnChange), wake: make(chan struct{}, 1), pacer: retry.NewPacer(),
 		working: map[*Lease]struct{}{}, returned: make(chan struct{}), late: map[*Lease]error{}, cleanups: map[string]*cleanup{},
 	}
+	h.core = core.New(core.Config{
+		Owner: config.Owner, Timing: config.timing(), Manual: config.Renewal == Manual, Seed: mathrand.Uint64(), Emit: h.publishLocked,
+	})
 	h.availability.Log = h.log
 	h.changeLog.log = h.log
 	h.open, h.cancelOpen = context.WithCancel(context.Background())
@@ -146,33 +148,23 @@ func (h *Holder) whileOpen(ctx context.Context) (context.Context, context.Cancel
 func (h *Holder) step(input func(*core.Core)) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	h.changeLog.budget = maxBurstRecords
 	h.core.Advance(h.clock.Monotonic())
-	h.publishLocked()
 	input(h.core)
-	h.publishLocked()
+	h.sessionDeadline.Store(int64(h.core.SessionDeadline()))
 	if h.core.Next() < h.armed {
 		wakeup.Signal(h.wake)
 	}
 }
 
-// publishLocked passes the core's updates to the leases, the log, the metrics and the callback.
-func (h *Holder) publishLocked() {
-	updates := h.core.TakeUpdates()
-	// A detached lease must not see the session's new deadline.
-	for _, u := range updates {
-		leaseOf(u.Lease).view.Store(new(h.core.View(u.Lease)))
-	}
-	h.sessionDeadline.Store(int64(h.core.SessionDeadline()))
-	for _, u := range updates {
-		leaseOf(u.Lease).notifyLocked(u.Fence)
-	}
-	h.changeLog.budget, h.changeLog.closing = maxBurstRecords, h.core.Draining()
-	for _, u := range updates { // last, because logging many changes is slow
-		from, change := stateOf(u.From), Change{Lease: leaseOf(u.Lease), State: stateOf(u.To), Fence: u.Fence}
-		if from != change.State {
-			h.recorder.observeChange(from, change)
-			h.changeLog.logChange(from, change)
-			h.changes.add(change)
-		}
+// publishLocked passes an update to the lease, the log, the metrics and the callback.
+func (h *Holder) publishLocked(u core.Update) {
+	l := leaseOf(u.Lease)
+	l.publishLocked(u.View)
+	if from, change := stateOf(u.From), (Change{Lease: l, State: stateOf(u.View.Phase), Fence: u.View.Fence}); from != change.State {
+		h.recorder.observeChange(from, change)
+		h.changeLog.closing = h.core.Draining()
+		h.changeLog.logChange(from, change)
+		h.changes.add(change)
 	}
 }

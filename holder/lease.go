@@ -125,7 +125,7 @@ func (l *Lease) Remaining() time.Duration {
 // returns a new one.
 //
 // Cancellation relies on a timer, and can be up to a second late after the machine was suspended.
-// It can be seconds late if a million leases are fenced together.
+// It can be as late if a million leases are fenced together.
 // Call [Lease.Check] as well before exclusive actions.
 func (l *Lease) Context() (ctx context.Context) {
 	l.holder.step(func(c *core.Core) {
@@ -141,10 +141,11 @@ func (l *Lease) Context() (ctx context.Context) {
 	return ctx
 }
 
-// notifyLocked announces an update. fence is nil if the lease is held.
-func (l *Lease) notifyLocked(fence *lease.FencedError) {
-	if fence != nil && l.cancel != nil {
-		l.cancel(fence)
+// publishLocked replaces the view, and then wakes whoever waits for that.
+func (l *Lease) publishLocked(view core.View) {
+	l.view.Store(&view)
+	if view.Fence != nil && l.cancel != nil {
+		l.cancel(view.Fence)
 	}
 	if updated := l.updated.Swap(nil); updated != nil {
 		close(*updated)

@@ -7,7 +7,8 @@
 //  1. passes a reading of its clock to [Core.Advance], which fences the leases that are past their
 //     deadline. No input can therefore hide a gap in ownership;
 //  2. reports the event: a grant, a response, or a call by the user;
-//  3. publishes [Core.TakeUpdates], and only then [Core.SessionDeadline].
+//  3. publishes [Core.SessionDeadline]. It has published each [Update] by then, so no detached lease
+//     sees the new deadline.
 //
 // At [Core.Next], it also sends [Core.TakeRequests]. Responses may arrive in any order, but each
 // request must get exactly one, if only an error.
@@ -33,6 +34,9 @@ type Config struct {
 	Manual bool
 	// Seed determines the jitter of renewals.
 	Seed uint64
+	// Emit receives each update as it occurs, so that the first of a million fenced leases does not wait
+	// for the last. It must not change the core.
+	Emit func(Update)
 }
 
 // Core is the state of a holder. Neither it nor its leases are safe for concurrent use. All times
@@ -51,7 +55,6 @@ type Core struct {
 	checks   timerheap.Heap[time.Duration, *Lease]
 	session  *session // nil if there is none
 	schedule schedule
-	updates  []Update
 }
 
 // New returns a core without leases.
@@ -59,18 +62,11 @@ func New(config Config) *Core {
 	return &Core{config: config, random: rand.New(rand.NewPCG(config.Seed, 0)), leases: leaseSet{}}
 }
 
-// Update says that the phase, [Core.View] or [Lease.Rejection] of a lease may have changed.
+// Update says that the [View] or [Lease.Rejection] of a lease may have changed.
 type Update struct {
-	Lease    *Lease
-	From, To Phase
-	Fence    *lease.FencedError // in phase To
-}
-
-// TakeUpdates returns the updates since the last call, in order.
-func (c *Core) TakeUpdates() []Update {
-	updates := c.updates
-	c.updates = nil
-	return updates
+	Lease *Lease
+	From  Phase // before the update
+	View  View
 }
 
 // touch reports an update of l within its phase.

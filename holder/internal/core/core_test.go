@@ -55,7 +55,7 @@ type call struct {
 
 func newWorld(t *testing.T, seed uint64) *world {
 	w := &world{t: t, seed: seed, random: rand.New(rand.NewPCG(seed, 1)), seen: map[string]int{}}
-	w.core = core.New(core.Config{Owner: owner, Timing: core.Timing{TTL: ttl, Margin: margin}, Seed: seed})
+	w.core = core.New(core.Config{Owner: owner, Timing: core.Timing{TTL: ttl, Margin: margin}, Seed: seed, Emit: w.publish})
 	w.pause(time.Hour)
 	return w
 }
@@ -66,16 +66,17 @@ func (w *world) require(ok bool, property string, l *held) {
 	}
 }
 
-// step runs an event, publishes the updates as the shell does, and checks the properties.
+func (w *world) publish(u core.Update) {
+	u.Lease.Handle.(*held).view = u.View
+	if u.From == core.Fenced && u.View.Phase == core.Held {
+		w.seen["resumption"]++
+	}
+}
+
+// step runs an event, and checks the properties.
 func (w *world) step(name string, event func()) {
 	w.trace = append(w.trace, w.now.String()+" "+name)
 	event()
-	for _, u := range w.core.TakeUpdates() {
-		u.Lease.Handle.(*held).view = w.core.View(u.Lease)
-		if u.From == core.Fenced && u.To == core.Held {
-			w.seen["resumption"]++
-		}
-	}
 	for _, l := range w.leases {
 		if l.stopped {
 			w.require(l.view.Fence != nil && !l.view.Phase.Active(), "EndIsFinal", l)

@@ -192,8 +192,9 @@ func (l *Lease) fenceCause() lease.FenceCause {
 
 // enter is the only function that changes a phase.
 func (c *Core) enter(l *Lease, phase Phase) {
-	c.updates = append(c.updates, Update{Lease: l, From: l.phase, To: phase, Fence: l.fence})
+	from := l.phase
 	l.phase = phase
+	c.config.Emit(Update{Lease: l, From: from, View: c.View(l)})
 	if phase.Ended() {
 		c.remove(l)
 	}
