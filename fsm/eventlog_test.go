@@ -57,7 +57,9 @@ func (m *eventModel) apply(index uint64, stamp fsm.Stamp, ops []lease.Mutation, 
 			continue
 		}
 		r := o.Result.Record
-		m.events = append(m.events, lease.Event{Kind: lease.EventKindOf(ops[i].Op), Record: r, By: ops[i].By, Index: index, At: m.now, Wall: stamp.Wall})
+		if ops[i].Op != lease.OpDetach {
+			m.events = append(m.events, lease.Event{Kind: lease.EventKindOf(ops[i].Op), Record: r, By: ops[i].By, Index: index, At: m.now, Wall: stamp.Wall})
+		}
 		if delete(m.live, r.Key); !r.ExpiredAt(m.now) {
 			m.live[r.Key] = r
 		}

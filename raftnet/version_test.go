@@ -3,6 +3,7 @@ package raftnet_test
 import (
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -27,7 +28,7 @@ func TestUnsupportedOperationIsRejected(t *testing.T) {
 		if _, ok := errors.AsType[*lease.NotSupportedError](err); !ok {
 			t.Fatalf("Restore(newer version) = %v, want a NotSupportedError", err)
 		}
-		mutations := []lease.Mutation{{Op: lease.OpRenewSession + 1, Key: "k"}}
+		mutations := []lease.Mutation{{Op: math.MaxInt8, Key: "k"}}
 		_, err = l.Propose(t.Context(), mutations)
 		if _, ok := errors.AsType[*lease.NotSupportedError](err); !ok {
 			t.Errorf("Propose(unknown operation) on the leader = %v, want a NotSupportedError", err)

@@ -50,6 +50,7 @@ func brokenStores() map[string]func(lease.Store) lease.Store {
 	stores := leasetest.BrokenStores()
 	for _, other := range []string{
 		"ClampsTTL", "KeepsAttributes", "ReversesBatch", "ListsExpired", "FeignsAttachment", "ResumesSession", "HidesDetached", "SkipsSessionReleases",
+		"EchoesAcknowledged", "EndsAtFirstPage",
 		"PollsWithoutQueue", "GrantsCanceledWaiter", "HidesQueuePosition", "ForgetsQueuePosition", "OmitsSentAt", "OverstatesSentAt", "ReleasesToAnyone", "ClampsWait", "NoHandoffOnExpiry",
 	} {
 		delete(stores, other)
