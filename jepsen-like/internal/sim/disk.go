@@ -104,12 +104,14 @@ func (d *drive) is(state faults.DiskState) bool {
 	return d.state == state
 }
 
-// end unblocks the writes of a dead process.
+// end unblocks the writes of a dead process. They must find that it has ended, or they count as synced.
 func (d *drive) end() {
-	d.set(faults.DiskHealthy)
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.ended = true
+	if !d.ended {
+		d.ended, d.state = true, faults.DiskHealthy
+		close(d.changed)
+	}
 }
 
 // hasEnded reports whether the process has exited, so that the next one will not see a write.
