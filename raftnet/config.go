@@ -84,7 +84,7 @@ type Tuning struct {
 	// writes, so it must exceed twice the slowest write plus a round trip.
 	ElectionTimeout time.Duration
 	// MinSilence is the shortest time for which a leader must miss pings to be replaced. The
-	// failure detector raises it on slow links and busy machines.
+	// failure detector raises it if all links are slow, or if elections do not help.
 	MinSilence time.Duration
 	// Tick is how often the leader commits its clock while leases are held. A failover extends leases
 	// by at most Tick plus the time without a leader.

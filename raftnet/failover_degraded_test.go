@@ -1,6 +1,7 @@
 package raftnet_test
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
@@ -11,14 +12,46 @@ import (
 
 // In these tests the leader fails while a follower is degraded, or shortly afterwards.
 
-func TestFailoverIgnoresPastFollowerStall(t *testing.T) {
+func TestFailoverIgnoresEarlierFaults(t *testing.T) {
+	faults := []struct {
+		name   string
+		inject func(*cluster, *member) (heal func())
+		limit  time.Duration
+	}{
+		{"stall", func(_ *cluster, m *member) func() { return m.log.hang() }, stallFailover},
+		{"pause", func(c *cluster, m *member) func() {
+			var links []link
+			for _, other := range c.others(m) {
+				links = append(links, link{m.id, other.id}, link{other.id, m.id})
+			}
+			return c.net.hold(links...)
+		}, afterSilence + afterExit},
+	}
+	for _, earlier := range faults {
+		for _, last := range faults {
+			for i, victim := range []string{"leader", "follower"} {
+				t.Run(fmt.Sprintf("%s after %ss of the %s", last.name, earlier.name, victim), func(t *testing.T) {
+					withIdleCluster(t, 3, func(_ *testing.T, c *cluster, l *member, followers []*member) {
+						for length := 250 * time.Millisecond; length < 6*time.Second; length = length * 5 / 3 {
+							time.AfterFunc(length, earlier.inject(c, []*member{l, followers[0]}[i]))
+							time.Sleep(length + 600*time.Millisecond)
+						}
+						l = c.leader()
+						defer last.inject(c, l)()
+						c.awaitFailover(l, last.limit)
+					})
+				})
+			}
+		}
+	}
+}
+
+func TestHungLeaderIsReplacedByFollowersWithSlowDisks(t *testing.T) {
 	withIdleCluster(t, 3, func(_ *testing.T, c *cluster, l *member, followers []*member) {
-		resume := followers[0].log.hang()
-		time.Sleep(9 * time.Second)
-		resume()
-		time.Sleep(5 * time.Second)
+		const write = 500 * time.Millisecond
+		slowDisks(write, followers...)
 		defer l.log.hang()()
-		c.awaitFailover(l, 3*time.Second)
+		c.awaitFailover(l, stallFailover+12*write)
 	})
 }
 

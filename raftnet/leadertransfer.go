@@ -99,20 +99,23 @@ const (
 	// are no reason, because leadership itself loads them.
 	diskFactor = 3
 	diskMargin = 5 * time.Millisecond
-	// The advantage must last for advantageSilences times Tuning.MinSilence, and for advantageWrites
-	// leader writes.
+	// A write in progress counts from diskStall, so that the usual outliers do not.
+	diskStall = 50 * time.Millisecond
+	// The advantage must add up to advantageSilences times Tuning.MinSilence, over advantageWrites
+	// leader writes. It shrinks advantageDecay times slower than it grows, so that intermittent stalls add up.
 	advantageSilences = 10
 	advantageWrites   = 2
+	advantageDecay    = 10
 	// transferBackoff is the minimum time between transfers by one node. It limits flapping if
 	// leadership itself causes the slowness.
 	transferBackoff = 30 * time.Second
 )
 
-// advantage records when a voter became clearly healthier than this leader.
+// advantage records for how long a voter has been clearly healthier than this leader.
 type advantage struct {
-	since  time.Time
-	writes int    // the leader's write count at that time
-	index  uint64 // the leader's last index at that time
+	total  time.Duration
+	writes int    // the leader's write count when it began
+	index  uint64 // the leader's last index when it began
 }
 
 // slowLeaderLoop transfers the leadership while this node's disk is slow and a voter's is not. A leader
@@ -123,7 +126,7 @@ func (t *leaderTransfer) slowLeaderLoop() {
 	t.pollUntil(t.ctx, slowLeaderPoll, func() bool {
 		advantages = t.healthierVoters(advantages)
 		for id, a := range advantages {
-			lasting := time.Since(a.since) >= advantageSilences*t.cfg.Tuning.MinSilence && t.monitor.writes.recent().Count() >= a.writes+advantageWrites
+			lasting := a.total == t.maxAdvantage() && t.monitor.writes.recent().Count() >= a.writes+advantageWrites
 			if lasting && t.matched(raft.ServerID(id)) > a.index && time.Since(attemptedAt) >= transferBackoff {
 				t.yieldTo(id)
 				attemptedAt = time.Now()
@@ -133,23 +136,38 @@ func (t *leaderTransfer) slowLeaderLoop() {
 	})
 }
 
-// healthierVoters returns the voters that are clearly healthier now, given those of the previous check.
+func (t *leaderTransfer) maxAdvantage() time.Duration {
+	return advantageSilences * t.cfg.Tuning.MinSilence
+}
+
+// healthierVoters returns the voters that have an advantage now, given those of the previous check.
 func (t *leaderTransfer) healthierVoters(previous map[string]advantage) map[string]advantage {
 	if !t.IsLeader() {
 		return nil
 	}
+	// When all disks become slow, the leader knows first. Its fastest write errs on the side of staying.
 	writes := t.monitor.writes.recent()
+	own := writes.Min()
+	if writing, _ := t.monitor.writes.running(); writing >= diskStall {
+		own = max(own, writing)
+	}
 	current := map[string]advantage{}
 	for id, p := range t.monitor.detector.Peers() {
-		// When all disks become slow, the leader knows first. Its fastest write errs on the side of staying.
-		if !clearlyHealthier(p, writes.Min()) {
-			continue
-		}
 		a, ok := previous[id]
 		if !ok {
-			a = advantage{since: time.Now(), writes: writes.Count(), index: t.raft.LastIndex()}
+			a = advantage{writes: writes.Count(), index: t.raft.LastIndex()}
 		}
-		current[id] = a
+		switch {
+		case clearlyHealthier(p, own):
+			a.total = min(a.total+slowLeaderPoll, t.maxAdvantage())
+		case p.WriteLatency >= diskStall: // its own stalls cancel the leader's
+			a.total -= slowLeaderPoll
+		default:
+			a.total -= slowLeaderPoll / advantageDecay
+		}
+		if a.total > 0 {
+			current[id] = a
+		}
 	}
 	return current
 }

@@ -26,11 +26,11 @@ func slowEntries(d time.Duration, members ...*member) {
 
 func TestLeaderThatCannotReplicateIsReplaced(t *testing.T) {
 	withIdleCluster(t, 3, func(_ *testing.T, c *cluster, l *member, _ []*member) {
-		for range 3 { // the threshold recovers between the faults
-			slowEntries(20*time.Second, l)
+		for range 5 { // each election helps, so the threshold stays
+			slowEntries(4*time.Second, l)
 			next := c.awaitFailover(l, stallFailover)
 			slowEntries(0, l)
-			time.Sleep(40 * time.Second)
+			time.Sleep(2 * time.Second)
 			l = next
 		}
 	})

@@ -131,21 +131,29 @@ func TestWritesResumeRightAfterAllDisksHaveStalled(t *testing.T) {
 	}
 }
 
-// Delays below the threshold raise it, so that longer ones cause no election. It then decays.
-func TestSilenceThresholdFollowsRoundTripTime(t *testing.T) {
-	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
-		term := l.Term()
-		for _, pause := range []time.Duration{250, 500, 900} {
-			release := c.net.hold(link{l.id, followers[0].id}, link{l.id, followers[1].id})
-			time.Sleep(pause * time.Millisecond)
-			release()
-			time.Sleep(time.Second)
-		}
-		c.assertStillLeader(l, term)
-		time.Sleep(90 * time.Second)
-		c.isolate(l)
-		c.awaitFailover(l, afterSilence)
-	})
+// Each stall is too short for the followers to suspect the leader.
+func TestIntermittentStallsMoveLeadershipOnlyToABetterDisk(t *testing.T) {
+	for _, shared := range []bool{false, true} {
+		withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
+			term := l.Term()
+			var writer sync.WaitGroup
+			writer.Go(func() { c.write(20 * time.Second) })
+			for range 7 {
+				for _, m := range append(followers, l) {
+					if shared || m == l {
+						time.AfterFunc(time.Second, m.log.hang())
+					}
+					time.Sleep(time.Second)
+				}
+			}
+			writer.Wait()
+			if shared {
+				c.assertStillLeader(l, term)
+			} else {
+				c.assertStillLeader(c.awaitFailover(l, 0), term+1)
+			}
+		})
+	}
 }
 
 // A mutation waits for at most one write, and is then written by the leader and the followers at once.

@@ -72,12 +72,12 @@ const (
 	// leaderless polls them every pollInterval, for pollBurst.
 	pollInterval = 2 * time.Millisecond
 	pollBurst    = 60 * time.Millisecond
-	// peakFactor is the ratio of a threshold to the longest recent delay.
-	peakFactor = 4
-	// A delay of outageFactor times the threshold is an outage, and does not raise the threshold.
-	outageFactor = 6
+	// delayFactor is the weight of a measured delay in a threshold.
+	delayFactor = 4
+	// maxDoublings limits the backoff after elections that did not help.
+	maxDoublings = 8
 	// stallFactor is the ratio of the lowest threshold for a stall to Config.MinSilence.
-	stallFactor = 5
+	stallFactor = 4
 )
 
 // Detector pings the members, and campaigns when a quorum has no working leader. It is safe for
@@ -91,11 +91,11 @@ type Detector struct {
 	mu      sync.Mutex
 	links   map[string]*link
 	verdict verdict
-	// schedulingDelay is how late Run was woken; ownStall is this node's Progress.Stalled.
-	schedulingDelay, ownStall peak
-	leaderStall               stallBackoff
-	probedAt                  time.Time // when the latest successful ProbeDisk began
-	probeFailedAt             time.Time
+	disk    diskProbe
+	// replaced counts the leaders that were suspected and replaced since one last worked. suspectedTerm
+	// is the term of a suspected leader that has no successor yet, or 0.
+	replaced      int
+	suspectedTerm uint64
 	// electionAt is when this node last campaigned or saw a new term. elections counts the terms
 	// since it last had a working leader.
 	electionAt time.Time
@@ -109,7 +109,7 @@ type Detector struct {
 // New returns a detector. Call [Detector.Run] to start it.
 func New(cfg Config) *Detector {
 	return &Detector{
-		cfg: cfg, links: map[string]*link{}, ownStall: peak{halfLife: stallHalfLife},
+		cfg: cfg, links: map[string]*link{},
 		changed: make(chan struct{}, 1), campaign: make(chan struct{}, 1), probe: make(chan struct{}, 1),
 	}
 }
@@ -142,7 +142,6 @@ func (d *Detector) step(ctx context.Context, due time.Time) time.Time {
 	d.mu.Lock()
 	status, now := d.cfg.Node.Status(), time.Now()
 	d.discountLocked(now.Sub(due))
-	d.ownStall.add(status.Stalled)
 	d.updateLinksLocked(ctx, status.Members)
 	before := d.verdict
 	d.updateVerdictLocked(status)
@@ -150,16 +149,15 @@ func (d *Detector) step(ctx context.Context, due time.Time) time.Time {
 	if d.mayCampaignLocked(status) {
 		wakeup.Signal(d.campaign)
 	}
-	next := d.pingLocked(now)
+	next := d.pingLocked(now, d.thresholdLocked(status, d.cfg.MinSilence))
 	d.mu.Unlock()
 	d.logChange(before, after)
 	return next
 }
 
 // discountLocked accounts for time during which this process was not scheduled. It does not count
-// as peer silence, and its cause may delay the peers too.
+// as peer silence.
 func (d *Detector) discountLocked(late time.Duration) {
-	d.addDelayLocked(&d.schedulingDelay, late)
 	if late < pingInterval {
 		return
 	}
@@ -170,26 +168,15 @@ func (d *Detector) discountLocked(late time.Duration) {
 	}
 }
 
-// addDelayLocked raises a peak. One sample at most doubles the threshold, so every false alarm backs it
-// off. A delay far beyond the threshold was a real outage, and the next one should be detected as fast.
-func (d *Detector) addDelayLocked(p *peak, delay time.Duration) {
-	if threshold := max(peakFactor*p.get(), d.cfg.MinSilence); delay < outageFactor*threshold {
-		p.add(min(delay, 2*threshold/peakFactor))
-	}
+// thresholdLocked returns the threshold of the package comment, for the given fixed time.
+func (d *Detector) thresholdLocked(s Status, fixed time.Duration) time.Duration {
+	return fixed<<min(max(0, d.replaced-1), maxDoublings) + delayFactor*d.quorumRoundTripLocked(s)
 }
 
-// thresholdLocked returns the silence after which a member is considered failed.
-func (d *Detector) thresholdLocked(l *link) time.Duration {
-	return max(d.cfg.MinSilence, peakFactor*max(l.roundTrips.Median(), l.peak.get(), d.schedulingDelay.get()))
-}
-
-// responsiveLocked reports whether the report of l is current.
+// responsiveLocked reports whether the report of l is current. It allows for a distant member, whose vote
+// may be needed, and so must not be used to judge a leader.
 func (d *Detector) responsiveLocked(l *link) bool {
-	return !l.sentAt.IsZero() && !d.failedLocked(l)
-}
-
-func (d *Detector) failedLocked(l *link) bool {
-	return l.failures >= maxFailures || l.silence() >= d.thresholdLocked(l)
+	return l.failures < maxFailures && l.silence() < d.cfg.MinSilence+delayFactor*l.roundTrips.Median()
 }
 
 func (d *Detector) updateLinksLocked(ctx context.Context, members []raft.Server) {
@@ -210,7 +197,7 @@ func (d *Detector) updateLinksLocked(ctx context.Context, members []raft.Server)
 }
 
 // pingLocked starts the pings that are due, and returns the time of the next round.
-func (d *Detector) pingLocked(now time.Time) time.Time {
+func (d *Detector) pingLocked(now time.Time, threshold time.Duration) time.Time {
 	round := pingInterval
 	if d.verdict.leaderless() && now.Sub(d.verdict.leaderlessAt) < pollBurst {
 		round = pollInterval
@@ -220,7 +207,7 @@ func (d *Detector) pingLocked(now time.Time) time.Time {
 		next, slack = now.Add(wakeup.Delay(now, leaderInterval)), leaderInterval/2
 	}
 	for _, l := range d.links {
-		if left := d.thresholdLocked(l) - l.silence(); left > 0 && left < next.Sub(now) {
+		if left := threshold - l.silence(); left > 0 && left < next.Sub(now) {
 			next = now.Add(left)
 		}
 		interval := idleInterval
@@ -257,19 +244,23 @@ func (d *Detector) actLoop(ctx context.Context) {
 	}
 }
 
+// diskProbe is the state of the calls of [Node.ProbeDisk].
+type diskProbe struct {
+	pending      bool
+	began, ended time.Time // of the latest that succeeded
+	failedAt     time.Time
+}
+
 func (d *Detector) probeDisk() {
 	began := time.Now()
 	err := d.cfg.Node.ProbeDisk()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if err == nil {
-		d.probedAt = began
+	if d.disk.pending = false; err == nil {
+		d.disk.began, d.disk.ended = began, time.Now()
+		wakeup.Signal(d.changed)
 	} else { // the store reports its own failure
-		d.probeFailedAt = began
-	}
-	select {
-	case <-d.probe: // requested again while this one ran
-	default:
+		d.disk.failedAt = began
 	}
 }
 

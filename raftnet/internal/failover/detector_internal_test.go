@@ -8,16 +8,12 @@ import (
 )
 
 func TestDetectorIgnoresLocalPause(t *testing.T) {
-	for pause, want := range map[time.Duration]time.Duration{time.Second: 600 * time.Millisecond, time.Minute: 300 * time.Millisecond} {
-		bubble.Test(t, func(t *testing.T) {
-			d := New(Config{MinSilence: 300 * time.Millisecond})
-			l := &link{sentAt: time.Now(), waitingSince: time.Now()}
-			d.links["leader"] = l
-			time.Sleep(pause)
-			d.discountLocked(pause)
-			if threshold := d.thresholdLocked(l); !d.responsiveLocked(l) || threshold != want {
-				t.Errorf("after a pause of %v: silence %v, threshold %v; want a responsive link and threshold %v", pause, l.silence(), threshold, want)
-			}
-		})
-	}
+	bubble.Test(t, func(t *testing.T) {
+		d, l := New(Config{}), &link{waitingSince: time.Now()}
+		d.links["leader"] = l
+		time.Sleep(time.Second)
+		if d.discountLocked(time.Second); l.silence() != 0 {
+			t.Errorf("silence after a local pause = %v, want 0", l.silence())
+		}
+	})
 }

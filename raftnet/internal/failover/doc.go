@@ -2,15 +2,13 @@
 // own timeouts can be long enough for slow disks and networks.
 //
 // Every node pings every member over a dedicated connection. The response is a [Report], which
-// waits neither for raft's main loop nor for the disk. A node is leaderless if it knows no leader,
-// or if its leader:
+// waits neither for raft's main loop nor for the disk. A node is leaderless if it knows no leader, or
+// if its leader rejects connections, has stepped down, or is silent or stalled beyond the threshold.
 //
-//   - cannot be connected to: the process has exited;
-//   - reports that it is no longer the leader;
-//   - is silent for longer than a threshold. The threshold follows the peaks of the measured round
-//     trips and of this node's own scheduling delays, as in Lifeguard (Dadgar et al., 2018);
-//   - reports that it is stalled, for whatever reason, while this node has verified that its own
-//     disk works. This threshold backs off, in case the next leader does no better.
+// The threshold is a fixed time, doubled for each election that did not help, plus four times what
+// this node now needs to do the same work: a round trip to a quorum and, for a stall, a write. An
+// election has helped once its leader has worked for as long as it may stall. Time in which this node
+// is paused or blocked does not count. Nothing else is remembered.
 //
 // A leaderless node polls the voters with further pings. It campaigns if a quorum is leaderless and
 // would vote for it, after giving better candidates time to do so. A minority therefore cannot depose

@@ -68,7 +68,6 @@ type link struct {
 	waitingSince time.Time
 	failures     int // consecutive
 	roundTrips   Window
-	peak         peak // of the round trips
 
 	report Report
 	sentAt time.Time // of the ping that report responds to
@@ -159,9 +158,7 @@ func readReports(ctx context.Context, conn net.Conn, reports chan<- Report) erro
 func (d *Detector) received(l *link, report Report, sentAt time.Time) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	roundTrip := time.Since(sentAt)
-	l.roundTrips.Add(roundTrip)
-	d.addDelayLocked(&l.peak, roundTrip)
+	l.roundTrips.Add(time.Since(sentAt))
 	if d.verdict.leaderless() || report.IsLeader != l.report.IsLeader {
 		wakeup.Signal(d.changed)
 	}

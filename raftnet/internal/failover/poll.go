@@ -3,7 +3,6 @@ package failover
 import (
 	"cmp"
 	"math/bits"
-	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -44,9 +43,9 @@ func (d *Detector) tallyLocked(s Status) tally {
 		}
 		t.voters++
 		switch r := l.report; {
-		case d.failedLocked(l):
+		case !d.responsiveLocked(l):
 		case r.Electable && r.Term >= s.Term && (r.IsLeader || r.Campaigning):
-			t.successor = true
+			t.successor = t.successor || l.silence() < d.thresholdLocked(s, d.cfg.MinSilence)
 		case !r.Leaderless || l.sentAt.Before(d.verdict.leaderlessAt):
 			t.undecided++
 		default:
@@ -99,18 +98,10 @@ func (d *Detector) electable(s Status) bool {
 // electionTimeLocked returns how long an election by the fastest quorum may take. It grows with each
 // one that fails.
 func (d *Detector) electionTimeLocked(s Status) time.Duration {
-	voters, steps := 1, []time.Duration{0}
-	for _, l := range d.links {
-		if voter, _ := suffrage(s.Members, l.id); !voter {
-			continue
-		}
-		voters++
-		if d.responsiveLocked(l) && l.report.Stalled < d.minStall() {
-			steps = append(steps, l.roundTrips.Median()+l.report.WriteLatency)
-		}
-	}
-	slices.Sort(steps)
-	slowest := max(d.schedulingDelay.get(), steps[min(voters/2, len(steps)-1)])
+	slowest := d.quorumDelayLocked(s, func(l *link) (time.Duration, bool) {
+		// One node's slow writes may be over. If they are not, it is busy, and holds up the next poll.
+		return l.roundTrips.Last() + min(s.WriteLatency, l.report.WriteLatency), d.responsiveLocked(l) && l.report.Stalled < d.minStall()
+	})
 	return min(d.cfg.Timeout, (2*pingInterval+electionSteps*slowest)*time.Duration(max(1, d.elections)))
 }
 

@@ -16,7 +16,7 @@ func (d *Detector) Report() Report {
 		Term: s.Term, IsLeader: s.State == raft.Leader, Electable: d.electable(s), Attempts: d.attempts, Progress: s.Progress,
 		Campaigning:     s.State == raft.Candidate && s.Leader == "" && (s.Busy || s.Term != d.verdict.term || d.electingLocked(s)),
 		Leaderless:      d.readyToVoteLocked(s),
-		QuorumRoundTrip: d.quorumRoundTripLocked(s),
+		QuorumRoundTrip: d.quorumDelayLocked(s, func(l *link) (time.Duration, bool) { return max(l.roundTrips.Median(), l.silence()), true }),
 	}
 	if r.Leaderless {
 		r.LastTerm, r.LastIndex = d.cfg.Node.LastEntry()
@@ -24,25 +24,29 @@ func (d *Detector) Report() Report {
 	return r
 }
 
-// quorumRoundTripLocked returns the round trip to the farthest voter of the nearest quorum.
+// quorumRoundTripLocked returns the latest round trip to the nearest quorum. A minority cannot raise it.
 func (d *Detector) quorumRoundTripLocked(s Status) time.Duration {
-	roundTrips := []time.Duration{0}
+	return d.quorumDelayLocked(s, func(l *link) (time.Duration, bool) { return l.roundTrips.Last(), l.failures == 0 })
+}
+
+// quorumDelayLocked returns the longest delay within the fastest quorum of the voters that have one.
+func (d *Detector) quorumDelayLocked(s Status, delayOf func(*link) (time.Duration, bool)) time.Duration {
+	voters, delays := 1, []time.Duration{0}
 	for _, l := range d.links {
-		switch voter, _ := suffrage(s.Members, l.id); {
-		case !voter:
-		case d.responsiveLocked(l):
-			roundTrips = append(roundTrips, l.roundTrips.Median())
-		default:
-			roundTrips = append(roundTrips, d.cfg.Timeout)
+		if voter, _ := suffrage(s.Members, l.id); voter {
+			voters++
+			if delay, ok := delayOf(l); ok {
+				delays = append(delays, delay)
+			}
 		}
 	}
-	slices.Sort(roundTrips)
-	return roundTrips[len(roundTrips)/2]
+	slices.Sort(delays)
+	return delays[min(voters/2, len(delays)-1)]
 }
 
 // Peer is the state of another member, as measured by pings.
 type Peer struct {
-	// Responsive means that the member responds within the adaptive threshold.
+	// Responsive means that the member responds about as fast as it usually does.
 	Responsive bool
 	// RoundTrip is the typical duration of a recent ping.
 	RoundTrip time.Duration
@@ -59,7 +63,7 @@ func (d *Detector) Peers() map[string]Peer {
 	defer d.mu.Unlock()
 	peers := make(map[string]Peer, len(d.links))
 	for id, l := range d.links {
-		peers[id] = Peer{Responsive: d.responsiveLocked(l), RoundTrip: l.roundTrips.Median(), Silence: l.silence(), Report: l.report, PingedAt: l.sentAt}
+		peers[id] = Peer{Responsive: !l.sentAt.IsZero() && d.responsiveLocked(l), RoundTrip: l.roundTrips.Median(), Silence: l.silence(), Report: l.report, PingedAt: l.sentAt}
 	}
 	return peers
 }

@@ -13,6 +13,9 @@ type verdict struct {
 	term   uint64
 	leader string    // "" if raft knows none
 	since  time.Time // when term or leader last changed
+	// unblockedAt is when this node last began to follow, or finished a slow operation. It may be the
+	// cause of an earlier stall. workingSince is when the leader was last new, suspected or stalled.
+	unblockedAt, workingSince time.Time
 	// reason is why this node is leaderless, since leaderlessAt; "" if it is not.
 	reason       string
 	leaderlessAt time.Time
@@ -30,7 +33,7 @@ func (d *Detector) updateVerdictLocked(s Status) {
 		d.elections++
 	}
 	if !d.verdict.about(s) {
-		d.verdict, d.agreedAt = verdict{term: s.Term, leader: s.Leader, since: now}, time.Time{}
+		d.verdict, d.agreedAt = verdict{term: s.Term, leader: s.Leader, since: now, unblockedAt: now, workingSince: now}, time.Time{}
 		if l := d.links[s.Leader]; l != nil { // it has just made contact, so earlier failures are over
 			l.failures, l.waitingSince = 0, time.Time{}
 		}
@@ -43,19 +46,35 @@ func (d *Detector) updateVerdictLocked(s Status) {
 	if !d.verdict.leaderless() {
 		d.verdict.leaderlessAt = now
 	}
-	d.leaderStall.observe(d.reportedStallLocked(), d.minStall())
+	if s.Stalled >= d.cfg.MinSilence && !d.disk.pending {
+		d.verdict.unblockedAt = now
+	}
 	d.verdict.reason = d.leaderlessReasonLocked(s)
-	d.updateAttemptsLocked(s)
+	if s.Leader != "" {
+		d.judgeElectionLocked(s, now)
+	}
 }
 
-// updateAttemptsLocked forgets this node's attempts only once a leader has lasted, or two faulty nodes
-// could take turns.
-func (d *Detector) updateAttemptsLocked(s Status) {
-	switch {
-	case s.State == raft.Leader && s.Stalled >= d.minStall():
-		d.attempts = max(1, d.attempts)
-	case s.Leader != "" && !d.verdict.leaderless() && time.Since(d.verdict.since) >= d.cfg.Timeout+max(s.Stalled, d.leaderStall.stalled):
-		d.attempts = 0
+// judgeElectionLocked records whether the election of the current leader has helped.
+func (d *Detector) judgeElectionLocked(s Status, now time.Time) {
+	if d.suspectedTerm != 0 && s.Term > d.suspectedTerm {
+		d.replaced, d.suspectedTerm = d.replaced+1, 0
+	}
+	stalled, reportedAt := s.Stalled, now
+	if l := d.links[s.Leader]; l != nil {
+		stalled, reportedAt = l.report.Stalled, l.sentAt
+	}
+	switch worked := reportedAt.Sub(d.verdict.workingSince) - stalled; {
+	case d.verdict.leaderless() || stalled >= d.minStall():
+		d.verdict.workingSince, d.suspectedTerm = now, s.Term
+		if s.State == raft.Leader {
+			d.attempts = max(1, d.attempts)
+		}
+	case worked >= d.minStall():
+		d.replaced, d.suspectedTerm = 0, 0
+		if worked >= d.cfg.Timeout { // any sooner, and two faulty nodes could take turns
+			d.attempts = 0
+		}
 	}
 }
 
@@ -73,43 +92,34 @@ func (d *Detector) leaderlessReasonLocked(s Status) string {
 		return ""
 	case l.failures >= maxFailures:
 		return "unreachable"
-	case l.silence() >= d.thresholdLocked(l):
+	case l.silence() >= d.thresholdLocked(s, d.cfg.MinSilence):
 		return "not responding to pings"
 	case !l.sentAt.After(d.verdict.since): // the report may precede its election
 		return ""
 	case !l.report.IsLeader:
 		return "stepped down"
-	case d.stalledLocked(l):
+	case d.stalledLocked(s, l):
 		return "stalled"
 	default:
 		return ""
 	}
 }
 
-// reportedStallLocked returns for how long the leader has been stalled while this node followed it.
-// Before that, this node's absence may have been the cause.
-func (d *Detector) reportedStallLocked() time.Duration {
-	l := d.links[d.verdict.leader]
-	if l == nil {
-		return 0
-	}
-	return max(0, min(l.report.Stalled, l.sentAt.Sub(d.verdict.since)))
-}
-
 // stalledLocked reports whether the leader is stalled, and this node would do better (RW28). A follower of a
 // stalled leader has nothing to write, so it must probe its disk to know. If that is as slow, an
 // election would only add writes.
-func (d *Detector) stalledLocked(leader *link) bool {
-	stalled := d.leaderStall.stalled
-	if stalled < d.leaderStall.threshold+peakFactor*max(d.ownStall.get(), d.schedulingDelay.get(), leader.roundTrips.Max()) {
-		return false
+func (d *Detector) stalledLocked(s Status, leader *link) bool {
+	stalled := min(leader.report.Stalled, leader.sentAt.Sub(d.verdict.unblockedAt))
+	excess := stalled - d.thresholdLocked(s, d.minStall())
+	if d.disk.began.After(leader.sentAt.Add(-stalled)) && excess >= delayFactor*d.disk.ended.Sub(d.disk.began) {
+		// If this node's full disk was the cause, the leader needs time to send the entries again.
+		return time.Since(d.disk.failedAt) >= d.minStall()
 	}
-	if d.probedAt.Before(leader.sentAt.Add(-stalled)) {
+	if excess >= 0 && !d.disk.pending && time.Since(d.disk.ended) >= d.minStall() {
+		d.disk.pending = true
 		wakeup.Signal(d.probe)
-		return false
 	}
-	// If this node's full disk was the cause, the leader needs time to send the entries again.
-	return time.Since(d.probeFailedAt) >= d.minStall()
+	return false
 }
 
 func (d *Detector) minStall() time.Duration { return stallFactor * d.cfg.MinSilence }
