@@ -149,7 +149,7 @@ func (d *Detector) step(ctx context.Context, due time.Time) time.Time {
 	if d.mayCampaignLocked(status) {
 		wakeup.Signal(d.campaign)
 	}
-	next := d.pingLocked(now, d.thresholdLocked(status, d.cfg.MinSilence))
+	next := d.pingLocked(status, now)
 	d.mu.Unlock()
 	d.logChange(before, after)
 	return next
@@ -197,8 +197,8 @@ func (d *Detector) updateLinksLocked(ctx context.Context, members []raft.Server)
 }
 
 // pingLocked starts the pings that are due, and returns the time of the next round.
-func (d *Detector) pingLocked(now time.Time, threshold time.Duration) time.Time {
-	round := pingInterval
+func (d *Detector) pingLocked(s Status, now time.Time) time.Time {
+	round, threshold := pingInterval, d.thresholdLocked(s, d.cfg.MinSilence)
 	if d.verdict.leaderless() && now.Sub(d.verdict.leaderlessAt) < pollBurst {
 		round = pollInterval
 	}
@@ -223,7 +223,8 @@ func (d *Detector) pingLocked(now time.Time, threshold time.Duration) time.Time 
 			continue
 		}
 		if l.dueAt = now; l.waitingSince.IsZero() {
-			l.waitingSince = now
+			// If both ends see slow links, the ping stays slow even if the links recover meanwhile.
+			l.waitingSince = now.Add(min(d.quorumRoundTripLocked(s), l.report.QuorumRoundTrip))
 		}
 		wakeup.Signal(l.due)
 	}

@@ -63,8 +63,8 @@ type link struct {
 	stop context.CancelFunc
 
 	dueAt time.Time // of the latest signal
-	// waitingSince is when the first outstanding ping was due, plus the time for which this process has not run
-	// since. It is zero if there is none.
+	// waitingSince is when the response to the first outstanding ping was due, plus the time for which this
+	// process has not run since. It is zero if there is none.
 	waitingSince time.Time
 	failures     int // consecutive
 	roundTrips   Window

@@ -50,7 +50,7 @@ type Peer struct {
 	Responsive bool
 	// RoundTrip is the typical duration of a recent ping.
 	RoundTrip time.Duration
-	// Silence is how long a ping to the member has been outstanding.
+	// Silence is how long the response to a ping is overdue.
 	Silence time.Duration
 	// Report is the latest response, to a ping sent at PingedAt. Both are zero before the first.
 	Report
