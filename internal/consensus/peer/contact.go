@@ -144,7 +144,8 @@ func (c *contacts) probe(ctx context.Context, id string) (net.Conn, error) {
 		}
 		_ = conn.Close()
 	}
-	return p.Dial(ctx, id, PurposeProbe)
+	conn, _, err := p.dial(ctx, id, PurposeProbe)
+	return conn, err
 }
 
 // otherAddrs returns the configured addresses at which member id may be, besides its known one.

@@ -5,6 +5,7 @@ import (
 	"io"
 	"net"
 	"sync"
+	"time"
 )
 
 // muxListener accepts the connections of one purpose. Close also closes accepted connections,
@@ -23,19 +24,26 @@ func newMuxListener(addr net.Addr) *muxListener {
 }
 
 // deliver waits until Accept returns conn, which is from node id. It returns false if the
-// listener is closed.
+// listener or the connection is closed.
 func (l *muxListener) deliver(id string, conn net.Conn) bool {
-	tracked := &muxConn{Conn: conn, peer: id, listener: l}
+	tracked := &muxConn{Conn: newAcceptedConn(conn), peer: id, listener: l}
 	l.mu.Lock()
 	if l.open != nil {
 		l.open[tracked] = struct{}{}
 	}
 	l.mu.Unlock()
-	select {
-	case l.conns <- tracked:
-		return true
-	case <-l.closed:
-		return false
+	for {
+		select {
+		case l.conns <- tracked:
+			return true
+		case <-l.closed:
+			return false
+		case <-time.After(ackDelay): // a node that is still starting is slow, not silent
+			if _, err := tracked.Write(nil); err != nil {
+				_ = tracked.Close()
+				return false
+			}
+		}
 	}
 }
 

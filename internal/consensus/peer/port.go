@@ -68,6 +68,7 @@ type Port struct {
 	pending       map[string]pendingNode
 	warned        map[string]string // the latest warning about the peer at an address
 	handshaking   map[net.Conn]struct{}
+	outgoing      map[*activity]struct{}
 	// rejections are the latest reasons why other nodes have rejected this one.
 	rejections map[string]string
 }
@@ -83,12 +84,13 @@ func (p *Port) handshakeTimeout() time.Duration { return p.cfg.Timeout * 3 / 5 }
 // handshakes.
 func OpenPort(cfg PortConfig) *Port {
 	cfg.Timeout = cmp.Or(cfg.Timeout, DefaultTimeout)
-	p := &Port{cfg: cfg, peers: map[string]Handshake{}, pending: map[string]pendingNode{}, warned: map[string]string{}, listeners: map[Purpose]*muxListener{}, handshaking: map[net.Conn]struct{}{}, rejections: map[string]string{}, sources: newSourceHosts()}
+	p := &Port{cfg: cfg, peers: map[string]Handshake{}, pending: map[string]pendingNode{}, warned: map[string]string{}, listeners: map[Purpose]*muxListener{}, handshaking: map[net.Conn]struct{}{}, outgoing: map[*activity]struct{}{}, rejections: map[string]string{}, sources: newSourceHosts()}
 	p.ctx, p.stop = context.WithCancel(context.Background())
 	for _, purpose := range []Purpose{PurposeRaft, PurposeCall, PurposePing} {
 		p.listeners[purpose] = newMuxListener(cfg.Listener.Addr())
 	}
 	p.wg.Go(p.acceptLoop)
+	p.wg.Go(p.silenceLoop)
 	return p
 }
 
@@ -156,11 +158,15 @@ func (p *Port) Close() error {
 	return err
 }
 
-// Dial connects to a node for a purpose. The error is a [*RejectedError] if one of the two nodes
-// rejects the other.
+// Dial connects to a node's [Port.Listener] for a purpose. The error is a [*RejectedError] if one of
+// the two nodes rejects the other. The connection fails with ECONNRESET once the node responds only
+// on new ones; see silence.go.
 func (p *Port) Dial(ctx context.Context, id string, purpose Purpose) (net.Conn, error) {
-	conn, _, err := p.dial(ctx, id, purpose)
-	return conn, err
+	conn, err := p.dialWatched(ctx, id, purpose)
+	if err != nil {
+		return nil, err
+	}
+	return conn, nil
 }
 
 // DialMember is Dial for the member of that name.

@@ -52,8 +52,9 @@ func (s *sourceHosts) route(node, addr string) string {
 
 // failed records that a node was unreachable at route, so that the alternative is dialed next.
 // After ECONNREFUSED from addr it stays with addr: the host is right, and the node may be starting.
-func (s *sourceHosts) failed(node, addr, route string, err error) {
-	if errors.Is(err, syscall.ECONNREFUSED) && route == addr {
+// A canceled dial proves nothing.
+func (s *sourceHosts) failed(ctx context.Context, node, addr, route string, err error) {
+	if errors.Is(ctx.Err(), context.Canceled) || errors.Is(err, syscall.ECONNREFUSED) && route == addr {
 		return
 	}
 	s.mu.Lock()
@@ -67,7 +68,7 @@ func (p *Port) reach(ctx context.Context, id, addr string, handshake Handshake) 
 	route := p.sources.route(name, addr)
 	conn, err := p.connect(ctx, route)
 	if err != nil {
-		p.sources.failed(name, addr, route, err)
+		p.sources.failed(ctx, name, addr, route, err)
 		return nil, Handshake{}, fmt.Errorf("dial node %q: %w", id, err)
 	}
 	response, err := p.exchange(ctx, conn, handshake)
@@ -75,7 +76,7 @@ func (p *Port) reach(ctx context.Context, id, addr string, handshake Handshake) 
 		err = &RejectedError{ID: id, Reason: fmt.Sprintf("node %q responded at %s: check the addresses in --cluster and --dial", response.ID, route)}
 	}
 	if err != nil {
-		p.sources.failed(name, addr, route, err)
+		p.sources.failed(ctx, name, addr, route, err)
 		_ = conn.Close()
 		return nil, response, err
 	}

@@ -18,6 +18,10 @@ const (
 	keepalivesPerTimeout = 5
 )
 
+func keepaliveInterval(timeout time.Duration) time.Duration {
+	return min(ackDelay, timeout/keepalivesPerTimeout)
+}
+
 var errRequestCanceled = errors.New("request canceled: its term has ended, or this node is stopping")
 
 // senderConn is a connection that sends raft's requests, one at a time. It is not safe for
@@ -28,6 +32,8 @@ type senderConn struct {
 	timeout time.Duration
 	// term returns the current term, or 0 once the node is stopping.
 	term func() uint64
+	// allowSilence is [activity.allowSilence].
+	allowSilence func(time.Duration)
 	// await returns when the response begins or the request has failed. It is nil between requests.
 	await func() error
 }
@@ -36,7 +42,7 @@ func (c *senderConn) Write(b []byte) (int, error) {
 	if c.await == nil {
 		term := c.term()
 		_ = c.SetReadDeadline(time.Now().Add(c.timeout))
-		c.await = runWithin(c.timeout/keepalivesPerTimeout, func() error { return c.skipKeepalives(term) })
+		c.await = runWithin(keepaliveInterval(c.timeout), func() error { return c.skipKeepalives(term) })
 	}
 	n, err := c.Conn.Write(b)
 	if err != nil {
@@ -72,7 +78,10 @@ func (c *senderConn) endRequest() error {
 // skipKeepalives reads up to the response to a request of that term. If it fails, it closes the
 // connection, which interrupts Write.
 func (c *senderConn) skipKeepalives(term uint64) error {
-	for {
+	defer c.allowSilence(0)
+	for began := time.Now(); ; {
+		// A snapshot on a lossy link must not start over at every retransmission timeout.
+		c.allowSilence(time.Since(began) / 2)
 		b, err := c.reader.ReadByte()
 		if err == nil && b != keepalive {
 			return c.reader.UnreadByte()
@@ -109,7 +118,7 @@ func (c *receiverConn) Read(b []byte) (int, error) {
 		_ = c.Conn.Close() // the rest of the request must not be parsed as the next one
 	} else if idle {
 		stop := make(chan struct{})
-		await := runWithin(c.timeout/keepalivesPerTimeout, func() error { return c.sendKeepalives(stop) })
+		await := runWithin(keepaliveInterval(c.timeout), func() error { return c.sendKeepalives(stop) })
 		c.stopKeepalives.Store(new(func() { close(stop); _ = await() }))
 	}
 	return n, err
@@ -143,7 +152,7 @@ func (c *receiverConn) sendKeepalives(stop <-chan struct{}) error {
 		}
 		select {
 		case <-stop:
-		case <-time.After(c.timeout / keepalivesPerTimeout):
+		case <-time.After(keepaliveInterval(c.timeout)):
 		}
 	}
 }

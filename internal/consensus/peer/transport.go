@@ -33,7 +33,7 @@ type Transport struct {
 }
 
 // SetTermFunc sets the source of the current term. It must be called before the first request. A
-// request is canceled within a fifth of the port's timeout once term returns another value, or 0.
+// request is canceled at its next keepalive once term returns another value, or 0.
 func (t *Transport) SetTermFunc(term func() uint64) { t.stream.term = term }
 
 // Close also closes the pooled connections (RW29).
@@ -59,11 +59,11 @@ type streamLayer struct {
 func (s *streamLayer) Dial(id raft.ServerAddress, _ time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(s.port.ctx, s.port.cfg.Timeout)
 	defer cancel()
-	conn, err := s.port.Dial(ctx, string(id), PurposeRaft)
+	conn, err := s.port.dialWatched(ctx, string(id), PurposeRaft)
 	if err != nil {
 		return nil, err
 	}
-	return &senderConn{Conn: conn, reader: bufio.NewReader(conn), timeout: s.port.cfg.Timeout, term: s.term}, nil
+	return &senderConn{Conn: conn, reader: bufio.NewReader(conn), timeout: s.port.cfg.Timeout, term: s.term, allowSilence: conn.allowSilence}, nil
 }
 
 func (s *streamLayer) Accept() (net.Conn, error) {

@@ -10,7 +10,8 @@ import (
 )
 
 // voteRequester controls outgoing vote requests. It retries them when a pooled connection is stale
-// because the peer has restarted, which raft does not do within an election (RW07). They are idempotent.
+// because the peer has restarted or the transport has found it silent, which raft does not do within an
+// election (RW07). They are idempotent.
 // It drops them while the node abstains, because raft cannot stop a voter from campaigning (RW36).
 type voteRequester struct {
 	Transport

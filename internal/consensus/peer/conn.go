@@ -1,0 +1,142 @@
+package peer
+
+import (
+	"bufio"
+	"context"
+	"crypto/tls"
+	"encoding/binary"
+	"errors"
+	"net"
+	"sync/atomic"
+	"time"
+)
+
+// After the handshake, the accepting side prefixes each write with its length. If it has read
+// something and writes nothing within ackDelay, it sends an empty frame. The dialing side can
+// therefore expect a response to every write, whatever protocol the connection carries.
+const (
+	ackDelay         = 100 * time.Millisecond
+	frameHeaderBytes = 4
+)
+
+// dialedConn is the dialing side of a connection. Its user must read whenever it has written.
+type dialedConn struct {
+	net.Conn
+	*activity
+	port     *Port
+	purpose  Purpose
+	replaced atomic.Bool
+	reader   *bufio.Reader
+	unread   uint32 // bytes of the current frame
+}
+
+// dialWatched dials node id, and starts over if the dial is aborted for its silence.
+func (p *Port) dialWatched(ctx context.Context, id string, purpose Purpose) (*dialedConn, error) {
+	for {
+		attempt, cancel := context.WithCancelCause(ctx)
+		dialing := p.watch(id, func() { cancel(errReplaced) })
+		dialing.expect()
+		conn, _, err := p.dial(attempt, id, purpose)
+		p.unwatch(dialing)
+		cancel(nil)
+		if err == nil {
+			c := &dialedConn{Conn: conn, port: p, purpose: purpose, reader: bufio.NewReader(conn)}
+			c.activity = p.watch(id, c.replace)
+			return c, nil
+		}
+		if !errors.Is(context.Cause(attempt), errReplaced) {
+			return nil, err
+		}
+	}
+}
+
+func (c *dialedConn) Read(b []byte) (int, error) {
+	for c.unread == 0 {
+		if c.purpose == PurposeRaft { // raft reads only during a request, which has keepalives
+			c.expect()
+		}
+		header, err := c.reader.Peek(frameHeaderBytes)
+		if err != nil {
+			return 0, c.explain(err)
+		}
+		c.received()
+		c.unread = binary.BigEndian.Uint32(header)
+		_, _ = c.reader.Discard(frameHeaderBytes)
+	}
+	c.expect()
+	n, err := c.reader.Read(b[:min(uint32(len(b)), c.unread)])
+	c.received()
+	c.unread -= uint32(n)
+	return n, c.explain(err)
+}
+
+func (c *dialedConn) Write(b []byte) (int, error) {
+	c.expect()
+	n, err := c.Conn.Write(b)
+	return n, c.explain(err)
+}
+
+func (c *dialedConn) Close() error {
+	c.port.unwatch(c.activity)
+	return c.Conn.Close()
+}
+
+// replace makes all reads and writes fail, so that the user dials again.
+func (c *dialedConn) replace() {
+	c.replaced.Store(true)
+	conn := c.Conn
+	if secured, ok := conn.(*tls.Conn); ok {
+		conn = secured.NetConn() // sending the closing alert could block
+	}
+	_ = conn.Close()
+}
+
+func (c *dialedConn) explain(err error) error {
+	if err != nil && c.replaced.Load() {
+		return errReplaced
+	}
+	return err
+}
+
+// acceptedConn is the accepting side of a connection. An empty write is an acknowledgment.
+type acceptedConn struct {
+	net.Conn
+	ackDue  atomic.Bool
+	ack     *time.Timer
+	writing chan struct{} // a semaphore that guards frame
+	frame   []byte
+}
+
+func newAcceptedConn(conn net.Conn) *acceptedConn {
+	c := &acceptedConn{Conn: conn, writing: make(chan struct{}, 1)}
+	c.ack = time.AfterFunc(time.Hour, func() { _, _ = c.Write(nil) })
+	c.ack.Stop()
+	return c
+}
+
+func (c *acceptedConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	if n > 0 && !c.ackDue.Swap(true) {
+		c.ack.Reset(ackDelay)
+	}
+	return n, err
+}
+
+func (c *acceptedConn) Write(b []byte) (int, error) {
+	c.writing <- struct{}{}
+	defer func() { <-c.writing }()
+	c.ack.Stop()
+	c.ackDue.Store(false)
+	c.frame = append(binary.BigEndian.AppendUint32(c.frame[:0], uint32(len(b))), b...)
+	n, err := c.Conn.Write(c.frame)
+	return max(0, n-frameHeaderBytes), err
+}
+
+// Close waits for a write in progress, which it interrupts.
+func (c *acceptedConn) Close() error {
+	err := c.Conn.Close()
+	c.writing <- struct{}{}
+	defer func() { <-c.writing }()
+	c.ack.Stop()
+	return err
+}

@@ -1,0 +1,146 @@
+package peer
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/base/wakeup"
+)
+
+// A firewall can drop connections without a reset, and TCP is slow to resume after a partition. So
+// while a connection or a dial is silent, the port probes that peer on new connections. If a probe
+// succeeds and the silence lasts, it aborts all connections and dials to the peer, except those that
+// have received something since the probe began.
+//
+// A peer that is merely slow is not silent, because it acknowledges what it reads. One that is paused
+// or partitioned does not respond to probes either.
+const (
+	silenceTimeout = 4 * ackDelay
+	// probeInterval is the time between the starts of two probes. They overlap, so that one that is
+	// lost in a partition does not delay the next.
+	probeInterval = 500 * time.Millisecond
+	// probeGrace, plus twice the duration of a probe, is the time that an older connection has to
+	// respond after it.
+	probeGrace = 3 * ackDelay
+)
+
+// errReplaced takes the place of the reset that the network did not send.
+var errReplaced = fmt.Errorf("peer responds only on new connections: %w", syscall.ECONNRESET)
+
+// activity tracks the silence of an outgoing connection or a dial. It is safe for concurrent use.
+type activity struct {
+	peer  string // the raft ID
+	abort func() // must not block
+
+	mu           sync.Mutex
+	receivedAt   time.Time
+	waitingSince time.Time     // zero if nothing is expected
+	allowance    time.Duration // silence that does not count
+}
+
+func (a *activity) expect() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.waitingSince.IsZero() {
+		a.waitingSince = time.Now()
+	}
+}
+
+func (a *activity) received() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.receivedAt, a.waitingSince = time.Now(), time.Time{}
+}
+
+func (a *activity) allowSilence(d time.Duration) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.allowance = d
+}
+
+// silentSince reports whether a was silent at t, and has received nothing since.
+func (a *activity) silentSince(t time.Time) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return !a.waitingSince.IsZero() && t.Sub(a.waitingSince) >= silenceTimeout+a.allowance
+}
+
+// idleSince reports whether a has received nothing since t.
+func (a *activity) idleSince(t time.Time) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return t.Sub(a.receivedAt) > a.allowance
+}
+
+// watch tracks a connection or a dial to node id until unwatch is called.
+func (p *Port) watch(id string, abort func()) *activity {
+	a := &activity{peer: id, abort: abort, receivedAt: time.Now()}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.outgoing[a] = struct{}{}
+	return a
+}
+
+func (p *Port) unwatch(a *activity) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	delete(p.outgoing, a)
+}
+
+func (p *Port) outgoingWhere(matches func(*activity) bool) (found []*activity) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for a := range p.outgoing {
+		if matches(a) {
+			found = append(found, a)
+		}
+	}
+	return found
+}
+
+func (p *Port) silenceLoop() {
+	var previous map[string]bool // the peers that the previous round has probed
+	for {
+		select {
+		case <-p.ctx.Done():
+			return
+		case <-wakeup.Next(probeInterval / 2):
+		}
+		probed := map[string]bool{}
+		for _, a := range p.outgoingWhere(func(a *activity) bool { return a.silentSince(time.Now()) }) {
+			if !previous[a.peer] && !probed[a.peer] {
+				probed[a.peer] = true
+				p.wg.Go(func() { p.probeSilent(a.peer) })
+			}
+		}
+		previous = probed
+	}
+}
+
+// probeSilent aborts the connections to node id if only a new one responds.
+func (p *Port) probeSilent(id string) {
+	began := time.Now()
+	ctx, cancel := context.WithTimeout(p.ctx, p.handshakeTimeout())
+	defer cancel()
+	conn, _, err := p.dial(ctx, id, PurposeProbe)
+	if err != nil {
+		return
+	}
+	_ = conn.Close()
+	select {
+	case <-p.ctx.Done():
+		return
+	case <-time.After(probeGrace + 2*time.Since(began)):
+	}
+	if p.outgoingWhere(func(a *activity) bool { return a.peer == id && a.silentSince(began) }) == nil {
+		return
+	}
+	p.cfg.Logger.Warn("replacing silent connections: the peer responds on a new one", "node", NodeName(id))
+	for _, a := range p.outgoingWhere(func(a *activity) bool { return a.peer == id && a.idleSince(began) }) {
+		p.unwatch(a)
+		a.abort()
+	}
+}

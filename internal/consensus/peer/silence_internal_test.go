@@ -1,0 +1,154 @@
+package peer
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/internal/test/bubble"
+)
+
+// faultyLink connects n1 to n2 in memory.
+type faultyLink struct {
+	n1, n2 *Port
+	ctx    context.Context
+	wg     sync.WaitGroup
+	hold   atomic.Pointer[hold]
+}
+
+// hold delays the responses on the connections that were dialed before a time.
+type hold struct{ dialedBefore, until time.Time }
+
+// fail holds the current connections, and those dialed within newFor, for d.
+func (l *faultyLink) fail(newFor, d time.Duration) {
+	time.Sleep(time.Millisecond)
+	l.hold.Store(&hold{time.Now().Add(newFor), time.Now().Add(d)})
+}
+
+func (l *faultyLink) sleep(d time.Duration) {
+	select {
+	case <-time.After(d):
+	case <-l.ctx.Done():
+	}
+}
+
+type heldConn struct {
+	net.Conn
+	link     *faultyLink
+	dialedAt time.Time
+}
+
+func (c heldConn) Write(b []byte) (int, error) {
+	if h := c.link.hold.Load(); h != nil && c.dialedAt.Before(h.dialedBefore) {
+		c.link.sleep(time.Until(h.until))
+	}
+	return c.Conn.Write(b)
+}
+
+func withFaultyLink(t *testing.T, test func(*testing.T, *faultyLink)) {
+	bubble.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithCancel(t.Context())
+		l := &faultyLink{ctx: ctx}
+		l.n1, l.n2 = offlinePair(t)
+		l.n1.cfg.AddrOf = func(name string) (string, bool) { return name, true }
+		l.n1.cfg.Dial = func(context.Context, string) (net.Conn, error) {
+			dialed, accepted := net.Pipe()
+			l.wg.Go(func() { l.n2.serveConn(heldConn{accepted, l, time.Now()}) })
+			return dialed, nil
+		}
+		defer func() { cancel(); _, _ = l.n1.Close(), l.n2.Close(); l.wg.Wait() }()
+		test(t, l)
+	})
+}
+
+// requester returns a function that sends one request, which n2 takes that long to serve.
+func (l *faultyLink) requester(t *testing.T, purpose Purpose, serving time.Duration) func() error {
+	if purpose == PurposeRaft {
+		from, to := NewTransport(l.n1, hclog.NewNullLogger()), NewTransport(l.n2, hclog.NewNullLogger())
+		from.SetTermFunc(func() uint64 { return 1 })
+		l.wg.Go(func() {
+			rpc := <-to.Consumer()
+			l.sleep(serving)
+			rpc.Respond(&raft.TimeoutNowResponse{}, nil)
+			<-l.ctx.Done()
+			_, _ = from.Close(), to.Close()
+		})
+		result := make(chan error, 1)
+		l.wg.Go(func() { result <- from.TimeoutNow("n2", "n2", &raft.TimeoutNowRequest{}, &raft.TimeoutNowResponse{}) })
+		return func() error { return <-result }
+	}
+	dialed, err := l.n1.Dial(l.ctx, "n2", purpose)
+	require.NoError(t, err)
+	accepted, err := l.n2.Listener(purpose).Accept()
+	require.NoError(t, err)
+	l.wg.Go(func() {
+		_, _ = accepted.Read([]byte{0})
+		l.sleep(serving)
+		_, _ = accepted.Write([]byte{0})
+	})
+	return func() error {
+		_, sendErr := dialed.Write([]byte{0})
+		_, err := io.ReadFull(dialed, []byte{0})
+		return errors.Join(sendErr, err)
+	}
+}
+
+func TestSilenceReplacesConnectionsOnlyIfNewOneResponds(t *testing.T) {
+	for name, test := range map[string]struct {
+		newFor, hold time.Duration
+		want         error
+	}{
+		"slow peer":           {},
+		"paused peer":         {4 * time.Second, 4 * time.Second, nil},
+		"retransmission":      {0, 600 * time.Millisecond, nil},
+		"dropped connections": {0, time.Hour, syscall.ECONNRESET},
+		"healed partition":    {3 * time.Second, time.Hour, syscall.ECONNRESET},
+	} {
+		for _, purpose := range []Purpose{PurposeRaft, PurposeCall} {
+			t.Run(name+"/"+string(purpose), func(t *testing.T) {
+				withFaultyLink(t, func(t *testing.T, l *faultyLink) {
+					idle, request := l.requester(t, PurposePing, 0), l.requester(t, purpose, time.Minute)
+					l.fail(test.newFor, test.hold)
+					healed := time.Now().Add(test.newFor)
+					if err := request(); test.want == nil {
+						assert.NoError(t, err)
+					} else {
+						assert.ErrorContains(t, err, errReplaced.Error()) // raft's codec does not wrap
+					}
+					assert.ErrorIs(t, idle(), test.want)
+					assert.Equal(t, test.want != nil, time.Since(healed) < time.Second)
+				})
+			})
+		}
+	}
+}
+
+func TestSilenceSparesLongRequest(t *testing.T) {
+	withFaultyLink(t, func(t *testing.T, l *faultyLink) {
+		ping, snapshot := l.requester(t, PurposePing, 0), l.requester(t, PurposeRaft, time.Minute)
+		time.Sleep(10 * time.Second)
+		l.fail(0, 4*time.Second)
+		assert.ErrorIs(t, ping(), errReplaced)
+		assert.NoError(t, snapshot())
+	})
+}
+
+func TestSilenceRestartsDialAfterPartition(t *testing.T) {
+	withFaultyLink(t, func(t *testing.T, l *faultyLink) {
+		l.fail(time.Second, time.Hour)
+		began := time.Now()
+		assert.NoError(t, l.requester(t, PurposePing, 0)())
+		assert.Less(t, time.Since(began), 2*time.Second)
+	})
+}
