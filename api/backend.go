@@ -36,6 +36,9 @@ const (
 type Member struct {
 	ID       string
 	PeerAddr string
+	// AdvertisedAddr is the peer address at which the member runs, if known. It differs from
+	// PeerAddr until a leader has recorded a move.
+	AdvertisedAddr string
 	// Role is RoleVoter or RoleLearner.
 	Role Role
 }

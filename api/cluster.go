@@ -135,7 +135,7 @@ func (s *clusterServer) Status(ctx context.Context, _ *leasepb.StatusRequest) (*
 			ApiAddr:      states[i].GetApiAddr(),
 			Role:         string(s.node.roleOf(m)),
 			Healthy:      current[i] != nil && states[i].GetProblem() == "",
-			Problem:      states[i].GetProblem(),
+			Problem:      describeProblem(m, states[i]),
 			AppliedIndex: states[i].GetAppliedIndex(),
 			Policy:       states[i].GetPolicy(),
 			Version:      states[i].GetVersion(),
@@ -148,6 +148,19 @@ func (s *clusterServer) Status(ctx context.Context, _ *leasepb.StatusRequest) (*
 		response.Pending = append(response.Pending, &leasepb.PendingNode{Id: p.ID, PeerAddr: p.PeerAddr, ApiAddr: p.APIAddr})
 	}
 	return response, nil
+}
+
+// describeProblem returns the problem that m reports, followed by a move that is not recorded yet.
+// The latter does not keep m from serving.
+func describeProblem(m Member, state *peerpb.StateResponse) string {
+	if m.AdvertisedAddr == "" || m.AdvertisedAddr == m.PeerAddr {
+		return state.GetProblem()
+	}
+	moved := fmt.Sprintf("moved: its new peer address %s is not recorded yet", m.AdvertisedAddr)
+	if state.GetProblem() == "" {
+		return moved
+	}
+	return state.GetProblem() + "; " + moved
 }
 
 // CollectStatus returns the status of each member, in order, with nil for those that do not respond

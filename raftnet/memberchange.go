@@ -106,7 +106,7 @@ func (m *memberChange) addLearner(ctx context.Context, p *peer.PendingNode) erro
 		return err
 	}
 	id := m.cfg.Members.ServerID(p.ID, p.Incarnation)
-	return m.changeConfiguration(ctx, func(before uint64, _ []raft.Server) raft.IndexFuture {
+	return m.changeConfiguration(ctx, func(before uint64) raft.IndexFuture {
 		return m.raft.AddNonvoter(raft.ServerID(id), raft.ServerAddress(p.PeerAddr), before, m.roundTimeout())
 	})
 }
@@ -114,7 +114,7 @@ func (m *memberChange) addLearner(ctx context.Context, p *peer.PendingNode) erro
 // canJoin returns an error if p could not work as a member.
 func (m *memberChange) canJoin(ctx context.Context, p *peer.PendingNode) error {
 	for _, s := range m.servers {
-		if string(s.Address) == p.PeerAddr && peer.NodeName(string(s.ID)) != m.ID {
+		if peer.RecordedAddr(s) == p.PeerAddr && peer.NodeName(string(s.ID)) != m.ID {
 			return m.reject("--peer-addr %s is already used by member %s", p.PeerAddr, peer.NodeName(string(s.ID)))
 		}
 	}
@@ -157,7 +157,7 @@ func (m *memberChange) promote(ctx context.Context) error {
 	} else if len(storing) == 0 {
 		return m.notYet("node does not store new entries: check its disk")
 	}
-	return m.changeConfiguration(ctx, func(before uint64, _ []raft.Server) raft.IndexFuture {
+	return m.changeConfiguration(ctx, func(before uint64) raft.IndexFuture {
 		return m.raft.AddVoter(m.target.ID, m.target.Address, before, m.roundTimeout())
 	})
 }
@@ -172,7 +172,7 @@ func (m *memberChange) demote(ctx context.Context) error {
 	if err := m.canLoseVote(ctx); err != nil {
 		return err
 	}
-	return m.changeConfiguration(ctx, func(before uint64, _ []raft.Server) raft.IndexFuture {
+	return m.changeConfiguration(ctx, func(before uint64) raft.IndexFuture {
 		return m.raft.DemoteVoter(m.target.ID, before, m.roundTimeout())
 	})
 }
@@ -190,7 +190,7 @@ func (m *memberChange) removeTarget(ctx context.Context) error {
 			return err
 		}
 	}
-	return m.changeConfiguration(ctx, func(before uint64, _ []raft.Server) raft.IndexFuture {
+	return m.changeConfiguration(ctx, func(before uint64) raft.IndexFuture {
 		return m.raft.RemoveServer(m.target.ID, before, m.roundTimeout())
 	})
 }

@@ -71,7 +71,7 @@ type joining struct {
 }
 
 func (*joining) SetConfiguration(uint64, raft.Configuration) error { return nil }
-func (*joining) Moved() map[string]string                          { return nil }
+func (*joining) AdvertisedAddr(string) string                      { return "" }
 func (*joining) EntryVersion() uint64                              { return 0 }
 func (*joining) Outdated(uint64) []string                          { return nil }
 func (*joining) ServerID(name, incarnation string) string          { return name + "@" + incarnation }

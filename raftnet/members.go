@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -27,9 +26,9 @@ type Directory interface {
 	Pending() []peer.PendingNode
 	// Identify returns the incarnation of the node that responds at the peer address of n.
 	Identify(ctx context.Context, n peer.PendingNode) (incarnation string, err error)
-	// Moved returns the new peer addresses of the members whose address has changed since the
-	// committed configuration, by raft ID.
-	Moved() map[string]string
+	// AdvertisedAddr returns the peer address at which the member with that raft ID runs, or "" if
+	// it is unknown.
+	AdvertisedAddr(id string) string
 	// EntryVersion returns the highest entry version that all members support, or 0 if any member's
 	// version is unknown.
 	EntryVersion() uint64
@@ -76,46 +75,40 @@ func (ms *membership) run() {
 			stored = index
 		}
 		if ms.IsLeader() {
-			ms.updateAddresses()
+			ms.updateAddress()
 			version = ms.updateEntryVersion(version)
 		}
 	}
 }
 
-// updateAddresses puts the new addresses of members that have moved into the configuration.
-func (ms *membership) updateAddresses() {
-	for id, addr := range ms.cfg.Members.Moved() {
-		ctx, cancel := context.WithTimeout(ms.ctx, ms.roundTimeout())
-		err := ms.changeConfiguration(ctx, func(before uint64, servers []raft.Server) raft.IndexFuture {
-			i := slices.IndexFunc(servers, func(s raft.Server) bool { return string(s.ID) == id })
-			switch {
-			case i < 0:
-				return nil
-			case servers[i].Suffrage == raft.Voter:
-				return ms.raft.AddVoter(raft.ServerID(id), raft.ServerAddress(addr), before, ms.roundTimeout())
-			default:
-				return ms.raft.AddNonvoter(raft.ServerID(id), raft.ServerAddress(addr), before, ms.roundTimeout())
-			}
-		})
-		cancel()
-		if err != nil {
-			ms.cfg.Logger.Warn("failed to update member address; retrying", "node", peer.NodeName(id), "peer_addr", addr, "error", err)
+// updateAddress records the address of one member that runs elsewhere than the committed
+// configuration says. The new configuration prompts the next call.
+func (ms *membership) updateAddress() {
+	before, configuration := ms.raft.Committed.Get()
+	for _, s := range configuration.Servers {
+		addr := ms.cfg.Members.AdvertisedAddr(string(s.ID))
+		if addr == "" || addr == peer.RecordedAddr(s) {
 			continue
 		}
-		ms.cfg.Logger.Info("updated member address", "node", peer.NodeName(id), "peer_addr", addr)
+		ctx, cancel := context.WithTimeout(ms.ctx, ms.roundTimeout())
+		// AddNonvoter changes only the address of a member, even of a voter.
+		err := ms.await(ctx, ms.raft.AddNonvoter(s.ID, peer.RaftAddress(s.ID, addr), before, ms.roundTimeout()))
+		cancel()
+		if name := peer.NodeName(string(s.ID)); err != nil {
+			ms.cfg.Logger.Warn("failed to update member address; retrying", "node", name, "peer_addr", addr, "error", err)
+		} else {
+			ms.cfg.Logger.Info("updated member address", "node", name, "peer_addr", addr)
+		}
+		return
 	}
 }
 
 // changeConfiguration makes one change to the committed configuration, and waits for it.
 // change gets the index of that configuration for raft's prevIndex: raft then rejects the
-// change if another one came first. If change returns nil, there is nothing to do.
-func (ms *membership) changeConfiguration(ctx context.Context, change func(before uint64, servers []raft.Server) raft.IndexFuture) error {
-	before, configuration := ms.raft.Committed.Get()
-	future := change(before, configuration.Servers)
-	if future == nil {
-		return nil
-	}
-	return classifyChangeError(ms.await(ctx, future))
+// change if another one came first.
+func (ms *membership) changeConfiguration(ctx context.Context, change func(before uint64) raft.IndexFuture) error {
+	before, _ := ms.raft.Committed.Get()
+	return classifyChangeError(ms.await(ctx, change(before)))
 }
 
 // classifyChangeError is [classifyError] for configuration changes, and passes nil through. A

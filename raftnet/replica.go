@@ -107,7 +107,7 @@ func (r *replica) Members() []ConfiguredMember {
 	}
 	var members []ConfiguredMember
 	for _, s := range future.Configuration().Servers {
-		members = append(members, ConfiguredMember{ID: string(s.ID), Addr: string(s.Address), Voter: s.Suffrage == raft.Voter})
+		members = append(members, ConfiguredMember{ID: string(s.ID), Addr: peer.RecordedAddr(s), Voter: s.Suffrage == raft.Voter})
 	}
 	return members
 }

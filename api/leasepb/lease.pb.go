@@ -4139,8 +4139,8 @@ type Member struct {
 	Policy string `protobuf:"bytes,7,opt,name=policy,proto3" json:"policy,omitempty"`
 	// The version of its binary; empty if the member is unreachable.
 	Version string `protobuf:"bytes,8,opt,name=version,proto3" json:"version,omitempty"`
-	// Why the member cannot serve, such as a full disk. Empty if it reports no
-	// problem or is unreachable.
+	// Why the member cannot serve, such as a full disk, or that its new peer
+	// address is not recorded yet. Empty if no problem is known.
 	Problem string `protobuf:"bytes,10,opt,name=problem,proto3" json:"problem,omitempty"`
 	// The ports at which it accepts unauthenticated connections on a non-loopback address:
 	// "api", "peer" or "metrics".

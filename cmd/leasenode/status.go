@@ -25,7 +25,7 @@ works without a leader or quorum.
            which can be lower than APPLIED
   latency  commit latency, and the shortest TTL that a nearby holder can renew
   slow     a slow disk or network link
-  problem  why a node is not ready
+  problem  why a node is not ready, or that its new peer address is not recorded yet
   warning  non-loopback ports that are served without TLS
   restore  a restore or hold-off is blocking grants; does not affect the exit code
 

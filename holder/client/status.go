@@ -65,7 +65,7 @@ type Member struct {
 	Role string
 	// Healthy reports that the member responded, can serve requests and is not lagging.
 	Healthy bool
-	// Problem is a human-readable fault reported by the member, such as a full disk.
+	// Problem is a human-readable fault, such as a full disk or an unrecorded address change.
 	Problem string
 	// AppliedIndex is the last log entry that the member has applied.
 	AppliedIndex uint64

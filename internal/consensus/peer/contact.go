@@ -75,7 +75,7 @@ func (c *contacts) contactAll(ctx context.Context) {
 	p := c.port
 	members, progress := p.membership(), p.cfg.Identity.progress()
 	own, _ := members.Members.Member(p.cfg.Identity.ID)
-	moved := p.cfg.PeerAddr != "" && own.Addr != p.cfg.PeerAddr // a member that restarts forgets that
+	moved := p.cfg.PeerAddr != "" && own.Addr != p.cfg.PeerAddr
 	// A node that is removed before it receives the entry that added it has no other way to find
 	// out.
 	behind := progress < members.Index
@@ -146,21 +146,6 @@ func (c *contacts) probe(ctx context.Context, id string) (net.Conn, error) {
 	}
 	conn, _, err := p.dial(ctx, id, PurposeProbe)
 	return conn, err
-}
-
-// otherAddrs returns the configured addresses at which member id may be, besides its known one.
-func (p *Port) otherAddrs(id string) []string {
-	known, _ := p.addrOf(id)
-	var addrs []string
-	for _, seed := range p.cfg.Seeds {
-		addr := p.overridden(NodeName(id), seed.Addr)
-		// An unknown name may belong to a node that was added while this one was down.
-		_, member := p.membership().Members.Member(seed.ID)
-		if (seed.ID == NodeName(id) || !member) && addr != known && addr != p.cfg.PeerAddr {
-			addrs = append(addrs, addr)
-		}
-	}
-	return addrs
 }
 
 // discover exchanges handshakes with whichever node is at addr. If that is a member, both learn each

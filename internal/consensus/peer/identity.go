@@ -122,6 +122,7 @@ func (e *RemovedError) Error() string {
 type LastStart struct {
 	StartCount   uint64 `json:"start_count"`
 	ProcessNonce string `json:"process_nonce"`
+	PeerAddr     string `json:"peer_addr,omitempty"`
 	// Progress is the highest [Identity].Progress that the node has reported in that start.
 	Progress uint64 `json:"progress,omitempty"`
 	// Fork is the process nonce of the latest start whose history contradicted this one.

@@ -84,7 +84,7 @@ func (m Membership) Next(index uint64, configuration raft.Configuration) Members
 			initial, _ := m.InitialMembers.Member(name)
 			incarnation = initial.Incarnation
 		}
-		next.Members = append(next.Members, Member{ID: name, Addr: string(server.Address), Incarnation: incarnation, Learner: server.Suffrage != raft.Voter})
+		next.Members = append(next.Members, Member{ID: name, Addr: RecordedAddr(server), Incarnation: incarnation, Learner: server.Suffrage != raft.Voter})
 	}
 	sortTable(next.Members)
 	return next

@@ -3,7 +3,6 @@ package peer
 import (
 	"context"
 	"fmt"
-	"slices"
 	"strings"
 )
 
@@ -100,7 +99,7 @@ func (p *Port) authenticate(h Handshake) error {
 	if !p.membership().Has(h.ID, h.Incarnation) {
 		return &RejectedError{ID: h.ID, Reason: "node was removed from the cluster"}
 	}
-	start := LastStart{StartCount: h.StartCount, ProcessNonce: h.ProcessNonce, Progress: h.Progress}
+	start := LastStart{StartCount: h.StartCount, ProcessNonce: h.ProcessNonce, PeerAddr: h.PeerAddr, Progress: h.Progress}
 	if err := p.cfg.Identity.setLastStart(id, start); err != nil {
 		return err
 	}
@@ -200,25 +199,6 @@ func (p *Port) expel(cause error) {
 	if p.cfg.Expelled != nil {
 		p.cfg.Expelled(cause)
 	}
-}
-
-// Moved returns the members whose own peer address differs from that in the membership, by raft
-// id, with the new addresses.
-func (p *Port) Moved() map[string]string {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	moved := map[string]string{}
-	for _, m := range p.members.Members {
-		id := p.members.ServerID(m.ID, m.Incarnation)
-		addr := p.peers[id].PeerAddr
-		if m.ID == p.cfg.Identity.ID {
-			addr = p.cfg.PeerAddr
-		}
-		if addr != "" && addr != m.Addr && !slices.ContainsFunc(p.members.Members, func(o Member) bool { return o.Addr == addr }) {
-			moved[id] = addr
-		}
-	}
-	return moved
 }
 
 // EntryVersion returns the highest entry version that all members support, or 0 if any member's

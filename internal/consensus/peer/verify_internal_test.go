@@ -292,3 +292,20 @@ func TestRollbackEvidenceOutlastsRestartLoop(t *testing.T) {
 	require.NoError(t, n2.authenticate(witness.newHandshake(PurposeProbe)))
 	require.NoError(t, witness.authenticate(n2.newHandshake(PurposeProbe)))
 }
+
+func TestAddressOfLatestStartSpreadsThroughPeers(t *testing.T) {
+	n1, n2 := offlinePair(t)
+	n3 := sponsor(t, n2, "n3")
+	id := n3.cfg.Identity.ServerID()
+	n3.cfg.PeerAddr = "old:1"
+	require.NoError(t, n1.authenticate(n3.newHandshake(PurposeProbe)))
+	require.Equal(t, "old:1", n1.AdvertisedAddr(id))
+
+	n3 = offlinePort(t, dirOf(n3), "n3")
+	n3.cfg.PeerAddr = "new:1"
+	require.NoError(t, n2.authenticate(n3.newHandshake(PurposeProbe)))
+	n2 = offlinePort(t, dirOf(n2), "n2")
+	require.NoError(t, n1.authenticate(n2.newHandshake(PurposeProbe)))
+	require.Equal(t, []string{"new:1"}, n1.otherAddrs(id))
+	require.Empty(t, n1.AdvertisedAddr(id), "a leader would record the old address again")
+}

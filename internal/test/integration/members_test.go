@@ -221,25 +221,34 @@ func TestMemberChangesAreValidated(t *testing.T) {
 	}
 }
 
-func TestMemberChangesAddress(t *testing.T) {
+func TestMemberAddressesConverge(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow; make test-long runs it")
 	}
 	t.Parallel()
 	c := startCluster(t, 3)
-	client := c.dial()
-	c.Stop(1)
-	old := c.Peers[1].Addr
-	c.Peers[1].Addr = c.Reserve()
-	c.Start(1)
-	c.eventually("its new address is known", func(ctx context.Context) bool {
+	for i := range 3 {
+		c.Stop(i)
+	}
+	c.Peers[0].Addr, c.Peers[1].Addr, c.Peers[2].Addr = c.Peers[1].Addr, c.Peers[0].Addr, c.Reserve()
+	c.Start(0)
+	client := c.dial(0)
+	c.eventually("the status reports the move", func(ctx context.Context) bool {
 		status, err := client.Status(ctx)
-		return err == nil && len(status.Members) == 3 && status.Members[1].PeerAddr == c.Peers[1].Addr && status.Members[1].Healthy
+		return err == nil && strings.Contains(status.Members[0].Problem, "moved: its new peer address "+c.Peers[0].Addr)
 	})
-	// The quorum now needs the member at its new address.
-	c.Stop(0)
-	c.leader()
-	t.Log("moved from", old)
+	c.Start(1)
+	c.Start(2)
+	for i, p := range c.Peers {
+		c.eventually("the address of "+p.ID+" is recorded", func(ctx context.Context) bool {
+			status, err := client.Status(ctx)
+			if err != nil {
+				return false
+			}
+			m := status.Members[i]
+			return m.PeerAddr == p.Addr && m.Healthy && m.Problem == "" && m.Role != "learner"
+		})
+	}
 }
 
 func TestSettingsChangeOnlineAndPersist(t *testing.T) {

@@ -1,0 +1,72 @@
+package peer
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/hashicorp/raft"
+)
+
+// A member runs at the address of its latest start. Nodes store the starts that they have seen, and
+// send them in each handshake, so one common peer lets members find each other without a leader. The
+// leader records the address whenever the configuration has another.
+
+// addressMark separates the peer address from the node's name in a raft address.
+const addressMark = "/"
+
+// RaftAddress returns the raft address of a member that has moved to addr. raft requires distinct
+// addresses, but another member may still be recorded at addr, as in a swap.
+func RaftAddress(id raft.ServerID, addr string) raft.ServerAddress {
+	return raft.ServerAddress(addr + addressMark + NodeName(string(id)))
+}
+
+// RecordedAddr returns the peer address of a server in raft's configuration.
+func RecordedAddr(s raft.Server) string {
+	addr, _, _ := strings.Cut(string(s.Address), addressMark)
+	return addr
+}
+
+// AdvertisedAddr returns the peer address of member id, or "" if this process has had no handshake
+// with its latest known start.
+func (p *Port) AdvertisedAddr(id string) string {
+	if id == p.cfg.Identity.ServerID() {
+		return p.cfg.PeerAddr
+	}
+	latest := p.latestStart(id)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.peers[id].StartCount < latest.StartCount {
+		return ""
+	}
+	return p.peers[id].PeerAddr
+}
+
+// latestStart returns the latest start of member id that this node or one of its peers has seen.
+func (p *Port) latestStart(id string) LastStart {
+	latest := p.cfg.Identity.lastStart(id)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, h := range p.peers {
+		if seen := h.LastStarts[id]; seen.StartCount > latest.StartCount {
+			latest = seen
+		}
+	}
+	return latest
+}
+
+// otherAddrs returns the addresses at which member id may be, besides the one that is dialed.
+func (p *Port) otherAddrs(id string) []string {
+	members := p.membership()
+	recorded, _ := members.byServerID(id)
+	addrs := []string{p.latestStart(id).PeerAddr, recorded.Addr}
+	for _, seed := range p.cfg.Seeds {
+		// An unknown name may belong to a node that was added while this one was down.
+		if _, member := members.Members.Member(seed.ID); seed.ID == NodeName(id) || !member {
+			addrs = append(addrs, seed.Addr)
+		}
+	}
+	dialed, _ := p.addrOf(id)
+	return slices.DeleteFunc(addrs, func(addr string) bool {
+		return addr == "" || addr == p.cfg.PeerAddr || p.overridden(NodeName(id), addr) == dialed
+	})
+}
