@@ -251,11 +251,6 @@ func (n Config) decodeStream(service any, stream grpc.ServerStream, info *grpc.S
 	decoding := decodingStream{ServerStream: stream, info: info}
 	switch {
 	case info.FullMethod == healthpb.Health_Watch_FullMethodName:
-		done, err := conn.anonymous.beginCheck()
-		if err != nil {
-			return statusFor(info.FullMethod, err)
-		}
-		defer done()
 		decoding.blank.maxBytes = maxHealthBytes
 	case denialOf(ctx) != nil:
 		return statusFor(info.FullMethod, denialOf(ctx))

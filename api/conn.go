@@ -25,7 +25,7 @@ type clientConn struct {
 	client string
 	// uncertified is set for an HTTPS request without a client certificate.
 	uncertified bool
-	// anonymous is nil without a policy, and for HTTP.
+	// anonymous is nil if the connection needs no further authentication.
 	anonymous     *anonymousConn
 	clientStreams atomic.Int32
 	limiters      *admission.FlowLimiters

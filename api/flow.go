@@ -35,6 +35,7 @@ func (n Config) flowOf(ctx context.Context, conn *clientConn) (string, error) {
 	case n.Access == nil && conn.uncertified:
 		return "", lease.ErrUnauthenticated
 	case n.Access == nil:
+		conn.anonymous.admit()
 		return conn.client, nil
 	}
 	identity, err := n.Access.Policy().Admit(clientOf(ctx))

@@ -27,7 +27,7 @@ import (
 // Gateway calls the services of the API port in process, on behalf of HTTP clients. The calls use
 // the same interceptors and budgets as gRPC calls. It is safe for concurrent use.
 //
-// The HTTP server must use [Port.HTTP] and [Gateway.ConnContext], and call [Gateway.Begin]
+// The HTTP server must use [Port.HTTP] and [Gateway.Configure], and call [Gateway.Begin]
 // for each request.
 type Gateway struct {
 	clients   connCredentials
@@ -58,9 +58,12 @@ func newGateway(clients connCredentials, intercept interceptors, leases *leaseSe
 
 // gatewayConn is an HTTP connection with the same accounting as a [clientConn].
 type gatewayConn struct {
-	*sendbudget.Conn
+	net.Conn
 	responses *sendbudget.ResponseConn
 	owner     *connOwner
+	// Both are nil without TLS.
+	anonymous *anonymousConn
+	tls       *tls.ConnectionState
 }
 
 // sendBufferBytes limits the kernel's send buffer. By default it absorbs several MiB, so unread
@@ -76,14 +79,17 @@ func (g *Gateway) open(ctx context.Context, raw *peekedConn, config *tls.Config)
 	limited := &handshakeConn{Conn: raw}
 	responses := g.clients.responses.Wrap(limited)
 	budget := g.clients.budget.Wrap(responses, clientName("", raw.RemoteAddr()))
-	conn := &gatewayConn{budget, responses, &connOwner{raw: raw, budget: budget}}
+	conn := &gatewayConn{Conn: budget, responses: responses, owner: &connOwner{raw: raw, budget: budget}}
 	if config == nil {
 		return conn
 	}
-	secured := tls.Server(conn, config)
-	// The HTTP server gets the same error, and tells a plaintext client to use HTTPS.
-	_ = g.clients.handshake(ctx, limited, secured.Handshake)
-	return secured
+	secured := tls.Server(budget, config)
+	if g.clients.handshake(ctx, limited, secured.Handshake) != nil {
+		return secured // the HTTP server gets the same error, and tells a plaintext client to use HTTPS
+	}
+	conn.anonymous, conn.tls = newAnonymousConn(secured), new(secured.ConnectionState())
+	conn.Conn = conn.anonymous
+	return conn
 }
 
 type (
@@ -91,12 +97,21 @@ type (
 	gatewayCallKey struct{}
 )
 
-// ConnContext is the value for [http.Server.ConnContext].
-func (g *Gateway) ConnContext(ctx context.Context, conn net.Conn) context.Context {
-	if secured, ok := conn.(*tls.Conn); ok {
-		conn = secured.NetConn()
+// Configure prepares server, which must have its handler, for [Port.HTTP]. The port terminates TLS,
+// because it must see the frames of unauthenticated connections.
+func (g *Gateway) Configure(server *http.Server) {
+	server.Protocols = &http.Protocols{}
+	server.Protocols.SetHTTP1(true)
+	server.Protocols.SetUnencryptedHTTP2(true)
+	server.ConnContext = func(ctx context.Context, conn net.Conn) context.Context {
+		return context.WithValue(ctx, gatewayConnKey{}, conn)
 	}
-	return context.WithValue(ctx, gatewayConnKey{}, conn)
+	next := server.Handler
+	server.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		r = r.WithContext(r.Context())
+		r.TLS = r.Context().Value(gatewayConnKey{}).(*gatewayConn).tls
+		next.ServeHTTP(w, r)
+	})
 }
 
 // gatewayCall is the state of one HTTP request.
@@ -117,9 +132,9 @@ type gatewayCall struct {
 func (g *Gateway) Begin(r *http.Request, response http.Header) (ctx context.Context, end func()) {
 	conn, ok := r.Context().Value(gatewayConnKey{}).(*gatewayConn)
 	if !ok {
-		panic("api: the HTTP server must use Gateway.ConnContext and Port.HTTP")
+		panic("api: the HTTP server must use Gateway.Configure and Port.HTTP")
 	}
-	client := &clientConn{Conn: conn.Conn, responses: conn.responses, owner: conn.owner, limiters: g.clients.limiters}
+	client := &clientConn{Conn: conn.owner.budget, responses: conn.responses, anonymous: conn.anonymous, owner: conn.owner, limiters: g.clients.limiters}
 	call := &gatewayCall{remote: conn.RemoteAddr(), headers: metadata.MD{}, response: response}
 	g.identify(call, nil)
 	if r.TLS != nil {

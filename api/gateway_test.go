@@ -30,7 +30,8 @@ func serveHTTP(t *testing.T, n *testNode) string {
 	require.NoError(t, err)
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	server := &http.Server{Handler: handler, ConnContext: n.gateway.ConnContext}
+	server := &http.Server{Handler: handler}
+	n.gateway.Configure(server)
 	served := make(chan struct{})
 	go func() { defer close(served); _ = server.Serve(api.OpenPort(listener, n.gateway, nil).HTTP()) }()
 	t.Cleanup(func() { _ = server.Close(); handler.Close(); <-served })
@@ -138,7 +139,8 @@ func TestHTTPDenialPrecedesTheBody(t *testing.T) {
 	handler, err := web.New(web.Config{Calls: n.gateway, Origins: []string{origin}})
 	require.NoError(t, err)
 	server := httptest.NewUnstartedServer(handler)
-	server.Listener, server.Config.ConnContext = api.OpenPort(server.Listener, n.gateway, nil).HTTP(), n.gateway.ConnContext
+	server.Listener = api.OpenPort(server.Listener, n.gateway, nil).HTTP()
+	n.gateway.Configure(server.Config)
 	server.Start()
 	defer server.Close()
 	for token, want := range map[string]int{"": http.StatusUnauthorized, "eve": http.StatusForbidden, "a.forged.jwt": http.StatusServiceUnavailable} {

@@ -130,14 +130,10 @@ type healthServer struct {
 const maxHealthBytes = 1 << 10
 
 // limitHealthCheck wraps a unary health method. Probes have no credentials and must not depend on
-// load, so fixed limits replace authentication and the [CallBudget].
-func limitHealthCheck(handle grpc.MethodHandler, method string) grpc.MethodHandler {
+// load, so a denial is ignored, and a fixed limit replaces the [CallBudget].
+func (n Config) limitHealthCheck(handle grpc.MethodHandler, method string) grpc.MethodHandler {
 	return func(service any, ctx context.Context, decode func(any) error, intercept grpc.UnaryServerInterceptor) (any, error) {
-		done, err := connOf(ctx).anonymous.beginCheck()
-		if err != nil {
-			return nil, statusFor(method, err)
-		}
-		defer done()
+		_, _ = n.authenticate(ctx) // valid credentials lift the limits of an [anonymousConn]
 		return handle(service, ctx, func(request any) error {
 			e := envelope{request: request, maxBytes: maxHealthBytes}
 			if err := newCodec().receive(ctx, &e, decode); err != nil {

@@ -1,6 +1,9 @@
 package api
 
 import (
+	"context"
+	"crypto/tls"
+	"net"
 	"net/http"
 	"strings"
 
@@ -14,6 +17,30 @@ type HTTPGuard struct{ authorizer *authorizer }
 // NewHTTPGuard returns the guard of n.
 func NewHTTPGuard(n Config) HTTPGuard { return HTTPGuard{newAuthorizer(n)} }
 
+// Secure returns a TLS listener for server, which must serve only HTTP/1. Its connections are
+// rate-limited until [HTTPGuard.Restrict] allows one of their requests.
+func (HTTPGuard) Secure(server *http.Server, ln net.Listener, config *tls.Config) net.Listener {
+	server.ConnContext = func(ctx context.Context, conn net.Conn) context.Context {
+		return context.WithValue(ctx, anonymousConnKey{}, conn.(*tls.Conn).NetConn())
+	}
+	return tls.NewListener(anonymousListener{ln}, config)
+}
+
+type (
+	anonymousConnKey  struct{}
+	anonymousListener struct{ net.Listener }
+)
+
+func (l anonymousListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	limited := newAnonymousConn(conn)
+	limited.serial = true // it is below TLS
+	return limited, nil
+}
+
 // Restrict serves next only to clients whose certificate or token has the permission. Without a
 // policy it allows any client with a certificate, or every client if TLS is off.
 func (g HTTPGuard) Restrict(permission access.Permission, next http.Handler) http.Handler {
@@ -21,6 +48,8 @@ func (g HTTPGuard) Restrict(permission access.Permission, next http.Handler) htt
 		err := g.check(r, permission)
 		switch lease.CodeOf(err) {
 		case "":
+			conn, _ := r.Context().Value(anonymousConnKey{}).(*anonymousConn)
+			conn.admit()
 			next.ServeHTTP(w, r)
 		case lease.CodeUnauthenticated:
 			w.Header().Set("WWW-Authenticate", "Bearer")

@@ -165,8 +165,6 @@ func TestUnfinishedRequestsAreLimited(t *testing.T) {
 		"too large":          {"bob", acquire, messageHeader(1<<32 - 1), 0, codes.ResourceExhausted},
 		"compressed":         {"bob", acquire, []byte{1, 0, 0, 0, 1}, 0, codes.InvalidArgument},
 		"second message":     {"bob", acquire, append(messageHeader(0), 0), 0, codes.InvalidArgument},
-		"health":             {"", check, nil, 32, codes.ResourceExhausted},
-		"health watch":       {"", healthpb.Health_Watch_FullMethodName, nil, 32, codes.ResourceExhausted},
 		"large health":       {"", check, messageHeader(1025), 0, codes.InvalidArgument},
 		"large health watch": {"", healthpb.Health_Watch_FullMethodName, messageHeader(1025), 0, codes.InvalidArgument},
 	} {

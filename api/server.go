@@ -93,7 +93,7 @@ func NewPublicServer(n Config, h *Health, registry prometheus.Registerer) (*Publ
 	n.register(server, &leasepb.CallStreamService_ServiceDesc, newCallStreamServer(service, intercept.call, maxStreams, m.throttled))
 	cluster := &clusterServer{node: n, authorizer: a}
 	n.register(server, &leasepb.ClusterService_ServiceDesc, cluster)
-	server.RegisterService(wrapMethods(&healthpb.Health_ServiceDesc, limitHealthCheck), healthServer{h.server, h.NotReady})
+	server.RegisterService(wrapMethods(&healthpb.Health_ServiceDesc, n.limitHealthCheck), healthServer{h.server, h.NotReady})
 	reflection.Register(server)
 	return &PublicServer{Server: server, Gateway: newGateway(clients, intercept, service, cluster), quotas: quotas, throttled: m.throttled}, nil
 }

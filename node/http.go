@@ -34,11 +34,11 @@ func (n *Node) serveMetrics(self api.Config) {
 	if n.listeners.metrics == nil {
 		return
 	}
-	listener := n.listeners.metrics
+	listener, guard := n.listeners.metrics, api.NewHTTPGuard(self)
+	n.metricsServer = n.httpServer("metrics", n.metricsHandler(guard))
 	if config := n.httpTLS("http/1.1"); config != nil {
-		listener = tls.NewListener(listener, config)
+		listener = guard.Secure(n.metricsServer, listener, config)
 	}
-	n.metricsServer = n.httpServer("metrics", n.metricsHandler(api.NewHTTPGuard(self)))
 	n.metricsServer.ReadTimeout = httpHeaderTimeout // no handler reads a body, but the server drains it
 	n.wg.Go(func() { n.serveUntilStopped("metrics", func() error { return n.metricsServer.Serve(listener) }) })
 }
@@ -119,7 +119,7 @@ func (n *Node) serveClients(public *api.PublicServer) error {
 	}
 	port := api.OpenPort(n.listeners.api, gateway, n.httpTLS("h2", "http/1.1")) // its servers close it
 	server := n.httpServer("web", handler)
-	server.ConnContext = gateway.ConnContext
+	gateway.Configure(server)
 	n.web = &webServer{server, handler}
 	n.wg.Go(func() { n.serveUntilStopped("gRPC", func() error { return public.Serve(port.GRPC()) }) })
 	n.wg.Go(func() { _ = server.Serve(port.HTTP()) }) // the gRPC server reports the port's errors

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net/http"
 	"slices"
 	"strconv"
@@ -110,7 +109,7 @@ func New(c Config) (*Handler, error) {
 	mux.HandleFunc("GET /v1/watch", h.watch)
 	mux.HandleFunc("GET /openapi.json", func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
-		_, _ = io.WriteString(w, openAPI)
+		_, _ = w.Write(openAPI)
 	})
 	if c.Page != nil {
 		mux.Handle("/", c.Page)

@@ -5,4 +5,4 @@ import _ "embed"
 // openAPI is the generated OpenAPI document.
 //
 //go:embed lease.openapi.json
-var openAPI string
+var openAPI []byte

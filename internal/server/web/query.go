@@ -26,7 +26,7 @@ func newQueries() (queries, error) {
 	var document struct {
 		Paths map[string]map[string]struct{ Parameters []parameter }
 	}
-	if err := json.Unmarshal([]byte(openAPI), &document); err != nil {
+	if err := json.Unmarshal(openAPI, &document); err != nil {
 		return nil, fmt.Errorf("decode the OpenAPI document: %w", err)
 	}
 	q := queries{}

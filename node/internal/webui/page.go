@@ -93,5 +93,6 @@ func (f asset) serve(w http.ResponseWriter, r *http.Request) {
 	header.Set("Cross-Origin-Resource-Policy", "same-origin")
 	header.Set("Referrer-Policy", "no-referrer")
 	header.Set("X-Content-Type-Options", "nosniff")
+	r.Header.Del("Range") // one request could ask for thousands of parts
 	http.ServeContent(w, r, f.name, time.Time{}, bytes.NewReader(f.data))
 }

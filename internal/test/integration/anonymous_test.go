@@ -1,0 +1,255 @@
+package integration_test
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"crypto/tls"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"path/filepath"
+	"regexp"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/stretchr/testify/require"
+	"golang.org/x/net/http2"
+	"golang.org/x/net/http2/hpack"
+	"google.golang.org/grpc/test/bufconn"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
+
+	"github.com/leasenode/leasenode/internal/base/tlsfiles"
+	"github.com/leasenode/leasenode/internal/test/bubble"
+	"github.com/leasenode/leasenode/node"
+)
+
+// The bounds for one connection in the first second of an attack. Allocations stand in for CPU time.
+const anonymousMemory, anonymousAllocations = 1 << 20, 150_000
+
+// An attack repeats a request until it has sent 1,000 or 2 MiB.
+type attack struct {
+	headers    [][2]string
+	body       []byte
+	unfinished bool // the request never ends
+	endless    bool // nor do its HTTP/2 headers
+	reads      bool // the attacker reads the responses
+	everyRoute bool // otherwise it targets the protocol, and three routes suffice
+	// then follows each HTTP/2 request.
+	then func(f *http2.Framer, stream uint32) error
+}
+
+func attacks() map[string]attack {
+	empty := make([]byte, 5) // a gRPC message
+	var many [][2]string
+	for i := range 400 {
+		many = append(many, [2]string{fmt.Sprint("h", i), ""})
+	}
+	return map[string]attack{
+		"many headers":  {unfinished: true, headers: many},
+		"continuation":  {endless: true},
+		"never reading": {everyRoute: true},
+		"flood":         {reads: true},
+		"forged token":  {everyRoute: true, reads: true, body: empty, headers: [][2]string{{"authorization", "Bearer a.forged.jwt"}}},
+		"unread calls":  {body: empty},
+		"no body":       {unfinished: true},
+		"large body":    {everyRoute: true, unfinished: true, body: append([]byte{0, 0, 15, 0, 0}, make([]byte, 60<<10)...)},
+		"gzip":          {reads: true, body: []byte{1, 0, 0, 0, 2, 0x1f, 0x8b}, headers: [][2]string{{"grpc-encoding", "gzip"}, {"content-encoding", "gzip"}}},
+		"header bomb":   {unfinished: true, headers: slices.Repeat([][2]string{{"cookie", strings.Repeat("x", 1000)}}, 15)},
+		"huge headers":  {headers: [][2]string{{"a", strings.Repeat("X", 9000)}, {"b", strings.Repeat("X", 9000)}}},
+		"bad header":    {headers: [][2]string{{"connection", "keep-alive"}}},
+		"ranges":        {reads: true, headers: [][2]string{{"range", "bytes=0-0" + strings.Repeat(",0-0", 250)}}},
+		"rapid reset":   {reads: true, then: func(f *http2.Framer, id uint32) error { return f.WriteRSTStream(id, http2.ErrCodeCancel) }},
+		"pings":         {then: func(f *http2.Framer, _ uint32) error { return f.WritePing(false, [8]byte{}) }},
+	}
+}
+
+type route struct{ method, path, contentType string }
+
+func (a attack) http1(r route) []byte {
+	request := fmt.Appendf(nil, "%s %s HTTP/1.1\r\nHost: 127.0.0.1\r\n", r.method, r.path)
+	for _, h := range a.headers {
+		request = fmt.Appendf(request, "%s: %s\r\n", h[0], h[1])
+	}
+	length := len(a.body)
+	if a.unfinished {
+		length = 1 << 30
+	}
+	request = fmt.Appendf(request, "Content-Length: %d\r\n\r\n%s", length, a.body)
+	return bytes.Repeat(request, min(1000, 2<<20/len(request)))
+}
+
+func (a attack) http2(r route) []byte {
+	out, block := bytes.NewBufferString(http2.ClientPreface), &bytes.Buffer{}
+	f, encoder, window := http2.NewFramer(out, nil), hpack.NewEncoder(block), uint32(0)
+	if a.reads {
+		window = 1 << 30
+	}
+	_ = f.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: window}) // a buffer cannot fail
+	_ = f.WriteWindowUpdate(0, 1<<30)
+	headers := append([][2]string{{":method", r.method}, {":scheme", "https"}, {":authority", "127.0.0.1"}, {":path", r.path}, {"content-type", r.contentType}}, a.headers...)
+	for id := uint32(1); id < 2000 && out.Len() < 2<<20; id += 2 {
+		for _, h := range headers {
+			_ = encoder.WriteField(hpack.HeaderField{Name: h[0], Value: h[1]})
+		}
+		first := block.Next(16 << 10)
+		_ = f.WriteHeaders(http2.HeadersFrameParam{StreamID: id, BlockFragment: first, EndHeaders: block.Len() == 0 && !a.endless, EndStream: a.body == nil && !a.unfinished})
+		for a.endless && out.Len() < 1<<20 {
+			_ = f.WriteContinuation(id, false, nil)
+		}
+		if block.Len() > 0 {
+			_ = f.WriteContinuation(id, true, block.Next(block.Len()))
+		}
+		for part := range slices.Chunk(a.body, 16<<10) {
+			_ = f.WriteData(id, !a.unfinished, part)
+		}
+		if a.then != nil {
+			_ = a.then(f, id)
+		}
+	}
+	return out.Bytes()
+}
+
+// routesIn returns the routes that pattern finds in a file of the repository.
+func routesIn(t *testing.T, file, pattern string) (routes []route) {
+	re := regexp.MustCompile(pattern)
+	for _, m := range re.FindAllStringSubmatch(string(read(t, "../../../"+file)), -1) {
+		routes = append(routes, route{method: strings.ToUpper(m[re.SubexpIndex("method")]), path: m[re.SubexpIndex("path")]})
+	}
+	require.NotEmpty(t, routes, file)
+	return routes
+}
+
+const muxPattern = `"(?<method>GET|POST) (?<path>/[^"]*)"`
+
+func webRoutes(t *testing.T) []route {
+	routes := slices.Concat(routesIn(t, "internal/server/web/handler.go", muxPattern),
+		routesIn(t, "internal/server/web/lease.openapi.json", `"(?<path>/[^"]*)": \{\s*"(?<method>\w+)"`))
+	files, err := os.ReadDir("../../../node/internal/webui/static")
+	require.NoError(t, err)
+	for _, file := range files {
+		routes = append(routes, route{method: "GET", path: "/" + file.Name()})
+	}
+	return append(routes, route{method: "GET", path: "/unknown"}, route{method: "OPTIONS", path: "*"})
+}
+
+// grpcRoutes returns all linked methods, including health, reflection and some that no node serves.
+func grpcRoutes() (routes []route) {
+	protoregistry.GlobalFiles.RangeFiles(func(file protoreflect.FileDescriptor) bool {
+		for i := range file.Services().Len() {
+			service := file.Services().Get(i)
+			for j := range service.Methods().Len() {
+				routes = append(routes, route{"POST", fmt.Sprintf("/%s/%s", service.FullName(), service.Methods().Get(j).Name()), "application/grpc"})
+			}
+		}
+		return true
+	})
+	slices.SortFunc(routes, func(a, b route) int { return strings.Compare(a.path, b.path) })
+	return routes
+}
+
+// The measurements cover the whole process, so the test must not be parallel.
+func TestAnonymousConnectionCostIsBounded(t *testing.T) {
+	const api, peer, metrics = "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"
+	bubble.Test(t, func(t *testing.T) {
+		files, ports := newAuthority(t).files("n1", "127.0.0.1"), map[string]*bufconn.Listener{}
+		cfg := node.Config{
+			ID: "n1", DataDir: t.TempDir(), APIAddr: api, PeerAddr: peer, MetricsAddr: metrics, Cluster: []node.Peer{{ID: "n1", Addr: peer}},
+			TLS: files, PeerTLS: files, Policy: filepath.Join(t.TempDir(), "policy.yaml"),
+		}
+		write(t, cfg.Policy, fmt.Appendf(nil, "%stokens: [{identity: operator, sha256: %x}]", policy, sha256.Sum256([]byte("secret"))))
+		deps := node.SystemDeps(hclog.NewNullLogger())
+		deps.Listen = func(addr string) (net.Listener, error) {
+			ports[addr] = bufconn.Listen(16 << 10)
+			return ports[addr], nil
+		}
+		n, err := node.Start(t.Context(), cfg, deps)
+		require.NoError(t, err)
+		defer n.Close()
+		dial := func(addr string) net.Conn {
+			conn, err := ports[addr].Dial()
+			require.NoError(t, err)
+			return conn
+		}
+		for addr := range ports { // 48 KiB of a ClientHello of 64 KiB
+			record := append([]byte{0x16, 3, 1, 0x40, 0, 1, 0, 0xff, 0xff}, make([]byte, 16<<10-4)...)
+			attack{}.check(t, "unfinished TLS at "+addr, dial(addr), bytes.Repeat(record, 3))
+		}
+		for _, target := range []struct {
+			addr   string
+			alpn   []string
+			encode func(attack, route) []byte
+			routes []route
+			guarded route // one that authenticates
+		}{
+			{api, []string{"http/1.1"}, attack.http1, webRoutes(t), route{method: "GET", path: "/v1/leases"}},
+			{api, []string{"h2", "http/1.1"}, attack.http2, webRoutes(t), route{method: "GET", path: "/v1/leases"}},
+			{api, []string{"h2"}, attack.http2, grpcRoutes(), grpcRoutes()[0]},
+			{metrics, []string{"h2", "http/1.1"}, attack.http1, routesIn(t, "node/http.go", muxPattern), route{method: "GET", path: "/debug/pprof/unknown"}},
+			{peer, nil, attack.http2, grpcRoutes()[:1], route{}}, // the handshake fails
+		} {
+			config := clientTLS(t, tlsfiles.Files{CA: files.CA})
+			config.ServerName, config.NextProtos = "127.0.0.1", target.alpn
+			if target.guarded != (route{}) {
+				user := attack{headers: [][2]string{{"authorization", "Bearer secret"}, {"padding", strings.Repeat("X", 5000)}}, reads: true}
+				conn, began := tls.Client(dial(target.addr), config), time.Now()
+				require.NoError(t, conn.Handshake())
+				go func() { _, _ = io.Copy(io.Discard, conn) }() // the bubble waits for it
+				_, err := conn.Write(target.encode(user, target.guarded))
+				require.NoError(t, err)
+				require.Less(t, time.Since(began), time.Second, "time for a burst with a token at %s %v", target.addr, target.alpn)
+				_ = conn.NetConn().Close()
+			}
+			for name, a := range attacks() {
+				for i, r := range target.routes {
+					if i >= 3 && (!a.everyRoute || testing.Short()) {
+						break
+					}
+					a.check(t, fmt.Sprint(name, " at ", target.addr, r.path, target.alpn), tls.Client(dial(target.addr), config), target.encode(a, r))
+				}
+			}
+		}
+	})
+}
+
+// check sends data for a second, checks the cost, and waits until the node has dropped conn.
+func (a attack) check(t *testing.T, name string, conn net.Conn, data []byte) {
+	measure := func() (m runtime.MemStats) {
+		synctest.Wait()
+		runtime.GC()
+		runtime.GC() // empties the pools
+		runtime.ReadMemStats(&m)
+		return m
+	}
+	before, goroutines, raw := measure(), runtime.NumGoroutine(), conn
+	if secured, ok := conn.(*tls.Conn); ok {
+		require.NoError(t, secured.Handshake(), name)
+		raw = secured.NetConn()
+	}
+	var attacker sync.WaitGroup
+	attacker.Go(func() { _, _ = conn.Write(data) }) // the node may close the connection
+	if a.reads {
+		attacker.Go(func() { _, _ = io.Copy(io.Discard, raw) })
+	}
+	time.Sleep(time.Second)
+	after := measure()
+	runtime.KeepAlive(data)
+	const stackBytes = 16 << 10 // the actual size depends on the build and on earlier tests
+	memory := int(after.HeapAlloc) - int(before.HeapAlloc) + (runtime.NumGoroutine()-goroutines)*stackBytes
+	allocations := after.Mallocs - before.Mallocs
+	if memory > anonymousMemory || allocations > anonymousAllocations {
+		t.Errorf("%s: %d bytes and %d allocations, want at most %d and %d", name, memory, allocations, anonymousMemory, anonymousAllocations)
+	}
+	_ = raw.Close()
+	attacker.Wait()
+	for began := time.Now(); runtime.NumGoroutine() > goroutines && time.Since(began) < time.Minute; {
+		time.Sleep(time.Second)
+	}
+}
