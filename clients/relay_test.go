@@ -7,6 +7,7 @@ import (
 	"context"
 	"net"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -27,6 +28,8 @@ const (
 type relay struct {
 	cluster      *clustertest.Cluster
 	addr, target string
+	// generation is incremented to drop all data on the established connections.
+	generation atomic.Int32
 
 	mu         sync.Mutex
 	seen       [2][]byte // by direction
@@ -75,10 +78,14 @@ func (r *relay) serve(driver net.Conn) {
 
 func (r *relay) forward(from net.Conn, d direction, to net.Conn) {
 	defer to.Close()
+	generation := r.generation.Load()
 	for buffer := make([]byte, 64<<10); ; {
 		n, err := from.Read(buffer)
 		if err != nil || !r.passes(d, buffer[:n]) {
 			return
+		}
+		if generation != r.generation.Load() {
+			continue
 		}
 		if _, err := to.Write(bytes.ReplaceAll(buffer[:n], []byte(r.target), []byte(r.addr))); err != nil {
 			return

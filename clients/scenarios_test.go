@@ -62,6 +62,7 @@ func TestScenarios(t *testing.T) {
 		{"eviction", scenarioEviction, false},
 		{"outage", scenarioOutage, false},
 		{"frozen nodes", scenarioFrozenNodes, false},
+		{"silent connections", scenarioSilentConnections, false},
 		{"wrong cluster", scenarioWrongCluster, false},
 		{"rollback and restore", scenarioRollback, false},
 		{"restore in place", scenarioRestoreInPlace, false},
@@ -345,4 +346,18 @@ func outputIn(t *testing.T, dir string, cmd *exec.Cmd) string {
 		t.Fatalf("%v: %v\n%s%s", cmd.Args, err, out, &stderr)
 	}
 	return string(out)
+}
+
+// The first round fills the pool with more connections than a call has attempts.
+func scenarioSilentConnections(t *testing.T, l language) {
+	d, r := l.startRelayed(t, driverConfig{TTLMs: scenarioLongTTLMs}, scenarioCluster(t, 1))
+	for round, calls := range []int{40, 1} {
+		for i := range calls {
+			require.NoError(t, d.requests.Encode(driverRequest{Op: "acquire", Key: fmt.Sprint(round, "/", i)}))
+		}
+		for range calls {
+			d.expect("acquired")
+		}
+		r.generation.Add(1)
+	}
 }

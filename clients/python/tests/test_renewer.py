@@ -6,6 +6,7 @@ from unittest import mock
 from leasenode import LeaseError, Record
 from leasenode._call import Call
 from leasenode._clock import now
+from leasenode._connections import Connections
 from leasenode._grant import Grant, Timing
 from leasenode._identity import Pin
 from leasenode._lease import Lease, Term
@@ -40,9 +41,9 @@ class RenewerTest(unittest.TestCase):
         self.assertLess(call.call_count, 3 * (now() - began) / timing.interval)
 
     def test_lingering_request_is_not_hedged_or_measured(self):
-        transport, clock = mock.Mock(endpoints=Endpoints(["a", "b"], print), hedges=Hedges()), [0]
+        transport, clock = mock.Mock(endpoints=Endpoints(["a", "b"], print), hedges=Hedges(), connections=Connections()), [0]
 
-        async def send(*_):
+        async def send(*_, fresh):
             clock[0] = 0.3
             return await asyncio.sleep(0.3, response())
 
@@ -54,8 +55,8 @@ class RenewerTest(unittest.TestCase):
     def test_full_batch_is_hedged_once_and_leaves_a_token(self):
         clock = [0]
         self.enterContext(mock.patch("time.clock_gettime", lambda _: clock[0]))
-        transport = mock.Mock(endpoints=Endpoints(["a", "b", "c"], mock.Mock()), hedges=Hedges())
-        transport.send = mock.Mock(side_effect=lambda *_: asyncio.Event().wait())
+        transport = mock.Mock(endpoints=Endpoints(["a", "b", "c"], mock.Mock()), hedges=Hedges(), connections=Connections())
+        transport.send = mock.Mock(side_effect=lambda *_, fresh: asyncio.Event().wait())
 
         async def completed(_, until):
             clock[0] = until

@@ -8,6 +8,7 @@ import unittest
 from unittest import mock
 
 from leasenode import LeaseError
+from leasenode._connections import Connections
 from leasenode._identity import Pin
 from leasenode._retry import Endpoints, Hedges
 from leasenode._transport import Request, Response
@@ -23,7 +24,7 @@ class WaitTest(unittest.TestCase):
             self.now += timeout + 1e-6
             return []
 
-        async def send(url, request):
+        async def send(url, request, fresh):
             sent, length = self.now, request.body["wait_ms"] / 1000
             polls.append((sent, sent + length))
             error = await respond(url, length)
@@ -34,7 +35,7 @@ class WaitTest(unittest.TestCase):
             await asyncio.gather(*(Wait(transport, Request("acquire", {"key": i}), 2.5).run(began=0, end=end) for i in range(waits)))
 
         self.enterContext(mock.patch("time.clock_gettime", lambda _: self.now))
-        transport = mock.Mock(endpoints=Endpoints(["a", "b", "c"], mock.Mock()), hedges=Hedges(), send=send)
+        transport = mock.Mock(endpoints=Endpoints(["a", "b", "c"], mock.Mock()), hedges=Hedges(), connections=Connections(), send=send)
         selector = selectors.SelectSelector()
         loop = asyncio.SelectorEventLoop(selector)
         selector.select, loop.time = skip, lambda: self.now

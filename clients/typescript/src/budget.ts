@@ -38,6 +38,9 @@ export class PollBudget {
     return !this.#denied;
   }
 
+  /** Reports whether an open poll is overdue that should have ended after `time`. */
+  isOverdueSince(time: number): boolean { return [...this.#open.values()].some(({ overdue, endsAt }) => overdue && endsAt >= time); }
+
   sent(number: number, poll: OpenPoll): void { this.#open.set(number, poll); }
 
   overdue(number: number): void {

@@ -130,10 +130,15 @@ class Call<T> {
     this.#schedule(delay);
   }
 
+  /** The endpoints with an open attempt on a connection that has not been replaced. */
+  get #busy(): string[] {
+    return [...this.#open.keys()].filter(({ began }) => began >= this.#transport.connections.replacedAt).map(({ node }) => node);
+  }
+
   /** Returns the endpoint for another attempt, and charges the budget if that is a hedge. */
   #route(hedgeDelayMs: number): string | undefined {
     const { endpoints, hedges } = this.#transport;
-    const open = [...this.#open.keys()].map(({ node }) => node);
+    const open = this.#busy;
     const nodes = endpoints.byPreference.sort((a, b) => (this.#tried.get(a) ?? -1) - (this.#tried.get(b) ?? -1));
     if (this.#retrying && performance.now() - this.#began < endpoints.redialMs) {
       // A retry at a dead node would cost a hedge delay. Later, it may be the only one that is back.
@@ -150,10 +155,10 @@ class Call<T> {
   #start(node: string): void {
     const attempt = { node, began: performance.now() };
     // Other calls may succeed on other connections to the endpoint, so this one keeps its own time.
-    const closeConnection = this.#retrying && attempt.began - this.#began >= this.#transport.endpoints.redialMs;
+    const fresh = this.#retrying ? attempt.began - this.#began >= this.#transport.endpoints.redialMs : this.#busy.length > 0;
     this.#retrying = false;
     this.#tried.set(node, attempt.began);
-    const response = this.#transport.send(node, { ...this.#request, closeConnection }, this.#attempts.signal);
+    const response = this.#transport.send(node, { ...this.#request, fresh }, this.#attempts.signal);
     this.#open.set(attempt, response.then(
       (value) => this.#succeeded(attempt, value),
       (error: LeaseError) => (isUnserved(error) ? this.#failed(attempt, error) : this.#rejected(attempt, error)),

@@ -2,7 +2,6 @@ import { checkNames } from './check.js';
 import { InvalidError } from './errors.js';
 import { settled } from './limit.js';
 import { builtin } from './node.js';
-import type { Fetch } from './transport.js';
 
 /** Paths of PEM files, which are reloaded when they change. Node.js only. */
 export interface TLSOptions {
@@ -15,8 +14,6 @@ export interface TLSOptions {
 
 /** After this time, attempts go ahead with the previous content of a file. */
 const maxReadMs = 250;
-/** Shorter than the idle timeouts of nodes and common proxies. It also retires connections with old certificates. */
-const idleMs = 4000;
 
 type Warn = (error: InvalidError) => void;
 
@@ -30,13 +27,13 @@ export function fileToken(path: string, warn: Warn): () => Promise<string> {
   });
 }
 
-/** Returns a `fetch` that uses the current certificates. The global one cannot be given any. */
-export function tlsFetch(tls: TLSOptions, warn: Warn): Fetch {
+/** Returns a function that provides a secure context with the current certificates. */
+export function tlsContext(tls: TLSOptions, warn: Warn): () => Promise<object> {
   checkNames(tls, ['caFile', 'certFile', 'keyFile']);
   if (!tls.certFile !== !tls.keyFile) {
     throw new InvalidError('tls', 'has only one of certFile and keyFile', 'given both or neither');
   }
-  const agent = reloading({ field: 'tls', paths: [tls.caFile, tls.certFile, tls.keyFile], warn }, ([ca, cert, key]) => {
+  return reloading({ field: 'tls', paths: [tls.caFile, tls.certFile, tls.keyFile], warn }, ([ca, cert, key]) => {
     // createSecureContext accepts empty files, and any text as a CA.
     if (cert === '' || key === '') {
       throw new Error('a file is empty');
@@ -44,23 +41,8 @@ export function tlsFetch(tls: TLSOptions, warn: Warn): Fetch {
     if (ca !== undefined) {
       new (builtin('node:crypto')!.X509Certificate)(ca);
     }
-    const secureContext = builtin('node:tls')!.createSecureContext({ ca, cert, key });
-    return new (builtin('node:https')!.Agent)({ secureContext, keepAlive: true, timeout: idleMs });
+    return builtin('node:tls')!.createSecureContext({ ca, cert, key });
   });
-  return async (url, init) => send(url, init, await agent());
-}
-
-async function send(url: string, { method, headers, body, signal }: RequestInit, agent: object): Promise<Response> {
-  const [stream, init] = await new Promise<[ReadableStream, ResponseInit]>((resolve, reject) => {
-    builtin('node:https')!.request(url, { method, headers, signal, agent }, (message) => {
-      const chunks = message[Symbol.asyncIterator]();
-      resolve([new ReadableStream({
-        pull: (controller) => chunks.next().then(({ done, value }) => (done ? controller.close() : controller.enqueue(value))),
-        cancel: () => { message.destroy(); },
-      }), { status: message.statusCode, headers: message.headers }]);
-    }).on('error', (cause) => reject(new TypeError('fetch failed', { cause }))).end(body);
-  });
-  return new Response(stream, init);
 }
 
 /**

@@ -102,7 +102,7 @@ export class Endpoints {
     return (this.#servedAt.get(node) ?? -Infinity) < time && (this.#servedAt.get(this.current) ?? -Infinity) > time;
   }
 
-  /** Reports whether `node` has failed for so long that its pooled connections should be closed. */
+  /** Reports whether `node` has failed for so long that its pooled connections should be bypassed. */
   isStale(node: string): boolean {
     return performance.now() - (this.#suspects.get(node)?.since ?? Infinity) >= this.redialMs;
   }

@@ -12,7 +12,7 @@ export {
 } from './tenant.js';
 export type { Lease } from './lease.js';
 export type { Clock } from './clock.js';
-export type { Fetch } from './transport.js';
+export type { Fetch } from './connections.js';
 export {
   FencedError, HeldError, InvalidError, InvalidTenantError, LeaseError, LostError, OutcomeUnknownError, RolledBackError, UnavailableError, WrongClusterError,
   type FenceCause, type FenceReason, type Reason,

@@ -2,21 +2,24 @@
 export class Limit {
   readonly signal: AbortSignal;
   readonly #controller = new AbortController();
-  readonly #until: number;
+  #until = Infinity;
   readonly #parents: AbortSignal[];
   readonly #forget: (() => void)[];
   #timer: ReturnType<typeof setTimeout> | undefined;
 
   constructor(ms: number, ...parents: (AbortSignal | undefined)[]) {
     this.signal = this.#controller.signal;
-    this.#until = performance.now() + ms;
     this.#parents = parents.filter((parent) => parent !== undefined);
     this.#forget = this.#parents.map((parent) => onAbort(parent, this.#abort));
     this.#abort();
-    if (this.signal.aborted) {
-      return;
-    }
-    if (ms !== Infinity) {
+    this.shorten(ms);
+  }
+
+  /** Moves the timeout to `ms` from now, unless it is earlier. */
+  shorten(ms: number): void {
+    if (!this.signal.aborted && ms < this.leftMs) {
+      this.#until = performance.now() + ms;
+      clearTimeout(this.#timer);
       // After an event loop stall, timers run before pending I/O. The second timer lets responses that have
       // already arrived be read.
       this.#timer = setTimeout(() => {

@@ -12,6 +12,11 @@ interface ClientRequest {
   end(body: unknown): void;
 }
 
+interface HTTP {
+  Agent: new (options: object) => object;
+  request(url: string, options: object, respond: (message: IncomingMessage) => void): ClientRequest;
+}
+
 interface Modules {
   'node:async_hooks': {
     AsyncLocalStorage: new <S>() => { run<T>(store: S, work: () => T): T; getStore(): S | undefined; disable(): void };
@@ -22,10 +27,8 @@ interface Modules {
     readFileSync(path: string, encoding: 'utf8'): string;
     write(fd: number, text: string, done: () => void): void;
   };
-  'node:https': {
-    Agent: new (options: object) => object;
-    request(url: string, options: object, respond: (message: IncomingMessage) => void): ClientRequest;
-  };
+  'node:http': HTTP;
+  'node:https': HTTP;
   'node:os': { hostname(): string; uptime(): number };
   'node:path': { join(...parts: string[]): string };
   'node:tls': { createSecureContext(options: object): object };

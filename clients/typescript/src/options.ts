@@ -1,10 +1,11 @@
 import { checkClusterId, checkNames } from './check.js';
 import { systemClock, type Clock } from './clock.js';
-import { fileToken, tlsFetch, type TLSOptions } from './credentials.js';
+import { Connections, type Fetch } from './connections.js';
+import { fileToken, tlsContext, type TLSOptions } from './credentials.js';
 import { InvalidError, type RolledBackError, type WrongClusterError } from './errors.js';
 import { Identity } from './identity.js';
 import { builtin, nodeProcess } from './node.js';
-import { Transport, type Fetch } from './transport.js';
+import { Transport } from './transport.js';
 import { Warnings } from './warnings.js';
 
 /** Options of a {@link Client}. */
@@ -41,7 +42,7 @@ export interface ClientOptions {
   tokenFile?: string | undefined;
   /** Certificate files. With this option, all endpoints use HTTPS. */
   tls?: TLSOptions | undefined;
-  /** Replaces the global `fetch`, for proxies or tests. */
+  /** Sends the requests, for proxies or tests. Default: `node:http` in Node.js, and otherwise the global `fetch`. */
   fetch?: Fetch;
   /** Replaces the system clock in tests. */
   clock?: Clock;
@@ -94,7 +95,7 @@ export function newTransport(options: ClientOptions): Transport {
     onClusterError,
     warnings,
     clock: options.clock ?? systemClock(),
-    fetch: tls ? tlsFetch(tls, warn) : options.fetch ?? ((url, init) => fetch(url, init)),
+    connections: new Connections(options.fetch, tls ? tlsContext(tls, warn) : undefined),
     token: tokenFile ? fileToken(tokenFile, warn) : typeof token === 'string' ? () => token : token,
   });
 }

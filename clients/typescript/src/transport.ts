@@ -1,4 +1,5 @@
 import type { Clock } from './clock.js';
+import type { Connections } from './connections.js';
 import { Fields, failure, members } from './convert.js';
 import { Discovery } from './discovery.js';
 import { Endpoints } from './endpoints.js';
@@ -6,11 +7,8 @@ import { LeaseError, OutcomeUnknownError, UnavailableError, WrongClusterError, t
 import { clusterIdHeader, type Identity } from './identity.js';
 import { unlessAborted } from './limit.js';
 import { Pacer } from './pacer.js';
-import { HedgePolicy } from './retry.js';
+import { HedgePolicy, pollHedgeMs } from './retry.js';
 import type { Warnings } from './warnings.js';
-
-/** A function compatible with the global `fetch`. */
-export type Fetch = (url: string, init: RequestInit) => Promise<Response>;
 
 /** An HTTP API request and the decoder of its response. */
 export interface Request<T> {
@@ -23,8 +21,8 @@ export interface Request<T> {
   mutates: boolean;
   /** The leader may delay the request on purpose, so its latency says nothing about the node. */
   lingers?: boolean;
-  /** Removes the connection from the pool afterwards. */
-  closeConnection?: boolean;
+  /** Bypasses the pooled connections, which may be dead. */
+  fresh?: boolean;
   /** Called at least every 2 s until a node has served the call. */
   onDelay?: (error: LeaseError) => void;
   /** Set by the sender to the error of the latest attempt with an unknown outcome. */
@@ -39,7 +37,7 @@ interface TransportOptions {
   warnings: Warnings;
   fixedEndpoints: boolean;
   clock: Clock;
-  fetch: Fetch;
+  connections: Connections;
   token: () => string | Promise<string>;
 }
 
@@ -55,12 +53,12 @@ interface Accepted {
 export class Transport {
   readonly clock: Clock;
   readonly identity: Identity;
+  readonly connections: Connections;
   readonly endpoints: Endpoints;
   readonly warnings: Warnings;
   readonly hedges = new HedgePolicy();
   readonly pacer = new Pacer();
   readonly #onClusterError: TransportOptions['onClusterError'];
-  readonly #fetch: Fetch;
   readonly #token: () => string | Promise<string>;
   readonly #discovery: Discovery | undefined;
 
@@ -68,7 +66,7 @@ export class Transport {
     this.identity = options.identity;
     this.#onClusterError = options.onClusterError;
     this.clock = options.clock;
-    this.#fetch = options.fetch;
+    this.connections = options.connections;
     this.#token = options.token;
     this.endpoints = new Endpoints(endpoints);
     this.warnings = options.warnings;
@@ -133,10 +131,9 @@ export class Transport {
   /** Sends a request with the pinned cluster ID, and throws if the node rejects it. */
   async #exchange(node: string, request: Omit<Request<never>, 'read'>, extra: Record<string, string>, signal: AbortSignal): Promise<Accepted> {
     const body = request.body ? JSON.stringify(request.body) : null;
-    // fetch cannot ask for a new connection, only close the one it uses. Browsers ignore the header.
-    const close = request.closeConnection || this.endpoints.isStale(node);
+    const fresh = request.fresh || this.endpoints.isStale(node);
     // With the Sec- header, which browsers drop, the node accepts any host name.
-    const headers = await this.#headers({ ...extra, 'sec-leasenode-client': 'typescript', ...(close && { connection: 'close' }) }, signal);
+    const headers = await this.#headers({ ...extra, 'sec-leasenode-client': 'typescript' }, signal);
     if (signal.aborted) {
       throw new UnavailableError(`${request.operation}: request not sent: ${describe(signal.reason)}`, signal.reason);
     }
@@ -145,10 +142,15 @@ export class Transport {
     }
     const sent = this.identity.expectation;
     const sentAt = this.clock(); // read before sending: the lease counts from here
-    const response = await unlessAborted(this.#fetch(node + request.path, {
+    const began = performance.now();
+    const response = await unlessAborted(this.connections.fetch(node + request.path, {
       method: body === null ? 'GET' : 'POST', headers: sent.id === '' ? headers : { ...headers, [clusterIdHeader]: sent.id },
       body, signal, cache: 'no-store', redirect: 'error',
-    }), signal);
+    }, { fresh }), signal);
+    if (response.status < 500 && response.status !== 429) { // shedding load is quick, and proves nothing
+      // Ending a watch makes its endpoint stale, which must not end the next watch.
+      this.connections.served({ began, fresh, graceMs: request.fresh ? Math.max(pollHedgeMs, this.hedges.delay()) : Infinity });
+    }
     const verify = (): void => {
       const error = this.identity.observe(response.headers, sent);
       if (error) {

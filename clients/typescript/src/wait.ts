@@ -135,7 +135,8 @@ export class Wait {
     const began = performance.now();
     const request = { ...this.#request, body: { ...this.#request.body, ...pollFields(ms, this.#options.began) } };
     const limit = new Limit(ms + Math.min(maxPollTimeoutMs, Math.max(minPollTimeoutMs, this.#options.ttlMs)), this.#polls.signal);
-    const { hedges } = this.#transport;
+    const { connections, hedges } = this.#transport;
+    const fresh = this.#budget.isOverdueSince(connections.replacedAt);
     const deliver = (outcome: Result | LeaseError): void => this.#receive(outcome, { number, node, early: performance.now() - began < ms / 2 });
     // An overdue poll counts as failed, so that the next goes elsewhere. It stays open: it may carry the grant.
     const overdue = setTimeout(() => {
@@ -145,9 +146,8 @@ export class Wait {
     this.#budget.sent(number, { node, endsAt: began + ms });
     this.#inFlight.add(number);
     this.#sentTo = node;
-    const outcome = await this.#transport.send(node, request, limit.signal).catch((error: LeaseError) => error);
+    const outcome = await connections.longRead(limit, this.#transport.send(node, { ...request, fresh }, limit.signal)).catch((error: LeaseError) => error);
     clearTimeout(overdue);
-    limit.end();
     this.#budget.ended(number, { held: outcome instanceof HeldError });
     if (this.#inFlight.has(number)) {
       deliver(outcome);

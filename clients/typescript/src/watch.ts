@@ -57,11 +57,11 @@ async function* messages(transport: Transport, c: Connection): AsyncGenerator<Wa
   let reader: ReadableStreamDefaultReader<Uint8Array> | undefined;
   try {
     const headers: Record<string, string> = c.position === '' ? {} : { 'last-event-id': c.position };
-    const { body, verify } = await withIdleTimeout(c, transport.open(c.node, c.path, headers, c.connection.signal));
+    const { body, verify } = await withIdleTimeout(transport, c, transport.open(c.node, c.path, headers, c.connection.signal));
     reader = body.getReader();
     const events = new EventParser();
     for (;;) {
-      const { done, value } = await withIdleTimeout(c, reader.read());
+      const { done, value } = await withIdleTimeout(transport, c, reader.read());
       if (done) {
         throw new UnavailableError(`${c.node} closed the watch`);
       }
@@ -81,14 +81,10 @@ async function* messages(transport: Transport, c: Connection): AsyncGenerator<Wa
 }
 
 /** Aborts the connection if a read takes too long. */
-async function withIdleTimeout<T>(c: Connection, reading: Promise<T>): Promise<T> {
+function withIdleTimeout<T>({ connections }: Transport, c: Connection, reading: Promise<T>): Promise<T> {
   const silence = new Limit(maxSilenceMs);
   silence.signal.addEventListener('abort', () => c.connection.abort(silence.signal.reason));
-  try {
-    return await unlessAborted(reading, c.connection.signal);
-  } finally {
-    silence.end();
-  }
+  return connections.longRead(silence, unlessAborted(reading, c.connection.signal));
 }
 
 /** Parses a stream of server-sent events. */

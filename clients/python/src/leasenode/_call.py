@@ -91,13 +91,17 @@ class Call:
         if len(self._open) >= MAX_OPEN_ATTEMPTS or (self._tried and left < MIN_ATTEMPT):
             return
         if url := self._route():
+            sending = self._transport.send(url, self._request, fresh=not self._retrying and bool(self._busy()))
             self._retrying, self._tried[url] = False, now()
-            self._open[asyncio.create_task(self._transport.send(url, self._request))] = Attempt(url, now())
+            self._open[asyncio.create_task(sending)] = Attempt(url, now())
+
+    def _busy(self) -> set[str]:
+        """Returns the endpoints with an open attempt on a connection that has not been replaced."""
+        return {a.url for a in self._open.values() if a.began >= self._transport.connections.replaced}
 
     def _route(self) -> str | None:
         """Returns the endpoint for another attempt, and charges the budget if that is a hedge."""
-        silent, redial = self._endpoints.silent, self._endpoints.redial
-        busy = {attempt.url for attempt in self._open.values()}
+        silent, redial, busy = self._endpoints.silent, self._endpoints.redial, self._busy()
         avoided = silent if now() - self._began < redial else set()
         for url in sorted(self._endpoints.order, key=lambda u: (u in avoided, self._tried.get(u, -math.inf))):
             # A second attempt at an endpoint takes another connection, which may reach another node.

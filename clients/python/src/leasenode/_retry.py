@@ -82,7 +82,7 @@ class Endpoints:
         self.order = list(dict.fromkeys([url for url in self.order if url in known] + known))
 
     def is_stale(self, url: str) -> bool:
-        """Reports whether to drop pooled connections: a new one may reach another node."""
+        """Reports whether to bypass pooled connections: a new one may reach another node."""
         return now() - self._failing_since.get(url, math.inf) >= self.redial
 
     def is_silent_since(self, url: str, at: float) -> bool:

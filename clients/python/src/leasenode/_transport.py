@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 import aiohttp
 
 from ._clock import MAX_SLEEP, now
+from ._connections import Connections
 from ._credentials import TLS, Token
 from ._errors import UNSERVED, LeaseError, is_conclusive, parse_error
 from ._identity import CLUSTER_ID, Identity, Pin
@@ -19,7 +20,6 @@ from ._retry import Endpoints, Hedges, Throttle
 from ._runtime import Runtime
 
 MAX_RESPONSE_BYTES = 16 << 20
-CONNECT_TIMEOUT = 20.0
 DISCOVERY_INTERVAL = 30.0
 DISCOVERY_TIMEOUT = 5.0
 MAX_MEMBERS = 64
@@ -110,7 +110,8 @@ class Transport:
     def __post_init__(self) -> None:
         self.hedges = Hedges()
         self.queues: weakref.WeakValueDictionary[str, KeyQueue] = weakref.WeakValueDictionary()
-        self._session: aiohttp.ClientSession | None = None
+        self.connections = Connections()
+        self.runtime.resources.push_async_callback(self.connections.close)
         self._warn_tls = Throttle(self.runtime.warn, 60)
         self._discovery: asyncio.Task[None] | None = None
         self._serving = ""
@@ -146,9 +147,9 @@ class Transport:
                 raise ValueError("the node is not a member")
             self.endpoints.learn({m["id"]: m["api_addr"] and f"{scheme}://{m['api_addr']}" for m in members})
 
-    async def send(self, url: str, request: Request) -> Response | LeaseError:
+    async def send(self, url: str, request: Request, *, fresh: bool = False) -> Response | LeaseError:
         try:
-            async with self.open(url, request) as stream:
+            async with self.open(url, request, fresh=fresh) as stream:
                 data = await read_json(stream.content)
                 stream.verify()
                 response = Response(request.parse(data), stream.sent, self.identity.pin)
@@ -165,8 +166,8 @@ class Transport:
         return response
 
     @contextlib.asynccontextmanager
-    async def open(self, url: str, request: Request) -> AsyncIterator[Stream]:
-        """Sends a request. Every failure, including one in the block, becomes a LeaseError."""
+    async def open(self, url: str, request: Request, *, fresh: bool = False) -> AsyncIterator[Stream]:
+        """Sends a request, on a new connection if fresh. Every failure, even in the block, becomes a LeaseError."""
         headers = request.headers | await self.token.header()
         headers["sec-leasenode-client"] = "python"  # not a web page, so the node accepts any host name
         request.sent = True
@@ -175,15 +176,16 @@ class Transport:
             request = Request("status")
         if pin.id:
             headers[CLUSTER_ID] = pin.id
-        if self.endpoints.is_stale(url):
-            headers["Connection"] = "close"
+        fresh = fresh or self.endpoints.is_stale(url)
         sent = now()
         try:
             options: JSON = {"ssl": self.tls.context(self._warn_tls)} if url.startswith("https:") else {}
-            async with self._connect().request(
+            async with self.connections.session(fresh=fresh) as session, session.request(
                 "POST" if request.body else "GET", f"{url}/v1/{request.path}",
                 params=request.query, json=request.body, headers=headers, allow_redirects=False, **options,
             ) as response:
+                if response.status < 500 and response.status != 429:  # shedding load is quick, and proves nothing
+                    self.connections.served(sent, fresh=fresh, grace=max(1, self.hedges.delay))
                 stream = Stream(response.content, sent, lambda: self.identity.verify(response.headers, pin, floor))
                 if response.status != 200:
                     raise await self._rejection(stream, response.status)
@@ -206,15 +208,3 @@ class Transport:
         elif self.identity.follow(error.metadata):
             return LeaseError("UNAVAILABLE", "a restore has replaced the cluster")
         return error
-
-    def _connect(self) -> aiohttp.ClientSession:
-        if self._session is None:
-            # With a connection limit, renewals would queue behind polls and watches.
-            self._session = aiohttp.ClientSession(
-                connector=aiohttp.TCPConnector(limit=0, use_dns_cache=False, resolver=aiohttp.ThreadedResolver()),
-                timeout=aiohttp.ClientTimeout(connect=CONNECT_TIMEOUT),
-                cookie_jar=aiohttp.DummyCookieJar(),
-                json_serialize=lambda body: json.dumps(body, ensure_ascii=False),
-            )
-            self.runtime.resources.push_async_callback(self._session.close)
-        return self._session

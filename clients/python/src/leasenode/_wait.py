@@ -110,9 +110,11 @@ class Wait:
         self._starting, self._request.sent = False, True
 
     async def _send(self, url: str, request: Request, timeout: float) -> Response | LeaseError:
+        connections = self._transport.connections
+        fresh = any(poll.late and poll.began >= connections.replaced for poll in self._polls.values())
         try:
-            async with asyncio.timeout(timeout):
-                return await self._transport.send(url, request)
+            async with connections.long_read(timeout):
+                return await self._transport.send(url, request, fresh=fresh)
         except TimeoutError:
             return request.unanswered(url, "no response")
 

@@ -74,7 +74,8 @@ class Reader:
             self._failures += 1
 
     async def _read(self, url: str) -> None:
-        async with asyncio.timeout(MAX_SILENCE) as silence, self._transport.open(url, self._request) as stream:
+        transport = self._transport
+        async with transport.connections.long_read(MAX_SILENCE) as silence, transport.open(url, self._request) as stream:
             rest = b""
             while chunk := await stream.content.readany():
                 silence.reschedule(None)  # a slow consumer is not a silent node
