@@ -58,6 +58,7 @@ type conns struct {
 	nextEndpoint int                    // the endpoint to try while no leader is known
 	backoffs     map[string]addressBackoff
 	responded    map[string]time.Time // when each address last served a call to the leader
+	checking     map[string]bool      // the addresses whose connections are being checked
 	closed       bool
 	// known lists the endpoints and the discovered member addresses, and is nil before discovery.
 	// It is copy-on-write. members maps IDs to addresses.
@@ -91,7 +92,7 @@ var errClientClosed = fmt.Errorf("the client is closed: %w", lease.ErrUnavailabl
 
 func newConns(endpoints []string, options []Option) (*conns, error) {
 	c := &conns{pacer: retry.NewPacer(), endpoints: endpoints, open: map[string]*link{}, links: map[*link]struct{}{}, long: map[string][]*longConn{}, backoffs: map[string]addressBackoff{}}
-	c.responded = map[string]time.Time{}
+	c.responded, c.checking = map[string]time.Time{}, map[string]bool{}
 	c.lifetime, c.end = context.WithCancel(context.Background())
 	c.availability.Log = logqueue.New(nil)
 	c.clock = clock.New()
@@ -134,7 +135,7 @@ func (c *conns) validateEndpoints() error {
 func (c *conns) pinned(conn grpc.ClientConnInterface) pinnedConn { return pinnedConn{conn, c} }
 
 // connect makes a connection to addr.
-func (c *conns) connect(addr string, options ...grpc.DialOption) (*grpc.ClientConn, error) {
+func (c *conns) connect(addr string, options ...grpc.DialOption) (*channel, error) {
 	resolver, options := "dns:///", append(options, callstream.DialOptions()...)
 	if c.dial != nil { // dial gets the address as it is
 		resolver, options = "passthrough:///", append(options, grpc.WithContextDialer(c.dial))
@@ -144,8 +145,9 @@ func (c *conns) connect(addr string, options ...grpc.DialOption) (*grpc.ClientCo
 	if c.token != nil {
 		options = append(options, grpc.WithPerRPCCredentials(c.token))
 	}
+	ch := &channel{}
 	conn, err := grpc.NewClient(resolver+addr, append(options,
-		grpc.WithTransportCredentials(c.credentials),
+		grpc.WithTransportCredentials(socketRecorder{c.credentials, ch}),
 		// A new connection to a name with several addresses must be able to reach another node.
 		grpc.WithDefaultServiceConfig(`{"loadBalancingConfig":[{"pick_first":{"shuffleAddressList":true}}]}`),
 		// A peer that disappears silently is noticed within 20 s, also on an idle connection.
@@ -159,7 +161,8 @@ func (c *conns) connect(addr string, options ...grpc.DialOption) (*grpc.ClientCo
 	if err != nil {
 		return nil, fmt.Errorf("dial %q: %w", addr, err)
 	}
-	return conn, nil
+	ch.ClientConn = conn
+	return ch, nil
 }
 
 // resolveAhead looks up addrs in the background. Connections are opened on demand, so a standby

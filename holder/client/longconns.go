@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/connectivity"
 )
 
@@ -13,7 +12,7 @@ import (
 // of calls on a connection at a time, and the others wait. So long calls do not share a
 // connection with renewals.
 type longConn struct {
-	*grpc.ClientConn
+	*channel
 	addr    string
 	created time.Time
 	calls   int  // in progress
@@ -45,7 +44,7 @@ func (c *conns) longConnLocked(addr string) (*longConn, error) {
 			return nil, err
 		}
 		i = len(c.long[addr])
-		c.long[addr] = append(c.long[addr], &longConn{ClientConn: conn, addr: addr, created: time.Now()})
+		c.long[addr] = append(c.long[addr], &longConn{channel: conn, addr: addr, created: time.Now()})
 	}
 	l := c.long[addr][i]
 	l.calls++
@@ -71,6 +70,7 @@ func (c *conns) releaseLongConn(l *longConn) {
 func (c *conns) retire(l *longConn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.checkNodesLocked()
 	l.retired = time.Since(l.created) >= c.redialAfterLocked()
 }
 

@@ -14,14 +14,16 @@ const redialInterval = 500 * time.Millisecond
 // link is a connection for short calls. An address is not a node: behind a load balancer or a DNS
 // name, a new connection may reach another. The mutex of conns guards the mutable fields.
 type link struct {
-	addr string
-	conn *callstream.Conn
+	addr    string
+	channel *channel
+	conn    *callstream.Conn // over channel
 
 	attempts int // in progress
 	// suspected is when the current run of failed or overdue attempts began, or zero. Dialing a
 	// replacement resets it.
 	suspected time.Time
-	// silent is set when another link has served a call that went to this one first.
+	// silent is set when another link has served a call that went to this one first, or a check
+	// has found it dead.
 	silent bool
 }
 
@@ -126,7 +128,7 @@ func (c *conns) newLinkLocked(addr string) (*link, error) {
 	if err != nil {
 		return nil, err
 	}
-	l := &link{addr: addr, conn: callstream.Over(conn)}
+	l := &link{addr: addr, channel: conn, conn: callstream.Over(conn.ClientConn)}
 	c.links[l] = struct{}{}
 	return l, nil
 }
@@ -151,6 +153,7 @@ func (c *conns) closeUnusedLocked(l *link) {
 func (c *conns) suspect(l *link) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.checkNodesLocked()
 	if l.suspected.IsZero() {
 		l.suspected = time.Now()
 	}
@@ -160,7 +163,7 @@ func (c *conns) suspect(l *link) {
 func (c *conns) noteServed(r *route, a *attempt, leader wire.Leader) {
 	c.mu.Lock()
 	l := a.link
-	if old := c.open[l.addr]; old != l && !c.closed && !old.suspected.IsZero() {
+	if old := c.open[l.addr]; old != nil && old != l && !old.suspected.IsZero() {
 		c.open[l.addr] = l
 		c.closeUnusedLocked(old)
 	}

@@ -1,0 +1,127 @@
+package client
+
+import (
+	"context"
+	"net"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/connectivity"
+	"google.golang.org/grpc/credentials"
+
+	"github.com/leasenode/leasenode/holder/internal/retry"
+)
+
+const (
+	// silenceThreshold is how long the connections to a node may ignore a health check before a new
+	// one is tried. They get half as long again after that one responds, in case the node was paused.
+	silenceThreshold = 500 * time.Millisecond
+	// checkTimeout limits one check of a node's connections.
+	checkTimeout = 5 * time.Second
+)
+
+// channel is a gRPC connection and its latest socket.
+type channel struct {
+	*grpc.ClientConn
+	socket atomic.Pointer[socket]
+}
+
+// socket records whether anything arrives. Responses would not do: a large one can take long.
+type socket struct {
+	net.Conn
+	heard atomic.Bool
+}
+
+func (s *socket) Read(b []byte) (int, error) {
+	n, err := s.Conn.Read(b)
+	if n > 0 {
+		s.heard.Store(true)
+	}
+	return n, err
+}
+
+// socketRecorder sets the socket of a channel. A dialer could too, but would disable proxy support.
+type socketRecorder struct {
+	credentials.TransportCredentials
+	channel *channel
+}
+
+func (r socketRecorder) ClientHandshake(ctx context.Context, authority string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	s := &socket{Conn: raw}
+	r.channel.socket.Store(s)
+	return r.TransportCredentials.ClientHandshake(ctx, authority, s)
+}
+
+// checkNodesLocked checks the established connections to each node in the background. A firewall
+// that has dropped one connection has usually dropped all.
+func (c *conns) checkNodesLocked() {
+	established := map[string][]*channel{}
+	add := func(addr string, ch *channel) {
+		if !c.checking[addr] && ch.GetState() == connectivity.Ready {
+			established[addr] = append(established[addr], ch)
+		}
+	}
+	for addr, l := range c.open {
+		add(addr, l.channel)
+	}
+	for addr, long := range c.long {
+		for _, l := range long {
+			add(addr, l.channel)
+		}
+	}
+	for addr, old := range established {
+		c.checking[addr] = true
+		c.background.Go(func() {
+			dead := c.areDead(addr, old)
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			delete(c.checking, addr)
+			if dead {
+				c.replaceLocked(addr, old)
+			}
+		})
+	}
+}
+
+// areDead reports whether all of old stay silent while a new connection to addr responds.
+func (c *conns) areDead(addr string, old []*channel) bool {
+	var probes sync.WaitGroup
+	defer probes.Wait()
+	ctx, cancel := context.WithTimeout(c.lifetime, checkTimeout)
+	defer cancel()
+	for _, ch := range old {
+		ch.socket.Load().heard.Store(false)
+		probes.Go(func() { probe(ctx, ch) })
+	}
+	silentAfter := func(d time.Duration) bool {
+		return retry.Sleep(ctx, d) && !slices.ContainsFunc(old, func(ch *channel) bool { return ch.socket.Load().heard.Load() })
+	}
+	if !silentAfter(c.hedges.delay(ctx, silenceThreshold)) {
+		return false
+	}
+	trial, err := c.connect(addr)
+	if err != nil {
+		return false
+	}
+	defer func() { _ = trial.Close() }()
+	probe(ctx, trial)
+	return trial.GetState() == connectivity.Ready && silentAfter(silenceThreshold/2)
+}
+
+// replaceLocked makes all calls leave the dead connections to addr. Polls and watches fail and
+// resume. Other attempts stay open and are hedged, because a slow upload is silent too.
+func (c *conns) replaceLocked(addr string, dead []*channel) {
+	if l := c.open[addr]; l != nil && slices.Contains(dead, l.channel) {
+		l.silent = true
+		delete(c.open, addr)
+		c.closeUnusedLocked(l)
+	}
+	for _, l := range c.long[addr] {
+		if slices.Contains(dead, l.channel) {
+			_ = l.socket.Load().Close() // it may already be closed
+		}
+	}
+}

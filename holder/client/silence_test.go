@@ -1,0 +1,83 @@
+package client_test
+
+import (
+	"context"
+	"net"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc/test/bufconn"
+
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/test/bubble"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/lease/leasetest"
+)
+
+// firewalledConn receives nothing while forgotten returns true.
+type firewalledConn struct {
+	net.Conn
+	forgotten func() bool
+}
+
+func (c firewalledConn) Read(b []byte) (int, error) {
+	for {
+		if n, err := c.Conn.Read(b); err != nil || !c.forgotten() {
+			return n, err
+		}
+	}
+}
+
+func TestSilentConnectionsAreReplacedTogether(t *testing.T) {
+	for name, tc := range map[string]struct {
+		endpoints []string
+		calls     int
+		slow      time.Duration // if set, the node is slow and the connections work
+	}{
+		"one call":       {calls: 1, endpoints: []string{"a"}},
+		"one endpoint":   {calls: 100, endpoints: []string{"a"}},
+		"five endpoints": {calls: 100, endpoints: []string{"a", "b", "c", "d", "e"}},
+		"slow node":      {calls: 100, endpoints: []string{"a"}, slow: 3 * time.Second},
+	} {
+		bubble.Test(t, func(t *testing.T) {
+			l, store := bufconn.Listen(1<<16), leasetest.NewMemory(lease.NewSystemClock())
+			node := serveNode(t, l, &backend{store: store})
+			var generation, interrupted atomic.Int32
+			c, err := client.Dial(tc.endpoints, client.WithFixedEndpoints(), client.WithDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+				conn, err := l.DialContext(ctx)
+				dialed := generation.Load()
+				return firewalledConn{conn, func() bool { return generation.Load() != dialed }}, err
+			}))
+			require.NoError(t, err)
+			defer func() { _ = c.Close() }()
+			delayResponses(time.Second, node)
+			timeGet(t, c) // its hedges connect to other endpoints
+			delayResponses(0, node)
+			mustAcquire(t, c, lease.AcquireRequest{Key: "k", Owner: "first", TTL: 2 * time.Second})
+			var calls sync.WaitGroup
+			calls.Go(func() {
+				_, err := c.Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "next", TTL: time.Minute, Wait: time.Minute, OnAttempt: func(err error) {
+					if lease.CodeOf(err) != lease.CodeHeld {
+						interrupted.Add(1)
+					}
+				}})
+				assert.NoError(t, err, name)
+			})
+			time.Sleep(time.Second)
+			if delayResponses(tc.slow, node); tc.slow == 0 {
+				generation.Add(1)
+			}
+			start := time.Now()
+			for range tc.calls {
+				calls.Go(func() { timeGet(t, c) })
+			}
+			calls.Wait()
+			assert.LessOrEqual(t, time.Since(start), 3*time.Second, name)
+			assert.Equal(t, tc.slow == 0, interrupted.Load() > 0, "%s: the wait was interrupted", name)
+		})
+	}
+}
