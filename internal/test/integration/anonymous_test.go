@@ -155,6 +155,25 @@ func grpcRoutes() (routes []route) {
 	return routes
 }
 
+// pipeListener relays each connection through a [net.Pipe]. A read deadline of bufconn can fire after
+// it was cleared, which ends HTTP/1 connections at random.
+type pipeListener struct{ net.Listener }
+
+func (l pipeListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	near, far := net.Pipe()
+	relay := func(to, from net.Conn) { // the bubble waits for it
+		_, _ = io.Copy(to, from)
+		_, _ = to.Close(), from.Close()
+	}
+	go relay(conn, far)
+	go relay(far, conn)
+	return near, nil
+}
+
 // The measurements cover the whole process, so the test must not be parallel.
 func TestAnonymousConnectionCostIsBounded(t *testing.T) {
 	const api, peer, metrics = "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"
@@ -168,7 +187,7 @@ func TestAnonymousConnectionCostIsBounded(t *testing.T) {
 		deps := node.SystemDeps(hclog.NewNullLogger())
 		deps.Listen = func(addr string) (net.Listener, error) {
 			ports[addr] = bufconn.Listen(16 << 10)
-			return ports[addr], nil
+			return pipeListener{ports[addr]}, nil
 		}
 		n, err := node.Start(t.Context(), cfg, deps)
 		require.NoError(t, err)
@@ -183,10 +202,10 @@ func TestAnonymousConnectionCostIsBounded(t *testing.T) {
 			attack{}.check(t, "unfinished TLS at "+addr, dial(addr), bytes.Repeat(record, 3))
 		}
 		for _, target := range []struct {
-			addr   string
-			alpn   []string
-			encode func(attack, route) []byte
-			routes []route
+			addr    string
+			alpn    []string
+			encode  func(attack, route) []byte
+			routes  []route
 			guarded route // one that authenticates
 		}{
 			{api, []string{"http/1.1"}, attack.http1, webRoutes(t), route{method: "GET", path: "/v1/leases"}},
