@@ -3,8 +3,8 @@ package sim
 import (
 	"cmp"
 	"fmt"
-	"slices"
 	"strings"
+	"time"
 
 	"github.com/leasenode/leasenode/jepsen-like/internal/check"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
@@ -53,22 +53,22 @@ func Check(run history.Run) check.Verdict {
 	} {
 		v.Checks = append(v.Checks, checkEvents(run, c.event, check.Check{Name: c.name, Guarantee: c.guarantee, Unit: "observations", Examined: examined(run, c.event)}))
 	}
-	v.Checks = append(v.Checks, checkProgress(run))
+	v.Checks = append(v.Checks, reportProgress(run))
 	return v
 }
 
-// checkProgress reports the windows of a [progressChecker]. Without any, it does not pass.
-func checkProgress(run history.Run) check.Check {
-	run.Events = slices.DeleteFunc(slices.Clone(run.Events), func(e history.NodeEvent) bool { return e.What != quorumCommitted && e.What != quorumStalled })
+// reportProgress reports the windows of [runner.checkProgress], and how many of them were outages.
+func reportProgress(run history.Run) check.Check {
 	c := checkEvents(run, quorumStalled, check.Check{
-		Name: "progress", Guarantee: "A healthy, connected quorum commits in time, while faults last.", Unit: "windows", Examined: len(run.Events),
+		Name: "progress", Guarantee: "A healthy, connected quorum commits in time.", Unit: "windows", Examined: examined(run, quorumStalled),
 	})
-	if c.Examined == 0 {
-		c.Notes = []string{"no window with faults and a connected quorum was examined"}
-		if isLinkSeed(uint64(run.Info.Seed)) && len(run.Info.Nodes) >= 3 {
-			c.Status = check.Unknown
+	outages, longest := 0, time.Duration(0)
+	for _, e := range run.Events {
+		if waited, err := time.ParseDuration(e.Detail); err == nil && e.What == quorumWaited {
+			outages, longest = outages+1, max(longest, waited)
 		}
 	}
+	c.Notes = append(c.Notes, fmt.Sprintf("%d outages, longest %v", outages, longest))
 	return c
 }
 
@@ -115,8 +115,8 @@ const (
 	wrongIdentity = "wrong identity"
 	overQuota     = "session quota exceeded"
 
-	quorumCommitted = "quorum committed"
-	quorumStalled   = "quorum stalled"
+	quorumWaited  = "quorum waited"
+	quorumStalled = "quorum stalled"
 )
 
 // expectedExit reports whether a node was stopped or removed, or had an injected disk fault. A node

@@ -116,12 +116,14 @@ func (proc *process) fires(f failpoint) (time.Duration, bool) {
 		return 0, false
 	}
 	c.event(proc.machine, "failpoint", string(f))
+	proc.machine.markFaulty(0)
 	return length, true
 }
 
 // mayPause sleeps if f fires.
 func (proc *process) mayPause(f failpoint) {
 	if length, fires := proc.fires(f); fires {
+		proc.machine.markFaulty(length)
 		_ = sleep(proc.ctx, length)
 	}
 }
@@ -144,6 +146,7 @@ func (proc *process) mayLosePower(f failpoint) {
 	for _, m := range append(c.injector.choose(c.machines), proc.machine) {
 		if victim := m.running(); victim != nil {
 			m.kill(victim, "killed", string(f))
+			m.markFaulty(0)
 			killed = append(killed, m)
 		}
 	}
@@ -172,7 +175,9 @@ const freeSpaceCached = 250 * time.Millisecond
 // mayFill fills the disk if f fires, and returns when the storage will notice.
 func (proc *process) mayFill(f failpoint) {
 	if length, fires := proc.fires(f); fires {
-		proc.drive.fillFor(freeSpaceCached + maxWrite + length)
+		length += freeSpaceCached + maxWrite
+		proc.machine.markFaulty(length)
+		proc.drive.fillFor(length)
 		_ = sleep(proc.ctx, freeSpaceCached)
 	}
 }

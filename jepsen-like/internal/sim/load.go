@@ -21,6 +21,7 @@ func (r *runner) startLoad() (stop func() error) {
 	ledger := workload.NewLedger(0, r.recorder)
 	var all sync.WaitGroup
 	all.Go(func() { r.runClients(ctx) })
+	all.Go(func() { r.checkProgress(ctx) })
 	if isLinkSeed(r.seed) {
 		all.Go(func() { r.writeLargeEntries(ctx) })
 	}

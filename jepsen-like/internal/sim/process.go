@@ -45,6 +45,8 @@ type nodeHost struct {
 	process  *process // the running process, nil if none
 	dir      string
 	synced   syncHistory
+	// faultyUntil is when the effect of the last failpoint ends.
+	faultyUntil time.Duration
 }
 
 // nextVersion is a synthetic entry version with the format of the current one.

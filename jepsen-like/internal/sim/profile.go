@@ -63,6 +63,9 @@ func drawProfile(seed uint64) profile {
 	}
 	p.features = append(p.features, subset(random, 0.6, featureSessions)...)
 	maps.Copy(p.failpoints, drawSyncFailpoints(random))
+	if isGraySeed(seed) {
+		p.failpoints = nil
+	}
 	if isSlowSeed(seed) {
 		p.failpoints, p.keyQuota, p.sessions = nil, 0, sessionPolicy{}
 		p.features = slices.DeleteFunc(p.features, func(f feature) bool { return f == featureSettings })
@@ -77,6 +80,10 @@ func isSlowSeed(seed uint64) bool { return seed%11 == 0 }
 // isLinkSeed reports whether a seed has the faults of [planLinks], large entries, and the replication
 // limits of a production node.
 func isLinkSeed(seed uint64) bool { return seed%5 == 4 && !isSlowSeed(seed) }
+
+// isGraySeed reports whether a seed has the faults of [planGray]. It has no failpoints, because a
+// restart erases what a node has learned.
+func isGraySeed(seed uint64) bool { return seed%5 == 3 && !isSlowSeed(seed) }
 
 // isSaturatedSeed reports whether a few renewals saturate the leader. Such seeds are rare, because
 // rejected acquires exercise nothing else, and they have no check that needs new leases.
@@ -103,6 +110,9 @@ func Describe(seed uint64, nodes int) string {
 func Plan(seed uint64, nodes int, length time.Duration) nemesis.Schedule {
 	if isLinkSeed(seed) {
 		return planLinks(seed, nodes, length)
+	}
+	if isGraySeed(seed) {
+		return planGray(seed, nodes, length)
 	}
 	kinds, err := nemesis.Parse([]string{"all"})
 	if err != nil {

@@ -1,10 +1,12 @@
 package sim
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -14,107 +16,102 @@ import (
 )
 
 const (
-	// commitBound is the time in which a connected quorum must commit a new entry: four election
-	// timeouts. slowCommitBound applies while a link is slow, because a follower may have to catch up.
-	commitBound     = 20 * time.Second
+	// commitBound is the time in which a healthy quorum must commit a new entry. A holder with the
+	// recommended TTL survives about 4.5 s. slowCommitBound applies to a quorum with a slow link, because
+	// a follower may have to catch up.
+	commitBound     = 3 * time.Second
 	slowCommitBound = 90 * time.Second
 	commitPoll      = 50 * time.Millisecond
+	// windowPause is the time between two windows. A window that takes longer is an outage.
+	windowPause = 200 * time.Millisecond
 )
 
-// progressChecker checks liveness during faults. Most faults are shorter than any bound, so it keeps
-// them in place until the cluster has committed an entry. Each such wait is a window.
-type progressChecker struct {
-	runner *runner
-	random *rand.Rand
-	// share is the probability of a window at each opportunity. It is low for most seeds, whose faults
-	// must also hit a cluster that has not recovered.
-	share float64
-	// longest is the longest window so far. It extends the bound, because after a stall the failure
-	// detector tolerates one of twice the length.
-	longest time.Duration
-	// examined is set once a window has ended with a commit.
-	examined bool
+// checkProgress checks liveness until ctx ends. Each wait for a new entry is a window.
+func (r *runner) checkProgress(ctx context.Context) {
+	c := r.cluster
+	for sleep(ctx, windowPause) == nil {
+		normal, slow := quorumWait{}, quorumWait{}
+		c.commitsWhile(func() bool {
+			normal.observe(c.healthyQuorums(isNormal), c.Now())
+			slow.observe(c.healthyQuorums(isLossless), c.Now())
+			return ctx.Err() == nil
+		})
+		if slow.quorum == "" {
+			continue
+		}
+		c.expect(quorumStalled, normal.longest < commitBound && slow.longest < slowCommitBound,
+			"no new entry was committed while %v were healthy on normal links, and %v on any links", normal, slow)
+		if normal.longest > windowPause {
+			r.recorder.AddEvent(history.NodeEvent{What: quorumWaited, At: c.Now(), Detail: normal.longest.String()})
+		}
+	}
 }
 
-func newProgressChecker(r *runner) *progressChecker {
-	p := &progressChecker{runner: r, random: newRandom(r.seed, "progress"), share: 0.25}
+// quorumWait finds the quorum that has been healthy for the longest time without interruption.
+type quorumWait struct {
+	since   map[string]time.Duration
+	quorum  string
+	longest time.Duration
+}
+
+func (w *quorumWait) observe(healthy []string, now time.Duration) {
+	since := map[string]time.Duration{}
+	for _, quorum := range healthy {
+		since[quorum] = cmp.Or(w.since[quorum], now)
+		if waited := now - since[quorum]; waited >= w.longest {
+			w.quorum, w.longest = quorum, waited
+		}
+	}
+	w.since = since
+}
+
+func (w quorumWait) String() string { return fmt.Sprintf("[%s] (for %v)", w.quorum, w.longest) }
+
+// holdFaults may suspend the schedule and the failpoints until an entry commits, because most faults
+// are shorter than the bounds.
+func (r *runner) holdFaults(random *rand.Rand) {
+	c, usable := r.cluster, isNormal // tiny batches take a round trip for each entry to catch up
 	switch {
 	case isLinkSeed(r.seed):
-		p.share = 1
-	case isSlowSeed(r.seed): // the canary requires more, and only tolerates stalls of the planned length
-		p.share = 0
-	}
-	return p
-}
-
-// armFailpoints enables the seed's failpoints. A link seed must examine a window first, since they can
-// stop a majority for the rest of its faults.
-func (p *progressChecker) armFailpoints() {
-	if r := p.runner; p.examined || !isLinkSeed(r.seed) {
-		r.cluster.injector.arm(r.profile.failpoints)
-	}
-}
-
-// hold may examine one window. The faults must not change until it returns.
-func (p *progressChecker) hold() {
-	r, c := p.runner, p.runner.cluster
-	if p.random.Float64() >= p.share || c.connectedQuorum() == nil {
+		usable = isLossless
+	case isSlowSeed(r.seed), isGraySeed(r.seed): // their faults must have the planned length
+		return
+	case random.IntN(4) > 0: // faults must also hit a cluster that has not recovered
 		return
 	}
-	bound := commitBound
-	if c.hasSlowLink() {
-		if !isLinkSeed(r.seed) {
-			return // with tiny batches, catching up takes a round trip for each entry
-		}
-		bound = slowCommitBound
-	}
-	bound += 2 * p.longest
 	c.injector.arm(nil)
-	defer p.armFailpoints()
-	began := c.Now()
-	committed := c.commitsWithin(bound)
-	took := c.Now() - began
-	p.longest = max(p.longest, took)
-	if committed {
-		p.examined = true
-		r.recorder.AddEvent(history.NodeEvent{What: quorumCommitted, At: c.Now(), Detail: fmt.Sprintf("after %v, with a bound of %v", took, bound)})
-	} else if quorum := c.connectedQuorum(); quorum != nil && took >= bound {
-		r.passes(quorumStalled, fmt.Errorf("%v are healthy and connected, but no new entry was committed in %v", quorum, bound))
-		p.share = 0 // the run has failed, and such windows are expensive
-	}
+	defer c.injector.arm(r.profile.failpoints)
+	deadline := c.Now() + slowCommitBound + 2*windowPause
+	c.commitsWhile(func() bool { return c.Now() < deadline && c.healthyQuorums(usable) != nil })
 }
 
-// commitsWithin reports whether any node commits a new entry in time. It gives up early if the
-// quorum is lost, as when a node finishes its shutdown.
-func (c *Cluster) commitsWithin(bound time.Duration) bool {
+// commitsWhile reports whether any node commits a new entry before waiting, which it polls, returns
+// false.
+func (c *Cluster) commitsWhile(waiting func() bool) bool {
 	var proposers sync.WaitGroup
 	defer proposers.Wait()
-	ctx, cancel := context.WithTimeout(context.Background(), bound)
+	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	committed := make(chan struct{}, len(c.machines))
 	for _, m := range c.machines {
 		proposers.Go(func() {
 			for ; ctx.Err() == nil; _ = sleep(ctx, commitPoll) {
 				if b := m.backend(); b != nil && b.IsLeader() && b.Tick(ctx) == nil {
-					committed <- struct{}{}
-					return
+					cancel()
 				}
 			}
 		})
 	}
-	for ctx.Err() == nil && c.connectedQuorum() != nil {
-		select {
-		case <-committed:
+	for waiting() {
+		if sleep(ctx, commitPoll) != nil {
 			return true
-		case <-time.After(commitPoll):
 		}
 	}
 	return false
 }
 
-// connectedQuorum returns the names of healthy nodes that all reach each other, and are a majority
-// in the configuration of every running node. It returns nil if there are none.
-func (c *Cluster) connectedQuorum() []string {
+// healthyQuorums returns each set of healthy nodes, such as "n1 n3", that have usable links to each
+// other, and are a majority in the configuration of every running node.
+func (c *Cluster) healthyQuorums(usable func(faults.LinkState) bool) (quorums []string) {
 	var configurations [][]string
 	var voters []*nodeHost
 	for _, m := range c.machines {
@@ -125,16 +122,16 @@ func (c *Cluster) connectedQuorum() []string {
 			}
 		}
 	}
-	for _, group := range c.connectedGroups(voters) {
+	for _, group := range c.connectedGroups(voters, usable) {
 		var names []string
 		for _, m := range group {
 			names = append(names, m.config.ID)
 		}
-		if !slices.ContainsFunc(configurations, func(voters []string) bool { return !isMajority(names, voters) }) {
-			return names
+		if len(names) > 0 && !slices.ContainsFunc(configurations, func(voters []string) bool { return !isMajority(names, voters) }) {
+			quorums = append(quorums, strings.Join(names, " "))
 		}
 	}
-	return nil
+	return quorums
 }
 
 func isMajority(group, voters []string) bool {
@@ -154,18 +151,18 @@ func (m *nodeHost) knownVoters() (names []string) {
 	return names
 }
 
-// connectedGroups returns all subsets of nodes that have no pause or disk fault, and whose links to
-// each other are at worst slow.
-func (c *Cluster) connectedGroups(nodes []*nodeHost) [][]*nodeHost {
+// connectedGroups returns all subsets of nodes that have no pause, disk fault or failpoint in effect,
+// and whose links to each other are usable.
+func (c *Cluster) connectedGroups(nodes []*nodeHost, usable func(faults.LinkState) bool) [][]*nodeHost {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	groups := [][]*nodeHost{nil}
 	for _, m := range nodes {
-		if m.stopped || m.disk != faults.DiskHealthy {
+		if m.stopped || m.disk != faults.DiskHealthy || c.Now() <= m.faultyUntil {
 			continue
 		}
 		disconnected := func(other *nodeHost) bool {
-			return isLossy(c.links[route{m.host, other.host}]) || isLossy(c.links[route{other.host, m.host}])
+			return !usable(c.links[route{m.host, other.host}]) || !usable(c.links[route{other.host, m.host}])
 		}
 		for _, group := range groups {
 			if !slices.ContainsFunc(group, disconnected) {
@@ -176,16 +173,15 @@ func (c *Cluster) connectedGroups(nodes []*nodeHost) [][]*nodeHost {
 	return groups
 }
 
-func isLossy(s faults.LinkState) bool { return s.Cut || s.HalfOpen || s.MTU > 0 || s.ResetEvery > 0 }
+func isLossless(s faults.LinkState) bool {
+	return !s.Cut && !s.HalfOpen && s.MTU == 0 && s.ResetEvery == 0
+}
 
-// hasSlowLink reports whether any link between nodes has a delay or a limited bandwidth.
-func (c *Cluster) hasSlowLink() bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for r, s := range c.links {
-		if r.from > outside && r.to > outside && s.Slow() {
-			return true
-		}
-	}
-	return false
+func isNormal(s faults.LinkState) bool { return isLossless(s) && !s.Slow() }
+
+// markFaulty excludes m from healthy quorums for that long, and for at least one poll.
+func (m *nodeHost) markFaulty(length time.Duration) {
+	m.cluster.mu.Lock()
+	defer m.cluster.mu.Unlock()
+	m.faultyUntil = max(m.faultyUntil, m.cluster.Now()+max(length, commitPoll))
 }

@@ -164,10 +164,10 @@ func (r *runner) run(s nemesis.Schedule) error {
 	defer operating.Wait()
 	defer stop()
 	stopLoad := r.startLoad()
-	progress := newProgressChecker(r)
+	holds := newRandom(r.seed, "progress")
 	err := nemesis.Run(ctx, s, c, nemesis.Hooks{
-		Now: c.Now, Fault: r.recorder.AddFault, Healed: r.healed, Hold: progress.hold,
-		Active: func([]history.Fault) { progress.armFailpoints() },
+		Now: c.Now, Fault: r.recorder.AddFault, Healed: r.healed, Hold: func() { r.holdFaults(holds) },
+		Active: func([]history.Fault) { c.injector.arm(r.profile.failpoints) },
 	})
 	c.injector.arm(nil)
 	if err := errors.Join(err, stopLoad()); err != nil {

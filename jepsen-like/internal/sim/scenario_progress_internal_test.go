@@ -36,7 +36,7 @@ func TestCandidateThatCanOnlyPingYields(t *testing.T) {
 		s.lead(4)
 		muted.Store(true)
 		_ = s.Kill(4)
-		if !s.commitsWithin(time.Second) {
+		if killed := s.Now(); !s.commitsWhile(func() bool { return s.Now() < killed+time.Second }) {
 			s.caught("progress", "no commit 1s after the leader's crash, want n2, n3 or n4 to take over")
 		}
 	})
@@ -50,7 +50,7 @@ func TestStalledLeadersDoNotTakeTurns(t *testing.T) {
 		s.bothWays(0, faults.LinkState{MTU: mtu})
 		s.bothWays(1, faults.LinkState{MTU: mtu})
 		for range 3 {
-			ctx, cancel := withTimeout(commitBound)
+			ctx, cancel := withTimeout(recovery)
 			outcomes, err := s.machines[s.leader()].backend().Propose(ctx, largeEntry(2*mtu))
 			cancel()
 			if err == nil && !errors.Is(outcomes[0].Err, lease.ErrOutcomeUnknown) {
@@ -75,21 +75,22 @@ func TestVoteRequestIsRetriedAfterConnectionReset(t *testing.T) {
 	})
 }
 
-func TestConnectedQuorumExcludesFaultyNodesAndLinks(t *testing.T) {
+func TestHealthyQuorumsExcludeFaultyNodesAndLinks(t *testing.T) {
 	runScenario(t, 5, nil, func(s *scenario) {
 		s.settled()
-		expect := func(fault string, want ...string) {
-			if got := s.connectedQuorum(); !slices.Equal(got, want) {
-				s.t.Errorf("connectedQuorum() after %s = %v, want %v", fault, got, want)
+		expect := func(fault string, usable func(faults.LinkState) bool, want ...string) {
+			if got := s.healthyQuorums(usable); !slices.Equal(got, want) {
+				s.t.Errorf("healthyQuorums() after %s = %q, want %q", fault, got, want)
 			}
 		}
-		s.SetLink(0, 2, faults.LinkState{BytesPerSecond: minBandwidth})
-		expect("a slow link", "n1", "n2", "n3")
-		s.SetLink(1, 0, faults.LinkState{MTU: 1000})
-		expect("a lossy link", "n1", "n3", "n4")
 		_ = s.Kill(2)
-		expect("a crash", "n1", "n4", "n5")
+		s.SetLink(1, 0, faults.LinkState{MTU: 1000})
+		expect("a crash and a lossy link", isNormal, "n1 n4 n5", "n2 n4 n5")
+		s.SetLink(0, 3, faults.LinkState{BytesPerSecond: minBandwidth})
+		expect("a slow link", isNormal, "n2 n4 n5")
+		s.machines[1].markFaulty(time.Second)
+		expect("a failpoint", isLossless, "n1 n4 n5")
 		s.disk(3, faults.DiskFull)
-		expect("a full disk")
+		expect("a full disk", isLossless)
 	})
 }

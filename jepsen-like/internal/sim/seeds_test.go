@@ -135,7 +135,7 @@ func runOnce(t *testing.T, s nemesis.Schedule, suffix string) check.Verdict {
 		dir = filepath.Join(*out, fmt.Sprintf("seed-%d%s", s.Seed, suffix))
 	}
 	v := simulate(t, s, dir)
-	t.Logf("progress: %d windows", v.Check("progress").Examined)
+	t.Logf("progress: %d windows, %s", v.Check("progress").Examined, strings.Join(v.Check("progress").Notes, ", "))
 	t.Logf("leader writes that a follower finished first: %d synced, %d lost, %d across a step-down",
 		v.Check("durable-apply").Examined, v.Check("lost-write").Examined, v.Check("step-down").Examined)
 	if v.Status() == check.Pass {

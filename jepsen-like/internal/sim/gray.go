@@ -1,0 +1,75 @@
+package sim
+
+import (
+	"math/rand/v2"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/chaos/faults"
+	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
+)
+
+// planGray returns a schedule that could mislead a failure detector. In each phase, one node has a
+// recurring fault, and then the leader or all connections fail. Faults do not overlap, so a quorum
+// is always healthy.
+func planGray(seed uint64, nodes int, length time.Duration) nemesis.Schedule {
+	p := grayPlanner{
+		Schedule: nemesis.Plan(nemesis.Options{Seed: seed, Nodes: nodes, Holders: holders, Time: length, PhaseTime: 20 * time.Second}),
+		random:   newRandom(seed, "gray"),
+	}
+	for i, phase := range p.Phases {
+		p.now, p.until, p.Phases[i].Heal = phase.From, phase.Until, phase.Until
+		p.addPhase()
+	}
+	return p.Schedule
+}
+
+// grayPlanner appends steps one after the other, as long as they start before until.
+type grayPlanner struct {
+	nemesis.Schedule
+	random     *rand.Rand
+	now, until time.Duration
+}
+
+// hangTime is long enough for a fault to violate commitBound.
+const hangTime = commitBound + 2*time.Second
+
+func (p *grayPlanner) addPhase() {
+	order := p.random.Perm(p.Nodes)
+	for _, node := range order { // former leaders have idle connections
+		p.add(nemesis.Step{Kind: nemesis.TransferMember, Nodes: []int{node}, For: 300 * time.Millisecond})
+	}
+	follower, leader := order[:1], order[p.Nodes-1:]
+	stall, pause := nemesis.Step{Kind: nemesis.DiskIsHanging, Disk: faults.DiskHanging}, nemesis.Step{Kind: nemesis.PauseNode}
+	isolate, delay := nemesis.Step{Kind: nemesis.Isolate}, nemesis.Step{Kind: nemesis.Latency}
+
+	first := oneOf(p.random, stall, stall, pause, pause, isolate, delay)
+	first.Nodes, first.Leader = oneOf(p.random, follower, leader), p.random.IntN(4) == 0
+	p.addRecurring(first)
+
+	last := oneOf(p.random, first, oneOf(p.random, stall, pause, isolate, nemesis.Step{Kind: nemesis.KillNode}))
+	last.Nodes, last.Leader, last.For = leader, true, hangTime
+	// Connections that were half-open stay silent, while new ones work.
+	drop := nemesis.Step{Kind: nemesis.HalfOpen, Nodes: oneOf(p.random, nil, leader), Link: faults.LinkState{HalfOpen: true}, For: time.Millisecond}
+	p.add(oneOf(p.random, last, last, last, drop))
+}
+
+// addRecurring repeats a fault, with a constant or a growing length, and leaves time for a hang.
+func (p *grayPlanner) addRecurring(step nemesis.Step) {
+	growth, rest := oneOf(p.random, 1, 1.3, 1.7), 100*time.Millisecond+upTo(p.random, 1500*time.Millisecond)
+	step.For = 100*time.Millisecond + upTo(p.random, 1200*time.Millisecond)
+	for p.now+step.For+rest+hangTime < p.until {
+		p.add(step)
+		p.now += rest
+		step.For = time.Duration(growth * float64(step.For))
+	}
+}
+
+func (p *grayPlanner) add(step nemesis.Step) {
+	if step.Kind == nemesis.Latency {
+		step.Link.Delay = step.For / 2
+	}
+	if step.At = p.now; step.At < p.until {
+		p.Steps = append(p.Steps, step)
+	}
+	p.now = step.End()
+}
