@@ -20,10 +20,15 @@ const (
 	leaderCut    kind = "leader-cut"
 	leaderKilled kind = "leader-killed"
 	busy         kind = "busy"
+
+	diskDegrades       kind = "disk-degrades"
+	followerPauses     kind = "follower-pauses"
+	connectionsDropped kind = "connections-dropped"
 )
 
 const defaultFaults = "healthy,client-rtt=1s,client-rtt=1.8s,peer-rtt=600ms,fsync-all=200ms,fsync-all=500ms," +
-	"leader-off,leader-frozen,leader-cut,leader-killed,fsync-leader=80ms,stall-all=8s,busy"
+	"leader-off,leader-frozen,leader-cut,leader-killed,fsync-leader=80ms,stall-all=8s," +
+	"disk-degrades,follower-pauses,connections-dropped,busy"
 
 const busyPerCore = 8
 
@@ -56,6 +61,10 @@ func (f fault) spec() spec {
 		leaderCut:    {title: "leader partitioned from its peers", failover: true, target: gapRatio(0.5)},
 		leaderKilled: {title: "leader killed with SIGKILL", failover: true, target: gapRatio(0.05)},
 		busy:         {title: fmt.Sprint(busyPerCore, " busy processes per core"), target: undisturbed(0)},
+
+		diskDegrades:       {title: "leader's disk stalls for longer and longer, then hangs", disk: true, failover: true, target: ownersSurvive(3 * time.Second)},
+		followerPauses:     {title: "follower pauses, then leader frozen", failover: true, target: ownersSurvive(3 * time.Second)},
+		connectionsDropped: {title: "peer connections dropped silently", target: ownersSurvive(3 * time.Second)},
 	}[f.Kind]
 }
 
@@ -105,7 +114,7 @@ func (f fault) interval() time.Duration {
 
 // repeat is the default number of trials. Election timeouts are random, so one says little.
 func (f fault) repeat() int {
-	if f.spec().failover {
+	if f.spec().failover || f.Kind == connectionsDropped {
 		return 5
 	}
 	return 1

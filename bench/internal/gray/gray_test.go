@@ -12,10 +12,8 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/suite"
 )
 
-const ms = time.Millisecond
-
 func TestFlags(t *testing.T) {
-	for line, want := range map[string]int{"": 29, "--faults peer-rtt=900ms,leader-off --repeat 2": 4} {
+	for line, want := range map[string]int{"": 44, "--faults peer-rtt=900ms,leader-off --repeat 2": 4} {
 		c := &Suite{}
 		err := suite.Parse(c, &flag.FlagSet{}, strings.Fields(line))
 		if _, rounds := plan(c); err != nil || len(rounds) != want {
@@ -65,6 +63,9 @@ func TestTargets(t *testing.T) {
 		{leaderKilled, []result{{Gap: 51 * ms}}, report.Missed},
 		{fsyncLeader, []result{{Recovered: 10 * time.Second}}, report.Met},
 		{fsyncLeader, []result{{Recovered: never}}, report.Missed},
+		{diskDegrades, []result{{Gap: 2999 * ms}}, report.Met},
+		{diskDegrades, []result{{Gap: 3000 * ms}}, report.Missed},
+		{diskDegrades, []result{{Stopped: 1}}, report.Missed},
 		{stallAll, []result{{Stopped: 20, OwnersBack: 2 * time.Second}}, report.Met},
 		{stallAll, []result{{OwnersBack: 2001 * ms}}, report.Missed},
 		{stallAll, []result{{Exits: 1}}, report.Missed},

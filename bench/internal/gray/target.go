@@ -47,6 +47,15 @@ func latencyRecovers(limit time.Duration) target {
 	}
 }
 
+func ownersSurvive(gap time.Duration) target {
+	return target{
+		text: fmt.Sprintf("no owner stops, gap < %v", gap),
+		check: func(s summary, _ *summary) (report.Verdict, string) {
+			return report.MetIf(s.Stopped == 0 && s.Gap < gap), ""
+		},
+	}
+}
+
 func ownersReturn(limit time.Duration) target {
 	return target{
 		text: fmt.Sprintf("no node exits, owners back within %v", limit),

@@ -1,8 +1,10 @@
 package gray
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"net"
 	"os/exec"
 	"strings"
 	"time"
@@ -16,9 +18,13 @@ import (
 )
 
 const (
+	ms        = time.Millisecond
 	nodeCount = 3
 	// bridgeIP is the address of the clients and the proxies.
 	bridgeIP = "10.77.0.254"
+	// No host has these addresses.
+	unusedIP  = "10.77.0.253"
+	unusedMAC = "02:00:00:00:00:01"
 )
 
 func nodeIP(node int) string { return fmt.Sprint("10.77.0.", node+1) }
@@ -108,8 +114,9 @@ func (b *testbed) addProxy(target string) (string, error) {
 	return p.Addr(), nil
 }
 
-// inject starts the fault. Busy processes are started by the parent process.
-func (b *testbed) inject(cluster *sut.Cluster, leader int) error {
+// inject returns once the last stage of the fault has begun. Busy processes are started by the
+// parent process.
+func (b *testbed) inject(ctx context.Context, cluster *sut.Cluster, leader int) error {
 	switch delay := b.fault.Delay; b.fault.Kind {
 	case clientRTT, peerRTT:
 		b.link.Set(faults.LinkState{Delay: delay / 2})
@@ -132,8 +139,47 @@ func (b *testbed) inject(cluster *sut.Cluster, leader int) error {
 	case leaderCut:
 		x, y := (leader+1)%nodeCount, (leader+2)%nodeCount
 		return errors.Join(b.drop(leader, x, y), b.drop(x, leader), b.drop(y, leader))
+	case diskDegrades:
+		for _, stall := range []time.Duration{1100 * ms, 1900 * ms, 3300 * ms, 5800 * ms} {
+			b.disks[leader].Stall(time.Now().Add(stall))
+			sut.Sleep(ctx, stall+1500*ms)
+		}
+		b.disks[leader].Stall(time.Now().Add(time.Hour))
+	case followerPauses:
+		var err error
+		follower := cluster.Process((leader + 1) % nodeCount)
+		for _, pause := range []time.Duration{400 * ms, 800 * ms, 1500 * ms, 2500 * ms, 2500 * ms} {
+			err = errors.Join(err, follower.Signal(unix.SIGSTOP))
+			sut.Sleep(ctx, pause)
+			err = errors.Join(err, follower.Signal(unix.SIGCONT))
+			sut.Sleep(ctx, 600*ms)
+		}
+		return errors.Join(err, cluster.Process(leader).Signal(unix.SIGSTOP))
+	case connectionsDropped:
+		var err error
+		for _, t := range b.threads {
+			err = errors.Join(err, t.Do(dropPeerConnections))
+		}
+		return err
 	}
 	return nil
+}
+
+// dropPeerConnections routes the established peer connections of the calling thread's namespace to an
+// unused address, like a firewall that has lost its state.
+func dropPeerConnections() error {
+	out, err := exec.Command("ss", "-Htn", "state", "established", "not", "dst", bridgeIP).Output()
+	if err != nil {
+		return fmt.Errorf("list connections: %w", err)
+	}
+	var rules strings.Builder
+	for line := range strings.Lines(string(out)) {
+		fields := strings.Fields(line) // two queue lengths, and two addresses
+		_, local, _ := net.SplitHostPort(fields[2])
+		peer, remote, _ := net.SplitHostPort(fields[3])
+		fmt.Fprintf(&rules, "rule add to %s ipproto tcp sport %s dport %s table 1;", peer, local, remote)
+	}
+	return ip("neigh replace %s lladdr %s dev eth0 nud permanent; route add default via %[1]s table 1; %[3]s", unusedIP, unusedMAC, rules.String())
 }
 
 // drop sends a node's packets for other nodes to an unused MAC address. Unlike a blackhole route,
@@ -141,7 +187,7 @@ func (b *testbed) inject(cluster *sut.Cluster, leader int) error {
 func (b *testbed) drop(from int, to ...int) error {
 	var script strings.Builder
 	for _, node := range to {
-		fmt.Fprintf(&script, "neigh replace %s lladdr 02:00:00:00:00:01 dev eth0 nud permanent;", nodeIP(node))
+		fmt.Fprintf(&script, "neigh replace %s lladdr %s dev eth0 nud permanent;", nodeIP(node), unusedMAC)
 	}
 	return b.threads[from].Do(func() error { return ip("%s", script.String()) })
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/client"
 	"github.com/leasenode/leasenode/bench/internal/sut"
 	"github.com/leasenode/leasenode/internal/base/proccluster"
+	"github.com/leasenode/leasenode/lease"
 )
 
 const (
@@ -87,6 +88,11 @@ func (t trial) run(ctx context.Context, ready func()) (_ result, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer r.owning.Wait()
 	defer cancel()
+	if t.Fault.Kind == connectionsDropped && t.System != etcd {
+		if err := r.rotateLeadership(ctx); err != nil {
+			return result{}, fmt.Errorf("rotate leadership: %w", err)
+		}
+	}
 	if err := r.startOwners(ctx); err != nil {
 		return result{}, err
 	}
@@ -101,6 +107,20 @@ func (r *runner) dial(addrs []string) (session, error) {
 	}
 	c, err := target.Leasenode()
 	return leasenodeSession{Client: c, ttl: r.TTL, log: r.log}, err
+}
+
+// rotateLeadership leaves every leasenode node with connections to all others, as etcd always has.
+func (r *runner) rotateLeadership(ctx context.Context) error {
+	c, err := r.cluster.Target().Leasenode()
+	if err != nil {
+		return err
+	}
+	for node := range nodeCount {
+		err = errors.Join(err, retry(ctx, func(ctx context.Context) error {
+			return c.ChangeMember(ctx, lease.MemberChange{Action: lease.MemberTransfer, ID: proccluster.NodeID(node)})
+		}))
+	}
+	return errors.Join(err, c.Close())
 }
 
 // startOwners spreads the owners over one renewal period, so that the fault hits every phase.
@@ -154,10 +174,10 @@ func (r *runner) measure(ctx context.Context, ready func()) (result, error) {
 
 	ready()
 	injected := time.Now()
-	if err := r.testbed.inject(r.cluster, leader); err != nil {
+	if err := r.testbed.inject(ctx, r.cluster, leader); err != nil {
 		return result{}, err
 	}
-	stallEnd := injected
+	stallEnd := time.Now()
 	if r.Fault.Kind == stallAll {
 		stallEnd = injected.Add(r.Fault.Delay)
 	}
