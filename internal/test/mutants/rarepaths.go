@@ -20,8 +20,8 @@ func rarePaths() []Mutant {
 		},
 		{
 			Name: "transfer-never-times-out", Rule: "a snapshot transfer without progress is aborted",
-			Edits: []Edit{{"internal/consensus/peer/stall.go", "if !idle {", "if false {"}},
-			Test:  Seeds, Check: "catch-up",
+			Edits:   []Edit{{"internal/consensus/peer/stall.go", "if !idle {", "if false {"}},
+			Package: "./internal/consensus/peer", Test: "TestRequestWithoutProgressTimesOut",
 		},
 		{
 			Name: "transfer-has-a-deadline", Rule: "a request on a slow link may take any time while it makes progress",

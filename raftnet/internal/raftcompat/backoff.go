@@ -70,7 +70,10 @@ func (l *backoffLimiter) AppendEntries(id raft.ServerID, target raft.ServerAddre
 	}
 }
 
-var errNotStored = errors.New("member cannot store the entries")
+var (
+	errNotStored = errors.New("member cannot store the entries")
+	errStaleTerm = errors.New("sender is no longer the leader")
+)
 
 func isHeartbeat(args *raft.AppendEntriesRequest) bool {
 	return args.PrevLogEntry == 0 && len(args.Entries) == 0

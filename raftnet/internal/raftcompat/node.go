@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"sync/atomic"
 	"time"
 
@@ -67,6 +68,8 @@ type Node struct {
 	snapshots *snapshotStore
 	// snapshotting is a semaphore; see lockSnapshots.
 	snapshotting chan struct{}
+	// transfer carries the data of the latest incoming snapshot.
+	transfer atomic.Pointer[io.PipeWriter]
 	// started is closed once Raft is set. raft's goroutines start before that.
 	started chan struct{}
 	// delivered is the index of the last entry that raft has passed to the state machine.

@@ -67,16 +67,35 @@ func TestRequestsOfAnOldTermAreNotSent(t *testing.T) {
 	})
 }
 
+// startTransfer sends n a snapshot, and returns when the transfer has ended or is blocked.
+func startTransfer(n *Node, data io.Reader) <-chan raft.RPCResponse {
+	response := make(chan raft.RPCResponse, 1)
+	n.filter.forward(raft.RPC{Reader: data, RespChan: response, Command: &raft.InstallSnapshotRequest{
+		RPCHeader: localHeader(), SnapshotVersion: raft.SnapshotVersionMax, Term: 1, LastLogIndex: 9, LastLogTerm: 1,
+		Configuration: raft.EncodeConfiguration(twoVoters()), Size: 1,
+	}})
+	synctest.Wait()
+	return response
+}
+
+func TestTransferSupersedesAStalledOne(t *testing.T) {
+	withNode(t, func(t *testing.T, n *Node) {
+		data, sender := io.Pipe()
+		stalled := startTransfer(n, data)
+		if len(startTransfer(n, io.MultiReader())) == 0 {
+			t.Error("the second transfer waits for the first")
+		}
+		_ = sender.Close()
+		if err := (<-stalled).Error; !errors.Is(err, errSuperseded) {
+			t.Errorf("first transfer = %v, want %v", err, errSuperseded)
+		}
+	})
+}
+
 func TestTakingASnapshotWaitsForATransfer(t *testing.T) {
 	withNode(t, func(t *testing.T, n *Node) {
 		data, sender := io.Pipe()
-		go func() {
-			_, _ = n.installSnapshot(&raft.InstallSnapshotRequest{
-				RPCHeader: localHeader(), SnapshotVersion: raft.SnapshotVersionMax, Term: 1, LastLogIndex: 9, LastLogTerm: 1,
-				Configuration: raft.EncodeConfiguration(twoVoters()), Size: 1,
-			}, data)
-		}()
-		synctest.Wait()
+		startTransfer(n, data)
 		done := make(chan error, 1)
 		go func() { done <- n.TakeSnapshot(func() error { return nil }) }()
 		synctest.Wait()

@@ -4,17 +4,34 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"sync"
 
 	"github.com/hashicorp/raft"
 )
+
+var errSuperseded = errors.New("a newer transfer has begun")
 
 // receiveSnapshot handles an InstallSnapshot request on a goroutine of its own.
 //
 // raft would read the snapshot on its main loop, and neither vote nor campaign while the sender is
 // slow or frozen (RW18). So it is written to the snapshot store here, and raft sees the request only when
-// the transfer is complete.
+// the transfer is complete. Nor does such a sender delay a retry or its successor: the newer transfer
+// interrupts the older.
 func (n *Node) receiveSnapshot(rpc raft.RPC, request *raft.InstallSnapshotRequest) {
-	success, err := n.installSnapshot(request, rpc.Reader)
+	data, transfer := io.Pipe()
+	if request.Term >= n.CurrentTerm() {
+		if older := n.transfer.Swap(transfer); older != nil {
+			_ = older.CloseWithError(errSuperseded)
+		}
+	}
+	var reading sync.WaitGroup
+	reading.Go(func() {
+		_, err := io.Copy(transfer, rpc.Reader)
+		_ = transfer.CloseWithError(err)
+	})
+	success, err := n.installSnapshot(request, data)
+	_ = data.Close()
+	reading.Wait()
 	// The transport would parse unread data as the next request. If this fails, so does that read.
 	_, _ = io.Copy(io.Discard, rpc.Reader)
 	if err != nil && n.ctx.Err() == nil {
@@ -48,7 +65,7 @@ func (n *Node) installSnapshot(request *raft.InstallSnapshotRequest, data io.Rea
 			_ = sink.Cancel() // the store deletes what is left at the next start
 		}
 	}()
-	if _, err := io.CopyN(sink, currentTermReader{data, n.Raft, request.Term}, request.Size); err != nil {
+	if _, err := io.CopyN(sink, data, request.Size); err != nil {
 		return false, fmt.Errorf("receive the snapshot: %w", err)
 	}
 	err = n.filter.exclusively(func() (err error) {
@@ -109,20 +126,3 @@ func (s *receivedSnapshot) Close() error {
 type placeholder struct{}
 
 func (placeholder) Read(b []byte) (int, error) { return len(b), nil }
-
-var errStaleTerm = errors.New("sender is no longer the leader")
-
-// currentTermReader fails once a later term has begun, so that the slow transfer of a deposed leader
-// does not delay that of its successor.
-type currentTermReader struct {
-	io.Reader
-	raft *raft.Raft
-	term uint64
-}
-
-func (r currentTermReader) Read(b []byte) (int, error) {
-	if r.term < r.raft.CurrentTerm() {
-		return 0, errStaleTerm
-	}
-	return r.Reader.Read(b)
-}
