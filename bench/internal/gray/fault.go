@@ -98,7 +98,7 @@ func (f fault) duration(ttl time.Duration) time.Duration {
 	switch {
 	case f.Kind == busy:
 		return 5 * time.Minute
-	case f.Kind == stallAll || f.spec().failover:
+	case f.Kind == stallAll || f.Kind == connectionsDropped || f.spec().failover:
 		return ttl
 	}
 	return max(25*time.Second, ttl*5/2)

@@ -42,9 +42,9 @@ func summarize(results []result) summary {
 const intro = `# Gray failures
 
 Three nodes with default settings, and %d owners with a TTL of %v. A write acquires a new key (etcd:
-puts one), and fails after %v. The gap is the longest time without a successful write. Elections are
-the increase of the Raft term. With several trials, the gap is the median, writes are the total, and
-the other figures are the worst.`
+puts one), and fails after %v. The gap is the longest time without a successful write, up to the end
+of the trial. Elections are the increase of the Raft term. With several trials, the gap is the median,
+writes are the total, and the other figures are the worst.`
 
 // report renders the rows. The error lists the failed trials.
 func (c *Suite) report(rows []*row) (*report.Report, error) {

@@ -192,11 +192,18 @@ func (b *testbed) drop(from int, to ...int) error {
 	return b.threads[from].Do(func() error { return ip("%s", script.String()) })
 }
 
-func (b *testbed) removeDelays() {
+// heal removes the delays, and lets dropped connections resume.
+func (b *testbed) heal() (err error) {
 	b.link.Set(faults.LinkState{})
 	for _, d := range b.disks {
 		d.SetDelay(0)
 	}
+	if b.fault.Kind == connectionsDropped {
+		for _, t := range b.threads {
+			err = errors.Join(err, t.Do(func() error { return ip("route flush table 1") }))
+		}
+	}
+	return err
 }
 
 func (b *testbed) close() {

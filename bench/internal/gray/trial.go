@@ -190,7 +190,9 @@ func (r *runner) measure(ctx context.Context, ready func()) (result, error) {
 	res := all.result(observed)
 	res.Version = r.cluster.Name() + " " + strings.TrimPrefix(r.cluster.Version(), r.cluster.Name()+" ")
 	res.Leader, res.Stopped, res.OwnersBack = proccluster.NodeID(leader), r.owners.everStopped(), r.owners.allWorkingAfter(stallEnd)
-	r.testbed.removeDelays()
+	if err := r.testbed.heal(); err != nil {
+		return result{}, err
+	}
 	survivors, exits := r.survivors(leader)
 	last, err := r.term(ctx, survivors)
 	if err != nil {
