@@ -10,8 +10,8 @@ import (
 
 // A raft request may take any time, and fails only for lack of progress (RW30). The sender cannot
 // observe progress, because its kernel buffers megabytes. So the receiver sends keepalives from the
-// first byte of a request until its response, and either side closes the connection when it has
-// waited a whole timeout for a byte.
+// first byte of a request until its response, except while it waits in vain for the rest. Either side
+// closes the connection when it has waited a whole timeout for a byte.
 const (
 	// keepalive cannot be the start of a response, which is a MessagePack string.
 	keepalive            = 0
@@ -104,6 +104,8 @@ type receiverConn struct {
 	timeout time.Duration
 	// stopKeepalives is nil between requests. Close can run while a snapshot is being read.
 	stopKeepalives atomic.Pointer[func()]
+	// reading is set during a Read, and progressed if one has returned since the last keepalive.
+	reading, progressed atomic.Bool
 }
 
 func (c *receiverConn) Read(b []byte) (int, error) {
@@ -113,7 +115,10 @@ func (c *receiverConn) Read(b []byte) (int, error) {
 		deadline = time.Now().Add(c.timeout)
 	}
 	_ = c.SetReadDeadline(deadline)
+	c.reading.Store(true)
 	n, err := c.Conn.Read(b)
+	c.progressed.Store(true)
+	c.reading.Store(false)
 	if err != nil {
 		_ = c.Conn.Close() // the rest of the request must not be parsed as the next one
 	} else if idle {
@@ -147,8 +152,10 @@ func (c *receiverConn) sendKeepalives(stop <-chan struct{}) error {
 			return nil
 		default:
 		}
-		if _, err := c.Conn.Write([]byte{keepalive}); err != nil {
-			return err
+		if c.progressed.Swap(false) || !c.reading.Load() {
+			if _, err := c.Conn.Write([]byte{keepalive}); err != nil {
+				return err
+			}
 		}
 		select {
 		case <-stop:

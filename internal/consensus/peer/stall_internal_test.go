@@ -96,6 +96,16 @@ func TestRequestWithoutProgressTimesOut(t *testing.T) {
 	}
 }
 
+func TestKeepalivesStopWithTheRequestData(t *testing.T) {
+	withRaftConns(t, func(t *testing.T, c *raftConns) {
+		c.wg.Go(func() { _, _ = io.ReadFull(c.receiver, make([]byte, 2)) })
+		_, _ = c.sender.Conn.Write([]byte{0})
+		if got, _ := io.ReadAll(c.sender.Conn); len(got) != 1 {
+			t.Errorf("%d keepalives for one byte, want 1", len(got))
+		}
+	})
+}
+
 func TestRequestIsCanceledWithItsTerm(t *testing.T) {
 	for _, at := range []time.Duration{10 * time.Second, 2 * time.Minute} { // while writing, while waiting
 		for _, term := range []uint64{0, 2} {
