@@ -61,11 +61,14 @@ func (c *Conn) Invoke(ctx context.Context, name string, request, response any, o
 	if !ok || !decodes || slices.ContainsFunc(options, needsUnary) {
 		return c.conn.Invoke(ctx, name, request, response, options...)
 	}
-	err := c.invokeOnStream(ctx, method, message, into, clusterOption(options))
+	s, err := c.invokeOnStream(ctx, method, message, into, clusterOption(options))
 	// A stream has the token with which it was opened. A unary call sends the current one, and
 	// gets the details that the calls of a denied stream lack.
 	code := status.Code(err)
-	if errors.Is(err, errNoStreams) || code == codes.Unauthenticated || code == codes.PermissionDenied && !wire.IsServerStatus(err) {
+	if code == codes.Unauthenticated {
+		return s.retryUnauthenticated(ctx, func() error { return c.conn.Invoke(ctx, name, request, response, options...) })
+	}
+	if errors.Is(err, errNoStreams) || code == codes.PermissionDenied && !wire.IsServerStatus(err) {
 		return c.conn.Invoke(ctx, name, request, response, options...)
 	}
 	return err
@@ -82,14 +85,14 @@ func needsUnary(option grpc.CallOption) bool {
 // errNoStreams means that a call was not executed because the server does not support call streams.
 var errNoStreams = errors.New("the server does not support call streams")
 
-// invokeOnStream makes a call on a stream. cluster may be nil.
-func (c *Conn) invokeOnStream(ctx context.Context, method leasepb.Method, request, response proto.Message, cluster *ClusterOption) error {
+// invokeOnStream makes a call on a stream, which it returns. cluster may be nil.
+func (c *Conn) invokeOnStream(ctx context.Context, method leasepb.Method, request, response proto.Message, cluster *ClusterOption) (*stream, error) {
 	if err := ctx.Err(); err != nil {
-		return wire.Unsent(status.FromContextError(err).Err())
+		return nil, wire.Unsent(status.FromContextError(err).Err())
 	}
 	encoded, err := proto.Marshal(request)
 	if err != nil {
-		return wire.Unsent(status.Errorf(codes.Internal, "encode request: %v", err))
+		return nil, wire.Unsent(status.Errorf(codes.Internal, "encode request: %v", err))
 	}
 	call := &pending{call: leasepb.Call{Method: method, Request: encoded, Flow: []byte(flow.Of(ctx))}, done: make(chan struct{})}
 	if parent := wire.Traceparent(ctx); parent != "" {
@@ -101,7 +104,7 @@ func (c *Conn) invokeOnStream(ctx context.Context, method leasepb.Method, reques
 	call.deadline, _ = ctx.Deadline()
 	s, err := c.enqueue(call)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	select {
 	case <-call.done:
@@ -115,7 +118,7 @@ func (c *Conn) invokeOnStream(ctx context.Context, method leasepb.Method, reques
 	if status.Code(err) == codes.Unauthenticated {
 		c.detach(s, err) // it finishes its calls, and ends when it is idle
 	}
-	return err
+	return s, err
 }
 
 // enqueue adds call to the current stream, or opens one.

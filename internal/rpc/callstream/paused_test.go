@@ -13,8 +13,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/test/bufconn"
 
 	"github.com/leasenode/leasenode/api/leasepb"
@@ -249,4 +251,25 @@ func TestIdleStreamIsClosed(t *testing.T) {
 			t.Errorf("server counted %+v, want 6 calls, and a new stream only after the long pause", c)
 		}
 	})
+}
+
+func TestUnauthenticatedCallsShareOneRejection(t *testing.T) {
+	denied := status.Error(codes.Unauthenticated, "wrong token")
+	for want, unary := range map[error]int{denied: 1, nil: 20} {
+		bubble.Test(t, func(t *testing.T) {
+			s := &fakeServer{renewErr: want, stream: func(*fakeServer, bidi) error {
+				time.Sleep(time.Second) // all calls join the stream
+				return denied
+			}}
+			_, conn := runInBubble(t, s)
+			errs := make(chan error, 20)
+			for range cap(errs) {
+				go func() { _, err := renew(t.Context(), conn, "k"); errs <- err }()
+			}
+			for range cap(errs) {
+				require.Equal(t, status.Code(want), status.Code(<-errs))
+			}
+			require.Equal(t, unary, s.counts().unary)
+		})
+	}
 }

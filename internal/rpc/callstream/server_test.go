@@ -27,7 +27,8 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 type fakeServer struct {
 	leasepb.UnimplementedCallStreamServiceServer
 	leasepb.UnimplementedLeaseServiceServer
-	stream func(*fakeServer, bidi) error // nil for a server without call streams
+	stream   func(*fakeServer, bidi) error // nil for a server without call streams
+	renewErr error
 
 	mu       sync.Mutex
 	messages [][]*leasepb.Call // in order of arrival
@@ -47,7 +48,7 @@ func (s *fakeServer) Stream(stream bidi) error {
 // Renew handles the unary call.
 func (s *fakeServer) Renew(context.Context, *leasepb.RenewRequest) (*leasepb.Result, error) {
 	s.locked(func() { s.unary++ })
-	return &leasepb.Result{NowMs: 1}, nil
+	return &leasepb.Result{NowMs: 1}, s.renewErr
 }
 
 func (s *fakeServer) Acquire(context.Context, *leasepb.AcquireRequest) (*leasepb.Result, error) {

@@ -7,6 +7,7 @@ import (
 	"runtime"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -43,6 +44,10 @@ type stream struct {
 	onEnd func(*stream, error)
 	// wake has a token when there is something to send.
 	wake chan struct{}
+	// retrying, retried and retryErr describe the first call of [stream.retryUnauthenticated].
+	retrying atomic.Bool
+	retried  chan struct{}
+	retryErr error
 
 	mu        sync.Mutex
 	ended     bool
@@ -57,7 +62,26 @@ type stream struct {
 
 func newStream(leave func(*stream, error)) *stream {
 	ctx, cancel := context.WithCancel(context.Background())
-	return &stream{ctx: ctx, cancel: cancel, onEnd: leave, wake: make(chan struct{}, 1), calls: map[uint64]*pending{}}
+	return &stream{ctx: ctx, cancel: cancel, onEnd: leave, wake: make(chan struct{}, 1), retried: make(chan struct{}), calls: map[uint64]*pending{}}
+}
+
+// retryUnauthenticated calls unary, unless the first call to do so finds the current token rejected
+// too. A node serves an unauthenticated connection slowly, so many retries would time out.
+func (s *stream) retryUnauthenticated(ctx context.Context, unary func() error) error {
+	if !s.retrying.Swap(true) {
+		defer close(s.retried)
+		s.retryErr = unary()
+		return s.retryErr
+	}
+	select {
+	case <-s.retried:
+	case <-ctx.Done():
+		return wire.Unsent(status.FromContextError(ctx.Err()).Err())
+	}
+	if status.Code(s.retryErr) == codes.Unauthenticated {
+		return s.retryErr
+	}
+	return unary()
 }
 
 // add adds call, unless the stream has ended.
