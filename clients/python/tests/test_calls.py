@@ -6,8 +6,18 @@ import tempfile
 import unittest
 
 import leasenode
+from leasenode._connections import REPLACE_INTERVAL, Connections
 from leasenode._identity import CLUSTER_ID, Identity
 from support import TTL, URL, Case, Exchange, Reply, eventually, rejection
+
+
+class ConnectionsTest(unittest.IsolatedAsyncioTestCase):
+    async def test_long_read_ends_early_even_if_the_pool_was_just_replaced(self):
+        connections = Connections()
+        connections.served(math.inf, fresh=True, grace=1)
+        async with connections.long_read(60) as timeout:
+            connections.served(math.inf, fresh=True, grace=1)
+            self.assertLessEqual(timeout.when(), asyncio.get_running_loop().time() + REPLACE_INTERVAL)
 
 
 class CallTest(Case):

@@ -73,10 +73,14 @@ export class Connections {
     if (!fresh && now - began >= slowResponseMs) {
       this.#slowResponseAt = now;
     }
-    if (fresh && this.#slowResponseAt < began && now - this.replacedAt >= replaceIntervalMs) {
-      this.replacedAt = now;
-      this.#pools.clear();
-      this.#longReads.forEach((started, limit) => started < began && limit.shorten(graceMs));
+    if (fresh && this.#slowResponseAt < began) {
+      const dueMs = this.replacedAt + replaceIntervalMs - now;
+      if (dueMs <= 0) {
+        this.replacedAt = now;
+        this.#pools.clear();
+      }
+      // Even if a replacement is not due: there may be no later hedge.
+      this.#longReads.forEach((started, limit) => started < began && limit.shorten(Math.max(graceMs, dueMs)));
     }
   }
 }

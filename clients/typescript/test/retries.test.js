@@ -3,6 +3,8 @@
 import assert from 'node:assert/strict';
 import test from 'node:test';
 import { Holder } from 'leasenode';
+import { Connections } from '../dist/cjs/connections.js';
+import { Limit } from '../dist/cjs/limit.js';
 import { HedgePolicy } from '../dist/cjs/retry.js';
 import { simulate } from './simulate.js';
 
@@ -346,3 +348,14 @@ for (const [name, work, renewal, seconds] of [
     assert.deepEqual(calls, seconds);
   });
 }
+
+test('long reads end early even if the pool was just replaced', async () => {
+  const connections = new Connections();
+  const hedge = () => connections.served({ began: Infinity, fresh: true, graceMs: 1000 });
+  hedge();
+  const limit = new Limit(60_000);
+  const reading = connections.longRead(limit, Promise.resolve());
+  hedge();
+  assert.ok(limit.leftMs <= 5000);
+  await reading;
+});

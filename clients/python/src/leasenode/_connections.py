@@ -56,9 +56,10 @@ class Connections:
         """Notes a response. If it shows that older connections are dead, their long reads end after grace."""
         if not fresh and now() - began >= SLOW_RESPONSE:
             self._slow_response = now()
-        if fresh and self._slow_response < began and now() - self.replaced >= REPLACE_INTERVAL:
-            self._pool, self.replaced = None, now()
-            end = asyncio.get_running_loop().time() + grace
+        if fresh and self._slow_response < began:
+            if (due := self.replaced + REPLACE_INTERVAL - now()) <= 0:
+                self._pool, self.replaced = None, now()
+            end = asyncio.get_running_loop().time() + max(grace, due)  # there may be no later hedge
             for timeout, started in self._long_reads.items():
                 if started < began and (timeout.when() or 0) > end:
                     timeout.reschedule(end)
