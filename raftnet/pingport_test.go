@@ -4,6 +4,7 @@ import (
 	"context"
 	"net"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -12,11 +13,12 @@ import (
 
 // pingPort implements [failover.Peers] over the links of a network.
 type pingPort struct {
-	net      *network
-	id       raft.ServerID
-	accepted chan net.Conn
-	closed   chan struct{}
-	closing  sync.Once
+	net       *network
+	id        raft.ServerID
+	accepted  chan net.Conn
+	closed    chan struct{}
+	closing   sync.Once
+	receiving atomic.Bool
 }
 
 func (n *network) listen(id raft.ServerID) *pingPort {
@@ -39,6 +41,8 @@ func (p *pingPort) Close() error {
 	p.closing.Do(func() { close(p.closed) })
 	return nil
 }
+
+func (p *pingPort) Receiving(time.Duration) bool { return p.receiving.Load() }
 
 func (p *pingPort) Addr() net.Addr { return nil }
 

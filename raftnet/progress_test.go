@@ -24,6 +24,23 @@ func slowEntries(d time.Duration, members ...*member) {
 	}
 }
 
+func TestOccasionalLargeEntriesOnSlowLinksCostOneElection(t *testing.T) {
+	withIdleCluster(t, 3, func(_ *testing.T, c *cluster, l *member, _ []*member) {
+		for _, m := range c.members {
+			m.config.Peers.(*pingPort).receiving.Store(true)
+		}
+		slowEntries(4*time.Second, l)
+		l = c.awaitFailover(l, stallFailover)
+		term := l.Term()
+		for range 3 {
+			slowEntries(0, c.members...)
+			time.Sleep(5 * time.Second)
+			slowEntries(3*time.Second, c.members...)
+			c.assertStillLeader(l, term)
+		}
+	})
+}
+
 func TestLeaderThatCannotReplicateIsReplaced(t *testing.T) {
 	withIdleCluster(t, 3, func(_ *testing.T, c *cluster, l *member, _ []*member) {
 		for range 5 { // each election helps, so the threshold stays

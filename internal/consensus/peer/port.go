@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -53,6 +54,8 @@ type PortConfig struct {
 // identity file, and adopts a newer membership sent by a member. Nodes are addressed by raft ID;
 // see [Membership.ServerID]. It is safe for concurrent use.
 type Port struct {
+	bulkAt atomic.Pointer[time.Time] // see [receiverConn]
+
 	cfg       PortConfig
 	ctx       context.Context
 	stop      context.CancelFunc

@@ -71,5 +71,5 @@ func (s *streamLayer) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &receiverConn{Conn: conn, timeout: s.port.cfg.Timeout}, nil
+	return &receiverConn{Conn: conn, timeout: s.port.cfg.Timeout, bulkAt: &s.port.bulkAt}, nil
 }

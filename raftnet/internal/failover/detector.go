@@ -45,6 +45,8 @@ type Peers interface {
 	net.Listener
 	// Dial connects to the listener of the member with that raft ID.
 	Dial(ctx context.Context, id string) (net.Conn, error)
+	// Receiving reports whether a large raft request to this node has made progress within that time.
+	Receiving(within time.Duration) bool
 }
 
 // Config holds the settings and the dependencies of a [Detector].
@@ -78,6 +80,8 @@ const (
 	maxDoublings = 8
 	// stallFactor is the ratio of the lowest threshold for a stall to Config.MinSilence.
 	stallFactor = 4
+	// congestionMemory is how long after a slow transfer the links are assumed to lack bandwidth.
+	congestionMemory = 10 * time.Minute
 )
 
 // Detector pings the members, and campaigns when a quorum has no working leader. It is safe for
@@ -96,6 +100,10 @@ type Detector struct {
 	// is the term of a suspected leader that has no successor yet, or 0.
 	replaced      int
 	suspectedTerm uint64
+	// congestedAt is when a leader was last overdue while its data kept arriving. congestedTerm is the
+	// term of the first such leader.
+	congestedAt   time.Time
+	congestedTerm uint64
 	// electionAt is when this node last campaigned or saw a new term. elections counts the terms
 	// since it last had a working leader.
 	electionAt time.Time

@@ -98,7 +98,7 @@ func (d *Detector) leaderlessReasonLocked(s Status) string {
 		return ""
 	case !l.report.IsLeader:
 		return "stepped down"
-	case d.stalledLocked(s, l):
+	case d.stalledLocked(s, l) && !d.congestedLocked(s):
 		return "stalled"
 	default:
 		return ""
@@ -120,6 +120,19 @@ func (d *Detector) stalledLocked(s Status, leader *link) bool {
 		wakeup.Signal(d.probe)
 	}
 	return false
+}
+
+// congestedLocked reports whether an overdue leader is still sending a large request, and replacing an
+// earlier leader for that did not help. Small entries commit in between, so the threshold does not back off.
+func (d *Detector) congestedLocked(s Status) bool {
+	if !d.cfg.Peers.Receiving(d.minStall() - d.cfg.MinSilence) {
+		return false
+	}
+	if time.Since(d.congestedAt) > congestionMemory {
+		d.congestedTerm = s.Term
+	}
+	d.congestedAt = time.Now()
+	return s.Term != d.congestedTerm
 }
 
 func (d *Detector) minStall() time.Duration { return stallFactor * d.cfg.MinSilence }
