@@ -17,6 +17,9 @@ import (
 const (
 	ackDelay         = 100 * time.Millisecond
 	frameHeaderBytes = 4
+	// TLS delivers only whole records, so full ones look like silence on a slow link. A write that would
+	// fill one is sent in small ones.
+	fullRecordBytes, smallRecordBytes = 16 << 10, 2 << 10
 )
 
 // dialedConn is the dialing side of a connection. Its user must read whenever it has written.
@@ -70,10 +73,16 @@ func (c *dialedConn) Read(b []byte) (int, error) {
 	return n, c.explain(err)
 }
 
-func (c *dialedConn) Write(b []byte) (int, error) {
-	c.expect()
-	n, err := c.Conn.Write(b)
-	return n, c.explain(err)
+func (c *dialedConn) Write(b []byte) (written int, err error) {
+	size := len(b)
+	if _, secured := c.Conn.(*tls.Conn); secured && size >= fullRecordBytes {
+		size = smallRecordBytes
+	}
+	for n := 0; written < len(b) && err == nil; written += n {
+		c.expect()
+		n, err = c.Conn.Write(b[written:min(written+size, len(b))])
+	}
+	return written, c.explain(err)
 }
 
 func (c *dialedConn) Close() error {

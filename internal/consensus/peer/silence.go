@@ -25,6 +25,9 @@ const (
 	// probeGrace, plus twice the duration of a probe, is the time that an older connection has to
 	// respond after it.
 	probeGrace = 3 * ackDelay
+	// No probe starts within transferPause after a long request has made progress. On a link that the
+	// request saturates, silence is normal, and TLS handshakes would take most of the bandwidth.
+	transferPause = 1500 * time.Millisecond
 )
 
 // errReplaced takes the place of the reset that the network did not send.
@@ -111,13 +114,22 @@ func (p *Port) silenceLoop() {
 		}
 		probed := map[string]bool{}
 		for _, a := range p.outgoingWhere(func(a *activity) bool { return a.silentSince(time.Now()) }) {
-			if !previous[a.peer] && !probed[a.peer] {
+			if !previous[a.peer] && !probed[a.peer] && !p.transferring(a.peer) {
 				probed[a.peer] = true
 				p.wg.Go(func() { p.probeSilent(a.peer) })
 			}
 		}
 		previous = probed
 	}
+}
+
+// transferring reports whether a long request to node id, or from any node, is making progress.
+func (p *Port) transferring(id string) bool {
+	return p.Pings().Receiving(transferPause) || p.outgoingWhere(func(a *activity) bool {
+		a.mu.Lock()
+		defer a.mu.Unlock()
+		return a.peer == id && a.allowance > silenceTimeout && time.Since(a.receivedAt) < transferPause
+	}) != nil
 }
 
 // probeSilent aborts the connections to node id if only a new one responds.

@@ -152,3 +152,12 @@ func TestSilenceRestartsDialAfterPartition(t *testing.T) {
 		assert.Less(t, time.Since(began), 2*time.Second)
 	})
 }
+
+func TestSilenceIsNotProbedWhileLongRequestProgresses(t *testing.T) {
+	withFaultyLink(t, func(t *testing.T, l *faultyLink) {
+		ping, snapshot := l.requester(t, PurposePing, 0), l.requester(t, PurposeRaft, time.Minute)
+		time.Sleep(10 * time.Second)
+		l.fail(0, 1400*time.Millisecond)
+		assert.NoError(t, errors.Join(ping(), snapshot()))
+	})
+}

@@ -16,8 +16,6 @@ const (
 	// keepalive cannot be the start of a response, which is a MessagePack string.
 	keepalive            = 0
 	keepalivesPerTimeout = 5
-	// bulkBytes is the unit of progress of a large request.
-	bulkBytes = 16 << 10
 )
 
 func keepaliveInterval(timeout time.Duration) time.Duration {
@@ -108,9 +106,9 @@ type receiverConn struct {
 	stopKeepalives atomic.Pointer[func()]
 	// reading is set during a Read, and progressed if one has returned since the last keepalive.
 	reading, progressed atomic.Bool
-	// bulkAt is set to the time whenever another bulkBytes of one request have arrived.
-	bulkAt   *atomic.Pointer[time.Time]
-	received int
+	// bulkAt is set to the time whenever data arrives for a request that began over silenceTimeout ago.
+	bulkAt *atomic.Pointer[time.Time]
+	began  time.Time
 }
 
 func (c *receiverConn) Read(b []byte) (int, error) {
@@ -127,13 +125,11 @@ func (c *receiverConn) Read(b []byte) (int, error) {
 	if err != nil {
 		_ = c.Conn.Close() // the rest of the request must not be parsed as the next one
 	} else if idle {
-		c.received = 0
+		c.began = time.Now()
 		stop := make(chan struct{})
 		await := runWithin(keepaliveInterval(c.timeout), func() error { return c.sendKeepalives(stop) })
 		c.stopKeepalives.Store(new(func() { close(stop); _ = await() }))
-	}
-	if c.received += n; c.received >= bulkBytes {
-		c.received = 0
+	} else if time.Since(c.began) > silenceTimeout {
 		c.bulkAt.Store(new(time.Now()))
 	}
 	return n, err
