@@ -63,6 +63,7 @@ type process struct {
 
 	terminate chan struct{} // simulated SIGTERM
 	wake      chan time.Time
+	stopping  atomic.Bool // its shutdown has begun
 	waking    atomic.Bool
 	deposing  atomic.Bool                 // see deposeAfterSend
 	leads     atomic.Pointer[func() bool] // set once its storage is open
@@ -127,6 +128,7 @@ func (proc *process) run(config node.Config, deps node.Deps) {
 	case <-proc.terminate:
 		why = exitText(0) + "terminated"
 	}
+	proc.stopping.Store(true)
 	if err := opened.Close(); err != nil {
 		proc.machine.cluster.logger.Debug("close", "node", config.ID, "error", err)
 	}

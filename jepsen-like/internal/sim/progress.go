@@ -151,14 +151,14 @@ func (m *nodeHost) knownVoters() (names []string) {
 	return names
 }
 
-// connectedGroups returns all subsets of nodes that have no pause, disk fault or failpoint in effect,
+// connectedGroups returns all subsets of nodes that have no shutdown, pause, disk fault or failpoint in effect,
 // and whose links to each other are usable.
 func (c *Cluster) connectedGroups(nodes []*nodeHost, usable func(faults.LinkState) bool) [][]*nodeHost {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	groups := [][]*nodeHost{nil}
 	for _, m := range nodes {
-		if m.stopped || m.disk != faults.DiskHealthy || c.Now() <= m.faultyUntil {
+		if m.process == nil || m.process.stopping.Load() || m.stopped || m.disk != faults.DiskHealthy || c.Now() <= m.faultyUntil {
 			continue
 		}
 		disconnected := func(other *nodeHost) bool {
