@@ -60,6 +60,7 @@ func (m *monitor) progress() failover.Progress {
 		committing = m.commitWait.at(m.Term(), committed)
 	}
 	return failover.Progress{
+		Serving:       m.IsLeader(),
 		WriteLatency:  max(m.writes.recent().Median(), writing),
 		CommitLatency: m.commits.recent().Median(),
 		Stalled:       max(writing, applying, looping, committing),

@@ -24,13 +24,20 @@ func slowEntries(d time.Duration, members ...*member) {
 	}
 }
 
-func TestOccasionalLargeEntriesOnSlowLinksCostOneElection(t *testing.T) {
+func TestOccasionalLargeEntriesOnSlowLinksCostFewElections(t *testing.T) {
 	withIdleCluster(t, 3, func(_ *testing.T, c *cluster, l *member, _ []*member) {
 		for _, m := range c.members {
 			m.config.Peers.(*pingPort).receiving.Store(true)
 		}
-		slowEntries(4*time.Second, l)
-		l = c.awaitFailover(l, stallFailover)
+		for i := range 3 {
+			if slowEntries(4*time.Second, l); i < 2 {
+				c.awaitFailover(l, stallFailover)
+			}
+			time.Sleep(stallFailover)
+			slowEntries(0, l)
+			time.Sleep(5 * time.Second)
+			l = c.leader()
+		}
 		term := l.Term()
 		for range 3 {
 			slowEntries(0, c.members...)
@@ -47,7 +54,7 @@ func TestLeaderThatCannotReplicateIsReplaced(t *testing.T) {
 			slowEntries(4*time.Second, l)
 			next := c.awaitFailover(l, stallFailover)
 			slowEntries(0, l)
-			time.Sleep(2 * time.Second)
+			time.Sleep(500 * time.Millisecond)
 			l = next
 		}
 	})
@@ -73,6 +80,11 @@ func TestStallThresholdBacksOffWhenEveryLeaderIsSlow(t *testing.T) {
 			t.Errorf("term %d to %d, commit index %d to %d, want commits in one term", term, l.Term(), committed, got)
 		}
 		slowEntries(0, c.members...)
+		defer l.log.hang()()
+		for l.Health().WriteLatency == 0 {
+			time.Sleep(10 * time.Millisecond)
+		}
+		c.awaitFailover(l, stallFailover)
 	})
 }
 

@@ -100,10 +100,9 @@ type Detector struct {
 	// is the term of a suspected leader that has no successor yet, or 0.
 	replaced      int
 	suspectedTerm uint64
-	// congestedAt is when a leader was last overdue while its data kept arriving. congestedTerm is the
-	// term of the first such leader.
-	congestedAt   time.Time
-	congestedTerm uint64
+	// congested lists the latest leaders that were overdue while their data kept arriving, last at congestedAt.
+	congested   []string
+	congestedAt time.Time
 	// electionAt is when this node last campaigned or saw a new term. elections counts the terms
 	// since it last had a working leader.
 	electionAt time.Time

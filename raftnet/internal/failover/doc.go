@@ -7,9 +7,9 @@
 //
 // The threshold is a fixed time, doubled for each election that did not help, plus four times what
 // this node now needs to do the same work: a round trip to a quorum and, for a stall, a write. An
-// election has helped once its leader has worked for as long as it may stall. Time in which this node
-// is paused or blocked does not count. Nor does a stall during which a large request keeps arriving, if
-// an earlier leader has stalled in the same way. Nothing else is remembered.
+// election has helped once its leader commits in time. A write that hangs is compared only with a write.
+// Time in which this node is paused or blocked does not count. Nor does a stall during which a large
+// request keeps arriving, if two earlier leaders have stalled in the same way.
 //
 // A leaderless node polls the voters with further pings. It campaigns if a quorum is leaderless and
 // would vote for it, after giving better candidates time to do so. A minority therefore cannot depose

@@ -37,6 +37,8 @@ type Report struct {
 
 // Progress describes how fast a node works.
 type Progress struct {
+	// Serving means that the node is the leader, and has committed an entry in its term.
+	Serving bool `json:"serving,omitempty"`
 	// WriteLatency is the typical duration of a recent log write, or that of the write in progress
 	// if it is longer.
 	WriteLatency time.Duration `json:"write_latency,omitempty"`

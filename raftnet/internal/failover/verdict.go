@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -60,17 +61,17 @@ func (d *Detector) judgeElectionLocked(s Status, now time.Time) {
 	if d.suspectedTerm != 0 && s.Term > d.suspectedTerm {
 		d.replaced, d.suspectedTerm = d.replaced+1, 0
 	}
-	stalled, reportedAt := s.Stalled, now
+	leader, reportedAt := s.Progress, now
 	if l := d.links[s.Leader]; l != nil {
-		stalled, reportedAt = l.report.Stalled, l.sentAt
+		leader, reportedAt = l.report.Progress, l.sentAt
 	}
-	switch worked := reportedAt.Sub(d.verdict.workingSince) - stalled; {
-	case d.verdict.leaderless() || stalled >= d.minStall():
+	switch worked := reportedAt.Sub(d.verdict.workingSince) - leader.Stalled; {
+	case d.verdict.leaderless() || leader.Stalled >= d.minStall():
 		d.verdict.workingSince, d.suspectedTerm = now, s.Term
 		if s.State == raft.Leader {
 			d.attempts = max(1, d.attempts)
 		}
-	case worked >= d.minStall():
+	case worked >= d.minStall(), leader.Serving && reportedAt.After(d.verdict.since) && d.suspectedTerm == 0:
 		d.replaced, d.suspectedTerm = 0, 0
 		if worked >= d.cfg.Timeout { // any sooner, and two faulty nodes could take turns
 			d.attempts = 0
@@ -111,6 +112,8 @@ func (d *Detector) leaderlessReasonLocked(s Status) string {
 func (d *Detector) stalledLocked(s Status, leader *link) bool {
 	stalled := min(leader.report.Stalled, leader.sentAt.Sub(d.verdict.unblockedAt))
 	excess := stalled - d.thresholdLocked(s, d.minStall())
+	// For a write that hangs, the probe alone shows whether an election would help.
+	excess = max(excess, min(stalled, leader.report.WriteLatency)-d.minStall())
 	if d.disk.began.After(leader.sentAt.Add(-stalled)) && excess >= delayFactor*d.disk.ended.Sub(d.disk.began) {
 		// If this node's full disk was the cause, the leader needs time to send the entries again.
 		return time.Since(d.disk.failedAt) >= d.minStall()
@@ -122,17 +125,19 @@ func (d *Detector) stalledLocked(s Status, leader *link) bool {
 	return false
 }
 
-// congestedLocked reports whether an overdue leader is still sending a large request, and replacing an
-// earlier leader for that did not help. Small entries commit in between, so the threshold does not back off.
+// congestedLocked reports whether an overdue leader is still sending a large request, like two before it:
+// one alone may have had a bad link. Small entries commit in between, so the threshold does not back off.
 func (d *Detector) congestedLocked(s Status) bool {
-	if !d.cfg.Peers.Receiving(d.minStall() - d.cfg.MinSilence) {
+	if !d.cfg.Peers.Receiving(d.minStall()) {
 		return false
 	}
 	if time.Since(d.congestedAt) > congestionMemory {
-		d.congestedTerm = s.Term
+		d.congested = nil
 	}
-	d.congestedAt = time.Now()
-	return s.Term != d.congestedTerm
+	if d.congestedAt = time.Now(); len(d.congested) <= 2 {
+		d.congested = slices.Compact(append(d.congested, s.Leader))
+	}
+	return len(d.congested) > 2
 }
 
 func (d *Detector) minStall() time.Duration { return stallFactor * d.cfg.MinSilence }
