@@ -25,8 +25,8 @@ func rarePaths() []Mutant {
 		},
 		{
 			Name: "transfer-has-a-deadline", Rule: "a request on a slow link may take any time while it makes progress",
-			Edits: []Edit{{"internal/consensus/peer/stall.go", "}\n\t\t_ = c.SetReadDeadline(time.Now().Add(c.timeout))", "}"}},
-			Test:  Seeds, Check: "progress",
+			Edits:   []Edit{{"internal/consensus/peer/stall.go", "}\n\t\t_ = c.SetReadDeadline(time.Now().Add(c.timeout))", "}"}},
+			Package: "./internal/consensus/peer", Test: "TestRequestWithProgressNeverTimesOut",
 		},
 		{
 			Name: "leader-need-not-commit", Rule: "a leader that responds to pings but commits nothing is replaced",

@@ -92,7 +92,9 @@ func (c *Cluster) commitsWhile(waiting func() bool) bool {
 	defer proposers.Wait()
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
+	var stored uint64
 	for _, m := range c.machines {
+		stored = max(stored, m.synced.lastIndex())
 		proposers.Go(func() {
 			for ; ctx.Err() == nil; _ = sleep(ctx, commitPoll) {
 				if b := m.backend(); b != nil && b.IsLeader() && b.Tick(ctx) == nil {
@@ -101,8 +103,10 @@ func (c *Cluster) commitsWhile(waiting func() bool) bool {
 			}
 		})
 	}
+	// With tiny batches, the tick can wait behind many other new entries.
+	appliedNew := func(m *nodeHost) bool { b := m.backend(); return b != nil && b.IsLeader() && b.AppliedIndex() > stored }
 	for waiting() {
-		if sleep(ctx, commitPoll) != nil {
+		if sleep(ctx, commitPoll) != nil || slices.ContainsFunc(c.machines, appliedNew) {
 			return true
 		}
 	}
