@@ -344,8 +344,9 @@ func TestTokenRotation(t *testing.T) {
 	c.write(second)
 	c.eventually("all nodes have the new policy", func(context.Context) bool {
 		_, err := worker.Renew(c.within(time.Minute), renew)
-		if err != nil && lease.CodeOf(err) != lease.CodeUnauthenticated { // a node may not know the new one yet
-			t.Errorf("Renew() during rotation = %v, want nil or CodeUnauthenticated", err)
+		// A node may not know the new token yet, after another has closed the connection of the first attempt.
+		if err != nil && !strings.Contains(err.Error(), lease.ErrUnauthenticated.Error()) {
+			t.Errorf("Renew() during rotation = %v, want nil or a rejected token", err)
 		}
 		return !slices.ContainsFunc(c.policies(), func(hash string) bool { return hash != parsed.Hash() })
 	})
