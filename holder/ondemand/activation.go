@@ -4,13 +4,14 @@ import (
 	"cmp"
 	"container/list"
 	"context"
+	"errors"
 	"fmt"
 	"runtime/debug"
+	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
-	"github.com/leasenode/leasenode/holder/internal/group"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
@@ -22,14 +23,18 @@ type activation[T any] struct {
 	period  atomic.Pointer[period]
 
 	admitting     context.Context // until the key must stop
-	stopAdmitting context.CancelFunc
+	stopAdmitting context.CancelCauseFunc
 	left          chan struct{} // signaled when the last caller leaves a stopping key
-	done          chan struct{} // closed after the release
 
 	// The replica's mutex guards the rest.
-	callers   int
-	idle      *list.Element // in the replica's idle list, unless it was displaced; nil if in use
-	idleSince time.Duration
+	callers int
+	streams int // the callers that have called [Route.Stream]
+	// paused means that a peer has claimed the key, which moves if its callers finish within pause.
+	paused           bool
+	pause, restUntil time.Duration
+	idle             *list.Element // in the replica's idle list, unless it was displaced; nil if in use or listed
+	idleSince        time.Duration
+	workErr          error // set if the work has ended the activation
 }
 
 // period is the time from a grant or resumption to the next fence.
@@ -43,19 +48,40 @@ func (a *activation[T]) beginPeriod() {
 	a.period.Store(&period{ctx, cancel})
 }
 
-// start runs the start hook, and releases the lease if it fails.
-func (a *activation[T]) start() error {
-	r := a.replica
-	ctx, cancel := context.WithCancelCause(a.lease.Context())
+// activate runs the start hook of a reserved key, and releases the lease if it fails.
+func (r *Replica[T]) activate(l *holder.Lease) (*activation[T], error) {
+	a := &activation[T]{replica: r, lease: l, left: make(chan struct{}, 1), pause: minPause}
+	ctx, cancel := context.WithCancelCause(l.Context())
 	defer cancel(nil)
 	defer context.AfterFunc(r.open, func() { cancel(ErrClosed) })()
-	if err := a.call(ctx, "start", r.config.Start); err != nil {
+	if err := a.callWithTimeout(ctx, "start", r.config.Start); err != nil {
 		a.release()
-		return err
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.moves[ReasonFailed]++
+		r.placer.starts.fail(l.Key(), r.clock.Monotonic())
+		return nil, err
 	}
-	a.admitting, a.stopAdmitting = context.WithCancel(r.keeping)
+	a.admitting, a.stopAdmitting = context.WithCancelCause(context.Background())
 	a.beginPeriod()
-	return nil
+	return a, nil
+}
+
+// admitLocked begins to serve a started key, with its first callers.
+func (r *Replica[T]) admitLocked(a *activation[T], callers int) {
+	r.active[a.lease.Key()], r.placer.starts = a, startRecord{}
+	r.cache.put(a.lease.Key(), outcome{}, 0)
+	a.addCallersLocked(callers)
+	if r.draining() {
+		a.stopLocked(ReasonDrain)
+	}
+	r.wg.Go(a.run)
+}
+
+func (a *activation[T]) callWithTimeout(ctx context.Context, name string, hook Hook[T]) error {
+	ctx, cancel := context.WithTimeout(ctx, a.replica.config.HookTimeout)
+	defer cancel()
+	return a.call(ctx, name, hook)
 }
 
 // call runs a hook. Like net/http, it confines a panic, so that one key cannot take down the others.
@@ -63,8 +89,6 @@ func (a *activation[T]) call(ctx context.Context, name string, hook Hook[T]) (er
 	if hook == nil {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, a.replica.config.HookTimeout)
-	defer cancel()
 	defer func() {
 		attrs := []any{"hook", name, "key", a.lease.Key(), "epoch", a.lease.Epoch()}
 		if p := recover(); p != nil {
@@ -78,9 +102,35 @@ func (a *activation[T]) call(ctx context.Context, name string, hook Hook[T]) (er
 	return hook(ctx, a.lease, &a.state)
 }
 
-// enterLocked adds a caller, unless the key is stopping or known to be fenced.
+// servingLocked reports whether the key is neither stopping, paused, nor known to be fenced.
+func (a *activation[T]) servingLocked() bool {
+	return a.admitting.Err() == nil && !a.paused && a.period.Load().ctx.Err() == nil
+}
+
+// stopLocked makes run stop the key, unless it is doing so.
+func (a *activation[T]) stopLocked(reason Reason) {
+	r := a.replica
+	if a.admitting.Err() != nil {
+		return
+	}
+	a.stopAdmitting(ErrStopping)
+	r.stopping++
+	r.moves[reason]++
+	if o := r.placer.offers[a.lease.Key()]; o != nil && o.local == a {
+		r.placer.closeOfferLocked(o)
+	}
+}
+
+// completePauseLocked stops a paused key once only streams are left.
+func (a *activation[T]) completePauseLocked() {
+	if a.paused && a.callers == a.streams {
+		a.stopLocked(a.replica.placer.reasonLocked())
+	}
+}
+
+// enterLocked adds a caller if the key is being served.
 func (a *activation[T]) enterLocked() bool {
-	if a.admitting.Err() != nil || a.period.Load().ctx.Err() != nil {
+	if !a.servingLocked() {
 		return false
 	}
 	a.addCallersLocked(1)
@@ -109,11 +159,15 @@ func (a *activation[T]) addCallersLocked(n int) {
 		r.idle.Remove(a.idle)
 		a.idle = nil
 	}
-	if a.callers += n; a.callers == 0 {
+	a.callers += n
+	if a.completePauseLocked(); a.callers > 0 {
+		return
+	}
+	if !r.listed.has(a.lease.Key()) {
 		a.idle, a.idleSince = r.idle.PushBack(a), r.clock.Monotonic()
-		if a.admitting.Err() != nil {
-			wakeup.Signal(a.left)
-		}
+	}
+	if a.admitting.Err() != nil {
+		wakeup.Signal(a.left)
 	}
 }
 
@@ -122,38 +176,76 @@ func (a *activation[T]) run() {
 	r := a.replica
 	a.serveLoop()
 	a.awaitCallers()
-	_ = a.call(a.lease.Context(), "stop", r.config.Stop) // logged
+	_ = a.callWithTimeout(a.lease.Context(), "stop", r.config.Stop) // logged
 	a.release()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	delete(r.active, a.lease.Key())
-	r.idle.Remove(a.idle)
-	r.reserved--
-	close(a.done)
+	if a.idle != nil {
+		r.idle.Remove(a.idle)
+	}
+	r.stopping--
+	r.unreserveLocked(a.lease.Key())
+	if a.workErr != nil {
+		r.cache.put(a.lease.Key(), r.failure(a.workErr, failureInterval), 0)
+	}
 }
 
 func (a *activation[T]) serveLoop() {
-	defer a.stopAdmitting()
+	for a.servePeriod(); a.admitting.Err() == nil && a.awaitResumption(); a.servePeriod() {
+		a.beginPeriod()
+	}
+	a.replica.mu.Lock()
+	defer a.replica.mu.Unlock()
+	a.stopLocked(ReasonLost)
+}
+
+// servePeriod returns when the key is fenced or must stop, and its work has returned.
+func (a *activation[T]) servePeriod() {
+	ctx, cancel := context.WithCancelCause(a.period.Load().ctx)
+	var working sync.WaitGroup
+	defer working.Wait()
+	defer cancel(ErrStopping)
+	if a.replica.config.Work != nil && a.admitting.Err() == nil {
+		working.Go(func() { a.work(ctx) })
+	}
 	idle := time.NewTimer(a.replica.config.IdleTimeout)
 	defer idle.Stop()
-	for a.admitting.Err() == nil {
+	for {
 		select {
 		case <-a.admitting.Done():
+			return
+		case <-ctx.Done():
+			return
 		case <-idle.C:
 			idle.Reset(a.stopIfIdle())
-		case <-a.period.Load().ctx.Done():
-			if !a.awaitResumption() {
-				return
-			}
-			a.beginPeriod()
 		}
 	}
+}
+
+var errWorkReturned = errors.New("returned while the key was held")
+
+func (a *activation[T]) work(ctx context.Context) {
+	r := a.replica
+	err := a.call(ctx, "work", func(ctx context.Context, l *holder.Lease, state *T) error {
+		if err := r.config.Work(ctx, l, state); l.Held() && ctx.Err() == nil {
+			return cmp.Or(err, errWorkReturned)
+		}
+		return nil
+	})
+	if err == nil {
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	a.workErr = fmt.Errorf("%w: %v", errPending, err)
+	a.stopLocked(ReasonFailed)
 }
 
 // awaitResumption gives a fenced lease one TTL to resume. A partitioned replica cannot learn that it
 // has lost the key, and must stop it nevertheless.
 func (a *activation[T]) awaitResumption() bool {
-	ctx, cancel := context.WithTimeout(a.admitting, cmp.Or(a.replica.config.Holder.TTL, holder.DefaultTTL))
+	ctx, cancel := context.WithTimeout(a.admitting, a.replica.config.Holder.TTL)
 	defer cancel()
 	return a.lease.AwaitHeld(ctx) == nil
 }
@@ -164,11 +256,11 @@ func (a *activation[T]) stopIfIdle() time.Duration {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	left := r.config.IdleTimeout
-	if a.callers == 0 {
+	if a.idle != nil {
 		left -= r.clock.Monotonic() - a.idleSince
 	}
 	if left <= 0 {
-		a.stopAdmitting()
+		a.stopLocked(ReasonIdle)
 	}
 	return left
 }
@@ -193,7 +285,7 @@ func (a *activation[T]) inUse() bool {
 
 func (a *activation[T]) release() {
 	r := a.replica
-	ctx, cancel := context.WithTimeout(context.Background(), group.ReleaseTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), releaseTimeout)
 	defer cancel()
 	select {
 	case r.releasing <- struct{}{}:

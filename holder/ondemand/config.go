@@ -5,6 +5,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"runtime/debug"
+	"slices"
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
@@ -20,42 +25,79 @@ const (
 	MaxAddressAge = time.Second
 
 	maxAddressBytes = 512
+	maxServiceBytes = 256
+	maxListedKeys   = 100_000
+	memberPrefix    = "replicas/"
 )
+
+// Store is the lease store that the replicas share: usually a client.Client, or a leasetest.Memory
+// in tests.
+type Store interface {
+	lease.Store
+	lease.Watcher
+}
 
 // Hook starts or stops the state of a key for one epoch. Hooks of different keys run concurrently.
 // ctx ends at the fence, after [Config.HookTimeout], or when the hook returns. Errors are logged,
 // and a panic counts as an error.
 type Hook[T any] func(ctx context.Context, l *holder.Lease, state *T) error
 
-// Config configures a [Replica] that keeps a T for each key that it owns. Only Address is required.
+// Config configures a [Replica] that keeps a T for each key that it owns. It needs Address or Keys.
 type Config[T any] struct {
+	// Service names the replicas that share keys, in up to 256 bytes. They hold and watch leases under
+	// "replicas/SERVICE/", and give keys to anybody who holds one. Empty means the import path of the
+	// main package, so you must set it if one program runs as several services on a cluster.
+	Service string
 	// Address is where other replicas reach this one, in 1 to 512 bytes. It must be unique among
-	// running replicas.
+	// running replicas. It may be empty if the replica only works on Keys.
 	Address string
+	// Keys lists up to 100,000 keys that are always active on some replica. The lists of replicas may
+	// differ, as in a deployment. The replica watches their common prefix.
+	Keys []string
 	// Holder configures the leases. Renewal must be automatic.
 	Holder holder.Config
 	// Start initializes state, a zero T, once per epoch and before any caller uses it. If it fails,
 	// the lease is released without a call to Stop, and callers get its error for the next second.
 	Start Hook[T]
+	// Work runs in the background while a started key is held, and again if its lease resumes. It has no
+	// timeout. It must return when ctx ends, at the fence or with [ErrStopping]. If it returns earlier, the
+	// key is stopped and released, and this replica does not start it for a second.
+	Work Hook[T]
 	// Stop runs once after each successful start, when the last caller is done and before the lease is
 	// released. If the lease was lost, ctx has already ended, and the key may have another owner.
 	Stop Hook[T]
 	// HookTimeout limits the context of each hook. Zero means 30 s.
 	HookTimeout time.Duration
-	// IdleTimeout is how long a key is kept without a caller. Zero means 5 min.
+	// IdleTimeout is how long an unlisted key is kept without a caller. Zero means 5 min.
 	IdleTimeout time.Duration
-	// DrainTimeout is how long [Replica.Drain] and [Replica.Shutdown] let callers finish before they
-	// cancel [Route.Context]. Zero means 5 s.
+	// DrainTimeout is how long [Replica.Drain] and [Replica.Shutdown] look for successors, and how
+	// long the callers of a stopping key have before [Route.Context] is canceled. Zero means 5 s.
 	DrainTimeout time.Duration
 	// MaxKeys limits the keys that the replica holds, including those that are starting or stopping.
-	// At the limit, a new key displaces the key that has been idle longest. Zero means 10,000.
+	// At the limit, a new key displaces the key that has been idle longest. Zero means 10,000 plus
+	// the length of Keys.
 	MaxKeys int
 }
 
 func (c Config[T]) validate() error {
-	var faults []error
-	if n := len(c.Address); n < 1 || n > maxAddressBytes {
-		faults = append(faults, &lease.InvalidError{Field: "address", Problem: fmt.Sprintf("has %d bytes", n), Limit: fmt.Sprintf("1 to %d bytes", maxAddressBytes)})
+	faults := []error{c.withDefaults().Holder.Validate(), lease.ValidatePrefix(c.Service)}
+	_, reserved := c.Holder.Attributes[AddressAttribute]
+	for _, f := range []struct {
+		wrong                 bool
+		field, problem, limit string
+	}{
+		{len(c.Address)+len(c.Keys) == 0 || len(c.Address) > maxAddressBytes, "address", fmt.Sprintf("has %d bytes", len(c.Address)), fmt.Sprintf("1 to %d bytes", maxAddressBytes)},
+		{len(c.Service) > maxServiceBytes, "service", fmt.Sprintf("has %d bytes", len(c.Service)), fmt.Sprintf("at most %d bytes", maxServiceBytes)},
+		{len(c.Keys) > maxListedKeys, "keys", fmt.Sprintf("has %d keys", len(c.Keys)), fmt.Sprintf("at most %d keys", maxListedKeys)},
+		{reserved, "attributes", fmt.Sprintf("has %q", AddressAttribute), "free of that reserved name"},
+		{c.Holder.Renewal == holder.Manual, "renewal", "is manual", "automatic, because the replica manages its leases"},
+	} {
+		if f.wrong {
+			faults = append(faults, &lease.InvalidError{Field: f.field, Problem: f.problem, Limit: f.limit})
+		}
+	}
+	if i := slices.IndexFunc(c.Keys, func(key string) bool { return lease.ValidateKey(key) != nil }); i >= 0 {
+		faults = append(faults, fmt.Errorf("keys[%d]: %w", i, lease.ValidateKey(c.Keys[i])))
 	}
 	return errors.Join(append(faults,
 		notNegative("hook_timeout", c.HookTimeout), notNegative("idle_timeout", c.IdleTimeout),
@@ -73,6 +115,21 @@ func (c Config[T]) withDefaults() Config[T] {
 	c.HookTimeout = cmp.Or(c.HookTimeout, 30*time.Second)
 	c.IdleTimeout = cmp.Or(c.IdleTimeout, 5*time.Minute)
 	c.DrainTimeout = cmp.Or(c.DrainTimeout, 5*time.Second)
-	c.MaxKeys = cmp.Or(c.MaxKeys, 10_000)
+	c.MaxKeys = cmp.Or(c.MaxKeys, 10_000+len(c.Keys))
+	c.Service, c.Keys = cmp.Or(c.Service, programName()), slices.Clone(c.Keys)
+	c.Holder.TTL = cmp.Or(c.Holder.TTL, holder.DefaultTTL)
+	if c.Address != "" {
+		attributes := map[string]string{AddressAttribute: c.Address}
+		maps.Copy(attributes, c.Holder.Attributes)
+		c.Holder.Attributes = attributes
+	}
 	return c
+}
+
+// programName returns a name that differs between programs, but not between versions of one.
+func programName() string {
+	if info, ok := debug.ReadBuildInfo(); ok && info.Path != "" && info.Path != "command-line-arguments" {
+		return info.Path
+	}
+	return filepath.Base(os.Args[0])
 }

@@ -1,12 +1,11 @@
-// Package ondemand gives each key to the first replica of a service that needs it, and tells the
-// other replicas where it is. Start with [Config] and [Replica.Resolve]. Package httproute builds
-// net/http middleware on it. For a fixed list of keys that must always have an owner, use package
-// shards.
+// Package ondemand places keys on the replicas of a service, keeps them balanced, and tells each
+// replica where a key is. A key is activated by a request, or is listed as always active. Start with
+// [Config] and [Replica.Resolve]. Package httproute builds net/http middleware on it.
 //
 // # Life cycle
 //
 // A replica acquires a free key, calls [Config.Start], and lets callers use the key concurrently.
-// When the key is idle, displaced by another key, drained or lost, the replica admits no more
+// When the key is idle, displaced, moved, drained or lost, the replica admits no more
 // callers, waits for the current ones, calls [Config.Stop], and releases the lease. It does not
 // acquire the key again before that.
 //
@@ -14,15 +13,24 @@
 // no other replica has owned the key, so the state is kept and no hook runs. A lease that stays
 // fenced for a TTL counts as lost.
 //
+// # Placement
+//
+// Replicas publish their key counts in membership leases. A free key starts on the replica that needs
+// it, unless that one has more than its share or cannot serve. If a replica above the mean is ahead of
+// another by 15 % of the mean for 3 s, it moves keys there until the difference is 5 %, or one key. It
+// moves at most 50 keys, plus 5 % of its keys, per second. Keys without callers go first, and keys with
+// streams last. Balancing cancels no other caller: it leaves a key that stays in use.
+//
 // # Guarantees
 //
 // At most one replica owns a key, because each key is an ordinary lease; see package holder.
+// A wrong member list only delays or misplaces keys.
 // Exclusive work must still check the lease and pass its epoch to the resource. The address of a
 // remote owner is only a hint: the receiver must call [Replica.Local] before it serves the key.
 //
 // # Limitations
 //
-// Keys stay where they were first requested, and are not rebalanced. A key is never released under
+// Keys are balanced by count, not by load. A key is never released under
 // running code, so a hook or caller that ignores its context keeps the key unavailable. Every key
 // leaves a record in the store: authenticate requests before you resolve their keys.
 package ondemand

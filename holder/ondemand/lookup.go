@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -49,12 +50,17 @@ func (r *Replica[T]) joinLookupLocked(key string) (*lookup[T], error) {
 			return nil, &lease.ExhaustedError{Resource: "lookups in progress", Limit: maxLookups}
 		}
 		// The key may be a substring of a large request, which the cache must not retain.
-		q = &lookup[T]{replica: r, key: strings.Clone(key), began: r.clock.Monotonic(), done: make(chan struct{})}
-		r.lookups[q.key] = q
-		r.wg.Go(func() { q.finish(q.run()) })
+		q = r.startLookupLocked(strings.Clone(key))
 	}
 	q.waiters++
 	return q, nil
+}
+
+func (r *Replica[T]) startLookupLocked(key string) *lookup[T] {
+	q := &lookup[T]{replica: r, key: key, began: r.clock.Monotonic(), done: make(chan struct{})}
+	r.lookups[key] = q
+	r.wg.Go(func() { q.finish(q.run()) })
+	return q
 }
 
 func (q *lookup[T]) await(ctx context.Context) (*Route[T], error) {
@@ -72,28 +78,49 @@ func (q *lookup[T]) await(ctx context.Context) (*Route[T], error) {
 	return remoteRoute[T](q.key, q.outcome)
 }
 
-// run reads before it acquires, so that a key with a remote owner displaces no local key.
+// run reads before it acquires, so that a key with a remote owner displaces no local key. If a peer
+// does not start the key, this replica does, and so learns the error of a key that cannot start.
 func (q *lookup[T]) run() (*activation[T], outcome) {
 	r := q.replica
-	ctx, cancel := context.WithTimeout(r.open, lookupTimeout)
-	defer cancel()
-	current, err := r.store.Get(ctx, lease.GetRequest{Key: q.key})
-	if err == nil && current.Remaining > 0 {
-		err = &lease.HeldError{Record: current.Record, Remaining: current.Remaining}
+	err := q.checkFree()
+	if err == nil && q.assign() {
+		err = q.checkFree()
 	}
 	if err != nil {
 		return nil, q.outcomeOf(err)
 	}
 	if err := q.reserve(); err != nil {
-		return nil, q.failure(err, pollInterval)
+		return nil, r.failure(err, pollInterval)
 	}
 	a, o := q.activate()
 	if a == nil {
 		r.mu.Lock()
-		r.reserved--
+		r.unreserveLocked(q.key)
 		r.mu.Unlock()
 	}
 	return a, o
+}
+
+func (q *lookup[T]) checkFree() error {
+	ctx, cancel := context.WithTimeout(q.replica.open, lookupTimeout)
+	defer cancel()
+	current, err := q.replica.store.Get(ctx, lease.GetRequest{Key: q.key})
+	if err == nil && current.Remaining > 0 {
+		return &lease.HeldError{Record: current.Record, Remaining: current.Remaining}
+	}
+	return err
+}
+
+// assign reports whether it has asked a peer to start the key. Peers take listed keys without being asked.
+func (q *lookup[T]) assign() bool {
+	r := q.replica
+	var ended <-chan struct{}
+	r.mu.Lock()
+	if q.waiters > 0 || !r.listed.has(q.key) {
+		ended = r.placer.assignLocked(q.key)
+	}
+	r.mu.Unlock()
+	return ended != nil && await(r.open, ended) == nil
 }
 
 // reserve counts the key toward MaxKeys, after displacing an idle key if necessary. It allows for a
@@ -106,28 +133,28 @@ func (q *lookup[T]) reserve() error {
 		if displaced == nil {
 			return err
 		}
-		if await(ctx, displaced.done) != nil {
+		if await(ctx, displaced) != nil {
 			return fmt.Errorf("%w: the key that it displaces is still stopping", errPending)
 		}
 	}
 }
 
-func (q *lookup[T]) tryReserve() (displaced *activation[T], err error) {
+func (q *lookup[T]) tryReserve() (displaced <-chan struct{}, err error) {
 	r := q.replica
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
-	case r.active[q.key] != nil:
-		return nil, fmt.Errorf("%w: its previous epoch is still stopping", errPending)
-	case r.reserved < r.config.MaxKeys:
-		r.reserved++
+	case r.reserved[q.key] != nil:
+		return nil, fmt.Errorf("%w: this replica is still stopping or adopting it", errPending)
+	case len(r.reserved) < r.config.MaxKeys:
+		r.reserveLocked(q.key)
 		return nil, nil
 	case r.idle.Len() == 0:
 		return nil, &lease.ExhaustedError{Resource: "keys in use on this replica", Limit: uint64(r.config.MaxKeys)}
 	}
-	displaced = r.idle.Remove(r.idle.Front()).(*activation[T])
-	displaced.stopAdmitting()
-	return displaced, nil
+	a := r.idle.Remove(r.idle.Front()).(*activation[T])
+	a.stopLocked(ReasonDisplaced)
+	return r.reserved[a.lease.Key()], nil
 }
 
 func (q *lookup[T]) activate() (*activation[T], outcome) {
@@ -137,9 +164,9 @@ func (q *lookup[T]) activate() (*activation[T], outcome) {
 	if err != nil {
 		return nil, q.outcomeOf(err)
 	}
-	a := &activation[T]{replica: q.replica, lease: l, left: make(chan struct{}, 1), done: make(chan struct{})}
-	if err := a.start(); err != nil {
-		return nil, q.failure(err, failureInterval)
+	a, err := q.replica.activate(l)
+	if err != nil {
+		return nil, q.replica.failure(err, failureInterval)
 	}
 	return a, outcome{}
 }
@@ -154,13 +181,13 @@ func (q *lookup[T]) outcomeOf(err error) outcome {
 	}
 	code := lease.CodeOf(err)
 	if retry.Unserved(err) || code == lease.CodeHeld || code == lease.CodeLost || code == lease.CodeRestoring {
-		return q.failure(fmt.Errorf("%w: %v", errPending, err), pollInterval)
+		return q.replica.failure(fmt.Errorf("%w: %v", errPending, err), pollInterval)
 	}
-	return q.failure(err, failureInterval)
+	return q.replica.failure(err, failureInterval)
 }
 
-func (q *lookup[T]) failure(err error, cacheFor time.Duration) outcome {
-	return outcome{err: err, expires: q.replica.clock.Monotonic() + cacheFor}
+func (r *Replica[T]) failure(err error, cacheFor time.Duration) outcome {
+	return outcome{err: err, expires: r.clock.Monotonic() + cacheFor}
 }
 
 func (q *lookup[T]) finish(a *activation[T], o outcome) {
@@ -171,9 +198,10 @@ func (q *lookup[T]) finish(a *activation[T], o outcome) {
 	delete(r.lookups, q.key)
 	r.cache.put(q.key, o, q.began)
 	if a != nil {
-		r.active[q.key] = a
-		a.addCallersLocked(q.waiters)
-		r.wg.Go(a.run)
+		r.admitLocked(a, q.waiters)
+	}
+	if r.listed.has(q.key) {
+		wakeup.Signal(r.placer.wake)
 	}
 	close(q.done)
 }

@@ -7,11 +7,12 @@ import (
 	"fmt"
 	"maps"
 	"sync"
+	"time"
 
 	"github.com/leasenode/leasenode/holder"
-	"github.com/leasenode/leasenode/holder/internal/group"
 	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/internal/base/logqueue"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -20,51 +21,85 @@ var (
 	ErrClosed = errors.New("the replica is shut down")
 	// ErrDrainTimeout is the cause of a [Route.Context] that outlasted [Config.DrainTimeout].
 	ErrDrainTimeout = errors.New("the replica is draining, and must release the key")
+	// ErrStopping is the cause of the contexts of [Route.Stream] and [Config.Work] when the key moves or stops.
+	ErrStopping = errors.New("the replica is giving up the key")
+)
+
+const (
+	// maxRequests limits the concurrent requests of a replica that acquires or releases many keys.
+	maxRequests = 64
+	// releaseTimeout limits the wait for a release after a key has stopped.
+	releaseTimeout = 3 * time.Second
 )
 
 // Replica owns keys on demand, and keeps a T and a goroutine for each. It is safe for concurrent use.
 type Replica[T any] struct {
 	config Config[T]
-	store  lease.Store
+	store  Store
 	holder *holder.Holder
 	log    logqueue.Logger
-	clock  lease.Clock // for idle keys and the cache; exclusion does not depend on it
+	clock  lease.Clock // for idle keys, placement and the cache; exclusion does not depend on it
 
 	open          context.Context // until Shutdown; canceled under mu
 	cancelOpen    context.CancelFunc
-	keeping       context.Context // until Drain
+	keeping       context.Context // until Drain; canceled under mu
 	cancelKeeping context.CancelFunc
 	releasing     chan struct{}  // semaphore
-	wg            sync.WaitGroup // lookups and activations
+	wg            sync.WaitGroup // lookups, adoptions and activations
+	placing       sync.WaitGroup // the group, the placer and the watch of listed keys
+	stopPlacing   context.CancelFunc
 
-	mu       sync.Mutex
-	lookups  map[string]*lookup[T]
-	active   map[string]*activation[T]
-	idle     list.List // the activations without callers, longest idle first
-	reserved int       // keys that count toward MaxKeys
+	mu      sync.Mutex
+	lookups map[string]*lookup[T]
+	active  map[string]*activation[T]
+	idle    list.List // the activations without callers, longest idle first
+	// reserved has the keys that count toward MaxKeys, from before the acquire until after the release,
+	// which closes the channel. Invariant: a key has at most one acquire or activation at a time.
+	reserved map[string]chan struct{}
+	stopping int // active keys that admit no more callers
+	moves    map[Reason]uint64
+	placer   *placer[T]
+	listed   *listedKeys[T]
 	cache    cache
 }
 
-// New returns a replica that uses store, usually a client.Client, with permission to read and hold
-// its keys. It does not contact the store. If config is invalid, the error joins a
-// [*lease.InvalidError] for each problem. Call [Replica.Shutdown] when you are done.
-func New[T any](store lease.Store, config Config[T]) (*Replica[T], error) {
-	advertising, err := group.Configure(config.Holder, group.Attribute{Name: AddressAttribute, Value: config.Address})
-	if err := errors.Join(err, config.validate()); err != nil {
+// New returns a replica, which joins its service in the background. Hooks can run from then on. store
+// needs permission to read and hold the keys, and the prefix of [Config.Service]. If config is invalid,
+// the error joins a [*lease.InvalidError] for each problem. Call [Replica.Shutdown] when you are done.
+func New[T any](store Store, config Config[T]) (*Replica[T], error) {
+	if err := config.validate(); err != nil {
 		return nil, fmt.Errorf("new replica: %w", err)
 	}
-	h, log, err := group.NewHolder(store, advertising)
+	config = config.withDefaults()
+	log := logqueue.New(config.Holder.Logger) // closing the holder flushes it
+	config.Holder.Logger = log.Logger
+	h, err := holder.New(store, config.Holder)
 	if err != nil {
 		return nil, fmt.Errorf("new replica: %w", err)
 	}
 	r := &Replica[T]{
-		config: config.withDefaults(), store: store, holder: h, log: log, clock: lease.NewSystemClock(),
-		releasing: make(chan struct{}, group.MaxRequests),
-		lookups:   map[string]*lookup[T]{}, active: map[string]*activation[T]{}, cache: newCache(),
+		config: config, store: store, holder: h, log: log, clock: lease.NewSystemClock(),
+		releasing: make(chan struct{}, maxRequests), reserved: map[string]chan struct{}{}, moves: newMoves(),
+		lookups: map[string]*lookup[T]{}, active: map[string]*activation[T]{}, cache: newCache(),
 	}
 	r.open, r.cancelOpen = context.WithCancel(context.Background())
 	r.keeping, r.cancelKeeping = context.WithCancel(r.open)
+	r.placer, r.listed = newPlacer(r), newListedKeys(r)
+	ctx, cancel := context.WithCancel(context.Background())
+	r.stopPlacing = cancel
+	r.placing.Go(func() { r.placer.group.Run(ctx) })
+	r.placing.Go(func() { r.placer.run(ctx) })
+	r.placing.Go(func() { r.listed.watch(r.keeping) })
 	return r, nil
+}
+
+// SetProbe sets a function that checks whether this replica can reach another. Package httproute calls
+// it. Each replica is probed every second, concurrently, with a timeout of 2 s, and gets keys from this
+// one only after a success. A replica that no other can reach gives its keys away.
+func (r *Replica[T]) SetProbe(probe func(ctx context.Context, address string) error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.placer.probe = probe
 }
 
 // Address returns [Config.Address].
@@ -88,18 +123,44 @@ type Route[T any] struct {
 	key   string
 	epoch uint64
 	local *activation[T]
-	done  sync.Once
+	// The replica's mutex guards the rest.
+	streaming, done bool
 }
 
 // Done ends the use of a local key, which is not stopped or released before. It has no effect on a
 // remote route, or if it was called before.
 func (r *Route[T]) Done() {
-	if r.local != nil {
-		r.done.Do(r.local.leave)
+	a := r.local
+	if a == nil {
+		return
 	}
+	a.replica.mu.Lock()
+	defer a.replica.mu.Unlock()
+	if r.done {
+		return
+	}
+	if r.done = true; r.streaming {
+		a.streams--
+	}
+	a.addCallersLocked(-1)
 }
 
-// Resolve returns the local lease of key, acquiring it if it is free, or the address of its owner.
+// Stream marks a local route as a use that does not end on its own, such as a WebSocket. Its key is the
+// last to move, but does not wait for it: call [Route.Done] promptly when the returned context, or
+// [Route.Context], ends. The cause is [ErrStopping].
+func (r *Route[T]) Stream() context.Context {
+	a := r.local
+	a.replica.mu.Lock()
+	defer a.replica.mu.Unlock()
+	if !r.streaming && !r.done {
+		r.streaming = true
+		a.streams++
+		a.completePauseLocked()
+	}
+	return a.admitting
+}
+
+// Resolve returns the local lease of key or the address of its owner, after placing it if it is free.
 // Call [Route.Done] afterward. A local key or a cached owner costs no request to the store.
 // Concurrent callers share one acquire and start, which continue even if ctx ends.
 //
@@ -175,14 +236,41 @@ func (r *Replica[T]) Invalidate(route *Route[T]) {
 	r.cache.invalidate(route.key, route.epoch)
 }
 
-// Drain stops and releases each key as soon as its current callers are done. It returns when that
-// is complete, or with the cause of ctx, in which case draining continues.
+func (r *Replica[T]) reserveLocked(key string) {
+	if r.reserved[key] = make(chan struct{}); r.listed.has(key) {
+		r.listed.reserved++
+	}
+}
+
+func (r *Replica[T]) unreserveLocked(key string) {
+	close(r.reserved[key])
+	if delete(r.reserved, key); r.listed.has(key) {
+		r.listed.reserved--
+	}
+	wakeup.Signal(r.placer.wake)
+}
+
+func (r *Replica[T]) draining() bool { return r.keeping.Err() != nil }
+
+// beginDrainLocked leaves at least half of the time of ctx for stopping the keys.
+func (r *Replica[T]) beginDrainLocked(ctx context.Context) {
+	p := r.placer
+	r.cancelKeeping()
+	p.drainBy = min(p.drainBy, p.now()+min(r.config.DrainTimeout, retry.TimeLeft(ctx)/2))
+	p.group.Publish()
+	p.updatePeersLocked()
+	p.drainLocked()
+}
+
+// Drain hands each key to the replica with the fewest, or releases it if none takes it. A key is served
+// until its successor is ready, and stops as soon as its callers are done. Drain returns when that is
+// complete, or with the cause of ctx, in which case draining continues.
 //
 // [Replica.Resolve] keeps working, so that late requests do not fail. From now on, it holds a free
-// key only for the callers that were waiting for it.
+// key only if no other replica takes it, and only for the callers that were waiting for it.
 func (r *Replica[T]) Drain(ctx context.Context) error {
-	r.cancelKeeping()
 	r.mu.Lock()
+	r.beginDrainLocked(ctx)
 	lookups := maps.Clone(r.lookups)
 	r.mu.Unlock()
 	for key, q := range lookups {
@@ -191,10 +279,10 @@ func (r *Replica[T]) Drain(ctx context.Context) error {
 		}
 	}
 	r.mu.Lock()
-	active := maps.Clone(r.active)
+	reserved := maps.Clone(r.reserved)
 	r.mu.Unlock()
-	for key, a := range active {
-		if err := await(ctx, a.done); err != nil {
+	for key, released := range reserved {
+		if err := await(ctx, released); err != nil {
 			return fmt.Errorf("drain: %q is still stopping: %w", key, err)
 		}
 	}
@@ -206,16 +294,20 @@ func (r *Replica[T]) Drain(ctx context.Context) error {
 //
 // If ctx ends first, the remaining leases are fenced. Each is still stopped and released when its
 // callers are done, or expires. A ctx that has ended before the call counts as a timeout of 3 s.
+// If the store is unreachable, releasing the membership lease takes up to a second longer.
 func (r *Replica[T]) Shutdown(ctx context.Context) error {
 	if ctx.Err() != nil {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), group.ReleaseTimeout)
+		ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
 		defer cancel()
 	}
 	r.mu.Lock()
 	r.cancelOpen()
 	r.mu.Unlock()
-	if err := r.Drain(ctx); err != nil {
+	err := r.Drain(ctx)
+	r.stopPlacing()
+	defer r.placing.Wait()
+	if err != nil {
 		r.holder.Close()
 		return err
 	}

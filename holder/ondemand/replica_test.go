@@ -62,6 +62,7 @@ func (s service) start(c config) *replica {
 	if c.Holder.Clock == nil {
 		c.Holder.Clock = lease.NewSystemClock()
 	}
+	c.Service = c.Address // each replica is alone; see placer_test.go
 	var err error
 	r.Replica, err = ondemand.New(r.store, c)
 	require.NoError(s, err)
@@ -110,7 +111,7 @@ func (r *replica) wantHooks(want string) {
 }
 
 func (r *replica) requests() int {
-	return r.store.Calls(leasetest.Get) + r.store.Calls(leasetest.Acquire)
+	return r.store.Calls(leasetest.Get) + int(r.Holder().Stats().Acquired)
 }
 
 func TestCallersShareAnAcquireThatOutlivesTheFirst(t *testing.T) {
@@ -361,10 +362,10 @@ func TestShutdownCancelsStart(t *testing.T) {
 
 func TestNewReportsEveryProblem(t *testing.T) {
 	_, err := ondemand.New(nil, config{
-		HookTimeout: -1, IdleTimeout: -1, DrainTimeout: -1, MaxKeys: -1,
+		HookTimeout: -1, IdleTimeout: -1, DrainTimeout: -1, MaxKeys: -1, Service: strings.Repeat("s", 257),
 		Holder: holder.Config{Renewal: holder.Manual, Attributes: map[string]string{ondemand.AddressAttribute: "a"}},
 	})
-	for _, field := range []string{"address has", "hook_timeout", "idle_timeout", "drain_timeout", "max_keys", "renewal", "attributes"} {
+	for _, field := range []string{"address has", "service", "hook_timeout", "idle_timeout", "drain_timeout", "max_keys", "renewal", "attributes"} {
 		if !strings.Contains(fmt.Sprint(err), field) {
 			t.Errorf("%q is missing from: %v", field, err)
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"sync"
 	"time"
 
@@ -306,4 +307,24 @@ func (f *Faulty) List(ctx context.Context, req lease.ListRequest) (lease.ListPag
 // History implements [lease.Store].
 func (f *Faulty) History(ctx context.Context, req lease.HistoryRequest) (lease.HistoryPage, error) {
 	return inject(ctx, f, History, func(ctx context.Context) (lease.HistoryPage, error) { return f.inner.History(ctx, req) })
+}
+
+// Watch implements [lease.Watcher] if the inner store does. An outage delays or ends the watch at its
+// next update.
+func (f *Faulty) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq2[lease.WatchUpdate, error] {
+	return func(yield func(lease.WatchUpdate, error) bool) {
+		inner, ok := f.inner.(lease.Watcher)
+		if !ok {
+			yield(lease.WatchUpdate{}, fmt.Errorf("watch: %w", errors.ErrUnsupported))
+			return
+		}
+		for update, err := range inner.Watch(ctx, req) {
+			if outage := f.wait(ctx, 0); outage != nil && err == nil {
+				update, err = lease.WatchUpdate{}, fmt.Errorf("watch: %w: %w", lease.ErrUnavailable, outage)
+			}
+			if !yield(update, err) || err != nil {
+				return
+			}
+		}
+	}
 }

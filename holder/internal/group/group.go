@@ -1,48 +1,270 @@
-// Package group sets up the holder of a replica that shares keys with other replicas, for packages
-// shards and ondemand.
+// Package group lets the replicas of a service find each other and exchange messages through the
+// store, for package ondemand. Start with [Group].
+//
+// Each member holds a lease under a prefix that all members watch. Its attributes are the member's
+// [Report] and its latest messages. Attributes are fixed for an epoch, so a member publishes by
+// releasing the lease and acquiring it again. A quiet member only renews.
+//
+// The member list can be stale, and messages can be late or lost. Exclusion must depend on neither.
 package group
 
 import (
+	"context"
+	"crypto/rand"
+	"encoding/json"
 	"errors"
-	"fmt"
 	"maps"
+	"slices"
+	"strings"
+	"sync"
 	"time"
 
-	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/internal/base/logqueue"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
 
 const (
-	// MaxRequests limits the concurrent requests of a replica that acquires or releases many keys.
-	MaxRequests = 64
-	// ReleaseTimeout limits the wait for a release after the work has stopped.
-	ReleaseTimeout = 3 * time.Second
+	reportAttribute, messagesAttribute = "report", "messages"
+
+	nameBytes = 10
+	// maxOutbox limits the messages that wait to be published. Further ones are lost.
+	maxOutbox = 10_000
+	// republishGrace is how long a member that has released its lease has to acquire it again.
+	republishGrace = 2 * time.Second
+	leaveTimeout   = time.Second
 )
 
-// Attribute is a reserved lease attribute, which a replica advertises to the others.
-type Attribute struct{ Name, Value string }
-
-// Configure returns a copy of c that advertises a, and its problems as joined [*lease.InvalidError]
-// values.
-func Configure(c holder.Config, a Attribute) (holder.Config, error) {
-	var faults []error
-	if _, taken := c.Attributes[a.Name]; taken {
-		faults = append(faults, &lease.InvalidError{Field: "attributes", Problem: fmt.Sprintf("has %q", a.Name), Limit: "free of that reserved name"})
-	}
-	if c.Renewal == holder.Manual {
-		faults = append(faults, &lease.InvalidError{Field: "renewal", Problem: "is manual", Limit: "automatic, because the replica manages its leases"})
-	}
-	attributes := map[string]string{a.Name: a.Value}
-	maps.Copy(attributes, c.Attributes)
-	c.Attributes = attributes
-	return c, errors.Join(append(faults, c.Validate())...)
+// Report is what a member says about itself.
+type Report struct {
+	Address string `json:"address,omitempty"`
+	// Keys counts the keys that it keeps or is about to get.
+	Keys int `json:"keys"`
+	// Accepting means that it takes more keys.
+	Accepting bool `json:"accepting"`
 }
 
-// NewHolder returns a holder, and a logger that never blocks. Closing the holder flushes the logger.
-func NewHolder(store lease.Store, c holder.Config) (*holder.Holder, logqueue.Logger, error) {
-	log := logqueue.New(c.Logger)
-	c.Logger = log.Logger
-	h, err := holder.New(store, c)
-	return h, log, err
+// Member is another member.
+type Member struct {
+	Name string
+	Report
+	// Epoch increases whenever the member publishes.
+	Epoch uint64
+
+	releasedAt time.Time // zero while its lease is held
+}
+
+// Message is a message between two members. The user defines Kind, Key and Limit.
+type Message struct {
+	// Peer names the recipient when the message is sent, and the sender when it is received.
+	Peer  string `json:"to"`
+	Kind  string `json:"kind"`
+	Key   string `json:"key,omitempty"`
+	Limit int    `json:"limit,omitempty"`
+}
+
+// Config holds the settings and the dependencies of a [Group].
+type Config struct {
+	Store interface {
+		lease.Store
+		lease.Watcher
+	}
+	Prefix, Owner string
+	TTL           time.Duration
+	// Report and Receive may use the group. Receive is called after the sender's report is updated.
+	Report  func() Report
+	Receive func(Message)
+	Log     logqueue.Logger
+}
+
+// Group is one member's view of the others. It is safe for concurrent use.
+type Group struct {
+	cfg Config
+	// name is random, so that a restarted process need not wait for the lease of its predecessor.
+	name    string
+	changed chan struct{}
+	epoch   uint64 // of the own lease, or 0; only Run uses it
+
+	mu        sync.Mutex
+	members   map[string]Member
+	published Report
+	outbox    []Message
+}
+
+// New returns a group that has not been joined yet.
+func New(cfg Config) *Group {
+	return &Group{cfg: cfg, name: rand.Text()[:nameBytes], changed: make(chan struct{}, 1), members: map[string]Member{}}
+}
+
+// Members returns the other members, in any order.
+func (g *Group) Members() []Member {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	maps.DeleteFunc(g.members, func(_ string, m Member) bool {
+		return !m.releasedAt.IsZero() && time.Since(m.releasedAt) > republishGrace
+	})
+	return slices.Collect(maps.Values(g.members))
+}
+
+// Send publishes m together with the current report. It does not block.
+func (g *Group) Send(m Message) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if len(g.outbox) < maxOutbox {
+		g.outbox = append(g.outbox, m)
+	}
+	g.Publish()
+}
+
+// Publish publishes the current report. It does not block.
+func (g *Group) Publish() { wakeup.Signal(g.changed) }
+
+// Published returns the latest report that was sent to the store.
+func (g *Group) Published() Report {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.published
+}
+
+// Run keeps the membership until ctx ends, and then takes up to a second to give it up.
+func (g *Group) Run(ctx context.Context) {
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	watching.Go(func() {
+		Follower{Prefix: g.cfg.Prefix, Keep: g.isOther, Reset: g.reset, Event: g.apply, Log: g.cfg.Log}.Run(ctx, g.cfg.Store)
+	})
+	g.publishLoop(ctx)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaveTimeout)
+	defer cancel()
+	if g.publish(ctx) == nil { // the others act on the last report for republishGrace
+		_ = g.release(ctx) // it expires otherwise
+	}
+}
+
+func (g *Group) publishLoop(ctx context.Context) {
+	for next, failures := g.publish, 0; ctx.Err() == nil; {
+		attempt, cancel := context.WithTimeout(ctx, g.cfg.TTL)
+		err := next(attempt)
+		cancel()
+		if next = g.publish; err != nil {
+			if ctx.Err() == nil && !retry.Unserved(err) && lease.CodeOf(err) != lease.CodeLost {
+				g.cfg.Log.Warn("cannot hold the membership lease, so keys are not balanced; retrying", "prefix", g.cfg.Prefix, "error", err)
+			}
+			backoff().Sleep(ctx, failures)
+			failures++
+			continue
+		}
+		failures = 0
+		select {
+		case <-ctx.Done():
+		case <-g.changed:
+		case <-time.After(g.cfg.TTL / 3):
+			next = g.renew
+		}
+	}
+}
+
+func backoff() retry.Backoff { return retry.Doubling(100*time.Millisecond, 10*time.Second) }
+
+func (g *Group) key() string { return g.cfg.Prefix + g.name }
+
+func (g *Group) publish(ctx context.Context) error {
+	if err := g.release(ctx); err != nil {
+		return err
+	}
+	result, err := g.cfg.Store.Acquire(ctx, lease.AcquireRequest{Key: g.key(), Owner: g.cfg.Owner, TTL: g.cfg.TTL, RequestID: rand.Text(), Attributes: g.takeAttributes()})
+	if held, ok := errors.AsType[*lease.HeldError](err); ok && held.Record.Owner == g.cfg.Owner { // after an unknown outcome
+		g.epoch = held.Record.Epoch
+		return g.publish(ctx)
+	}
+	g.epoch = result.Record.Epoch
+	return err
+}
+
+func (g *Group) renew(ctx context.Context) error {
+	_, err := g.cfg.Store.Renew(ctx, lease.RenewRequest{Key: g.key(), Owner: g.cfg.Owner, Epoch: g.epoch, TTL: g.cfg.TTL})
+	return err
+}
+
+func (g *Group) release(ctx context.Context) error {
+	if g.epoch == 0 {
+		return nil
+	}
+	_, err := g.cfg.Store.Release(ctx, lease.ReleaseRequest{Key: g.key(), Owner: g.cfg.Owner, Epoch: g.epoch})
+	if err != nil && lease.CodeOf(err) != lease.CodeLost {
+		return err
+	}
+	g.epoch = 0
+	return nil
+}
+
+// takeAttributes returns the report, and as many messages from the outbox as fit.
+func (g *Group) takeAttributes() map[string]string {
+	current := g.cfg.Report()
+	report, _ := json.Marshal(current) // strings and numbers cannot fail
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.published = current
+	var messages []byte
+	capacity := lease.MaxAttributeBytes - len(reportAttribute+messagesAttribute) - len(report)
+	for ; len(g.outbox) > 0; g.outbox = g.outbox[1:] {
+		m, _ := json.Marshal(g.outbox[0])
+		if len(messages)+len(m) <= capacity {
+			messages = append(messages, m...)
+		} else if len(m) <= capacity {
+			g.Publish()
+			break
+		}
+	}
+	return map[string]string{reportAttribute: string(report), messagesAttribute: string(messages)}
+}
+
+// isOther also excludes the members of a group whose prefix extends this one's.
+func (g *Group) isOther(key string) bool { return len(key) == len(g.key()) && key != g.key() }
+
+func (g *Group) reset(held map[string]lease.Record) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	clear(g.members)
+	for _, r := range held {
+		g.addLocked(r)
+	}
+}
+
+func (g *Group) addLocked(r lease.Record) {
+	m := Member{Name: r.Key[len(g.cfg.Prefix):], Epoch: r.Epoch}
+	if json.Unmarshal([]byte(r.Attributes[reportAttribute]), &m.Report) == nil {
+		g.members[r.Key] = m
+	}
+}
+
+func (g *Group) apply(e lease.Event) {
+	g.mu.Lock()
+	switch m, known := g.members[e.Record.Key]; {
+	case e.Kind == lease.Acquired:
+		g.addLocked(e.Record)
+	case e.Kind == lease.Released && known:
+		m.releasedAt = time.Now()
+		g.members[e.Record.Key] = m
+	default:
+		delete(g.members, e.Record.Key)
+	}
+	g.mu.Unlock()
+	if e.Kind == lease.Acquired {
+		g.deliver(e.Record)
+	}
+}
+
+func (g *Group) deliver(r lease.Record) {
+	for messages := json.NewDecoder(strings.NewReader(r.Attributes[messagesAttribute])); ; {
+		var m Message
+		if messages.Decode(&m) != nil {
+			return
+		}
+		if m.Peer == g.name {
+			m.Peer = r.Key[len(g.cfg.Prefix):]
+			g.cfg.Receive(m)
+		}
+	}
 }

@@ -50,10 +50,10 @@ type replica struct {
 	before atomic.Pointer[func()]
 }
 
-func newStore() lease.Store { return leasetest.NewMemory(lease.NewSystemClock()) }
+func newStore() ondemand.Store { return leasetest.NewMemory(lease.NewSystemClock()) }
 
 // newReplica returns a replica whose server is not started yet.
-func newReplica(t testing.TB, store lease.Store, scheme string) *replica {
+func newReplica(t testing.TB, store ondemand.Store, scheme string) *replica {
 	r := &replica{server: httptest.NewUnstartedServer(nil)}
 	r.Replica = must(ondemand.New(store, ondemand.Config[int]{Address: scheme + "://" + r.server.Listener.Addr().String(), Holder: holder.Config{TTL: time.Hour}}))
 	t.Cleanup(func() {
@@ -77,7 +77,7 @@ func (r *replica) handle(config httproute.Config, handler http.HandlerFunc) *rep
 	return r
 }
 
-func start(t testing.TB, store lease.Store, handler http.HandlerFunc) *replica {
+func start(t testing.TB, store ondemand.Store, handler http.HandlerFunc) *replica {
 	r := newReplica(t, store, "http").handle(httproute.Config{}, handler)
 	r.server.Start()
 	return r

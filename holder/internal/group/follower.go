@@ -1,0 +1,60 @@
+package group
+
+import (
+	"context"
+	"maps"
+
+	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/internal/base/logqueue"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// Follower tracks the leases of the keys under Prefix that Keep selects.
+type Follower struct {
+	Prefix string
+	Keep   func(key string) bool
+	// Reset receives the held leases, by key, whenever the watch starts, and none if it is rejected.
+	// Event receives the later changes.
+	Reset func(held map[string]lease.Record)
+	Event func(lease.Event)
+	Log   logqueue.Logger
+}
+
+// Run watches until ctx ends, and retries all failures.
+func (f Follower) Run(ctx context.Context, store lease.Watcher) {
+	for failures := 0; ctx.Err() == nil; failures++ {
+		listed := map[string]lease.Record{}
+		for u, err := range store.Watch(ctx, lease.WatchRequest{Prefix: f.Prefix, Sync: true, Selection: lease.HeldOnly}) {
+			if err == nil {
+				failures = 0
+				f.apply(u, listed)
+			} else if ctx.Err() == nil && !retry.Unserved(err) {
+				f.Log.Warn("cannot watch; retrying", "prefix", f.Prefix, "error", err)
+				f.Reset(nil)
+			}
+		}
+		backoff().Sleep(ctx, failures)
+	}
+}
+
+func (f Follower) apply(u lease.WatchUpdate, listed map[string]lease.Record) {
+	if u.Reset {
+		clear(listed)
+	}
+	for _, r := range u.Records {
+		if f.Keep(r.Key) {
+			listed[r.Key] = r
+		}
+	}
+	if u.Synced {
+		// No event follows for a lease that ended during the listing.
+		maps.DeleteFunc(listed, func(_ string, r lease.Record) bool { return r.Session == 0 && r.ExpiredAt(u.Now) })
+		f.Reset(listed)
+		clear(listed)
+	}
+	for _, e := range u.Events {
+		if f.Keep(e.Record.Key) {
+			f.Event(e)
+		}
+	}
+}

@@ -1,0 +1,106 @@
+package ondemand
+
+import (
+	"context"
+	"strings"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/internal/group"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
+	"github.com/leasenode/leasenode/lease"
+)
+
+const (
+	// joinDelay lets replicas that start together see each other before they take their shares.
+	joinDelay = 500 * time.Millisecond
+	// A key that has been free for orphanDelay is taken regardless of shares, which may be wrong.
+	orphanDelay = time.Second
+	// maxExamined limits the free keys that are examined while the replica's mutex is held.
+	maxExamined = 1000
+)
+
+// listedKeys keeps the keys of [Config.Keys] active. The replica's mutex guards all but keys.
+type listedKeys[T any] struct {
+	replica  *Replica[T]
+	keys     map[string]bool
+	free     map[string]freeKey // those that may have no owner
+	reserved int                // by this replica
+}
+
+type freeKey struct{ since, retryAt time.Duration }
+
+func newListedKeys[T any](r *Replica[T]) *listedKeys[T] {
+	l := &listedKeys[T]{replica: r, keys: map[string]bool{}, free: map[string]freeKey{}}
+	for _, key := range r.config.Keys {
+		l.keys[key] = true
+	}
+	return l
+}
+
+func (l *listedKeys[T]) has(key string) bool { return l.keys[key] }
+
+// watch tracks the free keys until ctx ends. Without permission to watch, all count as free, and are polled.
+func (l *listedKeys[T]) watch(ctx context.Context) {
+	if keys := l.replica.config.Keys; len(keys) > 0 {
+		group.Follower{Prefix: commonPrefix(keys), Keep: l.has, Reset: l.reset, Event: l.apply, Log: l.replica.log}.Run(ctx, l.replica.store)
+	}
+}
+
+func commonPrefix(keys []string) string {
+	prefix := keys[0]
+	for _, key := range keys {
+		for !strings.HasPrefix(key, prefix) {
+			prefix = prefix[:len(prefix)-1]
+		}
+	}
+	return strings.ToValidUTF8(prefix, "")
+}
+
+func (l *listedKeys[T]) reset(held map[string]lease.Record) {
+	l.replica.mu.Lock()
+	defer l.replica.mu.Unlock()
+	at := l.replica.clock.Monotonic() + joinDelay
+	for key := range l.keys {
+		if _, ok := held[key]; ok {
+			delete(l.free, key)
+		} else if _, ok := l.free[key]; !ok {
+			l.free[key] = freeKey{since: at, retryAt: at}
+		}
+	}
+}
+
+func (l *listedKeys[T]) apply(e lease.Event) {
+	l.replica.mu.Lock()
+	defer l.replica.mu.Unlock()
+	if !e.Record.ExpiredAt(e.At) {
+		delete(l.free, e.Record.Key)
+		return
+	}
+	l.free[e.Record.Key] = freeKey{since: l.replica.clock.Monotonic()}
+	wakeup.Signal(l.replica.placer.wake)
+}
+
+// takeLocked starts lookups of free keys: immediately up to this replica's share, and later beyond it.
+func (l *listedKeys[T]) takeLocked() {
+	r, p := l.replica, l.replica.placer
+	if len(l.free) == 0 {
+		return
+	}
+	now, replicas, examined := p.now(), len(p.loadsLocked().peers)+1, 0
+	share, delay := (len(l.keys)+replicas-1)/replicas, orphanDelay
+	if !p.wantsFreeKeysLocked() {
+		share, delay = 0, r.config.Holder.TTL
+	}
+	for key, f := range l.free {
+		if examined++; examined > maxExamined || len(r.lookups) >= maxRequests {
+			return
+		}
+		o, cached := r.cache.get(key, now)
+		switch {
+		case now < f.retryAt, cached && o.err != nil, r.reserved[key] != nil, r.lookups[key] != nil:
+		case l.reserved+len(r.lookups) < share, now >= f.since+delay:
+			l.free[key] = freeKey{since: f.since, retryAt: now + failureInterval}
+			r.startLookupLocked(key)
+		}
+	}
+}

@@ -1,0 +1,40 @@
+package ondemand
+
+import "maps"
+
+// Reason says why a replica has given up a key.
+type Reason string
+
+// The reasons.
+const (
+	ReasonBalance     Reason = "balance"     // the replica had more than its share
+	ReasonDrain       Reason = "drain"       // see [Replica.Drain]
+	ReasonUnreachable Reason = "unreachable" // see [Replica.SetProbe]
+	ReasonIdle        Reason = "idle"        // see [Config.IdleTimeout]
+	ReasonDisplaced   Reason = "displaced"   // see [Config.MaxKeys]
+	ReasonLost        Reason = "lost"        // the lease was lost, or fenced for a TTL
+	ReasonFailed      Reason = "failed"      // [Config.Start] failed, or [Config.Work] returned
+)
+
+func newMoves() map[Reason]uint64 {
+	return map[Reason]uint64{ReasonBalance: 0, ReasonDrain: 0, ReasonUnreachable: 0, ReasonIdle: 0, ReasonDisplaced: 0, ReasonLost: 0, ReasonFailed: 0}
+}
+
+// Metrics is a snapshot of a replica for monitoring. Package holdermetrics exports it to Prometheus.
+type Metrics struct {
+	// Keys counts the keys that have started and are not stopping.
+	Keys int
+	// Peers counts the other replicas to which this one can move keys.
+	Peers int
+	// Accepting is false while the replica is draining, full or unreachable, or its starts keep failing.
+	Accepting bool
+	// Moves counts the keys that the replica has given up. It has an entry for every reason.
+	Moves map[Reason]uint64
+}
+
+// Metrics returns a snapshot. It does not contact the store.
+func (r *Replica[T]) Metrics() Metrics {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return Metrics{Keys: len(r.active) - r.stopping, Peers: len(r.placer.loadsLocked().peers), Accepting: r.placer.wantsFreeKeysLocked(), Moves: maps.Clone(r.moves)}
+}

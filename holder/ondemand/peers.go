@@ -1,0 +1,71 @@
+package ondemand
+
+import (
+	"time"
+
+	"github.com/leasenode/leasenode/holder/internal/group"
+)
+
+const (
+	probeInterval, probeTimeout = time.Second, 2 * time.Second
+	// A peer is told after every complaintProbes failed probes, and believes it for verdictAge. One
+	// that ignores an offer is also avoided for that long, unless it publishes.
+	complaintProbes = 3
+	verdictAge      = 10 * time.Second
+)
+
+// peer is what this replica knows about another.
+type peer struct {
+	group.Member
+	// offered counts the keys that it has neither claimed nor declined.
+	offered int
+
+	reachable    bool
+	failedProbes int // consecutive
+	probeAt      time.Duration
+
+	ignoredUntil   time.Duration
+	complainsUntil time.Duration // that it cannot reach this replica
+}
+
+// peers holds the other replicas by name. It is not safe for concurrent use.
+type peers map[string]*peer
+
+// updated returns the peers for a new member list. A member at the own address is a previous process.
+func (ps peers) updated(members []group.Member, ownAddress string) peers {
+	next := make(peers, len(members))
+	for _, m := range members {
+		if m.Address != "" && m.Address == ownAddress {
+			continue
+		}
+		p := ps[m.Name]
+		if p == nil {
+			p = &peer{}
+		}
+		if p.Epoch != m.Epoch {
+			p.Member, p.ignoredUntil = m, 0
+		}
+		next[m.Name] = p
+	}
+	return next
+}
+
+// available returns the loads of the peers that can take keys.
+func (ps peers) available(now time.Duration) (found []load) {
+	for _, p := range ps {
+		if p.Accepting && p.reachable && now >= p.ignoredUntil {
+			found = append(found, load{p.Name, p.Keys + p.offered})
+		}
+	}
+	return found
+}
+
+// allComplain reports whether there are peers, and none can reach this replica.
+func (ps peers) allComplain(now time.Duration) bool {
+	for _, p := range ps {
+		if now >= p.complainsUntil {
+			return false
+		}
+	}
+	return len(ps) > 0
+}

@@ -1,0 +1,248 @@
+package ondemand_test
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/lease/leasetest"
+)
+
+// fleet is the replicas of one service. It checks that a key never has two workers.
+type fleet struct {
+	service
+	starts      atomic.Int64
+	working     sync.Map // by key
+	unreachable sync.Map // by address
+	latency     time.Duration
+	joined      int
+}
+
+func withFleet(t *testing.T, test func(*fleet)) {
+	withService(t, func(s service) { test(&fleet{service: s, latency: 2 * time.Millisecond}) })
+}
+
+func (f *fleet) join(n int, c config) (replicas []*replica) {
+	start := c.Start
+	c.Holder = holder.Config{TTL: ttl, Logger: slog.New(slog.DiscardHandler), Clock: lease.NewSystemClock()}
+	c.Start = func(ctx context.Context, l *holder.Lease, state *int) error {
+		if f.starts.Add(1); start != nil {
+			return start(ctx, l, state)
+		}
+		return nil
+	}
+	c.Work = func(ctx context.Context, l *holder.Lease, _ *int) error {
+		_, twice := f.working.Swap(l.Key(), l)
+		assert.False(f, twice, "%s has two workers", l.Key())
+		<-ctx.Done()
+		time.Sleep(10 * time.Millisecond)
+		f.working.Delete(l.Key())
+		return nil
+	}
+	for range n {
+		r := &replica{t: f.T, store: leasetest.NewFaulty(f.memory)}
+		r.store.FailAll(leasetest.Acquire, leasetest.Fault{DelayBefore: f.latency})
+		if f.joined++; c.Keys == nil {
+			c.Address = fmt.Sprint("r", f.joined)
+		}
+		var err error
+		r.Replica, err = ondemand.New(r.store, c)
+		require.NoError(f, err)
+		r.SetProbe(func(_ context.Context, address string) error {
+			if _, down := f.unreachable.Load(address); down {
+				return errors.New("no route")
+			}
+			return nil
+		})
+		f.Cleanup(func() { _ = r.Shutdown(context.Background()) })
+		replicas = append(replicas, r)
+	}
+	time.Sleep(time.Second)
+	return replicas
+}
+
+func keys(n int) (all []string) {
+	for i := range n {
+		all = append(all, fmt.Sprint("k/", i))
+	}
+	return all
+}
+
+// visit resolves n keys, and returns how many failed.
+func (r *replica) visit(n int) (failed int) {
+	for _, key := range keys(n) {
+		if route, err := r.resolveWithin(key, time.Minute); err != nil {
+			failed++
+		} else {
+			route.Done()
+		}
+	}
+	return failed
+}
+
+// wantBalance expects that the replicas share n keys after 30 s, and then move none. It returns the
+// starts since the last call.
+func (f *fleet) wantBalance(n int, replicas ...*replica) int {
+	f.Helper()
+	time.Sleep(30 * time.Second)
+	starts, mean := f.starts.Swap(0), float64(n)/float64(len(replicas))
+	for _, r := range replicas {
+		require.InDelta(f, mean, r.Metrics().Keys, max(0.99, mean/5))
+		n -= r.Metrics().Keys
+	}
+	require.Zero(f, n, "keys without an owner")
+	time.Sleep(10 * time.Second)
+	require.Zero(f, f.starts.Load(), "moves in a balanced service")
+	return int(starts)
+}
+
+func TestPlacementStaysBalancedWithFewMoves(t *testing.T) {
+	for name, c := range map[string]config{"requested": {}, "listed": {Keys: keys(1000)}, "few listed": {Keys: keys(20)}} {
+		t.Run(name, func(t *testing.T) {
+			withFleet(t, func(f *fleet) {
+				n := cmp.Or(len(c.Keys), 1000)
+				all := f.join(3, c)
+				require.Zero(f, all[0].visit(n-len(c.Keys)))
+				require.Equal(f, n, f.wantBalance(n, all...))
+
+				for i, r := range all {
+					owned := r.Metrics().Keys
+					f.starts.Store(0)
+					require.NoError(f, r.Shutdown(f.Context()))
+					if require.EqualValues(f, owned, r.Metrics().Moves[ondemand.ReasonDrain]); i == 0 {
+						require.Equal(f, owned, f.wantBalance(n, all[1:]...), "each drained key starts once")
+					}
+					all[i] = f.join(1, c)[0]
+				}
+				f.wantBalance(n, all...)
+
+				all = append(all, f.join(2, c)...)
+				require.LessOrEqual(f, f.wantBalance(n, all...), n*2/5*3/2)
+
+				all[0].store.Partition()
+				time.Sleep(ttl)
+				require.Zero(f, all[1].visit(n-len(c.Keys)))
+				f.wantBalance(n, all[1:]...)
+			})
+		})
+	}
+}
+
+func TestBalancingIsPaced(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		f.join(1, config{})[0].visit(600)
+		b := f.join(1, config{})[0]
+		time.Sleep(4 * time.Second)
+		require.InDelta(f, 100, b.Metrics().Keys, 99)
+	})
+}
+
+func TestBalancingWorksWithSlowStoreAndHooks(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		a := f.join(1, config{})[0]
+		a.visit(40)
+		f.latency = 1500 * time.Millisecond
+		b := f.join(1, config{Start: func(context.Context, *holder.Lease, *int) error { time.Sleep(3 * time.Second); return nil }})[0]
+		f.wantBalance(40, a, b)
+	})
+}
+
+func TestBalancingMovesStreamsLastAndCancelsNoOtherCaller(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		a := f.join(1, config{})[0]
+		a.visit(2)
+		request, stream := a.wantRoute("request", "epoch 1"), a.wantRoute("stream", "epoch 1")
+		context.AfterFunc(stream.Stream(), stream.Done)
+		all := append(f.join(1, config{}), a)
+		f.wantBalance(4, all...)
+		require.NoError(f, stream.Stream().Err())
+		f.wantBalance(4, append(f.join(2, config{}), all...)...)
+		require.Same(f, ondemand.ErrStopping, context.Cause(stream.Stream()))
+		require.NoError(f, request.Context.Err())
+		a.wantRoute("request", "epoch 1")
+	})
+}
+
+func TestReplicaThatCannotServeAttractsNoKeys(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		var repaired atomic.Bool
+		all := f.join(2, config{})
+		broken := f.join(1, config{Start: func(context.Context, *holder.Lease, *int) error {
+			if repaired.Load() {
+				return nil
+			}
+			return errors.New("no disk")
+		}})[0]
+		require.Equal(f, 3, broken.visit(90))
+		for range 60 {
+			time.Sleep(2 * time.Second)
+			require.Zero(f, broken.visit(90))
+		}
+		require.Less(f, broken.Metrics().Moves[ondemand.ReasonFailed], uint64(15))
+		repaired.Store(true)
+		time.Sleep(time.Minute)
+		f.wantBalance(90, all[0], all[1], broken)
+
+		f.unreachable.Store(broken.Address(), true)
+		f.wantBalance(90, all...)
+		require.NotZero(f, broken.Metrics().Moves[ondemand.ReasonUnreachable])
+		require.Zero(f, broken.visit(120))
+		require.Equal(f, 30, f.wantBalance(120, all...))
+	})
+}
+
+func TestServicesDoNotShareKeys(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		a := f.join(1, config{Service: "a"})[0]
+		f.join(1, config{Service: "a/b"})
+		a.visit(30)
+		f.wantBalance(30, a)
+	})
+}
+
+func TestListedKeysSurviveIdlenessOutagesAndNewLists(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		all := f.join(2, config{Keys: keys(10), IdleTimeout: time.Second})
+		for _, r := range all {
+			r.store.Hang()
+			time.AfterFunc(2*ttl, r.store.Heal)
+		}
+		time.Sleep(2 * ttl)
+		f.wantBalance(10, all...)
+		next := f.join(2, config{Keys: keys(12)[4:]})
+		require.NoError(f, errors.Join(all[0].Shutdown(f.Context()), all[1].Shutdown(f.Context())))
+		f.wantBalance(8, next...)
+	})
+}
+
+func TestWorkRestartsAfterFenceOrEarlyReturn(t *testing.T) {
+	withService(t, func(s service) {
+		runs := make(chan context.Context, 10)
+		a := s.start(config{Keys: []string{"k"}, Work: func(ctx context.Context, l *holder.Lease, _ *int) error {
+			if runs <- ctx; l.Epoch() > 1 {
+				<-ctx.Done()
+			}
+			return nil
+		}})
+		<-runs
+		began, second := time.Now(), <-runs
+		require.GreaterOrEqual(s, time.Since(began), time.Second)
+		a.store.Partition()
+		<-second.Done()
+		a.store.Heal()
+		<-runs
+		a.wantHooks("+k1 -k1 +k2")
+	})
+}

@@ -1,0 +1,85 @@
+package ondemand
+
+import (
+	"cmp"
+	"math"
+	"slices"
+	"time"
+)
+
+// This file has the placement decisions, without locks, clocks or I/O.
+
+// loads holds the key counts of this replica, and of the peers that can take more keys.
+type loads struct {
+	own   int
+	peers []load
+}
+
+type load struct {
+	name string
+	keys int
+}
+
+// least returns the peer with the fewest keys. There must be one.
+func (l loads) least() load {
+	return slices.MinFunc(l.peers, func(a, b load) int { return cmp.Compare(a.keys, b.keys) })
+}
+
+func (l loads) mean() float64 {
+	total := l.own
+	for _, p := range l.peers {
+		total += p.keys
+	}
+	return float64(total) / float64(len(l.peers)+1)
+}
+
+// share returns the most keys that a replica has if all are balanced.
+func (l loads) share() int { return int(math.Ceil(l.mean())) }
+
+// exceeds reports whether this replica is above the mean, and ahead of some peer by more than both a
+// number of keys and a fraction of the mean. Keys only move toward the mean, so none moves twice.
+func (l loads) exceeds(keys int, fraction float64) bool {
+	return float64(l.own) > l.mean() && float64(l.own-l.least().keys) > max(float64(keys), fraction*l.mean())
+}
+
+// Balancing starts at a larger difference than it leaves, and new keys are assigned to a peer before
+// it would start. A few new keys stay, because that is faster.
+func (l loads) startsBalancing() bool    { return l.exceeds(1, 0.15) }
+func (l loads) continuesBalancing() bool { return l.exceeds(1, 0.05) }
+func (l loads) assignsNewKeys() bool     { return l.exceeds(8, 0.08) }
+
+// isStale reports whether peers that act on the published count could misjudge the balance.
+func isStale(published, current int) bool {
+	return 50*max(published-current, current-published) > current
+}
+
+const (
+	suspectKeys                      = 3
+	minStartBackoff, maxStartBackoff = 5 * time.Second, time.Minute
+)
+
+// startRecord tells a replica that cannot start any key from a key that no replica can start. After
+// failures of suspectKeys keys in a row, the replica tries only keys that run elsewhere, one at a time.
+// The zero value means that the latest start has succeeded.
+type startRecord struct {
+	failed           []string
+	backoff, retryAt time.Duration
+}
+
+func (s *startRecord) suspect() bool { return len(s.failed) == suspectKeys }
+
+// fail records the failure of any key.
+func (s *startRecord) fail(key string, now time.Duration) {
+	if !s.suspect() && !slices.Contains(s.failed, key) {
+		s.failed = append(s.failed, key)
+		s.backOff(now)
+	}
+}
+
+// backOff delays the next attempt of a suspect replica.
+func (s *startRecord) backOff(now time.Duration) {
+	if s.suspect() && now >= s.retryAt {
+		s.backoff = min(max(minStartBackoff, 2*s.backoff), maxStartBackoff)
+		s.retryAt = now + s.backoff
+	}
+}
