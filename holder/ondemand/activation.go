@@ -34,6 +34,7 @@ type activation[T any] struct {
 	pause, restUntil time.Duration
 	idle             *list.Element // in the replica's idle list, unless it was displaced; nil if in use or listed
 	idleSince        time.Duration
+	moved            bool  // it ran on a peer before, so a failure is not the fault of the key
 	workErr          error // set if the work has ended the activation
 }
 
@@ -59,7 +60,7 @@ func (r *Replica[T]) activate(l *holder.Lease) (*activation[T], error) {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		r.moves[ReasonFailed]++
-		r.placer.starts.fail(l.Key(), r.clock.Monotonic())
+		a.recordFailureLocked()
 		return nil, err
 	}
 	a.admitting, a.stopAdmitting = context.WithCancelCause(context.Background())
@@ -69,13 +70,26 @@ func (r *Replica[T]) activate(l *holder.Lease) (*activation[T], error) {
 
 // admitLocked begins to serve a started key, with its first callers.
 func (r *Replica[T]) admitLocked(a *activation[T], callers int) {
-	r.active[a.lease.Key()], r.placer.starts = a, startRecord{}
+	r.active[a.lease.Key()] = a
+	if r.config.Work == nil {
+		a.recordSuccessLocked()
+	}
 	r.cache.put(a.lease.Key(), outcome{}, 0)
 	a.addCallersLocked(callers)
 	if r.draining() {
 		a.stopLocked(ReasonDrain)
 	}
 	r.wg.Go(a.run)
+}
+
+func (a *activation[T]) recordSuccessLocked() {
+	a.replica.placer.starts = startRecord{}
+	delete(a.replica.listed.failed, a.lease.Key())
+}
+
+func (a *activation[T]) recordFailureLocked() {
+	a.replica.placer.starts.fail(a.lease.Key(), a.replica.clock.Monotonic())
+	a.replica.listed.failLocked(a.lease.Key())
 }
 
 func (a *activation[T]) callWithTimeout(ctx context.Context, name string, hook Hook[T]) error {
@@ -206,8 +220,10 @@ func (a *activation[T]) servePeriod() {
 	var working sync.WaitGroup
 	defer working.Wait()
 	defer cancel(ErrStopping)
+	var proven <-chan time.Time
 	if a.replica.config.Work != nil && a.admitting.Err() == nil {
 		working.Go(func() { a.work(ctx) })
+		proven = time.After(workTrial)
 	}
 	idle := time.NewTimer(a.replica.config.IdleTimeout)
 	defer idle.Stop()
@@ -217,6 +233,10 @@ func (a *activation[T]) servePeriod() {
 			return
 		case <-ctx.Done():
 			return
+		case <-proven:
+			a.replica.mu.Lock()
+			a.recordSuccessLocked()
+			a.replica.mu.Unlock()
 		case <-idle.C:
 			idle.Reset(a.stopIfIdle())
 		}
@@ -240,6 +260,10 @@ func (a *activation[T]) work(ctx context.Context) {
 	defer r.mu.Unlock()
 	a.workErr = fmt.Errorf("%w: %v", errPending, err)
 	a.stopLocked(ReasonFailed)
+	a.recordFailureLocked()
+	if a.moved {
+		r.placer.starts.backOff(r.placer.now())
+	}
 }
 
 // awaitResumption gives a fenced lease one TTL to resume. A partitioned replica cannot learn that it

@@ -52,7 +52,8 @@ type Config[T any] struct {
 	// running replicas. It may be empty if the replica only works on Keys.
 	Address string
 	// Keys lists up to 100,000 keys that are always active on some replica. The lists of replicas may
-	// differ, as in a deployment. The replica watches their common prefix.
+	// differ, as in a deployment. The replica watches their common prefix, and retries a key whose
+	// Start or Work fails after a delay that doubles from a second to a TTL.
 	Keys []string
 	// Holder configures the leases. Renewal must be automatic.
 	Holder holder.Config

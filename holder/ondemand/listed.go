@@ -23,14 +23,17 @@ const (
 type listedKeys[T any] struct {
 	replica  *Replica[T]
 	keys     map[string]bool
-	free     map[string]freeKey // those that may have no owner
-	reserved int                // by this replica
+	free     map[string]freeKey   // those that may have no owner
+	failed   map[string]failedKey // on this replica
+	reserved int                  // by this replica
 }
 
 type freeKey struct{ since, retryAt time.Duration }
 
+type failedKey struct{ backoff, retryAt time.Duration }
+
 func newListedKeys[T any](r *Replica[T]) *listedKeys[T] {
-	l := &listedKeys[T]{replica: r, keys: map[string]bool{}, free: map[string]freeKey{}}
+	l := &listedKeys[T]{replica: r, keys: map[string]bool{}, free: map[string]freeKey{}, failed: map[string]failedKey{}}
 	for _, key := range r.config.Keys {
 		l.keys[key] = true
 	}
@@ -80,6 +83,14 @@ func (l *listedKeys[T]) apply(e lease.Event) {
 	wakeup.Signal(l.replica.placer.wake)
 }
 
+// failLocked doubles the delay before this replica takes a listed key again, up to a TTL.
+func (l *listedKeys[T]) failLocked(key string) {
+	if l.has(key) {
+		backoff := max(failureInterval, min(2*l.failed[key].backoff, l.replica.config.Holder.TTL))
+		l.failed[key] = failedKey{backoff, l.replica.clock.Monotonic() + backoff}
+	}
+}
+
 // takeLocked starts lookups of free keys: immediately up to this replica's share, and later beyond it.
 func (l *listedKeys[T]) takeLocked() {
 	r, p := l.replica, l.replica.placer
@@ -89,7 +100,10 @@ func (l *listedKeys[T]) takeLocked() {
 	now, replicas, examined := p.now(), len(p.loadsLocked().peers)+1, 0
 	share, delay := (len(l.keys)+replicas-1)/replicas, orphanDelay
 	if !p.wantsFreeKeysLocked() {
-		share, delay = 0, r.config.Holder.TTL
+		share = 0
+		if replicas > 1 {
+			delay = r.config.Holder.TTL
+		}
 	}
 	for key, f := range l.free {
 		if examined++; examined > maxExamined || len(r.lookups) >= maxRequests {
@@ -97,7 +111,7 @@ func (l *listedKeys[T]) takeLocked() {
 		}
 		o, cached := r.cache.get(key, now)
 		switch {
-		case now < f.retryAt, cached && o.err != nil, r.reserved[key] != nil, r.lookups[key] != nil:
+		case now < max(f.retryAt, l.failed[key].retryAt), cached && o.err != nil, r.reserved[key] != nil, r.lookups[key] != nil:
 		case l.reserved+len(r.lookups) < share, now >= f.since+delay:
 			l.free[key] = freeKey{since: f.since, retryAt: now + failureInterval}
 			r.startLookupLocked(key)

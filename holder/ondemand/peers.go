@@ -25,6 +25,7 @@ type peer struct {
 	probeAt      time.Duration
 
 	ignoredUntil   time.Duration
+	unlistedUntil  time.Duration // it does not list a key that it was offered
 	complainsUntil time.Duration // that it cannot reach this replica
 }
 
@@ -50,10 +51,10 @@ func (ps peers) updated(members []group.Member, ownAddress string) peers {
 	return next
 }
 
-// available returns the loads of the peers that can take keys.
-func (ps peers) available(now time.Duration) (found []load) {
+// available returns the loads of the peers that can take keys, including on trial if trial is set.
+func (ps peers) available(now time.Duration, trial bool) (found []load) {
 	for _, p := range ps {
-		if p.Accepting && p.reachable && now >= p.ignoredUntil {
+		if p.Accepting && (trial || !p.Suspect) && p.reachable && now >= max(p.ignoredUntil, p.unlistedUntil) {
 			found = append(found, load{p.Name, p.Keys + p.offered})
 		}
 	}

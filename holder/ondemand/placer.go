@@ -20,6 +20,7 @@ const (
 	kindClaim       = "claim"
 	kindAssign      = "assign"      // asks the peer to start a free key
 	kindEnd         = "end"         // ends an offer, claim or assignment, whatever the result
+	kindUnlisted    = "unlisted"    // the sender takes only listed keys, and was offered another
 	kindUnreachable = "unreachable" // the sender's probes of the peer fail
 )
 
@@ -120,7 +121,7 @@ func (p *placer[T]) tickLocked(ctx context.Context, probes *sync.WaitGroup) {
 	}
 	p.expireOffersLocked()
 	p.balanceLocked()
-	if old, current := p.group.Published(), p.reportLocked(); old.Accepting != current.Accepting || isStale(old.Keys, current.Keys) {
+	if old, current := p.group.Published(), p.reportLocked(); old.Accepting != current.Accepting || old.Suspect != current.Suspect || isStale(old.Keys, current.Keys) {
 		p.group.Publish()
 	}
 }
@@ -154,7 +155,7 @@ func (p *placer[T]) report() group.Report {
 }
 
 func (p *placer[T]) reportLocked() group.Report {
-	return group.Report{Address: p.replica.config.Address, Keys: p.keptLocked(), Accepting: p.acceptingLocked()}
+	return group.Report{Address: p.replica.config.Address, Keys: p.keptLocked(), Accepting: p.acceptingLocked(), Suspect: p.starts.suspect()}
 }
 
 // keptLocked counts the keys that this replica has or is about to get, and that no peer counts.
@@ -162,13 +163,19 @@ func (p *placer[T]) keptLocked() int { return len(p.replica.reserved) - p.replic
 
 func (p *placer[T]) acceptingLocked() bool {
 	r := p.replica
-	return !r.draining() && len(r.reserved) < r.config.MaxKeys && p.now() >= p.starts.retryAt && !p.peers.allComplain(p.now())
+	onTrial := p.starts.suspect() && len(p.adoptions) > 0
+	return !r.draining() && !onTrial && len(r.reserved) < r.config.MaxKeys && p.now() >= p.starts.retryAt && !p.peers.allComplain(p.now())
 }
 
 func (p *placer[T]) wantsFreeKeysLocked() bool { return p.acceptingLocked() && !p.starts.suspect() }
 
 func (p *placer[T]) loadsLocked() loads {
-	return loads{own: p.keptLocked() - p.unclaimed, peers: p.peers.available(p.now())}
+	return loads{own: p.keptLocked() - p.unclaimed, peers: p.peers.available(p.now(), false)}
+}
+
+// trialLoadsLocked includes the suspect peers. Only balancing gives them keys, so that they can recover.
+func (p *placer[T]) trialLoadsLocked() loads {
+	return loads{own: p.keptLocked() - p.unclaimed, peers: p.peers.available(p.now(), true)}
 }
 
 // reasonLocked returns why this replica would move a key now.
@@ -185,7 +192,7 @@ func (p *placer[T]) reasonLocked() Reason {
 
 // balanceLocked offers one interval's keys: all in turn if no peer can reach them, and otherwise the excess.
 func (p *placer[T]) balanceLocked() {
-	l, reason := p.loadsLocked(), p.reasonLocked()
+	l, reason := p.trialLoadsLocked(), p.reasonLocked()
 	if !l.continuesBalancing() || p.now() < p.balanceAt && !l.startsBalancing() {
 		p.balanceAt = 0
 	} else if p.balanceAt == 0 && l.startsBalancing() {
@@ -195,7 +202,7 @@ func (p *placer[T]) balanceLocked() {
 		return
 	}
 	for _, a := range p.movableLocked(minMoves + l.own/100 - p.unclaimed - p.claimed) {
-		if l = p.loadsLocked(); reason == ReasonUnreachable {
+		if l = p.trialLoadsLocked(); reason == ReasonUnreachable {
 			p.offerLocked(a, l.least().name, 0)
 		} else if l.continuesBalancing() {
 			p.offerLocked(a, l.least().name, l.share())
@@ -294,10 +301,11 @@ func (p *placer[T]) closeOfferLocked(o *offer[T]) {
 	close(o.ended)
 }
 
-// abandonLocked closes an offer that has moved no key of this replica.
+// abandonLocked closes an offer that has moved no key of this replica. If the peer has stopped
+// accepting keys, a drain tries another.
 func (p *placer[T]) abandonLocked(o *offer[T]) {
 	p.closeOfferLocked(o)
-	if a := o.local; a != nil && p.replica.draining() {
+	if a := o.local; a != nil && p.replica.draining() && o.to.Accepting {
 		a.stopLocked(ReasonDrain)
 	} else if a != nil {
 		a.restUntil = p.now() + restFactor*a.pause
@@ -338,6 +346,8 @@ func (p *placer[T]) receive(m group.Message) {
 		} else if a := p.adoptions[m.Key]; a.from == m.Peer {
 			a.cancel()
 		}
+	case kindUnlisted:
+		from.unlistedUntil = p.now() + verdictAge
 	case kindUnreachable:
 		from.complainsUntil = p.now() + verdictAge
 	}
@@ -369,9 +379,11 @@ func (p *placer[T]) handOverLocked(key string, to *peer) bool {
 func (p *placer[T]) adoptLocked(m group.Message) bool {
 	r := p.replica
 	switch {
+	case r.config.Address == "" && !r.listed.has(m.Key):
+		p.group.Send(group.Message{Peer: m.Peer, Kind: kindUnlisted})
+		return false
 	case !p.acceptingLocked(), r.reserved[m.Key] != nil,
-		r.config.Address == "" && !r.listed.has(m.Key),
-		p.starts.suspect() && (m.Kind == kindAssign || len(p.adoptions) > 0),
+		p.starts.suspect() && m.Kind == kindAssign,
 		m.Limit > 0 && (p.keptLocked() >= m.Limit || len(p.adoptions) >= maxRequests):
 		return false
 	}
@@ -397,6 +409,7 @@ func (p *placer[T]) adopt(ctx context.Context, m group.Message) {
 	defer r.mu.Unlock()
 	delete(p.adoptions, m.Key)
 	if a != nil {
+		a.moved = m.Kind == kindOffer
 		r.admitLocked(a, 0)
 	} else {
 		r.unreserveLocked(m.Key)

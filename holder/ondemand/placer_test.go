@@ -35,7 +35,7 @@ func withFleet(t *testing.T, test func(*fleet)) {
 }
 
 func (f *fleet) join(n int, c config) (replicas []*replica) {
-	start := c.Start
+	start, work := c.Start, c.Work
 	c.Holder = holder.Config{TTL: ttl, Logger: slog.New(slog.DiscardHandler), Clock: lease.NewSystemClock()}
 	c.Start = func(ctx context.Context, l *holder.Lease, state *int) error {
 		if f.starts.Add(1); start != nil {
@@ -43,7 +43,10 @@ func (f *fleet) join(n int, c config) (replicas []*replica) {
 		}
 		return nil
 	}
-	c.Work = func(ctx context.Context, l *holder.Lease, _ *int) error {
+	c.Work = func(ctx context.Context, l *holder.Lease, state *int) error {
+		if work != nil {
+			return work(ctx, l, state)
+		}
 		_, twice := f.working.Swap(l.Key(), l)
 		assert.False(f, twice, "%s has two workers", l.Key())
 		<-ctx.Done()
@@ -109,10 +112,14 @@ func (f *fleet) wantBalance(n int, replicas ...*replica) int {
 }
 
 func TestPlacementStaysBalancedWithFewMoves(t *testing.T) {
-	for name, c := range map[string]config{"requested": {}, "listed": {Keys: keys(1000)}, "few listed": {Keys: keys(20)}} {
+	many := 1000
+	if testing.Short() {
+		many = 200
+	}
+	for name, c := range map[string]config{"requested": {}, "listed": {Keys: keys(many)}, "few listed": {Keys: keys(20)}} {
 		t.Run(name, func(t *testing.T) {
 			withFleet(t, func(f *fleet) {
-				n := cmp.Or(len(c.Keys), 1000)
+				n := cmp.Or(len(c.Keys), many)
 				all := f.join(3, c)
 				require.Zero(f, all[0].visit(n-len(c.Keys)))
 				require.Equal(f, n, f.wantBalance(n, all...))
@@ -244,5 +251,172 @@ func TestWorkRestartsAfterFenceOrEarlyReturn(t *testing.T) {
 		a.store.Heal()
 		<-runs
 		a.wantHooks("+k1 -k1 +k2")
+	})
+}
+
+func failingHook(context.Context, *holder.Lease, *int) error { return errors.New("no disk") }
+
+func TestReplicaWhoseWorkFailsAttractsNoKeys(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		a := f.join(1, config{Keys: keys(30)})[0]
+		broken := f.join(1, config{Keys: keys(30), Work: failingHook})[0]
+		time.Sleep(time.Minute)
+		before := broken.Metrics().Moves[ondemand.ReasonFailed]
+		time.Sleep(time.Minute)
+		require.Less(f, broken.Metrics().Moves[ondemand.ReasonFailed]-before, uint64(10))
+		require.GreaterOrEqual(f, a.Metrics().Keys, 29)
+	})
+}
+
+func TestBrokenReplicasDoNotAssignKeysToEachOther(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		broken := f.join(2, config{Start: failingHook})
+		broken[0].visit(9)
+		f.join(1, config{})
+		time.Sleep(5 * time.Second)
+		require.Zero(f, broken[0].visit(20))
+	})
+}
+
+func TestListedKeysThatCannotStartDoNotDelayOthers(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		a := f.join(1, config{Keys: keys(4)[3:]})[0]
+		b := f.join(1, config{Keys: keys(4), Start: func(_ context.Context, l *holder.Lease, _ *int) error {
+			if l.Key() != "k/3" {
+				return errors.New("corrupt")
+			}
+			return nil
+		}})[0]
+		time.Sleep(2 * time.Second)
+		require.NoError(f, a.Shutdown(f.Context()))
+		time.Sleep(2 * time.Second)
+		require.Equal(f, 1, b.Metrics().Keys)
+	})
+}
+
+func TestBalancingSkipsAReplicaWithOtherKeys(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		all := f.join(1, config{Keys: keys(60)})
+		f.join(1, config{Keys: []string{"other"}})
+		f.wantBalance(60, append(all, f.join(1, config{Keys: keys(60)})...)...)
+	})
+}
+
+func TestDrainSkipsAReplicaThatDrainsToo(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		all := f.join(3, config{})
+		all[0].visit(30)
+		f.wantBalance(30, all...)
+		for _, r := range all[1:] {
+			go func() { assert.NoError(f, r.Drain(f.Context())) }()
+		}
+		require.Equal(f, 20, f.wantBalance(30, all[0]))
+	})
+}
+
+func TestMembershipLosesNoMessageAfterAnUnknownOutcome(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		all := f.join(2, config{})
+		time.Sleep(time.Second / 10) // between two ticks, so that the next acquire publishes the new count
+		all[0].visit(1)
+		all[0].store.FailNext(leasetest.Acquire, leasetest.Fault{LoseResponse: true, DelayAfter: time.Second})
+		time.Sleep(time.Second / 2)
+		require.NoError(f, all[0].Drain(f.Context()))
+		f.wantBalance(1, all[1])
+	})
+}
+
+func TestMembershipBacksOffWhileItsLostLeaseLasts(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		a := f.join(1, config{})[0]
+		a.store.FailAll(leasetest.Release, leasetest.Fault{Err: &lease.LostError{}})
+		a.visit(1)
+		time.Sleep(ttl)
+		require.Less(f, a.store.Calls(leasetest.Acquire), 50)
+	})
+}
+
+func TestBalancingMovesKeysWhoseCallersOverlap(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		a := f.join(1, config{})[0]
+		a.visit(2)
+		b := f.join(1, config{})[0]
+		for range 600 {
+			for _, key := range keys(2) {
+				if route, ok := a.Local(key); ok {
+					time.AfterFunc(1500*time.Millisecond, route.Done)
+				}
+			}
+			time.Sleep(100 * time.Millisecond)
+		}
+		require.Equal(f, 1, b.Metrics().Keys)
+	})
+}
+
+func TestPlacementOutlastsASilentReplica(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		all := f.join(2, config{})
+		all[1].store.Partition()
+		began := time.Now()
+		require.Zero(f, all[0].visit(30))
+		require.Less(f, time.Since(began), 3*time.Second)
+	})
+}
+
+func TestListedKeysNeedNoWatch(t *testing.T) {
+	withService(t, func(s service) {
+		unwatchable := leasetest.NewFaulty(struct{ lease.Store }{s.memory})
+		r, err := ondemand.New(unwatchable, config{Keys: keys(3), Holder: holder.Config{Logger: slog.New(slog.DiscardHandler), Clock: lease.NewSystemClock()}})
+		require.NoError(s, err)
+		time.Sleep(time.Second)
+		assert.Equal(s, 3, r.Metrics().Keys)
+		require.NoError(s, r.Shutdown(s.Context()))
+	})
+}
+
+func TestListedKeyThatCannotStartIsRetriedWithBackoff(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		f.join(1, config{Keys: keys(1), Start: failingHook})
+		time.Sleep(time.Minute)
+		require.InDelta(f, 9, f.starts.Load(), 2)
+	})
+}
+
+func TestDrainRespectsMaxKeysOfThePeer(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		a := f.join(1, config{})[0]
+		a.visit(9)
+		b := f.join(1, config{MaxKeys: 2})[0]
+		require.NoError(f, a.Drain(f.Context()))
+		f.wantBalance(2, b)
+	})
+}
+
+func TestDrainDoesNotSpendItsDeadlineOnASilentPeer(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		all := f.join(2, config{})
+		all[0].visit(1)
+		all[1].store.Partition()
+		ctx, cancel := context.WithTimeout(f.Context(), time.Second)
+		defer cancel()
+		require.NoError(f, all[0].Drain(ctx))
+	})
+}
+
+func TestDrainMovesAKeyWhoseClaimWasLost(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		a := f.join(1, config{})[0]
+		a.visit(2)
+		f.latency = 300 * time.Millisecond
+		b := f.join(1, config{})[0]
+		for calls := b.store.Calls(leasetest.Acquire); b.store.Calls(leasetest.Acquire) == calls; {
+			time.Sleep(50 * time.Millisecond)
+		}
+		a.store.Partition()
+		time.Sleep(time.Second)
+		a.store.Heal()
+		time.Sleep(2 * ttl)
+		require.NoError(f, a.Drain(f.Context()))
+		f.wantBalance(2, b)
 	})
 }

@@ -56,6 +56,8 @@ func isStale(published, current int) bool {
 const (
 	suspectKeys                      = 3
 	minStartBackoff, maxStartBackoff = 5 * time.Second, time.Minute
+	// workTrial is how long [Config.Work] must run for the start to count as a success.
+	workTrial = 5 * time.Second
 )
 
 // startRecord tells a replica that cannot start any key from a key that no replica can start. After

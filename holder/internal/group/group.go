@@ -43,6 +43,8 @@ type Report struct {
 	Keys int `json:"keys"`
 	// Accepting means that it takes more keys.
 	Accepting bool `json:"accepting"`
+	// Suspect means that its latest keys have failed, so it takes them only on trial.
+	Suspect bool `json:"suspect,omitempty"`
 }
 
 // Member is another member.
@@ -173,10 +175,14 @@ func (g *Group) publish(ctx context.Context) error {
 	if err := g.release(ctx); err != nil {
 		return err
 	}
-	result, err := g.cfg.Store.Acquire(ctx, lease.AcquireRequest{Key: g.key(), Owner: g.cfg.Owner, TTL: g.cfg.TTL, RequestID: rand.Text(), Attributes: g.takeAttributes()})
+	req := lease.AcquireRequest{Key: g.key(), Owner: g.cfg.Owner, TTL: g.cfg.TTL, RequestID: rand.Text(), Attributes: g.takeAttributes()}
+	result, err := g.cfg.Store.Acquire(ctx, req)
 	if held, ok := errors.AsType[*lease.HeldError](err); ok && held.Record.Owner == g.cfg.Owner { // after an unknown outcome
 		g.epoch = held.Record.Epoch
-		return g.publish(ctx)
+		if err := g.release(ctx); err != nil {
+			return err
+		}
+		result, err = g.cfg.Store.Acquire(ctx, req)
 	}
 	g.epoch = result.Record.Epoch
 	return err
