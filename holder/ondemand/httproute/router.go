@@ -80,7 +80,32 @@ func New[T any](replica *ondemand.Replica[T], config Config) (*Router[T], error)
 	if config.OnError == nil {
 		config.OnError = respondWithStatus
 	}
-	return &Router[T]{replica: replica, config: config, scheme: self.Scheme}, nil
+	rt := &Router[T]{replica: replica, config: config, scheme: self.Scheme}
+	replica.SetProbe(rt.probe)
+	return rt, nil
+}
+
+// probe sends "OPTIONS *", to which net/http responds without calling a handler.
+func (rt *Router[T]) probe(ctx context.Context, address string) error {
+	peer, err := rt.parsePeer(address)
+	if err != nil {
+		return err
+	}
+	peer.Opaque = "*"
+	request := &http.Request{Method: http.MethodOptions, URL: peer, Header: http.Header{}}
+	response, err := rt.config.Transport.RoundTrip(request.WithContext(ctx))
+	if err != nil {
+		return err
+	}
+	return response.Body.Close()
+}
+
+func (rt *Router[T]) parsePeer(address string) (*url.URL, error) {
+	peer, err := parseAddress(address)
+	if err != nil || peer.Scheme != rt.scheme {
+		return nil, fmt.Errorf("%q is not an %s address", address, rt.scheme)
+	}
+	return peer, nil
 }
 
 func parseAddress(address string) (*url.URL, error) {
@@ -225,9 +250,9 @@ func (rt *Router[T]) reachOwner(w http.ResponseWriter, f *forwarder, key string)
 		if err != nil || route.Lease != nil {
 			return route, err
 		}
-		owner, err := parseAddress(route.Address)
-		if err != nil || owner.Scheme != rt.scheme {
-			return nil, fmt.Errorf("the owner of %q advertises %q, which is not an %s address", key, route.Address, rt.scheme)
+		owner, err := rt.parsePeer(route.Address)
+		if err != nil {
+			return nil, fmt.Errorf("forward %q: %w", key, err)
 		}
 		replaced := func(ctx context.Context) bool { return rt.awaitReplacement(ctx, key, route.Address) }
 		if err = f.forward(w, owner, replaced); err == nil {
