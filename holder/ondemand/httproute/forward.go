@@ -2,98 +2,52 @@ package httproute
 
 import (
 	"bytes"
-	"cmp"
-	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"net/http"
-	"net/http/httptrace"
-	"net/http/httputil"
-	"net/textproto"
 	"net/url"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
-	"time"
+
+	"github.com/leasenode/leasenode/lease"
 )
 
-const (
-	// forwardedHeader marks a forwarded request with a nonce, which a rejection repeats. Handlers never
-	// see it, so none of their responses can pass for a rejection and cause a replay.
-	forwardedHeader = "Leasenode-Forwarded"
-	// maxBufferedBytes limits the bodies that are kept for another attempt. Other bodies are streamed
-	// once the owner has sent 100 Continue, which costs a round trip.
-	maxBufferedBytes = 64 << 10
-)
+// maxBufferedBytes limits the bodies that are kept for another attempt. Other bodies are streamed
+// once the owner has sent 100 Continue, which costs a round trip.
+const maxBufferedBytes = 64 << 10
 
 var (
 	errNotOwner      = errors.New("the replica is not serving the key")
+	errKeyMismatch   = errors.New("the replica computes another key for the request; give each deployment its own ondemand.Config.Service, and its replicas the same key function")
 	errOwnerReplaced = errors.New("the owner lost the key without responding")
 	errMaybeExecuted = errors.New("the request may have been executed")
 )
 
-func newTransport(base *http.Transport) *http.Transport {
-	t := cmp.Or(base, &http.Transport{}).Clone()
-	if t.TLSClientConfig != nil && slices.Contains(t.TLSClientConfig.NextProtos, "h2") {
-		t.ForceAttemptHTTP2 = true // a clone of the zero Transport offers HTTP/2, but would not speak it
-	}
-	if t.DialContext == nil {
-		t.DialContext = (&net.Dialer{Timeout: 2 * time.Second}).DialContext
-	}
-	t.TLSHandshakeTimeout = cmp.Or(t.TLSHandshakeTimeout, 5*time.Second)
-	t.ResponseHeaderTimeout = cmp.Or(t.ResponseHeaderTimeout, time.Minute)
-	t.ExpectContinueTimeout = cmp.Or(t.ExpectContinueTimeout, 10*time.Second)
-	t.IdleConnTimeout = cmp.Or(t.IdleConnTimeout, 2*time.Second)
-	t.MaxIdleConnsPerHost = cmp.Or(t.MaxIdleConnsPerHost, 128)
-	t.DisableCompression = true // the client negotiates that
-	return t
-}
-
-// rejectForwarded tells the forwarding replica that r was not executed.
-func rejectForwarded(w http.ResponseWriter, r *http.Request) {
-	if isBuffered(r) { // closing a connection with unread data resets it, which can lose the response
-		_, _ = io.Copy(io.Discard, r.Body)
-	}
-	w.Header().Set(forwardedHeader, r.Header.Get(forwardedHeader))
-	w.WriteHeader(http.StatusMisdirectedRequest)
-}
-
-// acceptForwarded returns r as the handler sees it.
-func acceptForwarded(w http.ResponseWriter, r *http.Request) *http.Request {
-	if r.Header.Get("Expect") != "" { // otherwise, a handler that writes first never gets the body
-		innermost(w).WriteHeader(http.StatusContinue)
-	}
-	r = r.Clone(r.Context())
-	r.Header.Del(forwardedHeader)
-	r.Header.Del("Expect")
-	return r
-}
-
-// innermost bypasses wrappers, which often take an informational status for the final one.
-func innermost(w http.ResponseWriter) http.ResponseWriter {
-	if wrapper, ok := w.(interface{ Unwrap() http.ResponseWriter }); ok {
-		return innermost(wrapper.Unwrap())
-	}
-	return w
-}
-
 func isBuffered(r *http.Request) bool {
-	return r.ContentLength > 0 && r.ContentLength <= maxBufferedBytes
+	return r.ContentLength > 0 && r.ContentLength <= maxBufferedBytes && r.Header.Get("Expect") == ""
 }
 
-// forwarder makes the attempts to forward one request.
+// forwarder keeps a request between the attempts to forward it.
 type forwarder struct {
-	transport *http.Transport
-	in        *http.Request
-	buffered  []byte
-	consumed  bool // a failed attempt has read from a body that is not buffered
+	in       *http.Request
+	key      string
+	caller   *http.Request // whose handler makes this request in process, or nil
+	buffered []byte
+	consumed bool // a failed attempt has read from a body that is not buffered
 }
 
-func newForwarder(transport *http.Transport, r *http.Request) (*forwarder, error) {
-	f := &forwarder{transport: transport, in: r}
+func newForwarder(r *http.Request, key string) (*forwarder, error) {
+	if err := lease.ValidateKey(key); err != nil {
+		return nil, err
+	}
+	f := &forwarder{in: r, key: key}
+	f.caller, _ = r.Context().Value(callerKey{}).(*http.Request)
 	if isBuffered(r) {
 		var err error
 		if f.buffered, err = io.ReadAll(io.LimitReader(r.Body, r.ContentLength+1)); err != nil {
@@ -116,113 +70,102 @@ func (f *forwarder) request() *http.Request {
 	return &r
 }
 
-// forward relays the response of owner, or returns an error. Unless that is errMaybeExecuted, the
-// request was not executed. It runs replaced until the response begins, and gives up if that returns true.
-func (f *forwarder) forward(w http.ResponseWriter, owner *url.URL, replaced func(context.Context) bool) (err error) {
-	ctx, abandon := context.WithCancelCause(f.in.Context())
-	waiting, stopWaiting := context.WithCancel(ctx)
-	var watcher sync.WaitGroup
-	defer watcher.Wait()
-	defer abandon(nil)
-	watcher.Go(func() {
-		if replaced(waiting) {
-			abandon(errOwnerReplaced)
-		}
-	})
-	a := &attempt{forwarder: f, owner: owner, header: w.Header()}
-	proxy := httputil.ReverseProxy{
-		Rewrite: a.rewrite, Transport: a,
-		ModifyResponse: func(*http.Response) error { stopWaiting(); return nil },
-		ErrorHandler:   func(_ http.ResponseWriter, _ *http.Request, failure error) { err = failure },
+// outgoing returns the request for one attempt. A body that is not buffered is read through stream.
+func (f *forwarder) outgoing(owner *url.URL, stream *streamedBody) *http.Request {
+	in := f.in
+	out := &http.Request{
+		Method: in.Method, URL: f.target(), Host: in.Host, Header: f.header(),
+		ProtoMajor: max(1, in.ProtoMajor), ProtoMinor: 1, // the transport ignores Expect in HTTP/1.0
+		ContentLength: in.ContentLength, Trailer: in.Trailer, // filled in at the end of the body
 	}
-	proxy.ServeHTTP(w, f.in.WithContext(ctx))
-	f.consumed = a.stream.detach()
-	if err != nil && a.connected.Load() && !errors.Is(err, errNotOwner) {
-		return fmt.Errorf("%w: %w", errMaybeExecuted, err)
+	out.URL.Scheme, out.URL.Host = owner.Scheme, owner.Host
+	if in.RequestURI == "" && in.ContentLength == 0 && in.Body != nil && in.Body != http.NoBody {
+		out.ContentLength = -1 // from http.NewRequest
 	}
-	return err
-}
-
-// attempt sends a request at most once.
-type attempt struct {
-	*forwarder
-	owner     *url.URL
-	header    http.Header // of the response to the client
-	stream    streamedBody
-	connected atomic.Bool
-}
-
-// rewrite restores what the client sent, since the owner applies all middleware again, such as
-// http.StripPrefix.
-func (a *attempt) rewrite(p *httputil.ProxyRequest) {
-	if original, err := url.ParseRequestURI(p.In.RequestURI); err == nil {
-		p.Out.URL = original
+	if out.ContentLength < 0 || len(in.Trailer) > 0 {
+		out.TransferEncoding = []string{"chunked"}
 	}
-	p.Out.URL.Scheme, p.Out.URL.Host = a.owner.Scheme, a.owner.Host
-	p.Out.Header["X-Forwarded-For"] = p.In.Header["X-Forwarded-For"]
-	p.SetXForwarded()
-	for _, name := range []string{"Forwarded", "X-Forwarded-Host", "X-Forwarded-Proto"} {
-		p.Out.Header[name] = p.In.Header[name]
-	}
-	p.Out.Trailer = p.In.Trailer // filled in at the end of the body
-	p.Out.Header.Set(forwardedHeader, rand.Text())
-	a.setBody(p.Out)
-}
-
-// setBody gives every request a body that cannot be rewound. Otherwise the transport replays
-// requests that it considers idempotent when a reused connection fails.
-func (a *attempt) setBody(out *http.Request) {
-	out.Header.Del("Expect")
-	out.Body, out.GetBody = io.NopCloser(bytes.NewReader(a.buffered)), nil
 	switch {
-	case out.ContentLength == 0:
-		out.TransferEncoding = []string{"identity"} // instead of chunked
-	case a.buffered == nil:
-		a.stream.source = a.in.Body
-		out.Body = io.NopCloser(&a.stream)
+	case f.buffered != nil:
+		out.Body = f.request().Body
+	case out.ContentLength != 0:
+		stream.source, out.Body = in.Body, io.NopCloser(stream)
+		if in.Header.Get("Expect") == "" {
+			out.Header.Set(continueHeader, "1")
+		}
 		out.Header.Set("Expect", "100-continue")
 	}
+	return out
 }
 
-// RoundTrip implements [http.RoundTripper].
-func (a *attempt) RoundTrip(r *http.Request) (*http.Response, error) {
-	trace := httptrace.ContextClientTrace(r.Context()) // the proxy's, for this attempt
-	relay := trace.Got1xxResponse
-	trace.Got1xxResponse = func(code int, header textproto.MIMEHeader) error {
-		if code == http.StatusContinue { // for this hop only
-			return nil
+// target returns what the client sent, since the owner applies all middleware again, such as
+// http.StripPrefix. A handler's copy of its own request has a stale RequestURI.
+func (f *forwarder) target() *url.URL {
+	u, err := url.ParseRequestURI(f.in.RequestURI)
+	if err != nil || f.caller != nil && f.caller.RequestURI == f.in.RequestURI {
+		u = new(*f.in.URL)
+		if prefix := f.strippedPrefix(); prefix != "" {
+			u.Path, u.RawPath = prefix+u.Path, prefix+u.EscapedPath()
 		}
-		return relay(code, header)
+		return u
 	}
-	ctx := httptrace.WithClientTrace(r.Context(), &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { a.connected.Store(true) }})
-	response, err := a.transport.RoundTrip(r.WithContext(ctx))
-	if err != nil {
-		return nil, err
+	if !strings.HasPrefix(u.RawPath, "//") && !strings.Contains(u.RawPath, " ") {
+		u.Opaque = u.RawPath // is not escaped again
 	}
-	if response.StatusCode == http.StatusMisdirectedRequest && response.Header.Get(forwardedHeader) == r.Header.Get(forwardedHeader) {
-		_ = response.Body.Close()
-		return nil, errNotOwner
+	return u
+}
+
+// strippedPrefix returns what middleware has removed from the path of the caller's request.
+func (f *forwarder) strippedPrefix() string {
+	if f.caller == nil {
+		return ""
 	}
-	for name := range response.Header { // outer middleware has set its headers on both replicas
-		delete(a.header, name)
+	sent, err := url.ParseRequestURI(f.caller.RequestURI)
+	if err != nil || !strings.HasSuffix(sent.Path, f.caller.URL.Path) {
+		return ""
 	}
-	return response, nil
+	return strings.TrimSuffix(sent.Path, f.caller.URL.Path)
+}
+
+// header keeps most hop-by-hop headers, because both replicas are the same hop to the client.
+func (f *forwarder) header() http.Header {
+	h := http.Header{"User-Agent": {""}} // suppresses the default
+	maps.Copy(h, f.in.Header)
+	if h.Get("Upgrade") == "" {
+		h.Del("Connection")
+	}
+	if client, _, err := net.SplitHostPort(f.in.RemoteAddr); err == nil {
+		h.Set("X-Forwarded-For", strings.Join(append(slices.Clip(h["X-Forwarded-For"]), client), ", "))
+	}
+	h.Set(forwardedHeader, rand.Text())
+	h.Set(keyHeader, url.QueryEscape(f.key))
+	h.Del(continueHeader)
+	return h
 }
 
 // streamedBody lends a request body to the transport, which may read even after RoundTrip returns.
 type streamedBody struct {
-	source io.Reader
-	first  sync.Once // a Read or detach
-	read   bool
-	ended  atomic.Bool
+	source          io.Reader
+	first           sync.Once // a Read or detach
+	read            bool
+	ended, complete atomic.Bool
+	tooLarge        atomic.Pointer[http.MaxBytesError] // the transport does not always wrap it
 }
 
 func (b *streamedBody) Read(p []byte) (int, error) {
 	b.first.Do(func() { b.read = true })
-	if b.ended.Load() {
+	switch {
+	case b.complete.Load(): // the server may have closed the source
+		return 0, io.EOF
+	case b.ended.Load():
 		return 0, http.ErrBodyReadAfterClose
 	}
-	return b.source.Read(p)
+	n, err := b.source.Read(p)
+	b.complete.Store(errors.Is(err, io.EOF))
+	if limit, ok := errors.AsType[*http.MaxBytesError](err); ok {
+		b.tooLarge.Store(limit)
+	}
+	return n, err
 }
 
 // detach makes further reads fail, and reports whether there has been one.

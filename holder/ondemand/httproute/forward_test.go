@@ -20,12 +20,13 @@ import (
 
 func TestForwardingGivesUpOnlyOnASilentFormerOwner(t *testing.T) {
 	for name, test := range map[string]struct {
-		ttl, headerAfter time.Duration
-		want             string
+		ttl, headerAfter, bodyAfter time.Duration
+		want                        string
 	}{
-		"hung":               {10 * time.Second, 20 * time.Second, "502 Bad Gateway\n"},
-		"slow":               {time.Hour, 50 * time.Second, "200 ok"},
-		"response in flight": {10 * time.Second, 13 * time.Second, "200 ok"},
+		"hung":               {10 * time.Second, 20 * time.Second, 0, "502 Bad Gateway\n"},
+		"slow":               {time.Hour, 5 * time.Minute, 5 * time.Minute, "200 ok"},
+		"response in flight": {10 * time.Second, 13 * time.Second, 4 * time.Second, "200 ok"},
+		"hung in the body":   {10 * time.Second, 0, time.Minute, "200 "},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
@@ -44,7 +45,7 @@ func TestForwardingGivesUpOnlyOnASilentFormerOwner(t *testing.T) {
 				must(http.ReadRequest(bufio.NewReader(owner)))
 				time.Sleep(test.headerAfter)
 				fmt.Fprint(owner, "HTTP/1.0 200 OK\r\n\r\n")
-				time.Sleep(time.Minute)
+				time.Sleep(test.bodyAfter)
 				fmt.Fprint(owner, "ok")
 				require.NoError(t, owner.Close())
 				require.NoError(t, r.Shutdown(t.Context()))

@@ -8,6 +8,14 @@
 // a rejection or a failure to connect, so it runs at most once, whatever its method. Streams and
 // protocol upgrades are forwarded too.
 //
+// # Streams
+//
+// A key that moves waits for its requests, but ends its streams. A stream is a hijacked connection, or a
+// response that is flushed without a Content-Length: immediately if its Content-Type is text/event-stream,
+// application/x-ndjson, application/ndjson, application/jsonl, application/json-seq or
+// multipart/x-mixed-replace, and otherwise after 5 s. A response gets 200 ms to finish. Then the
+// request's context ends with [ondemand.ErrStopping], and the connection fails 200 ms later.
+//
 // # Trust
 //
 // Requests, including their credentials, go to the address in the key's lease. Every client of the
@@ -29,16 +37,13 @@ import (
 	"net/http"
 	"net/url"
 	"sync"
-	"sync/atomic"
 	"time"
 
+	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/lease"
 )
-
-// responseGrace is how long a canceled handler can still use its connection, to send an error.
-const responseGrace = 5 * time.Second
 
 // Config configures a [Router]. The zero value selects the defaults.
 type Config struct {
@@ -48,8 +53,9 @@ type Config struct {
 	// ShutdownTimeout limits the shutdown of [Router.Serve]. Zero means 25 s.
 	ShutdownTimeout time.Duration
 	// Transport is cloned to forward requests; set it for TLS. Zero fields default to 2 s to connect,
-	// 5 s for the TLS handshake, 1 min for the response header, and 128 idle connections per replica
-	// for 2 s. IdleConnTimeout must be below the servers' idle timeout, or requests can fail with 502.
+	// 5 s for the TLS handshake, and 128 idle connections per replica for 2 s. IdleConnTimeout must be
+	// below the servers' idle timeout, or requests can fail with 502. Proxy is ignored. HTTP/2, if it is
+	// enabled, carries only the requests that arrived over it.
 	Transport *http.Transport
 	// OnError responds to a request that the router cannot serve; see [Router.Handler] for the status.
 	// The default sends the status text, and logs err to [slog.Default] unless the client is at fault.
@@ -58,10 +64,18 @@ type Config struct {
 
 // Router routes requests for one replica. It is safe for concurrent use.
 type Router[T any] struct {
-	replica  *ondemand.Replica[T]
-	config   Config
-	scheme   string
-	draining atomic.Bool
+	replica   *ondemand.Replica[T]
+	config    Config
+	scheme    string
+	transport transport
+
+	// serving ends when Shutdown begins. overdue ends halfway through it, for relayed responses of
+	// unknown length, which may or may not be streams.
+	serving, overdue         context.Context
+	stopServing, markOverdue context.CancelFunc
+
+	mu    sync.Mutex
+	waits holder.Histogram
 }
 
 // New returns a router for replica, whose address must have the form http://HOST:PORT or
@@ -76,11 +90,12 @@ func New[T any](replica *ondemand.Replica[T], config Config) (*Router[T], error)
 	}
 	config.RouteTimeout = cmp.Or(config.RouteTimeout, 30*time.Second)
 	config.ShutdownTimeout = cmp.Or(config.ShutdownTimeout, 25*time.Second)
-	config.Transport = newTransport(config.Transport)
 	if config.OnError == nil {
 		config.OnError = respondWithStatus
 	}
-	rt := &Router[T]{replica: replica, config: config, scheme: self.Scheme}
+	rt := &Router[T]{replica: replica, config: config, scheme: self.Scheme, transport: newTransport(config.Transport), waits: newWaits()}
+	rt.serving, rt.stopServing = context.WithCancel(context.Background())
+	rt.overdue, rt.markOverdue = context.WithCancel(context.Background())
 	replica.SetProbe(rt.probe)
 	return rt, nil
 }
@@ -92,8 +107,7 @@ func (rt *Router[T]) probe(ctx context.Context, address string) error {
 		return err
 	}
 	peer.Opaque = "*"
-	request := &http.Request{Method: http.MethodOptions, URL: peer, Header: http.Header{}}
-	response, err := rt.config.Transport.RoundTrip(request.WithContext(ctx))
+	response, err := rt.transport.send(ctx, &http.Request{Method: http.MethodOptions, URL: peer, ProtoMajor: 1, Header: http.Header{}})
 	if err != nil {
 		return err
 	}
@@ -128,35 +142,34 @@ func respondWithStatus(w http.ResponseWriter, r *http.Request, status int, err e
 //
 // In next, [Router.Route] returns the lease and state, and the request's context also ends with
 // [ondemand.Route.Context]. Reads and writes fail 5 s after that, if the ResponseWriter supports
-// [http.ResponseController]. The key is in use until next returns, so a handler that hijacks the
-// connection must not return before it has finished. Requests for one key run concurrently.
+// [http.ResponseController]. The key is in use until next has returned and any connection that it
+// hijacked is closed. The router closes that connection when the route ends. Requests for one key run
+// concurrently.
 //
 // The router's own responses are:
 //
 //   - 400: the key is invalid, for example empty, or the body is unreadable.
+//   - 413: the body exceeds an [http.MaxBytesReader] outside the router.
 //   - 503, with Retry-After: the request was not executed, and is safe to retry.
 //   - 502: the request may have been executed. The owner did not respond, or next returned without
 //     a response after a fence or the drain timeout.
 func (rt *Router[T]) Handler(key func(*http.Request) string, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if rt.draining.Load() && r.Header.Get("Upgrade") == "" {
+		k := key(r)
+		if len(r.Header[forwardedHeader]) > 0 {
+			rt.receive(w, r, k, next)
+			return
+		}
+		if rt.serving.Err() != nil && r.Header.Get("Upgrade") == "" {
 			w.Header().Set("Connection", "close")
 		}
-		k, forwarded := key(r), len(r.Header[forwardedHeader]) > 0
 		route, local := rt.replica.Local(k)
-		switch {
-		case !local && forwarded:
-			rejectForwarded(w, r)
-			return
-		case !local:
+		if !local {
 			if route, r = rt.dispatch(w, r, k); route == nil {
 				return
 			}
 		}
 		defer route.Done()
-		if forwarded {
-			r = acceptForwarded(w, r)
-		}
 		rt.serveLocal(w, r, route, next)
 	})
 }
@@ -164,50 +177,45 @@ func (rt *Router[T]) Handler(key func(*http.Request) string, next http.Handler) 
 // serveLocal calls next, and responds for it if it just returns when its route ends. Unlike with other
 // cancellations, the client is still waiting, and net/http would send it a 200.
 func (rt *Router[T]) serveLocal(w http.ResponseWriter, r *http.Request, route *ondemand.Route[T], next http.Handler) {
-	local := &localRequest[T]{router: rt, route: route, response: responseWriter{ResponseWriter: w}}
-	local.Context, local.cancel = context.WithCancelCause(r.Context())
-	defer local.cancel(nil)
-	local.interrupted.Add(1)
-	stop := context.AfterFunc(route.Context, local.interrupt)
-	defer func() {
-		if !stop() {
-			local.interrupted.Wait() // w is invalid once the handler has returned
+	local := &localRequest[T]{router: rt, route: route, request: r, response: responseWriter{ResponseWriter: w, source: route}}
+	response := &local.response
+	local.Context, response.cancel = context.WithCancelCause(r.Context())
+	defer response.finish()
+	defer context.AfterFunc(route.Context, func() { response.end(context.Cause(route.Context)) })()
+	next.ServeHTTP(response, r.WithContext(local))
+	switch {
+	case response.hijacked != nil:
+		response.cancel(nil) // as net/http does when a handler returns
+		<-response.hijacked.closed
+	case response.truncated():
+		response.abort(r)
+	case !response.started:
+		if err := cmp.Or(route.Lease.Check(), context.Cause(route.Context)); err != nil {
+			rt.config.OnError(w, r, http.StatusBadGateway, fmt.Errorf("serve %q: %w: %w", route.Lease.Key(), errMaybeExecuted, err))
 		}
-	}()
-	next.ServeHTTP(&local.response, r.WithContext(local))
-	if local.response.started {
-		return
-	}
-	if err := cmp.Or(route.Lease.Check(), context.Cause(route.Context)); err != nil {
-		rt.config.OnError(w, r, http.StatusBadGateway, fmt.Errorf("serve %q: %w: %w", route.Lease.Key(), errMaybeExecuted, err))
 	}
 }
 
 // localRequest is the context and the state of a request that is served locally, in one allocation.
 type localRequest[T any] struct {
 	context.Context
-	cancel      context.CancelCauseFunc
-	router      *Router[T]
-	route       *ondemand.Route[T]
-	response    responseWriter
-	interrupted sync.WaitGroup
+	router   *Router[T]
+	route    *ondemand.Route[T]
+	request  *http.Request
+	response responseWriter
 }
+
+// callerKey is the context key of the outermost request that is being served.
+type callerKey struct{}
 
 func (l *localRequest[T]) Value(key any) any {
-	if key == l.router {
+	switch key {
+	case l.router:
 		return l.route
+	case callerKey{}:
+		return cmp.Or[any](l.Context.Value(key), l.request)
 	}
 	return l.Context.Value(key)
-}
-
-// interrupt runs when the route ends. Cancellation alone does not unblock reads and writes, so a
-// stalled client could keep the key from stopping.
-func (l *localRequest[T]) interrupt() {
-	defer l.interrupted.Done()
-	conn, deadline := http.NewResponseController(l.response.ResponseWriter), time.Now().Add(responseGrace)
-	_ = conn.SetReadDeadline(deadline) // without support, only the server's timeouts apply
-	_ = conn.SetWriteDeadline(deadline)
-	l.cancel(context.Cause(l.route.Context))
 }
 
 // Route returns the local route of the request with the context ctx, or nil outside of
@@ -219,17 +227,16 @@ func (rt *Router[T]) Route(ctx context.Context) *ondemand.Route[T] {
 
 // dispatch returns a local route and the request to serve, or nil if it has responded.
 func (rt *Router[T]) dispatch(w http.ResponseWriter, r *http.Request, key string) (*ondemand.Route[T], *http.Request) {
-	if err := lease.ValidateKey(key); err != nil {
-		rt.config.OnError(w, r, http.StatusBadRequest, err)
-		return nil, nil
+	var route *ondemand.Route[T]
+	f, err := newForwarder(r, key)
+	if err == nil {
+		route, err = rt.reachOwner(w, f, key)
 	}
-	f, err := newForwarder(rt.config.Transport, r)
-	if err != nil {
+	switch _, tooLarge := errors.AsType[*http.MaxBytesError](err); {
+	case tooLarge:
+		rt.config.OnError(w, r, http.StatusRequestEntityTooLarge, err)
+	case f == nil:
 		rt.config.OnError(w, r, http.StatusBadRequest, err)
-		return nil, nil
-	}
-	route, err := rt.reachOwner(w, f, key)
-	switch {
 	case errors.Is(err, errMaybeExecuted):
 		rt.config.OnError(w, r, http.StatusBadGateway, err)
 	case err != nil:
@@ -245,40 +252,25 @@ func (rt *Router[T]) dispatch(w http.ResponseWriter, r *http.Request, key string
 func (rt *Router[T]) reachOwner(w http.ResponseWriter, f *forwarder, key string) (*ondemand.Route[T], error) {
 	ctx, cancel := context.WithTimeout(f.in.Context(), rt.config.RouteTimeout)
 	defer cancel()
+	began, waited := time.Now(), time.Duration(0)
+	defer func() { rt.observeWait(waited) }()
 	for n := 0; ; n++ {
 		route, err := rt.replica.Resolve(ctx, key)
-		if err != nil || route.Lease != nil {
+		if waited = time.Since(began); err != nil || route.Lease != nil {
 			return route, err
 		}
 		owner, err := rt.parsePeer(route.Address)
 		if err != nil {
 			return nil, fmt.Errorf("forward %q: %w", key, err)
 		}
-		replaced := func(ctx context.Context) bool { return rt.awaitReplacement(ctx, key, route.Address) }
-		if err = f.forward(w, owner, replaced); err == nil {
+		if err = rt.forward(w, f, owner); err == nil {
 			return nil, nil
 		}
 		rt.replica.Invalidate(route)
-		if errors.Is(err, errMaybeExecuted) || f.consumed || !retry.Wait(ctx, n) {
+		if errors.Is(err, errMaybeExecuted) || errors.Is(err, errKeyMismatch) || f.consumed || !retry.Wait(ctx, n) {
 			return nil, fmt.Errorf("forward %q to %s: %w", key, route.Address, err)
 		}
 	}
-}
-
-// awaitReplacement tells a hung owner from a slow one by its lease. It returns true once the replica
-// at address has lost key and has had time to respond, or false when ctx ends.
-func (rt *Router[T]) awaitReplacement(ctx context.Context, key, address string) bool {
-	for retry.Sleep(ctx, ondemand.MaxAddressAge) {
-		route, err := rt.replica.Resolve(ctx, key)
-		if err != nil {
-			continue
-		}
-		route.Done()
-		if route.Address != address {
-			return retry.Sleep(ctx, responseGrace)
-		}
-	}
-	return false
 }
 
 // Serve runs server on listener until ctx ends or the server fails, and then calls
@@ -300,15 +292,16 @@ func (rt *Router[T]) Serve(ctx context.Context, server *http.Server, listener ne
 	return err
 }
 
-// Shutdown drains the replica, keeps serving for 2 s until the other replicas have stopped
+// Shutdown ends streams, drains the replica, keeps serving for 2 s until the other replicas have stopped
 // forwarding to it, and shuts down server and the replica. If ctx ends first, it closes the server,
 // fences the remaining leases, and returns an error.
 //
 // Use it instead of [http.Server.Shutdown], which closes connections that other replicas are about to
 // use. They cannot tell whether those requests were executed.
 func (rt *Router[T]) Shutdown(ctx context.Context, server *http.Server) error {
-	defer rt.config.Transport.CloseIdleConnections()
-	rt.draining.Store(true)
+	defer rt.transport.closeIdleConnections()
+	rt.stopServing()
+	defer time.AfterFunc(min(retry.TimeLeft(ctx), rt.config.ShutdownTimeout)/2, rt.markOverdue).Stop()
 	_ = rt.replica.Drain(ctx) // the replica's Shutdown reports what is left
 	retry.Sleep(ctx, 2*ondemand.MaxAddressAge)
 	err := server.Shutdown(ctx)

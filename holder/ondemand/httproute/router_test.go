@@ -52,10 +52,10 @@ type replica struct {
 
 func newStore() ondemand.Store { return leasetest.NewMemory(lease.NewSystemClock()) }
 
-// newReplica returns a replica whose server is not started yet.
+// newReplica returns a replica whose server is not started yet. It has no peers, so keys stay in place.
 func newReplica(t testing.TB, store ondemand.Store, scheme string) *replica {
 	r := &replica{server: httptest.NewUnstartedServer(nil)}
-	r.Replica = must(ondemand.New(store, ondemand.Config[int]{Address: scheme + "://" + r.server.Listener.Addr().String(), Holder: holder.Config{TTL: time.Hour}}))
+	r.Replica = must(ondemand.New(store, ondemand.Config[int]{Service: rand.Text(), Address: scheme + "://" + r.server.Listener.Addr().String(), Holder: holder.Config{TTL: time.Hour}}))
 	t.Cleanup(func() {
 		r.server.Close()
 		require.NoError(t, r.Shutdown(context.Background()))
@@ -71,7 +71,7 @@ func (r *replica) handle(config httproute.Config, handler http.HandlerFunc) *rep
 		if before := r.before.Load(); before != nil {
 			(*before)()
 		}
-		w.Header().Set("Access-Control-Allow-Origin", "*")
+		req.Body = http.MaxBytesReader(w, req.Body, 1<<30) // hides the body's type from the server
 		routed.ServeHTTP(w, req)
 	})
 	return r
@@ -104,17 +104,23 @@ func (r *replica) do(request *http.Request) string {
 
 func echo(w http.ResponseWriter, r *http.Request) { _, _ = w.Write(must(io.ReadAll(r.Body))) }
 
-func TestForwardingPreservesTheRequest(t *testing.T) {
-	owner, other := startPair(t, func(w http.ResponseWriter, r *http.Request) {
-		fmt.Fprintln(w, r.Host, r.RequestURI, r.ContentLength, r.Header["X-Forwarded-For"], r.Header["X-Forwarded-Proto"])
-	})
-	request := other.request("POST", "k?a=1;b", nil)
-	request.Host, request.Header = "example.com", http.Header{"X-Forwarded-For": {"192.0.2.1"}, "X-Forwarded-Proto": {"https"}}
-	require.Equal(t, "200 example.com /api/k?a=1;b 0 [192.0.2.1, 127.0.0.1] [https]", other.do(request))
+func TestForwardingAppendsTheClientAddress(t *testing.T) {
+	_, other := startPair(t, func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Header["X-Forwarded-For"]) })
+	request := other.request("GET", "k", nil)
+	request.Header.Set("X-Forwarded-For", "192.0.2.1")
+	require.Equal(t, "200 [192.0.2.1, 127.0.0.1]", other.do(request))
+}
+
+func TestKeyMismatchFailsImmediately(t *testing.T) {
+	store := newStore()
+	owner, other := start(t, store, echo), newReplica(t, store, "http")
+	must(owner.Resolve(t.Context(), "k")).Done()
+	must(owner.Resolve(t.Context(), "staging/k")).Done()
+	var failure error
+	router := must(httproute.New(other.Replica, httproute.Config{OnError: func(_ http.ResponseWriter, _ *http.Request, _ int, err error) { failure = err }}))
+	router.Handler(func(*http.Request) string { return "staging/k" }, nil).ServeHTTP(httptest.NewRecorder(), owner.request("GET", "k", nil))
+	require.ErrorContains(t, failure, "Config.Service")
 	require.EqualValues(t, 1, owner.received.Load())
-	response := must(other.server.Client().Do(request))
-	defer response.Body.Close()
-	require.Len(t, response.Header["Access-Control-Allow-Origin"], 1)
 }
 
 func TestBodySurvivesAChangeOfOwner(t *testing.T) {
@@ -220,7 +226,9 @@ func TestStreamEndsAtTheFence(t *testing.T) {
 	lines := bufio.NewReader(response.Body)
 	require.Equal(t, "first\n", must(lines.ReadString('\n')))
 	owner.Holder().Close()
-	require.Equal(t, "FENCED", string(must(io.ReadAll(lines))))
+	rest, err := io.ReadAll(lines)
+	require.Equal(t, "FENCED", string(rest))
+	require.ErrorIs(t, err, io.ErrUnexpectedEOF)
 }
 
 func TestFencedHandlerDoesNotSucceedByDefault(t *testing.T) {
@@ -255,21 +263,17 @@ func TestDrainedHandlerDoesNotSucceedByDefault(t *testing.T) {
 }
 
 func TestStalledClientCannotKeepAKey(t *testing.T) {
+	t.Parallel()
 	entered := make(chan struct{})
 	owner := start(t, newStore(), func(w http.ResponseWriter, r *http.Request) {
 		var from io.Reader = r.Body
-		switch r.URL.Path {
-		case "download":
+		if r.URL.Path == "download" {
 			from = rand.Reader
-		case "upgrade":
-			conn, _, _ := http.NewResponseController(w).Hijack()
-			defer conn.Close()
-			from = conn
 		}
 		entered <- struct{}{}
 		_, _ = io.Copy(struct{ io.Writer }{w}, from)
 	})
-	for key, length := range map[string]int{"upload": 1, "download": 0, "upgrade": 0} {
+	for key, length := range map[string]int{"upload": 1, "download": 0} {
 		must(owner.Resolve(t.Context(), key)).Done()
 		conn := must(new(net.Dialer).DialContext(t.Context(), "tcp", owner.server.Listener.Addr().String()))
 		defer conn.Close()
@@ -280,22 +284,6 @@ func TestStalledClientCannotKeepAKey(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
 	require.NoError(t, owner.Drain(ctx))
-}
-
-func TestUpgradeIsForwarded(t *testing.T) {
-	_, other := startPair(t, func(w http.ResponseWriter, _ *http.Request) {
-		conn, buffer, _ := http.NewResponseController(w).Hijack()
-		defer conn.Close()
-		fmt.Fprint(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n")
-		_, _ = io.Copy(conn, buffer.Reader)
-	})
-	request := other.request("GET", "k", nil)
-	request.Header = http.Header{"Connection": {"Upgrade"}, "Upgrade": {"echo"}}
-	response := must(other.server.Client().Do(request))
-	defer response.Body.Close()
-	require.Equal(t, http.StatusSwitchingProtocols, response.StatusCode)
-	fmt.Fprintln(response.Body.(io.Writer), "hello")
-	require.Equal(t, "hello\n", must(bufio.NewReader(response.Body).ReadString('\n')))
 }
 
 func TestShutdownOutlastsTheCachesOfOtherReplicas(t *testing.T) {

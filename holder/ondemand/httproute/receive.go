@@ -1,0 +1,127 @@
+package httproute
+
+import (
+	"bufio"
+	"errors"
+	"io"
+	"net/http"
+	"net/url"
+	"strings"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	// forwardedHeader marks a forwarded request with a nonce, which a rejection repeats. Handlers never
+	// see it, so none of their responses can pass for a rejection and cause a replay.
+	forwardedHeader = "Leasenode-Forwarded"
+	// keyHeader has the sender's key, escaped. A rejection repeats it if the receiver's key differs.
+	keyHeader = "Leasenode-Key"
+	// continueHeader says that the sender expects 100 Continue, but its client does not.
+	continueHeader = "Leasenode-Continue"
+
+	// firstByteTimeout is how long a handler is delayed for a client that waits for it to write first.
+	firstByteTimeout = 250 * time.Millisecond
+)
+
+// receive serves a request from another replica, or rejects it.
+func (rt *Router[T]) receive(w http.ResponseWriter, r *http.Request, key string, next http.Handler) {
+	if sent := r.Header.Get(keyHeader); sent != "" && sent != url.QueryEscape(key) {
+		w.Header().Set(keyHeader, sent)
+		reject(w, r)
+		return
+	}
+	route, local := rt.replica.Local(key)
+	if !local {
+		reject(w, r)
+		return
+	}
+	defer route.Done()
+	r = new(*r) // a clone would not get the trailers
+	r.Header = r.Header.Clone()
+	if r.Header.Get(continueHeader) != "" {
+		r.Header.Del("Expect")
+		next = requestBodyFirst(next)
+	}
+	for _, name := range []string{forwardedHeader, keyHeader, continueHeader} {
+		delete(r.Header, name)
+	}
+	rt.serveLocal(w, r, route, next)
+}
+
+// reject tells the forwarding replica that r was not executed.
+func reject(w http.ResponseWriter, r *http.Request) {
+	switch {
+	case r.ProtoMajor > 1:
+	case isBuffered(r): // closing a connection with unread data resets it, which can lose the response
+		_, _ = io.Copy(io.Discard, r.Body)
+	case r.ContentLength != 0: // the sender must keep the body
+		w.Header().Set("Connection", "close")
+	}
+	w.Header().Set(forwardedHeader, r.Header.Get(forwardedHeader))
+	w.WriteHeader(http.StatusMisdirectedRequest)
+}
+
+// requestBodyFirst sends 100 Continue before it calls next. Otherwise, a handler that writes before it
+// reads would never get the body.
+func requestBodyFirst(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body := &requestedBody{Closer: r.Body, reader: bufio.NewReaderSize(r.Body, 1), ready: make(chan struct{})}
+		r.Body = body
+		inner := innermost(w)
+		switch _, native := inner.(interface{ EnableFullDuplex() error }); {
+		case r.ProtoMajor > 1: // the first read sends 100 Continue, even if that corrupts the response
+			go body.peek()
+			defer func() { _ = body.Close(); <-body.ready }()
+			select {
+			case <-body.ready:
+			case <-time.After(firstByteTimeout):
+			}
+		case native:
+			inner.WriteHeader(http.StatusContinue)
+			close(body.ready)
+		default: // wrappers often take an informational status for the final one
+			body.peek()
+		}
+		next.ServeHTTP(w, r)
+		if !body.complete.Load() {
+			lingerOnClose(inner)
+		}
+	})
+}
+
+// lingerOnClose gives a sender time to read the response before its upload is reset. After 100 Continue,
+// net/http does that only if a limit was exceeded.
+func lingerOnClose(w http.ResponseWriter) {
+	_, _ = io.ReadAll(http.MaxBytesReader(w, io.NopCloser(strings.NewReader("x")), 0))
+}
+
+func innermost(w http.ResponseWriter) http.ResponseWriter {
+	if wrapper, ok := w.(interface{ Unwrap() http.ResponseWriter }); ok {
+		return innermost(wrapper.Unwrap())
+	}
+	return w
+}
+
+// requestedBody is a request body that the router may have begun to read.
+type requestedBody struct {
+	io.Closer
+	reader   *bufio.Reader
+	ready    chan struct{}
+	err      error // of peek
+	complete atomic.Bool
+}
+
+func (b *requestedBody) peek() {
+	_, b.err = b.reader.Peek(1)
+	close(b.ready)
+}
+
+func (b *requestedBody) Read(p []byte) (int, error) {
+	if <-b.ready; b.err != nil {
+		return 0, b.err
+	}
+	n, err := b.reader.Read(p)
+	b.complete.Store(errors.Is(err, io.EOF))
+	return n, err
+}

@@ -1,0 +1,214 @@
+package httproute_test
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/gorilla/websocket"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/holder/ondemand/httproute"
+	"github.com/leasenode/leasenode/internal/test/bubble"
+	"github.com/leasenode/leasenode/lease"
+)
+
+type pipeListener struct {
+	conns  chan net.Conn
+	closed chan struct{}
+}
+
+func newPipeListener() *pipeListener { return &pipeListener{make(chan net.Conn), make(chan struct{})} }
+
+func (l *pipeListener) Addr() net.Addr { return &net.TCPAddr{} }
+func (l *pipeListener) Close() error   { close(l.closed); return nil }
+
+func (l *pipeListener) Accept() (net.Conn, error) {
+	select {
+	case conn := <-l.conns:
+		return conn, nil
+	case <-l.closed:
+		return nil, net.ErrClosed
+	}
+}
+
+// service is two replicas on a network in memory, so that they can run on the fake clock.
+type service struct {
+	listeners map[string]*pipeListener
+	replicas  map[string]*ondemand.Replica[int]
+	stop      map[string]func() error // returns the result of Serve
+	client    *http.Client
+}
+
+const ownerHost, otherHost = "owner:80", "other:80"
+
+// startService gives the key /k to ownerHost. The replicas echo a POST, and pass a GET to handler.
+func startService(t *testing.T, handler http.HandlerFunc) *service {
+	s := &service{
+		listeners: map[string]*pipeListener{ownerHost: newPipeListener(), otherHost: newPipeListener()},
+		replicas:  map[string]*ondemand.Replica[int]{}, stop: map[string]func() error{},
+	}
+	store, transport, mux := newStore(), &http.Transport{DialContext: s.dial}, http.NewServeMux()
+	s.client = &http.Client{Transport: transport}
+	mux.HandleFunc("POST /", echo)
+	mux.HandleFunc("GET /", handler)
+	for _, host := range []string{ownerHost, otherHost} {
+		r := must(ondemand.New(store, ondemand.Config[int]{Address: "http://" + host, Holder: holder.Config{Clock: lease.NewSystemClock()}}))
+		must(r.Resolve(t.Context(), "/k")).Done()
+		router := must(httproute.New(r, httproute.Config{Transport: transport}))
+		server := &http.Server{WriteTimeout: time.Minute, Handler: router.Handler(func(r *http.Request) string { return r.URL.Path }, mux)}
+		ctx, cancel := context.WithCancel(t.Context())
+		served := make(chan error, 1)
+		go func() { defer close(served); served <- router.Serve(ctx, server, s.listeners[host]) }()
+		s.replicas[host], s.stop[host] = r, func() error { cancel(); return <-served }
+		t.Cleanup(func() { _ = s.stop[host]() })
+	}
+	time.Sleep(3 * time.Second)
+	require.Equal(t, 1, s.replicas[ownerHost].Metrics().Peers, "the probe succeeds")
+	return s
+}
+
+func (s *service) dial(_ context.Context, _, address string) (net.Conn, error) {
+	client, server := net.Pipe()
+	select {
+	case s.listeners[address].conns <- server:
+		return client, nil
+	case <-s.listeners[address].closed:
+		return nil, net.ErrClosed
+	}
+}
+
+func (s *service) openSocket(host string) *websocket.Conn {
+	conn, response, err := (&websocket.Dialer{NetDialContext: s.dial}).Dial("ws://"+host+"/k", nil)
+	_ = must(response, err).Body.Close()
+	return conn
+}
+
+// restart stops one replica while it sends uploads to the other, and returns their longest duration.
+func (s *service) restart(t *testing.T, host string) (longest time.Duration) {
+	via := map[string]string{ownerHost: otherHost, otherHost: ownerHost}[host]
+	var stopping sync.WaitGroup
+	defer stopping.Wait()
+	for i := range 5 {
+		began := time.Now()
+		response := must(s.client.Post("http://"+via+"/k", "", bytes.NewReader(make([]byte, 1e5))))
+		require.Len(t, must(io.ReadAll(response.Body)), 1e5)
+		require.NoError(t, response.Body.Close())
+		if longest = max(longest, time.Since(began)); i == 0 {
+			stopping.Go(func() { assert.NoError(t, s.stop[host]()) })
+		}
+		time.Sleep(10 * time.Millisecond << i)
+	}
+	t.Log("longest request:", longest)
+	return longest
+}
+
+// detachedSocket leaves its connection to a goroutine that knows nothing of the route.
+func detachedSocket(w http.ResponseWriter, r *http.Request) {
+	conn := must(new(websocket.Upgrader).Upgrade(w, r, nil))
+	go func() {
+		defer conn.Close()
+		for {
+			if kind, message, err := conn.ReadMessage(); err != nil || conn.WriteMessage(kind, message) != nil {
+				return
+			}
+		}
+	}()
+}
+
+// flood writes until that fails, and keeps removing its deadline.
+func flood(contentType string) http.HandlerFunc {
+	return func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", contentType)
+		for c := http.NewResponseController(w); c.Flush() == nil; time.Sleep(50 * time.Millisecond) {
+			_ = c.SetWriteDeadline(time.Time{})
+			_, _ = w.Write(make([]byte, 32<<10))
+		}
+	}
+}
+
+func TestRestartEndsStreams(t *testing.T) {
+	for _, kind := range []string{"socket", "text/event-stream", "application/x-ndjson", "text/plain"} {
+		for _, path := range []struct{ via, stopped string }{{ownerHost, ownerHost}, {otherHost, ownerHost}, {otherHost, otherHost}} {
+			t.Run(fmt.Sprint(kind, path), func(t *testing.T) {
+				bubble.Test(t, func(t *testing.T) {
+					var s *service
+					var stream io.ReadCloser // stalled until the restart is over
+					if kind == "socket" {
+						s = startService(t, detachedSocket)
+						stream = s.openSocket(path.via).NetConn()
+					} else {
+						s = startService(t, flood(kind))
+						stream = must(s.client.Get("http://" + path.via + "/k")).Body
+					}
+					defer stream.Close()
+					if time.Sleep(time.Second); kind == "text/plain" {
+						time.Sleep(5 * time.Second)
+					}
+					require.Less(t, s.restart(t, path.stopped), time.Second)
+					_, err := io.Copy(io.Discard, stream)
+					require.Equal(t, kind != "socket", err != nil)
+				})
+			})
+		}
+	}
+}
+
+func TestRestartCompletesFiniteResponses(t *testing.T) {
+	for _, stopped := range []string{ownerHost, otherHost} {
+		bubble.Test(t, func(t *testing.T) {
+			s := startService(t, func(w http.ResponseWriter, r *http.Request) {
+				flush(w)
+				time.Sleep(4 * time.Second)
+				fmt.Fprint(w, r.Context().Err())
+			})
+			response := must(s.client.Get("http://" + otherHost + "/k"))
+			defer response.Body.Close()
+			var body strings.Builder
+			copied := make(chan error, 1)
+			go func() { _, err := io.Copy(&body, response.Body); copied <- err }()
+			s.restart(t, stopped)
+			require.NoError(t, <-copied)
+			require.Equal(t, "<nil>", body.String())
+		})
+	}
+}
+
+func TestForwardingLetsAHandlerExtendItsWriteTimeout(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		s := startService(t, func(w http.ResponseWriter, _ *http.Request) {
+			_ = http.NewResponseController(w).SetWriteDeadline(time.Time{})
+			time.Sleep(2 * time.Minute)
+			must(w.Write(make([]byte, 1e6)))
+		})
+		response := must(s.client.Get("http://" + otherHost + "/k"))
+		defer response.Body.Close()
+		require.Len(t, must(io.ReadAll(response.Body)), 1e6)
+	})
+}
+
+func TestHijackedConnectionFollowsOwnership(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		s := startService(t, detachedSocket)
+		conn := s.openSocket(otherHost)
+		defer conn.Close()
+		time.Sleep(6 * time.Minute) // more than IdleTimeout
+		require.Zero(t, s.replicas[ownerHost].Metrics().Moves[ondemand.ReasonIdle])
+		require.NoError(t, conn.WriteJSON(1))
+		require.NoError(t, conn.ReadJSON(new(int)))
+		fenced := time.Now()
+		s.replicas[ownerHost].Holder().Close()
+		require.Error(t, conn.ReadJSON(new(int)))
+		require.Zero(t, time.Since(fenced))
+	})
+}
