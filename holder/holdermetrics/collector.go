@@ -1,4 +1,4 @@
-// Package holdermetrics exports the metrics of a [holder.Holder] to Prometheus:
+// Package holdermetrics exports the metrics of a [holder.Holder], a replica or a router to Prometheus:
 //
 //	prometheus.MustRegister(holdermetrics.NewCollector(h))
 //
@@ -37,6 +37,14 @@ func NewCollector(h *holder.Holder) prometheus.Collector {
 	}
 }
 
+func histogram(desc *prometheus.Desc, h holder.Histogram) prometheus.Metric {
+	buckets := map[float64]uint64{}
+	for bound, n := range h.Buckets {
+		buckets[bound.Seconds()] = n
+	}
+	return prometheus.MustNewConstHistogram(desc, h.Count, h.Sum.Seconds(), buckets)
+}
+
 func (c *collector) Describe(ch chan<- *prometheus.Desc) {
 	for _, desc := range []*prometheus.Desc{c.held, c.deadline, c.latency, c.fences, c.renewed, c.failed, c.lost} {
 		ch <- desc
@@ -49,11 +57,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	if m.Held > 0 { // a 0 would trigger alerts on every standby replica
 		ch <- prometheus.MustNewConstMetric(c.deadline, prometheus.GaugeValue, m.MinRemaining.Seconds())
 	}
-	buckets := map[float64]uint64{}
-	for bound, n := range m.RenewalLatency.Buckets {
-		buckets[bound.Seconds()] = n
-	}
-	ch <- prometheus.MustNewConstHistogram(c.latency, m.RenewalLatency.Count, m.RenewalLatency.Sum.Seconds(), buckets)
+	ch <- histogram(c.latency, m.RenewalLatency)
 	// Every series starts at 0, or increase() would miss the first fence.
 	for _, cause := range []lease.FenceCause{
 		lease.CauseUnreachable, lease.CauseRejected, lease.CauseExpired,

@@ -3,6 +3,7 @@ package holdermetrics_test
 import (
 	"context"
 	"log/slog"
+	"net/http"
 	"net/http/httptest"
 	"os"
 	"regexp"
@@ -16,20 +17,22 @@ import (
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/holdermetrics"
+	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/holder/ondemand/httproute"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// scrape returns the exposition of h, which must contain the samples and only documented metrics.
-func scrape(t *testing.T, h *holder.Holder, samples ...string) string {
+// scrape returns the exposition of c, which must contain the samples and only documented metrics.
+func scrape(t *testing.T, c prometheus.Collector, samples ...string) string {
 	t.Helper()
 	registry, response := prometheus.NewPedanticRegistry(), httptest.NewRecorder()
-	registry.MustRegister(holdermetrics.NewCollector(h))
+	registry.MustRegister(c)
 	promhttp.HandlerFor(registry, promhttp.HandlerOpts{}).ServeHTTP(response, httptest.NewRequest("GET", "/", nil))
 	text := response.Body.String()
 	for _, sample := range samples {
-		if !strings.Contains(text, "\nleasenode_holder_"+sample+"\n") {
+		if !regexp.MustCompile(`\nleasenode_[a-z]+_` + regexp.QuoteMeta(sample) + `\n`).MatchString(text) {
 			t.Errorf("no %s in:\n%s", sample, text)
 		}
 	}
@@ -54,7 +57,8 @@ func TestCollectorFollowsLeases(t *testing.T) {
 		h, err := holder.New(slow, holder.Config{Owner: "o", TTL: 10 * time.Second, Clock: clock, Renewal: holder.Manual, Logger: slog.New(slog.DiscardHandler)})
 		require.NoError(t, err)
 		defer h.Close()
-		if text := scrape(t, h, "leases_held 0", `fences_total{cause="evicted"} 0`); strings.Contains(text, "time_to_deadline") {
+		c := holdermetrics.NewCollector(h)
+		if text := scrape(t, c, "leases_held 0", `fences_total{cause="evicted"} 0`); strings.Contains(text, "time_to_deadline") {
 			t.Error("a holder without leases reports a deadline")
 		}
 
@@ -64,16 +68,32 @@ func TestCollectorFollowsLeases(t *testing.T) {
 		l, err := h.Acquire(t.Context(), "renewed")
 		require.NoError(t, err)
 		require.NoError(t, l.Renew(t.Context()))
-		scrape(t, h, "leases_held 2", "time_to_deadline_seconds 5", "renewals_total 1", "renewal_duration_seconds_sum 1",
+		scrape(t, c, "leases_held 2", "time_to_deadline_seconds 5", "renewals_total 1", "renewal_duration_seconds_sum 1",
 			`renewal_duration_seconds_bucket{le="0.512"} 0`, `renewal_duration_seconds_bucket{le="1.024"} 1`)
 
 		store.Partition()
 		_ = l.Renew(t.Context())
 		time.Sleep(time.Minute)
-		scrape(t, h, "leases_held 0", "failures_total 1", `fences_total{cause="unreachable"} 1`, `fences_total{cause="expired"} 1`)
+		scrape(t, c, "leases_held 0", "failures_total 1", `fences_total{cause="unreachable"} 1`, `fences_total{cause="expired"} 1`)
 
 		store.Heal()
 		_ = l.Renew(t.Context())
-		scrape(t, h, "leases_lost_total 1", `fences_total{cause="expired"} 1`, "renewal_duration_seconds_count 3")
+		scrape(t, c, "leases_lost_total 1", `fences_total{cause="expired"} 1`, "renewal_duration_seconds_count 3")
+	})
+}
+
+func TestCollectorsFollowAReplicaAndItsRouter(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		start := func(context.Context, *holder.Lease, *int) error { time.Sleep(time.Second); return nil }
+		replica, err := ondemand.New(leasetest.NewMemory(lease.NewSystemClock()), ondemand.Config[int]{Address: "http://host:80", Start: start})
+		require.NoError(t, err)
+		router, err := httproute.New(replica, httproute.Config{})
+		require.NoError(t, err)
+		router.Handler(func(*http.Request) string { return "k" }, http.NotFoundHandler()).ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil))
+		scrape(t, holdermetrics.NewRouterCollector(router), `owner_wait_seconds_bucket{le="0.512"} 0`, `owner_wait_seconds_bucket{le="1.024"} 1`)
+		c := holdermetrics.NewReplicaCollector(replica)
+		scrape(t, c, "keys 1", "peers 0", "accepting 1", `moves_total{reason="drain"} 0`)
+		require.NoError(t, replica.Shutdown(t.Context()))
+		scrape(t, c, "keys 0", "accepting 0", `moves_total{reason="drain"} 1`)
 	})
 }

@@ -1,0 +1,34 @@
+package holdermetrics
+
+import (
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/holder/ondemand/httproute"
+)
+
+// NewReplicaCollector is like [NewCollector] for the keys of r. It does not include [ondemand.Replica.Holder].
+func NewReplicaCollector[T any](r *ondemand.Replica[T]) prometheus.Collector {
+	keys := prometheus.NewDesc("leasenode_replica_keys", "Keys that have started and are not stopping.", nil, nil)
+	peers := prometheus.NewDesc("leasenode_replica_peers", "Other replicas to which this one can move keys.", nil, nil)
+	accepting := prometheus.NewDesc("leasenode_replica_accepting", "Whether the replica takes new keys.", nil, nil)
+	moves := prometheus.NewDesc("leasenode_replica_moves_total", "Keys that the replica has given up.", []string{"reason"}, nil)
+	return prometheus.CollectorFunc(func(ch chan<- prometheus.Metric) {
+		m, accepts := r.Metrics(), 0.0
+		if m.Accepting {
+			accepts = 1
+		}
+		ch <- prometheus.MustNewConstMetric(keys, prometheus.GaugeValue, float64(m.Keys))
+		ch <- prometheus.MustNewConstMetric(peers, prometheus.GaugeValue, float64(m.Peers))
+		ch <- prometheus.MustNewConstMetric(accepting, prometheus.GaugeValue, accepts)
+		for reason, n := range m.Moves {
+			ch <- prometheus.MustNewConstMetric(moves, prometheus.CounterValue, float64(n), string(reason))
+		}
+	})
+}
+
+// NewRouterCollector is like [NewCollector] for the requests of rt. It does not include the replica.
+func NewRouterCollector[T any](rt *httproute.Router[T]) prometheus.Collector {
+	wait := prometheus.NewDesc("leasenode_router_owner_wait_seconds", "Time that requests waited for an owner, unless their key was being served locally.", nil, nil)
+	return prometheus.CollectorFunc(func(ch chan<- prometheus.Metric) { ch <- histogram(wait, rt.Metrics().OwnerWait) })
+}
