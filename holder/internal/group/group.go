@@ -137,10 +137,10 @@ func (g *Group) Run(ctx context.Context) {
 		Follower{Prefix: g.cfg.Prefix, Keep: g.isOther, Reset: g.reset, Event: g.apply, Log: g.cfg.Log}.Run(ctx, g.cfg.Store)
 	})
 	g.publishLoop(ctx)
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaveTimeout)
+	leaving, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaveTimeout)
 	defer cancel()
-	if g.publish(ctx) == nil { // the others act on the last report for republishGrace
-		_ = g.release(ctx) // it expires otherwise
+	if g.publish(leaving) == nil { // the others act on the last report for republishGrace
+		_ = g.release(leaving) // it expires otherwise
 	}
 }
 
