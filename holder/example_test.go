@@ -76,7 +76,7 @@ func ExampleHolder_Run() {
 }
 
 // One holder can own many keys, and renews them in batches. To rebalance keys as replicas join and
-// leave, use package shards.
+// leave, use package ondemand.
 func ExampleHolder_shards() {
 	ctx := context.Background()
 	store := leasetest.NewMemory(lease.NewSystemClock()) // in production, use client.Dial

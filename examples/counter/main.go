@@ -28,16 +28,16 @@ func main() {
 
 	cluster := must(client.Dial(strings.Split(*endpoints, ",")))
 	defer cluster.Close()
-	replica := must(ondemand.New(cluster, ondemand.Config[atomic.Int64]{Address: "http://" + *addr}))
+	replica := must(ondemand.New(cluster, ondemand.Config[atomic.Int64]{Service: "counter", Address: "http://" + *addr}))
 	router := must(httproute.New(replica, httproute.Config{}))
 
 	key := func(r *http.Request) string { return "tenants/" + r.PathValue("tenant") }
-	http.Handle("/{tenant}", router.Handler(key, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	mux := http.NewServeMux()
+	mux.Handle("/{tenant}", router.Handler(key, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		tenant := router.Route(r.Context()) // only the owner gets here; the context ends at the fence
 		fmt.Fprintln(w, *addr, "epoch", tenant.Lease.Epoch(), "request", tenant.State.Add(1))
 	})))
-	server := &http.Server{ReadTimeout: time.Minute}
-	if err := router.Serve(ctx, server, must(net.Listen("tcp", *addr))); err != nil {
+	if err := router.Serve(ctx, &http.Server{Handler: mux, ReadTimeout: time.Minute}, must(net.Listen("tcp", *addr))); err != nil {
 		log.Fatal(err)
 	}
 }

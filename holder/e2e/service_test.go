@@ -67,7 +67,6 @@ func (s *service) startReplica(member string) {
 	s.started++
 	owner := fmt.Sprintf("%s.%d", member, s.started)
 	s.T.Setenv(resourceVariable, s.dir)
-	s.T.Setenv(memberVariable, member)
 	p := &tenantProcess{process: startReplica(s.T, s.cluster, owner, serviceTTL), owner: owner, member: member, ended: make(chan struct{})}
 	s.replicas[member] = p
 	s.wg.Go(func() {
@@ -109,7 +108,7 @@ func (s *service) probe(ctx context.Context) {
 	}
 }
 
-// waitAllOwned waits until every tenant has an owner and the sharded tenants are balanced.
+// waitAllOwned waits until every tenant has an owner and the listed tenants are balanced.
 func (s *service) waitAllOwned() {
 	s.T.Helper()
 	now := reporter.Now()
@@ -119,7 +118,7 @@ func (s *service) waitAllOwned() {
 			if a.from < now {
 				return false
 			}
-			if strings.HasPrefix(key, sharded) {
+			if strings.HasPrefix(key, listed) {
 				loads[a.owner]++
 			}
 		}
@@ -137,7 +136,7 @@ func (s *service) latest() map[string]sample {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	latest := map[string]sample{}
-	for _, key := range append(tenantKeys(contended), tenantKeys(sharded)...) {
+	for _, key := range append(tenantKeys(contended), tenantKeys(listed)...) {
 		latest[key] = sample{}
 		for _, a := range s.samples[key] {
 			if a.until > latest[key].until {
@@ -172,7 +171,7 @@ func (s *service) sleep(d time.Duration) {
 	}
 }
 
-// Three replicas own 20 contended and 20 sharded tenants while nodes and replicas fail.
+// Three replicas own 20 contended and 20 listed tenants while nodes and replicas fail.
 func TestTenantServiceSurvivesFaults(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow; other tests cover each fault separately")

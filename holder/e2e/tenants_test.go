@@ -14,22 +14,19 @@ import (
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/holder/shards"
+	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/jepsen-like/reporter"
 )
 
-// With these variables set, a replica owns tenants until it receives SIGTERM.
-const (
-	resourceVariable = "LEASENODE_E2E_RESOURCE" // the directory of the fenced resource
-	memberVariable   = "LEASENODE_E2E_MEMBER"
-)
+// resourceVariable names the directory of the fenced resource. With it set, a replica owns tenants until SIGTERM.
+const resourceVariable = "LEASENODE_E2E_RESOURCE"
 
-// tenants is the number of tenants of each kind: contended and sharded.
+// tenants is the number of tenants of each kind: contended and listed.
 const tenants = 20
 
 const (
 	contended = "contended/"
-	sharded   = "divided/"
+	listed    = "listed/"
 )
 
 func tenantKeys(prefix string) []string {
@@ -64,8 +61,9 @@ func tenantService(endpoints string) error {
 	}
 	defer h.Close()
 	tenant := tenant{resource: reporter.NewFileResource(os.Getenv(resourceVariable))}
-	replica, err := shards.New(client, shards.Config{
-		Holder: config, MemberPrefix: "members/", Member: os.Getenv(memberVariable), Keys: tenantKeys(sharded), Work: tenant.work,
+	replica, err := ondemand.New(client, ondemand.Config[struct{}]{
+		Holder: config, Keys: tenantKeys(listed),
+		Work: func(ctx context.Context, l *holder.Lease, _ *struct{}) error { return tenant.work(ctx, l) },
 	})
 	if err != nil {
 		return err
@@ -73,7 +71,6 @@ func tenantService(endpoints string) error {
 	fmt.Println("ready")
 	var wg sync.WaitGroup
 	errs := make(chan error, tenants+2)
-	wg.Go(func() { errs <- replica.Run(ctx) })
 	for _, key := range tenantKeys(contended) {
 		wg.Go(func() {
 			if err := h.Run(context.WithoutCancel(ctx), key, tenant.work, holder.WithReacquire()); err != nil && ctx.Err() == nil {
@@ -84,6 +81,7 @@ func tenantService(endpoints string) error {
 	<-ctx.Done()
 	shutdownCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), waitTimeout)
 	defer cancel()
+	wg.Go(func() { errs <- replica.Shutdown(shutdownCtx) })
 	errs <- h.Shutdown(shutdownCtx)
 	wg.Wait()
 	close(errs)

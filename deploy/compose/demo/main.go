@@ -1,5 +1,5 @@
 // Command demo is one replica of a service with twenty tenants, each served by one replica at a
-// time. It demonstrates packages holder and holder/shards.
+// time. It demonstrates packages holder and holder/ondemand.
 //
 //	demo           serves its share of the tenants until SIGTERM
 //	demo owners    prints which replica serves which tenants
@@ -22,7 +22,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/holder/shards"
+	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -62,24 +62,25 @@ func run(ctx context.Context, args []string) error {
 	}
 }
 
-// serveShare serves this replica's share of the tenants until ctx is canceled. It then releases
-// them, so that other replicas take over immediately.
+// serveShare serves this replica's share of the tenants until ctx is canceled. It then hands
+// them to the other replicas.
 func serveShare(ctx context.Context, cluster *client.Client) error {
-	replica, err := shards.New(cluster, shards.Config{
-		Holder:       holder.Config{Owner: os.Getenv("REPLICA"), TTL: 10 * time.Second},
-		MemberPrefix: "replicas/",
-		Keys:         tenants(),
-		Work:         serveTenant,
+	replica, err := ondemand.New(cluster, ondemand.Config[struct{}]{
+		Service: "demo",
+		Holder:  holder.Config{Owner: os.Getenv("REPLICA"), TTL: 10 * time.Second},
+		Keys:    tenants(),
+		Work:    serveTenant,
 	})
 	if err != nil {
 		return fmt.Errorf("REPLICA: %w", err)
 	}
-	return replica.Run(ctx)
+	<-ctx.Done()
+	return replica.Shutdown(ctx)
 }
 
 // serveTenant runs while this replica owns a tenant. A real service calls l.Check before each
 // exclusive write and sends l.Epoch with it, so that the resource can reject a former owner.
-func serveTenant(ctx context.Context, l *holder.Lease) error {
+func serveTenant(ctx context.Context, l *holder.Lease, _ *struct{}) error {
 	log.Printf("serving %s, epoch %d", l.Key(), l.Epoch())
 	<-ctx.Done()
 	log.Printf("stopped serving %s: %v", l.Key(), context.Cause(ctx))

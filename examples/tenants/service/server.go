@@ -24,7 +24,6 @@ import (
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/holder/ondemand/httproute"
 	"github.com/leasenode/leasenode/holder/statestore"
-	"github.com/leasenode/leasenode/lease"
 )
 
 const (
@@ -35,7 +34,7 @@ const (
 
 // Config configures a replica.
 type Config struct {
-	Cluster lease.Store
+	Cluster ondemand.Store
 	// Bucket is the same for all replicas.
 	Bucket statestore.ObjectStore
 	// Holder sets the replica's name and the TTL of its leases.
@@ -49,7 +48,8 @@ type Config struct {
 // Run serves on listener until ctx is done. It then drains requests and releases its tenants.
 func Run(ctx context.Context, listener net.Listener, c Config) error {
 	replica, err := ondemand.New(c.Cluster, ondemand.Config[tenant]{
-		Address: "http://" + listener.Addr().String(), Holder: c.Holder, Start: c.startTenant, Stop: stopTenant,
+		Service: "notes", Address: "http://" + listener.Addr().String(), Holder: c.Holder,
+		Start: c.startTenant, Stop: stopTenant,
 	})
 	if err != nil {
 		return err

@@ -11,7 +11,7 @@ import (
 func public() []string {
 	return []string{
 		"lease", "lease/leasetest", "lease/tenant", "api/leasepb", "testcluster", "jepsen-like/reporter",
-		"holder", "holder/client", "holder/holdermetrics", "holder/shards", "holder/ondemand", "holder/ondemand/httproute",
+		"holder", "holder/client", "holder/holdermetrics", "holder/ondemand", "holder/ondemand/httproute",
 		"holder/statestore", "holder/statestore/statestoretest",
 		"holder/guard", "holder/guard/httpguard", "holder/guard/sqlguard",
 		"api", "fsm", "raftnet", "node", // documented as unstable
@@ -80,8 +80,8 @@ func bans() []ban {
 	return []ban{
 		{list{"lease", "lease/tenant", "internal/state/query"}, list{thirdParty, "lease/leasetest"}, "the domain uses only the standard library"},
 		{list{"holder/..."}, server, "applications embed it"},
-		{list{"holder", "holder/client", "holder/shards", "holder/ondemand/...", "holder/guard/...", "holder/statestore/..."}, list{"github.com/prometheus/..."}, "metrics are optional"},
-		{list{"holder", "holder/shards", "holder/ondemand/...", "holder/guard", "holder/statestore"}, list{grpc}, "it works with any lease.Store"},
+		{list{"holder", "holder/client", "holder/ondemand/...", "holder/guard/...", "holder/statestore/..."}, list{"github.com/prometheus/..."}, "metrics are optional"},
+		{list{"holder", "holder/ondemand/...", "holder/guard", "holder/statestore"}, list{grpc}, "it works with any lease.Store"},
 		{list{"holder/client"}, list{"holder"}, "the client is usable without a holder"},
 		{list{"fsm", "raftnet"}, list{grpc, tracing}, "consensus does not depend on the API"},
 		{list{"internal/consensus/storage/..."}, list{"lease"}, "the log is opaque to storage"},
