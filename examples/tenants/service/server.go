@@ -43,13 +43,15 @@ type Config struct {
 	Dir string
 	// Key maps a user to the lease key of a tenant, or to "" if the user is invalid.
 	Key func(user string) string
+	// Work, if not nil, runs in the background for each tenant that this replica owns, until ctx ends.
+	Work func(ctx context.Context, l *holder.Lease)
 }
 
 // Run serves on listener until ctx is done. It then drains requests and releases its tenants.
 func Run(ctx context.Context, listener net.Listener, c Config) error {
 	replica, err := ondemand.New(c.Cluster, ondemand.Config[tenant]{
 		Service: "notes", Address: "http://" + listener.Addr().String(), Holder: c.Holder,
-		Start: c.startTenant, Stop: stopTenant,
+		Start: c.startTenant, Work: c.workOnTenant, Stop: stopTenant,
 	})
 	if err != nil {
 		return err

@@ -23,6 +23,7 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/holder/statestore"
+	"github.com/leasenode/leasenode/jepsen-like/reporter"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -39,10 +40,15 @@ func main() {
 	}
 }
 
-// run serves a single tenant, whose key comes from the harness, and writes to it until SIGTERM.
+// tenants is high enough that balancing moves some to a replica that has lost its own.
+const tenants = 6
+
+func leaseKey(user string) string { return "notes/" + user }
+
+// run serves the tenants, and writes to them until SIGTERM.
 func run(clock lease.Clock) error {
-	writing, stopWriting := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stopWriting()
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
 	cluster, err := client.Dial(strings.Split(os.Getenv("LEASENODE_ENDPOINTS"), ","))
 	if err != nil {
 		return err
@@ -60,19 +66,21 @@ func run(clock lease.Clock) error {
 	if err != nil {
 		return err
 	}
-	w := newWriter("http://" + listener.Addr().String())
-	serving, stopServing := context.WithCancel(context.Background())
-	go func() {
-		defer stopServing()
-		w.run(writing)
-	}()
-	err = service.Run(serving, listener, service.Config{
-		Cluster: cluster, Bucket: bucket, Holder: holder.Config{Owner: owner, TTL: 2 * time.Second, Clock: clock, OnChange: w.onChange},
-		Dir: filepath.Join(dir, owner), Key: func(string) string { return os.Getenv("LEASENODE_KEY") },
+	lines, writers := reporter.New(os.Stdout), map[string]*writer{}
+	var reading sync.WaitGroup
+	for i := range tenants {
+		w := newWriter(lines, listener.Addr(), fmt.Sprint("user", i))
+		writers[w.key] = w
+		reading.Go(func() { w.readLoop(ctx) })
+	}
+	err = service.Run(ctx, listener, service.Config{
+		Cluster: cluster, Bucket: bucket, Holder: holder.Config{Owner: owner, TTL: 2 * time.Second, Clock: clock},
+		Dir: filepath.Join(dir, owner), Key: leaseKey,
+		Work: func(ctx context.Context, l *holder.Lease) { writers[l.Key()].own(ctx, l) },
 	})
-	stopWriting()
-	<-serving.Done()
-	return errors.Join(err, w.lines.Err())
+	stop()
+	reading.Wait()
+	return errors.Join(err, lines.Err())
 }
 
 // blindClock ignores process pauses, so a lease that expired during one appears held until the
