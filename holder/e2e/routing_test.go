@@ -2,6 +2,7 @@ package e2e_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -10,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -24,12 +26,14 @@ import (
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/holder/ondemand/httproute"
+	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
 const (
 	routedVariable = "E2E_ROUTED_ADDR"
 	routedTenants  = 1000
+	maxReplicas    = 5
 )
 
 // routedReplica numbers the requests of each tenant and epoch. It never checks its leases itself.
@@ -65,14 +69,15 @@ func routedReplica(endpoints, addr string) error {
 	return router.Serve(ctx, &http.Server{Handler: mux, ReadTimeout: waitTimeout}, listener)
 }
 
-// fleet is three routed replicas behind a load balancer, with a check of every response.
+// fleet is routed replicas behind a load balancer, with a check of every response.
 type fleet struct {
 	*cluster
 	web       *http.Client
-	addrs     [3]string
-	processes [3]*exec.Cmd
-	balanced  [3]sync.RWMutex // write-locked while the replica gets no load
-	killing   atomic.Bool     // allows 502
+	addrs     [maxReplicas]string
+	processes [maxReplicas]*exec.Cmd    // nil unless running
+	balanced  [maxReplicas]sync.RWMutex // write-locked while the replica gets no load
+	entries   int                       // the load balancer picks one of so many replicas, or the next that is in service
+	killing   atomic.Bool               // allows 502
 	served    atomic.Int64
 	unknown   atomic.Int64
 
@@ -85,12 +90,15 @@ type grant struct{ pid, responses, executed int }
 
 func startFleet(t *testing.T) *fleet {
 	if testing.Short() {
-		t.Skip("takes about 15 s")
+		t.Skip("takes up to 45 s")
 	}
-	f := &fleet{cluster: startCluster(t), grants: map[[2]int]grant{}, web: &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 64}}}
+	f := &fleet{cluster: startCluster(t), entries: 3, grants: map[[2]int]grant{}, web: &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 64}}}
 	t.Cleanup(f.web.CloseIdleConnections)
 	for i := range f.addrs {
 		f.addrs[i] = f.FreeAddr()
+		f.balanced[i].Lock()
+	}
+	for i := range 3 {
 		f.startReplica(i)
 	}
 	f.forEachTenant(func(tenant int) { f.send(tenant) })
@@ -105,6 +113,14 @@ func (f *fleet) startReplica(i int) {
 	f.T.Cleanup(func() { _ = cmd.Wait() })
 	f.processes[i] = cmd
 	f.control(i, "/heal")
+	f.balanced[i].Unlock()
+}
+
+func (f *fleet) stopReplica(i int, s syscall.Signal) error {
+	f.balanced[i].Lock()
+	cmd := f.processes[i]
+	f.processes[i] = nil
+	return errors.Join(cmd.Process.Signal(s), cmd.Wait())
 }
 
 func (f *fleet) control(i int, path string) {
@@ -117,9 +133,9 @@ func (f *fleet) control(i int, path string) {
 
 // send sends one request through the load balancer, which never retries.
 func (f *fleet) send(tenant int) (pid int) {
-	i := rand.N(3)
+	i := rand.N(f.entries)
 	for !f.balanced[i].TryRLock() {
-		i = rand.N(3)
+		i = (i + 1) % maxReplicas
 	}
 	defer f.balanced[i].RUnlock()
 	return f.post(f.addrs[i], tenant, http.Header{})
@@ -180,16 +196,17 @@ func (f *fleet) forEachTenant(visit func(tenant int)) {
 	all.Wait()
 }
 
-// underLoad sends requests for random tenants while faults runs.
+// underLoad sends requests for the tenants in turn while faults runs.
 func (f *fleet) underLoad(faults func()) {
 	var all sync.WaitGroup
 	var done atomic.Bool
+	var sent atomic.Int64
 	defer all.Wait()
 	defer done.Store(true)
 	for range 8 {
 		all.Go(func() {
 			for !done.Load() && !f.T.Failed() {
-				f.send(rand.N(routedTenants))
+				f.send(int(sent.Add(1) % routedTenants))
 			}
 		})
 	}
@@ -205,22 +222,84 @@ func (f *fleet) wantTakeovers(atLeast int) {
 	}
 }
 
-func TestRoutingLosesNoRequestInARollingRestart(t *testing.T) {
-	f := startFleet(t)
-	f.underLoad(func() {
-		for i, process := range f.processes {
-			f.balanced[i].Lock()
-			_ = process.Process.Signal(syscall.SIGTERM)
-			assert.NoError(t, process.Wait())
-			f.startReplica(i)
-			f.balanced[i].Unlock()
+// placement returns the number of tenants of each running replica, and the number of grants so far.
+func (f *fleet) placement() (loads []int, grants int) {
+	byAddress := map[string]int{}
+	for request := (lease.ListRequest{Prefix: "tenants/", PageSize: lease.MaxPageSize}); ; {
+		page, err := f.client.List(f.timeoutContext(), request)
+		require.NoError(f.T, err)
+		for _, r := range page.Results {
+			if grants += int(r.Record.Epoch); r.Remaining > 0 {
+				byAddress[r.Record.Attributes[ondemand.AddressAttribute]]++
+			}
 		}
-	})
-	for id, g := range f.grants {
-		if g.executed != g.responses {
-			t.Errorf("tenant %d, epoch %d: %d executions for %d responses", id[0], id[1], g.executed, g.responses)
+		if request.PageToken = page.NextPageToken; request.PageToken == "" {
+			break
 		}
 	}
+	for i, process := range f.processes {
+		if process != nil {
+			loads = append(loads, byAddress["http://"+f.addrs[i]])
+		}
+	}
+	return loads, grants
+}
+
+func sum(values []int) (total int) {
+	for _, v := range values {
+		total += v
+	}
+	return total
+}
+
+// settle makes a change, and waits until the replicas are balanced and no key moves any more. It returns
+// the number of moves.
+func (f *fleet) settle(name string, change func()) int {
+	const quietTime = 4 * time.Second // longer than an imbalance lasts before keys move
+	loads, before := f.placement()
+	change()
+	began, grants := time.Now(), before
+	var skewed, moved time.Duration // when each was last seen
+	for tick := time.Tick(500 * time.Millisecond); time.Since(began) < max(skewed, moved)+quietTime; <-tick {
+		previous := grants
+		if loads, grants = f.placement(); grants != previous || sum(loads) < routedTenants {
+			moved = time.Since(began)
+		}
+		if mean := routedTenants / len(loads); max(slices.Max(loads)-mean, mean-slices.Min(loads)) > mean/5 {
+			skewed = time.Since(began)
+		}
+		require.Less(f.T, skewed, 30*time.Second, "%s: %v is not within 20 %% of the mean", name, loads)
+		require.Less(f.T, moved, waitTimeout, "%s: keys keep moving", name)
+	}
+	f.T.Logf("%s: within 20 %% of the mean after %.1f s; %v after %d moves and %.1f s", name, skewed.Seconds(), loads, grants-before, moved.Seconds())
+	return grants - before
+}
+
+// Except in the rolling restart, all requests enter through one replica, which is the harder case.
+func TestRoutingStaysBalancedAndLosesNoRequest(t *testing.T) {
+	f := startFleet(t)
+	f.underLoad(func() {
+		f.settle("rolling restart", func() {
+			for i := range 3 {
+				assert.NoError(t, f.stopReplica(i, syscall.SIGTERM))
+				f.startReplica(i)
+			}
+		})
+	})
+	f.entries = 1
+	f.underLoad(func() {
+		moves := f.settle("scaling from 3 to 5", func() {
+			f.startReplica(3)
+			f.startReplica(4)
+		})
+		const minMoves = routedTenants * 2 / 5
+		assert.LessOrEqual(t, moves, minMoves*3/2, "moves")
+	})
+	for id, g := range f.grants {
+		assert.Equal(t, g.responses, g.executed, "executions for tenant %d, epoch %d", id[0], id[1])
+	}
+	f.killing.Store(true)
+	f.underLoad(func() { f.settle("crash", func() { _ = f.stopReplica(1, syscall.SIGKILL) }) })
 	f.wantTakeovers(routedTenants)
 }
 
@@ -243,11 +322,8 @@ func TestRoutingKeepsOneOwnerThroughKillsAndPartitions(t *testing.T) {
 		f.balanced[0].Unlock()
 		f.killing.Store(true)
 		for i := 1; i < 3; i++ {
-			f.balanced[i].Lock()
-			_ = f.processes[i].Process.Kill()
-			_ = f.processes[i].Wait()
+			_ = f.stopReplica(i, syscall.SIGKILL)
 			f.startReplica(i) // at the address in its predecessor's leases
-			f.balanced[i].Unlock()
 		}
 	})
 	f.wantTakeovers(routedTenants / 2)
