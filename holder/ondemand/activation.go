@@ -267,8 +267,12 @@ func (a *activation[T]) work(ctx context.Context) {
 }
 
 // awaitResumption gives a fenced lease one TTL to resume. A partitioned replica cannot learn that it
-// has lost the key, and must stop it nevertheless.
+// has lost the key, and must stop it nevertheless. A listed key keeps waiting: after an outage, its
+// abandoned lease would block the work for another TTL.
 func (a *activation[T]) awaitResumption() bool {
+	if a.replica.listed.has(a.lease.Key()) {
+		return a.lease.AwaitHeld(a.admitting) == nil
+	}
 	ctx, cancel := context.WithTimeout(a.admitting, a.replica.config.Holder.TTL)
 	defer cancel()
 	return a.lease.AwaitHeld(ctx) == nil

@@ -11,7 +11,7 @@
 //
 // A fence cancels the contexts of the current callers, and new callers wait. If the lease resumes,
 // no other replica has owned the key, so the state is kept and no hook runs. A lease that stays
-// fenced for a TTL counts as lost.
+// fenced for a TTL counts as lost, unless its key is listed.
 //
 // # Placement
 //
