@@ -26,6 +26,7 @@ type listedKeys[T any] struct {
 	free     map[string]freeKey   // those that may have no owner
 	failed   map[string]failedKey // on this replica
 	reserved int                  // by this replica
+	lookups  int                  // in progress
 }
 
 type freeKey struct{ since, retryAt time.Duration }
@@ -106,13 +107,13 @@ func (l *listedKeys[T]) takeLocked() {
 		}
 	}
 	for key, f := range l.free {
-		if examined++; examined > maxExamined || len(r.lookups) >= maxRequests {
+		if examined++; examined > maxExamined || l.lookups >= maxRequests {
 			return
 		}
 		o, cached := r.cache.get(key, now)
 		switch {
 		case now < max(f.retryAt, l.failed[key].retryAt), cached && o.err != nil, r.reserved[key] != nil, r.lookups[key] != nil:
-		case l.reserved+len(r.lookups) < share, now >= f.since+delay:
+		case l.reserved+l.lookups < share, now >= f.since+delay:
 			l.free[key] = freeKey{since: f.since, retryAt: now + failureInterval}
 			r.startLookupLocked(key)
 		}

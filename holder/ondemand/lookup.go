@@ -58,7 +58,9 @@ func (r *Replica[T]) joinLookupLocked(key string) (*lookup[T], error) {
 
 func (r *Replica[T]) startLookupLocked(key string) *lookup[T] {
 	q := &lookup[T]{replica: r, key: key, began: r.clock.Monotonic(), done: make(chan struct{})}
-	r.lookups[key] = q
+	if r.lookups[key] = q; r.listed.has(key) {
+		r.listed.lookups++
+	}
 	r.wg.Go(func() { q.finish(q.run()) })
 	return q
 }
@@ -201,6 +203,7 @@ func (q *lookup[T]) finish(a *activation[T], o outcome) {
 		r.admitLocked(a, q.waiters)
 	}
 	if r.listed.has(q.key) {
+		r.listed.lookups--
 		wakeup.Signal(r.placer.wake)
 	}
 	close(q.done)

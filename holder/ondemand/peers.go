@@ -51,14 +51,18 @@ func (ps peers) updated(members []group.Member, ownAddress string) peers {
 	return next
 }
 
-// available returns the loads of the peers that can take keys, including on trial if trial is set.
-func (ps peers) available(now time.Duration, trial bool) (found []load) {
+// available returns the loads of the peers that can take keys, and of those that take them only on trial.
+func (ps peers) available(now time.Duration) (trusted, suspect []load) {
 	for _, p := range ps {
-		if p.Accepting && (trial || !p.Suspect) && p.reachable && now >= max(p.ignoredUntil, p.unlistedUntil) {
-			found = append(found, load{p.Name, p.Keys + p.offered})
+		switch l := (load{p.Name, p.Keys + p.offered}); {
+		case !p.Accepting, !p.reachable, now < max(p.ignoredUntil, p.unlistedUntil):
+		case p.Suspect:
+			suspect = append(suspect, l)
+		default:
+			trusted = append(trusted, l)
 		}
 	}
-	return found
+	return trusted, suspect
 }
 
 // allComplain reports whether there are peers, and none can reach this replica.

@@ -170,12 +170,14 @@ func (p *placer[T]) acceptingLocked() bool {
 func (p *placer[T]) wantsFreeKeysLocked() bool { return p.acceptingLocked() && !p.starts.suspect() }
 
 func (p *placer[T]) loadsLocked() loads {
-	return loads{own: p.keptLocked() - p.unclaimed, peers: p.peers.available(p.now(), false)}
+	trusted, _ := p.peers.available(p.now())
+	return loads{own: p.keptLocked() - p.unclaimed, peers: trusted}
 }
 
 // trialLoadsLocked includes the suspect peers. Only balancing gives them keys, so that they can recover.
 func (p *placer[T]) trialLoadsLocked() loads {
-	return loads{own: p.keptLocked() - p.unclaimed, peers: p.peers.available(p.now(), true)}
+	trusted, suspect := p.peers.available(p.now())
+	return loads{own: p.keptLocked() - p.unclaimed, peers: append(trusted, suspect...)}
 }
 
 // reasonLocked returns why this replica would move a key now.

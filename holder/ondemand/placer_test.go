@@ -420,3 +420,19 @@ func TestDrainMovesAKeyWhoseClaimWasLost(t *testing.T) {
 		f.wantBalance(2, b)
 	})
 }
+
+func TestListedKeysDoNotWaitForRequestedOnes(t *testing.T) {
+	withService(t, func(s service) {
+		a := s.start(config{Address: "a", Keys: []string{"listed"}, Start: func(ctx context.Context, l *holder.Lease, _ *int) error {
+			if l.Key() != "listed" {
+				<-ctx.Done()
+			}
+			return ctx.Err()
+		}})
+		for _, key := range keys(80) {
+			_, _ = a.resolveWithin(key, time.Millisecond)
+		}
+		time.Sleep(2 * time.Second)
+		require.Equal(s, 1, a.Metrics().Keys)
+	})
+}
