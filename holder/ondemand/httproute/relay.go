@@ -43,7 +43,7 @@ func (rt *Router[T]) forward(w http.ResponseWriter, f *forwarder, owner *url.URL
 	streams, endStreams := context.WithCancel(rt.serving)
 	defer endStreams()
 	r := &relay{forwarder: f, streams: streams, overdue: rt.overdue, encoded: w.Header().Get("Content-Encoding") != ""}
-	r.w = responseWriter{ResponseWriter: w, source: r, cancel: cancel, relayed: true}
+	r.w = responseWriter{ResponseWriter: w, source: r, cancel: cancel}
 	if server, ok := ctx.Value(http.ServerContextKey).(*http.Server); ok {
 		r.writeTimeout = server.WriteTimeout
 	}

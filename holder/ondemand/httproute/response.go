@@ -26,9 +26,9 @@ const (
 // responseWriter follows a local or relayed response, so that the router can end it.
 type responseWriter struct {
 	http.ResponseWriter
-	source  streamSource
-	cancel  context.CancelCauseFunc // of the request
-	relayed bool                    // flushes are not the handler's
+	source streamSource
+	cancel context.CancelCauseFunc   // of the request
+	route  interface{ ended() bool } // nil if the response is relayed
 	// Only the handler uses these.
 	started, flushed bool
 
@@ -50,7 +50,12 @@ func (w *responseWriter) start() {
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.started, w.openEnded = true, w.deadline.IsZero() && w.Header()["Content-Length"] == nil
+	w.started, w.openEnded = true, w.Header()["Content-Length"] == nil && !w.interruptedLocked()
+}
+
+// interruptedLocked also asks the route, because a handler can notice its end before the router does.
+func (w *responseWriter) interruptedLocked() bool {
+	return !w.deadline.IsZero() || w.route != nil && w.route.ended()
 }
 
 func (w *responseWriter) WriteHeader(status int) {
@@ -93,7 +98,7 @@ func (w *responseWriter) classifyLocked() {
 	case !w.openEnded:
 	case isStreamType(mediaType(w.Header())):
 		w.beginStreamLocked(streamGrace)
-	case !w.relayed:
+	case w.route != nil: // the flushes of a relay are not the handler's
 		w.afterLocked(streamAge, func() { w.beginStreamLocked(streamGrace) })
 	}
 }
@@ -204,7 +209,7 @@ func (w *responseWriter) end(cause error) {
 func (w *responseWriter) truncated() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.started && w.openEnded && !w.deadline.IsZero() && mediaType(w.Header()) != eventStream
+	return w.started && w.openEnded && w.interruptedLocked() && mediaType(w.Header()) != eventStream
 }
 
 // abort makes the client's read of the body fail. Under a server, it does not return.

@@ -179,6 +179,7 @@ func (rt *Router[T]) Handler(key func(*http.Request) string, next http.Handler) 
 func (rt *Router[T]) serveLocal(w http.ResponseWriter, r *http.Request, route *ondemand.Route[T], next http.Handler) {
 	local := &localRequest[T]{router: rt, route: route, request: r, response: responseWriter{ResponseWriter: w, source: route}}
 	response := &local.response
+	response.route = local
 	local.Context, response.cancel = context.WithCancelCause(r.Context())
 	defer response.finish()
 	defer context.AfterFunc(route.Context, func() { response.end(context.Cause(route.Context)) })()
@@ -204,6 +205,8 @@ type localRequest[T any] struct {
 	request  *http.Request
 	response responseWriter
 }
+
+func (l *localRequest[T]) ended() bool { return !l.route.Lease.Held() || l.route.Context.Err() != nil }
 
 // callerKey is the context key of the outermost request that is being served.
 type callerKey struct{}

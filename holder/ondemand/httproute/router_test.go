@@ -11,6 +11,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"runtime"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -23,6 +24,7 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/holder/ondemand/httproute"
+	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
@@ -250,6 +252,26 @@ func TestFencedHandlerDoesNotSucceedByDefault(t *testing.T) {
 		}).server.Start()
 		require.Equal(t, test.want, r.do(r.request("POST", "k", nil)))
 	}
+}
+
+func TestFencedHandlerCannotTruncateSilently(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		r := must(ondemand.New(newStore(), ondemand.Config[int]{Address: "http://host:80"}))
+		defer func() { require.NoError(t, r.Shutdown(t.Context())) }()
+		router := must(httproute.New(r, httproute.Config{}))
+		handler := router.Handler(func(*http.Request) string { return rand.Text() }, http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+			fmt.Fprint(w, "part")
+			route := router.Route(req.Context())
+			go func() { _ = route.Lease.Release(t.Context()) }()
+			for route.Lease.Held() { // notices the fence before the router does
+				runtime.Gosched()
+			}
+		}))
+		request := httptest.NewRequestWithContext(context.WithValue(t.Context(), http.ServerContextKey, new(http.Server)), "GET", "/", nil)
+		for range 200 {
+			require.PanicsWithValue(t, http.ErrAbortHandler, func() { handler.ServeHTTP(httptest.NewRecorder(), request) })
+		}
+	})
 }
 
 func TestDrainedHandlerDoesNotSucceedByDefault(t *testing.T) {
