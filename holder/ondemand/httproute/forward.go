@@ -79,6 +79,10 @@ func (f *forwarder) outgoing(owner *url.URL, stream *streamedBody) *http.Request
 		ContentLength: in.ContentLength, Trailer: in.Trailer, // filled in at the end of the body
 	}
 	out.URL.Scheme, out.URL.Host = owner.Scheme, owner.Host
+	if in.Method == http.MethodHead {
+		// The response ends with its header, but the handler of a stream runs until the connection closes.
+		out.ProtoMajor, out.Close = 1, true
+	}
 	if in.RequestURI == "" && in.ContentLength == 0 && in.Body != nil && in.Body != http.NoBody {
 		out.ContentLength = -1 // from http.NewRequest
 	}

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/gorilla/websocket"
@@ -210,5 +211,18 @@ func TestHijackedConnectionFollowsOwnership(t *testing.T) {
 		s.replicas[ownerHost].Holder().Close()
 		require.Error(t, conn.ReadJSON(new(int)))
 		require.Zero(t, time.Since(fenced))
+	})
+}
+
+func TestHeadOfAStreamBlocksNoOtherRequest(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		s := startService(t, func(w http.ResponseWriter, r *http.Request) { flush(w); <-r.Context().Done() })
+		s.client.Timeout = time.Minute
+		for range 2 {
+			response, err := s.client.Head("http://" + otherHost + "/k")
+			require.NoError(t, err)
+			require.NoError(t, response.Body.Close())
+			synctest.Wait()
+		}
 	})
 }
