@@ -21,6 +21,9 @@ import (
 // headerDelay is how long a header waits to share a packet with a body of known length.
 const headerDelay = 10 * time.Millisecond
 
+// overdueGrace lets a response of unknown length finish if it begins late in a shutdown.
+const overdueGrace = time.Second
+
 // relay is one attempt to forward a request and to copy its response. Unlike httputil.ReverseProxy, it
 // keeps headers, flushes, and the data that a client sends ahead of an upgrade.
 type relay struct {
@@ -147,7 +150,9 @@ func (r *relay) respond(ctx context.Context, response *http.Response) error {
 		return r.tunnel(response, owner)
 	}
 	if response.ContentLength < 0 {
-		defer context.AfterFunc(r.overdue, func() { r.w.end(ondemand.ErrStopping) })()
+		defer context.AfterFunc(r.overdue, func() {
+			r.w.locked(func() { r.w.afterLocked(overdueGrace, func() { r.w.interruptLocked(ondemand.ErrStopping) }) })
+		})()
 	}
 	r.waitForOwner() // the header counts as progress
 	r.writeHeader(response)

@@ -226,3 +226,17 @@ func TestHeadOfAStreamBlocksNoOtherRequest(t *testing.T) {
 		}
 	})
 }
+
+func TestSlowShutdownCompletesLateResponses(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		s := startService(t, func(w http.ResponseWriter, _ *http.Request) { flush(w); time.Sleep(time.Millisecond) })
+		busy := must(s.replicas[otherHost].Resolve(t.Context(), "/busy"))
+		defer busy.Done()
+		go func() { _ = s.stop[otherHost]() }()
+		time.Sleep(13 * time.Second) // more than half of ShutdownTimeout
+		response := must(s.client.Get("http://" + otherHost + "/k"))
+		defer response.Body.Close()
+		_, err := io.ReadAll(response.Body)
+		require.NoError(t, err)
+	})
+}
