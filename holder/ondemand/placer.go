@@ -380,6 +380,12 @@ func (p *placer[T]) handOverLocked(key string, to *peer) bool {
 // adoptLocked begins to take an offered or assigned key, unless this replica declines it.
 func (p *placer[T]) adoptLocked(m group.Message) bool {
 	r := p.replica
+	if a, ok := p.adoptions[m.Key]; ok && m.Kind == kindOffer && a.from != m.Peer && p.acceptingLocked() {
+		// The sender got the key first, so this replica is still waiting for it.
+		p.adoptions[m.Key] = adoption{m.Peer, a.cancel}
+		p.group.Send(group.Message{Peer: m.Peer, Kind: kindClaim, Key: m.Key})
+		return true
+	}
 	switch {
 	case r.config.Address == "" && !r.listed.has(m.Key):
 		p.group.Send(group.Message{Peer: m.Peer, Kind: kindUnlisted})

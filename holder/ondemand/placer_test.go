@@ -436,3 +436,21 @@ func TestListedKeysDoNotWaitForRequestedOnes(t *testing.T) {
 		require.Equal(s, 1, a.Metrics().Keys)
 	})
 }
+
+func TestBalancingMovesAKeyToAReplicaThatLostTheRaceForIt(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		all := f.join(2, config{})
+		a, late := all[0], all[1]
+		a.visit(1)
+		late.store.FailAll(leasetest.Acquire, leasetest.Fault{DelayBefore: 4 * time.Second})
+		require.NoError(f, a.Shutdown(f.Context()))
+		late.store.FailAll(leasetest.Acquire, leasetest.Fault{})
+		winner := f.join(1, config{})[0]
+		winner.wantRoute("k/0", "epoch 2").Done()
+		for _, key := range keys(4)[1:] {
+			stream := winner.wantRoute(key, "epoch 1")
+			context.AfterFunc(stream.Stream(), stream.Done)
+		}
+		f.wantBalance(4, winner, late)
+	})
+}
