@@ -2,12 +2,10 @@ package httproute
 
 import (
 	"bufio"
-	"errors"
 	"io"
 	"net/http"
 	"net/url"
 	"strings"
-	"sync/atomic"
 	"time"
 )
 
@@ -66,7 +64,8 @@ func reject(w http.ResponseWriter, r *http.Request) {
 // reads would never get the body.
 func requestBodyFirst(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		body := &requestedBody{Closer: r.Body, reader: bufio.NewReaderSize(r.Body, 1), ready: make(chan struct{})}
+		source := &streamedBody{source: r.Body} // sees the end when the server does, even if next does not
+		body := &requestedBody{Closer: r.Body, reader: bufio.NewReaderSize(source, 1), ready: make(chan struct{})}
 		r.Body = body
 		inner := innermost(w)
 		switch _, native := inner.(interface{ EnableFullDuplex() error }); {
@@ -84,7 +83,7 @@ func requestBodyFirst(next http.Handler) http.Handler {
 			body.peek()
 		}
 		next.ServeHTTP(w, r)
-		if !body.complete.Load() {
+		if !source.complete.Load() {
 			lingerOnClose(inner)
 		}
 	})
@@ -106,10 +105,9 @@ func innermost(w http.ResponseWriter) http.ResponseWriter {
 // requestedBody is a request body that the router may have begun to read.
 type requestedBody struct {
 	io.Closer
-	reader   *bufio.Reader
-	ready    chan struct{}
-	err      error // of peek
-	complete atomic.Bool
+	reader *bufio.Reader
+	ready  chan struct{}
+	err    error // of peek
 }
 
 func (b *requestedBody) peek() {
@@ -121,7 +119,5 @@ func (b *requestedBody) Read(p []byte) (int, error) {
 	if <-b.ready; b.err != nil {
 		return 0, b.err
 	}
-	n, err := b.reader.Read(p)
-	b.complete.Store(errors.Is(err, io.EOF))
-	return n, err
+	return b.reader.Read(p)
 }

@@ -240,3 +240,18 @@ func TestSlowShutdownCompletesLateResponses(t *testing.T) {
 		require.NoError(t, err)
 	})
 }
+
+func TestUploadReadWithoutEOFFailsNoOtherRequest(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		s := startService(t, func(w http.ResponseWriter, r *http.Request) {
+			must(io.CopyN(io.Discard, r.Body, r.ContentLength-1))
+			must(io.CopyN(io.Discard, r.Body, 1))
+			flush(w)
+		})
+		for range 2 {
+			response := must(s.client.Do(must(http.NewRequestWithContext(t.Context(), "GET", "http://"+otherHost+"/k", bytes.NewReader(make([]byte, 1e5))))))
+			require.Empty(t, string(must(io.ReadAll(response.Body))))
+			require.NoError(t, response.Body.Close())
+		}
+	})
+}
