@@ -5,6 +5,7 @@ import (
 	"slices"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -147,6 +148,7 @@ func (m *member) proposeLate(t *testing.T, mutations ...lease.Mutation) {
 	for range 5 {
 		ctx := flow.WithArrival(t.Context())
 		time.Sleep(time.Second)
+		synctest.Wait()                 // the periodic tick is due too, and would dilute an entry that it shares
 		require.NoError(t, m.Tick(ctx)) // another entry must not hide the delay
 		_, err := m.Propose(ctx, mutations)
 		require.NoError(t, err)
