@@ -7,9 +7,10 @@ import (
 )
 
 const (
-	probeInterval, probeTimeout = time.Second, 2 * time.Second
-	// A peer is told after every complaintProbes failed probes, and believes it for verdictAge. One
-	// that ignores an offer is also avoided for that long, unless it publishes.
+	// probeTimeout allows for a slow connection and TLS handshake. With probeInterval, it is below verdictAge.
+	probeInterval, probeTimeout = time.Second, 7 * time.Second
+	// After complaintProbes failed probes in a row, a peer is notified of each, which counts for verdictAge.
+	// One that ignores an offer is also avoided for that long, unless it publishes.
 	complaintProbes = 3
 	verdictAge      = 10 * time.Second
 )

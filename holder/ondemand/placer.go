@@ -115,7 +115,9 @@ func (p *placer[T]) tickLocked(ctx context.Context, probes *sync.WaitGroup) {
 			probes.Go(func() {
 				ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 				defer cancel()
-				p.probed(to, probe(ctx, address))
+				if err := probe(ctx, address); p.recordProbe(to, err) == complaintProbes {
+					p.replica.log.Warn("replica is unreachable, and gets no keys from this one", "address", address, "error", err)
+				}
 			})
 		}
 	}
@@ -133,19 +135,16 @@ func (p *placer[T]) updatePeersLocked() {
 	}
 }
 
-func (p *placer[T]) probed(to *peer, err error) {
+// recordProbe records the result of a probe, and returns the number of consecutive failures.
+func (p *placer[T]) recordProbe(to *peer, err error) int {
 	p.replica.mu.Lock()
 	defer p.replica.mu.Unlock()
 	if to.reachable, to.probeAt = err == nil, p.now()+probeInterval; err == nil {
 		to.failedProbes = 0
-		return
-	}
-	if to.failedProbes++; to.failedProbes%complaintProbes == 0 {
+	} else if to.failedProbes++; to.failedProbes >= complaintProbes {
 		p.group.Send(group.Message{Peer: to.Name, Kind: kindUnreachable})
 	}
-	if to.failedProbes == complaintProbes {
-		p.replica.log.Warn("replica is unreachable, and gets no keys from this one", "address", to.Address, "error", err)
-	}
+	return to.failedProbes
 }
 
 func (p *placer[T]) report() group.Report {

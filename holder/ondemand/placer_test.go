@@ -454,3 +454,12 @@ func TestBalancingMovesAKeyToAReplicaThatLostTheRaceForIt(t *testing.T) {
 		f.wantBalance(4, winner, late)
 	})
 }
+
+func TestBalancingIncludesAReplicaThatRespondsSlowly(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		a := f.join(1, config{})[0]
+		a.SetProbe(func(ctx context.Context, _ string) error { time.Sleep(4 * time.Second); return ctx.Err() })
+		a.visit(10)
+		f.wantBalance(10, a, f.join(1, config{})[0])
+	})
+}

@@ -94,7 +94,7 @@ func New[T any](store Store, config Config[T]) (*Replica[T], error) {
 }
 
 // SetProbe sets a function that checks whether this replica can reach another. Package httproute calls
-// it. Each replica is probed every second, concurrently, with a timeout of 2 s, and gets keys from this
+// it. Each replica is probed every second, concurrently, with a timeout of 7 s, and gets keys from this
 // one only after a success. A replica that no other can reach gives its keys away.
 func (r *Replica[T]) SetProbe(probe func(ctx context.Context, address string) error) {
 	r.mu.Lock()
