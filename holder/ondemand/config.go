@@ -37,9 +37,9 @@ type Store interface {
 	lease.Watcher
 }
 
-// Hook starts or stops the state of a key for one epoch. Hooks of different keys run concurrently.
-// ctx ends at the fence, after [Config.HookTimeout], or when the hook returns. Errors are logged,
-// and a panic counts as an error.
+// Hook starts, works on or stops the state of a key for one epoch. Hooks of different keys run
+// concurrently. ctx ends at the fence, at the hook's timeout if it has one, or when the hook returns.
+// Errors are logged, and a panic counts as an error.
 type Hook[T any] func(ctx context.Context, l *holder.Lease, state *T) error
 
 // Config configures a [Replica] that keeps a T for each key that it owns. It needs Address or Keys.
@@ -62,12 +62,12 @@ type Config[T any] struct {
 	Start Hook[T]
 	// Work runs in the background while a started key is held, and again if its lease resumes. It has no
 	// timeout. It must return when ctx ends, at the fence or with [ErrStopping]. If it returns earlier, the
-	// key is stopped and released, and this replica does not start it for a second.
+	// key is stopped and released, and this replica backs off for at least a second.
 	Work Hook[T]
 	// Stop runs once after each successful start, when the last caller is done and before the lease is
 	// released. If the lease was lost, ctx has already ended, and the key may have another owner.
 	Stop Hook[T]
-	// HookTimeout limits the context of each hook. Zero means 30 s.
+	// HookTimeout limits the contexts of Start and Stop. Zero means 30 s.
 	HookTimeout time.Duration
 	// IdleTimeout is how long an unlisted key is kept without a caller. Zero means 5 min.
 	IdleTimeout time.Duration

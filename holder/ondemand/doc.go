@@ -10,7 +10,7 @@
 // acquire the key again before that.
 //
 // A fence cancels the contexts of the current callers, and new callers wait. If the lease resumes,
-// no other replica has owned the key, so the state is kept and no hook runs. A lease that stays
+// no other replica has owned the key, so the state is kept and only [Config.Work] restarts. A lease that stays
 // fenced for a TTL counts as lost, unless its key is listed.
 //
 // # Placement
