@@ -1,6 +1,9 @@
 package lockrun
 
 import (
+	"cmp"
+	"context"
+	"errors"
 	"fmt"
 	"io"
 	"syscall"
@@ -15,6 +18,48 @@ const (
 	ExitNotFound      = 127 // the command does not exist
 	ExitSignal        = 128 // plus the number of the signal that ended the command
 )
+
+// Lease is the permission to run a command. See holder.Lease for the methods.
+type Lease interface {
+	Key() string
+	Epoch() uint64
+	Context() context.Context
+	Remaining() time.Duration
+	Check() error
+	Ended() bool
+}
+
+// Supervise is like [Command.Run] for a command that depends on no single lease. The command is killed
+// when ctx ends, and stopped if this process does not respond to the guard for patience. It does not use Print.
+func (c Command) Supervise(ctx context.Context, patience time.Duration, signals *Signals) error {
+	c.Print = func(string, ...any) {} // its messages are about a lease
+	_, err := c.Run(watchdog{ctx, c.Args[0], patience}, signals)
+	if _, stopped := errors.AsType[*StoppedError](err); stopped {
+		return fmt.Errorf("%s was terminated: %w", c.Args[0], cmp.Or(context.Cause(ctx), fmt.Errorf("its supervisor was paused for %v", patience)))
+	}
+	return err
+}
+
+// watchdog is a [Lease] that each poll of the guard renews, until ctx ends.
+type watchdog struct {
+	ctx      context.Context
+	name     string
+	patience time.Duration
+}
+
+func (w watchdog) Key() string              { return w.name }
+func (w watchdog) Epoch() uint64            { return 0 }
+func (w watchdog) Context() context.Context { return w.ctx }
+func (w watchdog) Remaining() time.Duration { return w.patience }
+func (w watchdog) Ended() bool              { return w.ctx.Err() != nil }
+
+// Check reports a loss, so that the guard kills the command immediately.
+func (w watchdog) Check() error {
+	if w.Ended() {
+		return &lease.FencedError{Reason: lease.ReasonLost}
+	}
+	return nil
+}
 
 // Command is a command to run while a lease is held.
 type Command struct {

@@ -21,7 +21,7 @@ import (
 // Run runs the command while l is held, forwards signals, and returns when all of its processes
 // have exited. It returns an [*ExitError] for a nonzero exit status, and a [*StoppedError] if the
 // command was fenced. started is false if the command certainly did not run.
-func (c Command) Run(l *holder.Lease, signals *Signals) (started bool, err error) {
+func (c Command) Run(l Lease, signals *Signals) (started bool, err error) {
 	adoptOrphans() // in case the guard is killed
 	var stopProxy func()
 	c.Env, stopProxy = proxyNotifications(c.Env)
@@ -93,7 +93,7 @@ func (g *guardProcess) forward(sig syscall.Signal) {
 // guardProcess is lock's handle to the guard.
 type guardProcess struct {
 	command  Command
-	lease    *holder.Lease
+	lease    Lease
 	cmd      *exec.Cmd
 	messages chan message // from the guard
 	toGuard  *os.File
@@ -110,7 +110,7 @@ type guardProcess struct {
 
 // startGuard starts the guard process. The pipes keep their descriptor numbers, so that the command
 // inherits lock's other descriptors unchanged.
-func (c Command) startGuard(l *holder.Lease) (*guardProcess, error) {
+func (c Command) startGuard(l Lease) (*guardProcess, error) {
 	guardIn, toGuard, err := os.Pipe()
 	if err != nil {
 		return nil, fmt.Errorf("start the guard of %q: %w", l.Key(), err)

@@ -7,13 +7,11 @@ import (
 	"errors"
 	"fmt"
 	"syscall"
-
-	"github.com/leasenode/leasenode/holder"
 )
 
 // CheckExecutable always fails: this platform has no process groups.
 func CheckExecutable(string) error {
-	return fmt.Errorf("lock is not supported on this platform: %w", errors.ErrUnsupported)
+	return fmt.Errorf("running a command is not supported on this platform: %w", errors.ErrUnsupported)
 }
 
 // Signals receives no signals.
@@ -22,6 +20,9 @@ type Signals struct{}
 // NewSignals returns the zero value.
 func NewSignals() (s Signals, stop func()) { return s, func() {} }
 
+// Terminator returns the zero value.
+func Terminator() (s *Signals, terminate func()) { return &Signals{}, func() {} }
+
 // Subscribe does nothing.
 func (*Signals) Subscribe() {}
 
@@ -29,7 +30,7 @@ func (*Signals) Subscribe() {}
 func (*Signals) AwaitStop(context.Context) syscall.Signal { return 0 }
 
 // Run returns [errors.ErrUnsupported].
-func (c Command) Run(*holder.Lease, *Signals) (bool, error) { return false, errors.ErrUnsupported }
+func (c Command) Run(Lease, *Signals) (bool, error) { return false, errors.ErrUnsupported }
 
 // Run returns [errors.ErrUnsupported].
 func (g Guard) Run() error { return errors.ErrUnsupported }

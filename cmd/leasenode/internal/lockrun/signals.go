@@ -6,6 +6,7 @@ import (
 	"context"
 	"os"
 	"os/signal"
+	"sync"
 	"syscall"
 	"time"
 )
@@ -61,6 +62,12 @@ func (s *Signals) Subscribe() {
 	for len(s.early) > 0 {
 		s.received <- <-s.early
 	}
+}
+
+// Terminator returns signals that are independent of this process, and a function that adds a SIGTERM.
+func Terminator() (s *Signals, terminate func()) {
+	s = &Signals{received: make(chan os.Signal, 1)}
+	return s, sync.OnceFunc(func() { s.received <- syscall.SIGTERM })
 }
 
 // catchSignals subscribes c to the signals that are meant for the command.
