@@ -96,7 +96,7 @@ func waitsForCluster(cmd *cobra.Command) bool {
 	flags := cmd.Flags()
 	follow, _ := flags.GetBool("follow") // zero if cmd has no such flag
 	wait, _ := flags.GetDuration("wait")
-	return follow || wait > 0 || flags.Changed("timeout") || slices.Contains([]string{"dev", "init", "watch"}, cmd.Name())
+	return follow || wait > 0 || flags.Changed("timeout") || slices.Contains([]string{"dev", "init", "proxy", "watch"}, cmd.Name())
 }
 
 // timeoutError is the context cause when --timeout expires.

@@ -26,7 +26,7 @@ func fromEnvironment(cmd *cobra.Command, flag string) bool {
 		return false
 	}
 	for ; cmd != nil; cmd = cmd.Parent() {
-		if name := cmd.Name(); name == "serve" || name == "dev" {
+		if name := cmd.Name(); name == "serve" || name == "dev" || name == "proxy" {
 			return true
 		}
 	}

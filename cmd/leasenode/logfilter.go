@@ -8,12 +8,13 @@ import (
 )
 
 // rateLimitLogs returns a filter for the messages that raft logs on every retry while a follower's
-// disk is full. It allows a burst of three, then one per minute.
+// disk is full, and the proxy for every request. It allows a burst of three, then one per minute.
 func rateLimitLogs() func(hclog.Level, string, ...any) bool {
 	limits := map[string]*rate.Limiter{}
 	for _, message := range []string{
 		"failed to append to logs", "clearing log suffix", "failed to clear log suffix", // on the follower
 		"appendEntries rejected, sending older logs", // on the leader
+		"cannot serve the request",
 	} {
 		limits[message] = rate.NewLimiter(rate.Every(time.Minute), 3)
 	}

@@ -19,6 +19,7 @@
 //	check  internal/admin/inspect
 //	dev    cmd/leasenode/internal/devcluster
 //	lock   cmd/leasenode/internal/lockrun
+//	proxy  cmd/leasenode/internal/sidecar
 package main
 
 import (

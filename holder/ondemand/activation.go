@@ -29,6 +29,7 @@ type activation[T any] struct {
 	// The replica's mutex guards the rest.
 	callers int
 	streams int // the callers that have called [Route.Stream]
+	pins    int // the callers that [Route.Pin] has added
 	// paused means that a peer has claimed the key, which moves if its callers finish within pause.
 	paused           bool
 	pause, restUntil time.Duration

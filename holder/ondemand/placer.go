@@ -236,6 +236,7 @@ func (p *placer[T]) movableLocked(n int) []*activation[T] {
 		case len(unused) >= n:
 			return unused
 		case !a.servingLocked() || p.offers[key] != nil:
+		case a.pins > 0 && !p.replica.draining():
 		case now < a.restUntil && !p.replica.draining():
 			if a.streams == 0 && a.pause == minPause { // it was merely declined, and still precedes the streams
 				resting++

@@ -105,7 +105,8 @@ func (r *Replica[T]) SetProbe(probe func(ctx context.Context, address string) er
 // Address returns [Config.Address].
 func (r *Replica[T]) Address() string { return r.config.Address }
 
-// Holder returns the replica's holder, for its metrics or for other keys. Do not close it.
+// Holder returns the replica's holder, for its metrics or for other keys. Closing it ends every key
+// immediately, and the replica can then only resolve the keys of others.
 func (r *Replica[T]) Holder() *holder.Holder { return r.holder }
 
 // Route says where a key is served: locally if Lease is not nil, and otherwise at Address.
@@ -158,6 +159,19 @@ func (r *Route[T]) Stream() context.Context {
 		a.completePauseLocked()
 	}
 	return a.admitting
+}
+
+// Pin keeps a local key in use until unpin is called, even after [Route.Done], and exempts it from
+// balancing. Call it before Done, for work that outlasts the caller. unpin is idempotent.
+func (r *Route[T]) Pin() (unpin func()) {
+	add := func(n int) {
+		r.local.replica.mu.Lock()
+		defer r.local.replica.mu.Unlock()
+		r.local.pins += n
+		r.local.addCallersLocked(n)
+	}
+	add(1)
+	return sync.OnceFunc(func() { add(-1) })
 }
 
 // Resolve returns the local lease of key or the address of its owner, after placing it if it is free.

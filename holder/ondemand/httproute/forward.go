@@ -12,9 +12,8 @@ import (
 	"net/url"
 	"slices"
 	"strings"
-	"sync"
-	"sync/atomic"
 
+	"github.com/leasenode/leasenode/internal/base/httponce"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -26,7 +25,6 @@ var (
 	errNotOwner      = errors.New("the replica is not serving the key")
 	errKeyMismatch   = errors.New("the replica computes another key for the request; give each deployment its own ondemand.Config.Service, and its replicas the same key function")
 	errOwnerReplaced = errors.New("the owner lost the key without responding")
-	errMaybeExecuted = errors.New("the request may have been executed")
 )
 
 func isBuffered(r *http.Request) bool {
@@ -71,7 +69,7 @@ func (f *forwarder) request() *http.Request {
 }
 
 // outgoing returns the request for one attempt. A body that is not buffered is read through stream.
-func (f *forwarder) outgoing(owner *url.URL, stream *streamedBody) *http.Request {
+func (f *forwarder) outgoing(owner *url.URL, stream *httponce.Body) *http.Request {
 	in := f.in
 	out := &http.Request{
 		Method: in.Method, URL: f.target(), Host: in.Host, Header: f.header(),
@@ -93,7 +91,7 @@ func (f *forwarder) outgoing(owner *url.URL, stream *streamedBody) *http.Request
 	case f.buffered != nil:
 		out.Body = f.request().Body
 	case out.ContentLength != 0:
-		stream.source, out.Body = in.Body, io.NopCloser(stream)
+		stream.Source, out.Body = in.Body, io.NopCloser(stream)
 		if in.Header.Get("Expect") == "" {
 			out.Header.Set(continueHeader, "1")
 		}
@@ -145,36 +143,4 @@ func (f *forwarder) header() http.Header {
 	h.Set(keyHeader, url.QueryEscape(f.key))
 	h.Del(continueHeader)
 	return h
-}
-
-// streamedBody lends a request body to the transport, which may read even after RoundTrip returns.
-type streamedBody struct {
-	source          io.Reader
-	first           sync.Once // a Read or detach
-	read            bool
-	ended, complete atomic.Bool
-	tooLarge        atomic.Pointer[http.MaxBytesError] // the transport does not always wrap it
-}
-
-func (b *streamedBody) Read(p []byte) (int, error) {
-	b.first.Do(func() { b.read = true })
-	switch {
-	case b.complete.Load(): // the server may have closed the source
-		return 0, io.EOF
-	case b.ended.Load():
-		return 0, http.ErrBodyReadAfterClose
-	}
-	n, err := b.source.Read(p)
-	b.complete.Store(errors.Is(err, io.EOF))
-	if limit, ok := errors.AsType[*http.MaxBytesError](err); ok {
-		b.tooLarge.Store(limit)
-	}
-	return n, err
-}
-
-// detach makes further reads fail, and reports whether there has been one.
-func (b *streamedBody) detach() bool {
-	b.ended.Store(true)
-	b.first.Do(func() {})
-	return b.read
 }

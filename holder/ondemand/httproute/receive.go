@@ -7,6 +7,8 @@ import (
 	"net/url"
 	"strings"
 	"time"
+
+	"github.com/leasenode/leasenode/internal/base/httponce"
 )
 
 const (
@@ -14,7 +16,7 @@ const (
 	// see it, so none of their responses can pass for a rejection and cause a replay.
 	forwardedHeader = "Leasenode-Forwarded"
 	// keyHeader has the sender's key, escaped. A rejection repeats it if the receiver's key differs.
-	keyHeader = "Leasenode-Key"
+	keyHeader = "Leasenode-Forwarded-Key"
 	// continueHeader says that the sender expects 100 Continue, but its client does not.
 	continueHeader = "Leasenode-Continue"
 
@@ -64,7 +66,7 @@ func reject(w http.ResponseWriter, r *http.Request) {
 // reads would never get the body.
 func requestBodyFirst(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		source := &streamedBody{source: r.Body} // sees the end when the server does, even if next does not
+		source := &httponce.Body{Source: r.Body} // sees the end when the server does, even if next does not
 		body := &requestedBody{Closer: r.Body, reader: bufio.NewReaderSize(source, 1), ready: make(chan struct{})}
 		r.Body = body
 		inner := innermost(w)
@@ -83,7 +85,7 @@ func requestBodyFirst(next http.Handler) http.Handler {
 			body.peek()
 		}
 		next.ServeHTTP(w, r)
-		if !source.complete.Load() {
+		if !source.Complete() {
 			lingerOnClose(inner)
 		}
 	})

@@ -16,6 +16,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/internal/base/httponce"
 )
 
 // headerDelay is how long a header waits to share a packet with a body of known length.
@@ -29,7 +30,7 @@ const overdueGrace = time.Second
 type relay struct {
 	*forwarder
 	w            responseWriter
-	body         streamedBody
+	body         httponce.Body
 	streams      context.Context // until this replica drains or the owner is replaced
 	overdue      context.Context // see [Router]
 	writeTimeout time.Duration
@@ -39,7 +40,7 @@ type relay struct {
 	waitingSince atomic.Pointer[time.Time]
 }
 
-// forward relays the response of owner, or returns an error. Unless that is errMaybeExecuted, the
+// forward relays the response of owner, or returns an error. Unless that is ErrMaybeExecuted, the
 // request was not executed.
 func (rt *Router[T]) forward(w http.ResponseWriter, f *forwarder, owner *url.URL) error {
 	ctx, cancel := context.WithCancelCause(f.in.Context())
@@ -59,7 +60,7 @@ func (rt *Router[T]) forward(w http.ResponseWriter, f *forwarder, owner *url.URL
 			r.endWhenSilent(ctx)
 		}
 	})
-	defer func() { f.consumed = r.body.detach() }()
+	defer func() { f.consumed = r.body.Detach() }()
 	r.waitForOwner()
 	defer r.waitForClient()
 	response, err := r.send(ctx, rt.transport, f.outgoing(owner, &r.body))
@@ -111,7 +112,7 @@ func (r *relay) waitForClient() {
 func (r *relay) Stream() context.Context { return r.streams }
 
 // send returns the final response, and relays the informational ones.
-func (r *relay) send(ctx context.Context, t transport, out *http.Request) (*http.Response, error) {
+func (r *relay) send(ctx context.Context, t httponce.Transport, out *http.Request) (*http.Response, error) {
 	if r.encoded {
 		out.Header.Del("Accept-Encoding")
 	}
@@ -127,9 +128,9 @@ func (r *relay) send(ctx context.Context, t transport, out *http.Request) (*http
 		}
 		return nil
 	}}
-	response, err := t.send(httptrace.WithClientTrace(ctx, trace), out)
-	if limit := r.body.tooLarge.Load(); err != nil && limit != nil {
-		return nil, fmt.Errorf("%w: %w", errMaybeExecuted, limit)
+	response, err := t.Send(httptrace.WithClientTrace(ctx, trace), out)
+	if limit := r.body.TooLarge(); err != nil && limit != nil {
+		return nil, fmt.Errorf("%w: %w", httponce.ErrMaybeExecuted, limit)
 	}
 	return response, err
 }
@@ -179,7 +180,7 @@ func (r *relay) writeHeader(response *http.Response) {
 	for name := range response.Trailer {
 		h.Add("Trailer", name)
 	}
-	if r.in.ProtoMajor == 1 && r.body.source != nil && !r.body.complete.Load() {
+	if r.in.ProtoMajor == 1 && r.body.Source != nil && !r.body.Complete() {
 		_ = r.w.controller().EnableFullDuplex() // or the server would discard part of the upload
 		h.Set("Connection", "close")            // the owner may never read the rest
 	}
@@ -232,13 +233,13 @@ func (r *relay) readFirst(response *http.Response, p []byte) (int, error) {
 func (r *relay) tunnel(response *http.Response, owner io.ReadWriteCloser) error {
 	client, buffer, err := r.w.Hijack()
 	if err != nil {
-		return fmt.Errorf("%w: upgrade the connection: %w", errMaybeExecuted, err)
+		return fmt.Errorf("%w: upgrade the connection: %w", httponce.ErrMaybeExecuted, err)
 	}
 	var copying sync.WaitGroup
 	defer copying.Wait()
 	defer owner.Close()
 	copying.Go(func() {
-		if _, err := io.Copy(owner, buffer.Reader); err != nil || closeWrite(owner) != nil {
+		if _, err := io.Copy(owner, buffer.Reader); err != nil || httponce.CloseWrite(owner) != nil {
 			_ = client.Close()
 		}
 	})

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/leasenode/leasenode/internal/base/httponce"
 )
 
 const (
@@ -248,7 +250,7 @@ func (c *hijackedConn) Close() error {
 	return c.Conn.Close()
 }
 
-func (c *hijackedConn) CloseWrite() error { return closeWrite(c.Conn) }
+func (c *hijackedConn) CloseWrite() error { return httponce.CloseWrite(c.Conn) }
 
 // sever closes the connection without waiting for a stalled client to accept a TLS alert.
 func (c *hijackedConn) sever() {
@@ -256,11 +258,4 @@ func (c *hijackedConn) sever() {
 		_ = secure.NetConn().Close()
 	}
 	_ = c.Close()
-}
-
-func closeWrite(conn io.Writer) error {
-	if half, ok := conn.(interface{ CloseWrite() error }); ok {
-		return half.CloseWrite()
-	}
-	return http.ErrNotSupported
 }

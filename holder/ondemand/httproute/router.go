@@ -42,6 +42,7 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/internal/base/httponce"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -67,7 +68,7 @@ type Router[T any] struct {
 	replica   *ondemand.Replica[T]
 	config    Config
 	scheme    string
-	transport transport
+	transport httponce.Transport
 
 	// serving ends when Shutdown begins. overdue ends halfway through it, for relayed responses of
 	// unknown length, which may or may not be streams.
@@ -93,7 +94,7 @@ func New[T any](replica *ondemand.Replica[T], config Config) (*Router[T], error)
 	if config.OnError == nil {
 		config.OnError = respondWithStatus
 	}
-	rt := &Router[T]{replica: replica, config: config, scheme: self.Scheme, transport: newTransport(config.Transport), waits: newWaits()}
+	rt := &Router[T]{replica: replica, config: config, scheme: self.Scheme, transport: httponce.NewTransport(config.Transport), waits: newWaits()}
 	rt.serving, rt.stopServing = context.WithCancel(context.Background())
 	rt.overdue, rt.markOverdue = context.WithCancel(context.Background())
 	replica.SetProbe(rt.probe)
@@ -107,7 +108,7 @@ func (rt *Router[T]) probe(ctx context.Context, address string) error {
 		return err
 	}
 	peer.Opaque = "*"
-	response, err := rt.transport.send(ctx, &http.Request{Method: http.MethodOptions, URL: peer, ProtoMajor: 1, Header: http.Header{}})
+	response, err := rt.transport.Send(ctx, &http.Request{Method: http.MethodOptions, URL: peer, ProtoMajor: 1, Header: http.Header{}})
 	if err != nil {
 		return err
 	}
@@ -192,7 +193,7 @@ func (rt *Router[T]) serveLocal(w http.ResponseWriter, r *http.Request, route *o
 		response.abort(r)
 	case !response.started:
 		if err := cmp.Or(route.Lease.Check(), context.Cause(route.Context)); err != nil {
-			rt.config.OnError(w, r, http.StatusBadGateway, fmt.Errorf("serve %q: %w: %w", route.Lease.Key(), errMaybeExecuted, err))
+			rt.config.OnError(w, r, http.StatusBadGateway, fmt.Errorf("serve %q: %w: %w", route.Lease.Key(), httponce.ErrMaybeExecuted, err))
 		}
 	}
 }
@@ -240,7 +241,7 @@ func (rt *Router[T]) dispatch(w http.ResponseWriter, r *http.Request, key string
 		rt.config.OnError(w, r, http.StatusRequestEntityTooLarge, err)
 	case f == nil:
 		rt.config.OnError(w, r, http.StatusBadRequest, err)
-	case errors.Is(err, errMaybeExecuted):
+	case errors.Is(err, httponce.ErrMaybeExecuted):
 		rt.config.OnError(w, r, http.StatusBadGateway, err)
 	case err != nil:
 		w.Header().Set("Retry-After", "1")
@@ -270,7 +271,7 @@ func (rt *Router[T]) reachOwner(w http.ResponseWriter, f *forwarder, key string)
 			return nil, nil
 		}
 		rt.replica.Invalidate(route)
-		if errors.Is(err, errMaybeExecuted) || errors.Is(err, errKeyMismatch) || f.consumed || !retry.Wait(ctx, n) {
+		if errors.Is(err, httponce.ErrMaybeExecuted) || errors.Is(err, errKeyMismatch) || f.consumed || !retry.Wait(ctx, n) {
 			return nil, fmt.Errorf("forward %q to %s: %w", key, route.Address, err)
 		}
 	}
@@ -302,7 +303,7 @@ func (rt *Router[T]) Serve(ctx context.Context, server *http.Server, listener ne
 // Use it instead of [http.Server.Shutdown], which closes connections that other replicas are about to
 // use. They cannot tell whether those requests were executed.
 func (rt *Router[T]) Shutdown(ctx context.Context, server *http.Server) error {
-	defer rt.transport.closeIdleConnections()
+	defer rt.transport.CloseIdleConnections()
 	rt.stopServing()
 	defer time.AfterFunc(min(retry.TimeLeft(ctx), rt.config.ShutdownTimeout)/2, rt.markOverdue).Stop()
 	_ = rt.replica.Drain(ctx) // the replica's Shutdown reports what is left

@@ -1,22 +1,29 @@
-package httproute
+// Package httponce sends the requests of a proxy at most once, and reports whether one that failed
+// may have been executed.
+package httponce
 
 import (
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"net/http/httptrace"
 	"net/url"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
 )
 
-// transport sends requests to other replicas, each at most once.
-type transport struct {
+// ErrMaybeExecuted marks a failure after which a request is not safe to retry.
+var ErrMaybeExecuted = errors.New("the request may have been executed")
+
+// Transport sends each request at most once. It is safe for concurrent use.
+type Transport struct {
 	// http1 is for requests that arrived over HTTP/1, whose handlers may hijack the connection.
 	http1, negotiating *http.Transport
 }
@@ -24,7 +31,8 @@ type transport struct {
 // connectedKey is the context key of an atomic.Bool that is set once a request has had a connection.
 type connectedKey struct{}
 
-func newTransport(base *http.Transport) transport {
+// NewTransport clones base, which may be nil, and gives its zero timeouts defaults.
+func NewTransport(base *http.Transport) Transport {
 	t := cmp.Or(base, &http.Transport{}).Clone()
 	if t.TLSClientConfig != nil && slices.Contains(t.TLSClientConfig.NextProtos, "h2") {
 		t.ForceAttemptHTTP2 = true // a clone of the zero Transport offers HTTP/2, but would not speak it
@@ -52,7 +60,7 @@ func newTransport(base *http.Transport) transport {
 	if http1.Protocols.SetHTTP1(true); http1.TLSClientConfig != nil {
 		http1.TLSClientConfig.NextProtos = nil
 	}
-	return transport{http1: http1, negotiating: t}
+	return Transport{http1: http1, negotiating: t}
 }
 
 // preventReplay runs before each of a Transport's attempts. When a reused connection fails, the
@@ -64,8 +72,8 @@ func preventReplay(r *http.Request) (*url.URL, error) {
 	return nil, nil
 }
 
-// send returns the response to r. Unless the error is errMaybeExecuted, nothing was sent.
-func (t transport) send(ctx context.Context, r *http.Request) (*http.Response, error) {
+// Send returns the response to r. Unless the error is ErrMaybeExecuted, nothing was sent.
+func (t Transport) Send(ctx context.Context, r *http.Request) (*http.Response, error) {
 	var connected atomic.Bool
 	ctx = context.WithValue(ctx, connectedKey{}, &connected)
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected.Store(true) }})
@@ -75,12 +83,13 @@ func (t transport) send(ctx context.Context, r *http.Request) (*http.Response, e
 	}
 	response, err := via.RoundTrip(r.WithContext(ctx))
 	if err != nil && connected.Load() {
-		return nil, fmt.Errorf("%w: %w", errMaybeExecuted, err)
+		return nil, fmt.Errorf("%w: %w", ErrMaybeExecuted, err)
 	}
 	return response, err
 }
 
-func (t transport) closeIdleConnections() {
+// CloseIdleConnections closes the connections that carry no request.
+func (t Transport) CloseIdleConnections() {
 	t.http1.CloseIdleConnections()
 	t.negotiating.CloseIdleConnections()
 }
@@ -97,4 +106,50 @@ func (c peerConn) Write(p []byte) (int, error) {
 	return n, err
 }
 
-func (c peerConn) CloseWrite() error { return closeWrite(c.Conn) }
+func (c peerConn) CloseWrite() error { return CloseWrite(c.Conn) }
+
+// Body lends a request body to the transport, which may read even after RoundTrip returns.
+type Body struct {
+	Source          io.Reader
+	first           sync.Once // a Read or Detach
+	read            bool
+	ended, complete atomic.Bool
+	tooLarge        atomic.Pointer[http.MaxBytesError] // the transport does not always wrap it
+}
+
+func (b *Body) Read(p []byte) (int, error) {
+	b.first.Do(func() { b.read = true })
+	switch {
+	case b.complete.Load(): // the server may have closed the source
+		return 0, io.EOF
+	case b.ended.Load():
+		return 0, http.ErrBodyReadAfterClose
+	}
+	n, err := b.Source.Read(p)
+	b.complete.Store(errors.Is(err, io.EOF))
+	if limit, ok := errors.AsType[*http.MaxBytesError](err); ok {
+		b.tooLarge.Store(limit)
+	}
+	return n, err
+}
+
+// Complete reports whether the source has been read to its end.
+func (b *Body) Complete() bool { return b.complete.Load() }
+
+// TooLarge returns the error of an [http.MaxBytesReader] in the source, or nil.
+func (b *Body) TooLarge() *http.MaxBytesError { return b.tooLarge.Load() }
+
+// Detach makes further reads fail, and reports whether there has been one.
+func (b *Body) Detach() bool {
+	b.ended.Store(true)
+	b.first.Do(func() {})
+	return b.read
+}
+
+// CloseWrite half-closes conn, or returns [http.ErrNotSupported].
+func CloseWrite(conn io.Writer) error {
+	if half, ok := conn.(interface{ CloseWrite() error }); ok {
+		return half.CloseWrite()
+	}
+	return http.ErrNotSupported
+}

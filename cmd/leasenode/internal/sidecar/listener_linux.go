@@ -1,0 +1,55 @@
+package sidecar
+
+import (
+	"encoding/binary"
+	"math"
+	"net"
+	"net/netip"
+
+	"golang.org/x/sys/unix"
+)
+
+// listenerID identifies the socket that listens on a local address, or returns 0. It reveals a restart
+// that was too fast for a connection to be refused. See sock_diag(7).
+func listenerID(address netip.AddrPort) uint64 {
+	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, unix.NETLINK_SOCK_DIAG)
+	if err != nil {
+		return 0
+	}
+	defer func() { _ = unix.Close(fd) }()
+	var request struct {
+		Header           unix.NlMsghdr
+		Family, Protocol uint8
+		_                [6]byte
+		ID               socketID
+	}
+	request.Header = unix.NlMsghdr{Len: uint32(binary.Size(request)), Type: unix.SOCK_DIAG_BY_FAMILY, Flags: unix.NLM_F_REQUEST}
+	request.Family, request.Protocol, request.ID.Cookie = unix.AF_INET6, unix.IPPROTO_TCP, math.MaxUint64
+	if copy(request.ID.Address[:], address.Addr().Unmap().AsSlice()) == net.IPv4len {
+		request.Family = unix.AF_INET
+	}
+	binary.BigEndian.PutUint16(request.ID.Port[:], address.Port())
+	var response struct {
+		Header unix.NlMsghdr
+		_      [4]byte
+		ID     socketID
+	}
+	// The kernel responds during the write. If that fails, so does the read.
+	buffer, _ := binary.Append(nil, binary.NativeEndian, request)
+	_, _ = unix.Write(fd, buffer)
+	if _, err := unix.Read(fd, buffer); err != nil {
+		return 0
+	}
+	if _, err := binary.Decode(buffer, binary.NativeEndian, &response); err != nil || response.Header.Type != unix.SOCK_DIAG_BY_FAMILY {
+		return 0
+	}
+	return response.ID.Cookie
+}
+
+// socketID is struct inet_diag_sockid, without a remote address or interface.
+type socketID struct {
+	Port, _    [2]byte
+	Address, _ [16]byte
+	_          uint32
+	Cookie     uint64
+}

@@ -1,0 +1,8 @@
+//go:build !linux
+
+package sidecar
+
+import "net/netip"
+
+// listenerID returns 0: on this platform, only a refused connection reveals a restart.
+func listenerID(netip.AddrPort) uint64 { return 0 }

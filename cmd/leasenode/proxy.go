@@ -1,0 +1,108 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"os"
+	"os/signal"
+	"slices"
+	"syscall"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/spf13/cobra"
+
+	"github.com/leasenode/leasenode/cmd/leasenode/internal/lockrun"
+	"github.com/leasenode/leasenode/cmd/leasenode/internal/sidecar"
+	"github.com/leasenode/leasenode/holder"
+)
+
+func (a *app) proxyCommand() *cobra.Command {
+	var c sidecar.Config
+	level, format := newLogLevel(), newChoice("text", "json")
+	cmd := &cobra.Command{
+		Use:   "proxy [flags] [-- COMMAND ARG...]",
+		Short: "Route each key's HTTP requests to one replica of a service",
+		Long: `Run next to each replica of an HTTP service. The proxies place each key on one replica,
+and forward its requests there. The application gets them with the Leasenode-Key and
+Leasenode-Epoch headers, and a response leaves only if the lease is still held. Requests
+without a key pass through. Writes to other systems still need the epoch.
+
+COMMAND is the application, and gets the upstream's port in PORT. When all its processes
+have exited, the proxy releases its keys immediately, and exits with its exit code. It is
+killed if the proxy dies, or if it fails its health check for 80% of --ttl. Without
+COMMAND, nothing proves that the application has stopped, so its keys must expire.
+
+SIGTERM or SIGINT hands the keys over and then terminates COMMAND; a second signal exits
+immediately. SIGHUP reloads the certificates.`,
+		Example: `  leasenode proxy --listen :8080 --upstream 127.0.0.1:3000 --key '/tenants/{key}/' -- node app.js
+  leasenode proxy --listen :8080 --upstream 127.0.0.1:3000 --key 'X-Tenant: {key}' --service orders`,
+	}
+	flags := cmd.Flags()
+	flags.StringVar(&c.Listen, "listen", "", "listen address for clients and other proxies")
+	flags.StringVar(&c.Advertise, "advertise", "", "host:port at which other proxies reach this one (default: --listen, or the address that faces the cluster)")
+	flags.StringVar(&c.Upstream, "upstream", "", "host:port of the application (default with COMMAND: a free port on 127.0.0.1)")
+	flags.StringVar(&c.Key, "key", "", "where a request has its key: '/tenants/{key}/', 'X-Tenant: {key}' or '{key}.example.com'")
+	flags.StringVar(&c.Service, "service", "tenants", "name of the service, unique in the cluster; its leases are SERVICE/KEY")
+	flags.StringVar(&c.Callback, "callback", "", "application path that gets a POST when a key starts or stops")
+	flags.StringVar(&c.Health, "health", "", "application path that must respond to GET below 400 (default: any response to OPTIONS /)")
+	flags.DurationVar(&c.TTL, "ttl", holder.DefaultTTL, "lease duration, 1s to 24h")
+	flags.DurationVar(&c.IdleTimeout, "idle-timeout", 5*time.Minute, "how long a key is kept without a request")
+	flags.DurationVar(&c.DrainTimeout, "drain-timeout", 5*time.Second, "how long requests can take to finish at shutdown")
+	flags.IntVar(&c.MaxKeys, "capacity", 10_000, "limit on the keys of this replica")
+	flags.StringVar(&c.TLS.Cert, "listen-tls-cert", "", "path to the certificate (PEM) for --listen, which must name the advertised host")
+	flags.StringVar(&c.TLS.Key, "listen-tls-key", "", "path to its private key (PEM)")
+	flags.StringVar(&c.TLS.CA, "listen-tls-ca", "", "path to the CA bundle (PEM) that verifies other proxies")
+	flags.StringVar(&c.MetricsAddr, "metrics-addr", "", "listen address for /metrics, /livez and /readyz; empty disables")
+	flags.Var(level, "log-level", "log level")
+	flags.Var(format, "log-format", "log format")
+	required(cmd, "listen", "key")
+	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
+		if len(args) > 0 && cmd.ArgsLenAtDash() != 0 {
+			return usagef(`proxy requires "--" before the command`)
+		}
+		a.queueDiagnostics(a.printDropped)
+		reload := make(chan os.Signal, 1)
+		signal.Notify(reload, syscall.SIGHUP)
+		defer signal.Stop(reload)
+		logger := (&serveOptions{logLevel: level, logFormat: format}).logger(a.diagnostics).Named("proxy")
+		c.Log, c.Reload, c.Endpoints = slog.New(logHandler{logger}), reload, a.endpoints
+		// Without standard input, the application does not get the terminal, and Ctrl-C reaches the proxy.
+		c.Command = lockrun.Command{Args: args, Env: a.env, Stdout: a.stdout, Stderr: a.stderr, Name: a.name}
+		err := a.withCluster(func(store clusterClient) error { return sidecar.Run(ctx, store, c) })
+		if exit, ok := errors.AsType[*lockrun.ExitError](err); ok {
+			return &exitError{code: exit.Code, err: exit.Err}
+		}
+		return err
+	})
+	return cmd
+}
+
+// logHandler gives the logs of the holder library the format and the rate limit of a node's.
+type logHandler struct{ hclog.Logger }
+
+func hclogLevel(level slog.Level) hclog.Level {
+	return hclog.Info + hclog.Level(level/(slog.LevelWarn-slog.LevelInfo))
+}
+
+func (h logHandler) Enabled(_ context.Context, level slog.Level) bool {
+	return hclogLevel(level) >= h.GetLevel()
+}
+
+func (h logHandler) Handle(_ context.Context, r slog.Record) error {
+	h.Log(hclogLevel(r.Level), r.Message, logPairs(slices.Collect(r.Attrs))...)
+	return nil
+}
+
+func (h logHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return logHandler{h.With(logPairs(attrs)...)}
+}
+func (h logHandler) WithGroup(name string) slog.Handler { return logHandler{h.Named(name)} }
+
+func logPairs(attrs []slog.Attr) (pairs []any) {
+	for _, attr := range attrs {
+		pairs = append(pairs, attr.Key, attr.Value.Resolve().Any())
+	}
+	return pairs
+}
