@@ -47,7 +47,7 @@ func startApplication(c *Config) *application {
 	}
 	_, port, _ := net.SplitHostPort(c.Upstream)
 	command := c.Command
-	command.Env, command.Margin, command.Grace = append(slices.Clip(command.Env), "PORT="+port), c.TTL/10, c.TTL/100
+	command.Env, command.Margin, command.Grace = append(slices.Clip(command.Env), "PORT="+port), c.TTL/10, min(c.TTL/100, 100*time.Millisecond)
 	signals, terminate := lockrun.Terminator()
 	ctx, kill := context.WithCancelCause(context.Background())
 	a.exited, a.terminate, a.kill = make(chan struct{}), terminate, kill

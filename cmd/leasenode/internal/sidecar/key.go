@@ -48,8 +48,9 @@ func pathKey(prefix []string) keyFunc {
 	return func(r *http.Request) (string, error) {
 		lenient := segments(r.URL.Path)
 		key, err := url.PathUnescape(find(strings.Split(r.URL.EscapedPath(), "/")[1:]))
-		// A URL parser takes what follows two slashes for a host.
-		if err != nil || key != find(lenient) || slices.Contains(lenient, "..") || strings.HasPrefix(r.URL.Path, "//") {
+		// A URL parser in the application would find a host or a fragment.
+		reparsed := strings.HasPrefix(r.URL.Path, "//") || strings.HasPrefix(r.URL.Path, `/\`) || strings.Contains(r.RequestURI, "#")
+		if err != nil || key != find(lenient) || slices.Contains(lenient, "..") || reparsed {
 			return "", errAmbiguous
 		}
 		return key, nil

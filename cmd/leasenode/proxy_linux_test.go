@@ -1,0 +1,241 @@
+package main
+
+import (
+	"cmp"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"path"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/base/certs"
+	"github.com/leasenode/leasenode/internal/test/logtest"
+	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/internal/test/porttest"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/testcluster"
+)
+
+// proxied is a real proxy, whose application is a server in the test. Its command, if any, only sleeps.
+type proxied struct {
+	*program
+	t                      *testing.T
+	store                  *client.Client
+	url, metrics, upstream string
+	http                   *http.Client
+	server                 *http.Server
+	seen                   logtest.Buffer // a line per request with a key, or callback
+	proceed                chan struct{}  // lets a request for /slow respond
+	status                 sync.Map       // by path or event; the default is 200
+}
+
+func startProxy(t *testing.T, cluster *testcluster.Cluster, flags ...string) *proxied {
+	t.Helper()
+	addrs := porttest.Addrs(t, 3)
+	p := &proxied{t: t, store: cluster.Client(), url: "http://" + addrs[0], metrics: "http://" + addrs[1], upstream: addrs[2], proceed: make(chan struct{})}
+	p.http = &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: waitTimeout}
+	p.program = launch(t, append([]string{
+		"proxy", "--endpoints", strings.Join(cluster.Endpoints(), ","), "--key", "/t/{key}/", "--health", "/health",
+		"--listen", addrs[0], "--metrics-addr", addrs[1], "--upstream", addrs[2],
+	}, flags...)...)
+	p.await("the proxy is not ready", func() bool { return strings.HasPrefix(p.get(p.metrics+"/readyz"), "503") })
+	p.listen()
+	p.await("the proxy is ready", func() bool {
+		return p.get(p.metrics+"/readyz") == "200 ok\n" && strings.Contains(p.stderr.String(), "serving")
+	})
+	return p
+}
+
+// supervised ends the flags of a proxy with a command, which prints its ID and that of a daemon.
+func supervised(flags ...string) []string {
+	return append(flags, "--", "sh", "-c", "setsid sleep 1000 & echo $$ $!; wait")
+}
+
+func (p *proxied) pids() (command, daemon int) {
+	p.await("the command runs", func() bool { n, _ := fmt.Sscan(p.stdout.String(), &command, &daemon); return n == 2 })
+	return command, daemon
+}
+
+func (p *proxied) listen() {
+	var listener net.Listener // a child of another test can hold the previous one between fork and exec
+	p.await("the port is free", func() bool { listener, _ = net.Listen("tcp", p.upstream); return listener != nil })
+	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		what, grant := cmp.Or(r.Header.Get("Leasenode-Event"), path.Base(r.URL.Path)), r.Header.Get("Leasenode-Key")+r.Header.Get("Leasenode-Epoch")
+		status, _ := p.status.LoadOrStore(what, 200)
+		if grant != "" {
+			fmt.Fprintln(&p.seen, what, grant)
+		}
+		switch what {
+		case "reset":
+			panic(http.ErrAbortHandler)
+		case "slow":
+			select {
+			case <-p.proceed:
+			case <-p.t.Context().Done():
+			}
+		}
+		w.WriteHeader(status.(int))
+		fmt.Fprint(w, grant, r.Header.Get("Leasenode_Key"), r.Header.Get("Upgrade"))
+	})}
+	p.server = server
+	go func() { _ = server.Serve(listener) }()
+	p.t.Cleanup(func() { _ = server.Close() })
+}
+
+func (p *proxied) get(url string, header ...string) string {
+	r, _ := http.NewRequestWithContext(p.t.Context(), http.MethodGet, url, nil)
+	for pair := range slices.Chunk(header, 2) {
+		r.Header.Set(pair[0], pair[1])
+	}
+	response, err := p.http.Do(r)
+	if err != nil {
+		return err.Error()
+	}
+	defer response.Body.Close()
+	body, _ := io.ReadAll(response.Body)
+	return fmt.Sprintf("%d %s", response.StatusCode, body)
+}
+
+func (p *proxied) await(what string, holds func() bool) {
+	p.t.Helper()
+	polltest.Eventually(p.t, waitTimeout, what, holds)
+}
+
+func (p *proxied) awaitSeen(text string) {
+	p.t.Helper()
+	p.await(text, func() bool { return strings.Contains(p.seen.String(), text) })
+}
+
+func (p *proxied) lease(key string) lease.Result {
+	result, err := p.store.Get(p.t.Context(), lease.GetRequest{Key: "tenants/" + key})
+	require.NoError(p.t, err)
+	return result
+}
+
+func (p *proxied) awaitFree(key string) (released bool) {
+	p.t.Helper()
+	p.await(key+" is free", func() bool { return p.lease(key).Remaining == 0 })
+	history := launch(p.t, "history", "tenants/"+key, p.cmd.Args[2], p.cmd.Args[3]).finish(p.t).stdout
+	require.Contains(p.t, history, "acquire")
+	return strings.Contains(history, "release")
+}
+
+func TestProxyForwardsOverTLSAndTakesOverAtExit(t *testing.T) {
+	t.Parallel()
+	cluster, dir := testcluster.New(t, 1), t.TempDir()
+	require.NoError(t, errors.Join(certs.CreateCA(dir, time.Now()), certs.Issue(dir, certs.Request{Name: "proxy", Hosts: []string{"127.0.0.1"}}, time.Now())))
+	cert, key := certs.Paths(dir, "proxy")
+	ca, _ := certs.Paths(dir, "ca")
+	flags := supervised("--ttl", "1h", "--callback", "/hook", "--listen-tls-cert", cert, "--listen-tls-key", key, "--listen-tls-ca", ca)
+	a, b := startProxy(t, cluster, flags...), startProxy(t, cluster, flags...)
+	for _, p := range []*proxied{a, b} {
+		p.url, p.http.Transport.(*http.Transport).TLSClientConfig = "https"+p.url[4:], &tls.Config{InsecureSkipVerify: true}
+		forged := []string{"Leasenode-Key", "x", "Leasenode_Key", "x", "Leasenode-Epoch", "9", "Leasenode-Event", "stop", "Connection", "Upgrade, Leasenode-Epoch", "Upgrade", "h2c"}
+		require.Equal(t, "200 k1", p.get(p.url+"/t/k/get", forged...))
+		require.Equal(t, "200 ", p.get(p.url+"/other", forged...))
+		require.Contains(t, p.get(p.url+"/HOOK/"), "404")
+	}
+	require.Equal(t, "start k1\nget k1\nget k1\n", a.seen.String())
+	require.Contains(t, a.get(a.metrics+"/metrics"), "leasenode_holder_leases_held 1")
+
+	command, daemon := a.pids()
+	require.NoError(t, syscall.Kill(command, syscall.SIGKILL))
+	require.True(t, a.awaitFree("k"))
+	require.Error(t, syscall.Kill(daemon, 0), "the key was released while a descendant ran")
+	require.Equal(t, "200 k2", b.get(b.url+"/t/k/get"))
+	require.Equal(t, 137, a.finish(t).code)
+	b.terminate(t)
+	require.Equal(t, 0, b.finish(t).code)
+	require.Equal(t, "start k2\nget k2\nstop k2\n", b.seen.String())
+}
+
+func TestProxyKillsTheApplication(t *testing.T) {
+	t.Parallel()
+	for name, fault := range map[string]func(*proxied){
+		"unhealthy":    func(p *proxied) { p.status.Store("health", 500) },
+		"proxy killed": func(p *proxied) { p.signal(p.t, syscall.SIGKILL) },
+		"proxy paused": func(p *proxied) { p.signal(p.t, syscall.SIGSTOP) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			p := startProxy(t, testcluster.New(t, 1), supervised("--ttl", "4s")...)
+			_, daemon := p.pids()
+			fault(p)
+			p.await("the daemon is killed", func() bool { return syscall.Kill(daemon, 0) != nil })
+		})
+	}
+}
+
+func TestProxyKeepsAKeyThatMayBeInUse(t *testing.T) {
+	t.Parallel()
+	p := startProxy(t, testcluster.New(t, 1), "--ttl", "1h", "--idle-timeout", "200ms")
+	conn, err := net.Dial("tcp", strings.TrimPrefix(p.url, "http://"))
+	require.NoError(t, err)
+	fmt.Fprint(conn, "GET /t/left/slow HTTP/1.0\r\n\r\n")
+	p.awaitSeen("slow left1")
+	require.NoError(t, conn.Close())
+	require.Contains(t, p.get(p.url+"/t/broken/reset"), "502")
+	require.Equal(t, "200 idle1", p.get(p.url+"/t/idle/get"))
+	require.True(t, p.awaitFree("idle"))
+	require.Positive(t, p.lease("left").Remaining)
+	close(p.proceed)
+	require.True(t, p.awaitFree("left"))
+	p.terminate(t)
+	require.Equal(t, 0, p.finish(t).code)
+	require.Positive(t, p.lease("broken").Remaining)
+}
+
+func TestProxyReleasesAKeyOnlyAfterItsStopCallback(t *testing.T) {
+	t.Parallel()
+	p := startProxy(t, testcluster.New(t, 1), "--callback", "/hook")
+	p.status.Store("stop", 500)
+	p.status.Store("unknown", 421)
+	require.Contains(t, p.get(p.url+"/t/k/unknown"), "503")
+	p.awaitSeen("stop k1\nstop k1\nstop k1\n")
+	require.Positive(t, p.lease("k").Remaining)
+	p.status.Store("stop", 204)
+	require.Equal(t, "200 k2", p.get(p.url+"/t/k/get"))
+}
+
+func TestProxyWithholdsAResponseAfterTheFence(t *testing.T) {
+	t.Parallel()
+	p := startProxy(t, testcluster.New(t, 1), "--ttl", "4s", "--callback", "/hook")
+	response := make(chan string, 1)
+	go func() { response <- p.get(p.url + "/t/k/slow") }()
+	p.awaitSeen("slow k1")
+	p.signal(t, syscall.SIGSTOP)
+	p.awaitFree("k")
+	p.proceed <- struct{}{}
+	p.signal(t, syscall.SIGCONT)
+	require.Contains(t, <-response, "502")
+	p.awaitSeen("stop k1")
+}
+
+func TestProxyWithoutACommandLetsKeysExpire(t *testing.T) {
+	t.Parallel()
+	for name, fault := range map[string]func(*proxied){
+		"unhealthy": func(p *proxied) { p.status.Store("health", 500) },
+		"restarted": func(p *proxied) { _ = p.server.Close(); p.listen() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			p := startProxy(t, testcluster.New(t, 1), "--ttl", "4s")
+			require.Equal(t, "200 k1", p.get(p.url+"/t/k/get"))
+			fault(p)
+			require.False(t, p.awaitFree("k"))
+			p.status.Store("health", 200)
+			p.await("the key has a new epoch", func() bool { return p.get(p.url+"/t/k/get") == "200 k2" })
+		})
+	}
+}
