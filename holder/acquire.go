@@ -89,7 +89,7 @@ func (h *Holder) newAcquisition(key string, mode acquireMode, o acquireOptions) 
 		notify = lease.WaitObserver(o.notify)
 	}
 	return &acquisition{holder: h, accept: h.addHeld, mode: mode, notify: notify, since: time.Now(), req: lease.AcquireRequest{
-		Key: key, Owner: h.config.Owner, TTL: max(h.config.TTL, o.atLeast), Attributes: h.config.Attributes,
+		Key: key, Owner: h.config.Owner, TTL: max(h.config.TTL, o.atLeast), Attributes: o.attributesOr(h.config.Attributes),
 		RequestID: rand.Text(), Clock: h.clock,
 	}}
 }

@@ -3,6 +3,7 @@ package holder
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"time"
 
 	"github.com/leasenode/leasenode/holder/internal/core"
@@ -15,10 +16,24 @@ type AcquireOption func(*acquireOptions)
 func (o AcquireOption) apply(r *runner) { o(&r.acquire) }
 
 type acquireOptions struct {
-	notify    func(lease.HeldError)
-	atLeast   time.Duration
-	slots     *int // nil for a plain key
-	nextRound bool
+	notify     func(lease.HeldError)
+	atLeast    time.Duration
+	slots      *int // nil for a plain key
+	nextRound  bool
+	attributes map[string]string // nil for those of the holder
+}
+
+// WithAttributes replaces [Config.Attributes] for this lease, unless attributes is nil. It copies the map.
+func WithAttributes(attributes map[string]string) AcquireOption {
+	attributes = maps.Clone(attributes)
+	return func(o *acquireOptions) { o.attributes = attributes }
+}
+
+func (o acquireOptions) attributesOr(fallback map[string]string) map[string]string {
+	if o.attributes == nil {
+		return fallback
+	}
+	return o.attributes
 }
 
 // WithWaitObserver reports the current owner of the key during a wait. notify is called once the

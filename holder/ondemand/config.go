@@ -20,6 +20,12 @@ const (
 	// AddressAttribute is the reserved lease attribute that holds [Config.Address]. Every client with
 	// permission to acquire a key can set it, and so attract the requests for that key.
 	AddressAttribute = "address"
+	// SupervisorVariable is the environment variable in which "leasenode supervise" passes a token. A replica
+	// puts it in the reserved SupervisorAttribute of its keys and its membership lease, which are then
+	// released when the process exits. Other leases of [Replica.Holder] expire as usual.
+	SupervisorVariable, SupervisorAttribute = "LEASENODE_SUPERVISOR", "supervisor"
+	// MemberPrefix begins the keys of membership leases. See [Config.Service].
+	MemberPrefix = "replicas/"
 	// MaxAddressAge is how long other replicas keep returning an address from their caches after its
 	// replica has released its last key.
 	MaxAddressAge = time.Second
@@ -27,7 +33,6 @@ const (
 	maxAddressBytes = 512
 	maxServiceBytes = 256
 	maxListedKeys   = 100_000
-	memberPrefix    = "replicas/"
 )
 
 // Store is the lease store that the replicas share: usually a client.Client, or a leasetest.Memory
@@ -81,8 +86,11 @@ type Config[T any] struct {
 }
 
 func (c Config[T]) validate() error {
-	faults := []error{c.withDefaults().Holder.Validate(), lease.ValidatePrefix(c.Service)}
+	keys := c.withDefaults().Holder
+	keys.Attributes = withSupervisor(keys.Attributes)
+	faults := []error{keys.Validate(), lease.ValidatePrefix(c.Service)}
 	_, reserved := c.Holder.Attributes[AddressAttribute]
+	_, supervised := c.Holder.Attributes[SupervisorAttribute]
 	for _, f := range []struct {
 		wrong                 bool
 		field, problem, limit string
@@ -91,6 +99,7 @@ func (c Config[T]) validate() error {
 		{len(c.Service) > maxServiceBytes, "service", fmt.Sprintf("has %d bytes", len(c.Service)), fmt.Sprintf("at most %d bytes", maxServiceBytes)},
 		{len(c.Keys) > maxListedKeys, "keys", fmt.Sprintf("has %d keys", len(c.Keys)), fmt.Sprintf("at most %d keys", maxListedKeys)},
 		{reserved, "attributes", fmt.Sprintf("has %q", AddressAttribute), "free of that reserved name"},
+		{supervised, "attributes", fmt.Sprintf("has %q", SupervisorAttribute), "free of that reserved name"},
 		{c.Holder.Renewal == holder.Manual, "renewal", "is manual", "automatic, because the replica manages its leases"},
 	} {
 		if f.wrong {
@@ -125,6 +134,17 @@ func (c Config[T]) withDefaults() Config[T] {
 		c.Holder.Attributes = attributes
 	}
 	return c
+}
+
+// withSupervisor returns attributes plus the token of this process's supervisor, if it has one.
+func withSupervisor(attributes map[string]string) map[string]string {
+	token := os.Getenv(SupervisorVariable)
+	if token == "" {
+		return attributes
+	}
+	marked := map[string]string{SupervisorAttribute: token}
+	maps.Copy(marked, attributes)
+	return marked
 }
 
 // programName returns a name that differs between programs, but not between versions of one.

@@ -162,7 +162,7 @@ func (q *lookup[T]) tryReserve() (displaced <-chan struct{}, err error) {
 func (q *lookup[T]) activate() (*activation[T], outcome) {
 	ctx, cancel := context.WithTimeout(q.replica.open, lookupTimeout)
 	defer cancel()
-	l, err := q.replica.holder.Acquire(ctx, q.key)
+	l, err := q.replica.holder.Acquire(ctx, q.key, q.replica.asKey)
 	if err != nil {
 		return nil, q.outcomeOf(err)
 	}

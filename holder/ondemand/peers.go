@@ -24,10 +24,16 @@ type peer struct {
 	reachable    bool
 	failedProbes int // consecutive
 	probeAt      time.Duration
+	probing      bool
 
 	ignoredUntil   time.Duration
 	unlistedUntil  time.Duration // it does not list a key that it was offered
 	complainsUntil time.Duration // that it cannot reach this replica
+}
+
+// needsProbe reports whether a probe is due. A peer that keys are waiting for is probed at every tick.
+func (p *peer) needsProbe(now time.Duration) bool {
+	return p.Address != "" && !p.probing && (now >= p.probeAt || p.offered > 0)
 }
 
 // peers holds the other replicas by name. It is not safe for concurrent use.

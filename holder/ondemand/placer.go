@@ -75,8 +75,8 @@ type adoption struct {
 func newPlacer[T any](r *Replica[T]) *placer[T] {
 	p := &placer[T]{replica: r, wake: make(chan struct{}, 1), offers: map[string]*offer[T]{}, adoptions: map[string]adoption{}, drainBy: math.MaxInt64}
 	p.group = group.New(group.Config{
-		Store: r.store, Prefix: memberPrefix + r.config.Service + "/", Owner: r.holder.Owner(), TTL: r.config.Holder.TTL,
-		Report: p.report, Receive: p.receive, Log: r.log,
+		Store: r.store, Prefix: MemberPrefix + r.config.Service + "/", Owner: r.holder.Owner(), TTL: r.config.Holder.TTL,
+		Attributes: withSupervisor(nil), Report: p.report, Receive: p.receive, Log: r.log,
 	})
 	return p
 }
@@ -110,8 +110,8 @@ func (p *placer[T]) run(ctx context.Context) {
 func (p *placer[T]) tickLocked(ctx context.Context, probes *sync.WaitGroup) {
 	p.updatePeersLocked()
 	for _, to := range p.peers {
-		if probe, address := p.probe, to.Address; probe != nil && address != "" && p.now() >= to.probeAt {
-			to.probeAt = math.MaxInt64
+		if probe, address := p.probe, to.Address; probe != nil && to.needsProbe(p.now()) {
+			to.probing = true
 			probes.Go(func() {
 				ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 				defer cancel()
@@ -139,11 +139,13 @@ func (p *placer[T]) updatePeersLocked() {
 func (p *placer[T]) recordProbe(to *peer, err error) int {
 	p.replica.mu.Lock()
 	defer p.replica.mu.Unlock()
+	to.probing = false
 	if to.reachable, to.probeAt = err == nil, p.now()+probeInterval; err == nil {
 		to.failedProbes = 0
 	} else if to.failedProbes++; to.failedProbes >= complaintProbes {
 		p.group.Send(group.Message{Peer: to.Name, Kind: kindUnreachable})
 	}
+	p.expireOffersLocked()
 	return to.failedProbes
 }
 
@@ -317,6 +319,7 @@ func (p *placer[T]) abandonLocked(o *offer[T]) {
 func (p *placer[T]) expireOffersLocked() {
 	for _, o := range p.offers {
 		switch a := o.local; {
+		case (a == nil || !a.paused) && (!o.to.reachable || p.peers[o.to.Name] == nil): // no response is coming
 		case p.now() < o.deadline:
 			continue
 		case a != nil && a.paused && !p.replica.draining():
@@ -431,8 +434,8 @@ func (p *placer[T]) adopt(ctx context.Context, m group.Message) {
 
 func (p *placer[T]) acquire(ctx context.Context, m group.Message) (*holder.Lease, error) {
 	if m.Kind == kindAssign {
-		return p.replica.holder.Acquire(ctx, m.Key)
+		return p.replica.holder.Acquire(ctx, m.Key, p.replica.asKey)
 	}
 	claim := sync.OnceFunc(func() { p.group.Send(group.Message{Peer: m.Peer, Kind: kindClaim, Key: m.Key}) })
-	return p.replica.holder.Await(ctx, m.Key, holder.WithWaitObserver(func(lease.HeldError) { claim() }))
+	return p.replica.holder.Await(ctx, m.Key, p.replica.asKey, holder.WithWaitObserver(func(lease.HeldError) { claim() }))
 }

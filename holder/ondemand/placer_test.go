@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -461,5 +462,47 @@ func TestBalancingIncludesAReplicaThatRespondsSlowly(t *testing.T) {
 		a.SetProbe(func(ctx context.Context, _ string) error { time.Sleep(4 * time.Second); return ctx.Err() })
 		a.visit(10)
 		f.wantBalance(10, a, f.join(1, config{})[0])
+	})
+}
+
+func TestAssignmentDoesNotWaitForADeadReplica(t *testing.T) {
+	for name, reveal := range map[string]func(*fleet, *replica){
+		"probe fails": func(f *fleet, dead *replica) { f.unreachable.Store(dead.Address(), true) },
+		"membership is ended": func(f *fleet, dead *replica) {
+			page, err := f.memory.List(f.Context(), lease.ListRequest{Prefix: ondemand.MemberPrefix})
+			require.NoError(f, err)
+			r := page.Results[slices.IndexFunc(page.Results, func(r lease.Result) bool { return r.Record.Owner == dead.Holder().Owner() })].Record
+			_, err = f.memory.Release(f.Context(), lease.ReleaseRequest{Key: r.Key, Owner: r.Owner, Epoch: r.Epoch})
+			require.NoError(f, err)
+			_, err = f.memory.Acquire(f.Context(), lease.AcquireRequest{Key: r.Key, Owner: r.Owner, TTL: time.Second})
+			require.NoError(f, err)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withFleet(t, func(f *fleet) {
+				all, began := f.join(2, config{}), time.Now()
+				all[1].store.Partition()
+				reveal(f, all[1])
+				require.Zero(f, all[0].visit(20))
+				require.Less(f, time.Since(began), 300*time.Millisecond)
+			})
+		})
+	}
+}
+
+func TestSupervisorTokenMarksOnlyKeysAndMemberships(t *testing.T) {
+	t.Setenv(ondemand.SupervisorVariable, "token")
+	withFleet(t, func(f *fleet) {
+		a := f.join(2, config{})[0]
+		a.visit(30) // some are assigned, and some move
+		_, err := a.Holder().Acquire(f.Context(), "job", holder.WithAtLeast(time.Hour))
+		require.NoError(f, err)
+		time.Sleep(ttl)
+		page, err := f.memory.List(f.Context(), lease.ListRequest{Selection: lease.HeldOnly})
+		require.NoError(f, err)
+		require.Len(f, page.Results, 33)
+		for _, r := range page.Results {
+			assert.Equal(f, r.Record.Key != "job", r.Record.Attributes[ondemand.SupervisorAttribute] == "token", r.Record.Key)
+		}
 	})
 }

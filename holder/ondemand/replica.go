@@ -37,6 +37,7 @@ type Replica[T any] struct {
 	config Config[T]
 	store  Store
 	holder *holder.Holder
+	asKey  holder.AcquireOption // sets the attributes of the replica's keys
 	log    logqueue.Logger
 	clock  lease.Clock // for idle keys, placement and the cache; exclusion does not depend on it
 
@@ -79,6 +80,7 @@ func New[T any](store Store, config Config[T]) (*Replica[T], error) {
 	}
 	r := &Replica[T]{
 		config: config, store: store, holder: h, log: log, clock: lease.NewSystemClock(),
+		asKey:     holder.WithAttributes(withSupervisor(config.Holder.Attributes)),
 		releasing: make(chan struct{}, maxRequests), reserved: map[string]chan struct{}{}, moves: newMoves(),
 		lookups: map[string]*lookup[T]{}, active: map[string]*activation[T]{}, cache: newCache(),
 	}
@@ -94,7 +96,7 @@ func New[T any](store Store, config Config[T]) (*Replica[T], error) {
 }
 
 // SetProbe sets a function that checks whether this replica can reach another. Package httproute calls
-// it. Each replica is probed every second, concurrently, with a timeout of 7 s, and gets keys from this
+// it. Each replica is probed at least every second, concurrently, with a timeout of 7 s, and gets keys from this
 // one only after a success. A replica that no other can reach gives its keys away.
 func (r *Replica[T]) SetProbe(probe func(ctx context.Context, address string) error) {
 	r.mu.Lock()

@@ -3,7 +3,8 @@
 //
 // Each member holds a lease under a prefix that all members watch. Its attributes are the member's
 // [Report] and its latest messages. Attributes are fixed for an epoch, so a member publishes by
-// releasing the lease and acquiring it again. A quiet member only renews.
+// releasing the lease and acquiring it again. A quiet member only renews. A release therefore does not
+// end a membership immediately, but a grant without a report does.
 //
 // The member list can be stale, and messages can be late or lost. Exclusion must depend on neither.
 package group
@@ -74,6 +75,8 @@ type Config struct {
 	}
 	Prefix, Owner string
 	TTL           time.Duration
+	// Attributes are added to those of the membership lease.
+	Attributes map[string]string
 	// Report and Receive may use the group. Receive is called after the sender's report is updated.
 	Report  func() Report
 	Receive func(Message)
@@ -214,6 +217,9 @@ func (g *Group) takeAttributes() map[string]string {
 	g.published = current
 	var messages []byte
 	capacity := lease.MaxAttributeBytes - len(reportAttribute+messagesAttribute) - len(report)
+	for name, value := range g.cfg.Attributes {
+		capacity -= len(name) + len(value)
+	}
 	for ; len(g.outbox) > 0; g.outbox = g.outbox[1:] {
 		m, _ := json.Marshal(g.outbox[0])
 		if len(messages)+len(m) <= capacity {
@@ -223,7 +229,9 @@ func (g *Group) takeAttributes() map[string]string {
 			break
 		}
 	}
-	return map[string]string{reportAttribute: string(report), messagesAttribute: string(messages)}
+	attributes := map[string]string{reportAttribute: string(report), messagesAttribute: string(messages)}
+	maps.Copy(attributes, g.cfg.Attributes)
+	return attributes
 }
 
 // isOther also excludes the members of a group whose prefix extends this one's.
@@ -242,6 +250,8 @@ func (g *Group) addLocked(r lease.Record) {
 	m := Member{Name: r.Key[len(g.cfg.Prefix):], Epoch: r.Epoch}
 	if json.Unmarshal([]byte(r.Attributes[reportAttribute]), &m.Report) == nil {
 		g.members[r.Key] = m
+	} else {
+		delete(g.members, r.Key)
 	}
 }
 
