@@ -157,14 +157,23 @@ func (r *lockCall) print(format string, args ...any) {
 	r.app.notice("leasenode: "+format, args...)
 }
 
+// commandExit passes on the exit status of a supervised command. It returns other errors unchanged.
+func (a *app) commandExit(err error) error {
+	exit, ok := errors.AsType[*lockrun.ExitError](err)
+	if !ok {
+		return err
+	}
+	if a.exitBy != nil {
+		a.exitBy(exit.Signal)
+	}
+	return &exitError{code: exit.Code, err: exit.Err}
+}
+
 // result turns the error of run into one with the exit code of lock. With --quiet, a held
 // key is silent on standard error.
 func (r *lockCall) result(err error) error {
-	if exit, ok := errors.AsType[*lockrun.ExitError](err); ok {
-		if r.app.exitBy != nil {
-			r.app.exitBy(exit.Signal)
-		}
-		return &exitError{code: exit.Code, err: exit.Err}
+	if _, ok := errors.AsType[*lockrun.ExitError](err); ok {
+		return r.app.commandExit(err)
 	}
 	if r.skipIfHeld && lease.CodeOf(err) == lease.CodeHeld {
 		return nil

@@ -1,0 +1,198 @@
+package main
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/leasenode/leasenode/cmd/leasenode/internal/lockrun"
+	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/lease"
+)
+
+const (
+	// supervisePatience is practically unlimited, because a replica fences itself.
+	supervisePatience       = 10 * 365 * 24 * time.Hour
+	superviseReleaseTimeout = 3 * time.Second
+	superviseMaxBatches     = 4 // in flight
+)
+
+func (a *app) superviseCommand() *cobra.Command {
+	s := &superviseCall{app: a}
+	cmd := &cobra.Command{
+		Use:   "supervise [flags] -- COMMAND ARG...",
+		Short: "Run a Go replica, and release its keys when it exits",
+		Long: `Run COMMAND, a service that uses the Go package ondemand. When all of its processes have
+exited, release its keys, so that other replicas need not wait for them to expire.
+
+COMMAND marks its leases with the token in LEASENODE_SUPERVISOR. Never pass that variable
+to a process that can outlive COMMAND, such as a container or a remote shell.
+
+COMMAND starts even if the cluster is unreachable. supervise warns if it lacks the read or
+hold permission, or finds no replica within --timeout. Releasing takes at most 3s, or
+--timeout if that is set.
+
+Signals, platforms and exit codes are as for "leasenode lock". If supervise is killed, so
+is COMMAND, and its leases expire.`,
+		Example: `  leasenode supervise -- ./orders
+  leasenode supervise --prefix replicas/orders/ --prefix tenants/ -- ./orders`,
+	}
+	cmd.Flags().StringArrayVar(&s.prefixes, "prefix", nil, "prefix of the replica's keys, or replicas/SERVICE/; repeatable (default: all keys)")
+	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
+		if cmd.ArgsLenAtDash() != 0 || len(args) == 0 {
+			return usagef("supervise requires -- COMMAND [ARG...]")
+		}
+		if err := s.completePrefixes(); err != nil {
+			return err
+		}
+		a.queueDiagnostics(a.printDropped)
+		a.signals.Subscribe() // they are forwarded instead of canceling ctx
+		return a.commandExit(a.withCluster(func(c clusterClient) error {
+			s.cluster, s.token = c, rand.Text()
+			return s.run(context.WithoutCancel(ctx), args)
+		}))
+	})
+	return cmd
+}
+
+// superviseCall is one run of the supervise command.
+type superviseCall struct {
+	app      *app
+	cluster  clusterClient
+	prefixes []string
+	token    string
+}
+
+func isMembership(key string) bool { return strings.HasPrefix(key, ondemand.MemberPrefix) }
+
+// completePrefixes adds the defaults. Memberships come first, so that no free key is assigned to the dead replica.
+func (s *superviseCall) completePrefixes() error {
+	var members, keys []string
+	for _, prefix := range s.prefixes {
+		if err := lease.ValidatePrefix(prefix); err != nil {
+			return err
+		}
+		if isMembership(prefix) {
+			members = append(members, prefix)
+		} else {
+			keys = append(keys, prefix)
+		}
+	}
+	if members == nil {
+		members = []string{ondemand.MemberPrefix}
+	}
+	if keys == nil {
+		keys = []string{""}
+	}
+	s.prefixes = slices.Concat(members, keys)
+	return nil
+}
+
+func (s *superviseCall) run(ctx context.Context, args []string) error {
+	a := s.app
+	if err := lockrun.CheckExecutable(args[0]); err != nil {
+		return err
+	}
+	running, exited := context.WithCancel(ctx)
+	var checking sync.WaitGroup
+	defer checking.Wait()
+	checking.Go(func() {
+		if err := s.check(running); err != nil && running.Err() == nil {
+			a.notice("leasenode: keys may not be released after a crash; check --endpoints, --prefix and the credentials: %v", err)
+		}
+	})
+	result := lockrun.Command{
+		Args: args, Env: append(slices.Clone(a.env), ondemand.SupervisorVariable+"="+s.token),
+		Stdin: a.stdin, Stdout: a.stdout, Stderr: a.stderr, Margin: 2 * time.Second, Grace: time.Second, Name: a.name,
+	}.Supervise(ctx, supervisePatience, &a.signals)
+	exited()
+	releasing, cancel := context.WithTimeout(ctx, a.timeoutOr(superviseReleaseTimeout))
+	defer cancel()
+	for _, prefix := range s.prefixes {
+		if err := s.releaseAll(releasing, prefix); err != nil {
+			a.notice("leasenode: cannot release the keys with prefix %q, which expire instead: %v", prefix, err)
+		}
+	}
+	return result
+}
+
+// check waits for the replica to join its service, and then rehearses the release with an unused key.
+func (s *superviseCall) check(ctx context.Context) error {
+	var owner string
+	for began := time.Now(); owner == ""; {
+		if time.Since(began) > s.app.timeout {
+			return fmt.Errorf("the command holds no lease under %q after %v", s.prefixes[0], s.app.timeout)
+		}
+		if err := s.find(ctx, s.prefixes[0], func(own []lease.ReleaseRequest) { owner = own[0].Owner }); err != nil {
+			return err
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(time.Second / 2):
+		}
+	}
+	ctx, cancel := s.app.withTimeout(ctx, 0)
+	defer cancel()
+	for _, prefix := range s.prefixes {
+		if _, err := s.cluster.List(ctx, lease.ListRequest{Prefix: prefix, PageSize: 1}); err != nil {
+			return err
+		}
+		if err := s.release(ctx, []lease.ReleaseRequest{{Key: prefix + s.token, Owner: owner, Epoch: 1}}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// find calls found for each page that has leases with the token.
+func (s *superviseCall) find(ctx context.Context, prefix string, found func([]lease.ReleaseRequest)) error {
+	for page, err := range s.app.listPages(ctx, s.cluster, keySelection{ListRequest: lease.ListRequest{Prefix: prefix, Selection: lease.HeldOnly}}) {
+		if err != nil {
+			return err
+		}
+		var own []lease.ReleaseRequest
+		for _, item := range page {
+			if r := item.Record; r.Attributes[ondemand.SupervisorAttribute] == s.token {
+				own = append(own, lease.ReleaseRequest{Key: r.Key, Owner: r.Owner, Epoch: r.Epoch})
+			}
+		}
+		if own != nil {
+			found(own)
+		}
+	}
+	return nil
+}
+
+// releaseAll releases each page while it lists the next.
+func (s *superviseCall) releaseAll(ctx context.Context, prefix string) error {
+	var batches errgroup.Group
+	batches.SetLimit(superviseMaxBatches)
+	err := s.find(ctx, prefix, func(own []lease.ReleaseRequest) {
+		batches.Go(func() error { return s.release(ctx, own) })
+	})
+	return errors.Join(err, batches.Wait())
+}
+
+func (s *superviseCall) release(ctx context.Context, batch []lease.ReleaseRequest) error {
+	outcomes, err := s.cluster.BatchRelease(ctx, batch)
+	for i, o := range outcomes {
+		switch r := batch[i]; {
+		case o.Err == nil && isMembership(r.Key):
+			// A live member also releases its lease, to publish. A grant without attributes shows that this
+			// one is gone. If it fails, the other replicas find out from their probes.
+			_, _ = s.cluster.Acquire(ctx, lease.AcquireRequest{Key: r.Key, Owner: r.Owner, TTL: time.Second, RequestID: s.token})
+		case o.Err != nil && lease.CodeOf(o.Err) != lease.CodeLost:
+			err = o.Err
+		}
+	}
+	return err
+}

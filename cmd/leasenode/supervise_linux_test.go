@@ -1,0 +1,47 @@
+package main
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/internal/test/porttest"
+)
+
+func TestSuperviseReleasesItsLeasesAfterTheLastProcess(t *testing.T) {
+	t.Parallel()
+	d := startDev(t, 1)
+	// SIGTERM ends the command, but its child continues, and only then acquires "late".
+	const script = `endpoints=$1
+		take() { "$0" acquire "$1" --endpoints "$endpoints" --owner o --ttl 1h --attr supervisor="${2:-$LEASENODE_SUPERVISOR}"; }
+		take replicas/s/a && take early && take other token || exit
+		(trap '' TERM; echo ready; while kill -0 $$ 2>&-; do sleep 0.01; done; take late) &
+		wait`
+	p := launch(t, "supervise", "--endpoints", d.endpoints(), "--timeout", "1m", "--", "sh", "-c", script, binaries.Leasenode(t), d.endpoints())
+	polltest.Eventually(t, waitTimeout, "the command holds its keys", func() bool { return strings.Contains(p.stdout.String(), "ready") })
+	p.terminate(t)
+	out := p.finish(t)
+	require.Contains(t, out.stdout, "late")
+	assert.NotContains(t, out.stderr, "leasenode:")
+	d.assertFree(t, "early")
+	d.assertFree(t, "late")
+	assert.Contains(t, d.client(t, "list", "--held").stdout, "other")
+	var member listJSON
+	d.runJSON(t, &member, "list", "--prefix", "replicas/")
+	assert.EqualValues(t, 2, member.Leases[0].Epoch, "the grant that ends the membership")
+}
+
+func TestSuperviseWarnsAndRunsWithoutCluster(t *testing.T) {
+	t.Parallel()
+	p := launch(t, "supervise", "--endpoints", porttest.Addrs(t, 1)[0], "--", "sh", "-c", "trap 'exit 7' TERM; echo ready; while :; do sleep 0.01; done")
+	polltest.Eventually(t, waitTimeout, "the command runs, with a warning", func() bool {
+		return p.stdout.String() != "" && strings.Contains(p.stderr.String(), "may not be released")
+	})
+	p.terminate(t)
+	out := p.finish(t)
+	assert.Equal(t, 7, out.code)
+	assert.Contains(t, out.stderr, "expire instead")
+}
