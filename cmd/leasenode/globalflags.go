@@ -24,6 +24,8 @@ func usesGlobalFlag(cmd *cobra.Command, flag string) bool {
 		return strings.HasPrefix(flag, "tls-")
 	case under("dev"):
 		return flag == "timeout"
+	case under("proxy"):
+		return flag != "timeout"
 	default:
 		return !under("backup inspect", "cert", "check", "guard", "policy", "version")
 	}

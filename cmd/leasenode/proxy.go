@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 	"os"
 	"os/signal"
@@ -16,6 +15,7 @@ import (
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/lockrun"
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/sidecar"
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/holder/ondemand"
 )
 
 func (a *app) proxyCommand() *cobra.Command {
@@ -62,6 +62,9 @@ immediately. SIGHUP reloads the certificates.`,
 		if len(args) > 0 && cmd.ArgsLenAtDash() != 0 {
 			return usagef(`proxy requires "--" before the command`)
 		}
+		if _, marked := lookup(a.env, ondemand.SupervisorVariable); marked && len(args) == 0 {
+			return usagef("proxy requires a command under supervise, which would release keys that the application still uses")
+		}
 		a.queueDiagnostics(a.printDropped)
 		reload := make(chan os.Signal, 1)
 		signal.Notify(reload, syscall.SIGHUP)
@@ -70,11 +73,7 @@ immediately. SIGHUP reloads the certificates.`,
 		c.Log, c.Reload, c.Endpoints = slog.New(logHandler{logger}), reload, a.endpoints
 		// Without standard input, the application does not get the terminal, and Ctrl-C reaches the proxy.
 		c.Command = lockrun.Command{Args: args, Env: a.env, Stdout: a.stdout, Stderr: a.stderr, Name: a.name}
-		err := a.withCluster(func(store clusterClient) error { return sidecar.Run(ctx, store, c) })
-		if exit, ok := errors.AsType[*lockrun.ExitError](err); ok {
-			return &exitError{code: exit.Code, err: exit.Err}
-		}
-		return err
+		return a.commandExit(a.withCluster(func(store clusterClient) error { return sidecar.Run(ctx, store, c) }))
 	})
 	return cmd
 }

@@ -86,7 +86,7 @@ func TestTimeout(t *testing.T) {
 		switch command.Name() {
 		case "dev": // below
 		case "health": // see TestHealthTimeout
-		case "serve", "dev-node": // run until they are stopped
+		case "serve", "dev-node", "proxy": // run until they are stopped
 		case "guard", "check", "cert", "policy", "version": // send no requests
 		case "kubernetes": // retries until it succeeds
 		case "supervise": // runs its command even without a cluster

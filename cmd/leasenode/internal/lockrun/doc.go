@@ -1,5 +1,6 @@
 // Package lockrun implements process supervision for "leasenode lock". It runs a command while a
-// lease is held, and stops it before the lease expires.
+// lease is held, and stops it before the lease expires. The proxy and supervise commands take the role
+// of lock through [Command.Supervise].
 //
 // [Command.Run] re-executes this binary as the guard, which is a child of lock and the parent of
 // the command. The guard polls lock over a pipe for the remaining lease time. If lock is stopped or
