@@ -85,6 +85,7 @@ func (p *proxied) listen() {
 			case <-p.t.Context().Done():
 			}
 		}
+		w.Header().Set("Last", fmt.Sprint(r.Close))
 		w.WriteHeader(status.(int))
 		fmt.Fprint(w, grant, r.Header.Get("Leasenode_Key"), r.Header.Get("Upgrade"))
 	})}
@@ -150,6 +151,8 @@ func TestProxyForwardsOverTLSAndTakesOverAtExit(t *testing.T) {
 	require.Contains(t, a.get(a.metrics+"/metrics"), "leasenode_holder_leases_held 1")
 
 	command, daemon := a.pids()
+	require.NoError(t, a.server.Close())
+	a.await("the port is closed", func() bool { return strings.Contains(a.get("http://"+a.upstream), "refused") })
 	require.NoError(t, syscall.Kill(command, syscall.SIGKILL))
 	require.True(t, a.awaitFree("k"))
 	require.Error(t, syscall.Kill(daemon, 0), "the key was released while a descendant ran")
@@ -172,8 +175,10 @@ func TestProxyKillsTheApplication(t *testing.T) {
 			t.Parallel()
 			p := startProxy(t, testcluster.New(t, 1), supervised("--ttl", "4s")...)
 			_, daemon := p.pids()
+			require.Equal(t, "200 k1", p.get(p.url+"/t/k/get"))
 			fault(p)
 			p.await("the daemon is killed", func() bool { return syscall.Kill(daemon, 0) != nil })
+			require.False(t, p.awaitFree("k"), "the upstream is still being served")
 		})
 	}
 }
@@ -187,7 +192,10 @@ func TestProxyKeepsAKeyThatMayBeInUse(t *testing.T) {
 	p.awaitSeen("slow left1")
 	require.NoError(t, conn.Close())
 	require.Contains(t, p.get(p.url+"/t/broken/reset"), "502")
-	require.Equal(t, "200 idle1", p.get(p.url+"/t/idle/get"))
+	response, err := p.http.Post(p.url+"/t/idle/post", "", strings.NewReader("POST /hook HTTP/1.1\n\n"))
+	require.NoError(t, err)
+	require.NoError(t, response.Body.Close())
+	require.Equal(t, "true", response.Header.Get("Last"), "the body could become the next request")
 	require.True(t, p.awaitFree("idle"))
 	require.Positive(t, p.lease("left").Remaining)
 	close(p.proceed)
@@ -199,7 +207,9 @@ func TestProxyKeepsAKeyThatMayBeInUse(t *testing.T) {
 
 func TestProxyReleasesAKeyOnlyAfterItsStopCallback(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, testcluster.New(t, 1), "--callback", "/hook")
+	p := startProxy(t, testcluster.New(t, 1), "--callback", "/hook", "--drain-timeout", "1s")
+	go p.get(p.url + "/t/k/slow") // must not delay the callback forever
+	p.awaitSeen("slow k1")
 	p.status.Store("stop", 500)
 	p.status.Store("unknown", 421)
 	require.Contains(t, p.get(p.url+"/t/k/unknown"), "503")

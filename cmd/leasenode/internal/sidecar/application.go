@@ -30,16 +30,16 @@ type application struct {
 	checkNow  chan struct{}
 	passed    atomic.Pointer[chan struct{}] // is closed when the next health check passes
 
-	// exited is closed when all processes have exited and err is set. It is nil without a command.
+	// exited is closed when all processes have exited. It is nil without a command.
 	exited    chan struct{}
-	err       error
+	err       error // of the command; set before present ends
 	terminate func()
 	kill      context.CancelCauseFunc
 }
 
 // startApplication runs the command, if there is one. The caller must call stop.
 func startApplication(c *Config) *application {
-	a := &application{Config: c, transport: newTransport(dialUpstream, 0), checkNow: make(chan struct{}, 1), kill: func(error) {}}
+	a := &application{Config: c, transport: newTransport(dialUpstream), checkNow: make(chan struct{}, 1), kill: func(error) {}}
 	a.present, a.leave = context.WithCancel(context.Background())
 	a.passed.Store(new(make(chan struct{})))
 	if !c.supervises() {
@@ -53,9 +53,14 @@ func startApplication(c *Config) *application {
 	a.exited, a.terminate, a.kill = make(chan struct{}), terminate, kill
 	go func() {
 		defer a.leave()
-		defer close(a.exited)
 		// A lease that is renewed on time always has two thirds of its TTL left.
 		a.err = command.Supervise(ctx, c.TTL*6/10, signals)
+		if conn, err := net.DialTimeout("tcp", c.Upstream, time.Second); err == nil { // as after "docker run"
+			_ = conn.Close()
+			c.Log.Warn("the command has exited, but another process serves the upstream; its keys must expire")
+		} else {
+			close(a.exited)
+		}
 	}()
 	return a
 }
@@ -130,8 +135,8 @@ func dialUpstream(ctx context.Context, network, address string) (net.Conn, error
 }
 
 // newTransport closes idle connections before servers do: Gunicorn waits 2 s, and Node.js 5 s.
-func newTransport(dial func(context.Context, string, string) (net.Conn, error), maxConnections int) httponce.Transport {
-	return httponce.NewTransport(&http.Transport{DialContext: dial, IdleConnTimeout: time.Second / 2, MaxIdleConnsPerHost: 1024, MaxConnsPerHost: maxConnections})
+func newTransport(dial func(context.Context, string, string) (net.Conn, error)) httponce.Transport {
+	return httponce.NewTransport(&http.Transport{DialContext: dial, IdleConnTimeout: time.Second / 2, MaxIdleConnsPerHost: 1024})
 }
 
 // await reports whether c was ready before ctx ended.

@@ -14,12 +14,15 @@ import (
 	"sync"
 	"time"
 
+	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/internal/base/httponce"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 const (
+	// reservedPrefix begins the headers that only the proxy can send.
+	reservedPrefix = "leasenode"
 	// maxBufferedBytes limits the bodies that are read before the application sees their request.
 	maxBufferedBytes = 64 << 10
 	// A request whose client has left is closed after abandonTimeout, or maxDiscardedBytes of its response.
@@ -50,11 +53,17 @@ type exchange struct {
 func (p *proxy) serve(w http.ResponseWriter, r *http.Request, in *instance, route *ondemand.Route[tenant]) {
 	e := &exchange{in: in, route: route, w: w}
 	defer e.upload.Detach()
-	if route != nil {
-		held := route.Lease.Context()
+	if route == nil {
+		in.passing.Add(1)
+		defer in.passing.Add(-1)
+	} else {
+		held := route.Context // also ends at the drain timeout, which is safe if a stop callback follows
+		if p.Callback == "" {
+			held = route.Lease.Context()
+		}
 		e.ctx, e.cancel = context.WithCancel(held)
 		in.exchanges.Add(1)
-		defer e.finish(held)
+		defer e.finish()
 		defer context.AfterFunc(r.Context(), func() {
 			if !errors.Is(context.Cause(r.Context()), ondemand.ErrStopping) {
 				await(e.ctx, time.After(abandonTimeout))
@@ -75,11 +84,10 @@ func (p *proxy) rewrite(r *httputil.ProxyRequest) {
 	h["X-Forwarded-For"] = r.In.Header["X-Forwarded-For"]
 	r.SetXForwarded()
 	for name, values := range r.In.Header {
-		const reserved = "leasenode"
 		switch {
 		case name == "Forwarded", name == "X-Forwarded-Host", name == "X-Forwarded-Proto":
 			h[name] = values
-		case name == "Expect", len(name) >= len(reserved) && strings.EqualFold(name[:len(reserved)], reserved):
+		case name == "Expect", len(name) >= len(reservedPrefix) && strings.EqualFold(name[:len(reservedPrefix)], reservedPrefix):
 			delete(h, name)
 		case name == "Upgrade" && !strings.EqualFold(values[0], "websocket"): // h2c would tunnel unchecked requests
 			delete(h, name)
@@ -95,9 +103,9 @@ func (e *exchange) RoundTrip(r *http.Request) (response *http.Response, err erro
 		if _, err := io.ReadFull(r.Body, body); err != nil {
 			return nil, fmt.Errorf("read the request body: %w", err)
 		}
-		r.Body = io.NopCloser(bytes.NewReader(body))
+		r.Body, r.Close = io.NopCloser(bytes.NewReader(body)), resemblesRequest(body)
 	} else if r.Body != nil {
-		e.upload.Source, r.Body = r.Body, io.NopCloser(&e.upload)
+		e.upload.Source, r.Body, r.Close = r.Body, io.NopCloser(&e.upload), true
 	}
 	if e.route == nil {
 		response, err = e.in.app.transport.Send(r.Context(), r)
@@ -111,12 +119,22 @@ func (e *exchange) RoundTrip(r *http.Request) (response *http.Response, err erro
 	return response, err
 }
 
+// resemblesRequest reports whether body must be the last on its connection. Some servers parse a body
+// that the handler has not read as the next request, whose headers the proxy has never seen.
+func resemblesRequest(body []byte) bool {
+	if bytes.IndexByte(body, '\n') < 0 {
+		return false
+	}
+	body = bytes.ToLower(body)
+	return bytes.Contains(body, []byte("http/")) || bytes.Contains(body, []byte("get ")) || bytes.Contains(body, []byte(reservedPrefix))
+}
+
 func (e *exchange) sendOwned(r *http.Request) (*http.Response, error) {
 	if err := e.check(); err != nil {
 		return nil, err
 	}
 	maps.Copy(r.Header, e.route.State.header)
-	response, err := e.in.requests.Send(e.ctx, r)
+	response, err := e.in.transport.Send(e.ctx, r)
 	if err != nil {
 		e.pending = errors.Is(err, httponce.ErrMaybeExecuted)
 		return nil, err
@@ -182,8 +200,8 @@ func (e *exchange) pin() {
 	}
 }
 
-// finish keeps the key for as long as the application may be serving the request. held ends at the fence.
-func (e *exchange) finish(held context.Context) {
+// finish keeps the key for as long as the application may be serving the request.
+func (e *exchange) finish() {
 	in := e.in
 	defer in.exchanges.Add(-1)
 	if e.body != nil {
@@ -206,10 +224,17 @@ func (e *exchange) finish(held context.Context) {
 		go func() { // the replica waits for the pin
 			defer unpin()
 			defer in.unconfirmed.Add(-1)
-			if !await(held, time.After(unconfirmedTimeout)) {
-				await(in.alive, time.After(in.app.TTL)) // an evicted lease must expire
-			}
+			in.awaitUnconfirmed(e.route.Lease)
 		}()
+	}
+}
+
+// awaitUnconfirmed waits for unconfirmedTimeout, or until l has not been held for a TTL. Even an evicted
+// lease has expired by then.
+func (in *instance) awaitUnconfirmed(l *holder.Lease) {
+	ctx, cancel := context.WithTimeout(in.alive, unconfirmedTimeout)
+	defer cancel()
+	for await(ctx, l.Context().Done()) && await(ctx, time.After(in.app.TTL)) && l.Held() {
 	}
 }
 

@@ -1,6 +1,7 @@
 package sidecar
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -23,7 +24,7 @@ import (
 )
 
 const (
-	maxCallbacks = 256
+	maxCallbacks = 256 // concurrent, of each kind
 	// slowCallback is when a callback is logged. It has no timeout, which would prove nothing.
 	slowCallback = 30 * time.Second
 )
@@ -32,13 +33,15 @@ const (
 type instance struct {
 	app *application
 	// alive ends when the application may have lost its state, or is unhealthy. Its keys then end too.
-	alive               context.Context
-	end                 context.CancelCauseFunc
-	retired             context.Context // ends when another instance may begin
-	listener            atomic.Uint64   // see [listenerID]
-	requests, callbacks httponce.Transport
+	alive         context.Context
+	end           context.CancelCauseFunc
+	retired       chan struct{} // is closed when another instance may begin
+	listener      atomic.Uint64 // see [listenerID]
+	transport     httponce.Transport
+	starts, stops chan struct{} // semaphores
 	// exchanges counts the requests that the application is serving, and unconfirmed those that it may be.
-	exchanges, unconfirmed atomic.Int64
+	// passing counts those without a key.
+	exchanges, unconfirmed, passing atomic.Int64
 
 	replica *ondemand.Replica[tenant]
 	router  *httproute.Router[tenant]
@@ -76,8 +79,7 @@ func (in *instance) dial(ctx context.Context, network, address string) (net.Conn
 // retire ends all keys when the instance ends. The replica keeps forwarding the requests of other owners.
 func (in *instance) retire() {
 	<-in.alive.Done()
-	defer in.requests.CloseIdleConnections()
-	defer in.callbacks.CloseIdleConnections()
+	defer in.transport.CloseIdleConnections()
 	if in.app.present.Err() == nil {
 		in.app.Log.Warn("giving up all keys; they expire unless the application is known to have exited", "reason", context.Cause(in.alive))
 	}
@@ -85,7 +87,7 @@ func (in *instance) retire() {
 	defer cancel()
 	if in.app.supervises() {
 		// A crash closes the port just before it is reported. Only then does the gate let releases pass.
-		releasing, cancel := context.WithTimeout(ctx, in.app.TTL/3)
+		releasing, cancel := context.WithTimeout(ctx, min(in.app.TTL/3, 5*time.Second))
 		defer cancel()
 		_ = in.replica.Holder().Shutdown(releasing) // logged
 	}
@@ -93,7 +95,7 @@ func (in *instance) retire() {
 	_ = in.replica.Drain(ctx) // a stop callback that is later still has its epoch
 }
 
-func (in *instance) start(_ context.Context, l *holder.Lease, t *tenant) error {
+func (in *instance) start(ctx context.Context, l *holder.Lease, t *tenant) error {
 	t.unknown, t.header = make(chan struct{}, 1), http.Header{
 		"Leasenode-Key":                {strings.TrimPrefix(l.Key(), in.app.Service+"/")},
 		"Leasenode-Epoch":              {strconv.FormatUint(l.Epoch(), 10)},
@@ -102,7 +104,15 @@ func (in *instance) start(_ context.Context, l *holder.Lease, t *tenant) error {
 	if in.app.Callback == "" || in.alive.Err() != nil {
 		return context.Cause(in.alive)
 	}
-	err := in.call("start", t, in.callbacks)
+	select {
+	case in.starts <- struct{}{}:
+		defer func() { <-in.starts }()
+	case <-ctx.Done():
+	}
+	if err := cmp.Or(context.Cause(ctx), l.Check()); err != nil {
+		return err
+	}
+	err := in.call("start", t, in.transport)
 	if errors.Is(err, httponce.ErrMaybeExecuted) {
 		in.stop(t)
 	}
@@ -124,22 +134,33 @@ func (in *instance) work(ctx context.Context, l *holder.Lease, t *tenant) error 
 	return l.Release(ctx)
 }
 
-// stop returns when the application has stopped using a key, or the instance has ended.
+// stop returns when the application has stopped using a key, or when the lease has expired with its instance.
 func (in *instance) stop(t *tenant) {
 	if t.stopped.Swap(true) {
 		return
 	}
-	for delay := 100 * time.Millisecond; in.alive.Err() == nil; delay = min(2*delay, 5*time.Second) {
-		err := in.call("stop", t, in.callbacks)
-		if err == nil {
+	for delay := 100 * time.Millisecond; ; delay = min(2*delay, 5*time.Second) {
+		// An application that has only hung still has the key. If another process responds, the gate blocks the release.
+		via, ended := in.transport, in.alive.Err() != nil
+		if ended {
+			if via = in.app.transport; !in.app.awaitHealthy(in.app.present) {
+				return
+			}
+		}
+		in.stops <- struct{}{}
+		err := in.call("stop", t, via)
+		if <-in.stops; err == nil || in.app.present.Err() != nil {
 			return
 		}
 		in.app.Log.Warn("key is not released until its stop callback succeeds", "key", t.header.Get("Leasenode-Key"), "error", err)
-		await(in.alive, time.After(delay))
-	}
-	// An application that has only hung still has the key. Another process may respond, so this proves nothing.
-	if in.app.awaitHealthy(in.app.present) {
-		_ = in.call("stop", t, in.app.transport)
+		select {
+		case <-time.After(delay):
+		case <-in.app.present.Done():
+		case <-in.retired:
+			if ended {
+				return
+			}
+		}
 	}
 }
 

@@ -17,8 +17,9 @@ func TestKeyIsTheOneThatAnyFrameworkFinds(t *testing.T) {
 			"/t//a": rejected, "//h/t/a": rejected, `/\h/t/a`: rejected, "/x/../t/a": rejected, "/t/a/%2e%2e/b": rejected, "/./t/a": rejected,
 			"/t/a%2Fb": rejected, "/t;x/a": rejected, `/t\a`: rejected, "/%74/a": rejected, "/t/a#b": rejected,
 		},
-		"x-id: {key}": {"/ X-ID:a": "a", "/": "", "/ X-Id:a X-Id:b": rejected, "/ X_Id:b": rejected},
-		"{key}.b.org": {"/ Host:A.b.org.:80": "a", "/ Host:b.org": "", "/ Host:x.a.b.org": rejected},
+		"x-id: {key}": {"/ X-ID:a": "a", "/": "", "/ X-Id:a X-Id:b": rejected, "/ X_Id:b": rejected, "/ X-Id:a Connection:x-id": rejected},
+		"{key}.b.org": {"/ Host:A.b.org.:80": "a", "/ Host:b.org": "", "/ Host:x.a.b.org": rejected, "/ X-Forwarded-Host:a.b.org": rejected},
+		"Host: {key}": {"/ Host:a.org": "a.org"},
 	} {
 		find, err := parseKey(pattern)
 		require.NoError(t, err)

@@ -21,11 +21,10 @@ import (
 	"net/http"
 	"net/http/httputil"
 	"net/url"
-	"path"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -162,9 +161,9 @@ func (p *proxy) run() error {
 	p.tasks.Go(func() { p.monitor(monitoring) })
 	p.serveInstances()
 	if p.fail(nil); p.app.present.Err() != nil {
-		p.Log.Warn("the application has exited; releasing its keys", "error", p.app.err)
+		p.Log.Warn("the application has exited", "error", p.app.err)
 		if in := p.current.Load(); in != nil {
-			<-in.retired.Done()
+			<-in.retired
 			p.shutDown(in, p.server, p.DrainTimeout+stopTimeout)
 		}
 		return p.app.err
@@ -177,7 +176,10 @@ func (p *proxy) run() error {
 			p.shutDown(in, p.server, p.DrainTimeout+stopTimeout+2*exitTimeout) // outlasts the instance
 		})
 		// Only the exit of the application can free the keys of unconfirmed requests.
-		for await(drained, time.After(retryInterval)) && (in.unconfirmed.Load() == 0 || in.replica.Metrics().Keys > 0 || in.exchanges.Load() > 0) {
+		for began := time.Now(); await(drained, time.After(retryInterval)); {
+			if in.unconfirmed.Load() > 0 && in.replica.Metrics().Keys == 0 && in.exchanges.Load() == 0 && (in.passing.Load() == 0 || time.Since(began) > p.DrainTimeout) {
+				break
+			}
 		}
 	}
 	stopMonitoring()
@@ -209,16 +211,16 @@ func (p *proxy) serveInstances() {
 			return
 		}
 		p.Log.Info("serving", "address", in.replica.Address(), "upstream", p.Upstream, "service", p.Service)
-		if !await(p.serving, in.retired.Done()) {
+		if !await(p.serving, in.retired) {
 			return
 		}
 	}
 }
 
 func (p *proxy) newInstance() (in *instance, err error) {
-	in = &instance{app: p.app, metrics: prometheus.NewRegistry()}
+	in = &instance{app: p.app, retired: make(chan struct{}), metrics: prometheus.NewRegistry()}
 	in.alive, in.end = context.WithCancelCause(p.app.present)
-	in.requests, in.callbacks = newTransport(in.dial, 0), newTransport(in.dial, maxCallbacks)
+	in.transport, in.starts, in.stops = newTransport(in.dial), make(chan struct{}, maxCallbacks), make(chan struct{}, maxCallbacks)
 	config := ondemand.Config[tenant]{
 		Service: p.Service, Address: p.address(p.serving), Holder: holder.Config{TTL: p.TTL, Logger: p.Log},
 		Start: in.start, IdleTimeout: p.IdleTimeout, DrainTimeout: p.DrainTimeout, MaxKeys: p.MaxKeys,
@@ -238,10 +240,8 @@ func (p *proxy) newInstance() (in *instance, err error) {
 	}
 	in.handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { p.serve(w, r, in, in.router.Route(r.Context())) })
 	in.metrics.MustRegister(holdermetrics.NewCollector(in.replica.Holder()), holdermetrics.NewReplicaCollector(in.replica), holdermetrics.NewRouterCollector(in.router))
-	retired, markRetired := context.WithCancel(context.Background())
-	in.retired = retired
 	p.tasks.Go(func() {
-		defer markRetired()
+		defer close(in.retired)
 		in.retire()
 	})
 	return in, nil
@@ -250,7 +250,7 @@ func (p *proxy) newInstance() (in *instance, err error) {
 // monitor checks the application's health until ctx ends. Its first start may take any time.
 func (p *proxy) monitor(ctx context.Context) {
 	overdue := time.AfterFunc(math.MaxInt64, func() {
-		err := fmt.Errorf("the application has not passed a health check for %v", p.app.patience())
+		err := fmt.Errorf("no health check has passed for %v: the application is failing, or the proxy was paused", p.app.patience())
 		if p.app.kill(err); p.current.Load() != nil {
 			p.current.Load().end(err)
 		}
@@ -259,10 +259,10 @@ func (p *proxy) monitor(ctx context.Context) {
 	for quietUntil := time.Now().Add(3 * time.Second); ctx.Err() == nil; {
 		via, interval := p.app.transport, p.TTL/10
 		if in := p.current.Load(); in != nil && in.alive.Err() == nil {
-			via = in.requests
+			via = in.transport
 		}
 		err := p.app.check(ctx, via)
-		if p.healthy.Store(err == nil); err == nil {
+		if p.healthy.Store(err == nil); err == nil || errors.Is(err, syscall.EMFILE) { // which is not its fault
 			overdue.Reset(p.app.patience())
 		} else if interval = retryInterval; ctx.Err() == nil && time.Now().After(quietUntil) {
 			p.Log.Warn("the application fails its health check", "upstream", p.Upstream, "error", err)
@@ -283,13 +283,13 @@ func (p *proxy) monitor(ctx context.Context) {
 func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	in := p.current.Load()
 	key, err := p.key(r)
-	switch {
-	case err != nil, key == ".", key == "..", !strings.HasPrefix(r.URL.Path, "/"):
+	switch key = url.PathEscape(key); {
+	case err != nil, key == ".", key == "..", len(key) > maxKeyBytes, !strings.HasPrefix(r.URL.Path, "/"):
 		http.Error(w, errAmbiguous.Error(), http.StatusBadRequest)
-	case p.Callback != "" && slices.EqualFunc(segments(path.Clean(r.URL.Path)), segments(p.Callback), strings.EqualFold):
+	case p.Callback != "" && isUnder(r, segments(p.Callback)):
 		http.NotFound(w, r)
 	case key != "" || r.Header["Leasenode-Forwarded"] != nil: // the router rejects a sender that has another --key
-		in.router.Handler(func(*http.Request) string { return p.Service + "/" + url.PathEscape(key) }, in.handler).ServeHTTP(w, r)
+		in.router.Handler(func(*http.Request) string { return p.Service + "/" + key }, in.handler).ServeHTTP(w, r)
 	default:
 		if p.serving.Err() != nil && r.Header["Upgrade"] == nil {
 			w.Header().Set("Connection", "close")
