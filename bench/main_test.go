@@ -34,7 +34,7 @@ func TestMain(m *testing.M) {
 func TestInvalidArguments(t *testing.T) {
 	for name, lines := range map[string][]string{
 		"":      {"", "x"},
-		"peers": {"--quick --time 1m", "--time 1m", "--only lod", "--only load,tls", "--kills -1", "--leases -1", "all", "--no-such-flag"},
+		"peers": {"--quick --time 1m", "--time 1m", "--only lod", "--kills -1", "--leases -1", "all", "--no-such-flag"},
 		"fleet": {"x", "--scenarios x", "--systems etcd", "--ttl 1500ms", "--lease-scale 0"},
 		"gray":  {"--faults x", "--faults peer-rtt", "--faults busy=1s", "--systems x", "--ttl 1500ms", "--parallel 0"},
 	} {

@@ -12,8 +12,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/leasenode/leasenode/bench/internal/plan"
@@ -43,8 +41,6 @@ const (
 	phaseNetwork  = "network"
 	phaseFailover = "failover"
 	phaseMemory   = "memory"
-	// phaseTLS uses the time budget of phaseLoad, so it runs alone.
-	phaseTLS = "tls"
 )
 
 func defaultPhases() []string {
@@ -64,12 +60,7 @@ func (c *Suite) Flags(flags *flag.FlagSet) {
 	flags.IntVar(&c.leases, "leases", 0, "number of leases in the memory phase (default depends on --time)")
 	flags.IntVar(&c.kills, "kills", 0, "maximum leader kills per system (default depends on --time)")
 	c.only = defaultPhases()
-	usage := fmt.Sprintf("`phases` to run: tls alone, or some of %s (the default); disk adds %v to each sync, and network also %v to round trips between nodes",
-		strings.Join(c.only, ","), syncDelay, roundTripDelay)
-	flags.Func("only", usage, func(text string) error {
-		c.only = strings.Split(text, ",")
-		return nil
-	})
+	suite.SubsetFlag(flags, "only", &c.only)
 	flags.StringVar(&c.cells, "cells", "", "run only workloads whose name contains this text, such as 'acquire, 128'")
 }
 
@@ -86,11 +77,6 @@ func (c *Suite) Validate() (err error) {
 	}
 	if c.plan, err = plan.New(c.total); err != nil {
 		return fmt.Errorf("--time: %w", err)
-	}
-	for _, phase := range c.only {
-		if !slices.Contains(defaultPhases(), phase) && !slices.Equal(c.only, []string{phaseTLS}) {
-			return fmt.Errorf("--only: invalid phase %q: use some of %s, or %s alone", phase, strings.Join(defaultPhases(), ","), phaseTLS)
-		}
 	}
 	if c.leases < 0 || c.kills < 0 {
 		return fmt.Errorf("--leases (%d) and --kills (%d) must not be negative", c.leases, c.kills)

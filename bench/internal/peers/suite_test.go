@@ -15,7 +15,6 @@ func TestFlags(t *testing.T) {
 	all := defaultPhases()
 	for line, want := range map[string]Suite{
 		"":                                 {total: plan.Full, only: all},
-		"--only tls":                       {total: plan.Full, only: []string{"tls"}},
 		"--quick":                          {total: plan.Quick, quick: true, only: all},
 		"--time 30m --leases 1000000":      {total: 30 * time.Minute, leases: 1_000_000, only: all},
 		"--only failover,memory --kills 3": {total: plan.Full, kills: 3, only: []string{"failover", "memory"}},

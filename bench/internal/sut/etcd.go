@@ -23,14 +23,14 @@ func StartEtcd(ctx context.Context, home Home) (*Cluster, error) {
 	}
 	var list []string
 	for _, m := range places {
-		list = append(list, m.name+"="+c.url(m.peer))
+		list = append(list, m.name+"=http://"+m.peer)
 	}
 	c.version, c.probe = etcdmember.Version(), c.probeEtcd
 	for _, m := range places {
 		c.addrs = append(c.addrs, m.client)
 		c.commands = append(c.commands, m.command("etcd member", self, etcdmember.Member{
 			Name: m.name, DataDir: filepath.Join(m.dir, "data"),
-			ClientAddr: m.client, PeerAddr: m.peer, Cluster: strings.Join(list, ","), TLS: c.tls,
+			ClientAddr: m.client, PeerAddr: m.peer, Cluster: strings.Join(list, ","),
 			ClientListen: m.clientListen, PeerListen: m.peerListen,
 		}.Args()...))
 	}

@@ -9,8 +9,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// sessions holds the lazily opened clients and unreleased leases of one concurrency level. Either
-// all of its systems use TLS or none does.
+// sessions holds the lazily opened clients and unreleased leases of one concurrency level.
 type sessions struct {
 	clusters Clusters
 	callers  int
