@@ -27,7 +27,7 @@ import (
 
 const usage = `usage: bench SUITE [flags]
 
-  peers  throughput, latency, failover and memory
+  peers  throughput, latency and failover
   fleet  renewing many leases, overload and outages
   gray   slow disks, slow links and silent leaders
 

@@ -13,7 +13,6 @@ import (
 
 // Etcd is a session with etcd. Its methods are safe for concurrent use.
 type Etcd struct {
-	target  Target
 	clients []*clientv3.Client
 	keys    *keys
 }
@@ -31,7 +30,7 @@ var (
 
 // DialEtcd opens a session with the given number of clients.
 func DialEtcd(target Target, clients int) (*Etcd, error) {
-	e := &Etcd{target: target, keys: newKeys()}
+	e := &Etcd{keys: newKeys()}
 	for range clients {
 		client, err := target.Etcd()
 		if err != nil {

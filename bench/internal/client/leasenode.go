@@ -14,14 +14,13 @@ import (
 
 // Leasenode is a session with leasenode. Its methods are safe for concurrent use.
 type Leasenode struct {
-	target  Target
 	clients []*client.Client
 	keys    *keys
 }
 
 // DialLeasenode opens a session with the given number of clients.
 func DialLeasenode(target Target, clients int) (*Leasenode, error) {
-	l := &Leasenode{target: target, keys: newKeys()}
+	l := &Leasenode{keys: newKeys()}
 	for range clients {
 		client, err := target.Leasenode()
 		if err != nil {

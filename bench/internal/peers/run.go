@@ -46,7 +46,7 @@ func (c *Suite) Run(ctx context.Context, o suite.Options) (*report.Report, error
 	for _, phase := range []struct {
 		name string
 		run  func(context.Context) error
-	}{{phaseLoad, b.load}, {phaseDisk, b.disk}, {phaseNetwork, b.network}, {phaseMemory, b.memory}, {phaseFailover, b.failover}} {
+	}{{phaseLoad, b.load}, {phaseDisk, b.disk}, {phaseNetwork, b.network}, {phaseFailover, b.failover}} {
 		if !slices.Contains(c.only, phase.name) {
 			continue
 		}
@@ -84,7 +84,7 @@ func (b *benchmark) probe(ctx context.Context) ([]report.Fact, error) {
 	}
 	delayed, err := slow.Probe(ctx, b.config.Dir, slow.Delays{Sync: syncDelay, RoundTrip: roundTripDelay})
 	if err != nil {
-		return nil, fmt.Errorf("%w; to skip the rows with added delays, use --only %s,%s,%s", err, phaseLoad, phaseMemory, phaseFailover)
+		return nil, fmt.Errorf("%w; to skip the rows with added delays, use --only %s,%s", err, phaseLoad, phaseFailover)
 	}
 	return append(facts,
 		timing(fmt.Sprintf("fdatasync with %v added", syncDelay), delayed.Syncs),
@@ -150,23 +150,6 @@ func (b *benchmark) failover(ctx context.Context) (err error) {
 	}
 	b.progress("failover")
 	b.results.Add(workloads.Failover(ctx, workloads.Targets(clusters), kills, b.progress))
-	return nil
-}
-
-// memory fills fresh clusters.
-func (b *benchmark) memory(ctx context.Context) (err error) {
-	p := b.config.plan
-	m := workloads.MemoryPlan{Leases: p.Leases, Settle: p.Settle}
-	if b.config.leases > 0 {
-		m.Leases = b.config.leases
-	}
-	clusters, stop, err := b.start(ctx, setup{systems: mainSystems})
-	defer func() { err = errors.Join(err, stop()) }()
-	if err != nil {
-		return err
-	}
-	b.progress("memory")
-	b.results.Add(workloads.Memory(ctx, workloads.Fills(clusters), m, b.progress))
 	return nil
 }
 

@@ -24,8 +24,6 @@ type Suite struct {
 	quick bool
 	total time.Duration
 	plan  plan.Plan
-	// leases is the number of leases in the memory phase; 0 uses the plan's.
-	leases int
 	// kills limits the leader kills per system; 0 uses the plan's limit.
 	kills int
 	// only lists the phases to run.
@@ -40,11 +38,10 @@ const (
 	phaseDisk     = "disk"
 	phaseNetwork  = "network"
 	phaseFailover = "failover"
-	phaseMemory   = "memory"
 )
 
 func defaultPhases() []string {
-	return []string{phaseLoad, phaseDisk, phaseNetwork, phaseMemory, phaseFailover}
+	return []string{phaseLoad, phaseDisk, phaseNetwork, phaseFailover}
 }
 
 // The added delays resemble a cloud disk, and the network between availability zones.
@@ -55,9 +52,8 @@ const (
 
 // Flags implements [suite.Suite].
 func (c *Suite) Flags(flags *flag.FlagSet) {
-	flags.BoolVar(&c.quick, "quick", false, fmt.Sprintf("run for %v instead of %v, with less precision and fewer leases", plan.Quick, plan.Full))
+	flags.BoolVar(&c.quick, "quick", false, fmt.Sprintf("run for %v instead of %v, with less precision", plan.Quick, plan.Full))
 	flags.DurationVar(&c.total, "time", 0, "time limit, which also scales the rounds; a run of fewer phases ends sooner")
-	flags.IntVar(&c.leases, "leases", 0, "number of leases in the memory phase (default depends on --time)")
 	flags.IntVar(&c.kills, "kills", 0, "maximum leader kills per system (default depends on --time)")
 	c.only = defaultPhases()
 	suite.SubsetFlag(flags, "only", &c.only)
@@ -78,8 +74,8 @@ func (c *Suite) Validate() (err error) {
 	if c.plan, err = plan.New(c.total); err != nil {
 		return fmt.Errorf("--time: %w", err)
 	}
-	if c.leases < 0 || c.kills < 0 {
-		return fmt.Errorf("--leases (%d) and --kills (%d) must not be negative", c.leases, c.kills)
+	if c.kills < 0 {
+		return fmt.Errorf("--kills (%d) must not be negative", c.kills)
 	}
 	return nil
 }

@@ -5,7 +5,6 @@ import (
 	"reflect"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/leasenode/leasenode/bench/internal/plan"
 	"github.com/leasenode/leasenode/bench/internal/suite"
@@ -14,10 +13,9 @@ import (
 func TestFlags(t *testing.T) {
 	all := defaultPhases()
 	for line, want := range map[string]Suite{
-		"":                                 {total: plan.Full, only: all},
-		"--quick":                          {total: plan.Quick, quick: true, only: all},
-		"--time 30m --leases 1000000":      {total: 30 * time.Minute, leases: 1_000_000, only: all},
-		"--only failover,memory --kills 3": {total: plan.Full, kills: 3, only: []string{"failover", "memory"}},
+		"":                          {total: plan.Full, only: all},
+		"--quick":                   {total: plan.Quick, quick: true, only: all},
+		"--only failover --kills 3": {total: plan.Full, kills: 3, only: []string{"failover"}},
 	} {
 		want.plan, _ = plan.New(want.total)
 		var got Suite

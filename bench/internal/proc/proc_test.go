@@ -27,9 +27,9 @@ func TestUsageOfChildProcess(t *testing.T) {
 		}
 		return usage.CPU > 0
 	})
-	resident, err := proc.ResidentBytes(p.PID())
-	if err != nil || resident < 100<<10 || resident > 100<<20 {
-		t.Errorf("ResidentBytes() = %d, %v, want 100 KiB to 100 MiB", resident, err)
+	m, err := proc.MemoryOf(p.PID())
+	if err != nil || m.Resident < 100<<10 || m.Resident > 100<<20 {
+		t.Errorf("Resident = %d, %v, want 100 KiB to 100 MiB", m.Resident, err)
 	}
 	if err := p.Kill(); err != nil {
 		t.Fatal(err)

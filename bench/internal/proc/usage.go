@@ -86,12 +86,6 @@ func MemoryOf(pid int) (Memory, error) {
 	return m, nil
 }
 
-// ResidentBytes returns how much memory a process has resident.
-func ResidentBytes(pid int) (int64, error) {
-	m, err := MemoryOf(pid)
-	return m.Resident, err
-}
-
 // parseCPU reads user and system time from /proc/PID/stat. The command name, in parentheses, can
 // contain any character.
 func parseCPU(stat string) (time.Duration, error) {

@@ -25,7 +25,6 @@ const (
 	PerSecond Unit = iota
 	Milliseconds
 	Seconds
-	MiB
 	Microseconds
 	Bytes
 )

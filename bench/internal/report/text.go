@@ -89,8 +89,6 @@ func (u Unit) format(v float64) string {
 		return number(v) + " ms"
 	case Seconds:
 		return number(v) + " s"
-	case MiB:
-		return number(v) + " MiB"
 	case Microseconds:
 		return number(v) + " µs"
 	default:

@@ -1,6 +1,5 @@
 // Package workloads defines the benchmark's workloads and goals. [Load] measures throughput and
-// latency, [Failover] kills leaders, and [Memory] fills clusters with leases. Each returns report
-// rows.
+// latency, and [Failover] kills leaders. Each returns report rows.
 //
 // This process generates the load and shares the CPUs with the systems, so the report includes its
 // CPU time.

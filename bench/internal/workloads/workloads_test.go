@@ -89,9 +89,6 @@ func TestPhasesProduceFigures(t *testing.T) {
 		kills := workloads.KillPlan{Max: 1, Until: time.Now().Add(time.Hour)}
 		checkResults(t, workloads.Failover(t.Context(), workloads.Targets(clusters), kills, progress))
 	})
-	t.Run("memory", func(t *testing.T) {
-		checkResults(t, workloads.Memory(t.Context(), workloads.Fills(clusters), workloads.MemoryPlan{Leases: 200, Settle: 10 * time.Millisecond}, progress))
-	})
 }
 
 func TestDelaysApplyToEverySystem(t *testing.T) {
@@ -151,7 +148,6 @@ func TestPhasesReportTimeout(t *testing.T) {
 	quiet := func(string) {}
 	var found workloads.Results
 	found.Add(workloads.Failover(ctx, nil, workloads.KillPlan{}, quiet))
-	found.Add(workloads.Memory(ctx, workloads.Fills(workloads.Clusters{}), workloads.MemoryPlan{Leases: 10}, quiet))
 	for _, row := range found.Goals {
 		for _, system := range []report.System{report.Etcd, report.Leasenode} {
 			if row.Notes[system] != workloads.TimedOut {
