@@ -1,4 +1,4 @@
-// Package client implements acquire, renew, release, get and handoff for each system as a
+// Package client implements acquire, renew and handoff for each system as a
 // [measure.Call], using the system's usual client library with default settings.
 //
 // For etcd it covers both common patterns: a lease per key, which is equivalent to leasenode's, and

@@ -53,12 +53,9 @@ func (e *Etcd) Close() error {
 func (e *Etcd) of(caller int) *clientv3.Client { return e.clients[caller%len(e.clients)] }
 
 // Acquire acquires distinct keys with a lease per key: one Grant and one Txn.
-func (e *Etcd) Acquire(pool *Pool[Owned]) measure.Call {
+func (e *Etcd) Acquire() measure.Call {
 	return func(ctx context.Context, caller int) error {
-		owned, err := e.acquire(ctx, caller)
-		if err == nil {
-			pool.Put(owned)
-		}
+		_, err := e.acquire(ctx, caller)
 		return err
 	}
 }
@@ -89,7 +86,7 @@ func (e *Etcd) commit(ctx context.Context, caller int, rejected error, compariso
 }
 
 // AcquireShared takes distinct keys with one Txn each, on one lease for each client.
-func (e *Etcd) AcquireShared(ctx context.Context, pool *Pool[Owned]) (measure.Call, error) {
+func (e *Etcd) AcquireShared(ctx context.Context) (measure.Call, error) {
 	leases := make([]clientv3.LeaseID, len(e.clients))
 	for i, client := range e.clients {
 		granted, err := client.Grant(ctx, int64(ttl/time.Second))
@@ -100,36 +97,8 @@ func (e *Etcd) AcquireShared(ctx context.Context, pool *Pool[Owned]) (measure.Ca
 	}
 	return func(ctx context.Context, caller int) error {
 		owned := Owned{Key: e.keys.next(), Lease: leases[caller%len(leases)]}
-		err := e.take(ctx, caller, owned)
-		if err == nil {
-			pool.Put(owned)
-		}
-		return err
+		return e.take(ctx, caller, owned)
 	}, nil
-}
-
-// Revoke releases keys that have a lease of their own.
-func (e *Etcd) Revoke(pool *Pool[Owned]) measure.Call {
-	return func(ctx context.Context, caller int) error {
-		owned, ok := pool.Take()
-		if !ok {
-			return measure.ErrNoWork
-		}
-		_, err := e.of(caller).Revoke(ctx, owned.Lease)
-		return err
-	}
-}
-
-// Delete releases keys that share a lease, with a conditional delete.
-func (e *Etcd) Delete(pool *Pool[Owned]) measure.Call {
-	return func(ctx context.Context, caller int) error {
-		owned, ok := pool.Take()
-		if !ok {
-			return measure.ErrNoWork
-		}
-		return e.commit(ctx, caller, errLost,
-			clientv3.Compare(clientv3.CreateRevision(owned.Key), "!=", 0), clientv3.OpDelete(owned.Key))
-	}
 }
 
 // Renew acquires a key per caller. Each call rewrites the key if the caller still owns it. Unlike
@@ -155,21 +124,6 @@ func (e *Etcd) KeepAlive(ctx context.Context, callers int) (measure.Call, error)
 	}
 	return func(ctx context.Context, caller int) error {
 		_, err := e.of(caller).KeepAliveOnce(ctx, owned[caller].Lease)
-		return err
-	}, nil
-}
-
-// Get acquires a key per caller. Each call is a linearizable read of it.
-func (e *Etcd) Get(ctx context.Context, callers int) (measure.Call, error) {
-	owned, err := prepared(ctx, callers, callers, e.acquire)
-	if err != nil {
-		return nil, err
-	}
-	return func(ctx context.Context, caller int) error {
-		result, err := e.of(caller).Get(ctx, owned[caller].Key)
-		if err == nil && len(result.Kvs) != 1 {
-			err = errLost
-		}
 		return err
 	}, nil
 }

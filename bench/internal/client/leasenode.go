@@ -47,25 +47,10 @@ func (l *Leasenode) acquire(ctx context.Context, caller int) (lease.Record, erro
 	return result.Record, err
 }
 
-// Acquire acquires distinct keys, which are put into the pool.
-func (l *Leasenode) Acquire(pool *Pool[lease.Record]) measure.Call {
+// Acquire acquires distinct keys.
+func (l *Leasenode) Acquire() measure.Call {
 	return func(ctx context.Context, caller int) error {
-		record, err := l.acquire(ctx, caller)
-		if err == nil {
-			pool.Put(record)
-		}
-		return err
-	}
-}
-
-// Release releases what is in the pool.
-func (l *Leasenode) Release(pool *Pool[lease.Record]) measure.Call {
-	return func(ctx context.Context, caller int) error {
-		record, ok := pool.Take()
-		if !ok {
-			return measure.ErrNoWork
-		}
-		_, err := l.of(caller).Release(ctx, lease.ReleaseRequest{Key: record.Key, Owner: record.Owner, Epoch: record.Epoch})
+		_, err := l.acquire(ctx, caller)
 		return err
 	}
 }
@@ -102,21 +87,6 @@ func (l *Leasenode) BatchRenew(ctx context.Context, callers int) (measure.Call, 
 		outcomes, err := l.of(caller).BatchRenew(ctx, batches[caller])
 		for _, outcome := range outcomes {
 			err = errors.Join(err, outcome.Err)
-		}
-		return err
-	}, nil
-}
-
-// Get acquires a key per caller. Each call is a linearizable read of it.
-func (l *Leasenode) Get(ctx context.Context, callers int) (measure.Call, error) {
-	records, err := l.prepare(ctx, callers, callers)
-	if err != nil {
-		return nil, err
-	}
-	return func(ctx context.Context, caller int) error {
-		result, err := l.of(caller).Get(ctx, lease.GetRequest{Key: records[caller].Key})
-		if err == nil && result.Record.Epoch != records[caller].Epoch {
-			err = fmt.Errorf("read %q: epoch %d instead of %d", records[caller].Key, result.Record.Epoch, records[caller].Epoch)
 		}
 		return err
 	}, nil

@@ -83,25 +83,10 @@ func (z *ZooKeeper) Close() error {
 func (z *ZooKeeper) of(caller int) *zk.Conn { return z.conns[caller%len(z.conns)] }
 
 // Acquire creates distinct ephemeral nodes.
-func (z *ZooKeeper) Acquire(pool *Pool[string]) measure.Call {
+func (z *ZooKeeper) Acquire() measure.Call {
 	acl := zk.WorldACL(zk.PermAll)
 	return func(_ context.Context, caller int) error {
-		path, err := z.of(caller).Create("/"+z.keys.next(), []byte(owner(caller)), zk.FlagEphemeral, acl)
-		if err == nil {
-			pool.Put(path)
-		}
+		_, err := z.of(caller).Create("/"+z.keys.next(), []byte(owner(caller)), zk.FlagEphemeral, acl)
 		return err
-	}
-}
-
-// Release deletes the nodes in the pool.
-func (z *ZooKeeper) Release(pool *Pool[string]) measure.Call {
-	const anyVersion = -1
-	return func(_ context.Context, caller int) error {
-		path, ok := pool.Take()
-		if !ok {
-			return measure.ErrNoWork
-		}
-		return z.of(caller).Delete(path, anyVersion)
 	}
 }

@@ -2,7 +2,6 @@ package measure
 
 import (
 	"context"
-	"errors"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -11,10 +10,6 @@ import (
 // Call sends one request for a client. Clients are numbered from 0, and a client's calls never
 // overlap.
 type Call func(ctx context.Context, client int) error
-
-// ErrNoWork is returned by a [Call] that has run out of work. It stops the measurement and does not
-// count as a failure.
-var ErrNoWork = errors.New("nothing left to work on")
 
 // End selects what happens to in-flight calls when the window closes.
 type End uint8
@@ -33,8 +28,7 @@ const failureBackoff = time.Millisecond
 // Load is a closed loop: each client starts a call when its previous one returns.
 type Load struct {
 	Clients int
-	// Warm is the warm-up time. Window is the measurement time, unless a call returns [ErrNoWork]
-	// first.
+	// Warm is the warm-up time. Window is the measurement time.
 	Warm, Window time.Duration
 	// Units is how much work one call does; 0 stands for 1.
 	Units int
@@ -69,7 +63,7 @@ func (r Result) Rate() float64 {
 func (l Load) Run(ctx context.Context, call Call) (Result, error) {
 	callCtx, cut := context.WithCancel(ctx)
 	defer cut()
-	r := running{call: call, dry: make(chan struct{}), returned: make(chan struct{})}
+	r := running{call: call, returned: make(chan struct{})}
 	done := make([]*work, l.Clients)
 	var window interval
 	if l.Warm <= 0 {
@@ -81,15 +75,14 @@ func (l Load) Run(ctx context.Context, call Call) (Result, error) {
 		clients.Go(func() { r.clientLoop(callCtx, i, done[i]) })
 	}
 	if l.Warm > 0 {
-		r.wait(ctx, l.Warm)
+		wait(ctx, l.Warm)
 		window.from = l.edge()
 	}
 	r.open.Store(true)
-	r.wait(ctx, l.Window)
+	wait(ctx, l.Window)
 	if l.End == LetFinish {
 		select {
 		case <-r.returned:
-		case <-r.dry:
 		case <-ctx.Done():
 		}
 	}
@@ -147,23 +140,20 @@ type success struct {
 
 // running is a load in progress.
 type running struct {
-	call    Call
-	over    atomic.Bool
-	runsDry sync.Once
-	dry     chan struct{} // closed at the first ErrNoWork
+	call Call
+	over atomic.Bool
 
 	open     atomic.Bool
 	returns  sync.Once
 	returned chan struct{} // closed when the first call returns in the window
 }
 
-// wait returns after d, when ctx is done, or when the work runs out.
-func (r *running) wait(ctx context.Context, d time.Duration) {
+// wait returns after d, or when ctx is done.
+func wait(ctx context.Context, d time.Duration) {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
 	select {
 	case <-timer.C:
-	case <-r.dry:
 	case <-ctx.Done():
 	}
 }
@@ -180,9 +170,6 @@ func (r *running) clientLoop(ctx context.Context, client int, w *work) {
 		switch {
 		case err == nil:
 			w.successes = append(w.successes, success{at: now, took: now.Sub(sent)})
-		case errors.Is(err, ErrNoWork):
-			r.runsDry.Do(func() { close(r.dry) })
-			return
 		case ctx.Err() != nil: // cancellation is not a failure
 			return
 		default:

@@ -3,7 +3,6 @@ package measure_test
 import (
 	"context"
 	"errors"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -49,30 +48,6 @@ func TestLoadExtendsWindowDuringStall(t *testing.T) {
 		result, err := load.Run(t.Context(), slowCall(4*time.Second))
 		if err != nil || result.Units != 1 || result.Window.Truncate(time.Second) != 4*time.Second {
 			t.Errorf("got %+v, %v; want one call in 4 s", result, err)
-		}
-	})
-}
-
-func TestLoadStopsOnErrNoWork(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
-		var left atomic.Int64
-		left.Store(50)
-		result, err := measure.Load{Clients: 2, Window: time.Hour}.Run(t.Context(), func(context.Context, int) error {
-			if left.Add(-1) < 0 {
-				return measure.ErrNoWork
-			}
-			time.Sleep(time.Millisecond)
-			return nil
-		})
-		if err != nil || result.Failures != 0 {
-			t.Fatalf("Run() = %+v, %v, want no failures", result, err)
-		}
-		if result.Window != 25*time.Millisecond {
-			t.Errorf("Window = %v, want 25ms", result.Window)
-		}
-		// The last two return as it closes.
-		if result.Units < 48 {
-			t.Errorf("%d of 50 calls were counted", result.Units)
 		}
 	})
 }

@@ -79,11 +79,11 @@ type system struct {
 	units int
 }
 
-// rounds returns the call for a round. left counts the remaining rounds, including this one.
-type rounds func(left int) measure.Call
+// rounds returns the call for a round.
+type rounds func() measure.Call
 
 // every uses the same call in every round.
-func every(call measure.Call) rounds { return func(int) measure.Call { return call } }
+func every(call measure.Call) rounds { return func() measure.Call { return call } }
 
 // rowPlan is a row of the report that is made from a workload.
 type rowPlan struct {

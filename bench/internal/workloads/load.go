@@ -53,8 +53,7 @@ func NewLoad(clusters Clusters, progress Progress) *Load {
 // Close ends all sessions.
 func (l *Load) Close() error { return l.opened.close() }
 
-// Keep filters the workloads by name. A release workload needs the acquire workload with the same
-// number of clients.
+// Keep filters the workloads by name.
 func (l *Load) Keep(kept func(name string) bool) {
 	l.workloads = slices.DeleteFunc(l.workloads, func(w workload) bool { return !kept(w.name()) })
 }
@@ -85,7 +84,7 @@ func (l *Load) warmUp(ctx context.Context, p plan.Plan) {
 			once.Window = p.JVMWarmUp
 		}
 		if calls, err := by.prepare(ctx); err == nil {
-			_, _ = l.measure(ctx, once, w, by, calls(1))
+			_, _ = l.measure(ctx, once, w, by, calls())
 		}
 	}
 	// This deletes ZooKeeper's nodes, so that its longer warm-up does not enlarge its snapshots.
@@ -121,13 +120,13 @@ func (l *Load) runWorkload(ctx context.Context, p plan.Plan, o *outcome) {
 		}
 		prepared[by.name] = calls
 	}
-	for round := range p.Rounds {
+	for range p.Rounds {
 		for _, by := range o.workload.systems {
 			calls := prepared[by.name]
 			if calls == nil || o.notes[by.name] != "" {
 				continue
 			}
-			s, err := l.measure(ctx, p, o.workload, by, calls(p.Rounds-round))
+			s, err := l.measure(ctx, p, o.workload, by, calls())
 			if err != nil {
 				o.fail(ctx, by.name, err)
 				continue

@@ -6,10 +6,9 @@ import (
 	"io"
 
 	"github.com/leasenode/leasenode/bench/internal/client"
-	"github.com/leasenode/leasenode/lease"
 )
 
-// sessions holds the lazily opened clients and unreleased leases of one concurrency level.
+// sessions holds the lazily opened clients of one concurrency level.
 type sessions struct {
 	clusters Clusters
 	callers  int
@@ -18,24 +17,7 @@ type sessions struct {
 	etcd      *client.Etcd
 	zooKeeper *client.ZooKeeper
 
-	etcdOwn, etcdShared client.Pool[client.Owned]
-	zooKeeperNodes      client.Pool[string]
-
-	leasenode, leasenodeWAL leasenodeSession
-}
-
-// leasenodeSession is a session with one leasenode cluster.
-type leasenodeSession struct {
-	client *client.Leasenode
-	leases client.Pool[lease.Record]
-}
-
-// ofLeasenode returns the session with one of the two clusters.
-func (s *sessions) ofLeasenode(at systemName) *leasenodeSession {
-	if at == leasenodeWAL {
-		return &s.leasenodeWAL
-	}
-	return &s.leasenode
+	leasenode, leasenodeWAL *client.Leasenode
 }
 
 // closers collects sessions to close.
@@ -77,7 +59,11 @@ func (s *sessions) toEtcd(at systemName) (*client.Etcd, error) {
 }
 
 func (s *sessions) toLeasenode(at systemName) (*client.Leasenode, error) {
-	return open(s, &s.ofLeasenode(at).client, func() (*client.Leasenode, error) {
+	session := &s.leasenode
+	if at == leasenodeWAL {
+		session = &s.leasenodeWAL
+	}
+	return open(s, session, func() (*client.Leasenode, error) {
 		return client.DialLeasenode(s.clusters.of(at).Target(), min(s.callers, client.Connections))
 	})
 }

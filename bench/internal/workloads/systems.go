@@ -48,55 +48,24 @@ func same(call measure.Call, err error) (rounds, error) {
 	return every(call), nil
 }
 
-// inShares gives each round an equal share of the pool.
-func inShares[T any](pool *client.Pool[T], call measure.Call) rounds {
-	return func(left int) measure.Call {
-		pool.Share(left)
-		return call
-	}
-}
-
 func (s *sessions) acquirers() []system {
 	return []system{
 		s.etcdAcquirer(etcd),
 		s.etcdWork(etcdShared, func(ctx context.Context, e *client.Etcd) (rounds, error) {
-			return same(e.AcquireShared(ctx, &s.etcdShared))
+			return same(e.AcquireShared(ctx))
 		}),
-		s.zooKeeperWork(func(z *client.ZooKeeper) rounds { return every(z.Acquire(&s.zooKeeperNodes)) }),
+		s.zooKeeperWork(func(z *client.ZooKeeper) rounds { return every(z.Acquire()) }),
 		s.leasenodeAcquirer(leasenode),
 		s.leasenodeAcquirer(leasenodeWAL),
 	}
 }
 
 func (s *sessions) etcdAcquirer(at systemName) system {
-	return s.etcdWork(at, func(_ context.Context, e *client.Etcd) (rounds, error) { return every(e.Acquire(&s.etcdOwn)), nil })
+	return s.etcdWork(at, func(_ context.Context, e *client.Etcd) (rounds, error) { return every(e.Acquire()), nil })
 }
 
 func (s *sessions) leasenodeAcquirer(at systemName) system {
-	pool := &s.ofLeasenode(at).leases
-	return s.leasenodeWork(at, func(_ context.Context, l *client.Leasenode) (rounds, error) { return every(l.Acquire(pool)), nil })
-}
-
-func (s *sessions) leasenodeReleaser(at systemName) system {
-	pool := &s.ofLeasenode(at).leases
-	return s.leasenodeWork(at, func(_ context.Context, l *client.Leasenode) (rounds, error) {
-		return inShares(pool, l.Release(pool)), nil
-	})
-}
-
-// releasers release what acquirers of the same sessions have acquired.
-func (s *sessions) releasers() []system {
-	return []system{
-		s.etcdWork(etcd, func(_ context.Context, e *client.Etcd) (rounds, error) {
-			return inShares(&s.etcdOwn, e.Revoke(&s.etcdOwn)), nil
-		}),
-		s.etcdWork(etcdShared, func(_ context.Context, e *client.Etcd) (rounds, error) {
-			return inShares(&s.etcdShared, e.Delete(&s.etcdShared)), nil
-		}),
-		s.zooKeeperWork(func(z *client.ZooKeeper) rounds { return inShares(&s.zooKeeperNodes, z.Release(&s.zooKeeperNodes)) }),
-		s.leasenodeReleaser(leasenode),
-		s.leasenodeReleaser(leasenodeWAL),
-	}
+	return s.leasenodeWork(at, func(_ context.Context, l *client.Leasenode) (rounds, error) { return every(l.Acquire()), nil })
 }
 
 func (s *sessions) renewers() []system {
@@ -122,13 +91,6 @@ func (s *sessions) batchRenewers() []system {
 	}
 }
 
-func (s *sessions) readers() []system {
-	return []system{
-		s.etcdWork(etcd, func(ctx context.Context, e *client.Etcd) (rounds, error) { return same(e.Get(ctx, s.callers)) }),
-		s.leasenodeWork(leasenode, func(ctx context.Context, l *client.Leasenode) (rounds, error) { return same(l.Get(ctx, s.callers)) }),
-	}
-}
-
 // maxWaiterClients limits the clients that waiters share. Each represents a separate process.
 const maxWaiterClients = 64
 
@@ -146,7 +108,7 @@ func waiters(clusters Clusters, opened *closers, callers int) []system {
 			if err != nil {
 				return nil, err
 			}
-			return func(int) measure.Call { return w.Handoff() }, nil
+			return func() measure.Call { return w.Handoff() }, nil
 		}},
 		leasenodeWaiters(leasenode, clusters, opened, clients),
 		leasenodeWaiters(leasenodeWAL, clusters, opened, clients),
@@ -160,6 +122,6 @@ func leasenodeWaiters(at systemName, clusters Clusters, opened *closers, clients
 			return nil, err
 		}
 		opened.add(l)
-		return func(int) measure.Call { return l.Handoff() }, nil
+		return func() measure.Call { return l.Handoff() }, nil
 	}}
 }

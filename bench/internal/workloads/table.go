@@ -12,14 +12,13 @@ import (
 // manyCallers is the concurrency of the throughput rows and of the warm-up.
 const manyCallers = 128
 
-// table returns the workloads in order: releases depend on the preceding acquires. Renewals are last
-// because they saturate leasenode, which then rejects acquires for a while.
+// table returns the workloads in order. Renewals are last because they saturate leasenode,
+// which then rejects acquires for a while.
 func table(clusters Clusters, opened *closers) []workload {
 	one := &sessions{clusters: clusters, callers: 1, opened: opened}
 	many := &sessions{clusters: clusters, callers: manyCallers, opened: opened}
 	return forClusters(clusters, []workload{
-		acquireWorkload(one), acquireWorkload(many), releaseWorkload(many),
-		readWorkload(many), handoffWorkload(clusters, opened, 64),
+		acquireWorkload(one), acquireWorkload(many), handoffWorkload(clusters, opened, 64),
 		renewWorkload(many), batchRenewWorkload(many),
 	})
 }
@@ -105,19 +104,6 @@ func acquireWorkload(s *sessions) workload {
 	return w
 }
 
-// releaseWorkload compares with etcd's Revoke, and with its cheaper key deletion.
-func releaseWorkload(s *sessions) workload {
-	return workload{
-		work: "release", clients: s.callers, systems: s.releasers(),
-		rows: []rowPlan{{
-			work: "release (etcd: Revoke)", unit: report.PerSecond, value: rate, from: ownLease,
-			goals: []report.Goal{atLeast(report.Etcd, 15), atLeast(report.ZooKeeper, 1.1)},
-		}, {
-			work: "release (etcd: delete the key)", unit: report.PerSecond, value: rate, from: sharedLease,
-		}},
-	}
-}
-
 func renewWorkload(s *sessions) workload {
 	return workload{
 		work: "durable renewal", clients: s.callers, systems: s.renewers(),
@@ -136,13 +122,6 @@ func batchRenewWorkload(s *sessions) workload {
 			work: fmt.Sprintf("leases renewed by BatchRenew, %d concurrent batches (etcd: KeepAliveOnce, not durable)", batchCallers), unit: report.PerSecond,
 			value: rate, from: onlyEtcd, goals: []report.Goal{atLeast(report.Etcd, 4)},
 		}},
-	}
-}
-
-func readWorkload(s *sessions) workload {
-	return workload{
-		work: "linearizable get", clients: s.callers, systems: s.readers(),
-		rows: []rowPlan{{work: "linearizable get", unit: report.PerSecond, value: rate, from: onlyEtcd, goals: []report.Goal{atLeast(report.Etcd, 1.2)}}},
 	}
 }
 

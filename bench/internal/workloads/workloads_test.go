@@ -71,7 +71,6 @@ func TestPhasesProduceFigures(t *testing.T) {
 				t.Error(err)
 			}
 		}()
-		// Without a Warm period, in which the releases could use up all leases.
 		found := load.Run(t.Context(), plan.Plan{Rounds: 1, WarmUp: 50 * time.Millisecond, Window: 500 * time.Millisecond})
 		checkResults(t, found)
 		if len(found.Costs) == 0 {
