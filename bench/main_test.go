@@ -34,7 +34,7 @@ func TestMain(m *testing.M) {
 func TestInvalidArguments(t *testing.T) {
 	for name, lines := range map[string][]string{
 		"":      {"", "x"},
-		"peers": {"--quick --time 1m", "--time 1m", "--only lod", "--kills -1", "--leases -1", "all", "--no-such-flag"},
+		"peers": {"--only lod", "all", "--no-such-flag"},
 		"fleet": {"x", "--scenarios x", "--systems etcd", "--ttl 1500ms", "--lease-scale 0"},
 		"gray":  {"--faults x", "--faults peer-rtt", "--faults busy=1s", "--systems x", "--ttl 1500ms", "--parallel 0"},
 	} {
@@ -100,7 +100,7 @@ func TestInterruptedRunCleansUp(t *testing.T) {
 			}
 			out := filepath.Join(dir, "RESULTS.md")
 			// The run blocks on leasenode, with the etcd members running.
-			cmd := exec.Command(os.Args[0], "peers", "--only", "failover", "--time", "1h", "--dir", dir, "--out", out, "--leasenode", stuckBinary(t))
+			cmd := exec.Command(os.Args[0], "peers", "--only", "failover", "--dir", dir, "--out", out, "--leasenode", stuckBinary(t))
 			cmd.Env = append(os.Environ(), runMainEnv+"=1")
 			var stderr logtest.Buffer
 			cmd.Stderr = &stderr

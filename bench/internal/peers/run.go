@@ -7,7 +7,6 @@ import (
 	"os"
 	"runtime"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/leasenode/leasenode/bench/internal/client"
@@ -36,13 +35,12 @@ type benchmark struct {
 func (c *Suite) Run(ctx context.Context, o suite.Options) (*report.Report, error) {
 	c.Options = o
 	b := &benchmark{config: c, began: time.Now(), versions: map[string]string{}}
-	limited, cancel := context.WithTimeoutCause(ctx, c.total, errTimeLimit)
+	limited, cancel := context.WithTimeoutCause(ctx, timeLimit, errTimeLimit)
 	defer cancel()
 	timings, err := b.probe(limited)
 	if err != nil {
 		return nil, err
 	}
-	// Failover is last because it can use whatever time is left.
 	for _, phase := range []struct {
 		name string
 		run  func(context.Context) error
@@ -58,9 +56,6 @@ func (c *Suite) Run(ctx context.Context, o suite.Options) (*report.Report, error
 		case err != nil:
 			b.results.Faults = append(b.results.Faults, fmt.Sprintf("%s phase: %v", phase.name, errors.Join(context.Cause(limited), err)))
 		}
-	}
-	if len(b.results.Goals) == 0 {
-		return nil, fmt.Errorf("--cells: no workload matches %q", c.cells)
 	}
 	for _, fault := range b.results.Faults {
 		err = errors.Join(err, errors.New(fault))
@@ -99,7 +94,7 @@ func timing(name string, times []time.Duration) report.Fact {
 
 // progress prints a line with the elapsed time.
 func (b *benchmark) progress(line string) {
-	_, _ = fmt.Fprintf(b.config.Progress, "%4.0f s of %.0f  %s\n", time.Since(b.began).Seconds(), b.config.total.Seconds(), line)
+	_, _ = fmt.Fprintf(b.config.Progress, "%4.0f s  %s\n", time.Since(b.began).Seconds(), line)
 }
 
 // load puts load on all systems.
@@ -131,25 +126,19 @@ func (b *benchmark) putLoad(ctx context.Context, s setup, newLoad func(workloads
 	}
 	load := newLoad(clusters, b.progress)
 	defer func() { err = errors.Join(err, load.Close()) }()
-	load.Keep(func(name string) bool { return strings.Contains(name, b.config.cells) })
 	b.results.Add(load.Run(ctx, b.config.plan))
 	return nil
 }
 
 // failover kills leaders of fresh clusters.
 func (b *benchmark) failover(ctx context.Context) (err error) {
-	p := b.config.plan
 	clusters, stop, err := b.start(ctx, setup{systems: mainSystems})
 	defer func() { err = errors.Join(err, stop()) }()
 	if err != nil {
 		return err
 	}
-	kills := workloads.KillPlan{Max: p.MaxKills, Until: b.began.Add(p.KillsUntil)}
-	if b.config.kills > 0 {
-		kills.Max = b.config.kills
-	}
 	b.progress("failover")
-	b.results.Add(workloads.Failover(ctx, workloads.Targets(clusters), kills, b.progress))
+	b.results.Add(workloads.Failover(ctx, workloads.Targets(clusters), b.config.plan.Kills, b.progress))
 	return nil
 }
 

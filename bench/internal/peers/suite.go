@@ -9,27 +9,20 @@
 package peers
 
 import (
-	"errors"
 	"flag"
-	"fmt"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/internal/plan"
 	"github.com/leasenode/leasenode/bench/internal/suite"
+	"github.com/leasenode/leasenode/bench/internal/workloads"
 )
 
 // Suite is "bench peers".
 type Suite struct {
 	suite.Options
 	quick bool
-	total time.Duration
-	plan  plan.Plan
-	// kills limits the leader kills per system; 0 uses the plan's limit.
-	kills int
+	plan  workloads.Plan
 	// only lists the phases to run.
 	only []string
-	// cells selects workloads by a substring of their name.
-	cells string
 }
 
 // The phases of a run.
@@ -40,42 +33,28 @@ const (
 	phaseFailover = "failover"
 )
 
-func defaultPhases() []string {
-	return []string{phaseLoad, phaseDisk, phaseNetwork, phaseFailover}
-}
-
 // The added delays resemble a cloud disk, and the network between availability zones.
 const (
 	syncDelay      = 2 * time.Millisecond
 	roundTripDelay = time.Millisecond
 )
 
+// timeLimit ends a run in which a system hangs.
+const timeLimit = 20 * time.Minute
+
 // Flags implements [suite.Suite].
 func (c *Suite) Flags(flags *flag.FlagSet) {
-	flags.BoolVar(&c.quick, "quick", false, fmt.Sprintf("run for %v instead of %v, with less precision", plan.Quick, plan.Full))
-	flags.DurationVar(&c.total, "time", 0, "time limit, which also scales the rounds; a run of fewer phases ends sooner")
-	flags.IntVar(&c.kills, "kills", 0, "maximum leader kills per system (default depends on --time)")
-	c.only = defaultPhases()
+	flags.BoolVar(&c.quick, "quick", false, "use shorter rounds and fewer leader kills")
+	c.only = []string{phaseLoad, phaseDisk, phaseNetwork, phaseFailover}
 	suite.SubsetFlag(flags, "only", &c.only)
-	flags.StringVar(&c.cells, "cells", "", "run only workloads whose name contains this text, such as 'acquire, 128'")
 }
 
 // Validate implements [suite.Suite].
-func (c *Suite) Validate() (err error) {
-	if c.quick && c.total != 0 {
-		return errors.New("--quick and --time are mutually exclusive")
-	}
-	if c.total == 0 {
-		c.total = plan.Full
-		if c.quick {
-			c.total = plan.Quick
-		}
-	}
-	if c.plan, err = plan.New(c.total); err != nil {
-		return fmt.Errorf("--time: %w", err)
-	}
-	if c.kills < 0 {
-		return fmt.Errorf("--kills (%d) must not be negative", c.kills)
+func (c *Suite) Validate() error {
+	const ms = time.Millisecond
+	c.plan = workloads.Plan{Rounds: 5, WarmUp: 750 * ms, JVMWarmUp: 12 * time.Second, Warm: 200 * ms, Window: 2 * time.Second, Kills: 20}
+	if c.quick {
+		c.plan = workloads.Plan{Rounds: 5, WarmUp: 100 * ms, JVMWarmUp: 1500 * ms, Warm: 25 * ms, Window: 250 * ms, Kills: 3}
 	}
 	return nil
 }

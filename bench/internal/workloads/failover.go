@@ -57,26 +57,18 @@ func Targets(clusters Clusters) []Target {
 	}
 }
 
-// KillPlan limits the leader kills to Max per system, with Until as the deadline.
-type KillPlan struct {
-	Max   int
-	Until time.Time
-}
-
 // Failover repeatedly kills and restarts each system's leader under write load. It measures the
 // longest time without a successful write after each kill.
-func Failover(ctx context.Context, targets []Target, kills KillPlan, progress Progress) Results {
+func Failover(ctx context.Context, targets []Target, kills int, progress Progress) Results {
 	gaps := map[report.System][]float64{}
 	notes := map[report.System]string{}
 	var found Results
-	for n := 0; n < kills.Max && time.Now().Before(kills.Until) && ctx.Err() == nil && len(notes) == 0; n++ {
+	for n := 0; n < kills && len(notes) == 0; n++ {
 		for _, t := range targets {
 			gap, err := t.kill(ctx)
-			if err != nil && ctx.Err() == nil {
+			if err != nil {
 				found.Faults = append(found.Faults, fmt.Sprintf("kill %d of the leader of %s: %v", n+1, t.System, err))
 				notes[t.System] = "failed"
-			}
-			if err != nil {
 				continue
 			}
 			gaps[t.System] = append(gaps[t.System], gap.Seconds())
@@ -98,9 +90,6 @@ func joinNotes(a, b string) string {
 }
 
 func failoverRows(gaps map[report.System][]float64, notes map[report.System]string) []report.Row {
-	if len(gaps) == 0 && len(notes) == 0 {
-		notes = map[report.System]string{report.Etcd: TimedOut, report.Leasenode: TimedOut}
-	}
 	work := fmt.Sprintf("write outage after SIGKILL of the leader, default settings, %d writers", writers)
 	return []report.Row{
 		{Work: work + ", median", Unit: report.Seconds, Figures: gaps, Notes: notes, Goals: []report.Goal{atMost(report.Etcd, 0.05)}},

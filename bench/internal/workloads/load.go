@@ -6,14 +6,24 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/leasenode/leasenode/bench/internal/measure"
-	"github.com/leasenode/leasenode/bench/internal/plan"
 	"github.com/leasenode/leasenode/bench/internal/report"
 )
 
-// TimedOut marks a measurement that the run's time limit prevented.
-const TimedOut = "timed out"
+// Plan sets the length of a run.
+type Plan struct {
+	// Rounds is the number of measurements per system and workload.
+	Rounds int
+	// WarmUp is the load on each system before its first measurement. ZooKeeper gets JVMWarmUp
+	// instead, for JIT compilation.
+	WarmUp, JVMWarmUp time.Duration
+	// Warm and Window apply to each measurement.
+	Warm, Window time.Duration
+	// Kills is the number of leader kills per system.
+	Kills int
+}
 
 // NotInstalled marks a missing system.
 const NotInstalled = "not installed"
@@ -53,13 +63,8 @@ func NewLoad(clusters Clusters, progress Progress) *Load {
 // Close ends all sessions.
 func (l *Load) Close() error { return l.opened.close() }
 
-// Keep filters the workloads by name.
-func (l *Load) Keep(kept func(name string) bool) {
-	l.workloads = slices.DeleteFunc(l.workloads, func(w workload) bool { return !kept(w.name()) })
-}
-
-// Run measures all workloads. If ctx is done, it marks the remaining ones as timed out.
-func (l *Load) Run(ctx context.Context, p plan.Plan) Results {
+// Run measures all workloads. If ctx is done, the remaining ones fail.
+func (l *Load) Run(ctx context.Context, p Plan) Results {
 	var found Results
 	if len(l.workloads) > 0 {
 		l.warmUp(ctx, p)
@@ -74,12 +79,12 @@ func (l *Load) Run(ctx context.Context, p plan.Plan) Results {
 }
 
 // warmUp acquires keys on every system. It ignores errors, which the measurements will report.
-func (l *Load) warmUp(ctx context.Context, p plan.Plan) {
+func (l *Load) warmUp(ctx context.Context, p Plan) {
 	w := l.warming
 	w.systems = installed(l.clusters, w.systems)
 	l.progress("warm up")
 	for _, by := range w.systems {
-		once := plan.Plan{Window: p.WarmUp}
+		once := Plan{Window: p.WarmUp}
 		if by.name == zooKeeper {
 			once.Window = p.JVMWarmUp
 		}
@@ -101,21 +106,17 @@ type outcome struct {
 }
 
 // fail records an error and excludes the system from the remaining rounds.
-func (o *outcome) fail(ctx context.Context, s systemName, err error) {
-	if ctx.Err() != nil {
-		o.notes[s] = TimedOut
-		return
-	}
+func (o *outcome) fail(s systemName, err error) {
 	o.notes[s] = "failed"
 	o.faults = append(o.faults, fmt.Sprintf("%s, %s: %v", o.workload.name(), s, err))
 }
 
-func (l *Load) runWorkload(ctx context.Context, p plan.Plan, o *outcome) {
+func (l *Load) runWorkload(ctx context.Context, p Plan, o *outcome) {
 	prepared := map[systemName]rounds{}
 	for _, by := range o.workload.systems {
 		calls, err := by.prepare(ctx)
 		if err != nil {
-			o.fail(ctx, by.name, err)
+			o.fail(by.name, err)
 			continue
 		}
 		prepared[by.name] = calls
@@ -128,7 +129,7 @@ func (l *Load) runWorkload(ctx context.Context, p plan.Plan, o *outcome) {
 			}
 			s, err := l.measure(ctx, p, o.workload, by, calls())
 			if err != nil {
-				o.fail(ctx, by.name, err)
+				o.fail(by.name, err)
 				continue
 			}
 			o.samples[by.name] = append(o.samples[by.name], s)
@@ -154,7 +155,7 @@ func values(samples []sample, value func(sample) float64) []float64 {
 }
 
 // measure takes one sample of one system.
-func (l *Load) measure(ctx context.Context, p plan.Plan, w workload, by system, call measure.Call) (sample, error) {
+func (l *Load) measure(ctx context.Context, p Plan, w workload, by system, call measure.Call) (sample, error) {
 	cluster := l.clusters.of(by.name)
 	leader, err := cluster.AwaitLeader(ctx)
 	if err != nil {

@@ -1,18 +1,15 @@
 package workloads_test
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"os"
-	"strings"
 	"testing"
 	"time"
 
 	"go.uber.org/goleak"
 
 	"github.com/leasenode/leasenode/bench/internal/etcdmember"
-	"github.com/leasenode/leasenode/bench/internal/plan"
 	"github.com/leasenode/leasenode/bench/internal/report"
 	"github.com/leasenode/leasenode/bench/internal/slow"
 	"github.com/leasenode/leasenode/bench/internal/sut"
@@ -71,7 +68,7 @@ func TestPhasesProduceFigures(t *testing.T) {
 				t.Error(err)
 			}
 		}()
-		found := load.Run(t.Context(), plan.Plan{Rounds: 1, WarmUp: 50 * time.Millisecond, Window: 500 * time.Millisecond})
+		found := load.Run(t.Context(), workloads.Plan{Rounds: 1, WarmUp: 50 * time.Millisecond, Window: 500 * time.Millisecond})
 		checkResults(t, found)
 		if len(found.Costs) == 0 {
 			t.Error("Costs is empty")
@@ -85,8 +82,7 @@ func TestPhasesProduceFigures(t *testing.T) {
 		}
 	})
 	t.Run("failover", func(t *testing.T) {
-		kills := workloads.KillPlan{Max: 1, Until: time.Now().Add(time.Hour)}
-		checkResults(t, workloads.Failover(t.Context(), workloads.Targets(clusters), kills, progress))
+		checkResults(t, workloads.Failover(t.Context(), workloads.Targets(clusters), 1, progress))
 	})
 }
 
@@ -102,8 +98,7 @@ func TestDelaysApplyToEverySystem(t *testing.T) {
 		t.Fatal(err)
 	}
 	load := workloads.NewDelayedLoad(clusters, delays, func(line string) { t.Log(line) })
-	load.Keep(func(name string) bool { return strings.HasSuffix(name, "1 client") })
-	found := load.Run(t.Context(), plan.Plan{Rounds: 1, Window: 500 * time.Millisecond})
+	found := load.Run(t.Context(), workloads.Plan{Rounds: 1, Window: 500 * time.Millisecond})
 	if err := load.Close(); err != nil {
 		t.Error(err)
 	}
@@ -111,7 +106,7 @@ func TestDelaysApplyToEverySystem(t *testing.T) {
 	least := float64((delays.Sync + delays.RoundTrip).Milliseconds())
 	for _, row := range found.Goals {
 		for system := range row.Figures {
-			if got := row.Figure(system); got < least {
+			if got := row.Figure(system); row.Unit == report.Milliseconds && got < least {
 				t.Errorf("%s, %s: %v ms, want at least %v", row.Work, system, got, least)
 			}
 		}
@@ -138,24 +133,5 @@ func checkResults(t *testing.T, found workloads.Results) {
 		if note := row.Notes[report.ZooKeeper]; note != "" && note != workloads.NotInstalled {
 			t.Errorf("%s: ZooKeeper note = %q, want none or NotInstalled", row.Work, note)
 		}
-	}
-}
-
-func TestPhasesReportTimeout(t *testing.T) {
-	ctx, cancel := context.WithCancel(t.Context())
-	cancel()
-	quiet := func(string) {}
-	var found workloads.Results
-	found.Add(workloads.Failover(ctx, nil, workloads.KillPlan{}, quiet))
-	for _, row := range found.Goals {
-		for _, system := range []report.System{report.Etcd, report.Leasenode} {
-			if row.Notes[system] != workloads.TimedOut {
-				t.Errorf("%s, %s: note = %q, want TimedOut", row.Work, system, row.Notes[system])
-			}
-		}
-	}
-	text := report.Document{Goals: found.Goals}.Report().Markdown()
-	if !strings.Contains(text, "not measured") || len(found.Faults) > 0 {
-		t.Errorf("errors = %v, want none, and unmeasured goals in:\n%s", found.Faults, text)
 	}
 }
