@@ -354,3 +354,7 @@ bench-gray: build ## compare with etcd on slow disks and links (Linux); writes b
 .PHONY: bench-fleet
 bench-fleet: build ## compare with etcd when renewing many leases (Linux); writes bench/FLEET.md
 	$(call run-bench,fleet) --out FLEET.md $(ARGS)
+
+.PHONY: bench-tenants
+bench-tenants: build ## measure leasenode proxy (Linux, node, nginx); writes bench/TENANTS.md
+	$(call run-bench,tenants) --out TENANTS.md $(ARGS)

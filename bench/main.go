@@ -23,13 +23,15 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/proc"
 	"github.com/leasenode/leasenode/bench/internal/report"
 	"github.com/leasenode/leasenode/bench/internal/suite"
+	"github.com/leasenode/leasenode/bench/internal/tenants"
 )
 
 const usage = `usage: bench SUITE [flags]
 
-  peers  throughput, latency and failover
-  fleet  renewing many leases, overload and outages
-  gray   slow disks, slow links and silent leaders
+  peers    throughput, latency and failover
+  fleet    renewing many leases, overload and outages
+  gray     slow disks, slow links and silent leaders
+  tenants  takeover, rolling restart and throughput of leasenode proxy
 
 "bench SUITE --help" lists the flags.
 `
@@ -48,12 +50,15 @@ func start(args []string, stdout, stderr io.Writer) int {
 	if etcdmember.IsMember(args) {
 		return exit(1, etcdmember.Run(args))
 	}
+	if len(args) == 3 && args[0] == tenants.BareCommand {
+		return exit(1, tenants.ServeBare(args[1], args[2]))
+	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	if len(args) == 2 && args[0] == gray.TrialCommand {
 		return exit(1, gray.ServeTrial(ctx, args[1]))
 	}
-	suites := map[string]suite.Suite{"peers": &peers.Suite{}, "fleet": &fleet.Suite{}, "gray": &gray.Suite{}}
+	suites := map[string]suite.Suite{"peers": &peers.Suite{}, "fleet": &fleet.Suite{}, "gray": &gray.Suite{}, "tenants": &tenants.Suite{}}
 	if len(args) == 0 || suites[args[0]] == nil {
 		fmt.Fprint(stderr, usage)
 		return 2

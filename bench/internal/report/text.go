@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/leasenode/leasenode/bench/internal/measure"
 )
 
 // none marks an empty cell.
@@ -99,15 +101,24 @@ func (u Unit) format(v float64) string {
 // number formats v with a precision that suits its size, and thousands separators.
 func number(v float64) string {
 	switch size := math.Abs(v); {
-	case size >= 100:
+	case size >= 100 || v == 0:
 		return thousands(strconv.FormatFloat(v, 'f', 0, 64))
 	case size >= 10:
 		return strconv.FormatFloat(v, 'f', 1, 64)
-	case size >= 0.1 || v == 0:
+	case size >= 0.1:
 		return strconv.FormatFloat(v, 'f', 2, 64)
 	default:
 		return strconv.FormatFloat(v, 'g', 2, 64)
 	}
+}
+
+// Summary formats the median of values, and their range if they differ.
+func Summary(values []float64) string {
+	text := number(measure.Median(values))
+	if low, high := slices.Min(values), slices.Max(values); low != high {
+		text += fmt.Sprintf(" (%s to %s)", number(low), number(high))
+	}
+	return text
 }
 
 // Count formats n with thousands separators.

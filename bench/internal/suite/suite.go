@@ -28,7 +28,7 @@ type Suite interface {
 type Options struct {
 	// Leasenode is the path of the binary.
 	Leasenode string
-	// Dir is an empty directory for logs and data. Unless Keep is set, a suite deletes a cluster's
+	// Dir is an empty directory for logs and data. Unless Keep is set, a suite may delete a cluster's
 	// files when it stops the cluster.
 	Dir  string
 	Keep bool
