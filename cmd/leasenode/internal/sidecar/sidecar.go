@@ -21,6 +21,7 @@ import (
 	"net/http"
 	"net/http/httputil"
 	"net/url"
+	"runtime"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -47,6 +48,9 @@ const (
 	stopTimeout = 10 * time.Second
 	// clientTimeout limits an upload, and an idle connection. Load balancers keep theirs for up to 10 min.
 	clientTimeout = 15 * time.Minute
+	// ballastBytes is added to the live heap, which is otherwise so small that it is collected every few
+	// hundred requests. Unlike a higher GOGC, it costs the same memory with any number of keys.
+	ballastBytes = 16 << 20
 )
 
 type proxy struct {
@@ -71,6 +75,7 @@ func Run(ctx context.Context, store ondemand.Store, c Config) error {
 	if err != nil {
 		return err
 	}
+	defer runtime.KeepAlive(make([]byte, ballastBytes))
 	defer p.tasks.Wait()
 	p.serving, p.fail = context.WithCancelCause(context.Background())
 	defer p.fail(nil)
