@@ -38,7 +38,8 @@ const intro = `# Tenants behind leasenode proxy
 
 Three proxies with a TTL of 10 s each run a Node.js application without state or callbacks. After a fault, 32 callers
 request the victim's tenants through the survivors, and retry until each is served at a new epoch. A lost host has all
-its processes suspended, so its leases must expire. A rolling restart takes each replica out of rotation before SIGTERM.
+its processes suspended, so its leases must expire. Its callers time out and retry every 250 ms, because a request that
+was forwarded to it fails only 5 s after the expiry. A rolling restart takes each replica out of rotation before SIGTERM.
 
 For throughput, the proxies take turns in front of one nginx with a fixed response, with 32 connections. The bare proxy
 is httputil.ReverseProxy with connection and buffer pools, and default garbage collection. nginx has one worker.
@@ -64,8 +65,8 @@ func (s *Suite) Validate() error { return nil }
 // Run implements [suite.Suite].
 func (s *Suite) Run(ctx context.Context, o suite.Options) (*report.Report, error) {
 	s.Options, s.figures = o, map[string][]float64{}
-	phases := map[string][]scenario{
-		"takeover":   slices.Repeat([]scenario{(*trial).crash, (*trial).loseHost}, 3),
+	phases := map[string][]func(*trial, context.Context) error{
+		"takeover":   slices.Repeat([]func(*trial, context.Context) error{(*trial).crash, (*trial).loseHost}, 3),
 		"restart":    {(*trial).restart},
 		"throughput": {(*trial).throughput},
 	}
@@ -103,8 +104,6 @@ func (s *Suite) record(name string, value float64) {
 	fmt.Fprintf(s.Progress, "%s: %.3f\n", name, value)
 }
 
-type scenario func(*trial, context.Context) error
-
 // trial runs one scenario, with a new cluster and three proxies.
 type trial struct {
 	*Suite
@@ -115,7 +114,7 @@ type trial struct {
 	client  *http.Client
 }
 
-func (s *Suite) runTrial(ctx context.Context, r *report.Report, run scenario) error {
+func (s *Suite) runTrial(ctx context.Context, r *report.Report, run func(*trial, context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Minute)
 	defer cancel()
 	t := &trial{Suite: s, proxies: make(proccluster.Cluster, replicas), client: &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: callers}}}
@@ -179,9 +178,7 @@ func readOwner(response *http.Response, failure error) (o owner, _ error) {
 
 const (
 	replicas, perReplica, callers = 3, 1000, 32
-	// settle lets new leases join their sessions.
-	settle = 5 * time.Second
-	app    = `require('http').createServer((req, res) => res.end(process.pid + ' ' + (req.headers['leasenode-epoch'] ?? 0))).listen(process.env.PORT, '127.0.0.1')`
+	app                           = `require('http').createServer((req, res) => res.end(process.pid + ' ' + (req.headers['leasenode-epoch'] ?? 0))).listen(process.env.PORT, '127.0.0.1')`
 
 	crashed, lost          = "application killed", "host lost"
 	firstServed, allServed = ", seconds to the first tenant", ", seconds to all tenants"
@@ -214,7 +211,7 @@ func (t *trial) fill(ctx context.Context) ([]owner, error) {
 	if err := each(len(owners), read); err != nil {
 		return nil, err
 	}
-	sut.Sleep(ctx, settle)
+	sut.Sleep(ctx, 5*time.Second)          // new leases join their sessions
 	return owners, each(len(owners), read) // some may have moved
 }
 
@@ -223,7 +220,10 @@ func (t *trial) crash(ctx context.Context) error {
 }
 
 func (t *trial) loseHost(ctx context.Context) error {
-	err := t.takeOver(ctx, lost, func(int) error { return signalTree(t.proxies[0].PID(), syscall.SIGSTOP) })
+	err := t.takeOver(ctx, lost, func(int) error {
+		t.client.Timeout = 250 * time.Millisecond // see intro
+		return signalTree(t.proxies[0].PID(), syscall.SIGSTOP)
+	})
 	if p := t.proxies[0]; p != nil && p.Running() {
 		_ = signalTree(p.PID(), syscall.SIGKILL) // some processes exit with their parent
 	}
@@ -360,9 +360,8 @@ func (t *trial) throughput(ctx context.Context) error {
 		t.start(ctx, 1, "/proc/self/exe", BareCommand, t.addrs[1], upstream),
 		t.start(ctx, 2, nginx, "-e", "stderr", "-p", t.dir, "-c", "proxy.conf"),
 	)
-	names := []string{ours, bare, "nginx"}
-	for n := 0; n < rounds*len(names) && err == nil; n++ {
-		err = t.round(ctx, n%len(names), names[n%len(names)])
+	for n := 0; n < rounds*replicas && err == nil; n++ {
+		err = t.round(ctx, n%replicas, []string{ours, bare, "nginx"}[n%replicas])
 	}
 	return err
 }
