@@ -25,7 +25,7 @@ const (
 	reservedPrefix = "leasenode"
 	// maxBufferedBytes limits the bodies that are read before the application sees their request.
 	maxBufferedBytes = 64 << 10
-	// A request whose client has left is closed after abandonTimeout, or maxDiscardedBytes of its response.
+	// A request whose client has left is closed at the age of abandonTimeout, or after maxDiscardedBytes of its response.
 	abandonTimeout, maxDiscardedBytes = 5 * time.Minute, 16 << 20
 	// unconfirmedTimeout is how long a key stays after a request that has ended without a complete response,
 	// if there is no callback to stop it.
@@ -59,17 +59,14 @@ func (p *proxy) serve(w http.ResponseWriter, r *http.Request, in *instance, rout
 	} else {
 		held := route.Context // also ends at the drain timeout, which is safe if a stop callback follows
 		if p.Callback == "" {
-			held = route.Lease.Context()
+			if held = route.State.firstHeld; held.Err() != nil {
+				held = route.Lease.Context()
+			}
 		}
 		e.ctx, e.cancel = context.WithCancel(held)
 		in.exchanges.Add(1)
 		defer e.finish()
-		defer context.AfterFunc(r.Context(), func() {
-			if !errors.Is(context.Cause(r.Context()), ondemand.ErrStopping) {
-				await(e.ctx, time.After(abandonTimeout))
-			}
-			e.cancel()
-		})()
+		defer time.AfterFunc(abandonTimeout, func() { context.AfterFunc(r.Context(), e.cancel) }).Stop()
 	}
 	w.Header()["Content-Type"] = nil // not to be guessed
 	reverse := p.reverse
@@ -130,8 +127,10 @@ func resemblesRequest(body []byte) bool {
 }
 
 func (e *exchange) sendOwned(r *http.Request) (*http.Response, error) {
-	if err := e.check(); err != nil {
-		return nil, err
+	if r.Body != nil { // otherwise the router has just checked
+		if err := e.check(); err != nil {
+			return nil, err
+		}
 	}
 	maps.Copy(r.Header, e.route.State.header)
 	response, err := e.in.transport.Send(e.ctx, r)
@@ -141,11 +140,13 @@ func (e *exchange) sendOwned(r *http.Request) (*http.Response, error) {
 	}
 	e.body, response.Body, e.pending = response.Body, e, true
 	e.stream = response.StatusCode == http.StatusSwitchingProtocols || strings.HasPrefix(response.Header.Get("Content-Type"), "text/event-stream")
-	if e.stream {
-		context.AfterFunc(r.Context(), e.cancel)
-	}
 	if e.stream || response.ContentLength < 0 {
 		e.pin() // or the router would end the response to move the key
+		context.AfterFunc(r.Context(), func() {
+			if e.stream || errors.Is(context.Cause(r.Context()), ondemand.ErrStopping) {
+				e.cancel()
+			}
+		})
 	}
 	if err := e.check(); err != nil {
 		return nil, fmt.Errorf("%w: %w", httponce.ErrMaybeExecuted, err)

@@ -51,9 +51,10 @@ type instance struct {
 
 // tenant is one epoch of a key.
 type tenant struct {
-	header  http.Header
-	unknown chan struct{} // signaled if the application does not know the key
-	stopped atomic.Bool   // the stop callback has begun
+	firstHeld context.Context // until the first fence; saves requests the lock of the holder
+	header    http.Header
+	unknown   chan struct{} // signaled if the application does not know the key
+	stopped   atomic.Bool   // the stop callback has begun
 }
 
 // dial connects to this instance, or ends it.
@@ -96,7 +97,7 @@ func (in *instance) retire() {
 }
 
 func (in *instance) start(ctx context.Context, l *holder.Lease, t *tenant) error {
-	t.unknown, t.header = make(chan struct{}, 1), http.Header{
+	t.firstHeld, t.unknown, t.header = l.Context(), make(chan struct{}, 1), http.Header{
 		"Leasenode-Key":                {strings.TrimPrefix(l.Key(), in.app.Service+"/")},
 		"Leasenode-Epoch":              {strconv.FormatUint(l.Epoch(), 10)},
 		"Leasenode-Forgotten-At-Epoch": {strconv.FormatUint(l.ForgottenAtEpoch(), 10)},
