@@ -245,7 +245,7 @@ func (rt *Router[T]) dispatch(w http.ResponseWriter, r *http.Request, key string
 		rt.config.OnError(w, r, http.StatusBadGateway, err)
 	case err != nil:
 		w.Header().Set("Retry-After", "1")
-		rt.config.OnError(w, r, http.StatusServiceUnavailable, err)
+		rt.config.OnError(w, f.request(), http.StatusServiceUnavailable, err)
 	case route != nil:
 		return route, f.request()
 	}

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/netip"
 	"slices"
 	"sync/atomic"
 	"syscall"
@@ -79,6 +80,12 @@ func (a *application) stop() error {
 		return nil
 	}
 	return a.err
+}
+
+// isExposed reports whether an upstream on 127.0.0.1 is known to listen on other addresses too.
+func (a *application) isExposed() bool {
+	upstream, err := netip.ParseAddrPort(a.Upstream)
+	return err == nil && upstream.Addr().IsLoopback() && listenerID(netip.AddrPortFrom(upstream.Addr().Next(), upstream.Port())) != 0
 }
 
 // patience is how long the application may go without passing a health check.

@@ -54,7 +54,8 @@ func (c *Config) validate() error {
 	}{
 		{isAddress(c.Listen), "listen", c.Listen, "host:port or :port"},
 		{isAddress(c.Advertise) || c.Advertise == "", "advertise", c.Advertise, "host:port"},
-		{isAddress(c.Upstream) || c.Upstream == "" && c.supervises(), "upstream", c.Upstream, "host:port"},
+		{isAddress(c.Upstream) || c.Upstream == "" && c.supervises(), "upstream", c.Upstream, "host:port, or omitted with -- COMMAND"},
+		{c.Upstream != c.Listen, "upstream", c.Upstream, "different from --listen"},
 		{c.Service == url.PathEscape(c.Service) && c.Service != "replicas", "service", c.Service, `one path segment other than "replicas"`},
 		{c.Callback == "" || isPath(c.Callback) && c.Callback != "/", "callback", c.Callback, "a path such as /leasenode"},
 		{c.Health == "" || isPath(c.Health), "health", c.Health, "a path such as /healthz"},

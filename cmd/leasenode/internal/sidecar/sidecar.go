@@ -216,6 +216,9 @@ func (p *proxy) serveInstances() {
 			return
 		}
 		p.Log.Info("serving", "address", in.replica.Address(), "upstream", p.Upstream, "service", p.Service)
+		if p.app.isExposed() {
+			p.Log.Warn("the application listens on all addresses, so callers can bypass the proxy and forge its headers; bind it to 127.0.0.1")
+		}
 		if !await(p.serving, in.retired) {
 			return
 		}
@@ -270,7 +273,7 @@ func (p *proxy) monitor(ctx context.Context) {
 		if p.healthy.Store(err == nil); err == nil || errors.Is(err, syscall.EMFILE) { // which is not its fault
 			overdue.Reset(p.app.patience())
 		} else if interval = retryInterval; ctx.Err() == nil && time.Now().After(quietUntil) {
-			p.Log.Warn("the application fails its health check", "upstream", p.Upstream, "error", err)
+			p.Log.Warn("the application fails its health check; it must listen on --upstream, or else on $PORT", "upstream", p.Upstream, "error", err)
 			quietUntil = time.Now().Add(10 * time.Second)
 		}
 		select {
@@ -313,6 +316,11 @@ func (p *proxy) respondForApplication(w http.ResponseWriter, r *http.Request, er
 }
 
 func (p *proxy) respond(w http.ResponseWriter, r *http.Request, status int, err error) {
+	if errors.Is(err, ondemand.ErrClosed) && p.serving.Err() == nil { // it was waiting in an instance that has been replaced
+		w.Header().Del("Retry-After")
+		p.ServeHTTP(w, r)
+		return
+	}
 	if status >= http.StatusInternalServerError && !errors.Is(context.Cause(r.Context()), context.Canceled) {
 		p.Log.Warn("cannot serve the request", "status", status, "error", err)
 	}
