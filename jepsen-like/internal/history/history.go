@@ -29,6 +29,8 @@ type Run struct {
 	Recoveries []Recovery
 	// Watched holds what the watchers received, in order for each watcher.
 	Watched []Watched
+	// Requests holds the requests to the user's service.
+	Requests []Request
 }
 
 // Info is a run's metadata.
@@ -151,6 +153,25 @@ type Op struct {
 	Error     string        `json:"error,omitempty"`
 }
 
+// Request appends a value to a key of the user's service, or reads the key's values.
+type Request struct {
+	Replica string `json:"replica"`
+	Key     string `json:"key"`
+	// Lease is the lease key behind Key, if it is known.
+	Lease string `json:"lease,omitempty"`
+	// Value is unique in the run, or 0 for a read, which returns Values.
+	Value  int           `json:"value,omitempty"`
+	Values []int         `json:"values,omitempty"`
+	Call   time.Duration `json:"call"`
+	Return time.Duration `json:"return"`
+	// Outcome is OK, Unavailable or Unknown.
+	Outcome Outcome `json:"outcome"`
+	Error   string  `json:"error,omitempty"`
+}
+
+// ValueFormat is how the service sees a [Request.Value].
+const ValueFormat = "chaos%06d"
+
 // LocalView is an interval during which a holder considered its lease valid. It ends at the
 // holder's deadline, or when it released the lease or was fenced. Local views of one grant may
 // overlap.
@@ -201,6 +222,8 @@ type NodeEvent struct {
 const (
 	HolderEnded = "ended by a fault" // killed or terminated
 	NoTakeover  = "no takeover"      // Detail has the reason
+	OwnsAs      = "owns as"          // Detail is an owner name of the replica
+	Untested    = "untested"         // Detail says which fault had no effect
 )
 
 // Canary is the Node of the events of the workload that observes a slow cluster.

@@ -44,6 +44,7 @@ type jsonLine struct {
 	Digest    *Digest      `json:"digest,omitempty"`
 	Recovery  *Recovery    `json:"recovery,omitempty"`
 	Watched   *Watched     `json:"watched,omitempty"`
+	Request   *Request     `json:"request,omitempty"`
 }
 
 // add records l. The in-memory run includes it even if the write fails.
@@ -88,6 +89,8 @@ func (run *Run) addLine(l jsonLine) error {
 		run.Recoveries = append(run.Recoveries, *l.Recovery)
 	case l.Watched != nil:
 		run.Watched = append(run.Watched, *l.Watched)
+	case l.Request != nil:
+		run.Requests = append(run.Requests, *l.Request)
 	default:
 		return fmt.Errorf("line has no known field")
 	}
@@ -143,6 +146,9 @@ func (r *Recorder) AddRecovery(recovery Recovery) { r.add(jsonLine{Recovery: &re
 // AddWatched adds a watch entry. Each watcher's entries must be added in order.
 func (r *Recorder) AddWatched(w Watched) { r.add(jsonLine{Watched: &w}) }
 
+// AddRequest adds a request to the user's service.
+func (r *Recorder) AddRequest(request Request) { r.add(jsonLine{Request: &request}) }
+
 // Run returns the run so far. Later additions do not change it.
 func (r *Recorder) Run() Run {
 	r.mu.Lock()
@@ -160,6 +166,7 @@ func (r *Recorder) Run() Run {
 	run.Digests = slices.Clone(run.Digests)
 	run.Recoveries = slices.Clone(run.Recoveries)
 	run.Watched = slices.Clone(run.Watched)
+	run.Requests = slices.Clone(run.Requests)
 	return run
 }
 
