@@ -273,8 +273,8 @@ test-long: test-binaries $(TYPESCRIPT) ## run the root module's tests at full le
 # HOLDER is the language of the holders under test. Go holders are built into the harness.
 HOLDER = go
 CHAOS_go =
-CHAOS_typescript = --workload-command "node $(CURDIR)/clients/typescript/test/chaos.js"
-CHAOS_python = --workload-command "env PYTHONPATH=$(CURDIR)/clients/python/src \
+CHAOS_typescript = --faults all --workload-command "node $(CURDIR)/clients/typescript/test/chaos.js"
+CHAOS_python = --faults all --workload-command "env PYTHONPATH=$(CURDIR)/clients/python/src \
 	$(or $(shell clients/python/tests/find-python),$(error HOLDER=python needs Python and aiohttp)) $(CURDIR)/clients/python/tests/chaos.py"
 .PHONY: chaos
 chaos: $(filter typescript,$(HOLDER)) ## inject faults into a real cluster and check the history; HOLDER=go|typescript|python ARGS="--nodes 5 --seed 7"

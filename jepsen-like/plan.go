@@ -19,7 +19,10 @@ func (c *runConfig) plan(flags *pflag.FlagSet) error {
 	if c.settings.schedule != "" {
 		return c.read(flags)
 	}
-	if len(c.workloadArgs) == 0 && slices.Contains(c.faults, "all") {
+	if c.command == nil {
+		kinds = slices.DeleteFunc(kinds, func(k nemesis.Kind) bool { return needsService(k) && !slices.Contains(c.faults, string(k)) })
+	}
+	if !c.hasApplication() && slices.Contains(c.faults, "all") {
 		kinds = nemesis.Possible(kinds, nemesis.Owner)
 	}
 	c.chooseNode(kinds)
@@ -31,6 +34,10 @@ func (c *runConfig) plan(flags *pflag.FlagSet) error {
 		Seed: c.seed, Nodes: c.nodes, Holders: c.holders, Time: c.time, Kinds: kinds, Intensity: c.intensity,
 	})
 	return nil
+}
+
+func needsService(k nemesis.Kind) bool {
+	return k == nemesis.RollingRestart || k == nemesis.Scale || k == nemesis.PartitionReplicas || k == nemesis.KillReplicas
 }
 
 // chooseNode selects chaosnode if the flags explicitly request something that leasenode does not

@@ -63,10 +63,14 @@ func run(ctx context.Context, p environment) int {
 func rootCommand(p environment, running *bool) *cobra.Command {
 	s := settings{}
 	cmd := &cobra.Command{
-		Use:   "leasenode-chaos",
+		Use:   "leasenode-chaos [flags] [-- COMMAND ARG...]",
 		Short: "Inject faults into a leasenode cluster and check its guarantees",
 		Long: `Start a local cluster of leasenode processes, run clients and holders against it, inject
 faults, and check the recorded history. Root is not required.
+
+COMMAND starts a replica of your service. The harness runs three, appends and reads values
+through all of them, and checks that none is lost, duplicated or stale. Its arguments can
+contain {endpoints}, {listen}, {port}, {advertise}, {dir} and {name}.
 
 The output directory contains the history, the node logs, the fault schedule and
 report.html. The same seed produces the same schedule of faults and operations.
@@ -78,20 +82,26 @@ The harness uses chaosnode if you name such a fault, or the group clock, disk or
 pass --node chaosnode. Otherwise it runs leasenode, and omits these faults from "all" and
 "process".
 
-Owner faults apply to --workload-command. Each runs once, after the other faults.
+Owner faults apply to COMMAND or --workload-command. Each runs at least once, and they
+repeat until --time is over. Any other faults take its first half.
 
 Exit codes: 0 all checks passed, 1 violation, 2 usage error, 3 harness error or
 inconclusive check.`,
-		Example: `  leasenode-chaos --time 60s --seed 7
+		Example: `  leasenode-chaos --append 'POST /t/{key}' --read 'GET /t/{key}' -- leasenode proxy --key '/t/{key}' -- ./app {dir}
+  leasenode-chaos --time 60s --seed 7
   leasenode-chaos --nodes 5 --faults partition,kill-leader --out /tmp/run
   leasenode-chaos --node chaosnode                    # include clock and disk faults
   leasenode-chaos --schedule /tmp/run/schedule.json   # replay a fault schedule
   leasenode-chaos --check /tmp/run                    # check a saved run
   leasenode-chaos --workload-command './app --serve'  # test your own workload`,
-		Args:          cobra.NoArgs,
+		Args:          cobra.ArbitraryArgs,
 		SilenceErrors: true,
 		SilenceUsage:  true,
-		RunE: func(cmd *cobra.Command, _ []string) error {
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if len(args) > 0 && cmd.ArgsLenAtDash() != 0 {
+				return usagef(`unknown command %q: put "--" before that of a replica`, args[0])
+			}
+			s.command = append(s.command, args...)
 			*running = true
 			return s.do(cmd.Context(), p, cmd.Flags())
 		},
@@ -116,7 +126,7 @@ func invocation(path string) string {
 func rerunCommand(program string, c runConfig, flags *pflag.FlagSet) string {
 	words := []string{program}
 	flags.Visit(func(f *pflag.Flag) {
-		if f.Name == "out" || f.Name == "seed" {
+		if f.Name == "out" || f.Name == "seed" || f.Name == "header" {
 			return
 		}
 		value := f.Value.String()
@@ -129,7 +139,16 @@ func rerunCommand(program string, c runConfig, flags *pflag.FlagSet) string {
 		}
 		words = append(words, "--"+f.Name, quoted(value))
 	})
-	return strings.Join(append(words, "--seed", strconv.FormatUint(c.seed, 10)), " ")
+	for _, header := range c.api.Headers {
+		words = append(words, "--header", quoted(header))
+	}
+	if words = append(words, "--seed", strconv.FormatUint(c.seed, 10)); c.command != nil {
+		words = append(words, "--")
+	}
+	for _, arg := range c.command {
+		words = append(words, quoted(arg))
+	}
+	return strings.Join(words, " ")
 }
 
 // quoted quotes word for a POSIX shell.
@@ -164,4 +183,5 @@ func (s *settings) do(ctx context.Context, p environment, flags *pflag.FlagSet) 
 	return chaos(ctx, p, c)
 }
 
-const defaultTime = time.Minute
+// With a TTL of 10 s, a service needs about 75 s for one of each owner fault.
+const defaultTime, defaultServiceTime = time.Minute, 90 * time.Second

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -85,6 +86,9 @@ func (t *chaosRun) info(began time.Time) history.Info {
 	if t.workloadCommand != "" {
 		info.Options[optionWorkload] = t.workloadCommand
 	}
+	if t.command != nil {
+		info.Options["service"] = strings.Join(t.command, " ")
+	}
 	for _, node := range t.direct {
 		info.Nodes = append(info.Nodes, node.Node)
 	}
@@ -127,10 +131,11 @@ func (t *chaosRun) runOn(ctx context.Context, sys system) error {
 		return errors.Join(err, t.ps.stop())
 	}
 	poll(ctx, startTimeout, t.ps.started) // the faults would otherwise miss a program that starts slowly
-	t.loaded = true
-	failed := t.underLoad(ctx, sys)
-	if failed == nil {
-		failed = t.forceTakeovers(ctx)
+	var failed error
+	if t.command != nil {
+		failed = t.testService(ctx, sys)
+	} else {
+		failed = t.injectFaults(ctx, sys, t.retryTakeover)
 	}
 	t.interrupted = ctx.Err() != nil
 	failed = errors.Join(failed, t.ps.stop())

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
+	"github.com/leasenode/leasenode/jepsen-like/internal/service"
 )
 
 // settings are the flags.
@@ -24,6 +25,9 @@ type settings struct {
 	out       string
 
 	clients, holders, keys int
+
+	command []string // of a service
+	api     service.API
 
 	workloadCommand   string
 	workloadKeys      int
@@ -64,9 +68,13 @@ const (
 )
 
 func (s *settings) define(flags *pflag.FlagSet) {
+	flags.StringVar(&s.api.Append, "append", "", "request that appends to a key: 'METHOD /PATH [BODY]', with {key} and {value}; BODY defaults to {value}")
+	flags.StringVar(&s.api.Read, "read", "", "request whose response has each of a key's values once, in any format")
+	flags.StringArrayVar(&s.api.Headers, "header", nil, "'NAME: VALUE' to send with both requests; repeatable")
+	flags.StringVar(&s.api.Adapter, "adapter", "", "instead of --append and --read, a command that serves POST and GET /REPLICA/KEY on $PORT, split on spaces")
 	flags.IntVar(&s.nodes, "nodes", 3, "number of nodes: 1, 3, 5, 7 or 9")
-	flags.DurationVar(&s.time, "time", defaultTime, "duration of the run; slow recoveries and owner faults extend it")
-	flags.StringSliceVar(&s.faults, "faults", []string{"all"}, "faults or groups to inject, or all or none")
+	flags.DurationVar(&s.time, "time", defaultTime, "duration of the run, or 90s for a service; slow recoveries and owner faults extend it")
+	flags.StringSliceVar(&s.faults, "faults", []string{"all"}, "faults or groups to inject, or all or none; owner for your own program")
 	flags.Uint64Var(&s.seed, "seed", 0, "seed for faults and operations (default: random)")
 	flags.Float64Var(&s.intensity, "intensity", 1.5, "average number of concurrent faults")
 	flags.StringVar(&s.out, "out", "", "output directory; must be empty or not exist (default: a temporary directory)")
@@ -108,14 +116,22 @@ func (s settings) resolve(flags *pflag.FlagSet) (runConfig, error) {
 	if len(c.workloadArgs) > 0 {
 		c.holders = c.workloadKeys * c.workloadInstances
 	}
+	if c.command != nil {
+		if c.holders = 0; !flags.Changed("time") {
+			c.time = defaultServiceTime
+		}
+	}
+	if c.hasApplication() && !flags.Changed("faults") {
+		c.faults = []string{string(nemesis.Owner)}
+	}
 	if err := c.validate(flags); err != nil {
 		return c, err
 	}
 	if err := c.plan(flags); err != nil {
 		return c, err
 	}
-	if len(c.schedule.Takeovers) > 0 && len(c.workloadArgs) == 0 {
-		return c, usagef("faults %v require --workload-command", c.schedule.Takeovers)
+	if len(c.schedule.Takeovers) > 0 && !c.hasApplication() || c.command == nil && slices.ContainsFunc(c.schedule.Takeovers, needsService) {
+		return c, usagef("faults %v require a service, or for *-owner, --workload-command", c.schedule.Takeovers)
 	}
 	if c.out == "" {
 		c.out = filepath.Join(os.TempDir(), fmt.Sprintf("leasenode-chaos-%d-%s", c.seed, time.Now().Format("20060102-150405")))
@@ -125,11 +141,19 @@ func (s settings) resolve(flags *pflag.FlagSet) (runConfig, error) {
 	return c, err
 }
 
+func (c *runConfig) hasApplication() bool { return c.command != nil || len(c.workloadArgs) > 0 }
+
 func (c *runConfig) validate(flags *pflag.FlagSet) error {
 	if err := c.validateNumbers(); err != nil {
 		return err
 	}
 	switch {
+	case c.command != nil && c.api.Validate() != nil:
+		return usagef("%v", c.api.Validate())
+	case c.command != nil && (len(c.workloadArgs) > 0 || flags.Changed("holders")):
+		return usagef("a service replaces --holders and --workload-command")
+	case c.command == nil && slices.ContainsFunc([]string{"append", "read", "header", "adapter"}, flags.Changed):
+		return usagef("missing the command that starts a replica: add -- COMMAND ARG...")
 	case c.nodes%2 == 0:
 		return usagef("--nodes is %d: it must be odd; an even number adds no fault tolerance", c.nodes)
 	case c.time < time.Second:
@@ -215,7 +239,7 @@ func faultHelp() string {
 		} else if len(unsupported([]nemesis.Kind{about.Kind})) > 0 {
 			note = " *"
 		}
-		fmt.Fprintf(&text, "    %-15s %s%s\n", about.Kind, about.Text, note)
+		fmt.Fprintf(&text, "    %-18s %s%s\n", about.Kind, about.Text, note)
 	}
 	return text.String()
 }

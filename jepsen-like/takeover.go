@@ -1,14 +1,17 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"time"
 
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
+	"github.com/leasenode/leasenode/jepsen-like/internal/service"
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -30,23 +33,46 @@ type noTakeoverError string
 
 func (e noTakeoverError) Error() string { return string(e) }
 
-// forceTakeovers injects the schedule's owner faults, one at a time, while the cluster is healthy.
-func (t *chaosRun) forceTakeovers(ctx context.Context) error {
-	for _, kind := range t.schedule.Takeovers {
-		for range pauseAttempts {
-			released, err := t.forceTakeover(ctx, kind)
-			if _, ok := errors.AsType[noTakeoverError](err); ok {
-				if ctx.Err() == nil {
-					t.counters.AddEvent(history.NodeEvent{Node: "workload", What: history.NoTakeover, At: t.now(), Detail: fmt.Sprintf("%s: %v", kind, err)})
-				}
-				return nil
-			}
-			if err != nil {
-				return err
-			}
-			if !released || kind != nemesis.PauseOwner {
-				break
-			}
+// injectFaults runs the schedule. It repeats the owner faults, one at a time, while the cluster is healthy.
+func (t *chaosRun) injectFaults(ctx context.Context, sys system, inject func(context.Context, nemesis.Kind) error) error {
+	t.loaded = true
+	until, kinds := t.now()+t.schedule.Time, t.schedule.Takeovers
+	err := t.underLoad(ctx, sys)
+	for n := 0; err == nil && len(kinds) > 0 && (n < len(kinds) || t.now() < until); n++ {
+		kind := kinds[n%len(kinds)]
+		fmt.Fprintf(t.out, "%v left · %s\n", max(0, until-t.now()).Round(time.Second), kind)
+		if err := inject(ctx, kind); err != nil {
+			return t.recordIfInconclusive(ctx, fmt.Errorf("%s: %w", kind, err))
+		}
+	}
+	return err
+}
+
+// recordIfInconclusive returns err only if it is a failure of the harness.
+func (t *chaosRun) recordIfInconclusive(ctx context.Context, err error) error {
+	if _, late := errors.AsType[noTakeoverError](err); err == nil || !late && !errors.Is(err, service.ErrNotServed) && ctx.Err() == nil {
+		return err
+	}
+	t.counters.AddEvent(history.NodeEvent{Node: "workload", What: history.NoTakeover, At: t.now(), Detail: cmp.Or(context.Cause(ctx), err).Error()})
+	return nil
+}
+
+func (t *chaosRun) testService(ctx context.Context, sys system) error {
+	s, err := service.Start(ctx, service.Config{
+		API: t.api, Command: t.command, Dir: t.dir, BinaryDir: filepath.Dir(t.binary), OwnPrefix: keyPrefix, Seed: t.seed,
+		Recovery: t.recovery, Cluster: sys.Cluster, Store: sys.client, Recorder: t.counters.Recorder, Now: t.now,
+	})
+	if err == nil {
+		err = errors.Join(t.injectFaults(ctx, sys, s.Inject), t.recordIfInconclusive(ctx, s.Finish(ctx)))
+	}
+	return errors.Join(err, s.Close())
+}
+
+// retryTakeover repeats a pause that has missed.
+func (t *chaosRun) retryTakeover(ctx context.Context, kind nemesis.Kind) error {
+	for range pauseAttempts {
+		if released, err := t.forceTakeover(ctx, kind); err != nil || !released || kind != nemesis.PauseOwner {
+			return err
 		}
 	}
 	return nil
@@ -61,7 +87,6 @@ func (t *chaosRun) forceTakeover(ctx context.Context, kind nemesis.Kind) (releas
 	}
 	owner := keys[0]
 	fault := history.Fault{Kind: string(kind), Targets: []string{owner.Holder}, From: t.now()}
-	fmt.Fprintf(t.out, "%s %s: waiting for a takeover\n", kind, owner.Holder)
 	heal, err := t.ps.disable(owner.Holder, kind)
 	if err != nil {
 		return false, err

@@ -13,10 +13,8 @@ import (
 	"net/textproto"
 	"net/url"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -222,22 +220,19 @@ func (t *trial) crash(ctx context.Context) error {
 func (t *trial) loseHost(ctx context.Context) error {
 	err := t.takeOver(ctx, lost, func(int) error {
 		t.client.Timeout = 250 * time.Millisecond // see intro
-		return signalTree(t.proxies[0].PID(), syscall.SIGSTOP)
+		return signalTree(t.proxies[0], syscall.SIGSTOP)
 	})
 	if p := t.proxies[0]; p != nil && p.Running() {
-		_ = signalTree(p.PID(), syscall.SIGKILL) // some processes exit with their parent
+		_ = signalTree(p, syscall.SIGKILL) // some processes exit with their parent
 	}
 	return err
 }
 
 // signalTree signals a process and then its descendants.
-func signalTree(pid int, signal syscall.Signal) error {
-	children, err := exec.Command("sh", "-c", fmt.Sprintf("cat /proc/%d/task/*/children", pid)).Output()
-	err = errors.Join(err, syscall.Kill(pid, signal))
-	for field := range strings.FieldsSeq(string(children)) {
-		if child, _ := strconv.Atoi(field); child > 0 {
-			err = errors.Join(err, signalTree(child, signal))
-		}
+func signalTree(p *proccluster.Process, signal syscall.Signal) (err error) {
+	all, _ := p.Tree()
+	for _, process := range all {
+		err = errors.Join(err, process.Signal(signal))
 	}
 	return err
 }

@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -195,4 +196,31 @@ func isError(line string) bool {
 		}
 	}
 	return strings.Contains(line, "[ERROR]")
+}
+
+// Tree returns the process and then its descendants, and those of them that have no children. Except on
+// Linux, it needs pgrep.
+func (p *Process) Tree() (all, leaves []*os.Process) {
+	all = []*os.Process{p.cmd.Process}
+	for i := 0; i < len(all); i++ {
+		var children []byte // none if the process has exited
+		lists, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", all[i].Pid))
+		for _, list := range lists {
+			some, _ := os.ReadFile(list)
+			children = append(children, some...)
+		}
+		if lists == nil {
+			children, _ = exec.Command("pgrep", "-P", strconv.Itoa(all[i].Pid)).Output()
+		}
+		if len(children) == 0 {
+			leaves = append(leaves, all[i])
+		}
+		for field := range strings.FieldsSeq(string(children)) {
+			pid, _ := strconv.Atoi(field)
+			if child, err := os.FindProcess(pid); err == nil {
+				all = append(all, child)
+			}
+		}
+	}
+	return all, leaves
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -42,6 +43,7 @@ type Proxy struct {
 	wg   sync.WaitGroup
 	// poke wakes tendLoop.
 	poke chan struct{}
+	used atomic.Bool
 
 	mu       sync.Mutex
 	listener *net.TCPListener // nil while dials must fail
@@ -199,7 +201,11 @@ func (p *Proxy) acceptLoop(ln net.Listener) {
 	}
 }
 
+// Used reports whether the proxy has ever accepted a connection.
+func (p *Proxy) Used() bool { return p.used.Load() }
+
 func (p *Proxy) serve(conn *net.TCPConn) {
+	p.used.Store(true)
 	cn := newConnection(p, conn)
 	p.mu.Lock()
 	defer p.mu.Unlock()

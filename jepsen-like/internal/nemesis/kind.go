@@ -88,6 +88,11 @@ const (
 	PauseOwner     Kind = "pause-owner"
 	TerminateOwner Kind = "terminate-owner"
 	KillOwner      Kind = "kill-owner"
+
+	RollingRestart    Kind = "rolling-restart"
+	Scale             Kind = "scale"
+	PartitionReplicas Kind = "partition-replicas"
+	KillReplicas      Kind = "kill-replicas"
 )
 
 // About describes a fault for the help text.
@@ -159,10 +164,14 @@ func Kinds() []About {
 		{Kind: SlowDisks, Group: Slow, Text: "delay log writes by up to 500 ms"},
 		{Kind: StalledDisks, Group: Slow, Text: "stall disks for up to 3 s"},
 
-		{Kind: PartitionOwner, Group: Owner, Text: "partition a key's owner from the cluster until a takeover"},
 		{Kind: PauseOwner, Group: Owner, Text: "pause a key's owner until a takeover"},
 		{Kind: TerminateOwner, Group: Owner, Text: "stop a key's owner (SIGTERM), and restart it after a takeover"},
+		{Kind: RollingRestart, Group: Owner, Text: "restart the replicas of a service in turn"},
+		{Kind: PartitionOwner, Group: Owner, Text: "partition a key's owner from the cluster until a takeover"},
+		{Kind: Scale, Group: Owner, Text: "add two replicas to a service, and remove them"},
 		{Kind: KillOwner, Group: Owner, Text: "kill a key's owner, and restart it after a takeover"},
+		{Kind: PartitionReplicas, Group: Owner, Text: "cut the connections of a service's other replicas to an owner"},
+		{Kind: KillReplicas, Group: Owner, Text: "kill every process of a service, and restart it"},
 	}
 }
 

@@ -44,7 +44,12 @@ func Plan(o Options) Schedule {
 			s.Takeovers = append(s.Takeovers, kind)
 		}
 	}
-	o.Kinds = Possible(o.Kinds, Owner)
+	switch o.Kinds = Possible(o.Kinds, Owner); { // takeovers fill the time after the phases
+	case s.Takeovers != nil && len(o.Kinds) == 0:
+		o.Time = time.Second
+	case s.Takeovers != nil:
+		o.Time /= 2
+	}
 	p := planner{Options: o, random: rand.New(rand.NewPCG(o.Seed, 0x6e656d6573697300))}
 	phases := max(1, int((o.Time+o.PhaseTime/2)/o.PhaseTime))
 	slow, slowPhases := p.splitSlow(phases)

@@ -1,0 +1,166 @@
+package service
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/leasenode/leasenode/internal/base/proccluster"
+	"github.com/leasenode/leasenode/internal/chaos/proxy"
+	"github.com/leasenode/leasenode/jepsen-like/internal/cluster"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
+	"github.com/leasenode/leasenode/lease"
+)
+
+const (
+	startTimeout = time.Minute
+	// stopTimeout is the time from SIGTERM to SIGKILL, as in Kubernetes.
+	stopTimeout = 30 * time.Second
+)
+
+// replica is a replica of the service, across its restarts, or the adapter. Only the goroutine that
+// injects faults changes it.
+type replica struct {
+	*Config
+	name, listen string
+	args, env    []string
+	route        *cluster.Route
+	link         *proxy.Link  // carries the connections from other replicas
+	front        *proxy.Proxy // listens on the advertised address
+	inRotation   atomic.Bool
+
+	process *proccluster.Process // nil while it is meant to be down
+	// tree and leaves are those of the last scan.
+	tree, leaves []*os.Process
+}
+
+func (s *Service) newReplica(name string, command []string) (*replica, error) {
+	addrs, err := s.ports.Addrs(2)
+	if err != nil {
+		return nil, err
+	}
+	r := &replica{Config: s.Config, name: name, listen: addrs[0], args: slices.Clone(command), link: proxy.NewLink()}
+	if r.route, err = s.Cluster.OpenRoute(); err != nil {
+		return nil, err
+	}
+	_, port, _ := net.SplitHostPort(r.listen)
+	for _, v := range [][3]string{
+		{"{endpoints}", "LEASENODE_ENDPOINTS", strings.Join(r.route.Endpoints(), ",")},
+		{"{listen}", "LEASENODE_LISTEN", r.listen},
+		{"{port}", "PORT", port},
+		{"{advertise}", "LEASENODE_ADVERTISE", addrs[1]},
+		{"{dir}", "LEASENODE_RESOURCE", filepath.Join(s.Dir, "resource")},
+		{"{name}", "LEASENODE_HOLDER", name},
+	} {
+		r.env = append(r.env, v[1]+"="+v[2])
+		for i := range r.args {
+			r.args[i] = strings.ReplaceAll(r.args[i], v[0], v[2])
+		}
+	}
+	if r.front, err = proxy.Open(proxy.Config{Listen: addrs[1], Target: r.listen, Upstream: r.link, Downstream: r.link}); err == nil {
+		s.all = append(s.all, r)
+	}
+	return r, err
+}
+
+func (r *replica) record(what, detail string) {
+	r.Recorder.AddEvent(history.NodeEvent{Node: r.name, What: what, At: r.Now(), Detail: detail})
+}
+
+// start returns when the replica accepts connections.
+func (r *replica) start(ctx context.Context) (err error) {
+	log := filepath.Join(r.Dir, "holders", r.name+".log")
+	args := slices.Concat(r.env, []string{"PATH=" + os.Getenv("PATH") + ":" + r.BinaryDir}, r.args)
+	if r.process, err = proccluster.Start(proccluster.Command{Name: r.name, Path: "/usr/bin/env", Args: args, Log: log}); err != nil {
+		return err
+	}
+	r.record("started", "")
+	ctx, cancel := context.WithTimeout(ctx, startTimeout)
+	defer cancel()
+	err = proccluster.Cluster{r.process}.Await(ctx, func(ctx context.Context) error {
+		conn, err := new(net.Dialer).DialContext(ctx, "tcp", r.listen)
+		if err == nil {
+			err = conn.Close()
+		}
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("%s must listen on {listen} or $PORT: %w\n%s", r.name, err, r.process.LastLines(5))
+	}
+	r.scan()
+	r.inRotation.Store(true)
+	return nil
+}
+
+// scan finds the descendants, which a supervisor puts in other process groups.
+func (r *replica) scan() {
+	if r.process != nil && r.process.Running() {
+		r.tree, r.leaves = r.process.Tree()
+	}
+}
+
+// signal ignores the processes that have exited.
+func signal(processes []*os.Process, send func(*os.Process) error) {
+	for _, p := range processes {
+		_ = send(p)
+	}
+}
+
+func suspend(p *os.Process) error { return cluster.PID(p.Pid).Stop() }
+func resume(p *os.Process) error  { return cluster.PID(p.Pid).Continue() }
+
+// stop sends SIGTERM to the process, and kills whatever is left after its exit.
+func (r *replica) stop(ctx context.Context) error {
+	r.inRotation.Store(false)
+	if r.scan(); r.process != nil && ctx.Err() == nil {
+		_ = r.process.Stop(stopTimeout) // kill records how it has exited
+	}
+	return r.kill(ctx)
+}
+
+func (r *replica) kill(context.Context) error {
+	if r.inRotation.Store(false); r.process == nil {
+		return nil
+	}
+	signal(slices.Concat(r.leaves, r.tree), (*os.Process).Kill)
+	err := r.process.Kill()
+	r.record("exited", r.process.ExitReason())
+	r.process, r.tree, r.leaves = nil, nil, nil
+	r.front.Down()
+	return err
+}
+
+// revive restarts the replica if it has exited on its own, as a service manager would.
+func (r *replica) revive(ctx context.Context) error {
+	if r.process == nil || r.process.Running() {
+		return nil
+	}
+	return errors.Join(r.kill(ctx), r.start(ctx))
+}
+
+// owns recognizes a lease of the replica by its name, its address or a process ID.
+func (r *replica) owns(l lease.Record) bool {
+	words := regexp.MustCompile(`\w+`).FindAllString(fmt.Sprint(l.Owner, " ", l.Attributes), -1)
+	return slices.ContainsFunc(words, func(word string) bool {
+		return word == r.name || strings.HasSuffix(r.listen, ":"+word) || strings.HasSuffix(r.front.Addr(), ":"+word)
+	}) || slices.ContainsFunc(r.tree, func(p *os.Process) bool { return strings.Contains(l.Owner, fmt.Sprintf(":%d:", p.Pid)) })
+}
+
+// each calls f concurrently.
+func each[T any](ctx context.Context, items []T, f func(T, context.Context) error) error {
+	var group errgroup.Group
+	for _, item := range items {
+		group.Go(func() error { return f(item, ctx) })
+	}
+	return group.Wait()
+}

@@ -1,0 +1,388 @@
+// Package service tests a user's service from outside. It runs the replicas, appends unique values to
+// keys and reads them through every replica, and injects faults while writes are in flight. The service
+// reports nothing about itself: package check judges the responses. Start with [Start] and [Service.Inject].
+package service
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/internal/base/httponce"
+	"github.com/leasenode/leasenode/internal/base/portblock"
+	"github.com/leasenode/leasenode/internal/chaos/faults"
+	"github.com/leasenode/leasenode/jepsen-like/internal/cluster"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
+	"github.com/leasenode/leasenode/lease"
+)
+
+const (
+	keyCount, replicaCount = 16, 3
+	// spareReplicas are added by [nemesis.Scale].
+	spareReplicas = 2
+	// thinkTime is the mean delay between the requests for one key to one replica.
+	thinkTime = 400 * time.Millisecond
+	// settleTime lets a service move keys to a replica that has joined or returned.
+	settleTime = 5 * time.Second
+)
+
+// ErrNotServed means that the service has not recovered from a fault in time.
+var ErrNotServed = errors.New("the service did not serve a key in time")
+
+// Config describes a service, and the run that tests it.
+type Config struct {
+	API
+	Command []string
+	// Dir is the run's directory, and BinaryDir is added to PATH.
+	Dir, BinaryDir string
+	// OwnPrefix begins the lease keys of the harness.
+	OwnPrefix string
+	Seed      uint64
+	// Recovery limits the wait for a key, in addition to twice the time left on the leases.
+	Recovery time.Duration
+	Cluster  *cluster.Cluster
+	Store    lease.Store
+	Recorder *history.Recorder
+	Now      func() time.Duration
+}
+
+// Service is a running service under load. It is not safe for concurrent use.
+type Service struct {
+	client
+	ports                 *portblock.Block
+	all, replicas, spares []*replica
+	keys                  []*key
+	random                *rand.Rand
+	owners                map[string]bool // the recorded owner names
+	remaining             time.Duration   // the longest that a lease has had left
+	load                  context.Context
+	stopLoad              context.CancelFunc
+	requests              sync.WaitGroup
+}
+
+type key struct {
+	name  string
+	lease atomic.Pointer[string]
+	// resting keys are only read. Otherwise an owner's next write would repair what a former owner has
+	// overwritten, before any replica loads it.
+	resting atomic.Bool
+}
+
+// Start starts the replicas and the load. The caller must call [Service.Close], even after an error.
+func Start(ctx context.Context, c Config) (s *Service, err error) {
+	s = &Service{
+		client: client{Config: &c, transport: httponce.NewTransport(nil), values: regexp.MustCompile(`chaos(\d{6})`)},
+		random: rand.New(rand.NewPCG(c.Seed, 0)), owners: map[string]bool{},
+	}
+	s.load, s.stopLoad = context.WithCancel(ctx)
+	if s.ports, err = portblock.Claim(); err != nil {
+		return s, err
+	}
+	for n := range replicaCount + spareReplicas {
+		if _, err := s.newReplica(fmt.Sprint("h", n+1), c.Command); err != nil {
+			return s, err
+		}
+	}
+	s.replicas, s.spares = slices.Clip(s.all[:replicaCount]), s.all[replicaCount:]
+	initial := s.replicas
+	if c.Adapter != "" {
+		adapter, err := s.newReplica("adapter", strings.Fields(c.Adapter))
+		if err != nil {
+			return s, err
+		}
+		s.adapter, initial = adapter.listen, append(initial, adapter)
+	}
+	for err = each(ctx, initial, (*replica).start); err == nil && len(s.keys) < keyCount; {
+		err = s.addKey(ctx)
+	}
+	for _, r := range slices.Concat(s.replicas, s.spares) {
+		for _, k := range s.keys {
+			random := rand.New(rand.NewPCG(s.random.Uint64(), 0))
+			s.requests.Go(func() { s.requestLoop(r, k, random) })
+		}
+	}
+	return s, err
+}
+
+// addKey makes the first write to a key, which shows its lease. The name is new even to a database that
+// outlives the run.
+func (s *Service) addKey(ctx context.Context) error {
+	k, before := &key{name: fmt.Sprintf("k%02dx%04x", len(s.keys), rand.N(1<<16))}, s.survey(ctx)
+	k.lease.Store(new(""))
+	s.keys = append(s.keys, k)
+	if err := s.await(ctx, k, s.append); err != nil {
+		return fmt.Errorf("check --append: %w", err)
+	}
+	after := s.survey(ctx)
+	for name := range after {
+		if _, old := before[name]; !old && len(after) == len(before)+1 || len(after) == 1 || strings.Contains(name, k.name) {
+			k.lease.Store(&name)
+		}
+	}
+	err := s.await(ctx, k, func(ctx context.Context, to *replica, k *key) history.Request {
+		r := s.read(ctx, to, k)
+		if len(r.Values) == 0 {
+			r.Outcome, r.Error = history.Unknown, cmp.Or(r.Error, "the response lacks the appended value")
+		}
+		return r
+	})
+	if err != nil {
+		return fmt.Errorf("check --read: %w", err)
+	}
+	return nil
+}
+
+// survey returns the service's leases, with the replica that holds each, or nil if that is not evident.
+func (s *Service) survey(ctx context.Context) map[string]*replica {
+	ctx, cancel := context.WithTimeout(ctx, s.Recovery)
+	defer cancel()
+	// After a failure, faults are only aimed less well.
+	page, _ := s.Store.List(ctx, lease.ListRequest{Selection: lease.HeldOnly, PageSize: lease.MaxPageSize})
+	held := map[string]*replica{}
+	for _, result := range page.Results {
+		l := result.Record
+		if strings.HasPrefix(l.Key, s.OwnPrefix) || strings.HasPrefix(l.Key, ondemand.MemberPrefix) {
+			continue
+		}
+		held[l.Key], s.remaining = nil, max(s.remaining, result.Remaining)
+		if i := slices.IndexFunc(s.all, func(r *replica) bool { return r.owns(l) }); i >= 0 {
+			if held[l.Key] = s.all[i]; !s.owners[l.Owner] {
+				s.owners[l.Owner] = true
+				s.all[i].record(history.OwnsAs, l.Owner)
+			}
+		}
+	}
+	return held
+}
+
+func (s *Service) requestLoop(to *replica, k *key, random *rand.Rand) {
+	for sleep(s.load, time.Duration(random.Int64N(int64(2*thinkTime)))) {
+		switch {
+		case !to.inRotation.Load():
+		case random.IntN(2) == 0 || k.resting.Load():
+			s.read(s.load, to, k)
+		default:
+			s.append(s.load, to, k)
+		}
+	}
+}
+
+type operation func(context.Context, *replica, *key) history.Request
+
+// await returns when op has succeeded through any replica but the excluded ones. Attempts overlap,
+// because one can hang on a former owner.
+func (s *Service) await(ctx context.Context, k *key, op operation, excluded ...*replica) error {
+	limit := (2*s.remaining + s.Recovery).Round(time.Second)
+	waiting, cancel := context.WithTimeoutCause(ctx, limit, ErrNotServed)
+	defer cancel()
+	var failure atomic.Value
+	failure.Store("no response")
+	for n := slices.Index(s.keys, k); waiting.Err() == nil; n++ {
+		if to := s.replicas[n%len(s.replicas)]; !slices.Contains(excluded, to) {
+			s.requests.Go(func() {
+				if r := op(s.load, to, k); r.Outcome == history.OK {
+					cancel()
+				} else {
+					failure.Store(r.Error)
+				}
+			})
+			sleep(waiting, thinkTime)
+		}
+	}
+	if errors.Is(context.Cause(waiting), ErrNotServed) {
+		return fmt.Errorf("%w (%v; see --recovery): %s: %s", ErrNotServed, limit, k.name, failure.Load())
+	}
+	return ctx.Err()
+}
+
+// awaitServed returns when every key has been written, or read if it is resting.
+func (s *Service) awaitServed(ctx context.Context, excluded ...*replica) error {
+	defer s.survey(ctx)
+	return each(ctx, s.keys, func(k *key, ctx context.Context) error {
+		if k.resting.Load() {
+			return s.await(ctx, k, s.read, excluded...)
+		}
+		return s.await(ctx, k, s.append, excluded...)
+	})
+}
+
+// burst sends several writes per key, and returns when some are complete and most are in flight.
+func (s *Service) burst(ctx context.Context, to *replica, keys []*key) {
+	keys = slices.Repeat(keys, 6)
+	done := make(chan struct{}, len(keys))
+	for _, k := range keys {
+		s.requests.Go(func() {
+			if !k.resting.Load() {
+				s.append(s.load, to, k)
+				done <- struct{}{}
+			}
+		})
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	for range 1 + s.random.IntN(len(keys)/6) {
+		select {
+		case <-done:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// victim returns the replica with the most leases, and the keys that it may own.
+func (s *Service) victim(ctx context.Context) (*replica, []*key) {
+	held, counts := s.survey(ctx), map[*replica]int{}
+	victim := s.replicas[s.random.IntN(len(s.replicas))]
+	for _, r := range held {
+		if counts[r]++; slices.Contains(s.replicas, r) && counts[r] > counts[victim] {
+			victim = r
+		}
+	}
+	for _, r := range s.replicas {
+		r.scan()
+	}
+	if keys := slices.DeleteFunc(slices.Clone(s.keys), func(k *key) bool { return held[*k.lease.Load()] != victim }); len(keys) > 0 {
+		return victim, keys
+	}
+	return victim, s.keys
+}
+
+// Inject injects a fault of the group [nemesis.Owner], and returns when the service has recovered.
+// The error is [ErrNotServed], that of ctx, or a failure to start a replica.
+func (s *Service) Inject(ctx context.Context, kind nemesis.Kind) (err error) {
+	if err := each(ctx, s.all, (*replica).revive); err != nil {
+		return err
+	}
+	victim, keys := s.victim(ctx)
+	fault := history.Fault{Kind: string(kind), Targets: []string{victim.name}, From: s.Now()}
+	switch s.burst(ctx, victim, keys); kind {
+	case nemesis.PauseOwner:
+		err = s.pause(ctx, victim, keys)
+	case nemesis.PartitionOwner:
+		heal := s.Cluster.Partition(victim.route)
+		sleep(ctx, s.remaining)
+		err = s.tempt(ctx, victim, keys)
+		heal()
+		sleep(ctx, time.Second)
+	case nemesis.TerminateOwner:
+		err = errors.Join(victim.stop(ctx), s.awaitServed(ctx, victim), victim.start(ctx))
+	case nemesis.KillOwner: // a supervisor survives, and can release the keys
+		signal(victim.leaves, (*os.Process).Kill)
+		err = errors.Join(s.awaitServed(ctx, victim), victim.stop(ctx), victim.start(ctx))
+	case nemesis.PartitionReplicas:
+		s.isolate(ctx, victim)
+	case nemesis.KillReplicas:
+		fault.Targets, err = nil, errors.Join(each(ctx, s.replicas, (*replica).kill), each(ctx, s.replicas, (*replica).start))
+	case nemesis.RollingRestart:
+		fault.Targets = nil
+		for _, r := range s.replicas {
+			s.burst(ctx, r, s.keys)
+			err = errors.Join(err, r.stop(ctx), r.start(ctx))
+		}
+	case nemesis.Scale:
+		fault.Targets, err = nil, each(ctx, s.spares, (*replica).start)
+		sleep(ctx, settleTime)
+		s.survey(ctx)
+		s.burst(ctx, s.spares[0], s.keys)
+		err = errors.Join(err, each(ctx, s.spares, (*replica).stop))
+	}
+	return s.recover(ctx, fault, err)
+}
+
+// recover waits for the service unless the fault has failed with err, and records the fault.
+func (s *Service) recover(ctx context.Context, fault history.Fault, err error) error {
+	if err == nil {
+		err = s.awaitServed(ctx)
+	}
+	if kind := nemesis.Kind(fault.Kind); kind == nemesis.RollingRestart || kind == nemesis.KillReplicas { // all state was loaded again
+		for _, k := range s.keys {
+			k.resting.Store(false)
+		}
+	}
+	fault.Until = s.Now()
+	s.Recorder.AddFault(fault)
+	return err
+}
+
+func (s *Service) pause(ctx context.Context, victim *replica, keys []*key) error {
+	signal(slices.Concat(victim.leaves, victim.tree), suspend)
+	err := s.tempt(ctx, victim, keys)
+	signal(victim.leaves, resume) // before a supervisor can kill them
+	sleep(ctx, thinkTime)
+	signal(victim.tree, resume)
+	sleep(ctx, time.Second)
+	return err
+}
+
+// tempt waits until the other replicas have written to every key, and then sends requests to the former owner.
+func (s *Service) tempt(ctx context.Context, former *replica, keys []*key) error {
+	for _, k := range s.keys {
+		k.resting.Store(false)
+	}
+	err := s.awaitServed(ctx, former)
+	for i, k := range keys {
+		k.resting.Store(i%4 != 3)
+		s.requests.Go(func() { s.read(s.load, former, k) })
+	}
+	sleep(ctx, thinkTime)
+	return err
+}
+
+// isolate resets and then blocks the connections of other replicas. Clients and the cluster still reach the victim.
+func (s *Service) isolate(ctx context.Context, victim *replica) {
+	if !slices.ContainsFunc(s.all, func(r *replica) bool { return r.front.Used() }) {
+		victim.record(history.Untested, "partition-replicas had no effect, because no replica has connected to {advertise}")
+		return
+	}
+	victim.link.Set(faults.LinkState{ResetEvery: 10 * time.Millisecond, Delay: 2 * time.Millisecond})
+	for _, r := range s.replicas {
+		s.burst(ctx, r, s.keys)
+	}
+	victim.link.Set(faults.LinkState{Cut: true})
+	sleep(ctx, settleTime)
+	victim.link.Set(faults.LinkState{})
+}
+
+// Finish restarts all replicas, so that the last read of each key comes from storage.
+func (s *Service) Finish(ctx context.Context) error {
+	for _, k := range s.keys {
+		k.resting.Store(true)
+	}
+	fault := history.Fault{Kind: "final-restart", From: s.Now()}
+	return s.recover(ctx, fault, errors.Join(each(ctx, s.replicas, (*replica).stop), each(ctx, s.replicas, (*replica).start)))
+}
+
+// Close stops the load, and kills the replicas.
+func (s *Service) Close() (err error) {
+	s.stopLoad()
+	s.requests.Wait()
+	s.transport.CloseIdleConnections()
+	for _, r := range s.all {
+		r.scan()
+		err = errors.Join(err, r.kill(s.load))
+		r.front.Close()
+	}
+	if s.ports != nil {
+		err = errors.Join(err, s.ports.Close())
+	}
+	return err
+}
+
+// sleep reports whether d has passed before ctx ended.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+	case <-time.After(d):
+	}
+	return ctx.Err() == nil
+}
