@@ -30,6 +30,9 @@ func TestMain(m *testing.M) {
 		}
 		return
 	}
+	if len(os.Args) > 1 && os.Args[1] == "service" {
+		panic(runService(os.Args[2]))
+	}
 	proctest.DefaultSignals()
 	code := m.Run()
 	if code == 0 {
@@ -77,7 +80,7 @@ func chaosIn(t *testing.T, ctx context.Context, dir string, args ...string) comm
 	t.Helper()
 	clusterSlots <- struct{}{}
 	defer func() { <-clusterSlots }()
-	args = append(args, "--out", dir, "--leasenode", binaries.Leasenode(t), "--chaosnode", binaries.Chaosnode(t))
+	args = append([]string{"--out", dir, "--leasenode", binaries.Leasenode(t), "--chaosnode", binaries.Chaosnode(t)}, args...)
 	r := command(ctx, args...)
 	r.dir = dir
 	return r

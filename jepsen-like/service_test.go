@@ -1,0 +1,73 @@
+package main
+
+import (
+	"io"
+	"net/http"
+	"net/http/httputil"
+	"net/url"
+	"os"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestServiceVerdicts(t *testing.T) {
+	skipIfShort(t)
+	t.Parallel()
+	self, err := os.Executable()
+	require.NoError(t, err)
+	direct := []string{"--append", "POST /{key}", "--read", "GET /{key}"}
+	for _, c := range []struct {
+		bug, faults string
+		api         []string
+		code        int
+		want        string
+	}{
+		{"none", "owner", direct, exitPass, "PASS"},
+		{"acknowledges-early", "kill-owner", []string{"--adapter", self + " service adapter"}, exitFail, "application lost"},
+		{"writes-without-epoch", "pause-owner", direct, exitFail, "application lost"},
+	} {
+		t.Run(c.bug, func(t *testing.T) {
+			t.Parallel()
+			chaosWith(t, t.Context(), slices.Concat(c.api, []string{
+				"--faults", c.faults, "--time", "10s", "--clients", "0", "--", "leasenode", "proxy", "--key", "/{key}", "--ttl", "4s", "--", self, "service", c.bug,
+			})...).expect(t, c.code, c.want)
+		})
+	}
+}
+
+// runService keeps a file per key, and may have a bug.
+func runService(bug string) error {
+	var locks sync.Map
+	return http.ListenAndServe("127.0.0.1:"+os.Getenv("PORT"), http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if bug == "adapter" {
+			(&httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) { r.Out.URL, _ = url.Parse("http:/" + r.In.URL.Path) }}).ServeHTTP(w, r)
+			return
+		}
+		name := os.Getenv("LEASENODE_RESOURCE") + r.URL.Path
+		lock, _ := locks.LoadOrStore(name, new(sync.Mutex))
+		lock.(*sync.Mutex).Lock()
+		defer lock.(*sync.Mutex).Unlock()
+		value, _ := io.ReadAll(r.Body)
+		values, _ := os.ReadFile(name)
+		store := func() {
+			file, _ := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
+			_, _ = file.Write(value)
+			_ = file.Close()
+		}
+		switch {
+		case r.Method != http.MethodPost:
+			_, _ = w.Write(values)
+		case bug == "acknowledges-early":
+			time.AfterFunc(300*time.Millisecond, store)
+		case bug == "writes-without-epoch":
+			time.Sleep(100 * time.Millisecond) // an upload
+			_ = os.WriteFile(name, append(values, value...), 0o600)
+		default:
+			store()
+		}
+	}))
+}
