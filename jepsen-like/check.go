@@ -23,6 +23,7 @@ const (
 	optionRerun    = "rerun"
 	optionBroken   = "broken"
 	optionWorkload = "workload"
+	optionService  = "service"
 	optionRecovery = "recovery"
 	optionOmitted  = "omitted faults"
 )
@@ -39,6 +40,7 @@ func checkAndReport(run history.Run, dir string) (check.Verdict, error) {
 // optionsFor derives the checker options from the run's faults and flags.
 func optionsFor(run history.Run) check.Options {
 	o := check.Options{RequireEvidence: true, Application: run.Info.Options[optionWorkload] != "", Skip: map[string]string{}}
+	o.Service = run.Info.Options[optionService] != ""
 	if bound, err := time.ParseDuration(run.Info.Options[optionRecovery]); err == nil {
 		o.Recovery = bound
 	}
@@ -127,8 +129,7 @@ type summary struct {
 func printSummary(w io.Writer, s summary) {
 	summary := s.verdict.Summary()
 	if s.harnessErr != nil && s.verdict.Status() == check.Pass {
-		_, checks, _ := strings.Cut(summary, "\n")
-		summary = fmt.Sprintf("INCOMPLETE: %v\n%s", s.harnessErr, checks)
+		summary = fmt.Sprintf("INCOMPLETE: %v; until then,%s", s.harnessErr, strings.TrimPrefix(summary, "PASS:"))
 	}
 	fmt.Fprintf(w, "\n%s", summary)
 	if s.interrupted {

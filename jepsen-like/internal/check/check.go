@@ -28,12 +28,17 @@ type Options struct {
 	Recovery time.Duration
 	// Application means that the holders are a user's workload, which must stop when a lease ends.
 	Application bool
+	// Service means that the application is checked by its responses instead of its own reports.
+	Service bool
 	// RequireEvidence makes a check that examined nothing [Unknown] instead of [Skipped]. Leave it
 	// unset only for a run that is one of many.
 	RequireEvidence bool
 	// Skip maps the names of checkers to skip to the reason.
 	Skip map[string]string
 }
+
+// dataCheck is the name of the check of a service.
+const dataCheck = "data"
 
 const defaultPerKey = 10 * time.Second
 
@@ -143,7 +148,7 @@ func (f *checkResult) requireEvidence(required bool) {
 func timing(look func(*subject, *checkResult)) func(*subject, *checkResult) {
 	return func(s *subject, f *checkResult) {
 		look(s, f)
-		if s.options.Application && f.Status == Fail {
+		if (s.options.Application || s.options.Service) && f.Status == Fail {
 			f.note("%s; the cluster was too slow, so rerun on a less busy machine", f.Violations[0])
 			f.Status, f.Found, f.Violations = Unknown, 0, nil
 		}
@@ -155,6 +160,8 @@ func advice(check string) string {
 	switch check {
 	case "exclusion", "local-views":
 		return `two instances must report "held" for one key; include owner in --faults`
+	case dataCheck:
+		return "no acknowledged write was read after a fault; check --append and --read"
 	case "fencing":
 		return `two owners of one key must report "wrote"; include owner in --faults`
 	case "takeover":
@@ -168,7 +175,16 @@ func advice(check string) string {
 func Run(run history.Run, o Options) Verdict {
 	began := time.Now()
 	s := newSubject(run, o)
-	var v Verdict
+	v := Verdict{Waits: longestWaits(run)}
+	if o.Service {
+		f := &checkResult{Check{
+			Name: dataCheck, Unit: "writes checked after a fault", Status: Pass, Application: true,
+			Guarantee: "No acknowledged write is lost or duplicated, no read is stale, and no rejected write is applied.",
+		}}
+		v.Data = serviceData(s, f)
+		f.requireEvidence(true)
+		v.Checks = append(v.Checks, f.Check)
+	}
 	for _, c := range []struct {
 		name, guarantee, of string
 		look                func(*subject, *checkResult)
@@ -192,7 +208,11 @@ func Run(run history.Run, o Options) Verdict {
 		{"liveness", "Every node serves requests after faults heal.", "recoveries", timing(liveness)},
 		{"slow", "While disks and links are only slow, no owner is fenced, no node exits, writes succeed, and elections are few.", "faults", timing(slow)},
 	} {
-		f := &checkResult{Check{Name: c.name, Guarantee: c.guarantee, Unit: c.of, Status: Pass}}
+		ofHolders := slices.Contains([]string{"exclusion", "local-views", "fencing", "takeover"}, c.name)
+		if ofHolders && o.Service {
+			continue
+		}
+		f := &checkResult{Check{Name: c.name, Guarantee: c.guarantee, Unit: c.of, Status: Pass, Application: ofHolders && o.Application}}
 		if reason, skip := s.options.Skip[c.name]; skip {
 			f.Status = Skipped
 			f.note("%s", reason)

@@ -259,7 +259,7 @@ func TestMissingDataIsInconclusive(t *testing.T) {
 			if got := verdict.Check(name).Status; got != check.Unknown || verdict.Status() != check.Unknown {
 				t.Errorf("%s is %s and the run %s, want unknown", name, got, verdict.Status())
 			}
-			if !strings.HasPrefix(verdict.Summary(), "INCONCLUSIVE\n") {
+			if !strings.HasPrefix(verdict.Summary(), "INCONCLUSIVE: the cluster ") {
 				t.Errorf("Summary() does not start with INCONCLUSIVE:\n%s", verdict.Summary())
 			}
 			verdict = check.Run(run, check.Options{Skip: map[string]string{name: "not recorded"}})

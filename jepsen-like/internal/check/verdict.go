@@ -44,6 +44,8 @@ type Violation struct {
 // Check is the result of one checker.
 type Check struct {
 	Name string `json:"name"`
+	// Application is set if the check is of the user's application, not of the cluster.
+	Application bool `json:"application,omitempty"`
 	// Guarantee is the property that the checker tests.
 	Guarantee string `json:"guarantee"`
 	Status    Status `json:"status"`
@@ -61,9 +63,34 @@ type Check struct {
 // MaxViolations limits the violations retained per checker.
 const MaxViolations = 100
 
+// shown limits the length of a list in a summary.
+const shown = 3
+
+// Wait is the longest time that a client of a service waited during one kind of fault. After a
+// failed request, the wait lasts until the key's next success.
+type Wait struct {
+	Fault string        `json:"fault"`
+	Key   string        `json:"key"`
+	Took  time.Duration `json:"took"`
+	// Endless is set if the key was never served again.
+	Endless bool `json:"endless,omitempty"`
+}
+
+// String formats the length of the wait.
+func (w Wait) String() string {
+	if w.Endless {
+		return fmt.Sprintf("over %.2f s: %q was never served again", w.Took.Seconds(), w.Key)
+	}
+	return fmt.Sprintf("%.2f s", w.Took.Seconds())
+}
+
 // Verdict is the result of all checkers.
 type Verdict struct {
 	Checks []Check `json:"checks"`
+	// Data says what a service did with its data, such as "lost 2 of 9 acknowledged writes". It is
+	// empty if the run has no requests.
+	Data  string `json:"data,omitempty"`
+	Waits []Wait `json:"waits,omitempty"`
 	// Keys holds the linearizability result of each key, for visualization.
 	Keys []model.Result `json:"-"`
 	// Took is the time spent checking.
@@ -103,11 +130,77 @@ func (v Verdict) Check(name string) Check {
 	return Check{}
 }
 
-// Summary formats the verdict: its label, then each checker with its first violations.
+// Split separates the checks of the application from those of the cluster.
+func (v Verdict) Split() (application, cluster Verdict) {
+	for _, c := range v.Checks {
+		if c.Application {
+			application.Checks = append(application.Checks, c)
+		} else {
+			cluster.Checks = append(cluster.Checks, c)
+		}
+	}
+	return application, cluster
+}
+
+// Headline says whose verdict it is, and why.
+func (v Verdict) Headline() string {
+	application, cluster := v.Split()
+	text := "the application " + application.result()
+	if v.Data != "" && application.Status() != Unknown {
+		text = "the application " + v.Data
+	}
+	switch ofCluster := "the cluster " + cluster.result(); {
+	case len(application.Checks) == 0:
+		text = ofCluster
+	case cluster.Status() == Fail:
+		text = ofCluster + ", so there is no verdict on the application"
+	case cluster.Status() == Unknown && application.Status() == Pass:
+		text = ofCluster + "; " + text
+	}
+	if v.Data == "" {
+		text += "; the application's data was not checked"
+	}
+	return text
+}
+
+// result names the checks that determine the status, as the predicate of a sentence.
+func (v Verdict) result() string {
+	var names []string
+	for _, c := range v.Checks {
+		if c.Status == v.Status() {
+			names = append(names, c.Name)
+		}
+	}
+	switch v.Status() {
+	case Fail:
+		return "failed its lease checks (" + firstFew(names) + ")"
+	case Unknown:
+		return "could not be checked in full (" + firstFew(names) + ")"
+	default:
+		return "passed its lease checks"
+	}
+}
+
+// Summary formats the verdict: its headline, the application's results, then the cluster's.
 func (v Verdict) Summary() string {
-	const shown = 3
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s\n", v.Status().Label())
+	fmt.Fprintf(&b, "%s: %s\n", v.Status().Label(), v.Headline())
+	application, cluster := v.Split()
+	if len(application.Checks) > 0 {
+		b.WriteString("application:\n" + application.table())
+	}
+	if len(v.Waits) > 0 {
+		b.WriteString("longest wait of a client:\n")
+	}
+	for _, w := range v.Waits {
+		fmt.Fprintf(&b, "  %-21s  %s\n", w.Fault, w)
+	}
+	return b.String() + "cluster:\n" + cluster.table()
+}
+
+// table formats each check with its first violations.
+func (v Verdict) table() string {
+	var b strings.Builder
 	for _, c := range v.Checks {
 		fmt.Fprintf(&b, "  %-7s  %-12s  %d %s", c.Status, c.Name, c.Examined, c.Unit)
 		for _, note := range c.Notes {

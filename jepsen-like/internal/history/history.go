@@ -33,6 +33,27 @@ type Run struct {
 	Requests []Request
 }
 
+// Leases maps the keys of the user's service to their lease keys, or to "" if unknown.
+func (run *Run) Leases() map[string]string {
+	leases := map[string]string{}
+	for _, r := range run.Requests {
+		if leases[r.Key] == "" {
+			leases[r.Key] = r.Lease
+		}
+	}
+	return leases
+}
+
+// Replica returns the replica that uses an owner name, or else the name.
+func (run *Run) Replica(owner string) string {
+	for _, e := range run.Events {
+		if e.What == OwnsAs && e.Detail == owner {
+			return e.Node
+		}
+	}
+	return owner
+}
+
 // Info is a run's metadata.
 type Info struct {
 	// Name is a short title, such as "chaos" or "simulation".
