@@ -282,12 +282,14 @@ chaos: $(filter typescript,$(HOLDER)) ## inject faults into a real cluster and c
 	@echo "building the harness; the first time, this takes about a minute" >&2
 	$(GO) run ./jepsen-like $(CHAOS_$(HOLDER)) $(ARGS)
 
-# WORKLOAD_ARGS=--misses-pauses injects a bug that the checker must catch.
-WORKLOAD_ARGS ?=
 .PHONY: chaos-tenants
-chaos-tenants: ## run the chaos test against examples/tenants; ARGS="--time 5m"
-	cd examples/tenants && $(GO) build -o ../../bin/ ./workload
-	$(GO) run ./jepsen-like --workload-command "$(CURDIR)/bin/workload $(WORKLOAD_ARGS)" $(ARGS)
+chaos-tenants: build ## run the chaos test against examples/tenants and examples/node; ARGS="--time 5m"
+	cd examples/tenants && $(GO) build -o ../../bin/ .
+	$(GO) run ./jepsen-like --append 'PUT /{key}/{value}' --read 'GET /{key}' $(ARGS) -- \
+		$(CURDIR)/bin/tenants --endpoints {endpoints} --dir {dir} --name {name} --listen {listen} --advertise {advertise}
+	$(GO) run ./jepsen-like --append 'POST /tenants/{key}/notes' --read 'GET /tenants/{key}/notes' $(ARGS) -- \
+		$(CURDIR)/bin/leasenode proxy --service tenants --key '/tenants/{key}/' --callback /leasenode -- \
+		"$$(command -v node24 || echo node)" $(CURDIR)/examples/node/app.mjs {dir} http://{listen}
 
 .PHONY: chaos-all
 chaos-all: chaos chaos-tenants ## run the chaos test with every kind of holder

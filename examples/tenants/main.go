@@ -1,7 +1,7 @@
 // Command tenants is an example service that stores notes for its users. See README.md.
 //
-//	tenants                  runs three replicas
-//	tenants --replica 1      runs only the first
+//	tenants                                     runs three replicas
+//	tenants --name r1 --listen 127.0.0.1:8081   runs only the first
 package main
 
 import (
@@ -23,13 +23,12 @@ import (
 	"github.com/leasenode/leasenode/lease/tenant"
 )
 
-// ttl determines how long the tenants of a crashed replica are unavailable.
-const ttl = 5 * time.Second
-
 // settings are the flags.
 type settings struct {
-	endpoints, dir string
-	port, replica  int
+	endpoints, dir          string
+	name, listen, advertise string
+	port                    int
+	ttl                     time.Duration
 }
 
 func main() {
@@ -37,11 +36,14 @@ func main() {
 	flag.StringVar(&s.endpoints, "endpoints", "127.0.0.1:7201,127.0.0.1:7202,127.0.0.1:7203", "leasenode endpoints")
 	flag.StringVar(&s.dir, "dir", "tenants-data", "directory for the shared bucket and the databases")
 	flag.IntVar(&s.port, "port", 8081, "port of the first replica; the others use the following ports")
-	flag.IntVar(&s.replica, "replica", 0, "run only this replica (default: run three, as child processes)")
+	flag.StringVar(&s.name, "name", "", "run one replica with this name (default: run three, as child processes)")
+	flag.StringVar(&s.listen, "listen", "127.0.0.1:8081", "with --name, the address to listen on")
+	flag.StringVar(&s.advertise, "advertise", "", "with --name, the address that other replicas connect to (default: --listen)")
+	flag.DurationVar(&s.ttl, "ttl", 10*time.Second, "lease TTL: how long the tenants of a crashed replica are unavailable")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	run := s.serve
-	if s.replica == 0 {
+	if s.name == "" {
 		run = s.startReplicas
 	}
 	err := run(ctx)
@@ -51,9 +53,6 @@ func main() {
 		os.Exit(1)
 	}
 }
-
-func (s settings) name() string   { return fmt.Sprintf("r%d", s.replica) }
-func (s settings) listen() string { return fmt.Sprintf("127.0.0.1:%d", s.port+s.replica-1) }
 
 // serve runs one replica until ctx ends.
 func (s settings) serve(ctx context.Context) error {
@@ -70,13 +69,13 @@ func (s settings) serve(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	listener, err := net.Listen("tcp", s.listen())
+	listener, err := net.Listen("tcp", s.listen)
 	if err != nil {
 		return err
 	}
 	return service.Run(ctx, listener, service.Config{
-		Cluster: cluster, Bucket: bucket, Holder: holder.Config{Owner: s.name(), TTL: ttl},
-		Dir: filepath.Join(s.dir, s.name()), Key: leaseKey,
+		Cluster: cluster, Bucket: bucket, Holder: holder.Config{Owner: s.name, TTL: s.ttl},
+		Dir: filepath.Join(s.dir, s.name), Key: leaseKey, Advertise: s.advertise,
 	})
 }
 

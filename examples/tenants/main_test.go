@@ -56,7 +56,7 @@ func TestTakeoverAfterReplicaIsKilled(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	lines := start(t, self, "--endpoints", portblock.Addr(first[0]), "--dir", dir, "--port", strconv.Itoa(first[2]))
+	lines := start(t, self, "--endpoints", portblock.Addr(first[0]), "--dir", dir, "--ttl", "5s", "--port", strconv.Itoa(first[2]))
 	processes := map[string]int{}
 	for len(processes) < 3 && lines.Scan() {
 		var name, url string

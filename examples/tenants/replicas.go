@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"strconv"
 	"sync"
 	"syscall"
 )
@@ -18,15 +17,15 @@ func (s settings) startReplicas(ctx context.Context) error {
 	}
 	var all sync.WaitGroup
 	defer all.Wait()
-	for s.replica = 1; s.replica <= 3; s.replica++ {
-		name := s.name()
-		cmd := exec.CommandContext(ctx, self, append(os.Args[1:], "--replica", strconv.Itoa(s.replica))...)
+	for i := range 3 {
+		name, listen := fmt.Sprintf("r%d", i+1), fmt.Sprintf("127.0.0.1:%d", s.port+i)
+		cmd := exec.CommandContext(ctx, self, append(os.Args[1:], "--name", name, "--listen", listen)...)
 		cmd.Stderr = os.Stderr
 		cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 		if err := cmd.Start(); err != nil {
 			return err
 		}
-		fmt.Printf("%s  http://%s  process %d\n", name, s.listen(), cmd.Process.Pid)
+		fmt.Printf("%s  http://%s  process %d\n", name, listen, cmd.Process.Pid)
 		all.Go(func() {
 			if err := cmd.Wait(); ctx.Err() == nil {
 				fmt.Printf("%s exited: %v\n", name, err)

@@ -3,7 +3,6 @@
 // it.
 //
 //	PUT /{user}/{note}   creates a note; safe to retry
-//	GET /{user}/{note}   returns the note, if it exists
 //	GET /{user}          returns all of the user's notes
 //
 // A 200 response guarantees that every later owner has the notes it contains.
@@ -12,6 +11,7 @@
 package service
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -43,15 +43,15 @@ type Config struct {
 	Dir string
 	// Key maps a user to the lease key of a tenant, or to "" if the user is invalid.
 	Key func(user string) string
-	// Work, if not nil, runs in the background for each tenant that this replica owns, until ctx ends.
-	Work func(ctx context.Context, l *holder.Lease)
+	// Advertise is the host and port that other replicas connect to. The default is the listener's.
+	Advertise string
 }
 
 // Run serves on listener until ctx is done. It then drains requests and releases its tenants.
 func Run(ctx context.Context, listener net.Listener, c Config) error {
 	replica, err := ondemand.New(c.Cluster, ondemand.Config[tenant]{
-		Service: "notes", Address: "http://" + listener.Addr().String(), Holder: c.Holder,
-		Start: c.startTenant, Work: c.workOnTenant, Stop: stopTenant,
+		Service: "notes", Address: "http://" + cmp.Or(c.Advertise, listener.Addr().String()), Holder: c.Holder,
+		Start: c.startTenant, Stop: stopTenant,
 	})
 	if err != nil {
 		return err
@@ -64,7 +64,6 @@ func Run(ctx context.Context, listener net.Listener, c Config) error {
 	key := func(r *http.Request) string { return c.Key(r.PathValue("user")) }
 	mux := http.NewServeMux()
 	mux.Handle("GET /{user}", router.Handler(key, http.HandlerFunc(s.list)))
-	mux.Handle("GET /{user}/{note}", router.Handler(key, http.HandlerFunc(s.list)))
 	mux.Handle("PUT /{user}/{note}", router.Handler(key, http.HandlerFunc(s.write)))
 	return router.Serve(ctx, &http.Server{Handler: mux, ReadTimeout: time.Minute}, listener)
 }
@@ -74,7 +73,7 @@ type server struct{ router *httproute.Router[tenant] }
 
 func (s *server) list(w http.ResponseWriter, r *http.Request) {
 	s.respond(w, r, func(ctx context.Context, db *database, _ uint64) ([]Note, bool, error) {
-		notes, err := db.notes(ctx, r.PathValue("note"))
+		notes, err := db.notes(ctx, "")
 		return notes, false, err
 	})
 }

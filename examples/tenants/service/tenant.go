@@ -79,14 +79,6 @@ func (c Config) startTenant(ctx context.Context, l *holder.Lease, t *tenant) err
 	return err
 }
 
-func (c Config) workOnTenant(ctx context.Context, l *holder.Lease, _ *tenant) error {
-	if c.Work != nil {
-		c.Work(ctx, l)
-	}
-	<-ctx.Done()
-	return nil
-}
-
 // stopTenant runs after the last request of an epoch.
 func stopTenant(ctx context.Context, _ *holder.Lease, t *tenant) error {
 	_ = t.publish(ctx) // unpublished writes were never acknowledged
