@@ -36,7 +36,7 @@ func TestUsage(t *testing.T) {
 		"--broken stale-reads --node leasenode": "--broken requires --node chaosnode",
 		"--faults clock --node leasenode":       "require chaosnode",
 		"--faults kill-snapshot --node leasenode":  "[kill-snapshot] require chaosnode",
-		"--faults kill-owner":                      "require --workload-command",
+		"--faults kill-owner":                      "require a service",
 		"--workload-keys 2":                        "require --workload-command",
 		"--workload-command true --holders 2":      "--holders and --workload-command are mutually exclusive",
 		"--schedule /no/such/file":                 "--schedule: open",

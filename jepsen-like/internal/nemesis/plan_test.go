@@ -97,8 +97,9 @@ func TestPlanDiskFaults(t *testing.T) {
 }
 
 func TestPlanCoversEveryKindInFiveMinutes(t *testing.T) {
-	plan := nemesis.Plan(nemesis.Options{Seed: 1, Nodes: 5, Holders: 2, Time: 5 * time.Minute, Kinds: allKinds(t)})
-	if got, want := plan.Kinds(), allKinds(t); !slices.Equal(got, want) {
+	kinds := nemesis.Possible(allKinds(t), nemesis.Owner)
+	plan := nemesis.Plan(nemesis.Options{Seed: 1, Nodes: 5, Holders: 2, Time: 5 * time.Minute, Kinds: kinds})
+	if got, want := plan.Kinds(), kinds; !slices.Equal(got, want) {
 		t.Errorf("Kinds() = %v, want %v", got, want)
 	}
 	if plan := nemesis.Plan(nemesis.Options{Seed: 1, Nodes: 3, Time: time.Minute}); len(plan.Steps) != 0 || len(plan.Phases) != 4 {
