@@ -54,9 +54,9 @@
   const width = () => canvas.clientWidth || canvas.parentElement.clientWidth;
   const x = t => label + (t - from) / (until - from) * (width() - label - 6);
   const timeAt = px => from + (px - label) / (width() - label - 6) * (until - from);
-  const top = () => lanes * faultRow + (lanes ? pad : 0);
-  const keysTop = () => top() + data.nodes.length * nodeRow + (data.nodes.length ? pad : 0);
-  const height = () => keysTop() + keys.length * keyRow + 4;
+  const keysTop = () => lanes * faultRow + (lanes ? pad : 0);
+  const nodesTop = () => keysTop() + keys.length * keyRow + pad;
+  const height = () => nodesTop() + data.nodes.length * nodeRow;
 
   // first returns the index of the first bar that ends after t; bars are in order.
   function first(bars, t) {
@@ -138,7 +138,7 @@
   function drawNodes(g) {
     g.textAlign = 'center'; g.font = '12px system-ui, sans-serif';
     data.nodes.forEach((node, row) => {
-      const y = top() + row * nodeRow + nodeRow / 2;
+      const y = nodesTop() + row * nodeRow + nodeRow / 2;
       g.strokeStyle = style('--line'); g.beginPath(); g.moveTo(label, y); g.lineTo(width(), y); g.stroke();
       for (const e of node.events) {
         if (e.at < from || e.at > until) continue;
@@ -151,6 +151,7 @@
   }
 
   function drawKey(g, key, y) {
+    if (key.service) return drawBars(g, key.store, y + 12, 15, 1, 'granted by the cluster');
     drawBars(g, key.store, y + 22, 7, .45, 'granted by the cluster');
     drawBars(g, key.views, y + 6, 15, 1, 'local view');
   }
@@ -211,7 +212,7 @@
     g.font = '12.5px system-ui, sans-serif'; g.textAlign = 'left';
     if (lanes) { g.fillStyle = quiet; g.fillText('faults', 0, faultRow / 2 + 1); }
     g.fillStyle = quiet;
-    data.nodes.forEach((node, row) => g.fillText(fit(g, `process ${node.name}`, label - 16), 0, top() + row * nodeRow + nodeRow / 2));
+    data.nodes.forEach((node, row) => g.fillText(fit(g, `process ${node.name}`, label - 16), 0, nodesTop() + row * nodeRow + nodeRow / 2));
     keys.forEach((key, row) => {
       const y = keysTop() + row * keyRow, {name, workload} = data.keys[key];
       g.fillStyle = line; g.fillRect(0, y, width(), 1);

@@ -79,7 +79,7 @@ func TestReportOfPassingRun(t *testing.T) {
 	if verdict.Status() != check.Pass {
 		t.Fatalf("want PASS, got %s", verdict.Summary())
 	}
-	for _, want := range []string{">PASS</div>", "13 of 13 checks passed", "changes of owner", "tenant-3/orders", "isolate one", "kill -9"} {
+	for _, want := range []string{">PASS</div>", "data was not checked", "changes of owner", "tenant-3/orders", "isolate one", "kill -9"} {
 		if !strings.Contains(page, want) {
 			t.Errorf("the page lacks %q", want)
 		}
@@ -211,13 +211,14 @@ func TestReportStartsWithViolationsAndWorkloadKeys(t *testing.T) {
 		Ops:        []history.Op{{Client: "c1", Key: "a"}, {Client: "c1", Key: "b"}},
 		LocalViews: []history.LocalView{{Key: "y"}},
 		Writes:     []history.Write{{Key: "z"}},
+		Requests:   []history.Request{{Key: "x"}},
 	}
 	verdict := check.Verdict{Checks: []check.Check{{Status: check.Fail, Found: 2, Violations: []check.Violation{{Key: "b"}, {Key: "z"}}}}}
 	dir := reportDir(t, "order")
 	require.NoError(t, report.Write(dir, run, verdict))
 	page, err := os.ReadFile(filepath.Join(dir, report.FileName))
 	require.NoError(t, err)
-	if order := `(?s)<code>z<.*<code>b<.*"name":"z".*"name":"b".*"name":"y".*"name":"a"`; !regexp.MustCompile(order).Match(page) {
+	if order := `(?s)<code>z<.*<code>b<.*"name":"z".*"name":"b".*"name":"x".*"name":"y".*"name":"a"`; !regexp.MustCompile(order).Match(page) {
 		t.Errorf("the page does not match %s", order)
 	}
 }

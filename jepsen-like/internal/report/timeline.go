@@ -23,7 +23,8 @@ type timeline struct {
 // keyLine is one key's ownership according to the holders and the cluster.
 type keyLine struct {
 	Name       string `json:"name"`
-	Workload   bool   `json:"workload"` // a holder reported it
+	Workload   bool   `json:"workload"` // the application uses it
+	Service    bool   `json:"service"`  // it has requests instead of local views
 	LocalViews []bar  `json:"views"`
 	Store      []bar  `json:"store"`
 }
@@ -68,15 +69,19 @@ func timelineOf(run history.Run, violations []violation) timeline {
 	owner := func(name string) int {
 		if _, known := owners[name]; !known {
 			owners[name] = len(t.Owners)
-			t.Owners = append(t.Owners, name)
+			t.Owners = append(t.Owners, run.Replica(name))
 		}
 		return owners[name]
 	}
 	views, store := localViewBars(run, owner), storeBars(run, owner)
-	lines, workload := map[string]int{}, workloadKeys(run)
+	lines, workload, leases := map[string]int{}, workloadKeys(run), run.Leases()
 	for _, key := range keysOf(run, workload, violations) {
 		lines[key] = len(t.Keys)
-		t.Keys = append(t.Keys, keyLine{Name: key, Workload: workload[key], LocalViews: orEmpty(views[key]), Store: orEmpty(store[key])})
+		leaseKey, service := leases[key]
+		t.Keys = append(t.Keys, keyLine{
+			Name: key, Workload: workload[key], Service: service,
+			LocalViews: orEmpty(views[key]), Store: orEmpty(store[cmp.Or(leaseKey, key)]),
+		})
 	}
 	for _, f := range run.Faults {
 		t.Faults = append(t.Faults, faultBand{Text: faultText(f), From: millis(f.From), Until: millis(f.Until)})
@@ -128,14 +133,20 @@ func lengthOf(run history.Run) time.Duration {
 	for _, e := range run.Events {
 		length = max(length, e.At)
 	}
+	for _, r := range run.Requests {
+		length = max(length, r.Return)
+	}
 	return max(length, time.Millisecond)
 }
 
-// workloadKeys returns the keys that holders reported. The others belong to the harness's clients.
+// workloadKeys returns the application's keys. The others belong to the harness's clients.
 func workloadKeys(run history.Run) map[string]bool {
 	keys := map[string]bool{}
 	for _, b := range run.LocalViews {
 		keys[b.Key] = true
+	}
+	for _, r := range run.Requests {
+		keys[r.Key] = true
 	}
 	for _, w := range run.Writes {
 		keys[w.Key] = true

@@ -24,7 +24,9 @@ type view struct {
 	Headline     string
 	Facts        []fact
 	Options      []fact
-	Checks       []check.Check
+	Application  check.Verdict
+	Cluster      check.Verdict
+	Waits        []check.Wait
 	Inconclusive []check.Check
 	Violations   []violation
 	Hidden       int // violations beyond the limit per checker
@@ -63,10 +65,11 @@ type kindRow struct {
 
 func viewOf(run history.Run, verdict check.Verdict, pictures map[string]string) view {
 	v := view{
-		Title: titleOf(run.Info), Status: verdict.Status(), Headline: headline(verdict),
-		Facts: factsOf(run, verdict), Checks: verdict.Checks, Columns: history.Outcomes(),
+		Title: titleOf(run.Info), Status: verdict.Status(), Headline: verdict.Headline(),
+		Facts: factsOf(run, verdict), Waits: verdict.Waits, Columns: history.Outcomes(),
 		Events: run.Events, Faults: run.Faults, Recoveries: run.Recoveries,
 	}
+	v.Application, v.Cluster = verdict.Split()
 	for _, name := range slices.Sorted(maps.Keys(run.Info.Options)) {
 		v.Options = append(v.Options, fact{name, run.Info.Options[name]})
 	}
@@ -90,28 +93,6 @@ func titleOf(info history.Info) string {
 	return cmp.Or(info.Name, "run")
 }
 
-func headline(verdict check.Verdict) string {
-	counts := map[check.Status]int{}
-	found := 0
-	for _, c := range verdict.Checks {
-		counts[c.Status]++
-		found += c.Found
-	}
-	parts := []string{fmt.Sprintf("%d of %d checks passed", counts[check.Pass], len(verdict.Checks)-counts[check.Skipped])}
-	for _, part := range []struct {
-		count int
-		text  string
-	}{{counts[check.Fail], "failed"}, {counts[check.Unknown], "inconclusive"}, {counts[check.Skipped], "skipped"}} {
-		if part.count > 0 {
-			parts = append(parts, fmt.Sprintf("%d %s", part.count, part.text))
-		}
-	}
-	if found > 0 {
-		parts = append(parts, plural(found, "violation"))
-	}
-	return strings.Join(parts, ", ")
-}
-
 func factsOf(run history.Run, verdict check.Verdict) []fact {
 	i := run.Info
 	facts := []fact{{"seed", strconv.FormatInt(i.Seed, 10)}}
@@ -128,6 +109,9 @@ func factsOf(run history.Run, verdict check.Verdict) []fact {
 		keys[op.Key], clients[op.Client] = true, true
 	}
 	facts = append(facts, fact{"duration", seconds(lengthOf(run))}, fact{"operations", grouped(len(ops))})
+	if n := len(run.Requests); n > 0 {
+		facts = append(facts, fact{"requests to the service", grouped(n)})
+	}
 	if probes := len(run.Ops) - len(ops); probes > 0 {
 		facts = append(facts, fact{"recovery probes", grouped(probes)})
 	}
@@ -199,11 +183,4 @@ func grouped(n int) string {
 		digits = digits[:i] + "," + digits[i:]
 	}
 	return digits
-}
-
-func plural(n int, word string) string {
-	if n == 1 {
-		return "1 " + word
-	}
-	return grouped(n) + " " + word + "s"
 }
