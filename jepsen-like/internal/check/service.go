@@ -239,6 +239,13 @@ func longestWaits(run history.Run) []Wait {
 	longest, byKey := map[string]Wait{}, requestsByKey(run)
 	for _, key := range slices.Sorted(maps.Keys(byKey)) {
 		requests := byKey[key]
+		// The run abandons a key's other requests once its last read has succeeded.
+		for i, r := range slices.Backward(requests) {
+			if r.Outcome == history.OK && r.Value == 0 && r.Call >= faultBefore(run, ever).From {
+				requests = requests[:i+1]
+				break
+			}
+		}
 		end, served := requests[len(requests)-1].Return, false
 		for _, r := range slices.Backward(requests) {
 			if r.Outcome == history.OK {

@@ -44,6 +44,7 @@ func TestServiceData(t *testing.T) {
 		"not read after fault":  {requests{read(5, 1)}, check.Unknown, "not read at the end: k"},
 		"not read after write":  {requests{read(20, 1), add(30, 2, ok)}, check.Unknown, "not read at the end: k"},
 		"wait ignores a target": {requests{toTarget, add(20, 3, rejected), read(30, 1)}, check.Pass, " 11.00 s\n"},
+		"abandoned at the end":  {requests{read(30, 1), add(31, 0, unknown)}, check.Pass, " 1.00 s\n"},
 		"endless wait":          {requests{add(20, 0, rejected), add(30, 0, rejected)}, check.Unknown, `over 11.00 s: "k" was never served again`},
 	} {
 		v := check.Run(history.Run{

@@ -67,9 +67,10 @@ func timelineOf(run history.Run, violations []violation) timeline {
 	t := timeline{Length: millis(lengthOf(run)), Owners: []string{}, Keys: []keyLine{}, Faults: []faultBand{}, Nodes: nodeLines(run), Marks: []mark{}}
 	owners := map[string]int{}
 	owner := func(name string) int {
+		name = run.Replica(name)
 		if _, known := owners[name]; !known {
 			owners[name] = len(t.Owners)
-			t.Owners = append(t.Owners, run.Replica(name))
+			t.Owners = append(t.Owners, name)
 		}
 		return owners[name]
 	}
