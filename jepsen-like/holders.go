@@ -225,6 +225,5 @@ func (ps *holderSet) disable(name string, kind nemesis.Kind) (heal func() error,
 	}
 	ps.running = slices.Delete(ps.running, n, n+1)
 	err = hp.wait(time.Now().Add(stopTimeout))
-	ps.recordEvent(hp, history.HolderEnded, string(kind))
 	return func() error { return ps.start(hp.spec) }, err
 }

@@ -226,7 +226,7 @@ func (t *chaosRun) underLoad(ctx context.Context, sys system) error {
 	})
 	if len(t.runConfig.workloadArgs) == 0 && t.holders > 0 {
 		all.Go(func() {
-			workload.Administer(load, workload.AdministerOptions{Seed: t.seed, Keys: t.keysOf(0), Endpoints: t.direct, Now: t.now, Sink: t.counters})
+			workload.Administer(load, workload.AdministerOptions{Seed: t.seed, Keys: heldKeys(), Endpoints: t.direct, Now: t.now, Sink: t.counters})
 		})
 	}
 	all.Go(func() {

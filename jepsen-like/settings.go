@@ -29,9 +29,7 @@ type settings struct {
 	command []string // of a service
 	api     service.API
 
-	workloadCommand   string
-	workloadKeys      int
-	workloadInstances int
+	workloadCommand string
 
 	node      string
 	logStore  string
@@ -61,10 +59,10 @@ const (
 )
 
 const (
-	maxNodes     = 9
-	maxClients   = 200
-	maxInstances = 50
-	maxKeys      = 1000
+	maxNodes   = 9
+	maxClients = 200
+	maxHolders = 50
+	maxKeys    = 1000
 )
 
 func (s *settings) define(flags *pflag.FlagSet) {
@@ -80,11 +78,9 @@ func (s *settings) define(flags *pflag.FlagSet) {
 	flags.StringVar(&s.out, "out", "", "output directory; must be empty or not exist (default: a temporary directory)")
 	flags.IntVar(&s.clients, "clients", 5, "number of clients that send random operations")
 	flags.DurationVar(&s.pause, "pause", 50*time.Millisecond, "mean delay between a client's operations")
-	flags.IntVar(&s.holders, "holders", 3, "number of processes that hold leases and write to a fenced resource")
+	flags.IntVar(&s.holders, "holders", 3, "number of built-in holders, or of instances of --workload-command")
 	flags.IntVar(&s.keys, "keys", 4, "number of keys that clients contend for at a time")
 	flags.StringVar(&s.workloadCommand, "workload-command", "", "command to run instead of the built-in holders, split on spaces; see https://github.com/leasenode/leasenode/blob/main/docs/guides/chaos-testing.md")
-	flags.IntVar(&s.workloadKeys, "workload-keys", 1, "number of values of LEASENODE_KEY; the workload may choose other keys")
-	flags.IntVar(&s.workloadInstances, "workload-instances", 3, "instances of --workload-command per key")
 	flags.StringVar(&s.node, "node", "", "node binary: leasenode or chaosnode (default: leasenode, unless --faults or --broken requires chaosnode)")
 	flags.StringVar(&s.logStore, "log-store", mixedLogs, "log store: bolt, wal, or mixed to alternate between nodes")
 	flags.StringVar(&s.leasenode, "leasenode", "", "path to the leasenode binary (default: the one next to this program; otherwise built from source in a clone, or found in PATH)")
@@ -112,9 +108,6 @@ func (s settings) resolve(flags *pflag.FlagSet) (runConfig, error) {
 	c := runConfig{settings: s, workloadArgs: strings.Fields(s.workloadCommand)}
 	if c.seed == 0 {
 		c.seed = uint64(time.Now().UnixNano() % 1_000_000)
-	}
-	if len(c.workloadArgs) > 0 {
-		c.holders = c.workloadKeys * c.workloadInstances
 	}
 	if c.command != nil {
 		if c.holders = 0; !flags.Changed("time") {
@@ -172,10 +165,8 @@ func (c *runConfig) validate(flags *pflag.FlagSet) error {
 		return usagef("--broken is %q: it must be one of %s", c.broken, strings.Join(brokenNames(), ", "))
 	case c.broken != "" && c.node == realNode:
 		return usagef("--broken requires --node chaosnode")
-	case len(c.workloadArgs) > 0 && flags.Changed("holders"):
-		return usagef("--holders and --workload-command are mutually exclusive")
-	case len(c.workloadArgs) == 0 && (flags.Changed("workload-keys") || flags.Changed("workload-instances")):
-		return usagef("--workload-keys and --workload-instances require --workload-command")
+	case len(c.workloadArgs) > 0 && c.holders == 0:
+		return usagef("--workload-command requires at least one holder")
 	}
 	return nil
 }
@@ -189,10 +180,8 @@ func (c *runConfig) validateNumbers() error {
 	}{
 		{"nodes", c.nodes, 1, maxNodes},
 		{"clients", c.clients, 0, maxClients},
-		{"holders", c.holders, 0, maxInstances},
+		{"holders", c.holders, 0, maxHolders},
 		{"keys", c.keys, 1, maxKeys},
-		{"workload-keys", c.workloadKeys, 1, maxInstances},
-		{"workload-instances", c.workloadInstances, 1, maxInstances},
 	} {
 		if bound.value < bound.lower || bound.value > bound.upper {
 			return usagef("--%s is %d: it must be %d to %d", bound.name, bound.value, bound.lower, bound.upper)

@@ -49,12 +49,11 @@ func (t *chaosRun) open(ctx context.Context) (system, error) {
 	return system{c, admin, operator}, nil
 }
 
-// keysOf returns the keys of holder n: all holder keys for a built-in holder, or one for an
-// instance of the user's workload.
-func (t *chaosRun) keysOf(n int) []string {
-	if len(t.runConfig.workloadArgs) > 0 {
-		return []string{fmt.Sprintf("%sw%d", keyPrefix, n%t.workloadKeys+1)}
-	}
+// workloadKey is the key that the instances of the user's workload contend for.
+const workloadKey = keyPrefix + "w1"
+
+// heldKeys returns the keys of the built-in holders.
+func heldKeys() []string {
 	var keys []string
 	for key := range holderKeys {
 		keys = append(keys, fmt.Sprintf("%slease-%d", keyPrefix, key+1))
@@ -75,7 +74,7 @@ func (t *chaosRun) holderSpec(n int, sys system) (holderSpec, error) {
 		}
 		p.args, p.partition = t.runConfig.workloadArgs, func() func() { return sys.Partition(r) }
 		p.env = []string{
-			"LEASENODE_ENDPOINTS=" + strings.Join(r.Endpoints(), ","), "LEASENODE_KEY=" + t.keysOf(n)[0], "LEASENODE_HOLDER=" + p.name,
+			"LEASENODE_ENDPOINTS=" + strings.Join(r.Endpoints(), ","), "LEASENODE_KEY=" + workloadKey, "LEASENODE_HOLDER=" + p.name,
 			"LEASENODE_RESOURCE=" + resource,
 		}
 		return p, nil
@@ -87,7 +86,7 @@ func (t *chaosRun) holderSpec(n int, sys system) (holderSpec, error) {
 	p.args = []string{
 		self, "hold", "--name", p.name, "--endpoints", addrs, "--resource", resource, "--seed", fmt.Sprint(t.seed + uint64(n)<<16),
 	}
-	for _, key := range t.keysOf(n) {
+	for _, key := range heldKeys() {
 		p.args = append(p.args, "--key", key)
 	}
 	return p, nil

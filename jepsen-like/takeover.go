@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
-	"slices"
 	"time"
 
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
@@ -78,27 +77,20 @@ func (t *chaosRun) retryTakeover(ctx context.Context, kind nemesis.Kind) error {
 	return nil
 }
 
-// forceTakeover disables an owner until another instance uses any of its keys, and then observes
+// forceTakeover disables an owner until another instance uses its key, and then observes
 // both. It reports whether the owner released that key instead of losing it.
 func (t *chaosRun) forceTakeover(ctx context.Context, kind nemesis.Kind) (released bool, err error) {
-	keys, remaining := t.findVictim(ctx)
-	if len(keys) == 0 {
+	owner, remaining, ok := t.findVictim(ctx)
+	if !ok {
 		return false, noTakeoverError(fmt.Sprintf("no instance reported a valid lease within %v (--recovery)", t.recovery))
 	}
-	owner := keys[0]
 	fault := history.Fault{Kind: string(kind), Targets: []string{owner.Holder}, From: t.now()}
 	heal, err := t.ps.disable(owner.Holder, kind)
 	if err != nil {
 		return false, err
 	}
 	limit := (takeoverTTLs*remaining + t.recovery).Round(time.Second)
-	replaced := poll(ctx, limit, func() bool {
-		i := slices.IndexFunc(keys, func(o workload.Owner) bool { return t.ledger.Owner(o.Key).Holder != o.Holder })
-		if i >= 0 {
-			owner = keys[i]
-		}
-		return i >= 0
-	})
+	replaced := poll(ctx, limit, func() bool { return t.ledger.Owner(owner.Key).Holder != owner.Holder })
 	fault.Detail = fmt.Sprintf("%s, epoch %d", owner.Key, owner.Epoch)
 	err = heal()
 	poll(ctx, startTimeout, t.ps.started)
@@ -109,7 +101,7 @@ func (t *chaosRun) forceTakeover(ctx context.Context, kind nemesis.Kind) (releas
 	}
 	if !replaced {
 		return false, noTakeoverError(fmt.Sprintf(
-			"no instance took %q or any other key from %s within %v: others must keep trying to acquire them", owner.Key, owner.Holder, limit))
+			"no instance took %q from %s within %v: others must keep trying to acquire it", owner.Key, owner.Holder, limit))
 	}
 	before := t.ledger.Owner(owner.Key).Rounds
 	poll(ctx, observeTime+t.recovery, func() bool {
@@ -119,26 +111,19 @@ func (t *chaosRun) forceTakeover(ctx context.Context, kind nemesis.Kind) (releas
 	return t.ledger.Released(owner.Grant), nil
 }
 
-// findVictim waits for an instance with leases that the cluster confirms. It returns them, and the
-// longest time left on any lease.
-func (t *chaosRun) findVictim(ctx context.Context) (keys []workload.Owner, remaining time.Duration) {
+// findVictim waits for an owner whose lease the cluster confirms, and returns the time left on it.
+func (t *chaosRun) findVictim(ctx context.Context) (owner workload.Owner, remaining time.Duration, ok bool) {
 	find := func() bool {
 		ctx, cancel := context.WithTimeout(ctx, t.recovery)
 		defer cancel()
-		valid := slices.DeleteFunc(t.ledger.Owners(), func(o workload.Owner) bool {
-			result, err := t.direct[0].Store.Get(ctx, lease.GetRequest{Key: o.Key})
-			remaining = max(remaining, result.Remaining)
-			return err != nil || result.Record.Epoch != o.Epoch || result.Remaining <= 0
-		})
-		// In a second pass, because reading many keys takes a while.
-		keys = workload.Victim(slices.DeleteFunc(valid, func(o workload.Owner) bool { return t.ledger.Released(o.Grant) }))
-		return len(keys) > 0
+		owner = t.ledger.Victim(workloadKey)
+		result, err := t.direct[0].Store.Get(ctx, lease.GetRequest{Key: owner.Key})
+		remaining = max(remaining, result.Remaining)
+		return err == nil && result.Record.Epoch == owner.Epoch && result.Remaining > 0 && !t.ledger.Released(owner.Grant)
 	}
 	// Earlier faults may have left a grant that no instance knows of, and that must expire first.
-	if !poll(ctx, t.recovery, find) && remaining > 0 {
-		poll(ctx, remaining+t.recovery, find)
-	}
-	return keys, remaining
+	ok = poll(ctx, t.recovery, find) || remaining > 0 && poll(ctx, remaining+t.recovery, find)
+	return owner, remaining, ok
 }
 
 // poll reports whether done returned true before the timeout and before ctx was done.

@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"flag"
 	"fmt"
 	"os"
 	"os/signal"
@@ -19,8 +18,6 @@ import (
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/jepsen-like/reporter"
 )
-
-var fullMatrix = flag.Bool("matrix", false, "run TestApplicationVerdicts with the default flags, two TTLs and three seeds")
 
 func TestApplicationVerdicts(t *testing.T) {
 	skipIfShort(t)
@@ -40,21 +37,11 @@ func TestApplicationVerdicts(t *testing.T) {
 		{"releases-early", "20s", "terminate-owner", exitFail, "after it released"},
 		{"reuses-epoch", "3s", "partition-owner,pause-owner", exitFail, "kept writing"},
 	} {
-		run := func(name, ttl string, args ...string) {
-			t.Run(name, func(t *testing.T) {
-				t.Parallel()
-				chaosWith(t, t.Context(), append(args, "--workload-command", self+" application "+c.bug+" "+ttl)...).expect(t, c.code, c.wantOutput)
-			})
-		}
-		if !*fullMatrix {
-			run(c.bug, c.ttl, "--faults", c.faults, "--time", "1s", "--clients", "0", "--workload-instances", "2")
-			continue
-		}
-		for _, ttl := range []string{"2s", "10s"} {
-			for _, seed := range []string{"1", "2", "3"} {
-				run(c.bug+"/"+ttl+"/"+seed, ttl, "--seed", seed)
-			}
-		}
+		t.Run(c.bug, func(t *testing.T) {
+			t.Parallel()
+			chaosWith(t, t.Context(), "--workload-command", self+" application "+c.bug+" "+c.ttl,
+				"--faults", c.faults, "--time", "1s", "--clients", "0", "--holders", "2").expect(t, c.code, c.wantOutput)
+		})
 	}
 	t.Run("untested", func(t *testing.T) {
 		t.Parallel()

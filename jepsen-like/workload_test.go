@@ -12,7 +12,7 @@ import (
 
 func TestCorrectWorkloadPasses(t *testing.T) {
 	t.Parallel()
-	r := chaosWith(t, t.Context(), "--workload-command", binaries.Example(t), "--workload-keys", "2", "--workload-instances", "2",
+	r := chaosWith(t, t.Context(), "--workload-command", binaries.Example(t), "--holders", "4",
 		"--clients", "1", "--time", testsize.Pick("5s", "2s"), "--seed", "6", "--faults", "pause-owner,kill-leader")
 	r.expect(t, exitPass, "PASS", "4 holders", "--workload-command "+binaries.Example(t))
 }
@@ -24,7 +24,7 @@ func TestJavaScriptHolderPasses(t *testing.T) {
 	proctest.RequireTypeScript(t, "../clients/typescript")
 	script, err := filepath.Abs("../clients/typescript/test/chaos.js")
 	require.NoError(t, err)
-	r := chaosWith(t, t.Context(), "--workload-command", "node "+script, "--workload-instances", "3",
+	r := chaosWith(t, t.Context(), "--workload-command", "node "+script,
 		"--clients", "1", "--time", "20s", "--seed", "6", "--faults", "owner,pause-holder,kill-leader,isolate-leader,client-cut")
 	r.expect(t, exitPass, "PASS", "3 holders")
 }

@@ -1,12 +1,12 @@
-// Package reporter connects your own workload to the chaos harness. The workload reports
+// Package reporter connects a program that serves no requests to the chaos harness. It reports
 // when it holds a lease and what it writes. The harness injects faults, and checks that no
 // two holders overlapped, that no write with a stale fencing token was accepted, and that
 // former owners stopped writing.
 //
 //	leasenode-chaos --workload-command /path/to/workload
 //
-// The harness checks only what the workload reports. Start with [New]. For a complete
-// workload, see jepsen-like/example and docs/guides/chaos-testing.md.
+// The harness checks only what the workload reports, not its data. Start with [New]. For a
+// complete workload, see jepsen-like/example and docs/guides/chaos-testing.md.
 //
 // # Line protocol
 //

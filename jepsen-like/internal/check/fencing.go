@@ -46,12 +46,12 @@ func fencing(s *subject, f *checkResult) {
 }
 
 // numbering checks that a key's sorted writes are numbered consecutively from 1, and that only
-// stale tokens were rejected. A gap is inconclusive, unless a fault ended the writer before it
-// could report.
+// stale tokens were rejected. A gap is inconclusive, except in a user's workload, which faults may
+// kill before it reports a write.
 func (s *subject) numbering(key string, writes []history.Write, f *checkResult) {
 	last := map[string]history.Write{} // of each holder
 	var highest uint64
-	missing, unexplained := 0, 0
+	missing := 0
 	for i, w := range writes {
 		wrong := func(format string, args ...any) {
 			f.violation(Violation{Key: key, From: w.At, Until: w.At, Text: fmt.Sprintf("write %d by %q with token %d ", w.Seq, w.Holder, w.Token) + fmt.Sprintf(format, args...)})
@@ -63,10 +63,7 @@ func (s *subject) numbering(key string, writes []history.Write, f *checkResult) 
 		if w.Seq < 1 || w.Seq == before.Seq {
 			wrong("has a duplicate or missing sequence number")
 		}
-		gap := max(0, w.Seq-before.Seq-1)
-		if missing += gap; gap > 0 && !s.endedWhileWriting(before, w) {
-			unexplained += gap
-		}
+		missing += max(0, w.Seq-before.Seq-1)
 		if own := last[w.Holder]; w.At < own.At || w.At < 0 {
 			wrong("has an earlier time than write %d", own.Seq)
 		}
@@ -75,14 +72,7 @@ func (s *subject) numbering(key string, writes []history.Write, f *checkResult) 
 		}
 		last[w.Holder], highest = w, max(highest, w.Token)
 	}
-	if unexplained > 0 {
-		f.unknown("%d writes for key %q were not reported", unexplained, key)
+	if missing > 0 && !s.options.Application {
+		f.unknown("%d writes for key %q were not reported", missing, key)
 	}
-}
-
-// endedWhileWriting reports whether a fault ended a holder that may have written between two writes.
-func (s *subject) endedWhileWriting(before, after history.Write) bool {
-	return slices.ContainsFunc(s.run.Events, func(e history.NodeEvent) bool {
-		return e.What == history.HolderEnded && e.At >= before.At && (e.At <= after.At || e.Node == before.Holder)
-	})
 }

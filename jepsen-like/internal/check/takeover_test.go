@@ -71,13 +71,12 @@ func TestTakeover(t *testing.T) {
 	}
 }
 
-func TestFencingAllowsUnreportedWriteOfKilledHolder(t *testing.T) {
+func TestFencingAllowsUnreportedWriteOfApplication(t *testing.T) {
 	run := goodRun()
 	run.Writes[3].Seq++
-	for at, want := range map[time.Duration]check.Status{ms: check.Unknown, time.Second: check.Pass} {
-		run.Events = []history.NodeEvent{{Node: "b", What: history.HolderEnded, At: at}}
-		if got := check.Run(run, check.Options{}).Check("fencing"); got.Status != want {
-			t.Errorf("killed at %v: fencing check = %+v, want %s", at, got, want)
+	for application, want := range map[bool]check.Status{false: check.Unknown, true: check.Pass} {
+		if got := check.Run(run, check.Options{Application: application}).Check("fencing"); got.Status != want {
+			t.Errorf("fencing check = %+v, want %s", got, want)
 		}
 	}
 }

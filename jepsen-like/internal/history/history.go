@@ -241,10 +241,9 @@ type NodeEvent struct {
 
 // The events of owner faults.
 const (
-	HolderEnded = "ended by a fault" // killed or terminated
-	NoTakeover  = "no takeover"      // Detail has the reason
-	OwnsAs      = "owns as"          // Detail is an owner name of the replica
-	Untested    = "untested"         // Detail says which fault had no effect
+	NoTakeover = "no takeover" // Detail has the reason
+	OwnsAs     = "owns as"     // Detail is an owner name of the replica
+	Untested   = "untested"    // Detail says which fault had no effect
 )
 
 // Canary is the Node of the events of the workload that observes a slow cluster.

@@ -1,9 +1,6 @@
 package workload
 
 import (
-	"cmp"
-	"maps"
-	"slices"
 	"time"
 
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
@@ -19,7 +16,6 @@ type Owner struct {
 	Rounds int
 
 	nextRound time.Duration
-	contended bool // the key has had another holder
 }
 
 // Owner returns the owner of key, or the zero value.
@@ -29,34 +25,25 @@ func (l *Ledger) Owner(key string) Owner {
 	return l.owners[key]
 }
 
-// Owners returns the owners of all keys. Their leases may have ended.
-func (l *Ledger) Owners() []Owner {
+// Victim returns the owner of the preferred key or, if nobody has used that, of the key with the
+// highest epoch. Its lease may have ended.
+func (l *Ledger) Victim(preferred string) (victim Owner) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return slices.Collect(maps.Values(l.owners))
-}
-
-// Victim returns the keys of the holder that is the most likely to lose one to another: the one
-// with the most contended keys, and then with the most keys.
-func Victim(owners []Owner) (keys []Owner) {
-	byHolder, contended := map[string][]Owner{}, map[string]int{}
-	var victim string
-	for _, o := range owners {
-		byHolder[o.Holder] = append(byHolder[o.Holder], o)
-		if o.contended {
-			contended[o.Holder]++
+	for key, o := range l.owners {
+		if key == preferred {
+			return o
 		}
-		if cmp.Or(contended[o.Holder]-contended[victim], len(byHolder[o.Holder])-len(byHolder[victim])) > 0 {
-			victim = o.Holder
+		if o.Epoch > victim.Epoch {
+			victim = o
 		}
 	}
-	return byHolder[victim]
+	return victim
 }
 
 // useLocked notes a report that holder has used g.
 func (l *Ledger) useLocked(holder string, g reporter.Grant) {
 	if o := l.owners[g.Key]; g.Epoch > o.Epoch {
-		o.contended = o.contended || o.Epoch > 0 && o.Holder != holder
 		o.Grant, o.Holder = g, holder
 		l.owners[g.Key] = o
 	}
