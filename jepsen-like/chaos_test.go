@@ -27,28 +27,14 @@ func TestLeasenodePasses(t *testing.T) {
 	t.Parallel()
 	r := chaosWith(t, t.Context(), "--time", testsize.Pick("15s", "6s"), "--seed", "11", "--intensity", "1")
 	r.expect(t, exitPass, "PASS", "  pass     watch", "omitted faults: kill-snapshot, clock-fast, ", "stalled-disks (these require --node chaosnode)", "rerun:  leasenode-chaos --chaosnode", "--seed 11", "recovery: ")
-	for _, name := range []string{historyFile, scheduleFile, "report.html", "nodes/n1.log", "nodes/n3.log", "holders/h3.log"} {
+	for _, name := range []string{historyFile, "report.html", "nodes/n1.log", "nodes/n3.log", "holders/h3.log"} {
 		if info, err := os.Stat(filepath.Join(r.dir, name)); err != nil || info.Size() == 0 && !strings.HasPrefix(name, "holders") {
 			t.Errorf("output file %s is missing or empty: %v", name, err)
 		}
 	}
 	rechecked := command(t.Context(), "--check", r.dir)
 	rechecked.expect(t, exitPass, "PASS", "--seed 11", "omitted faults: kill-snapshot, ")
-	replayed := chaosWith(t, t.Context(), "--schedule", filepath.Join(r.dir, scheduleFile), "--clients", "2")
-	replayed.expect(t, exitPass, "PASS", "--seed 11")
-	checkSameContent(t, filepath.Join(r.dir, scheduleFile), filepath.Join(replayed.dir, scheduleFile))
 	checkNodesExited(t, r.dir)
-}
-
-// checkSameContent fails the test unless two files are identical.
-func checkSameContent(t *testing.T, a, b string) {
-	t.Helper()
-	first, err := os.ReadFile(a)
-	require.NoError(t, err)
-	second, err := os.ReadFile(b)
-	if err != nil || string(first) != string(second) {
-		t.Errorf("%s and %s differ (%v)", a, b, err)
-	}
 }
 
 // checkNodesExited fails the test if a node of a run is left running.

@@ -1,23 +1,17 @@
 package main
 
 import (
-	"os"
 	"slices"
-
-	"github.com/spf13/pflag"
 
 	"github.com/leasenode/leasenode/jepsen-like/internal/cluster"
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 )
 
-// plan generates or reads the schedule, and selects the node binary.
-func (c *runConfig) plan(flags *pflag.FlagSet) error {
+// plan generates the schedule, and selects the node binary.
+func (c *runConfig) plan() error {
 	kinds, err := nemesis.Parse(c.faults)
 	if err != nil {
 		return usagef("--faults: %v", err)
-	}
-	if c.settings.schedule != "" {
-		return c.read(flags)
 	}
 	if c.command == nil {
 		kinds = slices.DeleteFunc(kinds, func(k nemesis.Kind) bool { return needsService(k) && !slices.Contains(c.faults, string(k)) })
@@ -91,34 +85,4 @@ func (c *runConfig) possible(kinds []nemesis.Kind) ([]nemesis.Kind, error) {
 	}
 	c.omitted = cannot
 	return slices.DeleteFunc(kinds, func(kind nemesis.Kind) bool { return slices.Contains(cannot, kind) }), nil
-}
-
-// read loads --schedule, which also sets the node count and the duration.
-func (c *runConfig) read(flags *pflag.FlagSet) error {
-	for _, flag := range []string{"faults", "time", "intensity"} {
-		if flags.Changed(flag) {
-			return usagef("--schedule and --%s are mutually exclusive", flag)
-		}
-	}
-	data, err := os.ReadFile(c.settings.schedule)
-	if err != nil {
-		return usagef("--schedule: %v", err)
-	}
-	if c.schedule, err = nemesis.Decode(data); err != nil {
-		return usagef("--schedule %s: %v", c.settings.schedule, err)
-	}
-	if flags.Changed("nodes") && c.nodes != c.schedule.Nodes {
-		return usagef("--nodes is %d, but the schedule requires %d", c.nodes, c.schedule.Nodes)
-	}
-	if c.holders < c.schedule.Holders {
-		return usagef("the run has %d holders, but the schedule requires %d", c.holders, c.schedule.Holders)
-	}
-	c.nodes, c.time = c.schedule.Nodes, c.schedule.Time
-	if !flags.Changed("seed") {
-		c.seed = c.schedule.Seed
-	}
-	c.faults = nil
-	c.chooseNode(c.schedule.Kinds())
-	_, err = c.possible(c.schedule.Kinds())
-	return err
 }

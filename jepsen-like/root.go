@@ -72,8 +72,8 @@ COMMAND starts a replica of your service. The harness runs three, appends and re
 through all of them, and checks that none is lost, duplicated or stale. Its arguments can
 contain {endpoints}, {listen}, {port}, {advertise}, {dir} and {name}.
 
-The output directory contains the history, the node logs, the fault schedule and
-report.html. The same seed produces the same schedule of faults and operations.
+The output directory contains the history, the node logs and report.html.
+The same seed produces the same schedule of faults and operations.
 
 --faults takes a comma-separated list of these groups and faults:
 ` + faultHelp() + `
@@ -91,7 +91,6 @@ inconclusive check.`,
   leasenode-chaos --time 60s --seed 7
   leasenode-chaos --nodes 5 --faults partition,kill-leader --out /tmp/run
   leasenode-chaos --node chaosnode                    # include clock and disk faults
-  leasenode-chaos --schedule /tmp/run/schedule.json   # replay a fault schedule
   leasenode-chaos --check /tmp/run                    # check a saved run
   leasenode-chaos --workload-command './app --serve'  # test your own workload`,
 		Args:          cobra.ArbitraryArgs,
@@ -133,10 +132,6 @@ func rerunCommand(program string, c runConfig, flags *pflag.FlagSet) string {
 		if slice, ok := f.Value.(pflag.SliceValue); ok {
 			value = strings.Join(slice.GetSlice(), ",")
 		}
-		if f.Value.Type() == "bool" {
-			words = append(words, strings.TrimSuffix("--"+f.Name+"="+value, "=true"))
-			return
-		}
 		words = append(words, "--"+f.Name, quoted(value))
 	})
 	for _, header := range c.api.Headers {
@@ -169,14 +164,6 @@ func (s *settings) do(ctx context.Context, p environment, flags *pflag.FlagSet) 
 		return err
 	}
 	c.rerun = rerunCommand(p.program, c, flags)
-	if s.printSchedule {
-		text, err := c.schedule.Encode()
-		if err != nil {
-			return err
-		}
-		_, err = p.stdout.Write(text)
-		return err
-	}
 	if err := createRunDir(c.out); err != nil {
 		return err
 	}

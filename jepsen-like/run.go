@@ -11,11 +11,8 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 )
 
-// Files in a run directory.
-const (
-	historyFile  = "history.jsonl"
-	scheduleFile = "schedule.json"
-)
+// historyFile is in the run directory.
+const historyFile = "history.jsonl"
 
 // chaos executes and checks a run, and prints the result.
 func chaos(ctx context.Context, p environment, c runConfig) error {

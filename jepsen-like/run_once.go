@@ -65,7 +65,7 @@ func runOnce(ctx context.Context, out io.Writer, c runConfig) (result, error) {
 	}
 	t.ps = &holderSet{now: t.now, sink: recorder, take: t.ledger.Take}
 	began := time.Now()
-	err = errors.Join(t.saveSchedule(), t.run(ctx))
+	err = t.run(ctx)
 	recorder.SetInfo(t.info(began))
 	err = errors.Join(err, recorder.Err(), file.Close())
 	return result{run: recorder.Run(), warnings: t.warnings, interrupted: t.interrupted, loaded: t.loaded}, err
@@ -93,11 +93,6 @@ func (t *chaosRun) info(began time.Time) history.Info {
 		info.Nodes = append(info.Nodes, node.Node)
 	}
 	return info
-}
-
-func (t *chaosRun) saveSchedule() error {
-	text, err := t.schedule.Encode()
-	return errors.Join(err, os.WriteFile(filepath.Join(t.dir, scheduleFile), text, 0o644))
 }
 
 // run starts the cluster, runs the workload and the faults, and records the final state.

@@ -37,12 +37,10 @@ type settings struct {
 	chaosnode string
 	oldBinary string
 	broken    string
-	schedule  string
 	recovery  time.Duration
 	pause     time.Duration
 
-	printSchedule bool
-	checkDir      string
+	checkDir string
 }
 
 // Values of --node.
@@ -87,9 +85,7 @@ func (s *settings) define(flags *pflag.FlagSet) {
 	flags.StringVar(&s.chaosnode, "chaosnode", "", "path to the leasenode-chaos binary that runs chaosnodes (default: this program)")
 	flags.StringVar(&s.oldBinary, "old-binary", "", "path to an older node binary, to test upgrades: all nodes bootstrap with it, and all but n1 switch versions at each restart")
 	flags.StringVar(&s.broken, "broken", "", "inject a bug into the nodes, to test the checkers: "+strings.Join(brokenNames(), ", "))
-	flags.StringVar(&s.schedule, "schedule", "", "replay the faults in this schedule.json")
 	flags.DurationVar(&s.recovery, "recovery", 20*time.Second, "time within which every node must serve requests after faults heal")
-	flags.BoolVar(&s.printSchedule, "print-schedule", false, "print the fault schedule and exit")
 	flags.StringVar(&s.checkDir, "check", "", "check the saved run in this directory")
 }
 
@@ -120,7 +116,7 @@ func (s settings) resolve(flags *pflag.FlagSet) (runConfig, error) {
 	if err := c.validate(flags); err != nil {
 		return c, err
 	}
-	if err := c.plan(flags); err != nil {
+	if err := c.plan(); err != nil {
 		return c, err
 	}
 	if len(c.schedule.Takeovers) > 0 && !c.hasApplication() || c.command == nil && slices.ContainsFunc(c.schedule.Takeovers, needsService) {

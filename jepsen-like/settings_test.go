@@ -38,9 +38,6 @@ func TestUsage(t *testing.T) {
 		"--faults kill-snapshot --node leasenode":  "[kill-snapshot] require chaosnode",
 		"--faults kill-owner":                      "require a service",
 		"--workload-command true --holders 0":      "at least one holder",
-		"--schedule /no/such/file":                 "--schedule: open",
-		"--schedule FILE":                          "--schedule " + emptyFile,
-		"--schedule x --time 1m":                   "--schedule and --time are mutually exclusive",
 		"--out FULL":                               "is not empty",
 		"--check EMPTY":                            "is not a run directory",
 		"run":                                      `unknown command "run"`,
@@ -63,29 +60,11 @@ func TestUsage(t *testing.T) {
 	}
 }
 
-func TestScheduleIsDeterministic(t *testing.T) {
-	first := command(t.Context(), "--seed", "7", "--print-schedule")
-	second := command(t.Context(), "--seed", "7", "--print-schedule")
-	other := command(t.Context(), "--seed", "8", "--print-schedule")
-	if first.code != exitPass || first.stdout != second.stdout || first.stdout == other.stdout {
-		t.Errorf("exit code %d; same seed matches: %v, other seed differs: %v; want 0, true and true", first.code, first.stdout == second.stdout, first.stdout != other.stdout)
-	}
-	schedule, err := nemesis.Decode([]byte(first.stdout))
-	require.NoError(t, err)
-	for _, kind := range schedule.Kinds() {
-		if group := nemesis.EffectOf(kind); group == nemesis.Clock || group == nemesis.Disk || kind == nemesis.KillSnapshot {
-			t.Errorf("the default schedule has %s, which requires chaosnode", kind)
-		}
-	}
-}
-
 func TestRerunCommand(t *testing.T) {
 	for line, want := range map[string]string{
-		"--nodes 5 --seed 3 --out /tmp/x":                "leasenode-chaos --nodes 5 --seed 3",
-		"--print-schedule=false --workload-command true": "leasenode-chaos --print-schedule=false --workload-command true --seed 3",
-		"--faults kill,pause --seed 3":                   "leasenode-chaos --faults kill,pause --seed 3",
-		"--workload-command it's --seed 3":               `leasenode-chaos --workload-command 'it'\''s' --seed 3`,
-		"--print-schedule --seed 3 --time 1m10s":         "leasenode-chaos --print-schedule --time 1m10s --seed 3",
+		"--nodes 5 --seed 3 --out /tmp/x":  "leasenode-chaos --nodes 5 --seed 3",
+		"--faults kill,pause --seed 3":     "leasenode-chaos --faults kill,pause --seed 3",
+		"--workload-command it's --seed 3": `leasenode-chaos --workload-command 'it'\''s' --seed 3`,
 	} {
 		running := false
 		cmd := rootCommand(environment{}, &running)

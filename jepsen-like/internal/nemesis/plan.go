@@ -1,6 +1,7 @@
 package nemesis
 
 import (
+	"cmp"
 	"math/rand/v2"
 	"slices"
 	"time"
@@ -63,7 +64,7 @@ func Plan(o Options) Schedule {
 			s.Steps = append(s.Steps, p.phase(phase)...)
 		}
 	}
-	s.sort()
+	slices.SortStableFunc(s.Steps, func(a, b Step) int { return cmp.Compare(a.At, b.At) })
 	return s
 }
 

@@ -44,9 +44,6 @@ const (
 // processes and restarts exited nodes. An error means that a fault could not be injected or healed,
 // not that the target misbehaved.
 func Run(ctx context.Context, s Schedule, target faults.Target, hooks Hooks) (err error) {
-	if err := s.Validate(); err != nil {
-		return err
-	}
 	if s.Nodes != target.Nodes() || s.Holders > target.Holders() {
 		return fmt.Errorf("schedule requires %d nodes and %d holders, but the target has %d and %d", s.Nodes, s.Holders, target.Nodes(), target.Holders())
 	}
