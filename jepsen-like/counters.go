@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"sync"
 	"time"
 
 	"github.com/leasenode/leasenode/internal/chaos/faults"
@@ -10,31 +9,9 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/report"
 )
 
-// countingRecorder is a recorder that also maintains the counters of the progress line.
-type countingRecorder struct {
-	*history.Recorder
-
-	mu     sync.Mutex
-	counts opCounts
-	active []history.Fault
-}
-
 type opCounts struct {
-	ops    int // finished
-	done   int // with a definite result, including rejections
-	grants int // new grants to clients
-}
-
-func newCountingRecorder(r *history.Recorder) *countingRecorder {
-	return &countingRecorder{Recorder: r}
-}
-
-// AddOp records and counts op.
-func (r *countingRecorder) AddOp(op history.Op) {
-	r.Recorder.AddOp(op)
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.counts.add(op)
+	ops  int // finished
+	done int // with a definite result, including rejections
 }
 
 func (c *opCounts) add(op history.Op) {
@@ -45,22 +22,6 @@ func (c *opCounts) add(op history.Op) {
 	if report.Completed(op.Outcome) {
 		c.done++
 	}
-	if op.Kind == history.Acquire && op.Outcome == history.OK && op.Changed {
-		c.grants++
-	}
-}
-
-func (r *countingRecorder) setActive(active []history.Fault) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.active = active
-}
-
-// now returns the counters and the active faults.
-func (r *countingRecorder) now() (opCounts, []history.Fault) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.counts, r.active
 }
 
 // share formats the percentage of completed operations.

@@ -61,7 +61,7 @@ func (t *chaosRun) addDigests(ctx context.Context, endpoint string, seen map[his
 	for node, sum := range status.Digests {
 		if d := (history.Digest{Node: node, Index: status.DigestIndex, Sum: sum}); !seen[d] {
 			seen[d] = true
-			t.counters.AddDigests(d)
+			t.recorder.AddDigests(d)
 		}
 	}
 	return len(status.Digests)
@@ -89,8 +89,8 @@ func (t *chaosRun) read(ctx context.Context, endpoints []string) (last uint64, e
 	if err != nil {
 		return 0, err
 	}
-	t.counters.SetRecords(records)
-	t.counters.SetStored(stored)
+	t.recorder.SetRecords(records)
+	t.recorder.SetStored(stored)
 	return lastIndex(stored), nil
 }
 

@@ -26,7 +26,7 @@ func TestStopKillsEveryHolderThatIgnoresSIGTERM(t *testing.T) {
 		spec := holderSpec{name: name, args: []string{"sh", "-c", script, name}, log: filepath.Join(t.TempDir(), "log")}
 		require.NoError(t, holders.start(spec))
 	}
-	if !polltest.Until(time.Minute, func() bool { return ledger.Grants() == 2 }) {
+	if !polltest.Until(time.Minute, func() bool { return ledger.Owner("h1").Epoch > 0 && ledger.Owner("h2").Epoch > 0 }) {
 		t.Error("the holders did not start")
 	}
 	assert.NoError(t, holders.stop())

@@ -32,7 +32,7 @@ type chaosRun struct {
 	dir string
 
 	now         func() time.Duration
-	counters    *countingRecorder
+	recorder    *history.Recorder
 	ledger      *workload.Ledger
 	ps          *holderSet
 	direct      []workload.Endpoint // one direct client per node
@@ -60,7 +60,7 @@ func runOnce(ctx context.Context, out io.Writer, c runConfig) (result, error) {
 	recorder := history.NewRecorder(file)
 	t := &chaosRun{
 		runConfig: c, out: out, dir: c.out,
-		now: func() time.Duration { return reporter.Now() - origin }, counters: newCountingRecorder(recorder),
+		now: func() time.Duration { return reporter.Now() - origin }, recorder: recorder,
 		ledger: workload.NewLedger(origin, recorder),
 	}
 	t.ps = &holderSet{now: t.now, sink: recorder, take: t.ledger.Take}
@@ -177,7 +177,7 @@ func (t *chaosRun) await(ctx context.Context) error {
 		timeout = brokenTimeout
 	}
 	var served []history.Recovery
-	sink := &probeSink{countingRecorder: t.counters, add: func(r history.Recovery) { served = append(served, r) }}
+	sink := &probeSink{Recorder: t.recorder, add: func(r history.Recovery) { served = append(served, r) }}
 	workload.Probe(ctx, workload.ProbeOptions{
 		Endpoints: t.direct, Prefix: keyPrefix + "start/", Now: t.now, Healed: t.now(), Timeout: timeout, Sink: sink,
 	})
@@ -194,7 +194,7 @@ func (t *chaosRun) await(ctx context.Context) error {
 
 // probeSink keeps the startup probe's recoveries out of the history.
 type probeSink struct {
-	*countingRecorder
+	*history.Recorder
 	mu  sync.Mutex
 	add func(history.Recovery)
 }
@@ -216,27 +216,29 @@ func (t *chaosRun) underLoad(ctx context.Context, sys system) error {
 	all.Go(func() {
 		workload.Clients(load, workload.ClientOptions{
 			Seed: t.seed, Clients: t.clients, Keys: t.keys, Prefix: keyPrefix, Endpoints: t.direct, Now: t.now,
-			Pause: t.pause, Rotate: 20 * time.Second, Sink: t.counters,
+			Pause: t.pause, Rotate: 20 * time.Second, Sink: t.recorder,
 		})
 	})
 	if len(t.runConfig.workloadArgs) == 0 && t.holders > 0 {
 		all.Go(func() {
-			workload.Administer(load, workload.AdministerOptions{Seed: t.seed, Keys: heldKeys(), Endpoints: t.direct, Now: t.now, Sink: t.counters})
+			workload.Administer(load, workload.AdministerOptions{Seed: t.seed, Keys: heldKeys(), Endpoints: t.direct, Now: t.now, Sink: t.recorder})
 		})
 	}
 	all.Go(func() {
 		workload.Canary(load, workload.CanaryOptions{
 			Dial:   func() (*client.Client, error) { return client.Dial(sys.Endpoints()) },
-			Prefix: keyPrefix + "canary/", TTL: workload.CanaryTTL, Length: t.schedule.SlowUntil(), Now: t.now, Sink: t.counters,
+			Prefix: keyPrefix + "canary/", TTL: workload.CanaryTTL, Length: t.schedule.SlowUntil(), Now: t.now, Sink: t.recorder,
 		})
 	})
 	all.Go(func() { t.watchDigests(load, sys.Endpoints()) })
 	all.Go(func() { sys.operator.Run(load) })
-	all.Go(func() {
-		progress{out: t.out, length: t.now() + t.schedule.Time, now: t.now, counters: t.counters, ledger: t.ledger}.loop(load)
-	})
+	until := t.now() + t.schedule.Time
 	err := nemesis.Run(ctx, t.schedule, target{sys, t.ps}, nemesis.Hooks{
-		Now: t.now, Fault: t.counters.AddFault, Active: t.counters.setActive, Healed: t.measure,
+		Now: t.now, Healed: t.measure,
+		Fault: func(f history.Fault) {
+			t.recorder.AddFault(f)
+			t.printProgress(until, f.Kind+" "+strings.Join(f.Targets, ","))
+		},
 	})
 	if err == nil {
 		poll(ctx, t.recovery, t.hasEvidence)
@@ -244,10 +246,14 @@ func (t *chaosRun) underLoad(ctx context.Context, sys system) error {
 	return err
 }
 
+func (t *chaosRun) printProgress(until time.Duration, fault string) {
+	fmt.Fprintf(t.out, "%v left · %s\n", max(0, until-t.now()).Round(time.Second), fault)
+}
+
 // hasEvidence reports whether the built-in clients and holders have produced the evidence that a
 // short run on a slow machine may lack: a stale read, and writes by two owners of a key.
 func (t *chaosRun) hasEvidence() bool {
-	run := t.counters.Run()
+	run := t.recorder.Run()
 	read := slices.ContainsFunc(run.Ops, func(op history.Op) bool { return op.Kind == history.GetStale && op.Outcome == history.OK })
 	writers, changed := map[string]string{}, false
 	for _, w := range run.Writes {
@@ -263,7 +269,7 @@ func (t *chaosRun) hasEvidence() bool {
 func (t *chaosRun) measure(ctx context.Context, healed time.Duration) {
 	workload.Probe(ctx, workload.ProbeOptions{
 		Endpoints: t.direct, Prefix: fmt.Sprintf("%sprobe/%d/", keyPrefix, healed), Now: t.now,
-		Healed: healed, Timeout: t.recovery, Sink: t.counters,
+		Healed: healed, Timeout: t.recovery, Sink: t.recorder,
 	})
 }
 

@@ -35,7 +35,7 @@ var _ faults.Target = target{}
 func (t *chaosRun) open(ctx context.Context) (system, error) {
 	c, err := cluster.Open(ctx, cluster.Config{
 		Dir: filepath.Join(t.dir, "nodes"), Nodes: t.runConfig.nodes, Program: cluster.Program(t.node), Binary: t.binary, OldBinary: t.oldBinary,
-		Broken: t.broken, LogStores: t.runConfig.logStores(), OnEvent: t.counters.AddEvent, Now: t.now,
+		Broken: t.broken, LogStores: t.runConfig.logStores(), OnEvent: t.recorder.AddEvent, Now: t.now,
 	})
 	if err != nil {
 		return system{}, err

@@ -39,7 +39,7 @@ func (t *chaosRun) injectFaults(ctx context.Context, sys system, inject func(con
 	err := t.underLoad(ctx, sys)
 	for n := 0; err == nil && len(kinds) > 0 && (n < len(kinds) || t.now() < until); n++ {
 		kind := kinds[n%len(kinds)]
-		fmt.Fprintf(t.out, "%v left · %s\n", max(0, until-t.now()).Round(time.Second), kind)
+		t.printProgress(until, string(kind))
 		if err := inject(ctx, kind); err != nil {
 			return t.recordIfInconclusive(ctx, fmt.Errorf("%s: %w", kind, err))
 		}
@@ -52,14 +52,14 @@ func (t *chaosRun) recordIfInconclusive(ctx context.Context, err error) error {
 	if _, late := errors.AsType[noTakeoverError](err); err == nil || !late && !errors.Is(err, service.ErrNotServed) && ctx.Err() == nil {
 		return err
 	}
-	t.counters.AddEvent(history.NodeEvent{Node: "workload", What: history.NoTakeover, At: t.now(), Detail: cmp.Or(context.Cause(ctx), err).Error()})
+	t.recorder.AddEvent(history.NodeEvent{Node: "workload", What: history.NoTakeover, At: t.now(), Detail: cmp.Or(context.Cause(ctx), err).Error()})
 	return nil
 }
 
 func (t *chaosRun) testService(ctx context.Context, sys system) error {
 	s, err := service.Start(ctx, service.Config{
 		API: t.api, Command: t.command, Dir: t.dir, BinaryDir: filepath.Dir(t.binary), OwnPrefix: keyPrefix, Seed: t.seed,
-		Recovery: t.recovery, Cluster: sys.Cluster, Store: sys.client, Recorder: t.counters.Recorder, Now: t.now,
+		Recovery: t.recovery, Cluster: sys.Cluster, Store: sys.client, Recorder: t.recorder, Now: t.now,
 	})
 	if err == nil {
 		err = errors.Join(t.injectFaults(ctx, sys, s.Inject), t.recordIfInconclusive(ctx, s.Finish(ctx)))
@@ -95,7 +95,7 @@ func (t *chaosRun) forceTakeover(ctx context.Context, kind nemesis.Kind) (releas
 	err = heal()
 	poll(ctx, startTimeout, t.ps.started)
 	fault.Until = t.now()
-	t.counters.AddFault(fault)
+	t.recorder.AddFault(fault)
 	if err != nil {
 		return false, err
 	}

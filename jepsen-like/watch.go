@@ -25,7 +25,7 @@ func (t *chaosRun) startWatchers(endpoints []string) (closeAll func(), err error
 		clients = append(clients, client)
 		return client
 	}
-	o := workload.WatchOptions{Seed: t.seed, Any: dial(endpoints...), Now: t.now, Sink: t.counters}
+	o := workload.WatchOptions{Seed: t.seed, Any: dial(endpoints...), Now: t.now, Sink: t.recorder}
 	for i, endpoint := range endpoints {
 		o.Endpoints = append(o.Endpoints, workload.WatchEndpoint{Node: t.direct[i].Node, Watcher: dial(endpoint)})
 	}

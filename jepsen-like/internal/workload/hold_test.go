@@ -126,8 +126,8 @@ func TestLocalViewEndsAtDeadline(t *testing.T) {
 			Name: "h", Key: "k", TTL: time.Second, Store: leasetest.NewMemory(lease.NewSystemClock()), Clock: lease.NewSystemClock(),
 			Now: now, Resource: workload.NewMemoryResource(now), Sink: deadlineSink{ledger.Of("h"), t, now},
 		})
-		if err != nil || ledger.Grants() < 5 {
-			t.Errorf("Hold() = %v with %d grants, want nil and at least 5", err, ledger.Grants())
+		if err != nil || ledger.Owner("k").Epoch < 5 {
+			t.Errorf("Hold() = %v with %d grants, want nil and at least 5", err, ledger.Owner("k").Epoch)
 		}
 	})
 }

@@ -41,13 +41,6 @@ func NewLedger(origin time.Duration, sink LocalViewSink) *Ledger {
 	return &Ledger{origin: origin, sink: sink, spans: map[grantEntry]reporter.Span{}, grants: map[reporter.Grant]bool{}, owners: map[string]Owner{}}
 }
 
-// Grants returns the number of distinct grants reported.
-func (l *Ledger) Grants() int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return len(l.grants)
-}
-
 // Released reports whether the holder of g gave it up while it was valid.
 func (l *Ledger) Released(g reporter.Grant) bool {
 	l.mu.Lock()

@@ -117,7 +117,6 @@ func TestLedgerAssignsMissingSequenceNumbers(t *testing.T) {
 	for _, at := range []time.Duration{5 * ms, 3 * ms, 4 * ms} {
 		ledger.Take("h", workload.Line{Verb: "wrote", Grant: reporter.Grant{Key: "k", Epoch: 1}, At: at, Accepted: true})
 	}
-	ledger.Take("h", workload.Line{Verb: "held", Grant: reporter.Grant{Key: "k", Epoch: 1}, Span: reporter.Span{From: 1, Until: 2}})
 	ledger.Close()
 	run := recorder.Run()
 	for i, w := range run.Writes {
@@ -125,7 +124,7 @@ func TestLedgerAssignsMissingSequenceNumbers(t *testing.T) {
 			t.Errorf("write %d = %+v, want writes numbered in time order", i, w)
 		}
 	}
-	if len(run.Writes) != 3 || ledger.Grants() != 1 {
-		t.Errorf("%d writes, %d grants, want 3 and 1", len(run.Writes), ledger.Grants())
+	if len(run.Writes) != 3 {
+		t.Errorf("%d writes, want 3", len(run.Writes))
 	}
 }
