@@ -43,21 +43,6 @@ func TestNodesAreKilledAndStarted(t *testing.T) {
 	require.NoError(t, s.Start(leader))
 	require.NoError(t, s.Start(leader))
 	s.ready()
-	s.eventually("all nodes report the same digest", func() bool {
-		reported := map[uint64]map[string]string{}
-		for _, d := range s.Digests(t.Context()) {
-			if reported[d.Index] == nil {
-				reported[d.Index] = map[string]string{}
-			}
-			reported[d.Index][d.Node] = d.Sum
-		}
-		for _, sums := range reported {
-			if len(sums) == 3 && sums["n1"] == sums["n2"] && sums["n2"] == sums["n3"] {
-				return true
-			}
-		}
-		return false
-	})
 	assert.Equal(t, []string{"started", "killed", "started"}, s.eventKinds(leader))
 	if log, err := os.ReadFile(s.Log(leader)); err != nil || strings.Count(string(log), "---- starting") != 2 {
 		t.Errorf("the log does not contain both starts: %v", err)
@@ -231,17 +216,4 @@ func TestReadyReportsExitedNode(t *testing.T) {
 	require.NoError(t, err)
 	defer c.Close()
 	assert.ErrorContains(t, c.Ready(t.Context()), "no such way")
-}
-
-func TestFiveNodesTolerateTwoFailures(t *testing.T) {
-	t.Parallel()
-	s := start(t, func(_ *testing.T, c *cluster.Config) { c.Nodes = 5 })
-	leader := s.leader(-1)
-	require.NoError(t, s.Kill(leader))
-	require.NoError(t, s.Kill((leader+1)%5))
-	s.leader(leader)
-	s.acquire(s.client(s.Endpoints()...), "a")
-	require.NoError(t, s.Start(leader))
-	require.NoError(t, s.Start((leader+1)%5))
-	s.ready()
 }

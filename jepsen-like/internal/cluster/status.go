@@ -16,7 +16,6 @@ import (
 	"github.com/leasenode/leasenode/internal/base/proccluster"
 	"github.com/leasenode/leasenode/internal/rpc/callstream"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -99,40 +98,6 @@ func (c *Cluster) readyOne(ctx context.Context, m *member) error {
 		<-p.exited // so that the caller sees the event, and can restart the node
 	}
 	return err
-}
-
-// Digests returns the distinct state digests that reachable nodes report.
-func (c *Cluster) Digests(ctx context.Context) []history.Digest {
-	ctx, cancel := context.WithTimeout(ctx, 2*requestTimeout)
-	defer cancel()
-	statuses := make([]client.Status, len(c.members))
-	var requests sync.WaitGroup
-	for i, m := range c.members {
-		if m.running() == nil {
-			continue
-		}
-		requests.Go(func() {
-			client, err := client.Dial([]string{m.api}, client.WithFixedEndpoints())
-			if err != nil {
-				return
-			}
-			defer client.Close()
-			statuses[i], _ = client.Status(ctx) // skip unreachable nodes
-		})
-	}
-	requests.Wait()
-	var digests []history.Digest
-	seen := map[history.Digest]bool{}
-	for _, status := range statuses {
-		for id, sum := range status.Digests {
-			d := history.Digest{Node: id, Index: status.DigestIndex, Sum: sum}
-			if !seen[d] {
-				seen[d] = true
-				digests = append(digests, d)
-			}
-		}
-	}
-	return digests
 }
 
 // initTimeout is how long the nodes may take to start on a busy machine.
