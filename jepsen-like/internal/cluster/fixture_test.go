@@ -139,3 +139,10 @@ func (s *fixture) exit(node int) string {
 	})
 	return detail
 }
+
+func (s *fixture) status(client *client.Client) client.Status {
+	s.t.Helper()
+	status, err := client.Status(s.ctx())
+	require.NoError(s.t, err)
+	return status
+}

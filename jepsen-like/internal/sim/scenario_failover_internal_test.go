@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -81,6 +83,38 @@ func TestRejectedLinkCausesNoElection(t *testing.T) {
 			if _, err := s.acquire(leader, fmt.Sprint("after ", n), "o", lease.MinTTL); err != nil && !s.t.Failed() {
 				s.t.Errorf("Acquire() on the original leader: %v", err)
 			}
+		})
+	}
+}
+
+// These faults resemble a leader crash. The leader must not change, and every write must succeed.
+func TestLinkFaultsCauseNoElection(t *testing.T) {
+	resets := faults.LinkState{ResetEvery: 2 * time.Millisecond}
+	for name, c := range map[string]struct {
+		nodes int
+		peer  int // the other end of the first follower's link, counted from the leader
+		state faults.LinkState
+	}{
+		"resets":                   {3, 0, resets},
+		"resets with five nodes":   {5, 0, resets},
+		"resets between followers": {3, 2, resets},
+		"black hole":               {3, 0, faults.LinkState{Cut: true}},
+		"delay":                    {3, 0, faults.LinkState{Delay: 300 * time.Millisecond, Jitter: 200 * time.Millisecond}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runScenario(t, c.nodes, nil, func(s *scenario) {
+				leader, term := s.settled()
+				follower, peer := (leader+1)%c.nodes, (leader+c.peer)%c.nodes
+				for phase, state := range []faults.LinkState{c.state, {}} {
+					s.SetLink(follower, peer, state)
+					s.SetLink(peer, follower, state)
+					for i := range 10 {
+						_, err := s.acquire(leader, fmt.Sprint(phase, "/", i), "o", time.Minute)
+						require.NoError(s.t, err)
+						s.checkNoElection(400*time.Millisecond, term)
+					}
+				}
+			})
 		})
 	}
 }
