@@ -48,19 +48,19 @@ type Target interface {
 // LinkState holds the faults of a directed link. The zero value is healthy.
 type LinkState struct {
 	// Cut partitions the link. Data is held until it heals, and new connections get no response.
-	Cut bool `json:"cut,omitempty"`
+	Cut bool
 	// All data is delayed by Delay, plus a random time up to Jitter.
-	Delay  time.Duration `json:"delay,omitempty"`
-	Jitter time.Duration `json:"jitter,omitempty"`
+	Delay  time.Duration
+	Jitter time.Duration
 	// BytesPerSecond limits the bandwidth; 0 means unlimited.
-	BytesPerSecond int `json:"bytes_per_second,omitempty"`
+	BytesPerSecond int
 	// ResetEvery, if positive, resets all connections at this interval.
-	ResetEvery time.Duration `json:"reset_every,omitempty"`
+	ResetEvery time.Duration
 	// HalfOpen accepts connections, but drops all data on new and existing ones.
-	HalfOpen bool `json:"half_open,omitempty"`
+	HalfOpen bool
 	// MTU, if positive, is the size in bytes of the largest message that arrives. As with TCP, a larger
 	// one blocks its connection until the link heals.
-	MTU int `json:"mtu,omitempty"`
+	MTU int
 }
 
 // Slow reports whether the link has a delay or a limited bandwidth.
