@@ -17,7 +17,7 @@ func allKinds(t *testing.T) []nemesis.Kind {
 	t.Helper()
 	kinds, err := nemesis.Parse([]string{"all"})
 	require.NoError(t, err)
-	return kinds
+	return nemesis.Possible(kinds, nemesis.Owner) // which would take half of the time
 }
 
 func TestPlanIsDeterministic(t *testing.T) {
@@ -88,7 +88,7 @@ func TestPlanDiskFaults(t *testing.T) {
 }
 
 func TestPlanCoversEveryKindInFiveMinutes(t *testing.T) {
-	kinds := nemesis.Possible(allKinds(t), nemesis.Owner)
+	kinds := allKinds(t)
 	plan := nemesis.Plan(nemesis.Options{Seed: 1, Nodes: 5, Holders: 2, Time: 5 * time.Minute, Kinds: kinds})
 	var got []nemesis.Kind
 	for _, step := range plan.Steps {
