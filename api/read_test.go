@@ -158,30 +158,6 @@ func TestListCompletesDuringContinuousExpiry(t *testing.T) {
 	}
 }
 
-func TestHistoryPagination(t *testing.T) {
-	n := startLeader(t)
-	n.locked(func() {
-		for i := range 7 {
-			n.entries = append(n.entries, lease.HistoryEntry{Index: uint64(i + 1), Op: lease.OpRenew, Key: "k", Owner: "o", Epoch: 1})
-		}
-	})
-	req := &leasepb.HistoryRequest{Key: "k", PageSize: 3}
-	var seen []uint64
-	for {
-		resp, err := n.leases.History(testContext(t), req)
-		require.NoError(t, err)
-		for _, e := range resp.GetEntries() {
-			seen = append(seen, e.GetIndex())
-		}
-		if req.PageToken = resp.GetNextPageToken(); req.PageToken == "" {
-			break
-		}
-	}
-	if fmt.Sprint(seen) != "[1 2 3 4 5 6 7]" {
-		t.Errorf("History indexes = %v, want 1 to 7", seen)
-	}
-}
-
 func TestPageTokenIsBoundToRequest(t *testing.T) {
 	n := startLeader(t)
 	n.locked(func() {

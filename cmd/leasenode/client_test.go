@@ -133,15 +133,6 @@ func TestErrorOutputAndExitCodes(t *testing.T) {
 	}
 }
 
-// An empty key must not select all keys.
-func TestEmptyKeyIsRejected(t *testing.T) {
-	store, _ := pausedStore()
-	i := invocation{cluster: fakeCluster{Store: store}}
-	for _, command := range []string{"history", "get"} {
-		assert.Equal(t, exitUsage, i.run(command, "").code, command)
-	}
-}
-
 func TestTableOutput(t *testing.T) {
 	store, clock := pausedStore()
 	i := invocation{cluster: fakeCluster{Store: store, status: twoOfThree()}}

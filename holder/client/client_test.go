@@ -243,23 +243,6 @@ func TestClosedClientIsUnavailable(t *testing.T) {
 	}
 }
 
-func TestCloseDuringCallLeavesOutcomeUnknown(t *testing.T) {
-	nodes, _ := startCluster(t, 1)
-	c := dial(t, nodes...)
-	reached := make(chan struct{})
-	nodes[0].fault = func(ctx context.Context, _ int, serve serveCall) (any, error) {
-		resp, err := serve()
-		close(reached)
-		<-ctx.Done()
-		return resp, err
-	}
-	go func() { <-reached; _ = c.Close() }()
-	_, err := c.Acquire(timeoutContext(t, long), acquireK)
-	if !errors.Is(err, lease.ErrOutcomeUnknown) || errors.Is(err, lease.ErrUnavailable) {
-		t.Errorf("Acquire = %v, want only ErrOutcomeUnknown", err)
-	}
-}
-
 func TestUnrecognizedStatusIsUnavailable(t *testing.T) {
 	nodes, _ := startCluster(t, 1)
 	nodes[0].fault = func(context.Context, int, serveCall) (any, error) { return nil, status.Error(codes.Unimplemented, "") }

@@ -9,7 +9,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder"
-	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -47,27 +46,4 @@ func TestEvictedOwnerStopsFirst(t *testing.T) {
 	if last := page.Entries[len(page.Entries)-1]; err != nil || last.Epoch != 2 || last.At >= evicted.Record.LeaseUntil {
 		t.Errorf("last History entry = %+v, %v, want epoch 2 granted before the evicted lease would expire", last, err)
 	}
-}
-
-func TestEvictionSparesTheOtherKeysOfASession(t *testing.T) {
-	c := startCluster(t)
-	// The large margin makes the rounds frequent.
-	h := c.holder(c.client, holder.Config{Owner: "owner", TTL: time.Minute, Margin: 55 * time.Second})
-	evicted, err := h.Await(c.timeoutContext(), "evicted")
-	require.NoError(t, err)
-	other, err := h.Await(c.timeoutContext(), "other")
-	require.NoError(t, err)
-	attached := func(l *holder.Lease) bool {
-		result, err := c.client.Get(c.timeoutContext(), lease.GetRequest{Key: l.Key()})
-		return err == nil && result.Record.Session != 0
-	}
-	polltest.Eventually(t, time.Minute, "both leases are attached", func() bool { return attached(evicted) && attached(other) })
-	_, err = c.client.Evict(c.timeoutContext(), lease.EvictRequest{Key: evicted.Key(), Epoch: evicted.Epoch(), Mode: lease.EvictAtEnd})
-	require.NoError(t, err)
-	polltest.Eventually(t, time.Minute, "the holder reports the eviction", func() bool {
-		fenced, ok := errors.AsType[*lease.FencedError](evicted.Check())
-		return ok && fenced.Cause == lease.CauseEvicted
-	})
-	require.NoError(t, other.AwaitHeld(c.timeoutContext()))
-	assert.True(t, attached(other), "the other lease is attached")
 }

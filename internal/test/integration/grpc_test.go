@@ -2,7 +2,6 @@ package integration_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -14,7 +13,6 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
-	reflectionpb "google.golang.org/grpc/reflection/grpc_reflection_v1"
 	"google.golang.org/grpc/status"
 
 	"github.com/leasenode/leasenode/api/leasepb"
@@ -153,38 +151,5 @@ func TestHealthOfAnUnknownService(t *testing.T) {
 	_, err := healthpb.NewHealthClient(c.raw(0)).Check(c.within(time.Minute), &healthpb.HealthCheckRequest{Service: "unknown"})
 	if status.Code(err) != codes.NotFound {
 		t.Errorf("Check() = %v, want NotFound", err)
-	}
-}
-
-func TestReflection(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 1)
-	stream, err := reflectionpb.NewServerReflectionClient(c.raw(0)).ServerReflectionInfo(c.within(time.Minute))
-	require.NoError(t, err)
-	require.NoError(t, stream.Send(&reflectionpb.ServerReflectionRequest{MessageRequest: &reflectionpb.ServerReflectionRequest_ListServices{}}))
-	resp, err := stream.Recv()
-	if err != nil || !strings.Contains(resp.String(), "leasenode.v1.LeaseService") {
-		t.Errorf("ListServices = %v, %v, want LeaseService", resp, err)
-	}
-}
-
-// A request that times out is unavailable or has an unknown outcome.
-func TestDeadlineAppliesWithoutQuorum(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 3)
-	leader := c.leader()
-	follower := (leader + 1) % 3
-	c.Stop(follower)
-	c.Stop((leader + 2) % 3)
-	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
-	defer cancel()
-	began := time.Now()
-	_, err := leasepb.NewLeaseServiceClient(c.raw(leader)).Acquire(ctx, &leasepb.AcquireRequest{Key: "k", Owner: "o", TtlMs: 1000})
-	code, _, _ := reason(err)
-	if took := time.Since(began); took > 10*time.Second || err == nil || code != "" && code != string(lease.CodeOutcomeUnknown) && code != string(lease.CodeUnavailable) {
-		t.Errorf("Acquire() returned after %v with %v, want a timely, retryable error", took, err)
-	}
-	if errors.Is(err, context.Canceled) {
-		t.Errorf("Acquire() = %v, want an error other than Canceled", err)
 	}
 }

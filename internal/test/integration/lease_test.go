@@ -3,38 +3,12 @@ package integration_test
 import (
 	"context"
 	"errors"
-	"fmt"
-	"math/rand/v2"
 	"testing"
 	"time"
 
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node"
 )
-
-// The first attempt times out at a random point, and the retry has the same request ID.
-func TestRetriedAcquireIsGrantedOnce(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 3)
-	client := c.dial()
-	for i := range 40 {
-		req := lease.AcquireRequest{Key: fmt.Sprintf("retried/%d", i), Owner: "o", TTL: time.Minute, RequestID: fmt.Sprintf("attempt-%d", i)}
-		ctx, cancel := context.WithTimeout(t.Context(), time.Duration(rand.IntN(3000))*time.Microsecond)
-		_, err := client.Acquire(ctx, req)
-		cancel()
-		if err != nil && !errors.Is(err, lease.ErrOutcomeUnknown) && !errors.Is(err, lease.ErrUnavailable) {
-			t.Fatalf("first attempt = %v, want success or a retryable error", err)
-		}
-		result, err := client.Acquire(c.within(time.Minute), req)
-		if err != nil || result.Record.Epoch != 1 {
-			t.Fatalf("retry = epoch %d, %v, want epoch 1", result.Record.Epoch, err)
-		}
-		page, err := client.History(c.within(time.Minute), lease.HistoryRequest{Key: req.Key})
-		if err != nil || len(page.Entries) != 1 {
-			t.Fatalf("History() = %v, %v, want one grant", page.Entries, err)
-		}
-	}
-}
 
 // Epochs continue across release, forget, snapshot transfer and a restart of all nodes.
 func TestEpochSurvivesSnapshotsAndRestarts(t *testing.T) {

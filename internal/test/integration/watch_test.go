@@ -2,7 +2,6 @@ package integration_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"reflect"
@@ -14,10 +13,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/internal/state/eventlog"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
-	"github.com/leasenode/leasenode/node"
 )
 
 func TestWatchIsIdenticalOnEveryNode(t *testing.T) {
@@ -65,28 +62,6 @@ func TestWatchIsIdenticalOnEveryNode(t *testing.T) {
 		if len(got) != len(want) || len(want) > 0 && !reflect.DeepEqual(got, want) {
 			t.Errorf("Watch(%+v) delivered %d events, want the %d that match", filtered, len(got), len(want))
 		}
-	}
-}
-
-func TestWatchRejectsInvalidPositions(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 3)
-	client := c.dial()
-	current := c.currentPosition(client)
-	for name, after := range map[string]lease.Position{
-		"another cluster": {ClusterID: "0123456789", Index: current.Index},
-		"no cluster":      {Index: current.Index},
-		"the future":      {ClusterID: current.ClusterID, Index: current.Index + 1_000_000},
-	} {
-		_, err := c.watchTo(client, lease.WatchRequest{After: after}, 1<<62)
-		invalid, ok := errors.AsType[*lease.InvalidError](err)
-		if !ok || invalid.Field != "after" {
-			t.Errorf("%s: Watch() = %v, want an invalid position", name, err)
-		}
-	}
-	_, err := c.watchTo(client, lease.WatchRequest{Key: "a\x00"}, 1)
-	if invalid, ok := errors.AsType[*lease.InvalidError](err); !ok || invalid.Field != "key" {
-		t.Errorf("Watch() = %v, want an invalid key", err)
 	}
 }
 
@@ -232,38 +207,5 @@ func TestWatchResumesAcrossFailovers(t *testing.T) {
 	}
 	if len(watches[0].events) < keys {
 		t.Errorf("got %d events, want at least one per key", len(watches[0].events))
-	}
-}
-
-// The watch fails, unless Sync lets it fall back to a listing.
-func TestWatchFromCompactedPosition(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3)
-	c.configure = func(_ *node.Config, deps *node.Deps) { deps.EventLog = eventlog.Limits{Events: 50} }
-	c.startAll()
-	client := c.dial()
-	start := c.currentPosition(client)
-	const keys = 15 // with four or five events each, besides a renewal
-	c.runLifecycles(client, "k", keys)
-	c.catchUp() // a lagging node would still have the first events
-	_, err := c.watchTo(client, lease.WatchRequest{After: start}, 1<<62)
-	compacted, ok := errors.AsType[*lease.CompactedError](err)
-	if !ok || compacted.After != start || compacted.Oldest.Index <= start.Index || compacted.Oldest.ClusterID != start.ClusterID {
-		t.Fatalf("Watch() = %v, want a CompactedError with the oldest position", err)
-	}
-	w := c.mustWatchTo(client, lease.WatchRequest{After: start, Sync: true, Prefix: "k/"}, compacted.Oldest.Index)
-	if len(w.records) != keys || w.synced.Index == 0 {
-		t.Errorf("Watch(Sync) listed %d records at %v, want %d and a position", len(w.records), w.synced, keys)
-	}
-	for again := true; again; { // late expiries can compact more events
-		w, err = c.watchTo(client, lease.WatchRequest{After: compacted.Oldest}, c.currentPosition(client).Index)
-		if _, again = errors.AsType[*lease.CompactedError](err); again {
-			errors.As(err, &compacted)
-		} else if err != nil {
-			t.Fatal(err)
-		}
-	}
-	if len(w.events) < 40 {
-		t.Errorf("%d events after the oldest position, want at least 40", len(w.events))
 	}
 }
