@@ -69,14 +69,12 @@ type Service struct {
 	load                  context.Context
 	stopLoad              context.CancelFunc
 	requests              sync.WaitGroup
+	readOnly              atomic.Bool
 }
 
 type key struct {
 	name  string
 	lease atomic.Pointer[string]
-	// resting keys are only read. Otherwise an owner's next write would repair what a former owner has
-	// overwritten, before any replica loads it.
-	resting atomic.Bool
 }
 
 // Start starts the replicas and the load. The caller must call [Service.Close], even after an error.
@@ -170,7 +168,7 @@ func (s *Service) requestLoop(to *replica, k *key, random *rand.Rand) {
 	for sleep(s.load, time.Duration(random.Int64N(int64(2*thinkTime)))) {
 		switch {
 		case !to.inRotation.Load():
-		case random.IntN(2) == 0 || k.resting.Load():
+		case random.IntN(2) == 0 || s.readOnly.Load():
 			s.read(s.load, to, k)
 		default:
 			s.append(s.load, to, k)
@@ -206,11 +204,11 @@ func (s *Service) await(ctx context.Context, k *key, op operation, excluded ...*
 	return ctx.Err()
 }
 
-// awaitServed returns when every key has been written, or read if it is resting.
+// awaitServed returns when every key has been written, or read at the end of the run.
 func (s *Service) awaitServed(ctx context.Context, excluded ...*replica) error {
 	defer s.survey(ctx)
 	return each(ctx, s.keys, func(k *key, ctx context.Context) error {
-		if k.resting.Load() {
+		if s.readOnly.Load() {
 			return s.await(ctx, k, s.read, excluded...)
 		}
 		return s.await(ctx, k, s.append, excluded...)
@@ -223,19 +221,33 @@ func (s *Service) burst(ctx context.Context, to *replica, keys []*key) {
 	done := make(chan struct{}, len(keys))
 	for _, k := range keys {
 		s.requests.Go(func() {
-			if !k.resting.Load() {
-				s.append(s.load, to, k)
-				done <- struct{}{}
-			}
+			s.append(s.load, to, k)
+			done <- struct{}{}
 		})
 	}
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	for range 1 + s.random.IntN(len(keys)/6) {
+	for range len(keys) / 6 {
 		select {
 		case <-done:
 		case <-ctx.Done():
 		}
+	}
+}
+
+// freeze leaves the application suspended in the middle of a burst. It queues the writes and runs the
+// application in short steps, because a fast one completes them before the harness can react.
+func (s *Service) freeze(ctx context.Context, victim *replica, keys []*key) {
+	signal(victim.leaves, suspend)
+	stepping, stop := context.WithCancel(ctx)
+	s.requests.Go(func() {
+		defer stop()
+		s.burst(ctx, victim, keys)
+	})
+	for delay := thinkTime; sleep(stepping, delay); delay = thinkTime / 8 {
+		signal(victim.leaves, resume)
+		time.Sleep(time.Millisecond)
+		signal(victim.leaves, suspend)
 	}
 }
 
@@ -267,7 +279,7 @@ func (s *Service) Inject(ctx context.Context, kind nemesis.Kind) (err error) {
 	fault := history.Fault{Kind: string(kind), Targets: []string{victim.name}, From: s.Now()}
 	switch s.burst(ctx, victim, keys); kind {
 	case nemesis.PauseOwner:
-		err = s.pause(ctx, victim, keys)
+		err = s.pause(ctx, victim, keys, &fault)
 	case nemesis.PartitionOwner:
 		heal := s.Cluster.Partition(victim.route)
 		sleep(ctx, s.remaining)
@@ -277,6 +289,7 @@ func (s *Service) Inject(ctx context.Context, kind nemesis.Kind) (err error) {
 	case nemesis.TerminateOwner:
 		err = errors.Join(victim.stop(ctx), s.awaitServed(ctx, victim), victim.start(ctx))
 	case nemesis.KillOwner: // a supervisor survives, and can release the keys
+		s.freeze(ctx, victim, keys)
 		signal(victim.leaves, (*os.Process).Kill)
 		err = errors.Join(s.awaitServed(ctx, victim), victim.stop(ctx), victim.start(ctx))
 	case nemesis.PartitionReplicas:
@@ -304,34 +317,32 @@ func (s *Service) recover(ctx context.Context, fault history.Fault, err error) e
 	if err == nil {
 		err = s.awaitServed(ctx)
 	}
-	if kind := nemesis.Kind(fault.Kind); kind == nemesis.RollingRestart || kind == nemesis.KillReplicas { // all state was loaded again
-		for _, k := range s.keys {
-			k.resting.Store(false)
-		}
-	}
 	fault.Until = s.Now()
 	s.Recorder.AddFault(fault)
 	return err
 }
 
-func (s *Service) pause(ctx context.Context, victim *replica, keys []*key) error {
-	signal(slices.Concat(victim.leaves, victim.tree), suspend)
+// pause suspends the victim until a takeover. The other replicas are down when it resumes: otherwise their
+// next write would repair what it overwrites or deletes, before any replica loads that.
+func (s *Service) pause(ctx context.Context, victim *replica, keys []*key, fault *history.Fault) error {
+	s.freeze(ctx, victim, keys)
+	signal(victim.tree, suspend)
 	err := s.tempt(ctx, victim, keys)
+	fault.Until = s.Now()
+	s.Recorder.AddFault(*fault)
+	fault.Kind, fault.From = "resume-owner", fault.Until // the following wait is not that of a takeover
+	others := slices.DeleteFunc(slices.Clone(s.replicas), func(r *replica) bool { return r == victim })
+	err = errors.Join(err, each(ctx, others, (*replica).stop))
 	signal(victim.leaves, resume) // before a supervisor can kill them
 	sleep(ctx, thinkTime)
 	signal(victim.tree, resume)
-	sleep(ctx, time.Second)
-	return err
+	return errors.Join(err, each(ctx, others, (*replica).start))
 }
 
 // tempt waits until the other replicas have written to every key, and then sends requests to the former owner.
 func (s *Service) tempt(ctx context.Context, former *replica, keys []*key) error {
-	for _, k := range s.keys {
-		k.resting.Store(false)
-	}
 	err := s.awaitServed(ctx, former)
-	for i, k := range keys {
-		k.resting.Store(i%4 != 3)
+	for _, k := range keys {
 		s.requests.Go(func() { s.read(s.load, former, k) })
 	}
 	sleep(ctx, thinkTime)
@@ -355,9 +366,7 @@ func (s *Service) isolate(ctx context.Context, victim *replica) {
 
 // Finish restarts all replicas, so that the last read of each key comes from storage.
 func (s *Service) Finish(ctx context.Context) error {
-	for _, k := range s.keys {
-		k.resting.Store(true)
-	}
+	s.readOnly.Store(true)
 	fault := history.Fault{Kind: "final-restart", From: s.Now()}
 	return s.recover(ctx, fault, errors.Join(each(ctx, s.replicas, (*replica).stop), each(ctx, s.replicas, (*replica).start)))
 }
