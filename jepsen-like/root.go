@@ -171,4 +171,4 @@ func (s *settings) do(ctx context.Context, p environment, flags *pflag.FlagSet) 
 }
 
 // With a TTL of 10 s, a service needs about 75 s for one of each owner fault.
-const defaultTime, defaultServiceTime = time.Minute, 90 * time.Second
+const defaultTime, defaultServiceTime = time.Minute, 85 * time.Second

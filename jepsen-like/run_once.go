@@ -87,7 +87,7 @@ func (t *chaosRun) info(began time.Time) history.Info {
 		info.Options[optionWorkload] = t.workloadCommand
 	}
 	if t.command != nil {
-		info.Options["service"] = strings.Join(t.command, " ")
+		info.Options[optionService] = strings.Join(t.command, " ")
 	}
 	for _, node := range t.direct {
 		info.Nodes = append(info.Nodes, node.Node)

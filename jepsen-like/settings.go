@@ -69,7 +69,7 @@ func (s *settings) define(flags *pflag.FlagSet) {
 	flags.StringArrayVar(&s.api.Headers, "header", nil, "'NAME: VALUE' to send with both requests; repeatable")
 	flags.StringVar(&s.api.Adapter, "adapter", "", "instead of --append and --read, a command that serves POST and GET /REPLICA/KEY on $PORT, split on spaces")
 	flags.IntVar(&s.nodes, "nodes", 3, "number of nodes: 1, 3, 5, 7 or 9")
-	flags.DurationVar(&s.time, "time", defaultTime, "duration of the run, or 90s for a service; slow recoveries and owner faults extend it")
+	flags.DurationVar(&s.time, "time", defaultTime, "duration of the run, or 85s for a service; slow recoveries and owner faults extend it")
 	flags.StringSliceVar(&s.faults, "faults", []string{"all"}, "faults or groups to inject, or all or none; owner for your own program")
 	flags.Uint64Var(&s.seed, "seed", 0, "seed for faults and operations (default: random)")
 	flags.Float64Var(&s.intensity, "intensity", 1.5, "average number of concurrent faults")

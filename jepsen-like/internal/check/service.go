@@ -233,7 +233,19 @@ func faultBefore(run history.Run, at time.Duration) (last history.Fault) {
 	return last
 }
 
-// longestWaits returns the longest wait for each kind of fault. It ignores requests to a fault's
+// nextFault returns when the first fault began after another had ended, or ever.
+func nextFault(run history.Run, after history.Fault) time.Duration {
+	next := ever
+	for _, fault := range run.Faults {
+		if fault.From > after.From && fault.From >= after.Until {
+			next = min(next, fault.From)
+		}
+	}
+	return next
+}
+
+// longestWaits returns the longest wait for each kind of fault, up to the next fault.
+// It ignores requests to a fault's
 // targets, which a load balancer would avoid.
 func longestWaits(run history.Run) []Wait {
 	longest, byKey := map[string]Wait{}, requestsByKey(run)
@@ -251,12 +263,11 @@ func longestWaits(run history.Run) []Wait {
 			if r.Outcome == history.OK {
 				end, served = r.Return, true
 			}
-			// A request that spans the start of a fault belongs to the side with more of it.
-			fault := faultBefore(run, (r.Call+r.Return)/2)
+			fault := faultBefore(run, r.Call)
 			if fault.Kind == "" || slices.Contains(fault.Targets, r.Replica) {
 				continue
 			}
-			w, old := Wait{Fault: fault.Kind, Key: key, Took: end - r.Call, Endless: !served}, longest[fault.Kind]
+			w, old := Wait{Fault: fault.Kind, Key: key, Took: min(end, nextFault(run, fault)) - r.Call, Endless: !served}, longest[fault.Kind]
 			if w.Endless && !old.Endless || w.Endless == old.Endless && w.Took > old.Took {
 				longest[fault.Kind] = w
 			}

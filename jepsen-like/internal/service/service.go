@@ -110,7 +110,7 @@ func Start(ctx context.Context, c Config) (s *Service, err error) {
 			s.requests.Go(func() { s.requestLoop(r, k, random) })
 		}
 	}
-	return s, err
+	return s, cmp.Or(context.Cause(ctx), err)
 }
 
 // addKey makes the first write to a key, which shows its lease. The name is new even to a database that
@@ -131,7 +131,7 @@ func (s *Service) addKey(ctx context.Context) error {
 	err := s.await(ctx, k, func(ctx context.Context, to *replica, k *key) history.Request {
 		r := s.read(ctx, to, k)
 		if len(r.Values) == 0 {
-			r.Outcome, r.Error = history.Unknown, cmp.Or(r.Error, "the response lacks the appended value")
+			r.Outcome, r.Error = history.Unknown, cmp.Or(r.Error, "the response is a 404, or lacks the appended value")
 		}
 		return r
 	})
@@ -299,6 +299,7 @@ func (s *Service) Inject(ctx context.Context, kind nemesis.Kind) (err error) {
 	case nemesis.RollingRestart:
 		fault.Targets = nil
 		for _, r := range s.replicas {
+			s.survey(ctx)
 			s.burst(ctx, r, s.keys)
 			err = errors.Join(err, r.stop(ctx), r.start(ctx))
 		}
