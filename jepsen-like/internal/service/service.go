@@ -236,8 +236,9 @@ func (s *Service) burst(ctx context.Context, to *replica, keys []*key) {
 }
 
 // freeze leaves the application suspended in the middle of a burst. It queues the writes and runs the
-// application in short steps, because a fast one completes them before the harness can react.
-func (s *Service) freeze(ctx context.Context, victim *replica, keys []*key) {
+// application in short steps, because a fast one completes them before the harness can react. That
+// is recorded apart from the next fault, whose wait it would inflate.
+func (s *Service) freeze(ctx context.Context, victim *replica, keys []*key, next *history.Fault) {
 	signal(victim.leaves, suspend)
 	stepping, stop := context.WithCancel(ctx)
 	s.requests.Go(func() {
@@ -249,6 +250,8 @@ func (s *Service) freeze(ctx context.Context, victim *replica, keys []*key) {
 		time.Sleep(time.Millisecond)
 		signal(victim.leaves, suspend)
 	}
+	s.Recorder.AddFault(history.Fault{Kind: "slow-owner", Targets: next.Targets, From: next.From, Until: s.Now()})
+	next.From = s.Now()
 }
 
 // victim returns the replica with the most leases, and the keys that it may own.
@@ -289,7 +292,7 @@ func (s *Service) Inject(ctx context.Context, kind nemesis.Kind) (err error) {
 	case nemesis.TerminateOwner:
 		err = errors.Join(victim.stop(ctx), s.awaitServed(ctx, victim), victim.start(ctx))
 	case nemesis.KillOwner: // a supervisor survives, and can release the keys
-		s.freeze(ctx, victim, keys)
+		s.freeze(ctx, victim, keys, &fault)
 		signal(victim.leaves, (*os.Process).Kill)
 		err = errors.Join(s.awaitServed(ctx, victim), victim.stop(ctx), victim.start(ctx))
 	case nemesis.PartitionReplicas:
@@ -326,7 +329,7 @@ func (s *Service) recover(ctx context.Context, fault history.Fault, err error) e
 // pause suspends the victim until a takeover. The other replicas are down when it resumes: otherwise their
 // next write would repair what it overwrites or deletes, before any replica loads that.
 func (s *Service) pause(ctx context.Context, victim *replica, keys []*key, fault *history.Fault) error {
-	s.freeze(ctx, victim, keys)
+	s.freeze(ctx, victim, keys, fault)
 	signal(victim.tree, suspend)
 	err := s.tempt(ctx, victim, keys)
 	fault.Until = s.Now()
