@@ -77,6 +77,12 @@ func (p *proxied) listen() {
 			fmt.Fprintln(&p.seen, what, grant)
 		}
 		switch what {
+		case "echo":
+			conn, buffer, _ := http.NewResponseController(w).Hijack()
+			defer conn.Close()
+			fmt.Fprint(conn, "HTTP/1.1 101 OK\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
+			_, _ = io.Copy(conn, buffer)
+			return
 		case "reset":
 			panic(http.ErrAbortHandler)
 		case "slow":
@@ -249,4 +255,20 @@ func TestProxyWithoutACommandLetsKeysExpire(t *testing.T) {
 			p.await("the key has a new epoch", func() bool { return p.get(p.url+"/t/k/get") == "200 k2" })
 		})
 	}
+}
+
+func TestProxyEndsAWebSocketBeforeItsKeyStops(t *testing.T) {
+	t.Parallel()
+	p := startProxy(t, testcluster.New(t, 1), "--callback", "/hook", "--drain-timeout", "1h")
+	r, _ := http.NewRequest(http.MethodGet, p.url+"/t/k/echo", nil)
+	r.Header = http.Header{"Connection": {"Upgrade"}, "Upgrade": {"websocket"}}
+	response, err := p.http.Transport.RoundTrip(r)
+	require.NoError(t, err)
+	defer response.Body.Close()
+	fmt.Fprintln(response.Body.(io.Writer), "ping")
+	_, err = fmt.Fscanf(response.Body, "ping\n")
+	require.NoError(t, err)
+	p.terminate(t)
+	require.Equal(t, 0, p.finish(t).code)
+	require.Equal(t, "start k1\necho k1\nstop k1\n", p.seen.String())
 }

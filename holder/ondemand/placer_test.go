@@ -506,3 +506,22 @@ func TestSupervisorTokenMarksOnlyKeysAndMemberships(t *testing.T) {
 		}
 	})
 }
+
+func TestPinnedKeysNeitherMoveNorPause(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		a := f.join(1, config{})[0]
+		for i := range 4 {
+			route, err := a.Resolve(f.Context(), fmt.Sprint(i))
+			require.NoError(f, err)
+			defer route.Pin()()
+			route.Done()
+		}
+		f.join(1, config{})
+		for i := range 400 {
+			route, local := a.Local(fmt.Sprint(i % 4))
+			require.True(f, local)
+			route.Done()
+			time.Sleep(50 * time.Millisecond)
+		}
+	})
+}
