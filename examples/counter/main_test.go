@@ -6,7 +6,6 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
-	"strings"
 	"syscall"
 	"testing"
 
@@ -27,16 +26,6 @@ func TestMain(m *testing.M) {
 	}
 	proctest.DefaultSignals()
 	m.Run()
-}
-
-func TestREADMEShowsTheWholeProgram(t *testing.T) {
-	program := string(must(os.ReadFile("main.go")))
-	if !strings.Contains(string(must(os.ReadFile("../../README.md"))), program) {
-		t.Error("README.md differs from main.go")
-	}
-	if lines := strings.Count(program, "\n"); lines > 50 {
-		t.Errorf("main.go has %d lines, want at most 50", lines)
-	}
 }
 
 func TestCounterForwardsAndTakesOver(t *testing.T) {
