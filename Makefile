@@ -163,7 +163,7 @@ image: image-files ## build the container image without a base image; IMAGE=leas
 .PHONY: demo-image
 demo-image: ## build the demo image for deploy/compose
 	@rm -rf bin/image/demo && mkdir -p bin/image/demo
-	CGO_ENABLED=0 GOOS=linux GOARCH=$(ARCH) $(GO) build -o bin/image/demo/ ./deploy/compose/demo
+	CGO_ENABLED=0 GOOS=linux GOARCH=$(ARCH) $(GO) build -o bin/image/demo/ ./deploy/compose/demo ./cmd/leasenode
 	docker build --platform linux/$(ARCH) --tag leasenode-demo --target prebuilt \
 		--file deploy/compose/demo/Dockerfile bin/image/demo
 

@@ -1,130 +1,41 @@
-// Command demo is one replica of a service with twenty tenants, each served by one replica at a
-// time. It demonstrates packages holder and holder/ondemand.
-//
-//	demo           serves its share of the tenants until SIGTERM
-//	demo owners    prints which replica serves which tenants
-//
-// It is configured by LEASENODE_ENDPOINTS, REPLICA (the owner name) and, optionally,
-// LEASENODE_TLS_CERT, LEASENODE_TLS_KEY and LEASENODE_TLS_CA.
+// Command demo is one replica of a service that runs behind "leasenode proxy". It counts each
+// tenant's requests in memory, which works because they all reach the tenant's one owner.
 package main
 
 import (
-	"context"
-	"errors"
 	"fmt"
 	"log"
+	"net/http"
 	"os"
-	"os/signal"
-	"slices"
-	"strings"
-	"syscall"
-	"time"
-
-	"github.com/leasenode/leasenode/holder"
-	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/holder/ondemand"
-	"github.com/leasenode/leasenode/lease"
+	"sync"
 )
 
-const (
-	tenantCount  = 20
-	tenantPrefix = "tenants/"
-	// settleTime is how long owners waits for every tenant to have an owner.
-	settleTime = 15 * time.Second
-)
+type tenant struct {
+	epoch    string
+	requests int
+}
 
 func main() {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
-	log.SetFlags(log.Ltime)
-	if err := run(ctx, os.Args[1:]); err != nil {
-		log.Fatalln("demo:", err)
-	}
-}
-
-func run(ctx context.Context, args []string) error {
-	var options []client.Option
-	if certificate := os.Getenv("LEASENODE_TLS_CERT"); certificate != "" {
-		options = append(options, client.WithTLS(client.TLSFiles{Cert: certificate, Key: os.Getenv("LEASENODE_TLS_KEY"), CA: os.Getenv("LEASENODE_TLS_CA")}))
-	}
-	cluster, err := client.Dial(strings.Split(os.Getenv("LEASENODE_ENDPOINTS"), ","), options...)
+	hostname, err := os.Hostname()
 	if err != nil {
-		return fmt.Errorf("connect to the cluster: %w", err)
+		log.Fatal(err)
 	}
-	defer func() { _ = cluster.Close() }()
-	switch {
-	case len(args) == 0:
-		return serveShare(ctx, cluster)
-	case slices.Equal(args, []string{"owners"}):
-		return printOwners(ctx, cluster)
-	default:
-		return errors.New("usage: demo [owners]")
-	}
-}
+	var mu sync.Mutex
+	tenants := map[string]tenant{}
 
-// serveShare serves this replica's share of the tenants until ctx is canceled. It then hands
-// them to the other replicas.
-func serveShare(ctx context.Context, cluster *client.Client) error {
-	replica, err := ondemand.New(cluster, ondemand.Config[struct{}]{
-		Service: "demo",
-		Holder:  holder.Config{Owner: os.Getenv("REPLICA"), TTL: 10 * time.Second},
-		Keys:    tenants(),
-		Work:    serveTenant,
+	http.HandleFunc("/tenants/{key}/", func(w http.ResponseWriter, r *http.Request) {
+		key, epoch := r.Header.Get("Leasenode-Key"), r.Header.Get("Leasenode-Epoch")
+		mu.Lock()
+		t := tenants[key]
+		if t.epoch != epoch {
+			// The tenant may have been elsewhere. A real service reloads its state here.
+			t = tenant{epoch: epoch}
+		}
+		t.requests++
+		tenants[key] = t
+		mu.Unlock()
+		fmt.Fprintf(w, "%s epoch %s request %d\n", hostname, t.epoch, t.requests)
 	})
-	if err != nil {
-		return fmt.Errorf("REPLICA: %w", err)
-	}
-	<-ctx.Done()
-	return replica.Shutdown(ctx)
-}
-
-// serveTenant runs while this replica owns a tenant. A real service calls l.Check before each
-// exclusive write and sends l.Epoch with it, so that the resource can reject a former owner.
-func serveTenant(ctx context.Context, l *holder.Lease, _ *struct{}) error {
-	log.Printf("serving %s, epoch %d", l.Key(), l.Epoch())
-	<-ctx.Done()
-	log.Printf("stopped serving %s: %v", l.Key(), context.Cause(ctx))
-	return context.Cause(ctx)
-}
-
-func tenants() []string {
-	keys := make([]string, tenantCount)
-	for i := range keys {
-		keys[i] = fmt.Sprintf("%s%02d", tenantPrefix, i+1)
-	}
-	return keys
-}
-
-// printOwners waits until every tenant has an owner, then prints each replica's tenants.
-func printOwners(ctx context.Context, cluster *client.Client) error {
-	ctx, cancel := context.WithTimeout(ctx, settleTime)
-	defer cancel()
-	for {
-		page, err := cluster.List(ctx, lease.ListRequest{Prefix: tenantPrefix, Selection: lease.HeldOnly, PageSize: tenantCount})
-		if err != nil {
-			return err
-		}
-		if len(page.Results) == tenantCount {
-			fmt.Print(byOwner(page.Results))
-			return nil
-		}
-		select {
-		case <-time.After(200 * time.Millisecond):
-		case <-ctx.Done():
-			return fmt.Errorf("%d of %d tenants have no owner:\n%s", tenantCount-len(page.Results), tenantCount, byOwner(page.Results))
-		}
-	}
-}
-
-func byOwner(leases []lease.Result) string {
-	owned := map[string][]string{}
-	for _, l := range leases {
-		owned[l.Record.Owner] = append(owned[l.Record.Owner], strings.TrimPrefix(l.Record.Key, tenantPrefix))
-	}
-	var lines []string
-	for owner, names := range owned {
-		lines = append(lines, fmt.Sprintf("%s owns %d: %s\n", owner, len(names), strings.Join(names, " ")))
-	}
-	slices.Sort(lines)
-	return strings.Join(lines, "")
+	// Only the proxy may connect, because any other client could forge the headers.
+	log.Fatal(http.ListenAndServe("127.0.0.1:"+os.Getenv("PORT"), nil))
 }
