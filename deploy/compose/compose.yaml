@@ -1,4 +1,4 @@
-# Three nodes and five replicas of a service with twenty tenants. See README.md.
+# Three nodes, and three replicas of a service behind "leasenode proxy". See README.md.
 name: leasenode
 
 x-node: &node
@@ -22,11 +22,16 @@ x-node-environment: &node-environment
   LEASENODE_CLUSTER: n1=n1:7101,n2=n2:7101,n3=n3:7101
   LEASENODE_METRICS_ADDR: :7301
 
+x-endpoints: &endpoints
+  LEASENODE_ENDPOINTS: n1:7201,n2:7201,n3:7201
+
 x-replica: &replica
   image: leasenode-demo
   build: {context: ../.., dockerfile: deploy/compose/demo/Dockerfile}
   pull_policy: never
-  networks: [cluster]
+  command: [proxy, "--listen=:8080", --service=demo, "--key=/tenants/{key}/", --, /demo]
+  environment: *endpoints
+  networks: [cluster, outside]
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
@@ -36,9 +41,6 @@ x-replica: &replica
     n1: {condition: service_healthy}
     n2: {condition: service_healthy}
     n3: {condition: service_healthy}
-
-x-endpoints: &endpoints
-  LEASENODE_ENDPOINTS: n1:7201,n2:7201,n3:7201
 
 services:
   n1:
@@ -68,11 +70,9 @@ services:
     healthcheck: {disable: true}
     depends_on: [n1, n2, n3]
 
-  replica-1: {<<: *replica, environment: {<<: *endpoints, REPLICA: replica-1}}
-  replica-2: {<<: *replica, environment: {<<: *endpoints, REPLICA: replica-2}}
-  replica-3: {<<: *replica, environment: {<<: *endpoints, REPLICA: replica-3}}
-  replica-4: {<<: *replica, environment: {<<: *endpoints, REPLICA: replica-4}}
-  replica-5: {<<: *replica, environment: {<<: *endpoints, REPLICA: replica-5}}
+  replica-1: {<<: *replica, hostname: replica-1, ports: ["127.0.0.1:8081:8080"]}
+  replica-2: {<<: *replica, hostname: replica-2, ports: ["127.0.0.1:8082:8080"]}
+  replica-3: {<<: *replica, hostname: replica-3, ports: ["127.0.0.1:8083:8080"]}
 
   # docker compose run --rm cli status
   cli:

@@ -2,7 +2,7 @@
 rules:
   - identities: [replica]
     permissions: [hold, read]
-    keys: ["tenants/*", "replicas/demo/*"]
+    keys: ["demo/*", "replicas/demo/*"]
   - identities: [admin]
     permissions: [read, hold, forget, evict, admin]
     keys: ["*"]

@@ -28,8 +28,6 @@ services:
   replica-1: *client
   replica-2: *client
   replica-3: *client
-  replica-4: *client
-  replica-5: *client
   init: *admin
   cli: *admin
 

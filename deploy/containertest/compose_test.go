@@ -120,7 +120,7 @@ func TestComposeTLS(t *testing.T) {
 			return err == nil
 		})
 	}
-	for _, name := range []string{"cli", "replica-1", "replica-5"} {
+	for _, name := range []string{"cli", "replica-1", "replica-3"} {
 		if err := leasenode(environment(name, "LEASENODE_ENDPOINTS="+strings.Join(c.Endpoints(), ",")), "status"); err != nil {
 			t.Errorf("status as %s: %v", name, err)
 		}
