@@ -78,7 +78,7 @@ func (s *settings) define(flags *pflag.FlagSet) {
 	flags.DurationVar(&s.pause, "pause", 50*time.Millisecond, "mean delay between a client's operations")
 	flags.IntVar(&s.holders, "holders", 3, "number of built-in holders, or of instances of --workload-command")
 	flags.IntVar(&s.keys, "keys", 4, "number of keys that clients contend for at a time")
-	flags.StringVar(&s.workloadCommand, "workload-command", "", "command to run instead of the built-in holders, split on spaces; see https://github.com/leasenode/leasenode/blob/main/docs/guides/chaos-testing.md")
+	flags.StringVar(&s.workloadCommand, "workload-command", "", "command to run instead of the built-in holders, split on spaces; see docs/guides/chaos-testing.md")
 	flags.StringVar(&s.node, "node", "", "node binary: leasenode or chaosnode (default: leasenode, unless --faults or --broken requires chaosnode)")
 	flags.StringVar(&s.logStore, "log-store", mixedLogs, "log store: bolt, wal, or mixed to alternate between nodes")
 	flags.StringVar(&s.leasenode, "leasenode", "", "path to the leasenode binary (default: the one next to this program; otherwise built from source in a clone, or found in PATH)")

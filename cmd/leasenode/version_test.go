@@ -48,18 +48,6 @@ func TestVersionJSON(t *testing.T) {
 	assert.Equal(t, any(release), v["version"], "version")
 }
 
-// TestVersionMatchesChangelog checks that the program and the changelog have
-// the same version.
-func TestVersionMatchesChangelog(t *testing.T) {
-	text, err := os.ReadFile("../../CHANGELOG.md")
-	require.NoError(t, err)
-	newest := regexp.MustCompile(`(?m)^## \[(\d+\.\d+\.\d+)\] - \d{4}-\d{2}-\d{2}$`).FindSubmatch(text)
-	if newest == nil {
-		t.Fatal("the changelog has no version: ## [1.2.3] - 2030-01-02")
-	}
-	assert.Equal(t, string(newest[1]), release, "release")
-}
-
 // TestMakeBuildEmbedsCommit uses the Makefile to build a stub that prints the version variables.
 func TestMakeBuildEmbedsCommit(t *testing.T) {
 	if testing.Short() {

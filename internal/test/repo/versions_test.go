@@ -30,7 +30,7 @@ func TestVersionsAgree(t *testing.T) {
 		{"clients/typescript/package.json", `"version": "(.*)"`},
 		{"clients/typescript/package-lock.json", `"version": "(.*)"`},
 		{"clients/python/pyproject.toml", `(?m)^version = "(.*)"$`},
-		{"docs/getting-started/install.md", `cmd/leasenode@v(\S+)`},
+		{"docs/getting-started/install.md", `dist/([^/]+)/`},
 	} {
 		if got := versionIn(place.path, place.pattern); got != newest {
 			t.Errorf("%s: %s matches version %s, want %s", place.path, place.pattern, got, newest)
