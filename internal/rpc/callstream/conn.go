@@ -18,7 +18,7 @@ import (
 )
 
 // unaryPeriod is how long calls stay unary after an endpoint, such as a proxy that routes only
-// LeaseService, rejected a call stream as unimplemented.
+// LeaseService, rejected a call stream as unimplemented or as one too many.
 const unaryPeriod = time.Minute
 
 // Conn is a connection to one server. It is safe for concurrent use.
@@ -82,8 +82,8 @@ func needsUnary(option grpc.CallOption) bool {
 	return !static && !cluster
 }
 
-// errNoStreams means that a call was not executed because the server does not support call streams.
-var errNoStreams = errors.New("the server does not support call streams")
+// errNoStreams means that a call was not executed because the server rejected the stream.
+var errNoStreams = errors.New("the server accepts no call stream")
 
 // invokeOnStream makes a call on a stream, which it returns. cluster may be nil.
 func (c *Conn) invokeOnStream(ctx context.Context, method leasepb.Method, request, response proto.Message, cluster *ClusterOption) (*stream, error) {

@@ -5,7 +5,9 @@ import (
 	"sync/atomic"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/stats"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/leasenode/leasenode/internal/rpc/wire"
@@ -50,18 +52,25 @@ type delivery struct {
 
 type deliveryKey struct{}
 
-// markUnsent is a client interceptor that rejects oversized requests and marks the errors of unsent
-// ones.
+// markUnsent is a client interceptor that rejects oversized requests and marks the errors of those
+// that reached no handler.
 func markUnsent(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 	if m, ok := req.(proto.Message); ok && proto.Size(m) > wire.MaxRequestBytes {
 		return wire.ErrRequestTooLarge()
 	}
 	d := &delivery{}
 	err := invoke(context.WithValue(ctx, deliveryKey{}, d), method, req, reply, conn, opts...)
-	if err != nil && !d.started.Load() {
+	if err != nil && !d.started.Load() || isTurnedAway(err) {
 		return wire.Unsent(err)
 	}
 	return err
+}
+
+// isTurnedAway reports whether a proxy, or a server without the method, rejected a call. These codes
+// also stand for HTTP statuses 401, 403 and 404. Any other can follow an applied request.
+func isTurnedAway(err error) bool {
+	code := status.Code(err)
+	return (code == codes.Unauthenticated || code == codes.PermissionDenied || code == codes.Unimplemented) && !wire.IsServerStatus(err)
 }
 
 // deliveryTracker is a [stats.Handler] that updates the [delivery] of each call.

@@ -18,6 +18,7 @@ import (
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/lease"
 )
 
 const (
@@ -25,6 +26,9 @@ const (
 	maxBatchBytes = 64 << 10
 	// MaxBatchCalls limits the calls in one message, including cancellations.
 	MaxBatchCalls = 1000
+	// StreamsResource is exhausted if a server rejects a stream because its connection has too many, as
+	// when a proxy shares one between clients.
+	StreamsResource = "call streams on one connection"
 	// idleTime is how long a stream without calls is kept. A client that calls rarely should not
 	// cost the server a stream with its goroutines, but a session with a TTL of up to 15 s should not
 	// cost it a new stream for each renewal.
@@ -164,9 +168,13 @@ func (s *stream) end(why error) {
 	s.mu.Lock()
 	replied := s.replied
 	s.mu.Unlock()
-	if st := status.Convert(why); st.Code() == codes.Unimplemented && !replied {
+	exhausted, _ := errors.AsType[*lease.ExhaustedError](wire.FromCall(why, wire.Mutates))
+	switch st := status.Convert(why); {
+	case replied && isTurnedAway(why): // too late to mean that no call was executed
+		why = status.Error(codes.Unavailable, st.Message())
+	case st.Code() == codes.Unimplemented, exhausted != nil && exhausted.Resource == StreamsResource:
 		why = errNoStreams // no call was executed
-	} else {
+	default:
 		why = status.Error(st.Code(), st.Message())
 	}
 	s.onEnd(s, why)

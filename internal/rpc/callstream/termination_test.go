@@ -66,6 +66,12 @@ func TestUnsentCallIsUnavailable(t *testing.T) {
 // Once a stream has replied, a call in flight may have been applied, so it must not be resent as a
 // unary call.
 func TestNoUnaryFallbackAfterAReply(t *testing.T) {
+	for _, code := range []codes.Code{codes.Unimplemented, codes.Unauthenticated, codes.PermissionDenied} {
+		t.Run(code.String(), func(t *testing.T) { checkNoUnaryFallback(t, code) })
+	}
+}
+
+func checkNoUnaryFallback(t *testing.T, code codes.Code) {
 	s := &fakeServer{stream: func(s *fakeServer, stream bidi) error {
 		calls, err := s.receive(stream)
 		if err != nil {
@@ -77,7 +83,7 @@ func TestNoUnaryFallbackAfterAReply(t *testing.T) {
 		if _, err = s.receive(stream); err != nil {
 			return err
 		}
-		return status.Error(codes.Unimplemented, "not here")
+		return status.Error(code, "not here")
 	}}
 	conn := startServer(t, s)
 	for n := range 2 {
@@ -90,6 +96,21 @@ func TestNoUnaryFallbackAfterAReply(t *testing.T) {
 		if c := s.counts(); c.unary != 0 || c.streams != n+1 {
 			t.Errorf("server counted %+v, want one stream per round and no unary calls", c)
 		}
+	}
+}
+
+func TestProxyErrorIsUnknownUnlessItIsARejection(t *testing.T) {
+	for code := codes.Canceled; code <= codes.Unauthenticated; code++ {
+		want, failure := lease.CodeOutcomeUnknown, status.Error(code, "from a proxy")
+		if code == codes.Unimplemented || code == codes.Unauthenticated || code == codes.PermissionDenied {
+			want = lease.CodeUnavailable
+		}
+		conn := startServer(t, &fakeServer{renewErr: failure, stream: func(s *fakeServer, stream bidi) error {
+			_, _ = s.receive(stream)
+			return failure
+		}})
+		_, err := renew(t.Context(), conn, "k")
+		require.Equal(t, want, lease.CodeOf(wire.FromCall(err, wire.Mutates)), code)
 	}
 }
 

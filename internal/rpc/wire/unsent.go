@@ -6,7 +6,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// Unsent marks err as the error of a request that was never sent. [FromCall] converts it to
+// Unsent marks err as the error of a request that was never sent to a handler. [FromCall] converts it to
 // [lease.ErrUnavailable], even for a mutation.
 func Unsent(err error) error { return &unsentError{err: err} }
 
