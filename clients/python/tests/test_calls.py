@@ -4,6 +4,7 @@ import os
 import subprocess
 import tempfile
 import unittest
+from unittest import mock
 
 import leasenode
 from leasenode._connections import REPLACE_INTERVAL, Connections
@@ -45,6 +46,19 @@ class CallTest(Case):
     def test_rejection_leaves_an_earlier_attempt_unknown(self):
         self.proxy.intercept = lambda x: None if x is self.proxy.seen[0] else rejection("FORBIDDEN")
         with self.fails("OUTCOME_UNKNOWN"):
+            self.holder.acquire(self.key)
+
+    def test_proxy_error_is_unknown_unless_it_is_a_rejection(self):
+        for status, reason in {404: "FORBIDDEN", 429: "FORBIDDEN", 408: "OUTCOME_UNKNOWN", 499: "OUTCOME_UNKNOWN"}.items():
+            key = f"{self.key}/{status}"
+            first = {key: Reply(status, {}, {"error": "from a proxy"})}
+            self.proxy.intercept = lambda x: first.pop(x.body.get("key"), rejection("FORBIDDEN"))
+            with self.subTest(status), self.fails(reason), mock.patch("leasenode._retry.Hedges.delay", TTL):
+                self.holder.acquire(key)
+
+    def test_rejected_certificate_is_not_an_unknown_outcome(self):
+        errors = [OSError(1, "[SSL: TLSV1_ALERT_UNKNOWN_CA]"), leasenode.LeaseError("FORBIDDEN", "ends the retries")]
+        with mock.patch("aiohttp.ClientSession.request", side_effect=errors), self.fails("FORBIDDEN"):
             self.holder.acquire(self.key)
 
     def test_retries_after_the_requested_delay(self):

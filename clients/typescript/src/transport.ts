@@ -192,16 +192,15 @@ export class Transport {
 /** Reads the body of a response, and throws if it does not come from a node. */
 async function bodyOf(response: Response): Promise<Fields> {
   const text = await response.text();
-  let body: Fields;
   try {
-    body = new Fields(JSON.parse(text));
+    const body = new Fields(JSON.parse(text));
+    if (!response.ok) {
+      body.object('error').text('reason'); // a proxy's JSON can have an error field too
+    }
+    return body;
   } catch {
     throw new UnexpectedResponseError(response.status);
   }
-  if (!response.ok && !body.has('error')) {
-    throw new UnexpectedResponseError(response.status);
-  }
-  return body;
 }
 
 /** A response that did not come from a node, for example a proxy's error page. */
@@ -236,7 +235,8 @@ function describe(error: unknown): string {
 /** Reports whether a request that failed with `error` has certainly not reached a node. */
 function wasNotDelivered(error: unknown): boolean {
   if (error instanceof UnexpectedResponseError) {
-    return error.status >= 400 && error.status < 500;
+    // Proxies also use 408 and nonstandard statuses, such as 499, after they have forwarded a request.
+    return error.status >= 400 && error.status <= 431 && error.status !== 408;
   }
   const cause = (error as SystemError)?.cause as SystemError | undefined; // set by Node.js
   const causes = (cause?.errors ?? [cause]) as (SystemError | undefined)[];

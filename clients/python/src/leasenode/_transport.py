@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import json
+import re
 import weakref
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
@@ -23,6 +24,8 @@ MAX_RESPONSE_BYTES = 16 << 20
 DISCOVERY_INTERVAL = 30.0
 DISCOVERY_TIMEOUT = 5.0
 MAX_MEMBERS = 64
+# With TLS 1.3, a client learns that the handshake failed only after it has sent its request.
+CERTIFICATE_ALERT = re.compile("_ALERT_.*(CERTIFICATE|UNKNOWN_CA)")
 
 Results = list[Record | LeaseError]
 
@@ -188,7 +191,7 @@ class Transport:
                     self.connections.served(sent, fresh=fresh, grace=max(1, self.hedges.delay))
                 stream = Stream(response.content, sent, lambda: self.identity.verify(response.headers, pin, floor))
                 if response.status != 200:
-                    raise await self._rejection(stream, response.status)
+                    raise await self._rejection(url, stream, response.status)
                 stream.verify()
                 yield stream
         except aiohttp.ClientConnectorError as error:
@@ -196,13 +199,19 @@ class Transport:
         except LeaseError:
             raise
         except Exception as error:  # not repr(error), which can include the token
+            if isinstance(error, OSError) and CERTIFICATE_ALERT.search(str(error)):
+                raise LeaseError("UNAVAILABLE", f"{request.path} at {url}: {error}") from error
             raise request.unanswered(url, f"{type(error).__name__}: {error}") from error
 
-    async def _rejection(self, stream: Stream, status: int) -> LeaseError:
+    async def _rejection(self, url: str, stream: Stream, status: int) -> LeaseError:
         try:
             error = parse_error((await read_json(stream.content))["error"])
         except (ValueError, KeyError, TypeError):
-            raise ValueError(f"HTTP status {status} is not from a node: is this its --api-addr?") from None
+            problem = f"HTTP status {status} is not from a node: is this its --api-addr?"
+            # Proxies also use 408 and nonstandard statuses, such as 499, after they have forwarded a request.
+            if 400 <= status <= 431 and status != 408:
+                return LeaseError("UNAVAILABLE", f"{url}: {problem}")
+            raise ValueError(problem) from None
         if error.reason != "WRONG_CLUSTER":
             stream.verify()
         elif self.identity.follow(error.metadata):
