@@ -47,6 +47,8 @@ type envelope struct {
 	memory *admission.Reservation
 	// maxBytes, unless 0, limits the request further.
 	maxBytes int64
+	// streamed is set if more requests may follow.
+	streamed bool
 }
 
 // admit checks the encoded size of the request, and reserves memory for it.
@@ -257,9 +259,9 @@ func (n Config) decodeStream(service any, stream grpc.ServerStream, info *grpc.S
 	case !info.IsClientStream:
 		decoding.blank.memory = n.Calls.NewReservation(ctx, false)
 	case conn != nil:
-		defer conn.clientStreams.Add(-1)
-		if conn.clientStreams.Add(1) > maxClientStreams {
-			return statusFor(info.FullMethod, &lease.ExhaustedError{Resource: "call streams on one connection", Limit: maxClientStreams})
+		defer conn.owner.clientStreams.Add(-1)
+		if conn.owner.clientStreams.Add(1) > maxClientStreams {
+			return statusFor(info.FullMethod, &lease.ExhaustedError{Resource: callstream.StreamsResource, Limit: maxClientStreams})
 		}
 	}
 	return handle(service, decoding)
@@ -283,12 +285,15 @@ type decodingStream struct {
 // RecvMsg implements grpc.ServerStream. The handler accounts for a request that it keeps.
 func (s decodingStream) RecvMsg(request any) (err error) {
 	e := s.blank
-	e.request = request
+	e.request, e.streamed = request, s.info.IsClientStream
 	defer e.memory.Release()
-	if s.info.IsClientStream {
-		err = s.ServerStream.RecvMsg(&e)
-	} else {
+	switch body, isHTTP := readerOf(s.Context()).(bodyReader); {
+	case !e.streamed:
 		err = newCodec().receive(s.Context(), &e, s.ServerStream.RecvMsg)
+	case isHTTP:
+		err = newCodec().readRequest(body, &e)
+	default:
+		err = s.ServerStream.RecvMsg(&e)
 	}
 	return cmp.Or(err, statusFor(s.info.FullMethod, e.err))
 }

@@ -3,7 +3,6 @@ package api
 import (
 	"context"
 	"net"
-	"sync/atomic"
 
 	"github.com/hashicorp/go-hclog"
 	"golang.org/x/time/rate"
@@ -26,9 +25,8 @@ type clientConn struct {
 	// uncertified is set for an HTTPS request without a client certificate.
 	uncertified bool
 	// anonymous is nil if the connection needs no further authentication.
-	anonymous     *anonymousConn
-	clientStreams atomic.Int32
-	limiters      *admission.FlowLimiters
+	anonymous *anonymousConn
+	limiters  *admission.FlowLimiters
 }
 
 // Read implements [net.Conn].
@@ -106,6 +104,9 @@ func connOf(ctx context.Context) *clientConn {
 		if info, ok := p.AuthInfo.(connInfo); ok {
 			return info.conn
 		}
+	}
+	if call, ok := ctx.Value(gatewayCallKey{}).(*gatewayCall); ok {
+		return call.conn
 	}
 	return nil
 }

@@ -3,6 +3,7 @@ package api
 import (
 	"net"
 	"sync"
+	"sync/atomic"
 
 	"github.com/leasenode/leasenode/api/internal/sendbudget"
 	"github.com/leasenode/leasenode/internal/base/flow"
@@ -21,6 +22,8 @@ type connOwner struct {
 	raw    net.Conn
 	budget *sendbudget.Conn
 	once   sync.Once
+	// clientStreams counts against [maxClientStreams].
+	clientStreams atomic.Int32
 }
 
 // identify records that the named flow uses the connection. It closes a connection that is not admitted.

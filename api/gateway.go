@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"fmt"
@@ -14,7 +15,6 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
@@ -30,6 +30,7 @@ import (
 // The HTTP server must use [Port.HTTP] and [Gateway.Configure], and call [Gateway.Begin]
 // for each request.
 type Gateway struct {
+	server    *grpc.Server
 	clients   connCredentials
 	intercept interceptors
 	leases    *leaseServer
@@ -44,8 +45,8 @@ type gatewayMethod struct {
 	handle  grpc.MethodHandler
 }
 
-func newGateway(clients connCredentials, intercept interceptors, leases *leaseServer, cluster *clusterServer) *Gateway {
-	g := &Gateway{clients: clients, intercept: intercept, leases: leases, methods: map[string]gatewayMethod{}}
+func newGateway(server *grpc.Server, clients connCredentials, intercept interceptors, leases *leaseServer, cluster *clusterServer) *Gateway {
+	g := &Gateway{server: server, clients: clients, intercept: intercept, leases: leases, methods: map[string]gatewayMethod{}}
 	add := func(desc *grpc.ServiceDesc, service any) {
 		for _, m := range leases.node.enveloped(desc).Methods {
 			g.methods["/"+desc.ServiceName+"/"+m.MethodName] = gatewayMethod{service, m.Handler}
@@ -103,6 +104,8 @@ func (g *Gateway) Configure(server *http.Server) {
 	server.Protocols = &http.Protocols{}
 	server.Protocols.SetHTTP1(true)
 	server.Protocols.SetUnencryptedHTTP2(true)
+	server.HTTP2 = cmp.Or(server.HTTP2, &http.HTTP2Config{})
+	server.HTTP2.MaxReceiveBufferPerStream = httpStreamWindow
 	server.ConnContext = func(ctx context.Context, conn net.Conn) context.Context {
 		return context.WithValue(ctx, gatewayConnKey{}, conn)
 	}
@@ -110,14 +113,17 @@ func (g *Gateway) Configure(server *http.Server) {
 	server.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		r = r.WithContext(r.Context())
 		r.TLS = r.Context().Value(gatewayConnKey{}).(*gatewayConn).tls
+		if isGRPC(r) {
+			g.serveGRPC(w, r)
+			return
+		}
 		next.ServeHTTP(w, r)
 	})
 }
 
 // gatewayCall is the state of one HTTP request.
 type gatewayCall struct {
-	info   connInfo
-	remote net.Addr
+	conn *clientConn
 	// headers are passed on as gRPC metadata.
 	headers metadata.MD
 	// response has the headers of the HTTP response.
@@ -135,16 +141,14 @@ func (g *Gateway) Begin(r *http.Request, response http.Header) (ctx context.Cont
 		panic("api: the HTTP server must use Gateway.Configure and Port.HTTP")
 	}
 	client := &clientConn{Conn: conn.owner.budget, responses: conn.responses, anonymous: conn.anonymous, owner: conn.owner, limiters: g.clients.limiters}
-	call := &gatewayCall{remote: conn.RemoteAddr(), headers: metadata.MD{}, response: response}
+	call := &gatewayCall{conn: client, headers: metadata.MD{}, response: response}
 	g.identify(call, nil)
 	if r.TLS != nil {
-		info := credentials.TLSInfo{State: *r.TLS}
-		client.identity, call.info.AuthInfo = identityIn(info), info
+		client.identity = identityIn(credentials.TLSInfo{State: *r.TLS})
 		client.uncertified = len(r.TLS.PeerCertificates) == 0
 	}
 	client.client = clientName(client.identity, conn.RemoteAddr())
 	conn.owner.identify(client.client)
-	call.info.conn = client
 	for _, name := range []string{"authorization", "traceparent", wire.ClusterHeader} {
 		if values := r.Header.Values(name); len(values) > 0 {
 			call.headers[name] = values
@@ -186,9 +190,8 @@ func (c *gatewayCall) end() {
 	}
 }
 
-// context adds the peer and metadata that a gRPC handler expects.
+// context adds the metadata that a gRPC handler expects.
 func (c *gatewayCall) context(ctx context.Context) context.Context {
-	ctx = peer.NewContext(ctx, &peer.Peer{Addr: c.remote, AuthInfo: c.info})
 	return metadata.NewIncomingContext(ctx, c.headers)
 }
 

@@ -107,6 +107,7 @@ const tlsRecord = 0x16
 // sniffHTTP reports whether conn starts with an HTTP/1 request, or with a TLS handshake that allows
 // HTTP/1. gRPC requires HTTP/2, so its clients offer nothing older. Deciding on the offer instead of
 // the negotiated protocol lets browsers use HTTP/2, without which they allow only six requests at once.
+// For proxies that offer both protocols, see [Gateway.serveGRPC].
 func sniffHTTP(conn readOnlyConn) (bool, error) {
 	start := make([]byte, 3)
 	if _, err := io.ReadFull(conn, start); err != nil {

@@ -26,11 +26,20 @@ type messageReader interface {
 	WriteStatus(*status.Status) error
 }
 
+// readerOf returns the reader of a gRPC call; nil for a call of the HTTP API.
+func readerOf(ctx context.Context) messageReader {
+	stream, _ := grpc.ServerTransportStreamFromContext(ctx).(messageReader)
+	if body, ok := ctx.Value(grpcBodyKey{}).(io.ReadCloser); ok {
+		return bodyReader{stream, ctx, body}
+	}
+	return stream
+}
+
 // receive reads the only request of a call into e. A request that e does not admit is not read.
 // Without a [messageReader], as for an HTTP request, it calls fallback.
 func (c codec) receive(ctx context.Context, e *envelope, fallback func(any) error) error {
-	stream, ok := grpc.ServerTransportStreamFromContext(ctx).(messageReader)
-	if !ok {
+	stream := readerOf(ctx)
+	if stream == nil {
 		return fallback(e)
 	}
 	if _, ok := ctx.Deadline(); !ok { // or an unfinished request would keep its reservation forever
@@ -64,6 +73,10 @@ func (c codec) readRequest(stream messageReader, e *envelope) error {
 		return err
 	}
 	defer data.Free()
+	if e.streamed {
+		e.err = c.decode(data, e)
+		return nil
+	}
 	// gRPC would buffer anything that follows for as long as the call lasts.
 	switch err := stream.ReadMessageHeader(header[:1]); {
 	case err == nil:

@@ -43,8 +43,8 @@ const (
 	maxPeerCalls = 1 << 30
 )
 
-// PublicServer is the server of the API port. Stop waits for the calls in progress. GracefulStop
-// also waits for health streams and watches, which last as long as their clients want.
+// PublicServer is the server of the API port. Stop waits for the calls in progress, so close the HTTP
+// server meanwhile. Do not call GracefulStop, which gRPC does not support for calls from that server.
 type PublicServer struct {
 	*grpc.Server
 	// Gateway calls the same services for HTTP clients, in process.
@@ -95,7 +95,7 @@ func NewPublicServer(n Config, h *Health, registry prometheus.Registerer) (*Publ
 	n.register(server, &leasepb.ClusterService_ServiceDesc, cluster)
 	server.RegisterService(wrapMethods(&healthpb.Health_ServiceDesc, n.limitHealthCheck), healthServer{h.server, h.NotReady})
 	reflection.Register(server)
-	return &PublicServer{Server: server, Gateway: newGateway(clients, intercept, service, cluster), quotas: quotas, throttled: m.throttled}, nil
+	return &PublicServer{Server: server, Gateway: newGateway(server, clients, intercept, service, cluster), quotas: quotas, throttled: m.throttled}, nil
 }
 
 // NewPeerServer returns the server of the peer port: PeerService, and the services for forwarded

@@ -160,8 +160,9 @@ func (n *Node) shutDown() error {
 	if r := n.raft.Load(); r != nil {
 		errs = append(errs, r.Close())
 	}
+	var stopping sync.WaitGroup // a gRPC call can be blocked on a connection of the web server
 	for _, s := range n.servers {
-		s.Stop()
+		stopping.Go(s.Stop)
 	}
 	if n.metricsServer != nil {
 		errs = append(errs, n.metricsServer.Close())
@@ -169,6 +170,7 @@ func (n *Node) shutDown() error {
 	if n.web != nil {
 		errs = append(errs, n.web.close())
 	}
+	stopping.Wait()
 	if n.peers != nil {
 		errs = append(errs, n.peers.close())
 	}

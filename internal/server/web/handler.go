@@ -6,13 +6,10 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 
 	"github.com/leasenode/leasenode/api/leasepb"
@@ -56,22 +53,7 @@ type Handler struct {
 }
 
 // ServeHTTP implements [http.Handler].
-func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if strings.HasPrefix(r.Header.Get("Content-Type"), grpcType) && r.ProtoMajor == 2 {
-		rejectGRPC(w)
-		return
-	}
-	h.all.ServeHTTP(w, r)
-}
-
-const grpcType = "application/grpc"
-
-// rejectGRPC tells a gRPC client why its connection did not reach the gRPC server.
-func rejectGRPC(w http.ResponseWriter) {
-	w.Header().Set("Content-Type", grpcType)
-	w.Header().Set("Grpc-Status", strconv.Itoa(int(codes.Unimplemented)))
-	w.Header().Set("Grpc-Message", "this connection offered http/1.1, so it serves only the HTTP API: for gRPC, set the ALPN protocols of the client or proxy to h2 only")
-}
+func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) { h.all.ServeHTTP(w, r) }
 
 // Close cancels all requests and watches, waits for them, and rejects new ones. If a client is not
 // reading, it may block until the connection is closed.

@@ -211,6 +211,7 @@ func TestAnonymousConnectionCostIsBounded(t *testing.T) {
 			{api, []string{"http/1.1"}, attack.http1, webRoutes(t), route{method: "GET", path: "/v1/leases"}},
 			{api, []string{"h2", "http/1.1"}, attack.http2, webRoutes(t), route{method: "GET", path: "/v1/leases"}},
 			{api, []string{"h2"}, attack.http2, grpcRoutes(), grpcRoutes()[0]},
+			{api, []string{"h2", "http/1.1"}, attack.http2, grpcRoutes(), grpcRoutes()[0]},
 			{metrics, []string{"h2", "http/1.1"}, attack.http1, routesIn(t, "node/http.go", muxPattern), route{method: "GET", path: "/debug/pprof/unknown"}},
 			{peer, nil, attack.http2, grpcRoutes()[:1], route{}}, // the handshake fails
 		} {

@@ -21,6 +21,8 @@ import (
 	"github.com/leasenode/leasenode/internal/base/atomicfile"
 	"github.com/leasenode/leasenode/internal/base/certs"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
+	"github.com/leasenode/leasenode/internal/rpc/callstream"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/test/nodetest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node"
@@ -229,19 +231,33 @@ func TestAPIPortServesEveryProtocolWithTLS(t *testing.T) {
 			t.Errorf("%+v: GET /v1/status = %s, want %q", tc, got, tc.want)
 		}
 	}
-	call := func(offer ...string) error {
-		config := clientTLS(t, files)
-		config.NextProtos = offer
-		conn, err := grpc.NewClient(c.APIs[0], grpc.WithTransportCredentials(credentials.NewTLS(config)))
-		require.NoError(t, err)
-		defer conn.Close()
-		_, err = leasepb.NewClusterServiceClient(conn).Status(t.Context(), &leasepb.StatusRequest{})
-		return err
+	for _, offer := range [][]string{{"grpc-exp", "h2"}, {"h2", "http/1.1"}} {
+		checkSharedConnection(t, dialOffering(t, c.APIs[0], files, offer...))
 	}
-	if err := call("grpc-exp", "h2"); err != nil {
-		t.Errorf("Status() over gRPC = %v, want nil", err)
-	}
-	if err := call("h2", "http/1.1"); err == nil || !strings.Contains(err.Error(), "h2 only") {
-		t.Errorf("Status() over gRPC that also offers HTTP/1.1 = %v, want advice to offer h2 only", err)
+	anonymous := dialOffering(t, c.APIs[0], tlsfiles.Files{CA: files.CA}, "h2", "http/1.1")
+	_, err := leasepb.NewLeaseServiceClient(anonymous).Renew(t.Context(), &leasepb.RenewRequest{})
+	require.ErrorIs(t, wire.FromCall(err, wire.Mutates), lease.ErrUnauthenticated)
+}
+
+func dialOffering(t *testing.T, addr string, files tlsfiles.Files, protocols ...string) *grpc.ClientConn {
+	config := clientTLS(t, files)
+	config.NextProtos = protocols
+	conn, err := grpc.NewClient(addr, append(callstream.DialOptions(), grpc.WithTransportCredentials(credentials.NewTLS(config)))...)
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = conn.Close() })
+	return conn
+}
+
+// checkSharedConnection uses conn as a proxy does: for more clients than it may have call streams.
+func checkSharedConnection(t *testing.T, conn *grpc.ClientConn) {
+	_, err := leasepb.NewClusterServiceClient(conn).Status(t.Context(), &leasepb.StatusRequest{})
+	require.NoError(t, err)
+	for i := range 12 {
+		calls := callstream.Over(conn)
+		t.Cleanup(func() { _ = calls.Close() })
+		for range 2 {
+			_, err := leasepb.NewLeaseServiceClient(calls).Renew(t.Context(), &leasepb.RenewRequest{Key: "jobs/a"})
+			require.Equal(t, lease.CodeInvalid, lease.CodeOf(wire.FromCall(err, wire.Mutates)), "client %d: %v", i, err)
+		}
 	}
 }
