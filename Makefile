@@ -119,6 +119,11 @@ test-images: test-binaries ## test the container images and deploy/compose; need
 test-kubernetes: test-binaries ## execute the Kubernetes guide (Linux); needs root; ARGS="-run TestGuide/Helm"
 	@cd deploy/kubernetes/charttest && $(GO_TEST) ./guidetest -count=1 -v -timeout 40m -guide $(ARGS)
 
+.PHONY: test-systemd
+test-systemd: build ## execute the systemd guide on three containers (Debian); needs root; ARGS=tls|plain
+	$(GO) build -o $(TEST_BIN)/ ./examples/counter
+	deploy/systemd/test/run $(ARGS)
+
 HOST_TARGET = linux_$(shell $(GO) env GOHOSTARCH)
 .PHONY: test-release
 test-release: ## build the last commit's release for this host and install it in isolation; needs root
@@ -263,7 +268,7 @@ spec-timing: ## prove with Z3 that a holder stops before the next grant
 .PHONY: nightly
 nightly: ## run everything that takes too long for CI; takes hours
 	$(MAKE) --keep-going STRICT= GOFLAGS="$(GOFLAGS) -count=1" MODULES="$(ALL_MODULES)" LINT_MODULES="$(ALL_MODULES)" \
-		verify-modules lint typescript test-long test-modules test-kubernetes simulate simulate-coverage fuzz chaos-all test-reproducible
+		verify-modules lint typescript test-long test-modules test-kubernetes test-systemd simulate simulate-coverage fuzz chaos-all test-reproducible
 
 # Without the race detector, these tests explore more cases in the same time.
 .PHONY: test-long

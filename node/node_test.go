@@ -1,6 +1,8 @@
 package node_test
 
 import (
+	"fmt"
+	"os"
 	"testing"
 
 	"github.com/hashicorp/go-hclog"
@@ -22,4 +24,10 @@ func TestEmbeddingMistakesReturnErrors(t *testing.T) {
 	require.NoError(t, err)
 	defer n.Close()
 	require.ErrorIs(t, n.AdvanceClock(t.Context(), 1), lease.ErrUnavailable, "before Enter")
+}
+
+func TestExitCodesMatchTheSystemdUnit(t *testing.T) {
+	unit, err := os.ReadFile("../deploy/systemd/leasenode.service")
+	require.NoError(t, err)
+	require.Contains(t, string(unit), "\nRestartPreventExitStatus="+fmt.Sprintln(node.ExitDiverged, node.ExitCorrupt, node.ExitRemoved, node.ExitRolledBack))
 }

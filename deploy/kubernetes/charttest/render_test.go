@@ -1,4 +1,4 @@
-// Package charttest tests the Helm chart, the manifests generated from it, and the systemd units.
+// Package charttest tests the Helm chart and the manifests generated from it.
 // It is a separate module so that leasenode does not depend on Helm or Kubernetes.
 package charttest
 
@@ -7,6 +7,7 @@ import (
 	"errors"
 	"io"
 	"maps"
+	"os"
 	"path"
 	"slices"
 	"strings"
@@ -128,4 +129,13 @@ func only[T runtime.Object](t *testing.T, all []runtime.Object) T {
 		t.Fatalf("got %d objects of type %T, want 1", len(found), *new(T))
 	}
 	return found[0]
+}
+
+func read(t *testing.T, path string) string {
+	t.Helper()
+	text, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
 }
