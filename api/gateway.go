@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"strconv"
@@ -85,7 +87,11 @@ func (g *Gateway) open(ctx context.Context, raw *peekedConn, config *tls.Config)
 		return conn
 	}
 	secured := tls.Server(budget, config)
-	if g.clients.handshake(ctx, limited, secured.Handshake) != nil {
+	if err := g.clients.handshake(ctx, limited, secured.Handshake); err != nil {
+		if _, plaintext := errors.AsType[tls.RecordHeaderError](err); !plaintext {
+			// A reset could hide the alert, which tells a client that its request was not applied.
+			_, _ = io.CopyN(io.Discard, raw, maxAnonymousBytes) // until the deadline of the handshake
+		}
 		return secured // the HTTP server gets the same error, and tells a plaintext client to use HTTPS
 	}
 	conn.anonymous, conn.tls = newAnonymousConn(secured), new(secured.ConnectionState())
