@@ -50,8 +50,8 @@ func TestMetricsMatchDocumentation(t *testing.T) {
 		for _, name := range slices.Sorted(maps.Keys(metricsIn(t, path))) {
 			// A histogram's series have suffixes.
 			base := regexp.MustCompile(`_(bucket|count|sum)$`).ReplaceAllString(name, "")
-			isTable := name == "leasenode_guard" // of package sqlguard
-			if !registered[name] && !registered[base] && !isTable {
+			isOther := name == "leasenode_guard" || name == "leasenode_state" // a table of sqlguard, and a field of statestore
+			if !registered[name] && !registered[base] && !isOther {
 				t.Errorf("%s in docs/%s is not a registered metric", name, path)
 			}
 		}
