@@ -169,13 +169,12 @@ func (s *stream) end(why error) {
 	replied := s.replied
 	s.mu.Unlock()
 	exhausted, _ := errors.AsType[*lease.ExhaustedError](wire.FromCall(why, wire.Mutates))
-	switch st := status.Convert(why); {
+	st := status.Convert(why)
+	switch why = status.Error(st.Code(), st.Message()); {
 	case replied && isTurnedAway(why): // too late to mean that no call was executed
 		why = status.Error(codes.Unavailable, st.Message())
-	case st.Code() == codes.Unimplemented, exhausted != nil && exhausted.Resource == StreamsResource:
+	case !replied && (st.Code() == codes.Unimplemented || exhausted != nil && exhausted.Resource == StreamsResource):
 		why = errNoStreams // no call was executed
-	default:
-		why = status.Error(st.Code(), st.Message())
 	}
 	s.onEnd(s, why)
 	s.cancel()

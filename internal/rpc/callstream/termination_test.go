@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/leasenode/leasenode/internal/rpc/callstream"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -66,12 +67,18 @@ func TestUnsentCallIsUnavailable(t *testing.T) {
 // Once a stream has replied, a call in flight may have been applied, so it must not be resent as a
 // unary call.
 func TestNoUnaryFallbackAfterAReply(t *testing.T) {
-	for _, code := range []codes.Code{codes.Unimplemented, codes.Unauthenticated, codes.PermissionDenied} {
-		t.Run(code.String(), func(t *testing.T) { checkNoUnaryFallback(t, code) })
+	for _, end := range []error{
+		status.Error(codes.Unimplemented, "from a proxy"),
+		status.Error(codes.Unauthenticated, "from a proxy"),
+		status.Error(codes.PermissionDenied, "from a proxy"),
+		wire.StatusOf(lease.ErrUnauthenticated, wire.Leader{}).Err(),
+		wire.StatusOf(&lease.ExhaustedError{Resource: callstream.StreamsResource}, wire.Leader{}).Err(),
+	} {
+		t.Run(status.Code(end).String(), func(t *testing.T) { checkNoUnaryFallback(t, end) })
 	}
 }
 
-func checkNoUnaryFallback(t *testing.T, code codes.Code) {
+func checkNoUnaryFallback(t *testing.T, end error) {
 	s := &fakeServer{stream: func(s *fakeServer, stream bidi) error {
 		calls, err := s.receive(stream)
 		if err != nil {
@@ -83,7 +90,7 @@ func checkNoUnaryFallback(t *testing.T, code codes.Code) {
 		if _, err = s.receive(stream); err != nil {
 			return err
 		}
-		return status.Error(code, "not here")
+		return end
 	}}
 	conn := startServer(t, s)
 	for n := range 2 {
