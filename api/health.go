@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -118,6 +119,12 @@ func (h *Health) NotReady() error {
 	default:
 		return nil
 	}
+}
+
+// IsVoter reports whether this node votes. Until it is ready, the result may describe the member
+// that it has replaced.
+func (h *Health) IsVoter() bool {
+	return slices.ContainsFunc(h.node.Backend().Members(), func(m Member) bool { return m.ID == h.node.ID && m.Role == RoleVoter })
 }
 
 // healthServer adds the reason why the node is not ready, for which grpc.health.v1 has no field.

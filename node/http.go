@@ -83,9 +83,13 @@ func (n *Node) metricsHandler(guard api.HTTPGuard) http.Handler {
 	}
 	mux.Handle("GET /metrics", restrict(access.Metrics, promhttp.HandlerFor(n.deps.Registry, promhttp.HandlerOpts{})))
 	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { writeText(w, http.StatusOK, "ok\n") })
-	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
+	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, r *http.Request) {
 		if err := n.health.NotReady(); err != nil {
 			writeText(w, http.StatusServiceUnavailable, err.Error()+"\n")
+			return
+		}
+		if r.URL.Query().Has("voter") && !n.health.IsVoter() {
+			writeText(w, http.StatusServiceUnavailable, "the node is not a voter\n")
 			return
 		}
 		writeText(w, http.StatusOK, "ok\n")

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"net/http"
 	"strings"
 	"testing"
 
@@ -17,13 +18,28 @@ func TestKubernetesJoinAddsAndReplaces(t *testing.T) {
 		t.Skip("starts processes")
 	}
 	t.Parallel()
-	d, ports := startDev(t, 3), porttest.Row(t, 2)
-	addr := portblock.Addr(ports)
-	for _, action := range []string{"added", "replaced"} {
-		node := launch(t, "serve", "--id", "n4", "--data-dir", t.TempDir(), "--api-addr", addr,
+	d, ports := startDev(t, 3), porttest.Row(t, 3)
+	addr, metrics := portblock.Addr(ports), portblock.Addr(ports+2)
+	passes := func(path string) bool {
+		response, err := http.Get("http://" + metrics + path)
+		return err == nil && response.Body.Close() == nil && response.StatusCode == http.StatusOK
+	}
+	for _, action := range []string{"promoted", "replaced", "added"} {
+		if action == "added" {
+			assert.Equal(t, exitOK, launch(t, "member", "remove", "n4", "--endpoints", d.endpoints(), "--timeout", waitTimeout.String()).finish(t).code, "exit code of the removal")
+		}
+		node := launch(t, "serve", "--id", "n4", "--data-dir", t.TempDir(), "--api-addr", addr, "--metrics-addr", metrics,
 			"--peer-addr", portblock.Addr(ports+1), "--cluster", "n1="+portblock.Addr(d.api+devcluster.MaxNodes))
+		if action == "promoted" {
+			polltest.Eventually(t, waitTimeout, "n4 is a learner", func() bool {
+				return launch(t, "member", "add", "n4", "--learner", "--endpoints", d.endpoints()).finish(t).code == exitOK
+			})
+			polltest.Eventually(t, waitTimeout, "the learner is ready", func() bool { return passes("/readyz") })
+			assert.False(t, passes("/readyz?voter"), "a learner's pod is ready")
+		}
 		join := launch(t, "kubernetes", "join", "n4", "--node", addr, "--endpoints", addr+","+d.endpoints(), "--timeout", "3s")
 		polltest.Eventually(t, waitTimeout, "n4 is "+action, func() bool { return strings.Contains(join.stderr.String(), "n4 is a voter") })
+		polltest.Eventually(t, waitTimeout, "its pod is ready", func() bool { return passes("/readyz?voter") })
 		assert.Equal(t, exitOK, launch(t, "list", "--endpoints", addr, "--timeout", waitTimeout.String()).finish(t).code, "exit code of a read at n4")
 		for _, p := range []*program{join, node} {
 			p.terminate(t)

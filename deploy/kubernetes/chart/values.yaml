@@ -3,7 +3,8 @@
 replicas: 3
 
 image:
-  repository: ghcr.io/leasenode/leasenode
+  # Where you have pushed the image; see README.md.
+  repository: leasenode
   # Defaults to the chart's appVersion.
   tag: ""
   pullPolicy: IfNotPresent

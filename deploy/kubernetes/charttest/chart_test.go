@@ -127,7 +127,7 @@ func TestAlertsAreCurrent(t *testing.T) {
 	}
 }
 
-// TestMonitorSelectsEveryPodOnce checks that the ServiceMonitor selects one Service, which
+// TestMonitorSelectsEveryPodOnce checks that the ServiceMonitor selects one Service per pod, which
 // includes unready pods.
 func TestMonitorSelectsEveryPodOnce(t *testing.T) {
 	all := objects(t, "leasenode", everything)
@@ -138,9 +138,9 @@ func TestMonitorSelectsEveryPodOnce(t *testing.T) {
 			found = append(found, s)
 		}
 	}
-	if len(found) != 1 || !found[0].Spec.PublishNotReadyAddresses ||
+	if len(found) != 5 || !found[0].Spec.PublishNotReadyAddresses ||
 		!slices.ContainsFunc(found[0].Spec.Ports, func(p core.ServicePort) bool { return p.Name == monitor.Spec.Endpoints[0].Port }) {
-		t.Errorf("ServiceMonitor selects %+v, want one Service that includes unready pods", found)
+		t.Errorf("ServiceMonitor selects %+v, want five Services that include unready pods", found)
 	}
 }
 

@@ -57,7 +57,7 @@ spec:
                 - save
                 - /backups
                 - --keep=14
-              image: ghcr.io/leasenode/leasenode:0.1.0
+              image: leasenode:0.1.0
               imagePullPolicy: IfNotPresent
               securityContext:
                 allowPrivilegeEscalation: false
@@ -75,7 +75,7 @@ spec:
                     fieldRef:
                       fieldPath: metadata.namespace
                 - name: LEASENODE_ENDPOINTS
-                  value: leasenode-0.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7201,leasenode-1.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7201,leasenode-2.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7201
+                  value: leasenode-0.$(POD_NAMESPACE).svc.cluster.local:7201,leasenode-1.$(POD_NAMESPACE).svc.cluster.local:7201,leasenode-2.$(POD_NAMESPACE).svc.cluster.local:7201
               resources:
                 limits:
                   memory: 512Mi

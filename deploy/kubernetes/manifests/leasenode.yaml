@@ -47,33 +47,105 @@ spec:
       app.kubernetes.io/name: leasenode
       app.kubernetes.io/instance: leasenode
 ---
-# Provides pod DNS names for peers and for clients that follow the leader.
+# The address of a member. That of its pod changes at each restart, and DNS caches would lag behind.
 apiVersion: v1
 kind: Service
 metadata:
-  name: leasenode-peers
+  name: leasenode-0
   labels:
     app.kubernetes.io/name: leasenode
     app.kubernetes.io/instance: leasenode
     app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/component: peers
+    app.kubernetes.io/component: member
 spec:
-  clusterIP: None
-  # Peers must resolve each other before they can become ready.
+  # Peers must reach each other before they can become ready.
   publishNotReadyAddresses: true
   selector:
+    statefulset.kubernetes.io/pod-name: leasenode-0
+  ports:
+    - {name: peer, port: 7101}
+    - {name: api, port: 7201}
+    - {name: http, port: 7301}
+---
+# The address of a member. That of its pod changes at each restart, and DNS caches would lag behind.
+apiVersion: v1
+kind: Service
+metadata:
+  name: leasenode-1
+  labels:
     app.kubernetes.io/name: leasenode
     app.kubernetes.io/instance: leasenode
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/component: member
+spec:
+  # Peers must reach each other before they can become ready.
+  publishNotReadyAddresses: true
+  selector:
+    statefulset.kubernetes.io/pod-name: leasenode-1
   ports:
-    - name: peer
-      port: 7101
-      targetPort: peer
-    - name: api
-      port: 7201
-      targetPort: api
-    - name: http
-      port: 7301
-      targetPort: http
+    - {name: peer, port: 7101}
+    - {name: api, port: 7201}
+    - {name: http, port: 7301}
+---
+# The address of a member. That of its pod changes at each restart, and DNS caches would lag behind.
+apiVersion: v1
+kind: Service
+metadata:
+  name: leasenode-2
+  labels:
+    app.kubernetes.io/name: leasenode
+    app.kubernetes.io/instance: leasenode
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/component: member
+spec:
+  # Peers must reach each other before they can become ready.
+  publishNotReadyAddresses: true
+  selector:
+    statefulset.kubernetes.io/pod-name: leasenode-2
+  ports:
+    - {name: peer, port: 7101}
+    - {name: api, port: 7201}
+    - {name: http, port: 7301}
+---
+# The address of a member. That of its pod changes at each restart, and DNS caches would lag behind.
+apiVersion: v1
+kind: Service
+metadata:
+  name: leasenode-3
+  labels:
+    app.kubernetes.io/name: leasenode
+    app.kubernetes.io/instance: leasenode
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/component: member
+spec:
+  # Peers must reach each other before they can become ready.
+  publishNotReadyAddresses: true
+  selector:
+    statefulset.kubernetes.io/pod-name: leasenode-3
+  ports:
+    - {name: peer, port: 7101}
+    - {name: api, port: 7201}
+    - {name: http, port: 7301}
+---
+# The address of a member. That of its pod changes at each restart, and DNS caches would lag behind.
+apiVersion: v1
+kind: Service
+metadata:
+  name: leasenode-4
+  labels:
+    app.kubernetes.io/name: leasenode
+    app.kubernetes.io/instance: leasenode
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/component: member
+spec:
+  # Peers must reach each other before they can become ready.
+  publishNotReadyAddresses: true
+  selector:
+    statefulset.kubernetes.io/pod-name: leasenode-4
+  ports:
+    - {name: peer, port: 7101}
+    - {name: api, port: 7201}
+    - {name: http, port: 7301}
 ---
 # The client entry point: any ready node. Responses identify the leader.
 apiVersion: v1
@@ -146,7 +218,7 @@ subjects:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: leasenode-setup-bb8f6e41
+  name: leasenode-setup-fd135eca
   labels:
     app.kubernetes.io/name: leasenode-setup
     app.kubernetes.io/instance: leasenode
@@ -184,10 +256,10 @@ spec:
             - leasenode
             - --namespace=$(POD_NAMESPACE)
             - --credentials=/etc/leasenode/kubernetes
-            - --job=leasenode-setup-bb8f6e41
+            - --job=leasenode-setup-fd135eca
             - --replicas=3
             - --epoch-floor=0
-          image: ghcr.io/leasenode/leasenode:0.1.0
+          image: leasenode:0.1.0
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
@@ -205,7 +277,7 @@ spec:
                 fieldRef:
                   fieldPath: metadata.namespace
             - name: LEASENODE_ENDPOINTS
-              value: leasenode-0.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7201,leasenode-1.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7201,leasenode-2.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7201
+              value: leasenode-0.$(POD_NAMESPACE).svc.cluster.local:7201,leasenode-1.$(POD_NAMESPACE).svc.cluster.local:7201,leasenode-2.$(POD_NAMESPACE).svc.cluster.local:7201
           resources:
             limits:
               memory: 512Mi
@@ -235,10 +307,10 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
   annotations:
     # Only this Job may act. A failed upgrade can leave another one running.
-    leasenode/setup-job: leasenode-setup-bb8f6e41
+    leasenode/setup-job: leasenode-setup-fd135eca
 spec:
   replicas: 3
-  serviceName: leasenode-peers
+  serviceName: leasenode
   # Initialization needs three nodes running, and none becomes ready before it.
   podManagementPolicy: Parallel
   # Update one pod at a time, after the previous one has caught up (/readyz).
@@ -267,6 +339,10 @@ spec:
         runAsUser: 65532
         seccompProfile:
           type: RuntimeDefault
+      # Resolve the members' names without the search domains, some of which need external DNS.
+      dnsConfig:
+        options:
+          - {name: ndots, value: "3"}
       # No preStop hook is needed: on SIGTERM, a leader transfers leadership and exits in seconds.
       terminationGracePeriodSeconds: 30
       affinity:
@@ -291,17 +367,16 @@ spec:
             - serve
             - --id=$(POD_NAME)
             - --data-dir=/var/lib/leasenode
-            # Advertise stable DNS names. Listen on all interfaces, because the pod's own name may
-            # not resolve yet.
-            - --peer-addr=$(POD_NAME).leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7101
+            # Advertise the pod's own Service.
+            - --peer-addr=$(POD_NAME).$(POD_NAMESPACE).svc.cluster.local:7101
             - --peer-listen=:7101
-            - --api-addr=$(POD_NAME).leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7201
+            - --api-addr=$(POD_NAME).$(POD_NAMESPACE).svc.cluster.local:7201
             - --api-listen=:7201
             - --metrics-addr=:7301
-            - --cluster=leasenode-0=leasenode-0.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7101,leasenode-1=leasenode-1.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7101,leasenode-2=leasenode-2.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7101
+            - --cluster=leasenode-0=leasenode-0.$(POD_NAMESPACE).svc.cluster.local:7101,leasenode-1=leasenode-1.$(POD_NAMESPACE).svc.cluster.local:7101,leasenode-2=leasenode-2.$(POD_NAMESPACE).svc.cluster.local:7101
             - --max-keys=2000000
             - --log-format=json
-          image: ghcr.io/leasenode/leasenode:0.1.0
+          image: leasenode:0.1.0
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
@@ -319,7 +394,7 @@ spec:
                 fieldRef:
                   fieldPath: metadata.namespace
             - name: LEASENODE_ENDPOINTS
-              value: leasenode-0.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7201,leasenode-1.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7201,leasenode-2.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7201
+              value: leasenode-0.$(POD_NAMESPACE).svc.cluster.local:7201,leasenode-1.$(POD_NAMESPACE).svc.cluster.local:7201,leasenode-2.$(POD_NAMESPACE).svc.cluster.local:7201
             - name: LEASENODE_ALLOWED_HOSTS
               value: leasenode,leasenode.$(POD_NAMESPACE),leasenode.$(POD_NAMESPACE).svc,leasenode.$(POD_NAMESPACE).svc.cluster.local
           ports:
@@ -344,11 +419,11 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # Ready means in contact with a leader, caught up and not out of disk space. Three
-          # failures take 6 s, so an election does not remove all pods from the Service.
+          # Ready means a voter that is in contact with a leader, caught up and not out of disk space.
+          # Three failures take 6 s, so an election does not remove all pods from the Service.
           readinessProbe:
             httpGet:
-              path: /readyz
+              path: /readyz?voter
               port: http
             periodSeconds: 3
             timeoutSeconds: 2
@@ -368,8 +443,7 @@ spec:
             - kubernetes
             - join
             - $(POD_NAME)
-            - --node=$(POD_NAME).leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7201
-          image: ghcr.io/leasenode/leasenode:0.1.0
+          image: leasenode:0.1.0
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
@@ -387,7 +461,7 @@ spec:
                 fieldRef:
                   fieldPath: metadata.namespace
             - name: LEASENODE_ENDPOINTS
-              value: leasenode-0.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7201,leasenode-1.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7201,leasenode-2.leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7201
+              value: leasenode-0.$(POD_NAMESPACE).svc.cluster.local:7201,leasenode-1.$(POD_NAMESPACE).svc.cluster.local:7201,leasenode-2.$(POD_NAMESPACE).svc.cluster.local:7201
           resources:
             limits:
               memory: 512Mi

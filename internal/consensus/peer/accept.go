@@ -68,9 +68,6 @@ func (p *Port) respond(conn net.Conn) (Handshake, error) {
 		return handshake, errors.Join(rejected, writeHandshake(conn, Handshake{ID: p.cfg.Identity.ID, Rejection: rejected.Reason}))
 	}
 	err = p.verifyCaller(handshake)
-	if err == nil && handshake.Purpose == PurposeRaft {
-		p.sources.record(handshake.ID, conn.RemoteAddr())
-	}
 	response := p.responseTo(handshake)
 	if rejected, ok := errors.AsType[*RejectedError](err); ok {
 		response.Rejection = rejected.Reason

@@ -61,8 +61,6 @@ type Port struct {
 	stop      context.CancelFunc
 	wg        sync.WaitGroup
 	listeners map[Purpose]*muxListener
-	// sources tracks the hosts that raft connections come from.
-	sources *sourceHosts
 
 	mu            sync.Mutex
 	peers         map[string]Handshake // the latest handshake of each peer, by raft ID
@@ -87,7 +85,7 @@ func (p *Port) handshakeTimeout() time.Duration { return p.cfg.Timeout * 3 / 5 }
 // handshakes.
 func OpenPort(cfg PortConfig) *Port {
 	cfg.Timeout = cmp.Or(cfg.Timeout, DefaultTimeout)
-	p := &Port{cfg: cfg, peers: map[string]Handshake{}, pending: map[string]pendingNode{}, warned: map[string]string{}, listeners: map[Purpose]*muxListener{}, handshaking: map[net.Conn]struct{}{}, outgoing: map[*activity]struct{}{}, rejections: map[string]string{}, sources: newSourceHosts()}
+	p := &Port{cfg: cfg, peers: map[string]Handshake{}, pending: map[string]pendingNode{}, warned: map[string]string{}, listeners: map[Purpose]*muxListener{}, handshaking: map[net.Conn]struct{}{}, outgoing: map[*activity]struct{}{}, rejections: map[string]string{}}
 	p.ctx, p.stop = context.WithCancel(context.Background())
 	for _, purpose := range []Purpose{PurposeRaft, PurposeCall, PurposePing} {
 		p.listeners[purpose] = newMuxListener(cfg.Listener.Addr())
@@ -218,11 +216,15 @@ func (p *Port) dialWith(ctx context.Context, id string, handshake Handshake) (ne
 	if !ok {
 		return nil, Handshake{}, fmt.Errorf("dial node %q: not a known member of the cluster", id)
 	}
-	conn, response, err := p.reach(ctx, id, addr, handshake)
+	conn, err := p.connect(ctx, addr)
 	if err != nil {
-		return nil, response, err
+		return nil, Handshake{}, fmt.Errorf("dial node %q: %w", id, err)
 	}
-	if response.Rejection != "" {
+	response, err := p.exchange(ctx, conn, handshake)
+	if err == nil && response.ID != NodeName(id) {
+		err = &RejectedError{ID: id, Reason: fmt.Sprintf("node %q responded at %s: check the addresses in --cluster and --dial", response.ID, addr)}
+	}
+	if err == nil && response.Rejection != "" {
 		if p.membership().Exists() {
 			_ = p.authenticate(response) // the reason may be that this node was removed or rolled back
 		}

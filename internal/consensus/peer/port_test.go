@@ -39,7 +39,7 @@ type testPeers struct {
 	addrs map[string]string
 	log   io.Writer    // may be nil
 	dials atomic.Int64 // of all ports together
-	// dial, if not nil, is used by all ports. Then addrs can have names.
+	// dial, if not nil, is used by all ports.
 	dial func(ctx context.Context, addr string) (net.Conn, error)
 	// security is that of the ports by the id of their node; none for no TLS.
 	security map[string]*peer.Security

@@ -15,9 +15,9 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 {{- end -}}
 
-{{/* DNS domain of the pods. The kubelet expands the namespace. */}}
+{{/* DNS domain of the pods' Services. The kubelet expands the namespace. */}}
 {{- define "leasenode.domain" -}}
-{{ include "leasenode.name" . }}-peers.$(POD_NAMESPACE).svc.{{ .Values.clusterDomain }}
+$(POD_NAMESPACE).svc.{{ .Values.clusterDomain }}
 {{- end -}}
 
 {{/*
@@ -31,7 +31,7 @@ quorum of five includes one of them.
 {{- end -}}
 {{- end -}}
 
-{{/* Client addresses of the initial members. Unlike the Service, they reach unready pods. */}}
+{{/* Client addresses of the initial members. Unlike the main Service, they reach unready pods. */}}
 {{- define "leasenode.endpoints" -}}
 {{- range $i := until (int (min 3 .Values.replicas)) -}}
 {{- if $i }},{{ end }}{{ include "leasenode.name" $ }}-{{ $i }}.{{ include "leasenode.domain" $ }}:7201

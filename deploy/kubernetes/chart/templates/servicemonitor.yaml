@@ -11,11 +11,11 @@ metadata:
 spec:
   # The alerts rely on the labels job, cluster and instance.
   jobLabel: app.kubernetes.io/name
-  # Select the headless Service, which includes unready pods.
+  # Select the members' Services, which include unready pods.
   selector:
     matchLabels:
       {{- include "leasenode.selector" . | nindent 6 }}
-      app.kubernetes.io/component: peers
+      app.kubernetes.io/component: member
   endpoints:
     - port: http
       interval: {{ .Values.serviceMonitor.interval }}

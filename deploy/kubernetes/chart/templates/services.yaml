@@ -1,28 +1,25 @@
-# Provides pod DNS names for peers and for clients that follow the leader.
+{{- /* All five always exist, so that DNS has nothing to update when the cluster is scaled. */}}
+{{- range $i := until 5 }}
+{{- $pod := printf "%s-%d" (include "leasenode.name" $) $i -}}
+# The address of a member. That of its pod changes at each restart, and DNS caches would lag behind.
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ include "leasenode.name" . }}-peers
+  name: {{ $pod }}
   labels:
-    {{- include "leasenode.labels" . | nindent 4 }}
-    app.kubernetes.io/component: peers
+    {{- include "leasenode.labels" $ | nindent 4 }}
+    app.kubernetes.io/component: member
 spec:
-  clusterIP: None
-  # Peers must resolve each other before they can become ready.
+  # Peers must reach each other before they can become ready.
   publishNotReadyAddresses: true
   selector:
-    {{- include "leasenode.selector" . | nindent 4 }}
+    statefulset.kubernetes.io/pod-name: {{ $pod }}
   ports:
-    - name: peer
-      port: 7101
-      targetPort: peer
-    - name: api
-      port: 7201
-      targetPort: api
-    - name: http
-      port: 7301
-      targetPort: http
+    - {name: peer, port: 7101}
+    - {name: api, port: 7201}
+    - {name: http, port: 7301}
 ---
+{{ end -}}
 # The client entry point: any ready node. Responses identify the leader.
 apiVersion: v1
 kind: Service

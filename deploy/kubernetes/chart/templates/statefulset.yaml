@@ -9,7 +9,7 @@ metadata:
     leasenode/setup-job: {{ include "leasenode.setupName" . }}
 spec:
   replicas: {{ .Values.replicas }}
-  serviceName: {{ include "leasenode.name" . }}-peers
+  serviceName: {{ include "leasenode.name" . }}
   # Initialization needs three nodes running, and none becomes ready before it.
   podManagementPolicy: Parallel
   # Update one pod at a time, after the previous one has caught up (/readyz).
@@ -29,6 +29,10 @@ spec:
       serviceAccountName: {{ include "leasenode.name" . }}
       {{- end }}
       {{- include "leasenode.pod" . | nindent 6 }}
+      # Resolve the members' names without the search domains, some of which need external DNS.
+      dnsConfig:
+        options:
+          - {name: ndots, value: "3"}
       # No preStop hook is needed: on SIGTERM, a leader transfers leadership and exits in seconds.
       terminationGracePeriodSeconds: 30
       {{- with .Values.priorityClassName }}
@@ -64,8 +68,7 @@ spec:
             - serve
             - --id=$(POD_NAME)
             - --data-dir=/var/lib/leasenode
-            # Advertise stable DNS names. Listen on all interfaces, because the pod's own name may
-            # not resolve yet.
+            # Advertise the pod's own Service.
             - --peer-addr=$(POD_NAME).{{ include "leasenode.domain" . }}:7101
             - --peer-listen=:7101
             - --api-addr=$(POD_NAME).{{ include "leasenode.domain" . }}:7201
@@ -120,11 +123,11 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # Ready means in contact with a leader, caught up and not out of disk space. Three
-          # failures take 6 s, so an election does not remove all pods from the Service.
+          # Ready means a voter that is in contact with a leader, caught up and not out of disk space.
+          # Three failures take 6 s, so an election does not remove all pods from the Service.
           readinessProbe:
             httpGet:
-              path: /readyz
+              path: /readyz?voter
               port: http
               {{- if .Values.tls.enabled }}
               scheme: HTTPS
@@ -150,7 +153,6 @@ spec:
             - kubernetes
             - join
             - $(POD_NAME)
-            - --node=$(POD_NAME).{{ include "leasenode.domain" . }}:7201
           {{- include "leasenode.container" (dict "root" . "identity" "admin") | nindent 10 }}
           resources:
             {{- toYaml .Values.helperResources | nindent 12 }}
