@@ -116,8 +116,11 @@ test-images: test-binaries ## test the container images and deploy/compose; need
 	@$(GO_TEST) ./deploy/containertest -count=1 -v -timeout 20m $(ARGS)
 
 .PHONY: test-kubernetes
-test-kubernetes: test-binaries ## execute the Kubernetes guide (Linux); needs root; ARGS="-run TestGuide/Helm"
-	@cd deploy/kubernetes/charttest && $(GO_TEST) ./guidetest -count=1 -v -timeout 40m -guide $(ARGS)
+test-kubernetes: test-binaries image-files ## install Kubernetes and execute its guide (Debian); needs root; ARGS="-run TestGuide/disruptions"
+	.ci/install kubernetes
+	CGO_ENABLED=0 $(GO) build -o $(TEST_BIN)/ ./deploy/compose/demo
+	$(GO) build -C deploy/kubernetes/charttest -o $(TEST_BIN)/ ./certmanager
+	@cd deploy/kubernetes/charttest && $(GO_TEST) -exec="$$PWD/with-cluster" ./guidetest -count=1 -v -parallel 4 -timeout 40m $(ARGS)
 
 .PHONY: test-systemd
 test-systemd: build ## execute the systemd guide on three containers (Debian); needs root; ARGS=tls|plain

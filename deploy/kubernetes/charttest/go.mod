@@ -5,7 +5,6 @@ go 1.26.0
 require (
 	github.com/leasenode/leasenode v0.0.0
 	github.com/prometheus-operator/prometheus-operator/pkg/apis/monitoring v0.96.0
-	golang.org/x/net v0.63.0
 	helm.sh/helm/v4 v4.3.3
 	k8s.io/api v0.37.3
 	k8s.io/apimachinery v0.37.3
@@ -55,6 +54,7 @@ require (
 	go.yaml.in/yaml/v2 v2.4.4 // indirect
 	go.yaml.in/yaml/v3 v3.0.6 // indirect
 	golang.org/x/crypto v0.59.0 // indirect
+	golang.org/x/net v0.63.0 // indirect
 	golang.org/x/oauth2 v0.38.0 // indirect
 	golang.org/x/sys v0.50.0 // indirect
 	golang.org/x/term v0.48.0 // indirect

@@ -25,6 +25,7 @@ func TestVersionsAgree(t *testing.T) {
 		{"deploy/kubernetes/chart/Chart.yaml", `(?m)^version: (.*)$`},
 		{"deploy/kubernetes/chart/Chart.yaml", `(?m)^appVersion: (.*)$`},
 		{"deploy/kubernetes/manifests/leasenode.yaml", `(?m)^ *image: .*:(.*)$`},
+		{"deploy/kubernetes/README.md", `(?m)^make image .*:(.*)$`},
 		{"cmd/leasenode/version.go", `(?m)^const release = "(.*)"$`},
 		{"holder/statestore/bucket/go.mod", `(?m)leasenode/leasenode v(.*)$`},
 		{"clients/typescript/package.json", `"version": "(.*)"`},

@@ -1,13 +1,16 @@
 package guidetest
 
-import "strings"
+import (
+	"strings"
+	"sync/atomic"
+)
 
 type guide struct{ blocks []*block }
 
 // block is a fenced code block.
 type block struct {
 	heading, text string
-	used          bool
+	used          atomic.Bool
 }
 
 func parseGuide(markdown string) *guide {
@@ -37,7 +40,7 @@ func (t terminal) block(heading, keyword string) string {
 	t.Helper()
 	for _, b := range t.guide.blocks {
 		if b.heading == heading && strings.Contains(b.text, keyword) {
-			b.used = true
+			b.used.Store(true)
 			return b.text
 		}
 	}
@@ -62,7 +65,7 @@ func (t terminal) inline(command string) string {
 
 func testEveryBlockRan(t terminal) {
 	for _, b := range t.guide.blocks {
-		if !b.used {
+		if !b.used.Load() {
 			t.Errorf("no test ran this block under %q:\n%s", b.heading, b.text)
 		}
 	}

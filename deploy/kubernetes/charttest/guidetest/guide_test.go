@@ -2,14 +2,16 @@ package guidetest
 
 import (
 	"fmt"
+	"os"
 	"regexp"
 	"strings"
 	"testing"
 )
 
 const (
-	install = "helm install leasenode deploy/kubernetes/chart --wait --wait-for-jobs "
-	upgrade = "helm upgrade leasenode deploy/kubernetes/chart --wait --wait-for-jobs "
+	chart   = " leasenode deploy/kubernetes/chart --set image.repository=$REGISTRY/leasenode "
+	install = "helm install" + chart + "--wait --wait-for-jobs "
+	upgrade = "helm upgrade" + chart + "--wait --wait-for-jobs "
 	rollout = "kubectl rollout status statefulset/leasenode"
 	cli     = "kubectl exec leasenode-0 -c leasenode -- /leasenode "
 
@@ -20,20 +22,36 @@ const (
 	existingPods = "kubectl get pod leasenode-{0,1,2} -o jsonpath='{.items[*].metadata.uid} {..restartCount}'"
 )
 
-// TestGuide executes every code block in the guide. Each scenario leaves the namespace empty.
-func TestGuide(t *testing.T) {
-	if !*wholeGuide {
-		t.Skip("run make test-kubernetes")
+// TestGuide executes the code blocks in the guide. Each scenario has its own namespace.
+func TestGuide(test *testing.T) {
+	if os.Getenv("DISPOSABLE_KUBERNETES") == "" {
+		test.Skip("run make test-kubernetes")
 	}
-	withCluster(t, func(t terminal) {
-		_ = t.run("Helm", testHelm) &&
-			t.run("rendered manifests", testRenderedManifests) &&
-			t.run("plain manifests", testPlainManifests) &&
-			t.run("growing again", testGrowingAgain) &&
-			t.run("enabling TLS", testEnablingTLS) &&
-			t.run("without a backup", testRecoveryWithoutBackup) &&
-			t.run("every block ran", testEveryBlockRan)
+	t := terminal{T: test}
+	t.guide = parseGuide(t.read("deploy/kubernetes/README.md"))
+	// These need a registry. The cluster has images of the same files instead.
+	t.block("Deploy on Kubernetes", "docker push")
+	t.block("Deploy a service", "docker push")
+	t.in("orders")
+
+	t.run("disruptions", func(t terminal) { testDisruptions(t.in("default")) }) // alone, because it measures time
+	t.run("procedures", func(t terminal) {
+		for name, scenario := range map[string]func(terminal){
+			"helm":               testHelm,
+			"rendered-manifests": testRenderedManifests,
+			"plain-manifests":    testPlainManifests,
+			"secure-install":     testSecureInstall,
+			"growing-again":      testGrowingAgain,
+			"enabling-tls":       testEnablingTLS,
+			"without-a-backup":   testRecoveryWithoutBackup,
+		} {
+			t.run(name, func(t terminal) {
+				t.Parallel()
+				scenario(t.in(name))
+			})
+		}
 	})
+	t.run("every block ran", testEveryBlockRan)
 }
 
 func testHelm(t terminal) {
@@ -42,11 +60,6 @@ func testHelm(t terminal) {
 	t.expectVoters(3)
 	t.unchanged(record, func() { t.sh(upgrade + "--values my-values.yaml") })
 	h := startHolders(t, t.serviceAccount())
-
-	t.follow("Replace a lost volume", "pvc/data-leasenode-0")
-	t.await(t.inline("leasenode-0 is a voter"), "kubectl logs leasenode-0 -c join")
-	t.expectVoters(3)
-	h.expectUndisturbed()
 
 	scale := func(n int) {
 		t.unchanged(existingPods, func() { t.follow("Scale the cluster", fmt.Sprint("replicas=", n)) })
@@ -60,7 +73,6 @@ func testHelm(t terminal) {
 	h.expectHigherEpochs()
 	scale(3)
 
-	t.sh("kubectl rollout restart statefulset/leasenode; " + rollout)
 	t.sh(t.inline("kubectl exec leasenode-0 -- /leasenode status"))
 	h.expectUndisturbed()
 
@@ -88,7 +100,7 @@ func testRenderedManifests(t terminal) {
 {apiVersion: cert-manager.io/v1, kind: Issuer, metadata: {name: my-ca}, spec: {ca: {secretName: my-ca}}}`)
 	t.sh("kubectl apply -f issuer.yaml")
 	apply := func(values string) {
-		t.sh("helm template leasenode deploy/kubernetes/chart --values my-values.yaml --set tls.issuerRef.name=my-ca,backup.enabled=true," + values + " >rendered.yaml")
+		t.sh("helm template" + chart + "--values my-values.yaml --set tls.issuerRef.name=my-ca,backup.enabled=true," + values + " >rendered.yaml")
 		t.sh("kubectl apply -f rendered.yaml --prune --selector app.kubernetes.io/instance=leasenode")
 	}
 	sync := func(replicas int, values string) {
@@ -132,11 +144,11 @@ func testPlainManifests(t terminal) {
 		t.sh("kubectl delete configmap leasenode-cluster; kubectl delete job" + setupJob)
 		apply()
 	})
-	t.sh(t.inline("kubectl apply -f deploy/kubernetes/manifests/backup.yaml"))
+	t.sh(strings.ReplaceAll(t.block("Deploy on Kubernetes", "kubectl apply"), "leasenode.yaml", t.inline("backup.yaml")))
 	t.backUp()
 	h.expectUndisturbed()
 	h.stop()
-	t.sh("kubectl delete -f deploy/kubernetes/manifests")
+	t.sh("kubectl delete --filename=deploy/kubernetes/manifests/{leasenode,backup}.yaml")
 	t.startOver()
 }
 

@@ -16,10 +16,7 @@ import (
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
-const (
-	endpoint = "leasenode.default.svc:7201"
-	ttl      = 15 * time.Second
-)
+const ttl = 15 * time.Second
 
 // pythonHolder prints its tenure after every renewal.
 const pythonHolder = `
@@ -82,7 +79,7 @@ func (h *holders) stop() {
 }
 
 func (h *holders) startGo(ctx context.Context, login credentials) {
-	store, err := client.Dial([]string{endpoint}, client.WithTLS(client.TLSFiles{CA: login.ca}), client.WithTokenFile(login.token))
+	store, err := client.Dial([]string{h.t.endpoint()}, client.WithTLS(client.TLSFiles{CA: login.ca}), client.WithTokenFile(login.token))
 	h.t.check(err)
 	owner, err := holder.New(store, holder.Config{Owner: holder.DefaultOwner(), TTL: ttl})
 	h.t.check(err)
@@ -113,7 +110,7 @@ func (h *holders) startPython(ctx context.Context, login credentials) {
 	}
 	cmd := exec.CommandContext(ctx, strings.TrimSpace(string(python)), "-Bc", pythonHolder, fmt.Sprint(ttl.Seconds()))
 	cmd.Env = append(os.Environ(), "PYTHONPATH="+repository+"/clients/python/src",
-		"LEASENODE_ENDPOINTS="+endpoint, "LEASENODE_TLS_CA="+login.ca, "LEASENODE_TOKEN_FILE="+login.token)
+		"LEASENODE_ENDPOINTS="+h.t.endpoint(), "LEASENODE_TLS_CA="+login.ca, "LEASENODE_TOKEN_FILE="+login.token)
 	cmd.Stderr = h.t.Output()
 	out, err := cmd.StdoutPipe()
 	h.t.check(err)

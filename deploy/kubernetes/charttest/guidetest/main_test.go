@@ -1,19 +1,14 @@
-// Package guidetest executes the Kubernetes guide against a local control plane.
+// Package guidetest executes the Kubernetes guide in the cluster that ../with-cluster starts.
 package guidetest
 
 import (
 	"context"
-	"flag"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/leasenode/leasenode/deploy/kubernetes/charttest/localkube"
-	"github.com/leasenode/leasenode/internal/test/proctest"
 )
 
 const (
@@ -21,43 +16,27 @@ const (
 	timeout    = 6 * time.Minute // longer than Helm's
 )
 
-var wholeGuide = flag.Bool("guide", false, "execute the whole guide, and fail if this host cannot")
-
 // terminal runs commands in a directory that looks like a clone of the repository. It also has the
 // guide's values, as my-values.yaml.
 type terminal struct {
 	*testing.T
-	cluster *localkube.Cluster
-	guide   *guide
-	dir     string
+	namespace string
+	guide     *guide
+	dir       string
 }
 
-func withCluster(t *testing.T, test func(terminal)) {
-	if err := localkube.Available(); err != nil {
-		if *wholeGuide {
-			t.Fatal(err)
-		}
-		t.Skipf("needs Linux, root and the tools from .ci/install: %v", err)
-	}
-	term := terminal{T: t, dir: t.TempDir()}
-	var programs proctest.Binaries
-	t.Cleanup(func() { _ = programs.Remove() })
-	image := localkube.Image{
-		Binary: programs.Leasenode(t), Entrypoint: "/leasenode",
-		Env: regexp.MustCompile(`LEASENODE_\w+=\S+`).FindAllString(term.read("deploy/image/Dockerfile"), -1),
-	}
-	t.Setenv(proctest.DirEnv, filepath.Dir(image.Binary))
-	t.Setenv("PATH", filepath.Dir(image.Binary)+":"+os.Getenv("PATH"))
-	localkube.Run(t, image, func(cluster *localkube.Cluster) {
-		term.cluster, term.guide = cluster, parseGuide(term.read("deploy/kubernetes/README.md"))
-		deploy, err := filepath.Abs(repository + "/deploy")
-		term.check(err)
-		term.check(os.Symlink(deploy, term.path("deploy")))
-		term.write("my-values.yaml", term.block("Authentication and permissions", "policy:"))
-		term.sh("kubectl create namespace orders; kubectl -n orders create serviceaccount worker")
-		term.sh("kubectl -n orders create token worker --audience=leasenode >token")
-		test(term)
-	})
+// in returns a terminal with its own directory, whose commands use a namespace by default.
+func (t terminal) in(namespace string) terminal {
+	t.namespace, t.dir = namespace, t.TempDir()
+	deploy, err := filepath.Abs(repository + "/deploy")
+	t.check(err)
+	t.check(os.Symlink(deploy, t.path("deploy")))
+	t.write("my-values.yaml", t.block("Authentication and permissions", "policy:"))
+	t.write("namespace.yaml", "apiVersion: v1\nkind: Namespace\nmetadata: {name: "+namespace+", labels: {pod-security.kubernetes.io/enforce: restricted}}")
+	t.sh("cp " + os.Getenv("KUBECONFIG") + " kubeconfig; kubectl config set-context --current --namespace=" + namespace)
+	t.sh("kubectl apply -f namespace.yaml; kubectl -n orders wait serviceaccount/default --for=create")
+	t.sh("kubectl -n orders create token default --audience=leasenode >token")
+	return t
 }
 
 func (t terminal) run(name string, test func(terminal)) bool {
@@ -73,6 +52,7 @@ func (t terminal) try(script string) (string, error) {
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "bash", "-euo", "pipefail", "-c", script)
 	cmd.Dir, cmd.WaitDelay = t.dir, 10*time.Second
+	cmd.Env = append(os.Environ(), "KUBECONFIG="+t.path("kubeconfig"), "LEASENODE_ENDPOINTS="+t.endpoint())
 	out, err := cmd.CombinedOutput()
 	return strings.TrimSpace(string(out)), err
 }
@@ -83,7 +63,7 @@ func (t terminal) sh(script string) string {
 	t.Logf("%s $ %s", time.Now().Format(time.TimeOnly), script)
 	out, err := t.try(script)
 	if err != nil {
-		state, _ := t.try("kubectl get pods,jobs,pvc; kubectl events --types=Warning | tail")
+		state, _ := t.try("kubectl get pods,jobs,pvc; kubectl events --types=Warning | tail; kubectl logs --selector app.kubernetes.io/instance --all-containers --prefix")
 		t.Fatalf("%v\n%s\n\n%s", err, out, state)
 	}
 	return out
@@ -128,6 +108,8 @@ func (t terminal) saveSecret(name string) {
 	t.sh(strings.ReplaceAll(`mkdir -p NAME; kubectl get secret leasenode-NAME-tls --template '{{range $k, $v := .data}}{{println $k $v}}{{end}}' |
 		while read -r file data; do base64 -d <<<"$data" >NAME/$file; done`, "NAME", name))
 }
+
+func (t terminal) endpoint() string { return "leasenode." + t.namespace + ".svc:7201" }
 
 func (t terminal) path(name string) string { return filepath.Join(t.dir, name) }
 

@@ -4,31 +4,29 @@ import (
 	"crypto"
 	"crypto/rsa"
 	"crypto/sha256"
+	"crypto/x509"
 	"encoding/base64"
 	"encoding/json"
+	"encoding/pem"
 	"fmt"
 	"strings"
-	"testing"
 	"time"
 )
 
-const acquire = "leasenode acquire --endpoints=leasenode:7201 --timeout=1m --tls-ca=server/ca.crt --owner=a "
+const acquire = "leasenode acquire --timeout=1m --tls-ca=server/ca.crt --owner=a "
 
-// TestSecureInstall installs the chart with the guide's policy and every optional identity.
-func TestSecureInstall(t *testing.T) {
-	withCluster(t, func(t terminal) {
-		t.cluster.Define("monitoring.coreos.com", "ServiceMonitor")
-		t.cluster.Define("monitoring.coreos.com", "PrometheusRule")
-		t.sh(install + "--values my-values.yaml --set backup.enabled=true,serviceMonitor.enabled=true,prometheusRule.enabled=true")
-		t.expectVoters(3)
-		t.backUp()
-		t.fails("violates podsecurity", "kubectl run unrestricted --image=leasenode")
-		for _, name := range []string{"peer", "server", "metrics", "backup"} {
-			t.saveSecret(name)
-		}
-		t.run("certificates", testCertificates)
-		t.run("tokens", testTokens)
-	})
+// testSecureInstall installs the chart with the guide's policy and every optional identity.
+func testSecureInstall(t terminal) {
+	t.sh(install + "--values my-values.yaml --set backup.enabled=true,serviceMonitor.enabled=true,prometheusRule.enabled=true")
+	t.expectVoters(3)
+	t.backUp()
+	t.fails("violates podsecurity", "kubectl run unrestricted --image=leasenode")
+	for _, name := range []string{"peer", "server", "metrics", "backup"} {
+		t.saveSecret(name)
+	}
+	t.run("certificates", testCertificates)
+	t.run("tokens", testTokens)
+	t.follow("Uninstall", "helm uninstall")
 }
 
 func testCertificates(t terminal) {
@@ -40,7 +38,7 @@ func testCertificates(t terminal) {
 		t.fails("differ", "cmp peer/ca.crt "+name+"/ca.crt")
 		t.fails(want.acquire, fmt.Sprintf(acquire+"orders/7 --tls-cert=%s/tls.crt --tls-key=%[1]s/tls.key", name))
 		t.await(want.metrics, fmt.Sprintf("cd %s; curl -sS -o /dev/null -w '%%{http_code}' --cacert ca.crt --cert tls.crt --key tls.key "+
-			"--connect-to ::leasenode-0.leasenode-peers: https://leasenode:7301/metrics", name))
+			"--connect-to ::leasenode-0.%s.svc: https://leasenode:7301/metrics", name, t.namespace))
 	}
 }
 
@@ -53,7 +51,7 @@ func testTokens(t terminal) {
 	for name, bad := range map[string]string{
 		"expired":        t.resign(token, "exp", time.Now().Add(-time.Second).Unix()),
 		"unsigned":       base64.RawURLEncoding.EncodeToString([]byte(`{"alg":"none"}`)) + "." + strings.Split(token, ".")[1] + ".",
-		"wrong-audience": t.sh("kubectl -n orders create token worker --audience=other"),
+		"wrong-audience": t.sh("kubectl -n orders create token default --audience=other"),
 		"wrong-issuer":   t.resign(token, "iss", "https://other.example"),
 	} {
 		t.write(name, bad)
@@ -75,7 +73,10 @@ func (t terminal) resign(token, claim string, value any) string {
 	t.check(err)
 	signed := parts[0] + "." + base64.RawURLEncoding.EncodeToString(payload)
 	digest := sha256.Sum256([]byte(signed))
-	signature, err := rsa.SignPKCS1v15(nil, t.cluster.TokenKey, crypto.SHA256, digest[:])
+	block, _ := pem.Decode([]byte(t.sh("cat /etc/kubernetes/pki/sa.key")))
+	key, err := x509.ParsePKCS1PrivateKey(block.Bytes)
+	t.check(err)
+	signature, err := rsa.SignPKCS1v15(nil, key, crypto.SHA256, digest[:])
 	t.check(err)
 	return signed + "." + base64.RawURLEncoding.EncodeToString(signature)
 }

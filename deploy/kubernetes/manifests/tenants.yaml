@@ -1,0 +1,59 @@
+# A service whose tenants each have one owner. See ../README.md#deploy-a-service.
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: tenants}
+spec:
+  replicas: 3
+  selector:
+    matchLabels: {app: tenants}
+  template:
+    metadata:
+      labels: {app: tenants}
+    spec:
+      securityContext:
+        runAsNonRoot: true
+        seccompProfile: {type: RuntimeDefault}
+      containers:
+        - name: tenants
+          image: leasenode-demo
+          imagePullPolicy: IfNotPresent
+          # As the application's parent, the proxy can release the keys as soon as it exits.
+          command:
+            - /leasenode
+            - proxy
+            - --listen=:8080
+            - --metrics-addr=:8081
+            - --service=orders
+            - --key=/tenants/{key}/
+            - --endpoints=leasenode.default.svc:7201
+            - --tls-ca=/etc/leasenode/ca.crt
+            - --token-file=/etc/leasenode/token
+            - --
+            - /demo # your application, which listens on 127.0.0.1:$PORT
+          readinessProbe:
+            httpGet: {path: /readyz, port: 8081}
+            periodSeconds: 2
+          # Serve until the Service sends no new connections. SIGTERM then hands over the keys.
+          lifecycle:
+            preStop:
+              sleep: {seconds: 5}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: leasenode, mountPath: /etc/leasenode}
+      volumes:
+        - name: leasenode
+          projected:
+            sources:
+              - serviceAccountToken: {path: token, audience: leasenode}
+              - configMap: {name: leasenode-ca}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: tenants}
+spec:
+  selector: {app: tenants}
+  ports:
+    - {name: http, port: 80, targetPort: 8080}
