@@ -112,6 +112,7 @@ func (g *Gateway) Configure(server *http.Server) {
 	server.Protocols.SetUnencryptedHTTP2(true)
 	server.HTTP2 = cmp.Or(server.HTTP2, &http.HTTP2Config{})
 	server.HTTP2.MaxReceiveBufferPerStream = httpStreamWindow
+	server.HTTP2.SendPingTimeout, server.HTTP2.PingTimeout = pingAfter, pingTimeout // or a dead client stays in wait queues
 	server.ConnContext = func(ctx context.Context, conn net.Conn) context.Context {
 		return context.WithValue(ctx, gatewayConnKey{}, conn)
 	}

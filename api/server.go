@@ -32,6 +32,8 @@ const (
 	// pingTimeout is how long a client may take to acknowledge a ping or data. It allows for a round
 	// trip of 3 s with a retransmission.
 	pingTimeout = 10 * time.Second
+	// pingAfter is how long a connection may be silent before the server pings it.
+	pingAfter = 10 * time.Second
 	// connectTimeout limits the handshake of a connection.
 	connectTimeout = 10 * time.Second
 	// maxStreams limits the calls in flight on a client connection.
@@ -187,7 +189,7 @@ func newServer(n Config, intercept interceptors, streams uint32, options ...grpc
 		grpc.MaxSendMsgSize(wire.MaxResponseBytes),
 		grpc.ConnectionTimeout(connectTimeout),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: minPingInterval, PermitWithoutStream: true}),
-		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 10 * time.Second, Timeout: pingTimeout}),
+		grpc.KeepaliveParams(keepalive.ServerParameters{Time: pingAfter, Timeout: pingTimeout}),
 		grpc.WaitForHandlers(true),
 	)...)
 }
