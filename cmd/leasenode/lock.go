@@ -203,6 +203,7 @@ func (r *lockCall) run(ctx context.Context) error {
 	r.app.signals.Subscribe()
 	return r.app.withCluster(func(c clusterClient) error {
 		waiter := r.app.newWaitingClient(c, r.key, r.print)
+		defer waiter.outage.stop() // the holder restarts it while it resolves an abandoned acquire
 		h, err := holder.New(waiter, holder.Config{Owner: r.owner, TTL: r.ttl, Margin: r.margin(), Logger: slog.New(slog.DiscardHandler)})
 		if err != nil {
 			return err

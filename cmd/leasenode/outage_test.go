@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"strings"
 	"testing"
 	"time"
@@ -9,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/lease"
@@ -58,4 +60,26 @@ func TestRejectionIsNotAnOutage(t *testing.T) {
 			assert.Equal(t, rejection.Error()+"\n", stderr.String(), "messages")
 		})
 	}
+}
+
+// silentStore never responds to an acquire.
+type silentStore struct{ lease.Store }
+
+func (silentStore) Acquire(ctx context.Context, _ lease.AcquireRequest) (lease.Result, error) {
+	<-ctx.Done()
+	return lease.Result{}, lease.ErrOutcomeUnknown
+}
+
+func TestOutageIsNotReportedAfterLockHasFailed(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		var stderr logtest.Buffer
+		dial := func([]string, ...client.Option) (clusterClient, error) {
+			return fakeCluster{Store: silentStore{storeWithHeldKey(t)}}, nil
+		}
+		args := strings.Fields("lock free --wait 1m --timeout 30s -- true")
+		require.Equal(t, exitUnavailable, run(t.Context(), process{args: args, stderr: &stderr, dial: dial}))
+		printed := stderr.String()
+		time.Sleep(time.Hour)
+		assert.Equal(t, printed, stderr.String())
+	})
 }
