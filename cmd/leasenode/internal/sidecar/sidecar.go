@@ -142,7 +142,7 @@ func (p *proxy) listen(server *http.Server) error {
 // awaitCluster reports whether the cluster has responded. A rejection is final.
 func (p *proxy) awaitCluster() bool {
 	for p.serving.Err() == nil {
-		ctx, cancel := context.WithTimeout(p.serving, 5*time.Second)
+		ctx, cancel := context.WithTimeout(p.serving, max(5*time.Second, p.TTL/2)) // a slower cluster cannot sustain a lease
 		_, err := p.store.Get(ctx, lease.GetRequest{Key: p.Service + "/"})
 		cancel()
 		switch code := lease.CodeOf(err); {
