@@ -189,7 +189,8 @@ type gate struct {
 }
 
 func releaseThrough[Request, Result any](ctx context.Context, in *instance, req Request, call func(context.Context, Request) (Result, error)) (none Result, err error) {
-	if in.alive.Err() != nil && !await(ctx, in.app.exited) {
+	// A stop callback gives up when present ends, which can be visible before alive ends with it.
+	if cmp.Or(in.app.present.Err(), in.alive.Err()) != nil && !await(ctx, in.app.exited) {
 		return none, fmt.Errorf("the application is not known to have exited: %w", lease.ErrUnavailable)
 	}
 	return call(ctx, req)
