@@ -19,8 +19,8 @@ import (
 )
 
 const (
-	// supervisePatience is practically unlimited, because a replica fences itself.
-	supervisePatience       = 10 * 365 * 24 * time.Hour
+	// superviseMaxPause is practically unlimited, because a replica fences itself.
+	superviseMaxPause       = 10 * 365 * 24 * time.Hour
 	superviseReleaseTimeout = 3 * time.Second
 	superviseMaxBatches     = 4 // in flight
 )
@@ -112,7 +112,7 @@ func (s *superviseCall) run(ctx context.Context, args []string) error {
 	result := lockrun.Command{
 		Args: args, Env: append(slices.Clone(a.env), ondemand.SupervisorVariable+"="+s.token),
 		Stdin: a.stdin, Stdout: a.stdout, Stderr: a.stderr, Margin: 2 * time.Second, Grace: time.Second, Name: a.name,
-	}.Supervise(ctx, supervisePatience, &a.signals)
+	}.Supervise(ctx, superviseMaxPause, &a.signals)
 	exited()
 	releasing, cancel := context.WithTimeout(ctx, a.timeoutOr(superviseReleaseTimeout))
 	defer cancel()

@@ -60,15 +60,15 @@ func markUnsent(ctx context.Context, method string, req, reply any, conn *grpc.C
 	}
 	d := &delivery{}
 	err := invoke(context.WithValue(ctx, deliveryKey{}, d), method, req, reply, conn, opts...)
-	if err != nil && !d.started.Load() || isTurnedAway(err) {
+	if err != nil && !d.started.Load() || isProxyRejection(err) {
 		return wire.Unsent(err)
 	}
 	return err
 }
 
-// isTurnedAway reports whether a proxy, or a server without the method, rejected a call. These codes
+// isProxyRejection reports whether a proxy, or a server without the method, rejected a call. These codes
 // also stand for HTTP statuses 401, 403 and 404. Any other can follow an applied request.
-func isTurnedAway(err error) bool {
+func isProxyRejection(err error) bool {
 	code := status.Code(err)
 	return (code == codes.Unauthenticated || code == codes.PermissionDenied || code == codes.Unimplemented) && !wire.IsServerStatus(err)
 }

@@ -171,7 +171,7 @@ func (s *stream) end(why error) {
 	exhausted, _ := errors.AsType[*lease.ExhaustedError](wire.FromCall(why, wire.Mutates))
 	st := status.Convert(why)
 	switch why = status.Error(st.Code(), st.Message()); {
-	case replied && isTurnedAway(why): // too late to mean that no call was executed
+	case replied && isProxyRejection(why): // too late to mean that no call was executed
 		why = status.Error(codes.Unavailable, st.Message())
 	case !replied && (st.Code() == codes.Unimplemented || exhausted != nil && exhausted.Resource == StreamsResource):
 		why = errNoStreams // no call was executed

@@ -1,6 +1,6 @@
 // Package service tests a user's service from outside. It runs the replicas, appends unique values to
 // keys and reads them through every replica, and injects faults while writes are in flight. The service
-// reports nothing about itself: package check judges the responses. Start with [Start] and [Service.Inject].
+// reports nothing about itself: package check verifies the responses. Start with [Start] and [Service.Inject].
 package service
 
 import (
@@ -286,7 +286,7 @@ func (s *Service) Inject(ctx context.Context, kind nemesis.Kind) (err error) {
 	case nemesis.PartitionOwner:
 		heal := s.Cluster.Partition(victim.route)
 		sleep(ctx, s.remaining)
-		err = s.tempt(ctx, victim, keys)
+		err = s.readAfterTakeover(ctx, victim, keys)
 		heal()
 		sleep(ctx, time.Second)
 	case nemesis.TerminateOwner:
@@ -331,7 +331,7 @@ func (s *Service) recover(ctx context.Context, fault history.Fault, err error) e
 func (s *Service) pause(ctx context.Context, victim *replica, keys []*key, fault *history.Fault) error {
 	s.freeze(ctx, victim, keys, fault)
 	signal(victim.tree, suspend)
-	err := s.tempt(ctx, victim, keys)
+	err := s.readAfterTakeover(ctx, victim, keys)
 	fault.Until = s.Now()
 	s.Recorder.AddFault(*fault)
 	fault.Kind, fault.From = "resume-owner", fault.Until // the following wait is not that of a takeover
@@ -343,8 +343,8 @@ func (s *Service) pause(ctx context.Context, victim *replica, keys []*key, fault
 	return errors.Join(err, each(ctx, others, (*replica).start))
 }
 
-// tempt waits until the other replicas have written to every key, and then sends requests to the former owner.
-func (s *Service) tempt(ctx context.Context, former *replica, keys []*key) error {
+// readAfterTakeover waits until the other replicas have written to every key, and then reads from the former owner.
+func (s *Service) readAfterTakeover(ctx context.Context, former *replica, keys []*key) error {
 	err := s.awaitServed(ctx, former)
 	for _, k := range keys {
 		s.requests.Go(func() { s.read(s.load, former, k) })

@@ -30,12 +30,12 @@ type Lease interface {
 }
 
 // Supervise is like [Command.Run] for a command that depends on no single lease. The command is killed
-// when ctx ends, and stopped if this process does not respond to the guard for patience. It does not use Print.
-func (c Command) Supervise(ctx context.Context, patience time.Duration, signals *Signals) error {
+// when ctx ends, and stopped if this process does not respond to the guard for maxPause. It does not use Print.
+func (c Command) Supervise(ctx context.Context, maxPause time.Duration, signals *Signals) error {
 	c.Print = func(string, ...any) {} // its messages are about a lease
-	_, err := c.Run(watchdog{ctx, c.Args[0], patience}, signals)
+	_, err := c.Run(watchdog{ctx, c.Args[0], maxPause}, signals)
 	if _, stopped := errors.AsType[*StoppedError](err); stopped {
-		return fmt.Errorf("%s was terminated: %w", c.Args[0], cmp.Or(context.Cause(ctx), fmt.Errorf("its supervisor was paused for %v", patience)))
+		return fmt.Errorf("%s was terminated: %w", c.Args[0], cmp.Or(context.Cause(ctx), fmt.Errorf("its supervisor was paused for %v", maxPause)))
 	}
 	return err
 }
@@ -44,13 +44,13 @@ func (c Command) Supervise(ctx context.Context, patience time.Duration, signals 
 type watchdog struct {
 	ctx      context.Context
 	name     string
-	patience time.Duration
+	maxPause time.Duration
 }
 
 func (w watchdog) Key() string              { return w.name }
 func (w watchdog) Epoch() uint64            { return 0 }
 func (w watchdog) Context() context.Context { return w.ctx }
-func (w watchdog) Remaining() time.Duration { return w.patience }
+func (w watchdog) Remaining() time.Duration { return w.maxPause }
 func (w watchdog) Ended() bool              { return w.ctx.Err() != nil }
 
 // Check reports a loss, so that the guard kills the command immediately.

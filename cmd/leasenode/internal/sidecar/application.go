@@ -88,12 +88,12 @@ func (a *application) isExposed() bool {
 	return err == nil && upstream.Addr().IsLoopback() && listenerID(netip.AddrPortFrom(upstream.Addr().Next(), upstream.Port())) != 0
 }
 
-// patience is how long the application may go without passing a health check.
-func (a *application) patience() time.Duration { return a.TTL * 8 / 10 }
+// healthTimeout is how long the application may go without passing a health check.
+func (a *application) healthTimeout() time.Duration { return a.TTL * 8 / 10 }
 
 // check makes one health check.
 func (a *application) check(ctx context.Context, via httponce.Transport) error {
-	ctx, cancel := context.WithTimeout(ctx, a.patience())
+	ctx, cancel := context.WithTimeout(ctx, a.healthTimeout())
 	defer cancel()
 	method, path := http.MethodGet, a.Health
 	if path == "" {

@@ -258,7 +258,7 @@ func (p *proxy) newInstance() (in *instance, err error) {
 // monitor checks the application's health until ctx ends. Its first start may take any time.
 func (p *proxy) monitor(ctx context.Context) {
 	overdue := time.AfterFunc(math.MaxInt64, func() {
-		err := fmt.Errorf("no health check has passed for %v: the application is failing, or the proxy was paused", p.app.patience())
+		err := fmt.Errorf("no health check has passed for %v: the application is failing, or the proxy was paused", p.app.healthTimeout())
 		if p.app.kill(err); p.current.Load() != nil {
 			p.current.Load().end(err)
 		}
@@ -271,7 +271,7 @@ func (p *proxy) monitor(ctx context.Context) {
 		}
 		err := p.app.check(ctx, via)
 		if p.healthy.Store(err == nil); err == nil || errors.Is(err, syscall.EMFILE) { // which is not its fault
-			overdue.Reset(p.app.patience())
+			overdue.Reset(p.app.healthTimeout())
 		} else if interval = retryInterval; ctx.Err() == nil && time.Now().After(quietUntil) {
 			p.Log.Warn("the application fails its health check; it must listen on --upstream, or else on $PORT", "upstream", p.Upstream, "error", err)
 			quietUntil = time.Now().Add(10 * time.Second)
