@@ -2,6 +2,8 @@ package callstream
 
 import (
 	"context"
+	"fmt"
+	"net/http"
 	"sync/atomic"
 
 	"google.golang.org/grpc"
@@ -66,11 +68,19 @@ func markUnsent(ctx context.Context, method string, req, reply any, conn *grpc.C
 	return err
 }
 
-// isProxyRejection reports whether a proxy, or a server without the method, rejected a call. These codes
-// also stand for HTTP statuses 401, 403 and 404. Any other can follow an applied request.
+// isProxyRejection reports whether a proxy, or a server without the method, rejected a call because of
+// its headers. An error about the body is no proof, since a stream's first calls may have been forwarded.
 func isProxyRejection(err error) bool {
-	code := status.Code(err)
-	return (code == codes.Unauthenticated || code == codes.PermissionDenied || code == codes.Unimplemented) && !wire.IsServerStatus(err)
+	if err == nil || wire.IsServerStatus(err) {
+		return false
+	}
+	st, httpStatus := status.Convert(err), 0
+	// gRPC has one code for 429 and 502, and reveals the HTTP status only in its message.
+	if _, err := fmt.Sscanf(st.Message(), "unexpected HTTP status code received from server: %d", &httpStatus); err == nil {
+		return httpStatus > http.StatusBadRequest && httpStatus <= http.StatusRequestHeaderFieldsTooLarge &&
+			httpStatus != http.StatusRequestTimeout && httpStatus != http.StatusRequestEntityTooLarge
+	}
+	return st.Code() == codes.Unauthenticated || st.Code() == codes.PermissionDenied || st.Code() == codes.Unimplemented
 }
 
 // deliveryTracker is a [stats.Handler] that updates the [delivery] of each call.

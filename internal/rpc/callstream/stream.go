@@ -172,9 +172,11 @@ func (s *stream) end(why error) {
 	st := status.Convert(why)
 	switch why = status.Error(st.Code(), st.Message()); {
 	case replied && isProxyRejection(why): // too late to mean that no call was executed
-		why = status.Error(codes.Unavailable, st.Message())
+		why = status.Error(codes.Unavailable, "the call stream ended: "+st.Message())
 	case !replied && (st.Code() == codes.Unimplemented || exhausted != nil && exhausted.Resource == StreamsResource):
 		why = errNoStreams // no call was executed
+	case isProxyRejection(why):
+		why = wire.Unsent(why)
 	}
 	s.onEnd(s, why)
 	s.cancel()

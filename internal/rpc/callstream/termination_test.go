@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/http"
+	"net/http/httptest"
 	"runtime"
 	"strings"
 	"sync"
@@ -71,6 +73,7 @@ func TestNoUnaryFallbackAfterAReply(t *testing.T) {
 		status.Error(codes.Unimplemented, "from a proxy"),
 		status.Error(codes.Unauthenticated, "from a proxy"),
 		status.Error(codes.PermissionDenied, "from a proxy"),
+		status.Error(codes.Unavailable, "unexpected HTTP status code received from server: 429"),
 		wire.StatusOf(lease.ErrUnauthenticated, wire.Leader{}).Err(),
 		wire.StatusOf(&lease.ExhaustedError{Resource: callstream.StreamsResource}, wire.Leader{}).Err(),
 	} {
@@ -118,6 +121,26 @@ func TestProxyErrorIsUnknownUnlessItIsARejection(t *testing.T) {
 		}})
 		_, err := renew(t.Context(), conn, "k")
 		require.Equal(t, want, lease.CodeOf(wire.FromCall(err, wire.Mutates)), code)
+	}
+}
+
+func TestHTTPStatusIsUnknownUnlessItRejectsTheHeaders(t *testing.T) {
+	for want, statuses := range map[lease.Code][]int{
+		lease.CodeUnavailable:    {401, 404, 405, 415, 421, 429, 431},
+		lease.CodeOutcomeUnknown: {200, 400, 408, 413, 499, 502, 503, 504},
+	} {
+		for _, code := range statuses {
+			proxy := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				_, _ = r.Body.Read(make([]byte, 1))
+				http.Error(w, "from a proxy", code)
+			}))
+			proxy.Config.Protocols = new(http.Protocols)
+			proxy.Config.Protocols.SetUnencryptedHTTP2(true)
+			proxy.Start()
+			t.Cleanup(proxy.Close)
+			_, err := renew(t.Context(), dial(t, proxy.Listener.Addr().String()), "k")
+			require.Equal(t, want, lease.CodeOf(wire.FromCall(err, wire.Mutates)), err)
+		}
 	}
 }
 
