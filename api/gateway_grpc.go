@@ -17,8 +17,10 @@ import (
 // window of an HTTP/2 connection.
 const httpStreamWindow = (1 << 20) / (maxClientStreams + 1)
 
+// isGRPC excludes web pages, which could otherwise use a browser's client certificate for the
+// administrative methods that the HTTP API omits. Browsers send Origin with every POST.
 func isGRPC(r *http.Request) bool {
-	return r.ProtoMajor == 2 && strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc")
+	return r.ProtoMajor == 2 && strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc") && r.Header["Origin"] == nil
 }
 
 type grpcBodyKey struct{}

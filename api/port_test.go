@@ -3,6 +3,7 @@ package api_test
 import (
 	"io"
 	"net"
+	"net/http"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -67,5 +68,24 @@ func TestPortClosesUndecidedConnections(t *testing.T) {
 		if _, _ = io.ReadAll(pending); time.Since(start) > 0 {
 			t.Errorf("connections outlived Close by %v", time.Since(start))
 		}
+	})
+}
+
+// Otherwise, the clients of a proxy whose host was lost would stay in wait queues.
+func TestGatewayClosesSilentHTTP2Connections(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		n, _ := startPairInBubble(t)
+		server, listener := &http.Server{}, bufconn.Listen(1<<10)
+		n.gateway.Configure(server)
+		go func() { _ = server.Serve(listener) }()
+		defer server.Close()
+		conn, err := listener.DialContext(t.Context())
+		require.NoError(t, err)
+		const preface, settings = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", "\x00\x00\x00\x04\x00\x00\x00\x00\x00"
+		require.NoError(t, errOf(io.WriteString(conn, preface+settings)))
+		start := time.Now()
+		require.NoError(t, conn.SetReadDeadline(start.Add(30*time.Second)))
+		require.NoError(t, errOf(io.ReadAll(conn)))
+		require.Greater(t, time.Since(start), 10*time.Second)
 	})
 }

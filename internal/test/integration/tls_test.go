@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/metadata"
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder/client"
@@ -237,6 +238,10 @@ func TestAPIPortServesEveryProtocolWithTLS(t *testing.T) {
 	anonymous := dialOffering(t, c.APIs[0], tlsfiles.Files{CA: files.CA}, "h2", "http/1.1")
 	_, err := leasepb.NewLeaseServiceClient(anonymous).Renew(t.Context(), &leasepb.RenewRequest{})
 	require.ErrorIs(t, wire.FromCall(err, wire.Mutates), lease.ErrUnauthenticated)
+
+	fromPage := metadata.AppendToOutgoingContext(t.Context(), "origin", "https://"+c.APIs[0])
+	_, err = leasepb.NewClusterServiceClient(dialOffering(t, c.APIs[0], files, "h2", "http/1.1")).Status(fromPage, &leasepb.StatusRequest{})
+	require.ErrorContains(t, err, "unexpected HTTP status", "a web page has called gRPC with its user's certificate")
 }
 
 func dialOffering(t *testing.T, addr string, files tlsfiles.Files, protocols ...string) *grpc.ClientConn {
