@@ -128,9 +128,10 @@ func testTenants(t terminal) {
 		{"application crash", crash(0, "demo"), 2, false},
 		{"proxy crash", crash(1, "leasenode"), 2, false},
 	} {
-		load := t.poll(client, "http://tenants.orders.svc/tenants/%d/", 12)
+		load := t.poll(client, "http://tenants.orders.svc/tenants/%d/", 20)
 		t.sh(change.script + "; " + kubectl + "rollout status deployment/tenants")
 		t.await("["+strings.Repeat("true ", change.replicas)+"]", kubectl+"get pods -o jsonpath='[{range .items[*]}{..ready} {end}]'")
+		t.await(fmt.Sprint(change.replicas, " owners"), "echo $(curl -fs 'tenants.orders.svc/tenants/[0-19]/' | cut -d ' ' -f 1 | sort -u | wc -l) owners")
 		served, failed, before := 0, 0, len(owners)
 		for tenant, responses := range load() {
 			for _, r := range responses {
