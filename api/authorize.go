@@ -18,6 +18,7 @@ import (
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/base/flow"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/server/access"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -97,7 +98,7 @@ func (a *authorizer) whileAllowed(ctx context.Context, client access.Credentials
 	defer release()
 	response, err := call(ctx)
 	// The client must learn of a grant that raced with the revocation.
-	if cause := context.Cause(ctx); lease.CodeOf(cause) != "" && err != nil && lease.CodeOf(err) != lease.CodeOutcomeUnknown {
+	if cause := context.Cause(ctx); lease.CodeOf(cause) != "" && err != nil && lease.CodeOf(wire.FromCall(err, wire.Mutates)) != lease.CodeOutcomeUnknown {
 		a.logRejection(cause)
 		return nil, cause
 	}

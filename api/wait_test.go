@@ -5,8 +5,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+
+	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/internal/server/access"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -51,4 +57,34 @@ func TestWaitsAreForwarded(t *testing.T) {
 			t.Errorf("Release at %s = %v, want %+v", n.id, err, rejection)
 		}
 	}
+}
+
+// revokingConn revokes all permissions as soon as an acquire has its response.
+type revokingConn struct {
+	grpc.ClientConnInterface
+	control *access.Control
+}
+
+func (c revokingConn) Invoke(ctx context.Context, method string, request, response any, options ...grpc.CallOption) error {
+	if method == leasepb.LeaseService_Acquire_FullMethodName {
+		defer c.control.Replace(&access.Policy{})
+	}
+	return c.ClientConnInterface.Invoke(ctx, method, request, response, options...)
+}
+
+func TestRevocationKeepsAForwardedOutcomeUnknown(t *testing.T) {
+	leader := startLeader(t)
+	leader.locked(func() {
+		leader.wait = func(context.Context, lease.Poll) (lease.Result, error) {
+			return lease.Result{}, lease.ErrOutcomeUnknown
+		}
+	})
+	follower := startWith(t, "n2", func(f *fakeNode, n *api.Config) {
+		n.Access = tokenPolicy(t)
+		f.leader, f.peers["n1"] = api.Leader{ID: "n1"}, revokingConn{leader.peer, n.Access}
+	})
+	awaitReady(t, follower)
+	ctx := metadata.AppendToOutgoingContext(testContext(t), "authorization", "Bearer bob")
+	_, err := leasepb.NewLeaseServiceClient(follower.public).Acquire(ctx, &leasepb.AcquireRequest{Key: "k", Owner: "o", TtlMs: 10000, WaitMs: 1000, RequestId: "r"})
+	require.ErrorIs(t, wire.FromCall(err, wire.Mutates), lease.ErrOutcomeUnknown)
 }
