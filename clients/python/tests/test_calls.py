@@ -49,7 +49,7 @@ class CallTest(Case):
             self.holder.acquire(self.key)
 
     def test_proxy_error_is_unknown_unless_it_is_a_rejection(self):
-        for status, reason in {404: "FORBIDDEN", 429: "FORBIDDEN", 408: "OUTCOME_UNKNOWN", 499: "OUTCOME_UNKNOWN"}.items():
+        for status, reason in {404: "FORBIDDEN", 429: "FORBIDDEN", **dict.fromkeys((405, 408, 499), "OUTCOME_UNKNOWN")}.items():
             key = f"{self.key}/{status}"
             first = {key: Reply(status, {}, {"error": "from a proxy"})}
             self.proxy.intercept = lambda x: first.pop(x.body.get("key"), rejection("FORBIDDEN"))

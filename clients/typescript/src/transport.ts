@@ -235,8 +235,8 @@ function describe(error: unknown): string {
 /** Reports whether a request that failed with `error` has certainly not reached a node. */
 function wasNotDelivered(error: unknown): boolean {
   if (error instanceof UnexpectedResponseError) {
-    // Proxies also use 408 and nonstandard statuses, such as 499, after they have forwarded a request.
-    return error.status >= 400 && error.status <= 431 && error.status !== 408;
+    // Proxies also use 405 (for a static error page), 408 and 499 after they have forwarded a request.
+    return error.status >= 400 && error.status <= 431 && ![405, 408].includes(error.status);
   }
   const cause = (error as SystemError)?.cause as SystemError | undefined; // set by Node.js
   const causes = (cause?.errors ?? [cause]) as (SystemError | undefined)[];

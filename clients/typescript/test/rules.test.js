@@ -118,7 +118,7 @@ test('proxy responses are not mistaken for node responses', async () => {
   for (const [status, text] of [[404, '<html>'], [403, '{"error":"denied"}'], [429, '{"error":{"code":429}}']]) {
     assert.equal(await outcome(status, text), 'UNAVAILABLE', `${status} ${text}`);
   }
-  for (const [status, text] of [[200, '<html>'], [200, '{}'], [408, ''], [499, ''], [500, '{"error":{}}'], [502, '<html>'], [503, 'upstream reset'], [504, '']]) {
+  for (const [status, text] of [[200, '<html>'], [200, '{}'], [405, ''], [408, ''], [499, ''], [500, '{"error":{}}'], [502, '<html>'], [503, 'upstream reset'], [504, '']]) {
     assert.equal(await outcome(status, text), 'OUTCOME_UNKNOWN', `${status} ${text}`);
   }
 });

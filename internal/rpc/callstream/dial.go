@@ -3,7 +3,6 @@ package callstream
 import (
 	"context"
 	"fmt"
-	"net/http"
 	"sync/atomic"
 
 	"google.golang.org/grpc"
@@ -70,6 +69,7 @@ func markUnsent(ctx context.Context, method string, req, reply any, conn *grpc.C
 
 // isProxyRejection reports whether a proxy, or a server without the method, rejected a call because of
 // its headers. An error about the body is no proof, since a stream's first calls may have been forwarded.
+// Neither is 405, which nginx sends instead of 502 if its error page is a static file.
 func isProxyRejection(err error) bool {
 	if err == nil || wire.IsServerStatus(err) {
 		return false
@@ -77,8 +77,7 @@ func isProxyRejection(err error) bool {
 	st, httpStatus := status.Convert(err), 0
 	// gRPC has one code for 429 and 502, and reveals the HTTP status only in its message.
 	if _, err := fmt.Sscanf(st.Message(), "unexpected HTTP status code received from server: %d", &httpStatus); err == nil {
-		return httpStatus > http.StatusBadRequest && httpStatus <= http.StatusRequestHeaderFieldsTooLarge &&
-			httpStatus != http.StatusRequestTimeout && httpStatus != http.StatusRequestEntityTooLarge
+		return httpStatus > 400 && httpStatus <= 431 && httpStatus != 405 && httpStatus != 408 && httpStatus != 413
 	}
 	return st.Code() == codes.Unauthenticated || st.Code() == codes.PermissionDenied || st.Code() == codes.Unimplemented
 }

@@ -168,14 +168,15 @@ func (s *stream) end(why error) {
 	s.mu.Lock()
 	replied := s.replied
 	s.mu.Unlock()
-	exhausted, _ := errors.AsType[*lease.ExhaustedError](wire.FromCall(why, wire.Mutates))
+	reason := wire.FromCall(why, wire.Mutates)
+	exhausted, _ := errors.AsType[*lease.ExhaustedError](reason)
 	st := status.Convert(why)
 	switch why = status.Error(st.Code(), st.Message()); {
 	case replied && isProxyRejection(why): // too late to mean that no call was executed
 		why = status.Error(codes.Unavailable, "the call stream ended: "+st.Message())
 	case !replied && (st.Code() == codes.Unimplemented || exhausted != nil && exhausted.Resource == StreamsResource):
 		why = errNoStreams // no call was executed
-	case isProxyRejection(why):
+	case isProxyRejection(why), !replied && lease.CodeOf(reason) == lease.CodeUnavailable: // a node gives this reason only before it reads a call
 		why = wire.Unsent(why)
 	}
 	s.onEnd(s, why)

@@ -3,7 +3,6 @@ package callstream_test
 import (
 	"context"
 	"errors"
-	"fmt"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -26,7 +25,7 @@ import (
 func TestBrokenStreamOutcomeIsUnknown(t *testing.T) {
 	held := wire.StatusOf(&lease.HeldError{Record: lease.Record{Key: "k"}}, wire.Leader{}).Err()
 	for name, end := range map[string]error{
-		"unavailable":    wire.StatusOf(fmt.Errorf("not now: %w", lease.ErrUnavailable), wire.Leader{}).Err(),
+		"unavailable":    status.Error(codes.Unavailable, "the connection broke"),
 		"held":           held,
 		"no error":       nil,
 		"internal error": status.Error(codes.Internal, "a bug"),
@@ -74,6 +73,7 @@ func TestNoUnaryFallbackAfterAReply(t *testing.T) {
 		status.Error(codes.Unauthenticated, "from a proxy"),
 		status.Error(codes.PermissionDenied, "from a proxy"),
 		status.Error(codes.Unavailable, "unexpected HTTP status code received from server: 429"),
+		wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err(),
 		wire.StatusOf(lease.ErrUnauthenticated, wire.Leader{}).Err(),
 		wire.StatusOf(&lease.ExhaustedError{Resource: callstream.StreamsResource}, wire.Leader{}).Err(),
 	} {
@@ -124,10 +124,20 @@ func TestProxyErrorIsUnknownUnlessItIsARejection(t *testing.T) {
 	}
 }
 
+// A node rejects a stream in this way until it has fetched the key that signed the token.
+func TestRejectedStreamIsUnavailable(t *testing.T) {
+	conn := startServer(t, &fakeServer{stream: func(s *fakeServer, stream bidi) error {
+		_, _ = s.receive(stream)
+		return wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err()
+	}})
+	_, err := renew(t.Context(), conn, "k")
+	require.Equal(t, lease.CodeUnavailable, lease.CodeOf(wire.FromCall(err, wire.Mutates)))
+}
+
 func TestHTTPStatusIsUnknownUnlessItRejectsTheHeaders(t *testing.T) {
 	for want, statuses := range map[lease.Code][]int{
-		lease.CodeUnavailable:    {401, 404, 405, 415, 421, 429, 431},
-		lease.CodeOutcomeUnknown: {200, 400, 408, 413, 499, 502, 503, 504},
+		lease.CodeUnavailable:    {401, 404, 415, 421, 429, 431},
+		lease.CodeOutcomeUnknown: {200, 400, 405, 408, 413, 499, 502, 503, 504},
 	} {
 		for _, code := range statuses {
 			proxy := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

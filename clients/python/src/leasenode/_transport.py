@@ -208,8 +208,8 @@ class Transport:
             error = parse_error((await read_json(stream.content))["error"])
         except (ValueError, KeyError, TypeError):
             problem = f"HTTP status {status} is not from a node: is this its --api-addr?"
-            # Proxies also use 408 and nonstandard statuses, such as 499, after they have forwarded a request.
-            if 400 <= status <= 431 and status != 408:
+            # Proxies also use 405 (for a static error page), 408 and 499 after they have forwarded a request.
+            if 400 <= status <= 431 and status not in (405, 408):
                 return LeaseError("UNAVAILABLE", f"{url}: {problem}")
             raise ValueError(problem) from None
         if error.reason != "WRONG_CLUSTER":
