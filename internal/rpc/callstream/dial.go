@@ -75,8 +75,7 @@ func isProxyRejection(err error) bool {
 		return false
 	}
 	st, httpStatus := status.Convert(err), 0
-	// gRPC has one code for 429 and 502, and reveals the HTTP status only in its message.
-	if _, err := fmt.Sscanf(st.Message(), "unexpected HTTP status code received from server: %d", &httpStatus); err == nil {
+	if _, err := fmt.Sscanf(st.Message(), wire.HTTPStatusPrefix+"%d", &httpStatus); err == nil {
 		return httpStatus > 400 && httpStatus <= 431 && httpStatus != 405 && httpStatus != 408 && httpStatus != 413
 	}
 	return st.Code() == codes.Unauthenticated || st.Code() == codes.PermissionDenied || st.Code() == codes.Unimplemented

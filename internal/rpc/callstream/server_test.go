@@ -99,6 +99,9 @@ func (s *fakeServer) receive(stream bidi) ([]*leasepb.Call, error) {
 	if err != nil {
 		return nil, err
 	}
+	if len(message.GetCalls()) == 0 { // a probe
+		return s.receive(stream)
+	}
 	s.locked(func() { s.messages = append(s.messages, message.GetCalls()) })
 	return message.GetCalls(), nil
 }

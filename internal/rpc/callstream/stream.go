@@ -33,6 +33,9 @@ const (
 	// cost the server a stream with its goroutines, but a session with a TTL of up to 15 s should not
 	// cost it a new stream for each renewal.
 	idleTime = 5 * time.Second
+	// probeInterval is the time between empty messages, until the first reply. Proxies such as Traefik
+	// withhold the status of a rejected stream, and even its headers, until the client sends again.
+	probeInterval = 200 * time.Millisecond
 	// endTime is how long the client waits for the server to end a closed stream.
 	endTime = 10 * time.Second
 )
@@ -162,12 +165,16 @@ func (s *stream) run(service leasepb.CallStreamServiceClient) {
 	receiving.Wait()
 }
 
+func (s *stream) hasReplied() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.replied
+}
+
 // end fails all pending calls. It drops the details of the stream's status, which must not be
 // mistaken for the result of a call.
 func (s *stream) end(why error) {
-	s.mu.Lock()
-	replied := s.replied
-	s.mu.Unlock()
+	replied := s.hasReplied()
 	reason := wire.FromCall(why, wire.Mutates)
 	exhausted, _ := errors.AsType[*lease.ExhaustedError](reason)
 	st := status.Convert(why)
@@ -221,6 +228,7 @@ func (s *stream) receive(replies []*leasepb.Reply) {
 func (s *stream) sendLoop(stream grpc.BidiStreamingClient[leasepb.CallBatch, leasepb.ReplyBatch]) {
 	idle := time.NewTimer(idleTime)
 	defer idle.Stop()
+	probe := time.After(probeInterval)
 	for {
 		select {
 		case <-s.ctx.Done():
@@ -232,6 +240,12 @@ func (s *stream) sendLoop(stream grpc.BidiStreamingClient[leasepb.CallBatch, lea
 				return
 			}
 			idle.Reset(idleTime)
+			continue
+		case <-probe:
+			if !s.hasReplied() {
+				_ = stream.Send(&leasepb.CallBatch{}) // receiveLoop gets the reason for a failure
+				probe = time.After(probeInterval)
+			}
 			continue
 		case <-s.wake:
 		}

@@ -3,6 +3,7 @@ package callstream_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -72,7 +73,7 @@ func TestNoUnaryFallbackAfterAReply(t *testing.T) {
 		status.Error(codes.Unimplemented, "from a proxy"),
 		status.Error(codes.Unauthenticated, "from a proxy"),
 		status.Error(codes.PermissionDenied, "from a proxy"),
-		status.Error(codes.Unavailable, "unexpected HTTP status code received from server: 429"),
+		status.Error(codes.Unavailable, wire.HTTPStatusPrefix+"429"),
 		wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err(),
 		wire.StatusOf(lease.ErrUnauthenticated, wire.Leader{}).Err(),
 		wire.StatusOf(&lease.ExhaustedError{Resource: callstream.StreamsResource}, wire.Leader{}).Err(),
@@ -150,6 +151,7 @@ func TestHTTPStatusIsUnknownUnlessItRejectsTheHeaders(t *testing.T) {
 			t.Cleanup(proxy.Close)
 			_, err := renew(t.Context(), dial(t, proxy.Listener.Addr().String()), "k")
 			require.Equal(t, want, lease.CodeOf(wire.FromCall(err, wire.Mutates)), err)
+			require.ErrorContains(t, wire.FromCall(err, wire.Mutates), fmt.Sprintf("responded with status %d (%s))", code, http.StatusText(code)))
 		}
 	}
 }

@@ -44,6 +44,10 @@ func transportText(is error, effect Effect, message string) string {
 	if strings.Contains(why, http1Sign) { // the rest describes HTTP/2 frames
 		return text + " (this is an HTTP port, such as a node's metrics port)"
 	}
+	if _, httpStatus, ok := strings.Cut(message, HTTPStatusPrefix); ok {
+		httpStatus, _, _ = strings.Cut(httpStatus, ";") // the rest describes the error page
+		return text + " (a proxy or web server responded with status " + httpStatus + ")"
+	}
 	for _, mismatch := range []struct{ sign, hint string }{
 		{"unknown certificate authority", "the node does not trust the CA that signed the client's certificate"},
 		{"signed by unknown authority", "the client does not trust the CA that signed the node's certificate"},
@@ -60,6 +64,10 @@ func transportText(is error, effect Effect, message string) string {
 	}
 	return text + " (" + why + ")"
 }
+
+// HTTPStatusPrefix precedes the status in gRPC's error about a plain HTTP response. The code does not
+// reveal it: 429 and 502 have the same one.
+const HTTPStatusPrefix = "unexpected HTTP status code received from server: "
 
 // quotedPrefix precedes a transport error, quoted as a Go string. Any text after that string is
 // redundant.

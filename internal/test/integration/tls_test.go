@@ -6,6 +6,9 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"os"
 	"path/filepath"
 	"strings"
@@ -242,6 +245,35 @@ func TestAPIPortServesEveryProtocolWithTLS(t *testing.T) {
 	fromPage := metadata.AppendToOutgoingContext(t.Context(), "origin", "https://"+c.APIs[0])
 	_, err = leasepb.NewClusterServiceClient(dialOffering(t, c.APIs[0], files, "h2", "http/1.1")).Status(fromPage, &leasepb.StatusRequest{})
 	require.ErrorContains(t, err, "unexpected HTTP status", "a web page has called gRPC with its user's certificate")
+}
+
+// Traefik is built on ReverseProxy, which withholds the status of a stream while the request is open.
+func TestRejectedStreamEndsThroughAReverseProxy(t *testing.T) {
+	t.Parallel()
+	a := newAuthority(t)
+	c := secureCluster(t, a, 1)
+	c.startAll()
+	through := func(files tlsfiles.Files) *grpc.ClientConn {
+		reverse := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "https", Host: c.APIs[0]})
+		reverse.Transport = &http.Transport{TLSClientConfig: clientTLS(t, files), ForceAttemptHTTP2: true}
+		proxy := httptest.NewUnstartedServer(reverse)
+		proxy.EnableHTTP2 = true
+		proxy.StartTLS()
+		t.Cleanup(proxy.Close)
+		trust := credentials.NewTLS(proxy.Client().Transport.(*http.Transport).TLSClientConfig)
+		conn, err := grpc.NewClient(proxy.Listener.Addr().String(), append(callstream.DialOptions(), grpc.WithTransportCredentials(trust))...)
+		require.NoError(t, err)
+		t.Cleanup(func() { _ = conn.Close() })
+		return conn
+	}
+	files := a.files("worker")
+	for range 5 {
+		anonymous := callstream.Over(through(tlsfiles.Files{CA: files.CA}))
+		_, err := leasepb.NewLeaseServiceClient(anonymous).Renew(c.within(20*time.Second), &leasepb.RenewRequest{})
+		require.NoError(t, anonymous.Close())
+		require.ErrorIs(t, wire.FromCall(err, wire.Mutates), lease.ErrUnauthenticated)
+	}
+	checkSharedConnection(t, through(files))
 }
 
 func dialOffering(t *testing.T, addr string, files tlsfiles.Files, protocols ...string) *grpc.ClientConn {
