@@ -219,7 +219,7 @@ verify-modules: ## check that every go.mod is tidy, and vet the modules
 # lints all modules.
 LINT_MODULES = $(PUBLISHED_MODULES)
 .PHONY: lint
-lint: ## run staticcheck on the published modules
+lint: ## run staticcheck on the public modules
 	@$(GO) build -C tools -o ../bin/ honnef.co/go/tools/cmd/staticcheck
 	@$(call in-each,$(LINT_MODULES),$(CURDIR)/bin/staticcheck ./...)
 
@@ -250,7 +250,7 @@ api-baseline: ## record the current APIs as the baseline for verify-api
 	$(APICHECK) -write $(abspath $(PUBLISHED_MODULES))
 
 .PHONY: vulncheck
-vulncheck: ## check the published modules for known vulnerabilities; needs internet access
+vulncheck: ## check the public modules for known vulnerabilities; needs internet access
 	@$(call in-each,$(PUBLISHED_MODULES),$(GO) run golang.org/x/vuln/cmd/govulncheck@latest ./...)
 
 .PHONY: spec

@@ -206,7 +206,7 @@ async function bodyOf(response: Response): Promise<Fields> {
 /** A response that did not come from a node, for example a proxy's error page. */
 class UnexpectedResponseError extends Error {
   constructor(readonly status: number) {
-    super(`unexpected response with status ${status}: check that the endpoint is a node's --api-addr`);
+    super(`unexpected response with status ${status}: it is from a proxy, or the endpoint is not a node's --api-addr`);
   }
 }
 

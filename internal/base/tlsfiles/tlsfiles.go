@@ -47,10 +47,13 @@ func (f Files) Validate(prefix string) error {
 
 // ValidateClient is like Validate, but a client with a token needs only a CA.
 func (f Files) ValidateClient(prefix string, token bool) error {
-	if token && f.Cert == "" && f.Key == "" && f.CA != "" {
-		return nil
+	if f.Cert != "" || f.Key != "" || f.CA == "" {
+		return f.Validate(prefix)
 	}
-	return f.Validate(prefix)
+	if !token {
+		return &lease.InvalidError{Field: prefix + "cert", Problem: "is empty", Limit: "set, with " + prefix + "key, unless the client has a token"}
+	}
+	return nil
 }
 
 // checkInterval is the minimum time between checks for changed files.

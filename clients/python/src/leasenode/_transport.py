@@ -207,7 +207,7 @@ class Transport:
         try:
             error = parse_error((await read_json(stream.content))["error"])
         except (ValueError, KeyError, TypeError):
-            problem = f"HTTP status {status} is not from a node: is this its --api-addr?"
+            problem = f"HTTP status {status} is from a proxy, or this is not a node's --api-addr"
             # Proxies also use 405 (for a static error page), 408 and 499 after they have forwarded a request.
             if 400 <= status <= 431 and status not in (405, 408):
                 return LeaseError("UNAVAILABLE", f"{url}: {problem}")
