@@ -5,6 +5,7 @@ package httponce
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -37,16 +38,12 @@ func NewTransport(base *http.Transport) Transport {
 	if t.TLSClientConfig != nil && slices.Contains(t.TLSClientConfig.NextProtos, "h2") {
 		t.ForceAttemptHTTP2 = true // a clone of the zero Transport offers HTTP/2, but would not speak it
 	}
-	dial := t.DialContext
-	if dial == nil {
-		dial = (&net.Dialer{Timeout: 2 * time.Second}).DialContext
+	if t.DialContext == nil {
+		t.DialContext = (&net.Dialer{Timeout: 2 * time.Second}).DialContext
 	}
-	t.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
-		conn, err := dial(ctx, network, address)
-		if err != nil {
-			return nil, err
-		}
-		return peerConn{conn}, nil
+	t.DialContext = dialPeer(t.DialContext)
+	if t.DialTLSContext != nil {
+		t.DialTLSContext = dialPeer(t.DialTLSContext)
 	}
 	t.Proxy = preventReplay
 	t.TLSHandshakeTimeout = cmp.Or(t.TLSHandshakeTimeout, 5*time.Second)
@@ -92,6 +89,29 @@ func (t Transport) Send(ctx context.Context, r *http.Request) (*http.Response, e
 func (t Transport) CloseIdleConnections() {
 	t.http1.CloseIdleConnections()
 	t.negotiating.CloseIdleConnections()
+}
+
+type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
+
+// dialPeer wraps the connections of dial in a [peerConn], except those for HTTP/2, which the Transport
+// recognizes by their type.
+func dialPeer(dial dialFunc) dialFunc {
+	return func(ctx context.Context, network, address string) (net.Conn, error) {
+		conn, err := dial(ctx, network, address)
+		if err != nil {
+			return nil, err
+		}
+		if secure, ok := conn.(*tls.Conn); ok {
+			if err := secure.HandshakeContext(ctx); err != nil {
+				_ = conn.Close()
+				return nil, err
+			}
+			if secure.ConnectionState().NegotiatedProtocol == "h2" {
+				return conn, nil
+			}
+		}
+		return peerConn{conn}, nil
+	}
 }
 
 // peerConn leaves it to reads to report that the peer has closed the connection. An owner that
