@@ -40,16 +40,19 @@ run: build ## run a local three-node cluster until Ctrl-C; ARGS="--api-port 7211
 
 ##@ Test
 
+# The compiler and the linker are faster with fewer garbage collections. The tests keep the default.
+TOOLEXEC = -toolexec='env GOGC=400'
+
 # The binaries that tests start, built once for all packages.
 TEST_BIN = $(CURDIR)/bin/test
 .PHONY: test-binaries
 test-binaries:
-	@$(GO) build -o $(TEST_BIN)/ ./cmd/leasenode ./jepsen-like ./jepsen-like/example
+	@$(GO) build $(TOOLEXEC) -o $(TEST_BIN)/ ./cmd/leasenode ./jepsen-like ./jepsen-like/example
 	@$(if $(STRICT),$(GO) build -C tools -o $(TEST_BIN)/ ./testrun)
 
 # STRICT=1, which CI sets, bypasses the test cache and fails on any skip that .ci/skips does not list.
 TESTRUN = $(TEST_BIN)/testrun -rules $(CURDIR)/.ci/skips -target $@ $(TESTRUN_FLAGS)
-GO_TEST = LEASENODE_TEST_BIN=$(TEST_BIN) $(if $(STRICT),$(TESTRUN)) $(GO) test -vet=off $(if $(STRICT),-count=1)
+GO_TEST = LEASENODE_TEST_BIN=$(TEST_BIN) $(if $(STRICT),$(TESTRUN)) $(GO) test $(TOOLEXEC) -vet=off $(if $(STRICT),-count=1)
 
 # Many tests mostly wait, so run more of them than there are CPUs.
 CPUS = $(shell getconf _NPROCESSORS_ONLN)

@@ -55,6 +55,9 @@ func TestUndecodableEntryIsNotProposed(t *testing.T) {
 // TestNextEntryVersion builds this package with a synthetic next entry version, which introduces
 // evict and the setting retire-after-ms, and runs the tests in testdata/nextversion_test.go.
 func TestNextEntryVersion(t *testing.T) {
+	if testing.Short() {
+		t.Skip("compiles another version of the package")
+	}
 	tests, err := os.ReadFile("testdata/nextversion_test.go")
 	require.NoError(t, err)
 	self, err := os.ReadFile("version_test.go")

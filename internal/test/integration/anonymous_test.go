@@ -176,6 +176,9 @@ func (l pipeListener) Accept() (net.Conn, error) {
 
 // The measurements cover the whole process, so the test must not be parallel.
 func TestAnonymousConnectionCostIsBounded(t *testing.T) {
+	if testing.Short() {
+		t.Skip("measures the heap for every attack")
+	}
 	const api, peer, metrics = "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"
 	bubble.Test(t, func(t *testing.T) {
 		files, ports := newAuthority(t).files("n1", "127.0.0.1"), map[string]*bufconn.Listener{}
@@ -229,7 +232,7 @@ func TestAnonymousConnectionCostIsBounded(t *testing.T) {
 			}
 			for name, a := range attacks() {
 				for i, r := range target.routes {
-					if i >= 3 && (!a.everyRoute || testing.Short()) {
+					if i >= 3 && !a.everyRoute {
 						break
 					}
 					a.check(t, fmt.Sprint(name, " at ", target.addr, r.path, target.alpn), tls.Client(dial(target.addr), config), target.encode(a, r))

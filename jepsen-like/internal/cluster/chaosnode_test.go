@@ -120,6 +120,9 @@ func TestDiskReadOnlyStopsNode(t *testing.T) {
 // A node is killed while taking a snapshot and while receiving one, but not after its disk heals.
 // It recovers each time.
 func TestNodeRecoversFromKillDuringSnapshot(t *testing.T) {
+	if testing.Short() {
+		t.Skip("writes until every node has taken several snapshots")
+	}
 	t.Parallel()
 	s := start(t, chaos)
 	client := s.client(s.Endpoints()...)
