@@ -18,7 +18,7 @@ func TransferTo(ctx context.Context, n *Node, id raft.ServerID) error {
 }
 
 // Campaign forces n to start an election.
-func Campaign(n *Node) { n.raft.Campaign(func() bool { return true }) }
+func Campaign(n *Node) { n.raft.Campaign(0, func() bool { return true }) }
 
 // ClassifyChangeError maps raft's error for a configuration change.
 func ClassifyChangeError(err error) error { return classifyChangeError(err) }

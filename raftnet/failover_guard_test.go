@@ -54,6 +54,19 @@ func TestNodeThatHasVotedDoesNotCampaign(t *testing.T) {
 	})
 }
 
+// A voter whose own elections keep failing would otherwise reject every candidate for its term.
+func TestCandidateOvertakesTermOfLeaderlessVoter(t *testing.T) {
+	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
+		voter, candidate := followers[0], followers[1]
+		voter.abstains.Store(true)
+		c.kill(l)
+		ahead := &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3}, Term: l.Term() + 5}
+		require.NoError(t, candidate.net.AppendEntries(voter.id, raft.ServerAddress(voter.id), ahead, &raft.AppendEntriesResponse{}))
+		require.Same(t, candidate, c.awaitFailover(l, afterSilence))
+		require.Equal(t, 1, candidate.events("campaigned"), "elections")
+	})
+}
+
 // A node that was isolated for long requests pre-votes immediately. It does not get them, and that
 // does not delay the others.
 func TestFailoverDoesNotWaitForNodeWithoutPreVotes(t *testing.T) {

@@ -118,8 +118,8 @@ func (m *monitor) ProbeDisk() error {
 }
 
 // Campaign implements [failover.Node].
-func (m *monitor) Campaign(allowed func() bool) bool {
-	return m.raft.Campaign(allowed)
+func (m *monitor) Campaign(after uint64, allowed func() bool) bool {
+	return m.raft.Campaign(after, allowed)
 }
 
 // LastEntry implements [failover.Node].

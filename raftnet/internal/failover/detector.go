@@ -20,9 +20,9 @@ type Node interface {
 	LastEntry() (term, index uint64)
 	// ProbeDisk makes one durable write. It fails if the node could not store an entry.
 	ProbeDisk() error
-	// Campaign starts an election without a pre-vote, and reports whether it did. It calls allowed when
-	// raft has processed all earlier requests, and does nothing if that returns false.
-	Campaign(allowed func() bool) bool
+	// Campaign starts an election for a term above after, without a pre-vote, and reports whether it did. It
+	// calls allowed when raft has processed all earlier requests, and does nothing if that returns false.
+	Campaign(after uint64, allowed func() bool) bool
 }
 
 // Status is the current state of this node.

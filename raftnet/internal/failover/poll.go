@@ -31,6 +31,9 @@ type tally struct {
 	undecided int
 	// successor means that another node has taken over, or is doing so.
 	successor bool
+	// laterTerm is the highest term of a leaderless voter, if that is above this node's, and otherwise 0. Such
+	// a voter rejects a candidate that does not overtake it, and stays ahead if its own elections keep failing.
+	laterTerm uint64
 }
 
 // tallyLocked evaluates the responses to the pings that were sent since this node became leaderless.
@@ -49,6 +52,9 @@ func (d *Detector) tallyLocked(s Status) tally {
 		case !r.Leaderless || l.sentAt.Before(d.verdict.leaderlessAt):
 			t.undecided++
 		default:
+			if r.Term > s.Term {
+				t.laterTerm = max(t.laterTerm, r.Term)
+			}
 			ahead := cmp.Or(cmp.Compare(r.LastTerm, lastTerm), cmp.Compare(r.LastIndex, lastIndex))
 			if ahead <= 0 {
 				t.votes++
@@ -112,13 +118,15 @@ func (d *Detector) electingLocked(s Status) bool {
 
 func (d *Detector) tryCampaign() {
 	var status Status
+	var laterTerm uint64
 	allowed := func() bool {
 		status = d.cfg.Node.Status()
 		d.mu.Lock()
 		defer d.mu.Unlock()
+		laterTerm = d.tallyLocked(status).laterTerm
 		return status.State != raft.Leader && d.mayCampaignLocked(status)
 	}
-	if !allowed() || !d.cfg.Node.Campaign(allowed) {
+	if !allowed() || !d.cfg.Node.Campaign(laterTerm, allowed) {
 		return
 	}
 	d.mu.Lock()

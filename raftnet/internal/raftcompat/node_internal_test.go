@@ -42,7 +42,7 @@ func TestCandidateCampaignsAgain(t *testing.T) {
 	withNode(t, func(t *testing.T, n *Node) {
 		for attempt := range 3 {
 			before := n.CurrentTerm()
-			n.Campaign(func() bool { return true })
+			n.Campaign(0, func() bool { return true })
 			synctest.Wait()
 			if n.State() != raft.Candidate || n.CurrentTerm() <= before {
 				t.Fatalf("attempt %d: %v in term %d, want a candidate in a new term", attempt, n.State(), n.CurrentTerm())
@@ -54,7 +54,7 @@ func TestCandidateCampaignsAgain(t *testing.T) {
 func TestRequestsOfAnOldTermAreNotSent(t *testing.T) {
 	withNode(t, func(t *testing.T, n *Node) {
 		old := n.CurrentTerm()
-		n.Campaign(func() bool { return true })
+		n.Campaign(0, func() bool { return true })
 		synctest.Wait()
 		for _, err := range []error{
 			n.filter.AppendEntries("b", "b", &raft.AppendEntriesRequest{Term: old, PrevLogEntry: 1}, &raft.AppendEntriesResponse{}),

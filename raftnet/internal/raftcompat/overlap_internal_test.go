@@ -65,7 +65,7 @@ func withLeader(t *testing.T, test func(t *testing.T, leader, follower gatedNode
 				a.Connect("b", b)
 				b.Connect("a", a)
 				leader, follower := startGatedNode(t, a, members), startGatedNode(t, b, members)
-				leader.Campaign(func() bool { return true })
+				leader.Campaign(0, func() bool { return true })
 				settle()
 				test(t, leader, follower)
 			})
@@ -131,7 +131,7 @@ func TestOverlappedWriteIsRejectedByFullDisk(t *testing.T) {
 		require.EqualValues(t, commandIndex-1, follower.durable())
 
 		leader.disk.full.Store(false)
-		leader.Campaign(func() bool { return true })
+		leader.Campaign(0, func() bool { return true })
 		settle()
 		future := leader.Apply(nil, 0)
 		leader.disk.result <- nil

@@ -106,14 +106,17 @@ func (f *rpcFilter) forward(rpc raft.RPC) {
 // injectTimeoutNow makes raft start an election without a pre-vote if allowed returns true, and
 // reports whether it did. raft obeys TimeoutNow even if it has just voted for another node (RW14). So
 // allowed is called when raft has processed all earlier requests, and nothing is forwarded between
-// that and the injection.
-func (f *rpcFilter) injectTimeoutNow(ctx context.Context, allowed func() bool) (injected bool) {
+// that and the injection. The election is for a term above after.
+func (f *rpcFilter) injectTimeoutNow(ctx context.Context, after uint64, allowed func() bool) (injected bool) {
 	_ = f.exclusively(func() error {
 		for range injectAttempts {
 			if !f.drain(ctx) || !allowed() {
 				break
 			}
 			if !f.forwardPending(f.Transport.Consumer()) {
+				if after > 0 {
+					f.follow(after)
+				}
 				injected = f.call(raft.RPC{Command: f.rewrite(&raft.TimeoutNowRequest{RPCHeader: localHeader()})}).Error == nil
 				break
 			}
@@ -121,6 +124,12 @@ func (f *rpcFilter) injectTimeoutNow(ctx context.Context, allowed func() bool) (
 		return nil
 	})
 	return injected
+}
+
+// follow makes raft a follower in term, unless that is over. A heartbeat that names no leader changes
+// only the state and the term, and a node may always raise its own term.
+func (f *rpcFilter) follow(term uint64) {
+	f.call(raft.RPC{Command: &raft.AppendEntriesRequest{RPCHeader: localHeader(), Term: term}})
 }
 
 // forwardPending forwards one waiting request, and reports whether there was one.

@@ -34,7 +34,7 @@ func withFilter(t *testing.T, test func(t *testing.T, in chan raft.RPC, f *rpcFi
 
 func inject(f *rpcFilter, allowed func() bool) <-chan bool {
 	result := make(chan bool, 1)
-	go func() { result <- f.injectTimeoutNow(context.Background(), allowed) }()
+	go func() { result <- f.injectTimeoutNow(context.Background(), 0, allowed) }()
 	return result
 }
 
