@@ -2,6 +2,7 @@ package raftnet_test
 
 import (
 	"errors"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -10,6 +11,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/raftnet"
 )
 
@@ -65,6 +67,41 @@ func TestCandidateOvertakesTermOfLeaderlessVoter(t *testing.T) {
 		require.Same(t, candidate, c.awaitFailover(l, afterSilence))
 		require.Equal(t, 1, candidate.events("campaigned"), "elections")
 	})
+}
+
+// muteTransport loses the vote requests of a node, whose pings and responses still arrive.
+type muteTransport struct {
+	raftnet.Transport
+	muted *atomic.Bool
+}
+
+func (m muteTransport) RequestVote(id raft.ServerID, addr raft.ServerAddress, request *raft.RequestVoteRequest, response *raft.RequestVoteResponse) error {
+	if m.muted.Load() {
+		return errPartitioned
+	}
+	return m.Transport.RequestVote(id, addr, request, response)
+}
+
+// Only one node can win, and its elections alternate with those of a voter that cannot.
+func TestFailoverSurvivesVoterThatKeepsCampaigning(t *testing.T) {
+	for _, write := range []time.Duration{2 * time.Millisecond, 30 * time.Millisecond, 50 * time.Millisecond} {
+		bubble.Test(t, func(t *testing.T) {
+			muted := map[raft.ServerID]*atomic.Bool{"n0": {}, "n1": {}, "n2": {}}
+			c := openClusterWith(t, 3, func(c *raftnet.Config) { c.Transport = muteTransport{c.Transport, muted[raft.ServerID(c.ID)]} })
+			defer c.close()
+			l := c.leader()
+			full, mute := c.others(l)[0], c.others(l)[1]
+			slowDisks(write, c.members...)
+			time.Sleep(3 * time.Second)
+			full.abstains.Store(true)
+			muted[mute.id].Store(true)
+			raftnet.Campaign(mute.Node)
+			time.Sleep(5 * time.Second) // owners with the default TTL survive that
+			term := l.Term()
+			time.Sleep(10 * time.Second)
+			c.assertStillLeader(l, term)
+		})
+	}
 }
 
 // A node that was isolated for long requests pre-votes immediately. It does not get them, and that

@@ -109,6 +109,8 @@ type Detector struct {
 	elections  int
 	// attempts is Report.Attempts.
 	attempts int
+	// starting means that this node is about to become a candidate. It may first store a term as a follower.
+	starting bool
 	// agreedAt is when a quorum became ready to vote for this node; zero if none is.
 	agreedAt time.Time
 }

@@ -117,19 +117,22 @@ func (d *Detector) electingLocked(s Status) bool {
 }
 
 func (d *Detector) tryCampaign() {
-	var status Status
-	var laterTerm uint64
-	allowed := func() bool {
+	status := d.cfg.Node.Status()
+	d.mu.Lock()
+	allowed, laterTerm := d.mayCampaignLocked(status), d.tallyLocked(status).laterTerm
+	d.mu.Unlock()
+	started := allowed && d.cfg.Node.Campaign(laterTerm, func() bool {
 		status = d.cfg.Node.Status()
 		d.mu.Lock()
 		defer d.mu.Unlock()
-		laterTerm = d.tallyLocked(status).laterTerm
-		return status.State != raft.Leader && d.mayCampaignLocked(status)
-	}
-	if !allowed() || !d.cfg.Node.Campaign(laterTerm, allowed) {
+		d.starting = status.State != raft.Leader && d.mayCampaignLocked(status)
+		return d.starting
+	})
+	d.mu.Lock()
+	if d.starting = false; !started {
+		d.mu.Unlock()
 		return
 	}
-	d.mu.Lock()
 	d.electionAt, d.verdict.reason = time.Now(), ""
 	d.attempts++
 	d.mu.Unlock()

@@ -14,7 +14,7 @@ func (d *Detector) Report() Report {
 	defer d.mu.Unlock()
 	r := Report{
 		Term: s.Term, IsLeader: s.State == raft.Leader, Electable: d.electable(s), Attempts: d.attempts, Progress: s.Progress,
-		Campaigning:     s.State == raft.Candidate && s.Leader == "" && (s.Busy || s.Term != d.verdict.term || d.electingLocked(s)),
+		Campaigning:     d.starting || s.State == raft.Candidate && s.Leader == "" && (s.Busy || s.Term != d.verdict.term || d.electingLocked(s)),
 		Leaderless:      d.readyToVoteLocked(s),
 		QuorumRoundTrip: d.quorumDelayLocked(s, func(l *link) (time.Duration, bool) { return max(l.roundTrips.Median(), l.silence()), true }),
 	}
