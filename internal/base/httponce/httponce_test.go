@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/base/httponce"
+	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 // resetConn is a connection whose peer has stopped reading.
@@ -25,7 +26,7 @@ func (resetConn) Write([]byte) (int, error) { return 0, syscall.ECONNRESET }
 func TestSendPrefersResponseToFailedWrite(t *testing.T) {
 	for _, scheme := range []string{"http", "https"} {
 		t.Run(scheme, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
 				conn, peer := net.Pipe()
 				defer peer.Close()
 				dial := func(context.Context, string, string) (net.Conn, error) { return resetConn{conn}, nil }
