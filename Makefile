@@ -307,11 +307,12 @@ chaos-all: chaos chaos-tenants ## run the chaos test with every kind of holder
 	$(MAKE) chaos HOLDER=typescript
 	$(MAKE) chaos HOLDER=python
 
+# By default, minimizing one large input can take the whole minute.
 .PHONY: fuzz
 fuzz: ## fuzz every decoder for a minute each
-	@for pkg in $$($(GO) list ./...); do \
-		for name in $$($(GO) test -list '^Fuzz' $$pkg | grep '^Fuzz'); do \
-			$(GO) test -run '^$$' -fuzz "^$$name\$$" -fuzztime 1m $$pkg || exit 1; \
+	@for dir in $$($(GO) list -f '{{.Dir}}' ./...); do \
+		for name in $$(grep -hos '^func Fuzz[[:alnum:]]*' $$dir/*_test.go | cut -c6-); do \
+			$(GO) test -vet=off -run '^$$' -fuzz "^$$name\$$" -fuzztime 1m -fuzzminimizetime 100x $$dir || exit 1; \
 		done; \
 	done
 
