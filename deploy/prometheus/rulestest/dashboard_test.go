@@ -1,3 +1,5 @@
+//lint:file-ignore SA1019 The dashboard uses the classic schema, which every Grafana version can import.
+
 package rulestest_test
 
 import (
