@@ -94,7 +94,7 @@ func (c *candidate) contend(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, around(c.random, awaitTimeout/2))
 	defer cancel()
 	if c.random.IntN(4) == 0 {
-		l, err := c.holder.Acquire(ctx, c.Key)
+		l, err := c.holder.Acquire(ctx, c.Key, holder.WithAttributes(map[string]string{"mode": "once"}))
 		if err != nil {
 			return err
 		}
