@@ -1,4 +1,4 @@
-//lint:file-ignore SA1019 The dashboard uses the classic schema, which every Grafana version can import.
+//lint:file-ignore SA1019 The dashboard uses the classic schema, which older Grafana versions need.
 
 package rulestest_test
 
