@@ -4,7 +4,7 @@ import "time"
 
 const (
 	minEntryItems, maxEntryItems = 256, 4096
-	// initialEntryItems is the limit while the cost of the items is unknown. It fits one full batch.
+	// Above initialEntryItems, which fits one full batch, the limit at most doubles with each entry.
 	initialEntryItems = 1280
 	// An entry should be applied within applyTarget, or on a slow disk within applyWrites log writes.
 	applyTarget = 20 * time.Millisecond
@@ -20,11 +20,9 @@ type entryCost struct {
 }
 
 // itemLimit returns how many items the next entry may have. A renewal waits for the entries in flight,
-// and their size does not predict for how long: a small mutation can rewrite a large record.
+// and their size does not predict for how long: a small mutation can rewrite a large record. The overhead of
+// a small entry inflates the estimate, which at worst splits the start of a burst into more entries.
 func (c entryCost) itemLimit() int {
-	if c.items < minEntryItems/2 { // its time was mostly overhead
-		return initialEntryItems
-	}
 	return min(c.capacity(), max(initialEntryItems, 2*c.items))
 }
 
