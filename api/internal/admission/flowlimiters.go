@@ -47,7 +47,8 @@ type FlowLimiters struct {
 	// handshakes are for new connections, whose client is known by its address only.
 	handshakes *limiter
 	// reads are for [FlowLimiters.PacedRead].
-	reads *limiter
+	reads   *limiter
+	gosched func() // runtime.Gosched, which takes no time on a test's clock
 }
 
 // NewFlowLimiters returns idle limiters, which are safe for concurrent use. They count their queued
@@ -66,6 +67,7 @@ func NewFlowLimiters(throttled *prometheus.GaugeVec) *FlowLimiters {
 		listings:   limit("listings", clientListings, busyRetryAfter),
 		handshakes: limit("handshakes", processors, busyRetryAfter),
 		reads:      limit("reads", processors, busyRetryAfter),
+		gosched:    runtime.Gosched,
 	}
 }
 

@@ -84,3 +84,13 @@ func (l *limiter) leave(name string, f *flowSlots) {
 		delete(l.flows, name)
 	}
 }
+
+// requests returns how many requests of the named flow hold slots or are queued.
+func (l *limiter) requests(name string) int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if f := l.flows[name]; f != nil {
+		return f.requests
+	}
+	return 0
+}

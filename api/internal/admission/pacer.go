@@ -3,7 +3,7 @@ package admission
 import (
 	"context"
 	"io"
-	"runtime"
+	"time"
 )
 
 const (
@@ -11,6 +11,10 @@ const (
 	pacedBytes = 4 << 10
 	// smallReadBytes is the largest read that does not yield.
 	smallReadBytes = 1 << 10
+	// A yield that takes slowYield shows that the node is short of CPU. A flow with busyCalls in progress
+	// then pauses for pauseFactor times as long, up to maxPause.
+	slowYield, maxPause    = 5 * time.Millisecond, 100 * time.Millisecond
+	busyCalls, pauseFactor = 256, 4
 )
 
 // Conn is a client connection.
@@ -32,9 +36,24 @@ func (c *FlowLimiters) PacedRead(conn Conn, b []byte) (int, error) {
 // yield lets runnable goroutines go before a connection of the flow starts more calls. gRPC starts a
 // goroutine for each call that it reads, and the Go scheduler knows no flows: without this, a burst on
 // many connections puts thousands of them ahead of raft and other flows. An idle node does not wait.
+//
+// A commit passes through many goroutines, and each waits in the run queue again, so on a saturated
+// node the queue must also stay empty for a while. The pause ends when the flow runs short of calls.
 func (c *FlowLimiters) yield(name string) {
 	if done, err := c.reads.acquire(context.Background(), name, 1); err == nil {
 		defer done()
 	}
-	runtime.Gosched()
+	began := time.Now()
+	c.gosched()
+	waited := time.Since(began)
+	if waited < slowYield {
+		return
+	}
+	for end := time.Now().Add(min(pauseFactor*waited, maxPause)); c.isBusy(name) && time.Now().Before(end); {
+		time.Sleep(time.Millisecond)
+	}
+}
+
+func (c *FlowLimiters) isBusy(name string) bool {
+	return c.calls.requests(name)+c.renewals.requests(name)+c.polls.requests(name) >= busyCalls
 }

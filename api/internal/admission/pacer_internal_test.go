@@ -5,8 +5,11 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 // endlessConn fills every read.
@@ -38,4 +41,34 @@ func TestPacedReadKeepsRunQueueShort(t *testing.T) {
 	all.Wait()
 	mean := ahead.Load() / (conns * connBytes / callBytes)
 	require.Less(t, int(mean), 4*pacedBytes/callBytes, "mean length of the run queue")
+}
+
+func TestPacedReadPausesBusyFlowOnSaturatedNode(t *testing.T) {
+	const ms = time.Millisecond
+	for name, c := range map[string]struct {
+		flow                   string
+		calls, bytes           int
+		yield, callTime, total time.Duration
+	}{
+		"busy flow":      {"client", busyCalls, pacedBytes, 10 * ms, time.Second, 50 * ms},
+		"stalled node":   {"client", busyCalls, pacedBytes, 500 * ms, time.Second, 600 * ms},
+		"calls end":      {"client", busyCalls, pacedBytes, 10 * ms, 20*ms - 1, 20 * ms},
+		"few calls":      {"client", busyCalls - 1, pacedBytes, 10 * ms, time.Second, 10 * ms},
+		"another's load": {"other", busyCalls, pacedBytes, 10 * ms, time.Second, 10 * ms},
+		"spare CPU":      {"client", busyCalls, pacedBytes, ms, time.Second, ms},
+		"small read":     {"client", busyCalls, smallReadBytes, 10 * ms, time.Second, 0},
+	} {
+		bubble.Test(t, func(t *testing.T) {
+			limiters := NewFlowLimiters(NewThrottledCalls())
+			limiters.gosched = func() { time.Sleep(c.yield) }
+			for i := range c.calls {
+				done, err := []*limiter{limiters.calls, limiters.renewals, limiters.polls}[i%3].acquire(t.Context(), c.flow, 1)
+				require.NoError(t, err)
+				time.AfterFunc(c.callTime, done)
+			}
+			began := time.Now()
+			_, _ = limiters.PacedRead(endlessConn{}, make([]byte, c.bytes))
+			require.Equal(t, c.total, time.Since(began), name)
+		})
+	}
 }
