@@ -5,8 +5,6 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/tidwall/btree"
-
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -21,7 +19,7 @@ type appliedView struct {
 	// values are the changed records of the open write buffer, nil for removed ones.
 	values map[string][]byte
 	// rows are its changes to the sessions bucket.
-	rows *btree.BTreeG[row]
+	rows tree[row]
 }
 
 func newAppliedView() *appliedView {
@@ -91,7 +89,7 @@ func (f *FSM) lookUp(keys []string, view func(lookup) error) (err error) {
 		return err
 	}
 	defer f.endUse(s)
-	l := lookup{sessionReader: sessionReader{buffered: f.applied.rows.Copy()}, meta: f.applied.meta, values: map[string][]byte{}}
+	l := lookup{sessionReader: sessionReader{buffered: concrete(f.applied.rows).Copy()}, meta: f.applied.meta, values: map[string][]byte{}}
 	for _, key := range keys {
 		if value, ok := f.applied.values[key]; ok {
 			l.values[key] = value

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"strings"
 
 	"github.com/tidwall/btree"
@@ -12,10 +13,10 @@ import (
 // in memory. Only the writer of the file uses it.
 type sessionIndex struct {
 	// byExpiry and byIdentity have the unexpired sessions, so max-sessions bounds them.
-	byExpiry   *btree.BTreeG[sessionExpiry]
+	byExpiry   tree[sessionExpiry]
 	byIdentity map[string]sessionUsage
 	// untrimmed has the sessions and tombstones with rows of acknowledged detachments.
-	untrimmed btree.Set[lease.SessionID]
+	untrimmed tree[lease.SessionID]
 }
 
 // sessionUsage is the total of the unexpired sessions of an identity.
@@ -31,13 +32,17 @@ type sessionExpiry struct {
 
 func newSessionIndex() *sessionIndex {
 	less := func(a, b sessionExpiry) bool { return a.until < b.until || a.until == b.until && a.id < b.id }
-	return &sessionIndex{byExpiry: btree.NewBTreeGOptions(less, btree.Options{NoLocks: true}), byIdentity: map[string]sessionUsage{}}
+	return &sessionIndex{
+		byExpiry:   btree.NewBTreeGOptions(less, btree.Options{NoLocks: true}),
+		byIdentity: map[string]sessionUsage{},
+		untrimmed:  btree.NewBTreeGOptions(cmp.Less[lease.SessionID], btree.Options{NoLocks: true}),
+	}
 }
 
 // add indexes s, whose row has that kind.
 func (x *sessionIndex) add(kind byte, s session) {
 	if s.trimmed < s.acknowledged {
-		x.untrimmed.Insert(s.ID)
+		x.untrimmed.Set(s.ID)
 	}
 	if kind != rowLive {
 		return

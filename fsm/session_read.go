@@ -19,14 +19,14 @@ type row struct {
 }
 
 // newRows returns an empty set of rows, which is safe for concurrent use.
-func newRows() *btree.BTreeG[row] {
+func newRows() tree[row] {
 	return btree.NewBTreeGOptions(func(a, b row) bool { return a.key < b.key }, btree.Options{Degree: 16})
 }
 
 // sessionReader reads the sessions bucket, overlaid with the rows of the write buffer.
 type sessionReader struct {
 	file     *storeTx
-	buffered *btree.BTreeG[row]
+	buffered tree[row]
 }
 
 // find returns the row of a session or its tombstone. The value is valid until the next call.
@@ -100,7 +100,7 @@ func (r sessionReader) rows(start string, prefixBytes int) iter.Seq[row] {
 		emit := func(next row) bool {
 			return strings.HasPrefix(next.key, start[:prefixBytes]) && (next.value == nil || yield(next))
 		}
-		buffered := r.buffered.Iter()
+		buffered := concrete(r.buffered).Iter()
 		defer buffered.Release()
 		more := buffered.Seek(row{key: start})
 		for key, value := range r.file.from(sessionsBucket, start) {

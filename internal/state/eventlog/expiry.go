@@ -11,7 +11,13 @@ import (
 // expiryIndex orders the unexpired leases by end and key. The leases of an unexpired session are only
 // counted. It is not safe for concurrent use.
 type expiryIndex struct {
-	ends *btree.BTreeG[expiry]
+	// ends is a [*btree.BTreeG]. With that type, every importer would compile its methods again.
+	ends interface {
+		SetHint(expiry, *btree.PathHint) (expiry, bool)
+		Delete(expiry) (expiry, bool)
+		Min() (expiry, bool)
+		PopMin() (expiry, bool)
+	}
 	// latest is the position of the latest insertion. Leases with one TTL end in the order of their grants.
 	latest btree.PathHint
 	held   int
