@@ -1,8 +1,10 @@
 GO ?= go
 TOOL = cd tools && $(GO) tool
 
-# With -trimpath everywhere, all targets and all checkouts share one build cache.
-export GOFLAGS := $(strip $(filter-out -trimpath,$(shell $(GO) env GOFLAGS)) -trimpath)
+# With the same flags everywhere, all targets and all checkouts share one build cache. Debug information
+# takes a tenth of the compiler's time; for a debugger, run "go build" directly.
+BUILD_FLAGS = -trimpath -gcflags=all=-dwarf=false
+export GOFLAGS := $(strip $(BUILD_FLAGS) $(filter-out $(BUILD_FLAGS),$(shell $(GO) env GOFLAGS)))
 
 # .ci/install puts its tools here.
 export PATH := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/leasenode/tools/bin:$(PATH)
@@ -47,7 +49,7 @@ TOOLEXEC = -toolexec='env GOGC=400'
 TEST_BIN = $(CURDIR)/bin/test
 .PHONY: test-binaries
 test-binaries:
-	@$(GO) build $(TOOLEXEC) -o $(TEST_BIN)/ ./cmd/leasenode ./jepsen-like ./jepsen-like/example
+	@$(GO) build $(TOOLEXEC) -ldflags=-w -o $(TEST_BIN)/ ./cmd/leasenode ./jepsen-like ./jepsen-like/example
 	@$(if $(STRICT),$(GO) build -C tools -o $(TEST_BIN)/ ./testrun)
 
 # STRICT=1, which CI sets, bypasses the test cache and fails on any skip that .ci/skips does not list.
