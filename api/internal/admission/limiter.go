@@ -94,3 +94,10 @@ func (l *limiter) requests(name string) int {
 	}
 	return 0
 }
+
+// hasOtherFlow reports whether any flow but the named one has requests.
+func (l *limiter) hasOtherFlow(name string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return len(l.flows) > 1 || len(l.flows) == 1 && l.flows[name] == nil
+}

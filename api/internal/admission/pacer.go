@@ -38,7 +38,8 @@ func (c *FlowLimiters) PacedRead(conn Conn, b []byte) (int, error) {
 // many connections puts thousands of them ahead of raft and other flows. An idle node does not wait.
 //
 // A commit passes through many goroutines, and each waits in the run queue again, so on a saturated
-// node the queue must also stay empty for a while. The pause ends when the flow runs short of calls.
+// node the queue must also stay empty for a while. That delays the flow's own renewals, which are behind
+// its other calls in the socket, so it pauses only while it delays those of another flow.
 func (c *FlowLimiters) yield(name string) {
 	if done, err := c.reads.acquire(context.Background(), name, 1); err == nil {
 		defer done()
@@ -49,11 +50,13 @@ func (c *FlowLimiters) yield(name string) {
 	if waited < slowYield {
 		return
 	}
-	for end := time.Now().Add(min(pauseFactor*waited, maxPause)); c.isBusy(name) && time.Now().Before(end); {
+	for end := time.Now().Add(min(pauseFactor*waited, maxPause)); c.delaysOthers(name) && time.Now().Before(end); {
 		time.Sleep(time.Millisecond)
 	}
 }
 
-func (c *FlowLimiters) isBusy(name string) bool {
-	return c.calls.requests(name)+c.renewals.requests(name)+c.polls.requests(name) >= busyCalls
+// delaysOthers reports whether the flow is busy while another one waits for a renewal.
+func (c *FlowLimiters) delaysOthers(name string) bool {
+	return (c.sessions.hasOtherFlow(name) || c.renewals.hasOtherFlow(name)) &&
+		c.calls.requests(name)+c.renewals.requests(name)+c.polls.requests(name) >= busyCalls
 }

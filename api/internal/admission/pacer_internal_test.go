@@ -46,29 +46,33 @@ func TestPacedReadKeepsRunQueueShort(t *testing.T) {
 func TestPacedReadPausesBusyFlowOnSaturatedNode(t *testing.T) {
 	const ms = time.Millisecond
 	for name, c := range map[string]struct {
-		flow                   string
-		calls, bytes           int
-		yield, callTime, total time.Duration
+		calls, bytes              int
+		renewer                   string
+		yield, renewalTime, total time.Duration
 	}{
-		"busy flow":      {"client", busyCalls, pacedBytes, 10 * ms, time.Second, 50 * ms},
-		"stalled node":   {"client", busyCalls, pacedBytes, 500 * ms, time.Second, 600 * ms},
-		"calls end":      {"client", busyCalls, pacedBytes, 10 * ms, 20*ms - 1, 20 * ms},
-		"few calls":      {"client", busyCalls - 1, pacedBytes, 10 * ms, time.Second, 10 * ms},
-		"another's load": {"other", busyCalls, pacedBytes, 10 * ms, time.Second, 10 * ms},
-		"spare CPU":      {"client", busyCalls, pacedBytes, ms, time.Second, ms},
-		"small read":     {"client", busyCalls, smallReadBytes, 10 * ms, time.Second, 0},
+		"busy flow":    {busyCalls, pacedBytes, "other", 10 * ms, time.Second, 50 * ms},
+		"stalled node": {busyCalls, pacedBytes, "other", 500 * ms, time.Second, 600 * ms},
+		"renewal ends": {busyCalls, pacedBytes, "other", 10 * ms, 20*ms - 1, 20 * ms},
+		"own renewal":  {busyCalls, pacedBytes, "client", 10 * ms, time.Second, 10 * ms},
+		"few calls":    {busyCalls - 1, pacedBytes, "other", 10 * ms, time.Second, 10 * ms},
+		"spare CPU":    {busyCalls, pacedBytes, "other", ms, time.Second, ms},
+		"small read":   {busyCalls, smallReadBytes, "other", 10 * ms, time.Second, 0},
 	} {
-		bubble.Test(t, func(t *testing.T) {
-			limiters := NewFlowLimiters(NewThrottledCalls())
-			limiters.gosched = func() { time.Sleep(c.yield) }
-			for i := range c.calls {
-				done, err := []*limiter{limiters.calls, limiters.renewals, limiters.polls}[i%3].acquire(t.Context(), c.flow, 1)
+		for kind := range 2 {
+			bubble.Test(t, func(t *testing.T) {
+				l := NewFlowLimiters(NewThrottledCalls())
+				l.gosched = func() { time.Sleep(c.yield) }
+				for i := range c.calls {
+					_, err := []*limiter{l.calls, l.renewals, l.polls}[i%3].acquire(t.Context(), "client", 1)
+					require.NoError(t, err)
+				}
+				done, err := []*limiter{l.sessions, l.renewals}[kind].acquire(t.Context(), c.renewer, 1)
 				require.NoError(t, err)
-				time.AfterFunc(c.callTime, done)
-			}
-			began := time.Now()
-			_, _ = limiters.PacedRead(endlessConn{}, make([]byte, c.bytes))
-			require.Equal(t, c.total, time.Since(began), name)
-		})
+				time.AfterFunc(c.renewalTime, done)
+				began := time.Now()
+				_, _ = l.PacedRead(endlessConn{}, make([]byte, c.bytes))
+				require.Equal(t, c.total, time.Since(began), name)
+			})
+		}
 	}
 }
