@@ -55,7 +55,8 @@ func (c *FlowLimiters) yield(name string) {
 	}
 }
 
-// delaysOthers reports whether the flow is busy while another one waits for a renewal.
+// delaysOthers reports whether the flow is busy while another one waits for a renewal ([IsRenewal]) on
+// this port. It does not see forwarded ones, but holders call the leader directly.
 func (c *FlowLimiters) delaysOthers(name string) bool {
 	return (c.sessions.hasOtherFlow(name) || c.renewals.hasOtherFlow(name)) &&
 		c.calls.requests(name)+c.renewals.requests(name)+c.polls.requests(name) >= busyCalls
