@@ -47,11 +47,11 @@ const (
 	rss = "rss"
 )
 
-// flood is a kind of request that the flooder sends to nodes with that --calls-mib.
+// flood is a kind of request that the flooder sends to nodes with that --calls-mib. ttl is the victim's.
 type flood struct {
-	kind     string
-	callsMiB int
-	duration time.Duration
+	kind          string
+	callsMiB      int
+	duration, ttl time.Duration
 }
 
 // memoryMiB returns the sum in docs/reference/limits.md: calls, watchers and the log, unread responses, batches.
@@ -75,11 +75,13 @@ func TestFloodFencesNoOtherIdentity(t *testing.T) {
 		t.Skip("a flood starves other tests: make test-flood runs it alone")
 	}
 	for _, kind := range []string{"acquire", "wait", "renew", "batch", "list", "history", "watch", "connect"} {
-		t.Run(kind, func(t *testing.T) { testFlood(t, flood{kind, 128, *floodTime}) })
+		t.Run(kind, func(t *testing.T) { testFlood(t, flood{kind, 128, *floodTime, victimTTL}) })
 	}
-	// The default budget admits so many waiting acquires that only read pacing and the limit on polls
-	// protect the victim. They take several seconds to build up.
-	t.Run("backlog", func(t *testing.T) { testFlood(t, flood{"wait", 1024, max(*floodTime, 10*time.Second)}) })
+	// The default budget admits far more waiting acquires, which take several seconds to build up. With so many
+	// stacks to scan, a garbage collection can stall a node that has half a core for longer than a TTL of 3 s allows.
+	t.Run("backlog", func(t *testing.T) {
+		testFlood(t, flood{"wait", 1024, max(*floodTime, 10*time.Second), 5 * time.Second})
+	})
 }
 
 func testFlood(t *testing.T, f flood) {
@@ -175,7 +177,7 @@ func (c sharedCluster) startFlood() (stop func() map[string]int) {
 func (c sharedCluster) holdLeases() (holders []*holder.Holder) {
 	c.T.Helper()
 	for i := range victimHolders {
-		h, err := holder.New(c.Dial(), holder.Config{Owner: fmt.Sprint("replica-", i), TTL: victimTTL, Logger: slog.New(slog.DiscardHandler)})
+		h, err := holder.New(c.Dial(), holder.Config{Owner: fmt.Sprint("replica-", i), TTL: c.flood.ttl, Logger: slog.New(slog.DiscardHandler)})
 		require.NoError(c.T, err)
 		c.T.Cleanup(h.Close)
 		holders = append(holders, h)
