@@ -4,8 +4,8 @@ import "time"
 
 const (
 	minEntryItems, maxEntryItems = 256, 4096
-	// Above initialEntryItems, which fits one full batch, the limit at most doubles with each entry.
-	initialEntryItems = 1280
+	// Above fullBatchItems, which fits one full batch, the limit at most doubles with each entry.
+	fullBatchItems = 1280
 	// An entry should be applied within applyTarget, or on a slow disk within applyWrites log writes.
 	applyTarget = 20 * time.Millisecond
 	applyWrites = 4
@@ -23,7 +23,7 @@ type entryCost struct {
 // and their size does not predict for how long: a small mutation can rewrite a large record. The overhead of
 // a small entry inflates the estimate, which at worst splits the start of a burst into more entries.
 func (c entryCost) itemLimit() int {
-	return min(c.capacity(), max(initialEntryItems, 2*c.items))
+	return min(c.capacity(), max(fullBatchItems, 2*c.items))
 }
 
 // capacity returns how many items of this cost an entry can have.

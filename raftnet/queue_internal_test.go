@@ -128,7 +128,7 @@ func TestOvertakenAcquireKeepsItsWaitersGrant(t *testing.T) {
 func TestEntriesShrinkWhenTheyAreSlowToApply(t *testing.T) {
 	const ms = time.Millisecond
 	for cost, want := range map[entryCost]int{
-		{items: 10, apply: ms / 10}:                     initialEntryItems,
+		{items: 10, apply: ms / 10}:                     fullBatchItems,
 		{items: 80, apply: 14 * ms}:                     minEntryItems,
 		{items: 1000}:                                   2000,
 		{items: 4000, apply: 10 * ms}:                   maxEntryItems,
