@@ -96,9 +96,9 @@ func defaultText(f *pflag.Flag) string {
 func TestExitCodesAreDocumented(t *testing.T) {
 	constant := regexp.MustCompile(`(?m)^\s+[eE]xit[A-Z]\w*\s*= (\d+)`)
 	for source, page := range map[string]string{
-		"errors.go":                   "reference/exit-codes.md",
-		"../../node/exit.go":          "reference/exit-codes.md",
-		"internal/lockrun/command.go": "reference/exit-codes.md",
+		"errors.go":                      "reference/exit-codes.md",
+		"../../node/exit.go":             "reference/exit-codes.md",
+		"internal/supervisor/command.go": "reference/exit-codes.md",
 	} {
 		found := constant.FindAllStringSubmatch(readText(t, source), -1)
 		if len(found) == 0 {

@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/leasenode/leasenode/cmd/leasenode/internal/lockrun"
+	"github.com/leasenode/leasenode/cmd/leasenode/internal/supervisor"
 )
 
 func (a *app) guardCommand() *cobra.Command {
@@ -32,7 +32,7 @@ pipes to the parent. For internal use by "leasenode lock" of the same version.`,
 			if err != nil {
 				return usagef("GRACE: %w", err)
 			}
-			return lockrun.Guard{In: pipes[0], Out: pipes[1], Grace: grace, Args: args[3:], Env: a.env}.Run()
+			return supervisor.Guard{In: pipes[0], Out: pipes[1], Grace: grace, Args: args[3:], Env: a.env}.Run()
 		}),
 	}
 }

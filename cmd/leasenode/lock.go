@@ -13,7 +13,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/leasenode/leasenode/cmd/leasenode/internal/lockrun"
+	"github.com/leasenode/leasenode/cmd/leasenode/internal/supervisor"
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -159,7 +159,7 @@ func (r *lockCall) print(format string, args ...any) {
 
 // commandExit passes on the exit status of a supervised command. It returns other errors unchanged.
 func (a *app) commandExit(err error) error {
-	exit, ok := errors.AsType[*lockrun.ExitError](err)
+	exit, ok := errors.AsType[*supervisor.ExitError](err)
 	if !ok {
 		return err
 	}
@@ -172,7 +172,7 @@ func (a *app) commandExit(err error) error {
 // result turns the error of run into one with the exit code of lock. With --quiet, a held
 // key is silent on standard error.
 func (r *lockCall) result(err error) error {
-	if _, ok := errors.AsType[*lockrun.ExitError](err); ok {
+	if _, ok := errors.AsType[*supervisor.ExitError](err); ok {
 		return r.app.commandExit(err)
 	}
 	if r.skipIfHeld && lease.CodeOf(err) == lease.CodeHeld {
@@ -195,7 +195,7 @@ func (r *lockCall) run(ctx context.Context) error {
 	if err := (lease.AcquireRequest{Key: r.key, Owner: r.owner, TTL: r.ttl}).Mutation().Validate(); err != nil {
 		return err
 	}
-	if err := lockrun.CheckExecutable(r.command[0]); err != nil {
+	if err := supervisor.CheckExecutable(r.command[0]); err != nil {
 		return err
 	}
 	// Signals are forwarded to the command instead of canceling lock.
@@ -224,14 +224,14 @@ func (r *lockCall) run(ctx context.Context) error {
 	})
 }
 
-func (r *lockCall) commandFor(l *holder.Lease) lockrun.Command {
+func (r *lockCall) commandFor(l *holder.Lease) supervisor.Command {
 	p := r.app.process
 	env := append(slices.Clone(p.env), envName("key")+"="+l.Key(), envName("epoch")+"="+strconv.FormatUint(l.Epoch(), 10))
 	env = append(env, envName("locks")+"="+r.enclosingLocks()+lockID(l.Key(), r.owner, l.Epoch()))
 	if r.slots > 0 {
 		env = append(env, envName("slot")+"="+strconv.Itoa(l.Slot()))
 	}
-	return lockrun.Command{
+	return supervisor.Command{
 		Args: r.command, Env: env, Stdin: p.stdin, Stdout: p.stdout, Stderr: p.stderr,
 		Margin: r.margin(), Grace: r.grace(), Name: p.name, Print: r.print,
 	}

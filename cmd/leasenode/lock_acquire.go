@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/leasenode/leasenode/cmd/leasenode/internal/lockrun"
+	"github.com/leasenode/leasenode/cmd/leasenode/internal/supervisor"
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -43,7 +43,7 @@ func (r *lockCall) await(ctx context.Context, h *holder.Holder, waiter *waitingC
 	if l != nil {
 		r.releaseUnused(ctx, waiter, l)
 	}
-	return nil, lockrun.SignalError(caught, fmt.Errorf("%v while waiting for %q", caught, r.key))
+	return nil, supervisor.SignalError(caught, fmt.Errorf("%v while waiting for %q", caught, r.key))
 }
 
 // queue waits for the key. The cluster always has --timeout to respond, even if --wait is shorter.
@@ -138,7 +138,7 @@ func (r *lockCall) abandon(ctx context.Context, h *holder.Holder, cause error) e
 		_ = h.Shutdown(ctx) // such a grant expires
 	})
 	if caught != 0 {
-		return lockrun.SignalError(caught, cause)
+		return supervisor.SignalError(caught, cause)
 	}
 	return cause
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/cmd/leasenode/internal/lockrun"
+	"github.com/leasenode/leasenode/cmd/leasenode/internal/supervisor"
 	"github.com/leasenode/leasenode/internal/base/quote"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
@@ -318,7 +318,7 @@ func lockNotExecutable(t *testing.T, d *devCluster) {
 	syscall.ForkLock.RUnlock()
 	require.NoError(t, err)
 	got := launch(t, "lock", "broken", "--at-least", "1h", "--endpoints", d.endpoints(), "--", path).finish(t)
-	assert.Equal(t, lockrun.ExitNotFound, got.code, "exit code")
+	assert.Equal(t, supervisor.ExitNotFound, got.code, "exit code")
 	assert.Contains(t, got.stderr, "cannot run")
 	assert.Contains(t, got.stderr, "released")
 	d.assertFree(t, "broken")

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/cmd/leasenode/internal/lockrun"
+	"github.com/leasenode/leasenode/cmd/leasenode/internal/supervisor"
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/logtest"
@@ -40,11 +40,11 @@ func TestLockRejects(t *testing.T) {
 		{"taken --at-least 1m -- true", exitHeld, `held by "other"`},
 		{"k --ttl 1ms -- true", exitUsage, "ttl"},
 		{"k --owner=\u00a0 -- true", exitUsage, "owner"},
-		{"k -- no-such-command", lockrun.ExitNotFound, `cannot run "no-such-command"`},
-		{"k -- /no/such/command", lockrun.ExitNotFound, `cannot run "/no/such/command"`},
-		{"k -- FILE", lockrun.ExitNotExecutable, "cannot run"},
+		{"k -- no-such-command", supervisor.ExitNotFound, `cannot run "no-such-command"`},
+		{"k -- /no/such/command", supervisor.ExitNotFound, `cannot run "/no/such/command"`},
+		{"k -- FILE", supervisor.ExitNotExecutable, "cannot run"},
 		{"taken --wait 0s -- true", exitHeld, `held by "other" at epoch 1`},
-		{"-- -taken -- no-such-command", lockrun.ExitNotFound, `cannot run "no-such-command"`},
+		{"-- -taken -- no-such-command", supervisor.ExitNotFound, `cannot run "no-such-command"`},
 		{"taken --wait 600ms -- true", exitHeld, `waiting for "taken", held by "other" at epoch 1, for another 10s unless renewed`},
 	}
 	for _, c := range cases {

@@ -18,7 +18,7 @@
 //	serve  node
 //	check  internal/admin/inspect
 //	dev    cmd/leasenode/internal/devcluster
-//	lock   cmd/leasenode/internal/lockrun
+//	lock   cmd/leasenode/internal/supervisor
 //	proxy  cmd/leasenode/internal/sidecar
 package main
 
@@ -29,11 +29,11 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/leasenode/leasenode/cmd/leasenode/internal/lockrun"
+	"github.com/leasenode/leasenode/cmd/leasenode/internal/supervisor"
 )
 
 func main() {
-	signals, stopRecording := lockrun.NewSignals()
+	signals, stopRecording := supervisor.NewSignals()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	// The first signal stops the command cleanly. It also restores the default action, so that
 	// the second ends the process immediately.
@@ -54,7 +54,7 @@ func main() {
 		exitBy:   func(sig syscall.Signal) { fatal = sig },
 	})
 	if fatal != 0 {
-		lockrun.Raise(fatal)
+		supervisor.Raise(fatal)
 	}
 	os.Exit(code)
 }

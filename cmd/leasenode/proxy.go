@@ -12,8 +12,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/spf13/cobra"
 
-	"github.com/leasenode/leasenode/cmd/leasenode/internal/lockrun"
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/sidecar"
+	"github.com/leasenode/leasenode/cmd/leasenode/internal/supervisor"
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/ondemand"
 )
@@ -72,7 +72,7 @@ immediately. SIGHUP reloads the certificates.`,
 		logger := (&serveOptions{logLevel: level, logFormat: format}).logger(a.diagnostics).Named("proxy")
 		c.Log, c.Reload, c.Endpoints = slog.New(logHandler{logger}), reload, a.endpoints
 		// Without standard input, the application does not get the terminal, and Ctrl-C reaches the proxy.
-		c.Command = lockrun.Command{Args: args, Env: a.env, Stdout: a.stdout, Stderr: a.stderr, Name: a.name}
+		c.Command = supervisor.Command{Args: args, Env: a.env, Stdout: a.stdout, Stderr: a.stderr, Name: a.name}
 		return a.commandExit(a.withCluster(func(store clusterClient) error { return sidecar.Run(ctx, store, c) }))
 	})
 	return cmd

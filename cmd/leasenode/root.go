@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/leasenode/leasenode/cmd/leasenode/internal/lockrun"
+	"github.com/leasenode/leasenode/cmd/leasenode/internal/supervisor"
 	"github.com/leasenode/leasenode/internal/base/logqueue"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 )
@@ -27,7 +27,7 @@ type process struct {
 	// redirect applies the process-wide part of [app.queueDiagnostics]. It is nil if the run does not
 	// own the process.
 	redirect func(io.Writer)
-	signals  lockrun.Signals
+	signals  supervisor.Signals
 	// exitBy makes the process die from a signal after the run. It is nil if redirect is.
 	exitBy func(syscall.Signal)
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/leasenode/leasenode/cmd/leasenode/internal/lockrun"
+	"github.com/leasenode/leasenode/cmd/leasenode/internal/supervisor"
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -98,7 +98,7 @@ func (s *superviseCall) completePrefixes() error {
 
 func (s *superviseCall) run(ctx context.Context, args []string) error {
 	a := s.app
-	if err := lockrun.CheckExecutable(args[0]); err != nil {
+	if err := supervisor.CheckExecutable(args[0]); err != nil {
 		return err
 	}
 	running, exited := context.WithCancel(ctx)
@@ -109,7 +109,7 @@ func (s *superviseCall) run(ctx context.Context, args []string) error {
 			a.notice("leasenode: keys may not be released after a crash; check --endpoints, --prefix and the credentials: %v", err)
 		}
 	})
-	result := lockrun.Command{
+	result := supervisor.Command{
 		Args: args, Env: append(slices.Clone(a.env), ondemand.SupervisorVariable+"="+s.token),
 		Stdin: a.stdin, Stdout: a.stdout, Stderr: a.stderr, Margin: 2 * time.Second, Grace: time.Second, Name: a.name,
 	}.Supervise(ctx, superviseMaxPause, &a.signals)

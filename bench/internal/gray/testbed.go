@@ -14,7 +14,7 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/slow"
 	"github.com/leasenode/leasenode/bench/internal/sut"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
-	"github.com/leasenode/leasenode/internal/chaos/proxy"
+	"github.com/leasenode/leasenode/internal/chaos/faultynet"
 )
 
 const (
@@ -37,12 +37,12 @@ type testbed struct {
 	hosts   []sut.Host
 	threads []*slow.Thread
 	disks   []*slow.Disk
-	proxies []*proxy.Proxy
-	link    *proxy.Link
+	proxies []*faultynet.Proxy
+	link    *faultynet.Link
 }
 
 func openTestbed(f fault) (*testbed, error) {
-	b := &testbed{fault: f, link: proxy.NewLink()}
+	b := &testbed{fault: f, link: faultynet.NewLink()}
 	if err := ip("link set lo up; link add br0 type bridge; addr add %s/24 dev br0; link set br0 up", bridgeIP); err != nil {
 		return nil, err
 	}
@@ -106,7 +106,7 @@ func (b *testbed) addHost(node int) (err error) {
 }
 
 func (b *testbed) addProxy(target string) (string, error) {
-	p, err := proxy.Open(proxy.Config{Listen: fmt.Sprint(bridgeIP, ":", 7001+len(b.proxies)), Target: target, Upstream: b.link, Downstream: b.link})
+	p, err := faultynet.Open(faultynet.Config{Listen: fmt.Sprint(bridgeIP, ":", 7001+len(b.proxies)), Target: target, Upstream: b.link, Downstream: b.link})
 	if err != nil {
 		return "", err
 	}

@@ -12,7 +12,7 @@ import (
 
 	"github.com/leasenode/leasenode/internal/base/proccluster"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
-	"github.com/leasenode/leasenode/internal/chaos/proxy"
+	"github.com/leasenode/leasenode/internal/chaos/faultynet"
 )
 
 // Delays are the latencies to add.
@@ -27,8 +27,8 @@ type Delays struct {
 type Injector struct {
 	thread  *Thread
 	disk    *Disk
-	link    *proxy.Link
-	proxies []*proxy.Proxy
+	link    *faultynet.Link
+	proxies []*faultynet.Proxy
 }
 
 // Open returns an injector. The caller must close it.
@@ -40,7 +40,7 @@ func Open(delays Delays) (*Injector, error) {
 		return nil, err
 	}
 	disk.SetDelay(delays.Sync)
-	link := proxy.NewLink()
+	link := faultynet.NewLink()
 	link.Set(faults.LinkState{Delay: delays.RoundTrip / 2})
 	return &Injector{thread: thread, disk: disk, link: link}, nil
 }
@@ -58,7 +58,7 @@ type Route struct{ Listen, Target string }
 
 // Forward starts a proxy that adds the round trip. It is not safe for concurrent use.
 func (in *Injector) Forward(r Route) error {
-	p, err := proxy.Open(proxy.Config{Listen: r.Listen, Target: r.Target, Upstream: in.link, Downstream: in.link, Sleep: sleep})
+	p, err := faultynet.Open(faultynet.Config{Listen: r.Listen, Target: r.Target, Upstream: in.link, Downstream: in.link, Sleep: sleep})
 	if err == nil {
 		in.proxies = append(in.proxies, p)
 	}

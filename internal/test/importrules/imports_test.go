@@ -87,16 +87,16 @@ func TestImportsRunOneWay(t *testing.T) {
 
 func TestViolationsAreDetected(t *testing.T) {
 	for path, dep := range map[string]string{
-		"internal/base/quote":     "holder",
-		"fsm":                     "raftnet",
-		"cmd/leasenode":           "internal/test/proctest",
-		"lease":                   "golang.org/x/sys/unix",
-		"holder/client":           "go.etcd.io/bbolt/errors",
-		"api":                     "github.com/hashicorp/raft",
-		"internal/consensus/peer": "fsm",
-		"internal/chaos/proxy":    "api",
-		"raftnet":                 "node",
-		"internal/new":            "lease",
+		"internal/base/quote":      "holder",
+		"fsm":                      "raftnet",
+		"cmd/leasenode":            "internal/test/proctest",
+		"lease":                    "golang.org/x/sys/unix",
+		"holder/client":            "go.etcd.io/bbolt/errors",
+		"api":                      "github.com/hashicorp/raft",
+		"internal/consensus/peer":  "fsm",
+		"internal/chaos/faultynet": "api",
+		"raftnet":                  "node",
+		"internal/new":             "lease",
 	} {
 		if len(violations(pkg{path: path, deps: []string{dep}})) == 0 {
 			t.Errorf("violations() allows %s to import %s, want a violation", path, dep)

@@ -8,14 +8,14 @@ import (
 
 	"github.com/leasenode/leasenode/internal/base/portblock"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
-	"github.com/leasenode/leasenode/internal/chaos/proxy"
+	"github.com/leasenode/leasenode/internal/chaos/faultynet"
 )
 
 // network holds a cluster's links and proxies.
 type network struct {
 	// links is indexed by sender and receiver, and peers by dialer and listener.
-	links [][]*proxy.Link
-	peers [][]*proxy.Proxy
+	links [][]*faultynet.Link
+	peers [][]*faultynet.Proxy
 	at    addresses
 	// advertised is the route whose addresses the nodes report to clients.
 	advertised *Route
@@ -41,11 +41,11 @@ func nodeName(i int) string { return fmt.Sprintf("n%d", i+1) }
 // openNetwork starts the proxies. It cleans up after an error.
 func openNetwork(at addresses) (*network, error) {
 	n, listen := len(at.peers), at.proxies
-	w := &network{at: at, advertised: &Route{}, links: make([][]*proxy.Link, n), peers: make([][]*proxy.Proxy, n)}
+	w := &network{at: at, advertised: &Route{}, links: make([][]*faultynet.Link, n), peers: make([][]*faultynet.Proxy, n)}
 	for from := range n {
-		w.peers[from] = make([]*proxy.Proxy, n)
+		w.peers[from] = make([]*faultynet.Proxy, n)
 		for range n {
-			w.links[from] = append(w.links[from], proxy.NewLink())
+			w.links[from] = append(w.links[from], faultynet.NewLink())
 		}
 	}
 	for from := range n {
@@ -53,7 +53,7 @@ func openNetwork(at addresses) (*network, error) {
 			if from == to {
 				continue
 			}
-			p, err := proxy.Open(proxy.Config{Listen: listen[0], Target: at.peers[to], Upstream: w.links[from][to], Downstream: w.links[to][from]})
+			p, err := faultynet.Open(faultynet.Config{Listen: listen[0], Target: at.peers[to], Upstream: w.links[from][to], Downstream: w.links[to][from]})
 			if err != nil {
 				w.close()
 				return nil, err
@@ -70,8 +70,8 @@ func openNetwork(at addresses) (*network, error) {
 }
 
 // proxiesOf returns the proxies in front of a node.
-func (w *network) proxiesOf(node int) []*proxy.Proxy {
-	var proxies []*proxy.Proxy
+func (w *network) proxiesOf(node int) []*faultynet.Proxy {
+	var proxies []*faultynet.Proxy
 	for _, r := range w.allRoutes() {
 		proxies = append(proxies, r.apis[node])
 	}

@@ -5,13 +5,13 @@ import (
 
 	"github.com/leasenode/leasenode/internal/base/portblock"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
-	"github.com/leasenode/leasenode/internal/chaos/proxy"
+	"github.com/leasenode/leasenode/internal/chaos/faultynet"
 )
 
 // Route is a set of proxies through which clients reach the nodes. Its slices are in node order.
 type Route struct {
-	upstream, downstream []*proxy.Link
-	apis                 []*proxy.Proxy
+	upstream, downstream []*faultynet.Link
+	apis                 []*faultynet.Proxy
 	ports                *portblock.Block // nil if the ports are the cluster's
 }
 
@@ -20,9 +20,9 @@ func (w *network) openRoute(r *Route, listen []string) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for node := range w.at.apis {
-		upstream, downstream := proxy.NewLink(), proxy.NewLink()
+		upstream, downstream := faultynet.NewLink(), faultynet.NewLink()
 		r.upstream, r.downstream = append(r.upstream, upstream), append(r.downstream, downstream)
-		api, err := proxy.Open(proxy.Config{Listen: listen[node], Target: w.at.apis[node], Upstream: upstream, Downstream: downstream})
+		api, err := faultynet.Open(faultynet.Config{Listen: listen[node], Target: w.at.apis[node], Upstream: upstream, Downstream: downstream})
 		if err != nil {
 			return err
 		}

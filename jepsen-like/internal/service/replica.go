@@ -16,7 +16,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/leasenode/leasenode/internal/base/proccluster"
-	"github.com/leasenode/leasenode/internal/chaos/proxy"
+	"github.com/leasenode/leasenode/internal/chaos/faultynet"
 	"github.com/leasenode/leasenode/jepsen-like/internal/cluster"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
@@ -35,8 +35,8 @@ type replica struct {
 	name, listen string
 	args, env    []string
 	route        *cluster.Route
-	link         *proxy.Link  // carries the connections from other replicas
-	front        *proxy.Proxy // listens on the advertised address
+	link         *faultynet.Link  // carries the connections from other replicas
+	front        *faultynet.Proxy // listens on the advertised address
 	inRotation   atomic.Bool
 
 	process *proccluster.Process // nil while it is meant to be down
@@ -49,7 +49,7 @@ func (s *Service) newReplica(name string, command []string) (*replica, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &replica{Config: s.Config, name: name, listen: addrs[0], args: slices.Clone(command), link: proxy.NewLink()}
+	r := &replica{Config: s.Config, name: name, listen: addrs[0], args: slices.Clone(command), link: faultynet.NewLink()}
 	if r.route, err = s.Cluster.OpenRoute(); err != nil {
 		return nil, err
 	}
@@ -67,7 +67,7 @@ func (s *Service) newReplica(name string, command []string) (*replica, error) {
 			r.args[i] = strings.ReplaceAll(r.args[i], v[0], v[2])
 		}
 	}
-	if r.front, err = proxy.Open(proxy.Config{Listen: addrs[1], Target: r.listen, Upstream: r.link, Downstream: r.link}); err == nil {
+	if r.front, err = faultynet.Open(faultynet.Config{Listen: addrs[1], Target: r.listen, Upstream: r.link, Downstream: r.link}); err == nil {
 		s.all = append(s.all, r)
 	}
 	return r, err

@@ -13,7 +13,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/leasenode/leasenode/cmd/leasenode/internal/lockrun"
+	"github.com/leasenode/leasenode/cmd/leasenode/internal/supervisor"
 	"github.com/leasenode/leasenode/internal/base/httponce"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
@@ -49,7 +49,7 @@ func startApplication(c *Config) *application {
 	_, port, _ := net.SplitHostPort(c.Upstream)
 	command := c.Command
 	command.Env, command.Margin, command.Grace = append(slices.Clip(command.Env), "PORT="+port), c.TTL/10, min(c.TTL/100, 100*time.Millisecond)
-	signals, terminate := lockrun.Terminator()
+	signals, terminate := supervisor.Terminator()
 	ctx, kill := context.WithCancelCause(context.Background())
 	a.exited, a.terminate, a.kill = make(chan struct{}), terminate, kill
 	go func() {
@@ -76,7 +76,7 @@ func (a *application) stop() error {
 	a.terminate()
 	defer time.AfterFunc(exitTimeout, func() { a.kill(fmt.Errorf("it did not exit within %v of SIGTERM", exitTimeout)) }).Stop()
 	<-a.present.Done()
-	if exit, ok := errors.AsType[*lockrun.ExitError](a.err); ok && exit.Code == lockrun.SignalCode(syscall.SIGTERM) {
+	if exit, ok := errors.AsType[*supervisor.ExitError](a.err); ok && exit.Code == supervisor.SignalCode(syscall.SIGTERM) {
 		return nil
 	}
 	return a.err

@@ -12,7 +12,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/leasenode/leasenode/cmd/leasenode/internal/lockrun"
+	"github.com/leasenode/leasenode/cmd/leasenode/internal/supervisor"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -26,7 +26,7 @@ type Config struct {
 	TLS                                      tlsfiles.Files
 	Endpoints                                []string
 	// Command has no Args if something else runs the application.
-	Command lockrun.Command
+	Command supervisor.Command
 	Reload  <-chan os.Signal
 	// Log must not block.
 	Log *slog.Logger

@@ -69,7 +69,7 @@ type proxy struct {
 }
 
 // Run serves until ctx ends or the command exits, and then shuts down. If the command fails, the error
-// is a [*lockrun.ExitError].
+// is a [*supervisor.ExitError].
 func Run(ctx context.Context, store ondemand.Store, c Config) error {
 	p, err := newProxy(store, &c)
 	if err != nil {

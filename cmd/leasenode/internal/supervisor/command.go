@@ -1,0 +1,118 @@
+package supervisor
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"syscall"
+	"time"
+
+	"github.com/leasenode/leasenode/lease"
+)
+
+// Exit codes, following shell conventions.
+const (
+	ExitNotExecutable = 126 // the command cannot be executed
+	ExitNotFound      = 127 // the command does not exist
+	ExitSignal        = 128 // plus the number of the signal that ended the command
+)
+
+// Lease is the permission to run a command. See holder.Lease for the methods.
+type Lease interface {
+	Key() string
+	Epoch() uint64
+	Context() context.Context
+	Remaining() time.Duration
+	Check() error
+	Ended() bool
+}
+
+// Supervise is like [Command.Run] for a command that depends on no single lease. The command is killed
+// when ctx ends, and stopped if this process does not respond to the guard for maxPause. It does not use Print.
+func (c Command) Supervise(ctx context.Context, maxPause time.Duration, signals *Signals) error {
+	c.Print = func(string, ...any) {} // its messages are about a lease
+	_, err := c.Run(watchdog{ctx, c.Args[0], maxPause}, signals)
+	if _, stopped := errors.AsType[*StoppedError](err); stopped {
+		return fmt.Errorf("%s was terminated: %w", c.Args[0], cmp.Or(context.Cause(ctx), fmt.Errorf("its supervisor was paused for %v", maxPause)))
+	}
+	return err
+}
+
+// watchdog is a [Lease] that each poll of the guard renews, until ctx ends.
+type watchdog struct {
+	ctx      context.Context
+	name     string
+	maxPause time.Duration
+}
+
+func (w watchdog) Key() string              { return w.name }
+func (w watchdog) Epoch() uint64            { return 0 }
+func (w watchdog) Context() context.Context { return w.ctx }
+func (w watchdog) Remaining() time.Duration { return w.maxPause }
+func (w watchdog) Ended() bool              { return w.ctx.Err() != nil }
+
+// Check reports a loss, so that the guard kills the command immediately.
+func (w watchdog) Check() error {
+	if w.Ended() {
+		return &lease.FencedError{Reason: lease.ReasonLost}
+	}
+	return nil
+}
+
+// Command is a command to run while a lease is held.
+type Command struct {
+	// Args are the program and its arguments, Env is its environment.
+	Args, Env []string
+	Stdin     io.Reader
+	Stdout    io.Writer
+	Stderr    io.Writer
+	// Margin is how long before expiry the command gets SIGTERM, and must match the holder's
+	// margin. Grace is how long it then has to exit. The remainder allows for SIGKILL and clock
+	// drift.
+	Margin, Grace time.Duration
+	// Name is argv[0] for the guard process.
+	Name string
+	// Print reports problems to the user. It must not block.
+	Print func(format string, args ...any)
+}
+
+// ExitError carries the exit code for lock. If Err is nil, it is the command's own exit code and
+// there is nothing to print.
+type ExitError struct {
+	Code int
+	Err  error
+	// Signal, if not 0, is the signal from which lock should die. Code applies if it cannot.
+	Signal syscall.Signal
+}
+
+// SignalError returns the result of a lock that sig has ended. err may be nil.
+func SignalError(sig syscall.Signal, err error) *ExitError {
+	return &ExitError{Code: SignalCode(sig), Err: err, Signal: sig}
+}
+
+// SignalCode returns the exit code that a shell reports for a process terminated by sig.
+func SignalCode(sig syscall.Signal) int { return ExitSignal + int(sig) }
+
+func (e *ExitError) Error() string {
+	if e.Err == nil {
+		return fmt.Sprintf("exit code %d", e.Code)
+	}
+	return e.Err.Error()
+}
+
+func (e *ExitError) Unwrap() error { return e.Err }
+
+// StoppedError reports that the command was stopped because its lease was no longer held.
+type StoppedError struct {
+	command string
+	fence   *lease.FencedError
+}
+
+func (e *StoppedError) Error() string {
+	f := e.fence
+	return fmt.Sprintf("%s was terminated because the lease on %q at epoch %d is no longer held (%s)", e.command, f.Key, f.Epoch, f.Detail())
+}
+
+func (e *StoppedError) Unwrap() error { return e.fence }

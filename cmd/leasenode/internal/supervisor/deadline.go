@@ -1,0 +1,148 @@
+package supervisor
+
+import "time"
+
+// deadline is the pure state machine that decides when the guard stops and kills the command. The
+// guard polls lock for the remaining lease time, and counts each response from when the poll was
+// sent. A late or missing response therefore stops the command early, never late.
+//
+// Times are readings of the guard's clock.
+type deadline struct {
+	grace time.Duration // from heldUntil to the kill
+
+	polledAt time.Duration // time of the last poll
+	polling  bool          // a poll is outstanding
+	known    bool          // heldUntil is valid
+	// heldUntil is the time until which the lease is known to be held. Invariant: it is at most the
+	// send time of a poll plus its response.
+	heldUntil time.Duration
+
+	started     bool          // the command has started
+	fenced      bool          // the command has to stop
+	fenceSent   bool          // SIGTERM was sent
+	killing     bool          // everything has to be killed
+	exited      bool          // the command has exited on its own
+	leftoversBy time.Duration // when to kill processes that outlive the command
+}
+
+// action is what the guard has to do next.
+type action int
+
+const (
+	doNothing action = iota
+	doPoll
+	doStart
+	doFence
+	doKill
+)
+
+const (
+	maxDelay     = 250 * time.Millisecond // between calls to next, and between polls
+	minDelay     = 2 * time.Millisecond   // between polls
+	killInterval = 5 * time.Millisecond   // between two kills: killed processes may leave orphans
+)
+
+// next returns what is due at now, and how long to wait until the next call.
+func (d *deadline) next(now time.Duration) (do action, delay time.Duration) {
+	if d.known && now >= d.heldUntil {
+		d.fenced = true
+	}
+	if d.known && now >= d.killAt() || d.fenced && !d.started {
+		d.killing = true
+	}
+	switch {
+	case d.killing:
+		return doKill, killInterval
+	case d.fenced && !d.fenceSent:
+		d.fenceSent = true
+		do = doFence
+	case d.fenced:
+	case d.known && !d.started:
+		d.started = true
+		do = doStart
+	case !d.polling && now >= d.pollAt():
+		d.polledAt, d.polling = now, true
+		do = doPoll
+	}
+	return do, d.delay(now)
+}
+
+// killAt returns when to kill all processes. It requires d.known.
+func (d *deadline) killAt() time.Duration {
+	at := d.heldUntil + d.grace
+	if d.exited {
+		at = min(at, d.leftoversBy)
+	}
+	return at
+}
+
+// pollAt returns when to poll next. Polls become more frequent near the deadline.
+func (d *deadline) pollAt() time.Duration {
+	return d.polledAt + min(maxDelay, max(minDelay, (d.heldUntil-d.polledAt)/4))
+}
+
+// delay returns the time until the next action may be due. It is capped because timers stop while
+// the machine is suspended, but the guard's clock does not.
+func (d *deadline) delay(now time.Duration) time.Duration {
+	until := now + maxDelay
+	if d.known {
+		until = min(until, d.killAt())
+	}
+	if d.known && !d.fenced {
+		until = min(until, d.heldUntil)
+	}
+	if !d.polling && !d.fenced {
+		until = min(until, d.pollAt())
+	}
+	return max(0, until-now)
+}
+
+// update records the response to the last poll: the remaining lease time at some point after it was
+// sent, or 0 if the lease was not held.
+func (d *deadline) update(remaining time.Duration) {
+	if !d.polling || d.fenced {
+		return
+	}
+	d.polling = false
+	if remaining <= 0 {
+		d.fenced = true
+		return
+	}
+	d.heldUntil, d.known = max(d.heldUntil, d.polledAt+remaining), true
+}
+
+// fence stops the command immediately.
+func (d *deadline) fence() { d.fenced = true }
+
+// kill kills all processes immediately.
+func (d *deadline) kill() { d.killing = true }
+
+// exit records that the command exited on its own. Remaining processes get the grace period to exit
+// too.
+func (d *deadline) exit(now time.Duration) {
+	if !d.exited {
+		d.exited, d.leftoversBy = true, now+d.grace
+	}
+}
+
+// drain lets the remaining processes run for as long as the lease is held.
+func (d *deadline) drain() { d.exited = false }
+
+// backstop decides when lock kills the command because the guard has failed to.
+type backstop struct {
+	wait      time.Duration // how long the guard has after the deadline
+	heldUntil time.Duration // the last deadline sent to the guard
+}
+
+// record notes a response to the guard. remaining was read at or after now.
+func (b *backstop) record(now, remaining time.Duration) {
+	if remaining > 0 {
+		b.heldUntil = now + remaining
+	}
+}
+
+// left returns how long to wait for the guard when lock notices the fence at now. It counts from
+// the deadline, as the guard does: an eviction fences earlier, and a stopped lock notices later.
+func (b *backstop) left(now time.Duration) time.Duration {
+	return max(0, b.heldUntil+b.wait-now)
+}

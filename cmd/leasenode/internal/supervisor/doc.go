@@ -1,0 +1,19 @@
+// Package supervisor implements process supervision for "leasenode lock". It runs a command while a
+// lease is held, and stops it before the lease expires. The proxy and supervise commands take the role
+// of lock through [Command.Supervise].
+//
+// [Command.Run] re-executes this binary as the guard, which is a child of lock and the parent of
+// the command. The guard polls lock over a pipe for the remaining lease time. If lock is stopped or
+// slow, the guard uses the last response, counted from when that poll was sent, so it stops the
+// command early, never late. If lock dies, the guard kills the command.
+//
+//	run.go         lock's side: starts the guard, responds to it, reports to the user
+//	supervisor.go  the guard's side: starts, signals and kills the command
+//	signals.go     which signals lock catches, and which end its wait
+//	relay.go       which processes get a forwarded signal
+//	deadline.go    when to stop and kill
+//	protocol.go    messages between lock and the guard
+//	reap.go        cleanup if the guard is killed
+//
+// docs/guides/lock.md lists the guarantees per platform. Windows is not supported.
+package supervisor

@@ -1,0 +1,80 @@
+//go:build unix
+
+package supervisor
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"slices"
+	"syscall"
+)
+
+const shell = "/bin/sh"
+
+// CheckExecutable returns an *[ExitError] if a command does not exist or cannot be executed.
+func CheckExecutable(command string) error {
+	if _, err := lookPath(command); err != nil {
+		return notExecutable(command, err)
+	}
+	return nil
+}
+
+// lookPath finds a command as a shell does, including in relative directories of PATH.
+func lookPath(command string) (string, error) {
+	path, err := exec.LookPath(command)
+	if errors.Is(err, exec.ErrDot) {
+		return "./" + path, nil
+	}
+	return path, err
+}
+
+// startCommand starts the command as a child of the guard, and returns its process ID.
+func startCommand(args, env []string) (int, error) {
+	path, err := lookPath(args[0])
+	if err != nil {
+		return 0, err
+	}
+	// systemd addresses sockets and the watchdog to a process ID, which only the child knows.
+	exports := ""
+	for _, name := range []string{"LISTEN_PID", "WATCHDOG_PID"} {
+		if slices.Contains(env, fmt.Sprintf("%s=%d", name, os.Getppid())) {
+			exports += "export " + name + "=$$; "
+		}
+	}
+	if exports != "" {
+		path, args = shell, append([]string{"sh", "-c", exports + `unset LISTEN_PIDFDID; exec "$@"`, "sh"}, args...)
+	}
+	attr := &syscall.ProcAttr{Env: env, Files: []uintptr{0, 1, 2}, Sys: commandAttributes()}
+	pid, err := syscall.ForkExec(path, args, attr)
+	if errors.Is(err, syscall.ENOEXEC) && isText(path) { // a script without "#!"
+		return syscall.ForkExec(shell, append([]string{"sh", path}, args[1:]...), attr)
+	}
+	return pid, err
+}
+
+// isText distinguishes a script from a binary for another platform.
+func isText(path string) bool {
+	file, err := os.Open(path)
+	if err != nil {
+		return false
+	}
+	defer func() { _ = file.Close() }()
+	head := make([]byte, 80)
+	n, _ := file.Read(head) // an empty file is a valid script
+	return !slices.Contains(head[:n], 0)
+}
+
+func notExecutable(command string, err error) *ExitError {
+	code := ExitNotExecutable
+	if errors.Is(err, exec.ErrNotFound) || errors.Is(err, fs.ErrNotExist) {
+		code = ExitNotFound
+	}
+	var inner *exec.Error
+	if errors.As(err, &inner) {
+		err = inner.Err
+	}
+	return &ExitError{Code: code, Err: fmt.Errorf("cannot run %q: %w", command, err)}
+}

@@ -1,0 +1,259 @@
+//go:build unix
+
+package supervisor
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"strconv"
+	"sync"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// Run runs the command while l is held, forwards signals, and returns when all of its processes
+// have exited. It returns an [*ExitError] for a nonzero exit status, and a [*StoppedError] if the
+// command was fenced. started is false if the command certainly did not run.
+func (c Command) Run(l Lease, signals *Signals) (started bool, err error) {
+	adoptOrphans() // in case the guard is killed
+	var stopProxy func()
+	c.Env, stopProxy = proxyNotifications(c.Env)
+	defer stopProxy()
+	g, err := c.startGuard(l)
+	if err != nil {
+		return false, err
+	}
+	defer g.join()
+	message{kind: msgIgnore, number: int64(signals.ignored)}.send(g.toGuard)
+	err = g.run(signals)
+	return g.started, err
+}
+
+// run responds to the guard, to signals and to the fence until the command has exited.
+func (g *guardProcess) run(signals *Signals) error {
+	jobs := startJobControl(signals)
+	defer jobs.close()
+	g.relay.probe.start()
+	defer g.relay.probe.stop()
+	overdue := time.NewTimer(24 * time.Hour)
+	overdue.Stop()
+	fenced := g.lease.Context().Done()
+	for {
+		select {
+		case <-time.After(g.relay.flush(g.clock.Monotonic(), jobs.terminal, g.toGuard)):
+		case m, ok := <-g.messages:
+			if !g.started {
+				if sig := signals.pendingStop(); sig != 0 {
+					return SignalError(sig, nil)
+				}
+			}
+			if !ok {
+				return g.takeOver()
+			}
+			if done, err := g.handle(m); done {
+				return err
+			}
+			jobs.listen()
+			reapStrays(g.cmd.Process.Pid)
+		case received := <-jobs.signals:
+			jobs.pause()
+			g.forward(signalNumber(received))
+		case received := <-signals.received:
+			sig := signalNumber(received)
+			if !g.started && signals.endsWait(sig) {
+				return SignalError(sig, nil)
+			}
+			g.forward(sig)
+		case <-fenced:
+			fenced = nil
+			overdue.Reset(g.fence())
+		case <-overdue.C:
+			// The guard is unresponsive, probably stopped. Kill it, so that takeOver kills the
+			// command.
+			g.overdue = true
+			_ = g.cmd.Process.Kill()
+		}
+	}
+}
+
+// forward passes a signal to the command, if it has started.
+func (g *guardProcess) forward(sig syscall.Signal) {
+	if g.started {
+		g.relay.add(sig, g.clock.Monotonic())
+	}
+}
+
+// guardProcess is lock's handle to the guard.
+type guardProcess struct {
+	command  Command
+	lease    Lease
+	cmd      *exec.Cmd
+	messages chan message // from the guard
+	toGuard  *os.File
+	from     *os.File
+	wg       sync.WaitGroup
+	started  bool               // the guard was allowed to start the command, and is not known to have failed
+	group    int                // process group of the command, once the guard has reported it
+	fenced   *lease.FencedError // set once the command is fenced
+	clock    interface{ Monotonic() time.Duration }
+	backstop backstop
+	relay    relay
+	overdue  bool // the guard was killed for not exiting after the fence
+}
+
+// startGuard starts the guard process. The pipes keep their descriptor numbers, so that the command
+// inherits lock's other descriptors unchanged.
+func (c Command) startGuard(l Lease) (*guardProcess, error) {
+	guardIn, toGuard, err := os.Pipe()
+	if err != nil {
+		return nil, fmt.Errorf("start the guard of %q: %w", l.Key(), err)
+	}
+	defer func() { _ = guardIn.Close() }()
+	from, guardOut, err := os.Pipe()
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("start the guard of %q: %w", l.Key(), err), toGuard.Close())
+	}
+	defer func() { _ = guardOut.Close() }()
+	g := &guardProcess{
+		command: c, lease: l, messages: make(chan message), toGuard: toGuard, from: from,
+		clock: holder.NewClock(), backstop: backstop{wait: c.Margin * 3 / 4},
+	}
+	if err := g.start(guardIn, guardOut); err != nil {
+		return nil, errors.Join(fmt.Errorf("start the guard of %q: %w", l.Key(), err), toGuard.Close(), from.Close())
+	}
+	g.wg.Go(func() { receive(from, g.messages) })
+	return g, nil
+}
+
+func (g *guardProcess) start(in, out *os.File) error {
+	for _, pipe := range []*os.File{in, out} {
+		if _, err := unix.FcntlInt(pipe.Fd(), unix.F_SETFD, 0); err != nil {
+			return fmt.Errorf("make pipe inheritable: %w", err)
+		}
+	}
+	exe, err := executable()
+	if err != nil {
+		return err
+	}
+	c := g.command
+	number := func(pipe *os.File) string { return strconv.FormatUint(uint64(pipe.Fd()), 10) }
+	g.cmd = exec.Command(exe, append([]string{"guard", number(in), number(out), c.Grace.String(), "--"}, c.Args...)...)
+	g.cmd.Args[0] = c.Name
+	g.cmd.Env = c.Env
+	g.cmd.Stdin, g.cmd.Stdout, g.cmd.Stderr = c.Stdin, c.Stdout, c.Stderr
+	g.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // signals to lock's group are not for the guard
+	return g.cmd.Start()
+}
+
+// join closes the pipe to the guard and waits for it to exit.
+func (g *guardProcess) join() {
+	_ = g.toGuard.Close()
+	for range g.messages { // unread ones would block the guard
+	}
+	g.wg.Wait()
+	_ = g.from.Close()
+	_ = g.cmd.Wait() // the exit status is irrelevant
+}
+
+// handle processes a message from the guard. Once the command has exited, it returns true and the
+// result.
+func (g *guardProcess) handle(m message) (done bool, err error) {
+	name := g.command.Args[0]
+	switch m.kind {
+	case msgPoll:
+		now := g.clock.Monotonic()
+		remaining := g.lease.Remaining()
+		g.backstop.record(now, remaining)
+		g.started = g.started || remaining > 0
+		message{kind: msgRemaining, number: int64(remaining)}.send(g.toGuard)
+	case msgStarted:
+		g.group = int(m.number)
+	case msgStopped:
+		g.command.Print("%s was stopped by %s; %q stays held until it continues and exits", name, unix.SignalName(syscall.Signal(m.number)), g.lease.Key())
+	case msgSuspend:
+		suspend(int(m.number))
+		g.forward(syscall.SIGCONT)
+	case msgLeftovers:
+		g.command.Print("killed the processes that %s left running", name)
+	case msgCtrlC:
+		_ = syscall.Kill(0, syscall.SIGINT) // a script that calls lock must see it too
+	case msgFenced:
+		g.reportFence()
+	case msgKilled:
+		if fence, fenced := errors.AsType[*lease.FencedError](g.lease.Check()); fenced && fence.Reason == lease.ReasonLost && g.lease.Ended() {
+			g.command.Print("killed %s immediately: its lease has ended", name)
+		} else {
+			g.command.Print("killed %s: it did not exit in time", name)
+		}
+	case msgFailed:
+		g.started = false
+		return true, &ExitError{Code: int(m.number), Err: fmt.Errorf("cannot run %q: %s", name, m.text)}
+	case msgEnded:
+		g.started = g.group != 0
+		switch {
+		case g.fenced != nil:
+			return true, &StoppedError{name, g.fenced}
+		case m.number < 0:
+			return true, SignalError(syscall.Signal(-m.number), nil)
+		case m.number > 0:
+			return true, &ExitError{Code: int(m.number)}
+		}
+		return true, nil
+	}
+	return false, nil
+}
+
+// fence makes the guard stop the command, or kill it if the cluster has ended the lease. It returns
+// how long the guard has for that.
+func (g *guardProcess) fence() time.Duration {
+	left := g.backstop.left(g.clock.Monotonic())
+	if g.fenceReason().Reason == lease.ReasonLost && g.lease.Ended() {
+		message{kind: msgKill}.send(g.toGuard)
+		return min(left, g.backstop.wait)
+	}
+	message{kind: msgFence}.send(g.toGuard)
+	return left
+}
+
+// reportFence prints, once, why the command is being stopped.
+func (g *guardProcess) reportFence() {
+	if g.fenced != nil {
+		return
+	}
+	why := g.fenceReason()
+	g.fenced = why
+	g.command.Print("fenced from %q at epoch %d (%s): stopping %s", why.Key, why.Epoch, why.Detail(), g.command.Args[0])
+}
+
+// fenceReason returns why the lease is not held. If it is held, the guard's deadline expired first.
+func (g *guardProcess) fenceReason() *lease.FencedError {
+	if fence, ok := errors.AsType[*lease.FencedError](g.lease.Check()); ok {
+		return fence
+	}
+	return &lease.FencedError{Reason: lease.ReasonExpiredLocally, Cause: lease.CauseExpired, Key: g.lease.Key(), Epoch: g.lease.Epoch()}
+}
+
+// takeOver kills what a killed guard has left behind, and returns the result.
+func (g *guardProcess) takeOver() error {
+	_ = g.cmd.Wait()
+	g.relay.probe.stop()
+	started := killAll(g.group) || g.group != 0
+	if g.overdue || g.lease.Check() != nil {
+		g.reportFence()
+	}
+	name := g.command.Args[0]
+	if g.fenced != nil {
+		if started {
+			g.command.Print("killed %s and any remaining processes because its guard failed", name)
+		}
+		return &StoppedError{name, g.fenced}
+	}
+	return fmt.Errorf("the guard of %s died (%v), and %s was killed", name, g.cmd.ProcessState, name)
+}

@@ -1,0 +1,90 @@
+package supervisor
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"runtime"
+	"strconv"
+	"strings"
+	"syscall"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+// Raise kills this process with sig, without a core dump. Shells and service managers distinguish
+// that from exit code 128+sig. It returns if that is impossible, as for process 1.
+func Raise(sig syscall.Signal) {
+	_ = unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0)
+	raiseDefault(os.Getpid(), sig)
+}
+
+// suspend sends SIGTSTP to target, which is this process or 0 for its group, and returns once this
+// process continues. The kernel discards the signal if there is no shell to continue it.
+func suspend(target int) { raiseDefault(target, syscall.SIGTSTP) }
+
+// raiseDefault sends sig to target, and has this process take the default action before it returns.
+// os/signal cannot restore that action.
+func raiseDefault(target int, sig syscall.Signal) {
+	var standard, previous sigaction
+	standard.install(sig, &previous)
+	defer previous.install(sig, nil)
+	withSignalsBlocked(func() {
+		_ = unix.Tgkill(os.Getpid(), unix.Gettid(), sig)
+		_ = syscall.Kill(target, sig)
+	})
+}
+
+// sigaction has room for the kernel's struct of that name. The zero value is SIG_DFL.
+type sigaction [8]uint64
+
+func (a *sigaction) install(sig syscall.Signal, previous *sigaction) {
+	_, _, _ = unix.RawSyscall6(unix.SYS_RT_SIGACTION, uintptr(sig), uintptr(unsafe.Pointer(a)), uintptr(unsafe.Pointer(previous)), maxSignal/8, 0, 0)
+}
+
+// withSignalsBlocked calls f on a thread that blocks all signals.
+func withSignalsBlocked(f func()) {
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	var all, previous unix.Sigset_t
+	for i := range all.Val {
+		all.Val[i] = ^all.Val[i]
+	}
+	_ = unix.PthreadSigmask(unix.SIG_SETMASK, &all, &previous) // fails only for invalid arguments
+	f()
+	_ = unix.PthreadSigmask(unix.SIG_SETMASK, &previous, nil)
+}
+
+// readStatus returns a field of /proc/PID/status, or "" if it is unavailable.
+func readStatus(pid int, field string) string {
+	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+	_, rest, _ := strings.Cut(string(status), "\n"+field+":\t")
+	value, _, _ := strings.Cut(rest, "\n")
+	return value
+}
+
+// readSignals is readStatus for a set of signals, which is empty if it is unavailable.
+func readSignals(pid int, field string) signalSet {
+	set, _ := strconv.ParseUint(readStatus(pid, field), 16, 64)
+	return signalSet(set)
+}
+
+// startIdle starts a process that blocks all signals and does nothing, or returns nil. It is not this
+// binary, because the Go runtime unblocks signals, and "killall leasenode" must not reach it.
+func startIdle() (p *os.Process) {
+	path, err := exec.LookPath("/bin/cat")
+	if err != nil {
+		if path, err = exec.LookPath("cat"); err != nil {
+			return nil
+		}
+	}
+	r, w, err := os.Pipe() // cat gets both ends, so that it reads forever
+	if err != nil {
+		return nil
+	}
+	defer func() { _, _ = r.Close(), w.Close() }()
+	attr := &os.ProcAttr{Env: []string{}, Files: []*os.File{r, w, w}, Sys: &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}}
+	withSignalsBlocked(func() { p, _ = os.StartProcess(path, []string{"cat"}, attr) })
+	return p
+}

@@ -1,0 +1,325 @@
+//go:build unix
+
+package supervisor
+
+import (
+	"errors"
+	"os"
+	"os/signal"
+	"runtime"
+	"slices"
+	"syscall"
+	"time"
+
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/base/parentpipe"
+)
+
+// Run supervises the command and reports its state to lock. It returns when all of the command's
+// processes have exited, or if it cannot be started.
+func (g Guard) Run() error {
+	in, err1 := inherit(g.In)
+	out, err2 := inherit(g.Out)
+	if err := errors.Join(err1, err2); err != nil {
+		return err
+	}
+	s := &supervisor{in: in, out: out, deadline: deadline{grace: g.Grace}, clock: holder.NewClock(), args: g.Args, env: g.Env}
+	s.run()
+	return nil
+}
+
+// inherit opens an inherited descriptor and marks it close-on-exec.
+func inherit(fd uintptr) (*os.File, error) {
+	syscall.CloseOnExec(int(fd))
+	return parentpipe.Open(fd)
+}
+
+// supervisor starts the command and ensures that none of its processes outlives the lease or lock.
+// Only run's goroutine accesses its fields.
+type supervisor struct {
+	in, out   *os.File
+	deadline  deadline
+	clock     interface{ Monotonic() time.Duration }
+	args, env []string
+
+	terminal      terminal
+	wantsTerminal bool           // the command gets the foreground as soon as lock has it
+	reportedStop  syscall.Signal // the last one: a CPU limiter stops a process many times a second
+	interrupted   bool           // Ctrl-C has killed the command without reaching the group of lock
+
+	probe     probe
+	forwarded [maxSignal + 1]bool // the signals that lock has received
+	shutdown  *shutdown           // nil unless the command was told to stop
+
+	group     int              // process id and group of the command; 0 before its start
+	children  chan childStatus // nil when no child is left
+	exited    bool             // the command has exited
+	code      int              // its exit code, or the negated signal that killed it
+	groupGone bool             // the group was empty, so its ID may be reused
+	killed    bool             // something was killed
+	done      bool             // all processes have exited
+}
+
+// childStatus reports that a child exited or was stopped.
+type childStatus struct {
+	pid    int
+	status syscall.WaitStatus
+}
+
+func (s *supervisor) run() {
+	// The kernel sends the parent-death signal when the thread that started the command exits.
+	runtime.LockOSThread()
+	// Lock forwards signals. Catch and discard them here, because the command would inherit
+	// SIG_IGN.
+	discarded := make(chan os.Signal, 1)
+	catchSignals(discarded)
+	signal.Notify(discarded, syscall.SIGTSTP, syscall.SIGTTIN, syscall.SIGTTOU)
+	s.terminal = openTerminal(os.Getppid())
+	adoptOrphans()
+	messages := make(chan message)
+	go receive(s.in, messages) // ends with this process
+	timer := time.NewTimer(0)
+	for !s.done {
+		select {
+		case m, ok := <-messages:
+			if !ok { // lock is gone
+				messages = nil
+				s.deadline.kill()
+			}
+			s.handle(m)
+		case c, ok := <-s.children:
+			if !ok {
+				s.children = nil
+			}
+			s.handleChild(c)
+		case <-timer.C:
+		}
+		timer.Reset(s.act())
+	}
+}
+
+// handle handles a message from lock.
+func (s *supervisor) handle(m message) {
+	switch m.kind {
+	case msgRemaining:
+		s.deadline.update(time.Duration(m.number))
+	case msgFence:
+		s.deadline.fence()
+	case msgKill:
+		s.deadline.kill()
+	case msgIgnore:
+		for sig := range signalSet(m.number).all {
+			signal.Ignore(sig)
+		}
+	case msgSignal, msgGroupSignal:
+		sig := syscall.Signal(m.number)
+		switch everywhere := s.probe.take(sig, s.clock.Monotonic()); {
+		case m.kind == msgSignal:
+			s.deliver(sig, scopeProcess)
+		case everywhere:
+			s.deliver(sig, scopeAll)
+		default:
+			s.deliver(sig, scopeGroup)
+		}
+	}
+}
+
+// deliver sends a signal of lock to the processes that would have received it without lock.
+func (s *supervisor) deliver(sig syscall.Signal, to scope) {
+	s.forwarded[sig] = true
+	if isStopRequest(sig) {
+		s.shutdown = newShutdown(sig, to)
+	}
+	switch {
+	case sig == syscall.SIGCONT:
+		s.wantsTerminal = isInteractive() // lock may have been moved to the foreground
+		if !s.offerTerminal() && to != scopeAll {
+			s.signal(sig)
+		}
+	case to == scopeAll:
+	case to == scopeGroup && s.terminal.fd >= 0 && (sig == syscall.SIGTTIN || sig == syscall.SIGTTOU):
+		if s.terminal.foreground() == s.group { // the rest of lock's pipeline needs the terminal
+			s.terminal.give(s.terminal.lockGroup)
+		}
+	case to == scopeGroup:
+		s.signal(sig)
+	case s.group != 0 && !s.exited:
+		_ = syscall.Kill(s.group, sig)
+	}
+}
+
+// signal sends a signal to the command's process group, if there is one.
+func (s *supervisor) signal(sig syscall.Signal) {
+	if s.group != 0 && !s.groupGone {
+		_ = syscall.Kill(-s.group, sig) // it fails only if the group is empty
+	}
+}
+
+func (s *supervisor) handleChild(c childStatus) {
+	switch {
+	case c.pid != s.group || s.exited || s.group == 0:
+	case c.status.Stopped():
+		s.handleStop(c.status.StopSignal())
+	case c.status.Exited():
+		s.exited, s.code = true, c.status.ExitStatus()
+	case c.status.Signaled():
+		sig := c.status.Signal()
+		s.exited, s.code = true, -int(sig)
+		s.interrupted = sig == syscall.SIGINT && !s.forwarded[sig] && s.terminal.foreground() == s.group
+		if s.interrupted {
+			s.shutdown = newShutdown(sig, scopeGroup)
+		}
+	}
+	if s.exited {
+		s.groupGone = s.groupGone || isGroupGone(s.group)
+	}
+}
+
+// handleStop stops lock along with the command after Ctrl-Z, because the shell knows only lock. It
+// continues a command that needs the terminal, if it can have the foreground.
+func (s *supervisor) handleStop(sig syscall.Signal) {
+	inForeground := s.terminal.foreground() == s.group
+	switch {
+	case sig == syscall.SIGTSTP && s.forwarded[sig]:
+		s.forwarded[sig] = false
+		message{kind: msgSuspend, number: int64(os.Getppid())}.send(s.out)
+		return
+	case sig == syscall.SIGTSTP && inForeground:
+		message{kind: msgSuspend}.send(s.out)
+		return
+	case sig != syscall.SIGSTOP && inForeground:
+		s.signal(syscall.SIGCONT)
+		return
+	}
+	s.wantsTerminal = sig == syscall.SIGTTIN || sig == syscall.SIGTTOU
+	if !s.offerTerminal() && sig != s.reportedStop {
+		s.reportedStop = sig
+		message{kind: msgStopped, number: int64(sig)}.send(s.out)
+	}
+}
+
+// offerTerminal gives the command the foreground, if it wants it and lock has it.
+func (s *supervisor) offerTerminal() (given bool) {
+	if !s.wantsTerminal || s.group == 0 || s.groupGone || s.terminal.foreground() != s.terminal.lockGroup {
+		return false
+	}
+	s.wantsTerminal = false
+	s.terminal.give(s.group)
+	return true
+}
+
+// act does what is due, and returns when to call it again.
+func (s *supervisor) act() time.Duration {
+	now := s.clock.Monotonic()
+	do, delay := s.deadline.next(now)
+	switch do {
+	case doPoll:
+		message{kind: msgPoll}.send(s.out)
+	case doStart:
+		s.start()
+	case doFence:
+		s.signal(syscall.SIGTERM)
+		s.signal(syscall.SIGCONT) // a stopped process does not handle SIGTERM
+		s.reportFence()
+		s.shutdown = newShutdown(syscall.SIGTERM, scopeGroup)
+	case doKill:
+		s.kill()
+	}
+	s.offerTerminal() // polled, because the fg of bash sends no SIGCONT to a running job
+	s.probe.poll(now)
+	if s.exited {
+		s.handleOrphans(now)
+	}
+	return now + delay - s.clock.Monotonic()
+}
+
+// handleOrphans decides what happens to the processes that outlive the command.
+func (s *supervisor) handleOrphans(now time.Duration) {
+	if s.children == nil && isGroupGone(s.group) {
+		s.end()
+		return
+	}
+	left := slices.DeleteFunc(orphans(s.group), s.probe.is)
+	if len(left) == 0 {
+		s.probe.stop()
+	}
+	if s.shutdown == nil {
+		s.deadline.exit(now)
+		return
+	}
+	s.deadline.drain()
+	s.shutdown.tell(left, s.group)
+}
+
+// reportFence notifies lock that the command was fenced, unless it had finished on its own.
+func (s *supervisor) reportFence() {
+	if !s.exited || s.shutdown != nil {
+		message{kind: msgFenced}.send(s.out)
+	}
+}
+
+// kill kills all processes of the command that it finds. Orphans that these leave are killed
+// by the next call.
+func (s *supervisor) kill() {
+	switch {
+	case s.killed:
+	case !s.exited:
+		s.reportFence()
+		message{kind: msgKilled}.send(s.out)
+	case !isGroupGone(s.group) || len(slices.DeleteFunc(children(), s.probe.is)) > 0:
+		if !s.deadline.fenceSent {
+			s.reportFence()
+		}
+		message{kind: msgLeftovers}.send(s.out)
+	}
+	s.killed = true
+	if s.group == 0 { // the command has not started, and will not
+		s.end()
+		return
+	}
+	s.signal(syscall.SIGKILL)
+	killChildren()
+	s.probe.stop() // or poll would replace it
+}
+
+func (s *supervisor) end() {
+	s.done = true
+	s.terminal.reclaim()
+	if s.interrupted {
+		message{kind: msgCtrlC}.send(s.out)
+	}
+	message{kind: msgEnded, number: int64(s.code)}.send(s.out)
+}
+
+// start starts the command.
+func (s *supervisor) start() {
+	var err error
+	if s.group, err = startCommand(s.args, s.env); err != nil {
+		message{kind: msgFailed, number: int64(notExecutable(s.args[0], err).Code), text: err.Error()}.send(s.out)
+		s.done = true
+		return
+	}
+	message{kind: msgStarted, number: int64(s.group)}.send(s.out)
+	s.wantsTerminal = isInteractive()
+	s.offerTerminal()
+	s.probe.start() // after the command, which must have received whatever this probe has
+	s.children = make(chan childStatus)
+	go waitForChildren(s.children)
+}
+
+// waitForChildren sends each change of a child to statuses, and closes it when no child is
+// left.
+func waitForChildren(statuses chan<- childStatus) {
+	defer close(statuses)
+	for {
+		var status syscall.WaitStatus
+		pid, err := syscall.Wait4(-1, &status, syscall.WUNTRACED, nil)
+		switch err {
+		case nil:
+			statuses <- childStatus{pid, status}
+		case syscall.EINTR:
+		default:
+			return
+		}
+	}
+}

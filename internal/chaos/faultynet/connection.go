@@ -1,0 +1,276 @@
+package faultynet
+
+import (
+	"errors"
+	"io"
+	"net"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	// Each direction of a connection buffers up to chunksHeld reads of chunkBytes. Beyond that, TCP
+	// applies backpressure.
+	chunkBytes = 16 << 10
+	chunksHeld = 32
+)
+
+// connection is one TCP connection through a proxy.
+type connection struct {
+	proxy  *Proxy
+	client *net.TCPConn
+	done   chan struct{} // closed on teardown
+	ended  sync.Once
+	// gone is closed when the client has finished sending.
+	gone chan struct{}
+	// silent drops all data until the connection is reset.
+	silent atomic.Bool
+
+	mu     sync.Mutex
+	target *net.TCPConn // nil until connected
+}
+
+// chunk is the data of one read. An empty chunk means EOF.
+type chunk struct {
+	bytes []byte
+	due   time.Time
+}
+
+func newConnection(p *Proxy, client *net.TCPConn) *connection {
+	return &connection{proxy: p, client: client, done: make(chan struct{}), gone: make(chan struct{})}
+}
+
+// reset aborts the connection with a TCP reset to both ends.
+func (cn *connection) reset() {
+	cn.ended.Do(func() {
+		close(cn.done)
+		abort(cn.client)
+		cn.mu.Lock()
+		defer cn.mu.Unlock()
+		if cn.target != nil {
+			abort(cn.target)
+		}
+	})
+}
+
+func abort(conn *net.TCPConn) {
+	_ = conn.SetLinger(0)
+	_ = conn.Close()
+}
+
+// run forwards data until both directions close or the connection is reset. It reads from the
+// client before it connects, to detect a client that gives up.
+func (cn *connection) run() {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	upstream := make(chan chunk, chunksHeld)
+	wg.Go(func() {
+		defer close(cn.gone)
+		cn.readLoop(cn.client, cn.proxy.cfg.Upstream, upstream)
+	})
+	if !cn.connect() {
+		cn.reset()
+		return
+	}
+	downstream := make(chan chunk, chunksHeld)
+	wg.Go(func() { cn.readLoop(cn.target, cn.proxy.cfg.Downstream, downstream) })
+	var written sync.WaitGroup
+	written.Add(2)
+	wg.Go(func() {
+		written.Wait()
+		// Close gracefully, unless the connection was already reset.
+		cn.ended.Do(func() {
+			close(cn.done)
+			_ = cn.client.Close()
+			_ = cn.target.Close()
+		})
+	})
+	wg.Go(func() {
+		defer written.Done()
+		cn.writeLoop(upstream, cn.target, pair{cn.proxy.cfg.Upstream, cn.proxy.cfg.Downstream})
+	})
+	wg.Go(func() {
+		defer written.Done()
+		cn.writeLoop(downstream, cn.client, pair{cn.proxy.cfg.Downstream, cn.proxy.cfg.Upstream})
+	})
+	<-cn.done
+}
+
+// connect waits for the links to heal, and dials the target. It returns false if the dial fails or
+// the client disconnects first.
+func (cn *connection) connect() bool {
+	for {
+		if !cn.awaitPassage() {
+			return false
+		}
+		target, err := cn.proxy.dialTarget()
+		var timeout net.Error
+		switch {
+		case err == nil:
+			return cn.setTarget(target)
+		case !errors.As(err, &timeout) || !timeout.Timeout(): // retry timeouts: the target may be paused
+			return false
+		}
+	}
+}
+
+func (cn *connection) awaitPassage() bool {
+	for {
+		upstream, upstreamChanged := cn.proxy.cfg.Upstream.current()
+		downstream, downstreamChanged := cn.proxy.cfg.Downstream.current()
+		if !upstream.Cut && !downstream.Cut && !cn.silent.Load() {
+			return true
+		}
+		select {
+		case <-cn.done:
+			return false
+		case <-cn.gone:
+			return false
+		case <-upstreamChanged:
+		case <-downstreamChanged:
+		}
+	}
+}
+
+func (cn *connection) setTarget(target *net.TCPConn) bool {
+	cn.mu.Lock()
+	defer cn.mu.Unlock()
+	select {
+	case <-cn.done:
+		abort(target)
+		return false
+	default:
+		cn.target = target
+		return true
+	}
+}
+
+// readLoop queues data from conn with its arrival time. Jitter never reorders chunks.
+func (cn *connection) readLoop(conn *net.TCPConn, link *Link, out chan<- chunk) {
+	buffer := make([]byte, chunkBytes)
+	for {
+		n, err := conn.Read(buffer)
+		state, _ := link.current()
+		due := time.Now().Add(delay(state))
+		if n > 0 && !cn.put(out, chunk{slices.Clone(buffer[:n]), due}) {
+			return
+		}
+		switch {
+		case err == nil:
+			continue
+		case err == io.EOF:
+			cn.put(out, chunk{due: due})
+		default:
+			cn.fail(link)
+		}
+		return
+	}
+}
+
+func (cn *connection) put(out chan<- chunk, c chunk) bool {
+	select {
+	case out <- c:
+		return true
+	case <-cn.done:
+		return false
+	}
+}
+
+// pair is a link and its reverse direction.
+type pair struct{ link, opposite *Link }
+
+// writeLoop delivers queued chunks to conn as the link allows.
+func (cn *connection) writeLoop(in <-chan chunk, conn *net.TCPConn, lines pair) {
+	for {
+		var c chunk
+		select {
+		case c = <-in:
+		case <-cn.done:
+			return
+		}
+		if !cn.await(lines.link, c) {
+			return
+		}
+		if cn.silent.Load() {
+			continue
+		}
+		if len(c.bytes) == 0 {
+			_ = conn.CloseWrite()
+			return
+		}
+		if !cn.write(c.bytes, conn, lines.link) {
+			cn.fail(lines.opposite)
+			return
+		}
+	}
+}
+
+// write paces bytes in pieces of about 50 ms of bandwidth.
+func (cn *connection) write(bytes []byte, conn *net.TCPConn, link *Link) bool {
+	for len(bytes) > 0 {
+		state, _ := link.current()
+		n := len(bytes)
+		if state.BytesPerSecond > 0 {
+			n = min(n, max(64, state.BytesPerSecond/20))
+		}
+		if due := link.reserve(n); !due.IsZero() && !cn.await(link, chunk{due: due}) {
+			return false
+		}
+		if cn.silent.Load() {
+			return true
+		}
+		if _, err := conn.Write(bytes[:n]); err != nil {
+			return false
+		}
+		bytes = bytes[n:]
+	}
+	return true
+}
+
+// await waits until c is due and the link does not block it. A healed link delivers delayed data
+// immediately.
+func (cn *connection) await(link *Link, c chunk) bool {
+	for {
+		state, changed := link.current()
+		wait := time.Until(c.due)
+		if !state.Slow() {
+			wait = 0
+		}
+		blocked := state.Blocks(len(c.bytes))
+		if wait <= 0 && !blocked {
+			return true
+		}
+		if p := cn.proxy; p.cfg.Sleep != nil && !blocked && p.ctx.Err() == nil {
+			p.cfg.Sleep(p.ctx, wait)
+			continue
+		}
+		var due <-chan time.Time
+		if !blocked {
+			due = time.After(wait)
+		}
+		select {
+		case <-cn.done:
+			return false
+		case <-changed:
+		case <-due:
+		}
+	}
+}
+
+// fail resets the connection after one end has failed, as soon as link can deliver the reset.
+func (cn *connection) fail(link *Link) {
+	for {
+		state, changed := link.current()
+		if !state.Cut && !cn.silent.Load() {
+			cn.reset()
+			return
+		}
+		select {
+		case <-cn.done:
+			return
+		case <-changed:
+		}
+	}
+}

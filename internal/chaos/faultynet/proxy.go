@@ -1,0 +1,296 @@
+package faultynet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/base/wakeup"
+)
+
+// Config configures a [Proxy]. All fields but Sleep are required.
+type Config struct {
+	// Listen is the proxy's host:port. Avoid ephemeral ports, because the listener is closed and
+	// reopened.
+	Listen string
+	// Target is the address to forward to.
+	Target string
+	// Upstream is the link from the client to the target, and Downstream is the reverse.
+	Upstream, Downstream *Link
+	// Sleep replaces Go's timers for delays that need a resolution below a millisecond. It must return
+	// when its context is done. A change of the link does not interrupt it.
+	Sleep func(context.Context, time.Duration)
+}
+
+const (
+	// probeInterval is how often a target that is down is probed.
+	probeInterval = 20 * time.Millisecond
+	// dialTimeout limits a dial to the target, which is local.
+	dialTimeout = 2 * time.Second
+)
+
+// Proxy is one listener in front of one address. Its methods are safe for concurrent
+// use.
+type Proxy struct {
+	cfg  Config
+	ctx  context.Context
+	stop context.CancelFunc
+	wg   sync.WaitGroup
+	// poke wakes tendLoop.
+	poke chan struct{}
+	used atomic.Bool
+
+	mu       sync.Mutex
+	listener *net.TCPListener // nil while dials must fail
+	conns    map[*connection]struct{}
+	// up is set while the target is listening. generation increases when up changes or Down is
+	// called, which invalidates dials in flight.
+	up         bool
+	generation int
+}
+
+// Open starts a proxy, which accepts connections once the target is listening. It fails if the
+// listen address is in use.
+func Open(cfg Config) (*Proxy, error) {
+	ln, err := net.Listen("tcp", cfg.Listen)
+	if err != nil {
+		return nil, fmt.Errorf("open proxy: %w", err)
+	}
+	if err := ln.Close(); err != nil {
+		return nil, fmt.Errorf("open proxy: %w", err)
+	}
+	p := &Proxy{cfg: cfg, poke: make(chan struct{}, 1), conns: map[*connection]struct{}{}}
+	p.ctx, p.stop = context.WithCancel(context.Background())
+	cfg.Upstream.join(p)
+	cfg.Downstream.join(p)
+	p.wg.Go(p.tendLoop)
+	p.wg.Go(p.resetLoop)
+	return p, nil
+}
+
+// Addr returns the listen address.
+func (p *Proxy) Addr() string { return p.cfg.Listen }
+
+// Down reports that the target has stopped listening. After it returns, dials fail, unless a link
+// fault hides the failure. Existing connections close as the links allow.
+func (p *Proxy) Down() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.up = false
+	p.generation++
+	p.tendLocked()
+}
+
+// Close resets all connections and waits for the proxy's goroutines. It is idempotent.
+func (p *Proxy) Close() {
+	p.cfg.Upstream.leave(p)
+	p.cfg.Downstream.leave(p)
+	p.stop()
+	p.mu.Lock()
+	p.closeListenerLocked()
+	p.resetLocked(func(*connection) bool { return true })
+	p.mu.Unlock()
+	p.wg.Wait()
+}
+
+func (p *Proxy) resetLocked(which func(*connection) bool) {
+	for cn := range p.conns {
+		if which(cn) {
+			cn.reset()
+		}
+	}
+}
+
+// holds reports whether either link is partitioned, and whether either is half-open.
+func (p *Proxy) holds() (holds, silent bool) {
+	upstream, _ := p.cfg.Upstream.current()
+	downstream, _ := p.cfg.Downstream.current()
+	return upstream.Cut || downstream.Cut, upstream.HalfOpen || downstream.HalfOpen
+}
+
+// linkChanged applies a new link state. Half-open connections are reset when the link heals.
+func (p *Proxy) linkChanged() {
+	_, silent := p.holds()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if silent {
+		for cn := range p.conns {
+			cn.silent.Store(true)
+		}
+	} else {
+		p.resetLocked(func(cn *connection) bool { return cn.silent.Load() })
+	}
+	p.tendLocked()
+	wakeup.Signal(p.poke)
+}
+
+// tendLoop probes the target until the proxy is closed.
+func (p *Proxy) tendLoop() {
+	ticker := time.NewTicker(probeInterval)
+	defer ticker.Stop()
+	for {
+		p.probe()
+		select {
+		case <-p.ctx.Done():
+			return
+		case <-p.poke:
+		case <-ticker.C:
+		}
+	}
+}
+
+// probe dials the target, unless it is known to be up.
+func (p *Proxy) probe() {
+	p.mu.Lock()
+	p.tendLocked()
+	up := p.up
+	p.mu.Unlock()
+	if up {
+		return
+	}
+	if conn, err := p.dialTarget(); err == nil {
+		_ = conn.Close()
+	}
+}
+
+// tendLocked opens or closes the listener.
+func (p *Proxy) tendLocked() {
+	holds, silent := p.holds()
+	if !p.up && !holds && !silent {
+		p.closeListenerLocked()
+		return
+	}
+	if p.listener != nil || p.ctx.Err() != nil {
+		return
+	}
+	ln, err := net.Listen("tcp", p.cfg.Listen)
+	if err != nil {
+		return // retried at the next probe
+	}
+	p.listener = ln.(*net.TCPListener)
+	p.wg.Go(func() { p.acceptLoop(ln) })
+}
+
+func (p *Proxy) closeListenerLocked() {
+	if p.listener != nil {
+		stopListening(p.listener)
+		_ = p.listener.Close()
+		p.listener = nil
+	}
+}
+
+func (p *Proxy) acceptLoop(ln net.Listener) {
+	for {
+		conn, err := ln.Accept()
+		switch {
+		case errors.Is(err, net.ErrClosed):
+			return
+		case err != nil: // possibly transient, such as EMFILE
+			select {
+			case <-p.ctx.Done():
+			case <-time.After(probeInterval):
+			}
+		default:
+			p.serve(conn.(*net.TCPConn))
+		}
+	}
+}
+
+// Used reports whether the proxy has ever accepted a connection.
+func (p *Proxy) Used() bool { return p.used.Load() }
+
+func (p *Proxy) serve(conn *net.TCPConn) {
+	p.used.Store(true)
+	cn := newConnection(p, conn)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.ctx.Err() != nil {
+		abort(conn)
+		return
+	}
+	_, silent := p.holds() // under the lock, so that linkChanged cannot miss the connection
+	cn.silent.Store(silent)
+	p.conns[cn] = struct{}{}
+	p.wg.Go(func() {
+		cn.run()
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		delete(p.conns, cn)
+	})
+}
+
+// dialTarget dials the target, and updates p.up from the result.
+func (p *Proxy) dialTarget() (*net.TCPConn, error) {
+	learn := p.beginDial()
+	dialer := net.Dialer{Timeout: dialTimeout}
+	conn, err := dialer.DialContext(p.ctx, "tcp", p.cfg.Target)
+	learn(err)
+	if err != nil {
+		return nil, err
+	}
+	return conn.(*net.TCPConn), nil
+}
+
+// beginDial returns a callback for the result of a dial that starts now. Success opens the
+// listener, and ECONNREFUSED closes it. A stale result is ignored, because closing the listener
+// would reset the clients in its backlog.
+func (p *Proxy) beginDial() (learn func(error)) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	generation := p.generation
+	return func(err error) {
+		up := err == nil
+		if !up && !errors.Is(err, syscall.ECONNREFUSED) {
+			return
+		}
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		if p.generation == generation && p.up != up {
+			p.up = up
+			p.generation++
+			p.tendLocked()
+		}
+	}
+}
+
+// resetLoop implements [faults.LinkState.ResetEvery].
+func (p *Proxy) resetLoop() {
+	for {
+		upstream, upstreamChanged := p.cfg.Upstream.current()
+		downstream, downstreamChanged := p.cfg.Downstream.current()
+		every := upstream.ResetEvery
+		if every == 0 || downstream.ResetEvery > 0 && downstream.ResetEvery < every {
+			every = downstream.ResetEvery
+		}
+		var due <-chan time.Time
+		if every > 0 {
+			due = time.After(every)
+		}
+		select {
+		case <-p.ctx.Done():
+			return
+		case <-upstreamChanged:
+		case <-downstreamChanged:
+		case <-due:
+			p.resetUnless(upstreamChanged, downstreamChanged)
+		}
+	}
+}
+
+// resetUnless resets all connections unless a link has changed. It checks under the lock, so no reset
+// follows a [Link.Set] that has ended the fault.
+func (p *Proxy) resetUnless(upstreamChanged, downstreamChanged <-chan struct{}) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	select {
+	case <-upstreamChanged:
+	case <-downstreamChanged:
+	default:
+		p.resetLocked(func(*connection) bool { return true })
+	}
+}

@@ -1,8 +1,0 @@
-//go:build !unix
-
-package proxy
-
-import "net"
-
-// stopListening has nothing to do where children do not inherit listeners.
-func stopListening(*net.TCPListener) {}
