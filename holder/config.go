@@ -17,6 +17,8 @@ import (
 // DefaultTTL is the default of [Config.TTL].
 const DefaultTTL = 10 * time.Second
 
+const minRenewInterval = 10 * time.Millisecond
+
 // DefaultOwner returns a new, unique owner name of the form HOST:PID:RANDOM.
 func DefaultOwner() string {
 	host, err := os.Hostname()
@@ -41,6 +43,10 @@ type Config struct {
 	// means TTL/5. It must cover the time that your work takes to stop, plus clock drift over one
 	// TTL.
 	Margin time.Duration
+	// RenewInterval is the longest time between automatic renewals, from 10 ms to TTL/3; zero means
+	// TTL/3. Leases stay held through an outage of about TTL minus Margin minus RenewInterval, so a
+	// shorter interval allows a shorter TTL, at the price of more requests to the cluster.
+	RenewInterval time.Duration
 	// Renewal selects [Automatic] (the default) or [Manual] renewal.
 	Renewal Renewal
 	// Attributes is optional metadata stored with each lease, such as this process's address. The
@@ -93,6 +99,12 @@ func (c Config) Validate() error {
 			Limit: fmt.Sprintf("0 or more and less than the ttl of %v", c.TTL),
 		})
 	}
+	if c.RenewInterval != 0 && (c.RenewInterval < minRenewInterval || c.RenewInterval > c.TTL/3) {
+		faults = append(faults, &lease.InvalidError{
+			Field: "renew_interval", Problem: fmt.Sprintf("is %v", c.RenewInterval),
+			Limit: fmt.Sprintf("0, or %v to a third of the ttl of %v", minRenewInterval, c.TTL),
+		})
+	}
 	if c.Renewal > Manual {
 		faults = append(faults, &lease.InvalidError{Field: "renewal", Problem: fmt.Sprintf("is %d", c.Renewal), Limit: "Automatic or Manual"})
 	}
@@ -115,4 +127,6 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-func (c Config) timing() core.Timing { return core.Timing{TTL: c.TTL, Margin: c.Margin} }
+func (c Config) timing() core.Timing {
+	return core.Timing{TTL: c.TTL, Margin: c.Margin, RenewInterval: c.RenewInterval}
+}

@@ -26,6 +26,7 @@ func TestInvalidInputIsRejectedLocally(t *testing.T) {
 			"ttl too short":        {func(c *holder.Config) { c.TTL, c.Margin = 50*time.Millisecond, 10*time.Millisecond }, "ttl"},
 			"ttl too long":         {func(c *holder.Config) { c.TTL = 25 * time.Hour }, "ttl"},
 			"fractional ttl":       {func(c *holder.Config) { c.TTL = ttl + 1 }, "ttl"},
+			"rare renewals":        {func(c *holder.Config) { c.RenewInterval = c.TTL / 2 }, "renew_interval"},
 			"blank owner":          {func(c *holder.Config) { c.Owner = " \u00a0" }, "owner"},
 			"unknown renewal":      {func(c *holder.Config) { c.Renewal = holder.Manual + 1 }, "renewal"},
 			"empty attribute name": {func(c *holder.Config) { c.Attributes = map[string]string{"": "x"} }, "attributes"},

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"cmp"
 	"math"
 	"time"
 
@@ -11,6 +12,8 @@ import (
 type Timing struct {
 	TTL    time.Duration
 	Margin time.Duration
+	// RenewInterval shortens the time between renewals, unless it is 0.
+	RenewInterval time.Duration
 }
 
 // end returns the earliest time at which the store may end what it has renewed, for an attempt that was
@@ -44,9 +47,11 @@ func (t Timing) UntilHardDeadline(p Phase, untilDeadline time.Duration) time.Dur
 // Window is how long a new lease can be used.
 func (t Timing) Window() time.Duration { return t.TTL - t.Margin }
 
-// interval is the time between rounds of renewals: a third of the TTL, or half of the window if
+// interval is the time between rounds of renewals: at most a third of the TTL, or half of the window if
 // the margin leaves less.
-func (t Timing) interval() time.Duration { return min(t.TTL/3, t.Window()/2) }
+func (t Timing) interval() time.Duration {
+	return min(cmp.Or(t.RenewInterval, Never), t.TTL/3, t.Window()/2)
+}
 
 // maxInterval is the interval with the most jitter.
 func (t Timing) maxInterval() time.Duration { return t.interval() + t.interval()/10 }
