@@ -19,7 +19,7 @@
 //	check  internal/admin/inspect
 //	dev    cmd/leasenode/internal/devcluster
 //	lock   cmd/leasenode/internal/supervisor
-//	proxy  cmd/leasenode/internal/sidecar
+//	proxy  proxy
 package main
 
 import (

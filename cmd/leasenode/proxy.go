@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"os"
 	"os/signal"
@@ -12,14 +13,13 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/spf13/cobra"
 
-	"github.com/leasenode/leasenode/cmd/leasenode/internal/sidecar"
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/supervisor"
-	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/proxy"
 )
 
 func (a *app) proxyCommand() *cobra.Command {
-	var c sidecar.Config
+	c := proxy.DefaultConfig()
 	level, format := newLogLevel(), newChoice("text", "json")
 	cmd := &cobra.Command{
 		Use:   "proxy [flags] [-- COMMAND ARG...]",
@@ -31,11 +31,12 @@ without a key pass through. Writes to other systems still need the epoch.
 
 COMMAND is the application, and gets the upstream's port in PORT. When all its processes
 have exited, the proxy releases its keys immediately, and exits with its exit code. It is
-killed if the proxy dies, or if it fails its health check for 80% of --ttl. Without
-COMMAND, nothing proves that the application has stopped, so its keys must expire.
+killed if the proxy dies, or if it responds to nothing for --hang-timeout. Without
+COMMAND, nothing proves that a failed application has stopped, so its keys must expire.
 
-SIGTERM or SIGINT hands the keys over and then terminates COMMAND; a second signal exits
-immediately. SIGHUP reloads the certificates.`,
+On SIGTERM or SIGINT, the proxy fails /readyz, serves for --shutdown-delay, hands over the
+keys, sends COMMAND SIGTERM, and waits for it to exit. A second signal abandons all that.
+SIGHUP reloads the certificates.`,
 		Example: `  leasenode proxy --listen :8080 --upstream 127.0.0.1:3000 --key '/tenants/{key}/' -- node app.js
   leasenode proxy --listen :8080 --upstream 127.0.0.1:3000 --key 'X-Tenant: {key}' --service orders`,
 	}
@@ -46,11 +47,15 @@ immediately. SIGHUP reloads the certificates.`,
 	flags.StringVar(&c.Key, "key", "", "where a request has its key: '/tenants/{key}/', 'X-Tenant: {key}' or '{key}.example.com'")
 	flags.StringVar(&c.Service, "service", "tenants", "name of the service, unique in the cluster; its leases are SERVICE/KEY")
 	flags.StringVar(&c.Callback, "callback", "", "application path that gets a POST when a key starts or stops")
-	flags.StringVar(&c.Health, "health", "", "application path that must respond to GET below 400 (default: any response to OPTIONS /)")
-	flags.DurationVar(&c.TTL, "ttl", holder.DefaultTTL, "lease duration, 1s to 24h")
-	flags.DurationVar(&c.IdleTimeout, "idle-timeout", 5*time.Minute, "how long a key is kept without a request")
-	flags.DurationVar(&c.DrainTimeout, "drain-timeout", 5*time.Second, "how long requests can take to finish at shutdown")
-	flags.IntVar(&c.MaxKeys, "capacity", 10_000, "limit on the keys of this replica")
+	flags.StringVar(&c.Health, "health", "", "application path that must respond to GET below 400 for the replica to be ready (default: any response to OPTIONS /)")
+	flags.DurationVar(&c.TTL, "ttl", c.TTL, "lease duration, 1s to 24h: how long the keys of a lost host are unavailable")
+	flags.DurationVar(&c.IdleTimeout, "idle-timeout", c.IdleTimeout, "how long a key is kept without a request")
+	flags.DurationVar(&c.DrainTimeout, "drain-timeout", c.DrainTimeout, "how long a key that has to move waits for its requests before it cuts them")
+	flags.DurationVar(&c.GracePeriod, "grace-period", c.GracePeriod, "how long an application without --callback has to save a key after a connection is cut")
+	flags.DurationVar(&c.ShutdownDelay, "shutdown-delay", c.ShutdownDelay, "how long to keep serving after SIGTERM, until load balancers have noticed")
+	flags.DurationVar(&c.HangTimeout, "hang-timeout", c.HangTimeout, "how long the application may respond to nothing before it loses its keys")
+	flags.DurationVar(&c.ClientTimeout, "client-timeout", c.ClientTimeout, "how long a client may stall its upload or download")
+	flags.IntVar(&c.MaxKeys, "capacity", c.MaxKeys, "limit on the keys of this replica")
 	flags.StringVar(&c.TLS.Cert, "listen-tls-cert", "", "path to the certificate (PEM) for --listen, which must name the advertised host")
 	flags.StringVar(&c.TLS.Key, "listen-tls-key", "", "path to its private key (PEM)")
 	flags.StringVar(&c.TLS.CA, "listen-tls-ca", "", "path to the CA bundle (PEM) that verifies other proxies")
@@ -71,11 +76,54 @@ immediately. SIGHUP reloads the certificates.`,
 		defer signal.Stop(reload)
 		logger := (&serveOptions{logLevel: level, logFormat: format}).logger(a.diagnostics).Named("proxy")
 		c.Log, c.Reload, c.Endpoints = slog.New(logHandler{logger}), reload, a.endpoints
-		// Without standard input, the application does not get the terminal, and Ctrl-C reaches the proxy.
-		c.Command = supervisor.Command{Args: args, Env: a.env, Stdout: a.stdout, Stderr: a.stderr, Name: a.name}
-		return a.commandExit(a.withCluster(func(store clusterClient) error { return sidecar.Run(ctx, store, c) }))
+		if len(args) > 0 {
+			c.Command = a.proxiedCommand(args, c.HangTimeout)
+		}
+		return a.commandExit(a.withCluster(func(store clusterClient) error {
+			return untilSecondSignal(func() error { return proxy.Run(ctx, store, c) })
+		}))
 	})
 	return cmd
+}
+
+// proxiedCommand returns [proxy.Config.Command]. The application is killed if the proxy is paused for maxPause.
+func (a *app) proxiedCommand(args []string, maxPause time.Duration) func(proxy.Process) error {
+	return func(p proxy.Process) error {
+		// Without standard input, the application does not get the terminal, and Ctrl-C reaches the proxy.
+		command := supervisor.Command{
+			Args: args, Env: append(slices.Clip(a.env), "PORT="+p.Port),
+			Stdout: a.stdout, Stderr: a.stderr, Name: a.name,
+			// Workers that outlive a crash delay the takeover by Grace. It does not apply after SIGTERM.
+			Margin: time.Second, Grace: 100 * time.Millisecond,
+		}
+		signals, terminate := supervisor.Terminator()
+		unbind := context.AfterFunc(p.Terminate, terminate)
+		defer unbind()
+		err := command.Supervise(p.Kill, maxPause, signals)
+		exit, exited := errors.AsType[*supervisor.ExitError](err)
+		if exited && p.Terminate.Err() != nil && exit.Code == supervisor.SignalCode(syscall.SIGTERM) {
+			return nil
+		}
+		return err
+	}
+}
+
+// untilSecondSignal returns the result of run, or an error at the second SIGTERM or SIGINT. run then
+// ends with the process.
+func untilSecondSignal(run func() error) error {
+	signals := make(chan os.Signal, 2)
+	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
+	defer signal.Stop(signals)
+	result := make(chan error, 1)
+	go func() { result <- run() }()
+	for range 2 {
+		select {
+		case err := <-result:
+			return err
+		case <-signals:
+		}
+	}
+	return errors.New("a second signal has abandoned the shutdown; the command is killed, and the remaining keys expire")
 }
 
 // logHandler gives the logs of the holder library the format and the rate limit of a node's.

@@ -40,6 +40,9 @@ type proxied struct {
 	status                 sync.Map       // by path or event; the default is 200
 }
 
+// hang is a status that is never sent.
+const hang = 0
+
 func startProxy(t *testing.T, cluster *testcluster.Cluster, flags ...string) *proxied {
 	t.Helper()
 	addrs := porttest.Addrs(t, 3)
@@ -47,7 +50,7 @@ func startProxy(t *testing.T, cluster *testcluster.Cluster, flags ...string) *pr
 	p.http = &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: waitTimeout}
 	p.program = launch(t, append([]string{
 		"proxy", "--endpoints", strings.Join(cluster.Endpoints(), ","), "--key", "/t/{key}/", "--health", "/health",
-		"--listen", addrs[0], "--metrics-addr", addrs[1], "--upstream", addrs[2],
+		"--listen", addrs[0], "--metrics-addr", addrs[1], "--upstream", addrs[2], "--shutdown-delay", "0", "--ttl", "10s",
 	}, flags...)...)
 	p.await("the proxy is not ready", func() bool { return strings.HasPrefix(p.get(p.metrics+"/readyz"), "503") })
 	p.listen()
@@ -76,6 +79,10 @@ func (p *proxied) listen() {
 		if grant != "" {
 			fmt.Fprintln(&p.seen, what, grant)
 		}
+		if status == hang {
+			<-r.Context().Done()
+			return
+		}
 		switch what {
 		case "echo":
 			conn, buffer, _ := http.NewResponseController(w).Hijack()
@@ -84,6 +91,7 @@ func (p *proxied) listen() {
 			_, _ = io.Copy(conn, buffer)
 			return
 		case "reset":
+			w.(http.Flusher).Flush()
 			panic(http.ErrAbortHandler)
 		case "slow":
 			select {
@@ -173,13 +181,13 @@ func TestProxyForwardsOverTLSAndTakesOverAtExit(t *testing.T) {
 func TestProxyKillsTheApplication(t *testing.T) {
 	t.Parallel()
 	for name, fault := range map[string]func(*proxied){
-		"unhealthy":    func(p *proxied) { p.status.Store("health", 500) },
+		"hung":         func(p *proxied) { p.status.Store("health", hang) },
 		"proxy killed": func(p *proxied) { p.signal(p.t, syscall.SIGKILL) },
 		"proxy paused": func(p *proxied) { p.signal(p.t, syscall.SIGSTOP) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			p := startProxy(t, testcluster.New(t, 1), supervised("--ttl", "4s")...)
+			p := startProxy(t, testcluster.New(t, 1), supervised("--ttl", "4s", "--hang-timeout", "4s")...)
 			_, daemon := p.pids()
 			require.Equal(t, "200 k1", p.get(p.url+"/t/k/get"))
 			fault(p)
@@ -189,26 +197,31 @@ func TestProxyKillsTheApplication(t *testing.T) {
 	}
 }
 
-func TestProxyKeepsAKeyThatMayBeInUse(t *testing.T) {
+func TestProxyKeepsMessagesApart(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, testcluster.New(t, 1), "--ttl", "1h", "--idle-timeout", "200ms")
-	conn, err := net.Dial("tcp", strings.TrimPrefix(p.url, "http://"))
-	require.NoError(t, err)
-	fmt.Fprint(conn, "GET /t/left/slow HTTP/1.0\r\n\r\n")
-	p.awaitSeen("slow left1")
-	require.NoError(t, conn.Close())
-	require.Contains(t, p.get(p.url+"/t/broken/reset"), "502")
-	response, err := p.http.Post(p.url+"/t/idle/post", "", strings.NewReader("POST /hook HTTP/1.1\n\n"))
+	p := startProxy(t, testcluster.New(t, 1))
+	response, err := p.http.Post(p.url+"/t/k/post", "", strings.NewReader("POST /hook HTTP/1.1\n\n"))
 	require.NoError(t, err)
 	require.NoError(t, response.Body.Close())
 	require.Equal(t, "true", response.Header.Get("Last"), "the body could become the next request")
-	require.True(t, p.awaitFree("idle"))
-	require.Positive(t, p.lease("left").Remaining)
-	close(p.proceed)
-	require.True(t, p.awaitFree("left"))
+
+	conn, err := net.Dial("tcp", strings.TrimPrefix(p.url, "http://"))
+	require.NoError(t, err)
+	defer conn.Close()
+	fmt.Fprint(conn, "GET /t/k/reset HTTP/1.0\r\n\r\n")
+	_, err = io.ReadAll(conn)
+	require.ErrorIs(t, err, syscall.ECONNRESET, "the response could pass for a complete one")
+}
+
+func TestProxyReportsAShutdownThatASecondSignalAbandons(t *testing.T) {
+	t.Parallel()
+	p := startProxy(t, testcluster.New(t, 1), supervised("--shutdown-delay", "1h")...)
 	p.terminate(t)
-	require.Equal(t, 0, p.finish(t).code)
-	require.Positive(t, p.lease("broken").Remaining)
+	p.await("the shutdown begins", func() bool { return p.get(p.metrics+"/readyz") == "503 shutting down\n" })
+	p.terminate(t)
+	result := p.finish(t)
+	require.Equal(t, exitFailed, result.code)
+	require.Contains(t, result.stderr, "abandoned")
 }
 
 func TestProxyReleasesAKeyOnlyAfterItsStopCallback(t *testing.T) {
@@ -225,9 +238,9 @@ func TestProxyReleasesAKeyOnlyAfterItsStopCallback(t *testing.T) {
 	require.Equal(t, "200 k2", p.get(p.url+"/t/k/get"))
 }
 
-func TestProxyWithholdsAResponseAfterTheFence(t *testing.T) {
+func TestProxyWithholdsAResponseAfterAPauseAndKeepsItsApplication(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, testcluster.New(t, 1), "--ttl", "4s", "--callback", "/hook")
+	p := startProxy(t, testcluster.New(t, 1), supervised("--ttl", "4s", "--callback", "/hook")...)
 	response := make(chan string, 1)
 	go func() { response <- p.get(p.url + "/t/k/slow") }()
 	p.awaitSeen("slow k1")
@@ -237,17 +250,18 @@ func TestProxyWithholdsAResponseAfterTheFence(t *testing.T) {
 	p.signal(t, syscall.SIGCONT)
 	require.Contains(t, <-response, "502")
 	p.awaitSeen("stop k1")
+	require.Equal(t, "200 k2", p.get(p.url+"/t/k/get"))
 }
 
 func TestProxyWithoutACommandLetsKeysExpire(t *testing.T) {
 	t.Parallel()
 	for name, fault := range map[string]func(*proxied){
-		"unhealthy": func(p *proxied) { p.status.Store("health", 500) },
+		"hung":      func(p *proxied) { p.status.Store("health", hang) },
 		"restarted": func(p *proxied) { _ = p.server.Close(); p.listen() },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			p := startProxy(t, testcluster.New(t, 1), "--ttl", "4s")
+			p := startProxy(t, testcluster.New(t, 1), "--ttl", "4s", "--hang-timeout", "4s")
 			require.Equal(t, "200 k1", p.get(p.url+"/t/k/get"))
 			fault(p)
 			require.False(t, p.awaitFree("k"))

@@ -30,6 +30,7 @@ x-replica: &replica
   build: {context: ../.., dockerfile: deploy/compose/demo/Dockerfile}
   pull_policy: never
   command: [proxy, "--listen=:8080", --service=demo, "--key=/tenants/{key}/", --, /demo]
+  stop_grace_period: 30s # for the handover of the keys
   environment: *endpoints
   networks: [cluster, outside]
   read_only: true

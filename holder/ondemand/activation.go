@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
@@ -27,16 +28,14 @@ type activation[T any] struct {
 	left          chan struct{} // signaled when the last caller leaves a stopping key
 
 	// The replica's mutex guards the rest.
-	callers int
-	streams int // the callers that have called [Route.Stream]
-	pins    int // the callers that [Route.Pin] has added
-	// paused means that a peer has claimed the key, which moves if its callers finish within pause.
-	paused           bool
-	pause, restUntil time.Duration
-	idle             *list.Element // in the replica's idle list, unless it was displaced; nil if in use or listed
-	idleSince        time.Duration
-	moved            bool  // it ran on a peer before, so a failure is not the fault of the key
-	workErr          error // set if the work has ended the activation
+	usage     handover.Key
+	reason    Reason        // for the move in progress
+	timer     *time.Timer   // for the next step of that move, or nil
+	restUntil time.Duration // balancing skips the key, because a peer has declined it
+	idle      *list.Element // in the replica's idle list, unless it was displaced; nil if in use or listed
+	idleSince time.Duration
+	moved     bool  // it ran on a peer before, so a failure is not the fault of the key
+	workErr   error // set if the work has ended the activation
 }
 
 // period is the time from a grant or resumption to the next fence.
@@ -52,7 +51,7 @@ func (a *activation[T]) beginPeriod() {
 
 // activate runs the start hook of a reserved key, and releases the lease if it fails.
 func (r *Replica[T]) activate(l *holder.Lease) (*activation[T], error) {
-	a := &activation[T]{replica: r, lease: l, left: make(chan struct{}, 1), pause: minPause}
+	a := &activation[T]{replica: r, lease: l, left: make(chan struct{}, 1)}
 	ctx, cancel := context.WithCancelCause(l.Context())
 	defer cancel(nil)
 	defer context.AfterFunc(r.open, func() { cancel(ErrClosed) })()
@@ -69,18 +68,23 @@ func (r *Replica[T]) activate(l *holder.Lease) (*activation[T], error) {
 	return a, nil
 }
 
-// admitLocked begins to serve a started key, with its first callers.
-func (r *Replica[T]) admitLocked(a *activation[T], callers int) {
+// admitLocked begins to serve a started key, and returns a use for each of its first callers.
+func (r *Replica[T]) admitLocked(a *activation[T], callers int) (uses []*handover.Use) {
 	r.active[a.lease.Key()] = a
 	if r.config.Work == nil {
 		a.recordSuccessLocked()
 	}
 	r.cache.put(a.lease.Key(), outcome{}, 0)
-	a.addCallersLocked(callers)
+	now := r.clock.Monotonic()
+	for range callers {
+		uses = append(uses, a.usage.Begin(now))
+	}
+	a.usageChangedLocked()
 	if r.draining() {
-		a.stopLocked(ReasonDrain)
+		a.moveLocked(ReasonDrain, r.drain.lateMove(a, now))
 	}
 	r.wg.Go(a.run)
+	return uses
 }
 
 func (a *activation[T]) recordSuccessLocked() {
@@ -117,17 +121,54 @@ func (a *activation[T]) call(ctx context.Context, name string, hook Hook[T]) (er
 	return hook(ctx, a.lease, &a.state)
 }
 
-// servingLocked reports whether the key is neither stopping, paused, nor known to be fenced.
-func (a *activation[T]) servingLocked() bool {
-	return a.admitting.Err() == nil && !a.paused && a.period.Load().ctx.Err() == nil
+// fenced reports whether the lease is known to be fenced.
+func (a *activation[T]) fenced() bool { return a.period.Load().ctx.Err() != nil }
+
+// movableLocked reports whether the key is neither moving, stopping nor fenced.
+func (a *activation[T]) movableLocked() bool {
+	return a.usage.Phase() == handover.Serving && !a.fenced()
 }
 
-// stopLocked makes run stop the key, unless it is doing so.
+// moveLocked stops the key as soon as its callers allow.
+func (a *activation[T]) moveLocked(reason Reason, m handover.Move) {
+	a.reason = reason
+	a.usage.Move(m, a.replica.clock.Monotonic())
+	a.advanceLocked()
+}
+
+// advanceLocked takes the step of a move that is due, and schedules the next.
+func (a *activation[T]) advanceLocked() {
+	if a.timer != nil {
+		a.timer.Stop()
+	}
+	if a.usage.Phase() == handover.Serving {
+		return
+	}
+	now := a.replica.clock.Monotonic()
+	next := a.usage.Advance(now)
+	if a.usage.Phase() == handover.Stopped {
+		a.stopLocked(a.reason)
+	} else if next != handover.Never {
+		a.timer = time.AfterFunc(next-now, a.advance)
+	}
+}
+
+func (a *activation[T]) advance() {
+	a.replica.mu.Lock()
+	defer a.replica.mu.Unlock()
+	a.advanceLocked()
+}
+
+// stopLocked makes run cut the callers and stop the key, unless it is doing so.
 func (a *activation[T]) stopLocked(reason Reason) {
 	r := a.replica
 	if a.admitting.Err() != nil {
 		return
 	}
+	if n := a.usage.Requests(); n > 0 && !a.fenced() {
+		r.log.Warn("cutting requests that did not finish before their key had to move", "key", a.lease.Key(), "requests", n, "reason", reason)
+	}
+	a.usage.Stop()
 	a.stopAdmitting(ErrStopping)
 	r.stopping++
 	r.moves[reason]++
@@ -136,46 +177,35 @@ func (a *activation[T]) stopLocked(reason Reason) {
 	}
 }
 
-// completePauseLocked stops a paused key once only streams are left.
-func (a *activation[T]) completePauseLocked() {
-	if a.paused && a.callers == a.streams {
-		a.stopLocked(a.replica.placer.reasonLocked())
+// enterLocked adds a caller, or returns nil if the key admits none. a may be nil.
+func (a *activation[T]) enterLocked() *handover.Use {
+	if a == nil || !a.usage.Admits() || a.fenced() {
+		return nil
 	}
-}
-
-// enterLocked adds a caller if the key is being served.
-func (a *activation[T]) enterLocked() bool {
-	if !a.servingLocked() {
-		return false
-	}
-	a.addCallersLocked(1)
-	return true
+	use := a.usage.Begin(a.replica.clock.Monotonic())
+	a.usageChangedLocked()
+	return use
 }
 
 // route returns the route of a caller that has entered. If the lease is not held, the caller leaves.
-func (a *activation[T]) route() (*Route[T], error) {
-	ctx := a.period.Load().ctx
-	if !a.lease.Held() || ctx.Err() != nil {
-		a.leave()
-		return nil, fmt.Errorf("%w: %v", errPending, context.Cause(ctx))
+func (a *activation[T]) route(use *handover.Use) (*Route[T], error) {
+	route := &Route[T]{Lease: a.lease, State: &a.state, Context: a.period.Load().ctx, local: a, use: use}
+	if !a.lease.Held() || route.Context.Err() != nil {
+		route.Done()
+		return nil, fmt.Errorf("%w: %v", errPending, context.Cause(route.Context))
 	}
-	return &Route[T]{Lease: a.lease, State: &a.state, Context: ctx, local: a}, nil
+	return route, nil
 }
 
-func (a *activation[T]) leave() {
-	a.replica.mu.Lock()
-	defer a.replica.mu.Unlock()
-	a.addCallersLocked(-1)
-}
-
-func (a *activation[T]) addCallersLocked(n int) {
+// usageChangedLocked continues a move, and updates the idle list.
+func (a *activation[T]) usageChangedLocked() {
 	r := a.replica
 	if a.idle != nil {
 		r.idle.Remove(a.idle)
 		a.idle = nil
 	}
-	a.callers += n
-	if a.completePauseLocked(); a.callers > 0 {
+	a.advanceLocked()
+	if a.usage.InUse() {
 		return
 	}
 	if !r.listed.has(a.lease.Key()) {
@@ -190,7 +220,7 @@ func (a *activation[T]) addCallersLocked(n int) {
 func (a *activation[T]) run() {
 	r := a.replica
 	a.serveLoop()
-	a.awaitCallers()
+	a.cutCallers()
 	_ = a.callWithTimeout(a.lease.Context(), "stop", r.config.Stop) // logged
 	a.release()
 	r.mu.Lock()
@@ -260,7 +290,10 @@ func (a *activation[T]) work(ctx context.Context) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	a.workErr = fmt.Errorf("%w: %v", errPending, err)
-	a.stopLocked(ReasonFailed)
+	if o := r.placer.offers[a.lease.Key()]; o != nil && o.local == a {
+		r.placer.closeOfferLocked(o) // or its end would cancel this move
+	}
+	a.moveLocked(ReasonFailed, handover.Move{}) // its deadline has passed
 	a.recordFailureLocked()
 	if a.moved {
 		r.placer.starts.backOff(r.placer.now())
@@ -294,14 +327,15 @@ func (a *activation[T]) stopIfIdle() time.Duration {
 	return left
 }
 
-func (a *activation[T]) awaitCallers() {
-	timeout := time.After(a.replica.config.DrainTimeout)
+// cutCallers cancels the remaining callers, and waits until they are done.
+func (a *activation[T]) cutCallers() {
+	a.period.Load().cancel(ErrStopping)
+	overdue := time.After(slowCaller)
 	for a.inUse() {
 		select {
 		case <-a.left:
-		case <-timeout:
-			a.period.Load().cancel(ErrDrainTimeout)
-			a.replica.log.Warn("key is still in use after the drain timeout; waiting for its canceled callers", "key", a.lease.Key(), "epoch", a.lease.Epoch())
+		case <-overdue:
+			a.replica.log.Warn("key is unavailable until its canceled callers return", "key", a.lease.Key(), "epoch", a.lease.Epoch())
 		}
 	}
 }
@@ -309,7 +343,7 @@ func (a *activation[T]) awaitCallers() {
 func (a *activation[T]) inUse() bool {
 	a.replica.mu.Lock()
 	defer a.replica.mu.Unlock()
-	return a.callers > 0
+	return a.usage.InUse()
 }
 
 func (a *activation[T]) release() {

@@ -29,6 +29,9 @@ const (
 	// MaxAddressAge is how long other replicas keep returning an address from their caches after its
 	// replica has released its last key.
 	MaxAddressAge = time.Second
+	// DefaultDrainTimeout is the default of [Config.DrainTimeout]: half of the time that Kubernetes
+	// allows for a shutdown.
+	DefaultDrainTimeout = 15 * time.Second
 
 	maxAddressBytes = 512
 	maxServiceBytes = 256
@@ -76,8 +79,8 @@ type Config[T any] struct {
 	HookTimeout time.Duration
 	// IdleTimeout is how long an unlisted key is kept without a caller. Zero means 5 min.
 	IdleTimeout time.Duration
-	// DrainTimeout is how long [Replica.Drain] and [Replica.Shutdown] look for successors, and how
-	// long the callers of a stopping key have before [Route.Context] is canceled. Zero means 5 s.
+	// DrainTimeout is how long a move waits for the callers of a key, before it cancels their
+	// [Route.Context]. The key admits new callers meanwhile. Zero means [DefaultDrainTimeout].
 	DrainTimeout time.Duration
 	// MaxKeys limits the keys that the replica holds, including those that are starting or stopping.
 	// At the limit, a new key displaces the key that has been idle longest. Zero means 10,000 plus
@@ -124,7 +127,7 @@ func notNegative[N int | time.Duration](field string, n N) error {
 func (c Config[T]) withDefaults() Config[T] {
 	c.HookTimeout = cmp.Or(c.HookTimeout, 30*time.Second)
 	c.IdleTimeout = cmp.Or(c.IdleTimeout, 5*time.Minute)
-	c.DrainTimeout = cmp.Or(c.DrainTimeout, 5*time.Second)
+	c.DrainTimeout = cmp.Or(c.DrainTimeout, DefaultDrainTimeout)
 	c.MaxKeys = cmp.Or(c.MaxKeys, 10_000+len(c.Keys))
 	c.Service, c.Keys = cmp.Or(c.Service, programName()), slices.Clone(c.Keys)
 	c.Holder.TTL = cmp.Or(c.Holder.TTL, holder.DefaultTTL)

@@ -6,20 +6,30 @@
 //
 // A replica acquires a free key, calls [Config.Start], and lets callers use the key concurrently.
 // When the key is idle, displaced, moved, drained or lost, the replica admits no more
-// callers, waits for the current ones, calls [Config.Stop], and releases the lease. It does not
-// acquire the key again before that.
+// callers, cancels and waits for those that remain, calls [Config.Stop], and releases the lease. It
+// does not acquire the key again before that.
 //
 // A fence cancels the contexts of the current callers, and new callers wait. If the lease resumes,
 // no other replica has owned the key, so the state is kept and only [Config.Work] restarts. A lease that stays
 // fenced for a TTL counts as lost, unless its key is listed.
+//
+// # Moves
+//
+// A key keeps serving until it moves. It waits until no caller has been running for more than half a
+// second, and then holds new callers back for up to that long while the current ones finish. If that
+// moment has not come within [Config.DrainTimeout], the long callers are cut: their [Route.Context]
+// ends. A move does not wait for a stream, which is a caller that has called [Route.Stream].
 //
 // # Placement
 //
 // Replicas publish their key counts in membership leases. A free key starts on the replica that needs
 // it, unless that one has more than its share or cannot serve. If a replica above the mean is ahead of
 // another by 15 % of the mean for 3 s, it moves keys there until the difference is 5 %, or one key. It
-// moves at most 50 keys, plus 5 % of its keys, per second. Keys without callers go first, and keys with
-// streams last. Balancing cancels no other caller: it leaves a key that stays in use.
+// moves at most 50 keys, plus 5 % of its keys, per second. Keys without callers go first.
+//
+// Keys with long callers or streams move only if the difference still exceeds 15 %, and at most 5 of
+// them, plus 2.5 % of the keys, per second. Those whose long callers overlap go last, because a move
+// is sure to cut one.
 //
 // # Guarantees
 //

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -37,6 +38,7 @@ type lookup[T any] struct {
 	// the key is not drained or displaced before they have used it.
 	waiters int
 	local   *activation[T]
+	uses    []*handover.Use // of local, one for each waiter
 	outcome outcome
 }
 
@@ -69,11 +71,11 @@ func (q *lookup[T]) await(ctx context.Context) (*Route[T], error) {
 	err := await(ctx, q.done)
 	q.replica.mu.Lock()
 	q.waiters--
-	local := q.local
+	local, uses, index := q.local, q.uses, q.waiters
 	q.replica.mu.Unlock()
 	switch {
 	case local != nil:
-		return local.route()
+		return local.route(uses[index])
 	case err != nil:
 		return nil, fmt.Errorf("%w: waiting for the store or the start hook", errPending)
 	}
@@ -200,7 +202,7 @@ func (q *lookup[T]) finish(a *activation[T], o outcome) {
 	delete(r.lookups, q.key)
 	r.cache.put(q.key, o, q.began)
 	if a != nil {
-		r.admitLocked(a, q.waiters)
+		q.uses = r.admitLocked(a, q.waiters)
 	}
 	if r.listed.has(q.key) {
 		r.listed.lookups--

@@ -10,6 +10,7 @@ const (
 	ReasonBalance     Reason = "balance"     // the replica had more than its share
 	ReasonDrain       Reason = "drain"       // see [Replica.Drain]
 	ReasonUnreachable Reason = "unreachable" // see [Replica.SetProbe]
+	ReasonEvacuation  Reason = "evacuation"  // see [ModeEvacuating]
 	ReasonIdle        Reason = "idle"        // see [Config.IdleTimeout]
 	ReasonDisplaced   Reason = "displaced"   // see [Config.MaxKeys]
 	ReasonLost        Reason = "lost"        // the lease was lost, or fenced for a TTL
@@ -17,7 +18,7 @@ const (
 )
 
 func newMoves() map[Reason]uint64 {
-	return map[Reason]uint64{ReasonBalance: 0, ReasonDrain: 0, ReasonUnreachable: 0, ReasonIdle: 0, ReasonDisplaced: 0, ReasonLost: 0, ReasonFailed: 0}
+	return map[Reason]uint64{ReasonBalance: 0, ReasonDrain: 0, ReasonUnreachable: 0, ReasonEvacuation: 0, ReasonIdle: 0, ReasonDisplaced: 0, ReasonLost: 0, ReasonFailed: 0}
 }
 
 // Metrics is a snapshot of a replica for monitoring. Package holdermetrics exports it to Prometheus.
@@ -26,7 +27,7 @@ type Metrics struct {
 	Keys int
 	// Peers counts the other replicas to which this one can move keys.
 	Peers int
-	// Accepting is false while the replica is draining, full or unreachable, or its starts keep failing.
+	// Accepting is false while the replica is draining, cordoned, full or unreachable, or its starts keep failing.
 	Accepting bool
 	// Moves counts the keys that the replica has given up. It has an entry for every reason.
 	Moves map[Reason]uint64

@@ -2,19 +2,19 @@ package ondemand
 
 import (
 	"context"
-	"math"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/internal/group"
+	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
 	"github.com/leasenode/leasenode/lease"
 )
 
 // The kinds of messages. To move a key, its owner sends an offer. The peer joins the key's wait queue
-// at the store, and sends a claim. Only then does the owner stop and release the key, which the store
-// grants to the peer in the same step.
+// at the store, and sends a claim. Only then does the owner begin the move; see package handover.
+// When it releases the key, the store grants it to the peer in the same step.
 const (
 	kindOffer       = "offer" // to be declined by a peer with Limit keys, unless that is 0
 	kindClaim       = "claim"
@@ -28,14 +28,13 @@ const (
 	placeInterval = 200 * time.Millisecond
 	// settleTime is how long an imbalance must last, so that replicas that start together cause one rebalance.
 	settleTime = 3 * time.Second
-	// Balancing moves up to minMoves plus 1 % of a replica's keys per placeInterval. Draining keeps up to
-	// drainWindow keys in transit.
-	minMoves, drainWindow = 10, 256
-	offerTimeout          = 2 * time.Second
-	// A claimed key admits no callers for up to minPause while its current ones finish. If they do not, the
-	// move is abandoned. The next attempt pauses twice as long, after restFactor times that pause.
-	minPause   = 500 * time.Millisecond
-	restFactor = 10
+	// drainWindow limits the keys that a draining replica has in transit.
+	drainWindow = 256
+	// maxAdoptions limits the keys for which a replica waits at the store in order to balance.
+	maxAdoptions = 512
+	offerTimeout = 2 * time.Second
+	// restTime is how long balancing skips a key that a peer has declined.
+	restTime = 5 * time.Second
 )
 
 // placer decides where keys belong, and moves them. The replica's mutex guards it.
@@ -48,12 +47,12 @@ type placer[T any] struct {
 	peers     peers
 	offers    map[string]*offer[T] // by key
 	adoptions map[string]adoption  // by key
+	starting  int                  // adoptions that have their lease
 	starts    startRecord
 	// unclaimed counts the offers of own keys that have no claim yet, and claimed the others.
 	unclaimed, claimed int
 
 	balanceAt time.Duration // when the present imbalance has lasted; 0 if there is none
-	drainBy   time.Duration // when keys stop waiting for a successor
 }
 
 // offer is a key that this replica has offered or assigned to a peer.
@@ -61,8 +60,9 @@ type offer[T any] struct {
 	key      string
 	local    *activation[T] // nil for a free key
 	to       *peer
-	epoch    uint64 // of the peer's report at that time
-	deadline time.Duration
+	epoch    uint64        // of the peer's report at that time
+	deadline time.Duration // for the claim
+	claimed  bool
 	ended    chan struct{}
 }
 
@@ -73,7 +73,7 @@ type adoption struct {
 }
 
 func newPlacer[T any](r *Replica[T]) *placer[T] {
-	p := &placer[T]{replica: r, wake: make(chan struct{}, 1), offers: map[string]*offer[T]{}, adoptions: map[string]adoption{}, drainBy: math.MaxInt64}
+	p := &placer[T]{replica: r, wake: make(chan struct{}, 1), offers: map[string]*offer[T]{}, adoptions: map[string]adoption{}}
 	p.group = group.New(group.Config{
 		Store: r.store, Prefix: MemberPrefix + r.config.Service + "/", Owner: r.holder.Owner(), TTL: r.config.Holder.TTL,
 		Attributes: withSupervisor(nil), Report: p.report, Receive: p.receive, Log: r.log,
@@ -122,7 +122,11 @@ func (p *placer[T]) tickLocked(ctx context.Context, probes *sync.WaitGroup) {
 		}
 	}
 	p.expireOffersLocked()
-	p.balanceLocked()
+	if p.replica.draining() {
+		p.drainBusyKeysLocked()
+	} else {
+		p.balanceLocked()
+	}
 	if old, current := p.group.Published(), p.reportLocked(); old.Accepting != current.Accepting || old.Suspect != current.Suspect || isStale(old.Keys, current.Keys) {
 		p.group.Publish()
 	}
@@ -165,7 +169,9 @@ func (p *placer[T]) keptLocked() int { return len(p.replica.reserved) - p.replic
 func (p *placer[T]) acceptingLocked() bool {
 	r := p.replica
 	onTrial := p.starts.suspect() && len(p.adoptions) > 0
-	return !r.draining() && !onTrial && len(r.reserved) < r.config.MaxKeys && p.now() >= p.starts.retryAt && !p.peers.allComplain(p.now())
+	willing := !r.draining() && r.mode == ModeNormal && len(r.reserved) < r.config.MaxKeys
+	able := !onTrial && p.now() >= p.starts.retryAt && !p.peers.allComplain(p.now())
+	return willing && able
 }
 
 func (p *placer[T]) wantsFreeKeysLocked() bool { return p.acceptingLocked() && !p.starts.suspect() }
@@ -188,74 +194,99 @@ func (p *placer[T]) reasonLocked() Reason {
 		return ReasonDrain
 	case p.peers.allComplain(p.now()):
 		return ReasonUnreachable
+	case p.replica.mode == ModeEvacuating:
+		return ReasonEvacuation
 	default:
 		return ReasonBalance
 	}
 }
 
-// balanceLocked offers one interval's keys: all in turn if no peer can reach them, and otherwise the excess.
+// balanceLocked offers one interval's keys: all in turn if the replica cannot serve them, and otherwise the excess.
 func (p *placer[T]) balanceLocked() {
-	l, reason := p.trialLoadsLocked(), p.reasonLocked()
+	l := p.trialLoadsLocked()
 	if !l.continuesBalancing() || p.now() < p.balanceAt && !l.startsBalancing() {
 		p.balanceAt = 0
 	} else if p.balanceAt == 0 && l.startsBalancing() {
 		p.balanceAt = p.now() + settleTime
 	}
-	if len(l.peers) == 0 || reason == ReasonDrain || reason == ReasonBalance && (p.balanceAt == 0 || p.now() < p.balanceAt) {
+	evacuates := p.reasonLocked() != ReasonBalance
+	balances := p.replica.mode == ModeNormal && p.balanceAt != 0 && p.now() >= p.balanceAt
+	if len(l.peers) == 0 || !evacuates && !balances {
 		return
 	}
-	for _, a := range p.movableLocked(minMoves + l.own/100 - p.unclaimed - p.claimed) {
-		if l = p.trialLoadsLocked(); reason == ReasonUnreachable {
+	// Keys that are slow to stop are unavailable, so they delay further moves.
+	pace := min(l.pace(), maxRequests-p.replica.stopping) - p.unclaimed
+	cheap, costly := p.movableLocked(pace)
+	costly = costly[:min(len(costly), l.cuttingPace())]
+	for i, a := range slices.Concat(cheap, costly) {
+		l = p.trialLoadsLocked()
+		switch {
+		case evacuates:
 			p.offerLocked(a, l.least().name, 0)
-		} else if l.continuesBalancing() {
+		case l.startsBalancing(), l.continuesBalancing() && i < len(cheap): // a small difference is worth no cut
 			p.offerLocked(a, l.least().name, l.share())
 		}
 	}
 }
 
-// drainLocked offers the next keys, or stops all if there is no peer or no time.
+// drainBusyKeysLocked begins the moves that will have to wait, so that none misses the gap between two
+// requests. They need no successor, because their clients start them elsewhere.
+func (p *placer[T]) drainBusyKeysLocked() {
+	for _, a := range p.replica.active {
+		if a.movableLocked() && a.usage.WouldWait(p.replica.drain.move(a), p.now()) {
+			p.beginMoveLocked(a)
+		}
+	}
+}
+
+// beginMoveLocked makes a key move, unless it is doing so.
+func (p *placer[T]) beginMoveLocked(a *activation[T]) {
+	switch r := p.replica; {
+	case a.usage.Phase() != handover.Serving:
+	case r.draining():
+		a.moveLocked(ReasonDrain, r.drain.move(a))
+	default:
+		a.moveLocked(p.reasonLocked(), handover.Move{Deadline: p.now() + r.config.DrainTimeout})
+	}
+}
+
+// drainLocked offers the next keys, or moves all if there is no peer or no time.
 func (p *placer[T]) drainLocked() {
 	r := p.replica
 	switch inTransit := p.unclaimed + r.stopping; {
 	case r.stopping == len(r.active):
-	case p.now() >= p.drainBy || len(p.loadsLocked().peers) == 0:
+	case p.now() >= r.drain.searchBy || len(p.loadsLocked().peers) == 0:
 		for _, a := range r.active {
-			a.stopLocked(ReasonDrain)
+			p.beginMoveLocked(a)
 		}
 	case inTransit <= drainWindow/2:
-		for _, a := range p.movableLocked(drainWindow - inTransit) {
+		for _, a := range slices.Concat(p.movableLocked(drainWindow - inTransit)) {
 			p.offerLocked(a, p.loadsLocked().least().name, 0)
 		}
 	}
 }
 
-// movableLocked returns up to n keys: first those without callers, and last those with streams.
-func (p *placer[T]) movableLocked(n int) []*activation[T] {
-	var unused, used, streaming []*activation[T]
-	now, resting := p.now(), 0
-	for key, a := range p.replica.active {
-		switch {
-		case len(unused) >= n:
-			return unused
-		case !a.servingLocked() || p.offers[key] != nil:
-		case a.pins > 0 && !p.replica.draining():
-		case now < a.restUntil && !p.replica.draining():
-			if a.streams == 0 && a.pause == minPause { // it was merely declined, and still precedes the streams
-				resting++
-			}
-		case a.streams > 0:
-			streaming = append(streaming, a)
-		case a.callers > 0:
-			used = append(used, a)
+// movableLocked returns the n keys that are cheapest to move. The costly ones may have callers to cut.
+func (p *placer[T]) movableLocked(n int) (cheap, costly []*activation[T]) {
+	var byCost [handover.Costs][]*activation[T]
+	r, now := p.replica, p.now()
+	affordable := handover.CutsRequests
+	for key, a := range r.active {
+		if len(byCost[handover.Free]) >= n {
+			return byCost[handover.Free], nil
+		}
+		switch cost := a.usage.Cost(now, r.config.DrainTimeout); {
+		case !a.movableLocked() || p.offers[key] != nil:
+		case now < a.restUntil && !r.draining(): // it was merely declined, and still precedes costlier keys
+			affordable = min(affordable, max(cost, handover.Delays))
 		default:
-			unused = append(unused, a)
+			byCost[cost] = append(byCost[cost], a)
 		}
 	}
-	if resting > 0 {
-		streaming = nil
-	}
-	all := slices.Concat(unused, used, streaming)
-	return all[:min(max(0, n), len(all))]
+	all := slices.Concat(byCost[:affordable+1]...)
+	all = all[:min(max(0, n), len(all))]
+	split := min(len(all), len(byCost[handover.Free])+len(byCost[handover.Delays]))
+	return all[:split], all[split:]
 }
 
 func (p *placer[T]) offerLocked(a *activation[T], to string, limit int) {
@@ -288,7 +319,7 @@ func (p *placer[T]) countLocked(o *offer[T], n int) {
 	switch {
 	case o.local == nil:
 		o.to.offered += n
-	case o.local.paused:
+	case o.claimed:
 		p.claimed += n
 	default:
 		o.to.offered += n
@@ -298,9 +329,6 @@ func (p *placer[T]) countLocked(o *offer[T], n int) {
 
 func (p *placer[T]) closeOfferLocked(o *offer[T]) {
 	p.countLocked(o, -1)
-	if o.local != nil {
-		o.local.paused = false
-	}
 	delete(p.offers, o.key)
 	close(o.ended)
 }
@@ -309,22 +337,25 @@ func (p *placer[T]) closeOfferLocked(o *offer[T]) {
 // accepting keys, a drain tries another.
 func (p *placer[T]) abandonLocked(o *offer[T]) {
 	p.closeOfferLocked(o)
-	if a := o.local; a != nil && p.replica.draining() && o.to.Accepting {
-		a.stopLocked(ReasonDrain)
-	} else if a != nil {
-		a.restUntil = p.now() + restFactor*a.pause
+	switch a := o.local; {
+	case a == nil:
+	case !p.replica.draining():
+		a.usage.Stay()
+		a.restUntil = p.now() + restTime
+	case o.to.Accepting:
+		p.beginMoveLocked(a)
 	}
 }
 
 func (p *placer[T]) expireOffersLocked() {
 	for _, o := range p.offers {
-		switch a := o.local; {
-		case (a == nil || !a.paused) && (!o.to.reachable || p.peers[o.to.Name] == nil): // no response is coming
-		case p.now() < o.deadline:
+		switch {
+		case !o.to.reachable || p.peers[o.to.Name] == nil:
+			if o.claimed {
+				p.group.Send(group.Message{Peer: o.to.Name, Kind: kindEnd, Key: o.key})
+			}
+		case o.claimed || p.now() < o.deadline:
 			continue
-		case a != nil && a.paused && !p.replica.draining():
-			a.pause = 2 * min(a.pause, max(minPause, p.replica.config.DrainTimeout/2))
-			p.group.Send(group.Message{Peer: o.to.Name, Kind: kindEnd, Key: o.key})
 		case o.to.Epoch == o.epoch:
 			o.to.ignoredUntil = p.now() + verdictAge
 		}
@@ -361,22 +392,20 @@ func (p *placer[T]) receive(m group.Message) {
 	}
 }
 
-// handOverLocked begins to stop a key that a peer has claimed. The offer may have expired, because
+// handOverLocked begins to move a key that a peer has claimed. The offer may have expired, because
 // the store is slow.
 func (p *placer[T]) handOverLocked(key string, to *peer) bool {
 	a, o := p.replica.active[key], p.offers[key]
-	if a == nil || !a.servingLocked() || o != nil && o.to != to {
+	switch {
+	case o == nil && a != nil && a.movableLocked():
+		o = p.openOfferLocked(key, a, to)
+	case o == nil || o.local == nil || o.to != to:
 		return false
 	}
-	if reason := p.reasonLocked(); reason == ReasonDrain || a.callers == a.streams {
-		a.stopLocked(reason)
-		return true
-	}
-	if o != nil {
-		p.closeOfferLocked(o)
-	}
-	a.paused = true
-	p.openOfferLocked(key, a, to).deadline = p.now() + a.pause
+	p.countLocked(o, -1)
+	o.claimed = true
+	p.countLocked(o, 1)
+	p.beginMoveLocked(a)
 	return true
 }
 
@@ -395,7 +424,7 @@ func (p *placer[T]) adoptLocked(m group.Message) bool {
 		return false
 	case !p.acceptingLocked(), r.reserved[m.Key] != nil,
 		p.starts.suspect() && m.Kind == kindAssign,
-		m.Limit > 0 && (p.keptLocked() >= m.Limit || len(p.adoptions) >= maxRequests):
+		m.Limit > 0 && (p.keptLocked() >= m.Limit || p.starting >= maxRequests || len(p.adoptions) >= maxAdoptions):
 		return false
 	}
 	r.reserveLocked(m.Key)
@@ -414,7 +443,9 @@ func (p *placer[T]) adopt(ctx context.Context, m group.Message) {
 	var a *activation[T]
 	l, err := p.acquire(ctx, m)
 	if err == nil {
+		p.countStarting(1)
 		a, _ = r.activate(l) // logged
+		p.countStarting(-1)
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -430,6 +461,12 @@ func (p *placer[T]) adopt(ctx context.Context, m group.Message) {
 	} else if a == nil {
 		p.starts.backOff(p.now())
 	}
+}
+
+func (p *placer[T]) countStarting(n int) {
+	p.replica.mu.Lock()
+	defer p.replica.mu.Unlock()
+	p.starting += n
 }
 
 func (p *placer[T]) acquire(ctx context.Context, m group.Message) (*holder.Lease, error) {

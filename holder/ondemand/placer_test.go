@@ -167,19 +167,51 @@ func TestBalancingWorksWithSlowStoreAndHooks(t *testing.T) {
 	})
 }
 
-func TestBalancingMovesStreamsLastAndCancelsNoOtherCaller(t *testing.T) {
+// use returns a route that is done when it is cut.
+func (r *replica) use(key string) *ondemand.Route[int] {
+	route := r.wantRoute(key, "epoch 1")
+	context.AfterFunc(route.Context, route.Done)
+	return route
+}
+
+func TestBalancingMovesStreamsLateAndOverlappingCallersLast(t *testing.T) {
 	withFleet(t, func(f *fleet) {
 		a := f.join(1, config{})[0]
 		a.visit(2)
-		request, stream := a.wantRoute("request", "epoch 1"), a.wantRoute("stream", "epoch 1")
-		context.AfterFunc(stream.Stream(), stream.Done)
+		a.use("overlapping")
+		request, stream := a.use("overlapping"), a.use("stream")
+		stream.Stream()
 		all := append(f.join(1, config{}), a)
 		f.wantBalance(4, all...)
-		require.NoError(f, stream.Stream().Err())
+		require.NoError(f, stream.Context.Err())
 		f.wantBalance(4, append(f.join(2, config{}), all...)...)
-		require.Same(f, ondemand.ErrStopping, context.Cause(stream.Stream()))
+		require.Same(f, ondemand.ErrStopping, context.Cause(stream.Context))
 		require.NoError(f, request.Context.Err())
-		a.wantRoute("request", "epoch 1")
+	})
+}
+
+func TestBalancingPacesStreams(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		a := f.join(1, config{})[0]
+		for _, key := range keys(100) {
+			a.use(key).Stream()
+		}
+		b := f.join(1, config{})[0]
+		time.Sleep(4 * time.Second)
+		require.InDelta(f, 6, b.Metrics().Keys, 5)
+		f.wantBalance(100, a, b)
+	})
+}
+
+func TestBalancingMovesManyKeysWithEndlessCallers(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		a := f.join(1, config{})[0]
+		for _, key := range keys(1600) { // more have to wait than a peer adopts at a time
+			a.use(key)
+		}
+		b := f.join(1, config{})[0]
+		time.Sleep(25 * time.Second)
+		f.wantBalance(1600, a, b)
 	})
 }
 
@@ -449,8 +481,7 @@ func TestBalancingMovesAKeyToAReplicaThatLostTheRaceForIt(t *testing.T) {
 		winner := f.join(1, config{})[0]
 		winner.wantRoute("k/0", "epoch 2").Done()
 		for _, key := range keys(4)[1:] {
-			stream := winner.wantRoute(key, "epoch 1")
-			context.AfterFunc(stream.Stream(), stream.Done)
+			winner.use(key).Stream()
 		}
 		f.wantBalance(4, winner, late)
 	})
@@ -507,21 +538,18 @@ func TestSupervisorTokenMarksOnlyKeysAndMemberships(t *testing.T) {
 	})
 }
 
-func TestPinnedKeysNeitherMoveNorPause(t *testing.T) {
+func TestMoveKeepsServingAndEndsWithItsSuccessor(t *testing.T) {
 	withFleet(t, func(f *fleet) {
 		a := f.join(1, config{})[0]
-		for i := range 4 {
-			route, err := a.Resolve(f.Context(), fmt.Sprint(i))
-			require.NoError(f, err)
-			defer route.Pin()()
-			route.Done()
-		}
-		f.join(1, config{})
-		for i := range 400 {
-			route, local := a.Local(fmt.Sprint(i % 4))
+		routes := []*ondemand.Route[int]{a.use("k/0"), a.use("k/1")}
+		b := f.join(1, config{})[0]
+		time.AfterFunc(10*time.Second, func() { assert.NoError(f, b.Drain(f.Context())) })
+		for i := range 600 {
+			route, local := a.Local(fmt.Sprint("k/", i%2))
 			require.True(f, local)
 			route.Done()
 			time.Sleep(50 * time.Millisecond)
 		}
+		require.NoError(f, cmp.Or(routes[0].Context.Err(), routes[1].Context.Err()))
 	})
 }

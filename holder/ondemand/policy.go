@@ -48,6 +48,11 @@ func (l loads) startsBalancing() bool    { return l.exceeds(1, 0.15) }
 func (l loads) continuesBalancing() bool { return l.exceeds(1, 0.05) }
 func (l loads) assignsNewKeys() bool     { return l.exceeds(8, 0.08) }
 
+// pace is how many keys balancing moves per placeInterval. Of those, cuttingPace may have callers to cut,
+// whose clients all reconnect.
+func (l loads) pace() int        { return 10 + l.own/100 }
+func (l loads) cuttingPace() int { return 1 + l.own/200 }
+
 // isStale reports whether peers that act on the published count could misjudge the balance.
 func isStale(published, current int) bool {
 	return 50*max(published-current, current-published) > current

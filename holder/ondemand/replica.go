@@ -5,12 +5,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/holder/internal/group"
 	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
 	"github.com/leasenode/leasenode/internal/base/logqueue"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
@@ -19,9 +21,7 @@ import (
 var (
 	// ErrClosed is the error of [Replica.Resolve] after [Replica.Shutdown].
 	ErrClosed = errors.New("the replica is shut down")
-	// ErrDrainTimeout is the cause of a [Route.Context] that outlasted [Config.DrainTimeout].
-	ErrDrainTimeout = errors.New("the replica is draining, and must release the key")
-	// ErrStopping is the cause of the contexts of [Route.Stream] and [Config.Work] when the key moves or stops.
+	// ErrStopping is the cause of [Route.Context], and of the context of [Config.Work], when the key moves or stops.
 	ErrStopping = errors.New("the replica is giving up the key")
 )
 
@@ -30,6 +30,8 @@ const (
 	maxRequests = 64
 	// releaseTimeout limits the wait for a release after a key has stopped.
 	releaseTimeout = 3 * time.Second
+	// slowCaller is when a caller that ignores its cancellation is logged.
+	slowCaller = 5 * time.Second
 )
 
 // Replica owns keys on demand, and keeps a T and a goroutine for each. It is safe for concurrent use.
@@ -58,6 +60,8 @@ type Replica[T any] struct {
 	// which closes the channel. Invariant: a key has at most one acquire or activation at a time.
 	reserved map[string]chan struct{}
 	stopping int // active keys that admit no more callers
+	mode     Mode
+	drain    drainPlan[T]
 	moves    map[Reason]uint64
 	placer   *placer[T]
 	listed   *listedKeys[T]
@@ -104,6 +108,12 @@ func (r *Replica[T]) SetProbe(probe func(ctx context.Context, address string) er
 	r.placer.probe = probe
 }
 
+// IsPeer reports whether another replica of the service is at address. One that has lost its host
+// remains a peer for up to a TTL. It does not contact the store.
+func (r *Replica[T]) IsPeer(address string) bool {
+	return slices.ContainsFunc(r.placer.group.Members(), func(m group.Member) bool { return m.Address == address })
+}
+
 // Address returns [Config.Address].
 func (r *Replica[T]) Address() string { return r.config.Address }
 
@@ -118,7 +128,7 @@ type Route[T any] struct {
 	// State belongs to the epoch of Lease. Concurrent callers share it, and must synchronize.
 	State *T
 	// Context ends when the caller must stop using Lease and State. Its cause is a
-	// [*lease.FencedError] or [ErrDrainTimeout]. It is nil for a remote owner.
+	// [*lease.FencedError] or [ErrStopping]. It is nil for a remote owner.
 	Context context.Context
 	// Address is that of the remote owner. It is never the replica's own.
 	Address string
@@ -126,8 +136,7 @@ type Route[T any] struct {
 	key   string
 	epoch uint64
 	local *activation[T]
-	// The replica's mutex guards the rest.
-	streaming, done bool
+	use   *handover.Use // nil after Done; the replica's mutex guards it
 }
 
 // Done ends the use of a local key, which is not stopped or released before. It has no effect on a
@@ -139,41 +148,23 @@ func (r *Route[T]) Done() {
 	}
 	a.replica.mu.Lock()
 	defer a.replica.mu.Unlock()
-	if r.done {
-		return
+	if r.use != nil {
+		a.usage.End(r.use, a.replica.clock.Monotonic())
+		r.use = nil
+		a.usageChangedLocked()
 	}
-	if r.done = true; r.streaming {
-		a.streams--
-	}
-	a.addCallersLocked(-1)
 }
 
-// Stream marks a local route as a use that does not end on its own, such as a WebSocket. Its key is the
-// last to move, but does not wait for it: call [Route.Done] promptly when the returned context, or
-// [Route.Context], ends. The cause is [ErrStopping].
-func (r *Route[T]) Stream() context.Context {
+// Stream marks a local route as a use that never ends on its own, such as a WebSocket. A move of the
+// key then cancels [Route.Context] without waiting for it, and balancing prefers other keys.
+func (r *Route[T]) Stream() {
 	a := r.local
 	a.replica.mu.Lock()
 	defer a.replica.mu.Unlock()
-	if !r.streaming && !r.done {
-		r.streaming = true
-		a.streams++
-		a.completePauseLocked()
+	if r.use != nil {
+		a.usage.Stream(r.use)
+		a.usageChangedLocked()
 	}
-	return a.admitting
-}
-
-// Pin keeps a local key in use until unpin is called, even after [Route.Done], and exempts it from
-// balancing. Call it before Done, for work that outlasts the caller. unpin is idempotent.
-func (r *Route[T]) Pin() (unpin func()) {
-	add := func(n int) {
-		r.local.replica.mu.Lock()
-		defer r.local.replica.mu.Unlock()
-		r.local.pins += n
-		r.local.addCallersLocked(n)
-	}
-	add(1)
-	return sync.OnceFunc(func() { add(-1) })
 }
 
 // Resolve returns the local lease of key or the address of its owner, after placing it if it is free.
@@ -197,7 +188,7 @@ func (r *Replica[T]) Resolve(ctx context.Context, key string) (*Route[T], error)
 			return route, nil
 		case !errors.Is(err, errPending):
 			return nil, fmt.Errorf("resolve %q: %w", key, err)
-		case ctx.Err() != nil || !retry.Wait(ctx, n):
+		case ctx.Err() != nil || !retry.WaitForOwner(ctx, n):
 			return nil, retry.GiveUp(ctx, fmt.Errorf("resolve %q: %w: %v", key, lease.ErrUnavailable, err), nil)
 		}
 	}
@@ -206,9 +197,11 @@ func (r *Replica[T]) Resolve(ctx context.Context, key string) (*Route[T], error)
 // attempt uses the local key, the cache or a lookup, in that order.
 func (r *Replica[T]) attempt(ctx context.Context, key string) (*Route[T], error) {
 	r.mu.Lock()
-	if a := r.active[key]; a != nil && a.enterLocked() {
+	a := r.active[key]
+	use := a.enterLocked()
+	if use != nil {
 		r.mu.Unlock()
-		return a.route()
+		return a.route(use)
 	}
 	if o, ok := r.cache.get(key, r.clock.Monotonic()); ok && r.open.Err() == nil {
 		r.mu.Unlock()
@@ -235,12 +228,12 @@ func remoteRoute[T any](key string, o outcome) (*Route[T], error) {
 func (r *Replica[T]) Local(key string) (*Route[T], bool) {
 	r.mu.Lock()
 	a := r.active[key]
-	entered := a != nil && a.enterLocked()
+	use := a.enterLocked()
 	r.mu.Unlock()
-	if !entered {
+	if use == nil {
 		return nil, false
 	}
-	route, err := a.route()
+	route, err := a.route(use)
 	return route, err == nil
 }
 
@@ -264,71 +257,6 @@ func (r *Replica[T]) unreserveLocked(key string) {
 		r.listed.reserved--
 	}
 	wakeup.Signal(r.placer.wake)
-}
-
-func (r *Replica[T]) draining() bool { return r.keeping.Err() != nil }
-
-// beginDrainLocked leaves at least half of the time of ctx for stopping the keys.
-func (r *Replica[T]) beginDrainLocked(ctx context.Context) {
-	p := r.placer
-	r.cancelKeeping()
-	p.drainBy = min(p.drainBy, p.now()+min(r.config.DrainTimeout, retry.TimeLeft(ctx)/2))
-	p.group.Publish()
-	p.updatePeersLocked()
-	p.drainLocked()
-}
-
-// Drain hands each key to the replica with the fewest, or releases it if none takes it. A key is served
-// until its successor is ready, and stops as soon as its callers are done. Drain returns when that is
-// complete, or with the cause of ctx, in which case draining continues.
-//
-// [Replica.Resolve] keeps working, so that late requests do not fail. From now on, it holds a free
-// key only if no other replica takes it, and only for the callers that were waiting for it.
-func (r *Replica[T]) Drain(ctx context.Context) error {
-	r.mu.Lock()
-	r.beginDrainLocked(ctx)
-	lookups := maps.Clone(r.lookups)
-	r.mu.Unlock()
-	for key, q := range lookups {
-		if err := await(ctx, q.done); err != nil {
-			return fmt.Errorf("drain: %q is still starting: %w", key, err)
-		}
-	}
-	r.mu.Lock()
-	reserved := maps.Clone(r.reserved)
-	r.mu.Unlock()
-	for key, released := range reserved {
-		if err := await(ctx, released); err != nil {
-			return fmt.Errorf("drain: %q is still stopping: %w", key, err)
-		}
-	}
-	return nil
-}
-
-// Shutdown rejects new callers, cancels acquires and start hooks, drains the replica, and shuts down
-// its holder. It returns the error of [Replica.Drain] or [holder.Holder.Shutdown].
-//
-// If ctx ends first, the remaining leases are fenced. Each is still stopped and released when its
-// callers are done, or expires. A ctx that has ended before the call counts as a timeout of 3 s.
-// If the store is unreachable, releasing the membership lease takes up to a second longer.
-func (r *Replica[T]) Shutdown(ctx context.Context) error {
-	if ctx.Err() != nil {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
-		defer cancel()
-	}
-	r.mu.Lock()
-	r.cancelOpen()
-	r.mu.Unlock()
-	err := r.Drain(ctx)
-	r.stopPlacing()
-	defer r.placing.Wait()
-	if err != nil {
-		r.holder.Close()
-		return err
-	}
-	r.wg.Wait()
-	return r.holder.Shutdown(ctx)
 }
 
 func await(ctx context.Context, done <-chan struct{}) error {

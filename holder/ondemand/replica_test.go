@@ -317,7 +317,7 @@ func TestShutdownWaitsForCallers(t *testing.T) {
 		_, err := a.resolveWithin("x", time.Second)
 		require.ErrorIs(s, err, ondemand.ErrClosed)
 		time.Sleep(2 * ttl)
-		require.Same(s, ondemand.ErrDrainTimeout, context.Cause(busy.Context))
+		require.Same(s, ondemand.ErrStopping, context.Cause(busy.Context))
 		b.Invalidate(b.wantRoute("x", "a"))
 		busy.Done()
 		require.NoError(s, <-result)

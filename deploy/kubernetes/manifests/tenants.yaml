@@ -33,10 +33,6 @@ spec:
           readinessProbe:
             httpGet: {path: /readyz, port: 8081}
             periodSeconds: 2
-          # Serve until the Service sends no new connections. SIGTERM then hands over the keys.
-          lifecycle:
-            preStop:
-              sleep: {seconds: 5}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

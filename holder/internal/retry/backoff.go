@@ -79,6 +79,14 @@ func Wait(ctx context.Context, n int) bool {
 	return ok && Sleep(ctx, wait)
 }
 
+// WaitForOwner waits before attempt n+1 to reach a key that is changing owners. It returns false if
+// ctx ends first. The delays are shorter than those of a call, because each adds to a planned move.
+func WaitForOwner(ctx context.Context, n int) bool {
+	backoff := callBackoff()
+	backoff.Max = MaxDelay / 2
+	return backoff.Sleep(ctx, n)
+}
+
 // Requested returns the retry delay that the server requested in err, plus up to 50% jitter, or 0.
 func Requested(err error) time.Duration {
 	d := lease.RetryAfter(err)

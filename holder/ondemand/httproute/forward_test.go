@@ -33,9 +33,12 @@ func TestForwardingGivesUpOnlyOnASilentFormerOwner(t *testing.T) {
 				store := newStore()
 				must(store.Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "owner", TTL: test.ttl, Attributes: map[string]string{ondemand.AddressAttribute: "http://owner:80"}}))
 				r := must(ondemand.New(store, ondemand.Config[int]{Address: "http://other:80"}))
+				peer := must(ondemand.New(store, ondemand.Config[int]{Address: "http://owner:80"}))
+				defer func() { require.NoError(t, peer.Shutdown(t.Context())) }()
 				conn, owner := net.Pipe()
 				transport := &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) { return conn, nil }}
 				handler := must(httproute.New(r, httproute.Config{Transport: transport})).Handler(func(*http.Request) string { return "k" }, http.NotFoundHandler())
+				r.SetProbe(nil) // it would use the connection
 				result := make(chan string, 1)
 				go func() {
 					response := httptest.NewRecorder()

@@ -22,8 +22,15 @@ import (
 // headerDelay is how long a header waits to share a packet with a body of known length.
 const headerDelay = 10 * time.Millisecond
 
-// overdueGrace lets a response of unknown length finish if it begins late in a shutdown.
-const overdueGrace = time.Second
+// How long a relay waits for a replica that no longer owns the key. One that is still a peer has handed
+// the key over, and may be slow to deliver its response. Any other has probably lost its host.
+const (
+	peerSilence     = 5 * time.Second
+	strangerSilence = time.Second
+)
+
+// minOwnerCheck is the shortest time between two checks of a relay's owner. They use the replica's cache.
+const minOwnerCheck = 200 * time.Millisecond
 
 // relay is one attempt to forward a request and to copy its response. Unlike httputil.ReverseProxy, it
 // keeps headers, flushes, and the data that a client sends ahead of an upgrade.
@@ -32,7 +39,6 @@ type relay struct {
 	w            responseWriter
 	body         httponce.Body
 	streams      context.Context // until this replica drains or the owner is replaced
-	overdue      context.Context // see [Router]
 	writeTimeout time.Duration
 	// encoded means that outer middleware compresses whatever is written, so the owner must not.
 	encoded bool
@@ -46,7 +52,7 @@ func (rt *Router[T]) forward(w http.ResponseWriter, f *forwarder, owner *url.URL
 	ctx, cancel := context.WithCancelCause(f.in.Context())
 	streams, endStreams := context.WithCancel(rt.serving)
 	defer endStreams()
-	r := &relay{forwarder: f, streams: streams, overdue: rt.overdue, encoded: w.Header().Get("Content-Encoding") != ""}
+	r := &relay{forwarder: f, streams: streams, encoded: w.Header().Get("Content-Encoding") != ""}
 	r.w = responseWriter{ResponseWriter: w, source: r, cancel: cancel}
 	if server, ok := ctx.Value(http.ServerContextKey).(*http.Server); ok {
 		r.writeTimeout = server.WriteTimeout
@@ -54,10 +60,12 @@ func (rt *Router[T]) forward(w http.ResponseWriter, f *forwarder, owner *url.URL
 	var watcher sync.WaitGroup
 	defer watcher.Wait()
 	defer r.w.finish()
+	defer context.AfterFunc(rt.forwarding, func() { r.w.cut(ondemand.ErrStopping) })()
 	watcher.Go(func() {
-		if rt.awaitReplacement(ctx, f.key, owner.Scheme+"://"+owner.Host) {
+		address := owner.Scheme + "://" + owner.Host
+		if rt.awaitReplacement(ctx, f.key, address) {
 			endStreams()
-			r.endWhenSilent(ctx)
+			r.cancelWhenSilent(ctx, func() bool { return rt.replica.IsPeer(address) })
 		}
 	})
 	defer func() { f.consumed = r.body.Detach() }()
@@ -69,27 +77,37 @@ func (rt *Router[T]) forward(w http.ResponseWriter, f *forwarder, owner *url.URL
 	}
 	defer response.Body.Close()
 	defer cancel(nil) // or Close would wait for the client's upload
-	return r.respond(ctx, response)
+	return r.respond(response)
 }
 
 // awaitReplacement tells a hung owner from a slow one by its lease. It returns true once the replica
 // at address has lost key, or false when ctx ends.
 func (rt *Router[T]) awaitReplacement(ctx context.Context, key, address string) bool {
-	for retry.Sleep(ctx, ondemand.MaxAddressAge) {
-		if route, err := rt.replica.Resolve(ctx, key); err == nil {
-			if route.Done(); route.Address != address {
-				return true
-			}
+	checks := retry.Backoff{Initial: minOwnerCheck, Max: ondemand.MaxAddressAge, Multiplier: 1.05}
+	for n := 0; checks.Sleep(ctx, n); n++ {
+		route, err := rt.replica.Resolve(ctx, key)
+		if err != nil {
+			continue
+		}
+		route.Done()
+		if route.Address != address {
+			return true
 		}
 	}
 	return false
 }
 
-// endWhenSilent lets a former owner deliver the response that it has produced, however slow the client is.
-func (r *relay) endWhenSilent(ctx context.Context) {
-	for wait := responseGrace; retry.Sleep(ctx, wait); wait = time.Second {
-		if since := r.waitingSince.Load(); since != nil && time.Since(*since) >= responseGrace {
-			r.w.end(errOwnerReplaced)
+// cancelWhenSilent lets a former owner deliver the response that it has produced, however slow the client is.
+func (r *relay) cancelWhenSilent(ctx context.Context, isPeer func() bool) {
+	replaced := time.Now()
+	for retry.Sleep(ctx, minOwnerCheck) {
+		since := r.waitingSince.Load()
+		if since == nil {
+			continue
+		}
+		silence := time.Since(*since)
+		if min(silence, time.Since(replaced)) >= peerSilence || silence >= strangerSilence && !isPeer() {
+			r.w.cancel(errOwnerReplaced)
 		}
 	}
 }
@@ -108,8 +126,13 @@ func (r *relay) waitForClient() {
 	}
 }
 
-// Stream implements [streamSource].
-func (r *relay) Stream() context.Context { return r.streams }
+// beginStream implements [source]. The end of the relay also ends r.streams.
+func (r *relay) beginStream() {
+	context.AfterFunc(r.streams, func() { r.w.cut(ondemand.ErrStopping) })
+}
+
+// ended implements [source]. A relay notices a truncated response by the error of its read.
+func (r *relay) ended() bool { return false }
 
 // send returns the final response, and relays the informational ones.
 func (r *relay) send(ctx context.Context, t httponce.Transport, out *http.Request) (*http.Response, error) {
@@ -140,7 +163,7 @@ func replaceHeader(h, with http.Header) {
 	maps.Copy(h, with)
 }
 
-func (r *relay) respond(ctx context.Context, response *http.Response) error {
+func (r *relay) respond(response *http.Response) error {
 	if response.StatusCode == http.StatusMisdirectedRequest && response.Header.Get(forwardedHeader) == response.Request.Header.Get(forwardedHeader) {
 		if response.Header.Get(keyHeader) != "" {
 			return errKeyMismatch
@@ -150,14 +173,9 @@ func (r *relay) respond(ctx context.Context, response *http.Response) error {
 	if owner, ok := response.Body.(io.ReadWriteCloser); ok && response.StatusCode == http.StatusSwitchingProtocols {
 		return r.tunnel(response, owner)
 	}
-	if response.ContentLength < 0 {
-		defer context.AfterFunc(r.overdue, func() {
-			r.w.locked(func() { r.w.afterLocked(overdueGrace, func() { r.w.interruptLocked(ondemand.ErrStopping) }) })
-		})()
-	}
 	r.waitForOwner() // the header counts as progress
 	r.writeHeader(response)
-	if err := r.copyBody(response); err != nil && (ctx.Err() == nil || mediaType(response.Header) != eventStream) {
+	if err := r.copyBody(response); err != nil {
 		r.w.abort(r.in)
 	}
 	for name, values := range response.Trailer {

@@ -4,47 +4,43 @@ import (
 	"bufio"
 	"context"
 	"crypto/tls"
+	"errors"
 	"io"
 	"net"
 	"net/http"
-	"strings"
 	"sync"
 	"time"
 
+	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/internal/base/httponce"
 )
 
-const (
-	// responseGrace is how long a canceled handler can still use its connection, to send an error.
-	responseGrace = 5 * time.Second
-	// streamGrace replaces it for a stream, because the key's other requests are waiting.
-	streamGrace = 200 * time.Millisecond
-	// streamAge is when a flushed response of unknown length becomes a stream, whatever its type.
-	streamAge = 5 * time.Second
+// closeGrace is how long a canceled handler can still use its connection, to send an error or a close
+// frame. It is short, because the key's other requests are waiting.
+const closeGrace = 200 * time.Millisecond
 
-	eventStream = "text/event-stream"
-)
-
-// responseWriter follows a local or relayed response, so that the router can end it.
+// responseWriter follows a local or relayed response, so that the router can cut it.
 type responseWriter struct {
 	http.ResponseWriter
-	source streamSource
-	cancel context.CancelCauseFunc   // of the request
-	route  interface{ ended() bool } // nil if the response is relayed
-	// Only the handler uses these.
-	started, flushed bool
+	source source
+	cancel context.CancelCauseFunc // of the request
 
 	mu        sync.Mutex
-	finished  bool          // ResponseWriter is invalid
-	stops     []func() bool // of pending callbacks
-	openEnded bool          // started without a Content-Length, and before any interruption
-	streaming bool
+	started   bool      // only the handler changes it, and so can read it without the mutex
+	finished  bool      // ResponseWriter is invalid
+	openEnded bool      // started without a Content-Length, and before any interruption
 	deadline  time.Time // zero unless interrupted
 	hijacked  *hijackedConn
+	severing  *time.Timer // of hijacked, or nil
 }
 
-// streamSource is told that a response is a stream, and returns a context with which it must end.
-type streamSource interface{ Stream() context.Context }
+// source is the local request or the relay that writes a response.
+type source interface {
+	// beginStream is called when the connection is hijacked.
+	beginStream()
+	// ended reports whether the source has been canceled.
+	ended() bool
+}
 
 func (w *responseWriter) start() {
 	if w.started {
@@ -52,12 +48,18 @@ func (w *responseWriter) start() {
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.started, w.openEnded = true, w.Header()["Content-Length"] == nil && !w.interruptedLocked()
+	w.started = true
+	w.openEnded = w.Header()["Content-Length"] == nil && !w.interruptedLocked()
+	if !w.deadline.IsZero() {
+		w.Header().Set("Connection", "close") // after a read timeout, the server cancels all later requests
+		w.deadline = time.Now().Add(closeGrace)
+		_ = w.controller().SetWriteDeadline(w.deadline)
+	}
 }
 
-// interruptedLocked also asks the route, because a handler can notice its end before the router does.
+// interruptedLocked also asks the source, because a handler can notice its end before the router does.
 func (w *responseWriter) interruptedLocked() bool {
-	return !w.deadline.IsZero() || w.route != nil && w.route.ended()
+	return !w.deadline.IsZero() || w.source.ended()
 }
 
 func (w *responseWriter) WriteHeader(status int) {
@@ -84,47 +86,12 @@ func (w *responseWriter) Flush() { _ = w.FlushError() }
 
 func (w *responseWriter) FlushError() error {
 	started := w.started
-	if w.start(); !w.flushed {
-		w.flushed = true
-		w.locked(w.classifyLocked)
-	}
+	w.start()
 	err := w.controller().Flush()
-	w.started = started || err == nil
+	if err != nil && !started {
+		w.locked(func() { w.started = false })
+	}
 	return err
-}
-
-// classifyLocked decides whether a flushed response is a stream. A flush alone does not show that,
-// since proxies and template engines also flush finite responses.
-func (w *responseWriter) classifyLocked() {
-	switch {
-	case !w.openEnded:
-	case isStreamType(mediaType(w.Header())):
-		w.beginStreamLocked(streamGrace)
-	case w.route != nil: // the flushes of a relay are not the handler's
-		w.afterLocked(streamAge, func() { w.beginStreamLocked(streamGrace) })
-	}
-}
-
-func mediaType(h http.Header) string {
-	name, _, _ := strings.Cut(h.Get("Content-Type"), ";")
-	return strings.ToLower(strings.TrimSpace(name))
-}
-
-func isStreamType(name string) bool {
-	switch name {
-	case eventStream, "application/x-ndjson", "application/ndjson", "application/jsonl", "application/json-seq", "multipart/x-mixed-replace":
-		return true
-	}
-	return false
-}
-
-// beginStreamLocked interrupts the response if it outlasts its source by patience.
-func (w *responseWriter) beginStreamLocked(patience time.Duration) {
-	w.streaming = true
-	ctx := w.source.Stream()
-	w.stops = append(w.stops, context.AfterFunc(ctx, func() {
-		w.locked(func() { w.afterLocked(patience, func() { w.interruptLocked(context.Cause(ctx)) }) })
-	}))
 }
 
 func (w *responseWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
@@ -132,10 +99,11 @@ func (w *responseWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	if err != nil {
 		return nil, nil, err
 	}
+	w.source.beginStream()
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.started, w.openEnded, w.hijacked = true, false, &hijackedConn{Conn: conn, closed: make(chan struct{})}
-	if w.beginStreamLocked(0); !w.deadline.IsZero() {
+	if !w.deadline.IsZero() {
 		w.hijacked.sever()
 	}
 	return w.hijacked, buffer, nil
@@ -174,44 +142,34 @@ func (w *responseWriter) locked(f func()) {
 	}
 }
 
-func (w *responseWriter) afterLocked(d time.Duration, f func()) {
-	w.stops = append(w.stops, time.AfterFunc(d, func() { w.locked(f) }).Stop)
-}
-
-// interruptLocked cancels the request. That alone does not unblock reads and writes, so a stalled
-// client could keep the key from stopping.
-func (w *responseWriter) interruptLocked(cause error) {
-	if !w.deadline.IsZero() {
+// cut cancels the request. That alone does not unblock reads and writes, so a stalled client could
+// keep the key from stopping. A response that has not started gets its write deadline when it does.
+func (w *responseWriter) cut(cause error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.finished || !w.deadline.IsZero() {
 		return
 	}
 	defer w.cancel(cause)
-	grace := responseGrace
-	if w.streaming {
-		grace = streamGrace
-	}
-	if w.deadline = time.Now().Add(grace); w.hijacked != nil {
-		w.afterLocked(grace, w.hijacked.sever)
-		return
-	}
-	_ = w.controller().SetReadDeadline(w.deadline) // without support, only the server's timeouts apply
-	_ = w.controller().SetWriteDeadline(w.deadline)
-}
-
-// end interrupts the response, and leaves a hijacked connection no time.
-func (w *responseWriter) end(cause error) {
-	w.locked(func() {
-		if w.interruptLocked(cause); w.hijacked != nil {
-			w.hijacked.sever()
+	w.deadline = time.Now().Add(closeGrace)
+	switch {
+	case w.hijacked == nil:
+		_ = w.controller().SetReadDeadline(w.deadline) // without support, only the server's timeouts apply
+		if w.started {
+			_ = w.controller().SetWriteDeadline(w.deadline)
 		}
-	})
+	case errors.Is(cause, ondemand.ErrStopping):
+		w.severing = time.AfterFunc(closeGrace, w.hijacked.sever)
+	default: // the lease is no longer held
+		w.hijacked.sever()
+	}
 }
 
-// truncated reports whether the response was interrupted, and could pass for a complete one. The
-// clients of an event stream expect it to end.
+// truncated reports whether the response was interrupted, and could pass for a complete one.
 func (w *responseWriter) truncated() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.started && w.openEnded && w.interruptedLocked() && mediaType(w.Header()) != eventStream
+	return w.started && w.openEnded && w.interruptedLocked()
 }
 
 // abort makes the client's read of the body fail. Under a server, it does not return.
@@ -219,6 +177,7 @@ func (w *responseWriter) abort(r *http.Request) {
 	w.Flush()
 	_ = w.SetWriteDeadline(time.Unix(1, 0)) // in case middleware recovers
 	w.finish()
+	httponce.ResetIfUnframed(w.ResponseWriter, r)
 	if r.Context().Value(http.ServerContextKey) != nil {
 		panic(http.ErrAbortHandler)
 	}
@@ -230,8 +189,8 @@ func (w *responseWriter) finish() {
 	defer w.mu.Unlock()
 	w.finished = true
 	w.cancel(nil)
-	for _, stop := range w.stops {
-		stop()
+	if w.severing != nil {
+		w.severing.Stop()
 	}
 	if w.hijacked != nil {
 		w.hijacked.sever()

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"strings"
 	"sync"
@@ -21,34 +20,16 @@ import (
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/holder/ondemand/httproute"
 	"github.com/leasenode/leasenode/internal/test/bubble"
+	"github.com/leasenode/leasenode/internal/test/pipenet"
 	"github.com/leasenode/leasenode/lease"
 )
 
-type pipeListener struct {
-	conns  chan net.Conn
-	closed chan struct{}
-}
-
-func newPipeListener() *pipeListener { return &pipeListener{make(chan net.Conn), make(chan struct{})} }
-
-func (l *pipeListener) Addr() net.Addr { return &net.TCPAddr{} }
-func (l *pipeListener) Close() error   { close(l.closed); return nil }
-
-func (l *pipeListener) Accept() (net.Conn, error) {
-	select {
-	case conn := <-l.conns:
-		return conn, nil
-	case <-l.closed:
-		return nil, net.ErrClosed
-	}
-}
-
 // service is two replicas on a network in memory, so that they can run on the fake clock.
 type service struct {
-	listeners map[string]*pipeListener
-	replicas  map[string]*ondemand.Replica[int]
-	stop      map[string]func() error // returns the result of Serve
-	client    *http.Client
+	network  pipenet.Network
+	replicas map[string]*ondemand.Replica[int]
+	stop     map[string]func() error // returns the result of Serve
+	client   *http.Client
 }
 
 const ownerHost, otherHost = "owner:80", "other:80"
@@ -56,10 +37,9 @@ const ownerHost, otherHost = "owner:80", "other:80"
 // startService gives the key /k to ownerHost. The replicas echo a POST, and pass a GET to handler.
 func startService(t *testing.T, handler http.HandlerFunc) *service {
 	s := &service{
-		listeners: map[string]*pipeListener{ownerHost: newPipeListener(), otherHost: newPipeListener()},
-		replicas:  map[string]*ondemand.Replica[int]{}, stop: map[string]func() error{},
+		replicas: map[string]*ondemand.Replica[int]{}, stop: map[string]func() error{},
 	}
-	store, transport, mux := newStore(), &http.Transport{DialContext: s.dial}, http.NewServeMux()
+	store, transport, mux := newStore(), &http.Transport{DialContext: s.network.Dial}, http.NewServeMux()
 	s.client = &http.Client{Transport: transport}
 	mux.HandleFunc("POST /", echo)
 	mux.HandleFunc("GET /", handler)
@@ -70,7 +50,7 @@ func startService(t *testing.T, handler http.HandlerFunc) *service {
 		server := &http.Server{WriteTimeout: time.Minute, Handler: router.Handler(func(r *http.Request) string { return r.URL.Path }, mux)}
 		ctx, cancel := context.WithCancel(t.Context())
 		served := make(chan error, 1)
-		go func() { defer close(served); served <- router.Serve(ctx, server, s.listeners[host]) }()
+		go func() { defer close(served); served <- router.Serve(ctx, server, must(s.network.Listen("tcp", host))) }()
 		s.replicas[host], s.stop[host] = r, func() error { cancel(); return <-served }
 		t.Cleanup(func() { _ = s.stop[host]() })
 	}
@@ -79,18 +59,8 @@ func startService(t *testing.T, handler http.HandlerFunc) *service {
 	return s
 }
 
-func (s *service) dial(_ context.Context, _, address string) (net.Conn, error) {
-	client, server := net.Pipe()
-	select {
-	case s.listeners[address].conns <- server:
-		return client, nil
-	case <-s.listeners[address].closed:
-		return nil, net.ErrClosed
-	}
-}
-
 func (s *service) openSocket(host string) *websocket.Conn {
-	conn, response, err := (&websocket.Dialer{NetDialContext: s.dial}).Dial("ws://"+host+"/k", nil)
+	conn, response, err := (&websocket.Dialer{NetDialContext: s.network.Dial}).Dial("ws://"+host+"/k", nil)
 	_ = must(response, err).Body.Close()
 	return conn
 }
@@ -100,7 +70,7 @@ func (s *service) restart(t *testing.T, host string) (longest time.Duration) {
 	via := map[string]string{ownerHost: otherHost, otherHost: ownerHost}[host]
 	var stopping sync.WaitGroup
 	defer stopping.Wait()
-	for i := range 5 {
+	for i := range 80 {
 		began := time.Now()
 		response := must(s.client.Post("http://"+via+"/k", "", bytes.NewReader(make([]byte, 1e5))))
 		require.Len(t, must(io.ReadAll(response.Body)), 1e5)
@@ -108,7 +78,7 @@ func (s *service) restart(t *testing.T, host string) (longest time.Duration) {
 		if longest = max(longest, time.Since(began)); i == 0 {
 			stopping.Go(func() { assert.NoError(t, s.stop[host]()) })
 		}
-		time.Sleep(10 * time.Millisecond << i)
+		time.Sleep(200 * time.Millisecond)
 	}
 	t.Log("longest request:", longest)
 	return longest
@@ -138,8 +108,8 @@ func flood(contentType string) http.HandlerFunc {
 	}
 }
 
-func TestRestartEndsStreams(t *testing.T) {
-	for _, kind := range []string{"socket", "text/event-stream", "application/x-ndjson", "text/plain"} {
+func TestRestartCutsEndlessResponsesVisibly(t *testing.T) {
+	for _, kind := range []string{"socket", "text/event-stream", "text/plain"} {
 		for _, path := range []struct{ via, stopped string }{{ownerHost, ownerHost}, {otherHost, ownerHost}, {otherHost, otherHost}} {
 			t.Run(fmt.Sprint(kind, path), func(t *testing.T) {
 				bubble.Test(t, func(t *testing.T) {
@@ -153,9 +123,7 @@ func TestRestartEndsStreams(t *testing.T) {
 						stream = must(s.client.Get("http://" + path.via + "/k")).Body
 					}
 					defer stream.Close()
-					if time.Sleep(time.Second); kind == "text/plain" {
-						time.Sleep(5 * time.Second)
-					}
+					time.Sleep(time.Second)
 					require.Less(t, s.restart(t, path.stopped), time.Second)
 					_, err := io.Copy(io.Discard, stream)
 					require.Equal(t, kind != "socket", err != nil)
@@ -169,8 +137,9 @@ func TestRestartCompletesFiniteResponses(t *testing.T) {
 	for _, stopped := range []string{ownerHost, otherHost} {
 		bubble.Test(t, func(t *testing.T) {
 			s := startService(t, func(w http.ResponseWriter, r *http.Request) {
+				w.Header().Set("Content-Type", "text/event-stream")
 				flush(w)
-				time.Sleep(4 * time.Second)
+				time.Sleep(14 * time.Second)
 				fmt.Fprint(w, r.Context().Err())
 			})
 			response := must(s.client.Get("http://" + otherHost + "/k"))
@@ -178,7 +147,7 @@ func TestRestartCompletesFiniteResponses(t *testing.T) {
 			var body strings.Builder
 			copied := make(chan error, 1)
 			go func() { _, err := io.Copy(&body, response.Body); copied <- err }()
-			s.restart(t, stopped)
+			require.Less(t, s.restart(t, stopped), time.Second)
 			require.NoError(t, <-copied)
 			require.Equal(t, "<nil>", body.String())
 		})
@@ -233,7 +202,7 @@ func TestSlowShutdownCompletesLateResponses(t *testing.T) {
 		busy := must(s.replicas[otherHost].Resolve(t.Context(), "/busy"))
 		defer busy.Done()
 		go func() { _ = s.stop[otherHost]() }()
-		time.Sleep(13 * time.Second) // more than half of ShutdownTimeout
+		time.Sleep(16 * time.Second) // more than the drain timeout
 		response := must(s.client.Get("http://" + otherHost + "/k"))
 		defer response.Body.Close()
 		_, err := io.ReadAll(response.Body)

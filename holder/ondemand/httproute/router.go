@@ -8,13 +8,15 @@
 // a rejection or a failure to connect, so it runs at most once, whatever its method. Streams and
 // protocol upgrades are forwarded too.
 //
-// # Streams
+// # Moves
 //
-// A key that moves waits for its requests, but ends its streams. A stream is a hijacked connection, or a
-// response that is flushed without a Content-Length: immediately if its Content-Type is text/event-stream,
-// application/x-ndjson, application/ndjson, application/jsonl, application/json-seq or
-// multipart/x-mixed-replace, and otherwise after 5 s. A response gets 200 ms to finish. Then the
-// request's context ends with [ondemand.ErrStopping], and the connection fails 200 ms later.
+// A key that has to move keeps serving while it waits for its requests, for up to
+// [ondemand.Config.DrainTimeout]. That applies to every response, whatever its type: nothing shows
+// whether an event stream is a subscription or a finite answer. A move does not wait for a stream,
+// which here means a hijacked connection, such as a WebSocket.
+//
+// The router then cuts what remains. The request's context ends with [ondemand.ErrStopping], and the
+// connection fails 200 ms later. A response that was cut never looks complete to its client.
 //
 // # Trust
 //
@@ -42,6 +44,7 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
 	"github.com/leasenode/leasenode/internal/base/httponce"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -51,7 +54,8 @@ type Config struct {
 	// RouteTimeout limits the wait for a reachable owner, but not the handler. Keep it above the TTL,
 	// so that requests outlast the leases of a crashed replica. Zero means 30 s.
 	RouteTimeout time.Duration
-	// ShutdownTimeout limits the shutdown of [Router.Serve]. Zero means 25 s.
+	// ShutdownTimeout limits the shutdown of [Router.Serve]. Zero means 10 s more than the replica's
+	// drain timeout, so 25 s by default.
 	ShutdownTimeout time.Duration
 	// Transport is cloned to forward requests; set it for TLS. Zero fields default to 2 s to connect,
 	// 5 s for the TLS handshake, and 128 idle connections per replica for 2 s. IdleConnTimeout must be
@@ -70,10 +74,9 @@ type Router[T any] struct {
 	scheme    string
 	transport httponce.Transport
 
-	// serving ends when Shutdown begins. overdue ends halfway through it, for relayed responses of
-	// unknown length, which may or may not be streams.
-	serving, overdue         context.Context
-	stopServing, markOverdue context.CancelFunc
+	// serving ends when Shutdown begins, and forwarding when it cuts the requests that are being relayed.
+	serving, forwarding         context.Context
+	stopServing, stopForwarding context.CancelFunc
 
 	mu    sync.Mutex
 	waits holder.Histogram
@@ -90,13 +93,13 @@ func New[T any](replica *ondemand.Replica[T], config Config) (*Router[T], error)
 		return nil, fmt.Errorf("new router: %w", err)
 	}
 	config.RouteTimeout = cmp.Or(config.RouteTimeout, 30*time.Second)
-	config.ShutdownTimeout = cmp.Or(config.ShutdownTimeout, 25*time.Second)
+	config.ShutdownTimeout = cmp.Or(config.ShutdownTimeout, replica.DrainTimeLeft()+10*time.Second)
 	if config.OnError == nil {
 		config.OnError = respondWithStatus
 	}
 	rt := &Router[T]{replica: replica, config: config, scheme: self.Scheme, transport: httponce.NewTransport(config.Transport), waits: newWaits()}
 	rt.serving, rt.stopServing = context.WithCancel(context.Background())
-	rt.overdue, rt.markOverdue = context.WithCancel(context.Background())
+	rt.forwarding, rt.stopForwarding = context.WithCancel(context.Background())
 	replica.SetProbe(rt.probe)
 	return rt, nil
 }
@@ -142,7 +145,7 @@ func respondWithStatus(w http.ResponseWriter, r *http.Request, status int, err e
 // return the same result on every replica, and must not read the body.
 //
 // In next, [Router.Route] returns the lease and state, and the request's context also ends with
-// [ondemand.Route.Context]. Reads and writes fail 5 s after that, if the ResponseWriter supports
+// [ondemand.Route.Context]. Reads and writes fail 200 ms after that, if the ResponseWriter supports
 // [http.ResponseController]. The key is in use until next has returned and any connection that it
 // hijacked is closed. The router closes that connection when the route ends. Requests for one key run
 // concurrently.
@@ -178,12 +181,12 @@ func (rt *Router[T]) Handler(key func(*http.Request) string, next http.Handler) 
 // serveLocal calls next, and responds for it if it just returns when its route ends. Unlike with other
 // cancellations, the client is still waiting, and net/http would send it a 200.
 func (rt *Router[T]) serveLocal(w http.ResponseWriter, r *http.Request, route *ondemand.Route[T], next http.Handler) {
-	local := &localRequest[T]{router: rt, route: route, request: r, response: responseWriter{ResponseWriter: w, source: route}}
+	local := &localRequest[T]{router: rt, route: route, request: r, response: responseWriter{ResponseWriter: w}}
 	response := &local.response
-	response.route = local
+	response.source = local
 	local.Context, response.cancel = context.WithCancelCause(r.Context())
 	defer response.finish()
-	defer context.AfterFunc(route.Context, func() { response.end(context.Cause(route.Context)) })()
+	defer context.AfterFunc(route.Context, func() { response.cut(context.Cause(route.Context)) })()
 	next.ServeHTTP(response, r.WithContext(local))
 	switch {
 	case response.hijacked != nil:
@@ -193,7 +196,7 @@ func (rt *Router[T]) serveLocal(w http.ResponseWriter, r *http.Request, route *o
 		response.abort(r)
 	case !response.started:
 		if err := cmp.Or(route.Lease.Check(), context.Cause(route.Context)); err != nil {
-			rt.config.OnError(w, r, http.StatusBadGateway, fmt.Errorf("serve %q: %w: %w", route.Lease.Key(), httponce.ErrMaybeExecuted, err))
+			rt.config.OnError(response, r, http.StatusBadGateway, fmt.Errorf("serve %q: %w: %w", route.Lease.Key(), httponce.ErrMaybeExecuted, err))
 		}
 	}
 }
@@ -206,6 +209,8 @@ type localRequest[T any] struct {
 	request  *http.Request
 	response responseWriter
 }
+
+func (l *localRequest[T]) beginStream() { l.route.Stream() }
 
 func (l *localRequest[T]) ended() bool { return !l.route.Lease.Held() || l.route.Context.Err() != nil }
 
@@ -271,7 +276,8 @@ func (rt *Router[T]) reachOwner(w http.ResponseWriter, f *forwarder, key string)
 			return nil, nil
 		}
 		rt.replica.Invalidate(route)
-		if errors.Is(err, httponce.ErrMaybeExecuted) || errors.Is(err, errKeyMismatch) || f.consumed || !retry.Wait(ctx, n) {
+		final := errors.Is(err, httponce.ErrMaybeExecuted) || errors.Is(err, errKeyMismatch) || f.consumed
+		if final || rt.forwarding.Err() != nil || !retry.WaitForOwner(ctx, n) {
 			return nil, fmt.Errorf("forward %q to %s: %w", key, route.Address, err)
 		}
 	}
@@ -296,18 +302,20 @@ func (rt *Router[T]) Serve(ctx context.Context, server *http.Server, listener ne
 	return err
 }
 
-// Shutdown ends streams, drains the replica, keeps serving for 2 s until the other replicas have stopped
-// forwarding to it, and shuts down server and the replica. If ctx ends first, it closes the server,
-// fences the remaining leases, and returns an error.
+// Shutdown drains the replica, keeps serving for 2 s until the other replicas have stopped forwarding
+// to it, and shuts down server and the replica. What it forwards to other replicas is treated like its
+// own keys: streams are cut immediately, and requests at the drain timeout. If ctx ends first, it closes
+// the server, fences the remaining leases, and returns an error.
 //
 // Use it instead of [http.Server.Shutdown], which closes connections that other replicas are about to
 // use. They cannot tell whether those requests were executed.
 func (rt *Router[T]) Shutdown(ctx context.Context, server *http.Server) error {
 	defer rt.transport.CloseIdleConnections()
 	rt.stopServing()
-	defer time.AfterFunc(min(retry.TimeLeft(ctx), rt.config.ShutdownTimeout)/2, rt.markOverdue).Stop()
 	_ = rt.replica.Drain(ctx) // the replica's Shutdown reports what is left
 	retry.Sleep(ctx, 2*ondemand.MaxAddressAge)
+	cut := time.AfterFunc(max(rt.replica.DrainTimeLeft(), handover.ShortRequest), rt.stopForwarding)
+	defer cut.Stop()
 	err := server.Shutdown(ctx)
 	if err != nil {
 		err = fmt.Errorf("shut down the server: %w", errors.Join(err, server.Close()))

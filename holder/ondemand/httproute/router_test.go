@@ -233,6 +233,25 @@ func TestStreamEndsAtTheFence(t *testing.T) {
 	require.ErrorIs(t, err, io.ErrUnexpectedEOF)
 }
 
+func TestCutResponseFailsForAnHTTP10Client(t *testing.T) {
+	owner, other := startPair(t, func(w http.ResponseWriter, r *http.Request) {
+		flush(w)
+		<-r.Context().Done()
+	})
+	var bodies []io.Reader
+	for _, via := range []*replica{owner, other} {
+		conn := must(new(net.Dialer).DialContext(t.Context(), "tcp", via.server.Listener.Addr().String()))
+		defer conn.Close()
+		fmt.Fprint(conn, "GET /api/k HTTP/1.0\r\n\r\n")
+		bodies = append(bodies, must(http.ReadResponse(bufio.NewReader(conn), nil)).Body)
+	}
+	owner.Holder().Close()
+	for _, body := range bodies {
+		_, err := io.ReadAll(body)
+		require.Error(t, err)
+	}
+}
+
 func TestFencedHandlerDoesNotSucceedByDefault(t *testing.T) {
 	for _, test := range []struct {
 		want    string

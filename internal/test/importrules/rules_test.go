@@ -14,7 +14,7 @@ func public() []string {
 		"holder", "holder/client", "holder/holdermetrics", "holder/ondemand", "holder/ondemand/httproute",
 		"holder/statestore", "holder/statestore/statestoretest",
 		"holder/guard", "holder/guard/httpguard", "holder/guard/sqlguard",
-		"api", "fsm", "raftnet", "node", // documented as unstable
+		"api", "fsm", "raftnet", "node", "proxy", // documented as unstable
 	}
 }
 
@@ -28,6 +28,8 @@ func layers() []string {
 		"internal/base/...",
 		"internal/rpc/...",
 		"holder/...",
+		"proxy/internal/...",
+		"proxy",
 		"internal/state/...",
 		"internal/consensus/...",
 		"internal/server/...",

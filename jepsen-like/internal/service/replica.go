@@ -67,6 +67,7 @@ func (s *Service) newReplica(name string, command []string) (*replica, error) {
 			r.args[i] = strings.ReplaceAll(r.args[i], v[0], v[2])
 		}
 	}
+	r.env = append(r.env, "LEASENODE_SHUTDOWN_DELAY=0s") // the harness needs no time to notice a shutdown
 	if r.front, err = faultynet.Open(faultynet.Config{Listen: addrs[1], Target: r.listen, Upstream: r.link, Downstream: r.link}); err == nil {
 		s.all = append(s.all, r)
 	}

@@ -1,4 +1,4 @@
-package sidecar
+package proxy
 
 import (
 	"cmp"
@@ -12,9 +12,11 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/leasenode/leasenode/cmd/leasenode/internal/supervisor"
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/proxy/internal/core"
 )
 
 // Config holds the flags of "leasenode proxy", whose help describes them, and its dependencies.
@@ -22,17 +24,60 @@ type Config struct {
 	Listen, Advertise, Upstream, MetricsAddr string
 	Key, Service, Callback, Health           string
 	TTL, IdleTimeout, DrainTimeout           time.Duration
+	ShutdownDelay, GracePeriod               time.Duration
+	HangTimeout, ClientTimeout               time.Duration
 	MaxKeys                                  int
 	TLS                                      tlsfiles.Files
 	Endpoints                                []string
-	// Command has no Args if something else runs the application.
-	Command supervisor.Command
+	// Command runs the application, and returns when all its processes have exited. It is nil if
+	// something else runs the application.
+	Command func(Process) error
 	Reload  <-chan os.Signal
 	// Log must not block.
 	Log *slog.Logger
+
+	system *system // nil for the real one
 }
 
-func (c *Config) supervises() bool { return len(c.Command.Args) > 0 }
+// DefaultConfig returns the defaults of the flags.
+func DefaultConfig() Config {
+	return Config{
+		// A lost host's keys are served again within 5 s. See also renewalsPerTTL.
+		TTL:         4 * time.Second,
+		IdleTimeout: 5 * time.Minute,
+		// HAProxy notices a failing check within 6 s. With the drain, the application has 5 of
+		// Kubernetes' 30 s to exit even if a request has to be cut.
+		ShutdownDelay: 7 * time.Second,
+		DrainTimeout:  ondemand.DefaultDrainTimeout,
+		GracePeriod:   2 * time.Second,
+		HangTimeout:   time.Minute,
+		ClientTimeout: 30 * time.Second,
+		MaxKeys:       10_000,
+	}
+}
+
+// Process describes a run of [Config.Command].
+type Process struct {
+	// Port is where the application must listen.
+	Port string
+	// Terminate ends when the application must get SIGTERM, and Kill when it must be killed.
+	Terminate, Kill context.Context
+}
+
+// system is the network and the clock of a proxy.
+type system struct {
+	listen func(network, address string) (net.Listener, error)
+	dial   dialFunc
+	clock  lease.Clock
+}
+
+type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
+
+func newSystem() *system {
+	return &system{listen: net.Listen, dial: new(net.Dialer).DialContext, clock: holder.NewClock()}
+}
+
+func (c *Config) now() time.Duration { return c.system.clock.Monotonic() }
 
 func (c *Config) validate() error {
 	isAddress := func(s string) bool {
@@ -54,7 +99,7 @@ func (c *Config) validate() error {
 	}{
 		{isAddress(c.Listen), "listen", c.Listen, "host:port or :port"},
 		{isAddress(c.Advertise) || c.Advertise == "", "advertise", c.Advertise, "host:port"},
-		{isAddress(c.Upstream) || c.Upstream == "" && c.supervises(), "upstream", c.Upstream, "host:port, or omitted with -- COMMAND"},
+		{isAddress(c.Upstream) || c.Upstream == "" && c.Command != nil, "upstream", c.Upstream, "host:port, or omitted with -- COMMAND"},
 		{c.Upstream != c.Listen, "upstream", c.Upstream, "different from --listen"},
 		{c.Service == url.PathEscape(c.Service) && c.Service != "replicas", "service", c.Service, `one path segment other than "replicas"`},
 		{c.Callback == "" || isPath(c.Callback) && c.Callback != "/", "callback", c.Callback, "a path such as /leasenode"},
@@ -62,6 +107,10 @@ func (c *Config) validate() error {
 		{c.TTL >= time.Second && c.TTL <= lease.MaxTTL, "ttl", c.TTL, "1s to 24h"},
 		{c.IdleTimeout > 0, "idle-timeout", c.IdleTimeout, "positive"},
 		{c.DrainTimeout > 0, "drain-timeout", c.DrainTimeout, "positive"},
+		{c.ShutdownDelay >= 0, "shutdown-delay", c.ShutdownDelay, "0 or more"},
+		{c.GracePeriod >= 0, "grace-period", c.GracePeriod, "0 or more"},
+		{c.HangTimeout >= 3*core.TickInterval, "hang-timeout", c.HangTimeout, "at least 3s"},
+		{c.ClientTimeout >= core.TickInterval, "client-timeout", c.ClientTimeout, "at least 1s"},
 		{c.MaxKeys > 0, "capacity", c.MaxKeys, "positive"},
 	} {
 		if !f.valid {
@@ -74,15 +123,15 @@ func (c *Config) validate() error {
 // checkPorts fails if a port is taken, and chooses the upstream's if there is none. Otherwise, the proxy
 // could supervise one process and send requests to another.
 func (c *Config) checkPorts() error {
-	own, err := net.Listen("tcp", c.Listen)
+	own, err := c.system.listen("tcp", c.Listen)
 	if err != nil {
 		return fmt.Errorf("--listen: %w", err)
 	}
 	defer own.Close()
-	if !c.supervises() {
+	if c.Command == nil {
 		return nil
 	}
-	upstream, err := net.Listen("tcp", cmp.Or(c.Upstream, "127.0.0.1:0"))
+	upstream, err := c.system.listen("tcp", cmp.Or(c.Upstream, "127.0.0.1:0"))
 	if err != nil {
 		return fmt.Errorf("--upstream must be free for the command: %w", err)
 	}

@@ -1,0 +1,203 @@
+package ondemand
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
+)
+
+// Mode is the part that a replica takes in placement. In every mode, it serves the keys that it has,
+// and starts a free key that no other replica takes.
+type Mode uint8
+
+// The modes.
+const (
+	ModeNormal     Mode = iota
+	ModeCordoned        // it attracts no keys, and moves none for balance
+	ModeEvacuating      // it also moves its keys to replicas in normal mode, at the pace of balancing
+)
+
+// SetMode changes the mode, for example before a shutdown or while a dependency fails. Unlike a drain,
+// it can be undone.
+func (r *Replica[T]) SetMode(mode Mode) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.mode = mode
+}
+
+// drainPlan says how a draining replica gives up its keys.
+type drainPlan[T any] struct {
+	begun bool
+	// Keys wait for a successor until searchBy, and for their long requests until deadline.
+	searchBy, deadline time.Duration
+	// timeout is how long the callers have for which a key is started during the drain.
+	timeout time.Duration
+	keep    func(*T) bool // nil except between HandOver and Cut
+}
+
+// move returns the order for a key that the replica had when the drain began.
+func (d drainPlan[T]) move(a *activation[T]) handover.Move {
+	m := handover.Move{Deadline: d.deadline}
+	if d.keep != nil {
+		m.Keep = func() bool { return d.keep(&a.state) }
+	}
+	return m
+}
+
+// lateMove returns the order for a key that has started during the drain.
+func (d drainPlan[T]) lateMove(a *activation[T], now time.Duration) handover.Move {
+	m := d.move(a)
+	m.Deadline = now + d.timeout
+	return m
+}
+
+func (r *Replica[T]) draining() bool { return r.keeping.Err() != nil }
+
+// planDrainLocked leaves at least half of the time of ctx for stopping the keys.
+func (r *Replica[T]) planDrainLocked(ctx context.Context) {
+	now, timeout := r.clock.Monotonic(), r.config.DrainTimeout
+	if !r.drain.begun {
+		r.drain = drainPlan[T]{begun: true, searchBy: now + timeout, deadline: now + timeout, timeout: timeout}
+	}
+	r.drain.searchBy = min(r.drain.searchBy, now+retry.TimeLeft(ctx)/2)
+	r.cancelKeeping()
+}
+
+// beginDrainLocked applies the plan, also to the moves in progress.
+func (r *Replica[T]) beginDrainLocked(ctx context.Context, keep func(*T) bool) {
+	r.planDrainLocked(ctx)
+	r.drain.keep = keep
+	for _, a := range r.active {
+		if a.usage.Phase() != handover.Serving && a.workErr == nil {
+			a.moveLocked(ReasonDrain, r.drain.lateMove(a, r.clock.Monotonic()))
+		}
+	}
+	r.placer.group.Publish()
+	r.placer.updatePeersLocked()
+	r.placer.drainBusyKeysLocked()
+	r.placer.drainLocked()
+}
+
+// Drain hands each key to the replica with the fewest, or releases it if none takes it. A key is served
+// until it moves, and callers that outlast [Config.DrainTimeout] are cut. Drain returns when all keys
+// are released, or with the cause of ctx, in which case draining continues.
+//
+// [Replica.Resolve] keeps working, so that late requests do not fail. From now on, it holds a free
+// key only if no other replica takes it, and only for the callers that were waiting for it.
+func (r *Replica[T]) Drain(ctx context.Context) error {
+	r.mu.Lock()
+	r.beginDrainLocked(ctx, nil)
+	lookups := maps.Clone(r.lookups)
+	r.mu.Unlock()
+	for key, q := range lookups {
+		if err := await(ctx, q.done); err != nil {
+			return fmt.Errorf("drain: %q is still starting: %w", key, err)
+		}
+	}
+	r.mu.Lock()
+	reserved := maps.Clone(r.reserved)
+	r.mu.Unlock()
+	for key, released := range reserved {
+		if err := await(ctx, released); err != nil {
+			return fmt.Errorf("drain: %q is still stopping: %w", key, err)
+		}
+	}
+	return nil
+}
+
+// HandOver and [Replica.Cut] are a drain in two steps. They suit a replica that cannot release a key
+// with cut callers until something that all keys share has stopped, such as a child process. Cutting
+// all those keys together, and last, keeps them available until then.
+//
+// HandOver is like [Replica.Drain], but keeps serving the keys that would be cut, and those for which
+// keep returns true. Only a key that has had to wait for a request moves regardless, when that request
+// ends. keep must not block or use the replica.
+//
+// It returns when no key has a request to wait for, at [Config.DrainTimeout], or with the cause of
+// ctx. You can call it again.
+func (r *Replica[T]) HandOver(ctx context.Context, keep func(state *T) bool) error {
+	r.mu.Lock()
+	r.beginDrainLocked(ctx, keep)
+	r.mu.Unlock()
+	return r.awaitAll(ctx, func(a *activation[T]) bool {
+		now := r.clock.Monotonic()
+		return now >= r.drain.deadline || a.usage.Settled(now)
+	})
+}
+
+// Cut drains the replica as if [Config.DrainTimeout] had passed. It returns when no key has a caller,
+// or with the cause of ctx. It does not wait for [Config.Stop].
+func (r *Replica[T]) Cut(ctx context.Context) error {
+	r.mu.Lock()
+	r.planDrainLocked(ctx)
+	r.drain.timeout = 0
+	for _, a := range r.active {
+		a.moveLocked(ReasonDrain, handover.Move{})
+	}
+	r.beginDrainLocked(ctx, nil)
+	r.mu.Unlock()
+	return r.awaitAll(ctx, func(a *activation[T]) bool { return !a.usage.InUse() })
+}
+
+// DrainTimeLeft returns how much of [Config.DrainTimeout] remains since the drain began, or all of it
+// if none has. Use it to give work without a key the same deadline.
+func (r *Replica[T]) DrainTimeLeft() time.Duration {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !r.drain.begun {
+		return r.config.DrainTimeout
+	}
+	return max(0, r.drain.deadline-r.clock.Monotonic())
+}
+
+// awaitAll waits until done, which runs under the mutex, is true for all active keys.
+func (r *Replica[T]) awaitAll(ctx context.Context, done func(*activation[T]) bool) error {
+	for !r.all(done) {
+		if !retry.Sleep(ctx, pollInterval) {
+			return context.Cause(ctx)
+		}
+	}
+	return nil
+}
+
+func (r *Replica[T]) all(done func(*activation[T]) bool) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, a := range r.active {
+		if !done(a) {
+			return false
+		}
+	}
+	return true
+}
+
+// Shutdown rejects new callers, cancels acquires and start hooks, drains the replica, and shuts down
+// its holder. It returns the error of [Replica.Drain] or [holder.Holder.Shutdown].
+//
+// If ctx ends first, the remaining leases are fenced. Each is still stopped and released when its
+// callers are done, or expires. A ctx that has ended before the call counts as a timeout of 3 s.
+// If the store is unreachable, releasing the membership lease takes up to a second longer.
+func (r *Replica[T]) Shutdown(ctx context.Context) error {
+	if ctx.Err() != nil {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
+		defer cancel()
+	}
+	r.mu.Lock()
+	r.planDrainLocked(ctx)
+	r.cancelOpen()
+	r.mu.Unlock()
+	err := r.Drain(ctx)
+	r.stopPlacing()
+	defer r.placing.Wait()
+	if err != nil {
+		r.holder.Close()
+		return err
+	}
+	r.wg.Wait()
+	return r.holder.Shutdown(ctx)
+}

@@ -1,0 +1,242 @@
+// Package handover decides when a key that is in use can leave its replica. It has no locks, clocks
+// or I/O: package ondemand tells a [Key] what happens, and acts on its [Phase].
+//
+// A key is used by requests, which end on their own, and by streams, which do not. A request is
+// short until it has run for [ShortRequest], and long after that. The rules of a move are:
+//
+//  1. While a long request is in progress, the key keeps serving, until the move's deadline.
+//  2. New requests are then held back until the short ones have finished. Without that, a key with
+//     steady traffic would never be unused. If one turns out to be long, rule 1 applies again.
+//  3. The key stops, which cuts whatever is still open.
+//
+// All times are readings of one monotonic clock.
+package handover
+
+import (
+	"container/list"
+	"math"
+	"time"
+)
+
+const (
+	// ShortRequest is also the longest time for which new requests are held back. It leaves the other
+	// half of a second for moving the lease.
+	ShortRequest = 500 * time.Millisecond
+	// overlapMemory is how long a key whose long requests have overlapped is expected to repeat that.
+	// It spans two ordinary long polls.
+	overlapMemory = time.Minute
+	// Never is a time in the infinite future.
+	Never = time.Duration(math.MaxInt64)
+)
+
+// Phase is a stage in the life of a key:
+//
+//	Serving → Waiting ⇄ Holding → Stopped
+type Phase uint8
+
+// The phases.
+const (
+	Serving Phase = iota
+	Waiting       // it has to move, and serves until it can
+	Holding       // it admits nothing, while its short requests finish
+	Stopped       // it admits nothing, and its remaining uses must be cut
+)
+
+// Key is the use of one key. The zero value is serving and unused. It must not be copied.
+type Key struct {
+	phase    Phase
+	requests list.List // of *Use, oldest first
+	streams  int
+	// overlapsUntil is when the latest overlap of long requests is forgotten.
+	overlapsUntil time.Duration
+
+	move      Move
+	moveBegan time.Duration
+	// waited means that a long request has ended during the move.
+	waited bool
+	// nextHold keeps two holds apart, so that a request that polls for the key cannot meet both.
+	nextHold time.Duration
+}
+
+// Use is a request or a stream.
+type Use struct {
+	began   time.Duration
+	request *list.Element // nil for a stream
+}
+
+func (u *Use) longAt() time.Duration { return u.began + ShortRequest }
+
+func useOf(e *list.Element) *Use { return e.Value.(*Use) }
+
+// isLong reports whether there is such a request, and it is long.
+func isLong(e *list.Element, now time.Duration) bool { return e != nil && now >= useOf(e).longAt() }
+
+// Phase returns the phase as of the latest [Key.Advance].
+func (k *Key) Phase() Phase { return k.phase }
+
+// Admits reports whether the key takes new requests.
+func (k *Key) Admits() bool { return k.phase == Serving || k.phase == Waiting }
+
+// Requests counts the requests in progress.
+func (k *Key) Requests() int { return k.requests.Len() }
+
+// InUse reports whether a request or a stream is open.
+func (k *Key) InUse() bool { return k.requests.Len()+k.streams > 0 }
+
+// Begin adds a request. The key must admit it.
+func (k *Key) Begin(now time.Duration) *Use {
+	u := &Use{began: now}
+	u.request = k.requests.PushBack(u)
+	return u
+}
+
+// Stream turns an open request into a stream.
+func (k *Key) Stream(u *Use) {
+	if u.request != nil {
+		k.requests.Remove(u.request)
+		u.request = nil
+		k.streams++
+	}
+}
+
+// End removes a request or a stream. Call it once for each.
+func (k *Key) End(u *Use, now time.Duration) {
+	if u.request == nil {
+		k.streams--
+		return
+	}
+	k.requests.Remove(u.request)
+	if now < u.longAt() {
+		return
+	}
+	k.waited = true
+	if k.hasLongRequest(now) {
+		k.overlapsUntil = now + overlapMemory
+	}
+}
+
+func (k *Key) hasLongRequest(now time.Duration) bool { return isLong(k.requests.Front(), now) }
+
+func (k *Key) hasShortRequest(now time.Duration) bool {
+	return k.requests.Len() > 0 && !isLong(k.requests.Back(), now)
+}
+
+// Move is an order to give up a key.
+type Move struct {
+	// Deadline is when the key stops waiting for long requests.
+	Deadline time.Duration
+	// Keep, if not nil, postpones cuts until another order replaces this one. The key keeps serving
+	// while it has a long request or a stream, or while Keep returns true.
+	//
+	// There is one exception. When a long request ends, the key moves despite its streams and Keep,
+	// because its next long request would be in progress at the postponed cut.
+	Keep func() bool
+}
+
+// Move begins a move, or replaces the current one without extending its deadline.
+func (k *Key) Move(m Move, now time.Duration) {
+	if k.phase == Serving {
+		k.phase = Waiting
+		k.moveBegan = now
+		k.waited = false
+	} else {
+		m.Deadline = min(m.Deadline, k.move.Deadline)
+	}
+	k.move = m
+}
+
+// Stay cancels the move, unless the key has stopped.
+func (k *Key) Stay() {
+	if k.phase != Stopped {
+		k.phase = Serving
+	}
+}
+
+// Stop stops the key regardless of its uses.
+func (k *Key) Stop() { k.phase = Stopped }
+
+// Advance applies the rules. Call it after every other change, and again at the time that it returns.
+func (k *Key) Advance(now time.Duration) (next time.Duration) {
+	if k.phase == Waiting && !k.mustWait(now) && k.mayHold(now) {
+		k.phase = Holding
+	}
+	if k.phase == Holding && !k.hasShortRequest(now) {
+		k.endHold(now)
+	}
+	switch {
+	case k.phase == Holding:
+		return useOf(k.requests.Back()).longAt()
+	case k.phase == Waiting && now < k.nextHold:
+		return k.nextHold
+	case k.phase == Waiting && now < k.move.Deadline:
+		return k.move.Deadline
+	default:
+		return Never
+	}
+}
+
+func (k *Key) mayHold(now time.Duration) bool { return now >= k.nextHold || !k.hasShortRequest(now) }
+
+func (k *Key) endHold(now time.Duration) {
+	if k.mustWait(now) {
+		k.phase = Waiting
+		k.nextHold = now + ShortRequest
+	} else {
+		k.phase = Stopped
+	}
+}
+
+func (k *Key) mustWait(now time.Duration) bool {
+	if k.waited && !k.hasLongRequest(now) {
+		return false
+	}
+	return k.WouldWait(k.move, now)
+}
+
+// WouldWait reports whether the key would keep serving if it got the order m.
+func (k *Key) WouldWait(m Move, now time.Duration) bool {
+	if m.Keep == nil {
+		return k.hasLongRequest(now) && now < m.Deadline
+	}
+	return k.hasLongRequest(now) || k.streams > 0 || m.Keep()
+}
+
+// Settled reports whether a move has nothing left to wait for: the key has stopped, or is only kept.
+func (k *Key) Settled(now time.Duration) bool {
+	if k.phase != Waiting {
+		return k.phase == Stopped
+	}
+	oldest := k.requests.Front()
+	precedesMove := oldest != nil && useOf(oldest).began <= k.moveBegan
+	return k.mustWait(now) && !k.hasLongRequest(now) && !precedesMove
+}
+
+// Cost is what a move is expected to do to the users of a key. Lower is better.
+type Cost uint8
+
+// The costs.
+const (
+	Free         Cost = iota // the key is unused
+	Delays                   // it has only short requests
+	Waits                    // it has one long request, which may end in time
+	CutsStreams              // it has a stream, or a request that has lasted like one
+	CutsRequests             // its long requests overlap, so one is always in progress
+	Costs                    // the number of costs
+)
+
+// Cost returns the cost of a move that would wait for up to timeout.
+func (k *Key) Cost(now, timeout time.Duration) Cost {
+	oldest := k.requests.Front()
+	switch {
+	case oldest != nil && (now < k.overlapsUntil || isLong(oldest.Next(), now)):
+		return CutsRequests
+	case k.streams > 0, oldest != nil && now-useOf(oldest).began >= timeout:
+		return CutsStreams
+	case k.hasLongRequest(now):
+		return Waits
+	case oldest != nil:
+		return Delays
+	default:
+		return Free
+	}
+}

@@ -1,0 +1,113 @@
+package handover_test
+
+import (
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
+)
+
+const (
+	step     = 10 * time.Millisecond
+	moveAt   = 20 * time.Second
+	deadline = moveAt + 15*time.Second
+)
+
+// client sends one request after another.
+type client struct {
+	duration, pause time.Duration
+	next            time.Duration // when its request begins or ends
+	use             *handover.Use
+}
+
+// act reports whether it has changed k.
+func (c *client) act(k *handover.Key, now time.Duration) bool {
+	switch {
+	case now < c.next, c.use == nil && !k.Admits():
+		return false
+	case c.use == nil:
+		c.use, c.next = k.Begin(now), now+c.duration
+	default:
+		k.End(c.use, now)
+		c.use, c.next = nil, now+c.pause
+	}
+	return true
+}
+
+// move returns when the key has stopped, and the longest time for which it held requests back.
+func move(t *testing.T, clients []*client) (now, longestHold time.Duration) {
+	var k handover.Key
+	k.Stream(k.Begin(0))
+	var admittedAt time.Duration
+	for due := handover.Never; k.Phase() != handover.Stopped; now += step {
+		if now > deadline+time.Second {
+			t.Fatal("the move has outlasted its deadline")
+		}
+		if now == moveAt {
+			k.Move(handover.Move{Deadline: deadline}, now)
+			due = now
+		}
+		if k.Admits() {
+			admittedAt = now
+		}
+		longestHold = max(longestHold, now-admittedAt)
+		for _, c := range clients {
+			changed := c.act(&k, now)
+			if changed || now >= due {
+				due = k.Advance(now)
+			}
+		}
+	}
+	return now, longestHold
+}
+
+func TestMoveFollowsItsRulesUnderRandomTraffic(t *testing.T) {
+	cuts := 0
+	for seed := range uint64(2000) {
+		random := rand.New(rand.NewPCG(seed, 0))
+		upTo := func(d time.Duration) time.Duration {
+			return step + time.Duration(random.Int64N(int64(d))).Truncate(step)
+		}
+		long := random.IntN(4)
+		var clients []*client
+		for range long {
+			clients = append(clients, &client{duration: time.Second + upTo(13*time.Second), next: upTo(moveAt)})
+		}
+		for range 1 + random.IntN(5) {
+			clients = append(clients, &client{duration: upTo(400 * time.Millisecond), pause: upTo(100 * time.Millisecond)})
+		}
+		stopped, longestHold := move(t, clients)
+		require.LessOrEqual(t, longestHold, 500*time.Millisecond, "seed %d", seed)
+		if long == 0 {
+			require.Less(t, stopped-moveAt, time.Second, "seed %d: the move waited for a stream", seed)
+		}
+		for i, c := range clients {
+			if c.use != nil {
+				cuts++
+				require.Less(t, i, long, "seed %d: a short request was cut", seed)
+				require.Greater(t, long, 1, "seed %d: a request was cut without an overlap", seed)
+				require.GreaterOrEqual(t, stopped, deadline, "seed %d", seed)
+			}
+		}
+	}
+	require.Positive(t, cuts)
+}
+
+func TestCostRanksKeysByWhatAMoveWouldCut(t *testing.T) {
+	const timeout = 15 * time.Second
+	var k handover.Key
+	require.Equal(t, handover.Free, k.Cost(0, timeout))
+	first := k.Begin(0)
+	require.Equal(t, handover.Delays, k.Cost(0, timeout))
+	require.Equal(t, handover.Waits, k.Cost(time.Second, timeout))
+	require.Equal(t, handover.CutsStreams, k.Cost(timeout, timeout))
+	second := k.Begin(timeout)
+	require.Equal(t, handover.CutsRequests, k.Cost(20*time.Second, timeout))
+	k.End(first, 20*time.Second)
+	require.Equal(t, handover.CutsRequests, k.Cost(20*time.Second, timeout), "the overlap is likely to return")
+	k.Stream(second)
+	require.Equal(t, handover.CutsStreams, k.Cost(20*time.Second, timeout))
+}

@@ -1,0 +1,119 @@
+package proxy
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/netip"
+	"sync/atomic"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/base/httponce"
+)
+
+// application is the server behind the proxy, across its restarts. It is safe for concurrent use.
+type application struct {
+	*Config
+	// present ends when the application has exited or the proxy leaves it. Nothing is sent after that.
+	present   context.Context
+	leave     context.CancelFunc
+	transport httponce.Transport
+
+	responded atomic.Bool // since the previous tick
+	checkNow  chan struct{}
+	passed    atomic.Pointer[chan struct{}] // is closed when the next health check passes
+
+	// exited is closed when all processes have exited, which is never known without a command.
+	exited    chan struct{}
+	err       error // of the command; set before present ends
+	terminate context.CancelFunc
+	kill      context.CancelCauseFunc
+}
+
+// startApplication runs the command, if there is one. The caller must call stop.
+func startApplication(c *Config) *application {
+	a := &application{Config: c, checkNow: make(chan struct{}, 1), exited: make(chan struct{})}
+	a.transport = newTransport(a.dial)
+	a.present, a.leave = context.WithCancel(context.Background())
+	a.passed.Store(new(make(chan struct{})))
+	if c.Command == nil {
+		a.terminate = a.leave
+		a.kill = func(error) {}
+		return a
+	}
+	var run Process
+	_, run.Port, _ = net.SplitHostPort(c.Upstream)
+	run.Terminate, a.terminate = context.WithCancel(context.Background())
+	run.Kill, a.kill = context.WithCancelCause(context.Background())
+	go a.supervise(run)
+	return a
+}
+
+func (a *application) supervise(run Process) {
+	defer a.leave()
+	a.err = a.Command(run)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	conn, err := a.dial(ctx, "tcp", a.Upstream)
+	if err != nil {
+		close(a.exited)
+		return
+	}
+	_ = conn.Close()
+	a.Log.Warn("the command has exited, but another process serves the upstream; its keys must expire") // as after "docker run"
+}
+
+// stop terminates the command, and returns its error when it has exited, however long that takes.
+func (a *application) stop() error {
+	defer a.transport.CloseIdleConnections()
+	a.terminate()
+	<-a.present.Done()
+	return a.err
+}
+
+// isExposed reports whether an upstream on 127.0.0.1 is known to listen on other addresses too.
+func (a *application) isExposed() bool {
+	upstream, err := netip.ParseAddrPort(a.Upstream)
+	if err != nil || !upstream.Addr().IsLoopback() {
+		return false
+	}
+	return listenerID(netip.AddrPortFrom(upstream.Addr().Next(), upstream.Port())) != 0
+}
+
+// noteResponse records a sign of life.
+func (a *application) noteResponse() { a.responded.Store(true) }
+
+// request returns a request of the proxy's own.
+func (a *application) request(method, path string) *http.Request {
+	r, _ := http.NewRequest(method, "http://"+a.Upstream+path, nil) // both were validated
+	r.Header.Set("User-Agent", "leasenode-proxy")
+	return r
+}
+
+// send returns the status of a response that has been received completely.
+func (a *application) send(ctx context.Context, via httponce.Transport, r *http.Request) (int, error) {
+	response, err := via.Send(ctx, r)
+	if err != nil {
+		return 0, err
+	}
+	defer response.Body.Close()
+	a.noteResponse()
+	if _, err := io.Copy(io.Discard, response.Body); err != nil {
+		return 0, fmt.Errorf("%w: %w", httponce.ErrMaybeExecuted, err)
+	}
+	return response.StatusCode, nil
+}
+
+// dial allows for a busy server, whose accept queue is full.
+func (a *application) dial(ctx context.Context, network, address string) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, a.HangTimeout)
+	defer cancel()
+	return a.system.dial(ctx, network, address)
+}
+
+// newTransport closes idle connections before servers do: Gunicorn waits 2 s, and Node.js 5 s.
+func newTransport(dial dialFunc) httponce.Transport {
+	return httponce.NewTransport(&http.Transport{DialContext: dial, IdleConnTimeout: time.Second / 2, MaxIdleConnsPerHost: 1024})
+}

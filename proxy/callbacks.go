@@ -1,0 +1,159 @@
+package proxy
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/internal/base/httponce"
+	"github.com/leasenode/leasenode/proxy/internal/core"
+)
+
+const (
+	maxCallbacks = 256 // concurrent, of each kind
+	// slowCallback is when a callback is logged. It has no timeout, which would prove nothing.
+	slowCallback = 10 * time.Second
+)
+
+var errShuttingDown = errors.New("the replica is shutting down, and no other has taken the key")
+
+// tenant is one epoch of a key.
+type tenant struct {
+	key     string
+	header  http.Header
+	unknown chan struct{} // signaled if the application does not know the key
+	stopped atomic.Bool   // the stop callback has begun
+	cutAt   atomic.Int64  // see lastCut
+}
+
+// lastCut returns when a connection for the key last ended without a complete response, or [core.LongAgo].
+func (t *tenant) lastCut() time.Duration { return time.Duration(t.cutAt.Load()) }
+
+// start is the replica's Start hook.
+func (in *instance) start(ctx context.Context, l *holder.Lease, t *tenant) error {
+	t.key = strings.TrimPrefix(l.Key(), in.Service+"/")
+	t.header = tenantHeader(t.key, l)
+	t.unknown = make(chan struct{}, 1)
+	t.cutAt.Store(int64(core.LongAgo))
+	if !in.state.load().StartsKeys() {
+		return errShuttingDown
+	}
+	err := context.Cause(in.alive)
+	if err == nil && in.Callback != "" {
+		err = in.callStart(ctx, l, t)
+	}
+	if err == nil {
+		in.openKeys.Add(1)
+	}
+	return err
+}
+
+// stop is the replica's Stop hook. It returns when the key can be released.
+func (in *instance) stop(_ context.Context, _ *holder.Lease, t *tenant) error {
+	if in.Callback != "" {
+		in.callStop(t)
+	} else if releaseAt, now := in.state.load().ReleaseAt(t.lastCut()), in.now(); now < releaseAt {
+		await(in.alive, time.After(releaseAt-now))
+	}
+	if !in.ended() {
+		in.openKeys.Add(-1)
+	}
+	return nil
+}
+
+// stopAtFence is the replica's Work hook if there are callbacks. The application cannot see a fence, so
+// it is told to stop. The key then needs a new epoch.
+func (in *instance) stopAtFence(ctx context.Context, l *holder.Lease, t *tenant) error {
+	if await(ctx, t.unknown) {
+		return errUnknownKey
+	}
+	if errors.Is(context.Cause(ctx), ondemand.ErrStopping) {
+		return nil
+	}
+	in.callStop(t)
+	ctx, cancel := context.WithTimeout(in.alive, in.TTL)
+	defer cancel()
+	_ = l.AwaitHeld(ctx) // a fenced lease has no time left to retry its release
+	return l.Release(ctx)
+}
+
+func (in *instance) callStart(ctx context.Context, l *holder.Lease, t *tenant) error {
+	if err := in.checkQuarantine(ctx, l, t); err != nil {
+		return err
+	}
+	select {
+	case in.starts <- struct{}{}:
+		defer func() { <-in.starts }()
+	case <-ctx.Done():
+	}
+	if err := cmp.Or(context.Cause(ctx), l.Check()); err != nil {
+		return err
+	}
+	in.starting.Store(t, nil)
+	defer in.starting.Delete(t)
+	err := in.call("start", t, in.transport)
+	if errors.Is(err, httponce.ErrMaybeExecuted) {
+		in.callStop(t)
+		if in.ended() {
+			<-in.quarantined
+		}
+	}
+	return err
+}
+
+// callStop returns when the application has stopped using a key, or when the lease has expired with its instance.
+func (in *instance) callStop(t *tenant) {
+	alreadyStopped := t.stopped.Swap(true)
+	if alreadyStopped {
+		return
+	}
+	for delay := 100 * time.Millisecond; ; delay = min(2*delay, 5*time.Second) {
+		via, ended := in.transport, in.ended()
+		if ended {
+			// An application that has only hung still has the key. If another process responds, the gate
+			// blocks the release.
+			via = in.app.transport
+			if !in.app.awaitHealthy(in.app.present) {
+				return
+			}
+		}
+		in.stops <- struct{}{}
+		err := in.call("stop", t, via)
+		<-in.stops
+		if err == nil || in.app.present.Err() != nil {
+			return
+		}
+		in.Log.Warn("key is not released until its stop callback succeeds", "key", t.key, "error", err)
+		select {
+		case <-time.After(delay):
+		case <-in.app.present.Done():
+		case <-in.retired:
+			if ended {
+				return
+			}
+		}
+	}
+}
+
+func (in *instance) call(event string, t *tenant, via httponce.Transport) error {
+	r := in.app.request(http.MethodPost, in.Callback)
+	maps.Copy(r.Header, t.header)
+	r.Header.Set(eventHeader, event)
+	slow := time.AfterFunc(slowCallback, func() {
+		in.Log.Warn("key is unavailable until its callback responds", "key", t.key, "event", event)
+	})
+	defer slow.Stop()
+	status, err := in.app.send(in.app.present, via, r)
+	if err == nil && status/100 != 2 {
+		return fmt.Errorf("POST %s: status %d", in.Callback, status)
+	}
+	return err
+}

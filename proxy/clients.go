@@ -1,0 +1,127 @@
+package proxy
+
+import (
+	"errors"
+	"io"
+	"net/http"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/leasenode/leasenode/proxy/internal/core"
+)
+
+// clients holds the requests in progress, in order to cut those whose client is too slow. Such a
+// request can occupy a thread of the application. The zero value is ready, and safe for concurrent use.
+type clients struct {
+	mu   sync.Mutex
+	open map[*client]struct{}
+}
+
+// client wraps the response and the body of a request, and records when they wait for the client.
+type client struct {
+	http.ResponseWriter
+	body clientBody
+
+	blocked atomic.Int32 // reads and writes in progress
+	bytes   atomic.Int64 // since the previous tick
+	// sentAt is when the request was sent to this proxy's application, or [core.Never].
+	sentAt    atomic.Int64
+	allowance core.Allowance // the mutex of clients guards it
+}
+
+// add returns the replacements for w and r. The caller must call remove before w becomes invalid.
+func (cs *clients) add(w http.ResponseWriter, r *http.Request) (*client, *http.Request) {
+	c := &client{ResponseWriter: w}
+	c.sentAt.Store(int64(core.Never))
+	if r.ContentLength != 0 {
+		c.body.source = r.Body
+		c.body.client = c
+		r = new(*r) // the server inspects the body of the original
+		r.Body = &c.body
+	}
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	if cs.open == nil {
+		cs.open = map[*client]struct{}{}
+	}
+	cs.open[c] = struct{}{}
+	return c, r
+}
+
+func (cs *clients) remove(c *client) {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	delete(cs.open, c)
+}
+
+// tick cuts the clients that have exceeded timeout, and returns [core.Activity.OldestBlocked].
+func (cs *clients) tick(timeout time.Duration) (oldestBlocked time.Duration) {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	oldestBlocked = core.Never
+	for c := range cs.open {
+		transfer := core.Transfer{Bytes: c.bytes.Swap(0), Blocked: c.blocked.Load() > 0}
+		c.allowance.Tick(transfer)
+		switch {
+		case c.allowance.Exceeds(timeout):
+			c.setDeadline(time.Now().Add(time.Millisecond)) // with a past one, HTTP/2 would block this goroutine
+		case transfer.Blocked:
+			oldestBlocked = min(oldestBlocked, time.Duration(c.sentAt.Load()))
+		}
+	}
+	return oldestBlocked
+}
+
+// clientOf returns the client that w wraps.
+func clientOf(w http.ResponseWriter) *client {
+	if c, ok := w.(*client); ok {
+		return c
+	}
+	return clientOf(w.(interface{ Unwrap() http.ResponseWriter }).Unwrap())
+}
+
+// setDeadline limits the writes of the response, and the reads of what remains of the request.
+func (c *client) setDeadline(t time.Time) {
+	controller := http.NewResponseController(c.ResponseWriter)
+	_ = controller.SetWriteDeadline(t) // it fails only if the connection is closed
+	if c.body.source != nil && !c.body.complete.Load() {
+		_ = controller.SetReadDeadline(t)
+	}
+}
+
+func (c *client) Write(p []byte) (int, error) {
+	c.blocked.Add(1)
+	defer c.blocked.Add(-1)
+	n, err := c.ResponseWriter.Write(p)
+	c.bytes.Add(int64(n))
+	return n, err
+}
+
+func (c *client) FlushError() error {
+	c.blocked.Add(1)
+	defer c.blocked.Add(-1)
+	return http.NewResponseController(c.ResponseWriter).Flush()
+}
+
+func (c *client) Unwrap() http.ResponseWriter { return c.ResponseWriter }
+
+type clientBody struct {
+	source   io.Reader
+	client   *client
+	complete atomic.Bool
+}
+
+func (b *clientBody) Read(p []byte) (int, error) {
+	b.client.blocked.Add(1)
+	defer b.client.blocked.Add(-1)
+	n, err := b.source.Read(p)
+	b.client.bytes.Add(int64(n))
+	if errors.Is(err, io.EOF) {
+		b.complete.Store(true)
+	}
+	return n, err
+}
+
+// Close leaves the source to the server. Closing it here would keep the key until the client has sent the rest.
+func (b *clientBody) Close() error { return nil }

@@ -1,0 +1,116 @@
+package proxy_test
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/lease"
+)
+
+func TestDisconnectReachesTheApplication(t *testing.T) {
+	inEveryMode(t, func(s *service) {
+		a, b := s.start(), s.start()
+		for _, via := range []*replica{a, b} {
+			for _, action := range []string{"wait", "answer"} {
+				conn := via.send("GET /t/k/" + action + "?1h HTTP/1.1\nHost: a\n\n")
+				s.tasks.Go(func() { _, _ = io.Copy(io.Discard, conn) })
+				time.Sleep(1500 * time.Millisecond)
+				require.EqualValues(s, 1, a.open.Load())
+				require.NoError(s, conn.Close())
+				synctest.Wait()
+				require.Zero(s, a.open.Load())
+			}
+		}
+	})
+}
+
+func TestGracePeriodDelaysOnlyAKeyThatWasCut(t *testing.T) {
+	simulate(t, func(s *service) {
+		s.config.GracePeriod, s.config.IdleTimeout = 20*time.Second, time.Second
+		a, b := s.start(), s.start()
+		a.get("/t/complete/")
+		conn, _ := a.openSocket("/t/cut/socket?19s")
+		require.NoError(s, conn.Close())
+		time.Sleep(2 * time.Second)
+		require.Less(s, timed(func() { require.Equal(s, "200 r2", b.get("/t/complete/")) }), time.Second)
+		require.InDelta(s, 18, timed(func() { require.Equal(s, "200 r2", b.get("/t/cut/")) }).Seconds(), 1)
+	})
+}
+
+// pausedClock jumps without firing timers, as a process sees it when it has just been resumed.
+type pausedClock struct {
+	lease.Clock
+	pause atomic.Int64
+}
+
+func (c *pausedClock) Monotonic() time.Duration {
+	return c.Clock.Monotonic() + time.Duration(c.pause.Load())
+}
+
+func TestResponseIsWithheldAfterAPause(t *testing.T) {
+	for want, headerFirst := range map[string]bool{"502": false, "failed": true} {
+		simulate(t, func(s *service) {
+			clock := &pausedClock{Clock: s.clock}
+			s.clock = clock
+			a := s.start()
+			a.handle("late", func(w http.ResponseWriter, _ *http.Request) {
+				w.Header().Set("Content-Length", "2")
+				w.Header().Set("Content-Type", "text/event-stream") // is flushed immediately
+				if headerFirst {
+					w.(http.Flusher).Flush()
+					time.Sleep(time.Millisecond)
+				}
+				a.store.Partition()
+				clock.pause.Store(int64(time.Hour))
+			})
+			require.Contains(s, a.get("/t/k/late"), want)
+			time.Sleep(5 * time.Second)
+			require.NoError(s, a.running.Err(), "the pause is not a hang")
+		})
+	}
+}
+
+func TestOutageOfTheClusterIsInvisibleIfItIsShort(t *testing.T) {
+	inEveryMode(t, func(s *service) {
+		a := s.start()
+		result := a.begin("/t/k/answer?100s")
+		for i := range 20 {
+			a.store.Partition()
+			time.Sleep(2500 * time.Millisecond)
+			a.store.Heal()
+			time.Sleep(time.Second + time.Duration(i)*70*time.Millisecond)
+		}
+		require.Equal(s, "200 r1", <-result)
+	})
+}
+
+func TestLostHostIsReplacedWithinFiveSeconds(t *testing.T) {
+	simulate(t, func(s *service) {
+		a, b := s.start(), s.start()
+		a.get("/t/k/")
+		time.Sleep(10 * time.Second)
+		a.store.Partition()
+		silent, _ := s.Listen("tcp", "r1:80")
+		server := &http.Server{Handler: http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })}
+		s.tasks.Go(func() { _ = server.Serve(silent) })
+		defer server.Close()
+		var results []<-chan string
+		took := timed(func() {
+			for range 3 { // more than the connections that still lead to the old listener
+				results = append(results, b.begin("/t/k/wait?1h"))
+			}
+			for i, result := range results {
+				require.Contains(s, <-result, "502", fmt.Sprint(i))
+			}
+			require.Equal(s, "200 r2", b.get("/t/k/"))
+		})
+		require.Less(s, took, 5*time.Second)
+	})
+}

@@ -1,0 +1,155 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
+	"github.com/leasenode/leasenode/proxy/internal/core"
+)
+
+const (
+	// retryInterval is the time between health checks of an application that is not listening.
+	retryInterval = 50 * time.Millisecond
+	// Failed checks are logged after an ordinary startup time, and then every warnInterval.
+	startupTime, warnInterval = 3 * time.Second, 10 * time.Second
+)
+
+// errUnhealthy means that the application has responded to its health check with an error status.
+var errUnhealthy = errors.New("the application reports that it is unhealthy")
+
+// tickLoop enforces the timeouts of the application and of the clients, until ctx ends.
+func (p *proxy) tickLoop(ctx context.Context) {
+	ticker := time.NewTicker(core.TickInterval)
+	defer ticker.Stop()
+	for await(ctx, ticker.C) {
+		var activity core.Activity
+		activity.OldestBlocked = p.clients.tick(p.ClientTimeout)
+		activity.Responded = p.app.responded.Swap(false)
+		p.update(func(c *core.Core) { c.Tick(p.now(), activity) })
+	}
+}
+
+// update changes the state, and acts on the result.
+func (p *proxy) update(change func(*core.Core)) {
+	p.state.update(func(c *core.Core) {
+		change(c)
+		in := p.current.Load()
+		if in == nil {
+			return
+		}
+		in.replica.SetMode(modeOf(*c))
+		if c.Health() == core.Hung {
+			err := fmt.Errorf("the application has not responded to anything for %v (--hang-timeout)", p.HangTimeout)
+			in.end(err)
+			p.app.kill(err)
+		}
+	})
+}
+
+// modeOf moves keys away from an application that keeps failing its check. Killing it would not help
+// if all replicas fail together, as when their database is down. No replica then takes keys, so they stay.
+func modeOf(c core.Core) ondemand.Mode {
+	switch {
+	case c.Ready():
+		return ondemand.ModeNormal
+	case c.Health() == core.Failed:
+		return ondemand.ModeEvacuating
+	default:
+		return ondemand.ModeCordoned
+	}
+}
+
+// checkLoop checks the application's health until ctx ends.
+func (p *proxy) checkLoop(ctx context.Context) {
+	var checks sync.WaitGroup
+	defer checks.Wait()
+	quietUntil := p.now() + startupTime
+	for ctx.Err() == nil {
+		result := make(chan error, 1)
+		checks.Go(func() { result <- p.check(ctx) })
+		var err error
+		select {
+		case err = <-result:
+		case <-time.After(p.HangTimeout / 4):
+			continue // that check keeps its place in the queue, and the next may find another worker
+		}
+		if err != nil && ctx.Err() == nil && p.now() >= quietUntil {
+			p.logFailedCheck(err)
+			quietUntil = p.now() + warnInterval
+		}
+		interval := core.TickInterval
+		if err != nil && !errors.Is(err, errUnhealthy) {
+			interval = retryInterval
+		}
+		select {
+		case <-ctx.Done():
+		case <-time.After(interval):
+		case <-p.app.checkNow:
+		}
+	}
+}
+
+func (p *proxy) logFailedCheck(err error) {
+	if errors.Is(err, errUnhealthy) {
+		p.Log.Warn("not ready", "error", err)
+		return
+	}
+	p.Log.Warn("the application fails its health check; it must listen on --upstream, or else on $PORT", "upstream", p.Upstream, "error", err)
+}
+
+// check makes one health check, and records its result.
+func (p *proxy) check(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, p.HangTimeout)
+	defer cancel()
+	via := p.app.transport
+	if in := p.current.Load(); in != nil && in.alive.Err() == nil {
+		via = in.transport // which notices a restart
+	}
+	request := p.app.request(http.MethodOptions, "/")
+	if p.Health != "" {
+		request = p.app.request(http.MethodGet, p.Health)
+	}
+	status, err := p.app.send(ctx, via, request)
+	switch {
+	case errors.Is(err, syscall.EMFILE), errors.Is(err, syscall.EADDRNOTAVAIL):
+		p.app.noteResponse() // the proxy has run out of descriptors or ports, which is not a hang
+		return err
+	case err != nil:
+		return err
+	case p.Health != "" && status >= http.StatusBadRequest:
+		p.update((*core.Core).CheckFailed)
+		return fmt.Errorf("%w: GET %s: status %d", errUnhealthy, p.Health, status)
+	}
+	p.update((*core.Core).CheckPassed)
+	passed := p.app.passed.Swap(new(make(chan struct{})))
+	close(*passed)
+	return nil
+}
+
+// awaitHealthy returns true when a health check passes, or false when ctx ends.
+func (a *application) awaitHealthy(ctx context.Context) bool {
+	passed := *a.passed.Load()
+	wakeup.Signal(a.checkNow)
+	return await(ctx, passed)
+}
+
+// serveReadiness disregards the cluster, whose outage would affect all replicas.
+func (p *proxy) serveReadiness(w http.ResponseWriter, _ *http.Request) {
+	switch in := p.current.Load(); {
+	case p.serving.Err() != nil:
+		http.Error(w, "shutting down", http.StatusServiceUnavailable)
+	case !p.listening.Load() || in == nil || in.alive.Err() != nil:
+		http.Error(w, "the application is not serving", http.StatusServiceUnavailable)
+	case !p.state.load().Ready():
+		http.Error(w, errUnhealthy.Error(), http.StatusServiceUnavailable)
+	default:
+		fmt.Fprintln(w, "ok")
+	}
+}

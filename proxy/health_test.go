@@ -1,0 +1,125 @@
+package proxy_test
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestBusyApplicationKeepsItsKeys(t *testing.T) {
+	inEveryMode(t, func(s *service) {
+		a := s.startWithThreads(1)
+		var backlog []<-chan string
+		for range 5 {
+			backlog = append(backlog, a.begin("/t/k/compute?50s"))
+		}
+		backlog = append(backlog, a.begin("/t/k/answer?2m"))
+		for _, result := range backlog {
+			require.Equal(s, "200 r1", <-result)
+			require.True(s, a.ready())
+		}
+	})
+}
+
+func TestHungApplicationIsKilledDespiteNewUploads(t *testing.T) {
+	simulate(t, func(s *service) {
+		a, b := s.startWithThreads(1), s.start()
+		result := a.begin("/t/k/compute?1h")
+		began := time.Now()
+		for sleep(a.running, 7*time.Second) {
+			conn := a.send("POST /t/k/ HTTP/1.1\nHost: a\nContent-Length: 100000\n\n")
+			sleep(a.running, 20*time.Second)
+			require.NoError(s, conn.Close())
+		}
+		require.InDelta(s, 60, time.Since(began).Seconds(), 2)
+		require.Contains(s, <-result, "502")
+		require.ErrorIs(s, a.stop(), errKilled)
+		require.Equal(s, "200 r2", b.get("/t/k/"))
+	})
+}
+
+func TestUnhealthyApplicationGivesItsKeysOnlyToAHealthyOne(t *testing.T) {
+	simulate(t, func(s *service) {
+		s.config.Health = "/health"
+		a, b := s.start(), s.start()
+		a.get("/t/k/")
+		for _, r := range []*replica{a, b} {
+			r.handle("health", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusInternalServerError) })
+		}
+		time.Sleep(3 * time.Minute)
+		require.False(s, a.ready())
+		require.Equal(s, "200 r1", b.get("/t/k/"))
+		b.handlers.Clear()
+		time.Sleep(5 * time.Second)
+		require.Equal(s, "200 r2", a.get("/t/k/"))
+	})
+}
+
+func TestSlowClientKeepsAThreadOnlyWhileItMakesProgress(t *testing.T) {
+	for bytesPerSecond, completes := range map[int]bool{0: false, 10: false, 1000: true} {
+		simulate(t, func(s *service) {
+			a := s.startWithThreads(1)
+			var received atomic.Int64
+			a.handle("upload", func(_ http.ResponseWriter, r *http.Request) {
+				n, _ := io.Copy(io.Discard, r.Body)
+				received.Store(n)
+			})
+			conn := a.send("POST /t/k/upload HTTP/1.1\nHost: a\nContent-Length: 100000\n\n")
+			for second := range 100 { // longer than the hang timeout
+				time.Sleep(1001 * time.Millisecond)
+				fmt.Fprint(conn, strings.Repeat("x", bytesPerSecond))
+				if second == 35 {
+					require.Equal(s, completes, a.open.Load() == 1)
+				}
+			}
+			require.Equal(s, "200 r1", a.get("/t/k/"))
+			require.Equal(s, completes, received.Load() == 100_000)
+		})
+	}
+}
+
+func TestSlowClientCannotStallADownload(t *testing.T) {
+	simulate(t, func(s *service) {
+		a := s.startWithThreads(1)
+		a.handle("download", func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Content-Length", fmt.Sprint(1<<20))
+			_, _ = w.Write(make([]byte, 1<<20))
+		})
+		a.send("GET /t/k/download HTTP/1.1\nHost: a\n\n")
+		time.Sleep(time.Second)
+		require.InDelta(s, 30, timed(func() { require.Equal(s, "200 r1", a.get("/t/k/")) }).Seconds(), 3)
+	})
+}
+
+func TestQuarantineConfinesAKeyWhoseStartCrashes(t *testing.T) {
+	simulate(t, func(s *service) {
+		s.config.Callback = "/hook"
+		all := []*replica{s.start(), s.start(), s.start()}
+		var crashes atomic.Int64
+		for _, r := range all {
+			r.handle("start", func(_ http.ResponseWriter, request *http.Request) {
+				if request.Header.Get("Leasenode-Key") == "poison" {
+					crashes.Add(1)
+					r.crash(nil)
+				}
+			})
+		}
+		all[0].get("/t/innocent/")
+		for i, quarantine := range []int{14, 59} {
+			require.NotContains(s, all[i].get("/t/poison/"), "200")
+			for range quarantine {
+				require.Contains(s, all[2].get("/t/poison/"), "503")
+				require.Contains(s, all[2].get("/t/innocent/"), "200")
+				time.Sleep(time.Second)
+			}
+			require.EqualValues(s, i+1, crashes.Load())
+			time.Sleep(2 * time.Second)
+		}
+	})
+}

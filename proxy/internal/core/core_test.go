@@ -1,0 +1,36 @@
+package core_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/proxy/internal/core"
+)
+
+// idle lets ten minutes pass without a response.
+func idle(c *core.Core, oldestBlocked time.Duration) core.Health {
+	for now := time.Second; now < 10*time.Minute; now += core.TickInterval {
+		c.Tick(now, core.Activity{OldestBlocked: oldestBlocked})
+	}
+	return c.Health()
+}
+
+func TestSilenceIsAHangOnlyWithoutAnotherExplanation(t *testing.T) {
+	c := core.New(core.Config{HangTimeout: time.Minute})
+	require.Equal(t, core.Starting, idle(&c, core.Never))
+	c.CheckPassed()
+	require.Equal(t, core.Healthy, idle(&c, 0), "a client has been slow since the last response")
+	require.Equal(t, core.Hung, idle(&c, 10*time.Second), "that client came later")
+	c.CheckPassed()
+	c.Enter(core.Exiting, 0)
+	require.Equal(t, core.Healthy, idle(&c, core.Never))
+}
+
+func TestQuarantineIsSharedUnlessItRepeats(t *testing.T) {
+	require.Equal(t, 15*time.Second, core.Quarantine(1, core.Never))
+	require.Equal(t, 2142*time.Millisecond, core.Quarantine(7, time.Hour))
+	require.Equal(t, 100*time.Millisecond, core.Quarantine(256, core.Never))
+	require.Equal(t, time.Minute, core.Quarantine(256, time.Second))
+}

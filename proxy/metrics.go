@@ -1,0 +1,39 @@
+package proxy
+
+import (
+	"fmt"
+	"net/http"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/collectors"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/leasenode/leasenode/holder/holdermetrics"
+)
+
+// metricsHandler serves --metrics-addr.
+func (p *proxy) metricsHandler() http.Handler {
+	process := prometheus.NewRegistry()
+	process.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET /metrics", func(w http.ResponseWriter, r *http.Request) {
+		all := prometheus.Gatherers{process}
+		if in := p.current.Load(); in != nil {
+			all = append(all, in.metrics)
+		}
+		promhttp.HandlerFor(all, promhttp.HandlerOpts{}).ServeHTTP(w, r)
+	})
+	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
+	mux.HandleFunc("GET /readyz", p.serveReadiness)
+	return mux
+}
+
+func newInstanceMetrics(in *instance) *prometheus.Registry {
+	registry := prometheus.NewRegistry()
+	registry.MustRegister(
+		holdermetrics.NewCollector(in.replica.Holder()),
+		holdermetrics.NewReplicaCollector(in.replica),
+		holdermetrics.NewRouterCollector(in.router),
+	)
+	return registry
+}

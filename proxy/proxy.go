@@ -1,0 +1,266 @@
+package proxy
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/http/httputil"
+	"net/url"
+	"runtime"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/internal/base/httponce"
+	"github.com/leasenode/leasenode/internal/base/tlsfiles"
+	"github.com/leasenode/leasenode/lease"
+)
+
+const (
+	// keepAliveTimeout limits an idle connection. Load balancers keep theirs for up to 10 min.
+	keepAliveTimeout = 15 * time.Minute
+	// peerDialTimeout allows for one lost SYN.
+	peerDialTimeout = 2 * time.Second
+	// ballastBytes is added to the live heap, which is otherwise so small that it is collected every few
+	// hundred requests. Unlike a higher GOGC, it costs the same memory with any number of keys.
+	ballastBytes = 16 << 20
+)
+
+type proxy struct {
+	*Config
+	store        ondemand.Store
+	key          keyFunc
+	app          *application
+	certificates *tlsfiles.Source // nil without TLS
+	reverse      httputil.ReverseProxy
+	server       *http.Server
+	state        *state
+	clients      clients
+
+	serving    context.Context // until shutdown begins
+	fail       context.CancelCauseFunc
+	current    atomic.Pointer[instance] // not nil once the server runs
+	listening  atomic.Bool
+	stopChecks context.CancelFunc
+	tasks      sync.WaitGroup // they end with the application or the servers
+
+	// keyless ends when a shutdown cuts the requests without a key.
+	keyless         context.Context
+	cutKeyless      context.CancelFunc
+	keylessRequests atomic.Int64
+}
+
+// Run serves until ctx ends or the command exits, and then shuts down, which takes as long as the
+// application needs. The error is a [*lease.InvalidError] for each invalid setting, includes that of
+// [Config.Command], and says whether the shutdown has abandoned keys.
+func Run(ctx context.Context, store ondemand.Store, c Config) error {
+	p, err := newProxy(store, &c)
+	if err != nil {
+		return err
+	}
+	defer runtime.KeepAlive(make([]byte, ballastBytes))
+	defer p.tasks.Wait()
+	p.serving, p.fail = context.WithCancelCause(context.Background())
+	defer p.fail(nil)
+	defer context.AfterFunc(ctx, func() { p.fail(nil) })()
+	if c.MetricsAddr != "" {
+		server := p.newServer(c.MetricsAddr, p.metricsHandler())
+		server.ReadTimeout = c.ClientTimeout
+		defer server.Close()
+		if err := p.listen(server); err != nil {
+			return err
+		}
+	}
+	if p.awaitCluster() {
+		err = p.run()
+	}
+	if cause := context.Cause(p.serving); !errors.Is(cause, context.Canceled) {
+		return cause
+	}
+	return err
+}
+
+func newProxy(store ondemand.Store, c *Config) (*proxy, error) {
+	key, err := parseKey(c.Key)
+	if err := errors.Join(err, c.validate()); err != nil {
+		return nil, err
+	}
+	c.system = cmp.Or(c.system, newSystem())
+	p := &proxy{Config: c, store: store, key: key, state: newState(c)}
+	p.keyless, p.cutKeyless = context.WithCancel(context.Background())
+	p.server = p.newServer(c.Listen, p)
+	p.reverse = httputil.ReverseProxy{
+		Rewrite: p.rewrite, ErrorHandler: p.respondForApplication, ErrorLog: p.server.ErrorLog,
+		BufferPool: &buffers{sync.Pool{New: func() any { return new(buffer) }}},
+	}
+	if c.TLS.Set() {
+		p.certificates, err = tlsfiles.Open(c.TLS, func(err error) { c.Log.Error("cannot reload the certificates", "error", err) })
+		if err != nil {
+			return nil, err
+		}
+		p.server.TLSConfig = p.certificates.Server(func() bool { return true }, "h2", "http/1.1")
+	}
+	return p, c.checkPorts()
+}
+
+func (p *proxy) newServer(address string, h http.Handler) *http.Server {
+	return &http.Server{
+		Addr: address, Handler: h, ErrorLog: slog.NewLogLogger(p.Log.Handler(), slog.LevelDebug),
+		ReadHeaderTimeout: p.ClientTimeout, IdleTimeout: keepAliveTimeout, MaxHeaderBytes: 64 << 10,
+		HTTP2: &http.HTTP2Config{WriteByteTimeout: 10 * time.Second},
+	}
+}
+
+func (p *proxy) listen(server *http.Server) error {
+	listener, err := p.system.listen("tcp", server.Addr)
+	if err != nil {
+		return err
+	}
+	p.tasks.Go(func() {
+		if server.TLSConfig != nil {
+			p.fail(server.ServeTLS(listener, "", ""))
+		} else {
+			p.fail(server.Serve(listener))
+		}
+	})
+	return nil
+}
+
+// peerTransport connects to other proxies.
+func (p *proxy) peerTransport() *http.Transport {
+	return &http.Transport{
+		DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
+			ctx, cancel := context.WithTimeout(ctx, peerDialTimeout)
+			defer cancel()
+			return p.system.dial(ctx, network, address)
+		},
+		DialTLSContext: func(ctx context.Context, network, address string) (net.Conn, error) {
+			dialer := tls.Dialer{NetDialer: &net.Dialer{Timeout: 5 * time.Second}, Config: p.certificates.Client()}
+			return dialer.DialContext(ctx, network, address)
+		},
+	}
+}
+
+func (p *proxy) reloadLoop(ctx context.Context) {
+	for p.certificates != nil && await(ctx, p.Reload) {
+		p.certificates.Reload()
+	}
+}
+
+// awaitCluster reports whether the cluster has responded. A rejection is final.
+func (p *proxy) awaitCluster() bool {
+	for p.serving.Err() == nil {
+		ctx, cancel := context.WithTimeout(p.serving, max(5*time.Second, p.TTL/2)) // a slower cluster cannot sustain a lease
+		_, err := p.store.Get(ctx, lease.GetRequest{Key: p.Service + "/"})
+		cancel()
+		switch code := lease.CodeOf(err); {
+		case err == nil:
+			return true
+		case code == lease.CodeUnavailable, code == lease.CodeExhausted, code == lease.CodeRestoring:
+			p.Log.Warn("waiting for the cluster", "error", err)
+			await(p.serving, time.After(time.Second))
+		default:
+			p.fail(err)
+		}
+	}
+	return false
+}
+
+// run starts the application, and stops it after its keys.
+func (p *proxy) run() error {
+	p.app = startApplication(p.Config)
+	running, stop := context.WithCancel(context.Background())
+	defer stop()
+	checking, stopChecks := context.WithCancel(p.app.present)
+	p.stopChecks = stopChecks
+	p.tasks.Go(func() { p.checkLoop(checking) })
+	p.tasks.Go(func() { p.tickLoop(running) })
+	p.tasks.Go(func() { p.reloadLoop(running) })
+
+	p.serveInstances()
+	if p.app.present.Err() != nil {
+		p.Log.Warn("the application has exited", "error", p.app.err)
+	}
+	if in := p.current.Load(); in != nil {
+		return p.shutDown(in)
+	}
+	return p.stopApplication()
+}
+
+// serveInstances begins an instance whenever the application is healthy and has none. The server
+// starts with the first, so that load balancers and other proxies find no port before.
+func (p *proxy) serveInstances() {
+	defer context.AfterFunc(p.app.present, func() { p.fail(nil) })()
+	for p.app.awaitHealthy(p.serving) {
+		in, err := p.newInstance()
+		if err != nil {
+			p.fail(err)
+			return
+		}
+		old := p.current.Swap(in)
+		if old != nil {
+			p.tasks.Go(func() { p.closeRouter(old, &http.Server{}) })
+		} else if err := p.listen(p.server); err != nil {
+			p.fail(err)
+			return
+		}
+		p.listening.Store(true)
+		p.Log.Info("serving", "address", in.replica.Address(), "upstream", p.Upstream, "service", p.Service)
+		if p.app.isExposed() {
+			p.Log.Warn("the application listens on all addresses, so callers can bypass the proxy and forge its headers; bind it to 127.0.0.1")
+		}
+		if !await(p.serving, in.retired) {
+			return
+		}
+	}
+}
+
+func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if p.serving.Err() != nil && !isWebSocket(r) && !isForwarded(r) {
+		w.Header().Set("Connection", "close") // so that the client's next request goes through its load balancer
+	}
+	client, r := p.clients.add(w, r)
+	aborted := true
+	defer func() {
+		p.clients.remove(client)
+		if aborted {
+			client.setDeadline(time.Now())
+			httponce.ResetIfUnframed(w, r)
+		}
+	}()
+	p.route(client, r)
+	aborted = false
+	client.setDeadline(time.Now().Add(p.ClientTimeout)) // for what the server still has to flush and discard
+}
+
+// route sends a request to the owner of its key.
+func (p *proxy) route(w http.ResponseWriter, r *http.Request) {
+	in := p.current.Load()
+	key, err := p.key(r)
+	switch key = url.PathEscape(key); {
+	case err != nil, key == ".", key == "..", len(key) > maxKeyBytes, !strings.HasPrefix(r.URL.Path, "/"):
+		http.Error(w, errAmbiguous.Error(), http.StatusBadRequest)
+	case p.Callback != "" && isUnder(r, segments(p.Callback)):
+		http.NotFound(w, r)
+	case key != "" || isForwarded(r): // the router rejects a sender that has another --key
+		in.router.Handler(func(*http.Request) string { return p.Service + "/" + key }, in.handler).ServeHTTP(w, r)
+	default:
+		p.passKeyless(w, r, in)
+	}
+}
+
+// await reports whether c was ready before ctx ended.
+func await[T any](ctx context.Context, c <-chan T) bool {
+	select {
+	case <-c:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}

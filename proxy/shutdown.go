@@ -1,0 +1,112 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/proxy/internal/core"
+)
+
+// shutDown takes the proxy through its remaining phases. A step is skipped if the application has ended.
+// The error says what was abandoned.
+func (p *proxy) shutDown(in *instance) error {
+	planned := in.alive.Err() == nil
+	p.enter(core.Leaving)
+	if p.app.present.Err() == nil {
+		p.Log.Info("stopping; serving until load balancers have noticed", "shutdown_delay", p.ShutdownDelay)
+		await(p.app.present, time.After(p.ShutdownDelay))
+	}
+
+	p.enter(core.Draining)
+	p.drain(in)
+
+	p.enter(core.Cutting)
+	unreleased := p.cut(in)
+	var unstopped error
+	if keys := in.openKeys.Load(); planned && in.alive.Err() != nil && keys > 0 {
+		unstopped = fmt.Errorf("the application ended before %d keys were handed over", keys)
+	}
+
+	p.enter(core.Exiting)
+	exit := p.stopApplication()
+	<-in.retired
+	if planned && unreleased == nil {
+		unreleased = in.releaseErr
+	}
+	p.closeRouter(in, p.server)
+
+	if abandoned := errors.Join(unstopped, unreleased); abandoned != nil {
+		p.Log.Error("the shutdown has abandoned keys", "error", abandoned)
+		return errors.Join(exit, fmt.Errorf("incomplete shutdown: %v", abandoned))
+	}
+	return exit
+}
+
+func (p *proxy) enter(phase core.Phase) {
+	p.update(func(c *core.Core) { c.Enter(phase, p.now()) })
+}
+
+// drain returns when no request is left to wait for. The errors of the replica only repeat that of in.alive.
+func (p *proxy) drain(in *instance) {
+	if in.alive.Err() != nil {
+		return
+	}
+	p.Log.Info("handing over the keys", "keys", in.openKeys.Load(), "drain_timeout", p.DrainTimeout)
+	state := p.state.load()
+	if !state.CutsLast() {
+		_ = in.replica.Drain(in.alive)
+		p.awaitKeyless(in)
+		return
+	}
+	mayBeSaving := func(t *tenant) bool { return state.MayBeSaving(t.lastCut()) }
+	_ = in.replica.HandOver(in.alive, mayBeSaving)
+	p.awaitKeyless(in)
+	_ = in.replica.HandOver(in.alive, mayBeSaving) // the remaining keys have been serving meanwhile
+}
+
+// awaitKeyless gives the requests without a key the same time as the others.
+func (p *proxy) awaitKeyless(in *instance) {
+	ctx, cancel := context.WithTimeout(in.alive, in.replica.DrainTimeLeft())
+	defer cancel()
+	for p.keylessRequests.Load() > 0 && ctx.Err() == nil {
+		await(ctx, time.After(retryInterval))
+	}
+}
+
+// cut closes the application's remaining connections. It also releases the keys, unless they wait for its exit.
+func (p *proxy) cut(in *instance) error {
+	_ = in.replica.Cut(in.alive)
+	if n := p.keylessRequests.Load(); n > 0 {
+		p.Log.Warn("cutting requests without a key that did not finish in time", "requests", n)
+	}
+	p.cutKeyless()
+	if p.state.load().CutsLast() {
+		return nil
+	}
+	_ = in.replica.Drain(in.alive)
+	if in.alive.Err() != nil {
+		return nil
+	}
+	return in.replica.Holder().Shutdown(in.alive)
+}
+
+func (p *proxy) stopApplication() error {
+	p.stopChecks()
+	if p.Command != nil && p.app.present.Err() == nil {
+		p.Log.Info("waiting for the application to exit")
+	}
+	return p.app.stop()
+}
+
+// closeRouter finishes the requests that a retired instance forwards to other replicas, and closes server.
+func (p *proxy) closeRouter(in *instance, server *http.Server) {
+	// By then the router has cut its requests, and only stalled clients can be left.
+	routerTime := max(in.replica.DrainTimeLeft(), 3*ondemand.MaxAddressAge) + time.Second
+	closing := time.AfterFunc(routerTime, func() { _ = server.Close() })
+	defer closing.Stop()
+	_ = in.router.Shutdown(context.Background(), server) // it would repeat in.releaseErr
+}

@@ -1,0 +1,302 @@
+package proxy_test
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"path"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/internal/test/bubble"
+	"github.com/leasenode/leasenode/internal/test/logtest"
+	"github.com/leasenode/leasenode/internal/test/pipenet"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/lease/leasetest"
+	"github.com/leasenode/leasenode/proxy"
+)
+
+// This file runs whole proxies with their default settings on the fake clock. The network, the store and
+// the application are in memory. cmd/leasenode has the tests with real processes.
+
+// service is the replicas of one service. It checks that no key is ever in use on two of them.
+type service struct {
+	*testing.T
+	pipenet.Network
+	memory *leasetest.Memory
+	client *http.Client
+	// config is for the replicas that start next. sidecar makes their proxies run no command.
+	config  proxy.Config
+	sidecar bool
+	clock   lease.Clock
+	started int
+	tasks   sync.WaitGroup
+
+	mu   sync.Mutex
+	uses map[string]map[*replica]int // by key
+}
+
+func simulate(t *testing.T, test func(*service)) {
+	bubble.Test(t, func(t *testing.T) {
+		s := &service{T: t, clock: lease.NewSystemClock(), config: proxy.DefaultConfig(), uses: map[string]map[*replica]int{}}
+		s.memory = leasetest.NewMemory(s.clock)
+		s.client = &http.Client{Transport: &http.Transport{DialContext: s.Dial, MaxIdleConnsPerHost: 64}}
+		s.config.Service = "tenants"
+		s.config.Key = "/t/{key}/"
+		t.Cleanup(s.tasks.Wait)
+		test(s)
+	})
+}
+
+// inEveryMode runs test with each way in which the proxy can learn that the application is done with a key.
+func inEveryMode(t *testing.T, test func(*service)) {
+	for _, mode := range []string{"command", "callbacks", "sidecar"} {
+		t.Run(mode, func(t *testing.T) {
+			simulate(t, func(s *service) {
+				s.sidecar = mode == "sidecar"
+				if mode == "callbacks" {
+					s.config.Callback = "/hook"
+				}
+				test(s)
+			})
+		})
+	}
+}
+
+// use records that r is working on key, until the returned function is called.
+func (s *service) use(r *replica, key string) (done func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.uses[key] == nil {
+		s.uses[key] = map[*replica]int{}
+	}
+	for other, n := range s.uses[key] {
+		shared := key != "" && other != r && n > 0 && other.running.Err() == nil
+		assert.False(s, shared, "%s is in use on %s and %s", key, other.name, r.name)
+	}
+	s.uses[key][r]++
+	return func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.uses[key][r]--
+	}
+}
+
+// replica is a proxy and its application.
+type replica struct {
+	s      *service
+	name   string
+	store  *leasetest.Faulty
+	log    logtest.Buffer
+	signal context.CancelFunc
+	exited chan struct{}
+	err    error // of the proxy
+
+	running  context.Context // until the application has exited
+	crash    context.CancelCauseFunc
+	threads  chan struct{} // a semaphore
+	open     atomic.Int64  // requests with a key
+	handlers sync.Map      // replaces the response to an event or to a last path segment
+}
+
+func (s *service) start() *replica { return s.startWithThreads(10_000) }
+
+func (s *service) startWithThreads(threads int) *replica {
+	r := s.launch(threads, leasetest.NewFaulty(s.memory))
+	time.Sleep(time.Second)
+	require.True(s, r.ready(), r.log.String())
+	return r
+}
+
+func (s *service) launch(threads int, store *leasetest.Faulty) *replica {
+	s.started++
+	r := &replica{s: s, name: fmt.Sprint("r", s.started), store: store, exited: make(chan struct{}), threads: make(chan struct{}, threads)}
+	r.store.FailAll(leasetest.Acquire, leasetest.Fault{DelayBefore: 2 * time.Millisecond})
+	r.running, r.crash = context.WithCancelCause(s.Context())
+	c := s.config
+	c.Listen, c.MetricsAddr, c.Upstream = r.name+":80", r.name+":81", r.name+":82"
+	c.Log = slog.New(slog.NewTextHandler(&r.log, &slog.HandlerOptions{Level: slog.LevelWarn}))
+	c.Simulate(&s.Network, s.clock)
+	if s.sidecar {
+		s.tasks.Go(func() {
+			_ = r.runApplication(proxy.Process{Terminate: context.Background(), Kill: context.Background()})
+		})
+	} else {
+		c.Command = r.runApplication
+	}
+	s.Cleanup(func() {
+		if s.Failed() {
+			s.Logf("log of %s:\n%s", r.name, r.log.String())
+		}
+	})
+	var serving context.Context
+	serving, r.signal = context.WithCancel(s.Context())
+	s.tasks.Go(func() {
+		defer close(r.exited)
+		r.err = proxy.Run(serving, r.store, c)
+	})
+	return r
+}
+
+var errKilled = errors.New("killed")
+
+// runApplication closes its port at SIGTERM, and exits when its handlers have returned.
+func (r *replica) runApplication(p proxy.Process) error {
+	listener, _ := r.s.Listen("tcp", r.name+":82")
+	server := &http.Server{Handler: r}
+	r.s.tasks.Go(func() { _ = server.Serve(listener) })
+	defer server.Close()
+	defer r.crash(nil)
+	context.AfterFunc(p.Kill, func() { r.crash(errKilled) })
+	select {
+	case <-p.Terminate.Done():
+		_ = listener.Close()
+	case <-r.running.Done():
+	}
+	for len(r.threads) > 0 && r.running.Err() == nil {
+		time.Sleep(10 * time.Millisecond)
+	}
+	return context.Cause(r.running)
+}
+
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+func (r *replica) handle(action string, h http.HandlerFunc) { r.handlers.Store(action, h) }
+
+// ServeHTTP is the application. The last segment of the path is an action, and the query its duration.
+func (r *replica) ServeHTTP(w http.ResponseWriter, request *http.Request) {
+	r.threads <- struct{}{}
+	defer func() { <-r.threads }()
+	key := request.Header.Get("Leasenode-Key")
+	if key != "" {
+		r.open.Add(1)
+		defer r.open.Add(-1)
+	}
+	done := r.s.use(r, key)
+	defer done()
+	action := cmp.Or(request.Header.Get("Leasenode-Event"), path.Base(request.URL.Path))
+	if h, ok := r.handlers.Load(action); ok {
+		h.(http.HandlerFunc)(w, request)
+	}
+	d, _ := time.ParseDuration(request.URL.RawQuery)
+	switch action {
+	case "wait": // until the client leaves
+		sleep(request.Context(), d)
+	case "compute":
+		sleep(r.running, d)
+	case "answer":
+		w.Header().Set("Content-Type", "text/event-stream")
+		for ; d > 0 && sleep(request.Context(), time.Second); d -= time.Second {
+			fmt.Fprintln(w)
+			w.(http.Flusher).Flush()
+		}
+	case "socket": // echoes, and then saves for the duration
+		conn, buffer, _ := http.NewResponseController(w).Hijack()
+		defer conn.Close()
+		fmt.Fprint(conn, "HTTP/1.1 101 OK\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
+		_, _ = io.Copy(conn, buffer)
+		sleep(r.running, d)
+		return
+	}
+	if r.running.Err() != nil {
+		panic(http.ErrAbortHandler)
+	}
+	fmt.Fprint(w, r.name)
+}
+
+// do returns the status and the body of a response, or "failed".
+func (s *service) do(request *http.Request) string {
+	response, err := s.client.Do(request)
+	if err != nil {
+		return "failed"
+	}
+	defer response.Body.Close()
+	body, err := io.ReadAll(response.Body)
+	if err != nil {
+		return "failed"
+	}
+	return fmt.Sprint(response.StatusCode, " ", strings.TrimSpace(string(body)))
+}
+
+// request returns a GET. target begins with the path, or with a port.
+func (r *replica) request(target string) *http.Request {
+	request, err := http.NewRequestWithContext(r.s.Context(), http.MethodGet, "http://"+r.name+target, nil)
+	require.NoError(r.s, err)
+	return request
+}
+
+func (r *replica) get(target string) string { return r.s.do(r.request(target)) }
+
+// begin is get in the background.
+func (r *replica) begin(target string) <-chan string {
+	result := make(chan string, 1)
+	r.s.tasks.Go(func() { result <- r.get(target) })
+	time.Sleep(10 * time.Millisecond)
+	return result
+}
+
+// send returns a connection on which text has been sent.
+func (r *replica) send(text string) net.Conn {
+	conn, err := r.s.Dial(r.s.Context(), "tcp", r.name+":80")
+	require.NoError(r.s, err)
+	context.AfterFunc(r.s.Context(), func() { _ = conn.Close() })
+	fmt.Fprint(conn, strings.ReplaceAll(text, "\n", "\r\n"))
+	return conn
+}
+
+// openSocket returns a WebSocket, and a channel that is closed with it.
+func (r *replica) openSocket(target string) (net.Conn, <-chan struct{}) {
+	conn := r.send("GET " + target + " HTTP/1.1\nHost: a\nConnection: Upgrade\nUpgrade: websocket\n\n")
+	status, _ := bufio.NewReader(conn).ReadString('\n')
+	if r.s.Context().Err() == nil {
+		assert.Contains(r.s, status, " 101 ")
+	}
+	closed := make(chan struct{})
+	r.s.tasks.Go(func() {
+		defer close(closed)
+		_, _ = io.Copy(io.Discard, conn)
+		_ = conn.Close()
+	})
+	return conn, closed
+}
+
+func (r *replica) ready() bool { return r.get(":81/readyz") == "200 ok" }
+
+func (r *replica) keys() (n int) {
+	_, value, _ := strings.Cut(r.get(":81/metrics"), "\nleasenode_replica_keys ")
+	_, err := fmt.Sscan(value, &n)
+	require.NoError(r.s, err)
+	return n
+}
+
+// stop sends the proxy SIGTERM, and returns its result.
+func (r *replica) stop() error {
+	r.signal()
+	<-r.exited
+	return r.err
+}
+
+func timed(f func()) time.Duration {
+	began := time.Now()
+	f()
+	return time.Since(began)
+}
