@@ -21,7 +21,8 @@ type application struct {
 	leave     context.CancelFunc
 	transport httponce.Transport
 
-	responded atomic.Bool // since the previous tick
+	responded atomic.Bool   // since the previous tick
+	abandoned chan struct{} // a semaphore; see [upstreamConn]
 	checkNow  chan struct{}
 	passed    atomic.Pointer[chan struct{}] // is closed when the next health check passes
 
@@ -36,6 +37,7 @@ type application struct {
 func startApplication(c *Config) *application {
 	a := &application{Config: c, checkNow: make(chan struct{}, 1), exited: make(chan struct{})}
 	a.transport = newTransport(a.dial)
+	a.abandoned = make(chan struct{}, maxAbandoned)
 	a.present, a.leave = context.WithCancel(context.Background())
 	a.passed.Store(new(make(chan struct{})))
 	if c.Command == nil {
@@ -70,6 +72,9 @@ func (a *application) stop() error {
 	defer a.transport.CloseIdleConnections()
 	a.terminate()
 	<-a.present.Done()
+	for range maxAbandoned {
+		a.abandoned <- struct{}{}
+	}
 	return a.err
 }
 
@@ -110,7 +115,11 @@ func (a *application) send(ctx context.Context, via httponce.Transport, r *http.
 func (a *application) dial(ctx context.Context, network, address string) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, a.HangTimeout)
 	defer cancel()
-	return a.system.dial(ctx, network, address)
+	conn, err := a.system.dial(ctx, network, address)
+	if _, ok := conn.(*net.TCPConn); ok {
+		return &upstreamConn{Conn: conn, app: a}, nil
+	}
+	return conn, err
 }
 
 // newTransport closes idle connections before servers do: Gunicorn waits 2 s, and Node.js 5 s.

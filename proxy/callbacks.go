@@ -27,15 +27,16 @@ var errShuttingDown = errors.New("the replica is shutting down, and no other has
 
 // tenant is one epoch of a key.
 type tenant struct {
-	key     string
-	header  http.Header
-	unknown chan struct{} // signaled if the application does not know the key
-	stopped atomic.Bool   // the stop callback has begun
-	cutAt   atomic.Int64  // see lastCut
+	key                string
+	header             http.Header
+	unknown            chan struct{} // signaled if the application does not know the key
+	stopped            atomic.Bool   // the stop callback has begun
+	cutAt, socketCutAt atomic.Int64  // see [core.Cuts]
 }
 
-// lastCut returns when a connection for the key last ended without a complete response, or [core.LongAgo].
-func (t *tenant) lastCut() time.Duration { return time.Duration(t.cutAt.Load()) }
+func (t *tenant) cuts() core.Cuts {
+	return core.Cuts{Any: time.Duration(t.cutAt.Load()), WebSocket: time.Duration(t.socketCutAt.Load())}
+}
 
 // start is the replica's Start hook.
 func (in *instance) start(ctx context.Context, l *holder.Lease, t *tenant) error {
@@ -43,10 +44,11 @@ func (in *instance) start(ctx context.Context, l *holder.Lease, t *tenant) error
 	t.header = tenantHeader(t.key, l)
 	t.unknown = make(chan struct{}, 1)
 	t.cutAt.Store(int64(core.LongAgo))
+	t.socketCutAt.Store(int64(core.LongAgo))
 	if !in.state.load().StartsKeys() {
 		return errShuttingDown
 	}
-	err := context.Cause(in.alive)
+	err := cmp.Or(context.Cause(in.alive), in.quarantine.check(t.key))
 	if err == nil && in.Callback != "" {
 		err = in.callStart(ctx, l, t)
 	}
@@ -57,10 +59,18 @@ func (in *instance) start(ctx context.Context, l *holder.Lease, t *tenant) error
 }
 
 // stop is the replica's Stop hook. It returns when the key can be released.
-func (in *instance) stop(_ context.Context, _ *holder.Lease, t *tenant) error {
-	if in.Callback != "" {
+func (in *instance) stop(_ context.Context, l *holder.Lease, t *tenant) error {
+	unbind := context.AfterFunc(l.Context(), func() {
+		if !in.ended() && in.state.load().Phase() >= core.Draining {
+			in.fencedKeys.Add(1)
+		}
+	})
+	defer unbind()
+	now := in.now()
+	switch releaseAt := in.state.load().ReleaseAt(t.cuts(), now); {
+	case in.Callback != "":
 		in.callStop(t)
-	} else if releaseAt, now := in.state.load().ReleaseAt(t.lastCut()), in.now(); now < releaseAt {
+	case now < releaseAt:
 		await(in.alive, time.After(releaseAt-now))
 	}
 	if !in.ended() {
@@ -86,9 +96,6 @@ func (in *instance) stopAtFence(ctx context.Context, l *holder.Lease, t *tenant)
 }
 
 func (in *instance) callStart(ctx context.Context, l *holder.Lease, t *tenant) error {
-	if err := in.checkQuarantine(ctx, l, t); err != nil {
-		return err
-	}
 	select {
 	case in.starts <- struct{}{}:
 		defer func() { <-in.starts }()
@@ -104,6 +111,8 @@ func (in *instance) callStart(ctx context.Context, l *holder.Lease, t *tenant) e
 		in.callStop(t)
 		if in.ended() {
 			<-in.quarantined
+		} else { // only a worker has crashed
+			in.quarantine.impose(ctx, []string{t.key})
 		}
 	}
 	return err

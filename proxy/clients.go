@@ -1,8 +1,11 @@
 package proxy
 
 import (
+	"context"
+	"crypto/tls"
 	"errors"
 	"io"
+	"net"
 	"net/http"
 	"sync"
 	"sync/atomic"
@@ -23,8 +26,9 @@ type client struct {
 	http.ResponseWriter
 	body clientBody
 
-	blocked atomic.Int32 // reads and writes in progress
-	bytes   atomic.Int64 // since the previous tick
+	timedOut atomic.Bool
+	blocked  atomic.Int32 // reads and writes in progress
+	bytes    atomic.Int64 // since the previous tick
 	// sentAt is when the request was sent to this proxy's application, or [core.Never].
 	sentAt    atomic.Int64
 	allowance core.Allowance // the mutex of clients guards it
@@ -65,6 +69,7 @@ func (cs *clients) tick(timeout time.Duration) (oldestBlocked time.Duration) {
 		c.allowance.Tick(transfer)
 		switch {
 		case c.allowance.Exceeds(timeout):
+			c.timedOut.Store(true)
 			c.setDeadline(time.Now().Add(time.Millisecond)) // with a past one, HTTP/2 would block this goroutine
 		case transfer.Blocked:
 			oldestBlocked = min(oldestBlocked, time.Duration(c.sentAt.Load()))
@@ -125,3 +130,30 @@ func (b *clientBody) Read(p []byte) (int, error) {
 
 // Close leaves the source to the server. Closing it here would keep the key until the client has sent the rest.
 func (b *clientBody) Close() error { return nil }
+
+// connKey is the context key of a client's *net.TCPConn.
+type connKey struct{}
+
+// acceptClient implements [http.Server.ConnContext].
+func acceptClient(ctx context.Context, conn net.Conn) context.Context {
+	if secure, ok := conn.(*tls.Conn); ok {
+		conn = secure.NetConn()
+	}
+	tcp, ok := conn.(*net.TCPConn)
+	if !ok {
+		return ctx
+	}
+	limitUnsentBytes(tcp)
+	return context.WithValue(ctx, connKey{}, tcp)
+}
+
+// The arguments of [net.TCPConn.SetLinger].
+const resetOnClose, deliverOnClose = 0, -1
+
+// setLinger affects only HTTP/1.0, which nginx sends by default. Such a response can end with its
+// connection, so only a reset shows that it is incomplete, even if this process is killed.
+func setLinger(r *http.Request, linger int) {
+	if tcp, ok := r.Context().Value(connKey{}).(*net.TCPConn); ok && !r.ProtoAtLeast(1, 1) {
+		_ = tcp.SetLinger(linger) // it fails only if the connection is closed
+	}
+}

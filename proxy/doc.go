@@ -19,8 +19,9 @@
 //	errors.go       the proxy's own responses
 //	clients.go      clients that are too slow
 //	callbacks.go    starting and stopping a key
-//	quarantine.go   keys whose start crashes the application
+//	quarantine.go   keys that crash or hang the application
 //	health.go       health checks, hangs and readiness
+//	abandoned.go    signs of life from requests whose clients have left
 //	application.go  running the command
 //	instance.go     what happens to the keys when the application exits or restarts
 //	shutdown.go     the shutdown sequence

@@ -96,6 +96,7 @@ func (e *exchange) send(r *http.Request) (*http.Response, error) {
 	if e.route != nil {
 		via = e.in.transport
 		maps.Copy(r.Header, e.route.State.header)
+		e.in.unanswered.add(e, sentRequest{e.route.State.key, e.in.now()})
 	}
 	clientOf(e.w).sentAt.Store(int64(e.in.now()))
 	response, err := via.Send(r.Context(), r)
@@ -103,6 +104,7 @@ func (e *exchange) send(r *http.Request) (*http.Response, error) {
 	if err != nil {
 		return nil, err
 	}
+	e.in.unanswered.remove(e)
 	e.in.app.noteResponse()
 	e.body = response.Body
 	response.Body = e
@@ -162,6 +164,9 @@ func (e *exchange) finish() {
 	}
 	if e.pending && e.route != nil {
 		e.route.State.cutAt.Store(int64(e.in.now()))
+		if _, upgraded := e.body.(io.Writer); upgraded {
+			e.route.State.socketCutAt.Store(int64(e.in.now()))
+		}
 	}
 }
 

@@ -24,6 +24,8 @@ const (
 // errUnhealthy means that the application has responded to its health check with an error status.
 var errUnhealthy = errors.New("the application reports that it is unhealthy")
 
+var errHung = errors.New("the application has not responded to anything")
+
 // tickLoop enforces the timeouts of the application and of the clients, until ctx ends.
 func (p *proxy) tickLoop(ctx context.Context) {
 	ticker := time.NewTicker(core.TickInterval)
@@ -32,7 +34,12 @@ func (p *proxy) tickLoop(ctx context.Context) {
 		var activity core.Activity
 		activity.OldestBlocked = p.clients.tick(p.ClientTimeout)
 		activity.Responded = p.app.responded.Swap(false)
-		p.update(func(c *core.Core) { c.Tick(p.now(), activity) })
+		p.update(func(c *core.Core) {
+			c.Tick(p.now(), activity)
+			if in := p.current.Load(); in != nil {
+				in.unanswered.prune(*c)
+			}
+		})
 	}
 }
 
@@ -46,7 +53,7 @@ func (p *proxy) update(change func(*core.Core)) {
 		}
 		in.replica.SetMode(modeOf(*c))
 		if c.Health() == core.Hung {
-			err := fmt.Errorf("the application has not responded to anything for %v (--hang-timeout)", p.HangTimeout)
+			err := fmt.Errorf("%w for %v (--hang-timeout)", errHung, p.HangTimeout)
 			in.end(err)
 			p.app.kill(err)
 		}

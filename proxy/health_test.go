@@ -30,7 +30,8 @@ func TestBusyApplicationKeepsItsKeys(t *testing.T) {
 func TestHungApplicationIsKilledDespiteNewUploads(t *testing.T) {
 	simulate(t, func(s *service) {
 		a, b := s.startWithThreads(1), s.start()
-		result := a.begin("/t/k/compute?1h")
+		a.get("/t/k/")
+		result := a.begin("/t/culprit/compute?1h")
 		began := time.Now()
 		for sleep(a.running, 7*time.Second) {
 			conn := a.send("POST /t/k/ HTTP/1.1\nHost: a\nContent-Length: 100000\n\n")
@@ -40,6 +41,7 @@ func TestHungApplicationIsKilledDespiteNewUploads(t *testing.T) {
 		require.InDelta(s, 60, time.Since(began).Seconds(), 2)
 		require.Contains(s, <-result, "502")
 		require.ErrorIs(s, a.stop(), errKilled)
+		require.Contains(s, b.get("/t/culprit/compute?1h"), "503", "a retry would hang the next replica")
 		require.Equal(s, "200 r2", b.get("/t/k/"))
 	})
 }
@@ -121,5 +123,18 @@ func TestQuarantineConfinesAKeyWhoseStartCrashes(t *testing.T) {
 			require.EqualValues(s, i+1, crashes.Load())
 			time.Sleep(2 * time.Second)
 		}
+	})
+}
+
+func TestQuarantineAppliesIfOnlyAWorkerCrashes(t *testing.T) {
+	simulate(t, func(s *service) {
+		s.config.Callback = "/hook"
+		a := s.start()
+		a.handle("start", func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
+		a.get("/t/poison/")
+		b := s.start()
+		require.Contains(s, b.get("/t/poison/"), "503")
+		time.Sleep(15 * time.Second)
+		require.Equal(s, "200 r2", b.get("/t/poison/"))
 	})
 }

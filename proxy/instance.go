@@ -35,9 +35,9 @@ const (
 // instance is one life of the application, and the replica that owns keys for it.
 type instance struct {
 	*Config
-	app   *application
-	state *state
-	store ondemand.Store
+	app        *application
+	state      *state
+	quarantine *quarantine
 
 	// alive ends when the application may have lost its state, or has hung. Its keys then end too.
 	alive       context.Context
@@ -51,6 +51,8 @@ type instance struct {
 	starts, stops chan struct{} // semaphores
 	starting      sync.Map      // the set of each *tenant whose start callback has no response
 	openKeys      atomic.Int64  // started, and not stopped while the instance was alive
+	fencedKeys    atomic.Int64  // in a shutdown, before they had stopped
+	unanswered    unanswered
 
 	replica *ondemand.Replica[tenant]
 	router  *httproute.Router[tenant]
@@ -60,7 +62,7 @@ type instance struct {
 
 func (p *proxy) newInstance() (in *instance, err error) {
 	in = &instance{
-		Config: p.Config, app: p.app, state: p.state, store: p.store,
+		Config: p.Config, app: p.app, state: p.state, quarantine: p.quarantine,
 		quarantined: make(chan struct{}), retired: make(chan struct{}),
 		starts: make(chan struct{}, maxCallbacks), stops: make(chan struct{}, maxCallbacks),
 	}
@@ -150,7 +152,10 @@ func (in *instance) retire() {
 	defer cancel()
 	var quarantining sync.WaitGroup
 	defer quarantining.Wait()
-	quarantining.Go(func() { in.quarantineStartingKeys(releasing) })
+	quarantining.Go(func() {
+		defer close(in.quarantined)
+		in.quarantine.impose(releasing, in.suspects())
+	})
 	if in.Command != nil {
 		// A crash closes the port just before it is reported. Only then does the gate let releases pass.
 		in.releaseErr = in.replica.Holder().Shutdown(releasing)

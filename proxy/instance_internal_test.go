@@ -2,10 +2,14 @@ package proxy
 
 import (
 	"context"
+	"net/http"
+	"net/http/httptest"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -19,4 +23,23 @@ func TestGateClosesAsSoonAsTheApplicationIsGone(t *testing.T) {
 	require.ErrorIs(t, err, lease.ErrUnavailable)
 	_, err = g.RenewSession(ended, lease.RenewSessionRequest{})
 	require.ErrorIs(t, err, lease.ErrUnavailable)
+	close(g.in.app.exited)
+	for range 20 {
+		require.Error(t, g.wait(ended), "suspects are not in quarantine yet")
+	}
+}
+
+func TestResponseToAnAbandonedRequestIsASignOfLife(t *testing.T) {
+	ctx, leave := context.WithCancel(t.Context())
+	defer leave()
+	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		leave()
+		<-r.Context().Done() // the application learns that the client has left
+	}))
+	defer server.Close()
+	app := startApplication(&Config{Upstream: server.Listener.Addr().String(), HangTimeout: time.Minute, system: newSystem()})
+	_, err := app.send(ctx, app.transport, app.request(http.MethodGet, "/"))
+	require.ErrorIs(t, err, context.Canceled)
+	polltest.Eventually(t, time.Minute, "the response is noticed", app.responded.Load)
+	require.NoError(t, app.stop())
 }

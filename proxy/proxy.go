@@ -17,7 +17,6 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/ondemand"
-	"github.com/leasenode/leasenode/internal/base/httponce"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -41,6 +40,7 @@ type proxy struct {
 	reverse      httputil.ReverseProxy
 	server       *http.Server
 	state        *state
+	quarantine   *quarantine
 	clients      clients
 
 	serving    context.Context // until shutdown begins
@@ -94,7 +94,9 @@ func newProxy(store ondemand.Store, c *Config) (*proxy, error) {
 	c.system = cmp.Or(c.system, newSystem())
 	p := &proxy{Config: c, store: store, key: key, state: newState(c)}
 	p.keyless, p.cutKeyless = context.WithCancel(context.Background())
+	p.quarantine = &quarantine{Config: c, store: store, until: map[string]time.Duration{}}
 	p.server = p.newServer(c.Listen, p)
+	p.server.ConnContext = acceptClient
 	p.reverse = httputil.ReverseProxy{
 		Rewrite: p.rewrite, ErrorHandler: p.respondForApplication, ErrorLog: p.server.ErrorLog,
 		BufferPool: &buffers{sync.Pool{New: func() any { return new(buffer) }}},
@@ -182,6 +184,7 @@ func (p *proxy) run() error {
 	p.tasks.Go(func() { p.checkLoop(checking) })
 	p.tasks.Go(func() { p.tickLoop(running) })
 	p.tasks.Go(func() { p.reloadLoop(running) })
+	p.tasks.Go(func() { p.quarantine.watchLoop(running) })
 
 	p.serveInstances()
 	if p.app.present.Err() != nil {
@@ -205,7 +208,7 @@ func (p *proxy) serveInstances() {
 		}
 		old := p.current.Swap(in)
 		if old != nil {
-			p.tasks.Go(func() { p.closeRouter(old, &http.Server{}) })
+			p.tasks.Go(func() { _ = old.router.Shutdown(context.Background(), &http.Server{}) })
 		} else if err := p.listen(p.server); err != nil {
 			p.fail(err)
 			return
@@ -226,17 +229,19 @@ func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Connection", "close") // so that the client's next request goes through its load balancer
 	}
 	client, r := p.clients.add(w, r)
-	aborted := true
+	defer p.clients.remove(client)
+	setLinger(r, resetOnClose)
+	var flushTime time.Duration // none if the response is aborted
 	defer func() {
-		p.clients.remove(client)
-		if aborted {
-			client.setDeadline(time.Now())
-			httponce.ResetIfUnframed(w, r)
+		if client.timedOut.Load() {
+			p.Log.Warn("disconnected a client that has exceeded --client-timeout", "client", r.RemoteAddr)
+			flushTime = 0
 		}
+		client.setDeadline(time.Now().Add(flushTime)) // for what the server still has to send and discard
 	}()
 	p.route(client, r)
-	aborted = false
-	client.setDeadline(time.Now().Add(p.ClientTimeout)) // for what the server still has to flush and discard
+	flushTime = p.ClientTimeout
+	setLinger(r, deliverOnClose)
 }
 
 // route sends a request to the owner of its key.
@@ -248,6 +253,8 @@ func (p *proxy) route(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, errAmbiguous.Error(), http.StatusBadRequest)
 	case p.Callback != "" && isUnder(r, segments(p.Callback)):
 		http.NotFound(w, r)
+	case p.quarantine.check(key) != nil:
+		p.respond(w, r, http.StatusServiceUnavailable, errQuarantined)
 	case key != "" || isForwarded(r): // the router rejects a sender that has another --key
 		in.router.Handler(func(*http.Request) string { return p.Service + "/" + key }, in.handler).ServeHTTP(w, r)
 	default:

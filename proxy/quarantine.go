@@ -4,60 +4,90 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
-	"fmt"
+	"maps"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
-	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/proxy/internal/core"
 )
 
-// A key whose start callback crashes the application would crash its next owner too, and so all replicas
-// in turn. Its first owner therefore takes a second lease, the quarantine, before it releases the key.
-// No replica starts the key until that lease has expired.
+// quarantineNotice is how long other replicas have to see a quarantine before its key is released.
+const quarantineNotice = 100 * time.Millisecond
 
-var errQuarantined = errors.New("an application crashed or hung while it was starting this key")
+var errQuarantined = errors.New("the key is in quarantine, because an application has crashed or hung on it")
 
-// quarantineKey is under the prefix of the membership leases, so it needs no other permission.
-func (in *instance) quarantineKey(t *tenant) string {
-	return ondemand.MemberPrefix + in.Service + "/quarantine/" + t.key
+// quarantine keeps a key that crashes or hangs the application from doing so to all replicas in turn. Its
+// owner takes a second lease, and no replica serves the key until that has expired. Exclusion does not
+// depend on this. It is safe for concurrent use.
+type quarantine struct {
+	*Config
+	store ondemand.Store
+
+	mu    sync.RWMutex
+	until map[string]time.Duration // by key
 }
 
-// checkQuarantine returns an error if the key is known to be in quarantine.
-func (in *instance) checkQuarantine(ctx context.Context, l *holder.Lease, t *tenant) error {
-	if l.Epoch() == 1 {
-		return nil
-	}
-	quarantine, err := in.store.Get(ctx, lease.GetRequest{Key: in.quarantineKey(t)})
-	if err == nil && quarantine.Remaining > 0 {
-		return fmt.Errorf("%w; the next attempt is in %v", errQuarantined, quarantine.Remaining.Round(time.Second))
+// prefix is under that of the membership leases, so it needs no other permission.
+func (q *quarantine) prefix() string { return ondemand.MemberPrefix + q.Service + "/quarantine/" }
+
+// check returns errQuarantined or nil.
+func (q *quarantine) check(key string) error {
+	q.mu.RLock()
+	defer q.mu.RUnlock()
+	if until, ok := q.until[key]; ok && q.now() < until {
+		return errQuarantined
 	}
 	return nil
 }
 
-// quarantineStartingKeys runs when the instance has ended.
-func (in *instance) quarantineStartingKeys(ctx context.Context) {
-	defer close(in.quarantined)
-	var suspects []*tenant
-	for t := range in.starting.Range {
-		suspects = append(suspects, t.(*tenant))
-	}
-	var calls sync.WaitGroup
-	defer calls.Wait()
-	for _, t := range suspects {
-		calls.Go(func() {
-			if err := in.quarantine(ctx, t, len(suspects)); err != nil {
-				in.Log.Warn("cannot quarantine the key", "key", t.key, "error", err)
+// watchLoop follows the quarantines until ctx ends. The replica logs why its watch of the same prefix fails.
+func (q *quarantine) watchLoop(ctx context.Context) {
+	for ctx.Err() == nil {
+		for update := range q.store.Watch(ctx, lease.WatchRequest{Prefix: q.prefix(), Sync: true, Selection: lease.HeldOnly}) {
+			for _, r := range update.Records {
+				q.record(r, update.Now)
 			}
-		})
+			for _, e := range update.Events {
+				q.record(e.Record, e.At)
+			}
+		}
+		await(ctx, time.After(time.Second))
 	}
 }
 
-func (in *instance) quarantine(ctx context.Context, t *tenant, suspects int) error {
-	previous, err := in.store.Get(ctx, lease.GetRequest{Key: in.quarantineKey(t)})
-	if err != nil {
+func (q *quarantine) record(r lease.Record, at lease.Instant) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	now := q.now()
+	q.until[strings.TrimPrefix(r.Key, q.prefix())] = now + r.RemainingAt(at)
+	maps.DeleteFunc(q.until, func(_ string, until time.Duration) bool { return until <= now })
+}
+
+// impose returns when the suspects can be released.
+func (q *quarantine) impose(ctx context.Context, suspects []string) {
+	if len(suspects) == 0 || len(suspects) > maxCallbacks { // with so many, none is likely to be at fault
+		return
+	}
+	var calls sync.WaitGroup
+	for _, key := range suspects {
+		calls.Go(func() {
+			err := q.acquire(ctx, key, len(suspects))
+			if err != nil && lease.CodeOf(err) != lease.CodeHeld {
+				q.Log.Warn("cannot quarantine the key", "key", key, "error", err)
+			}
+		})
+	}
+	calls.Wait()
+	await(ctx, time.After(quarantineNotice))
+}
+
+func (q *quarantine) acquire(ctx context.Context, key string, suspects int) error {
+	previous, err := q.store.Get(ctx, lease.GetRequest{Key: q.prefix() + key})
+	if err != nil || previous.Remaining > 0 {
 		return err
 	}
 	sincePrevious := core.Never
@@ -65,9 +95,64 @@ func (in *instance) quarantine(ctx context.Context, t *tenant, suspects int) err
 		sincePrevious = previous.Now.Sub(previous.Record.LeaseUntil)
 	}
 	duration := core.Quarantine(suspects, sincePrevious)
-	in.Log.Warn("the application ended while it was starting a key, which no replica starts for a while", "key", t.key, "quarantine", duration)
-	_, err = in.store.Acquire(ctx, lease.AcquireRequest{
-		Key: in.quarantineKey(t), Owner: in.replica.Holder().Owner(), TTL: duration, RequestID: rand.Text(),
-	})
+	q.Log.Warn("the application may have crashed or hung on this key, so no replica serves it for a while", "key", key, "quarantine", duration)
+	_, err = q.store.Acquire(ctx, lease.AcquireRequest{Key: q.prefix() + key, Owner: "quarantine", TTL: duration, RequestID: rand.Text()})
 	return err
+}
+
+// suspects returns the keys that may have ended the instance. After a crash, those are only the ones that
+// were starting: any crash interrupts requests, and their keys must be served again immediately.
+func (in *instance) suspects() []string {
+	var keys []string
+	for t := range in.starting.Range {
+		keys = append(keys, t.(*tenant).key)
+	}
+	if errors.Is(context.Cause(in.alive), errHung) {
+		keys = append(keys, in.unanswered.keys()...)
+	}
+	slices.Sort(keys)
+	return slices.Compact(keys)
+}
+
+// unanswered holds the keys of the requests that may have caused the application's present silence. They
+// remain when their clients give up. The zero value is ready, and safe for concurrent use.
+type unanswered struct {
+	mu       sync.Mutex
+	requests map[*exchange]sentRequest
+}
+
+type sentRequest struct {
+	key string
+	at  time.Duration
+}
+
+func (u *unanswered) add(e *exchange, r sentRequest) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if u.requests == nil {
+		u.requests = map[*exchange]sentRequest{}
+	}
+	u.requests[e] = r
+}
+
+func (u *unanswered) remove(e *exchange) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	delete(u.requests, e)
+}
+
+// prune must be called at every tick.
+func (u *unanswered) prune(c core.Core) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	maps.DeleteFunc(u.requests, func(_ *exchange, r sentRequest) bool { return !c.PrecedesSilence(r.at) })
+}
+
+func (u *unanswered) keys() (keys []string) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	for _, r := range u.requests {
+		keys = append(keys, r.key)
+	}
+	return keys
 }

@@ -4,12 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"time"
 
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/proxy/internal/core"
 )
+
+// minCloseTime lets the router finish its short requests before stalled clients are disconnected.
+const minCloseTime = 4 * ondemand.MaxAddressAge
 
 // shutDown takes the proxy through its remaining phases. A step is skipped if the application has ended.
 // The error says what was abandoned.
@@ -37,7 +39,16 @@ func (p *proxy) shutDown(in *instance) error {
 	if planned && unreleased == nil {
 		unreleased = in.releaseErr
 	}
-	p.closeRouter(in, p.server)
+	if keys := in.fencedKeys.Load(); keys > 0 {
+		unstopped = errors.Join(unstopped, fmt.Errorf("%d keys lost their lease before the application had stopped them", keys))
+	}
+	closeAfter := minCloseTime
+	if planned { // after a crash, a quick restart matters more than the requests that are being forwarded
+		closeAfter = max(closeAfter, in.replica.DrainTimeLeft()+time.Second)
+	}
+	closing := time.AfterFunc(closeAfter, func() { _ = p.server.Close() })
+	defer closing.Stop()
+	_ = in.router.Shutdown(context.Background(), p.server) // it would repeat in.releaseErr
 
 	if abandoned := errors.Join(unstopped, unreleased); abandoned != nil {
 		p.Log.Error("the shutdown has abandoned keys", "error", abandoned)
@@ -56,16 +67,12 @@ func (p *proxy) drain(in *instance) {
 		return
 	}
 	p.Log.Info("handing over the keys", "keys", in.openKeys.Load(), "drain_timeout", p.DrainTimeout)
-	state := p.state.load()
-	if !state.CutsLast() {
+	if state := p.state.load(); state.CutsLast() {
+		_ = in.replica.HandOver(in.alive, func(t *tenant) bool { return state.MayBeSaving(t.cuts()) })
+	} else {
 		_ = in.replica.Drain(in.alive)
-		p.awaitKeyless(in)
-		return
 	}
-	mayBeSaving := func(t *tenant) bool { return state.MayBeSaving(t.lastCut()) }
-	_ = in.replica.HandOver(in.alive, mayBeSaving)
 	p.awaitKeyless(in)
-	_ = in.replica.HandOver(in.alive, mayBeSaving) // the remaining keys have been serving meanwhile
 }
 
 // awaitKeyless gives the requests without a key the same time as the others.
@@ -100,13 +107,4 @@ func (p *proxy) stopApplication() error {
 		p.Log.Info("waiting for the application to exit")
 	}
 	return p.app.stop()
-}
-
-// closeRouter finishes the requests that a retired instance forwards to other replicas, and closes server.
-func (p *proxy) closeRouter(in *instance, server *http.Server) {
-	// By then the router has cut its requests, and only stalled clients can be left.
-	routerTime := max(in.replica.DrainTimeLeft(), 3*ondemand.MaxAddressAge) + time.Second
-	closing := time.AfterFunc(routerTime, func() { _ = server.Close() })
-	defer closing.Stop()
-	_ = in.router.Shutdown(context.Background(), server) // it would repeat in.releaseErr
 }

@@ -49,6 +49,7 @@ func (l *mixedLoad) mustComplete(target string) {
 // addTenant adds a client for each action, and one for short requests.
 func (l *mixedLoad) addTenant(ctx context.Context, key string, actions []string) {
 	maxDelay := time.Second
+	cutLast := !l.s.sidecar && l.s.config.Callback == "" && slices.Contains(actions, "socket?1s")
 	for _, action := range actions {
 		target := "/t/" + key + "/" + action
 		mayBeCut := true
@@ -62,7 +63,7 @@ func (l *mixedLoad) addTenant(ctx context.Context, key string, actions []string)
 				context.AfterFunc(ctx, func() { _ = conn.Close() })
 				<-closed
 			})
-		case action == "wait?25s", action == "wait?9s":
+		case action == "wait?25s", action == "wait?9s", cutLast:
 			l.repeat(ctx, func() { l.pick().get(target) })
 		default:
 			mayBeCut = false
@@ -166,6 +167,7 @@ func TestShutdownKeepsKeysWhileTheApplicationSaves(t *testing.T) {
 			if clientLeaves {
 				require.NoError(s, conn.Close())
 			}
+			a.begin("/t/doc/wait?9s")
 			a.signal()
 			b := s.start()
 			time.Sleep(2 * time.Minute)
@@ -225,5 +227,54 @@ func TestStartupWaitsForASlowCluster(t *testing.T) {
 		a := s.launch(1, store)
 		time.Sleep(9 * time.Second)
 		require.True(s, a.ready())
+	})
+}
+
+func TestShutdownWaitsForARequestThatBeginsJustBeforeTheCut(t *testing.T) {
+	simulate(t, func(s *service) {
+		a := s.start()
+		a.openSocket("/t/chat/socket")
+		a.openSocket("/public/socket")
+		a.begin("/t/report/wait?9s")
+		a.signal()
+		time.Sleep(8800 * time.Millisecond)
+		require.Equal(s, "200 r1", a.get("/t/chat/wait?5s"))
+		require.Less(s, timed(func() { require.NoError(s, a.stop()) }), 4*time.Second, "it has waited for a WebSocket")
+	})
+}
+
+func TestShutdownOfTheLastReplicaRejectsLateRequests(t *testing.T) {
+	simulate(t, func(s *service) {
+		a := s.start()
+		a.openSocket("/t/doc/socket?2s")
+		a.signal()
+		time.Sleep(8 * time.Second)
+		require.Contains(s, a.get("/t/saving/"), "503")
+		time.Sleep(1500 * time.Millisecond)
+		require.Less(s, timed(func() { require.Contains(s, a.get("/t/exited/"), "503") }), 3*time.Second)
+	})
+}
+
+func TestShutdownReportsALeaseLostWhileSaving(t *testing.T) {
+	simulate(t, func(s *service) {
+		a := s.start()
+		a.openSocket("/t/doc/socket?30s")
+		time.AfterFunc(10*time.Second, a.store.Partition)
+		time.AfterFunc(20*time.Second, a.store.Heal)
+		require.ErrorContains(s, a.stop(), "1 keys lost their lease")
+	})
+}
+
+func TestShutdownKeepsTheKeysOfAnApplicationThatWasSignaledToo(t *testing.T) {
+	simulate(t, func(s *service) {
+		a, b := s.start(), s.start()
+		a.openSocket("/t/doc/socket?10s")
+		a.signal()
+		time.Sleep(time.Millisecond)
+		closed, _ := s.Listen("tcp", "r1:82")
+		require.NoError(s, closed.Close())
+		time.Sleep(8 * time.Second)
+		require.Equal(s, "200 r2", b.get("/t/doc/"))
+		require.Error(s, a.running.Err())
 	})
 }

@@ -201,6 +201,8 @@ func (r *replica) ServeHTTP(w http.ResponseWriter, request *http.Request) {
 	switch action {
 	case "wait": // until the client leaves
 		sleep(request.Context(), d)
+	case "stop": // lets the handlers of cut connections return
+		time.Sleep(time.Millisecond)
 	case "compute":
 		sleep(r.running, d)
 	case "answer":

@@ -132,7 +132,7 @@ func (a *activation[T]) movableLocked() bool {
 // moveLocked stops the key as soon as its callers allow.
 func (a *activation[T]) moveLocked(reason Reason, m handover.Move) {
 	a.reason = reason
-	a.usage.Move(m, a.replica.clock.Monotonic())
+	a.usage.Move(m)
 	a.advanceLocked()
 }
 
@@ -179,7 +179,7 @@ func (a *activation[T]) stopLocked(reason Reason) {
 
 // enterLocked adds a caller, or returns nil if the key admits none. a may be nil.
 func (a *activation[T]) enterLocked() *handover.Use {
-	if a == nil || !a.usage.Admits() || a.fenced() {
+	if a == nil || a.replica.drain.holding || !a.usage.Admits() || a.fenced() {
 		return nil
 	}
 	use := a.usage.Begin(a.replica.clock.Monotonic())

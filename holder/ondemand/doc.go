@@ -18,7 +18,8 @@
 // A key keeps serving until it moves. It waits until no caller has been running for more than half a
 // second, and then holds new callers back for up to that long while the current ones finish. If that
 // moment has not come within [Config.DrainTimeout], the long callers are cut: their [Route.Context]
-// ends. A move does not wait for a stream, which is a caller that has called [Route.Stream].
+// ends. If the key's callers take less than 3 s, new ones are held back for that long instead.
+// A move does not wait for a stream, which is a caller that has called [Route.Stream].
 //
 // # Placement
 //

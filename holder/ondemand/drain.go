@@ -37,6 +37,7 @@ type drainPlan[T any] struct {
 	// timeout is how long the callers have for which a key is started during the drain.
 	timeout time.Duration
 	keep    func(*T) bool // nil except between HandOver and Cut
+	holding bool          // no key admits callers
 }
 
 // move returns the order for a key that the replica had when the drain began.
@@ -73,7 +74,7 @@ func (r *Replica[T]) beginDrainLocked(ctx context.Context, keep func(*T) bool) {
 	r.drain.keep = keep
 	for _, a := range r.active {
 		if a.usage.Phase() != handover.Serving && a.workErr == nil {
-			a.moveLocked(ReasonDrain, r.drain.lateMove(a, r.clock.Monotonic()))
+			a.moveLocked(ReasonDrain, r.drain.lateMove(a, r.clock.Monotonic())) // an earlier deadline remains
 		}
 	}
 	r.placer.group.Publish()
@@ -114,24 +115,36 @@ func (r *Replica[T]) Drain(ctx context.Context) error {
 // all those keys together, and last, keeps them available until then.
 //
 // HandOver is like [Replica.Drain], but keeps serving the keys that would be cut, and those for which
-// keep returns true. Only a key that has had to wait for a request moves regardless, when that request
-// ends. keep must not block or use the replica.
+// keep returns true. keep must not be nil, block or use the replica.
 //
 // It returns when no key has a request to wait for, at [Config.DrainTimeout], or with the cause of
-// ctx. You can call it again.
+// ctx.
 func (r *Replica[T]) HandOver(ctx context.Context, keep func(state *T) bool) error {
 	r.mu.Lock()
 	r.beginDrainLocked(ctx, keep)
 	r.mu.Unlock()
+	return r.awaitSettled(ctx)
+}
+
+func (r *Replica[T]) awaitSettled(ctx context.Context) error {
 	return r.awaitAll(ctx, func(a *activation[T]) bool {
 		now := r.clock.Monotonic()
 		return now >= r.drain.deadline || a.usage.Settled(now)
 	})
 }
 
-// Cut drains the replica as if [Config.DrainTimeout] had passed. It returns when no key has a caller,
-// or with the cause of ctx. It does not wait for [Config.Stop].
+// Cut follows [Replica.HandOver] or [Replica.Drain]. It stops the remaining keys together, at a moment
+// when none has a request, or else at [Config.DrainTimeout]. It returns when no key has a caller, or with
+// the cause of ctx. It does not wait for [Config.Stop].
 func (r *Replica[T]) Cut(ctx context.Context) error {
+	for r.awaitSettled(ctx) == nil && r.DrainTimeLeft() > 0 {
+		quiet := r.holdAll(ctx)
+		if quiet {
+			break
+		}
+		r.setHolding(false)
+		retry.Sleep(ctx, handover.ShortRequest)
+	}
 	r.mu.Lock()
 	r.planDrainLocked(ctx)
 	r.drain.timeout = 0
@@ -141,6 +154,20 @@ func (r *Replica[T]) Cut(ctx context.Context) error {
 	r.beginDrainLocked(ctx, nil)
 	r.mu.Unlock()
 	return r.awaitAll(ctx, func(a *activation[T]) bool { return !a.usage.InUse() })
+}
+
+// holdAll holds back the callers of all keys, and reports whether their requests have turned out to be short.
+func (r *Replica[T]) holdAll(ctx context.Context) bool {
+	r.setHolding(true)
+	ctx, cancel := context.WithTimeout(ctx, handover.ShortRequest)
+	defer cancel()
+	return r.awaitAll(ctx, func(a *activation[T]) bool { return a.usage.Requests() == 0 }) == nil
+}
+
+func (r *Replica[T]) setHolding(holding bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.drain.holding = holding
 }
 
 // DrainTimeLeft returns how much of [Config.DrainTimeout] remains since the drain began, or all of it

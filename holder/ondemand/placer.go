@@ -246,7 +246,7 @@ func (p *placer[T]) beginMoveLocked(a *activation[T]) {
 	case r.draining():
 		a.moveLocked(ReasonDrain, r.drain.move(a))
 	default:
-		a.moveLocked(p.reasonLocked(), handover.Move{Deadline: p.now() + r.config.DrainTimeout})
+		a.moveLocked(p.reasonLocked(), handover.Move{Deadline: p.now() + r.config.DrainTimeout, Extension: r.config.DrainTimeout})
 	}
 }
 

@@ -159,6 +159,9 @@ func (r *Route[T]) Done() {
 // key then cancels [Route.Context] without waiting for it, and balancing prefers other keys.
 func (r *Route[T]) Stream() {
 	a := r.local
+	if a == nil {
+		return
+	}
 	a.replica.mu.Lock()
 	defer a.replica.mu.Unlock()
 	if r.use != nil {

@@ -38,7 +38,7 @@ type relay struct {
 	*forwarder
 	w            responseWriter
 	body         httponce.Body
-	streams      context.Context // until this replica drains or the owner is replaced
+	streams      context.Context // until this replica shuts down or the owner is replaced
 	writeTimeout time.Duration
 	// encoded means that outer middleware compresses whatever is written, so the owner must not.
 	encoded bool
@@ -50,7 +50,7 @@ type relay struct {
 // request was not executed.
 func (rt *Router[T]) forward(w http.ResponseWriter, f *forwarder, owner *url.URL) error {
 	ctx, cancel := context.WithCancelCause(f.in.Context())
-	streams, endStreams := context.WithCancel(rt.serving)
+	streams, endStreams := context.WithCancel(rt.routing)
 	defer endStreams()
 	r := &relay{forwarder: f, streams: streams, encoded: w.Header().Get("Content-Encoding") != ""}
 	r.w = responseWriter{ResponseWriter: w, source: r, cancel: cancel}

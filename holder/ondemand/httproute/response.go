@@ -177,10 +177,29 @@ func (w *responseWriter) abort(r *http.Request) {
 	w.Flush()
 	_ = w.SetWriteDeadline(time.Unix(1, 0)) // in case middleware recovers
 	w.finish()
-	httponce.ResetIfUnframed(w.ResponseWriter, r)
+	resetIfUnframed(w.ResponseWriter, r)
 	if r.Context().Value(http.ServerContextKey) != nil {
 		panic(http.ErrAbortHandler)
 	}
+}
+
+// resetIfUnframed must precede the abort of a response to r. An HTTP/1.0 response can end with its
+// connection, so only a TCP reset shows that it is incomplete. nginx sends HTTP/1.0 unless told otherwise.
+func resetIfUnframed(w http.ResponseWriter, r *http.Request) {
+	if r.ProtoAtLeast(1, 1) {
+		return
+	}
+	conn, _, err := http.NewResponseController(w).Hijack()
+	if err != nil {
+		return
+	}
+	if secure, ok := conn.(*tls.Conn); ok {
+		conn = secure.NetConn()
+	}
+	if tcp, ok := conn.(*net.TCPConn); ok {
+		_ = tcp.SetLinger(0)
+	}
+	_ = conn.Close()
 }
 
 // finish must be called before the ResponseWriter becomes invalid.

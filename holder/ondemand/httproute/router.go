@@ -74,9 +74,10 @@ type Router[T any] struct {
 	scheme    string
 	transport httponce.Transport
 
-	// serving ends when Shutdown begins, and forwarding when it cuts the requests that are being relayed.
-	serving, forwarding         context.Context
-	stopServing, stopForwarding context.CancelFunc
+	// Shutdown ends these in order. After serving, clients are asked to disconnect. After routing, no request
+	// waits for an owner, and relayed streams are cut. After forwarding, so are relayed requests.
+	serving, routing, forwarding             context.Context
+	stopServing, stopRouting, stopForwarding context.CancelFunc
 
 	mu    sync.Mutex
 	waits holder.Histogram
@@ -99,6 +100,7 @@ func New[T any](replica *ondemand.Replica[T], config Config) (*Router[T], error)
 	}
 	rt := &Router[T]{replica: replica, config: config, scheme: self.Scheme, transport: httponce.NewTransport(config.Transport), waits: newWaits()}
 	rt.serving, rt.stopServing = context.WithCancel(context.Background())
+	rt.routing, rt.stopRouting = context.WithCancel(context.Background())
 	rt.forwarding, rt.stopForwarding = context.WithCancel(context.Background())
 	replica.SetProbe(rt.probe)
 	return rt, nil
@@ -261,6 +263,8 @@ func (rt *Router[T]) dispatch(w http.ResponseWriter, r *http.Request, key string
 func (rt *Router[T]) reachOwner(w http.ResponseWriter, f *forwarder, key string) (*ondemand.Route[T], error) {
 	ctx, cancel := context.WithTimeout(f.in.Context(), rt.config.RouteTimeout)
 	defer cancel()
+	unbind := context.AfterFunc(rt.routing, cancel)
+	defer unbind()
 	began, waited := time.Now(), time.Duration(0)
 	defer func() { rt.observeWait(waited) }()
 	for n := 0; ; n++ {
@@ -277,7 +281,7 @@ func (rt *Router[T]) reachOwner(w http.ResponseWriter, f *forwarder, key string)
 		}
 		rt.replica.Invalidate(route)
 		final := errors.Is(err, httponce.ErrMaybeExecuted) || errors.Is(err, errKeyMismatch) || f.consumed
-		if final || rt.forwarding.Err() != nil || !retry.WaitForOwner(ctx, n) {
+		if final || !retry.WaitForOwner(ctx, n) {
 			return nil, fmt.Errorf("forward %q to %s: %w", key, route.Address, err)
 		}
 	}
@@ -304,7 +308,7 @@ func (rt *Router[T]) Serve(ctx context.Context, server *http.Server, listener ne
 
 // Shutdown drains the replica, keeps serving for 2 s until the other replicas have stopped forwarding
 // to it, and shuts down server and the replica. What it forwards to other replicas is treated like its
-// own keys: streams are cut immediately, and requests at the drain timeout. If ctx ends first, it closes
+// own keys: requests have until the drain timeout, and streams are cut. If ctx ends first, it closes
 // the server, fences the remaining leases, and returns an error.
 //
 // Use it instead of [http.Server.Shutdown], which closes connections that other replicas are about to
@@ -314,6 +318,9 @@ func (rt *Router[T]) Shutdown(ctx context.Context, server *http.Server) error {
 	rt.stopServing()
 	_ = rt.replica.Drain(ctx) // the replica's Shutdown reports what is left
 	retry.Sleep(ctx, 2*ondemand.MaxAddressAge)
+	defer rt.stopRouting()
+	lastCall := time.AfterFunc(handover.ShortRequest, rt.stopRouting)
+	defer lastCall.Stop()
 	cut := time.AfterFunc(max(rt.replica.DrainTimeLeft(), handover.ShortRequest), rt.stopForwarding)
 	defer cut.Stop()
 	err := server.Shutdown(ctx)

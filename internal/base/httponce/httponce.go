@@ -173,22 +173,3 @@ func CloseWrite(conn io.Writer) error {
 	}
 	return http.ErrNotSupported
 }
-
-// ResetIfUnframed must precede the abort of a response to r. An HTTP/1.0 response can end with its
-// connection, so only a TCP reset shows that it is incomplete. nginx sends HTTP/1.0 unless told otherwise.
-func ResetIfUnframed(w http.ResponseWriter, r *http.Request) {
-	if r.ProtoAtLeast(1, 1) {
-		return
-	}
-	conn, _, err := http.NewResponseController(w).Hijack()
-	if err != nil {
-		return
-	}
-	if secure, ok := conn.(*tls.Conn); ok {
-		conn = secure.NetConn()
-	}
-	if tcp, ok := conn.(*net.TCPConn); ok {
-		_ = tcp.SetLinger(0)
-	}
-	_ = conn.Close()
-}

@@ -131,6 +131,12 @@ func (c *Core) Tick(now time.Duration, a Activity) {
 	}
 }
 
+// PrecedesSilence reports whether a request was sent at about the time of the latest response. Health
+// checks provoke one per tick, so if a request has hung the application, it is one of those.
+func (c Core) PrecedesSilence(sentAt time.Duration) bool {
+	return (sentAt - c.respondedAt).Abs() <= 2*TickInterval
+}
+
 // Ready reports whether the proxy wants requests from load balancers, and keys from its peers.
 func (c Core) Ready() bool { return c.phase == Serving && c.health == Healthy }
 
@@ -145,17 +151,22 @@ func (c Core) AwaitsExit() bool { return c.config.Supervised && c.phase != Servi
 // the exit is the only sign that the application has finished with a connection.
 func (c Core) CutsLast() bool { return c.config.Supervised && !c.config.Callbacks }
 
-// MayBeSaving reports whether a key that last lost a connection at cutAt must wait for the exit. The
-// grace period does not suffice in a shutdown, when many keys are saved together.
-func (c Core) MayBeSaving(cutAt time.Duration) bool {
-	return c.CutsLast() && c.phase != Serving && cutAt+c.config.GracePeriod > c.leftAt
+// Cuts says when connections for a key last ended without a complete response, or has [LongAgo].
+type Cuts struct{ Any, WebSocket time.Duration }
+
+// MayBeSaving reports whether a key without connections must still wait for the exit. The grace period
+// does not suffice in a shutdown, when many WebSockets close together.
+func (c Core) MayBeSaving(cuts Cuts) bool {
+	return c.CutsLast() && c.phase != Serving && cuts.WebSocket+c.config.GracePeriod > c.leftAt
 }
 
-// ReleaseAt returns when an application without callbacks counts as done with an unused key that last
-// lost a connection at cutAt. Its exit always counts.
-func (c Core) ReleaseAt(cutAt time.Duration) time.Duration {
-	if c.phase >= Cutting && c.MayBeSaving(cutAt) {
+// ReleaseAt returns when an application without callbacks counts as done with a key that stops at now. Its
+// exit always counts.
+func (c Core) ReleaseAt(cuts Cuts, now time.Duration) time.Duration {
+	graceEnds := cuts.Any + c.config.GracePeriod
+	wasCutLast := c.CutsLast() && c.phase >= Cutting && now < graceEnds
+	if wasCutLast || c.phase >= Draining && c.MayBeSaving(cuts) {
 		return Never
 	}
-	return cutAt + c.config.GracePeriod
+	return graceEnds
 }

@@ -13,8 +13,8 @@ const (
 	minQuarantine = 100 * time.Millisecond
 )
 
-// Quarantine returns how long no replica starts a key whose start was in progress when its application
-// ended. suspects counts all such keys. sincePrevious is the time since the end of the key's previous
+// Quarantine returns how long no replica serves a key that may have crashed or hung its
+// application. suspects counts all such keys. sincePrevious is the time since the end of the key's previous
 // quarantine, or Never.
 //
 // The application may have ended for another reason, so first-time suspects share one quarantine.

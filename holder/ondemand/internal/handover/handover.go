@@ -9,6 +9,9 @@
 //     steady traffic would never be unused. If one turns out to be long, rule 1 applies again.
 //  3. The key stops, which cuts whatever is still open.
 //
+// Requests that are only a little long, as on a busy replica, may overlap until the deadline. Waiting
+// for them is better than cutting them, so the last hold can take up to [maxHold].
+//
 // All times are readings of one monotonic clock.
 package handover
 
@@ -19,9 +22,11 @@ import (
 )
 
 const (
-	// ShortRequest is also the longest time for which new requests are held back. It leaves the other
+	// ShortRequest is also the usual limit on the time for which new requests are held back. It leaves the other
 	// half of a second for moving the lease.
 	ShortRequest = 500 * time.Millisecond
+	// maxHold still fits a shutdown in 30 s.
+	maxHold = 3 * time.Second
 	// overlapMemory is how long a key whose long requests have overlapped is expected to repeat that.
 	// It spans two ordinary long polls.
 	overlapMemory = time.Minute
@@ -50,10 +55,9 @@ type Key struct {
 	// overlapsUntil is when the latest overlap of long requests is forgotten.
 	overlapsUntil time.Duration
 
-	move      Move
-	moveBegan time.Duration
-	// waited means that a long request has ended during the move.
-	waited bool
+	move Move
+	// slowest is the longest duration of a request that has ended during the move.
+	slowest time.Duration
 	// nextHold keeps two holds apart, so that a request that polls for the key cannot meet both.
 	nextHold time.Duration
 }
@@ -109,36 +113,46 @@ func (k *Key) End(u *Use, now time.Duration) {
 	if now < u.longAt() {
 		return
 	}
-	k.waited = true
+	k.slowest = max(k.slowest, now-u.began)
 	if k.hasLongRequest(now) {
 		k.overlapsUntil = now + overlapMemory
+	} else if k.move.Extension > 0 {
+		k.move.Deadline = now + k.move.Extension
 	}
 }
 
 func (k *Key) hasLongRequest(now time.Duration) bool { return isLong(k.requests.Front(), now) }
 
-func (k *Key) hasShortRequest(now time.Duration) bool {
-	return k.requests.Len() > 0 && !isLong(k.requests.Back(), now)
+// holdEnds returns when a hold has no request left to wait for.
+func (k *Key) holdEnds(now time.Duration) time.Duration {
+	youngest := k.requests.Back()
+	switch {
+	case youngest == nil:
+		return now
+	case now >= k.move.Deadline && k.slowest > 0 && k.slowest <= maxHold:
+		return useOf(youngest).began + min(2*k.slowest, maxHold)
+	default:
+		return useOf(youngest).longAt()
+	}
 }
 
 // Move is an order to give up a key.
 type Move struct {
 	// Deadline is when the key stops waiting for long requests.
 	Deadline time.Duration
+	// Extension, if not 0, restarts the wait at each gap between long requests. A move that has missed
+	// one gap then waits for the next, instead of cutting a request.
+	Extension time.Duration
 	// Keep, if not nil, postpones cuts until another order replaces this one. The key keeps serving
 	// while it has a long request or a stream, or while Keep returns true.
-	//
-	// There is one exception. When a long request ends, the key moves despite its streams and Keep,
-	// because its next long request would be in progress at the postponed cut.
 	Keep func() bool
 }
 
 // Move begins a move, or replaces the current one without extending its deadline.
-func (k *Key) Move(m Move, now time.Duration) {
+func (k *Key) Move(m Move) {
 	if k.phase == Serving {
 		k.phase = Waiting
-		k.moveBegan = now
-		k.waited = false
+		k.slowest = 0
 	} else {
 		m.Deadline = min(m.Deadline, k.move.Deadline)
 	}
@@ -160,12 +174,12 @@ func (k *Key) Advance(now time.Duration) (next time.Duration) {
 	if k.phase == Waiting && !k.mustWait(now) && k.mayHold(now) {
 		k.phase = Holding
 	}
-	if k.phase == Holding && !k.hasShortRequest(now) {
+	if k.phase == Holding && now >= k.holdEnds(now) {
 		k.endHold(now)
 	}
 	switch {
 	case k.phase == Holding:
-		return useOf(k.requests.Back()).longAt()
+		return k.holdEnds(now)
 	case k.phase == Waiting && now < k.nextHold:
 		return k.nextHold
 	case k.phase == Waiting && now < k.move.Deadline:
@@ -175,7 +189,7 @@ func (k *Key) Advance(now time.Duration) (next time.Duration) {
 	}
 }
 
-func (k *Key) mayHold(now time.Duration) bool { return now >= k.nextHold || !k.hasShortRequest(now) }
+func (k *Key) mayHold(now time.Duration) bool { return now >= k.nextHold || now >= k.holdEnds(now) }
 
 func (k *Key) endHold(now time.Duration) {
 	if k.mustWait(now) {
@@ -186,12 +200,7 @@ func (k *Key) endHold(now time.Duration) {
 	}
 }
 
-func (k *Key) mustWait(now time.Duration) bool {
-	if k.waited && !k.hasLongRequest(now) {
-		return false
-	}
-	return k.WouldWait(k.move, now)
-}
+func (k *Key) mustWait(now time.Duration) bool { return k.WouldWait(k.move, now) }
 
 // WouldWait reports whether the key would keep serving if it got the order m.
 func (k *Key) WouldWait(m Move, now time.Duration) bool {
@@ -206,9 +215,7 @@ func (k *Key) Settled(now time.Duration) bool {
 	if k.phase != Waiting {
 		return k.phase == Stopped
 	}
-	oldest := k.requests.Front()
-	precedesMove := oldest != nil && useOf(oldest).began <= k.moveBegan
-	return k.mustWait(now) && !k.hasLongRequest(now) && !precedesMove
+	return k.mustWait(now) && !k.hasLongRequest(now)
 }
 
 // Cost is what a move is expected to do to the users of a key. Lower is better.

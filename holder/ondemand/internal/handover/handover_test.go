@@ -43,11 +43,11 @@ func move(t *testing.T, clients []*client) (now, longestHold time.Duration) {
 	k.Stream(k.Begin(0))
 	var admittedAt time.Duration
 	for due := handover.Never; k.Phase() != handover.Stopped; now += step {
-		if now > deadline+time.Second {
+		if now > deadline+4*time.Second {
 			t.Fatal("the move has outlasted its deadline")
 		}
 		if now == moveAt {
-			k.Move(handover.Move{Deadline: deadline}, now)
+			k.Move(handover.Move{Deadline: deadline})
 			due = now
 		}
 		if k.Admits() {
@@ -74,7 +74,7 @@ func TestMoveFollowsItsRulesUnderRandomTraffic(t *testing.T) {
 		long := random.IntN(4)
 		var clients []*client
 		for range long {
-			clients = append(clients, &client{duration: time.Second + upTo(13*time.Second), next: upTo(moveAt)})
+			clients = append(clients, &client{duration: 3*time.Second + upTo(11*time.Second), next: upTo(moveAt)})
 		}
 		for range 1 + random.IntN(5) {
 			clients = append(clients, &client{duration: upTo(400 * time.Millisecond), pause: upTo(100 * time.Millisecond)})
@@ -110,4 +110,25 @@ func TestCostRanksKeysByWhatAMoveWouldCut(t *testing.T) {
 	require.Equal(t, handover.CutsRequests, k.Cost(20*time.Second, timeout), "the overlap is likely to return")
 	k.Stream(second)
 	require.Equal(t, handover.CutsStreams, k.Cost(20*time.Second, timeout))
+}
+
+func TestMoveWaitsForRequestsThatAreOnlyALittleLong(t *testing.T) {
+	var clients []*client
+	for i := range 8 {
+		clients = append(clients, &client{duration: 1600 * time.Millisecond, next: time.Duration(i) * 200 * time.Millisecond})
+	}
+	_, longestHold := move(t, clients)
+	require.Less(t, longestHold, 2*time.Second)
+	for _, c := range clients {
+		require.Nil(t, c.use, "a request was cut")
+	}
+}
+
+func TestMoveWithAnExtensionOutlastsAMissedGap(t *testing.T) {
+	var k handover.Key
+	first := k.Begin(0)
+	k.Move(handover.Move{Deadline: 15 * time.Second, Extension: 15 * time.Second})
+	k.Begin(10 * time.Second)
+	k.End(first, 10*time.Second)
+	require.Equal(t, 25*time.Second, k.Advance(19*time.Second))
 }

@@ -53,3 +53,11 @@ type socketID struct {
 	_          uint32
 	Cookie     uint64
 }
+
+// limitUnsentBytes makes writes follow the client's progress. By default, the kernel queues megabytes, and
+// blocks the next write until a third of them have been sent.
+func limitUnsentBytes(conn *net.TCPConn) {
+	if raw, err := conn.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, 64<<10) })
+	}
+}

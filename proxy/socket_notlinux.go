@@ -2,7 +2,12 @@
 
 package proxy
 
-import "net/netip"
+import (
+	"net"
+	"net/netip"
+)
 
 // listenerID returns 0: on this platform, only a refused connection reveals a restart.
 func listenerID(netip.AddrPort) uint64 { return 0 }
+
+func limitUnsentBytes(*net.TCPConn) {}
