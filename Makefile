@@ -372,5 +372,5 @@ bench-fleet: build ## compare with etcd when renewing many leases (Linux); write
 	$(call run-bench,fleet) --out FLEET.md $(ARGS)
 
 .PHONY: bench-tenants
-bench-tenants: build ## measure leasenode proxy (Linux, node, nginx); writes bench/TENANTS.md
+bench-tenants: build ## measure leasenode proxy (Linux, node, haproxy, nginx); writes bench/TENANTS.md
 	$(call run-bench,tenants) --out TENANTS.md $(ARGS)

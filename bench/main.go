@@ -31,7 +31,7 @@ const usage = `usage: bench SUITE [flags]
   peers    throughput, latency and failover
   fleet    renewing many leases, overload and outages
   gray     slow disks, slow links and silent leaders
-  tenants  takeover, rolling restart and throughput of leasenode proxy
+  tenants  takeover, deployments, leader faults and throughput of leasenode proxy
 
 "bench SUITE --help" lists the flags.
 `

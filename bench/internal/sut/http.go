@@ -9,8 +9,8 @@ import (
 	"strings"
 )
 
-// fetch returns the body at url. A status other than 200 is an error.
-func fetch(ctx context.Context, url string) ([]byte, error) {
+// Fetch returns the body at url. A status other than 200 is an error.
+func Fetch(ctx context.Context, url string) ([]byte, error) {
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return nil, err
@@ -30,7 +30,7 @@ func fetch(ctx context.Context, url string) ([]byte, error) {
 
 // Scrape reads the metrics at one of the URLs of [Cluster.Metrics].
 func Scrape(ctx context.Context, url string) (map[string]float64, error) {
-	text, err := fetch(ctx, url)
+	text, err := Fetch(ctx, url)
 	if err != nil {
 		return nil, fmt.Errorf("read metrics: %w", err)
 	}

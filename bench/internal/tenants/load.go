@@ -1,0 +1,169 @@
+package tenants
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/leasenode/leasenode/bench/internal/sut"
+)
+
+// kind is a kind of request. A tenant gets one kind in addition to short requests.
+type kind string
+
+const (
+	short       kind = "short requests"
+	long        kind = "10 s requests"
+	longPolls   kind = "long polls"
+	streams     kind = "streamed answers"
+	webSockets  kind = "WebSockets"
+	overlapping kind = "overlapping 10 s requests"
+)
+
+const (
+	tenantsPerKind = 15
+	longDuration   = 10 * time.Second
+	pollDuration   = 25 * time.Second // longer than the proxy's drain timeout
+	// shortInterval is also the most by which a tenant's stall can exceed the measured one.
+	shortInterval = 250 * time.Millisecond
+	// retryBackoff keeps a client that fails immediately from spinning.
+	retryBackoff = 100 * time.Millisecond
+	// warmUp is the time until the last client has started; see startClients.
+	warmUp = longDuration * 3 / 2
+)
+
+// load is the clients of one service.
+type load struct {
+	service *service
+	kinds   []kind
+	stop    chan struct{}
+	clients sync.WaitGroup
+
+	mu      sync.Mutex
+	history history // needs no lock after underLoad returns
+}
+
+// newLoads starts a service with callbacks and one without, and returns an idle load for each.
+func (t *trial) newLoads(ctx context.Context, kinds ...kind) ([]*load, error) {
+	var loads []*load
+	for _, m := range []mode{withCallbacks, withoutCallbacks} {
+		s, err := t.newService(m)
+		if err != nil {
+			return nil, err
+		}
+		if err := s.startReplicas(ctx); err != nil {
+			return nil, err
+		}
+		if err := s.startBalancer(ctx); err != nil {
+			return nil, err
+		}
+		loads = append(loads, &load{service: s, kinds: kinds, stop: make(chan struct{})})
+	}
+	return loads, nil
+}
+
+// underLoad calls disturb while the loads run. It then waits for the requests in progress, so
+// that one that hangs is counted.
+func underLoad(ctx context.Context, loads []*load, disturb func() error) error {
+	for _, l := range loads {
+		for tenant := range l.tenants() {
+			l.send(ctx, tenant, short) // in order, to spread each kind over the replicas
+			l.startClients(ctx, tenant)
+		}
+	}
+	sut.Sleep(ctx, warmUp)
+	err := disturb()
+	for _, l := range loads {
+		close(l.stop)
+	}
+	for _, l := range loads {
+		l.clients.Wait()
+		err = errors.Join(err, l.service.proxies.Exited())
+	}
+	return err
+}
+
+func (l *load) tenants() int { return len(l.kinds) * tenantsPerKind }
+
+func (l *load) startClients(ctx context.Context, tenant int) {
+	start := func(k kind, delay time.Duration) {
+		l.clients.Go(func() {
+			l.sleep(delay)
+			l.requestLoop(ctx, tenant, k)
+		})
+	}
+	// Stagger the tenants, so that a disturbance meets requests of every age.
+	offset := longDuration * time.Duration(tenant%tenantsPerKind) / tenantsPerKind
+	k := l.kinds[tenant/tenantsPerKind]
+	start(short, offset)
+	if k != short {
+		start(k, offset)
+	}
+	if k == overlapping {
+		start(k, offset+longDuration/2)
+	}
+}
+
+func (l *load) requestLoop(ctx context.Context, tenant int, k kind) {
+	for !l.stopped() {
+		o := l.send(ctx, tenant, k)
+		switch {
+		case k == short:
+			l.sleep(shortInterval)
+		case o.err != nil:
+			l.sleep(retryBackoff)
+		}
+	}
+}
+
+// newTenantLoop sends a short request to a new tenant every second.
+func (l *load) newTenantLoop(ctx context.Context) {
+	for tenant := l.tenants(); !l.stopped(); tenant++ {
+		l.send(ctx, tenant, short)
+		l.sleep(time.Second)
+	}
+}
+
+// send makes one request, and adds its outcome to the history.
+func (l *load) send(ctx context.Context, tenant int, k kind) outcome {
+	s := l.service
+	o := outcome{tenant: tenant, kind: k, began: time.Now()}
+	switch k {
+	case short:
+		o.err = s.wait(ctx, tenant, 0)
+	case long, overlapping:
+		o.err = s.wait(ctx, tenant, longDuration)
+	case longPolls:
+		o.err = s.wait(ctx, tenant, pollDuration)
+	case streams:
+		o.err = s.stream(ctx, tenant)
+	case webSockets:
+		o.err = s.chat(ctx, tenant, l.stop)
+	}
+	o.took = time.Since(o.began)
+	delayed := k == short && o.took > delayMax
+	if o.err != nil || delayed {
+		s.trial.logf("%s: %v", s.mode, o)
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.history = append(l.history, o)
+	return o
+}
+
+func (l *load) sleep(d time.Duration) {
+	select {
+	case <-l.stop:
+	case <-time.After(d):
+	}
+}
+
+func (l *load) stopped() bool {
+	select {
+	case <-l.stop:
+		return true
+	default:
+		return false
+	}
+}

@@ -1,0 +1,152 @@
+package tenants
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/leasenode/leasenode/bench/internal/sut"
+)
+
+// The targets of a deployment.
+const (
+	delayMax      = time.Second
+	delayAtCutMax = 3 * time.Second  // without callbacks: adds the proxy's grace period
+	shutdownMax   = 30 * time.Second // Kubernetes' default
+	imbalanceMax  = 20               // percent of the mean, after settleTime
+	settleTime    = time.Minute
+)
+
+func (s *Suite) mixedPhase(ctx context.Context) error {
+	return s.runTrial(ctx, nil, (*trial).mixed)
+}
+
+func (t *trial) mixed(ctx context.Context) error {
+	loads, err := t.newLoads(ctx, short, long, longPolls, streams, webSockets, overlapping)
+	if err != nil {
+		return err
+	}
+	var deployments []*deployment
+	for _, l := range loads {
+		deployments = append(deployments, &deployment{load: l})
+	}
+	err = underLoad(ctx, loads, func() error {
+		return each(len(deployments), func(i int) error { return deployments[i].run(ctx) })
+	})
+	if err != nil {
+		return err
+	}
+	for _, d := range deployments {
+		d.checkCuts(&t.results)
+		d.checkDelays(&t.results)
+		d.checkReplicas(&t.results)
+	}
+	return nil
+}
+
+// deployment is a rolling restart of one service, followed by a scale-out.
+type deployment struct {
+	*load
+	longestShutdown time.Duration
+	cleanExits      int
+	// The imbalances are results of settle.
+	restartImbalance, scaleOutImbalance float64
+}
+
+func (d *deployment) run(ctx context.Context) (err error) {
+	for i := range replicas {
+		if err := d.restart(ctx, i); err != nil {
+			return err
+		}
+	}
+	d.restartImbalance, err = d.settle(ctx)
+	if err != nil {
+		return err
+	}
+	d.service.trial.logf("%s: scaling out", d.service.mode)
+	if err := d.service.startReplica(ctx, replicas); err != nil {
+		return err
+	}
+	d.scaleOutImbalance, err = d.settle(ctx)
+	return err
+}
+
+func (d *deployment) restart(ctx context.Context, i int) error {
+	proxy := d.service.proxies[i]
+	d.service.trial.logf("%s: SIGTERM", proxy)
+	began := time.Now()
+	// Wait beyond the target, to measure by how much it is missed.
+	if err := proxy.Stop(2 * shutdownMax); err != nil {
+		return err
+	}
+	d.longestShutdown = max(d.longestShutdown, time.Since(began))
+	d.service.trial.logf("%s: %s", proxy, proxy.ExitReason())
+	if proxy.ExitCode() == 0 {
+		d.cleanExits++
+	}
+	return d.service.startReplica(ctx, i)
+}
+
+// settle waits for settleTime, and returns the largest deviation of a replica's keys from the mean,
+// in percent.
+func (d *deployment) settle(ctx context.Context) (float64, error) {
+	sut.Sleep(ctx, settleTime)
+	counts, err := d.service.keys(ctx)
+	if err != nil {
+		return 0, err
+	}
+	d.service.trial.logf("%s: keys per replica: %v", d.service.mode, counts)
+	// The mean comes from the load, so that replicas without any keys do not count as balanced.
+	mean := float64(d.tenants()) / float64(len(counts))
+	deviation := max(slices.Max(counts)-mean, mean-slices.Min(counts))
+	return 100 * deviation / mean, nil
+}
+
+func (d *deployment) figure(name string) string {
+	return fmt.Sprintf("mixed load, %s, %s", d.service.mode, name)
+}
+
+func (d *deployment) checkCuts(r *results) {
+	for _, k := range d.kinds {
+		name, requests := d.figure(string(k)), d.history.of(k)
+		r.check(name+" completed", requests.count(outcome.completed), atLeast(tenantsPerKind))
+		switch k {
+		case short:
+			r.check(name+" failed", requests.count(outcome.failed), atMost(0))
+		case long, streams:
+			r.check(name+" cut", requests.count(outcome.cut), atMost(0))
+		case longPolls, webSockets, overlapping:
+			r.record(name+" cut", requests.count(outcome.cut))
+		}
+	}
+	truncated := d.history.count(outcome.truncated)
+	r.check(d.figure("truncated responses that ended cleanly"), truncated, atMost(0))
+}
+
+func (d *deployment) checkDelays(r *results) {
+	requests := d.history.of(short)
+	if d.service.mode == withoutCallbacks {
+		cuts := d.history.where(outcome.cut)
+		atCut := requests.where(func(o outcome) bool { return o.atCut(cuts) })
+		requests = requests.where(func(o outcome) bool { return !o.atCut(cuts) })
+		r.checkLongest(d.figure("longest short request at a cut, seconds"), atCut, delayAtCutMax)
+	}
+	r.checkLongest(d.figure("longest short request, seconds"), requests, delayMax)
+}
+
+// checkLongest sets a target for the longest of some requests. It is missed if there are none.
+func (r *results) checkLongest(name string, requests history, bound time.Duration) {
+	if len(requests) > 0 {
+		r.record(name, requests.longestSeconds())
+	}
+	r.require(name, atMost(bound.Seconds()))
+}
+
+func (d *deployment) checkReplicas(r *results) {
+	balanced, inTime := atMost(imbalanceMax), below(shutdownMax.Seconds())
+	r.check(d.figure("% from the mean 60 s after the restart"), d.restartImbalance, balanced)
+	r.check(d.figure("% from the mean 60 s after the scale-out"), d.scaleOutImbalance, balanced)
+	r.check(d.figure("shutdowns with exit code 0"), float64(d.cleanExits), atLeast(replicas))
+	r.check(d.figure("longest shutdown, seconds"), d.longestShutdown.Seconds(), inTime)
+}

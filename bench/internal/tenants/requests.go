@@ -1,0 +1,130 @@
+package tenants
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/gorilla/websocket"
+)
+
+const (
+	// stallTimeout is how late a response can be before it counts as failed. It exceeds the proxy's
+	// drain timeout, so that a wait for a drain shows as a delay.
+	stallTimeout = 20 * time.Second
+	streamEvents = 60 // app.js sends ten a second
+)
+
+var errTruncated = errors.New("an incomplete response ended cleanly")
+
+func path(tenant int) string { return fmt.Sprintf("/tenants/%d/", tenant) }
+
+// owner is an application's response to a short request. The epoch is 0 without a lease.
+type owner struct{ pid, epoch int }
+
+// get sends a short request directly to a proxy.
+func (s *service) get(ctx context.Context, proxy int, path string) (owner, error) {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+s.addrs[proxy]+path, nil)
+	if err != nil {
+		return owner{}, err
+	}
+	return readOwner(s.client.Do(request))
+}
+
+func readOwner(response *http.Response, failure error) (o owner, _ error) {
+	if failure != nil {
+		return o, failure
+	}
+	defer func() { _ = response.Body.Close() }()
+	if _, err := fmt.Fscanf(response.Body, "%d %d", &o.pid, &o.epoch); err != nil || response.StatusCode != http.StatusOK {
+		return o, fmt.Errorf("unexpected response with status %s", response.Status)
+	}
+	return o, nil
+}
+
+// post returns the body of a response through the load balancer. It uses POST because
+// http.Transport would hide a failed GET by retrying it.
+func (s *service) post(ctx context.Context, path string, duration time.Duration) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, duration+stallTimeout)
+	defer cancel()
+	url := "http://" + s.balancerAddr + path
+	request, err := http.NewRequestWithContext(ctx, http.MethodPost, url, strings.NewReader("{}"))
+	if err != nil {
+		return "", err
+	}
+	response, err := s.client.Do(request)
+	if err != nil {
+		return "", err
+	}
+	defer func() { _ = response.Body.Close() }()
+	body, err := io.ReadAll(response.Body)
+	if response.StatusCode != http.StatusOK {
+		return "", fmt.Errorf("%s: %q", response.Status, body)
+	}
+	return string(body), err
+}
+
+// wait sends a request to which the application responds after a duration.
+func (s *service) wait(ctx context.Context, tenant int, duration time.Duration) error {
+	body, err := s.post(ctx, fmt.Sprint(path(tenant), "wait?ms=", duration.Milliseconds()), duration)
+	if err == nil && body != "done" {
+		return errTruncated
+	}
+	return err
+}
+
+// stream requests a finite event stream, and verifies all of it.
+func (s *service) stream(ctx context.Context, tenant int) error {
+	var want strings.Builder
+	for i := range streamEvents {
+		fmt.Fprintf(&want, "data: %d\n\n", i)
+	}
+	const duration = streamEvents * time.Second / 10
+	body, err := s.post(ctx, fmt.Sprint(path(tenant), "stream?events=", streamEvents), duration)
+	if err == nil && body != want.String() {
+		return errTruncated
+	}
+	return err
+}
+
+// chat exchanges messages on one WebSocket. It returns nil if that lasts until stop is closed.
+func (s *service) chat(ctx context.Context, tenant int, stop <-chan struct{}) error {
+	dialer := websocket.Dialer{HandshakeTimeout: stallTimeout}
+	conn, response, err := dialer.DialContext(ctx, "ws://"+s.balancerAddr+path(tenant), nil)
+	if errors.Is(err, websocket.ErrBadHandshake) {
+		return fmt.Errorf("%w: %s", err, response.Status)
+	}
+	if err != nil {
+		return err
+	}
+	defer func() { _ = conn.Close() }()
+	for n := 0; ; n++ {
+		if err := echo(conn, fmt.Append(nil, n)); err != nil {
+			return err
+		}
+		select {
+		case <-stop:
+			return nil
+		case <-time.After(shortInterval):
+		}
+	}
+}
+
+func echo(conn *websocket.Conn, message []byte) error {
+	if err := conn.SetReadDeadline(time.Now().Add(stallTimeout)); err != nil {
+		return err
+	}
+	if err := conn.WriteMessage(websocket.TextMessage, message); err != nil {
+		return err
+	}
+	_, reply, err := conn.ReadMessage()
+	if err == nil && !bytes.Equal(reply, message) {
+		return fmt.Errorf("the echo of %q is %q", message, reply)
+	}
+	return err
+}

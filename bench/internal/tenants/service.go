@@ -1,0 +1,145 @@
+package tenants
+
+import (
+	"context"
+	_ "embed"
+	"errors"
+	"fmt"
+	"net/http"
+	"path/filepath"
+	"strings"
+
+	"github.com/leasenode/leasenode/bench/internal/sut"
+	"github.com/leasenode/leasenode/internal/base/portblock"
+	"github.com/leasenode/leasenode/internal/base/proccluster"
+)
+
+const (
+	replicas    = 3
+	replicasMax = replicas + 1 // after a scale-out
+)
+
+//go:embed app.js
+var app string
+
+// mode is whether a service uses callbacks. It is also the name of the service.
+type mode string
+
+const (
+	withCallbacks    mode = "callbacks"
+	withoutCallbacks mode = "no-callbacks"
+)
+
+// service is a set of proxies and, optionally, their load balancer.
+type service struct {
+	trial  *trial
+	mode   mode
+	ports  *portblock.Block
+	client *http.Client
+
+	// These are indexed by replica.
+	proxies      proccluster.Cluster
+	addrs        []string
+	metricsAddrs []string
+
+	balancer     *proccluster.Process
+	balancerAddr string
+}
+
+// newService allocates a service without starting it. The trial closes it.
+func (t *trial) newService(m mode) (*service, error) {
+	ports, err := portblock.Claim()
+	if err != nil {
+		return nil, err
+	}
+	addrs, err := ports.Addrs(2*replicasMax + 1)
+	if err != nil {
+		return nil, errors.Join(err, ports.Close())
+	}
+	s := &service{
+		trial:        t,
+		mode:         m,
+		ports:        ports,
+		client:       &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: callers}},
+		proxies:      make(proccluster.Cluster, replicasMax),
+		addrs:        addrs[:replicasMax],
+		metricsAddrs: addrs[replicasMax : 2*replicasMax],
+		balancerAddr: addrs[2*replicasMax],
+	}
+	t.services = append(t.services, s)
+	return s, nil
+}
+
+func (s *service) close() error {
+	s.client.CloseIdleConnections()
+	err := append(proccluster.Cluster{s.balancer}, s.proxies...).Kill()
+	return errors.Join(err, s.ports.Close())
+}
+
+func (s *service) startProcess(name string, command []string) (*proccluster.Process, error) {
+	name = fmt.Sprintf("%s-%s", s.mode, name)
+	return proccluster.Start(proccluster.Command{
+		Name: name,
+		Path: command[0],
+		Args: command[1:],
+		Log:  filepath.Join(s.trial.dir, name+".log"),
+	})
+}
+
+// startProxy runs "leasenode proxy" as replica i, and waits until it is ready.
+func (s *service) startProxy(ctx context.Context, i int, args ...string) error {
+	command := []string{
+		s.trial.Leasenode, "proxy",
+		"--endpoints", strings.Join(s.trial.cluster.Addrs(), ","),
+		"--service", string(s.mode),
+		"--listen", s.addrs[i],
+		"--metrics-addr", s.metricsAddrs[i],
+		"--key", "/tenants/{key}/",
+	}
+	proxy, err := s.startProcess(fmt.Sprint("proxy", i), append(command, args...))
+	if err != nil {
+		return err
+	}
+	s.proxies[i] = proxy
+	return s.proxies.Await(ctx, func(ctx context.Context) error {
+		_, err := sut.Fetch(ctx, "http://"+s.metricsAddrs[i]+"/readyz")
+		return err
+	})
+}
+
+// startReplica starts proxy i with app.js.
+func (s *service) startReplica(ctx context.Context, i int) error {
+	if s.mode == withCallbacks {
+		return s.startProxy(ctx, i, "--callback", "/leasenode", "--", "node", "-e", app, "callbacks")
+	}
+	return s.startProxy(ctx, i, "--", "node", "-e", app)
+}
+
+func (s *service) startReplicas(ctx context.Context) error {
+	for i := range replicas {
+		if err := s.startReplica(ctx, i); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// keys returns the number of keys on each replica that has been started.
+func (s *service) keys(ctx context.Context) ([]float64, error) {
+	var counts []float64
+	for i, proxy := range s.proxies {
+		if proxy == nil {
+			continue
+		}
+		metrics, err := sut.Scrape(ctx, "http://"+s.metricsAddrs[i]+"/metrics")
+		if err != nil {
+			return nil, err
+		}
+		count, ok := metrics["leasenode_replica_keys"]
+		if !ok {
+			return nil, fmt.Errorf("%s does not report leasenode_replica_keys", proxy)
+		}
+		counts = append(counts, count)
+	}
+	return counts, nil
+}

@@ -1,0 +1,165 @@
+package tenants
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/leasenode/leasenode/bench/internal/sut"
+)
+
+const (
+	perReplica     = 1000
+	callers        = 32
+	takeoverRounds = 3
+
+	crashed, lost          = "application killed", "host lost"
+	firstServed, allServed = ", seconds to the first tenant", ", seconds to all tenants"
+)
+
+func (s *Suite) takeoverPhase(ctx context.Context) error {
+	for _, run := range slices.Repeat([]scenario{(*trial).crash, (*trial).loseHost}, takeoverRounds) {
+		if err := s.runTrial(ctx, nil, run); err != nil {
+			return err
+		}
+	}
+	s.results.require(crashed+firstServed, atMost(0.3))
+	s.results.require(crashed+allServed, atMost(1.5))
+	s.results.require(lost+firstServed, below(5))
+	s.results.require(lost+allServed, below(5))
+	return nil
+}
+
+func (t *trial) crash(ctx context.Context) error {
+	v, err := t.newVictim(ctx)
+	if err != nil {
+		return err
+	}
+	return v.takeOver(ctx, crashed, func() error { return syscall.Kill(v.appPID, syscall.SIGKILL) })
+}
+
+func (t *trial) loseHost(ctx context.Context) error {
+	v, err := t.newVictim(ctx)
+	if err != nil {
+		return err
+	}
+	v.service.client.Timeout = 250 * time.Millisecond // see intro
+	err = v.takeOver(ctx, lost, func() error { return v.signal(syscall.SIGSTOP) })
+	_ = v.signal(syscall.SIGKILL) // some processes exit with their parent
+	return err
+}
+
+// victim is replica 0 of a service, before it fails.
+type victim struct {
+	service   *service
+	processes []*os.Process // the proxy, and then its descendants
+	appPID    int
+	tenants   []int
+	owners    []owner // of all tenants of the service
+}
+
+func (t *trial) newVictim(ctx context.Context) (*victim, error) {
+	s, err := t.newService(withoutCallbacks)
+	if err != nil {
+		return nil, err
+	}
+	owners, err := s.fill(ctx)
+	if err != nil {
+		return nil, err
+	}
+	processes, _ := s.proxies[0].Tree()
+	v := &victim{service: s, processes: processes, owners: owners}
+	for tenant, o := range owners {
+		if slices.ContainsFunc(processes, func(p *os.Process) bool { return p.Pid == o.pid }) {
+			v.appPID = o.pid
+			v.tenants = append(v.tenants, tenant)
+		}
+	}
+	if len(v.tenants) < perReplica*9/10 {
+		return nil, fmt.Errorf("the victim has %d tenants, want about %d", len(v.tenants), perReplica)
+	}
+	return v, nil
+}
+
+// fill starts the replicas and returns the owners of their tenants.
+func (s *service) fill(ctx context.Context) ([]owner, error) {
+	if err := s.startReplicas(ctx); err != nil {
+		return nil, err
+	}
+	owners := make([]owner, replicas*perReplica)
+	read := func(i int) (err error) {
+		owners[i], err = s.get(ctx, i%replicas, path(i))
+		return err
+	}
+	if err := each(len(owners), read); err != nil {
+		return nil, err
+	}
+	sut.Sleep(ctx, 5*time.Second)          // new leases join their sessions
+	return owners, each(len(owners), read) // some may have moved
+}
+
+func (v *victim) signal(signal syscall.Signal) (err error) {
+	for _, process := range v.processes {
+		err = errors.Join(err, process.Signal(signal))
+	}
+	return err
+}
+
+// takeOver calls fault, and requests the victim's tenants until the survivors serve them.
+func (v *victim) takeOver(ctx context.Context, name string, fault func() error) error {
+	began := time.Now()
+	if err := fault(); err != nil {
+		return err
+	}
+	served := make([]time.Duration, len(v.tenants))
+	var failed atomic.Int64
+	err := each(len(v.tenants), func(i int) error {
+		tenant, survivor := v.tenants[i], 1+i%(replicas-1)
+		for {
+			o, err := v.service.get(ctx, survivor, path(tenant))
+			if err == nil {
+				served[i] = time.Since(began)
+				return o.checkReplaces(v.owners[tenant])
+			}
+			if ctx.Err() != nil {
+				return err
+			}
+			failed.Add(1)
+			sut.Sleep(ctx, 10*time.Millisecond)
+		}
+	})
+	if err != nil {
+		return err
+	}
+	t := v.service.trial
+	t.logf("%s: served after %v to %v", name, slices.Min(served), slices.Max(served))
+	t.results.record(name+", tenants", float64(len(v.tenants)))
+	t.results.record(name+firstServed, slices.Min(served).Seconds())
+	t.results.record(name+allServed, slices.Max(served).Seconds())
+	t.results.record(name+", failed requests", float64(failed.Load()))
+	return nil
+}
+
+func (o owner) checkReplaces(old owner) error {
+	if o.pid == old.pid || o.epoch <= old.epoch {
+		return fmt.Errorf("a tenant of %+v is served by %+v, want another process and a higher epoch", old, o)
+	}
+	return nil
+}
+
+// each calls f concurrently for 0 to n-1, and returns the first error.
+func each(n int, f func(int) error) error {
+	var group errgroup.Group
+	group.SetLimit(callers)
+	for i := range n {
+		group.Go(func() error { return f(i) })
+	}
+	return group.Wait()
+}

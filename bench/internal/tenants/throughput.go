@@ -1,0 +1,149 @@
+package tenants
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/http/httputil"
+	"net/textproto"
+	"net/url"
+	"os"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"github.com/leasenode/leasenode/bench/internal/measure"
+	"github.com/leasenode/leasenode/bench/internal/proc"
+)
+
+// BareCommand is the first argument of the child process that calls [ServeBare].
+const BareCommand = "bare-proxy"
+
+const (
+	ours, bare, rate = "leasenode proxy", "bare proxy", ", requests/s"
+	rounds           = 21
+	nginx            = "/usr/sbin/nginx"
+	nginxConfig      = `daemon off; master_process off; pid %[1]s.pid; events {}
+http {
+	client_body_temp_path .; proxy_temp_path .; fastcgi_temp_path .; uwsgi_temp_path .; scgi_temp_path .;
+	access_log off; keepalive_requests 100000000; proxy_http_version 1.1; proxy_set_header Connection "";
+	upstream app { server %[2]s; keepalive 128; keepalive_requests 100000000; }
+	server { listen %[1]s; location / { %[3]s; } }
+}`
+)
+
+// ServeBare forwards requests from addr to upstream.
+func ServeBare(addr, upstream string) error {
+	proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: upstream})
+	proxy.Transport = &http.Transport{MaxIdleConnsPerHost: 128, DisableCompression: true}
+	proxy.BufferPool = &buffers{sync.Pool{New: func() any { return new([32 << 10]byte) }}}
+	return http.ListenAndServe(addr, proxy)
+}
+
+type buffers struct{ pool sync.Pool }
+
+func (b *buffers) Get() []byte  { return b.pool.Get().(*[32 << 10]byte)[:] }
+func (b *buffers) Put(p []byte) { b.pool.Put((*[32 << 10]byte)(p)) }
+
+func (s *Suite) throughputPhase(ctx context.Context) error {
+	if err := s.runTrial(ctx, nil, (*trial).throughput); err != nil {
+		return err
+	}
+	ratio := s.results.median(ours+rate) / s.results.median(bare+rate)
+	s.results.check(ours+rate+" relative to the "+bare, ratio, atLeast(0.85))
+	return nil
+}
+
+func (t *trial) throughput(ctx context.Context) error {
+	s, err := t.newService(withoutCallbacks)
+	if err != nil {
+		return err
+	}
+	if err := s.startContenders(ctx); err != nil {
+		return err
+	}
+	for range rounds {
+		for proxy, name := range []string{ours, bare, "nginx"} {
+			if err := s.round(ctx, proxy, name); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// startContenders starts leasenode, the bare proxy and nginx as proxies 0 to 2 of one upstream.
+func (s *service) startContenders(ctx context.Context) error {
+	dir, upstream := s.trial.dir, s.addrs[3]
+	const respond = `return 200 "$pid 0$http_leasenode_epoch"`
+	configs := map[string][]byte{
+		"app.conf":   fmt.Appendf(nil, nginxConfig, upstream, upstream, respond),
+		"proxy.conf": fmt.Appendf(nil, nginxConfig, s.addrs[2], upstream, "proxy_pass http://app"),
+	}
+	for name, config := range configs {
+		if err := os.WriteFile(filepath.Join(dir, name), config, 0o644); err != nil {
+			return err
+		}
+	}
+	args := []string{"--upstream", upstream, "--", nginx, "-e", "stderr", "-p", dir, "-c", "app.conf"}
+	if err := s.startProxy(ctx, 0, args...); err != nil {
+		return err
+	}
+	if err := s.startBaseline(ctx, 1, "/proc/self/exe", BareCommand, s.addrs[1], upstream); err != nil {
+		return err
+	}
+	return s.startBaseline(ctx, 2, nginx, "-e", "stderr", "-p", dir, "-c", "proxy.conf")
+}
+
+// startBaseline runs a command as proxy i, and waits until it passes a request through.
+func (s *service) startBaseline(ctx context.Context, i int, command ...string) error {
+	proxy, err := s.startProcess(fmt.Sprint("proxy", i), command)
+	if err != nil {
+		return err
+	}
+	s.proxies[i] = proxy
+	return s.proxies.Await(ctx, func(ctx context.Context) error {
+		_, err := s.get(ctx, i, "/")
+		return err
+	})
+}
+
+// round loads one proxy. It avoids http.Client, whose CPU time would hide the differences.
+func (s *service) round(ctx context.Context, proxy int, name string) error {
+	var conns []*textproto.Conn
+	for range callers {
+		conn, err := textproto.Dial("tcp", s.addrs[proxy])
+		if err != nil {
+			return err
+		}
+		defer func() { _ = conn.Close() }()
+		context.AfterFunc(ctx, func() { _ = conn.Close() })
+		conns = append(conns, conn)
+	}
+	var cpu []time.Duration
+	var usageErr error
+	load := measure.Load{Clients: callers, Warm: 100 * time.Millisecond, Window: 500 * time.Millisecond, AtEdge: func() {
+		usage, err := proc.UsageOf(s.proxies[proxy].PID())
+		cpu = append(cpu, usage.CPU)
+		usageErr = errors.Join(usageErr, err)
+	}}
+	result, err := load.Run(ctx, func(_ context.Context, i int) error {
+		if err := conns[i].PrintfLine("GET %s HTTP/1.1\r\nHost: bench\r\n", path(i)); err != nil {
+			return err
+		}
+		o, err := readOwner(http.ReadResponse(conns[i].R, nil))
+		if err == nil && name == ours && o.epoch == 0 {
+			return errors.New("the request was served without a lease")
+		}
+		return err
+	})
+	err = errors.Join(err, usageErr, result.FirstFailure)
+	if err != nil {
+		return err
+	}
+	micros := float64((cpu[1] - cpu[0]).Microseconds())
+	s.trial.results.record(name+rate, result.Rate())
+	s.trial.results.record(name+", µs of CPU per request", micros/float64(result.Units))
+	return nil
+}
